@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/palisade-go/palisade/coordinator/internal/hub"
+	"github.com/palisade-go/palisade/coordinator/internal/session"
 )
 
 // Acquire waits in line until this node owns key, or until ctx ends. ctx
@@ -155,7 +155,7 @@ func (c *Coordinator) take(ctx context.Context, r *request, o *ownership) error 
 	}
 	meta := pack(c.feed.trace(r.values), r.meta)
 	for i, part := range r.groups {
-		call := c.ask(part.group, o, hub.Ask{
+		call := c.ask(part.group, o, session.Ask{
 			Claims: part.claims, Wait: !r.try, TTL: r.ttl, Limit: r.limit,
 			RequestID: r.id, Metadata: meta, QueueMax: uint64(c.cfg.Limits.Queue),
 		})

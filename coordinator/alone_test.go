@@ -10,9 +10,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/inject"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/locktest"
-	"github.com/palisade-go/palisade/internal/porttest"
+	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -31,7 +31,7 @@ const bareElection = 400 * time.Millisecond
 // newBare makes three nodes, none of which is open.
 func newBare(t *testing.T, tcp bool) *bare {
 	b := &bare{t: t, dir: t.TempDir(), peers: make(map[coordinator.NodeID]string)}
-	for i, address := range porttest.Take(t, 3) {
+	for i, address := range testutil.Take(t, 3) {
 		b.peers[coordinator.NodeID(i+1)] = address
 	}
 	if !tcp {
@@ -42,12 +42,12 @@ func newBare(t *testing.T, tcp bool) *bare {
 }
 
 // open opens a node. It is closed when the test ends, if it is not before.
-func (b *bare) open(number coordinator.NodeID, env inject.Env) *coordinator.Coordinator {
+func (b *bare) open(number coordinator.NodeID, env hooks.Env) *coordinator.Coordinator {
 	b.t.Helper()
 	if b.network != nil && env.Network == nil {
 		env.Network = b.network.Join
 	}
-	c, err := coordinator.Open(inject.With(context.Background(), env), coordinator.Config{
+	c, err := coordinator.Open(hooks.With(context.Background(), env), coordinator.Config{
 		Dir: filepath.Join(b.dir, fmt.Sprintf("node-%d", number)), Cluster: "bare", NodeID: number, Peers: b.peers,
 		Listen: b.peers[number], Groups: locktest.Groups, ElectionTimeout: bareElection, TTL: long,
 		TLS: transport.Insecure,
@@ -65,7 +65,7 @@ func TestANodeAloneOpensAndClosesAndItsDirectoryCanBeUsedAgain(t *testing.T) {
 			b := newBare(t, names[i] == "OverTCP")
 			const starts = 2
 			for start := range starts {
-				c := b.open(1, inject.Env{}) // no other node has ever run
+				c := b.open(1, hooks.Env{}) // no other node has ever run
 				require.Equal(t, uint64(start+1), c.Status().Incarnation)
 				waitReadyInVain(t, c)
 				blocked := make(chan error, 2)
@@ -92,7 +92,7 @@ func TestANodeAloneOpensAndClosesAndItsDirectoryCanBeUsedAgain(t *testing.T) {
 			// With the others it is a cluster, as if nothing had been.
 			var nodes []*coordinator.Coordinator
 			for number := range b.peers {
-				nodes = append(nodes, b.open(number, inject.Env{}))
+				nodes = append(nodes, b.open(number, hooks.Env{}))
 			}
 			for _, c := range nodes {
 				require.NoError(t, c.WaitReady(patient(t)))

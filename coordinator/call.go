@@ -8,14 +8,14 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
-	"github.com/palisade-go/palisade/coordinator/internal/hub"
+	"github.com/palisade-go/palisade/coordinator/internal/session"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
 // call is one request to one group while its caller waits, and until the
 // group has nothing of it.
 type call struct {
-	ref    hub.Ref
+	ref    session.Ref
 	group  *group
 	owner  *ownership
 	claims []statemachine.Claim
@@ -39,7 +39,7 @@ type failure struct {
 }
 
 // refusalError turns the group's reason into an error of this package.
-func refusalError(e hub.Refused) error {
+func refusalError(e session.Refused) error {
 	switch e.Reason {
 	case statemachine.RefusedBusy:
 		return &BusyError{holdersOf(e.Holders)}
@@ -54,12 +54,12 @@ func refusalError(e hub.Refused) error {
 }
 
 // ask hands a request to its group. The call's answer comes on out.
-func (c *Coordinator) ask(g *group, own *ownership, ask hub.Ask) *call {
+func (c *Coordinator) ask(g *group, own *ownership, ask session.Ask) *call {
 	cl := &call{
 		ref: c.newRef(), group: g, owner: own, claims: ask.Claims, ttl: ask.TTL, out: make(chan answer, 1),
 	}
 	own.opened(cl)
-	g.mail.put(func(h *hub.Hub, now clock.Instant) {
+	g.mail.put(func(h *session.Hub, now clock.Instant) {
 		g.calls[cl.ref] = cl
 		h.Acquire(cl.ref, ask, now)
 	})
@@ -78,7 +78,7 @@ func (cl *call) answer(h *hold, f *failure) {
 // withdraw tells the group that the caller has left. A grant that crosses
 // the withdrawal is given back by it.
 func (cl *call) withdraw() {
-	cl.group.mail.put(func(h *hub.Hub, now clock.Instant) {
+	cl.group.mail.put(func(h *session.Hub, now clock.Instant) {
 		cl.answered = true
 		h.Cancel(cl.ref, now)
 	})

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/inject"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 )
 
@@ -25,7 +25,7 @@ func TestS126TheWallClockJumps(t *testing.T) {
 	var jumps [3]atomic.Int64
 	var nodes []*coordinator.Coordinator
 	for i := range jumps {
-		nodes = append(nodes, b.open(coordinator.NodeID(i+1), inject.Env{Wall: func() time.Time {
+		nodes = append(nodes, b.open(coordinator.NodeID(i+1), hooks.Env{Wall: func() time.Time {
 			return time.Now().Add(time.Duration(jumps[i].Load()))
 		}}))
 	}

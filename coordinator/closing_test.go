@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/inject"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/token"
 )
@@ -43,13 +43,13 @@ func TestS114ClosingWithoutAQuorum(t *testing.T) {
 		b := newBare(t, false)
 		var stuck atomic.Bool
 		held, free := make(chan struct{}), make(chan struct{})
-		node := b.open(1, inject.Env{Moved: func() {
+		node := b.open(1, hooks.Env{Moved: func() {
 			if stuck.CompareAndSwap(true, false) {
 				close(held)
 				<-free
 			}
 		}})
-		others := []*coordinator.Coordinator{b.open(2, inject.Env{}), b.open(3, inject.Env{})}
+		others := []*coordinator.Coordinator{b.open(2, hooks.Env{}), b.open(3, hooks.Env{})}
 		lease, err := node.Acquire(patient(t), "key")
 		require.NoError(t, err)
 		stuck.Store(true)

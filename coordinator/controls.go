@@ -3,13 +3,13 @@ package coordinator
 import (
 	"strings"
 
-	"github.com/palisade-go/palisade/coordinator/internal/inject"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
 // controls hands the test kit what it may do beyond the public API.
-func (c *Coordinator) controls() inject.Controls {
-	return inject.Controls{
+func (c *Coordinator) controls() hooks.Controls {
+	return hooks.Controls{
 		Kill:  c.kill,
 		Group: func(key string) int { return int(c.groupOf(key).id) },
 		Leader: func(group int) (leader, term uint64) {
@@ -30,9 +30,9 @@ func (c *Coordinator) controls() inject.Controls {
 		Lead: func(group int, to uint64) error {
 			return c.node.Transfer(statemachine.GroupID(group), statemachine.NodeID(to))
 		},
-		Faults: func(group int) inject.Faults {
+		Faults: func(group int) hooks.Faults {
 			s := c.node.Stats(statemachine.GroupID(group))
-			return inject.Faults{
+			return hooks.Faults{
 				LeaderChanges: s.LeaderChanges, ExpiriesProposed: s.ExpireProposed, SweepsProposed: s.SweepsProposed,
 				SnapshotsInstalled: s.SnapshotsInstalled, SnapshotsCreated: s.SnapshotsCreated,
 			}

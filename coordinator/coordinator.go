@@ -10,12 +10,12 @@ import (
 	"sync/atomic"
 
 	"github.com/palisade-go/palisade/coordinator/internal/admission"
-	"github.com/palisade-go/palisade/coordinator/internal/batcher"
 	"github.com/palisade-go/palisade/coordinator/internal/diskspace"
-	"github.com/palisade-go/palisade/coordinator/internal/hub"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/identity"
-	"github.com/palisade-go/palisade/coordinator/internal/inject"
 	"github.com/palisade-go/palisade/coordinator/internal/raftnode"
+	"github.com/palisade-go/palisade/coordinator/internal/session"
+	"github.com/palisade-go/palisade/coordinator/internal/session/batcher"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/statemachine/pebblestore"
 	"github.com/palisade-go/palisade/transport"
@@ -25,7 +25,7 @@ import (
 // are safe for concurrent use.
 type Coordinator struct {
 	cfg      Config
-	env      inject.Env
+	env      hooks.Env
 	identity *identity.Identity
 	store    *pebblestore.Store
 	node     *raftnode.Node
@@ -81,7 +81,7 @@ func Open(ctx context.Context, cfg Config) (*Coordinator, error) {
 		return nil, err
 	}
 	c := &Coordinator{
-		cfg: cfg, env: inject.From(ctx), metrics: &metrics{},
+		cfg: cfg, env: hooks.From(ctx), metrics: &metrics{},
 		dead: make(chan struct{}), owned: map[*ownership]struct{}{},
 	}
 	c.die = sync.OnceFunc(func() { close(c.dead) })
@@ -186,8 +186,8 @@ func (c *Coordinator) resolvePeer(n statemachine.NodeID) (string, error) {
 	return address, nil
 }
 
-func (c *Coordinator) hubConfig() hub.Config {
-	return hub.Config{
+func (c *Coordinator) hubConfig() session.Config {
+	return session.Config{
 		Identity: batcher.Identity{Node: c.identity.Node, Directory: c.identity.Directory, Incarnation: c.identity.Incarnation},
 		NextSeq:  func() statemachine.Seq { return statemachine.Seq(c.nextSeq.Add(1)) },
 		Wall:     func() int64 { return c.env.Wall().UnixNano() },
@@ -196,7 +196,7 @@ func (c *Coordinator) hubConfig() hub.Config {
 	}
 }
 
-func (c *Coordinator) newRef() hub.Ref { return hub.Ref(c.nextRef.Add(1)) }
+func (c *Coordinator) newRef() session.Ref { return session.Ref(c.nextRef.Add(1)) }
 
 // WaitReady waits until every group has a leader and this node has caught up
 // with it, or ctx ends. A new cluster is ready once all its nodes have met. One

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/raftnode/disktest"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/crashfs"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -17,7 +17,7 @@ import (
 // again, while the cluster works.
 type crashes struct {
 	*fleet
-	next disktest.End // of the next start
+	next crashfs.End // of the next start
 }
 
 func newCrashes(t *testing.T) *crashes {
@@ -36,12 +36,12 @@ func newCrashes(t *testing.T) *crashes {
 // crash starts a node again, on what its process has left, and lets that end
 // at a change of the disk. Even an Open that the process does not survive is
 // followed by one that works.
-func (c *crashes) crash(number coordinator.NodeID, end disktest.End) {
+func (c *crashes) crash(number coordinator.NodeID, end crashfs.End) {
 	c.t.Helper()
 	c.kill(number)
 	c.next = end
 	p, err := c.tryStart(number)
-	c.next = disktest.End{}
+	c.next = crashfs.End{}
 	var refused rpc.ServerError
 	require.False(c.t, errors.As(err, &refused), "%+v: Open is refused after an earlier crash: %v", end, err)
 	if err == nil {
@@ -95,8 +95,8 @@ func TestS136TornLastRecord(t *testing.T) {
 	// a small batch has some hundred.
 	parts := []int{0, 6, 7, 1 + random.IntN(64), 1 + random.IntN(512), 1 + random.IntN(32<<10)}
 	for _, part := range parts {
-		for _, rest := range []disktest.Rest{disktest.Nothing, disktest.Zeros, disktest.Garbage} {
-			c.crash(victim, disktest.End{At: 1 + random.IntN(60), LogOnly: true, Part: part, Rest: rest})
+		for _, rest := range []crashfs.Rest{crashfs.Nothing, crashfs.Zeros, crashfs.Garbage} {
+			c.crash(victim, crashfs.End{At: 1 + random.IntN(60), LogOnly: true, Part: part, Rest: rest})
 		}
 	}
 	c.finish(holder, "held all the while", held)
@@ -118,7 +118,7 @@ func TestS134CrashBetweenApplyingAndRecording(t *testing.T) {
 	for _, to := range []int{8, 16, 32, 64, 96, 128, 256, 384, 768} {
 		for _, part := range []int{random.IntN(2), 1 + random.IntN(512)} {
 			victim := coordinator.NodeID(2 + random.IntN(2))
-			c.crash(victim, disktest.End{At: from + random.IntN(to-from), Part: part})
+			c.crash(victim, crashfs.End{At: from + random.IntN(to-from), Part: part})
 		}
 		from = to
 	}

@@ -14,7 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator/internal/raftnode/disktest/kerneltest"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/syscallfault"
 )
 
 // faults are what one test of failing operations has seen.
@@ -22,7 +22,7 @@ type faults struct {
 	refused int // errors of Open or of a call
 	ended   int // ends of the process
 	passed  int // the node went on as if nothing had been
-	reached map[kerneltest.Kind]int
+	reached map[syscallfault.Kind]int
 	without map[string]int // what it did without
 	costly  []string       // those of them that may have been to keep something
 }
@@ -37,13 +37,13 @@ func TestEveryDiskOperationFails(t *testing.T) {
 	t.Parallel()
 	t.Run("Once", func(t *testing.T) {
 		t.Parallel()
-		f := failEach(t, 12, kerneltest.Fault{})
+		f := failEach(t, 12, syscallfault.Fault{})
 		require.Positive(t, f.refused)
 		require.Positive(t, f.ended)
 	})
 	t.Run("ForEver", func(t *testing.T) {
 		t.Parallel()
-		f := failEach(t, 12, kerneltest.Fault{Ever: true})
+		f := failEach(t, 12, syscallfault.Fault{Ever: true})
 		require.Positive(t, f.refused)
 		require.Positive(t, f.ended)
 	})
@@ -54,10 +54,10 @@ func TestEveryDiskOperationFails(t *testing.T) {
 // node does, and so is that of a write.
 func TestASyncOrWriteThatFailsOnceIsTheEnd(t *testing.T) {
 	t.Parallel()
-	for _, only := range []kerneltest.Kind{kerneltest.Sync, kerneltest.Write} {
+	for _, only := range []syscallfault.Kind{syscallfault.Sync, syscallfault.Write} {
 		t.Run(only.String(), func(t *testing.T) {
 			t.Parallel()
-			f := failEach(t, 8, kerneltest.Fault{Only: only})
+			f := failEach(t, 8, syscallfault.Fault{Only: only})
 			require.Empty(t, f.costly, "it went on after")
 			require.Positive(t, f.ended)
 		})
@@ -74,7 +74,7 @@ func TestASyncOrWriteThatFailsOnceIsTheEnd(t *testing.T) {
 // directory is for all names that are new there, so it costs nothing if every one
 // of them is of a table that is removed again before the node is closed. The table
 // of a flush that is done stays.
-func costsNothing(journal []kerneltest.Operation, failed int) bool {
+func costsNothing(journal []syscallfault.Operation, failed int) bool {
 	path := journal[failed].Path
 	if strings.HasSuffix(path, ".sst") {
 		return true
@@ -82,15 +82,15 @@ func costsNothing(journal []kerneltest.Operation, failed int) bool {
 	if data := journal[failed].Data; filepath.Ext(path) == ".log" && len(data) > 0 && len(bytes.Trim(data, "\x00")) == 0 {
 		return true
 	}
-	if journal[failed].Kind != kerneltest.Sync || filepath.Base(path) != "machines" {
+	if journal[failed].Kind != syscallfault.Sync || filepath.Base(path) != "machines" {
 		return false
 	}
 	removed := make(map[string]bool)
 	for _, o := range journal[failed:] {
-		if o.Kind == kerneltest.Note && o.To == noteClosed {
+		if o.Kind == syscallfault.Note && o.To == noteClosed {
 			break
 		}
-		if o.Kind == kerneltest.Unlink && o.Failed == 0 {
+		if o.Kind == syscallfault.Unlink && o.Failed == 0 {
 			removed[o.Path] = true
 		}
 	}
@@ -98,14 +98,14 @@ func costsNothing(journal []kerneltest.Operation, failed int) bool {
 	for _, o := range slices.Backward(journal[:failed]) {
 		switch {
 		case o.Failed != 0:
-		case o.Kind == kerneltest.Sync && o.Path == path:
+		case o.Kind == syscallfault.Sync && o.Path == path:
 			return tables > 0
-		case o.Kind == kerneltest.Open && o.Flags&syscall.O_CREAT != 0 && filepath.Dir(o.Path) == path:
+		case o.Kind == syscallfault.Open && o.Flags&syscall.O_CREAT != 0 && filepath.Dir(o.Path) == path:
 			if !strings.HasSuffix(o.Path, ".sst") || !removed[o.Path] {
 				return false
 			}
 			tables++
-		case (o.Kind == kerneltest.Rename || o.Kind == kerneltest.Link) && filepath.Dir(o.To) == path:
+		case (o.Kind == syscallfault.Rename || o.Kind == syscallfault.Link) && filepath.Dir(o.To) == path:
 			return false
 		}
 	}
@@ -115,12 +115,12 @@ func costsNothing(journal []kerneltest.Operation, failed int) bool {
 // failEach sends errands, in each of which another call fails, until one is over
 // before its fault: one for each call, or about as many as samples. A call fails
 // as kind says.
-func failEach(t *testing.T, samples int, kind kerneltest.Fault) faults {
+func failEach(t *testing.T, samples int, kind syscallfault.Fault) faults {
 	t.Helper()
 	random := diskRandom(t)
-	whole := sendErrand(t, 1, kerneltest.Fault{})
+	whole := sendErrand(t, 1, syscallfault.Fault{})
 	require.NoError(t, whole.ended, "%s", whole.said)
-	f := faults{reached: make(map[kerneltest.Kind]int), without: make(map[string]int)}
+	f := faults{reached: make(map[syscallfault.Kind]int), without: make(map[string]int)}
 	every := 1
 	if !*diskAll {
 		every = max(1, calls(whole, kind.Only)/samples)
@@ -132,7 +132,7 @@ func failEach(t *testing.T, samples int, kind kerneltest.Fault) faults {
 		if !f.judge(t, r, fault) {
 			break // it was over before
 		}
-		left := []kerneltest.Left{kerneltest.Synced, kerneltest.Synced, kerneltest.All}[random.IntN(3)]
+		left := []syscallfault.Left{syscallfault.Synced, syscallfault.Synced, syscallfault.All}[random.IntN(3)]
 		r.keptAfter(t, fault, left)
 	}
 	t.Logf("%d calls failed, by kind %v: %d errors, %d ends of the process, %d that the node did without: %v",
@@ -143,10 +143,10 @@ func failEach(t *testing.T, samples int, kind kerneltest.Fault) faults {
 
 // calls returns how many calls can fail in an errand: of those that change
 // nothing none are written down, so it is a little less.
-func calls(r errandResult, only kerneltest.Kind) int {
+func calls(r errandResult, only syscallfault.Kind) int {
 	n := 0
 	for _, o := range r.journal {
-		if o.Kind != kerneltest.Note && (only == 0 || o.Kind == only) {
+		if o.Kind != syscallfault.Note && (only == 0 || o.Kind == only) {
 			n++
 		}
 	}
@@ -155,10 +155,10 @@ func calls(r errandResult, only kerneltest.Kind) int {
 
 // judge checks how an errand went in which a call failed. It returns false when
 // the errand was over before that.
-func (f *faults) judge(t *testing.T, r errandResult, fault kerneltest.Fault) bool {
+func (f *faults) judge(t *testing.T, r errandResult, fault syscallfault.Fault) bool {
 	t.Helper()
 	done := newDone()
-	var failed []kerneltest.Operation
+	var failed []syscallfault.Operation
 	first := 0
 	for i, o := range r.journal {
 		done.note(t, o)
@@ -209,9 +209,9 @@ func (f *faults) judge(t *testing.T, r errandResult, fault kerneltest.Fault) boo
 
 // keptAfter checks that nothing is lost that was acknowledged in an errand in
 // which a call failed.
-func (r errandResult) keptAfter(t *testing.T, fault kerneltest.Fault, left kerneltest.Left) {
+func (r errandResult) keptAfter(t *testing.T, fault syscallfault.Fault, left syscallfault.Left) {
 	t.Helper()
-	image, done := kerneltest.NewImage(), newDone()
+	image, done := syscallfault.NewImage(), newDone()
 	for i, o := range r.journal {
 		require.NoError(t, image.Apply(o), "%+v: operation %d", fault, i)
 		done.note(t, o)

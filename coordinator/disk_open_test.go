@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/inject"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 )
 
 // The last thing that a node on its own writes in Open is that it takes part. If
@@ -23,7 +23,7 @@ func TestOpenThatFailsAtItsLastWriteStopsTheEngine(t *testing.T) {
 	inTheWay := filepath.Join(dir, "peers.json.new")
 	var looks atomic.Int32
 	var once sync.Once
-	ctx := inject.With(patient(t), inject.Env{Gauge: func(string) (uint64, error) {
+	ctx := hooks.With(patient(t), hooks.Env{Gauge: func(string) (uint64, error) {
 		if looks.Add(1) > 1 { // the first look is before the start of the engine, the second after it
 			once.Do(func() { require.NoError(t, os.Mkdir(inTheWay, 0o700)) })
 		}

@@ -10,20 +10,20 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/inject"
-	"github.com/palisade-go/palisade/coordinator/internal/raftnode/disktest"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/crashfs"
 )
 
 // DiskStart is the disk that a node's process begins with.
 type DiskStart struct {
-	Room uint64       // what the node finds free, in bytes; 0: what the machine has
-	End  disktest.End // when the process ends; zero: the disk is the machine's
+	Room uint64      // what the node finds free, in bytes; 0: what the machine has
+	End  crashfs.End // when the process ends; zero: the disk is the machine's
 }
 
 // plenty is the room of a disk that is not short.
 const plenty = 4 * coordinator.DiskSpaceAgain
 
-func (p *nodeProcess) useDisk(s DiskStart, env *inject.Env) {
+func (p *nodeProcess) useDisk(s DiskStart, env *hooks.Env) {
 	if s.Room > 0 {
 		p.room.Store(s.Room)
 		env.Gauge = func(string) (uint64, error) { return p.room.Load(), nil }

@@ -13,9 +13,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/inject"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/locktest"
-	"github.com/palisade-go/palisade/internal/saidtest"
+	"github.com/palisade-go/palisade/internal/testutil"
 )
 
 func TestTheLimitsOfDiskSpaceAreTheOnesStated(t *testing.T) {
@@ -25,7 +25,7 @@ func TestTheLimitsOfDiskSpaceAreTheOnesStated(t *testing.T) {
 
 func TestOpenRefusesWithTooLittleDiskSpace(t *testing.T) {
 	free := uint64(coordinator.DiskSpaceMin - 1)
-	ctx := inject.With(patient(t), inject.Env{Gauge: func(string) (uint64, error) { return free, nil }})
+	ctx := hooks.With(patient(t), hooks.Env{Gauge: func(string) (uint64, error) { return free, nil }})
 	refused := func(t *testing.T, dir string) {
 		_, err := coordinator.Open(ctx, coordinator.Config{Dir: dir})
 		require.ErrorIs(t, err, coordinator.ErrDiskSpace)
@@ -104,7 +104,7 @@ func leads(c *locktest.Cluster, n *locktest.Node) (led int) {
 // short of space, and then there is enough again.
 func TestANodeShortOfDiskSpace(t *testing.T) {
 	t.Parallel()
-	var log saidtest.Log
+	var log testutil.Log
 	cluster := newCluster(t, 3, locktest.WithLogger(slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelWarn}))))
 	short, other := cluster.Node(1), cluster.Node(2)
 	node := short.Coordinator()
@@ -244,7 +244,7 @@ func TestALookAtTheDiskThatFails(t *testing.T) {
 	looks := make(chan error)
 	end := make(chan struct{})
 	answers := 0
-	ctx := inject.With(patient(t), inject.Env{Gauge: func(string) (uint64, error) {
+	ctx := hooks.With(patient(t), hooks.Env{Gauge: func(string) (uint64, error) {
 		if answers++; answers <= 2 { // of Open
 			return coordinator.DiskSpaceMin, nil
 		}

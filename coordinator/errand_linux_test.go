@@ -13,8 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/inject"
-	"github.com/palisade-go/palisade/coordinator/internal/raftnode/disktest/kerneltest"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/syscallfault"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -50,14 +50,14 @@ const (
 // errand is a cluster that works on disks that are watched.
 type errand struct {
 	size  int
-	watch *kerneltest.Watch
+	watch *syscallfault.Watch
 	nodes []*coordinator.Coordinator
 	held  []*coordinator.Lease
 }
 
 // runErrand is the child. It is over with the first error that a node returns.
 func runErrand(args string) error {
-	var fault kerneltest.Fault
+	var fault syscallfault.Fault
 	var dir string
 	e := &errand{}
 	if _, err := fmt.Sscan(args, &e.size, &fault.At, &fault.Only, &fault.Ever, &fault.With, &dir); err != nil {
@@ -68,7 +68,7 @@ func runErrand(args string) error {
 	if err != nil {
 		return err
 	}
-	if e.watch, err = kerneltest.Start(root, journal, fault); err != nil {
+	if e.watch, err = syscallfault.Start(root, journal, fault); err != nil {
 		return err
 	}
 	for range 2 {
@@ -84,7 +84,7 @@ func runErrand(args string) error {
 func openErrand(size int, root func(number int) string) (nodes []*coordinator.Coordinator, err error) {
 	network := transport.NewMemory(1)
 	// Few entries between snapshots, so that the log is cut off too.
-	ctx := inject.With(context.Background(), inject.Env{SnapshotEntries: 8, Network: network.Join})
+	ctx := hooks.With(context.Background(), hooks.Env{SnapshotEntries: 8, Network: network.Join})
 	for number := 1; number <= size; number++ {
 		node, err := coordinator.Open(ctx, errandConfig(root(number), size, number))
 		if err != nil {
@@ -162,13 +162,13 @@ const (
 
 // errandResult is how an errand went.
 type errandResult struct {
-	journal []kerneltest.Operation
+	journal []syscallfault.Operation
 	ended   error // of the process
 	said    string
 }
 
 // sendErrand runs an errand in a child.
-func sendErrand(t *testing.T, size int, fault kerneltest.Fault) errandResult {
+func sendErrand(t *testing.T, size int, fault syscallfault.Fault) errandResult {
 	t.Helper()
 	dir := t.TempDir()
 	require.NoError(t, os.Mkdir(filepath.Join(dir, "root"), 0o700))
@@ -181,7 +181,7 @@ func sendErrand(t *testing.T, size int, fault kerneltest.Fault) errandResult {
 	f, openErr := os.Open(filepath.Join(dir, "journal"))
 	require.NoError(t, openErr)
 	defer f.Close()
-	journal, readErr := kerneltest.ReadJournal(f)
+	journal, readErr := syscallfault.ReadJournal(f)
 	require.NoError(t, readErr)
 	require.NoError(t, os.RemoveAll(dir))
 	return errandResult{journal, err, string(said)}
@@ -197,7 +197,7 @@ func TestErrand(t *testing.T) {
 		os.Exit(0) // its watch can't be ended
 	}
 	t.Parallel()
-	r := sendErrand(t, 1, kerneltest.Fault{})
+	r := sendErrand(t, 1, syscallfault.Fault{})
 	require.NoError(t, r.ended, "%s", r.said)
 	done := newDone()
 	for _, o := range r.journal {
@@ -224,9 +224,9 @@ func newDone() *done {
 }
 
 // note takes an operation of the journal into account.
-func (d *done) note(t *testing.T, o kerneltest.Operation) {
+func (d *done) note(t *testing.T, o syscallfault.Operation) {
 	t.Helper()
-	if o.Kind != kerneltest.Note {
+	if o.Kind != syscallfault.Note {
 		return
 	}
 	var what, key string

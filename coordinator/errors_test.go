@@ -8,7 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator/internal/hub"
+	"github.com/palisade-go/palisade/coordinator/internal/session"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/token"
 )
@@ -39,13 +39,13 @@ func TestEveryRefusalOfAGroupHasItsError(t *testing.T) {
 		statemachine.RefusedInvalid:   ErrInvalid,
 		statemachine.RefusedVersion:   ErrInvalid,
 	} {
-		require.ErrorIs(t, refusalError(hub.Refused{Reason: reason}), want)
+		require.ErrorIs(t, refusalError(session.Refused{Reason: reason}), want)
 	}
 }
 
 func TestEveryLossHasItsText(t *testing.T) {
 	seen := make(map[string]bool)
-	for reason := hub.LostWindow; reason <= hub.LostUnknown; reason++ {
+	for reason := session.LostWindow; reason <= session.LostUnknown; reason++ {
 		text := lossReasonOf(reason).text()
 		require.NotEmpty(t, text)
 		require.False(t, seen[text], "two losses say %q", text)

@@ -2,7 +2,7 @@ package coordinator
 
 import (
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
-	"github.com/palisade-go/palisade/coordinator/internal/hub"
+	"github.com/palisade-go/palisade/coordinator/internal/session"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -33,6 +33,6 @@ func (c *Coordinator) Leftovers() (n int) {
 // after their call.
 func (c *Coordinator) Marks(key string) int {
 	g, marks := c.groupOf(key), make(chan int, 1)
-	g.mail.put(func(*hub.Hub, clock.Instant) { marks <- len(g.marks) })
+	g.mail.put(func(*session.Hub, clock.Instant) { marks <- len(g.marks) })
 	return <-marks
 }

@@ -15,9 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/internal/childtest"
-	"github.com/palisade-go/palisade/internal/porttest"
-	"github.com/palisade-go/palisade/internal/saidtest"
+	"github.com/palisade-go/palisade/internal/testutil"
 )
 
 // fleet is a cluster whose nodes are processes that talk over TCP.
@@ -40,7 +38,7 @@ type process struct {
 	t      *testing.T
 	number coordinator.NodeID
 	cmd    *exec.Cmd
-	stderr saidtest.Log
+	stderr testutil.Log
 	orders *rpc.Client
 	host   string
 }
@@ -51,7 +49,7 @@ func newFleet(t *testing.T, n int, election, ttl time.Duration) *fleet {
 		t: t, dir: t.TempDir(), register: newRegister(), peers: make(map[coordinator.NodeID]string),
 		election: election, ttl: ttl, change: func(*NodeStart) {}, running: make(map[coordinator.NodeID]*process),
 	}
-	for i, address := range porttest.Take(t, n) {
+	for i, address := range testutil.Take(t, n) {
 		f.peers[coordinator.NodeID(i+1)] = address
 	}
 	t.Cleanup(func() {
@@ -90,9 +88,9 @@ func (f *fleet) tryStart(number coordinator.NodeID, setUp ...func(*exec.Cmd)) (*
 	for _, set := range setUp {
 		set(p.cmd)
 	}
-	orders, theirOrders, err := childtest.SocketPair()
+	orders, theirOrders, err := testutil.SocketPair()
 	require.NoError(f.t, err)
-	calls, theirCalls, err := childtest.SocketPair()
+	calls, theirCalls, err := testutil.SocketPair()
 	require.NoError(f.t, err)
 	p.cmd.ExtraFiles = []*os.File{theirOrders, theirCalls} // from 3 on
 	require.NoError(f.t, p.cmd.Start())

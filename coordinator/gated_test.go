@@ -13,7 +13,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
-	"github.com/palisade-go/palisade/coordinator/internal/inject"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -29,7 +29,7 @@ type gatedCluster struct {
 // gatedNode is one of them.
 type gatedNode struct {
 	*coordinator.Coordinator
-	controls inject.Controls
+	controls hooks.Controls
 	clock    *movedClock
 	apply    *gate // each log entry passes it after it was applied
 	batches  *gate // each batch passes it while it is made
@@ -114,12 +114,12 @@ func newGatedCluster(t *testing.T) *gatedCluster {
 	}
 	for i := 1; i <= 3; i++ {
 		n := &gatedNode{clock: &movedClock{}, apply: newGate(), batches: newGate()}
-		env := inject.Env{
+		env := hooks.Env{
 			Network: c.network.Join, Clock: n.clock, Moved: n.apply.pass,
 			Wall:   func() time.Time { n.batches.pass(); return time.Now() },
-			Opened: func(controls inject.Controls) { n.controls = controls },
+			Opened: func(controls hooks.Controls) { n.controls = controls },
 		}
-		opened, err := coordinator.Open(inject.With(patient(t), env), coordinator.Config{
+		opened, err := coordinator.Open(hooks.With(patient(t), env), coordinator.Config{
 			Dir: filepath.Join(dir, fmt.Sprint("node-", i)), Cluster: "gated", NodeID: coordinator.NodeID(i), Peers: peers,
 			Groups: 1, TLS: transport.Insecure, ElectionTimeout: gatedElection, TTL: long,
 		})

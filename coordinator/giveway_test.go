@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
-	"github.com/palisade-go/palisade/coordinator/internal/hub"
+	"github.com/palisade-go/palisade/coordinator/internal/session"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -15,7 +15,7 @@ import (
 // that. A group that did so for each answer would take a hundred times as long for
 // all it does, its renewals too.
 func TestAGroupDoesNotGiveWayWhereThatTakesLong(t *testing.T) {
-	g := newGroup(1, hub.Config{
+	g := newGroup(1, session.Config{
 		Attempt: time.Second, Backoff: time.Second,
 		NextSeq: func() statemachine.Seq { return 1 }, Wall: func() int64 { return 0 },
 	}, clock.System{}, &metrics{}, nil, nil)
@@ -29,7 +29,7 @@ func TestAGroupDoesNotGiveWayWhereThatTakesLong(t *testing.T) {
 	go g.run()
 	for range 20 {
 		handled := make(chan struct{})
-		g.mail.put(func(*hub.Hub, clock.Instant) {
+		g.mail.put(func(*session.Hub, clock.Instant) {
 			g.answers = 2
 			close(handled)
 		})
@@ -65,20 +65,20 @@ func (nobody) Propose(statemachine.GroupID, []byte, time.Duration, func(error)) 
 // Who gets a key while renewing fails is told while there is something left of its
 // window, however long that of the owner before was.
 func TestThatRenewingFailsCountsForWhoIsHandedAKey(t *testing.T) {
-	g := newGroup(1, hub.Config{}, clock.System{}, &metrics{}, nil, nil)
+	g := newGroup(1, session.Config{}, clock.System{}, &metrics{}, nil, nil)
 	g.failing.Store(true)
 	g.lastsAt = 100 * clock.Instant(time.Second)
 	g.calls[1] = &call{ref: 1, group: g, ttl: 40 * time.Second, owner: (&Coordinator{}).newOwnership(&request{}), out: make(chan answer, 1)}
-	g.granted(hub.Granted{Ref: 1, HandedOn: true}, clock.Instant(time.Second))
+	g.granted(session.Granted{Ref: 1, HandedOn: true}, clock.Instant(time.Second))
 	require.Equal(t, 11*clock.Instant(time.Second), g.lastsAt)
 }
 
 // A refusal is an answer and the end of the request in one.
 func TestACallerWhoIsRefusedIsOneCaller(t *testing.T) {
-	g := newGroup(1, hub.Config{}, clock.System{}, &metrics{}, nil, nil)
+	g := newGroup(1, session.Config{}, clock.System{}, &metrics{}, nil, nil)
 	c := &call{ref: 1, group: g, owner: (&Coordinator{}).newOwnership(&request{}), out: make(chan answer, 1)}
 	g.calls[c.ref] = c
-	g.refused(hub.Refused{Ref: c.ref, Reason: statemachine.RefusedBusy})
+	g.refused(session.Refused{Ref: c.ref, Reason: statemachine.RefusedBusy})
 	require.ErrorIs(t, (<-c.out).failure.err, ErrBusy)
 	require.Equal(t, 1, g.answers)
 }

@@ -10,12 +10,12 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator/internal/batcher"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
-	"github.com/palisade-go/palisade/coordinator/internal/hub"
 	"github.com/palisade-go/palisade/coordinator/internal/placement"
-	"github.com/palisade-go/palisade/coordinator/internal/pulse"
 	"github.com/palisade-go/palisade/coordinator/internal/raftnode"
+	"github.com/palisade-go/palisade/coordinator/internal/session"
+	"github.com/palisade-go/palisade/coordinator/internal/session/batcher"
+	"github.com/palisade-go/palisade/coordinator/internal/watchdog"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -26,7 +26,7 @@ type proposer interface {
 }
 
 // input is one thing that happened to a group, handled by its goroutine.
-type input func(h *hub.Hub, now clock.Instant)
+type input func(h *session.Hub, now clock.Instant)
 
 // group is the shell around one group's hub: one goroutine that feeds it and
 // carries its effects out.
@@ -51,7 +51,7 @@ type group struct {
 	// failing: the last attempt to renew has failed.
 	failing atomic.Bool
 	// turn is the pulse of the goroutine, which renews among other things.
-	turn pulse.Pulse
+	turn watchdog.Pulse
 
 	// following is the leader that the replica knows of, and a channel that
 	// is closed when that changes.
@@ -72,12 +72,12 @@ type group struct {
 	leftOnce sync.Once
 
 	// The rest belongs to the goroutine.
-	hub *hub.Hub
+	hub *session.Hub
 	// A request that the hub keeps is in one of them: it is a call, and turns into
 	// a hold when it is granted.
-	calls map[hub.Ref]*call
-	holds map[hub.Ref]*hold
-	marks map[hub.Ref]chan struct{}
+	calls map[session.Ref]*call
+	holds map[session.Ref]*hold
+	marks map[session.Ref]chan struct{}
 	// lastsAt is when the observers are told that renewing still fails; never: it
 	// works, or they were told. lasts: they were told.
 	lastsAt clock.Instant
@@ -99,12 +99,12 @@ const never clock.Instant = math.MaxInt64
 
 func (g *group) heardAt() clock.Instant { return clock.Instant(g.heard.Load()) }
 
-func newGroup(id statemachine.GroupID, cfg hub.Config, clk clock.Clock, m *metrics, fatal func(error), moved func()) *group {
+func newGroup(id statemachine.GroupID, cfg session.Config, clk clock.Clock, m *metrics, fatal func(error), moved func()) *group {
 	g := &group{
 		id: id, self: cfg.Identity, clock: clk, metrics: m, fatal: fatal, moved: moved, yield: runtime.Gosched,
 		mail: newMailbox(), stop: make(chan struct{}), stopped: make(chan struct{}), left: make(chan struct{}),
-		hub:   hub.New(cfg),
-		calls: map[hub.Ref]*call{}, holds: map[hub.Ref]*hold{}, marks: map[hub.Ref]chan struct{}{},
+		hub:   session.New(cfg),
+		calls: map[session.Ref]*call{}, holds: map[session.Ref]*hold{}, marks: map[session.Ref]chan struct{}{},
 		lastsAt: never,
 	}
 	g.heard.Store(neverHeard)
@@ -122,7 +122,7 @@ func (g *group) run() {
 	for {
 		now := g.clock.Now()
 		g.stand(now)
-		g.step((*hub.Hub).Flush, now)
+		g.step((*session.Hub).Flush, now)
 		if now >= g.lastsAt {
 			g.lastsAt, g.lasts = never, true
 			g.renewing(true)
@@ -196,7 +196,7 @@ func (g *group) step(in input, now clock.Instant) {
 	in(g.hub, now)
 	effects := g.hub.Effects()
 	for _, e := range effects {
-		if lost, ok := e.(hub.Lost); ok {
+		if lost, ok := e.(session.Lost); ok {
 			g.lost(lost)
 		}
 	}
@@ -208,46 +208,46 @@ func (g *group) step(in input, now clock.Instant) {
 	}
 }
 
-func (g *group) carryOut(e hub.Effect, now clock.Instant) {
+func (g *group) carryOut(e session.Effect, now clock.Instant) {
 	switch e := e.(type) {
-	case hub.Send:
+	case session.Send:
 		g.metrics.sent(e)
 		g.proposer.Propose(g.id, e.Data, e.Timeout, func(err error) {
 			if err != nil {
-				g.mail.put(func(h *hub.Hub, now clock.Instant) { h.AttemptFailed(e.Number, e.Attempt, now) })
+				g.mail.put(func(h *session.Hub, now clock.Instant) { h.AttemptFailed(e.Number, e.Attempt, now) })
 			}
 		})
-	case hub.Granted:
+	case session.Granted:
 		g.granted(e, now)
-	case hub.Queued:
+	case session.Queued:
 		if c := g.calls[e.Ref]; c != nil {
 			// In this order: whoever leaves and knows of its place was observed there.
 			g.waits(c, now)
 			c.queued.Store(true)
 		}
-	case hub.Refused:
+	case session.Refused:
 		g.refused(e)
-	case hub.Unavailable:
+	case session.Unavailable:
 		if c := g.calls[e.Ref]; c != nil {
 			c.answer(nil, &failure{Unknown, fmt.Errorf("%w: the place in line can't be trusted any longer", ErrUnavailable)})
 		}
-	case hub.Over:
+	case session.Over:
 		g.over(e.Ref)
-	case hub.Failing:
+	case session.Failing:
 		g.metrics.renewFailures.Add(1)
 		g.failing.Store(true)
 		g.renewing(true)
 		for _, h := range g.holds {
 			g.endanger(h, now)
 		}
-	case hub.Recovered:
+	case session.Recovered:
 		g.failing.Store(false)
 		g.renewing(false)
 		g.lastsAt, g.lasts = never, false
-	case hub.Reached:
+	case session.Reached:
 		close(g.marks[e.Ref])
 		delete(g.marks, e.Ref)
-	case hub.Left:
+	case session.Left:
 		// The releases under way are confirmed by it: the group has nothing of
 		// this node any more, or is about to end the rest.
 		for ref := range g.calls {
@@ -257,7 +257,7 @@ func (g *group) carryOut(e hub.Effect, now clock.Instant) {
 			g.over(ref)
 		}
 		g.leftOnce.Do(func() { close(g.left) })
-	case hub.Fatal:
+	case session.Fatal:
 		g.fatal(e.Err)
 	}
 }
@@ -287,7 +287,7 @@ func (g *group) endanger(h *hold, now clock.Instant) {
 
 // granted turns a request into a lease. If its caller has left meanwhile,
 // the caller's Cancel is on its way to this goroutine and gives it back.
-func (g *group) granted(e hub.Granted, now clock.Instant) {
+func (g *group) granted(e session.Granted, now clock.Instant) {
 	c := g.calls[e.Ref]
 	if c == nil {
 		return
@@ -303,7 +303,7 @@ func (g *group) granted(e hub.Granted, now clock.Instant) {
 	c.answer(h, nil)
 }
 
-func (g *group) refused(e hub.Refused) {
+func (g *group) refused(e session.Refused) {
 	if c := g.calls[e.Ref]; c != nil {
 		g.metrics.refused(e.Reason)
 		g.over(e.Ref) // before the answer: the caller may ask for something else at once
@@ -311,14 +311,14 @@ func (g *group) refused(e hub.Refused) {
 	}
 }
 
-func (g *group) lost(e hub.Lost) {
+func (g *group) lost(e session.Lost) {
 	if h := g.holds[e.Ref]; h != nil {
 		h.owner.lose(e.Reason)
 	}
 }
 
 // over ends what is known here of a request: the group has nothing of it.
-func (g *group) over(ref hub.Ref) {
+func (g *group) over(ref session.Ref) {
 	if c := g.calls[ref]; c != nil {
 		delete(g.calls, ref)
 		c.owner.closed()
@@ -344,7 +344,7 @@ func (g *group) Applied(index statemachine.Index, events []statemachine.Event, b
 			g.feed.tell(&Expired{At: time.Now(), Group: int(g.id), Leases: expired})
 		}
 	}
-	g.mail.put(func(h *hub.Hub, now clock.Instant) {
+	g.mail.put(func(h *session.Hub, now clock.Instant) {
 		if g.candidate != nil {
 			g.candidate.Entry(events, now)
 		}
@@ -357,7 +357,7 @@ func (g *group) Applied(index statemachine.Index, events []statemachine.Event, b
 // committed tells the observers of the batches of this node that events show to be
 // applied, before the hub hears of it: then they are in flight no more. began is
 // when the replica began to apply them.
-func (g *group) committed(h *hub.Hub, events []statemachine.Event, began time.Time, now clock.Instant) {
+func (g *group) committed(h *session.Hub, events []statemachine.Event, began time.Time, now clock.Instant) {
 	if g.feed == nil {
 		return
 	}
@@ -378,7 +378,7 @@ func (g *group) committed(h *hub.Hub, events []statemachine.Event, began time.Ti
 
 // Installed implements raftnode.Sink.
 func (g *group) Installed(s raftnode.State) {
-	g.mail.put(func(h *hub.Hub, now clock.Instant) { h.Installed(hub.State(s), now) })
+	g.mail.put(func(h *session.Hub, now clock.Instant) { h.Installed(session.State(s), now) })
 	g.moved()
 }
 
@@ -394,7 +394,7 @@ func (g *group) Leader(info raftnode.LeaderInfo) {
 		g.feed.tell(&LeaderChanged{At: time.Now(), Group: int(g.id), Leader: NodeID(info.Leader), Term: info.Term})
 	}
 	if info.Leader != 0 {
-		g.mail.put(func(h *hub.Hub, now clock.Instant) { h.LeaderChanged(now) })
+		g.mail.put(func(h *session.Hub, now clock.Instant) { h.LeaderChanged(now) })
 	}
 	g.moved()
 }
@@ -418,7 +418,7 @@ func (g *group) waitFollows(ctx context.Context, self statemachine.NodeID) {
 
 // leave tells the group that this node goes.
 func (g *group) leave() {
-	g.mail.put(func(h *hub.Hub, now clock.Instant) { h.Leave(now) })
+	g.mail.put(func(h *session.Hub, now clock.Instant) { h.Leave(now) })
 }
 
 // ahead describes who is ahead of a request that has its place in line, as
@@ -453,14 +453,14 @@ func (g *group) holders(claims []statemachine.Claim) (holders []Holder) {
 
 // mark asks for the channel to be closed once a batch sent from now on has
 // been seen applied. The returned function gives the wish up.
-func (g *group) mark(ref hub.Ref) (reached <-chan struct{}, giveUp func()) {
+func (g *group) mark(ref session.Ref) (reached <-chan struct{}, giveUp func()) {
 	done := make(chan struct{})
-	g.mail.put(func(h *hub.Hub, now clock.Instant) {
+	g.mail.put(func(h *session.Hub, now clock.Instant) {
 		g.marks[ref] = done
 		h.Mark(ref, now)
 	})
 	return done, func() {
-		g.mail.put(func(h *hub.Hub, _ clock.Instant) {
+		g.mail.put(func(h *session.Hub, _ clock.Instant) {
 			h.Unmark(ref)
 			delete(g.marks, ref)
 		})

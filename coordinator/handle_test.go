@@ -9,8 +9,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator/internal/hub"
-	"github.com/palisade-go/palisade/coordinator/internal/inject"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/session"
 )
 
 // With a request id, one caller may release a lease while the collector finds
@@ -68,13 +68,13 @@ func TestWhoLeavesWhenTheAnswerComesIsNotToldThatThereIsNone(t *testing.T) {
 func TestASetThatIsLostBeforeACallerTakesItIsGivenBack(t *testing.T) {
 	for name, lose := range map[string]func(*manualClock, *ownership){
 		"Whole":   func(now *manualClock, _ *ownership) { now.now.Add(int64(time.Hour)) },
-		"OnePart": func(_ *manualClock, o *ownership) { o.lose(hub.LostLimit) },
+		"OnePart": func(_ *manualClock, o *ownership) { o.lose(session.LostLimit) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 			defer cancel()
 			now := &manualClock{}
-			c, err := Open(inject.With(ctx, inject.Env{Clock: now}), Config{Dir: t.TempDir(), Groups: 2, TTL: time.Hour})
+			c, err := Open(hooks.With(ctx, hooks.Env{Clock: now}), Config{Dir: t.TempDir(), Groups: 2, TTL: time.Hour})
 			require.NoError(t, err)
 			defer func() { require.NoError(t, c.Close()) }()
 			keys := []string{keyOf(c, c.groups[0]), keyOf(c, c.groups[1])}

@@ -8,7 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator/internal/inject"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 )
 
 // barrier blocks whoever comes to it while it is down.
@@ -54,21 +54,21 @@ func (b *barrier) lift() {
 func TestLiveFindsALoopThatIsStuck(t *testing.T) {
 	for _, which := range []struct {
 		loop string
-		env  func(*barrier) inject.Env
+		env  func(*barrier) hooks.Env
 		turn func(*Coordinator) (time.Time, bool)
 	}{
 		{
 			// What listens to the replica runs in the apply loop.
 			"apply",
-			func(b *barrier) inject.Env { return inject.Env{Moved: b.pass} },
+			func(b *barrier) hooks.Env { return hooks.Env{Moved: b.pass} },
 			func(c *Coordinator) (time.Time, bool) { return c.node.ApplyingSince(1) },
 		},
 		{
 			// The wall clock is asked by the loop that makes batches, and by
 			// nobody else.
 			"renew",
-			func(b *barrier) inject.Env {
-				return inject.Env{Wall: func() time.Time { b.pass(); return time.Now() }}
+			func(b *barrier) hooks.Env {
+				return hooks.Env{Wall: func() time.Time { b.pass(); return time.Now() }}
 			},
 			func(c *Coordinator) (time.Time, bool) { return c.groups[0].turn.Since() },
 		},
@@ -77,7 +77,7 @@ func TestLiveFindsALoopThatIsStuck(t *testing.T) {
 			ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 			defer cancel()
 			b := newBarrier()
-			c, err := Open(inject.With(ctx, which.env(b)), Config{Dir: t.TempDir(), Groups: 1})
+			c, err := Open(hooks.With(ctx, which.env(b)), Config{Dir: t.TempDir(), Groups: 1})
 			require.NoError(t, err)
 			defer func() { require.NoError(t, c.Close()) }()
 			defer b.lift()

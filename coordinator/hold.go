@@ -4,8 +4,8 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
-	"github.com/palisade-go/palisade/coordinator/internal/hub"
-	"github.com/palisade-go/palisade/coordinator/internal/keeper"
+	"github.com/palisade-go/palisade/coordinator/internal/session"
+	"github.com/palisade-go/palisade/coordinator/internal/session/keepalive"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -13,7 +13,7 @@ import (
 // does not change once made.
 type hold struct {
 	group    *group
-	ref      hub.Ref
+	ref      session.Ref
 	token    token.Token
 	ttl      time.Duration
 	limitEnd clock.Instant // 0: no limit
@@ -22,7 +22,7 @@ type hold struct {
 
 // windowEnd returns when the lease can't be trusted any longer.
 func (h *hold) windowEnd() clock.Instant {
-	end := h.group.heardAt().Add(keeper.Window(h.ttl))
+	end := h.group.heardAt().Add(keepalive.Window(h.ttl))
 	if h.limitEnd != 0 {
 		end = min(end, h.limitEnd)
 	}
@@ -30,22 +30,22 @@ func (h *hold) windowEnd() clock.Instant {
 }
 
 // isOver reports whether the window is over, and why.
-func (h *hold) isOver(now clock.Instant) (bool, hub.LossReason) {
+func (h *hold) isOver(now clock.Instant) (bool, session.LossReason) {
 	switch {
-	case now >= h.group.heardAt().Add(keeper.Window(h.ttl)):
-		return true, hub.LostWindow
+	case now >= h.group.heardAt().Add(keepalive.Window(h.ttl)):
+		return true, session.LostWindow
 	case h.limitEnd != 0 && now >= h.limitEnd:
-		return true, hub.LostLimit
+		return true, session.LostLimit
 	}
 	return false, 0
 }
 
 // distrust tells the group that the owner knows of the loss.
 func (h *hold) distrust() {
-	h.group.mail.put(func(hb *hub.Hub, now clock.Instant) { hb.Distrust(h.ref, now) })
+	h.group.mail.put(func(hb *session.Hub, now clock.Instant) { hb.Distrust(h.ref, now) })
 }
 
 // release gives the lease back to the group.
 func (h *hold) release() {
-	h.group.mail.put(func(hb *hub.Hub, now clock.Instant) { hb.Release(h.ref, now) })
+	h.group.mail.put(func(hb *session.Hub, now clock.Instant) { hb.Release(h.ref, now) })
 }

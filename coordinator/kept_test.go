@@ -16,7 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/inject"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -138,10 +138,10 @@ func keepDirectory(t *testing.T, dir string, snapshotEntries uint64) {
 	require.NoError(t, os.Mkdir(dir, 0o755))
 	node, told := filepath.Join(t.TempDir(), keptNode), keptTold{}
 	keys := []string{"invoices", "mail", "stock", "index", "{42}:billing", "{42}:export"}
-	open := func() (*coordinator.Coordinator, inject.Controls) {
-		var controls inject.Controls
-		c, err := coordinator.Open(inject.With(context.Background(), inject.Env{
-			SnapshotEntries: snapshotEntries, Opened: func(c inject.Controls) { controls = c },
+	open := func() (*coordinator.Coordinator, hooks.Controls) {
+		var controls hooks.Controls
+		c, err := coordinator.Open(hooks.With(context.Background(), hooks.Env{
+			SnapshotEntries: snapshotEntries, Opened: func(c hooks.Controls) { controls = c },
 		}), keptConfig(node))
 		require.NoError(t, err)
 		return c, controls

@@ -5,8 +5,8 @@ import (
 	"iter"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator/internal/keeper"
 	"github.com/palisade-go/palisade/coordinator/internal/raftnode"
+	"github.com/palisade-go/palisade/coordinator/internal/session/keepalive"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -89,7 +89,7 @@ func (c *Coordinator) keyState(g *group, glance statemachine.Glance, s hearsay) 
 	state.Holder, state.TTL = &h, glance.Holder.TTL
 	switch heard, known := s[id.Node]; {
 	case id.Node == c.identity.Node && id.Incarnation == c.identity.Incarnation:
-		state.Remaining = g.heardAt().Add(keeper.Window(state.TTL)).Sub(c.env.Clock.Now())
+		state.Remaining = g.heardAt().Add(keepalive.Window(state.TTL)).Sub(c.env.Clock.Now())
 	case known && heard.Presence.Incarnation == id.Incarnation:
 		state.Remaining = state.TTL - heard.Ago
 	}

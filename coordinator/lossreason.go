@@ -1,6 +1,6 @@
 package coordinator
 
-import "github.com/palisade-go/palisade/coordinator/internal/hub"
+import "github.com/palisade-go/palisade/coordinator/internal/session"
 
 // LossReason says why a lease was lost.
 type LossReason uint8
@@ -24,15 +24,15 @@ var lossReasonNames = [...]string{"unknown", "window", "limit", "expired", "stop
 func (r LossReason) String() string { return nameOf(lossReasonNames[:], int(r)) }
 
 // lossReasonOf is the reason that a group's hub gives, to others.
-func lossReasonOf(reason hub.LossReason) LossReason {
+func lossReasonOf(reason session.LossReason) LossReason {
 	switch reason {
-	case hub.LostWindow:
+	case session.LostWindow:
 		return LossWindow
-	case hub.LostLimit:
+	case session.LostLimit:
 		return LossLimit
-	case hub.LostExpired:
+	case session.LostExpired:
 		return LossExpired
-	case hub.LostSwept:
+	case session.LostSwept:
 		// The group has met a later start of the node. That has stopped this one, a log
 		// entry before; another group's goroutine may only not be done with it yet.
 		return LossStopped

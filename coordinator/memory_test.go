@@ -12,7 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/internal/usagetest"
+	"github.com/palisade-go/palisade/internal/testutil"
 )
 
 // million makes the tests of memory take a million keys, which takes about a
@@ -141,7 +141,7 @@ func eachOf(t testing.TB, from, to int, do func(i int) error) {
 }
 
 // heapInUse returns the bytes of reachable objects.
-func heapInUse() uint64 { return uint64(usagetest.Heap()) }
+func heapInUse() uint64 { return uint64(testutil.Heap()) }
 
 // requireNothingLeft checks that no request is left in the coordinator, its
 // groups or the machines, and that the store is small.

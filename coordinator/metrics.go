@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator/internal/hub"
+	"github.com/palisade-go/palisade/coordinator/internal/session"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -84,7 +84,7 @@ func (m *metrics) waited(d time.Duration, err error) {
 	}
 }
 
-func (m *metrics) sent(e hub.Send) {
+func (m *metrics) sent(e session.Send) {
 	if e.Attempt == 1 {
 		m.batches.Add(1)
 	} else {
@@ -92,11 +92,11 @@ func (m *metrics) sent(e hub.Send) {
 	}
 }
 
-func (m *metrics) lost(reason hub.LossReason) {
+func (m *metrics) lost(reason session.LossReason) {
 	switch reason {
-	case hub.LostWindow:
+	case session.LostWindow:
 		m.lostWindow.Add(1)
-	case hub.LostLimit:
+	case session.LostLimit:
 		m.lostLimit.Add(1)
 	default:
 		m.lostGroup.Add(1)

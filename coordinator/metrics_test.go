@@ -6,7 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator/internal/hub"
+	"github.com/palisade-go/palisade/coordinator/internal/session"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -29,7 +29,7 @@ func TestEveryRefusalAndLossIsCountedOnce(t *testing.T) {
 	for reason := statemachine.RefusedBusy; reason <= statemachine.RefusedExhausted; reason++ {
 		m.refused(reason)
 	}
-	for reason := hub.LostWindow; reason <= hub.LostUnknown; reason++ {
+	for reason := session.LostWindow; reason <= session.LostUnknown; reason++ {
 		m.lost(reason)
 	}
 	require.Equal(t, []uint64{1, 1, 3}, []uint64{m.refusedBusy.Load(), m.refusedQueue.Load(), m.refusedOth.Load()})

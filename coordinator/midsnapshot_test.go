@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/inject"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -69,10 +69,10 @@ func TestS115CloseWhileASnapshotIsBeingSent(t *testing.T) {
 	b := newBare(t, false)
 	held := newGate()
 	t.Cleanup(held.lift)
-	var controls [4]inject.Controls // by node
+	var controls [4]hooks.Controls // by node
 	open := func(number coordinator.NodeID, gate *gate) *coordinator.Coordinator {
-		return b.open(number, inject.Env{
-			SnapshotEntries: few, Opened: func(c inject.Controls) { controls[number] = c },
+		return b.open(number, hooks.Env{
+			SnapshotEntries: few, Opened: func(c hooks.Controls) { controls[number] = c },
 			Network: func(m transport.Member) (transport.Network, error) {
 				joined, err := b.network.Join(m)
 				return heldChunks{joined, gate}, err

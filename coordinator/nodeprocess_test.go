@@ -15,9 +15,9 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/inject"
-	"github.com/palisade-go/palisade/coordinator/internal/raftnode/disktest"
-	"github.com/palisade-go/palisade/internal/childtest"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/crashfs"
+	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -46,12 +46,12 @@ type nodeProcess struct {
 
 	mu       sync.Mutex
 	node     *coordinator.Coordinator
-	controls inject.Controls
+	controls hooks.Controls
 	groups   int
 	leases   map[string]*coordinator.Lease
 	load     *load
 	dir      string
-	disk     disktest.Disk
+	disk     crashfs.Disk
 	room     atomic.Uint64 // what the node finds free on its disk
 }
 
@@ -94,11 +94,11 @@ func runNodeProcess() int {
 	if os.Getenv(nodeProcessVariable) == asOpener {
 		return runOpener()
 	}
-	orders, err := childtest.Inherited(ordersFile)
+	orders, err := testutil.Inherited(ordersFile)
 	if err != nil {
 		return complain(err)
 	}
-	calls, err := childtest.Inherited(registerFile)
+	calls, err := testutil.Inherited(registerFile)
 	if err != nil {
 		return complain(err)
 	}
@@ -131,14 +131,14 @@ func (p *nodeProcess) Open(s NodeStart, host *string) error {
 			return fmt.Errorf("take the host name %q: %w", s.HostName, err)
 		}
 	}
-	env := inject.Env{
+	env := hooks.Env{
 		SnapshotEntries: s.SnapshotEntries,
-		Opened:          func(c inject.Controls) { p.controls = c },
+		Opened:          func(c hooks.Controls) { p.controls = c },
 	}
 	if s.Disk != nil {
 		p.useDisk(*s.Disk, &env)
 	}
-	ctx := inject.With(context.Background(), env)
+	ctx := hooks.With(context.Background(), env)
 	node, err := coordinator.Open(ctx, coordinator.Config{
 		Dir: s.Dir, Cluster: "processes", NodeID: s.NodeID, Peers: s.Peers, Groups: s.Groups,
 		ElectionTimeout: s.Election, TTL: s.TTL, TLS: transport.Insecure,

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
-	"github.com/palisade-go/palisade/coordinator/internal/hub"
+	"github.com/palisade-go/palisade/coordinator/internal/session"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -37,13 +37,13 @@ func (p *oddProposer) Propose(group statemachine.GroupID, data []byte, timeout t
 
 // install puts the proposer between a group and its engine.
 func (p *oddProposer) install(g *group) {
-	g.mail.put(func(*hub.Hub, clock.Instant) { p.proposer, g.proposer = g.proposer, p })
+	g.mail.put(func(*session.Hub, clock.Instant) { p.proposer, g.proposer = g.proposer, p })
 }
 
 // answersMet returns how many attempts it has answered.
 func (p *oddProposer) answersMet(g *group) int {
 	met := make(chan int, 1)
-	g.mail.put(func(*hub.Hub, clock.Instant) { met <- p.met })
+	g.mail.put(func(*session.Hub, clock.Instant) { met <- p.met })
 	return <-met
 }
 
@@ -111,7 +111,7 @@ func TestS09TheRenewingOutlivesAnOddError(t *testing.T) {
 		}
 		require.ErrorIs(t, lease.Err(), ErrLeaseLost)
 		require.NotZero(t, p.answersMet(g))
-		g.mail.put(func(*hub.Hub, clock.Instant) { p.answers = p.answers[:p.met] })
+		g.mail.put(func(*session.Hub, clock.Instant) { p.answers = p.answers[:p.met] })
 		again, err := c.Acquire(ctx, "key")
 		require.NoError(t, err, "the same node goes on")
 		require.Greater(t, again.Token(), lease.Token())

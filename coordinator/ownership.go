@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
-	"github.com/palisade-go/palisade/coordinator/internal/hub"
-	"github.com/palisade-go/palisade/coordinator/internal/keeper"
+	"github.com/palisade-go/palisade/coordinator/internal/session"
+	"github.com/palisade-go/palisade/coordinator/internal/session/keepalive"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -184,7 +184,7 @@ func (o *ownership) errLocked(now clock.Instant) error {
 }
 
 // lose latches a loss that a group has told of.
-func (o *ownership) lose(reason hub.LossReason) {
+func (o *ownership) lose(reason session.LossReason) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.loseLocked(reason, o.c.env.Clock.Now())
@@ -201,7 +201,7 @@ func (o *ownership) fail(cause error, loss LossReason) {
 // stays held until Release, so that nobody enters while the caller unwinds;
 // a single lease has nothing left to hold, and what no caller has, yet or any
 // longer, nobody can release.
-func (o *ownership) loseLocked(reason hub.LossReason, now clock.Instant) {
+func (o *ownership) loseLocked(reason session.LossReason, now clock.Instant) {
 	if o.end == nil {
 		o.c.metrics.lost(reason)
 		loss := lossReasonOf(reason)
@@ -453,7 +453,7 @@ func (o *ownership) ensure(ctx context.Context, d time.Duration) error {
 	if err := checkContext("Ensure", keysText(o.keys), ctx); err != nil {
 		return err
 	}
-	if most := keeper.Window(o.ttl); d >= most {
+	if most := keepalive.Window(o.ttl); d >= most {
 		return o.error("Ensure", NotApplied, fmt.Errorf("%w: %v never remain of a ttl of %v, at most %v", ErrInvalid, d, o.ttl, most))
 	}
 	for {

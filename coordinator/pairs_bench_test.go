@@ -20,8 +20,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/logs"
 	"github.com/palisade-go/palisade/coordinator/metrics"
 	"github.com/palisade-go/palisade/coordinator/tracing"
-	"github.com/palisade-go/palisade/internal/porttest"
-	"github.com/palisade-go/palisade/internal/usagetest"
+	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -29,7 +28,7 @@ import (
 // settings and without TLS. Each has its own of the observers.
 func openForBenchmark(b *testing.B, observers ...func() coordinator.Observer) (nodes []*coordinator.Coordinator) {
 	peers := make(map[coordinator.NodeID]string)
-	for i, address := range porttest.Take(b, 3) {
+	for i, address := range testutil.Take(b, 3) {
 		peers[coordinator.NodeID(i+1)] = address
 	}
 	dir := b.TempDir()
@@ -106,9 +105,9 @@ func benchmarkObservers(b *testing.B, workers int, observers []func() coordinato
 	for range turns {
 		var took, spent [2]float64
 		for i, nodes := range clusters {
-			began, before := time.Now(), usagetest.Processor()
+			began, before := time.Now(), testutil.Processor()
 			makePairs(b, nodes, workers, b.N, newKey)
-			took[i], spent[i] = time.Since(began).Seconds(), (usagetest.Processor() - before).Seconds()
+			took[i], spent[i] = time.Since(began).Seconds(), (testutil.Processor() - before).Seconds()
 		}
 		elapsed, processor = append(elapsed, took[1]/took[0]), append(processor, spent[1]/spent[0])
 	}
@@ -131,10 +130,10 @@ func (forgetful) ForceFlush(context.Context) error                { return nil }
 
 func benchmarkPairs(b *testing.B, nodes []*coordinator.Coordinator, workers int, key func(worker int) string) {
 	b.ReportAllocs()
-	before, entries := usagetest.Processor(), entriesOf(nodes[0])
+	before, entries := testutil.Processor(), entriesOf(nodes[0])
 	makePairs(b, nodes, workers, b.N, key)
 	b.ReportMetric(float64(b.N)/b.Elapsed().Seconds(), "pairs/s")
-	b.ReportMetric(float64((usagetest.Processor()-before).Microseconds())/float64(b.N), "cpu-µs/op")
+	b.ReportMetric(float64((testutil.Processor()-before).Microseconds())/float64(b.N), "cpu-µs/op")
 	b.ReportMetric(float64(entriesOf(nodes[0])-entries)/float64(b.N), "entries/op")
 }
 

@@ -11,7 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator/internal/raftnode/disktest/kerneltest"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/syscallfault"
 )
 
 var (
@@ -59,22 +59,22 @@ const everyone = 0
 func losePower(t *testing.T, size, samples, victim int) {
 	t.Helper()
 	random := diskRandom(t)
-	r := sendErrand(t, size, kerneltest.Fault{})
+	r := sendErrand(t, size, syscallfault.Fault{})
 	require.NoError(t, r.ended, "%s", r.said)
 	every := 1
 	if !*diskAll {
 		every = 1 + len(r.journal)/samples
 	}
-	image, done, turns, lost := kerneltest.NewImage(), newDone(), -1, 0
+	image, done, turns, lost := syscallfault.NewImage(), newDone(), -1, 0
 	next := random.IntN(every)
 	for i, o := range r.journal {
 		require.NoError(t, image.Apply(o), "operation %d", i)
 		done.note(t, o)
-		if next--; next >= 0 || o.Kind != kerneltest.Note && image.Turns() == turns {
+		if next--; next >= 0 || o.Kind != syscallfault.Note && image.Turns() == turns {
 			continue
 		}
 		next, turns = every-1, image.Turns()
-		losses := []kerneltest.Left{kerneltest.Synced, kerneltest.First, kerneltest.Scattered}
+		losses := []syscallfault.Left{syscallfault.Synced, syscallfault.First, syscallfault.Scattered}
 		if !*diskAll {
 			i := random.IntN(len(losses))
 			losses = losses[i : i+1]
@@ -83,7 +83,7 @@ func losePower(t *testing.T, size, samples, victim int) {
 			dir := t.TempDir()
 			root := func(number int) string { return filepath.Join(dir, fmt.Sprint(number)) }
 			for number := 1; number <= size; number++ {
-				left := kerneltest.All
+				left := syscallfault.All
 				if victim == everyone || victim == number {
 					left = loss
 				}

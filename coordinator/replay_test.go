@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/inject"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 )
 
 // The engine applies again what the store had not synced, and begins with that
@@ -20,7 +20,7 @@ func TestAnObservedNodeIsOpenedAgainAfterACrash(t *testing.T) {
 	cfg := coordinator.Config{Dir: t.TempDir(), Groups: groups, Observers: []coordinator.Observer{carrier{}}}
 	store := vfs.NewCrashableMem()
 	open := func() *coordinator.Coordinator {
-		c, err := coordinator.Open(inject.With(patient(t), inject.Env{StoreFS: store}), cfg)
+		c, err := coordinator.Open(hooks.With(patient(t), hooks.Env{StoreFS: store}), cfg)
 		require.NoError(t, err)
 		require.NoError(t, c.WaitReady(patient(t)))
 		return c

@@ -16,14 +16,14 @@ import (
 	"github.com/palisade-go/palisade/coordinator/logs"
 	"github.com/palisade-go/palisade/coordinator/metrics"
 	"github.com/palisade-go/palisade/coordinator/tracing"
-	"github.com/palisade-go/palisade/internal/saidtest"
+	"github.com/palisade-go/palisade/internal/testutil"
 )
 
 // sights are the observers that come with the library, and what they have made of
 // what they were told.
 type sights struct {
 	observers []coordinator.Observer
-	lines     saidtest.Log
+	lines     testutil.Log
 	registry  *prometheus.Registry
 	spans     *tracetest.SpanRecorder
 }

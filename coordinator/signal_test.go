@@ -7,7 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator/internal/hub"
+	"github.com/palisade-go/palisade/coordinator/internal/session"
 )
 
 func TestASignalIsGivenOnce(t *testing.T) {
@@ -74,7 +74,7 @@ func TestAChannelIsClosedAfterTheRest(t *testing.T) {
 		for range rounds {
 			o := c.newOwnership(&request{values: context.Background(), keys: []string{"key"}, ttl: time.Hour})
 			ctx := o.context()
-			meet(o.ended(), func() { o.lose(hub.LostWindow) }, func() {
+			meet(o.ended(), func() { o.lose(session.LostWindow) }, func() {
 				if context.Cause(ctx) == nil {
 					missed++
 				}

@@ -15,9 +15,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/identity"
-	"github.com/palisade-go/palisade/coordinator/internal/inject"
-	"github.com/palisade-go/palisade/internal/porttest"
+	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -64,11 +64,11 @@ func (s *split) start(node coordinator.NodeID) {
 }
 
 func (s *split) tryStart(cfg coordinator.Config) error {
-	env := inject.Env{}
+	env := hooks.Env{}
 	if s.network != nil {
 		env.Network = s.network.Join
 	}
-	c, err := coordinator.Open(inject.With(context.Background(), env), cfg)
+	c, err := coordinator.Open(hooks.With(context.Background(), env), cfg)
 	if err == nil {
 		s.open[cfg.NodeID] = c
 	}
@@ -228,7 +228,7 @@ func TestDifferentConfigurationsCantSplitACluster(t *testing.T) {
 			s.t, s.dir, s.open = t, t.TempDir(), make(map[coordinator.NodeID]*coordinator.Coordinator)
 			s.keys = []string{"a", "b", "c"}
 			s.addresses = make(map[coordinator.NodeID]string)
-			for i, address := range porttest.Take(t, 5) {
+			for i, address := range testutil.Take(t, 5) {
 				s.addresses[coordinator.NodeID(i+1)] = address
 			}
 			if s.set == nil {

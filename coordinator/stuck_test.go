@@ -11,9 +11,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
-	"github.com/palisade-go/palisade/coordinator/internal/hub"
-	"github.com/palisade-go/palisade/coordinator/internal/inject"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/raftnode"
+	"github.com/palisade-go/palisade/coordinator/internal/session"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -39,7 +39,7 @@ func (l leaderless) Propose(_ statemachine.GroupID, _ []byte, _ time.Duration, d
 // plug gives a group another log, and returns the one it had.
 func (g *group) plug(p proposer) (before proposer) {
 	plugged := make(chan struct{})
-	g.mail.put(func(*hub.Hub, clock.Instant) {
+	g.mail.put(func(*session.Hub, clock.Instant) {
 		before, g.proposer = g.proposer, p
 		close(plugged)
 	})
@@ -57,7 +57,7 @@ func TestS68AGroupThatIsStuckCostsNoOtherItsLeases(t *testing.T) {
 			ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 			defer cancel()
 			now := &manualClock{}
-			c, err := Open(inject.With(ctx, inject.Env{Clock: now}), Config{Dir: t.TempDir(), Groups: 8, TTL: ttl})
+			c, err := Open(hooks.With(ctx, hooks.Env{Clock: now}), Config{Dir: t.TempDir(), Groups: 8, TTL: ttl})
 			require.NoError(t, err)
 			defer func() { require.NoError(t, c.Close()) }()
 			leases := make([]*Lease, count)

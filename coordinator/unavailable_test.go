@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/inject"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 )
 
@@ -60,8 +60,8 @@ func TestADeadlineErrorSaysWhatItWas(t *testing.T) {
 func TestATryGivesASingleNodesDiskASecond(t *testing.T) {
 	t.Parallel()
 	batches := newGate()
-	env := inject.Env{Wall: func() time.Time { batches.pass(); return time.Now() }}
-	c, err := coordinator.Open(inject.With(patient(t), env), coordinator.Config{Dir: t.TempDir()})
+	env := hooks.Env{Wall: func() time.Time { batches.pass(); return time.Now() }}
+	c, err := coordinator.Open(hooks.With(patient(t), env), coordinator.Config{Dir: t.TempDir()})
 	require.NoError(t, err)
 	defer func() { require.NoError(t, c.Close()) }()
 	defer batches.lift()

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/palisade-go/palisade/internal/usagetest"
+	"github.com/palisade-go/palisade/internal/testutil"
 )
 
 // Numbers of leases that benchmarks fill a machine with.
@@ -39,8 +39,8 @@ func ofEach(b *testing.B, run func(b *testing.B, leases int)) {
 // garbage included: other work on the machine changes it less than the time.
 type meter struct{ from, sum time.Duration }
 
-func (m *meter) start() { m.from = usagetest.Processor() }
-func (m *meter) stop()  { m.sum += usagetest.Processor() - m.from }
+func (m *meter) start() { m.from = testutil.Processor() }
+func (m *meter) stop()  { m.sum += testutil.Processor() - m.from }
 
 // report reports what an iteration took for each of its leases.
 func (m *meter) report(b *testing.B, leases int) {
@@ -53,9 +53,9 @@ func BenchmarkHeap(b *testing.B) {
 	b.Run("lease", func(b *testing.B) {
 		const leases = 200_000
 		for range b.N {
-			before := int(usagetest.Heap())
+			before := int(testutil.Heap())
 			m := fill(b, leases)
-			b.ReportMetric(float64(int(usagetest.Heap())-before)/leases, "B/lease")
+			b.ReportMetric(float64(int(testutil.Heap())-before)/leases, "B/lease")
 			runtime.KeepAlive(m)
 		}
 	})
@@ -64,12 +64,12 @@ func BenchmarkHeap(b *testing.B) {
 		for range b.N {
 			g := newGroup(b)
 			g.node(1, acquire(1, "key"))
-			before := int(usagetest.Heap())
+			before := int(testutil.Heap())
 			for seq := Seq(2); seq < waiters+2; seq++ {
 				g.node(2, waitFor(seq, "key"))
 				g.m.TakeChanges()
 			}
-			b.ReportMetric(float64(int(usagetest.Heap())-before)/waiters, "B/waiter")
+			b.ReportMetric(float64(int(testutil.Heap())-before)/waiters, "B/waiter")
 			runtime.KeepAlive(g)
 		}
 	})

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/inject"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -38,7 +38,7 @@ type Node struct {
 type running struct {
 	number      int
 	coordinator *coordinator.Coordinator
-	controls    inject.Controls
+	controls    hooks.Controls
 	groups      int
 }
 
@@ -122,7 +122,7 @@ func (n *Node) start() error {
 	if n.cluster.network != nil {
 		network = n.cluster.network.Join
 	}
-	ctx := inject.With(context.Background(), inject.Env{
+	ctx := hooks.With(context.Background(), hooks.Env{
 		Clock:           nodeClock{n.clock},
 		Wall:            n.clock.wall,
 		Network:         network,
@@ -130,7 +130,7 @@ func (n *Node) start() error {
 		LeadersStay:     !n.cluster.opts.placement,
 		Gauge:           n.gauge,
 		Moved:           n.cluster.news.tell,
-		Opened:          func(c inject.Controls) { r.controls = c },
+		Opened:          func(c hooks.Controls) { r.controls = c },
 	})
 	var err error
 	n.cluster.leaks.watch(func() { r.coordinator, err = coordinator.Open(ctx, cfg) })

@@ -15,7 +15,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/logs"
-	"github.com/palisade-go/palisade/internal/saidtest"
+	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -27,8 +27,8 @@ var subject = coordinator.Subject{
 type secretKey struct{}
 
 // newLog returns what is logged and a logger that writes lines without their time to it.
-func newLog(level slog.Level) (*saidtest.Log, *slog.Logger) {
-	b := &saidtest.Log{}
+func newLog(level slog.Level) (*testutil.Log, *slog.Logger) {
+	b := &testutil.Log{}
 	withoutTime := func(_ []string, a slog.Attr) slog.Attr {
 		if a.Key == slog.TimeKey {
 			return slog.Attr{}
@@ -257,7 +257,7 @@ level=INFO msg="a group has no leader" group=3 term=5
 }
 
 func TestALineHasTheTimeOfItsEventAndThePlaceOfItsWriter(t *testing.T) {
-	lines := &saidtest.Log{}
+	lines := &testutil.Log{}
 	logger := slog.New(slog.NewTextHandler(lines, &slog.HandlerOptions{AddSource: true}))
 	o := logs.New(logger.With("node", 1), logs.Options{})
 	o.Observe(&coordinator.Expired{At: time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC), Group: 1, Leases: 1})

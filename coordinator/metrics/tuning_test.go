@@ -17,7 +17,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
-	"github.com/palisade-go/palisade/coordinator/internal/keeper"
+	"github.com/palisade-go/palisade/coordinator/internal/session/keepalive"
 )
 
 var docs = filepath.Join("..", "..", "docs")
@@ -150,16 +150,16 @@ func TestTheGuidesArithmeticIsRight(t *testing.T) {
 // leaves for it.
 func TestTheGuidesShareIsTheKeepers(t *testing.T) {
 	const ttl = 100 * time.Second
-	k := keeper.New()
+	k := keepalive.New()
 	k.Hold(1, ttl, 0, 0)
 	k.Sent(0)
 	k.Heard(0)
 	renew, ok := k.RenewAt()
 	require.True(t, ok)
 	require.Equal(t, clock.Instant(ttl/4), renew)
-	require.Equal(t, 90*time.Second, keeper.Window(ttl))
+	require.Equal(t, 90*time.Second, keepalive.Window(ttl))
 	require.True(t, strings.Contains(readGuide(t), "0.9×T − 0.25×T = 0.65×T"))
-	require.Equal(t, 65*time.Second, keeper.Window(ttl)-time.Duration(renew))
+	require.Equal(t, 65*time.Second, keepalive.Window(ttl)-time.Duration(renew))
 }
 
 func TestTheGuideHasTheNumbersOfTheLibrary(t *testing.T) {

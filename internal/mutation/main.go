@@ -16,7 +16,7 @@ func main() {
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
-	if err := run(ctx, os.Stdout, ".", filepath.Join("internal", "mutation", "faults"), flag.Args(), *list); err != nil {
+	if err := run(ctx, os.Stdout, ".", filepath.Join("internal", "mutation", "mutants"), flag.Args(), *list); err != nil {
 		fmt.Fprintln(os.Stderr, "mutation:", err)
 		os.Exit(1)
 	}

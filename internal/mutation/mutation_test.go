@@ -13,7 +13,7 @@ import (
 const root = "../.."
 
 func TestEachFaultStandsInTheSource(t *testing.T) {
-	faults, err := readFaults("faults")
+	faults, err := readFaults("mutants")
 	require.NoError(t, err)
 	require.GreaterOrEqual(t, len(faults), 40)
 	for _, f := range faults {

@@ -35,7 +35,7 @@ func TestRun(t *testing.T) {
 		before, err := os.ReadFile(filepath.Join(root, "add", "add.go"))
 		require.NoError(t, err)
 		var out bytes.Buffer
-		runErr := run(context.Background(), &out, root, "faults", words, false)
+		runErr := run(context.Background(), &out, root, "mutants", words, false)
 		after, err := os.ReadFile(filepath.Join(root, "add", "add.go"))
 		require.NoError(t, err)
 		require.Equal(t, before, after, "the repository itself is never changed")

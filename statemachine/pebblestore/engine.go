@@ -10,7 +10,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/atomicfs"
 
-	"github.com/palisade-go/palisade/internal/pebbledb"
+	"github.com/palisade-go/palisade/internal/pebbleutil"
 )
 
 // Sizes of the engine. An image holds what is held and awaited now, so a store
@@ -29,9 +29,9 @@ const (
 
 // openEngine opens the database and turns what it can tell into typed errors.
 func openEngine(path string, opts *pebble.Options) (*pebble.DB, error) {
-	db, err := pebbledb.Open(path, opts)
+	db, err := pebbleutil.Open(path, opts)
 	switch {
-	case pebbledb.IsLocked(err):
+	case pebbleutil.IsLocked(err):
 		return nil, fmt.Errorf("%w: %w", ErrInUse, err)
 	case pebble.IsCorruptionError(err):
 		return nil, fmt.Errorf("%w: %w", ErrCorrupt, err)

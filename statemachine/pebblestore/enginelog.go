@@ -6,7 +6,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
-	"github.com/palisade-go/palisade/internal/pebbledb"
+	"github.com/palisade-go/palisade/internal/pebbleutil"
 )
 
 // engineLog is what the engine logs to.
@@ -28,7 +28,7 @@ func (l engineLog) Errorf(format string, args ...any) {
 // return, and a library must not call os.Exit as the engine's own logger does:
 // the panic carries an error that says what happened.
 func (l engineLog) Fatalf(format string, args ...any) {
-	err := pebbledb.Fatal(format, args...)
+	err := pebbleutil.Fatal(format, args...)
 	l.log.Error("lock store can't go on", "dir", l.dir, "cause", err)
 	panic(fmt.Errorf("lock store %s can't go on: %w", l.dir, err))
 }

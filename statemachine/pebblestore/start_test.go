@@ -7,7 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/internal/usagetest"
+	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -42,14 +42,14 @@ func BenchmarkStart(b *testing.B) {
 		}
 		require.NoError(b, s.Flush())
 
-		began, found := usagetest.Processor(), 0
+		began, found := testutil.Processor(), 0
 		for _, image := range images {
 			require.NoError(b, image.Each(func([]byte, []byte) error { found++; return nil }))
 		}
 		require.Equal(b, leases, found)
-		read += float64(usagetest.Processor() - began)
+		read += float64(testutil.Processor() - began)
 
-		began = usagetest.Processor()
+		began = testutil.Processor()
 		before := s.db.Metrics()
 		for n := range slices {
 			for _, image := range images {
@@ -59,7 +59,7 @@ func BenchmarkStart(b *testing.B) {
 		require.NoError(b, s.Flush())
 		after := s.db.Metrics()
 		require.NoError(b, s.Close())
-		swept += float64(usagetest.Processor() - began)
+		swept += float64(testutil.Processor() - began)
 		written := func(level int) uint64 {
 			return after.Levels[level].TableBytesCompacted - before.Levels[level].TableBytesCompacted
 		}

@@ -17,7 +17,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/internal/porttest"
+	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/token/httpfence"
 )
@@ -104,7 +104,7 @@ func TestServiceGetsTheRequestWithoutWhatWouldGoAroundTheGuard(t *testing.T) {
 }
 
 func TestServiceThatIsDownLeavesTheOperationToBeTriedAgain(t *testing.T) {
-	address := porttest.Take(t, 1)[0]
+	address := testutil.Take(t, 1)[0]
 	s := gateway(t, httpfence.Config{}, "http://"+address)
 	for range 2 {
 		r := s.do(ask{token: 5, operation: "a"})

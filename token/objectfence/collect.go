@@ -4,7 +4,7 @@ import (
 	"context"
 	"strings"
 
-	"github.com/palisade-go/palisade/token/internal/lookup"
+	"github.com/palisade-go/palisade/token/internal/validate"
 )
 
 // Collect returns which of the listed objects can be deleted: versions of the
@@ -24,7 +24,7 @@ import (
 // for the name; those of Accept but *token.StaleError. It costs one Get and one
 // PutIf.
 func (g *Guard) Collect(ctx context.Context, resource string, listed []Name) (garbage []Name, err error) {
-	if err := lookup.CheckResource(resource); err != nil {
+	if err := validate.CheckResource(resource); err != nil {
 		return nil, err
 	}
 	var current Name

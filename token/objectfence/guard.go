@@ -6,8 +6,8 @@ import (
 	"fmt"
 
 	"github.com/palisade-go/palisade/token"
-	"github.com/palisade-go/palisade/token/internal/lookup"
-	"github.com/palisade-go/palisade/token/internal/turn"
+	"github.com/palisade-go/palisade/token/internal/keymutex"
+	"github.com/palisade-go/palisade/token/internal/validate"
 )
 
 const (
@@ -41,7 +41,7 @@ type Guard struct {
 	// turns spares the writers of one process what they would lose to each
 	// other: all but one would make a version in vain. It is not needed for any
 	// guarantee.
-	turns turn.Lines
+	turns keymutex.Lines
 }
 
 // Content is what a resource holds.
@@ -103,7 +103,7 @@ func (g *Guard) Accept(ctx context.Context, w token.Write) error {
 // was. It blocks for the store; ctx ends that. Errors: token.ErrInvalid for the
 // name; ErrDamaged, ErrFormat; the store's. It costs one Get.
 func (g *Guard) Highest(ctx context.Context, resource string) (token.Token, error) {
-	if err := lookup.CheckResource(resource); err != nil {
+	if err := validate.CheckResource(resource); err != nil {
 		return 0, err
 	}
 	at, err := g.read(ctx, resource)
@@ -118,7 +118,7 @@ func (g *Guard) Highest(ctx context.Context, resource string) (token.Token, erro
 func (g *Guard) Receipt(
 	ctx context.Context, resource string, id token.Operation,
 ) (receipt token.Receipt, known bool, err error) {
-	if err := lookup.CheckOperation(resource, id); err != nil {
+	if err := validate.CheckOperation(resource, id); err != nil {
 		return token.Receipt{}, false, err
 	}
 	at, err := g.read(ctx, resource)
@@ -135,7 +135,7 @@ func (g *Guard) Receipt(
 // costs two Gets, and two more for each write that came between them whose
 // predecessor was deleted at once.
 func (g *Guard) Current(ctx context.Context, resource string) (Content, error) {
-	if err := lookup.CheckResource(resource); err != nil {
+	if err := validate.CheckResource(resource); err != nil {
 		return Content{}, err
 	}
 	at, err := g.read(ctx, resource)

@@ -9,8 +9,8 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/palisade-go/palisade/token"
-	"github.com/palisade-go/palisade/token/internal/lookup"
-	"github.com/palisade-go/palisade/token/internal/turn"
+	"github.com/palisade-go/palisade/token/internal/keymutex"
+	"github.com/palisade-go/palisade/token/internal/validate"
 )
 
 // Guard protects resources whose data is in one pebble database. All methods
@@ -22,7 +22,7 @@ type Guard struct {
 	// id is drawn by New and kept in the database, where a later New replaces
 	// it.
 	id    []byte
-	turns turn.Lines
+	turns keymutex.Lines
 }
 
 // New makes a guard of what the database holds under the prefix. It blocks for
@@ -109,7 +109,7 @@ func (g *Guard) Accept(ctx context.Context, w token.Write) error {
 // Errors: token.ErrInvalid for the name; those of Do that are not about its
 // write. It costs two reads.
 func (g *Guard) Highest(ctx context.Context, resource string) (highest token.Token, err error) {
-	if err := lookup.CheckResource(resource); err != nil {
+	if err := validate.CheckResource(resource); err != nil {
 		return 0, err
 	}
 	err = g.turn(ctx, resource, func(f fence) error {
@@ -127,7 +127,7 @@ func (g *Guard) Highest(ctx context.Context, resource string) (highest token.Tok
 func (g *Guard) Receipt(
 	ctx context.Context, resource string, id token.Operation,
 ) (receipt token.Receipt, known bool, err error) {
-	if err := lookup.CheckOperation(resource, id); err != nil {
+	if err := validate.CheckOperation(resource, id); err != nil {
 		return token.Receipt{}, false, err
 	}
 	w := token.Write{Resource: resource, Operation: id}

@@ -8,7 +8,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/palisade-go/palisade/token"
-	"github.com/palisade-go/palisade/token/internal/lookup"
+	"github.com/palisade-go/palisade/token/internal/validate"
 )
 
 // forgetBatchMax bounds how many operations one commit forgets, and with it the
@@ -28,7 +28,7 @@ const forgetBatchMax = 1000
 // are not about its write. It costs one read for each operation, and one synced
 // commit for 1000.
 func (g *Guard) Forget(ctx context.Context, resource string, keep int) (forgotten int, err error) {
-	if err := lookup.CheckResource(resource); err != nil {
+	if err := validate.CheckResource(resource); err != nil {
 		return 0, err
 	}
 	if keep < 0 {

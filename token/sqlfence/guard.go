@@ -7,7 +7,7 @@ import (
 	"fmt"
 
 	"github.com/palisade-go/palisade/token"
-	"github.com/palisade-go/palisade/token/internal/lookup"
+	"github.com/palisade-go/palisade/token/internal/validate"
 )
 
 // Guard protects resources that are rows of one database, whatever rows those
@@ -112,7 +112,7 @@ func (g *Guard) Accept(ctx context.Context, w token.Write) error {
 // errors are token.ErrInvalid for what can't be a resource's name, ErrDamaged,
 // ErrContended and the database's.
 func (g *Guard) Highest(ctx context.Context, resource string) (token.Token, error) {
-	if err := lookup.CheckResource(resource); err != nil {
+	if err := validate.CheckResource(resource); err != nil {
 		return 0, err
 	}
 	var highest token.Token
@@ -141,7 +141,7 @@ func (g *Guard) Highest(ctx context.Context, resource string) (token.Token, erro
 func (g *Guard) Receipt(
 	ctx context.Context, resource string, operation token.Operation,
 ) (receipt token.Receipt, known bool, err error) {
-	if err := lookup.CheckOperation(resource, operation); err != nil {
+	if err := validate.CheckOperation(resource, operation); err != nil {
 		return token.Receipt{}, false, err
 	}
 	w := token.Write{Resource: resource, Operation: operation}

@@ -17,7 +17,7 @@ import (
 	"github.com/lni/dragonboat/v4/tools"
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/internal/porttest"
+	"github.com/palisade-go/palisade/internal/testutil"
 )
 
 // patience bounds every wait for the engine. It is far above what it needs on a
@@ -71,7 +71,7 @@ func newHosts(t testing.TB, n, groups int, factory func() config.LogDBFactory) [
 	dir := t.TempDir()
 	members := map[uint64]string{}
 	for id := uint64(1); id <= uint64(n); id++ {
-		members[id] = porttest.Take(t, 1)[0]
+		members[id] = testutil.Take(t, 1)[0]
 	}
 	var hosts []*host
 	for id := uint64(1); id <= uint64(n); id++ {

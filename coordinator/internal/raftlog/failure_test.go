@@ -16,8 +16,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/internal/pebbledb"
 	"github.com/palisade-go/palisade/internal/pebbletest"
+	"github.com/palisade-go/palisade/internal/pebbleutil"
 )
 
 // TestOpenOnAFullDiskReturns: pebble's Open would try to flush what it replays for
@@ -187,7 +187,7 @@ func TestAFailedSyncOfTheDirectoryIsFinal(t *testing.T) {
 	syncs := 0
 	disk := newFailure(testStoreDir, orDiscard(nil))
 	disk.opened()
-	fs := pebbledb.NewFS(databaseFS{errorfs.Wrap(mem, errorfs.InjectorFunc(func(op errorfs.Op) error {
+	fs := pebbleutil.NewFS(databaseFS{errorfs.Wrap(mem, errorfs.InjectorFunc(func(op errorfs.Op) error {
 		if op.Kind != errorfs.OpFileSync {
 			return nil
 		}

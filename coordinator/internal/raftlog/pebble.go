@@ -6,7 +6,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/palisade-go/palisade/internal/pebbledb"
+	"github.com/palisade-go/palisade/internal/pebbleutil"
 )
 
 // Sizes of the database. Memory is bounded by memTableBytes*memTablesMax for the
@@ -31,9 +31,9 @@ const (
 
 // openDatabase opens the database and turns what pebble can tell into typed errors.
 func openDatabase(dir string, opts *pebble.Options) (*pebble.DB, error) {
-	db, err := pebbledb.Open(dir, opts)
+	db, err := pebbleutil.Open(dir, opts)
 	switch {
-	case pebbledb.IsLocked(err):
+	case pebbleutil.IsLocked(err):
 		return nil, fmt.Errorf("%w: %w", ErrInUse, err)
 	case pebble.IsCorruptionError(err):
 		return nil, fmt.Errorf("%w: %w", ErrCorrupt, err)
@@ -94,5 +94,5 @@ func (l databaseLog) Errorf(format string, args ...any) {
 // Fatalf is called when pebble no longer knows what is on disk. It must not
 // return, and a library must not call os.Exit as pebble's own logger does.
 func (l databaseLog) Fatalf(format string, args ...any) {
-	end(l.failure.set(pebbledb.Fatal(format, args...)))
+	end(l.failure.set(pebbleutil.Fatal(format, args...)))
 }

@@ -9,12 +9,12 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/internal/saidtest"
+	"github.com/palisade-go/palisade/internal/testutil"
 )
 
 // listen adds a Logger for the time of a test.
-func listen(t *testing.T) *saidtest.Log {
-	buffer := &saidtest.Log{}
+func listen(t *testing.T) *testutil.Log {
+	buffer := &testutil.Log{}
 	t.Cleanup(logEngineTo(slog.New(slog.NewTextHandler(buffer, &slog.HandlerOptions{Level: slog.LevelDebug}))))
 	return buffer
 }
@@ -45,7 +45,7 @@ func TestEngineLog(t *testing.T) {
 	})
 
 	t.Run("TellsNobodyWhoHasLeft", func(t *testing.T) {
-		buffer := &saidtest.Log{}
+		buffer := &testutil.Log{}
 		remove := logEngineTo(slog.New(slog.NewTextHandler(buffer, nil)))
 		remove()
 		remove() // a second time is nothing

@@ -15,8 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
-	"github.com/palisade-go/palisade/internal/porttest"
-	"github.com/palisade-go/palisade/internal/saidtest"
+	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/statemachine/pebblestore"
 	"github.com/palisade-go/palisade/transport"
@@ -44,7 +43,7 @@ type cluster struct {
 type peer struct {
 	cluster *cluster
 	id      statemachine.NodeID
-	log     *saidtest.Log
+	log     *testutil.Log
 
 	// Of the present run:
 	node        *Node
@@ -83,7 +82,7 @@ func newCluster(t testing.TB, n int, options ...option) *cluster {
 	}
 	for id := statemachine.NodeID(1); id <= statemachine.NodeID(n); id++ {
 		c.members = append(c.members, id)
-		c.peers[id] = &peer{cluster: c, id: id, log: &saidtest.Log{}}
+		c.peers[id] = &peer{cluster: c, id: id, log: &testutil.Log{}}
 		c.move(id)
 	}
 	t.Cleanup(func() {
@@ -116,7 +115,7 @@ func (c *cluster) move(id statemachine.NodeID) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.network == nil {
-		c.addresses[id] = porttest.Take(c.t, 1)[0]
+		c.addresses[id] = testutil.Take(c.t, 1)[0]
 		return
 	}
 	c.addresses[id] = fmt.Sprintf("node-%d:%d", id, 7400+len(c.addresses[id]))

@@ -14,7 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator/internal/raftnode/disktest/kerneltest"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/syscallfault"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -31,8 +31,8 @@ const recordVariable = "RAFTNODE_TEST_RECORD"
 type recording struct {
 	t       *testing.T
 	random  *rand.Rand
-	journal []kerneltest.Operation
-	image   *kerneltest.Image
+	journal []syscallfault.Operation
+	image   *syscallfault.Image
 	notes   []string // so far
 	dir     string   // where images are left
 }
@@ -48,7 +48,7 @@ func record(t *testing.T) *recording {
 	f, err := os.Open(filepath.Join(dir, "journal"))
 	require.NoError(t, err)
 	defer f.Close()
-	journal, err := kerneltest.ReadJournal(f)
+	journal, err := syscallfault.ReadJournal(f)
 	require.NoError(t, err)
 
 	seed := *powerSeed
@@ -58,13 +58,13 @@ func record(t *testing.T) *recording {
 	t.Logf("%d operations; replay with: go test ./coordinator/internal/raftnode -run '^%s$' -power.seed=%d", len(journal), t.Name(), seed)
 	return &recording{
 		t: t, random: rand.New(rand.NewPCG(seed, 0)), journal: journal,
-		image: kerneltest.NewImage(), dir: t.TempDir(),
+		image: syscallfault.NewImage(), dir: t.TempDir(),
 	}
 }
 
 // recorded returns where a child works, and its watch; nil if this process is
 // no child.
-func recorded(t *testing.T) (root string, w *kerneltest.Watch) {
+func recorded(t *testing.T) (root string, w *syscallfault.Watch) {
 	t.Helper()
 	dir := os.Getenv(recordVariable)
 	if dir == "" {
@@ -74,7 +74,7 @@ func recorded(t *testing.T) (root string, w *kerneltest.Watch) {
 	require.NoError(t, os.Mkdir(root, 0o700))
 	journal, err := os.Create(filepath.Join(dir, "journal"))
 	require.NoError(t, err)
-	w, err = kerneltest.Start(root, journal, kerneltest.Fault{})
+	w, err = syscallfault.Start(root, journal, syscallfault.Fault{})
 	require.NoError(t, err)
 	return root, w
 }
@@ -93,7 +93,7 @@ func (r *recording) moments(samples int, fn func()) (seen int) {
 	r.t.Helper()
 	all := 0
 	for _, o := range r.journal {
-		if o.Kind == kerneltest.Note || o.Kind == kerneltest.Sync {
+		if o.Kind == syscallfault.Note || o.Kind == syscallfault.Sync {
 			all++
 		}
 	}
@@ -104,10 +104,10 @@ func (r *recording) moments(samples int, fn func()) (seen int) {
 	turns, n := -1, r.random.IntN(every)
 	for i, o := range r.journal {
 		require.NoError(r.t, r.image.Apply(o), "operation %d", i)
-		if o.Kind == kerneltest.Note {
+		if o.Kind == syscallfault.Note {
 			r.notes = append(r.notes, o.To)
 		}
-		if o.Kind != kerneltest.Note && r.image.Turns() == turns {
+		if o.Kind != syscallfault.Note && r.image.Turns() == turns {
 			continue
 		}
 		turns = r.image.Turns()
@@ -120,7 +120,7 @@ func (r *recording) moments(samples int, fn func()) (seen int) {
 }
 
 // leave leaves what a loss of power at this moment may.
-func (r *recording) leave(left kerneltest.Left) string {
+func (r *recording) leave(left syscallfault.Left) string {
 	r.t.Helper()
 	dir := filepath.Join(r.dir, "left")
 	require.NoError(r.t, os.RemoveAll(dir))
@@ -138,7 +138,7 @@ func powerCluster(t *testing.T, n int) *cluster {
 // errand is a workload whose every state is noted.
 type errand struct {
 	*cluster
-	watch *kerneltest.Watch
+	watch *syscallfault.Watch
 }
 
 // Notes, with the group and the state's dump.
@@ -229,7 +229,7 @@ func (r *recording) states(group statemachine.GroupID) (may []string) {
 		return may
 	}
 	for at, notes := 0, 0; at < len(r.journal); at++ {
-		if r.journal[at].Kind != kerneltest.Note {
+		if r.journal[at].Kind != syscallfault.Note {
 			continue
 		}
 		if notes++; notes <= len(r.notes) {
@@ -302,10 +302,10 @@ func TestPowerLossOfASingleNode(t *testing.T) {
 	}
 	t.Parallel()
 	r := record(t)
-	lefts := []kerneltest.Left{kerneltest.Synced, kerneltest.First, kerneltest.Scattered}
+	lefts := []syscallfault.Left{syscallfault.Synced, syscallfault.First, syscallfault.Scattered}
 	seen := r.moments(36, func() {
 		for _, left := range lefts {
-			if left == kerneltest.Synced || *powerAll || r.random.IntN(len(lefts)) == 0 {
+			if left == syscallfault.Synced || *powerAll || r.random.IntN(len(lefts)) == 0 {
 				r.restarted(r.leave(left), 1, fmt.Sprintf("%d notes, %v", len(r.notes), left))
 			}
 		}

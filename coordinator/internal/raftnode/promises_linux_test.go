@@ -13,7 +13,7 @@ import (
 	"github.com/lni/dragonboat/v4/raftpb"
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator/internal/raftnode/disktest/kerneltest"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/syscallfault"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -31,7 +31,7 @@ const promiseNote = "promise "
 // overheard is a network that notes the promises that go over it, before they do.
 type overheard struct {
 	transport.Network
-	watch *kerneltest.Watch
+	watch *syscallfault.Watch
 	known *promised
 }
 
@@ -161,7 +161,7 @@ const threeNodes = 3
 
 // recordThree is what the children of the tests below do: three nodes work, and
 // leadership goes from one to another.
-func recordThree(t *testing.T, root string, watch *kerneltest.Watch) {
+func recordThree(t *testing.T, root string, watch *syscallfault.Watch) {
 	c := powerCluster(t, threeNodes)
 	c.dir = root
 	powerConfig := c.change
@@ -214,7 +214,7 @@ func TestPowerLossOfOneNodeBreaksNoPromise(t *testing.T) {
 		if len(r.promises(node)) == 0 {
 			return
 		}
-		a, v := r.keeps(r.leave(kerneltest.Synced), node, fmt.Sprintf("after %d notes", len(r.notes)))
+		a, v := r.keeps(r.leave(syscallfault.Synced), node, fmt.Sprintf("after %d notes", len(r.notes)))
 		all, votes = all+a, votes+v
 	})
 	t.Logf("%d promises, %d of them votes, were kept over %d losses of power", all, votes, seen)
@@ -233,7 +233,7 @@ func TestPowerLossOfAllNodes(t *testing.T) {
 	t.Parallel()
 	r := record(t)
 	seen := r.moments(6, func() {
-		left := kerneltest.Left(r.random.IntN(int(kerneltest.All)))
+		left := syscallfault.Left(r.random.IntN(int(syscallfault.All)))
 		r.restarted(r.leave(left), threeNodes, fmt.Sprintf("after %d notes, %v", len(r.notes), left))
 	})
 	require.Greater(t, seen, 3)

@@ -14,7 +14,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/expiry"
-	"github.com/palisade-go/palisade/coordinator/internal/pulse"
+	"github.com/palisade-go/palisade/coordinator/internal/watchdog"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/statemachine/pebblestore"
 )
@@ -40,7 +40,7 @@ type replica struct {
 
 	// applying is the pulse of the apply loop. Update and Sync share it: the
 	// engine holds one lock over either.
-	applying pulse.Pulse
+	applying watchdog.Pulse
 
 	// cleared is closed when Open of the Node has found that the engine's log
 	// and the image belong together. The engine must not go on before that:

@@ -6,7 +6,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/palisade-go/palisade/internal/pebbledb"
+	"github.com/palisade-go/palisade/internal/pebbleutil"
 )
 
 // Sizes of the engine. What a guard keeps is small and written once.
@@ -17,7 +17,7 @@ const (
 )
 
 // openEngine opens the database and turns what it can tell into typed errors.
-func openEngine(dir string, fsys vfs.FS) (*pebbledb.Watched, error) {
+func openEngine(dir string, fsys vfs.FS) (*pebbleutil.Watched, error) {
 	opts := &pebble.Options{
 		FS: fsys, Logger: engineLog{}, FormatMajorVersion: engineFormat,
 		MemTableSize: memTableBytes, MaxOpenFiles: openFilesMax,
@@ -25,8 +25,8 @@ func openEngine(dir string, fsys vfs.FS) (*pebbledb.Watched, error) {
 		EventListener: &pebble.EventListener{DataCorruption: func(pebble.DataCorruptionInfo) {}},
 	}
 	opts.Experimental.FileCacheShards = 1
-	db, err := pebbledb.OpenWatched(dir, opts)
-	if pebbledb.IsLocked(err) {
+	db, err := pebbleutil.OpenWatched(dir, opts)
+	if pebbleutil.IsLocked(err) {
 		return nil, fmt.Errorf("%w: %w", ErrInUse, err)
 	}
 	return db, err
@@ -45,4 +45,4 @@ func (engineLog) Errorf(string, ...any) {}
 
 // Fatalf must not return. Of a database that is watched pebbledb makes a failure of it
 // before it comes here.
-func (engineLog) Fatalf(format string, args ...any) { panic(pebbledb.Fatal(format, args...)) }
+func (engineLog) Fatalf(format string, args ...any) { panic(pebbleutil.Fatal(format, args...)) }

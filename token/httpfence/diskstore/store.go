@@ -11,7 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/palisade-go/palisade/internal/pebbledb"
+	"github.com/palisade-go/palisade/internal/pebbleutil"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/token/httpfence"
 )
@@ -21,7 +21,7 @@ import (
 type Store struct {
 	dir string
 	max uint64 // operations of a resource
-	db  *pebbledb.Watched
+	db  *pebbleutil.Watched
 
 	// mu is held for reading by whoever waits for the engine, which must not be
 	// closed under them, and for writing by Close.

@@ -1,9 +1,0 @@
-package pebbledb
-
-import (
-	"testing"
-
-	"github.com/palisade-go/palisade/internal/pebbletest"
-)
-
-func TestMain(m *testing.M) { pebbletest.Main(m) }
