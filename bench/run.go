@@ -17,8 +17,8 @@ import (
 	"github.com/palisade-go/palisade/bench/workload"
 )
 
-// openMax bounds the opening of a cluster.
-const openMax = 2 * time.Minute
+// maxOpen bounds the opening of a cluster.
+const maxOpen = 2 * time.Minute
 
 // run is one run of the benchmark.
 type run struct {
@@ -222,7 +222,7 @@ func (r *run) with(ctx context.Context, p peer.Peer, groups int, do func(peer.Cl
 		return err
 	}
 	defer os.RemoveAll(dir)
-	opening, cancel := context.WithTimeout(ctx, openMax)
+	opening, cancel := context.WithTimeout(ctx, maxOpen)
 	defer cancel()
 	c, err := p.Open(opening, peer.Setup{Dir: dir, Groups: groups})
 	if err != nil {

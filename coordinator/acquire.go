@@ -86,7 +86,7 @@ func (c *Coordinator) acquire(ctx context.Context, op string, keys []string, try
 		return nil, err
 	}
 	if err := c.acceptsNew(); err != nil {
-		return nil, &Error{op, keysText(keys), NotApplied, err}
+		return nil, &Error{op, keysText(keys), OutcomeNotApplied, err}
 	}
 	r.values, r.began = ctx, c.env.Clock.Now()
 	ctx, cancel := c.bound(ctx, r)
@@ -111,7 +111,7 @@ func (c *Coordinator) acquireAlone(ctx context.Context, r *request) (*handle, er
 	}
 	h, owned := o.grip()
 	if !owned {
-		return nil, c.giveUp(r, o, Unknown, lostEarly(o.Err()))
+		return nil, c.giveUp(r, o, OutcomeUnknown, lostEarly(o.Err()))
 	}
 	return h, nil
 }
@@ -127,7 +127,7 @@ func lostEarly(err error) error { return fmt.Errorf("lost before it could be han
 // wouldDeadlock returns an error if the caller would wait for itself.
 func (c *Coordinator) wouldDeadlock(ctx context.Context, r *request) error {
 	if key, held := c.heldByContext(ctx, r.keys); held && !r.try {
-		return &Error{r.op, keysText(r.keys), NotApplied, fmt.Errorf("%w: %q", ErrWouldDeadlock, shorten(key))}
+		return &Error{r.op, keysText(r.keys), OutcomeNotApplied, fmt.Errorf("%w: %q", ErrWouldDeadlock, shorten(key))}
 	}
 	return nil
 }
@@ -151,24 +151,24 @@ var errNoAnswer = errors.New("no answer within 3 election timeouts, or 1 s if th
 // is gone in the end.
 func (c *Coordinator) take(ctx context.Context, r *request, o *ownership) error {
 	if err := c.remember(o); err != nil {
-		return c.giveUp(r, o, NotApplied, err)
+		return c.giveUp(r, o, OutcomeNotApplied, err)
 	}
 	meta := pack(c.feed.trace(r.values), r.meta)
 	for i, part := range r.groups {
-		call := c.ask(part.group, o, session.Ask{
-			Claims: part.claims, Wait: !r.try, TTL: r.ttl, Limit: r.limit,
-			RequestID: r.id, Metadata: meta, QueueMax: uint64(c.cfg.Limits.Queue),
+		call := c.ask(part.group, o, session.Request{
+			Claims: part.claims, Wait: !r.try, TTL: r.ttl, MaxHold: r.limit,
+			RequestID: r.id, Metadata: meta, MaxWaiters: uint64(c.cfg.Limits.MaxWaiters),
 		})
 		if _, failure := call.wait(ctx, c.life); failure != nil {
 			if i > 0 {
 				// What earlier groups granted is only now being given back.
-				failure.outcome = Unknown
+				failure.outcome = OutcomeUnknown
 			}
 			return c.giveUp(r, o, failure.outcome, failure.err)
 		}
 	}
 	if err := o.hand(); err != nil {
-		return c.giveUp(r, o, Unknown, lostEarly(err))
+		return c.giveUp(r, o, OutcomeUnknown, lostEarly(err))
 	}
 	return nil
 }

@@ -9,9 +9,9 @@ import (
 	"strings"
 )
 
-// hostBytesMax is the length of the longest host name that name services know,
+// maxHostBytes is the length of the longest host name that name services know,
 // with the dot that may end it.
-const hostBytesMax = 254
+const maxHostBytes = 254
 
 // address is a checked host:port.
 type address struct {
@@ -35,8 +35,8 @@ func parseAddress(text string) (address, error) {
 	if err != nil || port == 0 {
 		return address{}, fmt.Errorf("address %q: the port must be 1 to 65535", shorten(text))
 	}
-	if len(host) > hostBytesMax {
-		return address{}, fmt.Errorf("address %q: the host has %d bytes, at most %d are allowed", shorten(text), len(host), hostBytesMax)
+	if len(host) > maxHostBytes {
+		return address{}, fmt.Errorf("address %q: the host has %d bytes, at most %d are allowed", shorten(text), len(host), maxHostBytes)
 	}
 	if strings.ContainsFunc(host, func(r rune) bool { return r <= ' ' || r == 0x7f }) {
 		return address{}, fmt.Errorf("address %q: the host has a space or a control character", shorten(text))

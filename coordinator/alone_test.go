@@ -31,7 +31,7 @@ const bareElection = 400 * time.Millisecond
 // newBare makes three nodes, none of which is open.
 func newBare(t *testing.T, tcp bool) *bare {
 	b := &bare{t: t, dir: t.TempDir(), peers: make(map[coordinator.NodeID]string)}
-	for i, address := range testutil.Take(t, 3) {
+	for i, address := range testutil.ReserveAddrs(t, 3) {
 		b.peers[coordinator.NodeID(i+1)] = address
 	}
 	if !tcp {
@@ -125,7 +125,7 @@ func waitReadyInVain(t *testing.T, c *coordinator.Coordinator) {
 	require.ErrorIs(t, err, context.DeadlineExceeded)
 	require.ErrorIs(t, err, coordinator.ErrUnavailable)
 	require.ErrorContains(t, err, "group 1")
-	require.Equal(t, coordinator.NotApplied, outcomeOf(t, err))
+	require.Equal(t, coordinator.OutcomeNotApplied, outcomeOf(t, err))
 
 	left, leave := context.WithCancelCause(context.Background())
 	why := fmt.Errorf("the program has changed its mind")

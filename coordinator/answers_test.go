@@ -53,10 +53,10 @@ func inspect(t testing.TB, n *locktest.Node, key string) coordinator.KeyInfo {
 }
 
 // resolve asks a node what became of a request, until it answers.
-func resolve(t testing.TB, n *locktest.Node, key, id string) coordinator.Resolution {
+func resolve(t testing.TB, n *locktest.Node, key, id string) coordinator.RequestInfo {
 	t.Helper()
-	resolution, err := answered(t, func(ctx context.Context) (coordinator.Resolution, error) {
-		return n.Coordinator().Resolve(ctx, key, id)
+	resolution, err := answered(t, func(ctx context.Context) (coordinator.RequestInfo, error) {
+		return n.Coordinator().LookupRequest(ctx, key, id)
 	})
 	require.NoError(t, err)
 	return resolution

@@ -21,7 +21,7 @@ func TestTheEdgesOfWhatIsAllowedAreAllowed(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)
 	node := c.Node(1).Coordinator()
-	const least = 4 * coordinator.SingleElectionTimeout
+	const least = 4 * coordinator.DefaultSingleNodeElectionTimeout
 	c.Node(1).Clock().Freeze() // the least ttl lasts as long as the others
 	odd := "\x00\xff\xc3(\n" + strings.Repeat("é", 600)
 	zeroFirst := odd[:1022] // a zero byte in front is told from that of a trace
@@ -30,7 +30,7 @@ func TestTheEdgesOfWhatIsAllowedAreAllowed(t *testing.T) {
 		"the greatest ttl":       coordinator.WithTTL(24 * time.Hour),
 		"the least max hold":     coordinator.WithMaxHold(least),
 		"the greatest max hold":  coordinator.WithMaxHold(math.MaxInt64),
-		"the greatest wait":      coordinator.WithWait(math.MaxInt64),
+		"the greatest wait":      coordinator.WithWaitTimeout(math.MaxInt64),
 		"no metadata":            coordinator.WithMetadata(""),
 		"the longest metadata":   coordinator.WithMetadata(odd[1:1025]),
 		"the longest with 0":     coordinator.WithMetadata(zeroFirst),
@@ -50,7 +50,7 @@ func TestTheEdgesOfWhatIsAllowedAreAllowed(t *testing.T) {
 
 	t.Run("TheGreatestMaxHoldIsNoLimit", func(t *testing.T) {
 		lease := acquire(t, c.Node(1), "for ever", coordinator.WithMaxHold(math.MaxInt64))
-		require.NoError(t, lease.Ensure(patient(t), long*89/100))
+		require.NoError(t, lease.EnsureRemaining(patient(t), long*89/100))
 		requireOpen(t, lease)
 		require.Equal(t, lease.Token(), inspect(t, c.Node(1), "for ever").Holder.Token)
 	})
@@ -68,7 +68,7 @@ func TestTheEdgesOfWhatIsAllowedAreAllowed(t *testing.T) {
 		lease := acquire(t, c.Node(1), "held")
 		before := batches(c.Node(1))
 		for _, d := range []time.Duration{0, -1, math.MinInt64} {
-			require.NoError(t, lease.Ensure(patient(t), d))
+			require.NoError(t, lease.EnsureRemaining(patient(t), d))
 		}
 		require.Equal(t, before, batches(c.Node(1)))
 	})
@@ -100,7 +100,7 @@ func TestS111OddKeys(t *testing.T) {
 	}
 	for _, key := range odd {
 		_, err := try(t, c.Node(1), key)
-		var busy *coordinator.BusyError
+		var busy *coordinator.LockedError
 		require.ErrorAs(t, err, &busy)
 		require.Equal(t, key, busy.Holders[0].Key)
 		require.Equal(t, held[key].Token(), busy.Holders[0].Token)

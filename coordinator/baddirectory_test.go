@@ -137,7 +137,7 @@ func logStore(t *testing.T, dir string) string {
 
 // damaged makes a row of a store with a wrong bit in the manifest of its database.
 func damaged(name string, place func(t *testing.T, dir string) string, words ...string) badStart {
-	return badStart{name: name, is: coordinator.ErrDirectoryDamaged, words: words, counted: true, spoil: func(t *testing.T, s *start) func() {
+	return badStart{name: name, is: coordinator.ErrDirectoryCorrupt, words: words, counted: true, spoil: func(t *testing.T, s *start) func() {
 		manifests, err := filepath.Glob(filepath.Join(place(t, s.cfg.Dir), "MANIFEST-*"))
 		require.NoError(t, err)
 		require.NotEmpty(t, manifests)
@@ -173,11 +173,11 @@ var badDirectories = []badStart{
 	edited("WithTheEnginesOwnLogStore", "identity.json", "logstore=palisade-raftlog", "logstore=sharded-pebble", coordinator.ErrDirectoryFormat, false,
 		"engine: the directory was made with dragonboat/4 exec=2 logstore=sharded-pebble logstores=1",
 		"this version has dragonboat/4 exec=2 logstore=palisade-raftlog logstores=1"),
-	replaced("WithoutAnIdentity", "identity.json", "", coordinator.ErrDirectoryDamaged, false, "identity.json"),
-	replaced("WithAnIdentityOfNoFormat", "identity.json", "{}", coordinator.ErrDirectoryDamaged, false, "identity.json: format 0"),
-	replaced("WithAnIncarnationTooGreat", "incarnation", "9223372036854775808\n", coordinator.ErrDirectoryDamaged, false, "incarnation"),
-	replaced("WithPeersThatDoNotDecode", "peers.json", `{"met":{"1":{"directory":"00"}}}`, coordinator.ErrDirectoryDamaged, false, "peers.json: node 1"),
-	replaced("WithAnotherMarkOfTheEngine", "raft/dragonboat.ds", "0123456789", coordinator.ErrDirectoryDamaged, true, "dragonboat.ds: its sum is wrong"),
+	replaced("WithoutAnIdentity", "identity.json", "", coordinator.ErrDirectoryCorrupt, false, "identity.json"),
+	replaced("WithAnIdentityOfNoFormat", "identity.json", "{}", coordinator.ErrDirectoryCorrupt, false, "identity.json: format 0"),
+	replaced("WithAnIncarnationTooGreat", "incarnation", "9223372036854775808\n", coordinator.ErrDirectoryCorrupt, false, "incarnation"),
+	replaced("WithPeersThatDoNotDecode", "peers.json", `{"met":{"1":{"directory":"00"}}}`, coordinator.ErrDirectoryCorrupt, false, "peers.json: node 1"),
+	replaced("WithAnotherMarkOfTheEngine", "raft/dragonboat.ds", "0123456789", coordinator.ErrDirectoryCorrupt, true, "dragonboat.ds: its sum is wrong"),
 	instead("WithADirectoryAsALock", "LOCK", syscall.EISDIR, false, makeDir),
 	instead("WithADirectoryAsAnIdentity", "identity.json", syscall.EISDIR, false, makeDir),
 	instead("WithAFileAsMachines", "machines", syscall.ENOTDIR, true, makeFile),
@@ -188,7 +188,7 @@ var badDirectories = []badStart{
 		require.NoError(t, os.Mkdir(engines, 0o700))
 		return func() { require.NoError(t, os.Remove(engines)) }
 	}},
-	{name: "ThatLostItsLog", is: coordinator.ErrDirectoryDamaged, words: []string{"DIR", "group 1", "has no log"}, counted: true, spoil: func(t *testing.T, s *start) func() {
+	{name: "ThatLostItsLog", is: coordinator.ErrDirectoryCorrupt, words: []string{"DIR", "group 1", "has no log"}, counted: true, spoil: func(t *testing.T, s *start) func() {
 		path, aside := filepath.Join(s.cfg.Dir, "raft"), filepath.Join(t.TempDir(), "raft")
 		require.NoError(t, os.Rename(path, aside))
 		return func() { require.NoError(t, os.Rename(aside, path)) }
@@ -198,21 +198,21 @@ var badDirectories = []badStart{
 // machine makes a row of an image of a machine with other records, in group 1.
 func machine(name string, is error, change func(t *testing.T, of [2][]statemachine.Record) []statemachine.Record, words ...string) badStart {
 	return badStart{name: name, is: is, words: append(words, "DIR"), counted: true, spoil: func(t *testing.T, s *start) func() {
-		images := func(do func([2]*pebblestore.Image)) {
+		images := func(do func([2]*pebblestore.ReplicaState)) {
 			store, err := pebblestore.Open(filepath.Join(s.cfg.Dir, "machines"), pebblestore.Options{})
 			require.NoError(t, err)
 			defer func() { require.NoError(t, store.Close()) }()
-			one, err := store.Image(1, 1)
+			one, err := store.ReplicaState(1, 1)
 			require.NoError(t, err)
-			two, err := store.Image(2, 1)
+			two, err := store.ReplicaState(2, 1)
 			require.NoError(t, err)
-			do([2]*pebblestore.Image{one, two})
+			do([2]*pebblestore.ReplicaState{one, two})
 		}
 		var undo []statemachine.Record
-		images(func(of [2]*pebblestore.Image) {
+		images(func(of [2]*pebblestore.ReplicaState) {
 			var kept [2][]statemachine.Record
 			for i, image := range of {
-				require.NoError(t, image.Each(func(key, value []byte) error {
+				require.NoError(t, image.ForEach(func(key, value []byte) error {
 					kept[i] = append(kept[i], statemachine.Record{Key: bytes.Clone(key), Value: bytes.Clone(value)})
 					return nil
 				}))
@@ -224,27 +224,27 @@ func machine(name string, is error, change func(t *testing.T, of [2][]statemachi
 			undo = append(undo, kept[0]...) // what it was
 			require.NoError(t, of[0].Commit(changes))
 		})
-		return func() { images(func(of [2]*pebblestore.Image) { require.NoError(t, of[0].Commit(undo)) }) }
+		return func() { images(func(of [2]*pebblestore.ReplicaState) { require.NoError(t, of[0].Commit(undo)) }) }
 	}}
 }
 
 // The first record of an image is its meta, the second the presence of node 1.
 var badMachines = []badStart{
-	machine("WithARecordOfNoKind", coordinator.ErrDirectoryDamaged, func(*testing.T, [2][]statemachine.Record) []statemachine.Record {
+	machine("WithARecordOfNoKind", coordinator.ErrDirectoryCorrupt, func(*testing.T, [2][]statemachine.Record) []statemachine.Record {
 		return []statemachine.Record{{Key: []byte("?"), Value: []byte("?")}}
 	}, "group 1", "record 3f", "unknown kind 63"),
-	machine("WithABitThatIsWrong", coordinator.ErrDirectoryDamaged, func(_ *testing.T, of [2][]statemachine.Record) []statemachine.Record {
+	machine("WithABitThatIsWrong", coordinator.ErrDirectoryCorrupt, func(_ *testing.T, of [2][]statemachine.Record) []statemachine.Record {
 		value := append([]byte(nil), of[0][1].Value...)
 		value[1] ^= 0x80
 		return []statemachine.Record{{Key: of[0][1].Key, Value: value}}
 	}, "group 1", "record 02"),
-	machine("WithARecordThatIsCutOff", coordinator.ErrDirectoryDamaged, func(_ *testing.T, of [2][]statemachine.Record) []statemachine.Record {
+	machine("WithARecordThatIsCutOff", coordinator.ErrDirectoryCorrupt, func(_ *testing.T, of [2][]statemachine.Record) []statemachine.Record {
 		return []statemachine.Record{{Key: of[0][1].Key, Value: of[0][1].Value[:3]}}
 	}, "group 1", "record 02"),
-	machine("OfAnotherGroup", coordinator.ErrDirectoryDamaged, func(_ *testing.T, of [2][]statemachine.Record) []statemachine.Record {
+	machine("OfAnotherGroup", coordinator.ErrDirectoryCorrupt, func(_ *testing.T, of [2][]statemachine.Record) []statemachine.Record {
 		return of[1]
 	}, "image of group 2, expected group 1"),
-	machine("WithoutItsHead", coordinator.ErrDirectoryDamaged, func(_ *testing.T, of [2][]statemachine.Record) []statemachine.Record {
+	machine("WithoutItsHead", coordinator.ErrDirectoryCorrupt, func(_ *testing.T, of [2][]statemachine.Record) []statemachine.Record {
 		return []statemachine.Record{{Key: of[0][0].Key}}
 	}, "image without meta"),
 	machine("OfALaterFormat", coordinator.ErrDirectoryFormat, func(_ *testing.T, of [2][]statemachine.Record) []statemachine.Record {

@@ -84,7 +84,7 @@ func (b *badCalls) keys() (rows []badCall) {
 		rows = append(rows, each(b.several(b.ctx, []string{"good", bad.key}, nil), coordinator.ErrInvalid, bad.words)...)
 		rows = append(rows,
 			badCall{"Inspect", func() error { _, err := b.node.Inspect(b.ctx, bad.key); return err }, coordinator.ErrInvalid, []string{bad.words}},
-			badCall{"Resolve", func() error { _, err := b.node.Resolve(b.ctx, bad.key, "id"); return err }, coordinator.ErrInvalid, []string{bad.words}})
+			badCall{"Resolve", func() error { _, err := b.node.LookupRequest(b.ctx, bad.key, "id"); return err }, coordinator.ErrInvalid, []string{bad.words}})
 	}
 	tooMany := make([]string, 65)
 	for i := range tooMany {
@@ -119,9 +119,9 @@ func (b *badCalls) options() (rows []badCall) {
 		{options{coordinator.WithMaxHold(-time.Hour)}, []string{"max hold -1h0m0s"}},
 		{options{coordinator.WithMaxHold(math.MinInt64)}, []string{"max hold -2562047h"}},
 		{options{coordinator.WithMaxHold(least - 1)}, []string{"max hold 7.999999999s"}},
-		{options{coordinator.WithWait(0)}, []string{"wait 0s: must be above zero"}},
-		{options{coordinator.WithWait(-1)}, []string{"wait -1ns"}},
-		{options{coordinator.WithWait(math.MinInt64)}, []string{"wait -2562047h"}},
+		{options{coordinator.WithWaitTimeout(0)}, []string{"wait 0s: must be above zero"}},
+		{options{coordinator.WithWaitTimeout(-1)}, []string{"wait -1ns"}},
+		{options{coordinator.WithWaitTimeout(math.MinInt64)}, []string{"wait -2562047h"}},
 		{options{coordinator.WithMetadata(long[:1025])}, []string{"metadata has 1025 bytes: at most 1024"}},
 		{options{coordinator.WithMetadata("\x00" + long[:1022])}, []string{"metadata has 1023 bytes: at most 1022"}},
 		{options{coordinator.WithMetadata(strings.Repeat("m", 16<<20))}, []string{"metadata has 16777216 bytes"}},
@@ -129,7 +129,7 @@ func (b *badCalls) options() (rows []badCall) {
 		{options{coordinator.WithRequestID(long[:129])}, []string{"request id has 129 bytes"}},
 		{options{coordinator.WithRequestID("id")}, []string{`request id "id" is in use with other keys, ttl or max hold`}},
 		{options{nil}, []string{"option 0 is nil"}},
-		{options{coordinator.WithTTL(-1), nil, coordinator.WithWait(0)}, []string{"option 1 is nil", "ttl -1ns", "wait 0s"}},
+		{options{coordinator.WithTTL(-1), nil, coordinator.WithWaitTimeout(0)}, []string{"option 1 is nil", "ttl -1ns", "wait 0s"}},
 	} {
 		rows = append(rows, each(b.single(b.ctx, "key", bad.opts), coordinator.ErrInvalid, bad.words...)...)
 		rows = append(rows, each(b.several(b.ctx, []string{"key", "other"}, bad.opts), coordinator.ErrInvalid, bad.words...)...)
@@ -160,10 +160,10 @@ func (b *badCalls) contexts() (rows []badCall) {
 		rows = append(rows, each(b.several(bad.ctx, []string{"a", "b", "c"}, nil), bad.is, bad.words...)...)
 		rows = append(rows,
 			badCall{"Inspect", func() error { _, err := b.node.Inspect(bad.ctx, "key"); return err }, bad.is, bad.words},
-			badCall{"Resolve", func() error { _, err := b.node.Resolve(bad.ctx, "key", "id"); return err }, bad.is, bad.words},
+			badCall{"Resolve", func() error { _, err := b.node.LookupRequest(bad.ctx, "key", "id"); return err }, bad.is, bad.words},
 			badCall{"WaitReady", func() error { return b.node.WaitReady(bad.ctx) }, bad.is, bad.words},
-			badCall{"Ensure", func() error { return b.lease.Ensure(bad.ctx, long*85/100) }, bad.is, bad.words},
-			badCall{"Ensure", func() error { return b.set.Ensure(bad.ctx, 0) }, bad.is, bad.words})
+			badCall{"Ensure", func() error { return b.lease.EnsureRemaining(bad.ctx, long*85/100) }, bad.is, bad.words},
+			badCall{"Ensure", func() error { return b.set.EnsureRemaining(bad.ctx, 0) }, bad.is, bad.words})
 	}
 	nothing := []string{"the context is nil"}
 	return append(rows,
@@ -183,13 +183,13 @@ func (b *badCalls) others() []badCall {
 	return []badCall{
 		{"Do", func() error { return b.node.Do(b.ctx, "key", nil) }, coordinator.ErrInvalid, []string{"the function is nil"}},
 		{"DoAll", func() error { return b.node.DoAll(b.ctx, []string{"key"}, nil) }, coordinator.ErrInvalid, []string{"the function is nil"}},
-		{"Resolve", func() error { _, err := b.node.Resolve(b.ctx, "key", ""); return err }, coordinator.ErrInvalid, []string{"request id has 0 bytes"}},
-		{"Resolve", func() error { _, err := b.node.Resolve(b.ctx, "key", strings.Repeat("i", 129)); return err }, coordinator.ErrInvalid, []string{"request id has 129 bytes"}},
-		{"Ensure", func() error { return b.lease.Ensure(b.ctx, long*9/10) }, coordinator.ErrInvalid, never},
-		{"Ensure", func() error { return b.lease.Ensure(b.ctx, math.MaxInt64) }, coordinator.ErrInvalid, never},
-		{"Ensure", func() error { return b.set.Ensure(b.ctx, long) }, coordinator.ErrInvalid, never},
-		{"Ensure", func() error { return noLease.Ensure(b.ctx, 1) }, coordinator.ErrLeaseLost, nobody},
-		{"Ensure", func() error { return noSet.Ensure(b.ctx, 1) }, coordinator.ErrLeaseLost, nobody},
+		{"Resolve", func() error { _, err := b.node.LookupRequest(b.ctx, "key", ""); return err }, coordinator.ErrInvalid, []string{"request id has 0 bytes"}},
+		{"Resolve", func() error { _, err := b.node.LookupRequest(b.ctx, "key", strings.Repeat("i", 129)); return err }, coordinator.ErrInvalid, []string{"request id has 129 bytes"}},
+		{"Ensure", func() error { return b.lease.EnsureRemaining(b.ctx, long*9/10) }, coordinator.ErrInvalid, never},
+		{"Ensure", func() error { return b.lease.EnsureRemaining(b.ctx, math.MaxInt64) }, coordinator.ErrInvalid, never},
+		{"Ensure", func() error { return b.set.EnsureRemaining(b.ctx, long) }, coordinator.ErrInvalid, never},
+		{"Ensure", func() error { return noLease.EnsureRemaining(b.ctx, 1) }, coordinator.ErrLeaseLost, nobody},
+		{"Ensure", func() error { return noSet.EnsureRemaining(b.ctx, 1) }, coordinator.ErrLeaseLost, nobody},
 		{"Release", func() error { return noLease.Release(b.ctx) }, coordinator.ErrLeaseLost, nobody},
 		{"Release", func() error { return (&coordinator.LeaseSet{}).Release(b.ctx) }, coordinator.ErrLeaseLost, nobody},
 	}
@@ -206,7 +206,7 @@ func (b *badCalls) refused(t *testing.T, rows []badCall, times int) {
 			require.ErrorContains(t, err, word)
 		}
 		require.Equal(t, row.op, e.Op, "%v", err)
-		require.Equal(t, coordinator.NotApplied, e.Outcome, "%v", err)
+		require.Equal(t, coordinator.OutcomeNotApplied, e.Outcome, "%v", err)
 		require.Less(t, len(err.Error()), 500, "it does not repeat what is too long")
 		for range times - 1 {
 			if again := row.call(); !errors.Is(again, row.is) {

@@ -59,11 +59,11 @@ func startOfOne(t *testing.T) start {
 
 func startOfThree(t *testing.T) start {
 	s := startOfOne(t)
-	peers := testutil.Take(t, 3)
+	peers := testutil.ReserveAddrs(t, 3)
 	s.cfg.Cluster, s.cfg.NodeID, s.cfg.TLS = "billing", 1, transport.Insecure
 	s.cfg.Peers = map[coordinator.NodeID]string{1: peers[0], 2: peers[1], 3: peers[2]}
 	s.cfg.Listen = peers[0]
-	s.cfg.ElectionTimeout = coordinator.SingleElectionTimeout
+	s.cfg.ElectionTimeout = coordinator.DefaultSingleNodeElectionTimeout
 	return s
 }
 
@@ -111,7 +111,7 @@ func (b badStart) refused(t *testing.T, good start, last uint64) uint64 {
 		require.FailNow(t, "it starts")
 	}
 	require.Nil(t, c)
-	require.Equal(t, coordinator.NotApplied, outcomeOf(t, err))
+	require.Equal(t, coordinator.OutcomeNotApplied, outcomeOf(t, err))
 	if b.mismatch {
 		var mismatch *coordinator.MismatchError
 		require.ErrorAs(t, err, &mismatch)

@@ -73,9 +73,9 @@ var badSettings = []badStart{
 	settings("AShortTTL", func(c *coordinator.Config) { c.TTL = 400*time.Millisecond - 1 }, "TTL is 399.999999ms: must be from 4 times ElectionTimeout, 400ms, to 24h0m0s"),
 	settings("ANegativeTTL", func(c *coordinator.Config) { c.TTL = -1 }, "TTL is -1ns"),
 	settings("ALongTTL", func(c *coordinator.Config) { c.TTL = 24*time.Hour + 1 }, "TTL is 24h0m0.000000001s"),
-	settings("TooManyKeys", func(c *coordinator.Config) { c.Limits.Keys = 129 }, "Limits.Keys is 129: must be 1 to 128"),
-	settings("ANegativeQueue", func(c *coordinator.Config) { c.Limits.Queue = -1 }, "Limits.Queue is -1"),
-	settings("NegativeRequests", func(c *coordinator.Config) { c.Limits.Requests = -1 }, "Limits.Requests is -1"),
+	settings("TooManyKeys", func(c *coordinator.Config) { c.Limits.MaxKeys = 129 }, "Limits.Keys is 129: must be 1 to 128"),
+	settings("ANegativeQueue", func(c *coordinator.Config) { c.Limits.MaxWaiters = -1 }, "Limits.Queue is -1"),
+	settings("NegativeRequests", func(c *coordinator.Config) { c.Limits.MaxRequests = -1 }, "Limits.Requests is -1"),
 
 	settings("NoTLS", func(c *coordinator.Config) { c.TLS = transport.TLS{} }, "TLS is not set", "transport.Insecure"),
 	settings("HalfOfTLS", func(c *coordinator.Config) { c.TLS = transport.TLS{CAFile: "ca.pem"} }, "TLS lacks CertFile and KeyFile"),

@@ -91,6 +91,6 @@ func TestS120GoroutinesFilesAndHeapBalance(t *testing.T) {
 	requireFiles(t, files)
 	after := coordinator.HeapInUse()
 	t.Logf("heap %d KiB before and %d KiB after", heap>>10, after>>10)
-	require.LessOrEqual(t, after, heap+coordinator.HeapGrowthMax)
+	require.LessOrEqual(t, after, heap+coordinator.MaxHeapGrowth)
 	release(t, held)
 }

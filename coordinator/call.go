@@ -39,13 +39,13 @@ type failure struct {
 }
 
 // refusalError turns the group's reason into an error of this package.
-func refusalError(e session.Refused) error {
+func refusalError(e session.Rejected) error {
 	switch e.Reason {
-	case statemachine.RefusedBusy:
-		return &BusyError{holdersOf(e.Holders)}
-	case statemachine.RefusedQueueFull:
+	case statemachine.RejectedLocked:
+		return &LockedError{holdersOf(e.Holders)}
+	case statemachine.RejectedQueueFull:
 		return ErrQueueFull
-	case statemachine.RefusedExhausted:
+	case statemachine.RejectedExhausted:
 		return fmt.Errorf("%w: no fencing token is left in this epoch", ErrUnavailable)
 	}
 	// The arguments were checked before, so the group is newer or older
@@ -54,12 +54,12 @@ func refusalError(e session.Refused) error {
 }
 
 // ask hands a request to its group. The call's answer comes on out.
-func (c *Coordinator) ask(g *group, own *ownership, ask session.Ask) *call {
+func (c *Coordinator) ask(g *group, own *ownership, ask session.Request) *call {
 	cl := &call{
 		ref: c.newRef(), group: g, owner: own, claims: ask.Claims, ttl: ask.TTL, out: make(chan answer, 1),
 	}
 	own.opened(cl)
-	g.mail.put(func(h *session.Hub, now clock.Instant) {
+	g.mail.put(func(h *session.Session, now clock.Instant) {
 		g.calls[cl.ref] = cl
 		h.Acquire(cl.ref, ask, now)
 	})
@@ -78,7 +78,7 @@ func (cl *call) answer(h *hold, f *failure) {
 // withdraw tells the group that the caller has left. A grant that crosses
 // the withdrawal is given back by it.
 func (cl *call) withdraw() {
-	cl.group.mail.put(func(h *session.Hub, now clock.Instant) {
+	cl.group.mail.put(func(h *session.Session, now clock.Instant) {
 		cl.answered = true
 		h.Cancel(cl.ref, now)
 	})
@@ -104,7 +104,7 @@ func (cl *call) wait(ctx, life context.Context) (*hold, *failure) {
 		return a.hold, a.failure
 	default:
 		cl.withdraw()
-		return nil, &failure{Unknown, end()}
+		return nil, &failure{OutcomeUnknown, end()}
 	}
 }
 

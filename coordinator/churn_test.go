@@ -35,7 +35,7 @@ func TestS21TheRecordOfAFreeKeyGoesWhileOthersEnter(t *testing.T) {
 			}
 			lease, err := acquire(ctx, key)
 			switch {
-			case errors.Is(err, coordinator.ErrBusy):
+			case errors.Is(err, coordinator.ErrLocked):
 				taken.Add(1)
 				continue
 			case round%2 == 0 && errors.Is(err, coordinator.ErrUnavailable):

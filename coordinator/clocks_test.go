@@ -55,14 +55,14 @@ func TestS126TheWallClockJumps(t *testing.T) {
 			require.WithinDuration(t, began.Add(jump), info.Holder.Since, 30*time.Minute, "the clock has jumped")
 			release(t, probe)
 			for i, lease := range leases {
-				require.NoError(t, lease.Ensure(patient(t), long*9/10-time.Minute), "node %d after %s", i+1, key)
+				require.NoError(t, lease.EnsureRemaining(patient(t), long*9/10-time.Minute), "node %d after %s", i+1, key)
 				requireOpen(t, lease)
 			}
 		}
 	}
 	for i, c := range nodes {
 		s := c.Status()
-		require.Zero(t, s.LostWindow+s.LostLimit+s.LostGroup+s.Expiries, "node %d", i+1)
+		require.Zero(t, s.LostRenewalTimeout+s.LostMaxHold+s.LostExpired+s.Expiries, "node %d", i+1)
 	}
 	stopAll(t, nodes, (*coordinator.Coordinator).Close)
 }
@@ -94,7 +94,7 @@ func TestS128AStopTheWorldPauseOfTheHolder(t *testing.T) {
 		require.NoError(t, c.WaitReady(patient(t)))
 		release(t, second)
 	}
-	require.GreaterOrEqual(t, c.Faults().ExpiriesProposed, uint64(rounds))
+	require.GreaterOrEqual(t, c.Stats().ExpiriesProposed, uint64(rounds))
 	awaitCut(t, c, 1)
 }
 
@@ -131,14 +131,14 @@ func TestS131ClocksOfDifferentSpeed(t *testing.T) {
 					case <-next.done:
 						return true
 					default:
-						return c.Faults().ExpiriesProposed > before.expiries
+						return c.Stats().ExpiriesProposed > before.expiries
 					}
 				}))
 				require.False(t, lease.Held(), "round %d: the holder is later than the group", round)
 				require.Greater(t, next.granted().Token(), lease.Token())
 				require.Greater(t, droppedAt(c, 1), before.dropped)
 				if cuts[i].expires {
-					require.Greater(t, c.Faults().ExpiriesProposed, before.expiries)
+					require.Greater(t, c.Stats().ExpiriesProposed, before.expiries)
 				}
 				c.Heal()
 				require.NoError(t, c.WaitReady(patient(t)))

@@ -20,12 +20,12 @@ import (
 // Close.
 func (c *Coordinator) Shutdown(ctx context.Context) error {
 	if ctx == nil {
-		return &Error{"Shutdown", "", NotApplied, fmt.Errorf("%w: the context is nil", ErrInvalid)}
+		return &Error{"Shutdown", "", OutcomeNotApplied, fmt.Errorf("%w: the context is nil", ErrInvalid)}
 	}
 	c.refuse(ErrClosed)
 	for _, o := range c.ownerships() {
 		if err := c.waitEnd(ctx, o); err != nil {
-			return &Error{"Shutdown", keysText(o.keys), Unknown, err}
+			return &Error{"Shutdown", keysText(o.keys), OutcomeUnknown, err}
 		}
 	}
 	return c.Close()
@@ -116,7 +116,7 @@ func (c *Coordinator) stop() error {
 	}
 	c.feed.end()
 	if err := errors.Join(err, c.stopStores(err)); err != nil {
-		return &Error{"Close", "", Applied, err}
+		return &Error{"Close", "", OutcomeApplied, err}
 	}
 	return nil
 }

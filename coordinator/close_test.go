@@ -26,7 +26,7 @@ func everyCall(ctx context.Context, c *coordinator.Coordinator, key string) map[
 	errs["Do"] = c.Do(ctx, key, func(context.Context, *coordinator.Lease) error { return nil })
 	errs["DoAll"] = c.DoAll(ctx, []string{key}, func(context.Context, *coordinator.LeaseSet) error { return nil })
 	_, errs["Inspect"] = c.Inspect(ctx, key)
-	_, errs["Resolve"] = c.Resolve(ctx, key, "id")
+	_, errs["Resolve"] = c.LookupRequest(ctx, key, "id")
 	errs["WaitReady"] = c.WaitReady(ctx)
 	return errs
 }
@@ -35,7 +35,7 @@ func requireAllClosed(t *testing.T, errs map[string]error) {
 	t.Helper()
 	for name, err := range errs {
 		require.ErrorIs(t, err, coordinator.ErrClosed, name)
-		require.Equal(t, coordinator.NotApplied, outcomeOf(t, err), name)
+		require.Equal(t, coordinator.OutcomeNotApplied, outcomeOf(t, err), name)
 	}
 }
 
@@ -64,7 +64,7 @@ func TestS117BlockedCallsEndWhenTheNodeCloses(t *testing.T) {
 		func() error { _, err := node.Acquire(ctx, "free", coordinator.WithRequestID("id")); return err },
 		func() error { _, err := node.AcquireAll(ctx, []string{"a", "b", "c"}); return err },
 		func() error { return node.WaitReady(ctx) },
-		func() error { return mine.Ensure(ctx, long*9/10-time.Second) },
+		func() error { return mine.EnsureRemaining(ctx, long*9/10-time.Second) },
 		func() error {
 			return node.Do(ctx, "held", func(context.Context, *coordinator.Lease) error { return nil })
 		},
@@ -126,7 +126,7 @@ func TestCloseEndsAllLeasesAndTellsTheOthers(t *testing.T) {
 		require.ErrorIs(t, l.Release(patient(t)), coordinator.ErrLeaseLost)
 	}
 	require.Greater(t, next.granted().Token(), lease.Token(), "without waiting for an expiry")
-	require.Zero(t, c.Node(2).Faults().ExpiriesProposed+c.Node(3).Faults().ExpiriesProposed)
+	require.Zero(t, c.Node(2).Stats().ExpiriesProposed+c.Node(3).Stats().ExpiriesProposed)
 	awaitOtherLeader(t, c, "key", 1)
 	requireAllClosed(t, everyCall(patient(t), node, "key"))
 	require.NoError(t, node.Shutdown(patient(t)))
@@ -176,7 +176,7 @@ func TestShutdownWaitsForTheHolders(t *testing.T) {
 	requireOpen(t, lease)
 	for range 5 { // held leases go on being renewed
 		advance(c, long/2, 1)
-		require.NoError(t, lease.Ensure(ctx, long*85/100))
+		require.NoError(t, lease.EnsureRemaining(ctx, long*85/100))
 	}
 	advance(c, 2*long, 1)
 	require.False(t, lost.Held(), "whoever loses its lease is not waited for")
@@ -223,12 +223,12 @@ func TestCloseConfirmsTheReleasesUnderWay(t *testing.T) {
 		n.Close()
 		// Close waits two election timeouts for the group. A machine that is too
 		// busy for that leaves the caller in doubt, and says so.
-		inTime := time.Since(began) < 2*coordinator.SingleElectionTimeout
+		inTime := time.Since(began) < 2*coordinator.DefaultSingleNodeElectionTimeout
 		// Close may also have been first; but in time nobody is left in doubt.
 		switch err := <-released; {
 		case err == nil:
 		case !inTime && errors.Is(err, coordinator.ErrClosed):
-			require.Equal(t, coordinator.Unknown, outcomeOf(t, err))
+			require.Equal(t, coordinator.OutcomeUnknown, outcomeOf(t, err))
 		default:
 			require.ErrorIs(t, err, coordinator.ErrLeaseLost)
 		}

@@ -13,7 +13,7 @@ const (
 	moveElections  = 1
 )
 
-// CloseMax returns how long Close may take with this configuration: 3 election
+// MaxCloseDuration returns how long Close may take with this configuration: 3 election
 // timeouts and 30 seconds, and a second more if there are observers. It takes well
 // under a second as a rule.
 //
@@ -21,10 +21,10 @@ const (
 // longest hold that Shutdown is given to wait for. In Kubernetes:
 //
 //	terminationGracePeriodSeconds > preStop + longest hold + CloseMax
-func (c Config) CloseMax() time.Duration {
-	most := (leaveElections+moveElections)*c.withDefaults().ElectionTimeout + raftnode.CloseMax
+func (c Config) MaxCloseDuration() time.Duration {
+	most := (leaveElections+moveElections)*c.withDefaults().ElectionTimeout + raftnode.CloseTimeout
 	if len(c.Observers) > 0 {
-		most += feedEndMax
+		most += maxFeedEnd
 	}
 	return most
 }

@@ -43,7 +43,7 @@ func TestS114ClosingWithoutAQuorum(t *testing.T) {
 		b := newBare(t, false)
 		var stuck atomic.Bool
 		held, free := make(chan struct{}), make(chan struct{})
-		node := b.open(1, hooks.Env{Moved: func() {
+		node := b.open(1, hooks.Env{OnChange: func() {
 			if stuck.CompareAndSwap(true, false) {
 				close(held)
 				<-free
@@ -110,7 +110,7 @@ func TestS115CloseWhileASnapshotIsBeingTaken(t *testing.T) {
 		last = lease.Token()
 		release(t, lease)
 	}
-	require.Greater(t, n.Faults().SnapshotsCreated, uint64(2*rounds))
+	require.Greater(t, n.Stats().SnapshotsCreated, uint64(2*rounds))
 	awaitNothingLeft(t, c)
 }
 
@@ -168,7 +168,7 @@ func TestS119AReleaseMeetsTheCloseOfTheNext(t *testing.T) {
 		for _, l := range third {
 			release(t, l.granted())
 		}
-		require.Zero(t, c.Faults().ExpiriesProposed, "round %d: without waiting for an expiry", round)
+		require.Zero(t, c.Stats().ExpiriesProposed, "round %d: without waiting for an expiry", round)
 		c.Node(2).Restart()
 		require.NoError(t, c.WaitReady(patient(t)))
 		awaitNothingLeft(t, c)
@@ -182,7 +182,7 @@ func awaitWaits(t *testing.T, c *locktest.Cluster, n int) {
 	require.NoError(t, c.Await(patient(t), "the queues", func() bool {
 		waits := 0
 		for _, g := range c.Node(1).Coordinator().Status().Groups {
-			waits += g.Waits
+			waits += g.Waiters
 		}
 		return waits == n
 	}))

@@ -23,9 +23,9 @@ const (
 	DefaultGroups          = 1
 	DefaultTTL             = 15 * time.Second
 	DefaultElectionTimeout = time.Second
-	// SingleElectionTimeout is the default of a cluster of one node, which
+	// DefaultSingleNodeElectionTimeout is the default of a cluster of one node, which
 	// has nobody to wait for.
-	SingleElectionTimeout = 100 * time.Millisecond
+	DefaultSingleNodeElectionTimeout = 100 * time.Millisecond
 )
 
 // Config says what a node is. Dir is required, and for a cluster of several
@@ -96,28 +96,28 @@ type Config struct {
 
 // Limits bound what is asked for. Zero fields mean the defaults.
 type Limits struct {
-	// Keys of one request. 1 to 128. Default: 64.
-	Keys int
-	// Queue is how many requests may wait for one key, as this node sees
+	// MaxKeys of one request. 1 to 128. Default: 64.
+	MaxKeys int
+	// MaxWaiters is how many requests may wait for one key, as this node sees
 	// it: with that many in line its own requests are refused. Default:
 	// 10,000.
-	Queue int
-	// Requests is how many requests of this node may wait or hold at a time.
+	MaxWaiters int
+	// MaxRequests is how many requests of this node may wait or hold at a time.
 	// Default: 1,000,000.
-	Requests int
+	MaxRequests int
 }
 
 // Defaults of Limits.
 const (
-	DefaultLimitKeys     = 64
-	DefaultLimitQueue    = 10_000
-	DefaultLimitRequests = 1_000_000
+	DefaultMaxKeys     = 64
+	DefaultMaxWaiters  = 10_000
+	DefaultMaxRequests = 1_000_000
 )
 
 const (
-	groupsMax       = 256
-	electionMin     = 100 * time.Millisecond
-	electionMax     = time.Minute
+	maxGroups       = 256
+	minElection     = 100 * time.Millisecond
+	maxElection     = time.Minute
 	electionStep    = 50 * time.Millisecond
 	answerLeast     = time.Second
 	singleNode      = NodeID(1)
@@ -140,7 +140,7 @@ func (c Config) withDefaults() Config {
 	if c.ElectionTimeout == 0 {
 		c.ElectionTimeout = DefaultElectionTimeout
 		if len(c.Peers) == 1 {
-			c.ElectionTimeout = SingleElectionTimeout
+			c.ElectionTimeout = DefaultSingleNodeElectionTimeout
 		}
 	}
 	if c.Groups == 0 {
@@ -155,14 +155,14 @@ func (c Config) withDefaults() Config {
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.NewTextHandler(io.Discard, nil))
 	}
-	if c.Limits.Keys == 0 {
-		c.Limits.Keys = DefaultLimitKeys
+	if c.Limits.MaxKeys == 0 {
+		c.Limits.MaxKeys = DefaultMaxKeys
 	}
-	if c.Limits.Queue == 0 {
-		c.Limits.Queue = DefaultLimitQueue
+	if c.Limits.MaxWaiters == 0 {
+		c.Limits.MaxWaiters = DefaultMaxWaiters
 	}
-	if c.Limits.Requests == 0 {
-		c.Limits.Requests = DefaultLimitRequests
+	if c.Limits.MaxRequests == 0 {
+		c.Limits.MaxRequests = DefaultMaxRequests
 	}
 	return c
 }
@@ -200,26 +200,26 @@ func (c Config) validate() error {
 		wrong("Cluster: %w", err)
 	}
 	c.validatePeers(wrong)
-	if c.ElectionTimeout < electionMin || c.ElectionTimeout > electionMax || c.ElectionTimeout%electionStep != 0 {
-		wrong("ElectionTimeout is %v: must be %v to %v in steps of %v", c.ElectionTimeout, electionMin, electionMax, electionStep)
+	if c.ElectionTimeout < minElection || c.ElectionTimeout > maxElection || c.ElectionTimeout%electionStep != 0 {
+		wrong("ElectionTimeout is %v: must be %v to %v in steps of %v", c.ElectionTimeout, minElection, maxElection, electionStep)
 	}
-	if c.Epoch > token.EpochMax {
-		wrong("Epoch is %d: at most %d", c.Epoch, uint64(token.EpochMax))
+	if c.Epoch > token.MaxEpoch {
+		wrong("Epoch is %d: at most %d", c.Epoch, uint64(token.MaxEpoch))
 	}
-	if c.Groups < 1 || c.Groups > groupsMax {
-		wrong("Groups is %d: must be 1 to %d", c.Groups, groupsMax)
+	if c.Groups < 1 || c.Groups > maxGroups {
+		wrong("Groups is %d: must be 1 to %d", c.Groups, maxGroups)
 	}
-	if minimum := 4 * c.ElectionTimeout; c.TTL < minimum || c.TTL > ttlMax {
-		wrong("TTL is %v: must be from 4 times ElectionTimeout, %v, to %v", c.TTL, minimum, ttlMax)
+	if minimum := 4 * c.ElectionTimeout; c.TTL < minimum || c.TTL > maxTtl {
+		wrong("TTL is %v: must be from 4 times ElectionTimeout, %v, to %v", c.TTL, minimum, maxTtl)
 	}
-	if c.Limits.Keys < 1 || c.Limits.Keys > statemachine.ClaimsMax {
-		wrong("Limits.Keys is %d: must be 1 to %d", c.Limits.Keys, statemachine.ClaimsMax)
+	if c.Limits.MaxKeys < 1 || c.Limits.MaxKeys > statemachine.MaxClaims {
+		wrong("Limits.Keys is %d: must be 1 to %d", c.Limits.MaxKeys, statemachine.MaxClaims)
 	}
-	if c.Limits.Queue < 1 {
-		wrong("Limits.Queue is %d: must be above zero", c.Limits.Queue)
+	if c.Limits.MaxWaiters < 1 {
+		wrong("Limits.Queue is %d: must be above zero", c.Limits.MaxWaiters)
 	}
-	if c.Limits.Requests < 1 {
-		wrong("Limits.Requests is %d: must be above zero", c.Limits.Requests)
+	if c.Limits.MaxRequests < 1 {
+		wrong("Limits.Requests is %d: must be above zero", c.Limits.MaxRequests)
 	}
 	for i, o := range c.Observers {
 		if o == nil {
@@ -228,7 +228,7 @@ func (c Config) validate() error {
 	}
 	c.validateTLS(wrong)
 	if len(problems) > 0 {
-		return &Error{"Open", "", NotApplied, fmt.Errorf("%w: %w", ErrInvalid, errors.Join(problems...))}
+		return &Error{"Open", "", OutcomeNotApplied, fmt.Errorf("%w: %w", ErrInvalid, errors.Join(problems...))}
 	}
 	return nil
 }

@@ -28,7 +28,7 @@ func TestConfigDefaultsAreThoseOfTheComments(t *testing.T) {
 	require.Equal(t, 1, c.Groups)
 	require.Equal(t, uint64(0), c.Epoch)
 	require.Equal(t, ":7400", c.Listen)
-	require.Equal(t, Limits{Keys: 64, Queue: 10_000, Requests: 1_000_000}, c.Limits)
+	require.Equal(t, Limits{MaxKeys: 64, MaxWaiters: 10_000, MaxRequests: 1_000_000}, c.Limits)
 	require.NotNil(t, c.Logger)
 
 	near := Config{NodeID: 1, Peers: map[NodeID]string{1: "127.0.0.1:7400", 2: "b:7400", 3: "c:7400"}}.withDefaults()
@@ -54,7 +54,7 @@ func TestConfigEdgesAreAccepted(t *testing.T) {
 		{Epoch: 1023, Groups: 256},
 		{Groups: 1, Listen: "127.0.0.1:1"},
 		{Listen: ":1"},
-		{Limits: Limits{Keys: 128, Queue: 1, Requests: 1}},
+		{Limits: Limits{MaxKeys: 128, MaxWaiters: 1, MaxRequests: 1}},
 		{Listen: "[::1]:7400"},
 	} {
 		c.Dir, c.Cluster, c.NodeID, c.Peers, c.TLS = "d", strings.Repeat("c", 64), 1, three(), transport.Insecure

@@ -106,10 +106,10 @@ func (c *boundContext) Value(key any) any {
 // checkContext refuses a missing context and one that has ended already.
 func checkContext(op, key string, ctx context.Context) error {
 	if ctx == nil {
-		return &Error{op, key, NotApplied, fmt.Errorf("%w: the context is nil", ErrInvalid)}
+		return &Error{op, key, OutcomeNotApplied, fmt.Errorf("%w: the context is nil", ErrInvalid)}
 	}
 	if ctx.Err() != nil {
-		return &Error{op, key, NotApplied, fmt.Errorf("the context has ended already: %w", endOf(ctx))}
+		return &Error{op, key, OutcomeNotApplied, fmt.Errorf("the context has ended already: %w", endOf(ctx))}
 	}
 	return nil
 }

@@ -27,12 +27,12 @@ func (c *Coordinator) controls() hooks.Controls {
 			}
 			return index, dump, err
 		},
-		Lead: func(group int, to uint64) error {
+		TransferLeadership: func(group int, to uint64) error {
 			return c.node.Transfer(statemachine.GroupID(group), statemachine.NodeID(to))
 		},
-		Faults: func(group int) hooks.Faults {
+		Stats: func(group int) hooks.Stats {
 			s := c.node.Stats(statemachine.GroupID(group))
-			return hooks.Faults{
+			return hooks.Stats{
 				LeaderChanges: s.LeaderChanges, ExpiriesProposed: s.ExpireProposed, SweepsProposed: s.SweepsProposed,
 				SnapshotsInstalled: s.SnapshotsInstalled, SnapshotsCreated: s.SnapshotsCreated,
 			}

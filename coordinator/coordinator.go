@@ -91,10 +91,10 @@ func Open(ctx context.Context, cfg Config) (*Coordinator, error) {
 	if err := c.start(ctx); err != nil {
 		c.endLife(ErrClosed)
 		c.feed.end()
-		return nil, &Error{"Open", "", NotApplied, errors.Join(startError(cfg.Dir, err), c.stopStores(err))}
+		return nil, &Error{"Open", "", OutcomeNotApplied, errors.Join(startError(cfg.Dir, err), c.stopStores(err))}
 	}
-	if c.env.Opened != nil {
-		c.env.Opened(c.controls())
+	if c.env.OnOpen != nil {
+		c.env.OnOpen(c.controls())
 	}
 	return c, nil
 }
@@ -105,7 +105,7 @@ func Open(ctx context.Context, cfg Config) (*Coordinator, error) {
 // What does not need the directory is checked before it is touched, so that a
 // start that fails for it is not counted.
 func (c *Coordinator) start(ctx context.Context) (err error) {
-	if err := raftnode.CheckSurroundings(); err != nil {
+	if err := raftnode.Preflight(); err != nil {
 		return err
 	}
 	if err := diskspace.Check(c.env.Gauge, c.cfg.Dir); err != nil {
@@ -114,7 +114,7 @@ func (c *Coordinator) start(ctx context.Context) (err error) {
 	if err := c.checkListen(ctx); err != nil {
 		return err
 	}
-	certificate := identity.Certificate{
+	certificate := identity.Bootstrap{
 		Cluster: c.cfg.Cluster, Members: c.cfg.members(), Groups: c.cfg.Groups,
 		Slots: slotCount, Hash: slotHash, Epoch: c.cfg.Epoch, Engine: raftnode.EngineConstants,
 	}
@@ -126,7 +126,7 @@ func (c *Coordinator) start(ctx context.Context) (err error) {
 		return err
 	}
 	for i := range c.cfg.Groups {
-		g := newGroup(statemachine.GroupID(i+1), c.hubConfig(), c.env.Clock, c.metrics, c.fail, c.env.Moved)
+		g := newGroup(statemachine.GroupID(i+1), c.hubConfig(), c.env.Clock, c.metrics, c.fail, c.env.OnChange)
 		g.feed = c.feed
 		c.groups = append(c.groups, g)
 	}
@@ -157,21 +157,21 @@ func (c *Coordinator) start(ctx context.Context) (err error) {
 func (c *Coordinator) nodeConfig(network transport.Network) raftnode.Config {
 	id := c.identity
 	return raftnode.Config{
-		Node: id.Node, Incarnation: id.Incarnation, Members: id.Certificate.Members, Groups: c.cfg.Groups,
-		Dir:        filepath.Join(id.Dir, identity.RaftDir),
-		Deployment: id.Certificate.Deployment(),
-		HostID:     func(n statemachine.NodeID) string { return identity.HostID(c.cfg.Cluster, n) },
-		Resolve:    c.resolvePeer,
-		Address:    c.cfg.Peers[c.cfg.NodeID],
-		Listen:     c.listen(),
-		Unreached:  func(n statemachine.NodeID) bool { return c.gate != nil && c.gate.Unreached(n) },
-		Network:    network,
-		Store:      c.store,
-		Genesis: func(g statemachine.GroupID) statemachine.Genesis {
-			return statemachine.Genesis{Group: g, Epoch: id.Certificate.Epoch, Members: id.Certificate.Members}
+		Node: id.Node, Incarnation: id.Incarnation, Members: id.Bootstrap.Members, Groups: c.cfg.Groups,
+		Dir:          filepath.Join(id.Dir, identity.RaftDir),
+		DeploymentID: id.Bootstrap.DeploymentID(),
+		HostID:       func(n statemachine.NodeID) string { return identity.HostID(c.cfg.Cluster, n) },
+		Resolve:      c.resolvePeer,
+		Address:      c.cfg.Peers[c.cfg.NodeID],
+		Listen:       c.listen(),
+		Unreachable:  func(n statemachine.NodeID) bool { return c.gate != nil && c.gate.Unreachable(n) },
+		Network:      network,
+		Store:        c.store,
+		Bootstrap: func(g statemachine.GroupID) statemachine.Bootstrap {
+			return statemachine.Bootstrap{Group: g, Epoch: id.Bootstrap.Epoch, Members: id.Bootstrap.Members}
 		},
-		Election: c.cfg.ElectionTimeout, Clock: c.env.Clock, Logger: c.cfg.Logger,
-		Founded:         id.Peers.Admitted(),
+		ElectionTimeout: c.cfg.ElectionTimeout, Clock: c.env.Clock, Logger: c.cfg.Logger,
+		Bootstrapped:    id.Peers.Admitted(),
 		Sink:            func(g statemachine.GroupID) raftnode.Sink { return c.groups[g-1] },
 		SnapshotEntries: c.env.SnapshotEntries,
 		Gauge:           c.env.Gauge, LogFS: c.env.LogFS, FS: c.env.EngineFS,
@@ -211,7 +211,7 @@ func (c *Coordinator) WaitReady(ctx context.Context) error {
 		return err
 	}
 	if err := c.acceptsNew(); err != nil {
-		return &Error{"WaitReady", "", NotApplied, err}
+		return &Error{"WaitReady", "", OutcomeNotApplied, err}
 	}
 	bounded, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -228,7 +228,7 @@ func (c *Coordinator) WaitReady(ctx context.Context) error {
 		default:
 			err = fmt.Errorf("group %d: %w", g.id, c.unavailable(err))
 		}
-		return &Error{"WaitReady", "", NotApplied, err}
+		return &Error{"WaitReady", "", OutcomeNotApplied, err}
 	}
 	return nil
 }
@@ -253,7 +253,7 @@ func (c *Coordinator) remember(o *ownership) error {
 	if c.closing {
 		return context.Cause(c.life)
 	}
-	if len(c.owned) >= c.cfg.Limits.Requests {
+	if len(c.owned) >= c.cfg.Limits.MaxRequests {
 		return &nodeFullError{len(c.owned)}
 	}
 	c.owned[o] = struct{}{}

@@ -74,14 +74,14 @@ func TestS25ATokenIsNotIssuedTwiceAcrossACrash(t *testing.T) {
 				require.LessOrEqual(t, tries, 10, "the crash never came at this point")
 				later(acquireAndRelease(t, c, 1), "one before")
 				require.NoError(t, c.MoveLeader(patient(t), "key", 1))
-				changes, retries := c.Faults().LeaderChanges, c.Node(1).Coordinator().Status().Retries
+				changes, retries := c.Stats().LeaderChanges, c.Node(1).Coordinator().Status().Retries
 				crash.fault(c)
 				first := ask(t, c.Node(crash.asks), "key")
 				there := crash.reached(t, c, first, retries)
 				c.Node(1).Kill()
 				c.Heal()
 				require.NoError(t, c.WaitReady(patient(t)), "the others have applied what there is")
-				require.Greater(t, c.Faults().LeaderChanges, changes)
+				require.Greater(t, c.Stats().LeaderChanges, changes)
 				if !there && crash.asks != 1 {
 					later(first.granted().Token(), "its client lives")
 					release(t, first.lease)

@@ -33,7 +33,7 @@ func holdMany(t *testing.T, n *locktest.Node, tag string, count int, ttl func(i 
 	var next atomic.Int64
 	parallel(workers, func(worker int) {
 		for i := int(next.Add(1)) - 1; i < count && errs[worker] == nil; i = int(next.Add(1)) - 1 {
-			leases[i], errs[worker] = n.Coordinator().Acquire(ctx, fmt.Sprintf("{%s}%d-%d", tag, n.Number(), i), coordinator.WithTTL(ttl(i)))
+			leases[i], errs[worker] = n.Coordinator().Acquire(ctx, fmt.Sprintf("{%s}%d-%d", tag, n.ID(), i), coordinator.WithTTL(ttl(i)))
 		}
 	})
 	for _, err := range errs {
@@ -103,7 +103,7 @@ func TestS52ManyLeasesExpireInTheSameMoment(t *testing.T) {
 			advance(c, 2*steadyElection, 2, 3)
 		}
 		cancel()
-		require.LessOrEqual(t, repeats, count/statemachine.SliceMax/3, "%d leases are left", left())
+		require.LessOrEqual(t, repeats, count/statemachine.MaxExpiriesPerEntry/3, "%d leases are left", left())
 	}
 	took, during := time.Since(began), rounds.Load()-before
 	require.NoError(t, c.Await(ctx, "the client to go on", func() bool { return rounds.Load() > before+during+1 }))
@@ -116,9 +116,9 @@ func TestS52ManyLeasesExpireInTheSameMoment(t *testing.T) {
 	requireOpen(t, living)
 	require.Equal(t, term, groupOn(c, 3, "key").Term, "an election")
 	// One entry for each slice, and what was repeated.
-	proposed := c.Faults().ExpiriesProposed
-	require.GreaterOrEqual(t, proposed, uint64(count/statemachine.SliceMax))
-	require.LessOrEqual(t, proposed, uint64(3*count/statemachine.SliceMax))
+	proposed := c.Stats().ExpiriesProposed
+	require.GreaterOrEqual(t, proposed, uint64(count/statemachine.MaxExpiriesPerEntry))
+	require.LessOrEqual(t, proposed, uint64(3*count/statemachine.MaxExpiriesPerEntry))
 }
 
 // By default with a tenth of the leases that the case asks for. They have a
@@ -144,12 +144,12 @@ func TestS53ANewLeaderOfVeryManyLeases(t *testing.T) {
 	for _, node := range []int{1, 2} {
 		require.NoError(t, c.Node(node).Coordinator().WaitReady(ctx))
 	}
-	began, applied := time.Now(), groupOn(c, 1, "key").Applied
+	began, applied := time.Now(), groupOn(c, 1, "key").AppliedIndex
 	c.Node(3).Kill()
 	killed := time.Since(began)
 	release(t, acquire(t, c.Node(1), "{key}after"))
 	back := time.Since(began)
-	entries := groupOn(c, 1, "key").Applied - applied
+	entries := groupOn(c, 1, "key").AppliedIndex - applied
 	t.Logf("%d leases: the leader was gone after %v, the first acquire back after %v and %d entries", count, killed, back, entries)
 	elections := awaitElection(t, c, 1, "key", term)
 	require.LessOrEqual(t, elections, uint64(2))
@@ -158,7 +158,7 @@ func TestS53ANewLeaderOfVeryManyLeases(t *testing.T) {
 	require.Less(t, entries, uint64(count/200))
 
 	// It is in office: what ends now is let go.
-	require.Zero(t, c.Faults().ExpiriesProposed)
+	require.Zero(t, c.Stats().ExpiriesProposed)
 	for _, lease := range leases {
 		require.NoError(t, lease.Err())
 	}
@@ -200,13 +200,13 @@ func TestS81AReleaseCostsTheSameHoweverManyWait(t *testing.T) {
 		}
 		return sent
 	}
-	index, sent := groupOn(c, 2, "key").Applied, frames()
+	index, sent := groupOn(c, 2, "key").AppliedIndex, frames()
 	for range releases {
 		release(t, lease)
 		lease = <-granted
 		require.Empty(t, granted, "one release has served two")
 	}
-	index, sent = groupOn(c, 2, "key").Applied-index, frames()-sent
+	index, sent = groupOn(c, 2, "key").AppliedIndex-index, frames()-sent
 	leave()
 	<-done
 	t.Logf("%d releases with %d in line: %d entries, %d frames", releases, waiters, index, sent)

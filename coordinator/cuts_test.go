@@ -30,7 +30,7 @@ func cutWhileHeld(t *testing.T, c *locktest.Cluster, batches int, cut func()) (*
 		for range batches {
 			release(t, acquire(t, c.Node(1), key+", beside it"))
 		}
-		before := counted{c.Faults().ExpiriesProposed, droppedAt(c, 1)}
+		before := counted{c.Stats().ExpiriesProposed, droppedAt(c, 1)}
 		cut()
 		if lease.Held() {
 			return lease, next, before
@@ -46,8 +46,8 @@ func cutWhileHeld(t *testing.T, c *locktest.Cluster, batches int, cut func()) (*
 func droppedAt(c *locktest.Cluster, node int) uint64 {
 	dropped := uint64(0)
 	for _, n := range c.Nodes() {
-		if n.Number() != node {
-			dropped += c.Traffic(node, n.Number()).Dropped + c.Traffic(n.Number(), node).Dropped
+		if n.ID() != node {
+			dropped += c.Traffic(node, n.ID()).Dropped + c.Traffic(n.ID(), node).Dropped
 		}
 	}
 	return dropped

@@ -23,7 +23,7 @@ func TestAcquiringFromInsideTheLease(t *testing.T) {
 
 	wouldDeadlock := func(t *testing.T, ctx context.Context, key string) {
 		t.Helper()
-		before, bounded := batches(c.Node(1)), coordinator.WithWait(patience)
+		before, bounded := batches(c.Node(1)), coordinator.WithWaitTimeout(patience)
 		for name, call := range map[string]func() error{
 			"Acquire":       func() error { _, err := node.Acquire(ctx, key, bounded); return err },
 			"AcquireAll":    func() error { _, err := node.AcquireAll(ctx, []string{"free", key}, bounded); return err },
@@ -35,11 +35,11 @@ func TestAcquiringFromInsideTheLease(t *testing.T) {
 			err := call()
 			require.ErrorIs(t, err, coordinator.ErrWouldDeadlock, name)
 			require.ErrorContains(t, err, key)
-			require.Equal(t, coordinator.NotApplied, outcomeOf(t, err))
+			require.Equal(t, coordinator.OutcomeNotApplied, outcomeOf(t, err))
 		}
 		require.Equal(t, before, batches(c.Node(1)), "nothing was proposed")
 		_, err := node.TryAcquire(ctx, key)
-		require.ErrorIs(t, err, coordinator.ErrBusy, "a try does not wait, not even for itself")
+		require.ErrorIs(t, err, coordinator.ErrLocked, "a try does not wait, not even for itself")
 	}
 	t.Run("WithTheLeasesContext", func(t *testing.T) { wouldDeadlock(t, lease.Context(), "key") })
 	t.Run("WithABoundContext", func(t *testing.T) { wouldDeadlock(t, bound, "key") })

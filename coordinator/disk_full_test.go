@@ -109,7 +109,7 @@ func TestS138DiskFullAndThenNot(t *testing.T) {
 	t.Parallel()
 	t.Run("ANodeThatSeesItComingHandsOverAndRecoversByItself", func(t *testing.T) {
 		s := newDiskScene(t)
-		s.troubled.ask("SetRoom", uint64(coordinator.DiskSpaceMin-1), &Nothing{})
+		s.troubled.ask("SetRoom", uint64(coordinator.MinFreeDiskBytes-1), &Nothing{})
 		s.troubled.ask("AwaitLeads", LeadsWanted{0, patience}, &Nothing{})
 		err := s.troubled.try("Acquire", "new", new(token.Token))
 		require.ErrorContains(t, err, "(not applied)")
@@ -131,7 +131,7 @@ func TestS138DiskFullAndThenNot(t *testing.T) {
 
 	t.Run("AFollowerThatGetsFullEndsLoudlyAndReturnsWhenThereIsSpace", func(t *testing.T) {
 		s := newDiskScene(t)
-		s.troubled.ask("SetRoom", uint64(coordinator.DiskSpaceMin-1), &Nothing{})
+		s.troubled.ask("SetRoom", uint64(coordinator.MinFreeDiskBytes-1), &Nothing{})
 		s.troubled.ask("AwaitLeads", LeadsWanted{0, patience}, &Nothing{})
 		s.breaks(syscall.ENOSPC)
 		s.gone("no space left on device")

@@ -32,7 +32,7 @@ func TestOpenThatFailsAtItsLastWriteStopsTheEngine(t *testing.T) {
 	cfg := coordinator.Config{Dir: dir, Groups: 2}
 	_, err := coordinator.Open(ctx, cfg)
 	require.ErrorIs(t, err, syscall.EISDIR)
-	require.Equal(t, coordinator.NotApplied, outcomeOf(t, err))
+	require.Equal(t, coordinator.OutcomeNotApplied, outcomeOf(t, err))
 	require.DirExists(t, inTheWay)
 
 	require.NoError(t, os.Remove(inTheWay))

@@ -21,7 +21,7 @@ type DiskStart struct {
 }
 
 // plenty is the room of a disk that is not short.
-const plenty = 4 * coordinator.DiskSpaceAgain
+const plenty = 4 * coordinator.ResumeFreeDiskBytes
 
 func (p *nodeProcess) useDisk(s DiskStart, env *hooks.Env) {
 	if s.Room > 0 {
@@ -66,7 +66,7 @@ func (p *nodeProcess) HandTo(other coordinator.NodeID, _ *Nothing) error {
 	for group := 1; group <= p.groups; group++ {
 		if leader, _ := p.controls.Leader(group); leader == uint64(p.number) {
 			// A wish; what came of it is seen from who leads.
-			_ = p.controls.Lead(group, uint64(other))
+			_ = p.controls.TransferLeadership(group, uint64(other))
 		}
 	}
 	return nil

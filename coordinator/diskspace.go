@@ -7,7 +7,7 @@ import (
 )
 
 const (
-	// DiskSpaceMin is how many bytes have to be free for the data directory: to
+	// MinFreeDiskBytes is how many bytes have to be free for the data directory: to
 	// open a node, and for one that runs to take on anything new. Below it a
 	// node is short of disk space. It hands its leaderships to other members
 	// and answers new calls with ErrUnavailable and ErrDiskSpace. Leases that
@@ -18,10 +18,10 @@ const (
 	// It can't keep others from making it write: a follower writes what its
 	// leaders send. If the disk fills up all the same, the engine ends the
 	// process. Nothing that was acknowledged is lost by that.
-	DiskSpaceMin = diskspace.Needed
-	// DiskSpaceAgain is how many bytes have to be free again for a node that
+	MinFreeDiskBytes = diskspace.MinFreeBytes
+	// ResumeFreeDiskBytes is how many bytes have to be free again for a node that
 	// was short. Then it goes on by itself, without a restart.
-	DiskSpaceAgain = diskspace.Enough
+	ResumeFreeDiskBytes = diskspace.ResumeFreeBytes
 )
 
 // acceptsNew returns why the coordinator takes on nothing new; nil: it does.

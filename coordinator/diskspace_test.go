@@ -19,20 +19,20 @@ import (
 )
 
 func TestTheLimitsOfDiskSpaceAreTheOnesStated(t *testing.T) {
-	require.EqualValues(t, 256<<20, coordinator.DiskSpaceMin)
-	require.EqualValues(t, 320<<20, coordinator.DiskSpaceAgain)
+	require.EqualValues(t, 256<<20, coordinator.MinFreeDiskBytes)
+	require.EqualValues(t, 320<<20, coordinator.ResumeFreeDiskBytes)
 }
 
 func TestOpenRefusesWithTooLittleDiskSpace(t *testing.T) {
-	free := uint64(coordinator.DiskSpaceMin - 1)
+	free := uint64(coordinator.MinFreeDiskBytes - 1)
 	ctx := hooks.With(patient(t), hooks.Env{Gauge: func(string) (uint64, error) { return free, nil }})
 	refused := func(t *testing.T, dir string) {
 		_, err := coordinator.Open(ctx, coordinator.Config{Dir: dir})
 		require.ErrorIs(t, err, coordinator.ErrDiskSpace)
-		require.Equal(t, coordinator.NotApplied, outcomeOf(t, err))
+		require.Equal(t, coordinator.OutcomeNotApplied, outcomeOf(t, err))
 		var short *coordinator.DiskSpaceError
 		require.ErrorAs(t, err, &short)
-		require.Equal(t, coordinator.DiskSpaceError{Dir: dir, FreeBytes: free, NeededBytes: coordinator.DiskSpaceMin}, *short)
+		require.Equal(t, coordinator.DiskSpaceError{Dir: dir, FreeBytes: free, NeededBytes: coordinator.MinFreeDiskBytes}, *short)
 	}
 	parent := t.TempDir()
 	dir := filepath.Join(parent, "above", "node")
@@ -93,7 +93,7 @@ func awaitShort(t *testing.T, c *locktest.Cluster, n *locktest.Node, short bool)
 // leads returns how many groups a node leads.
 func leads(c *locktest.Cluster, n *locktest.Node) (led int) {
 	for group := 1; group <= locktest.Groups; group++ {
-		if c.Leader(c.KeyIn(group, "any")) == n.Number() {
+		if c.Leader(c.KeyIn(group, "any")) == n.ID() {
 			led++
 		}
 	}
@@ -104,12 +104,12 @@ func leads(c *locktest.Cluster, n *locktest.Node) (led int) {
 // short of space, and then there is enough again.
 func TestANodeShortOfDiskSpace(t *testing.T) {
 	t.Parallel()
-	var log testutil.Log
+	var log testutil.Buffer
 	cluster := newCluster(t, 3, locktest.WithLogger(slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelWarn}))))
 	short, other := cluster.Node(1), cluster.Node(2)
 	node := short.Coordinator()
 	for group := 1; group <= locktest.Groups; group++ {
-		require.NoError(t, cluster.MoveLeader(patient(t), cluster.KeyIn(group, "any"), short.Number()))
+		require.NoError(t, cluster.MoveLeader(patient(t), cluster.KeyIn(group, "any"), short.ID()))
 	}
 	held := acquire(t, short, cluster.KeyIn(1, "held"))
 	given := acquire(t, short, cluster.KeyIn(2, "given back"))
@@ -117,7 +117,7 @@ func TestANodeShortOfDiskSpace(t *testing.T) {
 	waiting := ask(t, short, theirs.Key())
 	awaitLine(t, cluster, other, theirs.Key(), 1)
 
-	short.SetDiskFree(coordinator.DiskSpaceMin - 1)
+	short.SetDiskFree(coordinator.MinFreeDiskBytes - 1)
 	awaitShort(t, cluster, short, true)
 
 	t.Run("HandsOverAllItsLeaderships", func(t *testing.T) {
@@ -131,35 +131,35 @@ func TestANodeShortOfDiskSpace(t *testing.T) {
 			"AcquireAll":    func(ctx context.Context) error { _, err := node.AcquireAll(ctx, []string{"new", "newer"}); return err },
 			"TryAcquireAll": func(ctx context.Context) error { _, err := node.TryAcquireAll(ctx, []string{"new"}); return err },
 			"Inspect":       func(ctx context.Context) error { _, err := node.Inspect(ctx, "new"); return err },
-			"Resolve":       func(ctx context.Context) error { _, err := node.Resolve(ctx, "new", "id"); return err },
+			"Resolve":       func(ctx context.Context) error { _, err := node.LookupRequest(ctx, "new", "id"); return err },
 			"WaitReady":     node.WaitReady,
 		} {
 			// A context without an end: the answer does not wait for anything.
 			err := call(context.Background())
 			require.ErrorIs(t, err, coordinator.ErrUnavailable, name)
 			require.ErrorIs(t, err, coordinator.ErrDiskSpace, name)
-			require.Equal(t, coordinator.NotApplied, outcomeOf(t, err), name)
+			require.Equal(t, coordinator.OutcomeNotApplied, outcomeOf(t, err), name)
 			var space *coordinator.DiskSpaceError
 			require.ErrorAs(t, err, &space, name)
-			require.EqualValues(t, coordinator.DiskSpaceMin-1, space.FreeBytes, name)
-			require.EqualValues(t, coordinator.DiskSpaceAgain, space.NeededBytes, name)
+			require.EqualValues(t, coordinator.MinFreeDiskBytes-1, space.FreeBytes, name)
+			require.EqualValues(t, coordinator.ResumeFreeDiskBytes, space.NeededBytes, name)
 			require.True(t, strings.HasPrefix(space.Dir, short.Dir()), name)
 		}
 		require.Equal(t, before, node.Status().Requests)
 		require.Nil(t, inspect(t, other, "new").Holder)
 	})
 	t.Run("StaysShortUntilThereIsMoreThanItNeeds", func(t *testing.T) {
-		short.SetDiskFree(coordinator.DiskSpaceAgain - 1)
+		short.SetDiskFree(coordinator.ResumeFreeDiskBytes - 1)
 		require.NoError(t, cluster.Await(patient(t), "another look", func() bool {
-			return node.Status().DiskFreeBytes == coordinator.DiskSpaceAgain-1
+			return node.Status().DiskFreeBytes == coordinator.ResumeFreeDiskBytes-1
 		}))
 		require.ErrorIs(t, node.Status().DiskErr, coordinator.ErrDiskSpace)
 		require.ErrorIs(t, node.Ready(), coordinator.ErrDiskSpace)
 		require.NoError(t, node.Live())
 	})
 	t.Run("GoesOnRenewingAndReleasing", func(t *testing.T) {
-		advance(cluster, long/4, short.Number())
-		require.NoError(t, held.Ensure(patient(t), long*17/20))
+		advance(cluster, long/4, short.ID())
+		require.NoError(t, held.EnsureRemaining(patient(t), long*17/20))
 		release(t, given)
 		require.Nil(t, inspect(t, other, given.Key()).Holder)
 	})
@@ -178,25 +178,25 @@ func TestANodeShortOfDiskSpace(t *testing.T) {
 	})
 	t.Run("HandsOverAgainWhenItIsElected", func(t *testing.T) {
 		key := cluster.KeyIn(1, "any")
-		before := short.Faults().LeaderChanges
+		before := short.Stats().LeaderChanges
 		leader, err := cluster.WaitLeader(patient(t), key)
 		require.NoError(t, err)
-		require.NotEqual(t, short.Number(), leader)
-		require.NoError(t, cluster.MoveLeader(patient(t), key, short.Number()))
+		require.NotEqual(t, short.ID(), leader)
+		require.NoError(t, cluster.MoveLeader(patient(t), key, short.ID()))
 		require.NoError(t, cluster.Await(patient(t), "another one to lead", func() bool {
 			leader := cluster.Leader(key)
-			return leader != 0 && leader != short.Number()
+			return leader != 0 && leader != short.ID()
 		}))
-		require.Greater(t, short.Faults().LeaderChanges, before+1)
+		require.Greater(t, short.Stats().LeaderChanges, before+1)
 	})
 	t.Run("WorksAgainWithoutARestart", func(t *testing.T) {
-		short.SetDiskFree(coordinator.DiskSpaceAgain)
+		short.SetDiskFree(coordinator.ResumeFreeDiskBytes)
 		awaitShort(t, cluster, short, false)
 		require.NoError(t, node.WaitReady(patient(t)))
 		release(t, acquire(t, short, "new"))
 		require.True(t, held.Held())
 		release(t, held)
-		require.NoError(t, cluster.MoveLeader(patient(t), held.Key(), short.Number()))
+		require.NoError(t, cluster.MoveLeader(patient(t), held.Key(), short.ID()))
 	})
 	t.Run("LogsEachChangeOnce", func(t *testing.T) {
 		require.Equal(t, 1, strings.Count(log.String(), "too little disk space: "), "%v", &log)
@@ -213,7 +213,7 @@ func TestAllNodesShortOfDiskSpace(t *testing.T) {
 	cluster := newCluster(t, 3)
 	var leases []*coordinator.Lease
 	for _, n := range cluster.Nodes() {
-		leases = append(leases, acquire(t, n, cluster.KeyIn(n.Number(), "held")))
+		leases = append(leases, acquire(t, n, cluster.KeyIn(n.ID(), "held")))
 	}
 	for _, n := range cluster.Nodes() {
 		n.SetDiskFree(0)
@@ -224,11 +224,11 @@ func TestAllNodesShortOfDiskSpace(t *testing.T) {
 	for range 5 {
 		advance(cluster, long/4, 1, 2, 3)
 		for _, lease := range leases {
-			require.NoError(t, lease.Ensure(patient(t), long*17/20))
+			require.NoError(t, lease.EnsureRemaining(patient(t), long*17/20))
 		}
 	}
 	for _, n := range cluster.Nodes() {
-		n.SetDiskFree(coordinator.DiskSpaceAgain)
+		n.SetDiskFree(coordinator.ResumeFreeDiskBytes)
 		awaitShort(t, cluster, n, false)
 	}
 	for _, lease := range leases {
@@ -246,7 +246,7 @@ func TestALookAtTheDiskThatFails(t *testing.T) {
 	answers := 0
 	ctx := hooks.With(patient(t), hooks.Env{Gauge: func(string) (uint64, error) {
 		if answers++; answers <= 2 { // of Open
-			return coordinator.DiskSpaceMin, nil
+			return coordinator.MinFreeDiskBytes, nil
 		}
 		select {
 		case err := <-looks:

@@ -43,7 +43,7 @@ func (c *Coordinator) DoAll(ctx context.Context, keys []string, fn func(context.
 
 // noFunction refuses a missing fn before anything is acquired.
 func noFunction(op, key string) error {
-	return &Error{op, key, NotApplied, fmt.Errorf("%w: the function is nil", ErrInvalid)}
+	return &Error{op, key, OutcomeNotApplied, fmt.Errorf("%w: the function is nil", ErrInvalid)}
 }
 
 // run calls fn and gives the ownership back afterwards, in any case. So the
@@ -59,7 +59,7 @@ func (h *handle) run(ctx context.Context, fn func(context.Context) error) (err e
 		// release of a lost lease; the loss is reported below.
 		_ = o.release(ctx)
 		if end != nil && !errors.Is(end, ErrReleased) {
-			err = errors.Join(o.error("Do", Applied, end), err)
+			err = errors.Join(o.error("Do", OutcomeApplied, end), err)
 		}
 	}()
 	return fn(bound)

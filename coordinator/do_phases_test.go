@@ -86,7 +86,7 @@ var doPhases = []doPhase{
 		before := batches(c.Node(1))
 		err := begin(ended).returned(0)
 		require.ErrorIs(t, err, context.Canceled)
-		require.Equal(t, coordinator.NotApplied, outcomeOf(t, err))
+		require.Equal(t, coordinator.OutcomeNotApplied, outcomeOf(t, err))
 		require.Equal(t, before, batches(c.Node(1)))
 	}},
 	{"WithoutAnAnswer", func(t *testing.T, c *locktest.Cluster, begin func(context.Context) *doing, _ string) {
@@ -131,13 +131,13 @@ var doPhases = []doPhase{
 		h := d.runs()
 		c.Isolate(1)
 		advance(c, long/4, 1) // a renewal is due
-		d.told(h.Endangered())
+		d.told(h.AtRisk())
 		require.NoError(t, d.inner.Err(), "it is not lost")
 		d.cancel()
 		d.told(d.inner.Done())
 		d.answer <- nil
 		require.NoError(t, d.returned(1), "the release goes on by itself")
-		require.Equal(t, coordinator.Releasing, h.State())
+		require.Equal(t, coordinator.StateReleasing, h.State())
 		awaitCut(t, c, 1)
 	}},
 	{"WhileItReleases", func(t *testing.T, c *locktest.Cluster, begin func(context.Context) *doing, _ string) {
@@ -146,7 +146,7 @@ var doPhases = []doPhase{
 		c.Isolate(1)
 		d.answer <- nil
 		awaitEnd(t, h)
-		require.Equal(t, coordinator.Releasing, h.State())
+		require.Equal(t, coordinator.StateReleasing, h.State())
 		select {
 		case <-d.done:
 			require.FailNow(t, "it does not wait to be confirmed", "%v", d.err)
@@ -212,7 +212,7 @@ func TestS122DoReturnsInWhateverPhaseItsContextEnds(t *testing.T) {
 			}
 		}
 	}
-	require.Zero(t, c.Faults().ExpiriesProposed, "nothing had to wait for a TTL")
+	require.Zero(t, c.Stats().ExpiriesProposed, "nothing had to wait for a TTL")
 }
 
 // awaitRequests waits until node 1 has so many requests open.

@@ -38,7 +38,7 @@ func TestDo(t *testing.T) {
 		err := node.Do(patient(t), "key", func(context.Context, *coordinator.Lease) error {
 			ran = true
 			return nil
-		}, coordinator.WithWait(1))
+		}, coordinator.WithWaitTimeout(1))
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		require.False(t, ran)
 		release(t, holder)
@@ -74,7 +74,7 @@ func TestDo(t *testing.T) {
 			if want != nil {
 				require.ErrorIs(t, err, want, "joined with that of fn")
 			}
-			require.Equal(t, coordinator.Applied, outcomeOf(t, err))
+			require.Equal(t, coordinator.OutcomeApplied, outcomeOf(t, err))
 			awaitNothingLeft(t, c)
 		}
 	})
@@ -98,7 +98,7 @@ func TestDo(t *testing.T) {
 			// The release waits until fn has returned.
 			require.True(t, l.Held())
 			_, err := try(t, c.Node(1), "key")
-			require.ErrorIs(t, err, coordinator.ErrBusy)
+			require.ErrorIs(t, err, coordinator.ErrLocked)
 			return ctx.Err()
 		})
 		require.ErrorIs(t, err, context.Canceled)

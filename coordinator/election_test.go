@@ -55,7 +55,7 @@ func TestS41WhatIsBornDuringAnElectionLives(t *testing.T) {
 		for range 5 {
 			advance(c, long/4, 1, 2, 3)
 			for _, lease := range leases {
-				require.NoError(t, lease.Ensure(ctx, long*85/100))
+				require.NoError(t, lease.EnsureRemaining(ctx, long*85/100))
 			}
 		}
 		for _, lease := range leases {
@@ -67,7 +67,7 @@ func TestS41WhatIsBornDuringAnElectionLives(t *testing.T) {
 			require.NoError(t, err)
 		}
 	}
-	require.Zero(t, c.Faults().ExpiriesProposed)
+	require.Zero(t, c.Stats().ExpiriesProposed)
 	awaitNothingLeft(t, c)
 }
 
@@ -102,15 +102,15 @@ func TestS44TheTimeThatRemainsIsNeverOutsideTheWindow(t *testing.T) {
 			}
 		}
 	}()
-	changes := c.Faults().LeaderChanges
+	changes := c.Stats().LeaderChanges
 	for i := range elections {
 		require.NoError(t, c.MoveLeader(ctx, "key", (i+1)%3+1))
 		advance(c, long/10, 1, 2, 3)
-		require.NoError(t, one.Ensure(ctx, long*85/100))
-		require.NoError(t, set.Ensure(ctx, long*85/100))
+		require.NoError(t, one.EnsureRemaining(ctx, long*85/100))
+		require.NoError(t, set.EnsureRemaining(ctx, long*85/100))
 		<-looked
 	}
-	require.GreaterOrEqual(t, c.Faults().LeaderChanges, changes+elections)
+	require.GreaterOrEqual(t, c.Stats().LeaderChanges, changes+elections)
 	close(stop)
 	<-stopped
 
@@ -153,7 +153,7 @@ func TestS47ExpiryDependsOnNoNodesWallClock(t *testing.T) {
 		require.WithinDuration(t, time.Now().Add(shifts[holder]), inspect(t, c.Node(third), "key").Holder.Since, patience, "its wall clock is shown")
 		next := ask(t, c.Node(third), "key", coordinator.WithTTL(longer))
 		awaitLine(t, c, c.Node(third), "key", 1)
-		before := c.Faults().ExpiriesProposed
+		before := c.Stats().ExpiriesProposed
 		c.Node(holder).Kill()
 
 		// Not before the TTL, as it passes at each of the two that may lead.
@@ -164,11 +164,11 @@ func TestS47ExpiryDependsOnNoNodesWallClock(t *testing.T) {
 		}
 		passes(c.Node(third))
 		next.waits()
-		require.Equal(t, before, c.Faults().ExpiriesProposed)
+		require.Equal(t, before, c.Stats().ExpiriesProposed)
 		require.NoError(t, c.MoveLeader(ctx, "key", leader))
 		advance(c, 2*long-4*(long/5), leader, third)
 		require.Greater(t, next.granted().Token(), lease.Token())
-		require.Greater(t, c.Faults().ExpiriesProposed, before)
+		require.Greater(t, c.Stats().ExpiriesProposed, before)
 
 		release(t, next.lease)
 		c.Node(holder).Restart()

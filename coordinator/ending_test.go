@@ -39,8 +39,8 @@ func TestS48ANodeThatClosesGivesEverythingOn(t *testing.T) {
 	lease, err := try(t, c.Node(2), leases[count/2].Key())
 	require.NoError(t, err)
 	require.Greater(t, lease.Token(), leases[count/2].Token())
-	require.Zero(t, c.Faults().ExpiriesProposed, "nothing had to wait for a TTL")
-	require.NotZero(t, c.Faults().SweepsProposed)
+	require.Zero(t, c.Stats().ExpiriesProposed, "nothing had to wait for a TTL")
+	require.NotZero(t, c.Stats().SweepsProposed)
 }
 
 func TestS61HereAndAtTheGroupALeaseEndsTogether(t *testing.T) {
@@ -83,13 +83,13 @@ func TestS61HereAndAtTheGroupALeaseEndsTogether(t *testing.T) {
 		cancel()
 		err := <-released
 		require.ErrorIs(t, err, context.Canceled)
-		require.Equal(t, coordinator.Unknown, outcomeOf(t, err))
-		require.Equal(t, coordinator.Releasing, first.State())
+		require.Equal(t, coordinator.OutcomeUnknown, outcomeOf(t, err))
+		require.Equal(t, coordinator.StateReleasing, first.State())
 		require.Equal(t, first.Token(), inspect(t, c.Node(2), "key").Holder.Token)
 		second.waits()
 		c.Heal()
 		require.Greater(t, second.granted().Token(), first.Token())
-		require.NoError(t, c.Await(ctx, "the release to be seen", func() bool { return first.State() == coordinator.Released }))
+		require.NoError(t, c.Await(ctx, "the release to be seen", func() bool { return first.State() == coordinator.StateReleased }))
 		release(t, second.lease)
 		awaitNothingLeft(t, c)
 	})
@@ -159,20 +159,20 @@ func TestWhoWasHandedAKeyIsResolvedAsItsOwner(t *testing.T) {
 	require.NoError(t, first.ReleaseAsync())
 	run.Wait()
 	lease := last.granted()
-	var found coordinator.Resolution
+	var found coordinator.RequestInfo
 	var err error
 	resolving := make(chan struct{})
 	go func() {
 		defer close(resolving)
-		found, err = untilAnswered(ctx, func(ctx context.Context) (coordinator.Resolution, error) {
-			return n.Coordinator().Resolve(ctx, "key", "last")
+		found, err = untilAnswered(ctx, func(ctx context.Context) (coordinator.RequestInfo, error) {
+			return n.Coordinator().LookupRequest(ctx, "key", "last")
 		})
 	}()
 	require.NoError(t, c.Await(ctx, "the question", func() bool { return n.Coordinator().Marks("key") == 1 }))
 	c.Heal()
 	<-resolving
 	require.NoError(t, err)
-	require.Equal(t, coordinator.Resolution{State: coordinator.Owned, Token: lease.Token()}, found)
+	require.Equal(t, coordinator.RequestInfo{State: coordinator.RequestHeld, Token: lease.Token()}, found)
 }
 
 // Who was handed a key inside a cut-off node loses it when the node's window ends,
@@ -296,6 +296,6 @@ func TestS64AWorkerThatEndsLeavesNothingHeld(t *testing.T) {
 	if t.Failed() {
 		return // something is held
 	}
-	require.Zero(t, c.Faults().ExpiriesProposed)
+	require.Zero(t, c.Stats().ExpiriesProposed)
 	awaitNothingLeft(t, c)
 }

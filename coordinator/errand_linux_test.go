@@ -139,7 +139,7 @@ func (e *errand) round(node *coordinator.Coordinator, round int) error {
 		return err
 	}
 	e.watch.Note("%s %s %d", noteGranted, key, lease.Token())
-	if _, err := node.Acquire(ctx, key, coordinator.WithWait(time.Millisecond)); !errors.Is(err, context.DeadlineExceeded) {
+	if _, err := node.Acquire(ctx, key, coordinator.WithWaitTimeout(time.Millisecond)); !errors.Is(err, context.DeadlineExceeded) {
 		return fmt.Errorf("a key that is held: %w", err)
 	}
 	if round == errandRounds-1 {
@@ -157,7 +157,7 @@ func (e *errand) round(node *coordinator.Coordinator, round int) error {
 // errandMax is how long the whole may.
 const (
 	errandPatience = time.Minute
-	errandMax      = 3 * time.Minute
+	maxErrand      = 3 * time.Minute
 )
 
 // errandResult is how an errand went.
@@ -172,7 +172,7 @@ func sendErrand(t *testing.T, size int, fault syscallfault.Fault) errandResult {
 	t.Helper()
 	dir := t.TempDir()
 	require.NoError(t, os.Mkdir(filepath.Join(dir, "root"), 0o700))
-	ctx, cancel := context.WithTimeout(context.Background(), errandMax)
+	ctx, cancel := context.WithTimeout(context.Background(), maxErrand)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, os.Args[0], "-test.run=^TestErrand$")
 	cmd.Env = append(os.Environ(), fmt.Sprintf("%s=%d %d %d %t %d %s", errandVariable, size, fault.At, int(fault.Only), fault.Ever, fault.With, dir))

@@ -17,7 +17,7 @@ import (
 var (
 	// ErrBusy: a try found a key taken, or a waiter ahead of it. The error
 	// is also a *BusyError, which names the holders.
-	ErrBusy = errors.New("taken")
+	ErrLocked = errors.New("taken")
 	// ErrQueueFull: a key's queue is as long as Limits allow, or this node has as
 	// many requests.
 	ErrQueueFull = errors.New("the queue is full")
@@ -39,7 +39,7 @@ var (
 	// ErrDiskSpace: too little disk space is free for the data directory. The
 	// error is also a *DiskSpaceError. Open returns it alone; calls on an open
 	// node return it with ErrUnavailable.
-	ErrDiskSpace = diskspace.ErrShort
+	ErrDiskSpace = diskspace.ErrLow
 )
 
 // DiskSpaceError is ErrDiskSpace with the directory (Dir), the bytes that are
@@ -60,7 +60,7 @@ var (
 	// ErrDirectoryDamaged: something of it is missing or can't be read: a file
 	// that says whose it is, the log, or the state of a group. It is never
 	// founded anew: the node would vote twice.
-	ErrDirectoryDamaged = identity.ErrDamaged
+	ErrDirectoryCorrupt = identity.ErrCorrupt
 )
 
 // MismatchError says that a data directory was made with another value of
@@ -77,20 +77,20 @@ const (
 	// Unknown: the command may have taken effect, or still be withdrawn. An
 	// acquire leaves nothing behind all the same: its withdrawal goes on
 	// until the group has confirmed it, or the node is no longer heard from.
-	Unknown Outcome = iota
+	OutcomeUnknown Outcome = iota
 	// NotApplied: nothing took effect.
-	NotApplied
+	OutcomeNotApplied
 	// Applied: it took effect, and the error tells of something else. Of Do:
 	// the lease was acquired, which says nothing of what fn did.
-	Applied
+	OutcomeApplied
 )
 
 // String returns the name of the outcome.
 func (o Outcome) String() string {
 	switch o {
-	case NotApplied:
+	case OutcomeNotApplied:
 		return "not applied"
-	case Applied:
+	case OutcomeApplied:
 		return "applied"
 	}
 	return "unknown"
@@ -115,9 +115,9 @@ func (e *Error) Error() string {
 	}
 	outcome := e.Outcome.String()
 	switch {
-	case e.Outcome == Unknown:
+	case e.Outcome == OutcomeUnknown:
 		outcome = "outcome unknown"
-	case e.Outcome == Applied && e.Op == "Do":
+	case e.Outcome == OutcomeApplied && e.Op == "Do":
 		outcome = "acquired" // "applied" reads as if fn's work were meant
 	}
 	fmt.Fprintf(&b, " (%s): %v", outcome, e.Err)
@@ -144,12 +144,12 @@ type Holder struct {
 	Trace string
 }
 
-// BusyError is the ErrBusy of a try. A key that is not held but reserved by
+// LockedError is the ErrBusy of a try. A key that is not held but reserved by
 // a waiter names no holder.
-type BusyError struct{ Holders []Holder }
+type LockedError struct{ Holders []Holder }
 
 // Error implements error.
-func (e *BusyError) Error() string {
+func (e *LockedError) Error() string {
 	if len(e.Holders) == 0 {
 		return "taken: somebody is ahead in line"
 	}
@@ -161,7 +161,7 @@ func (e *BusyError) Error() string {
 }
 
 // Is makes errors.Is(err, ErrBusy) true.
-func (e *BusyError) Is(target error) bool { return target == ErrBusy }
+func (e *LockedError) Is(target error) bool { return target == ErrLocked }
 
 // String describes the holder in one line, without its metadata, which may
 // be private.

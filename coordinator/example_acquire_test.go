@@ -34,7 +34,7 @@ func ExampleCoordinator_Acquire() {
 	fmt.Println("owned:", lease.Held())
 
 	// Every acquire is an owner of its own, this one too: it waits in line.
-	_, err = c.Acquire(context.Background(), "invoice-export", coordinator.WithWait(50*time.Millisecond))
+	_, err = c.Acquire(context.Background(), "invoice-export", coordinator.WithWaitTimeout(50*time.Millisecond))
 	fmt.Println("waited in vain:", errors.Is(err, context.DeadlineExceeded))
 
 	if err := lease.Release(context.Background()); err != nil {

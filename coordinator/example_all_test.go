@@ -36,7 +36,7 @@ func ExampleCoordinator_AcquireAll() {
 
 	// carol's account is free, but alice's is not: this gets neither.
 	_, err = c.TryAcquireAll(ctx, []string{"account/carol", "account/alice"})
-	fmt.Println("busy:", errors.Is(err, coordinator.ErrBusy))
+	fmt.Println("busy:", errors.Is(err, coordinator.ErrLocked))
 
 	if err := set.Release(ctx); err != nil {
 		log.Fatal(err)

@@ -11,7 +11,7 @@ import (
 
 // A request that has an id can be joined by a second caller on the same node,
 // and be asked about when an answer was lost.
-func ExampleCoordinator_Resolve() {
+func ExampleCoordinator_LookupRequest() {
 	ctx := context.Background()
 	dir, err := os.MkdirTemp("", "palisade")
 	if err != nil {
@@ -35,14 +35,14 @@ func ExampleCoordinator_Resolve() {
 	}
 	fmt.Println("the same lease:", first.Token() == second.Token())
 
-	state, err := c.Resolve(ctx, key, id)
+	state, err := c.LookupRequest(ctx, key, id)
 	if err != nil {
 		log.Fatal(err)
 	}
 	fmt.Println(state.State, state.Token == first.Token())
 
 	// Absent is for good: nothing that was sent before can change it.
-	state, err = c.Resolve(ctx, key, "refund-of-order-4711")
+	state, err = c.LookupRequest(ctx, key, "refund-of-order-4711")
 	if err != nil {
 		log.Fatal(err)
 	}

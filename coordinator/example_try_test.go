@@ -31,8 +31,8 @@ func ExampleCoordinator_TryAcquire() {
 	defer lease.Release(ctx)
 
 	_, err = c.TryAcquire(ctx, "nightly")
-	fmt.Println("busy:", errors.Is(err, coordinator.ErrBusy))
-	var busy *coordinator.BusyError
+	fmt.Println("busy:", errors.Is(err, coordinator.ErrLocked))
+	var busy *coordinator.LockedError
 	if errors.As(err, &busy) {
 		for _, holder := range busy.Holders {
 			fmt.Printf("%s is held by node %d: %s\n", holder.Key, holder.Node, holder.Metadata)

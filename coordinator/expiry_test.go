@@ -21,7 +21,7 @@ func TestS39FrequentElectionsDoNotKeepTheDeadAlive(t *testing.T) {
 	awaitLine(t, c, c.Node(2), "key", 1)
 	require.NoError(t, c.MoveLeader(ctx, "key", 2))
 	c.Node(1).Kill()
-	changes := c.Faults().LeaderChanges
+	changes := c.Stats().LeaderChanges
 	// Elections more often than the TTL, until twice the TTL has passed.
 	for round, leader := range []int{3, 2, 3} {
 		require.NoError(t, c.MoveLeader(ctx, "key", leader))
@@ -31,8 +31,8 @@ func TestS39FrequentElectionsDoNotKeepTheDeadAlive(t *testing.T) {
 		letPass(t, c, long*7/10, 2, 3)
 	}
 	require.Greater(t, next.granted().Token(), dead.Token())
-	require.Greater(t, c.Faults().LeaderChanges, changes+2)
-	require.NotZero(t, c.Faults().ExpiriesProposed)
+	require.Greater(t, c.Stats().LeaderChanges, changes+2)
+	require.NotZero(t, c.Stats().ExpiriesProposed)
 }
 
 // The case asks for 50 sessions: here each of three nodes has one in each of
@@ -44,11 +44,11 @@ func TestS40TimeWithoutALeaderDoesNotCountAgainstTheLiving(t *testing.T) {
 	var leases []*coordinator.Lease
 	for _, n := range c.Nodes() {
 		for group := 1; group <= 3; group++ {
-			leases = append(leases, acquire(t, n, c.KeyIn(group, "key-"+string(rune('a'+n.Number())))))
+			leases = append(leases, acquire(t, n, c.KeyIn(group, "key-"+string(rune('a'+n.ID())))))
 		}
 	}
 	for _, lease := range leases {
-		require.NoError(t, lease.Ensure(ctx, long*85/100))
+		require.NoError(t, lease.EnsureRemaining(ctx, long*85/100))
 	}
 	for i := 1; i <= 3; i++ {
 		c.Isolate(i)
@@ -65,12 +65,12 @@ func TestS40TimeWithoutALeaderDoesNotCountAgainstTheLiving(t *testing.T) {
 	c.Heal()
 	require.NoError(t, c.WaitReady(ctx))
 	for _, lease := range leases {
-		require.NoError(t, lease.Ensure(ctx, long*85/100))
+		require.NoError(t, lease.EnsureRemaining(ctx, long*85/100))
 		requireOpen(t, lease)
 	}
-	require.Zero(t, c.Faults().ExpiriesProposed)
+	require.Zero(t, c.Stats().ExpiriesProposed)
 	for _, n := range c.Nodes() {
-		require.Zero(t, n.Coordinator().Status().LostWindow)
+		require.Zero(t, n.Coordinator().Status().LostRenewalTimeout)
 	}
 }
 
@@ -93,7 +93,7 @@ func TestS42ExpiryKeepsItsBounds(t *testing.T) {
 			next = append(next, ask(t, c.Node(2), key, coordinator.WithTTL(longer)))
 			awaitLine(t, c, c.Node(2), key, 1)
 		}
-		before := c.Faults().ExpiriesProposed
+		before := c.Stats().ExpiriesProposed
 		c.Node(1).Kill()
 
 		// Nothing ends before the TTL has passed.
@@ -114,7 +114,7 @@ func TestS42ExpiryKeepsItsBounds(t *testing.T) {
 			require.Greater(t, l.granted().Token(), dead[i].Token())
 			release(t, l.lease)
 		}
-		require.Greater(t, c.Faults().ExpiriesProposed, before)
+		require.Greater(t, c.Stats().ExpiriesProposed, before)
 		c.Node(1).Restart()
 		require.NoError(t, c.WaitReady(ctx))
 	}
@@ -128,10 +128,10 @@ func TestS72ATryNoticesThatTheHolderIsGone(t *testing.T) {
 	dead := acquire(t, c.Node(1), "key")
 	c.Node(1).Kill()
 	_, err := try(t, c.Node(2), "key")
-	require.ErrorIs(t, err, coordinator.ErrBusy)
+	require.ErrorIs(t, err, coordinator.ErrLocked)
 	letPass(t, c, 2*long, 2, 3)
 	require.NoError(t, c.Await(ctx, "the expiry", func() bool { return inspect(t, c.Node(2), "key").Holder == nil }))
-	require.NotZero(t, c.Faults().ExpiriesProposed)
+	require.NotZero(t, c.Stats().ExpiriesProposed)
 	lease, err := try(t, c.Node(2), "key")
 	require.NoError(t, err)
 	require.Greater(t, lease.Token(), dead.Token())

@@ -8,7 +8,7 @@ import (
 
 // For the tests from outside.
 const (
-	HeapGrowthMax = uint64(heapGrowthMax)
+	MaxHeapGrowth = uint64(maxHeapGrowth)
 	Beside        = beside
 )
 
@@ -21,8 +21,8 @@ func (c *Coordinator) Leftovers() (n int) {
 	for _, g := range c.groups {
 		// A replica that can't be looked at, because the node is closed, has none.
 		_ = g.view(func(m *statemachine.Machine) {
-			for _, p := range m.Presences() {
-				n += m.Leftovers(p.Node)
+			for _, p := range m.Sessions() {
+				n += m.Orphans(p.Node)
 			}
 		})
 	}
@@ -33,6 +33,6 @@ func (c *Coordinator) Leftovers() (n int) {
 // after their call.
 func (c *Coordinator) Marks(key string) int {
 	g, marks := c.groupOf(key), make(chan int, 1)
-	g.mail.put(func(*session.Hub, clock.Instant) { marks <- len(g.marks) })
+	g.mail.put(func(*session.Session, clock.Instant) { marks <- len(g.marks) })
 	return <-marks
 }

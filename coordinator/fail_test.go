@@ -25,7 +25,7 @@ func TestANodeThatMayNotSpeakStops(t *testing.T) {
 		_, err := c.Acquire(ctx, "key")
 		waiting <- err
 	}()
-	require.Eventually(t, func() bool { return c.Status().Groups[0].Waits == 1 }, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool { return c.Status().Groups[0].Waiters == 1 }, time.Minute, time.Millisecond)
 
 	cause := errors.New("superseded")
 	c.fail(cause)
@@ -50,7 +50,7 @@ func TestANodeThatMayNotSpeakStops(t *testing.T) {
 type lossObserver chan LossReason
 
 func (o lossObserver) Observe(e Event) {
-	if e, ok := e.(*Transition); ok && e.To == Lost {
+	if e, ok := e.(*StateEvent); ok && e.To == StateLost {
 		o <- e.Loss
 	}
 }

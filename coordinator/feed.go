@@ -9,17 +9,17 @@ import (
 // feed hands events to the observers of a node. A nil feed has none.
 type feed struct {
 	outlets  []*outlet
-	carriers []TraceCarrier
+	carriers []TracePropagator
 }
 
-// feedEndMax is how long a closing node lets its observers be told of the rest.
-const feedEndMax = time.Second
+// maxFeedEnd is how long a closing node lets its observers be told of the rest.
+const maxFeedEnd = time.Second
 
 const (
-	// gatherMax is how long events gather before an observer is told of them, unless
+	// maxGather is how long events gather before an observer is told of them, unless
 	// gatherCount are there before. To wake a goroutine costs several times what an
 	// event does, and a pair of an acquire and a release has three.
-	gatherMax   = 50 * time.Millisecond
+	maxGather   = 50 * time.Millisecond
 	gatherCount = ObserverBacklog / 4
 )
 
@@ -32,7 +32,7 @@ func newFeed(observers []Observer) *feed {
 	for _, o := range observers {
 		out := &outlet{observer: o, wake: make(chan struct{}, 1), ending: make(chan struct{}), stopped: make(chan struct{})}
 		f.outlets = append(f.outlets, out)
-		if carrier, ok := o.(TraceCarrier); ok {
+		if carrier, ok := o.(TracePropagator); ok {
 			f.carriers = append(f.carriers, carrier)
 		}
 		go out.run()
@@ -68,7 +68,7 @@ func (f *feed) end() {
 	for _, out := range f.outlets {
 		out.end()
 	}
-	patience := time.NewTimer(feedEndMax)
+	patience := time.NewTimer(maxFeedEnd)
 	defer patience.Stop()
 	for _, out := range f.outlets {
 		select {
@@ -138,7 +138,7 @@ func (out *outlet) run() {
 			events[i] = nil
 		}
 		if dropped > 0 {
-			out.observer.Observe(&Dropped{dropped})
+			out.observer.Observe(&DroppedEvent{dropped})
 		}
 	}
 }
@@ -147,7 +147,7 @@ func (out *outlet) run() {
 // that a process which sleeps is woken once for all of them.
 func (out *outlet) gather() {
 	select {
-	case <-time.After(gatherMax - time.Duration(time.Now().UnixNano())%gatherMax):
+	case <-time.After(maxGather - time.Duration(time.Now().UnixNano())%maxGather):
 	case <-out.wake:
 	case <-out.ending:
 	}

@@ -38,7 +38,7 @@ type process struct {
 	t      *testing.T
 	number coordinator.NodeID
 	cmd    *exec.Cmd
-	stderr testutil.Log
+	stderr testutil.Buffer
 	orders *rpc.Client
 	host   string
 }
@@ -49,7 +49,7 @@ func newFleet(t *testing.T, n int, election, ttl time.Duration) *fleet {
 		t: t, dir: t.TempDir(), register: newRegister(), peers: make(map[coordinator.NodeID]string),
 		election: election, ttl: ttl, change: func(*NodeStart) {}, running: make(map[coordinator.NodeID]*process),
 	}
-	for i, address := range testutil.Take(t, n) {
+	for i, address := range testutil.ReserveAddrs(t, n) {
 		f.peers[coordinator.NodeID(i+1)] = address
 	}
 	t.Cleanup(func() {

@@ -39,9 +39,9 @@ func TestS124FailedAttemptsOnUniqueKeysLeaveNothing(t *testing.T) {
 				var again int64
 				again, err = tryAnswered(c, fmt.Sprint("held ", i%held))
 				more.Add(again)
-				want = ErrBusy
+				want = ErrLocked
 			case 1:
-				_, err = c.Acquire(context.Background(), fmt.Sprint("held ", i%held), WithWait(20*time.Millisecond))
+				_, err = c.Acquire(context.Background(), fmt.Sprint("held ", i%held), WithWaitTimeout(20*time.Millisecond))
 				want = context.DeadlineExceeded
 			case 2:
 				_, err = c.Acquire(ended, fmt.Sprint("unique ", i))
@@ -59,7 +59,7 @@ func TestS124FailedAttemptsOnUniqueKeysLeaveNothing(t *testing.T) {
 	attempt(warmUp, warmUp+attempts)
 	// None of these may have got in line before its time was over.
 	for wait := 20 * time.Millisecond; c.Status().Timeouts == 0; wait *= 2 {
-		_, err := c.Acquire(context.Background(), "held 0", WithWait(wait))
+		_, err := c.Acquire(context.Background(), "held 0", WithWaitTimeout(wait))
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		more.Add(1)
 	}
@@ -67,10 +67,10 @@ func TestS124FailedAttemptsOnUniqueKeysLeaveNothing(t *testing.T) {
 	require.NoError(t, c.WaitReady(context.Background()))
 	after := heapInUse()
 	t.Logf("%d attempts: heap %d KiB before and %d KiB after, store %d KiB", attempts, before>>10, after>>10, c.store.DiskBytes()>>10)
-	require.LessOrEqual(t, after, before+heapGrowthOfFewMax, "heap in use: %d bytes before, %d bytes after", before, after)
+	require.LessOrEqual(t, after, before+maxHeapGrowthOfFew, "heap in use: %d bytes before, %d bytes after", before, after)
 	s := c.Status()
 	require.Equal(t, uint64(warmUp+attempts)/3+uint64(more.Load()), s.Timeouts+s.Unavailable)
-	require.Equal(t, uint64(warmUp+attempts)/3, s.Busy)
+	require.Equal(t, uint64(warmUp+attempts)/3, s.Locked)
 	for _, lease := range leases {
 		require.NoError(t, lease.Release(context.Background()))
 	}

@@ -99,7 +99,7 @@ func TestALeaseThatCanBeObservedIsNotForgotten(t *testing.T) {
 			return bound.Done()
 		}, nil},
 		{"ByDone", func(l *coordinator.Lease) any { return l.Done() }, nil},
-		{"ByEndangered", func(l *coordinator.Lease) any { return l.Endangered() }, nil},
+		{"ByEndangered", func(l *coordinator.Lease) any { return l.AtRisk() }, nil},
 		{"ByTheChannelOfItsContext", func(l *coordinator.Lease) any { return l.Context().Done() }, nil},
 		{"ByTheChannelOfADerivedContext", func(l *coordinator.Lease) any {
 			derived, cancel := context.WithCancel(l.Context())
@@ -147,7 +147,7 @@ func TestALeaseThatIsAskedIsNotForgottenMeanwhile(t *testing.T) {
 	forget(t, c.Node(1), "key", func(l *coordinator.Lease) any {
 		c.Isolate(1)
 		advance(c, long/10, 1)
-		go func() { asked <- l.Ensure(patient(t), long*85/100) }()
+		go func() { asked <- l.EnsureRemaining(patient(t), long*85/100) }()
 		return nil
 	})
 	collectAll(t)

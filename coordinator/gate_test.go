@@ -19,11 +19,11 @@ import (
 )
 
 // refusedFor waits until a node is ready, in vain, and returns the refusal.
-func refusedFor(t *testing.T, ctx context.Context, n *locktest.Node, why coordinator.RefusalReason) *coordinator.RefusedError {
+func refusedFor(t *testing.T, ctx context.Context, n *locktest.Node, why coordinator.RejectReason) *coordinator.PeerRejectedError {
 	t.Helper()
 	err := n.Coordinator().WaitReady(ctx)
-	require.ErrorIs(t, err, coordinator.ErrRefused)
-	var refused *coordinator.RefusedError
+	require.ErrorIs(t, err, coordinator.ErrPeerRejected)
+	var refused *coordinator.PeerRejectedError
 	require.ErrorAs(t, err, &refused)
 	require.Equal(t, why, refused.Reason, "%v", refused)
 	require.NotEmpty(t, refused.Detail)
@@ -36,7 +36,7 @@ func awaitRefusal(t *testing.T, c *coordinator.Coordinator) {
 	t.Helper()
 	require.Eventually(t, func() bool {
 		return slices.ContainsFunc(c.Status().Peers, func(p coordinator.PeerStatus) bool {
-			return errors.Is(p.Err, coordinator.ErrRefused)
+			return errors.Is(p.Err, coordinator.ErrPeerRejected)
 		})
 	}, patience, 20*time.Millisecond, "node %d knows of a refusal", c.Status().NodeID)
 }
@@ -68,16 +68,16 @@ func TestS144AMemberThatCameBackEmptyElectsNobody(t *testing.T) {
 	require.NoError(t, os.RemoveAll(three.Dir()))
 	cluster.Heal()
 	three.Restart()
-	refused := refusedFor(t, patient(t), three, coordinator.RefusedDirectory)
+	refused := refusedFor(t, patient(t), three, coordinator.RejectDirectory)
 	require.True(t, refused.ByPeer)
 	require.Equal(t, coordinator.NodeID(2), refused.Peer)
-	require.ErrorIs(t, three.Coordinator().Status().Err, coordinator.ErrRefused)
+	require.ErrorIs(t, three.Coordinator().Status().Err, coordinator.ErrPeerRejected)
 	<-three.Coordinator().Done()
-	require.ErrorIs(t, three.Coordinator().Ready(), coordinator.ErrRefused)
+	require.ErrorIs(t, three.Coordinator().Ready(), coordinator.ErrPeerRejected)
 	require.NoError(t, three.Coordinator().Live())
 	_, err = three.Coordinator().Acquire(patient(t), key)
 	require.ErrorIs(t, err, coordinator.ErrClosed, "at once: it never can")
-	require.ErrorIs(t, err, coordinator.ErrRefused)
+	require.ErrorIs(t, err, coordinator.ErrPeerRejected)
 
 	_, err = two.Coordinator().Acquire(soon(t), key)
 	require.ErrorIs(t, err, coordinator.ErrUnavailable, "one of three is no quorum")
@@ -113,7 +113,7 @@ func TestABirthNeedsAllMembersOnce(t *testing.T) {
 	two.Restart()
 	require.NoError(t, cluster.Await(patient(t), "node 1 to have asked both", func() bool {
 		peers := one.Coordinator().Status().Peers
-		return len(peers) == 2 && peers[0].Reached && peers[1].Err != nil
+		return len(peers) == 2 && peers[0].Reachable && peers[1].Err != nil
 	}))
 	err := one.Coordinator().WaitReady(soon(t))
 	require.ErrorIs(t, err, coordinator.ErrUnavailable)
@@ -121,9 +121,9 @@ func TestABirthNeedsAllMembersOnce(t *testing.T) {
 	status := one.Coordinator().Status()
 	require.False(t, status.Admitted)
 	require.Len(t, status.Peers, 2)
-	require.True(t, status.Peers[0].Reached, "node 2 says yes")
+	require.True(t, status.Peers[0].Reachable, "node 2 says yes")
 	require.NoError(t, status.Peers[0].Err)
-	require.False(t, status.Peers[1].Reached)
+	require.False(t, status.Peers[1].Reachable)
 	require.Error(t, status.Peers[1].Err)
 	for _, n := range []*locktest.Node{one, two} {
 		for _, g := range n.Coordinator().Status().Groups {
@@ -156,12 +156,12 @@ func TestAMajorityThatLostItsDisksCantStartOver(t *testing.T) {
 		n.Restart()
 	}
 	for _, n := range cluster.Nodes()[1:] {
-		refused := refusedFor(t, patient(t), n, coordinator.RefusedDirectory)
+		refused := refusedFor(t, patient(t), n, coordinator.RejectDirectory)
 		require.Equal(t, coordinator.NodeID(1), refused.Peer)
 	}
 	_, err := cluster.Node(1).Coordinator().Acquire(soon(t), "job")
 	require.ErrorIs(t, err, coordinator.ErrUnavailable)
-	require.ErrorIs(t, err, coordinator.ErrRefused, "this node says whom it refuses")
+	require.ErrorIs(t, err, coordinator.ErrPeerRejected, "this node says whom it refuses")
 }
 
 func TestAnOlderCopyOfADirectoryTakesNoPart(t *testing.T) {
@@ -181,7 +181,7 @@ func TestAnOlderCopyOfADirectoryTakesNoPart(t *testing.T) {
 	require.NoError(t, os.RemoveAll(three.Dir()))
 	copyTree(t, backup, three.Dir())
 	three.Restart()
-	refused := refusedFor(t, patient(t), three, coordinator.RefusedOlder)
+	refused := refusedFor(t, patient(t), three, coordinator.RejectStaleDataDir)
 	require.Contains(t, refused.Detail, "was met, this is start 2")
 	lease, err := cluster.Node(1).Coordinator().Acquire(patient(t), "job")
 	require.NoError(t, err, "the others are not disturbed")
@@ -206,10 +206,10 @@ func TestANodeThatWasRefusedForEverDoesNotVote(t *testing.T) {
 	three.Kill()
 	require.NoError(t, os.RemoveAll(three.Dir()))
 	copyTree(t, backup, three.Dir())
-	cluster.Cut(1, 2)
-	cluster.Cut(2, 1)
+	cluster.Partition(1, 2)
+	cluster.Partition(2, 1)
 	three.Restart()
-	refusedFor(t, patient(t), three, coordinator.RefusedCopy)
+	refusedFor(t, patient(t), three, coordinator.RejectDuplicateNode)
 	one.Restart()
 	_, err = one.Coordinator().Acquire(soon(t), key)
 	require.ErrorIs(t, err, coordinator.ErrUnavailable)
@@ -230,7 +230,7 @@ func TestASingleNodeThatLostItsStoresIsNotFoundedAnew(t *testing.T) {
 		require.NoError(t, os.RemoveAll(filepath.Join(dir, name)))
 	}
 	_, err = coordinator.Open(context.Background(), cfg)
-	require.ErrorIs(t, err, coordinator.ErrDirectoryDamaged)
+	require.ErrorIs(t, err, coordinator.ErrDirectoryCorrupt)
 	require.ErrorContains(t, err, dir)
 }
 
@@ -270,14 +270,14 @@ func TestANodeUnderAWrongAddressIsNotTalkedTo(t *testing.T) {
 	awaitRefusal(t, one.Coordinator())
 	_, err := one.Coordinator().Acquire(soon(t), "job")
 	require.ErrorIs(t, err, coordinator.ErrUnavailable)
-	require.ErrorIs(t, err, coordinator.ErrRefused)
+	require.ErrorIs(t, err, coordinator.ErrPeerRejected)
 	for i, peer := range one.Coordinator().Status().Peers {
-		var refused *coordinator.RefusedError
+		var refused *coordinator.PeerRejectedError
 		if peer.Err == nil {
 			continue // nothing was sent to it yet
 		}
 		require.ErrorAs(t, peer.Err, &refused)
-		require.Equal(t, coordinator.RefusedAddress, refused.Reason)
+		require.Equal(t, coordinator.RejectAddress, refused.Reason)
 		require.Equal(t, coordinator.NodeID(3-i), refused.Peer, "who is there instead")
 		require.ErrorContains(t, refused, fmt.Sprintf("the address of node %d", 2+i))
 	}
@@ -314,7 +314,7 @@ func TestS146AMemberWithBrokenDataFoundsNothing(t *testing.T) {
 			}
 			require.NoError(t, spoil(filepath.Join(three.Dir(), file)))
 			_, err := coordinator.Open(context.Background(), cfg)
-			require.ErrorIs(t, err, coordinator.ErrDirectoryDamaged, "%s %s", file, name)
+			require.ErrorIs(t, err, coordinator.ErrDirectoryCorrupt, "%s %s", file, name)
 			require.ErrorContains(t, err, three.Dir())
 			require.NoError(t, os.WriteFile(filepath.Join(three.Dir(), file), kept, 0o600))
 		}
@@ -328,7 +328,7 @@ func TestS146AMemberWithBrokenDataFoundsNothing(t *testing.T) {
 			require.NoError(t, os.RemoveAll(filepath.Join(three.Dir(), name)))
 		}
 		_, err := coordinator.Open(context.Background(), cfg)
-		require.ErrorIs(t, err, coordinator.ErrDirectoryDamaged, "without %v", lost)
+		require.ErrorIs(t, err, coordinator.ErrDirectoryCorrupt, "without %v", lost)
 		require.NoError(t, os.RemoveAll(three.Dir()))
 		copyTree(t, kept, three.Dir())
 	}

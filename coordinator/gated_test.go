@@ -115,9 +115,9 @@ func newGatedCluster(t *testing.T) *gatedCluster {
 	for i := 1; i <= 3; i++ {
 		n := &gatedNode{clock: &movedClock{}, apply: newGate(), batches: newGate()}
 		env := hooks.Env{
-			Network: c.network.Join, Clock: n.clock, Moved: n.apply.pass,
+			Network: c.network.Join, Clock: n.clock, OnChange: n.apply.pass,
 			Wall:   func() time.Time { n.batches.pass(); return time.Now() },
-			Opened: func(controls hooks.Controls) { n.controls = controls },
+			OnOpen: func(controls hooks.Controls) { n.controls = controls },
 		}
 		opened, err := coordinator.Open(hooks.With(patient(t), env), coordinator.Config{
 			Dir: filepath.Join(dir, fmt.Sprint("node-", i)), Cluster: "gated", NodeID: coordinator.NodeID(i), Peers: peers,
@@ -169,7 +169,7 @@ func (n *gatedNode) leader() int {
 }
 
 // applied returns up to where the node's replica has applied the log.
-func (n *gatedNode) applied() uint64 { return n.Status().Groups[0].Applied }
+func (n *gatedNode) applied() uint64 { return n.Status().Groups[0].AppliedIndex }
 
 // lead makes a node the leader.
 func (c *gatedCluster) lead(node int) {
@@ -177,7 +177,7 @@ func (c *gatedCluster) lead(node int) {
 	c.eventually("the leader to be moved", func() bool {
 		if leader := c.node(node).leader(); leader != node && leader != 0 {
 			// A wish, which is dropped while another is looked after.
-			_ = c.node(leader).controls.Lead(1, uint64(node))
+			_ = c.node(leader).controls.TransferLeadership(1, uint64(node))
 		}
 		for _, n := range c.nodes {
 			if n.leader() != node {

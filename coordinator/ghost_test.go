@@ -46,7 +46,7 @@ func TestS46NoLeaseIsAGhost(t *testing.T) {
 	require.NotZero(t, h.counts.left)
 	require.NotZero(t, h.counts.lost)
 	require.Equal(t, 8, h.counts.stopped)
-	require.NotZero(t, h.cluster.Faults().SweepsProposed)
+	require.NotZero(t, h.cluster.Stats().SweepsProposed)
 	h.compare()
 	h.silence()
 }
@@ -179,7 +179,7 @@ func (h *haunted) requireInHands(groups []coordinator.GroupStatus, found map[*lo
 		inHands[l.Key()] = l.Token()
 	}
 	for _, g := range groups {
-		require.Zero(h.t, g.Waits)
+		require.Zero(h.t, g.Waiters)
 	}
 	require.Len(h.t, inHands, listed(groups))
 	for _, infos := range found {
@@ -210,13 +210,13 @@ func (h *haunted) silence() {
 	for i := range 3 {
 		acquire(h.t, c.Node(1), c.KeyIn(i+1, "last"))
 	}
-	expiries := c.Faults().ExpiriesProposed
+	expiries := c.Stats().ExpiriesProposed
 	c.Node(1).Kill()
 	for range 3 {
 		letPass(h.t, c, long, 2, 3)
 	}
 	awaitNothingHeld(h.t, c)
-	require.Greater(h.t, c.Faults().ExpiriesProposed, expiries)
+	require.Greater(h.t, c.Stats().ExpiriesProposed, expiries)
 	awaitNothingLeft(h.t, c)
 }
 

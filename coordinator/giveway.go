@@ -7,15 +7,15 @@ const (
 	// Callers who ask for their next thing take some microseconds each; when it took
 	// more than giveWayMax and giveWayEach for each of them, the processors are busy
 	// with something else, and the group stood behind that.
-	giveWayMax  = 20 * time.Millisecond
+	maxGiveWay  = 20 * time.Millisecond
 	giveWayEach = 100 * time.Microsecond
 	// giveWayRest is for how many times as long it does not give way then, so that
 	// this costs a group a hundredth of its time at most, however busy they are.
 	giveWayRest = 100
-	// runMax is for how long a group gives way to a run of callers who hand a key
+	// maxRun is for how long a group gives way to a run of callers who hand a key
 	// on. It is less than a log entry takes. Whoever else wants something of the
 	// group here waits for it, and the run goes on without.
-	runMax = 500 * time.Microsecond
+	maxRun = 500 * time.Microsecond
 )
 
 // giveWay says when a group lets the callers whom it has just answered go first, so
@@ -30,7 +30,7 @@ func (w *giveWay) due(callers int, handedOn bool, now time.Time) bool {
 
 // gave notes how long that took.
 func (w *giveWay) gave(callers int, began, ended time.Time) {
-	if took := ended.Sub(began); took > giveWayMax+time.Duration(callers)*giveWayEach {
+	if took := ended.Sub(began); took > maxGiveWay+time.Duration(callers)*giveWayEach {
 		w.again = ended.Add(giveWayRest * took)
 	}
 }

@@ -29,7 +29,7 @@ func TestAGroupDoesNotGiveWayWhereThatTakesLong(t *testing.T) {
 	go g.run()
 	for range 20 {
 		handled := make(chan struct{})
-		g.mail.put(func(*session.Hub, clock.Instant) {
+		g.mail.put(func(*session.Session, clock.Instant) {
 			g.answers = 2
 			close(handled)
 		})
@@ -69,7 +69,7 @@ func TestThatRenewingFailsCountsForWhoIsHandedAKey(t *testing.T) {
 	g.failing.Store(true)
 	g.lastsAt = 100 * clock.Instant(time.Second)
 	g.calls[1] = &call{ref: 1, group: g, ttl: 40 * time.Second, owner: (&Coordinator{}).newOwnership(&request{}), out: make(chan answer, 1)}
-	g.granted(session.Granted{Ref: 1, HandedOn: true}, clock.Instant(time.Second))
+	g.granted(session.Granted{Ref: 1, Handoff: true}, clock.Instant(time.Second))
 	require.Equal(t, 11*clock.Instant(time.Second), g.lastsAt)
 }
 
@@ -78,7 +78,7 @@ func TestACallerWhoIsRefusedIsOneCaller(t *testing.T) {
 	g := newGroup(1, session.Config{}, clock.System{}, &metrics{}, nil, nil)
 	c := &call{ref: 1, group: g, owner: (&Coordinator{}).newOwnership(&request{}), out: make(chan answer, 1)}
 	g.calls[c.ref] = c
-	g.refused(session.Refused{Ref: c.ref, Reason: statemachine.RefusedBusy})
-	require.ErrorIs(t, (<-c.out).failure.err, ErrBusy)
+	g.refused(session.Rejected{Ref: c.ref, Reason: statemachine.RejectedLocked})
+	require.ErrorIs(t, (<-c.out).failure.err, ErrLocked)
 	require.Equal(t, 1, g.answers)
 }

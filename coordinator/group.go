@@ -26,7 +26,7 @@ type proposer interface {
 }
 
 // input is one thing that happened to a group, handled by its goroutine.
-type input func(h *session.Hub, now clock.Instant)
+type input func(h *session.Session, now clock.Instant)
 
 // group is the shell around one group's hub: one goroutine that feeds it and
 // carries its effects out.
@@ -51,7 +51,7 @@ type group struct {
 	// failing: the last attempt to renew has failed.
 	failing atomic.Bool
 	// turn is the pulse of the goroutine, which renews among other things.
-	turn watchdog.Pulse
+	turn watchdog.Watchdog
 
 	// following is the leader that the replica knows of, and a channel that
 	// is closed when that changes.
@@ -72,7 +72,7 @@ type group struct {
 	leftOnce sync.Once
 
 	// The rest belongs to the goroutine.
-	hub *session.Hub
+	hub *session.Session
 	// A request that the hub keeps is in one of them: it is a call, and turns into
 	// a hold when it is granted.
 	calls map[session.Ref]*call
@@ -122,7 +122,7 @@ func (g *group) run() {
 	for {
 		now := g.clock.Now()
 		g.stand(now)
-		g.step((*session.Hub).Flush, now)
+		g.step((*session.Session).Flush, now)
 		if now >= g.lastsAt {
 			g.lastsAt, g.lasts = never, true
 			g.renewing(true)
@@ -149,7 +149,7 @@ func (g *group) run() {
 // wait for, windows above all, has been seen to by now.
 func (g *group) letCallersGo(inputs []input) []input {
 	first := time.Now()
-	for now := first; g.giveWay.due(g.answers, g.handedOn, now) && now.Sub(first) < runMax; {
+	for now := first; g.giveWay.due(g.answers, g.handedOn, now) && now.Sub(first) < maxRun; {
 		callers := g.answers
 		g.answers, g.handedOn = 0, false
 		g.yield()
@@ -200,7 +200,7 @@ func (g *group) step(in input, now clock.Instant) {
 			g.lost(lost)
 		}
 	}
-	if heard, ok := g.hub.HeardAt(); ok {
+	if heard, ok := g.hub.LastRenewal(); ok {
 		g.heard.Store(int64(heard))
 	}
 	for _, e := range effects {
@@ -214,7 +214,7 @@ func (g *group) carryOut(e session.Effect, now clock.Instant) {
 		g.metrics.sent(e)
 		g.proposer.Propose(g.id, e.Data, e.Timeout, func(err error) {
 			if err != nil {
-				g.mail.put(func(h *session.Hub, now clock.Instant) { h.AttemptFailed(e.Number, e.Attempt, now) })
+				g.mail.put(func(h *session.Session, now clock.Instant) { h.AttemptFailed(e.Number, e.Attempt, now) })
 			}
 		})
 	case session.Granted:
@@ -225,13 +225,13 @@ func (g *group) carryOut(e session.Effect, now clock.Instant) {
 			g.waits(c, now)
 			c.queued.Store(true)
 		}
-	case session.Refused:
+	case session.Rejected:
 		g.refused(e)
 	case session.Unavailable:
 		if c := g.calls[e.Ref]; c != nil {
-			c.answer(nil, &failure{Unknown, fmt.Errorf("%w: the place in line can't be trusted any longer", ErrUnavailable)})
+			c.answer(nil, &failure{OutcomeUnknown, fmt.Errorf("%w: the place in line can't be trusted any longer", ErrUnavailable)})
 		}
-	case session.Over:
+	case session.Finished:
 		g.over(e.Ref)
 	case session.Failing:
 		g.metrics.renewFailures.Add(1)
@@ -244,10 +244,10 @@ func (g *group) carryOut(e session.Effect, now clock.Instant) {
 		g.failing.Store(false)
 		g.renewing(false)
 		g.lastsAt, g.lasts = never, false
-	case session.Reached:
+	case session.BarrierReached:
 		close(g.marks[e.Ref])
 		delete(g.marks, e.Ref)
-	case session.Left:
+	case session.Closed:
 		// The releases under way are confirmed by it: the group has nothing of
 		// this node any more, or is about to end the rest.
 		for ref := range g.calls {
@@ -272,7 +272,7 @@ func (g *group) waits(c *call, now clock.Instant) {
 // renewing tells the observers how renewing goes.
 func (g *group) renewing(failing bool) {
 	if g.feed != nil {
-		g.feed.tell(&Renewing{At: time.Now(), Group: int(g.id), Failing: failing, Lasting: g.lasts, Leases: g.hub.Leases()})
+		g.feed.tell(&RenewalEvent{At: time.Now(), Group: int(g.id), Failing: failing, Persistent: g.lasts, Leases: g.hub.Leases()})
 	}
 }
 
@@ -292,22 +292,22 @@ func (g *group) granted(e session.Granted, now clock.Instant) {
 	if c == nil {
 		return
 	}
-	h := &hold{group: g, ref: e.Ref, token: e.Token, ttl: c.ttl, limitEnd: e.LimitEnd, owner: c.owner}
+	h := &hold{group: g, ref: e.Ref, token: e.Token, ttl: c.ttl, limitEnd: e.MaxHoldEnd, owner: c.owner}
 	delete(g.calls, e.Ref)
 	g.holds[e.Ref] = h
 	c.owner.add(h)
-	g.handedOn = g.handedOn || e.HandedOn
+	g.handedOn = g.handedOn || e.Handoff
 	if g.failing.Load() {
 		g.endanger(h, now) // the turn came by somebody else's entry, or from a caller here
 	}
 	c.answer(h, nil)
 }
 
-func (g *group) refused(e session.Refused) {
+func (g *group) refused(e session.Rejected) {
 	if c := g.calls[e.Ref]; c != nil {
 		g.metrics.refused(e.Reason)
 		g.over(e.Ref) // before the answer: the caller may ask for something else at once
-		c.answer(nil, &failure{NotApplied, refusalError(e)})
+		c.answer(nil, &failure{OutcomeNotApplied, refusalError(e)})
 	}
 }
 
@@ -341,12 +341,12 @@ func (g *group) Applied(index statemachine.Index, events []statemachine.Event, b
 	if expired > 0 {
 		g.metrics.expiries.Add(uint64(expired))
 		if g.feed != nil {
-			g.feed.tell(&Expired{At: time.Now(), Group: int(g.id), Leases: expired})
+			g.feed.tell(&ExpiryEvent{At: time.Now(), Group: int(g.id), Leases: expired})
 		}
 	}
-	g.mail.put(func(h *session.Hub, now clock.Instant) {
+	g.mail.put(func(h *session.Session, now clock.Instant) {
 		if g.candidate != nil {
-			g.candidate.Entry(events, now)
+			g.candidate.Observe(events, now)
 		}
 		g.committed(h, events, began, now)
 		h.Applied(index, events, now)
@@ -357,7 +357,7 @@ func (g *group) Applied(index statemachine.Index, events []statemachine.Event, b
 // committed tells the observers of the batches of this node that events show to be
 // applied, before the hub hears of it: then they are in flight no more. began is
 // when the replica began to apply them.
-func (g *group) committed(h *session.Hub, events []statemachine.Event, began time.Time, now clock.Instant) {
+func (g *group) committed(h *session.Session, events []statemachine.Event, began time.Time, now clock.Instant) {
 	if g.feed == nil {
 		return
 	}
@@ -366,10 +366,10 @@ func (g *group) committed(h *session.Hub, events []statemachine.Event, began tim
 		if !ok || e.Node != g.self.Node || e.Incarnation != g.self.Incarnation {
 			continue
 		}
-		if f, ok := h.Flight(e.Number); ok {
+		if f, ok := h.Inflight(e.Number); ok {
 			at := time.Now()
-			g.feed.tell(&Committed{
-				At: at, Group: int(g.id), Bytes: len(f.Data), Took: now.Sub(f.FirstSend), Applying: at.Sub(began), Attempts: f.Attempt,
+			g.feed.tell(&CommitEvent{
+				At: at, Group: int(g.id), Bytes: len(f.Data), Duration: now.Sub(f.FirstSend), ApplyDuration: at.Sub(began), Attempts: f.Attempt,
 				Leases: h.Leases(),
 			})
 		}
@@ -378,7 +378,7 @@ func (g *group) committed(h *session.Hub, events []statemachine.Event, began tim
 
 // Installed implements raftnode.Sink.
 func (g *group) Installed(s raftnode.State) {
-	g.mail.put(func(h *session.Hub, now clock.Instant) { h.Installed(session.State(s), now) })
+	g.mail.put(func(h *session.Session, now clock.Instant) { h.Installed(session.State(s), now) })
 	g.moved()
 }
 
@@ -391,10 +391,10 @@ func (g *group) Leader(info raftnode.LeaderInfo) {
 	g.following.changed = make(chan struct{})
 	g.following.Unlock()
 	if g.feed != nil {
-		g.feed.tell(&LeaderChanged{At: time.Now(), Group: int(g.id), Leader: NodeID(info.Leader), Term: info.Term})
+		g.feed.tell(&LeaderEvent{At: time.Now(), Group: int(g.id), Leader: NodeID(info.Leader), Term: info.Term})
 	}
 	if info.Leader != 0 {
-		g.mail.put(func(h *session.Hub, now clock.Instant) { h.LeaderChanged(now) })
+		g.mail.put(func(h *session.Session, now clock.Instant) { h.LeaderChanged(now) })
 	}
 	g.moved()
 }
@@ -418,7 +418,7 @@ func (g *group) waitFollows(ctx context.Context, self statemachine.NodeID) {
 
 // leave tells the group that this node goes.
 func (g *group) leave() {
-	g.mail.put(func(h *session.Hub, now clock.Instant) { h.Leave(now) })
+	g.mail.put(func(h *session.Session, now clock.Instant) { h.Close(now) })
 }
 
 // ahead describes who is ahead of a request that has its place in line, as
@@ -455,13 +455,13 @@ func (g *group) holders(claims []statemachine.Claim) (holders []Holder) {
 // been seen applied. The returned function gives the wish up.
 func (g *group) mark(ref session.Ref) (reached <-chan struct{}, giveUp func()) {
 	done := make(chan struct{})
-	g.mail.put(func(h *session.Hub, now clock.Instant) {
+	g.mail.put(func(h *session.Session, now clock.Instant) {
 		g.marks[ref] = done
-		h.Mark(ref, now)
+		h.Barrier(ref, now)
 	})
 	return done, func() {
-		g.mail.put(func(h *session.Hub, _ clock.Instant) {
-			h.Unmark(ref)
+		g.mail.put(func(h *session.Session, _ clock.Instant) {
+			h.CancelBarrier(ref)
 			delete(g.marks, ref)
 		})
 	}

@@ -59,10 +59,10 @@ func TestG1OneOwner(t *testing.T) {
 	}()
 	for round := range 3 {
 		require.NoError(t, c.MoveLeader(ctx, "key", 3))
-		before, changes := entries.Load(), c.Faults().LeaderChanges
+		before, changes := entries.Load(), c.Stats().LeaderChanges
 		c.Node(3).Kill()
 		require.NoError(t, c.Await(ctx, "entries under the next leader", func() bool { return entries.Load() > before+10 }))
-		require.Greater(t, c.Faults().LeaderChanges, changes, "round %d", round)
+		require.Greater(t, c.Stats().LeaderChanges, changes, "round %d", round)
 		c.Node(3).Restart()
 		require.NoError(t, c.WaitReady(ctx))
 	}
@@ -101,7 +101,7 @@ func TestG2TokensOnlyRise(t *testing.T) {
 	c.Node(3).Restart()
 	require.NoError(t, c.WaitReady(ctx))
 	require.NoError(t, c.MoveLeader(ctx, "key", 3))
-	require.NotZero(t, c.Node(3).Faults().SnapshotsInstalled)
+	require.NotZero(t, c.Node(3).Stats().SnapshotsInstalled)
 	rises("a snapshot that the leader was given")
 
 	for _, n := range c.Nodes() {
@@ -133,7 +133,7 @@ func TestG7FirstComeFirstServed(t *testing.T) {
 		awaitLine(t, c, node, "key", i+1)
 	}
 	_, err := try(t, node, "key")
-	require.ErrorIs(t, err, coordinator.ErrBusy)
+	require.ErrorIs(t, err, coordinator.ErrLocked)
 
 	goesOn := func(how string, to *inLine, behind int) {
 		t.Helper()
@@ -155,7 +155,7 @@ func TestG7FirstComeFirstServed(t *testing.T) {
 	c.Node(5).Kill()
 	letPass(t, c, 2*long, 1, 2, 3, 4)
 	goesOn("the expiry", line[4], 0)
-	require.NotZero(t, c.Faults().ExpiriesProposed)
+	require.NotZero(t, c.Stats().ExpiriesProposed)
 }
 
 func TestG8ManyKeysNoDeadlock(t *testing.T) {
@@ -178,7 +178,7 @@ func TestG8ManyKeysNoDeadlock(t *testing.T) {
 			mine = mine[:1+random.IntN(len(mine))]
 			var opts []coordinator.AcquireOption
 			if random.IntN(3) == 0 {
-				opts = append(opts, coordinator.WithWait(time.Duration(1+random.IntN(5))*time.Millisecond))
+				opts = append(opts, coordinator.WithWaitTimeout(time.Duration(1+random.IntN(5))*time.Millisecond))
 			}
 			set, err := c.Node(i%3+1).Coordinator().AcquireAll(ctx, mine, opts...)
 			if err != nil {
@@ -251,16 +251,16 @@ func TestG10Truth(t *testing.T) {
 	node := c.Node(1).Coordinator()
 
 	_, err := node.Acquire(ctx, "")
-	require.Equal(t, coordinator.NotApplied, outcomeOf(t, err))
+	require.Equal(t, coordinator.OutcomeNotApplied, outcomeOf(t, err))
 	held := acquire(t, c.Node(2), "taken")
 	_, err = try(t, c.Node(1), "taken")
-	require.Equal(t, coordinator.NotApplied, outcomeOf(t, err))
+	require.Equal(t, coordinator.OutcomeNotApplied, outcomeOf(t, err))
 
 	c.Isolate(1)
-	_, err = node.Acquire(ctx, "free", coordinator.WithWait(locktest.ElectionTimeout))
+	_, err = node.Acquire(ctx, "free", coordinator.WithWaitTimeout(locktest.ElectionTimeout))
 	require.ErrorIs(t, err, coordinator.ErrUnavailable)
 	require.ErrorIs(t, err, context.DeadlineExceeded)
-	require.Equal(t, coordinator.Unknown, outcomeOf(t, err))
+	require.Equal(t, coordinator.OutcomeUnknown, outcomeOf(t, err))
 	require.NotZero(t, node.Status().Requests, "it is withdrawn in the background")
 	awaitCut(t, c, 1)
 	c.Heal()
@@ -271,7 +271,7 @@ func TestG10Truth(t *testing.T) {
 func TestG11Bounded(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1, locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
-		cfg.Limits = coordinator.Limits{Keys: 3, Queue: 2, Requests: 4}
+		cfg.Limits = coordinator.Limits{MaxKeys: 3, MaxWaiters: 2, MaxRequests: 4}
 	}))
 	ctx := patient(t)
 	node := c.Node(1).Coordinator()
@@ -311,7 +311,7 @@ func TestG11Bounded(t *testing.T) {
 	}
 	_, err := node.Acquire(ctx, "key")
 	require.ErrorIs(t, err, coordinator.ErrQueueFull)
-	require.Equal(t, coordinator.NotApplied, outcomeOf(t, err))
+	require.Equal(t, coordinator.OutcomeNotApplied, outcomeOf(t, err))
 	other := acquire(t, c.Node(1), "other")
 	_, err = node.Acquire(ctx, "one too many")
 	require.ErrorIs(t, err, coordinator.ErrQueueFull)

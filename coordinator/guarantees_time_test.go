@@ -16,7 +16,7 @@ func TestG3LossNeedsNoMessage(t *testing.T) {
 	for question, ask := range map[string]func(*coordinator.Lease) bool{
 		"Held":       func(l *coordinator.Lease) bool { return !l.Held() },
 		"Err":        func(l *coordinator.Lease) bool { return l.Err() != nil },
-		"State":      func(l *coordinator.Lease) bool { return l.State() == coordinator.Lost },
+		"State":      func(l *coordinator.Lease) bool { return l.State() == coordinator.StateLost },
 		"Remaining":  func(l *coordinator.Lease) bool { return l.Remaining() == 0 },
 		"ContextErr": func(l *coordinator.Lease) bool { return l.Context().Err() != nil },
 	} {
@@ -56,7 +56,7 @@ func TestG4ExpiryIsDecidedInTheLog(t *testing.T) {
 	other := acquire(t, c.Node(3), "elsewhere")
 	release(t, other)
 	next.waits()
-	require.Zero(t, c.Faults().ExpiriesProposed)
+	require.Zero(t, c.Stats().ExpiriesProposed)
 
 	// The leader's clock makes it propose. All replicas do the same with the
 	// entry, whatever their clocks show.
@@ -64,7 +64,7 @@ func TestG4ExpiryIsDecidedInTheLog(t *testing.T) {
 	advance(c, 2*long, 2)
 	underLeader(t, c, 2, "key", next.done)
 	require.Greater(t, next.granted().Token(), lost.Token())
-	require.NotZero(t, c.Faults().ExpiriesProposed)
+	require.NotZero(t, c.Stats().ExpiriesProposed)
 	require.NoError(t, c.WaitEqualDumps(ctx))
 }
 
@@ -77,20 +77,20 @@ func TestG5AFailoverDoesNotCostTheLock(t *testing.T) {
 	first := lease.Token()
 	for _, leader := range []int{2, 3} {
 		require.NoError(t, c.MoveLeader(ctx, "key", leader))
-		require.NoError(t, lease.Ensure(ctx, ttl*85/100))
-		changes := c.Faults().LeaderChanges
+		require.NoError(t, lease.EnsureRemaining(ctx, ttl*85/100))
+		changes := c.Stats().LeaderChanges
 		c.Node(leader).Kill()
 		advance(c, ttl/2-patience, 1, 5-leader) // as if the election took that much longer
 		_, err := c.WaitLeader(ctx, "key")
 		require.NoError(t, err)
-		require.Greater(t, c.Faults().LeaderChanges, changes)
-		require.NoError(t, lease.Ensure(ctx, ttl*85/100), "it is renewed through the next leader")
+		require.Greater(t, c.Stats().LeaderChanges, changes)
+		require.NoError(t, lease.EnsureRemaining(ctx, ttl*85/100), "it is renewed through the next leader")
 		requireOpen(t, lease)
 		c.Node(leader).Restart()
 		require.NoError(t, c.WaitReady(ctx))
 	}
 	require.Equal(t, first, lease.Token())
-	require.Zero(t, c.Faults().ExpiriesProposed)
+	require.Zero(t, c.Stats().ExpiriesProposed)
 }
 
 func TestG6TheDeadAreLetGo(t *testing.T) {
@@ -110,5 +110,5 @@ func TestG6TheDeadAreLetGo(t *testing.T) {
 	// No time passes that counts but this: 2*T after the node was last heard.
 	letPass(t, c, 2*long, 2, 3)
 	require.Greater(t, next.granted().Token(), dead.Token())
-	require.NotZero(t, c.Faults().ExpiriesProposed)
+	require.NotZero(t, c.Stats().ExpiriesProposed)
 }

@@ -39,7 +39,7 @@ func TestAReleaseMeetsTheEndOfAForgottenHandle(t *testing.T) {
 		both.Wait()
 		require.False(t, lease.Held())
 		require.ErrorIs(t, lease.Err(), ErrReleased)
-		require.Equal(t, Released, lease.State())
+		require.Equal(t, StateReleased, lease.State())
 	}
 	status := c.Status()
 	require.Zero(t, status.Requests)
@@ -68,7 +68,7 @@ func TestWhoLeavesWhenTheAnswerComesIsNotToldThatThereIsNone(t *testing.T) {
 func TestASetThatIsLostBeforeACallerTakesItIsGivenBack(t *testing.T) {
 	for name, lose := range map[string]func(*manualClock, *ownership){
 		"Whole":   func(now *manualClock, _ *ownership) { now.now.Add(int64(time.Hour)) },
-		"OnePart": func(_ *manualClock, o *ownership) { o.lose(session.LostLimit) },
+		"OnePart": func(_ *manualClock, o *ownership) { o.lose(session.LostMaxHold) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
@@ -139,7 +139,7 @@ func TestAReleaseWithAContextOfItsLeaseEndsWithItsCallers(t *testing.T) {
 				require.NoError(t, ctx.Err())
 				var e *Error
 				require.ErrorAs(t, err, &e)
-				require.Equal(t, Unknown, e.Outcome)
+				require.Equal(t, OutcomeUnknown, e.Outcome)
 			case <-ctx.Done():
 				require.Fail(t, "it still waits")
 			}

@@ -63,7 +63,7 @@ func TestS104AShorterTTLBesideALongerOneEndsAlone(t *testing.T) {
 	require.False(t, outer.Held())
 	letPass(t, c, 2*outerTTL, 2, 3)
 	require.Greater(t, next.granted().Token(), outer.Token())
-	require.NotZero(t, c.Faults().ExpiriesProposed)
+	require.NotZero(t, c.Stats().ExpiriesProposed)
 }
 
 // The case asks for ten seconds: here are 8 times 150 rounds.

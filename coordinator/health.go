@@ -8,12 +8,12 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// StuckAfter is how long one turn of a loop may take before Live calls the
+// StallThreshold is how long one turn of a loop may take before Live calls the
 // loop stuck. A turn takes milliseconds at most on a healthy machine, and
 // seconds when the disk stalls or the processor is overcommitted. It is twice
 // DefaultTTL: leases with that TTL are lost by then, and a restart ends
 // nothing that is alive.
-const StuckAfter = 30 * time.Second
+const StallThreshold = 30 * time.Second
 
 // Live returns nil unless a loop of this node stands still: the one that
 // applies a group's log here, or the one that renews this node's leases in a
@@ -34,7 +34,7 @@ func (c *Coordinator) Live() error { return c.liveAt(time.Now()) }
 func (c *Coordinator) liveAt(now time.Time) error {
 	var stuck []error
 	look := func(loop string, group statemachine.GroupID, since time.Time, busy bool) {
-		if took := now.Sub(since); busy && took >= StuckAfter {
+		if took := now.Sub(since); busy && took >= StallThreshold {
 			stuck = append(stuck, fmt.Errorf("the %s loop of group %d is stuck since %s, for %v",
 				loop, group, since.UTC().Format(time.RFC3339), took.Round(time.Second)))
 		}
@@ -48,7 +48,7 @@ func (c *Coordinator) liveAt(now time.Time) error {
 	if len(stuck) == 0 {
 		return nil
 	}
-	return &Error{"Live", "", NotApplied, errors.Join(stuck...)}
+	return &Error{"Live", "", OutcomeNotApplied, errors.Join(stuck...)}
 }
 
 // errNotCaughtUp says that a node has not caught up with a group since it was
@@ -67,11 +67,11 @@ var errNotCaughtUp = errors.New("not caught up since the start")
 // stop by itself. WaitReady, in contrast, waits, and asks the groups anew.
 func (c *Coordinator) Ready() error {
 	if err := c.acceptsNew(); err != nil {
-		return &Error{"Ready", "", NotApplied, err}
+		return &Error{"Ready", "", OutcomeNotApplied, err}
 	}
 	for _, g := range c.groups {
 		if g.heard.Load() == neverHeard {
-			return &Error{"Ready", "", NotApplied, fmt.Errorf("group %d: %w", g.id, c.unavailable(errNotCaughtUp))}
+			return &Error{"Ready", "", OutcomeNotApplied, fmt.Errorf("group %d: %w", g.id, c.unavailable(errNotCaughtUp))}
 		}
 	}
 	return nil

@@ -60,7 +60,7 @@ func TestLiveFindsALoopThatIsStuck(t *testing.T) {
 		{
 			// What listens to the replica runs in the apply loop.
 			"apply",
-			func(b *barrier) hooks.Env { return hooks.Env{Moved: b.pass} },
+			func(b *barrier) hooks.Env { return hooks.Env{OnChange: b.pass} },
 			func(c *Coordinator) (time.Time, bool) { return c.node.ApplyingSince(1) },
 		},
 		{
@@ -98,9 +98,9 @@ func TestLiveFindsALoopThatIsStuck(t *testing.T) {
 			since, busy := which.turn(c)
 			require.True(t, busy)
 			// The other loop may be in a turn that began before, and ends it by itself.
-			require.Eventually(t, func() bool { return c.liveAt(since.Add(StuckAfter-1)) == nil }, time.Minute, time.Millisecond,
+			require.Eventually(t, func() bool { return c.liveAt(since.Add(StallThreshold-1)) == nil }, time.Minute, time.Millisecond,
 				"nothing is stuck before its time")
-			err = c.liveAt(since.Add(StuckAfter))
+			err = c.liveAt(since.Add(StallThreshold))
 			require.EqualError(t, err, "palisade: Live (not applied): the "+which.loop+" loop of group 1 is stuck since "+
 				since.UTC().Format(time.RFC3339)+", for 30s")
 			require.NoError(t, c.Ready(), "it is not what Ready is about")
@@ -129,8 +129,8 @@ func TestLiveNamesEveryLoopThatIsStuck(t *testing.T) {
 }
 
 func TestStuckAfterIsThatOfTheComment(t *testing.T) {
-	require.Equal(t, 30*time.Second, StuckAfter)
-	require.Equal(t, 2*DefaultTTL, StuckAfter)
+	require.Equal(t, 30*time.Second, StallThreshold)
+	require.Equal(t, 2*DefaultTTL, StallThreshold)
 }
 
 // A node that may not speak for its id is no reason to end the process: the

@@ -31,7 +31,7 @@ func TestHealthDoesNotDependOnTheQuorum(t *testing.T) {
 	err := node.Ready()
 	require.ErrorIs(t, err, coordinator.ErrUnavailable, "it has not heard of the others since its start")
 	require.ErrorContains(t, err, "group 1")
-	require.Equal(t, coordinator.NotApplied, outcomeOf(t, err))
+	require.Equal(t, coordinator.OutcomeNotApplied, outcomeOf(t, err))
 	require.NoError(t, node.Live())
 
 	c.Node(2).Restart()

@@ -22,7 +22,7 @@ type hold struct {
 
 // windowEnd returns when the lease can't be trusted any longer.
 func (h *hold) windowEnd() clock.Instant {
-	end := h.group.heardAt().Add(keepalive.Window(h.ttl))
+	end := h.group.heardAt().Add(keepalive.Validity(h.ttl))
 	if h.limitEnd != 0 {
 		end = min(end, h.limitEnd)
 	}
@@ -32,20 +32,20 @@ func (h *hold) windowEnd() clock.Instant {
 // isOver reports whether the window is over, and why.
 func (h *hold) isOver(now clock.Instant) (bool, session.LossReason) {
 	switch {
-	case now >= h.group.heardAt().Add(keepalive.Window(h.ttl)):
-		return true, session.LostWindow
+	case now >= h.group.heardAt().Add(keepalive.Validity(h.ttl)):
+		return true, session.LostRenewalTimeout
 	case h.limitEnd != 0 && now >= h.limitEnd:
-		return true, session.LostLimit
+		return true, session.LostMaxHold
 	}
 	return false, 0
 }
 
 // distrust tells the group that the owner knows of the loss.
 func (h *hold) distrust() {
-	h.group.mail.put(func(hb *session.Hub, now clock.Instant) { hb.Distrust(h.ref, now) })
+	h.group.mail.put(func(hb *session.Session, now clock.Instant) { hb.MarkLost(h.ref, now) })
 }
 
 // release gives the lease back to the group.
 func (h *hold) release() {
-	h.group.mail.put(func(hb *session.Hub, now clock.Instant) { hb.Release(h.ref, now) })
+	h.group.mail.put(func(hb *session.Session, now clock.Instant) { hb.Release(h.ref, now) })
 }

@@ -2,4 +2,4 @@
 
 package coordinator_test
 
-const hostileDefault = 10_000
+const defaultHostile = 10_000

@@ -20,12 +20,12 @@ import (
 	"github.com/palisade-go/palisade/transport/transporttest"
 )
 
-var hostileConnections = flag.Int("hostile", hostileDefault, "number of hostile connections")
+var hostileConnections = flag.Int("hostile", defaultHostile, "number of hostile connections")
 
 // attacker opens connections that no node would. Package transport's own test
 // has more sorts, and knows its wire format; here they meet a cluster at work.
 type attacker struct {
-	*transporttest.Strangers
+	*transporttest.HostileClients
 	random  *rand.Rand // each worker has its own
 	foreign *tls.Config
 }
@@ -42,18 +42,18 @@ func (a *attacker) attack(address string) {
 		for at := range noise {
 			noise[at] = byte(a.random.Uint32())
 		}
-		a.Say(conn, noise)
+		a.Send(conn, noise)
 	case 1: // a huge length, in plaintext
-		a.Say(conn, append([]byte("palisade\x01"), bytes.Repeat([]byte{0xff}, 8)...))
+		a.Send(conn, append([]byte("palisade\x01"), bytes.Repeat([]byte{0xff}, 8)...))
 	case 2: // a huge length, in TLS
-		a.Say(conn, []byte{0x16, 3, 1, 0xff, 0xff})
+		a.Send(conn, []byte{0x16, 3, 1, 0xff, 0xff})
 	case 3: // half a handshake, and silence
 		_, _ = conn.Write([]byte{0x16, 3, 1, 1, 0, 1, 0, 0, 252, 3, 3})
 		a.Stay(conn)
 	case 4: // nothing at all
 		a.Stay(conn)
 	default: // the certificate of another authority
-		a.Say(tls.Client(conn, a.foreign), []byte("never heard"))
+		a.Send(tls.Client(conn, a.foreign), []byte("never heard"))
 	}
 }
 
@@ -62,10 +62,10 @@ func (a *attacker) attack(address string) {
 func TestHostileConnectionsCostNoLease(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
-	ours := transporttest.NewAuthority(t)
+	ours := transporttest.NewCA(t)
 	own := map[int]transport.TLS{}
 	for node := 1; node <= 3; node++ {
-		own[node] = ours.Certify(t, t.TempDir(), transporttest.Holder{Cluster: "locktest", Node: uint64(node)})
+		own[node] = ours.Issue(t, t.TempDir(), transporttest.CertSpec{Cluster: "locktest", Node: uint64(node)})
 	}
 	var addresses []string
 	cluster := newCluster(t, 3, locktest.WithTCP(), locktest.WithConfig(func(node int, cfg *coordinator.Config) {
@@ -74,22 +74,22 @@ func TestHostileConnectionsCostNoLease(t *testing.T) {
 	}))
 	var held []*coordinator.Lease
 	for _, n := range cluster.Nodes() {
-		lease, err := n.Coordinator().Acquire(patient(t), fmt.Sprint("held by ", n.Number()))
+		lease, err := n.Coordinator().Acquire(patient(t), fmt.Sprint("held by ", n.ID()))
 		require.NoError(t, err)
 		held = append(held, lease)
 	}
-	foreign := transporttest.NewAuthority(t).Certify(t, t.TempDir(), transporttest.Holder{Cluster: "locktest", Node: 3})
+	foreign := transporttest.NewCA(t).Issue(t, t.TempDir(), transporttest.CertSpec{Cluster: "locktest", Node: 3})
 	pair, err := tls.LoadX509KeyPair(foreign.CertFile, foreign.KeyFile)
 	require.NoError(t, err)
 	papers := &tls.Config{Certificates: []tls.Certificate{pair}, InsecureSkipVerify: true, NextProtos: []string{"palisade-messages/1"}}
 
 	heap, goroutines := coordinator.HeapInUse(), runtime.NumGoroutine()
-	strangers := transporttest.NewStrangers(t, 300)
+	strangers := transporttest.NewHostileClients(t, 300)
 	defer strangers.Close()
 	var met, peak atomic.Int64
 	var attacking sync.WaitGroup
 	for worker := range uint64(24) {
-		a := &attacker{Strangers: strangers, random: rand.New(rand.NewPCG(seed, worker)), foreign: papers}
+		a := &attacker{HostileClients: strangers, random: rand.New(rand.NewPCG(seed, worker)), foreign: papers}
 		attacking.Add(1)
 		go func() {
 			defer attacking.Done()
@@ -122,7 +122,7 @@ func TestHostileConnectionsCostNoLease(t *testing.T) {
 	}
 	for _, n := range cluster.Nodes() {
 		s := n.Coordinator().Status()
-		require.Zero(t, s.LostWindow+s.LostGroup+s.Expiries, "node %d lost no lease", n.Number())
+		require.Zero(t, s.LostRenewalTimeout+s.LostExpired+s.Expiries, "node %d lost no lease", n.ID())
 	}
 	t.Logf("%d hostile connections, %d leases taken and released meanwhile, heap %d KiB before and %d KiB at most",
 		*hostileConnections, turns, heap>>10, peak.Load()>>10)

@@ -51,7 +51,7 @@ func (c *Coordinator) Inspect(ctx context.Context, key string) (KeyInfo, error) 
 }
 
 func (info *KeyInfo) fill(m *statemachine.Machine) {
-	glance, taken := m.Glance(info.Key, math.MaxInt)
+	glance, taken := m.KeySummary(info.Key, math.MaxInt)
 	if !taken {
 		return
 	}
@@ -62,7 +62,7 @@ func (info *KeyInfo) fill(m *statemachine.Machine) {
 	info.Waiters = waitersOf(glance.Queue)
 }
 
-func waitersOf(waits []statemachine.Wait) (waiters []Waiter) {
+func waitersOf(waits []statemachine.Waiter) (waiters []Waiter) {
 	for _, w := range waits {
 		_, metadata := unpack(w.Metadata)
 		waiters = append(waiters, Waiter{NodeID(w.ID.Node), time.Unix(0, w.Since), w.RequestID, metadata})
@@ -73,13 +73,13 @@ func waitersOf(waits []statemachine.Wait) (waiters []Waiter) {
 // checkQuery checks the arguments of a query before anything is sent.
 func (c *Coordinator) checkQuery(op, key string, ctx context.Context) error {
 	if err := checkKey(key); err != nil {
-		return &Error{op, shorten(key), NotApplied, fmt.Errorf("%w: %w", ErrInvalid, err)}
+		return &Error{op, shorten(key), OutcomeNotApplied, fmt.Errorf("%w: %w", ErrInvalid, err)}
 	}
 	if err := checkContext(op, shorten(key), ctx); err != nil {
 		return err
 	}
 	if err := c.acceptsNew(); err != nil {
-		return &Error{op, shorten(key), NotApplied, err}
+		return &Error{op, shorten(key), OutcomeNotApplied, err}
 	}
 	return nil
 }
@@ -103,47 +103,47 @@ func (c *Coordinator) query(ctx context.Context, op, key string, fn func(context
 	default:
 		err = c.unavailable(context.Cause(bounded))
 	}
-	return &Error{op, shorten(key), NotApplied, err}
+	return &Error{op, shorten(key), OutcomeNotApplied, err}
 }
 
-// ResolutionState says what became of a request id.
-type ResolutionState uint8
+// RequestState says what became of a request id.
+type RequestState uint8
 
 // The states of a request id.
 const (
 	// Absent: this start of the node has nothing under the id, and nothing
 	// sent before can change that.
-	Absent ResolutionState = iota
+	RequestAbsent RequestState = iota
 	// Pending: a request with the id waits for its answer, or is being
 	// withdrawn or given back.
-	Pending
+	RequestPending
 	// InLine: a request with the id is in line.
-	InLine
+	RequestQueued
 	// Owned: a lease with the id is owned.
-	Owned
+	RequestHeld
 )
 
 // String returns the name of the state.
-func (s ResolutionState) String() string {
+func (s RequestState) String() string {
 	switch s {
-	case Pending:
+	case RequestPending:
 		return "pending"
-	case InLine:
+	case RequestQueued:
 		return "in line"
-	case Owned:
+	case RequestHeld:
 		return "owned"
 	}
 	return "absent"
 }
 
-// Resolution is the answer of Resolve.
-type Resolution struct {
-	State    ResolutionState
+// RequestInfo is the answer of Resolve.
+type RequestInfo struct {
+	State    RequestState
 	Token    token.Token // of an owned lease
 	Position int         // of a request in line, from 1
 }
 
-// Resolve tells what became of this node's request with an id (see
+// LookupRequest tells what became of this node's request with an id (see
 // WithRequestID) for a key: for a caller that got Outcome Unknown and has to
 // know. Unless the request is pending here, it commits an empty batch and
 // then looks at the state, so that Absent stays true: no earlier batch of this
@@ -151,18 +151,18 @@ type Resolution struct {
 // an earlier start left counts as absent. Without an answer it returns
 // ErrUnavailable after 3 election timeouts, or 1 s if that is longer; at once,
 // with ErrDiskSpace, while this node is short of disk space. One log entry.
-func (c *Coordinator) Resolve(ctx context.Context, key, requestID string) (Resolution, error) {
+func (c *Coordinator) LookupRequest(ctx context.Context, key, requestID string) (RequestInfo, error) {
 	if err := c.checkQuery("Resolve", key, ctx); err != nil {
-		return Resolution{}, err
+		return RequestInfo{}, err
 	}
-	if n := len(requestID); n == 0 || n > statemachine.RequestIDBytesMax {
-		return Resolution{}, &Error{"Resolve", shorten(key), NotApplied, fmt.Errorf("%w: request id has %d bytes: must be 1 to %d", ErrInvalid, n, statemachine.RequestIDBytesMax)}
+	if n := len(requestID); n == 0 || n > statemachine.MaxRequestIDBytes {
+		return RequestInfo{}, &Error{"Resolve", shorten(key), OutcomeNotApplied, fmt.Errorf("%w: request id has %d bytes: must be 1 to %d", ErrInvalid, n, statemachine.MaxRequestIDBytes)}
 	}
 	if c.shared.pending(requestID) {
-		return Resolution{State: Pending}, nil
+		return RequestInfo{State: RequestPending}, nil
 	}
 	g := c.groupOf(key)
-	var res Resolution
+	var res RequestInfo
 	err := c.query(ctx, "Resolve", key, func(ctx context.Context) error {
 		reached, giveUp := g.mark(c.newRef())
 		select {
@@ -173,7 +173,7 @@ func (c *Coordinator) Resolve(ctx context.Context, key, requestID string) (Resol
 		}
 		if tok, owned := c.shared.owned(requestID, key); owned {
 			// The group may still have it in line, if it was handed on here.
-			res = Resolution{State: Owned, Token: tok}
+			res = RequestInfo{State: RequestHeld, Token: tok}
 			return nil
 		}
 		return c.node.View(g.id, func(m *statemachine.Machine) { res = c.resolve(m, key, requestID) })
@@ -182,19 +182,19 @@ func (c *Coordinator) Resolve(ctx context.Context, key, requestID string) (Resol
 }
 
 // resolve looks for the request in the state of its group.
-func (c *Coordinator) resolve(m *statemachine.Machine, key, requestID string) Resolution {
+func (c *Coordinator) resolve(m *statemachine.Machine, key, requestID string) RequestInfo {
 	view, _ := m.Key(key)
 	mine := func(id statemachine.LeaseID, name string) bool {
 		return id.Node == c.identity.Node && id.Incarnation == c.identity.Incarnation && name == requestID
 	}
 	if l := view.Holder; l != nil && mine(l.ID, l.RequestID) {
-		return Resolution{State: Owned, Token: l.Token}
+		return RequestInfo{State: RequestHeld, Token: l.Token}
 	}
 	for _, w := range view.Waiters {
 		if mine(w.ID, w.RequestID) {
 			position, _ := m.Position(w.ID)
-			return Resolution{State: InLine, Position: position}
+			return RequestInfo{State: RequestQueued, Position: position}
 		}
 	}
-	return Resolution{State: Absent}
+	return RequestInfo{State: RequestAbsent}
 }

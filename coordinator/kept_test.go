@@ -91,7 +91,7 @@ func TestKeptDirectories(t *testing.T) {
 					return
 				}
 				_, err := coordinator.Open(context.Background(), keptConfig(node))
-				require.ErrorIs(t, err, coordinator.ErrDirectoryDamaged)
+				require.ErrorIs(t, err, coordinator.ErrDirectoryCorrupt)
 				require.ErrorContains(t, err, "begins after", "the log knows its snapshot")
 			})
 		})
@@ -141,7 +141,7 @@ func keepDirectory(t *testing.T, dir string, snapshotEntries uint64) {
 	open := func() (*coordinator.Coordinator, hooks.Controls) {
 		var controls hooks.Controls
 		c, err := coordinator.Open(hooks.With(context.Background(), hooks.Env{
-			SnapshotEntries: snapshotEntries, Opened: func(c hooks.Controls) { controls = c },
+			SnapshotEntries: snapshotEntries, OnOpen: func(c hooks.Controls) { controls = c },
 		}), keptConfig(node))
 		require.NoError(t, err)
 		return c, controls
@@ -151,7 +151,7 @@ func keepDirectory(t *testing.T, dir string, snapshotEntries uint64) {
 	groups, cuts := map[int]bool{}, uint64(0)
 	cutSoFar := func() {
 		for group := range groups {
-			cuts += controls.Faults(group).SnapshotsCreated
+			cuts += controls.Stats(group).SnapshotsCreated
 		}
 	}
 	for range 4 {

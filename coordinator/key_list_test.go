@@ -45,21 +45,21 @@ func TestS90EmptySingleAndTooMany(t *testing.T) {
 	for name, call := range calls {
 		for text, keys := range map[string][][]string{
 			"no key":                 {nil, {}},
-			"65 keys: at most 64":    {list(coordinator.DefaultLimitKeys + 1)},
+			"65 keys: at most 64":    {list(coordinator.DefaultMaxKeys + 1)},
 			"10000 keys: at most 64": {list(10_000)},
 		} {
 			for _, wrong := range keys {
 				err := call(wrong)
 				require.ErrorIs(t, err, coordinator.ErrInvalid, "%s of %d", name, len(wrong))
 				require.ErrorContains(t, err, text, name)
-				require.Equal(t, coordinator.NotApplied, outcomeOf(t, err), name)
+				require.Equal(t, coordinator.OutcomeNotApplied, outcomeOf(t, err), name)
 				require.Less(t, len(err.Error()), 1000, "an error does not repeat what is too long")
 			}
 		}
 	}
 	require.Equal(t, before, batches(n), "nothing was proposed")
 
-	most := list(coordinator.DefaultLimitKeys)
+	most := list(coordinator.DefaultMaxKeys)
 	set, err := node.AcquireAll(ctx, most)
 	require.NoError(t, err)
 	require.Len(t, set.Keys(), len(most))
@@ -76,7 +76,7 @@ func TestS90EmptySingleAndTooMany(t *testing.T) {
 	var alone *coordinator.Lease
 	one := counted(func() { alone = acquire(t, n, "a") })
 	_, err = node.TryAcquireAll(ctx, []string{"a"})
-	require.ErrorIs(t, err, coordinator.ErrBusy)
+	require.ErrorIs(t, err, coordinator.ErrLocked)
 	release(t, alone)
 	awaitNothingLeft(t, c)
 	require.Equal(t, one, counted(func() { set, err = node.AcquireAll(ctx, []string{"a"}) }))
@@ -86,7 +86,7 @@ func TestS90EmptySingleAndTooMany(t *testing.T) {
 	require.Greater(t, got, alone.Token())
 	require.Equal(t, got, inspect(t, n, "a").Holder.Token)
 	_, err = node.TryAcquire(ctx, "a")
-	require.ErrorIs(t, err, coordinator.ErrBusy)
+	require.ErrorIs(t, err, coordinator.ErrLocked)
 	require.NoError(t, set.Release(ctx))
 	awaitNothingLeft(t, c)
 }
@@ -106,20 +106,20 @@ func TestS91ASetLivesAndDiesTogether(t *testing.T) {
 	require.NoError(t, err)
 	next := ask(t, c.Node(2), kept, coordinator.WithTTL(longer))
 	awaitLine(t, c, c.Node(2), kept, 1)
-	losses, term := node.Status().LostWindow, groupOn(c, 3, lost).Term
+	losses, term := node.Status().LostRenewalTimeout, groupOn(c, 3, lost).Term
 
 	c.BlackHole(1, 3)
 	c.BlackHole(3, 1)
-	applied := func() uint64 { return node.Status().Groups[0].Applied }
+	applied := func() uint64 { return node.Status().Groups[0].AppliedIndex }
 	for set.Held() {
 		before := applied()
 		advance(c, long/4, 1, 2, 3)
 		require.NoError(t, c.Await(ctx, "the other group to be renewed", func() bool { return applied() > before }))
 	}
 	awaitEnd(t, set)
-	<-set.Endangered()
+	<-set.AtRisk()
 	require.ErrorIs(t, set.Err(), coordinator.ErrLeaseLost)
-	require.Equal(t, losses+1, node.Status().LostWindow, "the loss is told once")
+	require.Equal(t, losses+1, node.Status().LostRenewalTimeout, "the loss is told once")
 	awaitDropped(t, c, 1, 3)
 	for _, key := range []string{kept, lost} {
 		got, ok := set.Token(key)
@@ -131,7 +131,7 @@ func TestS91ASetLivesAndDiesTogether(t *testing.T) {
 	underLeader(t, c, 3, lost, free.done)
 	release(t, free.granted())
 	if groupOn(c, 3, lost).Term == term { // another leader hears of the node that it has lost the lease
-		require.NotZero(t, c.Faults().ExpiriesProposed)
+		require.NotZero(t, c.Stats().ExpiriesProposed)
 	}
 	require.Equal(t, coordinator.NodeID(1), inspect(t, c.Node(2), kept).Holder.Node, "the rest is held until Release")
 	next.waits()

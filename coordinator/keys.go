@@ -38,7 +38,7 @@ func (c *Coordinator) Keys(queue int) iter.Seq[KeyState] {
 			more := true
 			heard := c.hearsay(g)
 			// The only error is an unknown group.
-			_ = c.node.Walk(g.id, queue, func(glance statemachine.Glance) bool {
+			_ = c.node.Walk(g.id, queue, func(glance statemachine.KeySummary) bool {
 				more = yield(c.keyState(g, glance, heard))
 				return more
 			})
@@ -49,18 +49,18 @@ func (c *Coordinator) Keys(queue int) iter.Seq[KeyState] {
 	}
 }
 
-// Peek returns what the replica of this node knows of one key, false if it is
+// InspectLocal returns what the replica of this node knows of one key, false if it is
 // free. Unlike Inspect it asks nobody, and so works without a quorum and may lag
 // behind. Queue has queue waiters at most. Errors: ErrInvalid.
-func (c *Coordinator) Peek(key string, queue int) (KeyState, bool, error) {
+func (c *Coordinator) InspectLocal(key string, queue int) (KeyState, bool, error) {
 	if err := checkKey(key); err != nil {
-		return KeyState{}, false, &Error{"Peek", shorten(key), NotApplied, fmt.Errorf("%w: %w", ErrInvalid, err)}
+		return KeyState{}, false, &Error{"Peek", shorten(key), OutcomeNotApplied, fmt.Errorf("%w: %w", ErrInvalid, err)}
 	}
 	g := c.groupOf(key)
 	heard := c.hearsay(g)
-	var glance statemachine.Glance
+	var glance statemachine.KeySummary
 	var taken bool
-	_ = c.node.View(g.id, func(m *statemachine.Machine) { glance, taken = m.Glance(key, queue) })
+	_ = c.node.View(g.id, func(m *statemachine.Machine) { glance, taken = m.KeySummary(key, queue) })
 	if !taken {
 		return KeyState{Key: key, Group: int(g.id)}, false, nil
 	}
@@ -68,17 +68,17 @@ func (c *Coordinator) Peek(key string, queue int) (KeyState, bool, error) {
 }
 
 // hearsay is how a group's replica stands with each node.
-type hearsay map[statemachine.NodeID]raftnode.Heard
+type hearsay map[statemachine.NodeID]raftnode.SessionStatus
 
 func (c *Coordinator) hearsay(g *group) hearsay {
 	s := hearsay{}
-	for _, h := range c.node.Heard(g.id) {
-		s[h.Presence.Node] = h
+	for _, h := range c.node.Sessions(g.id) {
+		s[h.Session.Node] = h
 	}
 	return s
 }
 
-func (c *Coordinator) keyState(g *group, glance statemachine.Glance, s hearsay) KeyState {
+func (c *Coordinator) keyState(g *group, glance statemachine.KeySummary, s hearsay) KeyState {
 	state := KeyState{
 		Key: glance.Holder.Key, Group: int(g.id), Waiters: glance.Waiters, Queue: waitersOf(glance.Queue),
 	}
@@ -89,9 +89,9 @@ func (c *Coordinator) keyState(g *group, glance statemachine.Glance, s hearsay) 
 	state.Holder, state.TTL = &h, glance.Holder.TTL
 	switch heard, known := s[id.Node]; {
 	case id.Node == c.identity.Node && id.Incarnation == c.identity.Incarnation:
-		state.Remaining = g.heardAt().Add(keepalive.Window(state.TTL)).Sub(c.env.Clock.Now())
-	case known && heard.Presence.Incarnation == id.Incarnation:
-		state.Remaining = state.TTL - heard.Ago
+		state.Remaining = g.heardAt().Add(keepalive.Validity(state.TTL)).Sub(c.env.Clock.Now())
+	case known && heard.Session.Incarnation == id.Incarnation:
+		state.Remaining = state.TTL - heard.SinceRenewal
 	}
 	state.Remaining = min(max(0, state.Remaining), state.TTL)
 	return state

@@ -51,7 +51,7 @@ func TestKeysShowsWhatAllNodesHaveWithoutAskingThem(t *testing.T) {
 	require.Empty(t, keys[other].Queue)
 
 	for key, want := range keysOf(c.Node(2), 1) {
-		one, taken, err := c.Node(2).Coordinator().Peek(key, 1)
+		one, taken, err := c.Node(2).Coordinator().InspectLocal(key, 1)
 		require.NoError(t, err)
 		require.True(t, taken)
 		one.Remaining = want.Remaining // it has gone on
@@ -60,10 +60,10 @@ func TestKeysShowsWhatAllNodesHaveWithoutAskingThem(t *testing.T) {
 	for range c.Node(2).Coordinator().Keys(0) {
 		break // does not go on in the next group
 	}
-	_, taken, err := c.Node(2).Coordinator().Peek("free", 1)
+	_, taken, err := c.Node(2).Coordinator().InspectLocal("free", 1)
 	require.NoError(t, err)
 	require.False(t, taken)
-	_, _, err = c.Node(2).Coordinator().Peek("", 1)
+	_, _, err = c.Node(2).Coordinator().InspectLocal("", 1)
 	require.ErrorIs(t, err, coordinator.ErrInvalid)
 
 	c.Node(2).Close()
@@ -98,7 +98,7 @@ func TestKeysShowsHowLongALeaseGoesOnByItself(t *testing.T) {
 	laterOwn, laterOther = remaining()
 	require.Zero(t, laterOwn)
 	require.Zero(t, laterOther)
-	for _, n := range c.Node(2).Coordinator().Status().Groups[0].Nodes {
-		require.GreaterOrEqual(t, n.Heard, long)
+	for _, n := range c.Node(2).Coordinator().Status().Groups[0].Sessions {
+		require.GreaterOrEqual(t, n.SinceRenewal, long)
 	}
 }

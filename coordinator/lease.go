@@ -14,15 +14,15 @@ type State uint8
 // Active again when renewing works again. The last three are those of a request
 // that has no lease, which only observers see.
 const (
-	// Lost is also the state of a nil lease.
-	Lost State = iota
-	Active
-	Endangered // the last attempt to renew has failed; still owned
-	Releasing  // released here, not confirmed by the group yet
-	Released
-	Asked  // the group has not answered yet
-	Queued // it has its place in line
-	Failed // it ended without a lease
+	// StateLost is also the state of a nil lease.
+	StateLost State = iota
+	StateActive
+	StateAtRisk    // the last attempt to renew has failed; still owned
+	StateReleasing // released here, not confirmed by the group yet
+	StateReleased
+	StateRequested // the group has not answered yet
+	StateQueued    // it has its place in line
+	StateFailed    // it ended without a lease
 )
 
 var stateNames = [...]string{"lost", "active", "endangered", "releasing", "released", "asked", "queued", "failed"}
@@ -98,9 +98,9 @@ func (l *Lease) Bind(parent context.Context) (context.Context, context.CancelFun
 // than Held turns false.
 func (l *Lease) Done() <-chan struct{} { return l.deref().ended() }
 
-// Endangered returns a channel that is closed when renewing first fails, or
+// AtRisk returns a channel that is closed when renewing first fails, or
 // when the lease ends.
-func (l *Lease) Endangered() <-chan struct{} { return l.deref().alarm() }
+func (l *Lease) AtRisk() <-chan struct{} { return l.deref().alarm() }
 
 // Err returns nil while the lease is owned, and afterwards ErrReleased, or an
 // error with ErrLeaseLost and the cause. It looks at the clock.
@@ -118,13 +118,13 @@ func (l *Lease) State() State { return l.deref().state() }
 // renewed any more: from 0 to 0.9 times the TTL.
 func (l *Lease) Remaining() time.Duration { return l.deref().remaining() }
 
-// Ensure waits until at least d remain of the safe window, and renews if that
+// EnsureRemaining waits until at least d remain of the safe window, and renews if that
 // is needed: one log entry then, or more if a round takes longer than d leaves
 // of the window; none otherwise. On success the lease was owned with at least
 // d remaining when Ensure returned. On failure nothing has changed:
 // ErrLeaseLost or ErrReleased if the lease has ended, ErrInvalid if d can never
 // remain, ErrUnavailable with the context's error if ctx ends first.
-func (l *Lease) Ensure(ctx context.Context, d time.Duration) error {
+func (l *Lease) EnsureRemaining(ctx context.Context, d time.Duration) error {
 	return l.deref().ensure(ctx, d)
 }
 

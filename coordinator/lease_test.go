@@ -93,7 +93,7 @@ func TestLeaseRelease(t *testing.T) {
 		lease := acquire(t, c.Node(1), "key")
 		for range 3 {
 			release(t, lease)
-			require.Equal(t, coordinator.Released, lease.State())
+			require.Equal(t, coordinator.StateReleased, lease.State())
 		}
 	})
 	t.Run("EndsTheOwnershipHereFirst", func(t *testing.T) {
@@ -103,15 +103,15 @@ func TestLeaseRelease(t *testing.T) {
 		defer cancel()
 		err := lease.Release(ctx)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
-		require.Equal(t, coordinator.Unknown, outcomeOf(t, err))
+		require.Equal(t, coordinator.OutcomeUnknown, outcomeOf(t, err))
 		require.False(t, lease.Held())
 		<-lease.Done()
-		<-lease.Endangered()
-		require.Equal(t, coordinator.Releasing, lease.State())
+		<-lease.AtRisk()
+		require.Equal(t, coordinator.StateReleasing, lease.State())
 		require.NotNil(t, inspect(t, c.Node(2), "key").Holder)
 		c.Heal()
 		release(t, lease)
-		require.Equal(t, coordinator.Released, lease.State())
+		require.Equal(t, coordinator.StateReleased, lease.State())
 		require.Nil(t, inspect(t, c.Node(2), "key").Holder)
 	})
 	t.Run("ItsOwnContextDoesNotCutItShort", func(t *testing.T) {
@@ -140,28 +140,28 @@ func TestLeaseEnsure(t *testing.T) {
 	const window = long * 9 / 10
 	t.Run("SendsNothingWhileEnoughRemains", func(t *testing.T) {
 		before := batches(c.Node(1))
-		require.NoError(t, lease.Ensure(ctx, window/2))
-		require.NoError(t, lease.Ensure(ctx, -1))
+		require.NoError(t, lease.EnsureRemaining(ctx, window/2))
+		require.NoError(t, lease.EnsureRemaining(ctx, -1))
 		require.Equal(t, before, batches(c.Node(1)))
 	})
 	t.Run("RenewsWhenLessRemains", func(t *testing.T) {
 		advance(c, window/10, 1)
 		require.Less(t, lease.Remaining(), window*95/100)
 		before := batches(c.Node(1))
-		require.NoError(t, lease.Ensure(ctx, window*95/100))
+		require.NoError(t, lease.EnsureRemaining(ctx, window*95/100))
 		require.Greater(t, batches(c.Node(1)), before)
 		require.GreaterOrEqual(t, lease.Remaining(), window*95/100-patience)
 		require.LessOrEqual(t, lease.Remaining(), window)
 	})
 	t.Run("RefusesMoreThanCanRemain", func(t *testing.T) {
-		err := lease.Ensure(ctx, window+1)
+		err := lease.EnsureRemaining(ctx, window+1)
 		require.ErrorIs(t, err, coordinator.ErrInvalid)
 		requireOpen(t, lease)
 	})
 	t.Run("DoesNotAddToAMaxHold", func(t *testing.T) {
 		limited := acquire(t, c.Node(1), "limited", coordinator.WithMaxHold(long/2))
 		require.LessOrEqual(t, limited.Remaining(), window/2)
-		require.ErrorIs(t, limited.Ensure(ctx, window*3/4), coordinator.ErrInvalid)
+		require.ErrorIs(t, limited.EnsureRemaining(ctx, window*3/4), coordinator.ErrInvalid)
 		release(t, limited)
 	})
 	t.Run("IsUnavailableWithoutAQuorum", func(t *testing.T) {
@@ -169,21 +169,21 @@ func TestLeaseEnsure(t *testing.T) {
 		advance(c, window/2, 1)
 		short, cancel := context.WithTimeout(ctx, time.Millisecond)
 		defer cancel()
-		err := lease.Ensure(short, window*95/100)
+		err := lease.EnsureRemaining(short, window*95/100)
 		require.ErrorIs(t, err, coordinator.ErrUnavailable)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		requireOpen(t, lease)
 	})
 	t.Run("EndsWithTheLease", func(t *testing.T) {
 		waiting := make(chan error, 1)
-		go func() { waiting <- lease.Ensure(ctx, window*95/100) }()
+		go func() { waiting <- lease.EnsureRemaining(ctx, window*95/100) }()
 		advance(c, window/2, 1)
 		require.False(t, lease.Held())
 		require.ErrorIs(t, <-waiting, coordinator.ErrLeaseLost)
 		c.Heal()
 		other := acquire(t, c.Node(1), "key")
 		release(t, other)
-		require.ErrorIs(t, other.Ensure(ctx, 1), coordinator.ErrReleased)
+		require.ErrorIs(t, other.EnsureRemaining(ctx, 1), coordinator.ErrReleased)
 	})
 }
 
@@ -195,24 +195,24 @@ func TestWithMaxHold(t *testing.T) {
 	t.Run("TheHolderLearnsItFromItsClock", func(t *testing.T) {
 		lease := acquire(t, c.Node(1), "key", coordinator.WithTTL(2*long), coordinator.WithMaxHold(long))
 		advance(c, long/2, 1)
-		require.NoError(t, lease.Ensure(ctx, long/10))
+		require.NoError(t, lease.EnsureRemaining(ctx, long/10))
 		require.True(t, lease.Held())
 		advance(c, long*4/10, 1)
 		require.False(t, lease.Held(), "however well it is renewed")
 		require.ErrorIs(t, lease.Err(), coordinator.ErrLeaseLost)
 		require.ErrorContains(t, lease.Err(), "max hold")
-		require.EqualValues(t, 1, c.Node(1).Coordinator().Status().LostLimit)
+		require.EqualValues(t, 1, c.Node(1).Coordinator().Status().LostMaxHold)
 		awaitNothingLeft(t, c)
 	})
 	t.Run("TheGroupGivesTheKeyOnByItself", func(t *testing.T) {
 		lease := acquire(t, c.Node(1), "key", coordinator.WithTTL(2*long), coordinator.WithMaxHold(long))
 		next := ask(t, c.Node(3), "key", coordinator.WithTTL(10*long))
 		awaitLine(t, c, c.Node(3), "key", 1)
-		proposed := c.Faults().ExpiriesProposed
+		proposed := c.Stats().ExpiriesProposed
 		letPass(t, c, long, 2) // by the leader's clock alone
 		underLeader(t, c, 2, "key", next.done)
 		require.Greater(t, next.granted().Token(), lease.Token())
-		require.Greater(t, c.Faults().ExpiriesProposed, proposed)
+		require.Greater(t, c.Stats().ExpiriesProposed, proposed)
 		awaitEnd(t, lease)
 		require.ErrorContains(t, lease.Err(), "max hold")
 	})
@@ -227,11 +227,11 @@ func TestWithWaitBoundsTheWaitOnly(t *testing.T) {
 	require.NotErrorIs(t, err, coordinator.ErrUnavailable)
 	require.NoError(t, patient(t).Err())
 	release(t, holder)
-	lease := acquire(t, c.Node(1), "key", coordinator.WithWait(patience))
+	lease := acquire(t, c.Node(1), "key", coordinator.WithWaitTimeout(patience))
 	_, has := lease.Context().Deadline()
 	require.False(t, has)
 	advance(c, long/2, 1)
-	require.NoError(t, lease.Ensure(patient(t), long*8/10))
+	require.NoError(t, lease.EnsureRemaining(patient(t), long*8/10))
 }
 
 func TestReleaseKeepsToTheDeadlineOfAContextThatComesFromTheLease(t *testing.T) {
@@ -256,6 +256,6 @@ func TestEnsureOfTheWholeWindowIsRefused(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)
 	lease := acquire(t, c.Node(1), "key")
-	require.ErrorIs(t, lease.Ensure(patient(t), long*9/10), coordinator.ErrInvalid)
-	require.NoError(t, lease.Ensure(patient(t), long*9/10-time.Minute))
+	require.ErrorIs(t, lease.EnsureRemaining(patient(t), long*9/10), coordinator.ErrInvalid)
+	require.NoError(t, lease.EnsureRemaining(patient(t), long*9/10-time.Minute))
 }

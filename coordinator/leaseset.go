@@ -55,9 +55,9 @@ func (s *LeaseSet) Bind(parent context.Context) (context.Context, context.Cancel
 // Done returns a channel that is closed when the first part ends.
 func (s *LeaseSet) Done() <-chan struct{} { return s.deref().ended() }
 
-// Endangered returns a channel that is closed when renewing first fails for
+// AtRisk returns a channel that is closed when renewing first fails for
 // any part, or when the set ends.
-func (s *LeaseSet) Endangered() <-chan struct{} { return s.deref().alarm() }
+func (s *LeaseSet) AtRisk() <-chan struct{} { return s.deref().alarm() }
 
 // Err is as Lease.Err, for the whole set.
 func (s *LeaseSet) Err() error { return s.deref().err() }
@@ -71,9 +71,9 @@ func (s *LeaseSet) State() State { return s.deref().state() }
 // Remaining returns the shortest safe window left of all parts.
 func (s *LeaseSet) Remaining() time.Duration { return s.deref().remaining() }
 
-// Ensure is as Lease.Ensure, for the whole set: one log entry for each group
+// EnsureRemaining is as Lease.Ensure, for the whole set: one log entry for each group
 // if a renewal is needed.
-func (s *LeaseSet) Ensure(ctx context.Context, d time.Duration) error {
+func (s *LeaseSet) EnsureRemaining(ctx context.Context, d time.Duration) error {
 	return s.deref().ensure(ctx, d)
 }
 

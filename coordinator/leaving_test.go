@@ -29,7 +29,7 @@ func TestNothingIsLeftAfterCloseAndShutdown(t *testing.T) {
 	const rounds = 20
 	dir := t.TempDir()
 	peers := make(map[coordinator.NodeID]string)
-	for i, address := range testutil.Take(t, 3) {
+	for i, address := range testutil.ReserveAddrs(t, 3) {
 		peers[coordinator.NodeID(i+1)] = address
 	}
 	others := goleak.IgnoreCurrent()

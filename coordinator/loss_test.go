@@ -29,7 +29,7 @@ func TestS01SilentPartition(t *testing.T) {
 	require.ErrorIs(t, lease.Err(), coordinator.ErrLeaseLost)
 	require.Greater(t, second.Token(), lease.Token())
 	require.Greater(t, droppedAt(c, 1), before.dropped)
-	require.Greater(t, c.Faults().ExpiriesProposed, before.expiries)
+	require.Greater(t, c.Stats().ExpiriesProposed, before.expiries)
 }
 
 func TestS03ALateRenewalTakesNothingBack(t *testing.T) {
@@ -48,7 +48,7 @@ func TestS03ALateRenewalTakesNothingBack(t *testing.T) {
 	c.Node(1).Clock().Thaw()
 	awaitEnd(t, lease)
 	require.ErrorIs(t, lease.Err(), coordinator.ErrLeaseLost)
-	require.ErrorIs(t, lease.Ensure(ctx, 1), coordinator.ErrLeaseLost)
+	require.ErrorIs(t, lease.EnsureRemaining(ctx, 1), coordinator.ErrLeaseLost)
 	require.Nil(t, inspect(t, c.Node(1), "key").Holder, "no renewal took it again")
 	again := acquire(t, c.Node(1), "key")
 	require.Greater(t, again.Token(), next.lease.Token())
@@ -63,14 +63,14 @@ func TestS05AShortElectionDoesNotCostTheLock(t *testing.T) {
 	first := lease.Token()
 	for _, leader := range []int{2, 3, 2} {
 		require.NoError(t, c.MoveLeader(ctx, "key", leader))
-		changes := c.Faults().LeaderChanges
+		changes := c.Stats().LeaderChanges
 		c.Node(leader).Kill()
 		next, err := c.WaitLeader(ctx, "key")
 		require.NoError(t, err)
 		require.NotEqual(t, leader, next)
-		require.Greater(t, c.Faults().LeaderChanges, changes)
+		require.Greater(t, c.Stats().LeaderChanges, changes)
 		advance(c, long/4, 1, 5-leader) // a renewal is due
-		require.NoError(t, lease.Ensure(ctx, long*85/100), "renewals move to the next leader")
+		require.NoError(t, lease.EnsureRemaining(ctx, long*85/100), "renewals move to the next leader")
 		c.Node(leader).Restart()
 		require.NoError(t, c.WaitReady(ctx))
 	}
@@ -150,11 +150,11 @@ func TestS27TheTokenStaysTheSame(t *testing.T) {
 			require.NoError(t, c.MoveLeader(ctx, "key", leader%3+1))
 		}
 		advance(c, long/4, 1)
-		require.NoError(t, lease.Ensure(ctx, long*85/100))
+		require.NoError(t, lease.EnsureRemaining(ctx, long*85/100))
 		require.Equal(t, first, lease.Token())
 	}
 	require.GreaterOrEqual(t, batches(c.Node(1)), before+10)
-	require.NotZero(t, c.Faults().LeaderChanges)
+	require.NotZero(t, c.Stats().LeaderChanges)
 }
 
 func TestS66ARenewalThatFailsIsTriedAgain(t *testing.T) {
@@ -167,15 +167,15 @@ func TestS66ARenewalThatFailsIsTriedAgain(t *testing.T) {
 		c.BlackHole(1, 2)
 		advance(c, long/4, 1) // a renewal is due
 		select {
-		case <-lease.Endangered():
+		case <-lease.AtRisk():
 		case <-ctx.Done():
 			require.FailNow(t, "no renewal failed")
 		}
-		require.Equal(t, coordinator.Endangered, lease.State())
+		require.Equal(t, coordinator.StateAtRisk, lease.State())
 		require.True(t, lease.Held())
 		awaitDropped(t, c, 1, 2)
 		c.Heal()
-		require.NoError(t, c.Await(ctx, "renewing to work again", func() bool { return lease.State() == coordinator.Active }))
+		require.NoError(t, c.Await(ctx, "renewing to work again", func() bool { return lease.State() == coordinator.StateActive }))
 		requireOpen(t, lease)
 		status := c.Node(1).Coordinator().Status()
 		require.NotZero(t, status.RenewFailures)
@@ -187,9 +187,9 @@ func TestS66ARenewalThatFailsIsTriedAgain(t *testing.T) {
 		expireAtLeader(t, c, 2, "key", lease.Done())
 		require.ErrorIs(t, lease.Err(), coordinator.ErrLeaseLost)
 		status := c.Node(1).Coordinator().Status()
-		require.EqualValues(t, 1, status.LostGroup)
+		require.EqualValues(t, 1, status.LostExpired)
 		require.EqualValues(t, 1, status.Expiries)
-		require.Zero(t, status.LostWindow)
+		require.Zero(t, status.LostRenewalTimeout)
 		awaitNothingLeft(t, c)
 	})
 }
@@ -204,7 +204,7 @@ func TestS156TheContextOfAnAcquireBoundsTheWaitOnly(t *testing.T) {
 	before := batches(c.Node(1))
 	for range 6 { // 3 times the TTL
 		advance(c, long/2, 1)
-		require.NoError(t, lease.Ensure(patient(t), long*85/100))
+		require.NoError(t, lease.EnsureRemaining(patient(t), long*85/100))
 	}
 	requireOpen(t, lease)
 	require.NoError(t, lease.Context().Err())

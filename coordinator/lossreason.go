@@ -7,12 +7,12 @@ type LossReason uint8
 
 // The reasons for a loss.
 const (
-	LossUnknown LossReason = iota // the group's state no longer has it
-	LossWindow                    // its group was not heard in time: the safe window is over
-	LossLimit                     // its max hold is reached
-	LossExpired                   // its group has expired it
-	LossStopped                   // the node had to stop by itself: Status.Err says why
-	LossClosed                    // the node was closed
+	LossUnknown        LossReason = iota // the group's state no longer has it
+	LossRenewalTimeout                   // its group was not heard in time: the safe window is over
+	LossMaxHold                          // its max hold is reached
+	LossExpired                          // its group has expired it
+	LossStopped                          // the node had to stop by itself: Status.Err says why
+	LossClosed                           // the node was closed
 )
 
 // noLoss is the reason of a lease that was released.
@@ -26,10 +26,10 @@ func (r LossReason) String() string { return nameOf(lossReasonNames[:], int(r)) 
 // lossReasonOf is the reason that a group's hub gives, to others.
 func lossReasonOf(reason session.LossReason) LossReason {
 	switch reason {
-	case session.LostWindow:
-		return LossWindow
-	case session.LostLimit:
-		return LossLimit
+	case session.LostRenewalTimeout:
+		return LossRenewalTimeout
+	case session.LostMaxHold:
+		return LossMaxHold
 	case session.LostExpired:
 		return LossExpired
 	case session.LostSwept:
@@ -43,9 +43,9 @@ func lossReasonOf(reason session.LossReason) LossReason {
 // text says it in words, for an error.
 func (r LossReason) text() string {
 	switch r {
-	case LossWindow:
+	case LossRenewalTimeout:
 		return "its window is over: the key's group was not heard in time"
-	case LossLimit:
+	case LossMaxHold:
 		return "its max hold is reached"
 	case LossExpired:
 		return "the group has expired it"

@@ -107,14 +107,14 @@ func TestATryForSeveralKeysGetsAllOrNone(t *testing.T) {
 		return node.TryAcquireAll(ctx, []string{free, taken})
 	}
 	_, err := answered(t, tryAll)
-	var busy *coordinator.BusyError
+	var busy *coordinator.LockedError
 	require.ErrorAs(t, err, &busy)
 	require.Len(t, busy.Holders, 1)
 	require.Equal(t, taken, busy.Holders[0].Key)
 	require.Equal(t, coordinator.NodeID(1), busy.Holders[0].Node)
 	require.Equal(t, holder.Token(), busy.Holders[0].Token)
 	require.Equal(t, "the nightly run", busy.Holders[0].Metadata)
-	require.Equal(t, coordinator.Unknown, outcomeOf(t, err), "what it got of the first group is only being given back")
+	require.Equal(t, coordinator.OutcomeUnknown, outcomeOf(t, err), "what it got of the first group is only being given back")
 	release(t, holder)
 	set, err := answered(t, tryAll)
 	require.NoError(t, err)
@@ -137,7 +137,7 @@ func TestASetThatLosesAPartEndsAndKeepsTheRest(t *testing.T) {
 	expireAtLeader(t, c, 3, lost, set.Done())
 	require.ErrorIs(t, set.Err(), coordinator.ErrLeaseLost)
 	require.False(t, set.Held())
-	require.Equal(t, coordinator.Lost, set.State())
+	require.Equal(t, coordinator.StateLost, set.State())
 	require.Zero(t, set.Remaining())
 	require.ErrorIs(t, context.Cause(set.Context()), coordinator.ErrLeaseLost)
 	release(t, acquire(t, c.Node(3), lost))

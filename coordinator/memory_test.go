@@ -21,21 +21,21 @@ var million = flag.Bool("million", false, "take a million keys in the tests of m
 
 // What may stay behind when nothing is held, whatever was held before.
 const (
-	heapGrowthMax = 8 << 20
-	storeBytesMax = 64 << 20
-	// heapGrowthOfFewMax is for the shorter run: with a fifth of the keys it
+	maxHeapGrowth = 8 << 20
+	maxStoreBytes = 64 << 20
+	// maxHeapGrowthOfFew is for the shorter run: with a fifth of the keys it
 	// still fails for 20 bytes a key. Under the race detector the run is a
 	// tenth of that and the engine's own buffers are still growing; there it
 	// only has to be bounded.
-	heapGrowthOfFewMax = sample * 4 << 20
+	maxHeapGrowthOfFew = sample * 4 << 20
 )
 
 // A key that is free takes no memory and no disk.
 func TestMillionKeysLeaveNothing(t *testing.T) {
 	c := openSingle(t)
-	keys, most := 200_000/sample, heapGrowthOfFewMax
+	keys, most := 200_000/sample, maxHeapGrowthOfFew
 	if *million {
-		keys, most = 1_000_000, heapGrowthMax
+		keys, most = 1_000_000, maxHeapGrowth
 	}
 	pairs := func(from, to int) {
 		eachOf(t, from, to, func(i int) error {
@@ -71,7 +71,7 @@ func TestTriesOnHeldKeysLeaveNothing(t *testing.T) {
 	}
 	try := func(from, to int) {
 		eachOf(t, from, to, func(i int) error {
-			var busy *BusyError
+			var busy *LockedError
 			if _, err := tryAnswered(c, key(i)); !errors.As(err, &busy) {
 				return fmt.Errorf("a try on a held key: %w", err)
 			}
@@ -83,10 +83,10 @@ func TestTriesOnHeldKeysLeaveNothing(t *testing.T) {
 	before := heapInUse()
 	try(warmUp, warmUp+tries)
 	after := heapInUse()
-	require.Equal(t, uint64(warmUp+tries), c.Status().Busy)
+	require.Equal(t, uint64(warmUp+tries), c.Status().Locked)
 	require.Equal(t, held, c.Status().Requests)
 	t.Logf("%d tries: heap %d KiB before and %d KiB after, store %d KiB", tries, before>>10, after>>10, c.store.DiskBytes()>>10)
-	require.LessOrEqual(t, after, before+heapGrowthOfFewMax, "heap in use: %d bytes before, %d bytes after %d tries", before, after, tries)
+	require.LessOrEqual(t, after, before+maxHeapGrowthOfFew, "heap in use: %d bytes before, %d bytes after %d tries", before, after, tries)
 	for _, lease := range leases {
 		require.NoError(t, lease.Release(context.Background()))
 	}
@@ -141,7 +141,7 @@ func eachOf(t testing.TB, from, to int, do func(i int) error) {
 }
 
 // heapInUse returns the bytes of reachable objects.
-func heapInUse() uint64 { return uint64(testutil.Heap()) }
+func heapInUse() uint64 { return uint64(testutil.HeapBytes()) }
 
 // requireNothingLeft checks that no request is left in the coordinator, its
 // groups or the machines, and that the store is small.
@@ -151,8 +151,8 @@ func requireNothingLeft(t *testing.T, c *Coordinator) {
 	require.Zero(t, s.Requests, "open requests")
 	for _, g := range s.Groups {
 		require.Zero(t, g.Leases, "leases of group %d", g.Group)
-		require.Zero(t, g.Waits, "waits of group %d", g.Group)
+		require.Zero(t, g.Waiters, "waits of group %d", g.Group)
 		require.Zero(t, g.Keys, "keys of group %d", g.Group)
 	}
-	require.LessOrEqual(t, c.store.DiskBytes(), uint64(storeBytesMax), "bytes of the store")
+	require.LessOrEqual(t, c.store.DiskBytes(), uint64(maxStoreBytes), "bytes of the store")
 }

@@ -67,17 +67,17 @@ type metrics struct {
 func (m *metrics) waited(d time.Duration, err error) {
 	m.waits.observe(d)
 	switch waitEndOf(err) {
-	case WaitAcquired:
+	case ResultAcquired:
 		m.acquired.Add(1)
-	case WaitBusy:
+	case ResultLocked:
 		m.busy.Add(1)
-	case WaitQueueFull, WaitNodeFull:
+	case ResultQueueFull, ResultNodeFull:
 		m.queueFull.Add(1)
-	case WaitUnavailable:
+	case ResultUnavailable:
 		m.unavailable.Add(1)
-	case WaitTimeout:
+	case ResultTimeout:
 		m.timeouts.Add(1)
-	case WaitCancelled:
+	case ResultCanceled:
 		m.cancelled.Add(1)
 	default:
 		m.otherFailures.Add(1)
@@ -94,20 +94,20 @@ func (m *metrics) sent(e session.Send) {
 
 func (m *metrics) lost(reason session.LossReason) {
 	switch reason {
-	case session.LostWindow:
+	case session.LostRenewalTimeout:
 		m.lostWindow.Add(1)
-	case session.LostLimit:
+	case session.LostMaxHold:
 		m.lostLimit.Add(1)
 	default:
 		m.lostGroup.Add(1)
 	}
 }
 
-func (m *metrics) refused(reason statemachine.RefuseReason) {
+func (m *metrics) refused(reason statemachine.CommandRejectReason) {
 	switch reason {
-	case statemachine.RefusedBusy:
+	case statemachine.RejectedLocked:
 		m.refusedBusy.Add(1)
-	case statemachine.RefusedQueueFull:
+	case statemachine.RejectedQueueFull:
 		m.refusedQueue.Add(1)
 	default:
 		m.refusedOth.Add(1)

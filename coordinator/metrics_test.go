@@ -26,10 +26,10 @@ func TestHistogramBucketsDouble(t *testing.T) {
 
 func TestEveryRefusalAndLossIsCountedOnce(t *testing.T) {
 	m := &metrics{}
-	for reason := statemachine.RefusedBusy; reason <= statemachine.RefusedExhausted; reason++ {
+	for reason := statemachine.RejectedLocked; reason <= statemachine.RejectedExhausted; reason++ {
 		m.refused(reason)
 	}
-	for reason := session.LostWindow; reason <= session.LostUnknown; reason++ {
+	for reason := session.LostRenewalTimeout; reason <= session.LostUnknown; reason++ {
 		m.lost(reason)
 	}
 	require.Equal(t, []uint64{1, 1, 3}, []uint64{m.refusedBusy.Load(), m.refusedQueue.Load(), m.refusedOth.Load()})

@@ -26,16 +26,16 @@ type heldChunks struct {
 }
 
 // Dial implements transport.Network.
-func (n heldChunks) Dial(ctx context.Context, from, to string, kind transport.Kind) (transport.Link, error) {
+func (n heldChunks) Dial(ctx context.Context, from, to string, kind transport.Kind) (transport.Conn, error) {
 	link, err := n.Network.Dial(ctx, from, to, kind)
-	if err != nil || kind != transport.Chunks {
+	if err != nil || kind != transport.KindSnapshot {
 		return link, err
 	}
-	return &heldLink{Link: link, gate: n.gate, closed: make(chan struct{})}, nil
+	return &heldLink{Conn: link, gate: n.gate, closed: make(chan struct{})}, nil
 }
 
 type heldLink struct {
-	transport.Link
+	transport.Conn
 	gate   *gate
 	once   sync.Once
 	closed chan struct{}
@@ -50,7 +50,7 @@ func (l *heldLink) Send(frame []byte) error {
 	}()
 	select {
 	case <-passed:
-		return l.Link.Send(frame)
+		return l.Conn.Send(frame)
 	case <-l.closed:
 		return transport.ErrClosed
 	}
@@ -59,7 +59,7 @@ func (l *heldLink) Send(frame []byte) error {
 // Close implements transport.Link.
 func (l *heldLink) Close() error {
 	l.once.Do(func() { close(l.closed) })
-	return l.Link.Close()
+	return l.Conn.Close()
 }
 
 // The leader is closed while it sends a snapshot to a node that takes nothing of
@@ -72,8 +72,8 @@ func TestS115CloseWhileASnapshotIsBeingSent(t *testing.T) {
 	var controls [4]hooks.Controls // by node
 	open := func(number coordinator.NodeID, gate *gate) *coordinator.Coordinator {
 		return b.open(number, hooks.Env{
-			SnapshotEntries: few, Opened: func(c hooks.Controls) { controls[number] = c },
-			Network: func(m transport.Member) (transport.Network, error) {
+			SnapshotEntries: few, OnOpen: func(c hooks.Controls) { controls[number] = c },
+			Network: func(m transport.Endpoint) (transport.Network, error) {
 				joined, err := b.network.Join(m)
 				return heldChunks{joined, gate}, err
 			},
@@ -93,7 +93,7 @@ func TestS115CloseWhileASnapshotIsBeingSent(t *testing.T) {
 	late = open(3, newGate())
 	require.Eventually(t, func() bool {
 		for group := 1; group <= locktest.Groups; group++ {
-			_ = controls[2].Lead(group, 1) // a wish
+			_ = controls[2].TransferLeadership(group, 1) // a wish
 		}
 		return len(held.blocked) > 0
 	}, patience, 20*time.Millisecond, "node 1 sends a snapshot")
@@ -102,7 +102,7 @@ func TestS115CloseWhileASnapshotIsBeingSent(t *testing.T) {
 	require.NoError(t, late.WaitReady(patient(t)))
 	installed := uint64(0)
 	for group := 1; group <= locktest.Groups; group++ {
-		installed += controls[3].Faults(group).SnapshotsInstalled
+		installed += controls[3].Stats(group).SnapshotsInstalled
 	}
 	require.NotZero(t, installed)
 	held.lift()

@@ -38,7 +38,7 @@ func TestS51TheLeaderDiesInTheMiddleOfAnAcquire(t *testing.T) {
 			require.NoError(t, c.WaitReady(ctx))
 			first := acquire(t, c.Node(1), "key")
 			release(t, first)
-			changes, lost := c.Faults().LeaderChanges, c.Traffic(2, 1).Dropped
+			changes, lost := c.Stats().LeaderChanges, c.Traffic(2, 1).Dropped
 
 			for _, cut := range phase.cuts {
 				c.BlackHole(cut[0], cut[1])
@@ -60,7 +60,7 @@ func TestS51TheLeaderDiesInTheMiddleOfAnAcquire(t *testing.T) {
 
 			lease := l.granted()
 			require.Equal(t, first.Token()+1, lease.Token(), "the request took one token")
-			require.Greater(t, c.Faults().LeaderChanges, changes)
+			require.Greater(t, c.Stats().LeaderChanges, changes)
 			require.Greater(t, c.Traffic(2, 1).Dropped, lost)
 			other := acquire(t, c.Node(3), "{key}other")
 			require.Equal(t, lease.Token()+1, other.Token(), "nothing else was granted")

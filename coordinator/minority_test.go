@@ -36,7 +36,7 @@ func TestS07AHandlerOfTheLossBlocksOnNothing(t *testing.T) {
 				default:
 				}
 				_, _ = lease.State(), lease.Remaining()
-				_, _ = lease.Done(), lease.Endangered()
+				_, _ = lease.Done(), lease.AtRisk()
 				if lease.Err() != nil || !lease.Held() || lease.Context().Err() != nil {
 					lost.Add(1)
 				}
@@ -93,7 +93,7 @@ func TestS08TheClusterIsGoneForGood(t *testing.T) {
 	require.LessOrEqual(t, left, long*9/10)
 	advance(c, long/4, 1) // a renewal is due
 	select {
-	case <-lease.Endangered():
+	case <-lease.AtRisk():
 	case <-patient(t).Done():
 		require.FailNow(t, "no renewal has failed")
 	}
@@ -108,7 +108,7 @@ func TestS08TheClusterIsGoneForGood(t *testing.T) {
 	require.ErrorContains(t, lease.Err(), "window")
 	require.ErrorIs(t, context.Cause(bound), coordinator.ErrLeaseLost)
 	status := node.Status()
-	require.EqualValues(t, 1, status.LostWindow)
+	require.EqualValues(t, 1, status.LostRenewalTimeout)
 	require.NotZero(t, status.RenewFailures)
 
 	// What was lost is tried to be given back until the node is closed.
@@ -133,7 +133,7 @@ func TestS15ALeaderInTheMinorityHandsOutNothing(t *testing.T) {
 	advance(c, long/4, 1) // so that Ensure has to renew
 	require.EqualValues(t, 1, leaderAsSeenBy(c.Node(1), 1), "it believes that it leads")
 
-	wait := coordinator.WithWait(5 * locktest.ElectionTimeout)
+	wait := coordinator.WithWaitTimeout(5 * locktest.ElectionTimeout)
 	short := func() (context.Context, context.CancelFunc) {
 		return context.WithTimeout(ctx, 5*locktest.ElectionTimeout)
 	}
@@ -142,11 +142,11 @@ func TestS15ALeaderInTheMinorityHandsOutNothing(t *testing.T) {
 		func() error { _, err := a.AcquireAll(ctx, []string{key, c.KeyIn(1, "more")}, wait); return err },
 		func() error { _, err := a.TryAcquire(ctx, key); return err },
 		func() error { _, err := a.Inspect(ctx, held.Key()); return err },
-		func() error { _, err := a.Resolve(ctx, held.Key(), "id"); return err },
+		func() error { _, err := a.LookupRequest(ctx, held.Key(), "id"); return err },
 		func() error {
 			bounded, cancel := short()
 			defer cancel()
-			return held.Ensure(bounded, long*8/10)
+			return held.EnsureRemaining(bounded, long*8/10)
 		},
 	}
 	errs := make([]error, len(calls))
@@ -172,8 +172,8 @@ func TestS15ALeaderInTheMinorityHandsOutNothing(t *testing.T) {
 		require.ErrorIs(t, err, coordinator.ErrUnavailable, "call %d", i)
 	}
 	require.ErrorIs(t, released, context.DeadlineExceeded)
-	require.Equal(t, coordinator.Unknown, outcomeOf(t, released))
-	require.Equal(t, coordinator.Releasing, given.State())
+	require.Equal(t, coordinator.OutcomeUnknown, outcomeOf(t, released))
+	require.Equal(t, coordinator.StateReleasing, given.State())
 	require.NotNil(t, inspect(t, b, given.Key()).Holder, "the release is not known here")
 	require.NotEqual(t, 1, c.Leader(key))
 

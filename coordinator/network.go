@@ -22,7 +22,7 @@ func (c *Coordinator) checkListen(ctx context.Context) error {
 	if c.env.Network != nil || len(c.cfg.Peers) == 1 {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, transport.DefaultHandshake)
+	ctx, cancel := context.WithTimeout(ctx, transport.DefaultHandshakeTimeout)
 	defer cancel()
 	err := transport.CheckListen(ctx, c.cfg.Listen)
 	if err == nil {
@@ -42,7 +42,7 @@ func (c *Coordinator) openNetwork() (transport.Network, error) {
 	if len(c.cfg.Peers) == 1 {
 		alone := transport.NewMemory(0)
 		c.network = alone
-		return alone.Join(transport.Member{Self: c.hello()})
+		return alone.Join(transport.Endpoint{Self: c.hello()})
 	}
 	addresses := map[statemachine.NodeID]string{}
 	for node, address := range c.cfg.Peers {
@@ -50,12 +50,12 @@ func (c *Coordinator) openNetwork() (transport.Network, error) {
 	}
 	c.gate = admission.New(admission.Config{
 		Self: c.hello(), Addresses: addresses, Peers: c.identity.Peers,
-		Retry: c.cfg.ElectionTimeout / 4, Again: greetAgain, Logger: c.cfg.Logger.With("node", c.cfg.NodeID),
-		Explain: func(r *transport.RefusedError) error { return c.refusal(r) },
-		Fail:    func(r *transport.RefusedError) { c.fail(c.refusal(r)) },
+		RetryInterval: c.cfg.ElectionTimeout / 4, ProbeInterval: greetAgain, Logger: c.cfg.Logger.With("node", c.cfg.NodeID),
+		Explain: func(r *transport.RejectedError) error { return c.refusal(r) },
+		Fail:    func(r *transport.RejectedError) { c.fail(c.refusal(r)) },
 	})
 	var err error
-	if c.joined, err = c.join(c.gate.Member()); err != nil {
+	if c.joined, err = c.join(c.gate.Endpoint()); err != nil {
 		return nil, err
 	}
 	return c.gate.Network(c.joined), nil
@@ -77,12 +77,12 @@ func (c *Coordinator) greet() {
 
 // join makes this node a member of the process's network: the test kit's, or
 // one over TCP.
-func (c *Coordinator) join(member transport.Member) (transport.Network, error) {
+func (c *Coordinator) join(member transport.Endpoint) (transport.Network, error) {
 	if c.env.Network != nil {
 		return c.env.Network(member)
 	}
 	network, err := transport.NewTCP(transport.TCPConfig{
-		Member: member, TLS: c.cfg.TLS, ClusterName: c.cfg.Cluster, Logger: c.cfg.Logger,
+		Endpoint: member, TLS: c.cfg.TLS, ClusterName: c.cfg.Cluster, Logger: c.cfg.Logger,
 	})
 	if err != nil {
 		return nil, err
@@ -95,8 +95,8 @@ func (c *Coordinator) join(member transport.Member) (transport.Network, error) {
 func (c *Coordinator) hello() transport.Hello {
 	id := c.identity
 	return transport.Hello{
-		Cluster: id.Certificate.Sum(), Born: id.Certificate.Born(), Node: uint64(id.Node),
-		Directory: id.Directory, Incarnation: uint64(id.Incarnation), Start: id.Start, Protocol: protocol,
+		ClusterID: id.Bootstrap.Sum(), Bootstrap: id.Bootstrap.Encode(), Node: uint64(id.Node),
+		Directory: id.Directory, Incarnation: uint64(id.Incarnation), BootID: id.BootID, Protocol: protocol,
 	}
 }
 

@@ -94,11 +94,11 @@ func runNodeProcess() int {
 	if os.Getenv(nodeProcessVariable) == asOpener {
 		return runOpener()
 	}
-	orders, err := testutil.Inherited(ordersFile)
+	orders, err := testutil.InheritedConn(ordersFile)
 	if err != nil {
 		return complain(err)
 	}
-	calls, err := testutil.Inherited(registerFile)
+	calls, err := testutil.InheritedConn(registerFile)
 	if err != nil {
 		return complain(err)
 	}
@@ -133,7 +133,7 @@ func (p *nodeProcess) Open(s NodeStart, host *string) error {
 	}
 	env := hooks.Env{
 		SnapshotEntries: s.SnapshotEntries,
-		Opened:          func(c hooks.Controls) { p.controls = c },
+		OnOpen:          func(c hooks.Controls) { p.controls = c },
 	}
 	if s.Disk != nil {
 		p.useDisk(*s.Disk, &env)
@@ -195,7 +195,7 @@ func (p *nodeProcess) Renew(key string, _ *Nothing) error {
 		// was sent after that. Each try has as long for it as all before it took.
 		since := time.Since(began) + 1
 		ctx, cancel := context.WithTimeout(context.Background(), since)
-		err := lease.Ensure(ctx, long*9/10-since)
+		err := lease.EnsureRemaining(ctx, long*9/10-since)
 		cancel()
 		if !errors.Is(err, coordinator.ErrUnavailable) && !errors.Is(err, context.DeadlineExceeded) || since > patience {
 			return err

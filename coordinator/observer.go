@@ -21,9 +21,9 @@ type Observer interface {
 	Observe(Event)
 }
 
-// TraceCarrier is an Observer for which something of the caller's trace travels
+// TracePropagator is an Observer for which something of the caller's trace travels
 // with the lease, so that others can tell whom they wait for: see Holder.Trace.
-type TraceCarrier interface {
+type TracePropagator interface {
 	Observer
 	// Trace returns what names the trace of an acquire with the context: empty, or
 	// 1 to TraceBytesMax bytes. It is called by the goroutine of each acquire and
@@ -40,8 +40,8 @@ const ObserverBacklog = 16_384
 // LeaderChanged and Dropped, as a pointer.
 type Event interface{ event() }
 
-// Subject is the request that an event is about, and its lease if it got one.
-type Subject struct {
+// RequestMeta is the request that an event is about, and its lease if it got one.
+type RequestMeta struct {
 	// Request numbers the requests of this start of the node, from 1.
 	Request   uint64
 	Keys      []string // sorted; not to be changed
@@ -54,7 +54,7 @@ type Subject struct {
 	Context context.Context
 }
 
-// Transition says that a request, or the lease that came of it, has gone from a
+// StateEvent says that a request, or the lease that came of it, has gone from a
 // state to another:
 //
 //	Asked --> Queued --> Active --> Releasing --> Released
@@ -71,23 +71,23 @@ type Subject struct {
 //
 // Callers who share a request by its id see one request, and one lease. A call that
 // was turned away before it became a request has no transitions.
-type Transition struct {
-	Subject
+type StateEvent struct {
+	RequestMeta
 	At       time.Time // by the wall clock
 	From, To State
-	// Took is for how long the request has waited, if To is Queued, Active or
+	// Duration is for how long the request has waited, if To is Queued, Active or
 	// Failed; for how long the lease was held, if To is Releasing or Lost; and how
 	// long the confirmation took, if To is Released.
-	Took time.Duration
-	// Behind are the holders of the request's keys in the group that has queued it
+	Duration time.Duration
+	// BlockedBy are the holders of the request's keys in the group that has queued it
 	// first, as this node's replica knew them a moment later, if To is Queued, and
 	// again if the request then becomes Active or Failed. A key that is only reserved
 	// by a waiter has none.
-	Behind []Holder
+	BlockedBy []Holder
 	// Remaining is what was left of the safe window, if To is Releasing.
 	Remaining time.Duration
-	// Wait says how the wait has ended, if To is Active or Failed.
-	Wait WaitEnd
+	// Result says how the wait has ended, if To is Active or Failed.
+	Result AcquireResult
 	// Outcome and Err are those of the call's *Error, if To is Failed; of callers who
 	// share a request, Err has what ended the wait of the last. If To is Lost, Err is
 	// what Lease.Err returns.
@@ -97,27 +97,27 @@ type Transition struct {
 	Loss LossReason
 }
 
-// Overrun says that a lease was released by its owner although it had been lost
+// LateReleaseEvent says that a lease was released by its owner although it had been lost
 // before: work may have gone on without it. It is told once for each lease. If Loss
 // is LossClosed it is in order: the program was told to stop, and has stopped.
-type Overrun struct {
-	Subject
+type LateReleaseEvent struct {
+	RequestMeta
 	At    time.Time // by the wall clock
 	After time.Duration
 	Loss  LossReason
 }
 
-// Committed says that a batch of this node was seen applied.
-type Committed struct {
+// CommitEvent says that a batch of this node was seen applied.
+type CommitEvent struct {
 	At    time.Time // by the wall clock
 	Group int
 	Bytes int // of the log entry
-	// Took is the time from the first attempt to the look at what came of it.
-	Took time.Duration
-	// Applying is the last part of it: the time from when this node's replica began
+	// Duration is the time from the first attempt to the look at what came of it.
+	Duration time.Duration
+	// ApplyDuration is the last part of it: the time from when this node's replica began
 	// to apply what was committed. The rest was the batch's way into the log of a
 	// majority.
-	Applying time.Duration
+	ApplyDuration time.Duration
 	// Attempts is how often it was sent.
 	Attempts int
 	// Leases are those of this node in the group that were there before: each batch
@@ -125,41 +125,41 @@ type Committed struct {
 	Leases int
 }
 
-// Renewing says that renewing the leases of a group has begun to fail, that this
+// RenewalEvent says that renewing the leases of a group has begun to fail, that this
 // lasts, or that it works again. One attempt that fails is no danger yet: that it
 // lasts is told a quarter of the shortest TTL later, as a rule before a lease is lost.
-type Renewing struct {
-	At      time.Time // by the wall clock
-	Group   int
-	Failing bool
-	Lasting bool // it has failed for a quarter of the shortest TTL of its leases
-	Leases  int  // of this node in the group
+type RenewalEvent struct {
+	At         time.Time // by the wall clock
+	Group      int
+	Failing    bool
+	Persistent bool // it has failed for a quarter of the shortest TTL of its leases
+	Leases     int  // of this node in the group
 }
 
-// Expired says that a group has expired leases of this node although the process
+// ExpiryEvent says that a group has expired leases of this node although the process
 // lives: it was not heard for their TTL.
-type Expired struct {
+type ExpiryEvent struct {
 	At     time.Time // by the wall clock
 	Group  int
 	Leases int
 }
 
-// LeaderChanged says that a group has another leader or term, as this node sees
+// LeaderEvent says that a group has another leader or term, as this node sees
 // it.
-type LeaderChanged struct {
+type LeaderEvent struct {
 	At     time.Time // by the wall clock
 	Group  int
 	Leader NodeID // 0: none known
 	Term   uint64
 }
 
-// Dropped says that the observer was not told of some events because it was slow.
-type Dropped struct{ Events uint64 }
+// DroppedEvent says that the observer was not told of some events because it was slow.
+type DroppedEvent struct{ Events uint64 }
 
-func (*Transition) event()    {}
-func (*Overrun) event()       {}
-func (*Committed) event()     {}
-func (*Renewing) event()      {}
-func (*Expired) event()       {}
-func (*LeaderChanged) event() {}
-func (*Dropped) event()       {}
+func (*StateEvent) event()       {}
+func (*LateReleaseEvent) event() {}
+func (*CommitEvent) event()      {}
+func (*RenewalEvent) event()     {}
+func (*ExpiryEvent) event()      {}
+func (*LeaderEvent) event()      {}
+func (*DroppedEvent) event()     {}

@@ -71,19 +71,19 @@ func await[E coordinator.Event](t testing.TB, w *watcher, like func(E) bool) E {
 }
 
 // awaitState waits until a request for a key has come to a state.
-func awaitState(t testing.TB, w *watcher, key string, to coordinator.State) *coordinator.Transition {
+func awaitState(t testing.TB, w *watcher, key string, to coordinator.State) *coordinator.StateEvent {
 	t.Helper()
-	return await(t, w, func(e *coordinator.Transition) bool { return e.Keys[0] == key && e.To == to })
+	return await(t, w, func(e *coordinator.StateEvent) bool { return e.Keys[0] == key && e.To == to })
 }
 
 // states returns the states that a request has come to.
 func (w *watcher) states(request uint64) (states []coordinator.State) {
 	transitions, _ := w.all(func(e coordinator.Event) bool {
-		t, ok := e.(*coordinator.Transition)
+		t, ok := e.(*coordinator.StateEvent)
 		return ok && t.Request == request
 	})
 	for _, e := range transitions {
-		states = append(states, e.(*coordinator.Transition).To)
+		states = append(states, e.(*coordinator.StateEvent).To)
 	}
 	return states
 }
@@ -111,53 +111,53 @@ func TestObserverIsToldOfALease(t *testing.T) {
 	require.NoError(t, err)
 	letPass(t, c, time.Minute, 1)
 	token := lease.Token()
-	require.NoError(t, lease.Ensure(ctx, longer/2*9/10-time.Minute/2), "what has passed is renewed")
+	require.NoError(t, lease.EnsureRemaining(ctx, longer/2*9/10-time.Minute/2), "what has passed is renewed")
 	release(t, lease)
 
-	active := awaitState(t, w, "key", coordinator.Active)
-	require.Equal(t, coordinator.Asked, active.From)
-	require.Equal(t, coordinator.WaitAcquired, active.Wait)
+	active := awaitState(t, w, "key", coordinator.StateActive)
+	require.Equal(t, coordinator.StateRequested, active.From)
+	require.Equal(t, coordinator.ResultAcquired, active.Result)
 	require.NoError(t, active.Err)
-	subject := active.Subject
+	subject := active.RequestMeta
 	require.Equal(t, "value", subject.Context.Value(contextKey{}))
 	subject.Context = nil
-	require.Equal(t, coordinator.Subject{
+	require.Equal(t, coordinator.RequestMeta{
 		Request: 1, Keys: []string{"key"}, RequestID: "id", TTL: longer / 2, Group: c.Group("key"), Token: token,
 	}, subject)
 	require.WithinRange(t, active.At, before, time.Now())
 
-	releasing := awaitState(t, w, "key", coordinator.Releasing)
-	require.Equal(t, coordinator.Active, releasing.From)
-	require.GreaterOrEqual(t, releasing.Took, time.Minute)
+	releasing := awaitState(t, w, "key", coordinator.StateReleasing)
+	require.Equal(t, coordinator.StateActive, releasing.From)
+	require.GreaterOrEqual(t, releasing.Duration, time.Minute)
 	require.Greater(t, releasing.Remaining, long)
 	require.Equal(t, token, releasing.Token)
 	w.requireShown(t, releasing)
-	released := awaitState(t, w, "key", coordinator.Released)
-	require.Equal(t, coordinator.Releasing, released.From)
-	require.Less(t, released.Took, time.Minute, "of the confirmation alone")
-	require.Equal(t, []coordinator.State{coordinator.Active, coordinator.Releasing, coordinator.Released}, w.states(active.Request))
+	released := awaitState(t, w, "key", coordinator.StateReleased)
+	require.Equal(t, coordinator.StateReleasing, released.From)
+	require.Less(t, released.Duration, time.Minute, "of the confirmation alone")
+	require.Equal(t, []coordinator.State{coordinator.StateActive, coordinator.StateReleasing, coordinator.StateReleased}, w.states(active.Request))
 
-	committed := await(t, w, func(e *coordinator.Committed) bool { return e.Group == c.Group("key") })
+	committed := await(t, w, func(e *coordinator.CommitEvent) bool { return e.Group == c.Group("key") })
 	require.Positive(t, committed.Bytes)
 	require.Positive(t, committed.Attempts)
-	require.Positive(t, committed.Applying)
-	require.Less(t, committed.Applying, time.Minute, "counted from the beginning of this apply")
-	renewed := await(t, w, func(e *coordinator.Committed) bool { return e.Leases > 0 })
+	require.Positive(t, committed.ApplyDuration)
+	require.Less(t, committed.ApplyDuration, time.Minute, "counted from the beginning of this apply")
+	renewed := await(t, w, func(e *coordinator.CommitEvent) bool { return e.Leases > 0 })
 	require.Equal(t, 1, renewed.Leases)
 	require.Equal(t, c.Group("key"), renewed.Group)
-	await(t, w, func(e *coordinator.LeaderChanged) bool { return e.Leader == 1 && e.Term > 0 })
+	await(t, w, func(e *coordinator.LeaderEvent) bool { return e.Leader == 1 && e.Term > 0 })
 }
 
 func TestObserverIsToldHowAWaitEnds(t *testing.T) {
 	t.Parallel()
-	limited := locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Limits.Queue = 1 })
+	limited := locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Limits.MaxWaiters = 1 })
 	c, w := newWatched(t, 3, limited)
 	node := c.Node(1)
 	held := acquire(t, c.Node(2), "key", coordinator.WithTTL(longer))
-	failed := func(end coordinator.WaitEnd, from coordinator.State, err error) {
+	failed := func(end coordinator.AcquireResult, from coordinator.State, err error) {
 		t.Helper()
 		require.Error(t, err)
-		e := await(t, w, func(e *coordinator.Transition) bool { return e.To == coordinator.Failed && e.Wait == end })
+		e := await(t, w, func(e *coordinator.StateEvent) bool { return e.To == coordinator.StateFailed && e.Result == end })
 		require.Equal(t, from, e.From)
 		require.ErrorIs(t, err, e.Err)
 		require.Equal(t, outcomeOf(t, err), e.Outcome)
@@ -166,49 +166,49 @@ func TestObserverIsToldHowAWaitEnds(t *testing.T) {
 	}
 
 	_, err := try(t, node, "key")
-	failed(coordinator.WaitBusy, coordinator.Asked, err)
+	failed(coordinator.ResultLocked, coordinator.StateRequested, err)
 
-	failed(coordinator.WaitTimeout, coordinator.Queued, timedOut(t, node, "key"))
+	failed(coordinator.ResultTimeout, coordinator.StateQueued, timedOut(t, node, "key"))
 
 	waiting := ask(t, node, "key", coordinator.WithTTL(longer))
 	awaitLine(t, c, node, "key", 1)
-	queued := await(t, w, func(e *coordinator.Transition) bool { return e.To == coordinator.Queued && e.TTL == longer })
-	require.Equal(t, coordinator.Asked, queued.From)
+	queued := await(t, w, func(e *coordinator.StateEvent) bool { return e.To == coordinator.StateQueued && e.TTL == longer })
+	require.Equal(t, coordinator.StateRequested, queued.From)
 	_, err = node.Coordinator().Acquire(patient(t), "key")
-	failed(coordinator.WaitQueueFull, coordinator.Asked, err)
+	failed(coordinator.ResultQueueFull, coordinator.StateRequested, err)
 	waiting.leave()
-	failed(coordinator.WaitCancelled, coordinator.Queued, waiting.failed())
+	failed(coordinator.ResultCanceled, coordinator.StateQueued, waiting.failed())
 	awaitLine(t, c, node, "key", 0)
 
 	turn := ask(t, node, "key", coordinator.WithTTL(longer/2))
 	awaitLine(t, c, node, "key", 1)
 	release(t, held)
 	lease := turn.granted()
-	active := await(t, w, func(e *coordinator.Transition) bool { return e.To == coordinator.Active && e.TTL == longer/2 })
-	require.Equal(t, coordinator.Queued, active.From)
+	active := await(t, w, func(e *coordinator.StateEvent) bool { return e.To == coordinator.StateActive && e.TTL == longer/2 })
+	require.Equal(t, coordinator.StateQueued, active.From)
 	require.Equal(t, lease.Token(), active.Token)
 	w.requireShown(t, active)
-	require.Equal(t, []coordinator.State{coordinator.Queued, coordinator.Active}, w.states(active.Request))
+	require.Equal(t, []coordinator.State{coordinator.StateQueued, coordinator.StateActive}, w.states(active.Request))
 
 	c.Isolate(1)
 	_, err = node.Coordinator().TryAcquire(patient(t), "other")
-	failed(coordinator.WaitUnavailable, coordinator.Asked, err)
+	failed(coordinator.ResultUnavailable, coordinator.StateRequested, err)
 	c.Heal()
 
 	behind := ask(t, node, "key")
 	awaitLine(t, c, node, "key", 1)
 	node.Close()
-	failed(coordinator.WaitClosed, coordinator.Queued, behind.failed())
+	failed(coordinator.ResultClosed, coordinator.StateQueued, behind.failed())
 }
 
 func TestObserverIsToldOfANodeThatIsFull(t *testing.T) {
 	t.Parallel()
-	c, w := newWatched(t, 1, locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Limits.Requests = 1 }))
+	c, w := newWatched(t, 1, locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Limits.MaxRequests = 1 }))
 	lease := acquire(t, c.Node(1), "key")
 	_, err := c.Node(1).Coordinator().Acquire(patient(t), "free")
 	require.ErrorIs(t, err, coordinator.ErrQueueFull)
-	e := awaitState(t, w, "free", coordinator.Failed)
-	require.Equal(t, coordinator.WaitNodeFull, e.Wait, "no queue is long")
+	e := awaitState(t, w, "free", coordinator.StateFailed)
+	require.Equal(t, coordinator.ResultNodeFull, e.Result, "no queue is long")
 	w.requireShown(t, e)
 	release(t, lease)
 }
@@ -218,27 +218,27 @@ func TestObserverIsToldOnceHowTheWaitOfSharedCallersEnds(t *testing.T) {
 	c, w := newWatched(t, 1)
 	node := c.Node(1)
 	held := acquire(t, node, "key")
-	told := func(id string, end coordinator.WaitEnd, err error) {
+	told := func(id string, end coordinator.AcquireResult, err error) {
 		t.Helper()
 		require.Error(t, err)
-		e := await(t, w, func(e *coordinator.Transition) bool {
-			return e.To == coordinator.Failed && e.RequestID == id && e.Wait != coordinator.WaitUnavailable // see timedOut
+		e := await(t, w, func(e *coordinator.StateEvent) bool {
+			return e.To == coordinator.StateFailed && e.RequestID == id && e.Result != coordinator.ResultUnavailable // see timedOut
 		})
-		require.Equal(t, end, e.Wait, "%v", e.Err)
+		require.Equal(t, end, e.Result, "%v", e.Err)
 		w.requireShown(t, e)
 		awaitLine(t, c, node, "key", 0)
 		release(t, acquire(t, node, "behind "+id)) // told of behind all that is told of the request
-		awaitState(t, w, "behind "+id, coordinator.Released)
-		require.Equal(t, []coordinator.State{coordinator.Queued, coordinator.Failed}, w.states(e.Request))
+		awaitState(t, w, "behind "+id, coordinator.StateReleased)
+		require.Equal(t, []coordinator.State{coordinator.StateQueued, coordinator.StateFailed}, w.states(e.Request))
 	}
-	told("one", coordinator.WaitTimeout, timedOut(t, node, "key", coordinator.WithRequestID("one")))
+	told("one", coordinator.ResultTimeout, timedOut(t, node, "key", coordinator.WithRequestID("one")))
 
 	first, last := ask(t, node, "key", coordinator.WithRequestID("two")), ask(t, node, "key", coordinator.WithRequestID("two"))
-	await(t, w, func(e *coordinator.Transition) bool { return e.To == coordinator.Queued && e.RequestID == "two" })
+	await(t, w, func(e *coordinator.StateEvent) bool { return e.To == coordinator.StateQueued && e.RequestID == "two" })
 	first.leave()
 	require.Error(t, first.failed())
 	last.leave()
-	told("two", coordinator.WaitCancelled, last.failed())
+	told("two", coordinator.ResultCanceled, last.failed())
 	release(t, held)
 }
 
@@ -250,8 +250,8 @@ func TestObserverIsToldOfALoss(t *testing.T) {
 		opts   []coordinator.AcquireOption
 		lose   func(*testing.T, *locktest.Cluster)
 	}{
-		{coordinator.LossWindow, 1, nil, func(_ *testing.T, c *locktest.Cluster) { advance(c, long*95/100, 1) }},
-		{coordinator.LossLimit, 1, []coordinator.AcquireOption{coordinator.WithMaxHold(long / 2)}, func(_ *testing.T, c *locktest.Cluster) {
+		{coordinator.LossRenewalTimeout, 1, nil, func(_ *testing.T, c *locktest.Cluster) { advance(c, long*95/100, 1) }},
+		{coordinator.LossMaxHold, 1, []coordinator.AcquireOption{coordinator.WithMaxHold(long / 2)}, func(_ *testing.T, c *locktest.Cluster) {
 			advance(c, long/2, 1)
 		}},
 		{coordinator.LossExpired, 3, nil, func(t *testing.T, c *locktest.Cluster) {
@@ -283,15 +283,15 @@ func TestObserverIsToldOfALoss(t *testing.T) {
 			loss.lose(t, c)
 			awaitEnd(t, lease)
 
-			e := awaitState(t, w, "key", coordinator.Lost)
-			require.Equal(t, coordinator.Active, e.From)
+			e := awaitState(t, w, "key", coordinator.StateLost)
+			require.Equal(t, coordinator.StateActive, e.From)
 			require.Equal(t, loss.reason, e.Loss)
 			require.Equal(t, lease.Err(), e.Err)
 			require.Equal(t, lease.Token(), e.Token)
 			w.requireShown(t, e)
-			require.Equal(t, []coordinator.State{coordinator.Active, coordinator.Lost}, w.states(e.Request))
+			require.Equal(t, []coordinator.State{coordinator.StateActive, coordinator.StateLost}, w.states(e.Request))
 			if loss.reason == coordinator.LossExpired {
-				require.Equal(t, 1, await(t, w, func(e *coordinator.Expired) bool { return true }).Leases)
+				require.Equal(t, 1, await(t, w, func(e *coordinator.ExpiryEvent) bool { return true }).Leases)
 			}
 			if loss.reason == coordinator.LossClosed {
 				return // nothing is told any more
@@ -301,11 +301,11 @@ func TestObserverIsToldOfALoss(t *testing.T) {
 				require.ErrorIs(t, lease.Release(patient(t)), coordinator.ErrLeaseLost)
 			}
 			release(t, acquire(t, c.Node(1), "another")) // told of behind what the releases tell of
-			awaitState(t, w, "another", coordinator.Releasing)
-			overruns, _ := w.all(func(e coordinator.Event) bool { _, ok := e.(*coordinator.Overrun); return ok })
+			awaitState(t, w, "another", coordinator.StateReleasing)
+			overruns, _ := w.all(func(e coordinator.Event) bool { _, ok := e.(*coordinator.LateReleaseEvent); return ok })
 			require.Len(t, overruns, 1)
-			overrun := overruns[0].(*coordinator.Overrun)
-			require.Equal(t, e.Subject, overrun.Subject)
+			overrun := overruns[0].(*coordinator.LateReleaseEvent)
+			require.Equal(t, e.RequestMeta, overrun.RequestMeta)
 			require.Equal(t, loss.reason, overrun.Loss)
 		})
 	}
@@ -316,15 +316,15 @@ func TestObserverIsToldThatRenewingFailsWhenItBeginsAndWhenItLasts(t *testing.T)
 	c, w := newWatched(t, 3)
 	lease := acquire(t, c.Node(1), "key")
 	defer func() { _ = lease.Release(patient(t)) }()
-	told := func(failing, lasting bool) *coordinator.Renewing {
-		return await(t, w, func(e *coordinator.Renewing) bool {
-			return e.Leases == 1 && e.Failing == failing && e.Lasting == lasting
+	told := func(failing, lasting bool) *coordinator.RenewalEvent {
+		return await(t, w, func(e *coordinator.RenewalEvent) bool {
+			return e.Leases == 1 && e.Failing == failing && e.Persistent == lasting
 		})
 	}
 	c.Isolate(1)
 	advance(c, long/4, 1) // a renewal is due
 	told(true, false)
-	lasting, _ := w.all(func(e coordinator.Event) bool { r, ok := e.(*coordinator.Renewing); return ok && r.Lasting })
+	lasting, _ := w.all(func(e coordinator.Event) bool { r, ok := e.(*coordinator.RenewalEvent); return ok && r.Persistent })
 	require.Empty(t, lasting)
 	advance(c, long/4, 1)
 	told(true, true)
@@ -352,7 +352,7 @@ func TestObserverThatDoesNotReturnHoldsNobodyUp(t *testing.T) {
 	require.GreaterOrEqual(t, stuck.told, uint64(coordinator.ObserverBacklog))
 	told, dropped := uint64(0), uint64(0)
 	for _, e := range w.events {
-		if d, ok := e.(*coordinator.Dropped); ok {
+		if d, ok := e.(*coordinator.DroppedEvent); ok {
 			dropped += d.Events
 		} else {
 			told++
@@ -383,7 +383,7 @@ func newStuckObserver() *stuckObserver { return &stuckObserver{free: make(chan s
 
 func (o *stuckObserver) Observe(e coordinator.Event) {
 	<-o.free
-	if d, ok := e.(*coordinator.Dropped); ok {
+	if d, ok := e.(*coordinator.DroppedEvent); ok {
 		o.dropped += d.Events
 		return
 	}
@@ -419,10 +419,10 @@ func TestTheTraceOfAHolderIsShownToThoseThatWaitForIt(t *testing.T) {
 			defer close(done)
 			_, _ = c.Node(1).Coordinator().AcquireAll(ctx, keys)
 		}()
-		e := awaitState(t, w, keys[0], coordinator.Queued)
+		e := awaitState(t, w, keys[0], coordinator.StateQueued)
 		leave()
 		<-done
-		return e.Behind
+		return e.BlockedBy
 	}
 	holders := behind(a, b, d)
 	require.Len(t, holders, 2, "nobody holds d")
@@ -438,7 +438,7 @@ func TestTheTraceOfAHolderIsShownToThoseThatWaitForIt(t *testing.T) {
 	require.Empty(t, without[0].Trace)
 	require.Equal(t, lacks.Token(), without[0].Token)
 
-	var busy *coordinator.BusyError
+	var busy *coordinator.LockedError
 	_, err = c.Node(3).Coordinator().TryAcquire(patient(t), b)
 	require.ErrorAs(t, err, &busy)
 	require.Equal(t, "trace of 2", busy.Holders[0].Trace)

@@ -37,13 +37,13 @@ func (p *oddProposer) Propose(group statemachine.GroupID, data []byte, timeout t
 
 // install puts the proposer between a group and its engine.
 func (p *oddProposer) install(g *group) {
-	g.mail.put(func(*session.Hub, clock.Instant) { p.proposer, g.proposer = g.proposer, p })
+	g.mail.put(func(*session.Session, clock.Instant) { p.proposer, g.proposer = g.proposer, p })
 }
 
 // answersMet returns how many attempts it has answered.
 func (p *oddProposer) answersMet(g *group) int {
 	met := make(chan int, 1)
-	g.mail.put(func(*session.Hub, clock.Instant) { met <- p.met })
+	g.mail.put(func(*session.Session, clock.Instant) { met <- p.met })
 	return <-met
 }
 
@@ -82,7 +82,7 @@ func TestS09TheRenewingOutlivesAnOddError(t *testing.T) {
 			require.Equal(t, len(answers), p.answersMet(g))
 			require.NoError(t, lease.Err())
 			require.Equal(t, token, lease.Token())
-			require.Equal(t, Active, lease.State())
+			require.Equal(t, StateActive, lease.State())
 			require.NoError(t, lease.Release(ctx))
 			again, err := c.Acquire(ctx, "key")
 			require.NoError(t, err)
@@ -96,7 +96,7 @@ func TestS09TheRenewingOutlivesAnOddError(t *testing.T) {
 		c, err := Open(ctx, Config{Dir: t.TempDir(), Groups: 1})
 		require.NoError(t, err)
 		defer func() { require.NoError(t, c.Close()) }()
-		lease, err := c.Acquire(ctx, "key", WithTTL(20*SingleElectionTimeout)) // a machine that stops for less still tries to renew it
+		lease, err := c.Acquire(ctx, "key", WithTTL(20*DefaultSingleNodeElectionTimeout)) // a machine that stops for less still tries to renew it
 		require.NoError(t, err)
 		g := c.groups[0]
 		p := &oddProposer{}
@@ -111,7 +111,7 @@ func TestS09TheRenewingOutlivesAnOddError(t *testing.T) {
 		}
 		require.ErrorIs(t, lease.Err(), ErrLeaseLost)
 		require.NotZero(t, p.answersMet(g))
-		g.mail.put(func(*session.Hub, clock.Instant) { p.answers = p.answers[:p.met] })
+		g.mail.put(func(*session.Session, clock.Instant) { p.answers = p.answers[:p.met] })
 		again, err := c.Acquire(ctx, "key")
 		require.NoError(t, err, "the same node goes on")
 		require.Greater(t, again.Token(), lease.Token())

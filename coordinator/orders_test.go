@@ -74,7 +74,7 @@ func (e *ending) release() {
 	if !e.held {
 		require.ErrorIs(e.t, err, coordinator.ErrLeaseLost)
 		require.ErrorIs(e.t, err, coordinator.ErrClosed)
-		require.Equal(e.t, coordinator.NotApplied, outcomeOf(e.t, err))
+		require.Equal(e.t, coordinator.OutcomeNotApplied, outcomeOf(e.t, err))
 		return
 	}
 	require.NoError(e.t, err)
@@ -109,7 +109,7 @@ func (e *ending) shutdown() {
 		err := e.node.Shutdown(ctx)
 		require.ErrorIs(e.t, err, ctx.Err())
 		require.ErrorContains(e.t, err, "still held")
-		require.Equal(e.t, coordinator.Unknown, outcomeOf(e.t, err))
+		require.Equal(e.t, coordinator.OutcomeUnknown, outcomeOf(e.t, err))
 		requireOpen(e.t, e.lease)
 	}
 }
@@ -185,7 +185,7 @@ func (e *ending) run(order []string) {
 
 	if heldAtTheEnd {
 		_, err := try(e.t, e.c.Node(3), mine)
-		require.ErrorIs(e.t, err, coordinator.ErrBusy, "a node that was killed has told nobody")
+		require.ErrorIs(e.t, err, coordinator.ErrLocked, "a node that was killed has told nobody")
 	} else {
 		next := acquire(e.t, e.c.Node(3), mine)
 		require.Greater(e.t, next.Token(), e.lease.Token())
@@ -256,7 +256,7 @@ func TestEveryOrderOfCloseShutdownReleaseAndKill(t *testing.T) {
 			require.Equal(t, done+1, c.Node(1).Coordinator().Status().Incarnation, "it was started again after each")
 			require.NoError(t, c.WaitReady(patient(t)))
 			awaitNothingLeft(t, c)
-			require.Zero(t, c.Faults().ExpiriesProposed, "nothing had to expire")
+			require.Zero(t, c.Stats().ExpiriesProposed, "nothing had to expire")
 		})
 	})
 }

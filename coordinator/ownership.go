@@ -151,7 +151,7 @@ func (o *ownership) hand() error {
 		return err
 	}
 	o.handed = true
-	o.waitedLocked(Applied, nil, now)
+	o.waitedLocked(OutcomeApplied, nil, now)
 	o.since = now
 	return nil
 }
@@ -240,7 +240,7 @@ func (o *ownership) endanger() {
 // state says where in its life the ownership is.
 func (o *ownership) state() State {
 	if o == nil {
-		return Lost
+		return StateLost
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -248,17 +248,17 @@ func (o *ownership) state() State {
 	case err == nil:
 		for _, h := range o.holds {
 			if h.group.failing.Load() {
-				return Endangered
+				return StateAtRisk
 			}
 		}
-		return Active
+		return StateActive
 	case !errors.Is(err, ErrReleased):
-		return Lost
+		return StateLost
 	}
 	if o.gone.given() {
-		return Released
+		return StateReleased
 	}
-	return Releasing
+	return StateReleasing
 }
 
 func (o *ownership) remaining() time.Duration {
@@ -309,10 +309,10 @@ func (o *ownership) has(key string) bool {
 // confirmed; see Lease.Release.
 func (o *ownership) release(ctx context.Context) error {
 	if o == nil {
-		return &Error{"Release", "", NotApplied, errNil}
+		return &Error{"Release", "", OutcomeNotApplied, errNil}
 	}
 	if ctx == nil {
-		return o.error("Release", NotApplied, fmt.Errorf("%w: the context is nil", ErrInvalid))
+		return o.error("Release", OutcomeNotApplied, fmt.Errorf("%w: the context is nil", ErrInvalid))
 	}
 	// Whether ctx had ended has to be known before the lease's own end ends it.
 	ended := ctx.Err() != nil
@@ -333,7 +333,7 @@ func (o *ownership) release(ctx context.Context) error {
 	// An answer that takes longer finds a lease that nobody would trust any longer
 	// anyway, and its groups end it by themselves.
 	if err := o.confirmed(ctx, o.ttl); err != nil {
-		return o.error("Release", Unknown, err)
+		return o.error("Release", OutcomeUnknown, err)
 	}
 	return nil
 }
@@ -380,7 +380,7 @@ func (o *ownership) trusted() time.Duration {
 // before.
 func (o *ownership) giveBack(op string) error {
 	if o == nil {
-		return &Error{op, "", NotApplied, errNil}
+		return &Error{op, "", OutcomeNotApplied, errNil}
 	}
 	o.mu.Lock()
 	now := o.c.env.Clock.Now()
@@ -393,7 +393,7 @@ func (o *ownership) giveBack(op string) error {
 	o.giveLocked()
 	o.mu.Unlock()
 	if lost {
-		return o.error(op, NotApplied, err)
+		return o.error(op, OutcomeNotApplied, err)
 	}
 	return nil
 }
@@ -448,13 +448,13 @@ func (o *ownership) goneLocked() {
 // ensure waits until at least d remain; see Lease.Ensure.
 func (o *ownership) ensure(ctx context.Context, d time.Duration) error {
 	if o == nil {
-		return &Error{"Ensure", "", NotApplied, errNil}
+		return &Error{"Ensure", "", OutcomeNotApplied, errNil}
 	}
 	if err := checkContext("Ensure", keysText(o.keys), ctx); err != nil {
 		return err
 	}
-	if most := keepalive.Window(o.ttl); d >= most {
-		return o.error("Ensure", NotApplied, fmt.Errorf("%w: %v never remain of a ttl of %v, at most %v", ErrInvalid, d, o.ttl, most))
+	if most := keepalive.Validity(o.ttl); d >= most {
+		return o.error("Ensure", OutcomeNotApplied, fmt.Errorf("%w: %v never remain of a ttl of %v, at most %v", ErrInvalid, d, o.ttl, most))
 	}
 	for {
 		o.mu.Lock()
@@ -462,7 +462,7 @@ func (o *ownership) ensure(ctx context.Context, d time.Duration) error {
 		end, left, holds := o.errLocked(now), o.remainingLocked(now), o.holds
 		o.mu.Unlock()
 		if end != nil {
-			return o.error("Ensure", NotApplied, end)
+			return o.error("Ensure", OutcomeNotApplied, end)
 		}
 		if left >= d {
 			return nil
@@ -478,7 +478,7 @@ func (o *ownership) ensure(ctx context.Context, d time.Duration) error {
 // renew has the group of one lease hear of this node once more.
 func (o *ownership) renew(ctx context.Context, h *hold, d time.Duration) error {
 	if h.limitEnd != 0 && h.limitEnd.Sub(o.c.env.Clock.Now()) < d {
-		return o.error("Ensure", NotApplied, fmt.Errorf("%w: less than %v remain of the max hold, and renewing does not add to it", ErrInvalid, d))
+		return o.error("Ensure", OutcomeNotApplied, fmt.Errorf("%w: less than %v remain of the max hold, and renewing does not add to it", ErrInvalid, d))
 	}
 	reached, giveUp := h.group.mark(o.c.newRef())
 	select {
@@ -486,10 +486,10 @@ func (o *ownership) renew(ctx context.Context, h *hold, d time.Duration) error {
 		return nil
 	case <-ctx.Done():
 		giveUp()
-		return o.error("Ensure", Unknown, o.c.unavailable(endOf(ctx)))
+		return o.error("Ensure", OutcomeUnknown, o.c.unavailable(endOf(ctx)))
 	case <-o.ended():
 		giveUp()
-		return o.error("Ensure", NotApplied, o.Err())
+		return o.error("Ensure", OutcomeNotApplied, o.Err())
 	}
 }
 

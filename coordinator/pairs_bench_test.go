@@ -28,7 +28,7 @@ import (
 // settings and without TLS. Each has its own of the observers.
 func openForBenchmark(b *testing.B, observers ...func() coordinator.Observer) (nodes []*coordinator.Coordinator) {
 	peers := make(map[coordinator.NodeID]string)
-	for i, address := range testutil.Take(b, 3) {
+	for i, address := range testutil.ReserveAddrs(b, 3) {
 		peers[coordinator.NodeID(i+1)] = address
 	}
 	dir := b.TempDir()
@@ -105,9 +105,9 @@ func benchmarkObservers(b *testing.B, workers int, observers []func() coordinato
 	for range turns {
 		var took, spent [2]float64
 		for i, nodes := range clusters {
-			began, before := time.Now(), testutil.Processor()
+			began, before := time.Now(), testutil.CPUTime()
 			makePairs(b, nodes, workers, b.N, newKey)
-			took[i], spent[i] = time.Since(began).Seconds(), (testutil.Processor() - before).Seconds()
+			took[i], spent[i] = time.Since(began).Seconds(), (testutil.CPUTime() - before).Seconds()
 		}
 		elapsed, processor = append(elapsed, took[1]/took[0]), append(processor, spent[1]/spent[0])
 	}
@@ -130,10 +130,10 @@ func (forgetful) ForceFlush(context.Context) error                { return nil }
 
 func benchmarkPairs(b *testing.B, nodes []*coordinator.Coordinator, workers int, key func(worker int) string) {
 	b.ReportAllocs()
-	before, entries := testutil.Processor(), entriesOf(nodes[0])
+	before, entries := testutil.CPUTime(), entriesOf(nodes[0])
 	makePairs(b, nodes, workers, b.N, key)
 	b.ReportMetric(float64(b.N)/b.Elapsed().Seconds(), "pairs/s")
-	b.ReportMetric(float64((testutil.Processor()-before).Microseconds())/float64(b.N), "cpu-µs/op")
+	b.ReportMetric(float64((testutil.CPUTime()-before).Microseconds())/float64(b.N), "cpu-µs/op")
 	b.ReportMetric(float64(entriesOf(nodes[0])-entries)/float64(b.N), "entries/op")
 }
 
@@ -164,7 +164,7 @@ func makePairs(b *testing.B, nodes []*coordinator.Coordinator, workers, count in
 // entriesOf is how many log entries a node has applied.
 func entriesOf(c *coordinator.Coordinator) (sum uint64) {
 	for _, g := range c.Status().Groups {
-		sum += g.Applied
+		sum += g.AppliedIndex
 	}
 	return sum
 }

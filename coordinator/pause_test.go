@@ -41,7 +41,7 @@ func TestTheExampleOfANodeExportsOnceALook(t *testing.T) {
 	defer end()
 	ended = run(stop)
 	turns(ended, 3)
-	node.SetDiskFree(coordinator.DiskSpaceMin - 1)
+	node.SetDiskFree(coordinator.MinFreeDiskBytes - 1)
 	require.NoError(t, cluster.Await(ctx, "the node to be short of disk space", func() bool {
 		return node.Coordinator().Status().DiskErr != nil
 	}))

@@ -43,7 +43,7 @@ func startAsAnybody(cmd *exec.Cmd) error {
 // or hang.
 func openAsAnybody(t *testing.T, dir string) (o Opening) {
 	t.Helper()
-	var out, said testutil.Log
+	var out, said testutil.Buffer
 	cmd := exec.CommandContext(patient(t), os.Args[0])
 	// The race detector would hold up the end of each of them by a second.
 	cmd.Env = append(os.Environ(), nodeProcessVariable+"="+asOpener, openerDirVariable+"="+dir, "GORACE=atexit_sleep_ms=0")

@@ -14,21 +14,21 @@ func (g *group) stand(now clock.Instant) {
 	g.following.Lock()
 	leader := g.following.leader
 	g.following.Unlock()
-	switch g.candidate.Look(now, leader, g.hub.Settled(), g.fit) {
-	case placement.Hold:
-		g.hub.Hold(g.candidate.Until())
-	case placement.Ask:
-		g.hub.Hold(g.candidate.Until())
+	switch g.candidate.Step(now, leader, g.hub.Settled(), g.fit) {
+	case placement.StepPause:
+		g.hub.PauseUntil(g.candidate.Until())
+	case placement.StepTransfer:
+		g.hub.PauseUntil(g.candidate.Until())
 		// The engine takes it as a wish; what came of it is seen from who leads.
 		_ = g.lead()
-	case placement.Resume:
-		g.hub.Hold(0)
+	case placement.StepResume:
+		g.hub.PauseUntil(0)
 	}
 }
 
 // place gives the groups of a cluster with several nodes what they need to stand.
 func (c *Coordinator) place(g *group) {
-	if len(c.cfg.Peers) == 1 || c.env.LeadersStay {
+	if len(c.cfg.Peers) == 1 || c.env.DisablePlacement {
 		return
 	}
 	g.candidate = placement.New(c.identity.Node, c.cfg.ElectionTimeout)

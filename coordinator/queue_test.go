@@ -29,10 +29,10 @@ func TestS10AWaiterWhoseNodeIsNotHeardIsNotGranted(t *testing.T) {
 	advance(c, long, 2)
 	err := deaf.failed()
 	require.ErrorIs(t, err, coordinator.ErrUnavailable)
-	require.Equal(t, coordinator.Unknown, outcomeOf(t, err))
+	require.Equal(t, coordinator.OutcomeUnknown, outcomeOf(t, err))
 	letPass(t, c, 2*long, 1, 3)
 	awaitLine(t, c, c.Node(1), "key", 1)
-	require.NotZero(t, c.Faults().ExpiriesProposed)
+	require.NotZero(t, c.Stats().ExpiriesProposed)
 	next.waits()
 	release(t, lease)
 	require.Greater(t, next.granted().Token(), lease.Token())
@@ -54,7 +54,7 @@ func TestS12ARestartedNodeDoesNotTakeItsOldLeaseForItsOwn(t *testing.T) {
 	require.Greater(t, second.Token(), old.Token())
 	awaitLine(t, c, c.Node(2), "key", 1)
 	again.waits()
-	require.NotZero(t, c.Faults().SweepsProposed)
+	require.NotZero(t, c.Stats().SweepsProposed)
 	require.True(t, second.Held())
 	release(t, second)
 	require.Greater(t, again.granted().Token(), second.Token())
@@ -64,7 +64,7 @@ func TestS29AWaiterThatTimedOutHasLeftTheQueue(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	lease := acquire(t, c.Node(1), "key")
-	_, err := c.Node(2).Coordinator().Acquire(patient(t), "key", coordinator.WithWait(100*time.Millisecond))
+	_, err := c.Node(2).Coordinator().Acquire(patient(t), "key", coordinator.WithWaitTimeout(100*time.Millisecond))
 	require.ErrorIs(t, err, context.DeadlineExceeded)
 	awaitLine(t, c, c.Node(1), "key", 0)
 	release(t, lease)
@@ -232,7 +232,7 @@ func TestS78AnExpiryWakesTheNextAsAReleaseDoes(t *testing.T) {
 	c.Node(1).Kill()
 	letPass(t, c, 2*long, 2, 3)
 	require.Greater(t, next.granted().Token(), lease.Token())
-	require.NotZero(t, c.Faults().ExpiriesProposed)
+	require.NotZero(t, c.Stats().ExpiriesProposed)
 }
 
 // How long a hand-over takes depends on the machine. It takes no entry of its
@@ -241,7 +241,7 @@ func TestS80AHandOverIsPrompt(t *testing.T) {
 	t.Parallel()
 	c := newSteadyCluster(t, 3)
 	const contenders, rounds = 20, 10
-	before := groupOn(c, 1, "key").Applied
+	before := groupOn(c, 1, "key").AppliedIndex
 	var released atomic.Int64
 	var slowest atomic.Int64
 	parallel(contenders, func(i int) {
@@ -261,7 +261,7 @@ func TestS80AHandOverIsPrompt(t *testing.T) {
 			}
 		}
 	})
-	entries := groupOn(c, 1, "key").Applied - before
+	entries := groupOn(c, 1, "key").AppliedIndex - before
 	t.Logf("%d hand-overs took %d entries, the slowest %v", contenders*rounds, entries, time.Duration(slowest.Load()))
 	// One to get in line and one to release; a batch that is sent again may add
 	// another.
@@ -281,11 +281,11 @@ func TestS82TheOrderSurvivesALeaderChange(t *testing.T) {
 	}
 	for range 2 {
 		require.NoError(t, c.MoveLeader(ctx, "key", 3))
-		changes := c.Faults().LeaderChanges
+		changes := c.Stats().LeaderChanges
 		c.Node(3).Kill()
 		_, err := c.WaitLeader(ctx, "key")
 		require.NoError(t, err)
-		require.Greater(t, c.Faults().LeaderChanges, changes)
+		require.Greater(t, c.Stats().LeaderChanges, changes)
 		c.Node(3).Restart()
 		require.NoError(t, c.WaitReady(ctx))
 	}

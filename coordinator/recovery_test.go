@@ -53,19 +53,19 @@ func TestS132EverythingIsInTheSnapshot(t *testing.T) {
 		heir := ask(t, one, key("dying"), lasts)
 		awaitLine(t, cluster, one, key("dying"), 1)
 		cutLogs(t, cluster, one)
-		require.GreaterOrEqual(t, one.Faults().SnapshotsCreated, uint64(locktest.Groups))
+		require.GreaterOrEqual(t, one.Stats().SnapshotsCreated, uint64(locktest.Groups))
 
 		late.Restart()
 		require.NoError(t, cluster.WaitReady(patient(t)))
-		require.GreaterOrEqual(t, late.Faults().SnapshotsInstalled, uint64(locktest.Groups))
+		require.GreaterOrEqual(t, late.Stats().SnapshotsInstalled, uint64(locktest.Groups))
 		require.NoError(t, cluster.WaitEqualDumps(patient(t)))
-		require.NoError(t, cluster.MoveLeader(patient(t), key("mine"), late.Number()))
+		require.NoError(t, cluster.MoveLeader(patient(t), key("mine"), late.ID()))
 
 		// Renewing, an old request id, and the queue.
 		advance(cluster, long/4, 1, 2, 3)
-		require.NoError(t, mine.Ensure(patient(t), long*17/20))
+		require.NoError(t, mine.EnsureRemaining(patient(t), long*17/20))
 		resolution := resolve(t, one, key("mine"), "request of old")
-		require.Equal(t, coordinator.Resolution{State: coordinator.Owned, Token: mine.Token()}, resolution)
+		require.Equal(t, coordinator.RequestInfo{State: coordinator.RequestHeld, Token: mine.Token()}, resolution)
 		release(t, mine)
 		followed := next.granted()
 		require.Greater(t, followed.Token(), lasting.Token(), "the counter is that of the group")
@@ -74,12 +74,12 @@ func TestS132EverythingIsInTheSnapshot(t *testing.T) {
 		release(t, last.granted())
 
 		// The death of a node, by its TTLs.
-		before := late.Faults().ExpiriesProposed
+		before := late.Stats().ExpiriesProposed
 		two.Kill()
 		letPass(t, cluster, 2*long, 1, 3)
 		inherited := heir.granted()
 		require.Greater(t, inherited.Token(), dying.Token())
-		require.Greater(t, late.Faults().ExpiriesProposed, before)
+		require.Greater(t, late.Stats().ExpiriesProposed, before)
 		holder := inspect(t, late, key("lasting")).Holder
 		require.NotNil(t, holder, "the longer TTL is not over")
 		require.Equal(t, lasting.Token(), holder.Token)
@@ -94,7 +94,7 @@ func TestS132EverythingIsInTheSnapshot(t *testing.T) {
 		s := newScene(t, locktest.WithSnapshotEntries(few))
 		cutLogs(t, s.cluster, s.cluster.Node(1))
 		for _, n := range s.cluster.Nodes() {
-			require.GreaterOrEqual(t, n.Faults().SnapshotsCreated, uint64(locktest.Groups), "node %d", n.Number())
+			require.GreaterOrEqual(t, n.Stats().SnapshotsCreated, uint64(locktest.Groups), "node %d", n.ID())
 		}
 		s.allComeBack()
 	})
@@ -115,7 +115,7 @@ func TestS143WholeClusterDownLongerThanTTL(t *testing.T) {
 	advance(cluster, 3*long, 1, 2, 3)
 	returns.Restart()
 	third.Restart()
-	require.NoError(t, cluster.MoveLeader(patient(t), b.Key(), third.Number()))
+	require.NoError(t, cluster.MoveLeader(patient(t), b.Key(), third.ID()))
 	heir := ask(t, third, b.Key(), coordinator.WithTTL(longer))
 
 	// The client of the node that is back tries again, and then another one.
@@ -132,15 +132,15 @@ func TestS143WholeClusterDownLongerThanTTL(t *testing.T) {
 	// From the start to the end of what the dead had.
 	passed := time.Duration(0)
 	for _, d := range []time.Duration{long / 5, long / 5, long / 5, long / 5, long * 3 / 20} {
-		passAt(t, cluster, third.Number(), returns.Number(), d, b.Key())
+		passAt(t, cluster, third.ID(), returns.ID(), d, b.Key())
 		passed += d
 		require.Equal(t, b.Token(), inspect(t, returns, b.Key()).Holder.Token, "after %v", passed)
 		heir.waits()
 	}
-	advance(cluster, 2*long-passed, third.Number())
-	underLeader(t, cluster, third.Number(), b.Key(), heir.done)
+	advance(cluster, 2*long-passed, third.ID())
+	underLeader(t, cluster, third.ID(), b.Key(), heir.done)
 	lease := heir.granted()
 	require.Greater(t, lease.Token(), b.Token())
-	require.NotZero(t, cluster.Faults().ExpiriesProposed, "expiries")
+	require.NotZero(t, cluster.Stats().ExpiriesProposed, "expiries")
 	release(t, lease)
 }

@@ -13,10 +13,10 @@ import (
 // ErrRefused: this node and a peer do not talk to one another, because one of
 // them refuses the other. The error is also a *RefusedError, which says why
 // and what to do.
-var ErrRefused = errors.New("refused")
+var ErrPeerRejected = errors.New("refused")
 
-// RefusalReason says why a node does not talk to another.
-type RefusalReason string
+// RejectReason says why a node does not talk to another.
+type RejectReason string
 
 // The reasons. The first three are for ever, and the node that is refused for
 // one stops: its calls fail with ErrClosed and the *RefusedError. The others
@@ -24,70 +24,70 @@ type RefusalReason string
 const (
 	// RefusedDirectory: the node came with another data directory before. It
 	// lost its own, or was started with an empty one.
-	RefusedDirectory RefusalReason = "directory"
+	RejectDirectory RejectReason = "directory"
 	// RefusedOlder: the node runs from an older copy of its directory.
-	RefusedOlder RefusalReason = "older copy"
+	RejectStaleDataDir RejectReason = "older copy"
 	// RefusedCopy: another process runs from a copy of the node's directory.
-	RefusedCopy RefusalReason = "copy"
+	RejectDuplicateNode RejectReason = "copy"
 	// RefusedAddress: at the address that Peers has for a node there is
 	// another one.
-	RefusedAddress RefusalReason = "address"
+	RejectAddress RejectReason = "address"
 	// RefusedCluster: the birth certificates differ: Cluster, the ids in
 	// Peers, Groups or Epoch. The detail names what differs.
-	RefusedCluster RefusalReason = "cluster"
+	RejectCluster RejectReason = "cluster"
 	// RefusedCertificate: TLS does not accept a certificate.
-	RefusedCertificate RefusalReason = "certificate"
+	RejectCertificate RejectReason = "certificate"
 	// RefusedIdentity: the TLS certificate is another node's or cluster's.
-	RefusedIdentity RefusalReason = "identity"
+	RejectIdentity RejectReason = "identity"
 	// RefusedProtocol: the nodes have no protocol version in common.
-	RefusedProtocol RefusalReason = "protocol"
+	RejectProtocol RejectReason = "protocol"
 	// RefusedHandshake: what is there is no node of this library, or one has
 	// TLS and the other has not.
-	RefusedHandshake RefusalReason = "handshake"
+	RejectHandshake RejectReason = "handshake"
 	// RefusedStorage: whom a node met could not be written to its directory.
-	RefusedStorage RefusalReason = "storage"
+	RejectStorage RejectReason = "storage"
 	// RefusedPeerFailed: the peer itself was refused for ever, and takes no
 	// part.
-	RefusedPeerFailed RefusalReason = "peer failed"
+	RejectPeerFailed RejectReason = "peer failed"
 	// RefusedOther: see the detail.
-	RefusedOther RefusalReason = "other"
+	RejectOther RejectReason = "other"
 )
 
 // refusals are the reasons by the codes on the wire, with what to do.
 var refusals = map[transport.Code]struct {
-	reason RefusalReason
+	reason RejectReason
 	advice string
 }{
-	admission.CodeDirectory: {RefusedDirectory, "start the node with its own directory. If that is lost, the node's memory of its votes is lost " +
+	admission.CodeDirectory: {RejectDirectory, "start the node with its own directory. If that is lost, the node's memory of its votes is lost " +
 		"with it, and no other directory can take its place under this id; if the cluster was never ready (no node says Admitted in its Status), empty all directories and start again"},
-	admission.CodeOlder:       {RefusedOlder, "start the node with its latest directory; a copy or a backup of a directory can't be used"},
-	admission.CodeCopy:        {RefusedCopy, "stop one of the two processes, and remove the copy of the directory"},
-	admission.CodeAddress:     {RefusedAddress, "correct Peers, or wait until the name leads to the right host"},
-	admission.CodeStranger:    {RefusedCluster, "correct Peers and NodeID"},
-	admission.CodeFailed:      {RefusedPeerFailed, "see what that node says; it has to be started with its own directory"},
-	admission.CodeStorage:     {RefusedStorage, "see the log of the node that refuses; its disk may be full or broken"},
-	transport.CodeCluster:     {RefusedCluster, "give all nodes the same Cluster, ids in Peers, Groups and Epoch; a directory keeps those it was made with"},
-	transport.CodeCertificate: {RefusedCertificate, "check that both nodes' certificates are signed by the CA that the other names, and have not expired"},
-	transport.CodeIdentity:    {RefusedIdentity, "give each node a certificate whose URI is that of its Cluster and NodeID, see transport.NodeURI"},
-	transport.CodeProtocol:    {RefusedProtocol, "update the older node"},
-	transport.CodeHandshake:   {RefusedHandshake, "check the address, and that all nodes have TLS or none has"},
+	admission.CodeStaleDataDir:  {RejectStaleDataDir, "start the node with its latest directory; a copy or a backup of a directory can't be used"},
+	admission.CodeDuplicateNode: {RejectDuplicateNode, "stop one of the two processes, and remove the copy of the directory"},
+	admission.CodeAddress:       {RejectAddress, "correct Peers, or wait until the name leads to the right host"},
+	admission.CodeUnknownPeer:   {RejectCluster, "correct Peers and NodeID"},
+	admission.CodeFailed:        {RejectPeerFailed, "see what that node says; it has to be started with its own directory"},
+	admission.CodeStorage:       {RejectStorage, "see the log of the node that refuses; its disk may be full or broken"},
+	transport.CodeCluster:       {RejectCluster, "give all nodes the same Cluster, ids in Peers, Groups and Epoch; a directory keeps those it was made with"},
+	transport.CodeCertificate:   {RejectCertificate, "check that both nodes' certificates are signed by the CA that the other names, and have not expired"},
+	transport.CodeIdentity:      {RejectIdentity, "give each node a certificate whose URI is that of its Cluster and NodeID, see transport.NodeURI"},
+	transport.CodeProtocol:      {RejectProtocol, "update the older node"},
+	transport.CodeHandshake:     {RejectHandshake, "check the address, and that all nodes have TLS or none has"},
 }
 
-// RefusedError says that this node and a peer do not talk to one another.
-type RefusedError struct {
+// PeerRejectedError says that this node and a peer do not talk to one another.
+type PeerRejectedError struct {
 	// Peer is the node concerned, as it names itself; 0 if it did not.
 	Peer NodeID
 	// Address is where it was dialled.
 	Address string
 	// ByPeer says who refuses: the peer this node, or this node the peer.
 	ByPeer bool
-	Reason RefusalReason
+	Reason RejectReason
 	// Detail says what was found, Advice what to do about it.
 	Detail, Advice string
 }
 
 // Error implements error.
-func (e *RefusedError) Error() string {
+func (e *PeerRejectedError) Error() string {
 	who := "the peer"
 	if e.Peer != 0 {
 		who = fmt.Sprintf("node %d", e.Peer)
@@ -102,11 +102,11 @@ func (e *RefusedError) Error() string {
 }
 
 // Is makes errors.Is(err, ErrRefused) true.
-func (e *RefusedError) Is(target error) bool { return target == ErrRefused }
+func (e *PeerRejectedError) Is(target error) bool { return target == ErrPeerRejected }
 
 // inWords returns what a dial met, a refusal as a *RefusedError.
 func (c *Coordinator) inWords(problem error) error {
-	var refused *transport.RefusedError
+	var refused *transport.RejectedError
 	if errors.As(problem, &refused) {
 		return c.refusal(refused)
 	}
@@ -114,9 +114,9 @@ func (c *Coordinator) inWords(problem error) error {
 }
 
 // refusal translates what the transport says.
-func (c *Coordinator) refusal(r *transport.RefusedError) *RefusedError {
-	e := &RefusedError{
-		Peer: NodeID(r.Peer.Node), Address: r.Peer.Address, ByPeer: r.ByPeer, Reason: RefusedOther,
+func (c *Coordinator) refusal(r *transport.RejectedError) *PeerRejectedError {
+	e := &PeerRejectedError{
+		Peer: NodeID(r.Peer.Node), Address: r.Peer.Address, ByPeer: r.ByPeer, Reason: RejectOther,
 		Detail: r.Reason, Advice: "see the log of both nodes",
 	}
 	if known, ok := refusals[r.Code]; ok {
@@ -130,14 +130,14 @@ func (c *Coordinator) refusal(r *transport.RefusedError) *RefusedError {
 
 // differences says in what another cluster differs from this one, if the peer
 // told what it was born with.
-func (c *Coordinator) differences(r *transport.RefusedError) string {
-	theirs, err := identity.ReadBorn(r.Peer.Born)
+func (c *Coordinator) differences(r *transport.RejectedError) string {
+	theirs, err := identity.DecodeBootstrap(r.Peer.Bootstrap)
 	if err != nil {
 		return r.Reason
 	}
 	var parts []string
-	for _, d := range c.identity.Certificate.Compare(theirs) {
-		parts = append(parts, fmt.Sprintf("%s is %s here and %s there", d.What, d.Ours, d.Theirs))
+	for _, d := range c.identity.Bootstrap.Compare(theirs) {
+		parts = append(parts, fmt.Sprintf("%s is %s here and %s there", d.Field, d.Ours, d.Theirs))
 	}
 	if len(parts) == 0 {
 		return r.Reason
@@ -154,16 +154,16 @@ func (c *Coordinator) standing() error {
 	}
 	blank := !c.gate.Admitted()
 	var problems []error
-	for _, s := range c.gate.Standings() {
-		problem := c.inWords(s.Problem)
+	for _, s := range c.gate.PeerStates() {
+		problem := c.inWords(s.Err)
 		switch {
-		case errors.Is(problem, ErrRefused):
+		case errors.Is(problem, ErrPeerRejected):
 			problems = append(problems, problem)
 		case blank && problem != nil:
 			problems = append(problems, fmt.Errorf("node %d has to let this new directory in: %w", s.Node, problem))
 		case problem != nil:
 			problems = append(problems, fmt.Errorf("node %d is not reached: %w", s.Node, problem))
-		case blank && !s.Agreed:
+		case blank && !s.Accepted:
 			problems = append(problems, fmt.Errorf("node %d has to let this new directory in: it has not answered yet", s.Node))
 		}
 	}

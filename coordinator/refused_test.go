@@ -28,7 +28,7 @@ func TestARefusedRequestIsGoneWhenItsCallerHearsOfIt(t *testing.T) {
 	cl := &call{ref: c.newRef(), group: g, owner: o, out: make(chan answer)}
 	o.opened(cl)
 	g.calls[cl.ref] = cl
-	go g.refused(session.Refused{Ref: cl.ref, Reason: statemachine.RefusedQueueFull})
+	go g.refused(session.Rejected{Ref: cl.ref, Reason: statemachine.RejectedQueueFull})
 	runtime.Gosched()
 	failure := (<-cl.out).failure
 	require.ErrorIs(t, c.giveUp(&request{}, o, failure.outcome, failure.err), ErrQueueFull)

@@ -39,7 +39,7 @@ func newRegister() *Register {
 // Enter is the first step of a holder: each grant enters once, so its token
 // must be greater than all before.
 func (r *Register) Enter(e Entry, refused *bool) error {
-	if stop, err := r.judge(r.guard.AcceptOnce(e.Key, e.Token), refused); stop {
+	if stop, err := r.judge(r.guard.AcceptStrict(e.Key, e.Token), refused); stop {
 		return err
 	}
 	r.mu.Lock()

@@ -72,17 +72,17 @@ func TestS23ARepeatedReleaseDoesNotEndALaterLease(t *testing.T) {
 	cancel()
 	err := <-released
 	require.ErrorIs(t, err, context.Canceled)
-	require.Equal(t, coordinator.Unknown, outcomeOf(t, err))
-	require.Equal(t, coordinator.Releasing, first.State())
+	require.Equal(t, coordinator.OutcomeUnknown, outcomeOf(t, err))
+	require.Equal(t, coordinator.StateReleasing, first.State())
 	awaitDropped(t, c, 2, 1)
 	c.Heal()
 
 	second := acquire(t, c.Node(1), "key")
 	require.NoError(t, first.Release(patient(t)))
-	require.Equal(t, coordinator.Released, first.State())
+	require.Equal(t, coordinator.StateReleased, first.State())
 	requireOpen(t, second)
 	_, err = try(t, c.Node(3), "key")
-	var busy *coordinator.BusyError
+	var busy *coordinator.LockedError
 	require.ErrorAs(t, err, &busy)
 	require.Equal(t, second.Token(), busy.Holders[0].Token)
 }
@@ -138,7 +138,7 @@ func TestS57AReleaseWithAFinishedContextIsSentAllTheSame(t *testing.T) {
 	cancel()
 	err := lease.Release(ctx)
 	require.ErrorIs(t, err, context.Canceled)
-	require.Equal(t, coordinator.Unknown, outcomeOf(t, err))
+	require.Equal(t, coordinator.OutcomeUnknown, outcomeOf(t, err))
 	require.False(t, lease.Held())
 	release(t, next.granted())
 	require.NoError(t, lease.Release(patient(t)), "it has been confirmed meanwhile")
@@ -157,7 +157,7 @@ func TestAReleaseThatNobodyConfirmsTakesTheTTLAtMost(t *testing.T) {
 	err := lease.Release(context.Background())
 	require.ErrorIs(t, err, coordinator.ErrUnavailable)
 	require.ErrorContains(t, err, "not confirmed within 4.8s")
-	require.Equal(t, coordinator.Unknown, outcomeOf(t, err))
+	require.Equal(t, coordinator.OutcomeUnknown, outcomeOf(t, err))
 	require.NoError(t, node.Shutdown(context.Background()))
 }
 
@@ -171,7 +171,7 @@ func TestS59AReleaseAfterTheLossSaysSo(t *testing.T) {
 	err := lease.Release(context.Background())
 	require.ErrorIs(t, err, coordinator.ErrLeaseLost)
 	require.NotErrorIs(t, err, coordinator.ErrReleased)
-	require.Equal(t, coordinator.NotApplied, outcomeOf(t, err))
+	require.Equal(t, coordinator.OutcomeNotApplied, outcomeOf(t, err))
 	require.ErrorIs(t, lease.Release(context.Background()), coordinator.ErrLeaseLost)
 	c.Heal()
 	require.NoError(t, c.Await(patient(t), "the background to be done", func() bool {
@@ -205,13 +205,13 @@ func TestS63NothingIsRenewedAfterItsRelease(t *testing.T) {
 	require.Zero(t, group(1).Leases)
 	require.Zero(t, group(1).Keys)
 	require.Equal(t, 1, node.Coordinator().Status().Requests)
-	idle, renewing := group(1).Applied, group(2).Applied
+	idle, renewing := group(1).AppliedIndex, group(2).AppliedIndex
 	for range 8 { // two TTLs
 		advance(c, long/4, 1)
-		before := group(2).Applied
-		require.NoError(t, c.Await(ctx, "the renewal of the probe", func() bool { return group(2).Applied > before }))
+		before := group(2).AppliedIndex
+		require.NoError(t, c.Await(ctx, "the renewal of the probe", func() bool { return group(2).AppliedIndex > before }))
 	}
 	require.True(t, probe.Held())
-	require.GreaterOrEqual(t, group(2).Applied, renewing+8)
-	require.Equal(t, idle, group(1).Applied, "a group without leases has nothing to renew")
+	require.GreaterOrEqual(t, group(2).AppliedIndex, renewing+8)
+	require.Equal(t, idle, group(1).AppliedIndex, "a group without leases has nothing to renew")
 }

@@ -19,15 +19,15 @@ func TestReleaseAsyncWaitsForNothing(t *testing.T) {
 	c.Isolate(1)
 	require.NoError(t, lease.ReleaseAsync())
 	require.ErrorIs(t, lease.Err(), coordinator.ErrReleased)
-	require.Equal(t, coordinator.Releasing, lease.State(), "nobody can have confirmed it")
+	require.Equal(t, coordinator.StateReleasing, lease.State(), "nobody can have confirmed it")
 	<-lease.Done()
 	require.NoError(t, set.ReleaseAsync())
-	require.Equal(t, coordinator.Releasing, set.State())
+	require.Equal(t, coordinator.StateReleasing, set.State())
 	require.NoError(t, lease.ReleaseAsync(), "a second one")
 
 	c.Heal()
 	require.NoError(t, c.Await(patient(t), "the confirmation", func() bool {
-		return lease.State() == coordinator.Released && set.State() == coordinator.Released
+		return lease.State() == coordinator.StateReleased && set.State() == coordinator.StateReleased
 	}))
 	require.NoError(t, lease.Release(patient(t)))
 	awaitNothingLeft(t, c)
@@ -57,7 +57,7 @@ func TestShutdownWaitsForTheConfirmationOfReleaseAsync(t *testing.T) {
 	lease := acquire(t, c.Node(1), "key")
 	require.NoError(t, lease.ReleaseAsync())
 	require.NoError(t, c.Node(1).Coordinator().Shutdown(patient(t)))
-	require.Equal(t, coordinator.Released, lease.State())
+	require.Equal(t, coordinator.StateReleased, lease.State())
 	_, err := try(t, c.Node(2), "key")
 	require.NoError(t, err)
 }
@@ -77,7 +77,7 @@ func TestReleaseAsyncOfWhatIsNotHeld(t *testing.T) {
 		err := releaseAsync()
 		require.ErrorIs(t, err, coordinator.ErrLeaseLost, name)
 		require.ErrorContains(t, err, "ReleaseAsync", name)
-		require.Equal(t, coordinator.NotApplied, outcomeOf(t, err), name)
+		require.Equal(t, coordinator.OutcomeNotApplied, outcomeOf(t, err), name)
 	}
 	released := acquire(t, c.Node(1), "other")
 	require.NoError(t, released.Release(context.Background()))

@@ -21,15 +21,15 @@ func TestS69OneFollowerDownCostsNothing(t *testing.T) {
 		require.NoError(t, c.MoveLeader(ctx, "key", leader))
 		lease := acquire(t, c.Node(1), "key")
 		c.Node(3).Kill()
-		behind := groupOn(c, 1, "key").Applied
+		behind := groupOn(c, 1, "key").AppliedIndex
 		for range 20 {
 			advance(c, long/4, 1, 2)
-			require.NoError(t, lease.Ensure(ctx, long*85/100))
+			require.NoError(t, lease.EnsureRemaining(ctx, long*85/100))
 		}
-		require.GreaterOrEqual(t, groupOn(c, 1, "key").Applied, behind+20, "it was renewed without the third")
+		require.GreaterOrEqual(t, groupOn(c, 1, "key").AppliedIndex, behind+20, "it was renewed without the third")
 		passAt(t, c, leader, 3-leader, long/10, "key") // the leader has looked at who was heard of
 		advance(c, long/10, 3-leader)
-		require.NoError(t, lease.Ensure(ctx, long*85/100))
+		require.NoError(t, lease.EnsureRemaining(ctx, long*85/100))
 		requireOpen(t, lease)
 		release(t, lease)
 		again, err := try(t, c.Node(1), "key")
@@ -42,7 +42,7 @@ func TestS69OneFollowerDownCostsNothing(t *testing.T) {
 	}
 	status := c.Node(1).Coordinator().Status()
 	require.Zero(t, status.Expiries)
-	require.Zero(t, status.LostWindow)
+	require.Zero(t, status.LostRenewalTimeout)
 	awaitNothingLeft(t, c)
 }
 
@@ -77,8 +77,8 @@ func TestS70WhatTheGroupNoLongerHasIsNotRenewed(t *testing.T) {
 	c.Node(1).Clock().Thaw()
 	awaitNothingLeft(t, c)
 	status := c.Node(1).Coordinator().Status()
-	require.EqualValues(t, count, status.LostGroup)
-	require.NotZero(t, c.Faults().ExpiriesProposed)
+	require.EqualValues(t, count, status.LostExpired)
+	require.NotZero(t, c.Stats().ExpiriesProposed)
 
 	// The same node has new ones, and says nothing more of the old.
 	again := acquire(t, c.Node(1), "{key}0")
@@ -107,7 +107,7 @@ func TestS71ChannelsThatNobodyReadsCostNothing(t *testing.T) {
 	for i := range count {
 		lease := acquire(t, c.Node(1), fmt.Sprintf("key-%d", i), coordinator.WithTTL(ttl))
 		leases = append(leases, lease)
-		unread = append(unread, channels{lease.Done(), lease.Endangered()})
+		unread = append(unread, channels{lease.Done(), lease.AtRisk()})
 	}
 	for _, g := range c.Node(1).Coordinator().Status().Groups {
 		require.NotZero(t, g.Leases)
@@ -154,7 +154,7 @@ func TestS76PatientWaitersKeepTheirPlaces(t *testing.T) {
 	for range ttls * 4 {
 		advance(c, long/4, 1, 2, 3)
 		for _, probe := range probes {
-			require.NoError(t, probe.Ensure(ctx, long*85/100))
+			require.NoError(t, probe.EnsureRemaining(ctx, long*85/100))
 		}
 	}
 	require.Len(t, inspect(t, c.Node(2), "key").Waiters, len(line))
@@ -166,5 +166,5 @@ func TestS76PatientWaitersKeepTheirPlaces(t *testing.T) {
 		require.Greater(t, l.granted().Token(), lease.Token())
 		lease = l.lease
 	}
-	require.Zero(t, c.Faults().ExpiriesProposed)
+	require.Zero(t, c.Stats().ExpiriesProposed)
 }

@@ -31,12 +31,12 @@ func TestAnObservedNodeIsOpenedAgainAfterACrash(t *testing.T) {
 		require.NoError(t, err)
 		release(t, lease)
 	}
-	applied := c.Status().Groups[0].Applied
+	applied := c.Status().Groups[0].AppliedIndex
 	crashed := store.CrashClone(vfs.CrashCloneCfg{})
 	require.NoError(t, c.Close())
 
 	store = crashed
 	c = open()
 	defer func() { require.NoError(t, c.Close()) }()
-	require.Greater(t, c.Status().Groups[0].Applied, applied)
+	require.Greater(t, c.Status().Groups[0].AppliedIndex, applied)
 }

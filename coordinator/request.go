@@ -10,8 +10,8 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// ttlMax is the longest TTL.
-const ttlMax = 24 * time.Hour
+// maxTtl is the longest TTL.
+const maxTtl = 24 * time.Hour
 
 // check turns the arguments of an acquire into a request. Every problem is
 // reported at once; the error wraps ErrInvalid.
@@ -36,14 +36,14 @@ func (c *Coordinator) check(op string, keys []string, try bool, opts []AcquireOp
 	if minimum := 4 * c.cfg.ElectionTimeout; o.maxSet && o.maxHold < minimum {
 		problems = append(problems, fmt.Errorf("max hold %v: must be at least 4 election timeouts, %v", o.maxHold, minimum))
 	}
-	if most := metadataMax(o.metadata); len(o.metadata) > most {
+	if most := maxMetadata(o.metadata); len(o.metadata) > most {
 		problems = append(problems, fmt.Errorf("metadata has %d bytes: at most %d", len(o.metadata), most))
 	}
-	if n := len(o.requestID); o.idSet && (n == 0 || n > statemachine.RequestIDBytesMax) {
-		problems = append(problems, fmt.Errorf("request id has %d bytes: must be 1 to %d", n, statemachine.RequestIDBytesMax))
+	if n := len(o.requestID); o.idSet && (n == 0 || n > statemachine.MaxRequestIDBytes) {
+		problems = append(problems, fmt.Errorf("request id has %d bytes: must be 1 to %d", n, statemachine.MaxRequestIDBytes))
 	}
 	if len(problems) > 0 {
-		return nil, &Error{op, keysText(keys), NotApplied, fmt.Errorf("%w: %w", ErrInvalid, errors.Join(problems...))}
+		return nil, &Error{op, keysText(keys), OutcomeNotApplied, fmt.Errorf("%w: %w", ErrInvalid, errors.Join(problems...))}
 	}
 	return &request{
 		op: op, keys: keys, try: try, ttl: o.ttl, wait: o.wait, limit: o.maxHold, id: o.requestID, meta: o.metadata,
@@ -52,8 +52,8 @@ func (c *Coordinator) check(op string, keys []string, try bool, opts []AcquireOp
 }
 
 func (c *Coordinator) checkTTL(ttl time.Duration) []error {
-	if minimum := 4 * c.cfg.ElectionTimeout; ttl < minimum || ttl > ttlMax {
-		return []error{fmt.Errorf("ttl %v: must be from 4 election timeouts, %v, to %v", ttl, minimum, ttlMax)}
+	if minimum := 4 * c.cfg.ElectionTimeout; ttl < minimum || ttl > maxTtl {
+		return []error{fmt.Errorf("ttl %v: must be from 4 election timeouts, %v, to %v", ttl, minimum, maxTtl)}
 	}
 	return nil
 }
@@ -62,8 +62,8 @@ func (c *Coordinator) checkKeys(keys []string) (problems []error) {
 	if len(keys) == 0 {
 		problems = append(problems, errors.New("no key"))
 	}
-	if len(keys) > c.cfg.Limits.Keys {
-		problems = append(problems, fmt.Errorf("%d keys: at most %d", len(keys), c.cfg.Limits.Keys))
+	if len(keys) > c.cfg.Limits.MaxKeys {
+		problems = append(problems, fmt.Errorf("%d keys: at most %d", len(keys), c.cfg.Limits.MaxKeys))
 		return problems
 	}
 	for _, key := range keys {
@@ -79,8 +79,8 @@ func checkKey(key string) error {
 	switch {
 	case key == "":
 		return errors.New("a key is empty")
-	case len(key) > statemachine.KeyBytesMax:
-		return fmt.Errorf("key %s… has %d bytes: at most %d", strconv.Quote(key[:16]), len(key), statemachine.KeyBytesMax)
+	case len(key) > statemachine.MaxKeyBytes:
+		return fmt.Errorf("key %s… has %d bytes: at most %d", strconv.Quote(key[:16]), len(key), statemachine.MaxKeyBytes)
 	}
 	return nil
 }

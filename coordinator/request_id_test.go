@@ -59,7 +59,7 @@ func TestWithRequestID(t *testing.T) {
 			err := call()
 			require.ErrorIs(t, err, coordinator.ErrInvalid)
 			require.ErrorContains(t, err, `"id"`)
-			require.Equal(t, coordinator.NotApplied, outcomeOf(t, err))
+			require.Equal(t, coordinator.OutcomeNotApplied, outcomeOf(t, err))
 		}
 		require.Equal(t, before, batches(n))
 		release(t, lease)
@@ -92,7 +92,7 @@ func TestWithRequestID(t *testing.T) {
 		one := ask(t, n, "key", id)
 		awaitLine(t, c, n, "key", 1)
 		_, err := try(t, n, "key", id)
-		require.ErrorIs(t, err, coordinator.ErrBusy)
+		require.ErrorIs(t, err, coordinator.ErrLocked)
 		one.waits()
 		release(t, holder)
 		lease := one.granted()
@@ -111,7 +111,7 @@ func TestWithRequestID(t *testing.T) {
 			}()
 			waiter := ask(t, n, "key", id)
 			if err := <-tried; err != nil && !errors.Is(err, coordinator.ErrUnavailable) { // by a busy machine
-				require.ErrorIs(t, err, coordinator.ErrBusy)
+				require.ErrorIs(t, err, coordinator.ErrLocked)
 			}
 			awaitLine(t, c, n, "key", 1)
 			waiter.leave()
@@ -138,48 +138,48 @@ func TestResolve(t *testing.T) {
 	c := newCluster(t, 3)
 	ctx := patient(t)
 	n := c.Node(1)
-	resolve := func(id string) coordinator.Resolution {
+	resolve := func(id string) coordinator.RequestInfo {
 		t.Helper()
 		return resolve(t, n, "key", id)
 	}
 	before := batches(n)
-	require.Equal(t, coordinator.Resolution{State: coordinator.Absent}, resolve("id"))
+	require.Equal(t, coordinator.RequestInfo{State: coordinator.RequestAbsent}, resolve("id"))
 	require.Greater(t, batches(n), before, "an empty batch makes it stay true")
 
 	lease := acquire(t, n, "key", coordinator.WithRequestID("id"))
-	require.Equal(t, coordinator.Resolution{State: coordinator.Owned, Token: lease.Token()}, resolve("id"))
+	require.Equal(t, coordinator.RequestInfo{State: coordinator.RequestHeld, Token: lease.Token()}, resolve("id"))
 	waiter := ask(t, n, "key", coordinator.WithRequestID("next"))
 	awaitLine(t, c, n, "key", 1)
-	require.Equal(t, coordinator.Pending, resolve("next").State)
-	other, err := answered(t, func(ctx context.Context) (coordinator.Resolution, error) {
-		return c.Node(2).Coordinator().Resolve(ctx, "key", "id")
+	require.Equal(t, coordinator.RequestPending, resolve("next").State)
+	other, err := answered(t, func(ctx context.Context) (coordinator.RequestInfo, error) {
+		return c.Node(2).Coordinator().LookupRequest(ctx, "key", "id")
 	})
 	require.NoError(t, err)
-	require.Equal(t, coordinator.Absent, other.State, "another node has nothing under the id")
+	require.Equal(t, coordinator.RequestAbsent, other.State, "another node has nothing under the id")
 
 	t.Run("WhatIsBeingWithdrawnIsPending", func(t *testing.T) {
 		c.Isolate(1)
 		waiter.leave()
 		require.ErrorIs(t, waiter.failed(), context.Canceled)
-		require.Equal(t, coordinator.Pending, resolve("next").State)
-		_, err := n.Coordinator().Resolve(ctx, "key", "id")
+		require.Equal(t, coordinator.RequestPending, resolve("next").State)
+		_, err := n.Coordinator().LookupRequest(ctx, "key", "id")
 		require.ErrorIs(t, err, coordinator.ErrUnavailable, "without a quorum there is no answer")
 		awaitCut(t, c, 1)
 		c.Heal()
-		require.NoError(t, c.Await(ctx, "the withdrawal", func() bool { return resolve("next").State == coordinator.Absent }))
+		require.NoError(t, c.Await(ctx, "the withdrawal", func() bool { return resolve("next").State == coordinator.RequestAbsent }))
 	})
 	t.Run("WhatAnEarlierStartLeftIsAbsent", func(t *testing.T) {
 		n.Kill()
 		n.Restart()
 		require.NoError(t, c.WaitReady(ctx))
-		require.Equal(t, coordinator.Absent, resolve("id").State)
+		require.Equal(t, coordinator.RequestAbsent, resolve("id").State)
 	})
 	t.Run("AReleasedOneIsAbsent", func(t *testing.T) {
 		for range 20 {
 			lease := acquire(t, n, "key", coordinator.WithRequestID("third"))
-			require.Equal(t, coordinator.Owned, resolve("third").State)
+			require.Equal(t, coordinator.RequestHeld, resolve("third").State)
 			release(t, lease)
-			require.Equal(t, coordinator.Absent, resolve("third").State)
+			require.Equal(t, coordinator.RequestAbsent, resolve("third").State)
 		}
 	})
 }
@@ -195,7 +195,7 @@ func TestAReleasedRequestIsNeverPending(t *testing.T) {
 		lease, err := node.Acquire(ctx, "key", coordinator.WithRequestID("id"))
 		require.NoError(t, err)
 		require.NoError(t, lease.Release(ctx))
-		require.Equal(t, coordinator.Absent, resolve(t, c.Node(1), "key", "id").State)
+		require.Equal(t, coordinator.RequestAbsent, resolve(t, c.Node(1), "key", "id").State)
 	}
 }
 

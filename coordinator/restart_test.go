@@ -64,7 +64,7 @@ func TestAllNodesStoppedAndStartedAgain(t *testing.T) {
 			require.Equal(t, metadata, info.Waiters[i].Metadata)
 		}
 		_, err := try(t, second, key)
-		var busy *coordinator.BusyError
+		var busy *coordinator.LockedError
 		require.ErrorAs(t, err, &busy)
 		require.Equal(t, held, busy.Holders[0].Token)
 
@@ -83,6 +83,6 @@ func TestAllNodesStoppedAndStartedAgain(t *testing.T) {
 		require.Greater(t, later.Token(), lease.Token())
 		release(t, later)
 		s.goesOn()
-		require.NotZero(t, s.cluster.Faults().SweepsProposed, "sweeps")
+		require.NotZero(t, s.cluster.Stats().SweepsProposed, "sweeps")
 	})
 }

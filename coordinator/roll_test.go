@@ -41,7 +41,7 @@ func newRoll(t *testing.T, election, ttl time.Duration) *roll {
 		r.begin(number)
 	}
 	r.ready()
-	for i, address := range testutil.Take(t, 3) {
+	for i, address := range testutil.ReserveAddrs(t, 3) {
 		_, port, err := net.SplitHostPort(address)
 		require.NoError(t, err)
 		r.next[coordinator.NodeID(i+1)] = net.JoinHostPort("localhost", port)

@@ -18,12 +18,12 @@ import (
 // TCP.
 var overTCP = flag.Bool("tcp", false, "roll the nodes over TCP")
 
-// electionMax is the longest that one election takes without a split vote: a
+// maxElection is the longest that one election takes without a split vote: a
 // replica waits less than 2*E before it stands (docs/time.md).
-const electionMax = 2 * steadyElection
+const maxElection = 2 * steadyElection
 
-// gapMax is far above what was measured.
-const gapMax = 10 * electionMax
+// maxGap is far above what was measured.
+const maxGap = 10 * maxElection
 
 // ward is a cluster of three whose nodes each hold a lease in every group, and
 // acquire and release other keys all the time, as fast as pace lets them.
@@ -114,7 +114,7 @@ func (w *ward) untouched(node int) {
 		}
 		for _, lease := range leases {
 			requireOpen(w.t, lease)
-			require.NoError(w.t, lease.Ensure(patient(w.t), long*8/10))
+			require.NoError(w.t, lease.EnsureRemaining(patient(w.t), long*8/10))
 			require.Equal(w.t, w.tokens[lease.Key()], lease.Token())
 		}
 	}
@@ -185,19 +185,19 @@ func TestTenRollingRestartsUnderLoad(t *testing.T) {
 			w.join(node)
 		}
 	}
-	t.Logf("%d restarts: longest gap %v, of the control %v, two elections %v; terms raised %d times in %d groups", 3*rolls, longest, noise, 2*electionMax, elections, locktest.Groups)
-	require.LessOrEqual(t, longest, gapMax)
+	t.Logf("%d restarts: longest gap %v, of the control %v, two elections %v; terms raised %d times in %d groups", 3*rolls, longest, noise, 2*maxElection, elections, locktest.Groups)
+	require.LessOrEqual(t, longest, maxGap)
 	require.NotZero(t, elections, "no restarted node led a group")
 	w.untouched(0)
 	for node := 1; node <= 3; node++ {
 		s := w.c.Node(node).Coordinator().Status()
 		require.Equal(t, uint64(rolls+1), s.Incarnation)
-		require.Zero(t, s.LostWindow+s.LostGroup+s.Expiries)
+		require.Zero(t, s.LostRenewalTimeout+s.LostExpired+s.Expiries)
 		w.working[node].stop()
 		for _, lease := range w.held[node] {
 			release(t, lease)
 		}
 	}
-	require.Zero(t, w.c.Faults().ExpiriesProposed)
+	require.Zero(t, w.c.Stats().ExpiriesProposed)
 	awaitNothingLeft(t, w.c)
 }

@@ -91,7 +91,7 @@ func (s *scene) queue(node int, metadata string, keys ...string) {
 func (s *scene) waits() int {
 	n := 0
 	for _, g := range s.node(1).Status().Groups {
-		n += g.Waits
+		n += g.Waiters
 	}
 	return n
 }
@@ -150,7 +150,7 @@ func (s *scene) allComeBack() {
 	s.cluster.Node(2).Restart()
 	s.cluster.Node(3).Restart()
 	s.goesOn()
-	require.NotZero(s.t, s.cluster.Faults().SweepsProposed, "sweeps")
+	require.NotZero(s.t, s.cluster.Stats().SweepsProposed, "sweeps")
 }
 
 // goesOn checks that every key can be had, by one node after the other, with

@@ -57,9 +57,9 @@ func (s *sharedRequests) acquire(ctx context.Context, r *request) (*handle, erro
 		select {
 		case <-first:
 		case <-ctx.Done():
-			return nil, &Error{r.op, keysText(r.keys), NotApplied, s.c.unavailable(fmt.Errorf("an earlier request %q is not settled: %w", r.id, endOf(ctx)))}
+			return nil, &Error{r.op, keysText(r.keys), OutcomeNotApplied, s.c.unavailable(fmt.Errorf("an earlier request %q is not settled: %w", r.id, endOf(ctx)))}
 		case <-s.c.life.Done():
-			return nil, &Error{r.op, keysText(r.keys), NotApplied, context.Cause(s.c.life)}
+			return nil, &Error{r.op, keysText(r.keys), OutcomeNotApplied, context.Cause(s.c.life)}
 		}
 	}
 }
@@ -81,10 +81,10 @@ func (s *sharedRequests) join(ctx context.Context, r *request, deadlock error) (
 	case sr.left || sr.isAnswered() && !sr.isOwned():
 		return nil, sr.owner.vanished(), nil
 	case !sr.request.sameAs(r):
-		return nil, nil, &Error{r.op, keysText(r.keys), NotApplied, fmt.Errorf("%w: request id %q is in use with other keys, ttl or max hold", ErrInvalid, r.id)}
+		return nil, nil, &Error{r.op, keysText(r.keys), OutcomeNotApplied, fmt.Errorf("%w: request id %q is in use with other keys, ttl or max hold", ErrInvalid, r.id)}
 	case sr.isAnswered() || r.try == sr.request.try:
 	case r.try:
-		return nil, nil, &Error{r.op, keysText(r.keys), NotApplied, &BusyError{}}
+		return nil, nil, &Error{r.op, keysText(r.keys), OutcomeNotApplied, &LockedError{}}
 	default:
 		// A try does not stand in line; whether it gets the lease has to be
 		// known first.
@@ -127,7 +127,7 @@ func (s *sharedRequests) startLocked(ctx context.Context, r *request) (*sharedRe
 		sr.err = err
 		close(sr.answered)
 		if sr.left && err == nil {
-			sr.owner.abandon(Unknown, errCallersLeft) // the grant has crossed their leaving
+			sr.owner.abandon(OutcomeUnknown, errCallersLeft) // the grant has crossed their leaving
 		}
 		s.mu.Unlock()
 		select {
@@ -142,7 +142,7 @@ func (s *sharedRequests) startLocked(ctx context.Context, r *request) (*sharedRe
 	})
 	if !runs {
 		cancel(nil)
-		return nil, s.c.giveUp(r, sr.owner, NotApplied, context.Cause(s.c.life))
+		return nil, s.c.giveUp(r, sr.owner, OutcomeNotApplied, context.Cause(s.c.life))
 	}
 	s.byID[r.id] = sr
 	return sr, nil
@@ -154,7 +154,7 @@ func (s *sharedRequests) answer(ctx context.Context, sr *sharedRequest, r *reque
 	case <-sr.answered:
 	case <-ctx.Done():
 		if s.leave(ctx, sr) {
-			return nil, &Error{r.op, keysText(r.keys), Unknown, fmt.Errorf("request %q: %w", r.id, sr.owner.leftBy(ctx))}
+			return nil, &Error{r.op, keysText(r.keys), OutcomeUnknown, fmt.Errorf("request %q: %w", r.id, sr.owner.leftBy(ctx))}
 		}
 	}
 	if sr.err != nil {

@@ -46,7 +46,7 @@ func TestShutdownMovesTheLeadershipsOfAllGroups(t *testing.T) {
 					others = append(others, acquire(t, c.Node(node), c.KeyIn(group, name)+string(rune('0'+node))))
 				}
 			}
-			node, changes := c.Node(1).Coordinator(), c.Faults().LeaderChanges
+			node, changes := c.Node(1).Coordinator(), c.Stats().LeaderChanges
 			require.NoError(t, stop(node))
 
 			heirs := make(map[coordinator.NodeID]int)
@@ -56,18 +56,18 @@ func TestShutdownMovesTheLeadershipsOfAllGroups(t *testing.T) {
 				heirs[g.Leader]++
 			}
 			require.Len(t, heirs, 2, "they don't all go to one node")
-			require.GreaterOrEqual(t, c.Faults().LeaderChanges, changes+locktest.Groups)
+			require.GreaterOrEqual(t, c.Stats().LeaderChanges, changes+locktest.Groups)
 			c.Node(1).Close()
 			for group := 1; group <= locktest.Groups; group++ {
 				awaitOtherLeader(t, c, c.KeyIn(group, "key"), 1)
 			}
 			advance(c, long/4, 2, 3) // a renewal is due
 			for _, lease := range others {
-				require.NoError(t, lease.Ensure(ctx, long*85/100), "it is renewed through the next leader")
+				require.NoError(t, lease.EnsureRemaining(ctx, long*85/100), "it is renewed through the next leader")
 				requireOpen(t, lease)
 				release(t, lease)
 			}
-			require.Zero(t, c.Faults().ExpiriesProposed)
+			require.Zero(t, c.Stats().ExpiriesProposed)
 			c.Node(1).Restart()
 			require.NoError(t, c.WaitReady(ctx))
 		})

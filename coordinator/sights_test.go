@@ -23,7 +23,7 @@ import (
 // what they were told.
 type sights struct {
 	observers []coordinator.Observer
-	lines     testutil.Log
+	lines     testutil.Buffer
 	registry  *prometheus.Registry
 	spans     *tracetest.SpanRecorder
 }
@@ -61,29 +61,29 @@ func (s *sights) count(t testing.TB, name, label string) (count int) {
 
 // requireShown requires that a line, a count and a span tell of the end of a wait
 // or a hold.
-func (w *watcher) requireShown(t testing.TB, e *coordinator.Transition) {
+func (w *watcher) requireShown(t testing.TB, e *coordinator.StateEvent) {
 	t.Helper()
 	w.mu.Lock() // so that the counts are of the same events
 	defer w.mu.Unlock()
 	span, inLine := "palisade.hold", ""
 	var attributes []attribute.KeyValue
 	switch e.To {
-	case coordinator.Active, coordinator.Failed:
+	case coordinator.StateActive, coordinator.StateFailed:
 		span = "palisade.wait"
-		attributes = append(attributes, attribute.String("palisade.end", e.Wait.String()))
-		require.Equal(t, w.countLocked(func(o *coordinator.Transition) bool {
-			return (o.To == coordinator.Active || o.To == coordinator.Failed) && o.Wait == e.Wait
-		}), w.sights.count(t, "palisade_wait_seconds", e.Wait.String()))
-		if e.To == coordinator.Failed {
-			inLine = textAttribute("wait", e.Wait.String())
+		attributes = append(attributes, attribute.String("palisade.end", e.Result.String()))
+		require.Equal(t, w.countLocked(func(o *coordinator.StateEvent) bool {
+			return (o.To == coordinator.StateActive || o.To == coordinator.StateFailed) && o.Result == e.Result
+		}), w.sights.count(t, "palisade_wait_seconds", e.Result.String()))
+		if e.To == coordinator.StateFailed {
+			inLine = textAttribute("wait", e.Result.String())
 		}
-	case coordinator.Releasing:
+	case coordinator.StateReleasing:
 		attributes = append(attributes, attribute.String("palisade.end", "released"))
-		require.Equal(t, w.countLocked(func(o *coordinator.Transition) bool { return o.To == e.To }),
+		require.Equal(t, w.countLocked(func(o *coordinator.StateEvent) bool { return o.To == e.To }),
 			w.sights.count(t, "palisade_hold_seconds", "released"))
-	case coordinator.Lost:
+	case coordinator.StateLost:
 		attributes = append(attributes, attribute.String("palisade.end", "lost"), attribute.String("palisade.loss", e.Loss.String()))
-		require.Equal(t, w.countLocked(func(o *coordinator.Transition) bool { return o.To == e.To && o.Loss == e.Loss }),
+		require.Equal(t, w.countLocked(func(o *coordinator.StateEvent) bool { return o.To == e.To && o.Loss == e.Loss }),
 			w.sights.count(t, "palisade_losses_total", e.Loss.String()))
 		inLine = textAttribute("loss", e.Loss.String())
 	}
@@ -99,7 +99,7 @@ func (w *watcher) requireShown(t testing.TB, e *coordinator.Transition) {
 }
 
 // requireLineLocked requires one line that tells of a transition.
-func (w *watcher) requireLineLocked(t testing.TB, e *coordinator.Transition, inLine string) {
+func (w *watcher) requireLineLocked(t testing.TB, e *coordinator.StateEvent, inLine string) {
 	t.Helper()
 	found := 0
 	for _, line := range strings.Split(w.sights.lines.String(), "\n") {
@@ -120,9 +120,9 @@ func textAttribute(name, value string) string {
 }
 
 // countLocked returns how many transitions were told that are like it.
-func (w *watcher) countLocked(like func(*coordinator.Transition) bool) (count int) {
+func (w *watcher) countLocked(like func(*coordinator.StateEvent) bool) (count int) {
 	for _, e := range w.events {
-		if e, ok := e.(*coordinator.Transition); ok && like(e) {
+		if e, ok := e.(*coordinator.StateEvent); ok && like(e) {
 			count++
 		}
 	}
@@ -143,14 +143,14 @@ func containsAll(all, some []attribute.KeyValue) bool {
 func TestEndsThatAreRareAreLoggedCountedAndTraced(t *testing.T) {
 	t.Parallel()
 	w := &watcher{sights: newSights()}
-	subject := coordinator.Subject{Request: 1, Keys: []string{"key"}, TTL: long, Context: patient(t)}
-	for _, end := range []coordinator.WaitEnd{coordinator.WaitOther, coordinator.WaitLost} {
-		e := &coordinator.Transition{Subject: subject, From: coordinator.Queued, To: coordinator.Failed, Wait: end, Err: coordinator.ErrLeaseLost}
+	subject := coordinator.RequestMeta{Request: 1, Keys: []string{"key"}, TTL: long, Context: patient(t)}
+	for _, end := range []coordinator.AcquireResult{coordinator.ResultOther, coordinator.ResultLost} {
+		e := &coordinator.StateEvent{RequestMeta: subject, From: coordinator.StateQueued, To: coordinator.StateFailed, Result: end, Err: coordinator.ErrLeaseLost}
 		w.Observe(e)
 		w.requireShown(t, e)
 		subject.Request++
 	}
-	e := &coordinator.Transition{Subject: subject, From: coordinator.Active, To: coordinator.Lost, Loss: coordinator.LossStopped, Err: coordinator.ErrLeaseLost}
+	e := &coordinator.StateEvent{RequestMeta: subject, From: coordinator.StateActive, To: coordinator.StateLost, Loss: coordinator.LossStopped, Err: coordinator.ErrLeaseLost}
 	w.Observe(e)
 	w.requireShown(t, e)
 }

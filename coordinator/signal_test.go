@@ -37,10 +37,10 @@ func TestWhatIsAskedForAfterTheEnd(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, lease.Release(context.Background()))
 	require.True(t, isClosed(lease.Done()))
-	require.True(t, isClosed(lease.Endangered()))
+	require.True(t, isClosed(lease.AtRisk()))
 	require.ErrorIs(t, lease.Context().Err(), context.Canceled)
 	require.ErrorIs(t, context.Cause(lease.Context()), ErrReleased)
-	require.Equal(t, Released, lease.State())
+	require.Equal(t, StateReleased, lease.State())
 }
 
 func isClosed(ch <-chan struct{}) bool {
@@ -74,7 +74,7 @@ func TestAChannelIsClosedAfterTheRest(t *testing.T) {
 		for range rounds {
 			o := c.newOwnership(&request{values: context.Background(), keys: []string{"key"}, ttl: time.Hour})
 			ctx := o.context()
-			meet(o.ended(), func() { o.lose(session.LostWindow) }, func() {
+			meet(o.ended(), func() { o.lose(session.LostRenewalTimeout) }, func() {
 				if context.Cause(ctx) == nil {
 					missed++
 				}
@@ -87,7 +87,7 @@ func TestAChannelIsClosedAfterTheRest(t *testing.T) {
 		for range rounds {
 			o := c.newOwnership(&request{values: context.Background(), keys: []string{"key"}, ttl: time.Hour})
 			require.NoError(t, c.remember(o))
-			meet(o.vanished(), func() { o.abandon(Unknown, ErrClosed) }, func() {
+			meet(o.vanished(), func() { o.abandon(OutcomeUnknown, ErrClosed) }, func() {
 				if c.openRequests() > 0 {
 					missed++
 				}

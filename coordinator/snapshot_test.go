@@ -23,7 +23,7 @@ func TestS141TheNewestSnapshotIsNotTakenForTheOldest(t *testing.T) {
 	t.Parallel()
 	s := newScene(t, locktest.WithSnapshotEntries(few))
 	const terms = 3
-	created := func(n *locktest.Node) uint64 { return n.Faults().SnapshotsCreated }
+	created := func(n *locktest.Node) uint64 { return n.Stats().SnapshotsCreated }
 	for term := range terms {
 		for group := 1; group <= locktest.Groups; group++ {
 			leader := (term+group)%3 + 1
@@ -111,17 +111,17 @@ func TestS142ABigSnapshotDoesNotCostTheLeadership(t *testing.T) {
 	})
 	require.False(t, t.Failed())
 	for _, n := range []*locktest.Node{one, two} {
-		require.Greater(t, n.Faults().SnapshotsCreated, uint64(3*locktest.Groups), "snapshots on node %d", n.Number())
+		require.Greater(t, n.Stats().SnapshotsCreated, uint64(3*locktest.Groups), "snapshots on node %d", n.ID())
 	}
 	require.Equal(t, before, offices(one), "changes of leader while snapshots are taken")
 
 	late.Kill()
 	cutLogs(t, cluster, one)
-	installed := late.Faults().SnapshotsInstalled
+	installed := late.Stats().SnapshotsInstalled
 	late.Restart()
 	advance(cluster, long/4, 1, 2, 3) // all that is held has to be renewed now
 	require.NoError(t, cluster.WaitReady(patient(t)))
-	require.GreaterOrEqual(t, late.Faults().SnapshotsInstalled, installed+locktest.Groups, "snapshots sent")
+	require.GreaterOrEqual(t, late.Stats().SnapshotsInstalled, installed+locktest.Groups, "snapshots sent")
 	require.Equal(t, before, offices(one), "changes of leader while snapshots are sent")
 
 	keys := 0
@@ -130,7 +130,7 @@ func TestS142ABigSnapshotDoesNotCostTheLeadership(t *testing.T) {
 	}
 	require.Equal(t, sets*atOnce, keys, "keys that the late node knows to be held")
 	for i, set := range held {
-		require.NoError(t, set.Ensure(patient(t), long*17/20), "set %d", i)
+		require.NoError(t, set.EnsureRemaining(patient(t), long*17/20), "set %d", i)
 		requireOpen(t, set)
 	}
 }

@@ -123,11 +123,11 @@ func (s *split) askInVain(nodes []coordinator.NodeID) {
 			defer cancel()
 			// An answer that the key is busy would be one of the other side.
 			err := call(ctx)
-			var refused *coordinator.RefusedError
+			var refused *coordinator.PeerRejectedError
 			switch {
 			case !errors.Is(err, coordinator.ErrUnavailable):
 				s.t.Errorf("%s on node %d: %v", op, node, err)
-			case !errors.As(err, &refused) || refused.Reason != coordinator.RefusedCluster:
+			case !errors.As(err, &refused) || refused.Reason != coordinator.RejectCluster:
 				s.t.Errorf("%s on node %d does not name the other cluster: %v", op, node, err)
 			case !strings.Contains(refused.Detail, s.what) || !strings.Contains(refused.Detail, s.left) || !strings.Contains(refused.Detail, s.right):
 				s.t.Errorf("%s on node %d does not say what differs: %v", op, node, err)
@@ -168,7 +168,7 @@ func (s *split) reopen(node coordinator.NodeID) {
 	} else {
 		var mismatch *identity.MismatchError
 		require.ErrorAs(s.t, err, &mismatch)
-		require.Equal(s.t, s.what, mismatch.What)
+		require.Equal(s.t, s.what, mismatch.Field)
 		require.Equal(s.t, stored, mismatch.Stored)
 		require.Equal(s.t, configured, mismatch.Configured)
 		require.ErrorContains(s.t, err, s.what+": the directory was made with "+stored+", the configuration has "+configured)
@@ -228,7 +228,7 @@ func TestDifferentConfigurationsCantSplitACluster(t *testing.T) {
 			s.t, s.dir, s.open = t, t.TempDir(), make(map[coordinator.NodeID]*coordinator.Coordinator)
 			s.keys = []string{"a", "b", "c"}
 			s.addresses = make(map[coordinator.NodeID]string)
-			for i, address := range testutil.Take(t, 5) {
+			for i, address := range testutil.ReserveAddrs(t, 5) {
 				s.addresses[coordinator.NodeID(i+1)] = address
 			}
 			if s.set == nil {

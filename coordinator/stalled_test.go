@@ -37,10 +37,10 @@ func TestS13AStalledLeaderConfirmsNoRenewal(t *testing.T) {
 
 	c.advance(long/2, 1)
 	renewed := make(chan error, 1)
-	go func() { renewed <- lease.Ensure(ctx, long*85/100) }()
+	go func() { renewed <- lease.EnsureRemaining(ctx, long*85/100) }()
 	c.eventually("the others to apply the renewal", func() bool { return b.applied() > stalled+1 })
 	c.eventually("the others to have another leader", func() bool {
-		_ = a.controls.Lead(1, 2) // a wish
+		_ = a.controls.TransferLeadership(1, 2) // a wish
 		return b.leader() == 2 && c.node(3).leader() == 2
 	})
 	require.Empty(t, renewed, "committed, and still not confirmed")
@@ -57,7 +57,7 @@ func TestS13AStalledLeaderConfirmsNoRenewal(t *testing.T) {
 	a.apply.lift()
 	require.NoError(t, a.WaitReady(ctx))
 	require.ErrorIs(t, lease.Err(), coordinator.ErrLeaseLost, "it stays lost")
-	require.ErrorIs(t, lease.Ensure(ctx, 1), coordinator.ErrLeaseLost)
+	require.ErrorIs(t, lease.EnsureRemaining(ctx, 1), coordinator.ErrLeaseLost)
 	require.NoError(t, second.Release(ctx))
 }
 
@@ -89,7 +89,7 @@ func TestS17ARequestThatWasHeldBackIsNotGrantedForThePast(t *testing.T) {
 		info, err := b.Inspect(ctx, "key")
 		return err == nil && info.Holder == nil
 	})
-	require.NotZero(t, c.node(3).controls.Faults(1).ExpiriesProposed)
+	require.NotZero(t, c.node(3).controls.Stats(1).ExpiriesProposed)
 	require.Empty(t, first)
 
 	a.batches.lift()
@@ -130,7 +130,7 @@ func TestS19AFreshLeaderDecidesNothingOnAnOldState(t *testing.T) {
 		info, err := answered(t, func(ctx context.Context) (coordinator.KeyInfo, error) { return n.Inspect(ctx, "key") })
 		require.NoError(t, err)
 		require.NotNil(t, info.Holder)
-		var busy *coordinator.BusyError
+		var busy *coordinator.LockedError
 		_, err = answered(t, func(ctx context.Context) (*coordinator.Lease, error) { return n.TryAcquire(ctx, "key") })
 		require.ErrorAs(t, err, &busy)
 		require.Equal(t, info.Holder.Token, busy.Holders[0].Token)

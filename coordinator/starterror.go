@@ -16,17 +16,17 @@ var startErrors = []struct{ said, is error }{
 	{raftnode.ErrInvalid, ErrInvalid},
 	{raftnode.ErrLocked, ErrDirectoryInUse},
 	{pebblestore.ErrInUse, ErrDirectoryInUse},
-	{statemachine.ErrNewer, ErrDirectoryFormat},
+	{statemachine.ErrUnsupportedVersion, ErrDirectoryFormat},
 	{pebblestore.ErrFormat, ErrDirectoryFormat},
 	{raftnode.ErrLogStore, ErrDirectoryFormat},
 	{raftnode.ErrEngineSettings, ErrDirectoryFormat},
-	{statemachine.ErrMalformed, ErrDirectoryDamaged},
-	{pebblestore.ErrCorrupt, ErrDirectoryDamaged},
-	{raftnode.ErrDamaged, ErrDirectoryDamaged},
-	{raftnode.ErrTorn, ErrDirectoryDamaged},
+	{statemachine.ErrMalformed, ErrDirectoryCorrupt},
+	{pebblestore.ErrCorrupt, ErrDirectoryCorrupt},
+	{raftnode.ErrCorrupt, ErrDirectoryCorrupt},
+	{raftnode.ErrTorn, ErrDirectoryCorrupt},
 	// The identity of the directory fits, so its parts are of different nodes.
-	{raftnode.ErrDeployment, ErrDirectoryDamaged},
-	{raftnode.ErrIdentity, ErrDirectoryDamaged},
+	{raftnode.ErrDeployment, ErrDirectoryCorrupt},
+	{raftnode.ErrIdentity, ErrDirectoryCorrupt},
 }
 
 // startError says in this package's errors why a node did not start in dir.

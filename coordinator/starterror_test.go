@@ -13,7 +13,7 @@ import (
 )
 
 func TestAFailedStartIsOneOfThePublicErrors(t *testing.T) {
-	newer := fmt.Errorf("%w: %w", statemachine.ErrMalformed, statemachine.ErrNewer)
+	newer := fmt.Errorf("%w: %w", statemachine.ErrMalformed, statemachine.ErrUnsupportedVersion)
 	for said, is := range map[error]error{
 		raftnode.ErrInvalid:         ErrInvalid,
 		raftnode.ErrLocked:          ErrDirectoryInUse,
@@ -22,12 +22,12 @@ func TestAFailedStartIsOneOfThePublicErrors(t *testing.T) {
 		pebblestore.ErrFormat:       ErrDirectoryFormat,
 		raftnode.ErrLogStore:        ErrDirectoryFormat,
 		raftnode.ErrEngineSettings:  ErrDirectoryFormat,
-		statemachine.ErrMalformed:   ErrDirectoryDamaged,
-		pebblestore.ErrCorrupt:      ErrDirectoryDamaged,
-		raftnode.ErrDamaged:         ErrDirectoryDamaged,
-		raftnode.ErrTorn:            ErrDirectoryDamaged,
-		raftnode.ErrDeployment:      ErrDirectoryDamaged,
-		raftnode.ErrIdentity:        ErrDirectoryDamaged,
+		statemachine.ErrMalformed:   ErrDirectoryCorrupt,
+		pebblestore.ErrCorrupt:      ErrDirectoryCorrupt,
+		raftnode.ErrCorrupt:         ErrDirectoryCorrupt,
+		raftnode.ErrTorn:            ErrDirectoryCorrupt,
+		raftnode.ErrDeployment:      ErrDirectoryCorrupt,
+		raftnode.ErrIdentity:        ErrDirectoryCorrupt,
 		raftnode.ErrHostName:        raftnode.ErrHostName, // and others stay what they are
 		errors.New("something new"): nil,
 	} {
@@ -38,7 +38,7 @@ func TestAFailedStartIsOneOfThePublicErrors(t *testing.T) {
 			is = said
 		}
 		require.ErrorIs(t, err, is)
-		for _, other := range []error{ErrInvalid, ErrDirectoryInUse, ErrDirectoryFormat, ErrDirectoryDamaged} {
+		for _, other := range []error{ErrInvalid, ErrDirectoryInUse, ErrDirectoryFormat, ErrDirectoryCorrupt} {
 			if other == is {
 				require.ErrorContains(t, err, "the-dir")
 				continue

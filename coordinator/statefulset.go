@@ -54,7 +54,7 @@ func PeersFromStatefulSet(hostname string, service HeadlessService, replicas int
 		wrong("port is 0: must be 1 to 65535")
 	}
 	if len(problems) > 0 {
-		return 0, nil, &Error{"PeersFromStatefulSet", "", NotApplied, fmt.Errorf("%w: %w", ErrInvalid, errors.Join(problems...))}
+		return 0, nil, &Error{"PeersFromStatefulSet", "", OutcomeNotApplied, fmt.Errorf("%w: %w", ErrInvalid, errors.Join(problems...))}
 	}
 	peers := make(map[NodeID]string, replicas)
 	for i := range replicas {
@@ -87,16 +87,16 @@ func splitHostname(hostname string) (set string, ordinal int, err error) {
 // The bytes of a label, and of a Service's name that leaves room for a pod's
 // before it: DNS takes names of 253.
 const (
-	labelMax   = 63
-	serviceMax = 253 - labelMax - len(".")
+	maxLabel   = 63
+	maxService = 253 - maxLabel - len(".")
 )
 
 func checkService(service HeadlessService) error {
 	if service == "" {
 		return errors.New("must not be empty")
 	}
-	if len(service) > serviceMax {
-		return fmt.Errorf("has %d bytes: at most %d", len(service), serviceMax)
+	if len(service) > maxService {
+		return fmt.Errorf("has %d bytes: at most %d", len(service), maxService)
 	}
 	for _, label := range strings.Split(string(service), ".") {
 		if err := checkLabel(label); err != nil {
@@ -111,8 +111,8 @@ func checkLabel(label string) error {
 	switch {
 	case label == "":
 		return errors.New("has an empty label")
-	case len(label) > labelMax:
-		return fmt.Errorf("the label %q has %d bytes: at most %d", label, len(label), labelMax)
+	case len(label) > maxLabel:
+		return fmt.Errorf("the label %q has %d bytes: at most %d", label, len(label), maxLabel)
 	case strings.ContainsFunc(label, func(r rune) bool { return r != '-' && (r < '0' || r > '9') && (r < 'a' || r > 'z') }):
 		return fmt.Errorf("the label %q must have lower-case letters, digits and hyphens only", label)
 	case label[0] == '-', label[len(label)-1] == '-':

@@ -33,21 +33,21 @@ type Status struct {
 	Waits, Holds Histogram
 
 	// What became of acquires.
-	Acquired, Busy, QueueFull, Timeouts, Cancelled, Unavailable, OtherFailures uint64
+	Acquired, Locked, QueueFull, Timeouts, Canceled, Unavailable, OtherFailures uint64
 
 	// Batches are the log entries asked for, renewals included; Retries the
 	// attempts to send one again; RenewFailures how often renewing began to
 	// fail.
 	Batches, Retries, RenewFailures uint64
-	// LostWindow counts leases lost because their group was not heard in
+	// LostRenewalTimeout counts leases lost because their group was not heard in
 	// time, LostLimit those whose max hold was reached, LostGroup those that
 	// their group had ended first.
-	LostWindow, LostLimit, LostGroup uint64
+	LostRenewalTimeout, LostMaxHold, LostExpired uint64
 	// Expiries counts leases of this node that a group has expired although
 	// the process lived.
 	Expiries uint64
 	// Refusals by the groups, by kind.
-	RefusedBusy, RefusedQueueFull, RefusedOther uint64
+	RejectedLocked, RejectedQueueFull, RejectedOther uint64
 	// LeaderChanges counts the changes of leader or term seen, all groups
 	// together.
 	LeaderChanges uint64
@@ -60,7 +60,7 @@ type PeerStatus struct {
 	Address string
 	// Reached: the last attempt succeeded. Each peer is asked every 10 s, and
 	// more often while it is not reached.
-	Reached bool
+	Reachable bool
 	// Err is what the last attempt met, nil if it succeeded or there was none
 	// yet; a *RefusedError if one of the two refuses the other.
 	Err error
@@ -71,31 +71,31 @@ type GroupStatus struct {
 	Group int
 	// Leader is 0 if none is known. One that dies while nobody holds or waits for a
 	// key of the group may still be named for some 10 s.
-	Leader  NodeID
-	Term    uint64
-	Applied uint64 // log index
+	Leader       NodeID
+	Term         uint64
+	AppliedIndex uint64 // log index
 	// MachineVersion is that of the rules by which the group decides. It rises by
 	// itself once all its nodes run a version of this module that knows newer ones.
 	MachineVersion uint64
 	Leases         int // of all nodes
-	Waits          int
+	Waiters        int
 	Keys           int // held or waited for
 	LongestQueue   int
-	// Applying is for how long the replica has been at what it applies now: it
+	// ApplyDuration is for how long the replica has been at what it applies now: it
 	// lags behind the group by as much at least. 0: it waits for something.
-	Applying time.Duration
-	Nodes    []NodeStatus
+	ApplyDuration time.Duration
+	Sessions      []SessionStatus
 }
 
-// NodeStatus is how the node's replica of a group stands with a node.
-type NodeStatus struct {
+// SessionStatus is how the node's replica of a group stands with a node.
+type SessionStatus struct {
 	NodeID      NodeID
 	Incarnation uint64 // 0: it has never announced itself
-	// Heard is how long ago the replica last applied a batch of the node. A node
+	// SinceRenewal is how long ago the replica last applied a batch of the node. A node
 	// that asks for nothing and has no lease sends none; one with leases does so
 	// about every quarter of the shortest TTL.
-	Heard time.Duration
-	Left  bool // it was shut down
+	SinceRenewal time.Duration
+	Closed       bool // it was shut down
 }
 
 // Status returns what the node knows, and never blocks on a group or a disk.
@@ -106,12 +106,12 @@ func (c *Coordinator) Status() Status {
 		Cluster: c.cfg.Cluster, NodeID: c.cfg.NodeID, Incarnation: uint64(c.identity.Incarnation),
 		Requests: c.openRequests(), Err: c.failure(),
 		Waits: m.waits.read(), Holds: m.holds.read(),
-		Acquired: m.acquired.Load(), Busy: m.busy.Load(), QueueFull: m.queueFull.Load(), Timeouts: m.timeouts.Load(),
-		Cancelled: m.cancelled.Load(), Unavailable: m.unavailable.Load(), OtherFailures: m.otherFailures.Load(),
+		Acquired: m.acquired.Load(), Locked: m.busy.Load(), QueueFull: m.queueFull.Load(), Timeouts: m.timeouts.Load(),
+		Canceled: m.cancelled.Load(), Unavailable: m.unavailable.Load(), OtherFailures: m.otherFailures.Load(),
 		Batches: m.batches.Load(), Retries: m.retries.Load(), RenewFailures: m.renewFailures.Load(),
-		LostWindow: m.lostWindow.Load(), LostLimit: m.lostLimit.Load(), LostGroup: m.lostGroup.Load(),
+		LostRenewalTimeout: m.lostWindow.Load(), LostMaxHold: m.lostLimit.Load(), LostExpired: m.lostGroup.Load(),
 		Expiries: m.expiries.Load(), LeaderChanges: m.leaderChanges.Load(),
-		RefusedBusy: m.refusedBusy.Load(), RefusedQueueFull: m.refusedQueue.Load(), RefusedOther: m.refusedOth.Load(),
+		RejectedLocked: m.refusedBusy.Load(), RejectedQueueFull: m.refusedQueue.Load(), RejectedOther: m.refusedOth.Load(),
 	}
 	s.DiskFreeBytes, s.DiskErr = c.node.DiskSpace()
 	s.Admitted, s.Peers = c.peerStatus()
@@ -125,9 +125,9 @@ func (c *Coordinator) peerStatus() (admitted bool, peers []PeerStatus) {
 	if c.gate == nil {
 		return true, nil // a single node has nobody to ask
 	}
-	for _, s := range c.gate.Standings() {
+	for _, s := range c.gate.PeerStates() {
 		id := NodeID(s.Node)
-		peers = append(peers, PeerStatus{NodeID: id, Address: c.cfg.Peers[id], Reached: s.Agreed, Err: c.inWords(s.Problem)})
+		peers = append(peers, PeerStatus{NodeID: id, Address: c.cfg.Peers[id], Reachable: s.Accepted, Err: c.inWords(s.Err)})
 	}
 	return c.gate.Admitted(), peers
 }
@@ -140,15 +140,15 @@ func (c *Coordinator) groupStatus(g *group) GroupStatus {
 	_ = c.node.View(g.id, func(m *statemachine.Machine) {
 		stats := m.Stats()
 		meta := m.Meta()
-		s.Applied, s.MachineVersion = uint64(meta.Applied), uint64(meta.Version)
-		s.Leases, s.Waits, s.Keys, s.LongestQueue = stats.Leases, stats.Waits, stats.Keys, stats.LongestQueue
+		s.AppliedIndex, s.MachineVersion = uint64(meta.Applied), uint64(meta.Version)
+		s.Leases, s.Waiters, s.Keys, s.LongestQueue = stats.Leases, stats.Waiters, stats.Keys, stats.LongestQueue
 	})
 	if since, busy := c.node.ApplyingSince(g.id); busy {
-		s.Applying = max(0, time.Since(since))
+		s.ApplyDuration = max(0, time.Since(since))
 	}
-	for _, h := range c.node.Heard(g.id) {
-		s.Nodes = append(s.Nodes, NodeStatus{
-			NodeID: NodeID(h.Presence.Node), Incarnation: uint64(h.Presence.Incarnation), Heard: h.Ago, Left: h.Presence.Left,
+	for _, h := range c.node.Sessions(g.id) {
+		s.Sessions = append(s.Sessions, SessionStatus{
+			NodeID: NodeID(h.Session.Node), Incarnation: uint64(h.Session.Incarnation), SinceRenewal: h.SinceRenewal, Closed: h.Session.Closed,
 		})
 	}
 	return s

@@ -14,7 +14,7 @@ import (
 // much.
 func TestStatus(t *testing.T) {
 	t.Parallel()
-	c := newSteadyCluster(t, 3, locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Limits.Queue = 1 }))
+	c := newSteadyCluster(t, 3, locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Limits.MaxWaiters = 1 }))
 	ctx := patient(t)
 	n := c.Node(1)
 	node := n.Coordinator()
@@ -48,12 +48,12 @@ func TestStatus(t *testing.T) {
 		require.Equal(t, c.Group("key"), g.Group)
 		require.Equal(t, coordinator.NodeID(2), g.Leader)
 		require.NotZero(t, g.Term)
-		require.NotZero(t, g.Applied)
-		require.Equal(t, []int{1, 1, 1, 1}, []int{g.Leases, g.Waits, g.Keys, g.LongestQueue})
-		for i := range g.Nodes {
-			g.Nodes[i].Heard = 0
+		require.NotZero(t, g.AppliedIndex)
+		require.Equal(t, []int{1, 1, 1, 1}, []int{g.Leases, g.Waiters, g.Keys, g.LongestQueue})
+		for i := range g.Sessions {
+			g.Sessions[i].SinceRenewal = 0
 		}
-		require.Equal(t, []coordinator.NodeStatus{{NodeID: 1, Incarnation: 2}, {NodeID: 2, Incarnation: 1}, {NodeID: 3, Incarnation: 1}}, g.Nodes)
+		require.Equal(t, []coordinator.SessionStatus{{NodeID: 1, Incarnation: 2}, {NodeID: 2, Incarnation: 1}, {NodeID: 3, Incarnation: 1}}, g.Sessions)
 		release(t, lease)
 		release(t, waiter.granted())
 		awaitNothingLeft(t, c)
@@ -61,22 +61,22 @@ func TestStatus(t *testing.T) {
 	t.Run("CountsWhatBecameOfAcquires", func(t *testing.T) {
 		moves(t, 1, func(s coordinator.Status) uint64 { return s.Acquired }, func() { release(t, acquire(t, n, "key")) })
 		holder := acquire(t, c.Node(2), "key")
-		moves(t, 1, func(s coordinator.Status) uint64 { return s.Busy }, func() {
-			moves(t, 1, func(s coordinator.Status) uint64 { return s.RefusedBusy }, func() {
+		moves(t, 1, func(s coordinator.Status) uint64 { return s.Locked }, func() {
+			moves(t, 1, func(s coordinator.Status) uint64 { return s.RejectedLocked }, func() {
 				_, err := node.TryAcquire(ctx, "key")
-				require.ErrorIs(t, err, coordinator.ErrBusy)
+				require.ErrorIs(t, err, coordinator.ErrLocked)
 			})
 		})
 		moves(t, 1, func(s coordinator.Status) uint64 { return s.Timeouts }, func() {
-			_, err := node.Acquire(ctx, "key", coordinator.WithWait(2*steadyElection))
+			_, err := node.Acquire(ctx, "key", coordinator.WithWaitTimeout(2*steadyElection))
 			require.ErrorIs(t, err, context.DeadlineExceeded)
 		})
 		awaitLine(t, c, n, "key", 0)
-		moves(t, 1, func(s coordinator.Status) uint64 { return s.Cancelled }, func() {
+		moves(t, 1, func(s coordinator.Status) uint64 { return s.Canceled }, func() {
 			waiter := ask(t, n, "key")
 			awaitLine(t, c, n, "key", 1)
 			moves(t, 1, func(s coordinator.Status) uint64 { return s.QueueFull }, func() {
-				moves(t, 1, func(s coordinator.Status) uint64 { return s.RefusedQueueFull }, func() {
+				moves(t, 1, func(s coordinator.Status) uint64 { return s.RejectedQueueFull }, func() {
 					_, err := node.Acquire(ctx, "key")
 					require.ErrorIs(t, err, coordinator.ErrQueueFull)
 				})
@@ -104,19 +104,19 @@ func TestStatus(t *testing.T) {
 		require.Greater(t, after.Holds.Sum, before.Holds.Sum)
 	})
 	t.Run("CountsLosses", func(t *testing.T) {
-		moves(t, 1, func(s coordinator.Status) uint64 { return s.LostWindow }, func() {
+		moves(t, 1, func(s coordinator.Status) uint64 { return s.LostRenewalTimeout }, func() {
 			lease := acquire(t, n, "key")
 			advance(c, long, 1)
 			require.False(t, lease.Held())
 		})
-		moves(t, 1, func(s coordinator.Status) uint64 { return s.LostLimit }, func() {
+		moves(t, 1, func(s coordinator.Status) uint64 { return s.LostMaxHold }, func() {
 			lease := acquire(t, n, "key", coordinator.WithTTL(2*long), coordinator.WithMaxHold(long))
 			advance(c, long, 1)
 			require.False(t, lease.Held())
 		})
 		awaitNothingLeft(t, c)
 		require.NoError(t, c.MoveLeader(ctx, "key", 2))
-		moves(t, 1, func(s coordinator.Status) uint64 { return s.LostGroup }, func() {
+		moves(t, 1, func(s coordinator.Status) uint64 { return s.LostExpired }, func() {
 			moves(t, 1, func(s coordinator.Status) uint64 { return s.Expiries }, func() {
 				lease := acquire(t, n, "key")
 				expireAtLeader(t, c, 2, "key", lease.Done())
@@ -127,7 +127,7 @@ func TestStatus(t *testing.T) {
 		lease := acquire(t, n, "key")
 		before := node.Status()
 		advance(c, long/2, 1)
-		require.NoError(t, lease.Ensure(ctx, long*8/10))
+		require.NoError(t, lease.EnsureRemaining(ctx, long*8/10))
 		require.Greater(t, node.Status().Batches, before.Batches)
 
 		before = node.Status()

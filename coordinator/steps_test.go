@@ -99,7 +99,7 @@ func (l *inLine) waits() {
 func timedOut(t testing.TB, n *locktest.Node, key string, opts ...coordinator.AcquireOption) error {
 	t.Helper()
 	for wait := locktest.ElectionTimeout; ; wait *= 2 {
-		_, err := n.Coordinator().Acquire(patient(t), key, append(opts, coordinator.WithWait(wait))...)
+		_, err := n.Coordinator().Acquire(patient(t), key, append(opts, coordinator.WithWaitTimeout(wait))...)
 		require.Error(t, err)
 		if !errors.Is(err, coordinator.ErrUnavailable) || wait > patience {
 			return err
@@ -142,9 +142,9 @@ func awaitNothingLeft(t testing.TB, c *locktest.Cluster) {
 			continue
 		}
 		for _, g := range n.Coordinator().Status().Groups {
-			require.Zero(t, g.Leases, "leases of group %d on node %d", g.Group, n.Number())
-			require.Zero(t, g.Waits, "waits of group %d on node %d", g.Group, n.Number())
-			require.Zero(t, g.Keys, "keys of group %d on node %d", g.Group, n.Number())
+			require.Zero(t, g.Leases, "leases of group %d on node %d", g.Group, n.ID())
+			require.Zero(t, g.Waiters, "waits of group %d on node %d", g.Group, n.ID())
+			require.Zero(t, g.Keys, "keys of group %d on node %d", g.Group, n.ID())
 		}
 	}
 }
@@ -153,7 +153,7 @@ func awaitNothingLeft(t testing.TB, c *locktest.Cluster) {
 // was closed has no groups to look at.
 func announced(s coordinator.Status) bool {
 	return !slices.ContainsFunc(s.Groups, func(g coordinator.GroupStatus) bool {
-		return g.Applied > 0 && !slices.ContainsFunc(g.Nodes, func(n coordinator.NodeStatus) bool {
+		return g.AppliedIndex > 0 && !slices.ContainsFunc(g.Sessions, func(n coordinator.SessionStatus) bool {
 			return n.NodeID == s.NodeID && n.Incarnation == s.Incarnation
 		})
 	})
@@ -220,12 +220,12 @@ type handle interface {
 	Context() context.Context
 	Bind(context.Context) (context.Context, context.CancelFunc)
 	Done() <-chan struct{}
-	Endangered() <-chan struct{}
+	AtRisk() <-chan struct{}
 	Err() error
 	Held() bool
 	State() coordinator.State
 	Remaining() time.Duration
-	Ensure(context.Context, time.Duration) error
+	EnsureRemaining(context.Context, time.Duration) error
 	Release(context.Context) error
 }
 
@@ -233,17 +233,17 @@ type handle interface {
 func requireLostHandle(t *testing.T, h handle) {
 	t.Helper()
 	require.False(t, h.Held())
-	require.Equal(t, coordinator.Lost, h.State())
+	require.Equal(t, coordinator.StateLost, h.State())
 	require.Zero(t, h.Remaining())
 	require.ErrorIs(t, h.Err(), coordinator.ErrLeaseLost)
 	<-h.Done()
-	<-h.Endangered()
+	<-h.AtRisk()
 	<-h.Context().Done()
 	require.ErrorIs(t, context.Cause(h.Context()), coordinator.ErrLeaseLost)
 	bound, unbind := h.Bind(patient(t))
 	defer unbind()
 	<-bound.Done()
 	require.ErrorIs(t, context.Cause(bound), coordinator.ErrLeaseLost)
-	require.ErrorIs(t, h.Ensure(patient(t), 1), coordinator.ErrLeaseLost)
+	require.ErrorIs(t, h.EnsureRemaining(patient(t), 1), coordinator.ErrLeaseLost)
 	require.ErrorIs(t, h.Release(patient(t)), coordinator.ErrLeaseLost)
 }

@@ -150,5 +150,5 @@ func TestCloseShutdownReleaseKillAndAcquireAtTheSameTime(t *testing.T) {
 	release(t, theirs)
 	require.NoError(t, c.WaitReady(patient(t)))
 	awaitNothingLeft(t, c)
-	require.Zero(t, c.Faults().ExpiriesProposed, "nothing had to expire")
+	require.Zero(t, c.Stats().ExpiriesProposed, "nothing had to expire")
 }

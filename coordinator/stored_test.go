@@ -19,7 +19,7 @@ import (
 // stored returns the states of all groups as a stopped node has them on disk.
 func stored(t *testing.T, n *locktest.Node) []string {
 	t.Helper()
-	return storedIn(t, n.Dir(), n.Number(), locktest.Groups)
+	return storedIn(t, n.Dir(), n.ID(), locktest.Groups)
 }
 
 func storedIn(t *testing.T, dir string, number, groups int) []string {
@@ -29,9 +29,9 @@ func storedIn(t *testing.T, dir string, number, groups int) []string {
 	defer func() { require.NoError(t, store.Close()) }()
 	var dumps []string
 	for group := statemachine.GroupID(1); group <= statemachine.GroupID(groups); group++ {
-		image, err := store.Image(uint64(group), uint64(number))
+		image, err := store.ReplicaState(uint64(group), uint64(number))
 		require.NoError(t, err)
-		machine, err := statemachine.Load(statemachine.Genesis{Group: group}, recordsOf(t, image))
+		machine, err := statemachine.Load(statemachine.Bootstrap{Group: group}, recordsOf(t, image))
 		require.NoError(t, err)
 		var dump strings.Builder
 		require.NoError(t, machine.Dump(&dump))
@@ -40,10 +40,10 @@ func storedIn(t *testing.T, dir string, number, groups int) []string {
 	return dumps
 }
 
-func recordsOf(t *testing.T, image *pebblestore.Image) iter.Seq2[[]byte, []byte] {
+func recordsOf(t *testing.T, image *pebblestore.ReplicaState) iter.Seq2[[]byte, []byte] {
 	enough := errors.New("enough")
 	return func(yield func(key, value []byte) bool) {
-		err := image.Each(func(key, value []byte) error {
+		err := image.ForEach(func(key, value []byte) error {
 			if !yield(key, value) {
 				return enough
 			}

@@ -39,7 +39,7 @@ func (l leaderless) Propose(_ statemachine.GroupID, _ []byte, _ time.Duration, d
 // plug gives a group another log, and returns the one it had.
 func (g *group) plug(p proposer) (before proposer) {
 	plugged := make(chan struct{})
-	g.mail.put(func(*session.Hub, clock.Instant) {
+	g.mail.put(func(*session.Session, clock.Instant) {
 		before, g.proposer = g.proposer, p
 		close(plugged)
 	})
@@ -89,7 +89,7 @@ func TestS68AGroupThatIsStuckCostsNoOtherItsLeases(t *testing.T) {
 				require.ErrorIs(t, lease.Err(), ErrLeaseLost)
 			}
 			require.NotZero(t, lost)
-			require.Equal(t, lost, c.Status().LostWindow)
+			require.Equal(t, lost, c.Status().LostRenewalTimeout)
 
 			stuck.plug(log)
 			stuck.Leader(raftnode.LeaderInfo{Leader: 1, Term: 2})

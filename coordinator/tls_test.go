@@ -19,10 +19,10 @@ import (
 // and is told why, until it has the right ones again.
 func TestTLS(t *testing.T) {
 	t.Parallel()
-	ours, foreign := transporttest.NewAuthority(t), transporttest.NewAuthority(t)
-	papers := func(by *transporttest.Authority, node uint64, trusted ...*transporttest.Authority) transport.TLS {
-		who := transporttest.Holder{Cluster: "locktest", Node: node}
-		return by.Certify(t, t.TempDir(), who, trusted...)
+	ours, foreign := transporttest.NewCA(t), transporttest.NewCA(t)
+	papers := func(by *transporttest.CA, node uint64, trusted ...*transporttest.CA) transport.TLS {
+		who := transporttest.CertSpec{Cluster: "locktest", Node: node}
+		return by.Issue(t, t.TempDir(), who, trusted...)
 	}
 	own := map[int]transport.TLS{}
 	for node := 1; node <= 3; node++ {
@@ -42,11 +42,11 @@ func TestTLS(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		tls  transport.TLS
-		why  coordinator.RefusalReason
+		why  coordinator.RejectReason
 	}{
-		{"ANodeOfAnotherAuthorityTakesNoPart", papers(foreign, 3), coordinator.RefusedCertificate},
-		{"ANodeThatTrustsOursButIsSignedByAnotherTakesNoPart", papers(foreign, 3, ours), coordinator.RefusedCertificate},
-		{"ANodeWithoutTLSTakesNoPart", transport.Insecure, coordinator.RefusedHandshake},
+		{"ANodeOfAnotherAuthorityTakesNoPart", papers(foreign, 3), coordinator.RejectCertificate},
+		{"ANodeThatTrustsOursButIsSignedByAnotherTakesNoPart", papers(foreign, 3, ours), coordinator.RejectCertificate},
+		{"ANodeWithoutTLSTakesNoPart", transport.Insecure, coordinator.RejectHandshake},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			third.Kill()
@@ -60,8 +60,8 @@ func TestTLS(t *testing.T) {
 			defer cancel()
 			err = third.Coordinator().WaitReady(ctx)
 			require.ErrorIs(t, err, coordinator.ErrUnavailable)
-			require.ErrorIs(t, err, coordinator.ErrRefused)
-			var refused *coordinator.RefusedError
+			require.ErrorIs(t, err, coordinator.ErrPeerRejected)
+			var refused *coordinator.PeerRejectedError
 			require.ErrorAs(t, err, &refused)
 			require.Equal(t, c.why, refused.Reason, "%v", refused)
 			_, err = third.Coordinator().TryAcquire(patient(t), cluster.KeyIn(2, "other"))
@@ -83,7 +83,7 @@ func TestTLS(t *testing.T) {
 
 // The certificate of another node is refused by Open, which names both.
 func TestTheCertificateMustBeTheNodes(t *testing.T) {
-	files := transporttest.NewAuthority(t).Certify(t, t.TempDir(), transporttest.Holder{Cluster: "billing", Node: 2})
+	files := transporttest.NewCA(t).Issue(t, t.TempDir(), transporttest.CertSpec{Cluster: "billing", Node: 2})
 	dir := filepath.Join(t.TempDir(), "data")
 	_, err := coordinator.Open(context.Background(), coordinator.Config{
 		Dir: dir, Cluster: "billing", NodeID: 1, TLS: files,

@@ -25,7 +25,7 @@ func TestS22TokensOutliveTheRecordOfTheirKey(t *testing.T) {
 		take(c.Node(1))
 	}
 	awaitNothingLeft(t, c) // no record of the key is left
-	require.NoError(t, c.Await(ctx, "a snapshot", func() bool { return c.Faults().SnapshotsCreated > 0 }))
+	require.NoError(t, c.Await(ctx, "a snapshot", func() bool { return c.Stats().SnapshotsCreated > 0 }))
 	for _, n := range c.Nodes() {
 		n.Kill()
 	}

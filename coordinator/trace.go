@@ -6,9 +6,9 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// TraceBytesMax is the length of the longest trace that travels with a lease. A
+// MaxTraceBytes is the length of the longest trace that travels with a lease. A
 // longer one is left out.
-const TraceBytesMax = 128
+const MaxTraceBytes = 128
 
 // To a group the trace is a part of the metadata, which it keeps and shows and
 // never looks into:
@@ -24,7 +24,7 @@ const (
 // pack puts a trace before metadata. A trace for which there is no room is left
 // out: the caller's metadata comes first.
 func pack(trace, metadata string) string {
-	if len(trace) > TraceBytesMax || packedHead+len(trace)+len(metadata) > statemachine.MetadataBytesMax {
+	if len(trace) > MaxTraceBytes || packedHead+len(trace)+len(metadata) > statemachine.MaxMetadataBytes {
 		trace = ""
 	}
 	if trace == "" && !looksPacked(metadata) {
@@ -44,10 +44,10 @@ func unpack(packed string) (trace, metadata string) {
 
 func looksPacked(metadata string) bool { return strings.HasPrefix(metadata, string(rune(packedMark))) }
 
-// metadataMax returns how long the metadata may be.
-func metadataMax(metadata string) int {
+// maxMetadata returns how long the metadata may be.
+func maxMetadata(metadata string) int {
 	if looksPacked(metadata) {
-		return statemachine.MetadataBytesMax - packedHead
+		return statemachine.MaxMetadataBytes - packedHead
 	}
-	return statemachine.MetadataBytesMax
+	return statemachine.MaxMetadataBytes
 }

@@ -10,13 +10,13 @@ import (
 )
 
 func TestATraceTravelsBeforeTheMetadata(t *testing.T) {
-	const most = statemachine.MetadataBytesMax
+	const most = statemachine.MaxMetadataBytes
 	for _, metadata := range []string{
 		"", "text", "\x00", "\x00\x00", "\x00\x05text", "\x00\xff", strings.Repeat("m", most),
 		"\x00" + strings.Repeat("m", most-packedHead-1),
 	} {
-		require.LessOrEqual(t, len(metadata), metadataMax(metadata))
-		for _, trace := range []string{"", "t", "\x00", strings.Repeat("t", TraceBytesMax)} {
+		require.LessOrEqual(t, len(metadata), maxMetadata(metadata))
+		for _, trace := range []string{"", "t", "\x00", strings.Repeat("t", MaxTraceBytes)} {
 			packed := pack(trace, metadata)
 			require.LessOrEqual(t, len(packed), most)
 			gotTrace, gotMetadata := unpack(packed)
@@ -28,9 +28,9 @@ func TestATraceTravelsBeforeTheMetadata(t *testing.T) {
 		}
 	}
 	require.Equal(t, "text", pack("", "text"), "as it always was")
-	require.Equal(t, "text", pack(strings.Repeat("t", TraceBytesMax+1), "text"))
-	require.Equal(t, most, metadataMax(strings.Repeat("m", most)))
-	require.Equal(t, most-packedHead, metadataMax("\x00"))
+	require.Equal(t, "text", pack(strings.Repeat("t", MaxTraceBytes+1), "text"))
+	require.Equal(t, most, maxMetadata(strings.Repeat("m", most)))
+	require.Equal(t, most-packedHead, maxMetadata("\x00"))
 }
 
 func TestMetadataThatWasNotPackedIsShownAsItIs(t *testing.T) {

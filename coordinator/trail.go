@@ -10,7 +10,7 @@ import (
 // observers it has none. It is guarded by the ownership's mutex, and so are the
 // calls of tell: what happens to one request is told in order.
 type trail struct {
-	subject Subject // without the token until there is one
+	subject RequestMeta // without the token until there is one
 	inLine  bool
 	behind  []Holder   // if inLine
 	loss    LossReason // of a lease that was lost
@@ -23,7 +23,7 @@ func (c *Coordinator) newTrail(r *request) *trail {
 	if c.feed == nil {
 		return nil
 	}
-	return &trail{subject: Subject{
+	return &trail{subject: RequestMeta{
 		Request: c.nextRequest.Add(1), Keys: r.keys, RequestID: r.id, TTL: r.ttl,
 		Group: int(c.groupOf(r.keys[0]).id), Context: r.values,
 	}}
@@ -46,8 +46,8 @@ func (o *ownership) waits(behind []Holder, now clock.Instant) {
 		return
 	}
 	o.trail.inLine, o.trail.behind = true, behind
-	o.c.feed.tell(&Transition{
-		Subject: o.trail.subject, At: time.Now(), From: Asked, To: Queued, Took: now.Sub(o.since), Behind: behind,
+	o.c.feed.tell(&StateEvent{
+		RequestMeta: o.trail.subject, At: time.Now(), From: StateRequested, To: StateQueued, Duration: now.Sub(o.since), BlockedBy: behind,
 	})
 }
 
@@ -56,16 +56,16 @@ func (o *ownership) waitedLocked(outcome Outcome, err error, now clock.Instant) 
 	if o.trail == nil {
 		return
 	}
-	t := &Transition{
-		Subject: o.trail.subject, At: time.Now(), From: Asked, To: Active, Took: now.Sub(o.since),
-		Wait: waitEndOf(err), Outcome: outcome, Err: err, Behind: o.trail.behind,
+	t := &StateEvent{
+		RequestMeta: o.trail.subject, At: time.Now(), From: StateRequested, To: StateActive, Duration: now.Sub(o.since),
+		Result: waitEndOf(err), Outcome: outcome, Err: err, BlockedBy: o.trail.behind,
 	}
 	o.trail.behind = nil
 	if o.trail.inLine {
-		t.From = Queued
+		t.From = StateQueued
 	}
 	if err != nil {
-		t.To = Failed
+		t.To = StateFailed
 	}
 	o.c.feed.tell(t)
 }
@@ -76,9 +76,9 @@ func (o *ownership) endedLocked(loss LossReason, now clock.Instant) {
 	if o.trail == nil {
 		return
 	}
-	t := &Transition{Subject: o.trail.subject, At: time.Now(), From: Active, To: Releasing, Took: now.Sub(o.since)}
+	t := &StateEvent{RequestMeta: o.trail.subject, At: time.Now(), From: StateActive, To: StateReleasing, Duration: now.Sub(o.since)}
 	if o.end != ErrReleased {
-		t.To, t.Loss, t.Err, o.trail.loss = Lost, loss, o.end, loss
+		t.To, t.Loss, t.Err, o.trail.loss = StateLost, loss, o.end, loss
 	} else {
 		t.Remaining, o.trail.given = o.remainingLocked(now), t.At
 	}
@@ -92,8 +92,8 @@ func (o *ownership) confirmedLocked() {
 		return
 	}
 	now := time.Now() // and not the clock, which is a call of the system
-	o.c.feed.tell(&Transition{
-		Subject: o.trail.subject, At: now, From: Releasing, To: Released, Took: now.Sub(o.trail.given),
+	o.c.feed.tell(&StateEvent{
+		RequestMeta: o.trail.subject, At: now, From: StateReleasing, To: StateReleased, Duration: now.Sub(o.trail.given),
 	})
 }
 
@@ -103,5 +103,5 @@ func (o *ownership) overranLocked(now clock.Instant) {
 		return
 	}
 	o.trail.overrun = true
-	o.c.feed.tell(&Overrun{Subject: o.trail.subject, At: time.Now(), After: now.Sub(o.since), Loss: o.trail.loss})
+	o.c.feed.tell(&LateReleaseEvent{RequestMeta: o.trail.subject, At: time.Now(), After: now.Sub(o.since), Loss: o.trail.loss})
 }

@@ -64,7 +64,7 @@ func TestS150ALeadershipTransferThatIsInterrupted(t *testing.T) {
 		require.NoError(t, c.MoveLeader(ctx, key, 1))
 		require.Greater(t, termOf(c, key), term+1, "it has lost and won")
 		for _, n := range c.Nodes() {
-			take(n, fmt.Sprintf("round %d, node %d, under the leader that came back", round, n.Number()))
+			take(n, fmt.Sprintf("round %d, node %d, under the leader that came back", round, n.ID()))
 		}
 		awaitNothingLeft(t, c)
 	}

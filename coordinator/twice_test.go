@@ -17,7 +17,7 @@ import (
 // and nothing that the first left behind keeps the next one out.
 func TestS147ADirectoryIsOpenedByOneNodeAtATime(t *testing.T) {
 	t.Parallel()
-	f := newFleet(t, 1, coordinator.SingleElectionTimeout, long)
+	f := newFleet(t, 1, coordinator.DefaultSingleNodeElectionTimeout, long)
 	owner := f.start(1)
 	dir := filepath.Join(f.dir, "node-1")
 	open := func(dir string) (*coordinator.Coordinator, error) {

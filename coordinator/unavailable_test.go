@@ -17,7 +17,7 @@ import (
 func TestADeadlineErrorSaysWhatItWas(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
-	wait := coordinator.WithWait(2 * locktest.ElectionTimeout)
+	wait := coordinator.WithWaitTimeout(2 * locktest.ElectionTimeout)
 	holder := acquire(t, c.Node(2), "key", coordinator.WithMetadata("a secret"))
 	id := coordinator.WithRequestID("id")
 	t.Run("QueuedBehindWhom", func(t *testing.T) {
@@ -88,7 +88,7 @@ func TestWithoutAQuorum(t *testing.T) {
 			return err
 		},
 		"Inspect": func() error { _, err := node.Inspect(context.Background(), "key"); return err },
-		"Resolve": func() error { _, err := node.Resolve(context.Background(), "key", "id"); return err },
+		"Resolve": func() error { _, err := node.LookupRequest(context.Background(), "key", "id"); return err },
 	} {
 		t.Run(name+"GivesUpAfterThreeElectionTimeouts", func(t *testing.T) {
 			began := time.Now()
@@ -110,11 +110,11 @@ func TestWithoutAQuorum(t *testing.T) {
 	})
 	t.Run("AcquireWaitsUntilThereIsOneAgain", func(t *testing.T) {
 		waiting := ask(t, c.Node(1), "key")
-		changes := c.Faults().LeaderChanges
+		changes := c.Stats().LeaderChanges
 		c.Node(2).Restart()
 		lease := waiting.granted()
 		require.True(t, lease.Held())
-		require.Greater(t, c.Faults().LeaderChanges, changes)
+		require.Greater(t, c.Stats().LeaderChanges, changes)
 		release(t, lease)
 		awaitNothingLeft(t, c)
 	})

@@ -53,7 +53,7 @@ func TestS123AMillionDifferentKeys(t *testing.T) {
 
 	// Node 3 misses more of them, and is then given what the others have.
 	c.Node(3).Kill()
-	installed := c.Node(3).Faults().SnapshotsInstalled
+	installed := c.Node(3).Stats().SnapshotsInstalled
 	for range 3 {
 		pairs()
 	}
@@ -61,7 +61,7 @@ func TestS123AMillionDifferentKeys(t *testing.T) {
 	c.Node(3).Restart()
 	require.NoError(t, c.WaitReady(patient(t)))
 	rises(3)
-	require.GreaterOrEqual(t, c.Node(3).Faults().SnapshotsInstalled, installed+locktest.Groups)
+	require.GreaterOrEqual(t, c.Node(3).Stats().SnapshotsInstalled, installed+locktest.Groups)
 	require.Equal(t, base, stateLines(c), "lines of all states after %d keys", keys)
 	require.Greater(t, last[1], token.Token(keys/locktest.Groups/2), "the counters know of all of them")
 

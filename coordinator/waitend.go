@@ -6,54 +6,54 @@ import (
 	"fmt"
 )
 
-// WaitEnd says how the wait of a request has ended.
-type WaitEnd uint8
+// AcquireResult says how the wait of a request has ended.
+type AcquireResult uint8
 
 // How a wait ends.
 const (
-	// WaitOther is none of the others: the group refused the request for a reason that
+	// ResultOther is none of the others: the group refused the request for a reason that
 	// this version does not know.
-	WaitOther WaitEnd = iota
-	WaitAcquired
-	WaitBusy        // a try found the key taken
-	WaitQueueFull   // ErrQueueFull of a key: Limits.Queue
-	WaitNodeFull    // ErrQueueFull of this node: Limits.Requests
-	WaitTimeout     // the deadline of the context, or WithWait
-	WaitCancelled   // the context was cancelled
-	WaitUnavailable // the group gave no answer in time
-	WaitLost        // granted, and lost before it could be handed out
-	WaitClosed      // the node is closing
+	ResultOther AcquireResult = iota
+	ResultAcquired
+	ResultLocked      // a try found the key taken
+	ResultQueueFull   // ErrQueueFull of a key: Limits.Queue
+	ResultNodeFull    // ErrQueueFull of this node: Limits.Requests
+	ResultTimeout     // the deadline of the context, or WithWait
+	ResultCanceled    // the context was cancelled
+	ResultUnavailable // the group gave no answer in time
+	ResultLost        // granted, and lost before it could be handed out
+	ResultClosed      // the node is closing
 )
 
 var waitEndNames = [...]string{"other", "acquired", "busy", "queue full", "node full", "timeout", "cancelled", "unavailable", "lost", "closed"}
 
 // String returns the name.
-func (e WaitEnd) String() string { return nameOf(waitEndNames[:], int(e)) }
+func (e AcquireResult) String() string { return nameOf(waitEndNames[:], int(e)) }
 
 // waitEndOf tells from what an acquire returns how its wait has ended. What says
 // more comes first: an error has several causes in it.
-func waitEndOf(err error) WaitEnd {
+func waitEndOf(err error) AcquireResult {
 	switch {
 	case err == nil:
-		return WaitAcquired
-	case errors.Is(err, ErrBusy):
-		return WaitBusy
+		return ResultAcquired
+	case errors.Is(err, ErrLocked):
+		return ResultLocked
 	case isNodeFull(err):
-		return WaitNodeFull
+		return ResultNodeFull
 	case errors.Is(err, ErrQueueFull):
-		return WaitQueueFull
+		return ResultQueueFull
 	case errors.Is(err, ErrClosed):
-		return WaitClosed
+		return ResultClosed
 	case errors.Is(err, ErrLeaseLost):
-		return WaitLost
+		return ResultLost
 	case errors.Is(err, ErrUnavailable):
-		return WaitUnavailable
+		return ResultUnavailable
 	case errors.Is(err, context.DeadlineExceeded):
-		return WaitTimeout
+		return ResultTimeout
 	case errors.Is(err, context.Canceled):
-		return WaitCancelled
+		return ResultCanceled
 	}
-	return WaitOther
+	return ResultOther
 }
 
 // nodeFullError is the ErrQueueFull of a node that has as many requests as it may.

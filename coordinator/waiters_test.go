@@ -30,7 +30,7 @@ func TestS32ATryThatIsCutOffLeavesNoWaiter(t *testing.T) {
 			require.NoError(t, c.MoveLeader(ctx, "key", 1))
 			lease := acquire(t, c.Node(1), "key")
 			group := c.Group("key")
-			applied := func() uint64 { return c.Node(1).Coordinator().Status().Groups[group-1].Applied }
+			applied := func() uint64 { return c.Node(1).Coordinator().Status().Groups[group-1].AppliedIndex }
 			before := applied()
 			if !cut.after {
 				cut.apply(c)
@@ -38,7 +38,7 @@ func TestS32ATryThatIsCutOffLeavesNoWaiter(t *testing.T) {
 			var err error
 			if cut.after {
 				_, err = try(t, c.Node(2), "key")
-				require.ErrorIs(t, err, coordinator.ErrBusy)
+				require.ErrorIs(t, err, coordinator.ErrLocked)
 				cut.apply(c)
 			} else {
 				_, err = c.Node(2).Coordinator().TryAcquire(ctx, "key")

@@ -11,24 +11,24 @@ import (
 // first, then whether it is free, then the reasons not to wait.
 func (m *Machine) acquire(p *member, c Acquire, at refusal) {
 	if !c.wellFormed() {
-		m.refuse(at, RefusedInvalid)
+		m.refuse(at, RejectedInvalid)
 		return
 	}
 	if _, used := p.present.requests.get(c.Seq); used {
-		m.refuse(at, RefusedInvalid)
+		m.refuse(at, RejectedInvalid)
 		return
 	}
 	free, full := m.look(c)
 	switch {
 	case !free && !c.Wait:
 		at.holders = m.holders(c.Claims)
-		m.refuse(at, RefusedBusy)
+		m.refuse(at, RejectedLocked)
 	case full:
 		at.holders = m.holders(c.Claims)
-		m.refuse(at, RefusedQueueFull)
+		m.refuse(at, RejectedQueueFull)
 	case m.exhausted():
 		// Also for one that would wait: its turn could never come.
-		m.refuse(at, RefusedExhausted)
+		m.refuse(at, RejectedExhausted)
 	default:
 		r := m.arrive(p, c)
 		if free {
@@ -60,7 +60,7 @@ func (m *Machine) queued(r *request) Queued {
 	// Somebody is ahead, or r would have been granted.
 	ahead := r.claims()[0].prev.request
 	if ahead.bucket.owner == r.bucket.owner && len(ahead.claims()) == 1 {
-		e.Behind = ahead.seq
+		e.Predecessor = ahead.seq
 	}
 	return e
 }
@@ -75,7 +75,7 @@ func (m *Machine) look(c Acquire) (free, full bool) {
 			continue
 		}
 		free = false
-		if c.QueueMax > 0 && uint64(front.waiters) >= c.QueueMax {
+		if c.MaxWaiters > 0 && uint64(front.waiters) >= c.MaxWaiters {
 			full = true
 		}
 	}
@@ -95,14 +95,14 @@ func (m *Machine) holders(claims []Claim) []Holder {
 
 // arrive makes the request, with the next place, known to its owner.
 func (m *Machine) arrive(p *member, c Acquire) *request {
-	m.meta.Place++
+	m.meta.Ticket++
 	if m.meta.Version >= placeIsToken {
-		m.meta.Counter = m.meta.Place
+		m.meta.Counter = m.meta.Ticket
 	}
-	r := newRequest(len(c.Claims), texts{c.Limit, c.RequestID, c.Metadata})
+	r := newRequest(len(c.Claims), texts{c.MaxHold, c.RequestID, c.Metadata})
 	r.seq = c.Seq
-	r.place = m.meta.Place
-	r.since = p.presence.Wall
+	r.place = m.meta.Ticket
+	r.since = p.presence.WallTime
 	for i, claim := range c.Claims {
 		r.claims()[i] = stand{request: r, name: claim.Key, mode: claim.Mode}
 	}
@@ -113,7 +113,7 @@ func (m *Machine) arrive(p *member, c Acquire) *request {
 // exhausted says that the group can't issue another token. It stays so: a
 // counter never wraps, and only a higher epoch begins a new one.
 func (m *Machine) exhausted() bool {
-	return m.meta.Counter >= token.CounterMax || m.meta.Epoch > token.EpochMax
+	return m.meta.Counter >= token.MaxCounter || m.meta.Epoch > token.MaxEpoch
 }
 
 // stuck says that nobody in line can be granted any more, because there is no
@@ -144,12 +144,12 @@ func (m *Machine) grant(r *request) {
 	}
 	r.phase = held
 	if o := r.bucket.owner; o == o.member.present {
-		r.last = o.member.presence.Last
-		r.since = o.member.presence.Wall
+		r.last = o.member.presence.LastBatch
+		r.since = o.member.presence.WallTime
 	}
 	m.leases++
 	m.changes.request(r)
-	m.emit(Granted{Lease: r.id(), Token: r.token, Last: r.last})
+	m.emit(Granted{Lease: r.id(), Token: r.token, LastBatch: r.last})
 }
 
 // wake grants, in the order of their places, the requests whose turn has come

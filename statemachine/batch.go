@@ -14,11 +14,11 @@ type Batch struct {
 	Directory   DirectoryID
 	Incarnation Incarnation
 	Number      BatchNumber
-	// Speaks is the newest machine version that the sender knows.
-	Speaks Version
-	// Wall is the sender's wall clock in nanoseconds since 1970. It is shown
+	// MaxVersion is the newest machine version that the sender knows.
+	MaxVersion Version
+	// WallTime is the sender's wall clock in nanoseconds since 1970. It is shown
 	// by queries and used for nothing.
-	Wall int64
+	WallTime int64
 	// Commands may be empty: every batch of a node renews its presence.
 	Commands []Command
 }
@@ -46,14 +46,14 @@ type Acquire struct {
 	Claims []Claim // sorted by key, distinct, at least one
 	Wait   bool
 	TTL    time.Duration // > 0
-	// Limit is the longest hold, counted from the grant; 0: none.
-	Limit     time.Duration
+	// MaxHold is the longest hold, counted from the grant; 0: none.
+	MaxHold   time.Duration
 	RequestID string // the caller's name for the request; may be empty
 	Metadata  string
-	// QueueMax refuses the request with RefusedQueueFull when a key of it
+	// MaxWaiters refuses the request with RefusedQueueFull when a key of it
 	// already has that many waiters; 0: no bound. It travels in the command,
 	// because whatever decides an outcome has to be in the log.
-	QueueMax uint64
+	MaxWaiters uint64
 }
 
 // Cancel ends the request with that seq of the sender: a waiting one leaves
@@ -63,10 +63,10 @@ type Cancel struct{ Seq Seq }
 // Release ends the lease with that seq of the sender and no other.
 type Release struct{ Seq Seq }
 
-// Leave says that the node goes: all that it has is left to the sweep. What
+// CloseSession says that the node goes: all that it has is left to the sweep. What
 // follows in its batch is refused, and later batches of this incarnation are
 // rejected.
-type Leave struct{}
+type CloseSession struct{}
 
 // Expire ends the leases and waits of an incarnation with a TTL of at most
 // TTL, if Last is still the last batch applied of it and it has not left. At
@@ -75,13 +75,13 @@ type Leave struct{}
 type Expire struct {
 	Node        NodeID
 	Incarnation Incarnation
-	Last        BatchNumber
+	LastBatch   BatchNumber
 	TTL         time.Duration
 }
 
-// ExpireLimit ends one lease whose limit has passed. A lease without a limit
+// ExpireMaxHold ends one lease whose limit has passed. A lease without a limit
 // stays.
-type ExpireLimit struct{ Lease LeaseID }
+type ExpireMaxHold struct{ Lease LeaseID }
 
 // Sweep ends what incarnations of Node before the present one, or an
 // incarnation that left, still have; at most SliceMax an entry, oldest first,
@@ -100,16 +100,16 @@ type Unknown struct {
 	Version Version
 }
 
-// SliceMax is how many requests one Expire or Sweep ends at most, so that no
+// MaxExpiriesPerEntry is how many requests one Expire or Sweep ends at most, so that no
 // entry is long.
-const SliceMax = 1000
+const MaxExpiriesPerEntry = 1000
 
-func (Acquire) command()     {}
-func (Cancel) command()      {}
-func (Release) command()     {}
-func (Leave) command()       {}
-func (Expire) command()      {}
-func (ExpireLimit) command() {}
-func (Sweep) command()       {}
-func (Upgrade) command()     {}
-func (Unknown) command()     {}
+func (Acquire) command()       {}
+func (Cancel) command()        {}
+func (Release) command()       {}
+func (CloseSession) command()  {}
+func (Expire) command()        {}
+func (ExpireMaxHold) command() {}
+func (Sweep) command()         {}
+func (Upgrade) command()       {}
+func (Unknown) command()       {}

@@ -39,8 +39,8 @@ func ofEach(b *testing.B, run func(b *testing.B, leases int)) {
 // garbage included: other work on the machine changes it less than the time.
 type meter struct{ from, sum time.Duration }
 
-func (m *meter) start() { m.from = testutil.Processor() }
-func (m *meter) stop()  { m.sum += testutil.Processor() - m.from }
+func (m *meter) start() { m.from = testutil.CPUTime() }
+func (m *meter) stop()  { m.sum += testutil.CPUTime() - m.from }
 
 // report reports what an iteration took for each of its leases.
 func (m *meter) report(b *testing.B, leases int) {
@@ -53,9 +53,9 @@ func BenchmarkHeap(b *testing.B) {
 	b.Run("lease", func(b *testing.B) {
 		const leases = 200_000
 		for range b.N {
-			before := int(testutil.Heap())
+			before := int(testutil.HeapBytes())
 			m := fill(b, leases)
-			b.ReportMetric(float64(int(testutil.Heap())-before)/leases, "B/lease")
+			b.ReportMetric(float64(int(testutil.HeapBytes())-before)/leases, "B/lease")
 			runtime.KeepAlive(m)
 		}
 	})
@@ -64,12 +64,12 @@ func BenchmarkHeap(b *testing.B) {
 		for range b.N {
 			g := newGroup(b)
 			g.node(1, acquire(1, "key"))
-			before := int(testutil.Heap())
+			before := int(testutil.HeapBytes())
 			for seq := Seq(2); seq < waiters+2; seq++ {
 				g.node(2, waitFor(seq, "key"))
 				g.m.TakeChanges()
 			}
-			b.ReportMetric(float64(int(testutil.Heap())-before)/waiters, "B/waiter")
+			b.ReportMetric(float64(int(testutil.HeapBytes())-before)/waiters, "B/waiter")
 			runtime.KeepAlive(g)
 		}
 	})
@@ -106,7 +106,7 @@ func BenchmarkApply(b *testing.B) {
 // BenchmarkBatch is the encoding and decoding of a batch of a thousand acquires.
 func BenchmarkBatch(b *testing.B) {
 	const leases = 1000
-	batch := Batch{Node: 1, Incarnation: 1, Number: 1, Speaks: Binary}
+	batch := Batch{Node: 1, Incarnation: 1, Number: 1, MaxVersion: CurrentVersion}
 	for i := range leases {
 		batch.Commands = append(batch.Commands, acquire(Seq(i+1), fmt.Sprintf("customer/%08d/billing", i)))
 	}
@@ -186,8 +186,8 @@ func BenchmarkSweep(b *testing.B) {
 			b.StartTimer()
 			cpu.start()
 			index := m.Meta().Applied + 1
-			m.Apply(index, Batch{Node: 1, Incarnation: 2, Number: 1, Speaks: Binary})
-			for m.Leftovers(1) > 0 {
+			m.Apply(index, Batch{Node: 1, Incarnation: 2, Number: 1, MaxVersion: CurrentVersion})
+			for m.Orphans(1) > 0 {
 				index++
 				m.Apply(index, Batch{Commands: []Command{Sweep{Node: 1}}})
 				m.TakeChanges()

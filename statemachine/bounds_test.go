@@ -11,14 +11,14 @@ import (
 
 // The bounds decide outcomes: another value needs another machine version.
 func TestBoundsAreWhatTheyWere(t *testing.T) {
-	require.Equal(t, 512, KeyBytesMax)
-	require.Equal(t, 1024, MetadataBytesMax)
-	require.Equal(t, 128, RequestIDBytesMax)
-	require.Equal(t, 128, ClaimsMax)
-	require.Equal(t, 4096, CommandsMax)
-	require.Equal(t, 4<<20, BatchBytesMax)
-	require.Equal(t, 1000, SliceMax)
-	require.Equal(t, Version(2), Binary)
+	require.Equal(t, 512, MaxKeyBytes)
+	require.Equal(t, 1024, MaxMetadataBytes)
+	require.Equal(t, 128, MaxRequestIDBytes)
+	require.Equal(t, 128, MaxClaims)
+	require.Equal(t, 4096, MaxCommands)
+	require.Equal(t, 4<<20, MaxBatchBytes)
+	require.Equal(t, 1000, MaxExpiriesPerEntry)
+	require.Equal(t, Version(2), CurrentVersion)
 }
 
 func manyKeys(n int) []string {
@@ -30,7 +30,7 @@ func manyKeys(n int) []string {
 }
 
 func TestBoundsOfAnAcquire(t *testing.T) {
-	long := strings.Repeat("k", KeyBytesMax)
+	long := strings.Repeat("k", MaxKeyBytes)
 	with := func(change func(*Acquire)) Acquire {
 		a := acquire(1, "k")
 		change(&a)
@@ -43,20 +43,20 @@ func TestBoundsOfAnAcquire(t *testing.T) {
 		"KeyAtTheBoundIsGranted":          {acquire(1, long), true},
 		"KeyAboveTheBoundIsRefused":       {acquire(1, long+"k"), false},
 		"EmptyKeyIsRefused":               {acquire(1, ""), false},
-		"ClaimsAtTheBoundAreGranted":      {acquire(1, manyKeys(ClaimsMax)...), true},
-		"ClaimsAboveTheBoundAreRefused":   {acquire(1, manyKeys(ClaimsMax+1)...), false},
+		"ClaimsAtTheBoundAreGranted":      {acquire(1, manyKeys(MaxClaims)...), true},
+		"ClaimsAboveTheBoundAreRefused":   {acquire(1, manyKeys(MaxClaims+1)...), false},
 		"NoClaimIsRefused":                {acquire(1), false},
 		"UnsortedClaimsAreRefused":        {acquire(1, "b", "a"), false},
 		"RepeatedClaimsAreRefused":        {acquire(1, "a", "a"), false},
 		"SeqZeroIsRefused":                {acquire(0, "a"), false},
-		"MetadataAtTheBoundIsGranted":     {with(func(a *Acquire) { a.Metadata = strings.Repeat("m", MetadataBytesMax) }), true},
-		"MetadataAboveTheBoundIsRefused":  {with(func(a *Acquire) { a.Metadata = strings.Repeat("m", MetadataBytesMax+1) }), false},
-		"RequestIDAtTheBoundIsGranted":    {with(func(a *Acquire) { a.RequestID = strings.Repeat("r", RequestIDBytesMax) }), true},
-		"RequestIDAboveTheBoundIsRefused": {with(func(a *Acquire) { a.RequestID = strings.Repeat("r", RequestIDBytesMax+1) }), false},
+		"MetadataAtTheBoundIsGranted":     {with(func(a *Acquire) { a.Metadata = strings.Repeat("m", MaxMetadataBytes) }), true},
+		"MetadataAboveTheBoundIsRefused":  {with(func(a *Acquire) { a.Metadata = strings.Repeat("m", MaxMetadataBytes+1) }), false},
+		"RequestIDAtTheBoundIsGranted":    {with(func(a *Acquire) { a.RequestID = strings.Repeat("r", MaxRequestIDBytes) }), true},
+		"RequestIDAboveTheBoundIsRefused": {with(func(a *Acquire) { a.RequestID = strings.Repeat("r", MaxRequestIDBytes+1) }), false},
 		"SmallestTTLIsGranted":            {with(func(a *Acquire) { a.TTL = 1 }), true},
 		"TTLZeroIsRefused":                {with(func(a *Acquire) { a.TTL = 0 }), false},
 		"NegativeTTLIsRefused":            {with(func(a *Acquire) { a.TTL = -time.Second }), false},
-		"NegativeLimitIsRefused":          {with(func(a *Acquire) { a.Limit = -1 }), false},
+		"NegativeLimitIsRefused":          {with(func(a *Acquire) { a.MaxHold = -1 }), false},
 		"ModeZeroIsRefused":               {with(func(a *Acquire) { a.Claims[0].Mode = 0 }), false},
 		"ModeThatIsNotThereYetIsRefused":  {with(func(a *Acquire) { a.Claims[0].Mode = Exclusive + 1 }), false},
 		"KeysAreSortedByBytes":            {acquire(1, "\x00", "\xff\xfe", "é"), false},
@@ -70,9 +70,9 @@ func TestBoundsOfAnAcquire(t *testing.T) {
 			if c.granted {
 				require.IsType(t, Granted{}, events[0])
 			} else {
-				require.Equal(t, Refused{Node: 1, Incarnation: 1, Number: 1, Seq: c.acquire.Seq, Reason: RefusedInvalid}, events[0])
+				require.Equal(t, CommandRejected{Node: 1, Incarnation: 1, Number: 1, Seq: c.acquire.Seq, Reason: RejectedInvalid}, events[0])
 				require.Equal(t, before, g.m.Stats())
-				require.Zero(t, g.m.Meta().Place)
+				require.Zero(t, g.m.Meta().Ticket)
 			}
 			require.NoError(t, g.m.Check())
 		})
@@ -82,14 +82,14 @@ func TestBoundsOfAnAcquire(t *testing.T) {
 // S111: keys are compared byte by byte, whatever they look like.
 func TestS111OddKeysAreDifferentKeys(t *testing.T) {
 	odd := []string{" ", "/", "a", "a/", "/a", "a//b", "a/b", "a\x00b", "a\x00", "\x00", "\xff", "\xc3\xa9", "e\xcc\x81", "..", ".",
-		"A", strings.Repeat("a", KeyBytesMax), strings.Repeat("a", KeyBytesMax-1), "{a}", "a,b"}
+		"A", strings.Repeat("a", MaxKeyBytes), strings.Repeat("a", MaxKeyBytes-1), "{a}", "a,b"}
 	for i, held := range odd {
 		g := newGroup(t)
 		require.IsType(t, Granted{}, g.node(1, acquire(1, held))[0])
 		for j, other := range odd {
 			events := g.node(2, acquire(Seq(j+1), other))
 			if i == j {
-				require.Equal(t, RefusedBusy, events[0].(Refused).Reason, "%q", held)
+				require.Equal(t, RejectedLocked, events[0].(CommandRejected).Reason, "%q", held)
 			} else {
 				require.IsType(t, Granted{}, events[0], "%q while %q is held", other, held)
 			}

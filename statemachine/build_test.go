@@ -22,7 +22,7 @@ func newGroup(t testing.TB) *group {
 // group has them soon after its birth.
 func newMachine() *Machine {
 	m := New(testGenesis)
-	m.meta.Version = Binary
+	m.meta.Version = CurrentVersion
 	return m
 }
 
@@ -31,7 +31,7 @@ func newMachine() *Machine {
 func (g *group) node(node NodeID, commands ...Command) []Event {
 	g.number[node]++
 	events := g.m.Apply(g.m.Meta().Applied+1, Batch{
-		Node: node, Incarnation: 1, Number: g.number[node], Speaks: Binary, Commands: commands,
+		Node: node, Incarnation: 1, Number: g.number[node], MaxVersion: CurrentVersion, Commands: commands,
 	})
 	require.Equal(g.t, Applied{Node: node, Incarnation: 1, Number: g.number[node]}, events[0])
 	return events[1:]
@@ -44,7 +44,7 @@ func (g *group) leader(commands ...Command) []Event {
 
 // expire returns the Expire that a leader would propose now.
 func (g *group) expire(node NodeID, ttl time.Duration) Expire {
-	return Expire{Node: node, Incarnation: 1, Last: g.number[node], TTL: ttl}
+	return Expire{Node: node, Incarnation: 1, LastBatch: g.number[node], TTL: ttl}
 }
 
 func acquire(seq Seq, keys ...string) Acquire {

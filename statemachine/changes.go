@@ -75,7 +75,7 @@ func (m *Machine) TakeChanges() []Record {
 		records = r.appendChange(records, rw)
 	}
 	c.requests = c.requests[:0]
-	if cap(c.requests) > tableShrinkMin {
+	if cap(c.requests) > minTableShrink {
 		c.requests = nil
 	}
 	slices.SortFunc(records, func(a, b Record) int {

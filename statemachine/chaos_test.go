@@ -42,21 +42,21 @@ func (c *chaos) make(m *Machine) Batch {
 		return c.leaders(m)
 	}
 	node := NodeID(1 + c.rng.Intn(3))
-	known, _ := m.Presence(node)
-	if c.incarnation[node] == 0 || c.rng.Intn(60) == 0 || known.Left && c.rng.Intn(2) == 0 {
+	known, _ := m.Session(node)
+	if c.incarnation[node] == 0 || c.rng.Intn(60) == 0 || known.Closed && c.rng.Intn(2) == 0 {
 		c.incarnation[node]++
 		c.number[node], c.seq[node] = 0, 0
 	}
 	c.number[node] += BatchNumber(1 + c.rng.Intn(8)/7)
 	b := Batch{
 		Node: node, Incarnation: c.incarnation[node], Number: c.number[node],
-		Speaks: Binary, Wall: int64(c.rng.Intn(3)),
+		MaxVersion: CurrentVersion, WallTime: int64(c.rng.Intn(3)),
 	}
 	b.Directory[0] = byte(node)
 	c.twist(&b)
 	n := c.rng.Intn(5)
 	if c.floods && len(c.sent) > 50 { // more than a slice: its end will take several
-		n = SliceMax + 300
+		n = MaxExpiriesPerEntry + 300
 		c.floods = false
 	}
 	for range n {
@@ -77,7 +77,7 @@ func (c *chaos) twist(b *Batch) {
 	case 3:
 		b.Node = 9
 	case 4:
-		b.Speaks = Version(c.rng.Intn(3))
+		b.MaxVersion = Version(c.rng.Intn(3))
 	}
 }
 
@@ -92,11 +92,11 @@ func (c *chaos) command(node NodeID, many bool) Command {
 		return Release{Seq: known}
 	case n < 95:
 		if c.rng.Intn(4) == 0 {
-			return Leave{}
+			return CloseSession{}
 		}
 		return Sweep{Node: node}
 	case n < 96:
-		return Unknown{Code: uint64(c.rng.Intn(3) * 40), Version: 1 + Binary}
+		return Unknown{Code: uint64(c.rng.Intn(3) * 40), Version: 1 + CurrentVersion}
 	}
 	c.seq[node]++
 	return Release{Seq: c.seq[node]}
@@ -106,14 +106,14 @@ func (c *chaos) acquire(node NodeID, many bool) Acquire {
 	c.seq[node]++
 	a := Acquire{
 		Seq: c.seq[node], Wait: c.rng.Intn(4) > 0, TTL: time.Duration(1 + c.rng.Intn(3)),
-		Limit: time.Duration(max(0, c.rng.Intn(4)-2)), QueueMax: uint64(max(0, c.rng.Intn(10)-6)),
+		MaxHold: time.Duration(max(0, c.rng.Intn(4)-2)), MaxWaiters: uint64(max(0, c.rng.Intn(10)-6)),
 	}
 	letters := "abcdefgh"
 	for i := c.rng.Intn(len(letters)); i < len(letters) && len(a.Claims) < 4; i += 1 + c.rng.Intn(6) {
 		a.Claims = append(a.Claims, Claim{Key: letters[i : i+1], Mode: Exclusive})
 	}
 	if many {
-		a.QueueMax = 0
+		a.MaxWaiters = 0
 		if c.rng.Intn(10) > 0 {
 			a.Claims = []Claim{{Key: fmt.Sprintf("k%d", a.Seq%1250), Mode: Exclusive}}
 		}
@@ -129,7 +129,7 @@ func (c *chaos) acquire(node NodeID, many bool) Acquire {
 	case 2:
 		a.TTL = 0
 	case 3:
-		a.Limit = -1
+		a.MaxHold = -1
 	case 4:
 		slices.Reverse(a.Claims)
 	case 5:
@@ -143,28 +143,28 @@ func (c *chaos) acquire(node NodeID, many bool) Acquire {
 }
 
 func (c *chaos) leaders(m *Machine) Batch {
-	p := m.Presences()[c.rng.Intn(3)]
+	p := m.Sessions()[c.rng.Intn(3)]
 	commands := []Command{
-		Expire{Node: p.Node, Incarnation: p.Incarnation, Last: p.Last, TTL: time.Duration(c.rng.Intn(4))},
+		Expire{Node: p.Node, Incarnation: p.Incarnation, LastBatch: p.LastBatch, TTL: time.Duration(c.rng.Intn(4))},
 		Sweep{Node: p.Node},
 	}
 	switch c.rng.Intn(8) {
 	case 0:
-		commands[0] = Expire{Node: p.Node, Incarnation: p.Incarnation, Last: p.Last - 1, TTL: 5}
+		commands[0] = Expire{Node: p.Node, Incarnation: p.Incarnation, LastBatch: p.LastBatch - 1, TTL: 5}
 	case 1:
-		commands[0] = Expire{Node: p.Node, Incarnation: p.Incarnation - 1, Last: p.Last, TTL: 5}
+		commands[0] = Expire{Node: p.Node, Incarnation: p.Incarnation - 1, LastBatch: p.LastBatch, TTL: 5}
 	case 2:
 		commands = append(commands, Upgrade{Version: Version(c.rng.Intn(3))}, Cancel{Seq: 1}, Sweep{Node: 9}, Expire{Node: 9})
 	}
 	leases, waits := m.Owned(p.Node, p.Incarnation)
 	if len(leases) > 0 {
-		commands = append(commands, ExpireLimit{Lease: leases[c.rng.Intn(len(leases))].ID})
+		commands = append(commands, ExpireMaxHold{Lease: leases[c.rng.Intn(len(leases))].ID})
 	}
 	if len(waits) > 0 {
-		commands = append(commands, ExpireLimit{Lease: waits[0].ID})
+		commands = append(commands, ExpireMaxHold{Lease: waits[0].ID})
 	}
-	if len(leases) > SliceMax && c.rng.Intn(2) == 0 {
-		return Batch{Commands: []Command{Expire{Node: p.Node, Incarnation: p.Incarnation, Last: p.Last, TTL: 3}}}
+	if len(leases) > MaxExpiriesPerEntry && c.rng.Intn(2) == 0 {
+		return Batch{Commands: []Command{Expire{Node: p.Node, Incarnation: p.Incarnation, LastBatch: p.LastBatch, TTL: 3}}}
 	}
 	if c.rng.Intn(4) > 0 {
 		commands = commands[c.rng.Intn(len(commands)):][:1]

@@ -123,8 +123,8 @@ func (c *checker) request(p *member, r *request) error {
 	case held:
 		c.leases++
 		c.leaseClaims += len(r.claims())
-		if r.last > p.presence.Last && r.bucket.owner == p.present {
-			return violated(6, "lease %v remembers batch %d, the presence batch %d", r.id(), r.last, p.presence.Last)
+		if r.last > p.presence.LastBatch && r.bucket.owner == p.present {
+			return violated(6, "lease %v remembers batch %d, the presence batch %d", r.id(), r.last, p.presence.LastBatch)
 		}
 	case waiting:
 		c.waits++
@@ -147,7 +147,7 @@ func (c *checker) wellFormed(r *request) bool {
 		claims = append(claims, Claim{Key: s.name, Mode: s.mode})
 	}
 	c.asked = Acquire{
-		Seq: r.seq, Claims: claims, TTL: r.ttl(), Limit: t.limit, RequestID: t.requestID, Metadata: t.metadata,
+		Seq: r.seq, Claims: claims, TTL: r.ttl(), MaxHold: t.limit, RequestID: t.requestID, Metadata: t.metadata,
 	}
 	return c.asked.wellFormed()
 }
@@ -185,7 +185,7 @@ func (c *checker) claims(r *request) error {
 func (c *checker) tokensAndPlaces() error {
 	slices.SortFunc(c.requests, byPlace)
 	for i, r := range c.requests {
-		if r.place == 0 || r.place > c.m.meta.Place || i > 0 && c.requests[i-1].place == r.place {
+		if r.place == 0 || r.place > c.m.meta.Ticket || i > 0 && c.requests[i-1].place == r.place {
 			return violated(9, "request %v has place %d, which was not given or given twice", r.id(), r.place)
 		}
 	}

@@ -51,9 +51,9 @@ const batchFormat = 1
 //	             | uint |                    |  uint   |
 //	             +------+                    +---------+
 
-// commandBytesMin is the length of the shortest command: code, version, head
+// minCommandBytes is the length of the shortest command: code, version, head
 // of an empty body.
-const commandBytesMin = 4
+const minCommandBytes = 4
 
 // AppendBatch appends the encoded batch to dst. The error names the bound of
 // the format that the batch exceeds, or the command that has no form; dst is
@@ -64,9 +64,9 @@ func AppendBatch(dst []byte, b Batch) ([]byte, error) {
 	w.bin("directory", string(b.Directory[:]), len(b.Directory))
 	w.uint(uint64(b.Incarnation))
 	w.uint(uint64(b.Number))
-	w.uint(uint64(b.Speaks))
-	w.int(b.Wall)
-	w.count("commands", len(b.Commands), CommandsMax)
+	w.uint(uint64(b.MaxVersion))
+	w.int(b.WallTime)
+	w.count("commands", len(b.Commands), MaxCommands)
 	for i, c := range b.Commands {
 		if w.err != nil {
 			break
@@ -76,8 +76,8 @@ func AppendBatch(dst []byte, b Batch) ([]byte, error) {
 		}
 	}
 	data, err := w.finish()
-	if err == nil && len(data)-len(dst) > BatchBytesMax {
-		err = fmt.Errorf("batch has %d bytes, at most %d are allowed", len(data)-len(dst), BatchBytesMax)
+	if err == nil && len(data)-len(dst) > MaxBatchBytes {
+		err = fmt.Errorf("batch has %d bytes, at most %d are allowed", len(data)-len(dst), MaxBatchBytes)
 	}
 	if err != nil {
 		return dst, fmt.Errorf("statemachine: encode batch: %w", err)
@@ -100,8 +100,8 @@ func DecodeBatch(data []byte) (b Batch, err error) {
 			b, err = Batch{}, fmt.Errorf("%w: batch: decoder panicked: %v", ErrMalformed, cause)
 		}
 	}()
-	if len(data) > BatchBytesMax {
-		return Batch{}, fmt.Errorf("%w: batch of %d bytes, at most %d are allowed", ErrMalformed, len(data), BatchBytesMax)
+	if len(data) > MaxBatchBytes {
+		return Batch{}, fmt.Errorf("%w: batch of %d bytes, at most %d are allowed", ErrMalformed, len(data), MaxBatchBytes)
 	}
 	r := newReader(data)
 	if r.format("batch format", batchFormat) {
@@ -119,10 +119,10 @@ func (r *reader) batch() Batch {
 		Directory:   r.directory(),
 		Incarnation: Incarnation(r.uint("incarnation")),
 		Number:      BatchNumber(r.uint("number")),
-		Speaks:      Version(r.uint("speaks")),
-		Wall:        r.int("wall"),
+		MaxVersion:  Version(r.uint("speaks")),
+		WallTime:    r.int("wall"),
 	}
-	n := r.count("commands", CommandsMax, commandBytesMin)
+	n := r.count("commands", MaxCommands, minCommandBytes)
 	if n == 0 {
 		return b
 	}
@@ -141,7 +141,7 @@ func (r *reader) batch() Batch {
 func (r *reader) format(field string, known byte) bool {
 	v := r.byte(field)
 	if r.err == nil && v > known {
-		r.err = fmt.Errorf("%w: %w: %s %d, this binary knows %d", ErrMalformed, ErrNewer, field, v, known)
+		r.err = fmt.Errorf("%w: %w: %s %d, this binary knows %d", ErrMalformed, ErrUnsupportedVersion, field, v, known)
 	}
 	if r.err == nil && v != known {
 		r.fail("%s %d, expected %d", field, v, known)

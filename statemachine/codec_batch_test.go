@@ -16,21 +16,21 @@ func sampleBatches() map[string]Batch {
 	id := LeaseID{Node: 2, Incarnation: 300, Seq: 70000}
 	directory := DirectoryID{0: 0xab, 15: 0xcd}
 	return map[string]Batch{
-		"empty":  {Node: 1, Directory: directory, Incarnation: 1, Number: 1, Speaks: 1, Wall: 1700000000000000000},
+		"empty":  {Node: 1, Directory: directory, Incarnation: 1, Number: 1, MaxVersion: 1, WallTime: 1700000000000000000},
 		"zero":   {},
-		"leader": {Commands: []Command{Expire{Node: 2, Incarnation: 300, Last: 9, TTL: 15 * time.Second}, ExpireLimit{Lease: id}, Sweep{Node: 3}, Upgrade{Version: 2}}},
-		"node": {Node: 1, Directory: directory, Incarnation: 7, Number: 128, Speaks: 1, Wall: -1, Commands: []Command{
+		"leader": {Commands: []Command{Expire{Node: 2, Incarnation: 300, LastBatch: 9, TTL: 15 * time.Second}, ExpireMaxHold{Lease: id}, Sweep{Node: 3}, Upgrade{Version: 2}}},
+		"node": {Node: 1, Directory: directory, Incarnation: 7, Number: 128, MaxVersion: 1, WallTime: -1, Commands: []Command{
 			Acquire{Seq: 1, Claims: claims("invoice-export"), TTL: 15 * time.Second},
-			Acquire{Seq: 2, Claims: claims("a", "b{c}", "\x00\xff"), Wait: true, TTL: time.Minute, Limit: time.Hour,
-				RequestID: "r-1", Metadata: "host=app-0", QueueMax: 1000},
-			Cancel{Seq: 2}, Release{Seq: 1}, Leave{},
+			Acquire{Seq: 2, Claims: claims("a", "b{c}", "\x00\xff"), Wait: true, TTL: time.Minute, MaxHold: time.Hour,
+				RequestID: "r-1", Metadata: "host=app-0", MaxWaiters: 1000},
+			Cancel{Seq: 2}, Release{Seq: 1}, CloseSession{},
 			Unknown{Code: 9, Version: 1}, Unknown{Code: 1, Version: 2},
 		}},
-		"borders": {Node: 127, Incarnation: 128, Number: 255, Speaks: 256, Wall: math.MinInt64, Commands: []Command{
+		"borders": {Node: 127, Incarnation: 128, Number: 255, MaxVersion: 256, WallTime: math.MinInt64, Commands: []Command{
 			Cancel{Seq: 65535}, Cancel{Seq: 65536}, Cancel{Seq: math.MaxUint32}, Cancel{Seq: math.MaxUint32 + 1}, Cancel{Seq: math.MaxUint64},
-			Acquire{TTL: -1, Limit: -32}, Acquire{TTL: -33, Limit: -128}, Acquire{TTL: -129, Limit: -32768},
-			Acquire{TTL: -32769, Limit: math.MinInt32}, Acquire{TTL: math.MinInt32 - 1, Limit: math.MaxInt64},
-			Acquire{Claims: []Claim{{Mode: 0}, {Mode: 255, Key: strings.Repeat("k", KeyBytesMax)}}, Metadata: strings.Repeat("m", 256)},
+			Acquire{TTL: -1, MaxHold: -32}, Acquire{TTL: -33, MaxHold: -128}, Acquire{TTL: -129, MaxHold: -32768},
+			Acquire{TTL: -32769, MaxHold: math.MinInt32}, Acquire{TTL: math.MinInt32 - 1, MaxHold: math.MaxInt64},
+			Acquire{Claims: []Claim{{Mode: 0}, {Mode: 255, Key: strings.Repeat("k", MaxKeyBytes)}}, Metadata: strings.Repeat("m", 256)},
 			Unknown{Code: math.MaxUint64, Version: math.MaxUint64},
 		}},
 	}
@@ -75,18 +75,18 @@ func TestBatchIsDecodedAsItWasEncoded(t *testing.T) {
 
 func TestAppendBatchNamesTheBound(t *testing.T) {
 	one := func(c Command) Batch { return Batch{Commands: []Command{c}} }
-	many := Batch{Commands: make([]Command, CommandsMax)}
+	many := Batch{Commands: make([]Command, MaxCommands)}
 	for i := range many.Commands {
-		many.Commands[i] = Acquire{Metadata: strings.Repeat("m", MetadataBytesMax)}
+		many.Commands[i] = Acquire{Metadata: strings.Repeat("m", MaxMetadataBytes)}
 	}
 	for text, b := range map[string]Batch{
-		"command 0: statemachine: key has 513 bytes, at most 512 are allowed":        one(Acquire{Claims: claims(strings.Repeat("k", KeyBytesMax+1))}),
-		"command 0: statemachine: metadata has 1025 bytes, at most 1024 are allowed": one(Acquire{Metadata: strings.Repeat("m", MetadataBytesMax+1)}),
-		"command 0: statemachine: request id has 129 bytes, at most 128 are allowed": one(Acquire{RequestID: strings.Repeat("r", RequestIDBytesMax+1)}),
-		"command 0: statemachine: 129 claims, at most 128 are allowed":               one(Acquire{Claims: make([]Claim, ClaimsMax+1)}),
-		"statemachine: 4097 commands, at most 4096 are allowed":                      {Commands: make([]Command, CommandsMax+1)},
+		"command 0: statemachine: key has 513 bytes, at most 512 are allowed":        one(Acquire{Claims: claims(strings.Repeat("k", MaxKeyBytes+1))}),
+		"command 0: statemachine: metadata has 1025 bytes, at most 1024 are allowed": one(Acquire{Metadata: strings.Repeat("m", MaxMetadataBytes+1)}),
+		"command 0: statemachine: request id has 129 bytes, at most 128 are allowed": one(Acquire{RequestID: strings.Repeat("r", MaxRequestIDBytes+1)}),
+		"command 0: statemachine: 129 claims, at most 128 are allowed":               one(Acquire{Claims: make([]Claim, MaxClaims+1)}),
+		"statemachine: 4097 commands, at most 4096 are allowed":                      {Commands: make([]Command, MaxCommands+1)},
 		"command 0: <nil> is no command":                                             one(nil),
-		"command 0: *statemachine.Leave is no command":                               one(&Leave{}),
+		"command 0: *statemachine.Leave is no command":                               one(&CloseSession{}),
 		"command 0: unknown command with the known code 1 and version 1":             one(Unknown{Code: 1, Version: 1}),
 		"command 0: unknown command with the known code 99 and version 0":            one(Unknown{Code: 99}),
 		"at most 4194304 are allowed":                                                many,
@@ -120,16 +120,16 @@ func TestDecodeBatchRefuses(t *testing.T) {
 		data[0] = batchFormat + 1
 		refused(t, data, "batch format 2, this binary knows 1")
 		_, err := DecodeBatch(data)
-		require.ErrorIs(t, err, ErrNewer)
+		require.ErrorIs(t, err, ErrUnsupportedVersion)
 		data[0] = 0
 		_, err = DecodeBatch(data)
-		require.NotErrorIs(t, err, ErrNewer)
+		require.NotErrorIs(t, err, ErrUnsupportedVersion)
 	})
 	t.Run("MoreBytesThanABatchMayHave", func(t *testing.T) {
-		refused(t, make([]byte, BatchBytesMax+1), "batch of 4194305 bytes")
+		refused(t, make([]byte, MaxBatchBytes+1), "batch of 4194305 bytes")
 	})
 
-	head := encoded(t, Batch{Node: 1, Incarnation: 1, Number: 1, Speaks: 1})
+	head := encoded(t, Batch{Node: 1, Incarnation: 1, Number: 1, MaxVersion: 1})
 	head = head[:len(head)-1] // without the count of commands
 	with := func(tail ...byte) []byte { return append(bytes.Clone(head), tail...) }
 	command := func(code, version byte, body ...byte) []byte {
@@ -184,7 +184,7 @@ func TestDecodeBatchRefuses(t *testing.T) {
 func TestEveryCommandHasAForm(t *testing.T) {
 	seen := make(map[uint64]bool)
 	for _, c := range []Command{
-		Acquire{}, Cancel{}, Release{}, Leave{}, Expire{}, ExpireLimit{}, Sweep{}, Upgrade{},
+		Acquire{}, Cancel{}, Release{}, CloseSession{}, Expire{}, ExpireMaxHold{}, Sweep{}, Upgrade{},
 	} {
 		f, ok := formOf(c)
 		require.True(t, ok, "%T", c)

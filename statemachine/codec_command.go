@@ -34,11 +34,11 @@ func formOf(c Command) (form, bool) {
 		return form{codeCancel, 1}, true
 	case Release:
 		return form{codeRelease, 1}, true
-	case Leave:
+	case CloseSession:
 		return form{codeLeave, 1}, true
 	case Expire:
 		return form{codeExpire, 1}, true
-	case ExpireLimit:
+	case ExpireMaxHold:
 		return form{codeExpireLimit, 1}, true
 	case Sweep:
 		return form{codeSweep, 1}, true
@@ -56,8 +56,8 @@ func knows(f form) bool {
 	return f.code >= codeAcquire && f.code <= codeUpgrade && f.since <= newestForm
 }
 
-// claimBytesMin is the length of the shortest claim: mode, head of a key.
-const claimBytesMin = 3
+// minClaimBytes is the length of the shortest claim: mode, head of a key.
+const minClaimBytes = 3
 
 // command writes c. An Unknown is written without a body, which nobody kept.
 func (w *writer) command(c Command) {
@@ -78,7 +78,7 @@ func (w *writer) command(c Command) {
 	body.body(c)
 	data, err := body.finish()
 	w.note(err)
-	w.bin("body", string(data), BatchBytesMax)
+	w.bin("body", string(data), MaxBatchBytes)
 }
 
 // body writes the fields of c.
@@ -88,10 +88,10 @@ func (w *writer) body(c Command) {
 		w.uint(uint64(c.Seq))
 		w.bool(c.Wait)
 		w.int(int64(c.TTL))
-		w.int(int64(c.Limit))
-		w.bin("request id", c.RequestID, RequestIDBytesMax)
-		w.bin("metadata", c.Metadata, MetadataBytesMax)
-		w.uint(c.QueueMax)
+		w.int(int64(c.MaxHold))
+		w.bin("request id", c.RequestID, MaxRequestIDBytes)
+		w.bin("metadata", c.Metadata, MaxMetadataBytes)
+		w.uint(c.MaxWaiters)
 		w.claims(c.Claims)
 	case Cancel:
 		w.uint(uint64(c.Seq))
@@ -100,9 +100,9 @@ func (w *writer) body(c Command) {
 	case Expire:
 		w.uint(uint64(c.Node))
 		w.uint(uint64(c.Incarnation))
-		w.uint(uint64(c.Last))
+		w.uint(uint64(c.LastBatch))
 		w.int(int64(c.TTL))
-	case ExpireLimit:
+	case ExpireMaxHold:
 		w.uint(uint64(c.Lease.Node))
 		w.uint(uint64(c.Lease.Incarnation))
 		w.uint(uint64(c.Lease.Seq))
@@ -114,10 +114,10 @@ func (w *writer) body(c Command) {
 }
 
 func (w *writer) claims(claims []Claim) {
-	w.count("claims", len(claims), ClaimsMax)
+	w.count("claims", len(claims), MaxClaims)
 	for _, c := range claims {
 		w.uint(uint64(c.Mode))
-		w.bin("key", c.Key, KeyBytesMax)
+		w.bin("key", c.Key, MaxKeyBytes)
 	}
 }
 
@@ -125,7 +125,7 @@ func (w *writer) claims(claims []Claim) {
 // is passed over unread.
 func (r *reader) command() Command {
 	f := form{code: r.uint("command code"), since: Version(r.uint("command version"))}
-	n := r.binLen("command body", BatchBytesMax)
+	n := r.binLen("command body", MaxBatchBytes)
 	if r.err != nil {
 		return nil
 	}
@@ -150,30 +150,30 @@ func (r *reader) body(f form) Command {
 	switch f.code {
 	case codeAcquire:
 		return Acquire{
-			Seq:       Seq(r.uint("seq")),
-			Wait:      r.bool("wait"),
-			TTL:       time.Duration(r.int("TTL")),
-			Limit:     time.Duration(r.int("limit")),
-			RequestID: r.bin("request id", RequestIDBytesMax),
-			Metadata:  r.bin("metadata", MetadataBytesMax),
-			QueueMax:  r.uint("queue max"),
-			Claims:    r.claims(),
+			Seq:        Seq(r.uint("seq")),
+			Wait:       r.bool("wait"),
+			TTL:        time.Duration(r.int("TTL")),
+			MaxHold:    time.Duration(r.int("limit")),
+			RequestID:  r.bin("request id", MaxRequestIDBytes),
+			Metadata:   r.bin("metadata", MaxMetadataBytes),
+			MaxWaiters: r.uint("queue max"),
+			Claims:     r.claims(),
 		}
 	case codeCancel:
 		return Cancel{Seq: Seq(r.uint("seq"))}
 	case codeRelease:
 		return Release{Seq: Seq(r.uint("seq"))}
 	case codeLeave:
-		return Leave{}
+		return CloseSession{}
 	case codeExpire:
 		return Expire{
 			Node:        NodeID(r.uint("node")),
 			Incarnation: Incarnation(r.uint("incarnation")),
-			Last:        BatchNumber(r.uint("last")),
+			LastBatch:   BatchNumber(r.uint("last")),
 			TTL:         time.Duration(r.int("TTL")),
 		}
 	case codeExpireLimit:
-		return ExpireLimit{Lease: LeaseID{
+		return ExpireMaxHold{Lease: LeaseID{
 			Node:        NodeID(r.uint("node")),
 			Incarnation: Incarnation(r.uint("incarnation")),
 			Seq:         Seq(r.uint("seq")),
@@ -186,7 +186,7 @@ func (r *reader) body(f form) Command {
 }
 
 func (r *reader) claims() []Claim {
-	n := r.count("claims", ClaimsMax, claimBytesMin)
+	n := r.count("claims", MaxClaims, minClaimBytes)
 	if r.err != nil || n == 0 {
 		return nil
 	}
@@ -199,7 +199,7 @@ func (r *reader) claims() []Claim {
 		if mode > 255 {
 			r.fail("mode: %d, at most 255 is allowed", mode)
 		}
-		claims = append(claims, Claim{Mode: Mode(mode), Key: r.bin("key", KeyBytesMax)})
+		claims = append(claims, Claim{Mode: Mode(mode), Key: r.bin("key", MaxKeyBytes)})
 	}
 	return claims
 }

@@ -77,14 +77,14 @@ func (rw *recordWriter) meta(m metaValue) Record {
 	w.uint(uint64(m.Applied))
 	w.uint(m.Epoch)
 	w.uint(m.Counter)
-	w.uint(m.Place)
+	w.uint(m.Ticket)
 	return rw.end()
 }
 
 func (r *reader) meta() metaValue {
 	version := Version(r.uint("version"))
-	if r.err == nil && version > Binary {
-		r.err = fmt.Errorf("%w: the image has machine version %d, this binary knows %d", ErrNewer, version, Binary)
+	if r.err == nil && version > CurrentVersion {
+		r.err = fmt.Errorf("%w: the image has machine version %d, this binary knows %d", ErrUnsupportedVersion, version, CurrentVersion)
 	}
 	return metaValue{
 		group: GroupID(r.uint("group")),
@@ -93,38 +93,38 @@ func (r *reader) meta() metaValue {
 			Applied: Index(r.uint("applied")),
 			Epoch:   r.uint("epoch"),
 			Counter: r.uint("counter"),
-			Place:   r.uint("place"),
+			Ticket:  r.uint("place"),
 		},
 	}
 }
 
-func (rw *recordWriter) presence(p Presence) Record {
+func (rw *recordWriter) presence(p Session) Record {
 	w := rw.begin(recordPresence, LeaseID{Node: p.Node})
 	w.bin("directory", string(p.Directory[:]), len(p.Directory))
 	w.uint(uint64(p.Incarnation))
-	w.uint(uint64(p.Last))
-	w.uint(uint64(p.Speaks))
-	w.bool(p.Left)
-	w.int(p.Wall)
+	w.uint(uint64(p.LastBatch))
+	w.uint(uint64(p.MaxVersion))
+	w.bool(p.Closed)
+	w.int(p.WallTime)
 	return rw.end()
 }
 
-func (r *reader) presence(node NodeID) Presence {
-	return Presence{
+func (r *reader) presence(node NodeID) Session {
+	return Session{
 		Node:        node,
 		Directory:   r.directory(),
 		Incarnation: Incarnation(r.uint("incarnation")),
-		Last:        BatchNumber(r.uint("last")),
-		Speaks:      Version(r.uint("speaks")),
-		Left:        r.bool("left"),
-		Wall:        r.int("wall"),
+		LastBatch:   BatchNumber(r.uint("last")),
+		MaxVersion:  Version(r.uint("speaks")),
+		Closed:      r.bool("left"),
+		WallTime:    r.int("wall"),
 	}
 }
 
 func (rw *recordWriter) lease(l Lease) Record {
 	w := rw.begin(recordLease, l.ID)
 	w.uint(uint64(l.Token))
-	w.uint(uint64(l.Last))
+	w.uint(uint64(l.LastBatch))
 	w.request(l.wait())
 	return rw.end()
 }
@@ -132,19 +132,19 @@ func (rw *recordWriter) lease(l Lease) Record {
 func (r *reader) lease(id LeaseID) Lease {
 	tok, last := token.Token(r.uint("token")), BatchNumber(r.uint("last"))
 	l := r.request(id)
-	l.Token, l.Last = tok, last
+	l.Token, l.LastBatch = tok, last
 	return l
 }
 
 // wait returns the part of a lease that it has in common with a wait.
-func (l Lease) wait() Wait {
-	return Wait{
-		ID: l.ID, Claims: l.Claims, TTL: l.TTL, Limit: l.Limit,
-		Place: l.Place, Since: l.Since, RequestID: l.RequestID, Metadata: l.Metadata,
+func (l Lease) wait() Waiter {
+	return Waiter{
+		ID: l.ID, Claims: l.Claims, TTL: l.TTL, MaxHold: l.MaxHold,
+		Ticket: l.Ticket, Since: l.Since, RequestID: l.RequestID, Metadata: l.Metadata,
 	}
 }
 
-func (rw *recordWriter) wait(w Wait) Record {
+func (rw *recordWriter) wait(w Waiter) Record {
 	rw.begin(recordWait, w.ID).request(w)
 	return rw.end()
 }
@@ -164,13 +164,13 @@ func (rw *recordWriter) request(r *request) Record {
 	return rw.wait(r.leaseOn(rw.claims).wait())
 }
 
-func (w *writer) request(r Wait) {
+func (w *writer) request(r Waiter) {
 	w.int(int64(r.TTL))
-	w.int(int64(r.Limit))
-	w.uint(r.Place)
+	w.int(int64(r.MaxHold))
+	w.uint(r.Ticket)
 	w.int(r.Since)
-	w.bin("request id", r.RequestID, RequestIDBytesMax)
-	w.bin("metadata", r.Metadata, MetadataBytesMax)
+	w.bin("request id", r.RequestID, MaxRequestIDBytes)
+	w.bin("metadata", r.Metadata, MaxMetadataBytes)
 	w.claims(r.Claims)
 }
 
@@ -179,11 +179,11 @@ func (r *reader) request(id LeaseID) Lease {
 	return Lease{
 		ID:        id,
 		TTL:       time.Duration(r.int("TTL")),
-		Limit:     time.Duration(r.int("limit")),
-		Place:     r.uint("place"),
+		MaxHold:   time.Duration(r.int("limit")),
+		Ticket:    r.uint("place"),
 		Since:     r.int("since"),
-		RequestID: r.bin("request id", RequestIDBytesMax),
-		Metadata:  r.bin("metadata", MetadataBytesMax),
+		RequestID: r.bin("request id", MaxRequestIDBytes),
+		Metadata:  r.bin("metadata", MaxMetadataBytes),
 		Claims:    r.claims(),
 	}
 }
@@ -192,7 +192,7 @@ func (r *reader) request(id LeaseID) Lease {
 type record struct {
 	kind     recordKind
 	meta     metaValue
-	presence Presence
+	presence Session
 	lease    Lease // of a wait as well: without token and batch
 }
 

@@ -45,7 +45,7 @@ func newDirector(t *testing.T) *director {
 }
 
 // testGenesis is the group that tests use.
-var testGenesis = Genesis{Group: 1, Members: []NodeID{1, 2, 3}}
+var testGenesis = Bootstrap{Group: 1, Members: []NodeID{1, 2, 3}}
 
 var directories = regexp.MustCompile(` directory=[0-9a-f]{32}`)
 
@@ -81,7 +81,7 @@ func (d *director) run(line string) (string, error) {
 		n, err := strconv.ParseUint(words[1], 10, 64)
 		d.m.meta.Counter = n
 		if d.m.meta.Version >= placeIsToken {
-			d.m.meta.Place = n
+			d.m.meta.Ticket = n
 		}
 		d.m.changes.meta = true
 		return "", err
@@ -123,7 +123,7 @@ func (d *director) batch(sender, commands string) (Batch, error) {
 		if other {
 			b.Directory[15] = byte(mustUint(d.t, directory))
 		}
-		b.Speaks = Binary
+		b.MaxVersion = CurrentVersion
 	}
 	for _, text := range strings.Split(commands, ";") {
 		words := strings.Fields(text)
@@ -133,9 +133,9 @@ func (d *director) batch(sender, commands string) (Batch, error) {
 		if words[0] == "speaks" || words[0] == "wall" {
 			n := mustUint(d.t, words[1])
 			if words[0] == "speaks" {
-				b.Speaks = Version(n)
+				b.MaxVersion = Version(n)
 			} else {
-				b.Wall = int64(n)
+				b.WallTime = int64(n)
 			}
 			continue
 		}
@@ -155,8 +155,8 @@ func (d *director) command(words []string) (Command, error) {
 	case "acquire":
 		c := Acquire{
 			Seq: Seq(o.uint(0)), Wait: o.flag("wait"), TTL: o.duration("ttl", 10*time.Second),
-			Limit: o.duration("limit", 0), RequestID: o.value("request"), Metadata: o.value("metadata"),
-			QueueMax: mustUint(d.t, "0"+o.value("queue")),
+			MaxHold: o.duration("limit", 0), RequestID: o.value("request"), Metadata: o.value("metadata"),
+			MaxWaiters: mustUint(d.t, "0"+o.value("queue")),
 		}
 		for _, key := range strings.Split(o.word(1), ",") {
 			c.Claims = append(c.Claims, Claim{Key: key, Mode: Exclusive})
@@ -173,17 +173,17 @@ func (d *director) command(words []string) (Command, error) {
 	case "release":
 		return Release{Seq: Seq(o.uint(0))}, nil
 	case "leave":
-		return Leave{}, nil
+		return CloseSession{}, nil
 	case "expire":
 		owner, last, _ := strings.Cut(o.word(0), "#")
 		node, incarnation, _ := strings.Cut(owner, ".")
 		return Expire{
 			Node: NodeID(mustUint(d.t, node)), Incarnation: Incarnation(mustUint(d.t, incarnation)),
-			Last: BatchNumber(mustUint(d.t, last)), TTL: o.duration("ttl", 10*time.Second),
+			LastBatch: BatchNumber(mustUint(d.t, last)), TTL: o.duration("ttl", 10*time.Second),
 		}, nil
 	case "limit":
 		id := strings.Split(o.word(0), ".")
-		return ExpireLimit{Lease: LeaseID{
+		return ExpireMaxHold{Lease: LeaseID{
 			Node: NodeID(mustUint(d.t, id[0])), Incarnation: Incarnation(mustUint(d.t, id[1])),
 			Seq: Seq(mustUint(d.t, id[2])),
 		}}, nil

@@ -12,7 +12,7 @@ import (
 func (m *Machine) Dump(w io.Writer) error {
 	out := bufio.NewWriter(w)
 	fmt.Fprintf(out, "meta group=%d applied=%d epoch=%d counter=%d version=%d place=%d\n",
-		m.group, m.meta.Applied, m.meta.Epoch, m.meta.Counter, m.meta.Version, m.meta.Place)
+		m.group, m.meta.Applied, m.meta.Epoch, m.meta.Counter, m.meta.Version, m.meta.Ticket)
 	var l line
 	for _, p := range m.members {
 		l.presence(p.presence)
@@ -50,15 +50,15 @@ func (l *line) flush(out *bufio.Writer) {
 	*l = (*l)[:0]
 }
 
-func (l *line) presence(p Presence) {
+func (l *line) presence(p Session) {
 	if p.Incarnation == 0 {
 		l.add("presence %d not announced", p.Node)
 		return
 	}
 	l.add("presence %d incarnation=%d last=%d speaks=%d directory=%v",
-		p.Node, p.Incarnation, p.Last, p.Speaks, p.Directory)
-	l.opt(p.Left, " left")
-	l.opt(p.Wall != 0, " wall=%d", p.Wall)
+		p.Node, p.Incarnation, p.LastBatch, p.MaxVersion, p.Directory)
+	l.opt(p.Closed, " left")
+	l.opt(p.WallTime != 0, " wall=%d", p.WallTime)
 }
 
 func (l *line) request(r *request) {

@@ -31,7 +31,7 @@ func (m *Machine) cancel(p *member, c Cancel) {
 	if !ok {
 		return
 	}
-	reason := EndCancelled
+	reason := EndCanceled
 	if r.phase == held {
 		reason = EndReleased
 	}

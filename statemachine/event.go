@@ -19,27 +19,27 @@ type Applied struct {
 	Number      BatchNumber
 }
 
-// Rejected says that a whole batch was ignored for what its sender is. A
+// BatchRejected says that a whole batch was ignored for what its sender is. A
 // batch that is merely a repetition is ignored without an event.
-type Rejected struct {
+type BatchRejected struct {
 	Node        NodeID
 	Directory   DirectoryID
 	Incarnation Incarnation
 	Number      BatchNumber
-	Reason      RejectReason
+	Reason      BatchRejectReason
 	// Known is the presence that the batch met.
-	Known Presence
+	Known Session
 }
 
-// RejectReason says why a batch was rejected.
-type RejectReason uint8
+// BatchRejectReason says why a batch was rejected.
+type BatchRejectReason uint8
 
 // The reasons for rejecting a batch. The numbers are part of no format.
 const (
 	// RejectedSuperseded: a higher incarnation of the node was seen.
-	RejectedSuperseded RejectReason = iota + 1
+	RejectedSuperseded BatchRejectReason = iota + 1
 	// RejectedLeft: this incarnation has left.
-	RejectedLeft
+	RejectedClosed
 	// RejectedDirectory: the node is known under another directory id.
 	RejectedDirectory
 )
@@ -48,10 +48,10 @@ const (
 type Granted struct {
 	Lease LeaseID
 	Token token.Token
-	// Last is the last batch of the owner's presence at the grant. The
+	// LastBatch is the last batch of the owner's presence at the grant. The
 	// owner counts its limit from the first sending of that batch. It is
 	// zero when the owner is an incarnation that is gone.
-	Last BatchNumber
+	LastBatch BatchNumber
 }
 
 // Queued says that a request took its place in the queues of its keys.
@@ -60,14 +60,14 @@ type Queued struct {
 	// Token is the one that the request will have when it is granted; zero in a
 	// group of machine version 1, where nobody knows it yet.
 	Token token.Token
-	// Behind is the request directly ahead, if both are of one incarnation and want
+	// Predecessor is the request directly ahead, if both are of one incarnation and want
 	// one key. When that ends as a lease, this one is next: nobody ever comes
 	// between them. Zero if there is none.
-	Behind Seq
+	Predecessor Seq
 }
 
-// Refused says that one command of an applied batch was not carried out.
-type Refused struct {
+// CommandRejected says that one command of an applied batch was not carried out.
+type CommandRejected struct {
 	Node        NodeID
 	Incarnation Incarnation
 	Number      BatchNumber
@@ -75,30 +75,30 @@ type Refused struct {
 	// Seq is that of an Acquire; 0 of another command, and of any command
 	// that is refused for its version, whose body not every binary can read.
 	Seq    Seq
-	Reason RefuseReason
+	Reason CommandRejectReason
 	// Holders are the leases in the way of an Acquire that is refused as
 	// busy or for a full queue, at most one a claim; a claim that only a
 	// waiter reserves names none.
 	Holders []Holder
 }
 
-// RefuseReason says why a command was refused.
-type RefuseReason uint8
+// CommandRejectReason says why a command was refused.
+type CommandRejectReason uint8
 
 // The reasons for refusing a command. The numbers are part of no format.
 const (
 	// RefusedBusy: a try found a key held, or reserved by a waiter.
-	RefusedBusy RefuseReason = iota + 1
+	RejectedLocked CommandRejectReason = iota + 1
 	// RefusedQueueFull: a key's queue is as long as the request allows.
-	RefusedQueueFull
+	RejectedQueueFull
 	// RefusedInvalid: the command contradicts the rules (claims unsorted or
 	// repeated, a seq in use, a leader's command in a node's batch, …).
-	RefusedInvalid
+	RejectedInvalid
 	// RefusedVersion: the command is newer than the group's machine version.
-	RefusedVersion
+	RejectedVersion
 	// RefusedExhausted: the group's token counter has come to its end, so
 	// nobody is granted anything any more or let in line who is not there yet.
-	RefusedExhausted
+	RejectedExhausted
 )
 
 // Ended says that a lease, or a request that was waiting, is over.
@@ -113,10 +113,10 @@ type EndReason uint8
 
 // The reasons for an end. The numbers are part of no format.
 const (
-	EndReleased  EndReason = iota + 1 // by a Release, or by a Cancel that came after the grant
-	EndCancelled                      // by a Cancel, in line
+	EndReleased EndReason = iota + 1 // by a Release, or by a Cancel that came after the grant
+	EndCanceled                      // by a Cancel, in line
 	EndExpired
-	EndLimit
+	EndMaxHold
 	EndSwept // its incarnation is gone or has left
 )
 
@@ -133,19 +133,19 @@ type Holder struct {
 	TTL       time.Duration
 }
 
-func (Applied) event()  {}
-func (Rejected) event() {}
-func (Granted) event()  {}
-func (Queued) event()   {}
-func (Refused) event()  {}
-func (Ended) event()    {}
+func (Applied) event()         {}
+func (BatchRejected) event()   {}
+func (Granted) event()         {}
+func (Queued) event()          {}
+func (CommandRejected) event() {}
+func (Ended) event()           {}
 
 // String returns the reason in words.
-func (r RejectReason) String() string {
+func (r BatchRejectReason) String() string {
 	switch r {
 	case RejectedSuperseded:
 		return "superseded"
-	case RejectedLeft:
+	case RejectedClosed:
 		return "left"
 	case RejectedDirectory:
 		return "other directory"
@@ -154,17 +154,17 @@ func (r RejectReason) String() string {
 }
 
 // String returns the reason in words.
-func (r RefuseReason) String() string {
+func (r CommandRejectReason) String() string {
 	switch r {
-	case RefusedBusy:
+	case RejectedLocked:
 		return "busy"
-	case RefusedQueueFull:
+	case RejectedQueueFull:
 		return "queue full"
-	case RefusedInvalid:
+	case RejectedInvalid:
 		return "invalid"
-	case RefusedVersion:
+	case RejectedVersion:
 		return "version"
-	case RefusedExhausted:
+	case RejectedExhausted:
 		return "exhausted"
 	}
 	return fmt.Sprintf("refuse reason %d", uint8(r))
@@ -175,11 +175,11 @@ func (r EndReason) String() string {
 	switch r {
 	case EndReleased:
 		return "released"
-	case EndCancelled:
+	case EndCanceled:
 		return "cancelled"
 	case EndExpired:
 		return "expired"
-	case EndLimit:
+	case EndMaxHold:
 		return "limit"
 	case EndSwept:
 		return "swept"

@@ -12,20 +12,20 @@ func eventText(events []Event) string {
 		switch e := e.(type) {
 		case Applied:
 			fmt.Fprintf(&l, "applied %d.%d#%d", e.Node, e.Incarnation, e.Number)
-		case Rejected:
+		case BatchRejected:
 			fmt.Fprintf(&l, "rejected %d.%d#%d %s, known is %d.%d#%d",
-				e.Node, e.Incarnation, e.Number, e.Reason, e.Known.Node, e.Known.Incarnation, e.Known.Last)
+				e.Node, e.Incarnation, e.Number, e.Reason, e.Known.Node, e.Known.Incarnation, e.Known.LastBatch)
 		case Granted:
-			fmt.Fprintf(&l, "granted %v token=%d last=%d", e.Lease, uint64(e.Token), e.Last)
+			fmt.Fprintf(&l, "granted %v token=%d last=%d", e.Lease, uint64(e.Token), e.LastBatch)
 		case Queued:
 			fmt.Fprintf(&l, "queued %v", e.Lease)
 			if e.Token != 0 {
 				fmt.Fprintf(&l, " token=%d", uint64(e.Token))
 			}
-			if e.Behind != 0 {
-				fmt.Fprintf(&l, " behind its own %d", e.Behind)
+			if e.Predecessor != 0 {
+				fmt.Fprintf(&l, " behind its own %d", e.Predecessor)
 			}
-		case Refused:
+		case CommandRejected:
 			fmt.Fprintf(&l, "refused %d.%d#%d command=%d", e.Node, e.Incarnation, e.Number, e.Ordinal)
 			if e.Seq != 0 {
 				fmt.Fprintf(&l, " seq=%d", e.Seq)

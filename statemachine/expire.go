@@ -18,19 +18,19 @@ func (m *Machine) expire(c Expire) {
 		return
 	}
 	known := p.presence
-	if known.Incarnation != c.Incarnation || known.Last != c.Last || known.Left {
+	if known.Incarnation != c.Incarnation || known.LastBatch != c.LastBatch || known.Closed {
 		return
 	}
 	m.endSlice(p.present.upTo(c.TTL), EndExpired)
 }
 
 // expireLimit ends a lease whose limit has passed.
-func (m *Machine) expireLimit(c ExpireLimit) {
+func (m *Machine) expireLimit(c ExpireMaxHold) {
 	r := m.find(c.Lease)
 	if r == nil || r.phase != held || r.told().limit == 0 {
 		return
 	}
-	m.end(r, EndLimit)
+	m.end(r, EndMaxHold)
 	m.wake()
 }
 

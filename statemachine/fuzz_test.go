@@ -100,23 +100,23 @@ func fuzzBatch(data []byte, m *Machine, numbers map[NodeID]BatchNumber, incarnat
 	node := NodeID(1 + data[0]%3)
 	seq := Seq(data[2])
 	ttl := time.Duration(1 + data[2]%3)
-	known, _ := m.Presence(node)
+	known, _ := m.Session(node)
 	switch data[1] & 0x0f {
 	case 9:
-		return Batch{Commands: []Command{Expire{Node: node, Incarnation: known.Incarnation, Last: known.Last, TTL: ttl}}}
+		return Batch{Commands: []Command{Expire{Node: node, Incarnation: known.Incarnation, LastBatch: known.LastBatch, TTL: ttl}}}
 	case 10:
 		return Batch{Commands: []Command{Sweep{Node: node}}}
 	case 11:
-		return Batch{Commands: []Command{ExpireLimit{Lease: LeaseID{Node: node, Incarnation: known.Incarnation, Seq: seq}}}}
+		return Batch{Commands: []Command{ExpireMaxHold{Lease: LeaseID{Node: node, Incarnation: known.Incarnation, Seq: seq}}}}
 	case 12:
 		incarnations[node]++
 		numbers[node] = 0
 	}
 	numbers[node]++
-	b := Batch{Node: node, Incarnation: incarnations[node], Number: numbers[node], Speaks: Binary, Wall: int64(data[0])}
+	b := Batch{Node: node, Incarnation: incarnations[node], Number: numbers[node], MaxVersion: CurrentVersion, WallTime: int64(data[0])}
 	switch data[1] & 0x0f {
 	case 0, 1, 2, 3, 4:
-		a := Acquire{Seq: seq, Wait: data[1]&0x80 == 0, TTL: ttl, Limit: time.Duration(data[1] >> 6), QueueMax: uint64(data[1] >> 4 & 0x03)}
+		a := Acquire{Seq: seq, Wait: data[1]&0x80 == 0, TTL: ttl, MaxHold: time.Duration(data[1] >> 6), MaxWaiters: uint64(data[1] >> 4 & 0x03)}
 		for i := range 8 {
 			if data[3]&(1<<i) != 0 {
 				a.Claims = append(a.Claims, Claim{Key: string(rune('a' + i)), Mode: Exclusive})
@@ -128,7 +128,7 @@ func fuzzBatch(data []byte, m *Machine, numbers map[NodeID]BatchNumber, incarnat
 	case 7:
 		b.Commands = []Command{Cancel{Seq: seq}}
 	case 8:
-		b.Commands = []Command{Leave{}}
+		b.Commands = []Command{CloseSession{}}
 	}
 	return b
 }

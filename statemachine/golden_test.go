@@ -53,7 +53,7 @@ func TestGoldenImage(t *testing.T) {
 	pin(t, "image.hex", records.String())
 	pin(t, "image.txt", dump(t, m))
 
-	loaded, err := Load(Genesis{Group: 7}, readRecords(t, golden("image.hex")))
+	loaded, err := Load(Bootstrap{Group: 7}, readRecords(t, golden("image.hex")))
 	require.NoError(t, err)
 	want, err := os.ReadFile(golden("image.txt"))
 	require.NoError(t, err)
@@ -62,22 +62,22 @@ func TestGoldenImage(t *testing.T) {
 
 // sampleMachine has everything that an image can have.
 func sampleMachine(t testing.TB) *Machine {
-	m := New(Genesis{Group: 7, Epoch: 3, Members: []NodeID{1, 2, 300, 70000}})
+	m := New(Bootstrap{Group: 7, Epoch: 3, Members: []NodeID{1, 2, 300, 70000}})
 	directory := DirectoryID{0: 0xab, 15: 0xcd}
 	for i, b := range []Batch{
-		{Node: 1, Directory: directory, Incarnation: 1, Number: 1, Speaks: 1, Wall: 1700000000000000000, Commands: []Command{
-			Acquire{Seq: 1, Claims: claims("a", "b"), TTL: 15 * time.Second, Limit: time.Hour, RequestID: "r-1", Metadata: "job"},
+		{Node: 1, Directory: directory, Incarnation: 1, Number: 1, MaxVersion: 1, WallTime: 1700000000000000000, Commands: []Command{
+			Acquire{Seq: 1, Claims: claims("a", "b"), TTL: 15 * time.Second, MaxHold: time.Hour, RequestID: "r-1", Metadata: "job"},
 		}},
-		{Node: 1, Directory: directory, Incarnation: 2, Number: 200, Speaks: 1, Wall: -5, Commands: []Command{
+		{Node: 1, Directory: directory, Incarnation: 2, Number: 200, MaxVersion: 1, WallTime: -5, Commands: []Command{
 			Acquire{Seq: 1, Claims: claims("b"), TTL: 1, Wait: true, RequestID: "r-2"},
 			Acquire{Seq: 2, Claims: claims("\x00\xff", "{c}"), TTL: time.Minute},
 		}},
-		{Node: 300, Incarnation: 70000, Number: 70000, Speaks: 1, Commands: []Command{
-			Acquire{Seq: 1 << 40, Claims: claims("a", "z"), TTL: 15 * time.Second, Wait: true, Limit: 1},
-			Leave{},
+		{Node: 300, Incarnation: 70000, Number: 70000, MaxVersion: 1, Commands: []Command{
+			Acquire{Seq: 1 << 40, Claims: claims("a", "z"), TTL: 15 * time.Second, Wait: true, MaxHold: 1},
+			CloseSession{},
 		}},
 	} {
-		require.Empty(t, only[Refused](m.Apply(Index(1000*(i+1)), b)))
+		require.Empty(t, only[CommandRejected](m.Apply(Index(1000*(i+1)), b)))
 	}
 	require.NoError(t, m.Check())
 	return m

@@ -39,7 +39,7 @@ type arrivals map[LeaseID][]Acquire
 
 func arrived(b Batch, events []Event) arrivals {
 	refused := make(map[int]bool)
-	for _, r := range only[Refused](events) {
+	for _, r := range only[CommandRejected](events) {
 		refused[r.Ordinal] = true
 	}
 	all := make(arrivals)
@@ -154,9 +154,9 @@ func TestG2TokensOnlyRise(t *testing.T) {
 		require.Greater(t, g.node(1, acquire(2, "k"))[0].(Granted).Token, first)
 	})
 	t.Run("InAHigherEpochAboveAllOfALower", func(t *testing.T) {
-		low := New(Genesis{Group: 1, Epoch: 4, Members: []NodeID{1}})
-		low.meta.Counter = token.CounterMax - 1
-		high := New(Genesis{Group: 1, Epoch: 5, Members: []NodeID{1}})
+		low := New(Bootstrap{Group: 1, Epoch: 4, Members: []NodeID{1}})
+		low.meta.Counter = token.MaxCounter - 1
+		high := New(Bootstrap{Group: 1, Epoch: 5, Members: []NodeID{1}})
 		b := Batch{Node: 1, Incarnation: 1, Number: 1, Commands: []Command{acquire(1, "k")}}
 		require.Less(t, low.Apply(1, b)[1].(Granted).Token, high.Apply(1, b)[1].(Granted).Token)
 	})
@@ -182,7 +182,7 @@ func TestG4WallClocksDecideNothing(t *testing.T) {
 	for i := range 800 {
 		b := c.next(m)
 		events := m.Apply(Index(i+1), b)
-		b.Wall = c.rng.Int63() - c.rng.Int63()
+		b.WallTime = c.rng.Int63() - c.rng.Int63()
 		other := jumping.Apply(Index(i+1), b)
 		require.Len(t, other, len(events))
 		for n := range events {
@@ -237,9 +237,9 @@ func TestG7EveryEndHandsOverInItsEntry(t *testing.T) {
 		"Release":     func(g *group) []Event { return g.node(1, Release{Seq: 1}) },
 		"Cancel":      func(g *group) []Event { return g.node(1, Cancel{Seq: 1}) },
 		"Expire":      func(g *group) []Event { return g.leader(g.expire(1, time.Hour)) },
-		"ExpireLimit": func(g *group) []Event { return g.leader(ExpireLimit{Lease: leaseID(1, 1)}) },
+		"ExpireLimit": func(g *group) []Event { return g.leader(ExpireMaxHold{Lease: leaseID(1, 1)}) },
 		"SweepOfTheLeft": func(g *group) []Event {
-			g.node(1, Leave{})
+			g.node(1, CloseSession{})
 			return g.leader(Sweep{Node: 1})
 		},
 		"SweepOfALowerIncarnation": func(g *group) []Event {
@@ -250,7 +250,7 @@ func TestG7EveryEndHandsOverInItsEntry(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			g := newGroup(t)
 			a := acquire(1, "k")
-			a.Limit = time.Minute
+			a.MaxHold = time.Minute
 			g.node(1, a)
 			g.node(2, waitFor(1, "k"))
 			g.node(3, waitFor(1, "k"))
@@ -300,7 +300,7 @@ func TestG8ManyKeysNoDeadlock(t *testing.T) {
 // All or none: at no index does a request hold a part of its keys.
 func TestG8AllOrNone(t *testing.T) {
 	follow(t, 1500, func(m *Machine, _ Batch, _ []Event) {
-		for _, p := range m.Presences() {
+		for _, p := range m.Sessions() {
 			leases, waits := m.Owned(p.Node, p.Incarnation)
 			for _, l := range leases {
 				for _, c := range l.Claims {
@@ -313,7 +313,7 @@ func TestG8AllOrNone(t *testing.T) {
 				for _, c := range w.Claims {
 					v, taken := m.Key(c.Key)
 					if !taken || v.Holder != nil && v.Holder.ID == w.ID ||
-						!slices.ContainsFunc(v.Waiters, func(o Wait) bool { return o.ID == w.ID }) {
+						!slices.ContainsFunc(v.Waiters, func(o Waiter) bool { return o.ID == w.ID }) {
 						t.Errorf("%v does not stand in line for %q", w.ID, c.Key)
 					}
 				}
@@ -344,7 +344,7 @@ func TestG9Once(t *testing.T) {
 		for _, again := range []Batch{sent[len(sent)-1], sent[c.rng.Intn(len(sent))]} {
 			before := withoutIndex(m)
 			events := m.Apply(m.Meta().Applied+1, again)
-			require.Len(t, events, len(only[Rejected](events)), "seed %d: %+v", seed, again)
+			require.Len(t, events, len(only[BatchRejected](events)), "seed %d: %+v", seed, again)
 			require.Equal(t, before, withoutIndex(m), "seed %d: %+v", seed, again)
 			repeated++
 		}
@@ -367,20 +367,20 @@ func TestG11QueuesAreBoundedByTheRequest(t *testing.T) {
 	g.node(1, acquire(1, "k"))
 	for seq := Seq(1); seq <= 100; seq++ {
 		a := waitFor(seq, "k")
-		a.QueueMax = 7
+		a.MaxWaiters = 7
 		e := g.node(2, a)[0]
 		if seq <= 7 {
 			require.Equal(t, leaseID(2, seq), e.(Queued).Lease)
 		} else {
-			require.Equal(t, RefusedQueueFull, e.(Refused).Reason)
+			require.Equal(t, RejectedQueueFull, e.(CommandRejected).Reason)
 		}
 	}
-	require.Equal(t, Stats{Leases: 1, Waits: 7, Keys: 1, LongestQueue: 7}, g.m.Stats())
+	require.Equal(t, Stats{Leases: 1, Waiters: 7, Keys: 1, LongestQueue: 7}, g.m.Stats())
 }
 
 func TestG11SlicesAreBounded(t *testing.T) {
 	g := newGroup(t)
-	const requests = 2*SliceMax + 17
+	const requests = 2*MaxExpiriesPerEntry + 17
 	var commands []Command
 	for i, key := range manyKeys(requests) {
 		commands = append(commands, acquire(Seq(i+1), key))
@@ -392,7 +392,7 @@ func TestG11SlicesAreBounded(t *testing.T) {
 		require.NoError(t, err)
 		expire := g.expire(1, time.Hour)
 		next := Seq(1)
-		for _, want := range []int{SliceMax, SliceMax, 17, 0} {
+		for _, want := range []int{MaxExpiriesPerEntry, MaxExpiriesPerEntry, 17, 0} {
 			ended := only[Ended](m.Apply(m.Meta().Applied+1, Batch{Commands: []Command{expire}}))
 			require.Len(t, ended, want)
 			for _, e := range ended {
@@ -404,11 +404,11 @@ func TestG11SlicesAreBounded(t *testing.T) {
 		require.Equal(t, Stats{Leases: 1, Keys: 1}, m.Stats())
 	})
 	t.Run("OfASweepAreCountedByLeftovers", func(t *testing.T) {
-		require.Zero(t, g.m.Leftovers(1))
+		require.Zero(t, g.m.Orphans(1))
 		g.m.Apply(g.m.Meta().Applied+1, Batch{Node: 1, Incarnation: 2, Number: 1, Commands: []Command{acquire(1, "mine")}})
-		for _, want := range []int{requests, requests - SliceMax, 17, 0} {
-			require.Equal(t, want, g.m.Leftovers(1))
-			require.Len(t, only[Ended](g.leader(Sweep{Node: 1})), min(want, SliceMax))
+		for _, want := range []int{requests, requests - MaxExpiriesPerEntry, 17, 0} {
+			require.Equal(t, want, g.m.Orphans(1))
+			require.Len(t, only[Ended](g.leader(Sweep{Node: 1})), min(want, MaxExpiriesPerEntry))
 		}
 		require.Equal(t, Stats{Leases: 2, Keys: 2}, g.m.Stats())
 	})
@@ -420,20 +420,20 @@ func TestAGrantBetweenSlicesEndsWithItsSlice(t *testing.T) {
 	g := newGroup(t)
 	g.node(1, acquire(1, "k"))
 	var commands []Command
-	for seq := Seq(2); seq <= SliceMax+2; seq++ {
+	for seq := Seq(2); seq <= MaxExpiriesPerEntry+2; seq++ {
 		commands = append(commands, waitFor(seq, "k"))
 	}
 	g.node(1, commands...)
 	g.node(2, waitFor(1, "k"))
 	expire := g.expire(1, time.Hour)
 	events := g.leader(expire)
-	require.Len(t, only[Ended](events), SliceMax)
-	require.Equal(t, leaseID(1, SliceMax+1), only[Granted](events)[0].Lease)
-	require.IsType(t, Granted{}, events[SliceMax], "after all that the slice ends")
+	require.Len(t, only[Ended](events), MaxExpiriesPerEntry)
+	require.Equal(t, leaseID(1, MaxExpiriesPerEntry+1), only[Granted](events)[0].Lease)
+	require.IsType(t, Granted{}, events[MaxExpiriesPerEntry], "after all that the slice ends")
 	events = g.leader(expire)
 	require.Equal(t, []Event{
-		Ended{Lease: leaseID(1, SliceMax+1), Reason: EndExpired},
-		Ended{Lease: leaseID(1, SliceMax+2), Reason: EndExpired, Waiting: true},
-		Granted{Lease: leaseID(2, 1), Token: SliceMax + 3, Last: 1},
+		Ended{Lease: leaseID(1, MaxExpiriesPerEntry+1), Reason: EndExpired},
+		Ended{Lease: leaseID(1, MaxExpiriesPerEntry+2), Reason: EndExpired, Waiting: true},
+		Granted{Lease: leaseID(2, 1), Token: MaxExpiriesPerEntry + 3, LastBatch: 1},
 	}, events)
 }

@@ -28,8 +28,8 @@ type Index uint64
 // Version is a version of the machine's rules. A group starts at version 1.
 type Version uint64
 
-// Binary is the newest machine version that this code knows.
-const Binary = placeIsToken
+// CurrentVersion is the newest machine version that this code knows.
+const CurrentVersion = placeIsToken
 
 // placeIsToken is the version from which on a request has its token with its
 // place: the token's counter is the place. Before, a token was made at the grant,

@@ -16,10 +16,10 @@ import (
 // needs a newer binary, whatever else is wrong with it; otherwise it wraps
 // ErrMalformed: the bytes are of no known format, or what they say breaks an
 // invariant. It costs O(image × log of its requests).
-func Load(g Genesis, records iter.Seq2[[]byte, []byte]) (*Machine, error) {
+func Load(g Bootstrap, records iter.Seq2[[]byte, []byte]) (*Machine, error) {
 	l := loader{
 		m:         &Machine{group: g.Group},
-		presences: make(map[NodeID]Presence),
+		presences: make(map[NodeID]Session),
 		owners:    make(map[ownerID]*owner),
 		counts:    make(map[ownerID]int),
 	}
@@ -30,7 +30,7 @@ func Load(g Genesis, records iter.Seq2[[]byte, []byte]) (*Machine, error) {
 	for key, value := range records {
 		any = true
 		err := l.take(d, key, value)
-		if errors.Is(err, ErrNewer) {
+		if errors.Is(err, ErrUnsupportedVersion) {
 			return nil, err
 		}
 		// A newer image may well have records that look wrong: go on
@@ -61,7 +61,7 @@ func Load(g Genesis, records iter.Seq2[[]byte, []byte]) (*Machine, error) {
 type loader struct {
 	m         *Machine
 	meta      bool
-	presences map[NodeID]Presence
+	presences map[NodeID]Session
 	owners    map[ownerID]*owner
 	counts    map[ownerID]int // of requests
 	requests  []*request      // in their buckets, which do not know them yet
@@ -106,7 +106,7 @@ func (l *loader) takeMeta(v metaValue) error {
 	return nil
 }
 
-func (l *loader) takePresence(p Presence) error {
+func (l *loader) takePresence(p Session) error {
 	if _, twice := l.presences[p.Node]; twice {
 		return fmt.Errorf("%w: a second presence of node %d", ErrMalformed, p.Node)
 	}
@@ -126,12 +126,12 @@ func (l *loader) takeRequest(asked *Lease, ph phase, stored recordKind) error {
 		o = &owner{incarnation: id.incarnation}
 		l.owners[id] = o
 	}
-	r := newRequest(len(asked.Claims), texts{asked.Limit, asked.RequestID, asked.Metadata})
+	r := newRequest(len(asked.Claims), texts{asked.MaxHold, asked.RequestID, asked.Metadata})
 	r.bucket = o.bucket(asked.TTL)
 	r.phase, r.stored = ph, stored
 	r.seq = asked.ID.Seq
-	r.token, r.last = asked.Token, asked.Last
-	r.place = asked.Place
+	r.token, r.last = asked.Token, asked.LastBatch
+	r.place = asked.Ticket
 	r.since = asked.Since
 	for i, c := range asked.Claims {
 		r.claims()[i] = stand{request: r, name: c.Key, mode: c.Mode}
@@ -172,7 +172,7 @@ func (l *loader) link() error {
 	l.m.ready = nil
 	// A binary that knew version 1 alone took an Upgrade for no more than the number,
 	// and stopped with the entry behind it. What the Upgrade does is done here then.
-	if l.m.meta.Version >= placeIsToken && l.m.meta.Counter != l.m.meta.Place {
+	if l.m.meta.Version >= placeIsToken && l.m.meta.Counter != l.m.meta.Ticket {
 		l.m.renumber()
 		l.m.changes.meta = true
 	}

@@ -32,7 +32,7 @@ func sequence(records []Record) iter.Seq2[[]byte, []byte] {
 
 func TestLoad(t *testing.T) {
 	sample := sampleMachine(t)
-	genesis := Genesis{Group: 7}
+	genesis := Bootstrap{Group: 7}
 	t.Run("OfNothingIsNew", func(t *testing.T) {
 		m, err := Load(testGenesis, sequence(nil))
 		require.NoError(t, err)
@@ -88,29 +88,29 @@ func TestLoad(t *testing.T) {
 		require.Equal(t, imageOf(g.m), image)
 	})
 	t.Run("DoesNotTakeMembersOrEpochFromGenesis", func(t *testing.T) {
-		m, err := Load(Genesis{Group: 7, Epoch: 9, Members: []NodeID{1, 42}}, sample.Records())
+		m, err := Load(Bootstrap{Group: 7, Epoch: 9, Members: []NodeID{1, 42}}, sample.Records())
 		require.NoError(t, err)
 		require.Equal(t, dump(t, sample), dump(t, m))
 	})
 }
 
 func TestLoadRefuses(t *testing.T) {
-	genesis := Genesis{Group: 7}
+	genesis := Bootstrap{Group: 7}
 	sample := sampleMachine(t)
 	id := LeaseID{Node: 1, Incarnation: 1, Seq: 1}
 	lease, ok := sample.Lease(id)
 	require.True(t, ok)
-	wait := Wait{ID: LeaseID{Node: 1, Incarnation: 2, Seq: 9}, Claims: claims("free"), TTL: 1, Place: 5}
+	wait := Waiter{ID: LeaseID{Node: 1, Incarnation: 2, Seq: 9}, Claims: claims("free"), TTL: 1, Ticket: 5}
 	with := func(change func(*Lease)) Record {
 		l := lease
-		l.ID.Seq, l.Claims, l.Place = 77, claims("other"), 5
+		l.ID.Seq, l.Claims, l.Ticket = 77, claims("other"), 5
 		l.Token, _ = token.New(3, 3)
 		change(&l)
 		return leaseRecord(l)
 	}
 	// Place 5 and token 3 must be given for the single faults to show.
 	meta := metaValue{Meta: sample.Meta(), group: 7}
-	meta.Counter, meta.Place = 10, 10
+	meta.Counter, meta.Ticket = 10, 10
 
 	for name, c := range map[string]struct {
 		add  Record
@@ -121,24 +121,24 @@ func TestLoadRefuses(t *testing.T) {
 		"AKeyOfAnotherLength":             {Record{Key: []byte{2, 0}, Value: []byte{1}}, "1 bytes after the kind, expected 8"},
 		"AnEmptyValue":                    {Record{Key: requestKey(recordWait, id)}, "record format"},
 		"AnotherFormat":                   {Record{Key: requestKey(recordWait, id), Value: []byte{0}}, "record format 0, expected 1"},
-		"AValueWithBytesTooMany":          {Record{Key: presenceRecord(Presence{Node: 9}).Key, Value: append(presenceRecord(Presence{Node: 9}).Value, 0)}, "1 bytes too many"},
+		"AValueWithBytesTooMany":          {Record{Key: presenceRecord(Session{Node: 9}).Key, Value: append(presenceRecord(Session{Node: 9}).Value, 0)}, "1 bytes too many"},
 		"ASecondMeta":                     {metaRecord(meta), "a second meta"},
-		"ASecondPresence":                 {presenceRecord(Presence{Node: 1}), "a second presence of node 1"},
-		"APresenceOfNoNode":               {presenceRecord(Presence{}), "invariant 6"},
+		"ASecondPresence":                 {presenceRecord(Session{Node: 1}), "a second presence of node 1"},
+		"APresenceOfNoNode":               {presenceRecord(Session{}), "invariant 6"},
 		"TwoLeasesOfOneKey":               {with(func(l *Lease) { l.Claims = claims("a") }), "has the leases 1.1.1 and 1.1.77"},
-		"TheSameRequestAsLeaseAndWait":    {waitRecord(Wait{ID: id, Claims: claims("x"), TTL: 1, Place: 5}), "two requests with seq 1"},
+		"TheSameRequestAsLeaseAndWait":    {waitRecord(Waiter{ID: id, Claims: claims("x"), TTL: 1, Ticket: 5}), "two requests with seq 1"},
 		"ALeaseOfNoMember":                {with(func(l *Lease) { l.ID.Node = 5 }), "requests of node 5, which has no presence"},
 		"ALeaseOfAnIncarnationToCome":     {with(func(l *Lease) { l.ID.Incarnation = 3 }), "incarnation 3 of node 1, whose presence has 2"},
 		"ALeaseOfIncarnationZero":         {with(func(l *Lease) { l.ID.Incarnation = 0 }), "invariant 6"},
 		"ALeaseOfNobodyAnnounced":         {with(func(l *Lease) { l.ID.Node, l.ID.Incarnation = 2, 0 }), "invariant 6"},
-		"ALeaseThatRemembersAnUnborn":     {with(func(l *Lease) { l.ID.Incarnation, l.Last = 2, 201 }), "invariant 6"},
+		"ALeaseThatRemembersAnUnborn":     {with(func(l *Lease) { l.ID.Incarnation, l.LastBatch = 2, 201 }), "invariant 6"},
 		"AWaitThatNothingIsInTheWayOf":    {waitRecord(wait), "invariant 3"},
 		"ATokenTwice":                     {with(func(l *Lease) { l.Token = lease.Token }), "invariant 7"},
 		"ATokenNotIssued":                 {with(func(l *Lease) { l.Token, _ = token.New(3, 11) }), "invariant 7"},
 		"ATokenOfAnotherEpoch":            {with(func(l *Lease) { l.Token, _ = token.New(2, 2) }), "invariant 7"},
 		"NoToken":                         {with(func(l *Lease) { l.Token = 0 }), "invariant 7"},
-		"APlaceTwice":                     {with(func(l *Lease) { l.Place = 1; l.TTL = 3 }), "invariant 9"},
-		"APlaceNotGiven":                  {with(func(l *Lease) { l.Place = 11 }), "invariant 9"},
+		"APlaceTwice":                     {with(func(l *Lease) { l.Ticket = 1; l.TTL = 3 }), "invariant 9"},
+		"APlaceNotGiven":                  {with(func(l *Lease) { l.Ticket = 11 }), "invariant 9"},
 		"ATTLOfZero":                      {with(func(l *Lease) { l.TTL = 0 }), "invariant 10"},
 		"ALeaseWithoutClaims":             {with(func(l *Lease) { l.Claims = nil }), "invariant 10"},
 		"UnsortedClaims":                  {with(func(l *Lease) { l.Claims = claims("y", "x") }), "invariant 10"},
@@ -151,7 +151,7 @@ func TestLoadRefuses(t *testing.T) {
 			records[0] = metaRecord(meta)
 			_, err := Load(genesis, sequence(records))
 			require.ErrorIs(t, err, ErrMalformed)
-			require.NotErrorIs(t, err, ErrNewer)
+			require.NotErrorIs(t, err, ErrUnsupportedVersion)
 			require.ErrorContains(t, err, c.text)
 		})
 	}
@@ -167,23 +167,23 @@ func TestLoadRefuses(t *testing.T) {
 		require.ErrorContains(t, err, "image without meta")
 	})
 	t.Run("AnImageOfAnotherGroup", func(t *testing.T) {
-		_, err := Load(Genesis{Group: 8}, sample.Records())
+		_, err := Load(Bootstrap{Group: 8}, sample.Records())
 		require.ErrorIs(t, err, ErrMalformed)
 		require.ErrorContains(t, err, "image of group 7, expected group 8")
 	})
 	t.Run("ANewerImageWhateverElseIsWrongWithIt", func(t *testing.T) {
 		newer := meta
-		newer.Version = Binary + 1
+		newer.Version = CurrentVersion + 1
 		records := append([]Record{{Key: []byte{9}, Value: []byte{7}}}, recordsOf(sample)[1:]...)
 		_, err := Load(genesis, sequence(append(records, metaRecord(newer))))
-		require.ErrorIs(t, err, ErrNewer)
+		require.ErrorIs(t, err, ErrUnsupportedVersion)
 		require.ErrorContains(t, err, "machine version 3, this binary knows 2")
 	})
 	t.Run("ANewerRecordFormat", func(t *testing.T) {
 		records := recordsOf(sample)
 		records[2].Value[0] = recordFormat + 1
 		_, err := Load(genesis, sequence(records))
-		require.ErrorIs(t, err, ErrNewer)
+		require.ErrorIs(t, err, ErrUnsupportedVersion)
 	})
 }
 
@@ -201,7 +201,7 @@ func TestLoadOfDamagedImages(t *testing.T) {
 				}
 				for _, damage := range []byte{0x01, 0x80, 0xff} {
 					bytes[at] ^= damage
-					m, err := Load(Genesis{Group: 7}, sequence(records))
+					m, err := Load(Bootstrap{Group: 7}, sequence(records))
 					bytes[at] ^= damage
 					if err == nil {
 						require.NoError(t, m.Check())

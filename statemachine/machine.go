@@ -25,7 +25,7 @@ type Machine struct {
 // New returns the machine of a group before its first entry: machine version
 // 1, nothing held, the members known but not announced. All of it counts as
 // changed, so the first TakeChanges makes an image that is whole in itself.
-func New(g Genesis) *Machine {
+func New(g Bootstrap) *Machine {
 	m := &Machine{group: g.Group, meta: Meta{Epoch: g.Epoch, Version: 1}}
 	for _, node := range g.Members {
 		p, added := m.enroll(node)
@@ -75,8 +75,8 @@ func (m *Machine) advance(index Index) {
 	if index <= m.meta.Applied {
 		broken("index %d applied after index %d", index, m.meta.Applied)
 	}
-	if m.meta.Version > Binary {
-		panic(fmt.Errorf("%w: the group has machine version %d, this binary knows %d", ErrNewer, m.meta.Version, Binary))
+	if m.meta.Version > CurrentVersion {
+		panic(fmt.Errorf("%w: the group has machine version %d, this binary knows %d", ErrUnsupportedVersion, m.meta.Version, CurrentVersion))
 	}
 	m.meta.Applied = index
 	m.changes.meta = true
@@ -102,8 +102,8 @@ func (m *Machine) applyNodesCommand(p *member, c Command, at refusal) {
 	if !m.gate(c, at) {
 		return
 	}
-	if p.presence.Left {
-		m.refuse(at, RefusedInvalid)
+	if p.presence.Closed {
+		m.refuse(at, RejectedInvalid)
 		return
 	}
 	switch c := c.(type) {
@@ -113,10 +113,10 @@ func (m *Machine) applyNodesCommand(p *member, c Command, at refusal) {
 		m.cancel(p, c)
 	case Release:
 		m.release(p, c)
-	case Leave:
+	case CloseSession:
 		m.leave(p)
 	default:
-		m.refuse(at, RefusedInvalid)
+		m.refuse(at, RejectedInvalid)
 	}
 }
 
@@ -128,7 +128,7 @@ func (m *Machine) applyLeaders(b *Batch) {
 	version := m.meta.Version
 	for i, c := range b.Commands {
 		if m.meta.Version != version {
-			m.refuse(refusal{ordinal: i}, RefusedInvalid)
+			m.refuse(refusal{ordinal: i}, RejectedInvalid)
 			continue
 		}
 		m.applyLeadersCommand(c, refusal{ordinal: i, seq: seqOf(c)})
@@ -142,14 +142,14 @@ func (m *Machine) applyLeadersCommand(c Command, at refusal) {
 	switch c := c.(type) {
 	case Expire:
 		m.expire(c)
-	case ExpireLimit:
+	case ExpireMaxHold:
 		m.expireLimit(c)
 	case Sweep:
 		m.sweep(c)
 	case Upgrade:
 		m.upgrade(c)
 	default:
-		m.refuse(at, RefusedInvalid)
+		m.refuse(at, RejectedInvalid)
 	}
 }
 
@@ -164,10 +164,10 @@ func (m *Machine) gate(c Command, at refusal) bool {
 	switch {
 	case unknown, ok && form.since > m.meta.Version:
 		at.seq = 0
-		m.refuse(at, RefusedVersion)
+		m.refuse(at, RejectedVersion)
 		return false
 	case !ok:
-		m.refuse(at, RefusedInvalid)
+		m.refuse(at, RejectedInvalid)
 		return false
 	}
 	return true
@@ -191,8 +191,8 @@ func seqOf(c Command) Seq {
 	return 0
 }
 
-func (m *Machine) refuse(at refusal, reason RefuseReason) {
-	m.emit(Refused{
+func (m *Machine) refuse(at refusal, reason CommandRejectReason) {
+	m.emit(CommandRejected{
 		Node: at.node, Incarnation: at.incarnation, Number: at.number, Ordinal: at.ordinal,
 		Seq: at.seq, Reason: reason, Holders: at.holders,
 	})

@@ -15,8 +15,8 @@ import (
 // batches and events.
 type model struct {
 	meta      Meta
-	presences []Presence // by node
-	requests  []asked    // by Place
+	presences []Session // by node
+	requests  []asked   // by Place
 	events    []Event
 }
 
@@ -33,14 +33,14 @@ type asked struct {
 func newModel() *model {
 	m := &model{meta: Meta{Version: 1}}
 	for _, node := range testGenesis.Members {
-		m.presences = append(m.presences, Presence{Node: node})
+		m.presences = append(m.presences, Session{Node: node})
 	}
 	return m
 }
 
 func (m *model) apply(index Index, b Batch) []Event {
 	m.meta.Applied, m.events = index, nil
-	p := &Presence{}
+	p := &Session{}
 	if b.Node != 0 {
 		if p = m.presence(b.Node); p == nil || !m.admitted(p, b) {
 			return m.events
@@ -50,68 +50,68 @@ func (m *model) apply(index Index, b Batch) []Event {
 	version := m.meta.Version
 	for i, c := range b.Commands {
 		if m.meta.Version != version {
-			m.say(Refused{b.Node, b.Incarnation, b.Number, i, 0, RefusedInvalid, nil})
+			m.say(CommandRejected{b.Node, b.Incarnation, b.Number, i, 0, RejectedInvalid, nil})
 			continue
 		}
-		refuse := func(seq Seq, why RefuseReason, holders []Holder) {
-			m.say(Refused{b.Node, b.Incarnation, b.Number, i, seq, why, holders})
+		refuse := func(seq Seq, why CommandRejectReason, holders []Holder) {
+			m.say(CommandRejected{b.Node, b.Incarnation, b.Number, i, seq, why, holders})
 		}
 		mine := func(seq Seq) LeaseID { return LeaseID{b.Node, b.Incarnation, seq} }
 		_, unknown := c.(Unknown)
 		switch c := c.(type) {
 		case Acquire:
-			if b.Node != 0 && !p.Left {
+			if b.Node != 0 && !p.Closed {
 				m.acquire(p, c, refuse)
 				continue
 			}
 		case Cancel:
-			if b.Node != 0 && !p.Left {
+			if b.Node != 0 && !p.Closed {
 				m.end(0, func(r asked) (EndReason, bool) {
 					if r.token == 0 {
-						return EndCancelled, r.id == mine(c.Seq)
+						return EndCanceled, r.id == mine(c.Seq)
 					}
 					return EndReleased, r.id == mine(c.Seq)
 				})
 				continue
 			}
 		case Release:
-			if b.Node != 0 && !p.Left {
+			if b.Node != 0 && !p.Closed {
 				m.end(0, func(r asked) (EndReason, bool) { return EndReleased, r.id == mine(c.Seq) && r.token != 0 })
 				continue
 			}
-		case Leave:
-			if b.Node != 0 && !p.Left {
-				p.Left = true
+		case CloseSession:
+			if b.Node != 0 && !p.Closed {
+				p.Closed = true
 				continue
 			}
 		case Expire:
 			if b.Node == 0 {
 				p := m.presence(c.Node)
-				if p != nil && p.Incarnation == c.Incarnation && p.Last == c.Last && !p.Left {
-					m.end(SliceMax, func(r asked) (EndReason, bool) {
+				if p != nil && p.Incarnation == c.Incarnation && p.LastBatch == c.LastBatch && !p.Closed {
+					m.end(MaxExpiriesPerEntry, func(r asked) (EndReason, bool) {
 						return EndExpired, r.id.Node == c.Node && r.id.Incarnation == c.Incarnation && r.TTL <= c.TTL
 					})
 				}
 				continue
 			}
-		case ExpireLimit:
+		case ExpireMaxHold:
 			if b.Node == 0 {
 				m.end(0, func(r asked) (EndReason, bool) {
-					return EndLimit, r.id == c.Lease && r.token != 0 && r.Limit > 0
+					return EndMaxHold, r.id == c.Lease && r.token != 0 && r.MaxHold > 0
 				})
 				continue
 			}
 		case Sweep:
 			if b.Node == 0 {
-				m.end(SliceMax, func(r asked) (EndReason, bool) {
+				m.end(MaxExpiriesPerEntry, func(r asked) (EndReason, bool) {
 					return EndSwept, r.id.Node == c.Node && m.gone(r.id)
 				})
 				continue
 			}
 		case Upgrade:
 			if b.Node == 0 {
-				if !slices.ContainsFunc(m.presences, func(p Presence) bool {
-					return p.Incarnation == 0 || p.Speaks < c.Version
+				if !slices.ContainsFunc(m.presences, func(p Session) bool {
+					return p.Incarnation == 0 || p.MaxVersion < c.Version
 				}) {
 					m.upgrade(c.Version)
 				}
@@ -120,9 +120,9 @@ func (m *model) apply(index Index, b Batch) []Event {
 		}
 		a, _ := c.(Acquire)
 		if unknown {
-			refuse(0, RefusedVersion, nil)
+			refuse(0, RejectedVersion, nil)
 		} else {
-			refuse(a.Seq, RefusedInvalid, nil)
+			refuse(a.Seq, RejectedInvalid, nil)
 		}
 	}
 	return m.events
@@ -130,48 +130,48 @@ func (m *model) apply(index Index, b Batch) []Event {
 
 func (m *model) say(e Event) { m.events = append(m.events, e) }
 
-func (m *model) presence(node NodeID) *Presence {
-	i := slices.IndexFunc(m.presences, func(p Presence) bool { return p.Node == node })
+func (m *model) presence(node NodeID) *Session {
+	i := slices.IndexFunc(m.presences, func(p Session) bool { return p.Node == node })
 	if i < 0 {
 		return nil
 	}
 	return &m.presences[i]
 }
 
-func (m *model) admitted(p *Presence, b Batch) bool {
-	reason := RejectReason(0)
+func (m *model) admitted(p *Session, b Batch) bool {
+	reason := BatchRejectReason(0)
 	switch {
 	case p.Incarnation > 0 && b.Directory != p.Directory:
 		reason = RejectedDirectory
 	case b.Incarnation < p.Incarnation:
 		reason = RejectedSuperseded
-	case b.Incarnation == p.Incarnation && p.Left:
-		reason = RejectedLeft
-	case b.Incarnation == 0, b.Number == 0, b.Incarnation == p.Incarnation && b.Number <= p.Last:
+	case b.Incarnation == p.Incarnation && p.Closed:
+		reason = RejectedClosed
+	case b.Incarnation == 0, b.Number == 0, b.Incarnation == p.Incarnation && b.Number <= p.LastBatch:
 		return false
 	}
 	if reason != 0 {
-		m.say(Rejected{b.Node, b.Directory, b.Incarnation, b.Number, reason, *p})
+		m.say(BatchRejected{b.Node, b.Directory, b.Incarnation, b.Number, reason, *p})
 		return false
 	}
-	*p = Presence{b.Node, b.Directory, b.Incarnation, b.Number, b.Speaks, false, b.Wall}
+	*p = Session{b.Node, b.Directory, b.Incarnation, b.Number, b.MaxVersion, false, b.WallTime}
 	return true
 }
 
 // gone says whether the incarnation of the request is over or has left.
 func (m *model) gone(id LeaseID) bool {
 	p := m.presence(id.Node)
-	return id.Incarnation < p.Incarnation || p.Left
+	return id.Incarnation < p.Incarnation || p.Closed
 }
 
-func (m *model) acquire(p *Presence, c Acquire, refuse func(Seq, RefuseReason, []Holder)) {
+func (m *model) acquire(p *Session, c Acquire, refuse func(Seq, CommandRejectReason, []Holder)) {
 	id := LeaseID{p.Node, p.Incarnation, c.Seq}
 	sorted := slices.IsSortedFunc(c.Claims, func(a, b Claim) int { return cmp.Compare(a.Key, b.Key) })
 	distinct := len(slices.Compact(slices.Clone(c.Claims))) == len(c.Claims)
 	if slices.ContainsFunc(m.requests, func(r asked) bool { return r.id == id }) ||
-		len(c.Claims) == 0 || !sorted || !distinct || c.TTL <= 0 || c.Limit < 0 || c.Seq == 0 ||
+		len(c.Claims) == 0 || !sorted || !distinct || c.TTL <= 0 || c.MaxHold < 0 || c.Seq == 0 ||
 		slices.ContainsFunc(c.Claims, func(c Claim) bool { return c.Key == "" || c.Mode != Exclusive }) {
-		refuse(c.Seq, RefusedInvalid, nil)
+		refuse(c.Seq, RejectedInvalid, nil)
 		return
 	}
 	var holders []Holder
@@ -189,21 +189,21 @@ func (m *model) acquire(p *Presence, c Acquire, refuse func(Seq, RefuseReason, [
 				holders = append(holders, Holder{r.id, claim.Key, r.token, r.since, r.RequestID, r.Metadata, r.TTL})
 			}
 		}
-		full = full || c.QueueMax > 0 && waiters >= int(c.QueueMax)
+		full = full || c.MaxWaiters > 0 && waiters >= int(c.MaxWaiters)
 	}
 	switch {
 	case !free && !c.Wait:
-		refuse(c.Seq, RefusedBusy, holders)
+		refuse(c.Seq, RejectedLocked, holders)
 	case !free && full:
-		refuse(c.Seq, RefusedQueueFull, holders)
-	case m.meta.Counter == token.CounterMax:
-		refuse(c.Seq, RefusedExhausted, nil)
+		refuse(c.Seq, RejectedQueueFull, holders)
+	case m.meta.Counter == token.MaxCounter:
+		refuse(c.Seq, RejectedExhausted, nil)
 	default:
-		m.meta.Place++
+		m.meta.Ticket++
 		if m.meta.Version > 1 {
-			m.meta.Counter = m.meta.Place
+			m.meta.Counter = m.meta.Ticket
 		}
-		r := asked{Acquire: c, id: id, place: m.meta.Place, since: p.Wall}
+		r := asked{Acquire: c, id: id, place: m.meta.Ticket, since: p.WallTime}
 		if !free {
 			m.say(m.queued(r))
 		}
@@ -221,9 +221,9 @@ func (m *model) queued(r asked) Queued {
 	q.Token, _ = token.New(m.meta.Epoch, r.place)
 	for _, ahead := range m.requests {
 		if len(r.Claims) == 1 && ahead.claims(r.Claims[0].Key) {
-			q.Behind = 0
+			q.Predecessor = 0
 			if len(ahead.Claims) == 1 && ahead.id.Node == r.id.Node && ahead.id.Incarnation == r.id.Incarnation {
-				q.Behind = ahead.id.Seq
+				q.Predecessor = ahead.id.Seq
 			}
 		}
 	}
@@ -239,8 +239,8 @@ func (m *model) upgrade(to Version) {
 			waits++
 		}
 	}
-	end := max(m.meta.Place, m.meta.Counter) + uint64(waits)
-	if to <= m.meta.Version || m.meta.Version == 1 && end > token.CounterMax {
+	end := max(m.meta.Ticket, m.meta.Counter) + uint64(waits)
+	if to <= m.meta.Version || m.meta.Version == 1 && end > token.MaxCounter {
 		return
 	}
 	if m.meta.Version == 1 {
@@ -252,7 +252,7 @@ func (m *model) upgrade(to Version) {
 			}
 		}
 		slices.SortFunc(m.requests, func(a, b asked) int { return cmp.Compare(a.place, b.place) })
-		m.meta.Place, m.meta.Counter = end, end
+		m.meta.Ticket, m.meta.Counter = end, end
 	}
 	m.meta.Version = to
 }
@@ -282,7 +282,7 @@ func (m *model) end(limit int, which func(asked) (EndReason, bool)) {
 func (m *model) wake() {
 	for i := range m.requests {
 		r := &m.requests[i]
-		if r.token != 0 || m.meta.Version == 1 && m.meta.Counter == token.CounterMax {
+		if r.token != 0 || m.meta.Version == 1 && m.meta.Counter == token.MaxCounter {
 			continue
 		}
 		if slices.ContainsFunc(m.requests, func(o asked) bool {
@@ -298,7 +298,7 @@ func (m *model) wake() {
 			r.token, _ = token.New(m.meta.Epoch, r.place)
 		}
 		if p := m.presence(r.id.Node); p.Incarnation == r.id.Incarnation {
-			r.last, r.since = p.Last, p.Wall
+			r.last, r.since = p.LastBatch, p.WallTime
 		}
 		m.say(Granted{r.id, r.token, r.last})
 	}
@@ -308,14 +308,14 @@ func (m *model) wake() {
 func (m *model) dump() string {
 	var out strings.Builder
 	fmt.Fprintf(&out, "meta group=1 applied=%d epoch=%d counter=%d version=%d place=%d\n",
-		m.meta.Applied, m.meta.Epoch, m.meta.Counter, m.meta.Version, m.meta.Place)
+		m.meta.Applied, m.meta.Epoch, m.meta.Counter, m.meta.Version, m.meta.Ticket)
 	for _, p := range m.presences {
 		if p.Incarnation == 0 {
 			fmt.Fprintf(&out, "presence %d not announced\n", p.Node)
 			continue
 		}
-		fmt.Fprintf(&out, "presence %d incarnation=%d last=%d speaks=%d directory=%v", p.Node, p.Incarnation, p.Last, p.Speaks, p.Directory)
-		fmt.Fprintln(&out, tail(" left", p.Left)+tail(fmt.Sprintf(" wall=%d", p.Wall), p.Wall != 0))
+		fmt.Fprintf(&out, "presence %d incarnation=%d last=%d speaks=%d directory=%v", p.Node, p.Incarnation, p.LastBatch, p.MaxVersion, p.Directory)
+		fmt.Fprintln(&out, tail(" left", p.Closed)+tail(fmt.Sprintf(" wall=%d", p.WallTime), p.WallTime != 0))
 	}
 	type line struct{ holder, waiters string }
 	keys := make(map[string]line)
@@ -332,7 +332,7 @@ func (m *model) dump() string {
 		for _, c := range r.Claims {
 			fmt.Fprintf(&out, " %q", c.Key)
 		}
-		fmt.Fprintln(&out, tail(fmt.Sprintf(" limit=%v", r.Limit), r.Limit != 0)+tail(fmt.Sprintf(" since=%d", r.since), r.since != 0)+
+		fmt.Fprintln(&out, tail(fmt.Sprintf(" limit=%v", r.MaxHold), r.MaxHold != 0)+tail(fmt.Sprintf(" since=%d", r.since), r.since != 0)+
 			tail(fmt.Sprintf(" request=%q", r.RequestID), r.RequestID != "")+tail(fmt.Sprintf(" metadata=%q", r.Metadata), r.Metadata != ""))
 	}
 	var names []string

@@ -98,7 +98,7 @@ func slice(buckets []*bucket) []*request {
 	}
 	heap.Init(&heads)
 	var oldest []*request
-	for len(heads) > 0 && len(oldest) < SliceMax {
+	for len(heads) > 0 && len(oldest) < MaxExpiriesPerEntry {
 		r := heads[0]
 		oldest = append(oldest, r)
 		if r.next == nil {

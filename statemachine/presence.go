@@ -9,7 +9,7 @@ import (
 
 // member is a node that the group knows, with all that it has.
 type member struct {
-	presence Presence
+	presence Session
 	present  *owner   // of the presence's incarnation; may have nothing
 	older    []*owner // lower incarnations that still have something, by rise
 	changed  bool     // noted in changes.presences
@@ -36,7 +36,7 @@ func (m *Machine) enroll(node NodeID) (p *member, added bool) {
 	if found {
 		return m.members[i], false
 	}
-	p = &member{presence: Presence{Node: node}}
+	p = &member{presence: Session{Node: node}}
 	p.present = &owner{member: p}
 	m.members = slices.Insert(m.members, i, p)
 	return p, true
@@ -56,10 +56,10 @@ func (m *Machine) admit(p *member, b *Batch) bool {
 	case b.Incarnation < known.Incarnation:
 		m.reject(b, known, RejectedSuperseded)
 		return false
-	case b.Incarnation == known.Incarnation && known.Left:
-		m.reject(b, known, RejectedLeft)
+	case b.Incarnation == known.Incarnation && known.Closed:
+		m.reject(b, known, RejectedClosed)
 		return false
-	case b.Incarnation == known.Incarnation && b.Number <= known.Last,
+	case b.Incarnation == known.Incarnation && b.Number <= known.LastBatch,
 		b.Incarnation == 0, b.Number == 0:
 		return false
 	}
@@ -67,9 +67,9 @@ func (m *Machine) admit(p *member, b *Batch) bool {
 		m.supersede(p, b.Incarnation)
 	}
 	p.presence.Directory = b.Directory
-	p.presence.Last = b.Number
-	p.presence.Speaks = b.Speaks
-	p.presence.Wall = b.Wall
+	p.presence.LastBatch = b.Number
+	p.presence.MaxVersion = b.MaxVersion
+	p.presence.WallTime = b.WallTime
 	m.changes.presence(p)
 	return true
 }
@@ -82,18 +82,18 @@ func (m *Machine) supersede(p *member, incarnation Incarnation) {
 	}
 	p.present = &owner{member: p, incarnation: incarnation}
 	p.presence.Incarnation = incarnation
-	p.presence.Left = false
+	p.presence.Closed = false
 }
 
-func (m *Machine) reject(b *Batch, known Presence, reason RejectReason) {
-	m.emit(Rejected{
+func (m *Machine) reject(b *Batch, known Session, reason BatchRejectReason) {
+	m.emit(BatchRejected{
 		Node: b.Node, Directory: b.Directory, Incarnation: b.Incarnation, Number: b.Number,
 		Reason: reason, Known: known,
 	})
 }
 
 func (m *Machine) leave(p *member) {
-	p.presence.Left = true
+	p.presence.Closed = true
 	m.changes.presence(p)
 }
 
@@ -122,7 +122,7 @@ func (p *member) forget(o *owner) {
 // leftovers returns the owners whose incarnation is gone or has left, the
 // lowest first.
 func (p *member) leftovers() []*owner {
-	if !p.presence.Left {
+	if !p.presence.Closed {
 		return p.older
 	}
 	return append(slices.Clone(p.older), p.present)
@@ -132,11 +132,11 @@ func (p *member) leftovers() []*owner {
 // the group's version, every member has announced that it speaks v, and there
 // are tokens enough for all who wait.
 func (m *Machine) UpgradeTo(v Version) bool {
-	if v <= m.meta.Version || m.meta.Version < placeIsToken && m.placesEnd() > token.CounterMax {
+	if v <= m.meta.Version || m.meta.Version < placeIsToken && m.placesEnd() > token.MaxCounter {
 		return false
 	}
 	for _, p := range m.members {
-		if p.presence.Incarnation == 0 || p.presence.Speaks < v {
+		if p.presence.Incarnation == 0 || p.presence.MaxVersion < v {
 			return false
 		}
 	}
@@ -154,14 +154,14 @@ func (m *Machine) upgrade(c Upgrade) {
 }
 
 // placesEnd returns the last place after renumber.
-func (m *Machine) placesEnd() uint64 { return max(m.meta.Place, m.meta.Counter) + uint64(m.waits) }
+func (m *Machine) placesEnd() uint64 { return max(m.meta.Ticket, m.meta.Counter) + uint64(m.waits) }
 
 // renumber gives all who wait new places, above all tokens ever issued, in the
 // order that they have: from here on a place is a token. Those who wait keep
 // their order among each other, and a lease is ahead of them anyway.
 func (m *Machine) renumber() {
 	end := m.placesEnd()
-	m.meta.Place = end - uint64(m.waits)
+	m.meta.Ticket = end - uint64(m.waits)
 	waits := make([]*request, 0, m.waits)
 	for _, o := range m.owners() {
 		for r := range o.all() {
@@ -172,8 +172,8 @@ func (m *Machine) renumber() {
 	}
 	slices.SortFunc(waits, byPlace)
 	for _, r := range waits {
-		m.meta.Place++
-		r.place = m.meta.Place
+		m.meta.Ticket++
+		r.place = m.meta.Ticket
 		// To the young end of its bucket, which may go and come for it.
 		o, ttl := r.bucket.owner, r.ttl()
 		o.remove(r)

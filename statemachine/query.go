@@ -7,19 +7,19 @@ import (
 	"time"
 )
 
-// Presence returns what the group knows of the node, false when it is no
+// Session returns what the group knows of the node, false when it is no
 // member. A member that has not announced itself has Incarnation 0.
-func (m *Machine) Presence(node NodeID) (Presence, bool) {
+func (m *Machine) Session(node NodeID) (Session, bool) {
 	p := m.member(node)
 	if p == nil {
-		return Presence{}, false
+		return Session{}, false
 	}
 	return p.presence, true
 }
 
-// Presences returns the presences of all members, by node.
-func (m *Machine) Presences() []Presence {
-	presences := make([]Presence, 0, len(m.members))
+// Sessions returns the presences of all members, by node.
+func (m *Machine) Sessions() []Session {
+	presences := make([]Session, 0, len(m.members))
 	for _, p := range m.members {
 		presences = append(presences, p.presence)
 	}
@@ -39,7 +39,7 @@ func (m *Machine) Key(name string) (KeyView, bool) {
 		v.Holder = &lease
 	}
 	if front.waiters > 0 {
-		v.Waiters = make([]Wait, 0, front.waiters)
+		v.Waiters = make([]Waiter, 0, front.waiters)
 	}
 	for s := front.head(); s != nil; s = s.next {
 		v.Waiters = append(v.Waiters, s.request.wait())
@@ -66,11 +66,11 @@ func (m *Machine) Lease(id LeaseID) (Lease, bool) {
 	return r.lease(), true
 }
 
-// Wait returns the request in line, false when there is none.
-func (m *Machine) Wait(id LeaseID) (Wait, bool) {
+// Waiter returns the request in line, false when there is none.
+func (m *Machine) Waiter(id LeaseID) (Waiter, bool) {
 	r := m.find(id)
 	if r == nil || r.phase != waiting {
-		return Wait{}, false
+		return Waiter{}, false
 	}
 	return r.wait(), true
 }
@@ -100,7 +100,7 @@ func (m *Machine) Position(id LeaseID) (int, bool) {
 
 // Owned returns what an incarnation of the node has, each by seq. It costs
 // O(requests × log requests).
-func (m *Machine) Owned(node NodeID, incarnation Incarnation) ([]Lease, []Wait) {
+func (m *Machine) Owned(node NodeID, incarnation Incarnation) ([]Lease, []Waiter) {
 	p := m.member(node)
 	if p == nil {
 		return nil, nil
@@ -110,7 +110,7 @@ func (m *Machine) Owned(node NodeID, incarnation Incarnation) ([]Lease, []Wait) 
 		return nil, nil
 	}
 	var leases []Lease
-	var waits []Wait
+	var waits []Waiter
 	for _, r := range o.bySeq() {
 		if r.phase == held {
 			leases = append(leases, r.lease())
@@ -121,9 +121,9 @@ func (m *Machine) Owned(node NodeID, incarnation Incarnation) ([]Lease, []Wait) 
 	return leases, waits
 }
 
-// LimitedLeases returns the leases that have a limit, by Place. The machine
+// MaxHoldLeases returns the leases that have a limit, by Place. The machine
 // must not change meanwhile. It costs O(all requests).
-func (m *Machine) LimitedLeases() iter.Seq[Lease] {
+func (m *Machine) MaxHoldLeases() iter.Seq[Lease] {
 	return func(yield func(Lease) bool) {
 		var limited []*request
 		for _, o := range m.owners() {
@@ -156,9 +156,9 @@ func (m *Machine) TTLs(node NodeID) []time.Duration {
 	return ttls
 }
 
-// Leftovers returns how many requests a Sweep of the node would end, if it
+// Orphans returns how many requests a Sweep of the node would end, if it
 // were not bounded by SliceMax.
-func (m *Machine) Leftovers(node NodeID) int {
+func (m *Machine) Orphans(node NodeID) int {
 	p := m.member(node)
 	if p == nil {
 		return 0
@@ -172,14 +172,14 @@ func (m *Machine) Leftovers(node NodeID) int {
 
 // Stats counts what a machine has.
 type Stats struct {
-	Leases, Waits int
-	Keys          int // held or waited for
-	LongestQueue  int // waiters of the key that has most
+	Leases, Waiters int
+	Keys            int // held or waited for
+	LongestQueue    int // waiters of the key that has most
 }
 
 // Stats returns the counts. It costs the same whatever the machine has.
 func (m *Machine) Stats() Stats {
-	return Stats{Leases: m.leases, Waits: m.waits, Keys: m.keys.size(), LongestQueue: m.lengths.longest}
+	return Stats{Leases: m.leases, Waiters: m.waits, Keys: m.keys.size(), LongestQueue: m.lengths.longest}
 }
 
 // Records returns the whole image in the order of keys. The machine must not

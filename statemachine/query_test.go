@@ -11,16 +11,16 @@ import (
 func TestQueries(t *testing.T) {
 	g := newGroup(t)
 	a := acquire(5, "a", "b")
-	a.Limit, a.RequestID, a.Metadata = time.Hour, "r", "m"
+	a.MaxHold, a.RequestID, a.Metadata = time.Hour, "r", "m"
 	g.node(1, a, acquire(3, "c"))
 	w := waitFor(1, "b", "x")
-	w.TTL, w.Limit = time.Second, time.Minute
+	w.TTL, w.MaxHold = time.Second, time.Minute
 	g.node(2, w)
 	g.node(3, waitFor(9, "b"), waitFor(2, "a", "b", "c"), waitFor(1, "x"))
-	lease := Lease{ID: leaseID(1, 5), Claims: claims("a", "b"), Token: 1, TTL: 10 * time.Second, Limit: time.Hour,
-		Last: 1, Place: 1, RequestID: "r", Metadata: "m"}
-	other := Lease{ID: leaseID(1, 3), Claims: claims("c"), Token: 2, TTL: 10 * time.Second, Last: 1, Place: 2}
-	wait := Wait{ID: leaseID(2, 1), Claims: claims("b", "x"), TTL: time.Second, Limit: time.Minute, Place: 3}
+	lease := Lease{ID: leaseID(1, 5), Claims: claims("a", "b"), Token: 1, TTL: 10 * time.Second, MaxHold: time.Hour,
+		LastBatch: 1, Ticket: 1, RequestID: "r", Metadata: "m"}
+	other := Lease{ID: leaseID(1, 3), Claims: claims("c"), Token: 2, TTL: 10 * time.Second, LastBatch: 1, Ticket: 2}
+	wait := Waiter{ID: leaseID(2, 1), Claims: claims("b", "x"), TTL: time.Second, MaxHold: time.Minute, Ticket: 3}
 
 	t.Run("LeaseAndWaitKnowTheirOwn", func(t *testing.T) {
 		got, ok := g.m.Lease(leaseID(1, 5))
@@ -28,15 +28,15 @@ func TestQueries(t *testing.T) {
 		require.Equal(t, lease, got)
 		_, ok = g.m.Lease(leaseID(2, 1))
 		require.False(t, ok, "it waits")
-		waits, ok := g.m.Wait(leaseID(2, 1))
+		waits, ok := g.m.Waiter(leaseID(2, 1))
 		require.True(t, ok)
 		require.Equal(t, wait, waits)
-		_, ok = g.m.Wait(leaseID(1, 5))
+		_, ok = g.m.Waiter(leaseID(1, 5))
 		require.False(t, ok, "it holds")
 		for _, id := range []LeaseID{{}, leaseID(9, 5), leaseID(1, 6), {Node: 1, Incarnation: 2, Seq: 5}} {
 			_, ok = g.m.Lease(id)
 			require.False(t, ok)
-			_, ok = g.m.Wait(id)
+			_, ok = g.m.Waiter(id)
 			require.False(t, ok)
 			_, ok = g.m.Position(id)
 			require.False(t, ok)
@@ -97,8 +97,8 @@ func TestQueries(t *testing.T) {
 		require.Empty(t, leases)
 	})
 	t.Run("LimitedLeasesAreLeasesWithALimit", func(t *testing.T) {
-		require.Equal(t, []Lease{lease}, slices.Collect(g.m.LimitedLeases()))
-		for range g.m.LimitedLeases() {
+		require.Equal(t, []Lease{lease}, slices.Collect(g.m.MaxHoldLeases()))
+		for range g.m.MaxHoldLeases() {
 			break
 		}
 	})
@@ -108,12 +108,12 @@ func TestQueries(t *testing.T) {
 		require.Empty(t, g.m.TTLs(9))
 	})
 	t.Run("PresenceIsFalseForNoMember", func(t *testing.T) {
-		_, ok := g.m.Presence(9)
+		_, ok := g.m.Session(9)
 		require.False(t, ok)
-		p, ok := g.m.Presence(3)
+		p, ok := g.m.Session(3)
 		require.True(t, ok)
-		require.Equal(t, Presence{Node: 3, Incarnation: 1, Last: 1, Speaks: Binary}, p)
-		require.Zero(t, g.m.Leftovers(9))
+		require.Equal(t, Session{Node: 3, Incarnation: 1, LastBatch: 1, MaxVersion: CurrentVersion}, p)
+		require.Zero(t, g.m.Orphans(9))
 	})
 	t.Run("RecordsMayBeLeftEarly", func(t *testing.T) {
 		all := len(recordsOf(g.m))
@@ -145,7 +145,7 @@ func TestTTLsFollowTheRequests(t *testing.T) {
 	require.Equal(t, []time.Duration{1, 3}, g.m.TTLs(1))
 	g.m.Apply(g.m.Meta().Applied+1, Batch{Node: 1, Incarnation: 2, Number: 1})
 	require.Empty(t, g.m.TTLs(1), "they are the lower incarnation's")
-	require.Equal(t, 2, g.m.Leftovers(1))
+	require.Equal(t, 2, g.m.Orphans(1))
 }
 
 func TestStatsKnowTheLongestQueue(t *testing.T) {

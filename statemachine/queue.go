@@ -145,7 +145,7 @@ func (q *queueLengths) move(from, to int) {
 	if q.longest > 0 && q.keys[q.longest] == 0 {
 		q.longest--
 	}
-	if q.longest == 0 && len(q.keys) > tableShrinkMin {
+	if q.longest == 0 && len(q.keys) > minTableShrink {
 		q.keys = nil
 	}
 }

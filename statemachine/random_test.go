@@ -48,7 +48,7 @@ func runAgainstModel(t *testing.T, seed int64, seen tally) {
 	m := New(testGenesis)
 	plain := newModel()
 	if seed%8 == 1 { // the counter comes to its end on the way
-		m.meta.Counter = token.CounterMax - 10
+		m.meta.Counter = token.MaxCounter - 10
 		plain.meta.Counter = m.meta.Counter
 	}
 	image := make(map[string]string)
@@ -59,7 +59,7 @@ func runAgainstModel(t *testing.T, seed int64, seen tally) {
 		before := m.Meta().Version
 		events := m.Apply(index, b)
 		seen.add(events)
-		if m.Meta().Version > before && m.Stats().Waits > 0 {
+		if m.Meta().Version > before && m.Stats().Waiters > 0 {
 			seen["upgraded with a line"]++
 		}
 		require.Equal(t, eventText(plain.apply(index, b)), eventText(events), "%s %d: events at index %d", replay, seed, index)
@@ -82,7 +82,7 @@ func (s tally) add(events []Event) {
 		switch e := e.(type) {
 		case Applied:
 			s["applied"]++
-		case Rejected:
+		case BatchRejected:
 			s["rejected "+e.Reason.String()]++
 		case Granted:
 			s["granted"]++
@@ -91,17 +91,17 @@ func (s tally) add(events []Event) {
 			}
 		case Queued:
 			s["queued"]++
-			if e.Behind != 0 {
+			if e.Predecessor != 0 {
 				s["queued behind its own"]++
 			}
-		case Refused:
+		case CommandRejected:
 			s["refused "+e.Reason.String()]++
 		case Ended:
 			ended++
 			s["ended "+e.Reason.String()+tail(" waiting", e.Waiting)]++
 		}
 	}
-	if ended == SliceMax {
+	if ended == MaxExpiriesPerEntry {
 		s["slice"]++
 	}
 }

@@ -109,13 +109,13 @@ func (r *request) lease() Lease { return r.leaseOn(r.appendClaims(nil)) }
 func (r *request) leaseOn(claims []Claim) Lease {
 	t := r.told()
 	return Lease{
-		ID: r.id(), Claims: claims, Token: r.token, TTL: r.ttl(), Limit: t.limit, Last: r.last,
-		Place: r.place, Since: r.since, RequestID: t.requestID, Metadata: t.metadata,
+		ID: r.id(), Claims: claims, Token: r.token, TTL: r.ttl(), MaxHold: t.limit, LastBatch: r.last,
+		Ticket: r.place, Since: r.since, RequestID: t.requestID, Metadata: t.metadata,
 	}
 }
 
 // wait returns the copy of a waiting request that others may see.
-func (r *request) wait() Wait { return r.lease().wait() }
+func (r *request) wait() Waiter { return r.lease().wait() }
 
 // holder returns what is shown of the holder of a key to those that want it.
 func (s *stand) holder() Holder {

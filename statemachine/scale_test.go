@@ -21,7 +21,7 @@ func TestAMillionKeysLeaveNothing(t *testing.T) {
 			g.node(1)
 			image := make(map[string]string)
 			keepImage(image, g.m.TakeChanges())
-			before := int(testutil.Heap())
+			before := int(testutil.HeapBytes())
 			acquired, released := 0, 0
 			commands := make([]Command, 0, 2*batch)
 			for released < keys {
@@ -50,7 +50,7 @@ func TestAMillionKeysLeaveNothing(t *testing.T) {
 			require.Equal(t, imageOf(g.m), image)
 			image = nil
 			commands = nil
-			require.Less(t, int(testutil.Heap())-before, 1<<20, "bytes of heap left")
+			require.Less(t, int(testutil.HeapBytes())-before, 1<<20, "bytes of heap left")
 			runtime.KeepAlive(g)
 		})
 	}
@@ -64,7 +64,7 @@ const leaseBytes = 202
 func TestALeaseIsSmall(t *testing.T) {
 	const leases, batch = 200_000, 1000
 	g := newGroup(t)
-	before := int(testutil.Heap())
+	before := int(testutil.HeapBytes())
 	for first := 1; first <= leases; first += batch {
 		var commands []Command
 		for i := first; i < first+batch; i++ {
@@ -73,7 +73,7 @@ func TestALeaseIsSmall(t *testing.T) {
 		g.node(1, commands...)
 		g.m.TakeChanges()
 	}
-	each := (int(testutil.Heap()) - before) / leases
+	each := (int(testutil.HeapBytes()) - before) / leases
 	t.Logf("%d bytes a lease of one claim, with its key", each)
 	require.Less(t, each, leaseBytes*115/100)
 	runtime.KeepAlive(g)
@@ -103,16 +103,16 @@ func cancelFromTheMiddle(t *testing.T, keys, length int) time.Duration {
 	for k := range keys {
 		name := fmt.Sprintf("key-%d", k)
 		g.node(1, acquire(Seq(k+1), name))
-		for first := 0; first < length; first += CommandsMax {
+		for first := 0; first < length; first += MaxCommands {
 			var commands []Command
-			for range min(CommandsMax, length-first) {
+			for range min(MaxCommands, length-first) {
 				seq++
 				commands = append(commands, waitFor(seq, name))
 			}
 			g.node(2, commands...)
 		}
 	}
-	require.Equal(t, Stats{Leases: keys, Waits: keys * length, Keys: keys, LongestQueue: length}, g.m.Stats())
+	require.Equal(t, Stats{Leases: keys, Waiters: keys * length, Keys: keys, LongestQueue: length}, g.m.Stats())
 	start := time.Now()
 	for i := range seq {
 		g.node(2, Cancel{Seq: (seq/2+i)%seq + 1})
@@ -126,7 +126,7 @@ func cancelFromTheMiddle(t *testing.T, keys, length int) time.Duration {
 // A hand-over among requests of many claims looks at each claim once.
 func TestHandOverOfManyClaims(t *testing.T) {
 	g := newGroup(t)
-	keys := manyKeys(ClaimsMax)
+	keys := manyKeys(MaxClaims)
 	g.node(1, acquire(1, keys...))
 	for seq := Seq(1); seq <= 2000; seq++ {
 		g.node(2, waitFor(seq, keys...))

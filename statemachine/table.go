@@ -1,7 +1,7 @@
 package statemachine
 
-// tableShrinkMin is the size up to which a table is never rebuilt.
-const tableShrinkMin = 1024
+// minTableShrink is the size up to which a table is never rebuilt.
+const minTableShrink = 1024
 
 // table is a map that gives memory back. A Go map keeps the room of its
 // largest size for ever, but a key that is free and a request that is over
@@ -31,7 +31,7 @@ func (t *table[K, V]) put(k K, v V) {
 
 func (t *table[K, V]) remove(k K) {
 	delete(t.entries, k)
-	if t.peak <= tableShrinkMin || len(t.entries) > t.peak/8 {
+	if t.peak <= minTableShrink || len(t.entries) > t.peak/8 {
 		return
 	}
 	rebuilt := make(map[K]V, len(t.entries))

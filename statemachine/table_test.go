@@ -27,6 +27,6 @@ func TestLoadMakesRoomForKeysAndNotForThoseWhoWait(t *testing.T) {
 	g.m.TakeChanges()
 	m, err := Load(testGenesis, sequence(recordsOf(g.m)))
 	require.NoError(t, err)
-	require.Equal(t, waiters-1, m.Stats().Waits)
+	require.Equal(t, waiters-1, m.Stats().Waiters)
 	require.Equal(t, 1, m.keys.peak)
 }

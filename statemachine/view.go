@@ -6,48 +6,48 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// Genesis is what all replicas of a group know before its first entry.
-type Genesis struct {
+// Bootstrap is what all replicas of a group know before its first entry.
+type Bootstrap struct {
 	Group   GroupID
 	Epoch   uint64 // top bits of the tokens; see token.New
 	Members []NodeID
 }
 
-// Presence is what a group knows of a node. The zero value (Incarnation 0)
+// Session is what a group knows of a node. The zero value (Incarnation 0)
 // belongs to a member that has not announced itself yet.
-type Presence struct {
+type Session struct {
 	Node        NodeID
 	Directory   DirectoryID
 	Incarnation Incarnation
-	Last        BatchNumber // last batch applied
-	Speaks      Version
-	Left        bool
-	Wall        int64 // of the last batch; for display only
+	LastBatch   BatchNumber // last batch applied
+	MaxVersion  Version
+	Closed      bool
+	WallTime    int64 // of the last batch; for display only
 }
 
 // Lease is a granted request.
 type Lease struct {
-	ID     LeaseID
-	Claims []Claim
-	Token  token.Token
-	TTL    time.Duration
-	Limit  time.Duration
-	// Last is the last batch of the owner's presence at the grant; zero when
+	ID      LeaseID
+	Claims  []Claim
+	Token   token.Token
+	TTL     time.Duration
+	MaxHold time.Duration
+	// LastBatch is the last batch of the owner's presence at the grant; zero when
 	// the owner was an incarnation that is gone.
-	Last      BatchNumber
-	Place     uint64 // order of arrival in the group; oldest is lowest
+	LastBatch BatchNumber
+	Ticket    uint64 // order of arrival in the group; oldest is lowest
 	Since     int64  // see Holder.Since
 	RequestID string
 	Metadata  string
 }
 
-// Wait is a request in line.
-type Wait struct {
+// Waiter is a request in line.
+type Waiter struct {
 	ID        LeaseID
 	Claims    []Claim
 	TTL       time.Duration
-	Limit     time.Duration
-	Place     uint64
+	MaxHold   time.Duration
+	Ticket    uint64
 	Since     int64 // wall clock of the batch that asked; for display only
 	RequestID string
 	Metadata  string
@@ -56,8 +56,8 @@ type Wait struct {
 // KeyView is what a group knows of one key. A key that is free has none.
 type KeyView struct {
 	Key     string
-	Holder  *Lease // nil: reserved by the first waiter, not held
-	Waiters []Wait // in the order of service
+	Holder  *Lease   // nil: reserved by the first waiter, not held
+	Waiters []Waiter // in the order of service
 }
 
 // Meta is what a group knows of itself.
@@ -66,7 +66,7 @@ type Meta struct {
 	Epoch   uint64
 	Counter uint64 // of the last token issued; from version 2 on it is Place
 	Version Version
-	Place   uint64 // of the last request that arrived
+	Ticket  uint64 // of the last request that arrived
 }
 
 // Record is one entry of the machine's image on disk. A nil Value deletes.

@@ -19,23 +19,23 @@ func TestWalkShowsHolderAndHeadOfTheLine(t *testing.T) {
 	holder := func(key string) Holder {
 		return Holder{Lease: leaseID(1, 5), Key: key, Token: 1, RequestID: "r", Metadata: "m", TTL: 10 * time.Second}
 	}
-	first, _ := g.m.Wait(leaseID(2, 1))
-	second, _ := g.m.Wait(leaseID(3, 9))
-	want := map[string]Glance{
+	first, _ := g.m.Waiter(leaseID(2, 1))
+	second, _ := g.m.Waiter(leaseID(3, 9))
+	want := map[string]KeySummary{
 		"a": {Holder: holder("a"), Held: true},
-		"b": {Holder: holder("b"), Held: true, Waiters: 3, Queue: []Wait{first, second}},
-		"x": {Holder: Holder{Key: "x"}, Waiters: 1, Queue: []Wait{first}},
+		"b": {Holder: holder("b"), Held: true, Waiters: 3, Queue: []Waiter{first, second}},
+		"x": {Holder: Holder{Key: "x"}, Waiters: 1, Queue: []Waiter{first}},
 	}
-	seen := map[string]Glance{}
+	seen := map[string]KeySummary{}
 	for shown := range g.m.Walk(2) {
 		require.NotContains(t, seen, shown.Holder.Key)
 		seen[shown.Holder.Key] = shown
-		one, taken := g.m.Glance(shown.Holder.Key, 2)
+		one, taken := g.m.KeySummary(shown.Holder.Key, 2)
 		require.True(t, taken)
 		require.Equal(t, shown, one)
 	}
 	require.Equal(t, want, seen)
-	_, taken := g.m.Glance("free", 2)
+	_, taken := g.m.KeySummary("free", 2)
 	require.False(t, taken)
 	for shown := range g.m.Walk(0) {
 		require.Empty(t, shown.Queue)
@@ -43,7 +43,7 @@ func TestWalkShowsHolderAndHeadOfTheLine(t *testing.T) {
 }
 
 func TestWalkWhileTheMachineChanges(t *testing.T) {
-	const stay, gone, come = 100, 4 * tableShrinkMin, 100
+	const stay, gone, come = 100, 4 * minTableShrink, 100
 	g := newGroup(t)
 	seq := Seq(0)
 	take := func(name string, i int) {

@@ -51,8 +51,8 @@ func TestBinary(t *testing.T) {
 		var pairs []pair
 		for range 5000 {
 			// A shift makes small and large numbers equally likely.
-			epoch := random.Uint64() & token.EpochMax >> random.IntN(11)
-			counter := max(1, random.Uint64()&token.CounterMax>>random.IntN(53))
+			epoch := random.Uint64() & token.MaxEpoch >> random.IntN(11)
+			counter := max(1, random.Uint64()&token.MaxCounter>>random.IntN(53))
 			made := mustNew(t, epoch, counter)
 			form, err := made.MarshalBinary()
 			require.NoError(t, err)

@@ -119,7 +119,7 @@ func FuzzEveryTokenSurvivesEveryForm(f *testing.F) {
 		require.Equal(t, given, viaSQL)
 
 		next, err := given.Next()
-		if given.Counter() == token.CounterMax {
+		if given.Counter() == token.MaxCounter {
 			require.ErrorIs(t, err, token.ErrExhausted)
 			return
 		}

@@ -53,9 +53,9 @@ func (g *Guard) Accept(resource string, t Token) error {
 	return g.run(resource, t, atLeast, func() error { return nil })
 }
 
-// AcceptOnce is Accept for leases that allow one write each: it refuses a
+// AcceptStrict is Accept for leases that allow one write each: it refuses a
 // token that equals the greatest accepted as well.
-func (g *Guard) AcceptOnce(resource string, t Token) error {
+func (g *Guard) AcceptStrict(resource string, t Token) error {
 	return g.run(resource, t, greater, func() error { return nil })
 }
 
@@ -81,10 +81,10 @@ func (g *Guard) Do(resource string, t Token, write func() error) error {
 	return g.run(resource, t, atLeast, write)
 }
 
-// DoOnce is Do for leases that allow one write each: it refuses a token that
+// DoStrict is Do for leases that allow one write each: it refuses a token that
 // equals the greatest accepted as well. A write that failed has used up its
 // token.
-func (g *Guard) DoOnce(resource string, t Token, write func() error) error {
+func (g *Guard) DoStrict(resource string, t Token, write func() error) error {
 	return g.run(resource, t, greater, write)
 }
 

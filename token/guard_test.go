@@ -21,7 +21,7 @@ func TestGuardAccept(t *testing.T) {
 			require.NoError(t, guard.Accept("disk", given))
 			require.Equal(t, given, guard.Highest("disk"))
 		}
-		err := guard.Accept("disk", mustNew(t, 0, token.CounterMax))
+		err := guard.Accept("disk", mustNew(t, 0, token.MaxCounter))
 		require.ErrorIs(t, err, token.ErrStale, "a lower epoch, however great its counter")
 		require.Equal(t, mustNew(t, 1, 1), guard.Highest("disk"))
 	})
@@ -64,24 +64,24 @@ func TestGuardAccept(t *testing.T) {
 
 func TestGuardAcceptOnce(t *testing.T) {
 	guard := token.NewGuard()
-	require.NoError(t, guard.AcceptOnce("disk", 4))
-	err := guard.AcceptOnce("disk", 4)
+	require.NoError(t, guard.AcceptStrict("disk", 4))
+	err := guard.AcceptStrict("disk", 4)
 	require.ErrorIs(t, err, token.ErrStale)
 	require.EqualError(t, err, `token: stale: resource "disk" has accepted token 4 already, `+
 		`now it takes only one greater than 4`)
-	require.ErrorIs(t, guard.AcceptOnce("disk", 3), token.ErrStale)
-	require.NoError(t, guard.AcceptOnce("disk", 5))
+	require.ErrorIs(t, guard.AcceptStrict("disk", 3), token.ErrStale)
+	require.NoError(t, guard.AcceptStrict("disk", 5))
 	require.NoError(t, guard.Accept("disk", 5), "the two kinds of check share what they keep")
-	require.ErrorIs(t, guard.AcceptOnce("disk", 5), token.ErrStale)
+	require.ErrorIs(t, guard.AcceptStrict("disk", 5), token.ErrStale)
 }
 
 func TestGuardRefusesBadArgumentsAndStaysUnchanged(t *testing.T) {
 	wrote := func() error { return errors.New("the write must not be called") }
 	for name, check := range map[string]func(*token.Guard, string, token.Token) error{
 		"Accept":     (*token.Guard).Accept,
-		"AcceptOnce": (*token.Guard).AcceptOnce,
+		"AcceptOnce": (*token.Guard).AcceptStrict,
 		"Do":         func(g *token.Guard, r string, t token.Token) error { return g.Do(r, t, wrote) },
-		"DoOnce":     func(g *token.Guard, r string, t token.Token) error { return g.DoOnce(r, t, wrote) },
+		"DoOnce":     func(g *token.Guard, r string, t token.Token) error { return g.DoStrict(r, t, wrote) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			guard := token.NewGuard()
@@ -101,7 +101,7 @@ func TestGuardRefusesBadArgumentsAndStaysUnchanged(t *testing.T) {
 	t.Run("nil write", func(t *testing.T) {
 		guard := token.NewGuard()
 		require.ErrorIs(t, guard.Do("disk", 5, nil), token.ErrInvalid)
-		require.ErrorIs(t, guard.DoOnce("disk", 5, nil), token.ErrInvalid)
+		require.ErrorIs(t, guard.DoStrict("disk", 5, nil), token.ErrInvalid)
 		require.Zero(t, guard.Highest("disk"))
 	})
 }
@@ -168,10 +168,10 @@ func TestGuardDo(t *testing.T) {
 	})
 	t.Run("OnceUsesUpTheTokenOfAFailedWrite", func(t *testing.T) {
 		guard := token.NewGuard()
-		require.Error(t, guard.DoOnce("disk", 5, func() error { return errors.New("no") }))
-		err := guard.DoOnce("disk", 5, func() error { t.Error("second write ran"); return nil })
+		require.Error(t, guard.DoStrict("disk", 5, func() error { return errors.New("no") }))
+		err := guard.DoStrict("disk", 5, func() error { t.Error("second write ran"); return nil })
 		require.ErrorIs(t, err, token.ErrStale)
-		require.NoError(t, guard.DoOnce("disk", 6, func() error { return nil }))
+		require.NoError(t, guard.DoStrict("disk", 6, func() error { return nil }))
 	})
 }
 
@@ -221,7 +221,7 @@ func TestGuardDoMakesCheckAndWriteOneStep(t *testing.T) {
 // been accepted, its owner could finish before the lower write lands.
 func TestGuardAcceptWaitsForARunningWrite(t *testing.T) {
 	for _, accept := range []func(*token.Guard, string, token.Token) error{
-		(*token.Guard).Accept, (*token.Guard).AcceptOnce,
+		(*token.Guard).Accept, (*token.Guard).AcceptStrict,
 	} {
 		guard := token.NewGuard()
 		var landed bool // by the write of 5; unsynchronised on purpose
@@ -269,7 +269,7 @@ func TestGuardAgreesWithANaiveModel(t *testing.T) {
 			return nil
 		}
 		if once {
-			err = guard.DoOnce(resource, given, write)
+			err = guard.DoStrict(resource, given, write)
 		} else {
 			err = guard.Do(resource, given, write)
 		}

@@ -8,7 +8,7 @@ type Receipt struct {
 	Token Token
 	// Value is what the write returned when it took effect.
 	Value []byte
-	// Repeated says that an earlier attempt at the operation took effect, and
+	// Replayed says that an earlier attempt at the operation took effect, and
 	// this one wrote nothing.
-	Repeated bool
+	Replayed bool
 }

@@ -5,8 +5,8 @@ import (
 	"strconv"
 )
 
-// textBytesMax is the length of the greatest token in decimal.
-const textBytesMax = 19
+// maxTextBytes is the length of the greatest token in decimal.
+const maxTextBytes = 19
 
 // String returns t in decimal, "0" for none. It never fails, so it shows
 // values that are not tokens as well.
@@ -53,8 +53,8 @@ func parseOrNone(s string) (Token, error) {
 	switch {
 	case s == "":
 		return 0, fmt.Errorf("%w: empty text", ErrInvalid)
-	case len(s) > textBytesMax:
-		return 0, fmt.Errorf("%w: text %s is longer than %d digits", ErrInvalid, clip(s), textBytesMax)
+	case len(s) > maxTextBytes:
+		return 0, fmt.Errorf("%w: text %s is longer than %d digits", ErrInvalid, clip(s), maxTextBytes)
 	}
 	var value uint64 // 19 digits stay below 2^64
 	for i := range len(s) {

@@ -13,25 +13,25 @@ const (
 )
 
 const (
-	// EpochMax is the last epoch, 1023.
-	EpochMax uint64 = 1<<epochBits - 1
-	// CounterMax is the last counter of an epoch, 2^53-1. A group that grants
+	// MaxEpoch is the last epoch, 1023.
+	MaxEpoch uint64 = 1<<epochBits - 1
+	// MaxCounter is the last counter of an epoch, 2^53-1. A group that grants
 	// a million leases a second reaches it after 285 years.
-	CounterMax uint64 = 1<<counterBits - 1
+	MaxCounter uint64 = 1<<counterBits - 1
 )
 
-// valueMax is the greatest token: bit 63 stays zero.
-const valueMax = EpochMax<<counterBits | CounterMax
+// maxValue is the greatest token: bit 63 stays zero.
+const maxValue = MaxEpoch<<counterBits | MaxCounter
 
 // New makes the token of an epoch and a counter. The error matches ErrInvalid;
 // when epoch is above EpochMax or counter above CounterMax it matches
 // ErrExhausted too. Counter 0 is refused: it belongs to no grant.
 func New(epoch, counter uint64) (Token, error) {
 	switch {
-	case epoch > EpochMax:
-		return 0, fmt.Errorf("%w: epoch %d is above %d: %w", ErrInvalid, epoch, EpochMax, ErrExhausted)
-	case counter > CounterMax:
-		return 0, fmt.Errorf("%w: counter %d is above %d: %w", ErrInvalid, counter, CounterMax, ErrExhausted)
+	case epoch > MaxEpoch:
+		return 0, fmt.Errorf("%w: epoch %d is above %d: %w", ErrInvalid, epoch, MaxEpoch, ErrExhausted)
+	case counter > MaxCounter:
+		return 0, fmt.Errorf("%w: counter %d is above %d: %w", ErrInvalid, counter, MaxCounter, ErrExhausted)
 	case counter == 0:
 		return 0, fmt.Errorf("%w: counter 0 belongs to no grant", ErrInvalid)
 	}
@@ -39,10 +39,10 @@ func New(epoch, counter uint64) (Token, error) {
 }
 
 // Epoch returns the epoch, 0..EpochMax.
-func (t Token) Epoch() uint64 { return uint64(t) >> counterBits & EpochMax }
+func (t Token) Epoch() uint64 { return uint64(t) >> counterBits & MaxEpoch }
 
 // Counter returns the counter, 0..CounterMax.
-func (t Token) Counter() uint64 { return uint64(t) & CounterMax }
+func (t Token) Counter() uint64 { return uint64(t) & MaxCounter }
 
 // IsZero says whether t is none.
 func (t Token) IsZero() bool { return t == 0 }
@@ -59,7 +59,7 @@ func (t Token) Next() (Token, error) {
 	if err := t.check(); err != nil {
 		return 0, err
 	}
-	if t.Counter() == CounterMax {
+	if t.Counter() == MaxCounter {
 		return 0, fmt.Errorf("%w: token %s has the last counter of epoch %d", ErrExhausted, t, t.Epoch())
 	}
 	return t + 1, nil
@@ -77,7 +77,7 @@ func (t Token) check() error {
 // fields, records.
 func (t Token) checkOrNone() error {
 	switch {
-	case uint64(t) > valueMax:
+	case uint64(t) > maxValue:
 		return fmt.Errorf("%w: %s needs more than 63 bits", ErrInvalid, t)
 	case t != 0 && t.Counter() == 0:
 		return fmt.Errorf("%w: %s has counter 0, which belongs to no grant", ErrInvalid, t)

@@ -24,22 +24,22 @@ var notTokens = map[string]token.Token{
 	"bit 63 and a counter":     1<<63 | 1,
 	"all bits":                 math.MaxUint64,
 	"epoch 1 without counter":  1 << 53,
-	"last epoch, no counter":   token.Token(token.EpochMax << 53),
+	"last epoch, no counter":   token.Token(token.MaxEpoch << 53),
 	"bit 63, epoch, a counter": 1<<63 | 1<<53 | 5,
 }
 
 func TestLimitsAreThoseOfTheLayout(t *testing.T) {
-	require.EqualValues(t, 1023, token.EpochMax, "10 bits")
-	require.EqualValues(t, 9007199254740991, token.CounterMax, "53 bits")
-	require.EqualValues(t, math.MaxInt64, mustNew(t, token.EpochMax, token.CounterMax),
+	require.EqualValues(t, 1023, token.MaxEpoch, "10 bits")
+	require.EqualValues(t, 9007199254740991, token.MaxCounter, "53 bits")
+	require.EqualValues(t, math.MaxInt64, mustNew(t, token.MaxEpoch, token.MaxCounter),
 		"the greatest token is the greatest BIGINT")
 	require.EqualValues(t, 8, token.BinaryBytes)
 }
 
 func TestNew(t *testing.T) {
 	t.Run("TakesEveryCornerOfTheRange", func(t *testing.T) {
-		for _, epoch := range []uint64{0, 1, token.EpochMax - 1, token.EpochMax} {
-			for _, counter := range []uint64{1, 2, token.CounterMax - 1, token.CounterMax} {
+		for _, epoch := range []uint64{0, 1, token.MaxEpoch - 1, token.MaxEpoch} {
+			for _, counter := range []uint64{1, 2, token.MaxCounter - 1, token.MaxCounter} {
 				made := mustNew(t, epoch, counter)
 				require.Equal(t, epoch, made.Epoch())
 				require.Equal(t, counter, made.Counter())
@@ -49,7 +49,7 @@ func TestNew(t *testing.T) {
 		}
 	})
 	t.Run("RefusesCounterZero", func(t *testing.T) {
-		for _, epoch := range []uint64{0, 5, token.EpochMax} {
+		for _, epoch := range []uint64{0, 5, token.MaxEpoch} {
 			made, err := token.New(epoch, 0)
 			require.ErrorIs(t, err, token.ErrInvalid)
 			require.NotErrorIs(t, err, token.ErrExhausted)
@@ -59,8 +59,8 @@ func TestNew(t *testing.T) {
 	t.Run("NeverWrapsAboveTheRange", func(t *testing.T) {
 		for _, above := range []uint64{1, 2, 1 << 10} {
 			for _, arguments := range [][2]uint64{
-				{token.EpochMax + above, 1},
-				{0, token.CounterMax + above},
+				{token.MaxEpoch + above, 1},
+				{0, token.MaxCounter + above},
 				{math.MaxUint64, 1},
 				{0, math.MaxUint64},
 			} {
@@ -84,13 +84,13 @@ func TestNext(t *testing.T) {
 		require.Equal(t, mustNew(t, 3, 42), next)
 	})
 	t.Run("ReachesTheLastCounter", func(t *testing.T) {
-		next, err := mustNew(t, 3, token.CounterMax-1).Next()
+		next, err := mustNew(t, 3, token.MaxCounter-1).Next()
 		require.NoError(t, err)
-		require.Equal(t, mustNew(t, 3, token.CounterMax), next)
+		require.Equal(t, mustNew(t, 3, token.MaxCounter), next)
 	})
 	t.Run("IsExhaustedAtTheLastCounterOfEveryEpoch", func(t *testing.T) {
-		for _, epoch := range []uint64{0, 1, token.EpochMax} {
-			next, err := mustNew(t, epoch, token.CounterMax).Next()
+		for _, epoch := range []uint64{0, 1, token.MaxEpoch} {
+			next, err := mustNew(t, epoch, token.MaxCounter).Next()
 			require.ErrorIs(t, err, token.ErrExhausted)
 			require.Zero(t, next)
 		}
@@ -115,13 +115,13 @@ func TestValuesOutsideTheLayoutAreNotValid(t *testing.T) {
 	for name, bad := range notTokens {
 		require.False(t, bad.Valid(), name)
 		require.False(t, bad.IsZero(), name)
-		require.LessOrEqual(t, bad.Epoch(), token.EpochMax, name)
-		require.LessOrEqual(t, bad.Counter(), token.CounterMax, name)
+		require.LessOrEqual(t, bad.Epoch(), token.MaxEpoch, name)
+		require.LessOrEqual(t, bad.Counter(), token.MaxCounter, name)
 	}
 }
 
 func TestLaterEpochIsGreaterThanEveryEarlierOne(t *testing.T) {
-	for epoch := range token.EpochMax {
-		require.Less(t, mustNew(t, epoch, token.CounterMax), mustNew(t, epoch+1, 1))
+	for epoch := range token.MaxEpoch {
+		require.Less(t, mustNew(t, epoch, token.MaxCounter), mustNew(t, epoch+1, 1))
 	}
 }

@@ -10,18 +10,18 @@ import (
 )
 
 func TestWriteCheck(t *testing.T) {
-	good := token.Write{Resource: "invoices", Token: 5, Operation: "invoices of 2026-11"}
-	require.NoError(t, good.Check())
+	good := token.Write{Resource: "invoices", Token: 5, IdempotencyKey: "invoices of 2026-11"}
+	require.NoError(t, good.Validate())
 	for name, change := range map[string]func(*token.Write){
-		"no operation":        func(w *token.Write) { w.Operation = "" },
+		"no operation":        func(w *token.Write) { w.IdempotencyKey = "" },
 		"longest resource":    func(w *token.Write) { w.Resource = strings.Repeat("r", 512) },
-		"longest operation":   func(w *token.Write) { w.Operation = token.Operation(strings.Repeat("o", 255)) },
-		"every other control": func(w *token.Write) { w.Resource, w.Operation = "\x01\n\x7f", "\t" },
+		"longest operation":   func(w *token.Write) { w.IdempotencyKey = token.IdempotencyKey(strings.Repeat("o", 255)) },
+		"every other control": func(w *token.Write) { w.Resource, w.IdempotencyKey = "\x01\n\x7f", "\t" },
 		"more than ASCII":     func(w *token.Write) { w.Resource = "Rechnungen für März" },
 	} {
 		w := good
 		change(&w)
-		require.NoError(t, w.Check(), name)
+		require.NoError(t, w.Validate(), name)
 	}
 	for name, row := range map[string]struct {
 		change func(*token.Write)
@@ -35,15 +35,15 @@ func TestWriteCheck(t *testing.T) {
 		"64 bits":           {func(w *token.Write) { w.Token = 1<<63 | 5 }, "needs more than 63 bits"},
 		"counter 0":         {func(w *token.Write) { w.Token = 1 << 53 }, "has counter 0"},
 		"long operation": {
-			func(w *token.Write) { w.Operation = token.Operation(strings.Repeat("o", 256)) },
+			func(w *token.Write) { w.IdempotencyKey = token.IdempotencyKey(strings.Repeat("o", 256)) },
 			"(256 bytes) is longer than 255 bytes",
 		},
-		"operation no UTF-8": {func(w *token.Write) { w.Operation = "\xc3" }, `operation id "\xc3" is not UTF-8`},
-		"operation with 0":   {func(w *token.Write) { w.Operation = "\x00" }, "has a zero byte"},
+		"operation no UTF-8": {func(w *token.Write) { w.IdempotencyKey = "\xc3" }, `operation id "\xc3" is not UTF-8`},
+		"operation with 0":   {func(w *token.Write) { w.IdempotencyKey = "\x00" }, "has a zero byte"},
 	} {
 		w := good
 		row.change(&w)
-		err := w.Check()
+		err := w.Validate()
 		require.ErrorIs(t, err, token.ErrInvalid, name)
 		require.ErrorContains(t, err, row.says, name)
 	}
@@ -52,11 +52,11 @@ func TestWriteCheck(t *testing.T) {
 func TestWriteJudge(t *testing.T) {
 	w := token.Write{Resource: "invoices", Token: 5}
 	for _, highest := range []token.Token{0, 1, 4} {
-		require.NoError(t, w.Judge(highest))
-		require.NoError(t, w.JudgeOnce(highest))
+		require.NoError(t, w.CheckFence(highest))
+		require.NoError(t, w.CheckFenceStrict(highest))
 	}
-	require.NoError(t, w.Judge(5), "the same lease may write again")
-	require.Equal(t, &token.StaleError{Resource: "invoices", Given: 5, Highest: 5}, w.JudgeOnce(5))
-	require.Equal(t, &token.StaleError{Resource: "invoices", Given: 5, Highest: 6}, w.Judge(6))
-	require.Equal(t, &token.StaleError{Resource: "invoices", Given: 5, Highest: 6}, w.JudgeOnce(6))
+	require.NoError(t, w.CheckFence(5), "the same lease may write again")
+	require.Equal(t, &token.StaleError{Resource: "invoices", Given: 5, Highest: 5}, w.CheckFenceStrict(5))
+	require.Equal(t, &token.StaleError{Resource: "invoices", Given: 5, Highest: 6}, w.CheckFence(6))
+	require.Equal(t, &token.StaleError{Resource: "invoices", Given: 5, Highest: 6}, w.CheckFenceStrict(6))
 }

@@ -126,8 +126,8 @@ func (t TLS) load(self string) (*credentials, error) {
 	return loaded, nil
 }
 
-// credentialsBytesMax is how long a file of a TLS may be.
-const credentialsBytesMax = 1 << 20
+// maxCredentialsBytes is how long a file of a TLS may be.
+const maxCredentialsBytes = 1 << 20
 
 // readLimited reads a file whose length nobody has checked.
 func readLimited(path string) ([]byte, error) {
@@ -136,9 +136,9 @@ func readLimited(path string) ([]byte, error) {
 		return nil, err
 	}
 	defer file.Close()
-	text, err := io.ReadAll(io.LimitReader(file, credentialsBytesMax+1))
-	if err == nil && len(text) > credentialsBytesMax {
-		err = fmt.Errorf("%s is longer than %d bytes", path, credentialsBytesMax)
+	text, err := io.ReadAll(io.LimitReader(file, maxCredentialsBytes+1))
+	if err == nil && len(text) > maxCredentialsBytes {
+		err = fmt.Errorf("%s is longer than %d bytes", path, maxCredentialsBytes)
 	}
 	return text, err
 }

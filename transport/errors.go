@@ -11,9 +11,9 @@ var (
 	ErrAddressInUse = errors.New("transport: address in use")
 	// ErrUnreachable says that a dial found no way to a listener.
 	ErrUnreachable = errors.New("transport: unreachable")
-	// ErrRefused says that a dial found a node that would not have the link,
+	// ErrRejected says that a dial found a node that would not have the link,
 	// or that this side would not have. See RefusedError.
-	ErrRefused = errors.New("transport: refused")
+	ErrRejected = errors.New("transport: refused")
 	// ErrBroken says that a link has ended by other means than its Close.
 	ErrBroken = errors.New("transport: link broken")
 	// ErrClosed says that the caller's side has closed the link or the

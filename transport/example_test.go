@@ -28,7 +28,7 @@ func ExampleMemory() {
 		fmt.Println(err)
 		return
 	}
-	link, err := network.Dial(context.Background(), "a", "b", transport.Messages)
+	link, err := network.Dial(context.Background(), "a", "b", transport.KindRaft)
 	if err != nil {
 		fmt.Println(err)
 		return
@@ -54,10 +54,10 @@ func ExampleMemory() {
 func ExampleTCP() {
 	node := func(id uint64, admit func(transport.Peer) error) *transport.TCP {
 		network, err := transport.NewTCP(transport.TCPConfig{
-			Member: transport.Member{
+			Endpoint: transport.Endpoint{
 				Self: transport.Hello{
-					Cluster: [32]byte{1}, Node: id, Directory: [16]byte{byte(id)},
-					Incarnation: 1, Start: [16]byte{byte(id), 1},
+					ClusterID: [32]byte{1}, Node: id, Directory: [16]byte{byte(id)},
+					Incarnation: 1, BootID: [16]byte{byte(id), 1},
 					Protocol: transport.Versions{Lowest: 1, Highest: 1},
 				},
 				Admit: admit,
@@ -87,7 +87,7 @@ func ExampleTCP() {
 		return
 	}
 	addr := listener.(interface{ Addr() net.Addr }).Addr().String()
-	link, err := a.Dial(context.Background(), "node-1:7400", addr, transport.Messages)
+	link, err := a.Dial(context.Background(), "node-1:7400", addr, transport.KindRaft)
 	if err != nil {
 		fmt.Println(err)
 		return
@@ -96,8 +96,8 @@ func ExampleTCP() {
 	fmt.Println(link.Send([]byte("hello")))
 	<-p.done
 
-	_, err = stranger.Dial(context.Background(), "node-3:7400", addr, transport.Messages)
-	var refused *transport.RefusedError
+	_, err = stranger.Dial(context.Background(), "node-3:7400", addr, transport.KindRaft)
+	var refused *transport.RejectedError
 	if errors.As(err, &refused) {
 		fmt.Printf("refused by node %d: %s\n", refused.Peer.Node, refused.Reason)
 	}

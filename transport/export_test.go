@@ -14,9 +14,9 @@ import (
 // system.
 
 const (
-	HelloBytesMax = helloBytesMax
-	LobbyMax      = lobbyMax
-	InletsMax     = inletsMax
+	MaxHelloBytes = maxHelloBytes
+	MaxLobby      = maxLobby
+	MaxInlets     = maxInlets
 	PaceLength    = paceLength
 	FrameGrow     = frameGrowBytes
 )
@@ -54,11 +54,11 @@ func AppendAnswer(to []byte, code Code, reason string) []byte {
 	if code == 0 {
 		return appendAnswer(to, nil)
 	}
-	return appendAnswer(to, &RefusedError{Code: code, Reason: reason})
+	return appendAnswer(to, &RejectedError{Code: code, Reason: reason})
 }
 
 // ParseAnswer reads the wire form of an answer of a peer.
-func ParseAnswer(wire []byte, peer Peer) (*RefusedError, error) { return parseAnswer(wire, peer) }
+func ParseAnswer(wire []byte, peer Peer) (*RejectedError, error) { return parseAnswer(wire, peer) }
 
 // Agree returns the version of two ranges.
 func (v Versions) Agree(other Versions) (uint16, bool) { return v.agree(other) }
@@ -92,7 +92,7 @@ type Pace struct{ inside pace }
 func (p *Pace) Pass(sort string, now time.Time) (int, bool) { return p.inside.pass(sort, now) }
 
 // RawOf returns the connection below a link.
-func RawOf(link Link) net.Conn { return link.(*tcpLink).session.raw }
+func RawOf(link Conn) net.Conn { return link.(*tcpLink).session.raw }
 
 // CredentialsSource reads files.
 type CredentialsSource struct{ inside *credentialsSource }

@@ -25,7 +25,7 @@ func TestFrameOnTheWire(t *testing.T) {
 		require.Equal(t, golden, hex.EncodeToString(transport.AppendFrame(nil, []byte(text))), "%q", text)
 		wire, err := hex.DecodeString(golden)
 		require.NoError(t, err)
-		frame, err := transport.ReadFrame(bytes.NewReader(wire), transport.FrameBytesMax)
+		frame, err := transport.ReadFrame(bytes.NewReader(wire), transport.MaxFrameBytes)
 		require.NoError(t, err)
 		require.Equal(t, text, string(frame))
 	}
@@ -37,7 +37,7 @@ func TestReadingFrames(t *testing.T) {
 	wire = transport.AppendFrame(wire, nil)
 	wire = transport.AppendFrame(wire, long)
 	t.Run("FindsEachInItsPlace", func(t *testing.T) {
-		frames, err := transport.ReadFrames(wire, transport.FrameBytesMax)
+		frames, err := transport.ReadFrames(wire, transport.MaxFrameBytes)
 		require.Equal(t, io.EOF, err, "between two frames")
 		require.Equal(t, [][]byte{[]byte("one"), {}, long}, frames)
 	})
@@ -45,7 +45,7 @@ func TestReadingFrames(t *testing.T) {
 		for name, slow := range map[string]func(io.Reader) io.Reader{
 			"one by one": iotest.OneByteReader, "in halves": iotest.HalfReader, "with the error": iotest.DataErrReader,
 		} {
-			frame, err := transport.ReadFrame(slow(bytes.NewReader(transport.AppendFrame(nil, long))), transport.FrameBytesMax)
+			frame, err := transport.ReadFrame(slow(bytes.NewReader(transport.AppendFrame(nil, long))), transport.MaxFrameBytes)
 			require.NoError(t, err, name)
 			require.True(t, bytes.Equal(long, frame), name)
 		}
@@ -53,7 +53,7 @@ func TestReadingFrames(t *testing.T) {
 	t.Run("TellsAnEndInsideOne", func(t *testing.T) {
 		short := transport.AppendFrame(nil, []byte("hello"))
 		for length := 1; length < len(short); length++ {
-			_, err := transport.ReadFrame(bytes.NewReader(short[:length]), transport.FrameBytesMax)
+			_, err := transport.ReadFrame(bytes.NewReader(short[:length]), transport.MaxFrameBytes)
 			require.Equal(t, io.ErrUnexpectedEOF, err, "%d bytes", length)
 		}
 	})
@@ -62,7 +62,7 @@ func TestReadingFrames(t *testing.T) {
 		for bit := range len(short) * 8 {
 			changed := bytes.Clone(short)
 			changed[bit/8] ^= 1 << (bit % 8)
-			frame, err := transport.ReadFrame(bytes.NewReader(changed), transport.FrameBytesMax)
+			frame, err := transport.ReadFrame(bytes.NewReader(changed), transport.MaxFrameBytes)
 			require.Error(t, err, "bit %d: %q", bit, frame)
 		}
 	})
@@ -70,20 +70,20 @@ func TestReadingFrames(t *testing.T) {
 		_, err := transport.ReadFrame(bytes.NewReader(transport.AppendFrame(nil, make([]byte, 101))), 100)
 		require.ErrorIs(t, err, transport.ErrFrame)
 		require.ErrorContains(t, err, "its length is 101 bytes, at most 100 are allowed")
-		_, err = transport.ReadFrame(bytes.NewReader(bytes.Repeat([]byte{0xff}, 8)), transport.FrameBytesMax)
+		_, err = transport.ReadFrame(bytes.NewReader(bytes.Repeat([]byte{0xff}, 8)), transport.MaxFrameBytes)
 		require.ErrorContains(t, err, "its length is 4294967295 bytes")
 	})
 	t.Run("TakesNoMemoryForALengthAlone", func(t *testing.T) {
-		header := binary.BigEndian.AppendUint32(nil, transport.FrameBytesMax)
+		header := binary.BigEndian.AppendUint32(nil, transport.MaxFrameBytes)
 		arrived := append(header, make([]byte, 4+100_000)...)
 		bytes := allocated(func() {
-			_, err := transport.ReadFrame(bytes.NewReader(arrived), transport.FrameBytesMax)
+			_, err := transport.ReadFrame(bytes.NewReader(arrived), transport.MaxFrameBytes)
 			require.Equal(t, io.ErrUnexpectedEOF, err)
 		})
 		require.Less(t, bytes, uint64(5*len(arrived)))
 	})
 	t.Run("GivesTheFrameNoMoreMemoryThanItNeeds", func(t *testing.T) {
-		frame, err := transport.ReadFrame(bytes.NewReader(transport.AppendFrame(nil, long)), transport.FrameBytesMax)
+		frame, err := transport.ReadFrame(bytes.NewReader(transport.AppendFrame(nil, long)), transport.MaxFrameBytes)
 		require.NoError(t, err)
 		require.Equal(t, len(long), cap(frame))
 	})
@@ -106,7 +106,7 @@ func FuzzFrame(f *testing.F) {
 	f.Fuzz(func(t *testing.T, wire []byte) {
 		var frames [][]byte
 		var err error
-		bytes := allocated(func() { frames, err = transport.ReadFrames(wire, transport.FrameBytesMax) })
+		bytes := allocated(func() { frames, err = transport.ReadFrames(wire, transport.MaxFrameBytes) })
 		require.Error(t, err)
 		// The buffer, the first piece of a frame, and what the copies while it
 		// grows come to; other goroutines of the fuzzer allocate a little.

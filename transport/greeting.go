@@ -9,7 +9,7 @@ import (
 
 // judge returns why this node refuses the peer, whose hello is known; nil if
 // it does not. What the hello says is judged once the certificate bears it out.
-func (s *session) judge(own Member, cluster string) *RefusedError {
+func (s *session) judge(own Endpoint, cluster string) *RejectedError {
 	if s.leaf != nil {
 		want, err := NodeURI(cluster, s.peer.Node)
 		if err == nil {
@@ -25,7 +25,7 @@ func (s *session) judge(own Member, cluster string) *RefusedError {
 // greetDialled exchanges hellos and answers as the dialler, whose own address is
 // from. It returns nil when both sides have said yes, a *RefusedError when one
 // said no.
-func (s *session) greetDialled(own Hello, from string, judge func() *RefusedError) error {
+func (s *session) greetDialled(own Hello, from string, judge func() *RejectedError) error {
 	if err := s.write(appendFrame(nil, appendHello(nil, own, from))); err != nil {
 		return err
 	}
@@ -57,7 +57,7 @@ func (s *session) greetDialled(own Hello, from string, judge func() *RefusedErro
 }
 
 // greetAccepted exchanges hellos and answers as the acceptor, alike.
-func (s *session) greetAccepted(own Hello, judge func() *RefusedError) error {
+func (s *session) greetAccepted(own Hello, judge func() *RejectedError) error {
 	message, err := s.read()
 	if err != nil {
 		return err
@@ -92,7 +92,7 @@ func (s *session) greetAccepted(own Hello, judge func() *RefusedError) error {
 }
 
 // hear takes the peer's hello.
-func (s *session) hear(message []byte) *RefusedError {
+func (s *session) hear(message []byte) *RejectedError {
 	hello, from, err := parseHello(message)
 	if err != nil {
 		return refuse(s.peer, CodeHandshake, "%w", err)
@@ -106,7 +106,7 @@ func (s *session) hear(message []byte) *RefusedError {
 
 // read reads a hello or an answer, which has at least one byte.
 func (s *session) read() ([]byte, error) {
-	message, err := s.frames.next(helloBytesMax)
+	message, err := s.frames.next(maxHelloBytes)
 	switch {
 	case errors.Is(err, errFrame):
 		return nil, s.decline(refuse(s.peer, CodeHandshake, "%w", err))
@@ -124,7 +124,7 @@ func (s *session) write(wire []byte) error {
 }
 
 // decline tells the peer why it is refused, and returns that.
-func (s *session) decline(refused *RefusedError) error {
+func (s *session) decline(refused *RejectedError) error {
 	// It may have gone already; who asks gets the refusal in any case.
 	_ = s.write(appendFrame(nil, appendAnswer(nil, refused)))
 	return refused

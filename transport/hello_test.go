@@ -17,16 +17,16 @@ import (
 func goldenHello() transport.Hello {
 	h := transport.Hello{
 		Node: 0xa1a2a3a4a5a6a7a8, Incarnation: 0xb1b2b3b4b5b6b7b8,
-		Protocol: transport.Versions{Lowest: 0xc1c2, Highest: 0xd1d2}, Born: "born",
+		Protocol: transport.Versions{Lowest: 0xc1c2, Highest: 0xd1d2}, Bootstrap: "born",
 	}
-	for i := range h.Cluster {
-		h.Cluster[i] = byte(0x10 + i)
+	for i := range h.ClusterID {
+		h.ClusterID[i] = byte(0x10 + i)
 	}
 	for i := range h.Directory {
 		h.Directory[i] = byte(0x50 + i)
 	}
-	for i := range h.Start {
-		h.Start[i] = byte(0x70 + i)
+	for i := range h.BootID {
+		h.BootID[i] = byte(0x70 + i)
 	}
 	return h
 }
@@ -63,7 +63,7 @@ func TestHelloOnTheWire(t *testing.T) {
 	})
 	t.Run("MayComeWithoutBorn", func(t *testing.T) {
 		want := goldenHello()
-		want.Born = ""
+		want.Bootstrap = ""
 		h, from, err := transport.ParseHello(transport.AppendHello(nil, want, "a:7400"))
 		require.NoError(t, err)
 		require.Equal(t, want, h)
@@ -71,7 +71,7 @@ func TestHelloOnTheWire(t *testing.T) {
 	})
 	t.Run("HasRoomForTheLongestOfEverything", func(t *testing.T) {
 		want := goldenHello()
-		want.Born = strings.Repeat("\xff", transport.BornBytesMax)
+		want.Bootstrap = strings.Repeat("\xff", transport.MaxBootstrapBytes)
 		long := strings.Repeat("x", 512)
 		h, from, err := transport.ParseHello(transport.AppendHello(nil, want, long))
 		require.NoError(t, err)
@@ -94,8 +94,8 @@ func field(tag uint16, value string) string {
 }
 
 func TestFieldsOfAHello(t *testing.T) {
-	require.Equal(t, 2048, transport.BornBytesMax)
-	const maximum = transport.HelloBytesMax - 86 - 4
+	require.Equal(t, 2048, transport.MaxBootstrapBytes)
+	const maximum = transport.MaxHelloBytes - 86 - 4
 	long := strings.Repeat("x", 2048)
 	for _, c := range []struct {
 		statement string
@@ -124,7 +124,7 @@ func TestFieldsOfAHello(t *testing.T) {
 	} {
 		t.Run(c.statement, func(t *testing.T) {
 			want := goldenHello()
-			want.Born = ""
+			want.Bootstrap = ""
 			wire := append(transport.AppendHello(nil, want, ""), c.fields...)
 			h, from, err := transport.ParseHello(wire)
 			if c.wrong != "" {
@@ -134,7 +134,7 @@ func TestFieldsOfAHello(t *testing.T) {
 				return
 			}
 			require.NoError(t, err)
-			want.Born = c.born
+			want.Bootstrap = c.born
 			require.Equal(t, want, h)
 			require.Equal(t, c.from, from)
 		})
@@ -147,11 +147,11 @@ func TestAHelloIsRefused(t *testing.T) {
 		change    func(h *transport.Hello)
 		wrong     string
 	}{
-		{"WithoutACluster", func(h *transport.Hello) { h.Cluster = [32]byte{} }, "Cluster is all zero"},
+		{"WithoutACluster", func(h *transport.Hello) { h.ClusterID = [32]byte{} }, "Cluster is all zero"},
 		{"WithoutANode", func(h *transport.Hello) { h.Node = 0 }, "Node is zero"},
 		{"WithoutADirectory", func(h *transport.Hello) { h.Directory = [16]byte{} }, "Directory is all zero"},
 		{"WithoutAnIncarnation", func(h *transport.Hello) { h.Incarnation = 0 }, "Incarnation is zero"},
-		{"WithoutAStart", func(h *transport.Hello) { h.Start = [16]byte{} }, "Start is all zero"},
+		{"WithoutAStart", func(h *transport.Hello) { h.BootID = [16]byte{} }, "Start is all zero"},
 		{"WithoutALowestVersion", func(h *transport.Hello) { h.Protocol.Lowest = 0 }, "Protocol is 0 to"},
 		{"WithVersionsTheWrongWayRound", func(h *transport.Hello) { h.Protocol = transport.Versions{Lowest: 3, Highest: 2} }, "Protocol is 3 to 2"},
 	} {
@@ -215,6 +215,6 @@ func FuzzHello(f *testing.F) {
 		// not known here.
 		again := transport.AppendHello(nil, h, from)
 		require.True(t, bytes.HasPrefix(wire, again), "%x became %x", wire, again)
-		require.LessOrEqual(t, len(wire), transport.HelloBytesMax)
+		require.LessOrEqual(t, len(wire), transport.MaxHelloBytes)
 	})
 }

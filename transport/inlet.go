@@ -17,9 +17,9 @@ type inlet struct {
 // run delivers until the link ends or the listener closes.
 func (in *inlet) run() {
 	s, ln := in.session, in.listener
-	s.frames.conn, s.frames.stall = s.conn, ln.network.cfg.Stall
+	s.frames.conn, s.frames.stall = s.conn, ln.network.cfg.IOTimeout
 	for {
-		frame, err := s.frames.next(FrameBytesMax)
+		frame, err := s.frames.next(MaxFrameBytes)
 		// What was read before the listener began to close is lost with the
 		// link, or closing would have to wait for it all.
 		if ln.ending.Err() != nil || ended(err) {

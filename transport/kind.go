@@ -11,16 +11,16 @@ type Kind uint8
 
 // The kinds. The numbers are part of the wire format; never renumber.
 const (
-	Messages Kind = 1 // Raft messages, many and small
-	Chunks   Kind = 2 // parts of snapshots, few and large
+	KindRaft     Kind = 1 // Raft messages, many and small
+	KindSnapshot Kind = 2 // parts of snapshots, few and large
 )
 
 // String returns the kind's name, or its number when it has none.
 func (k Kind) String() string {
 	switch k {
-	case Messages:
+	case KindRaft:
 		return "messages"
-	case Chunks:
+	case KindSnapshot:
 		return "chunks"
 	}
 	return fmt.Sprintf("kind %d", uint8(k))
@@ -30,7 +30,7 @@ func (k Kind) String() string {
 func (k Kind) Valid() bool { return slices.Contains(kinds[:], k) }
 
 // kinds are all there are.
-var kinds = [...]Kind{Messages, Chunks}
+var kinds = [...]Kind{KindRaft, KindSnapshot}
 
 // protocol returns the name that ALPN knows the kind by. It is part of the
 // wire format; the number at its end is that of the form of hellos, answers

@@ -7,8 +7,8 @@ import (
 	"sync"
 )
 
-// lobbyMax is how many connections of a listener may be in their handshake.
-const lobbyMax = 128
+// maxLobby is how many connections of a listener may be in their handshake.
+const maxLobby = 128
 
 // lobby holds the connections of a listener that are in their handshake, the
 // oldest first. One that comes when it is full takes the place of another: the
@@ -45,7 +45,7 @@ func (l *lobby) enter(conn net.Conn) (entered, expelled *visitor) {
 		conn.Close()
 		return nil, nil
 	}
-	if len(l.visitors) >= lobbyMax {
+	if len(l.visitors) >= maxLobby {
 		expelled = l.expelLocked()
 	}
 	l.visitors = append(l.visitors, v)

@@ -44,16 +44,16 @@ func closedOf(crowd []*caller) (n int) {
 }
 
 func TestLobby(t *testing.T) {
-	require.Equal(t, 128, transport.LobbyMax)
+	require.Equal(t, 128, transport.MaxLobby)
 	t.Run("HasRoomForItsMaximum", func(t *testing.T) {
 		var lobby transport.Lobby
-		require.Zero(t, closedOf(crowd(&lobby, "10.0.0.1", transport.LobbyMax)))
+		require.Zero(t, closedOf(crowd(&lobby, "10.0.0.1", transport.MaxLobby)))
 	})
 	t.Run("ExpelsTheOldestWhenAllComeFromOneSource", func(t *testing.T) {
 		var lobby transport.Lobby
 		first := &caller{from: "10.0.0.1"}
 		leave := lobby.Enter(first)
-		others := crowd(&lobby, "10.0.0.1", transport.LobbyMax-1)
+		others := crowd(&lobby, "10.0.0.1", transport.MaxLobby-1)
 		require.False(t, first.closed)
 		crowd(&lobby, "10.0.0.1", 1)
 		require.True(t, first.closed)
@@ -66,29 +66,29 @@ func TestLobby(t *testing.T) {
 	t.Run("ExpelsFromTheBusiestSource", func(t *testing.T) {
 		var lobby transport.Lobby
 		honest := crowd(&lobby, "10.0.0.2", 3)
-		flood := crowd(&lobby, "10.0.0.1", 10*transport.LobbyMax)
+		flood := crowd(&lobby, "10.0.0.1", 10*transport.MaxLobby)
 		late := crowd(&lobby, "10.0.0.3", 3)
 		require.Zero(t, closedOf(honest))
 		require.Zero(t, closedOf(late))
-		require.Equal(t, 10*transport.LobbyMax-(transport.LobbyMax-6), closedOf(flood))
+		require.Equal(t, 10*transport.MaxLobby-(transport.MaxLobby-6), closedOf(flood))
 	})
 	t.Run("TakesAnIPv6NetworkForOneSource", func(t *testing.T) {
 		var lobby transport.Lobby
 		honest := crowd(&lobby, "2001:db8:0:2::1", 2)
 		other := crowd(&lobby, "10.0.0.1", 2)
 		var flood []*caller
-		for i := range 2 * transport.LobbyMax {
+		for i := range 2 * transport.MaxLobby {
 			from := netip.MustParseAddr("2001:db8:0:1::").As16()
 			from[15], from[14] = byte(i), byte(i>>8)
 			flood = append(flood, crowd(&lobby, netip.AddrFrom16(from).String(), 1)...)
 		}
 		require.Zero(t, closedOf(honest))
 		require.Zero(t, closedOf(other))
-		require.Equal(t, transport.LobbyMax+4, closedOf(flood))
+		require.Equal(t, transport.MaxLobby+4, closedOf(flood))
 	})
 	t.Run("HasRoomAgainWhenOneLeaves", func(t *testing.T) {
 		var lobby transport.Lobby
-		inside := crowd(&lobby, "10.0.0.1", transport.LobbyMax-1)
+		inside := crowd(&lobby, "10.0.0.1", transport.MaxLobby-1)
 		leave := lobby.Enter(&caller{from: "10.0.0.1"})
 		require.True(t, leave())
 		crowd(&lobby, "10.0.0.1", 1)

@@ -2,9 +2,9 @@ package transport
 
 import "fmt"
 
-// Member is a node as the others of a network meet it: what it says of itself,
+// Endpoint is a node as the others of a network meet it: what it says of itself,
 // and whom it takes.
-type Member struct {
+type Endpoint struct {
 	// Self is what this node says of itself. All of it but Born is required.
 	Self Hello
 	// Admit judges the other side of a connection once it is known, before
@@ -19,22 +19,22 @@ type Member struct {
 	// this side or by the dialler, and with each connection of a stranger
 	// (CodeHandshake); the dialling side gets its refusals from Dial. It is
 	// called concurrently and must not block.
-	Refusals func(*RefusedError)
+	OnReject func(*RejectedError)
 }
 
 // withDefaults returns the member with every default filled in.
-func (m Member) withDefaults() Member {
+func (m Endpoint) withDefaults() Endpoint {
 	if m.Admit == nil {
 		m.Admit = func(Peer) error { return nil }
 	}
-	if m.Refusals == nil {
-		m.Refusals = func(*RefusedError) {}
+	if m.OnReject == nil {
+		m.OnReject = func(*RejectedError) {}
 	}
 	return m
 }
 
 // check returns what is wrong with a member.
-func (m Member) check() error {
+func (m Endpoint) check() error {
 	if err := m.Self.check(); err != nil {
 		return fmt.Errorf("field Self: %w", err)
 	}
@@ -44,10 +44,10 @@ func (m Member) check() error {
 // judge returns why this member, with its defaults, refuses a peer whose hello
 // is known; nil if it does not. It fills in the peer's Version, and asks Admit
 // last.
-func (m Member) judge(peer *Peer) *RefusedError {
-	if peer.Cluster != m.Self.Cluster {
+func (m Endpoint) judge(peer *Peer) *RejectedError {
+	if peer.ClusterID != m.Self.ClusterID {
 		return refuse(*peer, CodeCluster, "node %d is of the cluster with hash %x, node %d of that with hash %x",
-			peer.Node, peer.Cluster[:8], m.Self.Node, m.Self.Cluster[:8])
+			peer.Node, peer.ClusterID[:8], m.Self.Node, m.Self.ClusterID[:8])
 	}
 	version, ok := m.Self.Protocol.agree(peer.Protocol)
 	if !ok {

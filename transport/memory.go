@@ -33,7 +33,7 @@ type Memory struct {
 
 var (
 	_ Network   = (*Memory)(nil)
-	_ Link      = (*memoryLink)(nil)
+	_ Conn      = (*memoryLink)(nil)
 	_ io.Closer = (*Memory)(nil)
 )
 
@@ -54,7 +54,7 @@ func NewMemory(seed int64) *Memory {
 func (m *Memory) Listen(addr string, h Handler) (io.Closer, error) { return m.listen(addr, h, nil) }
 
 // listen listens for a member, nil being one that never joined.
-func (m *Memory) listen(addr string, h Handler, member *Member) (io.Closer, error) {
+func (m *Memory) listen(addr string, h Handler, member *Endpoint) (io.Closer, error) {
 	if err := checkListen(addr, h); err != nil {
 		return nil, err
 	}
@@ -74,12 +74,12 @@ func (m *Memory) listen(addr string, h Handler, member *Member) (io.Closer, erro
 // Dial implements Network. It waits only while a black hole swallows its
 // request or the answer, and goes on when that is healed. It says no hello; see
 // Join.
-func (m *Memory) Dial(ctx context.Context, from, to string, kind Kind) (Link, error) {
+func (m *Memory) Dial(ctx context.Context, from, to string, kind Kind) (Conn, error) {
 	return m.dial(ctx, direction{from: from, to: to}, kind, nil)
 }
 
 // dial dials for a member, nil being one that never joined.
-func (m *Memory) dial(ctx context.Context, way direction, kind Kind, member *Member) (Link, error) {
+func (m *Memory) dial(ctx context.Context, way direction, kind Kind, member *Endpoint) (Conn, error) {
 	if err := checkDial(way.from, way.to, kind); err != nil {
 		return nil, err
 	}

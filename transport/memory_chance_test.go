@@ -185,9 +185,9 @@ func TestDuplicate(t *testing.T) {
 		network.Duplicate("a", "b", 1)
 		send(t, dial(t, network, "a", "b"), "1")
 		<-entered
-		network.Cut("a", "b")
+		network.Partition("a", "b")
 		close(leave)
-		require.Equal(t, transport.Stats{Sent: 1, Duplicated: 1, Delivered: 1, Dropped: 1, LinksBroken: 1},
+		require.Equal(t, transport.Stats{Sent: 1, Duplicated: 1, Delivered: 1, Dropped: 1, ConnsBroken: 1},
 			requireBalance(t, network, "a", "b"))
 	})
 	t.Run("TakesTheShareItWasGiven", func(t *testing.T) {

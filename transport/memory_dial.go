@@ -18,7 +18,7 @@ import (
 //	   |----------------------->|  the link is open
 type memoryDial struct {
 	network  *Memory
-	member   *Member // who dials; nil if it never joined
+	member   *Endpoint // who dials; nil if it never joined
 	way      direction
 	kind     Kind
 	held     bool            // it is counted as held
@@ -26,7 +26,7 @@ type memoryDial struct {
 }
 
 // run returns the link, or why there is none.
-func (d *memoryDial) run(ctx context.Context) (Link, error) {
+func (d *memoryDial) run(ctx context.Context) (Conn, error) {
 	var theirs, ours *judgement
 	err := d.cross(ctx, nil, func() {
 		dialler := Peer{Hello: d.member.says(), Address: d.way.from, Accepted: true}
@@ -63,7 +63,7 @@ func (d *memoryDial) run(ctx context.Context) (Link, error) {
 	case ours.refused != nil:
 		defer d.listener.running.Done()
 		if acceptor := d.listener.member; acceptor != nil {
-			acceptor.Refusals(ours.refused.heardFrom(theirs.peer))
+			acceptor.OnReject(ours.refused.heardFrom(theirs.peer))
 		}
 		return nil, ours.refused
 	}

@@ -6,9 +6,9 @@ import "time"
 // of its own sort in the direction. Faults of different sorts add up. All of
 // these methods return at once.
 
-// Cut breaks the direction audibly: open links break, what they hold is lost,
+// Partition breaks the direction audibly: open links break, what they hold is lost,
 // and dials fail with ErrUnreachable. The opposite direction is not touched.
-func (m *Memory) Cut(from, to string) {
+func (m *Memory) Partition(from, to string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	p := m.pathLocked(direction{from: from, to: to})
@@ -16,7 +16,7 @@ func (m *Memory) Cut(from, to string) {
 	if ln := m.listeners[to]; ln != nil {
 		for link := range ln.links {
 			if link.direction.from == from && link.fail("cut") {
-				p.count(Stats{LinksBroken: 1})
+				p.count(Stats{ConnsBroken: 1})
 			}
 		}
 	}
@@ -38,7 +38,7 @@ func (m *Memory) BlackHole(from, to string) {
 func (m *Memory) Delay(from, to string, shortest, longest time.Duration) {
 	shortest = max(shortest, 0)
 	longest = max(longest, shortest)
-	m.set(from, to, func(f *faults) { f.delayMin, f.delayMax = shortest, longest })
+	m.set(from, to, func(f *faults) { f.minDelay, f.maxDelay = shortest, longest })
 }
 
 // Drop lets each frame vanish without an error with the given probability.

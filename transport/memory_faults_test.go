@@ -15,7 +15,7 @@ import (
 func dialInBackground(ctx context.Context, network *transport.Memory, from, to string) <-chan error {
 	dialled := make(chan error, 1)
 	go func() {
-		link, err := network.Dial(ctx, from, to, transport.Messages)
+		link, err := network.Dial(ctx, from, to, transport.KindRaft)
 		if err == nil {
 			err = link.Close()
 		}
@@ -35,7 +35,7 @@ func requireDialled(t *testing.T, dialled <-chan error) {
 	select {
 	case err := <-dialled:
 		require.NoError(t, err)
-	case <-time.After(waitMax):
+	case <-time.After(maxWait):
 		require.FailNow(t, "the dial still waits")
 	}
 }
@@ -46,23 +46,23 @@ func TestCut(t *testing.T) {
 		inA, inB := listen(t, network, "a"), listen(t, network, "b")
 		ab, ba, cb := dial(t, network, "a", "b"), dial(t, network, "b", "a"), dial(t, network, "c", "b")
 		abToo := dial(t, network, "a", "b")
-		network.Cut("a", "b")
+		network.Partition("a", "b")
 		require.ErrorIs(t, ab.Send([]byte("x")), transport.ErrBroken)
 		require.ErrorIs(t, abToo.Send([]byte("x")), transport.ErrBroken)
 		send(t, ba, "back")
 		require.Equal(t, "back", inA.next(t))
 		send(t, cb, "beside")
 		require.Equal(t, "beside", inB.next(t))
-		require.Equal(t, transport.Stats{LinksBroken: 2}, network.Stats("a", "b"))
-		require.Zero(t, network.Stats("b", "a").LinksBroken)
+		require.Equal(t, transport.Stats{ConnsBroken: 2}, network.Stats("a", "b"))
+		require.Zero(t, network.Stats("b", "a").ConnsBroken)
 	})
 	t.Run("FailsDialsOfTheDirectionOnlyUntilHealed", func(t *testing.T) {
 		network := newMemory(t, 1)
 		listen(t, network, "a")
 		inB := listen(t, network, "b")
 		old := dial(t, network, "a", "b")
-		network.Cut("a", "b")
-		_, err := network.Dial(context.Background(), "a", "b", transport.Messages)
+		network.Partition("a", "b")
+		_, err := network.Dial(context.Background(), "a", "b", transport.KindRaft)
 		require.ErrorIs(t, err, transport.ErrUnreachable)
 		require.EqualValues(t, 1, network.Stats("a", "b").DialsRefused)
 		dial(t, network, "b", "a")
@@ -79,8 +79,8 @@ func TestCut(t *testing.T) {
 		network.Delay("a", "b", time.Hour, time.Hour)
 		send(t, link, "1", "2", "3")
 		require.NoError(t, link.Close())
-		network.Cut("a", "b")
-		require.Equal(t, transport.Stats{Sent: 3, Delayed: 3, Dropped: 3, LinksBroken: 1}, network.Stats("a", "b"),
+		network.Partition("a", "b")
+		require.Equal(t, transport.Stats{Sent: 3, Delayed: 3, Dropped: 3, ConnsBroken: 1}, network.Stats("a", "b"),
 			"a link that closed is cut too while it still delivers")
 		require.Empty(t, in)
 	})
@@ -94,7 +94,7 @@ func TestCut(t *testing.T) {
 		}
 		ended := make(chan error)
 		go func() { ended <- link.Send([]byte("one more")) }()
-		network.Cut("a", "b")
+		network.Partition("a", "b")
 		require.ErrorIs(t, <-ended, transport.ErrBroken)
 		require.EqualValues(t, 1024, network.Stats("a", "b").Dropped)
 	})
@@ -104,7 +104,7 @@ func TestCut(t *testing.T) {
 		network.BlackHole("a", "b")
 		dialled := dialInBackground(context.Background(), network, "a", "b")
 		requireHeld(t, network, "a", "b", 1)
-		network.Cut("a", "b")
+		network.Partition("a", "b")
 		require.ErrorIs(t, <-dialled, transport.ErrUnreachable)
 	})
 }
@@ -270,13 +270,13 @@ func TestHealAllEndsEveryFaultAndIsolation(t *testing.T) {
 	network.Drop("d", "b", 1)
 	network.Duplicate("e", "b", 1)
 	network.Delay("e", "b", time.Hour, time.Hour)
-	network.Cut("f", "b")
+	network.Partition("f", "b")
 	network.Isolate("g")
 	waiting := dialInBackground(context.Background(), network, "g", "b")
 	requireHeld(t, network, "g", "b", 1)
 	network.HealAll()
 	requireDialled(t, waiting)
-	for _, link := range []transport.Link{fromA, fromC, fromD, fromE, dial(t, network, "f", "b"), dial(t, network, "later", "b")} {
+	for _, link := range []transport.Conn{fromA, fromC, fromD, fromE, dial(t, network, "f", "b"), dial(t, network, "later", "b")} {
 		send(t, link, "arrives")
 		require.Equal(t, "arrives", in.next(t))
 	}

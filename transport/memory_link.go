@@ -10,8 +10,8 @@ import (
 // What one link's queue holds at most. A frame that Receive has in hand is
 // outside of it, so a link stays within 2*FrameBytesMax.
 const (
-	queueFramesMax = 1024
-	queueBytesMax  = FrameBytesMax
+	maxQueueFrames = 1024
+	maxQueueBytes  = MaxFrameBytes
 )
 
 // memoryLink is a link of a Memory: a bounded queue between the senders and
@@ -203,5 +203,5 @@ func (l *memoryLink) endedLocked() error {
 // roomLocked says whether the queue can take a frame of n bytes. An empty
 // queue takes any.
 func (l *memoryLink) roomLocked(n int) bool {
-	return len(l.queue) < queueFramesMax && l.bytes+n <= queueBytesMax
+	return len(l.queue) < maxQueueFrames && l.bytes+n <= maxQueueBytes
 }

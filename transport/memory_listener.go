@@ -8,7 +8,7 @@ type memoryListener struct {
 	network *Memory
 	addr    string
 	handler Handler
-	member  *Member // who listens; nil if it never joined
+	member  *Endpoint // who listens; nil if it never joined
 
 	// closing and links are guarded by network.mu.
 	closing bool

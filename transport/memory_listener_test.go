@@ -21,7 +21,7 @@ func TestLinksThatEndedAreForgotten(t *testing.T) {
 	listener, err := network.Listen("a", refuser{})
 	require.NoError(t, err)
 	for i := range 100 {
-		link, err := network.Dial(context.Background(), "b", "a", Messages)
+		link, err := network.Dial(context.Background(), "b", "a", KindRaft)
 		require.NoError(t, err)
 		if i%2 == 0 {
 			require.NoError(t, link.Send([]byte("breaks")))

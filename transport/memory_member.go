@@ -15,7 +15,7 @@ import (
 //
 // Closing the network ends what all members have in it. The error is
 // ErrInvalid and names every problem of the member.
-func (m *Memory) Join(member Member) (Network, error) {
+func (m *Memory) Join(member Endpoint) (Network, error) {
 	if err := member.check(); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrInvalid, err)
 	}
@@ -26,7 +26,7 @@ func (m *Memory) Join(member Member) (Network, error) {
 // memoryMember is a Memory as a member sees it.
 type memoryMember struct {
 	network *Memory
-	member  *Member
+	member  *Endpoint
 }
 
 var _ Network = (*memoryMember)(nil)
@@ -39,12 +39,12 @@ func (v *memoryMember) Listen(addr string, h Handler) (io.Closer, error) {
 // Dial implements Network. See Memory.Dial; it also waits for Admit of both
 // sides, for at most as long as ctx. Refusals by either side are RefusedErrors,
 // which Refusals of the accepting side has had when it returns.
-func (v *memoryMember) Dial(ctx context.Context, from, to string, kind Kind) (Link, error) {
+func (v *memoryMember) Dial(ctx context.Context, from, to string, kind Kind) (Conn, error) {
 	return v.network.dial(ctx, direction{from: from, to: to}, kind, v.member)
 }
 
 // says returns the hello of a member, the zero one if it never joined.
-func (m *Member) says() Hello {
+func (m *Endpoint) says() Hello {
 	if m == nil {
 		return Hello{}
 	}
@@ -56,12 +56,12 @@ type judgement struct {
 	peer Peer // who is judged; its Version is set when done
 	// done is closed by the goroutine that begin starts.
 	done    chan struct{}
-	refused *RefusedError // nil when the answer is yes; set when done
+	refused *RejectedError // nil when the answer is yes; set when done
 }
 
 // begin returns the judgement of a member about a peer and does not wait for
 // it. One that never joined takes everybody. running counts the goroutine.
-func begin(own *Member, peer Peer, running *sync.WaitGroup) *judgement {
+func begin(own *Endpoint, peer Peer, running *sync.WaitGroup) *judgement {
 	j := &judgement{peer: peer, done: make(chan struct{})}
 	if own == nil {
 		close(j.done)
@@ -77,7 +77,7 @@ func begin(own *Member, peer Peer, running *sync.WaitGroup) *judgement {
 			j.refused = own.judge(&j.peer)
 		}
 		if j.refused != nil && peer.Accepted {
-			own.Refusals(j.refused)
+			own.OnReject(j.refused)
 		}
 	}()
 	return j

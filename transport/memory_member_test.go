@@ -15,7 +15,7 @@ import (
 )
 
 // join makes a member of a network.
-func join(t *testing.T, network *transport.Memory, member transport.Member) transport.Network {
+func join(t *testing.T, network *transport.Memory, member transport.Endpoint) transport.Network {
 	t.Helper()
 	view, err := network.Join(member)
 	require.NoError(t, err)
@@ -23,22 +23,22 @@ func join(t *testing.T, network *transport.Memory, member transport.Member) tran
 }
 
 func TestMemoryKeepsTheRulesOfMembers(t *testing.T) {
-	transporttest.RunMembers(t, func(t *testing.T) (func(transport.Member) transport.Network, func() string) {
+	transporttest.RunEndpoints(t, func(t *testing.T) (func(transport.Endpoint) transport.Network, func() string) {
 		network := newMemory(t, 1)
-		return func(member transport.Member) transport.Network { return join(t, network, member) }, numberedAddresses()
+		return func(member transport.Endpoint) transport.Network { return join(t, network, member) }, numberedAddresses()
 	})
 }
 
 func TestAMemberOfMemoryKeepsTheRulesOfANetwork(t *testing.T) {
 	t.Parallel()
 	transporttest.Run(t, func(t *testing.T) (transport.Network, func() string) {
-		return join(t, newMemory(t, 1), transport.Member{Self: hello(1)}), numberedAddresses()
+		return join(t, newMemory(t, 1), transport.Endpoint{Self: hello(1)}), numberedAddresses()
 	})
 }
 
 func TestJoinReportsEveryProblem(t *testing.T) {
-	self := transport.Hello{Born: strings.Repeat("x", transport.BornBytesMax+1)}
-	view, err := newMemory(t, 1).Join(transport.Member{Self: self})
+	self := transport.Hello{Bootstrap: strings.Repeat("x", transport.MaxBootstrapBytes+1)}
+	view, err := newMemory(t, 1).Join(transport.Endpoint{Self: self})
 	require.Nil(t, view)
 	require.ErrorIs(t, err, transport.ErrInvalid)
 	for _, wrong := range []string{
@@ -73,10 +73,10 @@ func newJudged(t *testing.T, acceptor, dialler error) *judged {
 			return answer
 		}
 	}
-	view := join(t, j.Memory, transport.Member{Self: hello(1), Admit: admit(1, acceptor), Refusals: j.told.hook})
+	view := join(t, j.Memory, transport.Endpoint{Self: hello(1), Admit: admit(1, acceptor), OnReject: j.told.hook})
 	_, err := view.Listen("a", make(inbox, 4))
 	require.NoError(t, err)
-	j.dialler = join(t, j.Memory, transport.Member{Self: hello(2), Admit: admit(2, dialler)})
+	j.dialler = join(t, j.Memory, transport.Endpoint{Self: hello(2), Admit: admit(2, dialler)})
 	// A test that fails must not leave its network waiting for Admit.
 	t.Cleanup(func() { close(j.release) })
 	return j
@@ -84,11 +84,11 @@ func newJudged(t *testing.T, acceptor, dialler error) *judged {
 
 // dial dials in the background.
 func (j *judged) dial() <-chan error {
-	ctx, cancel := context.WithTimeout(context.Background(), waitMax)
+	ctx, cancel := context.WithTimeout(context.Background(), maxWait)
 	j.t.Cleanup(cancel)
 	done := make(chan error, 1)
 	go func() {
-		_, err := j.dialler.Dial(ctx, "b", "a", transport.Messages)
+		_, err := j.dialler.Dial(ctx, "b", "a", transport.KindRaft)
 		done <- err
 	}()
 	return done
@@ -99,7 +99,7 @@ func await[T any](t *testing.T, c <-chan T, what string) (value T) {
 	t.Helper()
 	select {
 	case value = <-c:
-	case <-time.After(waitMax):
+	case <-time.After(maxWait):
 		require.FailNow(t, "waited too long for "+what)
 	}
 	return value
@@ -143,7 +143,7 @@ func TestFaultsAndJudgements(t *testing.T) {
 		j.held(1)
 		require.Empty(t, done)
 		j.Rejoin("a")
-		require.ErrorIs(t, await(t, done, "the dial"), transport.ErrRefused)
+		require.ErrorIs(t, await(t, done, "the dial"), transport.ErrRejected)
 		require.Empty(t, j.asked, "it is judged once")
 		require.Empty(t, j.told)
 	})
@@ -171,14 +171,14 @@ func TestFaultsAndJudgements(t *testing.T) {
 		j.held(1)
 		require.Empty(t, j.told)
 		j.HealAll()
-		require.ErrorIs(t, await(t, done, "the dial"), transport.ErrRefused)
+		require.ErrorIs(t, await(t, done, "the dial"), transport.ErrRejected)
 		require.True(t, j.told.next(t).ByPeer)
 	})
 	t.Run("ACutEndsTheDialWhileItIsJudged", func(t *testing.T) {
 		j := newJudged(t, nil, nil)
 		done := j.dial()
 		j.requireAsked(1)
-		j.Cut("b", "a")
+		j.Partition("b", "a")
 		require.ErrorIs(t, await(t, done, "the dial"), transport.ErrUnreachable)
 		require.EqualValues(t, 1, j.Stats("b", "a").DialsRefused)
 		j.release <- struct{}{}
@@ -206,15 +206,15 @@ func TestFaultsAndJudgements(t *testing.T) {
 		asked, answer := make(chan struct{}, 1), make(chan struct{})
 		release := sync.OnceFunc(func() { close(answer) })
 		t.Cleanup(release) // also when the test fails, before the network closes
-		acceptor := join(t, network, transport.Member{Self: hello(1), Admit: func(transport.Peer) error { return nil }})
+		acceptor := join(t, network, transport.Endpoint{Self: hello(1), Admit: func(transport.Peer) error { return nil }})
 		first, err := acceptor.Listen("a", make(inbox))
 		require.NoError(t, err)
-		dialler := join(t, network, transport.Member{
+		dialler := join(t, network, transport.Endpoint{
 			Self: hello(2), Admit: func(transport.Peer) error { asked <- struct{}{}; <-answer; return nil },
 		})
 		done := make(chan error, 1)
 		go func() {
-			_, err := dialler.Dial(context.Background(), "b", "a", transport.Messages)
+			_, err := dialler.Dial(context.Background(), "b", "a", transport.KindRaft)
 			done <- err
 		}()
 		await(t, asked, "Admit of the dialler")
@@ -233,16 +233,16 @@ func TestMembersAndOthersRefuseEachOther(t *testing.T) {
 	t.Run("AsAcceptors", func(t *testing.T) {
 		network := newMemory(t, 1)
 		told := make(refusals, 1)
-		_, err := join(t, network, transport.Member{Self: hello(1), Refusals: told.hook}).Listen("a", make(inbox))
+		_, err := join(t, network, transport.Endpoint{Self: hello(1), OnReject: told.hook}).Listen("a", make(inbox))
 		require.NoError(t, err)
-		_, err = network.Dial(context.Background(), "b", "a", transport.Messages)
+		_, err = network.Dial(context.Background(), "b", "a", transport.KindRaft)
 		require.EqualError(t, err, `transport: refused by node 1 at "a": it says no hello (handshake)`)
 		require.EqualError(t, told.next(t), `transport: refused a node at "b": it says no hello (handshake)`)
 	})
 	t.Run("AsDiallers", func(t *testing.T) {
 		network := newMemory(t, 1)
 		listen(t, network, "a")
-		_, err := join(t, network, transport.Member{Self: hello(2)}).Dial(context.Background(), "b", "a", transport.Messages)
+		_, err := join(t, network, transport.Endpoint{Self: hello(2)}).Dial(context.Background(), "b", "a", transport.KindRaft)
 		require.EqualError(t, err, `transport: refused a node at "a": it says no hello (handshake)`)
 	})
 	t.Run("AndOthersSayNothingOfThemselves", func(t *testing.T) {

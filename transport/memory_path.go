@@ -28,7 +28,7 @@ type path struct {
 type faults struct {
 	cut                bool
 	hole               bool
-	delayMin, delayMax time.Duration
+	minDelay, maxDelay time.Duration
 	drop, duplicate    float64 // probabilities, 0..1
 }
 
@@ -89,7 +89,7 @@ func (p *path) draw() fate {
 	decided := fate{
 		vanishes: dropped || p.faults.hole || p.isolated,
 		copies:   1,
-		delay:    p.faults.delayMin + time.Duration(share*float64(p.faults.delayMax-p.faults.delayMin)),
+		delay:    p.faults.minDelay + time.Duration(share*float64(p.faults.maxDelay-p.faults.minDelay)),
 	}
 	if doubled {
 		decided.copies = 2

@@ -43,7 +43,7 @@ func TestMemoryInAStorm(t *testing.T) {
 	random := rand.New(rand.NewPCG(uint64(seed), 1))
 	pace := time.NewTicker(500 * time.Microsecond)
 	defer pace.Stop()
-	deadline := time.Now().Add(waitMax)
+	deadline := time.Now().Add(maxWait)
 	for faults := 0; faults < stormFaults || !s.everythingHappened(); faults++ {
 		require.True(t, time.Now().Before(deadline), "seed %d: one of the faults did nothing: %+v", seed, s.total())
 		s.change(t, random)
@@ -102,7 +102,7 @@ func (s *storm) change(t *testing.T, random *rand.Rand) {
 	from, to := way[0], way[1]
 	switch random.IntN(12) {
 	case 0:
-		s.network.Cut(from, to)
+		s.network.Partition(from, to)
 	case 1:
 		s.network.BlackHole(from, to)
 	case 2:
@@ -140,7 +140,7 @@ func (s *storm) total() transport.Stats {
 		total.Delayed += stats.Delayed
 		total.DialsHeld += stats.DialsHeld
 		total.DialsRefused += stats.DialsRefused
-		total.LinksBroken += stats.LinksBroken
+		total.ConnsBroken += stats.ConnsBroken
 	}
 	return total
 }
@@ -148,7 +148,7 @@ func (s *storm) total() transport.Stats {
 func (s *storm) everythingHappened() bool {
 	total := s.total()
 	return total.Dropped > 0 && total.Duplicated > 0 && total.Delayed > 0 &&
-		total.DialsHeld > 0 && total.DialsRefused > 0 && total.LinksBroken > 0
+		total.DialsHeld > 0 && total.DialsRefused > 0 && total.ConnsBroken > 0
 }
 
 // Receive checks that the numbers of each link never fall. A duplicate repeats
@@ -182,7 +182,7 @@ func (s *storm) count() uint64 {
 func (s *storm) keepSending(ctx context.Context, way [2]string, id uint64) {
 	for links := uint64(0); ctx.Err() == nil; links++ {
 		patience, cancel := context.WithTimeout(ctx, time.Millisecond)
-		link, err := s.network.Dial(patience, way[0], way[1], transport.Messages)
+		link, err := s.network.Dial(patience, way[0], way[1], transport.KindRaft)
 		if err != nil {
 			<-patience.Done()
 			if !errors.Is(err, transport.ErrUnreachable) && !errors.Is(err, patience.Err()) {
@@ -196,7 +196,7 @@ func (s *storm) keepSending(ctx context.Context, way [2]string, id uint64) {
 }
 
 // fill sends numbered frames over link until it breaks or ctx ends.
-func (s *storm) fill(ctx context.Context, link transport.Link, id uint64) {
+func (s *storm) fill(ctx context.Context, link transport.Conn, id uint64) {
 	for number := uint64(1); ctx.Err() == nil; number++ {
 		frame := binary.BigEndian.AppendUint64(nil, id)
 		if err := link.Send(binary.BigEndian.AppendUint64(frame, number)); err != nil {

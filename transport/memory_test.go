@@ -33,8 +33,8 @@ func numberedAddresses() func() string {
 	}
 }
 
-// waitMax is how long a test waits for what must happen.
-const waitMax = 2 * time.Minute
+// maxWait is how long a test waits for what must happen.
+const maxWait = 2 * time.Minute
 
 // newMemory makes a network that is closed when t ends.
 func newMemory(t *testing.T, seed int64) *transport.Memory {
@@ -63,7 +63,7 @@ func (in inbox) next(t *testing.T) string {
 	select {
 	case text := <-in:
 		return text
-	case <-time.After(waitMax):
+	case <-time.After(maxWait):
 		require.FailNow(t, "no frame came")
 		return ""
 	}
@@ -79,17 +79,17 @@ func listen(t *testing.T, network *transport.Memory, addr string) inbox {
 }
 
 // dial opens a link without waiting for anything to be healed.
-func dial(t *testing.T, network *transport.Memory, from, to string) transport.Link {
+func dial(t *testing.T, network *transport.Memory, from, to string) transport.Conn {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), waitMax)
+	ctx, cancel := context.WithTimeout(context.Background(), maxWait)
 	defer cancel()
-	link, err := network.Dial(ctx, from, to, transport.Messages)
+	link, err := network.Dial(ctx, from, to, transport.KindRaft)
 	require.NoError(t, err)
 	return link
 }
 
 // send sends texts and requires that the link takes them.
-func send(t *testing.T, link transport.Link, texts ...string) {
+func send(t *testing.T, link transport.Conn, texts ...string) {
 	t.Helper()
 	for _, text := range texts {
 		require.NoError(t, link.Send([]byte(text)))
@@ -99,7 +99,7 @@ func send(t *testing.T, link transport.Link, texts ...string) {
 // eventually waits for a counter to say what it must.
 func eventually(t *testing.T, holds func() bool, what string) {
 	t.Helper()
-	require.Eventually(t, holds, waitMax, time.Millisecond, what)
+	require.Eventually(t, holds, maxWait, time.Millisecond, what)
 }
 
 // requireBalance waits until nothing of a direction is on its way: every frame
@@ -125,7 +125,7 @@ func TestMemoryClose(t *testing.T) {
 		network.BlackHole("a", "b")
 		dialled := make(chan error)
 		go func() {
-			_, err := network.Dial(context.Background(), "a", "b", transport.Messages)
+			_, err := network.Dial(context.Background(), "a", "b", transport.KindRaft)
 			dialled <- err
 		}()
 		eventually(t, func() bool { return network.Stats("a", "b").DialsHeld == 1 }, "the dial waits")
@@ -135,7 +135,7 @@ func TestMemoryClose(t *testing.T) {
 		require.ErrorIs(t, link.Send([]byte("after")), transport.ErrBroken)
 		_, err := network.Listen("c", make(inbox))
 		require.ErrorIs(t, err, transport.ErrClosed)
-		_, err = network.Dial(context.Background(), "b", "a", transport.Messages)
+		_, err = network.Dial(context.Background(), "b", "a", transport.KindRaft)
 		require.ErrorIs(t, err, transport.ErrClosed)
 		require.NoError(t, network.Close(), "a second time")
 	})
@@ -148,7 +148,7 @@ func TestMemoryClose(t *testing.T) {
 		ended := make(chan error, 2)
 		for _, way := range [][2]string{{"a", "b"}, {"b", "a"}} {
 			_, err := network.Listen(way[0], handler(func([]byte) error {
-				link, err := network.Dial(context.Background(), way[0], way[1], transport.Messages)
+				link, err := network.Dial(context.Background(), way[0], way[1], transport.KindRaft)
 				for err == nil {
 					err = link.Send(nil)
 				}
@@ -284,9 +284,9 @@ func TestErrorsOfMemoryNameTheLink(t *testing.T) {
 	network := newMemory(t, 1)
 	listen(t, network, "node-a")
 	link := dial(t, network, "node-b", "node-a")
-	network.Cut("node-b", "node-a")
+	network.Partition("node-b", "node-a")
 	require.EqualError(t, link.Send(nil), `transport: link broken: from "node-b" to "node-a" (messages): cut`)
-	_, err := network.Dial(context.Background(), "node-b", "node-a", transport.Chunks)
+	_, err := network.Dial(context.Background(), "node-b", "node-a", transport.KindSnapshot)
 	require.EqualError(t, err, `transport: unreachable: from "node-b" to "node-a": cut`)
 	require.NoError(t, link.Close())
 	require.EqualError(t, link.Send(nil), `transport: closed: link from "node-b" to "node-a" (messages)`)

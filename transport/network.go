@@ -6,9 +6,9 @@ import (
 	"io"
 )
 
-// FrameBytesMax is the greatest length of a frame in bytes. A receiver checks
+// MaxFrameBytes is the greatest length of a frame in bytes. A receiver checks
 // a length that comes from the wire against it before it allocates.
-const FrameBytesMax = 64 << 20
+const MaxFrameBytes = 64 << 20
 
 // Network is where nodes listen and dial. Its methods are safe for concurrent
 // use.
@@ -31,7 +31,7 @@ type Network interface {
 	// Errors: ErrUnreachable when there is no way or no listener, ErrRefused
 	// when one of the two nodes does not want the other, the context's error,
 	// ErrInvalid, ErrClosed. The caller has to Close the link.
-	Dial(ctx context.Context, from, to string, kind Kind) (Link, error)
+	Dial(ctx context.Context, from, to string, kind Kind) (Conn, error)
 }
 
 // Handler receives what other nodes send.
@@ -47,8 +47,8 @@ type Handler interface {
 	Receive(from Peer, kind Kind, frame []byte) error
 }
 
-// Link is the sending end of a link. Its methods are safe for concurrent use.
-type Link interface {
+// Conn is the sending end of a link. Its methods are safe for concurrent use.
+type Conn interface {
 	// Send gives a frame of 0 to FrameBytesMax bytes to the link, which does
 	// not keep the slice after the return. It blocks only for back-pressure,
 	// until there is room or the link ends; it does not wait for the
@@ -93,8 +93,8 @@ func checkDial(from, to string, kind Kind) error {
 
 // checkFrame judges the argument of Send.
 func checkFrame(frame []byte) error {
-	if len(frame) > FrameBytesMax {
-		return fmt.Errorf("%w: frame of %d bytes, at most %d are allowed", ErrInvalid, len(frame), FrameBytesMax)
+	if len(frame) > MaxFrameBytes {
+		return fmt.Errorf("%w: frame of %d bytes, at most %d are allowed", ErrInvalid, len(frame), MaxFrameBytes)
 	}
 	return nil
 }

@@ -16,13 +16,13 @@ type Code uint16
 
 // The codes of the transport.
 const (
-	CodeHandshake   Code = 1   // what came is no handshake of this network
-	CodeCertificate Code = 2   // TLS did not accept the certificate
-	CodeIdentity    Code = 3   // the certificate is not that of the node and the cluster
-	CodeCluster     Code = 4   // the hash of another cluster
-	CodeProtocol    Code = 5   // no protocol version in common
-	CodeLinks       Code = 6   // the node has too many links here already
-	CodeAdmit       Code = 256 // Admit said no, without a code of its own
+	CodeHandshake    Code = 1   // what came is no handshake of this network
+	CodeCertificate  Code = 2   // TLS did not accept the certificate
+	CodeIdentity     Code = 3   // the certificate is not that of the node and the cluster
+	CodeCluster      Code = 4   // the hash of another cluster
+	CodeProtocol     Code = 5   // no protocol version in common
+	CodeTooManyConns Code = 6   // the node has too many links here already
+	CodeAdmit        Code = 256 // Admit said no, without a code of its own
 )
 
 // String returns the code's name, or its number when it has none.
@@ -38,7 +38,7 @@ func (c Code) String() string {
 		return "cluster"
 	case CodeProtocol:
 		return "protocol"
-	case CodeLinks:
+	case CodeTooManyConns:
 		return "links"
 	case CodeAdmit:
 		return "admit"
@@ -46,12 +46,12 @@ func (c Code) String() string {
 	return fmt.Sprintf("code %d", uint16(c))
 }
 
-// RefusedError says that one node would not have a link with the other. It
+// RejectedError says that one node would not have a link with the other. It
 // matches ErrRefused, and what Admit returned here.
 //
 // Admit may return one to choose the code, from CodeAdmit on, and the text
 // that the other side gets; the transport fills in the rest of a copy.
-type RefusedError struct {
+type RejectedError struct {
 	// Peer is the other side, as far as it is known: its Hello is zero when
 	// the refusal came before it. With CodeIdentity and every greater code
 	// each side has the other's, whoever refused.
@@ -67,11 +67,11 @@ type RefusedError struct {
 	Err error
 }
 
-// ReasonBytesMax is how many bytes of a reason reach the other side.
-const ReasonBytesMax = 512
+// MaxReasonBytes is how many bytes of a reason reach the other side.
+const MaxReasonBytes = 512
 
 // Error implements error.
-func (e *RefusedError) Error() string {
+func (e *RejectedError) Error() string {
 	who := "refused " + e.Peer.String()
 	if e.ByPeer {
 		who = "refused by " + e.Peer.String()
@@ -80,29 +80,29 @@ func (e *RefusedError) Error() string {
 }
 
 // Unwrap returns ErrRefused and the cause.
-func (e *RefusedError) Unwrap() []error {
+func (e *RejectedError) Unwrap() []error {
 	if e.Err == nil {
-		return []error{ErrRefused}
+		return []error{ErrRejected}
 	}
-	return []error{ErrRefused, e.Err}
+	return []error{ErrRejected, e.Err}
 }
 
 // heardFrom returns a refusal as it reaches the other side, whose peer is who
 // refused.
-func (e *RefusedError) heardFrom(peer Peer) *RefusedError {
-	return &RefusedError{Peer: peer, ByPeer: true, Code: e.Code, Reason: printable(e.Reason)}
+func (e *RejectedError) heardFrom(peer Peer) *RejectedError {
+	return &RejectedError{Peer: peer, ByPeer: true, Code: e.Code, Reason: printable(e.Reason)}
 }
 
 // refuse returns the refusal of a peer by this side.
-func refuse(peer Peer, code Code, format string, args ...any) *RefusedError {
+func refuse(peer Peer, code Code, format string, args ...any) *RejectedError {
 	err := fmt.Errorf(format, args...)
-	return &RefusedError{Peer: peer, Code: code, Reason: err.Error(), Err: err}
+	return &RejectedError{Peer: peer, Code: code, Reason: err.Error(), Err: err}
 }
 
 // notAdmitted returns the refusal that follows from an error of Admit.
-func notAdmitted(peer Peer, err error) *RefusedError {
-	refused := &RefusedError{Peer: peer, Code: CodeAdmit, Reason: err.Error(), Err: err}
-	var chosen *RefusedError
+func notAdmitted(peer Peer, err error) *RejectedError {
+	refused := &RejectedError{Peer: peer, Code: CodeAdmit, Reason: err.Error(), Err: err}
+	var chosen *RejectedError
 	if errors.As(err, &chosen) {
 		refused.Code = max(chosen.Code, CodeAdmit)
 		refused.Reason = chosen.Reason
@@ -113,15 +113,15 @@ func notAdmitted(peer Peer, err error) *RefusedError {
 // The wire form of an answer; see the package comment. Part of the format.
 const (
 	answerSign     = 0x02 // the first byte
-	answerBytesMin = 3
-	answerBytesMax = answerBytesMin + ReasonBytesMax
+	minAnswerBytes = 3
+	maxAnswerBytes = minAnswerBytes + MaxReasonBytes
 )
 
 // errAnswer says that what came is not an answer.
 var errAnswer = errors.New("not an answer")
 
 // appendAnswer appends the wire form of an answer: yes for nil.
-func appendAnswer(to []byte, refused *RefusedError) []byte {
+func appendAnswer(to []byte, refused *RejectedError) []byte {
 	to = append(to, answerSign)
 	if refused == nil {
 		return binary.BigEndian.AppendUint16(to, 0)
@@ -132,21 +132,21 @@ func appendAnswer(to []byte, refused *RefusedError) []byte {
 
 // parseAnswer reads the wire form. It returns nil for yes, and otherwise the
 // refusal by peer.
-func parseAnswer(wire []byte, peer Peer) (*RefusedError, error) {
+func parseAnswer(wire []byte, peer Peer) (*RejectedError, error) {
 	switch {
-	case len(wire) > answerBytesMax:
-		return nil, fmt.Errorf("%w: %d bytes, at most %d are allowed", errAnswer, len(wire), answerBytesMax)
-	case len(wire) < answerBytesMin || wire[0] != answerSign:
+	case len(wire) > maxAnswerBytes:
+		return nil, fmt.Errorf("%w: %d bytes, at most %d are allowed", errAnswer, len(wire), maxAnswerBytes)
+	case len(wire) < minAnswerBytes || wire[0] != answerSign:
 		return nil, fmt.Errorf("%w: it does not begin like one", errAnswer)
 	}
-	code, reason := Code(binary.BigEndian.Uint16(wire[1:])), string(wire[answerBytesMin:])
+	code, reason := Code(binary.BigEndian.Uint16(wire[1:])), string(wire[minAnswerBytes:])
 	switch {
 	case code == 0 && reason != "":
 		return nil, fmt.Errorf("%w: a yes with a reason", errAnswer)
 	case code == 0:
 		return nil, nil
 	}
-	refused := RefusedError{Code: code, Reason: reason}
+	refused := RejectedError{Code: code, Reason: reason}
 	return refused.heardFrom(peer), nil
 }
 
@@ -159,8 +159,8 @@ func printable(text string) string {
 		}
 		return r
 	}, text)
-	if len(text) > ReasonBytesMax {
-		end := ReasonBytesMax
+	if len(text) > MaxReasonBytes {
+		end := MaxReasonBytes
 		for !utf8.RuneStart(text[end]) {
 			end--
 		}

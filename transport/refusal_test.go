@@ -24,7 +24,7 @@ func TestAnswerOnTheWire(t *testing.T) {
 		peer := transport.Peer{Hello: hello(7), Address: "b:7400"}
 		refused, err := transport.ParseAnswer(transport.AppendAnswer(nil, 300, "a copy: ü"), peer)
 		require.NoError(t, err)
-		require.Equal(t, &transport.RefusedError{Peer: peer, ByPeer: true, Code: 300, Reason: "a copy: ü"}, refused)
+		require.Equal(t, &transport.RejectedError{Peer: peer, ByPeer: true, Code: 300, Reason: "a copy: ü"}, refused)
 	})
 	t.Run("IsYesWithoutACode", func(t *testing.T) {
 		refused, err := transport.ParseAnswer(transport.AppendAnswer(nil, 0, ""), transport.Peer{})
@@ -42,8 +42,8 @@ func TestAnswerOnTheWire(t *testing.T) {
 			wire := transport.AppendAnswer(nil, transport.CodeAdmit, strings.Repeat("x", length)+"üü")
 			refused, err := transport.ParseAnswer(wire, transport.Peer{})
 			require.NoError(t, err)
-			require.LessOrEqual(t, len(refused.Reason), transport.ReasonBytesMax)
-			require.GreaterOrEqual(t, len(refused.Reason), min(length, transport.ReasonBytesMax-1))
+			require.LessOrEqual(t, len(refused.Reason), transport.MaxReasonBytes)
+			require.GreaterOrEqual(t, len(refused.Reason), min(length, transport.MaxReasonBytes-1))
 			require.True(t, utf8.ValidString(refused.Reason), "cut inside a letter: %q", refused.Reason)
 		}
 	})
@@ -66,15 +66,15 @@ func TestCodesAreOfTheWireFormat(t *testing.T) {
 
 func TestRefusedError(t *testing.T) {
 	cause := errors.New("it is a copy")
-	ours := &transport.RefusedError{
+	ours := &transport.RejectedError{
 		Peer: transport.Peer{Hello: hello(2), Address: "b:7400"}, Code: transport.CodeAdmit, Reason: cause.Error(), Err: cause,
 	}
 	require.EqualError(t, ours, `transport: refused node 2 at "b:7400": it is a copy (admit)`)
-	require.ErrorIs(t, ours, transport.ErrRefused)
+	require.ErrorIs(t, ours, transport.ErrRejected)
 	require.ErrorIs(t, ours, cause)
 	require.NotErrorIs(t, ours, transport.ErrUnreachable)
 
-	theirs := &transport.RefusedError{ByPeer: true, Code: transport.CodeCluster, Reason: "no"}
+	theirs := &transport.RejectedError{ByPeer: true, Code: transport.CodeCluster, Reason: "no"}
 	require.EqualError(t, fmt.Errorf("dial: %w", theirs), "dial: transport: refused by a node: no (cluster)")
-	require.ErrorIs(t, theirs, transport.ErrRefused)
+	require.ErrorIs(t, theirs, transport.ErrRejected)
 }

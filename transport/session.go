@@ -144,7 +144,7 @@ func (s *session) classify(err error) error {
 		if code == CodeCertificate {
 			reason = "it does not accept this node's certificate: " + reason
 		}
-		return &RefusedError{Peer: s.peer, ByPeer: true, Code: code, Reason: reason}
+		return &RejectedError{Peer: s.peer, ByPeer: true, Code: code, Reason: reason}
 	case errors.As(err, &timeout), errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF), errors.Is(err, net.ErrClosed),
 		errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
 		return err

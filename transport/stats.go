@@ -13,7 +13,7 @@ type Stats struct {
 
 	DialsHeld    uint64 // dials that had to wait because of a black hole
 	DialsRefused uint64 // dials that failed because of a cut
-	LinksBroken  uint64 // open links that a cut broke
+	ConnsBroken  uint64 // open links that a cut broke
 }
 
 // plus returns the sums.
@@ -25,6 +25,6 @@ func (s Stats) plus(more Stats) Stats {
 	s.Delayed += more.Delayed
 	s.DialsHeld += more.DialsHeld
 	s.DialsRefused += more.DialsRefused
-	s.LinksBroken += more.LinksBroken
+	s.ConnsBroken += more.ConnsBroken
 	return s
 }

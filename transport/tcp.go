@@ -14,15 +14,15 @@ import (
 
 // Defaults of TCPConfig.
 const (
-	DefaultHandshake = 3 * time.Second
-	DefaultStall     = 10 * time.Second
+	DefaultHandshakeTimeout = 3 * time.Second
+	DefaultIOTimeout        = 10 * time.Second
 )
 
 // TCPConfig is what NewTCP needs.
 type TCPConfig struct {
 	// Member is this node. One node has at most 128 links to a listener, its
 	// Admit counts toward the time of a handshake.
-	Member
+	Endpoint
 	// TLS says how nodes prove who they are. Required: name files, or say
 	// Insecure for plaintext, which is logged.
 	TLS TLS
@@ -30,31 +30,31 @@ type TCPConfig struct {
 	// ClusterName is the cluster's name in the certificates, see NodeURI.
 	// Required unless TLS is Insecure.
 	ClusterName string
-	// Handshake is how long a connection may take from its first packet to
+	// HandshakeTimeout is how long a connection may take from its first packet to
 	// its first frame. Longer helps on slow ways; shorter finds out sooner
 	// that a host is gone when one dials it. Default: 3 s.
-	Handshake time.Duration
+	HandshakeTimeout time.Duration
 	// Logger takes what no return value can tell, each sort at most every
 	// 10 s. Default: nothing is logged.
 	Logger *slog.Logger
-	// Stall is how long a link may go without progress before it breaks: for
+	// IOTimeout is how long a link may go without progress before it breaks: for
 	// a sender whose peer takes nothing, for a receiver inside a frame, and
 	// for packets that nobody acknowledges. An idle link stays. Longer than
 	// any Receive is expected to take. Default: 10 s.
-	Stall time.Duration
+	IOTimeout time.Duration
 }
 
 // withDefaults returns the configuration with every default filled in.
 func (c TCPConfig) withDefaults() TCPConfig {
-	c.Member = c.Member.withDefaults()
-	if c.Handshake == 0 {
-		c.Handshake = DefaultHandshake
+	c.Endpoint = c.Endpoint.withDefaults()
+	if c.HandshakeTimeout == 0 {
+		c.HandshakeTimeout = DefaultHandshakeTimeout
 	}
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.NewTextHandler(io.Discard, nil))
 	}
-	if c.Stall == 0 {
-		c.Stall = DefaultStall
+	if c.IOTimeout == 0 {
+		c.IOTimeout = DefaultIOTimeout
 	}
 	return c
 }
@@ -64,7 +64,7 @@ func (c TCPConfig) withDefaults() TCPConfig {
 func (c TCPConfig) validate() error {
 	var problems []error
 	wrong := func(format string, args ...any) { problems = append(problems, fmt.Errorf(format, args...)) }
-	if err := c.Member.check(); err != nil {
+	if err := c.Endpoint.check(); err != nil {
 		wrong("%w", err)
 	}
 	if err := c.TLS.Validate(); err != nil {
@@ -74,11 +74,11 @@ func (c TCPConfig) validate() error {
 			wrong("ClusterName: %w", err)
 		}
 	}
-	if c.Handshake < 0 {
-		wrong("Handshake is %v: must be above zero", c.Handshake)
+	if c.HandshakeTimeout < 0 {
+		wrong("Handshake is %v: must be above zero", c.HandshakeTimeout)
 	}
-	if c.Stall < 0 {
-		wrong("Stall is %v: must be above zero", c.Stall)
+	if c.IOTimeout < 0 {
+		wrong("Stall is %v: must be above zero", c.IOTimeout)
 	}
 	if len(problems) > 0 {
 		return fmt.Errorf("%w: %w", ErrInvalid, errors.Join(problems...))
@@ -114,7 +114,7 @@ type TCP struct {
 
 var (
 	_ Network   = (*TCP)(nil)
-	_ Link      = (*tcpLink)(nil)
+	_ Conn      = (*tcpLink)(nil)
 	_ io.Closer = (*TCP)(nil)
 )
 

@@ -10,8 +10,8 @@ import (
 )
 
 func TestTCPConfig(t *testing.T) {
-	require.Equal(t, 3*time.Second, transport.DefaultHandshake)
-	require.Equal(t, 10*time.Second, transport.DefaultStall)
+	require.Equal(t, 3*time.Second, transport.DefaultHandshakeTimeout)
+	require.Equal(t, 10*time.Second, transport.DefaultIOTimeout)
 	files := transport.TLS{CAFile: "ca", CertFile: "cert", KeyFile: "key"}
 	for _, c := range []struct {
 		statement string
@@ -27,9 +27,9 @@ func TestTCPConfig(t *testing.T) {
 			[]string{`ClusterName: transport: invalid: the cluster name "" can't be in a certificate`}},
 		{"TheClusterNameMustFitIntoACertificate", func(cfg *transport.TCPConfig) { cfg.TLS, cfg.ClusterName = files, "a b" },
 			[]string{`the cluster name "a b" can't be`}},
-		{"TimesAreNotNegative", func(cfg *transport.TCPConfig) { cfg.Handshake, cfg.Stall = -1, -1 },
+		{"TimesAreNotNegative", func(cfg *transport.TCPConfig) { cfg.HandshakeTimeout, cfg.IOTimeout = -1, -1 },
 			[]string{"Handshake is -1ns: must be above zero", "Stall is -1ns: must be above zero"}},
-		{"EveryProblemIsReported", func(cfg *transport.TCPConfig) { *cfg = transport.TCPConfig{Stall: -1} },
+		{"EveryProblemIsReported", func(cfg *transport.TCPConfig) { *cfg = transport.TCPConfig{IOTimeout: -1} },
 			[]string{"Self", "TLS is not set", "Stall"}},
 	} {
 		t.Run(c.statement, func(t *testing.T) {

@@ -25,13 +25,13 @@ const dialStagger = 250 * time.Millisecond
 // It costs three round trips, two when Insecure, besides looking up the name.
 //
 // Errors, besides those that Network names: *RefusedError (ErrRefused).
-func (t *TCP) Dial(ctx context.Context, from, to string, kind Kind) (Link, error) {
+func (t *TCP) Dial(ctx context.Context, from, to string, kind Kind) (Conn, error) {
 	if err := checkDial(from, to, kind); err != nil {
 		return nil, err
 	}
-	if len(from) > fromBytesMax || strings.ToValidUTF8(from, "") != from {
+	if len(from) > maxFromBytes || strings.ToValidUTF8(from, "") != from {
 		return nil, fmt.Errorf("%w: dial to %q: the caller's own address has %d bytes and must be UTF-8 of 1 to %d",
-			ErrInvalid, to, len(from), fromBytesMax)
+			ErrInvalid, to, len(from), maxFromBytes)
 	}
 	host, port, err := net.SplitHostPort(to)
 	if err == nil && (host == "" || port == "") {
@@ -56,8 +56,8 @@ func (t *TCP) Dial(ctx context.Context, from, to string, kind Kind) (Link, error
 }
 
 // open begins to send over a session.
-func (t *TCP) open(s *session, way direction) (Link, error) {
-	link := newTCPLink(s, way, t.cfg.Stall)
+func (t *TCP) open(s *session, way direction) (Conn, error) {
+	link := newTCPLink(s, way, t.cfg.IOTimeout)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.closed {
@@ -165,7 +165,7 @@ func (d dialling) lookUp(ctx context.Context, host, port string) ([]netip.AddrPo
 // attempt dials one address up to the end of the handshake.
 func (d dialling) attempt(ctx context.Context, address netip.AddrPort) (*session, error) {
 	cfg := d.network.cfg
-	ctx, cancel := context.WithTimeout(ctx, cfg.Handshake)
+	ctx, cancel := context.WithTimeout(ctx, cfg.HandshakeTimeout)
 	defer cancel()
 	deadline, _ := ctx.Deadline()
 	var dialer net.Dialer
@@ -182,7 +182,7 @@ func (d dialling) attempt(ctx context.Context, address netip.AddrPort) (*session
 		s.part(deadline)
 	}
 	inTime := release()
-	var refused *RefusedError
+	var refused *RejectedError
 	switch {
 	case errors.As(err, &refused):
 		return nil, refused
@@ -197,14 +197,14 @@ func (d dialling) attempt(ctx context.Context, address netip.AddrPort) (*session
 // greet makes the handshake.
 func (d dialling) greet(ctx context.Context, s *session) error {
 	t := d.network
-	if err := setSocket(s.raw, t.cfg.Stall); err != nil {
+	if err := setSocket(s.raw, t.cfg.IOTimeout); err != nil {
 		return err
 	}
 	if err := s.secureDialled(ctx, t.files); err != nil {
 		return err
 	}
-	return s.greetDialled(t.cfg.Self, d.way.from, func() *RefusedError {
-		return s.judge(t.cfg.Member, t.cfg.ClusterName)
+	return s.greetDialled(t.cfg.Self, d.way.from, func() *RejectedError {
+		return s.judge(t.cfg.Endpoint, t.cfg.ClusterName)
 	})
 }
 
@@ -220,7 +220,7 @@ func (d dialling) failure(ctx context.Context, failures []error) error {
 	}
 	var texts []string
 	for _, err := range failures {
-		var refused *RefusedError
+		var refused *RejectedError
 		if errors.As(err, &refused) {
 			return refused
 		}

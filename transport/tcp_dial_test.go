@@ -60,7 +60,7 @@ func TestTCPRefusesBadAddresses(t *testing.T) {
 		require.ErrorIs(t, err, transport.ErrInvalid, addr)
 	}
 	for _, from := range []string{strings.Repeat("x", 513), "\xff"} {
-		_, err := network.Dial(context.Background(), from, "127.0.0.1:1", transport.Messages)
+		_, err := network.Dial(context.Background(), from, "127.0.0.1:1", transport.KindRaft)
 		require.ErrorIs(t, err, transport.ErrInvalid)
 	}
 }
@@ -123,7 +123,7 @@ func TestADialTriesAllAddresses(t *testing.T) {
 	// At 127.0.0.1 is the node, at .2 a node that refuses, at .3 nobody, and
 	// at .4 somebody who never answers.
 	cfg := plain(1)
-	cfg.Handshake = time.Hour // what is slow must not be waited for
+	cfg.HandshakeTimeout = time.Hour // what is slow must not be waited for
 	network := newTCP(t, cfg)
 	in := make(inbox, 1)
 	_, port, err := net.SplitHostPort(serve(t, network, "127.0.0.1", in))
@@ -149,7 +149,7 @@ func TestADialTriesAllAddresses(t *testing.T) {
 
 	network.SetResolve((&resolver{name: "node", addresses: []string{"127.0.0.3", "127.0.0.2"}}).resolve)
 	_, err = dialTCP(t, network, "node:"+port)
-	require.ErrorIs(t, err, transport.ErrRefused, "a refusal tells more than a way that is not there")
+	require.ErrorIs(t, err, transport.ErrRejected, "a refusal tells more than a way that is not there")
 	network.SetResolve((&resolver{name: "node", addresses: []string{"127.0.0.3", "127.0.0.5"}}).resolve)
 	_, err = dialTCP(t, network, "node:"+port)
 	require.ErrorIs(t, err, transport.ErrUnreachable)
@@ -164,35 +164,35 @@ func TestADialEnds(t *testing.T) {
 	t.Cleanup(func() { silent.Close() })
 	forms := map[string]func(t *testing.T) transport.TCPConfig{
 		"Insecure": func(*testing.T) transport.TCPConfig { return plain(1) },
-		"TLS":      func(t *testing.T) transport.TCPConfig { return secure(t, transporttest.NewAuthority(t), 1) },
+		"TLS":      func(t *testing.T) transport.TCPConfig { return secure(t, transporttest.NewCA(t), 1) },
 	}
 	for name, form := range forms {
 		t.Run("WhenAPeerIsSilentForTheTimeOfAHandshake"+name, func(t *testing.T) {
 			cfg := form(t)
-			cfg.Handshake = 50 * time.Millisecond
-			_, err := newTCP(t, cfg).Dial(context.Background(), "a:1", silent.Addr().String(), transport.Messages)
+			cfg.HandshakeTimeout = 50 * time.Millisecond
+			_, err := newTCP(t, cfg).Dial(context.Background(), "a:1", silent.Addr().String(), transport.KindRaft)
 			require.ErrorIs(t, err, transport.ErrUnreachable)
 			require.ErrorContains(t, err, "no answer in time")
 		})
 		t.Run("WithItsContext"+name, func(t *testing.T) {
 			cfg := form(t)
-			cfg.Handshake = time.Hour
+			cfg.HandshakeTimeout = time.Hour
 			ctx, cancel := context.WithTimeout(context.Background(), 50*time.Millisecond)
 			defer cancel()
-			_, err := newTCP(t, cfg).Dial(ctx, "a:1", silent.Addr().String(), transport.Messages)
+			_, err := newTCP(t, cfg).Dial(ctx, "a:1", silent.Addr().String(), transport.KindRaft)
 			require.ErrorIs(t, err, context.DeadlineExceeded)
 			require.NotErrorIs(t, err, transport.ErrUnreachable)
 		})
 		t.Run("WithItsNetwork"+name, func(t *testing.T) {
 			cfg := form(t)
-			cfg.Handshake = time.Hour
+			cfg.HandshakeTimeout = time.Hour
 			network := newTCP(t, cfg)
 			begun, err := net.Listen("tcp", "127.0.0.1:0")
 			require.NoError(t, err)
 			defer begun.Close()
 			dialled := make(chan error, 1)
 			go func() {
-				_, err := network.Dial(context.Background(), "a:1", begun.Addr().String(), transport.Messages)
+				_, err := network.Dial(context.Background(), "a:1", begun.Addr().String(), transport.KindRaft)
 				dialled <- err
 			}()
 			conn, err := begun.Accept()
@@ -210,7 +210,7 @@ func TestADialEnds(t *testing.T) {
 			<-ctx.Done()
 			return nil, ctx.Err()
 		})
-		_, err := network.Dial(ctx, "a:1", "node:7400", transport.Messages)
+		_, err := network.Dial(ctx, "a:1", "node:7400", transport.KindRaft)
 		require.ErrorIs(t, err, context.Canceled)
 	})
 }
@@ -223,11 +223,11 @@ func TestWhatIsNoNodeIsUnreachableOrRefused(t *testing.T) {
 		text      string
 	}{
 		{"WhoHangsUp", nil, transport.ErrUnreachable, "EOF"},
-		{"AWebServer", []byte("HTTP/1.1 400 Bad Request\r\n\r\n"), transport.ErrRefused, "not a frame: its length is 1213486160 bytes"},
-		{"AFrameThatIsEmpty", transport.AppendFrame(nil, nil), transport.ErrRefused, "an empty message in the handshake"},
-		{"AFrameThatIsNoHello", transport.AppendFrame(nil, []byte("hello")), transport.ErrRefused, "not a hello"},
-		{"AYesWithoutAHello", yes(), transport.ErrRefused, "it said yes without a hello"},
-		{"TwoHellos", append(helloFrame(hello(2)), helloFrame(hello(2))...), transport.ErrRefused, "not an answer"},
+		{"AWebServer", []byte("HTTP/1.1 400 Bad Request\r\n\r\n"), transport.ErrRejected, "not a frame: its length is 1213486160 bytes"},
+		{"AFrameThatIsEmpty", transport.AppendFrame(nil, nil), transport.ErrRejected, "an empty message in the handshake"},
+		{"AFrameThatIsNoHello", transport.AppendFrame(nil, []byte("hello")), transport.ErrRejected, "not a hello"},
+		{"AYesWithoutAHello", yes(), transport.ErrRejected, "it said yes without a hello"},
+		{"TwoHellos", append(helloFrame(hello(2)), helloFrame(hello(2))...), transport.ErrRejected, "not an answer"},
 	} {
 		t.Run(c.statement, func(t *testing.T) {
 			listener, err := net.Listen("tcp", "127.0.0.1:0")

@@ -2,5 +2,5 @@
 
 package transport_test
 
-// hostileDefault takes about ten seconds on two cores.
-const hostileDefault = 10_000
+// defaultHostile takes about ten seconds on two cores.
+const defaultHostile = 10_000

@@ -21,7 +21,7 @@ import (
 	"github.com/palisade-go/palisade/transport/transporttest"
 )
 
-var hostileConnections = flag.Int("hostile", hostileDefault, "number of hostile connections")
+var hostileConnections = flag.Int("hostile", defaultHostile, "number of hostile connections")
 
 // enemy opens connections that no node would.
 type enemy struct {
@@ -31,7 +31,7 @@ type enemy struct {
 	stranger  *tls.Config // a certificate of another authority
 	traitor   *tls.Config // a right certificate in wrong hands
 	opening   []byte      // a whole ClientHello
-	strangers *transporttest.Strangers
+	strangers *transporttest.HostileClients
 	met       *atomic.Int64 // connections that were made
 }
 
@@ -48,13 +48,13 @@ func (e *enemy) attack() {
 		for at := range noise {
 			noise[at] = byte(e.random.Uint32())
 		}
-		e.strangers.Say(conn, noise)
+		e.strangers.Send(conn, noise)
 	case sort < 6: // of another house
-		e.strangers.Say(conn, []byte("GET / HTTP/1.1\r\nHost: a\r\n\r\n"))
+		e.strangers.Send(conn, []byte("GET / HTTP/1.1\r\nHost: a\r\n\r\n"))
 	case sort < 8: // plaintext with a huge length
-		e.strangers.Say(conn, append(preface(transport.Chunks), bytes.Repeat([]byte{0xff}, 8)...))
+		e.strangers.Send(conn, append(preface(transport.KindSnapshot), bytes.Repeat([]byte{0xff}, 8)...))
 	case sort < 9: // TLS with a huge length
-		e.strangers.Say(conn, []byte{0x16, 3, 1, 0xff, 0xff})
+		e.strangers.Send(conn, []byte{0x16, 3, 1, 0xff, 0xff})
 	case sort < 12: // half a handshake, and silence
 		_, _ = conn.Write(e.opening[:1+e.random.IntN(len(e.opening)-1)])
 		e.strangers.Stay(conn)
@@ -64,11 +64,11 @@ func (e *enemy) attack() {
 	case sort < 15: // silence
 		e.strangers.Stay(conn)
 	case sort < 17: // a wrong certificate
-		e.strangers.Say(tls.Client(conn, e.stranger), helloFrame(hello(3)))
+		e.strangers.Send(tls.Client(conn, e.stranger), helloFrame(hello(3)))
 	case sort < 18: // a node that lies
-		e.strangers.Say(tls.Client(conn, e.traitor), helloFrame(hello(1)))
+		e.strangers.Send(tls.Client(conn, e.traitor), helloFrame(hello(1)))
 	case sort < 19: // a node gone mad: a frame that never ends
-		e.strangers.Say(tls.Client(conn, e.traitor), helloFrame(hello(3)), yes(), binary.BigEndian.AppendUint64(nil, 1<<63-1))
+		e.strangers.Send(tls.Client(conn, e.traitor), helloFrame(hello(3)), yes(), binary.BigEndian.AppendUint64(nil, 1<<63-1))
 	default: // a probe
 		conn.Close()
 	}
@@ -113,7 +113,7 @@ type exchange struct {
 // player is the handler of one node of an exchange.
 type player struct {
 	*exchange
-	back *transport.Link // to the other; set before the first frame
+	back *transport.Conn // to the other; set before the first frame
 }
 
 func (p player) Receive(from transport.Peer, _ transport.Kind, frame []byte) error {
@@ -137,10 +137,10 @@ const visitorAddress = "visitor:1"
 func TestHostileConnectionsDisturbNobody(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
-	authority := transporttest.NewAuthority(t)
+	authority := transporttest.NewCA(t)
 	a, b := newTCP(t, secure(t, authority, 1)), newTCP(t, secure(t, authority, 2))
 	ball := &exchange{t: t, ended: make(chan struct{})}
-	var ab, ba transport.Link
+	var ab, ba transport.Conn
 	addrA, addrB := serve(t, a, "127.0.0.1", player{ball, &ab}), serve(t, b, "127.0.0.1", player{ball, &ba})
 	var err error
 	ab, err = dialTCP(t, a, addrB)
@@ -152,11 +152,11 @@ func TestHostileConnectionsDisturbNobody(t *testing.T) {
 	goroutines := runtime.NumGoroutine()
 	require.NoError(t, ab.Send(binary.BigEndian.AppendUint64(nil, 1)))
 
-	strangers := transporttest.NewStrangers(t, 3*transport.LobbyMax)
+	strangers := transporttest.NewHostileClients(t, 3*transport.MaxLobby)
 	defer strangers.Close()
 	traitor := papersOf(t, secure(t, authority, 3).TLS)
 	opening := clientHello(t, traitor)
-	stranger := papersOf(t, secure(t, transporttest.NewAuthority(t), 3).TLS)
+	stranger := papersOf(t, secure(t, transporttest.NewCA(t), 3).TLS)
 	var met, peak atomic.Int64
 	left := make(chan struct{}, *hostileConnections)
 	for range *hostileConnections {
@@ -192,7 +192,7 @@ func TestHostileConnectionsDisturbNobody(t *testing.T) {
 	ball.stopped.Store(true)
 	select {
 	case <-ball.ended:
-	case <-time.After(waitMax):
+	case <-time.After(maxWait):
 		require.FailNow(t, "a frame was lost", "after %d rounds", ball.rounds.Load())
 	}
 	t.Logf("%d frames exchanged, %d new links, %d dials in vain, heap %d KiB before and %d KiB at most",
@@ -217,8 +217,8 @@ func visit(t *testing.T, network *transport.TCP, addr string, end <-chan struct{
 			return visits, turnedAway
 		default:
 		}
-		ctx, cancel := context.WithTimeout(context.Background(), waitMax)
-		link, err := network.Dial(ctx, visitorAddress, addr, transport.Messages)
+		ctx, cancel := context.WithTimeout(context.Background(), maxWait)
+		link, err := network.Dial(ctx, visitorAddress, addr, transport.KindRaft)
 		cancel()
 		if err != nil {
 			require.ErrorIs(t, err, transport.ErrUnreachable)

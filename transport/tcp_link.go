@@ -45,7 +45,7 @@ func (l *tcpLink) Send(frame []byte) error {
 		if err := l.endedLocked(); err != nil {
 			return err
 		}
-		if len(l.queue) < queueFramesMax && l.bytes+len(frame) <= queueBytesMax {
+		if len(l.queue) < maxQueueFrames && l.bytes+len(frame) <= maxQueueBytes {
 			break
 		}
 		l.changed.Wait()

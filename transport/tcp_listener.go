@@ -12,13 +12,13 @@ import (
 )
 
 const (
-	// acceptPauseMin and acceptPauseMax bound the pause after an Accept that
+	// minAcceptPause and acceptPauseMax bound the pause after an Accept that
 	// failed, as it does while the process has no file descriptors left.
-	acceptPauseMin = 5 * time.Millisecond
-	acceptPauseMax = time.Second
-	// inletsMax is how many links one node may have to a listener. It is a
+	minAcceptPause = 5 * time.Millisecond
+	maxAcceptPause = time.Second
+	// maxInlets is how many links one node may have to a listener. It is a
 	// bound on what a node gone wrong can do: a right one has a few.
-	inletsMax = 128
+	maxInlets = 128
 )
 
 // tcpListener is the receiving end at one address of a TCP. Every link belongs
@@ -49,7 +49,7 @@ func (t *TCP) Listen(addr string, h Handler) (io.Closer, error) {
 	if err := checkListen(addr, h); err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(t.ending, t.cfg.Handshake)
+	ctx, cancel := context.WithTimeout(t.ending, t.cfg.HandshakeTimeout)
 	defer cancel()
 	if t.ending.Err() != nil {
 		return nil, fmt.Errorf("%w: listen at %q", ErrClosed, addr)
@@ -180,7 +180,7 @@ func (ln *tcpListener) accept() {
 			return
 		}
 		if err != nil {
-			pause = min(max(2*pause, acceptPauseMin), acceptPauseMax)
+			pause = min(max(2*pause, minAcceptPause), maxAcceptPause)
 			ln.network.warn("accept", "no connection could be accepted; trying again", "listener", ln.addr, "err", err)
 			if !wait(ln.ending, pause) {
 				return
@@ -219,7 +219,7 @@ func wait(ctx context.Context, pause time.Duration) bool {
 // serve takes a connection through its handshake and to its end.
 func (ln *tcpListener) serve(v *visitor) {
 	s := newSession(v.conn, Peer{Accepted: true})
-	deadline := time.Now().Add(ln.network.cfg.Handshake)
+	deadline := time.Now().Add(ln.network.cfg.HandshakeTimeout)
 	reserved, err := ln.greet(s, deadline)
 	if reserved {
 		defer ln.release(s.peer.Node)
@@ -252,18 +252,18 @@ func (ln *tcpListener) greet(s *session, deadline time.Time) (reserved bool, err
 	if err := s.raw.SetDeadline(deadline); err != nil {
 		return false, err
 	}
-	if err := setSocket(s.raw, t.cfg.Stall); err != nil {
+	if err := setSocket(s.raw, t.cfg.IOTimeout); err != nil {
 		return false, err
 	}
 	if err := s.secureAccepted(ln.ending, t.files); err != nil {
 		return false, err
 	}
-	err = s.greetAccepted(t.cfg.Self, func() *RefusedError {
-		if refused := s.judge(t.cfg.Member, t.cfg.ClusterName); refused != nil {
+	err = s.greetAccepted(t.cfg.Self, func() *RejectedError {
+		if refused := s.judge(t.cfg.Endpoint, t.cfg.ClusterName); refused != nil {
 			return refused
 		}
 		if reserved = ln.reserve(s.peer.Node); !reserved {
-			return refuse(s.peer, CodeLinks, "node %d has %d links to this listener already", s.peer.Node, inletsMax)
+			return refuse(s.peer, CodeTooManyConns, "node %d has %d links to this listener already", s.peer.Node, maxInlets)
 		}
 		return nil
 	})
@@ -276,11 +276,11 @@ func (ln *tcpListener) greet(s *session, deadline time.Time) (reserved bool, err
 // refused tells of a handshake that failed.
 func (ln *tcpListener) refused(s *session, v *visitor, err error) {
 	t := ln.network
-	var refused *RefusedError
+	var refused *RejectedError
 	if errors.As(err, &refused) {
 		t.warn(fmt.Sprint("refused ", refused.ByPeer, min(refused.Code, CodeAdmit)), "a connection was refused",
 			"listener", ln.addr, "peer", refused.Peer, "byPeer", refused.ByPeer, "code", refused.Code, "reason", refused.Reason)
-		t.cfg.Refusals(refused)
+		t.cfg.OnReject(refused)
 		return
 	}
 	// The others ended by themselves: a dial that was given up, a probe that
@@ -292,7 +292,7 @@ func (ln *tcpListener) refused(s *session, v *visitor, err error) {
 func (ln *tcpListener) reserve(node uint64) bool {
 	ln.mu.Lock()
 	defer ln.mu.Unlock()
-	if ln.count[node] >= inletsMax {
+	if ln.count[node] >= maxInlets {
 		return false
 	}
 	ln.count[node]++

@@ -126,25 +126,25 @@ func TestWhatAClosingListenerHoldsIsLost(t *testing.T) {
 }
 
 func TestANodeHasABoundedNumberOfLinks(t *testing.T) {
-	require.Equal(t, 128, transport.InletsMax)
+	require.Equal(t, 128, transport.MaxInlets)
 	told := make(refusals, 1)
 	cfg := plain(1)
-	cfg.Refusals = told.hook
+	cfg.OnReject = told.hook
 	in := make(inbox, 1)
 	addr := serve(t, newTCP(t, cfg), "127.0.0.1", in)
 	greedy, modest := newTCP(t, plain(2)), newTCP(t, plain(3))
-	var last transport.Link
-	for range transport.InletsMax {
+	var last transport.Conn
+	for range transport.MaxInlets {
 		link, err := dialTCP(t, greedy, addr)
 		require.NoError(t, err)
 		last = link
 	}
 	_, err := dialTCP(t, greedy, addr)
-	var refused *transport.RefusedError
+	var refused *transport.RejectedError
 	require.ErrorAs(t, err, &refused)
-	require.Equal(t, transport.CodeLinks, refused.Code)
+	require.Equal(t, transport.CodeTooManyConns, refused.Code)
 	require.Contains(t, refused.Reason, "node 2 has 128 links to this listener already")
-	require.Equal(t, transport.CodeLinks, told.next(t).Code)
+	require.Equal(t, transport.CodeTooManyConns, told.next(t).Code)
 	requireLink(t, modest, addr, in, "others have their own")
 
 	require.NoError(t, last.Close())
@@ -173,16 +173,16 @@ func TestTCPClose(t *testing.T) {
 		require.ErrorIs(t, err, transport.ErrUnreachable)
 		_, err = network.Listen("127.0.0.1:0", in)
 		require.ErrorIs(t, err, transport.ErrClosed)
-		_, err = network.Dial(context.Background(), "a:1", addrOther, transport.Messages)
+		_, err = network.Dial(context.Background(), "a:1", addrOther, transport.KindRaft)
 		require.ErrorIs(t, err, transport.ErrClosed)
 		require.NoError(t, network.Close(), "a second time")
 	})
 	t.Run("EndsHandshakes", func(t *testing.T) {
 		cfg := plain(1)
-		cfg.Handshake = time.Hour
+		cfg.HandshakeTimeout = time.Hour
 		network := newTCP(t, cfg)
 		s := call(t, serve(t, network, "127.0.0.1", make(inbox)))
-		s.say(preface(transport.Messages), helloFrame(hello(2)))
+		s.say(preface(transport.KindRaft), helloFrame(hello(2)))
 		s.hearHello()
 		require.Nil(t, s.hearAnswer())
 		require.NoError(t, network.Close())
@@ -196,7 +196,7 @@ func TestTCPClose(t *testing.T) {
 		addr := serve(t, newTCP(t, plain(2)), "127.0.0.1", make(inbox))
 		dialled := make(chan error, 1)
 		go func() {
-			_, err := network.Dial(context.Background(), "a:1", addr, transport.Messages)
+			_, err := network.Dial(context.Background(), "a:1", addr, transport.KindRaft)
 			dialled <- err
 		}()
 		<-asked

@@ -30,35 +30,35 @@ type refusalCase struct {
 
 // What both networks refuse alike is in transporttest; this is the rest.
 func TestARefusalReachesBothSides(t *testing.T) {
-	ours, others := transporttest.NewAuthority(t), transporttest.NewAuthority(t)
-	papers := func(by *transporttest.Authority, who transporttest.Holder, trusted ...*transporttest.Authority) func(*transport.TCPConfig) {
+	ours, others := transporttest.NewCA(t), transporttest.NewCA(t)
+	papers := func(by *transporttest.CA, who transporttest.CertSpec, trusted ...*transporttest.CA) func(*transport.TCPConfig) {
 		return func(cfg *transport.TCPConfig) {
 			if who.Cluster == "" {
 				who.Cluster = "billing"
 			}
 			who.Node, cfg.ClusterName = cfg.Self.Node, who.Cluster
-			cfg.TLS = by.Certify(t, t.TempDir(), who, trusted...)
+			cfg.TLS = by.Issue(t, t.TempDir(), who, trusted...)
 		}
 	}
-	yesterday := transporttest.Holder{NotAfter: time.Now().Add(-time.Hour)}
+	yesterday := transporttest.CertSpec{NotAfter: time.Now().Add(-time.Hour)}
 	insecure := func(cfg *transport.TCPConfig) { cfg.TLS = transport.Insecure }
 	no := func(transport.Peer) error { return errors.New("node 2 came back empty") }
 	cases := []refusalCase{
-		{"OfADiallerOfAnotherAuthority", nil, papers(others, transporttest.Holder{}, ours),
+		{"OfADiallerOfAnotherAuthority", nil, papers(others, transporttest.CertSpec{}, ours),
 			transport.CodeCertificate, false, "certificate signed by unknown authority", true},
-		{"OfAnAcceptorOfAnotherAuthority", papers(others, transporttest.Holder{}, ours), nil,
+		{"OfAnAcceptorOfAnotherAuthority", papers(others, transporttest.CertSpec{}, ours), nil,
 			transport.CodeCertificate, true, "certificate signed by unknown authority", true},
 		{"OfADiallerWhoseCertificateHasExpired", nil, papers(ours, yesterday),
 			transport.CodeCertificate, false, "certificate has expired", true},
 		{"OfAnAcceptorWhoseCertificateHasExpired", papers(ours, yesterday), nil,
 			transport.CodeCertificate, true, "certificate has expired", true},
 		{"OfADiallerWhoseCertificateIsForServersOnly", nil,
-			papers(ours, transporttest.Holder{Usages: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}}),
+			papers(ours, transporttest.CertSpec{Usages: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}}),
 			transport.CodeCertificate, false, "incompatible key usage", true},
 		{"OfAnAcceptorWhoseCertificateIsForClientsOnly",
-			papers(ours, transporttest.Holder{Usages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}), nil,
+			papers(ours, transporttest.CertSpec{Usages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}), nil,
 			transport.CodeCertificate, true, "incompatible key usage", true},
-		{"OfADiallerWhoseCertificateIsOfAnotherCluster", nil, papers(ours, transporttest.Holder{Cluster: "shipping"}),
+		{"OfADiallerWhoseCertificateIsOfAnotherCluster", nil, papers(ours, transporttest.CertSpec{Cluster: "shipping"}),
 			transport.CodeIdentity, false, "the certificate is that of palisade://shipping/2, it must be palisade://billing/2", false},
 		{"OfPlaintextWhereTLSIsRequired", nil, insecure,
 			transport.CodeHandshake, false, "plaintext came where TLS is required", false},
@@ -70,7 +70,7 @@ func TestARefusalReachesBothSides(t *testing.T) {
 			told := make(refusals, 1)
 			logger, log := newJournal()
 			acceptor, dialler := secure(t, ours, 1), secure(t, ours, 2)
-			acceptor.Refusals, acceptor.Logger = told.hook, logger
+			acceptor.OnReject, acceptor.Logger = told.hook, logger
 			if c.acceptor != nil {
 				c.acceptor(&acceptor)
 			}
@@ -80,9 +80,9 @@ func TestARefusalReachesBothSides(t *testing.T) {
 			addr := serve(t, newTCP(t, acceptor), "127.0.0.1", make(inbox))
 			_, err := dialTCP(t, newTCP(t, dialler), addr)
 
-			var refused *transport.RefusedError
+			var refused *transport.RejectedError
 			require.ErrorAs(t, err, &refused)
-			require.ErrorIs(t, err, transport.ErrRefused)
+			require.ErrorIs(t, err, transport.ErrRejected)
 			require.Equal(t, !c.byDialler, refused.ByPeer, "%v", err)
 			require.Equal(t, c.code, refused.Code, "%v", err)
 			require.Equal(t, addr, refused.Peer.Address)
@@ -131,19 +131,19 @@ func TestAPeerOverTCPHasARemote(t *testing.T) {
 // is made by hand.
 func TestADiallerThatRefusesAClusterSeesWhatItWasBornWith(t *testing.T) {
 	other := hello(2)
-	other.Cluster[0]++
-	other.Born = "eight groups"
+	other.ClusterID[0]++
+	other.Bootstrap = "eight groups"
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer listener.Close()
-	heard, answered := make(chan transport.Hello, 1), make(chan *transport.RefusedError, 1)
+	heard, answered := make(chan transport.Hello, 1), make(chan *transport.RejectedError, 1)
 	go func() {
 		conn, err := listener.Accept()
 		if err != nil {
 			return
 		}
 		s := newStranger(t, conn)
-		if _, err := io.CopyN(io.Discard, s, int64(len(preface(transport.Messages)))); err != nil {
+		if _, err := io.CopyN(io.Discard, s, int64(len(preface(transport.KindRaft)))); err != nil {
 			t.Error(err)
 		}
 		heard <- s.hearHello()
@@ -153,7 +153,7 @@ func TestADiallerThatRefusesAClusterSeesWhatItWasBornWith(t *testing.T) {
 	cfg := plain(1)
 	cfg.Admit = func(transport.Peer) error { t.Error("Admit was asked"); return nil }
 	_, err = dialTCP(t, newTCP(t, cfg), listener.Addr().String())
-	var refused *transport.RefusedError
+	var refused *transport.RejectedError
 	require.ErrorAs(t, err, &refused)
 	require.Equal(t, transport.CodeCluster, refused.Code)
 	require.False(t, refused.ByPeer)
@@ -166,7 +166,7 @@ func TestADiallerThatRefusesAClusterSeesWhatItWasBornWith(t *testing.T) {
 // hand.
 func TestAHelloThatTheCertificateDoesNotBearOutIsRefused(t *testing.T) {
 	t.Parallel()
-	authority := transporttest.NewAuthority(t)
+	authority := transporttest.NewCA(t)
 	for _, c := range []struct {
 		statement string
 		uris      []string
@@ -179,7 +179,7 @@ func TestAHelloThatTheCertificateDoesNotBearOutIsRefused(t *testing.T) {
 		{"WithMoreBehindIt", []string{"palisade://billing/2?x"}, "the certificate is that of palisade://billing/2?x"},
 		{"OfAnotherScheme", []string{"Palisade://billing/2", "palisade://billing/3"}, "2 URI SANs"},
 	} {
-		liar := authority.Certify(t, t.TempDir(), transporttest.Holder{URIs: c.uris})
+		liar := authority.Issue(t, t.TempDir(), transporttest.CertSpec{URIs: c.uris})
 		pair, err := tls.LoadX509KeyPair(liar.CertFile, liar.KeyFile)
 		require.NoError(t, err)
 		papers := &tls.Config{
@@ -189,7 +189,7 @@ func TestAHelloThatTheCertificateDoesNotBearOutIsRefused(t *testing.T) {
 		t.Run(c.statement+"ByTheAcceptor", func(t *testing.T) {
 			told := make(refusals, 1)
 			cfg := secure(t, authority, 1)
-			cfg.Refusals = told.hook
+			cfg.OnReject = told.hook
 			cfg.Admit = func(transport.Peer) error { t.Error("Admit was asked"); return nil }
 			addr := serve(t, newTCP(t, cfg), "127.0.0.1", make(inbox))
 			conn, err := tls.Dial("tcp", addr, papers)
@@ -207,7 +207,7 @@ func TestAHelloThatTheCertificateDoesNotBearOutIsRefused(t *testing.T) {
 			listener, err := tls.Listen("tcp", "127.0.0.1:0", papers)
 			require.NoError(t, err)
 			defer listener.Close()
-			answered := make(chan *transport.RefusedError, 1)
+			answered := make(chan *transport.RejectedError, 1)
 			go func() {
 				conn, err := listener.Accept()
 				if err != nil {
@@ -221,7 +221,7 @@ func TestAHelloThatTheCertificateDoesNotBearOutIsRefused(t *testing.T) {
 			cfg := secure(t, authority, 1)
 			cfg.Admit = func(transport.Peer) error { t.Error("Admit was asked"); return nil }
 			_, err = dialTCP(t, newTCP(t, cfg), listener.Addr().String())
-			var refused *transport.RefusedError
+			var refused *transport.RejectedError
 			require.ErrorAs(t, err, &refused)
 			require.Equal(t, transport.CodeIdentity, refused.Code)
 			require.False(t, refused.ByPeer)
@@ -232,10 +232,10 @@ func TestAHelloThatTheCertificateDoesNotBearOutIsRefused(t *testing.T) {
 }
 
 func TestTLSClientsThatAreNoNodesAreRefused(t *testing.T) {
-	authority := transporttest.NewAuthority(t)
+	authority := transporttest.NewCA(t)
 	told := make(refusals, 1)
 	cfg := secure(t, authority, 1)
-	cfg.Refusals = told.hook
+	cfg.OnReject = told.hook
 	addr := serve(t, newTCP(t, cfg), "127.0.0.1", make(inbox))
 	node2 := secure(t, authority, 2).TLS
 	pair, err := tls.LoadX509KeyPair(node2.CertFile, node2.KeyFile)
@@ -257,7 +257,7 @@ func TestTLSClientsThatAreNoNodesAreRefused(t *testing.T) {
 	} {
 		t.Run(c.statement, func(t *testing.T) {
 			c.papers.InsecureSkipVerify = true
-			raw, err := net.DialTimeout("tcp", addr, waitMax)
+			raw, err := net.DialTimeout("tcp", addr, maxWait)
 			require.NoError(t, err)
 			s := newStranger(t, tls.Client(raw, c.papers))
 			_, _ = s.Write(helloFrame(hello(2))) // fails when the handshake does
@@ -271,7 +271,7 @@ func TestTLSClientsThatAreNoNodesAreRefused(t *testing.T) {
 }
 
 func TestATLSServerThatIsNoNodeIsRefused(t *testing.T) {
-	authority := transporttest.NewAuthority(t)
+	authority := transporttest.NewCA(t)
 	node2 := secure(t, authority, 2).TLS
 	pair, err := tls.LoadX509KeyPair(node2.CertFile, node2.KeyFile)
 	require.NoError(t, err)
@@ -288,7 +288,7 @@ func TestATLSServerThatIsNoNodeIsRefused(t *testing.T) {
 		s.Close()
 	}()
 	_, err = dialTCP(t, newTCP(t, secure(t, authority, 1)), listener.Addr().String())
-	var refused *transport.RefusedError
+	var refused *transport.RejectedError
 	require.ErrorAs(t, err, &refused)
 	require.Equal(t, transport.CodeHandshake, refused.Code)
 	require.Contains(t, refused.Reason, "it does not know palisade-messages/1")
@@ -297,10 +297,10 @@ func TestATLSServerThatIsNoNodeIsRefused(t *testing.T) {
 func TestTLSToAPlaintextListenerIsRefused(t *testing.T) {
 	told := make(refusals, 1)
 	cfg := plain(1)
-	cfg.Refusals = told.hook
+	cfg.OnReject = told.hook
 	addr := serve(t, newTCP(t, cfg), "127.0.0.1", make(inbox))
-	_, err := dialTCP(t, newTCP(t, secure(t, transporttest.NewAuthority(t), 2)), addr)
-	var refused *transport.RefusedError
+	_, err := dialTCP(t, newTCP(t, secure(t, transporttest.NewCA(t), 2)), addr)
+	var refused *transport.RejectedError
 	require.ErrorAs(t, err, &refused)
 	require.Equal(t, transport.CodeHandshake, refused.Code)
 	require.Contains(t, refused.Reason, "what came is not TLS")
@@ -309,7 +309,7 @@ func TestTLSToAPlaintextListenerIsRefused(t *testing.T) {
 
 func TestAStrangerIsToldByAListener(t *testing.T) {
 	begin := func(wire ...[]byte) []byte {
-		return slices.Concat(append([][]byte{preface(transport.Messages)}, wire...)...)
+		return slices.Concat(append([][]byte{preface(transport.KindRaft)}, wire...)...)
 	}
 	for _, c := range []struct {
 		statement string
@@ -331,7 +331,7 @@ func TestAStrangerIsToldByAListener(t *testing.T) {
 		t.Run(c.statement, func(t *testing.T) {
 			told := make(refusals, 1)
 			cfg := plain(1)
-			cfg.Refusals = told.hook
+			cfg.OnReject = told.hook
 			in := make(inbox, 1)
 			s := call(t, serve(t, newTCP(t, cfg), "127.0.0.1", in))
 			s.say(c.says)

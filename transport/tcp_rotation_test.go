@@ -20,7 +20,7 @@ type member struct {
 	log     *journal
 }
 
-func newMember(t *testing.T, authority *transporttest.Authority, node uint64) *member {
+func newMember(t *testing.T, authority *transporttest.CA, node uint64) *member {
 	t.Helper()
 	cfg := secure(t, authority, node)
 	m := &member{node: node, dir: filepath.Dir(cfg.TLS.CAFile), in: make(inbox, 64)}
@@ -31,13 +31,13 @@ func newMember(t *testing.T, authority *transporttest.Authority, node uint64) *m
 }
 
 // certify gives the member new files.
-func (m *member) certify(t *testing.T, by *transporttest.Authority, trusted ...*transporttest.Authority) {
+func (m *member) certify(t *testing.T, by *transporttest.CA, trusted ...*transporttest.CA) {
 	t.Helper()
-	by.Certify(t, m.dir, transporttest.Holder{Cluster: "billing", Node: m.node}, trusted...)
+	by.Issue(t, m.dir, transporttest.CertSpec{Cluster: "billing", Node: m.node}, trusted...)
 }
 
 func TestCertificatesChangeWithoutARestart(t *testing.T) {
-	first, second := transporttest.NewAuthority(t), transporttest.NewAuthority(t)
+	first, second := transporttest.NewCA(t), transporttest.NewCA(t)
 	a, b := newMember(t, first, 1), newMember(t, first, 2)
 	bothWays := func(when string) {
 		t.Helper()
@@ -67,13 +67,13 @@ func TestCertificatesChangeWithoutARestart(t *testing.T) {
 	late := newMember(t, first, 3)
 	for _, ends := range []struct{ from, to *member }{{late, a}, {a, late}} {
 		_, err := dialTCP(t, ends.from.network, ends.to.addr)
-		require.ErrorIs(t, err, transport.ErrRefused, "who was left behind, from %d to %d", ends.from.node, ends.to.node)
+		require.ErrorIs(t, err, transport.ErrRejected, "who was left behind, from %d to %d", ends.from.node, ends.to.node)
 	}
 }
 
 // A node that only accepts, or only dials, has no other way to notice.
 func TestCertificatesChangeAtTheEndThatIsUsed(t *testing.T) {
-	first, second := transporttest.NewAuthority(t), transporttest.NewAuthority(t)
+	first, second := transporttest.NewCA(t), transporttest.NewCA(t)
 	accepting, dialling := newMember(t, first, 1), newMember(t, first, 2)
 	requireLink(t, dialling.network, accepting.addr, accepting.in, "before")
 	accepting.certify(t, second, first)
@@ -82,7 +82,7 @@ func TestCertificatesChangeAtTheEndThatIsUsed(t *testing.T) {
 }
 
 func TestABrokenChangeOfCertificatesLeavesTheOld(t *testing.T) {
-	authority := transporttest.NewAuthority(t)
+	authority := transporttest.NewCA(t)
 	a, b := newMember(t, authority, 1), newMember(t, authority, 2)
 	for _, c := range breakages {
 		t.Run(c.statement, func(t *testing.T) {

@@ -49,7 +49,7 @@ func TestTheSystemLooksForPeersThatVanished(t *testing.T) {
 		{100 * time.Millisecond, 1, 1, 1},
 	} {
 		cfg := plain(1)
-		cfg.Stall = c.stall
+		cfg.IOTimeout = c.stall
 		network := newTCP(t, cfg)
 		inner, err := net.Listen("tcp", "127.0.0.1:0")
 		require.NoError(t, err)
@@ -61,7 +61,7 @@ func TestTheSystemLooksForPeersThatVanished(t *testing.T) {
 		for _, conn := range []net.Conn{<-kept.accepted, transport.RawOf(link)} {
 			limit := c.stall
 			if limit == 0 {
-				limit = transport.DefaultStall
+				limit = transport.DefaultIOTimeout
 			}
 			require.EqualValues(t, limit.Milliseconds(), option(t, conn, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT))
 			require.Equal(t, 1, option(t, conn, unix.SOL_SOCKET, unix.SO_KEEPALIVE))

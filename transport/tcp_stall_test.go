@@ -22,7 +22,7 @@ func acceptByHand(t *testing.T, listener net.Listener) stranger {
 	conn, err := listener.Accept()
 	require.NoError(t, err)
 	s := newStranger(t, conn)
-	_, err = io.ReadFull(s, make([]byte, len(preface(transport.Messages))))
+	_, err = io.ReadFull(s, make([]byte, len(preface(transport.KindRaft))))
 	require.NoError(t, err)
 	s.hear()
 	s.say(helloFrame(hello(9)), yes())
@@ -31,13 +31,13 @@ func acceptByHand(t *testing.T, listener net.Listener) stranger {
 }
 
 // dialByHand returns a link to a peer that is played by hand.
-func dialByHand(t *testing.T, cfg transport.TCPConfig) (transport.Link, stranger) {
+func dialByHand(t *testing.T, cfg transport.TCPConfig) (transport.Conn, stranger) {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer listener.Close()
 	network := newTCP(t, cfg)
-	links := make(chan transport.Link, 1)
+	links := make(chan transport.Conn, 1)
 	go func() {
 		link, err := dialTCP(t, network, listener.Addr().String())
 		if err != nil {
@@ -51,12 +51,12 @@ func dialByHand(t *testing.T, cfg transport.TCPConfig) (transport.Link, stranger
 
 func TestAPeerThatTakesNothingBreaksTheLink(t *testing.T) {
 	cfg := plain(1)
-	cfg.Stall = stall
+	cfg.IOTimeout = stall
 	link, _ := dialByHand(t, cfg)
 	sent := 0
 	var err error
 	for frame := make([]byte, 1<<20); err == nil; sent++ {
-		require.LessOrEqual(t, sent<<20, 2*transport.FrameBytesMax, "rule 4")
+		require.LessOrEqual(t, sent<<20, 2*transport.MaxFrameBytes, "rule 4")
 		err = link.Send(frame)
 	}
 	require.ErrorIs(t, err, transport.ErrBroken)
@@ -66,12 +66,12 @@ func TestAPeerThatIsSlowDoesNot(t *testing.T) {
 	t.Parallel()
 	const pieces, pieceBytes = 16, 1 << 20
 	cfg := plain(1)
-	cfg.Stall = 4 * time.Second // a busy machine does not stand still for so long
+	cfg.IOTimeout = 4 * time.Second // a busy machine does not stand still for so long
 	link, s := dialByHand(t, cfg)
 	require.NoError(t, s.Conn.(*net.TCPConn).SetReadBuffer(64<<10))
 	require.NoError(t, link.Send(make([]byte, pieces*pieceBytes)))
 	require.NoError(t, link.Close())
-	pace := time.NewTicker(cfg.Stall / 10)
+	pace := time.NewTicker(cfg.IOTimeout / 10)
 	defer pace.Stop()
 	total := 0
 	for buffer := make([]byte, pieceBytes); ; {
@@ -87,7 +87,7 @@ func TestAPeerThatIsSlowDoesNot(t *testing.T) {
 
 func TestAFrameThatDoesNotComeToItsEndBreaksTheLink(t *testing.T) {
 	cfg := plain(1)
-	cfg.Stall, cfg.Handshake = 2*time.Second, waitMax
+	cfg.IOTimeout, cfg.HandshakeTimeout = 2*time.Second, maxWait
 	in := make(inbox, 4)
 	addr := serve(t, newTCP(t, cfg), "127.0.0.1", in)
 	idle, quiet, headless, halfway := call(t, addr), call(t, addr), call(t, addr), call(t, addr)
@@ -105,7 +105,7 @@ func TestAFrameThatDoesNotComeToItsEndBreaksTheLink(t *testing.T) {
 	require.Len(t, in.next(t), 100_000)
 	headless.hearEnd()
 	halfway.hearEnd()
-	require.GreaterOrEqual(t, time.Since(begin), cfg.Stall)
+	require.GreaterOrEqual(t, time.Since(begin), cfg.IOTimeout)
 	for _, s := range []stranger{idle, quiet} {
 		s.say(transport.AppendFrame(nil, []byte("still there")))
 		require.Equal(t, "still there", in.next(t), "a link without a frame on its way may be idle")
@@ -119,16 +119,16 @@ func TestAHandshakeThatDoesNotComeToItsEndIsEnded(t *testing.T) {
 		says      []byte
 	}{
 		{"BeforeItsFirstByte", nil},
-		{"InsideThePreface", preface(transport.Messages)[:4]},
-		{"BehindThePreface", preface(transport.Messages)},
-		{"InsideTheHello", append(preface(transport.Messages), hello2[:20]...)},
-		{"BeforeTheAnswer", append(preface(transport.Messages), hello2...)},
-		{"InsideTheAnswer", append(append(preface(transport.Messages), hello2...), answer[:9]...)},
+		{"InsideThePreface", preface(transport.KindRaft)[:4]},
+		{"BehindThePreface", preface(transport.KindRaft)},
+		{"InsideTheHello", append(preface(transport.KindRaft), hello2[:20]...)},
+		{"BeforeTheAnswer", append(preface(transport.KindRaft), hello2...)},
+		{"InsideTheAnswer", append(append(preface(transport.KindRaft), hello2...), answer[:9]...)},
 	} {
 		t.Run(c.statement, func(t *testing.T) {
 			cfg := plain(1)
-			cfg.Handshake = 100 * time.Millisecond
-			cfg.Refusals = func(refused *transport.RefusedError) { t.Errorf("who is only slow is not refused: %v", refused) }
+			cfg.HandshakeTimeout = 100 * time.Millisecond
+			cfg.OnReject = func(refused *transport.RejectedError) { t.Errorf("who is only slow is not refused: %v", refused) }
 			in := make(inbox, 1)
 			network := newTCP(t, cfg)
 			addr := serve(t, network, "127.0.0.1", in)
@@ -146,11 +146,11 @@ func TestASilentCrowdDoesNotKeepNodesOut(t *testing.T) {
 		says      []byte
 	}{
 		{"WhoSaysNothing", nil},
-		{"WhoStopsBeforeItsAnswer", append(preface(transport.Messages), helloFrame(hello(2))...)},
+		{"WhoStopsBeforeItsAnswer", append(preface(transport.KindRaft), helloFrame(hello(2))...)},
 	} {
 		t.Run(c.statement, func(t *testing.T) {
 			cfg := plain(1)
-			cfg.Handshake = time.Hour // only the newcomers end them
+			cfg.HandshakeTimeout = time.Hour // only the newcomers end them
 			logger, log := newJournal()
 			cfg.Logger = logger
 			in := make(inbox, 1)
@@ -158,7 +158,7 @@ func TestASilentCrowdDoesNotKeepNodesOut(t *testing.T) {
 			addr := serve(t, network, "127.0.0.1", in)
 			began := time.Now()
 			var crowd []stranger
-			for range 2 * transport.LobbyMax {
+			for range 2 * transport.MaxLobby {
 				s := call(t, addr)
 				s.say(c.says)
 				crowd = append(crowd, s)

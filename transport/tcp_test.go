@@ -29,26 +29,26 @@ func TestTCPKeepsTheRulesOfANetwork(t *testing.T) {
 
 func TestTCPWithTLSKeepsTheRulesOfANetwork(t *testing.T) {
 	t.Parallel()
-	authority := transporttest.NewAuthority(t)
+	authority := transporttest.NewCA(t)
 	transporttest.Run(t, func(t *testing.T) (transport.Network, func() string) {
 		return newTCP(t, secure(t, authority, 1)), func() string { return freeAddress(t) }
 	})
 }
 
 func TestTCPKeepsTheRulesOfMembers(t *testing.T) {
-	transporttest.RunMembers(t, func(t *testing.T) (func(transport.Member) transport.Network, func() string) {
-		return func(member transport.Member) transport.Network {
-			return newTCP(t, transport.TCPConfig{Member: member, TLS: transport.Insecure, Handshake: waitMax})
+	transporttest.RunEndpoints(t, func(t *testing.T) (func(transport.Endpoint) transport.Network, func() string) {
+		return func(member transport.Endpoint) transport.Network {
+			return newTCP(t, transport.TCPConfig{Endpoint: member, TLS: transport.Insecure, HandshakeTimeout: maxWait})
 		}, func() string { return freeAddress(t) }
 	})
 }
 
 func TestTCPWithTLSKeepsTheRulesOfMembers(t *testing.T) {
-	authority := transporttest.NewAuthority(t)
-	transporttest.RunMembers(t, func(t *testing.T) (func(transport.Member) transport.Network, func() string) {
-		return func(member transport.Member) transport.Network {
+	authority := transporttest.NewCA(t)
+	transporttest.RunEndpoints(t, func(t *testing.T) (func(transport.Endpoint) transport.Network, func() string) {
+		return func(member transport.Endpoint) transport.Network {
 			cfg := secure(t, authority, member.Self.Node)
-			cfg.Member, cfg.Handshake = member, waitMax
+			cfg.Endpoint, cfg.HandshakeTimeout = member, maxWait
 			return newTCP(t, cfg)
 		}, func() string { return freeAddress(t) }
 	})
@@ -61,15 +61,15 @@ func hello(node uint64) transport.Hello {
 
 // plain configures a node of an Insecure network.
 func plain(node uint64) transport.TCPConfig {
-	return transport.TCPConfig{Member: transport.Member{Self: hello(node)}, TLS: transport.Insecure}
+	return transport.TCPConfig{Endpoint: transport.Endpoint{Self: hello(node)}, TLS: transport.Insecure}
 }
 
 // secure configures a node of the cluster billing.
-func secure(t *testing.T, authority *transporttest.Authority, node uint64) transport.TCPConfig {
+func secure(t *testing.T, authority *transporttest.CA, node uint64) transport.TCPConfig {
 	t.Helper()
 	return transport.TCPConfig{
-		Member: transport.Member{Self: hello(node)}, ClusterName: "billing",
-		TLS: authority.Certify(t, t.TempDir(), transporttest.Holder{Cluster: "billing", Node: node}),
+		Endpoint: transport.Endpoint{Self: hello(node)}, ClusterName: "billing",
+		TLS: authority.Issue(t, t.TempDir(), transporttest.CertSpec{Cluster: "billing", Node: node}),
 	}
 }
 
@@ -92,11 +92,11 @@ func serve(t *testing.T, network *transport.TCP, host string, h transport.Handle
 }
 
 // dialTCP opens a link for messages, or returns why there is none.
-func dialTCP(t *testing.T, network *transport.TCP, to string) (transport.Link, error) {
+func dialTCP(t *testing.T, network *transport.TCP, to string) (transport.Conn, error) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), waitMax)
+	ctx, cancel := context.WithTimeout(context.Background(), maxWait)
 	defer cancel()
-	link, err := network.Dial(ctx, "me:1", to, transport.Messages)
+	link, err := network.Dial(ctx, "me:1", to, transport.KindRaft)
 	if err != nil {
 		require.Nil(t, link)
 		return nil, err
@@ -106,7 +106,7 @@ func dialTCP(t *testing.T, network *transport.TCP, to string) (transport.Link, e
 }
 
 // requireLink opens a link and sends something over it.
-func requireLink(t *testing.T, network *transport.TCP, to string, in inbox, text string) transport.Link {
+func requireLink(t *testing.T, network *transport.TCP, to string, in inbox, text string) transport.Conn {
 	t.Helper()
 	link, err := dialTCP(t, network, to)
 	require.NoError(t, err)
@@ -164,16 +164,16 @@ func newJournal() (*slog.Logger, *journal) {
 }
 
 // refusals collects what the accepting side is told.
-type refusals chan *transport.RefusedError
+type refusals chan *transport.RejectedError
 
-func (r refusals) hook(refused *transport.RefusedError) { r <- refused }
+func (r refusals) hook(refused *transport.RejectedError) { r <- refused }
 
-func (r refusals) next(t *testing.T) *transport.RefusedError {
+func (r refusals) next(t *testing.T) *transport.RejectedError {
 	t.Helper()
 	select {
 	case refused := <-r:
 		return refused
-	case <-time.After(waitMax):
+	case <-time.After(maxWait):
 		require.FailNow(t, "no refusal was told")
 		return nil
 	}
@@ -188,14 +188,14 @@ type stranger struct {
 // call connects to a listener of an Insecure network.
 func call(t *testing.T, addr string) stranger {
 	t.Helper()
-	conn, err := net.DialTimeout("tcp", addr, waitMax)
+	conn, err := net.DialTimeout("tcp", addr, maxWait)
 	require.NoError(t, err)
 	return newStranger(t, conn)
 }
 
 func newStranger(t *testing.T, conn net.Conn) stranger {
 	t.Helper()
-	require.NoError(t, conn.SetDeadline(time.Now().Add(waitMax)))
+	require.NoError(t, conn.SetDeadline(time.Now().Add(maxWait)))
 	t.Cleanup(func() { conn.Close() })
 	return stranger{conn, t}
 }
@@ -228,7 +228,7 @@ func (s stranger) hearHello() transport.Hello {
 }
 
 // hearAnswer reads the answer of the other side, nil for yes.
-func (s stranger) hearAnswer() *transport.RefusedError {
+func (s stranger) hearAnswer() *transport.RejectedError {
 	s.t.Helper()
 	refused, err := transport.ParseAnswer(s.hear(), transport.Peer{})
 	require.NoError(s.t, err)
@@ -256,7 +256,7 @@ func yes() []byte { return transport.AppendFrame(nil, transport.AppendAnswer(nil
 // join makes the whole handshake of a dialler.
 func (s stranger) join(node uint64) {
 	s.t.Helper()
-	s.say(preface(transport.Messages), helloFrame(hello(node)))
+	s.say(preface(transport.KindRaft), helloFrame(hello(node)))
 	s.hearHello()
 	require.Nil(s.t, s.hearAnswer())
 	s.say(yes())

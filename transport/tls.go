@@ -73,8 +73,8 @@ func (t TLS) Check(cluster string, node uint64) error {
 	return err
 }
 
-// clusterNameMax is how long a cluster's name may be in a certificate.
-const clusterNameMax = 64
+// maxClusterName is how long a cluster's name may be in a certificate.
+const maxClusterName = 64
 
 // NodeURI returns the name that a node's certificate must have as its only URI
 // SAN of the scheme palisade: palisade://<cluster>/<node>. The cluster's name
@@ -88,9 +88,9 @@ func NodeURI(cluster string, node uint64) (string, error) {
 	for _, label := range strings.Split(cluster, ".") {
 		strange = strange || label == ""
 	}
-	if strange || len(cluster) > clusterNameMax {
+	if strange || len(cluster) > maxClusterName {
 		return "", fmt.Errorf("%w: the cluster name %q can't be in a certificate: "+
-			"1 to %d ASCII letters, digits, '-', '_' and single dots inside are allowed", ErrInvalid, cluster, clusterNameMax)
+			"1 to %d ASCII letters, digits, '-', '_' and single dots inside are allowed", ErrInvalid, cluster, maxClusterName)
 	}
 	if node == 0 {
 		return "", fmt.Errorf("%w: node 0 can't be in a certificate", ErrInvalid)

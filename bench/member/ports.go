@@ -9,8 +9,8 @@ import (
 // Members get no ports from the range out of which the system takes those for
 // outgoing connections: one could be gone before its member listens.
 const (
-	portMin  = 10_000
-	portMax  = 30_000
+	minPort  = 10_000
+	maxPort  = 30_000
 	portsTry = 100
 )
 
@@ -26,7 +26,7 @@ type Ports struct {
 func TakePorts(count int) (*Ports, error) {
 	var last error
 	for range portsTry {
-		first := portMin + (count+1)*rand.IntN((portMax-portMin)/(count+1))
+		first := minPort + (count+1)*rand.IntN((maxPort-minPort)/(count+1))
 		guard, err := net.Listen("tcp", loopback(first))
 		if err != nil {
 			last = err

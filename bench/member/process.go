@@ -13,8 +13,8 @@ import (
 	"time"
 )
 
-// stopMax is how long a process may take to end when it is asked to.
-const stopMax = 30 * time.Second
+// maxStop is how long a process may take to end when it is asked to.
+const maxStop = 30 * time.Second
 
 // Process is a running member.
 type Process struct {
@@ -132,12 +132,12 @@ func (p *Process) Stop(signal syscall.Signal) error {
 	} else if err := p.cmd.Process.Signal(signal); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return fmt.Errorf("stop %s: %w", p.name, err)
 	}
-	timer := time.NewTimer(stopMax)
+	timer := time.NewTimer(maxStop)
 	defer timer.Stop()
 	select {
 	case <-p.ended:
 		return nil
 	case <-timer.C:
-		return errors.Join(fmt.Errorf("%s did not end within %v", p.name, stopMax), p.Kill())
+		return errors.Join(fmt.Errorf("%s did not end within %v", p.name, maxStop), p.Kill())
 	}
 }

@@ -77,11 +77,11 @@ func (v *View) status(s coordinator.Status, ended bool) {
 		problem("not every peer has let this node's directory in yet")
 	}
 	for _, p := range s.Peers {
-		peer := Peer{ID: uint64(p.NodeID), Address: p.Address, Reached: p.Reached}
+		peer := Peer{ID: uint64(p.NodeID), Address: p.Address, Reached: p.Reachable}
 		if p.Err != nil {
 			peer.Problem = p.Err.Error()
 		}
-		if !p.Reached {
+		if !p.Reachable {
 			problem("node %d is not reached", p.NodeID)
 		}
 		v.Peers = append(v.Peers, peer)
@@ -91,15 +91,15 @@ func (v *View) status(s coordinator.Status, ended bool) {
 			problem("group %d has no leader", g.Group)
 		}
 		group := Group{
-			ID: g.Group, Leader: uint64(g.Leader), Term: g.Term, Applied: g.Applied, Applying: seconds(g.Applying),
-			Leases: g.Leases, Waiters: g.Waits, LongestQueue: g.LongestQueue, Nodes: []Heard{},
+			ID: g.Group, Leader: uint64(g.Leader), Term: g.Term, Applied: g.AppliedIndex, Applying: seconds(g.ApplyDuration),
+			Leases: g.Leases, Waiters: g.Waiters, LongestQueue: g.LongestQueue, Nodes: []Heard{},
 		}
-		for _, h := range g.Nodes {
-			group.Nodes = append(group.Nodes, Heard{uint64(h.NodeID), h.Incarnation != 0, seconds(h.Heard), h.Left})
+		for _, h := range g.Sessions {
+			group.Nodes = append(group.Nodes, Heard{uint64(h.NodeID), h.Incarnation != 0, seconds(h.SinceRenewal), h.Closed})
 		}
 		v.Groups = append(v.Groups, group)
 		v.Totals.Leases += g.Leases
-		v.Totals.Waiters += g.Waits
+		v.Totals.Waiters += g.Waiters
 		v.Totals.Keys += g.Keys
 	}
 }

@@ -53,8 +53,8 @@ func New(o Options) *Dashboard {
 	return &Dashboard{options: o, searches: newSearches(), memory: newMemory()}
 }
 
-// Watch shows what c knows. Call it once, after Open; c may be closed at any time.
-func (d *Dashboard) Watch(c *coordinator.Coordinator) {
+// Attach shows what c knows. Call it once, after Open; c may be closed at any time.
+func (d *Dashboard) Attach(c *coordinator.Coordinator) {
 	d.watched.Store(&watched{c, time.Now()})
 }
 

@@ -9,11 +9,11 @@ func ForgetSurvey(d *Dashboard) {
 
 // HoldSearches leaves no place for a search until free is called.
 func HoldSearches(d *Dashboard) (free func()) {
-	for range searchesMax {
+	for range maxSearches {
 		d.searches.places <- struct{}{}
 	}
 	return func() {
-		for range searchesMax {
+		for range maxSearches {
 			<-d.searches.places
 		}
 	}

@@ -41,7 +41,7 @@ func newSite(t testing.TB, nodes int, o dashboard.Options, opts ...locktest.Opti
 		}
 	}))
 	s.Cluster = locktest.New(t, nodes, opts...)
-	s.page.Watch(s.coordinator(1))
+	s.page.Attach(s.coordinator(1))
 	s.url = serve(t, s.page)
 	return s
 }

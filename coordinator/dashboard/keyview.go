@@ -7,8 +7,8 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 )
 
-// askMax is how long a group may take to answer.
-const askMax = 5 * time.Second
+// maxAsk is how long a group may take to answer.
+const maxAsk = 5 * time.Second
 
 // keyView tells of one key what this node's replica knows, or, with ask, the group.
 func (d *Dashboard) keyView(ctx context.Context, key string, page int, ask bool) KeyView {
@@ -20,7 +20,7 @@ func (d *Dashboard) keyView(ctx context.Context, key string, page int, ask bool)
 		return v
 	}
 	if ask {
-		ctx, cancel := context.WithTimeout(ctx, askMax)
+		ctx, cancel := context.WithTimeout(ctx, maxAsk)
 		defer cancel()
 		if _, err := w.node.Inspect(ctx, key); err != nil {
 			v.Problem = "the group gave no answer, so this is what this node's replica knows: " + err.Error()
@@ -31,7 +31,7 @@ func (d *Dashboard) keyView(ctx context.Context, key string, page int, ask bool)
 		v.At = now.UTC()
 	}
 	// After the answer: the replica had to catch up for it, and knows the lease's times.
-	state, taken, err := w.node.Peek(key, max(1, page)*waitersShown)
+	state, taken, err := w.node.InspectLocal(key, max(1, page)*waitersShown)
 	if err != nil {
 		v.Problem = err.Error()
 		return v

@@ -24,7 +24,7 @@ type memory struct {
 
 func newMemory() memory {
 	m := memory{heat: newHeat(), losses: newRing[Loss](lossesKept), events: newRing[Happening](eventsKept), waitEnds: map[string]uint64{}}
-	for end := coordinator.WaitOther; end <= coordinator.WaitClosed; end++ {
+	for end := coordinator.ResultOther; end <= coordinator.ResultClosed; end++ {
 		m.waitEnds[end.String()] = 0
 	}
 	return m
@@ -32,9 +32,9 @@ func newMemory() memory {
 
 func (m *memory) note(e coordinator.Event) {
 	switch e := e.(type) {
-	case *coordinator.Transition:
+	case *coordinator.StateEvent:
 		m.transition(e)
-	case *coordinator.Overrun:
+	case *coordinator.LateReleaseEvent:
 		m.losses.each(func(l *Loss) bool {
 			if l.Request != e.Request {
 				return true
@@ -43,24 +43,24 @@ func (m *memory) note(e coordinator.Event) {
 			l.ReleasedAfter = &after
 			return false
 		})
-	case *coordinator.Renewing:
+	case *coordinator.RenewalEvent:
 		what := "renewing works again"
 		if e.Failing {
 			what = "renewing fails"
 		}
-		if e.Lasting && e.Leases > 0 { // otherwise nothing is at stake
+		if e.Persistent && e.Leases > 0 { // otherwise nothing is at stake
 			m.happened(e.At, e.Failing, "group %d: %s, %d leases", e.Group, what, e.Leases)
 		}
-	case *coordinator.Expired:
+	case *coordinator.ExpiryEvent:
 		m.happened(e.At, true, "group %d has expired %d leases of this node", e.Group, e.Leases)
-	case *coordinator.LeaderChanged:
+	case *coordinator.LeaderEvent:
 		m.trend.of(e.At).leader++
 		if e.Leader == 0 {
 			m.happened(e.At, true, "group %d has no leader in term %d", e.Group, e.Term)
 		} else {
 			m.happened(e.At, false, "group %d is led by node %d in term %d", e.Group, e.Leader, e.Term)
 		}
-	case *coordinator.Dropped:
+	case *coordinator.DroppedEvent:
 		m.dropped += e.Events
 	}
 }
@@ -69,25 +69,25 @@ func (m *memory) happened(at time.Time, bad bool, format string, args ...any) {
 	m.events.add(Happening{At: at.UTC(), Bad: bad, What: fmt.Sprintf(format, args...)})
 }
 
-func (m *memory) transition(t *coordinator.Transition) {
+func (m *memory) transition(t *coordinator.StateEvent) {
 	minute := m.trend.of(t.At)
 	switch t.To {
-	case coordinator.Active, coordinator.Failed:
-		m.waitEnds[t.Wait.String()]++
-		minute.wait(t.Took)
+	case coordinator.StateActive, coordinator.StateFailed:
+		m.waitEnds[t.Result.String()]++
+		minute.wait(t.Duration)
 		for _, key := range t.Keys {
-			m.heat.add(t.At, key, t.Took)
+			m.heat.add(t.At, key, t.Duration)
 		}
-		if t.To == coordinator.Active {
+		if t.To == coordinator.StateActive {
 			minute.acquired++
 		} else {
 			minute.failed++
 		}
-	case coordinator.Lost:
+	case coordinator.StateLost:
 		minute.losses++
 		m.losses.add(Loss{
 			At: t.At.UTC(), Request: t.Request, Key: t.Keys[0], Keys: len(t.Keys), Token: t.Token.String(), Group: t.Group,
-			Reason: t.Loss.String(), Why: wordsOf(t.Loss), Held: seconds(t.Took), TTL: seconds(t.TTL),
+			Reason: t.Loss.String(), Why: wordsOf(t.Loss), Held: seconds(t.Duration), TTL: seconds(t.TTL),
 		})
 	}
 }
@@ -95,9 +95,9 @@ func (m *memory) transition(t *coordinator.Transition) {
 // wordsOf says what a reason for a loss means.
 func wordsOf(reason coordinator.LossReason) string {
 	switch reason {
-	case coordinator.LossWindow:
+	case coordinator.LossRenewalTimeout:
 		return "the group did not answer in time: its safe window was over"
-	case coordinator.LossLimit:
+	case coordinator.LossMaxHold:
 		return "its max hold was reached"
 	case coordinator.LossExpired:
 		return "the group did not hear this node for the TTL"

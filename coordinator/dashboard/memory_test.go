@@ -13,26 +13,26 @@ import (
 
 var noon = time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC)
 
-func subject(request int) coordinator.Subject {
-	return coordinator.Subject{Request: uint64(request), Keys: []string{fmt.Sprint("key ", request)}, TTL: time.Minute, Token: 7, Group: 3}
+func subject(request int) coordinator.RequestMeta {
+	return coordinator.RequestMeta{Request: uint64(request), Keys: []string{fmt.Sprint("key ", request)}, TTL: time.Minute, Token: 7, Group: 3}
 }
 
 func TestEachWayAWaitEndsIsCounted(t *testing.T) {
 	d := New(Options{})
-	for end := coordinator.WaitOther; end <= coordinator.WaitClosed; end++ {
-		to := coordinator.Failed
-		if end == coordinator.WaitAcquired {
-			to = coordinator.Active
+	for end := coordinator.ResultOther; end <= coordinator.ResultClosed; end++ {
+		to := coordinator.StateFailed
+		if end == coordinator.ResultAcquired {
+			to = coordinator.StateActive
 		}
 		for range int(end) + 1 {
-			d.Observe(&coordinator.Transition{Subject: subject(1), At: noon, To: to, Wait: end, Took: time.Second})
+			d.Observe(&coordinator.StateEvent{RequestMeta: subject(1), At: noon, To: to, Result: end, Duration: time.Second})
 		}
 	}
 	v := d.view(noon, choice{})
-	for end := coordinator.WaitOther; end <= coordinator.WaitClosed; end++ {
+	for end := coordinator.ResultOther; end <= coordinator.ResultClosed; end++ {
 		require.EqualValues(t, end+1, v.WaitEnds[end.String()])
 	}
-	require.EqualValues(t, coordinator.WaitAcquired+1, v.Trend[59].Acquired)
+	require.EqualValues(t, coordinator.ResultAcquired+1, v.Trend[59].Acquired)
 	require.Equal(t, 55-v.Trend[59].Acquired, v.Trend[59].Failed)
 	require.Greater(t, v.Trend[59].WaitP50, 1.0)
 	require.Equal(t, []HotKey{{Key: "key 1", Waited: 55}}, v.Hot)
@@ -42,8 +42,8 @@ func TestEachLossIsShownWithItsReason(t *testing.T) {
 	d := New(Options{})
 	words := map[string]bool{}
 	for reason := coordinator.LossUnknown; reason <= coordinator.LossClosed; reason++ {
-		d.Observe(&coordinator.Transition{
-			Subject: subject(int(reason)), At: noon, From: coordinator.Active, To: coordinator.Lost, Loss: reason, Took: time.Second,
+		d.Observe(&coordinator.StateEvent{
+			RequestMeta: subject(int(reason)), At: noon, From: coordinator.StateActive, To: coordinator.StateLost, Loss: reason, Duration: time.Second,
 		})
 		l := d.view(noon, choice{}).Losses[0]
 		require.Equal(t, Loss{
@@ -53,9 +53,9 @@ func TestEachLossIsShownWithItsReason(t *testing.T) {
 		words[l.Why] = true
 	}
 	require.Len(t, words, 6, "each is told in words of its own")
-	d.Observe(&coordinator.Overrun{Subject: subject(int(coordinator.LossLimit)), At: noon, After: 3 * time.Second})
+	d.Observe(&coordinator.LateReleaseEvent{RequestMeta: subject(int(coordinator.LossMaxHold)), At: noon, After: 3 * time.Second})
 	for _, l := range d.view(noon, choice{}).Losses {
-		if l.Request == uint64(coordinator.LossLimit) {
+		if l.Request == uint64(coordinator.LossMaxHold) {
 			require.Equal(t, 3.0, *l.ReleasedAfter)
 		} else {
 			require.Nil(t, l.ReleasedAfter)
@@ -67,17 +67,17 @@ func TestEachLossIsShownWithItsReason(t *testing.T) {
 func TestWhatHappensToTheNodeIsShown(t *testing.T) {
 	d := New(Options{})
 	for _, e := range []coordinator.Event{
-		&coordinator.LeaderChanged{At: noon, Group: 3, Term: 5},
-		&coordinator.LeaderChanged{At: noon, Group: 3, Leader: 2, Term: 5},
-		&coordinator.Renewing{At: noon, Group: 3, Failing: true, Leases: 8}, // a single attempt: nothing is at stake
-		&coordinator.Renewing{At: noon, Group: 3, Leases: 8},
-		&coordinator.Renewing{At: noon, Group: 3, Failing: true, Leases: 9},
-		&coordinator.Renewing{At: noon, Group: 3, Failing: true, Lasting: true, Leases: 9},
-		&coordinator.Renewing{At: noon, Group: 3, Lasting: true, Leases: 9},
-		&coordinator.Renewing{At: noon, Group: 3, Failing: true, Lasting: true}, // no lease is left
-		&coordinator.Expired{At: noon, Group: 3, Leases: 9},
-		&coordinator.Committed{At: noon, Group: 3},
-		&coordinator.Dropped{Events: 11},
+		&coordinator.LeaderEvent{At: noon, Group: 3, Term: 5},
+		&coordinator.LeaderEvent{At: noon, Group: 3, Leader: 2, Term: 5},
+		&coordinator.RenewalEvent{At: noon, Group: 3, Failing: true, Leases: 8}, // a single attempt: nothing is at stake
+		&coordinator.RenewalEvent{At: noon, Group: 3, Leases: 8},
+		&coordinator.RenewalEvent{At: noon, Group: 3, Failing: true, Leases: 9},
+		&coordinator.RenewalEvent{At: noon, Group: 3, Failing: true, Persistent: true, Leases: 9},
+		&coordinator.RenewalEvent{At: noon, Group: 3, Persistent: true, Leases: 9},
+		&coordinator.RenewalEvent{At: noon, Group: 3, Failing: true, Persistent: true}, // no lease is left
+		&coordinator.ExpiryEvent{At: noon, Group: 3, Leases: 9},
+		&coordinator.CommitEvent{At: noon, Group: 3},
+		&coordinator.DroppedEvent{Events: 11},
 	} {
 		d.Observe(e)
 	}
@@ -97,10 +97,10 @@ func TestMemoryIsBounded(t *testing.T) {
 	m := newMemory()
 	for i := range 1_000_000 {
 		at := noon.Add(time.Duration(i) * time.Second)
-		m.note(&coordinator.Transition{Subject: subject(i), At: at, To: coordinator.Active, Wait: coordinator.WaitAcquired, Took: time.Second})
+		m.note(&coordinator.StateEvent{RequestMeta: subject(i), At: at, To: coordinator.StateActive, Result: coordinator.ResultAcquired, Duration: time.Second})
 		if i%10 == 0 {
-			m.note(&coordinator.Transition{Subject: subject(i), At: at, To: coordinator.Lost})
-			m.note(&coordinator.Expired{At: at, Leases: i})
+			m.note(&coordinator.StateEvent{RequestMeta: subject(i), At: at, To: coordinator.StateLost})
+			m.note(&coordinator.ExpiryEvent{At: at, Leases: i})
 		}
 	}
 	require.Len(t, m.heat.now.least, sketchCounters)

@@ -9,11 +9,11 @@ import (
 )
 
 const (
-	// hitsMax is how many keys a search finds.
-	hitsMax = 100
-	// searchesMax is how many searches there are at a time: one that goes over the
+	// maxHits is how many keys a search finds.
+	maxHits = 100
+	// maxSearches is how many searches there are at a time: one that goes over the
 	// keys, and those that wait for it.
-	searchesMax = 8
+	maxSearches = 8
 	// searchStep is how many keys a search looks at before it looks whether somebody
 	// still wants to know.
 	searchStep = 256
@@ -27,7 +27,7 @@ type searches struct {
 }
 
 func newSearches() searches {
-	return searches{make(chan struct{}, searchesMax), make(chan struct{}, 1)}
+	return searches{make(chan struct{}, maxSearches), make(chan struct{}, 1)}
 }
 
 // begin waits for a search's turn, and returns what ends it; nil if there are too many,
@@ -67,7 +67,7 @@ func (d *Dashboard) hits(ctx context.Context, now time.Time, c *coordinator.Coor
 		if !strings.HasPrefix(k.Key, prefix) {
 			continue
 		}
-		if len(h.Keys) == hitsMax {
+		if len(h.Keys) == maxHits {
 			h.More = true
 			break
 		}

@@ -71,13 +71,13 @@ func BenchmarkNote(b *testing.B) {
 		b.Run(fmt.Sprintf("%d keys", keys), func(b *testing.B) {
 			b.ReportAllocs()
 			m := newMemory()
-			subjects := make([]coordinator.Subject, keys)
+			subjects := make([]coordinator.RequestMeta, keys)
 			for i := range subjects {
 				subjects[i] = subject(i)
 			}
-			e := &coordinator.Transition{At: noon, To: coordinator.Active, Wait: coordinator.WaitAcquired}
+			e := &coordinator.StateEvent{At: noon, To: coordinator.StateActive, Result: coordinator.ResultAcquired}
 			for i := range b.N {
-				e.Subject, e.Took = subjects[i%keys], time.Duration(1000+i%500)*time.Microsecond
+				e.RequestMeta, e.Duration = subjects[i%keys], time.Duration(1000+i%500)*time.Microsecond
 				m.note(e)
 			}
 		})

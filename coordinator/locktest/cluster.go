@@ -17,11 +17,11 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-// readyMax bounds how long New waits for a cluster to be ready, and stopMax
+// maxReady bounds how long New waits for a cluster to be ready, and stopMax
 // how long a node may take to stop. A busy machine needs a few seconds.
 const (
-	readyMax = 2 * time.Minute
-	stopMax  = 2 * time.Minute
+	maxReady = 2 * time.Minute
+	maxStop  = 2 * time.Minute
 )
 
 // Cluster is some nodes in this process. All methods are safe for concurrent
@@ -120,7 +120,7 @@ func (c *Cluster) open() {
 			c.t.Fatalf("locktest: %v", err)
 		}
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), readyMax)
+	ctx, cancel := context.WithTimeout(context.Background(), maxReady)
 	defer cancel()
 	if err := c.WaitReady(ctx); err != nil {
 		c.t.Fatalf("locktest: the cluster is not ready: %v", err)
@@ -134,7 +134,7 @@ func (c *Cluster) open() {
 func (c *Cluster) upgraded() bool {
 	for _, n := range c.nodes {
 		for _, g := range n.Coordinator().Status().Groups {
-			if g.MachineVersion < uint64(statemachine.Binary) {
+			if g.MachineVersion < uint64(statemachine.CurrentVersion) {
 				return false
 			}
 		}
@@ -155,7 +155,7 @@ func (c *Cluster) startAll() error {
 func (c *Cluster) cleanUp(kept *keptLog) {
 	if err := c.stopAll(); err != nil {
 		c.t.Errorf("locktest: %v", err)
-	} else if left := c.leaks.wait(stopMax); left != "" {
+	} else if left := c.leaks.wait(maxStop); left != "" {
 		c.t.Errorf("locktest: goroutines of the cluster go on:\n%s", left)
 	}
 	if c.t.Failed() {

@@ -40,7 +40,7 @@ func requireTaken(t *testing.T, n *locktest.Node, key string) {
 		if errors.Is(err, coordinator.ErrUnavailable) && ctx.Err() == nil {
 			continue
 		}
-		require.ErrorIs(t, err, coordinator.ErrBusy)
+		require.ErrorIs(t, err, coordinator.ErrLocked)
 		return
 	}
 }
@@ -58,7 +58,7 @@ func TestNew(t *testing.T) {
 			c := locktest.New(t, nodes)
 			require.Len(t, c.Nodes(), nodes)
 			for i := 1; i <= nodes; i++ {
-				require.Equal(t, i, c.Node(i).Number())
+				require.Equal(t, i, c.Node(i).ID())
 				require.True(t, c.Node(i).Running())
 				require.DirExists(t, c.Node(i).Dir())
 			}
@@ -124,12 +124,12 @@ func TestOptions(t *testing.T) {
 			require.Len(t, seen[node].Peers, 3)
 		}
 		locktest.New(t, 1, look)
-		require.Equal(t, coordinator.SingleElectionTimeout, seen[1].ElectionTimeout)
+		require.Equal(t, coordinator.DefaultSingleNodeElectionTimeout, seen[1].ElectionTimeout)
 		require.Equal(t, locktest.MinTTL, 4*locktest.ElectionTimeout)
 	})
 	t.Run("WithConfigAppliesInOrderAndToEachStart", func(t *testing.T) {
 		c := locktest.New(t, 1,
-			locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Groups = 1; cfg.Limits.Keys = 5 }),
+			locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Groups = 1; cfg.Limits.MaxKeys = 5 }),
 			locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Groups = 2 }))
 		require.Len(t, c.Node(1).Coordinator().Status().Groups, 2)
 		c.Node(1).Restart()
@@ -154,10 +154,10 @@ func TestOptions(t *testing.T) {
 			require.NoError(t, err)
 			require.NoError(t, lease.Release(ctx))
 		}
-		require.NotZero(t, c.Faults().SnapshotsCreated)
+		require.NotZero(t, c.Stats().SnapshotsCreated)
 		c.Node(3).Restart()
 		require.NoError(t, c.WaitReady(ctx))
-		require.NotZero(t, c.Node(3).Faults().SnapshotsInstalled)
+		require.NotZero(t, c.Node(3).Stats().SnapshotsInstalled)
 		require.NoError(t, c.WaitEqualDumps(ctx))
 	})
 }
@@ -180,7 +180,7 @@ func TestWithTCP(t *testing.T) {
 
 func TestWithTCPOffersNoFaults(t *testing.T) {
 	methods := map[string]func(*locktest.Cluster){
-		"Cut":       func(c *locktest.Cluster) { c.Cut(1, 1) },
+		"Cut":       func(c *locktest.Cluster) { c.Partition(1, 1) },
 		"BlackHole": func(c *locktest.Cluster) { c.BlackHole(1, 1) },
 		"Delay":     func(c *locktest.Cluster) { c.Delay(1, 1, 0, 0) },
 		"Drop":      func(c *locktest.Cluster) { c.Drop(1, 1, 1) },
@@ -218,7 +218,7 @@ func TestCleanUpStopsNodesThatAreCutOff(t *testing.T) {
 			t.Errorf("acquire: %v", err)
 		}
 		c.Isolate(1)
-		c.Cut(2, 3)
+		c.Partition(2, 3)
 		c.Node(3).Close()
 	})
 	require.False(t, r.Failed(), r.text())

@@ -1,8 +1,8 @@
 package locktest
 
-// Faults count what happened to the replicas of all groups on all nodes, those
+// Stats count what happened to the replicas of all groups on all nodes, those
 // of earlier starts included: with them a test shows that its fault happened.
-type Faults struct {
+type Stats struct {
 	// LeaderChanges are the changes of leader or term that a replica noticed,
 	// also to none: one election counts several times for each node.
 	LeaderChanges uint64
@@ -20,18 +20,18 @@ type Faults struct {
 	SnapshotsCreated uint64
 }
 
-// Faults returns the sums over all nodes since the cluster was made.
-func (c *Cluster) Faults() Faults {
-	var sum Faults
+// Stats returns the sums over all nodes since the cluster was made.
+func (c *Cluster) Stats() Stats {
+	var sum Stats
 	for _, n := range c.nodes {
-		sum = sum.plus(n.Faults())
+		sum = sum.plus(n.Stats())
 	}
 	return sum
 }
 
-// Faults returns the sums over the groups of this node, through all its
+// Stats returns the sums over the groups of this node, through all its
 // starts.
-func (n *Node) Faults() Faults {
+func (n *Node) Stats() Stats {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.run == nil {
@@ -41,15 +41,15 @@ func (n *Node) Faults() Faults {
 }
 
 // faults returns the sums over the groups of one start.
-func (r *running) faults() Faults {
-	var sum Faults
+func (r *running) faults() Stats {
+	var sum Stats
 	for group := 1; group <= r.groups; group++ {
-		sum = sum.plus(Faults(r.controls.Faults(group)))
+		sum = sum.plus(Stats(r.controls.Stats(group)))
 	}
 	return sum
 }
 
-func (f Faults) plus(more Faults) Faults {
+func (f Stats) plus(more Stats) Stats {
 	f.LeaderChanges += more.LeaderChanges
 	f.ExpiriesProposed += more.ExpiriesProposed
 	f.SweepsProposed += more.SweepsProposed

@@ -19,13 +19,13 @@ func TestSetDiskFree(t *testing.T) {
 		}))
 	}
 	require.NotZero(t, n.Coordinator().Status().DiskFreeBytes, "what the disk says")
-	n.SetDiskFree(coordinator.DiskSpaceMin - 1)
-	await("the node to be short of disk space", coordinator.DiskSpaceMin-1, true)
-	n.SetDiskFree(coordinator.DiskSpaceAgain)
-	await("the node to have enough", coordinator.DiskSpaceAgain, false)
+	n.SetDiskFree(coordinator.MinFreeDiskBytes - 1)
+	await("the node to be short of disk space", coordinator.MinFreeDiskBytes-1, true)
+	n.SetDiskFree(coordinator.ResumeFreeDiskBytes)
+	await("the node to have enough", coordinator.ResumeFreeDiskBytes, false)
 
 	t.Run("LastsThroughARestart", func(t *testing.T) {
 		n.Restart()
-		await("the node to see the same", coordinator.DiskSpaceAgain, false)
+		await("the node to see the same", coordinator.ResumeFreeDiskBytes, false)
 	})
 }

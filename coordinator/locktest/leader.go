@@ -94,7 +94,7 @@ func (c *Cluster) MoveLeader(ctx context.Context, key string, to int) error {
 		}
 		if r := c.Node(leader).runs(); r != nil {
 			// The engine takes it as a wish: what counts is who leads then.
-			_ = r.controls.Lead(group, uint64(to))
+			_ = r.controls.TransferLeadership(group, uint64(to))
 		}
 		attempt, cancel := context.WithTimeout(ctx, transferRetry)
 		err = c.Await(attempt, fmt.Sprintf("node %d to lead the group of %q", to, key), func() bool {

@@ -34,13 +34,13 @@ func TestLeaders(t *testing.T) {
 	})
 	t.Run("AnIsolatedLeaderIsNone", func(t *testing.T) {
 		require.NoError(t, c.MoveLeader(ctx, key, 1))
-		before := c.Faults().LeaderChanges
+		before := c.Stats().LeaderChanges
 		c.Isolate(1)
 		require.NoError(t, c.Await(ctx, "another leader", func() bool {
 			l := c.Leader(key)
 			return l != 0 && l != 1
 		}))
-		require.Greater(t, c.Faults().LeaderChanges, before)
+		require.Greater(t, c.Stats().LeaderChanges, before)
 		c.Heal()
 		leader, err := c.WaitLeader(ctx, key)
 		require.NoError(t, err)

@@ -12,8 +12,8 @@ type keptLog struct {
 	text []byte
 }
 
-// keptMax is how much is kept.
-const keptMax = 32 << 10
+// maxKept is how much is kept.
+const maxKept = 32 << 10
 
 func (l *keptLog) logger() *slog.Logger {
 	return slog.New(slog.NewTextHandler(l, &slog.HandlerOptions{Level: slog.LevelInfo}))
@@ -24,7 +24,7 @@ func (l *keptLog) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.text = append(l.text, p...)
-	if over := len(l.text) - keptMax; over > 0 {
+	if over := len(l.text) - maxKept; over > 0 {
 		l.text = append(l.text[:0], l.text[over:]...)
 	}
 	return len(p), nil

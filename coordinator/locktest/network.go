@@ -12,11 +12,11 @@ import (
 // the nodes, unless that changes an address. All of these methods return at
 // once, and fail the test in a cluster WithTCP.
 
-// Cut breaks the direction audibly: links break, and what they hold is lost.
+// Partition breaks the direction audibly: links break, and what they hold is lost.
 // The opposite direction is not touched.
-func (c *Cluster) Cut(from, to int) {
+func (c *Cluster) Partition(from, to int) {
 	c.t.Helper()
-	c.memory("Cut").Cut(c.address(from), c.address(to))
+	c.memory("Cut").Partition(c.address(from), c.address(to))
 }
 
 // BlackHole lets everything in the direction vanish without an error. No new

@@ -24,10 +24,10 @@ func TestFaultsOfTheNetwork(t *testing.T) {
 		c.Heal()
 	}
 	t.Run("Cut", func(t *testing.T) {
-		c.Cut(1, 2)
-		require.NotZero(t, c.Traffic(1, 2).LinksBroken)
+		c.Partition(1, 2)
+		require.NotZero(t, c.Traffic(1, 2).ConnsBroken)
 		met(t, "a dial that is refused", 1, 2, func(s transport.Stats) uint64 { return s.DialsRefused })
-		require.Zero(t, c.Traffic(2, 1).LinksBroken)
+		require.Zero(t, c.Traffic(2, 1).ConnsBroken)
 	})
 	t.Run("BlackHole", func(t *testing.T) {
 		c.BlackHole(2, 1)
@@ -58,7 +58,7 @@ func TestFaultsOfTheNetwork(t *testing.T) {
 		require.NoError(t, c.WaitEqualDumps(ctx))
 	})
 	t.Run("ThereIsNoNodeBeyondTheLast", func(t *testing.T) {
-		r := run(t, func(t testing.TB) { locktest.New(t, 1).Cut(1, 2) })
+		r := run(t, func(t testing.TB) { locktest.New(t, 1).Partition(1, 2) })
 		require.Contains(t, r.text(), "node 2 of a cluster of 1")
 	})
 }

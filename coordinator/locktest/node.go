@@ -31,7 +31,7 @@ type Node struct {
 	last    *coordinator.Coordinator
 	address string                      // of the last start, in the network
 	changes []func(*coordinator.Config) // of all restarts
-	before  Faults                      // counted by earlier starts
+	before  Stats                       // counted by earlier starts
 }
 
 // running is one start of a node.
@@ -46,8 +46,8 @@ func (r *running) close() error { return r.coordinator.Close() }
 
 func (r *running) kill() error { return r.controls.Kill() }
 
-// Number returns the number of the node, which is its NodeID too.
-func (n *Node) Number() int { return n.number }
+// ID returns the number of the node, which is its NodeID too.
+func (n *Node) ID() int { return n.number }
 
 // Dir returns the node's data directory, which stays when the node stops.
 func (n *Node) Dir() string { return n.dir }
@@ -118,19 +118,19 @@ func (n *Node) start() error {
 	}
 	cfg := n.config()
 	r := &running{number: n.number}
-	var network func(transport.Member) (transport.Network, error)
+	var network func(transport.Endpoint) (transport.Network, error)
 	if n.cluster.network != nil {
 		network = n.cluster.network.Join
 	}
 	ctx := hooks.With(context.Background(), hooks.Env{
-		Clock:           nodeClock{n.clock},
-		Wall:            n.clock.wall,
-		Network:         network,
-		SnapshotEntries: n.cluster.opts.snapshotEntries,
-		LeadersStay:     !n.cluster.opts.placement,
-		Gauge:           n.gauge,
-		Moved:           n.cluster.news.tell,
-		Opened:          func(c hooks.Controls) { r.controls = c },
+		Clock:            nodeClock{n.clock},
+		Wall:             n.clock.wall,
+		Network:          network,
+		SnapshotEntries:  n.cluster.opts.snapshotEntries,
+		DisablePlacement: !n.cluster.opts.placement,
+		Gauge:            n.gauge,
+		OnChange:         n.cluster.news.tell,
+		OnOpen:           func(c hooks.Controls) { r.controls = c },
 	})
 	var err error
 	n.cluster.leaks.watch(func() { r.coordinator, err = coordinator.Open(ctx, cfg) })
@@ -153,7 +153,7 @@ func (n *Node) config() coordinator.Config {
 	}
 	switch {
 	case len(c.nodes) == 1:
-		cfg.ElectionTimeout = coordinator.SingleElectionTimeout
+		cfg.ElectionTimeout = coordinator.DefaultSingleNodeElectionTimeout
 	case c.network == nil:
 		cfg.Listen = cfg.Peers[cfg.NodeID]
 	}
@@ -178,7 +178,7 @@ func (n *Node) stop(how func(*running) error) error {
 	}
 	done := make(chan error, 1)
 	go func() { done <- how(r) }()
-	timer := time.NewTimer(stopMax)
+	timer := time.NewTimer(maxStop)
 	defer timer.Stop()
 	select {
 	case err := <-done:
@@ -191,6 +191,6 @@ func (n *Node) stop(how func(*running) error) error {
 		}
 		return nil
 	case <-timer.C:
-		return fmt.Errorf("node %d has not stopped within %v", n.number, stopMax)
+		return fmt.Errorf("node %d has not stopped within %v", n.number, maxStop)
 	}
 }

@@ -36,7 +36,7 @@ func TestKill(t *testing.T) {
 		next, err := c.Node(2).Coordinator().Acquire(ctx, "key")
 		require.NoError(t, err)
 		require.Greater(t, next.Token(), lease.Token())
-		require.NotZero(t, c.Faults().ExpiriesProposed)
+		require.NotZero(t, c.Stats().ExpiriesProposed)
 	})
 }
 
@@ -49,7 +49,7 @@ func TestClose(t *testing.T) {
 	c.Node(1).Close()
 	_, err = c.Node(2).Coordinator().Acquire(ctx, "key")
 	require.NoError(t, err, "the others are told, and need not wait for an expiry")
-	require.Zero(t, c.Faults().ExpiriesProposed)
+	require.Zero(t, c.Stats().ExpiriesProposed)
 	c.Node(1).Close()
 }
 
@@ -73,19 +73,19 @@ func TestRestart(t *testing.T) {
 		require.ErrorIs(t, err, coordinator.ErrClosed)
 	})
 	t.Run("ChangesStayForLaterRestarts", func(t *testing.T) {
-		node.Restart(func(cfg *coordinator.Config) { cfg.Limits.Keys = 1 })
+		node.Restart(func(cfg *coordinator.Config) { cfg.Limits.MaxKeys = 1 })
 		node.Restart()
 		_, err := node.Coordinator().AcquireAll(ctx, []string{"a", "b"})
 		require.ErrorIs(t, err, coordinator.ErrInvalid)
 	})
 	t.Run("CountsOfEarlierStartsStay", func(t *testing.T) {
 		require.NoError(t, node.Coordinator().WaitReady(ctx))
-		before := node.Faults()
+		before := node.Stats()
 		require.NotZero(t, before.LeaderChanges)
 		node.Kill()
-		require.GreaterOrEqual(t, node.Faults().LeaderChanges, before.LeaderChanges)
+		require.GreaterOrEqual(t, node.Stats().LeaderChanges, before.LeaderChanges)
 		node.Restart()
-		require.GreaterOrEqual(t, node.Faults().LeaderChanges, before.LeaderChanges)
+		require.GreaterOrEqual(t, node.Stats().LeaderChanges, before.LeaderChanges)
 	})
 	t.Run("FailsTheTestWhenTheNodeCanNotBeOpened", func(t *testing.T) {
 		r := run(t, func(t testing.TB) {

@@ -10,7 +10,7 @@ import (
 
 // fixed are errors whose text is always the same.
 var fixed = []error{
-	coordinator.ErrUnavailable, coordinator.ErrQueueFull, coordinator.ErrBusy, coordinator.ErrLeaseLost, coordinator.ErrClosed,
+	coordinator.ErrUnavailable, coordinator.ErrQueueFull, coordinator.ErrLocked, coordinator.ErrLeaseLost, coordinator.ErrClosed,
 	context.DeadlineExceeded, context.Canceled,
 }
 
@@ -24,7 +24,7 @@ func causeOf(err error) string {
 			parts = append(parts, known.Error())
 		}
 	}
-	var refused *coordinator.RefusedError
+	var refused *coordinator.PeerRejectedError
 	if errors.As(err, &refused) {
 		parts = append(parts, refused.Error())
 	}

@@ -47,35 +47,35 @@ type observer struct {
 // Observe implements coordinator.Observer.
 func (o *observer) Observe(e coordinator.Event) {
 	switch e := e.(type) {
-	case *coordinator.Transition:
+	case *coordinator.StateEvent:
 		o.transition(e)
-	case *coordinator.Overrun:
+	case *coordinator.LateReleaseEvent:
 		level, message := slog.LevelWarn, "a lost lease was released only now"
 		if e.Loss == coordinator.LossClosed { // a program that stops when it is told to does that
 			level, message = slog.LevelInfo, "a lease was released after the end of its node"
 		}
 		o.write(level, message, e.At, func() []slog.Attr {
-			return append(o.subject(&e.Subject), slog.Duration("took", e.After), slog.String("loss", e.Loss.String()))
+			return append(o.subject(&e.RequestMeta), slog.Duration("took", e.After), slog.String("loss", e.Loss.String()))
 		})
-	case *coordinator.Renewing:
+	case *coordinator.RenewalEvent:
 		level, message := slog.LevelInfo, "renewing works again"
 		switch {
-		case e.Failing && e.Lasting:
+		case e.Failing && e.Persistent:
 			level, message = slog.LevelWarn, "renewing fails"
 		case e.Failing:
 			message = "an attempt to renew has failed"
 		}
-		if !e.Lasting || e.Leases == 0 { // nothing is at stake
+		if !e.Persistent || e.Leases == 0 { // nothing is at stake
 			level = slog.LevelDebug
 		}
 		o.write(level, message, e.At, leasesOf(e.Group, e.Leases))
-	case *coordinator.Committed:
+	case *coordinator.CommitEvent:
 		o.catchUp(e.At) // the events that come most regularly
-	case *coordinator.Expired:
+	case *coordinator.ExpiryEvent:
 		o.write(slog.LevelWarn, "a group has expired leases of this node", e.At, leasesOf(e.Group, e.Leases))
-	case *coordinator.LeaderChanged:
+	case *coordinator.LeaderEvent:
 		o.leaderChanged(e)
-	case *coordinator.Dropped:
+	case *coordinator.DroppedEvent:
 		o.write(slog.LevelWarn, "events were not logged: the log is too slow", time.Now(), func() []slog.Attr {
 			return []slog.Attr{slog.Uint64("events", e.Events)}
 		})
@@ -84,7 +84,7 @@ func (o *observer) Observe(e coordinator.Event) {
 
 // leaderChanged says who leads a group. That nobody does is news only after somebody
 // did: each start begins so.
-func (o *observer) leaderChanged(e *coordinator.LeaderChanged) {
+func (o *observer) leaderChanged(e *coordinator.LeaderEvent) {
 	o.mu.Lock()
 	led := o.led[e.Group]
 	o.led[e.Group] = led || e.Leader != 0
@@ -110,18 +110,18 @@ func leasesOf(group, leases int) func() []slog.Attr {
 	return func() []slog.Attr { return []slog.Attr{slog.Int("group", group), slog.Int("leases", leases)} }
 }
 
-func (o *observer) transition(t *coordinator.Transition) {
+func (o *observer) transition(t *coordinator.StateEvent) {
 	level, message := lineOf(t)
 	o.write(level, message, t.At, func() []slog.Attr {
-		attrs := append(o.subject(&t.Subject),
-			slog.String("from", t.From.String()), slog.String("to", t.To.String()), slog.Duration("took", t.Took))
+		attrs := append(o.subject(&t.RequestMeta),
+			slog.String("from", t.From.String()), slog.String("to", t.To.String()), slog.Duration("took", t.Duration))
 		switch t.To {
-		case coordinator.Releasing:
+		case coordinator.StateReleasing:
 			attrs = append(attrs, slog.Duration("remaining", t.Remaining))
-		case coordinator.Lost:
+		case coordinator.StateLost:
 			attrs = append(attrs, slog.String("loss", t.Loss.String()))
-		case coordinator.Failed:
-			attrs = append(attrs, slog.String("wait", t.Wait.String()), slog.String("outcome", t.Outcome.String()))
+		case coordinator.StateFailed:
+			attrs = append(attrs, slog.String("wait", t.Result.String()), slog.String("outcome", t.Outcome.String()))
 		}
 		if text := o.errorText(t.Err); text != "" {
 			attrs = append(attrs, slog.String("error", text))
@@ -142,33 +142,33 @@ func (o *observer) errorText(err error) string {
 }
 
 // lineOf returns the level and the message of a transition.
-func lineOf(t *coordinator.Transition) (slog.Level, string) {
+func lineOf(t *coordinator.StateEvent) (slog.Level, string) {
 	switch t.To {
-	case coordinator.Queued:
+	case coordinator.StateQueued:
 		return slog.LevelDebug, "a request is queued"
-	case coordinator.Active:
+	case coordinator.StateActive:
 		return slog.LevelDebug, "a lease is acquired"
-	case coordinator.Releasing:
+	case coordinator.StateReleasing:
 		return slog.LevelDebug, "a lease is released"
-	case coordinator.Released:
+	case coordinator.StateReleased:
 		return slog.LevelDebug, "a release is confirmed"
-	case coordinator.Lost:
+	case coordinator.StateLost:
 		if t.Loss == coordinator.LossClosed {
 			return slog.LevelInfo, "a lease has ended with its node"
 		}
 		return slog.LevelWarn, "a lease is lost"
 	}
-	switch t.Wait {
-	case coordinator.WaitBusy, coordinator.WaitTimeout, coordinator.WaitCancelled:
+	switch t.Result {
+	case coordinator.ResultLocked, coordinator.ResultTimeout, coordinator.ResultCanceled:
 		return slog.LevelDebug, "a request has ended without a lease"
-	case coordinator.WaitClosed:
+	case coordinator.ResultClosed:
 		return slog.LevelInfo, "a request has ended with its node"
 	}
 	return slog.LevelWarn, "a request has failed"
 }
 
 // subject describes a request.
-func (o *observer) subject(s *coordinator.Subject) []slog.Attr {
+func (o *observer) subject(s *coordinator.RequestMeta) []slog.Attr {
 	key := s.Keys[0]
 	if o.options.NormalizeKey != nil {
 		key = o.options.NormalizeKey(key)

@@ -19,7 +19,7 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-var subject = coordinator.Subject{
+var subject = coordinator.RequestMeta{
 	Request: 7, Keys: []string{"order/4711", "stock/1"}, RequestID: "id", TTL: time.Minute, Group: 3, Token: token.Token(42),
 	Context: context.WithValue(context.Background(), secretKey{}, "secret"),
 }
@@ -27,8 +27,8 @@ var subject = coordinator.Subject{
 type secretKey struct{}
 
 // newLog returns what is logged and a logger that writes lines without their time to it.
-func newLog(level slog.Level) (*testutil.Log, *slog.Logger) {
-	b := &testutil.Log{}
+func newLog(level slog.Level) (*testutil.Buffer, *slog.Logger) {
+	b := &testutil.Buffer{}
 	withoutTime := func(_ []string, a slog.Attr) slog.Attr {
 		if a.Key == slog.TimeKey {
 			return slog.Attr{}
@@ -46,58 +46,58 @@ func TestLines(t *testing.T) {
 		want  string
 	}{
 		{
-			&coordinator.Transition{Subject: subject, From: coordinator.Asked, To: coordinator.Queued, Took: time.Second},
+			&coordinator.StateEvent{RequestMeta: subject, From: coordinator.StateRequested, To: coordinator.StateQueued, Duration: time.Second},
 			`level=DEBUG msg="a request is queued" ` + about + ` from=asked to=queued took=1s`,
 		}, {
-			&coordinator.Transition{Subject: subject, From: coordinator.Queued, To: coordinator.Active, Took: time.Second, Wait: coordinator.WaitAcquired},
+			&coordinator.StateEvent{RequestMeta: subject, From: coordinator.StateQueued, To: coordinator.StateActive, Duration: time.Second, Result: coordinator.ResultAcquired},
 			`level=DEBUG msg="a lease is acquired" ` + about + ` from=queued to=active took=1s`,
 		}, {
-			&coordinator.Transition{Subject: subject, From: coordinator.Active, To: coordinator.Releasing, Took: time.Second, Remaining: time.Hour},
+			&coordinator.StateEvent{RequestMeta: subject, From: coordinator.StateActive, To: coordinator.StateReleasing, Duration: time.Second, Remaining: time.Hour},
 			`level=DEBUG msg="a lease is released" ` + about + ` from=active to=releasing took=1s remaining=1h0m0s`,
 		}, {
-			&coordinator.Transition{Subject: subject, From: coordinator.Releasing, To: coordinator.Released, Took: time.Second},
+			&coordinator.StateEvent{RequestMeta: subject, From: coordinator.StateReleasing, To: coordinator.StateReleased, Duration: time.Second},
 			`level=DEBUG msg="a release is confirmed" ` + about + ` from=releasing to=released took=1s`,
 		}, {
-			&coordinator.Transition{Subject: subject, From: coordinator.Active, To: coordinator.Lost, Took: time.Second, Loss: coordinator.LossWindow, Err: cause},
+			&coordinator.StateEvent{RequestMeta: subject, From: coordinator.StateActive, To: coordinator.StateLost, Duration: time.Second, Loss: coordinator.LossRenewalTimeout, Err: cause},
 			`level=WARN msg="a lease is lost" ` + about + ` from=active to=lost took=1s loss=window error=cause`,
 		}, {
-			&coordinator.Transition{Subject: subject, From: coordinator.Active, To: coordinator.Lost, Took: time.Second, Loss: coordinator.LossStopped, Err: cause},
+			&coordinator.StateEvent{RequestMeta: subject, From: coordinator.StateActive, To: coordinator.StateLost, Duration: time.Second, Loss: coordinator.LossStopped, Err: cause},
 			`level=WARN msg="a lease is lost" ` + about + ` from=active to=lost took=1s loss=stopped error=cause`,
 		}, {
-			&coordinator.Transition{Subject: subject, From: coordinator.Active, To: coordinator.Lost, Took: time.Second, Loss: coordinator.LossClosed, Err: cause},
+			&coordinator.StateEvent{RequestMeta: subject, From: coordinator.StateActive, To: coordinator.StateLost, Duration: time.Second, Loss: coordinator.LossClosed, Err: cause},
 			`level=INFO msg="a lease has ended with its node" ` + about + ` from=active to=lost took=1s loss=closed error=cause`,
 		}, {
-			&coordinator.Overrun{Subject: subject, After: time.Second, Loss: coordinator.LossExpired},
+			&coordinator.LateReleaseEvent{RequestMeta: subject, After: time.Second, Loss: coordinator.LossExpired},
 			`level=WARN msg="a lost lease was released only now" ` + about + ` took=1s loss=expired`,
 		}, {
-			&coordinator.Overrun{Subject: subject, After: time.Second, Loss: coordinator.LossClosed},
+			&coordinator.LateReleaseEvent{RequestMeta: subject, After: time.Second, Loss: coordinator.LossClosed},
 			`level=INFO msg="a lease was released after the end of its node" ` + about + ` took=1s loss=closed`,
 		}, {
-			&coordinator.Renewing{Group: 3, Failing: true, Leases: 9},
+			&coordinator.RenewalEvent{Group: 3, Failing: true, Leases: 9},
 			`level=DEBUG msg="an attempt to renew has failed" group=3 leases=9`,
 		}, {
-			&coordinator.Renewing{Group: 3, Leases: 9},
+			&coordinator.RenewalEvent{Group: 3, Leases: 9},
 			`level=DEBUG msg="renewing works again" group=3 leases=9`,
 		}, {
-			&coordinator.Renewing{Group: 3, Failing: true, Lasting: true, Leases: 9},
+			&coordinator.RenewalEvent{Group: 3, Failing: true, Persistent: true, Leases: 9},
 			`level=WARN msg="renewing fails" group=3 leases=9`,
 		}, {
-			&coordinator.Renewing{Group: 3, Lasting: true, Leases: 9},
+			&coordinator.RenewalEvent{Group: 3, Persistent: true, Leases: 9},
 			`level=INFO msg="renewing works again" group=3 leases=9`,
 		}, {
-			&coordinator.Renewing{Group: 3, Failing: true, Lasting: true},
+			&coordinator.RenewalEvent{Group: 3, Failing: true, Persistent: true},
 			`level=DEBUG msg="renewing fails" group=3 leases=0`,
 		}, {
-			&coordinator.Expired{Group: 3, Leases: 9},
+			&coordinator.ExpiryEvent{Group: 3, Leases: 9},
 			`level=WARN msg="a group has expired leases of this node" group=3 leases=9`,
 		}, {
-			&coordinator.LeaderChanged{Group: 3, Leader: 2, Term: 5},
+			&coordinator.LeaderEvent{Group: 3, Leader: 2, Term: 5},
 			`level=INFO msg="a group is led by a node" group=3 leader=2 term=5`,
 		}, {
-			&coordinator.Dropped{Events: 5},
+			&coordinator.DroppedEvent{Events: 5},
 			`level=WARN msg="events were not logged: the log is too slow" events=5`,
 		}, {
-			&coordinator.Committed{Group: 3, Bytes: 100, Took: time.Second, Attempts: 1},
+			&coordinator.CommitEvent{Group: 3, Bytes: 100, Duration: time.Second, Attempts: 1},
 			``,
 		},
 	} {
@@ -109,21 +109,21 @@ func TestLines(t *testing.T) {
 }
 
 func TestLinesOfARequestThatFails(t *testing.T) {
-	for end, want := range map[coordinator.WaitEnd]string{
-		coordinator.WaitBusy:        `level=DEBUG msg="a request has ended without a lease"`,
-		coordinator.WaitTimeout:     `level=DEBUG msg="a request has ended without a lease"`,
-		coordinator.WaitCancelled:   `level=DEBUG msg="a request has ended without a lease"`,
-		coordinator.WaitClosed:      `level=INFO msg="a request has ended with its node"`,
-		coordinator.WaitQueueFull:   `level=WARN msg="a request has failed"`,
-		coordinator.WaitNodeFull:    `level=WARN msg="a request has failed"`,
-		coordinator.WaitUnavailable: `level=WARN msg="a request has failed"`,
-		coordinator.WaitLost:        `level=WARN msg="a request has failed"`,
-		coordinator.WaitOther:       `level=WARN msg="a request has failed"`,
+	for end, want := range map[coordinator.AcquireResult]string{
+		coordinator.ResultLocked:      `level=DEBUG msg="a request has ended without a lease"`,
+		coordinator.ResultTimeout:     `level=DEBUG msg="a request has ended without a lease"`,
+		coordinator.ResultCanceled:    `level=DEBUG msg="a request has ended without a lease"`,
+		coordinator.ResultClosed:      `level=INFO msg="a request has ended with its node"`,
+		coordinator.ResultQueueFull:   `level=WARN msg="a request has failed"`,
+		coordinator.ResultNodeFull:    `level=WARN msg="a request has failed"`,
+		coordinator.ResultUnavailable: `level=WARN msg="a request has failed"`,
+		coordinator.ResultLost:        `level=WARN msg="a request has failed"`,
+		coordinator.ResultOther:       `level=WARN msg="a request has failed"`,
 	} {
 		lines, logger := newLog(slog.LevelDebug)
-		failed := &coordinator.Transition{
-			Subject: coordinator.Subject{Request: 7, Keys: []string{"key"}, TTL: time.Minute, Group: 3},
-			From:    coordinator.Queued, To: coordinator.Failed, Took: time.Second, Wait: end, Err: errors.New("cause"),
+		failed := &coordinator.StateEvent{
+			RequestMeta: coordinator.RequestMeta{Request: 7, Keys: []string{"key"}, TTL: time.Minute, Group: 3},
+			From:        coordinator.StateQueued, To: coordinator.StateFailed, Duration: time.Second, Result: end, Err: errors.New("cause"),
 		}
 		logs.New(logger, logs.Options{}).Observe(failed)
 		name := end.String()
@@ -141,11 +141,11 @@ func TestNormalizeKeyKeepsKeysOutOfTheLog(t *testing.T) {
 		head, _, _ := strings.Cut(key, "/")
 		return head + "/{id}"
 	}})
-	o.Observe(&coordinator.Transition{
-		Subject: subject, From: coordinator.Queued, To: coordinator.Failed,
-		Wait: coordinator.WaitTimeout, Err: errors.New(`order/4711 is taken`),
+	o.Observe(&coordinator.StateEvent{
+		RequestMeta: subject, From: coordinator.StateQueued, To: coordinator.StateFailed,
+		Result: coordinator.ResultTimeout, Err: errors.New(`order/4711 is taken`),
 	})
-	o.Observe(&coordinator.Overrun{Subject: subject})
+	o.Observe(&coordinator.LateReleaseEvent{RequestMeta: subject})
 	require.Equal(t, 2, strings.Count(lines.String(), "key=order/{id} keys=2"))
 	require.NotContains(t, lines.String(), "4711")
 }
@@ -155,24 +155,24 @@ func TestLinesOfOneKindAreLimited(t *testing.T) {
 	o := logs.New(logger, logs.Options{})
 	start := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 	fails := func(at time.Duration) {
-		o.Observe(&coordinator.Renewing{At: start.Add(at), Group: 1, Failing: true, Lasting: true, Leases: 1})
+		o.Observe(&coordinator.RenewalEvent{At: start.Add(at), Group: 1, Failing: true, Persistent: true, Leases: 1})
 	}
 	for range logs.DefaultLinesPerMinute + 5 {
 		fails(time.Second)
 	}
 	count := func(what string) int { return strings.Count(lines.String(), what) }
 	require.Equal(t, logs.DefaultLinesPerMinute, count("renewing fails"))
-	o.Observe(&coordinator.Renewing{At: start, Group: 1, Lasting: true, Leases: 1})
+	o.Observe(&coordinator.RenewalEvent{At: start, Group: 1, Persistent: true, Leases: 1})
 	require.Equal(t, 1, count("renewing works again"), "another kind has a limit of its own")
 	for range logs.DefaultLinesPerMinute + 5 {
-		o.Observe(&coordinator.Transition{Subject: subject, At: start, To: coordinator.Active})
+		o.Observe(&coordinator.StateEvent{RequestMeta: subject, At: start, To: coordinator.StateActive})
 	}
 	require.Equal(t, logs.DefaultLinesPerMinute+5, count("a lease is acquired"), "debug is not limited")
 
-	o.Observe(&coordinator.Committed{At: start.Add(59 * time.Second), Group: 1, Attempts: 1})
+	o.Observe(&coordinator.CommitEvent{At: start.Add(59 * time.Second), Group: 1, Attempts: 1})
 	require.Zero(t, count("left_out="), "the minute is not over")
 	for range 2 {
-		o.Observe(&coordinator.Committed{At: start.Add(61 * time.Second), Group: 1, Attempts: 1})
+		o.Observe(&coordinator.CommitEvent{At: start.Add(61 * time.Second), Group: 1, Attempts: 1})
 		require.Equal(t, 1, count("left_out="), "%v", lines)
 		require.Equal(t, 1, count(`level=WARN msg="lines were left out" line="renewing fails" left_out=5`))
 	}
@@ -183,12 +183,12 @@ func TestLinesOfOneKindAreLimited(t *testing.T) {
 func TestNormalizeKeyLeavesTheCauseOfAnError(t *testing.T) {
 	lines, logger := newLog(slog.LevelDebug)
 	o := logs.New(logger, logs.Options{NormalizeKey: func(string) string { return "order/{id}" }})
-	refused := &coordinator.RefusedError{Peer: 2, Reason: "lost", Detail: "detail", Advice: "advice"}
+	refused := &coordinator.PeerRejectedError{Peer: 2, Reason: "lost", Detail: "detail", Advice: "advice"}
 	cause := fmt.Errorf("%w: order/4711: %w; %w", coordinator.ErrUnavailable, context.DeadlineExceeded, refused)
-	o.Observe(&coordinator.Transition{Subject: subject, To: coordinator.Failed, Wait: coordinator.WaitUnavailable, Err: cause})
+	o.Observe(&coordinator.StateEvent{RequestMeta: subject, To: coordinator.StateFailed, Result: coordinator.ResultUnavailable, Err: cause})
 	require.Contains(t, lines.String(), `error="the key's group does not answer; context deadline exceeded; `+refused.Error()+`"`)
 	space := &coordinator.DiskSpaceError{Dir: "dir"}
-	o.Observe(&coordinator.Transition{Subject: subject, To: coordinator.Failed, Wait: coordinator.WaitUnavailable, Err: fmt.Errorf("order/4711: %w", space)})
+	o.Observe(&coordinator.StateEvent{RequestMeta: subject, To: coordinator.StateFailed, Result: coordinator.ResultUnavailable, Err: fmt.Errorf("order/4711: %w", space)})
 	require.Contains(t, lines.String(), space.Error())
 	require.NotContains(t, lines.String(), "4711")
 }
@@ -203,8 +203,8 @@ func TestNodesMayShareALog(t *testing.T) {
 		go func() {
 			defer nodes.Done()
 			for range 500 {
-				o.Observe(&coordinator.Expired{At: start, Group: 1, Leases: 1})
-				o.Observe(&coordinator.LeaderChanged{At: start, Group: 1, Leader: 1, Term: 1})
+				o.Observe(&coordinator.ExpiryEvent{At: start, Group: 1, Leases: 1})
+				o.Observe(&coordinator.LeaderEvent{At: start, Group: 1, Leader: 1, Term: 1})
 			}
 		}()
 	}
@@ -217,10 +217,10 @@ func TestAnOlderEventDoesNotBeginAnotherMinute(t *testing.T) {
 	o := logs.New(logger, logs.Options{LinesPerMinute: 2})
 	start := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 	for i := range 10 { // by goroutines that overtake each other
-		o.Observe(&coordinator.Expired{At: start.Add(-time.Duration(i) * time.Microsecond), Group: 1, Leases: 1})
+		o.Observe(&coordinator.ExpiryEvent{At: start.Add(-time.Duration(i) * time.Microsecond), Group: 1, Leases: 1})
 	}
 	require.Equal(t, 2, strings.Count(lines.String(), "\n"))
-	o.Observe(&coordinator.Expired{At: start.Add(-time.Hour), Group: 1, Leases: 1})
+	o.Observe(&coordinator.ExpiryEvent{At: start.Add(-time.Hour), Group: 1, Leases: 1})
 	require.Contains(t, lines.String(), "left_out=8", "a clock that was set back does")
 }
 
@@ -235,7 +235,7 @@ func TestABusyNodeThatIsWellLogsNothingAtInfo(t *testing.T) {
 		lease, err := c.Node(1).Coordinator().Acquire(ctx, fmt.Sprintf("key %d", i%7), coordinator.WithTTL(time.Hour))
 		require.NoError(t, err)
 		_, err = c.Node(1).Coordinator().TryAcquire(ctx, lease.Key())
-		require.ErrorIs(t, err, coordinator.ErrBusy)
+		require.ErrorIs(t, err, coordinator.ErrLocked)
 		require.NoError(t, lease.Release(ctx))
 	}
 	c.Node(1).Close() // every event was told of then
@@ -248,18 +248,18 @@ func TestThatAGroupHasNoLeaderIsNewsAfterItHadOne(t *testing.T) {
 	lines, logger := newLog(slog.LevelInfo)
 	o := logs.New(logger, logs.Options{})
 	for _, leader := range []coordinator.NodeID{0, 0, 2, 0} {
-		o.Observe(&coordinator.LeaderChanged{Group: 3, Leader: leader, Term: 5})
+		o.Observe(&coordinator.LeaderEvent{Group: 3, Leader: leader, Term: 5})
 	}
-	o.Observe(&coordinator.LeaderChanged{Group: 4, Term: 5})
+	o.Observe(&coordinator.LeaderEvent{Group: 4, Term: 5})
 	require.Equal(t, `level=INFO msg="a group is led by a node" group=3 leader=2 term=5
 level=INFO msg="a group has no leader" group=3 term=5
 `, lines.String())
 }
 
 func TestALineHasTheTimeOfItsEventAndThePlaceOfItsWriter(t *testing.T) {
-	lines := &testutil.Log{}
+	lines := &testutil.Buffer{}
 	logger := slog.New(slog.NewTextHandler(lines, &slog.HandlerOptions{AddSource: true}))
 	o := logs.New(logger.With("node", 1), logs.Options{})
-	o.Observe(&coordinator.Expired{At: time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC), Group: 1, Leases: 1})
+	o.Observe(&coordinator.ExpiryEvent{At: time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC), Group: 1, Leases: 1})
 	require.Regexp(t, `^time=2026-01-01T12:00:00.000Z level=WARN source=\S+/logs\.go:\d+ msg="a group has expired leases of this node" node=1 `, lines.String())
 }

@@ -55,7 +55,7 @@ func New() *Metrics {
 		terms: make(map[int]uint64),
 	}
 	// What has not happened yet shows as zero: an alert on a rise needs the zero.
-	for end := coordinator.WaitOther; end <= coordinator.WaitClosed; end++ {
+	for end := coordinator.ResultOther; end <= coordinator.ResultClosed; end++ {
 		m.waits.WithLabelValues(end.String())
 	}
 	for reason := coordinator.LossUnknown; reason <= coordinator.LossClosed; reason++ {
@@ -93,7 +93,7 @@ func counter(name, help string) prometheus.Counter {
 	return prometheus.NewCounter(prometheus.CounterOpts{Namespace: namespace, Name: name, Help: help})
 }
 
-// Refused counts err if it is a guard's refusal of a stale token, and returns it
+// RecordStale counts err if it is a guard's refusal of a stale token, and returns it
 // as it is:
 //
 //	return m.Refused(guard.Accept(resource, lease.Token()))
@@ -101,7 +101,7 @@ func counter(name, help string) prometheus.Counter {
 // A guard of package httpfence answers by itself. It tells its Config.OnStale:
 //
 //	OnStale: func(err *token.StaleError) { m.Refused(err) },
-func (m *Metrics) Refused(err error) error {
+func (m *Metrics) RecordStale(err error) error {
 	if errors.Is(err, token.ErrStale) {
 		m.staleWrites.Inc()
 	}
@@ -111,33 +111,33 @@ func (m *Metrics) Refused(err error) error {
 // Observe implements coordinator.Observer.
 func (m *Metrics) Observe(e coordinator.Event) {
 	switch e := e.(type) {
-	case *coordinator.Transition:
+	case *coordinator.StateEvent:
 		m.transition(e)
-	case *coordinator.Overrun:
+	case *coordinator.LateReleaseEvent:
 		if e.Loss != coordinator.LossClosed { // a program that stops when it is told to does that
 			m.overruns.Inc()
 			m.overrunTimes.WithLabelValues(e.Loss.String()).Observe(e.After.Seconds())
 		}
-	case *coordinator.Committed:
-		m.commits.Observe(e.Took.Seconds())
-		m.applies.Observe(e.Applying.Seconds())
+	case *coordinator.CommitEvent:
+		m.commits.Observe(e.Duration.Seconds())
+		m.applies.Observe(e.ApplyDuration.Seconds())
 		m.sizes.Observe(float64(e.Bytes))
 		m.retries.Add(float64(e.Attempts - 1))
 		if e.Leases > 0 {
 			m.renewals.Inc()
 		}
-	case *coordinator.Renewing:
-		if e.Failing && !e.Lasting && e.Leases > 0 { // without one nothing is at stake, as before the first leader
+	case *coordinator.RenewalEvent:
+		if e.Failing && !e.Persistent && e.Leases > 0 { // without one nothing is at stake, as before the first leader
 			m.renewFailures.Inc()
 		}
-	case *coordinator.Expired:
+	case *coordinator.ExpiryEvent:
 		m.expiries.Add(float64(e.Leases))
-	case *coordinator.LeaderChanged:
+	case *coordinator.LeaderEvent:
 		m.leaderChanges.Inc()
 		if m.rises(e.Group, e.Term) {
 			m.elections.Inc()
 		}
-	case *coordinator.Dropped:
+	case *coordinator.DroppedEvent:
 		m.dropped.Add(float64(e.Events))
 	}
 }
@@ -153,18 +153,18 @@ func (m *Metrics) rises(group int, term uint64) bool {
 	return true
 }
 
-func (m *Metrics) transition(t *coordinator.Transition) {
+func (m *Metrics) transition(t *coordinator.StateEvent) {
 	switch t.To {
-	case coordinator.Active, coordinator.Failed:
-		m.waits.WithLabelValues(t.Wait.String()).Observe(t.Took.Seconds())
-	case coordinator.Releasing:
-		m.holds.WithLabelValues(released).Observe(t.Took.Seconds())
+	case coordinator.StateActive, coordinator.StateFailed:
+		m.waits.WithLabelValues(t.Result.String()).Observe(t.Duration.Seconds())
+	case coordinator.StateReleasing:
+		m.holds.WithLabelValues(released).Observe(t.Duration.Seconds())
 		m.remaining.Observe(t.Remaining.Seconds() / t.TTL.Seconds())
-	case coordinator.Lost:
-		m.holds.WithLabelValues(lost).Observe(t.Took.Seconds())
+	case coordinator.StateLost:
+		m.holds.WithLabelValues(lost).Observe(t.Duration.Seconds())
 		m.losses.WithLabelValues(t.Loss.String()).Inc()
-	case coordinator.Released:
-		m.releases.Observe(t.Took.Seconds())
+	case coordinator.StateReleased:
+		m.releases.Observe(t.Duration.Seconds())
 	}
 }
 

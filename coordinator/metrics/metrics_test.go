@@ -70,9 +70,9 @@ func series(t testing.TB, m *metrics.Metrics) (count int) {
 }
 
 func TestWhatIsCounted(t *testing.T) {
-	subject := coordinator.Subject{Keys: []string{"key"}, TTL: time.Minute, Context: context.Background()}
-	moved := func(to coordinator.State, change func(*coordinator.Transition)) coordinator.Event {
-		e := &coordinator.Transition{Subject: subject, To: to, Took: time.Second}
+	subject := coordinator.RequestMeta{Keys: []string{"key"}, TTL: time.Minute, Context: context.Background()}
+	moved := func(to coordinator.State, change func(*coordinator.StateEvent)) coordinator.Event {
+		e := &coordinator.StateEvent{RequestMeta: subject, To: to, Duration: time.Second}
 		if change != nil {
 			change(e)
 		}
@@ -83,40 +83,40 @@ func TestWhatIsCounted(t *testing.T) {
 		event coordinator.Event
 		rises rises
 	}{
-		{moved(coordinator.Queued, nil), rises{}},
-		{moved(coordinator.Releasing, nil), rises{"hold_seconds released": 1, "remaining_ratio": 1}},
-		{moved(coordinator.Released, nil), rises{"release_seconds": 1}},
-		{&coordinator.Overrun{Subject: subject, After: time.Second, Loss: coordinator.LossLimit}, rises{"overruns_total": 1, "overrun_seconds limit": 1}},
-		{&coordinator.Overrun{Subject: subject, After: time.Second, Loss: coordinator.LossClosed}, rises{}},
-		{&coordinator.Committed{Bytes: 100, Took: time.Second, Attempts: 1}, rises{"commit_seconds": 1, "apply_seconds": 1, "batch_bytes": 1}},
-		{&coordinator.Committed{Bytes: 100, Took: time.Second, Attempts: 3}, rises{"commit_seconds": 1, "apply_seconds": 1, "batch_bytes": 1, "batch_retries_total": 2}},
-		{&coordinator.Renewing{Failing: true, Leases: 5}, rises{"renew_failures_total": 1}},
-		{&coordinator.Renewing{Failing: true, Lasting: true, Leases: 5}, rises{}}, // counted as it began
-		{&coordinator.Renewing{Leases: 5}, rises{}},
-		{&coordinator.Renewing{Failing: true}, rises{}}, // as at each start
-		{&coordinator.Committed{Bytes: 100, Took: time.Second, Attempts: 1, Leases: 5}, rises{"commit_seconds": 1, "apply_seconds": 1, "batch_bytes": 1, "renewals_total": 1}},
-		{&coordinator.Expired{Leases: 5}, rises{"expiries_total": 5}},
-		{&coordinator.LeaderChanged{Group: 1, Leader: 1, Term: 2}, rises{"leader_changes_total": 1, "elections_total": 1}},
-		{&coordinator.LeaderChanged{Group: 1, Leader: 0, Term: 2}, rises{"leader_changes_total": 1}},
-		{&coordinator.LeaderChanged{Group: 2, Leader: 1, Term: 2}, rises{"leader_changes_total": 1, "elections_total": 1}},
-		{&coordinator.Dropped{Events: 7}, rises{"dropped_events_total": 7}},
+		{moved(coordinator.StateQueued, nil), rises{}},
+		{moved(coordinator.StateReleasing, nil), rises{"hold_seconds released": 1, "remaining_ratio": 1}},
+		{moved(coordinator.StateReleased, nil), rises{"release_seconds": 1}},
+		{&coordinator.LateReleaseEvent{RequestMeta: subject, After: time.Second, Loss: coordinator.LossMaxHold}, rises{"overruns_total": 1, "overrun_seconds limit": 1}},
+		{&coordinator.LateReleaseEvent{RequestMeta: subject, After: time.Second, Loss: coordinator.LossClosed}, rises{}},
+		{&coordinator.CommitEvent{Bytes: 100, Duration: time.Second, Attempts: 1}, rises{"commit_seconds": 1, "apply_seconds": 1, "batch_bytes": 1}},
+		{&coordinator.CommitEvent{Bytes: 100, Duration: time.Second, Attempts: 3}, rises{"commit_seconds": 1, "apply_seconds": 1, "batch_bytes": 1, "batch_retries_total": 2}},
+		{&coordinator.RenewalEvent{Failing: true, Leases: 5}, rises{"renew_failures_total": 1}},
+		{&coordinator.RenewalEvent{Failing: true, Persistent: true, Leases: 5}, rises{}}, // counted as it began
+		{&coordinator.RenewalEvent{Leases: 5}, rises{}},
+		{&coordinator.RenewalEvent{Failing: true}, rises{}}, // as at each start
+		{&coordinator.CommitEvent{Bytes: 100, Duration: time.Second, Attempts: 1, Leases: 5}, rises{"commit_seconds": 1, "apply_seconds": 1, "batch_bytes": 1, "renewals_total": 1}},
+		{&coordinator.ExpiryEvent{Leases: 5}, rises{"expiries_total": 5}},
+		{&coordinator.LeaderEvent{Group: 1, Leader: 1, Term: 2}, rises{"leader_changes_total": 1, "elections_total": 1}},
+		{&coordinator.LeaderEvent{Group: 1, Leader: 0, Term: 2}, rises{"leader_changes_total": 1}},
+		{&coordinator.LeaderEvent{Group: 2, Leader: 1, Term: 2}, rises{"leader_changes_total": 1, "elections_total": 1}},
+		{&coordinator.DroppedEvent{Events: 7}, rises{"dropped_events_total": 7}},
 	}
-	for end := coordinator.WaitOther; end <= coordinator.WaitClosed; end++ {
-		to := coordinator.Failed
-		if end == coordinator.WaitAcquired {
-			to = coordinator.Active
+	for end := coordinator.ResultOther; end <= coordinator.ResultClosed; end++ {
+		to := coordinator.StateFailed
+		if end == coordinator.ResultAcquired {
+			to = coordinator.StateActive
 		}
 		cases = append(cases, struct {
 			event coordinator.Event
 			rises rises
-		}{moved(to, func(e *coordinator.Transition) { e.Wait = end }), rises{"wait_seconds " + end.String(): 1}})
+		}{moved(to, func(e *coordinator.StateEvent) { e.Result = end }), rises{"wait_seconds " + end.String(): 1}})
 	}
 	for reason := coordinator.LossUnknown; reason <= coordinator.LossClosed; reason++ {
 		cases = append(cases, struct {
 			event coordinator.Event
 			rises rises
 		}{
-			moved(coordinator.Lost, func(e *coordinator.Transition) { e.Loss = reason }),
+			moved(coordinator.StateLost, func(e *coordinator.StateEvent) { e.Loss = reason }),
 			rises{"hold_seconds lost": 1, "losses_total " + reason.String(): 1},
 		})
 	}
@@ -142,9 +142,9 @@ func TestWhatIsCounted(t *testing.T) {
 func TestRefusedCountsStaleTokensAlone(t *testing.T) {
 	m := metrics.New()
 	guard := token.NewGuard()
-	require.NoError(t, m.Refused(guard.Accept("resource", 2)))
-	require.ErrorIs(t, m.Refused(guard.Accept("resource", 1)), token.ErrStale)
-	require.ErrorIs(t, m.Refused(context.Canceled), context.Canceled)
+	require.NoError(t, m.RecordStale(guard.Accept("resource", 2)))
+	require.ErrorIs(t, m.RecordStale(guard.Accept("resource", 1)), token.ErrStale)
+	require.ErrorIs(t, m.RecordStale(context.Canceled), context.Canceled)
 	require.Equal(t, 1.0, scrape(t, m)["stale_writes_total"])
 }
 
@@ -156,7 +156,7 @@ func TestNodesMayShareMetrics(t *testing.T) {
 		go func() {
 			defer nodes.Done()
 			for group := range 500 {
-				m.Observe(&coordinator.LeaderChanged{Group: group, Leader: 1, Term: 1})
+				m.Observe(&coordinator.LeaderEvent{Group: group, Leader: 1, Term: 1})
 			}
 		}()
 	}
@@ -169,12 +169,12 @@ func TestAMillionKeysMakeNoMoreSeries(t *testing.T) {
 	m := metrics.New()
 	before := series(t, m)
 	for i := range 1_000_000 {
-		subject := coordinator.Subject{
+		subject := coordinator.RequestMeta{
 			Request: uint64(i), Keys: []string{fmt.Sprintf("key %d", i)}, RequestID: fmt.Sprint(i), TTL: time.Minute, Token: token.Token(i),
 		}
-		m.Observe(&coordinator.Transition{Subject: subject, From: coordinator.Asked, To: coordinator.Active, Wait: coordinator.WaitAcquired})
-		m.Observe(&coordinator.Transition{Subject: subject, From: coordinator.Active, To: coordinator.Lost, Loss: coordinator.LossWindow})
-		m.Observe(&coordinator.Overrun{Subject: subject, Loss: coordinator.LossReason(i % int(coordinator.LossClosed+1))})
+		m.Observe(&coordinator.StateEvent{RequestMeta: subject, From: coordinator.StateRequested, To: coordinator.StateActive, Result: coordinator.ResultAcquired})
+		m.Observe(&coordinator.StateEvent{RequestMeta: subject, From: coordinator.StateActive, To: coordinator.StateLost, Loss: coordinator.LossRenewalTimeout})
+		m.Observe(&coordinator.LateReleaseEvent{RequestMeta: subject, Loss: coordinator.LossReason(i % int(coordinator.LossClosed+1))})
 	}
 	require.Equal(t, before, series(t, m))
 	require.Equal(t, 1_000_000.0, scrape(t, m)["losses_total window"])
@@ -188,7 +188,7 @@ func TestMetricsOfANode(t *testing.T) {
 		}
 	}))
 	node := c.Node(1).Coordinator()
-	m.Watch(node)
+	m.Attach(node)
 	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
 	defer cancel()
 	lease, err := node.Acquire(ctx, "key", coordinator.WithTTL(time.Hour))

@@ -87,8 +87,8 @@ func TestTheRulesHaveTheNumbersOfTheLibrary(t *testing.T) {
 	}
 	require.Equal(t, fmt.Sprintf("vector(%v)", coordinator.DefaultTTL.Seconds()), exprs["palisade:ttl_seconds"])
 	require.Equal(t, fmt.Sprintf("vector(%v)", coordinator.DefaultElectionTimeout.Seconds()), exprs["palisade:election_timeout_seconds"])
-	require.Contains(t, exprs["PalisadeDiskShort"], fmt.Sprintf(" < %d * 2 ^ 20 ", coordinator.DiskSpaceAgain>>20))
-	require.Contains(t, exprs["PalisadeDiskFilling"], fmt.Sprintf(" < %d * 2 ^ 20 ", coordinator.DiskSpaceMin>>20))
+	require.Contains(t, exprs["PalisadeDiskShort"], fmt.Sprintf(" < %d * 2 ^ 20 ", coordinator.ResumeFreeDiskBytes>>20))
+	require.Contains(t, exprs["PalisadeDiskFilling"], fmt.Sprintf(" < %d * 2 ^ 20 ", coordinator.MinFreeDiskBytes>>20))
 }
 
 // ruleTests are the tests that promtool runs.

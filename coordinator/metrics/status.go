@@ -12,9 +12,9 @@ import (
 // tick is how often the delay of the scheduler is measured.
 const tick = time.Second
 
-// Watch adds what c.Status tells to the metrics, and measures how late timers are in
+// Attach adds what c.Status tells to the metrics, and measures how late timers are in
 // this process, until c takes no more requests. Call it once, after Open.
-func (m *Metrics) Watch(c *coordinator.Coordinator) {
+func (m *Metrics) Attach(c *coordinator.Coordinator) {
 	m.watched.Store(&status{c})
 	go func() {
 		timer := time.NewTimer(tick)
@@ -66,13 +66,13 @@ func (s *status) collect(to chan<- prometheus.Metric) {
 		group := strconv.Itoa(g.Group)
 		gauge(groupLeads, number(g.Leader == now.NodeID), group)
 		gauge(groupLeader, number(g.Leader != 0), group)
-		gauge(groupApplied, float64(g.Applied), group)
+		gauge(groupApplied, float64(g.AppliedIndex), group)
 		gauge(groupLeases, float64(g.Leases), group)
-		gauge(groupWaits, float64(g.Waits), group)
+		gauge(groupWaits, float64(g.Waiters), group)
 		gauge(groupQueue, float64(g.LongestQueue), group)
 	}
 	for _, p := range now.Peers {
-		gauge(peerReached, number(p.Reached), strconv.FormatUint(uint64(p.NodeID), 10))
+		gauge(peerReached, number(p.Reachable), strconv.FormatUint(uint64(p.NodeID), 10))
 	}
 	gauge(diskFree, float64(now.DiskFreeBytes))
 	gauge(up, number(!ended(s.node)))

@@ -153,21 +153,21 @@ func TestTheGuidesShareIsTheKeepers(t *testing.T) {
 	k := keepalive.New()
 	k.Hold(1, ttl, 0, 0)
 	k.Sent(0)
-	k.Heard(0)
+	k.Renewed(0)
 	renew, ok := k.RenewAt()
 	require.True(t, ok)
 	require.Equal(t, clock.Instant(ttl/4), renew)
-	require.Equal(t, 90*time.Second, keepalive.Window(ttl))
+	require.Equal(t, 90*time.Second, keepalive.Validity(ttl))
 	require.True(t, strings.Contains(readGuide(t), "0.9×T − 0.25×T = 0.65×T"))
-	require.Equal(t, 65*time.Second, keepalive.Window(ttl)-time.Duration(renew))
+	require.Equal(t, 65*time.Second, keepalive.Validity(ttl)-time.Duration(renew))
 }
 
 func TestTheGuideHasTheNumbersOfTheLibrary(t *testing.T) {
 	for _, text := range []string{
 		fmt.Sprintf("T = %.0f s and E = %.0f s", coordinator.DefaultTTL.Seconds(), coordinator.DefaultElectionTimeout.Seconds()),
 		"More than " + thousands(coordinator.ObserverBacklog) + " events",
-		"The default, " + thousands(coordinator.DefaultLimitQueue) + ",",
-		fmt.Sprintf("Less than %d MiB are free. Below %d MiB", coordinator.DiskSpaceAgain>>20, coordinator.DiskSpaceMin>>20),
+		"The default, " + thousands(coordinator.DefaultMaxWaiters) + ",",
+		fmt.Sprintf("Less than %d MiB are free. Below %d MiB", coordinator.ResumeFreeDiskBytes>>20, coordinator.MinFreeDiskBytes>>20),
 	} {
 		require.True(t, strings.Contains(readGuide(t), text), text)
 	}
@@ -175,7 +175,7 @@ func TestTheGuideHasTheNumbersOfTheLibrary(t *testing.T) {
 
 // The election timeout has two defaults, and whoever reads of one reads of the other.
 func TestBothDefaultsOfTheElectionTimeoutAreSaid(t *testing.T) {
-	single := fmt.Sprintf("%d ms for a single node", coordinator.SingleElectionTimeout.Milliseconds())
+	single := fmt.Sprintf("%d ms for a single node", coordinator.DefaultSingleNodeElectionTimeout.Milliseconds())
 	for _, name := range []string{"tuning.md", "operations.md", filepath.Join("prometheus", "palisade.rules.yml")} {
 		require.True(t, strings.Contains(readPage(t, name), single), name)
 	}

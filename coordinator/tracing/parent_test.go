@@ -12,7 +12,7 @@ import (
 
 func TestParentIsTheTraceparentOfTheW3C(t *testing.T) {
 	const text = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01" // the example of the standard
-	require.LessOrEqual(t, len(text), coordinator.TraceBytesMax)
+	require.LessOrEqual(t, len(text), coordinator.MaxTraceBytes)
 	c, ok := parseParent(text)
 	require.True(t, ok)
 	require.True(t, c.IsRemote())

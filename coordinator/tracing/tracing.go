@@ -27,7 +27,7 @@ type Options struct {
 
 // New returns an observer that makes spans with a tracer of provider. It keeps
 // nothing between one event and the next.
-func New(provider trace.TracerProvider, o Options) coordinator.TraceCarrier {
+func New(provider trace.TracerProvider, o Options) coordinator.TracePropagator {
 	return &observer{tracer: provider.Tracer(scope), options: o}
 }
 
@@ -42,32 +42,32 @@ func (o *observer) Trace(ctx context.Context) string { return parentOf(ctx) }
 // Observe implements coordinator.Observer.
 func (o *observer) Observe(e coordinator.Event) {
 	switch e := e.(type) {
-	case *coordinator.Transition:
+	case *coordinator.StateEvent:
 		o.transition(e)
-	case *coordinator.Overrun:
+	case *coordinator.LateReleaseEvent:
 		failed := "released after its loss"
 		if e.Loss == coordinator.LossClosed { // a program that stops when it is told to does that
 			failed = ""
 		}
-		o.span("palisade.overrun", &e.Subject, e.At, e.After, told{failed: failed, attributes: []attribute.KeyValue{lossOf(e.Loss)}})
+		o.span("palisade.overrun", &e.RequestMeta, e.At, e.After, told{failed: failed, attributes: []attribute.KeyValue{lossOf(e.Loss)}})
 	}
 }
 
-func (o *observer) transition(t *coordinator.Transition) {
+func (o *observer) transition(t *coordinator.StateEvent) {
 	switch t.To {
-	case coordinator.Active, coordinator.Failed:
-		o.span("palisade.wait", &t.Subject, t.At, t.Took, told{
+	case coordinator.StateActive, coordinator.StateFailed:
+		o.span("palisade.wait", &t.RequestMeta, t.At, t.Duration, told{
 			failed: o.failureOf(t), links: linksOf(t),
-			attributes: []attribute.KeyValue{endOf(t.Wait.String()), attribute.Bool("palisade.queued", t.From == coordinator.Queued)},
+			attributes: []attribute.KeyValue{endOf(t.Result.String()), attribute.Bool("palisade.queued", t.From == coordinator.StateQueued)},
 		})
-	case coordinator.Releasing:
-		o.span("palisade.hold", &t.Subject, t.At, t.Took, told{attributes: []attribute.KeyValue{endOf("released")}})
-	case coordinator.Lost:
-		o.span("palisade.hold", &t.Subject, t.At, t.Took, told{
+	case coordinator.StateReleasing:
+		o.span("palisade.hold", &t.RequestMeta, t.At, t.Duration, told{attributes: []attribute.KeyValue{endOf("released")}})
+	case coordinator.StateLost:
+		o.span("palisade.hold", &t.RequestMeta, t.At, t.Duration, told{
 			failed: o.failureOf(t), attributes: []attribute.KeyValue{endOf("lost"), lossOf(t.Loss)},
 		})
-	case coordinator.Released:
-		o.span("palisade.release", &t.Subject, t.At, t.Took, told{})
+	case coordinator.StateReleased:
+		o.span("palisade.release", &t.RequestMeta, t.At, t.Duration, told{})
 	}
 }
 
@@ -79,20 +79,20 @@ func lossOf(reason coordinator.LossReason) attribute.KeyValue {
 
 // failureOf returns what to say of a transition that is an error, empty for one
 // that is none.
-func (o *observer) failureOf(t *coordinator.Transition) string {
+func (o *observer) failureOf(t *coordinator.StateEvent) string {
 	var what string
 	switch t.To {
-	case coordinator.Lost:
+	case coordinator.StateLost:
 		if t.Loss == coordinator.LossClosed {
 			return ""
 		}
 		what = "lost: " + t.Loss.String()
-	case coordinator.Failed:
-		switch t.Wait {
-		case coordinator.WaitBusy, coordinator.WaitTimeout, coordinator.WaitCancelled, coordinator.WaitClosed:
+	case coordinator.StateFailed:
+		switch t.Result {
+		case coordinator.ResultLocked, coordinator.ResultTimeout, coordinator.ResultCanceled, coordinator.ResultClosed:
 			return ""
 		}
-		what = "failed: " + t.Wait.String()
+		what = "failed: " + t.Result.String()
 	default:
 		return ""
 	}
@@ -103,9 +103,9 @@ func (o *observer) failureOf(t *coordinator.Transition) string {
 }
 
 // linksOf returns links to those whom a request has waited for, or has met.
-func linksOf(t *coordinator.Transition) (links []trace.Link) {
-	holders := t.Behind
-	var busy *coordinator.BusyError
+func linksOf(t *coordinator.StateEvent) (links []trace.Link) {
+	holders := t.BlockedBy
+	var busy *coordinator.LockedError
 	if errors.As(t.Err, &busy) {
 		holders = busy.Holders
 	}
@@ -127,7 +127,7 @@ type told struct {
 }
 
 // span makes a span that ended at an instant and took some time.
-func (o *observer) span(name string, s *coordinator.Subject, end time.Time, took time.Duration, told told) {
+func (o *observer) span(name string, s *coordinator.RequestMeta, end time.Time, took time.Duration, told told) {
 	_, span := o.tracer.Start(s.Context, name,
 		trace.WithTimestamp(end.Add(-took)), trace.WithLinks(told.links...), trace.WithAttributes(told.attributes...))
 	if span.IsRecording() {
@@ -144,7 +144,7 @@ func (o *observer) span(name string, s *coordinator.Subject, end time.Time, took
 func valid(text string) string { return strings.ToValidUTF8(text, "\uFFFD") }
 
 // subject describes a request.
-func (o *observer) subject(s *coordinator.Subject) []attribute.KeyValue {
+func (o *observer) subject(s *coordinator.RequestMeta) []attribute.KeyValue {
 	key := s.Keys[0]
 	if o.options.NormalizeKey != nil {
 		key = o.options.NormalizeKey(key)

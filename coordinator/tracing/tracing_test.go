@@ -21,7 +21,7 @@ import (
 )
 
 // newTracer returns where spans gather and an observer that makes them.
-func newTracer(o tracing.Options) (*tracetest.SpanRecorder, *sdktrace.TracerProvider, coordinator.TraceCarrier) {
+func newTracer(o tracing.Options) (*tracetest.SpanRecorder, *sdktrace.TracerProvider, coordinator.TracePropagator) {
 	spans := tracetest.NewSpanRecorder()
 	provider := sdktrace.NewTracerProvider(sdktrace.WithSpanProcessor(spans))
 	return spans, provider, tracing.New(provider, o)
@@ -39,7 +39,7 @@ func told(s sdktrace.ReadOnlySpan) string {
 	return text
 }
 
-var subject = coordinator.Subject{
+var subject = coordinator.RequestMeta{
 	Request: 7, Keys: []string{"order/4711", "stock/1"}, RequestID: "id", TTL: time.Minute, Group: 3, Token: token.Token(42),
 	Context: context.Background(),
 }
@@ -52,39 +52,39 @@ func TestSpans(t *testing.T) {
 		event coordinator.Event
 		want  string
 	}{
-		{&coordinator.Transition{Subject: subject, From: coordinator.Asked, To: coordinator.Queued, Took: time.Second}, ""},
+		{&coordinator.StateEvent{RequestMeta: subject, From: coordinator.StateRequested, To: coordinator.StateQueued, Duration: time.Second}, ""},
 		{
-			&coordinator.Transition{Subject: subject, From: coordinator.Queued, To: coordinator.Active, Took: time.Second, Wait: coordinator.WaitAcquired},
+			&coordinator.StateEvent{RequestMeta: subject, From: coordinator.StateQueued, To: coordinator.StateActive, Duration: time.Second, Result: coordinator.ResultAcquired},
 			"palisade.wait palisade.end=acquired palisade.queued=true" + about,
 		}, {
-			&coordinator.Transition{Subject: subject, From: coordinator.Active, To: coordinator.Releasing, Took: time.Second},
+			&coordinator.StateEvent{RequestMeta: subject, From: coordinator.StateActive, To: coordinator.StateReleasing, Duration: time.Second},
 			"palisade.hold palisade.end=released" + about,
 		}, {
-			&coordinator.Transition{Subject: subject, From: coordinator.Releasing, To: coordinator.Released, Took: time.Second},
+			&coordinator.StateEvent{RequestMeta: subject, From: coordinator.StateReleasing, To: coordinator.StateReleased, Duration: time.Second},
 			"palisade.release" + about,
 		}, {
-			&coordinator.Transition{Subject: subject, From: coordinator.Active, To: coordinator.Lost, Took: time.Second, Loss: coordinator.LossWindow, Err: cause},
+			&coordinator.StateEvent{RequestMeta: subject, From: coordinator.StateActive, To: coordinator.StateLost, Duration: time.Second, Loss: coordinator.LossRenewalTimeout, Err: cause},
 			"palisade.hold palisade.end=lost palisade.loss=window" + about + " error: cause",
 		}, {
-			&coordinator.Transition{Subject: subject, From: coordinator.Active, To: coordinator.Lost, Took: time.Second, Loss: coordinator.LossClosed, Err: cause},
+			&coordinator.StateEvent{RequestMeta: subject, From: coordinator.StateActive, To: coordinator.StateLost, Duration: time.Second, Loss: coordinator.LossClosed, Err: cause},
 			"palisade.hold palisade.end=lost palisade.loss=closed" + about,
 		}, {
-			&coordinator.Overrun{Subject: subject, After: time.Second, Loss: coordinator.LossExpired},
+			&coordinator.LateReleaseEvent{RequestMeta: subject, After: time.Second, Loss: coordinator.LossExpired},
 			"palisade.overrun palisade.loss=expired" + about + " error: released after its loss",
 		},
 		{
-			&coordinator.Overrun{Subject: subject, After: time.Second, Loss: coordinator.LossClosed},
+			&coordinator.LateReleaseEvent{RequestMeta: subject, After: time.Second, Loss: coordinator.LossClosed},
 			"palisade.overrun palisade.loss=closed" + about,
 		},
-		{&coordinator.Committed{Group: 3, Bytes: 100, Took: time.Second, Attempts: 1}, ""},
-		{&coordinator.Renewing{Group: 3, Failing: true}, ""},
-		{&coordinator.Dropped{Events: 5}, ""},
+		{&coordinator.CommitEvent{Group: 3, Bytes: 100, Duration: time.Second, Attempts: 1}, ""},
+		{&coordinator.RenewalEvent{Group: 3, Failing: true}, ""},
+		{&coordinator.DroppedEvent{Events: 5}, ""},
 	} {
 		at := time.Now()
 		switch e := test.event.(type) {
-		case *coordinator.Transition:
+		case *coordinator.StateEvent:
 			e.At = at
-		case *coordinator.Overrun:
+		case *coordinator.LateReleaseEvent:
 			e.At = at
 		}
 		spans, _, o := newTracer(tracing.Options{})
@@ -102,14 +102,14 @@ func TestSpans(t *testing.T) {
 }
 
 func TestSpansOfWaitsThatFail(t *testing.T) {
-	for end, isError := range map[coordinator.WaitEnd]bool{
-		coordinator.WaitBusy: false, coordinator.WaitTimeout: false, coordinator.WaitCancelled: false, coordinator.WaitClosed: false,
-		coordinator.WaitQueueFull: true, coordinator.WaitNodeFull: true, coordinator.WaitUnavailable: true, coordinator.WaitLost: true, coordinator.WaitOther: true,
+	for end, isError := range map[coordinator.AcquireResult]bool{
+		coordinator.ResultLocked: false, coordinator.ResultTimeout: false, coordinator.ResultCanceled: false, coordinator.ResultClosed: false,
+		coordinator.ResultQueueFull: true, coordinator.ResultNodeFull: true, coordinator.ResultUnavailable: true, coordinator.ResultLost: true, coordinator.ResultOther: true,
 	} {
 		spans, _, o := newTracer(tracing.Options{})
-		o.Observe(&coordinator.Transition{
-			Subject: coordinator.Subject{Request: 7, Keys: []string{"key\xff"}, TTL: time.Minute, Group: 3, Context: context.Background()},
-			To:      coordinator.Failed, Wait: end, Err: errors.New("cause\xff"),
+		o.Observe(&coordinator.StateEvent{
+			RequestMeta: coordinator.RequestMeta{Request: 7, Keys: []string{"key\xff"}, TTL: time.Minute, Group: 3, Context: context.Background()},
+			To:          coordinator.StateFailed, Result: end, Err: errors.New("cause\xff"),
 		})
 		want := fmt.Sprintf("palisade.wait palisade.end=%s palisade.queued=false palisade.key=key\uFFFD palisade.request=7 palisade.group=3 palisade.ttl=60", end)
 		if isError {
@@ -122,9 +122,9 @@ func TestSpansOfWaitsThatFail(t *testing.T) {
 func TestNormalizeKeyKeepsKeysOutOfSpans(t *testing.T) {
 	spans, _, o := newTracer(tracing.Options{NormalizeKey: func(string) string { return "order/{id}" }})
 	for _, e := range []coordinator.Event{
-		&coordinator.Transition{Subject: subject, To: coordinator.Failed, Wait: coordinator.WaitOther, Err: errors.New("order/4711 is odd")},
-		&coordinator.Transition{Subject: subject, To: coordinator.Lost, Loss: coordinator.LossStopped, Err: errors.New("order/4711 is lost")},
-		&coordinator.Overrun{Subject: subject},
+		&coordinator.StateEvent{RequestMeta: subject, To: coordinator.StateFailed, Result: coordinator.ResultOther, Err: errors.New("order/4711 is odd")},
+		&coordinator.StateEvent{RequestMeta: subject, To: coordinator.StateLost, Loss: coordinator.LossStopped, Err: errors.New("order/4711 is lost")},
+		&coordinator.LateReleaseEvent{RequestMeta: subject},
 	} {
 		o.Observe(e)
 	}
@@ -163,7 +163,7 @@ func TestAWaitIsLinkedToItsHolderOnAnotherNode(t *testing.T) {
 	}))
 	trying, tryer := in("try")
 	_, err = c.Node(3).Coordinator().TryAcquire(trying, "key")
-	var busy *coordinator.BusyError
+	var busy *coordinator.LockedError
 	require.ErrorAs(t, err, &busy)
 	require.Equal(t, "kept", busy.Holders[0].Metadata)
 

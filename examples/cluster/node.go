@@ -14,9 +14,9 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 )
 
-// leaveMax is how long a node that is told to stop waits for the confirmation
+// maxLeave is how long a node that is told to stop waits for the confirmation
 // that its lock is released. Without a quorum there is none.
-const leaveMax = 5 * time.Second
+const maxLeave = 5 * time.Second
 
 // runNode opens a node and carries out orders, one after the other, until stop
 // ends or the orders do. Then it leaves. A process that another one has
@@ -95,7 +95,7 @@ func readLines(ctx context.Context, in io.Reader) <-chan string {
 // released at a safe point, and only what is not confirmed in time is left to
 // Close, which ends it. Others go on at once, without waiting for an expiry.
 func (w *worker) leave() error {
-	bounded, done := context.WithTimeout(context.Background(), leaveMax)
+	bounded, done := context.WithTimeout(context.Background(), maxLeave)
 	defer done()
 	released := w.giveBack(bounded)
 	err := w.node.Shutdown(bounded)

@@ -130,5 +130,5 @@ func TestNodeThatLostItsDirectoryIsRefusedAndEnds(t *testing.T) {
 	require.False(t, more)
 	require.Error(t, p.cmd.Wait())
 	require.Equal(t, 1, p.cmd.ProcessState.ExitCode())
-	require.Contains(t, p.errors.String(), string(coordinator.RefusedDirectory))
+	require.Contains(t, p.errors.String(), string(coordinator.RejectDirectory))
 }

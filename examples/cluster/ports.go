@@ -9,8 +9,8 @@ import (
 // The nodes get no ports from the range out of which the system takes those for
 // outgoing connections: one could be gone before its node listens.
 const (
-	portMin  = 10_000
-	portMax  = 30_000
+	minPort  = 10_000
+	maxPort  = 30_000
 	portsTry = 100
 )
 
@@ -26,7 +26,7 @@ type portBlock struct {
 func takePorts(count int) (*portBlock, error) {
 	var last error
 	for range portsTry {
-		first := portMin + (count+1)*rand.IntN((portMax-portMin)/(count+1))
+		first := minPort + (count+1)*rand.IntN((maxPort-minPort)/(count+1))
 		block := &portBlock{}
 		if block.first, last = net.Listen("tcp", loopback(first)); last != nil {
 			continue

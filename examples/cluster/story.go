@@ -20,8 +20,8 @@ const (
 	// longTTL is for all others. It costs nothing as long as nobody dies, and
 	// survives longer pauses.
 	longTTL = coordinator.DefaultTTL
-	// storyMax bounds the whole program. The story needs some 10 s.
-	storyMax = 5 * time.Minute
+	// maxStory bounds the whole program. The story needs some 10 s.
+	maxStory = 5 * time.Minute
 )
 
 // story is what the chapters share.
@@ -37,7 +37,7 @@ type story struct {
 // tellAll tells the story to out. It returns the first thing that was not as
 // it should be. In any case no process is left and the files are removed.
 func tellAll(ctx context.Context, out io.Writer) (err error) {
-	ctx, cancel := context.WithTimeout(ctx, storyMax)
+	ctx, cancel := context.WithTimeout(ctx, maxStory)
 	defer cancel()
 	dir, err := os.MkdirTemp("", "palisade-cluster-")
 	if err != nil {

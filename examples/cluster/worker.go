@@ -50,7 +50,7 @@ func (w *worker) obey(ctx context.Context, order string) {
 		w.say("held", "%s", w.lease.Token())
 	case "renew":
 		// More than is left of the window, unless it was renewed just now.
-		w.answer(w.lease.Ensure(ctx, w.ttl*17/20), "renewed")
+		w.answer(w.lease.EnsureRemaining(ctx, w.ttl*17/20), "renewed")
 	case "release":
 		w.ended = nil
 		w.answer(w.lease.Release(ctx), "released")

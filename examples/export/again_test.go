@@ -60,11 +60,11 @@ func (f *answering) Do(ctx context.Context, w token.Write,
 // An answer gets lost after the write was done, or with a write that was not.
 func lostAfter(write func() (token.Receipt, error)) (token.Receipt, error) {
 	_, err := write()
-	return token.Receipt{}, errors.Join(token.ErrUnknown, err)
+	return token.Receipt{}, errors.Join(token.ErrUnknownOutcome, err)
 }
 
 func lostBefore(func() (token.Receipt, error)) (token.Receipt, error) {
-	return token.Receipt{}, token.ErrUnknown
+	return token.Receipt{}, token.ErrUnknownOutcome
 }
 
 func failing(err error) func(func() (token.Receipt, error)) (token.Receipt, error) {
@@ -100,23 +100,23 @@ func TestAnswerThatIsLost(t *testing.T) {
 	})
 	t.Run("ThreeTimesLeavesTheOutcomeUnknown", func(t *testing.T) {
 		o, asked, err := run(t, answers{lostAfter, lostBefore, lostBefore})
-		require.ErrorIs(t, err, token.ErrUnknown)
+		require.ErrorIs(t, err, token.ErrUnknownOutcome)
 		require.Equal(t, 3, asked)
-		require.Equal(t, 3, commitsMax)
+		require.Equal(t, 3, maxCommits)
 		require.NoError(t, o.job().run(ctx, newLease(8)))
 		o.hears(repeated(1, 1, 7))
 	})
 	t.Run("AndThenAnotherErrorLeavesTheOutcomeUnknown", func(t *testing.T) {
 		other := errors.New("the disk is full")
 		_, asked, err := run(t, answers{lostAfter, failing(other)})
-		require.ErrorIs(t, err, token.ErrUnknown)
+		require.ErrorIs(t, err, token.ErrUnknownOutcome)
 		require.ErrorIs(t, err, other)
 		require.Equal(t, 2, asked)
 	})
 	t.Run("AndThenARefusalTellsThatItWasNotWritten", func(t *testing.T) {
 		_, asked, err := run(t, answers{lostBefore, failing(&token.StaleError{Given: 7, Highest: 8})})
 		require.ErrorIs(t, err, token.ErrStale)
-		require.NotErrorIs(t, err, token.ErrUnknown)
+		require.NotErrorIs(t, err, token.ErrUnknownOutcome)
 		require.Equal(t, 2, asked)
 	})
 }
@@ -129,7 +129,7 @@ func TestAnErrorOfTheFenceIsTriedOnce(t *testing.T) {
 	j.fence = f
 	err := j.run(context.Background(), newLease(7))
 	require.ErrorIs(t, err, broken)
-	require.NotErrorIs(t, err, token.ErrUnknown)
+	require.NotErrorIs(t, err, token.ErrUnknownOutcome)
 	require.Equal(t, 1, f.asked)
 	o.has(0, 0)
 }
@@ -148,25 +148,25 @@ func TestWhatWasDone(t *testing.T) {
 	t.Run("IsDoneAnewByALaterOwnerWhereOrdersCameIn", func(t *testing.T) {
 		o := openOffice(t, manyOrders)
 		require.NoError(t, o.job().run(ctx, newLease(7)))
-		o.order(ordersMax)
+		o.order(maxOrders)
 		o.said = nil
 		require.NoError(t, o.job().run(ctx, newLease(8)))
 		o.hears(repeated(1, 1, 7), repeated(2, 2, 7), wrote(3, 4, 8), wrote(4, 5, 8))
-		o.has(manyOrders+ordersMax, 5)
+		o.has(manyOrders+maxOrders, 5)
 	})
 	t.Run("IsNotMixedWithWhatCameInDuringTheLastStep", func(t *testing.T) {
 		o := openOffice(t, manyOrders)
 		j := o.job()
 		j.work = func(_ context.Context, p page) error {
 			if p.step == 3 {
-				o.order(ordersMax)
+				o.order(maxOrders)
 			}
 			return nil
 		}
 		require.NoError(t, j.run(ctx, newLease(7)))
 		o.has(manyOrders, 3)
 		require.NoError(t, o.job().run(ctx, newLease(8)))
-		o.has(manyOrders+ordersMax, 5)
+		o.has(manyOrders+maxOrders, 5)
 	})
 }
 
@@ -178,7 +178,7 @@ func TestWhatTheGuardHasForgottenIsWrittenAgain(t *testing.T) {
 	require.NoError(t, err)
 	guard, err := openGuard(ctx, o.ledger)
 	require.NoError(t, err)
-	forgotten, err := guard.Forget(ctx, 30*time.Second)
+	forgotten, err := guard.Prune(ctx, 30*time.Second)
 	require.NoError(t, err)
 	require.EqualValues(t, 1, forgotten)
 	require.NoError(t, o.job().run(ctx, newLease(8)))
@@ -223,7 +223,7 @@ func TestTokenAndOperationCatchWhatTheOtherCannot(t *testing.T) {
 		require.NoError(t, o.job().run(ctx, newLease(8)))
 		receipt, err := o.job().commit(ctx, 7, p)
 		require.NoError(t, err)
-		require.Equal(t, token.Receipt{Token: 8, Value: []byte("1"), Repeated: true}, receipt)
+		require.Equal(t, token.Receipt{Token: 8, Value: []byte("1"), Replayed: true}, receipt)
 		o.has(1, 1)
 	})
 	t.Run("WithoutAnOperationTheOwnerOfTheMomentWritesAgain", func(t *testing.T) {

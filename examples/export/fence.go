@@ -49,7 +49,7 @@ func (u unfenced) Do(ctx context.Context, w token.Write,
 		return token.Receipt{}, err
 	}
 	if err := tx.Commit(); err != nil {
-		return token.Receipt{}, errors.Join(token.ErrUnknown, err)
+		return token.Receipt{}, errors.Join(token.ErrUnknownOutcome, err)
 	}
 	return token.Receipt{Token: w.Token, Value: value}, nil
 }
@@ -70,5 +70,5 @@ func (u unheard) Do(ctx context.Context, w token.Write,
 	}
 	u.done(receipt)
 	<-ctx.Done()
-	return token.Receipt{}, errors.Join(token.ErrUnknown, ctx.Err())
+	return token.Receipt{}, errors.Join(token.ErrUnknownOutcome, ctx.Err())
 }

@@ -31,7 +31,7 @@ func TestUnfenced(t *testing.T) {
 		_, err := unfenced{l.db}.Do(ctx, token.Write{Token: 7}, func(_ context.Context, tx *sql.Tx) ([]byte, error) {
 			return nil, tx.Commit()
 		})
-		require.ErrorIs(t, err, token.ErrUnknown)
+		require.ErrorIs(t, err, token.ErrUnknownOutcome)
 		require.ErrorIs(t, err, sql.ErrTxDone)
 	})
 }
@@ -48,7 +48,7 @@ func TestUnheard(t *testing.T) {
 			cancel()
 		}}
 		_, err := j.commit(ctx, 7, p)
-		require.ErrorIs(t, err, token.ErrUnknown)
+		require.ErrorIs(t, err, token.ErrUnknownOutcome)
 	})
 	t.Run("AnswersThatNothingWasWritten", func(t *testing.T) {
 		o := openOffice(t, 0)

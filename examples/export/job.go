@@ -126,22 +126,22 @@ func (j *job) step(ctx context.Context, l lease, before page) (_ page, more bool
 	return next, next.full(), nil
 }
 
-// commitsMax is how often a step is presented to the fence at most, if the
+// maxCommits is how often a step is presented to the fence at most, if the
 // answer gets lost.
-const commitsMax = 3
+const maxCommits = 3
 
 // commit writes a page. If the answer was lost it asks again, with the same
 // operation: the fence then tells what became of it, and does it if it was not
 // done.
 func (j *job) commit(ctx context.Context, t token.Token, p page) (token.Receipt, error) {
-	w := token.Write{Resource: resourceOf(j.month), Token: t, Operation: p.operation()}
+	w := token.Write{Resource: resourceOf(j.month), Token: t, IdempotencyKey: p.operation()}
 	var unknown error
-	for range commitsMax {
+	for range maxCommits {
 		receipt, err := j.fence.Do(ctx, w, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
 			return j.ledger.write(ctx, tx, p)
 		})
 		switch {
-		case errors.Is(err, token.ErrUnknown):
+		case errors.Is(err, token.ErrUnknownOutcome):
 			unknown = err
 		case err == nil, errors.Is(err, token.ErrStale):
 			return receipt, err // either tells: it is done, or it was not and will not be

@@ -46,7 +46,7 @@ func (o *office) job() *job {
 		look: func(page) {},
 		done: func(p page, r token.Receipt) {
 			line := wrote
-			if r.Repeated {
+			if r.Replayed {
 				line = repeated
 			}
 			n, err := strconv.Atoi(string(r.Value))
@@ -117,7 +117,7 @@ func TestLeaseThatIsLost(t *testing.T) {
 		err := j.run(ctx, l)
 		require.ErrorIs(t, err, coordinator.ErrLeaseLost)
 		require.ErrorContains(t, err, "step 2: ")
-		o.has(ordersMax, 1)
+		o.has(maxOrders, 1)
 		o.said = nil
 		require.NoError(t, o.job().run(ctx, newLease(8)))
 		o.hears(repeated(1, 1, 7), wrote(2, 2, 8), wrote(3, 3, 8))
@@ -161,7 +161,7 @@ func TestLeaseThatIsLost(t *testing.T) {
 	t.Run("InTheTransactionRollsItBack", func(t *testing.T) {
 		lost(t, func(j *job, l *testLease) {
 			j.fence = midway{j.fence, func(w token.Write) {
-				if w.Operation == "2026-11/step 2/orders 101-200" {
+				if w.IdempotencyKey == "2026-11/step 2/orders 101-200" {
 					l.lose()
 				}
 			}}

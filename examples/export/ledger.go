@@ -92,7 +92,7 @@ func (l *ledger) add(ctx context.Context, month string, count int) (err error) {
 // ordersMax, or less if there are no more.
 func (l *ledger) after(ctx context.Context, p page) ([]order, error) {
 	rows, err := l.db.QueryContext(ctx,
-		"SELECT id, customer, cents FROM orders WHERE month = ? AND id > ? ORDER BY id LIMIT ?", p.month, p.last, ordersMax)
+		"SELECT id, customer, cents FROM orders WHERE month = ? AND id > ? ORDER BY id LIMIT ?", p.month, p.last, maxOrders)
 	if err != nil {
 		return nil, err
 	}

@@ -43,7 +43,7 @@ func (g gullible) Do(ctx context.Context, w token.Write,
 	given := w.Token
 	w.Token = max(given, highest)
 	receipt, err := g.Guard.Do(ctx, w, write)
-	if !receipt.Repeated {
+	if !receipt.Replayed {
 		receipt.Token = given
 	}
 	return receipt, err
@@ -54,7 +54,7 @@ type forgetful struct{ *sqlfence.Guard }
 
 func (g forgetful) Do(ctx context.Context, w token.Write,
 	write func(context.Context, *sql.Tx) ([]byte, error)) (token.Receipt, error) {
-	w.Operation = ""
+	w.IdempotencyKey = ""
 	return g.Guard.Do(ctx, w, write)
 }
 

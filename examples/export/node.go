@@ -14,9 +14,9 @@ import (
 	"github.com/palisade-go/palisade/token/sqlfence"
 )
 
-// leaveMax is how long a node that is told to stop waits for the confirmation
+// maxLeave is how long a node that is told to stop waits for the confirmation
 // that its lease is released. Without a quorum there is none.
-const leaveMax = 5 * time.Second
+const maxLeave = 5 * time.Second
 
 // runNode opens a node and the database, and carries out orders, one after the
 // other, until stop ends or the orders do. Then it leaves. A process that
@@ -67,7 +67,7 @@ func readLines(ctx context.Context, atEnd context.CancelFunc, in io.Reader) <-ch
 // leave is the recipe for SIGTERM: what is held was released at a safe point,
 // and only what is not confirmed in time is left to Close, which ends it.
 func leave(w *worker) error {
-	bounded, done := context.WithTimeout(context.Background(), leaveMax)
+	bounded, done := context.WithTimeout(context.Background(), maxLeave)
 	defer done()
 	err := w.node.Shutdown(bounded)
 	if errors.Is(err, context.DeadlineExceeded) {

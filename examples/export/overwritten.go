@@ -12,7 +12,7 @@ func (s *story) overwrite(ctx context.Context, t task) error {
 		return err
 	}
 	s.tell("%s has %d orders. Node 1 owns its lease, wrote two pages of %d orders, and made the third.",
-		t.Month, manyOrders, ordersMax)
+		t.Month, manyOrders, maxOrders)
 	s.tell("Before it writes that one, it is stopped with SIGSTOP. One more order comes in.")
 
 	if err := s.ledger.add(ctx, t.Month, 1); err != nil {

@@ -7,8 +7,8 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// ordersMax is how many orders a page has at most. It bounds a step.
-const ordersMax = 100
+// maxOrders is how many orders a page has at most. It bounds a step.
+const maxOrders = 100
 
 // order is what the job reads. Orders are only added: what was ordered in error
 // is ordered back.
@@ -50,7 +50,7 @@ func (p page) next(orders []order) page {
 
 // full says whether more orders may follow on another page. A page that is not
 // full is the last one, and a later export of the month writes it anew.
-func (p page) full() bool { return p.orders == p.step*ordersMax }
+func (p page) full() bool { return p.orders == p.step*maxOrders }
 
 // operation names what the step does, and not who does it: an owner that does
 // the same step again, of the same orders, gets the receipt of the first.
@@ -59,8 +59,8 @@ func (p page) full() bool { return p.orders == p.step*ordersMax }
 // alone, an export with one more order would be taken for done already. It is
 // enough to name the first and the last because orders are only added; where
 // rows change, put their version or a digest into the name.
-func (p page) operation() token.Operation {
-	return token.Operation(fmt.Sprintf("%s/step %d/orders %d-%d", p.month, p.step, p.first, p.last))
+func (p page) operation() token.IdempotencyKey {
+	return token.IdempotencyKey(fmt.Sprintf("%s/step %d/orders %d-%d", p.month, p.step, p.first, p.last))
 }
 
 // invoice is the line of an order.

@@ -31,7 +31,7 @@ func TestPage(t *testing.T) {
 		}, second)
 	})
 	t.Run("OnlyAFullPageIsFollowedByAnother", func(t *testing.T) {
-		require.Equal(t, 100, ordersMax)
+		require.Equal(t, 100, maxOrders)
 		start := page{month: "2026-11"}
 		require.False(t, start.next(ordersFrom(1, 99)).full())
 		full := start.next(ordersFrom(1, 100))

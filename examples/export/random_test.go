@@ -69,7 +69,7 @@ func TestOwnersThatAreStoppedAnywhere(t *testing.T) {
 		)
 		switch action := random.IntN(5); {
 		case action == 0:
-			o.order(random.IntN(ordersMax / 2))
+			o.order(random.IntN(maxOrders / 2))
 			continue
 		case action == 1 || len(stopped) == 0:
 			last++

@@ -71,5 +71,5 @@ func (s *story) accepts(ctx context.Context, month string, t token.Token) error 
 	if err != nil {
 		return err
 	}
-	return token.Write{Resource: resourceOf(month), Token: t}.Judge(highest)
+	return token.Write{Resource: resourceOf(month), Token: t}.CheckFence(highest)
 }

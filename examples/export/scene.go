@@ -10,7 +10,7 @@ import (
 )
 
 // manyOrders is how many orders a month begins with: two full pages and a half.
-const manyOrders = 2*ordersMax + ordersMax/2
+const manyOrders = 2*maxOrders + maxOrders/2
 
 // give gives a node a task, and returns the token under which it does it.
 func (s *story) give(ctx context.Context, id coordinator.NodeID, t task) (token.Token, error) {

@@ -18,8 +18,8 @@ const (
 	shortTTL = 4 * time.Second
 	// longTTL is for all others. It costs nothing as long as nobody dies.
 	longTTL = coordinator.DefaultTTL
-	// storyMax bounds the whole program. The story needs some 20 s.
-	storyMax = 5 * time.Minute
+	// maxStory bounds the whole program. The story needs some 20 s.
+	maxStory = 5 * time.Minute
 )
 
 // story is what the chapters share.
@@ -49,7 +49,7 @@ var chapters = []chapter{
 // tellAll tells the story to out. It returns the first thing that was not as
 // it should be. In any case no process is left and the files are removed.
 func tellAll(ctx context.Context, out io.Writer, chapters []chapter) (err error) {
-	ctx, cancel := context.WithTimeout(ctx, storyMax)
+	ctx, cancel := context.WithTimeout(ctx, maxStory)
 	defer cancel()
 	dir, err := os.MkdirTemp("", "palisade-export-")
 	if err != nil {

@@ -96,7 +96,7 @@ func (w *worker) export(ctx context.Context, t task) {
 	default:
 		w.say("exported", "%s", t.Month)
 	}
-	bounded, done := context.WithTimeout(context.WithoutCancel(ctx), leaveMax)
+	bounded, done := context.WithTimeout(context.WithoutCancel(ctx), maxLeave)
 	defer done()
 	if err := l.Release(bounded); err != nil {
 		w.say("failed", "release: %v", err)
@@ -137,7 +137,7 @@ func (w *worker) job(ctx context.Context, t task, l *coordinator.Lease) *job {
 	}
 	j.done = func(p page, r token.Receipt) {
 		word := "wrote"
-		if r.Repeated {
+		if r.Replayed {
 			word = "repeated"
 		}
 		w.say(word, "%d %s %s", p.step, r.Value, r.Token)

@@ -12,7 +12,7 @@ import (
 
 // writeDirectly is what a lock alone can't prevent.
 func (s *story) writeDirectly(ctx context.Context) error {
-	ada, err := s.hire(ctx, coordinator.WithMaxHold(holdMax))
+	ada, err := s.hire(ctx, coordinator.WithMaxHold(maxHold))
 	if err != nil {
 		return err
 	}

@@ -79,7 +79,7 @@ func (c closing) Close() error {
 // TestGatewayThatForgetsIsFoundOut: one whose memory ends with its process.
 func TestGatewayThatForgetsIsFoundOut(t *testing.T) {
 	open := func(target *url.URL, _ string) (http.Handler, io.Closer, error) {
-		store, err := httpfence.NewMemory(httpfence.MemoryConfig{})
+		store, err := httpfence.NewMemoryStore(httpfence.MemoryConfig{})
 		if err != nil {
 			return nil, nil, err
 		}

@@ -15,7 +15,7 @@ func (s *story) writeThroughGateway(ctx context.Context) error {
 	if err := s.openDoor(); err != nil {
 		return err
 	}
-	ada, err := s.hire(ctx, coordinator.WithMaxHold(holdMax))
+	ada, err := s.hire(ctx, coordinator.WithMaxHold(maxHold))
 	if err != nil {
 		return err
 	}

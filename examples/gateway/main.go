@@ -25,8 +25,8 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 )
 
-// storyMax bounds the whole program. The story needs some 5 s.
-const storyMax = time.Minute
+// maxStory bounds the whole program. The story needs some 5 s.
+const maxStory = time.Minute
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
@@ -41,7 +41,7 @@ func main() {
 // it should be. In any case all that it has started ends, and its files are
 // removed.
 func run(ctx context.Context, out io.Writer, open opener) error {
-	ctx, cancel := context.WithTimeout(ctx, storyMax)
+	ctx, cancel := context.WithTimeout(ctx, maxStory)
 	defer cancel()
 	dir, err := os.MkdirTemp("", "palisade-gateway-")
 	if err != nil {

@@ -21,7 +21,7 @@ func (s *story) loseAnswer(ctx context.Context) error {
 	ben := s.last
 	ben.use(func(base http.RoundTripper) http.RoundTripper { return losing{base} })
 	_, _, err := ben.send(ctx, s.door.url, signature)
-	if !errors.Is(err, token.ErrUnknown) || !errors.Is(err, errLost) {
+	if !errors.Is(err, token.ErrUnknownOutcome) || !errors.Is(err, errLost) {
 		return fmt.Errorf("an answer that is lost leaves the outcome unknown, but: %w", err)
 	}
 	if err := s.has(signed); err != nil {
@@ -45,7 +45,7 @@ func (s *story) repeated(ctx context.Context) error {
 		return err
 	case text != signed:
 		return fmt.Errorf("the first answer should be given again, but it is %q", text)
-	case !receipt.Repeated || receipt.Token != s.last.lease.Token():
+	case !receipt.Replayed || receipt.Token != s.last.lease.Token():
 		return fmt.Errorf("the answer should be one given again, of token %s, but is %+v", s.last.lease.Token(), receipt)
 	}
 	return s.has(signed)

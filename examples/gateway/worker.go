@@ -16,9 +16,9 @@ import (
 
 const (
 	lockKey = "report"
-	// holdMax ends a lease, as a pause of its process would: it stands for the
+	// maxHold ends a lease, as a pause of its process would: it stands for the
 	// TTL, so that the story does not have to wait for one.
-	holdMax = time.Second
+	maxHold = time.Second
 )
 
 // A worker's lease is what a Transport needs.
@@ -64,14 +64,14 @@ func (w *worker) dismiss(ctx context.Context) error {
 // request is one request to the document, and what it is an attempt at.
 type request struct {
 	method, text string
-	operation    token.Operation // none if empty
+	operation    token.IdempotencyKey // none if empty
 }
 
 // send sends the request to the service or gateway at base and returns what the
 // document is then.
 func (w *worker) send(ctx context.Context, base string, r request) (string, token.Receipt, error) {
 	if r.operation != "" {
-		ctx = httpfence.WithOperation(ctx, r.operation)
+		ctx = httpfence.WithIdempotencyKey(ctx, r.operation)
 	}
 	req, err := r.to(ctx, base)
 	if err != nil {

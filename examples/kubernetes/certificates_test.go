@@ -16,9 +16,9 @@ import (
 func writeCertificates(t *testing.T, parent string, nodes int) string {
 	dir := filepath.Join(parent, "tls")
 	require.NoError(t, os.Mkdir(dir, 0o700))
-	authority := transporttest.NewAuthority(t)
+	authority := transporttest.NewCA(t)
 	for node := 1; node <= nodes; node++ {
-		files := authority.Certify(t, dir, transporttest.Holder{Cluster: "billing", Node: uint64(node)})
+		files := authority.Issue(t, dir, transporttest.CertSpec{Cluster: "billing", Node: uint64(node)})
 		own := filepath.Join(dir, fmt.Sprintf("node-%d", node))
 		require.NoError(t, os.Rename(files.CertFile, own+".pem"))
 		require.NoError(t, os.Rename(files.KeyFile, own+".key"))

@@ -122,8 +122,8 @@ func TestManifestsFitTheProgram(t *testing.T) {
 	t.Run("TheGracePeriodIsLongEnoughForTheWholeRecipe", func(t *testing.T) {
 		require.NotContains(t, container(set).mapping(), "lifecycle", "a preStop pause would have to be added")
 		grace := time.Duration(pod.number("terminationGracePeriodSeconds")) * time.Second
-		require.Greater(t, grace, s.hold+s.config().CloseMax())
-		require.Equal(t, 53*time.Second, s.hold+s.config().CloseMax(), "what the manifest's comment says")
+		require.Greater(t, grace, s.hold+s.config().MaxCloseDuration())
+		require.Equal(t, 53*time.Second, s.hold+s.config().MaxCloseDuration(), "what the manifest's comment says")
 	})
 
 	t.Run("EveryPodIsTheMemberOfItsOrdinal", func(t *testing.T) {

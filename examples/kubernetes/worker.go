@@ -26,9 +26,9 @@ type worker struct {
 // pause it would be tried, and logged, thousands of times a second.
 const askAgainEach = time.Second
 
-// stepsMax is how many steps are done under one lease: then it is somebody
+// maxSteps is how many steps are done under one lease: then it is somebody
 // else's turn.
-const stepsMax = 60
+const maxSteps = 60
 
 // run works until stop ends, the node is closed, or nothing can come of going
 // on. The error is nil in the first two cases: why a node had to stop by itself
@@ -64,7 +64,7 @@ func (w *worker) pause(stop context.Context) {
 // safe point: no step is left half done, unless the lease is lost.
 func (w *worker) hold(stop context.Context, lease *coordinator.Lease) {
 	fmt.Fprintf(w.out, "holds %s with token %s\n", w.key, lease.Token())
-	for step := 1; step <= stepsMax && stop.Err() == nil; step++ {
+	for step := 1; step <= maxSteps && stop.Err() == nil; step++ {
 		if err := w.do(lease.Context()); err != nil {
 			fmt.Fprintf(w.out, "lost %s: %v\n", w.key, lease.Err())
 			return

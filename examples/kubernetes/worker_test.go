@@ -35,7 +35,7 @@ func TestTheWorkerPausesBeforeItAsksAgain(t *testing.T) {
 	defer cancel()
 	cluster := locktest.New(t, 1)
 	node := cluster.Node(1)
-	node.SetDiskFree(coordinator.DiskSpaceMin - 1)
+	node.SetDiskFree(coordinator.MinFreeDiskBytes - 1)
 	require.NoError(t, cluster.Await(ctx, "the node to be short of disk space", func() bool {
 		return node.Coordinator().Status().DiskErr != nil
 	}))

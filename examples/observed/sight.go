@@ -58,6 +58,6 @@ func (v *sight) observers() []coordinator.Observer {
 
 // watch shows what the node knows itself, once it is open.
 func (v *sight) watch(node *coordinator.Coordinator) {
-	v.page.Watch(node)
-	v.metrics.Watch(node)
+	v.page.Attach(node)
+	v.metrics.Attach(node)
 }

@@ -65,7 +65,7 @@ func report(ctx context.Context, n *node) error {
 
 // hold does work under a key for about as long as it says.
 func hold(ctx context.Context, n *node, key string, about time.Duration) error {
-	lease, err := n.Acquire(ctx, key, coordinator.WithWait(10*time.Second))
+	lease, err := n.Acquire(ctx, key, coordinator.WithWaitTimeout(10*time.Second))
 	if errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, coordinator.ErrUnavailable) {
 		return nil // a long line
 	}
@@ -91,7 +91,7 @@ func transfer(ctx context.Context, n *node) error {
 func glance(ctx context.Context, n *node) error {
 	lease, err := n.TryAcquire(ctx, "report/daily")
 	pause(ctx, 500*time.Millisecond)
-	if errors.Is(err, coordinator.ErrBusy) {
+	if errors.Is(err, coordinator.ErrLocked) {
 		return nil
 	}
 	if err != nil {
@@ -124,7 +124,7 @@ func nightly(ctx context.Context, n *node, guard *token.Guard) error {
 		return given(lease.Release(ctx))
 	}
 	pause(ctx, 5*electionTimeout)
-	if err := n.metrics.Refused(guard.Accept("books", lease.Token())); err != nil && !errors.Is(err, token.ErrStale) {
+	if err := n.metrics.RecordStale(guard.Accept("books", lease.Token())); err != nil && !errors.Is(err, token.ErrStale) {
 		return err
 	}
 	return given(lease.Release(ctx))

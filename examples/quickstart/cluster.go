@@ -75,8 +75,8 @@ func (c *cluster) open(ctx context.Context) error {
 	return c.waitReady(ctx, members...)
 }
 
-// portsMax is how many ports are tried for a node.
-const portsMax = 5
+// maxPorts is how many ports are tried for a node.
+const maxPorts = 5
 
 // start opens a node, for the first time or again on another port than before.
 // Open does not wait for the other nodes.
@@ -86,11 +86,11 @@ func (c *cluster) start(ctx context.Context, id coordinator.NodeID) error {
 		if err != nil {
 			return err
 		}
-		if address == c.addresses[id] && try < portsMax {
+		if address == c.addresses[id] && try < maxPorts {
 			continue
 		}
 		node, err := coordinator.Open(ctx, c.config(id, address))
-		if errors.Is(err, syscall.EADDRINUSE) && try < portsMax {
+		if errors.Is(err, syscall.EADDRINUSE) && try < maxPorts {
 			continue // somebody else was faster
 		}
 		if err != nil {

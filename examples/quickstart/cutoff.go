@@ -109,14 +109,14 @@ func (s *story) lostByItself(ctx context.Context, lease *coordinator.Lease) erro
 	switch {
 	case lease.Held():
 		return errors.New("the lease is done and yet held")
-	case lease.State() != coordinator.Lost:
+	case lease.State() != coordinator.StateLost:
 		return fmt.Errorf("the state of the lost lease is %v", lease.State())
 	case lease.Context().Err() == nil:
 		return errors.New("the lease is lost but its context has not ended")
 	case !errors.Is(cause, coordinator.ErrLeaseLost):
 		return fmt.Errorf("the context of the lost lease ended because: %w", cause)
-	case status.LostWindow != 1 || status.LostGroup != 0:
-		return fmt.Errorf("node 1 counts %d leases lost by the clock and %d by what it was told", status.LostWindow, status.LostGroup)
+	case status.LostRenewalTimeout != 1 || status.LostExpired != 0:
+		return fmt.Errorf("node 1 counts %d leases lost by the clock and %d by what it was told", status.LostRenewalTimeout, status.LostExpired)
 	}
 	return nil
 }

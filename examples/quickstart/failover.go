@@ -49,7 +49,7 @@ func (s *story) failLeader(ctx context.Context) error {
 	}
 	// That is more than can be left of a renewal before the cut, which is more
 	// than an election timeout ago: only one through the new leader will do.
-	if err := lease.Ensure(ctx, almostAll); err != nil {
+	if err := lease.EnsureRemaining(ctx, almostAll); err != nil {
 		return err
 	}
 	if err := s.document.write(lease.Token(), "edition after the failover"); err != nil {

@@ -64,7 +64,7 @@ func (s *story) standInLine(ctx context.Context) error {
 func (s *story) tryTaken(ctx context.Context) error {
 	return waitUntil(ctx, "a try is answered", func() (bool, error) {
 		_, err := s.cluster.node(2).TryAcquire(ctx, documentKey)
-		var busy *coordinator.BusyError
+		var busy *coordinator.LockedError
 		switch {
 		case err == nil:
 			return false, errors.New("a try got the key although node 1 owns it")

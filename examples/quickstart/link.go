@@ -93,8 +93,8 @@ func (l *link) accept() {
 	}
 }
 
-// dialMax bounds how long a link tries to reach its target.
-const dialMax = 2 * time.Second
+// maxDial bounds how long a link tries to reach its target.
+const maxDial = 2 * time.Second
 
 // carry copies both ways until either end is closed. Bytes flow back too,
 // where the engine acknowledges.
@@ -103,7 +103,7 @@ func (l *link) carry(near net.Conn) {
 	l.mu.Lock()
 	target := l.target
 	l.mu.Unlock()
-	far, err := net.DialTimeout("tcp", target, dialMax)
+	far, err := net.DialTimeout("tcp", target, maxDial)
 	if err != nil {
 		return
 	}

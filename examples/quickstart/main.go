@@ -24,8 +24,8 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// storyMax bounds the whole program. The story needs some 10 s.
-const storyMax = 2 * time.Minute
+// maxStory bounds the whole program. The story needs some 10 s.
+const maxStory = 2 * time.Minute
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
@@ -39,7 +39,7 @@ func main() {
 // run tells the whole story to out. It returns the first thing that was not as
 // it should be. In any case the nodes are stopped and their files are removed.
 func run(ctx context.Context, out io.Writer, guard fence) error {
-	ctx, cancel := context.WithTimeout(ctx, storyMax)
+	ctx, cancel := context.WithTimeout(ctx, maxStory)
 	defer cancel()
 	dir, err := os.MkdirTemp("", "palisade-quickstart-")
 	if err != nil {

@@ -18,15 +18,15 @@ type verdict struct {
 	took   time.Duration
 }
 
-// testMax bounds one go test of one fault: what does not end is caught, too.
-const testMax = 5 * time.Minute
+// maxTest bounds one go test of one fault: what does not end is caught, too.
+const maxTest = 5 * time.Minute
 
 // judge runs the tests of a fault that is in the tree.
 func judge(ctx context.Context, t tree, f fault) verdict {
 	v := verdict{fault: f}
 	began := time.Now()
 	for _, test := range f.tests {
-		args := append([]string{"test", "-count=1", "-failfast", fmt.Sprintf("-timeout=%v", testMax)}, strings.Fields(test)...)
+		args := append([]string{"test", "-count=1", "-failfast", fmt.Sprintf("-timeout=%v", maxTest)}, strings.Fields(test)...)
 		cmd := exec.CommandContext(ctx, "go", args...)
 		cmd.Dir = t.dir
 		output, err := cmd.CombinedOutput()

@@ -21,16 +21,16 @@ func SocketPair() (net.Conn, *os.File, error) {
 		return nil, nil, err
 	}
 	theirs := os.NewFile(uintptr(fds[1]), "socket pair")
-	conn, err := Inherited(uintptr(fds[0]))
+	conn, err := InheritedConn(uintptr(fds[0]))
 	if err != nil {
 		return nil, nil, errors.Join(err, theirs.Close())
 	}
 	return conn, theirs, nil
 }
 
-// Inherited returns the connection that this process has as a file descriptor,
+// InheritedConn returns the connection that this process has as a file descriptor,
 // which it takes over.
-func Inherited(fd uintptr) (net.Conn, error) {
+func InheritedConn(fd uintptr) (net.Conn, error) {
 	f := os.NewFile(fd, "inherited")
 	conn, err := net.FileConn(f)
 	return conn, errors.Join(err, f.Close())

@@ -16,7 +16,7 @@ func TestMain(m *testing.M) {
 	if os.Getenv(childVariable) == "" {
 		os.Exit(m.Run())
 	}
-	conn, err := Inherited(3)
+	conn, err := InheritedConn(3)
 	if err == nil {
 		_, err = io.CopyN(conn, conn, 5)
 	}
@@ -40,6 +40,6 @@ func TestAChildTalksToItsParent(t *testing.T) {
 	require.NoError(t, err, "it ends with the child")
 	require.Equal(t, "hello", string(answer))
 	require.NoError(t, child.Wait())
-	_, err = Inherited(1 << 20)
+	_, err = InheritedConn(1 << 20)
 	require.Error(t, err, "there is no such descriptor")
 }

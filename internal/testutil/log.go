@@ -5,22 +5,22 @@ import (
 	"sync"
 )
 
-// Log is a text that one goroutine may read while others write it. Its zero value is
+// Buffer is a text that one goroutine may read while others write it. Its zero value is
 // empty.
-type Log struct {
+type Buffer struct {
 	mu   sync.Mutex
 	text strings.Builder
 }
 
 // Write implements io.Writer.
-func (l *Log) Write(p []byte) (int, error) {
+func (l *Buffer) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.text.Write(p)
 }
 
 // String returns all that was written so far.
-func (l *Log) String() string {
+func (l *Buffer) String() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.text.String()

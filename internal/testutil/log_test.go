@@ -11,7 +11,7 @@ import (
 
 func TestLogTakesWholeLinesFromMany(t *testing.T) {
 	const writers, lines = 8, 100
-	var log Log
+	var log Buffer
 	var all sync.WaitGroup
 	for w := range writers {
 		all.Add(1)

@@ -12,19 +12,19 @@ import (
 // A node gets no port from the range out of which the system takes those for
 // outgoing connections: one could be gone before it listens, or while it is down.
 const (
-	portMin  = 10_000
-	portMax  = 30_000
+	minPort  = 10_000
+	maxPort  = 30_000
 	portsTry = 100
 )
 
-// Take returns count addresses of the loopback interface that nobody listens on,
+// ReserveAddrs returns count addresses of the loopback interface that nobody listens on,
 // with ports in a row. Nobody else who takes his in this way gets them before the
 // test is over, also while nobody listens there.
-func Take(t testing.TB, count int) []string {
+func ReserveAddrs(t testing.TB, count int) []string {
 	t.Helper()
 	var last error
 	for range portsTry {
-		first := portMin + (count+1)*rand.IntN((portMax-portMin)/(count+1))
+		first := minPort + (count+1)*rand.IntN((maxPort-minPort)/(count+1))
 		// The port before the others stands for all of them.
 		guard, err := net.Listen("tcp", loopback(first))
 		if err != nil {

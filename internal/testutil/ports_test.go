@@ -11,7 +11,7 @@ func TestTake(t *testing.T) {
 	t.Run("WhatIsFreeAndKeptFromOthersWhoTakeTheirsSo", func(t *testing.T) {
 		seen := map[string]bool{}
 		for range 50 {
-			addresses := Take(t, 3)
+			addresses := ReserveAddrs(t, 3)
 			require.Len(t, addresses, 3)
 			for _, address := range addresses {
 				require.False(t, seen[address], "%s is taken already", address)
@@ -23,7 +23,7 @@ func TestTake(t *testing.T) {
 		}
 	})
 	t.Run("NotWhereSomebodyListens", func(t *testing.T) {
-		for _, address := range Take(t, 3) {
+		for _, address := range ReserveAddrs(t, 3) {
 			listener, err := net.Listen("tcp", address)
 			require.NoError(t, err)
 			port := listener.Addr().(*net.TCPAddr).Port

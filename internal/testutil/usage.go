@@ -7,8 +7,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Heap returns how many bytes are in use.
-func Heap() int64 {
+// HeapBytes returns how many bytes are in use.
+func HeapBytes() int64 {
 	// The second collection takes what the first has only found finalizers for, and
 	// what pools keep for one round.
 	runtime.GC()
@@ -18,9 +18,9 @@ func Heap() int64 {
 	return int64(stats.HeapAlloc)
 }
 
-// Processor returns the processor time of this process, collections of garbage
+// CPUTime returns the processor time of this process, collections of garbage
 // included: other work on the machine changes it less than the time of day.
-func Processor() time.Duration {
+func CPUTime() time.Duration {
 	var usage unix.Rusage
 	if err := unix.Getrusage(unix.RUSAGE_SELF, &usage); err != nil {
 		panic(err)

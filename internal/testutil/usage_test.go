@@ -9,17 +9,17 @@ import (
 
 func TestTheHeapIsCounted(t *testing.T) {
 	const size = 64 << 20
-	before := Heap()
+	before := HeapBytes()
 	kept := make([]byte, size)
-	require.InDelta(t, size, Heap()-before, size/8)
+	require.InDelta(t, size, HeapBytes()-before, size/8)
 	runtime.KeepAlive(kept)
-	require.InDelta(t, before, Heap(), size/8)
+	require.InDelta(t, before, HeapBytes(), size/8)
 }
 
 func TestWorkTakesProcessorTime(t *testing.T) {
-	before := Processor()
-	for Processor() == before { // the system counts in steps
+	before := CPUTime()
+	for CPUTime() == before { // the system counts in steps
 		runtime.GC()
 	}
-	require.Greater(t, Processor(), before)
+	require.Greater(t, CPUTime(), before)
 }

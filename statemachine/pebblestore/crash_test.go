@@ -236,7 +236,7 @@ func TestACrashDuringRecoverLeavesOneWholeImage(t *testing.T) {
 			old = append(old, contents(t, image))
 
 			cam.Only(pebbletest.Every(1 + sample/4))
-			err = image.Recover(bytes.NewReader(c.data), nil)
+			err = image.Restore(bytes.NewReader(c.data), nil)
 			require.Equal(t, c.succeed, err == nil, "%v", err)
 			onlyNamed(t, s, "Recover")
 			if c.succeed {
@@ -267,7 +267,7 @@ func TestACrashDuringRecoverLeavesOneWholeImage(t *testing.T) {
 				}
 				// The store goes on from there.
 				image := imageOf(t, s, 1, 1)
-				require.NoError(t, image.Recover(bytes.NewReader(good), nil))
+				require.NoError(t, image.Restore(bytes.NewReader(good), nil))
 				require.Equal(t, want, contents(t, image))
 			})
 			require.Positive(t, olds)
@@ -299,9 +299,9 @@ func TestACrashDuringRemoveLeavesTheImageOrTheMark(t *testing.T) {
 	synced := cam.Synced()
 	require.Empty(t, rawDiskKeys(t, synced, replicaKey(kindRecord, image.id)), "Remove returned before the disk was clear")
 	require.ErrorIs(t, image.Commit([]statemachine.Record{set("a", "1")}), ErrRemoved)
-	require.ErrorIs(t, image.Recover(bytes.NewReader(nil), nil), ErrRemoved)
-	require.ErrorIs(t, image.Each(nil), ErrRemoved)
-	_, err = s.Image(1, 1)
+	require.ErrorIs(t, image.Restore(bytes.NewReader(nil), nil), ErrRemoved)
+	require.ErrorIs(t, image.ForEach(nil), ErrRemoved)
+	_, err = s.ReplicaState(1, 1)
 	require.ErrorIs(t, err, ErrRemoved)
 	require.ErrorContains(t, err, "group 1 replica 1")
 	onlyNamed(t, s, "after Remove")
@@ -313,7 +313,7 @@ func TestACrashDuringRemoveLeavesTheImageOrTheMark(t *testing.T) {
 			s := openCrash(t, crash)
 			onlyNamed(t, s, crash.At)
 			require.Equal(t, map[string]string{"other": "1"}, contents(t, imageOf(t, s, 1, 2)))
-			image, err := s.Image(1, 1)
+			image, err := s.ReplicaState(1, 1)
 			switch {
 			case err == nil:
 				kept++
@@ -383,7 +383,7 @@ func leaveBehind(t *testing.T, dir string, fs vfs.FS, rng *rand.Rand) {
 		}
 	}
 	for _, id := range []replicaID{{1, 0}, {9, 9}} {
-		image := &Image{store: s, id: id}
+		image := &ReplicaState{store: s, id: id}
 		require.NoError(t, image.write(7, []statemachine.Record{set("half", "loaded"), set("of", "it")}))
 	}
 	require.NoError(t, imageOf(t, s, 1, 1).mark())
@@ -403,7 +403,7 @@ func cleanedUp(t *testing.T, s *Store, at string) {
 	}
 	require.True(t, imageOf(t, s, 9, 9).Empty(), at)
 	for _, replica := range []uint64{1, 2} {
-		_, err := s.Image(1, replica)
+		_, err := s.ReplicaState(1, replica)
 		require.ErrorIs(t, err, ErrRemoved, at)
 	}
 }

@@ -17,10 +17,10 @@ import (
 // is small: megabytes, with a high turnover.
 const (
 	memTableBytes    = 8 << 20
-	memTablesMax     = 4 // commits are held back while this many wait for the disk
+	maxMemTables     = 4 // commits are held back while this many wait for the disk
 	blockCacheBytes  = 8 << 20
-	openFilesMax     = 128
-	manifestBytesMax = 1 << 20
+	maxOpenFiles     = 128
+	maxManifestBytes = 1 << 20
 	level0Files      = 8  // compact level 0 at this many files even if they do not overlap
 	level0Depth      = 4  // and at this many that do
 	level0DepthMax   = 24 // commits are held back
@@ -52,11 +52,11 @@ func engineOptions(fsys vfs.FS, failure *failure, memTable uint64) *pebble.Optio
 		// The Raft log is the write-ahead log.
 		DisableWAL:                  true,
 		MemTableSize:                memTable,
-		MemTableStopWritesThreshold: memTablesMax,
+		MemTableStopWritesThreshold: maxMemTables,
 
 		CacheSize:           blockCacheBytes,
-		MaxOpenFiles:        openFilesMax,
-		MaxManifestFileSize: manifestBytesMax,
+		MaxOpenFiles:        maxOpenFiles,
+		MaxManifestFileSize: maxManifestBytes,
 
 		// A lease leaves a tombstone when it ends, mostly over a record that
 		// never reached the disk. Tombstones go when they are compacted into

@@ -58,7 +58,7 @@ func TestAFailingDisk(t *testing.T) {
 		// the operating system did with what it failed to write.
 		fs.failing.Store(false)
 		require.ErrorIs(t, image.Commit([]statemachine.Record{set("a", "later")}), syscall.ENOSPC)
-		require.ErrorIs(t, image.Recover(bytes.NewReader(nil), nil), syscall.ENOSPC)
+		require.ErrorIs(t, image.Restore(bytes.NewReader(nil), nil), syscall.ENOSPC)
 		require.ErrorIs(t, image.Remove(), syscall.ENOSPC)
 		require.Equal(t, "not durable", contents(t, image)["a"], "what was committed can still be read")
 		require.ErrorIs(t, s.Close(), syscall.ENOSPC)

@@ -91,7 +91,7 @@ var faultCases = map[string]faultCase{
 			defer s.Close()
 			image, data := imageOf(t, s, 1, 1), newStream(t)
 			arm()
-			return image.Recover(bytes.NewReader(data), nil)
+			return image.Restore(bytes.NewReader(data), nil)
 		},
 		verify: func(t *testing.T, s *Store, err error) {
 			got := contents(t, imageOf(t, s, 1, 1))
@@ -117,7 +117,7 @@ var faultCases = map[string]faultCase{
 			return image.Remove()
 		},
 		verify: func(t *testing.T, s *Store, err error) {
-			image, openErr := s.Image(1, 1)
+			image, openErr := s.ReplicaState(1, 1)
 			if errors.Is(openErr, ErrRemoved) {
 				return
 			}

@@ -41,7 +41,7 @@ func writeGolden(t *testing.T, name string, data []byte) {
 // smallImage is what fillSmallImage makes.
 var smallImage = map[string]string{"": "the empty key", "a": "", "b": "2", "\xff\x00": "\x00\x01\x02"}
 
-func fillSmallImage(t *testing.T, image *Image) {
+func fillSmallImage(t *testing.T, image *ReplicaState) {
 	commit(t, image, set("b", "1"), set("z", "gone"), set("", "the empty key"))
 	commit(t, image, set("b", "2"), del("z"), set("a", ""), set("\xff\x00", "\x00\x01\x02"))
 }
@@ -50,7 +50,7 @@ func fillSmallImage(t *testing.T, image *Image) {
 func fillGoldenStore(t *testing.T, s *Store) {
 	image := imageOf(t, s, 0x0102, 3)
 	fillSmallImage(t, image)
-	require.NoError(t, image.Recover(bytes.NewReader(stream(t, image)), nil))
+	require.NoError(t, image.Restore(bytes.NewReader(stream(t, image)), nil))
 	commit(t, image, set("b", "3"))
 	commit(t, imageOf(t, s, ^uint64(0), 4), set("k", "v"))
 	gone := imageOf(t, s, 7, 8)
@@ -103,7 +103,7 @@ func TestOldStoresAreReadForEver(t *testing.T) {
 	golden(t, "layout-v1.txt", layout(t, s))
 	want := map[string]string{"": "the empty key", "a": "", "b": "3", "\xff\x00": "\x00\x01\x02"}
 	require.Equal(t, want, contents(t, imageOf(t, s, 0x0102, 3)))
-	_, err = s.Image(7, 8)
+	_, err = s.ReplicaState(7, 8)
 	require.ErrorIs(t, err, ErrRemoved)
 }
 

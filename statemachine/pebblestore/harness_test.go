@@ -23,22 +23,22 @@ func del(key string) statemachine.Record {
 	return statemachine.Record{Key: []byte(key)}
 }
 
-func commit(t testing.TB, image *Image, records ...statemachine.Record) {
+func commit(t testing.TB, image *ReplicaState, records ...statemachine.Record) {
 	t.Helper()
 	require.NoError(t, image.Commit(records))
 }
 
 // contents returns the records of the image.
-func contents(t testing.TB, image *Image) map[string]string {
+func contents(t testing.TB, image *ReplicaState) map[string]string {
 	t.Helper()
 	got, err := load(image)
 	require.NoError(t, err)
 	return got
 }
 
-func load(image *Image) (map[string]string, error) {
+func load(image *ReplicaState) (map[string]string, error) {
 	got := map[string]string{}
-	err := image.Each(func(key, value []byte) error {
+	err := image.ForEach(func(key, value []byte) error {
 		got[string(key)] = string(value)
 		return nil
 	})
@@ -53,17 +53,17 @@ func openAt(t testing.TB, fs vfs.FS) *Store {
 	return s
 }
 
-func imageOf(t testing.TB, s *Store, group, replica uint64) *Image {
+func imageOf(t testing.TB, s *Store, group, replica uint64) *ReplicaState {
 	t.Helper()
-	image, err := s.Image(group, replica)
+	image, err := s.ReplicaState(group, replica)
 	require.NoError(t, err)
 	return image
 }
 
 // stream returns the image in the stream format.
-func stream(t testing.TB, image *Image) []byte {
+func stream(t testing.TB, image *ReplicaState) []byte {
 	t.Helper()
-	sn := image.Prepare()
+	sn := image.Snapshot()
 	defer sn.Close()
 	var out bytes.Buffer
 	require.NoError(t, sn.WriteTo(&out, nil))

@@ -13,12 +13,12 @@ import (
 // machine comes near them; they limit what a damaged stream can make a reader
 // allocate. Part of the stream's format; never lower.
 const (
-	KeyBytesMax   = 4 << 10
-	ValueBytesMax = 4 << 20
+	MaxKeyBytes   = 4 << 10
+	MaxValueBytes = 4 << 20
 )
 
-// Image is the current image of one replica. Get it from Store.Image.
-type Image struct {
+// ReplicaState is the current image of one replica. Get it from Store.Image.
+type ReplicaState struct {
 	store *Store
 	id    replicaID
 
@@ -38,8 +38,8 @@ type Image struct {
 	}
 }
 
-func newImage(s *Store, id replicaID, number uint64) *Image {
-	image := &Image{store: s, id: id, next: max(number+1, firstImage)}
+func newImage(s *Store, id replicaID, number uint64) *ReplicaState {
+	image := &ReplicaState{store: s, id: id, next: max(number+1, firstImage)}
 	image.mu.number = number
 	return image
 }
@@ -52,7 +52,7 @@ func newImage(s *Store, id replicaID, number uint64) *Image {
 // was applied.
 //
 // Errors: ErrTooLarge, ErrRemoved, ErrClosed, or the failure of the store.
-func (i *Image) Commit(records []statemachine.Record) error {
+func (i *ReplicaState) Commit(records []statemachine.Record) error {
 	for _, record := range records {
 		if err := checkBounds(len(record.Key), len(record.Value)); err != nil {
 			return err
@@ -87,14 +87,14 @@ func (i *Image) Commit(records []statemachine.Record) error {
 	return nil
 }
 
-// Each calls fn with every record in key order, as they were when Each was
+// ForEach calls fn with every record in key order, as they were when Each was
 // called, until fn returns an error, which Each returns as it is. key and value
 // must not be changed, and are valid until fn returns. fn may use the image, but
 // a Commit of fn is not seen, and must not close the store. Each does not hold a
 // lock meanwhile.
 //
 // Errors: fn's, ErrRemoved, ErrClosed, or the engine's read error.
-func (i *Image) Each(fn func(key, value []byte) error) error {
+func (i *ReplicaState) ForEach(fn func(key, value []byte) error) error {
 	if err := i.store.gate.enter(); err != nil {
 		return err
 	}
@@ -124,9 +124,9 @@ func (i *Image) Each(fn func(key, value []byte) error) error {
 
 // Empty reports whether the image has no record. It is false when that can't be
 // read; Each says why.
-func (i *Image) Empty() bool {
+func (i *ReplicaState) Empty() bool {
 	empty := true
-	err := i.Each(func([]byte, []byte) error {
+	err := i.ForEach(func([]byte, []byte) error {
 		empty = false
 		return errEnough
 	})
@@ -134,7 +134,7 @@ func (i *Image) Empty() bool {
 }
 
 // enter admits one change of the image and returns what ends it.
-func (i *Image) enter() (leave func(), err error) {
+func (i *ReplicaState) enter() (leave func(), err error) {
 	if err := i.store.gate.enter(); err != nil {
 		return nil, err
 	}
@@ -151,35 +151,35 @@ func (i *Image) enter() (leave func(), err error) {
 }
 
 // current returns the number of the named image.
-func (i *Image) current() uint64 {
+func (i *ReplicaState) current() uint64 {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	return i.mu.number
 }
 
-func (i *Image) setCurrent(number uint64) {
+func (i *ReplicaState) setCurrent(number uint64) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	i.mu.number = number
 }
 
-func (i *Image) isRemoved() bool {
+func (i *ReplicaState) isRemoved() bool {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	return i.mu.removed
 }
 
-func (i *Image) removedError() error { return fmt.Errorf("%w: %s", ErrRemoved, i.id) }
+func (i *ReplicaState) removedError() error { return fmt.Errorf("%w: %s", ErrRemoved, i.id) }
 
 // write commits the records to the image with that number.
-func (i *Image) write(number uint64, records []statemachine.Record) error {
+func (i *ReplicaState) write(number uint64, records []statemachine.Record) error {
 	return i.store.change(func(batch *pebble.Batch) error {
 		return i.fill(batch, number, records)
 	})
 }
 
 // fill puts the records into the batch.
-func (i *Image) fill(batch *pebble.Batch, number uint64, records []statemachine.Record) error {
+func (i *ReplicaState) fill(batch *pebble.Batch, number uint64, records []statemachine.Record) error {
 	key := imagePrefix(i.id, number)
 	for _, record := range records {
 		key = append(key[:imagePrefixBytes], record.Key...)
@@ -197,7 +197,7 @@ func (i *Image) fill(batch *pebble.Batch, number uint64, records []statemachine.
 }
 
 // drop deletes every record of the image with that number, unsynced.
-func (i *Image) drop(number uint64) error {
+func (i *ReplicaState) drop(number uint64) error {
 	prefix := imagePrefix(i.id, number)
 	return i.store.change(func(batch *pebble.Batch) error {
 		return batch.DeleteRange(prefix, successor(prefix), nil)
@@ -205,11 +205,11 @@ func (i *Image) drop(number uint64) error {
 }
 
 func checkBounds(keyBytes, valueBytes int) error {
-	if keyBytes > KeyBytesMax {
-		return fmt.Errorf("%w: key has %d bytes, the limit is %d", ErrTooLarge, keyBytes, KeyBytesMax)
+	if keyBytes > MaxKeyBytes {
+		return fmt.Errorf("%w: key has %d bytes, the limit is %d", ErrTooLarge, keyBytes, MaxKeyBytes)
 	}
-	if valueBytes > ValueBytesMax {
-		return fmt.Errorf("%w: value has %d bytes, the limit is %d", ErrTooLarge, valueBytes, ValueBytesMax)
+	if valueBytes > MaxValueBytes {
+		return fmt.Errorf("%w: value has %d bytes, the limit is %d", ErrTooLarge, valueBytes, MaxValueBytes)
 	}
 	return nil
 }

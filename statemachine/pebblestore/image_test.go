@@ -15,16 +15,16 @@ func TestCommit(t *testing.T) {
 	t.Run("RecordsBeyondTheLimitsAreRefusedWhole", func(t *testing.T) {
 		s := openAt(t, vfs.NewMem())
 		image := imageOf(t, s, 1, 1)
-		long := statemachine.Record{Key: make([]byte, KeyBytesMax+1), Value: []byte{}}
-		big := statemachine.Record{Key: []byte("b"), Value: make([]byte, ValueBytesMax+1)}
+		long := statemachine.Record{Key: make([]byte, MaxKeyBytes+1), Value: []byte{}}
+		big := statemachine.Record{Key: []byte("b"), Value: make([]byte, MaxValueBytes+1)}
 		require.ErrorIs(t, image.Commit([]statemachine.Record{set("a", "1"), long}), ErrTooLarge)
 		require.ErrorIs(t, image.Commit([]statemachine.Record{set("a", "1"), big}), ErrTooLarge)
 		require.True(t, image.Empty())
 
-		long.Key, big.Value = long.Key[:KeyBytesMax], big.Value[:ValueBytesMax]
+		long.Key, big.Value = long.Key[:MaxKeyBytes], big.Value[:MaxValueBytes]
 		commit(t, image, long, big)
 		other := imageOf(t, s, 1, 2)
-		require.NoError(t, other.Recover(bytes.NewReader(stream(t, image)), nil))
+		require.NoError(t, other.Restore(bytes.NewReader(stream(t, image)), nil))
 		require.Equal(t, contents(t, image), contents(t, other), "the limits of a record fit the stream")
 	})
 	t.Run("KeepsNoReferenceToTheCallersBytes", func(t *testing.T) {
@@ -57,7 +57,7 @@ func TestEach(t *testing.T) {
 	}
 	t.Run("GoesInTheOrderOfKeys", func(t *testing.T) {
 		var keys, values [][]byte
-		require.NoError(t, image.Each(func(key, value []byte) error {
+		require.NoError(t, image.ForEach(func(key, value []byte) error {
 			keys, values = append(keys, bytes.Clone(key)), append(values, bytes.Clone(value))
 			return nil
 		}))
@@ -66,7 +66,7 @@ func TestEach(t *testing.T) {
 	})
 	t.Run("EndsWithTheErrorOfItsFunction", func(t *testing.T) {
 		enough, calls := errors.New("enough of it"), 0
-		require.ErrorIs(t, image.Each(func([]byte, []byte) error {
+		require.ErrorIs(t, image.ForEach(func([]byte, []byte) error {
 			calls++
 			return enough
 		}), enough)
@@ -74,7 +74,7 @@ func TestEach(t *testing.T) {
 	})
 	t.Run("DoesNotSeeWhatItsFunctionCommits", func(t *testing.T) {
 		calls := 0
-		require.NoError(t, image.Each(func(key, _ []byte) error {
+		require.NoError(t, image.ForEach(func(key, _ []byte) error {
 			calls++
 			return image.Commit([]statemachine.Record{set(string(key)+"2", "new"), del("d")})
 		}))
@@ -83,7 +83,7 @@ func TestEach(t *testing.T) {
 	})
 	t.Run("APanicOfItsFunctionLeavesTheStoreUsable", func(t *testing.T) {
 		require.PanicsWithValue(t, "mine", func() {
-			_ = image.Each(func([]byte, []byte) error { panic("mine") })
+			_ = image.ForEach(func([]byte, []byte) error { panic("mine") })
 		})
 		commit(t, image, set("z", "1"))
 	})

@@ -60,7 +60,7 @@ func open(dir string, opts Options, memTable uint64) (s *Store, err error) {
 		failure: failure,
 		flusher: &flusher{db: db, failure: failure},
 	}
-	s.mu.images = make(map[replicaID]*Image)
+	s.mu.images = make(map[replicaID]*ReplicaState)
 	s.mu.snapshots = make(map[*Snapshot]struct{})
 	if err := s.begin(); err != nil {
 		return nil, errors.Join(err, s.db.Close())
@@ -150,7 +150,7 @@ func (s *Store) dropUnnamed() error {
 			return err
 		}
 		if number != current {
-			image := Image{store: s, id: id}
+			image := ReplicaState{store: s, id: id}
 			if err := image.drop(number); err != nil {
 				return err
 			}

@@ -12,7 +12,7 @@ import (
 // memtable, so that memory does not grow with the image.
 const recoverBatchBytes = 512 << 10
 
-// Recover replaces the image by the one in the stream r. It blocks as r does and
+// Restore replaces the image by the one in the stream r. It blocks as r does and
 // for a Flush, looks at stop before every record, and needs disk for both images
 // until its end. r must end after the stream. Snapshots of the old image stay
 // what they are.
@@ -26,7 +26,7 @@ const recoverBatchBytes = 512 << 10
 //
 // Errors: ErrCorrupt for a bad stream, ErrFormat for one of another version,
 // ErrStopped, ErrRemoved, ErrClosed, r's, or the failure of the store.
-func (i *Image) Recover(r io.Reader, stop <-chan struct{}) error {
+func (i *ReplicaState) Restore(r io.Reader, stop <-chan struct{}) error {
 	leave, err := i.enter()
 	if err != nil {
 		return err
@@ -55,7 +55,7 @@ func (i *Image) Recover(r io.Reader, stop <-chan struct{}) error {
 
 // load writes the stream's records into the image with that number and returns
 // nil when the whole stream was verified.
-func (i *Image) load(number uint64, r io.Reader, stop <-chan struct{}) error {
+func (i *ReplicaState) load(number uint64, r io.Reader, stop <-chan struct{}) error {
 	if err := i.store.gate.check(stop); err != nil {
 		return err
 	}
@@ -77,7 +77,7 @@ func (i *Image) load(number uint64, r io.Reader, stop <-chan struct{}) error {
 
 // loadBatch moves records from the stream into the batch until it is full. It
 // returns false when the stream has ended and was verified.
-func (i *Image) loadBatch(batch *pebble.Batch, number uint64, stream *streamReader, stop <-chan struct{}) (bool, error) {
+func (i *ReplicaState) loadBatch(batch *pebble.Batch, number uint64, stream *streamReader, stop <-chan struct{}) (bool, error) {
 	key := imagePrefix(i.id, number)
 	for batch.Len() < recoverBatchBytes {
 		if err := i.store.gate.check(stop); err != nil {
@@ -96,7 +96,7 @@ func (i *Image) loadBatch(batch *pebble.Batch, number uint64, stream *streamRead
 }
 
 // rename makes the image with that number the current one, unsynced.
-func (i *Image) rename(number uint64) error {
+func (i *ReplicaState) rename(number uint64) error {
 	err := i.store.change(func(batch *pebble.Batch) error {
 		return batch.Set(replicaKey(kindName, i.id), nameValue(number), nil)
 	})

@@ -17,7 +17,7 @@ import (
 // replica whose log goes on from an image that is no longer there.
 //
 // Errors: ErrClosed, or the failure of the store.
-func (i *Image) Remove() error {
+func (i *ReplicaState) Remove() error {
 	leave, err := i.enter()
 	if errors.Is(err, ErrRemoved) {
 		return nil
@@ -40,7 +40,7 @@ func (i *Image) Remove() error {
 }
 
 // mark sets the removal mark, unsynced. No call enters the image any more.
-func (i *Image) mark() error {
+func (i *ReplicaState) mark() error {
 	err := i.store.change(func(batch *pebble.Batch) error {
 		return batch.Set(replicaKey(kindRemoved, i.id), nil, nil)
 	})

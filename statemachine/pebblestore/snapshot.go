@@ -20,11 +20,11 @@ type Snapshot struct {
 	err  error // why Prepare could not make one
 }
 
-// Prepare returns the state of the image at the call. It does not wait for a
+// Snapshot returns the state of the image at the call. It does not wait for a
 // Commit or Recover that runs, and they do not wait for the snapshot. The caller
 // must close it. When the store is closed or the replica removed, WriteTo says
 // so.
-func (i *Image) Prepare() *Snapshot {
+func (i *ReplicaState) Snapshot() *Snapshot {
 	s := i.store
 	if err := s.gate.enter(); err != nil {
 		return &Snapshot{store: s, id: i.id, err: err}
@@ -42,7 +42,7 @@ func (i *Image) Prepare() *Snapshot {
 }
 
 // view returns a snapshot that the store does not know yet.
-func (i *Image) view() *Snapshot {
+func (i *ReplicaState) view() *Snapshot {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	sn := &Snapshot{store: i.store, id: i.id, number: i.mu.number}

@@ -21,7 +21,7 @@ func (f writerFunc) Write(p []byte) (int, error) { return f(p) }
 func recovered(t *testing.T, s *Store, data []byte) map[string]string {
 	t.Helper()
 	image := imageOf(t, s, 77, 77)
-	require.NoError(t, image.Recover(bytes.NewReader(data), nil))
+	require.NoError(t, image.Restore(bytes.NewReader(data), nil))
 	return contents(t, image)
 }
 
@@ -36,7 +36,7 @@ func TestSnapshot(t *testing.T) {
 			commit(t, image, set(key, value))
 			want[key] = value
 		}
-		sn := image.Prepare()
+		sn := image.Snapshot()
 		defer sn.Close()
 		commit(t, image, set("key-0000", "changed before the first byte"))
 
@@ -87,10 +87,10 @@ func TestSnapshot(t *testing.T) {
 		image, other := imageOf(t, s, 1, 1), imageOf(t, s, 1, 2)
 		commit(t, image, set("a", "1"))
 		commit(t, other, set("b", "2"))
-		first := image.Prepare()
+		first := image.Snapshot()
 		defer first.Close()
-		require.NoError(t, image.Recover(bytes.NewReader(stream(t, other)), nil))
-		second := image.Prepare()
+		require.NoError(t, image.Restore(bytes.NewReader(stream(t, other)), nil))
+		second := image.Snapshot()
 		defer second.Close()
 		require.NoError(t, image.Remove())
 		require.NoError(t, s.Flush())
@@ -101,7 +101,7 @@ func TestSnapshot(t *testing.T) {
 				require.Equal(t, want, recovered(t, s, out.Bytes()))
 			}
 		}
-		gone := image.Prepare()
+		gone := image.Snapshot()
 		defer gone.Close()
 		require.ErrorIs(t, gone.WriteTo(nil, nil), ErrRemoved)
 	})
@@ -111,7 +111,7 @@ func TestSnapshot(t *testing.T) {
 		for n := range 3000 {
 			commit(t, image, set(fmt.Sprintf("key-%04d", n), fmt.Sprintf("%0100d", n)))
 		}
-		sn := image.Prepare()
+		sn := image.Snapshot()
 		defer sn.Close()
 		stop := make(chan struct{})
 		writes := 0
@@ -132,7 +132,7 @@ func TestSnapshot(t *testing.T) {
 		for n := range 2000 {
 			commit(t, image, set(fmt.Sprintf("key-%04d", n), fmt.Sprintf("%0100d", n)))
 		}
-		sn := image.Prepare()
+		sn := image.Snapshot()
 		defer sn.Close()
 		broken := errors.New("the peer has gone")
 		for fail := range 4 {
@@ -151,7 +151,7 @@ func TestSnapshot(t *testing.T) {
 		s := openAt(t, vfs.NewMem())
 		image := imageOf(t, s, 1, 1)
 		commit(t, image, set("a", "1"))
-		sn := image.Prepare()
+		sn := image.Snapshot()
 		sn.Close()
 		sn.Close()
 		require.ErrorIs(t, sn.WriteTo(nil, nil), ErrClosed)
@@ -164,7 +164,7 @@ func TestSnapshot(t *testing.T) {
 		for n := range 2000 {
 			commit(t, image, set(fmt.Sprintf("key-%04d", n), fmt.Sprintf("%0100d", n)))
 		}
-		sn := image.Prepare()
+		sn := image.Snapshot()
 		closed := make(chan error, 1)
 		err = sn.WriteTo(writerFunc(func(p []byte) (int, error) {
 			if len(closed) == 0 && cap(closed) == 1 {

@@ -18,7 +18,7 @@ func BenchmarkStart(b *testing.B) {
 	const groups, slices, slice = 8, 40, 1000
 	const leases = groups * slices * slice
 	value := bytes.Repeat([]byte("v"), 64)
-	commitSlice := func(image *Image, n int, value []byte) {
+	commitSlice := func(image *ReplicaState, n int, value []byte) {
 		records := make([]statemachine.Record, slice)
 		for i := range records {
 			key := make([]byte, 25) // as long as that of a lease
@@ -31,7 +31,7 @@ func BenchmarkStart(b *testing.B) {
 	for range b.N {
 		s, err := Open(b.TempDir(), Options{})
 		require.NoError(b, err)
-		images := make([]*Image, groups)
+		images := make([]*ReplicaState, groups)
 		for i := range images {
 			images[i] = imageOf(b, s, uint64(i+1), 1)
 		}
@@ -42,14 +42,14 @@ func BenchmarkStart(b *testing.B) {
 		}
 		require.NoError(b, s.Flush())
 
-		began, found := testutil.Processor(), 0
+		began, found := testutil.CPUTime(), 0
 		for _, image := range images {
-			require.NoError(b, image.Each(func([]byte, []byte) error { found++; return nil }))
+			require.NoError(b, image.ForEach(func([]byte, []byte) error { found++; return nil }))
 		}
 		require.Equal(b, leases, found)
-		read += float64(testutil.Processor() - began)
+		read += float64(testutil.CPUTime() - began)
 
-		began = testutil.Processor()
+		began = testutil.CPUTime()
 		before := s.db.Metrics()
 		for n := range slices {
 			for _, image := range images {
@@ -59,7 +59,7 @@ func BenchmarkStart(b *testing.B) {
 		require.NoError(b, s.Flush())
 		after := s.db.Metrics()
 		require.NoError(b, s.Close())
-		swept += float64(testutil.Processor() - began)
+		swept += float64(testutil.CPUTime() - began)
 		written := func(level int) uint64 {
 			return after.Levels[level].TableBytesCompacted - before.Levels[level].TableBytesCompacted
 		}

@@ -31,7 +31,7 @@ type Store struct {
 
 	mu struct {
 		sync.Mutex
-		images    map[replicaID]*Image
+		images    map[replicaID]*ReplicaState
 		snapshots map[*Snapshot]struct{} // those that hold an engine's snapshot
 	}
 
@@ -39,13 +39,13 @@ type Store struct {
 	closed  error // what the first Close returned
 }
 
-// Image returns the image of the replica, which is empty when nothing was ever
+// ReplicaState returns the image of the replica, which is empty when nothing was ever
 // committed to it. There is one handle for each (group, replica): a second call
 // returns the same one. The first call reads two records.
 //
 // Errors: ErrRemoved when the replica was removed from this node, ErrCorrupt,
 // ErrClosed, or the engine's read error.
-func (s *Store) Image(group, replica uint64) (*Image, error) {
+func (s *Store) ReplicaState(group, replica uint64) (*ReplicaState, error) {
 	if err := s.gate.enter(); err != nil {
 		return nil, err
 	}
@@ -61,7 +61,7 @@ func (s *Store) Image(group, replica uint64) (*Image, error) {
 }
 
 // handle returns the one handle of the replica, and makes it if there is none.
-func (s *Store) handle(id replicaID) (*Image, error) {
+func (s *Store) handle(id replicaID) (*ReplicaState, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if image, ok := s.mu.images[id]; ok {

@@ -58,7 +58,7 @@ func TestStore(t *testing.T) {
 		check(openAt(t, mem.CrashClone(vfs.CrashCloneCfg{})))
 
 		require.NoError(t, imageOf(t, s, 1, 1).Remove())
-		require.NoError(t, imageOf(t, s, 1, 2).Recover(bytes.NewReader(stream(t, imageOf(t, s, 2, 1))), nil))
+		require.NoError(t, imageOf(t, s, 1, 2).Restore(bytes.NewReader(stream(t, imageOf(t, s, 2, 1))), nil))
 		require.Equal(t, map[string]string{"k": "c", "": "empty key"}, contents(t, imageOf(t, s, 1, 2)))
 		for n, id := range ids[2:] {
 			require.Equal(t, string(rune('c'+n)), contents(t, imageOf(t, s, id[0], id[1]))["k"], "%v", id)
@@ -74,23 +74,23 @@ func TestStore(t *testing.T) {
 		require.NoError(t, err)
 		image := imageOf(t, s, 1, 1)
 		commit(t, image, set("a", "1"))
-		sn := image.Prepare()
+		sn := image.Snapshot()
 		require.NoError(t, s.Close())
 		require.NoError(t, s.Close())
 
 		require.ErrorIs(t, image.Commit(nil), ErrClosed)
-		require.ErrorIs(t, image.Each(nil), ErrClosed)
-		require.ErrorIs(t, image.Recover(nil, nil), ErrClosed)
+		require.ErrorIs(t, image.ForEach(nil), ErrClosed)
+		require.ErrorIs(t, image.Restore(nil, nil), ErrClosed)
 		require.ErrorIs(t, image.Remove(), ErrClosed)
 		require.ErrorIs(t, sn.WriteTo(nil, nil), ErrClosed)
-		late := image.Prepare()
+		late := image.Snapshot()
 		require.ErrorIs(t, late.WriteTo(nil, nil), ErrClosed)
 		late.Close()
 		sn.Close()
 		require.ErrorIs(t, s.Flush(), ErrClosed)
 		require.False(t, image.Empty())
 		require.Zero(t, s.DiskBytes())
-		_, err = s.Image(1, 1)
+		_, err = s.ReplicaState(1, 1)
 		require.ErrorIs(t, err, ErrClosed)
 	})
 	t.Run("OpeningManyTimesLeavesNoFilesBehind", func(t *testing.T) {
@@ -123,12 +123,12 @@ func TestStore(t *testing.T) {
 			data, replaced := stream(t, source), imageOf(t, s, 1, 2)
 			calls := map[string]func() error{
 				"Commit":  func() error { return source.Commit([]statemachine.Record{set("a", "2")}) },
-				"Each":    func() error { return source.Each(func([]byte, []byte) error { return nil }) },
+				"Each":    func() error { return source.ForEach(func([]byte, []byte) error { return nil }) },
 				"Flush":   s.Flush,
-				"Image":   func() error { _, err := s.Image(2, 1); return err },
-				"Recover": func() error { return replaced.Recover(bytes.NewReader(data), nil) },
+				"Image":   func() error { _, err := s.ReplicaState(2, 1); return err },
+				"Recover": func() error { return replaced.Restore(bytes.NewReader(data), nil) },
 				"Prepare": func() error {
-					sn := source.Prepare()
+					sn := source.Snapshot()
 					defer sn.Close()
 					return sn.WriteTo(io.Discard, nil)
 				},
@@ -334,7 +334,7 @@ func openAndLoad(fs vfs.FS, group uint64) (map[string]string, error) {
 		return nil, err
 	}
 	defer s.Close() // fails as well when damage was found
-	image, err := s.Image(group, 1)
+	image, err := s.ReplicaState(group, 1)
 	if err != nil {
 		return nil, err
 	}

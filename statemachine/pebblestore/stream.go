@@ -148,9 +148,9 @@ func (sr *streamReader) readRecord() error {
 	}
 	keyBytes := int(binary.BigEndian.Uint16(head[0:]))
 	valueBytes := binary.BigEndian.Uint32(head[2:])
-	if keyBytes > KeyBytesMax || valueBytes > ValueBytesMax {
+	if keyBytes > MaxKeyBytes || valueBytes > MaxValueBytes {
 		return fmt.Errorf("%w: record %d of the stream has a key of %d and a value of %d bytes, the limits are %d and %d",
-			ErrCorrupt, sr.count+1, keyBytes, valueBytes, KeyBytesMax, ValueBytesMax)
+			ErrCorrupt, sr.count+1, keyBytes, valueBytes, MaxKeyBytes, MaxValueBytes)
 	}
 	record := make([]byte, keyBytes+int(valueBytes))
 	if err := sr.read(record); err != nil {

@@ -26,7 +26,7 @@ func TestStreamFormat(t *testing.T) {
 		old, err := os.ReadFile(goldenPath("stream-v1.bin"))
 		require.NoError(t, err)
 		other := imageOf(t, s, 2, 1)
-		require.NoError(t, other.Recover(bytes.NewReader(old), nil))
+		require.NoError(t, other.Restore(bytes.NewReader(old), nil))
 		require.Equal(t, smallImage, contents(t, other))
 	})
 	t.Run("IsWhatTheDocumentationDraws", func(t *testing.T) {
@@ -45,7 +45,7 @@ func TestStreamFormat(t *testing.T) {
 		require.Len(t, empty, streamHeaderBytes+1+countBytes+checksumBytes)
 		other := imageOf(t, s, 3, 1)
 		commit(t, other, set("a", "1"))
-		require.NoError(t, other.Recover(bytes.NewReader(empty), nil))
+		require.NoError(t, other.Restore(bytes.NewReader(empty), nil))
 		require.True(t, other.Empty())
 	})
 }
@@ -62,7 +62,7 @@ func TestRecoverRefusesBadStreams(t *testing.T) {
 	refused := func(t *testing.T, r io.Reader, is error) error {
 		t.Helper()
 		keys := rawKeys(t, s)
-		err := target.Recover(r, nil)
+		err := target.Restore(r, nil)
 		require.ErrorIs(t, err, is)
 		require.Equal(t, before, contents(t, target))
 		require.Equal(t, keys, rawKeys(t, s), "a refused stream left keys behind")
@@ -100,7 +100,7 @@ func TestRecoverRefusesBadStreams(t *testing.T) {
 			doubled := append(bytes.Clone(good[:at+1]), good[at:]...)
 			for _, bad := range [][]byte{dropped, doubled} {
 				if !bytes.Equal(bad, good) {
-					err := target.Recover(bytes.NewReader(bad), nil)
+					err := target.Restore(bytes.NewReader(bad), nil)
 					require.True(t, errors.Is(err, ErrCorrupt) || errors.Is(err, ErrFormat), "byte %d: %v", at, err)
 					require.Equal(t, before, contents(t, target))
 				}
@@ -163,7 +163,7 @@ func TestRecoverRefusesBadStreams(t *testing.T) {
 			"the end with the data":  iotest.DataErrReader(bytes.NewReader(good)),
 			"half of what was asked": iotest.HalfReader(bytes.NewReader(good)),
 		} {
-			require.NoError(t, target.Recover(r, nil), name)
+			require.NoError(t, target.Restore(r, nil), name)
 			require.Equal(t, smallImage, contents(t, target), name)
 		}
 	})
@@ -179,12 +179,12 @@ func FuzzRecoverNeverMixesImages(f *testing.F) {
 	f.Add(old)
 	f.Add(old[:len(old)-1])
 	f.Add([]byte(streamMagic))
-	image, err := s.Image(1, 1)
+	image, err := s.ReplicaState(1, 1)
 	require.NoError(f, err)
 	f.Fuzz(func(t *testing.T, data []byte) {
 		commit(t, image, set("mine", "kept"))
 		before := contents(t, image)
-		if err := image.Recover(bytes.NewReader(data), nil); err != nil {
+		if err := image.Restore(bytes.NewReader(data), nil); err != nil {
 			require.True(t, errors.Is(err, ErrCorrupt) || errors.Is(err, ErrFormat), "%v", err)
 			require.Equal(t, before, contents(t, image))
 			return

@@ -15,7 +15,7 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-const diskBytesMax = 64 << 20
+const maxDiskBytes = 64 << 20
 
 // dirBytes returns what the files of the directory take.
 func dirBytes(t testing.TB, dir string) uint64 {
@@ -86,10 +86,10 @@ func TestAMillionLeasesLeaveNothingOnDisk(t *testing.T) {
 			require.Len(t, contents(t, image), 1, "only the machine's own record is left")
 			require.NoError(t, s.Flush())
 			t.Logf("peak %d KiB by the engine's count, %d KiB of files; %d KiB at the end", peak>>10, peakDir>>10, s.DiskBytes()>>10)
-			require.Less(t, peak, uint64(diskBytesMax))
-			require.Less(t, peakDir, uint64(diskBytesMax))
+			require.Less(t, peak, uint64(maxDiskBytes))
+			require.Less(t, peakDir, uint64(maxDiskBytes))
 			require.NoError(t, s.Close())
-			require.Less(t, dirBytes(t, dir), uint64(diskBytesMax))
+			require.Less(t, dirBytes(t, dir), uint64(maxDiskBytes))
 		})
 	}
 }
@@ -111,13 +111,13 @@ func TestImagesThatWereReplacedLeaveNothingOnDisk(t *testing.T) {
 	data := stream(t, source)
 	var peak uint64
 	for range 60 / sample { // 120 MiB in all
-		require.NoError(t, image.Recover(bytes.NewReader(data), nil))
+		require.NoError(t, image.Restore(bytes.NewReader(data), nil))
 		peak = max(peak, dirBytes(t, dir), s.DiskBytes())
 	}
 	require.NoError(t, s.Flush())
 	onlyNamed(t, s, "after many Recovers")
 	t.Logf("an image of %d KiB, peak %d KiB", len(data)>>10, peak>>10)
-	require.Less(t, peak, uint64(diskBytesMax))
+	require.Less(t, peak, uint64(maxDiskBytes))
 	require.NoError(t, s.Close())
 }
 
@@ -137,7 +137,7 @@ func BenchmarkCommit(b *testing.B) {
 	s, err := Open(b.TempDir(), Options{})
 	require.NoError(b, err)
 	defer s.Close()
-	image, err := s.Image(1, 1)
+	image, err := s.ReplicaState(1, 1)
 	require.NoError(b, err)
 	key := func(n uint64) []byte { return binary.BigEndian.AppendUint64([]byte("l"), n) }
 	value := bytes.Repeat([]byte("v"), 100)

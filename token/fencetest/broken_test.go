@@ -87,7 +87,7 @@ var caughtKeeping = map[fault]map[string]string{
 }
 
 func TestEachFaultIsCaughtByItsRule(t *testing.T) {
-	traits := Traits{Seed: seedOfRun(t), Reopen: reopenNaive}
+	traits := Options{Seed: seedOfRun(t), Reopen: reopenNaive}
 	for _, keeps := range []bool{false, true} {
 		traits.KeepsFenceOfFailedWrite = keeps
 		table := caught

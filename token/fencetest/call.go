@@ -44,7 +44,7 @@ func (c call) run(ctx context.Context, g Guard) call {
 	case appendAny:
 		c.receipt, c.err = g.Append(ctx, c.write, c.entry)
 	case appendOnce:
-		c.receipt, c.err = g.AppendOnce(ctx, c.write, c.entry)
+		c.receipt, c.err = g.AppendStrict(ctx, c.write, c.entry)
 	case accept:
 		c.err = g.Accept(ctx, c.write)
 	}
@@ -57,8 +57,8 @@ func (c call) fails() bool { return strings.HasPrefix(c.entry, "fail") }
 func (c call) String() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%s(%s, token %s", c.verb, clip(c.write.Resource), c.write.Token)
-	if c.write.Operation != "" {
-		fmt.Fprintf(&b, ", operation %s", clip(string(c.write.Operation)))
+	if c.write.IdempotencyKey != "" {
+		fmt.Fprintf(&b, ", operation %s", clip(string(c.write.IdempotencyKey)))
 	}
 	if c.entry != "" {
 		fmt.Fprintf(&b, ", entry %s", clip(c.entry))

@@ -60,7 +60,7 @@ func concurrentWriters(t *trial) {
 func (t *trial) requireEffects(seen map[effect]int) {
 	t.Helper()
 	for _, effect := range []effect{written, stale, repeated} {
-		if seen[effect] == 0 && !(effect == repeated && t.traits.NoOperations) {
+		if seen[effect] == 0 && !(effect == repeated && t.traits.NoIdempotencyKeys) {
 			t.stop("", "%d writers saw no call that came to %q: %v", writers, effect, seen)
 		}
 	}
@@ -72,7 +72,7 @@ func (t *trial) requireEffects(seen map[effect]int) {
 func (d *draw) concurrent(at int) call {
 	c := d.call(fmt.Sprintf("entry %d", at+1))
 	c.write.Token = token.Token(1 + 2*at + d.IntN(4))
-	c.write.Operation = d.operation(c, 2*at)
+	c.write.IdempotencyKey = d.operation(c, 2*at)
 	return c
 }
 

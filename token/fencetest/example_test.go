@@ -26,16 +26,16 @@ func (m *memory) Append(ctx context.Context, w token.Write, entry string) (token
 	return m.write(ctx, m.guard.Do, w, entry)
 }
 
-// AppendOnce is DoOnce of a token.Guard.
-func (m *memory) AppendOnce(ctx context.Context, w token.Write, entry string) (token.Receipt, error) {
-	return m.write(ctx, m.guard.DoOnce, w, entry)
+// AppendStrict is DoOnce of a token.Guard.
+func (m *memory) AppendStrict(ctx context.Context, w token.Write, entry string) (token.Receipt, error) {
+	return m.write(ctx, m.guard.DoStrict, w, entry)
 }
 
 // write looks at the context and the names first, which a token.Guard does not.
 func (m *memory) write(
 	ctx context.Context, do func(string, token.Token, func() error) error, w token.Write, entry string,
 ) (token.Receipt, error) {
-	if err := errors.Join(ctx.Err(), w.Check()); err != nil {
+	if err := errors.Join(ctx.Err(), w.Validate()); err != nil {
 		return token.Receipt{}, err
 	}
 	receipt := token.Receipt{Token: w.Token}
@@ -54,7 +54,7 @@ func (m *memory) write(
 
 // Accept is Accept of a token.Guard.
 func (m *memory) Accept(ctx context.Context, w token.Write) error {
-	if err := errors.Join(ctx.Err(), w.Check()); err != nil {
+	if err := errors.Join(ctx.Err(), w.Validate()); err != nil {
 		return err
 	}
 	return m.guard.Accept(w.Resource, w.Token)
@@ -77,7 +77,7 @@ func (m *memory) Entries(_ context.Context, resource string) ([]string, error) {
 func ExampleRun() {
 	// func TestGuard(t *testing.T)
 	_ = func(t *testing.T) {
-		traits := fencetest.Traits{NoOperations: true, KeepsFenceOfFailedWrite: true}
+		traits := fencetest.Options{NoIdempotencyKeys: true, KeepsFenceOfFailedWrite: true}
 		fencetest.Run(t, traits, func(*testing.T) fencetest.Guard {
 			return &memory{lists: make(map[string][]string)}
 		})

@@ -13,14 +13,14 @@ var failedRules = []rule{
 }
 
 // transactions keeps a rule from guards that can't take back a failed write.
-func transactions(traits Traits) string {
+func transactions(traits Options) string {
 	if traits.KeepsFenceOfFailedWrite {
 		return "the guard keeps the fence of a failed write"
 	}
 	return ""
 }
 
-func noTransactions(traits Traits) string {
+func noTransactions(traits Options) string {
 	if traits.KeepsFenceOfFailedWrite {
 		return ""
 	}
@@ -28,8 +28,8 @@ func noTransactions(traits Traits) string {
 }
 
 // both keeps a rule from guards that one of two conditions keeps it from.
-func both(first, second func(Traits) string) func(Traits) string {
-	return func(traits Traits) string {
+func both(first, second func(Options) string) func(Options) string {
+	return func(traits Options) string {
 		if without := first(traits); without != "" {
 			return without
 		}

@@ -14,7 +14,7 @@ var (
 )
 
 // TraitsOfRun are the traits with what the flags say.
-func TraitsOfRun() Traits { return Traits{Seed: *seedFlag, Steps: *stepsFlag} }
+func TraitsOfRun() Options { return Options{Seed: *seedFlag, Steps: *stepsFlag} }
 
 // seedOfRun returns the seed that the flag says, or a new one, and logs it.
 func seedOfRun(t *testing.T) uint64 {

@@ -21,9 +21,9 @@ type Guard interface {
 	// and then the write function returns an error: Append returns it, wrapped
 	// or not.
 	Append(ctx context.Context, w token.Write, entry string) (token.Receipt, error)
-	// AppendOnce is Append for leases that allow one write each: it takes a
+	// AppendStrict is Append for leases that allow one write each: it takes a
 	// greater token only.
-	AppendOnce(ctx context.Context, w token.Write, entry string) (token.Receipt, error)
+	AppendStrict(ctx context.Context, w token.Write, entry string) (token.Receipt, error)
 	// Accept raises the greatest token accepted without a write.
 	Accept(ctx context.Context, w token.Write) error
 	// Highest returns the greatest token accepted, zero if none was. A name that
@@ -35,27 +35,27 @@ type Guard interface {
 
 // How many writes a random part makes.
 const (
-	// StepsDefault is for guards that take a millisecond for a write or less.
-	StepsDefault = 2000
-	// StepsMin is the fewest that Traits may ask for: with fewer a run can miss
+	// DefaultSteps is for guards that take a millisecond for a write or less.
+	DefaultSteps = 2000
+	// MinSteps is the fewest that Traits may ask for: with fewer a run can miss
 	// a kind of outcome by chance, and a run that missed one fails.
-	StepsMin = 500
+	MinSteps = 500
 	// StepsForAll is enough for every order and every choice of operations of
 	// three writers with two writes each.
 	StepsForAll = 197_100
 )
 
-// OperationsMax is how many operation ids the suite uses at one resource, at
+// MaxIdempotencyKeys is how many operation ids the suite uses at one resource, at
 // most. A guard that keeps fewer would forget some, and do again what was done;
 // it is to be opened with a greater bound.
-const OperationsMax = 64
+const MaxIdempotencyKeys = 64
 
-// Traits says what a guard can do beyond refusing stale tokens. The zero value
+// Options says what a guard can do beyond refusing stale tokens. The zero value
 // is the most that a guard can do, but for Reopen.
-type Traits struct {
-	// NoOperations says that the guard remembers no operation ids, as
+type Options struct {
+	// NoIdempotencyKeys says that the guard remembers no operation ids, as
 	// token.Guard. The rules about them are skipped then.
-	NoOperations bool
+	NoIdempotencyKeys bool
 	// KeepsFenceOfFailedWrite says that a write that failed leaves its token
 	// accepted and possibly its entry in the list, because the guard can't roll
 	// back what the write did. A guard over transactions leaves it false.

@@ -13,7 +13,7 @@ import (
 type history struct {
 	calls  []call
 	left   shelf // without done
-	traits Traits
+	traits Options
 }
 
 // check returns nil if the history can be that of a guard.
@@ -96,21 +96,21 @@ func (h history) tokensOnlyRise() error {
 // operationsOnce looks for one first receipt of each operation, and compares
 // all others with it.
 func (h history) operationsOnce() error {
-	first := make(map[token.Operation]call)
+	first := make(map[token.IdempotencyKey]call)
 	for _, c := range h.calls {
-		if c.seen().effect != written || c.write.Operation == "" {
+		if c.seen().effect != written || c.write.IdempotencyKey == "" {
 			continue
 		}
-		if other, done := first[c.write.Operation]; done {
+		if other, done := first[c.write.IdempotencyKey]; done {
 			return fmt.Errorf("%v\nand\n%v\nby: rule 7 of package token: the operation took effect twice", other, c)
 		}
-		first[c.write.Operation] = c
+		first[c.write.IdempotencyKey] = c
 	}
 	for _, c := range h.calls {
 		if c.seen().effect != repeated {
 			continue
 		}
-		want := first[c.write.Operation].receipt
+		want := first[c.write.IdempotencyKey].receipt
 		if !sameReceipt(c.receipt, want) {
 			return fmt.Errorf("%v\nexpected: the first receipt, of token %s and value %q\nby: rule 7 of package token",
 				c, want.Token, want.Value)

@@ -9,7 +9,7 @@ import (
 )
 
 // told makes a history of calls that came one after the other.
-func told(traits Traits, highest token.Token, entries []string, calls ...call) history {
+func told(traits Options, highest token.Token, entries []string, calls ...call) history {
 	for i := range calls {
 		calls[i].write.Resource = "list"
 		calls[i].began, calls[i].ended = int64(2*i+1), int64(2*i+2)
@@ -30,15 +30,15 @@ func refused(w token.Write, highest token.Token) call {
 }
 
 func TestHistory(t *testing.T) {
-	plain, keeps := Traits{}, Traits{KeepsFenceOfFailedWrite: true}
+	plain, keeps := Options{}, Options{KeepsFenceOfFailedWrite: true}
 	only, both := []string{"x"}, []string{"x", "y"}
 	four, five, six := on("", 4, ""), on("", 5, ""), on("", 6, "")
 	bill := on("", 5, "bill")
 	failing := call{verb: appendAny, write: five, entry: "fail", err: errWrite}
 	lost := failing
-	lost.err = token.ErrUnknown
+	lost.err = token.ErrUnknownOutcome
 	again := wrote(bill, "y", "1")
-	again.receipt.Repeated = true
+	again.receipt.Replayed = true
 	otherValue := again
 	otherValue.receipt.Value = []byte("2")
 	once := wrote(five, "y", "2")

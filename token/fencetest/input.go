@@ -19,8 +19,8 @@ var inputRules = []rule{
 // badWrites are writes that each have one thing that Write.Check refuses.
 var badWrites = []token.Write{
 	on("", 7, ""),
-	on(strings.Repeat("r", token.ResourceBytesMax+1), 7, ""),
-	on(strings.Repeat("é", token.ResourceBytesMax/2)+"r", 7, ""), // fewer characters than bytes
+	on(strings.Repeat("r", token.MaxResourceBytes+1), 7, ""),
+	on(strings.Repeat("é", token.MaxResourceBytes/2)+"r", 7, ""), // fewer characters than bytes
 	on("list\xff", 7, ""),
 	on("list\x00", 7, ""),
 	on("list", 0, ""),
@@ -30,9 +30,9 @@ var badWrites = []token.Write{
 }
 
 // badOperations are operation ids that Write.Check refuses.
-var badOperations = []token.Operation{
-	token.Operation(strings.Repeat("o", token.OperationBytesMax+1)),
-	token.Operation(strings.Repeat("é", token.OperationBytesMax/2)) + "ab", // fewer characters than bytes
+var badOperations = []token.IdempotencyKey{
+	token.IdempotencyKey(strings.Repeat("o", token.MaxIdempotencyKeyBytes+1)),
+	token.IdempotencyKey(strings.Repeat("é", token.MaxIdempotencyKeyBytes/2)) + "ab", // fewer characters than bytes
 	"\xc3",
 	"a\x00",
 }
@@ -40,7 +40,7 @@ var badOperations = []token.Operation{
 func badInput(t *trial) {
 	t.append(on("list", 5, ""), written)
 	bad := badWrites
-	if !t.traits.NoOperations {
+	if !t.traits.NoIdempotencyKeys {
 		for _, op := range badOperations {
 			bad = append(bad, on("list", 7, op))
 		}
@@ -57,7 +57,7 @@ func badInput(t *trial) {
 // it is none, or the question is refused.
 func (t *trial) askBad(resource string) {
 	t.Helper()
-	if on(resource, 1, "").Check() == nil {
+	if on(resource, 1, "").Validate() == nil {
 		return
 	}
 	highest, err := t.guard.Highest(t.ctx, resource)
@@ -74,9 +74,9 @@ func acceptTakesNoOperation(t *trial) {
 }
 
 func longestNames(t *trial) {
-	resource := strings.Repeat("r", token.ResourceBytesMax-1)
-	op := token.Operation(strings.Repeat("o", token.OperationBytesMax-1))
-	if t.traits.NoOperations {
+	resource := strings.Repeat("r", token.MaxResourceBytes-1)
+	op := token.IdempotencyKey(strings.Repeat("o", token.MaxIdempotencyKeyBytes-1))
+	if t.traits.NoIdempotencyKeys {
 		t.append(on(resource+"1", 9, ""), written)
 		t.append(on(resource+"2", 1, ""), written)
 		t.append(on(resource+"1", 8, ""), stale)
@@ -88,15 +88,15 @@ func longestNames(t *trial) {
 	t.append(on(resource+"1", 9, op+"2"), written)
 	t.append(on(resource+"1", 8, ""), stale)
 	t.append(on(resource+"1", 8, op+"1"), repeated)
-	t.append(on(strings.Repeat("é", token.ResourceBytesMax/2), 5, op+"1"), written)
+	t.append(on(strings.Repeat("é", token.MaxResourceBytes/2), 5, op+"1"), written)
 }
 
 // finishedContext tries what would be done otherwise.
 func finishedContext(t *trial) {
-	ops := []token.Operation{""}
-	if !t.traits.NoOperations {
+	ops := []token.IdempotencyKey{""}
+	if !t.traits.NoIdempotencyKeys {
 		t.append(on("list", 5, "known"), written)
-		ops = []token.Operation{"", "new", "known"}
+		ops = []token.IdempotencyKey{"", "new", "known"}
 	}
 	t.append(on("list", 5, ""), written)
 	for _, finished := range []error{context.Canceled, context.DeadlineExceeded} {

@@ -52,14 +52,14 @@ func (g *naive) begin(ctx context.Context, w token.Write) error {
 	case checksNothing:
 		return nil
 	case countsCharacters:
-		if n := utf8.RuneCountInString(w.Resource); n != len(w.Resource) && n <= token.ResourceBytesMax {
+		if n := utf8.RuneCountInString(w.Resource); n != len(w.Resource) && n <= token.MaxResourceBytes {
 			w.Resource = "short enough"
 		}
-		if n := utf8.RuneCountInString(string(w.Operation)); n != len(w.Operation) && n <= token.OperationBytesMax {
-			w.Operation = "short enough"
+		if n := utf8.RuneCountInString(string(w.IdempotencyKey)); n != len(w.IdempotencyKey) && n <= token.MaxIdempotencyKeyBytes {
+			w.IdempotencyKey = "short enough"
 		}
 	}
-	return w.Check()
+	return w.Validate()
 }
 
 // key is where a resource is kept.
@@ -77,16 +77,16 @@ func (g *naive) key(resource string) string {
 func (g *naive) operationKey(w token.Write) string {
 	switch g.fault {
 	case foldsOperations:
-		return strings.ToLower(string(w.Operation))
+		return strings.ToLower(string(w.IdempotencyKey))
 	case joinsNames:
-		return w.Resource + "/" + string(w.Operation)
+		return w.Resource + "/" + string(w.IdempotencyKey)
 	}
-	return string(w.Operation)
+	return string(w.IdempotencyKey)
 }
 
 // known looks for an operation. Called with mu held.
 func (g *naive) known(s *space, c call) (token.Receipt, bool) {
-	none := c.write.Operation == "" && g.fault != emptyIsAnOperation
+	none := c.write.IdempotencyKey == "" && g.fault != emptyIsAnOperation
 	if none || c.verb == appendOnce && g.fault == onceRepeatsNothing {
 		return token.Receipt{}, false
 	}
@@ -114,7 +114,7 @@ func (g *naive) repeat(s *space, c call) (receipt token.Receipt, known bool, err
 		}
 	}
 	if first.Value == nil {
-		return token.Receipt{}, true, fmt.Errorf("operation %q has failed before: %w", c.write.Operation, token.ErrUnknown)
+		return token.Receipt{}, true, fmt.Errorf("operation %q has failed before: %w", c.write.IdempotencyKey, token.ErrUnknownOutcome)
 	}
 	switch g.fault {
 	case repeatRaisesNothing:
@@ -123,7 +123,7 @@ func (g *naive) repeat(s *space, c call) (receipt token.Receipt, known bool, err
 	default:
 		g.raise(s, c.write)
 	}
-	first.Repeated = true
+	first.Replayed = true
 	switch g.fault {
 	case repeatGivesOwnToken:
 		first.Token = c.write.Token
@@ -132,7 +132,7 @@ func (g *naive) repeat(s *space, c call) (receipt token.Receipt, known bool, err
 	case repeatWrites:
 		s.entries = append(s.entries, c.entry)
 	case repeatIsNotSaid:
-		first.Repeated = false
+		first.Replayed = false
 	}
 	return g.given(first), true, nil
 }
@@ -140,9 +140,9 @@ func (g *naive) repeat(s *space, c call) (receipt token.Receipt, known bool, err
 // judge says whether a token may follow the highest.
 func (g *naive) judge(c call, highest token.Token) error {
 	w := c.write
-	err := w.Judge(highest)
+	err := w.CheckFence(highest)
 	if c.verb == appendOnce && g.fault != onceTakesEqual || c.verb == appendAny && g.fault == refusesEqual {
-		err = w.JudgeOnce(highest)
+		err = w.CheckFenceStrict(highest)
 	}
 	switch {
 	case g.fault == takesLower,
@@ -189,13 +189,13 @@ func (g *naive) raise(s *space, w token.Write) { s.highest = max(s.highest, w.To
 
 // record keeps the receipt of an operation.
 func (g *naive) record(s *space, w token.Write, r token.Receipt) {
-	if w.Operation == "" && g.fault != emptyIsAnOperation {
+	if w.IdempotencyKey == "" && g.fault != emptyIsAnOperation {
 		return
 	}
 	key := g.operationKey(w)
 	s.done[key] = r
 	s.order = append(s.order, key)
-	if g.fault == forgetsSoon && len(s.order) == OperationsMax {
+	if g.fault == forgetsSoon && len(s.order) == MaxIdempotencyKeys {
 		delete(s.done, s.order[0])
 		s.order = s.order[1:]
 	}

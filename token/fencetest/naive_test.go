@@ -52,7 +52,7 @@ func (g *naive) Append(ctx context.Context, w token.Write, entry string) (token.
 	return g.write(ctx, call{verb: appendAny, write: w, entry: entry})
 }
 
-func (g *naive) AppendOnce(ctx context.Context, w token.Write, entry string) (token.Receipt, error) {
+func (g *naive) AppendStrict(ctx context.Context, w token.Write, entry string) (token.Receipt, error) {
 	return g.write(ctx, call{verb: appendOnce, write: w, entry: entry})
 }
 
@@ -93,8 +93,8 @@ func (g *naive) Accept(ctx context.Context, w token.Write) error {
 	if err := g.begin(ctx, w); err != nil {
 		return err
 	}
-	if w.Operation != "" && g.fault != acceptTakesOperations {
-		return fmt.Errorf("%w: nothing is done that operation %q could name", token.ErrInvalid, w.Operation)
+	if w.IdempotencyKey != "" && g.fault != acceptTakesOperations {
+		return fmt.Errorf("%w: nothing is done that operation %q could name", token.ErrInvalid, w.IdempotencyKey)
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -115,7 +115,7 @@ func (g *naive) Accept(ctx context.Context, w token.Write) error {
 }
 
 func (g *naive) Highest(_ context.Context, resource string) (token.Token, error) {
-	if err := on(resource, 1, "").Check(); err != nil && g.fault == answersBadNames {
+	if err := on(resource, 1, "").Validate(); err != nil && g.fault == answersBadNames {
 		return 5, nil
 	} else if err != nil && g.fault != checksNothing {
 		return 0, err
@@ -126,7 +126,7 @@ func (g *naive) Highest(_ context.Context, resource string) (token.Token, error)
 }
 
 func (g *naive) Entries(_ context.Context, resource string) ([]string, error) {
-	if err := on(resource, 1, "").Check(); err != nil && g.fault != checksNothing {
+	if err := on(resource, 1, "").Validate(); err != nil && g.fault != checksNothing {
 		return nil, err
 	}
 	g.mu.Lock()

@@ -36,12 +36,12 @@ func resourceNames(t *trial) {
 
 // operationNames uses a new resource before OperationsMax is reached.
 func operationNames(t *trial) {
-	const atOne = OperationsMax / 2
+	const atOne = MaxIdempotencyKeys / 2
 	for first := 0; first < len(names); first += atOne / 2 { // each with the half before it
 		resource := fmt.Sprintf("list from %d", first)
 		for round, want := range []effect{written, repeated} {
 			for _, name := range names[first:min(first+atOne, len(names))] {
-				t.append(on(resource, token.Token(round+1), token.Operation(name)), want)
+				t.append(on(resource, token.Token(round+1), token.IdempotencyKey(name)), want)
 			}
 		}
 	}
@@ -54,10 +54,10 @@ func notJoined(t *trial) {
 		"/", "|", ":", "::", ",", ";", "-", "_", ".", "#", "+", "=", "&", "?", "@", "~", "!", "%", "%00", "%2F", `\`, `\\`, `\x00`,
 		" ", "\n", "\t", "\x01", "\x1f", "\x7f", "'", `"`, "->",
 	} {
-		t.append(on("a", tok, token.Operation("b"+separator+"c")), written)
+		t.append(on("a", tok, token.IdempotencyKey("b"+separator+"c")), written)
 		t.append(on("a"+separator+"b", tok, "c"), written)
 		t.append(on("a"+separator, tok, "d"), written)
-		t.append(on("a", tok, token.Operation(separator+"d")), written)
+		t.append(on("a", tok, token.IdempotencyKey(separator+"d")), written)
 		// A resource is no operation of another one.
 		t.sameAt("a" + separator + "b" + separator + "c")
 		t.append(on("a"+separator+"b"+separator+"c", 1, ""), written)

@@ -12,7 +12,7 @@ import (
 )
 
 // anyOrder tries every order of the calls, as findOrder says that it need not.
-func anyOrder(traits Traits, calls []call, left shelf) bool {
+func anyOrder(traits Options, calls []call, left shelf) bool {
 	var extend func(order, rest []call) bool
 	extend = func(order, rest []call) bool {
 		if len(rest) == 0 {
@@ -32,7 +32,7 @@ func anyOrder(traits Traits, calls []call, left shelf) bool {
 }
 
 // explains says whether the calls in this order come to what they came to.
-func explains(traits Traits, order []call, left shelf) bool {
+func explains(traits Options, order []call, left shelf) bool {
 	model := newReference(traits)
 	for _, c := range order {
 		expected, _ := model.judge(c)
@@ -47,7 +47,7 @@ func explains(traits Traits, order []call, left shelf) bool {
 
 // drawHistory makes calls that came to what the reference says in some order,
 // and changes some of that now and then.
-func drawHistory(rng *rand.Rand, traits Traits) (calls []call, left shelf) {
+func drawHistory(rng *rand.Rand, traits Options) (calls []call, left shelf) {
 	model := newReference(traits)
 	drawn := 2 + rng.IntN(5)
 	for i := range drawn {
@@ -57,7 +57,7 @@ func drawHistory(rng *rand.Rand, traits Traits) (calls []call, left shelf) {
 			if rng.IntN(5) == 0 {
 				c.entry = "fail " + c.entry
 			}
-			c.write.Operation = []token.Operation{"", "a", "b"}[rng.IntN(3)]
+			c.write.IdempotencyKey = []token.IdempotencyKey{"", "a", "b"}[rng.IntN(3)]
 		}
 		expected, _ := model.judge(c)
 		model.keep(c, expected, traits.KeepsFenceOfFailedWrite && rng.IntN(2) == 0)
@@ -116,7 +116,7 @@ func spoil(rng *rand.Rand, calls []call, left *shelf) {
 func TestFindOrderFindsOneExactlyIfThereIsOne(t *testing.T) {
 	seed := seedOfRun(t)
 	for _, keeps := range []bool{false, true} {
-		traits := Traits{KeepsFenceOfFailedWrite: keeps}
+		traits := Options{KeepsFenceOfFailedWrite: keeps}
 		rng := rand.New(rand.NewPCG(seed, 1))
 		found := map[bool]int{}
 		for i := range *historiesFlag {

@@ -58,11 +58,11 @@ func (c call) seen() outcome {
 	switch {
 	case c.err == nil && c.verb == accept:
 		return outcome{effect: accepted}
-	case c.err == nil && c.receipt.Repeated:
+	case c.err == nil && c.receipt.Replayed:
 		return outcome{effect: repeated, receipt: c.receipt}
 	case c.err == nil:
 		return outcome{effect: written, receipt: c.receipt}
-	case errors.Is(c.err, token.ErrUnknown):
+	case errors.Is(c.err, token.ErrUnknownOutcome):
 		return outcome{effect: unknown}
 	case errors.Is(c.err, token.ErrStale) && errors.As(c.err, &refusal):
 		return outcome{effect: stale, refusal: *refusal}

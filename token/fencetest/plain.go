@@ -57,11 +57,11 @@ func onceTakesGreater(t *trial) {
 }
 
 func epochs(t *trial) {
-	last, first := mustToken(0, token.CounterMax), mustToken(1, 1)
+	last, first := mustToken(0, token.MaxCounter), mustToken(1, 1)
 	t.append(on("list", last, ""), written)
 	t.append(on("list", first, ""), written)
 	t.append(on("list", last, ""), stale)
-	greatest := mustToken(token.EpochMax, token.CounterMax)
+	greatest := mustToken(token.MaxEpoch, token.MaxCounter)
 	t.append(on("list", greatest-1, ""), written)
 	t.appendOnce(on("list", greatest, ""), written)
 	t.append(on("list", greatest-1, ""), stale)
@@ -106,8 +106,8 @@ func readerIsSafe(t *trial) {
 // refusedChangesNothing looks at lists and fences after each step, and at the
 // operations with the same ids later: each of them is still to be done.
 func refusedChangesNothing(t *trial) {
-	op := func(id token.Operation) token.Operation {
-		if t.traits.NoOperations {
+	op := func(id token.IdempotencyKey) token.IdempotencyKey {
+		if t.traits.NoIdempotencyKeys {
 			return ""
 		}
 		return id
@@ -120,7 +120,7 @@ func refusedChangesNothing(t *trial) {
 	t.append(on("list", 0, op("c")), invalid)
 	t.append(on("list", 1<<63, op("d")), invalid)
 	t.same()
-	for _, id := range []token.Operation{"a", "b", "c", "d"} {
+	for _, id := range []token.IdempotencyKey{"a", "b", "c", "d"} {
 		t.append(on("list", 5, op(id)), written)
 	}
 }

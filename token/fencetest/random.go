@@ -65,7 +65,7 @@ func (t *trial) requireKinds(seen map[string]int) {
 		string(written), string(accepted), string(stale), "stale with an equal token",
 		string(failed), string(invalid), string(ended),
 	}
-	if !t.traits.NoOperations {
+	if !t.traits.NoIdempotencyKeys {
 		kinds = append(kinds, string(repeated), "repeated with a lower token", "repeated with a greater token")
 	}
 	for _, kind := range kinds {
@@ -79,7 +79,7 @@ func (t *trial) requireKinds(seen map[string]int) {
 // draw draws writes.
 type draw struct {
 	*rand.Rand
-	traits Traits
+	traits Options
 }
 
 func newDraw(t *trial) *draw {
@@ -102,7 +102,7 @@ func (d *draw) next(step int) call {
 		c.write.Token = 1000 // which would be taken
 		c.finished = context.Canceled
 	default:
-		c.write.Operation = d.operation(c, 0)
+		c.write.IdempotencyKey = d.operation(c, 0)
 	}
 	return c
 }
@@ -134,11 +134,11 @@ func (d *draw) call(entry string) call {
 // operation draws an id out of few, or none. What becomes of an operation whose
 // write failed is a guard's own choice where it can't take the write back, so
 // those have none there.
-func (d *draw) operation(c call, from int) token.Operation {
+func (d *draw) operation(c call, from int) token.IdempotencyKey {
 	const few = 8
-	none := d.traits.NoOperations || c.verb == accept || c.fails() && d.traits.KeepsFenceOfFailedWrite
+	none := d.traits.NoIdempotencyKeys || c.verb == accept || c.fails() && d.traits.KeepsFenceOfFailedWrite
 	if none || d.IntN(3) == 0 {
 		return ""
 	}
-	return token.Operation(fmt.Sprintf("operation %d", from+d.IntN(few)))
+	return token.IdempotencyKey(fmt.Sprintf("operation %d", from+d.IntN(few)))
 }

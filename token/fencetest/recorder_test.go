@@ -28,7 +28,7 @@ func (r *recorder) Fatalf(format string, args ...any) {
 }
 
 // try checks one rule on a guard and returns what it said.
-func try(t *testing.T, r rule, traits Traits, g Guard) *recorder {
+func try(t *testing.T, r rule, traits Options, g Guard) *recorder {
 	t.Helper()
 	said := new(recorder)
 	done := make(chan struct{})

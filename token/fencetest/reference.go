@@ -19,10 +19,10 @@ type reference struct {
 type shelf struct {
 	highest token.Token
 	entries []string
-	done    map[token.Operation]token.Receipt
+	done    map[token.IdempotencyKey]token.Receipt
 }
 
-func newReference(traits Traits) *reference {
+func newReference(traits Options) *reference {
 	return &reference{keepsFence: traits.KeepsFenceOfFailedWrite, shelves: make(map[string]*shelf)}
 }
 
@@ -32,7 +32,7 @@ func newReference(traits Traits) *reference {
 func (r *reference) shelf(resource string) *shelf {
 	s := r.shelves[resource]
 	if s == nil {
-		s = &shelf{done: make(map[token.Operation]token.Receipt)}
+		s = &shelf{done: make(map[token.IdempotencyKey]token.Receipt)}
 		r.shelves[resource] = s
 	}
 	return s
@@ -45,14 +45,14 @@ func (r *reference) judge(c call) (outcome, string) {
 	switch {
 	case c.finished != nil:
 		return outcome{effect: ended}, "a write whose context has ended is not begun"
-	case w.Check() != nil:
+	case w.Validate() != nil:
 		return outcome{effect: invalid}, "Write.Check refuses it, before anything else is looked at"
-	case c.verb == accept && w.Operation != "":
+	case c.verb == accept && w.IdempotencyKey != "":
 		return outcome{effect: invalid}, "Accept does nothing that an operation id could name"
 	}
 	s := r.shelf(w.Resource)
-	if first, known := s.done[w.Operation]; known {
-		first.Repeated = true
+	if first, known := s.done[w.IdempotencyKey]; known {
+		first.Replayed = true
 		return outcome{effect: repeated, receipt: first},
 			"rule 7 of package token: the operation took effect before, so its first receipt is given, whatever the token"
 	}
@@ -84,8 +84,8 @@ func (r *reference) keep(c call, o outcome, left bool) {
 	if o.effect == written || o.effect == failed && left {
 		s.entries = append(s.entries, c.entry)
 	}
-	if o.effect == written && c.write.Operation != "" {
-		s.done[c.write.Operation] = o.receipt
+	if o.effect == written && c.write.IdempotencyKey != "" {
+		s.done[c.write.IdempotencyKey] = o.receipt
 	}
 }
 

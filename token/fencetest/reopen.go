@@ -9,7 +9,7 @@ var reopenRules = []rule{
 }
 
 // reopening keeps a rule from guards that remember nothing past their process.
-func reopening(traits Traits) string {
+func reopening(traits Options) string {
 	if traits.Reopen == nil {
 		return "the guard can't be opened again"
 	}

@@ -62,15 +62,15 @@ func firstReceipt(t *trial) {
 
 func knownAfterMany(t *trial) {
 	t.append(on("list", 5, "bill"), written)
-	for i := range OperationsMax - 1 {
-		t.append(on("list", token.Token(6+i), token.Operation(fmt.Sprintf("bill %d", i))), written)
+	for i := range MaxIdempotencyKeys - 1 {
+		t.append(on("list", token.Token(6+i), token.IdempotencyKey(fmt.Sprintf("bill %d", i))), written)
 	}
-	for i := range OperationsMax {
-		t.append(on("list", token.Token(OperationsMax+6+i), ""), written)
+	for i := range MaxIdempotencyKeys {
+		t.append(on("list", token.Token(MaxIdempotencyKeys+6+i), ""), written)
 	}
 	t.append(on("list", 5, "bill"), repeated)
-	for i := range OperationsMax - 1 {
-		t.append(on("list", 1, token.Operation(fmt.Sprintf("bill %d", i))), repeated)
+	for i := range MaxIdempotencyKeys - 1 {
+		t.append(on("list", 1, token.IdempotencyKey(fmt.Sprintf("bill %d", i))), repeated)
 	}
 }
 

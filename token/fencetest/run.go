@@ -11,7 +11,7 @@ type rule struct {
 	statement string
 	check     func(t *trial)
 	// needs says what keeps the rule from a guard. Nil: it holds for all.
-	needs func(traits Traits) (without string)
+	needs func(traits Options) (without string)
 }
 
 // rules are all of them.
@@ -25,8 +25,8 @@ func rules() []rule {
 }
 
 // operations keeps a rule from guards that remember none.
-func operations(traits Traits) string {
-	if traits.NoOperations {
+func operations(traits Options) string {
+	if traits.NoIdempotencyKeys {
 		return "the guard remembers no operations"
 	}
 	return ""
@@ -34,10 +34,10 @@ func operations(traits Traits) string {
 
 // Run checks every rule of guards as a sub-test, each on a guard of its own
 // that open returns with empty lists. open registers on t what closes it.
-func Run(t *testing.T, traits Traits, open func(t *testing.T) Guard) {
+func Run(t *testing.T, traits Options, open func(t *testing.T) Guard) {
 	t.Helper()
-	if traits.Steps != 0 && traits.Steps < StepsMin {
-		t.Fatalf("fencetest: Traits.Steps is %d; it has to be zero or at least %d", traits.Steps, StepsMin)
+	if traits.Steps != 0 && traits.Steps < MinSteps {
+		t.Fatalf("fencetest: Traits.Steps is %d; it has to be zero or at least %d", traits.Steps, MinSteps)
 	}
 	if traits.Seed == 0 {
 		traits.Seed = uint64(time.Now().UnixNano())
@@ -56,7 +56,7 @@ func Run(t *testing.T, traits Traits, open func(t *testing.T) Guard) {
 }
 
 // without says what a guard lacks that the rule needs, or nothing.
-func (r rule) without(traits Traits) string {
+func (r rule) without(traits Options) string {
 	if r.needs == nil {
 		return ""
 	}
@@ -73,11 +73,11 @@ func (r rule) run(t *trial, reopen func(Guard) Guard) {
 	t.same()
 }
 
-func newTrial(ctx context.Context, t reporter, traits Traits, g Guard) *trial {
+func newTrial(ctx context.Context, t reporter, traits Options, g Guard) *trial {
 	trial := &trial{reporter: t, ctx: ctx, guard: g, traits: traits, model: newReference(traits)}
 	trial.steps = traits.Steps
 	if trial.steps == 0 {
-		trial.steps = StepsDefault
+		trial.steps = DefaultSteps
 	}
 	trial.seed = traits.Seed
 	return trial

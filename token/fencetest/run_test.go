@@ -25,7 +25,7 @@ func TestInAChild(t *testing.T) {
 	}
 	traits := TraitsOfRun()
 	if *childFlag == tooFewSteps {
-		traits.Steps = StepsMin - 1
+		traits.Steps = MinSteps - 1
 	}
 	Run(t, traits, func(*testing.T) Guard {
 		g := newNaive()
@@ -88,19 +88,19 @@ func TestRulesAreKeptFromGuardsThatLackWhatTheyNeed(t *testing.T) {
 	reopen := func(_ *testing.T, g Guard) Guard { return g }
 	for _, row := range []struct {
 		what   string
-		traits Traits
+		traits Options
 		lacks  []string
 	}{
-		{"a guard that can do all", Traits{Reopen: reopen}, []string{
+		{"a guard that can do all", Options{Reopen: reopen}, []string{
 			"AFailedOperationIsNeverCalledDone", "AFailedWriteKeepsTheFence",
 		}},
-		{"a guard that can't take a write back", Traits{Reopen: reopen, KeepsFenceOfFailedWrite: true}, []string{
+		{"a guard that can't take a write back", Options{Reopen: reopen, KeepsFenceOfFailedWrite: true}, []string{
 			"AFailedWriteLeavesNothing", "AFailedWriteLeavesNothingOfItsOperation",
 		}},
-		{"a guard that forgets", Traits{}, []string{
+		{"a guard that forgets", Options{}, []string{
 			"AFailedOperationIsNeverCalledDone", "AFailedWriteKeepsTheFence", "FencesAndListsSurviveAReopen", "OperationsSurviveAReopen",
 		}},
-		{"a guard without operations", Traits{Reopen: reopen, NoOperations: true}, []string{
+		{"a guard without operations", Options{Reopen: reopen, NoIdempotencyKeys: true}, []string{
 			"AFailedOperationIsNeverCalledDone", "AFailedWriteKeepsTheFence", "AFailedWriteLeavesNothingOfItsOperation",
 			"ARepeatedOperation*", "AcceptTakesNoOperation", "AReceiptIsItsCallersOwn", "AnOperation*", "OperationIDsAreComparedByteByByte",
 			"OperationsSurviveAReopen", "ResourceAndOperationAreNotJoined", "TokenAndOperationCatchWhatTheOtherCannot",
@@ -123,7 +123,7 @@ func TestRulesAreKeptFromGuardsThatLackWhatTheyNeed(t *testing.T) {
 type counting struct {
 	*naive
 	mu  sync.Mutex
-	ids map[string]map[token.Operation]bool
+	ids map[string]map[token.IdempotencyKey]bool
 }
 
 func (g *counting) Append(ctx context.Context, w token.Write, entry string) (token.Receipt, error) {
@@ -131,30 +131,30 @@ func (g *counting) Append(ctx context.Context, w token.Write, entry string) (tok
 	return g.naive.Append(ctx, w, entry)
 }
 
-func (g *counting) AppendOnce(ctx context.Context, w token.Write, entry string) (token.Receipt, error) {
+func (g *counting) AppendStrict(ctx context.Context, w token.Write, entry string) (token.Receipt, error) {
 	g.count(w)
-	return g.naive.AppendOnce(ctx, w, entry)
+	return g.naive.AppendStrict(ctx, w, entry)
 }
 
 func (g *counting) count(w token.Write) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.ids[w.Resource] == nil {
-		g.ids[w.Resource] = make(map[token.Operation]bool)
+		g.ids[w.Resource] = make(map[token.IdempotencyKey]bool)
 	}
-	if w.Operation != "" {
-		g.ids[w.Resource][w.Operation] = true
+	if w.IdempotencyKey != "" {
+		g.ids[w.Resource][w.IdempotencyKey] = true
 	}
 }
 
 func TestTheSuiteUsesAsManyOperationsAsItSays(t *testing.T) {
 	most := 0
-	traits := Traits{Seed: seedOfRun(t), Steps: 5000}
+	traits := Options{Seed: seedOfRun(t), Steps: 5000}
 	for _, r := range rules() {
 		if r.without(traits) != "" {
 			continue
 		}
-		g := &counting{naive: newNaive(), ids: make(map[string]map[token.Operation]bool)}
+		g := &counting{naive: newNaive(), ids: make(map[string]map[token.IdempotencyKey]bool)}
 		r.run(newTrial(context.Background(), t, traits, g), nil)
 		for resource, ids := range g.ids {
 			require.LessOrEqual(t, len(ids), 64, "%s: %s", r.statement, clip(resource))
@@ -162,5 +162,5 @@ func TestTheSuiteUsesAsManyOperationsAsItSays(t *testing.T) {
 		}
 	}
 	require.Equal(t, 64, most)
-	require.Equal(t, 64, OperationsMax)
+	require.Equal(t, 64, MaxIdempotencyKeys)
 }

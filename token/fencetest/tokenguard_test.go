@@ -8,7 +8,7 @@ import (
 
 func TestTokenGuardKeepsTheRules(t *testing.T) {
 	traits := fencetest.TraitsOfRun()
-	traits.NoOperations, traits.KeepsFenceOfFailedWrite = true, true
+	traits.NoIdempotencyKeys, traits.KeepsFenceOfFailedWrite = true, true
 	fencetest.Run(t, traits, func(*testing.T) fencetest.Guard {
 		return &memory{lists: make(map[string][]string)}
 	})

@@ -26,7 +26,7 @@ type trial struct {
 	ctx    context.Context
 	guard  Guard
 	reopen func(Guard) Guard // nil: Traits.Reopen is
-	traits Traits
+	traits Options
 	steps  int
 	seed   uint64
 	// seeded says that the seed decided what the trial did.
@@ -38,8 +38,8 @@ type trial struct {
 }
 
 // on makes a write for one resource.
-func on(resource string, t token.Token, op token.Operation) token.Write {
-	return token.Write{Resource: resource, Token: t, Operation: op}
+func on(resource string, t token.Token, op token.IdempotencyKey) token.Write {
+	return token.Write{Resource: resource, Token: t, IdempotencyKey: op}
 }
 
 // append makes a guarded write of a new entry, which has to come to want.

@@ -15,15 +15,15 @@ import (
 func trialOf(f fault) (*trial, *recorder) {
 	g, said := newNaive(), new(recorder)
 	g.fault = f
-	return newTrial(context.Background(), said, Traits{}, g), said
+	return newTrial(context.Background(), said, Options{}, g), said
 }
 
 func TestTrial(t *testing.T) {
 	t.Run("MakesTwoThousandStepsByDefault", func(t *testing.T) {
 		trial, _ := trialOf(noFault)
 		require.Equal(t, 2000, trial.steps)
-		require.Equal(t, 2000, StepsDefault)
-		require.Equal(t, 5000, newTrial(context.Background(), t, Traits{Steps: 5000}, nil).steps)
+		require.Equal(t, 2000, DefaultSteps)
+		require.Equal(t, 5000, newTrial(context.Background(), t, Options{Steps: 5000}, nil).steps)
 	})
 	t.Run("TellsTheLastCallsAtTheResource", func(t *testing.T) {
 		trial, _ := trialOf(noFault)
@@ -41,7 +41,7 @@ func TestTrial(t *testing.T) {
 		require.Contains(t, trial.story(""), "another list")
 	})
 	t.Run("ClipsLongNames", func(t *testing.T) {
-		c := call{verb: appendAny, write: on(strings.Repeat("r", 512), 5, token.Operation(strings.Repeat("o", 255)))}
+		c := call{verb: appendAny, write: on(strings.Repeat("r", 512), 5, token.IdempotencyKey(strings.Repeat("o", 255)))}
 		require.Less(t, len(c.String()), 400)
 		require.Contains(t, c.String(), "(512 bytes)")
 	})
@@ -63,7 +63,7 @@ func TestTrial(t *testing.T) {
 			t.append(on("list", 5, ""), written)
 			t.append(on("another list", 5, ""), written)
 			g.spaces["list"].entries = nil
-		}}, Traits{}, g)
+		}}, Options{}, g)
 		require.Contains(t, said.failure, `the list of resource "list" is []`)
 	})
 }
@@ -76,11 +76,11 @@ func TestOutcomeIsWhatTheErrorSaysForCertain(t *testing.T) {
 	}{
 		"no error":                          {call{verb: appendAny}, written},
 		"no error of Accept":                {call{verb: accept}, accepted},
-		"a repeated receipt":                {call{verb: appendOnce, receipt: token.Receipt{Repeated: true}}, repeated},
+		"a repeated receipt":                {call{verb: appendOnce, receipt: token.Receipt{Replayed: true}}, repeated},
 		"a refusal":                         {call{err: refusal}, stale},
 		"a refusal in another error":        {call{err: errors.Join(errWrite, refusal)}, stale},
 		"the bare sentinel":                 {call{err: token.ErrStale}, unnamed},
-		"a refusal with an unknown outcome": {call{err: errors.Join(refusal, token.ErrUnknown)}, unknown},
+		"a refusal with an unknown outcome": {call{err: errors.Join(refusal, token.ErrUnknownOutcome)}, unknown},
 		"bad input":                         {call{err: errors.Join(token.ErrInvalid, errWrite)}, invalid},
 		"the end of its context":            {call{err: errors.Join(context.Canceled), finished: context.Canceled}, ended},
 		"the end of another context":        {call{err: context.Canceled}, failed},

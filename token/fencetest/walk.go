@@ -72,15 +72,15 @@ func interleavings() [][]int {
 }
 
 // script is the operations of each writer.
-type script [walkers][writesOfWalker]token.Operation
+type script [walkers][writesOfWalker]token.IdempotencyKey
 
 // scriptsOf are all choices of operations out of none and two. Those that
 // differ only in which of the two is called a are one.
-func scriptsOf(traits Traits) []script {
-	if traits.NoOperations {
+func scriptsOf(traits Options) []script {
+	if traits.NoIdempotencyKeys {
 		return make([]script, 1)
 	}
-	ops := []token.Operation{"", "a", "b"}
+	ops := []token.IdempotencyKey{"", "a", "b"}
 	var all []script
 	var extend func(s script, n int)
 	extend = func(s script, n int) {

@@ -20,13 +20,13 @@ func TestWalkHasEveryOrderAndEveryScriptOnce(t *testing.T) {
 
 	clear(seen)
 	swap := strings.NewReplacer("a", "b", "b", "a")
-	for _, s := range scriptsOf(Traits{}) {
+	for _, s := range scriptsOf(Options{}) {
 		text := fmt.Sprintf("%q", s)
 		require.True(t, text == swap.Replace(text) || !seen[swap.Replace(text)], "%s is there with its names swapped", text)
 		seen[text] = true
 	}
 	require.Len(t, seen, 365, "3^6 choices, of which all but one are two with the names swapped")
-	require.Equal(t, []script{{}}, scriptsOf(Traits{NoOperations: true}))
+	require.Equal(t, []script{{}}, scriptsOf(Options{NoIdempotencyKeys: true}))
 }
 
 func TestWalkIsCompleteWithEnoughSteps(t *testing.T) {
@@ -35,7 +35,7 @@ func TestWalkIsCompleteWithEnoughSteps(t *testing.T) {
 		StepsForAll: "walked 32850 of 32850 ways of 6 writes",
 		2000:        "walked 33", // every 98th, from any of the first
 	} {
-		said := try(t, ruleOf(t, walkRule), Traits{Steps: steps, Seed: seedOfRun(t)}, newNaive())
+		said := try(t, ruleOf(t, walkRule), Options{Steps: steps, Seed: seedOfRun(t)}, newNaive())
 		require.Empty(t, said.failure)
 		require.Contains(t, strings.Join(said.logged, "\n"), says)
 	}
@@ -48,6 +48,6 @@ func TestWalkAloneFindsWhatIsWrongWithOperations(t *testing.T) {
 	} {
 		g := newNaive()
 		g.fault = f
-		require.NotEmpty(t, try(t, ruleOf(t, walkRule), Traits{Steps: 2000, Seed: seedOfRun(t)}, g).failure, f)
+		require.NotEmpty(t, try(t, ruleOf(t, walkRule), Options{Steps: 2000, Seed: seedOfRun(t)}, g).failure, f)
 	}
 }

@@ -11,7 +11,7 @@ import (
 )
 
 // send writes the answer. t is the token under which it took effect.
-func (a *Answer) send(to http.ResponseWriter, t token.Token) {
+func (a *Response) send(to http.ResponseWriter, t token.Token) {
 	h := to.Header()
 	copyHeader(h, a.Header)
 	for name := range h {

@@ -112,7 +112,7 @@ func TestAnswerAboveTheBoundIsPassedOnAndNotKept(t *testing.T) {
 		}
 		w.Header().Set("Digest", "sum")
 	}
-	s := serve(t, httpfence.Config{AnswerBytesMax: 100}, handler)
+	s := serve(t, httpfence.Config{MaxResponseBytes: 100}, handler)
 	for _, row := range []struct {
 		name, path string
 		kept       bool
@@ -139,10 +139,10 @@ func TestAnswerAboveTheBoundIsPassedOnAndNotKept(t *testing.T) {
 			}
 			problem := again.isProblem(t, 409, "answer-not-kept")
 			require.Equal(t, 201, problem.Original)
-			require.Equal(t, httpfence.Applied, problem.Outcome)
+			require.Equal(t, httpfence.OutcomeApplied, problem.Outcome)
 			require.Equal(t, "/documents/7", problem.Resource)
-			require.ErrorIs(t, problem, httpfence.ErrNotKept)
-			require.NotErrorIs(t, problem, token.ErrUnknown)
+			require.ErrorIs(t, problem, httpfence.ErrResponseNotStored)
+			require.NotErrorIs(t, problem, token.ErrUnknownOutcome)
 		})
 	}
 }

@@ -23,7 +23,7 @@ const (
 
 func TestBodyIsBounded(t *testing.T) {
 	var handler counting
-	s := serve(t, httpfence.Config{RequestBytesMax: 10}, handler.ServeHTTP)
+	s := serve(t, httpfence.Config{MaxRequestBytes: 10}, handler.ServeHTTP)
 	chunked := rawHead + "Transfer-Encoding: chunked\r\n\r\n"
 	for _, row := range []struct {
 		name, bytes string
@@ -39,7 +39,7 @@ func TestBodyIsBounded(t *testing.T) {
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			problem := s.raw(row.bytes, row.shut).isProblem(t, row.status, row.kind)
-			require.Equal(t, httpfence.NotApplied, problem.Outcome)
+			require.Equal(t, httpfence.OutcomeNotApplied, problem.Outcome)
 			require.Zero(t, s.highest("/documents/7"))
 			require.Zero(t, handler.runs.Load())
 		})
@@ -84,7 +84,7 @@ func TestSmuggledRequestsAreNotSeen(t *testing.T) {
 func TestSlowBodyEndsAndHoldsUpNobody(t *testing.T) {
 	t.Run("AfterBodyTimeMax", func(t *testing.T) {
 		var handler counting
-		s := serve(t, httpfence.Config{BodyTimeMax: 20 * time.Millisecond}, handler.ServeHTTP)
+		s := serve(t, httpfence.Config{BodyTimeout: 20 * time.Millisecond}, handler.ServeHTTP)
 		r := s.raw(rawHead+"Content-Length: 10\r\n\r\nhalf", false) // and then nothing
 		problem := r.isProblem(t, 408, "body-too-slow")
 		require.ErrorIs(t, problem, httpfence.ErrUnavailable)
@@ -123,7 +123,7 @@ func TestSlowBodyEndsAndHoldsUpNobody(t *testing.T) {
 		r.isProblem(t, 412, "stale-token")
 	})
 	t.Run("AndAConnectionIsUsedAgainAfterABodyInTime", func(t *testing.T) {
-		s := serve(t, httpfence.Config{BodyTimeMax: time.Second}, (&counting{}).ServeHTTP)
+		s := serve(t, httpfence.Config{BodyTimeout: time.Second}, (&counting{}).ServeHTTP)
 		conn := s.dial()
 		answers := bufio.NewReader(conn)
 		for i := range 3 {

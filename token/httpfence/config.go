@@ -14,21 +14,21 @@ import (
 
 // Defaults of Config.
 const (
-	DefaultRequestBytesMax = 1 << 20
-	DefaultAnswerBytesMax  = 64 << 10
-	DefaultRequestsMax     = 256
-	DefaultWaitersMax      = 32
-	DefaultBodyTimeMax     = 30 * time.Second
-	DefaultWaitTimeMax     = 30 * time.Second
-	DefaultHandlerTimeMax  = time.Minute
+	DefaultMaxRequestBytes  = 1 << 20
+	DefaultMaxResponseBytes = 64 << 10
+	DefaultMaxRequests      = 256
+	DefaultMaxWaiters       = 32
+	DefaultBodyTimeout      = 30 * time.Second
+	DefaultWaitTimeout      = 30 * time.Second
+	DefaultHandlerTimeout   = time.Minute
 )
 
 // Limits of Config.
 const (
 	// RequestBytesLimit is the greatest Config.RequestBytesMax.
 	RequestBytesLimit = 64 << 20
-	// AnswerBytesLimit is the greatest Config.AnswerBytesMax.
-	AnswerBytesLimit = 16 << 20
+	// ResponseBytesLimit is the greatest Config.AnswerBytesMax.
+	ResponseBytesLimit = 16 << 20
 )
 
 // Config says how a Guard works. Resource is required. The zero value of any
@@ -57,9 +57,9 @@ type Config struct {
 	// 429 of a service that counts requests first. Default: all answers are
 	// Applied, failures too: they are kept and given again.
 	Outcome func(status int, header http.Header) Outcome
-	// OperationRequired refuses writes without an operation id. Default: they
+	// RequireIdempotencyKey refuses writes without an operation id. Default: they
 	// are run, and nothing can be told about them later.
-	OperationRequired bool
+	RequireIdempotencyKey bool
 	// OnStale is told of each request that is refused because a later owner has been
 	// at its resource: for a metric, say, as the answer goes to the client alone. It
 	// is called with the resource's turn held, so it must not block, and concurrently
@@ -69,29 +69,29 @@ type Config struct {
 	// told. Default: nothing is logged.
 	Logger *slog.Logger
 
-	// RequestBytesMax is the length of the longest body. Bodies are held in
+	// MaxRequestBytes is the length of the longest body. Bodies are held in
 	// memory, RequestsMax of them at most. To RequestBytesLimit. Default: 1 MiB.
-	RequestBytesMax int64
-	// AnswerBytesMax is the length of the longest answer of an operation, body
+	MaxRequestBytes int64
+	// MaxResponseBytes is the length of the longest answer of an operation, body
 	// and header fields, that is kept. A longer one is passed on, and a replay
 	// says "answer-not-kept". It is paid in the store for each operation
 	// remembered. To AnswerBytesLimit. Default: 64 KiB.
-	AnswerBytesMax int
-	// RequestsMax is how many guarded requests may be inside at a time. With so
+	MaxResponseBytes int
+	// MaxRequests is how many guarded requests may be inside at a time. With so
 	// many, others get 503 at once. Default: 256.
-	RequestsMax int
-	// WaitersMax is how many requests may wait for one resource. With so many,
+	MaxRequests int
+	// MaxWaiters is how many requests may wait for one resource. With so many,
 	// others get 503 at once. Default: 32.
-	WaitersMax int
-	// BodyTimeMax is how long a client may take to send its body. Default: 30 s.
-	BodyTimeMax time.Duration
-	// WaitTimeMax is how long a request may wait for its turn before it gets
+	MaxWaiters int
+	// BodyTimeout is how long a client may take to send its body. Default: 30 s.
+	BodyTimeout time.Duration
+	// WaitTimeout is how long a request may wait for its turn before it gets
 	// 503. Default: 30 s.
-	WaitTimeMax time.Duration
-	// HandlerTimeMax is how long a handler may run before its context ends. It
+	WaitTimeout time.Duration
+	// HandlerTimeout is how long a handler may run before its context ends. It
 	// is the only thing that ends it: the client's leaving does not. A handler
 	// that goes on all the same keeps its turn. Default: 1 minute.
-	HandlerTimeMax time.Duration
+	HandlerTimeout time.Duration
 }
 
 func (c Config) withDefaults() Config {
@@ -102,7 +102,7 @@ func (c Config) withDefaults() Config {
 		c.Idempotent = func(*http.Request) bool { return false }
 	}
 	if c.Outcome == nil {
-		c.Outcome = func(int, http.Header) Outcome { return Applied }
+		c.Outcome = func(int, http.Header) Outcome { return OutcomeApplied }
 	}
 	if c.OnStale == nil {
 		c.OnStale = func(*token.StaleError) {}
@@ -110,13 +110,13 @@ func (c Config) withDefaults() Config {
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.NewTextHandler(io.Discard, nil))
 	}
-	def(&c.RequestBytesMax, DefaultRequestBytesMax)
-	def(&c.AnswerBytesMax, DefaultAnswerBytesMax)
-	def(&c.RequestsMax, DefaultRequestsMax)
-	def(&c.WaitersMax, DefaultWaitersMax)
-	def(&c.BodyTimeMax, DefaultBodyTimeMax)
-	def(&c.WaitTimeMax, DefaultWaitTimeMax)
-	def(&c.HandlerTimeMax, DefaultHandlerTimeMax)
+	def(&c.MaxRequestBytes, DefaultMaxRequestBytes)
+	def(&c.MaxResponseBytes, DefaultMaxResponseBytes)
+	def(&c.MaxRequests, DefaultMaxRequests)
+	def(&c.MaxWaiters, DefaultMaxWaiters)
+	def(&c.BodyTimeout, DefaultBodyTimeout)
+	def(&c.WaitTimeout, DefaultWaitTimeout)
+	def(&c.HandlerTimeout, DefaultHandlerTimeout)
 	return c
 }
 
@@ -142,16 +142,16 @@ func (c Config) check() error {
 	if c.Resource == nil {
 		report("Resource is nil")
 	}
-	if c.RequestBytesMax < 0 || c.RequestBytesMax > RequestBytesLimit {
-		report("RequestBytesMax is %d, not 0 to %d", c.RequestBytesMax, RequestBytesLimit)
+	if c.MaxRequestBytes < 0 || c.MaxRequestBytes > RequestBytesLimit {
+		report("RequestBytesMax is %d, not 0 to %d", c.MaxRequestBytes, RequestBytesLimit)
 	}
-	if c.AnswerBytesMax < 0 || c.AnswerBytesMax > AnswerBytesLimit {
-		report("AnswerBytesMax is %d, not 0 to %d", c.AnswerBytesMax, AnswerBytesLimit)
+	if c.MaxResponseBytes < 0 || c.MaxResponseBytes > ResponseBytesLimit {
+		report("AnswerBytesMax is %d, not 0 to %d", c.MaxResponseBytes, ResponseBytesLimit)
 	}
 	for _, f := range []struct {
 		name  string
 		value int
-	}{{"RequestsMax", c.RequestsMax}, {"WaitersMax", c.WaitersMax}} {
+	}{{"RequestsMax", c.MaxRequests}, {"WaitersMax", c.MaxWaiters}} {
 		if f.value < 0 {
 			report("%s is %d, below 0", f.name, f.value)
 		}
@@ -159,7 +159,7 @@ func (c Config) check() error {
 	for _, f := range []struct {
 		name  string
 		value time.Duration
-	}{{"BodyTimeMax", c.BodyTimeMax}, {"WaitTimeMax", c.WaitTimeMax}, {"HandlerTimeMax", c.HandlerTimeMax}} {
+	}{{"BodyTimeMax", c.BodyTimeout}, {"WaitTimeMax", c.WaitTimeout}, {"HandlerTimeMax", c.HandlerTimeout}} {
 		if f.value < 0 {
 			report("%s is %v, below 0", f.name, f.value)
 		}

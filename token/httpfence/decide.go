@@ -27,12 +27,12 @@ type attempt struct {
 
 // decide says what to do with an attempt, and for stale why. It is the order of
 // decisions of the package comment, and depends on nothing but its arguments.
-func (a attempt) decide(kept Kept) (verdict, error) {
+func (a attempt) decide(kept ResourceState) (verdict, error) {
 	if known := kept.Record; known != nil {
 		switch {
 		case known.Fingerprint != a.print:
 			return reused, nil
-		case known.Answer != nil:
+		case known.Response != nil:
 			return replay, nil
 		case !a.idempotent || a.rule(a.write, kept.Highest) != nil:
 			// To call it stale would say that it was not done.
@@ -48,7 +48,7 @@ func (a attempt) decide(kept Kept) (verdict, error) {
 
 // raises returns what the fence is to be raised to, zero if it stays: a
 // repeated operation raises it as any write does.
-func (a attempt) raises(v verdict, kept Kept) token.Token {
+func (a attempt) raises(v verdict, kept ResourceState) token.Token {
 	if v == stale || v == reused || a.write.Token <= kept.Highest {
 		return 0
 	}

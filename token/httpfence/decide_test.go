@@ -17,19 +17,19 @@ func TestDecideEqualsTheRulesInWords(t *testing.T) {
 	records := map[string]*Record{
 		"not known":      nil,
 		"begun":          {Token: 5, Fingerprint: mine},
-		"answered":       {Token: 5, Fingerprint: mine, Answer: &Answer{Status: 200}},
+		"answered":       {Token: 5, Fingerprint: mine, Response: &Response{Status: 200}},
 		"another begun":  {Token: 5, Fingerprint: others},
-		"another's done": {Token: 5, Fingerprint: others, Answer: &Answer{Status: 200}},
+		"another's done": {Token: 5, Fingerprint: others, Response: &Response{Status: 200}},
 	}
 	seen := map[verdict]int{}
 	for known, record := range records {
 		for given := token.Token(4); given <= 6; given++ {
 			for _, once := range []bool{false, true} {
 				for _, idempotent := range []bool{false, true} {
-					a := attempt{write: token.Write{Resource: "r", Token: given, Operation: "o"}, print: mine, idempotent: idempotent}
-					a.rule = token.Write.Judge
+					a := attempt{write: token.Write{Resource: "r", Token: given, IdempotencyKey: "o"}, print: mine, idempotent: idempotent}
+					a.rule = token.Write.CheckFence
 					if once {
-						a.rule = token.Write.JudgeOnce
+						a.rule = token.Write.CheckFenceStrict
 					}
 					isStale := given < 5 || once && given == 5
 					want := run
@@ -43,7 +43,7 @@ func TestDecideEqualsTheRulesInWords(t *testing.T) {
 					case known == "not known" && isStale:
 						want = stale
 					}
-					kept := Kept{Highest: 5, Record: record}
+					kept := ResourceState{Highest: 5, Record: record}
 					got, err := a.decide(kept)
 					at := fmt.Sprintf("%s, token %s, once %v, idempotent %v", known, given, once, idempotent)
 					require.Equal(t, want, got, at)

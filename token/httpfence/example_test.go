@@ -25,7 +25,7 @@ func (h held) Context() context.Context { return context.Background() }
 // A service checks its requests, and its clients send the tokens of their
 // leases.
 func Example() {
-	store, err := httpfence.NewMemory(httpfence.MemoryConfig{}) // a service has a diskstore
+	store, err := httpfence.NewMemoryStore(httpfence.MemoryConfig{}) // a service has a diskstore
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -45,8 +45,8 @@ func Example() {
 	})))
 	defer server.Close()
 
-	add := func(lease httpfence.Lease, operation token.Operation, line string) {
-		ctx := httpfence.WithOperation(context.Background(), operation)
+	add := func(lease httpfence.Lease, operation token.IdempotencyKey, line string) {
+		ctx := httpfence.WithIdempotencyKey(context.Background(), operation)
 		req, err := http.NewRequestWithContext(ctx, http.MethodPost, server.URL+"/documents/7", strings.NewReader(line))
 		if err != nil {
 			log.Fatal(err)
@@ -69,7 +69,7 @@ func Example() {
 			log.Fatal(err)
 		}
 		text, _ := io.ReadAll(resp.Body)
-		fmt.Printf("token %s, repeated %v: %s\n", receipt.Token, receipt.Repeated, text)
+		fmt.Printf("token %s, repeated %v: %s\n", receipt.Token, receipt.Replayed, text)
 	}
 	add(held(33), "monday", "one")
 	add(held(34), "tuesday", "two")
@@ -93,7 +93,7 @@ func ExampleNewGateway() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	store, err := httpfence.NewMemory(httpfence.MemoryConfig{}) // a gateway has a diskstore
+	store, err := httpfence.NewMemoryStore(httpfence.MemoryConfig{}) // a gateway has a diskstore
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -128,10 +128,10 @@ func ExampleNewGateway() {
 
 // A handler that knows that nothing was done says so, and the same operation may
 // be tried again.
-func ExampleMark() {
+func ExampleSetOutcome() {
 	handler := func(w http.ResponseWriter, r *http.Request) {
 		if noPaper {
-			httpfence.Mark(r.Context(), httpfence.NotApplied)
+			httpfence.SetOutcome(r.Context(), httpfence.OutcomeNotApplied)
 			http.Error(w, "no paper", http.StatusServiceUnavailable)
 		}
 	}

@@ -27,10 +27,10 @@ func TestEveryFailureOfTheStoreLeavesTheTruth(t *testing.T) {
 		ask     ask
 		outcome httpfence.Outcome // what the handler says
 	}{
-		{"AnOperation", ask{token: 5, operation: "a", body: "x"}, httpfence.Applied},
-		{"AnOperationThatIsNotApplied", ask{token: 5, operation: "a", body: "x"}, httpfence.NotApplied},
-		{"AWriteWithoutOne", ask{token: 5, body: "x"}, httpfence.Applied},
-		{"ARead", ask{method: "GET", token: 5}, httpfence.Applied},
+		{"AnOperation", ask{token: 5, operation: "a", body: "x"}, httpfence.OutcomeApplied},
+		{"AnOperationThatIsNotApplied", ask{token: 5, operation: "a", body: "x"}, httpfence.OutcomeNotApplied},
+		{"AWriteWithoutOne", ask{token: 5, body: "x"}, httpfence.OutcomeApplied},
+		{"ARead", ask{method: "GET", token: 5}, httpfence.OutcomeApplied},
 	} {
 		for _, after := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%s/AfterTheEffect=%v", row.name, after), func(t *testing.T) {
@@ -41,7 +41,7 @@ func TestEveryFailureOfTheStoreLeavesTheTruth(t *testing.T) {
 					cfg := httpfence.Config{Logger: slog.New(slog.NewTextHandler(&log, nil))}
 					s := serve(t, cfg, func(w http.ResponseWriter, r *http.Request) {
 						runs.Add(1)
-						httpfence.Mark(r.Context(), row.outcome)
+						httpfence.SetOutcome(r.Context(), row.outcome)
 						_, _ = io.WriteString(w, "done")
 					})
 					s.store.failNth(n, after)
@@ -59,10 +59,10 @@ func TestEveryFailureOfTheStoreLeavesTheTruth(t *testing.T) {
 					require.NotNil(t, first.problem, "an answer that may not be kept must not be given")
 					require.NotContains(t, first.problem.Detail, "disk", "clients are not told")
 					switch first.problem.Outcome {
-					case httpfence.NotApplied:
+					case httpfence.OutcomeNotApplied:
 						first.isProblem(t, 503, "store-unavailable")
 						require.Zero(t, runs.Load())
-					case httpfence.Unknown:
+					case httpfence.OutcomeUnknown:
 						first.isProblem(t, 500, "outcome-unknown")
 						require.EqualValues(t, 1, runs.Load())
 					default:
@@ -78,7 +78,7 @@ func TestEveryFailureOfTheStoreLeavesTheTruth(t *testing.T) {
 						require.Equal(t, before, runs.Load())
 						require.EqualValues(t, 1, before, "only what ran is given again")
 					default:
-						allowed := before == 0 || row.outcome == httpfence.NotApplied
+						allowed := before == 0 || row.outcome == httpfence.OutcomeNotApplied
 						require.True(t, allowed, "run again after an outcome of %s", first.problem.Outcome)
 					}
 				}
@@ -88,7 +88,7 @@ func TestEveryFailureOfTheStoreLeavesTheTruth(t *testing.T) {
 }
 
 func TestStoreThatFailsUnderAPassedAnswerCutsIt(t *testing.T) {
-	s := serve(t, httpfence.Config{AnswerBytesMax: 10}, func(w http.ResponseWriter, _ *http.Request) {
+	s := serve(t, httpfence.Config{MaxResponseBytes: 10}, func(w http.ResponseWriter, _ *http.Request) {
 		_, _ = io.WriteString(w, strings.Repeat("x", 10_000))
 	})
 	s.store.failNth(3, false) // load, begin, answer
@@ -105,7 +105,7 @@ func TestGuardsMethodsTellTheStoresFailure(t *testing.T) {
 	for n, call := range []func() error{
 		func() error { _, err := s.guard.Highest(ctx, "a"); return err },
 		func() error { return s.guard.Accept(ctx, w) }, // its load
-		func() error { return s.guard.Forget(ctx, "a", "op") },
+		func() error { return s.guard.Prune(ctx, "a", "op") },
 	} {
 		s.store.failNth(1, false)
 		err := call()

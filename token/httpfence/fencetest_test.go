@@ -12,9 +12,9 @@ import (
 // Guard, a service that checks nothing. Package diskstore has the same with
 // restarts.
 func TestMiddlewareKeepsTheRulesOfAllGuards(t *testing.T) {
-	traits := fencetest.Traits{KeepsFenceOfFailedWrite: true, Steps: 600} // each is a request
+	traits := fencetest.Options{KeepsFenceOfFailedWrite: true, Steps: 600} // each is a request
 	fencetest.Run(t, traits, func(t *testing.T) fencetest.Guard {
-		store := newMemory(t, httpfence.MemoryConfig{OperationsMax: 10 * fencetest.OperationsMax})
+		store := newMemory(t, httpfence.MemoryConfig{MaxIdempotencyKeys: 10 * fencetest.MaxIdempotencyKeys})
 		return storetest.Serve(t, store, &storetest.Lists{})
 	})
 }

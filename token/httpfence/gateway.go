@@ -47,10 +47,10 @@ func NewGateway(guard *Guard, cfg GatewayConfig) (*Gateway, error) {
 	return newGateway(guard, cfg, (*Guard).Wrap)
 }
 
-// NewGatewayOnce is NewGateway for leases that allow one write each, as
+// NewGatewayStrict is NewGateway for leases that allow one write each, as
 // Guard.WrapOnce.
-func NewGatewayOnce(guard *Guard, cfg GatewayConfig) (*Gateway, error) {
-	return newGateway(guard, cfg, (*Guard).WrapOnce)
+func NewGatewayStrict(guard *Guard, cfg GatewayConfig) (*Gateway, error) {
+	return newGateway(guard, cfg, (*Guard).WrapStrict)
 }
 
 func newGateway(guard *Guard, cfg GatewayConfig, wrap func(*Guard, http.Handler) http.Handler) (*Gateway, error) {
@@ -122,26 +122,26 @@ func checkTarget(target *url.URL) error {
 // the environment: a proxy there would be one more place that may repeat.
 func newUpstreamTransport() *http.Transport {
 	return &http.Transport{
-		DialContext:         (&net.Dialer{Timeout: dialTimeMax}).DialContext,
-		TLSHandshakeTimeout: dialTimeMax,
-		MaxIdleConnsPerHost: idleConnectionsMax,
-		IdleConnTimeout:     idleTimeMax,
+		DialContext:         (&net.Dialer{Timeout: dialTimeout}).DialContext,
+		TLSHandshakeTimeout: dialTimeout,
+		MaxIdleConnsPerHost: maxIdleConnections,
+		IdleConnTimeout:     idleTimeout,
 		ForceAttemptHTTP2:   true,
 		DisableCompression:  true, // answers pass as they are
 	}
 }
 
 const (
-	dialTimeMax        = 10 * time.Second
-	idleTimeMax        = 30 * time.Second
-	idleConnectionsMax = 32
+	dialTimeout        = 10 * time.Second
+	idleTimeout        = 30 * time.Second
+	maxIdleConnections = 32
 )
 
 // notPassed are fields that the service does not get.
 var notPassed = []string{
 	// net/http repeats a request that has a key when its connection breaks, on
 	// the assumption that the server knows it again. This one need not.
-	OperationHeader, "X-Idempotency-Key",
+	IdempotencyKeyHeader, "X-Idempotency-Key",
 	// What is sent over a connection that was taken over goes around the guard.
 	"Upgrade", "Connection",
 	// They make a write of what the guard took for a read.
@@ -174,14 +174,14 @@ func notAnswered(w http.ResponseWriter, r *http.Request, err error, logger *slog
 	_, isWrite := r.Context().Value(markKey{}).(*mark)
 	switch {
 	case sent != nil && !sent.possible():
-		Mark(r.Context(), NotApplied)
+		SetOutcome(r.Context(), OutcomeNotApplied)
 		kindUnreachable.problem("no connection was made").ServeHTTP(w, r)
 		return
 	case !isWrite:
 		kindUnreachable.problem("no answer to a request that writes nothing").ServeHTTP(w, r)
 		return
 	}
-	Mark(r.Context(), Unknown)
+	SetOutcome(r.Context(), OutcomeUnknown)
 	p := kindUnknown.problem("the service has not answered")
 	p.Status = http.StatusBadGateway
 	if errors.Is(err, context.DeadlineExceeded) {

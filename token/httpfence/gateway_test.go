@@ -65,7 +65,7 @@ func TestGatewayOnceTakesAGreaterTokenOnly(t *testing.T) {
 	s := newService(t, httpfence.Config{})
 	target, err := url.Parse(legacy(t, (&counting{}).ServeHTTP).URL)
 	require.NoError(t, err)
-	g, err := httpfence.NewGatewayOnce(s.guard, httpfence.GatewayConfig{Target: target})
+	g, err := httpfence.NewGatewayStrict(s.guard, httpfence.GatewayConfig{Target: target})
 	require.NoError(t, err)
 	defer g.Close()
 	s.listen(g)
@@ -97,19 +97,19 @@ func TestServiceGetsTheRequestWithoutWhatWouldGoAroundTheGuard(t *testing.T) {
 				require.Empty(t, r.Header[name], name)
 			}
 		}
-		require.Empty(t, r.Header.Values(httpfence.OperationHeader))
+		require.Empty(t, r.Header.Values(httpfence.IdempotencyKeyHeader))
 	}
 	s.raw("CONNECT h:1 HTTP/1.1\r\nHost: h:1\r\nFencing-Token: 5\r\n\r\n", false).isProblem(t, 400, "invalid-request")
 	require.Empty(t, got)
 }
 
 func TestServiceThatIsDownLeavesTheOperationToBeTriedAgain(t *testing.T) {
-	address := testutil.Take(t, 1)[0]
+	address := testutil.ReserveAddrs(t, 1)[0]
 	s := gateway(t, httpfence.Config{}, "http://"+address)
 	for range 2 {
 		r := s.do(ask{token: 5, operation: "a"})
 		problem := r.isProblem(t, 502, "upstream-unreachable")
-		require.Equal(t, httpfence.NotApplied, problem.Outcome)
+		require.Equal(t, httpfence.OutcomeNotApplied, problem.Outcome)
 		require.ErrorIs(t, problem, httpfence.ErrUnavailable)
 	}
 	s.do(ask{method: "GET"}).isProblem(t, 502, "upstream-unreachable")
@@ -157,7 +157,7 @@ func TestLostAnswerOfTheServiceIsUnknownAndNeverAskedForAgain(t *testing.T) {
 			runs.Store(0)
 			cfg := httpfence.Config{}
 			if row.how == "slow" {
-				cfg.HandlerTimeMax = 100 * time.Millisecond
+				cfg.HandlerTimeout = 100 * time.Millisecond
 			}
 			s := gateway(t, cfg, upstream.URL)
 			require.Equal(t, 200, s.do(ask{token: 5}).status, "the next uses this connection")
@@ -171,8 +171,8 @@ func TestLostAnswerOfTheServiceIsUnknownAndNeverAskedForAgain(t *testing.T) {
 			} else {
 				require.NoError(t, err)
 				problem := r.isProblem(t, row.status, "outcome-unknown")
-				require.Equal(t, httpfence.Unknown, problem.Outcome)
-				require.ErrorIs(t, problem, token.ErrUnknown)
+				require.Equal(t, httpfence.OutcomeUnknown, problem.Outcome)
+				require.ErrorIs(t, problem, token.ErrUnknownOutcome)
 			}
 			s.do(a).isProblem(t, 409, "outcome-unknown")
 			require.EqualValues(t, 1, runs.Load(), "it was sent once")
@@ -269,7 +269,7 @@ func TestGatewayTakesATransportOfItsCaller(t *testing.T) {
 	require.NoError(t, err)
 	s.listen(g)
 	problem := s.do(ask{token: 5, operation: "a"}).isProblem(t, 502, "outcome-unknown")
-	require.True(t, errors.Is(problem, token.ErrUnknown), "one that does not say what it did may have sent it")
+	require.True(t, errors.Is(problem, token.ErrUnknownOutcome), "one that does not say what it did may have sent it")
 	require.NoError(t, g.Close())
 	require.NoError(t, g.Close())
 }

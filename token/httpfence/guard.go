@@ -32,7 +32,7 @@ func New(store Store, cfg Config) (*Guard, error) {
 	}
 	cfg = cfg.withDefaults()
 	return &Guard{
-		store: store, cfg: cfg, turns: newTurns(cfg.WaitersMax), inside: make(chan struct{}, cfg.RequestsMax),
+		store: store, cfg: cfg, turns: newTurns(cfg.MaxWaiters), inside: make(chan struct{}, cfg.MaxRequests),
 	}, nil
 }
 
@@ -40,11 +40,13 @@ func New(store Store, cfg Config) (*Guard, error) {
 // least the greatest accepted for its resource. What else it answers, and when,
 // is in the package comment. Wrapping several handlers with one Guard is how
 // resources that all of them write are guarded.
-func (g *Guard) Wrap(next http.Handler) http.Handler { return g.wrap(next, token.Write.Judge) }
+func (g *Guard) Wrap(next http.Handler) http.Handler { return g.wrap(next, token.Write.CheckFence) }
 
-// WrapOnce is Wrap for leases that allow one write each: it refuses a token
+// WrapStrict is Wrap for leases that allow one write each: it refuses a token
 // that equals the greatest accepted as well.
-func (g *Guard) WrapOnce(next http.Handler) http.Handler { return g.wrap(next, token.Write.JudgeOnce) }
+func (g *Guard) WrapStrict(next http.Handler) http.Handler {
+	return g.wrap(next, token.Write.CheckFenceStrict)
+}
 
 func (g *Guard) wrap(next http.Handler, judge rule) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -60,7 +62,7 @@ func (g *Guard) wrap(next http.Handler, judge rule) http.Handler {
 		case g.inside <- struct{}{}:
 			defer func() { <-g.inside }()
 		default:
-			kindBusy.problem("%d requests are inside", g.cfg.RequestsMax).ServeHTTP(w, r)
+			kindBusy.problem("%d requests are inside", g.cfg.MaxRequests).ServeHTTP(w, r)
 			return
 		}
 		if answer := serve(w, r, next, judge); answer != nil {
@@ -76,10 +78,10 @@ func (g *Guard) wrap(next http.Handler, judge rule) http.Handler {
 // not tell: *token.StaleError, token.ErrInvalid, the context's error, or
 // ErrUnavailable with the cause.
 func (g *Guard) Accept(ctx context.Context, w token.Write) error {
-	if err := w.Check(); err != nil {
+	if err := w.Validate(); err != nil {
 		return err
 	}
-	if w.Operation != "" {
+	if w.IdempotencyKey != "" {
 		return fmt.Errorf("%w: an operation id where nothing is done", token.ErrInvalid)
 	}
 	give, err := g.turns.take(ctx, w.Resource)
@@ -96,7 +98,7 @@ func (g *Guard) accept(ctx context.Context, w token.Write) error {
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrUnavailable, err)
 	}
-	if err := w.Judge(kept.Highest); err != nil {
+	if err := w.CheckFence(kept.Highest); err != nil {
 		return err
 	}
 	if w.Token == kept.Highest {
@@ -119,16 +121,16 @@ func (g *Guard) Highest(ctx context.Context, resource string) (token.Token, erro
 	return kept.Highest, nil
 }
 
-// Forget forgets an operation, whatever is known of it: an attempt at it that
+// Prune forgets an operation, whatever is known of it: an attempt at it that
 // is not stale runs again. It is for somebody who has looked at the resource
 // and knows that an operation whose outcome is unknown was not done. It waits
 // for the resource's turn; that ends with ctx. To forget one that is not known
 // is no error.
-func (g *Guard) Forget(ctx context.Context, resource string, operation token.Operation) error {
+func (g *Guard) Prune(ctx context.Context, resource string, operation token.IdempotencyKey) error {
 	if operation == "" {
 		return fmt.Errorf("%w: no operation to forget", token.ErrInvalid)
 	}
-	if err := (token.Write{Resource: resource, Token: 1, Operation: operation}).Check(); err != nil {
+	if err := (token.Write{Resource: resource, Token: 1, IdempotencyKey: operation}).Validate(); err != nil {
 		return err
 	}
 	give, err := g.turns.take(ctx, resource)
@@ -136,7 +138,7 @@ func (g *Guard) Forget(ctx context.Context, resource string, operation token.Ope
 		return fmt.Errorf("%w: %w", ErrUnavailable, err)
 	}
 	defer give()
-	if err := g.store.Save(ctx, resource, Change{Operation: operation}); err != nil {
+	if err := g.store.Save(ctx, resource, Change{IdempotencyKey: operation}); err != nil {
 		return fmt.Errorf("%w: %w", ErrUnavailable, err)
 	}
 	return nil

@@ -15,8 +15,8 @@ import (
 
 func TestNewReportsEveryProblemAtOnce(t *testing.T) {
 	_, err := httpfence.New(nil, httpfence.Config{
-		RequestBytesMax: -1, AnswerBytesMax: 16<<20 + 1, RequestsMax: -1, WaitersMax: -1,
-		BodyTimeMax: -1, WaitTimeMax: -1, HandlerTimeMax: -1,
+		MaxRequestBytes: -1, MaxResponseBytes: 16<<20 + 1, MaxRequests: -1, MaxWaiters: -1,
+		BodyTimeout: -1, WaitTimeout: -1, HandlerTimeout: -1,
 	})
 	require.ErrorIs(t, err, token.ErrInvalid)
 	for _, says := range []string{
@@ -27,31 +27,31 @@ func TestNewReportsEveryProblemAtOnce(t *testing.T) {
 		require.ErrorContains(t, err, says)
 	}
 	resource := func(*http.Request) (string, error) { return "a", nil }
-	_, err = httpfence.New(newMemory(t, httpfence.MemoryConfig{}), httpfence.Config{Resource: resource, RequestBytesMax: 64<<20 + 1})
+	_, err = httpfence.New(newMemory(t, httpfence.MemoryConfig{}), httpfence.Config{Resource: resource, MaxRequestBytes: 64<<20 + 1})
 	require.ErrorContains(t, err, "RequestBytesMax is 67108865")
 	_, err = httpfence.New(newMemory(t, httpfence.MemoryConfig{}), httpfence.Config{
-		Resource: resource, RequestBytesMax: 64 << 20, AnswerBytesMax: 16 << 20,
+		Resource: resource, MaxRequestBytes: 64 << 20, MaxResponseBytes: 16 << 20,
 	})
 	require.NoError(t, err)
 }
 
 func TestDefaults(t *testing.T) {
-	require.EqualValues(t, 1<<20, httpfence.DefaultRequestBytesMax)
-	require.Equal(t, 64<<10, httpfence.DefaultAnswerBytesMax)
-	require.Equal(t, 256, httpfence.DefaultRequestsMax)
-	require.Equal(t, 32, httpfence.DefaultWaitersMax)
-	require.Equal(t, 30*time.Second, httpfence.DefaultBodyTimeMax)
-	require.Equal(t, 30*time.Second, httpfence.DefaultWaitTimeMax)
-	require.Equal(t, time.Minute, httpfence.DefaultHandlerTimeMax)
+	require.EqualValues(t, 1<<20, httpfence.DefaultMaxRequestBytes)
+	require.Equal(t, 64<<10, httpfence.DefaultMaxResponseBytes)
+	require.Equal(t, 256, httpfence.DefaultMaxRequests)
+	require.Equal(t, 32, httpfence.DefaultMaxWaiters)
+	require.Equal(t, 30*time.Second, httpfence.DefaultBodyTimeout)
+	require.Equal(t, 30*time.Second, httpfence.DefaultWaitTimeout)
+	require.Equal(t, time.Minute, httpfence.DefaultHandlerTimeout)
 	cfg := httpfence.WithDefaults(httpfence.Config{})
-	require.EqualValues(t, httpfence.DefaultRequestBytesMax, cfg.RequestBytesMax)
-	require.Equal(t, httpfence.DefaultAnswerBytesMax, cfg.AnswerBytesMax)
-	require.Equal(t, httpfence.DefaultRequestsMax, cfg.RequestsMax)
-	require.Equal(t, httpfence.DefaultWaitersMax, cfg.WaitersMax)
-	require.Equal(t, httpfence.DefaultBodyTimeMax, cfg.BodyTimeMax)
-	require.Equal(t, httpfence.DefaultWaitTimeMax, cfg.WaitTimeMax)
-	require.Equal(t, httpfence.DefaultHandlerTimeMax, cfg.HandlerTimeMax)
-	require.Equal(t, httpfence.Applied, cfg.Outcome(500, nil))
+	require.EqualValues(t, httpfence.DefaultMaxRequestBytes, cfg.MaxRequestBytes)
+	require.Equal(t, httpfence.DefaultMaxResponseBytes, cfg.MaxResponseBytes)
+	require.Equal(t, httpfence.DefaultMaxRequests, cfg.MaxRequests)
+	require.Equal(t, httpfence.DefaultMaxWaiters, cfg.MaxWaiters)
+	require.Equal(t, httpfence.DefaultBodyTimeout, cfg.BodyTimeout)
+	require.Equal(t, httpfence.DefaultWaitTimeout, cfg.WaitTimeout)
+	require.Equal(t, httpfence.DefaultHandlerTimeout, cfg.HandlerTimeout)
+	require.Equal(t, httpfence.OutcomeApplied, cfg.Outcome(500, nil))
 	require.False(t, cfg.Idempotent(&http.Request{Method: "PUT"}))
 	require.LessOrEqual(t, reflect.TypeFor[httpfence.Config]().NumField(), 15)
 }
@@ -64,7 +64,7 @@ func TestAccept(t *testing.T) {
 	var stale *token.StaleError
 	require.ErrorAs(t, s.guard.Accept(ctx, token.Write{Resource: "a", Token: 4}), &stale)
 	require.Equal(t, token.StaleError{Resource: "a", Given: 4, Highest: 5}, *stale)
-	require.ErrorIs(t, s.guard.Accept(ctx, token.Write{Resource: "a", Token: 6, Operation: "op"}), token.ErrInvalid)
+	require.ErrorIs(t, s.guard.Accept(ctx, token.Write{Resource: "a", Token: 6, IdempotencyKey: "op"}), token.ErrInvalid)
 	require.ErrorIs(t, s.guard.Accept(ctx, token.Write{Resource: "", Token: 6}), token.ErrInvalid)
 	require.ErrorIs(t, s.guard.Accept(ctx, token.Write{Resource: "a"}), token.ErrInvalid)
 	require.Equal(t, token.Token(5), s.highest("a"))
@@ -76,13 +76,13 @@ func TestForget(t *testing.T) {
 	s := serve(t, httpfence.Config{}, handler.ServeHTTP)
 	ctx := context.Background()
 	require.Equal(t, "run 1: POST /documents/7 ", s.do(ask{token: 5, operation: "a"}).body)
-	require.NoError(t, s.guard.Forget(ctx, "/documents/7", "another"))
+	require.NoError(t, s.guard.Prune(ctx, "/documents/7", "another"))
 	require.Equal(t, "true", s.do(ask{token: 5, operation: "a"}).header.Get(httpfence.ReplayedHeader))
-	require.NoError(t, s.guard.Forget(ctx, "/documents/7", "a"))
-	require.NoError(t, s.guard.Forget(ctx, "/documents/7", "a"))
+	require.NoError(t, s.guard.Prune(ctx, "/documents/7", "a"))
+	require.NoError(t, s.guard.Prune(ctx, "/documents/7", "a"))
 	s.do(ask{token: 4, operation: "a"}).isProblem(t, 412, "stale-token")
 	require.Equal(t, "run 2: POST /documents/7 ", s.do(ask{token: 5, operation: "a"}).body)
-	require.ErrorIs(t, s.guard.Forget(ctx, "/documents/7", ""), token.ErrInvalid)
-	require.ErrorIs(t, s.guard.Forget(ctx, "", "a"), token.ErrInvalid)
+	require.ErrorIs(t, s.guard.Prune(ctx, "/documents/7", ""), token.ErrInvalid)
+	require.ErrorIs(t, s.guard.Prune(ctx, "", "a"), token.ErrInvalid)
 	require.Equal(t, token.Token(5), s.highest("/documents/7"))
 }

@@ -66,7 +66,7 @@ func TestAnswerIsKeptForAClientThatHasLeft(t *testing.T) {
 }
 
 func TestHandlersContextEndsAfterItsTime(t *testing.T) {
-	s := serve(t, httpfence.Config{HandlerTimeMax: time.Millisecond}, func(w http.ResponseWriter, r *http.Request) {
+	s := serve(t, httpfence.Config{HandlerTimeout: time.Millisecond}, func(w http.ResponseWriter, r *http.Request) {
 		<-r.Context().Done()
 		if _, limited := r.Context().Deadline(); limited {
 			w.WriteHeader(http.StatusGatewayTimeout)
@@ -101,8 +101,8 @@ func TestPanicLeavesTheOutcomeUnknown(t *testing.T) {
 			for _, retry := range []token.Token{low + 1, low, low + 3} {
 				a.token = retry
 				problem := s.do(a).isProblem(t, 409, "outcome-unknown")
-				require.Equal(t, httpfence.Unknown, problem.Outcome)
-				require.ErrorIs(t, problem, token.ErrUnknown)
+				require.Equal(t, httpfence.OutcomeUnknown, problem.Outcome)
+				require.ErrorIs(t, problem, token.ErrUnknownOutcome)
 				require.NotErrorIs(t, problem, token.ErrStale)
 			}
 			require.Equal(t, low+3, s.highest("/documents/7"), "a later owner has been here")
@@ -110,7 +110,7 @@ func TestPanicLeavesTheOutcomeUnknown(t *testing.T) {
 
 			// The turn was given on, and the ways out are open.
 			require.Equal(t, 200, s.do(ask{token: low + 3, operation: how + "-again"}).status)
-			require.NoError(t, s.guard.Forget(context.Background(), "/documents/7", token.Operation(how)))
+			require.NoError(t, s.guard.Prune(context.Background(), "/documents/7", token.IdempotencyKey(how)))
 			_, err = s.try(context.Background(), a)
 			require.Error(t, err)
 			require.Equal(t, before+3, runs.Load())
@@ -123,7 +123,7 @@ func TestPanicLeavesTheOutcomeUnknown(t *testing.T) {
 func TestRepeatOfTheTransportIsRunOnce(t *testing.T) {
 	var runs atomic.Int64
 	s := serve(t, httpfence.Config{}, func(w http.ResponseWriter, r *http.Request) {
-		if r.Header.Get(httpfence.OperationHeader) != "" {
+		if r.Header.Get(httpfence.IdempotencyKeyHeader) != "" {
 			runs.Add(1)
 			panic(http.ErrAbortHandler)
 		}
@@ -135,7 +135,7 @@ func TestRepeatOfTheTransportIsRunOnce(t *testing.T) {
 }
 
 func TestPanicAfterAPassedAnswerCutsIt(t *testing.T) {
-	s := serve(t, httpfence.Config{AnswerBytesMax: 10}, func(w http.ResponseWriter, _ *http.Request) {
+	s := serve(t, httpfence.Config{MaxResponseBytes: 10}, func(w http.ResponseWriter, _ *http.Request) {
 		_, _ = io.WriteString(w, strings.Repeat("x", 10_000))
 		panic(http.ErrAbortHandler)
 	})
@@ -171,20 +171,20 @@ func TestOutcomeDecidesWhatIsKept(t *testing.T) {
 	var runs atomic.Int64
 	cfg := httpfence.Config{Outcome: func(status int, header http.Header) httpfence.Outcome {
 		if status == http.StatusTooManyRequests && header.Get("Retry-After") != "" {
-			return httpfence.NotApplied
+			return httpfence.OutcomeNotApplied
 		}
-		return httpfence.Applied
+		return httpfence.OutcomeApplied
 	}}
 	s := serve(t, cfg, func(w http.ResponseWriter, r *http.Request) {
 		runs.Add(1)
 		switch r.URL.Query().Get("mark") {
 		case "unknown":
-			httpfence.Mark(r.Context(), httpfence.NotApplied)
-			httpfence.Mark(r.Context(), httpfence.Unknown)
+			httpfence.SetOutcome(r.Context(), httpfence.OutcomeNotApplied)
+			httpfence.SetOutcome(r.Context(), httpfence.OutcomeUnknown)
 		case "not":
-			httpfence.Mark(r.Context(), httpfence.NotApplied)
+			httpfence.SetOutcome(r.Context(), httpfence.OutcomeNotApplied)
 		case "applied":
-			httpfence.Mark(r.Context(), httpfence.Applied)
+			httpfence.SetOutcome(r.Context(), httpfence.OutcomeApplied)
 		}
 		w.Header().Set("Retry-After", "1")
 		w.WriteHeader(http.StatusTooManyRequests)
@@ -208,13 +208,13 @@ func TestOutcomeDecidesWhatIsKept(t *testing.T) {
 			require.Equal(t, row.runs, runs.Load())
 		})
 	}
-	httpfence.Mark(context.Background(), httpfence.NotApplied) // does nothing, and does not panic
+	httpfence.SetOutcome(context.Background(), httpfence.OutcomeNotApplied) // does nothing, and does not panic
 }
 
 func TestClientThatReadsNothingDoesNotHoldTheTurn(t *testing.T) {
 	big := strings.Repeat("x", 8<<20)
 	for _, operation := range []string{"", "Idempotency-Key: a\r\n"} {
-		cfg := httpfence.Config{HandlerTimeMax: 10 * time.Millisecond, AnswerBytesMax: 4 << 20}
+		cfg := httpfence.Config{HandlerTimeout: 10 * time.Millisecond, MaxResponseBytes: 4 << 20}
 		s := serve(t, cfg, func(w http.ResponseWriter, r *http.Request) {
 			if r.Header.Get(httpfence.TokenHeader) == "5" {
 				_, _ = io.WriteString(w, big)

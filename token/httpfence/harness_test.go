@@ -51,7 +51,7 @@ func newService(t *testing.T, cfg httpfence.Config) *service {
 	if cfg.Resource == nil {
 		cfg.Resource = documents(t)
 	}
-	store := &faultyStore{Memory: newMemory(t, httpfence.MemoryConfig{})}
+	store := &faultyStore{MemoryStore: newMemory(t, httpfence.MemoryConfig{})}
 	guard, err := httpfence.New(store, cfg)
 	require.NoError(t, err)
 	return &service{t: t, store: store, guard: guard}
@@ -93,7 +93,7 @@ func (a ask) request(ctx context.Context, base string) *http.Request {
 		req.Header.Set(httpfence.TokenHeader, a.token.String())
 	}
 	if a.operation != "" {
-		req.Header.Set(httpfence.OperationHeader, a.operation)
+		req.Header.Set(httpfence.IdempotencyKeyHeader, a.operation)
 	}
 	return req
 }
@@ -198,7 +198,7 @@ func await[T any](t *testing.T, what string, from <-chan T) T {
 
 // faultyStore is a store whose Nth call fails, before it has an effect or after.
 type faultyStore struct {
-	*httpfence.Memory
+	*httpfence.MemoryStore
 
 	mu    sync.Mutex
 	calls int
@@ -233,11 +233,11 @@ func (f *faultyStore) hit() bool {
 	return f.fail > 0 && f.calls >= f.fail
 }
 
-func (f *faultyStore) Load(ctx context.Context, resource string, operation token.Operation) (httpfence.Kept, error) {
+func (f *faultyStore) Load(ctx context.Context, resource string, operation token.IdempotencyKey) (httpfence.ResourceState, error) {
 	if _, _, err := f.count(); err != nil {
-		return httpfence.Kept{}, err
+		return httpfence.ResourceState{}, err
 	}
-	return f.Memory.Load(ctx, resource, operation)
+	return f.MemoryStore.Load(ctx, resource, operation)
 }
 
 func (f *faultyStore) Save(ctx context.Context, resource string, change httpfence.Change) error {
@@ -245,7 +245,7 @@ func (f *faultyStore) Save(ctx context.Context, resource string, change httpfenc
 	if err != nil && !after {
 		return err
 	}
-	if saveErr := f.Memory.Save(ctx, resource, change); saveErr != nil {
+	if saveErr := f.MemoryStore.Save(ctx, resource, change); saveErr != nil {
 		return saveErr
 	}
 	return err

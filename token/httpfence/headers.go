@@ -15,9 +15,9 @@ const (
 	// decimal. In an answer it has the token under which the guard let the
 	// request through; in a replay that of the attempt that took effect.
 	TokenHeader = "Fencing-Token"
-	// OperationHeader has the operation id of a request, in one of the forms
+	// IdempotencyKeyHeader has the operation id of a request, in one of the forms
 	// that the package comment lists.
-	OperationHeader = "Idempotency-Key"
+	IdempotencyKeyHeader = "Idempotency-Key"
 	// ReplayedHeader is "true" in an answer that was given before.
 	ReplayedHeader = "Idempotent-Replayed"
 )
@@ -44,29 +44,29 @@ func tokenOf(h http.Header) (token.Token, error) {
 }
 
 // operationOf returns the operation id that the header has, "" if it has none.
-func operationOf(h http.Header) (token.Operation, error) {
-	values := h.Values(OperationHeader)
+func operationOf(h http.Header) (token.IdempotencyKey, error) {
+	values := h.Values(IdempotencyKeyHeader)
 	switch len(values) {
 	case 0:
 		return "", nil
 	case 1:
 		id, err := parseOperation(values[0])
 		if err != nil {
-			return "", fmt.Errorf("%s: %w", OperationHeader, err)
+			return "", fmt.Errorf("%s: %w", IdempotencyKeyHeader, err)
 		}
 		return id, nil
 	}
-	return "", fmt.Errorf("%w: %d %s headers", token.ErrInvalid, len(values), OperationHeader)
+	return "", fmt.Errorf("%w: %d %s headers", token.ErrInvalid, len(values), IdempotencyKeyHeader)
 }
 
-// operationTextMax is the length of the longest text of an operation id: each
+// maxOperationText is the length of the longest text of an operation id: each
 // byte as a percent, two digits, and what stands around them.
-const operationTextMax = 3*token.OperationBytesMax + 3
+const maxOperationText = 3*token.MaxIdempotencyKeyBytes + 3
 
 // parseOperation reads the text of an operation id. What token.Write.Check
 // says about the id itself is not checked here, but for the empty one.
-func parseOperation(text string) (token.Operation, error) {
-	if len(text) > operationTextMax {
+func parseOperation(text string) (token.IdempotencyKey, error) {
+	if len(text) > maxOperationText {
 		return "", fmt.Errorf("%w: operation id of %d bytes", token.ErrInvalid, len(text))
 	}
 	var id string
@@ -85,7 +85,7 @@ func parseOperation(text string) (token.Operation, error) {
 	if id == "" {
 		return "", fmt.Errorf("%w: empty operation id", token.ErrInvalid)
 	}
-	return token.Operation(id), nil
+	return token.IdempotencyKey(id), nil
 }
 
 // parseString reads a string of RFC 9651, section 4.2.5, without the quote it
@@ -165,7 +165,7 @@ func hexDigit(c byte) int { return strings.IndexByte("0123456789abcdef", c) }
 
 // formatOperation writes an id: a string, or a display string if it is not all
 // printable ASCII.
-func formatOperation(id token.Operation) string {
+func formatOperation(id token.IdempotencyKey) string {
 	plain := true
 	for i := range len(id) {
 		plain = plain && printable(id[i])

@@ -43,7 +43,7 @@ func TestOperationHasThreeForms(t *testing.T) {
 	}
 	require.Equal(t, `"plain \"\\"`, formatOperation(`plain "\`))
 	require.Equal(t, `%"f%c3%bcr %25%22"`, formatOperation(`für %"`))
-	longest := token.Operation(strings.Repeat("\xc3", token.OperationBytesMax))
+	longest := token.IdempotencyKey(strings.Repeat("\xc3", token.MaxIdempotencyKeyBytes))
 	id, err := parseOperation(formatOperation(longest))
 	require.NoError(t, err, "the longest id in the longest form")
 	require.Equal(t, longest, id)
@@ -64,17 +64,17 @@ func FuzzOperation(f *testing.F) {
 			require.Empty(t, id)
 		} else {
 			require.NotEmpty(t, id)
-			if len(id) <= token.OperationBytesMax {
+			if len(id) <= token.MaxIdempotencyKeyBytes {
 				again, err := parseOperation(formatOperation(id))
 				require.NoError(t, err)
 				require.Equal(t, id, again)
 			}
 		}
-		if text != "" && len(text) <= token.OperationBytesMax {
-			read, err := parseOperation(formatOperation(token.Operation(text)))
+		if text != "" && len(text) <= token.MaxIdempotencyKeyBytes {
+			read, err := parseOperation(formatOperation(token.IdempotencyKey(text)))
 			require.NoError(t, err, "every id can be sent")
 			require.Equal(t, text, string(read))
-			require.True(t, isFieldValue(formatOperation(token.Operation(text))))
+			require.True(t, isFieldValue(formatOperation(token.IdempotencyKey(text))))
 		}
 	})
 }

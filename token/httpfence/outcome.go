@@ -12,16 +12,16 @@ type Outcome uint8
 // The outcomes. The zero value is the one that promises nothing.
 const (
 	// Unknown: it may have taken effect, and may not.
-	Unknown Outcome = iota
+	OutcomeUnknown Outcome = iota
 	// NotApplied: nothing took effect.
-	NotApplied
+	OutcomeNotApplied
 	// Applied: it took effect. For a handler that answered with a failure it
 	// means that the failure is the answer to give again.
-	Applied
+	OutcomeApplied
 )
 
 // outcomeNames are part of the problem documents; they never change.
-var outcomeNames = [...]string{Unknown: "unknown", NotApplied: "not applied", Applied: "applied"}
+var outcomeNames = [...]string{OutcomeUnknown: "unknown", OutcomeNotApplied: "not applied", OutcomeApplied: "applied"}
 
 // String returns the name of the outcome.
 func (o Outcome) String() string {
@@ -37,7 +37,7 @@ func (o Outcome) MarshalText() ([]byte, error) { return []byte(o.String()), nil 
 // UnmarshalText reads a name. One that it does not know is Unknown: a later
 // version may have found a finer word for it.
 func (o *Outcome) UnmarshalText(text []byte) error {
-	*o = Unknown
+	*o = OutcomeUnknown
 	for known, name := range outcomeNames {
 		if string(text) == name {
 			*o = Outcome(known)
@@ -46,13 +46,13 @@ func (o *Outcome) UnmarshalText(text []byte) error {
 	return nil
 }
 
-// Mark lets a guarded handler say what became of its request, in place of
+// SetOutcome lets a guarded handler say what became of its request, in place of
 // Config.Outcome. NotApplied lets the same operation be tried again, Unknown
 // keeps it from ever being run again by itself, Applied keeps the answer. The
 // last call before the handler returns counts. ctx is the context of the
 // handler's request; with any other, and in a request without an operation
 // id, Mark does nothing. It may be called from several goroutines.
-func Mark(ctx context.Context, outcome Outcome) {
+func SetOutcome(ctx context.Context, outcome Outcome) {
 	if m, ok := ctx.Value(markKey{}).(*mark); ok {
 		m.set.Store(int32(outcome) + 1)
 	}

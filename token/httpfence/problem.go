@@ -21,9 +21,9 @@ var (
 	// query or body. Nothing was done now. It is found together with
 	// token.ErrInvalid.
 	ErrReused = fmt.Errorf("%w: operation id of another request", token.ErrInvalid)
-	// ErrNotKept says that the operation took effect before, and that its answer
+	// ErrResponseNotStored says that the operation took effect before, and that its answer
 	// was too large to be kept. Problem.Original has the status of that answer.
-	ErrNotKept = errors.New("httpfence: done before, the answer was not kept")
+	ErrResponseNotStored = errors.New("httpfence: done before, the answer was not kept")
 	// ErrNoGuard says that an answer does not have the mark of a guard: whatever
 	// answered, a service without one or a cache on the way, has not checked
 	// the token.
@@ -49,29 +49,29 @@ type kind struct {
 
 var (
 	kindInvalid = kind{"invalid-request", http.StatusBadRequest,
-		"The request can't be checked", NotApplied, token.ErrInvalid, false}
+		"The request can't be checked", OutcomeNotApplied, token.ErrInvalid, false}
 	kindMissingToken = kind{"missing-token", http.StatusPreconditionRequired,
-		"The request has no fencing token", NotApplied, token.ErrInvalid, false}
+		"The request has no fencing token", OutcomeNotApplied, token.ErrInvalid, false}
 	kindMissingOperation = kind{"missing-operation", http.StatusBadRequest,
-		"The request has no operation id", NotApplied, token.ErrInvalid, false}
+		"The request has no operation id", OutcomeNotApplied, token.ErrInvalid, false}
 	kindStale = kind{"stale-token", http.StatusPreconditionFailed,
-		"A later owner has been here", NotApplied, token.ErrStale, false}
+		"A later owner has been here", OutcomeNotApplied, token.ErrStale, false}
 	kindReused = kind{"operation-reused", http.StatusUnprocessableEntity,
-		"The operation id belongs to another request", NotApplied, ErrReused, false}
+		"The operation id belongs to another request", OutcomeNotApplied, ErrReused, false}
 	kindTooLarge = kind{"body-too-large", http.StatusRequestEntityTooLarge,
-		"The body is too large", NotApplied, token.ErrInvalid, false}
+		"The body is too large", OutcomeNotApplied, token.ErrInvalid, false}
 	kindSlow = kind{"body-too-slow", http.StatusRequestTimeout,
-		"The body did not come in time", NotApplied, ErrUnavailable, false}
+		"The body did not come in time", OutcomeNotApplied, ErrUnavailable, false}
 	kindBusy = kind{"busy", http.StatusServiceUnavailable,
-		"Too many requests wait for the resource", NotApplied, ErrUnavailable, true}
+		"Too many requests wait for the resource", OutcomeNotApplied, ErrUnavailable, true}
 	kindStore = kind{"store-unavailable", http.StatusServiceUnavailable,
-		"The guard can't read or write what it keeps", NotApplied, ErrUnavailable, true}
+		"The guard can't read or write what it keeps", OutcomeNotApplied, ErrUnavailable, true}
 	kindUnreachable = kind{"upstream-unreachable", http.StatusBadGateway,
-		"The service could not be reached", NotApplied, ErrUnavailable, true}
+		"The service could not be reached", OutcomeNotApplied, ErrUnavailable, true}
 	kindUnknown = kind{"outcome-unknown", http.StatusConflict,
-		"Whether the operation took effect is not known", Unknown, token.ErrUnknown, false}
+		"Whether the operation took effect is not known", OutcomeUnknown, token.ErrUnknownOutcome, false}
 	kindNotKept = kind{"answer-not-kept", http.StatusConflict,
-		"The operation took effect, its answer was not kept", Applied, ErrNotKept, false}
+		"The operation took effect, its answer was not kept", OutcomeApplied, ErrResponseNotStored, false}
 )
 
 var kinds = []kind{

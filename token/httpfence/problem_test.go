@@ -31,24 +31,24 @@ var pinned = []struct {
 	is      []error
 	retry   bool
 }{
-	{"invalid-request", 400, NotApplied, []error{token.ErrInvalid}, false},
-	{"missing-token", 428, NotApplied, []error{token.ErrInvalid}, false},
-	{"missing-operation", 400, NotApplied, []error{token.ErrInvalid}, false},
-	{"stale-token", 412, NotApplied, []error{token.ErrStale}, false},
-	{"operation-reused", 422, NotApplied, []error{ErrReused, token.ErrInvalid}, false},
-	{"body-too-large", 413, NotApplied, []error{token.ErrInvalid}, false},
-	{"body-too-slow", 408, NotApplied, []error{ErrUnavailable}, false},
-	{"busy", 503, NotApplied, []error{ErrUnavailable}, true},
-	{"store-unavailable", 503, NotApplied, []error{ErrUnavailable}, true},
-	{"upstream-unreachable", 502, NotApplied, []error{ErrUnavailable}, true},
-	{"outcome-unknown", 409, Unknown, []error{token.ErrUnknown}, false},
-	{"answer-not-kept", 409, Applied, []error{ErrNotKept}, false},
+	{"invalid-request", 400, OutcomeNotApplied, []error{token.ErrInvalid}, false},
+	{"missing-token", 428, OutcomeNotApplied, []error{token.ErrInvalid}, false},
+	{"missing-operation", 400, OutcomeNotApplied, []error{token.ErrInvalid}, false},
+	{"stale-token", 412, OutcomeNotApplied, []error{token.ErrStale}, false},
+	{"operation-reused", 422, OutcomeNotApplied, []error{ErrReused, token.ErrInvalid}, false},
+	{"body-too-large", 413, OutcomeNotApplied, []error{token.ErrInvalid}, false},
+	{"body-too-slow", 408, OutcomeNotApplied, []error{ErrUnavailable}, false},
+	{"busy", 503, OutcomeNotApplied, []error{ErrUnavailable}, true},
+	{"store-unavailable", 503, OutcomeNotApplied, []error{ErrUnavailable}, true},
+	{"upstream-unreachable", 502, OutcomeNotApplied, []error{ErrUnavailable}, true},
+	{"outcome-unknown", 409, OutcomeUnknown, []error{token.ErrUnknownOutcome}, false},
+	{"answer-not-kept", 409, OutcomeApplied, []error{ErrResponseNotStored}, false},
 }
 
 func TestEveryProblemIsReadAsItWasWritten(t *testing.T) {
 	require.Len(t, pinned, len(kinds))
 	sentinels := []error{
-		token.ErrInvalid, token.ErrStale, token.ErrUnknown, token.ErrExhausted, ErrUnavailable, ErrReused, ErrNotKept, ErrNoGuard,
+		token.ErrInvalid, token.ErrStale, token.ErrUnknownOutcome, token.ErrExhausted, ErrUnavailable, ErrReused, ErrResponseNotStored, ErrNoGuard,
 	}
 	page, err := os.ReadFile("../../docs/fencing/http.md")
 	require.NoError(t, err)
@@ -150,7 +150,7 @@ func TestProblemThatIsNotWhatAGuardWritesIsUnknown(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			resp, body := response(412, "application/problem+json", text)
 			err := Error(resp)
-			require.ErrorIs(t, err, token.ErrUnknown)
+			require.ErrorIs(t, err, token.ErrUnknownOutcome)
 			require.NotErrorIs(t, err, token.ErrStale)
 			require.True(t, body.closed)
 		})
@@ -165,17 +165,17 @@ type badReader struct{}
 func (badReader) Read([]byte) (int, error) { return 0, io.ErrUnexpectedEOF }
 
 func TestOutcomeOfALaterVersionIsUnknown(t *testing.T) {
-	for _, o := range []Outcome{Unknown, NotApplied, Applied} {
+	for _, o := range []Outcome{OutcomeUnknown, OutcomeNotApplied, OutcomeApplied} {
 		text, err := o.MarshalText()
 		require.NoError(t, err)
 		var read Outcome = 77
 		require.NoError(t, read.UnmarshalText(text))
 		require.Equal(t, o, read)
 	}
-	read := Applied
+	read := OutcomeApplied
 	require.NoError(t, read.UnmarshalText([]byte("half applied")))
-	require.Equal(t, Unknown, read)
-	require.Equal(t, Unknown, Outcome(0), "the zero value promises nothing")
+	require.Equal(t, OutcomeUnknown, read)
+	require.Equal(t, OutcomeUnknown, Outcome(0), "the zero value promises nothing")
 	require.Equal(t, "Outcome(9)", Outcome(9).String())
 }
 
@@ -193,7 +193,7 @@ func TestReceiptOfSaysWhetherAGuardHasAnswered(t *testing.T) {
 	resp.Header.Set(ReplayedHeader, "true")
 	receipt, err = ReceiptOf(resp)
 	require.NoError(t, err)
-	require.Equal(t, token.Receipt{Token: 7, Repeated: true}, receipt)
+	require.Equal(t, token.Receipt{Token: 7, Replayed: true}, receipt)
 }
 
 // FuzzProblem: whatever the document, it is one of ours that means what its

@@ -17,7 +17,7 @@ import (
 // that a replay can't give.
 type recorder struct {
 	to       *sender
-	bytesMax int
+	maxBytes int
 	token    token.Token // of the attempt
 
 	header http.Header // what the handler sees
@@ -29,7 +29,7 @@ type recorder struct {
 }
 
 func newRecorder(to *sender, bytesMax int, t token.Token) *recorder {
-	return &recorder{to: to, bytesMax: bytesMax, token: t, header: make(http.Header)}
+	return &recorder{to: to, maxBytes: bytesMax, token: t, header: make(http.Header)}
 }
 
 // Header implements http.ResponseWriter.
@@ -52,7 +52,7 @@ func (r *recorder) Write(p []byte) (int, error) {
 	if !bodyAllowed(r.status) {
 		return 0, http.ErrBodyNotAllowed
 	}
-	if !r.passed && len(r.body)+len(p) <= r.bytesMax {
+	if !r.passed && len(r.body)+len(p) <= r.maxBytes {
 		r.body = append(r.body, p...)
 		return len(p), nil
 	}
@@ -70,26 +70,26 @@ func (r *recorder) Write(p []byte) (int, error) {
 }
 
 // finish returns the answer. The handler has returned.
-func (r *recorder) finish() *Answer {
+func (r *recorder) finish() *Response {
 	if r.status == 0 {
 		r.WriteHeader(http.StatusOK)
 	}
-	return &Answer{Status: r.status, Header: r.sealed, Trailer: r.trailer(), Body: r.body}
+	return &Response{Status: r.status, Header: r.sealed, Trailer: r.trailer(), Body: r.body}
 }
 
 // kept returns what is to be kept of the answer: all that belongs to no single
 // client, or the status alone if that is too large.
-func (r *recorder) kept(answer *Answer) *Answer {
+func (r *recorder) kept(answer *Response) *Response {
 	kept := *answer
 	kept.Header = keptHeader(answer.Header)
-	if r.passed || kept.Bytes() > int64(r.bytesMax) {
-		return &Answer{Status: answer.Status, Omitted: true}
+	if r.passed || kept.Bytes() > int64(r.maxBytes) {
+		return &Response{Status: answer.Status, Omitted: true}
 	}
 	return &kept
 }
 
 // reply returns what sends the answer; nil if it was passed on.
-func (r *recorder) reply(answer *Answer) http.Handler {
+func (r *recorder) reply(answer *Response) http.Handler {
 	if r.passed {
 		for name, values := range answer.Trailer {
 			r.to.Header()[http.TrailerPrefix+name] = values

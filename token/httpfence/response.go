@@ -12,8 +12,8 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// problemBytesMax is the length of the longest problem document that is read.
-const problemBytesMax = 64 << 10
+// maxProblemBytes is the length of the longest problem document that is read.
+const maxProblemBytes = 64 << 10
 
 // Error returns the guard's refusal that an answer holds, as a *Problem, and
 // nil for any other answer, which it leaves unread. Of a refusal it reads the
@@ -25,9 +25,9 @@ func Error(resp *http.Response) error {
 	if err != nil || media != problemType || resp.StatusCode < 400 {
 		return nil
 	}
-	body, err := io.ReadAll(io.LimitReader(resp.Body, problemBytesMax+1))
-	if err == nil && len(body) > problemBytesMax {
-		err = fmt.Errorf("a problem of more than %d bytes", problemBytesMax)
+	body, err := io.ReadAll(io.LimitReader(resp.Body, maxProblemBytes+1))
+	if err == nil && len(body) > maxProblemBytes {
+		err = fmt.Errorf("a problem of more than %d bytes", maxProblemBytes)
 	}
 	problem, foreign := &Problem{}, false
 	if err == nil {
@@ -40,7 +40,7 @@ func Error(resp *http.Response) error {
 	}
 	closeErr := resp.Body.Close()
 	if err != nil {
-		return fmt.Errorf("%w: status %d: %w", token.ErrUnknown, resp.StatusCode, errors.Join(err, closeErr))
+		return fmt.Errorf("%w: status %d: %w", token.ErrUnknownOutcome, resp.StatusCode, errors.Join(err, closeErr))
 	}
 	problem.Status = resp.StatusCode // the one that counts, says RFC 9457
 	return problem
@@ -92,5 +92,5 @@ func ReceiptOf(resp *http.Response) (token.Receipt, error) {
 	if err != nil {
 		return token.Receipt{}, fmt.Errorf("%w: status %d: %w", ErrNoGuard, resp.StatusCode, err)
 	}
-	return token.Receipt{Token: t, Repeated: resp.Header.Get(ReplayedHeader) == "true"}, nil
+	return token.Receipt{Token: t, Replayed: resp.Header.Get(ReplayedHeader) == "true"}, nil
 }

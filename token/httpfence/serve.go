@@ -19,13 +19,13 @@ func (g *Guard) presented(r *http.Request) (token.Write, *Problem) {
 	} else if err != nil {
 		return w, kindInvalid.problem("%v", err)
 	}
-	if w.Operation, err = operationOf(r.Header); err != nil {
+	if w.IdempotencyKey, err = operationOf(r.Header); err != nil {
 		return w, kindInvalid.problem("%v", err)
 	}
 	if w.Resource, err = g.cfg.Resource(r); err != nil {
 		return w, kindInvalid.problem("the request names no resource: %v", err)
 	}
-	if err := w.Check(); err != nil {
+	if err := w.Validate(); err != nil {
 		return w, kindInvalid.problem("%v", err)
 	}
 	return w, nil
@@ -33,7 +33,7 @@ func (g *Guard) presented(r *http.Request) (token.Write, *Problem) {
 
 // turn waits for the resource's turn.
 func (g *Guard) turn(r *http.Request, resource string) (give func(), problem *Problem) {
-	ctx, cancel := context.WithTimeout(r.Context(), g.cfg.WaitTimeMax)
+	ctx, cancel := context.WithTimeout(r.Context(), g.cfg.WaitTimeout)
 	defer cancel()
 	give, err := g.turns.take(ctx, resource)
 	if err != nil {
@@ -50,8 +50,8 @@ func (g *Guard) serveRead(w http.ResponseWriter, r *http.Request, next http.Hand
 	if problem != nil {
 		return problem
 	}
-	if asked.Operation != "" {
-		return kindInvalid.problem("%s: nothing is done by %.16s", OperationHeader, r.Method)
+	if asked.IdempotencyKey != "" {
+		return kindInvalid.problem("%s: nothing is done by %.16s", IdempotencyKeyHeader, r.Method)
 	}
 	give, problem := g.turn(r, asked.Resource)
 	if problem != nil {
@@ -79,10 +79,10 @@ func (g *Guard) serveWrite(w http.ResponseWriter, r *http.Request, next http.Han
 	if problem != nil {
 		return problem
 	}
-	if asked.Operation == "" && g.cfg.OperationRequired {
-		return kindMissingOperation.problem("this guard wants the header %s with each write", OperationHeader)
+	if asked.IdempotencyKey == "" && g.cfg.RequireIdempotencyKey {
+		return kindMissingOperation.problem("this guard wants the header %s with each write", IdempotencyKeyHeader)
 	}
-	body, problem := readBody(w, r, g.cfg.RequestBytesMax, g.cfg.BodyTimeMax)
+	body, problem := readBody(w, r, g.cfg.MaxRequestBytes, g.cfg.BodyTimeout)
 	if problem != nil {
 		return problem
 	}
@@ -93,14 +93,14 @@ func (g *Guard) serveWrite(w http.ResponseWriter, r *http.Request, next http.Han
 	defer give()
 
 	a := attempt{write: asked, print: fingerprintOf(r, body), rule: judge, idempotent: g.cfg.Idempotent(r)}
-	kept, err := g.store.Load(r.Context(), asked.Resource, asked.Operation)
+	kept, err := g.store.Load(r.Context(), asked.Resource, asked.IdempotencyKey)
 	if err != nil {
 		return g.storeProblem(asked, err)
 	}
 	v, why := a.decide(kept)
 	change := Change{Highest: a.raises(v, kept)}
-	if v == run && asked.Operation != "" {
-		change.Operation, change.Record = asked.Operation, &Record{Token: asked.Token, Fingerprint: a.print}
+	if v == run && asked.IdempotencyKey != "" {
+		change.IdempotencyKey, change.Record = asked.IdempotencyKey, &Record{Token: asked.Token, Fingerprint: a.print}
 	}
 	if change != (Change{}) {
 		// Before the handler runs: what it does can't be taken back.
@@ -114,11 +114,11 @@ func (g *Guard) serveWrite(w http.ResponseWriter, r *http.Request, next http.Han
 	case replay:
 		return sendAgain(asked, kept.Record)
 	case unknown:
-		p := kindUnknown.problem("operation %.64q was begun under token %s", asked.Operation, kept.Record.Token)
+		p := kindUnknown.problem("operation %.64q was begun under token %s", asked.IdempotencyKey, kept.Record.Token)
 		p.Resource = asked.Resource
 		return p
 	case reused:
-		return kindReused.problem("operation %.64q came before with another method, path, query or body", asked.Operation)
+		return kindReused.problem("operation %.64q came before with another method, path, query or body", asked.IdempotencyKey)
 	}
 	var stale *token.StaleError
 	errors.As(why, &stale) // the rules return nothing else
@@ -128,15 +128,15 @@ func (g *Guard) serveWrite(w http.ResponseWriter, r *http.Request, next http.Han
 
 // sendAgain gives the answer of an operation that took effect before.
 func sendAgain(asked token.Write, known *Record) http.Handler {
-	if known.Answer.Omitted {
+	if known.Response.Omitted {
 		p := kindNotKept.problem("operation %.64q took effect under token %s and was answered with status %d",
-			asked.Operation, known.Token, known.Answer.Status)
-		p.Resource, p.Original = asked.Resource, known.Answer.Status
+			asked.IdempotencyKey, known.Token, known.Response.Status)
+		p.Resource, p.Original = asked.Resource, known.Response.Status
 		return p
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set(ReplayedHeader, "true")
-		known.Answer.send(w, known.Token)
+		known.Response.send(w, known.Token)
 	})
 }
 
@@ -149,7 +149,7 @@ func (g *Guard) run(w http.ResponseWriter, r *http.Request, next http.Handler, a
 	// the handler has sent on to others would go on after its turn.
 	said := &mark{}
 	ctx := context.WithValue(context.WithoutCancel(r.Context()), markKey{}, said)
-	ctx, cancel := context.WithTimeout(ctx, g.cfg.HandlerTimeMax)
+	ctx, cancel := context.WithTimeout(ctx, g.cfg.HandlerTimeout)
 	defer cancel()
 	deadline, _ := ctx.Deadline()
 	client := &sender{ResponseWriter: w, until: deadline}
@@ -159,13 +159,13 @@ func (g *Guard) run(w http.ResponseWriter, r *http.Request, next http.Handler, a
 	if len(body) > 0 {
 		r.Body = io.NopCloser(bytes.NewReader(body))
 	}
-	if a.write.Operation == "" {
+	if a.write.IdempotencyKey == "" {
 		to := &passer{to: client, token: a.write.Token}
 		next.ServeHTTP(to, r)
 		to.begin()
 		return nil
 	}
-	rec := newRecorder(client, g.cfg.AnswerBytesMax, a.write.Token)
+	rec := newRecorder(client, g.cfg.MaxResponseBytes, a.write.Token)
 	next.ServeHTTP(rec, r)
 	return g.conclude(ctx, a, rec, said)
 }
@@ -178,11 +178,11 @@ func (g *Guard) conclude(ctx context.Context, a attempt, rec *recorder, said *ma
 	if !told {
 		outcome = g.cfg.Outcome(answer.Status, rec.sealed)
 	}
-	change := Change{Operation: a.write.Operation}
+	change := Change{IdempotencyKey: a.write.IdempotencyKey}
 	switch outcome {
-	case Applied:
-		change.Record = &Record{Token: a.write.Token, Fingerprint: a.print, Answer: rec.kept(answer)}
-	case NotApplied:
+	case OutcomeApplied:
+		change.Record = &Record{Token: a.write.Token, Fingerprint: a.print, Response: rec.kept(answer)}
+	case OutcomeNotApplied:
 	default:
 		return rec.reply(answer)
 	}
@@ -201,7 +201,7 @@ func (g *Guard) conclude(ctx context.Context, a attempt, rec *recorder, said *ma
 
 // storeProblem logs why the store failed and returns what the client is told.
 func (g *Guard) storeProblem(w token.Write, err error) *Problem {
-	g.cfg.Logger.Error("fence store failed", "resource", w.Resource, "operation", string(w.Operation), "cause", err)
+	g.cfg.Logger.Error("fence store failed", "resource", w.Resource, "operation", string(w.IdempotencyKey), "cause", err)
 	p := kindStore.problem("the guard's store failed")
 	p.Resource = w.Resource
 	return p

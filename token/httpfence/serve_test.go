@@ -82,7 +82,7 @@ func TestWhatCannotBeCheckedIsRefusedBeforeAnything(t *testing.T) {
 		t.Run(row.name, func(t *testing.T) {
 			problem := s.do(row.ask).isProblem(t, row.status, row.kind)
 			require.Contains(t, problem.Detail, row.says)
-			require.Equal(t, httpfence.NotApplied, problem.Outcome)
+			require.Equal(t, httpfence.OutcomeNotApplied, problem.Outcome)
 			require.ErrorIs(t, problem, token.ErrInvalid)
 			require.Equal(t, token.Token(5), s.highest("/documents/7"))
 			require.Equal(t, httpfence.Counts{Resources: 1}, s.store.Counts())
@@ -103,7 +103,7 @@ func TestStaleTokenIsRefusedWith412AndBothTokens(t *testing.T) {
 		var stale *token.StaleError
 		require.ErrorAs(t, problem, &stale)
 		require.Equal(t, token.StaleError{Resource: "/documents/7", Given: 33, Highest: 34}, *stale)
-		require.Equal(t, httpfence.NotApplied, problem.Outcome)
+		require.Equal(t, httpfence.OutcomeNotApplied, problem.Outcome)
 	}
 	require.EqualValues(t, 1, handler.runs.Load())
 	require.Equal(t, httpfence.Counts{Resources: 1}, s.store.Counts(), "a refusal is no operation")
@@ -113,7 +113,7 @@ func TestStaleTokenIsRefusedWith412AndBothTokens(t *testing.T) {
 func TestEqualTokenIsAcceptedByWrapAndRefusedByWrapOnce(t *testing.T) {
 	var handler counting
 	s := newService(t, httpfence.Config{})
-	many, once := s.guard.Wrap(&handler), s.guard.WrapOnce(&handler)
+	many, once := s.guard.Wrap(&handler), s.guard.WrapStrict(&handler)
 	s.listen(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodPut {
 			once.ServeHTTP(w, r)
@@ -177,7 +177,7 @@ func TestOperationIDOfAnotherRequestIsRefusedWith422(t *testing.T) {
 
 func TestOperationMayBeRequired(t *testing.T) {
 	var handler counting
-	s := serve(t, httpfence.Config{OperationRequired: true}, handler.ServeHTTP)
+	s := serve(t, httpfence.Config{RequireIdempotencyKey: true}, handler.ServeHTTP)
 	s.do(ask{token: 5}).isProblem(t, 400, "missing-operation")
 	require.Zero(t, s.highest("/documents/7"))
 	require.Equal(t, 200, s.do(ask{token: 5, operation: "a"}).status)

@@ -17,15 +17,15 @@ import (
 type Store interface {
 	// Load returns what is kept of a resource, and of one operation on it if an
 	// id is given. What was never saved is zero, which is no error.
-	Load(ctx context.Context, resource string, operation token.Operation) (Kept, error)
+	Load(ctx context.Context, resource string, operation token.IdempotencyKey) (ResourceState, error)
 	// Save makes a change, all of it or nothing. After nil it survives whatever
 	// the store promises to survive. After an error it may have been made, and
 	// may not. It keeps nothing of what change points to.
 	Save(ctx context.Context, resource string, change Change) error
 }
 
-// Kept is what a store knows about a resource.
-type Kept struct {
+// ResourceState is what a store knows about a resource.
+type ResourceState struct {
 	// Highest is the greatest token accepted, zero if none was. It only rises.
 	Highest token.Token
 	// Record is what is kept of the operation that was asked for, nil if it was
@@ -37,8 +37,8 @@ type Kept struct {
 type Change struct {
 	// Highest is the new fence; zero leaves it as it is.
 	Highest token.Token
-	// Operation is the one whose record is replaced; "" leaves all as they are.
-	Operation token.Operation
+	// IdempotencyKey is the one whose record is replaced; "" leaves all as they are.
+	IdempotencyKey token.IdempotencyKey
 	// Record is what is kept of the operation from now on; nil forgets it. A new
 	// operation may make a store forget the oldest of the same resource, and
 	// never one of another.
@@ -52,12 +52,12 @@ type Record struct {
 	Token token.Token
 	// Fingerprint tells whether a later request is the same.
 	Fingerprint Fingerprint
-	// Answer is what the handler answered; nil as long as that is not known.
-	Answer *Answer
+	// Response is what the handler answered; nil as long as that is not known.
+	Response *Response
 }
 
-// Answer is a response that is kept to be given again.
-type Answer struct {
+// Response is a response that is kept to be given again.
+type Response struct {
 	Status  int
 	Header  http.Header // without what belongs to one connection or one client
 	Trailer http.Header
@@ -69,7 +69,7 @@ type Answer struct {
 
 // Bytes returns the length of what an answer keeps: its body, and the names and
 // values of its fields.
-func (a *Answer) Bytes() int64 {
+func (a *Response) Bytes() int64 {
 	n := len(a.Body)
 	for _, fields := range []http.Header{a.Header, a.Trailer} {
 		for name, values := range fields {

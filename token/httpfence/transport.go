@@ -45,10 +45,10 @@ type Transport struct {
 
 type operationKey struct{}
 
-// WithOperation returns a context whose requests, sent by a Transport, are
+// WithIdempotencyKey returns a context whose requests, sent by a Transport, are
 // attempts at the operation. Requests with a safe method are none: they don't
 // carry the id.
-func WithOperation(ctx context.Context, operation token.Operation) context.Context {
+func WithIdempotencyKey(ctx context.Context, operation token.IdempotencyKey) context.Context {
 	return context.WithValue(ctx, operationKey{}, operation)
 }
 
@@ -81,7 +81,7 @@ func (t *Transport) RoundTrip(req *http.Request) (*http.Response, error) {
 		err = withCause(ctx, err)
 		end()
 		if sent.possible() && !safeMethod(req) {
-			err = fmt.Errorf("%w: %w", token.ErrUnknown, err)
+			err = fmt.Errorf("%w: %w", token.ErrUnknownOutcome, err)
 		}
 		return nil, err
 	}
@@ -107,11 +107,11 @@ func (t *Transport) prepare(req *http.Request) (*http.Request, error) {
 	if n := len(req.Header.Values(TokenHeader)); n > 0 {
 		return nil, fmt.Errorf("%w: the request has a header %s already", token.ErrInvalid, TokenHeader)
 	}
-	operation, named := req.Context().Value(operationKey{}).(token.Operation)
+	operation, named := req.Context().Value(operationKey{}).(token.IdempotencyKey)
 	named = named && !safeMethod(req)
 	// The resource is the server's to name. What it is called here is not sent.
-	w := token.Write{Resource: "resource", Token: t.Lease.Token(), Operation: operation}
-	if err := w.Check(); err != nil {
+	w := token.Write{Resource: "resource", Token: t.Lease.Token(), IdempotencyKey: operation}
+	if err := w.Validate(); err != nil {
 		return nil, err
 	}
 	out := req.Clone(req.Context())
@@ -123,11 +123,11 @@ func (t *Transport) prepare(req *http.Request) (*http.Request, error) {
 		if operation == "" {
 			return nil, fmt.Errorf("%w: empty operation id", token.ErrInvalid)
 		}
-		if len(req.Header.Values(OperationHeader)) > 0 {
+		if len(req.Header.Values(IdempotencyKeyHeader)) > 0 {
 			return nil, fmt.Errorf("%w: the request has a header %s, and its context an operation",
-				token.ErrInvalid, OperationHeader)
+				token.ErrInvalid, IdempotencyKeyHeader)
 		}
-		out.Header.Set(OperationHeader, formatOperation(operation))
+		out.Header.Set(IdempotencyKeyHeader, formatOperation(operation))
 	}
 	return out, nil
 }

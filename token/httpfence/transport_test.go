@@ -55,7 +55,7 @@ func TestTransportAddsTheTokenAndTheOperation(t *testing.T) {
 	transport := &httpfence.Transport{Base: base, Lease: newLease(t, 5)}
 	for _, row := range []struct {
 		name, method string
-		operation    token.Operation
+		operation    token.IdempotencyKey
 		want         []string
 	}{
 		{"AWrite", "POST", "", nil},
@@ -66,7 +66,7 @@ func TestTransportAddsTheTokenAndTheOperation(t *testing.T) {
 		t.Run(row.name, func(t *testing.T) {
 			ctx := context.Background()
 			if row.operation != "" {
-				ctx = httpfence.WithOperation(ctx, row.operation)
+				ctx = httpfence.WithIdempotencyKey(ctx, row.operation)
 			}
 			req := ask{method: row.method}.request(ctx, "http://service")
 			before := req.Header.Clone()
@@ -77,14 +77,14 @@ func TestTransportAddsTheTokenAndTheOperation(t *testing.T) {
 			require.Same(t, req, resp.Request)
 			got := base.requests[len(base.requests)-1]
 			require.Equal(t, []string{"5"}, got.Header.Values(httpfence.TokenHeader))
-			require.Equal(t, row.want, got.Header.Values(httpfence.OperationHeader))
+			require.Equal(t, row.want, got.Header.Values(httpfence.IdempotencyKeyHeader))
 		})
 	}
 	got := ask{operation: "own"}.request(context.Background(), "http://service")
 	resp, err := transport.RoundTrip(got)
 	require.NoError(t, err)
 	require.NoError(t, resp.Body.Close())
-	require.Equal(t, "own", base.requests[len(base.requests)-1].Header.Get(httpfence.OperationHeader), "a caller's own is left")
+	require.Equal(t, "own", base.requests[len(base.requests)-1].Header.Get(httpfence.IdempotencyKeyHeader), "a caller's own is left")
 }
 
 // closing is a request body that knows whether it was closed.
@@ -103,7 +103,9 @@ func TestTransportSendsNothingThatIsWrong(t *testing.T) {
 	ended.lose(errLost)
 	finished, cancel := context.WithCancel(context.Background())
 	cancel()
-	operation := func(o token.Operation) context.Context { return httpfence.WithOperation(context.Background(), o) }
+	operation := func(o token.IdempotencyKey) context.Context {
+		return httpfence.WithIdempotencyKey(context.Background(), o)
+	}
 	held := newLease(t, 5)
 	for _, row := range []struct {
 		name  string
@@ -120,7 +122,7 @@ func TestTransportSendsNothingThatIsWrong(t *testing.T) {
 		{"WithTheSameTokenAlready", held, context.Background(), ask{token: 5}, token.ErrInvalid},
 		{"WithTwoOperations", held, operation("a"), ask{operation: "a"}, token.ErrInvalid},
 		{"WithAnEmptyOperation", held, operation(""), ask{}, token.ErrInvalid},
-		{"WithATooLongOperation", held, operation(token.Operation(strings.Repeat("a", 256))), ask{}, token.ErrInvalid},
+		{"WithATooLongOperation", held, operation(token.IdempotencyKey(strings.Repeat("a", 256))), ask{}, token.ErrInvalid},
 		{"WithAnOperationThatIsNotUTF8", held, operation("\xff"), ask{}, token.ErrInvalid},
 		{"InAContextThatHasEnded", held, finished, ask{}, context.Canceled},
 	} {
@@ -132,7 +134,7 @@ func TestTransportSendsNothingThatIsWrong(t *testing.T) {
 			req.Body = body
 			_, err := transport.RoundTrip(req)
 			require.ErrorIs(t, err, row.want)
-			require.NotErrorIs(t, err, token.ErrUnknown, "nothing was sent")
+			require.NotErrorIs(t, err, token.ErrUnknownOutcome, "nothing was sent")
 			require.Empty(t, base.requests)
 			require.True(t, body.closed)
 		})
@@ -164,7 +166,7 @@ func TestRequestEndsWithItsLease(t *testing.T) {
 			l.lose(errLost)
 			err := await(t, "end of the request", ended)
 			require.ErrorIs(t, err, errLost)
-			require.Equal(t, method == "POST", errors.Is(err, token.ErrUnknown), "a write may have been done")
+			require.Equal(t, method == "POST", errors.Is(err, token.ErrUnknownOutcome), "a write may have been done")
 		})
 	}
 	t.Run("InTheMiddleOfTheAnswer", func(t *testing.T) {
@@ -201,19 +203,19 @@ func TestLostAnswerIsUnknownAndAnUnreachableServerIsNot(t *testing.T) {
 	for method, unknown := range map[string]bool{"POST": true, "DELETE": true, "GET": false} {
 		_, err := transport.RoundTrip(ask{method: method}.request(context.Background(), server.URL))
 		require.Error(t, err)
-		require.Equal(t, unknown, errors.Is(err, token.ErrUnknown), method)
+		require.Equal(t, unknown, errors.Is(err, token.ErrUnknownOutcome), method)
 	}
 	free, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	require.NoError(t, free.Close())
 	_, err = transport.RoundTrip(ask{}.request(context.Background(), "http://"+free.Addr().String()))
 	require.Error(t, err)
-	require.NotErrorIs(t, err, token.ErrUnknown, "no connection was made")
+	require.NotErrorIs(t, err, token.ErrUnknownOutcome, "no connection was made")
 
 	// A base that does not say what it did may have done anything.
 	transport.Base = broken{}
 	_, err = transport.RoundTrip(ask{}.request(context.Background(), "http://service"))
-	require.ErrorIs(t, err, token.ErrUnknown)
+	require.ErrorIs(t, err, token.ErrUnknownOutcome)
 }
 
 type broken struct{}
@@ -232,7 +234,7 @@ func TestTokenIsNotSentToAnotherHost(t *testing.T) {
 		case "/moved":
 			http.Redirect(w, r, "/documents/7", http.StatusPermanentRedirect)
 		default:
-			fmt.Fprint(w, r.Header.Get(httpfence.TokenHeader), " ", r.Header.Get(httpfence.OperationHeader))
+			fmt.Fprint(w, r.Header.Get(httpfence.TokenHeader), " ", r.Header.Get(httpfence.IdempotencyKeyHeader))
 		}
 	}))
 	defer server.Close()
@@ -245,7 +247,7 @@ func TestTokenIsNotSentToAnotherHost(t *testing.T) {
 		}
 	}
 	require.Empty(t, reached)
-	ctx := httpfence.WithOperation(context.Background(), "a")
+	ctx := httpfence.WithIdempotencyKey(context.Background(), "a")
 	resp, err := client.Do(ask{path: "/moved"}.request(ctx, server.URL))
 	require.NoError(t, err)
 	r, err := read(resp)

@@ -12,9 +12,9 @@ var errCrowded = errors.New("too many requests wait for it")
 
 // turns lets one request at a time work on a resource.
 type turns struct {
-	// waitersMax is how many may wait for a resource, besides the one that has
+	// maxWaiters is how many may wait for a resource, besides the one that has
 	// its turn.
-	waitersMax int
+	maxWaiters int
 
 	mu sync.Mutex
 	// lines has an entry for each resource that somebody works on or waits for.
@@ -32,7 +32,7 @@ type line struct {
 }
 
 func newTurns(waitersMax int) *turns {
-	return &turns{waitersMax: waitersMax, lines: make(map[string]*line)}
+	return &turns{maxWaiters: waitersMax, lines: make(map[string]*line)}
 }
 
 // take waits for the resource's turn and returns the function that gives it on,
@@ -70,8 +70,8 @@ func (t *turns) join(resource string) (*line, error) {
 		l = &line{seat: make(chan struct{}, 1)}
 		t.lines[resource] = l
 	}
-	if l.requests > t.waitersMax {
-		return nil, fmt.Errorf("%w: %d", errCrowded, t.waitersMax)
+	if l.requests > t.maxWaiters {
+		return nil, fmt.Errorf("%w: %d", errCrowded, t.maxWaiters)
 	}
 	l.requests++
 	return l, nil

@@ -76,7 +76,7 @@ func TestWaitingIsBounded(t *testing.T) {
 	ctx := context.Background()
 	t.Run("InNumberForAResource", func(t *testing.T) {
 		handler := newGated()
-		s := serve(t, httpfence.Config{WaitersMax: 2}, handler.ServeHTTP)
+		s := serve(t, httpfence.Config{MaxWaiters: 2}, handler.ServeHTTP)
 		var all []<-chan reply
 		for range 3 {
 			all = append(all, s.start(ctx, ask{token: 5}))
@@ -86,7 +86,7 @@ func TestWaitingIsBounded(t *testing.T) {
 			r := s.do(a)
 			problem := r.isProblem(t, 503, "busy")
 			require.Equal(t, "1", r.header.Get("Retry-After"))
-			require.Equal(t, httpfence.NotApplied, problem.Outcome)
+			require.Equal(t, httpfence.OutcomeNotApplied, problem.Outcome)
 			require.ErrorIs(t, problem, httpfence.ErrUnavailable)
 		}
 		require.ErrorIs(t, s.guard.Accept(ctx, token.Write{Resource: "/documents/7", Token: 9}), httpfence.ErrUnavailable)
@@ -98,7 +98,7 @@ func TestWaitingIsBounded(t *testing.T) {
 	})
 	t.Run("InNumberForAllResources", func(t *testing.T) {
 		handler := newGated()
-		s := serve(t, httpfence.Config{RequestsMax: 2}, handler.ServeHTTP)
+		s := serve(t, httpfence.Config{MaxRequests: 2}, handler.ServeHTTP)
 		first, second := s.start(ctx, ask{token: 5}), s.start(ctx, ask{token: 5, path: "/documents/8"})
 		await(t, "run", handler.entered)
 		await(t, "run", handler.entered)
@@ -110,7 +110,7 @@ func TestWaitingIsBounded(t *testing.T) {
 	})
 	t.Run("InTime", func(t *testing.T) {
 		handler := newGated()
-		s := serve(t, httpfence.Config{WaitTimeMax: time.Millisecond}, handler.ServeHTTP)
+		s := serve(t, httpfence.Config{WaitTimeout: time.Millisecond}, handler.ServeHTTP)
 		first := s.start(ctx, ask{token: 5})
 		await(t, "run", handler.entered)
 		s.do(ask{token: 6}).isProblem(t, 503, "busy")
@@ -129,7 +129,7 @@ func TestWaitingIsBounded(t *testing.T) {
 		await(t, "end of the client", second)
 		s.waits("/documents/7", 1)
 		require.ErrorIs(t, s.guard.Accept(leaving, token.Write{Resource: "/documents/7", Token: 9}), context.Canceled)
-		require.ErrorIs(t, s.guard.Forget(leaving, "/documents/7", "a"), context.Canceled)
+		require.ErrorIs(t, s.guard.Prune(leaving, "/documents/7", "a"), context.Canceled)
 		close(handler.goOn)
 		await(t, "answer", first)
 		require.Equal(t, token.Token(5), s.highest("/documents/7"))

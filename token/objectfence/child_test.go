@@ -56,7 +56,7 @@ func addChild(dir string, number, _ int) error {
 		return err
 	}
 	for n := range additions {
-		w := token.Write{Resource: "count", Token: 5, Operation: token.Operation(fmt.Sprintf("%d of %d", n, number))}
+		w := token.Write{Resource: "count", Token: 5, IdempotencyKey: token.IdempotencyKey(fmt.Sprintf("%d of %d", n, number))}
 		receipt, err := g.Do(context.Background(), w, func(_ context.Context, old []byte) (Update, error) {
 			count := 0
 			if old != nil {
@@ -67,7 +67,7 @@ func addChild(dir string, number, _ int) error {
 			}
 			return Update{Body: []byte(strconv.Itoa(count + 1))}, nil
 		})
-		if err != nil || receipt.Repeated {
+		if err != nil || receipt.Replayed {
 			return fmt.Errorf("addition %d: %v, %w", n, receipt, err)
 		}
 	}

@@ -7,7 +7,7 @@ import (
 	"github.com/palisade-go/palisade/token/internal/validate"
 )
 
-// Collect returns which of the listed objects can be deleted: versions of the
+// Unreferenced returns which of the listed objects can be deleted: versions of the
 // resource to which nothing points and nothing will. List the objects that begin
 // with VersionPrefix first, call Collect, then delete what it returns, at any
 // time later. It blocks for the store, and while others move the pointer; ctx
@@ -23,8 +23,8 @@ import (
 // a resource that was never accepted, it returns none. Errors: token.ErrInvalid
 // for the name; those of Accept but *token.StaleError. It costs one Get and one
 // PutIf.
-func (g *Guard) Collect(ctx context.Context, resource string, listed []Name) (garbage []Name, err error) {
-	if err := validate.CheckResource(resource); err != nil {
+func (g *Guard) Unreferenced(ctx context.Context, resource string, listed []Name) (garbage []Name, err error) {
+	if err := validate.Resource(resource); err != nil {
 		return nil, err
 	}
 	var current Name

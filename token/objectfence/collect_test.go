@@ -14,7 +14,7 @@ func TestCollect(t *testing.T) {
 	ctx := context.Background()
 	store := newMemStore()
 	g := newGuard(t, store)
-	garbage, err := g.Collect(ctx, "r", []Name{VersionPrefix("r") + "x"})
+	garbage, err := g.Unreferenced(ctx, "r", []Name{VersionPrefix("r") + "x"})
 	require.NoError(t, err)
 	require.Empty(t, garbage, "of a resource without a pointer nothing is known")
 	for _, body := range []string{"one", "two", "three"} {
@@ -26,7 +26,7 @@ func TestCollect(t *testing.T) {
 
 	t.Run("ReturnsTheOldVersionsOfTheResource", func(t *testing.T) {
 		before := store.objects[PointerName("r")]
-		garbage, err := g.Collect(ctx, "r", store.names(""))
+		garbage, err := g.Unreferenced(ctx, "r", store.names(""))
 		require.NoError(t, err)
 		require.Len(t, garbage, 2)
 		for _, name := range garbage {
@@ -44,7 +44,7 @@ func TestCollect(t *testing.T) {
 		collected := 0
 		store.set(func(put func() (ETag, error)) (ETag, error) {
 			store.set(nil)
-			garbage, err := newGuard(t, store).Collect(ctx, "r", store.names(VersionPrefix("r")))
+			garbage, err := newGuard(t, store).Unreferenced(ctx, "r", store.names(VersionPrefix("r")))
 			require.NoError(t, err)
 			for _, name := range garbage {
 				store.remove(name)
@@ -67,7 +67,7 @@ func TestCollect(t *testing.T) {
 		late := &lateStore{memStore: store, before: func() {
 			_, err := newGuard(t, store).Do(ctx, token.Write{Resource: "r", Token: 5}, put("five"))
 			require.NoError(t, err)
-			garbage, err := newGuard(t, store).Collect(ctx, "r", store.names(VersionPrefix("r")))
+			garbage, err := newGuard(t, store).Unreferenced(ctx, "r", store.names(VersionPrefix("r")))
 			require.NoError(t, err)
 			for _, name := range garbage {
 				store.remove(name)
@@ -79,7 +79,7 @@ func TestCollect(t *testing.T) {
 		late := &lateStore{memStore: store, before: func() {
 			_, err := newGuard(t, store).Do(ctx, token.Write{Resource: "r", Token: 5}, put("six"))
 			require.NoError(t, err)
-			garbage, err := newGuard(t, store).Collect(ctx, "r", store.names(VersionPrefix("r")))
+			garbage, err := newGuard(t, store).Unreferenced(ctx, "r", store.names(VersionPrefix("r")))
 			require.NoError(t, err)
 			for _, name := range garbage {
 				store.remove(name)

@@ -40,11 +40,11 @@ func (d osDisk) read(name string) (body []byte, err error) {
 		return nil, err
 	}
 	defer file.Close() // it was only read
-	body, err = io.ReadAll(io.LimitReader(file, ObjectBytesMax+1))
+	body, err = io.ReadAll(io.LimitReader(file, MaxObjectBytes+1))
 	if err != nil {
 		return nil, err
 	}
-	if len(body) > ObjectBytesMax {
+	if len(body) > MaxObjectBytes {
 		return nil, ErrTooLarge
 	}
 	return body, nil

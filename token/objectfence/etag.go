@@ -5,8 +5,8 @@ import (
 	"strings"
 )
 
-// etagBytesMax bounds what is taken from a header.
-const etagBytesMax = 1024
+// maxEtagBytes bounds what is taken from a header.
+const maxEtagBytes = 1024
 
 // checkETag returns nil for a strong ETag as RFC 9110 spells it: visible
 // characters but '"' between two of those. A weak one says that two states are
@@ -16,8 +16,8 @@ func checkETag(etag ETag) error {
 	switch {
 	case s == "":
 		return fmt.Errorf("%w: there is none", ErrETag)
-	case len(s) > etagBytesMax:
-		return fmt.Errorf("%w: %.64q... is longer than %d bytes", ErrETag, s, etagBytesMax)
+	case len(s) > maxEtagBytes:
+		return fmt.Errorf("%w: %.64q... is longer than %d bytes", ErrETag, s, maxEtagBytes)
 	case strings.HasPrefix(s, "W/"):
 		return fmt.Errorf("%w: %.64q is weak", ErrETag, s)
 	case len(s) < 2 || s[0] != '"' || s[len(s)-1] != '"':

@@ -28,13 +28,13 @@ func Example() {
 	}
 
 	// report adds a line; the token is that of the lease.
-	report := func(fence token.Token, day token.Operation, line string) {
-		w := token.Write{Resource: "report", Token: fence, Operation: day}
+	report := func(fence token.Token, day token.IdempotencyKey, line string) {
+		w := token.Write{Resource: "report", Token: fence, IdempotencyKey: day}
 		receipt, err := guard.Do(context.Background(), w, func(_ context.Context, old []byte) (objectfence.Update, error) {
 			body := append(old, line...)
 			return objectfence.Update{Body: body, Value: fmt.Appendf(nil, "%d bytes", len(body))}, nil
 		})
-		fmt.Printf("%s, token %s, repeated %t, error %v\n", receipt.Value, receipt.Token, receipt.Repeated, err)
+		fmt.Printf("%s, token %s, repeated %t, error %v\n", receipt.Value, receipt.Token, receipt.Replayed, err)
 	}
 	report(33, "monday", "one\n")
 	report(34, "tuesday", "two\n")
@@ -51,7 +51,7 @@ func Example() {
 }
 
 // Versions to which nothing points are listed first, and deleted last.
-func ExampleGuard_Collect() {
+func ExampleGuard_Unreferenced() {
 	ctx := context.Background()
 	dir, err := os.MkdirTemp("", "objects")
 	if err != nil {
@@ -79,7 +79,7 @@ func ExampleGuard_Collect() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	garbage, err := guard.Collect(ctx, "report", listed)
+	garbage, err := guard.Unreferenced(ctx, "report", listed)
 	if err != nil {
 		log.Fatal(err)
 	}

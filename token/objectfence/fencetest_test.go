@@ -11,23 +11,23 @@ import (
 func TestRulesOfAllGuards(t *testing.T) {
 	run := func(t *testing.T, steps int, open func(t *testing.T) (reopen func() Store)) {
 		guard := func(t *testing.T, reopen func() Store) fencetest.Guard {
-			g, err := New(Config{Store: reopen(), OperationsMax: OperationsLimit})
+			g, err := New(Config{Store: reopen(), MaxIdempotencyKeys: IdempotencyKeysLimit})
 			require.NoError(t, err)
 			return notes{g, reopen}
 		}
-		fencetest.Run(t, fencetest.Traits{
+		fencetest.Run(t, fencetest.Options{
 			Steps:  steps,
 			Reopen: func(t *testing.T, g fencetest.Guard) fencetest.Guard { return guard(t, g.(notes).reopen) },
 		}, func(t *testing.T) fencetest.Guard { return guard(t, open(t)) })
 	}
 	t.Run("InMemory", func(t *testing.T) {
-		run(t, 2*fencetest.StepsMin, func(*testing.T) func() Store {
+		run(t, 2*fencetest.MinSteps, func(*testing.T) func() Store {
 			store := newMemStore()
 			return func() Store { return store }
 		})
 	})
 	t.Run("OverHTTP", func(t *testing.T) {
-		run(t, fencetest.StepsMin, func(t *testing.T) func() Store {
+		run(t, fencetest.MinSteps, func(t *testing.T) func() Store {
 			_, store := newServer(t)
 			return func() Store { return store }
 		})
@@ -35,7 +35,7 @@ func TestRulesOfAllGuards(t *testing.T) {
 	// That files are synced is for TestEveryStepOfAPutIfFails; without, the suite
 	// takes seconds.
 	t.Run("InFiles", func(t *testing.T) {
-		run(t, fencetest.StepsMin, func(t *testing.T) func() Store {
+		run(t, fencetest.MinSteps, func(t *testing.T) func() Store {
 			dir := t.TempDir()
 			return func() Store {
 				store, err := OpenFileStore(dir)

@@ -57,7 +57,7 @@ func OpenFileStore(dir string) (*FileStore, error) {
 // Get implements Store. It costs an fsync of the directory: the file may have
 // been renamed by a process that has not come to that yet.
 func (s *FileStore) Get(ctx context.Context, name Name) (Object, error) {
-	if err := name.Check(); err != nil {
+	if err := name.Validate(); err != nil {
 		return Object{}, err
 	}
 	if ctx.Err() != nil {
@@ -80,11 +80,11 @@ func (s *FileStore) Get(ctx context.Context, name Name) (Object, error) {
 // have for the time of one PutIf; ctx ends that wait, and nothing after it. It
 // costs an fsync of the file and one of the directory.
 func (s *FileStore) PutIf(ctx context.Context, name Name, body []byte, match ETag) (etag ETag, err error) {
-	if err := name.Check(); err != nil {
+	if err := name.Validate(); err != nil {
 		return Absent, err
 	}
-	if len(body) > ObjectBytesMax {
-		return Absent, fmt.Errorf("%w: %d bytes, at most %d are allowed", ErrTooLarge, len(body), ObjectBytesMax)
+	if len(body) > MaxObjectBytes {
+		return Absent, fmt.Errorf("%w: %d bytes, at most %d are allowed", ErrTooLarge, len(body), MaxObjectBytes)
 	}
 	err = s.locked(ctx, func() error { return s.replace(string(name), body, match) })
 	if err != nil {
@@ -103,7 +103,7 @@ func (s *FileStore) replace(name string, body []byte, match ETag) error {
 		return s.failed("read", err)
 	}
 	if now != match {
-		return fmt.Errorf("%w: %s in %s", ErrChanged, name, s.dir)
+		return fmt.Errorf("%w: %s in %s", ErrPreconditionFailed, name, s.dir)
 	}
 	// What an earlier writer left half done is overwritten here: there is one
 	// such file, as there is one writer.
@@ -125,7 +125,7 @@ func (s *FileStore) replace(name string, body []byte, match ETag) error {
 // Remove deletes the object, if it is there. It waits for the lock as PutIf
 // does. Guards never delete; see Guard.Collect for what may be.
 func (s *FileStore) Remove(ctx context.Context, name Name) error {
-	if err := name.Check(); err != nil {
+	if err := name.Validate(); err != nil {
 		return err
 	}
 	return s.locked(ctx, func() error {
@@ -147,7 +147,7 @@ func (s *FileStore) List(ctx context.Context) ([]Name, error) {
 	}
 	var names []Name
 	for _, file := range files {
-		if name := Name(file); name.Check() == nil {
+		if name := Name(file); name.Validate() == nil {
 			names = append(names, name)
 		}
 	}

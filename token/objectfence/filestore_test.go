@@ -48,7 +48,7 @@ func TestTheStepsOfAFileStore(t *testing.T) {
 	}))
 	require.Equal(t, []string{"lock", "read a", "unlock"}, steps(func() {
 		_, err := store.PutIf(ctx, "a", []byte("second"), Absent)
-		require.ErrorIs(t, err, ErrChanged)
+		require.ErrorIs(t, err, ErrPreconditionFailed)
 	}))
 	require.Equal(t, []string{"read a", "sync names"}, steps(func() {
 		_, err := store.Get(ctx, "a")
@@ -119,7 +119,7 @@ func TestEveryStepOfAPutIfFails(t *testing.T) {
 			hit = faulty.hit
 			if hit && faulty.trace[n-1] != "unlock" {
 				require.ErrorIs(t, err, errDisk, "step %d", n)
-				require.NotErrorIs(t, err, ErrChanged)
+				require.NotErrorIs(t, err, ErrPreconditionFailed)
 			} else {
 				require.NoError(t, err)
 			}
@@ -203,13 +203,13 @@ func TestObjectsAreBounded(t *testing.T) {
 	ctx := context.Background()
 	dir := t.TempDir()
 	store := openFiles(t, dir)
-	_, err := store.PutIf(ctx, "a", make([]byte, ObjectBytesMax+1), Absent)
+	_, err := store.PutIf(ctx, "a", make([]byte, MaxObjectBytes+1), Absent)
 	require.ErrorIs(t, err, ErrTooLarge)
 	_, err = store.Get(ctx, "a")
 	require.ErrorIs(t, err, ErrNotFound)
 	file, err := os.Create(filepath.Join(dir, "a"))
 	require.NoError(t, err)
-	require.NoError(t, file.Truncate(ObjectBytesMax+1))
+	require.NoError(t, file.Truncate(MaxObjectBytes+1))
 	require.NoError(t, file.Close())
 	_, err = store.Get(ctx, "a")
 	require.ErrorIs(t, err, ErrTooLarge)

@@ -11,37 +11,37 @@ import (
 )
 
 const (
-	// OperationsDefault is how many operations of a resource are remembered when
+	// DefaultMaxIdempotencyKeys is how many operations of a resource are remembered when
 	// Config does not say.
-	OperationsDefault = 64
-	// OperationsLimit is the greatest Config.OperationsMax.
-	OperationsLimit = 128
-	// ValueBytesMax is the length of the longest value of an Update.
-	ValueBytesMax = 1024
+	DefaultMaxIdempotencyKeys = 64
+	// IdempotencyKeysLimit is the greatest Config.OperationsMax.
+	IdempotencyKeysLimit = 128
+	// MaxValueBytes is the length of the longest value of an Update.
+	MaxValueBytes = 1024
 )
 
 // Config says what New is to guard, and how.
 type Config struct {
 	// Store holds the objects. Required.
 	Store Store
-	// OperationsMax is how many operations the guard remembers for each
+	// MaxIdempotencyKeys is how many operations the guard remembers for each
 	// resource; the oldest are forgotten first. Raise it if more operations than
 	// that may come between the first attempt at one and the last retry. Each
 	// makes the pointer larger, by its id and value, and the pointer is read and
 	// written with every call. Default: OperationsDefault; at most
 	// OperationsLimit.
-	OperationsMax int
+	MaxIdempotencyKeys int
 }
 
 // Guard protects resources whose content is an object of a Store. All methods
 // are safe for concurrent use, also by Guards of several processes on one Store.
 type Guard struct {
 	store         Store
-	operationsMax int
+	maxOperations int
 	// turns spares the writers of one process what they would lose to each
 	// other: all but one would make a version in vain. It is not needed for any
 	// guarantee.
-	turns keymutex.Lines
+	turns keymutex.Map
 }
 
 // Content is what a resource holds.
@@ -60,16 +60,16 @@ func New(config Config) (*Guard, error) {
 	if config.Store == nil {
 		problems = append(problems, fmt.Errorf("%w: Store is nil", token.ErrInvalid))
 	}
-	if config.OperationsMax < 0 || config.OperationsMax > OperationsLimit {
+	if config.MaxIdempotencyKeys < 0 || config.MaxIdempotencyKeys > IdempotencyKeysLimit {
 		problems = append(problems,
-			fmt.Errorf("%w: OperationsMax is %d, not 0 to %d", token.ErrInvalid, config.OperationsMax, OperationsLimit))
+			fmt.Errorf("%w: OperationsMax is %d, not 0 to %d", token.ErrInvalid, config.MaxIdempotencyKeys, IdempotencyKeysLimit))
 	}
 	if len(problems) > 0 {
 		return nil, errors.Join(problems...)
 	}
-	g := &Guard{store: config.Store, operationsMax: config.OperationsMax}
-	if g.operationsMax == 0 {
-		g.operationsMax = OperationsDefault
+	g := &Guard{store: config.Store, maxOperations: config.MaxIdempotencyKeys}
+	if g.maxOperations == 0 {
+		g.maxOperations = DefaultMaxIdempotencyKeys
 	}
 	return g, nil
 }
@@ -84,15 +84,15 @@ func New(config Config) (*Guard, error) {
 // operation id, as nothing is done here; those of Do that are not about its
 // update. It costs one Get and, if the token is greater, one PutIf.
 func (g *Guard) Accept(ctx context.Context, w token.Write) error {
-	if err := w.Check(); err != nil {
+	if err := w.Validate(); err != nil {
 		return err
 	}
-	if w.Operation != "" {
+	if w.IdempotencyKey != "" {
 		return fmt.Errorf("%w: Accept does nothing that has an operation id, and was given %.64q",
-			token.ErrInvalid, string(w.Operation))
+			token.ErrInvalid, string(w.IdempotencyKey))
 	}
 	return g.move(ctx, w.Resource, func(at state) (*pointer, error) {
-		if err := w.Judge(at.Token); err != nil {
+		if err := w.CheckFence(at.Token); err != nil {
 			return nil, err
 		}
 		return raise(at, w), nil
@@ -103,7 +103,7 @@ func (g *Guard) Accept(ctx context.Context, w token.Write) error {
 // was. It blocks for the store; ctx ends that. Errors: token.ErrInvalid for the
 // name; ErrDamaged, ErrFormat; the store's. It costs one Get.
 func (g *Guard) Highest(ctx context.Context, resource string) (token.Token, error) {
-	if err := validate.CheckResource(resource); err != nil {
+	if err := validate.Resource(resource); err != nil {
 		return 0, err
 	}
 	at, err := g.read(ctx, resource)
@@ -116,9 +116,9 @@ func (g *Guard) Highest(ctx context.Context, resource string) (token.Token, erro
 // do it any more. Do looks again by itself. It blocks, fails and costs like
 // Highest; an operation without an id is token.ErrInvalid.
 func (g *Guard) Receipt(
-	ctx context.Context, resource string, id token.Operation,
+	ctx context.Context, resource string, id token.IdempotencyKey,
 ) (receipt token.Receipt, known bool, err error) {
-	if err := validate.CheckOperation(resource, id); err != nil {
+	if err := validate.IdempotencyKey(resource, id); err != nil {
 		return token.Receipt{}, false, err
 	}
 	at, err := g.read(ctx, resource)
@@ -135,7 +135,7 @@ func (g *Guard) Receipt(
 // costs two Gets, and two more for each write that came between them whose
 // predecessor was deleted at once.
 func (g *Guard) Current(ctx context.Context, resource string) (Content, error) {
-	if err := validate.CheckResource(resource); err != nil {
+	if err := validate.Resource(resource); err != nil {
 		return Content{}, err
 	}
 	at, err := g.read(ctx, resource)

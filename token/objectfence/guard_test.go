@@ -14,17 +14,17 @@ import (
 )
 
 func TestEveryProblemOfAConfigIsReportedAtOnce(t *testing.T) {
-	_, err := New(Config{OperationsMax: -1})
+	_, err := New(Config{MaxIdempotencyKeys: -1})
 	require.ErrorIs(t, err, token.ErrInvalid)
 	require.ErrorContains(t, err, "Store is nil")
 	require.ErrorContains(t, err, "OperationsMax is -1, not 0 to 128")
-	_, err = New(Config{Store: newMemStore(), OperationsMax: 129})
+	_, err = New(Config{Store: newMemStore(), MaxIdempotencyKeys: 129})
 	require.ErrorContains(t, err, "OperationsMax is 129")
 }
 
 func TestAChange(t *testing.T) {
 	ctx := context.Background()
-	w := token.Write{Resource: "r", Token: 5, Operation: "o"}
+	w := token.Write{Resource: "r", Token: 5, IdempotencyKey: "o"}
 
 	t.Run("MustBeThere", func(t *testing.T) {
 		_, err := newGuard(t, newMemStore()).Do(ctx, w, nil)
@@ -78,13 +78,13 @@ func TestAChange(t *testing.T) {
 			return func(context.Context, []byte) (Update, error) { return u, nil }
 		}
 		for _, w := range []token.Write{w, {Resource: "r", Token: 5}} {
-			_, err := g.Do(ctx, w, returns(Update{Value: make([]byte, ValueBytesMax+1)}))
+			_, err := g.Do(ctx, w, returns(Update{Value: make([]byte, MaxValueBytes+1)}))
 			require.ErrorIs(t, err, ErrTooLarge)
-			_, err = g.Do(ctx, w, returns(Update{Body: make([]byte, ObjectBytesMax+1)}))
+			_, err = g.Do(ctx, w, returns(Update{Body: make([]byte, MaxObjectBytes+1)}))
 			require.ErrorIs(t, err, ErrTooLarge)
 		}
 		require.Empty(t, store.names(""), "nothing was written")
-		_, err := g.Do(ctx, w, returns(Update{Value: make([]byte, ValueBytesMax)}))
+		_, err := g.Do(ctx, w, returns(Update{Value: make([]byte, MaxValueBytes)}))
 		require.NoError(t, err)
 	})
 	failed := errors.New("failed")
@@ -118,21 +118,21 @@ func TestAChange(t *testing.T) {
 
 func TestTheOldestOperationIsForgottenFirst(t *testing.T) {
 	ctx := context.Background()
-	for max, limit := range map[int]int{0: OperationsDefault, 3: 3, OperationsLimit: OperationsLimit} {
-		g, err := New(Config{Store: newMemStore(), OperationsMax: max})
+	for max, limit := range map[int]int{0: DefaultMaxIdempotencyKeys, 3: 3, IdempotencyKeysLimit: IdempotencyKeysLimit} {
+		g, err := New(Config{Store: newMemStore(), MaxIdempotencyKeys: max})
 		require.NoError(t, err)
 		for n := range limit + 1 {
-			w := token.Write{Resource: "r", Token: 5, Operation: token.Operation(fmt.Sprint(n))}
+			w := token.Write{Resource: "r", Token: 5, IdempotencyKey: token.IdempotencyKey(fmt.Sprint(n))}
 			receipt, err := g.Do(ctx, w, put(fmt.Sprint(n)))
 			require.NoError(t, err)
-			require.False(t, receipt.Repeated)
+			require.False(t, receipt.Replayed)
 		}
-		receipt, err := g.Do(ctx, token.Write{Resource: "r", Token: 5, Operation: "1"}, nothing(t))
+		receipt, err := g.Do(ctx, token.Write{Resource: "r", Token: 5, IdempotencyKey: "1"}, nothing(t))
 		require.NoError(t, err)
-		require.Equal(t, token.Receipt{Token: 5, Value: []byte("wrote 1"), Repeated: true}, receipt)
-		receipt, err = g.Do(ctx, token.Write{Resource: "r", Token: 5, Operation: "0"}, put("again"))
+		require.Equal(t, token.Receipt{Token: 5, Value: []byte("wrote 1"), Replayed: true}, receipt)
+		receipt, err = g.Do(ctx, token.Write{Resource: "r", Token: 5, IdempotencyKey: "0"}, put("again"))
 		require.NoError(t, err)
-		require.False(t, receipt.Repeated)
+		require.False(t, receipt.Replayed)
 	}
 }
 
@@ -140,7 +140,7 @@ func TestWhatChangesNothingPutsNothing(t *testing.T) {
 	ctx := context.Background()
 	store := newMemStore()
 	g := newGuard(t, store)
-	w := token.Write{Resource: "r", Token: 5, Operation: "o"}
+	w := token.Write{Resource: "r", Token: 5, IdempotencyKey: "o"}
 	_, err := g.Do(ctx, w, put("x"))
 	require.NoError(t, err)
 	puts := store.puts
@@ -148,7 +148,7 @@ func TestWhatChangesNothingPutsNothing(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, g.Accept(ctx, token.Write{Resource: "r", Token: 5}))
 	require.ErrorIs(t, g.Accept(ctx, token.Write{Resource: "r", Token: 4}), token.ErrStale)
-	_, err = g.DoOnce(ctx, token.Write{Resource: "r", Token: 5}, nothing(t))
+	_, err = g.DoStrict(ctx, token.Write{Resource: "r", Token: 5}, nothing(t))
 	require.ErrorIs(t, err, token.ErrStale)
 	require.Equal(t, puts, store.puts)
 }
@@ -194,19 +194,19 @@ func TestAResourceThatWasNeverWritten(t *testing.T) {
 	content, err = g.Current(ctx, "r")
 	require.NoError(t, err)
 	require.Equal(t, Content{Token: 5}, content)
-	for _, bad := range []string{"", "a\x00", string(bytes.Repeat([]byte("r"), token.ResourceBytesMax+1))} {
+	for _, bad := range []string{"", "a\x00", string(bytes.Repeat([]byte("r"), token.MaxResourceBytes+1))} {
 		_, err := g.Current(ctx, bad)
 		require.ErrorIs(t, err, token.ErrInvalid)
 		_, err = g.Highest(ctx, bad)
 		require.ErrorIs(t, err, token.ErrInvalid)
-		_, err = g.Collect(ctx, bad, nil)
+		_, err = g.Unreferenced(ctx, bad, nil)
 		require.ErrorIs(t, err, token.ErrInvalid)
 	}
 }
 
 func TestADamagedObjectLetsNobodyIn(t *testing.T) {
 	ctx := context.Background()
-	w := token.Write{Resource: "r", Token: 9, Operation: "o"}
+	w := token.Write{Resource: "r", Token: 9, IdempotencyKey: "o"}
 	for name, damage := range map[string]func(s *memStore){
 		"APointerThatIsCut": func(s *memStore) {
 			object := s.objects[PointerName("r")]
@@ -232,9 +232,9 @@ func TestADamagedObjectLetsNobodyIn(t *testing.T) {
 			damage(store)
 			puts := store.puts
 			_, err := g.Do(ctx, token.Write{Resource: "r", Token: 9}, nothing(t))
-			require.ErrorIs(t, err, ErrDamaged)
+			require.ErrorIs(t, err, ErrCorrupt)
 			_, err = g.Current(ctx, "r")
-			require.ErrorIs(t, err, ErrDamaged)
+			require.ErrorIs(t, err, ErrCorrupt)
 			require.Equal(t, puts, store.puts)
 			require.Equal(t, "first", contentOf(t, g, "s"), "others go on")
 		})
@@ -247,12 +247,12 @@ func TestTheReceiptOfAnOperation(t *testing.T) {
 	_, known, err := g.Receipt(ctx, "r", "export")
 	require.NoError(t, err)
 	require.False(t, known, "not done yet")
-	first, err := g.Do(ctx, token.Write{Resource: "r", Token: 5, Operation: "export"}, add("entry"))
+	first, err := g.Do(ctx, token.Write{Resource: "r", Token: 5, IdempotencyKey: "export"}, add("entry"))
 	require.NoError(t, err)
 	receipt, known, err := g.Receipt(ctx, "r", "export")
 	require.NoError(t, err)
 	require.True(t, known)
-	first.Repeated = true
+	first.Replayed = true
 	require.Equal(t, first, receipt)
 	_, known, err = g.Receipt(ctx, "another", "export")
 	require.NoError(t, err)

@@ -52,8 +52,8 @@ func (n notes) Append(ctx context.Context, w token.Write, entry string) (token.R
 	return n.Do(ctx, w, add(entry))
 }
 
-func (n notes) AppendOnce(ctx context.Context, w token.Write, entry string) (token.Receipt, error) {
-	return n.DoOnce(ctx, w, add(entry))
+func (n notes) AppendStrict(ctx context.Context, w token.Write, entry string) (token.Receipt, error) {
+	return n.DoStrict(ctx, w, add(entry))
 }
 
 func add(entry string) func(context.Context, []byte) (Update, error) {

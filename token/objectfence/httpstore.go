@@ -60,7 +60,7 @@ func (e *StatusError) Error() string {
 // a proxy may say so too.
 func (e *StatusError) Unwrap() error {
 	if e.Status >= 400 && e.Status < 500 && e.Status != http.StatusRequestTimeout {
-		return ErrRefused
+		return ErrRejected
 	}
 	return nil
 }
@@ -91,12 +91,12 @@ func (s *HTTPStore) Get(ctx context.Context, name Name) (Object, error) {
 		// was cut.
 		return Object{}, fmt.Errorf("objectfence: GET %s: the answer does not say how long it is", name)
 	}
-	body, err := io.ReadAll(io.LimitReader(response.Body, ObjectBytesMax+1))
+	body, err := io.ReadAll(io.LimitReader(response.Body, MaxObjectBytes+1))
 	if err != nil {
 		return Object{}, fmt.Errorf("objectfence: GET %s: %w", name, err)
 	}
-	if len(body) > ObjectBytesMax {
-		return Object{}, fmt.Errorf("%w: GET %s: more than %d bytes", ErrTooLarge, name, ObjectBytesMax)
+	if len(body) > MaxObjectBytes {
+		return Object{}, fmt.Errorf("%w: GET %s: more than %d bytes", ErrTooLarge, name, MaxObjectBytes)
 	}
 	return Object{Body: body, ETag: etag}, nil
 }
@@ -104,8 +104,8 @@ func (s *HTTPStore) Get(ctx context.Context, name Name) (Object, error) {
 // PutIf implements Store. It costs one request, which is not repeated by
 // itself. Errors besides those of Store: *StatusError; the client's.
 func (s *HTTPStore) PutIf(ctx context.Context, name Name, body []byte, match ETag) (ETag, error) {
-	if len(body) > ObjectBytesMax {
-		return Absent, fmt.Errorf("%w: %d bytes, at most %d are allowed", ErrTooLarge, len(body), ObjectBytesMax)
+	if len(body) > MaxObjectBytes {
+		return Absent, fmt.Errorf("%w: %d bytes, at most %d are allowed", ErrTooLarge, len(body), MaxObjectBytes)
 	}
 	condition := http.Header{}
 	if match == Absent {
@@ -130,10 +130,10 @@ func (s *HTTPStore) PutIf(ctx context.Context, name Name, body []byte, match ETa
 		}
 		return etag, nil
 	case http.StatusPreconditionFailed, http.StatusConflict:
-		return Absent, fmt.Errorf("%w: %s", ErrChanged, name)
+		return Absent, fmt.Errorf("%w: %s", ErrPreconditionFailed, name)
 	case http.StatusNotFound:
 		if match != Absent { // some servers say so of an object that is gone
-			return Absent, fmt.Errorf("%w: %s is gone", ErrChanged, name)
+			return Absent, fmt.Errorf("%w: %s is gone", ErrPreconditionFailed, name)
 		}
 	}
 	return Absent, &StatusError{Method: http.MethodPut, Name: name, Status: response.StatusCode}
@@ -142,7 +142,7 @@ func (s *HTTPStore) PutIf(ctx context.Context, name Name, body []byte, match ETa
 func (s *HTTPStore) do(
 	ctx context.Context, method string, name Name, body []byte, header http.Header,
 ) (*http.Response, error) {
-	if err := name.Check(); err != nil {
+	if err := name.Validate(); err != nil {
 		return nil, err
 	}
 	var reader io.Reader

@@ -62,7 +62,7 @@ func TestWhatAStatusOfAPutMeans(t *testing.T) {
 	ctx := context.Background()
 	server, store := newServer(t)
 	for code, want := range map[int]error{
-		412: ErrChanged, 409: ErrChanged, 400: ErrRefused, 403: ErrRefused, 413: ErrRefused, 429: ErrRefused,
+		412: ErrPreconditionFailed, 409: ErrPreconditionFailed, 400: ErrRejected, 403: ErrRejected, 413: ErrRejected, 429: ErrRejected,
 	} {
 		for _, match := range []ETag{Absent, `"x"`} {
 			server.set(status(code))
@@ -72,16 +72,16 @@ func TestWhatAStatusOfAPutMeans(t *testing.T) {
 	}
 	server.set(status(404))
 	_, err := store.PutIf(ctx, "a", []byte("x"), `"x"`)
-	require.ErrorIs(t, err, ErrChanged, "it is gone")
+	require.ErrorIs(t, err, ErrPreconditionFailed, "it is gone")
 	_, err = store.PutIf(ctx, "a", []byte("x"), Absent)
-	require.ErrorIs(t, err, ErrRefused, "there is no such place")
+	require.ErrorIs(t, err, ErrRejected, "there is no such place")
 	for _, code := range []int{202, 205, 301, 302, 307, 308, 408, 500, 503} {
 		server.set(status(code))
 		_, err := store.PutIf(ctx, "a", []byte("x"), Absent)
 		var answer *StatusError
 		require.ErrorAs(t, err, &answer, code)
 		require.Equal(t, StatusError{Method: "PUT", Name: "a", Status: code}, *answer)
-		for _, certain := range []error{ErrChanged, ErrRefused, ErrNotFound} {
+		for _, certain := range []error{ErrPreconditionFailed, ErrRejected, ErrNotFound} {
 			require.NotErrorIs(t, err, certain, "%d leaves it open", code)
 		}
 	}
@@ -202,7 +202,7 @@ func TestAnObjectThatIsTooLarge(t *testing.T) {
 	_, err := store.Get(ctx, "a")
 	require.ErrorIs(t, err, ErrTooLarge)
 	server.set(func(http.ResponseWriter, *http.Request, http.HandlerFunc) { t.Error("a request was made") })
-	_, err = store.PutIf(ctx, "a", make([]byte, ObjectBytesMax+1), Absent)
+	_, err = store.PutIf(ctx, "a", make([]byte, MaxObjectBytes+1), Absent)
 	require.ErrorIs(t, err, ErrTooLarge)
 }
 
@@ -241,7 +241,7 @@ func TestAPutIsSentOnce(t *testing.T) {
 		})
 		_, err := store.PutIf(context.Background(), "a", body, Absent)
 		require.Error(t, err)
-		require.NotErrorIs(t, err, ErrChanged)
+		require.NotErrorIs(t, err, ErrPreconditionFailed)
 		require.EqualValues(t, 1, requests.Load())
 	}
 }

@@ -23,7 +23,7 @@ var errLost = errors.New("the answer was lost")
 func newMemStore() *memStore { return &memStore{objects: make(map[Name]Object)} }
 
 func (s *memStore) Get(ctx context.Context, name Name) (Object, error) {
-	if err := name.Check(); err != nil {
+	if err := name.Validate(); err != nil {
 		return Object{}, err
 	}
 	if ctx.Err() != nil {
@@ -39,7 +39,7 @@ func (s *memStore) Get(ctx context.Context, name Name) (Object, error) {
 }
 
 func (s *memStore) PutIf(ctx context.Context, name Name, body []byte, match ETag) (ETag, error) {
-	if err := name.Check(); err != nil {
+	if err := name.Validate(); err != nil {
 		return Absent, err
 	}
 	if ctx.Err() != nil {
@@ -49,7 +49,7 @@ func (s *memStore) PutIf(ctx context.Context, name Name, body []byte, match ETag
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		if s.objects[name].ETag != match {
-			return Absent, ErrChanged
+			return Absent, ErrPreconditionFailed
 		}
 		s.puts++
 		etag := ETag(fmt.Sprintf("%q", fmt.Sprint(s.puts)))

@@ -10,8 +10,8 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// putsMax is how often one move is tried when its answers are lost.
-const putsMax = 3
+// maxPuts is how often one move is tried when its answers are lost.
+const maxPuts = 3
 
 // state is a pointer as it was read, with what PutIf compares. The zero pointer
 // and Absent stand for none.
@@ -44,7 +44,7 @@ func (g *Guard) reread(ctx context.Context, before state) (state, error) {
 		return state{}, err
 	}
 	if now.lastMove() == before.lastMove() {
-		return state{}, fmt.Errorf("%w: version %s of %.64q is not there", ErrDamaged, before.Version.Name, before.Resource)
+		return state{}, fmt.Errorf("%w: version %s of %.64q is not there", ErrCorrupt, before.Version.Name, before.Resource)
 	}
 	return now, nil
 }
@@ -60,7 +60,7 @@ func (g *Guard) fetch(ctx context.Context, at state) ([]byte, error) {
 		return nil, fmt.Errorf("read version %s of %.64q: %w", v.Name, at.Resource, err)
 	}
 	if len(object.Body) != v.Bytes || sumOf(object.Body) != v.SHA256 {
-		return nil, fmt.Errorf("%w: version %s of %.64q is not what was written", ErrDamaged, v.Name, at.Resource)
+		return nil, fmt.Errorf("%w: version %s of %.64q is not what was written", ErrCorrupt, v.Name, at.Resource)
 	}
 	if object.Body == nil {
 		return []byte{}, nil
@@ -77,7 +77,7 @@ func sumOf(body []byte) string {
 // its place; it begins again when somebody else was faster, until ctx is done.
 // With a nil pointer from decide it is content with what there is.
 func (g *Guard) move(ctx context.Context, resource string, decide func(at state) (*pointer, error)) error {
-	give, err := g.turns.Take(ctx, resource)
+	give, err := g.turns.Lock(ctx, resource)
 	if err != nil {
 		return ended(ctx)
 	}
@@ -122,16 +122,16 @@ func (g *Guard) put(ctx context.Context, at state, next pointer) (done bool, err
 		return false, err
 	}
 	var lost error // the first answer that left the outcome open
-	for range putsMax {
+	for range maxPuts {
 		_, err := g.store.PutIf(ctx, PointerName(at.Resource), body, at.etag)
 		if err == nil {
 			return true, nil
 		}
-		certain := errors.Is(err, ErrRefused) || errors.Is(err, ErrTooLarge) || errors.Is(err, token.ErrInvalid)
+		certain := errors.Is(err, ErrRejected) || errors.Is(err, ErrTooLarge) || errors.Is(err, token.ErrInvalid)
 		if certain && lost == nil {
 			return false, fmt.Errorf("move pointer of %.64q: %w", at.Resource, err)
 		}
-		if lost == nil && !errors.Is(err, ErrChanged) {
+		if lost == nil && !errors.Is(err, ErrPreconditionFailed) {
 			lost = err
 		}
 		now, readErr := g.read(ctx, at.Resource)
@@ -153,10 +153,10 @@ func (g *Guard) put(ctx context.Context, at state, next pointer) (done bool, err
 			return false, unknown(at.Resource, lost, errors.New("the pointer was moved too often since"))
 		}
 	}
-	return false, unknown(at.Resource, lost, fmt.Errorf("tried %d times", putsMax))
+	return false, unknown(at.Resource, lost, fmt.Errorf("tried %d times", maxPuts))
 }
 
 // unknown is the error of a move whose outcome can't be told.
 func unknown(resource string, lost, because error) error {
-	return fmt.Errorf("%w: move pointer of %.64q: %w (then: %w)", token.ErrUnknown, resource, lost, because)
+	return fmt.Errorf("%w: move pointer of %.64q: %w (then: %w)", token.ErrUnknownOutcome, resource, lost, because)
 }

@@ -15,7 +15,7 @@ import (
 // lost, from whether it took effect and what others did since.
 func TestALostAnswer(t *testing.T) {
 	ctx := context.Background()
-	w := token.Write{Resource: "r", Token: 5, Operation: "o"}
+	w := token.Write{Resource: "r", Token: 5, IdempotencyKey: "o"}
 	others := func(t *testing.T, store *memStore, n int) {
 		for i := range n {
 			_, err := newGuard(t, store).Do(ctx, token.Write{Resource: "r", Token: 6}, put(fmt.Sprint("other ", i)))
@@ -64,7 +64,7 @@ func TestALostAnswer(t *testing.T) {
 			receipt, err := spoiled(t, store, func(put func() (ETag, error)) (ETag, error) {
 				_, err := put()
 				require.NoError(t, err)
-				others(t, store, movesMax-1)
+				others(t, store, maxMoves-1)
 				return Absent, errLost
 			})
 			require.NoError(t, err)
@@ -90,7 +90,7 @@ func TestALostAnswer(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, done, receipt)
 			_, err = late()
-			require.ErrorIs(t, err, ErrChanged, "the second one has moved the pointer")
+			require.ErrorIs(t, err, ErrPreconditionFailed, "the second one has moved the pointer")
 		})
 	})
 	t.Run("OfARequestThatArrivesBeforeTheSecondIsFound", func(t *testing.T) {
@@ -116,22 +116,22 @@ func TestALostAnswer(t *testing.T) {
 				return Absent, errLost
 			})
 			require.ErrorIs(t, err, token.ErrStale, "the other one's token is greater")
-			require.NotErrorIs(t, err, token.ErrUnknown, "for certain it was not done")
+			require.NotErrorIs(t, err, token.ErrUnknownOutcome, "for certain it was not done")
 			require.Equal(t, "other 0", contentOf(t, newGuard(t, store), "r"))
 		})
 	})
 	t.Run("IsUnknownWhenOthersWroteTooOften", func(t *testing.T) {
 		both(t, func(t *testing.T, store *memStore) {
 			_, err := spoiled(t, store, func(func() (ETag, error)) (ETag, error) {
-				others(t, store, movesMax)
+				others(t, store, maxMoves)
 				return Absent, errLost
 			})
-			require.ErrorIs(t, err, token.ErrUnknown)
+			require.ErrorIs(t, err, token.ErrUnknownOutcome)
 			require.ErrorIs(t, err, errLost)
 		})
 	})
 	t.Run("IsUnknownWhenThePointerCantBeRead", func(t *testing.T) {
-		for _, answer := range []error{errLost, ErrChanged} {
+		for _, answer := range []error{errLost, ErrPreconditionFailed} {
 			store := start(t, true)
 			ctx, cancel := context.WithCancel(ctx)
 			store.set(func(put func() (ETag, error)) (ETag, error) {
@@ -142,13 +142,13 @@ func TestALostAnswer(t *testing.T) {
 				return Absent, answer
 			})
 			_, err := newGuard(t, store).Do(ctx, w, put("new"))
-			require.ErrorIs(t, err, token.ErrUnknown)
+			require.ErrorIs(t, err, token.ErrUnknownOutcome)
 			require.ErrorIs(t, err, answer)
 			require.ErrorIs(t, err, context.Canceled)
 			// As the error says: the same operation again tells.
 			receipt, err := newGuard(t, store).Do(context.Background(), w, nothing(t))
 			require.NoError(t, err)
-			require.Equal(t, token.Receipt{Token: 5, Value: []byte("wrote new"), Repeated: true}, receipt)
+			require.Equal(t, token.Receipt{Token: 5, Value: []byte("wrote new"), Replayed: true}, receipt)
 		}
 	})
 	t.Run("IsUnknownAfterThreeTries", func(t *testing.T) {
@@ -159,7 +159,7 @@ func TestALostAnswer(t *testing.T) {
 			return Absent, errLost
 		})
 		_, err := newGuard(t, store).Do(ctx, w, put("new"))
-		require.ErrorIs(t, err, token.ErrUnknown)
+		require.ErrorIs(t, err, token.ErrUnknownOutcome)
 		require.ErrorIs(t, err, errLost)
 		require.Equal(t, 3, tries)
 		require.Equal(t, "old", contentOf(t, newGuard(t, store), "r"))
@@ -167,28 +167,28 @@ func TestALostAnswer(t *testing.T) {
 	t.Run("OfWhichTheSecondIsRefusedIsUnknown", func(t *testing.T) {
 		store := start(t, true)
 		store.set(func(func() (ETag, error)) (ETag, error) {
-			store.set(func(func() (ETag, error)) (ETag, error) { return Absent, ErrRefused })
+			store.set(func(func() (ETag, error)) (ETag, error) { return Absent, ErrRejected })
 			return Absent, errLost
 		})
 		_, err := newGuard(t, store).Do(ctx, w, put("new"))
-		require.ErrorIs(t, err, token.ErrUnknown)
+		require.ErrorIs(t, err, token.ErrUnknownOutcome)
 		require.ErrorIs(t, err, errLost)
 	})
 }
 
 func TestAnAnswerThatIsCertain(t *testing.T) {
 	ctx := context.Background()
-	w := token.Write{Resource: "r", Token: 5, Operation: "o"}
+	w := token.Write{Resource: "r", Token: 5, IdempotencyKey: "o"}
 	t.Run("RefusedIsReturnedAtOnce", func(t *testing.T) {
 		store := newMemStore()
 		tries := 0
 		store.set(func(func() (ETag, error)) (ETag, error) {
 			tries++
-			return Absent, ErrRefused
+			return Absent, ErrRejected
 		})
 		_, err := newGuard(t, store).Do(ctx, w, put("new"))
-		require.ErrorIs(t, err, ErrRefused)
-		require.NotErrorIs(t, err, token.ErrUnknown)
+		require.ErrorIs(t, err, ErrRejected)
+		require.NotErrorIs(t, err, token.ErrUnknownOutcome)
 		require.Equal(t, 1, tries)
 	})
 	t.Run("ChangedThoughTheMoveIsThereWasAProxyThatAskedTwice", func(t *testing.T) {
@@ -207,7 +207,7 @@ func TestAnAnswerThatIsCertain(t *testing.T) {
 		store := newMemStore()
 		store.set(func(func() (ETag, error)) (ETag, error) {
 			store.set(nil)
-			return Absent, ErrChanged
+			return Absent, ErrPreconditionFailed
 		})
 		_, err := newGuard(t, store).Do(ctx, w, put("new"))
 		require.NoError(t, err)
@@ -224,7 +224,7 @@ func TestAnAnswerThatIsCertain(t *testing.T) {
 				// can't be read any more to see that.
 				defer cancel(lost)
 			}
-			return Absent, ErrChanged
+			return Absent, ErrPreconditionFailed
 		})
 		_, err := newGuard(t, store).Do(ctx, w, put("new"))
 		require.ErrorIs(t, err, context.Canceled)
@@ -248,7 +248,7 @@ func (s *versionStore) PutIf(ctx context.Context, name Name, body []byte, match 
 
 func TestAVersionWhoseAnswer(t *testing.T) {
 	ctx := context.Background()
-	w := token.Write{Resource: "r", Token: 5, Operation: "o"}
+	w := token.Write{Resource: "r", Token: 5, IdempotencyKey: "o"}
 	t.Run("WasLostIsNoWrite", func(t *testing.T) {
 		store := &versionStore{newMemStore(), func(put func() (ETag, error)) (ETag, error) {
 			_, err := put()
@@ -258,11 +258,11 @@ func TestAVersionWhoseAnswer(t *testing.T) {
 		g := newGuard(t, store)
 		_, err := g.Do(ctx, w, put("new"))
 		require.ErrorIs(t, err, errLost)
-		require.NotErrorIs(t, err, token.ErrUnknown, "nothing points to it")
+		require.NotErrorIs(t, err, token.ErrUnknownOutcome, "nothing points to it")
 		require.Empty(t, contentOf(t, g, "r"))
 		receipt, err := g.Do(ctx, w, put("new"))
 		require.NoError(t, err)
-		require.False(t, receipt.Repeated)
+		require.False(t, receipt.Replayed)
 	})
 	t.Run("SaysChangedThoughItIsThereWasAProxyThatAskedTwice", func(t *testing.T) {
 		store := &versionStore{newMemStore(), func(put func() (ETag, error)) (ETag, error) {
@@ -274,16 +274,16 @@ func TestAVersionWhoseAnswer(t *testing.T) {
 		require.NoError(t, err)
 	})
 	t.Run("SaysChangedAndOtherwiseIsNoWrite", func(t *testing.T) {
-		store := &versionStore{newMemStore(), func(func() (ETag, error)) (ETag, error) { return Absent, ErrChanged }}
+		store := &versionStore{newMemStore(), func(func() (ETag, error)) (ETag, error) { return Absent, ErrPreconditionFailed }}
 		_, err := newGuard(t, store).Do(ctx, w, put("new"))
-		require.ErrorIs(t, err, ErrChanged)
+		require.ErrorIs(t, err, ErrPreconditionFailed)
 	})
 }
 
 func TestPausesGrowToABound(t *testing.T) {
-	require.Equal(t, pauseMin, pauseAfter(0))
-	require.Equal(t, 2*pauseMin, pauseAfter(1))
+	require.Equal(t, minPause, pauseAfter(0))
+	require.Equal(t, 2*minPause, pauseAfter(1))
 	for _, try := range []int{7, 8, 63, 64, 1 << 30} {
-		require.Equal(t, pauseMax, pauseAfter(try), try)
+		require.Equal(t, maxPause, pauseAfter(try), try)
 	}
 }

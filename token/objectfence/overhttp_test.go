@@ -16,7 +16,7 @@ import (
 // TestAGuardOverHTTP: each fault at the PUT that moves the pointer.
 func TestAGuardOverHTTP(t *testing.T) {
 	ctx := context.Background()
-	w := token.Write{Resource: "r", Token: 5, Operation: "o"}
+	w := token.Write{Resource: "r", Token: 5, IdempotencyKey: "o"}
 	for name, fault := range map[string]func(w http.ResponseWriter, r *http.Request, serve http.HandlerFunc){
 		"WhoseAnswerIsLostAfterTheEffect": func(w http.ResponseWriter, r *http.Request, serve http.HandlerFunc) {
 			require.Equal(t, 200, afterIts(serve, r))
@@ -46,7 +46,7 @@ func TestAGuardOverHTTP(t *testing.T) {
 			for n, add := range []string{"first", "second"} {
 				server.once(fault)
 				w := w
-				w.Operation += token.Operation(add)
+				w.IdempotencyKey += token.IdempotencyKey(add)
 				receipt, err := g.Do(ctx, w, func(_ context.Context, old []byte) (Update, error) {
 					return Update{Body: append(old, add...), Value: []byte(add)}, nil
 				})
@@ -64,17 +64,17 @@ func TestAGuardOverHTTP(t *testing.T) {
 			cut(w, "")
 		})
 		_, err := newGuard(t, store).Do(ctx, w, put("new"))
-		require.ErrorIs(t, err, token.ErrUnknown)
+		require.ErrorIs(t, err, token.ErrUnknownOutcome)
 		server.set(nil)
 		receipt, err := newGuard(t, store).Do(ctx, w, nothing(t))
 		require.NoError(t, err)
-		require.True(t, receipt.Repeated)
+		require.True(t, receipt.Replayed)
 	})
 	t.Run("WhoseServerRefusesIsRefused", func(t *testing.T) {
 		server, store := newServer(t)
 		server.once(status(403))
 		_, err := newGuard(t, store).Do(ctx, w, put("new"))
-		require.ErrorIs(t, err, ErrRefused)
-		require.NotErrorIs(t, err, token.ErrUnknown)
+		require.ErrorIs(t, err, ErrRejected)
+		require.NotErrorIs(t, err, token.ErrUnknownOutcome)
 	})
 }

@@ -9,13 +9,13 @@ import (
 )
 
 const (
-	pauseMin = 2 * time.Millisecond
-	pauseMax = 250 * time.Millisecond
+	minPause = 2 * time.Millisecond
+	maxPause = 250 * time.Millisecond
 )
 
 // pauseAfter is the longest pause after that many tries.
 func pauseAfter(try int) time.Duration {
-	return min(pauseMax, pauseMin<<min(try, 10))
+	return min(maxPause, minPause<<min(try, 10))
 }
 
 // pause lets the others who move the same pointer go on, for a random time that

@@ -14,15 +14,15 @@ import (
 // Part of the format; never change.
 const (
 	pointerFormat = 1
-	// movesMax is how many moves a pointer remembers, its own included.
-	movesMax = 32
+	// maxMoves is how many moves a pointer remembers, its own included.
+	maxMoves = 32
 	// idBytes is the length of the random id of a move or a version.
 	idBytes = 16
 )
 
-// PointerBytesMax is the size of the largest pointer. OperationsLimit operations
+// MaxPointerBytes is the size of the largest pointer. OperationsLimit operations
 // with the longest ids and values fit.
-const PointerBytesMax = 512 << 10
+const MaxPointerBytes = 512 << 10
 
 // pointer is the small object that is moved by PutIf: the fence of a resource,
 // where its content is, and what was done.
@@ -52,13 +52,13 @@ type version struct {
 
 // operation is one that took effect.
 type operation struct {
-	ID    token.Operation `json:"id"`
-	Token token.Token     `json:"token"`
-	Value []byte          `json:"value,omitempty"`
+	ID    token.IdempotencyKey `json:"id"`
+	Token token.Token          `json:"token"`
+	Value []byte               `json:"value,omitempty"`
 }
 
 // find returns the operation with that id, nil if none is remembered.
-func (p pointer) find(id token.Operation) *operation {
+func (p pointer) find(id token.IdempotencyKey) *operation {
 	for i := range p.Operations {
 		if p.Operations[i].ID == id {
 			return &p.Operations[i]
@@ -69,12 +69,12 @@ func (p pointer) find(id token.Operation) *operation {
 
 // recall returns the receipt of the operation with that id, false if none is
 // remembered.
-func (p pointer) recall(id token.Operation) (token.Receipt, bool) {
+func (p pointer) recall(id token.IdempotencyKey) (token.Receipt, bool) {
 	o := p.find(id)
 	if o == nil {
 		return token.Receipt{}, false
 	}
-	return token.Receipt{Token: o.Token, Value: cloneValue(o.Value), Repeated: true}, true
+	return token.Receipt{Token: o.Token, Value: cloneValue(o.Value), Replayed: true}, true
 }
 
 // lastMove is the id of the PutIf that made this state, "" if there is no
@@ -93,7 +93,7 @@ func (p pointer) moved(id string) bool { return slices.Contains(p.Moves, id) }
 // follows says whether all moves after the one with the id last are remembered.
 func (p pointer) follows(last string) bool {
 	if last == "" {
-		return len(p.Moves) < movesMax
+		return len(p.Moves) < maxMoves
 	}
 	return p.moved(last)
 }
@@ -101,7 +101,7 @@ func (p pointer) follows(last string) bool {
 // after returns the pointer as it is to become, by the move with that id.
 func (p pointer) after(id string) pointer {
 	p.Moves = append(slices.Clone(p.Moves), id)
-	if tooMany := len(p.Moves) - movesMax; tooMany > 0 {
+	if tooMany := len(p.Moves) - maxMoves; tooMany > 0 {
 		p.Moves = p.Moves[tooMany:]
 	}
 	return p
@@ -116,8 +116,8 @@ func (p pointer) encode() ([]byte, error) {
 	if err := encoder.Encode(p); err != nil {
 		return nil, fmt.Errorf("objectfence: pointer of %.64q: %w", p.Resource, err)
 	}
-	if text.Len() > PointerBytesMax {
-		return nil, fmt.Errorf("%w: a pointer of %d bytes, at most %d are allowed", ErrTooLarge, text.Len(), PointerBytesMax)
+	if text.Len() > MaxPointerBytes {
+		return nil, fmt.Errorf("%w: a pointer of %d bytes, at most %d are allowed", ErrTooLarge, text.Len(), MaxPointerBytes)
 	}
 	return text.Bytes(), nil
 }
@@ -125,9 +125,9 @@ func (p pointer) encode() ([]byte, error) {
 // decodePointer reads what encode writes for the resource, and nothing else.
 func decodePointer(data []byte, resource string) (pointer, error) {
 	damaged := func(format string, args ...any) (pointer, error) {
-		return pointer{}, fmt.Errorf("%w: pointer of %.64q: %s", ErrDamaged, resource, fmt.Sprintf(format, args...))
+		return pointer{}, fmt.Errorf("%w: pointer of %.64q: %s", ErrCorrupt, resource, fmt.Sprintf(format, args...))
 	}
-	if len(data) > PointerBytesMax {
+	if len(data) > MaxPointerBytes {
 		return damaged("%d bytes", len(data))
 	}
 	var head struct {
@@ -163,21 +163,21 @@ func (p pointer) check() error {
 		return fmt.Errorf("%s is not a token", p.Token)
 	}
 	if v := p.Version; v != nil {
-		if v.Name.Check() != nil || !isHex(v.SHA256, sha256.Size) || v.Bytes < 0 || v.Bytes > ObjectBytesMax {
+		if v.Name.Validate() != nil || !isHex(v.SHA256, sha256.Size) || v.Bytes < 0 || v.Bytes > MaxObjectBytes {
 			return fmt.Errorf("version %.80q of %d bytes", string(v.Name), v.Bytes)
 		}
 	}
-	if len(p.Operations) > OperationsLimit {
+	if len(p.Operations) > IdempotencyKeysLimit {
 		return fmt.Errorf("%d operations", len(p.Operations))
 	}
 	for i, o := range p.Operations {
-		asked := token.Write{Resource: p.Resource, Token: o.Token, Operation: o.ID}
+		asked := token.Write{Resource: p.Resource, Token: o.Token, IdempotencyKey: o.ID}
 		doubled := p.find(o.ID) != &p.Operations[i]
-		if asked.Check() != nil || o.ID == "" || o.Token > p.Token || len(o.Value) > ValueBytesMax || doubled {
+		if asked.Validate() != nil || o.ID == "" || o.Token > p.Token || len(o.Value) > MaxValueBytes || doubled {
 			return fmt.Errorf("operation %d is none", i)
 		}
 	}
-	if len(p.Moves) == 0 || len(p.Moves) > movesMax {
+	if len(p.Moves) == 0 || len(p.Moves) > maxMoves {
 		return fmt.Errorf("%d moves", len(p.Moves))
 	}
 	for _, id := range p.Moves {

@@ -57,34 +57,34 @@ func TestTheFormatIsPinned(t *testing.T) {
 	}
 	require.Equal(t, Name("4b227777d4dd1fc61c6f884f48641d02b4d121d3fd328cb08b5531fcacdabf8a.pointer"), PointerName("4"))
 	require.Equal(t, Name("4b227777d4dd1fc61c6f884f48641d02b4d121d3fd328cb08b5531fcacdabf8a.version."), VersionPrefix("4"))
-	require.NoError(t, versionName(token.Write{Resource: "4", Token: 1<<63 - 1}, hexID(1)).Check(), "it fits")
+	require.NoError(t, versionName(token.Write{Resource: "4", Token: 1<<63 - 1}, hexID(1)).Validate(), "it fits")
 }
 
 func TestLimits(t *testing.T) {
-	require.EqualValues(t, 64, OperationsDefault)
-	require.EqualValues(t, 128, OperationsLimit)
-	require.EqualValues(t, 1024, ValueBytesMax)
-	require.EqualValues(t, 64<<20, ObjectBytesMax)
-	require.EqualValues(t, 512<<10, PointerBytesMax)
-	require.EqualValues(t, 200, NameBytesMax)
-	require.EqualValues(t, 32, movesMax)
+	require.EqualValues(t, 64, DefaultMaxIdempotencyKeys)
+	require.EqualValues(t, 128, IdempotencyKeysLimit)
+	require.EqualValues(t, 1024, MaxValueBytes)
+	require.EqualValues(t, 64<<20, MaxObjectBytes)
+	require.EqualValues(t, 512<<10, MaxPointerBytes)
+	require.EqualValues(t, 200, MaxNameBytes)
+	require.EqualValues(t, 32, maxMoves)
 }
 
 // TestTheLargestPointerFits: the text of a control character is six times as
 // long.
 func TestTheLargestPointerFits(t *testing.T) {
-	p := pointer{Format: 1, Resource: strings.Repeat("\x01", token.ResourceBytesMax), Token: 1<<63 - 1}
-	p.Version = &version{Name: Name(strings.Repeat("v", NameBytesMax)), Bytes: ObjectBytesMax, SHA256: sumOf(nil)}
-	for n := range OperationsLimit {
-		id := fmt.Sprintf("%03d", n) + strings.Repeat("\x01", token.OperationBytesMax-3)
-		p.Operations = append(p.Operations, operation{token.Operation(id), 1<<63 - 1, make([]byte, ValueBytesMax)})
+	p := pointer{Format: 1, Resource: strings.Repeat("\x01", token.MaxResourceBytes), Token: 1<<63 - 1}
+	p.Version = &version{Name: Name(strings.Repeat("v", MaxNameBytes)), Bytes: MaxObjectBytes, SHA256: sumOf(nil)}
+	for n := range IdempotencyKeysLimit {
+		id := fmt.Sprintf("%03d", n) + strings.Repeat("\x01", token.MaxIdempotencyKeyBytes-3)
+		p.Operations = append(p.Operations, operation{token.IdempotencyKey(id), 1<<63 - 1, make([]byte, MaxValueBytes)})
 	}
-	for n := range movesMax {
+	for n := range maxMoves {
 		p = p.after(hexID(n))
 	}
 	data, err := p.encode()
 	require.NoError(t, err)
-	require.Greater(t, len(data), PointerBytesMax/2, "the bound is no larger than it has to be")
+	require.Greater(t, len(data), MaxPointerBytes/2, "the bound is no larger than it has to be")
 	read, err := decodePointer(data, p.Resource)
 	require.NoError(t, err)
 	require.Equal(t, p, read)
@@ -118,30 +118,30 @@ func TestPointersThatNoGuardWrites(t *testing.T) {
 	} {
 		require.NotEqual(t, text, bad, name)
 		_, err := decodePointer([]byte(bad), good.Resource)
-		require.ErrorIs(t, err, ErrDamaged, name)
+		require.ErrorIs(t, err, ErrCorrupt, name)
 	}
 	_, err = decodePointer(data, "another")
-	require.ErrorIs(t, err, ErrDamaged)
+	require.ErrorIs(t, err, ErrCorrupt)
 	require.ErrorContains(t, err, "it is that of")
 	_, err = decodePointer([]byte(strings.Replace(text, `"format": 1`, `"format": 2`, 1)), good.Resource)
 	require.ErrorIs(t, err, ErrFormat)
 	require.ErrorContains(t, err, "has format 2, this code knows 1")
-	_, err = decodePointer(make([]byte, PointerBytesMax+1), good.Resource)
-	require.ErrorIs(t, err, ErrDamaged)
+	_, err = decodePointer(make([]byte, MaxPointerBytes+1), good.Resource)
+	require.ErrorIs(t, err, ErrCorrupt)
 }
 
 func TestMovesAreRememberedUpToTheirBound(t *testing.T) {
 	p := pointer{Format: 1, Resource: "r", Token: 5}
 	require.Empty(t, p.lastMove())
 	require.True(t, p.follows(""))
-	for n := range movesMax + 1 {
+	for n := range maxMoves + 1 {
 		before := p
 		p = p.after(hexID(n))
 		require.Equal(t, hexID(n), p.lastMove())
 		require.False(t, before.moved(hexID(n)), "a move alters no pointer before it")
-		require.Equal(t, n < movesMax-1, p.follows(""), n)
+		require.Equal(t, n < maxMoves-1, p.follows(""), n)
 	}
-	require.Len(t, p.Moves, movesMax)
+	require.Len(t, p.Moves, maxMoves)
 	require.False(t, p.moved(hexID(0)))
 	require.True(t, p.moved(hexID(1)))
 	require.False(t, p.follows(hexID(0)))
@@ -157,7 +157,7 @@ func FuzzPointer(f *testing.F) {
 	f.Fuzz(func(t *testing.T, data []byte, resource string) {
 		p, err := decodePointer(data, resource)
 		if err != nil {
-			require.True(t, strings.Contains(err.Error(), ErrDamaged.Error()) || strings.Contains(err.Error(), ErrFormat.Error()))
+			require.True(t, strings.Contains(err.Error(), ErrCorrupt.Error()) || strings.Contains(err.Error(), ErrFormat.Error()))
 			require.Zero(t, p)
 			return
 		}

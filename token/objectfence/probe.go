@@ -39,7 +39,7 @@ func probe(ctx context.Context, store Store) error {
 		}
 		return store.PutIf(ctx, ProbeName, []byte(id+"\n"), match)
 	}
-	if _, err := put(Absent); err != nil && !errors.Is(err, ErrChanged) {
+	if _, err := put(Absent); err != nil && !errors.Is(err, ErrPreconditionFailed) {
 		return fmt.Errorf("probe: make an object: %w", err)
 	}
 	first, err := store.Get(ctx, ProbeName)
@@ -58,7 +58,7 @@ func probe(ctx context.Context, store Store) error {
 		return err
 	}
 	switch _, err := put(first.ETag); {
-	case errors.Is(err, ErrChanged):
+	case errors.Is(err, ErrPreconditionFailed):
 		return errDisturbed
 	case err != nil:
 		return fmt.Errorf("probe: replace an object: %w", err)
@@ -71,8 +71,8 @@ func refused(_ ETag, err error) func(what string) error {
 	return func(what string) error {
 		switch {
 		case err == nil:
-			return fmt.Errorf("%w: it agreed to %s", ErrDoesNotCompare, what)
-		case errors.Is(err, ErrChanged):
+			return fmt.Errorf("%w: it agreed to %s", ErrNoConditionalWrites, what)
+		case errors.Is(err, ErrPreconditionFailed):
 			return nil
 		}
 		return fmt.Errorf("probe: %s: %w", what, err)

@@ -26,7 +26,7 @@ func TestProbe(t *testing.T) {
 			server, store := newServer(t)
 			server.ignores = []string{header}
 			for range 2 {
-				require.ErrorIs(t, Probe(ctx, store), ErrDoesNotCompare)
+				require.ErrorIs(t, Probe(ctx, store), ErrNoConditionalWrites)
 			}
 		})
 	}
@@ -42,7 +42,7 @@ func TestProbe(t *testing.T) {
 			w.WriteHeader(recorder.Code)
 			_, _ = w.Write(recorder.Body.Bytes())
 		})
-		require.ErrorIs(t, Probe(ctx, store), ErrDoesNotCompare)
+		require.ErrorIs(t, Probe(ctx, store), ErrNoConditionalWrites)
 	})
 	t.Run("TakesNoOtherErrorForAnAnswer", func(t *testing.T) {
 		for _, code := range []int{403, 500} {
@@ -51,7 +51,7 @@ func TestProbe(t *testing.T) {
 			err := Probe(ctx, store)
 			var answer *StatusError
 			require.ErrorAs(t, err, &answer)
-			require.NotErrorIs(t, err, ErrDoesNotCompare)
+			require.NotErrorIs(t, err, ErrNoConditionalWrites)
 			server.set(func(w http.ResponseWriter, r *http.Request, serve http.HandlerFunc) {
 				if r.Header.Get("If-Match") != "" {
 					w.WriteHeader(code)
@@ -61,7 +61,7 @@ func TestProbe(t *testing.T) {
 			})
 			err = Probe(ctx, store)
 			require.ErrorAs(t, err, &answer)
-			require.NotErrorIs(t, err, ErrDoesNotCompare)
+			require.NotErrorIs(t, err, ErrNoConditionalWrites)
 		}
 	})
 	t.Run("MayRunManyTimesAtOnce", func(t *testing.T) {

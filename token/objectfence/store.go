@@ -9,10 +9,10 @@ import (
 )
 
 const (
-	// NameBytesMax is the length of the longest Name.
-	NameBytesMax = 200
-	// ObjectBytesMax is the size of the largest object. It is kept in memory.
-	ObjectBytesMax = 64 << 20
+	// MaxNameBytes is the length of the longest Name.
+	MaxNameBytes = 200
+	// MaxObjectBytes is the size of the largest object. It is kept in memory.
+	MaxObjectBytes = 64 << 20
 )
 
 // Name is the name of an object in a Store: 1..NameBytesMax characters of a to
@@ -21,15 +21,15 @@ const (
 // case.
 type Name string
 
-// Check returns nil for a name that a Store takes, and otherwise
+// Validate returns nil for a name that a Store takes, and otherwise
 // token.ErrInvalid.
-func (n Name) Check() error {
+func (n Name) Validate() error {
 	const allowed = "abcdefghijklmnopqrstuvwxyz0123456789-_."
 	switch {
 	case n == "":
 		return fmt.Errorf("%w: the object has no name", token.ErrInvalid)
-	case len(n) > NameBytesMax:
-		return fmt.Errorf("%w: name %.64q... of an object is longer than %d bytes", token.ErrInvalid, string(n), NameBytesMax)
+	case len(n) > MaxNameBytes:
+		return fmt.Errorf("%w: name %.64q... of an object is longer than %d bytes", token.ErrInvalid, string(n), MaxNameBytes)
 	case n[0] == '.':
 		return fmt.Errorf("%w: name %.64q of an object begins with a dot", token.ErrInvalid, string(n))
 	case strings.Trim(string(n), allowed) != "" || strings.ContainsFunc(string(n), func(r rune) bool {

@@ -45,32 +45,32 @@ var errCollected = errors.New("version was collected")
 func (g *Guard) Do(
 	ctx context.Context, w token.Write, change func(ctx context.Context, old []byte) (Update, error),
 ) (token.Receipt, error) {
-	return g.write(ctx, w, w.Judge, change)
+	return g.write(ctx, w, w.CheckFence, change)
 }
 
-// DoOnce is Do for leases that allow one write each: it refuses a token that
+// DoStrict is Do for leases that allow one write each: it refuses a token that
 // equals the greatest accepted as well, unless w's operation took effect before.
 // Accept uses a token up.
-func (g *Guard) DoOnce(
+func (g *Guard) DoStrict(
 	ctx context.Context, w token.Write, change func(ctx context.Context, old []byte) (Update, error),
 ) (token.Receipt, error) {
-	return g.write(ctx, w, w.JudgeOnce, change)
+	return g.write(ctx, w, w.CheckFenceStrict, change)
 }
 
 func (g *Guard) write(
 	ctx context.Context, w token.Write, judge func(highest token.Token) error,
 	change func(ctx context.Context, old []byte) (Update, error),
 ) (receipt token.Receipt, err error) {
-	if err := w.Check(); err != nil {
+	if err := w.Validate(); err != nil {
 		return token.Receipt{}, err
 	}
 	if change == nil {
 		return token.Receipt{}, fmt.Errorf("%w: nil change for resource %.64q", token.ErrInvalid, w.Resource)
 	}
 	err = g.move(ctx, w.Resource, func(at state) (*pointer, error) {
-		if w.Operation != "" {
+		if w.IdempotencyKey != "" {
 			var known bool
-			if receipt, known = at.recall(w.Operation); known {
+			if receipt, known = at.recall(w.IdempotencyKey); known {
 				return raise(at, w), nil
 			}
 		}
@@ -106,13 +106,13 @@ func (g *Guard) prepare(
 	if err != nil {
 		return nil, nil, err
 	}
-	if len(update.Body) > ObjectBytesMax {
+	if len(update.Body) > MaxObjectBytes {
 		return nil, nil, fmt.Errorf("%w: content of %d bytes, at most %d are allowed",
-			ErrTooLarge, len(update.Body), ObjectBytesMax)
+			ErrTooLarge, len(update.Body), MaxObjectBytes)
 	}
-	if len(update.Value) > ValueBytesMax {
+	if len(update.Value) > MaxValueBytes {
 		return nil, nil, fmt.Errorf("%w: a value of %d bytes, at most %d are allowed",
-			ErrTooLarge, len(update.Value), ValueBytesMax)
+			ErrTooLarge, len(update.Value), MaxValueBytes)
 	}
 	id, err := newID()
 	if err != nil {
@@ -122,9 +122,9 @@ func (g *Guard) prepare(
 	next.Token = w.Token
 	next.Version = &version{Name: versionName(w, id), Bytes: len(update.Body), SHA256: sumOf(update.Body)}
 	value := cloneValue(update.Value)
-	if w.Operation != "" {
-		next.Operations = append(slices.Clone(next.Operations), operation{w.Operation, w.Token, value})
-		next.Operations = next.Operations[max(0, len(next.Operations)-g.operationsMax):]
+	if w.IdempotencyKey != "" {
+		next.Operations = append(slices.Clone(next.Operations), operation{w.IdempotencyKey, w.Token, value})
+		next.Operations = next.Operations[max(0, len(next.Operations)-g.maxOperations):]
 	}
 	if err := g.writeVersion(ctx, next.Version.Name, update.Body); err != nil {
 		return nil, nil, fmt.Errorf("write version of %.64q: %w", w.Resource, err)
@@ -136,7 +136,7 @@ func (g *Guard) prepare(
 // but perhaps the version itself.
 func (g *Guard) writeVersion(ctx context.Context, name Name, body []byte) error {
 	_, err := g.store.PutIf(ctx, name, body, Absent)
-	if !errors.Is(err, ErrChanged) {
+	if !errors.Is(err, ErrPreconditionFailed) {
 		return err
 	}
 	// The name is nobody else's. So a proxy asked twice, and this is the second

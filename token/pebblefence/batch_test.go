@@ -65,12 +65,12 @@ func TestABatchMustLeaveTheGuardsKeysAlone(t *testing.T) {
 		t.Run(name+"IsRefused", func(t *testing.T) {
 			g := memGuard(t)
 			before := dump(t, g.store.db)
-			_, err := g.Do(ctx, token.Write{Resource: "r", Token: 5, Operation: "o"}, func(b *pebble.Batch) ([]byte, error) {
+			_, err := g.Do(ctx, token.Write{Resource: "r", Token: 5, IdempotencyKey: "o"}, func(b *pebble.Batch) ([]byte, error) {
 				return nil, fill(b)
 			})
 			require.ErrorIs(t, err, ErrBatch)
 			require.Equal(t, before, dump(t, g.store.db))
-			_, err = g.Do(ctx, token.Write{Resource: "r", Token: 4, Operation: "o"}, put("data", "x"))
+			_, err = g.Do(ctx, token.Write{Resource: "r", Token: 4, IdempotencyKey: "o"}, put("data", "x"))
 			require.NoError(t, err, "nothing was kept")
 		})
 	}

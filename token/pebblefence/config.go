@@ -10,17 +10,17 @@ import (
 )
 
 const (
-	// PrefixBytesMax is the length of the longest prefix.
-	PrefixBytesMax = 255
-	// OperationsDefault is how many operations of a resource are remembered when
+	// MaxPrefixBytes is the length of the longest prefix.
+	MaxPrefixBytes = 255
+	// DefaultMaxIdempotencyKeys is how many operations of a resource are remembered when
 	// Config does not say.
-	OperationsDefault = 1000
-	// OperationsLimit is the greatest Config.OperationsMax.
-	OperationsLimit = 1_000_000
-	// ValueBytesMax is the length of the longest value that a write function may
+	DefaultMaxIdempotencyKeys = 1000
+	// IdempotencyKeysLimit is the greatest Config.OperationsMax.
+	IdempotencyKeysLimit = 1_000_000
+	// MaxValueBytes is the length of the longest value that a write function may
 	// return. Values are kept with their operations, so a large one costs its
 	// length OperationsMax times: return the name of what was written.
-	ValueBytesMax = 64 << 10
+	MaxValueBytes = 64 << 10
 )
 
 // Config says what New is to guard, and how.
@@ -34,12 +34,12 @@ type Config struct {
 	// which begins with another. It is part of what is stored: with another
 	// prefix the guard remembers nothing. Required.
 	Prefix []byte
-	// OperationsMax is how many operations the guard remembers for each
+	// MaxIdempotencyKeys is how many operations the guard remembers for each
 	// resource; the oldest are forgotten first. Raise it if more operations than
 	// that may come between the first attempt at one and the last retry. Each
 	// costs its id twice, its value, and about 60 bytes. Default:
 	// OperationsDefault; at most OperationsLimit.
-	OperationsMax int
+	MaxIdempotencyKeys int
 }
 
 // check reports every problem at once, by field.
@@ -51,18 +51,18 @@ func (c Config) check() error {
 	if c.DB == nil {
 		report("DB is nil")
 	}
-	if len(c.Prefix) == 0 || len(c.Prefix) > PrefixBytesMax {
-		report("Prefix has %d bytes, not 1 to %d", len(c.Prefix), PrefixBytesMax)
+	if len(c.Prefix) == 0 || len(c.Prefix) > MaxPrefixBytes {
+		report("Prefix has %d bytes, not 1 to %d", len(c.Prefix), MaxPrefixBytes)
 	}
-	if c.OperationsMax < 0 || c.OperationsMax > OperationsLimit {
-		report("OperationsMax is %d, not 0 to %d", c.OperationsMax, OperationsLimit)
+	if c.MaxIdempotencyKeys < 0 || c.MaxIdempotencyKeys > IdempotencyKeysLimit {
+		report("OperationsMax is %d, not 0 to %d", c.MaxIdempotencyKeys, IdempotencyKeysLimit)
 	}
 	return errors.Join(problems...)
 }
 
-func (c Config) operationsMax() uint64 {
-	if c.OperationsMax == 0 {
-		return OperationsDefault
+func (c Config) maxOperations() uint64 {
+	if c.MaxIdempotencyKeys == 0 {
+		return DefaultMaxIdempotencyKeys
 	}
-	return uint64(c.OperationsMax)
+	return uint64(c.MaxIdempotencyKeys)
 }

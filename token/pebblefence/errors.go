@@ -23,8 +23,8 @@ var (
 	// ErrFormat says that the prefix holds something else than a fence of this
 	// version.
 	ErrFormat = errors.New("pebblefence: unknown format")
-	// ErrDamaged says that a record is not what was written. Nothing was
+	// ErrCorrupt says that a record is not what was written. Nothing was
 	// written, and the resource takes no writes until the record is mended: a
 	// fence that is guessed would let a paused writer in.
-	ErrDamaged = errors.New("pebblefence: record is damaged")
+	ErrCorrupt = errors.New("pebblefence: record is damaged")
 )

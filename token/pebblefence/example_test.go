@@ -27,8 +27,8 @@ func Example() {
 	}
 
 	// pay adds to the balance of the account; the token is that of the lease.
-	pay := func(fence token.Token, payment token.Operation, amount uint64) (token.Receipt, error) {
-		w := token.Write{Resource: "account 7", Token: fence, Operation: payment}
+	pay := func(fence token.Token, payment token.IdempotencyKey, amount uint64) (token.Receipt, error) {
+		w := token.Write{Resource: "account 7", Token: fence, IdempotencyKey: payment}
 		return guard.Do(context.Background(), w, func(batch *pebble.Batch) ([]byte, error) {
 			balance := amount
 			switch value, closer, err := batch.Get([]byte("balance/7")); err {
@@ -47,7 +47,7 @@ func Example() {
 	}
 
 	show := func(receipt token.Receipt, err error) {
-		fmt.Printf("%s, token %s, repeated %t, error %v\n", receipt.Value, receipt.Token, receipt.Repeated, err)
+		fmt.Printf("%s, token %s, repeated %t, error %v\n", receipt.Value, receipt.Token, receipt.Replayed, err)
 	}
 	show(pay(33, "payment 1", 10))
 	show(pay(34, "payment 2", 5))

@@ -98,7 +98,7 @@ func faultChild(t *testing.T, args string) {
 		if err != nil {
 			// No logger's Fatalf has returned, so no outcome is unknown.
 			require.ErrorIs(t, err, syscall.EIO)
-			require.NotErrorIs(t, err, token.ErrUnknown)
+			require.NotErrorIs(t, err, token.ErrUnknownOutcome)
 			high = low
 		}
 		checkFault(t, root, all, low, high, injected.String())

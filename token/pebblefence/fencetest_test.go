@@ -13,7 +13,7 @@ func TestRulesOfAllGuards(t *testing.T) {
 	open := func(t *testing.T, fs vfs.FS) fencetest.Guard {
 		return notes{newGuard(t, openDB(t, fs)), fs}
 	}
-	fencetest.Run(t, fencetest.Traits{
+	fencetest.Run(t, fencetest.Options{
 		Reopen: func(t *testing.T, g fencetest.Guard) fencetest.Guard {
 			old := g.(notes)
 			require.NoError(t, old.store.db.Close())

@@ -27,14 +27,14 @@ var goldenFile = filepath.Join("testdata", "golden", "records-v1.txt")
 
 // fillGolden leaves every kind of record.
 func fillGolden(t *testing.T, db *pebble.DB) {
-	g, err := New(Config{DB: db, Prefix: testPrefix, OperationsMax: 2})
+	g, err := New(Config{DB: db, Prefix: testPrefix, MaxIdempotencyKeys: 2})
 	require.NoError(t, err)
 	copy(g.id, "the guard's id..")
 	require.NoError(t, db.Set(g.keys.guard(), g.id, pebble.Sync))
 	for n, w := range []token.Write{
-		{Resource: "invoices", Token: 33, Operation: "forgotten"},
-		{Resource: "invoices", Token: 33, Operation: "invoices of 2026-11"},
-		{Resource: "invoices", Token: 34, Operation: "Rechnungen für März"},
+		{Resource: "invoices", Token: 33, IdempotencyKey: "forgotten"},
+		{Resource: "invoices", Token: 33, IdempotencyKey: "invoices of 2026-11"},
+		{Resource: "invoices", Token: 34, IdempotencyKey: "Rechnungen für März"},
 		{Resource: "a", Token: 1<<53 | 7},
 	} {
 		value := fmt.Sprint(n)
@@ -91,15 +91,15 @@ func TestOldRecordsAreReadForEver(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, want, highest)
 	}
-	for operation, want := range map[token.Operation]token.Receipt{
-		"invoices of 2026-11": {Token: 33, Value: []byte("wrote "), Repeated: true},
-		"Rechnungen für März": {Token: 34, Value: []byte("wrote 2"), Repeated: true},
+	for operation, want := range map[token.IdempotencyKey]token.Receipt{
+		"invoices of 2026-11": {Token: 33, Value: []byte("wrote "), Replayed: true},
+		"Rechnungen für März": {Token: 34, Value: []byte("wrote 2"), Replayed: true},
 	} {
-		got, err := g.Do(ctx, token.Write{Resource: "invoices", Token: 5, Operation: operation}, put("data", "again"))
+		got, err := g.Do(ctx, token.Write{Resource: "invoices", Token: 5, IdempotencyKey: operation}, put("data", "again"))
 		require.NoError(t, err)
 		require.Equal(t, want, got)
 	}
-	forgotten, err := g.Forget(ctx, "invoices", 0)
+	forgotten, err := g.Prune(ctx, "invoices", 0)
 	require.NoError(t, err)
 	require.Equal(t, 2, forgotten)
 }

@@ -18,11 +18,11 @@ import (
 type Guard struct {
 	keys          keyspace
 	store         *store
-	operationsMax uint64
+	maxOperations uint64
 	// id is drawn by New and kept in the database, where a later New replaces
 	// it.
 	id    []byte
-	turns keymutex.Lines
+	turns keymutex.Map
 }
 
 // New makes a guard of what the database holds under the prefix. It blocks for
@@ -45,7 +45,7 @@ func New(config Config) (*Guard, error) {
 	g := &Guard{
 		keys:          newKeyspace(config.Prefix),
 		store:         newStore(config.DB),
-		operationsMax: config.operationsMax(),
+		maxOperations: config.maxOperations(),
 		id:            make([]byte, guardBytes),
 	}
 	// Numbers that are counted up would be equal for two calls at once.
@@ -86,15 +86,15 @@ func New(config Config) (*Guard, error) {
 // write. It costs two reads and, if the token is greater, one more and one synced
 // commit.
 func (g *Guard) Accept(ctx context.Context, w token.Write) error {
-	if err := w.Check(); err != nil {
+	if err := w.Validate(); err != nil {
 		return err
 	}
-	if w.Operation != "" {
+	if w.IdempotencyKey != "" {
 		return fmt.Errorf("%w: Accept does nothing that has an operation id, and was given %.64q",
-			token.ErrInvalid, string(w.Operation))
+			token.ErrInvalid, string(w.IdempotencyKey))
 	}
 	return g.turn(ctx, w.Resource, func(f fence) error {
-		if err := w.Judge(f.highest); err != nil {
+		if err := w.CheckFence(f.highest); err != nil {
 			return err
 		}
 		return g.raise(w, f)
@@ -109,7 +109,7 @@ func (g *Guard) Accept(ctx context.Context, w token.Write) error {
 // Errors: token.ErrInvalid for the name; those of Do that are not about its
 // write. It costs two reads.
 func (g *Guard) Highest(ctx context.Context, resource string) (highest token.Token, err error) {
-	if err := validate.CheckResource(resource); err != nil {
+	if err := validate.Resource(resource); err != nil {
 		return 0, err
 	}
 	err = g.turn(ctx, resource, func(f fence) error {
@@ -125,12 +125,12 @@ func (g *Guard) Highest(ctx context.Context, resource string) (highest token.Tok
 // do it any more. Do looks again by itself. It waits and fails like Highest, and
 // an operation without an id is token.ErrInvalid. It costs three reads.
 func (g *Guard) Receipt(
-	ctx context.Context, resource string, id token.Operation,
+	ctx context.Context, resource string, id token.IdempotencyKey,
 ) (receipt token.Receipt, known bool, err error) {
-	if err := validate.CheckOperation(resource, id); err != nil {
+	if err := validate.IdempotencyKey(resource, id); err != nil {
 		return token.Receipt{}, false, err
 	}
-	w := token.Write{Resource: resource, Operation: id}
+	w := token.Write{Resource: resource, IdempotencyKey: id}
 	err = g.turn(ctx, resource, func(f fence) error {
 		o, found, err := g.operation(w, f)
 		if found {
@@ -144,7 +144,7 @@ func (g *Guard) Receipt(
 // turn runs fn with the resource's fence when nobody else works on the
 // resource.
 func (g *Guard) turn(ctx context.Context, resource string, fn func(fence) error) error {
-	give, err := g.turns.Take(ctx, resource)
+	give, err := g.turns.Lock(ctx, resource)
 	if err != nil {
 		return ended(ctx)
 	}

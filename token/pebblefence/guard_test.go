@@ -61,9 +61,9 @@ func methods(g *Guard) map[string]func(token.Write) error {
 	ctx := context.Background()
 	return map[string]func(token.Write) error{
 		"Do":     func(w token.Write) error { _, err := g.Do(ctx, w, put("data", "late")); return err },
-		"DoOnce": func(w token.Write) error { _, err := g.DoOnce(ctx, w, put("data", "late")); return err },
+		"DoOnce": func(w token.Write) error { _, err := g.DoStrict(ctx, w, put("data", "late")); return err },
 		"Accept": func(w token.Write) error { return g.Accept(ctx, w) },
-		"Forget": func(w token.Write) error { _, err := g.Forget(ctx, w.Resource, 0); return err },
+		"Forget": func(w token.Write) error { _, err := g.Prune(ctx, w.Resource, 0); return err },
 	}
 }
 
@@ -83,14 +83,14 @@ func TestADatabaseThatIsClosedUnderAWrite(t *testing.T) {
 		return nil, g.store.db.Close()
 	})
 	require.ErrorIs(t, err, pebble.ErrClosed)
-	require.NotErrorIs(t, err, token.ErrUnknown)
+	require.NotErrorIs(t, err, token.ErrUnknownOutcome)
 }
 
 func TestALaterGuardReplacesTheEarlier(t *testing.T) {
 	db := openDB(t, vfs.NewMem())
 	first := newGuard(t, db)
 	ctx := context.Background()
-	w := token.Write{Resource: "r", Token: 5, Operation: "o"}
+	w := token.Write{Resource: "r", Token: 5, IdempotencyKey: "o"}
 	_, err := first.Do(ctx, w, put("data", "first"))
 	require.NoError(t, err)
 	second := newGuard(t, db)
@@ -103,7 +103,7 @@ func TestALaterGuardReplacesTheEarlier(t *testing.T) {
 	require.Equal(t, before, dump(t, db))
 	receipt, err := second.Do(ctx, w, put("data", "second"))
 	require.NoError(t, err)
-	require.Equal(t, token.Receipt{Token: 5, Value: []byte("wrote first"), Repeated: true}, receipt)
+	require.Equal(t, token.Receipt{Token: 5, Value: []byte("wrote first"), Replayed: true}, receipt)
 
 	t.Run("AlsoWhileItWrites", func(t *testing.T) {
 		_, err := second.Do(ctx, token.Write{Resource: "r", Token: 9}, func(b *pebble.Batch) ([]byte, error) {
@@ -148,7 +148,7 @@ func TestAcceptIsOnDiskAndWritesOnlyWhatIsNew(t *testing.T) {
 }
 
 func TestADamagedRecordLetsNobodyIn(t *testing.T) {
-	w := token.Write{Resource: "r", Token: 9, Operation: "o"}
+	w := token.Write{Resource: "r", Token: 9, IdempotencyKey: "o"}
 	keys := newKeyspace(testPrefix)
 	for name, damage := range map[string]func(db *pebble.DB) error{
 		"FenceWithABitFlipped": func(db *pebble.DB) error {
@@ -182,7 +182,7 @@ func TestADamagedRecordLetsNobodyIn(t *testing.T) {
 			require.NoError(t, damage(g.store.db))
 			before := dump(t, g.store.db)
 			_, err := g.Do(ctx, w, put("data r", "second"))
-			require.ErrorIs(t, err, ErrDamaged)
+			require.ErrorIs(t, err, ErrCorrupt)
 			require.Equal(t, before, dump(t, g.store.db))
 			// Other resources go on.
 			_, err = g.Do(ctx, token.Write{Resource: "s", Token: 9}, put("data s", "second"))
@@ -204,7 +204,7 @@ func TestAnErrorOfTheContextNamesItsCause(t *testing.T) {
 		"Accept":  func() error { return g.Accept(ctx, token.Write{Resource: "r", Token: 5}) },
 		"Highest": func() error { _, err := g.Highest(ctx, "r"); return err },
 		"Receipt": func() error { _, _, err := g.Receipt(ctx, "r", "o"); return err },
-		"Forget":  func() error { _, err := g.Forget(ctx, "r", 0); return err },
+		"Forget":  func() error { _, err := g.Prune(ctx, "r", 0); return err },
 	} {
 		require.ErrorIs(t, call(), context.Canceled, name)
 		require.ErrorIs(t, call(), lost, name)
@@ -218,12 +218,12 @@ func TestTheReceiptOfAnOperation(t *testing.T) {
 	_, known, err := g.Receipt(ctx, "r", "export")
 	require.NoError(t, err)
 	require.False(t, known, "not done yet")
-	first, err := g.Do(ctx, token.Write{Resource: "r", Token: 5, Operation: "export"}, put("data", "x"))
+	first, err := g.Do(ctx, token.Write{Resource: "r", Token: 5, IdempotencyKey: "export"}, put("data", "x"))
 	require.NoError(t, err)
 	receipt, known, err := g.Receipt(ctx, "r", "export")
 	require.NoError(t, err)
 	require.True(t, known)
-	first.Repeated = true
+	first.Replayed = true
 	require.Equal(t, first, receipt)
 	_, known, err = g.Receipt(ctx, "another", "export")
 	require.NoError(t, err)

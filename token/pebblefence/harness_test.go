@@ -125,8 +125,8 @@ func (n notes) Append(ctx context.Context, w token.Write, entry string) (token.R
 	return n.Do(ctx, w, n.add(w.Resource, entry))
 }
 
-func (n notes) AppendOnce(ctx context.Context, w token.Write, entry string) (token.Receipt, error) {
-	return n.DoOnce(ctx, w, n.add(w.Resource, entry))
+func (n notes) AppendStrict(ctx context.Context, w token.Write, entry string) (token.Receipt, error) {
+	return n.DoStrict(ctx, w, n.add(w.Resource, entry))
 }
 
 func (n notes) add(resource, entry string) func(*pebble.Batch) ([]byte, error) {

@@ -66,7 +66,7 @@ func (k keyspace) of(kind byte, resource string, more int) []byte {
 
 func (k keyspace) fence(resource string) []byte { return k.of(kindFence, resource, 0) }
 
-func (k keyspace) operation(resource string, id token.Operation) []byte {
+func (k keyspace) operation(resource string, id token.IdempotencyKey) []byte {
 	return append(k.of(kindOperation, resource, len(id)), id...)
 }
 

@@ -19,7 +19,7 @@ func TestNoTwoNamesMakeOneKey(t *testing.T) {
 			seen[string(key)] = true
 		}
 		for _, operation := range names {
-			key := keys.operation(resource, token.Operation(operation))
+			key := keys.operation(resource, token.IdempotencyKey(operation))
 			require.False(t, seen[string(key)], "%q", key)
 			seen[string(key)] = true
 		}

@@ -11,11 +11,11 @@ import (
 	"github.com/palisade-go/palisade/token/internal/validate"
 )
 
-// forgetBatchMax bounds how many operations one commit forgets, and with it the
+// maxForgetBatch bounds how many operations one commit forgets, and with it the
 // size of a batch.
-const forgetBatchMax = 1000
+const maxForgetBatch = 1000
 
-// Forget forgets the oldest operations of the resource, so that at most keep are
+// Prune forgets the oldest operations of the resource, so that at most keep are
 // remembered, and returns how many it forgot. It is never needed to stay within
 // Config.OperationsMax. It waits for the resource's turn, which ctx ends, also
 // between commits of 1000 each.
@@ -27,8 +27,8 @@ const forgetBatchMax = 1000
 // Errors: token.ErrInvalid for the name and a negative keep; those of Do that
 // are not about its write. It costs one read for each operation, and one synced
 // commit for 1000.
-func (g *Guard) Forget(ctx context.Context, resource string, keep int) (forgotten int, err error) {
-	if err := validate.CheckResource(resource); err != nil {
+func (g *Guard) Prune(ctx context.Context, resource string, keep int) (forgotten int, err error) {
+	if err := validate.Resource(resource); err != nil {
 		return 0, err
 	}
 	if keep < 0 {
@@ -44,7 +44,7 @@ func (g *Guard) Forget(ctx context.Context, resource string, keep int) (forgotte
 			return forgotten, err
 		}
 		forgotten += more
-		if more < forgetBatchMax {
+		if more < maxForgetBatch {
 			return forgotten, nil
 		}
 	}
@@ -69,15 +69,15 @@ func (g *Guard) forgetSome(resource string, f fence, keep uint64) (int, error) {
 // remember puts w's operation into the batch, forgets as many as are too many
 // then, and returns the fence that goes with it.
 func (g *Guard) remember(batch *pebble.Batch, w token.Write, f fence, value []byte) (fence, error) {
-	f, err := g.forget(batch, w.Resource, f, g.operationsMax-1)
+	f, err := g.forget(batch, w.Resource, f, g.maxOperations-1)
 	if err != nil {
 		return fence{}, err
 	}
 	o := operation{number: f.next, token: w.Token, value: value}
-	if err := g.set(batch, g.keys.operation(w.Resource, w.Operation), o.encode()); err != nil {
+	if err := g.set(batch, g.keys.operation(w.Resource, w.IdempotencyKey), o.encode()); err != nil {
 		return fence{}, err
 	}
-	if err := g.set(batch, g.keys.number(w.Resource, o.number), []byte(w.Operation)); err != nil {
+	if err := g.set(batch, g.keys.number(w.Resource, o.number), []byte(w.IdempotencyKey)); err != nil {
 		return fence{}, err
 	}
 	f.next++
@@ -88,19 +88,19 @@ func (g *Guard) remember(batch *pebble.Batch, w token.Write, f fence, value []by
 // forgetBatchMax, so that keep are left, and returns the fence that goes with
 // it.
 func (g *Guard) forget(batch *pebble.Batch, resource string, f fence, keep uint64) (fence, error) {
-	for deleted := 0; f.next-f.first > keep && deleted < forgetBatchMax; deleted++ {
+	for deleted := 0; f.next-f.first > keep && deleted < maxForgetBatch; deleted++ {
 		number := g.keys.number(resource, f.first)
 		id, found, err := g.sealed(number)
 		if err != nil {
 			return fence{}, err
 		}
-		if !found || len(id) == 0 || len(id) > token.OperationBytesMax || !utf8.Valid(id) {
-			return fence{}, fmt.Errorf("%w: operation %d of %.64q has no id", ErrDamaged, f.first, resource)
+		if !found || len(id) == 0 || len(id) > token.MaxIdempotencyKeyBytes || !utf8.Valid(id) {
+			return fence{}, fmt.Errorf("%w: operation %d of %.64q has no id", ErrCorrupt, f.first, resource)
 		}
 		if err := batch.Delete(number, nil); err != nil {
 			return fence{}, fmt.Errorf("pebblefence: %w", err)
 		}
-		if err := batch.Delete(g.keys.operation(resource, token.Operation(id)), nil); err != nil {
+		if err := batch.Delete(g.keys.operation(resource, token.IdempotencyKey(id)), nil); err != nil {
 			return fence{}, fmt.Errorf("pebblefence: %w", err)
 		}
 		f.first++

@@ -19,12 +19,12 @@ func operationsOf(t *testing.T, g *Guard, resource string, n int) {
 	for i := range n {
 		receipt, err := g.Do(context.Background(), named(resource, i), put("last "+resource, fmt.Sprint(i)))
 		require.NoError(t, err)
-		require.False(t, receipt.Repeated)
+		require.False(t, receipt.Replayed)
 	}
 }
 
 func named(resource string, i int) token.Write {
-	return token.Write{Resource: resource, Token: 5, Operation: token.Operation(fmt.Sprint(i))}
+	return token.Write{Resource: resource, Token: 5, IdempotencyKey: token.IdempotencyKey(fmt.Sprint(i))}
 }
 
 // remembered says whether the i-th operation is, without doing anything.
@@ -36,7 +36,7 @@ func remembered(t *testing.T, g *Guard, resource string, i int) bool {
 		require.Equal(t, asked, err)
 		return false
 	}
-	require.Equal(t, token.Receipt{Token: 5, Value: []byte(fmt.Sprint("wrote ", i)), Repeated: true}, receipt)
+	require.Equal(t, token.Receipt{Token: 5, Value: []byte(fmt.Sprint("wrote ", i)), Replayed: true}, receipt)
 	return true
 }
 
@@ -55,7 +55,7 @@ func records(t *testing.T, g *Guard, kind byte) int {
 }
 
 func TestTheOldestOperationIsForgottenFirst(t *testing.T) {
-	g, err := New(Config{DB: openDB(t, vfs.NewMem()), Prefix: testPrefix, OperationsMax: 3})
+	g, err := New(Config{DB: openDB(t, vfs.NewMem()), Prefix: testPrefix, MaxIdempotencyKeys: 3})
 	require.NoError(t, err)
 	operationsOf(t, g, "other", 2)
 	operationsOf(t, g, "r", 3)
@@ -107,10 +107,10 @@ func TestAThousandOperationsAreRememberedByDefault(t *testing.T) {
 
 func TestALoweredMemoryShrinksByAThousandAWrite(t *testing.T) {
 	db := openDB(t, vfs.NewMem())
-	g, err := New(Config{DB: db, Prefix: testPrefix, OperationsMax: 2500})
+	g, err := New(Config{DB: db, Prefix: testPrefix, MaxIdempotencyKeys: 2500})
 	require.NoError(t, err)
 	operationsOf(t, g, "r", 2500)
-	g, err = New(Config{DB: db, Prefix: testPrefix, OperationsMax: 10})
+	g, err = New(Config{DB: db, Prefix: testPrefix, MaxIdempotencyKeys: 10})
 	require.NoError(t, err)
 	for i, want := range []int{1501, 502, 10, 10} {
 		_, err := g.Do(context.Background(), named("r", 2500+i), put("x", "x"))
@@ -123,23 +123,23 @@ func TestALoweredMemoryShrinksByAThousandAWrite(t *testing.T) {
 func TestForget(t *testing.T) {
 	ctx := context.Background()
 	db := openDB(t, vfs.NewMem())
-	g, err := New(Config{DB: db, Prefix: testPrefix, OperationsMax: 3000})
+	g, err := New(Config{DB: db, Prefix: testPrefix, MaxIdempotencyKeys: 3000})
 	require.NoError(t, err)
 	operationsOf(t, g, "r", 2100)
 	operationsOf(t, g, "other", 1)
 
 	t.Run("RefusesANegativeNumberAndBadNames", func(t *testing.T) {
-		_, err := g.Forget(ctx, "r", -1)
+		_, err := g.Prune(ctx, "r", -1)
 		require.ErrorIs(t, err, token.ErrInvalid)
-		for _, resource := range []string{"", strings.Repeat("r", token.ResourceBytesMax+1), "a\x00"} {
-			_, err := g.Forget(ctx, resource, 1)
+		for _, resource := range []string{"", strings.Repeat("r", token.MaxResourceBytes+1), "a\x00"} {
+			_, err := g.Prune(ctx, resource, 1)
 			require.ErrorIs(t, err, token.ErrInvalid)
 			_, err = g.Highest(ctx, resource)
 			require.ErrorIs(t, err, token.ErrInvalid)
 		}
 	})
 	t.Run("KeepsTheNewest", func(t *testing.T) {
-		forgotten, err := g.Forget(ctx, "r", 2)
+		forgotten, err := g.Prune(ctx, "r", 2)
 		require.NoError(t, err)
 		require.Equal(t, 2098, forgotten)
 		require.True(t, remembered(t, g, "r", 2098))
@@ -157,7 +157,7 @@ func TestForget(t *testing.T) {
 	t.Run("WithNothingToForgetWritesNothing", func(t *testing.T) {
 		written := db.Metrics().WAL.BytesIn
 		for _, resource := range []string{"r", "nobody"} {
-			forgotten, err := g.Forget(ctx, resource, 2)
+			forgotten, err := g.Prune(ctx, resource, 2)
 			require.NoError(t, err)
 			require.Zero(t, forgotten)
 		}
@@ -165,7 +165,7 @@ func TestForget(t *testing.T) {
 	})
 	t.Run("StopsAtADamagedRecord", func(t *testing.T) {
 		require.NoError(t, db.Delete(g.keys.number("r", 2099), pebble.Sync))
-		_, err := g.Forget(ctx, "r", 0)
-		require.ErrorIs(t, err, ErrDamaged)
+		_, err := g.Prune(ctx, "r", 0)
+		require.ErrorIs(t, err, ErrCorrupt)
 	})
 }

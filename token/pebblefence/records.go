@@ -40,7 +40,7 @@ type operation struct {
 }
 
 func (o operation) receipt() token.Receipt {
-	return token.Receipt{Token: o.token, Value: o.value, Repeated: true}
+	return token.Receipt{Token: o.token, Value: o.value, Replayed: true}
 }
 
 // seal appends the checksum of the key, without the guard's prefix, and of the
@@ -54,11 +54,11 @@ func seal(key, value []byte) []byte {
 // unseal returns the value without its checksum, or ErrDamaged.
 func unseal(key, record []byte) ([]byte, error) {
 	if len(record) < checksumBytes {
-		return nil, fmt.Errorf("%w: %d bytes have no checksum", ErrDamaged, len(record))
+		return nil, fmt.Errorf("%w: %d bytes have no checksum", ErrCorrupt, len(record))
 	}
 	value := record[:len(record)-checksumBytes]
 	if !bytes.Equal(seal(key, bytes.Clone(value)), record) {
-		return nil, fmt.Errorf("%w: the checksum is wrong", ErrDamaged)
+		return nil, fmt.Errorf("%w: the checksum is wrong", ErrCorrupt)
 	}
 	return value, nil
 }
@@ -87,7 +87,7 @@ func (f fence) encode() []byte {
 
 func decodeFence(value []byte) (fence, error) {
 	if len(value) != fenceBytes {
-		return fence{}, fmt.Errorf("%w: a fence of %d bytes, not %d", ErrDamaged, len(value), fenceBytes)
+		return fence{}, fmt.Errorf("%w: a fence of %d bytes, not %d", ErrCorrupt, len(value), fenceBytes)
 	}
 	f := fence{
 		highest: token.Token(binary.BigEndian.Uint64(value)),
@@ -96,9 +96,9 @@ func decodeFence(value []byte) (fence, error) {
 	}
 	switch {
 	case !f.highest.Valid():
-		return fence{}, fmt.Errorf("%w: %s is not a token", ErrDamaged, f.highest)
+		return fence{}, fmt.Errorf("%w: %s is not a token", ErrCorrupt, f.highest)
 	case f.first < firstNumber || f.next < f.first:
-		return fence{}, fmt.Errorf("%w: operations %d to below %d", ErrDamaged, f.first, f.next)
+		return fence{}, fmt.Errorf("%w: operations %d to below %d", ErrCorrupt, f.first, f.next)
 	}
 	return f, nil
 }
@@ -112,8 +112,8 @@ func (o operation) encode() []byte {
 
 // decodeOperation reads an operation of a resource with fence f.
 func decodeOperation(value []byte, f fence) (operation, error) {
-	if len(value) < 16 || len(value) > 16+ValueBytesMax {
-		return operation{}, fmt.Errorf("%w: an operation of %d bytes", ErrDamaged, len(value))
+	if len(value) < 16 || len(value) > 16+MaxValueBytes {
+		return operation{}, fmt.Errorf("%w: an operation of %d bytes", ErrCorrupt, len(value))
 	}
 	o := operation{
 		number: binary.BigEndian.Uint64(value),
@@ -122,9 +122,9 @@ func decodeOperation(value []byte, f fence) (operation, error) {
 	}
 	switch {
 	case o.number < f.first || o.number >= f.next:
-		return operation{}, fmt.Errorf("%w: operation %d is not one of %d to below %d", ErrDamaged, o.number, f.first, f.next)
+		return operation{}, fmt.Errorf("%w: operation %d is not one of %d to below %d", ErrCorrupt, o.number, f.first, f.next)
 	case !o.token.Valid() || o.token > f.highest:
-		return operation{}, fmt.Errorf("%w: an operation with token %s, above %s", ErrDamaged, o.token, f.highest)
+		return operation{}, fmt.Errorf("%w: an operation with token %s, above %s", ErrCorrupt, o.token, f.highest)
 	}
 	return o, nil
 }

@@ -20,19 +20,19 @@ func TestASealedRecord(t *testing.T) {
 				bad := bytes.Clone(record)
 				bad[i] ^= 1 << bit
 				_, err := unseal(key, bad)
-				require.ErrorIs(t, err, ErrDamaged)
+				require.ErrorIs(t, err, ErrCorrupt)
 			}
 		}
 	})
 	t.Run("IsDamagedByEveryCut", func(t *testing.T) {
 		for length := range record {
 			_, err := unseal(key, record[:length])
-			require.ErrorIs(t, err, ErrDamaged)
+			require.ErrorIs(t, err, ErrCorrupt)
 		}
 	})
 	t.Run("BelongsToItsKey", func(t *testing.T) {
 		_, err := unseal([]byte("kez"), record)
-		require.ErrorIs(t, err, ErrDamaged)
+		require.ErrorIs(t, err, ErrCorrupt)
 	})
 }
 
@@ -46,20 +46,20 @@ func TestRecordsThatNoGuardWrites(t *testing.T) {
 		"next wrapped": {5, math.MaxUint64, 0},
 	} {
 		_, err := decodeFence(f.encode())
-		require.ErrorIs(t, err, ErrDamaged, name)
+		require.ErrorIs(t, err, ErrCorrupt, name)
 	}
 	f := fence{7, 2, 5}
-	_, err := decodeOperation(operation{number: 4, token: 7, value: make([]byte, ValueBytesMax)}.encode(), f)
+	_, err := decodeOperation(operation{number: 4, token: 7, value: make([]byte, MaxValueBytes)}.encode(), f)
 	require.NoError(t, err)
 	for name, o := range map[string]operation{
 		"forgotten":      {1, 7, nil},
 		"to come":        {5, 7, nil},
 		"token above":    {3, 8, nil},
 		"no token":       {3, 0, nil},
-		"value too long": {3, 7, make([]byte, ValueBytesMax+1)},
+		"value too long": {3, 7, make([]byte, MaxValueBytes+1)},
 	} {
 		_, err := decodeOperation(o.encode(), f)
-		require.ErrorIs(t, err, ErrDamaged, name)
+		require.ErrorIs(t, err, ErrCorrupt, name)
 	}
 	for name, record := range map[string]string{
 		"empty": "", "short": "PALFENCE\x00", "long": "PALFENCE\x00\x01\x00",
@@ -76,7 +76,7 @@ func FuzzFence(f *testing.F) {
 	f.Fuzz(func(t *testing.T, data []byte) {
 		got, err := decodeFence(data)
 		if err != nil {
-			require.ErrorIs(t, err, ErrDamaged)
+			require.ErrorIs(t, err, ErrCorrupt)
 			require.Zero(t, got)
 			return
 		}
@@ -92,12 +92,12 @@ func FuzzOperation(f *testing.F) {
 	f.Fuzz(func(t *testing.T, data []byte) {
 		got, err := decodeOperation(data, fence{1 << 40, 2, 1 << 60})
 		if err != nil {
-			require.ErrorIs(t, err, ErrDamaged)
+			require.ErrorIs(t, err, ErrCorrupt)
 			require.Zero(t, got)
 			return
 		}
 		require.True(t, got.token.Valid())
-		require.LessOrEqual(t, len(got.value), ValueBytesMax)
+		require.LessOrEqual(t, len(got.value), MaxValueBytes)
 		require.Equal(t, data, got.encode())
 	})
 }
@@ -108,7 +108,7 @@ func FuzzUnseal(f *testing.F) {
 	f.Fuzz(func(t *testing.T, key, record []byte) {
 		value, err := unseal(key, record)
 		if err != nil {
-			require.ErrorIs(t, err, ErrDamaged)
+			require.ErrorIs(t, err, ErrCorrupt)
 			return
 		}
 		require.Equal(t, record, seal(key, bytes.Clone(value)))

@@ -21,7 +21,7 @@ func openSmall(dir string, fs vfs.FS) (*pebble.DB, error) {
 }
 
 func stepsGuard(db *pebble.DB) (*Guard, error) {
-	return New(Config{DB: db, Prefix: testPrefix, OperationsMax: 3})
+	return New(Config{DB: db, Prefix: testPrefix, MaxIdempotencyKeys: 3})
 }
 
 // A step is one change of the database, which is there whole or not at all.
@@ -31,9 +31,9 @@ type step func(g *Guard) error
 // nothing.
 func steps() []step {
 	ctx := context.Background()
-	entry := func(t token.Token, operation token.Operation, text string) step {
+	entry := func(t token.Token, operation token.IdempotencyKey, text string) step {
 		return func(g *Guard) error {
-			_, err := notes{Guard: g}.Append(ctx, token.Write{Resource: "r", Token: t, Operation: operation}, text)
+			_, err := notes{Guard: g}.Append(ctx, token.Write{Resource: "r", Token: t, IdempotencyKey: operation}, text)
 			return err
 		}
 	}
@@ -48,7 +48,7 @@ func steps() []step {
 		entry(9, "o6", strings.Repeat("half a memtable", 1500)),
 		entry(9, "o7", strings.Repeat("the other half", 1500)),
 		entry(9, "o8", "after a rotation"),
-		func(g *Guard) error { _, err := g.Forget(ctx, "r", 1); return err },
+		func(g *Guard) error { _, err := g.Prune(ctx, "r", 1); return err },
 		func(g *Guard) error { return g.Accept(ctx, token.Write{Resource: "other", Token: 1}) },
 	}
 }

@@ -83,7 +83,7 @@ func (s *store) commit(batch *pebble.Batch) error {
 	case a := <-ended:
 		return s.outcome(batch, a)
 	case <-s.happens:
-		return fmt.Errorf("%w: another commit failed before this one returned: %w", token.ErrUnknown, s.failure)
+		return fmt.Errorf("%w: another commit failed before this one returned: %w", token.ErrUnknownOutcome, s.failure)
 	}
 }
 
@@ -117,7 +117,7 @@ func (s *store) outcome(batch *pebble.Batch, a applied) error {
 		// kept in the batch.
 		if err := batch.SyncWait(); err != nil {
 			s.fail(err)
-			return fmt.Errorf("%w: commit: %w", token.ErrUnknown, err)
+			return fmt.Errorf("%w: commit: %w", token.ErrUnknownOutcome, err)
 		}
 		return nil
 	}
@@ -132,7 +132,7 @@ func (s *store) outcome(batch *pebble.Batch, a applied) error {
 	if a.panicked != nil {
 		panic(a.panicked)
 	}
-	return fmt.Errorf("%w: %w", token.ErrUnknown, err)
+	return fmt.Errorf("%w: %w", token.ErrUnknownOutcome, err)
 }
 
 // closed returns the error of a panic with which the engine says that it is

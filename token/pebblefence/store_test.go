@@ -63,7 +63,7 @@ func brokenGuard(t *testing.T, fatalf func(error)) (g *Guard, log *fatalLog, bro
 // TestACommitThatFails: what the engine shows afterwards may not be on disk, so
 // nothing of it may be told.
 func TestACommitThatFails(t *testing.T) {
-	w := token.Write{Resource: "r", Token: 5, Operation: "o"}
+	w := token.Write{Resource: "r", Token: 5, IdempotencyKey: "o"}
 	for name, fatalf := range map[string]func(error){
 		"AndReturns": func(error) {},
 		"AndPanics":  func(err error) { panic(err) },
@@ -85,12 +85,12 @@ func TestACommitThatFails(t *testing.T) {
 			require.Positive(t, log.called.Load(), "the fault happened")
 			switch name {
 			case "AndReturns":
-				require.ErrorIs(t, err, token.ErrUnknown)
+				require.ErrorIs(t, err, token.ErrUnknownOutcome)
 				require.ErrorIs(t, err, errDisk)
 			case "AndPanics":
 				require.ErrorContains(t, panicked.(error), errDisk.Error())
 			case "AndExits":
-				require.ErrorIs(t, err, token.ErrUnknown)
+				require.ErrorIs(t, err, token.ErrUnknownOutcome)
 			}
 			require.Equal(t, "perhaps", read(t, g.store.db, "data"), "the engine shows what may not be on disk")
 
@@ -182,7 +182,7 @@ func TestAReadThatFailsWritesNothing(t *testing.T) {
 	defer db.Close()
 	g := newGuard(t, db)
 	ctx := context.Background()
-	w := token.Write{Resource: "r", Token: 5, Operation: "o"}
+	w := token.Write{Resource: "r", Token: 5, IdempotencyKey: "o"}
 	_, err = g.Do(ctx, w, put("data", "first"))
 	require.NoError(t, err)
 	require.NoError(t, db.Flush())
@@ -196,7 +196,7 @@ func TestAReadThatFailsWritesNothing(t *testing.T) {
 	require.Equal(t, before, dump(t, db))
 	again, err := g.Do(ctx, w, nothing(t))
 	require.NoError(t, err, "a read that failed ends nothing")
-	require.True(t, again.Repeated)
+	require.True(t, again.Replayed)
 }
 
 func TestAnEnginesPanicBeforeTheCommitPassesThrough(t *testing.T) {
@@ -206,7 +206,7 @@ func TestAnEnginesPanicBeforeTheCommitPassesThrough(t *testing.T) {
 	require.NoError(t, err)
 	defer db.Close()
 	g := newGuard(t, db)
-	w := token.Write{Resource: "r", Token: 5, Operation: "o"}
+	w := token.Write{Resource: "r", Token: 5, IdempotencyKey: "o"}
 	require.Panics(t, func() {
 		_, _ = g.Do(context.Background(), w, func(b *pebble.Batch) ([]byte, error) {
 			return nil, b.DeleteSized([]byte("k"), 3, nil) // needs a later format
@@ -214,5 +214,5 @@ func TestAnEnginesPanicBeforeTheCommitPassesThrough(t *testing.T) {
 	})
 	receipt, err := g.Do(context.Background(), w, put("data", "x"))
 	require.NoError(t, err, "nothing was begun, so the guard goes on")
-	require.False(t, receipt.Repeated)
+	require.False(t, receipt.Replayed)
 }

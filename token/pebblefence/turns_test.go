@@ -46,7 +46,7 @@ func TestTheContextEndsTheWaitForATurn(t *testing.T) {
 		"Accept":  func(ctx context.Context) error { return g.Accept(ctx, token.Write{Resource: "r", Token: 9}) },
 		"Highest": func(ctx context.Context) error { _, err := g.Highest(ctx, "r"); return err },
 		"Receipt": func(ctx context.Context) error { _, _, err := g.Receipt(ctx, "r", "o"); return err },
-		"Forget":  func(ctx context.Context) error { _, err := g.Forget(ctx, "r", 0); return err },
+		"Forget":  func(ctx context.Context) error { _, err := g.Prune(ctx, "r", 0); return err },
 	} {
 		ctx, cancel := context.WithCancel(context.Background())
 		ended := make(chan error)

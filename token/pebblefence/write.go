@@ -38,22 +38,22 @@ import (
 func (g *Guard) Do(
 	ctx context.Context, w token.Write, write func(*pebble.Batch) ([]byte, error),
 ) (token.Receipt, error) {
-	return g.write(ctx, w, w.Judge, write)
+	return g.write(ctx, w, w.CheckFence, write)
 }
 
-// DoOnce is Do for leases that allow one write each: it refuses a token that
+// DoStrict is Do for leases that allow one write each: it refuses a token that
 // equals the greatest accepted as well, unless w's operation took effect before.
 // Accept uses a token up.
-func (g *Guard) DoOnce(
+func (g *Guard) DoStrict(
 	ctx context.Context, w token.Write, write func(*pebble.Batch) ([]byte, error),
 ) (token.Receipt, error) {
-	return g.write(ctx, w, w.JudgeOnce, write)
+	return g.write(ctx, w, w.CheckFenceStrict, write)
 }
 
 func (g *Guard) write(
 	ctx context.Context, w token.Write, judge func(highest token.Token) error, write func(*pebble.Batch) ([]byte, error),
 ) (receipt token.Receipt, err error) {
-	if err := w.Check(); err != nil {
+	if err := w.Validate(); err != nil {
 		return token.Receipt{}, err
 	}
 	if write == nil {
@@ -82,16 +82,16 @@ func (g *Guard) write(
 
 // operation returns what is remembered of w's operation.
 func (g *Guard) operation(w token.Write, f fence) (operation, bool, error) {
-	if w.Operation == "" {
+	if w.IdempotencyKey == "" {
 		return operation{}, false, nil
 	}
-	value, found, err := g.sealed(g.keys.operation(w.Resource, w.Operation))
+	value, found, err := g.sealed(g.keys.operation(w.Resource, w.IdempotencyKey))
 	if err != nil || !found {
 		return operation{}, false, err
 	}
 	o, err := decodeOperation(value, f)
 	if err != nil {
-		return operation{}, false, fmt.Errorf("operation %.64q of %.64q: %w", string(w.Operation), w.Resource, err)
+		return operation{}, false, fmt.Errorf("operation %.64q of %.64q: %w", string(w.IdempotencyKey), w.Resource, err)
 	}
 	return o, true, nil
 }
@@ -113,12 +113,12 @@ func (g *Guard) apply(w token.Write, f fence, write func(*pebble.Batch) ([]byte,
 	if err := g.checkBatch(batch); err != nil {
 		return token.Receipt{}, err
 	}
-	if len(value) > ValueBytesMax {
-		return token.Receipt{}, fmt.Errorf("%w: %d bytes, at most %d are allowed", ErrTooLarge, len(value), ValueBytesMax)
+	if len(value) > MaxValueBytes {
+		return token.Receipt{}, fmt.Errorf("%w: %d bytes, at most %d are allowed", ErrTooLarge, len(value), MaxValueBytes)
 	}
 	receipt := token.Receipt{Token: w.Token, Value: cloneValue(value)}
 	f.highest = w.Token
-	if w.Operation != "" {
+	if w.IdempotencyKey != "" {
 		if f, err = g.remember(batch, w, f, receipt.Value); err != nil {
 			return token.Receipt{}, err
 		}

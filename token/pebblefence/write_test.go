@@ -16,7 +16,7 @@ import (
 
 func TestAWriteFunction(t *testing.T) {
 	ctx := context.Background()
-	w := token.Write{Resource: "r", Token: 5, Operation: "o"}
+	w := token.Write{Resource: "r", Token: 5, IdempotencyKey: "o"}
 
 	t.Run("ReadsWhatIsThereAndWhatItWrote", func(t *testing.T) {
 		g := memGuard(t)
@@ -47,7 +47,7 @@ func TestAWriteFunction(t *testing.T) {
 		require.Equal(t, token.Receipt{Token: 5}, receipt)
 		again, err := g.Do(ctx, w, nothing(t))
 		require.NoError(t, err)
-		require.Equal(t, token.Receipt{Token: 5, Repeated: true}, again)
+		require.Equal(t, token.Receipt{Token: 5, Replayed: true}, again)
 	})
 	t.Run("GivesNoAndAnEmptyValueAlike", func(t *testing.T) {
 		receipt, err := memGuard(t).Do(ctx, w, func(*pebble.Batch) ([]byte, error) { return []byte{}, nil })
@@ -93,7 +93,7 @@ func TestAWriteFunction(t *testing.T) {
 		require.Len(t, read(t, g.store.db, "data"), 8<<20)
 		again, err := g.Do(ctx, w, nothing(t))
 		require.NoError(t, err)
-		require.Equal(t, token.Receipt{Token: 5, Value: []byte("large"), Repeated: true}, again)
+		require.Equal(t, token.Receipt{Token: 5, Value: []byte("large"), Replayed: true}, again)
 	})
 }
 
@@ -109,7 +109,7 @@ func nothing(t *testing.T) func(*pebble.Batch) ([]byte, error) {
 // on, and the same operation may be tried again.
 func TestAWriteThatDoesNotEndWellLeavesNothing(t *testing.T) {
 	ctx := context.Background()
-	w := token.Write{Resource: "r", Token: 5, Operation: "o"}
+	w := token.Write{Resource: "r", Token: 5, IdempotencyKey: "o"}
 	failed := errors.New("failed")
 	for name, end := range map[string]func() error{
 		"AnError": func() error { return failed },
@@ -147,9 +147,9 @@ func TestAWriteThatDoesNotEndWellLeavesNothing(t *testing.T) {
 			require.Equal(t, before, dump(t, g.store.db))
 			require.Zero(t, g.turns.Callers("r"))
 			// A lower token may come: nothing of this one was kept.
-			receipt, err := g.Do(ctx, token.Write{Resource: "r", Token: 4, Operation: "o"}, put("data", "whole"))
+			receipt, err := g.Do(ctx, token.Write{Resource: "r", Token: 4, IdempotencyKey: "o"}, put("data", "whole"))
 			require.NoError(t, err)
-			require.False(t, receipt.Repeated)
+			require.False(t, receipt.Replayed)
 			require.Equal(t, "whole", read(t, g.store.db, "data"))
 		})
 	}
@@ -186,7 +186,7 @@ func TestABatchThatWasKeptWritesNothingElse(t *testing.T) {
 
 func TestABatchThatTheWriteFunctionCommits(t *testing.T) {
 	ctx := context.Background()
-	w := token.Write{Resource: "r", Token: 5, Operation: "o"}
+	w := token.Write{Resource: "r", Token: 5, IdempotencyKey: "o"}
 	for name, size := range map[string]int{"Small": 1, "LargerThanAMemtable": 8 << 20} {
 		t.Run(name, func(t *testing.T) {
 			for _, failed := range []error{nil, errors.New("failed")} {

@@ -11,13 +11,13 @@ import (
 // doubles, so that those who collided don't collide again.
 const (
 	pauseFirst = 2 * time.Millisecond
-	pauseMax   = 250 * time.Millisecond
+	maxPause   = 250 * time.Millisecond
 )
 
 // pauseLimit is the longest pause after the nth attempt, n from 1.
 func pauseLimit(n int) time.Duration {
 	const doublingsMax = 7 // beyond pauseMax, and far from an overflow
-	return min(pauseMax, pauseFirst<<min(n-1, doublingsMax))
+	return min(maxPause, pauseFirst<<min(n-1, doublingsMax))
 }
 
 // pause waits after the nth attempt. It returns the context's error if that

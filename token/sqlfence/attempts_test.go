@@ -36,7 +36,7 @@ func TestAttempts(t *testing.T) {
 	})
 	t.Run("ItGivesUpAfterTheAttemptsThatItIsAllowed", func(t *testing.T) {
 		for set, want := range map[int]int{0: 20, 1: 1, 3: 3} {
-			f, g := fakeGuard(t, Config{AttemptsMax: set})
+			f, g := fakeGuard(t, Config{MaxAttempts: set})
 			begun := 0
 			f.before = func(s string) error {
 				if s == begin {
@@ -47,11 +47,11 @@ func TestAttempts(t *testing.T) {
 			_, err := g.Do(context.Background(), write(5, "export"), writes("text", ""))
 			require.ErrorIs(t, err, ErrContended)
 			require.ErrorIs(t, err, stateError("40P01"))
-			require.NotErrorIs(t, err, token.ErrUnknown)
+			require.NotErrorIs(t, err, token.ErrUnknownOutcome)
 			require.Equal(t, want, begun)
 			require.Empty(t, f.committed.fences)
 		}
-		require.Equal(t, 20, AttemptsDefault)
+		require.Equal(t, 20, DefaultMaxAttempts)
 	})
 	t.Run("AcceptAndHighestBeginAgainToo", func(t *testing.T) {
 		f, g := fakeGuard(t, Config{})
@@ -89,7 +89,7 @@ func TestAttempts(t *testing.T) {
 		for _, want := range []error{context.Canceled, lost, stateError("40001")} {
 			require.ErrorIs(t, err, want)
 		}
-		require.NotErrorIs(t, err, token.ErrUnknown)
+		require.NotErrorIs(t, err, token.ErrUnknownOutcome)
 	})
 }
 
@@ -99,7 +99,7 @@ func TestPausesDoubleUpToALimit(t *testing.T) {
 		limits = append(limits, pauseLimit(n)/time.Millisecond)
 	}
 	require.Equal(t, []time.Duration{2, 4, 8, 16, 32, 64, 128, 250, 250}, limits)
-	require.Equal(t, pauseMax, pauseLimit(1<<40))
+	require.Equal(t, maxPause, pauseLimit(1<<40))
 	require.NoError(t, pause(context.Background(), 1))
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()

@@ -11,13 +11,13 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// AttemptsDefault is how often a transaction is begun if Config does not say.
-const AttemptsDefault = 20
+// DefaultMaxAttempts is how often a transaction is begun if Config does not say.
+const DefaultMaxAttempts = 20
 
-// IdleDefault is how long a write function may leave its transaction idle on
+// DefaultIdleTimeout is how long a write function may leave its transaction idle on
 // PostgreSQL if Config does not say. It is twice the default TTL of a lease: an
 // owner that stands still for so long has lost a lease with that TTL.
-const IdleDefault = 30 * time.Second
+const DefaultIdleTimeout = 30 * time.Second
 
 // idleMaxLimit is the longest time that PostgreSQL takes.
 const idleMaxLimit = math.MaxInt32 * time.Millisecond
@@ -32,13 +32,13 @@ type Config struct {
 	// that are not guarded. The default is sql.LevelDefault, what the database
 	// is set to.
 	Isolation sql.IsolationLevel
-	// AttemptsMax is how often a transaction is begun, while the database ends
+	// MaxAttempts is how often a transaction is begun, while the database ends
 	// it for the sake of others, before the call gives up with ErrContended.
 	// More are wanted where many writers of one resource meet at a level above
 	// read committed: all but one of them begin again each time. The default
 	// is AttemptsDefault.
-	AttemptsMax int
-	// IdleMax is how long a write function may leave its transaction idle,
+	MaxAttempts int
+	// IdleTimeout is how long a write function may leave its transaction idle,
 	// between two statements, before PostgreSQL ends the session. The call then
 	// fails with nothing written, and the fence is free: without such a limit an
 	// owner that is paused inside its write function keeps the next one waiting
@@ -46,7 +46,7 @@ type Config struct {
 	// milliseconds, unless the server, the role or the connection has an
 	// idle_in_transaction_session_timeout of its own, which then counts instead.
 	// The default is IdleDefault. SQLite has no such limit.
-	IdleMax time.Duration
+	IdleTimeout time.Duration
 }
 
 // check returns everything that is wrong with a configuration for d.
@@ -57,13 +57,13 @@ func (c Config) check(d Dialect) error {
 	} else if !slices.Contains(d.levels(), c.Isolation) {
 		problems = append(problems, fmt.Errorf("%w: Isolation: %v does not offer %v", token.ErrInvalid, d, c.Isolation))
 	}
-	if c.AttemptsMax < 0 {
-		problems = append(problems, fmt.Errorf("%w: AttemptsMax: %d is negative", token.ErrInvalid, c.AttemptsMax))
+	if c.MaxAttempts < 0 {
+		problems = append(problems, fmt.Errorf("%w: AttemptsMax: %d is negative", token.ErrInvalid, c.MaxAttempts))
 	}
 	switch {
-	case c.IdleMax < 0, c.IdleMax > 0 && c.IdleMax < time.Millisecond, c.IdleMax > idleMaxLimit:
-		problems = append(problems, fmt.Errorf("%w: IdleMax: %v is not between 1ms and %v", token.ErrInvalid, c.IdleMax, idleMaxLimit))
-	case c.IdleMax > 0 && d == SQLite:
+	case c.IdleTimeout < 0, c.IdleTimeout > 0 && c.IdleTimeout < time.Millisecond, c.IdleTimeout > idleMaxLimit:
+		problems = append(problems, fmt.Errorf("%w: IdleMax: %v is not between 1ms and %v", token.ErrInvalid, c.IdleTimeout, idleMaxLimit))
+	case c.IdleTimeout > 0 && d == SQLite:
 		problems = append(problems, fmt.Errorf("%w: IdleMax: %v can't end a transaction that is idle", token.ErrInvalid, d))
 	}
 	return errors.Join(problems...)

@@ -71,7 +71,7 @@ type words struct {
 func (d Dialect) database(idleMax time.Duration) database {
 	switch d {
 	case PostgreSQL:
-		return postgres{idleMax: strconv.FormatInt(idleMax.Milliseconds(), 10)}
+		return postgres{maxIdle: strconv.FormatInt(idleMax.Milliseconds(), 10)}
 	case SQLite:
 		return sqlite{}
 	}

@@ -8,11 +8,11 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// ForgetRowsMax is how many operations one statement of Forget deletes at
+// MaxPruneRows is how many operations one statement of Forget deletes at
 // most.
-const ForgetRowsMax = 1000
+const MaxPruneRows = 1000
 
-// Forget deletes the operations that were recorded more than age ago, by the
+// Prune deletes the operations that were recorded more than age ago, by the
 // database's clock, and returns how many. The guard remembers every operation
 // until then: this is what bounds its memory. One that is forgotten can be
 // done again by a late retry, as long as its token is not stale; so age is more
@@ -23,7 +23,7 @@ const ForgetRowsMax = 1000
 // number tells what was deleted before. An age of less than a millisecond is
 // refused with token.ErrInvalid. A clock of the database that is set forward
 // makes operations older than they are.
-func (g *Guard) Forget(ctx context.Context, age time.Duration) (int64, error) {
+func (g *Guard) Prune(ctx context.Context, age time.Duration) (int64, error) {
 	if age < time.Millisecond {
 		return 0, fmt.Errorf("%w: age %v is less than a millisecond", token.ErrInvalid, age)
 	}
@@ -35,7 +35,7 @@ func (g *Guard) Forget(ctx context.Context, age time.Duration) (int64, error) {
 	for {
 		var rows int64
 		err := g.attempts.run(ctx, func() error {
-			result, err := g.db.ExecContext(ctx, g.words.forget, milliseconds, ForgetRowsMax)
+			result, err := g.db.ExecContext(ctx, g.words.forget, milliseconds, MaxPruneRows)
 			if err != nil {
 				return fmt.Errorf("sqlfence: forget: %w", err)
 			}
@@ -48,7 +48,7 @@ func (g *Guard) Forget(ctx context.Context, age time.Duration) (int64, error) {
 			return forgotten, finished(ctx, err)
 		}
 		forgotten += rows
-		if rows < ForgetRowsMax {
+		if rows < MaxPruneRows {
 			return forgotten, nil
 		}
 	}

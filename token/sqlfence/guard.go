@@ -33,15 +33,15 @@ func New(db *sql.DB, d Dialect, c Config) (*Guard, error) {
 	if problems != nil {
 		return nil, problems
 	}
-	if c.AttemptsMax == 0 {
-		c.AttemptsMax = AttemptsDefault
+	if c.MaxAttempts == 0 {
+		c.MaxAttempts = DefaultMaxAttempts
 	}
-	if c.IdleMax == 0 {
-		c.IdleMax = IdleDefault
+	if c.IdleTimeout == 0 {
+		c.IdleTimeout = DefaultIdleTimeout
 	}
 	return &Guard{
 		db: db, words: d.words(), isolation: c.Isolation,
-		attempts: attempts{database: d.database(c.IdleMax), max: c.AttemptsMax, pause: pause},
+		attempts: attempts{database: d.database(c.IdleTimeout), max: c.MaxAttempts, pause: pause},
 	}, nil
 }
 
@@ -70,16 +70,16 @@ func New(db *sql.DB, d Dialect, c Config) (*Guard, error) {
 func (g *Guard) Do(
 	ctx context.Context, w token.Write, fn func(ctx context.Context, tx *sql.Tx) ([]byte, error),
 ) (token.Receipt, error) {
-	return g.do(ctx, w, token.Write.Judge, fn)
+	return g.do(ctx, w, token.Write.CheckFence, fn)
 }
 
-// DoOnce is Do for leases that allow one write each: it refuses a token that
+// DoStrict is Do for leases that allow one write each: it refuses a token that
 // equals the greatest accepted as well. A write that failed has not used up its
 // token.
-func (g *Guard) DoOnce(
+func (g *Guard) DoStrict(
 	ctx context.Context, w token.Write, fn func(ctx context.Context, tx *sql.Tx) ([]byte, error),
 ) (token.Receipt, error) {
-	return g.do(ctx, w, token.Write.JudgeOnce, fn)
+	return g.do(ctx, w, token.Write.CheckFenceStrict, fn)
 }
 
 // Accept raises the fence of w.Resource to w.Token without a write. A new owner
@@ -87,19 +87,19 @@ func (g *Guard) DoOnce(
 // can change that. It blocks and fails like Do. An operation id in w is
 // refused with token.ErrInvalid, as nothing is done here.
 func (g *Guard) Accept(ctx context.Context, w token.Write) error {
-	if err := w.Check(); err != nil {
+	if err := w.Validate(); err != nil {
 		return err
 	}
-	if w.Operation != "" {
+	if w.IdempotencyKey != "" {
 		return fmt.Errorf("%w: Accept does nothing that an operation id could name, and was given %q",
-			token.ErrInvalid, w.Operation)
+			token.ErrInvalid, w.IdempotencyKey)
 	}
 	return g.begin(ctx, func(tx *sql.Tx) (commit bool, err error) {
 		held, err := g.attempts.database.hold(ctx, tx, w)
 		if err != nil {
 			return false, err
 		}
-		if err := w.Judge(held.highest); err != nil {
+		if err := w.CheckFence(held.highest); err != nil {
 			return false, err
 		}
 		return g.raiseAbove(ctx, tx, w, held)
@@ -112,7 +112,7 @@ func (g *Guard) Accept(ctx context.Context, w token.Write) error {
 // errors are token.ErrInvalid for what can't be a resource's name, ErrDamaged,
 // ErrContended and the database's.
 func (g *Guard) Highest(ctx context.Context, resource string) (token.Token, error) {
-	if err := validate.CheckResource(resource); err != nil {
+	if err := validate.Resource(resource); err != nil {
 		return 0, err
 	}
 	var highest token.Token
@@ -139,12 +139,12 @@ func (g *Guard) Highest(ctx context.Context, resource string) (token.Token, erro
 // The errors are token.ErrInvalid for what can't be the name of a resource or an
 // operation, ErrDamaged, ErrContended and the database's.
 func (g *Guard) Receipt(
-	ctx context.Context, resource string, operation token.Operation,
+	ctx context.Context, resource string, operation token.IdempotencyKey,
 ) (receipt token.Receipt, known bool, err error) {
-	if err := validate.CheckOperation(resource, operation); err != nil {
+	if err := validate.IdempotencyKey(resource, operation); err != nil {
 		return token.Receipt{}, false, err
 	}
-	w := token.Write{Resource: resource, Operation: operation}
+	w := token.Write{Resource: resource, IdempotencyKey: operation}
 	err = g.attempts.run(ctx, func() error {
 		var err error
 		receipt, known, err = g.recall(ctx, g.db, w)
@@ -158,7 +158,7 @@ func (g *Guard) do(
 	ctx context.Context, w token.Write, judge func(token.Write, token.Token) error,
 	fn func(ctx context.Context, tx *sql.Tx) ([]byte, error),
 ) (token.Receipt, error) {
-	if err := w.Check(); err != nil {
+	if err := w.Validate(); err != nil {
 		return token.Receipt{}, err
 	}
 	if fn == nil {
@@ -184,9 +184,9 @@ func (g *Guard) do(
 		if err != nil {
 			return false, err
 		}
-		if len(value) > ValueBytesMax {
+		if len(value) > MaxValueBytes {
 			return false, fmt.Errorf("%w: the value of the write has %d bytes, more than %d",
-				token.ErrInvalid, len(value), ValueBytesMax)
+				token.ErrInvalid, len(value), MaxValueBytes)
 		}
 		// After fn, so that these statements find out if its transaction is gone
 		// or has failed. Before it they would be gone as well, unnoticed.

@@ -33,8 +33,8 @@ func writes(text, value string) func(context.Context, *sql.Tx) ([]byte, error) {
 	}
 }
 
-func write(t token.Token, operation token.Operation) token.Write {
-	return token.Write{Resource: "document", Token: t, Operation: operation}
+func write(t token.Token, operation token.IdempotencyKey) token.Write {
+	return token.Write{Resource: "document", Token: t, IdempotencyKey: operation}
 }
 
 func TestNewRefusesWhatItCantKeep(t *testing.T) {
@@ -54,13 +54,13 @@ func TestNewRefusesWhatItCantKeep(t *testing.T) {
 		"linearizable": {db, PostgreSQL, Config{Isolation: sql.LevelLinearizable}, []string{"Isolation"}},
 		"SQLite with a level that it has not": {db, SQLite, Config{Isolation: sql.LevelReadCommitted},
 			[]string{"Isolation: SQLite does not offer Read Committed"}},
-		"negative attempts":   {db, SQLite, Config{AttemptsMax: -1}, []string{"AttemptsMax: -1 is negative"}},
-		"negative idleness":   {db, PostgreSQL, Config{IdleMax: -1}, []string{"IdleMax: -1ns is not between 1ms and"}},
-		"less than it counts": {db, PostgreSQL, Config{IdleMax: time.Millisecond - 1}, []string{"IdleMax"}},
-		"more than it takes":  {db, PostgreSQL, Config{IdleMax: 1 << 31 * time.Millisecond}, []string{"IdleMax"}},
-		"SQLite with a limit that it has not": {db, SQLite, Config{IdleMax: time.Second},
+		"negative attempts":   {db, SQLite, Config{MaxAttempts: -1}, []string{"AttemptsMax: -1 is negative"}},
+		"negative idleness":   {db, PostgreSQL, Config{IdleTimeout: -1}, []string{"IdleMax: -1ns is not between 1ms and"}},
+		"less than it counts": {db, PostgreSQL, Config{IdleTimeout: time.Millisecond - 1}, []string{"IdleMax"}},
+		"more than it takes":  {db, PostgreSQL, Config{IdleTimeout: 1 << 31 * time.Millisecond}, []string{"IdleMax"}},
+		"SQLite with a limit that it has not": {db, SQLite, Config{IdleTimeout: time.Second},
 			[]string{"IdleMax: SQLite can't end a transaction that is idle"}},
-		"all at once": {nil, SQLite, Config{Isolation: sql.LevelSnapshot, AttemptsMax: -2},
+		"all at once": {nil, SQLite, Config{Isolation: sql.LevelSnapshot, MaxAttempts: -2},
 			[]string{"db is nil", "Isolation", "AttemptsMax"}},
 	} {
 		g, err := New(row.db, row.d, row.c)
@@ -91,11 +91,11 @@ func TestBadArgumentsReachNoDatabase(t *testing.T) {
 		"zero token":     {Resource: "document"},
 		"64 bits":        {Resource: "document", Token: 1<<63 | 1},
 		"long resource":  {Resource: strings.Repeat("r", 513), Token: 5},
-		"long operation": {Resource: "document", Token: 5, Operation: token.Operation(strings.Repeat("o", 256))},
+		"long operation": {Resource: "document", Token: 5, IdempotencyKey: token.IdempotencyKey(strings.Repeat("o", 256))},
 	} {
 		_, err := g.Do(ctx, w, good)
 		require.ErrorIs(t, err, token.ErrInvalid, name)
-		_, err = g.DoOnce(ctx, w, good)
+		_, err = g.DoStrict(ctx, w, good)
 		require.ErrorIs(t, err, token.ErrInvalid, name)
 		require.ErrorIs(t, g.Accept(ctx, w), token.ErrInvalid, name)
 	}
@@ -118,7 +118,7 @@ func TestBadArgumentsReachNoDatabase(t *testing.T) {
 // none yet.
 func TestTheLimitOfIdleness(t *testing.T) {
 	for set, want := range map[time.Duration]string{0: "30000", time.Minute: "60000"} {
-		f, g := fakeGuard(t, Config{IdleMax: set})
+		f, g := fakeGuard(t, Config{IdleTimeout: set})
 		for range 2 {
 			_, err := g.Do(context.Background(), write(5, ""), writes("text", ""))
 			require.NoError(t, err)
@@ -140,7 +140,7 @@ func TestAWriteThatCantEndWellIsRolledBack(t *testing.T) {
 		"a value that is too long": {writes("text", strings.Repeat("v", 65537)), []error{token.ErrInvalid}},
 		"a rollback of its own": {func(_ context.Context, tx *sql.Tx) ([]byte, error) {
 			return nil, tx.Rollback()
-		}, []error{ErrEnded}},
+		}, []error{ErrTxDone}},
 		"a context that ends": {func(ctx context.Context, _ *sql.Tx) ([]byte, error) {
 			cancel(lost)
 			<-ctx.Done()
@@ -157,7 +157,7 @@ func TestAWriteThatCantEndWellIsRolledBack(t *testing.T) {
 			for _, want := range row.want {
 				require.ErrorIs(t, err, want)
 			}
-			require.NotErrorIs(t, err, token.ErrUnknown)
+			require.NotErrorIs(t, err, token.ErrUnknownOutcome)
 			require.Empty(t, f.committed.data)
 			require.Empty(t, f.committed.fences)
 			require.Empty(t, f.committed.operations)
@@ -175,7 +175,7 @@ func TestTheLongestValueIsKept(t *testing.T) {
 	for _, repeated := range []bool{false, true} {
 		receipt, err := g.Do(context.Background(), write(5, "export"), writes("text", longest))
 		require.NoError(t, err)
-		require.Equal(t, token.Receipt{Token: 5, Value: []byte(longest), Repeated: repeated}, receipt)
+		require.Equal(t, token.Receipt{Token: 5, Value: []byte(longest), Replayed: repeated}, receipt)
 	}
 }
 
@@ -184,7 +184,7 @@ func TestAnEmptyValueIsNilEachTime(t *testing.T) {
 	for _, repeated := range []bool{false, true} {
 		receipt, err := g.Do(context.Background(), write(5, "export"), writes("text", ""))
 		require.NoError(t, err)
-		require.Equal(t, token.Receipt{Token: 5, Repeated: repeated}, receipt)
+		require.Equal(t, token.Receipt{Token: 5, Replayed: repeated}, receipt)
 	}
 	require.NotNil(t, f.committed.operations[[2]string{"document", "export"}].value, "the column takes no NULL")
 }
@@ -229,7 +229,7 @@ func TestAWriteThatCommitsByItselfIsNoSuccess(t *testing.T) {
 		_, err = g.Do(context.Background(), write(6, "export"), func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
 			return nil, end(ctx, tx)
 		})
-		require.ErrorIs(t, err, ErrEnded, name)
+		require.ErrorIs(t, err, ErrTxDone, name)
 		require.Equal(t, map[string]any{"document": int64(5)}, f.committed.fences, name)
 		require.Empty(t, f.committed.operations, name)
 	}
@@ -250,7 +250,7 @@ func TestWhatChangesNothingCommitsNothing(t *testing.T) {
 	for _, n := range []token.Token{4, 5} {
 		receipt, err := g.Do(ctx, write(n, "export"), writes("text", ""))
 		require.NoError(t, err)
-		require.Equal(t, token.Receipt{Token: 5, Repeated: true}, receipt)
+		require.Equal(t, token.Receipt{Token: 5, Replayed: true}, receipt)
 	}
 }
 
@@ -263,17 +263,17 @@ func TestDamagedRowsAreRefused(t *testing.T) {
 		ctx := context.Background()
 		f.committed.fences["document"] = column
 		_, err := g.Do(ctx, write(5, ""), writes("text", ""))
-		require.ErrorIs(t, err, ErrDamaged, name)
+		require.ErrorIs(t, err, ErrCorrupt, name)
 		require.NotErrorIs(t, err, token.ErrInvalid, name)
 		require.ErrorContains(t, err, `token of the fence of resource "document"`, name)
-		require.ErrorIs(t, g.Accept(ctx, write(5, "")), ErrDamaged, name)
+		require.ErrorIs(t, g.Accept(ctx, write(5, "")), ErrCorrupt, name)
 		_, err = g.Highest(ctx, "document")
-		require.ErrorIs(t, err, ErrDamaged, name)
+		require.ErrorIs(t, err, ErrCorrupt, name)
 
 		f.committed.fences["document"] = int64(4)
 		f.committed.operations[[2]string{"document", "export"}] = record{token: column, value: []byte{}}
 		_, err = g.Do(ctx, write(5, "export"), writes("text", ""))
-		require.ErrorIs(t, err, ErrDamaged, name)
+		require.ErrorIs(t, err, ErrCorrupt, name)
 		require.ErrorContains(t, err, `token of operation "export" of resource "document"`, name)
 		require.Empty(t, f.committed.data, name)
 	}

@@ -13,7 +13,7 @@ import (
 
 // postgres is the dialect of PostgreSQL.
 type postgres struct {
-	idleMax string // milliseconds
+	maxIdle string // milliseconds
 }
 
 //go:embed schema/postgresql.sql
@@ -57,7 +57,7 @@ func (p postgres) hold(ctx context.Context, tx *sql.Tx, w token.Write) (fence, e
 	for {
 		var found fence
 		var column, limit any
-		err := tx.QueryRowContext(ctx, postgresLock, p.idleMax, w.Resource).Scan(&column, &found.transaction, &limit)
+		err := tx.QueryRowContext(ctx, postgresLock, p.maxIdle, w.Resource).Scan(&column, &found.transaction, &limit)
 		if err == nil {
 			found.highest, err = readToken("the fence", w.Resource, column)
 			return found, err
@@ -65,7 +65,7 @@ func (p postgres) hold(ctx context.Context, tx *sql.Tx, w token.Write) (fence, e
 		if !errors.Is(err, sql.ErrNoRows) {
 			return fence{}, fmt.Errorf("sqlfence: lock the fence: %w", err)
 		}
-		err = tx.QueryRowContext(ctx, postgresMake, p.idleMax, w.Resource, int64(w.Token)).Scan(&found.transaction, &limit)
+		err = tx.QueryRowContext(ctx, postgresMake, p.maxIdle, w.Resource, int64(w.Token)).Scan(&found.transaction, &limit)
 		if err == nil {
 			return found, nil
 		}

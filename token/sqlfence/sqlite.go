@@ -74,7 +74,7 @@ func (sqlite) raise(ctx context.Context, tx *sql.Tx, w token.Write, _ fence) err
 	if _, err := tx.ExecContext(ctx, sqliteRelease); err != nil {
 		const generic = 1 // SQLITE_ERROR, here for "no such savepoint"
 		if sqliteCode(err) == generic {
-			return fmt.Errorf("%w: %w", ErrEnded, err)
+			return fmt.Errorf("%w: %w", ErrTxDone, err)
 		}
 		return fmt.Errorf("sqlfence: find the mark of the transaction: %w", endedBy(err))
 	}

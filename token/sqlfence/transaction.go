@@ -39,9 +39,9 @@ func (g *Guard) transaction(ctx context.Context, work func(*sql.Tx) (commit bool
 	case errors.Is(err, sql.ErrTxDone):
 		// A goroutine that the write function left behind, with what the guard
 		// wrote as well.
-		return fmt.Errorf("%w: %w: %w", token.ErrUnknown, ErrEnded, err)
+		return fmt.Errorf("%w: %w: %w", token.ErrUnknownOutcome, ErrTxDone, err)
 	}
-	return fmt.Errorf("sqlfence: commit: %w: %w", token.ErrUnknown, err)
+	return fmt.Errorf("sqlfence: commit: %w: %w", token.ErrUnknownOutcome, err)
 }
 
 // finished adds to an error why the context ended, if it has. What drivers

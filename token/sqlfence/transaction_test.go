@@ -73,15 +73,15 @@ func TestTheNthStatementFails(t *testing.T) {
 			require.Equal(t, done, len(f.committed.fences) > 0, "%s: the fence and the data", name)
 			require.Equal(t, done, len(f.committed.operations) > 0, "%s: the operation and the data", name)
 			if done {
-				require.ErrorIs(t, err, token.ErrUnknown, name)
+				require.ErrorIs(t, err, token.ErrUnknownOutcome, name)
 			}
-			if !errors.Is(err, token.ErrUnknown) {
+			if !errors.Is(err, token.ErrUnknownOutcome) {
 				require.False(t, done, name)
 			}
 			f.before, f.after = nil, nil
 			receipt, err = g.Do(ctx, write(6, "export"), writes("text", "other"))
 			require.NoError(t, err, name)
-			require.Equal(t, done, receipt.Repeated, name)
+			require.Equal(t, done, receipt.Replayed, name)
 			require.Equal(t, []string{"text"}, f.committed.data, "%s: exactly once", name)
 			require.Equal(t, map[string]any{"document": int64(6)}, f.committed.fences, name)
 		}
@@ -107,12 +107,12 @@ func TestTheAnswerToACommitIsLost(t *testing.T) {
 				f.before = on(commit, err)
 			}
 			_, got := g.Do(context.Background(), write(5, "export"), writes("text", "value"))
-			require.ErrorIs(t, got, token.ErrUnknown, name)
+			require.ErrorIs(t, got, token.ErrUnknownOutcome, name)
 			require.ErrorIs(t, got, err, name)
 			f.before, f.after = nil, nil
 			receipt, got := g.Do(context.Background(), write(5, "export"), writes("text", "value"))
 			require.NoError(t, got, name)
-			require.Equal(t, token.Receipt{Token: 5, Value: []byte("value"), Repeated: effect}, receipt, name)
+			require.Equal(t, token.Receipt{Token: 5, Value: []byte("value"), Replayed: effect}, receipt, name)
 			require.Equal(t, []string{"text"}, f.committed.data, name)
 		}
 	}
@@ -124,7 +124,7 @@ func TestACommitThatIsRefusedIsNotUnknown(t *testing.T) {
 		f.before = on(commit, state)
 		_, err := g.Do(context.Background(), write(5, "export"), writes("text", ""))
 		require.ErrorIs(t, err, state)
-		require.NotErrorIs(t, err, token.ErrUnknown)
+		require.NotErrorIs(t, err, token.ErrUnknownOutcome)
 	}
 }
 
@@ -140,7 +140,7 @@ func TestACommitAfterTheContextIsNotSent(t *testing.T) {
 	}
 	_, err := g.Do(ctx, write(5, "export"), writes("text", ""))
 	require.ErrorIs(t, err, context.Canceled)
-	require.NotErrorIs(t, err, token.ErrUnknown)
+	require.NotErrorIs(t, err, token.ErrUnknownOutcome)
 	require.NotContains(t, err.Error(), "sent")
 	require.Empty(t, f.committed.data)
 }
@@ -167,8 +167,8 @@ func TestACommitThatTheContextForestalledIsNotUnknown(t *testing.T) {
 	ctx := &hastyContext{Context: context.Background()}
 	err := g.transaction(ctx, func(tx *sql.Tx) (bool, error) { return true, tx.Rollback() })
 	require.ErrorIs(t, err, sql.ErrTxDone)
-	require.NotErrorIs(t, err, token.ErrUnknown)
-	require.NotErrorIs(t, err, ErrEnded)
+	require.NotErrorIs(t, err, token.ErrUnknownOutcome)
+	require.NotErrorIs(t, err, ErrTxDone)
 }
 
 // A write function can leave a goroutine behind that ends the transaction
@@ -176,8 +176,8 @@ func TestACommitThatTheContextForestalledIsNotUnknown(t *testing.T) {
 func TestAnEndByAGoroutineThatWasLeftIsUnknown(t *testing.T) {
 	_, g := fakeGuard(t, Config{})
 	err := g.transaction(context.Background(), func(tx *sql.Tx) (bool, error) { return true, tx.Commit() })
-	require.ErrorIs(t, err, token.ErrUnknown)
-	require.ErrorIs(t, err, ErrEnded)
+	require.ErrorIs(t, err, token.ErrUnknownOutcome)
+	require.ErrorIs(t, err, ErrTxDone)
 }
 
 func TestOnlyAnEndForTheSakeOfOthersIsTriedAgain(t *testing.T) {

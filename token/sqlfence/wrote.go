@@ -5,7 +5,7 @@ import (
 	"fmt"
 )
 
-// Wrote turns the result of a conditional statement about one row into an
+// RequireRowsAffected turns the result of a conditional statement about one row into an
 // error. It is for the plain pattern, which needs no table of a guard: the
 // row itself has a column last_fence, and each statement that writes it says
 //
@@ -25,7 +25,7 @@ import (
 // not have the condition. Inside a transaction nothing is written before its
 // commit succeeds. It protects the one row: a statement about several rows
 // changes those that allow it, and Wrote is content with the first.
-func Wrote(result sql.Result, err error) error {
+func RequireRowsAffected(result sql.Result, err error) error {
 	if err != nil {
 		return err
 	}

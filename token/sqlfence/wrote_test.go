@@ -16,15 +16,15 @@ func (uncounted) RowsAffected() (int64, error) { return 1, errors.New("not count
 
 func TestWrote(t *testing.T) {
 	broken := errors.New("broken")
-	require.NoError(t, Wrote(driver.RowsAffected(1), nil))
-	require.NoError(t, Wrote(driver.RowsAffected(2), nil))
+	require.NoError(t, RequireRowsAffected(driver.RowsAffected(1), nil))
+	require.NoError(t, RequireRowsAffected(driver.RowsAffected(2), nil))
 	for name, result := range map[string]sql.Result{
 		"no row": driver.RowsAffected(0), "less than none": driver.RowsAffected(-1),
 		"nil": nil, "not counted": uncounted{},
 	} {
-		require.ErrorIs(t, Wrote(result, nil), ErrNotWritten, name)
+		require.ErrorIs(t, RequireRowsAffected(result, nil), ErrNotWritten, name)
 	}
-	require.ErrorContains(t, Wrote(driver.RowsAffected(0), nil), "a later owner has written, or there is no such row")
-	require.Equal(t, broken, Wrote(nil, broken), "an error stays what it is")
-	require.Equal(t, broken, Wrote(driver.RowsAffected(1), broken), "also beside a result")
+	require.ErrorContains(t, RequireRowsAffected(driver.RowsAffected(0), nil), "a later owner has written, or there is no such row")
+	require.Equal(t, broken, RequireRowsAffected(nil, broken), "an error stays what it is")
+	require.Equal(t, broken, RequireRowsAffected(driver.RowsAffected(1), broken), "also beside a result")
 }

@@ -22,18 +22,18 @@ import (
 // lifetime is how long a certificate is good for, longer than any test.
 const lifetime = 30 * 24 * time.Hour
 
-// Authority signs certificates for nodes under test, which live for thirty days.
+// CA signs certificates for nodes under test, which live for thirty days.
 // Each has a key of its own, so two with one name don't trust one another. Its
 // methods are not safe for concurrent use.
-type Authority struct {
+type CA struct {
 	certificate *x509.Certificate
 	key         *ecdsa.PrivateKey
 	serial      int64
 }
 
-// Holder is whom a certificate is for. Only Cluster and Node are needed; the
+// CertSpec is whom a certificate is for. Only Cluster and Node are needed; the
 // rest is for certificates that must be refused.
-type Holder struct {
+type CertSpec struct {
 	Cluster string
 	Node    uint64
 
@@ -42,10 +42,10 @@ type Holder struct {
 	Usages   []x509.ExtKeyUsage // nil: server and client authentication
 }
 
-// NewAuthority makes an authority.
-func NewAuthority(t testing.TB) *Authority {
+// NewCA makes an authority.
+func NewCA(t testing.TB) *CA {
 	t.Helper()
-	a := &Authority{key: newKey(t)}
+	a := &CA{key: newKey(t)}
 	template := a.template("authority under test", time.Now().Add(lifetime))
 	template.IsCA, template.BasicConstraintsValid = true, true
 	template.KeyUsage = x509.KeyUsageCertSign
@@ -56,14 +56,14 @@ func NewAuthority(t testing.TB) *Authority {
 	return a
 }
 
-// Certify makes a key and a certificate and writes them into dir with the
+// Issue makes a key and a certificate and writes them into dir with the
 // certificates of the authorities that the node is to trust: none given is a
 // itself. Files that are there are replaced one after the other, each at once,
 // as a rotation does.
-func (a *Authority) Certify(t testing.TB, dir string, who Holder, trusted ...*Authority) transport.TLS {
+func (a *CA) Issue(t testing.TB, dir string, who CertSpec, trusted ...*CA) transport.TLS {
 	t.Helper()
 	if len(trusted) == 0 {
-		trusted = []*Authority{a}
+		trusted = []*CA{a}
 	}
 	var roots []byte
 	for _, authority := range trusted {
@@ -85,7 +85,7 @@ func (a *Authority) Certify(t testing.TB, dir string, who Holder, trusted ...*Au
 	return files
 }
 
-func (a *Authority) template(name string, notAfter time.Time) *x509.Certificate {
+func (a *CA) template(name string, notAfter time.Time) *x509.Certificate {
 	a.serial++
 	return &x509.Certificate{
 		SerialNumber: big.NewInt(a.serial),
@@ -95,7 +95,7 @@ func (a *Authority) template(name string, notAfter time.Time) *x509.Certificate 
 	}
 }
 
-func (a *Authority) templateOf(t testing.TB, who Holder) *x509.Certificate {
+func (a *CA) templateOf(t testing.TB, who CertSpec) *x509.Certificate {
 	t.Helper()
 	if who.NotAfter.IsZero() {
 		who.NotAfter = time.Now().Add(lifetime)

@@ -23,9 +23,9 @@ var dialRules = []rule{
 func nobodyListens(t *testing.T, w world) {
 	from, to := w.newAddr(), w.newAddr()
 	dial := func(when string) {
-		ctx, cancel := context.WithTimeout(context.Background(), waitMax)
+		ctx, cancel := context.WithTimeout(context.Background(), maxWait)
 		defer cancel()
-		link, err := w.Dial(ctx, from, to, transport.Messages)
+		link, err := w.Dial(ctx, from, to, transport.KindRaft)
 		require.ErrorIs(t, err, transport.ErrUnreachable, when)
 		require.ErrorContains(t, err, to, "the error names the address")
 		require.Nil(t, link, when)
@@ -41,13 +41,13 @@ func endedContext(t *testing.T, w world) {
 	w.listen(t, to, newInbox())
 	cancelled, cancel := context.WithCancel(context.Background())
 	cancel()
-	link, err := w.Dial(cancelled, w.newAddr(), to, transport.Messages)
+	link, err := w.Dial(cancelled, w.newAddr(), to, transport.KindRaft)
 	require.ErrorIs(t, err, context.Canceled)
 	require.Nil(t, link)
 
 	late, cancel := context.WithDeadline(context.Background(), time.Unix(0, 0))
 	defer cancel()
-	link, err = w.Dial(late, w.newAddr(), to, transport.Messages)
+	link, err = w.Dial(late, w.newAddr(), to, transport.KindRaft)
 	require.ErrorIs(t, err, context.DeadlineExceeded)
 	require.Nil(t, link)
 }
@@ -59,10 +59,10 @@ func badDials(t *testing.T, w world) {
 		from, to string
 		kind     transport.Kind
 	}{
-		{"", to, transport.Messages},
-		{from, "", transport.Messages},
+		{"", to, transport.KindRaft},
+		{from, "", transport.KindRaft},
 		{from, to, 0},
-		{from, to, transport.Chunks + 1},
+		{from, to, transport.KindSnapshot + 1},
 		{from, to, 255},
 	} {
 		link, err := w.Dial(context.Background(), arguments.from, arguments.to, arguments.kind)
@@ -75,8 +75,8 @@ func contextBoundsTheDial(t *testing.T, w world) {
 	in := newInbox()
 	to := w.newAddr()
 	w.listen(t, to, in)
-	ctx, cancel := context.WithTimeout(context.Background(), waitMax)
-	link, err := w.Dial(ctx, w.newAddr(), to, transport.Messages)
+	ctx, cancel := context.WithTimeout(context.Background(), maxWait)
+	link, err := w.Dial(ctx, w.newAddr(), to, transport.KindRaft)
 	require.NoError(t, err)
 	defer link.Close()
 	cancel()
@@ -89,11 +89,11 @@ func oneWay(t *testing.T, w world) {
 	inA, inB := newInbox(), newInbox()
 	w.listen(t, a, inA)
 	w.listen(t, b, inB)
-	ab, ba := w.dial(t, a, b, transport.Messages), w.dial(t, b, a, transport.Messages)
+	ab, ba := w.dial(t, a, b, transport.KindRaft), w.dial(t, b, a, transport.KindRaft)
 	require.NoError(t, ab.Send([]byte("to b")))
 	require.NoError(t, ba.Send([]byte("to a")))
-	require.Equal(t, named{a, transport.Messages, "to b"}, inB.next(t).named())
-	require.Equal(t, named{b, transport.Messages, "to a"}, inA.next(t).named())
+	require.Equal(t, named{a, transport.KindRaft, "to b"}, inB.next(t).named())
+	require.Equal(t, named{b, transport.KindRaft, "to a"}, inA.next(t).named())
 	require.NoError(t, ab.Close())
 	require.NoError(t, ba.Send([]byte("still")))
 	require.Equal(t, "still", string(inA.next(t).frame), "one way's end is not the other's")

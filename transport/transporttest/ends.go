@@ -85,8 +85,8 @@ func receiveBreaks(t *testing.T, w world) {
 		}
 		return in.Receive(from, kind, frame)
 	}))
-	good := w.dial(t, from, to, transport.Messages)
-	bad := w.dial(t, from, to, transport.Messages)
+	good := w.dial(t, from, to, transport.KindRaft)
+	bad := w.dial(t, from, to, transport.KindRaft)
 	require.NoError(t, good.Send([]byte("one")))
 	require.NoError(t, bad.Send([]byte("bad")))
 	err := untilError(t, bad, []byte("behind"))
@@ -106,11 +106,11 @@ func dialAgain(t *testing.T, w world) {
 		}
 		return in.Receive(from, kind, frame)
 	}))
-	broken := w.dial(t, from, to, transport.Chunks)
+	broken := w.dial(t, from, to, transport.KindSnapshot)
 	require.ErrorIs(t, untilError(t, broken, nil), transport.ErrBroken)
-	again := w.dial(t, from, to, transport.Chunks)
+	again := w.dial(t, from, to, transport.KindSnapshot)
 	require.NoError(t, again.Send([]byte("again")))
-	require.Equal(t, named{from, transport.Chunks, "again"}, in.next(t).named())
+	require.Equal(t, named{from, transport.KindSnapshot, "again"}, in.next(t).named())
 	for range 3 {
 		require.ErrorIs(t, broken.Send([]byte("old")), transport.ErrBroken)
 	}

@@ -47,7 +47,7 @@ func framesArrive(t *testing.T, w world) {
 func sizes(t *testing.T, w world) {
 	in := newInbox()
 	link := w.pair(t, in)
-	for _, size := range []int{0, 1, 2, 255, 256, 65535, 65536, 1 << 20, transport.FrameBytesMax - 1, transport.FrameBytesMax} {
+	for _, size := range []int{0, 1, 2, 255, 256, 65535, 65536, 1 << 20, transport.MaxFrameBytes - 1, transport.MaxFrameBytes} {
 		frame := bytes.Repeat([]byte{0xa5}, size)
 		if size > 0 {
 			frame[0], frame[size-1] = 1, 2
@@ -61,11 +61,11 @@ func tooLong(t *testing.T, w world) {
 	in := newInbox()
 	from, to := w.newAddr(), w.newAddr()
 	w.listen(t, to, in)
-	link := w.dial(t, from, to, transport.Messages)
-	require.ErrorIs(t, link.Send(make([]byte, transport.FrameBytesMax+1)), transport.ErrInvalid)
+	link := w.dial(t, from, to, transport.KindRaft)
+	require.ErrorIs(t, link.Send(make([]byte, transport.MaxFrameBytes+1)), transport.ErrInvalid)
 	require.ErrorIs(t, link.Send([]byte("after")), transport.ErrBroken)
 
-	again := w.dial(t, from, to, transport.Messages)
+	again := w.dial(t, from, to, transport.KindRaft)
 	require.NoError(t, again.Send([]byte("again")))
 	require.Equal(t, "again", string(in.next(t).frame), "nothing of the long frame arrives")
 }
@@ -75,7 +75,7 @@ func names(t *testing.T, w world) {
 	a, b, to := w.newAddr(), w.newAddr(), w.newAddr()
 	w.listen(t, to, in)
 	for _, from := range []string{a, b} {
-		for _, kind := range []transport.Kind{transport.Messages, transport.Chunks} {
+		for _, kind := range []transport.Kind{transport.KindRaft, transport.KindSnapshot} {
 			text := from + kind.String()
 			require.NoError(t, w.dial(t, from, to, kind).Send([]byte(text)))
 			require.Equal(t, named{from, kind, text}, in.next(t).named())
@@ -133,7 +133,7 @@ func concurrentSenders(t *testing.T, w world) {
 	const senders, frames = 8, 300
 	in := newInbox()
 	link := w.pair(t, in)
-	sendAll(t, senders, frames, func(int) transport.Link { return link }, in)
+	sendAll(t, senders, frames, func(int) transport.Conn { return link }, in)
 }
 
 func manyLinks(t *testing.T, w world) {
@@ -143,14 +143,14 @@ func manyLinks(t *testing.T, w world) {
 	for _, addr := range nodes {
 		w.listen(t, addr, in)
 	}
-	sendAll(t, links, frames, func(i int) transport.Link {
-		return w.dial(t, nodes[i%3], nodes[(i+1)%3], transport.Messages+transport.Kind(i/3%2))
+	sendAll(t, links, frames, func(i int) transport.Conn {
+		return w.dial(t, nodes[i%3], nodes[(i+1)%3], transport.KindRaft+transport.Kind(i/3%2))
 	}, in)
 }
 
 // sendAll lets senders send concurrently over the links that link gives them
 // and takes everything from the inbox, checking each sender's order.
-func sendAll(t *testing.T, senders, frames int, link func(sender int) transport.Link, in inbox) {
+func sendAll(t *testing.T, senders, frames int, link func(sender int) transport.Conn, in inbox) {
 	t.Helper()
 	var running []<-chan error
 	for sender := range senders {

@@ -54,7 +54,7 @@ func receivesPeer(t *testing.T, s society) {
 		require.NoError(t, link.Send([]byte{byte(i)}))
 		got := m.in.next(t)
 		require.Equal(t, judged, got.peer)
-		require.Equal(t, transport.Chunks, got.kind)
+		require.Equal(t, transport.KindSnapshot, got.kind)
 	}
 	requirePeer(t, transport.Peer{Hello: dialler.Self, Address: m.from, Accepted: true, Version: 1}, judged)
 }
@@ -142,7 +142,7 @@ func othersAreJudged(t *testing.T, s society) {
 	t.Cleanup(shut.open)
 	done := m.dialInBackground(t, deadline(t))
 	await(t, shut.entered, "Admit")
-	link := world{Network: s.join(quick.Member)}.dial(t, s.newAddr(), m.to, transport.Messages)
+	link := world{Network: s.join(quick.Endpoint)}.dial(t, s.newAddr(), m.to, transport.KindRaft)
 	require.NoError(t, link.Send([]byte("past it")))
 	require.Equal(t, "past it", string(m.in.next(t).frame))
 	require.Empty(t, done)
@@ -154,9 +154,9 @@ func admitMayDial(t *testing.T, s society) {
 	acceptor, dialler := newParty(1), newParty(2)
 	other := s.meet(t, newParty(3), newParty(4))
 	ask := func(transport.Peer) error {
-		ctx, cancel := context.WithTimeout(context.Background(), waitMax)
+		ctx, cancel := context.WithTimeout(context.Background(), maxWait)
 		defer cancel()
-		link, err := other.dialler.Dial(ctx, other.from, other.to, transport.Messages)
+		link, err := other.dialler.Dial(ctx, other.from, other.to, transport.KindRaft)
 		if err != nil {
 			return err
 		}

@@ -29,7 +29,7 @@ func oneListener(t *testing.T, w world) {
 	require.ErrorIs(t, err, transport.ErrAddressInUse)
 	require.ErrorContains(t, err, to, "the error names the address")
 	require.Nil(t, second)
-	require.NoError(t, w.dial(t, from, to, transport.Messages).Send([]byte("first")))
+	require.NoError(t, w.dial(t, from, to, transport.KindRaft).Send([]byte("first")))
 	require.Equal(t, "first", string(in.next(t).frame), "the first listener is as before")
 }
 
@@ -48,7 +48,7 @@ func closeBreaks(t *testing.T, w world) {
 	in := newInbox()
 	from, to := w.newAddr(), w.newAddr()
 	listener := w.listen(t, to, in)
-	links := []transport.Link{w.dial(t, from, to, transport.Messages), w.dial(t, from, to, transport.Chunks)}
+	links := []transport.Conn{w.dial(t, from, to, transport.KindRaft), w.dial(t, from, to, transport.KindSnapshot)}
 	for _, link := range links {
 		require.NoError(t, link.Send([]byte("before")))
 		in.next(t)
@@ -69,7 +69,7 @@ func closeWaits(t *testing.T, w world) {
 		return nil
 	}))
 	t.Cleanup(shut.open)
-	require.NoError(t, w.dial(t, from, to, transport.Messages).Send([]byte("held")))
+	require.NoError(t, w.dial(t, from, to, transport.KindRaft).Send([]byte("held")))
 	await(t, shut.entered, "Receive")
 	closes := []<-chan error{inBackground(listener.Close), inBackground(listener.Close)}
 	for _, closed := range closes {
@@ -99,7 +99,7 @@ func noneAfterClose(t *testing.T, w world) {
 	}))
 	var senders []<-chan error
 	for range links {
-		link := w.dial(t, from, to, transport.Messages)
+		link := w.dial(t, from, to, transport.KindRaft)
 		senders = append(senders, inBackground(func() error {
 			for {
 				if err := link.Send([]byte("frame")); err != nil {
@@ -127,7 +127,7 @@ func secondListenerClose(t *testing.T, w world) {
 	in := newInbox()
 	w.listen(t, to, in)
 	require.NoError(t, listener.Close(), "and does not reach the next listener")
-	require.NoError(t, w.dial(t, w.newAddr(), to, transport.Messages).Send([]byte("still there")))
+	require.NoError(t, w.dial(t, w.newAddr(), to, transport.KindRaft).Send([]byte("still there")))
 	in.next(t)
 }
 
@@ -135,7 +135,7 @@ func listenAgain(t *testing.T, w world) {
 	from, to := w.newAddr(), w.newAddr()
 	old := newInbox()
 	listener := w.listen(t, to, old)
-	oldLink := w.dial(t, from, to, transport.Messages)
+	oldLink := w.dial(t, from, to, transport.KindRaft)
 	require.NoError(t, oldLink.Send([]byte("old")))
 	old.next(t)
 	require.NoError(t, listener.Close())
@@ -143,7 +143,7 @@ func listenAgain(t *testing.T, w world) {
 	in := newInbox()
 	w.listen(t, to, in)
 	require.ErrorIs(t, untilError(t, oldLink, []byte("over the old link")), transport.ErrBroken)
-	require.NoError(t, w.dial(t, from, to, transport.Messages).Send([]byte("new")))
+	require.NoError(t, w.dial(t, from, to, transport.KindRaft).Send([]byte("new")))
 	require.Equal(t, "new", string(in.next(t).frame), "a link does not go over to the next listener")
 	never(t, old, "the old handler is called")
 }
@@ -153,8 +153,8 @@ func othersStay(t *testing.T, w world) {
 	from, a, b := w.newAddr(), w.newAddr(), w.newAddr()
 	closing := w.listen(t, a, newInbox())
 	w.listen(t, b, in)
-	link := w.dial(t, from, b, transport.Messages)
-	fromClosing := w.dial(t, a, b, transport.Messages)
+	link := w.dial(t, from, b, transport.KindRaft)
+	fromClosing := w.dial(t, a, b, transport.KindRaft)
 	require.NoError(t, closing.Close())
 	require.NoError(t, link.Send([]byte("one")))
 	require.Equal(t, "one", string(in.next(t).frame))

@@ -17,14 +17,14 @@ var pressureRules = []rule{
 	{"ClosingTheListenerEndsABlockedSend", listenerEndsBlocked},
 }
 
-// heldBytesMax is what a link may hold: rule 4 of package transport.
-const heldBytesMax = 2 * transport.FrameBytesMax
+// maxHeldBytes is what a link may hold: rule 4 of package transport.
+const maxHeldBytes = 2 * transport.MaxFrameBytes
 
 // flood sends frames of 1 MiB over link until Send fails, at most twice what a
 // link may hold. accepted gets a value for each; ended is closed with the
 // error at the end.
-func flood(link transport.Link) (accepted <-chan struct{}, ended <-chan error) {
-	const frameBytes, frames = 1 << 20, 2 * heldBytesMax / (1 << 20)
+func flood(link transport.Conn) (accepted <-chan struct{}, ended <-chan error) {
+	const frameBytes, frames = 1 << 20, 2 * maxHeldBytes / (1 << 20)
 	sent := make(chan struct{}, frames)
 	return sent, inBackground(func() error {
 		frame := make([]byte, frameBytes)
@@ -43,7 +43,7 @@ func flood(link transport.Link) (accepted <-chan struct{}, ended <-chan error) {
 func awaitBlocked(t *testing.T, accepted <-chan struct{}, ended <-chan error) {
 	t.Helper()
 	for mebibytes := 0; ; mebibytes++ {
-		require.LessOrEqual(t, mebibytes<<20, heldBytesMax+1<<20, "the link holds more than it may")
+		require.LessOrEqual(t, mebibytes<<20, maxHeldBytes+1<<20, "the link holds more than it may")
 		select {
 		case <-accepted:
 		case err := <-ended:
@@ -69,7 +69,7 @@ func blocks(t *testing.T, w world) {
 	awaitBlocked(t, accepted, ended)
 	shut.open()
 	require.NoError(t, await(t, ended, "the rest of the flood, once there is room"))
-	require.Eventually(t, func() bool { return received.Load() == 2*heldBytesMax>>20 }, waitMax, time.Millisecond)
+	require.Eventually(t, func() bool { return received.Load() == 2*maxHeldBytes>>20 }, maxWait, time.Millisecond)
 }
 
 func closeEndsBlocked(t *testing.T, w world) {
@@ -87,7 +87,7 @@ func listenerEndsBlocked(t *testing.T, w world) {
 	from, to := w.newAddr(), w.newAddr()
 	listener := w.listen(t, to, handler(func(transport.Peer, transport.Kind, []byte) error { shut.pass(); return nil }))
 	t.Cleanup(shut.open)
-	accepted, ended := flood(w.dial(t, from, to, transport.Chunks))
+	accepted, ended := flood(w.dial(t, from, to, transport.KindSnapshot))
 	awaitBlocked(t, accepted, ended)
 	closed := inBackground(listener.Close)
 	require.ErrorIs(t, await(t, ended, "the blocked Send"), transport.ErrBroken, "even while Receive still runs")

@@ -48,15 +48,15 @@ func requireNoByAcceptor(t *testing.T, m *meeting, acceptor, dialler *party, cod
 
 func refusesCluster(t *testing.T, s society) {
 	acceptor, dialler := newParty(1), newParty(2)
-	acceptor.Self.Born, dialler.Self.Born = "three groups", "eight groups\x00\xff"
-	dialler.Self.Cluster[0]++
+	acceptor.Self.Bootstrap, dialler.Self.Bootstrap = "three groups", "eight groups\x00\xff"
+	dialler.Self.ClusterID[0]++
 	m := s.meet(t, acceptor, dialler)
 	requireNoByAcceptor(t, m, acceptor, dialler, transport.CodeCluster,
 		"node 2 is of the cluster with hash 0202030000000000, node 1 of that with hash 0102030000000000")
 	require.Empty(t, acceptor.asked)
 	here, there := m.refused(t, acceptor)
-	require.Equal(t, "three groups", here.Peer.Born)
-	require.Equal(t, "eight groups\x00\xff", there.Peer.Born)
+	require.Equal(t, "three groups", here.Peer.Bootstrap)
+	require.Equal(t, "eight groups\x00\xff", there.Peer.Bootstrap)
 }
 
 func refusesNew(t *testing.T, s society) {
@@ -111,11 +111,11 @@ func judgedInOrder(t *testing.T, s society) {
 	no := func(transport.Peer) error { return errors.New("no") }
 	acceptor, dialler := newParty(1), newParty(2)
 	acceptor.answer, dialler.answer = no, no
-	dialler.Self.Cluster[0]++
+	dialler.Self.ClusterID[0]++
 	dialler.Self.Protocol = transport.Versions{Lowest: 2, Highest: 4}
 	here, _ := s.meet(t, acceptor, dialler).refused(t, acceptor)
 	require.Equal(t, transport.CodeCluster, here.Code)
-	dialler.Self.Cluster = acceptor.Self.Cluster
+	dialler.Self.ClusterID = acceptor.Self.ClusterID
 	here, _ = s.meet(t, acceptor, dialler).refused(t, acceptor)
 	require.Equal(t, transport.CodeProtocol, here.Code)
 	require.Empty(t, acceptor.asked)
@@ -128,21 +128,21 @@ func judgedInOrder(t *testing.T, s society) {
 
 func choosesCode(t *testing.T, s society) {
 	acceptor, dialler := newParty(1), newParty(2)
-	acceptor.answer = func(transport.Peer) error { return &transport.RefusedError{Code: 300, Reason: "chosen"} }
+	acceptor.answer = func(transport.Peer) error { return &transport.RejectedError{Code: 300, Reason: "chosen"} }
 	requireNoByAcceptor(t, s.meet(t, acceptor, dialler), acceptor, dialler, 300, "chosen")
 }
 
 func takesNoCode(t *testing.T, s society) {
 	acceptor, dialler := newParty(1), newParty(2)
 	acceptor.answer = func(transport.Peer) error {
-		return &transport.RefusedError{Code: transport.CodeCluster, Reason: "chosen"}
+		return &transport.RejectedError{Code: transport.CodeCluster, Reason: "chosen"}
 	}
 	requireNoByAcceptor(t, s.meet(t, acceptor, dialler), acceptor, dialler, transport.CodeAdmit, "chosen")
 }
 
 func reasonFits(t *testing.T, s society) {
-	long := "a\nb\x1b[2J" + strings.Repeat("x", 2*transport.ReasonBytesMax)
-	fits := ("a b [2J" + long[len("a\nb\x1b[2J"):])[:transport.ReasonBytesMax]
+	long := "a\nb\x1b[2J" + strings.Repeat("x", 2*transport.MaxReasonBytes)
+	fits := ("a b [2J" + long[len("a\nb\x1b[2J"):])[:transport.MaxReasonBytes]
 	no := func(transport.Peer) error { return errors.New(long) }
 	acceptor, dialler := newParty(1), newParty(2)
 	acceptor.answer = no

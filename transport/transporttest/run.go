@@ -25,15 +25,15 @@ func Run(t *testing.T, open Open) {
 	}
 }
 
-// OpenMembers makes a network without faults that is closed when t ends: join
+// OpenEndpoints makes a network without faults that is closed when t ends: join
 // makes a node a member of it, as which the node listens and dials, and newAddr
 // returns an address nobody has used yet each time. A handshake may take as
 // long as a test.
-type OpenMembers = func(t *testing.T) (join func(transport.Member) transport.Network, newAddr func() string)
+type OpenEndpoints = func(t *testing.T) (join func(transport.Endpoint) transport.Network, newAddr func() string)
 
-// RunMembers runs every rule about members as a sub-test on a network of its
+// RunEndpoints runs every rule about members as a sub-test on a network of its
 // own.
-func RunMembers(t *testing.T, open OpenMembers) {
+func RunEndpoints(t *testing.T, open OpenEndpoints) {
 	t.Helper()
 	for _, group := range [][]memberRule{judgingRules, refusalRules} {
 		for _, rule := range group {

@@ -9,9 +9,9 @@ import (
 	"time"
 )
 
-// Strangers open connections that no node would, to listeners that must not be
+// HostileClients open connections that no node would, to listeners that must not be
 // disturbed by them. Its methods are safe for concurrent use.
-type Strangers struct {
+type HostileClients struct {
 	t testing.TB
 
 	mu     sync.Mutex
@@ -19,29 +19,29 @@ type Strangers struct {
 	next   int
 }
 
-// NewStrangers returns strangers of whom the last silent ones stay at a time.
+// NewHostileClients returns strangers of whom the last silent ones stay at a time.
 // The caller has to Close them.
-func NewStrangers(t testing.TB, silent int) *Strangers {
-	return &Strangers{t: t, silent: make([]net.Conn, silent)}
+func NewHostileClients(t testing.TB, silent int) *HostileClients {
+	return &HostileClients{t: t, silent: make([]net.Conn, silent)}
 }
 
 // Dial opens a connection for 30 s. It is nil, and the test has failed, if
 // nobody listens at the address.
-func (s *Strangers) Dial(address string) net.Conn {
-	conn, err := net.DialTimeout("tcp", address, waitMax)
+func (s *HostileClients) Dial(address string) net.Conn {
+	conn, err := net.DialTimeout("tcp", address, maxWait)
 	if err != nil {
 		s.t.Errorf("the listener is gone: %v", err)
 		return nil
 	}
-	if err := conn.SetDeadline(time.Now().Add(waitMax)); err != nil {
+	if err := conn.SetDeadline(time.Now().Add(maxWait)); err != nil {
 		s.t.Error(err)
 	}
 	return conn
 }
 
-// Say says everything and waits until the listener has had enough. It fails
+// Send says everything and waits until the listener has had enough. It fails
 // the test if that takes until the connection's deadline.
-func (s *Strangers) Say(conn net.Conn, words ...[]byte) {
+func (s *HostileClients) Send(conn net.Conn, words ...[]byte) {
 	defer conn.Close()
 	for _, part := range words {
 		if _, err := conn.Write(part); err != nil {
@@ -55,7 +55,7 @@ func (s *Strangers) Say(conn net.Conn, words ...[]byte) {
 }
 
 // Stay leaves a connection open and silent, until enough others have come.
-func (s *Strangers) Stay(conn net.Conn) {
+func (s *HostileClients) Stay(conn net.Conn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if old := s.silent[s.next]; old != nil {
@@ -66,7 +66,7 @@ func (s *Strangers) Stay(conn net.Conn) {
 }
 
 // Close ends the connections of those who stayed.
-func (s *Strangers) Close() {
+func (s *HostileClients) Close() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, conn := range s.silent {

@@ -63,17 +63,17 @@ func othersGoOn(t *testing.T, w world) {
 	w.listen(t, to, blocking)
 	w.listen(t, other, blocking)
 	t.Cleanup(shut.open)
-	blocked := w.dial(t, a, to, transport.Messages)
+	blocked := w.dial(t, a, to, transport.KindRaft)
 	require.NoError(t, blocked.Send([]byte("block")))
 	await(t, shut.entered, "Receive")
 	require.NoError(t, blocked.Send([]byte("behind")))
 
-	for i, link := range []transport.Link{
-		w.dial(t, a, to, transport.Chunks),
-		w.dial(t, a, to, transport.Messages),
-		w.dial(t, b, to, transport.Messages),
-		w.dial(t, a, other, transport.Messages),
-		w.dial(t, to, other, transport.Messages),
+	for i, link := range []transport.Conn{
+		w.dial(t, a, to, transport.KindSnapshot),
+		w.dial(t, a, to, transport.KindRaft),
+		w.dial(t, b, to, transport.KindRaft),
+		w.dial(t, a, other, transport.KindRaft),
+		w.dial(t, to, other, transport.KindRaft),
 	} {
 		text := fmt.Sprint("link ", i)
 		require.NoError(t, link.Send([]byte(text)))
@@ -89,7 +89,7 @@ func receiveMaySend(t *testing.T, w world) {
 	a, b := w.newAddr(), w.newAddr()
 	w.listen(t, a, in)
 	w.listen(t, b, handler(func(from transport.Peer, kind transport.Kind, frame []byte) error {
-		ctx, cancel := context.WithTimeout(context.Background(), waitMax)
+		ctx, cancel := context.WithTimeout(context.Background(), maxWait)
 		defer cancel()
 		link, err := w.Dial(ctx, b, from.Address, kind)
 		if err != nil {
@@ -98,6 +98,6 @@ func receiveMaySend(t *testing.T, w world) {
 		}
 		return errors.Join(link.Send(append(frame, " answered"...)), link.Close())
 	}))
-	require.NoError(t, w.dial(t, a, b, transport.Messages).Send([]byte("question")))
-	require.Equal(t, named{b, transport.Messages, "question answered"}, in.next(t).named())
+	require.NoError(t, w.dial(t, a, b, transport.KindRaft).Send([]byte("question")))
+	require.Equal(t, named{b, transport.KindRaft, "question answered"}, in.next(t).named())
 }

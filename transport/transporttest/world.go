@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	// waitMax is how long a test waits for what must happen.
-	waitMax = 30 * time.Second
+	// maxWait is how long a test waits for what must happen.
+	maxWait = 30 * time.Second
 	// quiet is how long a test watches that something does not happen. A
 	// fault that needs longer to show is missed; a right network never fails
 	// by it.
@@ -38,9 +38,9 @@ func (w world) listen(t *testing.T, addr string, h transport.Handler) io.Closer 
 }
 
 // dial opens a link that is closed when the test ends.
-func (w world) dial(t *testing.T, from, to string, kind transport.Kind) transport.Link {
+func (w world) dial(t *testing.T, from, to string, kind transport.Kind) transport.Conn {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), waitMax)
+	ctx, cancel := context.WithTimeout(context.Background(), maxWait)
 	defer cancel()
 	link, err := w.Dial(ctx, from, to, kind)
 	require.NoError(t, err)
@@ -49,11 +49,11 @@ func (w world) dial(t *testing.T, from, to string, kind transport.Kind) transpor
 }
 
 // pair listens at a new address and dials it from another.
-func (w world) pair(t *testing.T, h transport.Handler) transport.Link {
+func (w world) pair(t *testing.T, h transport.Handler) transport.Conn {
 	t.Helper()
 	from, to := w.newAddr(), w.newAddr()
 	w.listen(t, to, h)
-	return w.dial(t, from, to, transport.Messages)
+	return w.dial(t, from, to, transport.KindRaft)
 }
 
 // handler is a transport.Handler of one function.
@@ -102,7 +102,7 @@ func await[T any](t *testing.T, c <-chan T, what string) T {
 	select {
 	case value := <-c:
 		return value
-	case <-time.After(waitMax):
+	case <-time.After(maxWait):
 		require.FailNow(t, "waited too long for "+what)
 	}
 	var none T
@@ -145,11 +145,11 @@ func (g *gate) pass() {
 
 // untilError sends frame again and again until the link says that it is of no
 // more use, and returns what it said. A network may need a while to notice.
-func untilError(t *testing.T, link transport.Link, frame []byte) error {
+func untilError(t *testing.T, link transport.Conn, frame []byte) error {
 	t.Helper()
 	pause := time.NewTicker(time.Millisecond)
 	defer pause.Stop()
-	deadline := time.After(waitMax)
+	deadline := time.After(maxWait)
 	for {
 		if err := link.Send(frame); err != nil {
 			return err

@@ -33,10 +33,10 @@ const (
 // commandBytes is about the size of a batch with one acquire.
 const commandBytes = 100
 
-// proposeMax bounds a proposal, readyMax the wait for leaders.
+// maxPropose bounds a proposal, readyMax the wait for leaders.
 const (
-	proposeMax = 10 * time.Second
-	readyMax   = time.Minute
+	maxPropose = 10 * time.Second
+	maxReady   = time.Minute
 )
 
 // Node is the service of a node's process.
@@ -107,7 +107,7 @@ func replicaConfig(group, replica uint64) config.Config {
 
 // WaitReady waits until all groups take proposals.
 func (n *Node) WaitReady(member.Nothing, *member.Nothing) error {
-	ctx, cancel := context.WithTimeout(context.Background(), readyMax)
+	ctx, cancel := context.WithTimeout(context.Background(), maxReady)
 	defer cancel()
 	for _, session := range n.sessions {
 		for {
@@ -139,7 +139,7 @@ func (n *Node) Close() error {
 type proposer struct{ node *Node }
 
 func (p *proposer) Acquire(ctx context.Context, keys []string) error {
-	ctx, cancel := context.WithTimeout(ctx, proposeMax)
+	ctx, cancel := context.WithTimeout(ctx, maxPropose)
 	defer cancel()
 	for _, key := range keys {
 		hash := fnv.New32a()

@@ -122,12 +122,12 @@ func (c *cluster) Close() error {
 	return errors.Join(append(errs, member.StopAll(c.servers[:], syscall.SIGTERM))...)
 }
 
-// statusMax bounds a question for the leader.
-const statusMax = 10 * time.Second
+// maxStatus bounds a question for the leader.
+const maxStatus = 10 * time.Second
 
 // Leader implements peer.Failing: one member leads for all keys.
 func (c *cluster) Leader(ctx context.Context, _ string) (int, error) {
-	ctx, cancel := context.WithTimeout(ctx, statusMax)
+	ctx, cancel := context.WithTimeout(ctx, maxStatus)
 	defer cancel()
 	for i, client := range c.clients {
 		status, err := client.Status(ctx, c.ports.Address(i))

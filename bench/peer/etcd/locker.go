@@ -21,7 +21,7 @@ type locker struct {
 
 // newClient connects to one member. It logs nothing: what fails is returned too.
 func newClient(address string) (*clientv3.Client, error) {
-	return clientv3.New(clientv3.Config{Endpoints: []string{address}, DialTimeout: startMax, Logger: zap.NewNop()})
+	return clientv3.New(clientv3.Config{Endpoints: []string{address}, DialTimeout: maxStart, Logger: zap.NewNop()})
 }
 
 // Dial opens a locker at a member, with a client of its own.

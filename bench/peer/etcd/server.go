@@ -14,8 +14,8 @@ import (
 // Role is what a member's process is started as.
 const Role = "etcd"
 
-// startMax is how long the members may take to find one another.
-const startMax = time.Minute
+// maxStart is how long the members may take to find one another.
+const maxStart = time.Minute
 
 // Server is the service of a member's process.
 type Server struct{ etcd *embed.Etcd }
@@ -55,7 +55,7 @@ func (s *Server) Open(start Start, _ *member.Nothing) error {
 		return err
 	}
 	s.etcd = etcd
-	timer := time.NewTimer(startMax)
+	timer := time.NewTimer(maxStart)
 	defer timer.Stop()
 	select {
 	case <-etcd.Server.ReadyNotify():
@@ -63,7 +63,7 @@ func (s *Server) Open(start Start, _ *member.Nothing) error {
 	case err := <-etcd.Err():
 		return err
 	case <-timer.C:
-		return fmt.Errorf("not ready within %v", startMax)
+		return fmt.Errorf("not ready within %v", maxStart)
 	}
 }
 

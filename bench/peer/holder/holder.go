@@ -14,8 +14,8 @@ import (
 // Role is what a holder's process is started as.
 const Role = "holder"
 
-// dialMax bounds how long a holder waits for its server and its key.
-const dialMax = time.Minute
+// maxDial bounds how long a holder waits for its server and its key.
+const maxDial = time.Minute
 
 // Dialer opens a Locker at a server.
 type Dialer func(ctx context.Context, address string, ttl time.Duration) (crew.Locker, error)
@@ -41,7 +41,7 @@ func (c *Client) Hold(l Lock, _ *member.Nothing) error {
 	if dial == nil {
 		return fmt.Errorf("holder: no client for %q", l.Peer)
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), dialMax)
+	ctx, cancel := context.WithTimeout(context.Background(), maxDial)
 	defer cancel()
 	locker, err := dial(context.Background(), l.Address, l.TTL)
 	if err != nil {

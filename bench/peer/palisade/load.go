@@ -120,7 +120,7 @@ func (n *Node) Weigh(_ member.Nothing, w *peer.Weight) error {
 func (n *Node) standing() (leases, waits int) {
 	for _, g := range n.node.Status().Groups {
 		leases += g.Leases
-		waits += g.Waits
+		waits += g.Waiters
 	}
 	return leases, waits
 }

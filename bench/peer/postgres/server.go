@@ -18,8 +18,8 @@ import (
 // runs the server when the benchmark is run by root, whom it refuses.
 const user = "postgres"
 
-// connectionsMax is above the workers of any workload.
-const connectionsMax = 1100
+// maxConnections is above the workers of any workload.
+const maxConnections = 1100
 
 // Peer opens a PostgreSQL server.
 type Peer struct{}
@@ -76,7 +76,7 @@ func (p Peer) Open(ctx context.Context, s peer.Setup) (peer.Cluster, error) {
 	}
 	start := func(port int) (*exec.Cmd, error) {
 		return command("postgres", "-D", filepath.Join(dir, "data"), "-k", "", "-p", strconv.Itoa(port),
-			"-c", "listen_addresses=127.0.0.1", "-c", "max_connections="+strconv.Itoa(connectionsMax))
+			"-c", "listen_addresses=127.0.0.1", "-c", "max_connections="+strconv.Itoa(maxConnections))
 	}
 	// SIGINT does not wait for connections.
 	return single.Program{Name: p.Name(), Command: start, Dial: Dial, Stop: syscall.SIGINT}.Open(ctx, dir)

@@ -33,10 +33,10 @@ admin.enableServer=false
 4lw.commands.whitelist=srvr
 `
 
-// askMax bounds a question to a server, askAgain is when it is asked again while
+// maxAsk bounds a question to a server, askAgain is when it is asked again while
 // it does not serve yet.
 const (
-	askMax   = 2 * time.Second
+	maxAsk   = 2 * time.Second
 	askAgain = 100 * time.Millisecond
 )
 
@@ -69,7 +69,7 @@ func (c *cluster) clientPort(i int) int { return c.ports.Port(i) }
 // mode asks the server i what it is: "leader", "follower", or "" when it does
 // not serve.
 func (c *cluster) mode(ctx context.Context, i int) string {
-	ctx, cancel := context.WithTimeout(ctx, askMax)
+	ctx, cancel := context.WithTimeout(ctx, maxAsk)
 	defer cancel()
 	conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", c.ports.Address(i))
 	if err != nil {

@@ -36,7 +36,7 @@ func TestAdmit(t *testing.T) {
 	defer n.stopIdentity()
 	peer := func(node uint64, change func(*transport.Peer)) transport.Peer {
 		p := transport.Peer{Accepted: true, Hello: transport.Hello{
-			Node: node, Directory: [16]byte{byte(node)}, Incarnation: 5, Start: [16]byte{9},
+			Node: node, Directory: [16]byte{byte(node)}, Incarnation: 5, BootID: [16]byte{9},
 		}}
 		change(&p)
 		return p
@@ -50,17 +50,17 @@ func TestAdmit(t *testing.T) {
 	}{
 		{"a peer that was never met", peer(2, same), 0, ""},
 		{"the same again", peer(2, same), 0, ""},
-		{"its next start", peer(2, func(p *transport.Peer) { p.Incarnation, p.Start = 6, [16]byte{10} }), 0, ""},
-		{"its start before", peer(2, same), CodeOlder, "start 6 of node 2 was met, this is start 5"},
-		{"another process of the same start", peer(2, func(p *transport.Peer) { p.Incarnation = 6 }), CodeCopy, "two run from copies"},
+		{"its next start", peer(2, func(p *transport.Peer) { p.Incarnation, p.BootID = 6, [16]byte{10} }), 0, ""},
+		{"its start before", peer(2, same), CodeStaleDataDir, "start 6 of node 2 was met, this is start 5"},
+		{"another process of the same start", peer(2, func(p *transport.Peer) { p.Incarnation = 6 }), CodeDuplicateNode, "two run from copies"},
 		{"another directory", peer(2, func(p *transport.Peer) { p.Directory, p.Incarnation = [16]byte{77}, 1 }), CodeDirectory,
 			"node 2 came with directory 02000000000000000000000000000000 before, now with 4d000000000000000000000000000000"},
-		{"a node that is not a member", peer(9, same), CodeStranger, "node 9 is not a member"},
+		{"a node that is not a member", peer(9, same), CodeUnknownPeer, "node 9 is not a member"},
 		{"one that says it is this node", peer(1, same), CodeAddress, "here is node 1 already, with another directory"},
-		{"one from a copy of this directory", peer(1, func(p *transport.Peer) { p.Directory = n.identity.Directory }), CodeCopy,
+		{"one from a copy of this directory", peer(1, func(p *transport.Peer) { p.Directory = n.identity.Directory }), CodeDuplicateNode,
 			"here is node 1 already: two run from copies of one directory"},
 		{"another node at the address of node 3", peer(2, func(p *transport.Peer) {
-			p.Incarnation, p.Start, p.Accepted, p.Address = 6, [16]byte{10}, false, address(3)
+			p.Incarnation, p.BootID, p.Accepted, p.Address = 6, [16]byte{10}, false, address(3)
 		}), CodeAddress, "at node-3:1, the address of node 3, there is node 2"},
 		{"itself at the address of node 3", peer(1, func(p *transport.Peer) { p.Accepted, p.Address = false, address(3) }), CodeAddress,
 			"there is node 1"},
@@ -72,12 +72,12 @@ func TestAdmit(t *testing.T) {
 			require.NoError(t, err, c.name)
 			continue
 		}
-		var refused *transport.RefusedError
+		var refused *transport.RejectedError
 		require.ErrorAs(t, err, &refused, c.name)
 		require.Equal(t, c.code, refused.Code, c.name)
 		require.Contains(t, refused.Reason, c.says, c.name)
 	}
-	met, _ := n.identity.Peers.Met(2)
+	met, _ := n.identity.Peers.Lookup(2)
 	require.Equal(t, statemachine.Incarnation(6), met.Incarnation, "who was refused changed nothing")
 }
 
@@ -88,27 +88,27 @@ func TestNobodyIsAdmittedWhoCanNotBeWrittenDown(t *testing.T) {
 	n := w.open(1, dir)
 	defer n.stopIdentity()
 	require.NoError(t, os.Mkdir(filepath.Join(dir, "peers.json.new"), 0o700)) // every write fails
-	err := n.gate.admit(transport.Peer{Hello: transport.Hello{Node: 2, Incarnation: 1, Start: [16]byte{1}}})
-	var refused *transport.RefusedError
+	err := n.gate.admit(transport.Peer{Hello: transport.Hello{Node: 2, Incarnation: 1, BootID: [16]byte{1}}})
+	var refused *transport.RejectedError
 	require.ErrorAs(t, err, &refused)
 	require.Equal(t, CodeStorage, refused.Code)
-	_, known := n.identity.Peers.Met(2)
+	_, known := n.identity.Peers.Lookup(2)
 	require.False(t, known)
 	require.Contains(t, n.log.String(), "can't be written down")
 }
 
 func TestOnlyRefusalsForEverStopANode(t *testing.T) {
 	for code, forEver := range map[transport.Code]bool{
-		CodeDirectory: true, CodeOlder: true, CodeCopy: true,
-		CodeAddress: false, CodeStranger: false, CodeStorage: false, CodeFailed: false, transport.CodeCluster: false,
+		CodeDirectory: true, CodeStaleDataDir: true, CodeDuplicateNode: true,
+		CodeAddress: false, CodeUnknownPeer: false, CodeStorage: false, CodeFailed: false, transport.CodeCluster: false,
 		transport.CodeCertificate: false, transport.CodeIdentity: false, transport.CodeProtocol: false,
-		transport.CodeHandshake: false, transport.CodeLinks: false, transport.CodeAdmit: false,
+		transport.CodeHandshake: false, transport.CodeTooManyConns: false, transport.CodeAdmit: false,
 	} {
 		for _, byPeer := range []bool{true, false} {
 			n := newTown(t).open(1, t.TempDir())
 			for range 2 {
 				peer := transport.Peer{Hello: transport.Hello{Node: 2}, Address: address(2)}
-				n.gate.dialled(address(2), &transport.RefusedError{Peer: peer, Code: code, ByPeer: byPeer})
+				n.gate.dialled(address(2), &transport.RejectedError{Peer: peer, Code: code, ByPeer: byPeer})
 			}
 			n.stopIdentity()
 			require.Equal(t, forEver && byPeer, len(n.failed) == 1, "%v, by the peer: %v", code, byPeer)
@@ -122,18 +122,18 @@ func TestOnlyRefusalsForEverStopANode(t *testing.T) {
 func TestARefusalByWhoIsNotMeantStopsNobody(t *testing.T) {
 	n := newTown(t).open(1, t.TempDir())
 	defer n.stopIdentity()
-	met := transport.Hello{Node: 2, Directory: [16]byte{2}, Incarnation: 5, Start: [16]byte{5}}
+	met := transport.Hello{Node: 2, Directory: [16]byte{2}, Incarnation: 5, BootID: [16]byte{5}}
 	require.NoError(t, n.gate.admit(transport.Peer{Hello: met, Accepted: true}))
 	refuse := func(change func(*transport.Peer)) {
 		peer := transport.Peer{Hello: met, Address: address(2)}
 		change(&peer)
-		n.gate.dialled(address(2), &transport.RefusedError{Peer: peer, Code: CodeDirectory, ByPeer: true})
+		n.gate.dialled(address(2), &transport.RejectedError{Peer: peer, Code: CodeDirectory, ByPeer: true})
 	}
 	refuse(func(p *transport.Peer) { p.Node = 3 })
 	refuse(func(p *transport.Peer) { p.Hello = transport.Hello{} })
 	refuse(func(p *transport.Peer) { p.Directory = [16]byte{77} })
 	refuse(func(p *transport.Peer) { p.Incarnation = 4 })
-	refuse(func(p *transport.Peer) { p.Start = [16]byte{77} })
+	refuse(func(p *transport.Peer) { p.BootID = [16]byte{77} })
 	require.Empty(t, n.failed)
 	refuse(func(*transport.Peer) {})
 	require.Len(t, n.failed, 1)
@@ -142,21 +142,21 @@ func TestARefusalByWhoIsNotMeantStopsNobody(t *testing.T) {
 func TestStandingsAreThoseOfTheLastDial(t *testing.T) {
 	n := newTown(t).open(1, t.TempDir())
 	defer n.stopIdentity()
-	require.Equal(t, []Standing{{Node: 2}, {Node: 3}}, n.gate.Standings())
-	require.False(t, n.gate.Unreached(3), "nobody has tried")
+	require.Equal(t, []PeerState{{Node: 2}, {Node: 3}}, n.gate.PeerStates())
+	require.False(t, n.gate.Unreachable(3), "nobody has tried")
 	gone := errors.New("gone")
 	n.gate.dialled(address(3), gone)
 	n.gate.dialled(address(2), nil)
 	n.gate.dialled("elsewhere:1", gone)
-	require.Equal(t, []Standing{{Node: 2, Agreed: true}, {Node: 3, Problem: gone}}, n.gate.Standings())
-	require.True(t, n.gate.Unreached(3))
-	require.False(t, n.gate.Unreached(2))
-	refused := &transport.RefusedError{Code: CodeAddress, Reason: "wrong address"}
+	require.Equal(t, []PeerState{{Node: 2, Accepted: true}, {Node: 3, Err: gone}}, n.gate.PeerStates())
+	require.True(t, n.gate.Unreachable(3))
+	require.False(t, n.gate.Unreachable(2))
+	refused := &transport.RejectedError{Code: CodeAddress, Reason: "wrong address"}
 	n.gate.dialled(address(2), refused)
 	n.gate.dialled(address(2), refused)
-	require.Equal(t, Standing{Node: 2, Problem: refused}, n.gate.Standings()[0])
+	require.Equal(t, PeerState{Node: 2, Err: refused}, n.gate.PeerStates()[0])
 	n.gate.dialled(address(2), nil)
-	require.Equal(t, Standing{Node: 2, Agreed: true}, n.gate.Standings()[0])
+	require.Equal(t, PeerState{Node: 2, Accepted: true}, n.gate.PeerStates()[0])
 	log := n.log.String()
 	require.Equal(t, 1, count(log, "do not talk to one another"), "%s", log)
 	require.Contains(t, log, "in other words: wrong address")
@@ -169,21 +169,21 @@ func TestAPeerThatIsNotReachedForLongIsLogged(t *testing.T) {
 	n := newTown(t).open(1, t.TempDir())
 	defer n.stopIdentity()
 	require.NoError(t, n.gate.admit(transport.Peer{Accepted: true, Address: "elsewhere:7", Hello: transport.Hello{
-		Node: 2, Directory: [16]byte{2}, Incarnation: 1, Start: [16]byte{2},
+		Node: 2, Directory: [16]byte{2}, Incarnation: 1, BootID: [16]byte{2},
 	}}))
 	gone := errors.New("connection refused")
 	n.gate.dialled(address(2), gone)
 	n.gate.dialled(address(2), gone)
 	require.NotContains(t, n.log.String(), "not reached", "it may be starting")
-	require.Equal(t, 10*time.Second, silentMax)
-	n.gate.peers[2].since = time.Now().Add(-silentMax)
+	require.Equal(t, 10*time.Second, maxSilent)
+	n.gate.peers[2].since = time.Now().Add(-maxSilent)
 	n.gate.dialled(address(2), gone)
 	n.gate.dialled(address(2), gone)
 	log := n.log.String()
 	require.Equal(t, 1, count(log, "a peer is not reached"), "%s", log)
 	require.Contains(t, log, "connection refused (it calls its own address elsewhere:7)")
-	require.ErrorIs(t, n.gate.Standings()[0].Problem, gone)
-	require.ErrorContains(t, n.gate.Standings()[0].Problem, "elsewhere:7")
+	require.ErrorIs(t, n.gate.PeerStates()[0].Err, gone)
+	require.ErrorContains(t, n.gate.PeerStates()[0].Err, "elsewhere:7")
 	n.gate.dialled(address(2), nil)
 	require.Equal(t, 1, count(n.log.String(), "talk to one another again"))
 }
@@ -199,14 +199,14 @@ func TestAHelloMayComeWhileADialFails(t *testing.T) {
 		defer coming.Done()
 		for range 100 {
 			assert.NoError(t, n.gate.admit(transport.Peer{Accepted: true, Address: "elsewhere:7", Hello: transport.Hello{
-				Node: 2, Directory: [16]byte{2}, Incarnation: 1, Start: [16]byte{2},
+				Node: 2, Directory: [16]byte{2}, Incarnation: 1, BootID: [16]byte{2},
 			}}))
 		}
 	}()
 	for range 100 {
 		n.gate.dialled(address(2), gone)
 		n.gate.mu.Lock()
-		n.gate.peers[2].since = time.Now().Add(-silentMax)
+		n.gate.peers[2].since = time.Now().Add(-maxSilent)
 		n.gate.mu.Unlock()
 		n.gate.dialled(address(2), gone)
 		n.gate.dialled(address(2), nil)
@@ -220,9 +220,9 @@ func TestADialThatWasGivenUpIsNoNews(t *testing.T) {
 	defer n.stopIdentity()
 	n.gate.dialled(address(2), nil)
 	n.gate.dialled(address(2), fmt.Errorf("dial: %w", context.Canceled))
-	require.Equal(t, Standing{Node: 2, Agreed: true}, n.gate.Standings()[0])
+	require.Equal(t, PeerState{Node: 2, Accepted: true}, n.gate.PeerStates()[0])
 	n.gate.dialled(address(2), context.DeadlineExceeded)
-	require.Equal(t, Standing{Node: 2, Problem: context.DeadlineExceeded}, n.gate.Standings()[0])
+	require.Equal(t, PeerState{Node: 2, Err: context.DeadlineExceeded}, n.gate.PeerStates()[0])
 }
 
 func count(text, part string) int { return strings.Count(text, part) }

@@ -24,16 +24,16 @@ type Config struct {
 	Addresses map[statemachine.NodeID]string
 	// Peers is where those met are noted.
 	Peers *identity.Peers
-	// Retry is the time after which a peer is greeted again that did not say
+	// RetryInterval is the time after which a peer is greeted again that did not say
 	// yes, and Again after which one is that did.
-	Retry, Again time.Duration
+	RetryInterval, ProbeInterval time.Duration
 	// Explain says for people why one of two nodes refuses the other.
-	Explain func(*transport.RefusedError) error
+	Explain func(*transport.RejectedError) error
 	// Logger is told when what a peer says changes, and of peers that are not
 	// reached for long.
 	Logger *slog.Logger
 	// Fail is called when a peer has refused this node for ever, at most once.
-	Fail func(*transport.RefusedError)
+	Fail func(*transport.RejectedError)
 }
 
 // Gate is the admission of one node. It is safe for concurrent use.
@@ -86,9 +86,9 @@ func New(cfg Config) *Gate {
 	return g
 }
 
-// Member returns this node for a transport.
-func (g *Gate) Member() transport.Member {
-	return transport.Member{Self: g.cfg.Self, Admit: g.admit}
+// Endpoint returns this node for a transport.
+func (g *Gate) Endpoint() transport.Endpoint {
+	return transport.Endpoint{Self: g.cfg.Self, Admit: g.admit}
 }
 
 // Admitted reports whether frames may pass.
@@ -119,7 +119,7 @@ func (g *Gate) admit(p transport.Peer) error {
 		if p.Node == g.cfg.Self.Node {
 			return g.sameNode(p)
 		}
-		return refuse(CodeStranger, "node %d is not a member", node)
+		return refuse(CodeUnknownPeer, "node %d is not a member", node)
 	}
 	if g.hasFailed() {
 		return refuse(CodeFailed, "node %d takes no part: a peer has refused it for ever", g.cfg.Self.Node)
@@ -130,13 +130,13 @@ func (g *Gate) admit(p transport.Peer) error {
 		g.mu.Unlock()
 	}
 	met := acquaintance(p)
-	err := g.cfg.Peers.Meet(node, met, func(before identity.Acquaintance, known bool) error {
+	err := g.cfg.Peers.Record(node, met, func(before identity.PeerRecord, known bool) error {
 		if !known {
 			return nil
 		}
 		return follows(node, before, met)
 	})
-	var refused *transport.RefusedError
+	var refused *transport.RejectedError
 	switch {
 	case errors.Is(err, identity.ErrClosed):
 		return refuse(CodeFailed, "node %d is closing", g.cfg.Self.Node)
@@ -152,25 +152,25 @@ func (g *Gate) admit(p transport.Peer) error {
 func (g *Gate) sameNode(p transport.Peer) error {
 	self := g.cfg.Self
 	switch {
-	case p.Start == self.Start:
+	case p.BootID == self.BootID:
 		return refuse(CodeAddress, "node %d has reached itself", self.Node)
 	case p.Directory != self.Directory:
 		return refuse(CodeAddress, "here is node %d already, with another directory", self.Node)
 	}
-	return refuse(CodeCopy, "here is node %d already: two run from copies of one directory", self.Node)
+	return refuse(CodeDuplicateNode, "here is node %d already: two run from copies of one directory", self.Node)
 }
 
 // follows says whether a start of a node may come after the newest that was
 // met.
-func follows(node statemachine.NodeID, before, now identity.Acquaintance) error {
+func follows(node statemachine.NodeID, before, now identity.PeerRecord) error {
 	switch {
 	case now.Directory != before.Directory:
 		return refuse(CodeDirectory, "node %d came with directory %s before, now with %s", node, before.Directory, now.Directory)
 	case now.Incarnation < before.Incarnation:
-		return refuse(CodeOlder, "start %d of node %d was met, this is start %d: it runs from an older copy of its directory",
+		return refuse(CodeStaleDataDir, "start %d of node %d was met, this is start %d: it runs from an older copy of its directory",
 			before.Incarnation, node, now.Incarnation)
-	case now.Incarnation == before.Incarnation && now.Start != before.Start:
-		return refuse(CodeCopy, "start %d of node %d was met in another process: two run from copies of one directory",
+	case now.Incarnation == before.Incarnation && now.BootID != before.BootID:
+		return refuse(CodeDuplicateNode, "start %d of node %d was met in another process: two run from copies of one directory",
 			before.Incarnation, node)
 	}
 	return nil
@@ -178,14 +178,14 @@ func follows(node statemachine.NodeID, before, now identity.Acquaintance) error 
 
 func refuse(code transport.Code, format string, args ...any) error {
 	err := fmt.Errorf(format, args...)
-	return &transport.RefusedError{Code: code, Reason: err.Error(), Err: err}
+	return &transport.RejectedError{Code: code, Reason: err.Error(), Err: err}
 }
 
 // current returns an error unless a frame comes from the newest start of a
 // peer.
 func (g *Gate) current(from transport.Peer) error {
-	met, known := g.cfg.Peers.Met(statemachine.NodeID(from.Node))
-	if !known || met.Start != from.Start || met.Directory != from.Directory {
+	met, known := g.cfg.Peers.Lookup(statemachine.NodeID(from.Node))
+	if !known || met.BootID != from.BootID || met.Directory != from.Directory {
 		return fmt.Errorf("admission: %s has been followed by a newer start", from)
 	}
 	return nil
@@ -211,9 +211,9 @@ func (g *Gate) dialled(address string, err error) {
 	case before.problem == nil:
 		p.since = time.Now()
 	}
-	var was, refused *transport.RefusedError
+	var was, refused *transport.RejectedError
 	wasRefused, isRefused := errors.As(before.problem, &was), errors.As(err, &refused)
-	silent := err != nil && !isRefused && !p.told && time.Since(p.since) >= silentMax
+	silent := err != nil && !isRefused && !p.told && time.Since(p.since) >= maxSilent
 	p.told = p.told || silent || isRefused
 	reason := p.because(err)
 	g.mu.Unlock()
@@ -245,9 +245,9 @@ func (g *Gate) Stop() (first bool) {
 	return first
 }
 
-// silentMax is for how long a peer may not be reached before that is logged: a
+// maxSilent is for how long a peer may not be reached before that is logged: a
 // restart takes less, as a rule.
-const silentMax = 10 * time.Second
+const maxSilent = 10 * time.Second
 
 // counts reports whether a peer's refusal for ever counts. One that is not who
 // was dialled, that lost its directory, or that runs from an older copy lacks
@@ -257,42 +257,42 @@ func (g *Gate) counts(p transport.Peer) bool {
 	if node != g.nodeAt[p.Address] {
 		return false
 	}
-	before, known := g.cfg.Peers.Met(node)
+	before, known := g.cfg.Peers.Lookup(node)
 	return !known || follows(node, before, acquaintance(p)) == nil
 }
 
 // acquaintance is what is remembered of a peer.
-func acquaintance(p transport.Peer) identity.Acquaintance {
-	return identity.Acquaintance{Directory: p.Directory, Incarnation: statemachine.Incarnation(p.Incarnation), Start: p.Start}
+func acquaintance(p transport.Peer) identity.PeerRecord {
+	return identity.PeerRecord{Directory: p.Directory, Incarnation: statemachine.Incarnation(p.Incarnation), BootID: p.BootID}
 }
 
-// Unreached reports whether the last dial to a peer failed.
-func (g *Gate) Unreached(node statemachine.NodeID) bool {
+// Unreachable reports whether the last dial to a peer failed.
+func (g *Gate) Unreachable(node statemachine.NodeID) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	p := g.peers[node]
 	return p != nil && p.problem != nil
 }
 
-// Standing is how this node stands with a peer.
-type Standing struct {
+// PeerState is how this node stands with a peer.
+type PeerState struct {
 	Node statemachine.NodeID
 	// Agreed: the last dial to it succeeded.
-	Agreed bool
-	// Problem is what the last dial met; nil if it succeeded or there was none
+	Accepted bool
+	// Err is what the last dial met; nil if it succeeded or there was none
 	// yet.
-	Problem error
+	Err error
 }
 
-// Standings returns how this node stands with each peer, in the order of
+// PeerStates returns how this node stands with each peer, in the order of
 // their ids.
-func (g *Gate) Standings() []Standing {
+func (g *Gate) PeerStates() []PeerState {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	all := make([]Standing, 0, len(g.peers))
+	all := make([]PeerState, 0, len(g.peers))
 	for _, node := range slices.Sorted(maps.Keys(g.peers)) {
 		p := g.peers[node]
-		all = append(all, Standing{node, p.agreed, p.because(p.problem)})
+		all = append(all, PeerState{node, p.agreed, p.because(p.problem)})
 	}
 	return all
 }

@@ -39,7 +39,7 @@ type node struct {
 	inner    transport.Network
 	outer    transport.Network
 	got      chan string // frames that came through
-	failed   chan *transport.RefusedError
+	failed   chan *transport.RejectedError
 	log      *strings.Builder
 	stop     func()
 }
@@ -76,22 +76,22 @@ func (w *town) start(id statemachine.NodeID, dir string) *node {
 // open makes a node that does nothing by itself.
 func (w *town) open(id statemachine.NodeID, dir string) *node {
 	w.t.Helper()
-	who, err := identity.Open(dir, id, identity.Certificate{Cluster: "town", Members: []statemachine.NodeID{1, 2, 3}})
+	who, err := identity.Open(dir, id, identity.Bootstrap{Cluster: "town", Members: []statemachine.NodeID{1, 2, 3}})
 	require.NoError(w.t, err)
 	n := &node{
-		town: w, identity: who, got: make(chan string, 10), failed: make(chan *transport.RefusedError, 10), log: &strings.Builder{},
+		town: w, identity: who, got: make(chan string, 10), failed: make(chan *transport.RejectedError, 10), log: &strings.Builder{},
 	}
 	n.gate = New(Config{
 		Self: transport.Hello{
-			Cluster: who.Certificate.Sum(), Node: uint64(id), Directory: who.Directory,
-			Incarnation: uint64(who.Incarnation), Start: who.Start, Protocol: transport.Versions{Lowest: 1, Highest: 1},
+			ClusterID: who.Bootstrap.Sum(), Node: uint64(id), Directory: who.Directory,
+			Incarnation: uint64(who.Incarnation), BootID: who.BootID, Protocol: transport.Versions{Lowest: 1, Highest: 1},
 		},
 		Addresses: map[statemachine.NodeID]string{1: address(1), 2: address(2), 3: address(3)},
-		Peers:     who.Peers, Retry: time.Millisecond, Again: time.Millisecond, Logger: slog.New(slog.NewTextHandler(n.log, nil)),
-		Fail:    func(r *transport.RefusedError) { n.failed <- r },
-		Explain: func(r *transport.RefusedError) error { return errors.New("in other words: " + r.Reason) },
+		Peers:     who.Peers, RetryInterval: time.Millisecond, ProbeInterval: time.Millisecond, Logger: slog.New(slog.NewTextHandler(n.log, nil)),
+		Fail:    func(r *transport.RejectedError) { n.failed <- r },
+		Explain: func(r *transport.RejectedError) error { return errors.New("in other words: " + r.Reason) },
 	})
-	n.inner, err = w.network.Join(n.gate.Member())
+	n.inner, err = w.network.Join(n.gate.Endpoint())
 	require.NoError(w.t, err)
 	n.outer = n.gate.Network(n.inner)
 	return n
@@ -103,10 +103,10 @@ func (n *node) Receive(_ transport.Peer, _ transport.Kind, frame []byte) error {
 	return nil
 }
 
-func (n *node) dial(to statemachine.NodeID) (transport.Link, error) {
+func (n *node) dial(to statemachine.NodeID) (transport.Conn, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
-	return n.outer.Dial(ctx, address(n.identity.Node), address(to), transport.Messages)
+	return n.outer.Dial(ctx, address(n.identity.Node), address(to), transport.KindRaft)
 }
 
 // dialInVain dials a node that refuses this one for ever. The dial that the gate
@@ -115,7 +115,7 @@ func (n *node) dialInVain(to statemachine.NodeID) {
 	n.town.t.Helper()
 	_, err := n.dial(to)
 	if !errors.Is(err, errFailed) {
-		require.ErrorIs(n.town.t, err, transport.ErrRefused)
+		require.ErrorIs(n.town.t, err, transport.ErrRejected)
 	}
 }
 
@@ -164,15 +164,15 @@ func TestABlankNodeIsSilentUntilEveryPeerHasSaidYes(t *testing.T) {
 	ctx, cancel := context.WithCancel(context.Background())
 	waiting := make(chan error, 1)
 	go func() {
-		_, err := one.outer.Dial(ctx, address(1), address(2), transport.Messages)
+		_, err := one.outer.Dial(ctx, address(1), address(2), transport.KindRaft)
 		waiting <- err
 	}()
 	// What comes is dropped: this frame gets past the sender's gate only
 	// because it takes the inner network.
-	link, err := two.inner.Dial(ctx, address(2), address(1), transport.Messages)
+	link, err := two.inner.Dial(ctx, address(2), address(1), transport.KindRaft)
 	require.NoError(t, err)
 	require.NoError(t, link.Send([]byte("too early")))
-	snapshot, err := two.inner.Dial(ctx, address(2), address(1), transport.Chunks)
+	snapshot, err := two.inner.Dial(ctx, address(2), address(1), transport.KindSnapshot)
 	require.NoError(t, err)
 	for snapshot.Send([]byte("part")) == nil { // a snapshot is refused aloud, not dropped
 		runtimeYield()
@@ -199,8 +199,8 @@ func reached(n *node, peer statemachine.NodeID) <-chan struct{} {
 	go func() {
 		defer close(done)
 		for ended := time.Now().Add(patience); time.Now().Before(ended); runtimeYield() {
-			for _, s := range n.gate.Standings() {
-				if s.Node == peer && s.Agreed {
+			for _, s := range n.gate.PeerStates() {
+				if s.Node == peer && s.Accepted {
 					return
 				}
 			}
@@ -249,7 +249,7 @@ func TestAnOlderCopyOfADirectoryIsRefusedForEver(t *testing.T) {
 	one := w.start(1, old)
 	one.dialInVain(2)
 	refused := await(t, one.failed, "the refusal")
-	require.Equal(t, CodeOlder, refused.Code)
+	require.Equal(t, CodeStaleDataDir, refused.Code)
 	require.Contains(t, refused.Reason, "start 3 of node 1 was met, this is start 2")
 	require.Empty(t, two.failed)
 }
@@ -264,7 +264,7 @@ func TestTwoProcessesFromCopiesOfOneDirectory(t *testing.T) {
 	one.stop()
 	second := w.start(1, copied)
 	second.dialInVain(2)
-	require.Equal(t, CodeCopy, await(t, second.failed, "the refusal").Code)
+	require.Equal(t, CodeDuplicateNode, await(t, second.failed, "the refusal").Code)
 }
 
 // Node 2 met later starts of node 1 than node 3 did. The older copy that node 2
@@ -301,7 +301,7 @@ func TestANodeThatWasRefusedForEverTakesNoPart(t *testing.T) {
 	defer back.Close()
 
 	one.dialInVain(2)
-	require.Equal(t, CodeOlder, await(t, one.failed, "the refusal").Code)
+	require.Equal(t, CodeStaleDataDir, await(t, one.failed, "the refusal").Code)
 	require.ErrorIs(t, link.Send([]byte("a vote")), errFailed)
 	require.NoError(t, link.Close())
 	_, err = one.dial(3)
@@ -311,7 +311,7 @@ func TestANodeThatWasRefusedForEverTakesNoPart(t *testing.T) {
 	}
 	require.Empty(t, one.got)
 	_, err = three.dial(1)
-	var refused *transport.RefusedError
+	var refused *transport.RejectedError
 	require.ErrorAs(t, err, &refused)
 	require.Equal(t, CodeFailed, refused.Code)
 	require.Empty(t, three.failed, "that is not for ever")
@@ -328,8 +328,8 @@ func TestANodeThatReachesItselfGoesOn(t *testing.T) {
 	defer listener.Close()
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
-	_, err = n.outer.Dial(ctx, address(1), "name-of-2:1", transport.Messages)
-	var refused *transport.RefusedError
+	_, err = n.outer.Dial(ctx, address(1), "name-of-2:1", transport.KindRaft)
+	var refused *transport.RejectedError
 	require.ErrorAs(t, err, &refused)
 	require.Equal(t, CodeAddress, refused.Code)
 	require.Contains(t, refused.Reason, "node 1 has reached itself")
@@ -347,7 +347,7 @@ func TestAMemberThatLostItsDirectoryStopsNobody(t *testing.T) {
 	wrong.stop()
 	one := w.start(1, dirs[0])
 	_, err := one.dial(3)
-	var refused *transport.RefusedError
+	var refused *transport.RejectedError
 	require.ErrorAs(t, err, &refused)
 	require.True(t, refused.ByPeer)
 	require.Equal(t, CodeDirectory, refused.Code)
@@ -368,12 +368,12 @@ func TestStandingsFollowAPeerThatNothingIsSentTo(t *testing.T) {
 	gone := make(chan struct{})
 	go func() {
 		defer close(gone)
-		for one.gate.Standings()[0].Agreed {
+		for one.gate.PeerStates()[0].Accepted {
 			runtimeYield()
 		}
 	}()
 	await(t, gone, "node 1 to see that node 2 has gone")
-	require.ErrorIs(t, one.gate.Standings()[0].Problem, transport.ErrUnreachable)
+	require.ErrorIs(t, one.gate.PeerStates()[0].Err, transport.ErrUnreachable)
 	w.start(2, dirs[1])
 	await(t, reached(one, 2), "node 1 to reach node 2 again")
 }

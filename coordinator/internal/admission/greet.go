@@ -9,8 +9,8 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-// greetMax bounds one greeting.
-const greetMax = 5 * time.Second
+// maxGreet bounds one greeting.
+const maxGreet = 5 * time.Second
 
 // Run greets all peers, opens the gate once each has said yes, and goes on to
 // greet them now and then, so that Standings tell how things are, and a node
@@ -49,7 +49,7 @@ func (g *Gate) open(ctx context.Context) {
 			return
 		}
 		g.cfg.Logger.Error("that this node was let in can't be written down", "err", err)
-		if !g.pause(ctx, g.cfg.Retry) {
+		if !g.pause(ctx, g.cfg.RetryInterval) {
 			return
 		}
 	}
@@ -59,16 +59,16 @@ func (g *Gate) open(ctx context.Context) {
 func (g *Gate) greet(ctx context.Context, inner transport.Network, node statemachine.NodeID, agreed func()) {
 	self, to := g.cfg.Addresses[statemachine.NodeID(g.cfg.Self.Node)], g.cfg.Addresses[node]
 	for {
-		bounded, cancel := context.WithTimeout(ctx, greetMax)
-		link, err := inner.Dial(bounded, self, to, transport.Messages)
+		bounded, cancel := context.WithTimeout(ctx, maxGreet)
+		link, err := inner.Dial(bounded, self, to, transport.KindRaft)
 		cancel()
 		g.dialled(to, err)
-		pause := g.cfg.Retry
+		pause := g.cfg.RetryInterval
 		if err == nil {
 			// Nothing is sent over it; the next dial finds the way again.
 			_ = link.Close()
 			agreed()
-			pause = g.cfg.Again
+			pause = g.cfg.ProbeInterval
 		}
 		if !g.pause(ctx, pause) {
 			return

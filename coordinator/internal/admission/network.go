@@ -28,7 +28,7 @@ func (n *network) Listen(address string, h transport.Handler) (io.Closer, error)
 }
 
 // Dial implements transport.Network.
-func (n *network) Dial(ctx context.Context, from, to string, kind transport.Kind) (transport.Link, error) {
+func (n *network) Dial(ctx context.Context, from, to string, kind transport.Kind) (transport.Conn, error) {
 	select {
 	case <-n.gate.admitted:
 	case <-ctx.Done():
@@ -42,12 +42,12 @@ func (n *network) Dial(ctx context.Context, from, to string, kind transport.Kind
 	if err != nil {
 		return nil, err
 	}
-	return &gatedLink{Link: link, gate: n.gate}, nil
+	return &gatedLink{Conn: link, gate: n.gate}, nil
 }
 
 // gatedLink takes no frames once the node has failed.
 type gatedLink struct {
-	transport.Link
+	transport.Conn
 	gate *Gate
 }
 
@@ -56,7 +56,7 @@ func (l *gatedLink) Send(frame []byte) error {
 	if l.gate.hasFailed() {
 		return errFailed
 	}
-	return l.Link.Send(frame)
+	return l.Conn.Send(frame)
 }
 
 // errFailed says that this node has failed; see Gate.Stop.
@@ -82,7 +82,7 @@ func (d *doorkeeper) Receive(from transport.Peer, kind transport.Kind, frame []b
 	switch {
 	case d.gate.Admitted():
 		return d.handler.Receive(from, kind, frame)
-	case kind == transport.Chunks:
+	case kind == transport.KindSnapshot:
 		// A part of a snapshot that was dropped would be waited for.
 		return errBlank
 	}

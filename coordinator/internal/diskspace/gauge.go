@@ -52,8 +52,8 @@ func Check(gauge Gauge, dir string) error {
 	if err != nil {
 		return err
 	}
-	if free < Needed {
-		return &Error{Dir: dir, FreeBytes: free, NeededBytes: Needed}
+	if free < MinFreeBytes {
+		return &Error{Dir: dir, FreeBytes: free, NeededBytes: MinFreeBytes}
 	}
 	return nil
 }

@@ -56,10 +56,10 @@ func TestCheck(t *testing.T) {
 			return bytes, err
 		}
 	}
-	require.NoError(t, Check(free(Needed, nil), "dir"))
+	require.NoError(t, Check(free(MinFreeBytes, nil), "dir"))
 	var short *Error
-	require.ErrorAs(t, Check(free(Needed-1, nil), "dir"), &short)
-	require.Equal(t, Error{Dir: "dir", FreeBytes: Needed - 1, NeededBytes: Needed}, *short)
+	require.ErrorAs(t, Check(free(MinFreeBytes-1, nil), "dir"), &short)
+	require.Equal(t, Error{Dir: "dir", FreeBytes: MinFreeBytes - 1, NeededBytes: MinFreeBytes}, *short)
 	unknown := errors.New("no answer")
 	require.ErrorIs(t, Check(free(0, unknown), "dir"), unknown)
 }

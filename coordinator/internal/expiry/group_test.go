@@ -38,7 +38,7 @@ type sender struct {
 func newGroup(t *testing.T) *group {
 	g := &group{
 		t:        t,
-		machine:  statemachine.New(statemachine.Genesis{Group: 1, Members: []statemachine.NodeID{1, 2, 3}}),
+		machine:  statemachine.New(statemachine.Bootstrap{Group: 1, Members: []statemachine.NodeID{1, 2, 3}}),
 		proposer: New(retry),
 		nodes:    make(map[statemachine.NodeID]*sender),
 	}
@@ -52,7 +52,7 @@ func newGroup(t *testing.T) *group {
 // led returns a group in office since the start of the clock.
 func led(t *testing.T) *group {
 	g := newGroup(t)
-	g.proposer.TakeOffice(g.now)
+	g.proposer.Promote(g.now)
 	return g
 }
 
@@ -62,7 +62,7 @@ func (g *group) send(node statemachine.NodeID, commands ...statemachine.Command)
 	s.batch++
 	g.apply(statemachine.Batch{
 		Node: node, Directory: statemachine.DirectoryID{byte(node)}, Incarnation: s.incarnation,
-		Number: s.batch, Speaks: statemachine.Binary, Commands: commands,
+		Number: s.batch, MaxVersion: statemachine.CurrentVersion, Commands: commands,
 	})
 }
 
@@ -81,7 +81,7 @@ func (g *group) lease(node statemachine.NodeID, ttl, limit time.Duration) statem
 	key := fmt.Sprintf("key-%d-%d-%d", node, s.incarnation, s.seq)
 	g.send(node, statemachine.Acquire{
 		Seq: s.seq, Claims: []statemachine.Claim{{Key: key, Mode: statemachine.Exclusive}},
-		TTL: ttl, Limit: limit,
+		TTL: ttl, MaxHold: limit,
 	})
 	id := statemachine.LeaseID{Node: node, Incarnation: s.incarnation, Seq: s.seq}
 	_, held := g.machine.Lease(id)

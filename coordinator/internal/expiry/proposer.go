@@ -7,8 +7,8 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// pollMax is the longest time between two calls of Due in office.
-const pollMax = time.Second
+// maxPoll is the longest time between two calls of Due in office.
+const maxPoll = time.Second
 
 // shortest is the least TTL that the pace of the loop follows. A node that
 // checks its configuration never asks for so short a lease; one that does not
@@ -71,14 +71,14 @@ func New(retry time.Duration) *Proposer {
 // granted now. It costs O(leases). An office is left; the caller takes it
 // again after a barrier.
 func (p *Proposer) Reset(now clock.Instant, m *statemachine.Machine) {
-	p.LeaveOffice()
+	p.Demote()
 	clear(p.marks)
-	for _, presence := range m.Presences() {
-		p.hear(now, presence.Node, presence.Incarnation, presence.Last)
+	for _, presence := range m.Sessions() {
+		p.hear(now, presence.Node, presence.Incarnation, presence.LastBatch)
 	}
 	p.limits.clear()
-	for lease := range m.LimitedLeases() {
-		p.limits.add(lease.ID, now.Add(min(lease.Limit, longest)))
+	for lease := range m.MaxHoldLeases() {
+		p.limits.add(lease.ID, now.Add(min(lease.MaxHold, longest)))
 	}
 }
 
@@ -98,7 +98,7 @@ func (p *Proposer) Observe(now clock.Instant, m *statemachine.Machine, events []
 			if !p.office {
 				continue
 			}
-			if w, ok := m.Wait(e.Lease); ok {
+			if w, ok := m.Waiter(e.Lease); ok {
 				sooner = p.paced(now, w.TTL) || sooner
 			}
 		case statemachine.Ended:
@@ -115,8 +115,8 @@ func (p *Proposer) applied(now clock.Instant, m *statemachine.Machine, e statema
 	before, known := p.marks[e.Node]
 	followed := known && before.incarnation != 0 && before.incarnation != e.Incarnation
 	p.hear(now, e.Node, e.Incarnation, e.Number)
-	presence, ok := m.Presence(e.Node)
-	return followed || ok && presence.Left || m.UpgradeTo(statemachine.Binary)
+	presence, ok := m.Session(e.Node)
+	return followed || ok && presence.Closed || m.UpgradeTo(statemachine.CurrentVersion)
 }
 
 // granted starts the limit of a lease that has one.
@@ -125,10 +125,10 @@ func (p *Proposer) granted(now clock.Instant, m *statemachine.Machine, id statem
 	if !ok {
 		return false // it ended in the same batch
 	}
-	if lease.Limit <= 0 {
+	if lease.MaxHold <= 0 {
 		return p.paced(now, lease.TTL)
 	}
-	due := now.Add(min(lease.Limit, longest))
+	due := now.Add(min(lease.MaxHold, longest))
 	p.limits.add(id, due)
 	return due < p.wake || p.paced(now, lease.TTL)
 }
@@ -159,9 +159,9 @@ func (p *Proposer) paced(now clock.Instant, ttl time.Duration) bool {
 	return now.Add(poll(ttl)) < p.wake
 }
 
-// TakeOffice notes that this replica leads and has passed a barrier. Nodes
+// Promote notes that this replica leads and has passed a barrier. Nodes
 // that could not be heard before get T/2 from now; see deadline.
-func (p *Proposer) TakeOffice(now clock.Instant) {
+func (p *Proposer) Promote(now clock.Instant) {
 	p.office, p.since, p.last, p.wake = true, now, now, now
 	p.upgraded = proposal{}
 	for _, m := range p.marks {
@@ -169,11 +169,11 @@ func (p *Proposer) TakeOffice(now clock.Instant) {
 	}
 }
 
-// LeaveOffice notes that this replica no longer leads, or does not know it.
-func (p *Proposer) LeaveOffice() { p.office = false }
+// Demote notes that this replica no longer leads, or does not know it.
+func (p *Proposer) Demote() { p.office = false }
 
-// InOffice reports whether this replica may propose.
-func (p *Proposer) InOffice() bool { return p.office }
+// IsLeader reports whether this replica may propose.
+func (p *Proposer) IsLeader() bool { return p.office }
 
 // Due returns what to propose now, and remembers it as proposed. Outside
 // office it returns the zero Plan. It costs O(presences × distinct TTLs), and
@@ -182,7 +182,7 @@ func (p *Proposer) Due(now clock.Instant, m *statemachine.Machine) Plan {
 	if !p.office {
 		return Plan{}
 	}
-	presences := m.Presences()
+	presences := m.Sessions()
 	ttls := make([][]time.Duration, len(presences))
 	pace := time.Duration(0)
 	for i, presence := range presences {
@@ -194,14 +194,14 @@ func (p *Proposer) Due(now clock.Instant, m *statemachine.Machine) Plan {
 	// A loop that stood still may have missed that another replica leads,
 	// and the nodes may have been cut off together with it.
 	if pace > 0 && now.Sub(p.last) > max(pace, shortest)/4 {
-		p.LeaveOffice()
+		p.Demote()
 		return Plan{Barrier: true}
 	}
 	p.last = now
 
 	plan := Plan{Wake: now.Add(poll(pace))}
-	if m.UpgradeTo(statemachine.Binary) && p.again(now, &p.upgraded, &plan) {
-		plan.Batches = append(plan.Batches, []statemachine.Command{statemachine.Upgrade{Version: statemachine.Binary}})
+	if m.UpgradeTo(statemachine.CurrentVersion) && p.again(now, &p.upgraded, &plan) {
+		plan.Batches = append(plan.Batches, []statemachine.Command{statemachine.Upgrade{Version: statemachine.CurrentVersion}})
 	}
 	for i, presence := range presences {
 		p.dueOf(now, m, presence, ttls[i], &plan)
@@ -212,18 +212,18 @@ func (p *Proposer) Due(now clock.Instant, m *statemachine.Machine) Plan {
 }
 
 // dueOf adds to the plan what is due of one node.
-func (p *Proposer) dueOf(now clock.Instant, m *statemachine.Machine, presence statemachine.Presence, ttls []time.Duration, plan *Plan) {
+func (p *Proposer) dueOf(now clock.Instant, m *statemachine.Machine, presence statemachine.Session, ttls []time.Duration, plan *Plan) {
 	mk := p.marks[presence.Node]
-	if mk == nil || mk.incarnation != presence.Incarnation || mk.batch != presence.Last {
+	if mk == nil || mk.incarnation != presence.Incarnation || mk.batch != presence.LastBatch {
 		// The instant that was noted belongs to an older batch. To count
 		// from now is late and therefore safe; to name the newer batch with
 		// the older instant would end the leases of a node that is alive.
-		mk = p.hear(now, presence.Node, presence.Incarnation, presence.Last)
+		mk = p.hear(now, presence.Node, presence.Incarnation, presence.LastBatch)
 	}
-	if m.Leftovers(presence.Node) > 0 && p.again(now, &mk.swept, plan) {
+	if m.Orphans(presence.Node) > 0 && p.again(now, &mk.swept, plan) {
 		plan.Batches = append(plan.Batches, []statemachine.Command{statemachine.Sweep{Node: presence.Node}})
 	}
-	if presence.Left {
+	if presence.Closed {
 		return // all that it has is swept
 	}
 	due := time.Duration(0)
@@ -238,7 +238,7 @@ func (p *Proposer) dueOf(now clock.Instant, m *statemachine.Machine, presence st
 	if due == 0 {
 		return
 	}
-	expire := statemachine.Expire{Node: presence.Node, Incarnation: mk.incarnation, Last: mk.batch, TTL: due}
+	expire := statemachine.Expire{Node: presence.Node, Incarnation: mk.incarnation, LastBatch: mk.batch, TTL: due}
 	if mk.expire != expire {
 		mk.expired = proposal{} // the node was heard, or a larger T fell due
 	}
@@ -266,8 +266,8 @@ func (p *Proposer) dueLimits(now clock.Instant, m *statemachine.Machine, plan *P
 			continue
 		}
 		p.limits.add(id, now.Add(p.retry))
-		commands = append(commands, statemachine.ExpireLimit{Lease: id})
-		if len(commands) == statemachine.SliceMax {
+		commands = append(commands, statemachine.ExpireMaxHold{Lease: id})
+		if len(commands) == statemachine.MaxExpiriesPerEntry {
 			plan.Batches = append(plan.Batches, commands)
 			commands = nil
 		}
@@ -300,9 +300,9 @@ func (p *Proposer) hear(now clock.Instant, node statemachine.NodeID, incarnation
 	return mk
 }
 
-// Heard returns when this replica last heard from a node; false for an unknown
+// LastRenewal returns when this replica last heard from a node; false for an unknown
 // one.
-func (p *Proposer) Heard(node statemachine.NodeID) (clock.Instant, bool) {
+func (p *Proposer) LastRenewal(node statemachine.NodeID) (clock.Instant, bool) {
 	mk := p.marks[node]
 	if mk == nil {
 		return 0, false
@@ -317,7 +317,7 @@ func (plan *Plan) wakeBy(at clock.Instant) { plan.Wake = min(plan.Wake, at) }
 // group is ttl; 0 means that there is no request.
 func poll(ttl time.Duration) time.Duration {
 	if ttl <= 0 {
-		return pollMax
+		return maxPoll
 	}
-	return min(max(ttl, shortest)/16, pollMax)
+	return min(max(ttl, shortest)/16, maxPoll)
 }

@@ -18,9 +18,9 @@ func TestOffice(t *testing.T) {
 		g.restart(1)
 		g.at(time.Minute)
 		require.Equal(t, Plan{}, g.proposer.Due(g.now, g.machine))
-		g.proposer.TakeOffice(g.now)
+		g.proposer.Promote(g.now)
 		require.NotEmpty(t, g.due().Batches)
-		g.proposer.LeaveOffice()
+		g.proposer.Demote()
 		require.Equal(t, Plan{}, g.proposer.Due(g.now, g.machine))
 	})
 
@@ -28,7 +28,7 @@ func TestOffice(t *testing.T) {
 		g := newGroup(t)
 		g.lease(1, 2*second, 0)
 		g.at(1900 * time.Millisecond)
-		g.proposer.TakeOffice(g.now)
+		g.proposer.Promote(g.now)
 		require.Empty(t, g.run(2900*time.Millisecond))
 		require.Equal(t, g.expireOf(1, 2*second), g.one(g.due()))
 	})
@@ -37,7 +37,7 @@ func TestOffice(t *testing.T) {
 		g := newGroup(t)
 		g.lease(1, 2*second, 0)
 		g.at(1900 * time.Millisecond)
-		g.proposer.TakeOffice(g.now)
+		g.proposer.Promote(g.now)
 		require.Empty(t, g.run(2800*time.Millisecond))
 		g.send(1)
 		require.Empty(t, g.run(4800*time.Millisecond))
@@ -57,8 +57,8 @@ func TestOffice(t *testing.T) {
 						proposed = append(proposed, g.due().Batches...)
 						break
 					}
-					g.proposer.LeaveOffice()
-					g.proposer.TakeOffice(g.now)
+					g.proposer.Demote()
+					g.proposer.Promote(g.now)
 				}
 				require.NotEmpty(t, proposed)
 				require.GreaterOrEqual(t, g.now, clock.Instant(2*second))
@@ -72,7 +72,7 @@ func TestOffice(t *testing.T) {
 		g.lease(1, 2*second, 0)
 		g.run(2 * second)
 		require.Len(t, g.due().Batches, 1)
-		g.proposer.TakeOffice(g.now.Add(-10 * second))
+		g.proposer.Promote(g.now.Add(-10 * second))
 		g.proposer.last = g.now
 		require.Len(t, g.due().Batches, 1)
 	})
@@ -86,7 +86,7 @@ func TestOffice(t *testing.T) {
 		g.due()
 		g.at(1000*time.Millisecond + 1)
 		require.Equal(t, Plan{Barrier: true}, g.proposer.Due(g.now, g.machine))
-		require.False(t, g.proposer.InOffice())
+		require.False(t, g.proposer.IsLeader())
 		require.Equal(t, Plan{}, g.proposer.Due(g.now, g.machine), "a barrier has to be passed first")
 	})
 
@@ -96,7 +96,7 @@ func TestOffice(t *testing.T) {
 		g.due()
 		g.at(2500 * time.Millisecond) // long past the deadline
 		require.True(t, g.proposer.Due(g.now, g.machine).Barrier)
-		g.proposer.TakeOffice(g.now)
+		g.proposer.Promote(g.now)
 		require.Empty(t, g.run(3500*time.Millisecond))
 		require.Len(t, g.due().Batches, 1)
 	})

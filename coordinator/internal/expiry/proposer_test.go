@@ -17,7 +17,7 @@ const second = time.Second
 // incarnation.
 func (g *group) expireOf(node statemachine.NodeID, ttl time.Duration) statemachine.Expire {
 	s := g.nodes[node]
-	return statemachine.Expire{Node: node, Incarnation: s.incarnation, Last: s.batch, TTL: ttl}
+	return statemachine.Expire{Node: node, Incarnation: s.incarnation, LastBatch: s.batch, TTL: ttl}
 }
 
 func TestExpire(t *testing.T) {
@@ -70,7 +70,7 @@ func TestExpire(t *testing.T) {
 		for _, ttl := range []time.Duration{3 * second, second, 2 * second} {
 			g.lease(1, ttl, 0)
 		}
-		g.proposer.TakeOffice(g.now)
+		g.proposer.Promote(g.now)
 		for g.now < clock.Instant(2500*time.Millisecond) {
 			g.proposer.last = g.now // the loop was busy elsewhere
 			g.now = g.now.Add(100 * time.Millisecond)
@@ -123,12 +123,12 @@ func TestExpire(t *testing.T) {
 
 	t.Run("GoesOnAtOnceWhileSlicesLeaveARest", func(t *testing.T) {
 		g := led(t)
-		const leases = 2*statemachine.SliceMax + statemachine.SliceMax/2
+		const leases = 2*statemachine.MaxExpiriesPerEntry + statemachine.MaxExpiriesPerEntry/2
 		for range leases {
 			g.lease(1, 2*second, 0)
 		}
 		g.run(2 * second)
-		for _, rest := range []int{leases - statemachine.SliceMax, statemachine.SliceMax / 2, 0} {
+		for _, rest := range []int{leases - statemachine.MaxExpiriesPerEntry, statemachine.MaxExpiriesPerEntry / 2, 0} {
 			plan := g.due()
 			require.Equal(t, g.expireOf(1, 2*second), g.one(plan))
 			require.Empty(t, g.due().Batches, "one slice at a time")
@@ -161,11 +161,11 @@ func TestResetCountsEveryPresenceAsHeardNowAndEveryLimitAsGrantedNow(t *testing.
 	limited := g.lease(2, time.Hour, 2*second)
 	g.run(1900 * time.Millisecond)
 	g.proposer.Reset(g.now, g.machine)
-	require.False(t, g.proposer.InOffice())
-	g.proposer.TakeOffice(g.now)
+	require.False(t, g.proposer.IsLeader())
+	g.proposer.Promote(g.now)
 	require.Empty(t, g.run(3900*time.Millisecond))
 	require.Equal(t, [][]statemachine.Command{
-		{g.expireOf(1, 2*second)}, {statemachine.ExpireLimit{Lease: limited}},
+		{g.expireOf(1, 2*second)}, {statemachine.ExpireMaxHold{Lease: limited}},
 	}, g.due().Batches)
 }
 
@@ -196,7 +196,7 @@ func TestSweep(t *testing.T) {
 		g := led(t)
 		g.lease(1, 2*second, 0)
 		g.run(1900 * time.Millisecond)
-		g.send(1, statemachine.Leave{})
+		g.send(1, statemachine.CloseSession{})
 		require.True(t, g.sooner)
 		require.Equal(t, statemachine.Sweep{Node: 1}, g.one(g.due()))
 		again := g.run(5 * second)
@@ -208,7 +208,7 @@ func TestSweep(t *testing.T) {
 
 	t.Run("GoesOnAtOnceWhileSlicesLeaveARest", func(t *testing.T) {
 		g := led(t)
-		for range statemachine.SliceMax + 1 {
+		for range statemachine.MaxExpiriesPerEntry + 1 {
 			g.lease(1, 2*second, 0)
 		}
 		g.restart(1)
@@ -244,7 +244,7 @@ func TestUpgradeIsProposedAsSoonAsAllMembersSpeakIt(t *testing.T) {
 	}
 	require.True(t, g.sooner)
 	plan := g.due()
-	require.Equal(t, statemachine.Upgrade{Version: statemachine.Binary}, g.one(plan))
+	require.Equal(t, statemachine.Upgrade{Version: statemachine.CurrentVersion}, g.one(plan))
 	require.Empty(t, g.due().Batches)
 	g.carry(plan.Batches)
 	require.Empty(t, g.run(time.Minute), "the group has it")
@@ -328,10 +328,10 @@ func TestEqualReplicasMakeEqualPlans(t *testing.T) {
 			case 4:
 				g.restart(node)
 			case 5:
-				g.proposer.TakeOffice(g.now)
+				g.proposer.Promote(g.now)
 			case 6:
 				g.proposer.Reset(g.now, g.machine)
-				g.proposer.TakeOffice(g.now)
+				g.proposer.Promote(g.now)
 			case 7:
 				g.send(node)
 			default:
@@ -339,7 +339,7 @@ func TestEqualReplicasMakeEqualPlans(t *testing.T) {
 				plan := g.proposer.Due(g.now, g.machine)
 				plans = append(plans, plan)
 				if plan.Barrier {
-					g.proposer.TakeOffice(g.now)
+					g.proposer.Promote(g.now)
 				}
 				if random.Intn(2) == 0 {
 					g.carry(plan.Batches)

@@ -24,26 +24,26 @@ type Env struct {
 	Wall func() time.Time
 	// Network makes a node a member of the network that carries the links
 	// between nodes; nil: TCP.
-	Network func(transport.Member) (transport.Network, error)
+	Network func(transport.Endpoint) (transport.Network, error)
 	// SnapshotEntries is how many entries lie between snapshots; 0: the
 	// engine's setting.
 	SnapshotEntries uint64
-	// LeadersStay keeps the node from asking for the leadership of the groups that
+	// DisablePlacement keeps the node from asking for the leadership of the groups that
 	// serve it most.
-	LeadersStay bool
+	DisablePlacement bool
 	// Gauge reads how much disk space is free; nil: the operating system's.
 	Gauge diskspace.Gauge
 	// LogFS and StoreFS hold the files of the Raft log and of the machines,
 	// EngineFS what the engine keeps besides; nil: the operating system's.
 	LogFS, StoreFS vfs.FS
 	EngineFS       raftnode.FS
-	// Moved is called whenever the local replica of a group has applied an
+	// OnChange is called whenever the local replica of a group has applied an
 	// entry, has installed a state or knows of another leader. It must not
 	// block. nil: nobody wants to know.
-	Moved func()
-	// Opened is told by Open what else can be done with the node; nil:
+	OnChange func()
+	// OnOpen is told by Open what else can be done with the node; nil:
 	// nobody wants to know.
-	Opened func(Controls)
+	OnOpen func(Controls)
 }
 
 // Controls is what the test kit may do with an open node, beyond the public
@@ -60,14 +60,14 @@ type Controls struct {
 	// Dump returns the state of a group's local replica, readable and the
 	// same on all replicas at the same index.
 	Dump func(group int) (index uint64, dump string, err error)
-	// Lead asks for the leadership of a group to be moved to a node.
-	Lead func(group int, to uint64) error
-	// Faults counts what happened to a group's local replica.
-	Faults func(group int) Faults
+	// TransferLeadership asks for the leadership of a group to be moved to a node.
+	TransferLeadership func(group int, to uint64) error
+	// Stats counts what happened to a group's local replica.
+	Stats func(group int) Stats
 }
 
-// Faults are counters by which a test shows that its fault happened.
-type Faults struct {
+// Stats are counters by which a test shows that its fault happened.
+type Stats struct {
 	LeaderChanges, ExpiriesProposed, SweepsProposed, SnapshotsInstalled, SnapshotsCreated uint64
 }
 
@@ -91,8 +91,8 @@ func From(ctx context.Context) Env {
 	if env.Gauge == nil {
 		env.Gauge = diskspace.Free
 	}
-	if env.Moved == nil {
-		env.Moved = func() {}
+	if env.OnChange == nil {
+		env.OnChange = func() {}
 	}
 	return env
 }

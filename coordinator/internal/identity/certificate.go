@@ -11,10 +11,10 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// Certificate is the birth certificate of a cluster. It is stored as JSON and
+// Bootstrap is the birth certificate of a cluster. It is stored as JSON and
 // hashed in that form: fields may be added at the end, with omitempty, and
 // never changed.
-type Certificate struct {
+type Bootstrap struct {
 	Cluster string                `json:"cluster"`
 	Members []statemachine.NodeID `json:"members"` // sorted
 	Groups  int                   `json:"groups"`
@@ -24,8 +24,8 @@ type Certificate struct {
 	Engine  string                `json:"engine"` // constants of the engine that a directory is bound to
 }
 
-// Born returns the certificate as it is hashed.
-func (c Certificate) Born() string {
+// Encode returns the certificate as it is hashed.
+func (c Bootstrap) Encode() string {
 	data, err := json.Marshal(c)
 	if err != nil {
 		panic("identity: a certificate of plain values must encode: " + err.Error())
@@ -33,22 +33,22 @@ func (c Certificate) Born() string {
 	return string(data)
 }
 
-// ReadBorn reads what another node says that it was born with.
-func ReadBorn(born string) (Certificate, error) {
-	var c Certificate
+// DecodeBootstrap reads what another node says that it was born with.
+func DecodeBootstrap(born string) (Bootstrap, error) {
+	var c Bootstrap
 	if err := json.Unmarshal([]byte(born), &c); err != nil {
-		return Certificate{}, fmt.Errorf("a birth certificate: %w", err)
+		return Bootstrap{}, fmt.Errorf("a birth certificate: %w", err)
 	}
 	return c, nil
 }
 
 // Sum returns the SHA-256 of the certificate: the name of the cluster that no
 // other cluster has.
-func (c Certificate) Sum() [sha256.Size]byte { return sha256.Sum256([]byte(c.Born())) }
+func (c Bootstrap) Sum() [sha256.Size]byte { return sha256.Sum256([]byte(c.Encode())) }
 
-// Deployment returns the engine's deployment id: the first 8 bytes of the
+// DeploymentID returns the engine's deployment id: the first 8 bytes of the
 // hash, never zero.
-func (c Certificate) Deployment() uint64 {
+func (c Bootstrap) DeploymentID() uint64 {
 	sum := c.Sum()
 	return max(1, binary.BigEndian.Uint64(sum[:8]))
 }
@@ -57,7 +57,7 @@ func (c Certificate) Deployment() uint64 {
 // something that never changes. It is ErrFormat if no configuration sets that.
 type MismatchError struct {
 	Dir        string
-	What       string
+	Field      string
 	Stored     string
 	Configured string
 }
@@ -68,7 +68,7 @@ func (e *MismatchError) Error() string {
 	if e.ofVersion() {
 		whose = "this version"
 	}
-	return fmt.Sprintf("%s: %s: the directory was made with %s, %s has %s", e.Dir, e.What, e.Stored, whose, e.Configured)
+	return fmt.Sprintf("%s: %s: the directory was made with %s, %s has %s", e.Dir, e.Field, e.Stored, whose, e.Configured)
 }
 
 // Is makes errors.Is(err, ErrFormat) true of what a version of this library
@@ -76,14 +76,14 @@ func (e *MismatchError) Error() string {
 func (e *MismatchError) Is(target error) bool { return target == ErrFormat && e.ofVersion() }
 
 func (e *MismatchError) ofVersion() bool {
-	return e.What == "slots" || e.What == "hash" || e.What == "engine"
+	return e.Field == "slots" || e.Field == "hash" || e.Field == "engine"
 }
 
 // Difference is a field of two certificates that is not the same.
-type Difference struct{ What, Ours, Theirs string }
+type Difference struct{ Field, Ours, Theirs string }
 
 // Compare returns the fields in which two certificates differ.
-func (c Certificate) Compare(theirs Certificate) []Difference {
+func (c Bootstrap) Compare(theirs Bootstrap) []Difference {
 	var differences []Difference
 	ours, other := reflect.ValueOf(c), reflect.ValueOf(theirs)
 	for i := range ours.NumField() {
@@ -97,16 +97,16 @@ func (c Certificate) Compare(theirs Certificate) []Difference {
 }
 
 // compare returns a *MismatchError for each field that differs.
-func (c Certificate) compare(dir string, configured Certificate) []error {
+func (c Bootstrap) compare(dir string, configured Bootstrap) []error {
 	var problems []error
 	for _, d := range c.Compare(configured) {
-		problems = append(problems, &MismatchError{dir, d.What, d.Ours, d.Theirs})
+		problems = append(problems, &MismatchError{dir, d.Field, d.Ours, d.Theirs})
 	}
 	return problems
 }
 
 // normal returns the certificate with its members sorted.
-func (c Certificate) normal() Certificate {
+func (c Bootstrap) normal() Bootstrap {
 	c.Members = slices.Sorted(slices.Values(c.Members))
 	return c
 }

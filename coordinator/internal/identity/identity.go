@@ -28,7 +28,7 @@ var (
 	// one does not go on with.
 	ErrFormat = errors.New("the directory has another format")
 	// ErrDamaged: a file of it is missing or can't be read.
-	ErrDamaged = errors.New("the directory is damaged")
+	ErrCorrupt = errors.New("the directory is damaged")
 )
 
 const (
@@ -46,31 +46,31 @@ type Identity struct {
 	Node        statemachine.NodeID
 	Directory   statemachine.DirectoryID
 	Incarnation statemachine.Incarnation
-	Certificate Certificate
-	// Start is the random id of this start. A copy of the directory may have
+	Bootstrap   Bootstrap
+	// BootID is the random id of this start. A copy of the directory may have
 	// the same incarnation, but never the same start.
-	Start StartID
+	BootID BootID
 	// Peers is what is remembered of the other members.
 	Peers *Peers
 	lock  *os.File
 }
 
-// StartID is the random id of one start of a node.
-type StartID [16]byte
+// BootID is the random id of one start of a node.
+type BootID [16]byte
 
 // stored is the content of identity.json.
 type stored struct {
 	Format      int                 `json:"format"`
 	Node        statemachine.NodeID `json:"node"`
 	Directory   string              `json:"directory"`
-	Certificate Certificate         `json:"certificate"`
+	Certificate Bootstrap           `json:"certificate"`
 }
 
 // Open locks the directory, makes it if it is missing or empty, compares it
 // with the configuration, and raises the incarnation. On failure nothing of
 // an existing directory has changed, except that the incarnation may have
 // been raised.
-func Open(dir string, node statemachine.NodeID, configured Certificate) (*Identity, error) {
+func Open(dir string, node statemachine.NodeID, configured Bootstrap) (*Identity, error) {
 	if err := makeDir(filepath.Clean(dir)); err != nil {
 		return nil, fmt.Errorf("data directory: %w", err)
 	}
@@ -119,7 +119,7 @@ func syncDir(dir string) error {
 // peer that has met the directory would refuse another one of the same node.
 var errUnmet = errors.New("this directory has met no peer yet, so nothing is lost if it is removed and made anew")
 
-func open(dir string, node statemachine.NodeID, configured Certificate) (*Identity, error) {
+func open(dir string, node statemachine.NodeID, configured Bootstrap) (*Identity, error) {
 	s, err := read(dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		s, err = create(dir, node, configured)
@@ -139,11 +139,11 @@ func open(dir string, node statemachine.NodeID, configured Certificate) (*Identi
 		}
 		return nil, errors.Join(problems...)
 	}
-	id := &Identity{Dir: dir, Node: node, Certificate: s.Certificate}
+	id := &Identity{Dir: dir, Node: node, Bootstrap: s.Certificate}
 	if err := readID(s.Directory, id.Directory[:]); err != nil {
-		return nil, fmt.Errorf("%w: %s: directory: %w", ErrDamaged, filepath.Join(dir, identityFile), err)
+		return nil, fmt.Errorf("%w: %s: directory: %w", ErrCorrupt, filepath.Join(dir, identityFile), err)
 	}
-	if _, err := rand.Read(id.Start[:]); err != nil {
+	if _, err := rand.Read(id.BootID[:]); err != nil {
 		return nil, fmt.Errorf("start id: %w", err)
 	}
 	if id.Peers, err = openPeers(dir); err != nil {
@@ -161,19 +161,19 @@ func read(dir string) (stored, error) {
 	}
 	var s stored
 	if err := json.Unmarshal(data, &s); err != nil {
-		return stored{}, fmt.Errorf("%w: %s: %w", ErrDamaged, path, err)
+		return stored{}, fmt.Errorf("%w: %s: %w", ErrCorrupt, path, err)
 	}
 	if s.Format > Format {
 		return stored{}, fmt.Errorf("%w: %s is of format %d, this version reads up to %d", ErrFormat, dir, s.Format, Format)
 	}
 	if s.Format != Format {
-		return stored{}, fmt.Errorf("%w: %s: format %d", ErrDamaged, path, s.Format)
+		return stored{}, fmt.Errorf("%w: %s: format %d", ErrCorrupt, path, s.Format)
 	}
 	return s, nil
 }
 
-// fileBytesMax is far above what any file here can have.
-const fileBytesMax = 64 << 10
+// maxFileBytes is far above what any file here can have.
+const maxFileBytes = 64 << 10
 
 // readBounded reads a small file of the directory, whole or not at all.
 func readBounded(path string) ([]byte, error) {
@@ -181,12 +181,12 @@ func readBounded(path string) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("data directory: %w", err)
 	}
-	data, err := io.ReadAll(io.LimitReader(f, fileBytesMax+1))
+	data, err := io.ReadAll(io.LimitReader(f, maxFileBytes+1))
 	if err = errors.Join(err, f.Close()); err != nil {
 		return nil, fmt.Errorf("data directory: %w", err)
 	}
-	if len(data) > fileBytesMax {
-		return nil, fmt.Errorf("%w: %s has more than %d bytes", ErrDamaged, path, fileBytesMax)
+	if len(data) > maxFileBytes {
+		return nil, fmt.Errorf("%w: %s has more than %d bytes", ErrCorrupt, path, maxFileBytes)
 	}
 	return data, nil
 }
@@ -197,7 +197,7 @@ func mayLack(dir, missing string, later ...string) error {
 	for _, name := range later {
 		switch _, err := os.Lstat(filepath.Join(dir, name)); {
 		case err == nil:
-			return fmt.Errorf("%w: %s has %s but no %s", ErrDamaged, dir, name, missing)
+			return fmt.Errorf("%w: %s has %s but no %s", ErrCorrupt, dir, name, missing)
 		case !errors.Is(err, fs.ErrNotExist):
 			return fmt.Errorf("data directory: %w", err)
 		}
@@ -207,7 +207,7 @@ func mayLack(dir, missing string, later ...string) error {
 
 // create writes the identity of a new directory. A directory that has stores
 // but no identity has lost it: founding it anew would vote twice.
-func create(dir string, node statemachine.NodeID, configured Certificate) (stored, error) {
+func create(dir string, node statemachine.NodeID, configured Bootstrap) (stored, error) {
 	if err := mayLack(dir, identityFile, incarnationFile, peersFile, MachinesDir, RaftDir); err != nil {
 		return stored{}, err
 	}
@@ -239,7 +239,7 @@ func raise(dir string) (statemachine.Incarnation, error) {
 		return 0, err
 	default:
 		if last, err = strconv.ParseUint(strings.TrimSpace(string(data)), 10, 63); err != nil {
-			return 0, fmt.Errorf("%w: %s: %w", ErrDamaged, path, err)
+			return 0, fmt.Errorf("%w: %s: %w", ErrCorrupt, path, err)
 		}
 	}
 	next := last + 1

@@ -13,8 +13,8 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-func certificate() Certificate {
-	return Certificate{
+func certificate() Bootstrap {
+	return Bootstrap{
 		Cluster: "billing", Members: []statemachine.NodeID{1, 2, 3}, Groups: 8, Slots: 4096,
 		Hash: "fnv1a64-fold/4096", Epoch: 0, Engine: "engine",
 	}
@@ -83,17 +83,17 @@ func TestDifferentConfigurationIsRefusedNamingBothValues(t *testing.T) {
 	dir := t.TempDir()
 	require.NoError(t, mustOpen(t, dir).Close())
 	for name, c := range map[string]struct {
-		change    func(*Certificate)
+		change    func(*Bootstrap)
 		both      []string
 		ofVersion bool // nothing that is configured
 	}{
-		"cluster": {func(c *Certificate) { c.Cluster = "other" }, []string{"billing", "other"}, false},
-		"members": {func(c *Certificate) { c.Members = []statemachine.NodeID{1, 2, 3, 4, 5} }, []string{"[1 2 3]", "[1 2 3 4 5]"}, false},
-		"groups":  {func(c *Certificate) { c.Groups = 16 }, []string{"8", "16"}, false},
-		"slots":   {func(c *Certificate) { c.Slots = 1 }, []string{"4096", "1"}, true},
-		"hash":    {func(c *Certificate) { c.Hash = "crc" }, []string{"fnv1a64-fold/4096", "crc"}, true},
-		"epoch":   {func(c *Certificate) { c.Epoch = 7 }, []string{"0", "7"}, false},
-		"engine":  {func(c *Certificate) { c.Engine = "v9" }, []string{"engine", "v9"}, true},
+		"cluster": {func(c *Bootstrap) { c.Cluster = "other" }, []string{"billing", "other"}, false},
+		"members": {func(c *Bootstrap) { c.Members = []statemachine.NodeID{1, 2, 3, 4, 5} }, []string{"[1 2 3]", "[1 2 3 4 5]"}, false},
+		"groups":  {func(c *Bootstrap) { c.Groups = 16 }, []string{"8", "16"}, false},
+		"slots":   {func(c *Bootstrap) { c.Slots = 1 }, []string{"4096", "1"}, true},
+		"hash":    {func(c *Bootstrap) { c.Hash = "crc" }, []string{"fnv1a64-fold/4096", "crc"}, true},
+		"epoch":   {func(c *Bootstrap) { c.Epoch = 7 }, []string{"0", "7"}, false},
+		"engine":  {func(c *Bootstrap) { c.Engine = "v9" }, []string{"engine", "v9"}, true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			before := list(t, dir)
@@ -102,26 +102,26 @@ func TestDifferentConfigurationIsRefusedNamingBothValues(t *testing.T) {
 			_, err := Open(dir, 1, changed)
 			var mismatch *MismatchError
 			require.ErrorAs(t, err, &mismatch)
-			require.Equal(t, name, mismatch.What)
+			require.Equal(t, name, mismatch.Field)
 			require.Equal(t, c.both, []string{mismatch.Stored, mismatch.Configured})
 			require.ErrorContains(t, err, dir)
 			require.Equal(t, c.ofVersion, errors.Is(err, ErrFormat))
 			require.Equal(t, c.ofVersion, strings.Contains(err.Error(), "this version has "+c.both[1]), "%v", err)
 			require.Equal(t, !c.ofVersion, strings.Contains(err.Error(), "the configuration has "+c.both[1]), "%v", err)
-			require.NotEqual(t, certificate().Deployment(), changed.Deployment(), "such nodes don't hear one another")
+			require.NotEqual(t, certificate().DeploymentID(), changed.DeploymentID(), "such nodes don't hear one another")
 			require.Equal(t, before, list(t, dir))
 		})
 	}
 	_, err := Open(dir, 2, certificate())
 	var mismatch *MismatchError
 	require.ErrorAs(t, err, &mismatch)
-	require.Equal(t, "node", mismatch.What)
+	require.Equal(t, "node", mismatch.Field)
 	require.ErrorIs(t, err, errUnmet)
 
 	for name, known := range map[string]func(*Peers) error{
 		"Admitted": (*Peers).Admit,
 		"Met": func(p *Peers) error {
-			return p.Meet(2, Acquaintance{Incarnation: 1}, func(Acquaintance, bool) error { return nil })
+			return p.Record(2, PeerRecord{Incarnation: 1}, func(PeerRecord, bool) error { return nil })
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -143,7 +143,7 @@ func TestOrderOfMembersDoesNotMatter(t *testing.T) {
 	c.Members = []statemachine.NodeID{3, 1, 2}
 	id, err := Open(dir, 1, c)
 	require.NoError(t, err)
-	require.Equal(t, certificate().Deployment(), id.Certificate.Deployment())
+	require.Equal(t, certificate().DeploymentID(), id.Bootstrap.DeploymentID())
 	require.NoError(t, id.Close())
 }
 
@@ -152,15 +152,15 @@ func TestDamageIsNamedAndNeverFoundsAnew(t *testing.T) {
 		damage func(t *testing.T, dir string)
 		want   error
 	}{
-		"identity not JSON":        {write(identityFile, "{"), ErrDamaged},
-		"identity empty":           {write(identityFile, ""), ErrDamaged},
-		"identity of format 0":     {write(identityFile, "{}"), ErrDamaged},
+		"identity not JSON":        {write(identityFile, "{"), ErrCorrupt},
+		"identity empty":           {write(identityFile, ""), ErrCorrupt},
+		"identity of format 0":     {write(identityFile, "{}"), ErrCorrupt},
 		"identity of format 2":     {write(identityFile, `{"format":2}`), ErrFormat},
-		"identity too large":       {write(identityFile, strings.Repeat(" ", fileBytesMax+1)), ErrDamaged},
-		"identity gone":            {remove(identityFile), ErrDamaged},
-		"incarnation not a number": {write(incarnationFile, "x"), ErrDamaged},
-		"incarnation empty":        {write(incarnationFile, ""), ErrDamaged},
-		"incarnation gone":         {remove(incarnationFile), ErrDamaged},
+		"identity too large":       {write(identityFile, strings.Repeat(" ", maxFileBytes+1)), ErrCorrupt},
+		"identity gone":            {remove(identityFile), ErrCorrupt},
+		"incarnation not a number": {write(incarnationFile, "x"), ErrCorrupt},
+		"incarnation empty":        {write(incarnationFile, ""), ErrCorrupt},
+		"incarnation gone":         {remove(incarnationFile), ErrCorrupt},
 		"directory id cut short": {func(t *testing.T, dir string) {
 			data, err := os.ReadFile(filepath.Join(dir, identityFile))
 			require.NoError(t, err)
@@ -168,7 +168,7 @@ func TestDamageIsNamedAndNeverFoundsAnew(t *testing.T) {
 			require.NoError(t, id.Close())
 			cut := strings.Replace(string(data), id.Directory.String(), id.Directory.String()[:30], 1)
 			write(identityFile, cut)(t, dir)
-		}, ErrDamaged},
+		}, ErrCorrupt},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
@@ -198,7 +198,7 @@ func TestCrashBeforeRenameKeepsTheOldFile(t *testing.T) {
 func TestCertificateGolden(t *testing.T) {
 	// Both were computed by a second implementation. A change would part every
 	// cluster from its own directories.
-	require.Equal(t, uint64(0x9335cf770164df9e), certificate().Deployment())
+	require.Equal(t, uint64(0x9335cf770164df9e), certificate().DeploymentID())
 	require.Equal(t, "13a13fcf-7e26-5210-bc72-5c2610fc1400", HostID("billing", 1))
 	require.NotEqual(t, HostID("billing", 1), HostID("billing", 2))
 	require.NotEqual(t, HostID("billing", 1), HostID("other", 1))

@@ -13,11 +13,11 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// Acquaintance is a start of another member, as it introduced itself.
-type Acquaintance struct {
+// PeerRecord is a start of another member, as it introduced itself.
+type PeerRecord struct {
 	Directory   statemachine.DirectoryID
 	Incarnation statemachine.Incarnation
-	Start       StartID
+	BootID      BootID
 }
 
 // Peers is what a directory remembers of the other members. What it has
@@ -32,7 +32,7 @@ type Peers struct {
 
 	mu       sync.Mutex
 	admitted bool
-	met      map[statemachine.NodeID]Acquaintance
+	met      map[statemachine.NodeID]PeerRecord
 }
 
 // peersFile is the file of Peers. It is made before the stores are, and
@@ -48,13 +48,13 @@ type storedPeers struct {
 type storedMeeting struct {
 	Directory   string                   `json:"directory"`
 	Incarnation statemachine.Incarnation `json:"incarnation"`
-	Start       string                   `json:"start"`
+	BootID      string                   `json:"start"`
 }
 
 // openPeers reads the file, or makes that of a new directory. One that has
 // stores but forgot whom it met could let a member start over unseen.
 func openPeers(dir string) (*Peers, error) {
-	p := &Peers{dir: dir, met: map[statemachine.NodeID]Acquaintance{}}
+	p := &Peers{dir: dir, met: map[statemachine.NodeID]PeerRecord{}}
 	path := filepath.Join(dir, peersFile)
 	data, err := readBounded(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -68,15 +68,15 @@ func openPeers(dir string) (*Peers, error) {
 	}
 	var s storedPeers
 	if err := json.Unmarshal(data, &s); err != nil {
-		return nil, fmt.Errorf("%w: %s: %w", ErrDamaged, path, err)
+		return nil, fmt.Errorf("%w: %s: %w", ErrCorrupt, path, err)
 	}
 	if s.Met == nil {
-		return nil, fmt.Errorf("%w: %s: it has no list of those met", ErrDamaged, path)
+		return nil, fmt.Errorf("%w: %s: it has no list of those met", ErrCorrupt, path)
 	}
 	for node, m := range s.Met {
-		a := Acquaintance{Incarnation: m.Incarnation}
-		if err := errors.Join(readID(m.Directory, a.Directory[:]), readID(m.Start, a.Start[:])); err != nil {
-			return nil, fmt.Errorf("%w: %s: node %d: %w", ErrDamaged, path, node, err)
+		a := PeerRecord{Incarnation: m.Incarnation}
+		if err := errors.Join(readID(m.Directory, a.Directory[:]), readID(m.BootID, a.BootID[:])); err != nil {
+			return nil, fmt.Errorf("%w: %s: node %d: %w", ErrCorrupt, path, node, err)
 		}
 		p.met[node] = a
 	}
@@ -106,10 +106,10 @@ func (p *Peers) close() {
 }
 
 // write replaces the file.
-func (p *Peers) write(admitted bool, met map[statemachine.NodeID]Acquaintance) error {
+func (p *Peers) write(admitted bool, met map[statemachine.NodeID]PeerRecord) error {
 	s := storedPeers{Admitted: admitted, Met: map[statemachine.NodeID]storedMeeting{}}
 	for node, a := range met {
-		s.Met[node] = storedMeeting{a.Directory.String(), a.Incarnation, hex.EncodeToString(a.Start[:])}
+		s.Met[node] = storedMeeting{a.Directory.String(), a.Incarnation, hex.EncodeToString(a.BootID[:])}
 	}
 	data, err := json.MarshalIndent(s, "", "  ")
 	if err != nil {
@@ -136,19 +136,19 @@ func (p *Peers) Admit() error {
 	return p.replace(true, met)
 }
 
-// Met returns the newest start of a member that was met.
-func (p *Peers) Met(node statemachine.NodeID) (Acquaintance, bool) {
+// Lookup returns the newest start of a member that was met.
+func (p *Peers) Lookup(node statemachine.NodeID) (PeerRecord, bool) {
 	_, met := p.now()
 	a, known := met[node]
 	return a, known
 }
 
-// Meet notes a member's newest start. Whether it may follow the one that was
+// Record notes a member's newest start. Whether it may follow the one that was
 // noted before is for the caller to judge, in judge, which is called with
 // that one; one that changes something is alone meanwhile. On failure, which may be
 // judge's, nothing has changed.
-func (p *Peers) Meet(node statemachine.NodeID, a Acquaintance, judge func(before Acquaintance, known bool) error) error {
-	if before, known := p.Met(node); known && before == a {
+func (p *Peers) Record(node statemachine.NodeID, a PeerRecord, judge func(before PeerRecord, known bool) error) error {
+	if before, known := p.Lookup(node); known && before == a {
 		return judge(before, known) // nothing to write, so no wait for who writes
 	}
 	p.writing.Lock()
@@ -164,14 +164,14 @@ func (p *Peers) Meet(node statemachine.NodeID, a Acquaintance, judge func(before
 }
 
 // now returns what is noted. The map is never changed, only replaced.
-func (p *Peers) now() (bool, map[statemachine.NodeID]Acquaintance) {
+func (p *Peers) now() (bool, map[statemachine.NodeID]PeerRecord) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.admitted, p.met
 }
 
 // replace writes the file and then takes what it says. writing is held.
-func (p *Peers) replace(admitted bool, met map[statemachine.NodeID]Acquaintance) error {
+func (p *Peers) replace(admitted bool, met map[statemachine.NodeID]PeerRecord) error {
 	if p.closed {
 		return ErrClosed
 	}

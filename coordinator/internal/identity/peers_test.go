@@ -12,43 +12,43 @@ import (
 )
 
 // anyone is a judge that lets everybody follow.
-func anyone(Acquaintance, bool) error { return nil }
+func anyone(PeerRecord, bool) error { return nil }
 
-func acquaintance(n byte) Acquaintance {
-	return Acquaintance{Directory: statemachine.DirectoryID{n}, Incarnation: statemachine.Incarnation(n), Start: StartID{n, n}}
+func acquaintance(n byte) PeerRecord {
+	return PeerRecord{Directory: statemachine.DirectoryID{n}, Incarnation: statemachine.Incarnation(n), BootID: BootID{n, n}}
 }
 
 func TestPeersAreRememberedThroughRestarts(t *testing.T) {
 	dir := t.TempDir()
 	id := mustOpen(t, dir)
 	require.False(t, id.Peers.Admitted())
-	_, known := id.Peers.Met(2)
+	_, known := id.Peers.Lookup(2)
 	require.False(t, known)
 
-	require.NoError(t, id.Peers.Meet(2, acquaintance(7), func(before Acquaintance, known bool) error {
+	require.NoError(t, id.Peers.Record(2, acquaintance(7), func(before PeerRecord, known bool) error {
 		require.False(t, known)
 		require.Zero(t, before)
 		return nil
 	}))
-	require.NoError(t, id.Peers.Meet(3, acquaintance(8), anyone))
+	require.NoError(t, id.Peers.Record(3, acquaintance(8), anyone))
 	require.NoError(t, id.Peers.Admit())
 	require.NoError(t, id.Close())
 
 	id = mustOpen(t, dir)
 	require.True(t, id.Peers.Admitted())
-	met, known := id.Peers.Met(2)
+	met, known := id.Peers.Lookup(2)
 	require.True(t, known)
 	require.Equal(t, acquaintance(7), met)
-	require.NoError(t, id.Peers.Meet(2, acquaintance(9), func(before Acquaintance, known bool) error {
+	require.NoError(t, id.Peers.Record(2, acquaintance(9), func(before PeerRecord, known bool) error {
 		require.True(t, known)
 		require.Equal(t, acquaintance(7), before)
 		return nil
 	}))
 	require.NoError(t, id.Close())
 	id = mustOpen(t, dir)
-	met, _ = id.Peers.Met(2)
+	met, _ = id.Peers.Lookup(2)
 	require.Equal(t, acquaintance(9), met)
-	met, _ = id.Peers.Met(3)
+	met, _ = id.Peers.Lookup(3)
 	require.Equal(t, acquaintance(8), met)
 	require.True(t, id.Peers.Admitted())
 	require.NoError(t, id.Close())
@@ -57,20 +57,20 @@ func TestPeersAreRememberedThroughRestarts(t *testing.T) {
 func TestARefusedOrUnwrittenMeetingChangesNothing(t *testing.T) {
 	dir := t.TempDir()
 	id := mustOpen(t, dir)
-	require.NoError(t, id.Peers.Meet(2, acquaintance(1), anyone))
+	require.NoError(t, id.Peers.Record(2, acquaintance(1), anyone))
 	before := list(t, dir)
 	no := errors.New("no")
-	require.ErrorIs(t, id.Peers.Meet(2, acquaintance(2), func(Acquaintance, bool) error { return no }), no)
+	require.ErrorIs(t, id.Peers.Record(2, acquaintance(2), func(PeerRecord, bool) error { return no }), no)
 	require.Equal(t, before, list(t, dir))
 
 	// A directory in the place of the draft makes every write fail.
 	require.NoError(t, os.Mkdir(filepath.Join(dir, peersFile+".new"), 0o700))
-	require.ErrorContains(t, id.Peers.Meet(2, acquaintance(2), anyone), peersFile)
+	require.ErrorContains(t, id.Peers.Record(2, acquaintance(2), anyone), peersFile)
 	require.ErrorContains(t, id.Peers.Admit(), peersFile)
-	met, _ := id.Peers.Met(2)
+	met, _ := id.Peers.Lookup(2)
 	require.Equal(t, acquaintance(1), met)
 	require.False(t, id.Peers.Admitted())
-	require.NoError(t, id.Peers.Meet(2, acquaintance(1), anyone), "what is known need not be written")
+	require.NoError(t, id.Peers.Record(2, acquaintance(1), anyone), "what is known need not be written")
 	require.NoError(t, id.Close())
 }
 
@@ -78,23 +78,23 @@ func TestARefusedOrUnwrittenMeetingChangesNothing(t *testing.T) {
 func TestNothingIsWrittenAfterClose(t *testing.T) {
 	dir := t.TempDir()
 	id := mustOpen(t, dir)
-	require.NoError(t, id.Peers.Meet(2, acquaintance(1), anyone))
+	require.NoError(t, id.Peers.Record(2, acquaintance(1), anyone))
 	require.NoError(t, id.Close())
 	before := list(t, dir)
-	require.ErrorIs(t, id.Peers.Meet(2, acquaintance(2), anyone), ErrClosed)
-	require.ErrorIs(t, id.Peers.Meet(3, acquaintance(2), anyone), ErrClosed)
+	require.ErrorIs(t, id.Peers.Record(2, acquaintance(2), anyone), ErrClosed)
+	require.ErrorIs(t, id.Peers.Record(3, acquaintance(2), anyone), ErrClosed)
 	require.ErrorIs(t, id.Peers.Admit(), ErrClosed)
 	require.Equal(t, before, list(t, dir))
-	require.NoError(t, id.Peers.Meet(2, acquaintance(1), anyone), "what is known need not be written")
+	require.NoError(t, id.Peers.Record(2, acquaintance(1), anyone), "what is known need not be written")
 }
 
 func TestEachStartHasItsOwnID(t *testing.T) {
 	dir := t.TempDir()
-	seen := map[StartID]bool{{}: true}
+	seen := map[BootID]bool{{}: true}
 	for range 3 {
 		id := mustOpen(t, dir)
-		require.False(t, seen[id.Start])
-		seen[id.Start] = true
+		require.False(t, seen[id.BootID])
+		seen[id.BootID] = true
 		require.NoError(t, id.Close())
 	}
 }
@@ -120,7 +120,7 @@ func TestDamagedPeersAreNamed(t *testing.T) {
 			damage(t, dir)
 			before := list(t, dir)
 			_, err := Open(dir, 1, certificate())
-			require.ErrorIs(t, err, ErrDamaged)
+			require.ErrorIs(t, err, ErrCorrupt)
 			require.ErrorContains(t, err, peersFile)
 			require.Equal(t, before, list(t, dir))
 		})
@@ -133,6 +133,6 @@ func TestPeersAreMissedAlsoWhenTheStoresAreGone(t *testing.T) {
 	require.NoError(t, mustOpen(t, dir).Close())
 	remove(peersFile)(t, dir)
 	_, err := Open(dir, 1, certificate())
-	require.ErrorIs(t, err, ErrDamaged)
+	require.ErrorIs(t, err, ErrCorrupt)
 	require.ErrorContains(t, err, peersFile)
 }

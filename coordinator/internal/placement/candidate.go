@@ -10,12 +10,12 @@ import (
 // What it takes to wish for the leadership of a group. Times are in election
 // timeouts.
 const (
-	Window   = 1
-	Windows  = 3
-	Least    = 20
-	Share    = 0.75
-	Pause    = 30
-	PauseMax = 30 * 64
+	Window      = 1
+	Windows     = 3
+	MinRequests = 20
+	Share       = 0.75
+	MinBackoff  = 30
+	MaxBackoff  = 30 * 64
 )
 
 // Step is what the shell has to do next.
@@ -23,10 +23,10 @@ type Step uint8
 
 // The steps.
 const (
-	Nothing Step = iota
-	Hold         // send no batch until Until, but for what a lease needs
-	Ask          // ask the leader to hand over to this node, and hold as before
-	Resume       // send batches again
+	StepNone     Step = iota
+	StepPause         // send no batch until Until, but for what a lease needs
+	StepTransfer      // ask the leader to hand over to this node, and hold as before
+	StepResume        // send batches again
 )
 
 // phase is how far a try has come.
@@ -57,18 +57,18 @@ type Candidate struct {
 
 // New returns the Candidate of a node. election is the election timeout.
 func New(self statemachine.NodeID, election time.Duration) *Candidate {
-	return &Candidate{self: self, election: election, pause: Pause * election}
+	return &Candidate{self: self, election: election, pause: MinBackoff * election}
 }
 
-// Entry takes the events of an entry that was applied.
-func (c *Candidate) Entry(events []statemachine.Event, now clock.Instant) {
+// Observe takes the events of an entry that was applied.
+func (c *Candidate) Observe(events []statemachine.Event, now clock.Instant) {
 	c.roll(now)
 	c.quiet = now
 	for _, e := range events {
 		switch e := e.(type) {
 		case statemachine.Granted:
 			c.count(e.Lease.Node)
-		case statemachine.Refused:
+		case statemachine.CommandRejected:
 			c.count(e.Node)
 		}
 	}
@@ -82,10 +82,10 @@ func (c *Candidate) count(node statemachine.NodeID) {
 	}
 }
 
-// Look says what to do. leader is who leads the group, 0 for nobody; settled says
+// Step says what to do. leader is who leads the group, 0 for nobody; settled says
 // that this node has nothing in flight there; fit, that it would be a good leader,
 // and is called only where that matters.
-func (c *Candidate) Look(now clock.Instant, leader statemachine.NodeID, settled bool, fit func() bool) Step {
+func (c *Candidate) Step(now clock.Instant, leader statemachine.NodeID, settled bool, fit func() bool) Step {
 	c.roll(now)
 	if leader == c.self {
 		c.led(now)
@@ -94,19 +94,19 @@ func (c *Candidate) Look(now clock.Instant, leader statemachine.NodeID, settled 
 	case leader == c.self || leader == 0:
 		return c.leave(now, leader)
 	case c.phase == counting && (c.streak < Windows || now < c.notBefore):
-		return Nothing
+		return StepNone
 	case !fit():
 		return c.leave(now, leader)
 	case c.phase == counting:
 		c.phase, c.quiet, c.until = holding, now, now.Add(c.election/10)
-		return Hold
+		return StepPause
 	case c.phase == holding && settled && now >= c.quietAt():
 		c.phase, c.until = asked, now.Add(c.election/10)
-		return Ask
+		return StepTransfer
 	case now >= c.until:
 		return c.fail(now)
 	}
-	return Nothing
+	return StepNone
 }
 
 // Until returns how long to hold, after Hold and Ask.
@@ -115,7 +115,7 @@ func (c *Candidate) Until() clock.Instant { return c.until }
 // led is for a group that this node leads. What it asked for may have taken longer
 // than it has waited: then it has not failed.
 func (c *Candidate) led(now clock.Instant) {
-	c.pause = Pause * c.election
+	c.pause = MinBackoff * c.election
 	rest := now.Add(c.pause)
 	if c.phase == counting {
 		rest = min(rest, c.notBefore)
@@ -128,10 +128,10 @@ func (c *Candidate) leave(now clock.Instant, leader statemachine.NodeID) Step {
 	c.streak = 0
 	switch {
 	case c.phase == counting || leader == 0 && now < c.until:
-		return Nothing
+		return StepNone
 	case leader == c.self:
 		c.phase = counting
-		return Resume
+		return StepResume
 	}
 	return c.fail(now)
 }
@@ -140,8 +140,8 @@ func (c *Candidate) leave(now clock.Instant, leader statemachine.NodeID) Step {
 func (c *Candidate) fail(now clock.Instant) Step {
 	c.phase, c.streak = counting, 0
 	c.notBefore = now.Add(c.pause)
-	c.pause = min(2*c.pause, PauseMax*c.election)
-	return Resume
+	c.pause = min(2*c.pause, MaxBackoff*c.election)
+	return StepResume
 }
 
 // roll ends a window that is over, and begins the next one. Where requests come
@@ -152,7 +152,7 @@ func (c *Candidate) roll(now clock.Instant) {
 	if age < Window*c.election {
 		return
 	}
-	if age < 2*Window*c.election && c.all >= Least && float64(c.mine) >= Share*float64(c.all) {
+	if age < 2*Window*c.election && c.all >= MinRequests && float64(c.mine) >= Share*float64(c.all) {
 		c.streak++
 	} else {
 		c.streak = 0

@@ -71,7 +71,7 @@ func newHosts(t testing.TB, n, groups int, factory func() config.LogDBFactory) [
 	dir := t.TempDir()
 	members := map[uint64]string{}
 	for id := uint64(1); id <= uint64(n); id++ {
-		members[id] = testutil.Take(t, 1)[0]
+		members[id] = testutil.ReserveAddrs(t, 1)[0]
 	}
 	var hosts []*host
 	for id := uint64(1); id <= uint64(n); id++ {

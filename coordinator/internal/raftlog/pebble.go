@@ -17,10 +17,10 @@ const (
 	// memTablesMax+2 of them at most: pebble keeps old ones to write over.
 	// Entries that are removed before their memtable is full cost no table.
 	memTableBytes    = 8 << 20
-	memTablesMax     = 4 // writers are held back while this many wait for the disk
+	maxMemTables     = 4 // writers are held back while this many wait for the disk
 	blockCacheBytes  = 8 << 20
-	openFilesMax     = 128
-	manifestBytesMax = 1 << 20
+	maxOpenFiles     = 128
+	maxManifestBytes = 1 << 20
 	level0Files      = 8       // compact level 0 at this many files even if they do not overlap
 	level0Depth      = 4       // and at this many that do
 	level0DepthMax   = 24      // writers are held back
@@ -52,11 +52,11 @@ func databaseOptions(fsys vfs.FS, failure *failure, listener *pebble.EventListen
 		FormatMajorVersion: databaseFormat,
 
 		MemTableSize:                memTable,
-		MemTableStopWritesThreshold: memTablesMax,
+		MemTableStopWritesThreshold: maxMemTables,
 
 		CacheSize:           blockCacheBytes,
-		MaxOpenFiles:        openFilesMax,
-		MaxManifestFileSize: manifestBytesMax,
+		MaxOpenFiles:        maxOpenFiles,
+		MaxManifestFileSize: maxManifestBytes,
 
 		// Entries are removed in the order in which they came, by ranges. A table
 		// that such a range covers is dropped without being read, once the range

@@ -7,9 +7,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// logsBytesMax is what the write-ahead logs take on disk: pebble keeps old ones to
+// maxLogsBytes is what the write-ahead logs take on disk: pebble keeps old ones to
 // write over.
-const logsBytesMax = (memTablesMax + 2) * memTableBytes
+const maxLogsBytes = (maxMemTables + 2) * memTableBytes
 
 func openForSpace(t *testing.T) *Store {
 	t.Helper()
@@ -20,7 +20,7 @@ func openForSpace(t *testing.T) *Store {
 
 // TestSpaceOfRemovedEntriesComesBack: nobody asks for it but the writes that follow.
 func TestSpaceOfRemovedEntriesComesBack(t *testing.T) {
-	const groups, rounds, kept, bound = 3, 1000, 1000, logsBytesMax + 4*memTableBytes
+	const groups, rounds, kept, bound = 3, 1000, 1000, maxLogsBytes + 4*memTableBytes
 	s := openForSpace(t)
 	var written, peak uint64
 	for n := uint64(1); n <= rounds; n++ {

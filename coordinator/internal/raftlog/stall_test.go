@@ -48,7 +48,7 @@ func TestAStallIsToldAndEnds(t *testing.T) {
 			list := entries(1, index, index)
 			list[0].Cmd = bytes.Repeat([]byte{1}, memTableBytes/4)
 			err := s.SaveRaftState([]raftpb.Update{update(raftpb.State{Term: 1}, list...)}, 1)
-			if err != nil || index == memTablesMax*5 {
+			if err != nil || index == maxMemTables*5 {
 				wrote <- err
 				return
 			}

@@ -59,9 +59,9 @@ var malformed = map[string]func(p *peer) []byte{
 	"NoFormat":          func(p *peer) []byte { data := p.encoded(); data[0] = 0; return data },
 	"ALaterFormat":      func(p *peer) []byte { data := p.encoded(); data[0]++; return data },
 	"HalfOfABatch":      func(p *peer) []byte { data := p.encoded(); return data[:len(data)/2] },
-	"ABatchCutOff":      func(p *peer) []byte { data := p.encoded(statemachine.Leave{}); return data[:len(data)-1] },
+	"ABatchCutOff":      func(p *peer) []byte { data := p.encoded(statemachine.CloseSession{}); return data[:len(data)-1] },
 	"AByteTooMany":      func(p *peer) []byte { return append(p.encoded(), 0) },
-	"TooManyBytes":      func(*peer) []byte { return make([]byte, statemachine.BatchBytesMax+1) },
+	"TooManyBytes":      func(*peer) []byte { return make([]byte, statemachine.MaxBatchBytes+1) },
 	"TooManyCommands":   func(p *peer) []byte { return p.withCommands(0xce, 0xff, 0xff, 0xff, 0xff) },
 	"CommandsThatLack":  func(p *peer) []byte { return p.withCommands(0xcd, 0x0f, 0xff) },
 	"ANumberInLongForm": func(p *peer) []byte { return p.withCommands(0xcc, 0) },
@@ -82,10 +82,10 @@ func claimsOf(keys ...string) (claims []statemachine.Claim) {
 // refusals are batches with one command that every node refuses alike.
 var refusals = map[string]struct {
 	data   func(p *peer) []byte
-	reason statemachine.RefuseReason
+	reason statemachine.CommandRejectReason
 }{
-	"ACommandOfNoKind":    {func(p *peer) []byte { return p.withCommands(1, 99, 1, 0xc4, 3, 1, 2, 3) }, statemachine.RefusedVersion},
-	"ACommandOfALaterOne": {func(p *peer) []byte { return p.withCommands(1, 1, 9, 0xc4, 1, 0xff) }, statemachine.RefusedVersion},
+	"ACommandOfNoKind":    {func(p *peer) []byte { return p.withCommands(1, 99, 1, 0xc4, 3, 1, 2, 3) }, statemachine.RejectedVersion},
+	"ACommandOfALaterOne": {func(p *peer) []byte { return p.withCommands(1, 1, 9, 0xc4, 1, 0xff) }, statemachine.RejectedVersion},
 	"NoKey":               acquireOf(statemachine.Acquire{Seq: 99, TTL: 1}),
 	"AnEmptyKey":          acquireOf(statemachine.Acquire{Seq: 99, TTL: 1, Claims: claimsOf("")}),
 	"KeysNotInOrder":      acquireOf(statemachine.Acquire{Seq: 99, TTL: 1, Claims: claimsOf("b", "a")}),
@@ -94,18 +94,18 @@ var refusals = map[string]struct {
 	"NoSeq":               acquireOf(statemachine.Acquire{TTL: 1, Claims: claimsOf("a")}),
 	"NoTTL":               acquireOf(statemachine.Acquire{Seq: 99, Claims: claimsOf("a")}),
 	"ANegativeTTL":        acquireOf(statemachine.Acquire{Seq: 99, TTL: -1, Claims: claimsOf("a")}),
-	"ANegativeLimit":      acquireOf(statemachine.Acquire{Seq: 99, TTL: 1, Limit: -1, Claims: claimsOf("a")}),
+	"ANegativeLimit":      acquireOf(statemachine.Acquire{Seq: 99, TTL: 1, MaxHold: -1, Claims: claimsOf("a")}),
 	"ALeadersCommand": {func(p *peer) []byte {
-		return p.encoded(statemachine.Expire{Node: p.id, Incarnation: p.incarnation, Last: p.batches[0], TTL: time.Hour})
-	}, statemachine.RefusedInvalid},
+		return p.encoded(statemachine.Expire{Node: p.id, Incarnation: p.incarnation, LastBatch: p.batches[0], TTL: time.Hour})
+	}, statemachine.RejectedInvalid},
 }
 
 func acquireOf(a statemachine.Acquire) (r struct {
 	data   func(p *peer) []byte
-	reason statemachine.RefuseReason
+	reason statemachine.CommandRejectReason
 }) {
 	r.data = func(p *peer) []byte { return p.encoded(a) }
-	r.reason = statemachine.RefusedInvalid
+	r.reason = statemachine.RejectedInvalid
 	return r
 }
 
@@ -116,8 +116,8 @@ var strangers = map[string]func(p *peer) statemachine.Batch{
 	"OfAnotherDirectory":     func(p *peer) statemachine.Batch { b := p.batch(1); b.Directory[3]++; return b },
 	"OfNoIncarnation":        func(p *peer) statemachine.Batch { b := p.batch(1); b.Incarnation = 0; return b },
 	"OfNoNumber":             func(p *peer) statemachine.Batch { b := p.batch(1); b.Number = 0; return b },
-	"OfALeaderToALaterOne":   leaders(statemachine.Upgrade{Version: statemachine.Binary + 1}),
-	"OfALeaderAboutAnybody":  leaders(statemachine.Expire{Node: 77, Incarnation: 1, Last: 1, TTL: -1}, statemachine.Sweep{Node: 77}),
+	"OfALeaderToALaterOne":   leaders(statemachine.Upgrade{Version: statemachine.CurrentVersion + 1}),
+	"OfALeaderAboutAnybody":  leaders(statemachine.Expire{Node: 77, Incarnation: 1, LastBatch: 1, TTL: -1}, statemachine.Sweep{Node: 77}),
 	"OfALeaderForAKey":       leaders(statemachine.Acquire{Seq: 1, TTL: 1, Claims: claimsOf("a")}),
 	"OfALeaderWithNoCommand": leaders(),
 }
@@ -153,7 +153,7 @@ func TestEntriesThatMakeNoSenseHaveOneOutcomeOnAllNodesAndStopNothing(t *testing
 			number := p.batches[0]
 			p.sinks[0].await(t, "the refusal", func() bool {
 				return p.sinks[0].find(func(e statemachine.Event) bool {
-					r, ok := e.(statemachine.Refused)
+					r, ok := e.(statemachine.CommandRejected)
 					return ok && r.Node == p.id && r.Number == number && r.Reason == refusal.reason
 				})
 			})

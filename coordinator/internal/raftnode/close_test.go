@@ -121,7 +121,7 @@ func TestClose(t *testing.T) {
 			}
 			break
 		}
-		node.closeMax = election
+		node.maxClose = election
 		err := node.Close()
 		require.ErrorIs(t, err, ErrStillRunning)
 		require.Equal(t, err, node.Close())

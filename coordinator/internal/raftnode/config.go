@@ -33,9 +33,9 @@ type Config struct {
 	// Dir is the engine's own directory. It is made if it does not exist.
 	// The caller has locked it.
 	Dir string
-	// Deployment marks all messages and the directory; nodes with another
+	// DeploymentID marks all messages and the directory; nodes with another
 	// one are not heard.
-	Deployment uint64
+	DeploymentID uint64
 	// HostID is the UUID by which the engine knows a member, in the form of
 	// RFC 9562. It never changes.
 	HostID func(statemachine.NodeID) string
@@ -48,21 +48,21 @@ type Config struct {
 	Listen string
 	// Network carries the messages. Its Receive tells the node that sent.
 	Network transport.Network
-	// Unreached reports whether the last attempt to reach another member failed. By
+	// Unreachable reports whether the last attempt to reach another member failed. By
 	// that the others find out that a leader has died at rest. Default: all are reached.
-	Unreached func(statemachine.NodeID) bool
-	// Founded says that this directory has taken part before, so that each
+	Unreachable func(statemachine.NodeID) bool
+	// Bootstrapped says that this directory has taken part before, so that each
 	// group must have a log here. Default: one without a log is new, unless the
 	// store has applied something.
-	Founded bool
+	Bootstrapped bool
 	// Store keeps the machines of all groups. It is not closed by Close.
 	Store *pebblestore.Store
-	// Genesis is how each group began.
-	Genesis func(statemachine.GroupID) statemachine.Genesis
-	// Election is the election timeout: a follower that hears nothing for
+	// Bootstrap is how each group began.
+	Bootstrap func(statemachine.GroupID) statemachine.Bootstrap
+	// ElectionTimeout is the election timeout: a follower that hears nothing for
 	// one to two of it stands for election. It is rounded down to a multiple
 	// of 50 ms, and up to 50 ms.
-	Election time.Duration
+	ElectionTimeout time.Duration
 	// Clock tells when batches were applied.
 	Clock clock.Clock
 	// Logger takes this package's messages, and of the engine's its errors,
@@ -86,19 +86,19 @@ type Config struct {
 	FS FS
 }
 
-// membersMax is how many members a cluster has at most.
-const membersMax = 7
+// maxMembers is how many members a cluster has at most.
+const maxMembers = 7
 
-// groupsMax bounds the groups: the engine takes about 1 MiB for each.
-const groupsMax = 4096
+// maxGroups bounds the groups: the engine takes about 1 MiB for each.
+const maxGroups = 4096
 
 // validate reports every problem at once, in an error that wraps ErrInvalid.
 func (c Config) validate() error {
 	var problems []error
 	wrong := func(format string, args ...any) { problems = append(problems, fmt.Errorf(format, args...)) }
 	c.validateMembers(wrong)
-	if c.Groups < 1 || c.Groups > groupsMax {
-		wrong("Groups is %d; it must be 1 to %d", c.Groups, groupsMax)
+	if c.Groups < 1 || c.Groups > maxGroups {
+		wrong("Groups is %d; it must be 1 to %d", c.Groups, maxGroups)
 	}
 	if c.Dir == "" {
 		wrong("Dir is empty")
@@ -106,11 +106,11 @@ func (c Config) validate() error {
 	if c.Incarnation == 0 {
 		wrong("Incarnation is 0; starts are counted from 1")
 	}
-	if c.Deployment == 0 {
+	if c.DeploymentID == 0 {
 		wrong("Deployment is 0, which the engine takes for none")
 	}
-	if c.Election <= 0 {
-		wrong("Election is %v; it must be positive", c.Election)
+	if c.ElectionTimeout <= 0 {
+		wrong("Election is %v; it must be positive", c.ElectionTimeout)
 	}
 	for _, field := range []struct{ name, address string }{{"Address", c.Address}, {"Listen", c.Listen}} {
 		if !addressForm(field.address) {
@@ -124,7 +124,7 @@ func (c Config) validate() error {
 		{"Resolve", c.Resolve == nil},
 		{"Network", c.Network == nil},
 		{"Store", c.Store == nil},
-		{"Genesis", c.Genesis == nil},
+		{"Genesis", c.Bootstrap == nil},
 		{"Clock", c.Clock == nil},
 		{"Sink", c.Sink == nil},
 	} {
@@ -139,8 +139,8 @@ func (c Config) validate() error {
 }
 
 func (c Config) validateMembers(wrong func(string, ...any)) {
-	if n := len(c.Members); n < 1 || n > membersMax {
-		wrong("Members has %d nodes; it must have 1 to %d", n, membersMax)
+	if n := len(c.Members); n < 1 || n > maxMembers {
+		wrong("Members has %d nodes; it must have 1 to %d", n, maxMembers)
 	}
 	if !slices.Contains(c.Members, c.Node) {
 		wrong("Node %d is not one of Members %v", c.Node, c.Members)
@@ -187,13 +187,13 @@ func hostIDForm(id string) bool {
 	return true
 }
 
-// addressMax bounds the text of an address.
-const addressMax = 512
+// maxAddress bounds the text of an address.
+const maxAddress = 512
 
 // addressForm reports whether text can be an address of a Network, which has
 // its own idea of them: printable, without spaces, not too long.
 func addressForm(text string) bool {
-	if text == "" || len(text) > addressMax {
+	if text == "" || len(text) > maxAddress {
 		return false
 	}
 	return !strings.ContainsFunc(text, func(r rune) bool { return r <= ' ' || r == 0x7f })

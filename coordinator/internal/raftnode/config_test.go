@@ -16,15 +16,15 @@ import (
 // sound returns a configuration that validate accepts.
 func sound() Config {
 	return Config{
-		Node: 1, Incarnation: 1, Members: []statemachine.NodeID{1, 2, 3}, Groups: 8, Dir: "d", Deployment: 1,
-		HostID:   hostID,
-		Resolve:  func(statemachine.NodeID) (string, error) { return "", nil },
-		Address:  "127.0.0.1:7400",
-		Listen:   ":7400",
-		Network:  transport.NewMemory(0),
-		Store:    &pebblestore.Store{},
-		Genesis:  func(statemachine.GroupID) statemachine.Genesis { return statemachine.Genesis{} },
-		Election: time.Second, Clock: clock.System{},
+		Node: 1, Incarnation: 1, Members: []statemachine.NodeID{1, 2, 3}, Groups: 8, Dir: "d", DeploymentID: 1,
+		HostID:          hostID,
+		Resolve:         func(statemachine.NodeID) (string, error) { return "", nil },
+		Address:         "127.0.0.1:7400",
+		Listen:          ":7400",
+		Network:         transport.NewMemory(0),
+		Store:           &pebblestore.Store{},
+		Bootstrap:       func(statemachine.GroupID) statemachine.Bootstrap { return statemachine.Bootstrap{} },
+		ElectionTimeout: time.Second, Clock: clock.System{},
 		Sink: func(statemachine.GroupID) Sink { return newRecorder() },
 	}
 }
@@ -45,8 +45,8 @@ func TestValidate(t *testing.T) {
 		{"GroupsMustBePositive", func(c *Config) { c.Groups = 0 }, "Groups is 0; it must be 1 to 4096"},
 		{"GroupsAreBounded", func(c *Config) { c.Groups = 4097 }, "Groups is 4097"},
 		{"DirMustBeGiven", func(c *Config) { c.Dir = "" }, "Dir is empty"},
-		{"DeploymentMustBeGiven", func(c *Config) { c.Deployment = 0 }, "Deployment is 0"},
-		{"ElectionMustBePositive", func(c *Config) { c.Election = -1 }, "Election is -1ns"},
+		{"DeploymentMustBeGiven", func(c *Config) { c.DeploymentID = 0 }, "Deployment is 0"},
+		{"ElectionMustBePositive", func(c *Config) { c.ElectionTimeout = -1 }, "Election is -1ns"},
 		{"HostIDMustBeGiven", func(c *Config) { c.HostID = nil }, "HostID is missing"},
 		{"HostIDMustBeAUUID", func(c *Config) { c.HostID = func(statemachine.NodeID) string { return "x" } }, `"x", not a UUID`},
 		{"HostIDMustBeInLowerCase", func(c *Config) {
@@ -59,7 +59,7 @@ func TestValidate(t *testing.T) {
 		{"NetworkMustBeGiven", func(c *Config) { c.Network = nil }, "Network is missing"},
 		{"ResolveMustBeGiven", func(c *Config) { c.Resolve = nil }, "Resolve is missing"},
 		{"StoreMustBeGiven", func(c *Config) { c.Store = nil }, "Store is missing"},
-		{"GenesisMustBeGiven", func(c *Config) { c.Genesis = nil }, "Genesis is missing"},
+		{"GenesisMustBeGiven", func(c *Config) { c.Bootstrap = nil }, "Genesis is missing"},
 		{"ClockMustBeGiven", func(c *Config) { c.Clock = nil }, "Clock is missing"},
 		{"SinkMustBeGiven", func(c *Config) { c.Sink = nil }, "Sink is missing"},
 	} {

@@ -68,7 +68,7 @@ func linkHost(dir, host string) error {
 		path := filepath.Join(dir, entry.Name())
 		if entry.Type()&os.ModeSymlink == 0 {
 			if entry.Name() == host {
-				return fmt.Errorf("%w: %s is there, but not as a link to %s", ErrDamaged, path, replicasDir)
+				return fmt.Errorf("%w: %s is there, but not as a link to %s", ErrCorrupt, path, replicasDir)
 			}
 			continue
 		}

@@ -49,7 +49,7 @@ func TestLinkHost(t *testing.T) {
 	t.Run("RefusesADirectoryInThePlaceOfTheLink", func(t *testing.T) {
 		dir := t.TempDir()
 		require.NoError(t, os.Mkdir(filepath.Join(dir, "app-0"), 0o700))
-		require.ErrorIs(t, linkHost(dir, "app-0"), ErrDamaged)
+		require.ErrorIs(t, linkHost(dir, "app-0"), ErrCorrupt)
 	})
 
 	t.Run("RefusesNamesThatCannotBeALink", func(t *testing.T) {

@@ -18,15 +18,15 @@ type FS = config.IFS
 // 1 GiB/s to use up what a node needs before it is seen. A look costs a few
 // microseconds, but wakes a process that sleeps.
 const (
-	lookMin    = 250 * time.Millisecond
-	lookMax    = time.Second
+	minLook    = 250 * time.Millisecond
+	maxLook    = time.Second
 	lookPlenty = 2 << 30
 )
 
 // lookAgain returns after how long the free disk space is to be looked at again.
 func lookAgain(free uint64) time.Duration {
 	plenty := float64(free) / lookPlenty
-	return max(lookMin, time.Duration(min(plenty, 1)*float64(lookMax)))
+	return max(minLook, time.Duration(min(plenty, 1)*float64(maxLook)))
 }
 
 // disk watches the free disk space. While the node is short of it, it hands
@@ -55,7 +55,7 @@ func newDisk(n *Node) *disk {
 
 // watch looks until ctx ends.
 func (d *disk) watch(ctx context.Context) {
-	again := time.NewTimer(lookMin)
+	again := time.NewTimer(minLook)
 	defer again.Stop()
 	for {
 		now := time.Now()
@@ -85,7 +85,7 @@ func (d *disk) look() {
 	}
 	d.blind = false
 	d.free.Store(free)
-	short, changed := d.level.See(free)
+	short, changed := d.level.Update(free)
 	switch {
 	case short:
 		now := &diskspace.Error{Dir: n.cfg.Dir, FreeBytes: free, NeededBytes: d.level.NeededBytes()}
@@ -106,7 +106,7 @@ func (d *disk) handOver(now time.Time) {
 	n := d.node
 	for i, r := range n.replicas {
 		o := &d.offers[i]
-		if _, leads := r.leads(); !o.due(now, leads, offerPause*n.cfg.Election) {
+		if _, leads := r.leads(); !o.due(now, leads, offerPause*n.cfg.ElectionTimeout) {
 			continue
 		}
 		to, ok := o.successor(n.cfg.Members, n.cfg.Node)

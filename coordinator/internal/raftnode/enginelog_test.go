@@ -13,8 +13,8 @@ import (
 )
 
 // listen adds a Logger for the time of a test.
-func listen(t *testing.T) *testutil.Log {
-	buffer := &testutil.Log{}
+func listen(t *testing.T) *testutil.Buffer {
+	buffer := &testutil.Buffer{}
 	t.Cleanup(logEngineTo(slog.New(slog.NewTextHandler(buffer, &slog.HandlerOptions{Level: slog.LevelDebug}))))
 	return buffer
 }
@@ -45,7 +45,7 @@ func TestEngineLog(t *testing.T) {
 	})
 
 	t.Run("TellsNobodyWhoHasLeft", func(t *testing.T) {
-		buffer := &testutil.Log{}
+		buffer := &testutil.Buffer{}
 		remove := logEngineTo(slog.New(slog.NewTextHandler(buffer, nil)))
 		remove()
 		remove() // a second time is nothing

@@ -50,7 +50,7 @@ var (
 	// ErrLocked: another process has the directory open.
 	ErrLocked = errors.New("raftnode: directory locked")
 	// ErrDamaged: a file that marks the directory is damaged, or the log is.
-	ErrDamaged = errors.New("raftnode: directory damaged")
+	ErrCorrupt = errors.New("raftnode: directory damaged")
 	// ErrTorn: the log and the store do not belong together; one of them was
 	// lost or put back.
 	ErrTorn = errors.New("raftnode: log and store do not belong together")

@@ -39,8 +39,8 @@ func TestTheLogOnDiskIsBounded(t *testing.T) {
 	for seq := statemachine.Seq(1); seq <= 4; seq++ {
 		repetition.Commands = append(repetition.Commands, statemachine.Acquire{
 			Seq: seq, Claims: []statemachine.Claim{{Key: "k", Mode: statemachine.Exclusive}}, TTL: 1,
-			Metadata:  string(make([]byte, statemachine.MetadataBytesMax)),
-			RequestID: string(make([]byte, statemachine.RequestIDBytesMax)),
+			Metadata:  string(make([]byte, statemachine.MaxMetadataBytes)),
+			RequestID: string(make([]byte, statemachine.MaxRequestIDBytes)),
 		})
 	}
 	data, err := statemachine.AppendBatch(nil, repetition)

@@ -43,7 +43,7 @@ type cluster struct {
 type peer struct {
 	cluster *cluster
 	id      statemachine.NodeID
-	log     *testutil.Log
+	log     *testutil.Buffer
 
 	// Of the present run:
 	node        *Node
@@ -65,7 +65,7 @@ func withConfig(change func(*Config)) option { return func(c *cluster) { c.chang
 // steady makes an election timeout that no busy machine outlasts: who leads stays
 // the leader for as long as a test needs to cut it off.
 func steady() option {
-	return withConfig(func(cfg *Config) { cfg.Election = 4 * election })
+	return withConfig(func(cfg *Config) { cfg.ElectionTimeout = 4 * election })
 }
 
 func overTCP() option { return func(c *cluster) { c.network = nil } }
@@ -82,7 +82,7 @@ func newCluster(t testing.TB, n int, options ...option) *cluster {
 	}
 	for id := statemachine.NodeID(1); id <= statemachine.NodeID(n); id++ {
 		c.members = append(c.members, id)
-		c.peers[id] = &peer{cluster: c, id: id, log: &testutil.Log{}}
+		c.peers[id] = &peer{cluster: c, id: id, log: &testutil.Buffer{}}
 		c.move(id)
 	}
 	t.Cleanup(func() {
@@ -115,7 +115,7 @@ func (c *cluster) move(id statemachine.NodeID) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.network == nil {
-		c.addresses[id] = testutil.Take(c.t, 1)[0]
+		c.addresses[id] = testutil.ReserveAddrs(c.t, 1)[0]
 		return
 	}
 	c.addresses[id] = fmt.Sprintf("node-%d:%d", id, 7400+len(c.addresses[id]))
@@ -150,13 +150,13 @@ func hostID(id statemachine.NodeID) string {
 func (p *peer) config() Config {
 	c := p.cluster
 	cfg := Config{
-		Node:        p.id,
-		Incarnation: p.incarnation,
-		Members:     c.members,
-		Groups:      c.groups,
-		Dir:         filepath.Join(p.dir(), "raft"),
-		Deployment:  deployment,
-		HostID:      hostID,
+		Node:         p.id,
+		Incarnation:  p.incarnation,
+		Members:      c.members,
+		Groups:       c.groups,
+		Dir:          filepath.Join(p.dir(), "raft"),
+		DeploymentID: deployment,
+		HostID:       hostID,
 		Resolve: func(id statemachine.NodeID) (string, error) {
 			return c.address(id), nil
 		},
@@ -164,13 +164,13 @@ func (p *peer) config() Config {
 		Listen:  c.address(p.id),
 		Network: p.join(),
 		Store:   p.store,
-		Genesis: func(group statemachine.GroupID) statemachine.Genesis {
-			return statemachine.Genesis{Group: group, Epoch: 1, Members: c.members}
+		Bootstrap: func(group statemachine.GroupID) statemachine.Bootstrap {
+			return statemachine.Bootstrap{Group: group, Epoch: 1, Members: c.members}
 		},
-		Election: c.election(),
-		Clock:    clock.System{},
-		Logger:   slog.New(slog.NewTextHandler(p.log, nil)),
-		Sink:     func(group statemachine.GroupID) Sink { return p.sinks[group-1] },
+		ElectionTimeout: c.election(),
+		Clock:           clock.System{},
+		Logger:          slog.New(slog.NewTextHandler(p.log, nil)),
+		Sink:            func(group statemachine.GroupID) Sink { return p.sinks[group-1] },
 	}
 	c.change(&cfg)
 	return cfg
@@ -179,14 +179,14 @@ func (p *peer) config() Config {
 // join makes the node a member of the cluster's network, as its next start.
 func (p *peer) join() transport.Network {
 	t := p.cluster.t
-	member := transport.Member{Self: hello(p.id, p.incarnation)}
+	member := transport.Endpoint{Self: hello(p.id, p.incarnation)}
 	if p.cluster.network != nil {
 		network, err := p.cluster.network.Join(member)
 		require.NoError(t, err)
 		return network
 	}
 	var err error
-	p.tcp, err = transport.NewTCP(transport.TCPConfig{Member: member, TLS: transport.Insecure})
+	p.tcp, err = transport.NewTCP(transport.TCPConfig{Endpoint: member, TLS: transport.Insecure})
 	require.NoError(t, err)
 	return p.tcp
 }
@@ -202,8 +202,8 @@ func (p *peer) leave() {
 // hello is what a node says of itself.
 func hello(id statemachine.NodeID, incarnation statemachine.Incarnation) transport.Hello {
 	return transport.Hello{
-		Cluster: [32]byte{77}, Node: uint64(id), Directory: [16]byte{byte(id)},
-		Incarnation: uint64(incarnation), Start: [16]byte{byte(id), byte(incarnation)},
+		ClusterID: [32]byte{77}, Node: uint64(id), Directory: [16]byte{byte(id)},
+		Incarnation: uint64(incarnation), BootID: [16]byte{byte(id), byte(incarnation)},
 		Protocol: transport.Versions{Lowest: 1, Highest: 1},
 	}
 }
@@ -262,7 +262,7 @@ func (p *peer) batch(group statemachine.GroupID, commands ...statemachine.Comman
 	p.batches[group-1]++
 	return statemachine.Batch{
 		Node: p.id, Directory: statemachine.DirectoryID{byte(p.id)}, Incarnation: p.incarnation,
-		Number: p.batches[group-1], Speaks: 1, Commands: commands,
+		Number: p.batches[group-1], MaxVersion: 1, Commands: commands,
 	}
 }
 
@@ -301,8 +301,8 @@ func (p *peer) deliver(group statemachine.GroupID, b statemachine.Batch) {
 	sink := p.sinks[group-1]
 	sink.await(p.cluster.t, fmt.Sprintf("%+v", want), func() bool {
 		if n := len(sink.installed); n > 0 { // it may be covered by a snapshot
-			known := sink.installed[n-1].Presence
-			if known.Incarnation == b.Incarnation && known.Last >= b.Number {
+			known := sink.installed[n-1].Session
+			if known.Incarnation == b.Incarnation && known.LastBatch >= b.Number {
 				return true
 			}
 		}

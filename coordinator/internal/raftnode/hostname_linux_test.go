@@ -47,7 +47,7 @@ func underHostName(t *testing.T, name string, call func() error) error {
 
 func TestAHostNameThatIsNoNameForALinkIsRefused(t *testing.T) {
 	for name, want := range map[string]error{"lock": ErrHostName, "..": ErrHostName, "app-0": nil} {
-		require.ErrorIs(t, underHostName(t, name, CheckSurroundings), want)
+		require.ErrorIs(t, underHostName(t, name, Preflight), want)
 	}
 }
 

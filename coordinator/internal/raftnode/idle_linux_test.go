@@ -39,7 +39,7 @@ func BenchmarkIdle(b *testing.B) {
 		b.Run(fmt.Sprintf("%dGroups", groups), func(b *testing.B) {
 			count := &counter{met: make(chan struct{}, 1)}
 			c := start(b, 3, overTCP(), withGroups(groups), withConfig(func(cfg *Config) {
-				cfg.Election, cfg.Network = time.Second, countedNetwork{cfg.Network, count}
+				cfg.ElectionTimeout, cfg.Network = time.Second, countedNetwork{cfg.Network, count}
 			}))
 			for group := statemachine.GroupID(1); group <= statemachine.GroupID(groups); group++ {
 				c.anyone().send(group)

@@ -36,7 +36,7 @@ type countedNetwork struct {
 	counter *counter
 }
 
-func (n countedNetwork) Dial(ctx context.Context, from, to string, kind transport.Kind) (transport.Link, error) {
+func (n countedNetwork) Dial(ctx context.Context, from, to string, kind transport.Kind) (transport.Conn, error) {
 	link, err := n.Network.Dial(ctx, from, to, kind)
 	if err != nil {
 		return nil, err
@@ -45,7 +45,7 @@ func (n countedNetwork) Dial(ctx context.Context, from, to string, kind transpor
 }
 
 type countedLink struct {
-	transport.Link
+	transport.Conn
 	counter *counter
 }
 
@@ -53,7 +53,7 @@ func (l countedLink) Send(frame []byte) error {
 	if l.counter.sent.Add(1) == l.counter.goal.Load() {
 		l.counter.met <- struct{}{}
 	}
-	return l.Link.Send(frame)
+	return l.Conn.Send(frame)
 }
 
 // TestHeartbeatsOfAllGroupsGoTogether counts the frames of an idle cluster. Ten times
@@ -65,8 +65,8 @@ func TestHeartbeatsOfAllGroupsGoTogether(t *testing.T) {
 	count := &counter{met: make(chan struct{}, 1)}
 	long := time.Duration(0)
 	c := start(t, nodes, withGroups(groups), withConfig(func(cfg *Config) {
-		long = 4 * cfg.Election
-		cfg.Election, cfg.Network = long, countedNetwork{cfg.Network, count}
+		long = 4 * cfg.ElectionTimeout
+		cfg.ElectionTimeout, cfg.Network = long, countedNetwork{cfg.Network, count}
 	}))
 	for group := statemachine.GroupID(1); group <= groups; group++ {
 		c.anyone().send(group) // it has a leader, and nothing is left to be caught up on

@@ -58,9 +58,9 @@ var sendable = map[raftpb.MessageType]bool{
 // Receive implements transport.Handler.
 func (i *inbound) Receive(from transport.Peer, kind transport.Kind, frame []byte) error {
 	switch kind {
-	case transport.Messages:
+	case transport.KindRaft:
 		return i.receiveMessages(from, frame)
-	case transport.Chunks:
+	case transport.KindSnapshot:
 		return i.receiveChunk(from, frame)
 	}
 	return fmt.Errorf("%w: from %s: a frame of kind %d", errUnwanted, from, kind)

@@ -24,7 +24,7 @@ type caught struct {
 func atRest(groups int) []*replica {
 	var all []*replica
 	for group := 1; group <= groups; group++ {
-		genesis := statemachine.Genesis{Group: statemachine.GroupID(group), Members: []statemachine.NodeID{1, 2, 3}}
+		genesis := statemachine.Bootstrap{Group: statemachine.GroupID(group), Members: []statemachine.NodeID{1, 2, 3}}
 		all = append(all, &replica{machine: statemachine.New(genesis)})
 	}
 	return all
@@ -61,7 +61,7 @@ func frameOf(t *testing.T, messages ...raftpb.Message) []byte {
 func TestInboundMessages(t *testing.T) {
 	t.Run("OfAPeerComeThrough", func(t *testing.T) {
 		c := newCaught()
-		require.NoError(t, c.Receive(fromB, transport.Messages, frameOf(t, beat(), beat())))
+		require.NoError(t, c.Receive(fromB, transport.KindRaft, frameOf(t, beat(), beat())))
 		require.Len(t, c.batches, 1)
 		require.Equal(t, []raftpb.Message{beat(), beat()}, c.batches[0].Requests)
 	})
@@ -71,14 +71,14 @@ func TestInboundMessages(t *testing.T) {
 		rests := beat()
 		rests.Type = raftpb.Quiesce
 		receive := func() []raftpb.Message {
-			require.NoError(t, c.Receive(fromB, transport.Messages, frameOf(t, beat(), rests, beat())))
+			require.NoError(t, c.Receive(fromB, transport.KindRaft, frameOf(t, beat(), rests, beat())))
 			return c.batches[len(c.batches)-1].Requests
 		}
 		require.Equal(t, []raftpb.Message{beat(), rests, beat()}, receive())
 		acquire := statemachine.Acquire{
 			Seq: 1, Claims: []statemachine.Claim{{Key: "k", Mode: statemachine.Exclusive}}, TTL: time.Minute,
 		}
-		c.replicas[1].machine.Apply(1, statemachine.Batch{Node: 3, Incarnation: 1, Number: 1, Speaks: 1, Commands: []statemachine.Command{acquire}})
+		c.replicas[1].machine.Apply(1, statemachine.Batch{Node: 3, Incarnation: 1, Number: 1, MaxVersion: 1, Commands: []statemachine.Command{acquire}})
 		require.Equal(t, []raftpb.Message{beat(), beat()}, receive())
 	})
 
@@ -87,7 +87,7 @@ func TestInboundMessages(t *testing.T) {
 			c := newCaught()
 			m := beat()
 			m.Type = kind
-			err := c.Receive(fromB, transport.Messages, frameOf(t, beat(), m))
+			err := c.Receive(fromB, transport.KindRaft, frameOf(t, beat(), m))
 			require.Equal(t, sendable[kind], err == nil, "type %v: %v", kind, err)
 			if err != nil {
 				require.ErrorIs(t, err, errUnwanted)
@@ -117,7 +117,7 @@ func TestInboundMessages(t *testing.T) {
 			c := newCaught()
 			m := beat()
 			test.spoil(&m)
-			require.ErrorIs(t, c.Receive(fromB, transport.Messages, frameOf(t, m)), errUnwanted)
+			require.ErrorIs(t, c.Receive(fromB, transport.KindRaft, frameOf(t, m)), errUnwanted)
 			require.Empty(t, c.batches)
 		})
 	}
@@ -125,7 +125,7 @@ func TestInboundMessages(t *testing.T) {
 	t.Run("OfANodeThatIsNotAMemberBreakTheLink", func(t *testing.T) {
 		c, m, stranger := newCaught(), beat(), transport.Peer{Hello: hello(4, 1)}
 		m.From = 4
-		require.ErrorIs(t, c.Receive(stranger, transport.Messages, frameOf(t, m)), errUnwanted)
+		require.ErrorIs(t, c.Receive(stranger, transport.KindRaft, frameOf(t, m)), errUnwanted)
 		require.Empty(t, c.batches)
 	})
 
@@ -145,7 +145,7 @@ func TestInboundMessages(t *testing.T) {
 				}
 			}
 			c := newCaught()
-			_ = c.Receive(fromB, transport.Messages, frame) // it must not panic
+			_ = c.Receive(fromB, transport.KindRaft, frame) // it must not panic
 			for _, b := range c.batches {
 				for _, m := range b.Requests {
 					require.True(t, sendable[m.Type])
@@ -161,7 +161,7 @@ func TestInboundChunks(t *testing.T) {
 	receive := func(c *caught, chunk raftpb.Chunk) error {
 		frame, err := chunk.Marshal()
 		require.NoError(t, err)
-		return c.Receive(fromB, transport.Chunks, frame)
+		return c.Receive(fromB, transport.KindSnapshot, frame)
 	}
 
 	t.Run("ComeThrough", func(t *testing.T) {
@@ -194,7 +194,7 @@ func TestInboundChunks(t *testing.T) {
 	})
 
 	t.Run("ThatAreGarbageBreakTheLink", func(t *testing.T) {
-		require.ErrorIs(t, newCaught().Receive(fromB, transport.Chunks, []byte{0xff, 0xff}), errUnwanted)
+		require.ErrorIs(t, newCaught().Receive(fromB, transport.KindSnapshot, []byte{0xff, 0xff}), errUnwanted)
 	})
 }
 

@@ -20,7 +20,7 @@ type tapes struct {
 	dialled []*tape
 }
 
-func (n *tapes) Dial(context.Context, string, string, transport.Kind) (transport.Link, error) {
+func (n *tapes) Dial(context.Context, string, string, transport.Kind) (transport.Conn, error) {
 	if n.down {
 		return nil, errors.New("the network is down")
 	}

@@ -15,8 +15,8 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-// dialMax bounds how long a link may take to come up.
-const dialMax = 5 * time.Second
+// maxDial bounds how long a link may take to come up.
+const maxDial = 5 * time.Second
 
 // linkFactory makes the engine send through a transport.Network.
 type linkFactory struct {
@@ -93,8 +93,8 @@ func (l *links) Close() error {
 	return err
 }
 
-func (l *links) dial(ctx context.Context, target string, kind transport.Kind) (transport.Link, error) {
-	ctx, cancel := context.WithTimeout(ctx, dialMax)
+func (l *links) dial(ctx context.Context, target string, kind transport.Kind) (transport.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, maxDial)
 	defer cancel()
 	link, err := l.factory.network.Dial(ctx, l.factory.address, target, kind)
 	if err != nil {
@@ -108,8 +108,8 @@ func (l *links) dial(ctx context.Context, target string, kind transport.Kind) (t
 func (l *links) GetConnection(ctx context.Context, target string) (raftio.IConnection, error) {
 	s := l.kept.take(target)
 	if s == nil {
-		s = newStream(ctx, l.factory.election, func(ctx context.Context) (transport.Link, error) {
-			return l.dial(ctx, target, transport.Messages)
+		s = newStream(ctx, l.factory.election, func(ctx context.Context) (transport.Conn, error) {
+			return l.dial(ctx, target, transport.KindRaft)
 		}, l.unreachable)
 	}
 	return &connection{stream: s, target: target, links: l}, nil
@@ -119,7 +119,7 @@ func (l *links) GetConnection(ctx context.Context, target string) (raftio.IConne
 // stops, and then waits for what is being sent; a peer that takes nothing, or is
 // slow, must not hold that up.
 func (l *links) GetSnapshotConnection(ctx context.Context, target string) (raftio.ISnapshotConnection, error) {
-	link, err := l.dial(ctx, target, transport.Chunks)
+	link, err := l.dial(ctx, target, transport.KindSnapshot)
 	if err != nil {
 		return nil, err
 	}
@@ -128,18 +128,18 @@ func (l *links) GetSnapshotConnection(ctx context.Context, target string) (rafti
 
 // boundLink is a link that ends with a context.
 type boundLink struct {
-	transport.Link
+	transport.Conn
 	unbind func() bool
 }
 
-func bound(ctx context.Context, link transport.Link) boundLink {
+func bound(ctx context.Context, link transport.Conn) boundLink {
 	return boundLink{link, context.AfterFunc(ctx, func() { _ = link.Close() })}
 }
 
 // Close implements transport.Link.
 func (l boundLink) Close() error {
 	l.unbind()
-	return l.Link.Close()
+	return l.Conn.Close()
 }
 
 // unreachable tells the engine that a replica of a peer was not reached, as

@@ -19,7 +19,7 @@ func TestLinks(t *testing.T) {
 	network := transport.NewMemory(1)
 	defer func() { require.NoError(t, network.Close()) }()
 	join := func(node statemachine.NodeID) transport.Network {
-		joined, err := network.Join(transport.Member{Self: hello(node, 1)})
+		joined, err := network.Join(transport.Endpoint{Self: hello(node, 1)})
 		require.NoError(t, err)
 		return joined
 	}
@@ -60,7 +60,7 @@ func TestLinks(t *testing.T) {
 	})
 
 	t.Run("TellTheEngineWhomTheyCouldNotReach", func(t *testing.T) {
-		network.Cut("a:1", "c:1")
+		network.Partition("a:1", "c:1")
 		connection, err := l.GetConnection(context.Background(), "c:1")
 		require.NoError(t, err, "the engine would not look again for longer than an election")
 		defer connection.Close()

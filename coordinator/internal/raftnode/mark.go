@@ -39,10 +39,10 @@ func writeMarks(cfg Config) error {
 	status := raftpb.RaftDataStatus{
 		BinVer:          raftlog.BinaryFormat,
 		LogdbType:       raftlog.Name,
-		DeploymentId:    cfg.Deployment,
+		DeploymentId:    cfg.DeploymentID,
 		StepWorkerCount: execShards,
 		LogdbShardCount: logStores,
-		MaxSessionCount: sessionsMax,
+		MaxSessionCount: maxSessions,
 		EntryBatchSize:  entryBatch,
 	}
 	deployment, err := status.Marshal()
@@ -67,11 +67,11 @@ func checkDeployment(cfg Config) error {
 	}
 	var status raftpb.RaftDataStatus
 	if err := status.Unmarshal(content); err != nil {
-		return fmt.Errorf("%w: %s: %w", ErrDamaged, filepath.Join(cfg.Dir, deploymentMark), err)
+		return fmt.Errorf("%w: %s: %w", ErrCorrupt, filepath.Join(cfg.Dir, deploymentMark), err)
 	}
-	if status.DeploymentId != cfg.Deployment {
+	if status.DeploymentId != cfg.DeploymentID {
 		return fmt.Errorf("%w: %s belongs to deployment %d, the configuration says %d",
-			ErrDeployment, cfg.Dir, status.DeploymentId, cfg.Deployment)
+			ErrDeployment, cfg.Dir, status.DeploymentId, cfg.DeploymentID)
 	}
 	if status.LogdbType != raftlog.Name || status.BinVer != raftlog.BinaryFormat {
 		return fmt.Errorf("%w: %s was written by log store %q of format %d, this version writes %q of format %d",
@@ -104,7 +104,7 @@ func readMark(dir, name string) ([]byte, error) {
 		return nil, fmt.Errorf("raftnode: %w", err)
 	}
 	if len(data) < markSum || !bytes.Equal(data[:markSum], sumOf(data[markSum:])) {
-		return nil, fmt.Errorf("%w: %s: its sum is wrong", ErrDamaged, path)
+		return nil, fmt.Errorf("%w: %s: its sum is wrong", ErrCorrupt, path)
 	}
 	return data[markSum:], nil
 }

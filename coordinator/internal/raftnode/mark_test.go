@@ -64,7 +64,7 @@ func TestMarks(t *testing.T) {
 
 	t.Run("OfAnotherDeploymentAreRefusedNamingBoth", func(t *testing.T) {
 		cfg := marked(t)
-		cfg.Deployment = 9
+		cfg.DeploymentID = 9
 		err := prepareDirectory(cfg)
 		require.ErrorIs(t, err, ErrDeployment)
 		require.ErrorContains(t, err, "deployment 1")
@@ -89,7 +89,7 @@ func TestMarks(t *testing.T) {
 			for size := range whole {
 				require.NoError(t, os.WriteFile(path, whole[:size], 0o600))
 				err := prepareDirectory(cfg)
-				require.ErrorIs(t, err, ErrDamaged, "%d bytes", size)
+				require.ErrorIs(t, err, ErrCorrupt, "%d bytes", size)
 				require.ErrorContains(t, err, path)
 			}
 		}
@@ -104,7 +104,7 @@ func TestMarks(t *testing.T) {
 			for i := range whole {
 				whole[i] ^= 1
 				require.NoError(t, os.WriteFile(path, whole, 0o600))
-				require.ErrorIs(t, prepareDirectory(cfg), ErrDamaged, "byte %d", i)
+				require.ErrorIs(t, prepareDirectory(cfg), ErrCorrupt, "byte %d", i)
 				whole[i] ^= 1
 			}
 		}

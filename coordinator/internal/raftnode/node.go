@@ -34,7 +34,7 @@ type Node struct {
 	disk      *disk
 	endOwn    context.CancelFunc
 	quiet     func() // takes Logger out of the engine's logging
-	closeMax  time.Duration
+	maxClose  time.Duration
 	closeOnce sync.Once
 	closeErr  error
 }
@@ -57,10 +57,10 @@ func Open(cfg Config) (*Node, error) {
 	if cfg.Gauge == nil {
 		cfg.Gauge = diskspace.Free
 	}
-	if cfg.Unreached == nil {
-		cfg.Unreached = func(statemachine.NodeID) bool { return false }
+	if cfg.Unreachable == nil {
+		cfg.Unreachable = func(statemachine.NodeID) bool { return false }
 	}
-	if err := CheckSurroundings(); err != nil {
+	if err := Preflight(); err != nil {
 		return nil, err
 	}
 	n := &Node{
@@ -68,7 +68,7 @@ func Open(cfg Config) (*Node, error) {
 		log:      cfg.Logger,
 		closing:  make(chan struct{}),
 		stopped:  make(chan struct{}),
-		closeMax: CloseMax,
+		maxClose: CloseTimeout,
 		quiet:    logEngineTo(cfg.Logger),
 	}
 	if err := n.open(); err != nil {
@@ -143,7 +143,7 @@ func (n *Node) startEngine(events *listener) error {
 	}
 	for _, r := range n.replicas {
 		if err := n.startReplica(r); err != nil {
-			return errors.Join(err, within(n.closeMax, n.stopEngine))
+			return errors.Join(err, within(n.maxClose, n.stopEngine))
 		}
 		n.sessions = append(n.sessions, n.host.GetNoOPSession(uint64(r.group)))
 	}
@@ -165,7 +165,7 @@ func (n *Node) startReplica(r *replica) error {
 	if err != nil {
 		return startError(n.cfg.Dir, err)
 	}
-	if !born && (n.cfg.Founded || r.counters.applied.Load() > 0) {
+	if !born && (n.cfg.Bootstrapped || r.counters.applied.Load() > 0) {
 		return n.noLog(r)
 	}
 	// A replica that was started before is started without members: the
@@ -192,7 +192,7 @@ func (n *Node) startReplica(r *replica) error {
 
 // retry returns the time after which a proposal of the office is made again,
 // and for which the engine keeps it: longer than an election takes.
-func (n *Node) retry() time.Duration { return 2 * n.cfg.Election }
+func (n *Node) retry() time.Duration { return 2 * n.cfg.ElectionTimeout }
 
 // replica returns the replica of a group, nil if there is none.
 func (n *Node) replica(group statemachine.GroupID) *replica {
@@ -234,9 +234,9 @@ func (n *Node) Transfer(group statemachine.GroupID, to statemachine.NodeID) erro
 	return nil
 }
 
-// CloseMax bounds how long Close waits for the engine, which itself waits for
+// CloseTimeout bounds how long Close waits for the engine, which itself waits for
 // the snapshots being taken and the syncs of its log.
-const CloseMax = 30 * time.Second
+const CloseTimeout = 30 * time.Second
 
 // Close stops everything. It hands over no leadership; see Transfer. Calls
 // that are waiting end with ErrClosed or ErrUnknownOutcome; when it returns,
@@ -255,7 +255,7 @@ func (n *Node) Close() error {
 func (n *Node) close() error {
 	close(n.closing)
 	n.endOwn()
-	err := within(n.closeMax, func() error {
+	err := within(n.maxClose, func() error {
 		n.gate.close()
 		n.own.Wait()
 		return n.stopEngine()

@@ -40,7 +40,7 @@ func TestOpenNeverWaitsForPeers(t *testing.T) {
 	require.NoError(t, c.peers[2].start())
 	sink := c.peers[2].sinks[0]
 	sink.await(t, "the state of the opened replica", func() bool { return len(sink.installed) == 1 })
-	require.Equal(t, State{Presence: statemachine.Presence{Node: 2}}, normal(sink.installed[0]))
+	require.Equal(t, State{Session: statemachine.Session{Node: 2}}, normal(sink.installed[0]))
 }
 
 // normal makes states with nothing in them equal.
@@ -48,8 +48,8 @@ func normal(s State) State {
 	if len(s.Leases) == 0 {
 		s.Leases = nil
 	}
-	if len(s.Waits) == 0 {
-		s.Waits = nil
+	if len(s.Waiters) == 0 {
+		s.Waiters = nil
 	}
 	return s
 }
@@ -209,7 +209,7 @@ func TestWalkGoesOverAllKeysAndHoldsNobodyUp(t *testing.T) {
 		p.acquire(1, fmt.Sprintf("key-%d", i), time.Minute)
 	}
 	seen := map[string]bool{}
-	require.NoError(t, p.node.Walk(1, 0, func(g statemachine.Glance) bool {
+	require.NoError(t, p.node.Walk(1, 0, func(g statemachine.KeySummary) bool {
 		if len(seen) == 0 {
 			p.acquire(1, "meanwhile", time.Minute) // would wait for ever behind a lock
 		}
@@ -219,8 +219,8 @@ func TestWalkGoesOverAllKeysAndHoldsNobodyUp(t *testing.T) {
 	delete(seen, "meanwhile")
 	require.Len(t, seen, keys)
 	calls := 0
-	require.NoError(t, p.node.Walk(1, 0, func(statemachine.Glance) bool { calls++; return false }))
+	require.NoError(t, p.node.Walk(1, 0, func(statemachine.KeySummary) bool { calls++; return false }))
 	require.Equal(t, 1, calls)
 	require.ErrorIs(t, p.node.Walk(9, 0, nil), ErrUnknownGroup)
-	require.Nil(t, p.node.Heard(9))
+	require.Nil(t, p.node.Sessions(9))
 }

@@ -7,10 +7,10 @@ const (
 	// is offered again, in election timeouts: the engine goes on with an offer
 	// for one of them, and drops proposals meanwhile.
 	offerPause = 2
-	// offerPauseMax bounds the pause, which doubles each time the leadership
+	// maxOfferPause bounds the pause, which doubles each time the leadership
 	// comes back. The others may be short of disk space as well: then it would
 	// go round all the time, and nobody could propose anything.
-	offerPauseMax = time.Minute
+	maxOfferPause = time.Minute
 )
 
 // offer is the handing over of one group's leadership by a node that should
@@ -37,7 +37,7 @@ func (o *offer) due(now time.Time, leads bool, attempt time.Duration) bool {
 	case now.Sub(o.at) < o.pause:
 		return false
 	case o.taken:
-		o.pause = min(2*o.pause, max(offerPauseMax, attempt))
+		o.pause = min(2*o.pause, max(maxOfferPause, attempt))
 	}
 	o.at, o.taken = now, false
 	return true

@@ -37,7 +37,7 @@ func TestOffer(t *testing.T) {
 	})
 	t.Run("PausesNeverForLessThanOneAttempt", func(t *testing.T) {
 		var o offer
-		const slow = 2 * offerPauseMax
+		const slow = 2 * maxOfferPause
 		require.True(t, o.due(at(0), true, slow))
 		require.False(t, o.due(at(1), false, slow))
 		require.False(t, o.due(at(119), true, slow))

@@ -54,13 +54,13 @@ func (o *office) run(ctx context.Context) {
 func (o *office) held() bool {
 	o.replica.proposerMu.Lock()
 	defer o.replica.proposerMu.Unlock()
-	return o.replica.proposer.InOffice()
+	return o.replica.proposer.IsLeader()
 }
 
 func (o *office) leave() {
 	o.replica.proposerMu.Lock()
 	defer o.replica.proposerMu.Unlock()
-	o.replica.proposer.LeaveOffice()
+	o.replica.proposer.Demote()
 }
 
 // take passes a barrier and takes office, if this node still leads in the
@@ -73,9 +73,9 @@ func (o *office) leave() {
 // it begins after the look, the office is one that was just lost, and what it
 // proposes is dropped or names what it saw.
 func (o *office) take(ctx context.Context, term uint64) bool {
-	if err := o.node.barrier(ctx, o.replica.group, o.node.cfg.Election); err != nil {
+	if err := o.node.barrier(ctx, o.replica.group, o.node.cfg.ElectionTimeout); err != nil {
 		o.handOverIfStuck(true) // a barrier waits for the apply loop, too
-		o.timer.Reset(o.node.cfg.Election / 10)
+		o.timer.Reset(o.node.cfg.ElectionTimeout / 10)
 		return false
 	}
 	leader, here := o.replica.leads()
@@ -85,7 +85,7 @@ func (o *office) take(ctx context.Context, term uint64) bool {
 	}
 	o.replica.proposerMu.Lock()
 	defer o.replica.proposerMu.Unlock()
-	o.replica.proposer.TakeOffice(o.replica.clock.Now())
+	o.replica.proposer.Promote(o.replica.clock.Now())
 	o.stall.watching = false // a barrier that was passed shows that the loop runs
 	o.term = term
 	o.replica.counters.offices.Add(1)
@@ -158,7 +158,7 @@ func (o *office) due() (expiry.Plan, time.Duration) {
 func (c *counters) proposed(commands []statemachine.Command) {
 	for _, command := range commands {
 		switch command.(type) {
-		case statemachine.Expire, statemachine.ExpireLimit:
+		case statemachine.Expire, statemachine.ExpireMaxHold:
 			c.expireProposed.Add(1)
 		case statemachine.Sweep:
 			c.sweepsProposed.Add(1)

@@ -26,11 +26,11 @@ func TestNoOfficeIsTakenWithoutItsBarrier(t *testing.T) {
 			}
 			require.Less(t, time.Now(), deadline, "it never noticed that it is alone")
 		}
-		offices := p.node.Stats(1).Offices
+		offices := p.node.Stats(1).Promotions
 		r.led(LeaderInfo{Leader: p.id, Term: 99})
 		// Long enough for several barriers to fail.
 		for until := time.Now().Add(4 * election); time.Now().Before(until); p.pause(1) {
-			require.Equal(t, offices, p.node.Stats(1).Offices)
+			require.Equal(t, offices, p.node.Stats(1).Promotions)
 		}
 	})
 	t.Run("ThatWasPassedInAnotherTerm", func(t *testing.T) {

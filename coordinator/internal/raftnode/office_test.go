@@ -36,7 +36,7 @@ func TestOffice(t *testing.T) {
 		// so the time is measured a little late; a fault would be gross.
 		require.GreaterOrEqual(t, time.Since(applied), ttl-election)
 		require.NotZero(t, c.sum(expiriesProposed))
-		require.NotZero(t, leader.node.Stats(1).Offices)
+		require.NotZero(t, leader.node.Stats(1).Promotions)
 	})
 
 	t.Run("LeavesAloneWhoIsHeardFrom", func(t *testing.T) {
@@ -62,7 +62,7 @@ func TestOffice(t *testing.T) {
 		sink.await(t, "the expiry", func() bool { return sink.expired(id) })
 		next := c.leader(1)
 		require.NotEqual(t, dead.id, next.id)
-		require.NotZero(t, c.sum(func(s Stats) uint64 { return s.Offices }))
+		require.NotZero(t, c.sum(func(s Stats) uint64 { return s.Promotions }))
 		require.NotZero(t, c.sum(expiriesProposed))
 	})
 
@@ -86,23 +86,23 @@ func TestOffice(t *testing.T) {
 	t.Run("EndsALeaseAtItsLimit", func(t *testing.T) {
 		p := start(t, 1).peers[1]
 		p.send(1, statemachine.Acquire{
-			Seq: 1, Claims: []statemachine.Claim{{Key: "k", Mode: statemachine.Exclusive}}, TTL: time.Hour, Limit: election,
+			Seq: 1, Claims: []statemachine.Claim{{Key: "k", Mode: statemachine.Exclusive}}, TTL: time.Hour, MaxHold: election,
 		})
 		p.sinks[0].awaitEvent(t, statemachine.Ended{
-			Lease: statemachine.LeaseID{Node: 1, Incarnation: 1, Seq: 1}, Reason: statemachine.EndLimit,
+			Lease: statemachine.LeaseID{Node: 1, Incarnation: 1, Seq: 1}, Reason: statemachine.EndMaxHold,
 		})
 	})
 
 	t.Run("EndsALeaseAtItsLimitAlsoAfterARestart", func(t *testing.T) {
 		p := start(t, 1).peers[1]
 		p.send(1, statemachine.Acquire{
-			Seq: 1, Claims: []statemachine.Claim{{Key: "k", Mode: statemachine.Exclusive}}, TTL: time.Hour, Limit: ttl,
+			Seq: 1, Claims: []statemachine.Claim{{Key: "k", Mode: statemachine.Exclusive}}, TTL: time.Hour, MaxHold: ttl,
 		})
 		p.stop()
 		restarted := time.Now()
 		require.NoError(t, p.start())
 		p.sinks[0].awaitEvent(t, statemachine.Ended{
-			Lease: statemachine.LeaseID{Node: 1, Incarnation: 1, Seq: 1}, Reason: statemachine.EndLimit,
+			Lease: statemachine.LeaseID{Node: 1, Incarnation: 1, Seq: 1}, Reason: statemachine.EndMaxHold,
 		})
 		require.GreaterOrEqual(t, time.Since(restarted), ttl, "it starts anew")
 	})
@@ -113,10 +113,10 @@ func TestOffice(t *testing.T) {
 		holder := c.other(leader)
 		id := holder.acquire(1, "k", time.Hour)
 		c.everywhere(1) // before the clocks move
-		offices := leader.node.Stats(1).Offices
+		offices := leader.node.Stats(1).Promotions
 		// Without the stall rule the lease is overdue in the leader's eyes.
 		clocks[leader.id].ahead(70 * time.Minute)
-		for deadline := time.Now().Add(patience); leader.node.Stats(1).Offices == offices; {
+		for deadline := time.Now().Add(patience); leader.node.Stats(1).Promotions == offices; {
 			require.Less(t, time.Now(), deadline)
 			holder.pause(1)
 		}

@@ -144,7 +144,7 @@ func TestOpenRefuses(t *testing.T) {
 			require.NoError(t, os.WriteFile(path, bad, 0o600))
 		}
 		err = p.start()
-		require.ErrorIs(t, err, ErrDamaged)
+		require.ErrorIs(t, err, ErrCorrupt)
 		require.ErrorContains(t, err, p.logDir())
 	})
 
@@ -189,7 +189,7 @@ func TestOpenRefuses(t *testing.T) {
 		p := used(t)
 		store, err := pebblestore.Open(p.storeDir(), pebblestore.Options{})
 		require.NoError(t, err)
-		image, err := store.Image(1, 1)
+		image, err := store.ReplicaState(1, 1)
 		require.NoError(t, err)
 		require.NoError(t, image.Commit([]statemachine.Record{{Key: []byte("?"), Value: []byte("?")}}))
 		require.NoError(t, store.Close())
@@ -208,7 +208,7 @@ type screaming struct{}
 
 func (screaming) Listen(string, transport.Handler) (io.Closer, error) { panic("no error at all") }
 
-func (screaming) Dial(context.Context, string, string, transport.Kind) (transport.Link, error) {
+func (screaming) Dial(context.Context, string, string, transport.Kind) (transport.Conn, error) {
 	return nil, errors.New("nobody there")
 }
 

@@ -12,7 +12,7 @@ import (
 // outbound puts what the engine sends into the frames of one link. The engine
 // uses it from one goroutine.
 type outbound struct {
-	link   transport.Link
+	link   transport.Conn
 	buffer []byte
 }
 
@@ -24,8 +24,8 @@ func (o *outbound) Close() {
 	_ = o.link.Close()
 }
 
-// bufferMax is the largest buffer that is kept between two messages.
-const bufferMax = 1 << 20
+// maxBuffer is the largest buffer that is kept between two messages.
+const maxBuffer = 1 << 20
 
 // marshaler is what can be sent.
 type marshaler interface {
@@ -35,8 +35,8 @@ type marshaler interface {
 
 func (o *outbound) send(message marshaler) error {
 	size := message.Size()
-	if size > transport.FrameBytesMax {
-		return fmt.Errorf("raftnode: a message of %d bytes does not fit into a frame of %d", size, transport.FrameBytesMax)
+	if size > transport.MaxFrameBytes {
+		return fmt.Errorf("raftnode: a message of %d bytes does not fit into a frame of %d", size, transport.MaxFrameBytes)
 	}
 	if cap(o.buffer) < size {
 		o.buffer = make([]byte, size)
@@ -46,7 +46,7 @@ func (o *outbound) send(message marshaler) error {
 		return fmt.Errorf("raftnode: encode a message: %w", err)
 	}
 	err = o.link.Send(o.buffer[:written])
-	if cap(o.buffer) > bufferMax {
+	if cap(o.buffer) > maxBuffer {
 		o.buffer = nil
 	}
 	return err
@@ -57,7 +57,7 @@ func (o *outbound) send(message marshaler) error {
 // counts without the envelope.
 func (o *outbound) sendBatch(batch raftpb.MessageBatch) error {
 	requests := batch.Requests
-	if len(requests) <= 1 || batch.Size() <= transport.FrameBytesMax {
+	if len(requests) <= 1 || batch.Size() <= transport.MaxFrameBytes {
 		return o.send(&batch)
 	}
 	half := len(requests) / 2

@@ -43,7 +43,7 @@ func TestOutbound(t *testing.T) {
 		require.NoError(t, o.sendBatch(raftpb.MessageBatch{Requests: []raftpb.Message{beat()}}))
 		require.Len(t, link.frames, 2)
 		c := newCaught()
-		require.NoError(t, c.Receive(fromB, transport.Messages, link.frames[0]))
+		require.NoError(t, c.Receive(fromB, transport.KindRaft, link.frames[0]))
 		require.Equal(t, []raftpb.Message{beat(), beat()}, c.batches[0].Requests)
 	})
 
@@ -60,8 +60,8 @@ func TestOutbound(t *testing.T) {
 		c := newCaught()
 		var order []uint64
 		for _, frame := range link.frames {
-			require.LessOrEqual(t, len(frame), transport.FrameBytesMax)
-			require.NoError(t, c.Receive(fromB, transport.Messages, frame))
+			require.LessOrEqual(t, len(frame), transport.MaxFrameBytes)
+			require.NoError(t, c.Receive(fromB, transport.KindRaft, frame))
 		}
 		for _, b := range c.batches {
 			for _, m := range b.Requests {
@@ -74,7 +74,7 @@ func TestOutbound(t *testing.T) {
 
 	t.Run("RefusesAMessageThatFitsIntoNoFrame", func(t *testing.T) {
 		o := &outbound{link: &tape{}}
-		err := o.sendBatch(raftpb.MessageBatch{Requests: []raftpb.Message{replicate(1, transport.FrameBytesMax)}})
+		err := o.sendBatch(raftpb.MessageBatch{Requests: []raftpb.Message{replicate(1, transport.MaxFrameBytes)}})
 		require.ErrorContains(t, err, "does not fit")
 	})
 

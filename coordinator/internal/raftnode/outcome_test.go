@@ -25,9 +25,9 @@ func (p *peer) encode(group statemachine.GroupID, commands ...statemachine.Comma
 func (p *peer) last(node statemachine.NodeID) statemachine.BatchNumber {
 	var last statemachine.BatchNumber
 	require.NoError(p.cluster.t, p.node.View(1, func(m *statemachine.Machine) {
-		presence, known := m.Presence(node)
+		presence, known := m.Session(node)
 		require.True(p.cluster.t, known)
-		last = presence.Last
+		last = presence.LastBatch
 	}))
 	return last
 }
@@ -116,7 +116,7 @@ func TestOutcome(t *testing.T) {
 	})
 
 	t.Run("IsUnknownThoughAppliedWhenASnapshotCoversIt", func(t *testing.T) {
-		c := start(t, 3, withConfig(func(cfg *Config) { small(cfg); cfg.Election = 4 * election }))
+		c := start(t, 3, withConfig(func(cfg *Config) { small(cfg); cfg.ElectionTimeout = 4 * election }))
 		leader := c.leader(1)
 		deaf := c.other(leader)
 		deaf.send(1)

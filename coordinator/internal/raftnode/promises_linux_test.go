@@ -42,16 +42,16 @@ type promised struct {
 }
 
 // Dial implements transport.Network.
-func (o overheard) Dial(ctx context.Context, from, to string, kind transport.Kind) (transport.Link, error) {
+func (o overheard) Dial(ctx context.Context, from, to string, kind transport.Kind) (transport.Conn, error) {
 	link, err := o.Network.Dial(ctx, from, to, kind)
-	if err != nil || kind != transport.Messages {
+	if err != nil || kind != transport.KindRaft {
 		return link, err
 	}
 	return overheardLink{link, o}, nil
 }
 
 type overheardLink struct {
-	transport.Link
+	transport.Conn
 	network overheard
 }
 
@@ -70,7 +70,7 @@ func (l overheardLink) Send(frame []byte) error {
 			l.network.watch.Note("%s%s", promiseNote, text)
 		}
 	}
-	return l.Link.Send(frame)
+	return l.Conn.Send(frame)
 }
 
 // first reports whether nobody has promised that before.

@@ -24,7 +24,7 @@ func (n *Node) Read(ctx context.Context, group statemachine.GroupID, fn func(*st
 	if r == nil {
 		return fmt.Errorf("%w: %d", ErrUnknownGroup, group)
 	}
-	attempt := 2 * n.cfg.Election
+	attempt := 2 * n.cfg.ElectionTimeout
 	pause := time.NewTimer(0)
 	defer pause.Stop()
 	last := ErrNotReady
@@ -50,7 +50,7 @@ func (n *Node) Read(ctx context.Context, group statemachine.GroupID, fn func(*st
 		if ctx.Err() == nil {
 			last = err // and not that an attempt was cut short
 		}
-		pause.Reset(n.cfg.Election / 10)
+		pause.Reset(n.cfg.ElectionTimeout / 10)
 	}
 }
 

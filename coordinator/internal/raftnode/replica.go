@@ -26,11 +26,11 @@ type replica struct {
 	node  statemachine.NodeID
 	// incarnation is that of this process.
 	incarnation statemachine.Incarnation
-	genesis     statemachine.Genesis
+	genesis     statemachine.Bootstrap
 	clock       clock.Clock
 	log         *slog.Logger
 	store       *pebblestore.Store
-	image       *pebblestore.Image
+	image       *pebblestore.ReplicaState
 	voice       voice
 
 	counters counters
@@ -40,7 +40,7 @@ type replica struct {
 
 	// applying is the pulse of the apply loop. Update and Sync share it: the
 	// engine holds one lock over either.
-	applying watchdog.Pulse
+	applying watchdog.Watchdog
 
 	// cleared is closed when Open of the Node has found that the engine's log
 	// and the image belong together. The engine must not go on before that:
@@ -73,7 +73,7 @@ type replica struct {
 
 // openReplica loads the machine of a group from the store.
 func openReplica(cfg Config, group statemachine.GroupID, retry time.Duration) (*replica, error) {
-	image, err := cfg.Store.Image(uint64(group), uint64(cfg.Node))
+	image, err := cfg.Store.ReplicaState(uint64(group), uint64(cfg.Node))
 	if err != nil {
 		return nil, fmt.Errorf("raftnode: image of group %d: %w", group, err)
 	}
@@ -81,7 +81,7 @@ func openReplica(cfg Config, group statemachine.GroupID, retry time.Duration) (*
 		group:       group,
 		node:        cfg.Node,
 		incarnation: cfg.Incarnation,
-		genesis:     cfg.Genesis(group),
+		genesis:     cfg.Bootstrap(group),
 		clock:       cfg.Clock,
 		log:         cfg.Logger,
 		store:       cfg.Store,
@@ -115,10 +115,10 @@ func (r *replica) load() (*statemachine.Machine, error) {
 
 // records iterates over an image. When reading fails it ends early and sets
 // failed.
-func records(image *pebblestore.Image, failed *error) iter.Seq2[[]byte, []byte] {
+func records(image *pebblestore.ReplicaState, failed *error) iter.Seq2[[]byte, []byte] {
 	enough := errors.New("enough")
 	return func(yield func([]byte, []byte) bool) {
-		err := image.Each(func(key, value []byte) error {
+		err := image.ForEach(func(key, value []byte) error {
 			if !yield(key, value) {
 				return enough
 			}
@@ -144,10 +144,10 @@ func (r *replica) enthrone(machine *statemachine.Machine) {
 // installed tells the Sink the state of this node.
 func (r *replica) installed() {
 	r.mu.RLock()
-	presence, _ := r.machine.Presence(r.node)
-	state := State{Index: r.machine.Meta().Applied, Presence: presence}
+	presence, _ := r.machine.Session(r.node)
+	state := State{Index: r.machine.Meta().Applied, Session: presence}
 	if presence.Incarnation == r.incarnation {
-		state.Leases, state.Waits = r.machine.Owned(r.node, r.incarnation)
+		state.Leases, state.Waiters = r.machine.Owned(r.node, r.incarnation)
 	}
 	r.mu.RUnlock()
 	r.voice.say(func(s Sink) { s.Installed(state) })
@@ -175,8 +175,8 @@ type entry struct {
 // An Update saves when the image lacks so many records, or what came of so many
 // bytes of entries. More would make that Update longer, and its commit larger.
 const (
-	unsavedMax      = 2048
-	unsavedBytesMax = 4 << 20
+	maxUnsaved      = 2048
+	maxUnsavedBytes = 4 << 20
 )
 
 // Update implements sm.IOnDiskStateMachine: it applies entries to the machine, and
@@ -238,7 +238,7 @@ func (r *replica) apply(entries []sm.Entry, batches []*statemachine.Batch) (appl
 			applied = append(applied, entry{index, events})
 		}
 	}
-	return applied, r.machine.Changed() >= unsavedMax || r.unsaved >= unsavedBytesMax, sooner
+	return applied, r.machine.Changed() >= maxUnsaved || r.unsaved >= maxUnsavedBytes, sooner
 }
 
 // save brings the image up to the machine, by one atomic commit that does not wait
@@ -283,7 +283,7 @@ func (r *replica) PrepareSnapshot() (any, error) {
 	if err := r.save(); err != nil {
 		return nil, err
 	}
-	return r.image.Prepare(), nil
+	return r.image.Snapshot(), nil
 }
 
 // SaveSnapshot implements sm.IOnDiskStateMachine. The engine calls it once
@@ -301,7 +301,7 @@ func (r *replica) SaveSnapshot(prepared any, w io.Writer, stop <-chan struct{}) 
 // RecoverFromSnapshot implements sm.IOnDiskStateMachine. The image is
 // replaced as a whole, and survives a crash as a whole, before the machine is.
 func (r *replica) RecoverFromSnapshot(from io.Reader, stop <-chan struct{}) error {
-	err := r.image.Recover(from, stop)
+	err := r.image.Restore(from, stop)
 	if errors.Is(err, pebblestore.ErrStopped) {
 		return sm.ErrSnapshotStopped
 	}

@@ -36,8 +36,8 @@ func aloneConfig(store *pebblestore.Store, sink Sink) Config {
 		Node: 1, Incarnation: 1, Store: store, Clock: clock.System{},
 		Logger: slog.New(slog.NewTextHandler(io.Discard, nil)),
 		Sink:   func(statemachine.GroupID) Sink { return sink },
-		Genesis: func(group statemachine.GroupID) statemachine.Genesis {
-			return statemachine.Genesis{Group: group, Members: []statemachine.NodeID{1, 2, 3}}
+		Bootstrap: func(group statemachine.GroupID) statemachine.Bootstrap {
+			return statemachine.Bootstrap{Group: group, Members: []statemachine.NodeID{1, 2, 3}}
 		},
 	}
 }
@@ -45,7 +45,7 @@ func aloneConfig(store *pebblestore.Store, sink Sink) Config {
 // acquisition is the entry at an index in which node 1 acquires a key.
 func acquisition(t *testing.T, index uint64, key string) sm.Entry {
 	data, err := statemachine.AppendBatch(nil, statemachine.Batch{
-		Node: 1, Incarnation: 1, Number: statemachine.BatchNumber(index), Speaks: statemachine.Binary,
+		Node: 1, Incarnation: 1, Number: statemachine.BatchNumber(index), MaxVersion: statemachine.CurrentVersion,
 		Commands: []statemachine.Command{statemachine.Acquire{
 			Seq: statemachine.Seq(index), TTL: time.Minute,
 			Claims: []statemachine.Claim{{Key: key, Mode: statemachine.Exclusive}},
@@ -58,7 +58,7 @@ func acquisition(t *testing.T, index uint64, key string) sm.Entry {
 // manyLeases is the entry at an index in which node 1 acquires so many keys, each with a
 // lease of its own, from that seq on.
 func manyLeases(t *testing.T, index, seq uint64, count int) sm.Entry {
-	batch := statemachine.Batch{Node: 1, Incarnation: 1, Number: statemachine.BatchNumber(index), Speaks: statemachine.Binary}
+	batch := statemachine.Batch{Node: 1, Incarnation: 1, Number: statemachine.BatchNumber(index), MaxVersion: statemachine.CurrentVersion}
 	for i := range uint64(count) {
 		batch.Commands = append(batch.Commands, statemachine.Acquire{
 			Seq: statemachine.Seq(seq + i), TTL: time.Minute,
@@ -107,7 +107,7 @@ func TestUpdate(t *testing.T) {
 	t.Run("FailsOnlyWithTheStoreAndThenTellsNothing", func(t *testing.T) {
 		r, sink := alone(t)
 		require.NoError(t, r.store.Close())
-		_, err := r.Update([]sm.Entry{manyLeases(t, 1, 1, unsavedMax)})
+		_, err := r.Update([]sm.Entry{manyLeases(t, 1, 1, maxUnsaved)})
 		require.ErrorIs(t, err, pebblestore.ErrClosed)
 		require.ErrorContains(t, err, "group 1")
 		require.Zero(t, len(sink.entries)) // not Empty, which would print them all
@@ -168,16 +168,16 @@ func TestSaving(t *testing.T) {
 
 	t.Run("WaitsUntilManyRecordsAreOutOfDate", func(t *testing.T) {
 		r, _ := alone(t)
-		update(t, r, manyLeases(t, 1, 1, unsavedMax-4)) // there are three presences
+		update(t, r, manyLeases(t, 1, 1, maxUnsaved-4)) // there are three presences
 		require.Zero(t, saved(t, r))
-		update(t, r, manyLeases(t, 2, unsavedMax, 1))
+		update(t, r, manyLeases(t, 2, maxUnsaved, 1))
 		require.EqualValues(t, 2, saved(t, r))
-		update(t, r, manyLeases(t, 3, unsavedMax+1, 1))
+		update(t, r, manyLeases(t, 3, maxUnsaved+1, 1))
 		require.EqualValues(t, 2, saved(t, r))
 	})
 	t.Run("OrManyBytesWereApplied", func(t *testing.T) {
 		r, _ := alone(t)
-		entry := sm.Entry{Index: 1, Cmd: make([]byte, unsavedBytesMax-1)}
+		entry := sm.Entry{Index: 1, Cmd: make([]byte, maxUnsavedBytes-1)}
 		update(t, r, entry)
 		require.Zero(t, saved(t, r))
 		update(t, r, sm.Entry{Index: 2, Cmd: []byte("?")})
@@ -217,7 +217,7 @@ func TestSaving(t *testing.T) {
 		image := r.image
 		closed, err := pebblestore.Open("closed", pebblestore.Options{FS: vfs.NewMem()})
 		require.NoError(t, err)
-		r.image, err = closed.Image(1, 1)
+		r.image, err = closed.ReplicaState(1, 1)
 		require.NoError(t, err)
 		require.NoError(t, closed.Close())
 		require.ErrorIs(t, r.Sync(), pebblestore.ErrClosed)
@@ -338,7 +338,7 @@ func TestLookupIsNotTheWayToRead(t *testing.T) {
 func TestRecordsReportWhatEndsThem(t *testing.T) {
 	store, err := pebblestore.Open(filepath.Join(t.TempDir(), "store"), pebblestore.Options{})
 	require.NoError(t, err)
-	image, err := store.Image(1, 1)
+	image, err := store.ReplicaState(1, 1)
 	require.NoError(t, err)
 	require.NoError(t, image.Commit([]statemachine.Record{
 		{Key: []byte("a"), Value: []byte("1")}, {Key: []byte("b"), Value: []byte("2")},

@@ -56,7 +56,7 @@ func (w *groupWatch) look(applied uint64, wanted, occupied bool) bool {
 // watchGroups looks at all groups until ctx ends. It waits for no group, so that one
 // that is stuck delays no other.
 func (n *Node) watchGroups(ctx context.Context) {
-	ticker := time.NewTicker(n.cfg.Election)
+	ticker := time.NewTicker(n.cfg.ElectionTimeout)
 	defer ticker.Stop()
 	watches := make([]groupWatch, len(n.replicas))
 	away := make(map[statemachine.NodeID]bool)
@@ -81,11 +81,11 @@ func (n *Node) watchGroups(ctx context.Context) {
 // that is reached, or this one with a majority.
 func (n *Node) sees(leader statemachine.NodeID) bool {
 	if leader != n.cfg.Node {
-		return leader != 0 && !n.cfg.Unreached(leader)
+		return leader != 0 && !n.cfg.Unreachable(leader)
 	}
 	unreached := 0
 	for _, member := range n.cfg.Members {
-		if member != n.cfg.Node && n.cfg.Unreached(member) {
+		if member != n.cfg.Node && n.cfg.Unreachable(member) {
 			unreached++
 		}
 	}
@@ -97,7 +97,7 @@ func (n *Node) sees(leader statemachine.NodeID) bool {
 func (n *Node) returned(away map[statemachine.NodeID]bool) bool {
 	returned := false
 	for _, member := range n.cfg.Members {
-		unreached := member != n.cfg.Node && n.cfg.Unreached(member)
+		unreached := member != n.cfg.Node && n.cfg.Unreachable(member)
 		returned = returned || away[member] && !unreached
 		away[member] = unreached
 	}
@@ -112,7 +112,7 @@ func (r *replica) occupied() bool {
 	}
 	defer r.mu.RUnlock()
 	stats := r.machine.Stats()
-	return stats.Leases > 0 || stats.Waits > 0
+	return stats.Leases > 0 || stats.Waiters > 0
 }
 
 // wake wakes the replica of a group here, and the others with the heartbeat that the
@@ -123,5 +123,5 @@ func (n *Node) wake(r *replica) {
 		return
 	}
 	defer n.gate.leave()
-	_, _ = n.host.ReadIndex(uint64(r.group), 2*n.cfg.Election)
+	_, _ = n.host.ReadIndex(uint64(r.group), 2*n.cfg.ElectionTimeout)
 }

@@ -78,7 +78,7 @@ func startRestful(t *testing.T, options ...option) (*cluster, *sleepers) {
 		before := c.change
 		c.change = func(cfg *Config) {
 			before(cfg)
-			cfg.Election, cfg.Network = election/2, tappedNetwork{cfg.Network, s.hear}
+			cfg.ElectionTimeout, cfg.Network = election/2, tappedNetwork{cfg.Network, s.hear}
 		}
 	})...), s
 }
@@ -170,7 +170,7 @@ func TestADeathAtRestIsFoundByWhoDoesNotReachTheDead(t *testing.T) {
 	t.Parallel()
 	var dead [4]atomic.Bool // by node
 	c, s := startRestful(t, withConfig(func(cfg *Config) {
-		cfg.Unreached = func(node statemachine.NodeID) bool { return dead[node].Load() }
+		cfg.Unreachable = func(node statemachine.NodeID) bool { return dead[node].Load() }
 	}))
 	c.anyone().send(1)
 	c.rests(s, 1)
@@ -191,7 +191,7 @@ func TestALeaderThatWasReplacedAtRestLearnsOfItWhenItIsReachedAgain(t *testing.T
 	t.Parallel()
 	var unreached atomic.Uint64 // a node
 	c, s := startRestful(t, withConfig(func(cfg *Config) {
-		cfg.Unreached = func(node statemachine.NodeID) bool { return uint64(node) == unreached.Load() }
+		cfg.Unreachable = func(node statemachine.NodeID) bool { return uint64(node) == unreached.Load() }
 	}))
 	c.anyone().send(1)
 	c.rests(s, 1)
@@ -199,7 +199,7 @@ func TestALeaderThatWasReplacedAtRestLearnsOfItWhenItIsReachedAgain(t *testing.T
 	one := c.other(old)
 	two := c.other(old, one)
 	for _, p := range []*peer{one, two} {
-		c.network.Cut(c.address(p.id), c.address(old.id))
+		c.network.Partition(c.address(p.id), c.address(old.id))
 	}
 	unreached.Store(uint64(old.id))
 	another := func(id statemachine.NodeID) bool { return id != 0 && id != old.id }

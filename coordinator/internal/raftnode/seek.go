@@ -36,15 +36,15 @@ func (n *Node) seekAt(ctx context.Context, member statemachine.NodeID) {
 	if err != nil {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, dialMax)
+	ctx, cancel := context.WithTimeout(ctx, maxDial)
 	defer cancel()
-	link, err := n.cfg.Network.Dial(ctx, n.cfg.Address, address, transport.Messages)
+	link, err := n.cfg.Network.Dial(ctx, n.cfg.Address, address, transport.KindRaft)
 	if err != nil {
 		return
 	}
 	out := outbound{link: bound(ctx, link)}
 	defer out.Close()
-	batch := raftpb.MessageBatch{DeploymentId: n.cfg.Deployment, BinVer: raftio.TransportBinVersion}
+	batch := raftpb.MessageBatch{DeploymentId: n.cfg.DeploymentID, BinVer: raftio.TransportBinVersion}
 	for _, r := range n.replicas {
 		batch.Requests = append(batch.Requests, raftpb.Message{
 			Type: raftpb.ReadIndex, ShardID: uint64(r.group), From: uint64(n.cfg.Node), To: uint64(member),

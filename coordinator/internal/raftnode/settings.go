@@ -17,8 +17,8 @@ const (
 	// that one of the two divides the other.
 	execShards = 2
 	logStores  = 1
-	// sessionsMax and entryBatch are what the engine was built with.
-	sessionsMax = 4096
+	// maxSessions and entryBatch are what the engine was built with.
+	maxSessions = 4096
 	entryBatch  = 48
 
 	// electionTicks and heartbeatTicks divide the election timeout E: a tick
@@ -57,13 +57,13 @@ const EngineConstants = "dragonboat/4 exec=2 logstore=palisade-raftlog logstores
 
 // tick returns the engine's unit of time in whole milliseconds.
 func (c Config) tick() time.Duration {
-	return max((c.Election / electionTicks).Truncate(time.Millisecond), time.Millisecond)
+	return max((c.ElectionTimeout / electionTicks).Truncate(time.Millisecond), time.Millisecond)
 }
 
 // hostConfig returns the engine's settings for this node.
 func (c Config) hostConfig(replicas []*replica, events *listener, registry config.NodeRegistryFactory) config.NodeHostConfig {
 	host := config.NodeHostConfig{
-		DeploymentID:        c.Deployment,
+		DeploymentID:        c.DeploymentID,
 		NodeHostID:          c.HostID(c.Node),
 		NodeHostDir:         c.Dir,
 		RTTMillisecond:      uint64(c.tick().Milliseconds()),
@@ -87,7 +87,7 @@ func (c Config) hostConfig(replicas []*replica, events *listener, registry confi
 			NodeRegistryFactory: registry,
 			TransportFactory: &linkFactory{
 				network: c.Network, listen: c.Listen, address: c.Address,
-				node: c.Node, members: c.Members, resolve: c.Resolve, replicas: replicas, election: c.Election,
+				node: c.Node, members: c.Members, resolve: c.Resolve, replicas: replicas, election: c.ElectionTimeout,
 			},
 			FS: c.FS,
 		},

@@ -23,15 +23,15 @@ func TestSettingsThatADirectoryIsBornWith(t *testing.T) {
 	require.Zero(t, execShards%logStores, "one must divide the other")
 	require.EqualValues(t, "palisade-raftlog", raftlog.Name)
 	require.EqualValues(t, 0x50520001, raftlog.BinaryFormat)
-	require.EqualValues(t, 4096, sessionsMax)
+	require.EqualValues(t, 4096, maxSessions)
 	require.EqualValues(t, 48, entryBatch)
 	require.Equal(t, fmt.Sprintf("dragonboat/4 exec=%d logstore=%s logstores=%d", execShards, raftlog.Name, logStores), EngineConstants)
 }
 
 func TestSettingsOfTheHost(t *testing.T) {
 	cfg := Config{
-		Node: 2, Members: []statemachine.NodeID{1, 2, 3}, Groups: 4, Dir: "d", Deployment: 7, HostID: hostID,
-		Address: "app-2:7400", Listen: ":7400", Network: transport.NewMemory(0), Election: time.Second,
+		Node: 2, Members: []statemachine.NodeID{1, 2, 3}, Groups: 4, Dir: "d", DeploymentID: 7, HostID: hostID,
+		Address: "app-2:7400", Listen: ":7400", Network: transport.NewMemory(0), ElectionTimeout: time.Second,
 	}
 	cfg.LogFS, cfg.Logger = vfs.NewMem(), slog.Default()
 	replicas, events, places := []*replica{{}, {}, {}, {}}, &listener{}, &registry{}
@@ -61,7 +61,7 @@ func TestSettingsOfTheHost(t *testing.T) {
 }
 
 func TestSettingsOfAReplica(t *testing.T) {
-	cfg := Config{Node: 2, Election: time.Second}
+	cfg := Config{Node: 2, ElectionTimeout: time.Second}
 	settings := cfg.replicaConfig(3)
 	require.NoError(t, settings.Validate())
 	require.Equal(t, config.Config{
@@ -88,7 +88,7 @@ func TestTickIsATenthOfTheElectionTimeoutInWholeMilliseconds(t *testing.T) {
 		time.Millisecond:       time.Millisecond,
 		3 * time.Second:        300 * time.Millisecond,
 	} {
-		require.Equal(t, tick, Config{Election: election}.tick(), "%v", election)
+		require.Equal(t, tick, Config{ElectionTimeout: election}.tick(), "%v", election)
 	}
 }
 
@@ -122,6 +122,6 @@ func TestTheEngineMaySayThatTimeIsUp(t *testing.T) {
 		10 * time.Second:       4 * time.Second,
 		time.Minute:            24 * time.Second,
 	} {
-		require.Equal(t, grace, Config{Election: election}.outcomeGrace(), "%v", election)
+		require.Equal(t, grace, Config{ElectionTimeout: election}.outcomeGrace(), "%v", election)
 	}
 }

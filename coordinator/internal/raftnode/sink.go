@@ -28,12 +28,12 @@ type Sink interface {
 
 // State is what a group knows of this node.
 type State struct {
-	Index    statemachine.Index
-	Presence statemachine.Presence
+	Index   statemachine.Index
+	Session statemachine.Session
 	// Leases and Waits are those of this incarnation. What earlier ones left can
 	// be a million, and is the leader's to sweep.
-	Leases []statemachine.Lease
-	Waits  []statemachine.Wait
+	Leases  []statemachine.Lease
+	Waiters []statemachine.Waiter
 }
 
 // LeaderInfo is a replica's knowledge of the leader, which may be out of date.

@@ -42,11 +42,11 @@ func TestSnapshot(t *testing.T) {
 		sink.mu.Lock()
 		state := sink.installed[len(sink.installed)-1]
 		sink.mu.Unlock()
-		require.Equal(t, lagging.id, state.Presence.Node)
-		require.Equal(t, statemachine.BatchNumber(2), state.Presence.Last)
+		require.Equal(t, lagging.id, state.Session.Node)
+		require.Equal(t, statemachine.BatchNumber(2), state.Session.LastBatch)
 		require.Len(t, state.Leases, 1)
 		require.Equal(t, id, state.Leases[0].ID)
-		require.Len(t, state.Waits, 1)
+		require.Len(t, state.Waiters, 1)
 		// What comes after it comes as events again.
 		lagging.send(1)
 		last := sink.entries[len(sink.entries)-1]

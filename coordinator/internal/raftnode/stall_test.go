@@ -40,9 +40,9 @@ func TestALeaderThatAsksForAnotherProposesNothingWithTheQuestion(t *testing.T) {
 	store, err := pebblestore.Open("store", pebblestore.Options{FS: vfs.NewMem()})
 	require.NoError(t, err)
 	defer func() { require.NoError(t, store.Close()) }()
-	cfg, now, log := aloneConfig(store, newRecorder()), &skewed{}, &testutil.Log{}
+	cfg, now, log := aloneConfig(store, newRecorder()), &skewed{}, &testutil.Buffer{}
 	cfg.Clock, cfg.Logger = now, slog.New(slog.NewTextHandler(log, nil))
-	cfg.Members, cfg.Groups, cfg.Election = []statemachine.NodeID{1, 2, 3}, 1, election
+	cfg.Members, cfg.Groups, cfg.ElectionTimeout = []statemachine.NodeID{1, 2, 3}, 1, election
 	n := &Node{cfg: cfg, log: cfg.Logger}
 	r, err := openReplica(cfg, 1, n.retry())
 	require.NoError(t, err)
@@ -50,7 +50,7 @@ func TestALeaderThatAsksForAnotherProposesNothingWithTheQuestion(t *testing.T) {
 	n.gate.close() // nothing reaches an engine
 	_, err = r.Update([]sm.Entry{acquisition(t, 1, "a")})
 	require.NoError(t, err)
-	r.proposer.TakeOffice(now.Now())
+	r.proposer.Promote(now.Now())
 	o := &office{node: n, replica: r, timer: time.NewTimer(time.Hour)}
 	proposed := func() uint64 { return r.counters.expireProposed.Load() }
 	turn := func() {

@@ -39,7 +39,7 @@ func startError(dir string, err error) error {
 	case errors.Is(err, raftlog.ErrInUse):
 		return fmt.Errorf("%w: %w", ErrLocked, err)
 	case errors.Is(err, raftlog.ErrCorrupt):
-		return fmt.Errorf("%w: %w", ErrDamaged, err)
+		return fmt.Errorf("%w: %w", ErrCorrupt, err)
 	}
 	text := err.Error()
 	for _, r := range reasons {

@@ -9,7 +9,7 @@ import (
 // Stats counts what happened in one group on this node since Open.
 type Stats struct {
 	LeaderChanges      uint64 // changes of leader or term, also to none
-	Offices            uint64 // how often this replica took office
+	Promotions         uint64 // how often this replica took office
 	ExpireProposed     uint64 // Expire and ExpireLimit commands
 	SweepsProposed     uint64
 	SnapshotsInstalled uint64 // by this replica, from another one
@@ -37,7 +37,7 @@ func (n *Node) Stats(group statemachine.GroupID) Stats {
 	c := &r.counters
 	return Stats{
 		LeaderChanges:      c.leaderChanges.Load(),
-		Offices:            c.offices.Load(),
+		Promotions:         c.offices.Load(),
 		ExpireProposed:     c.expireProposed.Load(),
 		SweepsProposed:     c.sweepsProposed.Load(),
 		SnapshotsInstalled: c.snapshotsInstalled.Load(),

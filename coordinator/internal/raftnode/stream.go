@@ -25,7 +25,7 @@ import (
 type stream struct {
 	ctx         context.Context
 	cancel      context.CancelFunc
-	dial        func(context.Context) (transport.Link, error)
+	dial        func(context.Context) (transport.Conn, error)
 	unreachable func(group, replica uint64)
 
 	out      outbound // its link is nil while there is none
@@ -39,14 +39,14 @@ type stream struct {
 
 // dialled is what came of a dial.
 type dialled struct {
-	link transport.Link
+	link transport.Conn
 	err  error
 }
 
 var _ raftio.IConnection = (*stream)(nil)
 
 func newStream(ctx context.Context, election time.Duration,
-	dial func(context.Context) (transport.Link, error), unreachable func(group, replica uint64)) *stream {
+	dial func(context.Context) (transport.Conn, error), unreachable func(group, replica uint64)) *stream {
 	ctx, cancel := context.WithCancel(ctx)
 	step := election / 10
 	return &stream{ctx: ctx, cancel: cancel, dial: dial, unreachable: unreachable, step: step, pause: step, told: map[uint64]bool{}}

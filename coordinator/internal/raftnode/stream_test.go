@@ -23,7 +23,7 @@ func newSwitchboard() *switchboard {
 }
 
 func (b *switchboard) stream(ctx context.Context, election time.Duration) *stream {
-	return newStream(ctx, election, func(ctx context.Context) (transport.Link, error) {
+	return newStream(ctx, election, func(ctx context.Context) (transport.Conn, error) {
 		answer := make(chan dialled, 1)
 		b.dials <- answer
 		select {
@@ -118,7 +118,7 @@ func TestStream(t *testing.T) {
 
 	t.Run("DialsWithPausesAPeerThatBreaksEveryLink", func(t *testing.T) {
 		dials := 0
-		s := newStream(context.Background(), long, func(context.Context) (transport.Link, error) {
+		s := newStream(context.Background(), long, func(context.Context) (transport.Conn, error) {
 			dials++
 			return &tape{err: errors.New("broken")}, nil
 		}, func(uint64, uint64) {})
@@ -145,7 +145,7 @@ func TestStream(t *testing.T) {
 
 	t.Run("CloseEndsADialAndTheLinkThatCameLate", func(t *testing.T) {
 		late := &tape{}
-		s := newStream(context.Background(), 10*time.Millisecond, func(ctx context.Context) (transport.Link, error) {
+		s := newStream(context.Background(), 10*time.Millisecond, func(ctx context.Context) (transport.Conn, error) {
 			<-ctx.Done()
 			return late, nil
 		}, func(uint64, uint64) {})

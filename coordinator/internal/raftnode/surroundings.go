@@ -6,13 +6,13 @@ import (
 	"path/filepath"
 )
 
-// CheckSurroundings refuses a process in which the engine can't be opened,
+// Preflight refuses a process in which the engine can't be opened,
 // whatever its Config: a stray settings file in the working directory, or a
 // host name that can't be a name in the directory. It changes nothing, so that
 // a caller can ask before it makes a directory. Open checks the same.
 //
 // Errors: ErrStraySettings, ErrHostName.
-func CheckSurroundings() error {
+func Preflight() error {
 	if err := checkWorkingDirectory(); err != nil {
 		return err
 	}

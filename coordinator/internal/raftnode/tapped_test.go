@@ -19,16 +19,16 @@ type tappedNetwork struct {
 	tap tap
 }
 
-func (n tappedNetwork) Dial(ctx context.Context, from, to string, kind transport.Kind) (transport.Link, error) {
+func (n tappedNetwork) Dial(ctx context.Context, from, to string, kind transport.Kind) (transport.Conn, error) {
 	link, err := n.Network.Dial(ctx, from, to, kind)
-	if err != nil || kind != transport.Messages {
+	if err != nil || kind != transport.KindRaft {
 		return link, err
 	}
 	return tappedLink{link, n.tap}, nil
 }
 
 type tappedLink struct {
-	transport.Link
+	transport.Conn
 	tap tap
 }
 
@@ -39,9 +39,9 @@ func (l tappedLink) Send(frame []byte) error {
 	}
 	kept := bytes.Clone(frame)
 	for _, m := range batch.Requests {
-		if l.tap(m, func() { _ = l.Link.Send(kept) }) {
+		if l.tap(m, func() { _ = l.Conn.Send(kept) }) {
 			return nil
 		}
 	}
-	return l.Link.Send(frame)
+	return l.Conn.Send(frame)
 }

@@ -18,7 +18,7 @@ const walkStep = 256
 // without a lock.
 //
 // Errors: ErrUnknownGroup.
-func (n *Node) Walk(group statemachine.GroupID, queue int, fn func(statemachine.Glance) bool) error {
+func (n *Node) Walk(group statemachine.GroupID, queue int, fn func(statemachine.KeySummary) bool) error {
 	r := n.replica(group)
 	if r == nil {
 		return fmt.Errorf("%w: %d", ErrUnknownGroup, group)
@@ -29,7 +29,7 @@ func (n *Node) Walk(group statemachine.GroupID, queue int, fn func(statemachine.
 	// there before, which changes no more.
 	next, stop := iter.Pull(machine.Walk(queue))
 	defer stop()
-	step := make([]statemachine.Glance, 0, walkStep)
+	step := make([]statemachine.KeySummary, 0, walkStep)
 	for {
 		step = step[:0]
 		r.view(func(*statemachine.Machine) {
@@ -50,18 +50,18 @@ func (n *Node) Walk(group statemachine.GroupID, queue int, fn func(statemachine.
 	}
 }
 
-// Heard is how a replica stands with a node.
-type Heard struct {
-	Presence statemachine.Presence
-	// Ago is how long ago this replica applied the last batch of that
+// SessionStatus is how a replica stands with a node.
+type SessionStatus struct {
+	Session statemachine.Session
+	// SinceRenewal is how long ago this replica applied the last batch of that
 	// incarnation, or was opened or installed a snapshot, if it has not heard one
 	// since.
-	Ago time.Duration
+	SinceRenewal time.Duration
 }
 
-// Heard returns how the replica of a group stands with each node, by node. Of an
+// Sessions returns how the replica of a group stands with each node, by node. Of an
 // unknown group it returns nil.
-func (n *Node) Heard(group statemachine.GroupID) []Heard {
+func (n *Node) Sessions(group statemachine.GroupID) []SessionStatus {
 	r := n.replica(group)
 	if r == nil {
 		return nil
@@ -71,12 +71,12 @@ func (n *Node) Heard(group statemachine.GroupID) []Heard {
 	r.proposerMu.Lock()
 	defer r.proposerMu.Unlock()
 	now := r.clock.Now()
-	presences := r.machine.Presences()
-	heard := make([]Heard, len(presences))
+	presences := r.machine.Sessions()
+	heard := make([]SessionStatus, len(presences))
 	for i, p := range presences {
-		heard[i].Presence = p
-		if at, ok := r.proposer.Heard(p.Node); ok {
-			heard[i].Ago = now.Sub(at)
+		heard[i].Session = p
+		if at, ok := r.proposer.LastRenewal(p.Node); ok {
+			heard[i].SinceRenewal = now.Sub(at)
 		}
 	}
 	return heard

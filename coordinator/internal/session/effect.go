@@ -28,21 +28,21 @@ type Send struct {
 // Granted hands a lease to its caller. Its window is HeardAt + 0.9*TTL, and
 // ends at LimitEnd at the latest, if that is not zero.
 type Granted struct {
-	Ref      Ref
-	Lease    statemachine.LeaseID
-	Token    token.Token
-	LimitEnd clock.Instant
-	// HandedOn says that this node did it by itself (rule 8).
-	HandedOn bool
+	Ref        Ref
+	Lease      statemachine.LeaseID
+	Token      token.Token
+	MaxHoldEnd clock.Instant
+	// Handoff says that this node did it by itself (rule 8).
+	Handoff bool
 }
 
 // Queued says that the request has its place in line.
 type Queued struct{ Ref Ref }
 
-// Refused ends a request that the group did not accept. Nothing is left.
-type Refused struct {
+// Rejected ends a request that the group did not accept. Nothing is left.
+type Rejected struct {
 	Ref     Ref
-	Reason  statemachine.RefuseReason
+	Reason  statemachine.CommandRejectReason
 	Holders []statemachine.Holder
 }
 
@@ -62,16 +62,16 @@ type LossReason uint8
 
 // The reasons for a loss.
 const (
-	LostWindow  LossReason = iota + 1 // the group was not heard for 0.9*T
-	LostLimit                         // max hold reached
-	LostExpired                       // the group expired it
-	LostSwept                         // the group holds this incarnation for gone
-	LostUnknown                       // the group's state no longer has it
+	LostRenewalTimeout LossReason = iota + 1 // the group was not heard for 0.9*T
+	LostMaxHold                              // max hold reached
+	LostExpired                              // the group expired it
+	LostSwept                                // the group holds this incarnation for gone
+	LostUnknown                              // the group's state no longer has it
 )
 
-// Over says that the group has nothing left of a request that was cancelled,
+// Finished says that the group has nothing left of a request that was cancelled,
 // released, lost or unavailable.
-type Over struct{ Ref Ref }
+type Finished struct{ Ref Ref }
 
 // Failing says that renewing has begun to fail; Recovered that it works
 // again.
@@ -80,27 +80,27 @@ type Failing struct{}
 // Recovered: see Failing.
 type Recovered struct{}
 
-// Reached says that a batch first sent after a Mark was seen applied. So the
+// BarrierReached says that a batch first sent after a Mark was seen applied. So the
 // windows count from after it, and whatever was sent before it is settled: the
 // state of the local replica tells of it. What was only asked before, and had
 // no room in a batch yet, may still be on its way.
-type Reached struct{ Ref Ref }
+type BarrierReached struct{ Ref Ref }
 
-// Left says that the group knows that this node has gone.
-type Left struct{}
+// Closed says that the group knows that this node has gone.
+type Closed struct{}
 
 // Fatal says that this node may no longer speak for its id.
 type Fatal struct{ Err error }
 
-func (Send) effect()        {}
-func (Granted) effect()     {}
-func (Queued) effect()      {}
-func (Refused) effect()     {}
-func (Unavailable) effect() {}
-func (Lost) effect()        {}
-func (Over) effect()        {}
-func (Failing) effect()     {}
-func (Recovered) effect()   {}
-func (Reached) effect()     {}
-func (Left) effect()        {}
-func (Fatal) effect()       {}
+func (Send) effect()           {}
+func (Granted) effect()        {}
+func (Queued) effect()         {}
+func (Rejected) effect()       {}
+func (Unavailable) effect()    {}
+func (Lost) effect()           {}
+func (Finished) effect()       {}
+func (Failing) effect()        {}
+func (Recovered) effect()      {}
+func (BarrierReached) effect() {}
+func (Closed) effect()         {}
+func (Fatal) effect()          {}

@@ -10,22 +10,22 @@ import (
 )
 
 // Applied takes the events of one log entry.
-func (h *Hub) Applied(index statemachine.Index, events []statemachine.Event, now clock.Instant) {
+func (h *Session) Applied(index statemachine.Index, events []statemachine.Event, now clock.Instant) {
 	if index <= h.seen {
 		return
 	}
 	h.begin(now)
 	h.seen = index
-	var mine *batcher.Flight
+	var mine *batcher.Inflight
 	for _, e := range events {
 		switch e := e.(type) {
 		case statemachine.Applied:
 			mine = h.applied(e, now)
-		case statemachine.Rejected:
+		case statemachine.BatchRejected:
 			h.rejected(e)
 		case statemachine.Granted:
 			if h.own(e.Lease) {
-				send, known := h.batcher.FirstSend(e.Last)
+				send, known := h.batcher.FirstSend(e.LastBatch)
 				h.granted(e.Lease, grant{e.Token, send, known}, now)
 			}
 		case statemachine.Queued:
@@ -33,7 +33,7 @@ func (h *Hub) Applied(index statemachine.Index, events []statemachine.Event, now
 				h.queued(e.Lease.Seq, now)
 				h.follow(e)
 			}
-		case statemachine.Refused:
+		case statemachine.CommandRejected:
 			if e.Node == h.cfg.Identity.Node && e.Incarnation == h.cfg.Identity.Incarnation {
 				h.refused(e)
 			}
@@ -52,14 +52,14 @@ func (h *Hub) Applied(index statemachine.Index, events []statemachine.Event, now
 	}
 }
 
-func (h *Hub) own(id statemachine.LeaseID) bool {
+func (h *Session) own(id statemachine.LeaseID) bool {
 	return id.Node == h.cfg.Identity.Node && id.Incarnation == h.cfg.Identity.Incarnation
 }
 
 // applied settles the batch with that number, and finds the ones before it
 // that are dead. It returns the batch, nil if it is not of this hub or was settled
 // before.
-func (h *Hub) applied(e statemachine.Applied, now clock.Instant) *batcher.Flight {
+func (h *Session) applied(e statemachine.Applied, now clock.Instant) *batcher.Inflight {
 	if e.Node != h.cfg.Identity.Node || e.Incarnation < h.cfg.Identity.Incarnation {
 		return nil
 	}
@@ -85,18 +85,18 @@ func (h *Hub) applied(e statemachine.Applied, now clock.Instant) *batcher.Flight
 }
 
 // heard moves the windows of the group.
-func (h *Hub) heard(send clock.Instant) {
-	if h.keeper.Heard(send) {
+func (h *Session) heard(send clock.Instant) {
+	if h.keeper.Renewed(send) {
 		h.say(Recovered{})
 	}
 }
 
 // reach answers the marks up to a number.
-func (h *Hub) reach(number statemachine.BatchNumber) {
+func (h *Session) reach(number statemachine.BatchNumber) {
 	rest := h.marks[:0]
 	for _, m := range h.marks {
 		if m.number <= number {
-			h.say(Reached{m.ref})
+			h.say(BarrierReached{m.ref})
 			continue
 		}
 		rest = append(rest, m)
@@ -106,7 +106,7 @@ func (h *Hub) reach(number statemachine.BatchNumber) {
 
 // died handles a command that never will take effect: its batch's number has
 // been passed.
-func (h *Hub) died(c statemachine.Command) {
+func (h *Session) died(c statemachine.Command) {
 	switch c := c.(type) {
 	case statemachine.Acquire:
 		r := h.bySeq[c.Seq]
@@ -122,13 +122,13 @@ func (h *Hub) died(c statemachine.Command) {
 		h.again(c.Seq)
 	case statemachine.Release:
 		h.again(c.Seq)
-	case statemachine.Leave:
+	case statemachine.CloseSession:
 		h.batcher.Add(c)
 	}
 }
 
 // again puts the end of a request in line once more.
-func (h *Hub) again(seq statemachine.Seq) {
+func (h *Session) again(seq statemachine.Seq) {
 	if r := h.bySeq[seq]; r != nil && r.phase == leaving {
 		h.batcher.Add(r.last())
 	}
@@ -136,15 +136,15 @@ func (h *Hub) again(seq statemachine.Seq) {
 
 // done handles a command that took effect, where no event of its own will
 // tell: after a Cancel or Release nothing of the request is left.
-func (h *Hub) done(c statemachine.Command) {
+func (h *Session) done(c statemachine.Command) {
 	var seq statemachine.Seq
 	switch c := c.(type) {
 	case statemachine.Cancel:
 		seq = c.Seq
 	case statemachine.Release:
 		seq = c.Seq
-	case statemachine.Leave:
-		h.say(Left{})
+	case statemachine.CloseSession:
+		h.say(Closed{})
 		return
 	default:
 		return
@@ -154,7 +154,7 @@ func (h *Hub) done(c statemachine.Command) {
 	}
 }
 
-func (h *Hub) rejected(e statemachine.Rejected) {
+func (h *Session) rejected(e statemachine.BatchRejected) {
 	id := h.cfg.Identity
 	if e.Node != id.Node || e.Directory != id.Directory || e.Incarnation != id.Incarnation {
 		return
@@ -164,7 +164,7 @@ func (h *Hub) rejected(e statemachine.Rejected) {
 		h.fatal(fmt.Errorf("%w: incarnation %d, this is %d", ErrSuperseded, e.Known.Incarnation, id.Incarnation))
 	case statemachine.RejectedDirectory:
 		h.fatal(fmt.Errorf("%w: %s, this is %s", ErrDirectory, e.Known.Directory, id.Directory))
-	case statemachine.RejectedLeft:
+	case statemachine.RejectedClosed:
 		// A late batch of ours after our own Leave.
 	}
 }
@@ -180,7 +180,7 @@ type grant struct {
 
 // granted hands a lease to its caller, or gives it back: one that nobody
 // waits for, and one whose window is over before it could be used.
-func (h *Hub) granted(id statemachine.LeaseID, g grant, now clock.Instant) {
+func (h *Session) granted(id statemachine.LeaseID, g grant, now clock.Instant) {
 	r := h.bySeq[id.Seq]
 	switch {
 	case r == nil:
@@ -191,7 +191,7 @@ func (h *Hub) granted(id statemachine.LeaseID, g grant, now clock.Instant) {
 	case r.phase == leaving || r.phase == held:
 		return
 	}
-	ttl, limit := r.ttl, r.ask.Limit
+	ttl, limit := r.ttl, r.ask.MaxHold
 	sendKnown := g.known || limit == 0 // only a limit counts from it
 	if !sendKnown || !h.keeper.Usable(now, ttl, limit, g.send) {
 		h.late(r, release)
@@ -200,13 +200,13 @@ func (h *Hub) granted(id statemachine.LeaseID, g grant, now clock.Instant) {
 	r.phase, r.ask = held, nil
 	h.leases++
 	end := h.keeper.Hold(r.seq, ttl, limit, g.send)
-	h.say(Granted{Ref: r.ref, Lease: id, Token: g.token, LimitEnd: end})
+	h.say(Granted{Ref: r.ref, Lease: id, Token: g.token, MaxHoldEnd: end})
 }
 
 // queued notes that a request has its place in line. A place that could not
 // be trusted any longer is given back: the caller was never told of it, and
 // goes on waiting.
-func (h *Hub) queued(seq statemachine.Seq, now clock.Instant) {
+func (h *Session) queued(seq statemachine.Seq, now clock.Instant) {
 	r := h.bySeq[seq]
 	switch {
 	case r == nil:
@@ -217,28 +217,28 @@ func (h *Hub) queued(seq statemachine.Seq, now clock.Instant) {
 		h.late(r, cancel)
 	case r.phase == asked:
 		r.phase = queued
-		h.keeper.Wait(seq, r.ttl, r.ask.Limit)
+		h.keeper.Wait(seq, r.ttl, r.ask.MaxHold)
 		h.say(Queued{r.ref})
 	}
 }
 
-func (h *Hub) refused(e statemachine.Refused) {
+func (h *Session) refused(e statemachine.CommandRejected) {
 	r := h.bySeq[e.Seq]
 	switch {
 	case e.Seq == 0 || r == nil:
 	case r.phase == leaving:
 		h.over(r)
-	case r.phase == asked && e.Reason == statemachine.RefusedBusy && h.gaveBack(e.Holders, r):
+	case r.phase == asked && e.Reason == statemachine.RejectedLocked && h.gaveBack(e.Holders, r):
 		h.number(r)
 	case r.phase == asked:
 		h.forget(r)
-		h.say(Refused{r.ref, e.Reason, e.Holders})
+		h.say(Rejected{r.ref, e.Reason, e.Holders})
 	}
 }
 
 // gaveBack reports whether all that is in the way of a try was on its way back
 // from here when the try was asked for.
-func (h *Hub) gaveBack(holders []statemachine.Holder, try *request) bool {
+func (h *Session) gaveBack(holders []statemachine.Holder, try *request) bool {
 	for _, holder := range holders {
 		r := h.bySeq[holder.Lease.Seq]
 		if !h.own(holder.Lease) || r == nil || r.phase != leaving || r.after > try.after {
@@ -249,7 +249,7 @@ func (h *Hub) gaveBack(holders []statemachine.Holder, try *request) bool {
 }
 
 // ended handles an end that this node did not ask for.
-func (h *Hub) ended(e statemachine.Ended) {
+func (h *Session) ended(e statemachine.Ended) {
 	r := h.bySeq[e.Lease.Seq]
 	if r == nil {
 		return
@@ -267,8 +267,8 @@ func lossOf(reason statemachine.EndReason) LossReason {
 	switch reason {
 	case statemachine.EndExpired:
 		return LostExpired
-	case statemachine.EndLimit:
-		return LostLimit
+	case statemachine.EndMaxHold:
+		return LostMaxHold
 	case statemachine.EndSwept:
 		return LostSwept
 	}

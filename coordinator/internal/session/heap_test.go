@@ -39,7 +39,7 @@ func BenchmarkHeap(b *testing.B) {
 func requestBytes(t testing.TB, granted bool) int {
 	const requests = 100_000
 	h := New(testConfig(identity()))
-	before := testutil.Heap()
+	before := testutil.HeapBytes()
 	index, asked, answered := statemachine.Index(0), 0, 0
 	for answered < requests {
 		h.Flush(0)
@@ -50,7 +50,7 @@ func requestBytes(t testing.TB, granted bool) int {
 			for _, c := range batch.Commands {
 				id := statemachine.LeaseID{Node: self, Incarnation: 1, Seq: c.(statemachine.Acquire).Seq}
 				if granted {
-					events = append(events, statemachine.Granted{Lease: id, Token: 1, Last: batch.Number})
+					events = append(events, statemachine.Granted{Lease: id, Token: 1, LastBatch: batch.Number})
 				} else {
 					events = append(events, statemachine.Queued{Lease: id})
 				}
@@ -66,7 +66,7 @@ func requestBytes(t testing.TB, granted bool) int {
 	}
 	h.Effects()
 	require.Equal(t, requests, h.Len())
-	each := (testutil.Heap() - before) / requests
+	each := (testutil.HeapBytes() - before) / requests
 	runtime.KeepAlive(h)
 	return int(each)
 }

@@ -33,11 +33,11 @@ type Config struct {
 	Backoff time.Duration
 }
 
-// Hub settles the requests of one node in one group.
-type Hub struct {
+// Session settles the requests of one node in one group.
+type Session struct {
 	cfg     Config
 	batcher *batcher.Batcher
-	keeper  *keepalive.Keeper
+	keeper  *keepalive.Tracker
 	byRef   map[Ref]*request
 	bySeq   map[statemachine.Seq]*request
 	heirs   map[statemachine.Seq]*heir      // by the request ahead
@@ -61,8 +61,8 @@ type mark struct {
 }
 
 // New returns a Hub that has not announced its node yet; the first Flush does.
-func New(cfg Config) *Hub {
-	return &Hub{
+func New(cfg Config) *Session {
+	return &Session{
 		cfg:     cfg,
 		batcher: batcher.New(cfg.Identity),
 		keeper:  keepalive.New(),
@@ -75,29 +75,29 @@ func New(cfg Config) *Hub {
 }
 
 // Effects returns what the inputs since the last call have caused, in order.
-func (h *Hub) Effects() []Effect {
+func (h *Session) Effects() []Effect {
 	effects := h.effects
 	h.effects = nil
 	return effects
 }
 
-// HeardAt returns the instant that all windows of this group count from;
+// LastRenewal returns the instant that all windows of this group count from;
 // false before the first batch was seen applied.
-func (h *Hub) HeardAt() (clock.Instant, bool) { return h.keeper.HeardAt() }
+func (h *Session) LastRenewal() (clock.Instant, bool) { return h.keeper.LastRenewal() }
 
 // Leases returns how many leases are held here, without those being given back.
-func (h *Hub) Leases() int { return h.leases }
+func (h *Session) Leases() int { return h.leases }
 
 // Len returns how many requests the hub keeps, those being given back too.
-func (h *Hub) Len() int { return len(h.bySeq) }
+func (h *Session) Len() int { return len(h.bySeq) }
 
 // Acquire asks for a lease. One of Granted, Queued (and later Granted),
 // Refused or Unavailable follows. After Leave it is Unavailable at once.
-func (h *Hub) Acquire(ref Ref, ask Ask, now clock.Instant) {
+func (h *Session) Acquire(ref Ref, ask Request, now clock.Instant) {
 	h.begin(now)
 	if h.leaving {
 		h.say(Unavailable{ref})
-		h.say(Over{ref})
+		h.say(Finished{ref})
 		return
 	}
 	r := &request{ref: ref, after: h.last, phase: asked, ttl: ask.TTL, ask: &ask}
@@ -107,11 +107,11 @@ func (h *Hub) Acquire(ref Ref, ask Ask, now clock.Instant) {
 
 // Cancel withdraws a request whose caller has left, or releases what came of
 // it meanwhile. Over follows.
-func (h *Hub) Cancel(ref Ref, now clock.Instant) {
+func (h *Session) Cancel(ref Ref, now clock.Instant) {
 	h.begin(now)
 	switch r := h.byRef[ref]; {
 	case r == nil:
-		h.say(Over{ref})
+		h.say(Finished{ref})
 	case r.phase == asked && h.batcher.Withdraw(r.seq):
 		h.over(r)
 	case r.phase == asked, r.phase == queued:
@@ -126,21 +126,21 @@ func (h *Hub) Cancel(ref Ref, now clock.Instant) {
 
 // Release gives a lease back. Over follows, once the group has it. Who is next in
 // line is Granted the key at once, if it is of this node.
-func (h *Hub) Release(ref Ref, now clock.Instant) { h.Cancel(ref, now) }
+func (h *Session) Release(ref Ref, now clock.Instant) { h.Cancel(ref, now) }
 
-// Distrust tells the hub that the lease's owner was told that its window is
+// MarkLost tells the hub that the lease's owner was told that its window is
 // over, maybe before the hub looked at the clock itself. Over follows.
-func (h *Hub) Distrust(ref Ref, now clock.Instant) {
+func (h *Session) MarkLost(ref Ref, now clock.Instant) {
 	h.begin(now)
 	if r := h.byRef[ref]; r != nil && r.phase == held {
-		h.lose(r, LostWindow)
+		h.lose(r, LostRenewalTimeout)
 	}
 }
 
-// Mark asks for Reached once a batch that is sent from now on has been seen
+// Barrier asks for Reached once a batch that is sent from now on has been seen
 // applied. It sends an empty one if nothing else waits. After Leave nothing
 // follows.
-func (h *Hub) Mark(ref Ref, now clock.Instant) {
+func (h *Session) Barrier(ref Ref, now clock.Instant) {
 	h.begin(now)
 	if h.leaving {
 		return
@@ -148,8 +148,8 @@ func (h *Hub) Mark(ref Ref, now clock.Instant) {
 	h.marks = append(h.marks, mark{ref, h.batcher.Next()})
 }
 
-// Unmark forgets a Mark whose caller has left.
-func (h *Hub) Unmark(ref Ref) {
+// CancelBarrier forgets a Mark whose caller has left.
+func (h *Session) CancelBarrier(ref Ref) {
 	for i, m := range h.marks {
 		if m.ref == ref {
 			h.marks = append(h.marks[:i], h.marks[i+1:]...)
@@ -158,22 +158,22 @@ func (h *Hub) Unmark(ref Ref) {
 	}
 }
 
-// Leave tells the group that this node goes; Left follows. All requests are
+// Close tells the group that this node goes; Left follows. All requests are
 // forgotten: their callers must have been told before, because the group may
 // give their keys on at once. The first of them are given back in the same
 // batch, so that others need not wait for the leader's sweep.
-func (h *Hub) Leave(now clock.Instant) {
+func (h *Session) Close(now clock.Instant) {
 	h.begin(now)
 	if !h.leaving {
 		h.leaving, h.quiet = true, 0
 		h.batcher.DropPending()
 		for _, r := range h.sorted() {
-			if h.batcher.Pending() == batcher.CommandsMax-1 {
+			if h.batcher.Pending() == batcher.MaxCommands-1 {
 				break
 			}
 			h.batcher.Add(statemachine.Cancel{Seq: r.seq})
 		}
-		h.batcher.Add(statemachine.Leave{})
+		h.batcher.Add(statemachine.CloseSession{})
 		clear(h.byRef)
 		clear(h.bySeq)
 		clear(h.heirs)
@@ -184,16 +184,16 @@ func (h *Hub) Leave(now clock.Instant) {
 	}
 }
 
-// Hold keeps what waits from being sent until then, but for what goes with a
+// PauseUntil keeps what waits from being sent until then, but for what goes with a
 // renewal that is due. Time that has passed ends it.
-func (h *Hub) Hold(until clock.Instant) { h.quiet = until }
+func (h *Session) PauseUntil(until clock.Instant) { h.quiet = until }
 
 // Settled reports whether nothing is in flight.
-func (h *Hub) Settled() bool { return len(h.batcher.Flights()) == 0 }
+func (h *Session) Settled() bool { return len(h.batcher.Inflight()) == 0 }
 
-// Flight returns the batch with a number, if it is in flight.
-func (h *Hub) Flight(number statemachine.BatchNumber) (f *batcher.Flight, ok bool) {
-	for _, f := range h.batcher.Flights() {
+// Inflight returns the batch with a number, if it is in flight.
+func (h *Session) Inflight(number statemachine.BatchNumber) (f *batcher.Inflight, ok bool) {
+	for _, f := range h.batcher.Inflight() {
 		if f.Number == number {
 			return f, true
 		}
@@ -202,19 +202,19 @@ func (h *Hub) Flight(number statemachine.BatchNumber) (f *batcher.Flight, ok boo
 }
 
 // LeaderChanged makes everything unsettled go out again at once, and renews.
-func (h *Hub) LeaderChanged(now clock.Instant) {
+func (h *Session) LeaderChanged(now clock.Instant) {
 	h.begin(now)
-	for _, f := range h.batcher.Flights() {
+	for _, f := range h.batcher.Inflight() {
 		h.attempt(f, now)
 	}
-	h.keeper.Hurry()
+	h.keeper.RenewNow()
 }
 
 // AttemptFailed is the hint that an attempt came to nothing, as far as the
 // engine can say.
-func (h *Hub) AttemptFailed(number statemachine.BatchNumber, attempt int, now clock.Instant) {
+func (h *Session) AttemptFailed(number statemachine.BatchNumber, attempt int, now clock.Instant) {
 	h.begin(now)
-	if f, ok := h.Flight(number); ok && f.Attempt == attempt {
+	if f, ok := h.Inflight(number); ok && f.Attempt == attempt {
 		h.failed()
 		f.RetryAt = min(f.RetryAt, now.Add(h.cfg.Backoff+h.jitter(f, h.cfg.Backoff)))
 	}
@@ -225,12 +225,12 @@ func (h *Hub) AttemptFailed(number statemachine.BatchNumber, attempt int, now cl
 // the next one, once for all inputs that were there, so that what was asked at the
 // same moment goes out in one batch. The first Flush announces the node to the
 // group.
-func (h *Hub) Flush(now clock.Instant) {
+func (h *Session) Flush(now clock.Instant) {
 	h.begin(now)
 	if h.dead {
 		return
 	}
-	for _, f := range h.batcher.Flights() {
+	for _, f := range h.batcher.Inflight() {
 		if now >= f.RetryAt {
 			h.failed()
 			h.attempt(f, now)
@@ -248,7 +248,7 @@ func (h *Hub) Flush(now clock.Instant) {
 }
 
 // Next returns when Flush is wanted next; false: only after another input.
-func (h *Hub) Next(now clock.Instant) (clock.Instant, bool) {
+func (h *Session) Next(now clock.Instant) (clock.Instant, bool) {
 	if h.dead {
 		return 0, false
 	}
@@ -258,7 +258,7 @@ func (h *Hub) Next(now clock.Instant) (clock.Instant, bool) {
 	if due, kept := h.keeper.RenewAt(); kept && h.batcher.Room() && !h.blind(now) {
 		next = min(next, max(now, due))
 	}
-	for _, f := range h.batcher.Flights() {
+	for _, f := range h.batcher.Inflight() {
 		if !ok || f.RetryAt < next {
 			next, ok = f.RetryAt, true
 		}
@@ -270,23 +270,23 @@ func (h *Hub) Next(now clock.Instant) (clock.Instant, bool) {
 }
 
 // begin ends what is over by now, before the input counts.
-func (h *Hub) begin(now clock.Instant) {
-	for _, o := range h.keeper.TakeOver(now) {
+func (h *Session) begin(now clock.Instant) {
+	for _, o := range h.keeper.PopExpired(now) {
 		r := h.bySeq[o.Seq]
 		switch {
 		case r.phase == queued:
 			h.say(Unavailable{r.ref})
 			h.leave(r, cancel)
-		case o.Reason == keepalive.LimitPassed:
-			h.lose(r, LostLimit)
+		case o.Reason == keepalive.MaxHoldPassed:
+			h.lose(r, LostMaxHold)
 		default:
-			h.lose(r, LostWindow)
+			h.lose(r, LostRenewalTimeout)
 		}
 	}
 }
 
 // wantsBatch reports whether a batch has to be cut now.
-func (h *Hub) wantsBatch(now clock.Instant) bool {
+func (h *Session) wantsBatch(now clock.Instant) bool {
 	if h.blind(now) {
 		return h.batcher.HasEnding()
 	}
@@ -300,8 +300,8 @@ func (h *Hub) wantsBatch(now clock.Instant) bool {
 
 // blind reports whether this node has not seen its batches applied for the
 // pace, although some are in flight (rule 6).
-func (h *Hub) blind(now clock.Instant) bool {
-	flights := h.batcher.Flights()
+func (h *Session) blind(now clock.Instant) bool {
+	flights := h.batcher.Inflight()
 	if len(flights) == 0 {
 		return false
 	}
@@ -313,7 +313,7 @@ func (h *Hub) blind(now clock.Instant) bool {
 }
 
 // attempt sends a flight, once more or for the first time.
-func (h *Hub) attempt(f *batcher.Flight, now clock.Instant) {
+func (h *Session) attempt(f *batcher.Inflight, now clock.Instant) {
 	if h.dead {
 		return
 	}
@@ -327,14 +327,14 @@ func (h *Hub) attempt(f *batcher.Flight, now clock.Instant) {
 }
 
 // failed notes a failed attempt.
-func (h *Hub) failed() {
+func (h *Session) failed() {
 	if h.keeper.Failed() {
 		h.say(Failing{})
 	}
 }
 
 // jitter is below d, and the same for the same attempt in every run.
-func (h *Hub) jitter(f *batcher.Flight, d time.Duration) time.Duration {
+func (h *Session) jitter(f *batcher.Inflight, d time.Duration) time.Duration {
 	if d <= 0 {
 		return 0
 	}
@@ -347,7 +347,7 @@ func (h *Hub) jitter(f *batcher.Flight, d time.Duration) time.Duration {
 }
 
 // number gives a request a new seq and puts its Acquire in line.
-func (h *Hub) number(r *request) {
+func (h *Session) number(r *request) {
 	if r.seq != 0 {
 		delete(h.bySeq, r.seq)
 		delete(h.heirs, r.seq)
@@ -361,13 +361,13 @@ func (h *Hub) number(r *request) {
 
 // lose tells the owner of a lease that it is no longer the owner, and gives
 // back what the group may still have of it.
-func (h *Hub) lose(r *request, reason LossReason) {
+func (h *Session) lose(r *request, reason LossReason) {
 	h.say(Lost{r.ref, reason})
 	h.leave(r, release)
 }
 
 // leave puts the command that ends a request in line.
-func (h *Hub) leave(r *request, by ending) {
+func (h *Session) leave(r *request, by ending) {
 	if r.early {
 		by = cancel // which ends it in line, too
 	}
@@ -378,14 +378,14 @@ func (h *Hub) leave(r *request, by ending) {
 
 // late gives back what came too late to be used; the request is asked again
 // after that, so that it can't meet what it has itself.
-func (h *Hub) late(r *request, by ending) {
+func (h *Session) late(r *request, by ending) {
 	h.leave(r, by)
 	r.late = true
 }
 
 // over forgets a request of which the group has nothing left, or asks again. If the
 // group may still have the one who handed it the key, that comes first.
-func (h *Hub) over(r *request) {
+func (h *Session) over(r *request) {
 	if r.phase == leaving && r.behind {
 		r.gone = true
 		return
@@ -398,21 +398,21 @@ func (h *Hub) over(r *request) {
 	} else {
 		h.forget(r)
 		if r.ref != 0 {
-			h.say(Over{r.ref})
+			h.say(Finished{r.ref})
 		}
 	}
 	h.passed(handed)
 }
 
 // drop ends what there is to watch of a lease or place.
-func (h *Hub) drop(r *request) {
+func (h *Session) drop(r *request) {
 	h.keeper.Drop(r.seq, r.ttl)
 	if r.phase == held {
 		h.leases--
 	}
 }
 
-func (h *Hub) forget(r *request) {
+func (h *Session) forget(r *request) {
 	h.drop(r)
 	delete(h.bySeq, r.seq)
 	delete(h.heirs, r.seq)
@@ -427,17 +427,17 @@ func (h *Hub) forget(r *request) {
 }
 
 // disown gives back a lease or wait that no request here stands for.
-func (h *Hub) disown(seq statemachine.Seq, by ending) {
+func (h *Session) disown(seq statemachine.Seq, by ending) {
 	r := &request{seq: seq}
 	h.bySeq[seq] = r
 	h.leave(r, by)
 }
 
-func (h *Hub) fatal(err error) {
+func (h *Session) fatal(err error) {
 	if !h.dead {
 		h.dead = true
 		h.say(Fatal{err})
 	}
 }
 
-func (h *Hub) say(e Effect) { h.effects = append(h.effects, e) }
+func (h *Session) say(e Effect) { h.effects = append(h.effects, e) }

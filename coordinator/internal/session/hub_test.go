@@ -33,7 +33,7 @@ func identity() batcher.Identity {
 // pair is a hub whose batches come to the log at once.
 type pair struct {
 	t       *testing.T
-	hub     *Hub
+	hub     *Session
 	machine *statemachine.Machine
 	index   statemachine.Index
 	said    []Effect
@@ -41,7 +41,7 @@ type pair struct {
 
 func newPair(t *testing.T) *pair {
 	p := &pair{t: t, hub: New(testConfig(identity()))}
-	p.machine = statemachine.New(statemachine.Genesis{Group: 1, Members: []statemachine.NodeID{1, 2, 3}})
+	p.machine = statemachine.New(statemachine.Bootstrap{Group: 1, Members: []statemachine.NodeID{1, 2, 3}})
 	p.settle(0)
 	return p
 }
@@ -74,26 +74,26 @@ func (p *pair) deliver(s Send, now clock.Instant) {
 	p.hub.Applied(p.index, p.machine.Apply(p.index, batch), now)
 }
 
-func ask(key string, ttl time.Duration) Ask {
-	return Ask{Claims: claims([]string{key}), Wait: true, TTL: ttl}
+func ask(key string, ttl time.Duration) Request {
+	return Request{Claims: claims([]string{key}), Wait: true, TTL: ttl}
 }
 
 // TestG3LossNeedsNoMessage: the first question after the window's end, whatever
 // it is about, says that the lease is lost, before anything else is said.
 func TestG3LossNeedsNoMessage(t *testing.T) {
-	questions := map[string]func(*Hub, clock.Instant){
-		"Flush":         func(h *Hub, now clock.Instant) { h.Flush(now) },
-		"Acquire":       func(h *Hub, now clock.Instant) { h.Acquire(9, ask("l", time.Minute), now) },
-		"Cancel":        func(h *Hub, now clock.Instant) { h.Cancel(8, now) },
-		"Mark":          func(h *Hub, now clock.Instant) { h.Mark(7, now) },
-		"LeaderChanged": func(h *Hub, now clock.Instant) { h.LeaderChanged(now) },
-		"AttemptFailed": func(h *Hub, now clock.Instant) { h.AttemptFailed(1, 1, now) },
-		"Applied": func(h *Hub, now clock.Instant) {
+	questions := map[string]func(*Session, clock.Instant){
+		"Flush":         func(h *Session, now clock.Instant) { h.Flush(now) },
+		"Acquire":       func(h *Session, now clock.Instant) { h.Acquire(9, ask("l", time.Minute), now) },
+		"Cancel":        func(h *Session, now clock.Instant) { h.Cancel(8, now) },
+		"Mark":          func(h *Session, now clock.Instant) { h.Barrier(7, now) },
+		"LeaderChanged": func(h *Session, now clock.Instant) { h.LeaderChanged(now) },
+		"AttemptFailed": func(h *Session, now clock.Instant) { h.AttemptFailed(1, 1, now) },
+		"Applied": func(h *Session, now clock.Instant) {
 			h.Applied(99, []statemachine.Event{statemachine.Applied{Node: 2, Incarnation: 1, Number: 5}}, now)
 		},
-		"Installed": func(h *Hub, now clock.Instant) {
-			h.Installed(State{Index: 99, Presence: statemachine.Presence{
-				Node: self, Directory: identity().Directory, Incarnation: 1, Last: 2,
+		"Installed": func(h *Session, now clock.Instant) {
+			h.Installed(State{Index: 99, Session: statemachine.Session{
+				Node: self, Directory: identity().Directory, Incarnation: 1, LastBatch: 2,
 			}}, now)
 		},
 	}
@@ -107,7 +107,7 @@ func TestG3LossNeedsNoMessage(t *testing.T) {
 			require.Empty(t, of[Lost](p.flush(at(3600*time.Millisecond-1))))
 			question(p.hub, at(3600*time.Millisecond))
 			effects := p.hub.Effects()
-			require.Equal(t, Lost{1, LostWindow}, effects[0])
+			require.Equal(t, Lost{1, LostRenewalTimeout}, effects[0])
 		})
 	}
 }
@@ -136,7 +136,7 @@ func TestG9Once(t *testing.T) {
 	p.deliver(release[0], 0)
 	p.settle(0)
 	require.Len(t, of[Granted](p.said), 2)
-	require.Len(t, of[Over](p.said), 1)
+	require.Len(t, of[Finished](p.said), 1)
 	require.Equal(t, 1, p.machine.Stats().Leases)
 	require.Equal(t, 1, p.hub.Len())
 }
@@ -144,7 +144,7 @@ func TestG9Once(t *testing.T) {
 // TestG10NothingLeftBehind: a caller who leaves in whichever moment leaves
 // nothing, in the hub and in the group, and is told so once.
 func TestG10NothingLeftBehind(t *testing.T) {
-	holder := statemachine.Batch{Node: 2, Directory: statemachine.DirectoryID{2}, Incarnation: 1, Number: 1, Speaks: statemachine.Binary,
+	holder := statemachine.Batch{Node: 2, Directory: statemachine.DirectoryID{2}, Incarnation: 1, Number: 1, MaxVersion: statemachine.CurrentVersion,
 		Commands: []statemachine.Command{statemachine.Acquire{Seq: 1, Claims: claims([]string{"k"}), TTL: time.Minute}}}
 	free := holder
 	free.Number, free.Commands = 2, []statemachine.Command{statemachine.Release{Seq: 1}}
@@ -154,8 +154,8 @@ func TestG10NothingLeftBehind(t *testing.T) {
 	}
 	moments := map[string]func(p *pair){
 		"BeforeItIsSent": func(p *pair) {
-			for ref := range Ref(batcher.FlightsMax) {
-				p.hub.Mark(100+ref, 0)
+			for ref := range Ref(batcher.MaxInflight) {
+				p.hub.Barrier(100+ref, 0)
 			}
 			p.hub.Acquire(1, ask("k", time.Minute), 0)
 		},
@@ -191,9 +191,9 @@ func TestG10NothingLeftBehind(t *testing.T) {
 			p.settle(0)
 			apply(p, free)
 			p.settle(0)
-			require.Equal(t, []Over{{1}}, of[Over](p.said))
+			require.Equal(t, []Finished{{1}}, of[Finished](p.said))
 			require.Zero(t, p.hub.Len())
-			require.Empty(t, p.hub.batcher.Flights())
+			require.Empty(t, p.hub.batcher.Inflight())
 			require.Zero(t, p.hub.keeper.Pace())
 			require.Zero(t, p.machine.Stats())
 			_, wake := p.hub.Next(0)
@@ -205,7 +205,7 @@ func TestG10NothingLeftBehind(t *testing.T) {
 func TestNextIsAfterWhatWasLookedAt(t *testing.T) {
 	p := newPair(t)
 	now := clock.Instant(0)
-	p.hub.Acquire(1, Ask{Claims: claims([]string{"k"}), Wait: true, TTL: time.Minute, Limit: 4 * time.Second}, now)
+	p.hub.Acquire(1, Request{Claims: claims([]string{"k"}), Wait: true, TTL: time.Minute, MaxHold: 4 * time.Second}, now)
 	p.settle(now)
 	p.hub.Acquire(2, ask("l", time.Minute), now)
 	for range 10_000 { // far beyond every window
@@ -242,20 +242,20 @@ func TestRenewalsGoOutInTime(t *testing.T) {
 }
 
 func TestLeaveGivesBackAsManyAsOneBatchTakes(t *testing.T) {
-	const requests = batcher.CommandsMax + 500
+	const requests = batcher.MaxCommands + 500
 	p := newPair(t)
 	for ref := range Ref(requests) {
 		p.hub.Acquire(ref+1, ask("k"+time.Duration(ref).String(), time.Minute), 0)
 	}
 	p.settle(0)
 	require.Equal(t, requests, p.machine.Stats().Leases)
-	p.hub.Leave(0)
+	p.hub.Close(0)
 	effects := p.flush(0)
 	sends := of[Send](effects)
 	require.Len(t, sends, 1)
 	p.deliver(sends[0], 0)
-	require.Len(t, of[Left](p.hub.Effects()), 1)
-	require.Equal(t, requests-(batcher.CommandsMax-1), p.machine.Leftovers(self), "the rest is left to the sweep")
+	require.Len(t, of[Closed](p.hub.Effects()), 1)
+	require.Equal(t, requests-(batcher.MaxCommands-1), p.machine.Orphans(self), "the rest is left to the sweep")
 	require.Zero(t, p.hub.Len())
 }
 
@@ -263,7 +263,7 @@ func TestMemoryOfManyRequestsIsGivenBack(t *testing.T) {
 	const requests = 100_000
 	h := New(testConfig(identity()))
 	h.Flush(0)
-	before := testutil.Heap()
+	before := testutil.HeapBytes()
 	for ref := range Ref(requests) {
 		h.Acquire(ref+1, ask("k", time.Minute), 0)
 		h.Flush(0)
@@ -273,9 +273,9 @@ func TestMemoryOfManyRequestsIsGivenBack(t *testing.T) {
 		h.Cancel(requests-ref, 0)
 	}
 	h.Effects()
-	require.Less(t, h.Len(), batcher.FlightsMax+1)
-	for len(h.batcher.Flights()) > 0 {
-		f := h.batcher.Flights()[0]
+	require.Less(t, h.Len(), batcher.MaxInflight+1)
+	for len(h.batcher.Inflight()) > 0 {
+		f := h.batcher.Inflight()[0]
 		h.Applied(statemachine.Index(f.Number), []statemachine.Event{
 			statemachine.Applied{Node: self, Incarnation: 1, Number: f.Number},
 		}, 0)
@@ -283,13 +283,13 @@ func TestMemoryOfManyRequestsIsGivenBack(t *testing.T) {
 	}
 	require.Zero(t, h.Len())
 	h.Effects()
-	require.Less(t, testutil.Heap()-before, int64(1<<20))
+	require.Less(t, testutil.HeapBytes()-before, int64(1<<20))
 	runtime.KeepAlive(h)
 }
 
 func TestARequestThatCantBeEncodedIsFatal(t *testing.T) {
 	p := newPair(t)
-	p.hub.Acquire(1, ask(string(make([]byte, statemachine.KeyBytesMax+1)), time.Minute), 0)
+	p.hub.Acquire(1, ask(string(make([]byte, statemachine.MaxKeyBytes+1)), time.Minute), 0)
 	fatal := of[Fatal](p.flush(0))
 	require.Len(t, fatal, 1)
 	require.ErrorContains(t, fatal[0].Err, "encoding a batch")
@@ -302,7 +302,7 @@ func TestJitterSpreadsAndRepeats(t *testing.T) {
 	h, again := New(testConfig(identity())), New(testConfig(identity()))
 	seen := map[time.Duration]bool{}
 	for attempt := range 100 {
-		f := batcher.Flight{Number: 7, Attempt: attempt}
+		f := batcher.Inflight{Number: 7, Attempt: attempt}
 		d := h.jitter(&f, time.Second)
 		require.Less(t, d, time.Second)
 		require.GreaterOrEqual(t, d, time.Duration(0))
@@ -310,36 +310,36 @@ func TestJitterSpreadsAndRepeats(t *testing.T) {
 		seen[d] = true
 	}
 	require.Greater(t, len(seen), 90)
-	require.Zero(t, h.jitter(&batcher.Flight{}, 0))
+	require.Zero(t, h.jitter(&batcher.Inflight{}, 0))
 }
 
 // A log in which the later incarnation's own batch was applied before tells the
 // same twice. Here it is told by the rejection alone.
 func TestARejectionAloneEndsTheNode(t *testing.T) {
-	rejected := func(reason statemachine.RejectReason, change func(*statemachine.Rejected)) []Fatal {
+	rejected := func(reason statemachine.BatchRejectReason, change func(*statemachine.BatchRejected)) []Fatal {
 		h := New(testConfig(identity()))
 		h.Flush(0)
 		id := identity()
-		e := statemachine.Rejected{
+		e := statemachine.BatchRejected{
 			Node: id.Node, Directory: id.Directory, Incarnation: id.Incarnation, Number: 1, Reason: reason,
-			Known: statemachine.Presence{Node: id.Node, Directory: statemachine.DirectoryID{7}, Incarnation: 2},
+			Known: statemachine.Session{Node: id.Node, Directory: statemachine.DirectoryID{7}, Incarnation: 2},
 		}
 		change(&e)
 		h.Applied(1, []statemachine.Event{e}, 0)
 		return of[Fatal](h.Effects())
 	}
-	same := func(*statemachine.Rejected) {}
+	same := func(*statemachine.BatchRejected) {}
 	ends := rejected(statemachine.RejectedSuperseded, same)
 	require.Len(t, ends, 1)
 	require.ErrorIs(t, ends[0].Err, ErrSuperseded)
 	ends = rejected(statemachine.RejectedDirectory, same)
 	require.Len(t, ends, 1)
 	require.ErrorIs(t, ends[0].Err, ErrDirectory)
-	require.Empty(t, rejected(statemachine.RejectedLeft, same), "a late batch after the own Leave")
-	for _, reason := range []statemachine.RejectReason{statemachine.RejectedSuperseded, statemachine.RejectedDirectory} {
-		require.Empty(t, rejected(reason, func(e *statemachine.Rejected) { e.Node = 2 }), "of another node")
-		require.Empty(t, rejected(reason, func(e *statemachine.Rejected) { e.Directory[5]++ }), "of another directory")
-		require.Empty(t, rejected(reason, func(e *statemachine.Rejected) { e.Incarnation++ }), "of another start")
+	require.Empty(t, rejected(statemachine.RejectedClosed, same), "a late batch after the own Leave")
+	for _, reason := range []statemachine.BatchRejectReason{statemachine.RejectedSuperseded, statemachine.RejectedDirectory} {
+		require.Empty(t, rejected(reason, func(e *statemachine.BatchRejected) { e.Node = 2 }), "of another node")
+		require.Empty(t, rejected(reason, func(e *statemachine.BatchRejected) { e.Directory[5]++ }), "of another directory")
+		require.Empty(t, rejected(reason, func(e *statemachine.BatchRejected) { e.Incarnation++ }), "of another start")
 	}
 }
 
@@ -350,7 +350,7 @@ func TestWhatIsAskedBeforeAFlushGoesOutInOneBatch(t *testing.T) {
 		require.Empty(t, p.hub.Effects())
 	}
 	p.hub.Cancel(2, 0)
-	require.Equal(t, []Effect{Over{2}}, p.hub.Effects())
+	require.Equal(t, []Effect{Finished{2}}, p.hub.Effects())
 	sends := of[Send](p.flush(0))
 	require.Len(t, sends, 1)
 	batch, err := statemachine.DecodeBatch(sends[0].Data)

@@ -36,7 +36,7 @@ type request struct {
 	ttl   time.Duration
 	// ask is what was asked for, for asking again. A lease is not asked for
 	// again: of it, it is nil.
-	ask   *Ask
+	ask   *Request
 	phase phase
 	by    ending // of a leaving request
 	// late says that what is being given back came too late, and that the
@@ -59,20 +59,20 @@ func (r *request) last() statemachine.Command {
 	return statemachine.Cancel{Seq: r.seq}
 }
 
-// Ask is what a caller wants; see statemachine.Acquire.
-type Ask struct {
-	Claims    []statemachine.Claim
-	Wait      bool
-	TTL       time.Duration
-	Limit     time.Duration
-	RequestID string
-	Metadata  string
-	QueueMax  uint64
+// Request is what a caller wants; see statemachine.Acquire.
+type Request struct {
+	Claims     []statemachine.Claim
+	Wait       bool
+	TTL        time.Duration
+	MaxHold    time.Duration
+	RequestID  string
+	Metadata   string
+	MaxWaiters uint64
 }
 
-func (a Ask) command(seq statemachine.Seq) statemachine.Acquire {
+func (a Request) command(seq statemachine.Seq) statemachine.Acquire {
 	return statemachine.Acquire{
-		Seq: seq, Claims: a.Claims, Wait: a.Wait, TTL: a.TTL, Limit: a.Limit,
-		RequestID: a.RequestID, Metadata: a.Metadata, QueueMax: a.QueueMax,
+		Seq: seq, Claims: a.Claims, Wait: a.Wait, TTL: a.TTL, MaxHold: a.MaxHold,
+		RequestID: a.RequestID, Metadata: a.Metadata, MaxWaiters: a.MaxWaiters,
 	}
 }

@@ -12,10 +12,10 @@ import (
 // State is what a group's state says of this node at an index: its presence,
 // and what that presence's incarnation has.
 type State struct {
-	Index    statemachine.Index
-	Presence statemachine.Presence
-	Leases   []statemachine.Lease
-	Waits    []statemachine.Wait
+	Index   statemachine.Index
+	Session statemachine.Session
+	Leases  []statemachine.Lease
+	Waiters []statemachine.Waiter
 }
 
 // Installed settles from a state, because the entries that it covers bring
@@ -24,7 +24,7 @@ type State struct {
 // A batch above the presence's last one is not settled and goes on being
 // retried. One at or below it either took effect or never will; the state
 // shows which.
-func (h *Hub) Installed(state State, now clock.Instant) {
+func (h *Session) Installed(state State, now clock.Instant) {
 	if state.Index < h.seen {
 		return
 	}
@@ -33,8 +33,8 @@ func (h *Hub) Installed(state State, now clock.Instant) {
 	h.resync(state, now)
 }
 
-func (h *Hub) resync(state State, now clock.Instant) {
-	id, known := h.cfg.Identity, state.Presence
+func (h *Session) resync(state State, now clock.Instant) {
+	id, known := h.cfg.Identity, state.Session
 	switch {
 	case known.Incarnation == 0:
 		return // not announced yet: nothing can be settled
@@ -48,25 +48,25 @@ func (h *Hub) resync(state State, now clock.Instant) {
 		return
 	}
 	has := h.possessions(state)
-	covered, err := h.batcher.Cover(known.Last)
+	covered, err := h.batcher.Cover(known.LastBatch)
 	if err != nil {
 		h.fatal(err)
 		return
 	}
-	if send, ok := h.batcher.FirstSend(known.Last); ok && len(covered) > 0 {
+	if send, ok := h.batcher.FirstSend(known.LastBatch); ok && len(covered) > 0 {
 		h.settled = now
 		h.heard(send)
 	}
 	for _, f := range covered {
 		for _, c := range f.Commands {
-			h.cover(c, has, known.Left, now)
+			h.cover(c, has, known.Closed, now)
 		}
 	}
 	for _, r := range h.sorted() {
 		h.compare(r, has, now)
 	}
 	h.disownUnknown(state)
-	h.reach(known.Last)
+	h.reach(known.LastBatch)
 }
 
 // possessions is what a state has of this incarnation.
@@ -82,13 +82,13 @@ type lease struct {
 
 // possessions looks the state through before the batches are covered that its
 // leases name, because their first sends are forgotten then.
-func (h *Hub) possessions(state State) possessions {
+func (h *Session) possessions(state State) possessions {
 	has := possessions{map[statemachine.Seq]lease{}, map[statemachine.Seq]struct{}{}}
 	for _, l := range state.Leases {
-		send, known := h.batcher.FirstSend(l.Last)
+		send, known := h.batcher.FirstSend(l.LastBatch)
 		has.leases[l.ID.Seq] = lease{l.ID, grant{l.Token, send, known}}
 	}
-	for _, w := range state.Waits {
+	for _, w := range state.Waiters {
 		has.waits[w.ID.Seq] = struct{}{}
 	}
 	return has
@@ -103,7 +103,7 @@ func (p possessions) has(seq statemachine.Seq) bool {
 // cover settles one command of a batch at or below the presence's last: what
 // it asked for is there, or the command is dead or was overtaken, which comes
 // to the same.
-func (h *Hub) cover(c statemachine.Command, has possessions, left bool, now clock.Instant) {
+func (h *Session) cover(c statemachine.Command, has possessions, left bool, now clock.Instant) {
 	took := false
 	switch c := c.(type) {
 	case statemachine.Acquire:
@@ -119,7 +119,7 @@ func (h *Hub) cover(c statemachine.Command, has possessions, left bool, now cloc
 		took = !has.has(c.Seq)
 	case statemachine.Release:
 		took = !has.has(c.Seq)
-	case statemachine.Leave:
+	case statemachine.CloseSession:
 		took = left
 	}
 	if took {
@@ -130,7 +130,7 @@ func (h *Hub) cover(c statemachine.Command, has possessions, left bool, now cloc
 }
 
 // compare settles a request that no covered command has settled.
-func (h *Hub) compare(r *request, has possessions, now clock.Instant) {
+func (h *Session) compare(r *request, has possessions, now clock.Instant) {
 	l, isLease := has.leases[r.seq]
 	switch {
 	case r.phase == queued && isLease:
@@ -146,7 +146,7 @@ func (h *Hub) compare(r *request, has possessions, now clock.Instant) {
 
 // disownUnknown gives back what the state has for this incarnation without a
 // request here.
-func (h *Hub) disownUnknown(state State) {
+func (h *Session) disownUnknown(state State) {
 	if h.leaving {
 		return
 	}
@@ -155,7 +155,7 @@ func (h *Hub) disownUnknown(state State) {
 			h.disown(l.ID.Seq, release)
 		}
 	}
-	for _, w := range state.Waits {
+	for _, w := range state.Waiters {
 		if h.bySeq[w.ID.Seq] == nil {
 			h.disown(w.ID.Seq, cancel)
 		}
@@ -163,7 +163,7 @@ func (h *Hub) disownUnknown(state State) {
 }
 
 // sorted returns the requests by rising seq.
-func (h *Hub) sorted() []*request {
+func (h *Session) sorted() []*request {
 	all := make([]*request, 0, len(h.bySeq))
 	for _, r := range h.bySeq {
 		all = append(all, r)

@@ -61,7 +61,7 @@ func testConfig(identity batcher.Identity) Config {
 // director carries out the commands of a scenario.
 type director struct {
 	t       *testing.T
-	hub     *Hub
+	hub     *Session
 	now     clock.Instant
 	machine *statemachine.Machine
 	index   statemachine.Index
@@ -85,7 +85,7 @@ func newDirector(t *testing.T) *director {
 	d := &director{
 		t:       t,
 		hub:     New(testConfig(batcher.Identity{Node: self, Directory: statemachine.DirectoryID{1}, Incarnation: 1})),
-		machine: statemachine.New(statemachine.Genesis{Group: 1, Members: []statemachine.NodeID{1, 2, 3}}),
+		machine: statemachine.New(statemachine.Bootstrap{Group: 1, Members: []statemachine.NodeID{1, 2, 3}}),
 		air:     map[statemachine.BatchNumber][]byte{},
 		others:  map[statemachine.NodeID]statemachine.BatchNumber{},
 		saved:   map[string]State{},
@@ -130,31 +130,31 @@ func (d *director) input(c scenariotest.Command) bool {
 		d.hub.Flush(d.now)
 	case "acquire", "try":
 		words := c.Words()
-		d.hub.Acquire(d.ref(words[0]), Ask{
+		d.hub.Acquire(d.ref(words[0]), Request{
 			Claims: claims(words[1:]), Wait: c.Verb == "acquire",
-			TTL: c.Duration("ttl", 10*time.Second), Limit: c.Duration("limit", 0), QueueMax: c.Uint("queue", 0),
+			TTL: c.Duration("ttl", 10*time.Second), MaxHold: c.Duration("limit", 0), MaxWaiters: c.Uint("queue", 0),
 		}, d.now)
 	case "cancel":
 		d.hub.Cancel(name(), d.now)
 	case "release":
 		d.hub.Release(name(), d.now)
 	case "distrust":
-		d.hub.Distrust(name(), d.now)
+		d.hub.MarkLost(name(), d.now)
 	case "mark":
-		d.hub.Mark(name(), d.now)
+		d.hub.Barrier(name(), d.now)
 	case "unmark":
-		d.hub.Unmark(name())
+		d.hub.CancelBarrier(name())
 		return true
 	case "leave":
-		d.hub.Leave(d.now)
+		d.hub.Close(d.now)
 	case "hold":
-		d.hub.Hold(d.now.Add(d.duration(c)))
+		d.hub.PauseUntil(d.now.Add(d.duration(c)))
 	case "leader":
 		d.hub.LeaderChanged(d.now)
 	case "fail":
 		number := statemachine.BatchNumber(c.Number(0))
 		attempt := 0
-		for _, f := range d.hub.batcher.Flights() {
+		for _, f := range d.hub.batcher.Inflight() {
 			if f.Number == number {
 				attempt = f.Attempt
 			}

@@ -38,13 +38,13 @@ func (s *script) effectText(e Effect) string {
 		return fmt.Sprintf("send %d, attempt %d, for %v: %s", e.Number, e.Attempt, e.Timeout, commandsText(b.Commands))
 	case Granted:
 		limit := ""
-		if e.LimitEnd != 0 {
-			limit = fmt.Sprintf(", limit at %v", time.Duration(e.LimitEnd))
+		if e.MaxHoldEnd != 0 {
+			limit = fmt.Sprintf(", limit at %v", time.Duration(e.MaxHoldEnd))
 		}
 		return fmt.Sprintf("granted %s as %v, token %d%s", s.names[e.Ref], e.Lease, uint64(e.Token), limit)
 	case Queued:
 		return "queued " + s.names[e.Ref]
-	case Refused:
+	case Rejected:
 		held := ""
 		for _, h := range e.Holders {
 			held += fmt.Sprintf(", %q is held by %v", h.Key, h.Lease)
@@ -54,15 +54,15 @@ func (s *script) effectText(e Effect) string {
 		return "unavailable " + s.names[e.Ref]
 	case Lost:
 		return fmt.Sprintf("lost %s: %s", s.names[e.Ref], [...]string{"?", "window", "limit", "expired", "swept", "unknown"}[e.Reason])
-	case Over:
+	case Finished:
 		return "over " + s.names[e.Ref]
 	case Failing:
 		return "failing"
 	case Recovered:
 		return "recovered"
-	case Reached:
+	case BarrierReached:
 		return "reached " + s.names[e.Ref]
-	case Left:
+	case Closed:
 		return "left"
 	case Fatal:
 		return "fatal: " + e.Err.Error()
@@ -70,7 +70,7 @@ func (s *script) effectText(e Effect) string {
 	return fmt.Sprintf("%T is not known", e)
 }
 
-func refusal(r statemachine.RefuseReason) string {
+func refusal(r statemachine.CommandRejectReason) string {
 	return [...]string{"?", "busy", "queue full", "invalid", "version", "exhausted"}[r]
 }
 
@@ -95,7 +95,7 @@ func commandsText(commands []statemachine.Command) string {
 			texts = append(texts, fmt.Sprintf("cancel %d", c.Seq))
 		case statemachine.Release:
 			texts = append(texts, fmt.Sprintf("release %d", c.Seq))
-		case statemachine.Leave:
+		case statemachine.CloseSession:
 			texts = append(texts, "leave")
 		default:
 			texts = append(texts, fmt.Sprintf("%T", c))
@@ -111,13 +111,13 @@ func (s *script) log(index statemachine.Index, events []statemachine.Event) {
 		switch e := e.(type) {
 		case statemachine.Applied:
 			texts = append(texts, fmt.Sprintf("applied %d.%d#%d", e.Node, e.Incarnation, e.Number))
-		case statemachine.Rejected:
+		case statemachine.BatchRejected:
 			texts = append(texts, fmt.Sprintf("rejected %d.%d#%d", e.Node, e.Incarnation, e.Number))
 		case statemachine.Granted:
 			texts = append(texts, fmt.Sprintf("granted %v", e.Lease))
 		case statemachine.Queued:
 			texts = append(texts, fmt.Sprintf("queued %v", e.Lease))
-		case statemachine.Refused:
+		case statemachine.CommandRejected:
 			texts = append(texts, fmt.Sprintf("refused %d.%d.%d: %s", e.Node, e.Incarnation, e.Seq, refusal(e.Reason)))
 		case statemachine.Ended:
 			texts = append(texts, fmt.Sprintf("ended %v: %s", e.Lease,
@@ -130,9 +130,9 @@ func (s *script) log(index statemachine.Index, events []statemachine.Event) {
 	s.line("log %d: %s", index, strings.Join(texts, ", "))
 }
 
-func flights(h *Hub) string {
+func flights(h *Session) string {
 	text := ""
-	for _, f := range h.batcher.Flights() {
+	for _, f := range h.batcher.Inflight() {
 		text += fmt.Sprintf(" %d", f.Number)
 	}
 	if text == "" {

@@ -29,13 +29,13 @@ func (d *director) world(c scenariotest.Command) bool {
 	case "other":
 		d.other(c)
 	case "expire":
-		presence, _ := d.machine.Presence(self)
+		presence, _ := d.machine.Session(self)
 		d.leader(statemachine.Expire{
 			Node: self, Incarnation: presence.Incarnation,
-			Last: statemachine.BatchNumber(c.Uint("last", uint64(presence.Last))), TTL: c.Duration("ttl", 10*time.Second),
+			LastBatch: statemachine.BatchNumber(c.Uint("last", uint64(presence.LastBatch))), TTL: c.Duration("ttl", 10*time.Second),
 		})
 	case "limit":
-		d.leader(statemachine.ExpireLimit{Lease: statemachine.LeaseID{
+		d.leader(statemachine.ExpireMaxHold{Lease: statemachine.LeaseID{
 			Node: self, Incarnation: 1, Seq: d.hub.byRef[d.refs[c.Word(0)]].seq,
 		}})
 	case "sweep":
@@ -44,8 +44,8 @@ func (d *director) world(c scenariotest.Command) bool {
 		for node := statemachine.NodeID(2); node <= 3; node++ {
 			d.batchOf(node)
 		}
-		d.leader(statemachine.Upgrade{Version: statemachine.Binary})
-		require.Equal(d.t, statemachine.Binary, d.machine.Meta().Version)
+		d.leader(statemachine.Upgrade{Version: statemachine.CurrentVersion})
+		require.Equal(d.t, statemachine.CurrentVersion, d.machine.Meta().Version)
 	case "impostor":
 		d.impostor(c)
 	case "stall":
@@ -100,7 +100,7 @@ func (d *director) batchOf(node statemachine.NodeID, commands ...statemachine.Co
 	d.others[node]++
 	d.commit(statemachine.Batch{
 		Node: node, Directory: statemachine.DirectoryID{byte(node)}, Incarnation: 1, Number: d.others[node],
-		Speaks: statemachine.Binary, Commands: commands,
+		MaxVersion: statemachine.CurrentVersion, Commands: commands,
 	})
 }
 
@@ -128,7 +128,7 @@ func (d *director) impostor(c scenariotest.Command) {
 	b := statemachine.Batch{
 		Node: self, Directory: statemachine.DirectoryID{byte(c.Uint("directory", 1))},
 		Incarnation: statemachine.Incarnation(c.Uint("incarnation", 1)),
-		Number:      statemachine.BatchNumber(c.Uint("number", 1)), Speaks: statemachine.Binary,
+		Number:      statemachine.BatchNumber(c.Uint("number", 1)), MaxVersion: statemachine.CurrentVersion,
 	}
 	if seq := c.Uint("release", 0); seq != 0 {
 		b.Commands = append(b.Commands, statemachine.Release{Seq: statemachine.Seq(seq)})
@@ -143,9 +143,9 @@ func (d *director) impostor(c scenariotest.Command) {
 
 // snapshot is what a replica that has applied everything tells its hub.
 func (d *director) snapshot() State {
-	presence, _ := d.machine.Presence(self)
+	presence, _ := d.machine.Session(self)
 	leases, waits := d.machine.Owned(self, presence.Incarnation)
-	return State{Index: d.machine.Meta().Applied, Presence: presence, Leases: leases, Waits: waits}
+	return State{Index: d.machine.Meta().Applied, Session: presence, Leases: leases, Waiters: waits}
 }
 
 // state shows what the hub keeps, and what the machine has.

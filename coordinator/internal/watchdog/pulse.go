@@ -18,23 +18,23 @@ import (
 // start is what turns are counted from, so that an instant fits a word.
 var start = time.Now()
 
-// Pulse is the pulse of one loop. The zero value is a loop at rest. Begin and
+// Watchdog is the pulse of one loop. The zero value is a loop at rest. Begin and
 // End are for the loop, which does not overlap itself; Since is for everybody,
 // and never blocks.
-type Pulse struct {
+type Watchdog struct {
 	// since is when the present turn began, in nanoseconds from start, and at
 	// least 1; 0 between turns.
 	since atomic.Int64
 }
 
 // Begin notes that a turn begins. It costs a look at the clock and a store.
-func (p *Pulse) Begin() { p.since.Store(max(1, int64(time.Since(start)))) }
+func (p *Watchdog) Begin() { p.since.Store(max(1, int64(time.Since(start)))) }
 
 // End notes that the turn has ended.
-func (p *Pulse) End() { p.since.Store(0) }
+func (p *Watchdog) End() { p.since.Store(0) }
 
 // Since returns when the present turn began; false between turns.
-func (p *Pulse) Since() (time.Time, bool) {
+func (p *Watchdog) Since() (time.Time, bool) {
 	since := p.since.Load()
 	if since == 0 {
 		return time.Time{}, false

@@ -8,7 +8,7 @@ import (
 )
 
 func TestATurnCountsFromItsBeginning(t *testing.T) {
-	var p Pulse
+	var p Watchdog
 	_, busy := p.Since()
 	require.False(t, busy, "a loop that has not begun is at rest")
 	for range 3 {
@@ -27,7 +27,7 @@ func TestATurnCountsFromItsBeginning(t *testing.T) {
 }
 
 func BenchmarkTurn(b *testing.B) {
-	var p Pulse
+	var p Watchdog
 	for range b.N {
 		p.Begin()
 		p.End()

@@ -28,12 +28,12 @@ func unjustified(records []Record) (problems []error) {
 	for n, r := range records {
 		// A busy try of one key had nothing. One of several may have had keys of
 		// other groups before it met the one that was taken.
-		if r.Kind != Acquire && (r.Kind != Try || r.Outcome == Busy && len(r.Keys) == 1) {
+		if r.Kind != Acquire && (r.Kind != Try || r.Outcome == Locked && len(r.Keys) == 1) {
 			continue
 		}
 		for i, key := range r.Keys {
 			s := span{n, r.Call, Never}
-			if r.Outcome == Done {
+			if r.Outcome == OK {
 				if end, ended := ends[holding{key, r.Tokens[i]}]; ended {
 					s.to = end
 				}
@@ -42,7 +42,7 @@ func unjustified(records []Record) (problems []error) {
 		}
 	}
 	for n, r := range records {
-		if r.Outcome != Busy {
+		if r.Outcome != Locked {
 			continue
 		}
 		inTheWay := func(s span) bool { return s.request != n && s.from <= r.Return && s.to >= r.Call }

@@ -92,7 +92,7 @@ func split(records []Record) []part {
 		switch {
 		case r.Kind == Write || r.Kind == Read:
 			resources[r.Resource] = append(resources[r.Resource], r)
-		case r.Outcome == Done || r.Kind == End:
+		case r.Outcome == OK || r.Kind == End:
 			keys.join(r.Keys)
 		}
 	}
@@ -101,7 +101,7 @@ func split(records []Record) []part {
 	}
 	sets := map[string][]Record{}
 	for _, r := range records {
-		if r.Kind != Write && r.Kind != Read && (r.Outcome == Done || r.Kind == End) {
+		if r.Kind != Write && r.Kind != Read && (r.Outcome == OK || r.Kind == End) {
 			root := keys.root(r.Keys[0])
 			sets[root] = append(sets[root], r)
 		}

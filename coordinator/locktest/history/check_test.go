@@ -16,7 +16,7 @@ const never = history.Never
 // The steps of the histories below.
 
 func granted(call, back history.Instant, client string, t token.Token, keys ...string) history.Record {
-	r := history.Record{Kind: history.Acquire, Outcome: history.Done, Client: client, Keys: keys, Call: call, Return: back}
+	r := history.Record{Kind: history.Acquire, Outcome: history.OK, Client: client, Keys: keys, Call: call, Return: back}
 	for range keys {
 		r.Tokens = append(r.Tokens, t)
 	}
@@ -24,7 +24,7 @@ func granted(call, back history.Instant, client string, t token.Token, keys ...s
 }
 
 func ended(call, back history.Instant, client string, t token.Token, key string) history.Record {
-	r := history.Record{Kind: history.End, Outcome: history.Done, Client: client, Keys: []string{key}, Tokens: []token.Token{t}, Call: call, Return: back}
+	r := history.Record{Kind: history.End, Outcome: history.OK, Client: client, Keys: []string{key}, Tokens: []token.Token{t}, Call: call, Return: back}
 	if back == never {
 		r.Outcome = history.Unknown
 	}
@@ -32,7 +32,7 @@ func ended(call, back history.Instant, client string, t token.Token, key string)
 }
 
 func busy(call, back history.Instant, keys ...string) history.Record {
-	return history.Record{Kind: history.Try, Outcome: history.Busy, Client: "t", Keys: keys, Call: call, Return: back}
+	return history.Record{Kind: history.Try, Outcome: history.Locked, Client: "t", Keys: keys, Call: call, Return: back}
 }
 
 func wrote(call, back history.Instant, o history.Outcome, t token.Token, value string) history.Record {
@@ -40,7 +40,7 @@ func wrote(call, back history.Instant, o history.Outcome, t token.Token, value s
 }
 
 func read(call, back history.Instant, value string) history.Record {
-	return history.Record{Kind: history.Read, Outcome: history.Done, Client: "r", Resource: "r", Value: value, Call: call, Return: back}
+	return history.Record{Kind: history.Read, Outcome: history.OK, Client: "r", Resource: "r", Value: value, Call: call, Return: back}
 }
 
 func TestCheckFindsWhatIsBroken(t *testing.T) {
@@ -92,7 +92,7 @@ func TestCheckFindsWhatIsBroken(t *testing.T) {
 		}},
 		"ABusyTryWhileTheKeyIsHeld": {records: []history.Record{granted(1, 2, "a", 1, "k"), busy(3, 4, "k"), ended(5, 6, "a", 1, "k")}},
 		"ABusyTryWhileARequestIsUnderWay": {records: []history.Record{
-			{Kind: history.Acquire, Outcome: history.Nothing, Client: "a", Keys: []string{"k"}, Call: 1, Return: 2}, busy(30, 31, "j", "k"),
+			{Kind: history.Acquire, Outcome: history.Failed, Client: "a", Keys: []string{"k"}, Call: 1, Return: 2}, busy(30, 31, "j", "k"),
 		}},
 		"ABusyTryForNoReason":         {broken: true, records: []history.Record{granted(1, 2, "a", 1, "k"), ended(3, 4, "a", 1, "k"), busy(5, 6, "k")}},
 		"ABusyTryForAnotherKey":       {broken: true, records: []history.Record{granted(1, 2, "a", 1, "l"), busy(3, 4, "k"), ended(5, 6, "a", 1, "l")}},
@@ -101,20 +101,20 @@ func TestCheckFindsWhatIsBroken(t *testing.T) {
 			granted(1, 2, "a", 1, "l"), busy(3, 8, "k", "l"), busy(4, 5, "k"), busy(10, 11, "k"), ended(20, 21, "a", 1, "l"),
 		}},
 		"ABusyTryOfSeveralKeysIsNoReasonForItself": {broken: true, records: []history.Record{busy(1, 9, "k", "l")}},
-		"WritesInTheOrderOfTokens":                 {records: []history.Record{wrote(1, 2, history.Done, 1, "x"), wrote(3, 4, history.Done, 2, "y"), read(5, 6, "y")}},
-		"AnEqualTokenWritesAgain":                  {records: []history.Record{wrote(1, 2, history.Done, 1, "x"), wrote(3, 4, history.Done, 1, "y"), read(5, 6, "y")}},
-		"AStaleWriteIsAccepted":                    {broken: true, records: []history.Record{wrote(1, 2, history.Done, 2, "x"), wrote(3, 4, history.Done, 1, "y")}},
-		"AWriteIsRefusedForNoReason":               {broken: true, records: []history.Record{wrote(1, 2, history.Done, 2, "x"), wrote(3, 4, history.Stale, 2, "y")}},
-		"AStaleWriteIsRefused":                     {records: []history.Record{wrote(1, 2, history.Done, 2, "x"), wrote(3, 4, history.Stale, 1, "y"), read(5, 6, "x")}},
-		"ARefusedWriteShows":                       {broken: true, records: []history.Record{wrote(1, 2, history.Done, 2, "x"), wrote(3, 4, history.Stale, 1, "y"), read(5, 6, "y")}},
-		"AnAcceptedWriteIsLost":                    {broken: true, records: []history.Record{wrote(1, 2, history.Done, 1, "x"), wrote(3, 4, history.Done, 2, "y"), read(5, 6, "x")}},
+		"WritesInTheOrderOfTokens":                 {records: []history.Record{wrote(1, 2, history.OK, 1, "x"), wrote(3, 4, history.OK, 2, "y"), read(5, 6, "y")}},
+		"AnEqualTokenWritesAgain":                  {records: []history.Record{wrote(1, 2, history.OK, 1, "x"), wrote(3, 4, history.OK, 1, "y"), read(5, 6, "y")}},
+		"AStaleWriteIsAccepted":                    {broken: true, records: []history.Record{wrote(1, 2, history.OK, 2, "x"), wrote(3, 4, history.OK, 1, "y")}},
+		"AWriteIsRefusedForNoReason":               {broken: true, records: []history.Record{wrote(1, 2, history.OK, 2, "x"), wrote(3, 4, history.Stale, 2, "y")}},
+		"AStaleWriteIsRefused":                     {records: []history.Record{wrote(1, 2, history.OK, 2, "x"), wrote(3, 4, history.Stale, 1, "y"), read(5, 6, "x")}},
+		"ARefusedWriteShows":                       {broken: true, records: []history.Record{wrote(1, 2, history.OK, 2, "x"), wrote(3, 4, history.Stale, 1, "y"), read(5, 6, "y")}},
+		"AnAcceptedWriteIsLost":                    {broken: true, records: []history.Record{wrote(1, 2, history.OK, 1, "x"), wrote(3, 4, history.OK, 2, "y"), read(5, 6, "x")}},
 		"AnUnknownWriteShowsLater":                 {records: []history.Record{wrote(1, never, history.Unknown, 1, "x"), read(2, 3, ""), read(4, 5, "x")}},
-		"AnUnknownWriteNeverShows":                 {records: []history.Record{wrote(1, never, history.Unknown, 1, "x"), wrote(2, 3, history.Done, 2, "y"), read(4, 5, "y")}},
+		"AnUnknownWriteNeverShows":                 {records: []history.Record{wrote(1, never, history.Unknown, 1, "x"), wrote(2, 3, history.OK, 2, "y"), read(4, 5, "y")}},
 		"AnUnknownStaleWriteMustNotShow": {broken: true, records: []history.Record{
-			wrote(1, 2, history.Done, 2, "y"), wrote(3, never, history.Unknown, 1, "x"), read(4, 5, "y"), read(6, 7, "x"),
+			wrote(1, 2, history.OK, 2, "y"), wrote(3, never, history.Unknown, 1, "x"), read(4, 5, "y"), read(6, 7, "x"),
 		}},
 		"ReadsGoBack": {broken: true, records: []history.Record{
-			wrote(1, 9, history.Done, 1, "x"), read(2, 3, "x"), read(4, 5, ""),
+			wrote(1, 9, history.OK, 1, "x"), read(2, 3, "x"), read(4, 5, ""),
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -133,12 +133,12 @@ func TestCheckRefusesRecordsOfNoRun(t *testing.T) {
 	for says, r := range map[string]history.Record{
 		"returned before it was called": granted(5, 4, "a", 1, "k"),
 		"no key":                        granted(1, 2, "a", 1),
-		"not one token a key":           {Kind: history.Acquire, Outcome: history.Done, Keys: []string{"k"}},
+		"not one token a key":           {Kind: history.Acquire, Outcome: history.OK, Keys: []string{"k"}},
 		"an unknown outcome that ended": wrote(1, 2, history.Unknown, 1, "x"),
-		"an outcome that it can't have": {Kind: history.Acquire, Outcome: history.Busy, Keys: []string{"k"}},
+		"an outcome that it can't have": {Kind: history.Acquire, Outcome: history.Locked, Keys: []string{"k"}},
 		"not one key with one token":    {Kind: history.End, Keys: []string{"k", "l"}},
-		"no resource":                   {Kind: history.Write, Outcome: history.Done, Token: 1},
-		"no token":                      {Kind: history.Write, Outcome: history.Done, Resource: "r"},
+		"no resource":                   {Kind: history.Write, Outcome: history.OK, Token: 1},
+		"no token":                      {Kind: history.Write, Outcome: history.OK, Resource: "r"},
 		"no resource, or not done":      {Kind: history.Read, Resource: "r", Outcome: history.Unknown, Return: never},
 		"an unknown kind":               {Kind: "guess"},
 	} {
@@ -153,7 +153,7 @@ func TestCheckRefusesRecordsOfNoRun(t *testing.T) {
 func TestCheckIsUndecidedWhenTimeIsUp(t *testing.T) {
 	var records []history.Record
 	for i := range 400 { // all at once, and none of it fits the read
-		records = append(records, wrote(1, 1000, history.Done, 1, strings.Repeat("x", i)))
+		records = append(records, wrote(1, 1000, history.OK, 1, strings.Repeat("x", i)))
 	}
 	err := history.Check(append(records, read(1001, 1002, "no such")), time.Millisecond)
 	require.ErrorIs(t, err, history.ErrUndecided)
@@ -164,7 +164,7 @@ func TestCheckIsUndecidedWhenTimeIsUp(t *testing.T) {
 
 func TestVisualizeShowsThePart(t *testing.T) {
 	var page strings.Builder
-	records := []history.Record{granted(1, 2, "a", 1, "k"), ended(3, 4, "a", 1, "k"), wrote(1, 2, history.Done, 2, "x")}
+	records := []history.Record{granted(1, 2, "a", 1, "k"), ended(3, 4, "a", 1, "k"), wrote(1, 2, history.OK, 2, "x")}
 	require.NoError(t, history.Visualize(&page, records, "k", time.Minute))
 	require.True(t, strings.Contains(page.String(), "held by 1, last token 1"), "the state after the acquire")
 	require.False(t, strings.Contains(page.String(), "write"), "what is about other things is left out")

@@ -88,7 +88,7 @@ func (c call) failed(err error) {
 // at the moment of the last grant all of them are the caller's.
 func (c call) got(held handle, tokens []token.Token) *Lease {
 	l := &Lease{held: held, client: c.client, keys: c.Keys, tokens: tokens, trusted: Now()}
-	c.Outcome, c.Tokens, c.Return = Done, tokens, l.trusted
+	c.Outcome, c.Tokens, c.Return = OK, tokens, l.trusted
 	r := c.client.recorder
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -16,10 +16,10 @@ func ExampleCheck() {
 	key, first, second := []string{"export"}, []token.Token{33}, []token.Token{34}
 	at := func(ms int) history.Instant { return history.Instant(ms) * history.Instant(time.Millisecond) }
 	err := history.Check([]history.Record{
-		{Kind: history.Acquire, Outcome: history.Done, Client: "A", Keys: key, Tokens: first, Call: at(1), Return: at(2)},
-		{Kind: history.Acquire, Outcome: history.Done, Client: "B", Keys: key, Tokens: second, Call: at(3), Return: at(4)},
+		{Kind: history.Acquire, Outcome: history.OK, Client: "A", Keys: key, Tokens: first, Call: at(1), Return: at(2)},
+		{Kind: history.Acquire, Outcome: history.OK, Client: "B", Keys: key, Tokens: second, Call: at(3), Return: at(4)},
 		{Kind: history.End, Outcome: history.Unknown, Client: "A", Keys: key, Tokens: first, Call: at(5), Return: history.Never},
-		{Kind: history.End, Outcome: history.Done, Client: "B", Keys: key, Tokens: second, Call: at(6), Return: at(7)},
+		{Kind: history.End, Outcome: history.OK, Client: "B", Keys: key, Tokens: second, Call: at(6), Return: at(7)},
 	}, time.Minute)
 	fmt.Println(errors.Is(err, history.ErrViolation))
 	fmt.Println(strings.ReplaceAll(err.Error(), "…", "..."))

@@ -25,7 +25,7 @@ func TestCheckShowsWhereALongHistoryBreaks(t *testing.T) {
 		n := token.Token(i + 1)
 		records = append(records,
 			granted(at(10*i), at(10*i+1), "a", n, "k"), ended(at(10*i+2), at(10*i+3), "a", n, "k"),
-			wrote(at(10*i), at(10*i+1), history.Done, n, "x"), read(at(10*i+2), at(10*i+3), "x"))
+			wrote(at(10*i), at(10*i+1), history.OK, n, "x"), read(at(10*i+2), at(10*i+3), "x"))
 	}
 	for i := range 7 { // requests that wait in line meanwhile, and are served last
 		n := token.Token(1000 + i)

@@ -60,7 +60,7 @@ func TestAJournalIsWholeAtEveryMoment(t *testing.T) {
 	require.Equal(t, "node 1, client 1", begun[0].Client)
 	require.Len(t, written.all, 2, "the grant and its ends are one line")
 	require.Len(t, granted, 3)
-	require.Equal(t, history.Done, granted[0].Outcome)
+	require.Equal(t, history.OK, granted[0].Outcome)
 	require.GreaterOrEqual(t, granted[0].Call, begun[0].Call)
 	for i, key := range []string{"k", "l"} {
 		end := granted[1+i]
@@ -82,7 +82,7 @@ func TestAJournalIsWholeAtEveryMoment(t *testing.T) {
 		require.Equal(t, value, records[3].Value)
 		return nil
 	}))
-	require.Equal(t, history.Done, written.now(t)[3].Outcome)
+	require.Equal(t, history.OK, written.now(t)[3].Outcome)
 	n := len(written.all)
 	_, err = client.Read("r", func() (string, error) {
 		require.Len(t, written.all, n, "a read that does not return has done nothing")
@@ -92,7 +92,7 @@ func TestAJournalIsWholeAtEveryMoment(t *testing.T) {
 	require.Equal(t, value, written.now(t)[4].Value)
 
 	_, err = client.TryAcquire(ctx, "k")
-	require.ErrorIs(t, err, coordinator.ErrBusy)
+	require.ErrorIs(t, err, coordinator.ErrLocked)
 	ended, cancel := context.WithCancel(ctx)
 	cancel()
 	_, err = client.Acquire(ended, "k")
@@ -104,10 +104,10 @@ func TestAJournalIsWholeAtEveryMoment(t *testing.T) {
 	require.Len(t, written.all, n, "what has ended does not end again")
 	records := written.now(t)
 	require.Len(t, records, 7)
-	require.Equal(t, history.Busy, records[5].Outcome)
-	require.Equal(t, history.Nothing, records[6].Outcome)
-	require.Equal(t, history.Done, records[1].Outcome)
-	require.Equal(t, history.Done, records[2].Outcome)
+	require.Equal(t, history.Locked, records[5].Outcome)
+	require.Equal(t, history.Failed, records[6].Outcome)
+	require.Equal(t, history.OK, records[1].Outcome)
+	require.Equal(t, history.OK, records[2].Outcome)
 
 	require.NoError(t, recorder.Err())
 	require.Empty(t, recorder.Records(), "a journal keeps none")

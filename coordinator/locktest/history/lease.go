@@ -88,7 +88,7 @@ func (l *Lease) Release(ctx context.Context) error {
 		return err
 	}
 	delete(r.open, l)
-	o := Done
+	o := OK
 	switch {
 	case errors.Is(err, coordinator.ErrLeaseLost):
 		o = Unknown // the group may end it at any time after it was last trusted

@@ -56,7 +56,7 @@ func (w world) after(r history.Record) []world {
 		}
 		next.holder[r.Keys[0]] = 0
 	case history.Acquire:
-		if r.Outcome != history.Done {
+		if r.Outcome != history.OK {
 			return []world{w}
 		}
 		for i, key := range r.Keys {
@@ -77,7 +77,7 @@ func (w world) after(r history.Record) []world {
 			return []world{w, next}
 		case r.Outcome == history.Unknown, r.Outcome == history.Stale && !accepted:
 			return []world{w}
-		case accepted != (r.Outcome == history.Done):
+		case accepted != (r.Outcome == history.OK):
 			return nil
 		}
 	}
@@ -124,7 +124,7 @@ func draw(random *rand.Rand) []history.Record {
 		case 2:
 			records = append(records, wrote(call, never, history.Unknown, t, value))
 		default:
-			records = append(records, wrote(call, back, history.Done, t, value))
+			records = append(records, wrote(call, back, history.OK, t, value))
 		}
 	}
 	return records

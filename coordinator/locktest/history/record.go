@@ -25,9 +25,9 @@ type Outcome string
 
 // The outcomes of calls. Part of the JSON form; never change.
 const (
-	Done    Outcome = "done"
-	Nothing Outcome = "nothing" // an error: nothing was done, or it was undone
-	Busy    Outcome = "busy"    // of a Try
+	OK      Outcome = "done"
+	Failed  Outcome = "nothing" // an error: nothing was done, or it was undone
+	Locked  Outcome = "busy"    // of a Try
 	Stale   Outcome = "stale"   // of a Write
 	Unknown Outcome = "unknown"
 )
@@ -76,9 +76,9 @@ func (r Record) validate() error {
 		switch {
 		case len(r.Keys) == 0:
 			return problem("no key")
-		case r.Outcome == Done && len(r.Tokens) != len(r.Keys):
+		case r.Outcome == OK && len(r.Tokens) != len(r.Keys):
 			return problem("not one token a key")
-		case r.Outcome == Busy && r.Kind != Try, r.Outcome == Stale:
+		case r.Outcome == Locked && r.Kind != Try, r.Outcome == Stale:
 			return problem("an outcome that it can't have")
 		}
 	case End:
@@ -86,11 +86,11 @@ func (r Record) validate() error {
 			return problem("not one key with one token")
 		}
 	case Write:
-		if r.Resource == "" || !r.Token.Valid() || r.Outcome != Done && r.Outcome != Stale && r.Outcome != Unknown {
+		if r.Resource == "" || !r.Token.Valid() || r.Outcome != OK && r.Outcome != Stale && r.Outcome != Unknown {
 			return problem("no resource, no token, or an outcome that it can't have")
 		}
 	case Read:
-		if r.Resource == "" || r.Outcome != Done {
+		if r.Resource == "" || r.Outcome != OK {
 			return problem("no resource, or not done")
 		}
 	default:

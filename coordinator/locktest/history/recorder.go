@@ -103,13 +103,13 @@ func outcome(err error) Outcome {
 	var e *coordinator.Error
 	switch {
 	case err == nil:
-		return Done
-	case errors.Is(err, coordinator.ErrBusy):
-		return Busy
-	case errors.As(err, &e) && e.Outcome == coordinator.Unknown:
+		return OK
+	case errors.Is(err, coordinator.ErrLocked):
+		return Locked
+	case errors.As(err, &e) && e.Outcome == coordinator.OutcomeUnknown:
 		return Unknown
 	}
-	return Nothing
+	return Failed
 }
 
 // returned is when a call has had its effect at the latest.
@@ -127,7 +127,7 @@ func (c *Client) Write(resource string, t token.Token, value string, write func(
 	number := c.recorder.begin(Record{Kind: Write, Client: c.name, Resource: resource, Token: t, Value: value})
 	call := Now()
 	err := write()
-	o := Done
+	o := OK
 	switch {
 	case errors.Is(err, token.ErrStale):
 		o = Stale
@@ -146,7 +146,7 @@ func (c *Client) Read(resource string, read func() (string, error)) (string, err
 	value, err := read()
 	if err == nil {
 		c.recorder.Add(Record{
-			Kind: Read, Outcome: Done, Client: c.name, Resource: resource, Value: value, Call: call, Return: Now(),
+			Kind: Read, Outcome: OK, Client: c.name, Resource: resource, Value: value, Call: call, Return: Now(),
 		})
 	}
 	return value, err

@@ -88,12 +88,12 @@ func TestARunOfARealClusterKeepsTheContract(t *testing.T) {
 		}
 		seen[r.Kind][r.Outcome]++
 	}
-	require.NotZero(t, seen[history.Acquire][history.Done])
-	require.NotZero(t, seen[history.Try][history.Busy])
-	require.NotZero(t, seen[history.End][history.Done])
+	require.NotZero(t, seen[history.Acquire][history.OK])
+	require.NotZero(t, seen[history.Try][history.Locked])
+	require.NotZero(t, seen[history.End][history.OK])
 	require.NotZero(t, seen[history.End][history.Unknown], "the one that died")
-	require.NotZero(t, seen[history.Write][history.Done])
-	require.NotZero(t, seen[history.Read][history.Done])
+	require.NotZero(t, seen[history.Write][history.OK])
+	require.NotZero(t, seen[history.Read][history.OK])
 
 	data, err := json.Marshal(records)
 	require.NoError(t, err)
@@ -103,7 +103,7 @@ func TestARunOfARealClusterKeepsTheContract(t *testing.T) {
 
 	// The same run with one lie in it.
 	for i, r := range again {
-		if r.Kind == history.End && r.Outcome == history.Done && r.Keys[0] == "file" {
+		if r.Kind == history.End && r.Outcome == history.OK && r.Keys[0] == "file" {
 			again[i].Call, again[i].Return = again[len(again)-1].Return-1, history.Never
 			again[i].Outcome = history.Unknown
 			break
@@ -126,7 +126,7 @@ func turn(ctx context.Context, t *testing.T, client *history.Client, f *file, ra
 	default:
 		lease, err = client.Acquire(ctx, "file", coordinator.WithTTL(time.Hour))
 	}
-	if errors.Is(err, coordinator.ErrBusy) || errors.Is(err, coordinator.ErrUnavailable) {
+	if errors.Is(err, coordinator.ErrLocked) || errors.Is(err, coordinator.ErrUnavailable) {
 		return
 	}
 	if err != nil {
@@ -165,7 +165,7 @@ func TestWhatTheRecorderSays(t *testing.T) {
 	require.Greater(t, last().Call, open.Call, "it was trusted later than at the grant")
 
 	_, err = client.TryAcquire(ctx, "key")
-	require.ErrorIs(t, err, coordinator.ErrBusy)
+	require.ErrorIs(t, err, coordinator.ErrLocked)
 	_, err = client.Acquire(ctx, "")
 	require.ErrorIs(t, err, coordinator.ErrInvalid)
 	ended, cancel := context.WithCancel(ctx)
@@ -173,13 +173,13 @@ func TestWhatTheRecorderSays(t *testing.T) {
 	_, err = client.AcquireAll(ended, []string{"b", "a", "b"})
 	require.ErrorIs(t, err, context.Canceled)
 	records := recorder.Records()
-	require.Equal(t, history.Busy, records[1].Outcome)
-	require.Equal(t, history.Nothing, records[2].Outcome)
-	require.Equal(t, history.Nothing, records[3].Outcome)
+	require.Equal(t, history.Locked, records[1].Outcome)
+	require.Equal(t, history.Failed, records[2].Outcome)
+	require.Equal(t, history.Failed, records[3].Outcome)
 	require.Equal(t, []string{"a", "b"}, records[3].Keys)
 
 	require.NoError(t, lease.Release(ctx))
-	require.Equal(t, history.Done, last().Outcome)
+	require.Equal(t, history.OK, last().Outcome)
 	n := len(recorder.Records())
 	require.NoError(t, lease.Release(ctx))
 	require.Len(t, recorder.Records(), n, "a second release ends nothing")

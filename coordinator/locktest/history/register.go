@@ -24,7 +24,7 @@ var register = porcupine.NondeterministicModel{
 		case r.Kind == Read && s.value == r.Value,
 			r.Outcome == Stale && r.Token < s.fence:
 			return []any{s}
-		case r.Kind == Write && r.Outcome == Done && r.Token >= s.fence:
+		case r.Kind == Write && r.Outcome == OK && r.Token >= s.fence:
 			return []any{written}
 		case r.Outcome == Unknown && r.Token >= s.fence:
 			return []any{s, written} // it took effect, or it never will

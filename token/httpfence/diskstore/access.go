@@ -26,7 +26,7 @@ func (s *Store) fence(resource string) (fence, error) {
 	return f, nil
 }
 
-func (s *Store) record(resource string, operation token.Operation) (record, bool, error) {
+func (s *Store) record(resource string, operation token.IdempotencyKey) (record, bool, error) {
 	value, found, err := s.sealed(operationKey(resource, operation))
 	if err == nil && !found {
 		return record{}, false, nil
@@ -57,7 +57,7 @@ func (s *Store) get(key []byte) (value []byte, found bool, err error) {
 		return nil, false, nil
 	}
 	if pebble.IsCorruptionError(err) {
-		err = fmt.Errorf("%w: %w", ErrDamaged, err)
+		err = fmt.Errorf("%w: %w", ErrCorrupt, err)
 	}
 	if err != nil {
 		return nil, false, err

@@ -9,35 +9,35 @@ import (
 )
 
 const (
-	// DefaultOperationsMax is how many operations of a resource are remembered
+	// DefaultMaxIdempotencyKeys is how many operations of a resource are remembered
 	// when Config does not say.
-	DefaultOperationsMax = 1000
-	// OperationsLimit is the greatest Config.OperationsMax.
-	OperationsLimit = 1_000_000
+	DefaultMaxIdempotencyKeys = 1000
+	// IdempotencyKeysLimit is the greatest Config.OperationsMax.
+	IdempotencyKeysLimit = 1_000_000
 )
 
 // Config says how a Store works. The zero value is ready to use.
 type Config struct {
-	// OperationsMax is how many operations are remembered for each resource; the
+	// MaxIdempotencyKeys is how many operations are remembered for each resource; the
 	// oldest is forgotten first. Raise it if more operations than that may come
 	// between the first attempt at one and the last retry. Each costs its id
 	// twice, its answer, and some 80 bytes. It may change between starts. To
 	// OperationsLimit. Default: 1000.
-	OperationsMax int
+	MaxIdempotencyKeys int
 
 	fs vfs.FS // tests put one in memory, or one with faults
 }
 
 func (c Config) check() error {
-	if c.OperationsMax < 0 || c.OperationsMax > OperationsLimit {
-		return fmt.Errorf("%w: Config.OperationsMax is %d, not 0 to %d", token.ErrInvalid, c.OperationsMax, OperationsLimit)
+	if c.MaxIdempotencyKeys < 0 || c.MaxIdempotencyKeys > IdempotencyKeysLimit {
+		return fmt.Errorf("%w: Config.OperationsMax is %d, not 0 to %d", token.ErrInvalid, c.MaxIdempotencyKeys, IdempotencyKeysLimit)
 	}
 	return nil
 }
 
-func (c Config) operationsMax() uint64 {
-	if c.OperationsMax == 0 {
-		return DefaultOperationsMax
+func (c Config) maxOperations() uint64 {
+	if c.MaxIdempotencyKeys == 0 {
+		return DefaultMaxIdempotencyKeys
 	}
-	return uint64(c.OperationsMax)
+	return uint64(c.MaxIdempotencyKeys)
 }

@@ -24,22 +24,22 @@ type save struct {
 	change   httpfence.Change
 }
 
-// operationsMax is the bound of the workload's stores.
-const operationsMax = 3
+// maxOperations is the bound of the workload's stores.
+const maxOperations = 3
 
 // workload is what a guard saves for some requests at two resources: it begins,
 // it answers, it forgets, and the oldest are pushed out.
 func workload() []save {
 	var saves []save
 	for i := range 12 {
-		resource, operation, t := fmt.Sprint("resource-", i%2), token.Operation(fmt.Sprint("op-", i)), token.Token(1+i)
-		begin := httpfence.Change{Highest: t, Operation: operation, Record: storetest.Begun(t, byte(i))}
+		resource, operation, t := fmt.Sprint("resource-", i%2), token.IdempotencyKey(fmt.Sprint("op-", i)), token.Token(1+i)
+		begin := httpfence.Change{Highest: t, IdempotencyKey: operation, Record: storetest.Begun(t, byte(i))}
 		saves = append(saves, save{resource, begin})
 		switch i % 4 {
 		case 0, 1:
-			saves = append(saves, save{resource, httpfence.Change{Operation: operation, Record: storetest.Answered(t, byte(i))}})
+			saves = append(saves, save{resource, httpfence.Change{IdempotencyKey: operation, Record: storetest.Answered(t, byte(i))}})
 		case 2:
-			saves = append(saves, save{resource, httpfence.Change{Operation: operation}})
+			saves = append(saves, save{resource, httpfence.Change{IdempotencyKey: operation}})
 		}
 	}
 	return saves
@@ -47,11 +47,11 @@ func workload() []save {
 
 // states are what can be loaded after each number of saves of the workload,
 // as a store in memory has it.
-func states(t *testing.T) []map[string]httpfence.Kept {
+func states(t *testing.T) []map[string]httpfence.ResourceState {
 	t.Helper()
-	m, err := httpfence.NewMemory(httpfence.MemoryConfig{OperationsMax: operationsMax})
+	m, err := httpfence.NewMemoryStore(httpfence.MemoryConfig{MaxIdempotencyKeys: maxOperations})
 	require.NoError(t, err)
-	all := []map[string]httpfence.Kept{state(t, m)}
+	all := []map[string]httpfence.ResourceState{state(t, m)}
 	for _, s := range workload() {
 		require.NoError(t, m.Save(context.Background(), s.resource, s.change))
 		all = append(all, state(t, m))
@@ -63,13 +63,13 @@ func states(t *testing.T) []map[string]httpfence.Kept {
 }
 
 // state is all that can be loaded of the workload.
-func state(t *testing.T, store httpfence.Store) map[string]httpfence.Kept {
+func state(t *testing.T, store httpfence.Store) map[string]httpfence.ResourceState {
 	t.Helper()
-	got := map[string]httpfence.Kept{}
+	got := map[string]httpfence.ResourceState{}
 	for _, s := range workload() {
-		kept, err := store.Load(context.Background(), s.resource, s.change.Operation)
+		kept, err := store.Load(context.Background(), s.resource, s.change.IdempotencyKey)
 		require.NoError(t, err)
-		got[s.resource+" "+string(s.change.Operation)] = kept
+		got[s.resource+" "+string(s.change.IdempotencyKey)] = kept
 	}
 	return got
 }
@@ -90,13 +90,13 @@ func requireState(t *testing.T, store httpfence.Store, low, high int, at string)
 }
 
 // dump is a short form of a state.
-func dump(s map[string]httpfence.Kept) []string {
+func dump(s map[string]httpfence.ResourceState) []string {
 	var lines []string
 	for _, w := range workload() {
-		kept := s[w.resource+" "+string(w.change.Operation)]
-		line := fmt.Sprintf("%s %s %s", w.resource, w.change.Operation, kept.Highest)
+		kept := s[w.resource+" "+string(w.change.IdempotencyKey)]
+		line := fmt.Sprintf("%s %s %s", w.resource, w.change.IdempotencyKey, kept.Highest)
 		if kept.Record != nil {
-			line += fmt.Sprintf(" %s answered %v", kept.Record.Token, kept.Record.Answer != nil)
+			line += fmt.Sprintf(" %s answered %v", kept.Record.Token, kept.Record.Response != nil)
 		}
 		lines = append(lines, line)
 	}
@@ -107,7 +107,7 @@ func dump(s map[string]httpfence.Kept) []string {
 // changes the disk, with nothing and with a random part of what was not synced.
 func TestACrashLeavesEachSaveWholeOrNotAtAll(t *testing.T) {
 	cam := pebbletest.NewCamera(testDir, newRand(t))
-	s, err := Open(testDir, Config{OperationsMax: operationsMax, fs: cam})
+	s, err := Open(testDir, Config{MaxIdempotencyKeys: maxOperations, fs: cam})
 	require.NoError(t, err)
 	cam.Only(pebbletest.Every(1)) // Open made its directory durable
 	for i, w := range workload() {
@@ -121,7 +121,7 @@ func TestACrashLeavesEachSaveWholeOrNotAtAll(t *testing.T) {
 	crashes, seen := 0, map[int]bool{}
 	cam.Each(t, func(crash pebbletest.Crash) {
 		crashes++
-		after, err := Open(testDir, Config{OperationsMax: operationsMax, fs: crash.FS})
+		after, err := Open(testDir, Config{MaxIdempotencyKeys: maxOperations, fs: crash.FS})
 		require.NoError(t, err, crash.At)
 		seen[requireState(t, after, crash.Low, crash.High, crash.At)] = true
 		// It goes on from there.
@@ -157,7 +157,7 @@ func TestEveryFailureOfTheDiskIsReportedAndNothingIsHalf(t *testing.T) {
 					}
 					return nil
 				}))
-				s, err := Open(testDir, Config{OperationsMax: operationsMax, fs: fs})
+				s, err := Open(testDir, Config{MaxIdempotencyKeys: maxOperations, fs: fs})
 				require.NoError(t, err)
 				armed.Store(true)
 				acknowledged, begun := 0, 0
@@ -185,7 +185,7 @@ func TestEveryFailureOfTheDiskIsReportedAndNothingIsHalf(t *testing.T) {
 				if closeErr := s.Close(); closeErr != nil {
 					require.True(t, errors.Is(closeErr, syscall.EIO), "%v", closeErr)
 				}
-				after, err := Open(testDir, Config{OperationsMax: operationsMax, fs: mem})
+				after, err := Open(testDir, Config{MaxIdempotencyKeys: maxOperations, fs: mem})
 				require.NoError(t, err)
 				requireState(t, after, acknowledged, begun, fmt.Sprint("failure ", n))
 				require.NoError(t, after.Close())

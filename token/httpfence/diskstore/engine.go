@@ -12,7 +12,7 @@ import (
 // Sizes of the engine. What a guard keeps is small and written once.
 const (
 	memTableBytes = 4 << 20
-	openFilesMax  = 128
+	maxOpenFiles  = 128
 	engineFormat  = pebble.FormatTableFormatV6
 )
 
@@ -20,7 +20,7 @@ const (
 func openEngine(dir string, fsys vfs.FS) (*pebbleutil.Watched, error) {
 	opts := &pebble.Options{
 		FS: fsys, Logger: engineLog{}, FormatMajorVersion: engineFormat,
-		MemTableSize: memTableBytes, MaxOpenFiles: openFilesMax,
+		MemTableSize: memTableBytes, MaxOpenFiles: maxOpenFiles,
 		// The reader gets an error. The default would fail the store for all.
 		EventListener: &pebble.EventListener{DataCorruption: func(pebble.DataCorruptionInfo) {}},
 	}

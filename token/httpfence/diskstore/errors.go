@@ -8,9 +8,9 @@ var (
 	// ErrFormat says that the directory holds something else, or was written by
 	// a later version.
 	ErrFormat = errors.New("diskstore: unknown format")
-	// ErrDamaged says that a record is not what was written. Its resource takes
+	// ErrCorrupt says that a record is not what was written. Its resource takes
 	// no writes until it is mended.
-	ErrDamaged = errors.New("diskstore: record is damaged")
+	ErrCorrupt = errors.New("diskstore: record is damaged")
 	// ErrFailed says that the disk has failed, now or before. A Save that returns it
 	// may have been made; the next Open tells. The store answers nothing any more.
 	ErrFailed = errors.New("diskstore: store failed")

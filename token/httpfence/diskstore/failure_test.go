@@ -25,7 +25,7 @@ func TestOpenOnAFullDiskReturns(t *testing.T) {
 		return
 	}
 	cam := pebbletest.NewCamera(testDir, rand.New(rand.NewPCG(1, 1)))
-	s, err := Open(testDir, Config{OperationsMax: operationsMax, fs: cam})
+	s, err := Open(testDir, Config{MaxIdempotencyKeys: maxOperations, fs: cam})
 	require.NoError(t, err)
 	for _, w := range workload() {
 		require.NoError(t, s.Save(context.Background(), w.resource, w.change))
@@ -41,15 +41,15 @@ func TestOpenOnAFullDiskReturns(t *testing.T) {
 	}))})
 	require.ErrorIs(t, err, syscall.ENOSPC)
 	require.ErrorContains(t, err, testDir)
-	after := openStore(t, testDir, Config{OperationsMax: operationsMax, fs: disk})
+	after := openStore(t, testDir, Config{MaxIdempotencyKeys: maxOperations, fs: disk})
 	requireState(t, after, len(workload()), len(workload()), "there is room again")
 }
 
 // large returns a change that some hundreds of fill the engine's memory.
 func large(n int) httpfence.Change {
 	record := storetest.Answered(token.Token(n), 1)
-	record.Answer.Body = make([]byte, memTableBytes/100)
-	return httpfence.Change{Highest: token.Token(n), Operation: "op", Record: record}
+	record.Response.Body = make([]byte, memTableBytes/100)
+	return httpfence.Change{Highest: token.Token(n), IdempotencyKey: "op", Record: record}
 }
 
 // What the engine does when its memory is full would be tried again for ever, would
@@ -121,7 +121,7 @@ func TestSavesThatFailTogetherReturn(t *testing.T) {
 				for {
 					change := large(saved[i] + 1)
 					err := s.Save(context.Background(), fmt.Sprint(i), change)
-					clear(change.Record.Answer.Body) // it is the saver's again
+					clear(change.Record.Response.Body) // it is the saver's again
 					if err != nil {
 						results <- err
 						return
@@ -153,11 +153,11 @@ func TestADamagedTableFailsItsReadersOnly(t *testing.T) {
 	require.NoError(t, err)
 	for _, resource := range []string{"a", "b", "c"} {
 		record := storetest.Answered(1, 1)
-		record.Answer.Body = make([]byte, bodyBytes)
-		for i := range record.Answer.Body {
-			record.Answer.Body[i] = byte(rng.Uint32()) // it can't be compressed
+		record.Response.Body = make([]byte, bodyBytes)
+		for i := range record.Response.Body {
+			record.Response.Body[i] = byte(rng.Uint32()) // it can't be compressed
 		}
-		require.NoError(t, s.Save(ctx, resource, httpfence.Change{Highest: 1, Operation: "op", Record: record}))
+		require.NoError(t, s.Save(ctx, resource, httpfence.Change{Highest: 1, IdempotencyKey: "op", Record: record}))
 	}
 	require.NoError(t, s.db.Flush())
 	require.NoError(t, s.Close())
@@ -174,8 +174,8 @@ func TestADamagedTableFailsItsReadersOnly(t *testing.T) {
 	s = openStore(t, testDir, Config{fs: disk})
 	for range 2 {
 		_, err = s.Load(ctx, "b", "op")
-		require.ErrorIs(t, err, ErrDamaged)
-		require.ErrorIs(t, s.Save(ctx, "b", large(2)), ErrDamaged)
+		require.ErrorIs(t, err, ErrCorrupt)
+		require.ErrorIs(t, s.Save(ctx, "b", large(2)), ErrCorrupt)
 		for _, resource := range []string{"a", "c"} {
 			_, err = s.Load(ctx, resource, "op")
 			require.NoError(t, err)

@@ -25,7 +25,7 @@ func framed(kind byte, resource string) []byte {
 	return append(key, resource...)
 }
 
-func operationKey(resource string, operation token.Operation) []byte {
+func operationKey(resource string, operation token.IdempotencyKey) []byte {
 	return append(framed(kindOperation, resource), operation...)
 }
 

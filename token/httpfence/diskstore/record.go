@@ -40,12 +40,12 @@ func seal(key, value []byte) []byte {
 // unseal returns the value without its checksum, or ErrDamaged.
 func unseal(key, sealed []byte) ([]byte, error) {
 	if len(sealed) < checksumBytes {
-		return nil, fmt.Errorf("%w: %d bytes have no checksum", ErrDamaged, len(sealed))
+		return nil, fmt.Errorf("%w: %d bytes have no checksum", ErrCorrupt, len(sealed))
 	}
 	value := sealed[:len(sealed)-checksumBytes]
 	sum := crc32.Update(crc32.Checksum(key, castagnoli), castagnoli, value)
 	if binary.BigEndian.Uint32(sealed[len(value):]) != sum {
-		return nil, fmt.Errorf("%w: the checksum is wrong", ErrDamaged)
+		return nil, fmt.Errorf("%w: the checksum is wrong", ErrCorrupt)
 	}
 	return value, nil
 }
@@ -82,7 +82,7 @@ func (f fence) encode() []byte {
 
 func decodeFence(value []byte) (fence, error) {
 	if len(value) != fenceBytes {
-		return fence{}, fmt.Errorf("%w: a fence of %d bytes, not %d", ErrDamaged, len(value), fenceBytes)
+		return fence{}, fmt.Errorf("%w: a fence of %d bytes, not %d", ErrCorrupt, len(value), fenceBytes)
 	}
 	f := fence{
 		highest: token.Token(binary.BigEndian.Uint64(value)),
@@ -91,9 +91,9 @@ func decodeFence(value []byte) (fence, error) {
 	}
 	switch {
 	case f.highest != 0 && !f.highest.Valid():
-		return fence{}, fmt.Errorf("%w: %s is not a token", ErrDamaged, f.highest)
+		return fence{}, fmt.Errorf("%w: %s is not a token", ErrCorrupt, f.highest)
 	case f.first < firstNumber || f.next < f.first:
-		return fence{}, fmt.Errorf("%w: operations %d to below %d", ErrDamaged, f.first, f.next)
+		return fence{}, fmt.Errorf("%w: operations %d to below %d", ErrCorrupt, f.first, f.next)
 	}
 	return f, nil
 }
@@ -108,7 +108,7 @@ func (r record) encode() []byte {
 	value := binary.BigEndian.AppendUint64(nil, r.number)
 	value = binary.BigEndian.AppendUint64(value, uint64(r.Token))
 	value = append(value, r.Fingerprint[:]...)
-	switch a := r.Answer; {
+	switch a := r.Response; {
 	case a == nil:
 		return append(value, stateBegun)
 	case a.Omitted:
@@ -151,10 +151,10 @@ func decodeRecord(value []byte) (record, error) {
 	switch state := in.byte(); state {
 	case stateBegun:
 	case stateOmitted:
-		r.Answer = &httpfence.Answer{Status: in.uint16(), Omitted: true}
+		r.Response = &httpfence.Response{Status: in.uint16(), Omitted: true}
 	case stateAnswered:
-		r.Answer = &httpfence.Answer{Status: in.uint16(), Header: in.fields(), Trailer: in.fields()}
-		r.Answer.Body = append([]byte(nil), in.left...)
+		r.Response = &httpfence.Response{Status: in.uint16(), Header: in.fields(), Trailer: in.fields()}
+		r.Response.Body = append([]byte(nil), in.left...)
 		in.left = nil
 	default:
 		in.fail("state %d", state)
@@ -165,8 +165,8 @@ func decodeRecord(value []byte) (record, error) {
 	if in.err == nil && (r.number < firstNumber || !r.Token.Valid()) {
 		in.fail("operation %d with token %s", r.number, r.Token)
 	}
-	if in.err == nil && r.Answer != nil && (r.Answer.Status < 200 || r.Answer.Status > 999) {
-		in.fail("status %d", r.Answer.Status)
+	if in.err == nil && r.Response != nil && (r.Response.Status < 200 || r.Response.Status > 999) {
+		in.fail("status %d", r.Response.Status)
 	}
 	if in.err != nil {
 		return record{}, in.err
@@ -183,7 +183,7 @@ type reader struct {
 
 func (in *reader) fail(format string, args ...any) {
 	if in.err == nil {
-		in.err = fmt.Errorf("%w: "+format, append([]any{ErrDamaged}, args...)...)
+		in.err = fmt.Errorf("%w: "+format, append([]any{ErrCorrupt}, args...)...)
 	}
 	in.left = nil
 }

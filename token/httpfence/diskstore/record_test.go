@@ -115,7 +115,7 @@ func TestRecordThatIsNoneIsRefused(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, err := decodeRecord(value)
-			require.ErrorIs(t, err, ErrDamaged)
+			require.ErrorIs(t, err, ErrCorrupt)
 		})
 	}
 	for name, value := range map[string][]byte{
@@ -124,7 +124,7 @@ func TestRecordThatIsNoneIsRefused(t *testing.T) {
 		"NoToken":        fence{highest: 1 << 63, first: 1, next: 1}.encode(),
 	} {
 		_, err := decodeFence(value)
-		require.ErrorIs(t, err, ErrDamaged, name)
+		require.ErrorIs(t, err, ErrCorrupt, name)
 	}
 }
 
@@ -135,12 +135,12 @@ func FuzzRecord(f *testing.F) {
 		f.Add(record{number: 7, Record: *r}.encode())
 	}
 	empty := storetest.Begun(1, 1)
-	empty.Answer = &httpfence.Answer{Status: 204, Header: http.Header{}}
+	empty.Response = &httpfence.Response{Status: 204, Header: http.Header{}}
 	f.Add(record{number: 1, Record: *empty}.encode())
 	f.Fuzz(func(t *testing.T, value []byte) {
 		r, err := decodeRecord(value)
 		if err != nil {
-			require.ErrorIs(t, err, ErrDamaged)
+			require.ErrorIs(t, err, ErrCorrupt)
 			require.Zero(t, r)
 			return
 		}
@@ -156,7 +156,7 @@ func FuzzFence(f *testing.F) {
 	f.Fuzz(func(t *testing.T, value []byte) {
 		decoded, err := decodeFence(value)
 		if err != nil {
-			require.ErrorIs(t, err, ErrDamaged)
+			require.ErrorIs(t, err, ErrCorrupt)
 			return
 		}
 		require.Equal(t, value, decoded.encode())

@@ -66,7 +66,7 @@ func open(dir string, cfg Config) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &Store{dir: dir, max: cfg.operationsMax(), db: db}
+	s := &Store{dir: dir, max: cfg.maxOperations(), db: db}
 	if err := s.do(s.begin); err != nil {
 		return nil, errors.Join(err, db.Close())
 	}
@@ -137,19 +137,19 @@ func (s *Store) do(fn func() error) error {
 
 // Load implements httpfence.Store. It reads one or two keys. Errors: ErrClosed,
 // ErrFailed, ErrDamaged, or the engine's.
-func (s *Store) Load(_ context.Context, resource string, operation token.Operation) (httpfence.Kept, error) {
-	var kept httpfence.Kept
+func (s *Store) Load(_ context.Context, resource string, operation token.IdempotencyKey) (httpfence.ResourceState, error) {
+	var kept httpfence.ResourceState
 	err := s.do(func() (err error) {
 		kept, err = s.load(resource, operation)
 		return err
 	})
 	if err != nil {
-		return httpfence.Kept{}, err
+		return httpfence.ResourceState{}, err
 	}
 	return kept, nil
 }
 
-func (s *Store) load(resource string, operation token.Operation) (kept httpfence.Kept, err error) {
+func (s *Store) load(resource string, operation token.IdempotencyKey) (kept httpfence.ResourceState, err error) {
 	f, err := s.fence(resource)
 	if err != nil {
 		return kept, err
@@ -175,11 +175,11 @@ func (s *Store) Save(_ context.Context, resource string, change httpfence.Change
 	if change.Record != nil {
 		encoded = record{Record: *change.Record}.encode()
 	}
-	return s.do(func() error { return s.save(resource, change.Highest, change.Operation, encoded) })
+	return s.do(func() error { return s.save(resource, change.Highest, change.IdempotencyKey, encoded) })
 }
 
 // save makes a change whose record is encoded; nil forgets the operation.
-func (s *Store) save(resource string, highest token.Token, operation token.Operation, encoded []byte) error {
+func (s *Store) save(resource string, highest token.Token, operation token.IdempotencyKey, encoded []byte) error {
 	f, err := s.fence(resource)
 	if err != nil {
 		return err
@@ -204,7 +204,7 @@ func (s *Store) save(resource string, highest token.Token, operation token.Opera
 
 // change puts the change of an operation's record into the batch and returns
 // the fence as it is then.
-func (s *Store) change(batch *pebble.Batch, f fence, resource string, operation token.Operation, encoded []byte) (fence, error) {
+func (s *Store) change(batch *pebble.Batch, f fence, resource string, operation token.IdempotencyKey, encoded []byte) (fence, error) {
 	before, found, err := s.record(resource, operation)
 	if err != nil {
 		return f, err
@@ -237,7 +237,7 @@ func (s *Store) change(batch *pebble.Batch, f fence, resource string, operation 
 			return f, err
 		}
 		if found {
-			if err := forget(batch, resource, token.Operation(oldest), f.first); err != nil {
+			if err := forget(batch, resource, token.IdempotencyKey(oldest), f.first); err != nil {
 				return f, err
 			}
 		}
@@ -246,7 +246,7 @@ func (s *Store) change(batch *pebble.Batch, f fence, resource string, operation 
 }
 
 // forget deletes an operation and its number.
-func forget(batch *pebble.Batch, resource string, operation token.Operation, number uint64) error {
+func forget(batch *pebble.Batch, resource string, operation token.IdempotencyKey, number uint64) error {
 	if err := batch.Delete(operationKey(resource, operation), nil); err != nil {
 		return err
 	}

@@ -29,7 +29,7 @@ func openStore(t testing.TB, dir string, cfg Config) *Store {
 
 func TestStoreIsAStore(t *testing.T) {
 	storetest.Run(t, func(t *testing.T) httpfence.Store {
-		return openStore(t, testDir, Config{OperationsMax: storetest.OperationsMax, fs: vfs.NewMem()})
+		return openStore(t, testDir, Config{MaxIdempotencyKeys: storetest.MaxIdempotencyKeys, fs: vfs.NewMem()})
 	})
 }
 
@@ -47,8 +47,8 @@ func TestMiddlewareKeepsTheRulesOfAllGuardsAlsoAfterARestart(t *testing.T) {
 		all[g] = opened{dir, store}
 		return g
 	}
-	traits := fencetest.Traits{
-		KeepsFenceOfFailedWrite: true, Steps: fencetest.StepsMin, // each is a request and up to two syncs
+	traits := fencetest.Options{
+		KeepsFenceOfFailedWrite: true, Steps: fencetest.MinSteps, // each is a request and up to two syncs
 		Reopen: func(t *testing.T, g fencetest.Guard) fencetest.Guard {
 			service := g.(*storetest.GuardedLists).Stop()
 			require.NoError(t, all[g].store.Close())
@@ -60,31 +60,31 @@ func TestMiddlewareKeepsTheRulesOfAllGuardsAlsoAfterARestart(t *testing.T) {
 
 func TestEverythingSurvivesARestart(t *testing.T) {
 	ctx, dir := context.Background(), filepath.Join(t.TempDir(), "made", "if missing")
-	s := openStore(t, dir, Config{OperationsMax: 3})
-	records := map[token.Operation]*httpfence.Record{
+	s := openStore(t, dir, Config{MaxIdempotencyKeys: 3})
+	records := map[token.IdempotencyKey]*httpfence.Record{
 		"begun": storetest.Begun(5, 1), "answered": storetest.Answered(6, 2), "omitted": storetest.Omitted(7, 3),
 	}
 	for operation, record := range records {
-		require.NoError(t, s.Save(ctx, "a", httpfence.Change{Highest: 7, Operation: operation, Record: record}))
+		require.NoError(t, s.Save(ctx, "a", httpfence.Change{Highest: 7, IdempotencyKey: operation, Record: record}))
 	}
 	require.NoError(t, s.Close())
 	require.NoError(t, s.Close(), "a second time is no error")
 
-	s = openStore(t, dir, Config{OperationsMax: 3})
+	s = openStore(t, dir, Config{MaxIdempotencyKeys: 3})
 	for operation, record := range records {
 		kept, err := s.Load(ctx, "a", operation)
 		require.NoError(t, err)
-		require.Equal(t, httpfence.Kept{Highest: 7, Record: record}, kept)
+		require.Equal(t, httpfence.ResourceState{Highest: 7, Record: record}, kept)
 	}
 	require.NoError(t, s.Close())
 
 	t.Run("AndALowerBoundForgetsTheOldestWithTheNext", func(t *testing.T) {
-		s := openStore(t, dir, Config{OperationsMax: 1})
-		require.NoError(t, s.Save(ctx, "a", httpfence.Change{Operation: "next", Record: storetest.Begun(7, 4)}))
+		s := openStore(t, dir, Config{MaxIdempotencyKeys: 1})
+		require.NoError(t, s.Save(ctx, "a", httpfence.Change{IdempotencyKey: "next", Record: storetest.Begun(7, 4)}))
 		for operation := range records {
 			kept, err := s.Load(ctx, "a", operation)
 			require.NoError(t, err)
-			require.Equal(t, httpfence.Kept{Highest: 7}, kept)
+			require.Equal(t, httpfence.ResourceState{Highest: 7}, kept)
 		}
 		require.Len(t, keysOf(t, s), 4, "format, fence, one operation, its number")
 	})
@@ -105,16 +105,16 @@ func keysOf(t testing.TB, s *Store) []string {
 
 func TestDiskStaysWithinItsBound(t *testing.T) {
 	ctx := context.Background()
-	s := openStore(t, testDir, Config{OperationsMax: 5, fs: vfs.NewMem()})
+	s := openStore(t, testDir, Config{MaxIdempotencyKeys: 5, fs: vfs.NewMem()})
 	for i := range 500 {
-		operation := token.Operation(fmt.Sprint(i))
-		require.NoError(t, s.Save(ctx, "a", httpfence.Change{Highest: 1, Operation: operation, Record: storetest.Begun(1, 1)}))
+		operation := token.IdempotencyKey(fmt.Sprint(i))
+		require.NoError(t, s.Save(ctx, "a", httpfence.Change{Highest: 1, IdempotencyKey: operation, Record: storetest.Begun(1, 1)}))
 		if i%7 == 0 {
-			require.NoError(t, s.Save(ctx, "a", httpfence.Change{Operation: operation}))
+			require.NoError(t, s.Save(ctx, "a", httpfence.Change{IdempotencyKey: operation}))
 		}
 		require.LessOrEqual(t, len(keysOf(t, s)), 2+2*5)
 	}
-	require.NoError(t, s.Save(ctx, "unknown", httpfence.Change{Operation: "x"}))
+	require.NoError(t, s.Save(ctx, "unknown", httpfence.Change{IdempotencyKey: "x"}))
 	require.LessOrEqual(t, len(keysOf(t, s)), 2+2*5, "to forget what is not known leaves nothing")
 }
 
@@ -131,12 +131,12 @@ func TestOpenSaysWhyItCannot(t *testing.T) {
 		require.ErrorIs(t, err, ErrInUse, "by another name")
 	})
 	t.Run("BoundsOfConfig", func(t *testing.T) {
-		for _, n := range []int{-1, OperationsLimit + 1} {
-			_, err := Open(testDir, Config{OperationsMax: n, fs: vfs.NewMem()})
+		for _, n := range []int{-1, IdempotencyKeysLimit + 1} {
+			_, err := Open(testDir, Config{MaxIdempotencyKeys: n, fs: vfs.NewMem()})
 			require.ErrorIs(t, err, token.ErrInvalid)
 		}
-		openStore(t, testDir, Config{OperationsMax: OperationsLimit, fs: vfs.NewMem()})
-		require.Equal(t, 1_000_000, OperationsLimit)
+		openStore(t, testDir, Config{MaxIdempotencyKeys: IdempotencyKeysLimit, fs: vfs.NewMem()})
+		require.Equal(t, 1_000_000, IdempotencyKeysLimit)
 		require.EqualValues(t, 1000, openStore(t, testDir, Config{fs: vfs.NewMem()}).max, "the default")
 	})
 	for name, value := range map[string]string{
@@ -171,7 +171,7 @@ func TestDamagedRecordIsNeverGuessed(t *testing.T) {
 	fs := vfs.NewMem()
 	s := openStore(t, testDir, Config{fs: fs})
 	save := func(resource string) {
-		require.NoError(t, s.Save(ctx, resource, httpfence.Change{Highest: 5, Operation: "op", Record: storetest.Answered(5, 1)}))
+		require.NoError(t, s.Save(ctx, resource, httpfence.Change{Highest: 5, IdempotencyKey: "op", Record: storetest.Answered(5, 1)}))
 	}
 	for _, key := range [][]byte{fenceKey("a"), operationKey("a", "op")} {
 		save("a")
@@ -184,12 +184,12 @@ func TestDamagedRecordIsNeverGuessed(t *testing.T) {
 			damaged[i] ^= 0x40
 			require.NoError(t, s.db.Set(key, damaged, pebble.NoSync))
 			_, err := s.Load(ctx, "a", "op")
-			require.ErrorIs(t, err, ErrDamaged, "byte %d of key %q", i, key)
-			change := httpfence.Change{Highest: 9, Operation: "op", Record: storetest.Begun(9, 1)}
-			require.ErrorIs(t, s.Save(ctx, "a", change), ErrDamaged)
+			require.ErrorIs(t, err, ErrCorrupt, "byte %d of key %q", i, key)
+			change := httpfence.Change{Highest: 9, IdempotencyKey: "op", Record: storetest.Begun(9, 1)}
+			require.ErrorIs(t, s.Save(ctx, "a", change), ErrCorrupt)
 			require.NoError(t, s.db.Set(key, whole[:i], pebble.NoSync))
 			_, err = s.Load(ctx, "a", "op")
-			require.ErrorIs(t, err, ErrDamaged, "cut to %d bytes", i)
+			require.ErrorIs(t, err, ErrCorrupt, "cut to %d bytes", i)
 		}
 		require.NoError(t, s.db.Set(key, whole, pebble.NoSync))
 		_, err = s.Load(ctx, "a", "op")
@@ -202,5 +202,5 @@ func TestDamagedRecordIsNeverGuessed(t *testing.T) {
 	require.NoError(t, s.db.Set(fenceKey("c"), value, pebble.NoSync))
 	require.NoError(t, closer.Close())
 	_, err = s.Load(ctx, "c", "")
-	require.ErrorIs(t, err, ErrDamaged)
+	require.ErrorIs(t, err, ErrCorrupt)
 }

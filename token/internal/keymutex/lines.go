@@ -5,9 +5,9 @@ import (
 	"sync"
 )
 
-// Lines is the lines of all resources. The zero value is ready for use. All
+// Map is the lines of all resources. The zero value is ready for use. All
 // methods are safe for concurrent use.
-type Lines struct {
+type Map struct {
 	mu sync.Mutex
 	// lines has an entry for each resource that somebody works on or waits for.
 	lines map[string]*line
@@ -22,11 +22,11 @@ type line struct {
 	callers int
 }
 
-// Take waits for the resource's turn and returns the function that gives it on,
+// Lock waits for the resource's turn and returns the function that gives it on,
 // to be called once. It blocks until the callers before have given theirs on or
 // ctx is done. Then, and also when both are the case, the turn is not taken and
 // the context's error is returned.
-func (l *Lines) Take(ctx context.Context, resource string) (give func(), err error) {
+func (l *Map) Lock(ctx context.Context, resource string) (give func(), err error) {
 	in := l.join(resource)
 	select {
 	case in.seat <- struct{}{}:
@@ -47,7 +47,7 @@ func (l *Lines) Take(ctx context.Context, resource string) (give func(), err err
 }
 
 // Callers returns how many have the resource's turn or wait for it.
-func (l *Lines) Callers(resource string) int {
+func (l *Map) Callers(resource string) int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if in := l.lines[resource]; in != nil {
@@ -56,7 +56,7 @@ func (l *Lines) Callers(resource string) int {
 	return 0
 }
 
-func (l *Lines) join(resource string) *line {
+func (l *Map) join(resource string) *line {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.lines == nil {
@@ -71,7 +71,7 @@ func (l *Lines) join(resource string) *line {
 	return in
 }
 
-func (l *Lines) leave(resource string, in *line) {
+func (l *Map) leave(resource string, in *line) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	in.callers--

@@ -12,7 +12,7 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 func TestOneCallerAtATimeHasTheTurn(t *testing.T) {
-	var lines Lines
+	var lines Map
 	var all sync.WaitGroup
 	inside, most, count := 0, 0, 0 // what the turn guards; the race detector looks too
 	for range 50 {
@@ -20,7 +20,7 @@ func TestOneCallerAtATimeHasTheTurn(t *testing.T) {
 		go func() {
 			defer all.Done()
 			for range 50 {
-				give, err := lines.Take(context.Background(), "r")
+				give, err := lines.Lock(context.Background(), "r")
 				if err != nil {
 					t.Error(err)
 					return
@@ -40,10 +40,10 @@ func TestOneCallerAtATimeHasTheTurn(t *testing.T) {
 }
 
 func TestResourcesDoNotWaitForEachOther(t *testing.T) {
-	var lines Lines
-	giveR, err := lines.Take(context.Background(), "r")
+	var lines Map
+	giveR, err := lines.Lock(context.Background(), "r")
 	require.NoError(t, err)
-	giveS, err := lines.Take(context.Background(), "s")
+	giveS, err := lines.Lock(context.Background(), "s")
 	require.NoError(t, err)
 	require.Equal(t, 1, lines.Callers("r"))
 	giveR()
@@ -52,30 +52,30 @@ func TestResourcesDoNotWaitForEachOther(t *testing.T) {
 }
 
 func TestTheContextEndsAWait(t *testing.T) {
-	var lines Lines
-	give, err := lines.Take(context.Background(), "r")
+	var lines Map
+	give, err := lines.Lock(context.Background(), "r")
 	require.NoError(t, err)
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error)
 	go func() {
-		_, err := lines.Take(ctx, "r")
+		_, err := lines.Lock(ctx, "r")
 		ended <- err
 	}()
 	cancel()
 	require.ErrorIs(t, <-ended, context.Canceled)
 	give()
 	require.Empty(t, lines.lines)
-	give, err = lines.Take(context.Background(), "r")
+	give, err = lines.Lock(context.Background(), "r")
 	require.NoError(t, err, "who left holds nobody up")
 	give()
 }
 
 func TestAFreeTurnIsNotTakenWithAFinishedContext(t *testing.T) {
-	var lines Lines
+	var lines Map
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
 	for range 200 { // select chooses at random
-		_, err := lines.Take(ctx, "r")
+		_, err := lines.Lock(ctx, "r")
 		require.ErrorIs(t, err, context.Canceled)
 	}
 	require.Empty(t, lines.lines)

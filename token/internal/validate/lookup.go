@@ -8,15 +8,15 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// CheckResource returns token.ErrInvalid for what can't be the name of a resource.
-func CheckResource(resource string) error {
-	return token.Write{Resource: resource, Token: 1}.Check()
+// Resource returns token.ErrInvalid for what can't be the name of a resource.
+func Resource(resource string) error {
+	return token.Write{Resource: resource, Token: 1}.Validate()
 }
 
-// CheckOperation returns token.ErrInvalid for what can't be the name of a resource or the id
+// IdempotencyKey returns token.ErrInvalid for what can't be the name of a resource or the id
 // of an operation. No id is none.
-func CheckOperation(resource string, id token.Operation) error {
-	if err := (token.Write{Resource: resource, Token: 1, Operation: id}).Check(); err != nil {
+func IdempotencyKey(resource string, id token.IdempotencyKey) error {
+	if err := (token.Write{Resource: resource, Token: 1, IdempotencyKey: id}).Validate(); err != nil {
 		return err
 	}
 	if id == "" {

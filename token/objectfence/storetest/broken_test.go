@@ -25,7 +25,7 @@ type naive struct {
 }
 
 func (s *naive) Get(ctx context.Context, name objectfence.Name) (objectfence.Object, error) {
-	if err := name.Check(); err != nil && s.broken != "takes any name to read" {
+	if err := name.Validate(); err != nil && s.broken != "takes any name to read" {
 		return objectfence.Object{}, err
 	}
 	if ctx.Err() != nil && s.broken != "reads with a finished context" {
@@ -61,7 +61,7 @@ func (s *naive) key(name objectfence.Name) objectfence.Name {
 func (s *naive) PutIf(
 	ctx context.Context, name objectfence.Name, body []byte, match objectfence.ETag,
 ) (objectfence.ETag, error) {
-	if err := name.Check(); err != nil && s.broken != "takes any name to write" {
+	if err := name.Validate(); err != nil && s.broken != "takes any name to write" {
 		return objectfence.Absent, err
 	}
 	if ctx.Err() != nil && s.broken != "writes with a finished context" {
@@ -84,7 +84,7 @@ func (s *naive) PutIf(
 		if s.broken == "has its own word for changed" {
 			return objectfence.Absent, errors.New("precondition failed")
 		}
-		return objectfence.Absent, objectfence.ErrChanged
+		return objectfence.Absent, objectfence.ErrPreconditionFailed
 	}
 	return s.put(name, body), nil
 }

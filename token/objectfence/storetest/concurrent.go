@@ -46,7 +46,7 @@ func oneWins(ctx context.Context, t reporter, store objectfence.Store) {
 		err := atOnce(callers, func(i int) error {
 			body := fmt.Sprintf("caller %d of round %d", i, round)
 			_, err := store.PutIf(ctx, "a", []byte(body), match)
-			if errors.Is(err, objectfence.ErrChanged) {
+			if errors.Is(err, objectfence.ErrPreconditionFailed) {
 				return nil
 			}
 			mu.Lock()
@@ -64,9 +64,9 @@ func oneWins(ctx context.Context, t reporter, store objectfence.Store) {
 	}
 }
 
-// triesMax is more often than an increment can meet ErrChanged: each time another
+// maxTries is more often than an increment can meet ErrChanged: each time another
 // one has succeeded, or a server was in a conflict that it could not tell.
-const triesMax = 1000
+const maxTries = 1000
 
 func noneLost(ctx context.Context, t reporter, store objectfence.Store) {
 	const callers, each = 6, 8
@@ -86,7 +86,7 @@ func noneLost(ctx context.Context, t reporter, store objectfence.Store) {
 
 // increment adds one to a number, as often as it has to try.
 func increment(ctx context.Context, store objectfence.Store) error {
-	for range triesMax {
+	for range maxTries {
 		count := 0
 		object, err := store.Get(ctx, "count")
 		if err == nil {
@@ -98,11 +98,11 @@ func increment(ctx context.Context, store objectfence.Store) error {
 			return err
 		}
 		_, err = store.PutIf(ctx, "count", []byte(strconv.Itoa(count+1)), object.ETag)
-		if !errors.Is(err, objectfence.ErrChanged) {
+		if !errors.Is(err, objectfence.ErrPreconditionFailed) {
 			return err
 		}
 	}
-	return fmt.Errorf("PutIf with the ETag of the Get before it was refused %d times", triesMax)
+	return fmt.Errorf("PutIf with the ETag of the Get before it was refused %d times", maxTries)
 }
 
 func wholeBodies(ctx context.Context, t reporter, store objectfence.Store) {

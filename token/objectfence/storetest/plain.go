@@ -48,7 +48,7 @@ func mustChanged(ctx context.Context, t reporter, store objectfence.Store, name 
 	t.Helper()
 	before, beforeErr := store.Get(ctx, name)
 	_, err := store.PutIf(ctx, name, []byte("must not be written"), match)
-	if !errors.Is(err, objectfence.ErrChanged) {
+	if !errors.Is(err, objectfence.ErrPreconditionFailed) {
 		t.Fatalf("PutIf of %s with ETag %q returned %v, not ErrChanged", name, match, err)
 	}
 	after, afterErr := store.Get(ctx, name)
@@ -120,7 +120,7 @@ func nothingMade(ctx context.Context, t reporter, store objectfence.Store) {
 }
 
 func names(ctx context.Context, t reporter, store objectfence.Store) {
-	long := objectfence.Name(strings.Repeat("n", objectfence.NameBytesMax-1))
+	long := objectfence.Name(strings.Repeat("n", objectfence.MaxNameBytes-1))
 	all := []objectfence.Name{
 		"a", "b", "a.b", "a-b", "a_b", "ab", "a..", "-", "_", "0", "a.pointer", "a.version.0", long, long + "a", long + "b",
 	}
@@ -135,7 +135,7 @@ func names(ctx context.Context, t reporter, store objectfence.Store) {
 func badNames(ctx context.Context, t reporter, store objectfence.Store) {
 	for _, name := range []objectfence.Name{
 		"", ".", "..", ".hidden", "../a", "a/b", "/a", `a\b`, "a b", "A", "a\x00", "a%2fb", "ä", "a?b", "a#b", "a:b", "a\n",
-		objectfence.Name(strings.Repeat("n", objectfence.NameBytesMax+1)),
+		objectfence.Name(strings.Repeat("n", objectfence.MaxNameBytes+1)),
 	} {
 		if _, err := store.Get(ctx, name); !errors.Is(err, token.ErrInvalid) {
 			t.Fatalf("Get of %.40q returned %v, not token.ErrInvalid", string(name), err)

@@ -130,7 +130,7 @@ func TestAPlainUpdateBlockedOnTheRowIsNotWrittenAfterAGreaterToken(t *testing.T)
 		ctx := context.Background()
 		plain := func(fence int64) func(*sql.Tx) error {
 			return func(tx *sql.Tx) error {
-				return sqlfence.Wrote(tx.ExecContext(ctx, plainUpdate, "document", fence))
+				return sqlfence.RequireRowsAffected(tx.ExecContext(ctx, plainUpdate, "document", fence))
 			}
 		}
 		meet := func(earlier, later int64, end error) error {
@@ -181,7 +181,7 @@ func TestALostLeaseEndsAWriteThatIsBlockedOnARow(t *testing.T) {
 		got := <-blocked
 		require.ErrorIs(t, got.err, context.Canceled)
 		require.ErrorIs(t, got.err, errLeaseLost)
-		require.NotErrorIs(t, got.err, token.ErrUnknown)
+		require.NotErrorIs(t, got.err, token.ErrUnknownOutcome)
 
 		// The row is still locked, and the fence is free for the next owner.
 		require.NoError(t, r.guard.Accept(context.Background(), token.Write{Resource: "document", Token: 6}))
@@ -223,12 +223,12 @@ func TestADeadlockIsTriedAgain(t *testing.T) {
 				_, err := r.guard.Do(context.Background(), token.Write{Resource: first, Token: 5},
 					func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
 						attempts.Add(1)
-						if err := sqlfence.Wrote(tx.ExecContext(ctx, add, first)); err != nil {
+						if err := sqlfence.RequireRowsAffected(tx.ExecContext(ctx, add, first)); err != nil {
 							return nil, err
 						}
 						once.Do(func() { close(locked[first]) })
 						<-locked[second]
-						return nil, sqlfence.Wrote(tx.ExecContext(ctx, add, second))
+						return nil, sqlfence.RequireRowsAffected(tx.ExecContext(ctx, add, second))
 					})
 				done <- err
 			}()

@@ -21,12 +21,12 @@ func TestWithoutABusyTimeoutTheGuardPauses(t *testing.T) {
 	for _, p := range impatient {
 		t.Run(p.name, func(t *testing.T) {
 			r := newResource(t, p, sqlfence.Config{})
-			few := newGuard(t, p, r.db, sqlfence.Config{AttemptsMax: 3})
+			few := newGuard(t, p, r.db, sqlfence.Config{MaxAttempts: 3})
 			ctx := context.Background()
 			fn, holding, goAhead := r.holds(5, nil)
 			held := r.goDo(ctx, 5, fn)
 			<-holding
-			w := token.Write{Resource: "another", Token: 1, Operation: "export"}
+			w := token.Write{Resource: "another", Token: 1, IdempotencyKey: "export"}
 			_, err := few.Do(ctx, w, r.increment(1))
 			require.ErrorIs(t, err, sqlfence.ErrContended, "one lock for the whole file")
 			require.ErrorContains(t, err, "gave up after 3 attempts, the last: sqlfence: lock the fence: ")
@@ -70,12 +70,12 @@ func TestAReaderInTheWayOfACommit(t *testing.T) {
 	defer func() { _ = reader.Rollback() }()
 	var writes int64
 	require.NoError(t, reader.QueryRowContext(ctx, `SELECT writes FROM document`).Scan(&writes))
-	few := newGuard(t, p, r.db, sqlfence.Config{AttemptsMax: 2})
-	w := token.Write{Resource: "document", Token: 5, Operation: "export"}
+	few := newGuard(t, p, r.db, sqlfence.Config{MaxAttempts: 2})
+	w := token.Write{Resource: "document", Token: 5, IdempotencyKey: "export"}
 	_, err = few.Do(ctx, w, r.increment(5))
 	require.ErrorIs(t, err, sqlfence.ErrContended)
 	require.ErrorContains(t, err, "the last: sqlfence: commit: ")
-	require.NotErrorIs(t, err, token.ErrUnknown)
+	require.NotErrorIs(t, err, token.ErrUnknownOutcome)
 	require.Equal(t, left{}, r.left(t))
 	require.NoError(t, reader.Rollback())
 	_, err = few.Do(ctx, w, r.increment(5))
@@ -89,7 +89,7 @@ func TestWithABusyTimeoutOneAttemptIsEnough(t *testing.T) {
 	for _, journal := range []string{"wal", "delete"} {
 		t.Run(journal, func(t *testing.T) {
 			p := place{"", sqlfence.SQLite, sql.LevelDefault, openSQLite(journal, 60_000)}
-			r := newResource(t, p, sqlfence.Config{AttemptsMax: 1})
+			r := newResource(t, p, sqlfence.Config{MaxAttempts: 1})
 			written := shuffled(t, token.ErrStale, func(ctx context.Context, n token.Token) error {
 				_, err := r.guard.Do(ctx, token.Write{Resource: "document", Token: n}, r.increment(int64(n)))
 				return err

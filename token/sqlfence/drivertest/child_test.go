@@ -91,7 +91,7 @@ func begun() (resource, task, error) {
 	if err := sqlfence.Migrate(context.Background(), db, sqlfence.SQLite); err != nil {
 		return r, what, err
 	}
-	r.guard, err = sqlfence.New(db, sqlfence.SQLite, sqlfence.Config{AttemptsMax: 10_000})
+	r.guard, err = sqlfence.New(db, sqlfence.SQLite, sqlfence.Config{MaxAttempts: 10_000})
 	return r, what, err
 }
 

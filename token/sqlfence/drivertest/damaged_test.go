@@ -23,11 +23,11 @@ func TestARowThatNoGuardWroteIsRefused(t *testing.T) {
 			r.exec(t, `CREATE TABLE palisade_fence (resource TEXT PRIMARY KEY, token NUMERIC)`)
 			r.exec(t, `INSERT INTO palisade_fence VALUES ('document', `+value+`)`)
 			ctx := context.Background()
-			_, err := r.guard.Do(ctx, token.Write{Resource: "document", Token: 5, Operation: "export"}, r.increment(5))
-			require.ErrorIs(t, err, sqlfence.ErrDamaged, name)
-			require.ErrorIs(t, r.guard.Accept(ctx, token.Write{Resource: "document", Token: 5}), sqlfence.ErrDamaged, name)
+			_, err := r.guard.Do(ctx, token.Write{Resource: "document", Token: 5, IdempotencyKey: "export"}, r.increment(5))
+			require.ErrorIs(t, err, sqlfence.ErrCorrupt, name)
+			require.ErrorIs(t, r.guard.Accept(ctx, token.Write{Resource: "document", Token: 5}), sqlfence.ErrCorrupt, name)
 			_, err = r.guard.Highest(ctx, "document")
-			require.ErrorIs(t, err, sqlfence.ErrDamaged, name)
+			require.ErrorIs(t, err, sqlfence.ErrCorrupt, name)
 			require.Zero(t, r.number(t, `SELECT writes FROM document`), name)
 		}
 	})
@@ -54,15 +54,15 @@ func TestNamesAreKeptByteByByte(t *testing.T) {
 		names := []string{
 			`quote ' double " back ` + "`" + ` \`, `; DROP TABLE palisade_fence; --`, "$1 ?1 :a @b %s %%", "a", "A", " a", "a ",
 			"ä", "a\u0308", "İ", "i", "ß", "ss", "日本語", "👩‍🚒", "\x01\n\t\x7f", "\ufeff", "\U0010ffff",
-			strings.Repeat("r", token.ResourceBytesMax), strings.Repeat("r", token.ResourceBytesMax-1),
-			strings.Repeat("é", token.ResourceBytesMax/2), // as many bytes
+			strings.Repeat("r", token.MaxResourceBytes), strings.Repeat("r", token.MaxResourceBytes-1),
+			strings.Repeat("é", token.MaxResourceBytes/2), // as many bytes
 		}
 		for n, name := range names {
 			w := token.Write{Resource: name, Token: token.Token(n + 1)}
-			w.Operation = token.Operation(strings.ToValidUTF8(name[:min(len(name), token.OperationBytesMax)], ""))
+			w.IdempotencyKey = token.IdempotencyKey(strings.ToValidUTF8(name[:min(len(name), token.MaxIdempotencyKeyBytes)], ""))
 			receipt, err := r.guard.Do(ctx, w, r.increment(1))
 			require.NoError(t, err, "%q", name)
-			require.False(t, receipt.Repeated, "%q", name)
+			require.False(t, receipt.Replayed, "%q", name)
 		}
 		for n, name := range names {
 			highest, err := r.guard.Highest(ctx, name)

@@ -58,14 +58,14 @@ func TestAWriteFunctionThatEndsTheTransactionIsNoSuccess(t *testing.T) {
 				r := newResource(t, p, sqlfence.Config{})
 				ctx := context.Background()
 				require.NoError(t, r.guard.Accept(ctx, token.Write{Resource: "document", Token: 4}))
-				w := token.Write{Resource: "document", Token: 5, Operation: "export"}
+				w := token.Write{Resource: "document", Token: 5, IdempotencyKey: "export"}
 				_, err := r.guard.Do(ctx, w, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
 					value, err := r.increment(5)(ctx, tx)
 					return value, errors.Join(err, row.end(ctx, tx))
 				})
 				require.Error(t, err)
 				if !strings.HasPrefix(name, "AnErrorOfPostgreSQL") {
-					require.ErrorIs(t, err, sqlfence.ErrEnded)
+					require.ErrorIs(t, err, sqlfence.ErrTxDone)
 				}
 				want := left{fence: 4}
 				if row.commits {
@@ -88,7 +88,7 @@ func TestAWriteFunctionThatEndsTheTransactionIsNoSuccess(t *testing.T) {
 func TestAWriteFunctionMayUseSavepoints(t *testing.T) {
 	onEach(t, func(t *testing.T, p place) {
 		r := newResource(t, p, sqlfence.Config{})
-		w := token.Write{Resource: "document", Token: 5, Operation: "export"}
+		w := token.Write{Resource: "document", Token: 5, IdempotencyKey: "export"}
 		_, err := r.guard.Do(context.Background(), w, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
 			if _, err := r.increment(5)(ctx, tx); err != nil {
 				return nil, err
@@ -110,7 +110,7 @@ func TestACommitThatAConstraintRefusesLeavesNothing(t *testing.T) {
 	onEach(t, func(t *testing.T, p place) {
 		r := newResource(t, p, sqlfence.Config{})
 		ctx := context.Background()
-		w := token.Write{Resource: "document", Token: 5, Operation: "export"}
+		w := token.Write{Resource: "document", Token: 5, IdempotencyKey: "export"}
 		_, err := r.guard.Do(ctx, w, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
 			if _, err := r.increment(5)(ctx, tx); err != nil {
 				return nil, err
@@ -118,7 +118,7 @@ func TestACommitThatAConstraintRefusesLeavesNothing(t *testing.T) {
 			return nil, statement(`INSERT INTO child VALUES (1)`)(ctx, tx)
 		})
 		require.ErrorContains(t, err, "sqlfence: commit: ")
-		require.NotErrorIs(t, err, token.ErrUnknown)
+		require.NotErrorIs(t, err, token.ErrUnknownOutcome)
 		require.Equal(t, left{}, r.left(t))
 		_, err = r.guard.Do(ctx, w, r.increment(5))
 		require.NoError(t, err)

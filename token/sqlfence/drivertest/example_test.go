@@ -49,15 +49,15 @@ func Example_guard() {
 		log.Fatal(err)
 	}
 
-	fee := func(fence token.Token, operation token.Operation) {
-		w := token.Write{Resource: "account/ada", Token: fence, Operation: operation}
+	fee := func(fence token.Token, operation token.IdempotencyKey) {
+		w := token.Write{Resource: "account/ada", Token: fence, IdempotencyKey: operation}
 		receipt, err := guard.Do(ctx, w, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
 			var cents int64
 			err := tx.QueryRowContext(ctx, `UPDATE account SET cents = cents - 100 WHERE id = 'ada' RETURNING cents`).Scan(&cents)
 			return fmt.Append(nil, cents), err
 		})
 		fmt.Printf("token %v, %s: left %s, repeated %v, stale %v\n",
-			fence, operation, receipt.Value, receipt.Repeated, errors.Is(err, token.ErrStale))
+			fence, operation, receipt.Value, receipt.Replayed, errors.Is(err, token.ErrStale))
 	}
 	fee(33, "fee of May")
 	fee(34, "fee of May") // the next owner can't know that it was done
@@ -96,8 +96,8 @@ func Example_onceANight() {
 			return err // a later owner is here
 		}
 		// From now on no earlier owner can write, so this is the last word.
-		w.Operation = token.Operation("interest of " + night)
-		if _, done, err := guard.Receipt(ctx, w.Resource, w.Operation); done || err != nil {
+		w.IdempotencyKey = token.IdempotencyKey("interest of " + night)
+		if _, done, err := guard.Receipt(ctx, w.Resource, w.IdempotencyKey); done || err != nil {
 			return err
 		}
 		fmt.Printf("token %v works for %s\n", fence, night) // takes long, and holds no row
@@ -125,7 +125,7 @@ func Example_plain() {
 	defer closeAll()
 
 	set := func(id string, cents int64, fence token.Token) error {
-		return sqlfence.Wrote(db.ExecContext(ctx,
+		return sqlfence.RequireRowsAffected(db.ExecContext(ctx,
 			`UPDATE account SET cents = ?2, last_fence = ?3 WHERE id = ?1 AND last_fence <= ?3`, id, cents, fence))
 	}
 	fmt.Println(set("ada", 900, 34))

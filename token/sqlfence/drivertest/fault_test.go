@@ -41,7 +41,7 @@ var guarded = map[string]func(r resource, g *sqlfence.Guard, w token.Write) (tok
 		return g.Do(context.Background(), w, r.increment(int64(w.Token)))
 	},
 	"DoOnce": func(r resource, g *sqlfence.Guard, w token.Write) (token.Receipt, error) {
-		return g.DoOnce(context.Background(), w, r.increment(int64(w.Token)))
+		return g.DoStrict(context.Background(), w, r.increment(int64(w.Token)))
 	},
 }
 
@@ -63,7 +63,7 @@ func TestTheNthAnswerIsAnError(t *testing.T) {
 						r.exec(t, `UPDATE document SET writes = 0`)
 						f.at, f.asked, f.last, f.after, f.breaks = faults+1, 0, "", fault.after, fault.breaks
 						db := sql.OpenDB(f)
-						w := token.Write{Resource: "document", Token: 5, Operation: "export"}
+						w := token.Write{Resource: "document", Token: 5, IdempotencyKey: "export"}
 						receipt, err := write(r, newGuard(t, p, db, sqlfence.Config{}), w)
 						require.NoError(t, db.Close())
 						if f.last == "" {
@@ -74,8 +74,8 @@ func TestTheNthAnswerIsAnError(t *testing.T) {
 						got := r.left(t)
 						require.Contains(t, []left{{}, {fence: 5, operations: 1, writes: 1}}, got, f.last)
 						require.ErrorIs(t, err, errFault, f.last)
-						require.Equal(t, f.last == "COMMIT", errors.Is(err, token.ErrUnknown), f.last)
-						if errors.Is(err, token.ErrUnknown) {
+						require.Equal(t, f.last == "COMMIT", errors.Is(err, token.ErrUnknownOutcome), f.last)
+						if errors.Is(err, token.ErrUnknownOutcome) {
 							unknown++
 						} else {
 							require.Equal(t, left{}, got, f.last)
@@ -83,7 +83,7 @@ func TestTheNthAnswerIsAnError(t *testing.T) {
 						w.Token = 6
 						again, err := write(r, r.guard, w)
 						require.NoError(t, err, f.last)
-						require.Equal(t, got != left{}, again.Repeated, f.last)
+						require.Equal(t, got != left{}, again.Replayed, f.last)
 						require.Equal(t, left{fence: 6, operations: 1, writes: 1}, r.left(t), f.last)
 					}
 					require.Equal(t, 1, unknown, "the commit was among the faults")
@@ -112,7 +112,7 @@ func TestTheNthAnswerToAcceptIsAnError(t *testing.T) {
 					break
 				}
 				require.ErrorIs(t, err, errFault, f.last)
-				require.Equal(t, f.last == "COMMIT", errors.Is(err, token.ErrUnknown), f.last)
+				require.Equal(t, f.last == "COMMIT", errors.Is(err, token.ErrUnknownOutcome), f.last)
 				done := f.last == "COMMIT" && after
 				require.Equal(t, done, r.left(t) == left{fence: 5}, f.last)
 				require.NoError(t, r.guard.Accept(context.Background(), w), f.last)

@@ -42,7 +42,7 @@ func (l *load) run(t *testing.T, every int, disturb func()) {
 		go func() {
 			defer wait.Done()
 			for n := range l.operations {
-				l.untilDone(ctx, token.Operation(fmt.Sprintf("operation %d of %d", n, worker)))
+				l.untilDone(ctx, token.IdempotencyKey(fmt.Sprintf("operation %d of %d", n, worker)))
 			}
 		}()
 	}
@@ -55,7 +55,7 @@ func (l *load) run(t *testing.T, every int, disturb func()) {
 			require.NoError(t, err)
 			require.False(t, values[value], "two operations wrote %d", value)
 			values[value] = true
-			if receipt.Repeated {
+			if receipt.Replayed {
 				repeated++
 			}
 		case <-ctx.Done():
@@ -70,7 +70,7 @@ func (l *load) run(t *testing.T, every int, disturb func()) {
 	require.Equal(t, left{fence: 5, operations: int64(total), writes: int64(total)}, l.left(t), "each once")
 	failures, unknown := len(l.failed), 0
 	for range failures {
-		if errors.Is(<-l.failed, token.ErrUnknown) {
+		if errors.Is(<-l.failed, token.ErrUnknownOutcome) {
 			unknown++
 		}
 	}
@@ -79,9 +79,9 @@ func (l *load) run(t *testing.T, every int, disturb func()) {
 		total, disturbances, failures, unknown, repeated)
 }
 
-func (l *load) untilDone(ctx context.Context, operation token.Operation) {
+func (l *load) untilDone(ctx context.Context, operation token.IdempotencyKey) {
 	for {
-		w := token.Write{Resource: "document", Token: 5, Operation: operation}
+		w := token.Write{Resource: "document", Token: 5, IdempotencyKey: operation}
 		receipt, err := l.guard.Do(ctx, w, l.increment(5))
 		if err == nil {
 			l.done <- receipt
@@ -140,6 +140,6 @@ func TestAWriteWhoseSessionIsEndedLeavesNothing(t *testing.T) {
 	close(goAhead)
 	err := (<-got).err
 	require.Error(t, err)
-	require.NotErrorIs(t, err, token.ErrUnknown)
+	require.NotErrorIs(t, err, token.ErrUnknownOutcome)
 	require.Equal(t, left{}, r.left(t))
 }

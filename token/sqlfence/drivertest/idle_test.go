@@ -18,7 +18,7 @@ import (
 func TestTheServerEndsAnOwnerThatStandsStill(t *testing.T) {
 	for name, accepted := range map[string]token.Token{"InAFenceThatItFound": 4, "InAFenceThatItMade": 0} {
 		t.Run(name, func(t *testing.T) {
-			r := newResource(t, postgresAt(sql.LevelReadCommitted), sqlfence.Config{IdleMax: 300 * time.Millisecond})
+			r := newResource(t, postgresAt(sql.LevelReadCommitted), sqlfence.Config{IdleTimeout: 300 * time.Millisecond})
 			next := r
 			next.guard = newGuard(t, r.place, r.db, sqlfence.Config{}) // it may be slow
 			if accepted != 0 {
@@ -31,7 +31,7 @@ func TestTheServerEndsAnOwnerThatStandsStill(t *testing.T) {
 			close(goAhead)
 			got := <-paused
 			require.Error(t, got.err)
-			require.NotErrorIs(t, got.err, token.ErrUnknown)
+			require.NotErrorIs(t, got.err, token.ErrUnknownOutcome)
 			require.Equal(t, left{fence: 6, writes: 1}, r.left(t))
 		})
 	}
@@ -48,7 +48,7 @@ func TestALimitOfTheSessionCounts(t *testing.T) {
 	}
 	for name, row := range map[string]struct {
 		place
-		idleMax         time.Duration
+		maxIdle         time.Duration
 		within, outside string
 	}{
 		"TheDefault":         {postgresAt(sql.LevelReadCommitted), 0, "30s", "0"},
@@ -58,7 +58,7 @@ func TestALimitOfTheSessionCounts(t *testing.T) {
 		"ThroughASimplePool": {place{"", sqlfence.PostgreSQL, sql.LevelDefault, openPostgresSimply}, time.Minute, "1min", "0"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := newResource(t, row.place, sqlfence.Config{IdleMax: row.idleMax})
+			r := newResource(t, row.place, sqlfence.Config{IdleTimeout: row.maxIdle})
 			r.db.SetMaxOpenConns(1)
 			for _, n := range []token.Token{5, 6} {
 				_, err := r.guard.Do(context.Background(), token.Write{Resource: "document", Token: n},

@@ -37,7 +37,7 @@ func TestManyMigrateAtOnce(t *testing.T) {
 func TestMigrateKeepsWhatIsThere(t *testing.T) {
 	onEach(t, func(t *testing.T, p place) {
 		r := newResource(t, p, sqlfence.Config{})
-		w := token.Write{Resource: "document", Token: 5, Operation: "export"}
+		w := token.Write{Resource: "document", Token: 5, IdempotencyKey: "export"}
 		_, err := r.guard.Do(context.Background(), w, r.increment(5))
 		require.NoError(t, err)
 		require.NoError(t, sqlfence.Migrate(context.Background(), r.db, p.dialect))
@@ -104,11 +104,11 @@ func TestMigrateNeedsNoRightsWhereNothingIsToBeDone(t *testing.T) {
 	ctx := context.Background()
 	require.NoError(t, sqlfence.Migrate(ctx, db, sqlfence.PostgreSQL))
 	g := newGuard(t, r.place, db, sqlfence.Config{})
-	_, err := g.Do(ctx, token.Write{Resource: "document", Token: 5, Operation: "export"},
+	_, err := g.Do(ctx, token.Write{Resource: "document", Token: 5, IdempotencyKey: "export"},
 		func(context.Context, *sql.Tx) ([]byte, error) { return nil, nil })
 	require.NoError(t, err, "these are all the rights that a guard needs")
 	require.NoError(t, g.Accept(ctx, token.Write{Resource: "document", Token: 6}))
-	_, err = g.Forget(ctx, forgetAge)
+	_, err = g.Prune(ctx, forgetAge)
 	require.NoError(t, err)
 	_, err = db.ExecContext(ctx, `CREATE TABLE other (id bigint)`)
 	require.ErrorContains(t, err, "42501", "the role is limited")

@@ -14,9 +14,9 @@ import (
 	"github.com/palisade-go/palisade/token/sqlfence"
 )
 
-// connectionsMax is how many connections a test's pool has: more than it has
+// maxConnections is how many connections a test's pool has: more than it has
 // goroutines.
-const connectionsMax = 40
+const maxConnections = 40
 
 // place is a kind of database that tests run on, with an isolation level.
 type place struct {
@@ -85,8 +85,8 @@ func openSQLite(journal string, busyMilliseconds int) func(*testing.T) func(*tes
 
 // pool sets up db and closes it at the end of the test.
 func pool(t *testing.T, db *sql.DB) *sql.DB {
-	db.SetMaxOpenConns(connectionsMax)
-	db.SetMaxIdleConns(connectionsMax)
+	db.SetMaxOpenConns(maxConnections)
+	db.SetMaxIdleConns(maxConnections)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
 	return db
 }
@@ -131,8 +131,8 @@ func newResource(t *testing.T, p place, c sqlfence.Config) resource {
 func newGuard(t *testing.T, p place, db *sql.DB, c sqlfence.Config) *sqlfence.Guard {
 	t.Helper()
 	c.Isolation = p.level
-	if c.AttemptsMax == 0 {
-		c.AttemptsMax = 10_000
+	if c.MaxAttempts == 0 {
+		c.MaxAttempts = 10_000
 	}
 	g, err := sqlfence.New(db, p.dialect, c)
 	require.NoError(t, err)

@@ -54,7 +54,7 @@ func TestAPlainUpdateIsRefusedForALowerToken(t *testing.T) {
 	onEach(t, func(t *testing.T, p place) {
 		r := newResource(t, p, sqlfence.Config{})
 		run := func(statement, id string, fence int64) error {
-			return sqlfence.Wrote(r.db.ExecContext(context.Background(), r.sql(statement), id, fence))
+			return sqlfence.RequireRowsAffected(r.db.ExecContext(context.Background(), r.sql(statement), id, fence))
 		}
 		require.NoError(t, run(plainUpdate, "document", 5))
 		require.NoError(t, run(plainUpdate, "document", 5), "the same owner writes again")
@@ -78,7 +78,7 @@ func TestALookBeforeAPlainUpdateIsNoCheck(t *testing.T) {
 		var fence int64
 		require.NoError(t, tx.QueryRowContext(ctx, `SELECT last_fence FROM document`).Scan(&fence))
 		require.Less(t, fence, int64(5), "the look finds nothing wrong")
-		require.NoError(t, sqlfence.Wrote(r.db.ExecContext(ctx, plainUpdate, "document", int64(6))), "the later owner")
+		require.NoError(t, sqlfence.RequireRowsAffected(r.db.ExecContext(ctx, plainUpdate, "document", int64(6))), "the later owner")
 		_, err := tx.ExecContext(ctx, `UPDATE document SET writer = 5, last_fence = 5`)
 		return err
 	}))

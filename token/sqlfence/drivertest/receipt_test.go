@@ -18,12 +18,12 @@ func TestTheReceiptOfAnOperation(t *testing.T) {
 		require.NoError(t, err)
 		require.False(t, known, "not done yet")
 
-		_, err = r.guard.Do(ctx, token.Write{Resource: "document", Token: 5, Operation: "export"}, r.increment(5))
+		_, err = r.guard.Do(ctx, token.Write{Resource: "document", Token: 5, IdempotencyKey: "export"}, r.increment(5))
 		require.NoError(t, err)
 		receipt, known, err := r.guard.Receipt(ctx, "document", "export")
 		require.NoError(t, err)
 		require.True(t, known)
-		require.Equal(t, token.Receipt{Token: 5, Value: []byte("1"), Repeated: true}, receipt)
+		require.Equal(t, token.Receipt{Token: 5, Value: []byte("1"), Replayed: true}, receipt)
 		require.Equal(t, left{fence: 5, operations: 1, writes: 1}, r.left(t), "to look changes nothing")
 
 		_, known, err = r.guard.Receipt(ctx, "another", "export")

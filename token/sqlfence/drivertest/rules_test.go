@@ -43,8 +43,8 @@ func (l lists) Append(ctx context.Context, w token.Write, entry string) (token.R
 	return l.guard.Do(ctx, w, l.add(w.Resource, entry))
 }
 
-func (l lists) AppendOnce(ctx context.Context, w token.Write, entry string) (token.Receipt, error) {
-	return l.guard.DoOnce(ctx, w, l.add(w.Resource, entry))
+func (l lists) AppendStrict(ctx context.Context, w token.Write, entry string) (token.Receipt, error) {
+	return l.guard.DoStrict(ctx, w, l.add(w.Resource, entry))
 }
 
 func (l lists) Accept(ctx context.Context, w token.Write) error { return l.guard.Accept(ctx, w) }
@@ -72,8 +72,8 @@ func (l lists) Entries(ctx context.Context, list string) ([]string, error) {
 
 func TestRulesOfAllGuards(t *testing.T) {
 	onEach(t, func(t *testing.T, p place) {
-		fencetest.Run(t, fencetest.Traits{
-			Steps: fencetest.StepsMin, // each is a commit on a disk
+		fencetest.Run(t, fencetest.Options{
+			Steps: fencetest.MinSteps, // each is a commit on a disk
 			Reopen: func(t *testing.T, g fencetest.Guard) fencetest.Guard {
 				old := g.(lists)
 				require.NoError(t, old.db.Close())

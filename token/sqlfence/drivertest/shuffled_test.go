@@ -86,7 +86,7 @@ func TestOfShuffledPlainUpdatesTheGreatestTokenIsLast(t *testing.T) {
 		r := newResource(t, p, sqlfence.Config{})
 		written := shuffled(t, sqlfence.ErrNotWritten, func(ctx context.Context, n token.Token) error {
 			return r.plainly(ctx, func(tx *sql.Tx) error {
-				return sqlfence.Wrote(tx.ExecContext(ctx, r.sql(plainUpdate), "document", int64(n)))
+				return sqlfence.RequireRowsAffected(tx.ExecContext(ctx, r.sql(plainUpdate), "document", int64(n)))
 			})
 		})
 		require.GreaterOrEqual(t, written, int64(writesOfOne))
@@ -101,7 +101,7 @@ func TestOfShuffledPlainInsertsTheGreatestTokenIsLast(t *testing.T) {
 		r := newResource(t, p, sqlfence.Config{})
 		written := shuffled(t, sqlfence.ErrNotWritten, func(ctx context.Context, n token.Token) error {
 			return r.plainly(ctx, func(tx *sql.Tx) error {
-				return sqlfence.Wrote(tx.ExecContext(ctx, r.sql(plainInsert), "new", int64(n)))
+				return sqlfence.RequireRowsAffected(tx.ExecContext(ctx, r.sql(plainInsert), "new", int64(n)))
 			})
 		})
 		require.GreaterOrEqual(t, written, int64(writesOfOne))

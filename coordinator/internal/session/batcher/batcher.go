@@ -11,9 +11,9 @@ import (
 
 // Limits of what is in flight.
 const (
-	FlightsMax  = 4
-	CommandsMax = 1024
-	BytesMax    = 256 << 10
+	MaxInflight = 4
+	MaxCommands = 1024
+	MaxBytes    = 256 << 10
 )
 
 // Identity is what every batch of this incarnation says of its sender.
@@ -23,8 +23,8 @@ type Identity struct {
 	Incarnation statemachine.Incarnation
 }
 
-// Flight is a batch that was sent and is not settled.
-type Flight struct {
+// Inflight is a batch that was sent and is not settled.
+type Inflight struct {
 	Number   statemachine.BatchNumber
 	Commands []statemachine.Command
 	Data     []byte // the log entry; the same for every attempt
@@ -40,7 +40,7 @@ type Flight struct {
 type Batcher struct {
 	identity Identity
 	next     statemachine.BatchNumber
-	flights  []*Flight // by number, rising
+	flights  []*Inflight // by number, rising
 	// endings and acquires are what waits to be cut, each in its order. Endings
 	// go first: so what a node gives back is never behind what it asks for next,
 	// also when the batch with it had to be sent again under another number.
@@ -75,7 +75,7 @@ func (b *Batcher) Add(c statemachine.Command) {
 // use new numbers even when a node has lost sight of the group.
 func Ending(c statemachine.Command) bool {
 	switch c.(type) {
-	case statemachine.Release, statemachine.Cancel, statemachine.Leave:
+	case statemachine.Release, statemachine.Cancel, statemachine.CloseSession:
 		return true
 	}
 	return false
@@ -127,35 +127,35 @@ func (b *Batcher) DropPending() {
 // Pending returns how many commands wait to be cut.
 func (b *Batcher) Pending() int { return len(b.endings) + len(b.acquires) - b.withdrawn }
 
-// Flights returns what is in flight, by rising number. The slice is valid
+// Inflight returns what is in flight, by rising number. The slice is valid
 // until the next call that changes the Batcher.
-func (b *Batcher) Flights() []*Flight { return b.flights }
+func (b *Batcher) Inflight() []*Inflight { return b.flights }
 
 // Next returns the number that the next cut will get.
 func (b *Batcher) Next() statemachine.BatchNumber { return b.next }
 
 // Room reports whether another batch may be in flight.
-func (b *Batcher) Room() bool { return len(b.flights) < FlightsMax }
+func (b *Batcher) Room() bool { return len(b.flights) < MaxInflight }
 
 // Cut makes the next batch of pending commands, as many as fit; with none
 // pending it makes an empty one, which renews. With endingsOnly it leaves the
 // Acquires pending. The flight counts as sent from now on. An error says that the
 // batch could not be encoded; its commands are dropped, since they never will be.
-func (b *Batcher) Cut(now clock.Instant, wall int64, endingsOnly bool) (*Flight, error) {
+func (b *Batcher) Cut(now clock.Instant, wall int64, endingsOnly bool) (*Inflight, error) {
 	commands := b.take(endingsOnly)
 	data, err := statemachine.AppendBatch(nil, statemachine.Batch{
 		Node:        b.identity.Node,
 		Directory:   b.identity.Directory,
 		Incarnation: b.identity.Incarnation,
 		Number:      b.next,
-		Speaks:      statemachine.Binary,
-		Wall:        wall,
+		MaxVersion:  statemachine.CurrentVersion,
+		WallTime:    wall,
 		Commands:    commands,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("batch %d: %w", b.next, err)
 	}
-	f := &Flight{Number: b.next, Commands: commands, Data: data, FirstSend: now}
+	f := &Inflight{Number: b.next, Commands: commands, Data: data, FirstSend: now}
 	b.next++
 	b.flights = append(b.flights, f)
 	return f, nil
@@ -169,7 +169,7 @@ func (b *Batcher) take(endingsOnly bool) []statemachine.Command {
 	from := func(list []statemachine.Command) []statemachine.Command {
 		looked := 0
 		for _, c := range list {
-			if len(taken) == CommandsMax || size >= BytesMax {
+			if len(taken) == MaxCommands || size >= MaxBytes {
 				break
 			}
 			looked++
@@ -217,7 +217,7 @@ var ErrNotSent = errors.New("a batch number was applied that this node never sen
 // Settle notes that a number was seen applied. It returns the flight of it
 // and the dead flights before it, by rising number. The flight is nil when
 // the number was settled before.
-func (b *Batcher) Settle(number statemachine.BatchNumber) (applied *Flight, dead []*Flight, err error) {
+func (b *Batcher) Settle(number statemachine.BatchNumber) (applied *Inflight, dead []*Inflight, err error) {
 	covered, err := b.Cover(number)
 	if n := len(covered); n > 0 && covered[n-1].Number == number {
 		return covered[n-1], covered[:n-1], nil
@@ -229,7 +229,7 @@ func (b *Batcher) Settle(number statemachine.BatchNumber) (applied *Flight, dead
 // for a state in which the batch with that number is the last one applied.
 // Which of those before it took effect, the state has to tell. A number that
 // was never cut is ErrNotSent.
-func (b *Batcher) Cover(number statemachine.BatchNumber) ([]*Flight, error) {
+func (b *Batcher) Cover(number statemachine.BatchNumber) ([]*Inflight, error) {
 	if number >= b.next {
 		return nil, fmt.Errorf("%w: number %d, the last one sent is %d", ErrNotSent, number, b.next-1)
 	}

@@ -32,7 +32,7 @@ func acquire(seq statemachine.Seq, keys ...string) statemachine.Acquire {
 	return a
 }
 
-func cut(t *testing.T, b *Batcher, now time.Duration, commands ...statemachine.Command) *Flight {
+func cut(t *testing.T, b *Batcher, now time.Duration, commands ...statemachine.Command) *Inflight {
 	t.Helper()
 	for _, c := range commands {
 		b.Add(c)
@@ -42,7 +42,7 @@ func cut(t *testing.T, b *Batcher, now time.Duration, commands ...statemachine.C
 	return f
 }
 
-func numbers(flights []*Flight) []statemachine.BatchNumber {
+func numbers(flights []*Inflight) []statemachine.BatchNumber {
 	var n []statemachine.BatchNumber
 	for _, f := range flights {
 		n = append(n, f.Number)
@@ -61,7 +61,7 @@ func TestNumbersRiseByOneAndNameTheSender(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, statemachine.Batch{
 			Node: self.Node, Directory: self.Directory, Incarnation: self.Incarnation,
-			Number: f.Number, Speaks: statemachine.Binary, Wall: 1, Commands: f.Commands,
+			Number: f.Number, MaxVersion: statemachine.CurrentVersion, WallTime: 1, Commands: f.Commands,
 		}, sent)
 		if i > 2 {
 			_, _, err := b.Settle(f.Number)
@@ -90,16 +90,16 @@ func TestEndingsGoFirstAndEachKindKeepsItsOrder(t *testing.T) {
 func TestEndingsGoFirstHoweverManyThereAre(t *testing.T) {
 	b := New(self)
 	b.Add(acquire(1))
-	for seq := range statemachine.Seq(CommandsMax + 1) {
+	for seq := range statemachine.Seq(MaxCommands + 1) {
 		b.Add(statemachine.Release{Seq: seq + 2})
 	}
 	require.NotContains(t, cut(t, b, 0).Commands, acquire(1))
-	require.Equal(t, []statemachine.Command{statemachine.Release{Seq: CommandsMax + 2}, acquire(1)}, cut(t, b, 0).Commands)
+	require.Equal(t, []statemachine.Command{statemachine.Release{Seq: MaxCommands + 2}, acquire(1)}, cut(t, b, 0).Commands)
 }
 
 func TestRoomIsForFourFlights(t *testing.T) {
 	b := New(self)
-	for range FlightsMax {
+	for range MaxInflight {
 		require.True(t, b.Room())
 		cut(t, b, 0)
 	}
@@ -118,7 +118,7 @@ func TestSettleReturnsTheAppliedFlightAndTheDeadOnesBeforeIt(t *testing.T) {
 	require.NoError(t, err)
 	require.EqualValues(t, 3, applied.Number)
 	require.Equal(t, []statemachine.BatchNumber{1, 2}, numbers(dead))
-	require.Equal(t, []statemachine.BatchNumber{4}, numbers(b.Flights()))
+	require.Equal(t, []statemachine.BatchNumber{4}, numbers(b.Inflight()))
 
 	t.Run("NothingIsSettledTwice", func(t *testing.T) {
 		for _, n := range []statemachine.BatchNumber{1, 2, 3} {
@@ -127,14 +127,14 @@ func TestSettleReturnsTheAppliedFlightAndTheDeadOnesBeforeIt(t *testing.T) {
 			require.Nil(t, applied)
 			require.Empty(t, dead)
 		}
-		require.Equal(t, []statemachine.BatchNumber{4}, numbers(b.Flights()))
+		require.Equal(t, []statemachine.BatchNumber{4}, numbers(b.Inflight()))
 	})
 	t.Run("TheLastIsSettledAlone", func(t *testing.T) {
 		applied, dead, err := b.Settle(4)
 		require.NoError(t, err)
 		require.EqualValues(t, 4, applied.Number)
 		require.Empty(t, dead)
-		require.Empty(t, b.Flights())
+		require.Empty(t, b.Inflight())
 	})
 }
 
@@ -167,7 +167,7 @@ func TestANumberThatWasNeverSentIsAnError(t *testing.T) {
 	require.ErrorContains(t, err, "number 2, the last one sent is 1")
 	require.Nil(t, applied)
 	require.Empty(t, dead)
-	require.Len(t, b.Flights(), 1, "unchanged")
+	require.Len(t, b.Inflight(), 1, "unchanged")
 }
 
 func TestFirstSendIsKnownOfFlightsAndOfTheLastSettled(t *testing.T) {
@@ -202,20 +202,20 @@ func TestEndingOnlyLeavesTheRestInLineInItsOrder(t *testing.T) {
 	b.Add(acquire(1))
 	require.False(t, b.HasEnding())
 	for _, c := range []statemachine.Command{
-		statemachine.Release{Seq: 7}, acquire(2), statemachine.Cancel{Seq: 8}, acquire(3), statemachine.Leave{},
+		statemachine.Release{Seq: 7}, acquire(2), statemachine.Cancel{Seq: 8}, acquire(3), statemachine.CloseSession{},
 	} {
 		b.Add(c)
 	}
 	require.True(t, b.HasEnding())
 	f, err := b.Cut(0, 1, true)
 	require.NoError(t, err)
-	require.Equal(t, []statemachine.Command{statemachine.Release{Seq: 7}, statemachine.Cancel{Seq: 8}, statemachine.Leave{}}, f.Commands)
+	require.Equal(t, []statemachine.Command{statemachine.Release{Seq: 7}, statemachine.Cancel{Seq: 8}, statemachine.CloseSession{}}, f.Commands)
 	require.False(t, b.HasEnding())
 	require.Equal(t, []statemachine.Command{acquire(1), acquire(2), acquire(3)}, cut(t, b, 0).Commands)
 }
 
 func TestOnlyCommandsThatGiveUpAreEnding(t *testing.T) {
-	for _, c := range []statemachine.Command{statemachine.Release{}, statemachine.Cancel{}, statemachine.Leave{}} {
+	for _, c := range []statemachine.Command{statemachine.Release{}, statemachine.Cancel{}, statemachine.CloseSession{}} {
 		require.True(t, Ending(c), "%T", c)
 	}
 	for _, c := range []statemachine.Command{statemachine.Acquire{}, statemachine.Expire{}, statemachine.Unknown{}} {
@@ -312,11 +312,11 @@ func TestWithdrawCostsTheSameHoweverManyArePending(t *testing.T) {
 
 func TestABatchHasBoundedCommands(t *testing.T) {
 	b := New(self)
-	for seq := range statemachine.Seq(2*CommandsMax + 1) {
+	for seq := range statemachine.Seq(2*MaxCommands + 1) {
 		b.Add(statemachine.Release{Seq: seq + 1})
 	}
 	next := statemachine.Seq(1)
-	for _, want := range []int{CommandsMax, CommandsMax, 1, 0} {
+	for _, want := range []int{MaxCommands, MaxCommands, 1, 0} {
 		f := cut(t, b, 0)
 		require.Len(t, f.Commands, want)
 		for _, c := range f.Commands {
@@ -324,19 +324,19 @@ func TestABatchHasBoundedCommands(t *testing.T) {
 			next++
 		}
 	}
-	require.LessOrEqual(t, CommandsMax, statemachine.CommandsMax)
+	require.LessOrEqual(t, MaxCommands, statemachine.MaxCommands)
 }
 
 // biggest is an acquire at all bounds of the machine.
 func biggest(seq statemachine.Seq) statemachine.Acquire {
-	keys := make([]string, statemachine.ClaimsMax)
+	keys := make([]string, statemachine.MaxClaims)
 	for i := range keys {
-		keys[i] = fmt.Sprintf("%03d", i) + strings.Repeat("k", statemachine.KeyBytesMax-3)
+		keys[i] = fmt.Sprintf("%03d", i) + strings.Repeat("k", statemachine.MaxKeyBytes-3)
 	}
 	a := acquire(seq, keys...)
-	a.TTL, a.Limit, a.QueueMax = 1<<62, 1<<62, 1<<63
-	a.RequestID = strings.Repeat("r", statemachine.RequestIDBytesMax)
-	a.Metadata = strings.Repeat("m", statemachine.MetadataBytesMax)
+	a.TTL, a.MaxHold, a.MaxWaiters = 1<<62, 1<<62, 1<<63
+	a.RequestID = strings.Repeat("r", statemachine.MaxRequestIDBytes)
+	a.Metadata = strings.Repeat("m", statemachine.MaxMetadataBytes)
 	return a
 }
 
@@ -352,13 +352,13 @@ func TestABatchHasBoundedBytes(t *testing.T) {
 	for b.Pending() > 0 {
 		f := cut(t, b, 0)
 		require.NotEmpty(t, f.Commands)
-		require.LessOrEqual(t, len(f.Data), BytesMax+len(one))
+		require.LessOrEqual(t, len(f.Data), MaxBytes+len(one))
 		taken += len(f.Commands)
 		_, _, err := b.Settle(f.Number)
 		require.NoError(t, err)
 	}
 	require.Equal(t, asked, taken)
-	require.Less(t, BytesMax+len(one), statemachine.BatchBytesMax)
+	require.Less(t, MaxBytes+len(one), statemachine.MaxBatchBytes)
 }
 
 func TestSizeIsNotUnderestimated(t *testing.T) {
@@ -366,9 +366,9 @@ func TestSizeIsNotUnderestimated(t *testing.T) {
 	empty, err := statemachine.AppendBatch(nil, statemachine.Batch{})
 	require.NoError(t, err)
 	small := acquire(large)
-	small.TTL, small.Limit, small.QueueMax = 1<<62, 1<<62, large
+	small.TTL, small.MaxHold, small.MaxWaiters = 1<<62, 1<<62, large
 	for _, c := range []statemachine.Command{
-		statemachine.Release{Seq: large}, statemachine.Cancel{Seq: large}, statemachine.Leave{}, small, biggest(large),
+		statemachine.Release{Seq: large}, statemachine.Cancel{Seq: large}, statemachine.CloseSession{}, small, biggest(large),
 	} {
 		data, err := statemachine.AppendBatch(nil, statemachine.Batch{Commands: []statemachine.Command{c}})
 		require.NoError(t, err)
@@ -378,11 +378,11 @@ func TestSizeIsNotUnderestimated(t *testing.T) {
 
 func TestABatchThatCantBeEncodedIsAnErrorAndUsesNoNumber(t *testing.T) {
 	b := New(self)
-	b.Add(acquire(1, strings.Repeat("k", statemachine.KeyBytesMax+1)))
+	b.Add(acquire(1, strings.Repeat("k", statemachine.MaxKeyBytes+1)))
 	_, err := b.Cut(0, 1, false)
 	require.ErrorContains(t, err, "batch 1")
 	require.Zero(t, b.Pending(), "it never will be encoded")
-	require.Empty(t, b.Flights())
+	require.Empty(t, b.Inflight())
 	require.EqualValues(t, 1, cut(t, b, 0, acquire(2)).Number)
 }
 
@@ -402,33 +402,33 @@ func TestMemoryIsGivenBack(t *testing.T) {
 	const most = 1 << 18
 	t.Run("OfFlightsThatAreSettled", func(t *testing.T) {
 		b := New(self)
-		before := testutil.Heap()
-		for seq := range statemachine.Seq(FlightsMax) {
+		before := testutil.HeapBytes()
+		for seq := range statemachine.Seq(MaxInflight) {
 			cut(t, b, 0, large(2*seq+1), large(2*seq+2))
 		}
-		_, err := b.Cover(FlightsMax - 1)
+		_, err := b.Cover(MaxInflight - 1)
 		require.NoError(t, err)
-		_, _, err = b.Settle(FlightsMax)
+		_, _, err = b.Settle(MaxInflight)
 		require.NoError(t, err)
-		require.Less(t, testutil.Heap()-before, int64(most))
+		require.Less(t, testutil.HeapBytes()-before, int64(most))
 		runtime.KeepAlive(b)
 	})
 	t.Run("OfAcquiresThatAreWithdrawn", func(t *testing.T) {
 		b := New(self)
 		b.Add(acquire(1))
-		before := testutil.Heap()
+		before := testutil.HeapBytes()
 		for seq := range statemachine.Seq(100) {
 			b.Add(large(seq + 2))
 		}
 		for seq := range statemachine.Seq(100) {
 			require.True(t, b.Withdraw(seq+2))
 		}
-		require.Less(t, testutil.Heap()-before, int64(most))
+		require.Less(t, testutil.HeapBytes()-before, int64(most))
 		runtime.KeepAlive(b)
 	})
 	t.Run("OfABurst", func(t *testing.T) {
 		b := New(self)
-		before := testutil.Heap()
+		before := testutil.HeapBytes()
 		for seq := range statemachine.Seq(100_000) {
 			b.Add(statemachine.Release{Seq: seq})
 		}
@@ -436,7 +436,7 @@ func TestMemoryIsGivenBack(t *testing.T) {
 			_, _, err := b.Settle(cut(t, b, 0).Number)
 			require.NoError(t, err)
 		}
-		require.Less(t, testutil.Heap()-before, int64(most))
+		require.Less(t, testutil.HeapBytes()-before, int64(most))
 		runtime.KeepAlive(b)
 	})
 	t.Run("OfAllThatIsDropped", func(t *testing.T) {

@@ -34,8 +34,8 @@ func BenchmarkRenewal(b *testing.B) {
 	for n := range b.N {
 		now := clock.Instant(n)
 		k.Sent(now)
-		k.Heard(now)
-		k.TakeOver(now)
+		k.Renewed(now)
+		k.PopExpired(now)
 		k.RenewAt()
 		k.Next(now)
 	}
@@ -47,9 +47,9 @@ func BenchmarkHeap(b *testing.B) {
 	for name, limit := range map[string]time.Duration{"Plain": 0, "WithALimit": time.Hour} {
 		b.Run(name, func(b *testing.B) {
 			for range b.N {
-				before := testutil.Heap()
+				before := testutil.HeapBytes()
 				k := keeperOf(leases, limit)
-				b.ReportMetric(float64(testutil.Heap()-before)/leases, "B/lease")
+				b.ReportMetric(float64(testutil.HeapBytes()-before)/leases, "B/lease")
 				runtime.KeepAlive(k)
 			}
 		})
@@ -57,9 +57,9 @@ func BenchmarkHeap(b *testing.B) {
 }
 
 // keeperOf returns a keeper of so many leases.
-func keeperOf(leases int, limit time.Duration) *Keeper {
+func keeperOf(leases int, limit time.Duration) *Tracker {
 	k := New()
-	k.Heard(0)
+	k.Renewed(0)
 	for seq := range statemachine.Seq(leases) {
 		k.Hold(seq+1, time.Minute, limit, clock.Instant(seq))
 	}

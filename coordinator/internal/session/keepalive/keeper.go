@@ -10,16 +10,16 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// WakeMax is the longest time between two looks at the clock while anything
+// MaxSleep is the longest time between two looks at the clock while anything
 // is kept, so that loss is signalled soon after a suspension.
-const WakeMax = time.Second
+const MaxSleep = time.Second
 
-// Window returns how long a lease or limit of length d may be trusted,
+// Validity returns how long a lease or limit of length d may be trusted,
 // counted from the first send of the batch that it rests on: 0.9*d.
-func Window(d time.Duration) time.Duration { return d - d/10 }
+func Validity(d time.Duration) time.Duration { return d - d/10 }
 
-// Over says that a lease or wait is not to be trusted any longer.
-type Over struct {
+// Expired says that a lease or wait is not to be trusted any longer.
+type Expired struct {
 	Seq    statemachine.Seq
 	Reason Reason
 }
@@ -29,8 +29,8 @@ type Reason uint8
 
 // The reasons why a window is over.
 const (
-	TTLPassed   Reason = iota + 1 // the group was not heard for 0.9*T
-	LimitPassed                   // the holder's own limit
+	TTLPassed     Reason = iota + 1 // the group was not heard for 0.9*T
+	MaxHoldPassed                   // the holder's own limit
 )
 
 // limited is a lease or wait that has a limit.
@@ -44,9 +44,9 @@ type limited struct {
 	place int
 }
 
-// Keeper watches the windows of one group. There can be a million, so what it
+// Tracker watches the windows of one group. There can be a million, so what it
 // keeps of one without a limit is no more than its seq.
-type Keeper struct {
+type Tracker struct {
 	// classes holds the leases and waits of each TTL: all of one TTL end
 	// together.
 	classes map[time.Duration]map[statemachine.Seq]struct{}
@@ -64,16 +64,16 @@ type Keeper struct {
 }
 
 // New returns a Keeper that keeps nothing.
-func New() *Keeper {
-	return &Keeper{
+func New() *Tracker {
+	return &Tracker{
 		classes: map[time.Duration]map[statemachine.Seq]struct{}{},
 		limited: map[statemachine.Seq]*limited{},
 	}
 }
 
-// Heard notes that a batch first sent at send was seen applied. It reports
+// Renewed notes that a batch first sent at send was seen applied. It reports
 // whether renewing had been failing until now.
-func (k *Keeper) Heard(send clock.Instant) (recovered bool) {
+func (k *Tracker) Renewed(send clock.Instant) (recovered bool) {
 	if !k.hasHeard || send > k.heard {
 		k.heard, k.hasHeard = send, true
 	}
@@ -82,53 +82,53 @@ func (k *Keeper) Heard(send clock.Instant) (recovered bool) {
 	return recovered
 }
 
-// HeardAt returns the instant that windows count from; false before the
+// LastRenewal returns the instant that windows count from; false before the
 // first batch was seen applied.
-func (k *Keeper) HeardAt() (clock.Instant, bool) { return k.heard, k.hasHeard }
+func (k *Tracker) LastRenewal() (clock.Instant, bool) { return k.heard, k.hasHeard }
 
 // Sent notes the first send of a new batch.
-func (k *Keeper) Sent(now clock.Instant) { k.sent, k.hasSent, k.renewNow = now, true, false }
+func (k *Tracker) Sent(now clock.Instant) { k.sent, k.hasSent, k.renewNow = now, true, false }
 
 // Failed notes that an attempt failed. It reports whether it is the first
 // since a batch was last seen applied.
-func (k *Keeper) Failed() (first bool) {
+func (k *Tracker) Failed() (first bool) {
 	first = !k.failing
 	k.failing = true
 	return first
 }
 
-// Hurry makes a renewal due at once: the leader changed, and the new one
+// RenewNow makes a renewal due at once: the leader changed, and the new one
 // should hear of this node.
-func (k *Keeper) Hurry() { k.renewNow = true }
+func (k *Tracker) RenewNow() { k.renewNow = true }
 
 // Usable reports whether a lease granted with these numbers has any window
 // left. grantSend is the first send of the batch that its record names.
-func (k *Keeper) Usable(now clock.Instant, ttl, limit time.Duration, grantSend clock.Instant) bool {
-	if !k.hasHeard || now >= k.heard.Add(Window(ttl)) {
+func (k *Tracker) Usable(now clock.Instant, ttl, limit time.Duration, grantSend clock.Instant) bool {
+	if !k.hasHeard || now >= k.heard.Add(Validity(ttl)) {
 		return false
 	}
-	return limit == 0 || now < grantSend.Add(Window(limit))
+	return limit == 0 || now < grantSend.Add(Validity(limit))
 }
 
 // Hold keeps a lease. With a limit, grantSend is the first send of the batch
 // that the lease record names. A wait with that seq, which has the same TTL,
 // becomes the lease. It returns when the limit's window ends; zero without a
 // limit.
-func (k *Keeper) Hold(seq statemachine.Seq, ttl, limit time.Duration, grantSend clock.Instant) clock.Instant {
+func (k *Tracker) Hold(seq statemachine.Seq, ttl, limit time.Duration, grantSend clock.Instant) clock.Instant {
 	k.add(seq, ttl, limit)
 	if limit == 0 {
 		return 0
 	}
 	l := k.limited[seq]
-	l.held, l.end = true, grantSend.Add(Window(limit))
+	l.held, l.end = true, grantSend.Add(Validity(limit))
 	k.limits.insert(l)
 	return l.end
 }
 
 // Wait keeps a request in line. Its limit counts only once it is a lease.
-func (k *Keeper) Wait(seq statemachine.Seq, ttl, limit time.Duration) { k.add(seq, ttl, limit) }
+func (k *Tracker) Wait(seq statemachine.Seq, ttl, limit time.Duration) { k.add(seq, ttl, limit) }
 
-func (k *Keeper) add(seq statemachine.Seq, ttl, limit time.Duration) {
+func (k *Tracker) add(seq statemachine.Seq, ttl, limit time.Duration) {
 	k.Drop(seq, ttl)
 	class := k.classes[ttl]
 	if class == nil {
@@ -146,7 +146,7 @@ func (k *Keeper) add(seq statemachine.Seq, ttl, limit time.Duration) {
 
 // Drop forgets the lease or wait with that seq and TTL; what is not kept is
 // ignored.
-func (k *Keeper) Drop(seq statemachine.Seq, ttl time.Duration) {
+func (k *Tracker) Drop(seq statemachine.Seq, ttl time.Duration) {
 	class := k.classes[ttl]
 	if _, kept := class[seq]; !kept {
 		return
@@ -163,7 +163,7 @@ func (k *Keeper) Drop(seq statemachine.Seq, ttl time.Duration) {
 	}
 }
 
-func (k *Keeper) dropLimit(l *limited) {
+func (k *Tracker) dropLimit(l *limited) {
 	k.paces.add(l.limit, -1)
 	if l.held {
 		k.limits.remove(l)
@@ -175,25 +175,25 @@ func (k *Keeper) dropLimit(l *limited) {
 }
 
 // Pace returns the smallest TTL or limit kept; 0: nothing is kept.
-func (k *Keeper) Pace() time.Duration { return k.paces.shortest() }
+func (k *Tracker) Pace() time.Duration { return k.paces.shortest() }
 
-// TakeOver forgets and returns, by rising seq, all whose window is over. The
+// PopExpired forgets and returns, by rising seq, all whose window is over. The
 // end of the TTL's window names the reason where both have passed.
-func (k *Keeper) TakeOver(now clock.Instant) []Over {
-	var over []Over
-	for len(k.ttls) > 0 && k.hasHeard && now >= k.heard.Add(Window(k.ttls.shortest())) {
+func (k *Tracker) PopExpired(now clock.Instant) []Expired {
+	var over []Expired
+	for len(k.ttls) > 0 && k.hasHeard && now >= k.heard.Add(Validity(k.ttls.shortest())) {
 		ttl := k.ttls.shortest()
 		for seq := range k.classes[ttl] {
-			over = append(over, Over{seq, TTLPassed})
+			over = append(over, Expired{seq, TTLPassed})
 			k.Drop(seq, ttl)
 		}
 	}
 	for len(k.limits) > 0 && now >= k.limits[0].end {
 		l := k.limits[0]
 		k.Drop(l.seq, l.ttl)
-		over = append(over, Over{l.seq, LimitPassed})
+		over = append(over, Expired{l.seq, MaxHoldPassed})
 	}
-	slices.SortFunc(over, func(a, b Over) int { return cmp.Compare(a.Seq, b.Seq) })
+	slices.SortFunc(over, func(a, b Expired) int { return cmp.Compare(a.Seq, b.Seq) })
 	return over
 }
 
@@ -202,7 +202,7 @@ const atOnce clock.Instant = math.MinInt64
 
 // RenewAt returns when a batch has to go out to keep the presence alive; an
 // instant that has passed means now. False: nothing is kept.
-func (k *Keeper) RenewAt() (clock.Instant, bool) {
+func (k *Tracker) RenewAt() (clock.Instant, bool) {
 	p := k.Pace()
 	switch {
 	case p == 0:
@@ -214,14 +214,14 @@ func (k *Keeper) RenewAt() (clock.Instant, bool) {
 }
 
 // Next returns when TakeOver is wanted again; false: nothing is kept.
-func (k *Keeper) Next(now clock.Instant) (clock.Instant, bool) {
+func (k *Tracker) Next(now clock.Instant) (clock.Instant, bool) {
 	p := k.Pace()
 	if p == 0 {
 		return 0, false
 	}
-	next := now.Add(min(p/16, WakeMax))
+	next := now.Add(min(p/16, MaxSleep))
 	if k.hasHeard {
-		next = min(next, k.heard.Add(Window(k.ttls.shortest())))
+		next = min(next, k.heard.Add(Validity(k.ttls.shortest())))
 	}
 	if len(k.limits) > 0 {
 		next = min(next, k.limits[0].end)

@@ -27,14 +27,14 @@ func TestG3LossNeedsNoMessage(t *testing.T) {
 		t.Run(ttl.String(), func(t *testing.T) {
 			k := New()
 			k.Sent(at(time.Hour))
-			k.Heard(at(time.Hour))
+			k.Renewed(at(time.Hour))
 			k.Hold(1, ttl, 0, 0)
-			end := at(time.Hour).Add(Window(ttl))
-			require.Empty(t, k.TakeOver(end-1))
-			require.Equal(t, []Over{{1, TTLPassed}}, k.TakeOver(end))
+			end := at(time.Hour).Add(Validity(ttl))
+			require.Empty(t, k.PopExpired(end-1))
+			require.Equal(t, []Expired{{1, TTLPassed}}, k.PopExpired(end))
 
 			// In true time, with the holder's clock slow and the replica's fast.
-			holder := float64(Window(ttl)) / 0.95
+			holder := float64(Validity(ttl)) / 0.95
 			replica := float64(ttl) / 1.05
 			if ttl > time.Nanosecond {
 				require.Less(t, holder, replica)
@@ -44,10 +44,10 @@ func TestG3LossNeedsNoMessage(t *testing.T) {
 }
 
 func TestWindowIsNineTenths(t *testing.T) {
-	require.Equal(t, 9*time.Second, Window(10*time.Second))
-	require.Equal(t, 13500*time.Millisecond, Window(15*time.Second))
-	require.Equal(t, time.Duration(0), Window(0))
-	require.Positive(t, Window(24*time.Hour))
+	require.Equal(t, 9*time.Second, Validity(10*time.Second))
+	require.Equal(t, 13500*time.Millisecond, Validity(15*time.Second))
+	require.Equal(t, time.Duration(0), Validity(0))
+	require.Positive(t, Validity(24*time.Hour))
 }
 
 func TestWakeIsAtMostASixteenthAndASecondAway(t *testing.T) {
@@ -55,7 +55,7 @@ func TestWakeIsAtMostASixteenthAndASecondAway(t *testing.T) {
 		k := New()
 		k.Hold(1, ttl, 0, 0)
 		k.Sent(0)
-		k.Heard(0)
+		k.Renewed(0)
 		next, ok := k.Next(0)
 		require.True(t, ok)
 		require.Equal(t, at(min(ttl/16, time.Second)), next)
@@ -67,7 +67,7 @@ func TestWakeIsAtMostASixteenthAndASecondAway(t *testing.T) {
 // the same: so they can't have looked at it.
 func TestCostDoesNotGrowWithTheEntries(t *testing.T) {
 	const entries = 1_000_000
-	before := testutil.Heap()
+	before := testutil.HeapBytes()
 	k := New()
 	for seq := range statemachine.Seq(entries) {
 		limit := time.Duration(0)
@@ -82,9 +82,9 @@ func TestCostDoesNotGrowWithTheEntries(t *testing.T) {
 	bare.classes, bare.limited, bare.limits = nil, nil, k.limits[:1]
 
 	now := clock.Instant(0)
-	renew := func(k *Keeper) (renewAt, next clock.Instant) {
+	renew := func(k *Tracker) (renewAt, next clock.Instant) {
 		k.Sent(now)
-		k.Heard(now)
+		k.Renewed(now)
 		renewAt, ok := k.RenewAt()
 		require.True(t, ok)
 		next, ok = k.Next(now)
@@ -96,19 +96,19 @@ func TestCostDoesNotGrowWithTheEntries(t *testing.T) {
 		bareRenewAt, bareNext := renew(&bare)
 		require.Equal(t, bareRenewAt, renewAt)
 		require.Equal(t, bareNext, next)
-		require.Empty(t, k.TakeOver(now))
-		require.Empty(t, bare.TakeOver(now))
+		require.Empty(t, k.PopExpired(now))
+		require.Empty(t, bare.PopExpired(now))
 		now = renewAt
 	}
-	require.Zero(t, testing.AllocsPerRun(10, func() { renew(k); k.TakeOver(now) }))
+	require.Zero(t, testing.AllocsPerRun(10, func() { renew(k); k.PopExpired(now) }))
 
 	// All that is over costs what is over, and leaves nothing.
-	bare = Keeper{}
-	require.Len(t, k.TakeOver(now.Add(10*time.Second)), entries)
+	bare = Tracker{}
+	require.Len(t, k.PopExpired(now.Add(10*time.Second)), entries)
 	require.Zero(t, k.Pace())
 	require.Empty(t, k.classes)
 	require.Empty(t, k.paces)
-	require.Less(t, testutil.Heap()-before, int64(1<<20), "bytes that a million leases leave behind")
+	require.Less(t, testutil.HeapBytes()-before, int64(1<<20), "bytes that a million leases leave behind")
 	runtime.KeepAlive(k)
 }
 
@@ -125,19 +125,19 @@ type naiveEntry struct {
 	send       clock.Instant
 }
 
-func (n *naive) over(now clock.Instant) (over []Over) {
+func (n *naive) over(now clock.Instant) (over []Expired) {
 	for seq, e := range n.entries {
 		switch {
 		case n.hasHeard && now >= n.heard.Add(e.ttl*9/10):
-			over = append(over, Over{seq, TTLPassed})
+			over = append(over, Expired{seq, TTLPassed})
 		case e.held && e.limit > 0 && now >= e.send.Add(e.limit*9/10):
-			over = append(over, Over{seq, LimitPassed})
+			over = append(over, Expired{seq, MaxHoldPassed})
 		default:
 			continue
 		}
 		delete(n.entries, seq)
 	}
-	slices.SortFunc(over, func(a, b Over) int { return int(a.Seq) - int(b.Seq) })
+	slices.SortFunc(over, func(a, b Expired) int { return int(a.Seq) - int(b.Seq) })
 	return over
 }
 
@@ -179,7 +179,7 @@ func TestAgreesWithANaiveModel(t *testing.T) {
 		now := clock.Instant(0)
 		for range 100 {
 			now = now.Add(time.Duration(random.Int63n(int64(2 * time.Second))))
-			require.Equal(t, n.over(now), k.TakeOver(now))
+			require.Equal(t, n.over(now), k.PopExpired(now))
 			seq := statemachine.Seq(1 + random.Intn(8))
 			e := naiveEntry{ttl: durations[random.Intn(3)], send: now - clock.Instant(random.Int63n(int64(time.Second)))}
 			if random.Intn(2) == 0 {
@@ -188,7 +188,7 @@ func TestAgreesWithANaiveModel(t *testing.T) {
 			switch random.Intn(5) {
 			case 0:
 				send := now - clock.Instant(random.Int63n(int64(6*time.Second)))
-				k.Heard(send)
+				k.Renewed(send)
 				if !n.hasHeard || send > n.heard {
 					n.heard, n.hasHeard = send, true
 				}
@@ -216,7 +216,7 @@ func TestAgreesWithANaiveModel(t *testing.T) {
 				require.LessOrEqual(t, next, end, "wakes at the end of the first window")
 			}
 			if kept {
-				require.LessOrEqual(t, next, now.Add(min(k.Pace()/16, WakeMax)))
+				require.LessOrEqual(t, next, now.Add(min(k.Pace()/16, MaxSleep)))
 			}
 		}
 	}

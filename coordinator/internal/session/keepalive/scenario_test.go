@@ -30,7 +30,7 @@ func TestScenarios(t *testing.T) {
 
 // director carries out the commands of a scenario.
 type director struct {
-	k    *Keeper
+	k    *Tracker
 	ttls map[statemachine.Seq]time.Duration
 }
 
@@ -52,7 +52,7 @@ func (d director) play(c scenariotest.Command) (string, error) {
 	case "sent":
 		d.k.Sent(instant("at"))
 	case "heard":
-		if d.k.Heard(instant("send")) {
+		if d.k.Renewed(instant("send")) {
 			return "recovered\n", nil
 		}
 	case "failed":
@@ -61,7 +61,7 @@ func (d director) play(c scenariotest.Command) (string, error) {
 		}
 		return "still endangered\n", nil
 	case "hurry":
-		d.k.Hurry()
+		d.k.RenewNow()
 	case "usable":
 		if d.k.Usable(instant("at"), ttl, limit, instant("send")) {
 			return "usable\n", nil
@@ -77,8 +77,8 @@ func (d director) play(c scenariotest.Command) (string, error) {
 
 func (d director) look(now clock.Instant) string {
 	var out strings.Builder
-	for _, o := range d.k.TakeOver(now) {
-		fmt.Fprintf(&out, "%d is over: %s\n", o.Seq, map[Reason]string{TTLPassed: "ttl", LimitPassed: "limit"}[o.Reason])
+	for _, o := range d.k.PopExpired(now) {
+		fmt.Fprintf(&out, "%d is over: %s\n", o.Seq, map[Reason]string{TTLPassed: "ttl", MaxHoldPassed: "limit"}[o.Reason])
 	}
 	next, ok := d.k.Next(now)
 	renew, due := d.k.RenewAt()

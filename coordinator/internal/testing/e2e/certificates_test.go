@@ -15,12 +15,12 @@ import (
 // certify writes each node's key and certificate below dir.
 func certify(t *testing.T, dir string, nodes int) []transport.TLS {
 	t.Helper()
-	authority := transporttest.NewAuthority(t)
+	authority := transporttest.NewCA(t)
 	var papers []transport.TLS
 	for node := 1; node <= nodes; node++ {
 		own := filepath.Join(dir, fmt.Sprintf("papers-%d", node))
 		require.NoError(t, os.Mkdir(own, 0o700))
-		papers = append(papers, authority.Certify(t, own, transporttest.Holder{Cluster: clusterName, Node: uint64(node)}))
+		papers = append(papers, authority.Issue(t, own, transporttest.CertSpec{Cluster: clusterName, Node: uint64(node)}))
 	}
 	return papers
 }

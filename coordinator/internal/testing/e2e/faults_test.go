@@ -264,7 +264,7 @@ func (n *nemesis) wipe() (fault, error) {
 	if err := p.ask("WaitReady", n.Limit, &r); err != nil {
 		return fault{}, err
 	}
-	if r.Refused != coordinator.RefusedDirectory {
+	if r.Refused != coordinator.RejectDirectory {
 		return fault{}, fmt.Errorf("node %d with an empty directory should be refused for that, but: %+v", victim, r)
 	}
 	return fault{heal: func() error {

@@ -24,29 +24,29 @@ func TestCheckLogFindsWhatIsWrong(t *testing.T) {
 		"WritesThatWereTakenAndRefused": {
 			log: []logged{taken(1, "a"), taken(1, "b"), taken(3, "c"), refused(2, "d")}, left: "c",
 			records: []history.Record{
-				wrote(history.Done, 1, "a"), wrote(history.Unknown, 1, "b"), wrote(history.Done, 3, "c"), wrote(history.Stale, 2, "d"),
+				wrote(history.OK, 1, "a"), wrote(history.Unknown, 1, "b"), wrote(history.OK, 3, "c"), wrote(history.Stale, 2, "d"),
 			},
 		},
 		"AnUnknownWriteThatNeverCame": {records: []history.Record{wrote(history.Unknown, 1, "a")}},
 		"AStaleWriteWasTaken": {
 			log: []logged{taken(2, "a"), taken(1, "b")}, left: "b",
-			records: []history.Record{wrote(history.Done, 2, "a"), wrote(history.Done, 1, "b")}, says: "the register took",
+			records: []history.Record{wrote(history.OK, 2, "a"), wrote(history.OK, 1, "b")}, says: "the register took",
 		},
 		"AWriteWasRefusedForNoReason": {
 			log: []logged{taken(1, "a"), refused(1, "b")}, left: "a",
-			records: []history.Record{wrote(history.Done, 1, "a"), wrote(history.Stale, 1, "b")}, says: "the register refused",
+			records: []history.Record{wrote(history.OK, 1, "a"), wrote(history.Stale, 1, "b")}, says: "the register refused",
 		},
 		"NobodyWroteIt":      {log: []logged{taken(1, "a")}, left: "a", says: "its writer says"},
 		"ItsWriterHasItLate": {log: []logged{taken(1, "a")}, left: "a", records: []history.Record{wrote(history.Stale, 1, "a")}, says: "its writer says"},
-		"WithAnotherToken":   {log: []logged{taken(1, "a")}, left: "a", records: []history.Record{wrote(history.Done, 2, "a")}, says: "its writer says"},
+		"WithAnotherToken":   {log: []logged{taken(1, "a")}, left: "a", records: []history.Record{wrote(history.OK, 2, "a")}, says: "its writer says"},
 		"ItIsThereTwice": {
 			log: []logged{taken(1, "a"), taken(1, "a")}, left: "a",
-			records: []history.Record{wrote(history.Done, 1, "a")}, says: "its writer says",
+			records: []history.Record{wrote(history.OK, 1, "a")}, says: "its writer says",
 		},
-		"AWriteWasLost": {records: []history.Record{wrote(history.Done, 1, "a")}, says: "has nothing of"},
+		"AWriteWasLost": {records: []history.Record{wrote(history.OK, 1, "a")}, says: "has nothing of"},
 		"AnOlderValueIsLeft": {
 			log: []logged{taken(1, "a"), taken(2, "b")}, left: "a",
-			records: []history.Record{wrote(history.Done, 1, "a"), wrote(history.Done, 2, "b")}, says: "the last that was taken",
+			records: []history.Record{wrote(history.OK, 1, "a"), wrote(history.OK, 2, "b")}, says: "the last that was taken",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -104,7 +104,7 @@ func checkLog(log []logged, values map[string]string, records []history.Record) 
 		delete(said, l.Value)
 		fits := history.Stale
 		if l.Accepted {
-			fits = history.Done
+			fits = history.OK
 		}
 		if !known || r.Resource != l.Resource || r.Token != l.Token || r.Outcome != fits && r.Outcome != history.Unknown {
 			wrong = append(wrong, fmt.Errorf("the register has %+v, and its writer says %v", l, r))

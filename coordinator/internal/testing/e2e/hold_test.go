@@ -96,8 +96,8 @@ func (w *worker) release(lease *history.Lease) {
 	err := lease.Release(ctx)
 	switch {
 	case err == nil, errors.Is(err, coordinator.ErrLeaseLost):
-	case errors.Is(err, context.DeadlineExceeded) && ctx.Err() != nil && outcomeOf(err) == coordinator.Unknown:
-	case errors.Is(err, coordinator.ErrUnavailable) && time.Since(began) >= w.shortest() && outcomeOf(err) == coordinator.Unknown:
+	case errors.Is(err, context.DeadlineExceeded) && ctx.Err() != nil && outcomeOf(err) == coordinator.OutcomeUnknown:
+	case errors.Is(err, coordinator.ErrUnavailable) && time.Since(began) >= w.shortest() && outcomeOf(err) == coordinator.OutcomeUnknown:
 	default:
 		w.report("Release: an error that it does not name: %v", err)
 	}

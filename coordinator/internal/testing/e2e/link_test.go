@@ -24,7 +24,7 @@ const (
 	swallows  modeKind = "swallows"  // takes them as if they had arrived
 	resets    modeKind = "resets"    // breaks connections, old and new
 	isSlow    modeKind = "slow"      // passes each piece on after a delay
-	pieceMax           = 16 << 10    // bytes of a piece
+	maxPiece           = 16 << 10    // bytes of a piece
 	dialLimit          = time.Second // of the connection to the real port
 )
 
@@ -205,7 +205,7 @@ func (l *link) pump(p *passage, from, to net.Conn, there bool) {
 		_ = from.Close()
 		_ = to.Close()
 	}()
-	piece := make([]byte, pieceMax)
+	piece := make([]byte, maxPiece)
 	for {
 		n, err := from.Read(piece)
 		pass, ended := l.judge(p, there, n)

@@ -57,11 +57,11 @@ type Nothing struct{}
 // runNode serves the parent until it hangs up, and returns the exit status: 0
 // only if the node was closed and left no goroutine.
 func runNode() int {
-	orders, err := testutil.Inherited(ordersFile)
+	orders, err := testutil.InheritedConn(ordersFile)
 	if err != nil {
 		return complain(err)
 	}
-	calls, err := testutil.Inherited(registerFile)
+	calls, err := testutil.InheritedConn(registerFile)
 	if err != nil {
 		return complain(err)
 	}
@@ -89,7 +89,7 @@ func complain(err error) int {
 func (n *Node) Open(s NodeStart, incarnation *uint64) error {
 	ctx := hooks.With(context.Background(), hooks.Env{
 		SnapshotEntries: s.SnapshotEntries,
-		Opened:          func(c hooks.Controls) { n.controls = c },
+		OnOpen:          func(c hooks.Controls) { n.controls = c },
 	})
 	node, err := coordinator.Open(ctx, coordinator.Config{
 		Dir: s.Dir, Cluster: clusterName, NodeID: coordinator.NodeID(s.Number), Peers: s.Peers, Groups: s.Groups,
@@ -106,8 +106,8 @@ func (n *Node) Open(s NodeStart, incarnation *uint64) error {
 
 // Readiness is what came of waiting for all groups.
 type Readiness struct {
-	Problem string                    // "" if they are ready
-	Refused coordinator.RefusalReason // why a peer refuses this node for ever
+	Problem string                   // "" if they are ready
+	Refused coordinator.RejectReason // why a peer refuses this node for ever
 }
 
 // WaitReady waits until all groups answer.
@@ -119,7 +119,7 @@ func (n *Node) WaitReady(limit time.Duration, r *Readiness) error {
 		return nil
 	}
 	r.Problem = err.Error()
-	var refused *coordinator.RefusedError
+	var refused *coordinator.PeerRejectedError
 	if errors.As(err, &refused) && refused.ByPeer && errors.Is(err, coordinator.ErrClosed) {
 		r.Refused = refused.Reason
 	}
@@ -150,8 +150,8 @@ func (n *Node) Look(_ Nothing, s *Sample) error {
 	*s = Sample{
 		Goroutines: runtime.NumGoroutine(), DiskShort: status.DiskErr != nil, Requests: status.Requests,
 		Batches: status.Batches, Retries: status.Retries, RenewFailures: status.RenewFailures,
-		LostWindow: status.LostWindow, LostLimit: status.LostLimit, LostGroup: status.LostGroup, Expiries: status.Expiries,
-		Acquired: status.Acquired, Busy: status.Busy, Timeouts: status.Timeouts, Cancelled: status.Cancelled,
+		LostWindow: status.LostRenewalTimeout, LostLimit: status.LostMaxHold, LostGroup: status.LostExpired, Expiries: status.Expiries,
+		Acquired: status.Acquired, Busy: status.Locked, Timeouts: status.Timeouts, Cancelled: status.Canceled,
 		Unavailable: status.Unavailable, Other: status.OtherFailures,
 	}
 	if status.Err != nil {
@@ -162,7 +162,7 @@ func (n *Node) Look(_ Nothing, s *Sample) error {
 		if g.Leader == status.NodeID {
 			s.Leads++
 		}
-		f := n.controls.Faults(g.Group)
+		f := n.controls.Stats(g.Group)
 		s.ExpiriesProposed += f.ExpiriesProposed
 		s.Sweeps += f.SweepsProposed
 		s.SnapshotsMade += f.SnapshotsCreated

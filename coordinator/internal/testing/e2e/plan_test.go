@@ -13,9 +13,9 @@ type plan struct {
 	again            int           // how often what was missing was added to it
 }
 
-// againMax is how often a fixed plan takes up the faults that nobody noticed: a
+// maxAgain is how often a fixed plan takes up the faults that nobody noticed: a
 // link on which nothing was said while it was cut, for one.
-const againMax = 3
+const maxAgain = 3
 
 // newPlan makes a plan. The fixed one has each fault once, in any order: those
 // of processes together with those of links.
@@ -41,7 +41,7 @@ func (p *plan) next(n *nemesis) []faultKind {
 		}
 		return p.draw(n)
 	}
-	if len(p.rest) == 0 && p.again < againMax {
+	if len(p.rest) == 0 && p.again < maxAgain {
 		p.again++
 		for _, k := range p.missing(n) {
 			p.rest = append(p.rest, []faultKind{k})

@@ -22,12 +22,12 @@ func (w *worker) judge(ctx context.Context, try bool, err error) error {
 		}
 		w.report("closed, and nobody has closed it: %v; the node says %v", err, n.Status().Err)
 		return errLeft
-	case errors.Is(err, coordinator.ErrBusy):
-		if !try || typed.Outcome == coordinator.Applied {
+	case errors.Is(err, coordinator.ErrLocked):
+		if !try || typed.Outcome == coordinator.OutcomeApplied {
 			w.report("%s: busy, with outcome %v: %v", typed.Op, typed.Outcome, err)
 		}
 	case errors.Is(err, coordinator.ErrUnavailable):
-		if typed.Outcome == coordinator.Applied {
+		if typed.Outcome == coordinator.OutcomeApplied {
 			w.report("unavailable, and applied: %v", err)
 		}
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled):
@@ -46,7 +46,7 @@ func outcomeOf(err error) coordinator.Outcome {
 	if errors.As(err, &typed) {
 		return typed.Outcome
 	}
-	return coordinator.Applied
+	return coordinator.OutcomeApplied
 }
 
 // report tells the parent what is wrong.

@@ -30,7 +30,7 @@ type call struct {
 	client  *client
 	shell   *shell
 	ref     session.Ref
-	ask     session.Ask
+	ask     session.Request
 	seqs    []statemachine.Seq // of the acquires that were sent for it
 	phase   phase
 	granted session.Granted
@@ -40,13 +40,13 @@ type call struct {
 }
 
 // newCall asks a group.
-func newCall(c *client, s *shell, ask session.Ask) *call {
+func newCall(c *client, s *shell, ask session.Request) *call {
 	n := s.n
 	n.refs++
 	ca := &call{client: c, shell: s, ref: n.refs, ask: ask}
 	ca.ask.Metadata = strconv.FormatUint(uint64(ca.ref), 10)
 	s.calls[ca.ref] = ca
-	s.input(func(h *session.Hub, now clock.Instant) { h.Acquire(ca.ref, ca.ask, now) })
+	s.input(func(h *session.Session, now clock.Instant) { h.Acquire(ca.ref, ca.ask, now) })
 	return ca
 }
 
@@ -69,8 +69,8 @@ func (c *call) trusts() bool {
 		return false
 	}
 	now := s.n.local()
-	return s.hasHeard && now < s.heard.Add(keepalive.Window(c.ask.TTL)) &&
-		(c.granted.LimitEnd == 0 || now < c.granted.LimitEnd)
+	return s.hasHeard && now < s.heard.Add(keepalive.Validity(c.ask.TTL)) &&
+		(c.granted.MaxHoldEnd == 0 || now < c.granted.MaxHoldEnd)
 }
 
 // move is the only way from phase to phase.
@@ -92,13 +92,13 @@ func (c *call) giveBack() {
 	case c.open(), c.phase == holds && c.trusts():
 		c.move(given)
 		c.shell.n.w.count["withdrawn"]++
-		c.shell.input(func(h *session.Hub, now clock.Instant) {
+		c.shell.input(func(h *session.Session, now clock.Instant) {
 			c.taken, c.takenAt = true, c.shell.n.w.now
 			h.Cancel(c.ref, now)
 		})
 	case c.phase == holds:
 		c.move(lost)
-		c.shell.input(func(h *session.Hub, now clock.Instant) { h.Distrust(c.ref, now) })
+		c.shell.input(func(h *session.Session, now clock.Instant) { h.MarkLost(c.ref, now) })
 	}
 }
 
@@ -137,7 +137,7 @@ func (c *call) effect(e session.Effect) {
 		}
 	case session.Granted:
 		c.take(e, crossing)
-	case session.Refused:
+	case session.Rejected:
 		if !c.open() && !crossing {
 			c.wrong(e)
 		}
@@ -159,16 +159,16 @@ func (c *call) effect(e session.Effect) {
 			c.wrong(e)
 		}
 		w.count["losses"]++
-		if byClock := e.Reason == session.LostWindow || e.Reason == session.LostLimit; byClock && c.trusts() {
+		if byClock := e.Reason == session.LostRenewalTimeout || e.Reason == session.LostMaxHold; byClock && c.trusts() {
 			w.fail("loss", "node %d, call %d is lost (%d), and its window is open", n.id, c.ref, e.Reason)
 		}
-		if w.undisturbed() && e.Reason != session.LostLimit {
+		if w.undisturbed() && e.Reason != session.LostMaxHold {
 			w.fail("peace", "node %d, call %d: its lease is lost (%d)", n.id, c.ref, e.Reason)
 		}
 		oracle.lost(c, e.Reason)
 		c.move(lost)
 		c.client.loses()
-	case session.Over:
+	case session.Finished:
 		if c.phase != lost && c.phase != failed && !(c.phase == given && c.taken) {
 			c.wrong(e)
 		}

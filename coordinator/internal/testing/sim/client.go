@@ -28,7 +28,7 @@ type client struct {
 // want is what a client asks one group for.
 type want struct {
 	replica *replica
-	ask     session.Ask
+	ask     session.Request
 }
 
 func newClient(n *node, number int) *client {
@@ -84,18 +84,18 @@ func (c *client) later(d time.Duration, do func()) {
 // of them, or one of each of several groups.
 func (c *client) draw() []want {
 	r := c.random
-	ask := session.Ask{Wait: r.chance(80), TTL: ttlShort}
+	ask := session.Request{Wait: r.chance(80), TTL: ttlShort}
 	if r.chance(50) {
 		ask.TTL = ttlLong
 	}
 	if r.chance(30) {
-		ask.Limit = limitShort
+		ask.MaxHold = limitShort
 		if r.chance(50) {
-			ask.Limit = limitLong
+			ask.MaxHold = limitLong
 		}
 	}
 	if r.chance(20) {
-		ask.QueueMax = 2
+		ask.MaxWaiters = 2
 	}
 	if len(c.n.replicas) == 1 || r.chance(70) {
 		replica := c.n.replicas[r.IntN(len(c.n.replicas))]

@@ -42,7 +42,7 @@ func (d *disk) replace(m *statemachine.Machine) {
 }
 
 // load returns the machine of the image that was synced.
-func (d *disk) load(g statemachine.Genesis) (*statemachine.Machine, error) {
+func (d *disk) load(g statemachine.Bootstrap) (*statemachine.Machine, error) {
 	return statemachine.Load(g, func(yield func(key, value []byte) bool) {
 		for _, key := range slices.Sorted(maps.Keys(d.synced)) {
 			if !yield([]byte(key), d.synced[key]) {

@@ -13,10 +13,10 @@ func holdBatches(w *world, s *strike) {
 		return
 	}
 	shell := n.replicas[s.group].shell
-	shell.input(func(h *session.Hub, now clock.Instant) {
+	shell.input(func(h *session.Session, now clock.Instant) {
 		if h.Len() > 0 {
 			w.count["held batches"]++
 		}
-		h.Hold(now.Add(election / 5))
+		h.PauseUntil(now.Add(election / 5))
 	})
 }

@@ -22,10 +22,10 @@ func leave(w *world, s *strike) {
 		c.close()
 	}
 	for _, r := range n.replicas {
-		r.shell.input(func(h *session.Hub, now clock.Instant) { h.Leave(now) })
+		r.shell.input(func(h *session.Session, now clock.Instant) { h.Close(now) })
 		if random.chance(50) {
 			late := newClient(n, s.number)
-			newCall(late, r.shell, session.Ask{Claims: r.g.claims(late.random, 1), Wait: true, TTL: ttlShort}).close()
+			newCall(late, r.shell, session.Request{Claims: r.g.claims(late.random, 1), Wait: true, TTL: ttlShort}).close()
 		}
 	}
 	n.timer(random.between(0, 2*time.Second), func() { n.stop(s.lasts) })

@@ -13,7 +13,7 @@ import (
 type group struct {
 	w       *world
 	id      statemachine.GroupID
-	genesis statemachine.Genesis
+	genesis statemachine.Bootstrap
 	keys    []string
 	random  stream
 
@@ -29,7 +29,7 @@ type group struct {
 
 func newGroup(w *world, id statemachine.GroupID) *group {
 	g := &group{
-		w: w, id: id, genesis: statemachine.Genesis{Group: id, Members: w.setting.members()},
+		w: w, id: id, genesis: statemachine.Bootstrap{Group: id, Members: w.setting.members()},
 		random: newStream(w.seed, "group", id),
 	}
 	for i := range w.setting.keys {

@@ -30,7 +30,7 @@ func (n *node) asks(key int, ttl time.Duration) *call {
 	r := n.replicas[0]
 	c := newClient(n, 1)
 	n.clients = append(n.clients, c)
-	c.ask([]want{{r, session.Ask{
+	c.ask([]want{{r, session.Request{
 		Claims: []statemachine.Claim{{Key: r.g.keys[key], Mode: statemachine.Exclusive}}, Wait: true, TTL: ttl,
 	}}}, time.Hour)
 	return c.calls[0]

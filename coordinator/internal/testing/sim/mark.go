@@ -22,17 +22,17 @@ func (c *client) mark() {
 	c.n.refs++
 	ref := c.n.refs
 	m := &mark{client: c}
-	s.input(func(h *session.Hub, now clock.Instant) {
+	s.input(func(h *session.Session, now clock.Instant) {
 		m.after = s.flights.highest
 		s.marks[ref] = m
-		h.Mark(ref, now)
+		h.Barrier(ref, now)
 	})
 	if c.random.chance(20) {
 		c.later(c.random.between(0, time.Second), func() {
-			s.input(func(h *session.Hub, _ clock.Instant) {
+			s.input(func(h *session.Session, _ clock.Instant) {
 				if s.marks[ref] == m {
 					delete(s.marks, ref)
-					h.Unmark(ref)
+					h.CancelBarrier(ref)
 					c.think()
 				}
 			})

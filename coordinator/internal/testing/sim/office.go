@@ -37,7 +37,7 @@ func (r *replica) hears() {
 		o.known = term
 		r.shell.leaderChanged()
 		o.term, o.asked = 0, false
-		r.proposer.LeaveOffice()
+		r.proposer.Demote()
 		if leader == r.n {
 			o.term = term
 			r.askBarrier()
@@ -64,11 +64,11 @@ func (r *replica) askBarrier() {
 // enter takes office, once the replica has passed the barrier.
 func (r *replica) enter() {
 	o := &r.office
-	if o.term == 0 || !o.asked || r.proposer.InOffice() || r.machine.Meta().Applied < o.barrier {
+	if o.term == 0 || !o.asked || r.proposer.IsLeader() || r.machine.Meta().Applied < o.barrier {
 		return
 	}
 	r.n.w.count["offices"]++
-	r.proposer.TakeOffice(r.n.local())
+	r.proposer.Promote(r.n.local())
 	r.duty(0)
 }
 
@@ -78,7 +78,7 @@ func (r *replica) duty(in time.Duration) {
 	o.duties++
 	mine, shell := o.duties, r.shell
 	r.n.timer(in, func() {
-		if shell != r.shell || mine != o.duties || !r.proposer.InOffice() {
+		if shell != r.shell || mine != o.duties || !r.proposer.IsLeader() {
 			return
 		}
 		now := r.n.local()

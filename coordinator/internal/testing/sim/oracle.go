@@ -100,7 +100,7 @@ func (o *oracle) freed(c *call) {
 
 // lost: what is said to have ended in the group has ended there.
 func (o *oracle) lost(c *call, reason session.LossReason) {
-	if reason == session.LostWindow || reason == session.LostLimit {
+	if reason == session.LostRenewalTimeout || reason == session.LostMaxHold {
 		return
 	}
 	if stands := o.stands[c.granted.Lease]; stands != nil && (stands.owns || stands.waits) {

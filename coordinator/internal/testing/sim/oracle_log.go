@@ -27,7 +27,7 @@ func (o *oracle) event(e statemachine.Event) {
 		o.queued(e)
 	case statemachine.Granted:
 		o.granted(e)
-	case statemachine.Refused:
+	case statemachine.CommandRejected:
 		o.forget(statemachine.LeaseID{Node: e.Node, Incarnation: e.Incarnation, Seq: e.Seq})
 	case statemachine.Ended:
 		o.ends(e)

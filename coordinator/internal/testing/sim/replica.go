@@ -59,13 +59,13 @@ func (r *replica) load() *statemachine.Machine {
 
 // installed returns the input that tells the hub the machine's state.
 func (r *replica) installed() func() {
-	presence, _ := r.machine.Presence(r.n.id)
+	presence, _ := r.machine.Session(r.n.id)
 	leases, waits := r.machine.Owned(r.n.id, presence.Incarnation)
-	state := session.State{Index: r.machine.Meta().Applied, Presence: presence, Leases: leases, Waits: waits}
+	state := session.State{Index: r.machine.Meta().Applied, Session: presence, Leases: leases, Waiters: waits}
 	s := r.shell
 	return func() {
-		s.input(func(h *session.Hub, now clock.Instant) {
-			s.sees(presence.Incarnation, presence.Last, now)
+		s.input(func(h *session.Session, now clock.Instant) {
+			s.sees(presence.Incarnation, presence.LastBatch, now)
 			h.Installed(state, now)
 		})
 	}

@@ -11,9 +11,9 @@ import (
 type shell struct {
 	r   *replica
 	n   *node
-	hub *session.Hub
+	hub *session.Session
 
-	mail  []func(*session.Hub, clock.Instant)
+	mail  []func(*session.Session, clock.Instant)
 	ticks int // tells a planned tick that was replaced
 	calls map[session.Ref]*call
 	bySeq map[statemachine.Seq]*call
@@ -45,7 +45,7 @@ func newShell(r *replica) *shell {
 
 // input puts something into the mailbox of the hub's goroutine, which works
 // through it in its own time.
-func (s *shell) input(do func(*session.Hub, clock.Instant)) {
+func (s *shell) input(do func(*session.Session, clock.Instant)) {
 	s.mail = append(s.mail, do)
 	if len(s.mail) > 1 {
 		return
@@ -63,7 +63,7 @@ func (s *shell) input(do func(*session.Hub, clock.Instant)) {
 
 // step feeds the hub one input and carries out what it causes. Losses are
 // told first, before a window moves.
-func (s *shell) step(in func(*session.Hub, clock.Instant)) {
+func (s *shell) step(in func(*session.Session, clock.Instant)) {
 	in(s.hub, s.n.local())
 	effects := s.hub.Effects()
 	for _, e := range effects {
@@ -71,14 +71,14 @@ func (s *shell) step(in func(*session.Hub, clock.Instant)) {
 			s.calls[lost.Ref].effect(lost)
 		}
 	}
-	s.heard, s.hasHeard = s.hub.HeardAt()
+	s.heard, s.hasHeard = s.hub.LastRenewal()
 	for _, e := range effects {
 		s.carryOut(e)
 	}
 }
 
 func (s *shell) flush() {
-	s.step(func(h *session.Hub, now clock.Instant) { h.Flush(now) })
+	s.step(func(h *session.Session, now clock.Instant) { h.Flush(now) })
 }
 
 // schedule sets the timer for the hub's next look at the clock.
@@ -108,29 +108,29 @@ func (s *shell) carryOut(e session.Effect) {
 		s.send(e)
 		return
 	case session.Granted:
-		n.w.tell("%d/%d granted %d as %v with %d until %d\n", n.id, s.r.g.id, e.Ref, e.Lease, e.Token, e.LimitEnd)
+		n.w.tell("%d/%d granted %d as %v with %d until %d\n", n.id, s.r.g.id, e.Ref, e.Lease, e.Token, e.MaxHoldEnd)
 		s.calls[e.Ref].effect(e)
 	case session.Queued:
 		s.calls[e.Ref].effect(e)
-	case session.Refused:
+	case session.Rejected:
 		n.w.tell("%d/%d refused %d for %d\n", n.id, s.r.g.id, e.Ref, e.Reason)
 		s.calls[e.Ref].effect(e)
 	case session.Unavailable:
 		s.calls[e.Ref].effect(e)
-	case session.Over:
+	case session.Finished:
 		n.w.tell("%d/%d over %d\n", n.id, s.r.g.id, e.Ref)
 		if c := s.calls[e.Ref]; c != nil { // nil: the Cancel of what was over already
 			c.effect(e)
 		}
 	case session.Lost:
 		n.w.tell("%d/%d lost %d for %d\n", n.id, s.r.g.id, e.Ref, e.Reason)
-	case session.Reached:
+	case session.BarrierReached:
 		s.reached(e.Ref)
 	case session.Failing:
 		s.renewing(true)
 	case session.Recovered:
 		s.renewing(false)
-	case session.Left:
+	case session.Closed:
 		n.w.count["left"]++
 	default:
 		n.w.fail("effects", "node %d, group %d: %T %+v", n.id, s.r.g.id, e, e)
@@ -151,7 +151,7 @@ func (s *shell) renewing(fails bool) {
 
 // applied tells the hub of the events of an entry.
 func (s *shell) applied(index statemachine.Index, events []statemachine.Event) {
-	s.input(func(h *session.Hub, now clock.Instant) {
+	s.input(func(h *session.Session, now clock.Instant) {
 		for _, e := range events {
 			if e, ok := e.(statemachine.Applied); ok && e.Node == s.n.id {
 				s.sees(e.Incarnation, e.Number, now)
@@ -169,11 +169,11 @@ func (s *shell) sees(incarnation statemachine.Incarnation, number statemachine.B
 }
 
 func (s *shell) leaderChanged() {
-	s.input(func(h *session.Hub, now clock.Instant) { h.LeaderChanged(now) })
+	s.input(func(h *session.Session, now clock.Instant) { h.LeaderChanged(now) })
 }
 
 func (s *shell) attemptFailed(sent session.Send) {
-	s.input(func(h *session.Hub, now clock.Instant) { h.AttemptFailed(sent.Number, sent.Attempt, now) })
+	s.input(func(h *session.Session, now clock.Instant) { h.AttemptFailed(sent.Number, sent.Attempt, now) })
 }
 
 // send carries an attempt to the group, or not, and hints at how it went.

@@ -72,9 +72,9 @@ type GuardedLists struct {
 // of the test.
 func Serve(t *testing.T, store httpfence.Store, service *Lists) *GuardedLists {
 	t.Helper()
-	guard, err := httpfence.New(store, httpfence.Config{Resource: resourceOf, WaitersMax: 1000, RequestsMax: 1000})
+	guard, err := httpfence.New(store, httpfence.Config{Resource: resourceOf, MaxWaiters: 1000, MaxRequests: 1000})
 	require.NoError(t, err)
-	many, once := guard.Wrap(service), guard.WrapOnce(service)
+	many, once := guard.Wrap(service), guard.WrapStrict(service)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get(onceHeader) != "" {
 			once.ServeHTTP(w, r)
@@ -109,14 +109,14 @@ func (g *GuardedLists) Append(ctx context.Context, w token.Write, entry string) 
 	return g.append(ctx, w, entry, nil)
 }
 
-// AppendOnce implements fencetest.Guard.
-func (g *GuardedLists) AppendOnce(ctx context.Context, w token.Write, entry string) (token.Receipt, error) {
+// AppendStrict implements fencetest.Guard.
+func (g *GuardedLists) AppendStrict(ctx context.Context, w token.Write, entry string) (token.Receipt, error) {
 	return g.append(ctx, w, entry, http.Header{onceHeader: {"1"}})
 }
 
 func (g *GuardedLists) append(ctx context.Context, w token.Write, entry string, header http.Header) (token.Receipt, error) {
-	if w.Operation != "" {
-		ctx = httpfence.WithOperation(ctx, w.Operation)
+	if w.IdempotencyKey != "" {
+		ctx = httpfence.WithIdempotencyKey(ctx, w.IdempotencyKey)
 	}
 	req, err := g.request(ctx, http.MethodPost, w)
 	if err != nil {
@@ -158,8 +158,8 @@ func (g *GuardedLists) Accept(ctx context.Context, w token.Write) error {
 	if err != nil {
 		return err
 	}
-	if w.Operation != "" {
-		req.Header.Set(httpfence.OperationHeader, strconv.Quote(string(w.Operation)))
+	if w.IdempotencyKey != "" {
+		req.Header.Set(httpfence.IdempotencyKeyHeader, strconv.Quote(string(w.IdempotencyKey)))
 	}
 	_, err = g.send(req, w)
 	return err

@@ -20,11 +20,11 @@ const steps = 600
 // naive is the second implementation: a list of all operations of a resource.
 type naive struct {
 	highest    token.Token
-	operations []token.Operation
+	operations []token.IdempotencyKey
 	records    []*httpfence.Record
 }
 
-func (n *naive) find(operation token.Operation) int {
+func (n *naive) find(operation token.IdempotencyKey) int {
 	for i, o := range n.operations {
 		if o == operation {
 			return i
@@ -40,24 +40,24 @@ func (n *naive) remove(i int) {
 
 func (n *naive) save(change httpfence.Change) {
 	n.highest = max(n.highest, change.Highest)
-	at := n.find(change.Operation)
+	at := n.find(change.IdempotencyKey)
 	switch {
-	case change.Operation == "":
+	case change.IdempotencyKey == "":
 	case change.Record == nil && at >= 0:
 		n.remove(at)
 	case change.Record == nil:
 	case at >= 0:
 		n.records[at] = change.Record
 	default:
-		n.operations, n.records = append(n.operations, change.Operation), append(n.records, change.Record)
-		if len(n.operations) > OperationsMax {
+		n.operations, n.records = append(n.operations, change.IdempotencyKey), append(n.records, change.Record)
+		if len(n.operations) > MaxIdempotencyKeys {
 			n.remove(0)
 		}
 	}
 }
 
-func (n *naive) load(operation token.Operation) httpfence.Kept {
-	kept := httpfence.Kept{Highest: n.highest}
+func (n *naive) load(operation token.IdempotencyKey) httpfence.ResourceState {
+	kept := httpfence.ResourceState{Highest: n.highest}
 	if at := n.find(operation); at >= 0 {
 		kept.Record = n.records[at]
 	}
@@ -85,35 +85,35 @@ func randomHistory(s *subject) {
 		resource := resources[rng.IntN(len(resources))]
 		model := models[resource]
 		change := httpfence.Change{Highest: token.Token(rng.IntN(6))}
-		operation := token.Operation(fmt.Sprint(rng.IntN(2 * OperationsMax)))
+		operation := token.IdempotencyKey(fmt.Sprint(rng.IntN(2 * MaxIdempotencyKeys)))
 		t := token.Token(1 + rng.IntN(5))
 		switch rng.IntN(5) {
 		case 0:
 			happened["fence alone"]++
 		case 1:
-			change.Operation, change.Record = operation, Begun(t, byte(step))
+			change.IdempotencyKey, change.Record = operation, Begun(t, byte(step))
 			happened["begun"]++
 		case 2:
-			change.Operation, change.Record = operation, Answered(t, byte(step))
+			change.IdempotencyKey, change.Record = operation, Answered(t, byte(step))
 			happened["answered"]++
 		case 3:
-			change.Operation, change.Record = operation, Omitted(t, byte(step))
+			change.IdempotencyKey, change.Record = operation, Omitted(t, byte(step))
 			happened["omitted"]++
 		case 4:
-			change.Operation = operation
+			change.IdempotencyKey = operation
 			if n := len(model.operations); n > 0 {
-				change.Operation = model.operations[n-1]
+				change.IdempotencyKey = model.operations[n-1]
 				happened["forgotten"]++
 			}
 		}
-		if change.Record != nil && model.find(operation) < 0 && len(model.operations) == OperationsMax {
+		if change.Record != nil && model.find(operation) < 0 && len(model.operations) == MaxIdempotencyKeys {
 			happened["pushed out"]++
 		}
 		s.save(resource, change)
 		model.save(change)
 		for _, r := range resources {
-			for o := range 2 * OperationsMax {
-				id := token.Operation(fmt.Sprint(o))
+			for o := range 2 * MaxIdempotencyKeys {
+				id := token.IdempotencyKey(fmt.Sprint(o))
 				require.Equal(s.t, models[r].load(id), s.load(r, id), "step %d: %s at %q", step, id, r)
 			}
 		}
