@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 
 	"github.com/palisade-go/palisade/coordinator/internal/admission"
+	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/diskspace"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/identity"
@@ -172,7 +173,7 @@ func (c *Coordinator) nodeConfig(network transport.Network) raftnode.Config {
 		},
 		ElectionTimeout: c.cfg.ElectionTimeout, Clock: c.env.Clock, Logger: c.cfg.Logger,
 		Bootstrapped:    id.Peers.Admitted(),
-		Sink:            func(g statemachine.GroupID) raftnode.Sink { return c.groups[g-1] },
+		Sink:            func(g statemachine.GroupID) backend.Sink { return c.groups[g-1] },
 		SnapshotEntries: c.env.SnapshotEntries,
 		Gauge:           c.env.Gauge, LogFS: c.env.LogFS, FS: c.env.EngineFS,
 	}

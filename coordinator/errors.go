@@ -17,25 +17,25 @@ import (
 var (
 	// ErrBusy: a try found a key taken, or a waiter ahead of it. The error
 	// is also a *BusyError, which names the holders.
-	ErrLocked = errors.New("taken")
+	ErrLocked = errors.New("key is locked")
 	// ErrQueueFull: a key's queue is as long as Limits allow, or this node has as
 	// many requests.
-	ErrQueueFull = errors.New("the queue is full")
+	ErrQueueFull = errors.New("queue full")
 	// ErrLeaseLost: the lease ended without its owner's doing. Somebody else
 	// may own the key.
-	ErrLeaseLost = errors.New("the lease is lost")
+	ErrLeaseLost = errors.New("lease lost")
 	// ErrReleased: the lease was released by its owner.
-	ErrReleased = errors.New("the lease was released")
+	ErrReleased = errors.New("lease released")
 	// ErrUnavailable: the key's group does not answer; most often it has no
 	// quorum.
-	ErrUnavailable = errors.New("the key's group does not answer")
+	ErrUnavailable = errors.New("unavailable")
 	// ErrWouldDeadlock: the context of the call comes from a lease that
 	// holds one of its keys and is still held.
-	ErrWouldDeadlock = errors.New("the caller holds the key and would wait for itself")
+	ErrWouldDeadlock = errors.New("deadlock: key already held by caller")
 	// ErrInvalid: an argument is wrong. Nothing was done.
 	ErrInvalid = errors.New("invalid argument")
 	// ErrClosed: the Coordinator is closed or shutting down.
-	ErrClosed = errors.New("the coordinator is closed")
+	ErrClosed = errors.New("coordinator closed")
 	// ErrDiskSpace: too little disk space is free for the data directory. The
 	// error is also a *DiskSpaceError. Open returns it alone; calls on an open
 	// node return it with ErrUnavailable.
@@ -151,13 +151,13 @@ type LockedError struct{ Holders []Holder }
 // Error implements error.
 func (e *LockedError) Error() string {
 	if len(e.Holders) == 0 {
-		return "taken: somebody is ahead in line"
+		return "key is locked: reserved by an earlier waiter"
 	}
 	parts := make([]string, len(e.Holders))
 	for i, h := range e.Holders {
 		parts[i] = h.String()
 	}
-	return "taken: " + strings.Join(parts, "; ")
+	return "key is locked: " + strings.Join(parts, "; ")
 }
 
 // Is makes errors.Is(err, ErrBusy) true.

@@ -10,9 +10,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/placement"
-	"github.com/palisade-go/palisade/coordinator/internal/raftnode"
 	"github.com/palisade-go/palisade/coordinator/internal/session"
 	"github.com/palisade-go/palisade/coordinator/internal/session/batcher"
 	"github.com/palisade-go/palisade/coordinator/internal/watchdog"
@@ -330,7 +330,7 @@ func (g *group) over(ref session.Ref) {
 	}
 }
 
-// Applied implements raftnode.Sink.
+// Applied implements backend.Sink.
 func (g *group) Applied(index statemachine.Index, events []statemachine.Event, began time.Time) {
 	expired := 0
 	for _, e := range events {
@@ -376,14 +376,14 @@ func (g *group) committed(h *session.Session, events []statemachine.Event, began
 	}
 }
 
-// Installed implements raftnode.Sink.
-func (g *group) Installed(s raftnode.State) {
-	g.mail.put(func(h *session.Session, now clock.Instant) { h.Installed(session.State(s), now) })
+// Installed implements backend.Sink.
+func (g *group) Installed(s statemachine.SessionState) {
+	g.mail.put(func(h *session.Session, now clock.Instant) { h.Installed(s, now) })
 	g.moved()
 }
 
-// Leader implements raftnode.Sink.
-func (g *group) Leader(info raftnode.LeaderInfo) {
+// Leader implements backend.Sink.
+func (g *group) Leader(info backend.LeaderInfo) {
 	g.metrics.leaderChanges.Add(1)
 	g.following.Lock()
 	g.following.leader = info.Leader

@@ -129,9 +129,9 @@ func (s RequestState) String() string {
 	case RequestPending:
 		return "pending"
 	case RequestQueued:
-		return "in line"
+		return "queued"
 	case RequestHeld:
-		return "owned"
+		return "held"
 	}
 	return "absent"
 }
@@ -152,18 +152,18 @@ type RequestInfo struct {
 // ErrUnavailable after 3 election timeouts, or 1 s if that is longer; at once,
 // with ErrDiskSpace, while this node is short of disk space. One log entry.
 func (c *Coordinator) LookupRequest(ctx context.Context, key, requestID string) (RequestInfo, error) {
-	if err := c.checkQuery("Resolve", key, ctx); err != nil {
+	if err := c.checkQuery("LookupRequest", key, ctx); err != nil {
 		return RequestInfo{}, err
 	}
 	if n := len(requestID); n == 0 || n > statemachine.MaxRequestIDBytes {
-		return RequestInfo{}, &Error{"Resolve", shorten(key), OutcomeNotApplied, fmt.Errorf("%w: request id has %d bytes: must be 1 to %d", ErrInvalid, n, statemachine.MaxRequestIDBytes)}
+		return RequestInfo{}, &Error{"LookupRequest", shorten(key), OutcomeNotApplied, fmt.Errorf("%w: request id has %d bytes: must be 1 to %d", ErrInvalid, n, statemachine.MaxRequestIDBytes)}
 	}
 	if c.shared.pending(requestID) {
 		return RequestInfo{State: RequestPending}, nil
 	}
 	g := c.groupOf(key)
 	var res RequestInfo
-	err := c.query(ctx, "Resolve", key, func(ctx context.Context) error {
+	err := c.query(ctx, "LookupRequest", key, func(ctx context.Context) error {
 		reached, giveUp := g.mark(c.newRef())
 		select {
 		case <-reached:

@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"context"
 	"fmt"
 	"iter"
 	"time"
@@ -32,14 +33,14 @@ type KeyState struct {
 // keys are not all of the same. It never waits for others, costs no log entry and
 // holds a group up for 256 keys at a time. Safe for concurrent use; after Close
 // it shows what was known last.
-func (c *Coordinator) Keys(queue int) iter.Seq[KeyState] {
-	return func(yield func(KeyState) bool) {
+func (c *Coordinator) Keys(ctx context.Context, queue int) iter.Seq2[KeyState, error] {
+	return func(yield func(KeyState, error) bool) {
 		for _, g := range c.groups {
 			more := true
 			heard := c.hearsay(g)
 			// The only error is an unknown group.
 			_ = c.node.Walk(g.id, queue, func(glance statemachine.KeySummary) bool {
-				more = yield(c.keyState(g, glance, heard))
+				more = yield(c.keyState(g, glance, heard), nil)
 				return more
 			})
 			if !more {
@@ -52,7 +53,7 @@ func (c *Coordinator) Keys(queue int) iter.Seq[KeyState] {
 // InspectLocal returns what the replica of this node knows of one key, false if it is
 // free. Unlike Inspect it asks nobody, and so works without a quorum and may lag
 // behind. Queue has queue waiters at most. Errors: ErrInvalid.
-func (c *Coordinator) InspectLocal(key string, queue int) (KeyState, bool, error) {
+func (c *Coordinator) InspectLocal(ctx context.Context, key string, queue int) (KeyState, bool, error) {
 	if err := checkKey(key); err != nil {
 		return KeyState{}, false, &Error{"Peek", shorten(key), OutcomeNotApplied, fmt.Errorf("%w: %w", ErrInvalid, err)}
 	}

@@ -1,6 +1,7 @@
 package coordinator_test
 
 import (
+	"context"
 	"fmt"
 	"testing"
 	"time"
@@ -14,7 +15,7 @@ import (
 // keysOf returns what Keys shows, by key.
 func keysOf(n *locktest.Node, queue int) map[string]coordinator.KeyState {
 	all := map[string]coordinator.KeyState{}
-	for k := range n.Coordinator().Keys(queue) {
+	for k := range n.Coordinator().Keys(context.TODO(), queue) {
 		all[k.Key] = k
 	}
 	return all
@@ -51,19 +52,19 @@ func TestKeysShowsWhatAllNodesHaveWithoutAskingThem(t *testing.T) {
 	require.Empty(t, keys[other].Queue)
 
 	for key, want := range keysOf(c.Node(2), 1) {
-		one, taken, err := c.Node(2).Coordinator().InspectLocal(key, 1)
+		one, taken, err := c.Node(2).Coordinator().InspectLocal(context.TODO(), key, 1)
 		require.NoError(t, err)
 		require.True(t, taken)
 		one.Remaining = want.Remaining // it has gone on
 		require.Equal(t, want, one)
 	}
-	for range c.Node(2).Coordinator().Keys(0) {
+	for range c.Node(2).Coordinator().Keys(context.TODO(), 0) {
 		break // does not go on in the next group
 	}
-	_, taken, err := c.Node(2).Coordinator().InspectLocal("free", 1)
+	_, taken, err := c.Node(2).Coordinator().InspectLocal(context.TODO(), "free", 1)
 	require.NoError(t, err)
 	require.False(t, taken)
-	_, _, err = c.Node(2).Coordinator().InspectLocal("", 1)
+	_, _, err = c.Node(2).Coordinator().InspectLocal(context.TODO(), "", 1)
 	require.ErrorIs(t, err, coordinator.ErrInvalid)
 
 	c.Node(2).Close()

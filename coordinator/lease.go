@@ -25,7 +25,7 @@ const (
 	StateFailed    // it ended without a lease
 )
 
-var stateNames = [...]string{"lost", "active", "endangered", "releasing", "released", "asked", "queued", "failed"}
+var stateNames = [...]string{"lost", "active", "at_risk", "releasing", "released", "requested", "queued", "failed"}
 
 // String returns the name of the state.
 func (s State) String() string { return nameOf(stateNames[:], int(s)) }

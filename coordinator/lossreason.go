@@ -18,7 +18,7 @@ const (
 // noLoss is the reason of a lease that was released.
 const noLoss = LossUnknown
 
-var lossReasonNames = [...]string{"unknown", "window", "limit", "expired", "stopped", "closed"}
+var lossReasonNames = [...]string{"unknown", "renewal_timeout", "max_hold", "expired", "stopped", "closed"}
 
 // String returns the name.
 func (r LossReason) String() string { return nameOf(lossReasonNames[:], int(r)) }
@@ -44,13 +44,13 @@ func lossReasonOf(reason session.LossReason) LossReason {
 func (r LossReason) text() string {
 	switch r {
 	case LossRenewalTimeout:
-		return "its window is over: the key's group was not heard in time"
+		return "renewal timed out"
 	case LossMaxHold:
-		return "its max hold is reached"
+		return "max hold reached"
 	case LossExpired:
-		return "the group has expired it"
+		return "expired by the leader"
 	case LossStopped:
-		return "the group takes this start of the node for gone"
+		return "session superseded by a newer incarnation"
 	}
-	return "the group no longer has it"
+	return "not found in the replicated state"
 }

@@ -51,6 +51,8 @@ type Status struct {
 	// LeaderChanges counts the changes of leader or term seen, all groups
 	// together.
 	LeaderChanges uint64
+	// DroppedLogRecords counts records dropped because Config.Logger was too slow.
+	DroppedLogRecords uint64
 }
 
 // PeerStatus is how this node stands with another, as of its last attempt to

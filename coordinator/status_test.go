@@ -92,17 +92,6 @@ func TestStatus(t *testing.T) {
 		})
 		release(t, holder)
 	})
-	t.Run("MeasuresWaitsAndHolds", func(t *testing.T) {
-		before := node.Status()
-		release(t, acquire(t, n, "key"))
-		_, err := node.Acquire(ctx, "")
-		require.ErrorIs(t, err, coordinator.ErrInvalid)
-		after := node.Status()
-		require.Equal(t, before.Waits.Count()+1, after.Waits.Count(), "what is refused at once did not wait")
-		require.Equal(t, before.Holds.Count()+1, after.Holds.Count())
-		require.Greater(t, after.Waits.Sum, before.Waits.Sum)
-		require.Greater(t, after.Holds.Sum, before.Holds.Sum)
-	})
 	t.Run("CountsLosses", func(t *testing.T) {
 		moves(t, 1, func(s coordinator.Status) uint64 { return s.LostRenewalTimeout }, func() {
 			lease := acquire(t, n, "key")

@@ -10,9 +10,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
-	"github.com/palisade-go/palisade/coordinator/internal/raftnode"
 	"github.com/palisade-go/palisade/coordinator/internal/session"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -92,7 +92,7 @@ func TestS68AGroupThatIsStuckCostsNoOtherItsLeases(t *testing.T) {
 			require.Equal(t, lost, c.Status().LostRenewalTimeout)
 
 			stuck.plug(log)
-			stuck.Leader(raftnode.LeaderInfo{Leader: 1, Term: 2})
+			stuck.Leader(backend.LeaderInfo{Leader: 1, Term: 2})
 			lease, err := c.Acquire(ctx, keyOf(c, stuck))
 			require.NoError(t, err, "with a leader the group is as before")
 			require.NoError(t, lease.Release(ctx))

@@ -25,7 +25,7 @@ const (
 	ResultClosed      // the node is closing
 )
 
-var waitEndNames = [...]string{"other", "acquired", "busy", "queue full", "node full", "timeout", "cancelled", "unavailable", "lost", "closed"}
+var waitEndNames = [...]string{"other", "acquired", "locked", "queue_full", "node_full", "timeout", "canceled", "unavailable", "lost", "closed"}
 
 // String returns the name.
 func (e AcquireResult) String() string { return nameOf(waitEndNames[:], int(e)) }

@@ -182,3 +182,13 @@ func (m *Machine) renumber() {
 	}
 	m.meta.Counter = end
 }
+
+// SessionState is a group's view of one node's session at a log index.
+type SessionState struct {
+	Index   Index
+	Session Session
+	// Leases and Waiters belong to the node's current incarnation. The leader
+	// sweeps those of earlier incarnations.
+	Leases  []Lease
+	Waiters []Waiter
+}

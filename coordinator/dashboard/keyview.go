@@ -31,7 +31,7 @@ func (d *Dashboard) keyView(ctx context.Context, key string, page int, ask bool)
 		v.At = now.UTC()
 	}
 	// After the answer: the replica had to catch up for it, and knows the lease's times.
-	state, taken, err := w.node.InspectLocal(key, max(1, page)*waitersShown)
+	state, taken, err := w.node.InspectLocal(context.TODO(), key, max(1, page)*waitersShown)
 	if err != nil {
 		v.Problem = err.Error()
 		return v

@@ -60,7 +60,7 @@ func (d *Dashboard) hits(ctx context.Context, now time.Time, c *coordinator.Coor
 	}
 	defer end()
 	looked := 0
-	for k := range c.Keys(headOfLine) {
+	for k := range c.Keys(context.TODO(), headOfLine) {
 		if looked++; looked%searchStep == 0 && ctx.Err() != nil {
 			break
 		}

@@ -3,6 +3,7 @@ package dashboard
 import (
 	"cmp"
 	"container/heap"
+	"context"
 	"slices"
 	"sync"
 	"time"
@@ -78,7 +79,7 @@ func look(c *coordinator.Coordinator) *findings {
 		}
 		return a.Key < b.Key
 	}}
-	for k := range c.Keys(headOfLine) {
+	for k := range c.Keys(context.TODO(), headOfLine) {
 		if k.Holder != nil {
 			for i := range firsts {
 				firsts[i].offer(&k, listed)

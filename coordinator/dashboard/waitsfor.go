@@ -2,6 +2,7 @@ package dashboard
 
 import (
 	"cmp"
+	"context"
 	"slices"
 
 	"github.com/palisade-go/palisade/coordinator"
@@ -24,7 +25,7 @@ type pair struct{ waiter, holder coordinator.NodeID }
 func waitsFor(c *coordinator.Coordinator, queues []coordinator.KeyState) []WaitsFor {
 	counts := map[pair]map[string]int{}
 	for _, q := range queues {
-		k, taken, err := c.InspectLocal(q.Key, lineLooked)
+		k, taken, err := c.InspectLocal(context.TODO(), q.Key, lineLooked)
 		if err != nil || !taken || k.Holder == nil {
 			continue // it has changed hands meanwhile
 		}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/kube"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -69,8 +70,8 @@ func parse(args []string, host string) (settings, error) {
 	case *port > 65535:
 		err = fmt.Errorf("-port is %d: at most 65535", *port)
 	default:
-		s.node, s.peers, err = coordinator.PeersFromStatefulSet(
-			host, coordinator.HeadlessService(*service), *replicas, uint16(*port))
+		s.node, s.peers, err = kube.PeersFromStatefulSet(
+			host, kube.HeadlessService(*service), *replicas, uint16(*port))
 	}
 	return s, err
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
+	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -105,7 +106,7 @@ func TestClose(t *testing.T) {
 		var before goleak.Option
 		c := newCluster(t, 1, withConfig(func(cfg *Config) {
 			before = goleak.IgnoreCurrent() // the store is open, the node is not
-			cfg.Sink = func(statemachine.GroupID) Sink { return sink }
+			cfg.Sink = func(statemachine.GroupID) backend.Sink { return sink }
 		}))
 		p := c.peers[1]
 		require.NoError(t, p.start())
@@ -126,7 +127,7 @@ func TestClose(t *testing.T) {
 		require.ErrorIs(t, err, ErrStillRunning)
 		require.Equal(t, err, node.Close())
 		close(hang)
-		// Only here can the end be waited for: the engine stops once the Sink
+		// Only here can the end be waited for: the engine stops once the backend.Sink
 		// has returned, and no further call of it follows.
 		require.Eventually(t, func() bool { return goleak.Find(before) == nil }, patience, election)
 		sink.mu.Lock()

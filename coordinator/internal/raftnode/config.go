@@ -10,6 +10,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/diskspace"
 	"github.com/palisade-go/palisade/statemachine"
@@ -70,7 +71,7 @@ type Config struct {
 	Logger *slog.Logger
 	// Sink returns the listener of a group. It is called once for each group,
 	// by Open.
-	Sink func(statemachine.GroupID) Sink
+	Sink func(statemachine.GroupID) backend.Sink
 	// SnapshotEntries is after how many entries the log is cut off, give or
 	// take a quarter, so that groups do it at different times. A quarter of
 	// it is kept for followers that lag. Default: 20,000.

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/statemachine/pebblestore"
@@ -25,7 +26,7 @@ func sound() Config {
 		Store:           &pebblestore.Store{},
 		Bootstrap:       func(statemachine.GroupID) statemachine.Bootstrap { return statemachine.Bootstrap{} },
 		ElectionTimeout: time.Second, Clock: clock.System{},
-		Sink: func(statemachine.GroupID) Sink { return newRecorder() },
+		Sink: func(statemachine.GroupID) backend.Sink { return newRecorder() },
 	}
 }
 

@@ -11,7 +11,7 @@
 // what package expiry says. A group that nobody uses rests, and the Node wakes
 // it when it must not. The disk is watched for its free space: a node that is
 // short of it offers its leaderships to others. A proposal is bytes handed to
-// the engine; what became of it shows in the Sink, and the done function is a
+// the engine; what became of it shows in the backend.Sink, and the done function is a
 // hint.
 //
 //	callers            engine goroutines                    own goroutines

@@ -14,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
@@ -170,7 +171,7 @@ func (p *peer) config() Config {
 		ElectionTimeout: c.election(),
 		Clock:           clock.System{},
 		Logger:          slog.New(slog.NewTextHandler(p.log, nil)),
-		Sink:            func(group statemachine.GroupID) Sink { return p.sinks[group-1] },
+		Sink:            func(group statemachine.GroupID) backend.Sink { return p.sinks[group-1] },
 	}
 	c.change(&cfg)
 	return cfg

@@ -5,6 +5,7 @@ import (
 
 	"github.com/lni/dragonboat/v4/raftio"
 
+	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -31,7 +32,7 @@ func (l *listener) LeaderUpdated(info raftio.LeaderInfo) {
 	if r == nil {
 		return
 	}
-	r.led(LeaderInfo{Leader: statemachine.NodeID(info.LeaderID), Term: info.Term})
+	r.led(backend.LeaderInfo{Leader: statemachine.NodeID(info.LeaderID), Term: info.Term})
 	l.mu.Lock()
 	l.pending = append(l.pending, info)
 	l.mu.Unlock()
@@ -71,8 +72,8 @@ func (l *listener) herald(stop <-chan struct{}) {
 		l.pending = nil
 		l.mu.Unlock()
 		for _, info := range pending {
-			leader := LeaderInfo{Leader: statemachine.NodeID(info.LeaderID), Term: info.Term}
-			l.replica(info.ShardID).voice.say(func(s Sink) { s.Leader(leader) })
+			leader := backend.LeaderInfo{Leader: statemachine.NodeID(info.LeaderID), Term: info.Term}
+			l.replica(info.ShardID).voice.say(func(s backend.Sink) { s.Leader(leader) })
 		}
 	}
 }

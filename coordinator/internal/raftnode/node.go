@@ -13,6 +13,7 @@ import (
 	"github.com/lni/dragonboat/v4/client"
 	sm "github.com/lni/dragonboat/v4/statemachine"
 
+	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/diskspace"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -204,10 +205,10 @@ func (n *Node) replica(group statemachine.GroupID) *replica {
 
 // Leader returns who leads a group as far as this replica knows; the zero
 // value when nobody does or the group is unknown. It never blocks.
-func (n *Node) Leader(group statemachine.GroupID) LeaderInfo {
+func (n *Node) Leader(group statemachine.GroupID) backend.LeaderInfo {
 	r := n.replica(group)
 	if r == nil {
-		return LeaderInfo{}
+		return backend.LeaderInfo{}
 	}
 	leader, _ := r.leads()
 	return leader

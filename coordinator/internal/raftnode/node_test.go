@@ -40,11 +40,11 @@ func TestOpenNeverWaitsForPeers(t *testing.T) {
 	require.NoError(t, c.peers[2].start())
 	sink := c.peers[2].sinks[0]
 	sink.await(t, "the state of the opened replica", func() bool { return len(sink.installed) == 1 })
-	require.Equal(t, State{Session: statemachine.Session{Node: 2}}, normal(sink.installed[0]))
+	require.Equal(t, statemachine.SessionState{Session: statemachine.Session{Node: 2}}, normal(sink.installed[0]))
 }
 
 // normal makes states with nothing in them equal.
-func normal(s State) State {
+func normal(s statemachine.SessionState) statemachine.SessionState {
 	if len(s.Leases) == 0 {
 		s.Leases = nil
 	}

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator/internal/backend"
 )
 
 func TestNoOfficeIsTakenWithoutItsBarrier(t *testing.T) {
@@ -27,7 +29,7 @@ func TestNoOfficeIsTakenWithoutItsBarrier(t *testing.T) {
 			require.Less(t, time.Now(), deadline, "it never noticed that it is alone")
 		}
 		offices := p.node.Stats(1).Promotions
-		r.led(LeaderInfo{Leader: p.id, Term: 99})
+		r.led(backend.LeaderInfo{Leader: p.id, Term: 99})
 		// Long enough for several barriers to fail.
 		for until := time.Now().Add(4 * election); time.Now().Before(until); p.pause(1) {
 			require.Equal(t, offices, p.node.Stats(1).Promotions)

@@ -11,7 +11,7 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// expired returns when a lease ended by expiry, as told to a Sink, or false.
+// expired returns when a lease ended by expiry, as told to a backend.Sink, or false.
 func (r *recorder) expired(id statemachine.LeaseID) bool {
 	return r.find(func(e statemachine.Event) bool {
 		ended, ok := e.(statemachine.Ended)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -52,8 +53,8 @@ type recorder struct {
 	notes
 	entries   []entry
 	began     []time.Time // of each of entries
-	installed []State
-	leaders   []LeaderInfo
+	installed []statemachine.SessionState
+	leaders   []backend.LeaderInfo
 	inside    int // calls that are running
 	overlaps  int // calls that met another one
 	closed    bool
@@ -83,11 +84,11 @@ func (r *recorder) Applied(index statemachine.Index, events []statemachine.Event
 	r.note(func() { r.entries, r.began = append(r.entries, entry{index, events}), append(r.began, began) })
 }
 
-func (r *recorder) Installed(state State) {
+func (r *recorder) Installed(state statemachine.SessionState) {
 	r.note(func() { r.installed = append(r.installed, state) })
 }
 
-func (r *recorder) Leader(leader LeaderInfo) {
+func (r *recorder) Leader(leader backend.LeaderInfo) {
 	r.note(func() { r.leaders = append(r.leaders, leader) })
 }
 

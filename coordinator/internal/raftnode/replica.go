@@ -12,6 +12,7 @@ import (
 
 	sm "github.com/lni/dragonboat/v4/statemachine"
 
+	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/expiry"
 	"github.com/palisade-go/palisade/coordinator/internal/watchdog"
@@ -68,7 +69,7 @@ type replica struct {
 	estranged error
 
 	leaderMu sync.Mutex
-	leader   LeaderInfo
+	leader   backend.LeaderInfo
 }
 
 // openReplica loads the machine of a group from the store.
@@ -145,12 +146,12 @@ func (r *replica) enthrone(machine *statemachine.Machine) {
 func (r *replica) installed() {
 	r.mu.RLock()
 	presence, _ := r.machine.Session(r.node)
-	state := State{Index: r.machine.Meta().Applied, Session: presence}
+	state := statemachine.SessionState{Index: r.machine.Meta().Applied, Session: presence}
 	if presence.Incarnation == r.incarnation {
 		state.Leases, state.Waiters = r.machine.Owned(r.node, r.incarnation)
 	}
 	r.mu.RUnlock()
-	r.voice.say(func(s Sink) { s.Installed(state) })
+	r.voice.say(func(s backend.Sink) { s.Installed(state) })
 }
 
 // Open implements sm.IOnDiskStateMachine. The image was loaded before the
@@ -208,7 +209,7 @@ func (r *replica) Update(entries []sm.Entry) ([]sm.Entry, error) {
 	}
 	r.counters.applied.Store(entries[len(entries)-1].Index)
 	for _, e := range applied {
-		r.voice.say(func(s Sink) { s.Applied(e.index, e.events, began) })
+		r.voice.say(func(s backend.Sink) { s.Applied(e.index, e.events, began) })
 	}
 	if sooner {
 		r.wakeOffice()
@@ -334,7 +335,7 @@ func (r *replica) view(fn func(*statemachine.Machine)) {
 }
 
 // led notes who leads.
-func (r *replica) led(leader LeaderInfo) {
+func (r *replica) led(leader backend.LeaderInfo) {
 	r.leaderMu.Lock()
 	r.leader = leader
 	r.leaderMu.Unlock()
@@ -343,7 +344,7 @@ func (r *replica) led(leader LeaderInfo) {
 }
 
 // leads returns what is known of the leader, and whether it is this node.
-func (r *replica) leads() (LeaderInfo, bool) {
+func (r *replica) leads() (backend.LeaderInfo, bool) {
 	r.leaderMu.Lock()
 	defer r.leaderMu.Unlock()
 	return r.leader, r.leader.Leader == r.node

@@ -14,6 +14,7 @@ import (
 	sm "github.com/lni/dragonboat/v4/statemachine"
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/statemachine/pebblestore"
@@ -31,11 +32,11 @@ func alone(t *testing.T) (*replica, *recorder) {
 	return r, sink
 }
 
-func aloneConfig(store *pebblestore.Store, sink Sink) Config {
+func aloneConfig(store *pebblestore.Store, sink backend.Sink) Config {
 	return Config{
 		Node: 1, Incarnation: 1, Store: store, Clock: clock.System{},
 		Logger: slog.New(slog.NewTextHandler(io.Discard, nil)),
-		Sink:   func(statemachine.GroupID) Sink { return sink },
+		Sink:   func(statemachine.GroupID) backend.Sink { return sink },
 		Bootstrap: func(group statemachine.GroupID) statemachine.Bootstrap {
 			return statemachine.Bootstrap{Group: group, Members: []statemachine.NodeID{1, 2, 3}}
 		},

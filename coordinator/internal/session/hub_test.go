@@ -92,7 +92,7 @@ func TestG3LossNeedsNoMessage(t *testing.T) {
 			h.Applied(99, []statemachine.Event{statemachine.Applied{Node: 2, Incarnation: 1, Number: 5}}, now)
 		},
 		"Installed": func(h *Session, now clock.Instant) {
-			h.Installed(State{Index: 99, Session: statemachine.Session{
+			h.Installed(statemachine.SessionState{Index: 99, Session: statemachine.Session{
 				Node: self, Directory: identity().Directory, Incarnation: 1, LastBatch: 2,
 			}}, now)
 		},

@@ -9,22 +9,13 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// State is what a group's state says of this node at an index: its presence,
-// and what that presence's incarnation has.
-type State struct {
-	Index   statemachine.Index
-	Session statemachine.Session
-	Leases  []statemachine.Lease
-	Waiters []statemachine.Waiter
-}
-
 // Installed settles from a state, because the entries that it covers bring
 // no events: after a snapshot install or when the replica was opened.
 //
 // A batch above the presence's last one is not settled and goes on being
 // retried. One at or below it either took effect or never will; the state
 // shows which.
-func (h *Session) Installed(state State, now clock.Instant) {
+func (h *Session) Installed(state statemachine.SessionState, now clock.Instant) {
 	if state.Index < h.seen {
 		return
 	}
@@ -33,7 +24,7 @@ func (h *Session) Installed(state State, now clock.Instant) {
 	h.resync(state, now)
 }
 
-func (h *Session) resync(state State, now clock.Instant) {
+func (h *Session) resync(state statemachine.SessionState, now clock.Instant) {
 	id, known := h.cfg.Identity, state.Session
 	switch {
 	case known.Incarnation == 0:
@@ -82,7 +73,7 @@ type lease struct {
 
 // possessions looks the state through before the batches are covered that its
 // leases name, because their first sends are forgotten then.
-func (h *Session) possessions(state State) possessions {
+func (h *Session) possessions(state statemachine.SessionState) possessions {
 	has := possessions{map[statemachine.Seq]lease{}, map[statemachine.Seq]struct{}{}}
 	for _, l := range state.Leases {
 		send, known := h.batcher.FirstSend(l.LastBatch)
@@ -146,7 +137,7 @@ func (h *Session) compare(r *request, has possessions, now clock.Instant) {
 
 // disownUnknown gives back what the state has for this incarnation without a
 // request here.
-func (h *Session) disownUnknown(state State) {
+func (h *Session) disownUnknown(state statemachine.SessionState) {
 	if h.leaving {
 		return
 	}

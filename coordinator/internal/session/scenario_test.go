@@ -70,7 +70,7 @@ type director struct {
 	stalled bool
 	behind  []entry // what the stalled replica has not told the hub
 	others  map[statemachine.NodeID]statemachine.BatchNumber
-	saved   map[string]State
+	saved   map[string]statemachine.SessionState
 	refs    map[string]Ref
 	out     script
 }
@@ -88,7 +88,7 @@ func newDirector(t *testing.T) *director {
 		machine: statemachine.New(statemachine.Bootstrap{Group: 1, Members: []statemachine.NodeID{1, 2, 3}}),
 		air:     map[statemachine.BatchNumber][]byte{},
 		others:  map[statemachine.NodeID]statemachine.BatchNumber{},
-		saved:   map[string]State{},
+		saved:   map[string]statemachine.SessionState{},
 		refs:    map[string]Ref{},
 	}
 	d.out.names = map[Ref]string{}

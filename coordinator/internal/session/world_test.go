@@ -142,10 +142,10 @@ func (d *director) impostor(c scenariotest.Command) {
 }
 
 // snapshot is what a replica that has applied everything tells its hub.
-func (d *director) snapshot() State {
+func (d *director) snapshot() statemachine.SessionState {
 	presence, _ := d.machine.Session(self)
 	leases, waits := d.machine.Owned(self, presence.Incarnation)
-	return State{Index: d.machine.Meta().Applied, Session: presence, Leases: leases, Waiters: waits}
+	return statemachine.SessionState{Index: d.machine.Meta().Applied, Session: presence, Leases: leases, Waiters: waits}
 }
 
 // state shows what the hub keeps, and what the machine has.

@@ -61,7 +61,7 @@ func (r *replica) load() *statemachine.Machine {
 func (r *replica) installed() func() {
 	presence, _ := r.machine.Session(r.n.id)
 	leases, waits := r.machine.Owned(r.n.id, presence.Incarnation)
-	state := session.State{Index: r.machine.Meta().Applied, Session: presence, Leases: leases, Waiters: waits}
+	state := statemachine.SessionState{Index: r.machine.Meta().Applied, Session: presence, Leases: leases, Waiters: waits}
 	s := r.shell
 	return func() {
 		s.input(func(h *session.Session, now clock.Instant) {

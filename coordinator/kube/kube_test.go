@@ -1,4 +1,4 @@
-package coordinator
+package kube
 
 import (
 	"fmt"
@@ -9,7 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/transport"
+	"github.com/palisade-go/palisade/coordinator"
 )
 
 func TestPeersFromStatefulSet(t *testing.T) {
@@ -18,17 +18,17 @@ func TestPeersFromStatefulSet(t *testing.T) {
 		service  HeadlessService
 		replicas int
 		port     uint16
-		id       NodeID
-		peers    map[NodeID]string
+		id       coordinator.NodeID
+		peers    map[coordinator.NodeID]string
 	}{
-		{"app-0", "app", 1, 7400, 1, map[NodeID]string{1: "app-0.app:7400"}},
-		{"app-2", "app", 3, 7400, 3, map[NodeID]string{1: "app-0.app:7400", 2: "app-1.app:7400", 3: "app-2.app:7400"}},
-		{"lock-2b-1", "locks.prod.svc.cluster.local", 3, 1, 2, map[NodeID]string{
+		{"app-0", "app", 1, 7400, 1, map[coordinator.NodeID]string{1: "app-0.app:7400"}},
+		{"app-2", "app", 3, 7400, 3, map[coordinator.NodeID]string{1: "app-0.app:7400", 2: "app-1.app:7400", 3: "app-2.app:7400"}},
+		{"lock-2b-1", "locks.prod.svc.cluster.local", 3, 1, 2, map[coordinator.NodeID]string{
 			1: "lock-2b-0.locks.prod.svc.cluster.local:1",
 			2: "lock-2b-1.locks.prod.svc.cluster.local:1",
 			3: "lock-2b-2.locks.prod.svc.cluster.local:1",
 		}},
-		{"0-4", "7", 5, 65535, 5, map[NodeID]string{
+		{"0-4", "7", 5, 65535, 5, map[coordinator.NodeID]string{
 			1: "0-0.7:65535", 2: "0-1.7:65535", 3: "0-2.7:65535", 4: "0-3.7:65535", 5: "0-4.7:65535",
 		}},
 	} {
@@ -36,11 +36,10 @@ func TestPeersFromStatefulSet(t *testing.T) {
 		require.NoError(t, err, c.hostname)
 		require.Equal(t, c.id, id)
 		require.Equal(t, c.peers, peers)
-		require.NoError(t, Config{Dir: "d", Cluster: "c", NodeID: id, Peers: peers, TLS: transport.Insecure}.withDefaults().validate())
 	}
 	id, peers, err := PeersFromStatefulSet("app-6", "app", 7, 7400)
 	require.NoError(t, err)
-	require.Equal(t, NodeID(7), id)
+	require.Equal(t, coordinator.NodeID(7), id)
 	require.Len(t, peers, 7)
 }
 
@@ -83,7 +82,7 @@ func TestPeersFromStatefulSetNamesWhatIsWrong(t *testing.T) {
 	} {
 		t.Run(c.name+"IsRefused", func(t *testing.T) {
 			id, peers, err := PeersFromStatefulSet(c.hostname, c.service, c.replicas, c.port)
-			require.ErrorIs(t, err, ErrInvalid)
+			require.ErrorIs(t, err, coordinator.ErrInvalid)
 			for _, want := range c.want {
 				require.ErrorContains(t, err, want)
 			}
@@ -132,7 +131,7 @@ func TestPeersFromStatefulSetOfRandomNames(t *testing.T) {
 		}
 		good := ordinal >= 0 && ordinal < replicas && replicas%2 == 1 && replicas <= 7 && port > 0 && nameForm.MatchString(service)
 		if !good {
-			require.ErrorIs(t, err, ErrInvalid, "%q, %q, %d, %d", hostname, service, replicas, port)
+			require.ErrorIs(t, err, coordinator.ErrInvalid, "%q, %q, %d, %d", hostname, service, replicas, port)
 			require.Zero(t, id)
 			require.Nil(t, peers)
 			continue
@@ -141,7 +140,6 @@ func TestPeersFromStatefulSetOfRandomNames(t *testing.T) {
 		require.NoError(t, err, "%q, %q, %d, %d", hostname, service, replicas, port)
 		require.Len(t, peers, replicas)
 		require.Equal(t, fmt.Sprintf("%s.%s:%d", hostname, service, port), peers[id])
-		require.NoError(t, Config{Dir: "d", Cluster: "c", NodeID: id, Peers: peers, TLS: transport.Insecure}.withDefaults().validate())
 	}
 	require.Positive(t, taken)
 }

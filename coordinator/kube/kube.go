@@ -1,4 +1,4 @@
-package coordinator
+package kube
 
 import (
 	"errors"
@@ -6,6 +6,8 @@ import (
 	"net"
 	"strconv"
 	"strings"
+
+	"github.com/palisade-go/palisade/coordinator"
 )
 
 // HeadlessService is the DNS name of the headless Service that governs a
@@ -15,8 +17,8 @@ import (
 // ready.
 type HeadlessService string
 
-// PeersFromStatefulSet returns who this node is, and NodeID and Peers of its
-// Config, from what a pod of a Kubernetes StatefulSet knows: its host name,
+// PeersFromStatefulSet returns who this node is, and coordinator.NodeID and Peers of its
+// coordinator.Config, from what a pod of a Kubernetes StatefulSet knows: its host name,
 // which ends in its ordinal, the Service, how many replicas there are, and the
 // port of Raft. Pod i is the node i+1, at <set>-<i>.<service>:<port>:
 //
@@ -28,9 +30,9 @@ type HeadlessService string
 // is the pod's alone, as os.Hostname returns it unless setHostnameAsFQDN is
 // set.
 //
-// It reads nothing but its arguments. The error wraps ErrInvalid and names
+// It reads nothing but its arguments. The error wraps coordinator.ErrInvalid and names
 // every problem. Safe for concurrent use.
-func PeersFromStatefulSet(hostname string, service HeadlessService, replicas int, port uint16) (NodeID, map[NodeID]string, error) {
+func PeersFromStatefulSet(hostname string, service HeadlessService, replicas int, port uint16) (coordinator.NodeID, map[coordinator.NodeID]string, error) {
 	var problems []error
 	wrong := func(format string, args ...any) { problems = append(problems, fmt.Errorf(format, args...)) }
 	set, ordinal, err := splitHostname(hostname)
@@ -54,13 +56,13 @@ func PeersFromStatefulSet(hostname string, service HeadlessService, replicas int
 		wrong("port is 0: must be 1 to 65535")
 	}
 	if len(problems) > 0 {
-		return 0, nil, &Error{"PeersFromStatefulSet", "", OutcomeNotApplied, fmt.Errorf("%w: %w", ErrInvalid, errors.Join(problems...))}
+		return 0, nil, &coordinator.Error{Op: "PeersFromStatefulSet", Outcome: coordinator.OutcomeNotApplied, Err: fmt.Errorf("%w: %w", coordinator.ErrInvalid, errors.Join(problems...))}
 	}
-	peers := make(map[NodeID]string, replicas)
+	peers := make(map[coordinator.NodeID]string, replicas)
 	for i := range replicas {
-		peers[NodeID(i+1)] = net.JoinHostPort(fmt.Sprintf("%s-%d.%s", set, i, service), strconv.Itoa(int(port)))
+		peers[coordinator.NodeID(i+1)] = net.JoinHostPort(fmt.Sprintf("%s-%d.%s", set, i, service), strconv.Itoa(int(port)))
 	}
-	return NodeID(ordinal + 1), peers, nil
+	return coordinator.NodeID(ordinal + 1), peers, nil
 }
 
 // splitHostname returns the name of the set and the ordinal of a pod.
