@@ -64,7 +64,7 @@ func record(t *testing.T) *recording {
 
 // recorded returns where a child works, and its watch; nil if this process is
 // no child.
-func recorded(t *testing.T) (root string, w *syscallfault.Watch) {
+func recorded(t *testing.T) (root string, w *syscallfault.Tracer) {
 	t.Helper()
 	dir := os.Getenv(recordVariable)
 	if dir == "" {
@@ -107,10 +107,10 @@ func (r *recording) moments(samples int, fn func()) (seen int) {
 		if o.Kind == syscallfault.Note {
 			r.notes = append(r.notes, o.To)
 		}
-		if o.Kind != syscallfault.Note && r.image.Turns() == turns {
+		if o.Kind != syscallfault.Note && r.image.Syncs() == turns {
 			continue
 		}
-		turns = r.image.Turns()
+		turns = r.image.Syncs()
 		if n++; n%every == 0 {
 			seen++
 			fn()
@@ -120,11 +120,11 @@ func (r *recording) moments(samples int, fn func()) (seen int) {
 }
 
 // leave leaves what a loss of power at this moment may.
-func (r *recording) leave(left syscallfault.Left) string {
+func (r *recording) leave(left syscallfault.Survival) string {
 	r.t.Helper()
 	dir := filepath.Join(r.dir, "left")
 	require.NoError(r.t, os.RemoveAll(dir))
-	require.NoError(r.t, r.image.Leave(dir, left, r.random))
+	require.NoError(r.t, r.image.Materialize(dir, left, r.random))
 	return dir
 }
 
@@ -138,7 +138,7 @@ func powerCluster(t *testing.T, n int) *cluster {
 // errand is a workload whose every state is noted.
 type errand struct {
 	*cluster
-	watch *syscallfault.Watch
+	watch *syscallfault.Tracer
 }
 
 // Notes, with the group and the state's dump.
@@ -302,7 +302,7 @@ func TestPowerLossOfASingleNode(t *testing.T) {
 	}
 	t.Parallel()
 	r := record(t)
-	lefts := []syscallfault.Left{syscallfault.Synced, syscallfault.First, syscallfault.Scattered}
+	lefts := []syscallfault.Survival{syscallfault.Synced, syscallfault.Prefix, syscallfault.Scattered}
 	seen := r.moments(36, func() {
 		for _, left := range lefts {
 			if left == syscallfault.Synced || *powerAll || r.random.IntN(len(lefts)) == 0 {

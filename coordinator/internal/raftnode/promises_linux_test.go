@@ -31,7 +31,7 @@ const promiseNote = "promise "
 // overheard is a network that notes the promises that go over it, before they do.
 type overheard struct {
 	transport.Network
-	watch *syscallfault.Watch
+	watch *syscallfault.Tracer
 	known *promised
 }
 
@@ -161,7 +161,7 @@ const threeNodes = 3
 
 // recordThree is what the children of the tests below do: three nodes work, and
 // leadership goes from one to another.
-func recordThree(t *testing.T, root string, watch *syscallfault.Watch) {
+func recordThree(t *testing.T, root string, watch *syscallfault.Tracer) {
 	c := powerCluster(t, threeNodes)
 	c.dir = root
 	powerConfig := c.change
@@ -233,7 +233,7 @@ func TestPowerLossOfAllNodes(t *testing.T) {
 	t.Parallel()
 	r := record(t)
 	seen := r.moments(6, func() {
-		left := syscallfault.Left(r.random.IntN(int(syscallfault.All)))
+		left := syscallfault.Survival(r.random.IntN(int(syscallfault.All)))
 		r.restarted(r.leave(left), threeNodes, fmt.Sprintf("after %d notes, %v", len(r.notes), left))
 	})
 	require.Greater(t, seen, 3)

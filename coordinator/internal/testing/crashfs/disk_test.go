@@ -12,26 +12,26 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// childVariable makes the test binary write two files and end in between.
-const childVariable = "DISKTEST_TEST_CHILD"
+// childEnv makes the test binary write two files and end in between.
+const childEnv = "DISKTEST_TEST_CHILD"
 
 func TestMain(m *testing.M) {
-	if dir := os.Getenv(childVariable); dir != "" {
-		writeAndEnd(dir)
+	if dir := os.Getenv(childEnv); dir != "" {
+		runChild(dir)
 	}
 	os.Exit(m.Run())
 }
 
-// writeAndEnd makes three changes in the stores' file system and three in the
+// runChild makes three changes in the stores' file system and three in the
 // engine's: each creates, writes and syncs a file. It ends at one of them.
-func writeAndEnd(dir string) {
-	at, err := strconv.Atoi(os.Getenv(childVariable + "_AT"))
+func runChild(dir string) {
+	at, err := strconv.Atoi(os.Getenv(childEnv + "_AT"))
 	if err != nil {
 		os.Exit(1)
 	}
 	var d Disk
 	const logOnly = 10
-	d.EndAt(End{At: at % logOnly, LogOnly: at > logOnly, Part: 2, Rest: Garbage})
+	d.Arm(Crash{At: at % logOnly, LogOnly: at > logOnly, Part: 2, Tail: Garbage})
 	log, err := d.PebbleFS().Create(filepath.Join(dir, "1.log"), vfs.WriteCategoryUnspecified)
 	if err == nil {
 		_, err = log.Write([]byte("abc"))
@@ -42,7 +42,7 @@ func writeAndEnd(dir string) {
 	if err != nil {
 		os.Exit(1)
 	}
-	snapshot, err := d.EngineFS().Create(filepath.Join(dir, "2.gbsnap"))
+	snapshot, err := d.DragonboatFS().Create(filepath.Join(dir, "2.gbsnap"))
 	if err == nil {
 		_, err = snapshot.Write([]byte("abc"))
 	}
@@ -73,7 +73,7 @@ func TestTheProcessEndsInTheMidstOfAChange(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
 			cmd := exec.Command(os.Args[0])
-			cmd.Env = append(os.Environ(), childVariable+"="+dir, childVariable+"_AT="+strconv.Itoa(c.at))
+			cmd.Env = append(os.Environ(), childEnv+"="+dir, childEnv+"_AT="+strconv.Itoa(c.at))
 			err := cmd.Run()
 			if c.at == 7 {
 				require.NoError(t, err)
@@ -99,11 +99,11 @@ func content(t *testing.T, path string) any {
 
 func TestTorn(t *testing.T) {
 	p := []byte("abcdef")
-	require.Empty(t, End{}.torn(p))
-	require.Equal(t, []byte("abc"), End{Part: 3}.torn(p))
-	require.Equal(t, p, End{Part: 6}.torn(p), "the whole")
-	require.Equal(t, []byte("a"), End{Part: 8}.torn(p), "one more than the length and one")
-	require.Equal(t, []byte("abcd\x00\x00"), End{Part: 4, Rest: Zeros}.torn(p))
-	require.Equal(t, []byte("ab\xa5\x5a\x01\xa5"), End{Part: 2, Rest: Garbage}.torn(p))
+	require.Empty(t, Crash{}.torn(p))
+	require.Equal(t, []byte("abc"), Crash{Part: 3}.torn(p))
+	require.Equal(t, p, Crash{Part: 6}.torn(p), "the whole")
+	require.Equal(t, []byte("a"), Crash{Part: 8}.torn(p), "one more than the length and one")
+	require.Equal(t, []byte("abcd\x00\x00"), Crash{Part: 4, Tail: Zeros}.torn(p))
+	require.Equal(t, []byte("ab\xa5\x5a\x01\xa5"), Crash{Part: 2, Tail: Garbage}.torn(p))
 	require.Equal(t, []byte("abcdef"), p, "the caller's bytes stay")
 }

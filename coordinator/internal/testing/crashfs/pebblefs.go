@@ -20,8 +20,8 @@ type pebbleFile struct {
 	name string
 }
 
-// opened changes the disk by opening a file.
-func (f pebbleFS) opened(name string, open func() (vfs.File, error)) (file vfs.File, err error) {
+// open changes the disk by opening a file.
+func (f pebbleFS) open(name string, open func() (vfs.File, error)) (file vfs.File, err error) {
 	err = f.disk.change(func() error {
 		file, err = open()
 		return err
@@ -33,15 +33,15 @@ func (f pebbleFS) opened(name string, open func() (vfs.File, error)) (file vfs.F
 }
 
 func (f pebbleFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
-	return f.opened(name, func() (vfs.File, error) { return f.FS.Create(name, category) })
+	return f.open(name, func() (vfs.File, error) { return f.FS.Create(name, category) })
 }
 
 func (f pebbleFS) OpenReadWrite(name string, category vfs.DiskWriteCategory, opts ...vfs.OpenOption) (vfs.File, error) {
-	return f.opened(name, func() (vfs.File, error) { return f.FS.OpenReadWrite(name, category, opts...) })
+	return f.open(name, func() (vfs.File, error) { return f.FS.OpenReadWrite(name, category, opts...) })
 }
 
 func (f pebbleFS) ReuseForWrite(oldname, newname string, category vfs.DiskWriteCategory) (vfs.File, error) {
-	return f.opened(newname, func() (vfs.File, error) { return f.FS.ReuseForWrite(oldname, newname, category) })
+	return f.open(newname, func() (vfs.File, error) { return f.FS.ReuseForWrite(oldname, newname, category) })
 }
 
 func (f pebbleFS) OpenDir(name string) (vfs.File, error) {

@@ -10,7 +10,7 @@ import (
 )
 
 // describe tells what a call is about to do, and whether that is below the root.
-func (w *Watch) describe(c call) (Operation, bool, error) {
+func (w *Tracer) describe(c call) (Operation, bool, error) {
 	switch c.number {
 	case unix.SYS_OPENAT:
 		return w.onPath(c, Operation{Kind: Open, Flags: int(c.args[2])}, 0)
@@ -23,7 +23,7 @@ func (w *Watch) describe(c call) (Operation, bool, error) {
 	case unix.SYS_LINKAT:
 		return w.onTwoPaths(c, Link)
 	case unix.SYS_SYMLINKAT:
-		target, err := readText(c.args[0])
+		target, err := readString(c.args[0])
 		if err != nil {
 			return Operation{}, false, err
 		}
@@ -34,27 +34,27 @@ func (w *Watch) describe(c call) (Operation, bool, error) {
 
 // onPath is a call whose directory is the argument at, and whose path is the
 // next.
-func (w *Watch) onPath(c call, o Operation, at int) (Operation, bool, error) {
-	path, watched, err := w.path(c.args[at], c.args[at+1])
+func (w *Tracer) onPath(c call, o Operation, at int) (Operation, bool, error) {
+	path, traced, err := w.path(c.args[at], c.args[at+1])
 	o.Path = path
-	return o, watched, err
+	return o, traced, err
 }
 
-func (w *Watch) onTwoPaths(c call, kind Kind) (Operation, bool, error) {
-	from, watched, err := w.path(c.args[0], c.args[1])
+func (w *Tracer) onTwoPaths(c call, kind Kind) (Operation, bool, error) {
+	from, traced, err := w.path(c.args[0], c.args[1])
 	if err != nil {
 		return Operation{}, false, err
 	}
-	to, too, err := w.path(c.args[2], c.args[3])
-	if err == nil && watched != too {
+	to, toTraced, err := w.path(c.args[2], c.args[3])
+	if err == nil && traced != toTraced {
 		err = fmt.Errorf("%v from %s to %s crosses the border of %s", kind, from, to, w.root)
 	}
-	return Operation{Kind: kind, Path: from, To: to}, watched, err
+	return Operation{Kind: kind, Path: from, To: to}, traced, err
 }
 
 // path returns a path that a call has, relative to the root.
-func (w *Watch) path(dir, text uint64) (string, bool, error) {
-	path, err := readText(text)
+func (w *Tracer) path(dir, text uint64) (string, bool, error) {
+	path, err := readString(text)
 	if err != nil {
 		return "", false, err
 	}
@@ -73,13 +73,13 @@ func (w *Watch) path(dir, text uint64) (string, bool, error) {
 	if parent, err := filepath.EvalSymlinks(filepath.Dir(path)); err == nil && path != w.root {
 		path = filepath.Join(parent, filepath.Base(path))
 	}
-	below, watched := w.below(path)
-	return below, watched, nil
+	below, traced := w.rel(path)
+	return below, traced, nil
 }
 
-func (w *Watch) onFile(c call) (Operation, bool, error) {
+func (w *Tracer) onFile(c call) (Operation, bool, error) {
 	fd := int(int32(c.args[0]))
-	o := Operation{File: fd, Path: w.opened[fd]}
+	o := Operation{FD: fd, Path: w.opened[fd]}
 	var err error
 	switch c.number {
 	case unix.SYS_WRITE:
@@ -115,7 +115,7 @@ func (w *Watch) onFile(c call) (Operation, bool, error) {
 }
 
 // position returns where a write without an offset goes to.
-func (w *Watch) position(fd int) (int64, error) {
+func (w *Tracer) position(fd int) (int64, error) {
 	flags, err := unix.FcntlInt(uintptr(fd), unix.F_GETFL, 0)
 	if err != nil {
 		return 0, err
@@ -143,9 +143,9 @@ func readMemory(at, length uint64) ([]byte, error) {
 	return data[:n], nil
 }
 
-// readText copies a text that ends with a zero byte. It reads no further than
+// readString copies a text that ends with a zero byte. It reads no further than
 // to the end of a page, as the next may not exist.
-func readText(at uint64) (string, error) {
+func readString(at uint64) (string, error) {
 	page := uint64(os.Getpagesize())
 	var text []byte
 	for {

@@ -7,28 +7,28 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// own marks the calls that this package makes: it is their sixth argument, which
+// bypassMagic marks the calls that this package makes: it is their sixth argument, which
 // none of the calls that are caught has. The filter lets them pass.
-const own = 0x70616c69
+const bypassMagic = 0x70616c69
 
-// firstFile is the lowest descriptor of a file that is watched. Calls on lower
+// minTracedFD is the lowest descriptor of a file that is watched. Calls on lower
 // ones are not caught. So those of the runtime on its own descriptors are not:
 // it makes some at times when no goroutine can answer them.
-const firstFile = 1000
+const minTracedFD = 1000
 
 // The calls that are caught: those on an open file, and those on a path.
 var (
-	callsOnFiles = []uint32{
+	fdCalls = []uint32{
 		unix.SYS_WRITE, unix.SYS_PWRITE64, unix.SYS_FSYNC, unix.SYS_FDATASYNC, unix.SYS_SYNC_FILE_RANGE,
 		unix.SYS_FALLOCATE, unix.SYS_FTRUNCATE, unix.SYS_READ, unix.SYS_PREAD64, unix.SYS_GETDENTS64,
 	}
-	callsOnPaths = []uint32{
+	pathCalls = []uint32{
 		unix.SYS_RENAMEAT, unix.SYS_RENAMEAT2, unix.SYS_UNLINKAT, unix.SYS_MKDIRAT,
 		unix.SYS_LINKAT, unix.SYS_SYMLINKAT,
 	}
 	// Who makes these can do without, or must be taught to the Image.
-	callsThatAreMissing = []uint32{unix.SYS_COPY_FILE_RANGE, unix.SYS_SENDFILE}
-	callsThatAreUnknown = []uint32{unix.SYS_WRITEV, unix.SYS_PWRITEV, unix.SYS_PWRITEV2}
+	disabledCalls = []uint32{unix.SYS_COPY_FILE_RANGE, unix.SYS_SENDFILE}
+	fatalCalls    = []uint32{unix.SYS_WRITEV, unix.SYS_PWRITEV, unix.SYS_PWRITEV2}
 )
 
 // install gives the calls of all threads of this process to the descriptor that
@@ -58,8 +58,8 @@ func program() []unix.SockFilter {
 	load := func(at uint32) unix.SockFilter {
 		return unix.SockFilter{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: at}
 	}
-	answer := func(with uint32) unix.SockFilter {
-		return unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K, K: with}
+	ret := func(arg uint32) unix.SockFilter {
+		return unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K, K: arg}
 	}
 	// unless skips the next n instructions if the value is not k.
 	unless := func(k uint32, n uint8) unix.SockFilter {
@@ -68,9 +68,9 @@ func program() []unix.SockFilter {
 	below := func(k uint32, n uint8) unix.SockFilter {
 		return unix.SockFilter{Code: unix.BPF_JMP | unix.BPF_JGE | unix.BPF_K, Jf: n, K: k}
 	}
-	allow, catch := answer(unix.SECCOMP_RET_ALLOW), answer(unix.SECCOMP_RET_USER_NOTIF)
+	allow, catch := ret(unix.SECCOMP_RET_ALLOW), ret(unix.SECCOMP_RET_USER_NOTIF)
 
-	all := []unix.SockFilter{load(sixthArgument), unless(own, 1), allow, load(number)}
+	all := []unix.SockFilter{load(sixthArgument), unless(bypassMagic, 1), allow, load(number)}
 	// The runtime and the C library open files at times when no goroutine can
 	// answer them. They give no directory as 32 bits, the standard library as
 	// 64. What is given is the descriptor of a directory, which only the latter
@@ -79,19 +79,19 @@ func program() []unix.SockFilter {
 	all = append(all, unless(unix.SYS_OPENAT, 5), load(firstArgument), unless(uint32(noDirectory), 3),
 		load(firstArgument+upperHalf), unless(0, 1), allow)
 	all = append(all, load(number), unless(unix.SYS_OPENAT, 1), catch)
-	for _, call := range callsOnPaths {
+	for _, call := range pathCalls {
 		all = append(all, unless(call, 1), catch)
 	}
-	for _, those := range []struct {
-		calls []uint32
-		with  unix.SockFilter
+	for _, rule := range []struct {
+		calls  []uint32
+		action unix.SockFilter
 	}{
-		{callsOnFiles, catch},
-		{callsThatAreMissing, answer(unix.SECCOMP_RET_ERRNO | uint32(unix.ENOSYS))},
-		{callsThatAreUnknown, answer(unix.SECCOMP_RET_KILL_PROCESS)},
+		{fdCalls, catch},
+		{disabledCalls, ret(unix.SECCOMP_RET_ERRNO | uint32(unix.ENOSYS))},
+		{fatalCalls, ret(unix.SECCOMP_RET_KILL_PROCESS)},
 	} {
-		for _, call := range those.calls {
-			all = append(all, unless(call, 4), load(firstArgument), below(firstFile, 1), those.with, allow)
+		for _, call := range rule.calls {
+			all = append(all, unless(call, 4), load(firstArgument), below(minTracedFD, 1), rule.action, allow)
 		}
 	}
 	return append(all, allow)

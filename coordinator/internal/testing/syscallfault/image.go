@@ -11,7 +11,7 @@ import (
 type Image struct {
 	root  *inode
 	open  map[int]*inode
-	turns int
+	syncs int
 }
 
 // NewImage returns an empty directory whose own name is durable.
@@ -22,17 +22,17 @@ type inode struct {
 	link string // what a symbolic link points to
 
 	durable []byte
-	seen    []byte
+	cached  []byte
 	pending []change
 
-	dir           bool
-	durableNames  map[string]*inode
-	seenNames     map[string]*inode
-	pendingNaming []naming
+	dir          bool
+	durableNames map[string]*inode
+	cachedNames  map[string]*inode
+	pendingNames []dirChange
 }
 
 func newDir() *inode {
-	return &inode{dir: true, durableNames: make(map[string]*inode), seenNames: make(map[string]*inode)}
+	return &inode{dir: true, durableNames: make(map[string]*inode), cachedNames: make(map[string]*inode)}
 }
 
 // change is a write, or a new length if data is nil.
@@ -41,8 +41,8 @@ type change struct {
 	data   []byte
 }
 
-// on returns what the change makes of content.
-func (c change) on(content []byte) []byte {
+// apply returns what the change makes of content.
+func (c change) apply(content []byte) []byte {
 	end := c.offset + int64(len(c.data))
 	if c.data == nil {
 		return resized(content, c.offset)
@@ -61,14 +61,14 @@ func resized(content []byte, size int64) []byte {
 	return append(content, make([]byte, size-int64(len(content)))...)
 }
 
-// naming gives a name to an inode and takes one away, as one step.
-type naming struct {
+// dirChange gives a name to an inode and takes one away, as one step.
+type dirChange struct {
 	add    string
 	inode  *inode
 	remove string
 }
 
-func (n naming) on(names map[string]*inode) {
+func (n dirChange) apply(names map[string]*inode) {
 	if n.remove != "" {
 		delete(names, n.remove)
 	}
@@ -77,15 +77,15 @@ func (n naming) on(names map[string]*inode) {
 	}
 }
 
-// Turns counts how often more became durable. Two moments with the same count
+// Syncs counts how often more became durable. Two moments with the same count
 // leave the same after a loss of power, if nothing else survives.
-func (m *Image) Turns() int { return m.turns }
+func (m *Image) Syncs() int { return m.syncs }
 
 // Apply makes a call of the journal take place.
 func (m *Image) Apply(o Operation) error {
-	if o.Failed != 0 {
+	if o.Errno != 0 {
 		if o.Kind == Sync {
-			m.open[o.File].forget()
+			m.open[o.FD].dropPending()
 		}
 		return nil
 	}
@@ -98,46 +98,46 @@ func (m *Image) Apply(o Operation) error {
 func (m *Image) apply(o Operation) error {
 	switch o.Kind {
 	case Open:
-		return m.opened(o)
+		return m.openFile(o)
 	case Write:
-		m.open[o.File].write(change{o.Offset, append([]byte{}, o.Data...)})
+		m.open[o.FD].write(change{o.Offset, append([]byte{}, o.Data...)})
 	case Truncate:
-		m.open[o.File].write(change{o.Size, nil})
+		m.open[o.FD].write(change{o.Size, nil})
 	case Sync:
-		if m.open[o.File].sync() {
-			m.turns++
+		if m.open[o.FD].sync() {
+			m.syncs++
 		}
 	case Mkdir:
-		return m.give(o.Path, newDir())
+		return m.addEntry(o.Path, newDir())
 	case Symlink:
-		return m.give(o.Path, &inode{link: o.To})
+		return m.addEntry(o.Path, &inode{link: o.To})
 	case Link:
 		linked, err := m.find(o.Path)
 		if err != nil {
 			return err
 		}
-		return m.give(o.To, linked)
+		return m.addEntry(o.To, linked)
 	case Rename:
 		return m.rename(o.Path, o.To)
 	case Unlink:
-		return m.name(o.Path, naming{remove: path.Base(o.Path)})
+		return m.changeDir(o.Path, dirChange{remove: path.Base(o.Path)})
 	}
 	return nil
 }
 
-func (m *Image) opened(o Operation) error {
+func (m *Image) openFile(o Operation) error {
 	file, err := m.find(o.Path)
 	if err != nil && o.Flags&syscall.O_CREAT != 0 {
 		file = &inode{}
-		err = m.give(o.Path, file)
+		err = m.addEntry(o.Path, file)
 	}
 	if err != nil {
 		return err
 	}
-	if o.Flags&syscall.O_TRUNC != 0 && len(file.seen) > 0 {
+	if o.Flags&syscall.O_TRUNC != 0 && len(file.cached) > 0 {
 		file.write(change{0, nil})
 	}
-	m.open[o.File] = file
+	m.open[o.FD] = file
 	return nil
 }
 
@@ -149,21 +149,21 @@ func (m *Image) rename(from, to string) error {
 	if err != nil {
 		return err
 	}
-	return m.name(from, naming{add: path.Base(to), inode: moved, remove: path.Base(from)})
+	return m.changeDir(from, dirChange{add: path.Base(to), inode: moved, remove: path.Base(from)})
 }
 
-func (m *Image) give(at string, to *inode) error {
-	return m.name(at, naming{add: path.Base(at), inode: to})
+func (m *Image) addEntry(at string, to *inode) error {
+	return m.changeDir(at, dirChange{add: path.Base(at), inode: to})
 }
 
-// name changes names in the directory that at lies in.
-func (m *Image) name(at string, n naming) error {
+// changeDir changes names in the directory that at lies in.
+func (m *Image) changeDir(at string, n dirChange) error {
 	dir, err := m.find(path.Dir(at))
 	if err != nil {
 		return err
 	}
-	n.on(dir.seenNames)
-	dir.pendingNaming = append(dir.pendingNaming, n)
+	n.apply(dir.cachedNames)
+	dir.pendingNames = append(dir.pendingNames, n)
 	return nil
 }
 
@@ -174,7 +174,7 @@ func (m *Image) find(at string) (*inode, error) {
 		return found, nil
 	}
 	for _, part := range strings.Split(at, "/") {
-		if found = found.seenNames[part]; found == nil {
+		if found = found.cachedNames[part]; found == nil {
 			return nil, fmt.Errorf("%s: %w", at, syscall.ENOENT)
 		}
 	}
@@ -182,24 +182,24 @@ func (m *Image) find(at string) (*inode, error) {
 }
 
 func (i *inode) write(c change) {
-	i.seen = c.on(i.seen)
+	i.cached = c.apply(i.cached)
 	i.pending = append(i.pending, c)
 }
 
 // sync makes durable what is pending, and reports whether there was anything.
 func (i *inode) sync() bool {
-	if len(i.pending)+len(i.pendingNaming) == 0 {
+	if len(i.pending)+len(i.pendingNames) == 0 {
 		return false
 	}
 	for _, c := range i.pending {
-		i.durable = c.on(i.durable)
+		i.durable = c.apply(i.durable)
 	}
-	for _, n := range i.pendingNaming {
-		n.on(i.durableNames)
+	for _, n := range i.pendingNames {
+		n.apply(i.durableNames)
 	}
-	i.forget()
+	i.dropPending()
 	return true
 }
 
-// forget is what a failed sync does with what was pending.
-func (i *inode) forget() { i.pending, i.pendingNaming = nil, nil }
+// dropPending is what a failed sync does with what was pending.
+func (i *inode) dropPending() { i.pending, i.pendingNames = nil, nil }

@@ -15,24 +15,24 @@ import (
 func TestPartsOfWhatWasNotSynced(t *testing.T) {
 	m := NewImage()
 	apply := func(o Operation) { require.NoError(t, m.Apply(o)) }
-	apply(Operation{Kind: Open, Path: "log", File: 7, Flags: syscall.O_CREAT})
-	apply(Operation{Kind: Open, Path: ".", File: 8})
-	apply(Operation{Kind: Sync, File: 8})
-	apply(Operation{Kind: Write, File: 7, Data: []byte("ab")})
-	apply(Operation{Kind: Write, File: 7, Offset: 2, Data: []byte("c")})
+	apply(Operation{Kind: Open, Path: "log", FD: 7, Flags: syscall.O_CREAT})
+	apply(Operation{Kind: Open, Path: ".", FD: 8})
+	apply(Operation{Kind: Sync, FD: 8})
+	apply(Operation{Kind: Write, FD: 7, Data: []byte("ab")})
+	apply(Operation{Kind: Write, FD: 7, Offset: 2, Data: []byte("c")})
 	apply(Operation{Kind: Symlink, Path: "first", To: "log"})
 	apply(Operation{Kind: Rename, Path: "first", To: "second"})
 
 	const seed = 1
-	for left, want := range map[Left]struct{ contents, names []string }{
-		First:     {[]string{"", "a", "ab", "abc"}, []string{"", "first", "second"}},
+	for survival, want := range map[Survival]struct{ contents, names []string }{
+		Prefix:    {[]string{"", "a", "ab", "abc"}, []string{"", "first", "second"}},
 		Scattered: {[]string{"", "a", "ab", "abc", "a\x00c", "\x00\x00c", "a\x00", "\x00\x00"}, []string{"", "first", "second"}},
 	} {
 		random := rand.New(rand.NewPCG(seed, 0))
 		contents, names := map[string]bool{}, map[string]bool{}
 		for range 500 {
 			dir := filepath.Join(t.TempDir(), "left")
-			require.NoError(t, m.Leave(dir, left, random))
+			require.NoError(t, m.Materialize(dir, survival, random))
 			content, err := os.ReadFile(filepath.Join(dir, "log"))
 			require.NoError(t, err)
 			contents[string(content)] = true
@@ -45,8 +45,8 @@ func TestPartsOfWhatWasNotSynced(t *testing.T) {
 			}
 			names[name] = true
 		}
-		require.ElementsMatch(t, want.contents, keys(contents), "%v", left)
-		require.ElementsMatch(t, want.names, keys(names), "%v", left)
+		require.ElementsMatch(t, want.contents, keys(contents), "%v", survival)
+		require.ElementsMatch(t, want.names, keys(names), "%v", survival)
 	}
 }
 
@@ -60,7 +60,7 @@ func keys(set map[string]bool) (all []string) {
 func TestARenameAcrossDirectoriesIsRefused(t *testing.T) {
 	m := NewImage()
 	require.NoError(t, m.Apply(Operation{Kind: Mkdir, Path: "a"}))
-	require.NoError(t, m.Apply(Operation{Kind: Open, Path: "a/b", File: 7, Flags: syscall.O_CREAT}))
+	require.NoError(t, m.Apply(Operation{Kind: Open, Path: "a/b", FD: 7, Flags: syscall.O_CREAT}))
 	require.ErrorContains(t, m.Apply(Operation{Kind: Rename, Path: "a/b", To: "b"}), "not modelled")
 	require.ErrorIs(t, m.Apply(Operation{Kind: Rename, Path: "a/c", To: "a/d"}), syscall.ENOENT)
 }

@@ -27,7 +27,7 @@ func ReadJournal(r io.Reader) (journal []Operation, err error) {
 // encode writes an operation: its numbers, its texts, its data.
 func (o Operation) encode(e *msgpack.Encoder) error {
 	var failed error
-	for _, n := range []int64{int64(o.Kind), int64(o.File), int64(o.Flags), o.Offset, o.Size, int64(o.Failed)} {
+	for _, n := range []int64{int64(o.Kind), int64(o.FD), int64(o.Flags), o.Offset, o.Size, int64(o.Errno)} {
 		failed = errors.Join(failed, e.EncodeInt(n))
 	}
 	return errors.Join(failed, e.EncodeString(o.Path), e.EncodeString(o.To), e.EncodeBytes(o.Data))
@@ -41,8 +41,8 @@ func decode(d *msgpack.Decoder) (o Operation, err error) {
 		}
 	}
 	o = Operation{
-		Kind: Kind(numbers[0]), File: int(numbers[1]), Flags: int(numbers[2]),
-		Offset: numbers[3], Size: numbers[4], Failed: syscall.Errno(numbers[5]),
+		Kind: Kind(numbers[0]), FD: int(numbers[1]), Flags: int(numbers[2]),
+		Offset: numbers[3], Size: numbers[4], Errno: syscall.Errno(numbers[5]),
 	}
 	if o.Path, err = d.DecodeString(); err != nil {
 		return o, err

@@ -12,10 +12,10 @@ import (
 // A process that ends while it writes leaves a journal of all before.
 func TestAJournalIsReadUpToWhereItWasCut(t *testing.T) {
 	want := []Operation{
-		{Kind: Open, Path: "a/b", File: 1001, Flags: syscall.O_CREAT | syscall.O_RDWR},
-		{Kind: Write, Path: "a/b", File: 1001, Offset: 1 << 40, Data: []byte("data"), Failed: syscall.EIO},
+		{Kind: Open, Path: "a/b", FD: 1001, Flags: syscall.O_CREAT | syscall.O_RDWR},
+		{Kind: Write, Path: "a/b", FD: 1001, Offset: 1 << 40, Data: []byte("data"), Errno: syscall.EIO},
 		{Kind: Rename, Path: "a", To: "b"},
-		{Kind: Truncate, Path: "a/b", File: 1001, Size: 7},
+		{Kind: Truncate, Path: "a/b", FD: 1001, Size: 7},
 	}
 	var whole bytes.Buffer
 	var ends []int

@@ -14,14 +14,14 @@ type Operation struct {
 	// To is the new path of a rename or a hard link, what a symbolic link
 	// points to, or the text of a note.
 	To     string
-	File   int // the descriptor of a call on an open file, or of one that opens it
+	FD     int // the descriptor of a call on an open file, or of one that opens it
 	Flags  int // of Open
 	Offset int64
 	Data   []byte // of Write
 	Size   int64  // of Truncate
-	// Failed is what the call was answered instead of taking place; 0: it took
+	// Errno is what the call was answered instead of taking place; 0: it took
 	// place.
-	Failed syscall.Errno
+	Errno syscall.Errno
 }
 
 // String names the call as a message of a test does.
@@ -35,8 +35,8 @@ func (o Operation) String() string {
 	case Rename, Link, Symlink:
 		text += " to " + o.To
 	}
-	if o.Failed != 0 {
-		text += ", answered: " + o.Failed.Error()
+	if o.Errno != 0 {
+		text += ", answered: " + o.Errno.Error()
 	}
 	return text
 }

@@ -22,16 +22,16 @@ type Fault struct {
 	At int
 	// Only counts, and fails, calls of one kind. 0: of any.
 	Only Kind
-	// Ever fails all that follow too.
-	Ever bool
-	With syscall.Errno
+	// Persistent fails all that follow too.
+	Persistent bool
+	Errno      syscall.Errno
 }
 
 // fails reports whether the n-th call does.
-func (f Fault) fails(n int) bool { return f.At > 0 && (n == f.At || f.Ever && n > f.At) }
+func (f Fault) fails(n int) bool { return f.At > 0 && (n == f.At || f.Persistent && n > f.At) }
 
-// Watch sees what this process does below one directory, until its end.
-type Watch struct {
+// Tracer sees what this process does below one directory, until its end.
+type Tracer struct {
 	root     string // without symbolic links
 	listener int
 	fault    Fault
@@ -45,12 +45,12 @@ type Watch struct {
 // Start watches what is done below root, an empty directory, writes it into the
 // journal, a file elsewhere, and lets the calls of the fault fail. No file below
 // root may be open. It can't be ended, and a process can start it once.
-func Start(root string, journal *os.File, fault Fault) (*Watch, error) {
+func Start(root string, journal *os.File, fault Fault) (*Tracer, error) {
 	root, err := filepath.EvalSymlinks(root)
 	if err != nil {
 		return nil, err
 	}
-	w := &Watch{root: root, fault: fault, journal: bufio.NewWriter(journal), opened: make(map[int]string)}
+	w := &Tracer{root: root, fault: fault, journal: bufio.NewWriter(journal), opened: make(map[int]string)}
 	if w.listener, err = install(); err != nil {
 		return nil, err
 	}
@@ -65,13 +65,13 @@ func Start(root string, journal *os.File, fault Fault) (*Watch, error) {
 }
 
 // Note adds a note to the journal.
-func (w *Watch) Note(format string, args ...any) {
+func (w *Tracer) Note(format string, args ...any) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.write(Operation{Kind: Note, To: fmt.Sprintf(format, args...)})
 }
 
-func (w *Watch) write(o Operation) {
+func (w *Tracer) write(o Operation) {
 	err := o.encode(msgpack.NewEncoder(w.journal))
 	if err = errors.Join(err, w.journal.Flush()); err != nil {
 		fmt.Fprintln(os.Stderr, "kerneltest: write the journal:", err)
@@ -90,7 +90,7 @@ type call struct {
 	args          [6]uint64
 }
 
-type answer struct {
+type response struct {
 	id    uint64
 	value int64
 	errno int32
@@ -98,15 +98,15 @@ type answer struct {
 }
 
 const (
-	receiveCall = 0xc0502100 // SECCOMP_IOCTL_NOTIF_RECV
-	sendAnswer  = 0xc0182101 // SECCOMP_IOCTL_NOTIF_SEND
+	notifRecv = 0xc0502100 // SECCOMP_IOCTL_NOTIF_RECV
+	notifSend = 0xc0182101 // SECCOMP_IOCTL_NOTIF_SEND
 )
 
 // serve answers calls, one after the other.
-func (w *Watch) serve() error {
+func (w *Tracer) serve() error {
 	for {
 		var c call
-		if errno := w.control(receiveCall, unsafe.Pointer(&c)); errno != 0 {
+		if errno := w.ioctl(notifRecv, unsafe.Pointer(&c)); errno != 0 {
 			if errno == unix.EINTR || errno == unix.ENOENT {
 				continue // a signal, or the caller was interrupted
 			}
@@ -116,49 +116,49 @@ func (w *Watch) serve() error {
 		if err != nil {
 			return err
 		}
-		a := answer{id: c.id, value: int64(value), errno: -int32(errno)}
+		a := response{id: c.id, value: int64(value), errno: -int32(errno)}
 		if errno != 0 {
 			a.value = 0
 		}
-		if errno := w.control(sendAnswer, unsafe.Pointer(&a)); errno != 0 && errno != unix.ENOENT {
+		if errno := w.ioctl(notifSend, unsafe.Pointer(&a)); errno != 0 && errno != unix.ENOENT {
 			return fmt.Errorf("answer a call: %w", errno)
 		}
 	}
 }
 
-func (w *Watch) control(what uintptr, with unsafe.Pointer) syscall.Errno {
-	_, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(w.listener), what, uintptr(with))
+func (w *Tracer) ioctl(request uintptr, arg unsafe.Pointer) syscall.Errno {
+	_, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(w.listener), request, uintptr(arg))
 	return errno
 }
 
 // handle makes a call, or lets it fail, and writes it down.
-func (w *Watch) handle(c call) (uintptr, syscall.Errno, error) {
+func (w *Tracer) handle(c call) (uintptr, syscall.Errno, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	o, watched, err := w.describe(c)
+	o, traced, err := w.describe(c)
 	if err != nil {
 		return 0, 0, err
 	}
-	if !watched {
+	if !traced {
 		value, errno := perform(c)
 		return value, errno, nil
 	}
 	if w.counts(o) && w.fault.fails(w.calls) {
-		o.Failed = w.fault.With
+		o.Errno = w.fault.Errno
 		w.write(o)
-		return 0, w.fault.With, nil
+		return 0, w.fault.Errno, nil
 	}
 	value, errno := perform(c)
 	switch {
 	case errno != 0 && o.Kind != Sync, o.Kind == Read, o.Kind == List:
 		return value, errno, nil // nothing has changed
 	case errno != 0:
-		o.Failed = errno
+		o.Errno = errno
 	case o.Kind == Open:
-		if o.File, err = w.openedAs(int(value), &o); err != nil {
+		if o.FD, err = w.track(int(value), &o); err != nil {
 			return 0, 0, err
 		}
-		value = uintptr(o.File)
+		value = uintptr(o.FD)
 	case o.Kind == Write && int(value) < len(o.Data):
 		o.Data = o.Data[:value]
 	}
@@ -167,7 +167,7 @@ func (w *Watch) handle(c call) (uintptr, syscall.Errno, error) {
 }
 
 // counts counts a call if it is one that may fail.
-func (w *Watch) counts(o Operation) bool {
+func (w *Tracer) counts(o Operation) bool {
 	if w.fault.Only != 0 && w.fault.Only != o.Kind {
 		return false
 	}
@@ -178,21 +178,21 @@ func (w *Watch) counts(o Operation) bool {
 // perform makes a call as this thread's own.
 func perform(c call) (uintptr, syscall.Errno) {
 	value, _, errno := unix.RawSyscall6(uintptr(c.number),
-		uintptr(c.args[0]), uintptr(c.args[1]), uintptr(c.args[2]), uintptr(c.args[3]), uintptr(c.args[4]), own)
+		uintptr(c.args[0]), uintptr(c.args[1]), uintptr(c.args[2]), uintptr(c.args[3]), uintptr(c.args[4]), bypassMagic)
 	return value, errno
 }
 
-// openedAs moves a file that was just opened to where its calls are caught.
-func (w *Watch) openedAs(fd int, o *Operation) (int, error) {
+// track moves a file that was just opened to where its calls are caught.
+func (w *Tracer) track(fd int, o *Operation) (int, error) {
 	at, err := os.Readlink(fmt.Sprintf("/proc/self/fd/%d", fd))
 	if err != nil {
 		return 0, err
 	}
-	below, inside := w.below(at)
+	below, inside := w.rel(at)
 	if !inside {
 		return 0, fmt.Errorf("%s leads out of %s, to %s", o.Path, w.root, at)
 	}
-	moved, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, firstFile)
+	moved, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, minTracedFD)
 	if err = errors.Join(err, unix.Close(fd)); err != nil {
 		return 0, err
 	}
@@ -200,8 +200,8 @@ func (w *Watch) openedAs(fd int, o *Operation) (int, error) {
 	return moved, nil
 }
 
-// below returns a path relative to the root.
-func (w *Watch) below(at string) (string, bool) {
+// rel returns a path relative to the root.
+func (w *Tracer) rel(at string) (string, bool) {
 	if at == w.root {
 		return ".", true
 	}

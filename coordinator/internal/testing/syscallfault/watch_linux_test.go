@@ -18,13 +18,13 @@ import (
 // The test binary is a child that changes files when the first of these names
 // its directory. The others say which call fails, and whether for ever.
 const (
-	childVariable = "KERNELTEST_CHILD"
-	atVariable    = "KERNELTEST_AT"
-	everVariable  = "KERNELTEST_EVER"
+	childEnv      = "KERNELTEST_CHILD"
+	atEnv         = "KERNELTEST_AT"
+	persistentEnv = "KERNELTEST_EVER"
 )
 
 func TestMain(m *testing.M) {
-	if dir := os.Getenv(childVariable); dir != "" {
+	if dir := os.Getenv(childEnv); dir != "" {
 		if err := child(dir); err != nil {
 			fmt.Fprintln(os.Stderr, err)
 			os.Exit(1)
@@ -41,11 +41,11 @@ func child(dir string) error {
 	if err != nil {
 		return err
 	}
-	at, err := strconv.Atoi(os.Getenv(atVariable))
+	at, err := strconv.Atoi(os.Getenv(atEnv))
 	if err != nil {
 		return err
 	}
-	fault := Fault{At: at, Ever: os.Getenv(everVariable) != "", With: syscall.ENOSPC}
+	fault := Fault{At: at, Persistent: os.Getenv(persistentEnv) != "", Errno: syscall.ENOSPC}
 	root := filepath.Join(dir, "root")
 	w, err := Start(root, journal, fault)
 	if err != nil {
@@ -80,7 +80,7 @@ func steps(root string) []step {
 		{"write", func() error { _, err := log.Write([]byte("abcdef")); return err }},
 		{"write in the midst", func() error { _, err := log.WriteAt([]byte("CD"), 2); return err }},
 		{"sync the log", func() error { return log.Sync() }},
-		{"sync the directories", func() error { return errors.Join(syncOf(in("store")), syncOf(root)) }},
+		{"sync the directories", func() error { return errors.Join(syncDir(in("store")), syncDir(root)) }},
 		{"write more", func() error { _, err := log.Write([]byte("ghi")); return err }},
 		{"shorten", func() error { return log.Truncate(8) }},
 		{"rename", func() error { return os.Rename(in("store/1.log"), in("store/2.log")) }},
@@ -102,7 +102,7 @@ func steps(root string) []step {
 	}
 }
 
-func syncOf(dir string) error {
+func syncDir(dir string) error {
 	d, err := os.Open(dir)
 	if err != nil {
 		return err
@@ -110,19 +110,19 @@ func syncOf(dir string) error {
 	return errors.Join(d.Sync(), d.Close())
 }
 
-// watched runs a child, and returns its journal and its root.
-func watched(t *testing.T, at int, ever bool) ([]Operation, string) {
+// runChild runs a child, and returns its journal and its root.
+func runChild(t *testing.T, at int, persistent bool) ([]Operation, string) {
 	t.Helper()
 	dir := t.TempDir()
 	root := filepath.Join(dir, "root")
 	require.NoError(t, os.Mkdir(root, 0o700))
 	cmd := exec.Command(os.Args[0])
-	cmd.Env = append(os.Environ(), childVariable+"="+dir, atVariable+"="+strconv.Itoa(at))
-	if ever {
-		cmd.Env = append(cmd.Env, everVariable+"=1")
+	cmd.Env = append(os.Environ(), childEnv+"="+dir, atEnv+"="+strconv.Itoa(at))
+	if persistent {
+		cmd.Env = append(cmd.Env, persistentEnv+"=1")
 	}
-	said, err := cmd.CombinedOutput()
-	require.NoError(t, err, "%s", said)
+	out, err := cmd.CombinedOutput()
+	require.NoError(t, err, "%s", out)
 	f, err := os.Open(filepath.Join(dir, "journal"))
 	require.NoError(t, err)
 	defer f.Close()
@@ -171,22 +171,22 @@ func after(t *testing.T, journal []Operation, note string) *Image {
 	return nil
 }
 
-func leave(t *testing.T, m *Image, left Left) map[string]string {
+func materialize(t *testing.T, m *Image, survival Survival) map[string]string {
 	t.Helper()
 	dir := filepath.Join(t.TempDir(), "left")
-	require.NoError(t, m.Leave(dir, left, nil))
+	require.NoError(t, m.Materialize(dir, survival, nil))
 	return tree(t, dir)
 }
 
 func TestTheJournalTellsWhatTookPlace(t *testing.T) {
-	journal, root := watched(t, 0, false)
+	journal, root := runChild(t, 0, false)
 	last := steps("")[len(steps(""))-1].name
 	m := after(t, journal, last)
 	require.Equal(t, map[string]string{
 		"store": "directory", "host": "-> store", "store/2.log": "abCDefgh!", "notes": "2",
 	}, tree(t, root))
-	require.Equal(t, tree(t, root), leave(t, m, All))
-	require.Equal(t, map[string]string{"store": "directory", "host": "-> store", "store/1.log": "abCDef"}, leave(t, m, Synced))
+	require.Equal(t, tree(t, root), materialize(t, m, All))
+	require.Equal(t, map[string]string{"store": "directory", "host": "-> store", "store/1.log": "abCDef"}, materialize(t, m, Synced))
 	var notes []string
 	for _, o := range journal {
 		if o.Kind == Note {
@@ -201,51 +201,51 @@ func TestTheJournalTellsWhatTookPlace(t *testing.T) {
 }
 
 func TestNothingIsDurableBeforeItsSync(t *testing.T) {
-	journal, _ := watched(t, 0, false)
-	require.Empty(t, leave(t, after(t, journal, "write"), Synced))
-	require.Empty(t, leave(t, after(t, journal, "sync the log"), Synced), "its directory was not synced")
-	require.Equal(t, "abCDef", leave(t, after(t, journal, "sync the directories"), Synced)["store/1.log"])
-	require.Equal(t, "abCDef", leave(t, after(t, journal, "rename"), Synced)["store/1.log"], "under its old name")
-	require.Zero(t, after(t, journal, "write in the midst").Turns())
-	require.Equal(t, 3, after(t, journal, "sync the directories").Turns())
-	require.Equal(t, 3, after(t, journal, "write anew").Turns())
+	journal, _ := runChild(t, 0, false)
+	require.Empty(t, materialize(t, after(t, journal, "write"), Synced))
+	require.Empty(t, materialize(t, after(t, journal, "sync the log"), Synced), "its directory was not synced")
+	require.Equal(t, "abCDef", materialize(t, after(t, journal, "sync the directories"), Synced)["store/1.log"])
+	require.Equal(t, "abCDef", materialize(t, after(t, journal, "rename"), Synced)["store/1.log"], "under its old name")
+	require.Zero(t, after(t, journal, "write in the midst").Syncs())
+	require.Equal(t, 3, after(t, journal, "sync the directories").Syncs())
+	require.Equal(t, 3, after(t, journal, "write anew").Syncs())
 }
 
 func TestACallFails(t *testing.T) {
-	whole, _ := watched(t, 0, false)
+	whole, _ := runChild(t, 0, false)
 	calls := len(slices.DeleteFunc(slices.Clone(whole), func(o Operation) bool { return o.Kind == Note }))
 	require.Greater(t, calls, 20)
-	for _, ever := range []bool{false, true} {
+	for _, persistent := range []bool{false, true} {
 		for at := 1; at <= calls; at += 3 {
-			journal, _ := watched(t, at, ever)
+			journal, _ := runChild(t, at, persistent)
 			var failed []Operation
-			complained := false
+			reported := false
 			for _, o := range journal {
-				if o.Failed == syscall.ENOSPC {
+				if o.Errno == syscall.ENOSPC {
 					failed = append(failed, o)
 				}
-				complained = complained || o.Kind == Note && strings.Contains(o.To, syscall.ENOSPC.Error())
+				reported = reported || o.Kind == Note && strings.Contains(o.To, syscall.ENOSPC.Error())
 			}
 			require.NotEmpty(t, failed, "call %d", at)
-			if !ever {
+			if !persistent {
 				require.Len(t, failed, 1, "call %d", at)
 			}
 			// The standard library tries another way to remove a name.
-			removed := failed[0].Kind == Unlink && !ever
-			require.True(t, complained || removed, "call %d, %v: nobody was told", at, failed)
+			removed := failed[0].Kind == Unlink && !persistent
+			require.True(t, reported || removed, "call %d, %v: nobody was told", at, failed)
 		}
 	}
 }
 
 func TestAFailedSyncIsNotMadeUpForByTheNext(t *testing.T) {
 	m := NewImage()
-	require.NoError(t, m.Apply(Operation{Kind: Open, Path: "log", File: 7, Flags: syscall.O_CREAT}))
-	require.NoError(t, m.Apply(Operation{Kind: Open, Path: ".", File: 8}))
-	require.NoError(t, m.Apply(Operation{Kind: Sync, File: 8}))
-	require.NoError(t, m.Apply(Operation{Kind: Write, File: 7, Data: []byte("lost")}))
-	require.NoError(t, m.Apply(Operation{Kind: Sync, File: 7, Failed: syscall.EIO}))
-	require.NoError(t, m.Apply(Operation{Kind: Write, File: 7, Offset: 4, Data: []byte("kept")}))
-	require.NoError(t, m.Apply(Operation{Kind: Sync, File: 7}))
-	require.Equal(t, map[string]string{"log": "\x00\x00\x00\x00kept"}, leave(t, m, Synced))
-	require.Equal(t, map[string]string{"log": "lostkept"}, leave(t, m, All), "it can be read until the power is lost")
+	require.NoError(t, m.Apply(Operation{Kind: Open, Path: "log", FD: 7, Flags: syscall.O_CREAT}))
+	require.NoError(t, m.Apply(Operation{Kind: Open, Path: ".", FD: 8}))
+	require.NoError(t, m.Apply(Operation{Kind: Sync, FD: 8}))
+	require.NoError(t, m.Apply(Operation{Kind: Write, FD: 7, Data: []byte("lost")}))
+	require.NoError(t, m.Apply(Operation{Kind: Sync, FD: 7, Errno: syscall.EIO}))
+	require.NoError(t, m.Apply(Operation{Kind: Write, FD: 7, Offset: 4, Data: []byte("kept")}))
+	require.NoError(t, m.Apply(Operation{Kind: Sync, FD: 7}))
+	require.Equal(t, map[string]string{"log": "\x00\x00\x00\x00kept"}, materialize(t, m, Synced))
+	require.Equal(t, map[string]string{"log": "lostkept"}, materialize(t, m, All), "it can be read until the power is lost")
 }
