@@ -60,7 +60,7 @@ func (d *disk) watch(ctx context.Context) {
 	for {
 		now := time.Now()
 		if d.short.Load() != nil {
-			d.handOver(now)
+			d.handOver(ctx, now)
 		}
 		again.Reset(onBeat(now, lookAgain(d.free.Load())))
 		select {
@@ -102,20 +102,12 @@ func (d *disk) look() {
 }
 
 // handOver offers what this node leads to other members.
-func (d *disk) handOver(now time.Time) {
+func (d *disk) handOver(ctx context.Context, now time.Time) {
 	n := d.node
 	for i, r := range n.replicas {
-		o := &d.offers[i]
-		if _, leads := r.leads(); !o.due(now, leads, offerPause*n.cfg.ElectionTimeout) {
-			continue
+		if _, leads := r.leads(); d.offers[i].due(now, leads, offerPause*n.cfg.ElectionTimeout) {
+			n.startTransfer(ctx, r)
 		}
-		to, ok := o.successor(n.cfg.Members, n.cfg.Node)
-		if !ok {
-			return // a single node has nobody
-		}
-		// The engine takes it as a wish; what came of it is seen from who leads.
-		// It refuses while another one is pending, and then it is made again.
-		_ = n.Transfer(r.group, to)
 	}
 }
 

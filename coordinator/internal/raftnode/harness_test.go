@@ -10,6 +10,7 @@ import (
 	"reflect"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -169,7 +170,7 @@ func (p *peer) config() Config {
 			return statemachine.Bootstrap{Group: group, Epoch: 1, Members: c.members}
 		},
 		ElectionTimeout: c.election(),
-		Clock:           clock.System{},
+		Clock:           runtimeClock{},
 		Logger:          slog.New(slog.NewTextHandler(p.log, nil)),
 		Sink:            func(group statemachine.GroupID) backend.Sink { return p.sinks[group-1] },
 	}
@@ -210,6 +211,18 @@ func hello(id statemachine.NodeID, incarnation statemachine.Incarnation) transpo
 }
 
 func (p *peer) dir() string { return filepath.Join(p.cluster.dir, fmt.Sprintf("node-%d", p.id)) }
+
+// runtimeClock follows package time, so it advances with a synctest bubble.
+type runtimeClock struct{}
+
+func (runtimeClock) Now() clock.Instant { return clock.Instant(time.Now().UnixNano()) }
+
+// simulate runs a subtest on a fake clock. Dragonboat and the in-memory network
+// run unchanged, but timeouts cost no real time and do not depend on CPU load.
+func simulate(t *testing.T, name string, test func(*testing.T)) {
+	t.Helper()
+	t.Run(name, func(t *testing.T) { synctest.Test(t, test) })
+}
 
 // start opens the store and the node, as the next incarnation.
 func (p *peer) start() error {
@@ -425,4 +438,13 @@ next:
 	}
 	require.FailNow(c.t, "no other node runs")
 	return nil
+}
+
+// delay sets the one-way latency between all nodes.
+func (c *cluster) delay(d time.Duration) {
+	for _, from := range c.members {
+		for _, to := range c.members {
+			c.network.Delay(c.address(from), c.address(to), d, d)
+		}
+	}
 }

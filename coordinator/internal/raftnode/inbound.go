@@ -78,6 +78,9 @@ func (i *inbound) receiveMessages(from transport.Peer, frame []byte) error {
 		if err := i.check(from, m.ShardID, m.From, m.To); err != nil {
 			return fmt.Errorf("%w: from %s: %w", errUnwanted, from, err)
 		}
+		if t := transferFor(i.replicas, &m); t != nil {
+			t.setReachable(statemachine.NodeID(m.From), true)
+		}
 	}
 	batch.Requests = slices.DeleteFunc(batch.Requests, func(m raftpb.Message) bool {
 		return i.isMistaken(m) || i.crossings.postpones(batch, m)
@@ -91,6 +94,9 @@ func (i *inbound) receiveMessages(from transport.Peer, frame []byte) error {
 // and a follower that is just being sent a snapshot, or that goes on after a long pause,
 // may believe it.
 func (i *inbound) isMistaken(m raftpb.Message) bool {
+	if m.Type == raftpb.TimeoutNow {
+		return !i.replicas[m.ShardID-1].acceptTimeoutNow(m.Term)
+	}
 	return m.Type == raftpb.Quiesce && i.replicas[m.ShardID-1].occupied()
 }
 

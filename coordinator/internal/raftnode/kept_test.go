@@ -42,7 +42,7 @@ func TestStreamsThatTheEngineCloses(t *testing.T) {
 			}
 			return "", errors.New("nobody knows")
 		},
-		election: 10 * patience,
+		election: 10 * patience, replicas: atRest(1),
 	}
 	l := factory.Create(config.NodeHostConfig{}, func(raftpb.MessageBatch) {}, nil)
 	send := func(address string) {

@@ -157,14 +157,14 @@ func TestUnknownGroups(t *testing.T) {
 // transfer makes a node the leader. A transfer is a wish: the engine drops it when
 // the target does not take over within an election timeout. So it is asked for
 // again.
-func (c *cluster) transfer(to *peer) {
+func (c *cluster) transfer(group statemachine.GroupID, to *peer) {
 	c.t.Helper()
-	for deadline := time.Now().Add(patience); c.leader(1) != to; {
+	for deadline := time.Now().Add(patience); c.leader(group) != to; {
 		require.Less(c.t, time.Now(), deadline, "waited too long for the transfer")
-		if err := c.leader(1).node.Transfer(1, to.id); !errors.Is(err, ErrNotReady) { // one is under way
+		if err := c.leader(group).node.Transfer(group, to.id); !errors.Is(err, ErrNotReady) { // one is under way
 			require.NoError(c.t, err)
 		}
-		to.pause(1)
+		to.pause(group)
 	}
 }
 
@@ -172,7 +172,7 @@ func TestTransferMovesTheLeader(t *testing.T) {
 	t.Parallel()
 	c := start(t, 3, steady())
 	to := c.other(c.leader(1))
-	c.transfer(to)
+	c.transfer(1, to)
 	to.sinks[0].await(t, "word of the transfer", func() bool {
 		n := len(to.sinks[0].leaders)
 		return n > 0 && to.sinks[0].leaders[n-1].Leader == to.id

@@ -19,7 +19,6 @@ const (
 //	leads --offered--> leads: nobody took it; offered again after the pause
 //	                   does not lead --> leads: it came back; the pause doubles
 type offer struct {
-	succession
 	at    time.Time // of the last one; zero: there was none
 	pause time.Duration
 	taken bool // since then another member led, or nobody

@@ -47,7 +47,7 @@ func (o *office) run(ctx context.Context) {
 		if !o.held() && !o.take(ctx, leader.Term) {
 			continue
 		}
-		o.work()
+		o.work(ctx)
 	}
 }
 
@@ -74,7 +74,7 @@ func (o *office) leave() {
 // proposes is dropped or names what it saw.
 func (o *office) take(ctx context.Context, term uint64) bool {
 	if err := o.node.barrier(ctx, o.replica.group, o.node.cfg.ElectionTimeout); err != nil {
-		o.handOverIfStuck(true) // a barrier waits for the apply loop, too
+		o.handOverIfStuck(ctx, true) // the barrier also waits for the apply loop
 		o.timer.Reset(o.node.cfg.ElectionTimeout / 10)
 		return false
 	}
@@ -94,7 +94,7 @@ func (o *office) take(ctx context.Context, term uint64) bool {
 
 // work proposes what is due and sets the timer for the next look, which may be
 // earlier than it has to be: offices look together.
-func (o *office) work() {
+func (o *office) work(ctx context.Context) {
 	r := o.replica
 	plan, wait := o.due()
 	if plan.Barrier {
@@ -102,13 +102,7 @@ func (o *office) work() {
 		o.timer.Reset(0)
 		return
 	}
-	if o.handOverIfStuck(len(plan.Batches) > 0) {
-		// The engine's member that is asked refuses while it has an entry that it
-		// has not applied, so nothing new goes to it along with the question. What
-		// is due is proposed again later.
-		o.timer.Reset(wait)
-		return
-	}
+	o.handOverIfStuck(ctx, len(plan.Batches) > 0)
 	for _, commands := range plan.Batches {
 		data, err := statemachine.AppendBatch(nil, statemachine.Batch{Commands: commands})
 		if err != nil {
@@ -125,20 +119,12 @@ func (o *office) work() {
 // handOverIfStuck asks for another leader when this one does not apply what it
 // proposes, and reports whether it has asked. The engine takes it as a wish; if
 // nothing comes of it, the next member is asked after another while.
-func (o *office) handOverIfStuck(proposed bool) bool {
+func (o *office) handOverIfStuck(ctx context.Context, proposed bool) {
 	r := o.replica
-	if !o.stall.stands(time.Now(), proposed, r.counters.applied.Load(), 2*o.node.retry()) {
-		return false
+	if o.stall.stands(time.Now(), proposed, r.counters.applied.Load(), 2*o.node.retry()) && len(o.node.cfg.Members) > 1 {
+		o.node.log.Warn("apply loop stalled; transferring leadership", "group", r.group)
+		o.node.startTransfer(ctx, r)
 	}
-	to, ok := o.stall.successor(o.node.cfg.Members, r.node)
-	if !ok {
-		return false
-	}
-	o.node.log.Warn("this leader does not apply what it proposes; another one is asked for", "group", r.group, "to", to)
-	if err := o.node.Transfer(r.group, to); err != nil {
-		o.node.log.Warn("can't ask for another leader", "group", r.group, "cause", err)
-	}
-	return true
 }
 
 // due asks the proposer, with the machine and it standing still. It returns

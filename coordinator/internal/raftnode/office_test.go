@@ -141,7 +141,7 @@ func TestOffice(t *testing.T) {
 		dead.stop()
 		c.everywhere(1) // before the clocks move
 		for range 6 {   // in each third of the TTL, until twice the TTL has passed
-			c.transfer(c.other(dead, c.leader(1)))
+			c.transfer(1, c.other(dead, c.leader(1)))
 			clocks.ahead(time.Hour / 3)
 		}
 		sink := c.other(dead).sinks[0]

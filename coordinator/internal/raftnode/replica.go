@@ -68,8 +68,14 @@ type replica struct {
 	savingMu  sync.Mutex
 	estranged error
 
-	leaderMu sync.Mutex
-	leader   backend.LeaderInfo
+	transfer         atomic.Pointer[transfer] // nil unless a leadership transfer is running
+	transferAttempts atomic.Uint32
+
+	leaderMu       sync.Mutex
+	leader         backend.LeaderInfo
+	resigned       bool
+	timeoutNowTerm uint64 // term of the last accepted TimeoutNow
+	timeoutNowAt   time.Time
 }
 
 // openReplica loads the machine of a group from the store.

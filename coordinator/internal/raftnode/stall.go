@@ -14,7 +14,6 @@ type stall struct {
 	watching bool
 	applied  uint64    // applied index when watching began
 	since    time.Time // when watching began
-	succession
 }
 
 // stands reports whether nothing was applied here for bound, although

@@ -1,0 +1,297 @@
+package raftnode
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/lni/dragonboat/v4"
+	"github.com/lni/dragonboat/v4/raftpb"
+
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+// Dragonboat makes one transfer attempt per election timeout and drops proposals
+// until the attempt ends. It sends the target a single TimeoutNow message, which
+// the target ignores if it has committed entries left to apply. A dead, lagging
+// or busy target therefore stalls the group for an election timeout.
+//
+// transferLeadership avoids the stall. It chooses the target from the heartbeats
+// that pass through the transport, repeats TimeoutNow until the target
+// campaigns, and moves on to another member if it does not. Extra TimeoutNow
+// messages are safe: they carry the leader's term and only start an election.
+
+// Time limits of a transfer, in ticks.
+const (
+	// stragglerTicks is how long to wait for all peers before choosing among
+	// those that have responded.
+	stragglerTicks = 1
+	// quorumTicks is how long to wait for a quorum and a caught-up peer.
+	quorumTicks = electionTicks / 2
+	// campaignTicks is how long a target has to start its campaign, not counting
+	// network delay. Moving on too early risks a split vote.
+	campaignTicks = 2
+	// resendTicks is how long TimeoutNow is repeated. It ends before Dragonboat
+	// accepts proposals again, because a target that lacks an entry could depose
+	// the leader and then lose the election.
+	resendTicks = electionTicks - 2
+)
+
+// Resign transfers every leadership of this node to a reachable, caught-up
+// member, spreading the groups across members. It prepares for Close: from then
+// on the node ignores transfers to itself, although it still votes.
+//
+// Resign blocks until other members lead, ctx ends, or the transfers fail. It
+// returns promptly if there is no other member or if too few peers accept
+// connections to form a quorum. It waits up to half an election timeout for
+// peers that are connected but do not respond.
+func (n *Node) Resign(ctx context.Context) {
+	var wg sync.WaitGroup
+	led := 0
+	for _, r := range n.replicas {
+		r.resign()
+		campaigning := func() bool { return r.campaigning(campaignTicks * n.cfg.tick()) }
+		if !campaigning() {
+			if _, leads := r.leads(); !leads {
+				continue
+			}
+		}
+		rotation := led
+		led++
+		wg.Go(func() {
+			n.poll(ctx, func() bool { return !campaigning() })
+			n.transferLeadership(ctx, r, rotation)
+		})
+	}
+	wg.Wait()
+}
+
+// startTransfer runs transferLeadership in the background. Successive calls
+// prefer different members, in case one of them passes the leadership back.
+func (n *Node) startTransfer(ctx context.Context, r *replica) {
+	rotation := int(r.group) + int(r.transferAttempts.Add(1))
+	n.own.Go(func() { n.transferLeadership(ctx, r, rotation) })
+}
+
+// transferLeadership moves the leadership of r's group to another member, if this
+// node has it. The rotation selects among equally suitable members.
+func (n *Node) transferLeadership(ctx context.Context, r *replica, rotation int) {
+	t := n.beginTransfer(ctx, r)
+	if t == nil {
+		return
+	}
+	defer r.transfer.Store(nil)
+
+	candidates, roundTrip := n.findCandidates(ctx, r, t)
+	if len(candidates) == 0 {
+		return
+	}
+	target := candidates[rotation%len(candidates)]
+	// An error other than ErrClosed means that another transfer is pending. That
+	// one also pauses proposals, and the loop below recovers if it fails.
+	_ = n.Transfer(r.group, target)
+
+	tick, start := n.cfg.tick(), time.Now()
+	chosen := start
+	n.poll(ctx, func() bool {
+		leader, leads := r.leads()
+		switch {
+		case leader.Leader != 0 && leader.Term > t.term:
+			return true
+		case !leads || time.Since(start) >= resendTicks*tick:
+			t.setTarget(0) // keep waiting: the election may need this node's vote
+		case time.Since(chosen) >= campaignTicks*tick+2*roundTrip:
+			if candidates, _, _ = t.tally(); len(candidates) > 0 {
+				target = candidates[(slices.Index(candidates, target)+1)%len(candidates)]
+			}
+			t.setTarget(target)
+			chosen = time.Now()
+		default:
+			n.wake(r) // sends the heartbeat that carries TimeoutNow
+		}
+		return time.Since(start) >= n.cfg.ElectionTimeout
+	})
+}
+
+// beginTransfer waits for any earlier transfer to end and attaches a new one to
+// r. It returns nil if there is nothing to transfer.
+func (n *Node) beginTransfer(ctx context.Context, r *replica) *transfer {
+	if len(n.cfg.Members) == 1 || !n.gate.enter() {
+		return nil
+	}
+	log, err := n.host.GetLogReader(uint64(r.group))
+	n.gate.leave()
+	if err != nil {
+		return nil
+	}
+	t := &transfer{log: log, peers: make(map[statemachine.NodeID]peerProgress)}
+	for _, member := range n.cfg.Members {
+		if member != n.cfg.Node {
+			t.peers[member] = peerProgress{}
+		}
+	}
+	n.poll(ctx, func() bool {
+		leader, leads := r.leads()
+		t.term = leader.Term
+		_, t.startIndex = log.GetRange()
+		return !leads || r.transfer.CompareAndSwap(nil, t)
+	})
+	if r.transfer.Load() != t {
+		return nil
+	}
+	return t
+}
+
+// findCandidates sends heartbeats until it knows which peers can take over. It
+// returns them, or none if no transfer can succeed, and the time that a quorum
+// took to respond. The group keeps serving requests meanwhile.
+func (n *Node) findCandidates(ctx context.Context, r *replica, t *transfer) (candidates []statemachine.NodeID, roundTrip time.Duration) {
+	tick, start := n.cfg.tick(), time.Now()
+	needed := len(n.cfg.Members) / 2 // peers that form a quorum with this node
+	n.poll(ctx, func() bool {
+		if leader, leads := r.leads(); !leads || leader.Term != t.term {
+			return true
+		}
+		ready, responded, pending := t.tally()
+		elapsed := time.Since(start)
+		late := elapsed >= stragglerTicks*tick
+		if late {
+			// Unreachable may be stale, so it counts only against a silent peer.
+			pending = slices.DeleteFunc(pending, n.cfg.Unreachable)
+		}
+		if responded < needed {
+			roundTrip = elapsed
+		} else if len(ready) > 0 && (late || len(ready) == responded+len(pending)) {
+			candidates = ready
+			return true
+		}
+		n.wake(r) // sends heartbeats now, even if the group is quiesced
+		return responded+len(pending) < needed || elapsed >= quorumTicks*tick
+	})
+	return candidates, roundTrip
+}
+
+// poll calls done ten times per tick until it returns true, ctx ends or the Node
+// closes.
+func (n *Node) poll(ctx context.Context, done func() bool) {
+	for ctx.Err() == nil && !done() {
+		select {
+		case <-time.After(n.cfg.tick() / 10):
+		case <-ctx.Done():
+		case <-n.closing:
+			return
+		}
+	}
+}
+
+// transfer holds what the transport has observed since a leadership transfer
+// began. Nothing is tracked at other times.
+type transfer struct {
+	log        dragonboat.ReadonlyLogReader
+	term       uint64
+	startIndex uint64 // last log index when the transfer began
+
+	mu     sync.Mutex
+	peers  map[statemachine.NodeID]peerProgress
+	target statemachine.NodeID // recipient of repeated TimeoutNow messages, or 0
+}
+
+type peerProgress struct {
+	responded bool // answered a heartbeat
+	down      bool // the last dial failed
+	caughtUp  bool // has the log up to startIndex
+}
+
+// tally returns the peers that can take over in ascending order, the number of
+// peers that have responded, and the peers that may still respond.
+func (t *transfer) tally() (ready []statemachine.NodeID, responded int, pending []statemachine.NodeID) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for id, p := range t.peers {
+		switch {
+		case p.down:
+		case !p.responded:
+			pending = append(pending, id)
+		default:
+			responded++
+			if p.caughtUp {
+				ready = append(ready, id)
+			}
+		}
+	}
+	slices.Sort(ready)
+	return ready, responded, pending
+}
+
+func (t *transfer) setTarget(target statemachine.NodeID) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.target = target
+}
+
+// setReachable records a heartbeat response from a peer, or a failure to dial it.
+func (t *transfer) setReachable(peer statemachine.NodeID, reachable bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	p := t.peers[peer]
+	p.responded, p.down = reachable, !reachable
+	t.peers[peer] = p
+}
+
+// observeSend inspects an outgoing message and reports whether a TimeoutNow
+// should follow it.
+func (t *transfer) observeSend(m *raftpb.Message) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	to := statemachine.NodeID(m.To)
+	if m.Type == raftpb.TimeoutNow {
+		// Dragonboat's own TimeoutNow proves that it has paused proposals.
+		t.target = to
+		return false
+	}
+	// A heartbeat's commit index is capped at the peer's match index.
+	p := t.peers[to]
+	p.caughtUp = m.Commit >= t.startIndex
+	t.peers[to] = p
+	_, last := t.log.GetRange()
+	return to == t.target && m.Commit >= last
+}
+
+// transferFor returns the running transfer that m is relevant to, or nil.
+func transferFor(replicas []*replica, m *raftpb.Message) *transfer {
+	if m.Type != raftpb.Heartbeat && m.Type != raftpb.HeartbeatResp && m.Type != raftpb.TimeoutNow {
+		return nil
+	}
+	if t := replicas[m.ShardID-1].transfer.Load(); t != nil && t.term == m.Term {
+		return t
+	}
+	return nil
+}
+
+// resign makes the replica ignore future TimeoutNow messages.
+func (r *replica) resign() {
+	r.leaderMu.Lock()
+	defer r.leaderMu.Unlock()
+	r.resigned = true
+}
+
+// acceptTimeoutNow reports whether a TimeoutNow from the leader of term may be
+// delivered, and records it if so.
+func (r *replica) acceptTimeoutNow(term uint64) bool {
+	r.leaderMu.Lock()
+	defer r.leaderMu.Unlock()
+	if !r.resigned {
+		r.timeoutNowTerm, r.timeoutNowAt = term, time.Now()
+	}
+	return !r.resigned
+}
+
+// campaigning reports whether a TimeoutNow that was accepted less than maxAge ago
+// may still make this replica the leader.
+func (r *replica) campaigning(maxAge time.Duration) bool {
+	r.leaderMu.Lock()
+	defer r.leaderMu.Unlock()
+	decided := r.leader.Leader != 0 && r.leader.Term > r.timeoutNowTerm
+	return !decided && time.Since(r.timeoutNowAt) < maxAge
+}
