@@ -1,148 +1,94 @@
-// Package transport carries frames from node to node, over TCP or in memory.
-// It knows nothing of Raft, leases or keys.
+// Package transport carries frames between Palisade nodes, over TCP with mutual
+// TLS or in memory. It is independent of Raft and of the lock protocol.
 //
-// # Words
+// Most applications only use [TLS] or [Insecure], to configure a coordinator.
+// Tests can use [Memory] to run a cluster in one process and inject faults.
 //
-//   - An address is where a node listens. One network has at most one listener
-//     at an address.
-//   - A link carries frames of one kind, one way, from the address that dialled
-//     it to the listener it reached. Two nodes that talk have links both ways.
-//   - A frame is the bytes of one Send, delivered as the bytes of one Receive.
-//   - A direction is an ordered pair of addresses. All links from the first to
-//     the second belong to it.
-//   - A hello is what a node says of itself before the first frame, and a member
-//     a node with a hello. A peer is the other side, with what it said.
+// # Delivery guarantees
 //
-// # Rules of every network
+// A [Conn] is a one-way connection from a dialer to a listener. A frame is the
+// payload of one Send call. Every [Network] provides the following guarantees,
+// which package transporttest checks:
 //
-//  1. Frames of one link arrive unchanged, each at most once, in the order they
-//     were sent. One that is lost is lost with all after it: the link breaks.
+//  1. Frames on a connection arrive unchanged, in order and at most once. If a
+//     frame is lost, the connection breaks and all later frames are lost too.
+//  2. A broken connection stays broken. Send eventually returns an error, and the
+//     caller must dial again. The error does not indicate which earlier frames
+//     arrived. The receiver is not notified.
+//  3. Receive is called sequentially for each connection. A handler that blocks
+//     delays only that connection.
+//  4. A connection buffers at most 2*[MaxFrameBytes] bytes, excluding socket
+//     buffers. Send blocks while the buffer is full.
+//  5. Closing a connection still delivers its buffered frames. Closing a listener
+//     breaks its connections, discards their frames and waits for running Receive
+//     calls.
+//  6. No frame is delivered until both endpoints have accepted the handshake. The
+//     listener checks the cluster ID and the protocol version, then calls
+//     [Endpoint.Admit]; the dialer then does the same. Both sides learn the code
+//     and reason of a rejection.
 //
-//  2. A link that is broken stays broken. Send says so, though over a wire the
-//     news may need a while; dial again. Nothing tells the receiver. So an
-//     error of Send leaves open which of the frames sent before it arrived.
+// # TCP handshake
 //
-//  3. Receive is called for one frame of a link after the other, never
-//     concurrently, and each link has its own turn: a handler that blocks for
-//     one holds up that link and nothing else.
-//
-//  4. A link holds at most 2*FrameBytesMax bytes that were sent and not yet
-//     received, besides what the sockets of the system hold. Past that Send
-//     blocks, until there is room or the link ends.
-//
-//  5. Closing a link is orderly: what was sent before still arrives, unless the
-//     link breaks. Closing a listener is not: its links break, and what they
-//     held is lost. When it returns no Receive runs and none will begin.
-//
-//  6. Between members the first frame comes after both have said yes. The
-//     acceptor judges first, by the clusters, then the versions, then Admit;
-//     after its yes the dialler judges alike. A no reaches both sides with its
-//     code and its reason, and Receive gets the peer that was judged.
-//
-// Package transporttest holds these rules as tests.
-//
-// # The network in memory
-//
-// Memory is a network inside one process, with faults to be set for each
-// direction while links are open:
-//
-//	fault      frames of the direction            dials of the direction
-//	Cut        links break, what they held is     fail at once
-//	           lost
-//	BlackHole  vanish, Send returns nil           wait until healed, as do those
-//	                                              of the opposite direction
-//	Delay      arrive later, still in order       -
-//	Drop       vanish with a probability          -
-//	Duplicate  arrive twice with a probability    -
-//
-// BlackHole, Drop and Duplicate break rule 1 on purpose. A black hole swallows
-// packets, and a dial needs one each way: the request and the answer. So
-// a hole from a to b leaves the open links from b to a in order, but no new
-// link comes about between the two.
-//
-// What members say to one another before the first frame crosses the network
-// too: a dial through a black hole waits before anybody is judged, and a fault
-// that begins in between holds the answer up or ends the dial. Memory.Join makes
-// a member; without it a node has no hello, is not judged and judges nobody.
-//
-// A fault decides about a frame when it is sent. What is on its way when a
-// fault begins or ends is not touched; only Cut and a closing listener lose it.
-//
-// Everything random comes from the seed, by one source for each direction. The
-// same frames sent in the same order in a direction meet the same fates.
-//
-// # The network over TCP
-//
-// TCP is the network between processes. A link is one connection, which its
-// sender dials; frames go one way on it. Before the first frame both sides
-// learn who the other is, and either may refuse:
-//
-//	dialler                         acceptor
-//	   | TLS, or the preface            |    TLS 1.3, both certificates verified
-//	   |------------------------------->|    by CAFile; ALPN names the kind
+//	dialer                          listener
+//	   | TLS 1.3 or plaintext preface   |
+//	   |------------------------------->|
 //	   | hello                          |
-//	   |------------------------------->|    judges: certificate = hello, same
-//	   |                  hello, answer |    cluster, a version in common,
-//	   |<-------------------------------|    Admit, not too many links
-//	   | answer                         |    judges alike
+//	   |------------------------------->|  checks certificate, cluster ID,
+//	   |                   hello, reply |  version, Admit, connection limit
+//	   |<-------------------------------|
+//	   | reply                          |
 //	   |------------------------------->|
 //	   | frames                         |
 //	   |------------------------------->|
 //
-// An answer that is not yes carries the reason, and nothing follows it. An
-// acceptor that refuses before it has read a hello sends its answer alone.
+// A side that rejects the handshake sends nothing after its reply. A listener
+// that rejects before reading a valid hello omits its own hello.
 //
-// What a node is, is told by its certificate: the URI SAN of NodeURI has to
-// name the configured cluster and the node of the hello. Host names and
-// addresses play no part in it. The Address that a handler gets is what the
-// dialler calls itself. The files are looked at in every handshake and read
-// again when they have changed; links that are open stay.
+// A node is authenticated by the URI SAN of its certificate (see [NodeURI]),
+// which must match the configured cluster name and the node ID in its hello. Host
+// names and addresses are not verified.
 //
-// What a stranger can cost: at most 128 connections of a listener are in their
-// handshake; when more come, the oldest of the busiest source is closed, and
-// each is closed after TCPConfig.Handshake. Nothing is allocated for a length
-// that was only announced. No error of a connection ends more than that
-// connection, and none of Accept ends the listener.
+// Unauthenticated clients can consume only bounded resources. A listener allows
+// 128 pending handshakes, each limited to [TCPConfig.HandshakeTimeout], and
+// evicts the oldest one from the busiest source when more arrive. Frame buffers
+// grow as data arrives, regardless of the declared length.
 //
-// What is lost without a word is noticed after about TCPConfig.Stall: a peer
-// that is gone, one that takes nothing, one that stops inside a frame.
+// # Wire format
 //
-// # Wire formats over TCP
+// Integers are big-endian. An incompatible change requires new ALPN protocol
+// names and a new preface.
 //
-// Numbers are big-endian. The formats change only together with the names in
-// ALPN and the preface, or where it says so below.
-//
-// The kind is told by ALPN, palisade-messages/1 or palisade-chunks/1, and
-// without TLS by a preface, the first bytes of the dialler:
+// With TLS, ALPN selects the connection's [Kind]: palisade-messages/1 or
+// palisade-chunks/1. Without TLS, the dialer sends a preface:
 //
 //	+----------------+----------+
-//	| "palisade"     | kind     |   kind: 1 messages, 2 chunks
+//	| "palisade"     | kind     |   kind: 1 Raft, 2 snapshot
 //	| 8 bytes        | 1 byte   |
 //	+----------------+----------+
 //
-// All that follows is frames. The checksum is CRC-32C over the length and the
-// bytes; a frame has at most FrameBytesMax bytes, 4096 before both have said
-// yes:
+// The rest of the stream consists of frames. The checksum is the CRC-32C of the
+// length and the payload. The payload is limited to 4096 bytes during the
+// handshake and to MaxFrameBytes afterwards:
 //
 //	+----------+----------+------------------+
-//	| length n | checksum | bytes            |
+//	| length n | checksum | payload          |
 //	| 4 bytes  | 4 bytes  | n bytes          |
 //	+----------+----------+------------------+
 //
-// A hello, as the bytes of a frame:
+// The payload of a hello is:
 //
 //	+--------+--------+----------+---------+-----------+
-//	| 0x01   | form   | cluster  | node    | directory |
+//	| 0x01   | format | cluster  | node    | directory |
 //	| 1 byte | 1 byte | 32 bytes | 8 bytes | 16 bytes  |
 //	+--------+--------+----------+---------+-----------+
 //	+-------------+----------+---------+---------+--------+
-//	| incarnation | start    | lowest  | highest | fields |
+//	| incarnation | boot ID  | lowest  | highest | fields |
 //	| 8 bytes     | 16 bytes | 2 bytes | 2 bytes |        |
 //	+-------------+----------+---------+---------+--------+
 //
-// The form is 1; another is refused. Cluster, node, directory, incarnation and
-// start are not all zero, and 1 <= lowest <= highest: the versions of what is
-// inside of frames. The fields fill the rest, in the order of their tags, each at most once:
+// The format must be 1. Cluster, node, directory, incarnation and boot ID must be
+// nonzero. The protocol versions must satisfy 1 <= lowest <= highest. Fields
+// follow in strictly increasing tag order:
 //
 //	+---------+----------+---------+
 //	| tag     | length n | value   |
@@ -150,16 +96,14 @@
 //	+---------+----------+---------+
 //
 //	tag     value
-//	0x0001  the dialler's own address, 1 to 512 bytes of UTF-8; of diallers only
-//	0x0002  what the cluster is the hash of, 1 to 2048 bytes; may be left out
+//	0x0001  dialer's address, 1 to 512 bytes of UTF-8; sent only by the dialer
+//	0x0002  bootstrap config, 1 to 2048 bytes; optional
 //
-// A tag that is not known is skipped below 0x8000, and the hello refused from
-// 0x8000 on. So a later version can add what the earlier may overlook, and
-// what it must not.
+// Unknown tags below 0x8000 are ignored. Any other unknown tag causes a
+// rejection, so later versions can add both optional and mandatory fields.
 //
-// An answer, as the bytes of a frame. Code 0 is yes and has no reason; the
-// codes are those of type Code; the reason has at most ReasonBytesMax bytes,
-// of which a reader takes what is printable UTF-8:
+// The payload of a reply is a [Code] and up to [MaxReasonBytes] bytes of
+// printable UTF-8. Code 0 accepts the handshake and has no reason:
 //
 //	+--------+---------+--------+
 //	| 0x02   | code    | reason |

@@ -9,7 +9,7 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-// printer is a handler that prints what arrives.
+// printer is a handler that prints one frame.
 type printer struct{ done chan struct{} }
 
 func (p printer) Receive(from transport.Peer, kind transport.Kind, frame []byte) error {
@@ -18,8 +18,8 @@ func (p printer) Receive(from transport.Peer, kind transport.Kind, frame []byte)
 	return nil
 }
 
-// A black hole swallows a frame without an error; after healing the same link
-// goes on.
+// A black hole drops frames without an error. The connection works again after
+// the fault is healed.
 func ExampleMemory() {
 	network := transport.NewMemory(1)
 	defer network.Close()
@@ -28,17 +28,17 @@ func ExampleMemory() {
 		fmt.Println(err)
 		return
 	}
-	link, err := network.Dial(context.Background(), "a", "b", transport.KindRaft)
+	conn, err := network.Dial(context.Background(), "a", "b", transport.KindRaft)
 	if err != nil {
 		fmt.Println(err)
 		return
 	}
-	defer link.Close()
+	defer conn.Close()
 
 	network.BlackHole("a", "b")
-	fmt.Println(link.Send([]byte("lost")))
+	fmt.Println(conn.Send([]byte("lost")))
 	network.Heal("a", "b")
-	fmt.Println(link.Send([]byte("hello")))
+	fmt.Println(conn.Send([]byte("hello")))
 	<-p.done
 	stats := network.Stats("a", "b")
 	fmt.Println("sent", stats.Sent, "delivered", stats.Delivered, "dropped", stats.Dropped)
@@ -49,8 +49,8 @@ func ExampleMemory() {
 	// sent 2 delivered 1 dropped 1
 }
 
-// Two nodes over TCP. In production TLS names three files; here it says that
-// plaintext is meant.
+// This example connects two nodes and rejects a third. It uses plaintext for
+// brevity; production clusters should configure TLS.
 func ExampleTCP() {
 	node := func(id uint64, admit func(transport.Peer) error) *transport.TCP {
 		network, err := transport.NewTCP(transport.TCPConfig{
@@ -65,7 +65,7 @@ func ExampleTCP() {
 			TLS: transport.Insecure,
 		})
 		if err != nil {
-			panic(err) // a program would hand it on
+			panic(err)
 		}
 		return network
 	}
@@ -75,10 +75,10 @@ func ExampleTCP() {
 		}
 		return nil
 	}
-	a, b, stranger := node(1, members), node(2, members), node(3, nil)
+	a, b, outsider := node(1, members), node(2, members), node(3, nil)
 	defer a.Close()
 	defer b.Close()
-	defer stranger.Close()
+	defer outsider.Close()
 
 	p := printer{done: make(chan struct{})}
 	listener, err := b.Listen("127.0.0.1:0", p)
@@ -87,22 +87,22 @@ func ExampleTCP() {
 		return
 	}
 	addr := listener.(interface{ Addr() net.Addr }).Addr().String()
-	link, err := a.Dial(context.Background(), "node-1:7400", addr, transport.KindRaft)
+	conn, err := a.Dial(context.Background(), "node-1:7400", addr, transport.KindRaft)
 	if err != nil {
 		fmt.Println(err)
 		return
 	}
-	defer link.Close()
-	fmt.Println(link.Send([]byte("hello")))
+	defer conn.Close()
+	fmt.Println(conn.Send([]byte("hello")))
 	<-p.done
 
-	_, err = stranger.Dial(context.Background(), "node-3:7400", addr, transport.KindRaft)
-	var refused *transport.RejectedError
-	if errors.As(err, &refused) {
-		fmt.Printf("refused by node %d: %s\n", refused.Peer.Node, refused.Reason)
+	_, err = outsider.Dial(context.Background(), "node-3:7400", addr, transport.KindRaft)
+	var rejected *transport.RejectedError
+	if errors.As(err, &rejected) {
+		fmt.Printf("rejected by node %d: %s\n", rejected.Peer.Node, rejected.Reason)
 	}
 	// Unordered output:
 	// <nil>
 	// from node-1:7400 (messages): hello
-	// refused by node 2: node 3 is not a member
+	// rejected by node 2: node 3 is not a member
 }

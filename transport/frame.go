@@ -10,25 +10,21 @@ import (
 	"time"
 )
 
-// Sizes of the wire format of a frame; see the package comment. They never
-// change: another form goes with another ALPN name and preface.
+// frameHeaderBytes is the size of a frame's length and checksum.
 const frameHeaderBytes = 8
 
 const (
-	// frameGrowBytes is how much memory the header of a frame is worth: the
-	// rest is allocated when as much has arrived.
+	// frameGrowBytes caps the initial allocation for a frame. The buffer then grows
+	// as data arrives, so a forged length cannot exhaust memory.
 	frameGrowBytes = 64 << 10
-	// readBufferBytes is the buffer of a connection that is read. Long frames
-	// do not pass through it.
+	// readBufferBytes is the size of a connection's read buffer.
 	readBufferBytes = 16 << 10
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// errFrame says that what came is not a frame.
-var errFrame = errors.New("not a frame")
+var errFrame = errors.New("malformed frame")
 
-// frameHeader returns what goes before a frame on the wire.
 func frameHeader(frame []byte) [frameHeaderBytes]byte {
 	var header [frameHeaderBytes]byte
 	binary.BigEndian.PutUint32(header[:4], uint32(len(frame)))
@@ -36,62 +32,60 @@ func frameHeader(frame []byte) [frameHeaderBytes]byte {
 	return header
 }
 
-// appendFrame appends the wire form of a frame.
+// appendFrame appends a frame's header and payload.
 func appendFrame(to, frame []byte) []byte {
 	header := frameHeader(frame)
 	return append(append(to, header[:]...), frame...)
 }
 
-// frameSum is the checksum of a length on the wire and the frame behind it.
+// frameSum returns the checksum of the encoded length and the payload.
 func frameSum(length, frame []byte) uint32 {
 	return crc32.Update(crc32.Checksum(length, castagnoli), castagnoli, frame)
 }
 
-// frameReader reads frames from a connection, for one goroutine.
+// frameReader reads frames from a connection. It is not safe for concurrent use.
 type frameReader struct {
 	in *bufio.Reader
-	// stall, when it is not zero, bounds each wait for bytes inside a frame,
-	// by a deadline on conn. A wait for the next frame is not bounded.
-	stall time.Duration
-	conn  interface{ SetReadDeadline(time.Time) error }
-	// due says that conn has a deadline of ours.
-	due bool
+	// timeout, if nonzero, limits each read within a frame. Idle time between frames
+	// is unlimited.
+	timeout     time.Duration
+	conn        interface{ SetReadDeadline(time.Time) error }
+	hasDeadline bool
 }
 
-// newFrameReader reads from r without bounds on time.
+// newFrameReader returns a frameReader with no timeout.
 func newFrameReader(r io.Reader) *frameReader {
 	return &frameReader{in: bufio.NewReaderSize(r, readBufferBytes)}
 }
 
-// next waits for a frame of at most bytesMax bytes and returns it in memory of
-// its own, which grows only as bytes arrive. The error is io.EOF when the
-// connection ended between two frames, errFrame when what came is none; then
-// nothing more can be read.
-func (r *frameReader) next(bytesMax int) ([]byte, error) {
+// next reads a frame of at most maxBytes into a new buffer. It returns io.EOF if
+// the stream ends between frames and errFrame for malformed input. The reader is
+// unusable after an error.
+func (r *frameReader) next(maxBytes int) ([]byte, error) {
 	if _, err := r.in.Peek(1); err != nil {
 		return nil, err
 	}
 	header, err := r.header()
 	if err != nil {
-		return nil, inside(err)
+		return nil, noEOF(err)
 	}
 	length := binary.BigEndian.Uint32(header[:4])
-	if uint64(length) > uint64(bytesMax) {
-		return nil, fmt.Errorf("%w: its length is %d bytes, at most %d are allowed here", errFrame, length, bytesMax)
+	if uint64(length) > uint64(maxBytes) {
+		return nil, fmt.Errorf("%w: size %d exceeds limit %d", errFrame, length, maxBytes)
 	}
 	frame, err := r.body(int(length))
 	if err != nil {
-		return nil, inside(err)
+		return nil, noEOF(err)
 	}
 	if want, got := binary.BigEndian.Uint32(header[4:]), frameSum(header[:4], frame); want != got {
-		return nil, fmt.Errorf("%w: its checksum is %08x, its bytes have %08x", errFrame, want, got)
+		return nil, fmt.Errorf("%w: checksum mismatch: header has %08x, computed %08x", errFrame, want, got)
 	}
-	return frame, r.rest()
+	return frame, r.clearDeadline()
 }
 
 func (r *frameReader) header() (header [frameHeaderBytes]byte, err error) {
 	if r.in.Buffered() < frameHeaderBytes {
-		if err := r.hurry(); err != nil {
+		if err := r.extendDeadline(); err != nil {
 			return header, err
 		}
 	}
@@ -108,7 +102,7 @@ func (r *frameReader) body(length int) ([]byte, error) {
 			frame = more
 		}
 		if r.in.Buffered() == 0 {
-			if err := r.hurry(); err != nil {
+			if err := r.extendDeadline(); err != nil {
 				return nil, err
 			}
 		}
@@ -121,26 +115,24 @@ func (r *frameReader) body(length int) ([]byte, error) {
 	return frame, nil
 }
 
-// hurry bounds the next wait for bytes.
-func (r *frameReader) hurry() error {
-	if r.stall == 0 {
+func (r *frameReader) extendDeadline() error {
+	if r.timeout == 0 {
 		return nil
 	}
-	r.due = true
-	return r.conn.SetReadDeadline(time.Now().Add(r.stall))
+	r.hasDeadline = true
+	return r.conn.SetReadDeadline(time.Now().Add(r.timeout))
 }
 
-// rest takes the bound away.
-func (r *frameReader) rest() error {
-	if !r.due {
+func (r *frameReader) clearDeadline() error {
+	if !r.hasDeadline {
 		return nil
 	}
-	r.due = false
+	r.hasDeadline = false
 	return r.conn.SetReadDeadline(time.Time{})
 }
 
-// inside says of an end of the connection that it came inside a frame.
-func inside(err error) error {
+// noEOF converts io.EOF to io.ErrUnexpectedEOF.
+func noEOF(err error) error {
 	if errors.Is(err, io.EOF) {
 		return io.ErrUnexpectedEOF
 	}

@@ -14,9 +14,8 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-func TestFrameOnTheWire(t *testing.T) {
-	// The format has been in use since it was written down here, so these
-	// texts never change.
+func TestFrame_Golden(t *testing.T) {
+	// These bytes define the wire format and must not change.
 	for text, golden := range map[string]string{
 		"":         "00000000" + "48674bc7",
 		"hello":    "00000005" + "3923f9b4" + "68656c6c6f",
@@ -31,17 +30,17 @@ func TestFrameOnTheWire(t *testing.T) {
 	}
 }
 
-func TestReadingFrames(t *testing.T) {
+func TestFrameReader(t *testing.T) {
 	long := bytes.Repeat([]byte("palisade"), 100_000)
 	wire := transport.AppendFrame(nil, []byte("one"))
 	wire = transport.AppendFrame(wire, nil)
 	wire = transport.AppendFrame(wire, long)
-	t.Run("FindsEachInItsPlace", func(t *testing.T) {
+	t.Run("consecutive frames", func(t *testing.T) {
 		frames, err := transport.ReadFrames(wire, transport.MaxFrameBytes)
-		require.Equal(t, io.EOF, err, "between two frames")
+		require.Equal(t, io.EOF, err)
 		require.Equal(t, [][]byte{[]byte("one"), {}, long}, frames)
 	})
-	t.Run("DoesNotDependOnHowTheBytesArrive", func(t *testing.T) {
+	t.Run("short reads", func(t *testing.T) {
 		for name, slow := range map[string]func(io.Reader) io.Reader{
 			"one by one": iotest.OneByteReader, "in halves": iotest.HalfReader, "with the error": iotest.DataErrReader,
 		} {
@@ -50,14 +49,14 @@ func TestReadingFrames(t *testing.T) {
 			require.True(t, bytes.Equal(long, frame), name)
 		}
 	})
-	t.Run("TellsAnEndInsideOne", func(t *testing.T) {
+	t.Run("truncated", func(t *testing.T) {
 		short := transport.AppendFrame(nil, []byte("hello"))
 		for length := 1; length < len(short); length++ {
 			_, err := transport.ReadFrame(bytes.NewReader(short[:length]), transport.MaxFrameBytes)
 			require.Equal(t, io.ErrUnexpectedEOF, err, "%d bytes", length)
 		}
 	})
-	t.Run("NoticesEveryBitThatChanged", func(t *testing.T) {
+	t.Run("bit flips", func(t *testing.T) {
 		short := transport.AppendFrame(nil, []byte("hello"))
 		for bit := range len(short) * 8 {
 			changed := bytes.Clone(short)
@@ -66,14 +65,14 @@ func TestReadingFrames(t *testing.T) {
 			require.Error(t, err, "bit %d: %q", bit, frame)
 		}
 	})
-	t.Run("RefusesALengthAboveTheBound", func(t *testing.T) {
+	t.Run("size limit", func(t *testing.T) {
 		_, err := transport.ReadFrame(bytes.NewReader(transport.AppendFrame(nil, make([]byte, 101))), 100)
 		require.ErrorIs(t, err, transport.ErrFrame)
-		require.ErrorContains(t, err, "its length is 101 bytes, at most 100 are allowed")
+		require.ErrorContains(t, err, "size 101 exceeds limit 100")
 		_, err = transport.ReadFrame(bytes.NewReader(bytes.Repeat([]byte{0xff}, 8)), transport.MaxFrameBytes)
-		require.ErrorContains(t, err, "its length is 4294967295 bytes")
+		require.ErrorContains(t, err, "size 4294967295")
 	})
-	t.Run("TakesNoMemoryForALengthAlone", func(t *testing.T) {
+	t.Run("forged length does not allocate", func(t *testing.T) {
 		header := binary.BigEndian.AppendUint32(nil, transport.MaxFrameBytes)
 		arrived := append(header, make([]byte, 4+100_000)...)
 		bytes := allocated(func() {
@@ -82,15 +81,14 @@ func TestReadingFrames(t *testing.T) {
 		})
 		require.Less(t, bytes, uint64(5*len(arrived)))
 	})
-	t.Run("GivesTheFrameNoMoreMemoryThanItNeeds", func(t *testing.T) {
+	t.Run("exact capacity", func(t *testing.T) {
 		frame, err := transport.ReadFrame(bytes.NewReader(transport.AppendFrame(nil, long)), transport.MaxFrameBytes)
 		require.NoError(t, err)
 		require.Equal(t, len(long), cap(frame))
 	})
 }
 
-// allocated returns how many bytes f allocates, with those of other goroutines
-// meanwhile.
+// allocated returns the bytes allocated by all goroutines while f runs.
 func allocated(f func()) uint64 {
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
@@ -108,13 +106,23 @@ func FuzzFrame(f *testing.F) {
 		var err error
 		bytes := allocated(func() { frames, err = transport.ReadFrames(wire, transport.MaxFrameBytes) })
 		require.Error(t, err)
-		// The buffer, the first piece of a frame, and what the copies while it
-		// grows come to; other goroutines of the fuzzer allocate a little.
+		// Allow for buffer doubling, fixed buffers and the fuzzer's own allocations.
 		require.Less(t, bytes, uint64(4*len(wire)+1<<20))
 		var again []byte
 		for _, frame := range frames {
 			again = transport.AppendFrame(again, frame)
 		}
-		require.Equal(t, string(wire[:len(again)]), string(again), "what was taken is what would have been sent")
+		require.Equal(t, string(wire[:len(again)]), string(again))
 	})
+}
+
+func TestKind(t *testing.T) {
+	require.EqualValues(t, 1, transport.KindRaft, "part of the wire format")
+	require.EqualValues(t, 2, transport.KindSnapshot, "part of the wire format")
+	require.Equal(t, "messages", transport.KindRaft.String())
+	require.Equal(t, "chunks", transport.KindSnapshot.String())
+	require.Equal(t, "kind 9", transport.Kind(9).String())
+	for kind := range 256 {
+		require.Equal(t, kind == 1 || kind == 2, transport.Kind(kind).Valid())
+	}
 }

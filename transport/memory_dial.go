@@ -3,126 +3,189 @@ package transport
 import (
 	"context"
 	"fmt"
+	"io"
+	"sync"
 )
 
-// memoryDial is one dial of a Memory on its way. What the two sides say to one
-// another crosses the network as it would over a wire, so that a fault may
-// hold it up or end it at every step:
+// Join returns a view of m that listens and dials as endpoint. Endpoints exchange
+// hellos and verify each other as they do over TCP, and reject anonymous peers
+// that use m directly. Faults and Close on m also apply to the view.
 //
-//	dialler                 acceptor
-//	   | hello                  |
-//	   |----------------------->|  judges
-//	   |                 answer |
-//	   |<-----------------------|
-//	   | judges, answer         |
-//	   |----------------------->|  the link is open
-type memoryDial struct {
-	network  *Memory
-	member   *Endpoint // who dials; nil if it never joined
-	way      direction
-	kind     Kind
-	held     bool            // it is counted as held
-	listener *memoryListener // that the hello has reached; nil before
+// If endpoint is invalid, the error wraps [ErrInvalid].
+func (m *Memory) Join(endpoint Endpoint) (Network, error) {
+	if err := endpoint.check(); err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrInvalid, err)
+	}
+	endpoint = endpoint.withDefaults()
+	return &memoryEndpoint{network: m, endpoint: &endpoint}, nil
 }
 
-// run returns the link, or why there is none.
+// memoryEndpoint is the Network returned by Join.
+type memoryEndpoint struct {
+	network  *Memory
+	endpoint *Endpoint
+}
+
+var _ Network = (*memoryEndpoint)(nil)
+
+// Listen implements Network.
+func (v *memoryEndpoint) Listen(addr string, h Handler) (io.Closer, error) {
+	return v.network.listen(addr, h, v.endpoint)
+}
+
+// Dial implements Network. If it returns a rejection, the listener's OnReject has
+// already been called.
+func (v *memoryEndpoint) Dial(ctx context.Context, from, to string, kind Kind) (Conn, error) {
+	return v.network.dial(ctx, direction{from: from, to: to}, kind, v.endpoint)
+}
+
+// hello returns the endpoint's Hello, or the zero Hello for a nil endpoint.
+func (e *Endpoint) hello() Hello {
+	if e == nil {
+		return Hello{}
+	}
+	return e.Self
+}
+
+// verification is an asynchronous call of Endpoint.verify. Read peer and rejected
+// only after done is closed.
+type verification struct {
+	peer     Peer
+	done     chan struct{}
+	rejected *RejectedError // nil if the peer was accepted
+}
+
+// startVerification verifies peer in a goroutine tracked by running. A nil
+// endpoint accepts every peer.
+func startVerification(local *Endpoint, peer Peer, running *sync.WaitGroup) *verification {
+	j := &verification{peer: peer, done: make(chan struct{})}
+	if local == nil {
+		close(j.done)
+		return j
+	}
+	running.Go(func() {
+		defer close(j.done)
+		if peer.Hello == (Hello{}) {
+			j.rejected = reject(peer, CodeHandshake, "peer sent no hello")
+		} else {
+			j.rejected = local.verify(&j.peer)
+		}
+		if j.rejected != nil && peer.Accepted {
+			local.OnReject(j.rejected)
+		}
+	})
+	return j
+}
+
+// memoryDial is a dial in progress. It simulates three handshake messages: the
+// dialer's hello, the listener's reply and the dialer's reply. A fault can delay
+// or fail each of them.
+type memoryDial struct {
+	network  *Memory
+	endpoint *Endpoint // the dialer; nil if anonymous
+	dir      direction
+	kind     Kind
+	held     bool            // already counted in Stats.DialsHeld
+	listener *memoryListener // set once the hello arrives
+}
+
 func (d *memoryDial) run(ctx context.Context) (Conn, error) {
-	var theirs, ours *judgement
-	err := d.cross(ctx, nil, func() {
-		dialler := Peer{Hello: d.member.says(), Address: d.way.from, Accepted: true}
-		theirs = begin(d.listener.member, dialler, &d.listener.running)
+	var server, client *verification
+	err := d.deliver(ctx, nil, func() {
+		dialer := Peer{Hello: d.endpoint.hello(), Address: d.dir.from, Accepted: true}
+		server = startVerification(d.listener.endpoint, dialer, &d.listener.running)
 	})
 	if err != nil {
 		return nil, err
 	}
-	acceptor := Peer{Hello: d.listener.member.says(), Address: d.way.to}
-	err = d.cross(ctx, theirs.done, func() {
-		if theirs.refused == nil {
-			ours = begin(d.member, acceptor, &d.network.judging)
+	remote := Peer{Hello: d.listener.endpoint.hello(), Address: d.dir.to}
+	err = d.deliver(ctx, server.done, func() {
+		if server.rejected == nil {
+			client = startVerification(d.endpoint, remote, &d.network.verifying)
 		}
 	})
 	switch {
 	case err != nil:
 		return nil, err
-	case theirs.refused != nil:
-		return nil, theirs.refused.heardFrom(acceptor)
+	case server.rejected != nil:
+		return nil, server.rejected.receivedFrom(remote)
 	}
-	var link *memoryLink
-	err = d.cross(ctx, ours.done, func() {
-		if ours.refused != nil {
-			// The listener's Close waits for the call of Refusals below.
+	var conn *memoryConn
+	err = d.deliver(ctx, client.done, func() {
+		if client.rejected != nil {
+			// Make the listener's Close wait for the OnReject call below.
 			d.listener.running.Add(1)
 			return
 		}
-		link = newMemoryLink(d.way, d.kind, theirs.peer, d.network.pathLocked(d.way))
-		d.listener.startLocked(link)
+		conn = newMemoryConn(d.dir, d.kind, server.peer, d.network.pathLocked(d.dir))
+		d.listener.startLocked(conn)
 	})
 	switch {
 	case err != nil:
 		return nil, err
-	case ours.refused != nil:
+	case client.rejected != nil:
 		defer d.listener.running.Done()
-		if acceptor := d.listener.member; acceptor != nil {
-			acceptor.OnReject(ours.refused.heardFrom(theirs.peer))
+		if remote := d.listener.endpoint; remote != nil {
+			remote.OnReject(client.rejected.receivedFrom(server.peer))
 		}
-		return nil, ours.refused
+		return nil, client.rejected
 	}
-	return link, nil
+	return conn, nil
 }
 
-// cross waits until said is closed, nil standing for what is said already, and
-// no black hole swallows it. Then it calls arrive, with the network's mutex
-// held.
-func (d *memoryDial) cross(ctx context.Context, said <-chan struct{}, arrive func()) error {
+// deliver simulates one handshake message. It waits until ready is closed (if
+// non-nil) and neither direction is black-holed, then calls arrive with the
+// network's mutex held.
+func (d *memoryDial) deliver(ctx context.Context, ready <-chan struct{}, arrive func()) error {
 	for {
 		if err := ctx.Err(); err != nil {
-			return fmt.Errorf("transport: dial from %q to %q: %w", d.way.from, d.way.to, err)
+			return fmt.Errorf("transport: dial from %q to %q: %w", d.dir.from, d.dir.to, err)
 		}
-		changed, unsaid, err := d.try(said, arrive)
+		changed, pending, err := d.try(ready, arrive)
 		if changed == nil {
 			return err
 		}
 		select {
 		case <-changed:
-		case <-unsaid:
+		case <-pending:
 		case <-ctx.Done():
 		}
 	}
 }
 
-// try looks once whether what is said arrives. If it may later, changed is
-// closed when it is worth to look again, and so is unsaid unless it is nil.
-func (d *memoryDial) try(said <-chan struct{}, arrive func()) (changed, unsaid <-chan struct{}, err error) {
+// try makes one delivery attempt. If changed is non-nil, the caller should retry
+// once changed or pending is closed.
+func (d *memoryDial) try(ready <-chan struct{}, arrive func()) (changed, pending <-chan struct{}, err error) {
 	m := d.network
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	there, back := m.pathLocked(d.way), m.pathLocked(d.way.opposite())
+	forward, reverse := m.pathLocked(d.dir), m.pathLocked(d.dir.opposite())
 	switch {
 	case m.closed:
-		return nil, nil, fmt.Errorf("%w: dial from %q to %q", ErrClosed, d.way.from, d.way.to)
-	case there.isCut():
-		there.count(Stats{DialsRefused: 1})
-		return nil, nil, fmt.Errorf("%w: from %q to %q: cut", ErrUnreachable, d.way.from, d.way.to)
-	case there.swallows() || back.swallows():
+		return nil, nil, fmt.Errorf("%w: dial from %q to %q", ErrClosed, d.dir.from, d.dir.to)
+	case forward.isPartitioned():
+		forward.count(Stats{DialsRefused: 1})
+		return nil, nil, fmt.Errorf("%w: from %q to %q: partitioned", ErrUnreachable, d.dir.from, d.dir.to)
+	case forward.isBlackHoled() || reverse.isBlackHoled():
 		if !d.held {
 			d.held = true
-			there.count(Stats{DialsHeld: 1})
+			forward.count(Stats{DialsHeld: 1})
 		}
 		return m.changed, nil, nil
 	}
-	ln := m.listeners[d.way.to]
+	ln := m.listeners[d.dir.to]
 	switch {
 	case ln == nil || ln.closing:
-		return nil, nil, fmt.Errorf("%w: from %q to %q: nobody listens there", ErrUnreachable, d.way.from, d.way.to)
+		return nil, nil, fmt.Errorf("%w: from %q to %q: no listener", ErrUnreachable, d.dir.from, d.dir.to)
 	case d.listener != nil && d.listener != ln:
-		return nil, nil, fmt.Errorf("%w: from %q to %q: who listened there has closed", ErrUnreachable, d.way.from, d.way.to)
+		return nil, nil, fmt.Errorf("%w: from %q to %q: listener closed", ErrUnreachable, d.dir.from, d.dir.to)
 	}
 	d.listener = ln
-	if said != nil {
+	if ready != nil {
 		select {
-		case <-said:
+		case <-ready:
 		default:
-			return m.changed, said, nil
+			return m.changed, ready, nil
 		}
 	}
 	arrive()

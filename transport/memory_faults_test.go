@@ -3,7 +3,13 @@ package transport_test
 import (
 	"context"
 	"errors"
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"slices"
+	"strconv"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -11,43 +17,39 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-// dialInBackground dials until ctx ends and returns a channel with the error.
+// dialInBackground starts a dial and returns a channel for its result.
 func dialInBackground(ctx context.Context, network *transport.Memory, from, to string) <-chan error {
-	dialled := make(chan error, 1)
+	dialed := make(chan error, 1)
 	go func() {
-		link, err := network.Dial(ctx, from, to, transport.KindRaft)
+		conn, err := network.Dial(ctx, from, to, transport.KindRaft)
 		if err == nil {
-			err = link.Close()
+			err = conn.Close()
 		}
-		dialled <- err
+		dialed <- err
 	}()
-	return dialled
+	return dialed
 }
 
-// requireHeld waits until the direction has held that many dials.
+// requireHeld waits until Stats.DialsHeld equals dials.
 func requireHeld(t *testing.T, network *transport.Memory, from, to string, dials uint64) {
 	t.Helper()
-	eventually(t, func() bool { return network.Stats(from, to).DialsHeld == dials }, "the dial waits")
+	eventually(t, func() bool { return network.Stats(from, to).DialsHeld == dials }, "dial should block")
 }
 
-func requireDialled(t *testing.T, dialled <-chan error) {
+func requireDialed(t *testing.T, dialed <-chan error) {
 	t.Helper()
-	select {
-	case err := <-dialled:
-		require.NoError(t, err)
-	case <-time.After(maxWait):
-		require.FailNow(t, "the dial still waits")
-	}
+	require.NoError(t, await(t, dialed, "Dial"))
 }
 
-func TestCut(t *testing.T) {
-	t.Run("BreaksOpenLinksOfTheDirectionOnly", func(t *testing.T) {
+func TestMemory_Partition(t *testing.T) {
+	t.Run("breaks one direction", func(t *testing.T) {
 		network := newMemory(t, 1)
 		inA, inB := listen(t, network, "a"), listen(t, network, "b")
 		ab, ba, cb := dial(t, network, "a", "b"), dial(t, network, "b", "a"), dial(t, network, "c", "b")
 		abToo := dial(t, network, "a", "b")
 		network.Partition("a", "b")
 		require.ErrorIs(t, ab.Send([]byte("x")), transport.ErrBroken)
+		require.EqualError(t, ab.Send(nil), `transport: connection broken: from "a" to "b" (messages): partitioned`)
 		require.ErrorIs(t, abToo.Send([]byte("x")), transport.ErrBroken)
 		send(t, ba, "back")
 		require.Equal(t, "back", inA.next(t))
@@ -56,7 +58,7 @@ func TestCut(t *testing.T) {
 		require.Equal(t, transport.Stats{ConnsBroken: 2}, network.Stats("a", "b"))
 		require.Zero(t, network.Stats("b", "a").ConnsBroken)
 	})
-	t.Run("FailsDialsOfTheDirectionOnlyUntilHealed", func(t *testing.T) {
+	t.Run("fails dials until healed", func(t *testing.T) {
 		network := newMemory(t, 1)
 		listen(t, network, "a")
 		inB := listen(t, network, "b")
@@ -70,52 +72,51 @@ func TestCut(t *testing.T) {
 		network.Heal("a", "b")
 		send(t, dial(t, network, "a", "b"), "again")
 		require.Equal(t, "again", inB.next(t))
-		require.ErrorIs(t, old.Send(nil), transport.ErrBroken, "what broke stays broken")
+		require.ErrorIs(t, old.Send(nil), transport.ErrBroken)
 	})
-	t.Run("LosesWhatIsOnItsWay", func(t *testing.T) {
+	t.Run("drops frames of a draining connection", func(t *testing.T) {
 		network := newMemory(t, 1)
 		in := listen(t, network, "b")
-		link := dial(t, network, "a", "b")
+		conn := dial(t, network, "a", "b")
 		network.Delay("a", "b", time.Hour, time.Hour)
-		send(t, link, "1", "2", "3")
-		require.NoError(t, link.Close())
+		send(t, conn, "1", "2", "3")
+		require.NoError(t, conn.Close())
 		network.Partition("a", "b")
-		require.Equal(t, transport.Stats{Sent: 3, Delayed: 3, Dropped: 3, ConnsBroken: 1}, network.Stats("a", "b"),
-			"a link that closed is cut too while it still delivers")
+		require.Equal(t, transport.Stats{Sent: 3, Delayed: 3, Dropped: 3, ConnsBroken: 1}, network.Stats("a", "b"))
 		require.Empty(t, in)
 	})
-	t.Run("EndsABlockedSend", func(t *testing.T) {
+	t.Run("unblocks Send", func(t *testing.T) {
 		network := newMemory(t, 1)
 		listen(t, network, "b")
-		link := dial(t, network, "a", "b")
+		conn := dial(t, network, "a", "b")
 		network.Delay("a", "b", time.Hour, time.Hour)
 		for range 1024 {
-			send(t, link, "fills the queue")
+			send(t, conn, "fills the queue")
 		}
 		ended := make(chan error)
-		go func() { ended <- link.Send([]byte("one more")) }()
+		go func() { ended <- conn.Send([]byte("one more")) }()
 		network.Partition("a", "b")
 		require.ErrorIs(t, <-ended, transport.ErrBroken)
 		require.EqualValues(t, 1024, network.Stats("a", "b").Dropped)
 	})
-	t.Run("EndsADialThatABlackHoleHolds", func(t *testing.T) {
+	t.Run("unblocks Dial", func(t *testing.T) {
 		network := newMemory(t, 1)
 		listen(t, network, "b")
 		network.BlackHole("a", "b")
-		dialled := dialInBackground(context.Background(), network, "a", "b")
+		dialed := dialInBackground(context.Background(), network, "a", "b")
 		requireHeld(t, network, "a", "b", 1)
 		network.Partition("a", "b")
-		require.ErrorIs(t, <-dialled, transport.ErrUnreachable)
+		require.ErrorIs(t, <-dialed, transport.ErrUnreachable)
 	})
 }
 
-func TestBlackHole(t *testing.T) {
-	t.Run("SwallowsFramesOfTheDirectionWithoutAnError", func(t *testing.T) {
+func TestMemory_BlackHole(t *testing.T) {
+	t.Run("drops frames in one direction", func(t *testing.T) {
 		network := newMemory(t, 1)
 		inA, inB := listen(t, network, "a"), listen(t, network, "b")
 		ab, ba := dial(t, network, "a", "b"), dial(t, network, "b", "a")
 		network.BlackHole("a", "b")
-		for range 5000 { // more than a queue holds: a hole never blocks
+		for range 5000 { // exceeds the queue size, but must not block
 			send(t, ab, "lost")
 		}
 		send(t, ba, "back")
@@ -124,74 +125,75 @@ func TestBlackHole(t *testing.T) {
 
 		network.Heal("a", "b")
 		send(t, ab, "after")
-		require.Equal(t, "after", inB.next(t), "the same link goes on, without what was lost")
+		require.Equal(t, "after", inB.next(t))
+		require.Equal(t, transport.Stats{Sent: 5001, Dropped: 5000, Delivered: 1}, network.Stats("a", "b"))
 	})
-	t.Run("LeavesWhatIsOnItsWay", func(t *testing.T) {
+	t.Run("keeps queued frames", func(t *testing.T) {
 		network := newMemory(t, 1)
 		in := listen(t, network, "b")
-		link := dial(t, network, "a", "b")
+		conn := dial(t, network, "a", "b")
 		network.Delay("a", "b", 10*time.Millisecond, 10*time.Millisecond)
-		send(t, link, "before")
+		send(t, conn, "before")
 		network.BlackHole("a", "b")
-		send(t, link, "lost")
+		send(t, conn, "lost")
 		require.Equal(t, "before", in.next(t))
-		require.EqualValues(t, 1, requireBalance(t, network, "a", "b").Dropped)
+		require.EqualValues(t, 1, awaitDrained(t, network, "a", "b").Dropped)
 	})
-	t.Run("HoldsDialsBothWaysUntilHealed", func(t *testing.T) {
-		for _, way := range [][2]string{{"a", "b"}, {"b", "a"}} {
+	t.Run("blocks dials in both directions", func(t *testing.T) {
+		for _, dir := range [][2]string{{"a", "b"}, {"b", "a"}} {
 			network := newMemory(t, 1)
 			listen(t, network, "a")
 			listen(t, network, "b")
 			network.BlackHole("a", "b")
-			dialled := dialInBackground(context.Background(), network, way[0], way[1])
-			requireHeld(t, network, way[0], way[1], 1)
-			network.Delay("c", "d", 0, 0) // makes the dial look again
+			dialed := dialInBackground(context.Background(), network, dir[0], dir[1])
+			requireHeld(t, network, dir[0], dir[1], 1)
+			network.Delay("c", "d", 0, 0) // wakes the dial
 			select {
-			case err := <-dialled:
-				t.Errorf("dial from %s to %s ended: %v", way[0], way[1], err)
+			case err := <-dialed:
+				t.Errorf("dial from %s to %s ended: %v", dir[0], dir[1], err)
 			case <-time.After(20 * time.Millisecond):
 			}
-			require.EqualValues(t, 1, network.Stats(way[0], way[1]).DialsHeld, "a dial counts once")
+			require.EqualValues(t, 1, network.Stats(dir[0], dir[1]).DialsHeld)
 			network.Heal("a", "b")
-			requireDialled(t, dialled)
+			requireDialed(t, dialed)
 		}
 	})
-	t.Run("HoldsDialsToAnAddressWithoutListener", func(t *testing.T) {
+	t.Run("hides a missing listener", func(t *testing.T) {
 		network := newMemory(t, 1)
 		network.BlackHole("a", "b")
-		dialled := dialInBackground(context.Background(), network, "a", "b")
+		dialed := dialInBackground(context.Background(), network, "a", "b")
 		requireHeld(t, network, "a", "b", 1)
 		network.Heal("a", "b")
-		require.ErrorIs(t, <-dialled, transport.ErrUnreachable)
+		require.ErrorIs(t, <-dialed, transport.ErrUnreachable)
 	})
-	t.Run("ADialWaitsNoLongerThanItsContext", func(t *testing.T) {
+	t.Run("dial honors context", func(t *testing.T) {
 		network := newMemory(t, 1)
 		listen(t, network, "b")
 		network.BlackHole("b", "a")
 		ctx, cancel := context.WithCancel(context.Background())
-		dialled := dialInBackground(ctx, network, "a", "b")
+		dialed := dialInBackground(ctx, network, "a", "b")
 		requireHeld(t, network, "a", "b", 1)
 		cancel()
-		require.ErrorIs(t, <-dialled, context.Canceled)
+		require.ErrorIs(t, <-dialed, context.Canceled)
 
 		late, cancel := context.WithTimeout(context.Background(), time.Millisecond)
 		defer cancel()
 		require.ErrorIs(t, <-dialInBackground(late, network, "a", "b"), context.DeadlineExceeded)
 	})
-	t.Run("ABrokenLinkIsStillReported", func(t *testing.T) {
+	t.Run("broken connection still fails", func(t *testing.T) {
 		network := newMemory(t, 1)
 		_, err := network.Listen("b", handler(func([]byte) error { return errors.New("no") }))
 		require.NoError(t, err)
-		link := dial(t, network, "a", "b")
-		send(t, link, "refused")
-		eventually(t, func() bool { return link.Send(nil) != nil }, "the link breaks")
+		conn := dial(t, network, "a", "b")
+		send(t, conn, "refused")
+		eventually(t, func() bool { return conn.Send(nil) != nil }, "connection should break")
 		network.BlackHole("a", "b")
-		require.ErrorIs(t, link.Send(nil), transport.ErrBroken)
+		require.ErrorIs(t, conn.Send(nil), transport.ErrBroken)
 	})
 }
 
-func TestIsolate(t *testing.T) {
-	t.Run("SwallowsBothWaysAndLeavesOthers", func(t *testing.T) {
+func TestMemory_Isolate(t *testing.T) {
+	t.Run("drops both directions", func(t *testing.T) {
 		network := newMemory(t, 1)
 		in := map[string]inbox{}
 		for _, addr := range []string{"a", "b", "c"} {
@@ -212,7 +214,7 @@ func TestIsolate(t *testing.T) {
 		require.Equal(t, "to b", in["b"].next(t))
 		require.Equal(t, "to a", in["a"].next(t))
 	})
-	t.Run("HoldsDialsWithAddressesThatComeLater", func(t *testing.T) {
+	t.Run("applies to new addresses", func(t *testing.T) {
 		network := newMemory(t, 1)
 		listen(t, network, "a")
 		network.Isolate("a")
@@ -222,17 +224,17 @@ func TestIsolate(t *testing.T) {
 		requireHeld(t, network, "later", "a", 1)
 		requireHeld(t, network, "a", "later", 1)
 		network.Rejoin("a")
-		requireDialled(t, to)
-		requireDialled(t, from)
+		requireDialed(t, to)
+		requireDialed(t, from)
 	})
-	t.Run("AnAddressStillReachesItself", func(t *testing.T) {
+	t.Run("exempts loopback", func(t *testing.T) {
 		network := newMemory(t, 1)
 		in := listen(t, network, "a")
 		network.Isolate("a")
 		send(t, dial(t, network, "a", "a"), "me")
 		require.Equal(t, "me", in.next(t))
 	})
-	t.Run("RejoinLeavesOtherFaultsAndOtherIsolations", func(t *testing.T) {
+	t.Run("Rejoin keeps other faults", func(t *testing.T) {
 		network := newMemory(t, 1)
 		listen(t, network, "b")
 		fromA, fromC, fromD := dial(t, network, "a", "b"), dial(t, network, "c", "b"), dial(t, network, "d", "b")
@@ -243,25 +245,25 @@ func TestIsolate(t *testing.T) {
 		network.Rejoin("a")
 		network.Rejoin("d")
 		network.Rejoin("e")
-		send(t, fromA, "lost by the hole")
-		send(t, fromC, "lost by its isolation")
+		send(t, fromA, "black-holed")
+		send(t, fromC, "isolated")
 		send(t, fromD, "arrives")
 		require.EqualValues(t, 1, network.Stats("a", "b").Dropped)
 		require.EqualValues(t, 1, network.Stats("c", "b").Dropped)
 		require.Zero(t, network.Stats("d", "b").Dropped)
 	})
-	t.Run("HealDoesNotEndIt", func(t *testing.T) {
+	t.Run("survives Heal", func(t *testing.T) {
 		network := newMemory(t, 1)
 		listen(t, network, "b")
-		link := dial(t, network, "a", "b")
+		conn := dial(t, network, "a", "b")
 		network.Isolate("a")
 		network.Heal("a", "b")
-		send(t, link, "lost")
+		send(t, conn, "lost")
 		require.EqualValues(t, 1, network.Stats("a", "b").Dropped)
 	})
 }
 
-func TestHealAllEndsEveryFaultAndIsolation(t *testing.T) {
+func TestMemory_HealAll(t *testing.T) {
 	network := newMemory(t, 1)
 	in := listen(t, network, "b")
 	fromA, fromC, fromD, fromE := dial(t, network, "a", "b"), dial(t, network, "c", "b"), dial(t, network, "d", "b"), dial(t, network, "e", "b")
@@ -275,14 +277,219 @@ func TestHealAllEndsEveryFaultAndIsolation(t *testing.T) {
 	waiting := dialInBackground(context.Background(), network, "g", "b")
 	requireHeld(t, network, "g", "b", 1)
 	network.HealAll()
-	requireDialled(t, waiting)
-	for _, link := range []transport.Conn{fromA, fromC, fromD, fromE, dial(t, network, "f", "b"), dial(t, network, "later", "b")} {
-		send(t, link, "arrives")
+	requireDialed(t, waiting)
+	for _, conn := range []transport.Conn{fromA, fromC, fromD, fromE, dial(t, network, "f", "b"), dial(t, network, "later", "b")} {
+		send(t, conn, "arrives")
 		require.Equal(t, "arrives", in.next(t))
 	}
-	require.Empty(t, in, "once each")
+	require.Empty(t, in)
 
-	inLater := listen(t, network, "later") // a way that was never used while "a" was isolated
+	inLater := listen(t, network, "later") // a path created after HealAll
 	send(t, dial(t, network, "a", "later"), "arrives")
 	require.Equal(t, "arrives", inLater.next(t))
+}
+
+func TestMemory_Delay(t *testing.T) {
+	t.Run("bounds", func(t *testing.T) {
+		for _, c := range []struct{ shortest, longest, wantMin, wantMax time.Duration }{
+			{time.Second, time.Second, time.Second, time.Second},
+			{time.Second, 2 * time.Second, time.Second, 2 * time.Second},
+			{time.Second, 0, time.Second, time.Second},
+			{-time.Hour, -time.Minute, 0, 0},
+		} {
+			synctest.Test(t, func(t *testing.T) {
+				network := newMemory(t, 1)
+				in := listen(t, network, "b")
+				conn := dial(t, network, "a", "b")
+				network.Delay("a", "b", c.shortest, c.longest)
+				var delays []time.Duration
+				for range 200 {
+					start := time.Now()
+					send(t, conn, "x")
+					in.next(t)
+					delays = append(delays, time.Since(start))
+				}
+				require.GreaterOrEqual(t, slices.Min(delays), c.wantMin)
+				require.LessOrEqual(t, slices.Max(delays), c.wantMax)
+				require.GreaterOrEqual(t, slices.Max(delays)-slices.Min(delays), (c.wantMax-c.wantMin)/2)
+				require.Equal(t, c.wantMax > 0, network.Stats("a", "b").Delayed > 0)
+			})
+		}
+	})
+	t.Run("preserves order", func(t *testing.T) {
+		seed := rand.Int64()
+		t.Logf("seed %d", seed)
+		network := newMemory(t, seed)
+		in := listen(t, network, "b")
+		conn := dial(t, network, "a", "b")
+		for i := range 300 {
+			// Decreasing delays make later frames due sooner.
+			network.Delay("a", "b", 0, time.Duration(300-i)*20*time.Microsecond)
+			send(t, conn, strconv.Itoa(i))
+		}
+		network.Heal("a", "b")
+		send(t, conn, "last")
+		for i := range 300 {
+			require.Equal(t, strconv.Itoa(i), in.next(t), "seed %d", seed)
+		}
+		require.Equal(t, "last", in.next(t))
+	})
+	t.Run("one direction only", func(t *testing.T) {
+		network := newMemory(t, 1)
+		inA := listen(t, network, "a")
+		inB := listen(t, network, "b")
+		ab, ba, cb := dial(t, network, "a", "b"), dial(t, network, "b", "a"), dial(t, network, "c", "b")
+		network.Delay("a", "b", time.Hour, time.Hour)
+		send(t, ab, "late")
+		send(t, ba, "back")
+		send(t, cb, "beside")
+		require.Equal(t, "back", inA.next(t))
+		require.Equal(t, "beside", inB.next(t))
+		require.NoError(t, network.Close())
+		require.EqualValues(t, 1, network.Stats("a", "b").Dropped)
+	})
+}
+
+// arrivals applies set to a new network, sends numbered frames and returns those
+// that arrive.
+func arrivals(t *testing.T, seed int64, from, to string, frames int, set func(*transport.Memory)) []string {
+	t.Helper()
+	network := newMemory(t, seed)
+	in := listen(t, network, to)
+	conn := dial(t, network, from, to)
+	set(network)
+	for i := range frames {
+		send(t, conn, strconv.Itoa(i))
+	}
+	network.HealAll()
+	send(t, conn, "end")
+	var arrived []string
+	for {
+		text := in.next(t)
+		if text == "end" {
+			return arrived
+		}
+		arrived = append(arrived, text)
+	}
+}
+
+func TestMemory_Drop(t *testing.T) {
+	t.Run("probability", func(t *testing.T) {
+		seed := rand.Int64()
+		t.Logf("seed %d", seed)
+		const frames = 4000
+		for _, probability := range []float64{0, 0.1, 0.5, 0.9, 1, -1, 2, math.NaN(), math.Inf(1), math.Inf(-1)} {
+			arrived := arrivals(t, seed, "a", "b", frames, func(n *transport.Memory) { n.Drop("a", "b", probability) })
+			clamped := probability
+			if math.IsNaN(probability) || probability < 0 {
+				clamped = 0
+			}
+			clamped = min(clamped, 1)
+			// Allow ten standard deviations.
+			margin := 10 * math.Sqrt(frames*clamped*(1-clamped))
+			require.InDelta(t, frames*(1-clamped), len(arrived), margin, "seed %d, probability %v", seed, probability)
+		}
+	})
+	t.Run("overrides other faults", func(t *testing.T) {
+		network := newMemory(t, 1)
+		listen(t, network, "b")
+		conn := dial(t, network, "a", "b")
+		network.Drop("a", "b", 1)
+		network.Duplicate("a", "b", 1)
+		network.Delay("a", "b", time.Hour, time.Hour)
+		send(t, conn, "1", "2")
+		require.Equal(t, transport.Stats{Sent: 2, Dropped: 2}, network.Stats("a", "b"))
+	})
+}
+
+func TestMemory_Duplicate(t *testing.T) {
+	t.Run("delivers twice", func(t *testing.T) {
+		network := newMemory(t, 1)
+		in := listen(t, network, "b")
+		conn := dial(t, network, "a", "b")
+		network.Duplicate("a", "b", 1)
+		send(t, conn, "1", "2")
+		for _, want := range []string{"1", "1", "2", "2"} {
+			require.Equal(t, want, in.next(t))
+		}
+		require.Equal(t, transport.Stats{Sent: 2, Duplicated: 2, Delivered: 4}, network.Stats("a", "b"))
+	})
+	t.Run("copies do not share memory", func(t *testing.T) {
+		network := newMemory(t, 1)
+		in := make(inbox, 4)
+		_, err := network.Listen("b", handler(func(frame []byte) error {
+			in <- string(frame)
+			clear(frame)
+			return nil
+		}))
+		require.NoError(t, err)
+		network.Duplicate("a", "b", 1)
+		send(t, dial(t, network, "a", "b"), "twice")
+		require.Equal(t, "twice", in.next(t))
+		require.Equal(t, "twice", in.next(t))
+	})
+	t.Run("partition drops queued copy", func(t *testing.T) {
+		network := newMemory(t, 1)
+		entered, unblock := make(chan struct{}), make(chan struct{})
+		_, err := network.Listen("b", handler(func([]byte) error { entered <- struct{}{}; <-unblock; return nil }))
+		require.NoError(t, err)
+		network.Duplicate("a", "b", 1)
+		send(t, dial(t, network, "a", "b"), "1")
+		<-entered
+		network.Partition("a", "b")
+		close(unblock)
+		require.Equal(t, transport.Stats{Sent: 1, Duplicated: 1, Delivered: 1, Dropped: 1, ConnsBroken: 1},
+			awaitDrained(t, network, "a", "b"))
+	})
+	t.Run("probability", func(t *testing.T) {
+		seed := rand.Int64()
+		t.Logf("seed %d", seed)
+		const frames = 4000
+		arrived := arrivals(t, seed, "a", "b", frames, func(n *transport.Memory) { n.Duplicate("a", "b", 0.25) })
+		require.InDelta(t, frames*1.25, len(arrived), 10*math.Sqrt(frames*0.25*0.75), "seed %d", seed)
+	})
+}
+
+func TestMemory_Deterministic(t *testing.T) {
+	seed := rand.Int64()
+	t.Logf("seed %d", seed)
+	const frames = 400
+	half := func(from, to string) func(*transport.Memory) {
+		return func(n *transport.Memory) { n.Drop(from, to, 0.5) }
+	}
+	first := arrivals(t, seed, "a", "b", frames, half("a", "b"))
+
+	t.Run("same seed", func(t *testing.T) {
+		require.Equal(t, first, arrivals(t, seed, "a", "b", frames, half("a", "b")), "seed %d", seed)
+	})
+	t.Run("different seed", func(t *testing.T) {
+		require.NotEqual(t, first, arrivals(t, seed+1, "a", "b", frames, half("a", "b")), "seed %d", seed)
+	})
+	t.Run("different direction", func(t *testing.T) {
+		for _, other := range [][2]string{{"b", "a"}, {"a", "c"}, {"c", "b"}} {
+			require.NotEqual(t, first, arrivals(t, seed, other[0], other[1], frames, half(other[0], other[1])), "seed %d", seed)
+		}
+		require.NotEqual(t, arrivals(t, seed, "ab", "c", frames, half("ab", "c")),
+			arrivals(t, seed, "a", "bc", frames, half("a", "bc")), "seed %d", seed)
+	})
+	t.Run("unrelated traffic", func(t *testing.T) {
+		require.Equal(t, first, arrivals(t, seed, "a", "b", frames, func(n *transport.Memory) {
+			half("a", "b")(n)
+			listen(t, n, "c")
+			conn := dial(t, n, "a", "c")
+			for i := range 50 {
+				send(t, conn, fmt.Sprint(i))
+			}
+		}), "seed %d", seed)
+	})
+	t.Run("additional faults", func(t *testing.T) {
+		mixed := arrivals(t, seed, "a", "b", frames, func(n *transport.Memory) {
+			half("a", "b")(n)
+			n.Duplicate("a", "b", 0.5)
+			n.Delay("a", "b", 0, 10*time.Microsecond)
+		})
+		distinct := slices.Compact(slices.Clone(mixed))
+		require.Equal(t, first, distinct, "seed %d", seed)
+		require.Greater(t, len(mixed), len(distinct))
+	})
 }

@@ -9,49 +9,50 @@ import (
 	"net"
 	"net/netip"
 	"sync"
+	"sync/atomic"
 	"time"
+
+	"golang.org/x/time/rate"
 )
 
-// Defaults of TCPConfig.
+// Default values for [TCPConfig].
 const (
 	DefaultHandshakeTimeout = 3 * time.Second
 	DefaultIOTimeout        = 10 * time.Second
 )
 
-// TCPConfig is what NewTCP needs.
+// TCPConfig configures a [TCP] network.
 type TCPConfig struct {
-	// Member is this node. One node has at most 128 links to a listener, its
-	// Admit counts toward the time of a handshake.
+	// Endpoint describes the local node.
 	Endpoint
-	// TLS says how nodes prove who they are. Required: name files, or say
-	// Insecure for plaintext, which is logged.
+	// TLS configures mutual authentication. It is required; use [Insecure] for
+	// plaintext.
 	TLS TLS
 
-	// ClusterName is the cluster's name in the certificates, see NodeURI.
-	// Required unless TLS is Insecure.
+	// ClusterName is the cluster name in certificates; see [NodeURI]. It is required
+	// unless TLS is Insecure.
 	ClusterName string
-	// HandshakeTimeout is how long a connection may take from its first packet to
-	// its first frame. Longer helps on slow ways; shorter finds out sooner
-	// that a host is gone when one dials it. Default: 3 s.
+	// HandshakeTimeout limits connection setup, including TLS and Admit. If zero,
+	// DefaultHandshakeTimeout is used.
 	HandshakeTimeout time.Duration
-	// Logger takes what no return value can tell, each sort at most every
-	// 10 s. Default: nothing is logged.
+	// Logger receives errors from background work. Warnings that peers can trigger
+	// are logged at most once every 10 seconds per category. If nil, logging is
+	// disabled.
 	Logger *slog.Logger
-	// IOTimeout is how long a link may go without progress before it breaks: for
-	// a sender whose peer takes nothing, for a receiver inside a frame, and
-	// for packets that nobody acknowledges. An idle link stays. Longer than
-	// any Receive is expected to take. Default: 10 s.
+	// IOTimeout breaks a connection when a write blocks, a partly received frame
+	// stalls, or packets go unacknowledged for this long. Idle connections stay
+	// open. It should exceed the longest expected Receive call. If zero,
+	// DefaultIOTimeout is used.
 	IOTimeout time.Duration
 }
 
-// withDefaults returns the configuration with every default filled in.
 func (c TCPConfig) withDefaults() TCPConfig {
 	c.Endpoint = c.Endpoint.withDefaults()
 	if c.HandshakeTimeout == 0 {
 		c.HandshakeTimeout = DefaultHandshakeTimeout
 	}
 	if c.Logger == nil {
-		c.Logger = slog.New(slog.NewTextHandler(io.Discard, nil))
+		c.Logger = slog.New(slog.DiscardHandler)
 	}
 	if c.IOTimeout == 0 {
 		c.IOTimeout = DefaultIOTimeout
@@ -59,68 +60,67 @@ func (c TCPConfig) withDefaults() TCPConfig {
 	return c
 }
 
-// validate reports every problem of a configuration with its defaults, except
-// for what is in the files.
+// validate reports all invalid fields. It does not read the TLS files.
 func (c TCPConfig) validate() error {
-	var problems []error
-	wrong := func(format string, args ...any) { problems = append(problems, fmt.Errorf(format, args...)) }
+	var errs []error
+	addf := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
 	if err := c.Endpoint.check(); err != nil {
-		wrong("%w", err)
+		addf("%w", err)
 	}
 	if err := c.TLS.Validate(); err != nil {
-		wrong("%w", err)
+		addf("%w", err)
 	} else if !c.TLS.IsInsecure() {
 		if _, err := NodeURI(c.ClusterName, max(c.Self.Node, 1)); err != nil {
-			wrong("ClusterName: %w", err)
+			addf("ClusterName: %w", err)
 		}
 	}
 	if c.HandshakeTimeout < 0 {
-		wrong("Handshake is %v: must be above zero", c.HandshakeTimeout)
+		addf("HandshakeTimeout is %v: must be positive", c.HandshakeTimeout)
 	}
 	if c.IOTimeout < 0 {
-		wrong("Stall is %v: must be above zero", c.IOTimeout)
+		addf("IOTimeout is %v: must be positive", c.IOTimeout)
 	}
-	if len(problems) > 0 {
-		return fmt.Errorf("%w: %w", ErrInvalid, errors.Join(problems...))
+	if len(errs) > 0 {
+		return fmt.Errorf("%w: %w", ErrInvalid, errors.Join(errs...))
 	}
 	return nil
 }
 
-// TCP is a network over TCP, with TLS unless it is Insecure. See the package
-// comment for its rules and its wire formats. All methods are safe for
+// TCP is a [Network] that uses TCP, normally with mutual TLS. It is safe for
 // concurrent use.
 //
-// A link costs two goroutines and buffers of 80 KiB at its sending end, and one
-// goroutine and 16 KiB at its receiving end, besides what TLS needs. Its queue
-// takes 1024 frames and 64 MiB, the sockets come on top of it.
+// Excluding TLS, a connection uses two goroutines and 80 KiB of buffers on the
+// sender, and one goroutine and 16 KiB on the receiver. Its send queue holds up
+// to 1024 frames or 64 MiB. A listener accepts up to 128 connections per node.
 type TCP struct {
-	cfg   TCPConfig
-	files *credentialsSource // nil when Insecure
-	pace  pace
-	// resolve looks a host name up.
+	cfg         TCPConfig
+	files       *credentialsSource // nil when Insecure
+	logLimiters sync.Map           // category string to *logLimiter
+	// resolve looks up a host name. Tests replace it.
 	resolve func(ctx context.Context, host string) ([]netip.Addr, error)
-	// ending ends when Close begins.
-	ending context.Context
-	end    context.CancelFunc
-	// running counts dials and the goroutines of dialled links. It grows only
-	// with mu held and closed false, or while it is above zero.
+	// ctx is canceled by Close.
+	ctx    context.Context
+	cancel context.CancelFunc
+	// running counts dials and the goroutines of outbound connections. To avoid
+	// racing with Wait, increment it only while it is nonzero, or with mu held and
+	// closed false.
 	running sync.WaitGroup
 
 	mu        sync.Mutex
 	closed    bool
-	listeners map[string]*tcpListener // by what they are bound to
-	links     map[*tcpLink]struct{}   // dialled, until their goroutines end
+	listeners map[string]*tcpListener // by bound address
+	conns     map[*tcpConn]struct{}   // outbound connections with a running writer
 }
 
 var (
 	_ Network   = (*TCP)(nil)
-	_ Conn      = (*tcpLink)(nil)
+	_ Conn      = (*tcpConn)(nil)
 	_ io.Closer = (*TCP)(nil)
 )
 
-// NewTCP returns a network that neither listens nor dials yet. It reads the
-// files of cfg.TLS. Errors: ErrInvalid with every problem of cfg; what is
-// wrong with the files. The caller has to Close it.
+// NewTCP validates cfg, loads its TLS files and returns a network, which the
+// caller must close. Configuration errors wrap [ErrInvalid] and list every
+// invalid field.
 func NewTCP(cfg TCPConfig) (*TCP, error) {
 	cfg = cfg.withDefaults()
 	if err := cfg.validate(); err != nil {
@@ -129,13 +129,13 @@ func NewTCP(cfg TCPConfig) (*TCP, error) {
 	t := &TCP{
 		cfg:       cfg,
 		listeners: make(map[string]*tcpListener),
-		links:     make(map[*tcpLink]struct{}),
+		conns:     make(map[*tcpConn]struct{}),
 		resolve: func(ctx context.Context, host string) ([]netip.Addr, error) {
 			return net.DefaultResolver.LookupNetIP(ctx, "ip", host)
 		},
 	}
 	if cfg.TLS.IsInsecure() {
-		cfg.Logger.Warn("transport: the network is insecure: whoever reaches the port can read everything and be any node",
+		cfg.Logger.Warn("transport: insecure mode: traffic is not encrypted and peers are not authenticated",
 			"node", cfg.Self.Node)
 	} else {
 		self, err := NodeURI(cfg.ClusterName, cfg.Self.Node)
@@ -146,25 +146,24 @@ func NewTCP(cfg TCPConfig) (*TCP, error) {
 			return nil, err
 		}
 	}
-	t.ending, t.end = context.WithCancel(context.Background())
+	t.ctx, t.cancel = context.WithCancel(context.Background())
 	return t, nil
 }
 
-// Close ends the network: every link breaks, every listener closes, dials that
-// wait return ErrClosed, and so does every later Listen and Dial. It waits
-// until no Receive runs, so it must not be called from one; it waits for
-// nothing else that is not bounded, if Admit is. A second Close waits alike.
-// It returns nil.
+// Close breaks all connections and closes all listeners. Pending and later Dial
+// and Listen calls return [ErrClosed]. Close waits for running Receive and Admit
+// calls, so it must not be called from them. It is idempotent and always returns
+// nil.
 func (t *TCP) Close() error {
 	t.mu.Lock()
 	t.closed = true
-	t.end()
-	for link := range t.links {
-		link.fail("the network closed")
+	t.cancel()
+	for conn := range t.conns {
+		conn.fail("network closed")
 	}
 	var open []*tcpListener
 	for _, ln := range t.listeners {
-		ln.shut()
+		ln.shutdown()
 		open = append(open, ln)
 	}
 	t.mu.Unlock()
@@ -177,8 +176,8 @@ func (t *TCP) Close() error {
 	return nil
 }
 
-// begin counts one that runs; false when the network is closed.
-func (t *TCP) begin() bool {
+// beginDial registers a dial with t.running. It returns false if t is closed.
+func (t *TCP) beginDial() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.closed {
@@ -188,10 +187,45 @@ func (t *TCP) begin() bool {
 	return true
 }
 
-// warn logs an event that others can cause, unless its sort was logged a short
-// while ago.
-func (t *TCP) warn(sort, text string, args ...any) {
-	if skipped, ok := t.pace.pass(sort, time.Now()); ok {
-		t.cfg.Logger.Warn("transport: "+text, append(args, "node", t.cfg.Self.Node, "skipped", skipped)...)
+// logInterval is the minimum time between warnings of one category.
+const logInterval = 10 * time.Second
+
+// logLimiter rate-limits one category of warnings.
+type logLimiter struct {
+	rate.Sometimes
+	events atomic.Int64 // since the last logged warning
+}
+
+// warn logs an event that peers can trigger, at most once per logInterval for
+// each category. Categories are never evicted and must come from a small set.
+func (t *TCP) warn(category, msg string, args ...any) {
+	v, _ := t.logLimiters.LoadOrStore(category, &logLimiter{Sometimes: rate.Sometimes{Interval: logInterval}})
+	l := v.(*logLimiter)
+	l.events.Add(1)
+	var events int64
+	l.Do(func() { events = l.events.Swap(0) }) // Do holds a lock, so log outside it
+	if events > 0 {
+		t.cfg.Logger.Warn("transport: "+msg, append(args, "node", t.cfg.Self.Node, "skipped", events-1)...)
 	}
+}
+
+// probeInterval is the time between TCP keepalive probes.
+const probeInterval = time.Second
+
+// configureSocket makes the kernel detect a dead peer within about timeout,
+// whether or not data is in flight. It ignores non-TCP connections, which tests
+// use.
+func configureSocket(conn net.Conn, timeout time.Duration) error {
+	tcp, ok := conn.(*net.TCPConn)
+	if !ok {
+		return nil
+	}
+	idle := max(timeout/2, probeInterval)
+	err := tcp.SetKeepAliveConfig(net.KeepAliveConfig{
+		Enable: true, Idle: idle, Interval: probeInterval, Count: max(int((timeout-idle)/probeInterval), 1),
+	})
+	if err != nil {
+		return err
+	}
+	return setUserTimeout(tcp, timeout)
 }

@@ -11,31 +11,28 @@ import (
 	"time"
 )
 
-// dialStagger is how long a dial waits for one address of a name before it
-// tries the next beside it.
+// dialStagger is the delay between parallel attempts on a host's addresses, as in
+// Happy Eyeballs (RFC 8305).
 const dialStagger = 250 * time.Millisecond
 
-// Dial implements Network. to is host:port; a name is looked up each time, and
-// all its addresses are tried, one after the other and beside it, up to the
-// end of the handshake; the first to be done is taken. from, of at most 512
-// bytes, is what the listener's handler has as Address; who this node is, the
-// handshake tells.
+// Dial implements [Network]. The destination has the form host:port, and from
+// must be at most 512 bytes of UTF-8.
 //
-// It waits for what is slow, but for each address at most TCPConfig.Handshake.
-// It costs three round trips, two when Insecure, besides looking up the name.
-//
-// Errors, besides those that Network names: *RefusedError (ErrRefused).
+// Dial resolves the host on every call, tries its addresses in parallel with
+// staggered starts, and returns the first connection to complete the handshake.
+// Each attempt takes three round trips (two without TLS) and is limited by
+// [TCPConfig.HandshakeTimeout]. A rejection is returned as a [*RejectedError].
 func (t *TCP) Dial(ctx context.Context, from, to string, kind Kind) (Conn, error) {
 	if err := checkDial(from, to, kind); err != nil {
 		return nil, err
 	}
 	if len(from) > maxFromBytes || strings.ToValidUTF8(from, "") != from {
-		return nil, fmt.Errorf("%w: dial to %q: the caller's own address has %d bytes and must be UTF-8 of 1 to %d",
+		return nil, fmt.Errorf("%w: dial to %q: invalid source address of %d bytes: must be 1 to %d bytes of UTF-8",
 			ErrInvalid, to, len(from), maxFromBytes)
 	}
 	host, port, err := net.SplitHostPort(to)
 	if err == nil && (host == "" || port == "") {
-		err = errors.New("host and port are both needed")
+		err = errors.New("missing host or port")
 	}
 	if err != nil {
 		return nil, fmt.Errorf("%w: dial from %q to %q: %w", ErrInvalid, from, to, err)
@@ -43,72 +40,67 @@ func (t *TCP) Dial(ctx context.Context, from, to string, kind Kind) (Conn, error
 	if err := ctx.Err(); err != nil {
 		return nil, fmt.Errorf("transport: dial from %q to %q: %w", from, to, err)
 	}
-	if !t.begin() {
+	if !t.beginDial() {
 		return nil, fmt.Errorf("%w: dial from %q to %q", ErrClosed, from, to)
 	}
 	defer t.running.Done()
-	d := dialling{network: t, way: direction{from: from, to: to}, kind: kind}
+	d := tcpDial{network: t, dir: direction{from: from, to: to}, kind: kind}
 	s, err := d.run(ctx, host, port)
 	if err != nil {
 		return nil, err
 	}
-	return t.open(s, d.way)
+	return t.open(s, d.dir)
 }
 
-// open begins to send over a session.
-func (t *TCP) open(s *session, way direction) (Conn, error) {
-	link := newTCPLink(s, way, t.cfg.IOTimeout)
+// open starts the sender's goroutines after a successful handshake.
+func (t *TCP) open(s *stream, dir direction) (Conn, error) {
+	conn := newTCPConn(s, dir, t.cfg.IOTimeout)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.closed {
 		s.raw.Close()
-		return nil, fmt.Errorf("%w: dial from %q to %q", ErrClosed, way.from, way.to)
+		return nil, fmt.Errorf("%w: dial from %q to %q", ErrClosed, dir.from, dir.to)
 	}
-	t.links[link] = struct{}{}
-	t.running.Add(2)
-	go func() {
-		defer t.running.Done()
-		link.watch()
-	}()
-	go func() {
-		defer t.running.Done()
-		link.write()
+	t.conns[conn] = struct{}{}
+	t.running.Go(conn.watch)
+	t.running.Go(func() {
+		conn.writeLoop()
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		delete(t.links, link)
-	}()
-	return link, nil
+		delete(t.conns, conn)
+	})
+	return conn, nil
 }
 
-// dialling is one dial on its way.
-type dialling struct {
+// tcpDial holds the arguments of one Dial call.
+type tcpDial struct {
 	network *TCP
-	way     direction
+	dir     direction
 	kind    Kind
 }
 
-// attempt is how one address went.
-type attempt struct {
-	session *session
-	err     error
+// dialResult is the result of dialing one IP address.
+type dialResult struct {
+	stream *stream
+	err    error
 }
 
-// run returns a session that has said yes, or why there is none.
-func (d dialling) run(ctx context.Context, host, port string) (*session, error) {
+// run returns the first stream to complete its handshake.
+func (d tcpDial) run(ctx context.Context, host, port string) (*stream, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer context.AfterFunc(d.network.ending, cancel)()
-	addresses, err := d.lookUp(ctx, host, port)
+	defer context.AfterFunc(d.network.ctx, cancel)()
+	addresses, err := d.lookup(ctx, host, port)
 	if err != nil {
 		return nil, d.failure(ctx, []error{err})
 	}
-	results := make(chan attempt)
+	results := make(chan dialResult)
 	try := func(address netip.AddrPort) {
 		defer d.network.running.Done()
 		s, err := d.attempt(ctx, address)
 		select {
-		case results <- attempt{s, err}:
-		case <-ctx.Done(): // another one was first, or nobody waits any more
+		case results <- dialResult{s, err}:
+		case <-ctx.Done(): // another attempt won, or the dial was canceled
 			if err == nil {
 				s.raw.Close()
 			}
@@ -123,7 +115,7 @@ func (d dialling) run(ctx context.Context, host, port string) (*session, error) 
 		case <-stagger.C:
 		case done := <-results:
 			if done.err == nil {
-				return done.session, nil
+				return done.stream, nil
 			}
 			failures = append(failures, done.err)
 			waiting--
@@ -131,7 +123,7 @@ func (d dialling) run(ctx context.Context, host, port string) (*session, error) 
 			return nil, d.failure(ctx, failures)
 		}
 		if next < len(addresses) {
-			d.network.running.Add(1) // above zero: Dial itself is counted
+			d.network.running.Add(1) // safe without mu: Dial keeps the counter nonzero
 			go try(addresses[next])
 			next, waiting = next+1, waiting+1
 			stagger.Reset(dialStagger)
@@ -140,8 +132,7 @@ func (d dialling) run(ctx context.Context, host, port string) (*session, error) 
 	return nil, d.failure(ctx, failures)
 }
 
-// lookUp returns the addresses of a host with a port.
-func (d dialling) lookUp(ctx context.Context, host, port string) ([]netip.AddrPort, error) {
+func (d tcpDial) lookup(ctx context.Context, host, port string) ([]netip.AddrPort, error) {
 	number, err := net.DefaultResolver.LookupPort(ctx, "tcp", port)
 	if err != nil {
 		return nil, err
@@ -157,13 +148,13 @@ func (d dialling) lookUp(ctx context.Context, host, port string) ([]netip.AddrPo
 		addresses = append(addresses, netip.AddrPortFrom(addr, uint16(number)))
 	}
 	if len(addresses) == 0 {
-		return nil, fmt.Errorf("the name %s has no address", strconv.Quote(host))
+		return nil, fmt.Errorf("no addresses for host %s", strconv.Quote(host))
 	}
 	return addresses, nil
 }
 
-// attempt dials one address up to the end of the handshake.
-func (d dialling) attempt(ctx context.Context, address netip.AddrPort) (*session, error) {
+// attempt connects to one address and runs the handshake.
+func (d tcpDial) attempt(ctx context.Context, address netip.AddrPort) (*stream, error) {
 	cfg := d.network.cfg
 	ctx, cancel := context.WithTimeout(ctx, cfg.HandshakeTimeout)
 	defer cancel()
@@ -174,57 +165,55 @@ func (d dialling) attempt(ctx context.Context, address netip.AddrPort) (*session
 	if err != nil {
 		return nil, err
 	}
-	s := newSession(raw, Peer{Address: d.way.to})
+	s := newStream(raw, Peer{Address: d.dir.to})
 	s.kind = d.kind
-	// Whatever waits on the connection ends with ctx.
+	// Closing the socket interrupts any blocked I/O.
 	release := context.AfterFunc(ctx, func() { raw.Close() })
-	if err = d.greet(ctx, s); err != nil {
-		s.part(deadline)
+	if err = d.handshake(ctx, s); err != nil {
+		s.lingerClose(deadline)
 	}
 	inTime := release()
-	var refused *RejectedError
+	var rejected *RejectedError
 	switch {
-	case errors.As(err, &refused):
-		return nil, refused
-	case !inTime: // raw is closed, also when greet was just done
-		return nil, fmt.Errorf("%s: no answer in time", address)
+	case errors.As(err, &rejected):
+		return nil, rejected
+	case !inTime: // raw is closed, even if the handshake succeeded
+		return nil, fmt.Errorf("%s: handshake timed out", address)
 	case err != nil:
-		return nil, fmt.Errorf("%s: the handshake was broken off: %w", address, err)
+		return nil, fmt.Errorf("%s: handshake failed: %w", address, err)
 	}
 	return s, nil
 }
 
-// greet makes the handshake.
-func (d dialling) greet(ctx context.Context, s *session) error {
+func (d tcpDial) handshake(ctx context.Context, s *stream) error {
 	t := d.network
-	if err := setSocket(s.raw, t.cfg.IOTimeout); err != nil {
+	if err := configureSocket(s.raw, t.cfg.IOTimeout); err != nil {
 		return err
 	}
-	if err := s.secureDialled(ctx, t.files); err != nil {
+	if err := s.setupClient(ctx, t.files); err != nil {
 		return err
 	}
-	return s.greetDialled(t.cfg.Self, d.way.from, func() *RejectedError {
-		return s.judge(t.cfg.Endpoint, t.cfg.ClusterName)
+	return s.clientHandshake(t.cfg.Self, d.dir.from, func() *RejectedError {
+		return s.verify(t.cfg.Endpoint, t.cfg.ClusterName)
 	})
 }
 
-// failure makes one error of those of all addresses: of a dial that ended from
-// outside, why; of a refusal, that, as it tells more than others; or else
-// ErrUnreachable.
-func (d dialling) failure(ctx context.Context, failures []error) error {
+// failure selects the error for a failed dial. In order of precedence, it is
+// ErrClosed, the context's error, a rejection or ErrUnreachable.
+func (d tcpDial) failure(ctx context.Context, failures []error) error {
 	switch {
-	case d.network.ending.Err() != nil:
-		return fmt.Errorf("%w: dial from %q to %q", ErrClosed, d.way.from, d.way.to)
+	case d.network.ctx.Err() != nil:
+		return fmt.Errorf("%w: dial from %q to %q", ErrClosed, d.dir.from, d.dir.to)
 	case ctx.Err() != nil:
-		return fmt.Errorf("transport: dial from %q to %q: %w", d.way.from, d.way.to, ctx.Err())
+		return fmt.Errorf("transport: dial from %q to %q: %w", d.dir.from, d.dir.to, ctx.Err())
 	}
 	var texts []string
 	for _, err := range failures {
-		var refused *RejectedError
-		if errors.As(err, &refused) {
-			return refused
+		var rejected *RejectedError
+		if errors.As(err, &rejected) {
+			return rejected
 		}
 		texts = append(texts, err.Error())
 	}
-	return fmt.Errorf("%w: from %q to %q: %s", ErrUnreachable, d.way.from, d.way.to, strings.Join(texts, "; "))
+	return fmt.Errorf("%w: from %q to %q: %s", ErrUnreachable, d.dir.from, d.dir.to, strings.Join(texts, "; "))
 }

@@ -16,24 +16,24 @@ import (
 	"github.com/palisade-go/palisade/transport/transporttest"
 )
 
-func TestTCPReaches(t *testing.T) {
-	for _, c := range []struct{ statement, host, dialled string }{
-		{"AnIPv4Address", "127.0.0.1", "127.0.0.1"},
-		{"AnIPv6Address", "::1", "::1"},
-		{"AName", "localhost", "localhost"},
-		{"AllInterfacesByIPv4", "", "127.0.0.1"},
-		{"AllInterfacesByIPv6", "", "::1"},
-		{"AllInterfacesByAName", "", "localhost"},
+func TestDial_AddressForms(t *testing.T) {
+	for _, c := range []struct{ name, host, dialed string }{
+		{"IPv4", "127.0.0.1", "127.0.0.1"},
+		{"IPv6", "::1", "::1"},
+		{"host name", "localhost", "localhost"},
+		{"wildcard via IPv4", "", "127.0.0.1"},
+		{"wildcard via IPv6", "", "::1"},
+		{"wildcard via host name", "", "localhost"},
 	} {
-		t.Run(c.statement, func(t *testing.T) {
-			if c.dialled == "::1" {
+		t.Run(c.name, func(t *testing.T) {
+			if c.dialed == "::1" {
 				needIPv6(t)
 			}
 			in := make(inbox, 1)
 			network := newTCP(t, plain(1))
 			_, port, err := net.SplitHostPort(serve(t, network, c.host, in))
 			require.NoError(t, err)
-			requireLink(t, network, net.JoinHostPort(c.dialled, port), in, "hello")
+			requireConn(t, network, net.JoinHostPort(c.dialed, port), in, "hello")
 		})
 	}
 }
@@ -43,12 +43,12 @@ func needIPv6(t *testing.T) {
 	t.Helper()
 	listener, err := net.Listen("tcp", "[::1]:0")
 	if err != nil {
-		t.Skipf("this machine has no IPv6: %v", err)
+		t.Skipf("IPv6 unavailable: %v", err)
 	}
 	require.NoError(t, listener.Close())
 }
 
-func TestTCPRefusesBadAddresses(t *testing.T) {
+func TestTCP_InvalidAddresses(t *testing.T) {
 	network := newTCP(t, plain(1))
 	for _, addr := range []string{"host", ":7400", "host:", "a:b:7400", "[::1]", strings.Repeat("x", 10) + "]"} {
 		_, err := dialTCP(t, network, addr)
@@ -65,18 +65,18 @@ func TestTCPRefusesBadAddresses(t *testing.T) {
 	}
 }
 
-// resolver answers for the one name of a test.
+// resolver is a fake DNS resolver for one name.
 type resolver struct {
 	name      string
 	addresses []string
 	err       error
-	asked     int
+	calls     int
 }
 
 func (r *resolver) resolve(_ context.Context, host string) (found []netip.Addr, err error) {
-	r.asked++
+	r.calls++
 	if host != r.name {
-		return nil, errors.New("not the name under test: " + host)
+		return nil, errors.New("unexpected host: " + host)
 	}
 	for _, address := range r.addresses {
 		found = append(found, netip.MustParseAddr(address))
@@ -84,16 +84,15 @@ func (r *resolver) resolve(_ context.Context, host string) (found []netip.Addr, 
 	return found, r.err
 }
 
-// manyLoopbacks skips a test where only 127.0.0.1 is this machine.
-func manyLoopbacks(t *testing.T) {
+func needLoopbackRange(t *testing.T) {
 	t.Helper()
 	if runtime.GOOS != "linux" {
-		t.Skip("only Linux has all of 127.0.0.0/8 for itself, and the test needs several addresses with one port")
+		t.Skip("requires all of 127.0.0.0/8 to be loopback, as on Linux")
 	}
 }
 
-func TestADialLooksItsNameUpEachTime(t *testing.T) {
-	manyLoopbacks(t)
+func TestDial_ResolvesEveryTime(t *testing.T) {
+	needLoopbackRange(t)
 	network := newTCP(t, plain(1))
 	in := make(inbox, 1)
 	addr := serve(t, network, "127.0.0.1", in)
@@ -102,12 +101,12 @@ func TestADialLooksItsNameUpEachTime(t *testing.T) {
 	names := &resolver{name: "node", addresses: []string{"127.0.0.2"}}
 	network.SetResolve(names.resolve)
 	_, err = dialTCP(t, network, "node:"+port)
-	require.ErrorIs(t, err, transport.ErrUnreachable, "nobody listens there")
+	require.ErrorIs(t, err, transport.ErrUnreachable)
 	names.addresses = []string{"127.0.0.1"}
-	requireLink(t, network, "node:"+port, in, "moved")
+	requireConn(t, network, "node:"+port, in, "moved")
 	names.addresses = []string{"::ffff:127.0.0.1"}
-	requireLink(t, network, "node:"+port, in, "in the form of IPv6")
-	require.Equal(t, 3, names.asked)
+	requireConn(t, network, "node:"+port, in, "IPv4-mapped")
+	require.Equal(t, 3, names.calls)
 
 	names.err = errors.New("no such name")
 	_, err = dialTCP(t, network, "node:"+port)
@@ -115,22 +114,21 @@ func TestADialLooksItsNameUpEachTime(t *testing.T) {
 	require.ErrorContains(t, err, "no such name")
 	names.addresses, names.err = nil, nil
 	_, err = dialTCP(t, network, "node:"+port)
-	require.ErrorContains(t, err, `the name "node" has no address`)
+	require.ErrorContains(t, err, `no addresses for host "node"`)
 }
 
-func TestADialTriesAllAddresses(t *testing.T) {
-	manyLoopbacks(t)
-	// At 127.0.0.1 is the node, at .2 a node that refuses, at .3 nobody, and
-	// at .4 somebody who never answers.
+func TestDial_TriesAllAddresses(t *testing.T) {
+	needLoopbackRange(t)
+	// 127.0.0.1 accepts, .2 rejects, .3 has no listener and .4 never responds.
 	cfg := plain(1)
-	cfg.HandshakeTimeout = time.Hour // what is slow must not be waited for
+	cfg.HandshakeTimeout = time.Hour // Dial must not wait for the unresponsive address
 	network := newTCP(t, cfg)
 	in := make(inbox, 1)
 	_, port, err := net.SplitHostPort(serve(t, network, "127.0.0.1", in))
 	require.NoError(t, err)
-	refusing := plain(2)
-	refusing.Admit = func(transport.Peer) error { return errors.New("not me") }
-	listener, err := newTCP(t, refusing).Listen("127.0.0.2:"+port, make(inbox))
+	rejecting := plain(2)
+	rejecting.Admit = func(transport.Peer) error { return errors.New("denied") }
+	listener, err := newTCP(t, rejecting).Listen("127.0.0.2:"+port, make(inbox))
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, listener.Close()) })
 	silent, err := net.Listen("tcp", "127.0.0.4:"+port)
@@ -144,12 +142,12 @@ func TestADialTriesAllAddresses(t *testing.T) {
 		{"127.0.0.1", "127.0.0.4"},
 	} {
 		network.SetResolve((&resolver{name: "node", addresses: addresses}).resolve)
-		requireLink(t, network, "node:"+port, in, strings.Join(addresses, " "))
+		requireConn(t, network, "node:"+port, in, strings.Join(addresses, " "))
 	}
 
 	network.SetResolve((&resolver{name: "node", addresses: []string{"127.0.0.3", "127.0.0.2"}}).resolve)
 	_, err = dialTCP(t, network, "node:"+port)
-	require.ErrorIs(t, err, transport.ErrRejected, "a refusal tells more than a way that is not there")
+	require.ErrorIs(t, err, transport.ErrRejected, "a rejection takes precedence")
 	network.SetResolve((&resolver{name: "node", addresses: []string{"127.0.0.3", "127.0.0.5"}}).resolve)
 	_, err = dialTCP(t, network, "node:"+port)
 	require.ErrorIs(t, err, transport.ErrUnreachable)
@@ -157,25 +155,25 @@ func TestADialTriesAllAddresses(t *testing.T) {
 	require.ErrorContains(t, err, "127.0.0.5:"+port)
 }
 
-func TestADialEnds(t *testing.T) {
-	// The kernel takes the connection, and nobody reads what comes.
+func TestDial_UnresponsivePeer(t *testing.T) {
+	// The kernel completes TCP handshakes even though Accept is never called.
 	silent, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	t.Cleanup(func() { silent.Close() })
-	forms := map[string]func(t *testing.T) transport.TCPConfig{
+	configs := map[string]func(t *testing.T) transport.TCPConfig{
 		"Insecure": func(*testing.T) transport.TCPConfig { return plain(1) },
 		"TLS":      func(t *testing.T) transport.TCPConfig { return secure(t, transporttest.NewCA(t), 1) },
 	}
-	for name, form := range forms {
-		t.Run("WhenAPeerIsSilentForTheTimeOfAHandshake"+name, func(t *testing.T) {
-			cfg := form(t)
+	for name, config := range configs {
+		t.Run("handshake timeout/"+name, func(t *testing.T) {
+			cfg := config(t)
 			cfg.HandshakeTimeout = 50 * time.Millisecond
 			_, err := newTCP(t, cfg).Dial(context.Background(), "a:1", silent.Addr().String(), transport.KindRaft)
 			require.ErrorIs(t, err, transport.ErrUnreachable)
-			require.ErrorContains(t, err, "no answer in time")
+			require.ErrorContains(t, err, "handshake timed out")
 		})
-		t.Run("WithItsContext"+name, func(t *testing.T) {
-			cfg := form(t)
+		t.Run("context deadline/"+name, func(t *testing.T) {
+			cfg := config(t)
 			cfg.HandshakeTimeout = time.Hour
 			ctx, cancel := context.WithTimeout(context.Background(), 50*time.Millisecond)
 			defer cancel()
@@ -183,26 +181,26 @@ func TestADialEnds(t *testing.T) {
 			require.ErrorIs(t, err, context.DeadlineExceeded)
 			require.NotErrorIs(t, err, transport.ErrUnreachable)
 		})
-		t.Run("WithItsNetwork"+name, func(t *testing.T) {
-			cfg := form(t)
+		t.Run("network closed/"+name, func(t *testing.T) {
+			cfg := config(t)
 			cfg.HandshakeTimeout = time.Hour
 			network := newTCP(t, cfg)
-			begun, err := net.Listen("tcp", "127.0.0.1:0")
+			listener, err := net.Listen("tcp", "127.0.0.1:0")
 			require.NoError(t, err)
-			defer begun.Close()
-			dialled := make(chan error, 1)
+			defer listener.Close()
+			dialed := make(chan error, 1)
 			go func() {
-				_, err := network.Dial(context.Background(), "a:1", begun.Addr().String(), transport.KindRaft)
-				dialled <- err
+				_, err := network.Dial(context.Background(), "a:1", listener.Addr().String(), transport.KindRaft)
+				dialed <- err
 			}()
-			conn, err := begun.Accept()
+			conn, err := listener.Accept()
 			require.NoError(t, err)
 			defer conn.Close()
 			require.NoError(t, network.Close())
-			require.ErrorIs(t, <-dialled, transport.ErrClosed)
+			require.ErrorIs(t, <-dialed, transport.ErrClosed)
 		})
 	}
-	t.Run("WithItsContextWhileANameIsLookedUp", func(t *testing.T) {
+	t.Run("canceled during lookup", func(t *testing.T) {
 		network := newTCP(t, plain(1))
 		ctx, cancel := context.WithCancel(context.Background())
 		network.SetResolve(func(ctx context.Context, _ string) ([]netip.Addr, error) {
@@ -215,21 +213,21 @@ func TestADialEnds(t *testing.T) {
 	})
 }
 
-func TestWhatIsNoNodeIsUnreachableOrRefused(t *testing.T) {
+func TestDial_MalformedHandshake(t *testing.T) {
 	for _, c := range []struct {
-		statement string
-		says      []byte
-		want      error
-		text      string
+		name string
+		data []byte
+		want error
+		text string
 	}{
-		{"WhoHangsUp", nil, transport.ErrUnreachable, "EOF"},
-		{"AWebServer", []byte("HTTP/1.1 400 Bad Request\r\n\r\n"), transport.ErrRejected, "not a frame: its length is 1213486160 bytes"},
-		{"AFrameThatIsEmpty", transport.AppendFrame(nil, nil), transport.ErrRejected, "an empty message in the handshake"},
-		{"AFrameThatIsNoHello", transport.AppendFrame(nil, []byte("hello")), transport.ErrRejected, "not a hello"},
-		{"AYesWithoutAHello", yes(), transport.ErrRejected, "it said yes without a hello"},
-		{"TwoHellos", append(helloFrame(hello(2)), helloFrame(hello(2))...), transport.ErrRejected, "not an answer"},
+		{"disconnect", nil, transport.ErrUnreachable, "EOF"},
+		{"HTTP server", []byte("HTTP/1.1 400 Bad Request\r\n\r\n"), transport.ErrRejected, "malformed frame: size 1213486160"},
+		{"empty frame", transport.AppendFrame(nil, nil), transport.ErrRejected, "empty handshake message"},
+		{"invalid hello", transport.AppendFrame(nil, []byte("hello")), transport.ErrRejected, "malformed hello"},
+		{"missing hello", acceptFrame(), transport.ErrRejected, "peer accepted without sending a hello"},
+		{"two hellos", append(helloFrame(hello(2)), helloFrame(hello(2))...), transport.ErrRejected, "malformed handshake reply"},
 	} {
-		t.Run(c.statement, func(t *testing.T) {
+		t.Run(c.name, func(t *testing.T) {
 			listener, err := net.Listen("tcp", "127.0.0.1:0")
 			require.NoError(t, err)
 			defer listener.Close()
@@ -238,12 +236,12 @@ func TestWhatIsNoNodeIsUnreachableOrRefused(t *testing.T) {
 				if err != nil {
 					return
 				}
-				s := newStranger(t, conn)
-				s.say(c.says)
-				if len(c.says) == 0 {
+				s := newRawPeer(t, conn)
+				s.send(c.data)
+				if len(c.data) == 0 {
 					s.Conn.(*net.TCPConn).CloseWrite()
 				}
-				s.hearEnd()
+				s.awaitClose()
 				s.Close()
 			}()
 			_, err = dialTCP(t, newTCP(t, plain(1)), listener.Addr().String())

@@ -5,7 +5,6 @@ import (
 	"context"
 	"crypto/tls"
 	"encoding/binary"
-	"flag"
 	"io"
 	"math/rand/v2"
 	"net"
@@ -17,69 +16,68 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/transport"
 	"github.com/palisade-go/palisade/transport/transporttest"
 )
 
-var hostileConnections = flag.Int("hostile", defaultHostile, "number of hostile connections")
-
-// enemy opens connections that no node would.
-type enemy struct {
+// attacker opens random hostile connections.
+type attacker struct {
 	t         *testing.T
-	random    *rand.Rand // each worker has its own
+	random    *rand.Rand
 	addr      string
-	stranger  *tls.Config // a certificate of another authority
-	traitor   *tls.Config // a right certificate in wrong hands
-	opening   []byte      // a whole ClientHello
-	strangers *transporttest.HostileClients
-	met       *atomic.Int64 // connections that were made
+	untrusted *tls.Config // certificate from an untrusted CA
+	trusted   *tls.Config // valid certificate of node 3
+	tlsHello  []byte      // encoded TLS ClientHello
+	clients   *transporttest.HostileClients
+	opened    *atomic.Int64 // connections opened by all attackers
 }
 
 // attack makes one connection.
-func (e *enemy) attack() {
-	conn := e.strangers.Dial(e.addr)
+func (a *attacker) attack() {
+	conn := a.clients.Dial(a.addr)
 	if conn == nil {
 		return
 	}
-	e.met.Add(1)
-	switch sort := e.random.IntN(20); {
-	case sort < 4: // noise
-		noise := make([]byte, 1+e.random.IntN(2000))
+	a.opened.Add(1)
+	switch n := a.random.IntN(20); {
+	case n < 4: // random bytes
+		noise := make([]byte, 1+a.random.IntN(2000))
 		for at := range noise {
-			noise[at] = byte(e.random.Uint32())
+			noise[at] = byte(a.random.Uint32())
 		}
-		e.strangers.Send(conn, noise)
-	case sort < 6: // of another house
-		e.strangers.Send(conn, []byte("GET / HTTP/1.1\r\nHost: a\r\n\r\n"))
-	case sort < 8: // plaintext with a huge length
-		e.strangers.Send(conn, append(preface(transport.KindSnapshot), bytes.Repeat([]byte{0xff}, 8)...))
-	case sort < 9: // TLS with a huge length
-		e.strangers.Send(conn, []byte{0x16, 3, 1, 0xff, 0xff})
-	case sort < 12: // half a handshake, and silence
-		_, _ = conn.Write(e.opening[:1+e.random.IntN(len(e.opening)-1)])
-		e.strangers.Stay(conn)
-	case sort < 14: // a handshake whose answer nobody takes
-		_, _ = conn.Write(e.opening)
-		e.strangers.Stay(conn)
-	case sort < 15: // silence
-		e.strangers.Stay(conn)
-	case sort < 17: // a wrong certificate
-		e.strangers.Send(tls.Client(conn, e.stranger), helloFrame(hello(3)))
-	case sort < 18: // a node that lies
-		e.strangers.Send(tls.Client(conn, e.traitor), helloFrame(hello(1)))
-	case sort < 19: // a node gone mad: a frame that never ends
-		e.strangers.Send(tls.Client(conn, e.traitor), helloFrame(hello(3)), yes(), binary.BigEndian.AppendUint64(nil, 1<<63-1))
-	default: // a probe
+		a.clients.Send(conn, noise)
+	case n < 6: // wrong protocol
+		a.clients.Send(conn, []byte("GET / HTTP/1.1\r\nHost: a\r\n\r\n"))
+	case n < 8: // plaintext with a huge length
+		a.clients.Send(conn, append(preface(transport.KindSnapshot), bytes.Repeat([]byte{0xff}, 8)...))
+	case n < 9: // TLS with a huge length
+		a.clients.Send(conn, []byte{0x16, 3, 1, 0xff, 0xff})
+	case n < 12: // partial ClientHello, then idle
+		_, _ = conn.Write(a.tlsHello[:1+a.random.IntN(len(a.tlsHello)-1)])
+		a.clients.Stay(conn)
+	case n < 14: // complete ClientHello, then idle
+		_, _ = conn.Write(a.tlsHello)
+		a.clients.Stay(conn)
+	case n < 15: // idle
+		a.clients.Stay(conn)
+	case n < 17: // untrusted certificate
+		a.clients.Send(tls.Client(conn, a.untrusted), helloFrame(hello(3)))
+	case n < 18: // hello does not match the certificate
+		a.clients.Send(tls.Client(conn, a.trusted), helloFrame(hello(1)))
+	case n < 19: // valid handshake, then an oversized frame
+		a.clients.Send(tls.Client(conn, a.trusted), helloFrame(hello(3)), acceptFrame(), binary.BigEndian.AppendUint64(nil, 1<<63-1))
+	default: // port probe
 		conn.Close()
 	}
 }
 
-// clientHello returns what a TLS client says first.
-func clientHello(t *testing.T, papers *tls.Config) []byte {
+// clientHello returns the first record that a TLS client sends.
+func clientHello(t *testing.T, tlsConfig *tls.Config) []byte {
 	t.Helper()
 	near, far := net.Pipe()
 	done := make(chan error, 1)
-	go func() { done <- tls.Client(near, papers).Handshake() }()
+	go func() { done <- tls.Client(near, tlsConfig).Handshake() }()
 	header := make([]byte, 5)
 	_, err := io.ReadFull(far, header)
 	require.NoError(t, err)
@@ -91,8 +89,7 @@ func clientHello(t *testing.T, papers *tls.Config) []byte {
 	return append(header, body...)
 }
 
-// papersOf loads what a TLS client shows.
-func papersOf(t *testing.T, files transport.TLS) *tls.Config {
+func clientTLSConfig(t *testing.T, files transport.TLS) *tls.Config {
 	t.Helper()
 	pair, err := tls.LoadX509KeyPair(files.CertFile, files.KeyFile)
 	require.NoError(t, err)
@@ -101,28 +98,27 @@ func papersOf(t *testing.T, files transport.TLS) *tls.Config {
 	}
 }
 
-// exchange is a game of ball between two nodes: each frame is answered by the
-// next number over the link of the other, until it is stopped.
-type exchange struct {
+// pingPong passes an incrementing counter between two nodes until stopped.
+type pingPong struct {
 	t       *testing.T
 	rounds  atomic.Uint64
 	stopped atomic.Bool
 	ended   chan struct{}
 }
 
-// player is the handler of one node of an exchange.
+// player is one node's handler in a pingPong.
 type player struct {
-	*exchange
-	back *transport.Conn // to the other; set before the first frame
+	*pingPong
+	back *transport.Conn // to the other node; set before the first frame
 }
 
 func (p player) Receive(from transport.Peer, _ transport.Kind, frame []byte) error {
-	if from.Address == visitorAddress {
+	if from.Address == probeAddress {
 		return nil
 	}
 	number := binary.BigEndian.Uint64(frame)
 	if want := p.rounds.Add(1); number != want {
-		p.t.Errorf("frame %d came, frame %d is next", number, want)
+		p.t.Errorf("got frame %d, want %d", number, want)
 	}
 	if p.stopped.Load() {
 		close(p.ended)
@@ -131,110 +127,108 @@ func (p player) Receive(from transport.Peer, _ transport.Kind, frame []byte) err
 	return (*p.back).Send(binary.BigEndian.AppendUint64(nil, number+1))
 }
 
-// visitorAddress is what a node calls itself on links outside of the game.
-const visitorAddress = "visitor:1"
+// probeAddress marks connections that are not part of the pingPong.
+const probeAddress = "visitor:1"
 
-func TestHostileConnectionsDisturbNobody(t *testing.T) {
+// During a flood of hostile connections, established connections must lose no
+// frames, most legitimate dials must succeed, and memory must stay bounded.
+func TestTCP_HostileClients(t *testing.T) {
+	testutil.Integration(t)
+	attacks := testutil.ByTier(0, 2_000, 10_000)
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
-	authority := transporttest.NewCA(t)
-	a, b := newTCP(t, secure(t, authority, 1)), newTCP(t, secure(t, authority, 2))
-	ball := &exchange{t: t, ended: make(chan struct{})}
+	ca := transporttest.NewCA(t)
+	newNode := func(id uint64) *transport.TCP {
+		cfg := secure(t, ca, id)
+		cfg.HandshakeTimeout = transport.DefaultHandshakeTimeout
+		return newTCP(t, cfg)
+	}
+	a, b := newNode(1), newNode(2)
+	game := &pingPong{t: t, ended: make(chan struct{})}
 	var ab, ba transport.Conn
-	addrA, addrB := serve(t, a, "127.0.0.1", player{ball, &ab}), serve(t, b, "127.0.0.1", player{ball, &ba})
+	addrA, addrB := serve(t, a, "127.0.0.1", player{game, &ab}), serve(t, b, "127.0.0.1", player{game, &ba})
 	var err error
 	ab, err = dialTCP(t, a, addrB)
 	require.NoError(t, err)
 	ba, err = dialTCP(t, b, addrA)
 	require.NoError(t, err)
 
-	heap := heapAfterGC()
+	heap := testutil.HeapBytes()
 	goroutines := runtime.NumGoroutine()
 	require.NoError(t, ab.Send(binary.BigEndian.AppendUint64(nil, 1)))
 
-	strangers := transporttest.NewHostileClients(t, 3*transport.MaxLobby)
-	defer strangers.Close()
-	traitor := papersOf(t, secure(t, authority, 3).TLS)
-	opening := clientHello(t, traitor)
-	stranger := papersOf(t, secure(t, transporttest.NewCA(t), 3).TLS)
-	var met, peak atomic.Int64
-	left := make(chan struct{}, *hostileConnections)
-	for range *hostileConnections {
+	clients := transporttest.NewHostileClients(t, 3*transport.MaxBacklog)
+	defer clients.Close()
+	trusted := clientTLSConfig(t, secure(t, ca, 3).TLS)
+	tlsHello := clientHello(t, trusted)
+	untrusted := clientTLSConfig(t, secure(t, transporttest.NewCA(t), 3).TLS)
+	var opened, peak atomic.Int64
+	left := make(chan struct{}, attacks)
+	for range attacks {
 		left <- struct{}{}
 	}
 	close(left)
 	var workers sync.WaitGroup
 	for worker := range uint64(48) {
-		e := &enemy{
+		a := &attacker{
 			t: t, random: rand.New(rand.NewPCG(seed, worker)), addr: []string{addrA, addrB}[worker%2],
-			stranger: stranger, traitor: traitor, opening: opening, strangers: strangers, met: &met,
+			untrusted: untrusted, trusted: trusted, tlsHello: tlsHello, clients: clients, opened: &opened,
 		}
-		workers.Add(1)
-		go func() {
-			defer workers.Done()
+		workers.Go(func() {
 			for range left {
-				e.attack()
-				if e.met.Load()%1000 == 0 {
-					peak.Store(max(peak.Load(), int64(heapAfterGC())))
+				a.attack()
+				if a.opened.Load()%1000 == 0 {
+					peak.Store(max(peak.Load(), testutil.HeapBytes()))
 				}
 			}
-		}()
+		})
 	}
-	overrun := make(chan struct{})
+	done := make(chan struct{})
 	go func() {
-		defer close(overrun)
+		defer close(done)
 		workers.Wait()
 	}()
-	visits, turnedAway := visit(t, a, addrB, overrun)
+	succeeded, failed := dialUntil(t, a, addrB, done)
 
-	require.EqualValues(t, *hostileConnections, met.Load(), "every attack happened")
-	rounds := ball.rounds.Load()
-	ball.stopped.Store(true)
+	require.EqualValues(t, attacks, opened.Load())
+	rounds := game.rounds.Load()
+	game.stopped.Store(true)
 	select {
-	case <-ball.ended:
+	case <-game.ended:
 	case <-time.After(maxWait):
-		require.FailNow(t, "a frame was lost", "after %d rounds", ball.rounds.Load())
+		require.FailNow(t, "a frame was lost", "after %d rounds", game.rounds.Load())
 	}
-	t.Logf("%d frames exchanged, %d new links, %d dials in vain, heap %d KiB before and %d KiB at most",
-		rounds, visits, turnedAway, heap>>10, peak.Load()>>10)
-	require.Greater(t, rounds, uint64(*hostileConnections/100), "the exchange went on")
-	require.Positive(t, visits, "links came about")
-	require.Less(t, turnedAway, 1+visits/2, "a dial in vain is the exception")
-	strangers.Close()
-	eventually(t, func() bool { return runtime.NumGoroutine() <= goroutines+1 /* the one that looks */ },
-		"goroutines end with their connections")
-	require.Less(t, peak.Load(), int64(heap)+64<<20, "while it lasts")
-	require.Less(t, heapAfterGC(), heap+8<<20, "when it is over")
+	t.Logf("%d frames exchanged, %d dials succeeded, %d failed; heap %d KiB before, %d KiB peak",
+		rounds, succeeded, failed, heap>>10, peak.Load()>>10)
+	require.Greater(t, rounds, uint64(attacks/100), "established connections stalled")
+	require.Positive(t, succeeded)
+	require.Less(t, failed, 1+succeeded/2, "too many dials failed")
+	clients.Close()
+	// Eventually runs the condition in one extra goroutine.
+	eventually(t, func() bool { return runtime.NumGoroutine() <= goroutines+1 }, "goroutines should exit")
+	require.Less(t, peak.Load(), heap+64<<20)
+	require.Less(t, testutil.HeapBytes(), heap+8<<20)
 }
 
-// visit opens links one after the other until the end, and returns how many
-// came about and how many did not.
-func visit(t *testing.T, network *transport.TCP, addr string, end <-chan struct{}) (visits, turnedAway int) {
+// dialUntil dials repeatedly until end is closed and counts the results.
+func dialUntil(t *testing.T, network *transport.TCP, addr string, end <-chan struct{}) (succeeded, failed int) {
 	t.Helper()
 	for {
 		select {
 		case <-end:
-			return visits, turnedAway
+			return succeeded, failed
 		default:
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), maxWait)
-		link, err := network.Dial(ctx, visitorAddress, addr, transport.KindRaft)
+		conn, err := network.Dial(ctx, probeAddress, addr, transport.KindRaft)
 		cancel()
 		if err != nil {
 			require.ErrorIs(t, err, transport.ErrUnreachable)
-			turnedAway++
+			failed++
 			continue
 		}
-		visits++
-		require.NoError(t, link.Send([]byte("good day")))
-		require.NoError(t, link.Close())
+		succeeded++
+		require.NoError(t, conn.Send([]byte("probe")))
+		require.NoError(t, conn.Close())
 	}
-}
-
-// heapAfterGC returns how many bytes of the heap are in use.
-func heapAfterGC() uint64 {
-	runtime.GC()
-	var stats runtime.MemStats
-	runtime.ReadMemStats(&stats)
-	return stats.HeapAlloc
 }

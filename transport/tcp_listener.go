@@ -6,52 +6,50 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/netip"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
 )
 
 const (
-	// minAcceptPause and acceptPauseMax bound the pause after an Accept that
-	// failed, as it does while the process has no file descriptors left.
-	minAcceptPause = 5 * time.Millisecond
-	maxAcceptPause = time.Second
-	// maxInlets is how many links one node may have to a listener. It is a
-	// bound on what a node gone wrong can do: a right one has a few.
-	maxInlets = 128
+	// Backoff after a failed Accept, for example when out of file descriptors.
+	minAcceptDelay = 5 * time.Millisecond
+	maxAcceptDelay = time.Second
+	// maxConnsPerNode limits the resources that a faulty node can consume on a
+	// listener. A healthy node needs only a few connections.
+	maxConnsPerNode = 128
 )
 
-// tcpListener is the receiving end at one address of a TCP. Every link belongs
-// to the listener that it reached.
+// tcpListener accepts connections on one address and owns them.
 type tcpListener struct {
 	network *TCP
-	addr    string // as it was asked for
+	addr    string // as passed to Listen
 	inner   net.Listener
 	handler Handler
-	lobby   lobby
-	// ending ends when the listener begins to close.
-	ending context.Context
-	end    context.CancelFunc
-	// running counts the accept loop and the connections. It grows only in
-	// the loop, which is itself counted.
+	backlog backlog
+	// ctx is canceled when the listener starts closing.
+	ctx    context.Context
+	cancel context.CancelFunc
+	// running counts the accept loop and the goroutines that it starts.
 	running sync.WaitGroup
 
-	mu     sync.Mutex
-	inlets map[*inlet]struct{}
-	count  map[uint64]int // links and handshakes about to be links, by node
+	mu        sync.Mutex
+	receivers map[*receiver]struct{}
+	count     map[uint64]int // established and reserved connections, by node ID
 }
 
-// Listen implements Network. addr is host:port; an empty host means all
-// interfaces, a name is looked up once, for at most the time of a handshake,
-// and its first address is taken. With port 0 the system chooses a port; the
-// result has a method Addr() net.Addr that tells.
+// Listen implements [Network]. The address has the form host:port, as for
+// [net.Listen]. Name resolution is limited by [TCPConfig.HandshakeTimeout]. The
+// result has an Addr() net.Addr method, which reports the port chosen for port 0.
 func (t *TCP) Listen(addr string, h Handler) (io.Closer, error) {
 	if err := checkListen(addr, h); err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(t.ending, t.cfg.HandshakeTimeout)
+	ctx, cancel := context.WithTimeout(t.ctx, t.cfg.HandshakeTimeout)
 	defer cancel()
-	if t.ending.Err() != nil {
+	if t.ctx.Err() != nil {
 		return nil, fmt.Errorf("%w: listen at %q", ErrClosed, addr)
 	}
 	inner, err := bind(ctx, addr)
@@ -61,27 +59,21 @@ func (t *TCP) Listen(addr string, h Handler) (io.Closer, error) {
 	return t.listenOn(inner, addr, h)
 }
 
-// CheckListen returns what a Listen of TCP at addr would fail with now, as
-// when another process has the port; nil: it would not. It takes the port for a
-// moment and gives it back, so somebody else may be first all the same. It
-// blocks only to look a host name up, until ctx ends.
-//
-// Errors: ErrAddressInUse, ErrInvalid, the system's; all name addr.
+// CheckListen briefly binds addr and returns the error that [TCP.Listen] would
+// return: [ErrAddressInUse], [ErrInvalid] or a system error. It does not reserve
+// the port. The context limits name resolution.
 func CheckListen(ctx context.Context, addr string) error {
 	inner, err := bind(ctx, addr)
 	if err != nil {
 		return err
 	}
-	return letGo(inner)
+	return closeListener(inner)
 }
 
-// bind takes the port.
 func bind(ctx context.Context, addr string) (net.Listener, error) {
 	if _, _, err := net.SplitHostPort(addr); err != nil {
 		return nil, fmt.Errorf("%w: listen: %w", ErrInvalid, err)
 	}
-	// The options of the socket are inherited by what it accepts, where the
-	// system does that; they are set again there.
 	var config net.ListenConfig
 	config.SetMultipathTCP(false)
 	inner, err := config.Listen(ctx, "tcp", addr)
@@ -94,11 +86,11 @@ func bind(ctx context.Context, addr string) (net.Listener, error) {
 	return inner, nil
 }
 
-// letGo closes a listener and gives its port back. Closing it would not be enough: a
-// process that this one is just starting has a copy of every open file until it is
-// on its own, and each copy listens. A system that can't end that has the port back a
-// moment later.
-func letGo(inner net.Listener) error {
+// closeListener closes inner and frees its port immediately. Close alone is not
+// enough: between fork and exec, a child process holds a copy of the descriptor,
+// which keeps listening. On systems that cannot shut down a listening socket, the
+// port is freed when the child calls exec.
+func closeListener(inner net.Listener) error {
 	if socket, ok := inner.(syscall.Conn); ok {
 		if raw, err := socket.SyscallConn(); err == nil {
 			_ = raw.Control(func(fd uintptr) { _ = syscall.Shutdown(int(fd), syscall.SHUT_RDWR) })
@@ -107,13 +99,13 @@ func letGo(inner net.Listener) error {
 	return inner.Close()
 }
 
-// listenOn takes connections from inner.
+// listenOn starts accepting connections from inner.
 func (t *TCP) listenOn(inner net.Listener, addr string, h Handler) (io.Closer, error) {
 	ln := &tcpListener{
 		network: t, addr: addr, inner: inner, handler: h,
-		inlets: make(map[*inlet]struct{}), count: make(map[uint64]int),
+		receivers: make(map[*receiver]struct{}), count: make(map[uint64]int),
 	}
-	ln.ending, ln.end = context.WithCancel(t.ending)
+	ln.ctx, ln.cancel = context.WithCancel(t.ctx)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	bound := inner.Addr().String()
@@ -122,13 +114,13 @@ func (t *TCP) listenOn(inner net.Listener, addr string, h Handler) (io.Closer, e
 	case t.closed:
 		err = fmt.Errorf("%w: listen at %q", ErrClosed, addr)
 	case t.listeners[bound] != nil:
-		// It has let go of the port and waits for a Receive to return: the
-		// handlers of two listeners never run at the same time.
+		// The previous listener has freed the port but is waiting for Receive to
+		// return. Two handlers for one address must not overlap.
 		err = fmt.Errorf("%w: %q", ErrAddressInUse, addr)
 	}
 	if err != nil {
-		ln.end()
-		letGo(inner)
+		ln.cancel()
+		closeListener(inner)
 		return nil, err
 	}
 	t.listeners[bound] = ln
@@ -137,76 +129,72 @@ func (t *TCP) listenOn(inner net.Listener, addr string, h Handler) (io.Closer, e
 	return ln, nil
 }
 
-// Addr returns what the listener is bound to.
+// Addr returns the bound address.
 func (ln *tcpListener) Addr() net.Addr { return ln.inner.Addr() }
 
-// Close implements what Network.Listen says of it.
+// Close closes the listener as described by Network.Listen.
 func (ln *tcpListener) Close() error {
-	ln.shut()
+	ln.shutdown()
 	ln.running.Wait()
 
 	t := ln.network
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	// A second Close may come when the address already has its next listener.
+	// On a repeated Close, the address may belong to a new listener.
 	if bound := ln.inner.Addr().String(); t.listeners[bound] == ln {
 		delete(t.listeners, bound)
 	}
 	return nil
 }
 
-// shut takes no more connections and breaks those there are.
-func (ln *tcpListener) shut() {
-	ln.end()
-	letGo(ln.inner)
-	ln.lobby.close()
+// shutdown stops accepting and closes all connections without waiting.
+func (ln *tcpListener) shutdown() {
+	ln.cancel()
+	closeListener(ln.inner)
+	ln.backlog.close()
 	ln.mu.Lock()
 	defer ln.mu.Unlock()
-	for in := range ln.inlets {
-		in.session.raw.Close()
+	for r := range ln.receivers {
+		r.stream.raw.Close()
 	}
 }
 
-// accept takes connections until the listener closes. No error ends it.
+// accept runs until the listener closes, retrying after any error.
 func (ln *tcpListener) accept() {
 	defer ln.running.Done()
-	pause := time.Duration(0)
+	delay := time.Duration(0)
 	for {
 		conn, err := ln.inner.Accept()
-		if ln.ending.Err() != nil {
+		if ln.ctx.Err() != nil {
 			if err == nil {
 				conn.Close()
 			}
 			return
 		}
 		if err != nil {
-			pause = min(max(2*pause, minAcceptPause), maxAcceptPause)
-			ln.network.warn("accept", "no connection could be accepted; trying again", "listener", ln.addr, "err", err)
-			if !wait(ln.ending, pause) {
+			delay = min(max(2*delay, minAcceptDelay), maxAcceptDelay)
+			ln.network.warn("accept", "accept failed; retrying", "listener", ln.addr, "err", err)
+			if !sleep(ln.ctx, delay) {
 				return
 			}
 			continue
 		}
-		pause = 0
-		v, expelled := ln.lobby.enter(conn)
-		if expelled != nil {
-			ln.network.warn("lobby", "too many connections are in their handshake; the oldest of the busiest source is closed",
-				"listener", ln.addr, "source", expelled.source)
+		delay = 0
+		v, evicted := ln.backlog.add(conn)
+		if evicted != nil {
+			ln.network.warn("backlog", "handshake backlog full; evicted a connection",
+				"listener", ln.addr, "source", evicted.source)
 		}
 		if v == nil {
 			return
 		}
-		ln.running.Add(1)
-		go func() {
-			defer ln.running.Done()
-			ln.serve(v)
-		}()
+		ln.running.Go(func() { ln.serve(v) })
 	}
 }
 
-// wait returns true after a pause, false at once when ctx ends.
-func wait(ctx context.Context, pause time.Duration) bool {
-	timer := time.NewTimer(pause)
+// sleep waits for delay. It returns false if ctx is done first.
+func sleep(ctx context.Context, delay time.Duration) bool {
+	timer := time.NewTimer(delay)
 	defer timer.Stop()
 	select {
 	case <-timer.C:
@@ -216,54 +204,54 @@ func wait(ctx context.Context, pause time.Duration) bool {
 	}
 }
 
-// serve takes a connection through its handshake and to its end.
-func (ln *tcpListener) serve(v *visitor) {
-	s := newSession(v.conn, Peer{Accepted: true})
+// serve runs the handshake and then delivers the connection's frames.
+func (ln *tcpListener) serve(v *pendingConn) {
+	s := newStream(v.conn, Peer{Accepted: true})
 	deadline := time.Now().Add(ln.network.cfg.HandshakeTimeout)
-	reserved, err := ln.greet(s, deadline)
+	reserved, err := ln.handshake(s, deadline)
 	if reserved {
 		defer ln.release(s.peer.Node)
 	}
 	if err != nil {
-		ln.refused(s, v, err)
-		s.part(deadline)
-		ln.lobby.leave(v)
+		ln.reportFailure(s, v, err)
+		s.lingerClose(deadline)
+		ln.backlog.remove(v)
 		return
 	}
-	in := &inlet{session: s, listener: ln}
-	// It is among the inlets before it is out of the lobby, so that shut
-	// finds it in one of them.
+	r := &receiver{stream: s, listener: ln}
+	// Register the receiver before leaving the backlog, so that shutdown always
+	// finds the connection in one of the two.
 	ln.mu.Lock()
-	ln.inlets[in] = struct{}{}
+	ln.receivers[r] = struct{}{}
 	ln.mu.Unlock()
-	if ln.lobby.leave(v) {
-		in.run()
+	if ln.backlog.remove(v) {
+		r.run()
 	}
 	ln.mu.Lock()
-	delete(ln.inlets, in)
+	delete(ln.receivers, r)
 	ln.mu.Unlock()
 	s.raw.Close()
 }
 
-// greet makes the handshake. reserved says that a link was counted for the
-// peer.
-func (ln *tcpListener) greet(s *session, deadline time.Time) (reserved bool, err error) {
+// handshake runs the listener's side of the handshake. If reserved is true, the
+// caller must call release, even after an error.
+func (ln *tcpListener) handshake(s *stream, deadline time.Time) (reserved bool, err error) {
 	t := ln.network
 	if err := s.raw.SetDeadline(deadline); err != nil {
 		return false, err
 	}
-	if err := setSocket(s.raw, t.cfg.IOTimeout); err != nil {
+	if err := configureSocket(s.raw, t.cfg.IOTimeout); err != nil {
 		return false, err
 	}
-	if err := s.secureAccepted(ln.ending, t.files); err != nil {
+	if err := s.setupServer(ln.ctx, t.files); err != nil {
 		return false, err
 	}
-	err = s.greetAccepted(t.cfg.Self, func() *RejectedError {
-		if refused := s.judge(t.cfg.Endpoint, t.cfg.ClusterName); refused != nil {
-			return refused
+	err = s.serverHandshake(t.cfg.Self, func() *RejectedError {
+		if rejected := s.verify(t.cfg.Endpoint, t.cfg.ClusterName); rejected != nil {
+			return rejected
 		}
 		if reserved = ln.reserve(s.peer.Node); !reserved {
-			return refuse(s.peer, CodeTooManyConns, "node %d has %d links to this listener already", s.peer.Node, maxInlets)
+			return reject(s.peer, CodeTooManyConns, "node %d already has %d connections to this listener", s.peer.Node, maxConnsPerNode)
 		}
 		return nil
 	})
@@ -273,26 +261,25 @@ func (ln *tcpListener) greet(s *session, deadline time.Time) (reserved bool, err
 	return reserved, s.raw.SetDeadline(time.Time{})
 }
 
-// refused tells of a handshake that failed.
-func (ln *tcpListener) refused(s *session, v *visitor, err error) {
+// reportFailure logs a failed handshake and passes rejections to OnReject.
+func (ln *tcpListener) reportFailure(s *stream, v *pendingConn, err error) {
 	t := ln.network
-	var refused *RejectedError
-	if errors.As(err, &refused) {
-		t.warn(fmt.Sprint("refused ", refused.ByPeer, min(refused.Code, CodeAdmit)), "a connection was refused",
-			"listener", ln.addr, "peer", refused.Peer, "byPeer", refused.ByPeer, "code", refused.Code, "reason", refused.Reason)
-		t.cfg.OnReject(refused)
+	var rejected *RejectedError
+	if errors.As(err, &rejected) {
+		t.warn(fmt.Sprint("rejected ", rejected.ByPeer, min(rejected.Code, CodeAdmit)), "connection rejected",
+			"listener", ln.addr, "peer", rejected.Peer, "byPeer", rejected.ByPeer, "code", rejected.Code, "reason", rejected.Reason)
+		t.cfg.OnReject(rejected)
 		return
 	}
-	// The others ended by themselves: a dial that was given up, a probe that
-	// only wants to know whether somebody listens, or one that lost its place.
-	t.cfg.Logger.Debug("transport: a connection ended in its handshake", "listener", ln.addr, "remote", v.conn.RemoteAddr(), "err", err)
+	// Other failures are routine: canceled dials, port probes and evictions.
+	t.cfg.Logger.Debug("transport: connection closed during handshake", "listener", ln.addr, "remote", v.conn.RemoteAddr(), "err", err)
 }
 
-// reserve counts a link of a node, unless it has too many.
+// reserve counts a connection from node. It returns false at the limit.
 func (ln *tcpListener) reserve(node uint64) bool {
 	ln.mu.Lock()
 	defer ln.mu.Unlock()
-	if ln.count[node] >= maxInlets {
+	if ln.count[node] >= maxConnsPerNode {
 		return false
 	}
 	ln.count[node]++
@@ -305,4 +292,105 @@ func (ln *tcpListener) release(node uint64) {
 	if ln.count[node]--; ln.count[node] == 0 {
 		delete(ln.count, node)
 	}
+}
+
+// maxBacklog is the maximum number of pending handshakes per listener.
+const maxBacklog = 128
+
+// backlog tracks a listener's pending handshakes, oldest first. It is safe for
+// concurrent use.
+//
+// When the backlog is full, a new connection evicts the oldest one from the
+// source with the most entries. A flood therefore evicts its own connections
+// before those of cluster members. If all connections share one source, a
+// handshake survives until maxBacklog newer ones arrive. Rejecting new
+// connections instead would let maxBacklog idle clients block the listener until
+// they time out.
+type backlog struct {
+	mu      sync.Mutex
+	closed  bool
+	pending []*pendingConn
+}
+
+// pendingConn is a connection that has not completed its handshake.
+type pendingConn struct {
+	conn   net.Conn
+	source netip.Prefix
+	closed bool // closed by the backlog; guarded by backlog.mu
+}
+
+// add inserts conn and returns its entry and the entry evicted for it, if any. If
+// the backlog is closed, add closes conn and returns nil, nil.
+func (b *backlog) add(conn net.Conn) (added, evicted *pendingConn) {
+	v := &pendingConn{conn: conn, source: sourceOf(conn.RemoteAddr())}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.closed {
+		conn.Close()
+		return nil, nil
+	}
+	if len(b.pending) >= maxBacklog {
+		evicted = b.evictLocked()
+	}
+	b.pending = append(b.pending, v)
+	return v, evicted
+}
+
+// evictLocked closes and removes the oldest connection of the busiest source.
+func (b *backlog) evictLocked() *pendingConn {
+	count := make(map[netip.Prefix]int)
+	for _, v := range b.pending {
+		count[v.source]++
+	}
+	at := 0
+	for i, v := range b.pending {
+		if count[v.source] > count[b.pending[at].source] {
+			at = i
+		}
+	}
+	v := b.pending[at]
+	b.pending = slices.Delete(b.pending, at, at+1)
+	v.closed = true
+	v.conn.Close()
+	return v
+}
+
+// remove deletes v from the backlog and reports whether it is still open.
+func (b *backlog) remove(v *pendingConn) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if at := slices.Index(b.pending, v); at >= 0 {
+		b.pending = slices.Delete(b.pending, at, at+1)
+	}
+	return !v.closed
+}
+
+// close closes all pending connections and any added later.
+func (b *backlog) close() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.closed = true
+	for _, v := range b.pending {
+		v.closed = true
+		v.conn.Close()
+	}
+	b.pending = nil
+}
+
+// sourceOf returns the IPv4 address or IPv6 /64 prefix of addr. A single host
+// often controls an entire /64.
+func sourceOf(addr net.Addr) netip.Prefix {
+	var from netip.Addr
+	if tcp, ok := addr.(*net.TCPAddr); ok {
+		from = tcp.AddrPort().Addr().Unmap().WithZone("")
+	}
+	bits := 32
+	if from.Is6() {
+		bits = 64
+	}
+	prefix, err := from.Prefix(bits)
+	if err != nil {
+		return netip.Prefix{} // non-IP addresses share one source
+	}
+	return prefix
 }

@@ -7,8 +7,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// setUserTimeout bounds how long data may stay unacknowledged. Without it the
-// system goes on for about a quarter of an hour, and sends no probes meanwhile.
+// setUserTimeout limits how long sent data may remain unacknowledged. By default,
+// Linux retransmits for about 15 minutes and sends no keepalive probes during
+// that time.
 func setUserTimeout(conn *net.TCPConn, limit time.Duration) error {
 	raw, err := conn.SyscallConn()
 	if err != nil {

@@ -12,13 +12,13 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-// keptListener hands the accepted connections to the test as well.
-type keptListener struct {
+// recordingListener exposes accepted connections to the test.
+type recordingListener struct {
 	net.Listener
 	accepted chan net.Conn
 }
 
-func (k keptListener) Accept() (net.Conn, error) {
+func (k recordingListener) Accept() (net.Conn, error) {
 	conn, err := k.Listener.Accept()
 	if err == nil {
 		k.accepted <- conn
@@ -37,11 +37,11 @@ func option(t *testing.T, conn net.Conn, level, name int) (value int) {
 	return value
 }
 
-// A peer that vanished can't be had on one machine without special rights, so
-// this looks at what the system was asked for.
-func TestTheSystemLooksForPeersThatVanished(t *testing.T) {
+// Simulating a dead host requires privileges, so check the socket options
+// instead.
+func TestSocket_KeepaliveOptions(t *testing.T) {
 	for _, c := range []struct {
-		stall                 time.Duration
+		timeout               time.Duration
 		idle, interval, count int
 	}{
 		{0, 5, 1, 5}, // the default, 10 s
@@ -49,17 +49,17 @@ func TestTheSystemLooksForPeersThatVanished(t *testing.T) {
 		{100 * time.Millisecond, 1, 1, 1},
 	} {
 		cfg := plain(1)
-		cfg.IOTimeout = c.stall
+		cfg.IOTimeout = c.timeout
 		network := newTCP(t, cfg)
 		inner, err := net.Listen("tcp", "127.0.0.1:0")
 		require.NoError(t, err)
-		kept := keptListener{inner, make(chan net.Conn, 1)}
+		recorder := recordingListener{inner, make(chan net.Conn, 1)}
 		in := make(inbox, 1)
-		listener, err := network.ListenOn(kept, inner.Addr().String(), in)
+		listener, err := network.ListenOn(recorder, inner.Addr().String(), in)
 		require.NoError(t, err)
-		link := requireLink(t, network, inner.Addr().String(), in, "hello")
-		for _, conn := range []net.Conn{<-kept.accepted, transport.RawOf(link)} {
-			limit := c.stall
+		conn := requireConn(t, network, inner.Addr().String(), in, "hello")
+		for _, conn := range []net.Conn{<-recorder.accepted, transport.RawConn(conn)} {
+			limit := c.timeout
 			if limit == 0 {
 				limit = transport.DefaultIOTimeout
 			}
@@ -73,8 +73,9 @@ func TestTheSystemLooksForPeersThatVanished(t *testing.T) {
 	}
 }
 
-// A process that is being started has copies of all open files for a moment.
-func TestACopyOfAListenerKeepsNoPort(t *testing.T) {
+// Between fork and exec, a child process holds a copy of the listener's
+// descriptor. That copy must not keep the port in use.
+func TestListener_CloseFreesInheritedPort(t *testing.T) {
 	ctx, addr := context.Background(), freeAddress(t)
 	listener, err := transport.Bind(ctx, addr)
 	require.NoError(t, err)
@@ -82,6 +83,6 @@ func TestACopyOfAListenerKeepsNoPort(t *testing.T) {
 	require.NoError(t, err)
 	defer func() { require.NoError(t, inherited.Close()) }()
 	require.ErrorIs(t, transport.CheckListen(ctx, addr), transport.ErrAddressInUse)
-	require.NoError(t, transport.LetGo(listener))
+	require.NoError(t, transport.CloseListener(listener))
 	require.NoError(t, transport.CheckListen(ctx, addr))
 }

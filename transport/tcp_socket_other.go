@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// setUserTimeout does nothing: the option is Linux's own. Elsewhere a peer
-// that is gone while data is on its way is noticed when the buffers are full,
-// by the deadline for writing, or when the system gives up.
+// setUserTimeout is a no-op because TCP_USER_TIMEOUT is specific to Linux. With
+// data in flight, a dead peer is detected by the write deadline once the buffers
+// fill, or by the kernel's retransmission timeout.
 func setUserTimeout(*net.TCPConn, time.Duration) error { return nil }

@@ -6,74 +6,75 @@ import (
 	"io"
 	"log/slog"
 	"net"
-	"os"
-	"runtime"
 	"slices"
-	"sync"
-	"sync/atomic"
+	"strconv"
+	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/transport"
 	"github.com/palisade-go/palisade/transport/transporttest"
 )
 
-func TestTCPKeepsTheRulesOfANetwork(t *testing.T) {
+func TestTCP_Conformance(t *testing.T) {
+	testutil.Integration(t) // the default tier runs the suite with TLS
 	t.Parallel()
 	transporttest.Run(t, func(t *testing.T) (transport.Network, func() string) {
 		return newTCP(t, plain(1)), func() string { return freeAddress(t) }
 	})
 }
 
-func TestTCPWithTLSKeepsTheRulesOfANetwork(t *testing.T) {
+func TestTLS_Conformance(t *testing.T) {
 	t.Parallel()
-	authority := transporttest.NewCA(t)
+	ca := transporttest.NewCA(t)
 	transporttest.Run(t, func(t *testing.T) (transport.Network, func() string) {
-		return newTCP(t, secure(t, authority, 1)), func() string { return freeAddress(t) }
+		return newTCP(t, secure(t, ca, 1)), func() string { return freeAddress(t) }
 	})
 }
 
-func TestTCPKeepsTheRulesOfMembers(t *testing.T) {
+func TestTCP_HandshakeConformance(t *testing.T) {
 	transporttest.RunEndpoints(t, func(t *testing.T) (func(transport.Endpoint) transport.Network, func() string) {
-		return func(member transport.Endpoint) transport.Network {
-			return newTCP(t, transport.TCPConfig{Endpoint: member, TLS: transport.Insecure, HandshakeTimeout: maxWait})
+		return func(endpoint transport.Endpoint) transport.Network {
+			return newTCP(t, transport.TCPConfig{Endpoint: endpoint, TLS: transport.Insecure, HandshakeTimeout: maxWait})
 		}, func() string { return freeAddress(t) }
 	})
 }
 
-func TestTCPWithTLSKeepsTheRulesOfMembers(t *testing.T) {
-	authority := transporttest.NewCA(t)
+func TestTLS_HandshakeConformance(t *testing.T) {
+	ca := transporttest.NewCA(t)
 	transporttest.RunEndpoints(t, func(t *testing.T) (func(transport.Endpoint) transport.Network, func() string) {
-		return func(member transport.Endpoint) transport.Network {
-			cfg := secure(t, authority, member.Self.Node)
-			cfg.Endpoint, cfg.HandshakeTimeout = member, maxWait
+		return func(endpoint transport.Endpoint) transport.Network {
+			cfg := secure(t, ca, endpoint.Self.Node)
+			cfg.Endpoint, cfg.HandshakeTimeout = endpoint, maxWait
 			return newTCP(t, cfg)
 		}, func() string { return freeAddress(t) }
 	})
 }
 
-// hello is what a node of the tests says of itself.
 func hello(node uint64) transport.Hello {
 	return transporttest.Hello(node)
 }
 
-// plain configures a node of an Insecure network.
+// plain returns a configuration without TLS.
 func plain(node uint64) transport.TCPConfig {
-	return transport.TCPConfig{Endpoint: transport.Endpoint{Self: hello(node)}, TLS: transport.Insecure}
-}
-
-// secure configures a node of the cluster billing.
-func secure(t *testing.T, authority *transporttest.CA, node uint64) transport.TCPConfig {
-	t.Helper()
 	return transport.TCPConfig{
-		Endpoint: transport.Endpoint{Self: hello(node)}, ClusterName: "billing",
-		TLS: authority.Issue(t, t.TempDir(), transporttest.CertSpec{Cluster: "billing", Node: node}),
+		Endpoint: transport.Endpoint{Self: hello(node)}, TLS: transport.Insecure, HandshakeTimeout: maxWait,
 	}
 }
 
-// newTCP makes a network that is closed when t ends.
+// secure returns a TLS configuration for the cluster "billing".
+func secure(t *testing.T, ca *transporttest.CA, node uint64) transport.TCPConfig {
+	t.Helper()
+	return transport.TCPConfig{
+		Endpoint: transport.Endpoint{Self: hello(node)}, ClusterName: "billing", HandshakeTimeout: maxWait,
+		TLS: ca.Issue(t, t.TempDir(), transporttest.CertSpec{Cluster: "billing", Node: node}),
+	}
+}
+
 func newTCP(t *testing.T, cfg transport.TCPConfig) *transport.TCP {
 	t.Helper()
 	network, err := transport.NewTCP(cfg)
@@ -82,7 +83,7 @@ func newTCP(t *testing.T, cfg transport.TCPConfig) *transport.TCP {
 	return network
 }
 
-// serve listens at a port that the system chooses, until t ends.
+// serve listens on an ephemeral port until the test ends.
 func serve(t *testing.T, network *transport.TCP, host string, h transport.Handler) (addr string) {
 	t.Helper()
 	listener, err := network.Listen(net.JoinHostPort(host, "0"), h)
@@ -91,124 +92,83 @@ func serve(t *testing.T, network *transport.TCP, host string, h transport.Handle
 	return listener.(interface{ Addr() net.Addr }).Addr().String()
 }
 
-// dialTCP opens a link for messages, or returns why there is none.
+// dialTCP opens a connection that is closed when the test ends.
 func dialTCP(t *testing.T, network *transport.TCP, to string) (transport.Conn, error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), maxWait)
 	defer cancel()
-	link, err := network.Dial(ctx, "me:1", to, transport.KindRaft)
+	conn, err := network.Dial(ctx, "me:1", to, transport.KindRaft)
 	if err != nil {
-		require.Nil(t, link)
+		require.Nil(t, conn)
 		return nil, err
 	}
-	t.Cleanup(func() { require.NoError(t, link.Close()) })
-	return link, nil
+	t.Cleanup(func() { require.NoError(t, conn.Close()) })
+	return conn, nil
 }
 
-// requireLink opens a link and sends something over it.
-func requireLink(t *testing.T, network *transport.TCP, to string, in inbox, text string) transport.Conn {
+// requireConn dials and checks that a frame is delivered.
+func requireConn(t *testing.T, network *transport.TCP, to string, in inbox, text string) transport.Conn {
 	t.Helper()
-	link, err := dialTCP(t, network, to)
+	conn, err := dialTCP(t, network, to)
 	require.NoError(t, err)
-	send(t, link, text)
+	send(t, conn, text)
 	require.Equal(t, text, in.next(t))
-	return link
+	return conn
 }
 
-var addresses atomic.Uint32
+func freeAddress(t *testing.T) string { return testutil.ReserveAddrs(t, 1)[0] }
 
-// freeAddress returns an address that nobody has. On Linux all of 127.0.0.0/8
-// is this machine, so every process of a test run has addresses of its own;
-// elsewhere it is a port that was free just now.
-func freeAddress(t *testing.T) string {
+type logBuffer struct{ testutil.Buffer }
+
+// count returns the number of records with the given message.
+func (b *logBuffer) count(message string) int {
+	return strings.Count(b.String(), "msg="+strconv.Quote(message))
+}
+
+// newLogger returns a logger that records warnings and errors.
+func newLogger() (*slog.Logger, *logBuffer) {
+	b := new(logBuffer)
+	return slog.New(slog.NewTextHandler(b, &slog.HandlerOptions{Level: slog.LevelWarn})), b
+}
+
+// rejectChan records OnReject calls.
+type rejectChan chan *transport.RejectedError
+
+func (r rejectChan) hook(rejected *transport.RejectedError) { r <- rejected }
+
+func (r rejectChan) next(t *testing.T) *transport.RejectedError {
 	t.Helper()
-	host := "127.0.0.1"
-	if runtime.GOOS == "linux" {
-		ip := binary.BigEndian.AppendUint32(nil, 127<<24|1<<23|uint32(os.Getpid())<<8&0x7fff00|addresses.Add(1)%250+1)
-		host = net.IP(ip).String()
-	}
-	listener, err := net.Listen("tcp", host+":0")
-	require.NoError(t, err)
-	require.NoError(t, listener.Close())
-	return listener.Addr().String()
+	return await(t, r, "OnReject")
 }
 
-// journal is the handler of a logger that keeps the messages.
-type journal struct {
-	mu   sync.Mutex
-	from slog.Level
-	kept []string
-}
-
-func (j *journal) Enabled(_ context.Context, level slog.Level) bool { return level >= j.from }
-func (j *journal) WithAttrs([]slog.Attr) slog.Handler               { return j }
-func (j *journal) WithGroup(string) slog.Handler                    { return j }
-func (j *journal) Handle(_ context.Context, record slog.Record) error {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	j.kept = append(j.kept, record.Message)
-	return nil
-}
-
-// count returns how often a message was logged.
-func (j *journal) count(message string) int {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	return len(j.kept) - len(slices.DeleteFunc(slices.Clone(j.kept), func(kept string) bool { return kept == message }))
-}
-
-// newJournal makes a logger whose warnings are kept.
-func newJournal() (*slog.Logger, *journal) {
-	j := &journal{from: slog.LevelWarn}
-	return slog.New(j), j
-}
-
-// refusals collects what the accepting side is told.
-type refusals chan *transport.RejectedError
-
-func (r refusals) hook(refused *transport.RejectedError) { r <- refused }
-
-func (r refusals) next(t *testing.T) *transport.RejectedError {
-	t.Helper()
-	select {
-	case refused := <-r:
-		return refused
-	case <-time.After(maxWait):
-		require.FailNow(t, "no refusal was told")
-		return nil
-	}
-}
-
-// stranger is a connection that speaks the wire form by hand.
-type stranger struct {
+// rawPeer lets a test read and write the wire format directly.
+type rawPeer struct {
 	net.Conn
 	t *testing.T
 }
 
-// call connects to a listener of an Insecure network.
-func call(t *testing.T, addr string) stranger {
+// dialRaw connects without performing a handshake.
+func dialRaw(t *testing.T, addr string) rawPeer {
 	t.Helper()
 	conn, err := net.DialTimeout("tcp", addr, maxWait)
 	require.NoError(t, err)
-	return newStranger(t, conn)
+	return newRawPeer(t, conn)
 }
 
-func newStranger(t *testing.T, conn net.Conn) stranger {
+func newRawPeer(t *testing.T, conn net.Conn) rawPeer {
 	t.Helper()
 	require.NoError(t, conn.SetDeadline(time.Now().Add(maxWait)))
 	t.Cleanup(func() { conn.Close() })
-	return stranger{conn, t}
+	return rawPeer{conn, t}
 }
 
-// say sends bytes as they are.
-func (s stranger) say(wire ...[]byte) {
+func (s rawPeer) send(wire ...[]byte) {
 	s.t.Helper()
 	_, err := s.Write(slices.Concat(wire...))
 	require.NoError(s.t, err)
 }
 
-// hear reads one frame.
-func (s stranger) hear() []byte {
+func (s rawPeer) readFrame() []byte {
 	s.t.Helper()
 	var header [8]byte
 	_, err := io.ReadFull(s, header[:])
@@ -219,45 +179,104 @@ func (s stranger) hear() []byte {
 	return frame
 }
 
-// hearHello reads the hello of the other side.
-func (s stranger) hearHello() transport.Hello {
+func (s rawPeer) readHello() transport.Hello {
 	s.t.Helper()
-	h, _, err := transport.ParseHello(s.hear())
+	h, _, err := transport.ParseHello(s.readFrame())
 	require.NoError(s.t, err)
 	return h
 }
 
-// hearAnswer reads the answer of the other side, nil for yes.
-func (s stranger) hearAnswer() *transport.RejectedError {
+// readReply returns the other side's rejection, or nil if it accepted.
+func (s rawPeer) readReply() *transport.RejectedError {
 	s.t.Helper()
-	refused, err := transport.ParseAnswer(s.hear(), transport.Peer{})
+	rejected, err := transport.ParseReply(s.readFrame(), transport.Peer{})
 	require.NoError(s.t, err)
-	return refused
+	return rejected
 }
 
-// hearEnd waits until the other side has ended the connection.
-func (s stranger) hearEnd() {
+// awaitClose waits for the other side to disconnect.
+func (s rawPeer) awaitClose() {
 	s.t.Helper()
 	_, err := io.Copy(io.Discard, s)
 	var timeout net.Error
 	if err != nil {
 		require.ErrorAs(s.t, err, &timeout)
-		require.False(s.t, timeout.Timeout(), "the connection stays open")
+		require.False(s.t, timeout.Timeout(), "connection was not closed")
 	}
 }
 
-// The messages of a handshake.
 func preface(kind transport.Kind) []byte { return append([]byte("palisade"), byte(kind)) }
 func helloFrame(h transport.Hello) []byte {
-	return transport.AppendFrame(nil, transport.AppendHello(nil, h, "stranger:1"))
+	return transport.AppendFrame(nil, transport.AppendHello(nil, h, "raw:1"))
 }
-func yes() []byte { return transport.AppendFrame(nil, transport.AppendAnswer(nil, 0, "")) }
+func acceptFrame() []byte { return transport.AppendFrame(nil, transport.AppendReply(nil, 0, "")) }
 
-// join makes the whole handshake of a dialler.
-func (s stranger) join(node uint64) {
+// join completes the dialer's handshake as node.
+func (s rawPeer) join(node uint64) {
 	s.t.Helper()
-	s.say(preface(transport.KindRaft), helloFrame(hello(node)))
-	s.hearHello()
-	require.Nil(s.t, s.hearAnswer())
-	s.say(yes())
+	s.send(preface(transport.KindRaft), helloFrame(hello(node)))
+	s.readHello()
+	require.Nil(s.t, s.readReply())
+	s.send(acceptFrame())
+}
+
+func TestTCPConfig(t *testing.T) {
+	require.Equal(t, 3*time.Second, transport.DefaultHandshakeTimeout)
+	require.Equal(t, 10*time.Second, transport.DefaultIOTimeout)
+	files := transport.TLS{CAFile: "ca", CertFile: "cert", KeyFile: "key"}
+	for _, c := range []struct {
+		name    string
+		change  func(cfg *transport.TCPConfig)
+		wantErr []string
+	}{
+		{"no cluster name", func(cfg *transport.TCPConfig) { cfg.TLS = files },
+			[]string{`ClusterName: transport: invalid argument: cluster name "" is not valid`}},
+		{"negative timeouts", func(cfg *transport.TCPConfig) { cfg.HandshakeTimeout, cfg.IOTimeout = -1, -1 },
+			[]string{"HandshakeTimeout is -1ns: must be positive", "IOTimeout is -1ns: must be positive"}},
+		{"zero value", func(cfg *transport.TCPConfig) { *cfg = transport.TCPConfig{} },
+			[]string{"Self: ClusterID is zero", "TLS is not set"}},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			cfg := plain(1)
+			c.change(&cfg)
+			network, err := transport.NewTCP(cfg)
+			require.ErrorIs(t, err, transport.ErrInvalid)
+			for _, wantErr := range c.wantErr {
+				require.ErrorContains(t, err, wantErr)
+			}
+			require.Nil(t, network)
+		})
+	}
+	t.Run("insecure mode warns once", func(t *testing.T) {
+		cfg := plain(2)
+		logger, log := newLogger()
+		cfg.Logger = logger
+		in := make(inbox, 1)
+		network := newTCP(t, cfg)
+		requireConn(t, network, serve(t, network, "127.0.0.1", in), in, "hello")
+		require.Equal(t, 1, log.count("transport: insecure mode: traffic is not encrypted and peers are not authenticated"))
+	})
+}
+
+func TestTCP_RateLimitsWarnings(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var log strings.Builder
+		cfg := plain(1)
+		cfg.Logger = slog.New(slog.NewTextHandler(&log, nil))
+		network := newTCP(t, cfg)
+		warn := func(category string) string {
+			log.Reset()
+			network.Warn(category, "message")
+			return log.String()
+		}
+		require.Contains(t, warn("a"), "skipped=0")
+		time.Sleep(transport.LogInterval - 1)
+		require.Empty(t, warn("a"))
+		require.Empty(t, warn("a"))
+		require.Contains(t, warn("b"), "skipped=0")
+		time.Sleep(time.Nanosecond)
+		require.Contains(t, warn("a"), "skipped=2")
+		time.Sleep(transport.LogInterval)
+		require.Contains(t, warn("a"), "skipped=0")
+	})
 }

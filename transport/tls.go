@@ -1,40 +1,54 @@
 package transport
 
 import (
+	"bytes"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
 	"errors"
 	"fmt"
+	"io"
+	"io/fs"
+	"log/slog"
+	"os"
+	"slices"
 	"strings"
+	"sync"
+	"time"
 )
 
-// TLS says how nodes prove to one another who they are. Its zero value is
-// refused: there is no default for this.
+// TLS configures mutual TLS between nodes. The zero value is invalid: set all
+// three files or use [Insecure].
 //
-// Each node's certificate needs the URI SAN that NodeURI returns, and the key
-// usages server and client authentication, as every node is both. Host names
-// play no part in it. Revocation lists are not read: a certificate ends when
-// it expires or when its CA is taken out of CAFile.
+// Each certificate must have the URI SAN returned by [NodeURI] and allow both
+// server and client authentication. Host names and revocation lists are not
+// checked. A certificate is trusted until it expires or its CA is removed from
+// CAFile.
+//
+// Changed files are reloaded at the next handshake. Established connections are
+// not affected.
 type TLS struct {
-	// CAFile has the certificates, in PEM, of those who sign for the nodes of
-	// the cluster. During a change of the CA it has the old and the new.
+	// CAFile is the path of the trusted CA certificates in PEM format. During a CA
+	// rotation, it should contain both the old and the new CA.
 	CAFile string
-	// CertFile has this node's certificate and what leads from it to the CA,
-	// in PEM.
+	// CertFile is the path of the node's PEM certificate, followed by any
+	// intermediates.
 	CertFile string
-	// KeyFile has the private key of the certificate, in PEM.
+	// KeyFile is the path of the node's PEM private key.
 	KeyFile string
 
 	insecure bool
 }
 
-// Insecure stands for plaintext: whoever reaches the port can read and change
-// everything and be any node.
+// Insecure disables TLS. Anyone with network access can then read or modify
+// traffic and impersonate any node.
 var Insecure = TLS{insecure: true}
 
-// IsInsecure says whether t is Insecure.
+// IsInsecure reports whether t equals [Insecure].
 func (t TLS) IsInsecure() bool { return t == TLS{insecure: true} }
 
-// Validate returns what is wrong with t: nil for Insecure, and when all files
-// are named. It does not read them.
+// Validate checks that t is [Insecure] or specifies all three files. It does not
+// read the files.
 func (t TLS) Validate() error {
 	if t.IsInsecure() {
 		return nil
@@ -49,18 +63,17 @@ func (t TLS) Validate() error {
 	}
 	switch {
 	case t.insecure:
-		return errors.New("TLS is Insecure and names files: choose one")
+		return errors.New("TLS files cannot be combined with Insecure")
 	case len(missing) == 3:
-		return errors.New("TLS is not set: name CAFile, CertFile and KeyFile, or say transport.Insecure for plaintext")
+		return errors.New("TLS is not set: specify CAFile, CertFile and KeyFile, or use transport.Insecure for plaintext")
 	case len(missing) > 0:
-		return fmt.Errorf("TLS lacks %s: it needs all of CAFile, CertFile and KeyFile", strings.Join(missing, " and "))
+		return fmt.Errorf("TLS is missing %s", strings.Join(missing, " and "))
 	}
 	return nil
 }
 
-// Check returns what is wrong with t for a node of a cluster: what Validate
-// says, and otherwise what is wrong with the files, which it reads. NewTCP
-// checks the same.
+// Check validates t, reads its files and verifies that the certificate names the
+// given cluster and node. [NewTCP] performs the same checks.
 func (t TLS) Check(cluster string, node uint64) error {
 	if err := t.Validate(); err != nil || t.IsInsecure() {
 		return err
@@ -73,29 +86,302 @@ func (t TLS) Check(cluster string, node uint64) error {
 	return err
 }
 
-// maxClusterName is how long a cluster's name may be in a certificate.
+// maxClusterName is the maximum length of a cluster name in a certificate.
 const maxClusterName = 64
 
-// NodeURI returns the name that a node's certificate must have as its only URI
-// SAN of the scheme palisade: palisade://<cluster>/<node>. The cluster's name
-// has to be of 1 to 64 ASCII letters, digits, '-', '_' and single dots inside,
-// as it takes the place of a host in the URI.
+// NodeURI returns the URI SAN that identifies a node:
+// palisade://<cluster>/<node>. A certificate must have exactly one URI with this
+// scheme.
+//
+// The cluster name must be 1 to 64 bytes long and consist of dot-separated labels
+// of ASCII letters, digits, '-' and '_'. The node ID must be nonzero. Otherwise
+// the error wraps [ErrInvalid].
 func NodeURI(cluster string, node uint64) (string, error) {
-	strange := strings.ContainsFunc(cluster, func(r rune) bool {
+	invalid := strings.ContainsFunc(cluster, func(r rune) bool {
 		letter := 'a' <= r && r <= 'z' || 'A' <= r && r <= 'Z' || '0' <= r && r <= '9'
 		return !letter && !strings.ContainsRune("-_.", r)
 	})
 	for _, label := range strings.Split(cluster, ".") {
-		strange = strange || label == ""
+		invalid = invalid || label == ""
 	}
-	if strange || len(cluster) > maxClusterName {
-		return "", fmt.Errorf("%w: the cluster name %q can't be in a certificate: "+
-			"1 to %d ASCII letters, digits, '-', '_' and single dots inside are allowed", ErrInvalid, cluster, maxClusterName)
+	if invalid || len(cluster) > maxClusterName {
+		return "", fmt.Errorf("%w: cluster name %q is not valid in a certificate: "+
+			"want 1 to %d bytes of dot-separated ASCII letters, digits, '-' and '_'", ErrInvalid, cluster, maxClusterName)
 	}
 	if node == 0 {
-		return "", fmt.Errorf("%w: node 0 can't be in a certificate", ErrInvalid)
+		return "", fmt.Errorf("%w: node ID is zero", ErrInvalid)
 	}
 	return fmt.Sprintf("%s://%s/%d", uriScheme, cluster, node), nil
 }
 
 const uriScheme = "palisade"
+
+// credentials is an immutable, parsed snapshot of the TLS files.
+type credentials struct {
+	pair  tls.Certificate
+	roots *x509.CertPool
+}
+
+// parseCredentials parses PEM data and checks that the key matches the
+// certificate and that the certificate has the node URI self.
+func parseCredentials(ca, cert, key []byte, self string) (*credentials, error) {
+	roots, err := parseRoots(ca)
+	if err != nil {
+		return nil, fmt.Errorf("CAFile: %w", err)
+	}
+	pair, err := tls.X509KeyPair(cert, key)
+	if err != nil {
+		return nil, fmt.Errorf("CertFile and KeyFile: %w", err)
+	}
+	if pair.Leaf, err = x509.ParseCertificate(pair.Certificate[0]); err != nil {
+		return nil, fmt.Errorf("CertFile: %w", err)
+	}
+	if err := checkURI(pair.Leaf, self); err != nil {
+		return nil, fmt.Errorf("CertFile: %w", err)
+	}
+	return &credentials{pair: pair, roots: roots}, nil
+}
+
+// parseRoots parses PEM certificates. Unlike AppendCertsFromPEM, it fails on
+// malformed input, so a partly written file cannot silently drop a CA.
+func parseRoots(text []byte) (*x509.CertPool, error) {
+	roots, found := x509.NewCertPool(), 0
+	for {
+		block, rest := pem.Decode(text)
+		if block == nil {
+			break
+		}
+		if block.Type != "CERTIFICATE" {
+			return nil, fmt.Errorf("unexpected PEM block of type %s", block.Type)
+		}
+		root, err := x509.ParseCertificate(block.Bytes)
+		if err != nil {
+			return nil, err
+		}
+		roots.AddCert(root)
+		found++
+		text = rest
+	}
+	switch {
+	case bytes.Contains(text, []byte("-----BEGIN")):
+		return nil, errors.New("last certificate is truncated or corrupt")
+	case found == 0:
+		return nil, errors.New("no PEM certificates found")
+	}
+	return roots, nil
+}
+
+// checkURI checks that want is the certificate's only node URI.
+func checkURI(certificate *x509.Certificate, want string) error {
+	var named []string
+	for _, uri := range certificate.URIs {
+		if strings.EqualFold(uri.Scheme, uriScheme) {
+			named = append(named, uri.String())
+		}
+	}
+	switch {
+	case len(named) == 0:
+		return fmt.Errorf("certificate has no node URI SAN, want %s", want)
+	case len(named) > 1:
+		return fmt.Errorf("certificate has %d node URI SANs, want only %s", len(named), want)
+	case named[0] != want:
+		return fmt.Errorf("certificate is for %s, want %s", named[0], want)
+	}
+	return nil
+}
+
+// equal reports whether c and other are equivalent. Equal certificates imply
+// equal keys.
+func (c *credentials) equal(other *credentials) bool {
+	return slices.EqualFunc(c.pair.Certificate, other.pair.Certificate, bytes.Equal) && c.roots.Equal(other.roots)
+}
+
+// expired reports whether now is outside the certificate's validity period.
+func (c *credentials) expired(now time.Time) bool {
+	return now.Before(c.pair.Leaf.NotBefore) || now.After(c.pair.Leaf.NotAfter)
+}
+
+// server returns the listener's TLS configuration.
+func (c *credentials) server() *tls.Config {
+	return &tls.Config{
+		Certificates: []tls.Certificate{c.pair},
+		ClientAuth:   tls.RequireAndVerifyClientCert,
+		ClientCAs:    c.roots,
+		MinVersion:   tls.VersionTLS13,
+		NextProtos:   protocols(),
+		// A resumed session would bypass a CA rotation.
+		SessionTicketsDisabled: true,
+	}
+}
+
+// client returns the dialer's TLS configuration. Default verification requires a
+// host name, but nodes are identified by URI SAN, so VerifyConnection checks the
+// chain instead.
+func (c *credentials) client(kind Kind) *tls.Config {
+	return &tls.Config{
+		Certificates:           []tls.Certificate{c.pair},
+		InsecureSkipVerify:     true, // see VerifyConnection
+		MinVersion:             tls.VersionTLS13,
+		NextProtos:             []string{kind.protocol()},
+		SessionTicketsDisabled: true,
+		VerifyConnection: func(state tls.ConnectionState) error {
+			chain := state.PeerCertificates
+			if len(chain) == 0 {
+				return &tls.CertificateVerificationError{Err: errors.New("no peer certificate")}
+			}
+			intermediates := x509.NewCertPool()
+			for _, certificate := range chain[1:] {
+				intermediates.AddCert(certificate)
+			}
+			_, err := chain[0].Verify(x509.VerifyOptions{
+				Roots: c.roots, Intermediates: intermediates,
+				KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
+			})
+			if err != nil {
+				return &tls.CertificateVerificationError{UnverifiedCertificates: chain, Err: err}
+			}
+			return nil
+		},
+	}
+}
+
+// mtimeGranularity is the coarsest expected resolution of file timestamps. A file
+// modified more recently may change again without a new timestamp.
+const mtimeGranularity = 2 * time.Second
+
+// credentialsSource loads the TLS files and reloads them when they change. If
+// they are invalid, for example midway through a rotation, it keeps the previous
+// credentials. It is safe for concurrent use.
+type credentialsSource struct {
+	files  TLS
+	self   string // URI of the local node
+	logger *slog.Logger
+
+	mu      sync.Mutex
+	current *credentials // never nil after newCredentialsSource
+	loaded  []fs.FileInfo
+	settled bool   // loaded is old enough to reveal any later change
+	lastErr string // last load error, to avoid logging it repeatedly
+}
+
+func newCredentialsSource(files TLS, self string, logger *slog.Logger) (*credentialsSource, error) {
+	s := &credentialsSource{files: files, self: self, logger: logger}
+	infos, err := s.stat()
+	if err != nil {
+		return nil, err
+	}
+	if s.current, err = s.files.load(s.self); err != nil {
+		return nil, err
+	}
+	s.recordLocked(infos)
+	s.warnIfExpiredLocked()
+	return s, nil
+}
+
+// get returns the most recent valid credentials. Each call stats all three files.
+func (s *credentialsSource) get() *credentials {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	// Stat before reading, so the next call detects a change between the two.
+	infos, err := s.stat()
+	if err == nil && s.settled && sameFiles(s.loaded, infos) {
+		return s.current
+	}
+	var next *credentials
+	if err == nil {
+		next, err = s.files.load(s.self)
+		s.recordLocked(infos)
+	}
+	if err != nil {
+		if text := err.Error(); text != s.lastErr {
+			s.lastErr = text
+			s.logger.Warn("transport: failed to reload TLS files; keeping previous credentials", "err", err)
+		}
+		return s.current
+	}
+	s.lastErr = ""
+	if changed := !next.equal(s.current); changed {
+		s.current = next
+		s.logger.Info("transport: reloaded TLS files", "expires", next.pair.Leaf.NotAfter)
+		s.warnIfExpiredLocked()
+	}
+	return s.current
+}
+
+// recordLocked saves the metadata of the files just loaded.
+func (s *credentialsSource) recordLocked(infos []fs.FileInfo) {
+	s.loaded, s.settled = infos, true
+	for _, file := range infos {
+		if time.Since(file.ModTime()) < mtimeGranularity {
+			s.settled = false
+		}
+	}
+}
+
+// warnIfExpiredLocked warns if the certificate is outside its validity period.
+// The certificate is still used, because the local clock may be wrong.
+func (s *credentialsSource) warnIfExpiredLocked() {
+	if leaf := s.current.pair.Leaf; s.current.expired(time.Now()) {
+		s.logger.Warn("transport: certificate is expired or not yet valid; peers will reject it",
+			"file", s.files.CertFile, "notBefore", leaf.NotBefore, "notAfter", leaf.NotAfter)
+	}
+}
+
+func (t TLS) paths() []string { return []string{t.CAFile, t.CertFile, t.KeyFile} }
+
+func (s *credentialsSource) stat() ([]fs.FileInfo, error) {
+	var infos []fs.FileInfo
+	for _, path := range s.files.paths() {
+		info, err := os.Stat(path)
+		if err != nil {
+			return nil, fmt.Errorf("transport: TLS: %w", err)
+		}
+		infos = append(infos, info)
+	}
+	return infos, nil
+}
+
+// load reads the credentials of the node with URI self.
+func (t TLS) load(self string) (*credentials, error) {
+	var texts [][]byte
+	for _, path := range t.paths() {
+		text, err := readLimited(path)
+		if err != nil {
+			return nil, fmt.Errorf("transport: TLS: %w", err)
+		}
+		texts = append(texts, text)
+	}
+	loaded, err := parseCredentials(texts[0], texts[1], texts[2], self)
+	if err != nil {
+		return nil, fmt.Errorf("transport: TLS: %w", err)
+	}
+	return loaded, nil
+}
+
+// maxCredentialsBytes is the maximum size of each TLS file.
+const maxCredentialsBytes = 1 << 20
+
+// readLimited reads a file of at most maxCredentialsBytes.
+func readLimited(path string) ([]byte, error) {
+	file, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer file.Close()
+	text, err := io.ReadAll(io.LimitReader(file, maxCredentialsBytes+1))
+	if err == nil && len(text) > maxCredentialsBytes {
+		err = fmt.Errorf("%s is longer than %d bytes", path, maxCredentialsBytes)
+	}
+	return text, err
+}
+
+// sameFiles reports whether the files' identities, sizes and modification times
+// are unchanged.
+func sameFiles(a, b []fs.FileInfo) bool {
+	for i := range a {
+		if !os.SameFile(a[i], b[i]) || a[i].Size() != b[i].Size() || !a[i].ModTime().Equal(b[i].ModTime()) {
+			return false
+		}
+	}
+	return true
+}

@@ -1,0 +1,289 @@
+package transport
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"io"
+	"net"
+	"strings"
+	"time"
+)
+
+// stream is a TCP connection and its handshake state. The package documentation
+// describes the handshake.
+type stream struct {
+	raw    net.Conn     // underlying socket; closing it aborts all I/O
+	conn   net.Conn     // raw, wrapped in TLS if enabled
+	frames *frameReader // reads conn; set by setupClient or setupServer
+	kind   Kind
+	peer   Peer
+	leaf   *x509.Certificate // peer's certificate; nil without TLS
+}
+
+// prefaceMagic starts a plaintext connection. It is part of the wire format.
+const prefaceMagic = "palisade"
+
+func newStream(raw net.Conn, peer Peer) *stream {
+	peer.Remote = raw.RemoteAddr()
+	return &stream{raw: raw, conn: raw, peer: peer}
+}
+
+// startTLS runs the TLS handshake and switches the stream to conn.
+func (s *stream) startTLS(ctx context.Context, conn *tls.Conn) error {
+	if err := conn.HandshakeContext(ctx); err != nil {
+		return err
+	}
+	s.conn, s.frames = conn, newFrameReader(conn)
+	s.leaf = conn.ConnectionState().PeerCertificates[0]
+	return nil
+}
+
+// setupClient starts TLS, or sends the plaintext preface if files is nil.
+func (s *stream) setupClient(ctx context.Context, files *credentialsSource) error {
+	if files == nil {
+		s.frames = newFrameReader(s.raw)
+		_, err := s.conn.Write(append([]byte(prefaceMagic), byte(s.kind)))
+		return err
+	}
+	conn := tls.Client(s.raw, files.get().client(s.kind))
+	if err := s.startTLS(ctx, conn); err != nil {
+		return s.classify(err)
+	}
+	if got := conn.ConnectionState().NegotiatedProtocol; got != s.kind.protocol() {
+		return s.sendRejection(reject(s.peer, CodeHandshake, "peer does not support %s", s.kind.protocol()))
+	}
+	return nil
+}
+
+// setupServer starts TLS, or reads the plaintext preface if files is nil. It sets
+// s.kind.
+func (s *stream) setupServer(ctx context.Context, files *credentialsSource) error {
+	if files == nil {
+		s.frames = newFrameReader(s.raw)
+		return s.readPreface()
+	}
+	conn := tls.Server(s.raw, &tls.Config{
+		// Check the files only after a valid ClientHello, so that garbage input causes
+		// no disk access.
+		GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return files.get().server(), nil },
+	})
+	if err := s.startTLS(ctx, conn); err != nil {
+		var plain tls.RecordHeaderError
+		if errors.As(err, &plain) && bytes.HasPrefix([]byte(prefaceMagic), plain.RecordHeader[:]) {
+			// The peer is a node without TLS and can read a plaintext rejection.
+			return s.sendRejection(reject(s.peer, CodeHandshake, "plaintext connection to a TLS listener"))
+		}
+		return s.classify(err)
+	}
+	for _, kind := range kinds {
+		if conn.ConnectionState().NegotiatedProtocol == kind.protocol() {
+			s.kind = kind
+			return nil
+		}
+	}
+	return s.sendRejection(reject(s.peer, CodeHandshake, "no ALPN protocol negotiated, want %s",
+		strings.Join(protocols(), " or ")))
+}
+
+func (s *stream) readPreface() error {
+	preface := make([]byte, len(prefaceMagic)+1)
+	for at := range preface {
+		// Read single bytes to reject other protocols at the first mismatch.
+		b, err := s.frames.in.ReadByte()
+		if err != nil {
+			return err
+		}
+		if at < len(prefaceMagic) && b != prefaceMagic[at] {
+			if at == 0 && b == tlsHandshakeRecord {
+				return s.sendRejection(reject(s.peer, CodeHandshake, "TLS connection to a plaintext listener"))
+			}
+			return s.sendRejection(reject(s.peer, CodeHandshake, "invalid preface"))
+		}
+		preface[at] = b
+	}
+	if s.kind = Kind(preface[len(prefaceMagic)]); !s.kind.Valid() {
+		return s.sendRejection(reject(s.peer, CodeHandshake, "unknown connection %s", s.kind))
+	}
+	return nil
+}
+
+// tlsHandshakeRecord is the first byte that a TLS client sends.
+const tlsHandshakeRecord = 0x16
+
+// classify converts TLS failures on either side to a *RejectedError. It returns
+// disconnects and timeouts unchanged.
+func (s *stream) classify(err error) error {
+	code := CodeHandshake
+	if strings.Contains(err.Error(), "certificate") {
+		// crypto/tls does not export types for most certificate errors.
+		code = CodeCertificate
+	}
+	var plain tls.RecordHeaderError
+	var remote *net.OpError
+	var timeout net.Error
+	switch {
+	case errors.As(err, &remote) && remote.Op == "remote error":
+		reason := strings.TrimPrefix(remote.Err.Error(), "tls: ")
+		if code == CodeCertificate {
+			reason = "local certificate not accepted: " + reason
+		}
+		return &RejectedError{Peer: s.peer, ByPeer: true, Code: code, Reason: reason}
+	case errors.As(err, &timeout), errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF), errors.Is(err, net.ErrClosed),
+		errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
+		return err
+	case errors.As(err, &plain):
+		return reject(s.peer, code, "peer is not using TLS")
+	}
+	return reject(s.peer, code, "%w", err)
+}
+
+// verify checks the peer's hello against its certificate and then against the
+// local endpoint. It returns nil if the peer is accepted.
+func (s *stream) verify(local Endpoint, cluster string) *RejectedError {
+	if s.leaf != nil {
+		want, err := NodeURI(cluster, s.peer.Node)
+		if err == nil {
+			err = checkURI(s.leaf, want)
+		}
+		if err != nil {
+			return reject(s.peer, CodeIdentity, "%w", err)
+		}
+	}
+	return local.verify(&s.peer)
+}
+
+// clientHandshake runs the dialer's side of the hello exchange, advertising the
+// address from. It returns a *RejectedError if either side rejects.
+func (s *stream) clientHandshake(local Hello, from string, verify func() *RejectedError) error {
+	if err := s.write(appendFrame(nil, appendHello(nil, local, from))); err != nil {
+		return err
+	}
+	message, err := s.read()
+	if err != nil {
+		return err
+	}
+	if message[0] != replyType { // a listener that rejects early sends no hello
+		if err := s.handleHello(message); err != nil {
+			return s.sendRejection(err)
+		}
+		if message, err = s.read(); err != nil {
+			return err
+		}
+	}
+	rejected, err := parseReply(message, s.peer)
+	switch {
+	case err != nil:
+		return s.sendRejection(reject(s.peer, CodeHandshake, "%w", err))
+	case rejected != nil:
+		return rejected
+	case s.peer.Node == 0:
+		return s.sendRejection(reject(s.peer, CodeHandshake, "peer accepted without sending a hello"))
+	}
+	if rejected := verify(); rejected != nil {
+		return s.sendRejection(rejected)
+	}
+	return s.write(appendFrame(nil, appendReply(nil, nil)))
+}
+
+// serverHandshake runs the listener's side of the hello exchange.
+func (s *stream) serverHandshake(local Hello, verify func() *RejectedError) error {
+	message, err := s.read()
+	if err != nil {
+		return err
+	}
+	if err := s.handleHello(message); err != nil {
+		return s.sendRejection(err)
+	}
+	hello := appendFrame(nil, appendHello(nil, local, ""))
+	if s.peer.Address == "" {
+		return s.sendRejection(reject(s.peer, CodeHandshake, "hello has no address"))
+	}
+	if rejected := verify(); rejected != nil {
+		if err := s.write(hello); err != nil {
+			return rejected
+		}
+		return s.sendRejection(rejected)
+	}
+	if err := s.write(appendFrame(hello, appendReply(nil, nil))); err != nil {
+		return err
+	}
+	if message, err = s.read(); err != nil {
+		return err
+	}
+	rejected, err := parseReply(message, s.peer)
+	if err != nil {
+		return s.sendRejection(reject(s.peer, CodeHandshake, "%w", err))
+	}
+	if rejected != nil {
+		return rejected
+	}
+	return nil
+}
+
+// handleHello decodes the peer's hello into s.peer.
+func (s *stream) handleHello(message []byte) *RejectedError {
+	hello, from, err := parseHello(message)
+	if err != nil {
+		return reject(s.peer, CodeHandshake, "%w", err)
+	}
+	s.peer.Hello = hello
+	if s.peer.Accepted {
+		s.peer.Address = from
+	}
+	return nil
+}
+
+// read returns the next handshake message, which is never empty.
+func (s *stream) read() ([]byte, error) {
+	message, err := s.frames.next(maxHelloBytes)
+	switch {
+	case errors.Is(err, errFrame):
+		return nil, s.sendRejection(reject(s.peer, CodeHandshake, "%w", err))
+	case err != nil:
+		return nil, s.classify(err)
+	case len(message) == 0:
+		return nil, s.sendRejection(reject(s.peer, CodeHandshake, "empty handshake message"))
+	}
+	return message, nil
+}
+
+func (s *stream) write(wire []byte) error {
+	_, err := s.conn.Write(wire)
+	return err
+}
+
+// sendRejection sends rejected to the peer and returns it.
+func (s *stream) sendRejection(rejected *RejectedError) error {
+	// Best effort: the peer may have disconnected.
+	_ = s.write(appendFrame(nil, appendReply(nil, rejected)))
+	return rejected
+}
+
+const (
+	// Limits on the input that lingerClose drains.
+	lingerTimeout = time.Second
+	lingerBytes   = 64 << 10
+)
+
+// lingerClose closes the connection after a failed handshake. Closing with unread
+// input would send a TCP reset, which could discard the rejection before the peer
+// reads it. So lingerClose half-closes and drains input until EOF, lingerTimeout
+// or deadline, whichever comes first.
+func (s *stream) lingerClose(deadline time.Time) {
+	defer s.raw.Close()
+	for _, conn := range []net.Conn{s.conn, s.raw} { // identical without TLS, which is harmless
+		if half, ok := conn.(interface{ CloseWrite() error }); !ok || half.CloseWrite() != nil {
+			return
+		}
+	}
+	if soon := time.Now().Add(lingerTimeout); soon.Before(deadline) {
+		deadline = soon
+	}
+	if err := s.raw.SetReadDeadline(deadline); err != nil {
+		return
+	}
+	_, _ = io.CopyN(io.Discard, s.raw, lingerBytes)
+}
