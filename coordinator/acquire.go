@@ -4,171 +4,267 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync/atomic"
 
+	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/session"
+	"github.com/palisade-go/palisade/statemachine"
 )
 
-// Acquire waits in line until this node owns key, or until ctx ends. ctx
-// bounds the wait and nothing else: the hold ends by Release, loss, max hold,
-// Shutdown or Close. A request in line whose group is not heard for 0.9×T, T
-// being its TTL, loses its place and fails with ErrUnavailable; ask again, at
-// the end of the line.
+// Acquire locks key, blocking until the lock is granted or ctx is done. Waiters
+// are served in FIFO order. ctx limits only the wait; the caller must release
+// the returned lease.
 //
-// On success the lease's token is greater than every token issued before for
-// the key. On failure nothing stays behind: what the call queued or got is
-// withdrawn in the background, at the latest when the node is no longer heard
-// from. The error is an *Error with one of: the context's error (with
-// ErrUnavailable if the group gave no answer), ErrInvalid, ErrQueueFull,
-// ErrWouldDeadlock, ErrUnavailable, ErrClosed, ErrLeaseLost (it was over before
-// it could be handed out). While the node is short of disk space it is
-// ErrUnavailable with ErrDiskSpace, at once and not applied: ask another node,
-// or pause before asking again.
+// Locks are not reentrant. A second Acquire of a held key waits like any other,
+// even on the same goroutine.
 //
-// Each successful acquire is its own owner: the same goroutine waits like
-// anyone for a key that it holds. Safe for concurrent use. Costs one log entry
-// when the key is free, shared with whatever else the node asks of the group
-// at that moment; a turn in line costs no more. Where callers of one node stand
-// one behind the other, the key goes from hand to hand without waiting for the log.
+// If Acquire fails, the request is withdrawn in the background and needs no
+// cleanup. The error wraps the context's error or one of the following:
+//   - [ErrInvalid]: key is not 1 to 512 bytes long, or an option is invalid.
+//   - [ErrUnavailable]: the group did not respond before ctx was done, the node is
+//     low on disk space, or the queued request could not be renewed for
+//     0.9 × TTL. A retry joins the end of the queue.
+//   - [ErrLeaseLost]: the lease was lost before Acquire could return it.
+//   - [ErrQueueFull], [ErrWouldDeadlock], [ErrTokensExhausted] or [ErrClosed].
+//
+// Acquire costs one Raft commit, which concurrent requests to the group share.
 func (c *Coordinator) Acquire(ctx context.Context, key string, opts ...AcquireOption) (*Lease, error) {
-	h, err := c.acquire(ctx, "Acquire", []string{key}, false, opts)
-	if err != nil {
-		return nil, err
-	}
-	return &Lease{h.watch()}, nil
+	return newLease(c.acquire(ctx, "Acquire", []string{key}, false, opts))
 }
 
-// TryAcquire asks for key once and never waits in line: if the key is taken,
-// or somebody is ahead, it returns a *BusyError (ErrBusy) that names the
-// holders. Without an answer it returns ErrUnavailable after 3 election
-// timeouts, or 1 s if that is longer. Otherwise as Acquire.
-func (c *Coordinator) TryAcquire(ctx context.Context, key string, opts ...AcquireOption) (*Lease, error) {
-	h, err := c.acquire(ctx, "TryAcquire", []string{key}, true, opts)
-	if err != nil {
-		return nil, err
-	}
-	return &Lease{h.watch()}, nil
-}
-
-// AcquireAll waits until this node owns all keys, or until ctx ends; it gets
-// all or none. Repeated keys count once. Keys of one group are taken in one
-// log entry, groups in rising order; so callers of AcquireAll that hold
-// nothing else never deadlock, in whatever order they name the keys.
+// TryAcquire is like Acquire but does not queue. If the key has a holder or an
+// earlier waiter, it returns [ErrLocked].
 //
-// A request waits in all its keys' queues of a group at once, and its place
-// reserves: later requests don't pass it on any of its keys. Otherwise as
-// Acquire; if a part is lost while others are still waited for, all is given
-// back and the error is ErrLeaseLost.
+// TryAcquire waits for the group's response for 3 election timeouts or 1 second,
+// whichever is longer, and then returns [ErrUnavailable].
+func (c *Coordinator) TryAcquire(ctx context.Context, key string, opts ...AcquireOption) (*Lease, error) {
+	return newLease(c.acquire(ctx, "TryAcquire", []string{key}, true, opts))
+}
+
+// AcquireAll is like Acquire but locks all of keys or none of them. It ignores
+// duplicates and accepts up to Limits.MaxKeys keys.
+//
+// The order of keys does not matter. AcquireAll visits groups in ascending order
+// and locks each group's keys atomically, so callers that hold no other locks
+// cannot deadlock. While it waits in a group, later requests cannot overtake it
+// on any of its keys there, even those that are free.
+//
+// If the keys of one group are lost during the wait for another, AcquireAll
+// releases everything and returns [ErrLeaseLost].
 func (c *Coordinator) AcquireAll(ctx context.Context, keys []string, opts ...AcquireOption) (*LeaseSet, error) {
-	h, err := c.acquire(ctx, "AcquireAll", keys, false, opts)
-	if err != nil {
-		return nil, err
-	}
-	return &LeaseSet{h.watch()}, nil
+	return newLeaseSet(c.acquire(ctx, "AcquireAll", keys, false, opts))
 }
 
-// TryAcquireAll is as AcquireAll, and as TryAcquire for each key: all at
-// once, or a *BusyError and nothing.
+// TryAcquireAll is like AcquireAll but does not queue. If any key has a holder or
+// an earlier waiter, it returns [ErrLocked]. It times out like TryAcquire.
 func (c *Coordinator) TryAcquireAll(ctx context.Context, keys []string, opts ...AcquireOption) (*LeaseSet, error) {
-	h, err := c.acquire(ctx, "TryAcquireAll", keys, true, opts)
-	if err != nil {
-		return nil, err
-	}
-	return &LeaseSet{h.watch()}, nil
+	return newLeaseSet(c.acquire(ctx, "TryAcquireAll", keys, true, opts))
 }
 
-// acquire is the way of every acquire.
-func (c *Coordinator) acquire(ctx context.Context, op string, keys []string, try bool, opts []AcquireOption) (*handle, error) {
-	r, err := c.check(op, keys, try, opts)
+// Do acquires key, calls fn, and releases the lease when fn returns or panics.
+//
+// The context passed to fn is canceled when ctx is done or the lease ends. To
+// finish a step after ctx is done, fn can use [Lease.Context] instead.
+//
+// Do returns the error from acquiring the key or from fn. If the lease was lost
+// before fn returned, the result also wraps [ErrLeaseLost], even if fn succeeded.
+// Do waits for the release as [Lease.Release] does, but does not report an
+// unconfirmed release as an error.
+func (c *Coordinator) Do(ctx context.Context, key string, fn func(context.Context, *Lease) error, opts ...AcquireOption) error {
+	if fn == nil {
+		return &Error{"Do", truncate(key), OutcomeNotApplied, errNilFunc}
+	}
+	s, err := c.acquire(ctx, "Do", []string{key}, false, opts)
+	if err != nil {
+		return err
+	}
+	return s.run(ctx, "Do", func(ctx context.Context) error { return fn(ctx, &Lease{s: s}) })
+}
+
+// DoAll is like Do but locks several keys, as [Coordinator.AcquireAll] does.
+func (c *Coordinator) DoAll(ctx context.Context, keys []string, fn func(context.Context, *LeaseSet) error, opts ...AcquireOption) error {
+	if fn == nil {
+		return &Error{"DoAll", formatKeys(keys), OutcomeNotApplied, errNilFunc}
+	}
+	s, err := c.acquire(ctx, "DoAll", keys, false, opts)
+	if err != nil {
+		return err
+	}
+	return s.run(ctx, "DoAll", func(ctx context.Context) error { return fn(ctx, &LeaseSet{Lease{s: s}}) })
+}
+
+// run calls fn and then releases the lease, even after a panic or Goexit.
+func (s *leaseState) run(ctx context.Context, op string, fn func(context.Context) error) (err error) {
+	bound, cancel := s.bind(ctx)
+	finish := func() {
+		cancel()
+		end := s.err()
+		// An unconfirmed release continues in the background.
+		_ = s.release(ctx)
+		if end != nil && !errors.Is(end, ErrReleased) {
+			err = errors.Join(s.error(op, OutcomeApplied, end), err)
+		}
+	}
+	defer finish()
+	return fn(bound)
+}
+
+// acquire implements all the acquire methods.
+func (c *Coordinator) acquire(ctx context.Context, op string, keys []string, try bool, opts []AcquireOption) (s *leaseState, err error) {
+	r, err := c.newRequest(op, keys, try, opts)
 	if err != nil {
 		return nil, err
 	}
-	if err := checkContext(op, keysText(keys), ctx); err != nil {
+	if err := checkContext(ctx, op, keys...); err != nil {
 		return nil, err
 	}
-	if err := c.acceptsNew(); err != nil {
-		return nil, &Error{op, keysText(keys), OutcomeNotApplied, err}
+	if err := c.checkAccepting(); err != nil {
+		return nil, r.error(OutcomeNotApplied, err)
 	}
-	r.values, r.began = ctx, c.env.Clock.Now()
-	ctx, cancel := c.bound(ctx, r)
+	// A TracePropagator is application code, so it runs on the caller's goroutine.
+	r.trace, r.values, r.began = c.events.trace(ctx), ctx, c.now()
+
+	ctx, cancel := c.waitContext(ctx, r)
 	defer cancel()
-	way := c.acquireAlone
-	if r.id != "" {
-		way = c.shared.acquire
+	if r.hasID {
+		s, err = c.dedup.acquire(ctx, r)
+	} else {
+		s, err = c.acquireWithoutID(ctx, r)
 	}
-	h, err := way(ctx, r)
-	c.metrics.waited(c.env.Clock.Now().Sub(r.began), err)
-	return h, err
+	c.counters.results[resultOf(err)].Add(1)
+	return s, err
 }
 
-// acquireAlone is the way of a request that nobody can join.
-func (c *Coordinator) acquireAlone(ctx context.Context, r *request) (*handle, error) {
-	if err := c.wouldDeadlock(ctx, r); err != nil {
-		return nil, err
-	}
-	o := c.newOwnership(r)
-	if err := c.take(ctx, r, o); err != nil {
-		return nil, err
-	}
-	h, owned := o.grip()
-	if !owned {
-		return nil, c.giveUp(r, o, OutcomeUnknown, lostEarly(o.Err()))
-	}
-	return h, nil
-}
-
-// giveUp ends what never came into a caller's hands, and says why.
-func (c *Coordinator) giveUp(r *request, o *ownership, outcome Outcome, err error) error {
-	o.abandon(outcome, err)
-	return &Error{r.op, keysText(r.keys), outcome, err}
-}
-
-func lostEarly(err error) error { return fmt.Errorf("lost before it could be handed out: %w", err) }
-
-// wouldDeadlock returns an error if the caller would wait for itself.
-func (c *Coordinator) wouldDeadlock(ctx context.Context, r *request) error {
-	if key, held := c.heldByContext(ctx, r.keys); held && !r.try {
-		return &Error{r.op, keysText(r.keys), OutcomeNotApplied, fmt.Errorf("%w: %q", ErrWouldDeadlock, shorten(key))}
-	}
-	return nil
-}
-
-// bound adds the request's own bounds to the context of a wait.
-func (c *Coordinator) bound(ctx context.Context, r *request) (context.Context, context.CancelFunc) {
-	switch limit := c.cfg.answerLimit(); {
-	case r.try && (r.wait == 0 || r.wait > limit):
-		return context.WithTimeoutCause(ctx, limit, errNoAnswer)
-	case r.wait > 0:
-		return context.WithTimeout(ctx, r.wait)
+// waitContext applies the request's timeouts to ctx.
+func (c *Coordinator) waitContext(ctx context.Context, r *request) (context.Context, context.CancelFunc) {
+	switch timeout := c.cfg.responseTimeout(); {
+	case r.try && (!r.hasWaitTimeout || r.waitTimeout > timeout):
+		return context.WithTimeoutCause(ctx, timeout, errNoResponse)
+	case r.hasWaitTimeout:
+		return context.WithTimeout(ctx, r.waitTimeout)
 	}
 	return ctx, func() {}
 }
 
-// errNoAnswer is why a try gives up by itself.
-var errNoAnswer = errors.New("no answer within 3 election timeouts, or 1 s if that is longer")
-
-// take asks the groups of a request in rising order, and gives everything
-// back unless it gets it all. Then o is complete; otherwise it has ended, and
-// is gone in the end.
-func (c *Coordinator) take(ctx context.Context, r *request, o *ownership) error {
-	if err := c.remember(o); err != nil {
-		return c.giveUp(r, o, OutcomeNotApplied, err)
+func (c *Coordinator) acquireWithoutID(ctx context.Context, r *request) (*leaseState, error) {
+	if err := c.checkDeadlock(ctx, r); err != nil {
+		return nil, err
 	}
-	meta := pack(c.feed.trace(r.values), r.meta)
+	s := c.newLeaseState(r)
+	if err := c.acquireGroups(ctx, r, s); err != nil {
+		return nil, err
+	}
+	if err := s.deliver(); err != nil {
+		return nil, s.abort(r, OutcomeUnknown, endedEarly(err))
+	}
+	return s, nil
+}
+
+// acquireGroups acquires the request's keys one group at a time. It either
+// activates s or aborts it.
+func (c *Coordinator) acquireGroups(ctx context.Context, r *request, s *leaseState) error {
+	if err := c.register(s); err != nil {
+		return s.abort(r, OutcomeNotApplied, err)
+	}
+	metadata := packMetadata(r.trace, r.metadata)
 	for i, part := range r.groups {
-		call := c.ask(part.group, o, session.Request{
-			Claims: part.claims, Wait: !r.try, TTL: r.ttl, MaxHold: r.limit,
-			RequestID: r.id, Metadata: meta, MaxWaiters: uint64(c.cfg.Limits.MaxWaiters),
-		})
-		if _, failure := call.wait(ctx, c.life); failure != nil {
+		result := part.group.startCall(s, session.Request{
+			Claims: part.claims, Wait: !r.try, TTL: r.ttl, MaxHold: r.maxHold,
+			RequestID: r.id, Metadata: metadata, MaxWaiters: uint64(c.cfg.Limits.MaxWaiters),
+		}).wait(ctx)
+		if result.err != nil {
 			if i > 0 {
-				// What earlier groups granted is only now being given back.
-				failure.outcome = OutcomeUnknown
+				result.outcome = OutcomeUnknown // earlier groups are not released yet
 			}
-			return c.giveUp(r, o, failure.outcome, failure.err)
+			return s.abort(r, result.outcome, result.err)
 		}
 	}
-	if err := o.hand(); err != nil {
-		return c.giveUp(r, o, OutcomeUnknown, lostEarly(err))
+	if err := s.activate(); err != nil {
+		return s.abort(r, OutcomeUnknown, endedEarly(err))
 	}
 	return nil
+}
+
+func endedEarly(err error) error { return fmt.Errorf("lease ended before it was returned: %w", err) }
+
+// call is a request to one group that has not been granted yet.
+type call struct {
+	ref    session.Ref
+	group  *group
+	owner  *leaseState
+	claims []statemachine.Claim
+	queued atomic.Bool
+
+	result    chan callResult // buffered, so the group goroutine never blocks
+	completed bool            // accessed only by the group goroutine
+}
+
+// callResult is the result of a call. The zero value means granted.
+type callResult struct {
+	outcome Outcome
+	err     error
+}
+
+func (g *group) startCall(owner *leaseState, req session.Request) *call {
+	cl := &call{ref: g.c.newRef(), group: g, owner: owner, claims: req.Claims, result: make(chan callResult, 1)}
+	owner.callStarted(cl)
+	g.inputs.put(func(s *session.Session, now clock.Instant) {
+		g.calls[cl.ref] = cl
+		s.Acquire(cl.ref, req, now)
+	})
+	return cl
+}
+
+// complete delivers the first result and ignores later ones. It runs on the group
+// goroutine.
+func (cl *call) complete(result callResult) {
+	if !cl.completed {
+		cl.completed = true
+		cl.group.woken++
+		cl.result <- result
+	}
+}
+
+// wait returns the call's result. It cancels the call if ctx is done, the
+// coordinator closes, or the request loses its lease in another group.
+func (cl *call) wait(ctx context.Context) callResult {
+	var cause func() error
+	select {
+	case result := <-cl.result:
+		return result
+	case <-ctx.Done():
+		cause = func() error { return cl.canceledError(ctx) }
+	case <-cl.group.c.Done():
+		cause = cl.group.c.closedErr
+	case <-cl.owner.lossChan():
+		cause = cl.owner.err
+	}
+	select {
+	case result := <-cl.result:
+		return result
+	default:
+	}
+	// Cancel also releases a grant that races with it.
+	cl.group.inputs.put(func(s *session.Session, now clock.Instant) {
+		cl.completed = true
+		s.Cancel(cl.ref, now)
+	})
+	return callResult{OutcomeUnknown, cause()}
+}
+
+// canceledError describes what the call was waiting for when ctx was done.
+func (cl *call) canceledError(ctx context.Context) error {
+	err := contextError(ctx)
+	if errors.Is(err, errNoResponse) {
+		err = errNoResponse // the caller's own deadline has not passed
+	}
+	if cl.queued.Load() {
+		return fmt.Errorf("canceled while queued: %s: %w", formatHolders(cl.holders()), err)
+	}
+	return cl.group.c.unavailable(err)
+}
+
+// holders returns the holders of the call's keys, according to the local replica.
+func (cl *call) holders() []Holder {
+	return holdersOf(cl.group.c.replica.Holders(cl.group.id, cl.claims))
 }

@@ -1,13 +1,16 @@
 package coordinator
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"maps"
 	"net"
+	"net/netip"
 	"slices"
+	"strconv"
+	"strings"
 	"time"
 
 	"github.com/palisade-go/palisade/statemachine"
@@ -15,278 +18,291 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-// NodeID names a member of the cluster, from 1. It is never given out twice.
+// NodeID identifies a member of the cluster. IDs start at 1.
 type NodeID uint64
 
-// Defaults of Config.
+// Defaults for [Config] and [Limits].
 const (
-	DefaultGroups          = 1
-	DefaultTTL             = 15 * time.Second
-	DefaultElectionTimeout = time.Second
-	// DefaultSingleNodeElectionTimeout is the default of a cluster of one node, which
-	// has nobody to wait for.
+	DefaultGroups                    = 1
+	DefaultTTL                       = 15 * time.Second
+	DefaultElectionTimeout           = time.Second
 	DefaultSingleNodeElectionTimeout = 100 * time.Millisecond
-)
 
-// Config says what a node is. Dir is required, and for a cluster of several
-// nodes Cluster, NodeID and Peers too. The zero value of any other field means
-// its default; there is no other magic value.
-type Config struct {
-	// Dir is the node's data directory, on a local disk. It is made if it is
-	// missing, and locked while the node is open. Never copy it, and never
-	// start a node with another node's or an older copy.
-	Dir string
-
-	// Cluster names the cluster, in 1 to 64 ASCII letters, digits, '-', '_' and
-	// single dots inside. It is part of the birth certificate: nodes with
-	// another name are refused. Required with Peers.
-	Cluster string
-	// NodeID is this node; a key of Peers. Default without Peers: 1.
-	NodeID NodeID
-	// Peers are all members, this node included, with the host:port at which
-	// each is reached: 1, 3, 5 or 7. The ids are part of the birth
-	// certificate; hosts and ports may change between starts. Names are
-	// looked up at each dial. Two nodes can't have one address, however it is
-	// spelled: upper or lower case, a dot at the end of a name, the forms of an
-	// IPv6 address, IPv4 in it. Names are not looked up for that. Default: this
-	// node alone, without a network.
-	Peers map[NodeID]string
-
-	// ElectionTimeout is how long a group's followers wait for a silent
-	// leader before they elect another, which takes 0.9 to 1.9 of it. A
-	// shorter one finds a dead leader sooner, and uses more processor time
-	// while keys are held and little happens; too short takes a slow disk or
-	// a busy processor for a death. A group in which nobody has held or
-	// waited for 20 election timeouts rests: its dead leader is found by the
-	// next request, or after some 10 s. From 100 ms to 1 minute, in steps of
-	// 50 ms, and the same on all nodes. Default: 1 s; 100 ms for a single
-	// node.
-	ElectionTimeout time.Duration
-	// Epoch is the upper part of all fencing tokens, 0 to 1023, as the
-	// cluster is born. It is part of the birth certificate. Raise it above
-	// all ever used when a cluster is founded anew for resources that
-	// remember tokens of the old one. Default: 0.
-	Epoch uint64
-	// Groups is over how many Raft groups the keys are spread, 1 to 256. It
-	// is part of the birth certificate. What is asked of a group at one moment
-	// shares a log entry, so few groups do more with few processors. More of
-	// them use more processors, keep a stall of one from the keys of the
-	// others, and take about 1 MiB of memory each. Default: 1.
-	Groups int
-	// Limits bound what a request and this node may ask for.
-	Limits Limits
-	// Listen is the address to listen on: a host name or an address, IPv4 or
-	// IPv6 in brackets, and a port. Default: all interfaces, at the port that
-	// Peers gives this node; if Peers has it at a loopback address, only there.
-	Listen string
-	// Logger takes what nobody can be told by a return value, and the
-	// engine's errors; its warnings, of each election, are logged as debug.
-	// Default: nothing is logged.
-	Logger *slog.Logger
-	// Observers are told what happens at this node; see Observer. Default: none.
-	Observers []Observer
-	// TLS says how nodes prove to one another who they are. Required with
-	// several Peers; there is no default. With transport.Insecure whoever
-	// reaches the port can read everything and be any node, which is logged.
-	TLS transport.TLS
-	// TTL is the TTL of leases without WithTTL, from 4 times ElectionTimeout
-	// to 24 hours. Default: 15 s.
-	TTL time.Duration
-}
-
-// Limits bound what is asked for. Zero fields mean the defaults.
-type Limits struct {
-	// MaxKeys of one request. 1 to 128. Default: 64.
-	MaxKeys int
-	// MaxWaiters is how many requests may wait for one key, as this node sees
-	// it: with that many in line its own requests are refused. Default:
-	// 10,000.
-	MaxWaiters int
-	// MaxRequests is how many requests of this node may wait or hold at a time.
-	// Default: 1,000,000.
-	MaxRequests int
-}
-
-// Defaults of Limits.
-const (
 	DefaultMaxKeys     = 64
 	DefaultMaxWaiters  = 10_000
 	DefaultMaxRequests = 1_000_000
 )
 
+// Config configures a node. A single node needs only Dir. A multi-node cluster
+// also needs Cluster, NodeID, Peers and TLS. For other fields, the zero value
+// selects the default.
+//
+// Cluster, Groups, Epoch and the IDs in Peers form the bootstrap config. They
+// must be the same on all nodes and cannot change after the first start.
+type Config struct {
+	// Dir is the data directory, which must be on a persistent local disk. Open
+	// creates it if necessary and locks it. Never start a node from a copy or a
+	// backup of a data directory.
+	Dir string
+
+	// Cluster is the cluster's name: 1 to 64 ASCII letters, digits, hyphens,
+	// underscores and dots. A dot cannot be first, last or next to another dot.
+	Cluster string
+
+	// NodeID is this node's key in Peers. If Peers is empty, the default is 1.
+	NodeID NodeID
+
+	// Peers maps every member, including this node, to a distinct host:port. It
+	// must have 1, 3, 5 or 7 entries. Addresses may change between starts, and
+	// host names are resolved on every dial. If empty, the node runs alone and
+	// does not use the network.
+	Peers map[NodeID]string
+
+	// TLS configures mutual authentication between nodes. For local development,
+	// transport.Insecure disables it; any process that can reach the port can
+	// then impersonate a node.
+	TLS transport.TLS
+
+	// Listen is the host:port to listen on. The default is this node's port in
+	// Peers on all interfaces. If its address in Peers is a loopback IP, the
+	// default is that address.
+	Listen string
+
+	// Groups is the number of Raft groups that keys are sharded over, from 1 to
+	// 256. More groups can use more CPU cores and confine a stall to fewer keys.
+	// Fewer groups batch better and are faster on small machines. The default is 1.
+	Groups int
+
+	// Epoch sets the high bits of every fencing token, from 0 to 1023. When you
+	// replace a cluster, give the new one a higher Epoch so that its tokens exceed
+	// those that resources have already seen.
+	Epoch uint64
+
+	// TTL is the time to live of leases acquired without WithTTL, from
+	// 4 × ElectionTimeout to 24 hours. The default is 15 seconds.
+	TTL time.Duration
+
+	// ElectionTimeout controls failover: followers start an election after 0.9 to
+	// 1.9 times this duration without contact with the leader. Shorter values use
+	// more CPU and can cause needless elections on slow disks.
+	//
+	// It must be a multiple of 50 ms from 100 ms to 1 minute, and the same on all
+	// nodes. The default is 1 second, or 100 ms for a single node.
+	ElectionTimeout time.Duration
+
+	// Limits bounds the size and number of requests.
+	Limits Limits
+
+	// Logger receives errors and warnings from background work. If nil, logging
+	// is disabled.
+	//
+	// The handler runs on a dedicated goroutine, so it cannot stall the node. If
+	// it falls 1,024 records behind, further records are dropped and counted in
+	// Status.DroppedLogRecords. Close waits up to 1 second for pending records.
+	Logger *slog.Logger
+
+	// Observers receive events about requests, leases and groups. Packages logs,
+	// metrics, tracing and dashboard provide implementations.
+	Observers []Observer
+}
+
+// Limits bounds the requests that a node makes. Zero fields select the defaults.
+type Limits struct {
+	// MaxKeys is the maximum number of keys in one request, from 1 to 128. The
+	// default is 64.
+	MaxKeys int
+
+	// MaxWaiters is the queue length at which this node's requests for a key fail
+	// with ErrQueueFull. Waiters from all nodes count. The default is 10,000.
+	MaxWaiters int
+
+	// MaxRequests is the maximum number of held leases and waiting requests on this
+	// node. Further requests fail with ErrQueueFull. The default is 1,000,000.
+	MaxRequests int
+}
+
 const (
-	maxGroups       = 256
-	minElection     = 100 * time.Millisecond
-	maxElection     = time.Minute
-	electionStep    = 50 * time.Millisecond
-	answerLeast     = time.Second
-	singleNode      = NodeID(1)
-	singleAddress   = "single:1"
-	singleClusterID = "single"
+	maxGroups           = 256
+	maxTTL              = 24 * time.Hour
+	minElectionTimeout  = 100 * time.Millisecond
+	maxElectionTimeout  = time.Minute
+	electionTimeoutStep = 50 * time.Millisecond
+	maxHostBytes        = 254 // longest DNS name, including a trailing dot
+
+	// A single node stores these values in its data directory.
+	singleNodeCluster = "single"
+	singleNodeAddress = "single:1"
 )
 
-// withDefaults returns the configuration with every default filled in.
 func (c Config) withDefaults() Config {
-	if len(c.Peers) == 0 {
-		if c.NodeID == 0 {
-			c.NodeID = singleNode
-		}
-		if c.Cluster == "" {
-			c.Cluster = singleClusterID
-		}
-		c.Peers = map[NodeID]string{c.NodeID: singleAddress}
-	}
 	c.Peers, c.Observers = maps.Clone(c.Peers), slices.Clone(c.Observers)
-	if c.ElectionTimeout == 0 {
-		c.ElectionTimeout = DefaultElectionTimeout
-		if len(c.Peers) == 1 {
-			c.ElectionTimeout = DefaultSingleNodeElectionTimeout
-		}
+	if len(c.Peers) == 0 {
+		c.NodeID = cmp.Or(c.NodeID, 1)
+		c.Cluster = cmp.Or(c.Cluster, singleNodeCluster)
+		c.Peers = map[NodeID]string{c.NodeID: singleNodeAddress}
 	}
-	if c.Groups == 0 {
-		c.Groups = DefaultGroups
+	if len(c.Peers) == 1 {
+		c.ElectionTimeout = cmp.Or(c.ElectionTimeout, DefaultSingleNodeElectionTimeout)
+	} else {
+		c.ElectionTimeout = cmp.Or(c.ElectionTimeout, DefaultElectionTimeout)
+		c.Listen = cmp.Or(c.Listen, c.defaultListen())
 	}
-	if c.TTL == 0 {
-		c.TTL = DefaultTTL
-	}
-	if c.Listen == "" && len(c.Peers) > 1 {
-		c.Listen = c.ownListen()
-	}
-	if c.Logger == nil {
-		c.Logger = slog.New(slog.NewTextHandler(io.Discard, nil))
-	}
-	if c.Limits.MaxKeys == 0 {
-		c.Limits.MaxKeys = DefaultMaxKeys
-	}
-	if c.Limits.MaxWaiters == 0 {
-		c.Limits.MaxWaiters = DefaultMaxWaiters
-	}
-	if c.Limits.MaxRequests == 0 {
-		c.Limits.MaxRequests = DefaultMaxRequests
-	}
+	c.Groups = cmp.Or(c.Groups, DefaultGroups)
+	c.TTL = cmp.Or(c.TTL, DefaultTTL)
+	c.Limits.MaxKeys = cmp.Or(c.Limits.MaxKeys, DefaultMaxKeys)
+	c.Limits.MaxWaiters = cmp.Or(c.Limits.MaxWaiters, DefaultMaxWaiters)
+	c.Limits.MaxRequests = cmp.Or(c.Limits.MaxRequests, DefaultMaxRequests)
 	return c
 }
 
-// answerLimit is for how long a call that never waits in line waits for its
-// group: a dead leader is replaced within 3 election timeouts, and a busy disk
-// can take a second for one write.
-func (c Config) answerLimit() time.Duration { return max(3*c.ElectionTimeout, answerLeast) }
+// responseTimeout bounds calls that never queue. It allows for one failover, or
+// for one write to a busy disk.
+func (c Config) responseTimeout() time.Duration { return max(3*c.ElectionTimeout, time.Second) }
 
-// ownListen returns the address of all interfaces at the port that Peers gives
-// this node, or of the loopback interface if Peers has the node there; "" if it gives
-// none.
-func (c Config) ownListen() string {
+func (c Config) minTTL() time.Duration              { return 4 * c.ElectionTimeout }
+func (c Config) closeSessionTimeout() time.Duration { return 2 * c.ElectionTimeout }
+func (c Config) resignTimeout() time.Duration       { return c.ElectionTimeout }
+
+// defaultListen returns "" if the node's entry in Peers is missing or malformed.
+func (c Config) defaultListen() string {
 	host, port, err := net.SplitHostPort(c.Peers[c.NodeID])
 	if err != nil {
 		return ""
 	}
-	if ip := net.ParseIP(host); ip != nil && ip.IsLoopback() {
+	if net.ParseIP(host).IsLoopback() {
 		return c.Peers[c.NodeID]
 	}
 	return ":" + port
 }
 
-// validate reports every problem of a configuration with its defaults.
+// validate reports every problem in c. Defaults must already be applied.
 func (c Config) validate() error {
-	var problems []error
-	wrong := func(format string, args ...any) { problems = append(problems, fmt.Errorf(format, args...)) }
+	var p problems
 	if c.Dir == "" {
-		wrong("Dir is missing")
+		p.addf("Dir is missing")
 	}
 	if c.Cluster == "" {
-		wrong("Cluster is missing: it is required with Peers")
+		p.addf("Cluster is missing: it is required with Peers")
+	} else if _, err := transport.NodeURI(c.Cluster, 1); err != nil {
+		p.addf("Cluster: %w", err)
 	}
-	if _, err := transport.NodeURI(c.Cluster, 1); c.Cluster != "" && err != nil {
-		wrong("Cluster: %w", err)
-	}
-	c.validatePeers(wrong)
-	if c.ElectionTimeout < minElection || c.ElectionTimeout > maxElection || c.ElectionTimeout%electionStep != 0 {
-		wrong("ElectionTimeout is %v: must be %v to %v in steps of %v", c.ElectionTimeout, minElection, maxElection, electionStep)
+	c.validatePeers(&p)
+	if d := c.ElectionTimeout; d < minElectionTimeout || d > maxElectionTimeout || d%electionTimeoutStep != 0 {
+		p.addf("ElectionTimeout is %v: must be %v to %v in steps of %v", d, minElectionTimeout, maxElectionTimeout, electionTimeoutStep)
 	}
 	if c.Epoch > token.MaxEpoch {
-		wrong("Epoch is %d: at most %d", c.Epoch, uint64(token.MaxEpoch))
+		p.addf("Epoch is %d: must be at most %d", c.Epoch, uint64(token.MaxEpoch))
 	}
 	if c.Groups < 1 || c.Groups > maxGroups {
-		wrong("Groups is %d: must be 1 to %d", c.Groups, maxGroups)
+		p.addf("Groups is %d: must be 1 to %d", c.Groups, maxGroups)
 	}
-	if minimum := 4 * c.ElectionTimeout; c.TTL < minimum || c.TTL > maxTtl {
-		wrong("TTL is %v: must be from 4 times ElectionTimeout, %v, to %v", c.TTL, minimum, maxTtl)
-	}
+	c.validateTTL(&p, c.TTL)
 	if c.Limits.MaxKeys < 1 || c.Limits.MaxKeys > statemachine.MaxClaims {
-		wrong("Limits.Keys is %d: must be 1 to %d", c.Limits.MaxKeys, statemachine.MaxClaims)
+		p.addf("Limits.MaxKeys is %d: must be 1 to %d", c.Limits.MaxKeys, statemachine.MaxClaims)
 	}
 	if c.Limits.MaxWaiters < 1 {
-		wrong("Limits.Queue is %d: must be above zero", c.Limits.MaxWaiters)
+		p.addf("Limits.MaxWaiters is %d: must be positive", c.Limits.MaxWaiters)
 	}
 	if c.Limits.MaxRequests < 1 {
-		wrong("Limits.Requests is %d: must be above zero", c.Limits.MaxRequests)
+		p.addf("Limits.MaxRequests is %d: must be positive", c.Limits.MaxRequests)
 	}
 	for i, o := range c.Observers {
 		if o == nil {
-			wrong("Observers[%d] is nil", i)
+			p.addf("Observers[%d] is nil", i)
 		}
 	}
-	c.validateTLS(wrong)
-	if len(problems) > 0 {
-		return &Error{"Open", "", OutcomeNotApplied, fmt.Errorf("%w: %w", ErrInvalid, errors.Join(problems...))}
+	if len(c.Peers) > 1 || c.TLS != (transport.TLS{}) {
+		if err := c.TLS.Check(c.Cluster, uint64(c.NodeID)); err != nil {
+			p = append(p, err)
+		}
 	}
-	return nil
+	return p.err("Open")
 }
 
-func (c Config) validatePeers(wrong func(string, ...any)) {
-	switch len(c.Peers) {
-	case 1, 3, 5, 7:
-	default:
-		wrong("Peers has %d members: must be 1, 3, 5 or 7", len(c.Peers))
+func (c Config) validateTTL(p *problems, ttl time.Duration) {
+	if ttl < c.minTTL() || ttl > maxTTL {
+		p.addf("TTL is %v: must be %v (4 election timeouts) to %v", ttl, c.minTTL(), maxTTL)
+	}
+}
+
+func (c Config) validatePeers(p *problems) {
+	if !slices.Contains([]int{1, 3, 5, 7}, len(c.Peers)) {
+		p.addf("Peers has %d members: must be 1, 3, 5 or 7", len(c.Peers))
 	}
 	if c.NodeID == 0 {
-		wrong("NodeID is missing: it is required with Peers")
+		p.addf("NodeID is missing: it is required with Peers")
 	} else if _, ok := c.Peers[c.NodeID]; !ok {
-		wrong("NodeID %d is not in Peers", c.NodeID)
+		p.addf("NodeID %d is not in Peers", c.NodeID)
 	}
 	if _, ok := c.Peers[0]; ok {
-		wrong("Peers has a node 0: ids begin with 1")
+		p.addf("Peers has a node 0: IDs start at 1")
 	}
-	byAddress := map[address]NodeID{}
+	seen := map[address]NodeID{}
 	for _, id := range slices.Sorted(maps.Keys(c.Peers)) {
-		place, err := parsePeerAddress(c.Peers[id])
+		addr, err := parsePeerAddress(c.Peers[id])
 		if err != nil {
-			wrong("Peers[%d]: %w", id, err)
+			p.addf("Peers[%d]: address %q: %w", id, truncate(c.Peers[id]), err)
 			continue
 		}
-		if other, taken := byAddress[place]; taken {
-			wrong("Peers[%d] and Peers[%d] have one address, %v", other, id, place)
+		if other, ok := seen[addr]; ok {
+			p.addf("Peers[%d] and Peers[%d] have the same address %v", other, id, addr)
 		}
-		byAddress[place] = id
+		seen[addr] = id
 	}
-	if c.Listen == "" || c.Listen == c.ownListen() {
-		return // what is wrong with the own entry of Peers was said there
+	if c.Listen == "" || c.Listen == c.defaultListen() {
+		return // already validated as part of Peers
 	}
 	if len(c.Peers) == 1 {
-		wrong("Listen is %s, but a single node has no network", c.Listen)
+		p.addf("Listen is %s, but a single node has no network", c.Listen)
 	}
 	if _, err := parseAddress(c.Listen); err != nil {
-		wrong("Listen: %w", err)
+		p.addf("Listen: address %q: %w", truncate(c.Listen), err)
 	}
 }
 
-// validateTLS reads the files, so that what is wrong with them is said before
-// anything is made.
-func (c Config) validateTLS(wrong func(string, ...any)) {
-	if len(c.Peers) < 2 && c.TLS == (transport.TLS{}) {
-		return // a single node has no network
-	}
-	if err := c.TLS.Check(c.Cluster, uint64(c.NodeID)); err != nil {
-		wrong("%w", err) // it names the field
-	}
+// address is a host:port in canonical form, so that duplicates compare equal.
+type address struct {
+	host string // empty for all interfaces
+	port uint16
 }
 
-// members returns the ids of Peers, sorted.
-func (c Config) members() []statemachine.NodeID {
-	ids := make([]statemachine.NodeID, 0, len(c.Peers))
-	for id := range c.Peers {
-		ids = append(ids, statemachine.NodeID(id))
+func (a address) String() string { return net.JoinHostPort(a.host, strconv.Itoa(int(a.port))) }
+
+// parseAddress parses host:port or :port. It does not resolve names.
+func parseAddress(s string) (address, error) {
+	host, portText, err := net.SplitHostPort(s)
+	if err != nil {
+		var addrErr *net.AddrError
+		if errors.As(err, &addrErr) {
+			err = errors.New(addrErr.Err) // omit the address, which may be very long
+		}
+		return address{}, err
 	}
-	slices.Sort(ids)
-	return ids
+	port, err := strconv.ParseUint(portText, 10, 16)
+	switch {
+	case err != nil || port == 0:
+		return address{}, errors.New("port must be 1 to 65535")
+	case len(host) > maxHostBytes:
+		return address{}, fmt.Errorf("host has %d bytes: must be at most %d", len(host), maxHostBytes)
+	case strings.ContainsFunc(host, func(r rune) bool { return r <= ' ' || r == 0x7f }):
+		return address{}, errors.New("host contains a space or a control character")
+	}
+	if ip, err := netip.ParseAddr(host); err == nil {
+		return address{ip.Unmap().String(), uint16(port)}, nil
+	}
+	return address{strings.TrimSuffix(strings.ToLower(host), "."), uint16(port)}, nil
+}
+
+// parsePeerAddress is like parseAddress but requires a host that can be dialed.
+func parsePeerAddress(s string) (address, error) {
+	a, err := parseAddress(s)
+	switch {
+	case err != nil:
+		return address{}, err
+	case a.host == "":
+		return address{}, errors.New("missing host")
+	case net.ParseIP(a.host).IsUnspecified():
+		return address{}, errors.New("wildcard address cannot be dialed; use Listen to bind all interfaces")
+	}
+	return a, nil
 }

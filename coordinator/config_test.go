@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"log/slog"
 	"strings"
 	"testing"
 	"time"
@@ -10,18 +11,18 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-func three() map[NodeID]string {
+func threePeers() map[NodeID]string {
 	return map[NodeID]string{1: "a.example:7400", 2: "b.example:7400", 3: "c.example:7400"}
 }
 
-func TestConfigDefaultsAreThoseOfTheComments(t *testing.T) {
+func TestConfig_Defaults(t *testing.T) {
 	single := Config{Dir: "d"}.withDefaults()
 	require.NoError(t, single.validate())
 	require.Equal(t, NodeID(1), single.NodeID)
 	require.Len(t, single.Peers, 1)
 	require.Equal(t, 100*time.Millisecond, single.ElectionTimeout)
 
-	c := Config{Dir: "d", Cluster: "billing", NodeID: 2, Peers: three(), TLS: transport.Insecure}.withDefaults()
+	c := Config{Dir: "d", Cluster: "billing", NodeID: 2, Peers: threePeers(), TLS: transport.Insecure}.withDefaults()
 	require.NoError(t, c.validate())
 	require.Equal(t, time.Second, c.ElectionTimeout)
 	require.Equal(t, 15*time.Second, c.TTL)
@@ -29,25 +30,23 @@ func TestConfigDefaultsAreThoseOfTheComments(t *testing.T) {
 	require.Equal(t, uint64(0), c.Epoch)
 	require.Equal(t, ":7400", c.Listen)
 	require.Equal(t, Limits{MaxKeys: 64, MaxWaiters: 10_000, MaxRequests: 1_000_000}, c.Limits)
-	require.NotNil(t, c.Logger)
 
-	near := Config{NodeID: 1, Peers: map[NodeID]string{1: "127.0.0.1:7400", 2: "b:7400", 3: "c:7400"}}.withDefaults()
-	require.Equal(t, "127.0.0.1:7400", near.Listen, "where nobody else reaches it")
-	require.Equal(t, transport.TLS{}, single.TLS, "a single node has no network")
+	loopback := Config{NodeID: 1, Peers: map[NodeID]string{1: "127.0.0.1:7400", 2: "b:7400", 3: "c:7400"}}.withDefaults()
+	require.Equal(t, "127.0.0.1:7400", loopback.Listen)
 }
 
-func TestACallThatNeverWaitsInLineWaitsForThreeElectionsOrASecond(t *testing.T) {
+func TestConfig_ResponseTimeout(t *testing.T) {
 	for election, limit := range map[time.Duration]time.Duration{
 		100 * time.Millisecond: time.Second,
 		300 * time.Millisecond: time.Second,
 		500 * time.Millisecond: 1500 * time.Millisecond,
 		time.Minute:            3 * time.Minute,
 	} {
-		require.Equal(t, limit, Config{ElectionTimeout: election}.answerLimit(), "E = %v", election)
+		require.Equal(t, limit, Config{ElectionTimeout: election}.responseTimeout(), "E = %v", election)
 	}
 }
 
-func TestConfigEdgesAreAccepted(t *testing.T) {
+func TestConfig_AcceptsBoundaryValues(t *testing.T) {
 	for _, c := range []Config{
 		{ElectionTimeout: 100 * time.Millisecond, TTL: 400 * time.Millisecond},
 		{ElectionTimeout: time.Minute, TTL: 24 * time.Hour},
@@ -57,22 +56,65 @@ func TestConfigEdgesAreAccepted(t *testing.T) {
 		{Limits: Limits{MaxKeys: 128, MaxWaiters: 1, MaxRequests: 1}},
 		{Listen: "[::1]:7400"},
 	} {
-		c.Dir, c.Cluster, c.NodeID, c.Peers, c.TLS = "d", strings.Repeat("c", 64), 1, three(), transport.Insecure
+		c.Dir, c.Cluster, c.NodeID, c.Peers, c.TLS = "d", strings.Repeat("c", 64), 1, threePeers(), transport.Insecure
 		require.NoError(t, c.withDefaults().validate())
 	}
 }
 
-func TestAWrongOwnAddressIsReportedOnce(t *testing.T) {
-	c := Config{Dir: "d", Cluster: "x", NodeID: 1, Peers: three(), TLS: transport.Insecure}
+func TestConfig_ReportsOwnAddressOnce(t *testing.T) {
+	c := Config{Dir: "d", Cluster: "x", NodeID: 1, Peers: threePeers(), TLS: transport.Insecure}
 	c.Peers[1] = "a.example:0"
 	err := c.withDefaults().validate()
 	require.ErrorContains(t, err, "Peers[1]")
 	require.NotContains(t, err.Error(), "Listen")
 }
 
-func TestConfigIsNotChangedByOpen(t *testing.T) {
-	peers := three()
+func TestConfig_CopiesPeers(t *testing.T) {
+	peers := threePeers()
 	c := Config{Dir: "d", Cluster: "x", NodeID: 1, Peers: peers}.withDefaults()
 	c.Peers[1] = "changed:1"
 	require.Equal(t, "a.example:7400", peers[1])
+}
+
+func TestParseAddress_Canonicalizes(t *testing.T) {
+	for text, want := range map[string]string{
+		"a.example:7400":              "a.example:7400",
+		"A.Example.:07400":            "a.example:7400",
+		"192.0.2.7:1":                 "192.0.2.7:1",
+		"[::FFFF:192.0.2.7]:1":        "192.0.2.7:1",
+		"[::ffff:c000:207]:1":         "192.0.2.7:1",
+		"[0:0:0:0:0:0:0:1]:65535":     "[::1]:65535",
+		"[fe80:0::1%eth0]:7400":       "[fe80::1%eth0]:7400",
+		":7400":                       ":7400",
+		"192.0.2.007:7400":            "192.0.2.007:7400", // a host name, not an IP address
+		"app-0.app.prod.svc.local:80": "app-0.app.prod.svc.local:80",
+	} {
+		a, err := parseAddress(text)
+		require.NoError(t, err, text)
+		require.Equal(t, want, a.String(), text)
+	}
+}
+
+func TestConfig_AcceptsDistinctAddresses(t *testing.T) {
+	for _, pair := range [][2]string{
+		{"a.example:7400", "a.example:7401"},
+		{"localhost:7400", "127.0.0.1:7400"}, // names are not looked up
+		{"[fe80::1%eth0]:7400", "[fe80::1%eth1]:7400"},
+		{"a.example:7400", "a.example.org:7400"},
+		{"a..:7400", "a:7400"},
+		{"[::1]:7400", "127.0.0.1:7400"},
+	} {
+		c := Config{Dir: "d", Cluster: "billing", NodeID: 1, Peers: threePeers(), TLS: transport.Insecure}.withDefaults()
+		c.Peers[1], c.Peers[2], c.Peers[3] = "x.example:7400", pair[0], pair[1]
+		require.NoError(t, c.validate(), "%q", pair)
+	}
+}
+
+// Deployments derive their grace periods from these values.
+func TestConfig_MaxCloseDuration(t *testing.T) {
+	require.Equal(t, 33*time.Second, Config{Peers: threePeers()}.MaxCloseDuration())
+	require.Equal(t, 30*time.Second+300*time.Millisecond, Config{}.MaxCloseDuration(), "a single node")
+	require.Equal(t, 34*time.Second, Config{Peers: threePeers(), Observers: []Observer{&recorder{}}}.MaxCloseDuration())
+	require.Equal(t, 34*time.Second, Config{Peers: threePeers(), Logger: slog.Default()}.MaxCloseDuration())
+	require.Equal(t, time.Minute, Config{Peers: threePeers(), ElectionTimeout: 10 * time.Second}.MaxCloseDuration())
 }

@@ -4,119 +4,124 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 )
 
-// leaseContext ends with its lease. Its Err looks at the clock, so that it
-// reports the loss even before anything has closed Done.
+// leaseContext is a context that is canceled when its lease ends or its parent is
+// done. It is returned by Lease.Context and Lease.Bind.
 type leaseContext struct {
-	context.Context // ended by the ownership, with the cause
-	handle          *handle
+	context.Context
+	cancel context.CancelCauseFunc
+	parent context.Context
+	lease  *leaseState
 }
 
-// Done implements context.Context.
-func (c leaseContext) Done() <-chan struct{} {
-	c.handle.observe()
-	return c.Context.Done()
+func newLeaseContext(parent context.Context, s *leaseState) *leaseContext {
+	ctx, cancel := context.WithCancelCause(parent)
+	return &leaseContext{ctx, cancel, parent, s}
 }
 
-// Err implements context.Context.
-func (c leaseContext) Err() error {
-	_ = c.handle.err() // latches a loss and ends the inner context
+// Err checks the lease against the clock, so it reports a loss even if no timer
+// has fired yet.
+func (c *leaseContext) Err() error {
+	if err := c.lease.err(); err != nil {
+		c.cancel(err)
+	}
 	return c.Context.Err()
 }
 
-// Value implements context.Context.
-func (c leaseContext) Value(key any) any {
-	if key == (ownerKey{}) {
-		return &link{c.handle.own, context.Background(), chainOf(c.Context)}
+type leaseContextKey struct{}
+
+func (c *leaseContext) Value(key any) any {
+	if key == (leaseContextKey{}) {
+		return c
 	}
 	return c.Context.Value(key)
 }
 
-// ownerKey is the context key of the chain of ownerships that a context
-// comes from.
-type ownerKey struct{}
-
-// link is one ownership of that chain, the innermost first. The context ends with
-// the ownership or with parent.
-type link struct {
-	owner  *ownership
-	parent context.Context
-	outer  *link
+// enclosingLease returns the innermost leaseContext that ctx derives from, or nil.
+func enclosingLease(ctx context.Context) *leaseContext {
+	c, _ := ctx.Value(leaseContextKey{}).(*leaseContext)
+	return c
 }
 
-func chainOf(ctx context.Context) *link {
-	l, _ := ctx.Value(ownerKey{}).(*link)
-	return l
-}
-
-// parentOf returns what else ends a context that comes from an ownership; nil if it
-// does not come from it. A cancellation in between, of a context that was made from
-// the ownership's, can't be told from the ownership's end.
-func parentOf(ctx context.Context, o *ownership) (parent context.Context) {
-	for l := chainOf(ctx); l != nil; l = l.outer {
-		if l.owner == o {
-			parent = l.parent
+// context implements Lease.Context.
+func (s *leaseState) context() context.Context {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.ctx == nil {
+		s.ctx = newLeaseContext(context.WithoutCancel(s.values), s)
+		if s.endErr != nil {
+			s.ctx.cancel(s.endErr)
 		}
 	}
-	return parent
+	return s.ctx
 }
 
-// heldByContext returns a key of keys that is still held by an ownership which
-// the context comes from.
-func (c *Coordinator) heldByContext(ctx context.Context, keys []string) (string, bool) {
-	for l := chainOf(ctx); l != nil; l = l.outer {
-		if l.owner.c != c || l.owner.Err() != nil {
+// bind implements Lease.Bind.
+func (s *leaseState) bind(parent context.Context) (context.Context, context.CancelFunc) {
+	if parent == nil {
+		parent = context.Background()
+	}
+	ctx := newLeaseContext(parent, s)
+	if ctx.Err() != nil {
+		return ctx, func() {}
+	}
+	stop := context.AfterFunc(s.context(), func() { ctx.cancel(s.err()) })
+	return ctx, func() {
+		stop()
+		ctx.cancel(context.Canceled)
+	}
+}
+
+// detach returns a context like ctx that is not canceled by the end of the lease.
+// If ctx derives from the lease, only its deadline and the cancellation of Bind's
+// parent are preserved: any other cancellation is masked by the end of the lease.
+func (s *leaseState) detach(ctx context.Context) (context.Context, context.CancelFunc) {
+	var parent context.Context
+	for lc := enclosingLease(ctx); lc != nil; lc = enclosingLease(lc.parent) {
+		if lc.lease == s {
+			parent = lc.parent
+		}
+	}
+	if parent == nil || ctx.Err() != nil {
+		return ctx, func() {}
+	}
+	if deadline, ok := ctx.Deadline(); ok {
+		return context.WithDeadline(parent, deadline)
+	}
+	return parent, func() {}
+}
+
+// checkDeadlock fails if r would wait for a lease that ctx derives from.
+func (c *Coordinator) checkDeadlock(ctx context.Context, r *request) error {
+	if r.try {
+		return nil
+	}
+	for lc := enclosingLease(ctx); lc != nil; lc = enclosingLease(lc.parent) {
+		if lc.lease.c != c || lc.lease.err() != nil {
 			continue
 		}
-		for _, key := range keys {
-			if l.owner.has(key) {
-				return key, true
-			}
+		if i := slices.IndexFunc(r.keys, lc.lease.hasKey); i >= 0 {
+			return r.error(OutcomeNotApplied, fmt.Errorf("%w: %q", ErrWouldDeadlock, truncate(r.keys[i])))
 		}
-	}
-	return "", false
-}
-
-// boundContext is what Bind returns.
-type boundContext struct {
-	context.Context
-	parent context.Context
-	handle *handle
-	cancel context.CancelCauseFunc
-}
-
-// Err implements context.Context. It looks at the clock, as leaseContext
-// does.
-func (c *boundContext) Err() error {
-	if end := c.handle.err(); end != nil {
-		c.cancel(end) // without waiting for the goroutine of the AfterFunc
-	}
-	return c.Context.Err()
-}
-
-// Value implements context.Context.
-func (c *boundContext) Value(key any) any {
-	if key == (ownerKey{}) {
-		return &link{c.handle.own, c.parent, chainOf(c.Context)}
-	}
-	return c.Context.Value(key)
-}
-
-// checkContext refuses a missing context and one that has ended already.
-func checkContext(op, key string, ctx context.Context) error {
-	if ctx == nil {
-		return &Error{op, key, OutcomeNotApplied, fmt.Errorf("%w: the context is nil", ErrInvalid)}
-	}
-	if ctx.Err() != nil {
-		return &Error{op, key, OutcomeNotApplied, fmt.Errorf("the context has ended already: %w", endOf(ctx))}
 	}
 	return nil
 }
 
-// endOf returns the error of a context that has ended, with its cause if that
-// says more.
-func endOf(ctx context.Context) error {
+// checkContext fails if ctx is nil or already done.
+func checkContext(ctx context.Context, op string, keys ...string) error {
+	if ctx == nil {
+		return &Error{op, formatKeys(keys), OutcomeNotApplied, errNilContext}
+	}
+	if ctx.Err() != nil {
+		return &Error{op, formatKeys(keys), OutcomeNotApplied, contextError(ctx)}
+	}
+	return nil
+}
+
+// contextError returns ctx.Err combined with the context's cause, if they differ.
+func contextError(ctx context.Context) error {
 	err, cause := ctx.Err(), context.Cause(ctx)
 	if cause != nil && !errors.Is(cause, err) {
 		return fmt.Errorf("%w: %w", err, cause)

@@ -1,33 +1,44 @@
-// Package coordinator is a lock coordinator that lives inside a Go program:
-// leases, fencing tokens, fair queues and ordered acquisition of several keys,
-// over many Raft groups, with no server to run.
+// Package coordinator provides distributed locks that are replicated with Raft
+// among the processes of an application. There is no separate server.
 //
-// Every application node opens one Coordinator. With a directory alone it is
-// a single node that works at once; with Peers it is one of 3, 5 or 7.
+// Each process calls [Open] once and shares the returned [Coordinator]. A
+// [Config] with only Dir set starts a single node; set Peers to form a cluster
+// of 3, 5 or 7 nodes.
 //
-//	c, err := coordinator.Open(ctx, coordinator.Config{Dir: dir})
-//	lease, err := c.Acquire(ctx, "invoice-export", coordinator.WithTTL(15*time.Second))
+//	lease, err := c.Acquire(ctx, "invoice-export")
+//	if err != nil {
+//		return err
+//	}
 //	defer lease.Release(ctx)
-//	res, err := db.ExecContext(lease.Context(), `UPDATE … WHERE id=$3 AND last_fence<=$2`, …, lease.Token(), id)
+//	return export(lease.Context(), lease.Token())
 //
-// What each of the three parts of a lock is for:
+// # Leases
 //
-//   - The lease is permission to try, for a while. Its node renews it; when
-//     the node is not heard for its TTL, the key goes on to the next in line.
-//     The holder stops trusting it earlier, by its own clock alone.
-//   - The lease's identity is that of one acquire, so a release never touches
-//     a lease of somebody else, nor a later one of its own.
-//   - The fencing token lets the resource refuse a holder that went on
-//     although its lease had ended: after a pause, say. A lock without a
-//     check at the resource can't do that; see package token.
+// A lock is held as a [Lease], which the Coordinator renews in the background.
+// If no renewal commits for the lease's time to live (TTL), the cluster expires
+// the lease and grants the key to the next waiter. The holder gives up earlier:
+// it considers the lease valid for only 0.9 × TTL after it sent the last
+// successful renewal.
 //
-// Calls return an *Error, which says what is known of the outcome. Nothing
-// panics on bad input, and nothing waits past its context.
+// # Fencing tokens
 //
-// How it works inside: an acquire is checked (request.go) and handed to its
-// key's group (group.go), whose goroutine feeds the hub; the hub's batches go
-// to the log through internal/raftnode, and what every replica's lock machine
-// made of them comes back as events, which end in the caller's channel
-// (call.go) and make an ownership (ownership.go). Observers are told of it
-// through a feed (trail.go, feed.go).
+// A process can pause after checking its lease and resume after the lease has
+// expired. To make that harmless, each lease carries a fencing token that is
+// greater than all earlier tokens for the key. Send the token with every write,
+// and have the resource reject tokens lower than the highest it has seen.
+// Package [github.com/palisade-go/palisade/token] and its subpackages implement
+// this check for SQL databases, HTTP services and object stores.
+//
+// # Keys and groups
+//
+// A key is any string of 1 to 512 bytes. Keys are sharded by hash over
+// Config.Groups Raft groups, each with its own leader and token counter. If a
+// key contains a hash tag in braces, only the tag is hashed, so "{42}/cart" and
+// "{42}/orders" belong to the same group. [Coordinator.AcquireAll] locks keys in
+// any number of groups.
+//
+// # Errors
+//
+// Operations return an [*Error] that wraps the cause and reports whether the
+// operation took effect. Test for causes such as [ErrLocked] with [errors.Is].
 package coordinator

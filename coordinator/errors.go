@@ -3,184 +3,260 @@ package coordinator
 import (
 	"errors"
 	"fmt"
+	"strconv"
 	"strings"
-	"time"
 
-	"github.com/palisade-go/palisade/coordinator/internal/diskspace"
-	"github.com/palisade-go/palisade/coordinator/internal/identity"
+	"github.com/palisade-go/palisade/coordinator/internal/session"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/token"
 )
 
-// The errors of this package. They are found with errors.Is inside the
-// *Error that a call returns; a context's own error is found too.
+// Causes of failed operations. Test for them with [errors.Is].
 var (
-	// ErrBusy: a try found a key taken, or a waiter ahead of it. The error
-	// is also a *BusyError, which names the holders.
+	// ErrLocked is returned by TryAcquire and TryAcquireAll when a key has a holder
+	// or an earlier waiter. The error is also a *LockedError.
 	ErrLocked = errors.New("key is locked")
-	// ErrQueueFull: a key's queue is as long as Limits allow, or this node has as
-	// many requests.
+
+	// ErrQueueFull means that Limits.MaxWaiters or Limits.MaxRequests was reached.
 	ErrQueueFull = errors.New("queue full")
-	// ErrLeaseLost: the lease ended without its owner's doing. Somebody else
-	// may own the key.
+
+	// ErrLeaseLost means that the lease ended before it was released. Another
+	// caller may now hold the key.
 	ErrLeaseLost = errors.New("lease lost")
-	// ErrReleased: the lease was released by its owner.
+
+	// ErrReleased means that the holder released the lease.
 	ErrReleased = errors.New("lease released")
-	// ErrUnavailable: the key's group does not answer; most often it has no
-	// quorum.
+
+	// ErrUnavailable marks a temporary failure, such as a loss of quorum. The error
+	// also wraps the cause. The call may be retried.
 	ErrUnavailable = errors.New("unavailable")
-	// ErrWouldDeadlock: the context of the call comes from a lease that
-	// holds one of its keys and is still held.
+
+	// ErrWouldDeadlock means that the call's context derives from a held lease on
+	// one of the requested keys, so the caller would wait for itself.
 	ErrWouldDeadlock = errors.New("deadlock: key already held by caller")
-	// ErrInvalid: an argument is wrong. Nothing was done.
+
+	// ErrTokensExhausted means that the key's group has issued the last fencing
+	// token of its epoch. The condition is permanent; see Config.Epoch.
+	ErrTokensExhausted = token.ErrExhausted
+
+	// ErrInvalid means that an argument is invalid. The call had no effect.
 	ErrInvalid = errors.New("invalid argument")
-	// ErrClosed: the Coordinator is closed or shutting down.
+
+	// ErrClosed means that the Coordinator is closed, is shutting down or has
+	// stopped after a fatal error.
 	ErrClosed = errors.New("coordinator closed")
-	// ErrDiskSpace: too little disk space is free for the data directory. The
-	// error is also a *DiskSpaceError. Open returns it alone; calls on an open
-	// node return it with ErrUnavailable.
-	ErrDiskSpace = diskspace.ErrLow
+
+	// ErrPeerRejected means that a handshake between this node and a peer was
+	// rejected. The error is also a *PeerRejectedError.
+	ErrPeerRejected = errors.New("peer rejected")
 )
 
-// DiskSpaceError is ErrDiskSpace with the directory (Dir), the bytes that are
-// free there (FreeBytes) and those that are needed (NeededBytes): DiskSpaceMin,
-// or DiskSpaceAgain for a node that is short already.
-type DiskSpaceError = diskspace.Error
-
-// What Open says of a data directory that it can't use. What it holds was not
-// changed. When the damage or the format is that of the stores in it, they may
-// have put their own files in order, and the start is counted.
 var (
-	// ErrDirectoryInUse: another node has it open, in this process or in
-	// another one.
-	ErrDirectoryInUse = identity.ErrInUse
-	// ErrDirectoryFormat: it, or a store in it, was made by a later version of
-	// this library, or by one of the time when directories were not kept.
-	ErrDirectoryFormat = identity.ErrFormat
-	// ErrDirectoryDamaged: something of it is missing or can't be read: a file
-	// that says whose it is, the log, or the state of a group. It is never
-	// founded anew: the node would vote twice.
-	ErrDirectoryCorrupt = identity.ErrCorrupt
+	errNoResponse = errors.New("timed out waiting for the Raft group")
+	errNodeFull   = fmt.Errorf("%w: node has reached Limits.MaxRequests", ErrQueueFull)
+	errNilContext = fmt.Errorf("%w: context is nil", ErrInvalid)
+	errNilFunc    = fmt.Errorf("%w: function is nil", ErrInvalid)
+	errNilLease   = fmt.Errorf("%w: lease is nil", ErrLeaseLost)
 )
 
-// MismatchError says that a data directory was made with another value of
-// something that never changes: the node id, or a part of the birth
-// certificate. It names the directory (Dir), what differs (What), and both
-// values (Stored and Configured).
-type MismatchError = identity.MismatchError
-
-// Outcome says what is known of a call that failed.
+// Outcome reports whether a failed operation took effect.
 type Outcome uint8
 
-// The outcomes. The zero value is the one that promises nothing.
+// The outcomes.
 const (
-	// Unknown: the command may have taken effect, or still be withdrawn. An
-	// acquire leaves nothing behind all the same: its withdrawal goes on
-	// until the group has confirmed it, or the node is no longer heard from.
+	// OutcomeUnknown means that the operation may have taken effect. No cleanup is
+	// needed: the node withdraws a failed acquire and retries a failed release.
 	OutcomeUnknown Outcome = iota
-	// NotApplied: nothing took effect.
+
+	// OutcomeNotApplied means that the operation had no effect.
 	OutcomeNotApplied
-	// Applied: it took effect, and the error tells of something else. Of Do:
-	// the lease was acquired, which says nothing of what fn did.
+
+	// OutcomeApplied means that the operation took effect despite the error. For Do
+	// and DoAll it means that the lease was acquired and the function was called.
 	OutcomeApplied
 )
 
-// String returns the name of the outcome.
-func (o Outcome) String() string {
-	switch o {
-	case OutcomeNotApplied:
-		return "not applied"
-	case OutcomeApplied:
-		return "applied"
-	}
-	return "unknown"
-}
+func (o Outcome) String() string { return enumName(o, "unknown", "not applied", "applied") }
 
-// Error is the error of every call of a Coordinator, Lease or LeaseSet. What a
-// function given to Do returns is passed on as it is.
+// Error records a failed operation and its cause.
 type Error struct {
-	Op      string // the method
-	Key     string // the key or keys; empty where none is concerned
+	Op      string // method name
+	Key     string // abbreviated key or keys, if any; for display only
 	Outcome Outcome
 	Err     error
 }
 
-// Error implements error.
 func (e *Error) Error() string {
-	var b strings.Builder
-	b.WriteString("palisade: ")
-	b.WriteString(e.Op)
-	if e.Key != "" {
-		fmt.Fprintf(&b, " %q", e.Key)
-	}
-	outcome := e.Outcome.String()
+	op, outcome := e.Op, e.Outcome.String()
 	switch {
 	case e.Outcome == OutcomeUnknown:
 		outcome = "outcome unknown"
-	case e.Outcome == OutcomeApplied && e.Op == "Do":
-		outcome = "acquired" // "applied" reads as if fn's work were meant
+	case e.Outcome == OutcomeApplied && (op == "Do" || op == "DoAll"):
+		outcome = "acquired" // "applied" would suggest that the function succeeded
 	}
-	fmt.Fprintf(&b, " (%s): %v", outcome, e.Err)
-	return b.String()
+	if e.Key != "" {
+		op += " " + strconv.Quote(e.Key)
+	}
+	return fmt.Sprintf("palisade: %s (%s): %v", op, outcome, e.Err)
 }
 
-// Unwrap returns the cause.
+// Unwrap returns e.Err.
 func (e *Error) Unwrap() error { return e.Err }
 
-// Holder is what is shown of a lease to those who do not own it.
-type Holder struct {
-	Key  string
-	Node NodeID
-	// Token is the holder's fencing token.
-	Token token.Token
-	// Since is about when the lease was granted: what the holder's wall clock
-	// was when it was last heard before, up to a quarter of its TTL earlier.
-	// It is for display only.
-	Since     time.Time
-	RequestID string
-	Metadata  string
-	// Trace is what the holder's TraceCarrier has told of the trace it acquired
-	// the lease in; empty if it has none.
-	Trace string
+// LockedError provides the details of [ErrLocked].
+type LockedError struct {
+	// Holders lists the conflicting leases. It is empty if the keys are free but
+	// reserved by an earlier waiter.
+	Holders []Holder
 }
 
-// LockedError is the ErrBusy of a try. A key that is not held but reserved by
-// a waiter names no holder.
-type LockedError struct{ Holders []Holder }
-
-// Error implements error.
 func (e *LockedError) Error() string {
-	if len(e.Holders) == 0 {
-		return "key is locked: reserved by an earlier waiter"
-	}
-	parts := make([]string, len(e.Holders))
-	for i, h := range e.Holders {
-		parts[i] = h.String()
-	}
-	return "key is locked: " + strings.Join(parts, "; ")
+	return fmt.Sprintf("%v: %s", ErrLocked, formatHolders(e.Holders))
 }
 
-// Is makes errors.Is(err, ErrBusy) true.
+// Is reports whether target is [ErrLocked].
 func (e *LockedError) Is(target error) bool { return target == ErrLocked }
 
-// String describes the holder in one line, without its metadata, which may
-// be private.
-func (h Holder) String() string {
-	return fmt.Sprintf("%q is held by node %d with token %s since %s or later", h.Key, h.Node, h.Token, h.Since.UTC().Format(time.RFC3339))
+// RejectReason is the reason for a rejected handshake.
+type RejectReason string
+
+// These reasons are fatal to the rejected node. Its calls fail with [ErrClosed]
+// and the [*PeerRejectedError].
+const (
+	RejectDirectory     RejectReason = "directory"      // the data directory was wiped or replaced
+	RejectStaleDataDir  RejectReason = "stale_data_dir" // the data directory is an old copy
+	RejectDuplicateNode RejectReason = "duplicate_node" // another process uses a copy of the directory
+)
+
+// After a rejection for one of these reasons, both nodes keep retrying.
+const (
+	RejectAddress     RejectReason = "address"     // a different node listens at the peer's address
+	RejectCluster     RejectReason = "cluster"     // the bootstrap configs differ
+	RejectCertificate RejectReason = "certificate" // TLS verification failed
+	RejectIdentity    RejectReason = "identity"    // the certificate names another node or cluster
+	RejectProtocol    RejectReason = "protocol"    // the nodes share no protocol version
+	RejectHandshake   RejectReason = "handshake"   // not a Palisade node, or only one side uses TLS
+	RejectStorage     RejectReason = "storage"     // the peer record could not be saved
+	RejectPeerFailed  RejectReason = "peer_failed" // the peer has stopped after a fatal error
+	RejectOther       RejectReason = "other"       // see PeerRejectedError.Detail
+)
+
+// PeerRejectedError provides the details of [ErrPeerRejected].
+type PeerRejectedError struct {
+	Peer    NodeID // the ID that the peer reported, or 0
+	Address string // the address that was dialed, if any
+	ByPeer  bool   // true if the peer rejected this node, false for the reverse
+	Reason  RejectReason
+	Detail  string // description of the problem
+	Advice  string // suggested fix
 }
 
-func holderOf(h statemachine.Holder) Holder {
-	trace, metadata := unpack(h.Metadata)
-	return Holder{
-		Key: h.Key, Node: NodeID(h.Lease.Node), Token: h.Token, Since: time.Unix(0, h.Since),
-		RequestID: h.RequestID, Metadata: metadata, Trace: trace,
+func (e *PeerRejectedError) Error() string {
+	peer := "peer"
+	if e.Peer != 0 {
+		peer = fmt.Sprintf("node %d", e.Peer)
+	}
+	if e.Address != "" {
+		peer += " at " + e.Address
+	}
+	if e.ByPeer {
+		return fmt.Sprintf("%s rejected this node (%s): %s: %s", peer, e.Reason, e.Detail, e.Advice)
+	}
+	return fmt.Sprintf("this node rejected %s (%s): %s: %s", peer, e.Reason, e.Detail, e.Advice)
+}
+
+// Is reports whether target is [ErrPeerRejected].
+func (e *PeerRejectedError) Is(target error) bool { return target == ErrPeerRejected }
+
+// unavailable wraps cause in ErrUnavailable and appends any known problems with
+// peers, which usually explain it.
+func (c *Coordinator) unavailable(cause error) error {
+	err := fmt.Errorf("%w: %w", ErrUnavailable, cause)
+	health := c.backend.Health()
+	for _, p := range health.Peers {
+		switch {
+		case errors.Is(p.Err, ErrPeerRejected):
+			err = fmt.Errorf("%w; %w", err, p.Err)
+		case p.Err != nil && health.Admitted:
+			err = fmt.Errorf("%w; node %d unreachable: %w", err, p.Node, p.Err)
+		case p.Err != nil:
+			err = fmt.Errorf("%w; node %d has not admitted this node: %w", err, p.Node, p.Err)
+		case !p.Reachable && !health.Admitted:
+			err = fmt.Errorf("%w; node %d has not admitted this node: no response yet", err, p.Node)
+		}
+	}
+	return err
+}
+
+// rejectionError converts the state machine's rejection of an acquire.
+func rejectionError(e session.Rejected) error {
+	switch e.Reason {
+	case statemachine.RejectedLocked:
+		return &LockedError{holdersOf(e.Holders)}
+	case statemachine.RejectedQueueFull:
+		return ErrQueueFull
+	case statemachine.RejectedExhausted:
+		return fmt.Errorf("%w: bootstrap a new cluster with a higher Config.Epoch", ErrTokensExhausted)
+	}
+	// The request passed local validation, so the group applies different rules.
+	return fmt.Errorf("%w: rejected by the group (code %d): check that all nodes run the same version", ErrInvalid, e.Reason)
+}
+
+// problems collects validation errors so that they can be reported together.
+type problems []error
+
+func (p *problems) addf(format string, args ...any) { *p = append(*p, fmt.Errorf(format, args...)) }
+
+func (p *problems) checkLen(name, value string, limit int) {
+	switch {
+	case value == "":
+		p.addf("%s is empty", name)
+	case len(value) > limit:
+		p.addf("%s %.16q… has %d bytes: must be at most %d", name, value, len(value), limit)
 	}
 }
 
-func holdersOf(hs []statemachine.Holder) []Holder {
-	out := make([]Holder, len(hs))
-	for i, h := range hs {
-		out[i] = holderOf(h)
+// err returns an ErrInvalid that lists the problems, or nil if there are none.
+func (p problems) err(op string, keys ...string) error {
+	if len(p) == 0 {
+		return nil
 	}
-	return out
+	return &Error{op, formatKeys(keys), OutcomeNotApplied, fmt.Errorf("%w: %w", ErrInvalid, errors.Join(p...))}
+}
+
+func formatHolders(holders []Holder) string {
+	if len(holders) == 0 {
+		return "reserved by an earlier waiter"
+	}
+	parts := make([]string, len(holders))
+	for i, h := range holders {
+		parts[i] = h.String()
+	}
+	return strings.Join(parts, "; ")
+}
+
+func formatKeys(keys []string) string {
+	switch len(keys) {
+	case 0:
+		return ""
+	case 1:
+		return truncate(keys[0])
+	}
+	return fmt.Sprintf("%s and %d more", truncate(keys[0]), len(keys)-1)
+}
+
+func truncate(s string) string {
+	const limit = 64
+	if len(s) > limit {
+		return s[:limit] + "…"
+	}
+	return s
+}
+
+// enumName returns names[v], or the name of the zero value if v is out of range.
+func enumName[T ~uint8](v T, names ...string) string {
+	if int(v) < len(names) {
+		return names[v]
+	}
+	return names[0]
 }

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"math"
 	"runtime"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -15,318 +14,309 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/placement"
 	"github.com/palisade-go/palisade/coordinator/internal/session"
 	"github.com/palisade-go/palisade/coordinator/internal/session/batcher"
+	"github.com/palisade-go/palisade/coordinator/internal/session/keepalive"
 	"github.com/palisade-go/palisade/coordinator/internal/watchdog"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// proposer is how a group's batches reach its log: the local replica now, a
-// remote node later. Propose never blocks; done is called once, with a hint.
-type proposer interface {
-	Propose(group statemachine.GroupID, data []byte, timeout time.Duration, done func(error))
-}
-
-// input is one thing that happened to a group, handled by its goroutine.
-type input func(h *session.Session, now clock.Instant)
-
-// group is the shell around one group's hub: one goroutine that feeds it and
-// carries its effects out.
+// group drives this node's session with one Raft group. A single goroutine passes
+// inputs to the session, which is pure, and performs the resulting effects.
 type group struct {
-	id          statemachine.GroupID
-	self        batcher.Identity
-	clock       clock.Clock
-	proposer    proposer
-	view        func(func(*statemachine.Machine)) error // of the local replica's state
-	unavailable func(error) error                       // what to say when there is no answer
-	metrics     *metrics
-	feed        *feed       // nil: nobody observes
-	fatal       func(error) // called once at most, must not block
-	moved       func()      // called when the replica has moved, must not block
-	mail        *mailbox
-	stop        chan struct{} // closed by the coordinator
-	stopped     chan struct{} // closed by the goroutine at its end
+	c      *Coordinator
+	id     statemachine.GroupID
+	inputs mailbox
 
-	// heard is the instant that the windows of all leases here count from.
-	// It moves when a batch of this node is seen applied.
-	heard atomic.Int64
-	// failing: the last attempt to renew has failed.
-	failing atomic.Bool
-	// turn is the pulse of the goroutine, which renews among other things.
-	turn watchdog.Watchdog
+	stop          chan struct{} // closed by Coordinator.close
+	stopped       chan struct{} // closed when run returns
+	sessionClosed chan struct{} // closed when the group has closed the session
 
-	// following is the leader that the replica knows of, and a channel that
-	// is closed when that changes.
-	following struct {
-		sync.Mutex
-		leader  statemachine.NodeID
-		changed chan struct{}
-	}
+	// lastRenewal is the clock.Instant at which the latest applied batch was first
+	// sent. The validity of every lease in the group is measured from it.
+	lastRenewal    atomic.Int64
+	renewalFailing atomic.Bool
+	leader         atomic.Uint64
+	watchdog       watchdog.Watchdog
 
-	// candidate decides when this node tries to lead the group; nil: never. lead
-	// asks for it, and fit says whether this node would be a good leader.
-	candidate *placement.Candidate
-	lead      func() error
-	fit       func() bool
+	// The remaining fields are accessed only by the group goroutine.
 
-	// left is closed when the group knows that this node has gone.
-	left     chan struct{}
-	leftOnce sync.Once
+	session   *session.Session
+	placement *placement.Candidate // nil if leader placement is disabled
+	calls     map[session.Ref]*call
+	leases    map[session.Ref]*groupLease
+	barriers  map[session.Ref]chan struct{}
 
-	// The rest belongs to the goroutine.
-	hub *session.Session
-	// A request that the hub keeps is in one of them: it is a call, and turns into
-	// a hold when it is granted.
-	calls map[session.Ref]*call
-	holds map[session.Ref]*hold
-	marks map[session.Ref]chan struct{}
-	// lastsAt is when the observers are told that renewing still fails; never: it
-	// works, or they were told. lasts: they were told.
-	lastsAt clock.Instant
-	lasts   bool
-	// answers is how many callers were told something since the group last woke or
-	// gave way, and handedOn whether one of them was handed a key by another.
-	answers  int
-	handedOn bool
-	giveWay  giveWay
-	yield    func() // lets everybody go first who is ready to run
+	persistentAt clock.Instant // when to report a renewal failure as persistent
+	persistent   bool          // it has been reported
+
+	woken   int  // callers woken since the last wakeup or yield
+	handoff bool // one of them received a key by local handoff
+	yield   yieldPolicy
 }
 
-// neverHeard is group.heard before the first batch was seen applied: no
-// window that counts from it is open.
-const neverHeard = math.MinInt64 / 2
+const (
+	// neverRenewed is so early that no lease measured from it is valid.
+	neverRenewed = math.MinInt64 / 2
 
-// never is later than every instant that a clock shows.
-const never clock.Instant = math.MaxInt64
+	never   clock.Instant = math.MaxInt64
+	forever time.Duration = math.MaxInt64
+)
 
-func (g *group) heardAt() clock.Instant { return clock.Instant(g.heard.Load()) }
-
-func newGroup(id statemachine.GroupID, cfg session.Config, clk clock.Clock, m *metrics, fatal func(error), moved func()) *group {
+func newGroup(c *Coordinator, id statemachine.GroupID) *group {
 	g := &group{
-		id: id, self: cfg.Identity, clock: clk, metrics: m, fatal: fatal, moved: moved, yield: runtime.Gosched,
-		mail: newMailbox(), stop: make(chan struct{}), stopped: make(chan struct{}), left: make(chan struct{}),
-		hub:   session.New(cfg),
-		calls: map[session.Ref]*call{}, holds: map[session.Ref]*hold{}, marks: map[session.Ref]chan struct{}{},
-		lastsAt: never,
+		c:             c,
+		id:            id,
+		inputs:        mailbox{ready: make(chan struct{}, 1)},
+		stop:          make(chan struct{}),
+		stopped:       make(chan struct{}),
+		sessionClosed: make(chan struct{}),
+		session: session.New(session.Config{
+			Identity: batcher.Identity(c.self),
+			NextSeq:  func() statemachine.Seq { return statemachine.Seq(c.nextSeq.Add(1)) },
+			Wall:     func() int64 { return c.env.Wall().UnixNano() },
+			Attempt:  c.cfg.ElectionTimeout,
+			Backoff:  c.cfg.ElectionTimeout / 20,
+		}),
+		calls:        map[session.Ref]*call{},
+		leases:       map[session.Ref]*groupLease{},
+		barriers:     map[session.Ref]chan struct{}{},
+		persistentAt: never,
+		yield:        yieldPolicy{gosched: runtime.Gosched},
 	}
-	g.heard.Store(neverHeard)
-	g.following.changed = make(chan struct{})
+	if len(c.cfg.Peers) > 1 && !c.env.DisablePlacement {
+		g.placement = placement.New(c.self.Node, c.cfg.ElectionTimeout)
+	}
+	g.lastRenewal.Store(neverRenewed)
 	return g
 }
 
-// run is the goroutine of the group. It ends when stop is closed.
+// validUntil returns when a lease with the given TTL stops being valid unless the
+// session is renewed.
+func (g *group) validUntil(ttl time.Duration) clock.Instant {
+	return clock.Instant(g.lastRenewal.Load()).Add(keepalive.Validity(ttl))
+}
+
+// barrier waits until a batch sent after the call has been applied, which also
+// renews the session. It returns false if ctx is done or abort is closed first.
+func (g *group) barrier(ctx context.Context, abort <-chan struct{}) bool {
+	ref, reached := g.c.newRef(), make(chan struct{})
+	g.inputs.put(func(s *session.Session, now clock.Instant) {
+		g.barriers[ref] = reached
+		s.Barrier(ref, now)
+	})
+	select {
+	case <-reached:
+		return true
+	case <-ctx.Done():
+	case <-abort:
+	}
+	g.inputs.put(func(s *session.Session, _ clock.Instant) {
+		s.CancelBarrier(ref)
+		delete(g.barriers, ref)
+	})
+	return false
+}
+
+// run is the group goroutine.
 func (g *group) run() {
 	defer close(g.stopped)
-	timer := time.NewTimer(math.MaxInt64)
+	timer := time.NewTimer(forever)
 	defer timer.Stop()
-	var inputs []input
-	g.turn.Begin()
+	g.watchdog.Begin()
 	for {
-		now := g.clock.Now()
-		g.stand(now)
+		now := g.c.now()
+		g.stepPlacement(now)
 		g.step((*session.Session).Flush, now)
-		if now >= g.lastsAt {
-			g.lastsAt, g.lasts = never, true
-			g.renewing(true)
+		if now >= g.persistentAt {
+			g.persistentAt, g.persistent = never, true
+			g.emitRenewal()
 		}
-		g.schedule(timer, now)
-		g.turn.End()
+		timer.Reset(g.nextWakeup(now))
+		g.watchdog.End()
+
 		select {
 		case <-g.stop:
 			return
-		case <-g.mail.wake:
-			g.turn.Begin()
-			g.answers, g.handedOn = 0, false
-			inputs = g.letCallersGo(g.drain(inputs))
 		case <-timer.C:
-			g.turn.Begin()
+			g.watchdog.Begin()
+		case <-g.inputs.ready:
+			g.watchdog.Begin()
+			g.drain()
+			g.yieldToCallers()
 		}
 	}
 }
 
-// letCallersGo lets those go first who were just answered, if they are several:
-// most will ask for their next thing at once, and it goes out in one batch then.
-// Who was handed a key often gives it back within microseconds, and then the next
-// one has it; so a run of them is let go on for a while. What is not theirs to
-// wait for, windows above all, has been seen to by now.
-func (g *group) letCallersGo(inputs []input) []input {
-	first := time.Now()
-	for now := first; g.giveWay.due(g.answers, g.handedOn, now) && now.Sub(first) < maxRun; {
-		callers := g.answers
-		g.answers, g.handedOn = 0, false
-		g.yield()
-		ended := time.Now()
-		g.giveWay.gave(callers, now, ended)
-		inputs = g.drain(inputs)
-		if !g.handedOn {
-			break
-		}
-		now = ended
+func (g *group) nextWakeup(now clock.Instant) time.Duration {
+	wait := forever
+	if next, ok := g.session.Next(now); ok {
+		wait = next.Sub(now)
 	}
-	return inputs
+	if g.placement != nil {
+		if next, ok := g.placement.Next(now); ok {
+			wait = min(wait, next.Sub(now))
+		}
+	}
+	return max(0, wait)
 }
 
-// drain handles all inputs that there are. It takes them into spare. One look at
-// the clock stands for all: it comes after the inputs, and a pause right behind it has
-// to do no harm in any case.
-func (g *group) drain(spare []input) []input {
-	inputs := g.mail.take(spare)
-	now := g.clock.Now()
-	for i, in := range inputs {
+// drain handles all pending inputs. One clock reading, taken after the inputs
+// arrived, serves for all of them; the protocol must tolerate a pause after any
+// reading anyway.
+func (g *group) drain() {
+	g.woken, g.handoff = 0, false
+	inputs := g.inputs.take()
+	now := g.c.now()
+	for _, in := range inputs {
 		g.step(in, now)
-		inputs[i] = nil
 	}
-	return inputs
+	clear(inputs)
 }
 
-func (g *group) schedule(timer *time.Timer, now clock.Instant) {
-	wait := time.Duration(math.MaxInt64)
-	if next, ok := g.hub.Next(now); ok {
-		wait = max(0, next.Sub(now))
-	}
-	if g.candidate != nil {
-		if next, ok := g.candidate.Next(now); ok {
-			wait = min(wait, max(0, next.Sub(now)))
-		}
-	}
-	timer.Reset(wait)
-}
-
-// step handles one input and carries out what it caused. Losses come before
-// the windows move, so that a lease that is lost can't look held in between.
+// step handles one input and its effects. It records losses before it advances
+// lastRenewal, so that a lost lease never appears valid in between.
 func (g *group) step(in input, now clock.Instant) {
-	in(g.hub, now)
-	effects := g.hub.Effects()
+	in(g.session, now)
+	effects := g.session.Effects()
 	for _, e := range effects {
-		if lost, ok := e.(session.Lost); ok {
-			g.lost(lost)
+		if e, ok := e.(session.Lost); ok && g.leases[e.Ref] != nil {
+			g.leases[e.Ref].owner.lose(lossReasonOf(e.Reason))
 		}
 	}
-	if heard, ok := g.hub.LastRenewal(); ok {
-		g.heard.Store(int64(heard))
+	if at, ok := g.session.LastRenewal(); ok {
+		g.lastRenewal.Store(int64(at))
 	}
 	for _, e := range effects {
-		g.carryOut(e, now)
+		g.handleEffect(e, now)
 	}
 }
 
-func (g *group) carryOut(e session.Effect, now clock.Instant) {
+func (g *group) handleEffect(e session.Effect, now clock.Instant) {
 	switch e := e.(type) {
 	case session.Send:
-		g.metrics.sent(e)
-		g.proposer.Propose(g.id, e.Data, e.Timeout, func(err error) {
-			if err != nil {
-				g.mail.put(func(h *session.Session, now clock.Instant) { h.AttemptFailed(e.Number, e.Attempt, now) })
-			}
-		})
+		g.propose(e)
 	case session.Granted:
 		g.granted(e, now)
 	case session.Queued:
-		if c := g.calls[e.Ref]; c != nil {
-			// In this order: whoever leaves and knows of its place was observed there.
-			g.waits(c, now)
-			c.queued.Store(true)
+		if cl := g.calls[e.Ref]; cl != nil {
+			// Emit first, so that "canceled while queued" always follows a StateQueued.
+			if g.c.events.enabled() {
+				cl.owner.emitQueued(cl.holders(), now)
+			}
+			cl.queued.Store(true)
 		}
 	case session.Rejected:
-		g.refused(e)
+		if cl := g.calls[e.Ref]; cl != nil {
+			g.c.counters.countRejection(e.Reason)
+			g.finished(e.Ref) // first, so that the caller's next request fits in MaxRequests
+			cl.complete(callResult{OutcomeNotApplied, rejectionError(e)})
+		}
 	case session.Unavailable:
-		if c := g.calls[e.Ref]; c != nil {
-			c.answer(nil, &failure{OutcomeUnknown, fmt.Errorf("%w: the place in line can't be trusted any longer", ErrUnavailable)})
+		if cl := g.calls[e.Ref]; cl != nil {
+			cl.complete(callResult{OutcomeUnknown, fmt.Errorf("%w: queue position lost: session was not renewed in time", ErrUnavailable)})
 		}
 	case session.Finished:
-		g.over(e.Ref)
+		g.finished(e.Ref)
 	case session.Failing:
-		g.metrics.renewFailures.Add(1)
-		g.failing.Store(true)
-		g.renewing(true)
-		for _, h := range g.holds {
-			g.endanger(h, now)
+		g.c.counters.renewFailures.Add(1)
+		g.renewalFailing.Store(true)
+		g.emitRenewal()
+		for _, p := range g.leases {
+			g.markAtRisk(p.owner, now)
 		}
 	case session.Recovered:
-		g.failing.Store(false)
-		g.renewing(false)
-		g.lastsAt, g.lasts = never, false
+		g.renewalFailing.Store(false)
+		g.emitRenewal()
+		g.persistentAt, g.persistent = never, false
 	case session.BarrierReached:
-		close(g.marks[e.Ref])
-		delete(g.marks, e.Ref)
+		close(g.barriers[e.Ref])
+		delete(g.barriers, e.Ref)
 	case session.Closed:
-		// The releases under way are confirmed by it: the group has nothing of
-		// this node any more, or is about to end the rest.
+		// Closing the session removes all its requests, which confirms any pending
+		// releases.
 		for ref := range g.calls {
-			g.over(ref)
+			g.finished(ref)
 		}
-		for ref := range g.holds {
-			g.over(ref)
+		for ref := range g.leases {
+			g.finished(ref)
 		}
-		g.leftOnce.Do(func() { close(g.left) })
+		if !isClosed(g.sessionClosed) {
+			close(g.sessionClosed)
+		}
 	case session.Fatal:
-		g.fatal(e.Err)
+		g.c.fail(e.Err)
 	}
 }
 
-// waits tells the observers that a request has its place in line.
-func (g *group) waits(c *call, now clock.Instant) {
-	if g.feed != nil {
-		c.owner.waits(g.holders(c.claims), now)
+func (g *group) propose(e session.Send) {
+	if e.Attempt == 1 {
+		g.c.counters.batches.Add(1)
+	} else {
+		g.c.counters.retries.Add(1)
 	}
+	g.c.backend.Propose(g.id, e.Data, e.Timeout, func(err error) {
+		if err != nil {
+			g.inputs.put(func(s *session.Session, now clock.Instant) { s.AttemptFailed(e.Number, e.Attempt, now) })
+		}
+	})
 }
 
-// renewing tells the observers how renewing goes.
-func (g *group) renewing(failing bool) {
-	if g.feed != nil {
-		g.feed.tell(&RenewalEvent{At: time.Now(), Group: int(g.id), Failing: failing, Persistent: g.lasts, Leases: g.hub.Leases()})
-	}
-}
-
-// endanger tells the owner of a lease that renewing fails. That it lasts is told
-// while there is something left of every window.
-func (g *group) endanger(h *hold, now clock.Instant) {
-	h.owner.endanger()
-	if !g.lasts {
-		g.lastsAt = min(g.lastsAt, now.Add(h.ttl/4))
-	}
-}
-
-// granted turns a request into a lease. If its caller has left meanwhile,
-// the caller's Cancel is on its way to this goroutine and gives it back.
+// granted turns a call into a lease. If the caller has already canceled, its
+// pending Cancel input releases the lease.
 func (g *group) granted(e session.Granted, now clock.Instant) {
-	c := g.calls[e.Ref]
-	if c == nil {
+	cl := g.calls[e.Ref]
+	if cl == nil {
 		return
 	}
-	h := &hold{group: g, ref: e.Ref, token: e.Token, ttl: c.ttl, limitEnd: e.MaxHoldEnd, owner: c.owner}
+	p := &groupLease{group: g, owner: cl.owner, ref: e.Ref, token: e.Token, maxHoldEnd: e.MaxHoldEnd}
 	delete(g.calls, e.Ref)
-	g.holds[e.Ref] = h
-	c.owner.add(h)
-	g.handedOn = g.handedOn || e.Handoff
-	if g.failing.Load() {
-		g.endanger(h, now) // the turn came by somebody else's entry, or from a caller here
+	g.leases[e.Ref] = p
+	cl.owner.addPart(p)
+	g.handoff = g.handoff || e.Handoff
+	// A local handoff or another node's release can grant a key without renewing
+	// this session.
+	if g.renewalFailing.Load() {
+		g.markAtRisk(cl.owner, now)
 	}
-	c.answer(h, nil)
+	cl.complete(callResult{})
 }
 
-func (g *group) refused(e session.Rejected) {
-	if c := g.calls[e.Ref]; c != nil {
-		g.metrics.refused(e.Reason)
-		g.over(e.Ref) // before the answer: the caller may ask for something else at once
-		c.answer(nil, &failure{OutcomeNotApplied, refusalError(e)})
-	}
-}
-
-func (g *group) lost(e session.Lost) {
-	if h := g.holds[e.Ref]; h != nil {
-		h.owner.lose(e.Reason)
+// markAtRisk warns the holder, and schedules the persistent RenewalEvent early
+// enough to precede the loss of the lease.
+func (g *group) markAtRisk(s *leaseState, now clock.Instant) {
+	s.markAtRisk()
+	if !g.persistent {
+		g.persistentAt = min(g.persistentAt, now.Add(s.ttl/4))
 	}
 }
 
-// over ends what is known here of a request: the group has nothing of it.
-func (g *group) over(ref session.Ref) {
-	if c := g.calls[ref]; c != nil {
+// finished drops a request that the group has removed.
+func (g *group) finished(ref session.Ref) {
+	if cl := g.calls[ref]; cl != nil {
 		delete(g.calls, ref)
-		c.owner.closed()
+		cl.owner.groupFinished()
 	}
-	if h := g.holds[ref]; h != nil {
-		delete(g.holds, ref)
-		g.answers++
-		h.owner.closed()
+	if p := g.leases[ref]; p != nil {
+		delete(g.leases, ref)
+		g.woken++
+		p.owner.groupFinished()
+	}
+}
+
+// stepPlacement moves leadership to this node if it makes most of the group's
+// requests. It runs before Flush, because proposals must pause for the transfer.
+func (g *group) stepPlacement(now clock.Instant) {
+	if g.placement == nil {
+		return
+	}
+	eligible := func() bool { return g.c.checkAccepting() == nil }
+	switch g.placement.Step(now, statemachine.NodeID(g.leader.Load()), g.session.Settled(), eligible) {
+	case placement.StepPause:
+		g.session.PauseUntil(g.placement.Until())
+	case placement.StepTransfer:
+		g.session.PauseUntil(g.placement.Until())
+		g.c.replica.RequestLeadership(g.id)
+	case placement.StepResume:
+		g.session.PauseUntil(0)
 	}
 }
 
@@ -334,135 +324,120 @@ func (g *group) over(ref session.Ref) {
 func (g *group) Applied(index statemachine.Index, events []statemachine.Event, began time.Time) {
 	expired := 0
 	for _, e := range events {
-		if e, ok := e.(statemachine.Ended); ok && !e.Waiting && e.Reason == statemachine.EndExpired && e.Lease.Node == g.self.Node && e.Lease.Incarnation == g.self.Incarnation {
+		if e, ok := e.(statemachine.Ended); ok && !e.Waiting && e.Reason == statemachine.EndExpired && g.c.self.Owns(e.Lease) {
 			expired++
 		}
 	}
 	if expired > 0 {
-		g.metrics.expiries.Add(uint64(expired))
-		if g.feed != nil {
-			g.feed.tell(&ExpiryEvent{At: time.Now(), Group: int(g.id), Leases: expired})
-		}
+		g.c.counters.expiries.Add(uint64(expired))
+		g.c.events.emit(&ExpiryEvent{At: time.Now(), Group: int(g.id), Leases: expired})
 	}
-	g.mail.put(func(h *session.Session, now clock.Instant) {
-		if g.candidate != nil {
-			g.candidate.Observe(events, now)
+	g.inputs.put(func(s *session.Session, now clock.Instant) {
+		if g.placement != nil {
+			g.placement.Observe(events, now)
 		}
-		g.committed(h, events, began, now)
-		h.Applied(index, events, now)
+		g.emitCommits(events, began, now) // while the batches are still inflight
+		s.Applied(index, events, now)
 	})
-	g.moved()
-}
-
-// committed tells the observers of the batches of this node that events show to be
-// applied, before the hub hears of it: then they are in flight no more. began is
-// when the replica began to apply them.
-func (g *group) committed(h *session.Session, events []statemachine.Event, began time.Time, now clock.Instant) {
-	if g.feed == nil {
-		return
-	}
-	for _, e := range events {
-		e, ok := e.(statemachine.Applied)
-		if !ok || e.Node != g.self.Node || e.Incarnation != g.self.Incarnation {
-			continue
-		}
-		if f, ok := h.Inflight(e.Number); ok {
-			at := time.Now()
-			g.feed.tell(&CommitEvent{
-				At: at, Group: int(g.id), Bytes: len(f.Data), Duration: now.Sub(f.FirstSend), ApplyDuration: at.Sub(began), Attempts: f.Attempt,
-				Leases: h.Leases(),
-			})
-		}
-	}
+	g.c.env.OnChange()
 }
 
 // Installed implements backend.Sink.
-func (g *group) Installed(s statemachine.SessionState) {
-	g.mail.put(func(h *session.Session, now clock.Instant) { h.Installed(s, now) })
-	g.moved()
+func (g *group) Installed(state statemachine.SessionState) {
+	g.inputs.put(func(s *session.Session, now clock.Instant) { s.Installed(state, now) })
+	g.c.env.OnChange()
 }
 
 // Leader implements backend.Sink.
 func (g *group) Leader(info backend.LeaderInfo) {
-	g.metrics.leaderChanges.Add(1)
-	g.following.Lock()
-	g.following.leader = info.Leader
-	close(g.following.changed)
-	g.following.changed = make(chan struct{})
-	g.following.Unlock()
-	if g.feed != nil {
-		g.feed.tell(&LeaderEvent{At: time.Now(), Group: int(g.id), Leader: NodeID(info.Leader), Term: info.Term})
-	}
+	g.c.counters.leaderChanges.Add(1)
+	g.leader.Store(uint64(info.Leader))
+	g.c.events.emit(&LeaderEvent{At: time.Now(), Group: int(g.id), Leader: NodeID(info.Leader), Term: info.Term})
 	if info.Leader != 0 {
-		g.mail.put(func(h *session.Session, now clock.Instant) { h.LeaderChanged(now) })
+		g.inputs.put((*session.Session).LeaderChanged)
 	}
-	g.moved()
+	g.c.env.OnChange()
 }
 
-// waitFollows waits until the replica follows another node, or ctx ends.
-func (g *group) waitFollows(ctx context.Context, self statemachine.NodeID) {
-	for {
-		g.following.Lock()
-		leader, changed := g.following.leader, g.following.changed
-		g.following.Unlock()
-		if leader != self && leader != 0 {
+// maxHandoffYield limits how long a chain of local handoffs can delay the next
+// batch. It is shorter than a typical commit.
+const maxHandoffYield = 500 * time.Microsecond
+
+// yieldToCallers yields after waking several callers so that their next requests
+// share a batch. A caller that received a key by local handoff often releases it
+// within microseconds, so the group keeps yielding while handoffs continue.
+func (g *group) yieldToCallers() {
+	start := time.Now()
+	for now := start; (g.woken > 1 || g.handoff) && g.yield.allowed(now) && now.Sub(start) < maxHandoffYield; {
+		now = g.yield.run(g.woken, now)
+		g.drain()
+		if !g.handoff {
 			return
 		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
-			return
-		}
 	}
 }
 
-// leave tells the group that this node goes.
-func (g *group) leave() {
-	g.mail.put(func(h *session.Session, now clock.Instant) { h.Close(now) })
+// yieldPolicy suspends yielding while the application saturates the CPUs. A yield
+// then waits for unrelated goroutines and would delay renewals.
+type yieldPolicy struct {
+	gosched  func()
+	resumeAt time.Time
 }
 
-// ahead describes who is ahead of a request that has its place in line, as
-// far as the local replica knows.
-func (g *group) ahead(claims []statemachine.Claim) string {
-	holders := g.holders(claims)
-	if len(holders) == 0 {
-		return "somebody is ahead"
+const (
+	// A yield is slow if it exceeds slowYield plus slowYieldPerCaller for each
+	// woken caller.
+	slowYield          = 20 * time.Millisecond
+	slowYieldPerCaller = 100 * time.Microsecond
+
+	// yieldBackoff limits slow yields to 1% of the group's time.
+	yieldBackoff = 100
+)
+
+func (y *yieldPolicy) allowed(now time.Time) bool { return !now.Before(y.resumeAt) }
+
+// run yields once and returns the current time.
+func (y *yieldPolicy) run(callers int, start time.Time) time.Time {
+	y.gosched()
+	end := time.Now()
+	if d := end.Sub(start); d > slowYield+time.Duration(callers)*slowYieldPerCaller {
+		y.resumeAt = end.Add(yieldBackoff * d)
 	}
-	parts := make([]string, len(holders))
-	for i, h := range holders {
-		parts[i] = h.String()
-	}
-	return strings.Join(parts, "; ")
+	return end
 }
 
-// holders returns who holds the keys of claims, as far as the local replica
-// knows.
-func (g *group) holders(claims []statemachine.Claim) (holders []Holder) {
-	// A replica that can't be looked at, because the node is closed, knows nobody.
-	_ = g.view(func(m *statemachine.Machine) {
-		for _, claim := range claims {
-			// Not Key, which copies the queue: a thousand callers may leave a
-			// long one at the same moment.
-			if h, held := m.Holder(claim.Key); held {
-				holders = append(holders, holderOf(h))
-			}
-		}
-	})
-	return holders
+// input is a unit of work for the group goroutine.
+type input func(s *session.Session, now clock.Instant)
+
+// mailbox is a FIFO queue of inputs with one consumer. put never blocks, so it is
+// safe to call from the apply loop. The length is bounded indirectly, by the open
+// calls and the unprocessed log entries.
+type mailbox struct {
+	ready chan struct{} // receives a value when pending may be non-empty
+
+	mu             sync.Mutex
+	pending, spare []input
 }
 
-// mark asks for the channel to be closed once a batch sent from now on has
-// been seen applied. The returned function gives the wish up.
-func (g *group) mark(ref session.Ref) (reached <-chan struct{}, giveUp func()) {
-	done := make(chan struct{})
-	g.mail.put(func(h *session.Session, now clock.Instant) {
-		g.marks[ref] = done
-		h.Barrier(ref, now)
-	})
-	return done, func() {
-		g.mail.put(func(h *session.Session, _ clock.Instant) {
-			h.CancelBarrier(ref)
-			delete(g.marks, ref)
-		})
+func (m *mailbox) put(in input) {
+	m.mu.Lock()
+	m.pending = append(m.pending, in)
+	m.mu.Unlock()
+	notify(m.ready)
+}
+
+// take removes all inputs. The result is valid until the next call.
+func (m *mailbox) take() []input {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.pending, m.spare = m.spare[:0], m.pending
+	return m.spare
+}
+
+// notify sends on ch, which has a buffer of one, unless a value is already pending.
+func notify(ch chan<- struct{}) {
+	select {
+	case ch <- struct{}{}:
+	default:
 	}
 }

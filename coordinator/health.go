@@ -1,78 +1,108 @@
 package coordinator
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"io"
+	"net/http"
 	"time"
 
-	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/coordinator/internal/backend"
 )
 
-// StallThreshold is how long one turn of a loop may take before Live calls the
-// loop stuck. A turn takes milliseconds at most on a healthy machine, and
-// seconds when the disk stalls or the processor is overcommitted. It is twice
-// DefaultTTL: leases with that TTL are lost by then, and a restart ends
-// nothing that is alive.
-const StallThreshold = 30 * time.Second
+// StallThreshold is how long one iteration of an internal loop may run before
+// [Coordinator.Live] fails. It is twice DefaultTTL, so leases with the default TTL
+// are already lost by the time a liveness probe restarts the process.
+const StallThreshold = 2 * DefaultTTL
 
-// Live returns nil unless a loop of this node stands still: the one that
-// applies a group's log here, or the one that renews this node's leases in a
-// group. Such a node does not recover by itself, and only a new start of the
-// process helps. It never blocks, asks nobody, and may be called at any time
-// and concurrently; it costs a few loads a group.
+// Live returns an error if a group's apply loop or renewal loop has been stalled
+// for [StallThreshold]. The process should then be restarted. Live does not block.
 //
-// The error names every loop that is stuck, its group, and since when. A turn
-// of a loop is counted by the runtime's clock, from StuckAfter on.
-//
-// A node without a quorum is live: it has nothing to apply, and goes on trying
-// to renew. So is one that had to stop by itself, see Status.Err, and one that
-// is closed: no loop of it runs. The installing of a snapshot is no turn,
-// because it takes as long as the snapshot is large.
-func (c *Coordinator) Live() error { return c.liveAt(time.Now()) }
-
-// liveAt is Live as of an instant.
-func (c *Coordinator) liveAt(now time.Time) error {
-	var stuck []error
-	look := func(loop string, group statemachine.GroupID, since time.Time, busy bool) {
-		if took := now.Sub(since); busy && took >= StallThreshold {
-			stuck = append(stuck, fmt.Errorf("the %s loop of group %d is stuck since %s, for %v",
-				loop, group, since.UTC().Format(time.RFC3339), took.Round(time.Second)))
+// Live does not fail because the node lacks a quorum, is installing a snapshot,
+// is closed or has stopped after a fatal error.
+func (c *Coordinator) Live() error {
+	var stalls []error
+	check := func(loop string, g *group, since time.Time, busy bool) {
+		if d := time.Since(since); busy && d >= StallThreshold {
+			stalls = append(stalls, fmt.Errorf("group %d: %s loop stalled for %v", g.id, loop, d.Round(time.Second)))
 		}
 	}
 	for _, g := range c.groups {
-		since, busy := c.node.ApplyingSince(g.id)
-		look("apply", g.id, since, busy)
-		since, busy = g.turn.Since()
-		look("renew", g.id, since, busy)
+		since, busy := c.replica.ApplyingSince(g.id)
+		check("apply", g, since, busy)
+		since, busy = g.watchdog.Since()
+		check("renewal", g, since, busy)
 	}
-	if len(stuck) == 0 {
-		return nil
+	if len(stalls) > 0 {
+		return &Error{"Live", "", OutcomeNotApplied, errors.Join(stalls...)}
 	}
-	return &Error{"Live", "", OutcomeNotApplied, errors.Join(stuck...)}
+	return nil
 }
 
-// errNotCaughtUp says that a node has not caught up with a group since it was
-// opened.
-var errNotCaughtUp = errors.New("not caught up since the start")
+var errNotCaughtUp = errors.New("not caught up since startup")
 
-// Ready returns nil once this node has caught up with every group: it has
-// applied all that was committed before it announced itself there. It stays so
-// while the node is open and has disk space, also without a quorum: taking it
-// out of service would bring no quorum back. It never blocks, asks nobody, and may be called
-// at any time and concurrently; it costs a load a group.
+// Ready returns nil if the node has caught up with every group since Open and is
+// accepting requests. Otherwise the error wraps [ErrUnavailable] or [ErrClosed].
+// Ready does not block.
 //
-// The error wraps ErrUnavailable and names the first group that is not caught
-// up; or ErrDiskSpace while the node is short of it and takes nothing new on;
-// or ErrClosed, as soon as Shutdown or Close has begun or the node had to
-// stop by itself. WaitReady, in contrast, waits, and asks the groups anew.
+// A ready node stays ready if the cluster loses its quorum, because taking the
+// node out of service would not restore the quorum.
 func (c *Coordinator) Ready() error {
-	if err := c.acceptsNew(); err != nil {
+	if err := c.checkAccepting(); err != nil {
 		return &Error{"Ready", "", OutcomeNotApplied, err}
 	}
 	for _, g := range c.groups {
-		if g.heard.Load() == neverHeard {
+		if g.lastRenewal.Load() == neverRenewed {
 			return &Error{"Ready", "", OutcomeNotApplied, fmt.Errorf("group %d: %w", g.id, c.unavailable(errNotCaughtUp))}
 		}
 	}
 	return nil
+}
+
+// WaitReady blocks until every group has a leader and this node has caught up with
+// it. Unlike Ready, it contacts a quorum on every call. A new cluster becomes ready
+// only after all its members have started; afterwards a majority is enough.
+//
+// If ctx is done first, the error wraps [ErrUnavailable] and names any peers that
+// are unreachable or rejected the handshake. WaitReady fails immediately if the
+// node is low on disk space, is closed or has a fatal error.
+func (c *Coordinator) WaitReady(ctx context.Context) error {
+	if err := checkContext(ctx, "WaitReady"); err != nil {
+		return err
+	}
+	for _, g := range c.groups {
+		err := c.read(ctx, forever, func(ctx context.Context) error {
+			_, err := c.backend.Query(ctx, g.id, backend.Query{Linearizable: true})
+			return err
+		})
+		if err != nil {
+			return &Error{"WaitReady", "", OutcomeNotApplied, err}
+		}
+	}
+	return nil
+}
+
+// LiveHandler returns a handler for a liveness probe. It responds to GET and HEAD
+// with 200 if Live returns nil, and otherwise with 503 and the error text.
+func (c *Coordinator) LiveHandler() http.Handler { return healthHandler(c.Live) }
+
+// ReadyHandler returns a handler for a readiness probe. It is like LiveHandler but
+// calls Ready. Do not use it for a probe that restarts the process.
+func (c *Coordinator) ReadyHandler() http.Handler { return healthHandler(c.Ready) }
+
+func healthHandler(check func() error) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Method != http.MethodGet && r.Method != http.MethodHead {
+			w.Header().Set("Allow", "GET, HEAD")
+			http.Error(w, "method not allowed", http.StatusMethodNotAllowed)
+			return
+		}
+		if err := check(); err != nil {
+			http.Error(w, err.Error(), http.StatusServiceUnavailable)
+			return
+		}
+		w.Header().Set("Content-Type", "text/plain; charset=utf-8")
+		_, _ = io.WriteString(w, "ok\n")
+	})
 }

@@ -2,156 +2,247 @@ package coordinator
 
 import (
 	"context"
+	"runtime"
+	"slices"
 	"time"
 
 	"github.com/palisade-go/palisade/token"
 )
 
-// State says where in its life a lease is, or the request before it.
+// State is the state of a lease, or of a request that has no lease yet.
 type State uint8
 
-// The states. They only move forward, but for Endangered, which turns into
-// Active again when renewing works again. The last three are those of a request
-// that has no lease, which only observers see.
+// The states. See [StateEvent] for the transitions between them.
 const (
-	// StateLost is also the state of a nil lease.
-	StateLost State = iota
-	StateActive
-	StateAtRisk    // the last attempt to renew has failed; still owned
-	StateReleasing // released here, not confirmed by the group yet
-	StateReleased
-	StateRequested // the group has not answered yet
-	StateQueued    // it has its place in line
-	StateFailed    // it ended without a lease
+	StateLost      State = iota // ended without being released
+	StateActive                 // held
+	StateAtRisk                 // held, but the last renewal attempt failed
+	StateReleasing              // released, but not yet confirmed by the group
+	StateReleased               // released and confirmed
+
+	// The remaining states appear only in events.
+
+	StateRequested // submitted; the group has not responded
+	StateQueued    // waiting for a key
+	StateFailed    // ended without a lease
 )
 
-var stateNames = [...]string{"lost", "active", "at_risk", "releasing", "released", "requested", "queued", "failed"}
-
-// String returns the name of the state.
-func (s State) String() string { return nameOf(stateNames[:], int(s)) }
-
-// Lease is the ownership of one key, for as long as it is renewed, which its
-// node does by itself. All methods may be called from several goroutines,
-// never block unless they say so, and accept a nil lease, which is lost.
-//
-// A lease is a permission to try. A process can pause at any point between a
-// question to its lease and what it does next; only the resource that checks
-// Token keeps it out then.
-//
-// Keep a lease for as long as you rely on it, and Release it. One that the
-// garbage collector finds forgotten while it is held is released and logged,
-// once, with its key, its token and for how long it was held, but not with
-// the place of its acquire: each acquire would have to pay for that. It is a
-// net for a mistake and no way to release: a collection may be minutes away.
-//
-// A lease is not forgotten while anybody can still observe it. That is whoever
-// has the Lease or its Context, or what Bind returned, until the function is
-// called that frees the binding. A channel can't be seen to be forgotten: once
-// Done or Endangered, or Done of its Context, was called, the lease is left
-// as it is. To derive from Context a context that can end is to call Done.
-// Callers who share a lease by WithRequestID have a Lease each.
-type Lease struct{ handle *handle }
-
-// deref returns the handle; nil of a nil or zero lease.
-func (l *Lease) deref() *handle {
-	if l == nil {
-		return nil
-	}
-	return l.handle
+func (s State) String() string {
+	return enumName(s, "lost", "active", "at_risk", "releasing", "released", "requested", "queued", "failed")
 }
 
-// Key returns the key; "" of a nil lease.
+// A Lease is an exclusive lock on one key. The Coordinator renews it in the
+// background until it is released or lost.
+//
+// A process can pause between checking a lease and acting on it, so a lease alone
+// cannot protect a resource. The resource must also check [Lease.Token].
+//
+// Always release a lease. Garbage collection never does so: an unreachable Lease
+// stays locked until its max hold elapses or the Coordinator closes. Such a leak
+// is reported to Config.Logger unless the request has an ID.
+//
+// A Lease is safe for concurrent use. Only Release and EnsureRemaining block. A
+// nil *Lease behaves like a lost lease.
+type Lease struct {
+	s         *leaseState
+	leakCheck runtime.Cleanup
+}
+
+func newLease(s *leaseState, err error) (*Lease, error) {
+	if err != nil {
+		return nil, err
+	}
+	l := new(Lease)
+	l.init(s)
+	return l, nil
+}
+
+func (l *Lease) init(s *leaseState) {
+	l.s = s
+	// A lease with a request ID cannot leak, because a caller can join it again.
+	if s.c.cfg.Logger != nil && !s.hasID {
+		l.leakCheck = runtime.AddCleanup(l, (*leaseState).logLeak, s)
+	}
+}
+
+// nilLease is the state of a nil or zero Lease.
+var nilLease = &leaseState{
+	values: context.Background(),
+	endErr: errNilLease,
+	done:   signal{closedChan},
+	atRisk: signal{closedChan},
+}
+
+func (l *Lease) state() *leaseState {
+	if l == nil || l.s == nil {
+		return nilLease
+	}
+	return l.s
+}
+
+// Key returns the locked key.
 func (l *Lease) Key() string {
-	if o := l.deref().owned(); o != nil {
-		return o.keys[0]
+	if keys := l.state().keys; len(keys) > 0 {
+		return keys[0]
 	}
 	return ""
 }
 
-// Token returns the fencing token: greater than every token issued before
-// for the key. It stays the same for the life of the lease. Zero of a nil
-// lease.
+// Token returns the fencing token, which is greater than the token of every
+// earlier lease on the key. It does not change when the lease is renewed or ends.
 func (l *Lease) Token() token.Token {
-	if o := l.deref().owned(); o != nil {
-		t, _ := o.token(o.keys[0])
-		return t
-	}
-	return 0
+	tok, _ := l.state().token(l.Key())
+	return tok
 }
 
-// Context returns a context with the values of the acquire's context that
-// ends when the lease ends; context.Cause tells why: an error with
-// ErrReleased or ErrLeaseLost. The end of the acquire's context does not end
-// it. It keeps the lease from being forgotten. Of a nil lease it has ended.
-func (l *Lease) Context() context.Context { return l.deref().context() }
+// Context returns a context that is canceled when the lease ends, with
+// [Lease.Err] as its cause. It has the values of the context passed to Acquire,
+// but not its deadline or cancellation.
+func (l *Lease) Context() context.Context { return l.state().context() }
 
-// Bind returns a context that ends with parent or with the lease, whichever
-// is first. It has the values of parent. The returned function frees what the
-// binding takes, and until then the lease is not taken for forgotten; call it
-// in any case.
+// Bind returns a copy of parent that is also canceled when the lease ends. Call
+// the returned function to free the context's resources; it does not release the
+// lease.
 func (l *Lease) Bind(parent context.Context) (context.Context, context.CancelFunc) {
-	return l.deref().bind(parent)
+	return l.state().bind(parent)
 }
 
-// Done returns a channel that is closed when the lease ends; nothing is ever
-// sent on it. After a pause of the process it may be closed a little later
-// than Held turns false.
-func (l *Lease) Done() <-chan struct{} { return l.deref().ended() }
+// Done returns a channel that is closed when the lease is released or lost. After
+// a process pause the channel may close slightly late; Held and Err have no such
+// delay.
+func (l *Lease) Done() <-chan struct{} { return l.state().doneChan() }
 
-// AtRisk returns a channel that is closed when renewing first fails, or
-// when the lease ends.
-func (l *Lease) AtRisk() <-chan struct{} { return l.deref().alarm() }
+// AtRisk returns a channel that is closed when a renewal first fails or the lease
+// ends. It stays closed if renewal recovers; State reports the current condition.
+func (l *Lease) AtRisk() <-chan struct{} { return l.state().atRiskChan() }
 
-// Err returns nil while the lease is owned, and afterwards ErrReleased, or an
-// error with ErrLeaseLost and the cause. It looks at the clock.
-func (l *Lease) Err() error { return l.deref().err() }
+// Err returns nil while the lease is held. Afterwards it returns [ErrReleased] or
+// an error that wraps [ErrLeaseLost].
+func (l *Lease) Err() error { return l.state().err() }
 
-// Held reports whether the lease is owned. It compares the clock with the end
-// of the safe window itself: no timer and no message is needed for it to turn
-// false. Once false it stays false.
-func (l *Lease) Held() bool { return l.deref().err() == nil }
+// Held reports whether the lease is still valid. It reads the clock on every call
+// and does not depend on timers or the network. Once false, it stays false.
+func (l *Lease) Held() bool { return l.Err() == nil }
 
-// State returns where in its life the lease is. It looks at the clock.
-func (l *Lease) State() State { return l.deref().state() }
+// State returns the lease's current state.
+func (l *Lease) State() State { return l.state().currentState() }
 
-// Remaining returns how much is left of the safe window, if nothing is
-// renewed any more: from 0 to 0.9 times the TTL.
-func (l *Lease) Remaining() time.Duration { return l.deref().remaining() }
+// Remaining returns how long the lease stays valid without another renewal, from
+// 0 to 0.9 × TTL.
+func (l *Lease) Remaining() time.Duration { return l.state().remaining() }
 
-// EnsureRemaining waits until at least d remain of the safe window, and renews if that
-// is needed: one log entry then, or more if a round takes longer than d leaves
-// of the window; none otherwise. On success the lease was owned with at least
-// d remaining when Ensure returned. On failure nothing has changed:
-// ErrLeaseLost or ErrReleased if the lease has ended, ErrInvalid if d can never
-// remain, ErrUnavailable with the context's error if ctx ends first.
+// EnsureRemaining blocks until the lease is valid for at least d, renewing it if
+// necessary. Call it before a step that cannot be interrupted.
+//
+// It returns [ErrInvalid] if d is at least 0.9 × TTL or extends past the max hold.
+// It returns [ErrLeaseLost] or [ErrReleased] if the lease has ended, and
+// [ErrUnavailable] if ctx is done before a renewal commits.
 func (l *Lease) EnsureRemaining(ctx context.Context, d time.Duration) error {
-	return l.deref().ensure(ctx, d)
+	return l.state().ensureRemaining(ctx, d)
 }
 
-// Release gives the lease up. First the ownership ends here (Held is false,
-// Done is closed), then the group is told, in one log entry; the key goes on
-// to the next in line with it, or at once if that is a caller of this node. Release
-// waits for the confirmation, for the TTL at most: then nobody would trust the lease
-// any longer, and its group ends it by itself. The error has Outcome Unknown then, and
-// ErrUnavailable, or the error of ctx if that ends first; the release goes on in the
-// background. Nothing else depends on ctx. The lease's own Context is accepted, and what
-// Bind returned: the end of the lease does not cut the wait short, that of Bind's parent
-// does. Of a context made from either the deadline counts, and not its cancellation,
-// which can't be told from the end of the lease any more.
+// Release ends the lease immediately and then waits for the group to commit the
+// release. It may be called more than once and never affects a later lease on the
+// key. If the lease was already lost, Release returns [ErrLeaseLost].
 //
-// A second Release returns nil once the first is confirmed. Release of a lost
-// lease returns ErrLeaseLost at once: the exclusive time was over before.
-// A Release never touches a lease of somebody else.
-func (l *Lease) Release(ctx context.Context) error { return l.deref().release(ctx) }
+// Release stops waiting when ctx is done or after one TTL, and returns the
+// context's error or [ErrUnavailable], respectively. The release then continues
+// in the background.
+//
+// ctx may derive from [Lease.Context] or [Lease.Bind], although Release itself
+// cancels those contexts. The wait is then limited by ctx's deadline and by the
+// parent passed to Bind.
+func (l *Lease) Release(ctx context.Context) error {
+	defer l.stopLeakCheck()
+	return l.state().release(ctx)
+}
 
-// ReleaseAsync gives the lease up as Release does, and waits for nothing: on
-// return the ownership has ended here and the group is being told, in one log
-// entry. It goes on until the group confirms it, or until the node is no longer
-// heard from; State says Released then. It returns nil also when Release or
-// ReleaseAsync came before, and ErrLeaseLost if the lease was lost.
+// ReleaseAsync is like Release but does not wait for the commit.
 //
-// What this node asks of the same key afterwards comes behind it: Acquire waits
-// in line, and TryAcquire does not find the key held by what was given up. Other
-// nodes learn of it when the group has it. Use Release where the next step of
-// the program, in another process too, relies on the key being free.
-func (l *Lease) ReleaseAsync() error { return l.deref().releaseAsync() }
+// Later requests from this node are ordered after the release. Other nodes may
+// briefly still see the key as locked, so use Release before signaling another
+// process that the key is free.
+func (l *Lease) ReleaseAsync() error {
+	defer l.stopLeakCheck()
+	return l.state().releaseAsync("ReleaseAsync")
+}
+
+func (l *Lease) stopLeakCheck() {
+	if l != nil {
+		l.leakCheck.Stop()
+		runtime.KeepAlive(l)
+	}
+}
+
+// A LeaseSet is an exclusive lock on several keys. Its methods behave like those
+// of [Lease].
+//
+// If any key is lost, the whole set is lost. Keys in other groups stay locked so
+// that the holder can stop safely, so always call Release, even after a loss.
+type LeaseSet struct{ l Lease }
+
+func newLeaseSet(s *leaseState, err error) (*LeaseSet, error) {
+	if err != nil {
+		return nil, err
+	}
+	set := new(LeaseSet)
+	set.l.init(s)
+	return set, nil
+}
+
+func (s *LeaseSet) lease() *Lease {
+	if s == nil {
+		return nil
+	}
+	return &s.l
+}
+
+// Keys returns the locked keys, sorted and without duplicates.
+func (s *LeaseSet) Keys() []string { return slices.Clone(s.lease().state().keys) }
+
+// Token returns the fencing token for key and reports whether key is in the set.
+// Each group has its own token counter, so give each resource the token of the key
+// that protects it.
+func (s *LeaseSet) Token(key string) (token.Token, bool) { return s.lease().state().token(key) }
+
+// Context returns a context that is canceled when the set is released or lost.
+// See [Lease.Context].
+func (s *LeaseSet) Context() context.Context { return s.lease().Context() }
+
+// Bind returns a copy of parent that is also canceled when the set is released or
+// lost. See [Lease.Bind].
+func (s *LeaseSet) Bind(parent context.Context) (context.Context, context.CancelFunc) {
+	return s.lease().Bind(parent)
+}
+
+// Done returns a channel that is closed when the set is released or lost.
+func (s *LeaseSet) Done() <-chan struct{} { return s.lease().Done() }
+
+// AtRisk returns a channel that is closed when a renewal first fails in any group,
+// or when Done is closed.
+func (s *LeaseSet) AtRisk() <-chan struct{} { return s.lease().AtRisk() }
+
+// Err returns nil while all keys are held. See [Lease.Err].
+func (s *LeaseSet) Err() error { return s.lease().Err() }
+
+// Held reports whether all keys are held. See [Lease.Held].
+func (s *LeaseSet) Held() bool { return s.lease().Held() }
+
+// State returns the set's current state.
+func (s *LeaseSet) State() State { return s.lease().State() }
+
+// Remaining returns the shortest remaining validity of any key.
+func (s *LeaseSet) Remaining() time.Duration { return s.lease().Remaining() }
+
+// EnsureRemaining blocks until every key is valid for at least d. See
+// [Lease.EnsureRemaining].
+func (s *LeaseSet) EnsureRemaining(ctx context.Context, d time.Duration) error {
+	return s.lease().EnsureRemaining(ctx, d)
+}
+
+// Release releases all keys; see [Lease.Release]. After a loss it releases the
+// remaining keys in the background and returns [ErrLeaseLost].
+func (s *LeaseSet) Release(ctx context.Context) error { return s.lease().Release(ctx) }
+
+// ReleaseAsync is like Release but does not wait. See [Lease.ReleaseAsync].
+func (s *LeaseSet) ReleaseAsync() error { return s.lease().ReleaseAsync() }

@@ -2,93 +2,189 @@ package coordinator
 
 import (
 	"context"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// AcquireOption changes one acquire.
+// An AcquireOption configures one request for a lease.
 type AcquireOption func(*acquireOptions)
 
 type acquireOptions struct {
-	ttl       time.Duration
-	wait      time.Duration
-	waitSet   bool
-	maxHold   time.Duration
-	maxSet    bool
-	metadata  string
-	requestID string
-	idSet     bool
+	ttl         time.Duration
+	waitTimeout time.Duration // 0 if unlimited
+	maxHold     time.Duration // 0 if unlimited
+	metadata    string
+	id          string
+
+	hasWaitTimeout, hasMaxHold, hasID bool
 }
 
-// WithTTL sets the TTL of the lease: how long the group waits for its node
-// before it lets others have the key. From 4 times Config.ElectionTimeout to
-// 24 hours. Default: Config.TTL.
+// WithTTL sets how long the lease survives without a renewal, from
+// 4 × Config.ElectionTimeout to 24 hours. The default is Config.TTL.
 //
-// The node renews by itself about every quarter of it. A short TTL frees the
-// keys of the dead sooner; a long one survives longer pauses and outages.
+// The node renews the lease about every d/4. A short TTL frees a crashed
+// holder's keys sooner; a long TTL tolerates longer pauses and outages.
 func WithTTL(d time.Duration) AcquireOption { return func(o *acquireOptions) { o.ttl = d } }
 
-// WithWaitTimeout bounds the wait in line, and nothing else, to d > 0. When it is
-// over the acquire fails with context.DeadlineExceeded, and as a rule with
-// Outcome Unknown: the place in line is being given back. Default: the context
-// alone bounds the wait.
+// WithWaitTimeout limits the wait for the lease to d, which must be positive.
+// After d the call fails with [context.DeadlineExceeded]. The timeout does not
+// apply to the function passed to Do. By default only the context limits the
+// wait.
 func WithWaitTimeout(d time.Duration) AcquireOption {
-	return func(o *acquireOptions) { o.wait, o.waitSet = d, true }
+	return func(o *acquireOptions) { o.waitTimeout, o.hasWaitTimeout = d, true }
 }
 
-// WithMaxHold ends the lease after d, however well it is renewed: the holder
-// learns it after 0.9*d, the group gives the key on after d. At least 4
-// times Config.ElectionTimeout. Default: no limit.
+// WithMaxHold limits the lease's total lifetime, regardless of renewals. The
+// holder loses the lease within 0.9 × d of the grant, and the group frees the key
+// after d. d must be at least 4 × Config.ElectionTimeout. By default there is no
+// limit.
 func WithMaxHold(d time.Duration) AcquireOption {
-	return func(o *acquireOptions) { o.maxHold, o.maxSet = d, true }
+	return func(o *acquireOptions) { o.maxHold, o.hasMaxHold = d, true }
 }
 
-// WithMetadata attaches a text of at most 1,024 bytes, or 1,022 if the first of
-// them is zero, which BusyError.Holders and Inspect show to others. Never put a secret
-// there: it is stored in the log of every node. Default: empty.
+// WithMetadata attaches s to the request. Other callers see it in [Holder] and
+// [Waiter]. It is stored on every node, so it must not contain secrets. The limit
+// is 1,024 bytes, or 1,022 if s starts with a zero byte.
 func WithMetadata(s string) AcquireOption { return func(o *acquireOptions) { o.metadata = s } }
 
-// WithRequestID names the request, with 1 to 128 bytes. A second acquire of
-// this node with the id of one that waits or holds joins it: both get the
-// same lease, and a Release ends it for both. The keys, the TTL and the limit
-// must be the same, otherwise ErrInvalid. Resolve asks what became of an id.
-// Default: none.
+// WithRequestID gives the request an ID of 1 to 128 bytes, for deduplication and
+// for [Coordinator.LookupRequest]. IDs are local to one Coordinator.
+//
+// If a request with the same ID is waiting or held, the call joins it: all
+// callers receive the same lease, and one Release ends it for all of them. The
+// keys, TTL and max hold must match, or the call fails with [ErrInvalid].
 func WithRequestID(id string) AcquireOption {
-	return func(o *acquireOptions) { o.requestID, o.idSet = id, true }
+	return func(o *acquireOptions) { o.id, o.hasID = id, true }
 }
 
-// request is a checked acquire.
+// request holds the validated arguments of an acquire.
 type request struct {
+	acquireOptions
 	op     string
-	values context.Context // the caller's; its values are those of the lease's
-	began  clock.Instant
-	keys   []string // sorted, distinct
+	keys   []string // sorted and distinct
+	groups []groupClaims
 	try    bool
-	ttl    time.Duration
-	wait   time.Duration // 0: unbounded
-	limit  time.Duration // 0: none
-	id     string
-	meta   string
-	groups []groupClaims // by rising group
+	trace  string
+	values context.Context // the caller's context, used only for its values
+	began  clock.Instant
 }
 
-// groupClaims are the claims of a request that belong to one group.
+// groupClaims is the part of a request that belongs to one group.
 type groupClaims struct {
 	group  *group
 	claims []statemachine.Claim
 }
 
-// sameAs reports whether two requests under one id ask for the same.
-func (r *request) sameAs(o *request) bool {
-	if len(r.keys) != len(o.keys) || r.ttl != o.ttl || r.limit != o.limit {
-		return false
+// newRequest validates the arguments of an acquire and reports every problem.
+func (c *Coordinator) newRequest(op string, keys []string, try bool, opts []AcquireOption) (*request, error) {
+	keys = slices.Clone(keys)
+	slices.Sort(keys)
+	r := &request{acquireOptions: acquireOptions{ttl: c.cfg.TTL}, op: op, keys: slices.Compact(keys), try: try}
+
+	var p problems
+	for i, opt := range opts {
+		if opt == nil {
+			p.addf("option %d is nil", i)
+			continue
+		}
+		opt(&r.acquireOptions)
 	}
-	for i := range r.keys {
-		if r.keys[i] != o.keys[i] {
-			return false
+	if n := len(r.keys); n == 0 || n > c.cfg.Limits.MaxKeys {
+		p.addf("request has %d keys: must be 1 to %d", n, c.cfg.Limits.MaxKeys)
+	} else {
+		for _, key := range r.keys {
+			p.checkLen("key", key, statemachine.MaxKeyBytes)
 		}
 	}
-	return true
+	c.cfg.validateTTL(&p, r.ttl)
+	if r.hasWaitTimeout && r.waitTimeout <= 0 {
+		p.addf("wait timeout is %v: must be positive", r.waitTimeout)
+	}
+	if r.hasMaxHold && r.maxHold < c.cfg.minTTL() {
+		p.addf("max hold is %v: must be at least %v (4 election timeouts)", r.maxHold, c.cfg.minTTL())
+	}
+	if limit := maxMetadata(r.metadata); len(r.metadata) > limit {
+		p.addf("metadata has %d bytes: must be at most %d", len(r.metadata), limit)
+	}
+	if r.hasID {
+		p.checkLen("request ID", r.id, statemachine.MaxRequestIDBytes)
+	}
+	if err := p.err(op, r.keys...); err != nil {
+		return nil, err
+	}
+	r.groups = c.claimsByGroup(r.keys)
+	return r, nil
+}
+
+// claimsByGroup partitions keys by group, in ascending group order. All nodes
+// acquire in this order, which prevents deadlock.
+func (c *Coordinator) claimsByGroup(keys []string) []groupClaims {
+	if len(keys) == 1 {
+		return []groupClaims{{c.groupOf(keys[0]), []statemachine.Claim{{Key: keys[0], Mode: statemachine.Exclusive}}}}
+	}
+	buckets := make([][]statemachine.Claim, len(c.groups))
+	for _, key := range keys {
+		i := c.groupOf(key).id - 1
+		buckets[i] = append(buckets[i], statemachine.Claim{Key: key, Mode: statemachine.Exclusive})
+	}
+	var parts []groupClaims
+	for i, claims := range buckets {
+		if len(claims) > 0 {
+			parts = append(parts, groupClaims{c.groups[i], claims})
+		}
+	}
+	return parts
+}
+
+// matches reports whether two requests with the same ID may share a lease.
+func (r *request) matches(other *request) bool {
+	return slices.Equal(r.keys, other.keys) && r.ttl == other.ttl && r.maxHold == other.maxHold
+}
+
+func (r *request) error(outcome Outcome, err error) error {
+	return &Error{r.op, formatKeys(r.keys), outcome, err}
+}
+
+// A trace context is stored as a prefix of the metadata, which the state machine
+// treats as opaque:
+//
+//	0x00 | trace length (1 byte) | trace | caller's metadata
+//
+// The prefix is omitted if there is no trace and the metadata does not start
+// with 0x00.
+const (
+	traceMarker      = "\x00"
+	traceHeaderBytes = 2
+)
+
+// packMetadata combines trace and metadata. It drops a trace that does not fit.
+func packMetadata(trace, metadata string) string {
+	if len(trace) > MaxTraceBytes || traceHeaderBytes+len(trace)+len(metadata) > statemachine.MaxMetadataBytes {
+		trace = ""
+	}
+	if trace == "" && !strings.HasPrefix(metadata, traceMarker) {
+		return metadata
+	}
+	return traceMarker + string([]byte{byte(len(trace))}) + trace + metadata
+}
+
+// unpackMetadata reverses packMetadata. It treats a malformed prefix as metadata.
+func unpackMetadata(packed string) (trace, metadata string) {
+	if !strings.HasPrefix(packed, traceMarker) || len(packed) < traceHeaderBytes || traceHeaderBytes+int(packed[1]) > len(packed) {
+		return "", packed
+	}
+	rest := packed[traceHeaderBytes:]
+	return rest[:packed[1]], rest[packed[1]:]
+}
+
+// maxMetadata returns the length limit that applies to metadata.
+func maxMetadata(metadata string) int {
+	if strings.HasPrefix(metadata, traceMarker) {
+		return statemachine.MaxMetadataBytes - traceHeaderBytes
+	}
+	return statemachine.MaxMetadataBytes
 }

@@ -1,157 +1,191 @@
 package coordinator
 
 import (
+	"sync/atomic"
 	"time"
 
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// Status is what a node knows of itself and its groups, without asking
-// anybody. Counters count from Open.
+// Status is a node's local view of itself, its peers and its groups. Counters
+// start at zero in Open.
 type Status struct {
 	Cluster     string
 	NodeID      NodeID
-	Incarnation uint64 // which start of the node this is
-	// Err is why the node had to stop by itself; nil otherwise.
+	Incarnation uint64 // increases each time the node starts
+
+	// Err is the fatal error that stopped the node, or nil.
 	Err error
-	// DiskErr is why nothing new is taken on at present: a *DiskSpaceError.
-	// nil: there is enough disk space.
+
+	// DiskErr is a *DiskSpaceError while the node is low on disk space.
 	DiskErr error
-	// DiskFreeBytes were free for the data directory when it was last looked
-	// at, a second ago at most. 0: not known.
+
+	// DiskFreeBytes is the free space for the data directory, sampled at least once
+	// a second. It is 0 if unknown.
 	DiskFreeBytes uint64
-	// Admitted says whether every peer has once let this node's directory in;
-	// before that it exchanges nothing with them. Peers are the others.
+
+	// Admitted reports whether every peer has accepted this node's data directory
+	// at least once. Until then the node exchanges no Raft messages.
 	Admitted bool
-	Peers    []PeerStatus
-	// Requests wait or hold at the moment, or are being given back.
+
+	Peers  []PeerStatus  // the other members, sorted by ID
+	Groups []GroupStatus // sorted by group
+
+	// Requests is the number of this node's requests that are waiting, held or
+	// being released.
 	Requests int
-	Groups   []GroupStatus
 
-	// Waits are the durations of all acquires, whatever came of them; Holds
-	// those of all leases that have ended.
-	Waits, Holds Histogram
-
-	// What became of acquires.
+	// Acquire calls, by result. See AcquireResult.
 	Acquired, Locked, QueueFull, Timeouts, Canceled, Unavailable, OtherFailures uint64
 
-	// Batches are the log entries asked for, renewals included; Retries the
-	// attempts to send one again; RenewFailures how often renewing began to
-	// fail.
-	Batches, Retries, RenewFailures uint64
-	// LostRenewalTimeout counts leases lost because their group was not heard in
-	// time, LostLimit those whose max hold was reached, LostGroup those that
-	// their group had ended first.
-	LostRenewalTimeout, LostMaxHold, LostExpired uint64
-	// Expiries counts leases of this node that a group has expired although
-	// the process lived.
-	Expiries uint64
-	// Refusals by the groups, by kind.
+	// Requests rejected by a group, by reason.
 	RejectedLocked, RejectedQueueFull, RejectedOther uint64
-	// LeaderChanges counts the changes of leader or term seen, all groups
-	// together.
-	LeaderChanges uint64
-	// DroppedLogRecords counts records dropped because Config.Logger was too slow.
-	DroppedLogRecords uint64
+
+	// Lost leases, by reason. LostExpired counts leases that the group removed
+	// before the holder detected the loss.
+	LostRenewalTimeout, LostMaxHold, LostExpired uint64
+
+	Batches           uint64 // log entries proposed, including renewals
+	Retries           uint64 // repeated proposals
+	RenewFailures     uint64 // times that renewal started failing
+	Expiries          uint64 // this process's leases that a group expired
+	LeaderChanges     uint64 // changes of leader or term in all groups
+	DroppedLogRecords uint64 // records of any level dropped because Logger was slow
 }
 
-// PeerStatus is how this node stands with another, as of its last attempt to
-// reach it.
+// PeerStatus is the result of the last attempt to connect to a peer. Peers are
+// probed every 10 seconds, and more often while they are unreachable.
 type PeerStatus struct {
-	NodeID  NodeID
-	Address string
-	// Reached: the last attempt succeeded. Each peer is asked every 10 s, and
-	// more often while it is not reached.
+	NodeID    NodeID
+	Address   string
 	Reachable bool
-	// Err is what the last attempt met, nil if it succeeded or there was none
-	// yet; a *RefusedError if one of the two refuses the other.
-	Err error
+	Err       error // why the attempt failed; may be a *PeerRejectedError
 }
 
-// GroupStatus is what the node's replica of a group knows.
+// GroupStatus describes a Raft group as seen by the local replica.
 type GroupStatus struct {
 	Group int
-	// Leader is 0 if none is known. One that dies while nobody holds or waits for a
-	// key of the group may still be named for some 10 s.
+
+	// Leader is the last known leader, or 0. An idle group sends no heartbeats and
+	// may take about 10 seconds to detect that its leader has failed.
 	Leader       NodeID
 	Term         uint64
-	AppliedIndex uint64 // log index
-	// MachineVersion is that of the rules by which the group decides. It rises by
-	// itself once all its nodes run a version of this module that knows newer ones.
+	AppliedIndex uint64
+
+	// MachineVersion is the version of the group's state machine. It increases
+	// automatically once all members support a newer one.
 	MachineVersion uint64
-	Leases         int // of all nodes
-	Waiters        int
-	Keys           int // held or waited for
-	LongestQueue   int
-	// ApplyDuration is for how long the replica has been at what it applies now: it
-	// lags behind the group by as much at least. 0: it waits for something.
+
+	Leases       int // leases held by all nodes
+	Waiters      int // queued requests from all nodes
+	Keys         int // keys that have a holder or waiters
+	LongestQueue int
+	Orphans      int // requests of closed or restarted nodes that await removal
+
+	// ApplyDuration is how long the replica has been applying its current entries,
+	// or 0 if it is idle.
 	ApplyDuration time.Duration
-	Sessions      []SessionStatus
+
+	Sessions []SessionStatus
 }
 
-// SessionStatus is how the node's replica of a group stands with a node.
+// SessionStatus describes a node's session as seen by the local replica. A session
+// tracks the node's liveness within one group.
 type SessionStatus struct {
 	NodeID      NodeID
-	Incarnation uint64 // 0: it has never announced itself
-	// SinceRenewal is how long ago the replica last applied a batch of the node. A node
-	// that asks for nothing and has no lease sends none; one with leases does so
-	// about every quarter of the shortest TTL.
+	Incarnation uint64 // 0 if the node has never opened a session
+
+	// SinceRenewal is the time since the replica applied an entry from the node.
+	// A node without leases or waiters does not renew its session.
 	SinceRenewal time.Duration
-	Closed       bool // it was shut down
+
+	Closed bool // the node shut down cleanly
 }
 
-// Status returns what the node knows, and never blocks on a group or a disk.
-// Safe for concurrent use, also after Close.
-func (c *Coordinator) Status() Status {
-	m := c.metrics
-	s := Status{
-		Cluster: c.cfg.Cluster, NodeID: c.cfg.NodeID, Incarnation: uint64(c.identity.Incarnation),
-		Requests: c.openRequests(), Err: c.failure(),
-		Waits: m.waits.read(), Holds: m.holds.read(),
-		Acquired: m.acquired.Load(), Locked: m.busy.Load(), QueueFull: m.queueFull.Load(), Timeouts: m.timeouts.Load(),
-		Canceled: m.cancelled.Load(), Unavailable: m.unavailable.Load(), OtherFailures: m.otherFailures.Load(),
-		Batches: m.batches.Load(), Retries: m.retries.Load(), RenewFailures: m.renewFailures.Load(),
-		LostRenewalTimeout: m.lostWindow.Load(), LostMaxHold: m.lostLimit.Load(), LostExpired: m.lostGroup.Load(),
-		Expiries: m.expiries.Load(), LeaderChanges: m.leaderChanges.Load(),
-		RejectedLocked: m.refusedBusy.Load(), RejectedQueueFull: m.refusedQueue.Load(), RejectedOther: m.refusedOth.Load(),
+// counters holds the cumulative values reported by Status.
+type counters struct {
+	results [ResultClosed + 1]atomic.Uint64
+	losses  [LossClosed + 1]atomic.Uint64
+
+	rejectedLocked, rejectedQueueFull, rejectedOther         atomic.Uint64
+	batches, retries, renewFailures, expiries, leaderChanges atomic.Uint64
+}
+
+func (c *counters) countRejection(reason statemachine.CommandRejectReason) {
+	switch reason {
+	case statemachine.RejectedLocked:
+		c.rejectedLocked.Add(1)
+	case statemachine.RejectedQueueFull:
+		c.rejectedQueueFull.Add(1)
+	default:
+		c.rejectedOther.Add(1)
 	}
-	s.DiskFreeBytes, s.DiskErr = c.node.DiskSpace()
-	s.Admitted, s.Peers = c.peerStatus()
+}
+
+// Status returns the node's current status. It performs no I/O and may be called
+// after Close.
+func (c *Coordinator) Status() Status {
+	n, health := &c.counters, c.backend.Health()
+	s := Status{
+		Cluster:       c.cfg.Cluster,
+		NodeID:        c.cfg.NodeID,
+		Incarnation:   uint64(c.self.Incarnation),
+		DiskErr:       publicError(c.backend.Accepting()),
+		DiskFreeBytes: health.DiskFreeBytes,
+		Admitted:      health.Admitted,
+
+		Acquired:      n.results[ResultAcquired].Load(),
+		Locked:        n.results[ResultLocked].Load(),
+		QueueFull:     n.results[ResultQueueFull].Load() + n.results[ResultNodeFull].Load(),
+		Timeouts:      n.results[ResultTimeout].Load(),
+		Canceled:      n.results[ResultCanceled].Load(),
+		Unavailable:   n.results[ResultUnavailable].Load(),
+		OtherFailures: n.results[ResultOther].Load() + n.results[ResultLost].Load() + n.results[ResultClosed].Load(),
+
+		RejectedLocked:    n.rejectedLocked.Load(),
+		RejectedQueueFull: n.rejectedQueueFull.Load(),
+		RejectedOther:     n.rejectedOther.Load(),
+
+		LostRenewalTimeout: n.losses[LossRenewalTimeout].Load(),
+		LostMaxHold:        n.losses[LossMaxHold].Load(),
+		LostExpired:        n.losses[LossExpired].Load() + n.losses[LossStopped].Load() + n.losses[LossUnknown].Load(),
+
+		Batches:           n.batches.Load(),
+		Retries:           n.retries.Load(),
+		RenewFailures:     n.renewFailures.Load(),
+		Expiries:          n.expiries.Load(),
+		LeaderChanges:     n.leaderChanges.Load(),
+		DroppedLogRecords: c.events.droppedLogRecords(),
+	}
+	c.mu.Lock()
+	s.Requests, s.Err = len(c.requests), c.fatalErr
+	c.mu.Unlock()
+	for _, p := range health.Peers {
+		id := NodeID(p.Node)
+		s.Peers = append(s.Peers, PeerStatus{NodeID: id, Address: c.cfg.Peers[id], Reachable: p.Reachable, Err: p.Err})
+	}
 	for _, g := range c.groups {
-		s.Groups = append(s.Groups, c.groupStatus(g))
+		s.Groups = append(s.Groups, c.groupStatus(g.id))
 	}
 	return s
 }
 
-func (c *Coordinator) peerStatus() (admitted bool, peers []PeerStatus) {
-	if c.gate == nil {
-		return true, nil // a single node has nobody to ask
+func (c *Coordinator) groupStatus(id statemachine.GroupID) GroupStatus {
+	r := c.replica.Status(id)
+	status := GroupStatus{
+		Group: int(id), Leader: NodeID(r.Leader), Term: r.Term,
+		AppliedIndex: uint64(r.Meta.Applied), MachineVersion: uint64(r.Meta.Version),
+		Leases: r.Stats.Leases, Waiters: r.Stats.Waiters, Keys: r.Stats.Keys, LongestQueue: r.Stats.LongestQueue,
+		Orphans: r.Orphans,
 	}
-	for _, s := range c.gate.PeerStates() {
-		id := NodeID(s.Node)
-		peers = append(peers, PeerStatus{NodeID: id, Address: c.cfg.Peers[id], Reachable: s.Accepted, Err: c.inWords(s.Err)})
+	if since, busy := c.replica.ApplyingSince(id); busy {
+		status.ApplyDuration = max(0, time.Since(since))
 	}
-	return c.gate.Admitted(), peers
-}
-
-func (c *Coordinator) groupStatus(g *group) GroupStatus {
-	leader := c.node.Leader(g.id)
-	s := GroupStatus{Group: int(g.id), Leader: NodeID(leader.Leader), Term: leader.Term}
-	// A group that can't be looked at, because the node is closed, shows
-	// zeros.
-	_ = c.node.View(g.id, func(m *statemachine.Machine) {
-		stats := m.Stats()
-		meta := m.Meta()
-		s.AppliedIndex, s.MachineVersion = uint64(meta.Applied), uint64(meta.Version)
-		s.Leases, s.Waiters, s.Keys, s.LongestQueue = stats.Leases, stats.Waiters, stats.Keys, stats.LongestQueue
-	})
-	if since, busy := c.node.ApplyingSince(g.id); busy {
-		s.ApplyDuration = max(0, time.Since(since))
-	}
-	for _, h := range c.node.Sessions(g.id) {
-		s.Sessions = append(s.Sessions, SessionStatus{
-			NodeID: NodeID(h.Session.Node), Incarnation: uint64(h.Session.Incarnation), SinceRenewal: h.SinceRenewal, Closed: h.Session.Closed,
+	for _, s := range r.Sessions {
+		status.Sessions = append(status.Sessions, SessionStatus{
+			NodeID: NodeID(s.Session.Node), Incarnation: uint64(s.Session.Incarnation),
+			SinceRenewal: s.SinceRenewal, Closed: s.Session.Closed,
 		})
 	}
-	return s
+	return status
 }

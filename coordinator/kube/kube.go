@@ -1,3 +1,5 @@
+// Package kube derives a coordinator's cluster configuration from a Kubernetes
+// StatefulSet.
 package kube
 
 import (
@@ -10,50 +12,46 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 )
 
-// HeadlessService is the DNS name of the headless Service that governs a
-// StatefulSet: its name, "app", or that with the namespace and more,
-// "app.prod" or "app.prod.svc.cluster.local". It should have
-// publishNotReadyAddresses, because nodes look for one another before they are
+// HeadlessService is the DNS name of a StatefulSet's headless Service, such as
+// "app", "app.prod" or "app.prod.svc.cluster.local". The Service must set
+// publishNotReadyAddresses, because nodes connect to each other before they are
 // ready.
 type HeadlessService string
 
-// PeersFromStatefulSet returns who this node is, and coordinator.NodeID and Peers of its
-// coordinator.Config, from what a pod of a Kubernetes StatefulSet knows: its host name,
-// which ends in its ordinal, the Service, how many replicas there are, and the
-// port of Raft. Pod i is the node i+1, at <set>-<i>.<service>:<port>:
+// PeersFromStatefulSet returns the NodeID and Peers fields of
+// [coordinator.Config] for a StatefulSet pod. Pod i becomes node i+1, with the
+// address <set>-<i>.<service>:<port>:
 //
 //	PeersFromStatefulSet("app-0", "app.prod", 3, 7400)
 //	// 1, {1: "app-0.app.prod:7400", 2: "app-1.app.prod:7400", 3: "app-2.app.prod:7400"}
 //
-// replicas is 1, 3, 5 or 7, as Peers is, and the same on all pods and for
-// ever: members are fixed at birth. Ordinals must begin with 0. The host name
-// is the pod's alone, as os.Hostname returns it unless setHostnameAsFQDN is
-// set.
+// hostname is the pod name without a domain, which os.Hostname returns unless the
+// pod sets setHostnameAsFQDN. Ordinals must start at 0. replicas must be 1, 3, 5
+// or 7 and cannot change after bootstrap.
 //
-// It reads nothing but its arguments. The error wraps coordinator.ErrInvalid and names
-// every problem. Safe for concurrent use.
+// The error wraps [coordinator.ErrInvalid] and lists every invalid argument.
 func PeersFromStatefulSet(hostname string, service HeadlessService, replicas int, port uint16) (coordinator.NodeID, map[coordinator.NodeID]string, error) {
 	var problems []error
-	wrong := func(format string, args ...any) { problems = append(problems, fmt.Errorf(format, args...)) }
+	addf := func(format string, args ...any) { problems = append(problems, fmt.Errorf(format, args...)) }
 	set, ordinal, err := splitHostname(hostname)
 	if err != nil {
-		wrong("hostname %q: %w", hostname, err)
+		addf("hostname %q: %w", hostname, err)
 	}
 	if err := checkService(service); err != nil {
-		wrong("service %q: %w", service, err)
+		addf("service %q: %w", service, err)
 	}
 	known := false
 	switch replicas {
 	case 1, 3, 5, 7:
 		known = true
 	default:
-		wrong("replicas is %d: must be 1, 3, 5 or 7", replicas)
+		addf("replicas is %d: must be 1, 3, 5 or 7", replicas)
 	}
 	if known && err == nil && ordinal >= replicas {
-		wrong("hostname %q: its ordinal is %d, but of %d replicas the last has %d", hostname, ordinal, replicas, replicas-1)
+		addf("hostname %q: ordinal %d is out of range for %d replicas (0 to %d)", hostname, ordinal, replicas, replicas-1)
 	}
 	if port == 0 {
-		wrong("port is 0: must be 1 to 65535")
+		addf("port is 0: must be 1 to 65535")
 	}
 	if len(problems) > 0 {
 		return 0, nil, &coordinator.Error{Op: "PeersFromStatefulSet", Outcome: coordinator.OutcomeNotApplied, Err: fmt.Errorf("%w: %w", coordinator.ErrInvalid, errors.Join(problems...))}
@@ -65,29 +63,29 @@ func PeersFromStatefulSet(hostname string, service HeadlessService, replicas int
 	return coordinator.NodeID(ordinal + 1), peers, nil
 }
 
-// splitHostname returns the name of the set and the ordinal of a pod.
+// splitHostname splits a pod name into the StatefulSet name and the ordinal.
 func splitHostname(hostname string) (set string, ordinal int, err error) {
 	if strings.Contains(hostname, ".") {
-		return "", 0, errors.New("must be the name of the pod alone, up to the first dot")
+		return "", 0, errors.New("must be a pod name without a domain")
 	}
 	if err := checkLabel(hostname); err != nil {
 		return "", 0, err
 	}
 	dash := strings.LastIndexByte(hostname, '-')
 	if dash < 1 {
-		return "", 0, errors.New("must end in a hyphen and the ordinal of the pod, as the pods of a StatefulSet do")
+		return "", 0, errors.New("must end in a hyphen and the ordinal of a StatefulSet pod")
 	}
 	digits := hostname[dash+1:]
 	ordinal, err = strconv.Atoi(digits)
-	// What Kubernetes writes is read, and nothing that only looks like it.
+	// Reject forms that Kubernetes never generates, such as "01".
 	if err != nil || strconv.Itoa(ordinal) != digits {
 		return "", 0, fmt.Errorf("%q is not the ordinal of a pod", digits)
 	}
 	return hostname[:dash], ordinal, checkLabel(hostname[:dash])
 }
 
-// The bytes of a label, and of a Service's name that leaves room for a pod's
-// before it: DNS takes names of 253.
+// A DNS name has at most 253 bytes, and the Service name must leave room for the
+// pod's label.
 const (
 	maxLabel   = 63
 	maxService = 253 - maxLabel - len(".")
@@ -98,7 +96,7 @@ func checkService(service HeadlessService) error {
 		return errors.New("must not be empty")
 	}
 	if len(service) > maxService {
-		return fmt.Errorf("has %d bytes: at most %d", len(service), maxService)
+		return fmt.Errorf("has %d bytes: must be at most %d", len(service), maxService)
 	}
 	for _, label := range strings.Split(string(service), ".") {
 		if err := checkLabel(label); err != nil {
@@ -108,17 +106,17 @@ func checkService(service HeadlessService) error {
 	return nil
 }
 
-// checkLabel accepts a label of a DNS name, as Kubernetes does (RFC 1123).
+// checkLabel validates an RFC 1123 DNS label, as Kubernetes does.
 func checkLabel(label string) error {
 	switch {
 	case label == "":
 		return errors.New("has an empty label")
 	case len(label) > maxLabel:
-		return fmt.Errorf("the label %q has %d bytes: at most %d", label, len(label), maxLabel)
+		return fmt.Errorf("label %q has %d bytes: must be at most %d", label, len(label), maxLabel)
 	case strings.ContainsFunc(label, func(r rune) bool { return r != '-' && (r < '0' || r > '9') && (r < 'a' || r > 'z') }):
-		return fmt.Errorf("the label %q must have lower-case letters, digits and hyphens only", label)
+		return fmt.Errorf("label %q must have lower-case letters, digits and hyphens only", label)
 	case label[0] == '-', label[len(label)-1] == '-':
-		return fmt.Errorf("the label %q must not begin or end with a hyphen", label)
+		return fmt.Errorf("label %q must not begin or end with a hyphen", label)
 	}
 	return nil
 }

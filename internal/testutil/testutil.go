@@ -8,7 +8,13 @@ package testutil
 import (
 	"fmt"
 	"os"
+	"runtime"
+	"strings"
+	"sync"
 	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // ByTier returns the value for the current tier. Tests use it to size random
@@ -41,4 +47,45 @@ func Nightly(t testing.TB) {
 	if ByTier(true, true, false) {
 		t.Skip("set PALISADE_TEST=nightly to run")
 	}
+}
+
+// Buffer collects output and is safe for concurrent use. The zero value is ready
+// to use.
+type Buffer struct {
+	mu   sync.Mutex
+	text strings.Builder
+}
+
+// Write implements io.Writer.
+func (l *Buffer) Write(p []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.text.Write(p)
+}
+
+// String returns everything written so far.
+func (l *Buffer) String() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.text.String()
+}
+
+// HeapBytes runs the garbage collector and returns the size of the live heap.
+func HeapBytes() int64 {
+	// The second collection frees finalized objects and sync.Pool contents.
+	runtime.GC()
+	runtime.GC()
+	var stats runtime.MemStats
+	runtime.ReadMemStats(&stats)
+	return int64(stats.HeapAlloc)
+}
+
+// CPUTime returns the CPU time used by this process. It depends less on machine
+// load than elapsed time does.
+func CPUTime() time.Duration {
+	var usage unix.Rusage
+	if err := unix.Getrusage(unix.RUSAGE_SELF, &usage); err != nil {
+		panic(err)
+	}
+	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
 }

@@ -1,0 +1,232 @@
+package coordinator
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator/internal/clock"
+	"github.com/palisade-go/palisade/coordinator/internal/diskspace"
+	"github.com/palisade-go/palisade/coordinator/internal/session"
+)
+
+func TestFatalError_EndsAllRequests(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var events recorder
+		c, b := openFake(t, Config{Observers: []Observer{&events}})
+		held, released := mustAcquire(t, c, key1), mustAcquire(t, c, key2)
+		waiting := spawnAcquire(t.Context(), c, []string{key1})
+		b.setFault(2, dropProposal)
+		releasing := spawn(func() error { return released.Release(t.Context()) })
+
+		c.fail(errInjected)
+		c.fail(errors.New("ignored"))
+
+		require.ErrorIs(t, held.Err(), ErrLeaseLost)
+		require.ErrorIs(t, held.Err(), errInjected)
+		_, tryErr := c.TryAcquire(t.Context(), "other")
+		for _, err := range []error{<-waiting, <-releasing, tryErr, c.Ready()} {
+			require.ErrorIs(t, err, ErrClosed)
+			require.ErrorIs(t, err, errInjected)
+		}
+		require.Equal(t, errInjected, c.Status().Err)
+		require.NoError(t, c.Live())
+
+		require.NoError(t, c.Close())
+		var losses []LossReason
+		for _, e := range events {
+			if e, ok := e.(*StateEvent); ok && e.To == StateLost {
+				losses = append(losses, e.Loss)
+			}
+		}
+		require.Equal(t, []LossReason{LossStopped}, losses)
+	})
+}
+
+func TestClose_WaitsOnlyIfGroupsCanRespond(t *testing.T) {
+	for name, tt := range map[string]struct {
+		setup func(*Coordinator, *fakeBackend)
+		want  time.Duration
+	}{
+		"no quorum":      {func(*Coordinator, *fakeBackend) {}, 2 * DefaultSingleNodeElectionTimeout},
+		"never admitted": {func(_ *Coordinator, b *fakeBackend) { b.unadmitted = true }, 0},
+		"fatal error":    {func(c *Coordinator, _ *fakeBackend) { c.fail(errInjected) }, 0},
+		"fatal error during Close": {func(c *Coordinator, _ *fakeBackend) {
+			time.AfterFunc(time.Millisecond, func() { c.fail(errInjected) })
+		}, time.Millisecond},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runFake(t, func(t *testing.T, c *Coordinator, b *fakeBackend) {
+				b.setFault(1, dropProposal)
+				tt.setup(c, b)
+				start := time.Now()
+				require.NoError(t, c.Close())
+				require.Equal(t, tt.want, time.Since(start))
+			})
+		})
+	}
+}
+
+func TestErrors_PermanentReadFailureIsNotUnavailable(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, b *fakeBackend) {
+		b.queryErr = errInjected
+		_, inspectErr := c.Inspect(t.Context(), key1)
+		_, lookupErr := c.LookupRequest(t.Context(), key1, "id")
+		for _, err := range []error{inspectErr, lookupErr, c.WaitReady(t.Context())} {
+			require.ErrorIs(t, err, errInjected)
+			require.NotErrorIs(t, err, ErrUnavailable)
+		}
+	})
+}
+
+func TestErrors_LowDiskSpaceNamesCause(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, b *fakeBackend) {
+		b.acceptErr = &diskspace.Error{Dir: "dir", FreeBytes: 1, NeededBytes: 2}
+		_, err := c.Acquire(t.Context(), key1)
+		var disk *DiskSpaceError
+		require.ErrorAs(t, err, &disk)
+		require.ErrorIs(t, err, ErrDiskSpace)
+		require.EqualError(t, errors.Unwrap(err), "unavailable: "+b.acceptErr.Error())
+	})
+}
+
+func TestEnsureRemaining_LossIsNotUnavailable(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, b *fakeBackend) {
+		lease := mustAcquire(t, c, key1)
+		b.setFault(1, dropProposal)
+		time.Sleep(DefaultTTL / 2)
+		err := lease.EnsureRemaining(lease.Context(), DefaultTTL/2)
+		require.ErrorIs(t, err, ErrLeaseLost)
+		require.NotErrorIs(t, err, ErrUnavailable)
+	})
+}
+
+func TestLookupRequest_TracksRequest(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, b *fakeBackend) {
+		expect := func(key, id string, want RequestInfo) {
+			t.Helper()
+			synctest.Wait()
+			got, err := c.LookupRequest(t.Context(), key, id)
+			require.NoError(t, err)
+			require.Equal(t, want, got)
+		}
+		holder := mustAcquire(t, c, key2, WithRequestID("holder"))
+		ctx, cancel := context.WithCancel(t.Context())
+		spawnAcquire(ctx, c, []string{key2}, WithRequestID("single"))
+		spawnAcquire(t.Context(), c, []string{key1, key2}, WithRequestID("multi"))
+
+		expect(key2, "holder", RequestInfo{State: RequestHeld, Token: holder.Token()})
+		expect(key2, "single", RequestInfo{State: RequestQueued, Position: 1})
+		expect(key1, "single", RequestInfo{State: RequestAbsent})
+		expect(key1, "multi", RequestInfo{State: RequestQueued, Position: 2})
+
+		b.setFault(2, dropProposal)
+		cancel()
+		spawnAcquire(t.Context(), c, []string{key2}, WithRequestID("late"))
+		expect(key2, "single", RequestInfo{State: RequestPending})
+		expect(key2, "late", RequestInfo{State: RequestPending})
+
+		b.setFault(2, nil)
+		time.Sleep(time.Second)
+		expect(key2, "single", RequestInfo{State: RequestAbsent})
+		expect(key2, "multi", RequestInfo{State: RequestQueued, Position: 1})
+	})
+}
+
+// The barrier can commit before the release that handed the key over, so the group
+// may still list the new holder as a waiter.
+func TestLookupRequest_HeldAfterLocalHandoff(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, b *fakeBackend) {
+		first := mustAcquire(t, c, key1)
+		granted := spawnAcquire(t.Context(), c, []string{key1}, WithRequestID("next"))
+		b.setFault(1, dropProposal)
+		require.NoError(t, first.ReleaseAsync())
+		require.NoError(t, <-granted)
+
+		var info RequestInfo
+		done := spawn(func() (err error) {
+			info, err = c.LookupRequest(t.Context(), key1, "next")
+			return err
+		})
+		g := c.groupOf(key1)
+		g.inputs.put(func(s *session.Session, now clock.Instant) {
+			for ref := range g.barriers {
+				s.CancelBarrier(ref)
+				g.handleEffect(session.BarrierReached{Ref: ref}, now)
+			}
+		})
+		require.NoError(t, <-done)
+		require.Equal(t, RequestHeld, info.State)
+	})
+}
+
+func TestLive_ReportsStalledLoops(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, b *fakeBackend) {
+		resume := make(chan struct{})
+		c.groups[1].inputs.put(func(*session.Session, clock.Instant) { <-resume })
+		b.applyingSince = time.Now()
+
+		time.Sleep(30*time.Second - time.Millisecond)
+		before := c.Live()
+		time.Sleep(time.Millisecond)
+		after := c.Live()
+		close(resume)
+
+		require.NoError(t, before)
+		require.ErrorContains(t, after, "group 1: apply loop stalled for 30s")
+		require.ErrorContains(t, after, "group 2: renewal loop stalled for 30s")
+		require.NotContains(t, after.Error(), "group 1: renewal")
+
+		b.applyingSince = time.Time{}
+		synctest.Wait()
+		require.NoError(t, c.Live())
+	})
+}
+
+// blocker is a log handler, Observer and TracePropagator whose methods all block
+// until the channel is closed.
+type blocker <-chan struct{}
+
+func (b blocker) Enabled(context.Context, slog.Level) bool  { <-b; return true }
+func (b blocker) Handle(context.Context, slog.Record) error { <-b; return nil }
+func (b blocker) WithAttrs([]slog.Attr) slog.Handler        { <-b; return b }
+func (b blocker) WithGroup(string) slog.Handler             { <-b; return b }
+func (b blocker) Observe(Event)                             { <-b }
+func (b blocker) Trace(context.Context) string              { <-b; return "" }
+
+func TestDispatcher_BlockedApplicationCode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		app := blocker(t.Context().Done())
+		c, _ := openFake(t, Config{Logger: slog.New(app), Observers: []Observer{app}})
+		spawnAcquire(t.Context(), c, []string{key1}, WithRequestID("id")) // blocks in Trace
+
+		logger := c.events.logger.With("node", 1).WithGroup("raft")
+		logger.Info("blocks the handler")
+		synctest.Wait()
+		for range 1024 + 5 {
+			logger.Info("queued or dropped")
+		}
+		require.EqualValues(t, 5, c.Status().DroppedLogRecords)
+
+		start := time.Now()
+		require.NoError(t, c.Close())
+		require.Equal(t, time.Second, time.Since(start))
+	})
+}
+
+func TestDispatcher_PreservesLogRecords(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var out strings.Builder
+		d := newDispatcher(nil, slog.New(slog.NewTextHandler(&out, nil)))
+		d.logger.Debug("below the handler's level")
+		d.logger.With("node", 1).WithGroup("raft").Warn("slow", "term", 2)
+		d.close()
+		require.Regexp(t, `^time=\S+ level=WARN msg=slow node=1 raft.term=2\n$`, out.String())
+	})
+}

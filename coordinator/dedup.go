@@ -1,0 +1,183 @@
+package coordinator
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+)
+
+// dedupTable lets callers that use the same request ID share one request.
+type dedupTable struct {
+	c *Coordinator
+
+	mu      sync.Mutex
+	entries map[string]*dedupEntry
+}
+
+// dedupEntry is a request with an ID. A background goroutine acquires the lease,
+// so that the request can outlive its first caller.
+type dedupEntry struct {
+	request *request
+	lease   *leaseState
+	cancel  context.CancelCauseFunc
+	done    chan struct{} // closed when err is set
+
+	// Guarded by dedupTable.mu.
+	err      error
+	callers  int
+	canceled bool // every caller has canceled
+}
+
+var errAllCanceled = errors.New("canceled by all callers")
+
+func (e *dedupEntry) held() bool { return isClosed(e.done) && e.err == nil && e.lease.err() == nil }
+
+// acquire joins the request with r's ID, or starts one. If an earlier request
+// with that ID is being canceled or released, it waits for that to finish.
+func (t *dedupTable) acquire(ctx context.Context, r *request) (*leaseState, error) {
+	deadlock := t.c.checkDeadlock(ctx, r)
+	for {
+		e, retry, err := t.join(r, deadlock)
+		if err != nil {
+			return nil, err
+		}
+		if e != nil {
+			if err := t.wait(ctx, e, r); err != nil {
+				return nil, err
+			}
+			if e.lease.deliver() == nil {
+				return e.lease, nil
+			}
+			continue // the lease was lost, or another caller released it
+		}
+		select {
+		case <-retry:
+		case <-ctx.Done():
+			return nil, r.error(OutcomeNotApplied, t.c.unavailable(fmt.Errorf("earlier request %q is still pending: %w", r.id, contextError(ctx))))
+		case <-t.c.Done():
+			return nil, r.error(OutcomeNotApplied, t.c.closedErr())
+		}
+	}
+}
+
+// join adds a caller to an entry. If the caller cannot join yet, join returns a
+// channel that is closed when it should retry. deadlock is returned only if the
+// caller would have to wait for a grant.
+func (t *dedupTable) join(r *request, deadlock error) (e *dedupEntry, retry <-chan struct{}, err error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	e = t.getLocked(r.id)
+	done := e != nil && isClosed(e.done)
+	switch {
+	case deadlock != nil && !done:
+		return nil, nil, deadlock
+	case e == nil:
+		if e, err = t.startLocked(r); err != nil {
+			return nil, nil, err
+		}
+	case e.canceled || done && !e.held():
+		return nil, e.lease.finishedChan(), nil
+	case !e.request.matches(r):
+		return nil, nil, r.error(OutcomeNotApplied, fmt.Errorf("%w: request ID %q is in use with different keys, TTL or max hold", ErrInvalid, r.id))
+	case done || r.try == e.request.try:
+	case r.try:
+		return nil, nil, r.error(OutcomeNotApplied, &LockedError{})
+	default:
+		// A blocking acquire must not inherit ErrLocked from a pending try.
+		return nil, e.done, nil
+	}
+	e.callers++
+	return e, nil, nil
+}
+
+// getLocked returns the entry for id, or nil. It ignores a finished entry that
+// its goroutine has not deleted yet.
+func (t *dedupTable) getLocked(id string) *dedupEntry {
+	if e := t.entries[id]; e != nil && !isClosed(e.lease.finishedChan()) {
+		return e
+	}
+	return nil
+}
+
+func (t *dedupTable) startLocked(r *request) (*dedupEntry, error) {
+	ctx, cancel := context.WithCancelCause(context.Background())
+	e := &dedupEntry{request: r, lease: t.c.newLeaseState(r), cancel: cancel, done: make(chan struct{})}
+	if err := t.c.goBackground(func() { t.run(ctx, e) }); err != nil {
+		cancel(nil)
+		return nil, e.lease.abort(r, OutcomeNotApplied, err)
+	}
+	t.entries[r.id] = e
+	return e, nil
+}
+
+// run acquires the entry's lease and deletes the entry when the request finishes.
+func (t *dedupTable) run(ctx context.Context, e *dedupEntry) {
+	err := t.c.acquireGroups(ctx, e.request, e.lease)
+	e.cancel(nil)
+
+	t.mu.Lock()
+	if e.canceled && err == nil { // the grant raced with the cancellation
+		err = e.lease.abort(e.request, OutcomeUnknown, errAllCanceled)
+	}
+	e.err = err
+	close(e.done)
+	t.mu.Unlock()
+
+	select {
+	case <-e.lease.finishedChan():
+	case <-t.c.running.Done():
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.entries[e.request.id] == e { // the ID may have been reused
+		delete(t.entries, e.request.id)
+	}
+}
+
+// wait waits for the entry's result on behalf of one caller.
+func (t *dedupTable) wait(ctx context.Context, e *dedupEntry, r *request) error {
+	select {
+	case <-e.done:
+	case <-ctx.Done():
+		// Include the context's error so that observers can distinguish a timeout
+		// from a cancellation.
+		if t.leave(e, fmt.Errorf("%w: %w", errAllCanceled, contextError(ctx))) {
+			return r.error(OutcomeUnknown, fmt.Errorf("request %q: %w", r.id, e.lease.canceledError(ctx)))
+		}
+	}
+	return e.err
+}
+
+// leave removes a caller and cancels the request if none remain. It does nothing
+// and returns false if the result is already available.
+func (t *dedupTable) leave(e *dedupEntry, cause error) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if isClosed(e.done) {
+		return false
+	}
+	if e.callers--; e.callers == 0 {
+		e.canceled = true
+		e.cancel(cause)
+	}
+	return true
+}
+
+// lookup returns the locally known state of the request for key with the given
+// ID. If the request is waiting for a grant, lookup also returns its current call.
+func (t *dedupTable) lookup(key, id string) (RequestInfo, *call) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	switch e := t.getLocked(id); {
+	case e == nil || !e.lease.hasKey(key):
+		return RequestInfo{State: RequestAbsent}, nil
+	case e.held():
+		tok, _ := e.lease.token(key)
+		return RequestInfo{State: RequestHeld, Token: tok}, nil
+	case e.canceled || isClosed(e.done):
+		return RequestInfo{State: RequestPending}, nil
+	default:
+		return RequestInfo{State: RequestPending}, e.lease.currentCall()
+	}
+}

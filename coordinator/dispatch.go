@@ -1,0 +1,332 @@
+package coordinator
+
+import (
+	"context"
+	"log/slog"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator/internal/clock"
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+const (
+	// flushTimeout is how long Close waits for observers and the log handler.
+	flushTimeout = time.Second
+
+	// eventBatchInterval is how long events accumulate before delivery. Waking a
+	// goroutine costs several times as much as an event. Log records are not
+	// batched, because the process may be about to crash.
+	eventBatchInterval = 50 * time.Millisecond
+
+	logBacklog = 1024
+)
+
+// dispatcher isolates the node from the application's observers and log handler.
+// Each runs on its own goroutine behind a bounded queue.
+type dispatcher struct {
+	observers   []*subscriber
+	propagators []TracePropagator
+	logs        *subscriber  // nil if logging is disabled
+	logger      *slog.Logger // never nil and never blocks
+}
+
+func newDispatcher(observers []Observer, logger *slog.Logger) *dispatcher {
+	d := &dispatcher{logger: slog.New(slog.DiscardHandler)}
+	for _, o := range observers {
+		d.observers = append(d.observers, newSubscriber(o, ObserverBacklog, eventBatchInterval))
+		if p, ok := o.(TracePropagator); ok {
+			d.propagators = append(d.propagators, p)
+		}
+	}
+	if logger != nil {
+		d.logs = newSubscriber(logWriter{logger}, logBacklog, 0)
+		d.logger = slog.New(&asyncHandler{d.logs, logger.Handler})
+	}
+	return d
+}
+
+// enabled reports whether there are observers. Hot paths check it before they
+// allocate an event.
+func (d *dispatcher) enabled() bool { return len(d.observers) > 0 }
+
+// emit queues e for every observer without blocking.
+func (d *dispatcher) emit(e Event) {
+	for _, s := range d.observers {
+		s.put(e)
+	}
+}
+
+func (d *dispatcher) trace(ctx context.Context) string {
+	for _, p := range d.propagators {
+		if trace := p.Trace(ctx); trace != "" {
+			return trace
+		}
+	}
+	return ""
+}
+
+func (d *dispatcher) droppedLogRecords() uint64 {
+	if d.logs == nil {
+		return 0
+	}
+	return d.logs.dropped.Load()
+}
+
+// close stops all subscribers and waits up to flushTimeout for them to drain.
+func (d *dispatcher) close() {
+	all := slices.Clone(d.observers)
+	if d.logs != nil {
+		all = append(all, d.logs)
+	}
+	for _, s := range all {
+		close(s.stop)
+	}
+	timeout := time.After(flushTimeout)
+	for _, s := range all {
+		select {
+		case <-s.stopped:
+		case <-timeout:
+			return
+		}
+	}
+}
+
+// subscriber delivers events to one Observer.
+type subscriber struct {
+	observer Observer
+	backlog  int
+	interval time.Duration
+	ready    chan struct{} // notified when pending becomes non-empty or a quarter full
+	stop     chan struct{}
+	stopped  chan struct{}
+	dropped  atomic.Uint64 // total; incremented under mu
+
+	mu      sync.Mutex
+	pending []Event
+}
+
+func newSubscriber(o Observer, backlog int, interval time.Duration) *subscriber {
+	s := &subscriber{
+		observer: o, backlog: backlog, interval: interval,
+		ready: make(chan struct{}, 1), stop: make(chan struct{}), stopped: make(chan struct{}),
+	}
+	go s.run()
+	return s
+}
+
+func (s *subscriber) put(e Event) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch {
+	case isClosed(s.stop):
+	case len(s.pending) >= s.backlog:
+		s.dropped.Add(1)
+	default:
+		s.pending = append(s.pending, e)
+		if n := len(s.pending); n == 1 || n == s.backlog/4 {
+			notify(s.ready)
+		}
+	}
+}
+
+func (s *subscriber) run() {
+	defer close(s.stopped)
+	var (
+		batch    []Event
+		reported uint64
+	)
+	for last := false; !last; {
+		select {
+		case <-s.ready:
+			s.waitForBatch()
+		case <-s.stop:
+		}
+		s.mu.Lock()
+		batch, s.pending = s.pending, batch[:0]
+		dropped := s.dropped.Load() - reported
+		last = isClosed(s.stop)
+		s.mu.Unlock()
+
+		for _, e := range batch {
+			s.observer.Observe(e)
+		}
+		clear(batch)
+		if dropped > 0 {
+			s.observer.Observe(&DroppedEvent{dropped})
+			reported += dropped
+		}
+	}
+}
+
+// waitForBatch waits for more events. Deadlines are aligned to the wall clock, so
+// an idle process wakes once for all its observers.
+func (s *subscriber) waitForBatch() {
+	if s.interval == 0 {
+		return
+	}
+	select {
+	case <-time.After(s.interval - time.Duration(time.Now().UnixNano())%s.interval):
+	case <-s.ready:
+	case <-s.stop:
+	}
+}
+
+// asyncHandler is a slog.Handler that queues records for a logWriter. Any method
+// of the application's handler may block, so even Enabled, WithAttrs and WithGroup
+// are deferred to the logWriter's goroutine.
+type asyncHandler struct {
+	queue  *subscriber
+	target func() slog.Handler
+}
+
+func (h *asyncHandler) Enabled(context.Context, slog.Level) bool { return true }
+
+func (h *asyncHandler) Handle(_ context.Context, r slog.Record) error {
+	h.queue.put(&logEvent{h.target, r.Clone()})
+	return nil
+}
+
+func (h *asyncHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return &asyncHandler{h.queue, sync.OnceValue(func() slog.Handler { return h.target().WithAttrs(attrs) })}
+}
+
+func (h *asyncHandler) WithGroup(name string) slog.Handler {
+	return &asyncHandler{h.queue, sync.OnceValue(func() slog.Handler { return h.target().WithGroup(name) })}
+}
+
+type logEvent struct {
+	target func() slog.Handler
+	record slog.Record
+}
+
+func (*logEvent) event() {}
+
+// logWriter is the Observer that passes queued records to Config.Logger.
+type logWriter struct{ logger *slog.Logger }
+
+func (w logWriter) Observe(e Event) {
+	switch e := e.(type) {
+	case *logEvent:
+		if ctx, h := context.Background(), e.target(); h.Enabled(ctx, e.record.Level) {
+			_ = h.Handle(ctx, e.record) // slog.Logger also ignores this error
+		}
+	case *DroppedEvent:
+		w.logger.Warn("dropped log records because the handler was too slow", "count", e.Events)
+	}
+}
+
+// eventState holds the data needed to build a request's events. It is guarded by
+// leaseState.mu. Events are emitted under that lock, which keeps them in order.
+type eventState struct {
+	meta         RequestMeta
+	blockedBy    []Holder
+	releasedAt   time.Time
+	loss         LossReason
+	queued       bool
+	lateReleased bool
+}
+
+func (c *Coordinator) newEventState(r *request) *eventState {
+	if !c.events.enabled() {
+		return nil
+	}
+	return &eventState{meta: RequestMeta{
+		Request: c.nextRequest.Add(1), Keys: r.keys, RequestID: r.id, TTL: r.ttl,
+		Group: int(c.groupOf(r.keys[0]).id), Context: r.values,
+	}}
+}
+
+func (es *eventState) transition(from, to State, d time.Duration) *StateEvent {
+	return &StateEvent{RequestMeta: es.meta, At: time.Now(), From: from, To: to, Duration: d}
+}
+
+// emitQueued reports the first time that a request is queued, unless the acquire
+// has already returned.
+func (s *leaseState) emitQueued(blockedBy []Holder, now clock.Instant) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.events.queued || s.endErr != nil || s.active {
+		return
+	}
+	s.events.queued, s.events.blockedBy = true, blockedBy
+	e := s.events.transition(StateRequested, StateQueued, now.Sub(s.since))
+	e.BlockedBy = blockedBy
+	s.c.events.emit(e)
+}
+
+func (s *leaseState) emitResultLocked(result AcquireResult, outcome Outcome, err error, now clock.Instant) {
+	if s.events == nil {
+		return
+	}
+	e := s.events.transition(StateRequested, StateActive, now.Sub(s.since))
+	e.Result, e.Outcome, e.Err = result, outcome, err
+	if s.events.queued {
+		e.From, e.BlockedBy = StateQueued, s.events.blockedBy
+		s.events.blockedBy = nil
+	}
+	if err != nil {
+		e.To = StateFailed
+	}
+	s.c.events.emit(e)
+}
+
+func (s *leaseState) emitEndLocked(loss LossReason, now clock.Instant) {
+	if s.events == nil {
+		return
+	}
+	e := s.events.transition(StateActive, StateReleasing, now.Sub(s.since))
+	if s.endErr == ErrReleased {
+		e.Remaining = s.remainingLocked(now)
+		s.events.releasedAt = e.At
+	} else {
+		e.To, e.Loss, e.Err = StateLost, loss, s.endErr
+		s.events.loss = loss
+	}
+	s.c.events.emit(e)
+}
+
+func (s *leaseState) emitReleasedLocked() {
+	if s.events == nil || !s.active || s.endErr != ErrReleased {
+		return
+	}
+	e := s.events.transition(StateReleasing, StateReleased, 0)
+	e.Duration = e.At.Sub(s.events.releasedAt)
+	s.c.events.emit(e)
+}
+
+func (s *leaseState) emitLateReleaseLocked(now clock.Instant) {
+	if s.events == nil || s.events.lateReleased {
+		return
+	}
+	s.events.lateReleased = true
+	s.c.events.emit(&LateReleaseEvent{RequestMeta: s.events.meta, At: time.Now(), After: now.Sub(s.since), Loss: s.events.loss})
+}
+
+func (g *group) emitRenewal() {
+	g.c.events.emit(&RenewalEvent{
+		At: time.Now(), Group: int(g.id), Failing: g.renewalFailing.Load(), Persistent: g.persistent, Leases: g.session.Leases(),
+	})
+}
+
+// emitCommits reports each inflight batch that events show as applied.
+func (g *group) emitCommits(events []statemachine.Event, applyBegan time.Time, now clock.Instant) {
+	if !g.c.events.enabled() {
+		return
+	}
+	for _, e := range events {
+		e, ok := e.(statemachine.Applied)
+		if !ok || e.Node != g.c.self.Node || e.Incarnation != g.c.self.Incarnation {
+			continue
+		}
+		if batch, ok := g.session.Inflight(e.Number); ok {
+			at := time.Now()
+			g.c.events.emit(&CommitEvent{
+				At: at, Group: int(g.id), Bytes: len(batch.Data), Attempts: batch.Attempt, Leases: g.session.Leases(),
+				Duration: now.Sub(batch.FirstSend), ApplyDuration: at.Sub(applyBegan),
+			})
+		}
+	}
+}

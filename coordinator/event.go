@@ -1,0 +1,245 @@
+package coordinator
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator/internal/session"
+	"github.com/palisade-go/palisade/token"
+)
+
+// An Observer receives events about a node's requests, leases and groups.
+type Observer interface {
+	// Observe is called for one event at a time, on a goroutine dedicated to this
+	// Observer. The events of a request arrive in order. Delivery is batched and
+	// may lag by 50 ms. Observers share events and must not modify them.
+	//
+	// A slow Observer does not delay the node. Once ObserverBacklog events are
+	// waiting, further events are dropped and counted in a DroppedEvent. Close
+	// waits up to 1 second for pending events.
+	Observe(Event)
+}
+
+// A TracePropagator is an Observer that attaches the caller's trace context to a
+// request, so that waiters can link to the holder's trace. See Holder.Trace.
+type TracePropagator interface {
+	Observer
+
+	// Trace encodes the trace context in ctx, or returns "". It runs on the
+	// goroutine that acquires the lock. The result is stored on every node, so it
+	// must not contain secrets. If there are several propagators, the first
+	// non-empty result is used.
+	Trace(ctx context.Context) string
+}
+
+const (
+	// ObserverBacklog is the number of events buffered for each Observer.
+	ObserverBacklog = 16_384
+
+	// MaxTraceBytes is the maximum length of a trace context. A longer one is
+	// omitted, as is one that does not fit within the metadata limit.
+	MaxTraceBytes = 128
+)
+
+// An Event is a [*StateEvent], [*LateReleaseEvent], [*CommitEvent],
+// [*RenewalEvent], [*ExpiryEvent], [*LeaderEvent] or [*DroppedEvent].
+type Event interface{ event() }
+
+// RequestMeta identifies the request that an event describes.
+type RequestMeta struct {
+	Request   uint64   // sequence number, starting at 1 after Open
+	Keys      []string // sorted
+	RequestID string   // set by WithRequestID
+	TTL       time.Duration
+	Group     int         // the first key's group
+	Token     token.Token // the first key's token, or 0 before it is granted
+	// Context is the context of the acquire call. Use it only for its values.
+	Context context.Context
+}
+
+// StateEvent reports a state transition of a request or its lease:
+//
+//	Requested --> Queued --> Active --> Releasing --> Released
+//	    |           |          |
+//	    +-> Failed <+          +--> Lost
+//
+// A request that does not have to wait skips StateQueued. A multi-group request is
+// queued when any group queues it, and active when all have granted it. Renewal
+// failures are reported by [RenewalEvent], so StateAtRisk never appears here.
+//
+// Callers that share a request ID produce one sequence of events. A call that is
+// rejected before submission, for example with ErrInvalid, produces none.
+type StateEvent struct {
+	RequestMeta
+	At       time.Time
+	From, To State
+
+	// Duration depends on To:
+	//   - StateQueued, StateActive, StateFailed: the time since the request began
+	//   - StateReleasing, StateLost: how long the lease was held
+	//   - StateReleased: the time taken to confirm the release
+	Duration time.Duration
+
+	// BlockedBy lists the holders that the request was first queued behind. It is
+	// set if From or To is StateQueued.
+	BlockedBy []Holder
+
+	// Remaining is the lease's remaining validity if To is StateReleasing.
+	Remaining time.Duration
+
+	// Result and Outcome are set if To is StateActive or StateFailed.
+	Result  AcquireResult
+	Outcome Outcome
+
+	// Err is the cause if To is StateFailed or StateLost.
+	Err error
+
+	// Loss is set if To is StateLost.
+	Loss LossReason
+}
+
+// LateReleaseEvent reports the first Release of a lease that was already lost. The
+// holder may have worked without the lock in the meantime. It is expected during
+// Close, where Loss is LossClosed.
+type LateReleaseEvent struct {
+	RequestMeta
+	At    time.Time
+	After time.Duration // time since the loss
+	Loss  LossReason
+}
+
+// CommitEvent reports that a batch of this node's commands was committed and
+// applied. Every batch also renews the node's leases in the group.
+type CommitEvent struct {
+	At            time.Time
+	Group         int
+	Bytes         int           // size of the log entry
+	Duration      time.Duration // time since the batch was first proposed
+	ApplyDuration time.Duration // the part of Duration since applying began
+	Attempts      int           // number of times the batch was proposed
+	Leases        int           // number of leases renewed
+}
+
+// RenewalEvent reports that renewal in a group has started failing, has kept
+// failing or has recovered.
+type RenewalEvent struct {
+	At      time.Time
+	Group   int
+	Failing bool
+	// Persistent reports that the failure lasted for a quarter of the shortest TTL
+	// among the affected leases. This normally precedes any loss.
+	Persistent bool
+	Leases     int // number of this node's leases in the group
+}
+
+// ExpiryEvent reports that a group expired leases of this process because they
+// were not renewed within their TTL.
+type ExpiryEvent struct {
+	At     time.Time
+	Group  int
+	Leases int
+}
+
+// LeaderEvent reports a change of a group's leader or term, as seen by this node.
+type LeaderEvent struct {
+	At     time.Time
+	Group  int
+	Leader NodeID // 0 if unknown
+	Term   uint64
+}
+
+// DroppedEvent reports the number of events dropped because the Observer was slow.
+type DroppedEvent struct{ Events uint64 }
+
+func (*StateEvent) event()       {}
+func (*LateReleaseEvent) event() {}
+func (*CommitEvent) event()      {}
+func (*RenewalEvent) event()     {}
+func (*ExpiryEvent) event()      {}
+func (*LeaderEvent) event()      {}
+func (*DroppedEvent) event()     {}
+
+// AcquireResult classifies the result of an acquire.
+type AcquireResult uint8
+
+// The acquire results.
+const (
+	ResultOther       AcquireResult = iota // any error not listed below
+	ResultAcquired                         // success
+	ResultLocked                           // ErrLocked
+	ResultQueueFull                        // Limits.MaxWaiters was reached
+	ResultNodeFull                         // Limits.MaxRequests was reached
+	ResultTimeout                          // the deadline or wait timeout passed while queued
+	ResultCanceled                         // the context was canceled while queued
+	ResultUnavailable                      // ErrUnavailable
+	ResultLost                             // ErrLeaseLost
+	ResultClosed                           // ErrClosed
+)
+
+func (r AcquireResult) String() string {
+	return enumName(r, "other", "acquired", "locked", "queue_full", "node_full", "timeout", "canceled", "unavailable", "lost", "closed")
+}
+
+// resultOf classifies err by its most specific cause.
+func resultOf(err error) AcquireResult {
+	switch {
+	case err == nil:
+		return ResultAcquired
+	case errors.Is(err, ErrLocked):
+		return ResultLocked
+	case errors.Is(err, errNodeFull):
+		return ResultNodeFull
+	case errors.Is(err, ErrQueueFull):
+		return ResultQueueFull
+	case errors.Is(err, ErrClosed):
+		return ResultClosed
+	case errors.Is(err, ErrLeaseLost):
+		return ResultLost
+	case errors.Is(err, ErrUnavailable):
+		return ResultUnavailable
+	case errors.Is(err, context.DeadlineExceeded):
+		return ResultTimeout
+	case errors.Is(err, context.Canceled):
+		return ResultCanceled
+	}
+	return ResultOther
+}
+
+// LossReason is the reason that a lease was lost.
+type LossReason uint8
+
+// The loss reasons.
+const (
+	LossUnknown        LossReason = iota // the lease is missing from the group's state
+	LossRenewalTimeout                   // no renewal succeeded within 0.9 × TTL
+	LossMaxHold                          // the WithMaxHold limit was reached
+	LossExpired                          // the group expired the lease
+	LossStopped                          // the node had a fatal error; see Status.Err
+	LossClosed                           // the Coordinator was closed
+)
+
+func (r LossReason) String() string {
+	return enumName(r, "unknown", "renewal_timeout", "max_hold", "expired", "stopped", "closed")
+}
+
+// description returns the error text for a loss detected by the session.
+func (r LossReason) description() string {
+	return enumName(r, "not found in the replicated state", "renewal timed out", "max hold reached",
+		"expired by the leader", "session superseded by a newer incarnation")
+}
+
+func lossReasonOf(reason session.LossReason) LossReason {
+	switch reason {
+	case session.LostRenewalTimeout:
+		return LossRenewalTimeout
+	case session.LostMaxHold:
+		return LossMaxHold
+	case session.LostExpired:
+		return LossExpired
+	case session.LostSwept:
+		// A sweep implies a newer incarnation, which is fatal to this one.
+		return LossStopped
+	}
+	return LossUnknown
+}

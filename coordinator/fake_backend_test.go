@@ -1,0 +1,170 @@
+package coordinator
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/clock"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+// fakeBackend applies proposals directly to in-memory state machines. It has no
+// leader loop, so the groups never expire a lease.
+type fakeBackend struct {
+	backend.Backend // methods that the tests do not use
+	backend.Replica
+
+	mu       sync.Mutex
+	machines map[statemachine.GroupID]*statemachine.Machine
+	sink     func(statemachine.GroupID) backend.Sink
+	faults   map[statemachine.GroupID]proposalFault
+
+	// The test goroutine may set these between calls.
+	queryErr, acceptErr error
+	applyingSince       time.Time
+	unadmitted          bool
+}
+
+// proposalFault replaces the handling of a proposal.
+type proposalFault func(apply func(), done func(error))
+
+var errInjected = errors.New("injected failure")
+
+func dropProposal(func(), func(error))          {}
+func rejectProposal(_ func(), done func(error)) { done(errInjected) }
+
+// fakeClock follows the fake time of a synctest bubble.
+type fakeClock struct{}
+
+func (fakeClock) Now() clock.Instant { return clock.Instant(time.Now().UnixNano()) }
+
+// openFake opens a coordinator with two groups on a fakeBackend. It must be called
+// inside a synctest bubble.
+func openFake(t *testing.T, cfg Config) (*Coordinator, *fakeBackend) {
+	cfg.Groups = 2
+	b := &fakeBackend{
+		machines: map[statemachine.GroupID]*statemachine.Machine{},
+		faults:   map[statemachine.GroupID]proposalFault{},
+	}
+	for id := statemachine.GroupID(1); int(id) <= cfg.Groups; id++ {
+		b.machines[id] = statemachine.New(statemachine.Bootstrap{Group: id, Members: []statemachine.NodeID{1}})
+	}
+	c := newCoordinator(cfg.withDefaults(), hooks.From(hooks.With(t.Context(), hooks.Env{Clock: fakeClock{}})))
+	require.NoError(t, c.start(b, b))
+	t.Cleanup(func() { require.NoError(t, c.Close()) })
+	synctest.Wait()
+	for id := range b.machines {
+		b.apply(id, statemachine.Batch{Commands: []statemachine.Command{statemachine.Upgrade{Version: statemachine.CurrentVersion}}})
+	}
+	return c, b
+}
+
+// runFake runs test in a synctest bubble with the default configuration.
+func runFake(t *testing.T, test func(*testing.T, *Coordinator, *fakeBackend)) {
+	synctest.Test(t, func(t *testing.T) {
+		c, b := openFake(t, Config{})
+		test(t, c, b)
+	})
+}
+
+// With two groups, key1 belongs to group 1 and key2 to group 2.
+const key1, key2 = "a", "naïve"
+
+// setFault applies fault to all later proposals to group. nil removes it.
+func (b *fakeBackend) setFault(group statemachine.GroupID, fault proposalFault) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.faults[group] = fault
+}
+
+func (b *fakeBackend) Propose(group statemachine.GroupID, data []byte, _ time.Duration, done func(error)) {
+	batch, err := statemachine.DecodeBatch(data)
+	if err != nil {
+		panic(err)
+	}
+	b.mu.Lock()
+	fault := b.faults[group]
+	b.mu.Unlock()
+	if fault != nil {
+		fault(func() { b.apply(group, batch) }, done)
+		return
+	}
+	b.apply(group, batch)
+	done(nil)
+}
+
+func (b *fakeBackend) apply(group statemachine.GroupID, batch statemachine.Batch) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	m := b.machines[group]
+	index := m.Meta().Applied + 1
+	if events := m.Apply(index, batch); len(events) > 0 {
+		b.sink(group).Applied(index, slices.Clone(events), time.Now())
+	}
+}
+
+func (b *fakeBackend) Query(_ context.Context, group statemachine.GroupID, q backend.Query) (backend.Result, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return q.Eval(b.machines[group], b.Identity()), b.queryErr
+}
+
+func (b *fakeBackend) Start(sink func(statemachine.GroupID) backend.Sink, _ func(error)) error {
+	b.sink = sink
+	return nil
+}
+
+func (b *fakeBackend) Identity() backend.Identity {
+	return backend.Identity{Node: 1, Directory: statemachine.DirectoryID{1}, Incarnation: 1}
+}
+
+func (b *fakeBackend) ApplyingSince(statemachine.GroupID) (time.Time, bool) {
+	return b.applyingSince, !b.applyingSince.IsZero()
+}
+
+func (b *fakeBackend) Holders(statemachine.GroupID, []statemachine.Claim) []statemachine.Holder {
+	return nil
+}
+
+func (b *fakeBackend) Status(statemachine.GroupID) backend.GroupStatus { return backend.GroupStatus{} }
+func (b *fakeBackend) Health() backend.Health                          { return backend.Health{Admitted: !b.unadmitted} }
+func (b *fakeBackend) Accepting() error                                { return b.acceptErr }
+func (b *fakeBackend) Resign(context.Context)                          {}
+func (b *fakeBackend) Disconnect()                                     {}
+func (b *fakeBackend) Close() error                                    { return nil }
+
+func mustAcquire(t *testing.T, c *Coordinator, key string, opts ...AcquireOption) *Lease {
+	t.Helper()
+	lease, err := c.Acquire(t.Context(), key, opts...)
+	require.NoError(t, err)
+	return lease
+}
+
+// spawn runs fn in a goroutine and returns once that goroutine blocks or exits.
+func spawn(fn func() error) <-chan error {
+	result := make(chan error, 1)
+	go func() { result <- fn() }()
+	synctest.Wait()
+	return result
+}
+
+func spawnAcquire(ctx context.Context, c *Coordinator, keys []string, opts ...AcquireOption) <-chan error {
+	return spawn(func() error {
+		_, err := c.AcquireAll(ctx, keys, opts...)
+		return err
+	})
+}
+
+// recorder collects events. Read it after Close.
+type recorder []Event
+
+func (r *recorder) Observe(e Event) { *r = append(*r, e) }

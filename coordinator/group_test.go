@@ -1,0 +1,147 @@
+package coordinator
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/session"
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+// Only the log decides whether a batch took effect.
+func TestRenewal_IgnoresProposalResult(t *testing.T) {
+	for name, fault := range map[string]proposalFault{
+		"error":       func(apply func(), done func(error)) { apply(); done(errInjected) },
+		"no response": func(apply func(), _ func(error)) { apply() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			runFake(t, func(t *testing.T, c *Coordinator, b *fakeBackend) {
+				lease := mustAcquire(t, c, key1)
+				b.setFault(1, fault)
+				time.Sleep(5 * DefaultTTL)
+				require.NoError(t, lease.Release(t.Context()))
+			})
+		})
+	}
+}
+
+func TestRenewal_OutageAffectsOnlyItsGroup(t *testing.T) {
+	for name, fault := range map[string]proposalFault{"error": rejectProposal, "no response": dropProposal} {
+		t.Run(name, func(t *testing.T) {
+			runFake(t, func(t *testing.T, c *Coordinator, b *fakeBackend) {
+				affected, other := mustAcquire(t, c, key1), mustAcquire(t, c, key2)
+				outage := func(d time.Duration, want State) {
+					b.setFault(1, fault)
+					time.Sleep(d)
+					require.Equal(t, want, affected.State())
+					require.Equal(t, StateActive, other.State())
+					b.setFault(1, nil)
+					time.Sleep(time.Second)
+				}
+				outage(DefaultTTL/2, StateAtRisk)
+				require.Equal(t, StateActive, affected.State())
+
+				outage(5*DefaultTTL, StateLost)
+				require.EqualValues(t, 1, c.Status().LostRenewalTimeout)
+				require.Greater(t, mustAcquire(t, c, key1).Token(), affected.Token())
+			})
+		})
+	}
+}
+
+// newIdleCall returns a call in a group whose goroutine has stopped.
+func newIdleCall(t *testing.T, c *Coordinator, ttl time.Duration) *call {
+	require.NoError(t, c.Close())
+	g := c.groups[0]
+	cl := g.startCall(c.newLeaseState(&request{acquireOptions: acquireOptions{ttl: ttl}}), session.Request{})
+	g.calls[cl.ref], g.woken = cl, 0
+	return cl
+}
+
+func TestGroup_GrantDuringOutageAdvancesPersistentEvent(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeBackend) {
+		cl := newIdleCall(t, c, 40*time.Second)
+		cl.group.renewalFailing.Store(true)
+		cl.group.persistentAt = c.now().Add(time.Minute)
+
+		cl.group.handleEffect(session.Granted{Ref: cl.ref, Handoff: true}, c.now())
+		require.Equal(t, c.now().Add(10*time.Second), cl.group.persistentAt)
+		require.True(t, isClosed(cl.owner.atRiskChan()))
+	})
+}
+
+// A rejected request must stop counting against MaxRequests before its caller
+// returns.
+func TestGroup_FinishesRejectedRequestBeforeResponding(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeBackend) {
+		cl := newIdleCall(t, c, time.Hour)
+		cl.result = make(chan callResult) // unbuffered, to pause handleEffect
+		go cl.group.handleEffect(session.Rejected{Ref: cl.ref, Reason: statemachine.RejectedQueueFull}, c.now())
+		synctest.Wait()
+		unfinished := cl.owner.unfinished
+
+		require.ErrorIs(t, (<-cl.result).err, ErrQueueFull)
+		require.Zero(t, unfinished)
+		require.Equal(t, 1, cl.group.woken)
+	})
+}
+
+func TestGroup_BacksOffAfterSlowYield(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeBackend) {
+		require.NoError(t, c.Close())
+		g := c.groups[0]
+		g.yield.gosched = func() { time.Sleep(30 * time.Millisecond) }
+		yields := func(woken int, handoff bool) bool {
+			start := time.Now()
+			g.woken, g.handoff = woken, handoff
+			g.yieldToCallers()
+			return time.Since(start) > 0
+		}
+		require.False(t, yields(1, false))
+		require.True(t, yields(100, false)) // 30 ms is not slow for 100 callers
+		require.True(t, yields(2, false))
+
+		time.Sleep(3*time.Second - 1)
+		require.False(t, yields(1000, false))
+		time.Sleep(1)
+		require.True(t, yields(1, true))
+	})
+}
+
+// No caller can release a set that was lost between activation and delivery.
+func TestLeaseState_UndeliveredSetIsReleasedOnLoss(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeBackend) {
+		r, err := c.newRequest("AcquireAll", []string{key1, key2}, false, nil)
+		require.NoError(t, err)
+		s := c.newLeaseState(r)
+		require.NoError(t, c.acquireGroups(t.Context(), r, s))
+
+		s.lose(LossExpired)
+		require.ErrorIs(t, s.deliver(), ErrLeaseLost)
+		_, err = c.TryAcquireAll(t.Context(), r.keys)
+		require.NoError(t, err)
+	})
+}
+
+// A goroutine woken by one of the lease's channels must see the final state.
+func TestLeaseState_SignalsFireLast(t *testing.T) {
+	c := newCoordinator(Config{}.withDefaults(), hooks.From(t.Context()))
+	r := &request{values: t.Context()}
+	s := c.newLeaseState(r)
+	require.NoError(t, c.register(s))
+	done, finished := s.doneChan(), s.finishedChan()
+
+	var doneBeforeCancel bool
+	s.ctx = &leaseContext{cancel: func(error) { doneBeforeCancel = isClosed(done) }}
+	c.mu.Lock() // pauses unregister
+	go func() { _ = s.releaseAsync("Release") }()
+	<-done
+	require.False(t, doneBeforeCancel)
+	require.Never(t, func() bool { return isClosed(finished) }, 20*time.Millisecond, time.Millisecond)
+	c.mu.Unlock()
+	<-finished
+}

@@ -1,0 +1,91 @@
+// Package hooks lets tests replace a node's clock, network and file systems. The
+// replacements reach coordinator.Open through its context, which keeps test
+// settings out of the public Config.
+package hooks
+
+import (
+	"context"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/palisade-go/palisade/coordinator/internal/clock"
+	"github.com/palisade-go/palisade/coordinator/internal/diskspace"
+	"github.com/palisade-go/palisade/coordinator/internal/raftnode"
+	"github.com/palisade-go/palisade/transport"
+)
+
+// Env holds a node's replaceable dependencies. Zero fields select the production
+// behavior.
+type Env struct {
+	// Clock measures lease validity and expiry.
+	Clock clock.Clock
+	// Wall returns the wall-clock time, which is used only for display.
+	Wall func() time.Time
+	// Network replaces the TCP transport.
+	Network func(transport.Endpoint) (transport.Network, error)
+	// SnapshotEntries is the number of log entries between snapshots.
+	SnapshotEntries uint64
+	// DisablePlacement stops the node from requesting leadership of the groups that
+	// it uses most.
+	DisablePlacement bool
+	// Gauge reports free disk space.
+	Gauge diskspace.Gauge
+	// LogFS holds the Raft log, StoreFS the replica states, and EngineFS
+	// Dragonboat's other files.
+	LogFS, StoreFS vfs.FS
+	EngineFS       raftnode.FS
+	// OnChange is called after a local replica applies an entry, installs a snapshot
+	// or sees a leader change. It must not block.
+	OnChange func()
+	// OnOpen receives the node's Controls before Open returns.
+	OnOpen func(Controls)
+}
+
+// Controls are test-only operations on an open node.
+type Controls struct {
+	// Kill simulates a crash: the node stops without closing its sessions or
+	// transferring leadership.
+	Kill func() error
+	// Group returns the key's group, starting at 1.
+	Group func(key string) int
+	// Leader returns the group's last known leader, or 0, and its term.
+	Leader func(group int) (leader, term uint64)
+	// Dump returns the local replica's state as text. Replicas at the same index
+	// return the same text.
+	Dump func(group int) (index uint64, dump string, err error)
+	// TransferLeadership requests a leadership transfer without waiting for it.
+	TransferLeadership func(group int, to uint64) error
+	// Stats returns the local replica's counters.
+	Stats func(group int) Stats
+}
+
+// Stats lets a test verify that an injected fault had the intended effect.
+type Stats struct {
+	LeaderChanges, ExpiriesProposed, SweepsProposed, SnapshotsInstalled, SnapshotsCreated uint64
+}
+
+type envKey struct{}
+
+// With returns a context that carries env to Open.
+func With(ctx context.Context, env Env) context.Context {
+	return context.WithValue(ctx, envKey{}, env)
+}
+
+// From returns the Env in ctx, with defaults applied.
+func From(ctx context.Context) Env {
+	env, _ := ctx.Value(envKey{}).(Env)
+	if env.Clock == nil {
+		env.Clock = clock.System{}
+	}
+	if env.Wall == nil {
+		env.Wall = time.Now
+	}
+	if env.Gauge == nil {
+		env.Gauge = diskspace.Free
+	}
+	if env.OnChange == nil {
+		env.OnChange = func() {}
+	}
+	return env
+}

@@ -1,0 +1,135 @@
+package host
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator/internal/admission"
+	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/identity"
+	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/transport"
+)
+
+// protocol is the range of frame payload versions that this build supports.
+var protocol = transport.Versions{Lowest: 1, Highest: 1}
+
+// probeInterval is how often a reachable peer is probed with a handshake.
+const probeInterval = 10 * time.Second
+
+func (h *Host) usesTCP() bool { return h.cfg.Env.Network == nil && len(h.cfg.Peers) > 1 }
+
+// checkListen verifies that the listen address is available. Start still fails
+// if another process takes the address afterwards.
+func (h *Host) checkListen(ctx context.Context) error {
+	if !h.usesTCP() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, transport.DefaultHandshakeTimeout)
+	defer cancel()
+	err := transport.CheckListen(ctx, h.cfg.Listen)
+	if err == nil {
+		return nil
+	}
+	// A likely cause is that the same node is already running.
+	if inUse := identity.CheckFree(h.cfg.Dir); inUse != nil {
+		err = fmt.Errorf("%w; %w", err, inUse)
+	}
+	return fmt.Errorf("field Listen: %w", err)
+}
+
+// openNetwork returns the node's network. In a multi-node cluster it also
+// creates the admission gate.
+func (h *Host) openNetwork(onFatal func(error)) (transport.Network, error) {
+	hello := transport.Hello{
+		ClusterID: h.id.Bootstrap.Sum(), Bootstrap: h.id.Bootstrap.Encode(), Node: uint64(h.id.Node),
+		Directory: h.id.Directory, Incarnation: uint64(h.id.Incarnation), BootID: h.id.BootID, Protocol: protocol,
+	}
+	if len(h.cfg.Peers) == 1 {
+		memory := transport.NewMemory(0)
+		h.network = memory
+		return memory.Join(transport.Endpoint{Self: hello})
+	}
+	h.gate = admission.New(admission.Config{
+		Self:          hello,
+		Addresses:     h.cfg.Peers,
+		Peers:         h.id.Peers,
+		RetryInterval: h.cfg.ElectionTimeout / 4,
+		ProbeInterval: probeInterval,
+		Logger:        h.cfg.Logger.With("node", h.cfg.Node),
+		Explain:       h.rejectionError,
+		Fail:          func(r *transport.RejectedError) { onFatal(h.rejectionError(r)) },
+	})
+	if !h.usesTCP() {
+		return h.cfg.Env.Network(h.gate.Endpoint())
+	}
+	tcp, err := transport.NewTCP(transport.TCPConfig{
+		Endpoint: h.gate.Endpoint(), TLS: h.cfg.TLS, ClusterName: h.cfg.Cluster, Logger: h.cfg.Logger,
+	})
+	if err != nil {
+		return nil, err
+	}
+	h.network = tcp
+	return tcp, nil
+}
+
+func (h *Host) startProbing(network transport.Network) {
+	ctx, cancel := context.WithCancel(context.Background())
+	var wg sync.WaitGroup
+	wg.Go(func() { h.gate.Run(ctx, network) })
+	h.stopProbing = func() {
+		cancel()
+		wg.Wait()
+	}
+}
+
+func (h *Host) resolve(n statemachine.NodeID) (string, error) {
+	address, ok := h.cfg.Peers[n]
+	if !ok {
+		return "", fmt.Errorf("node %d is not a member", n)
+	}
+	return address, nil
+}
+
+// rejectionError wraps r. For a cluster mismatch it lists the settings that
+// differ.
+func (h *Host) rejectionError(r *transport.RejectedError) error {
+	detailed := *r
+	if theirs, err := identity.DecodeBootstrap(r.Peer.Bootstrap); err == nil && r.Code == transport.CodeCluster {
+		var diffs []string
+		for _, d := range h.id.Bootstrap.Compare(theirs) {
+			diffs = append(diffs, fmt.Sprintf("%s is %s here and %s there", d.Field, d.Ours, d.Theirs))
+		}
+		detailed.Reason = cmp.Or(strings.Join(diffs, ", "), r.Reason)
+	}
+	return h.cfg.WrapRejection(&detailed)
+}
+
+// Health implements backend.Backend.
+func (h *Host) Health() backend.Health {
+	free, _ := h.node.DiskSpace() // Accepting reports the error
+	if h.gate == nil {
+		return backend.Health{DiskFreeBytes: free, Admitted: true}
+	}
+	health := backend.Health{DiskFreeBytes: free, Admitted: h.gate.Admitted()}
+	for _, p := range h.gate.PeerStates() {
+		var rejected *transport.RejectedError
+		if errors.As(p.Err, &rejected) {
+			p.Err = h.rejectionError(rejected)
+		}
+		health.Peers = append(health.Peers, backend.Peer{Node: p.Node, Reachable: p.Accepted, Err: p.Err})
+	}
+	return health
+}
+
+// Disconnect implements backend.Backend. The replicas stop voting.
+func (h *Host) Disconnect() {
+	if h.gate != nil {
+		h.gate.Stop()
+	}
+}

@@ -1,0 +1,129 @@
+package host
+
+import (
+	"cmp"
+	"context"
+	"strings"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/raftnode"
+	"github.com/palisade-go/palisade/coordinator/internal/routing"
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+// Propose implements backend.Backend.
+func (h *Host) Propose(group statemachine.GroupID, batch []byte, timeout time.Duration, done func(error)) {
+	h.node.Propose(group, batch, timeout, done)
+}
+
+// Accepting implements backend.Backend. It fails while disk space is low.
+func (h *Host) Accepting() error {
+	_, err := h.node.DiskSpace()
+	return err
+}
+
+// Query implements backend.Backend.
+func (h *Host) Query(ctx context.Context, group statemachine.GroupID, q backend.Query) (result backend.Result, err error) {
+	eval := func(m *statemachine.Machine) { result = q.Eval(m, h.Identity()) }
+	if q.Linearizable {
+		err = h.node.Read(ctx, group, eval)
+	} else {
+		err = h.node.View(group, eval)
+	}
+	if result.Key.Held {
+		result.Key.Remaining = remaining(result.Key.Holder, h.node.Sessions(group))
+	}
+	return result, err
+}
+
+// Scan implements backend.Backend.
+func (h *Host) Scan(ctx context.Context, group statemachine.GroupID, maxWaiters int, fn func(backend.Key) bool) error {
+	sessions := h.node.Sessions(group)
+	err := h.node.Walk(group, maxWaiters, func(k statemachine.KeySummary) bool {
+		return ctx.Err() == nil && fn(backend.Key{KeySummary: k, Remaining: remaining(k.Holder, sessions)})
+	})
+	return cmp.Or(err, ctx.Err())
+}
+
+func remaining(holder statemachine.Holder, sessions []raftnode.SessionStatus) time.Duration {
+	for _, s := range sessions {
+		if s.Session.Node == holder.Lease.Node && s.Session.Incarnation == holder.Lease.Incarnation {
+			return holder.TTL - s.SinceRenewal
+		}
+	}
+	return 0
+}
+
+// Status implements backend.Replica.
+func (h *Host) Status(group statemachine.GroupID) backend.GroupStatus {
+	status := backend.GroupStatus{LeaderInfo: h.node.Leader(group)}
+	for _, s := range h.node.Sessions(group) {
+		status.Sessions = append(status.Sessions, backend.SessionStatus(s))
+	}
+	// View fails only for an unknown group.
+	_ = h.node.View(group, func(m *statemachine.Machine) {
+		status.Meta, status.Stats = m.Meta(), m.Stats()
+		for _, s := range status.Sessions {
+			status.Orphans += m.Orphans(s.Session.Node)
+		}
+	})
+	return status
+}
+
+// ApplyingSince implements backend.Replica.
+func (h *Host) ApplyingSince(group statemachine.GroupID) (time.Time, bool) {
+	return h.node.ApplyingSince(group)
+}
+
+// Holders implements backend.Replica.
+func (h *Host) Holders(group statemachine.GroupID, claims []statemachine.Claim) (holders []statemachine.Holder) {
+	_ = h.node.View(group, func(m *statemachine.Machine) {
+		for _, claim := range claims {
+			// Machine.Key would copy the queue, which is too slow when thousands of
+			// waiters time out together.
+			if holder, ok := m.Holder(claim.Key); ok {
+				holders = append(holders, holder)
+			}
+		}
+	})
+	return holders
+}
+
+// RequestLeadership implements backend.Replica.
+func (h *Host) RequestLeadership(group statemachine.GroupID) {
+	_ = h.node.Transfer(group, h.id.Node) // best effort
+}
+
+// Resign implements backend.Replica.
+func (h *Host) Resign(ctx context.Context) { h.node.Resign(ctx) }
+
+// Controls returns the test controls for the node. kill becomes Controls.Kill.
+func (h *Host) Controls(kill func() error) hooks.Controls {
+	return hooks.Controls{
+		Kill:  kill,
+		Group: func(key string) int { return int(routing.Group(key, h.cfg.Groups)) },
+		Leader: func(group int) (leader, term uint64) {
+			info := h.node.Leader(statemachine.GroupID(group))
+			return uint64(info.Leader), info.Term
+		},
+		Dump: func(group int) (index uint64, dump string, err error) {
+			var b strings.Builder
+			viewErr := h.node.View(statemachine.GroupID(group), func(m *statemachine.Machine) {
+				index, err = uint64(m.Meta().Applied), m.Dump(&b)
+			})
+			return index, b.String(), cmp.Or(viewErr, err)
+		},
+		TransferLeadership: func(group int, to uint64) error {
+			return h.node.Transfer(statemachine.GroupID(group), statemachine.NodeID(to))
+		},
+		Stats: func(group int) hooks.Stats {
+			s := h.node.Stats(statemachine.GroupID(group))
+			return hooks.Stats{
+				LeaderChanges: s.LeaderChanges, ExpiriesProposed: s.ExpireProposed, SweepsProposed: s.SweepsProposed,
+				SnapshotsInstalled: s.SnapshotsInstalled, SnapshotsCreated: s.SnapshotsCreated,
+			}
+		},
+	}
+}

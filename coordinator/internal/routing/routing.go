@@ -1,0 +1,42 @@
+// Package routing maps keys to Raft groups.
+//
+// The mapping is part of the data format. Changing it would send a key to a
+// group that does not know the key's lease or its last token.
+package routing
+
+import (
+	"hash/fnv"
+	"strings"
+
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+// Slots and Hash describe the mapping in the bootstrap config.
+const (
+	Slots = 4096
+	Hash  = "fnv1a64-fold/4096"
+)
+
+// Group returns the group that owns key, from 1 to groups.
+func Group(key string, groups int) statemachine.GroupID {
+	return statemachine.GroupID(int(slotOf(key))%groups + 1)
+}
+
+// slotOf returns the 64-bit FNV-1a hash of the key's hash tag, XOR-folded to 32
+// bits, modulo Slots.
+func slotOf(key string) uint32 {
+	h := fnv.New64a()
+	h.Write([]byte(tagOf(key)))
+	sum := h.Sum64()
+	return uint32(sum^sum>>32) % Slots
+}
+
+// tagOf returns the bytes between the first "{" and the next "}", or the whole
+// key if there are none. This is the hash tag rule of Redis Cluster.
+func tagOf(key string) string {
+	_, rest, _ := strings.Cut(key, "{")
+	if tag, _, ok := strings.Cut(rest, "}"); ok && tag != "" {
+		return tag
+	}
+	return key
+}

@@ -1,0 +1,203 @@
+package coordinator
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator/internal/admission"
+	"github.com/palisade-go/palisade/coordinator/internal/diskspace"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/host"
+	"github.com/palisade-go/palisade/coordinator/internal/identity"
+	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/transport"
+)
+
+// Open starts a node with a replica of every group. It does not wait for other
+// nodes; use [Coordinator.WaitReady] for that. ctx applies only to startup. The
+// caller must eventually call Shutdown or Close.
+//
+// If Open fails, it leaves nothing running and unlocks the data directory.
+// Common causes are:
+//   - [ErrInvalid]: cfg is invalid. The error lists every problem.
+//   - [ErrDiskSpace]: less than [MinFreeDiskBytes] is free.
+//   - [ErrDirectoryInUse], [ErrDirectoryFormat], [ErrDirectoryCorrupt] or
+//     [*MismatchError]: the data directory cannot be used.
+//   - [transport.ErrAddressInUse]: the listen address is taken.
+func Open(ctx context.Context, cfg Config) (*Coordinator, error) {
+	if err := checkContext(ctx, "Open"); err != nil {
+		return nil, err
+	}
+	cfg = cfg.withDefaults()
+	if err := cfg.validate(); err != nil {
+		return nil, err
+	}
+	c := newCoordinator(cfg, hooks.From(ctx))
+	h, err := host.Open(ctx, c.hostConfig())
+	if err == nil {
+		if err = c.start(h, h); err != nil {
+			err = errors.Join(err, h.Close())
+		}
+	}
+	if err != nil {
+		c.events.close()
+		return nil, &Error{"Open", "", OutcomeNotApplied, publicError(err)}
+	}
+	if c.env.OnOpen != nil {
+		c.env.OnOpen(h.Controls(func() error { return c.close(false) }))
+	}
+	return c, nil
+}
+
+func (c *Coordinator) hostConfig() host.Config {
+	peers := make(map[statemachine.NodeID]string, len(c.cfg.Peers))
+	for id, address := range c.cfg.Peers {
+		peers[statemachine.NodeID(id)] = address
+	}
+	return host.Config{
+		Dir:             c.cfg.Dir,
+		Cluster:         c.cfg.Cluster,
+		Node:            statemachine.NodeID(c.cfg.NodeID),
+		Peers:           peers,
+		Listen:          c.cfg.Listen,
+		TLS:             c.cfg.TLS,
+		Groups:          c.cfg.Groups,
+		Epoch:           c.cfg.Epoch,
+		ElectionTimeout: c.cfg.ElectionTimeout,
+		Logger:          c.events.logger,
+		Env:             c.env,
+		WrapRejection:   peerRejectedError,
+	}
+}
+
+// MaxCloseDuration returns an upper bound on the duration of Close: 3 election
+// timeouts plus 30 seconds, plus 1 second if Logger or Observers is set. Close
+// normally takes well under a second.
+//
+// Use it to choose a supervisor's kill timeout. In Kubernetes:
+//
+//	terminationGracePeriodSeconds > preStop + longest lock hold + MaxCloseDuration
+func (c Config) MaxCloseDuration() time.Duration {
+	c = c.withDefaults()
+	d := c.closeSessionTimeout() + c.resignTimeout() + host.CloseTimeout
+	if c.Logger != nil || len(c.Observers) > 0 {
+		d += flushTimeout
+	}
+	return d
+}
+
+// Free space thresholds for the file system that contains Config.Dir.
+const (
+	// MinFreeDiskBytes is the free space that a node needs. Below it, Open fails,
+	// and a running node transfers its leaderships and rejects new requests with
+	// ErrDiskSpace. Existing leases and queued requests are not affected.
+	//
+	// The node keeps replicating the log. If the disk fills completely, the
+	// process panics; committed data is not lost.
+	MinFreeDiskBytes = diskspace.MinFreeBytes
+
+	// ResumeFreeDiskBytes is the free space at which a node that was low on space
+	// accepts requests again.
+	ResumeFreeDiskBytes = diskspace.ResumeFreeBytes
+)
+
+// Errors concerning the data directory.
+var (
+	// ErrDiskSpace means that the node is low on disk space. The error is also a
+	// *DiskSpaceError. On a running node it also matches ErrUnavailable, because
+	// the node recovers when space is freed.
+	ErrDiskSpace = diskspace.ErrLow
+
+	// ErrDirectoryInUse means that another Coordinator, in this process or another
+	// one, has the directory open.
+	ErrDirectoryInUse = identity.ErrInUse
+
+	// ErrDirectoryFormat means that the directory was written by an incompatible
+	// version of this library.
+	ErrDirectoryFormat = identity.ErrFormat
+
+	// ErrDirectoryCorrupt means that part of the directory is missing or
+	// unreadable. Open does not reinitialize it, because a node that has lost its
+	// Raft state could vote twice in one term.
+	ErrDirectoryCorrupt = identity.ErrCorrupt
+)
+
+// DiskSpaceError provides the details of [ErrDiskSpace].
+type DiskSpaceError struct {
+	Dir         string
+	FreeBytes   uint64
+	NeededBytes uint64 // MinFreeDiskBytes in Open, ResumeFreeDiskBytes afterwards
+}
+
+func (e *DiskSpaceError) Error() string { return (*diskspace.Error)(e).Error() }
+
+// Is reports whether target is [ErrDiskSpace].
+func (e *DiskSpaceError) Is(target error) bool { return target == ErrDiskSpace }
+
+// MismatchError reports that an immutable setting, such as NodeID or Groups,
+// differs from the value stored in the data directory.
+type MismatchError struct {
+	Dir        string
+	Field      string
+	Stored     string
+	Configured string
+}
+
+func (e *MismatchError) Error() string { return (*identity.MismatchError)(e).Error() }
+
+// Is matches [ErrDirectoryFormat] if the setting is built into the library
+// rather than taken from Config.
+func (e *MismatchError) Is(target error) bool { return (*identity.MismatchError)(e).Is(target) }
+
+// publicError replaces internal error types with their public equivalents.
+func publicError(err error) error {
+	if err == nil {
+		return nil
+	}
+	var (
+		disk     *diskspace.Error
+		mismatch *identity.MismatchError
+	)
+	switch {
+	case errors.As(err, &disk):
+		return (*DiskSpaceError)(disk)
+	case errors.As(err, &mismatch):
+		return (*MismatchError)(mismatch)
+	case errors.Is(err, host.ErrInvalid):
+		return fmt.Errorf("%w: %w", ErrInvalid, err)
+	}
+	return err
+}
+
+// rejections maps handshake rejection codes to public reasons and advice.
+var rejections = map[transport.Code]struct {
+	reason RejectReason
+	advice string
+}{
+	admission.CodeDirectory: {RejectDirectory, "start the node with its original data directory; a lost directory cannot be replaced. " +
+		"If the cluster never bootstrapped (Status.Admitted is false on every node), empty all directories and start again"},
+	admission.CodeStaleDataDir:  {RejectStaleDataDir, "start the node with its latest data directory; a backup cannot be used"},
+	admission.CodeDuplicateNode: {RejectDuplicateNode, "stop one of the two processes and remove the copied directory"},
+	admission.CodeAddress:       {RejectAddress, "correct Peers, or wait until the name resolves to the right host"},
+	admission.CodeUnknownPeer:   {RejectCluster, "correct Peers and NodeID"},
+	admission.CodeFailed:        {RejectPeerFailed, "check the peer's log and restart it with its original data directory"},
+	admission.CodeStorage:       {RejectStorage, "check the rejecting node's log; its disk may be full or faulty"},
+	transport.CodeCluster:       {RejectCluster, "use the same Cluster, Groups, Epoch and peer IDs on all nodes; they are fixed when a data directory is created"},
+	transport.CodeCertificate:   {RejectCertificate, "check that both certificates are signed by a trusted CA and have not expired"},
+	transport.CodeIdentity:      {RejectIdentity, "give each node a certificate whose URI matches its Cluster and NodeID; see transport.NodeURI"},
+	transport.CodeProtocol:      {RejectProtocol, "upgrade the older node"},
+	transport.CodeHandshake:     {RejectHandshake, "check the address, and that TLS is enabled on all nodes or on none"},
+}
+
+func peerRejectedError(r *transport.RejectedError) error {
+	e := &PeerRejectedError{
+		Peer: NodeID(r.Peer.Node), Address: r.Peer.Address, ByPeer: r.ByPeer,
+		Reason: RejectOther, Detail: r.Reason, Advice: "check the logs of both nodes",
+	}
+	if known, ok := rejections[r.Code]; ok {
+		e.Reason, e.Advice = known.reason, known.advice
+	}
+	return e
+}

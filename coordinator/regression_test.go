@@ -1,0 +1,91 @@
+package coordinator_test
+
+import (
+	"context"
+	"log/slog"
+	"runtime"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/internal/testutil"
+)
+
+func TestLease_SurvivesGarbageCollection(t *testing.T) {
+	var logs testutil.Buffer
+	c := locktest.New(t, 1, locktest.WithLogger(slog.New(slog.NewTextHandler(&logs, nil)))).Node(1).Coordinator()
+	lease, err := c.Acquire(t.Context(), "dropped", coordinator.WithTTL(time.Hour))
+	require.NoError(t, err)
+	tok := lease.Token()
+
+	require.Eventually(t, func() bool {
+		runtime.GC()
+		return strings.Contains(logs.String(), "key=dropped")
+	}, time.Minute, 10*time.Millisecond, "leak was not logged")
+
+	_, err = c.TryAcquire(t.Context(), "dropped")
+	var locked *coordinator.LockedError
+	require.ErrorAs(t, err, &locked)
+	require.Equal(t, tok, locked.Holders[0].Token)
+}
+
+// fullPipe blocks writes from the time full is set until drained is closed.
+type fullPipe struct {
+	full, blocked atomic.Bool
+	drained       <-chan struct{}
+}
+
+func (p *fullPipe) Write(b []byte) (int, error) {
+	if p.full.Load() {
+		p.blocked.Store(true)
+		<-p.drained
+	}
+	return len(b), nil
+}
+
+// The leader loop logs when it detects a pause, and it also proposes expiries.
+func TestLogger_BlockedHandlerDoesNotStallExpiry(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	defer cancel()
+	pipe := &fullPipe{drained: t.Context().Done()}
+	c := locktest.New(t, 3, locktest.WithLogger(slog.New(slog.NewTextHandler(pipe, nil))))
+	require.NoError(t, c.MoveLeader(ctx, "key", 1))
+	lease, err := c.Node(2).Coordinator().Acquire(ctx, "key")
+	require.NoError(t, err)
+
+	pipe.full.Store(true)
+	require.Eventually(t, func() bool {
+		c.Node(1).Clock().Advance(6 * time.Second)
+		return pipe.blocked.Load()
+	}, time.Minute, 100*time.Millisecond)
+	c.Node(2).Kill()
+
+	next, err := c.Node(3).Coordinator().Acquire(ctx, "key")
+	require.NoError(t, err)
+	require.Greater(t, next.Token(), lease.Token())
+	c.Node(1).Close()
+}
+
+func TestClose_TransfersLeadershipToReachableMember(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	c := locktest.New(t, 5, locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
+		cfg.Groups, cfg.ElectionTimeout = 1, time.Second
+	}))
+	require.NoError(t, c.MoveLeader(ctx, "key", 1))
+	leader := c.Node(1).Coordinator()
+
+	c.Node(3).Kill()
+	c.Node(1).Close()
+
+	// Node 1 sends heartbeats until it stops, so it can only have seen a new
+	// leader through a transfer.
+	require.Contains(t, []coordinator.NodeID{2, 4, 5}, leader.Status().Groups[0].Leader)
+}

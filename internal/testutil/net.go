@@ -1,0 +1,92 @@
+package testutil
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"os"
+	"syscall"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// These ports are below the ephemeral range, so an outgoing connection cannot
+// take the port of a stopped node.
+const (
+	minPort     = 10_000
+	maxPort     = 30_000
+	maxAttempts = 100
+	blockSize   = 32
+)
+
+// ReserveAddrs returns count unused loopback addresses with consecutive ports.
+// They stay reserved against other calls, in any process, until the test ends.
+func ReserveAddrs(t testing.TB, count int) []string {
+	t.Helper()
+	require.Less(t, count, blockSize)
+	var last error
+	for range maxAttempts {
+		first := minPort + blockSize*rand.IntN((maxPort-minPort)/blockSize)
+		// A listener on the block's first port reserves the whole block.
+		guard, err := net.Listen("tcp", loopback(first))
+		if err != nil {
+			last = err
+			continue
+		}
+		addresses, err := free(first+1, count)
+		if err == nil {
+			t.Cleanup(func() { _ = guard.Close() })
+			return addresses
+		}
+		last = err
+		_ = guard.Close()
+	}
+	require.NoError(t, last, "no free ports after %d tries", maxAttempts)
+	return nil
+}
+
+// free returns count consecutive addresses, or an error if any is in use.
+func free(first, count int) (addresses []string, err error) {
+	for port := first; port < first+count; port++ {
+		listener, err := net.Listen("tcp", loopback(port))
+		if err != nil {
+			return nil, err
+		}
+		_ = listener.Close()
+		addresses = append(addresses, loopback(port))
+	}
+	return addresses, nil
+}
+
+func loopback(port int) string { return fmt.Sprintf("127.0.0.1:%d", port) }
+
+// SocketPair returns a connection and its other end as a file for a child process
+// to inherit. Close the file after starting the child.
+func SocketPair() (net.Conn, *os.File, error) {
+	syscall.ForkLock.RLock()
+	fds, err := syscall.Socketpair(syscall.AF_UNIX, syscall.SOCK_STREAM, 0)
+	if err == nil {
+		syscall.CloseOnExec(fds[0])
+		syscall.CloseOnExec(fds[1])
+	}
+	syscall.ForkLock.RUnlock()
+	if err != nil {
+		return nil, nil, err
+	}
+	child := os.NewFile(uintptr(fds[1]), "socket pair")
+	conn, err := InheritedConn(uintptr(fds[0]))
+	if err != nil {
+		return nil, nil, errors.Join(err, child.Close())
+	}
+	return conn, child, nil
+}
+
+// InheritedConn converts an inherited file descriptor to a connection and closes
+// the descriptor.
+func InheritedConn(fd uintptr) (net.Conn, error) {
+	f := os.NewFile(fd, "inherited")
+	conn, err := net.FileConn(f)
+	return conn, errors.Join(err, f.Close())
+}
