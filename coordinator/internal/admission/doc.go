@@ -1,41 +1,35 @@
-// Package admission decides which other nodes this node exchanges Raft
-// messages with, and when it may begin.
+// Package admission decides which peers a node may exchange Raft messages with.
+// Package transport performs the handshake itself.
 //
-// Raft is safe as long as a node remembers its votes and its log. A member
-// that came back with an empty directory, or with an older copy of its own,
-// has forgotten some: together with a minority it could elect a leader that
-// lacks what was acknowledged. So every node remembers of each peer which
-// directory it came with and its newest start (identity.Peers, on disk before
-// it says yes), and refuses another directory and an older start.
+// Raft is safe only if nodes remember their votes and logs. A member that
+// restarts with an empty data directory, or with an old copy, could help a
+// minority elect a leader that lacks committed entries. Each node therefore
+// records every peer's directory ID and latest incarnation in identity.Peers, and
+// rejects a different directory or an older incarnation.
 //
-// A peer that never met the lost directory could not tell. So a directory is
-// blank at its birth, and stays silent (nothing is sent, what comes is
-// dropped) until every peer has said yes to it:
+// A peer that never saw the lost directory cannot detect the loss. A node with a
+// new directory therefore neither sends nor receives Raft messages until every
+// peer has accepted it:
 //
-//	          every peer said yes, on disk
-//	blank --------------------------------> admitted
-//	  |                                        |
-//	  |  a peer has met another directory      |  a peer has met a newer start
-//	  v  or start of this node                 v  or another directory
-//	failed                                   failed    (no frame passes any more)
+//	new ---- accepted by every peer ----> admitted
+//	 |                                       |
+//	 +--------- permanently rejected --------+----> stopped
 //
-// Invariants:
+// # Invariants
 //
-//  1. A yes is given only after what was met is on disk.
-//  2. A directory that was ever admitted was met by every peer. So a member
-//     that lost it is refused by every one of them, for ever.
-//  3. Frames pass only between an admitted node and the newest start of a peer.
+//  1. A node accepts a peer only after the peer's record is durable.
+//  2. Every peer has a record of an admitted directory, so every peer rejects a
+//     member that has lost it.
+//  3. An admitted node receives frames only from a peer's latest incarnation.
 //
-// What it can't see:
+// # Limitations
 //
-//   - a copy of a directory that was taken while its node ran, as a snapshot of
-//     a volume is: it counts as the node's next start;
-//   - an older copy, by a peer that never met the later starts. So every peer
-//     is greeted at every start, and again now and then;
-//   - two processes from copies of one directory in two halves of a partition;
-//   - a virtual machine that is set back and goes on without a new start of
-//     the process.
+// Admission cannot detect:
 //
-// Package coordinator is the only caller. The handshake itself is package
-// transport's.
+//   - a copy taken while the node was running, such as a volume snapshot, which
+//     looks like the next incarnation;
+//   - an old copy, if the peer never saw a later incarnation (nodes probe all
+//     peers at startup and periodically to make this unlikely);
+//   - two copies of a directory that run on opposite sides of a partition;
+//   - a virtual machine that is rolled back without restarting the process.
 package admission

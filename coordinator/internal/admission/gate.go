@@ -15,63 +15,87 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-// Config is what a Gate needs. All of it is required.
+// Handshake rejection codes, in addition to those of package transport. They are
+// part of the wire format and must not be renumbered.
+const (
+	// CodeDirectory means that the node previously used a different data directory.
+	CodeDirectory transport.Code = 257
+	// CodeStaleDataDir means that the node runs from an outdated copy of its data
+	// directory.
+	CodeStaleDataDir transport.Code = 258
+	// CodeDuplicateNode means that another process runs from a copy of the data
+	// directory.
+	CodeDuplicateNode transport.Code = 259
+	// CodeAddress means that a member's address leads to a different node.
+	CodeAddress transport.Code = 260
+	// CodeUnknownPeer means that the node is not a member.
+	CodeUnknownPeer transport.Code = 261
+	// CodeStorage means that the rejecting node could not persist its peer record.
+	CodeStorage transport.Code = 262
+	// CodeFailed means that the rejecting node has stopped or is closing.
+	CodeFailed transport.Code = 263
+)
+
+// isPermanent reports whether a rejection with this code stops the rejected node.
+func isPermanent(code transport.Code) bool {
+	return code == CodeDirectory || code == CodeStaleDataDir || code == CodeDuplicateNode
+}
+
+// Config configures a Gate. All fields are required.
 type Config struct {
-	// Self is what this node says of itself.
+	// Self identifies this node in handshakes.
 	Self transport.Hello
-	// Addresses are where the members are reached, this node too. No two are
-	// the same.
+	// Addresses holds the distinct addresses of all members, including this node.
 	Addresses map[statemachine.NodeID]string
-	// Peers is where those met are noted.
+	// Peers persists the peer records.
 	Peers *identity.Peers
-	// RetryInterval is the time after which a peer is greeted again that did not say
-	// yes, and Again after which one is that did.
+	// RetryInterval is the delay after a failed probe, and ProbeInterval the delay
+	// after a successful one.
 	RetryInterval, ProbeInterval time.Duration
-	// Explain says for people why one of two nodes refuses the other.
+	// Explain converts a rejection into an error for the log.
 	Explain func(*transport.RejectedError) error
-	// Logger is told when what a peer says changes, and of peers that are not
-	// reached for long.
+	// Logger receives changes in peer connectivity. It must not block.
 	Logger *slog.Logger
-	// Fail is called when a peer has refused this node for ever, at most once.
+	// Fail is called at most once, when a peer rejects this node permanently.
 	Fail func(*transport.RejectedError)
 }
 
-// Gate is the admission of one node. It is safe for concurrent use.
+// Gate enforces admission for one node. It is safe for concurrent use.
 type Gate struct {
 	cfg    Config
 	nodeAt map[string]statemachine.NodeID // by address
 
-	admitted chan struct{} // closed when frames may pass; by New or open
-	failed   chan struct{} // closed when this node takes no part any more; by Stop
+	admitted chan struct{} // closed once every peer has accepted this node
+	stopped  chan struct{} // closed by Stop
 	stop     sync.Once
 
 	mu    sync.Mutex
 	peers map[statemachine.NodeID]*peer // all but this node
 }
 
-// peer is how this node stands with another.
+// peer is the connectivity state of another member.
 type peer struct {
-	agreed  bool      // it said yes to the last dial
-	problem error     // of the last dial; nil if agreed, or before the first
-	since   time.Time // when dials began to fail; zero if they don't
-	told    bool      // that they do was logged
-	calls   string    // what it called its own address when it last dialled
-	address string    // what Addresses has for it
+	accepted   bool      // the last dial succeeded
+	err        error     // error of the last dial
+	since      time.Time // when dials began to fail, or zero
+	logged     bool      // the failure has been logged
+	advertised string    // address that the peer last advertised
+	address    string    // configured address
 }
 
-// because adds to why a peer was not reached, if it was not, what may be behind
-// it: it has another address for itself than this node has. Gate.mu is held.
-func (p *peer) because(err error) error {
-	if err == nil || p.calls == "" || p.calls == p.address {
+// annotate adds the peer's advertised address to a dial error if it differs from
+// the configured one. The caller holds Gate.mu.
+func (p *peer) annotate(err error) error {
+	if err == nil || p.advertised == "" || p.advertised == p.address {
 		return err
 	}
-	return fmt.Errorf("%w (it calls its own address %s)", err, p.calls)
+	return fmt.Errorf("%w (peer advertises address %s)", err, p.advertised)
 }
 
-// New returns the gate of a node. An admitted directory's is open.
+// New returns a Gate. It starts open if the directory was admitted earlier.
 func New(cfg Config) *Gate {
 	g := &Gate{
-		cfg: cfg, nodeAt: map[string]statemachine.NodeID{}, admitted: make(chan struct{}), failed: make(chan struct{}),
+		cfg: cfg, nodeAt: map[string]statemachine.NodeID{}, admitted: make(chan struct{}), stopped: make(chan struct{}),
 		peers: map[statemachine.NodeID]*peer{},
 	}
 	for node, address := range cfg.Addresses {
@@ -86,18 +110,17 @@ func New(cfg Config) *Gate {
 	return g
 }
 
-// Endpoint returns this node for a transport.
+// Endpoint returns this node's transport endpoint, which checks peers during the
+// handshake.
 func (g *Gate) Endpoint() transport.Endpoint {
 	return transport.Endpoint{Self: g.cfg.Self, Admit: g.admit}
 }
 
-// Admitted reports whether frames may pass.
+// Admitted reports whether every peer has accepted this node's directory.
 func (g *Gate) Admitted() bool { return isClosed(g.admitted) }
 
-// hasFailed reports whether this node takes no part any more, because a peer
-// has refused it for ever or it has stopped by itself: nothing is dialled,
-// sent, received or admitted.
-func (g *Gate) hasFailed() bool { return isClosed(g.failed) }
+// isStopped reports whether Stop has been called.
+func (g *Gate) isStopped() bool { return isClosed(g.stopped) }
 
 func isClosed(c <-chan struct{}) bool {
 	select {
@@ -108,92 +131,91 @@ func isClosed(c <-chan struct{}) bool {
 	}
 }
 
-// admit judges a peer whose certificate and cluster are in order. It notes
-// what it met before it says yes.
+// admit checks a peer whose certificate and cluster ID the transport has
+// verified. It persists the peer's record before accepting it.
 func (g *Gate) admit(p transport.Peer) error {
 	node := statemachine.NodeID(p.Node)
 	if expected, known := g.nodeAt[p.Address]; !p.Accepted && known && expected != node {
-		return refuse(CodeAddress, "at %s, the address of node %d, there is node %d", p.Address, expected, node)
+		return reject(CodeAddress, "address %s of node %d leads to node %d", p.Address, expected, node)
 	}
 	if g.peers[node] == nil {
 		if p.Node == g.cfg.Self.Node {
-			return g.sameNode(p)
+			return g.rejectOwnID(p)
 		}
-		return refuse(CodeUnknownPeer, "node %d is not a member", node)
+		return reject(CodeUnknownPeer, "node %d is not a member", node)
 	}
-	if g.hasFailed() {
-		return refuse(CodeFailed, "node %d takes no part: a peer has refused it for ever", g.cfg.Self.Node)
+	if g.isStopped() {
+		return reject(CodeFailed, "node %d has stopped permanently", g.cfg.Self.Node)
 	}
 	if p.Accepted {
 		g.mu.Lock()
-		g.peers[node].calls = p.Address
+		g.peers[node].advertised = p.Address
 		g.mu.Unlock()
 	}
-	met := acquaintance(p)
-	err := g.cfg.Peers.Record(node, met, func(before identity.PeerRecord, known bool) error {
+	record := peerRecord(p)
+	err := g.cfg.Peers.Record(node, record, func(before identity.PeerRecord, known bool) error {
 		if !known {
 			return nil
 		}
-		return follows(node, before, met)
+		return checkRecord(node, before, record)
 	})
-	var refused *transport.RejectedError
+	var rejected *transport.RejectedError
 	switch {
 	case errors.Is(err, identity.ErrClosed):
-		return refuse(CodeFailed, "node %d is closing", g.cfg.Self.Node)
-	case err != nil && !errors.As(err, &refused):
-		g.cfg.Logger.Error("whom this node met can't be written down", "peer", node, "err", err)
-		return refuse(CodeStorage, "this node can't write down whom it met: %w", err)
+		return reject(CodeFailed, "node %d is closing", g.cfg.Self.Node)
+	case err != nil && !errors.As(err, &rejected):
+		g.cfg.Logger.Error("cannot persist peer record", "peer", node, "err", err)
+		return reject(CodeStorage, "cannot persist peer record: %w", err)
 	}
 	return err
 }
 
-// sameNode refuses one that says it is this node: this very process, reached
-// under a peer's address, or another.
-func (g *Gate) sameNode(p transport.Peer) error {
+// rejectOwnID rejects a peer that has this node's ID. It may be this process,
+// reached through a peer's address.
+func (g *Gate) rejectOwnID(p transport.Peer) error {
 	self := g.cfg.Self
 	switch {
 	case p.BootID == self.BootID:
-		return refuse(CodeAddress, "node %d has reached itself", self.Node)
+		return reject(CodeAddress, "node %d connected to itself", self.Node)
 	case p.Directory != self.Directory:
-		return refuse(CodeAddress, "here is node %d already, with another directory", self.Node)
+		return reject(CodeAddress, "node %d is already running here with a different data directory", self.Node)
 	}
-	return refuse(CodeDuplicateNode, "here is node %d already: two run from copies of one directory", self.Node)
+	return reject(CodeDuplicateNode, "node %d is already running here from a copy of the same data directory", self.Node)
 }
 
-// follows says whether a start of a node may come after the newest that was
-// met.
-func follows(node statemachine.NodeID, before, now identity.PeerRecord) error {
+// checkRecord verifies that a peer's current identity is consistent with its
+// stored record.
+func checkRecord(node statemachine.NodeID, before, now identity.PeerRecord) error {
 	switch {
 	case now.Directory != before.Directory:
-		return refuse(CodeDirectory, "node %d came with directory %s before, now with %s", node, before.Directory, now.Directory)
+		return reject(CodeDirectory, "node %d changed its data directory from %s to %s", node, before.Directory, now.Directory)
 	case now.Incarnation < before.Incarnation:
-		return refuse(CodeStaleDataDir, "start %d of node %d was met, this is start %d: it runs from an older copy of its directory",
-			before.Incarnation, node, now.Incarnation)
+		return reject(CodeStaleDataDir, "node %d runs from an old copy of its data directory: incarnation %d is older than %d",
+			node, now.Incarnation, before.Incarnation)
 	case now.Incarnation == before.Incarnation && now.BootID != before.BootID:
-		return refuse(CodeDuplicateNode, "start %d of node %d was met in another process: two run from copies of one directory",
+		return reject(CodeDuplicateNode, "incarnation %d of node %d was used by another process with a copy of the same data directory",
 			before.Incarnation, node)
 	}
 	return nil
 }
 
-func refuse(code transport.Code, format string, args ...any) error {
+func reject(code transport.Code, format string, args ...any) error {
 	err := fmt.Errorf(format, args...)
 	return &transport.RejectedError{Code: code, Reason: err.Error(), Err: err}
 }
 
-// current returns an error unless a frame comes from the newest start of a
-// peer.
-func (g *Gate) current(from transport.Peer) error {
-	met, known := g.cfg.Peers.Lookup(statemachine.NodeID(from.Node))
-	if !known || met.BootID != from.BootID || met.Directory != from.Directory {
-		return fmt.Errorf("admission: %s has been followed by a newer start", from)
+// checkCurrent returns an error unless from is the peer's latest incarnation.
+func (g *Gate) checkCurrent(from transport.Peer) error {
+	record, known := g.cfg.Peers.Lookup(statemachine.NodeID(from.Node))
+	if !known || record.BootID != from.BootID || record.Directory != from.Directory {
+		return fmt.Errorf("admission: %s superseded by a newer incarnation", from)
 	}
 	return nil
 }
 
-// dialled notes what came of a dial, and logs it if it is news. One that its
-// caller gave up tells nothing.
-func (g *Gate) dialled(address string, err error) {
+// recordDial records the result of a dial and logs changes. It ignores a canceled
+// dial, which says nothing about the peer.
+func (g *Gate) recordDial(address string, err error) {
 	if errors.Is(err, context.Canceled) {
 		return
 	}
@@ -204,65 +226,64 @@ func (g *Gate) dialled(address string, err error) {
 		return
 	}
 	before := *p
-	p.agreed, p.problem = err == nil, err
+	p.accepted, p.err = err == nil, err
 	switch {
 	case err == nil:
-		p.since, p.told = time.Time{}, false
-	case before.problem == nil:
+		p.since, p.logged = time.Time{}, false
+	case before.err == nil:
 		p.since = time.Now()
 	}
-	var was, refused *transport.RejectedError
-	wasRefused, isRefused := errors.As(before.problem, &was), errors.As(err, &refused)
-	silent := err != nil && !isRefused && !p.told && time.Since(p.since) >= maxSilent
-	p.told = p.told || silent || isRefused
-	reason := p.because(err)
+	var was, rejected *transport.RejectedError
+	wasRejected, isRejected := errors.As(before.err, &was), errors.As(err, &rejected)
+	unreachable := err != nil && !isRejected && !p.logged && time.Since(p.since) >= unreachableLogDelay
+	p.logged = p.logged || unreachable || isRejected
+	reason := p.annotate(err)
 	g.mu.Unlock()
 
 	log := g.cfg.Logger.With("peer", g.nodeAt[address], "address", address)
 	switch {
-	case isRefused && !(wasRefused && was.Code == refused.Code && was.ByPeer == refused.ByPeer):
-		log.Warn("this node and a peer do not talk to one another", "err", g.cfg.Explain(refused))
-	case silent:
+	case isRejected && (!wasRejected || was.Code != rejected.Code || was.ByPeer != rejected.ByPeer):
+		log.Warn("peer handshake rejected", "err", g.cfg.Explain(rejected))
+	case unreachable:
 		if !g.cfg.Peers.Admitted() {
-			reason = fmt.Errorf("%w; a new node begins when it has met all its peers", reason)
+			reason = fmt.Errorf("%w; a new node must reach all peers before it can start", reason)
 		}
-		log.Warn("a peer is not reached", "err", reason)
-	case err == nil && before.told:
-		log.Info("this node and a peer talk to one another again")
+		log.Warn("peer unreachable", "err", reason)
+	case err == nil && before.logged:
+		log.Info("peer connection restored")
 	}
-	if isRefused && refused.ByPeer && final(refused.Code) && g.counts(refused.Peer) && g.Stop() {
-		g.cfg.Fail(refused)
+	if isRejected && rejected.ByPeer && isPermanent(rejected.Code) && g.trusts(rejected.Peer) && g.Stop() {
+		g.cfg.Fail(rejected)
 	}
 }
 
-// Stop ends this node's part, for ever: no frame passes from now on. It reports
-// whether it was the first. Links end at their next frame.
+// Stop permanently blocks all Raft traffic to and from this node. Open
+// connections fail on their next frame. Stop reports whether this was the first
+// call.
 func (g *Gate) Stop() (first bool) {
 	g.stop.Do(func() {
-		close(g.failed)
+		close(g.stopped)
 		first = true
 	})
 	return first
 }
 
-// maxSilent is for how long a peer may not be reached before that is logged: a
-// restart takes less, as a rule.
-const maxSilent = 10 * time.Second
+// unreachableLogDelay keeps a normal restart of a peer from being logged.
+const unreachableLogDelay = 10 * time.Second
 
-// counts reports whether a peer's refusal for ever counts. One that is not who
-// was dialled, that lost its directory, or that runs from an older copy lacks
-// the memory for it: it must not stop a node that is in order.
-func (g *Gate) counts(p transport.Peer) bool {
+// trusts reports whether a permanent rejection by p should stop this node. A peer
+// at the wrong address, or with a lost or outdated directory, has unreliable
+// records and must not stop a healthy node.
+func (g *Gate) trusts(p transport.Peer) bool {
 	node := statemachine.NodeID(p.Node)
 	if node != g.nodeAt[p.Address] {
 		return false
 	}
 	before, known := g.cfg.Peers.Lookup(node)
-	return !known || follows(node, before, acquaintance(p)) == nil
+	return !known || checkRecord(node, before, peerRecord(p)) == nil
 }
 
-// acquaintance is what is remembered of a peer.
-func acquaintance(p transport.Peer) identity.PeerRecord {
+func peerRecord(p transport.Peer) identity.PeerRecord {
 	return identity.PeerRecord{Directory: p.Directory, Incarnation: statemachine.Incarnation(p.Incarnation), BootID: p.BootID}
 }
 
@@ -271,28 +292,26 @@ func (g *Gate) Unreachable(node statemachine.NodeID) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	p := g.peers[node]
-	return p != nil && p.problem != nil
+	return p != nil && p.err != nil
 }
 
-// PeerState is how this node stands with a peer.
+// PeerState is the result of the last dial to a peer.
 type PeerState struct {
 	Node statemachine.NodeID
-	// Agreed: the last dial to it succeeded.
+	// Accepted is true if the last dial succeeded.
 	Accepted bool
-	// Err is what the last dial met; nil if it succeeded or there was none
-	// yet.
+	// Err is the error of the last dial. It is nil before the first dial.
 	Err error
 }
 
-// PeerStates returns how this node stands with each peer, in the order of
-// their ids.
+// PeerStates returns the state of every peer, ordered by node ID.
 func (g *Gate) PeerStates() []PeerState {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	all := make([]PeerState, 0, len(g.peers))
 	for _, node := range slices.Sorted(maps.Keys(g.peers)) {
 		p := g.peers[node]
-		all = append(all, PeerState{node, p.agreed, p.because(p.problem)})
+		all = append(all, PeerState{node, p.accepted, p.annotate(p.err)})
 	}
 	return all
 }

@@ -7,37 +7,36 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// System is the clock of the machine: CLOCK_BOOTTIME on Linux, which goes on
-// while the machine is suspended, unlike the runtime's monotonic clock.
+// System is the system clock. On Linux it is CLOCK_BOOTTIME, which keeps running
+// during a suspend, unlike the runtime's monotonic clock.
 type System struct{}
 
 // Now implements Clock.
 func (System) Now() Instant { return system.now() }
 
-var system = boottime{ask: askKernel, read: runtimeSince(time.Now())}
+var system = boottime{syscall: readKernel, read: runtimeSince(time.Now())}
 
-// askKernel reads CLOCK_BOOTTIME by a system call: Go has no other way to it.
-func askKernel() time.Duration {
+// readKernel reads CLOCK_BOOTTIME, which requires a system call in Go.
+func readKernel() time.Duration {
 	var ts unix.Timespec
-	// The call can only fail for a clock id that the kernel does not know;
-	// CLOCK_BOOTTIME is there since Linux 2.6.39, older than Go supports.
+	// The call fails only for an unknown clock ID. CLOCK_BOOTTIME was added in Linux
+	// 2.6.39, before the oldest kernel that Go supports.
 	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &ts); err != nil {
 		panic("clock: CLOCK_BOOTTIME: " + err.Error())
 	}
 	return time.Duration(ts.Nano())
 }
 
-// reading is what the runtime's clocks showed, which it reads without a system call.
-// monotonic is 0 or less where there is no such clock: see runtimeSince.
+// reading holds the values of the runtime's clocks, which need no system call.
+// The monotonic value is not positive if that clock is unavailable.
 type reading struct{ monotonic, wall time.Duration }
 
 // shift is how far the wall clock is ahead of the monotonic one.
 func (r reading) shift() time.Duration { return r.wall - r.monotonic }
 
-// runtimeSince reads the runtime's clocks, the monotonic one since a time that was
-// taken from time.Now. There is no monotonic clock in a time that was taken while the
-// wall clock showed a year before 1885 or after 2157, nor inside a bubble of
-// testing/synctest, where it is the year 2000.
+// runtimeSince returns a function that reads the runtime's clocks, with monotonic
+// time measured from start. There is no monotonic reading if the wall clock is
+// outside the years 1885 to 2157, or inside a testing/synctest bubble.
 func runtimeSince(start time.Time) func() reading {
 	if start == start.Round(0) {
 		return func() reading { return reading{} }
@@ -48,68 +47,67 @@ func runtimeSince(start time.Time) func() reading {
 	}
 }
 
-// boottime tells CLOCK_BOOTTIME, mostly without a system call, which takes more
-// than ten times as long as a look at the runtime's clocks.
+// boottime derives CLOCK_BOOTTIME from the runtime's clocks. It avoids most
+// system calls, which take more than ten times as long.
 //
-// CLOCK_BOOTTIME is ahead of the monotonic clock by the time that the machine was
-// suspended. When that grows, the kernel moves the wall clock by as much in the
-// same step. So a distance that was seen once holds for as long as the wall clock
-// has not moved against the monotonic one. What else moves it, somebody who sets
-// it, costs a system call. A suspension is missed only if somebody sets the wall
-// clock back by just as much before anybody here asks for the time, and then for
-// lookAgain at most.
+// CLOCK_BOOTTIME is ahead of the monotonic clock by the total time spent
+// suspended. On resume, the kernel advances it and the wall clock in one step. A
+// cached offset is therefore valid until the wall clock shifts against the
+// monotonic clock. Setting the wall clock only causes an extra system call.
+//
+// A suspend is missed only if the wall clock is set back by the same amount
+// before the next call, and then for at most maxSampleAge.
 type boottime struct {
-	ask  func() time.Duration
-	read func() reading
-	last atomic.Pointer[look]
+	syscall func() time.Duration
+	read    func() reading
+	last    atomic.Pointer[sample]
 }
 
-// look is what was known when the kernel was last asked.
-type look struct {
-	reading // from before it was asked
-	// ahead is how far CLOCK_BOOTTIME is ahead of the monotonic clock, at least. It
-	// never shrinks, so the time never goes back.
-	ahead time.Duration
+// sample is the cached result of a system call.
+type sample struct {
+	reading // taken before the system call
+	// offset is a lower bound on CLOCK_BOOTTIME minus the monotonic clock. It never
+	// decreases, so time never goes backward.
+	offset time.Duration
 }
 
 const (
-	// lookAgain is how long a look is good, by the monotonic clock. It counts from
-	// before the kernel was asked. So it also bounds by how much the time can be behind
-	// CLOCK_BOOTTIME, when a thread is interrupted right after it has asked; else
-	// that is as much as the system call took.
-	lookAgain = 500 * time.Microsecond
-	// jitter is how far the two clocks of a reading may have moved apart: they are not
-	// read at the same moment.
+	// maxSampleAge is how long a sample is valid, measured from before the system
+	// call. It therefore also bounds the lag behind CLOCK_BOOTTIME if the sampling
+	// thread is preempted.
+	maxSampleAge = 500 * time.Microsecond
+	// jitter allows for the two clocks of a reading not being read at the same
+	// instant.
 	jitter = 20 * time.Microsecond
 )
 
 func (b *boottime) now() Instant {
-	// In this order: a reading from before the look would not show how long who looked
-	// was interrupted.
+	// Load the sample first. A reading taken before the sample would not reveal that
+	// the sampling thread was preempted.
 	l := b.last.Load()
 	now := b.read()
 	switch {
 	case now.monotonic <= 0:
-		return Instant(b.ask())
-	case l != nil && now.monotonic-l.monotonic < lookAgain && (now.shift()-l.shift()).Abs() < jitter:
-		return Instant(now.monotonic + l.ahead)
+		return Instant(b.syscall())
+	case l != nil && now.monotonic-l.monotonic < maxSampleAge && (now.shift()-l.shift()).Abs() < jitter:
+		return Instant(now.monotonic + l.offset)
 	}
-	return b.look()
+	return b.refresh()
 }
 
-// look asks the kernel.
-func (b *boottime) look() Instant {
+// refresh takes a new sample and returns the current time.
+func (b *boottime) refresh() Instant {
 	before := b.read()
-	boot := b.ask()
+	boot := b.syscall()
 	after := b.read()
 	for {
 		known := b.last.Load()
-		next := &look{before, boot - after.monotonic}
+		next := &sample{before, boot - after.monotonic}
 		if known != nil {
-			next.ahead = max(next.ahead, known.ahead)
+			next.offset = max(next.offset, known.offset)
 		}
 		if b.last.CompareAndSwap(known, next) {
-			return Instant(after.monotonic + next.ahead)
+			return Instant(after.monotonic + next.offset)
 		}
 	}
 }

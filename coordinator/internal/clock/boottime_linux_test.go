@@ -8,134 +8,133 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// kernel has clocks that go on by a little whenever one of them is read.
+// kernel simulates the system clocks, which advance slightly on every read.
 type kernel struct {
 	monotonic, suspended, set time.Duration
-	asked                     int
-	between                   func() // happens after each reading of a clock
+	syscalls                  int
+	between                   func() // called after each clock read
 }
 
-func (k *kernel) passes(d time.Duration)  { k.monotonic += d }
+func (k *kernel) advance(d time.Duration) { k.monotonic += d }
 func (k *kernel) suspend(d time.Duration) { k.suspended += d }
 func (k *kernel) boot() time.Duration     { return k.monotonic + k.suspended }
 
-func (k *kernel) ask() time.Duration {
-	k.asked++
-	k.passes(time.Microsecond)
+func (k *kernel) syscall() time.Duration {
+	k.syscalls++
+	k.advance(time.Microsecond)
 	now := k.boot()
 	k.between()
-	k.passes(time.Microsecond)
+	k.advance(time.Microsecond)
 	return now
 }
 
 func (k *kernel) read() reading {
 	wall := k.boot() + k.set
 	k.between()
-	k.passes(50 * time.Nanosecond)
+	k.advance(50 * time.Nanosecond)
 	now := reading{k.monotonic, wall}
 	k.between()
 	return now
 }
 
-// quick bounds what the calls of a kernel take that nobody interrupts.
-const quick = 10 * time.Microsecond
+// callDuration bounds the duration of a call that is not preempted.
+const callDuration = 10 * time.Microsecond
 
 func newKernel() (*kernel, *boottime) {
 	k := &kernel{monotonic: time.Hour, between: func() {}}
-	return k, &boottime{ask: k.ask, read: k.read}
+	return k, &boottime{syscall: k.syscall, read: k.read}
 }
 
-func TestTheKernelIsAskedSeldom(t *testing.T) {
+func TestBoottime_CachesSystemCall(t *testing.T) {
 	k, b := newKernel()
 	began := k.monotonic
-	for k.monotonic-began < 100*lookAgain {
+	for k.monotonic-began < 100*maxSampleAge {
 		b.now()
 	}
-	require.InDelta(t, 100, k.asked, 1, "once in lookAgain")
+	require.InDelta(t, 100, k.syscalls, 1)
 }
 
-func TestASuspensionIsSeenAtTheNextQuestion(t *testing.T) {
+func TestBoottime_DetectsSuspend(t *testing.T) {
 	k, b := newKernel()
 	b.now()
 	for _, d := range []time.Duration{time.Millisecond, time.Hour} {
 		k.suspend(d)
-		require.GreaterOrEqual(t, time.Duration(b.now()), k.boot()-quick)
+		require.GreaterOrEqual(t, time.Duration(b.now()), k.boot()-callDuration)
 	}
 }
 
-// Who suspends the machine and sets the wall clock back by as much is found out
-// when a look is no longer good.
-func TestASuspensionThatTheWallClockHidesIsSeenSoon(t *testing.T) {
+// Setting the wall clock back hides a suspend only until the sample expires.
+func TestBoottime_DetectsHiddenSuspend(t *testing.T) {
 	k, b := newKernel()
 	b.now()
 	k.suspend(time.Hour)
 	k.set -= time.Hour
-	require.Less(t, time.Duration(b.now()), k.boot()-time.Minute, "if it were seen already, lookAgain would be needless")
-	k.passes(lookAgain)
-	require.GreaterOrEqual(t, time.Duration(b.now()), k.boot()-quick)
+	require.Less(t, time.Duration(b.now()), k.boot()-time.Minute, "the suspend should still be hidden")
+	k.advance(maxSampleAge)
+	require.GreaterOrEqual(t, time.Duration(b.now()), k.boot()-callDuration)
 }
 
-// Whatever happens, and between which two steps: the time is one that CLOCK_BOOTTIME
-// had during the call, or up to lookAgain before, and it never goes back.
-func TestTheTimeIsThatOfTheCall(t *testing.T) {
+// Under any interleaving of suspends, clock changes and preemption, the result is
+// monotonic and lags CLOCK_BOOTTIME by less than maxSampleAge.
+func TestBoottime_RandomInterleavings(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
 	r := rand.New(rand.NewPCG(seed, 0))
 	k, b := newKernel()
 	var last time.Duration
-	ask := func() {
+	check := func() {
 		called, before := k.boot(), last
 		now := time.Duration(b.now())
-		require.LessOrEqual(t, now, k.boot())
-		require.Greater(t, now, called-lookAgain)
-		require.GreaterOrEqual(t, now, before, "it went back")
+		if now > k.boot() || now <= called-maxSampleAge || now < before {
+			t.Fatalf("got %v after %v in a call from %v to %v", now, before, called, k.boot())
+		}
 		last = max(last, now)
 	}
-	happens := func() {
+	randomEvent := func() {
 		switch r.IntN(50) {
 		case 0:
 			k.suspend(time.Duration(r.Int64N(int64(time.Hour))))
 		case 1:
 			k.set += time.Duration(r.Int64N(int64(time.Hour))) - time.Hour/2
-		case 2: // the thread is interrupted
-			k.passes(time.Duration(r.Int64N(int64(2 * lookAgain))))
-		case 3: // another thread asks meanwhile
+		case 2: // the thread is preempted
+			k.advance(time.Duration(r.Int64N(int64(2 * maxSampleAge))))
+		case 3: // another thread reads the clock
 			between := k.between
 			k.between = func() {
-				if r.IntN(5) == 0 { // and is interrupted itself
-					k.passes(time.Duration(r.Int64N(int64(2 * lookAgain))))
+				if r.IntN(5) == 0 { // and is also preempted
+					k.advance(time.Duration(r.Int64N(int64(2 * maxSampleAge))))
 				}
 			}
-			ask()
+			check()
 			k.between = between
 		}
 	}
 	for range 200_000 {
-		k.passes(time.Duration(r.Int64N(int64(lookAgain / 4))))
-		k.between = happens
-		ask()
+		k.advance(time.Duration(r.Int64N(int64(maxSampleAge / 4))))
+		k.between = randomEvent
+		check()
 		k.between = func() {}
 	}
 }
 
-func TestItIsTheKernelsClock(t *testing.T) {
+func TestBoottime_MatchesKernel(t *testing.T) {
 	now := time.Now()
-	for name, start := range map[string]time.Time{"Usually": now, "StartedInAnImpossibleYear": now.Round(0)} {
+	for name, start := range map[string]time.Time{"default": now, "no monotonic clock": now.Round(0)} {
 		t.Run(name, func(t *testing.T) {
-			b := boottime{ask: askKernel, read: runtimeSince(start)}
+			b := boottime{syscall: readKernel, read: runtimeSince(start)}
 			for range 10_000 {
-				before := askKernel()
+				before := readKernel()
 				now := time.Duration(b.now())
-				require.LessOrEqual(t, now, askKernel())
-				require.Greater(t, now, before-lookAgain)
+				require.LessOrEqual(t, now, readKernel())
+				require.Greater(t, now, before-maxSampleAge)
 			}
 		})
 	}
 }
 
-// In a bubble of testing/synctest the runtime's clocks stand in the year 2000. What is
-// asked there must not spoil the time of the rest of the program.
-func TestABubbleHasTheKernelsClock(t *testing.T) {
+// In a testing/synctest bubble the runtime's clocks start in the year 2000. Reads
+// from a bubble must not corrupt the cached offset.
+func TestBoottime_SynctestBubble(t *testing.T) {
 	k, b := newKernel()
 	b.now()
 	bubble := false
@@ -153,7 +152,7 @@ func TestABubbleHasTheKernelsClock(t *testing.T) {
 }
 
 func BenchmarkNow(b *testing.B) {
-	for name, now := range map[string]func(){"System": func() { System{}.Now() }, "SystemCall": func() { askKernel() }} {
+	for name, now := range map[string]func(){"System": func() { System{}.Now() }, "SystemCall": func() { readKernel() }} {
 		b.Run(name, func(b *testing.B) {
 			b.ReportAllocs()
 			for range b.N {

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestSystemNeverGoesBack(t *testing.T) {
+func TestSystem_Monotonic(t *testing.T) {
 	last := System{}.Now()
 	for range 10_000 {
 		now := System{}.Now()
@@ -16,7 +16,7 @@ func TestSystemNeverGoesBack(t *testing.T) {
 	}
 }
 
-func TestInstantArithmetic(t *testing.T) {
+func TestInstant_Arithmetic(t *testing.T) {
 	i := Instant(5 * time.Second)
 	require.Equal(t, i, i.Add(time.Second).Add(-time.Second))
 	require.Equal(t, 2*time.Second, i.Add(2*time.Second).Sub(i))

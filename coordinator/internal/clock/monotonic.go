@@ -4,8 +4,8 @@ package clock
 
 import "time"
 
-// System is the clock of the machine: the runtime's monotonic clock, which
-// on most systems stands still while the machine is suspended.
+// System is the system clock. Outside Linux it is the runtime's monotonic clock,
+// which on most systems stops during a suspend.
 type System struct{}
 
 var start = time.Now()

@@ -7,86 +7,81 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// maxPoll is the longest time between two calls of Due in office.
+// maxPoll is the longest interval between calls to Due on a leader.
 const maxPoll = time.Second
 
-// shortest is the least TTL that the pace of the loop follows. A node that
-// checks its configuration never asks for so short a lease; one that does not
-// must not make every other replica spin.
-const shortest = 16 * time.Millisecond
+// minPollTTL is the smallest TTL that affects the polling interval. Valid TTLs
+// are longer; the bound keeps a faulty node from making the leader spin.
+const minPollTTL = 16 * time.Millisecond
 
-// Proposer is the memory of one replica of one group about who was heard
-// from when. The zero value is not usable; see New.
+// Proposer tracks lease deadlines for one replica. Use New to create one.
 type Proposer struct {
-	retry  time.Duration
-	marks  map[statemachine.NodeID]*mark
-	limits limits
+	retry    time.Duration
+	sessions map[statemachine.NodeID]*session
+	maxHolds maxHoldQueue
 
-	office   bool
-	since    clock.Instant // office was taken
-	last     clock.Instant // last call of Due, or the taking of office
+	leader   bool
+	promoted clock.Instant
+	last     clock.Instant // last call to Due or Promote
 	wake     clock.Instant // Plan.Wake of the last Due
 	upgraded proposal
 }
 
-// mark is what the replica noted of one presence.
-type mark struct {
+// session tracks one node's session.
+type session struct {
 	incarnation statemachine.Incarnation
 	batch       statemachine.BatchNumber
-	heard       clock.Instant // when this replica applied that batch
+	renewed     clock.Instant // when this replica applied that batch
 
-	expire statemachine.Expire // the last one proposed, if expired was made
-	// expired and swept remember the proposals that are on their way.
+	expire statemachine.Expire // last Expire proposed; valid if expired.pending
+	// expired and swept track the proposals in flight.
 	expired, swept proposal
 }
 
-// proposal remembers that something was proposed in this office.
+// proposal records a command that was proposed since the last promotion.
 type proposal struct {
-	made bool
-	at   clock.Instant
+	pending bool
+	at      clock.Instant
 }
 
-// Plan is what a replica in office should do.
+// Plan tells the leader what to do next.
 type Plan struct {
-	// Batches are the commands to propose, each slice as a log entry of its
-	// own: what one Expire or Sweep ends is bounded, and so is an entry.
+	// Batches holds the commands to propose. Each element must be a separate log
+	// entry, which bounds the work per entry.
 	Batches [][]statemachine.Command
-	// Wake is when to call Due again at the latest. It is later than now.
+	// Wake is the latest time for the next call to Due. It is in the future.
 	Wake clock.Instant
-	// Barrier says that the replica stalled and has left office: it must
-	// pass a barrier and take office before it may propose again. Batches is
-	// empty and Wake has no meaning then.
+	// Barrier is set if the Proposer demoted itself after a pause. The caller must
+	// pass a read barrier and call Promote again. The other fields are then unset.
 	Barrier bool
 }
 
-// New returns the Proposer of a replica that knows nothing yet. A proposal is
-// made again when retry has passed and the state still calls for it. Call
-// Reset before anything else.
+// New returns a Proposer that repeats a command after retry if it is still
+// needed. Call Reset before any other method.
 func New(retry time.Duration) *Proposer {
-	return &Proposer{retry: retry, marks: make(map[statemachine.NodeID]*mark)}
+	return &Proposer{retry: retry, sessions: make(map[statemachine.NodeID]*session)}
 }
 
-// Reset starts anew from the state m: after the replica was opened and after
-// a snapshot install. Every presence counts as heard now and every limit as
-// granted now. It costs O(leases). An office is left; the caller takes it
-// again after a barrier.
+// Reset rebuilds the Proposer from m after the replica is opened or installs a
+// snapshot. It restarts all deadlines at now and demotes the Proposer. It takes
+// O(leases) time.
 func (p *Proposer) Reset(now clock.Instant, m *statemachine.Machine) {
 	p.Demote()
-	clear(p.marks)
-	for _, presence := range m.Sessions() {
-		p.hear(now, presence.Node, presence.Incarnation, presence.LastBatch)
+	clear(p.sessions)
+	for _, state := range m.Sessions() {
+		p.renew(now, state.Node, state.Incarnation, state.LastBatch)
 	}
-	p.limits.clear()
+	p.maxHolds.clear()
 	for lease := range m.MaxHoldLeases() {
-		p.limits.add(lease.ID, now.Add(min(lease.MaxHold, longest)))
+		p.maxHolds.add(lease.ID, now.Add(min(lease.MaxHold, maxDuration)))
 	}
 }
 
-// Observe notes what a batch did that was applied to m just now; events are
-// those of that batch. It has to be called for every batch, in office or not,
-// before the next one is applied. It reports whether Due should be called
-// before the time that the last Plan named. It costs O(events × log leases
-// with limits).
+// Observe records the events of the batch that was just applied to m. Leaders and
+// followers must call it after every batch. It reports whether Due should be
+// called before the last Plan.Wake.
+//
+// It takes O(log n) time per event, for n leases with a max hold.
 func (p *Proposer) Observe(now clock.Instant, m *statemachine.Machine, events []statemachine.Event) (sooner bool) {
 	for _, event := range events {
 		switch e := event.(type) {
@@ -95,140 +90,139 @@ func (p *Proposer) Observe(now clock.Instant, m *statemachine.Machine, events []
 		case statemachine.Granted:
 			sooner = p.granted(now, m, e.Lease) || sooner
 		case statemachine.Queued:
-			if !p.office {
+			if !p.leader {
 				continue
 			}
 			if w, ok := m.Waiter(e.Lease); ok {
-				sooner = p.paced(now, w.TTL) || sooner
+				sooner = p.needsEarlierPoll(now, w.TTL) || sooner
 			}
 		case statemachine.Ended:
 			sooner = p.ended(e) || sooner
 		}
 	}
-	return sooner && p.office
+	return sooner && p.leader
 }
 
-// applied notes that a node was heard from. What an incarnation left, when it
-// went or was followed by the next, is swept at once; and the group is upgraded as
-// soon as the last member speaks the new version.
+// applied renews a session and reports whether a sweep or upgrade may be due.
 func (p *Proposer) applied(now clock.Instant, m *statemachine.Machine, e statemachine.Applied) bool {
-	before, known := p.marks[e.Node]
-	followed := known && before.incarnation != 0 && before.incarnation != e.Incarnation
-	p.hear(now, e.Node, e.Incarnation, e.Number)
-	presence, ok := m.Session(e.Node)
-	return followed || ok && presence.Closed || m.UpgradeTo(statemachine.CurrentVersion)
+	before, known := p.sessions[e.Node]
+	superseded := known && before.incarnation != 0 && before.incarnation != e.Incarnation
+	p.renew(now, e.Node, e.Incarnation, e.Number)
+	state, ok := m.Session(e.Node)
+	return superseded || ok && state.Closed || m.UpgradeTo(statemachine.CurrentVersion)
 }
 
-// granted starts the limit of a lease that has one.
+// granted starts the lease's max hold, if it has one.
 func (p *Proposer) granted(now clock.Instant, m *statemachine.Machine, id statemachine.LeaseID) bool {
 	lease, ok := m.Lease(id)
 	if !ok {
 		return false // it ended in the same batch
 	}
 	if lease.MaxHold <= 0 {
-		return p.paced(now, lease.TTL)
+		return p.needsEarlierPoll(now, lease.TTL)
 	}
-	due := now.Add(min(lease.MaxHold, longest))
-	p.limits.add(id, due)
-	return due < p.wake || p.paced(now, lease.TTL)
+	due := now.Add(min(lease.MaxHold, maxDuration))
+	p.maxHolds.add(id, due)
+	return due < p.wake || p.needsEarlierPoll(now, lease.TTL)
 }
 
-// ended forgets the limit of what has ended. An end that this Proposer asked
-// for may have left a rest, which is asked for again at once: the slice took
-// effect, so asking again makes progress and can't go round in a circle.
+// ended stops tracking a lease. If a pending Expire or Sweep ended it, more
+// requests may remain, so the command can be repeated immediately. This
+// terminates because every repetition follows progress.
 func (p *Proposer) ended(e statemachine.Ended) bool {
-	p.limits.remove(e.Lease)
-	m, ok := p.marks[e.Lease.Node]
+	p.maxHolds.remove(e.Lease)
+	m, ok := p.sessions[e.Lease.Node]
 	if !ok {
 		return false
 	}
 	switch {
-	case e.Reason == statemachine.EndExpired && m.expired.made:
+	case e.Reason == statemachine.EndExpired && m.expired.pending:
 		m.expired = proposal{}
 		return true
-	case e.Reason == statemachine.EndSwept && m.swept.made:
+	case e.Reason == statemachine.EndSwept && m.swept.pending:
 		m.swept = proposal{}
 		return true
 	}
 	return false
 }
 
-// paced reports whether a request with this TTL asks for an earlier call of
-// Due than planned.
-func (p *Proposer) paced(now clock.Instant, ttl time.Duration) bool {
-	return now.Add(poll(ttl)) < p.wake
+// needsEarlierPoll reports whether a request with this TTL requires Due to be
+// called earlier than planned.
+func (p *Proposer) needsEarlierPoll(now clock.Instant, ttl time.Duration) bool {
+	return now.Add(pollInterval(ttl)) < p.wake
 }
 
-// Promote notes that this replica leads and has passed a barrier. Nodes
-// that could not be heard before get T/2 from now; see deadline.
+// Promote records that this replica leads and has passed a read barrier. It
+// starts the grace period of TTL/2.
 func (p *Proposer) Promote(now clock.Instant) {
-	p.office, p.since, p.last, p.wake = true, now, now, now
+	p.leader, p.promoted, p.last, p.wake = true, now, now, now
 	p.upgraded = proposal{}
-	for _, m := range p.marks {
+	for _, m := range p.sessions {
 		m.expired, m.swept = proposal{}, proposal{}
 	}
 }
 
-// Demote notes that this replica no longer leads, or does not know it.
-func (p *Proposer) Demote() { p.office = false }
+// Demote records that this replica may no longer be the leader.
+func (p *Proposer) Demote() { p.leader = false }
 
 // IsLeader reports whether this replica may propose.
-func (p *Proposer) IsLeader() bool { return p.office }
+func (p *Proposer) IsLeader() bool { return p.leader }
 
-// Due returns what to propose now, and remembers it as proposed. Outside
-// office it returns the zero Plan. It costs O(presences × distinct TTLs), and
-// O(log n) for each limit that is due.
+// Due returns the commands to propose now and marks them as pending. It returns
+// the zero Plan unless the Proposer is promoted.
+//
+// It takes O(sessions × distinct TTLs) time, plus O(log n) per expired max hold.
 func (p *Proposer) Due(now clock.Instant, m *statemachine.Machine) Plan {
-	if !p.office {
+	if !p.leader {
 		return Plan{}
 	}
-	presences := m.Sessions()
-	ttls := make([][]time.Duration, len(presences))
-	pace := time.Duration(0)
-	for i, presence := range presences {
-		ttls[i] = m.TTLs(presence.Node)
-		if len(ttls[i]) > 0 && (pace == 0 || ttls[i][0] < pace) {
-			pace = ttls[i][0]
+	states := m.Sessions()
+	ttls := make([][]time.Duration, len(states))
+	minTTL := time.Duration(0)
+	for i, state := range states {
+		ttls[i] = m.TTLs(state.Node)
+		if len(ttls[i]) > 0 && (minTTL == 0 || ttls[i][0] < minTTL) {
+			minTTL = ttls[i][0]
 		}
 	}
-	// A loop that stood still may have missed that another replica leads,
-	// and the nodes may have been cut off together with it.
-	if pace > 0 && now.Sub(p.last) > max(pace, shortest)/4 {
+	// After a pause this replica may have been deposed, and nodes may have been
+	// unable to renew through it.
+	if minTTL > 0 && now.Sub(p.last) > max(minTTL, minPollTTL)/4 {
 		p.Demote()
 		return Plan{Barrier: true}
 	}
 	p.last = now
 
-	plan := Plan{Wake: now.Add(poll(pace))}
-	if m.UpgradeTo(statemachine.CurrentVersion) && p.again(now, &p.upgraded, &plan) {
+	plan := Plan{Wake: now.Add(pollInterval(minTTL))}
+	if m.UpgradeTo(statemachine.CurrentVersion) && p.shouldPropose(now, &p.upgraded, &plan) {
 		plan.Batches = append(plan.Batches, []statemachine.Command{statemachine.Upgrade{Version: statemachine.CurrentVersion}})
 	}
-	for i, presence := range presences {
-		p.dueOf(now, m, presence, ttls[i], &plan)
+	for i, state := range states {
+		p.planSession(now, m, state, ttls[i], &plan)
 	}
-	p.dueLimits(now, m, &plan)
+	p.planMaxHolds(now, m, &plan)
 	p.wake = plan.Wake
 	return plan
 }
 
-// dueOf adds to the plan what is due of one node.
-func (p *Proposer) dueOf(now clock.Instant, m *statemachine.Machine, presence statemachine.Session, ttls []time.Duration, plan *Plan) {
-	mk := p.marks[presence.Node]
-	if mk == nil || mk.incarnation != presence.Incarnation || mk.batch != presence.LastBatch {
-		// The instant that was noted belongs to an older batch. To count
-		// from now is late and therefore safe; to name the newer batch with
-		// the older instant would end the leases of a node that is alive.
-		mk = p.hear(now, presence.Node, presence.Incarnation, presence.LastBatch)
+// planSession adds the commands that are due for one session.
+func (p *Proposer) planSession(now clock.Instant, m *statemachine.Machine, state statemachine.Session, ttls []time.Duration, plan *Plan) {
+	s := p.sessions[state.Node]
+	if s == nil || s.incarnation != state.Incarnation || s.batch != state.LastBatch {
+		// The recorded time belongs to an older batch. Restarting from now is safe.
+		// Pairing the newer batch with the older time would expire a live node's
+		// leases.
+		s = p.renew(now, state.Node, state.Incarnation, state.LastBatch)
 	}
-	if m.Orphans(presence.Node) > 0 && p.again(now, &mk.swept, plan) {
-		plan.Batches = append(plan.Batches, []statemachine.Command{statemachine.Sweep{Node: presence.Node}})
+	if m.Orphans(state.Node) > 0 && p.shouldPropose(now, &s.swept, plan) {
+		plan.Batches = append(plan.Batches, []statemachine.Command{statemachine.Sweep{Node: state.Node}})
 	}
-	if presence.Closed {
-		return // all that it has is swept
+	if state.Closed {
+		return // Sweep covers all its requests
 	}
 	due := time.Duration(0)
-	for _, ttl := range ttls { // rising, and so are their deadlines
-		end := deadline(mk.heard, p.since, ttl)
+	for _, ttl := range ttls { // ascending, as are their deadlines
+		end := deadline(s.renewed, p.promoted, ttl)
 		if end > now {
 			plan.wakeBy(end)
 			break
@@ -238,22 +232,22 @@ func (p *Proposer) dueOf(now clock.Instant, m *statemachine.Machine, presence st
 	if due == 0 {
 		return
 	}
-	expire := statemachine.Expire{Node: presence.Node, Incarnation: mk.incarnation, LastBatch: mk.batch, TTL: due}
-	if mk.expire != expire {
-		mk.expired = proposal{} // the node was heard, or a larger T fell due
+	expire := statemachine.Expire{Node: state.Node, Incarnation: s.incarnation, LastBatch: s.batch, TTL: due}
+	if s.expire != expire {
+		s.expired = proposal{} // the session was renewed, or a larger TTL is due
 	}
-	if p.again(now, &mk.expired, plan) {
-		mk.expire = expire
+	if p.shouldPropose(now, &s.expired, plan) {
+		s.expire = expire
 		plan.Batches = append(plan.Batches, []statemachine.Command{expire})
 	}
 }
 
-// dueLimits adds to the plan the leases whose limit has passed, as many an
-// entry as one slice may end.
-func (p *Proposer) dueLimits(now clock.Instant, m *statemachine.Machine, plan *Plan) {
+// planMaxHolds adds the leases that have reached their max hold, at most
+// MaxExpiriesPerEntry per batch.
+func (p *Proposer) planMaxHolds(now clock.Instant, m *statemachine.Machine, plan *Plan) {
 	var commands []statemachine.Command
 	for {
-		id, due, ok := p.limits.first()
+		id, due, ok := p.maxHolds.first()
 		if !ok {
 			break
 		}
@@ -262,10 +256,10 @@ func (p *Proposer) dueLimits(now clock.Instant, m *statemachine.Machine, plan *P
 			break
 		}
 		if _, held := m.Lease(id); !held {
-			p.limits.remove(id)
+			p.maxHolds.remove(id)
 			continue
 		}
-		p.limits.add(id, now.Add(p.retry))
+		p.maxHolds.add(id, now.Add(p.retry))
 		commands = append(commands, statemachine.ExpireMaxHold{Lease: id})
 		if len(commands) == statemachine.MaxExpiriesPerEntry {
 			plan.Batches = append(plan.Batches, commands)
@@ -277,47 +271,47 @@ func (p *Proposer) dueLimits(now clock.Instant, m *statemachine.Machine, plan *P
 	}
 }
 
-// again reports whether something that the state calls for is to be proposed
-// now, and remembers it.
-func (p *Proposer) again(now clock.Instant, made *proposal, plan *Plan) bool {
-	if made.made && now.Sub(made.at) < p.retry {
-		plan.wakeBy(made.at.Add(p.retry))
+// shouldPropose reports whether a needed command should be proposed now, and
+// marks it as pending if so.
+func (p *Proposer) shouldPropose(now clock.Instant, last *proposal, plan *Plan) bool {
+	if last.pending && now.Sub(last.at) < p.retry {
+		plan.wakeBy(last.at.Add(p.retry))
 		return false
 	}
-	*made = proposal{made: true, at: now}
+	*last = proposal{pending: true, at: now}
 	plan.wakeBy(now.Add(p.retry))
 	return true
 }
 
-// hear notes a batch of a node.
-func (p *Proposer) hear(now clock.Instant, node statemachine.NodeID, incarnation statemachine.Incarnation, batch statemachine.BatchNumber) *mark {
-	mk := p.marks[node]
-	if mk == nil || mk.incarnation != incarnation {
-		mk = &mark{incarnation: incarnation}
-		p.marks[node] = mk
+// renew records that a node's batch was applied at now.
+func (p *Proposer) renew(now clock.Instant, node statemachine.NodeID, incarnation statemachine.Incarnation, batch statemachine.BatchNumber) *session {
+	s := p.sessions[node]
+	if s == nil || s.incarnation != incarnation {
+		s = &session{incarnation: incarnation}
+		p.sessions[node] = s
 	}
-	mk.batch, mk.heard = batch, now
-	return mk
+	s.batch, s.renewed = batch, now
+	return s
 }
 
-// LastRenewal returns when this replica last heard from a node; false for an unknown
-// one.
+// LastRenewal returns when this replica applied the node's last batch, or false
+// for an unknown node.
 func (p *Proposer) LastRenewal(node statemachine.NodeID) (clock.Instant, bool) {
-	mk := p.marks[node]
-	if mk == nil {
+	s := p.sessions[node]
+	if s == nil {
 		return 0, false
 	}
-	return mk.heard, true
+	return s.renewed, true
 }
 
 // wakeBy moves the next wake-up to at, if that is earlier.
 func (plan *Plan) wakeBy(at clock.Instant) { plan.Wake = min(plan.Wake, at) }
 
-// poll returns the longest pause of the loop while the smallest TTL in the
-// group is ttl; 0 means that there is no request.
-func poll(ttl time.Duration) time.Duration {
+// pollInterval returns the longest interval between calls to Due, given the
+// group's smallest TTL, or 0 if it has no requests.
+func pollInterval(ttl time.Duration) time.Duration {
 	if ttl <= 0 {
 		return maxPoll
 	}
-	return min(max(ttl, shortest)/16, maxPoll)
+	return min(max(ttl, minPollTTL)/16, maxPoll)
 }

@@ -1,6 +1,7 @@
 package expiry
 
 import (
+	"fmt"
 	"math/rand"
 	"testing"
 	"time"
@@ -11,220 +12,333 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-const second = time.Second
+const retry = 300 * time.Millisecond
 
-// expireOf is the Expire that names the last batch of a node's first
-// incarnation.
+// group is a state machine and a Proposer with a manual clock.
+type group struct {
+	t        *testing.T
+	now      clock.Instant
+	machine  *statemachine.Machine
+	proposer *Proposer
+	index    statemachine.Index
+	nodes    map[statemachine.NodeID]*sender
+	sooner   bool // result of the last Observe
+}
+
+// sender holds a node's sequence numbers.
+type sender struct {
+	incarnation statemachine.Incarnation
+	batch       statemachine.BatchNumber
+	seq         statemachine.Seq
+}
+
+// newGroup returns a follower of an empty three-node group.
+func newGroup(t *testing.T) *group {
+	g := &group{
+		t:        t,
+		machine:  statemachine.New(statemachine.Bootstrap{Group: 1, Members: []statemachine.NodeID{1, 2, 3}}),
+		proposer: New(retry),
+		nodes:    make(map[statemachine.NodeID]*sender),
+	}
+	for node := statemachine.NodeID(1); node <= 3; node++ {
+		g.nodes[node] = &sender{incarnation: 1}
+	}
+	g.proposer.Reset(g.now, g.machine)
+	return g
+}
+
+// newLeader returns a group whose Proposer was promoted at time zero.
+func newLeader(t *testing.T) *group {
+	g := newGroup(t)
+	g.proposer.Promote(g.now)
+	return g
+}
+
+// send applies the next batch of a node.
+func (g *group) send(node statemachine.NodeID, commands ...statemachine.Command) {
+	s := g.nodes[node]
+	s.batch++
+	g.apply(statemachine.Batch{
+		Node: node, Directory: statemachine.DirectoryID{byte(node)}, Incarnation: s.incarnation,
+		Number: s.batch, MaxVersion: statemachine.CurrentVersion, Commands: commands,
+	})
+}
+
+// restart applies the first batch of a node's next incarnation.
+func (g *group) restart(node statemachine.NodeID) {
+	s := g.nodes[node]
+	s.incarnation++
+	s.batch = 0
+	g.send(node)
+}
+
+// lease acquires a new key for a node.
+func (g *group) lease(node statemachine.NodeID, ttl, maxHold time.Duration) statemachine.LeaseID {
+	s := g.nodes[node]
+	s.seq++
+	key := fmt.Sprintf("key-%d-%d-%d", node, s.incarnation, s.seq)
+	g.send(node, statemachine.Acquire{
+		Seq: s.seq, Claims: []statemachine.Claim{{Key: key, Mode: statemachine.Exclusive}},
+		TTL: ttl, MaxHold: maxHold,
+	})
+	id := statemachine.LeaseID{Node: node, Incarnation: s.incarnation, Seq: s.seq}
+	_, held := g.machine.Lease(id)
+	require.True(g.t, held)
+	return id
+}
+
+func (g *group) apply(b statemachine.Batch) {
+	g.index++
+	events := g.machine.Apply(g.index, b)
+	g.sooner = g.proposer.Observe(g.now, g.machine, events)
+}
+
+// at sets the clock to d.
+func (g *group) at(d time.Duration) { g.now = clock.Instant(d) }
+
+// run advances the clock to d and calls Due as the leader loop would. It returns
+// the proposed batches without applying them.
+func (g *group) run(d time.Duration) [][]statemachine.Command {
+	var proposed [][]statemachine.Command
+	for g.now < clock.Instant(d) {
+		plan := g.due()
+		proposed = append(proposed, plan.Batches...)
+		g.now = min(plan.Wake, clock.Instant(d))
+	}
+	return proposed
+}
+
+// due asks for a plan, which must not be a barrier.
+func (g *group) due() Plan {
+	plan := g.proposer.Due(g.now, g.machine)
+	require.False(g.t, plan.Barrier, "at %v", time.Duration(g.now))
+	require.Greater(g.t, plan.Wake, g.now)
+	return plan
+}
+
+// commit applies proposed batches.
+func (g *group) commit(batches [][]statemachine.Command) {
+	for _, commands := range batches {
+		g.apply(statemachine.Batch{Commands: commands})
+	}
+}
+
+// one returns the only command of a plan.
+func (g *group) one(plan Plan) statemachine.Command {
+	require.Len(g.t, plan.Batches, 1)
+	require.Len(g.t, plan.Batches[0], 1)
+	return plan.Batches[0][0]
+}
+
+// expireOf returns the Expire command for a node's last batch.
 func (g *group) expireOf(node statemachine.NodeID, ttl time.Duration) statemachine.Expire {
 	s := g.nodes[node]
 	return statemachine.Expire{Node: node, Incarnation: s.incarnation, LastBatch: s.batch, TTL: ttl}
 }
 
-func TestExpire(t *testing.T) {
-	t.Run("IsProposedWhenTHasPassedAndNotBefore", func(t *testing.T) {
-		g := led(t)
-		g.lease(1, 2*second, 0)
-		require.Empty(t, g.run(2*second))
-		require.Equal(t, g.expireOf(1, 2*second), g.one(g.due()))
+func TestProposer_Expire(t *testing.T) {
+	t.Run("due after the TTL", func(t *testing.T) {
+		g := newLeader(t)
+		g.lease(1, 2*time.Second, 0)
+		require.Empty(t, g.run(2*time.Second))
+		require.Equal(t, g.expireOf(1, 2*time.Second), g.one(g.due()))
 	})
 
-	t.Run("CountsFromTheLastBatch", func(t *testing.T) {
-		g := led(t)
-		g.lease(1, 2*second, 0)
-		require.Empty(t, g.run(1500*time.Millisecond))
-		g.send(1)
-		require.Empty(t, g.run(3500*time.Millisecond))
-		require.Equal(t, g.expireOf(1, 2*second), g.one(g.due()))
-	})
-
-	t.Run("CountsFromTheLastBatchHoweverManyThereWere", func(t *testing.T) {
-		g := led(t)
-		g.lease(1, 2*second, 0)
-		for heard := second; heard <= 10*second; heard += second {
-			require.Empty(t, g.run(heard))
+	t.Run("counts from the last renewal", func(t *testing.T) {
+		g := newLeader(t)
+		g.lease(1, 2*time.Second, 0)
+		for renewed := time.Second; renewed <= 10*time.Second; renewed += time.Second {
+			require.Empty(t, g.run(renewed))
 			g.send(1)
 		}
-		require.Empty(t, g.run(12*second))
-		require.Equal(t, g.expireOf(1, 2*second), g.one(g.due()))
+		require.Empty(t, g.run(12*time.Second))
+		require.Equal(t, g.expireOf(1, 2*time.Second), g.one(g.due()))
 	})
 
-	t.Run("IsNotProposedOfANodeWithoutRequests", func(t *testing.T) {
-		g := led(t)
+	t.Run("no requests", func(t *testing.T) {
+		g := newLeader(t)
 		g.send(1)
 		require.Empty(t, g.run(time.Minute))
 	})
 
-	t.Run("CoversWaits", func(t *testing.T) {
-		g := led(t)
+	t.Run("sessions are independent", func(t *testing.T) {
+		g := newLeader(t)
+		g.lease(1, 2*time.Second, 0)
+		g.lease(2, 2*time.Second, 0)
+		g.run(time.Second)
+		g.send(1)
+		require.Empty(t, g.run(2*time.Second))
+		require.Equal(t, g.expireOf(2, 2*time.Second), g.one(g.due()))
+	})
+
+	t.Run("covers waiters", func(t *testing.T) {
+		g := newLeader(t)
 		id := g.lease(1, time.Hour, 0)
 		g.due()
 		lease, _ := g.machine.Lease(id)
-		g.send(2, statemachine.Acquire{Seq: 1, Claims: lease.Claims, Wait: true, TTL: 2 * second})
-		require.True(t, g.sooner, "the pace was that of an hour")
-		require.Empty(t, g.run(2*second))
-		require.Equal(t, g.expireOf(2, 2*second), g.one(g.due()))
+		g.send(2, statemachine.Acquire{Seq: 1, Claims: lease.Claims, Wait: true, TTL: 2 * time.Second})
+		require.True(t, g.sooner, "a shorter TTL needs an earlier poll")
+		require.Empty(t, g.run(2*time.Second))
+		require.Equal(t, g.expireOf(2, 2*time.Second), g.one(g.due()))
 	})
 
-	t.Run("NamesTheLargestTThatIsDue", func(t *testing.T) {
-		g := led(t)
-		for _, ttl := range []time.Duration{3 * second, second, 2 * second} {
+	t.Run("names the largest due TTL", func(t *testing.T) {
+		g := newLeader(t)
+		for _, ttl := range []time.Duration{3 * time.Second, time.Second, 2 * time.Second} {
 			g.lease(1, ttl, 0)
 		}
 		g.proposer.Promote(g.now)
-		for g.now < clock.Instant(2500*time.Millisecond) {
-			g.proposer.last = g.now // the loop was busy elsewhere
-			g.now = g.now.Add(100 * time.Millisecond)
-		}
-		g.proposer.last = g.now
-		require.Equal(t, g.expireOf(1, 2*second), g.one(g.due()))
+		g.at(2500 * time.Millisecond)
+		g.proposer.last = g.now // avoid pause detection
+		require.Equal(t, g.expireOf(1, 2*time.Second), g.one(g.due()))
 	})
 
-	t.Run("IsProposedAnewWhenALargerTFallsDue", func(t *testing.T) {
-		g := led(t)
-		g.lease(1, 2*second, 0)
-		g.lease(1, 2*second+retry/2, 0)
-		require.Empty(t, g.run(2*second))
-		require.Equal(t, g.expireOf(1, 2*second), g.one(g.due()))
+	t.Run("proposed again for a larger TTL", func(t *testing.T) {
+		g := newLeader(t)
+		g.lease(1, 2*time.Second, 0)
+		g.lease(1, 2*time.Second+retry/2, 0)
+		require.Empty(t, g.run(2*time.Second))
+		require.Equal(t, g.expireOf(1, 2*time.Second), g.one(g.due()))
 		require.Empty(t, g.due().Batches)
-		require.Empty(t, g.run(2*second+retry/2))
-		require.Equal(t, g.expireOf(1, 2*second+retry/2), g.one(g.due()))
+		require.Empty(t, g.run(2*time.Second+retry/2))
+		require.Equal(t, g.expireOf(1, 2*time.Second+retry/2), g.one(g.due()))
 	})
 
-	t.Run("ThatWasLostIsProposedAgainAfterTheRetryInterval", func(t *testing.T) {
-		g := led(t)
-		g.lease(1, 2*second, 0)
-		g.run(2 * second)
+	t.Run("retried if lost", func(t *testing.T) {
+		g := newLeader(t)
+		g.lease(1, 2*time.Second, 0)
+		g.run(2 * time.Second)
 		require.Len(t, g.due().Batches, 1)
-		require.Empty(t, g.run(2*second+retry))
-		require.Equal(t, g.expireOf(1, 2*second), g.one(g.due()))
+		require.Empty(t, g.run(2*time.Second+retry))
+		require.Equal(t, g.expireOf(1, 2*time.Second), g.one(g.due()))
 	})
 
-	t.Run("IsNotProposedAgainWhenTheNodeWasHeard", func(t *testing.T) {
-		g := led(t)
-		g.lease(1, 2*second, 0)
-		g.run(2 * second)
+	t.Run("canceled by a renewal", func(t *testing.T) {
+		g := newLeader(t)
+		g.lease(1, 2*time.Second, 0)
+		g.run(2 * time.Second)
 		lost := g.due().Batches
 		g.send(1)
-		require.Empty(t, g.run(3*second))
-		g.carry(lost) // it arrives after all
+		require.Empty(t, g.run(3*time.Second))
+		g.commit(lost) // the proposal was only delayed
 		require.False(t, g.sooner)
-		require.Equal(t, 1, g.machine.Stats().Leases, "it named an older batch")
+		require.Equal(t, 1, g.machine.Stats().Leases, "Expire refers to an older batch")
 		require.Empty(t, g.due().Batches)
 	})
 
-	t.Run("IsDroppedOnceItTookEffect", func(t *testing.T) {
-		g := led(t)
-		g.lease(1, 2*second, 0)
-		g.run(2 * second)
-		g.carry(g.due().Batches)
+	t.Run("not repeated once applied", func(t *testing.T) {
+		g := newLeader(t)
+		g.lease(1, 2*time.Second, 0)
+		g.run(2 * time.Second)
+		g.commit(g.due().Batches)
 		require.Zero(t, g.machine.Stats().Leases)
-		require.Empty(t, g.run(10*second))
+		require.Empty(t, g.run(10*time.Second))
 	})
 
-	t.Run("GoesOnAtOnceWhileSlicesLeaveARest", func(t *testing.T) {
-		g := led(t)
+	t.Run("continues after the per-entry limit", func(t *testing.T) {
+		g := newLeader(t)
 		const leases = 2*statemachine.MaxExpiriesPerEntry + statemachine.MaxExpiriesPerEntry/2
 		for range leases {
-			g.lease(1, 2*second, 0)
+			g.lease(1, 2*time.Second, 0)
 		}
-		g.run(2 * second)
-		for _, rest := range []int{leases - statemachine.MaxExpiriesPerEntry, statemachine.MaxExpiriesPerEntry / 2, 0} {
+		g.run(2 * time.Second)
+		for _, remaining := range []int{leases - statemachine.MaxExpiriesPerEntry, statemachine.MaxExpiriesPerEntry / 2, 0} {
 			plan := g.due()
-			require.Equal(t, g.expireOf(1, 2*second), g.one(plan))
-			require.Empty(t, g.due().Batches, "one slice at a time")
-			g.carry(plan.Batches)
+			require.Equal(t, g.expireOf(1, 2*time.Second), g.one(plan))
+			require.Empty(t, g.due().Batches, "one entry at a time")
+			g.commit(plan.Batches)
 			require.True(t, g.sooner)
-			require.Equal(t, rest, g.machine.Stats().Leases)
+			require.Equal(t, remaining, g.machine.Stats().Leases)
 		}
 		require.Empty(t, g.due().Batches)
 	})
 
-	t.Run("NamesNoBatchThatWasNotHeard", func(t *testing.T) {
-		g := led(t)
-		g.lease(1, 2*second, 0)
-		g.run(2 * second)
-		// A batch is in the machine that the proposer was not told of.
+	t.Run("unobserved batch counts as a renewal", func(t *testing.T) {
+		g := newLeader(t)
+		g.lease(1, 2*time.Second, 0)
+		g.run(2 * time.Second)
+		// Apply a batch without calling Observe.
 		s := g.nodes[1]
 		s.batch++
 		g.index++
 		g.machine.Apply(g.index, statemachine.Batch{
 			Node: 1, Directory: statemachine.DirectoryID{1}, Incarnation: 1, Number: s.batch,
 		})
-		require.Empty(t, g.run(4*second))
-		require.Equal(t, g.expireOf(1, 2*second), g.one(g.due()))
+		require.Empty(t, g.run(4*time.Second))
+		require.Equal(t, g.expireOf(1, 2*time.Second), g.one(g.due()))
 	})
 }
 
-func TestResetCountsEveryPresenceAsHeardNowAndEveryLimitAsGrantedNow(t *testing.T) {
-	g := led(t)
-	g.lease(1, 2*second, 0)
-	limited := g.lease(2, time.Hour, 2*second)
+func TestProposer_ResetRestartsDeadlines(t *testing.T) {
+	g := newLeader(t)
+	g.lease(1, 2*time.Second, 0)
+	limited := g.lease(2, time.Hour, 2*time.Second)
 	g.run(1900 * time.Millisecond)
 	g.proposer.Reset(g.now, g.machine)
 	require.False(t, g.proposer.IsLeader())
 	g.proposer.Promote(g.now)
 	require.Empty(t, g.run(3900*time.Millisecond))
 	require.Equal(t, [][]statemachine.Command{
-		{g.expireOf(1, 2*second)}, {statemachine.ExpireMaxHold{Lease: limited}},
+		{g.expireOf(1, 2*time.Second)}, {statemachine.ExpireMaxHold{Lease: limited}},
 	}, g.due().Batches)
 }
 
-func TestResetForgetsWhatTheStateDoesNotHave(t *testing.T) {
-	g := led(t)
-	g.lease(1, time.Hour, second)
+func TestProposer_ResetDropsOldState(t *testing.T) {
+	g := newLeader(t)
+	g.lease(1, time.Hour, time.Second)
 	g.proposer.Reset(g.now, newGroup(t).machine)
-	require.Empty(t, g.proposer.limits.entries)
-	require.Empty(t, g.proposer.limits.byLease)
-	require.Zero(t, g.proposer.marks[1].incarnation)
+	require.Empty(t, g.proposer.maxHolds.entries)
+	require.Empty(t, g.proposer.maxHolds.byLease)
+	require.Zero(t, g.proposer.sessions[1].incarnation)
 }
 
-func TestSweep(t *testing.T) {
-	t.Run("OfAGoneIncarnationIsProposedAtOnce", func(t *testing.T) {
-		g := led(t)
-		g.lease(1, 2*second, 0)
+func TestProposer_Sweep(t *testing.T) {
+	t.Run("superseded session", func(t *testing.T) {
+		g := newLeader(t)
+		g.lease(1, 2*time.Second, 0)
 		g.due()
 		g.restart(1)
 		require.True(t, g.sooner)
 		plan := g.due()
 		require.Equal(t, statemachine.Sweep{Node: 1}, g.one(plan))
-		g.carry(plan.Batches)
+		g.commit(plan.Batches)
 		require.Zero(t, g.machine.Stats().Leases)
 		require.Empty(t, g.due().Batches)
 	})
 
-	t.Run("OfANodeThatLeftIsProposedAtOnceAndInsteadOfExpire", func(t *testing.T) {
-		g := led(t)
-		g.lease(1, 2*second, 0)
+	t.Run("closed session", func(t *testing.T) {
+		g := newLeader(t)
+		g.lease(1, 2*time.Second, 0)
 		g.run(1900 * time.Millisecond)
 		g.send(1, statemachine.CloseSession{})
 		require.True(t, g.sooner)
 		require.Equal(t, statemachine.Sweep{Node: 1}, g.one(g.due()))
-		again := g.run(5 * second)
+		again := g.run(5 * time.Second)
 		require.NotEmpty(t, again)
 		for _, commands := range again {
 			require.Equal(t, []statemachine.Command{statemachine.Sweep{Node: 1}}, commands)
 		}
 	})
 
-	t.Run("GoesOnAtOnceWhileSlicesLeaveARest", func(t *testing.T) {
-		g := led(t)
+	t.Run("continues after the per-entry limit", func(t *testing.T) {
+		g := newLeader(t)
 		for range statemachine.MaxExpiriesPerEntry + 1 {
-			g.lease(1, 2*second, 0)
+			g.lease(1, 2*time.Second, 0)
 		}
 		g.restart(1)
-		for _, rest := range []int{1, 0} {
+		for _, remaining := range []int{1, 0} {
 			plan := g.due()
 			require.Equal(t, statemachine.Sweep{Node: 1}, g.one(plan))
 			require.Empty(t, g.due().Batches)
-			g.carry(plan.Batches)
+			g.commit(plan.Batches)
 			require.True(t, g.sooner)
-			require.Equal(t, rest, g.machine.Stats().Leases)
+			require.Equal(t, remaining, g.machine.Stats().Leases)
 		}
 		require.Empty(t, g.due().Batches)
 	})
 
-	t.Run("ThatWasLostIsProposedAgainWhileItsNodeIsHeard", func(t *testing.T) {
-		g := led(t)
+	t.Run("retried despite renewals", func(t *testing.T) {
+		g := newLeader(t)
 		g.lease(1, time.Hour, 0)
 		g.restart(1)
 		require.Len(t, g.due().Batches, 1)
@@ -236,8 +350,8 @@ func TestSweep(t *testing.T) {
 	})
 }
 
-func TestUpgradeIsProposedAsSoonAsAllMembersSpeakIt(t *testing.T) {
-	g := led(t)
+func TestProposer_UpgradeWaitsForAllMembers(t *testing.T) {
+	g := newLeader(t)
 	for node := statemachine.NodeID(1); node <= 3; node++ {
 		require.Empty(t, g.due().Batches)
 		g.send(node)
@@ -246,62 +360,62 @@ func TestUpgradeIsProposedAsSoonAsAllMembersSpeakIt(t *testing.T) {
 	plan := g.due()
 	require.Equal(t, statemachine.Upgrade{Version: statemachine.CurrentVersion}, g.one(plan))
 	require.Empty(t, g.due().Batches)
-	g.carry(plan.Batches)
-	require.Empty(t, g.run(time.Minute), "the group has it")
+	g.commit(plan.Batches)
+	require.Empty(t, g.run(time.Minute))
 }
 
-func TestWake(t *testing.T) {
-	t.Run("IsASecondWithoutRequests", func(t *testing.T) {
-		g := led(t)
-		require.Equal(t, g.now.Add(second), g.due().Wake)
+func TestProposer_Wake(t *testing.T) {
+	t.Run("no requests", func(t *testing.T) {
+		g := newLeader(t)
+		require.Equal(t, g.now.Add(time.Second), g.due().Wake)
 	})
 
-	t.Run("IsASixteenthOfTheSmallestT", func(t *testing.T) {
-		g := led(t)
-		g.lease(1, 8*second, 0)
-		g.lease(2, 4*second, 0)
+	t.Run("sixteenth of the smallest TTL", func(t *testing.T) {
+		g := newLeader(t)
+		g.lease(1, 8*time.Second, 0)
+		g.lease(2, 4*time.Second, 0)
 		require.Equal(t, g.now.Add(250*time.Millisecond), g.due().Wake)
 	})
 
-	t.Run("IsAtMostASecond", func(t *testing.T) {
-		g := led(t)
+	t.Run("at most one second", func(t *testing.T) {
+		g := newLeader(t)
 		g.lease(1, time.Hour, 0)
-		require.Equal(t, g.now.Add(second), g.due().Wake)
+		require.Equal(t, g.now.Add(time.Second), g.due().Wake)
 	})
 
-	t.Run("IsTheDeadlineWhenThatComesFirst", func(t *testing.T) {
-		g := led(t)
-		g.lease(1, 2*second, 0)
+	t.Run("earlier deadline", func(t *testing.T) {
+		g := newLeader(t)
+		g.lease(1, 2*time.Second, 0)
 		g.run(1950 * time.Millisecond)
-		require.Equal(t, clock.Instant(2*second), g.due().Wake)
+		require.Equal(t, clock.Instant(2*time.Second), g.due().Wake)
 	})
 
-	t.Run("IsTheLimitWhenThatComesFirst", func(t *testing.T) {
-		g := led(t)
+	t.Run("earlier max hold", func(t *testing.T) {
+		g := newLeader(t)
 		g.lease(1, time.Hour, 100*time.Millisecond)
 		require.Equal(t, g.now.Add(100*time.Millisecond), g.due().Wake)
 	})
 
-	t.Run("IsTheRetryWhenThatComesFirst", func(t *testing.T) {
-		g := led(t)
-		g.lease(1, 16*second, 0)
-		g.run(16 * second)
+	t.Run("earlier retry", func(t *testing.T) {
+		g := newLeader(t)
+		g.lease(1, 16*time.Second, 0)
+		g.run(16 * time.Second)
 		require.Len(t, g.due().Batches, 1)
 		require.Equal(t, g.now.Add(retry), g.due().Wake)
 	})
 
-	t.Run("ANewLeaseWithASmallerTAsksForAnEarlierOne", func(t *testing.T) {
-		g := led(t)
+	t.Run("new smallest TTL", func(t *testing.T) {
+		g := newLeader(t)
 		g.due()
-		g.lease(1, 4*second, 0)
+		g.lease(1, 4*time.Second, 0)
 		require.True(t, g.sooner)
 		g.due()
-		g.lease(1, 4*second, 0)
+		g.lease(1, 4*time.Second, 0)
 		require.False(t, g.sooner)
 	})
 
-	t.Run("AHostileTDoesNotMakeTheLoopSpin", func(t *testing.T) {
-		g := led(t)
+	t.Run("tiny TTL does not cause spinning", func(t *testing.T) {
+		g := newLeader(t)
 		g.lease(1, 1, 0)
 		g.at(time.Millisecond)
 		plan := g.due()
@@ -310,21 +424,20 @@ func TestWake(t *testing.T) {
 	})
 }
 
-// TestEqualReplicasMakeEqualPlans feeds two Proposers the same and compares
-// all they say: no result depends on the order of a map.
-func TestEqualReplicasMakeEqualPlans(t *testing.T) {
+// Plans must not depend on map iteration order.
+func TestProposer_Deterministic(t *testing.T) {
 	seed := time.Now().UnixNano()
 	t.Logf("seed %d", seed)
 	history := func() []Plan {
 		random := rand.New(rand.NewSource(seed))
-		g := led(t)
+		g := newLeader(t)
 		var plans []Plan
 		for range 2_000 {
 			node := statemachine.NodeID(1 + random.Intn(3))
 			switch random.Intn(12) {
 			case 0, 1, 2, 3:
-				limit := time.Duration(random.Intn(3)) * second
-				g.lease(node, time.Duration(1+random.Intn(4))*second, limit)
+				maxHold := time.Duration(random.Intn(3)) * time.Second
+				g.lease(node, time.Duration(1+random.Intn(4))*time.Second, maxHold)
 			case 4:
 				g.restart(node)
 			case 5:
@@ -342,7 +455,7 @@ func TestEqualReplicasMakeEqualPlans(t *testing.T) {
 					g.proposer.Promote(g.now)
 				}
 				if random.Intn(2) == 0 {
-					g.carry(plan.Batches)
+					g.commit(plan.Batches)
 				}
 			}
 		}
@@ -351,4 +464,194 @@ func TestEqualReplicasMakeEqualPlans(t *testing.T) {
 	first := history()
 	require.NotEmpty(t, first)
 	require.Equal(t, first, history())
+}
+
+func TestProposer_Leadership(t *testing.T) {
+	t.Run("follower proposes nothing", func(t *testing.T) {
+		g := newGroup(t)
+		g.lease(1, 2*time.Second, time.Second)
+		g.restart(1)
+		g.at(time.Minute)
+		require.Equal(t, Plan{}, g.proposer.Due(g.now, g.machine))
+		g.proposer.Promote(g.now)
+		require.NotEmpty(t, g.due().Batches)
+		g.proposer.Demote()
+		require.Equal(t, Plan{}, g.proposer.Due(g.now, g.machine))
+	})
+
+	t.Run("grace period after promotion", func(t *testing.T) {
+		g := newGroup(t)
+		g.lease(1, 2*time.Second, 0)
+		g.at(1900 * time.Millisecond)
+		g.proposer.Promote(g.now)
+		require.Empty(t, g.run(2900*time.Millisecond))
+		require.Equal(t, g.expireOf(1, 2*time.Second), g.one(g.due()))
+	})
+
+	t.Run("renewal during the grace period", func(t *testing.T) {
+		g := newGroup(t)
+		g.lease(1, 2*time.Second, 0)
+		g.at(1900 * time.Millisecond)
+		g.proposer.Promote(g.now)
+		require.Empty(t, g.run(2800*time.Millisecond))
+		g.send(1)
+		require.Empty(t, g.run(4800*time.Millisecond))
+		require.Len(t, g.due().Batches, 1)
+	})
+
+	t.Run("frequent elections", func(t *testing.T) {
+		for _, every := range []time.Duration{2 * time.Second / 10, 2 * time.Second / 3, 14 * time.Second / 10, 19 * time.Second / 10} {
+			t.Run(every.String(), func(t *testing.T) {
+				g := newLeader(t)
+				g.lease(1, 2*time.Second, 0)
+				var proposed [][]statemachine.Command
+				for next := every; len(proposed) == 0; next += every {
+					require.Less(t, g.now, clock.Instant(4*time.Second+every))
+					proposed = g.run(min(next, 4*time.Second))
+					if g.now == clock.Instant(4*time.Second) {
+						proposed = append(proposed, g.due().Batches...)
+						break
+					}
+					g.proposer.Demote()
+					g.proposer.Promote(g.now)
+				}
+				require.NotEmpty(t, proposed)
+				require.GreaterOrEqual(t, g.now, clock.Instant(2*time.Second))
+				require.LessOrEqual(t, g.now, clock.Instant(4*time.Second))
+			})
+		}
+	})
+
+	t.Run("promotion clears pending proposals", func(t *testing.T) {
+		g := newLeader(t)
+		g.lease(1, 2*time.Second, 0)
+		g.run(2 * time.Second)
+		require.Len(t, g.due().Batches, 1)
+		g.proposer.Promote(g.now.Add(-10 * time.Second))
+		g.proposer.last = g.now
+		require.Len(t, g.due().Batches, 1)
+	})
+
+	t.Run("demoted after a pause", func(t *testing.T) {
+		g := newLeader(t)
+		g.lease(1, 2*time.Second, 0)
+		g.lease(2, 8*time.Second, 0)
+		g.due()
+		g.at(500 * time.Millisecond)
+		g.due()
+		g.at(1000*time.Millisecond + 1)
+		require.Equal(t, Plan{Barrier: true}, g.proposer.Due(g.now, g.machine))
+		require.False(t, g.proposer.IsLeader())
+		require.Equal(t, Plan{}, g.proposer.Due(g.now, g.machine), "a barrier has to be passed first")
+	})
+
+	t.Run("grace period after a pause", func(t *testing.T) {
+		g := newLeader(t)
+		g.lease(1, 2*time.Second, 0)
+		g.due()
+		g.at(2500 * time.Millisecond) // long past the deadline
+		require.True(t, g.proposer.Due(g.now, g.machine).Barrier)
+		g.proposer.Promote(g.now)
+		require.Empty(t, g.run(3500*time.Millisecond))
+		require.Len(t, g.due().Batches, 1)
+	})
+
+	t.Run("pause without requests is ignored", func(t *testing.T) {
+		g := newLeader(t)
+		g.send(1)
+		g.due()
+		g.at(time.Hour)
+		g.due()
+	})
+}
+
+func TestProposer_MaxHold(t *testing.T) {
+	t.Run("ends the lease", func(t *testing.T) {
+		g := newLeader(t)
+		id := g.lease(1, time.Hour, 3*time.Second)
+		require.Empty(t, g.run(3*time.Second))
+		plan := g.due()
+		require.Equal(t, statemachine.ExpireMaxHold{Lease: id}, g.one(plan))
+		g.commit(plan.Batches)
+		require.Zero(t, g.machine.Stats().Leases)
+		require.Empty(t, g.run(10*time.Second))
+	})
+
+	t.Run("no grace period", func(t *testing.T) {
+		g := newGroup(t)
+		id := g.lease(1, time.Hour, 3*time.Second)
+		g.at(3 * time.Second)
+		g.proposer.Promote(g.now)
+		require.Equal(t, statemachine.ExpireMaxHold{Lease: id}, g.one(g.due()))
+	})
+
+	t.Run("not extended by renewals", func(t *testing.T) {
+		g := newLeader(t)
+		g.lease(1, time.Hour, 3*time.Second)
+		g.run(2 * time.Second)
+		g.send(1)
+		g.run(3 * time.Second)
+		require.Len(t, g.due().Batches, 1)
+	})
+
+	t.Run("starts at the grant", func(t *testing.T) {
+		g := newLeader(t)
+		first := g.lease(1, time.Hour, 0)
+		lease, _ := g.machine.Lease(first)
+		g.send(2, statemachine.Acquire{Seq: 1, Claims: lease.Claims, Wait: true, TTL: time.Hour, MaxHold: 3 * time.Second})
+		require.Empty(t, g.run(5*time.Second))
+		g.send(1, statemachine.Release{Seq: first.Seq})
+		require.Empty(t, g.run(8*time.Second))
+		require.Equal(t, statemachine.ExpireMaxHold{Lease: statemachine.LeaseID{Node: 2, Incarnation: 1, Seq: 1}}, g.one(g.due()))
+	})
+
+	t.Run("wakes the loop early", func(t *testing.T) {
+		g := newLeader(t)
+		g.due()
+		g.lease(1, time.Hour, 100*time.Millisecond)
+		require.True(t, g.sooner)
+		g.lease(1, time.Hour, time.Hour)
+		require.False(t, g.sooner)
+	})
+
+	t.Run("retried if lost", func(t *testing.T) {
+		g := newLeader(t)
+		id := g.lease(1, time.Hour, 3*time.Second)
+		g.run(3 * time.Second)
+		require.Len(t, g.due().Batches, 1)
+		require.Empty(t, g.run(3*time.Second+retry))
+		require.Equal(t, statemachine.ExpireMaxHold{Lease: id}, g.one(g.due()))
+	})
+
+	t.Run("split across entries", func(t *testing.T) {
+		g := newLeader(t)
+		for range statemachine.MaxExpiriesPerEntry + 1 {
+			g.lease(1, time.Hour, 3*time.Second)
+		}
+		g.run(3 * time.Second)
+		plan := g.due()
+		require.Len(t, plan.Batches, 2)
+		require.Len(t, plan.Batches[0], statemachine.MaxExpiriesPerEntry)
+		require.Len(t, plan.Batches[1], 1)
+		g.commit(plan.Batches)
+		require.Zero(t, g.machine.Stats().Leases)
+	})
+
+	t.Run("released leases are not tracked", func(t *testing.T) {
+		g := newGroup(t)
+		for range 1000 {
+			id := g.lease(1, time.Hour, time.Hour)
+			g.send(1, statemachine.Release{Seq: id.Seq})
+		}
+		require.Empty(t, g.proposer.maxHolds.entries)
+		require.Empty(t, g.proposer.maxHolds.byLease)
+	})
+
+	t.Run("granted and released in one batch", func(t *testing.T) {
+		g := newLeader(t)
+		g.send(1,
+			statemachine.Acquire{Seq: 1, Claims: []statemachine.Claim{{Key: "k", Mode: statemachine.Exclusive}}, TTL: time.Second, MaxHold: time.Second},
+			statemachine.Release{Seq: 1})
+		require.Empty(t, g.proposer.maxHolds.entries)
+	})
 }

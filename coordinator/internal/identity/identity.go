@@ -20,22 +20,23 @@ import (
 // Format is the version of the data directory's layout.
 const Format = 1
 
-// Errors of Open. A *MismatchError is another one.
+// Errors returned by Open, in addition to *MismatchError.
 var (
-	// ErrInUse: another node, of this process or another, has it open.
-	ErrInUse = errors.New("the directory is in use")
-	// ErrFormat: made by another version of this library, in a way that this
-	// one does not go on with.
-	ErrFormat = errors.New("the directory has another format")
-	// ErrDamaged: a file of it is missing or can't be read.
-	ErrCorrupt = errors.New("the directory is damaged")
+	// ErrInUse means that another node, in any process, has the directory open.
+	ErrInUse = errors.New("data directory in use")
+	// ErrFormat means that an incompatible version of this library created the
+	// directory.
+	ErrFormat = errors.New("unsupported data directory format")
+	// ErrCorrupt means that a file is missing or malformed.
+	ErrCorrupt = errors.New("data directory corrupt")
 )
 
 const (
 	identityFile    = "identity.json"
 	incarnationFile = "incarnation"
 	lockFile        = "LOCK"
-	// MachinesDir and RaftDir are where the node's stores live.
+	// MachinesDir and RaftDir are the subdirectories for the state machines and the
+	// Raft log.
 	MachinesDir = "machines"
 	RaftDir     = "raft"
 )
@@ -47,29 +48,29 @@ type Identity struct {
 	Directory   statemachine.DirectoryID
 	Incarnation statemachine.Incarnation
 	Bootstrap   Bootstrap
-	// BootID is the random id of this start. A copy of the directory may have
-	// the same incarnation, but never the same start.
+	// BootID distinguishes processes that run from copies of the directory and so
+	// have the same incarnation.
 	BootID BootID
-	// Peers is what is remembered of the other members.
+	// Peers holds the records of the other members.
 	Peers *Peers
 	lock  *os.File
 }
 
-// BootID is the random id of one start of a node.
+// BootID is a random ID that is generated at each start.
 type BootID [16]byte
 
-// stored is the content of identity.json.
-type stored struct {
-	Format      int                 `json:"format"`
-	Node        statemachine.NodeID `json:"node"`
-	Directory   string              `json:"directory"`
-	Certificate Bootstrap           `json:"certificate"`
+// storedIdentity is the content of identity.json.
+type storedIdentity struct {
+	Format    int                 `json:"format"`
+	Node      statemachine.NodeID `json:"node"`
+	Directory string              `json:"directory"`
+	Bootstrap Bootstrap           `json:"certificate"`
 }
 
-// Open locks the directory, makes it if it is missing or empty, compares it
-// with the configuration, and raises the incarnation. On failure nothing of
-// an existing directory has changed, except that the incarnation may have
-// been raised.
+// Open locks the data directory, initializes it if it is missing or empty,
+// verifies it against the configuration, and increments the incarnation. On
+// failure an existing directory is unchanged, except possibly for the
+// incarnation.
 func Open(dir string, node statemachine.NodeID, configured Bootstrap) (*Identity, error) {
 	if err := makeDir(filepath.Clean(dir)); err != nil {
 		return nil, fmt.Errorf("data directory: %w", err)
@@ -81,7 +82,7 @@ func Open(dir string, node statemachine.NodeID, configured Bootstrap) (*Identity
 	if err := checkAccess(dir); err != nil {
 		return nil, errors.Join(err, unlock(lock))
 	}
-	id, err := open(dir, node, configured.normal())
+	id, err := open(dir, node, configured.normalized())
 	if err != nil {
 		return nil, errors.Join(err, unlock(lock))
 	}
@@ -89,13 +90,12 @@ func Open(dir string, node statemachine.NodeID, configured Bootstrap) (*Identity
 	return id, nil
 }
 
-// makeDir makes a directory and those above it that are missing, each with a
-// name that survives a crash: without it everything in the directory is lost,
-// however well it was synced.
+// makeDir is like os.MkdirAll but syncs each new directory entry. Otherwise a
+// crash could lose the directory along with its synced files.
 func makeDir(dir string) error {
 	parent := filepath.Dir(dir)
 	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) || parent == dir {
-		return os.MkdirAll(dir, 0o700) // it is there, or the error says what is wrong
+		return os.MkdirAll(dir, 0o700) // a no-op unless there is an error to report
 	}
 	if err := makeDir(parent); err != nil {
 		return err
@@ -106,7 +106,7 @@ func makeDir(dir string) error {
 	return syncDir(parent)
 }
 
-// syncDir makes the names in a directory durable.
+// syncDir makes the entries of a directory durable.
 func syncDir(dir string) error {
 	d, err := os.Open(dir)
 	if err != nil {
@@ -115,9 +115,9 @@ func syncDir(dir string) error {
 	return errors.Join(d.Sync(), d.Close())
 }
 
-// errUnmet comes with a mismatch, which is a slip of the first start then as a rule. A
-// peer that has met the directory would refuse another one of the same node.
-var errUnmet = errors.New("this directory has met no peer yet, so nothing is lost if it is removed and made anew")
+// errNeverJoined accompanies a mismatch that probably comes from a misconfigured
+// first start. The advice holds only until a peer has recorded the directory.
+var errNeverJoined = errors.New("this data directory has never connected to a peer and can safely be deleted")
 
 func open(dir string, node statemachine.NodeID, configured Bootstrap) (*Identity, error) {
 	s, err := read(dir)
@@ -131,51 +131,51 @@ func open(dir string, node statemachine.NodeID, configured Bootstrap) (*Identity
 	if s.Node != node {
 		problems = append(problems, &MismatchError{dir, "node", fmt.Sprint(s.Node), fmt.Sprint(node)})
 	}
-	if problems = append(problems, s.Certificate.compare(dir, configured)...); len(problems) > 0 {
-		if peers, err := openPeers(dir); err == nil && len(s.Certificate.Members) > 1 {
-			if admitted, met := peers.now(); !admitted && len(met) == 0 {
-				problems = append(problems, errUnmet)
+	if problems = append(problems, s.Bootstrap.mismatches(dir, configured)...); len(problems) > 0 {
+		if peers, err := openPeers(dir); err == nil && len(s.Bootstrap.Members) > 1 {
+			if admitted, records := peers.snapshot(); !admitted && len(records) == 0 {
+				problems = append(problems, errNeverJoined)
 			}
 		}
 		return nil, errors.Join(problems...)
 	}
-	id := &Identity{Dir: dir, Node: node, Bootstrap: s.Certificate}
-	if err := readID(s.Directory, id.Directory[:]); err != nil {
+	id := &Identity{Dir: dir, Node: node, Bootstrap: s.Bootstrap}
+	if err := parseID(s.Directory, id.Directory[:]); err != nil {
 		return nil, fmt.Errorf("%w: %s: directory: %w", ErrCorrupt, filepath.Join(dir, identityFile), err)
 	}
 	if _, err := rand.Read(id.BootID[:]); err != nil {
-		return nil, fmt.Errorf("start id: %w", err)
+		return nil, fmt.Errorf("generate boot ID: %w", err)
 	}
 	if id.Peers, err = openPeers(dir); err != nil {
 		return nil, err
 	}
-	id.Incarnation, err = raise(dir)
+	id.Incarnation, err = nextIncarnation(dir)
 	return id, err
 }
 
-func read(dir string) (stored, error) {
+func read(dir string) (storedIdentity, error) {
 	path := filepath.Join(dir, identityFile)
 	data, err := readBounded(path)
 	if err != nil {
-		return stored{}, err
+		return storedIdentity{}, err
 	}
-	var s stored
+	var s storedIdentity
 	if err := json.Unmarshal(data, &s); err != nil {
-		return stored{}, fmt.Errorf("%w: %s: %w", ErrCorrupt, path, err)
+		return storedIdentity{}, fmt.Errorf("%w: %s: %w", ErrCorrupt, path, err)
 	}
 	if s.Format > Format {
-		return stored{}, fmt.Errorf("%w: %s is of format %d, this version reads up to %d", ErrFormat, dir, s.Format, Format)
+		return storedIdentity{}, fmt.Errorf("%w: %s is of format %d, this version reads up to %d", ErrFormat, dir, s.Format, Format)
 	}
 	if s.Format != Format {
-		return stored{}, fmt.Errorf("%w: %s: format %d", ErrCorrupt, path, s.Format)
+		return storedIdentity{}, fmt.Errorf("%w: %s: format %d", ErrCorrupt, path, s.Format)
 	}
 	return s, nil
 }
 
-// maxFileBytes is far above what any file here can have.
+// maxFileBytes is far above the size of any valid file.
 const maxFileBytes = 64 << 10
 
-// readBounded reads a small file of the directory, whole or not at all.
+// readBounded reads a file of at most maxFileBytes.
 func readBounded(path string) ([]byte, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -191,9 +191,9 @@ func readBounded(path string) ([]byte, error) {
 	return data, nil
 }
 
-// mayLack returns an error unless the directory is too young to have a file:
-// it has none of those that are made after it.
-func mayLack(dir, missing string, later ...string) error {
+// checkNotLost returns ErrCorrupt if any of the later files exists. They are
+// created after the missing file, so it must have been lost.
+func checkNotLost(dir, missing string, later ...string) error {
 	for _, name := range later {
 		switch _, err := os.Lstat(filepath.Join(dir, name)); {
 		case err == nil:
@@ -205,34 +205,33 @@ func mayLack(dir, missing string, later ...string) error {
 	return nil
 }
 
-// create writes the identity of a new directory. A directory that has stores
-// but no identity has lost it: founding it anew would vote twice.
-func create(dir string, node statemachine.NodeID, configured Bootstrap) (stored, error) {
-	if err := mayLack(dir, identityFile, incarnationFile, peersFile, MachinesDir, RaftDir); err != nil {
-		return stored{}, err
+// create writes the identity of a new directory. It rejects a directory that has
+// lost its identity file, because a reinitialized node could vote twice.
+func create(dir string, node statemachine.NodeID, configured Bootstrap) (storedIdentity, error) {
+	if err := checkNotLost(dir, identityFile, incarnationFile, peersFile, MachinesDir, RaftDir); err != nil {
+		return storedIdentity{}, err
 	}
 	var raw statemachine.DirectoryID
 	if _, err := rand.Read(raw[:]); err != nil {
-		return stored{}, fmt.Errorf("directory id: %w", err)
+		return storedIdentity{}, fmt.Errorf("generate directory ID: %w", err)
 	}
-	s := stored{Format: Format, Node: node, Directory: raw.String(), Certificate: configured}
+	s := storedIdentity{Format: Format, Node: node, Directory: raw.String(), Bootstrap: configured}
 	data, err := json.MarshalIndent(s, "", "  ")
 	if err != nil {
-		return stored{}, fmt.Errorf("encoding the identity: %w", err)
+		return storedIdentity{}, fmt.Errorf("encode identity: %w", err)
 	}
 	return s, writeSynced(dir, identityFile, append(data, '\n'))
 }
 
-// raise counts this start and returns its number.
-func raise(dir string) (statemachine.Incarnation, error) {
+// nextIncarnation durably increments the incarnation and returns it.
+func nextIncarnation(dir string) (statemachine.Incarnation, error) {
 	path := filepath.Join(dir, incarnationFile)
 	last := uint64(0)
 	data, err := readBounded(path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		// Stores without an incarnation: it was lost, and counting from 1
-		// again would reuse lease ids.
-		if err := mayLack(dir, incarnationFile, MachinesDir, RaftDir); err != nil {
+		// If the file was lost, restarting from 1 would reuse lease IDs.
+		if err := checkNotLost(dir, incarnationFile, MachinesDir, RaftDir); err != nil {
 			return 0, err
 		}
 	case err != nil:
@@ -246,7 +245,7 @@ func raise(dir string) (statemachine.Incarnation, error) {
 	return statemachine.Incarnation(next), writeSynced(dir, incarnationFile, []byte(strconv.FormatUint(next, 10)+"\n"))
 }
 
-// writeSynced replaces a file as one step that survives a crash.
+// writeSynced replaces a file atomically and durably.
 func writeSynced(dir, name string, data []byte) error {
 	path := filepath.Join(dir, name)
 	if err := replaceFile(path+".new", path, data); err != nil {
@@ -274,13 +273,13 @@ func replaceFile(temp, path string, data []byte) error {
 	return os.Rename(temp, path)
 }
 
-// HostID returns the engine's name for a member: a UUID (version 5) of the
-// cluster's name and the node id, so that addresses are no part of it.
+// HostID returns a member's Dragonboat NodeHostID. It is a version 5 UUID derived
+// from the cluster name and node ID, so it does not depend on addresses.
 func HostID(cluster string, node statemachine.NodeID) string {
 	return uuid.NewSHA1(uuid.NameSpaceURL, fmt.Appendf(nil, "palisade:%s:%d", cluster, node)).String()
 }
 
-// Close unlocks the directory. Nothing is written to it any more.
+// Close unlocks the directory. Later writes through Peers fail with ErrClosed.
 func (id *Identity) Close() error {
 	id.Peers.close()
 	return unlock(id.lock)

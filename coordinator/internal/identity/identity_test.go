@@ -13,7 +13,7 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-func certificate() Bootstrap {
+func testBootstrap() Bootstrap {
 	return Bootstrap{
 		Cluster: "billing", Members: []statemachine.NodeID{1, 2, 3}, Groups: 8, Slots: 4096,
 		Hash: "fnv1a64-fold/4096", Epoch: 0, Engine: "engine",
@@ -22,19 +22,22 @@ func certificate() Bootstrap {
 
 func mustOpen(t *testing.T, dir string) *Identity {
 	t.Helper()
-	id, err := Open(dir, 1, certificate())
+	id, err := Open(dir, 1, testBootstrap())
 	require.NoError(t, err)
 	return id
 }
 
-func TestIncarnationRisesWithEveryStart(t *testing.T) {
+func TestOpen_IncrementsIncarnation(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "new", "dir")
 	var directory statemachine.DirectoryID
+	bootIDs := map[BootID]bool{{}: true}
 	for start := 1; start <= 3; start++ {
 		id := mustOpen(t, dir)
 		require.Equal(t, statemachine.Incarnation(start), id.Incarnation)
+		require.False(t, bootIDs[id.BootID])
+		bootIDs[id.BootID] = true
 		if start > 1 {
-			require.Equal(t, directory, id.Directory, "the directory keeps its id")
+			require.Equal(t, directory, id.Directory)
 		}
 		directory = id.Directory
 		require.NoError(t, id.Close())
@@ -44,16 +47,16 @@ func TestIncarnationRisesWithEveryStart(t *testing.T) {
 	require.NoError(t, other.Close())
 }
 
-func TestSecondOpenIsRefusedBeforeAnythingIsTouched(t *testing.T) {
+func TestOpen_InUse(t *testing.T) {
 	dir := t.TempDir()
 	id := mustOpen(t, dir)
 	before := list(t, dir)
-	_, err := Open(dir, 1, certificate())
+	_, err := Open(dir, 1, testBootstrap())
 	require.ErrorIs(t, err, ErrInUse)
 	require.ErrorContains(t, err, dir)
 	link := filepath.Join(t.TempDir(), "link")
 	require.NoError(t, os.Symlink(dir, link))
-	_, err = Open(link, 1, certificate())
+	_, err = Open(link, 1, testBootstrap())
 	require.ErrorIs(t, err, ErrInUse)
 	require.ErrorIs(t, CheckFree(dir), ErrInUse)
 	require.ErrorContains(t, CheckFree(dir), dir)
@@ -66,8 +69,9 @@ func TestSecondOpenIsRefusedBeforeAnythingIsTouched(t *testing.T) {
 	require.NoDirExists(t, missing)
 }
 
-// A process that is being started has copies of all open files for a moment.
-func TestACopyOfTheLockFileKeepsNoLock(t *testing.T) {
+// A forked child shares all descriptors until it calls exec. Close must release
+// the lock explicitly, because closing one descriptor is not enough.
+func TestClose_UnlocksInheritedDescriptor(t *testing.T) {
 	dir := t.TempDir()
 	id := mustOpen(t, dir)
 	inherited, err := unix.Dup(int(id.lock.Fd()))
@@ -79,13 +83,13 @@ func TestACopyOfTheLockFileKeepsNoLock(t *testing.T) {
 	require.NoError(t, mustOpen(t, dir).Close())
 }
 
-func TestDifferentConfigurationIsRefusedNamingBothValues(t *testing.T) {
+func TestOpen_Mismatch(t *testing.T) {
 	dir := t.TempDir()
 	require.NoError(t, mustOpen(t, dir).Close())
 	for name, c := range map[string]struct {
 		change    func(*Bootstrap)
 		both      []string
-		ofVersion bool // nothing that is configured
+		ofVersion bool // fixed by the library version
 	}{
 		"cluster": {func(c *Bootstrap) { c.Cluster = "other" }, []string{"billing", "other"}, false},
 		"members": {func(c *Bootstrap) { c.Members = []statemachine.NodeID{1, 2, 3, 4, 5} }, []string{"[1 2 3]", "[1 2 3 4 5]"}, false},
@@ -97,7 +101,7 @@ func TestDifferentConfigurationIsRefusedNamingBothValues(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			before := list(t, dir)
-			changed := certificate()
+			changed := testBootstrap()
 			c.change(&changed)
 			_, err := Open(dir, 1, changed)
 			var mismatch *MismatchError
@@ -108,19 +112,19 @@ func TestDifferentConfigurationIsRefusedNamingBothValues(t *testing.T) {
 			require.Equal(t, c.ofVersion, errors.Is(err, ErrFormat))
 			require.Equal(t, c.ofVersion, strings.Contains(err.Error(), "this version has "+c.both[1]), "%v", err)
 			require.Equal(t, !c.ofVersion, strings.Contains(err.Error(), "the configuration has "+c.both[1]), "%v", err)
-			require.NotEqual(t, certificate().DeploymentID(), changed.DeploymentID(), "such nodes don't hear one another")
+			require.NotEqual(t, testBootstrap().DeploymentID(), changed.DeploymentID())
 			require.Equal(t, before, list(t, dir))
 		})
 	}
-	_, err := Open(dir, 2, certificate())
+	_, err := Open(dir, 2, testBootstrap())
 	var mismatch *MismatchError
 	require.ErrorAs(t, err, &mismatch)
 	require.Equal(t, "node", mismatch.Field)
-	require.ErrorIs(t, err, errUnmet)
+	require.ErrorIs(t, err, errNeverJoined)
 
 	for name, known := range map[string]func(*Peers) error{
-		"Admitted": (*Peers).Admit,
-		"Met": func(p *Peers) error {
+		"admitted": (*Peers).Admit,
+		"has a peer record": func(p *Peers) error {
 			return p.Record(2, PeerRecord{Incarnation: 1}, func(PeerRecord, bool) error { return nil })
 		},
 	} {
@@ -129,25 +133,25 @@ func TestDifferentConfigurationIsRefusedNamingBothValues(t *testing.T) {
 			id := mustOpen(t, dir)
 			require.NoError(t, known(id.Peers))
 			require.NoError(t, id.Close())
-			_, err := Open(dir, 2, certificate())
+			_, err := Open(dir, 2, testBootstrap())
 			require.ErrorAs(t, err, &mismatch)
-			require.NotErrorIs(t, err, errUnmet)
+			require.NotErrorIs(t, err, errNeverJoined)
 		})
 	}
 }
 
-func TestOrderOfMembersDoesNotMatter(t *testing.T) {
+func TestOpen_IgnoresMemberOrder(t *testing.T) {
 	dir := t.TempDir()
 	require.NoError(t, mustOpen(t, dir).Close())
-	c := certificate()
+	c := testBootstrap()
 	c.Members = []statemachine.NodeID{3, 1, 2}
 	id, err := Open(dir, 1, c)
 	require.NoError(t, err)
-	require.Equal(t, certificate().DeploymentID(), id.Bootstrap.DeploymentID())
+	require.Equal(t, testBootstrap().DeploymentID(), id.Bootstrap.DeploymentID())
 	require.NoError(t, id.Close())
 }
 
-func TestDamageIsNamedAndNeverFoundsAnew(t *testing.T) {
+func TestOpen_CorruptDirectory(t *testing.T) {
 	for name, c := range map[string]struct {
 		damage func(t *testing.T, dir string)
 		want   error
@@ -157,11 +161,11 @@ func TestDamageIsNamedAndNeverFoundsAnew(t *testing.T) {
 		"identity of format 0":     {write(identityFile, "{}"), ErrCorrupt},
 		"identity of format 2":     {write(identityFile, `{"format":2}`), ErrFormat},
 		"identity too large":       {write(identityFile, strings.Repeat(" ", maxFileBytes+1)), ErrCorrupt},
-		"identity gone":            {remove(identityFile), ErrCorrupt},
+		"identity missing":         {remove(identityFile), ErrCorrupt},
 		"incarnation not a number": {write(incarnationFile, "x"), ErrCorrupt},
 		"incarnation empty":        {write(incarnationFile, ""), ErrCorrupt},
-		"incarnation gone":         {remove(incarnationFile), ErrCorrupt},
-		"directory id cut short": {func(t *testing.T, dir string) {
+		"incarnation missing":      {remove(incarnationFile), ErrCorrupt},
+		"directory ID truncated": {func(t *testing.T, dir string) {
 			data, err := os.ReadFile(filepath.Join(dir, identityFile))
 			require.NoError(t, err)
 			id := mustOpen(t, dir)
@@ -176,7 +180,7 @@ func TestDamageIsNamedAndNeverFoundsAnew(t *testing.T) {
 			require.NoError(t, os.Mkdir(filepath.Join(dir, RaftDir), 0o700))
 			c.damage(t, dir)
 			before := list(t, dir)
-			_, err := Open(dir, 1, certificate())
+			_, err := Open(dir, 1, testBootstrap())
 			require.ErrorIs(t, err, c.want)
 			require.ErrorContains(t, err, dir)
 			require.Equal(t, before, list(t, dir))
@@ -184,9 +188,7 @@ func TestDamageIsNamedAndNeverFoundsAnew(t *testing.T) {
 	}
 }
 
-// A crash between the writing of a new file and its renaming leaves the old
-// one, and the next start goes on.
-func TestCrashBeforeRenameKeepsTheOldFile(t *testing.T) {
+func TestOpen_IgnoresLeftoverTempFile(t *testing.T) {
 	dir := t.TempDir()
 	require.NoError(t, mustOpen(t, dir).Close())
 	write(incarnationFile+".new", "99")(t, dir)
@@ -195,10 +197,10 @@ func TestCrashBeforeRenameKeepsTheOldFile(t *testing.T) {
 	require.NoError(t, id.Close())
 }
 
-func TestCertificateGolden(t *testing.T) {
-	// Both were computed by a second implementation. A change would part every
-	// cluster from its own directories.
-	require.Equal(t, uint64(0x9335cf770164df9e), certificate().DeploymentID())
+func TestBootstrap_Golden(t *testing.T) {
+	// The values come from an independent implementation. Changing them would make
+	// existing data directories unusable.
+	require.Equal(t, uint64(0x9335cf770164df9e), testBootstrap().DeploymentID())
 	require.Equal(t, "13a13fcf-7e26-5210-bc72-5c2610fc1400", HostID("billing", 1))
 	require.NotEqual(t, HostID("billing", 1), HostID("billing", 2))
 	require.NotEqual(t, HostID("billing", 1), HostID("other", 1))

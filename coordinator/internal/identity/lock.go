@@ -56,3 +56,27 @@ func lockFor(f *os.File, dir string) error {
 func unlock(f *os.File) error {
 	return errors.Join(unix.Flock(int(f.Fd()), unix.LOCK_UN), f.Close())
 }
+
+// checkAccess verifies the permissions that the stores need under dir: all files
+// readable, and directories and lock files writable. The stores would hit a
+// permission error only later, in the background, and then panic or misreport it.
+func checkAccess(dir string) error {
+	return filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
+		if err != nil {
+			return fmt.Errorf("data directory: %w", err)
+		}
+		var needed uint32 = unix.R_OK
+		switch {
+		case entry.IsDir():
+			needed |= unix.W_OK | unix.X_OK
+		case entry.Name() == lockFile: // each store has its own
+			needed |= unix.W_OK
+		case !entry.Type().IsRegular():
+			return nil
+		}
+		if err := unix.Faccessat(unix.AT_FDCWD, path, needed, unix.AT_EACCESS); err != nil {
+			return fmt.Errorf("data directory: %w", &fs.PathError{Op: "access", Path: path, Err: err})
+		}
+		return nil
+	})
+}

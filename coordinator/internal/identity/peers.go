@@ -13,55 +13,54 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// PeerRecord is a start of another member, as it introduced itself.
+// PeerRecord is the identity that a peer presented in a handshake.
 type PeerRecord struct {
 	Directory   statemachine.DirectoryID
 	Incarnation statemachine.Incarnation
 	BootID      BootID
 }
 
-// Peers is what a directory remembers of the other members. What it has
-// confirmed is on disk, synced. It is safe for concurrent use.
+// Peers stores the latest record of each peer. Changes are synced before they
+// become visible. It is safe for concurrent use.
 type Peers struct {
 	dir string
 
-	// writing is held while the file is replaced, and taken before mu. What
-	// only looks does not wait for the disk.
-	writing sync.Mutex
-	closed  bool // guarded by writing: the directory may be another node's now
+	// writeMu serializes writes and is acquired before mu. Readers take only mu, so
+	// they never wait for the disk.
+	writeMu sync.Mutex
+	closed  bool // guarded by writeMu
 
 	mu       sync.Mutex
 	admitted bool
-	met      map[statemachine.NodeID]PeerRecord
+	records  map[statemachine.NodeID]PeerRecord
 }
 
-// peersFile is the file of Peers. It is made before the stores are, and
-// replaced as a whole.
+// peersFile is created before the stores and is always replaced atomically.
 const peersFile = "peers.json"
 
 // storedPeers is the content of peers.json.
 type storedPeers struct {
-	Admitted bool                                  `json:"admitted"`
-	Met      map[statemachine.NodeID]storedMeeting `json:"met"`
+	Admitted bool                                 `json:"admitted"`
+	Records  map[statemachine.NodeID]storedRecord `json:"met"`
 }
 
-type storedMeeting struct {
+type storedRecord struct {
 	Directory   string                   `json:"directory"`
 	Incarnation statemachine.Incarnation `json:"incarnation"`
 	BootID      string                   `json:"start"`
 }
 
-// openPeers reads the file, or makes that of a new directory. One that has
-// stores but forgot whom it met could let a member start over unseen.
+// openPeers reads peers.json, or creates it in a new directory. A lost file is an
+// error, because without it the node could accept a wiped member.
 func openPeers(dir string) (*Peers, error) {
-	p := &Peers{dir: dir, met: map[statemachine.NodeID]PeerRecord{}}
+	p := &Peers{dir: dir, records: map[statemachine.NodeID]PeerRecord{}}
 	path := filepath.Join(dir, peersFile)
 	data, err := readBounded(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		if err := mayLack(dir, peersFile, incarnationFile, MachinesDir, RaftDir); err != nil {
+		if err := checkNotLost(dir, peersFile, incarnationFile, MachinesDir, RaftDir); err != nil {
 			return nil, err
 		}
-		return p, p.write(false, p.met)
+		return p, p.write(false, p.records)
 	}
 	if err != nil {
 		return nil, err
@@ -70,116 +69,115 @@ func openPeers(dir string) (*Peers, error) {
 	if err := json.Unmarshal(data, &s); err != nil {
 		return nil, fmt.Errorf("%w: %s: %w", ErrCorrupt, path, err)
 	}
-	if s.Met == nil {
-		return nil, fmt.Errorf("%w: %s: it has no list of those met", ErrCorrupt, path)
+	if s.Records == nil {
+		return nil, fmt.Errorf("%w: %s: peer records missing", ErrCorrupt, path)
 	}
-	for node, m := range s.Met {
-		a := PeerRecord{Incarnation: m.Incarnation}
-		if err := errors.Join(readID(m.Directory, a.Directory[:]), readID(m.BootID, a.BootID[:])); err != nil {
+	for node, m := range s.Records {
+		record := PeerRecord{Incarnation: m.Incarnation}
+		if err := errors.Join(parseID(m.Directory, record.Directory[:]), parseID(m.BootID, record.BootID[:])); err != nil {
 			return nil, fmt.Errorf("%w: %s: node %d: %w", ErrCorrupt, path, node, err)
 		}
-		p.met[node] = a
+		p.records[node] = record
 	}
 	p.admitted = s.Admitted
 	return p, nil
 }
 
-// readID reads an id in hexadecimal, of exactly the length of to.
-func readID(text string, to []byte) error {
+// parseID decodes a hexadecimal ID of exactly len(to) bytes.
+func parseID(text string, to []byte) error {
 	raw, err := hex.DecodeString(text)
 	if err != nil || len(raw) != len(to) {
-		return fmt.Errorf("%q is not an id of %d bytes", text, len(to))
+		return fmt.Errorf("%q is not a %d-byte ID", text, len(to))
 	}
 	copy(to, raw)
 	return nil
 }
 
-// ErrClosed: the directory was closed, so nothing can be noted any more.
-var ErrClosed = errors.New("the directory is closed")
+// ErrClosed is returned for writes after Identity.Close.
+var ErrClosed = errors.New("data directory closed")
 
-// close makes everything that would write fail from now on. It waits for who
-// writes.
+// close waits for a write in progress and rejects later ones, because another
+// process may own the directory by then.
 func (p *Peers) close() {
-	p.writing.Lock()
-	defer p.writing.Unlock()
+	p.writeMu.Lock()
+	defer p.writeMu.Unlock()
 	p.closed = true
 }
 
 // write replaces the file.
-func (p *Peers) write(admitted bool, met map[statemachine.NodeID]PeerRecord) error {
-	s := storedPeers{Admitted: admitted, Met: map[statemachine.NodeID]storedMeeting{}}
-	for node, a := range met {
-		s.Met[node] = storedMeeting{a.Directory.String(), a.Incarnation, hex.EncodeToString(a.BootID[:])}
+func (p *Peers) write(admitted bool, records map[statemachine.NodeID]PeerRecord) error {
+	s := storedPeers{Admitted: admitted, Records: map[statemachine.NodeID]storedRecord{}}
+	for node, record := range records {
+		s.Records[node] = storedRecord{record.Directory.String(), record.Incarnation, hex.EncodeToString(record.BootID[:])}
 	}
 	data, err := json.MarshalIndent(s, "", "  ")
 	if err != nil {
-		return fmt.Errorf("encoding the peers: %w", err)
+		return fmt.Errorf("encode peer records: %w", err)
 	}
 	return writeSynced(p.dir, peersFile, append(data, '\n'))
 }
 
-// Admitted reports whether every peer has once let this directory in.
+// Admitted reports whether every peer has accepted this directory.
 func (p *Peers) Admitted() bool {
-	admitted, _ := p.now()
+	admitted, _ := p.snapshot()
 	return admitted
 }
 
-// Admit notes that every peer has let this directory in. On failure nothing
-// has changed that a restart would see.
+// Admit durably records that every peer has accepted this directory.
 func (p *Peers) Admit() error {
-	p.writing.Lock()
-	defer p.writing.Unlock()
-	admitted, met := p.now()
+	p.writeMu.Lock()
+	defer p.writeMu.Unlock()
+	admitted, records := p.snapshot()
 	if admitted {
 		return nil
 	}
-	return p.replace(true, met)
+	return p.replace(true, records)
 }
 
-// Lookup returns the newest start of a member that was met.
+// Lookup returns the latest record of a peer.
 func (p *Peers) Lookup(node statemachine.NodeID) (PeerRecord, bool) {
-	_, met := p.now()
-	a, known := met[node]
-	return a, known
+	_, records := p.snapshot()
+	record, known := records[node]
+	return record, known
 }
 
-// Record notes a member's newest start. Whether it may follow the one that was
-// noted before is for the caller to judge, in judge, which is called with
-// that one; one that changes something is alone meanwhile. On failure, which may be
-// judge's, nothing has changed.
-func (p *Peers) Record(node statemachine.NodeID, a PeerRecord, judge func(before PeerRecord, known bool) error) error {
-	if before, known := p.Lookup(node); known && before == a {
-		return judge(before, known) // nothing to write, so no wait for who writes
+// Record durably stores a peer's record if check accepts it. The check receives
+// the previous record and is atomic with the update. If the check or the write
+// fails, Record returns the error and Lookup still returns the previous record.
+func (p *Peers) Record(node statemachine.NodeID, record PeerRecord, check func(before PeerRecord, known bool) error) error {
+	if before, known := p.Lookup(node); known && before == record {
+		return check(before, known) // unchanged, so do not wait for writers
 	}
-	p.writing.Lock()
-	defer p.writing.Unlock()
-	admitted, met := p.now()
-	before, known := met[node]
-	if err := judge(before, known); err != nil {
+	p.writeMu.Lock()
+	defer p.writeMu.Unlock()
+	admitted, records := p.snapshot()
+	before, known := records[node]
+	if err := check(before, known); err != nil {
 		return err
 	}
-	met = maps.Clone(met)
-	met[node] = a
-	return p.replace(admitted, met)
+	records = maps.Clone(records)
+	records[node] = record
+	return p.replace(admitted, records)
 }
 
-// now returns what is noted. The map is never changed, only replaced.
-func (p *Peers) now() (bool, map[statemachine.NodeID]PeerRecord) {
+// snapshot returns the current state. The map is copy-on-write.
+func (p *Peers) snapshot() (bool, map[statemachine.NodeID]PeerRecord) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.admitted, p.met
+	return p.admitted, p.records
 }
 
-// replace writes the file and then takes what it says. writing is held.
-func (p *Peers) replace(admitted bool, met map[statemachine.NodeID]PeerRecord) error {
+// replace writes the file and then publishes the new state. The caller holds
+// writeMu.
+func (p *Peers) replace(admitted bool, records map[statemachine.NodeID]PeerRecord) error {
 	if p.closed {
 		return ErrClosed
 	}
-	if err := p.write(admitted, met); err != nil {
+	if err := p.write(admitted, records); err != nil {
 		return err
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.admitted, p.met = admitted, met
+	p.admitted, p.records = admitted, records
 	return nil
 }

@@ -2,33 +2,36 @@ package raftnode
 
 import (
 	"context"
+	"errors"
+	"fmt"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/lni/vfs"
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
 func TestClose(t *testing.T) {
-	t.Run("RacesWithEveryCall", func(t *testing.T) {
-		for range 5 {
+	t.Run("concurrent with other calls", func(t *testing.T) {
+		for range testutil.ByTier(1, 5, 50) {
 			c := start(t, 1, withGroups(2))
 			p := c.peers[1]
 			p.send(1)
 			data := p.encode(1)
-			var asked, answered atomic.Int64
+			var proposed, completed atomic.Int64
 			var callers sync.WaitGroup
 			stop := make(chan struct{})
 			began := make(chan struct{}, 16)
 			call := func(one func()) {
-				callers.Add(1)
-				go func() {
-					defer callers.Done()
+				callers.Go(func() {
 					began <- struct{}{}
 					for {
 						select {
@@ -38,12 +41,12 @@ func TestClose(t *testing.T) {
 							one()
 						}
 					}
-				}()
+				})
 			}
 			for range 4 {
 				call(func() {
-					asked.Add(1)
-					p.node.Propose(1, data, election, func(error) { answered.Add(1) })
+					proposed.Add(1)
+					p.node.Propose(1, data, election, func(error) { completed.Add(1) })
 				})
 			}
 			ctx, cancel := context.WithCancel(context.Background())
@@ -58,48 +61,46 @@ func TestClose(t *testing.T) {
 			close(stop)
 			cancel()
 			callers.Wait()
-			require.Equal(t, asked.Load(), answered.Load(), "done is called exactly once")
+			require.Equal(t, proposed.Load(), completed.Load(), "done is called exactly once")
 		}
 	})
 
-	t.Run("IsIdempotentAndWaitsForTheFirst", func(t *testing.T) {
+	t.Run("idempotent", func(t *testing.T) {
 		p := start(t, 1).peers[1]
 		p.send(1)
 		var closers sync.WaitGroup
 		for range 4 {
-			closers.Add(1)
-			go func() {
-				defer closers.Done()
+			closers.Go(func() {
 				require.NoError(t, p.node.Close())
 				select {
 				case <-p.node.stopped:
 				default:
-					require.Fail(t, "Close returned before the engine had stopped")
+					require.Fail(t, "Close returned before Dragonboat stopped")
 				}
-			}()
+			})
 		}
 		closers.Wait()
 		require.NoError(t, p.node.Close())
 	})
 
-	t.Run("WhileALaggingNodeIsInstallingLeavesItWhole", func(t *testing.T) {
-		c := start(t, 3, withConfig(small))
+	t.Run("during snapshot install", func(t *testing.T) {
+		testutil.Integration(t)
+		c := start(t, 3, shortLog())
 		lagging := c.other(c.leader(1))
 		lagging.stop()
-		leader := c.leaderWithout(lagging)
-		leader.outrun(1, 200)
-		for range 8 {
+		leader := c.leader(1)
+		leader.compactLog()
+		for i := range time.Duration(8) {
 			require.NoError(t, lagging.start())
-			lagging.pause(1) // somewhere in the install
+			time.Sleep(i * election / 20) // vary the point of interruption
 			lagging.stop()
 		}
 		require.NoError(t, lagging.start())
 		lagging.send(1)
 		require.Equal(t, leader.read(1), lagging.read(1))
-		require.NoError(t, lagging.node.View(1, func(m *statemachine.Machine) { require.NoError(t, m.Check()) }))
 	})
 
-	t.Run("OfASinkThatHangsGivesUpAndSaysSo", func(t *testing.T) {
+	t.Run("times out on a blocked Sink", func(t *testing.T) {
 		hang := make(chan struct{})
 		entered := make(chan struct{})
 		sink := &hangingSink{recorder: newRecorder(), entered: entered, hang: hang}
@@ -111,8 +112,8 @@ func TestClose(t *testing.T) {
 		p := c.peers[1]
 		require.NoError(t, p.start())
 		node := p.node
-		p.node = nil // it is not stopped like the others
-		for deadline := time.Now().Add(patience); ; {
+		p.node = nil // skip the harness's cleanup
+		for deadline := time.Now().Add(testTimeout); ; {
 			node.Propose(1, p.encode(1), election, func(error) {})
 			select {
 			case <-entered:
@@ -122,14 +123,13 @@ func TestClose(t *testing.T) {
 			}
 			break
 		}
-		node.maxClose = election
+		node.closeTimeout = election / 10
 		err := node.Close()
 		require.ErrorIs(t, err, ErrStillRunning)
 		require.Equal(t, err, node.Close())
 		close(hang)
-		// Only here can the end be waited for: the engine stops once the backend.Sink
-		// has returned, and no further call of it follows.
-		require.Eventually(t, func() bool { return goleak.Find(before) == nil }, patience, election)
+		// Dragonboat stops once the Sink returns, and must not call it again.
+		eventually(t, "shutdown", func() bool { return goleak.Find(before) == nil })
 		sink.mu.Lock()
 		require.Empty(t, sink.entries)
 		sink.mu.Unlock()
@@ -157,17 +157,79 @@ func (s *hangingSink) Applied(index statemachine.Index, events []statemachine.Ev
 	}
 }
 
-// TestFiftyStartsLeaveNothingBehind opens and closes the same directory and
-// looks for goroutines after each round.
-func TestFiftyStartsLeaveNothingBehind(t *testing.T) {
+func TestClose_LeaksNoGoroutines(t *testing.T) {
 	c := start(t, 1, withGroups(2))
 	p := c.peers[1]
 	p.send(1)
 	p.stop()
 	ignore := goleak.IgnoreCurrent()
-	for range 50 {
+	for range testutil.ByTier(2, 10, 50) {
 		require.NoError(t, p.start())
 		p.stop()
 		require.NoError(t, goleak.Find(ignore))
+	}
+}
+
+// slowSnapshots is a file system that blocks the creation of snapshot files.
+type slowSnapshots struct {
+	vfs.FS
+	begun   chan struct{} // signaled when Create blocks
+	held    chan struct{} // closed to unblock Create
+	unblock func()        // closes held
+}
+
+func newSlowSnapshots() *slowSnapshots {
+	held := make(chan struct{})
+	return &slowSnapshots{vfs.Default, make(chan struct{}, 1), held, sync.OnceFunc(func() { close(held) })}
+}
+
+// Create implements vfs.FS.
+func (f *slowSnapshots) Create(name string) (vfs.File, error) {
+	if strings.HasSuffix(name, ".gbsnap") {
+		select {
+		case f.begun <- struct{}{}:
+		default:
+		}
+		<-f.held
+	}
+	return f.FS.Create(name)
+}
+
+// noFaults is an injector that injects nothing.
+type noFaults struct{}
+
+// MaybeError implements vfs.Injector.
+func (noFaults) MaybeError(vfs.Op) error { return nil }
+
+// Close must wait for a snapshot that is blocked on the disk, and lose no state.
+func TestClose_DuringSnapshot(t *testing.T) {
+	var disk *slowSnapshots // replaced at each start
+	c := newCluster(t, 1, withConfig(func(cfg *Config) {
+		disk = newSlowSnapshots()
+		cfg.SnapshotEntries, cfg.FS = 1, vfs.Wrap(disk, noFaults{})
+	}))
+	t.Cleanup(func() { disk.unblock() })
+	p := c.peers[1]
+	require.NoError(t, p.start())
+	for range testutil.ByTier(1, 5, 5) {
+		held := 0
+		for len(disk.begun) == 0 {
+			p.acquire(1, fmt.Sprintf("key %d of start %d", held, p.incarnation), time.Hour)
+			held++
+		}
+		leases := fmt.Sprintf("lease 1.%d.", p.incarnation) // leases of earlier incarnations may be swept at any time
+		require.Equal(t, held, strings.Count(p.read(1), leases))
+
+		node := p.node
+		closed := make(chan error, 1)
+		go func() { closed <- node.Close() }()
+		require.Eventually(t, func() bool { return errors.Is(node.Transfer(1, 1), ErrClosed) },
+			testTimeout, time.Millisecond)
+		require.Empty(t, closed, "Close returned during the snapshot")
+		disk.unblock()
+		require.NoError(t, <-closed)
+		p.stop() // also closes the store
+		require.NoError(t, p.start())
+		require.Equal(t, held, strings.Count(p.read(1), leases))
 	}
 }

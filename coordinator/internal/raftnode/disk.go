@@ -5,117 +5,142 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/lni/dragonboat/v4/config"
-
 	"github.com/palisade-go/palisade/coordinator/internal/diskspace"
 )
 
-// FS is the engine's own idea of a file system.
-type FS = config.IFS
-
-// The free disk space is looked at every lookMax while there is plenty, and the
-// more often the less there is, up to every lookMin. So somebody has to write
-// 1 GiB/s to use up what a node needs before it is seen. A look costs a few
-// microseconds, but wakes a process that sleeps.
+// Free space is checked more often as it shrinks, so that a writer must exceed 1
+// GiB/s to fill the disk between two checks. A check is cheap but wakes an idle
+// process.
 const (
-	minLook    = 250 * time.Millisecond
-	maxLook    = time.Second
-	lookPlenty = 2 << 30
+	minDiskCheckInterval = 250 * time.Millisecond
+	maxDiskCheckInterval = time.Second
+	ampleFreeBytes       = 2 << 30
 )
 
-// lookAgain returns after how long the free disk space is to be looked at again.
-func lookAgain(free uint64) time.Duration {
-	plenty := float64(free) / lookPlenty
-	return max(minLook, time.Duration(min(plenty, 1)*float64(maxLook)))
+// diskCheckInterval returns the time until the next check.
+func diskCheckInterval(free uint64) time.Duration {
+	fraction := float64(free) / ampleFreeBytes
+	return max(minDiskCheckInterval, time.Duration(min(fraction, 1)*float64(maxDiskCheckInterval)))
 }
 
-// disk watches the free disk space. While the node is short of it, it hands
-// over what the node leads: the engine ends the process on the first write
-// that fails, and a group whose leader goes so has to elect another one.
+// diskMonitor transfers this node's leaderships while disk space is low.
+// Dragonboat panics on the first failed write, which would force an election.
 //
-// The node goes on following: what its leaders send has to be written, and
-// can't be refused without being cut off. It may still be elected, and then
-// hands over again.
-type disk struct {
+// The node remains a follower and keeps appending entries. If it is elected
+// again, it transfers the leadership again.
+type diskMonitor struct {
 	node  *Node
 	level diskspace.Level
-	// blind: the last look failed. Then the last judgement stands.
-	blind  bool
-	offers []offer // by group, from 1
+	// checkFailed is set if the last check failed. The previous result still
+	// applies.
+	checkFailed bool
+	backoffs    []transferBackoff // indexed by group - 1
 
-	free  atomic.Uint64
-	short atomic.Pointer[diskspace.Error] // nil: enough
+	free atomic.Uint64
+	low  atomic.Pointer[diskspace.Error] // nil if there is enough space
 }
 
-func newDisk(n *Node) *disk {
-	d := &disk{node: n, offers: make([]offer, len(n.replicas))}
-	d.look()
+func newDiskMonitor(n *Node) *diskMonitor {
+	d := &diskMonitor{node: n, backoffs: make([]transferBackoff, len(n.replicas))}
+	d.check()
 	return d
 }
 
-// watch looks until ctx ends.
-func (d *disk) watch(ctx context.Context) {
-	again := time.NewTimer(minLook)
-	defer again.Stop()
+func (d *diskMonitor) run(ctx context.Context) {
+	timer := time.NewTimer(minDiskCheckInterval)
+	defer timer.Stop()
 	for {
 		now := time.Now()
-		if d.short.Load() != nil {
-			d.handOver(ctx, now)
+		if d.low.Load() != nil {
+			d.transferLeaderships(ctx, now)
 		}
-		again.Reset(onBeat(now, lookAgain(d.free.Load())))
+		timer.Reset(alignWait(now, diskCheckInterval(d.free.Load())))
 		select {
 		case <-ctx.Done():
 			return
-		case <-again.C:
-			d.look()
+		case <-timer.C:
+			d.check()
 		}
 	}
 }
 
-// look judges the free disk space.
-func (d *disk) look() {
+func (d *diskMonitor) check() {
 	n := d.node
 	free, err := n.cfg.Gauge(n.cfg.Dir)
 	if err != nil {
-		if !d.blind {
-			n.log.Warn("can't find out how much disk space is free", "dir", n.cfg.Dir, "cause", err)
+		if !d.checkFailed {
+			n.log.Warn("cannot determine free disk space", "dir", n.cfg.Dir, "cause", err)
 		}
-		d.blind = true
+		d.checkFailed = true
 		return
 	}
-	d.blind = false
+	d.checkFailed = false
 	d.free.Store(free)
-	short, changed := d.level.Update(free)
+	low, changed := d.level.Update(free)
 	switch {
-	case short:
+	case low:
 		now := &diskspace.Error{Dir: n.cfg.Dir, FreeBytes: free, NeededBytes: d.level.NeededBytes()}
-		d.short.Store(now)
+		d.low.Store(now)
 		if changed {
-			n.log.Warn("too little disk space: leaderships are handed over, and nothing new is taken on",
-				"dir", now.Dir, "free bytes", now.FreeBytes, "needed bytes", now.NeededBytes)
+			n.log.Warn("low disk space; transferring leadership and rejecting new requests",
+				"dir", now.Dir, "free_bytes", now.FreeBytes, "needed_bytes", now.NeededBytes)
 		}
 	case changed:
-		d.short.Store(nil)
-		clear(d.offers)
-		n.log.Warn("there is enough disk space again", "dir", n.cfg.Dir, "free bytes", free)
+		d.low.Store(nil)
+		clear(d.backoffs)
+		n.log.Warn("disk space recovered", "dir", n.cfg.Dir, "free_bytes", free)
 	}
 }
 
-// handOver offers what this node leads to other members.
-func (d *disk) handOver(ctx context.Context, now time.Time) {
+func (d *diskMonitor) transferLeaderships(ctx context.Context, now time.Time) {
 	n := d.node
 	for i, r := range n.replicas {
-		if _, leads := r.leads(); d.offers[i].due(now, leads, offerPause*n.cfg.ElectionTimeout) {
+		if _, leads := r.leaderInfo(); d.backoffs[i].due(now, leads, transferRetryElections*n.cfg.ElectionTimeout) {
 			n.startTransfer(ctx, r)
 		}
 	}
 }
 
-// DiskSpace returns how much disk space was free at the last look, and an error
-// that wraps diskspace.ErrShort while that is too little. It never blocks.
+// DiskSpace returns the free bytes at the last check. While space is low, it also
+// returns an error that wraps diskspace.ErrLow. It never blocks.
 func (n *Node) DiskSpace() (free uint64, err error) {
-	if short := n.disk.short.Load(); short != nil {
-		err = short
+	if low := n.disk.low.Load(); low != nil {
+		err = low
 	}
 	return n.disk.free.Load(), err
+}
+
+const (
+	// transferRetryElections is the initial time between transfer attempts, in
+	// election timeouts. A failed attempt can block proposals for one timeout.
+	transferRetryElections = 2
+	// maxTransferBackoff caps the interval, which doubles whenever the leadership
+	// returns. Without backoff, members that are all low on disk space would pass
+	// the leadership around and make no progress.
+	maxTransferBackoff = time.Minute
+)
+
+// transferBackoff schedules one group's leadership transfers while disk space is
+// low.
+type transferBackoff struct {
+	at          time.Time // time of the last attempt, or zero
+	interval    time.Duration
+	transferred bool // this node lost the leadership after that attempt
+}
+
+// due reports whether to attempt a transfer now.
+func (b *transferBackoff) due(now time.Time, leads bool, initial time.Duration) bool {
+	switch {
+	case !leads:
+		b.transferred = !b.at.IsZero()
+		return false
+	case b.at.IsZero():
+		b.interval = initial
+	case now.Sub(b.at) < b.interval:
+		return false
+	case b.transferred:
+		b.interval = min(2*b.interval, max(maxTransferBackoff, initial))
+	}
+	b.at, b.transferred = now, false
+	return true
 }

@@ -1,62 +1,107 @@
 package raftnode
 
-import "errors"
+import (
+	"errors"
+	"fmt"
+	"strings"
 
-// What may have become of a proposal that was not confirmed.
+	"github.com/lni/dragonboat/v4"
+
+	"github.com/palisade-go/palisade/coordinator/internal/raftlog"
+)
+
+// Outcomes of an unconfirmed proposal.
 var (
-	// ErrNotApplied: the proposal is surely not applied and never will be.
+	// ErrNotApplied means that the proposal was not applied and never will be.
 	ErrNotApplied = errors.New("raftnode: not applied")
-	// ErrUnknownOutcome: the proposal may have been applied, may still be
-	// applied, or may be lost.
+	// ErrUnknownOutcome means that the proposal may have been applied, may be
+	// applied later, or may be lost.
 	ErrUnknownOutcome = errors.New("raftnode: outcome unknown")
 )
 
-// What calls on a Node can meet.
+// Errors returned by the methods of Node.
 var (
-	// ErrClosed: the Node is closed or closing. Nothing was proposed.
+	// ErrClosed means that the Node is closed or closing.
 	ErrClosed = errors.New("raftnode: closed")
-	// ErrUnknownGroup: there is no replica of the group here.
+	// ErrUnknownGroup means that the Node has no replica of the group.
 	ErrUnknownGroup = errors.New("raftnode: unknown group")
-	// ErrNotReady: the replica has not been opened yet, or the group has no
-	// leader that could carry out the request.
+	// ErrNotReady means that the replica is starting, is overloaded, or has no
+	// leader that can serve the request.
 	ErrNotReady = errors.New("raftnode: not ready")
-	// ErrStillRunning: the engine did not stop within the bound of Close. It
+	// ErrStillRunning means that Dragonboat did not stop within CloseTimeout and
 	// still uses its directory and the store.
-	ErrStillRunning = errors.New("raftnode: engine still running")
+	ErrStillRunning = errors.New("raftnode: Dragonboat still running")
 )
 
-// Why Open refused.
+// Errors returned by Open.
 var (
-	// ErrInvalid: the Config is wrong. All problems are named.
+	// ErrInvalid means that the Config is invalid. The error lists every problem.
 	ErrInvalid = errors.New("raftnode: invalid configuration")
-	// ErrStraySettings: a dragonboat-*-settings.json in the working directory
-	// would change the engine.
-	ErrStraySettings = errors.New("raftnode: stray engine settings file")
-	// ErrHostChanged: the directory was written under another host name, by
-	// a program that did not hide it from the engine.
+	// ErrStraySettings means that a dragonboat-*-settings.json file in the working
+	// directory would override Dragonboat's settings.
+	ErrStraySettings = errors.New("raftnode: unexpected Dragonboat settings file")
+	// ErrHostChanged means that another program has bound the directory to a
+	// different host name.
 	ErrHostChanged = errors.New("raftnode: host name changed")
-	// ErrHostName: the host's name can't be a name in the directory.
+	// ErrHostName means that the host name cannot be used as a file name.
 	ErrHostName = errors.New("raftnode: unusable host name")
-	// ErrDeployment: the directory belongs to another cluster.
-	ErrDeployment = errors.New("raftnode: deployment differs")
-	// ErrIdentity: the directory belongs to another node.
-	ErrIdentity = errors.New("raftnode: node identity differs")
-	// ErrLogStore: the directory was written by another kind or format of
-	// log store.
-	ErrLogStore = errors.New("raftnode: log store differs")
-	// ErrEngineSettings: the directory was written under other constants of
-	// the engine.
-	ErrEngineSettings = errors.New("raftnode: engine settings differ")
-	// ErrLocked: another process has the directory open.
+	// ErrDeployment means that the directory belongs to another cluster.
+	ErrDeployment = errors.New("raftnode: deployment ID mismatch")
+	// ErrIdentity means that the directory belongs to another node.
+	ErrIdentity = errors.New("raftnode: node identity mismatch")
+	// ErrLogStore means that the directory holds another log store type or format.
+	ErrLogStore = errors.New("raftnode: incompatible log store")
+	// ErrEngineSettings means that the directory was created with different
+	// Dragonboat settings.
+	ErrEngineSettings = errors.New("raftnode: incompatible Dragonboat settings")
+	// ErrLocked means that another process has the directory open.
 	ErrLocked = errors.New("raftnode: directory locked")
-	// ErrDamaged: a file that marks the directory is damaged, or the log is.
-	ErrCorrupt = errors.New("raftnode: directory damaged")
-	// ErrTorn: the log and the store do not belong together; one of them was
-	// lost or put back.
-	ErrTorn = errors.New("raftnode: log and store do not belong together")
-	// ErrRemoved: the replica was removed from its group.
+	// ErrCorrupt means that the log or a metadata file is corrupt.
+	ErrCorrupt = errors.New("raftnode: directory corrupt")
+	// ErrTorn means that the log and the store are inconsistent, because one of
+	// them was lost or restored from a backup.
+	ErrTorn = errors.New("raftnode: log and store are inconsistent")
+	// ErrRemoved means that the replica was removed from its group.
 	ErrRemoved = errors.New("raftnode: replica removed")
-	// ErrEngine: the engine refused for a reason that has no error of its
-	// own. Its text is in the error.
-	ErrEngine = errors.New("raftnode: engine failed")
+	// ErrEngine accompanies any other Dragonboat error.
+	ErrEngine = errors.New("raftnode: Dragonboat error")
 )
+
+// startErrors maps Dragonboat's startup errors by their text, because it does not
+// export them.
+var startErrors = []struct {
+	text   string
+	reason error
+	advice string
+}{
+	{"hostname changed", ErrHostChanged, "the directory was written by another program"},
+	{"NodeHostID changed", ErrIdentity, "each node needs its own directory"},
+	{"not the owner of the data directory", ErrIdentity, "each node needs its own directory"},
+	{"deployment ID changed", ErrDeployment, "the directory belongs to another cluster"},
+	{"failed to lock data directory", ErrLocked, "another process uses the directory, or the lock file cannot be created"},
+	{"hard setting changed", ErrEngineSettings, "the directory was written by another version"},
+	{"hard.go settings changed", ErrEngineSettings, "the directory was written by another version"},
+	{"DefaultNodeRegistryEnabled changed", ErrEngineSettings, "the directory was written by another program"},
+}
+
+// startError translates a startup error from Dragonboat or the log store.
+func startError(dir string, err error) error {
+	var format *raftlog.FormatError
+	switch {
+	case errors.Is(err, dragonboat.ErrReplicaRemoved):
+		return fmt.Errorf("%w: %s: %w", ErrRemoved, dir, err)
+	case errors.As(err, &format):
+		return fmt.Errorf("%w: %w", ErrLogStore, err) // err already names the directory
+	case errors.Is(err, raftlog.ErrInUse):
+		return fmt.Errorf("%w: %w", ErrLocked, err)
+	case errors.Is(err, raftlog.ErrCorrupt):
+		return fmt.Errorf("%w: %w", ErrCorrupt, err)
+	}
+	text := err.Error()
+	for _, r := range startErrors {
+		if strings.Contains(text, r.text) {
+			return fmt.Errorf("%w: %s: %w (%s)", r.reason, dir, err, r.advice)
+		}
+	}
+	return fmt.Errorf("%w: %s: %w", ErrEngine, dir, err)
+}

@@ -8,12 +8,15 @@ import (
 	"log/slog"
 	"path/filepath"
 	"reflect"
+	"slices"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/lni/dragonboat/v4/raftpb"
 	"github.com/stretchr/testify/require"
+	"go.uber.org/goleak"
 
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
@@ -23,15 +26,16 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-// patience bounds every wait of the tests. It is far above what they need on
-// a busy machine; a test that reaches it has failed.
-const patience = 3 * time.Minute
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// cluster is some nodes in one process.
+// testTimeout bounds every wait. It is far above what a test needs under load.
+const testTimeout = time.Minute
+
+// cluster is a set of nodes in one process.
 type cluster struct {
 	t       testing.TB
 	dir     string
-	network *transport.Memory // nil: TCP
+	network *transport.Memory // nil when using TCP
 	change  func(*Config)
 	groups  int
 	members []statemachine.NodeID
@@ -41,19 +45,19 @@ type cluster struct {
 	addresses map[statemachine.NodeID]string
 }
 
-// peer is one node of a cluster, running or not.
+// peer is a cluster member, running or stopped.
 type peer struct {
 	cluster *cluster
 	id      statemachine.NodeID
 	log     *testutil.Buffer
 
-	// Of the present run:
+	// Reset at each start.
 	node        *Node
-	tcp         *transport.TCP // nil in memory
+	tcp         *transport.TCP // nil on the in-memory network
 	store       *pebblestore.Store
-	sinks       []*recorder // by group, from 1
+	sinks       []*recorder // indexed by group - 1
 	incarnation statemachine.Incarnation
-	batches     []statemachine.BatchNumber // by group, from 1
+	batches     []statemachine.BatchNumber // indexed by group - 1
 	seq         statemachine.Seq
 }
 
@@ -62,17 +66,23 @@ type option func(*cluster)
 
 func withGroups(n int) option { return func(c *cluster) { c.groups = n } }
 
-func withConfig(change func(*Config)) option { return func(c *cluster) { c.change = change } }
-
-// steady makes an election timeout that no busy machine outlasts: who leads stays
-// the leader for as long as a test needs to cut it off.
-func steady() option {
-	return withConfig(func(cfg *Config) { cfg.ElectionTimeout = 4 * election })
+func withConfig(change func(*Config)) option {
+	return func(c *cluster) {
+		previous := c.change
+		c.change = func(cfg *Config) { previous(cfg); change(cfg) }
+	}
 }
+
+func withTap(tap tap) option {
+	return withConfig(func(cfg *Config) { cfg.Network = tappedNetwork{cfg.Network, tap} })
+}
+
+// shortLog compacts the log early, so that a lagging node needs a snapshot.
+func shortLog() option { return withConfig(func(cfg *Config) { cfg.SnapshotEntries = 20 }) }
 
 func overTCP() option { return func(c *cluster) { c.network = nil } }
 
-// newCluster makes a cluster of n nodes, none of which runs.
+// newCluster creates a cluster of n stopped nodes.
 func newCluster(t testing.TB, n int, options ...option) *cluster {
 	c := &cluster{
 		t: t, dir: t.TempDir(), groups: 1, change: func(*Config) {},
@@ -103,7 +113,7 @@ func newCluster(t testing.TB, n int, options ...option) *cluster {
 	return c
 }
 
-// start makes and starts a cluster of n nodes.
+// start creates a cluster of n running nodes.
 func start(t testing.TB, n int, options ...option) *cluster {
 	c := newCluster(t, n, options...)
 	for _, id := range c.members {
@@ -129,26 +139,23 @@ func (c *cluster) address(id statemachine.NodeID) string {
 	return c.addresses[id]
 }
 
-// election is short enough for quick tests, and long enough for two cores.
 const election = 500 * time.Millisecond
 
-// election returns the election timeout of a cluster. A single node elects
-// itself, however busy the machine is.
-func (c *cluster) election() time.Duration {
+// electionTimeout is shorter for a single node, which cannot lose an election.
+func (c *cluster) electionTimeout() time.Duration {
 	if len(c.members) == 1 {
 		return election / 5
 	}
 	return election
 }
 
-// deployment is that of all clusters.
 const deployment = 77
 
 func hostID(id statemachine.NodeID) string {
 	return fmt.Sprintf("00000000-0000-5000-8000-%012x", uint64(id))
 }
 
-// config returns the configuration of a node, whose store is open.
+// config returns the node's configuration. The store must be open.
 func (p *peer) config() Config {
 	c := p.cluster
 	cfg := Config{
@@ -169,7 +176,7 @@ func (p *peer) config() Config {
 		Bootstrap: func(group statemachine.GroupID) statemachine.Bootstrap {
 			return statemachine.Bootstrap{Group: group, Epoch: 1, Members: c.members}
 		},
-		ElectionTimeout: c.election(),
+		ElectionTimeout: c.electionTimeout(),
 		Clock:           runtimeClock{},
 		Logger:          slog.New(slog.NewTextHandler(p.log, nil)),
 		Sink:            func(group statemachine.GroupID) backend.Sink { return p.sinks[group-1] },
@@ -178,7 +185,7 @@ func (p *peer) config() Config {
 	return cfg
 }
 
-// join makes the node a member of the cluster's network, as its next start.
+// join connects the node's current incarnation to the network.
 func (p *peer) join() transport.Network {
 	t := p.cluster.t
 	member := transport.Endpoint{Self: hello(p.id, p.incarnation)}
@@ -193,15 +200,13 @@ func (p *peer) join() transport.Network {
 	return p.tcp
 }
 
-// leave ends the node's part of a network over TCP.
-func (p *peer) leave() {
+func (p *peer) closeTCP() {
 	if p.tcp != nil {
 		require.NoError(p.cluster.t, p.tcp.Close())
 		p.tcp = nil
 	}
 }
 
-// hello is what a node says of itself.
 func hello(id statemachine.NodeID, incarnation statemachine.Incarnation) transport.Hello {
 	return transport.Hello{
 		ClusterID: [32]byte{77}, Node: uint64(id), Directory: [16]byte{byte(id)},
@@ -224,7 +229,7 @@ func simulate(t *testing.T, name string, test func(*testing.T)) {
 	t.Run(name, func(t *testing.T) { synctest.Test(t, test) })
 }
 
-// start opens the store and the node, as the next incarnation.
+// start opens the store and the node with the next incarnation.
 func (p *peer) start() error {
 	store, err := pebblestore.Open(filepath.Join(p.dir(), "store"), pebblestore.Options{})
 	if err != nil {
@@ -240,22 +245,21 @@ func (p *peer) start() error {
 	}
 	node, err := Open(p.config())
 	if err != nil {
-		p.leave()
+		p.closeTCP()
 		return errors.Join(err, store.Close())
 	}
 	p.node = node
 	return nil
 }
 
-// stop closes the node and the store, if they are open, and checks that no
-// Sink hears of it afterwards.
+// stop closes the node, if it is running, and verifies the Sink contract.
 func (p *peer) stop() {
 	if p.node == nil {
 		return
 	}
 	require.NoError(p.cluster.t, p.node.Close())
 	p.node = nil
-	p.leave()
+	p.closeTCP()
 	for _, sink := range p.sinks {
 		sink.mu.Lock()
 		sink.closed = true
@@ -264,14 +268,14 @@ func (p *peer) stop() {
 	require.NoError(p.cluster.t, p.store.Close())
 	for _, sink := range p.sinks {
 		sink.mu.Lock()
-		require.Zero(p.cluster.t, sink.late, "calls of the Sink after Close")
-		require.Zero(p.cluster.t, sink.overlaps, "overlapping calls of the Sink")
+		require.Zero(p.cluster.t, sink.late, "Sink called after Close")
+		require.Zero(p.cluster.t, sink.overlaps, "overlapping Sink calls")
 		sink.mu.Unlock()
 	}
 }
 
-// batch numbers the next batch of a node. It speaks the first version alone, so
-// that no upgrade comes between the entries of a test.
+// batch returns the node's next batch. MaxVersion 1 keeps the leader from
+// inserting an Upgrade entry.
 func (p *peer) batch(group statemachine.GroupID, commands ...statemachine.Command) statemachine.Batch {
 	p.batches[group-1]++
 	return statemachine.Batch{
@@ -280,7 +284,7 @@ func (p *peer) batch(group statemachine.GroupID, commands ...statemachine.Comman
 	}
 }
 
-// propose hands bytes to the engine and returns what done was told.
+// propose proposes data once and returns the result.
 func (p *peer) propose(group statemachine.GroupID, data []byte, timeout time.Duration) error {
 	p.cluster.t.Helper()
 	result := make(chan error, 1)
@@ -288,56 +292,51 @@ func (p *peer) propose(group statemachine.GroupID, data []byte, timeout time.Dur
 	select {
 	case err := <-result:
 		return err
-	case <-time.After(patience):
+	case <-time.After(testTimeout):
 		require.FailNow(p.cluster.t, "done was not called")
 		return nil
 	}
 }
 
-// send proposes the next batch of a node until its event is there.
-func (p *peer) send(group statemachine.GroupID, commands ...statemachine.Command) {
+// mustPropose retries a proposal until it is applied, possibly more than once.
+func (p *peer) mustPropose(group statemachine.GroupID, data []byte) {
 	p.cluster.t.Helper()
-	p.deliver(group, p.batch(group, commands...))
+	eventually(p.cluster.t, "proposal", func() bool { return p.propose(group, data, 2*election) == nil })
 }
 
-// deliver proposes a batch, the same bytes again and again, until this node
-// has applied it.
-func (p *peer) deliver(group statemachine.GroupID, b statemachine.Batch) {
-	p.cluster.t.Helper()
-	data, err := statemachine.AppendBatch(nil, b)
+// encode returns the node's next batch in encoded form.
+func (p *peer) encode(group statemachine.GroupID, commands ...statemachine.Command) []byte {
+	data, err := statemachine.AppendBatch(nil, p.batch(group, commands...))
 	require.NoError(p.cluster.t, err)
-	deadline := time.Now().Add(patience)
-	for p.propose(group, data, 2*election) != nil {
-		require.Less(p.cluster.t, time.Now(), deadline, "a batch was not applied")
-		p.pause(group)
-	}
-	want := statemachine.Applied{Node: b.Node, Incarnation: b.Incarnation, Number: b.Number}
+	return data
+}
+
+// send proposes the node's next batch and waits until its Sink has seen it.
+func (p *peer) send(group statemachine.GroupID, commands ...statemachine.Command) {
+	p.cluster.t.Helper()
+	p.mustPropose(group, p.encode(group, commands...))
+	want := statemachine.Applied{Node: p.id, Incarnation: p.incarnation, Number: p.batches[group-1]}
 	sink := p.sinks[group-1]
 	sink.await(p.cluster.t, fmt.Sprintf("%+v", want), func() bool {
 		if n := len(sink.installed); n > 0 { // it may be covered by a snapshot
 			known := sink.installed[n-1].Session
-			if known.Incarnation == b.Incarnation && known.LastBatch >= b.Number {
+			if known.Incarnation == want.Incarnation && known.LastBatch >= want.Number {
 				return true
 			}
 		}
-		return sink.find(func(e statemachine.Event) bool { return reflect.DeepEqual(e, statemachine.Event(want)) })
+		return sink.has(want)
 	})
 }
 
-// pause waits for a change of leader, for a short time: a proposal was just
-// refused.
-func (p *peer) pause(group statemachine.GroupID) {
-	sink := p.sinks[group-1]
-	sink.mu.Lock()
-	changed := sink.changed
-	sink.mu.Unlock()
-	select {
-	case <-changed:
-	case <-time.After(election / 5):
+// eventually polls cond on the calling goroutine until it returns true.
+func eventually(t testing.TB, what string, cond func() bool) {
+	t.Helper()
+	for deadline := time.Now().Add(testTimeout); !cond(); time.Sleep(election / 50) {
+		require.Less(t, time.Now(), deadline, "timed out waiting for %s", what)
 	}
 }
 
-// acquire gets a lease on a key.
+// acquire requests a key, queuing if it is held.
 func (p *peer) acquire(group statemachine.GroupID, key string, ttl time.Duration) statemachine.LeaseID {
 	p.cluster.t.Helper()
 	p.seq++
@@ -347,10 +346,10 @@ func (p *peer) acquire(group statemachine.GroupID, key string, ttl time.Duration
 	return statemachine.LeaseID{Node: p.id, Incarnation: p.incarnation, Seq: p.seq}
 }
 
-// read returns the group's whole state, not older than the call.
+// read returns a linearizable dump of the group's state.
 func (p *peer) read(group statemachine.GroupID) string {
 	p.cluster.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
 	var dump bytes.Buffer
 	require.NoError(p.cluster.t, p.node.Read(ctx, group, func(m *statemachine.Machine) {
@@ -360,85 +359,63 @@ func (p *peer) read(group statemachine.GroupID) string {
 	return dump.String()
 }
 
-// everywhere waits until every node that runs has applied what any of them had
-// applied before. A batch that its own node has seen applied need not be applied
-// by the others yet, not even by the leader.
-func (c *cluster) everywhere(group statemachine.GroupID) {
-	c.t.Helper()
-	for _, p := range c.peers {
-		if p.node != nil {
-			p.read(group)
-		}
+// holds reports whether group 1 has the lease, using a linearizable read.
+func (p *peer) holds(id statemachine.LeaseID) (held bool) {
+	p.cluster.t.Helper()
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
+	defer cancel()
+	require.NoError(p.cluster.t, p.node.Read(ctx, 1, func(m *statemachine.Machine) { _, held = m.Lease(id) }))
+	return held
+}
+
+// compactLog acquires keys in group 1 until the current log has been compacted.
+func (p *peer) compactLog() {
+	p.cluster.t.Helper()
+	for before := p.node.Stats(1).SnapshotsCreated; p.node.Stats(1).SnapshotsCreated < before+3; {
+		p.acquire(1, fmt.Sprintf("key-%d", p.seq), time.Hour)
 	}
 }
 
-// leader waits until a running node leads a group and the others know it.
-func (c *cluster) leader(group statemachine.GroupID) *peer {
-	c.t.Helper()
-	for deadline := time.Now().Add(patience); ; {
-		var leading *peer
-		agreed := 0
-		running := 0
-		for _, p := range c.peers {
-			if p.node == nil {
-				continue
-			}
-			running++
-			info := p.node.Leader(group)
-			if leading == nil {
-				leading = c.peers[info.Leader]
-			}
-			if leading != nil && info.Leader == leading.id {
-				agreed++
-			}
-		}
-		if leading != nil && leading.node != nil && agreed == running {
-			return leading
-		}
-		require.Less(c.t, time.Now(), deadline, "no leader")
-		c.anyone().pause(group)
-	}
-}
-
-// sum adds up a count over the nodes that run: another one may lead than did.
-func (c *cluster) sum(count func(Stats) uint64) (sum uint64) {
-	for _, p := range c.peers {
-		if p.node != nil {
-			sum += count(p.node.Stats(1))
-		}
-	}
-	return sum
-}
-
-func expiriesProposed(s Stats) uint64 { return s.ExpireProposed }
-
-// anyone returns a running node.
-func (c *cluster) anyone() *peer {
+// running returns the running nodes in ID order, except for the given ones.
+func (c *cluster) running(except ...*peer) (peers []*peer) {
 	for _, id := range c.members {
-		if c.peers[id].node != nil {
-			return c.peers[id]
+		if p := c.peers[id]; p.node != nil && !slices.Contains(except, p) {
+			peers = append(peers, p)
 		}
 	}
-	require.FailNow(c.t, "no node runs")
-	return nil
+	return peers
 }
 
-// other returns a running node that is not p.
-func (c *cluster) other(not ...*peer) *peer {
-next:
-	for _, id := range c.members {
-		for _, p := range not {
-			if p.id == id {
-				continue next
-			}
-		}
-		if c.peers[id].node != nil {
-			return c.peers[id]
-		}
-	}
-	require.FailNow(c.t, "no other node runs")
-	return nil
+// leader waits until the running nodes, except for the given ones, agree that
+// one of them leads the group.
+func (c *cluster) leader(group statemachine.GroupID, except ...*peer) (leader *peer) {
+	c.t.Helper()
+	peers := c.running(except...)
+	eventually(c.t, "leader", func() bool {
+		leader = c.peers[peers[0].node.Leader(group).Leader]
+		return slices.Contains(peers, leader) &&
+			!slices.ContainsFunc(peers, func(p *peer) bool { return p.node.Leader(group).Leader != leader.id })
+	})
+	return leader
 }
+
+// transfer makes a node the leader, retrying failed transfers.
+func (c *cluster) transfer(group statemachine.GroupID, to *peer) {
+	c.t.Helper()
+	eventually(c.t, "transfer", func() bool {
+		leader := c.leader(group)
+		if leader != to {
+			_ = leader.node.Transfer(group, to.id)
+		}
+		return leader == to
+	})
+}
+
+// first returns a running node.
+func (c *cluster) first() *peer { return c.running()[0] }
+
+// other returns a running node other than the given ones.
+func (c *cluster) other(except ...*peer) *peer { return c.running(except...)[0] }
 
 // delay sets the one-way latency between all nodes.
 func (c *cluster) delay(d time.Duration) {
@@ -447,4 +424,135 @@ func (c *cluster) delay(d time.Duration) {
 			c.network.Delay(c.address(from), c.address(to), d, d)
 		}
 	}
+}
+
+// monitor guards state that a test waits on.
+type monitor struct {
+	mu      sync.Mutex
+	changed chan struct{} // closed and replaced at each change
+}
+
+func newMonitor() monitor { return monitor{changed: make(chan struct{})} }
+
+func (n *monitor) broadcastLocked() {
+	close(n.changed)
+	n.changed = make(chan struct{})
+}
+
+// await waits until cond, which runs with the lock held, returns true.
+func (n *monitor) await(t testing.TB, what string, cond func() bool) {
+	t.Helper()
+	timer := time.NewTimer(testTimeout)
+	defer timer.Stop()
+	for {
+		n.mu.Lock()
+		if cond() {
+			n.mu.Unlock()
+			return
+		}
+		changed := n.changed
+		n.mu.Unlock()
+		select {
+		case <-changed:
+		case <-timer.C:
+			require.FailNow(t, "timed out waiting for "+what)
+		}
+	}
+}
+
+// recorder is a Sink that records all calls.
+type recorder struct {
+	monitor
+	entries   []entry
+	began     []time.Time // parallel to entries
+	installed []statemachine.SessionState
+	leaders   []backend.LeaderInfo
+	inside    int // calls that are running
+	overlaps  int // calls that overlapped another
+	closed    bool
+	late      int // calls after closed was set
+}
+
+func newRecorder() *recorder { return &recorder{monitor: newMonitor()} }
+
+func (r *recorder) record(change func()) {
+	r.mu.Lock()
+	r.inside++
+	if r.inside > 1 {
+		r.overlaps++
+	}
+	if r.closed {
+		r.late++
+	}
+	r.mu.Unlock()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.inside--
+	change()
+	r.broadcastLocked()
+}
+
+func (r *recorder) Applied(index statemachine.Index, events []statemachine.Event, began time.Time) {
+	r.record(func() { r.entries, r.began = append(r.entries, entry{index, events}), append(r.began, began) })
+}
+
+func (r *recorder) Installed(state statemachine.SessionState) {
+	r.record(func() { r.installed = append(r.installed, state) })
+}
+
+func (r *recorder) Leader(leader backend.LeaderInfo) {
+	r.record(func() { r.leaders = append(r.leaders, leader) })
+}
+
+// has reports whether the event was recorded. The caller holds r.mu.
+func (r *recorder) has(want statemachine.Event) bool {
+	for _, e := range slices.Backward(r.entries) {
+		for _, event := range e.events {
+			if reflect.DeepEqual(event, want) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+func (r *recorder) awaitEvent(t testing.TB, want statemachine.Event) {
+	t.Helper()
+	r.await(t, fmt.Sprintf("%T%+v", want, want), func() bool { return r.has(want) })
+}
+
+// tap observes each outgoing Raft message. If it returns true, the whole frame is
+// withheld until send is called.
+type tap func(m raftpb.Message, send func()) (withhold bool)
+
+type tappedNetwork struct {
+	transport.Network
+	tap tap
+}
+
+func (n tappedNetwork) Dial(ctx context.Context, from, to string, kind transport.Kind) (transport.Conn, error) {
+	conn, err := n.Network.Dial(ctx, from, to, kind)
+	if err != nil || kind != transport.KindRaft {
+		return conn, err
+	}
+	return tappedConn{conn, n.tap}, nil
+}
+
+type tappedConn struct {
+	transport.Conn
+	tap tap
+}
+
+func (l tappedConn) Send(frame []byte) error {
+	var batch raftpb.MessageBatch
+	if err := batch.Unmarshal(frame); err != nil {
+		return err
+	}
+	clone := bytes.Clone(frame)
+	for _, m := range batch.Requests {
+		if l.tap(m, func() { _ = l.Conn.Send(clone) }) {
+			return nil
+		}
+	}
+	return l.Conn.Send(frame)
 }

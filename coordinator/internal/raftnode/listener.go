@@ -2,6 +2,7 @@ package raftnode
 
 import (
 	"sync"
+	"sync/atomic"
 
 	"github.com/lni/dragonboat/v4/raftio"
 
@@ -9,41 +10,41 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// listener takes the engine's events. They come on one goroutine of the
-// engine, and its workers wait, some with locks held, until an event is
-// taken: so nothing here blocks or calls the engine.
+// listener receives Dragonboat's events. Raft workers wait for each event to be
+// consumed, sometimes with locks held, so the callbacks must not block or call
+// Dragonboat.
 type listener struct {
 	systemEvents
-	leaders  chan struct{} // has room for one; tells that pending is not empty
-	replicas []*replica    // by group, from 1; set before the engine starts
+	wakeup   chan struct{} // signals that pending is not empty
+	replicas []*replica    // indexed by group - 1; read-only
 
 	mu      sync.Mutex
 	pending []raftio.LeaderInfo
 }
 
 func newListener(replicas []*replica) *listener {
-	return &listener{leaders: make(chan struct{}, 1), replicas: replicas}
+	return &listener{wakeup: make(chan struct{}, 1), replicas: replicas}
 }
 
-// LeaderUpdated implements raftio.IRaftEventListener. The queue has no bound:
-// an entry takes 32 bytes and is made by an election.
+// LeaderUpdated implements raftio.IRaftEventListener. The queue is unbounded, but
+// an entry takes 32 bytes and only elections add one.
 func (l *listener) LeaderUpdated(info raftio.LeaderInfo) {
 	r := l.replica(info.ShardID)
 	if r == nil {
 		return
 	}
-	r.led(backend.LeaderInfo{Leader: statemachine.NodeID(info.LeaderID), Term: info.Term})
+	r.setLeader(backend.LeaderInfo{Leader: statemachine.NodeID(info.LeaderID), Term: info.Term})
 	l.mu.Lock()
 	l.pending = append(l.pending, info)
 	l.mu.Unlock()
 	select {
-	case l.leaders <- struct{}{}:
+	case l.wakeup <- struct{}{}:
 	default:
 	}
 }
 
-// SnapshotCreated implements raftio.ISystemEventListener. The engine also
-// reports a snapshot that it gave up, so the count is an upper bound.
+// SnapshotCreated implements raftio.ISystemEventListener. Dragonboat also reports
+// aborted snapshots, so the count is an upper bound.
 func (l *listener) SnapshotCreated(info raftio.SnapshotInfo) {
 	if r := l.replica(info.ShardID); r != nil {
 		r.counters.snapshotsCreated.Add(1)
@@ -57,15 +58,14 @@ func (l *listener) replica(group uint64) *replica {
 	return l.replicas[group-1]
 }
 
-// herald tells the Sinks who leads, in the order of the events, until stop is
-// closed. It has a goroutine of its own so that a Sink can't hold up the
-// engine.
-func (l *listener) herald(stop <-chan struct{}) {
+// notifyLoop delivers leader changes to the Sinks in order until stop is closed.
+// It runs on its own goroutine so that a slow Sink cannot block Raft.
+func (l *listener) notifyLoop(stop <-chan struct{}) {
 	for {
 		select {
 		case <-stop:
 			return
-		case <-l.leaders:
+		case <-l.wakeup:
 		}
 		l.mu.Lock()
 		pending := l.pending
@@ -73,12 +73,12 @@ func (l *listener) herald(stop <-chan struct{}) {
 		l.mu.Unlock()
 		for _, info := range pending {
 			leader := backend.LeaderInfo{Leader: statemachine.NodeID(info.LeaderID), Term: info.Term}
-			l.replica(info.ShardID).voice.say(func(s backend.Sink) { s.Leader(leader) })
+			l.replica(info.ShardID).notifier.notify(func(s backend.Sink) { s.Leader(leader) })
 		}
 	}
 }
 
-// systemEvents takes the engine's events that nobody here needs.
+// systemEvents ignores the remaining events.
 type systemEvents struct{}
 
 func (systemEvents) NodeHostShuttingDown()                       {}
@@ -96,3 +96,27 @@ func (systemEvents) SnapshotRecovered(raftio.SnapshotInfo)       {}
 func (systemEvents) SnapshotCompacted(raftio.SnapshotInfo)       {}
 func (systemEvents) LogCompacted(raftio.EntryInfo)               {}
 func (systemEvents) LogDBCompacted(raftio.EntryInfo)             {}
+
+// notifier serializes all calls to a Sink.
+type notifier struct {
+	sink    backend.Sink
+	stopped atomic.Bool
+	mu      sync.Mutex // held during a call
+}
+
+func (n *notifier) notify(call func(backend.Sink)) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if !n.stopped.Load() {
+		call(n.sink)
+	}
+}
+
+// stop prevents further calls. It does not wait for a call in progress.
+func (n *notifier) stop() { n.stopped.Store(true) }
+
+// wait blocks until the call in progress returns.
+func (n *notifier) wait() {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"sync"
 	"time"
@@ -18,42 +17,39 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// Node is a running engine with one replica of every group. Its methods are
-// safe for concurrent use.
+// Node is a Dragonboat NodeHost with one replica of every group. It is safe for
+// concurrent use.
 type Node struct {
 	cfg      Config
 	log      *slog.Logger
 	host     *dragonboat.NodeHost
-	gate     gate
-	replicas []*replica        // by group, from 1
-	sessions []*client.Session // by group, from 1; what every proposal needs and nobody uses
+	guard    closeGuard
+	replicas []*replica        // indexed by group - 1
+	sessions []*client.Session // Dragonboat's no-op sessions, indexed by group - 1
 
-	closing   chan struct{} // closed when Close begins
-	stopped   chan struct{} // closed when the engine has stopped
-	waiters   sync.WaitGroup
-	own       sync.WaitGroup // offices, the herald, watches, and what seeks leaders
-	disk      *disk
-	endOwn    context.CancelFunc
-	quiet     func() // takes Logger out of the engine's logging
-	maxClose  time.Duration
-	closeOnce sync.Once
-	closeErr  error
+	closing      chan struct{}  // closed when Close begins
+	stopped      chan struct{}  // closed when Dragonboat has stopped
+	waiters      sync.WaitGroup // goroutines that wait for proposal results
+	workers      sync.WaitGroup // all other goroutines
+	disk         *diskMonitor
+	stopWorkers  context.CancelFunc
+	removeLogger func()
+	closeTimeout time.Duration
+	closeOnce    sync.Once
+	closeErr     error
 }
 
-// Open starts the engine and the replicas of all groups on this node. It
-// reads the machines from the store, and never waits for another node. On
-// failure everything that was started is stopped again.
+// Open loads the state machines from the store and starts a replica of every
+// group. It does not wait for other nodes. If it fails, nothing is left running.
 //
-// Errors: ErrInvalid, ErrStraySettings, ErrHostChanged, ErrHostName,
-// ErrDeployment, ErrIdentity, ErrLogStore, ErrEngineSettings, ErrLocked,
-// ErrDamaged, ErrTorn, ErrRemoved, ErrEngine; what the store or package
-// statemachine say about a machine that can't be loaded.
+// The error wraps one of this package's errors, or an error from pebblestore or
+// statemachine if a state machine cannot be loaded.
 func Open(cfg Config) (*Node, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, err
 	}
 	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.NewTextHandler(io.Discard, nil))
+		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
 	if cfg.Gauge == nil {
 		cfg.Gauge = diskspace.Free
@@ -65,18 +61,18 @@ func Open(cfg Config) (*Node, error) {
 		return nil, err
 	}
 	n := &Node{
-		cfg:      cfg,
-		log:      cfg.Logger,
-		closing:  make(chan struct{}),
-		stopped:  make(chan struct{}),
-		maxClose: CloseTimeout,
-		quiet:    logEngineTo(cfg.Logger),
+		cfg:          cfg,
+		log:          cfg.Logger,
+		closing:      make(chan struct{}),
+		stopped:      make(chan struct{}),
+		closeTimeout: CloseTimeout,
+		removeLogger: addLogger(cfg.Logger),
 	}
 	if err := n.open(); err != nil {
 		for _, r := range n.replicas {
-			r.voice.mute()
+			r.notifier.stop()
 		}
-		n.quiet()
+		n.removeLogger()
 		return nil, err
 	}
 	return n, nil
@@ -84,7 +80,7 @@ func Open(cfg Config) (*Node, error) {
 
 func (n *Node) open() error {
 	for group := statemachine.GroupID(1); group <= statemachine.GroupID(n.cfg.Groups); group++ {
-		r, err := openReplica(n.cfg, group, n.retry())
+		r, err := openReplica(n.cfg, group, n.retryInterval())
 		if err != nil {
 			return err
 		}
@@ -98,104 +94,90 @@ func (n *Node) open() error {
 	}
 	events := newListener(n.replicas)
 	ctx, cancel := context.WithCancel(context.Background())
-	n.endOwn = cancel
-	if err := n.startEngine(events); err != nil {
+	n.stopWorkers = cancel
+	if err := n.startHost(events); err != nil {
 		cancel()
 		return err
 	}
-	n.disk = newDisk(n)
-	n.own.Add(3 + len(n.replicas))
-	go func() {
-		defer n.own.Done()
-		events.herald(ctx.Done())
-	}()
-	go func() {
-		defer n.own.Done()
-		n.disk.watch(ctx)
-	}()
-	go func() {
-		defer n.own.Done()
-		n.watchGroups(ctx)
-	}()
+	n.disk = newDiskMonitor(n)
+	n.workers.Go(func() { events.notifyLoop(ctx.Done()) })
+	n.workers.Go(func() { n.disk.run(ctx) })
+	n.workers.Go(func() { n.watchGroups(ctx) })
 	for _, r := range n.replicas {
-		o := &office{node: n, replica: r}
-		go func() {
-			defer n.own.Done()
-			o.run(ctx)
-		}()
+		o := &leaderLoop{node: n, replica: r}
+		n.workers.Go(func() { o.run(ctx) })
 	}
-	n.seekLeaders(ctx)
+	n.discoverLeaders(ctx)
 	return nil
 }
 
-// startEngine starts the engine and its replicas, or nothing.
-func (n *Node) startEngine(events *listener) error {
-	places := &registry{members: n.cfg.Members, resolve: n.cfg.Resolve}
-	err := guard(func() (err error) {
-		n.host, err = dragonboat.NewNodeHost(n.cfg.hostConfig(n.replicas, events, places))
+// startHost starts the NodeHost and all replicas. On failure it stops them again.
+func (n *Node) startHost(events *listener) error {
+	addresses := &registry{members: n.cfg.Members, resolve: n.cfg.Resolve}
+	err := catchPanic(func() (err error) {
+		n.host, err = dragonboat.NewNodeHost(n.cfg.hostConfig(n.replicas, events, addresses))
 		return err
 	})
 	if err == nil && n.host == nil {
-		// The engine swallows a panic of its start that is not an error.
-		err = errors.New("the engine gave up without saying why")
+		// NewNodeHost swallows a panic whose value is not an error.
+		err = errors.New("NewNodeHost failed without an error")
 	}
 	if err != nil {
 		return startError(n.cfg.Dir, err)
 	}
 	for _, r := range n.replicas {
 		if err := n.startReplica(r); err != nil {
-			return errors.Join(err, within(n.maxClose, n.stopEngine))
+			return errors.Join(err, runWithTimeout(n.closeTimeout, n.stopHost))
 		}
 		n.sessions = append(n.sessions, n.host.GetNoOPSession(uint64(r.group)))
 	}
 	return nil
 }
 
-// startReplica starts the replica of a group and lets the engine open it once
-// the log and the image are known to belong together.
+// startReplica starts a replica, and lets Dragonboat open its state machine once
+// the log and the store are known to be consistent.
 func (n *Node) startReplica(r *replica) error {
 	settings := n.cfg.replicaConfig(r.group)
 	if err := settings.Validate(); err != nil {
 		return fmt.Errorf("%w: group %d: %w", ErrEngine, r.group, err)
 	}
-	var born bool
-	err := guard(func() error {
-		born = n.host.HasNodeInfo(uint64(r.group), uint64(n.cfg.Node))
+	var hasLog bool
+	err := catchPanic(func() error {
+		hasLog = n.host.HasNodeInfo(uint64(r.group), uint64(n.cfg.Node))
 		return nil
 	})
 	if err != nil {
 		return startError(n.cfg.Dir, err)
 	}
-	if !born && (n.cfg.Bootstrapped || r.counters.applied.Load() > 0) {
-		return n.noLog(r)
+	if !hasLog && (n.cfg.Bootstrapped || r.counters.applied.Load() > 0) {
+		return n.missingLogError(r)
 	}
-	// A replica that was started before is started without members: the
-	// engine has kept them.
+	// On a restart Dragonboat uses the stored membership.
 	members := make(map[uint64]string)
-	if !born {
+	if !hasLog {
 		for _, member := range n.cfg.Members {
 			members[uint64(member)] = n.cfg.HostID(member)
 		}
 	}
-	err = guard(func() error {
+	err = catchPanic(func() error {
 		return n.host.StartOnDiskReplica(members, false,
 			func(uint64, uint64) sm.IOnDiskStateMachine { return r }, settings)
 	})
 	if err != nil {
 		return startError(n.cfg.Dir, fmt.Errorf("group %d: %w", r.group, err))
 	}
-	if err := n.checkImage(r); err != nil {
+	if err := n.checkStore(r); err != nil {
 		return err
 	}
-	close(r.cleared)
+	close(r.verified)
 	return nil
 }
 
-// retry returns the time after which a proposal of the office is made again,
-// and for which the engine keeps it: longer than an election takes.
-func (n *Node) retry() time.Duration { return 2 * n.cfg.ElectionTimeout }
+// retryInterval returns the timeout and retry interval of the leader loop's
+// proposals. It is longer than an election.
+func (n *Node) retryInterval() time.Duration { return 2 * n.cfg.ElectionTimeout }
 
-// replica returns the replica of a group, nil if there is none.
+// replica returns the replica of a group, or nil.
 func (n *Node) replica(group statemachine.GroupID) *replica {
 	if group < 1 || int(group) > n.cfg.Groups {
 		return nil
@@ -203,51 +185,29 @@ func (n *Node) replica(group statemachine.GroupID) *replica {
 	return n.replicas[group-1]
 }
 
-// Leader returns who leads a group as far as this replica knows; the zero
-// value when nobody does or the group is unknown. It never blocks.
+// Leader returns the group's leader as known to the local replica. The leader ID
+// is zero if there is no leader or the group is unknown. It never blocks.
 func (n *Node) Leader(group statemachine.GroupID) backend.LeaderInfo {
 	r := n.replica(group)
 	if r == nil {
 		return backend.LeaderInfo{}
 	}
-	leader, _ := r.leads()
+	leader, _ := r.leaderInfo()
 	return leader
 }
 
-// Transfer asks the leader of a group to hand over to another member. It does
-// not wait; that it worked shows in Sink.Leader. Until the hand-over has
-// succeeded or an election timeout has passed, the leader drops proposals.
-//
-// Errors: ErrUnknownGroup, ErrClosed, ErrNotReady.
-func (n *Node) Transfer(group statemachine.GroupID, to statemachine.NodeID) error {
-	r := n.replica(group)
-	if r == nil {
-		return fmt.Errorf("%w: %d", ErrUnknownGroup, group)
-	}
-	n.wake(r) // at rest the engine would not count the time after which it gives up
-	if !n.gate.enter() {
-		return ErrClosed
-	}
-	defer n.gate.leave()
-	if err := n.host.RequestLeaderTransfer(uint64(group), uint64(to)); err != nil {
-		return fmt.Errorf("%w: transfer group %d to node %d: %w", ErrNotReady, group, to, err)
-	}
-	return nil
-}
-
-// CloseTimeout bounds how long Close waits for the engine, which itself waits for
-// the snapshots being taken and the syncs of its log.
+// CloseTimeout limits how long Close waits for Dragonboat, which in turn waits
+// for snapshots and log syncs in progress.
 const CloseTimeout = 30 * time.Second
 
-// Close stops everything. It hands over no leadership; see Transfer. Calls
-// that are waiting end with ErrClosed or ErrUnknownOutcome; when it returns,
-// every done was called and no Sink is called any more. It is idempotent:
-// later calls wait for the first and return the same.
+// Close stops the Node without transferring leadership; see Resign. Pending calls
+// fail with ErrClosed or ErrUnknownOutcome. When Close returns, every Propose
+// callback has run and no further Sink call starts. Later calls to Close wait for
+// the first and return its result.
 //
-// It returns ErrStillRunning when the engine did not stop within 30 s, or a
-// Sink or a function given to Read or View did not return: the directory and
-// the store are still in use then, and only the end of the process frees
-// them. ErrEngine: it stopped, but failed to close a file.
+// Close returns ErrStillRunning if Dragonboat does not stop within CloseTimeout,
+// for example because a Sink blocks. The directory and store then remain in use.
+// It returns ErrEngine if Dragonboat stopped but failed to close a file.
 func (n *Node) Close() error {
 	n.closeOnce.Do(func() { n.closeErr = n.close() })
 	return n.closeErr
@@ -255,56 +215,55 @@ func (n *Node) Close() error {
 
 func (n *Node) close() error {
 	close(n.closing)
-	n.endOwn()
-	err := within(n.maxClose, func() error {
-		n.gate.close()
-		n.own.Wait()
-		return n.stopEngine()
+	n.stopWorkers()
+	err := runWithTimeout(n.closeTimeout, func() error {
+		n.guard.close()
+		n.workers.Wait()
+		return n.stopHost()
 	})
 	close(n.stopped)
 	n.waiters.Wait()
 	for _, r := range n.replicas {
-		r.voice.mute()
+		r.notifier.stop()
 	}
 	if !errors.Is(err, ErrStillRunning) {
 		for _, r := range n.replicas {
-			r.voice.silence()
+			r.notifier.wait()
 		}
 	}
-	n.quiet()
+	n.removeLogger()
 	return err
 }
 
-// stopEngine closes the engine. It must be called once, and nothing else may
-// call the engine any more.
-func (n *Node) stopEngine() error {
-	err := guard(func() error {
+// stopHost closes the NodeHost. It must be the last call into Dragonboat.
+func (n *Node) stopHost() error {
+	err := catchPanic(func() error {
 		n.host.Close()
 		return nil
 	})
 	if err != nil {
-		return fmt.Errorf("%w: close the log in %s: %w", ErrEngine, n.cfg.Dir, err)
+		return fmt.Errorf("%w: close log in %s: %w", ErrEngine, n.cfg.Dir, err)
 	}
 	return nil
 }
 
-// within waits for call, but not for longer than bound: then it returns
-// ErrStillRunning and leaves call running.
-func within(bound time.Duration, call func() error) error {
+// runWithTimeout runs call. After the timeout it returns ErrStillRunning and
+// leaves call running.
+func runWithTimeout(timeout time.Duration, call func() error) error {
 	done := make(chan error, 1)
 	go func() { done <- call() }()
-	timer := time.NewTimer(bound)
+	timer := time.NewTimer(timeout)
 	defer timer.Stop()
 	select {
 	case err := <-done:
 		return err
 	case <-timer.C:
-		return fmt.Errorf("%w: it did not stop within %v", ErrStillRunning, bound)
+		return fmt.Errorf("%w after %v", ErrStillRunning, timeout)
 	}
 }
 
-// guard calls the engine and turns a panic into an error.
-func guard(call func() error) (err error) {
+// catchPanic runs call and converts a panic into an error.
+func catchPanic(call func() error) (err error) {
 	defer func() {
 		switch p := recover().(type) {
 		case nil:
@@ -315,4 +274,32 @@ func guard(call func() error) (err error) {
 		}
 	}()
 	return call()
+}
+
+// closeGuard keeps calls into Dragonboat from racing with NodeHost.Close, which
+// frees resources without locking. Callers must not hold the guard while they
+// wait for a result.
+type closeGuard struct {
+	mu     sync.RWMutex
+	closed bool
+}
+
+// enter reports whether Dragonboat may be called. If so, the caller must call
+// leave.
+func (g *closeGuard) enter() bool {
+	g.mu.RLock()
+	if g.closed {
+		g.mu.RUnlock()
+		return false
+	}
+	return true
+}
+
+func (g *closeGuard) leave() { g.mu.RUnlock() }
+
+// close rejects new calls and waits for those in progress.
+func (g *closeGuard) close() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.closed = true
 }

@@ -25,8 +25,8 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-// used returns a single node that has applied something and was stopped.
-func used(t *testing.T, options ...option) *peer {
+// stoppedNode returns a single node that has applied an entry and was stopped.
+func stoppedNode(t *testing.T, options ...option) *peer {
 	p := start(t, 1, options...).peers[1]
 	p.send(1)
 	p.stop()
@@ -36,92 +36,90 @@ func used(t *testing.T, options ...option) *peer {
 func (p *peer) raftDir() string  { return filepath.Join(p.dir(), "raft") }
 func (p *peer) storeDir() string { return filepath.Join(p.dir(), "store") }
 
-// logDir is where the engine has its log store make its directory, which is by
-// the name of the host.
+// logDir returns the directory that Dragonboat passes to the log store.
 func (p *peer) logDir() string {
 	host, err := hostName()
 	require.NoError(p.cluster.t, err)
 	return filepath.Join(p.raftDir(), host, fmt.Sprintf("%020d", deployment))
 }
 
-// rewrite changes the mark of a directory, as another program would have
-// written it.
+// rewrite modifies the node's deployment metadata file.
 func (p *peer) rewrite(change func(*raftpb.RaftDataStatus)) {
 	status := readStatus(p.cluster.t, p.raftDir())
 	change(&status)
 	content, err := status.Marshal()
 	require.NoError(p.cluster.t, err)
-	require.NoError(p.cluster.t, os.Remove(filepath.Join(p.raftDir(), deploymentMark)))
-	require.NoError(p.cluster.t, writeMark(p.raftDir(), deploymentMark, content))
+	require.NoError(p.cluster.t, os.Remove(filepath.Join(p.raftDir(), deploymentFile)))
+	require.NoError(p.cluster.t, writeMetadataFile(p.raftDir(), deploymentFile, content))
 }
 
-func TestOpenRefuses(t *testing.T) {
+func TestOpen_Errors(t *testing.T) {
 	for _, test := range []struct {
 		name   string
 		change func(*raftpb.RaftDataStatus)
 		want   error
 	}{
-		{"ADirectoryOfAnotherHost", func(s *raftpb.RaftDataStatus) { s.Hostname = "some-other-host" }, ErrHostChanged},
-		{"ADirectoryOfAnotherDeployment", func(s *raftpb.RaftDataStatus) { s.DeploymentId++ }, ErrDeployment},
-		{"ADirectoryOfAnotherLogStore", func(s *raftpb.RaftDataStatus) { s.LogdbType = "sharded-pebble" }, ErrLogStore},
-		{"ADirectoryOfAnotherLogFormat", func(s *raftpb.RaftDataStatus) { s.BinVer = 99 }, ErrLogStore},
-		{"ADirectoryWithOtherWorkers", func(s *raftpb.RaftDataStatus) { s.StepWorkerCount = 16 }, ErrEngineSettings},
-		{"ADirectoryWithOtherLogStores", func(s *raftpb.RaftDataStatus) { s.LogdbShardCount = 16 }, ErrEngineSettings},
-		{"ADirectoryWithHashedSettings", func(s *raftpb.RaftDataStatus) { s.HardHash = 1 }, ErrEngineSettings},
-		{"ADirectoryOfAnotherRegistry", func(s *raftpb.RaftDataStatus) { s.AddressByNodeHostId = true }, ErrEngineSettings},
+		{"host name", func(s *raftpb.RaftDataStatus) { s.Hostname = "some-other-host" }, ErrHostChanged},
+		{"deployment ID", func(s *raftpb.RaftDataStatus) { s.DeploymentId++ }, ErrDeployment},
+		{"log store type", func(s *raftpb.RaftDataStatus) { s.LogdbType = "sharded-pebble" }, ErrLogStore},
+		{"log format", func(s *raftpb.RaftDataStatus) { s.BinVer = 99 }, ErrLogStore},
+		{"worker count", func(s *raftpb.RaftDataStatus) { s.StepWorkerCount = 16 }, ErrEngineSettings},
+		{"log store count", func(s *raftpb.RaftDataStatus) { s.LogdbShardCount = 16 }, ErrEngineSettings},
+		{"settings hash", func(s *raftpb.RaftDataStatus) { s.HardHash = 1 }, ErrEngineSettings},
+		{"registry", func(s *raftpb.RaftDataStatus) { s.AddressByNodeHostId = true }, ErrEngineSettings},
 	} {
-		t.Run(test.name, func(t *testing.T) {
-			p := used(t)
-			sound := readStatus(t, p.raftDir())
+		simulate(t, test.name, func(t *testing.T) {
+			p := stoppedNode(t)
+			original := readStatus(t, p.raftDir())
 			p.rewrite(test.change)
 			err := p.start()
 			require.ErrorIs(t, err, test.want)
 			require.ErrorContains(t, err, p.raftDir())
 			// Nothing is left running or locked.
-			p.rewrite(func(s *raftpb.RaftDataStatus) { *s = sound })
+			p.rewrite(func(s *raftpb.RaftDataStatus) { *s = original })
 			require.NoError(t, p.start())
 			p.send(1)
 		})
 	}
 
-	t.Run("ADirectoryOfAnotherNode", func(t *testing.T) {
-		p := used(t)
+	simulate(t, "other node", func(t *testing.T) {
+		p := stoppedNode(t)
 		p.cluster.change = func(cfg *Config) {
 			cfg.HostID = func(id statemachine.NodeID) string { return hostID(id + 1) }
 		}
 		require.ErrorIs(t, p.start(), ErrIdentity)
 	})
 
-	t.Run("ADirectoryOfTheEnginesOwnLogStoreNamingBoth", func(t *testing.T) {
+	t.Run("directory of Dragonboat's default log store", func(t *testing.T) {
 		p := start(t, 1).peers[1]
-		engines := p.node.cfg.hostConfig(nil, newListener(nil), &registry{})
-		engines.Expert.LogDBFactory, engines.Expert.LogDB = nil, config.GetTinyMemLogDBConfig()
-		engines.Expert.LogDB.Shards = logStores
+		hostConfig := p.node.cfg.hostConfig(nil, newListener(nil), &registry{})
+		hostConfig.Expert.LogDBFactory, hostConfig.Expert.LogDB = nil, config.GetTinyMemLogDBConfig()
+		hostConfig.Expert.LogDB.Shards = logStores
 		p.stop()
 		require.NoError(t, errors.Join(os.RemoveAll(p.raftDir()), os.RemoveAll(p.storeDir())))
 		require.NoError(t, os.MkdirAll(filepath.Join(p.raftDir(), replicasDir), 0o700))
 		host, err := hostName()
 		require.NoError(t, err)
 		require.NoError(t, linkHost(p.raftDir(), host))
-		started, err := dragonboat.NewNodeHost(engines)
+		started, err := dragonboat.NewNodeHost(hostConfig)
 		require.NoError(t, err)
 		started.Close()
 
-		p.rewrite(func(s *raftpb.RaftDataStatus) { s.Hostname = "" }) // as this package left it
+		p.rewrite(func(s *raftpb.RaftDataStatus) { s.Hostname = "" })
 		err = p.start()
 		require.ErrorIs(t, err, ErrLogStore)
 		require.ErrorContains(t, err, p.raftDir()+` was written by log store "sharded-pebble" of format 100, this version writes "palisade-raftlog"`)
 
 		p.rewrite(func(s *raftpb.RaftDataStatus) { s.LogdbType, s.BinVer = raftlog.Name, raftlog.BinaryFormat })
 		err = p.start()
-		require.ErrorIs(t, err, ErrLogStore, "what is there counts, too")
+		require.ErrorIs(t, err, ErrLogStore, "the log's files must be checked as well")
 		var format *raftlog.FormatError
 		require.ErrorAs(t, err, &format)
-		require.Contains(t, format.Found, "the engine's sharded pebble")
+		require.Contains(t, format.Found, "sharded")
 	})
 
-	t.Run("ALogThatAnotherStoreHasOpen", func(t *testing.T) {
-		p := used(t)
+	simulate(t, "log in use", func(t *testing.T) {
+		p := stoppedNode(t)
 		other, err := raftlog.NewFactory(raftlog.Options{}).Create(config.NodeHostConfig{}, nil, []string{p.logDir()}, nil)
 		require.NoError(t, err)
 		err = p.start()
@@ -132,8 +130,8 @@ func TestOpenRefuses(t *testing.T) {
 		p.send(1)
 	})
 
-	t.Run("ALogThatIsDamaged", func(t *testing.T) {
-		p := used(t)
+	simulate(t, "corrupt log", func(t *testing.T) {
+		p := stoppedNode(t)
 		manifests, err := filepath.Glob(filepath.Join(p.logDir(), raftlog.DirName, "MANIFEST-*"))
 		require.NoError(t, err)
 		require.NotEmpty(t, manifests)
@@ -148,12 +146,12 @@ func TestOpenRefuses(t *testing.T) {
 		require.ErrorContains(t, err, p.logDir())
 	})
 
-	t.Run("AReplicaThatWasRemoved", func(t *testing.T) {
+	simulate(t, "removed replica", func(t *testing.T) {
 		c := start(t, 1)
 		p := c.peers[1]
 		p.send(1)
 		require.NoError(t, p.node.host.StopReplica(1, 1))
-		ctx, cancel := context.WithTimeout(context.Background(), patience)
+		ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 		defer cancel()
 		require.NoError(t, p.node.host.SyncRemoveData(ctx, 1, 1))
 		p.stop()
@@ -161,19 +159,19 @@ func TestOpenRefuses(t *testing.T) {
 		require.ErrorIs(t, p.start(), ErrRemoved)
 	})
 
-	t.Run("AnEngineThatGivesUpWithoutAnError", func(t *testing.T) {
-		p := used(t)
-		p.cluster.change = func(cfg *Config) { cfg.Network = screaming{} }
+	t.Run("panic swallowed by Dragonboat", func(t *testing.T) {
+		p := stoppedNode(t)
+		p.cluster.change = func(cfg *Config) { cfg.Network = panickingNetwork{} }
 		err := p.start()
 		require.ErrorIs(t, err, ErrEngine)
-		require.ErrorContains(t, err, "without saying why")
+		require.ErrorContains(t, err, "failed without an error")
 		p.cluster.change = func(*Config) {}
 		require.NoError(t, p.start(), "nothing is left running or locked")
 		p.send(1)
 	})
 
-	t.Run("AnAddressThatIsTaken", func(t *testing.T) {
-		p := used(t, overTCP())
+	t.Run("address in use", func(t *testing.T) {
+		p := stoppedNode(t, overTCP())
 		listener, err := net.Listen("tcp", p.cluster.address(1))
 		require.NoError(t, err)
 		err = p.start()
@@ -185,42 +183,39 @@ func TestOpenRefuses(t *testing.T) {
 		p.send(1)
 	})
 
-	t.Run("AMachineThatDoesNotDecode", func(t *testing.T) {
-		p := used(t)
+	simulate(t, "malformed state", func(t *testing.T) {
+		p := stoppedNode(t)
 		store, err := pebblestore.Open(p.storeDir(), pebblestore.Options{})
 		require.NoError(t, err)
-		image, err := store.ReplicaState(1, 1)
+		state, err := store.ReplicaState(1, 1)
 		require.NoError(t, err)
-		require.NoError(t, image.Commit([]statemachine.Record{{Key: []byte("?"), Value: []byte("?")}}))
+		require.NoError(t, state.Commit([]statemachine.Record{{Key: []byte("?"), Value: []byte("?")}}))
 		require.NoError(t, store.Close())
 		require.ErrorIs(t, p.start(), statemachine.ErrMalformed)
 	})
 
-	t.Run("AStoreThatIsClosed", func(t *testing.T) {
-		p := used(t)
+	simulate(t, "closed store", func(t *testing.T) {
+		p := stoppedNode(t)
 		p.cluster.change = func(cfg *Config) { _ = cfg.Store.Close() }
 		require.ErrorIs(t, p.start(), pebblestore.ErrClosed)
 	})
 }
 
-// screaming is a Network whose Listen panics with what is not an error.
-type screaming struct{}
+// panickingNetwork panics in Listen with a value that is not an error.
+type panickingNetwork struct{}
 
-func (screaming) Listen(string, transport.Handler) (io.Closer, error) { panic("no error at all") }
+func (panickingNetwork) Listen(string, transport.Handler) (io.Closer, error) { panic("not an error") }
 
-func (screaming) Dial(context.Context, string, string, transport.Kind) (transport.Conn, error) {
-	return nil, errors.New("nobody there")
+func (panickingNetwork) Dial(context.Context, string, string, transport.Kind) (transport.Conn, error) {
+	return nil, errors.New("unreachable")
 }
 
-func TestStraySettingsFileIsRefusedByName(t *testing.T) {
-	back, err := os.Getwd()
-	require.NoError(t, err)
+func TestOpen_RejectsSettingsFile(t *testing.T) {
 	dir := t.TempDir()
-	require.NoError(t, os.Chdir(dir))
-	defer func() { require.NoError(t, os.Chdir(back)) }()
+	t.Chdir(dir)
 	for _, name := range []string{"dragonboat-soft-settings.json", "dragonboat-hard-settings.json"} {
 		require.NoError(t, os.WriteFile(name, []byte("{}"), 0o600))
-		_, err := Open(sound())
+		_, err := Open(validConfig())
 		require.ErrorIs(t, err, ErrStraySettings)
 		require.ErrorContains(t, err, filepath.Join(dir, name))
 		require.NoError(t, os.Remove(name))
@@ -228,29 +223,29 @@ func TestStraySettingsFileIsRefusedByName(t *testing.T) {
 	require.NoError(t, checkWorkingDirectory())
 }
 
-func TestLogAndStoreMustBelongTogether(t *testing.T) {
-	t.Run("ALostLogIsRefused", func(t *testing.T) {
-		p := used(t)
+func TestOpen_LogAndStoreConsistency(t *testing.T) {
+	simulate(t, "Raft directory lost", func(t *testing.T) {
+		p := stoppedNode(t)
 		require.NoError(t, os.RemoveAll(p.raftDir()))
 		err := p.start()
 		require.ErrorIs(t, err, ErrTorn)
 		require.ErrorContains(t, err, "group 1")
 		require.ErrorContains(t, err, "has no log")
-		require.NoDirExists(t, p.raftDir(), "and no other one is begun")
+		require.NoDirExists(t, p.raftDir())
 	})
 
-	t.Run("ADirectoryThatLostItsLogIsRefused", func(t *testing.T) {
-		p := used(t)
+	simulate(t, "log lost", func(t *testing.T) {
+		p := stoppedNode(t)
 		require.NoError(t, os.RemoveAll(filepath.Join(p.raftDir(), replicasDir)))
 		err := p.start()
 		require.ErrorIs(t, err, ErrTorn)
 		require.ErrorContains(t, err, "has no log")
 	})
 
-	t.Run("ALostStoreIsRefusedWhenTheLogWasCutOff", func(t *testing.T) {
-		c := start(t, 1, withConfig(small))
+	simulate(t, "store lost after compaction", func(t *testing.T) {
+		c := start(t, 1, shortLog())
 		p := c.peers[1]
-		p.outrun(1, 100)
+		p.compactLog()
 		p.stop()
 		require.NoError(t, os.RemoveAll(p.storeDir()))
 		err := p.start()
@@ -258,12 +253,12 @@ func TestLogAndStoreMustBelongTogether(t *testing.T) {
 		require.ErrorContains(t, err, "applied up to index 0")
 	})
 
-	t.Run("ALostStoreIsRefusedAfterAnInstalledSnapshot", func(t *testing.T) {
-		c := start(t, 3, withConfig(small))
+	simulate(t, "store lost after snapshot install", func(t *testing.T) {
+		c := start(t, 3, shortLog())
 		leader := c.leader(1)
 		p := c.other(leader)
 		p.stop()
-		leader.outrun(1, 100)
+		leader.compactLog()
 		require.NoError(t, p.start())
 		p.send(1)
 		require.NotZero(t, p.node.Stats(1).SnapshotsInstalled)
@@ -272,7 +267,7 @@ func TestLogAndStoreMustBelongTogether(t *testing.T) {
 		require.ErrorIs(t, p.start(), ErrTorn)
 	})
 
-	t.Run("ALostStoreIsMadeAnewWhileTheLogIsWhole", func(t *testing.T) {
+	simulate(t, "store rebuilt from a complete log", func(t *testing.T) {
 		c := start(t, 1)
 		p := c.peers[1]
 		for i := range 20 {
@@ -285,7 +280,7 @@ func TestLogAndStoreMustBelongTogether(t *testing.T) {
 		require.Equal(t, dump, p.read(1))
 	})
 
-	t.Run("AReceivedSnapshotThatWasNotInstalledYetIsWhole", func(t *testing.T) {
+	t.Run("snapshot received but not installed", func(t *testing.T) {
 		dir := t.TempDir()
 		tail := filepath.Join("00000000000000000077", "snapshot-part-1", "snapshot-1-1", "snapshot-0000000000000010", "s.gbsnap")
 		path := filepath.Join(dir, replicasDir, tail)
@@ -295,40 +290,41 @@ func TestLogAndStoreMustBelongTogether(t *testing.T) {
 			Index: 16, OnDiskIndex: 16, FileSize: 0,
 			Filepath: filepath.Join("/elsewhere/former-host", tail),
 		}
-		whole, err := snapshotIsWhole(dir, received)
+		hasState, err := snapshotHasState(dir, received)
 		require.NoError(t, err)
-		require.True(t, whole)
+		require.True(t, hasState)
 
-		require.NoError(t, os.WriteFile(path, make([]byte, stubBytes), 0o600)) // cut down to a stub
-		whole, err = snapshotIsWhole(dir, received)
+		require.NoError(t, os.WriteFile(path, make([]byte, stubBytes), 0o600))
+		hasState, err = snapshotHasState(dir, received)
 		require.NoError(t, err)
-		require.False(t, whole)
+		require.False(t, hasState)
 
-		received.Dummy = true // made here: the state was never in it
-		whole, err = snapshotIsWhole(dir, received)
+		received.Dummy = true // a local snapshot
+		hasState, err = snapshotHasState(dir, received)
 		require.NoError(t, err)
-		require.False(t, whole)
+		require.False(t, hasState)
 
 		require.NoError(t, os.Remove(path))
 		received.Dummy = false
-		_, err = snapshotIsWhole(dir, received)
+		_, err = snapshotHasState(dir, received)
 		require.ErrorIs(t, err, os.ErrNotExist)
 	})
 }
 
-// TestADirectoryThatAnotherProcessLockedIsRefused runs this test a second
-// time as the other process: the engine's lock does not exclude its own.
-func TestADirectoryThatAnotherProcessLockedIsRefused(t *testing.T) {
+// Dragonboat's fcntl lock only excludes other processes, so a child process takes
+// it.
+func TestOpen_DirectoryLocked(t *testing.T) {
 	const variable = "RAFTNODE_TEST_LOCK"
 	if path := os.Getenv(variable); path != "" {
 		file, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
 		require.NoError(t, err)
 		require.NoError(t, unix.FcntlFlock(file.Fd(), unix.F_SETLK, &unix.Flock_t{Type: unix.F_WRLCK}))
 		fmt.Println("locked")
-		_, _ = io.Copy(io.Discard, os.Stdin) // until the parent has seen enough
+		_, _ = io.Copy(io.Discard, os.Stdin) // hold the lock until stdin closes
+		require.NoError(t, file.Close())
 		return
 	}
-	p := used(t)
+	p := stoppedNode(t)
 	other := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$")
 	other.Env = append(os.Environ(), variable+"="+filepath.Join(p.raftDir(), "LOCK"))
 	stdin, err := other.StdinPipe()
@@ -348,7 +344,7 @@ func TestADirectoryThatAnotherProcessLockedIsRefused(t *testing.T) {
 	p.send(1)
 }
 
-func TestStartErrorKeepsWhatTheEngineSaid(t *testing.T) {
+func TestStartError_WrapsCause(t *testing.T) {
 	cause := errors.New("not the owner of the data directory")
 	err := startError("d", cause)
 	require.ErrorIs(t, err, ErrIdentity)

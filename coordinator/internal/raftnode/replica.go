@@ -20,53 +20,48 @@ import (
 	"github.com/palisade-go/palisade/statemachine/pebblestore"
 )
 
-// replica is one group on this node: the machine, its image in the store, and
-// what the office needs. The engine drives it as its state machine on disk.
+// replica is the local member of one group. It implements Dragonboat's on-disk
+// state machine with an in-memory state machine that it saves to the store.
 type replica struct {
-	group statemachine.GroupID
-	node  statemachine.NodeID
-	// incarnation is that of this process.
+	group       statemachine.GroupID
+	node        statemachine.NodeID
 	incarnation statemachine.Incarnation
-	genesis     statemachine.Bootstrap
+	bootstrap   statemachine.Bootstrap
 	clock       clock.Clock
 	log         *slog.Logger
 	store       *pebblestore.Store
-	image       *pebblestore.ReplicaState
-	voice       voice
+	state       *pebblestore.ReplicaState
+	notifier    notifier
 
 	counters counters
 
-	// asked is set when something is proposed here, until the next look of watchGroups.
-	asked atomic.Bool
+	// proposed is set by Propose and cleared by watchGroups.
+	proposed atomic.Bool
 
-	// applying is the pulse of the apply loop. Update and Sync share it: the
-	// engine holds one lock over either.
+	// applying detects a stalled apply loop. Update and Sync can share it because
+	// Dragonboat serializes them.
 	applying watchdog.Watchdog
 
-	// cleared is closed when Open of the Node has found that the engine's log
-	// and the image belong together. The engine must not go on before that:
-	// it ends the process when they do not.
-	cleared chan struct{}
+	// verified is closed once the log and the store are known to be consistent.
+	// Dragonboat must wait for that, because it panics if they are not.
+	verified chan struct{}
 
-	// news tells the office that something changed that it should look at.
-	// It has room for one.
-	news chan struct{}
+	// wakeup signals the leader loop.
+	wakeup chan struct{}
 
-	// mu guards the machine: Update and a snapshot install write, everybody
-	// else reads. The proposer changes together with it, so that it never
-	// knows a batch that the machine does not, or the other way round; its
-	// own lock is for the office, which holds mu for reading only.
+	// mu guards the state machine. The proposer is updated under mu as well, so both
+	// always reflect the same batches. It also needs proposerMu, because the leader
+	// loop modifies it while holding mu only for reading.
 	mu         sync.RWMutex
 	machine    *statemachine.Machine
 	unsaved    int // bytes of the entries that were applied since the last save
 	proposerMu sync.Mutex
 	proposer   *expiry.Proposer
 
-	// savingMu is held from taking the changes until the image has them. estranged is
-	// why the image lacks some that were taken: then it can't follow the machine any
-	// more.
-	savingMu  sync.Mutex
-	estranged error
+	// saveMu is held from taking the changes until they are committed. After a
+	// failed commit the store lacks those changes, so saveErr is permanent.
+	saveMu  sync.Mutex
+	saveErr error
 
 	transfer         atomic.Pointer[transfer] // nil unless a leadership transfer is running
 	transferAttempts atomic.Uint32
@@ -78,67 +73,66 @@ type replica struct {
 	timeoutNowAt   time.Time
 }
 
-// openReplica loads the machine of a group from the store.
+// openReplica loads a group's state machine from the store.
 func openReplica(cfg Config, group statemachine.GroupID, retry time.Duration) (*replica, error) {
-	image, err := cfg.Store.ReplicaState(uint64(group), uint64(cfg.Node))
+	state, err := cfg.Store.ReplicaState(uint64(group), uint64(cfg.Node))
 	if err != nil {
-		return nil, fmt.Errorf("raftnode: image of group %d: %w", group, err)
+		return nil, fmt.Errorf("raftnode: open state of group %d: %w", group, err)
 	}
 	r := &replica{
 		group:       group,
 		node:        cfg.Node,
 		incarnation: cfg.Incarnation,
-		genesis:     cfg.Bootstrap(group),
+		bootstrap:   cfg.Bootstrap(group),
 		clock:       cfg.Clock,
 		log:         cfg.Logger,
 		store:       cfg.Store,
-		image:       image,
-		voice:       voice{sink: cfg.Sink(group)},
-		cleared:     make(chan struct{}),
-		news:        make(chan struct{}, 1),
+		state:       state,
+		notifier:    notifier{sink: cfg.Sink(group)},
+		verified:    make(chan struct{}),
+		wakeup:      make(chan struct{}, 1),
 		proposer:    expiry.New(retry),
 	}
 	machine, err := r.load()
 	if err != nil {
 		return nil, err
 	}
-	r.enthrone(machine)
+	r.setMachine(machine)
 	return r, nil
 }
 
-// load reads the machine from the image. An empty image is a group before its
-// first entry.
+// load reads the stored state machine, or creates one if nothing is stored.
 func (r *replica) load() (*statemachine.Machine, error) {
-	if r.image.Empty() {
-		return statemachine.New(r.genesis), nil
+	if r.state.Empty() {
+		return statemachine.New(r.bootstrap), nil
 	}
 	var failed error
-	machine, err := statemachine.Load(r.genesis, records(r.image, &failed))
+	machine, err := statemachine.Load(r.bootstrap, records(r.state, &failed))
 	if err = errors.Join(failed, err); err != nil {
 		return nil, fmt.Errorf("raftnode: load group %d: %w", r.group, err)
 	}
 	return machine, nil
 }
 
-// records iterates over an image. When reading fails it ends early and sets
-// failed.
-func records(image *pebblestore.ReplicaState, failed *error) iter.Seq2[[]byte, []byte] {
-	enough := errors.New("enough")
+// records iterates over the stored records. On a read error it stops and sets
+// *failed.
+func records(state *pebblestore.ReplicaState, failed *error) iter.Seq2[[]byte, []byte] {
+	errStop := errors.New("stop iteration")
 	return func(yield func([]byte, []byte) bool) {
-		err := image.ForEach(func(key, value []byte) error {
+		err := state.ForEach(func(key, value []byte) error {
 			if !yield(key, value) {
-				return enough
+				return errStop
 			}
 			return nil
 		})
-		if err != nil && !errors.Is(err, enough) {
+		if err != nil && !errors.Is(err, errStop) {
 			*failed = err
 		}
 	}
 }
 
-// enthrone makes a loaded machine the replica's, as of now.
-func (r *replica) enthrone(machine *statemachine.Machine) {
+// setMachine installs a loaded state machine and restarts all lease deadlines.
+func (r *replica) setMachine(machine *statemachine.Machine) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.proposerMu.Lock()
@@ -148,28 +142,27 @@ func (r *replica) enthrone(machine *statemachine.Machine) {
 	r.counters.applied.Store(uint64(machine.Meta().Applied))
 }
 
-// installed tells the Sink the state of this node.
-func (r *replica) installed() {
+// notifyInstalled reports this node's session state to the Sink.
+func (r *replica) notifyInstalled() {
 	r.mu.RLock()
-	presence, _ := r.machine.Session(r.node)
-	state := statemachine.SessionState{Index: r.machine.Meta().Applied, Session: presence}
-	if presence.Incarnation == r.incarnation {
+	session, _ := r.machine.Session(r.node)
+	state := statemachine.SessionState{Index: r.machine.Meta().Applied, Session: session}
+	if session.Incarnation == r.incarnation {
 		state.Leases, state.Waiters = r.machine.Owned(r.node, r.incarnation)
 	}
 	r.mu.RUnlock()
-	r.voice.say(func(s backend.Sink) { s.Installed(state) })
+	r.notifier.notify(func(s backend.Sink) { s.Installed(state) })
 }
 
-// Open implements sm.IOnDiskStateMachine. The image was loaded before the
-// engine started, so that a refusal is an error of Open of the Node and not
-// the end of the process.
+// Open implements sm.IOnDiskStateMachine. The state was loaded before Dragonboat
+// started, because an error here would cause a panic.
 func (r *replica) Open(stop <-chan struct{}) (uint64, error) {
 	select {
-	case <-r.cleared:
+	case <-r.verified:
 	case <-stop:
 		return 0, sm.ErrOpenStopped
 	}
-	r.installed()
+	r.notifyInstalled()
 	return r.counters.applied.Load(), nil
 }
 
@@ -179,29 +172,28 @@ type entry struct {
 	events []statemachine.Event
 }
 
-// An Update saves when the image lacks so many records, or what came of so many
-// bytes of entries. More would make that Update longer, and its commit larger.
+// Update saves once this many records have changed or this many bytes have been
+// applied. The limits bound the size and duration of a commit.
 const (
 	maxUnsaved      = 2048
 	maxUnsavedBytes = 4 << 20
 )
 
-// Update implements sm.IOnDiskStateMachine: it applies entries to the machine, and
-// saves once in a while, so that most leases come and go without a record. What
-// survives a crash is the log, of which the engine keeps all that came after the
-// last Sync. The only error is that of the store, on which the engine ends the
-// process.
+// Update implements sm.IOnDiskStateMachine. It saves only occasionally, so most
+// short leases never reach the store. This is safe because Dragonboat retains all
+// log entries after the last Sync. Update fails only if the store fails, and
+// Dragonboat then panics.
 func (r *replica) Update(entries []sm.Entry) ([]sm.Entry, error) {
 	r.applying.Begin()
 	defer r.applying.End()
 	began, _ := r.applying.Since()
-	batches := make([]*statemachine.Batch, len(entries)) // nil: did not decode
+	batches := make([]*statemachine.Batch, len(entries)) // nil for a malformed entry
 	for i := range entries {
 		entries[i].Result = sm.Result{Value: 1}
 		batch, err := statemachine.DecodeBatch(entries[i].Cmd)
 		if err != nil {
 			r.counters.entriesSkipped.Add(1)
-			r.log.Warn("skipped a log entry that does not decode",
+			r.log.Warn("skipped malformed log entry",
 				"group", r.group, "index", entries[i].Index, "cause", err)
 			continue
 		}
@@ -215,17 +207,19 @@ func (r *replica) Update(entries []sm.Entry) ([]sm.Entry, error) {
 	}
 	r.counters.applied.Store(entries[len(entries)-1].Index)
 	for _, e := range applied {
-		r.voice.say(func(s backend.Sink) { s.Applied(e.index, e.events, began) })
+		r.notifier.notify(func(s backend.Sink) { s.Applied(e.index, e.events, began) })
 	}
 	if sooner {
-		r.wakeOffice()
+		r.wakeLeaderLoop()
 	}
 	return entries, nil
 }
 
-// apply applies decoded entries and returns those that had events, and whether
-// it is time to save. One instant stands for all entries: it is later than their
-// appending, which is what counting from it relies on.
+// apply applies decoded entries. It returns those that produced events, whether a
+// save is due, and whether the leader loop must run sooner than planned.
+//
+// All entries share one timestamp. Lease deadlines only require it to be later
+// than the time at which the entries were appended.
 func (r *replica) apply(entries []sm.Entry, batches []*statemachine.Batch) (applied []entry, due, sooner bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -248,28 +242,28 @@ func (r *replica) apply(entries []sm.Entry, batches []*statemachine.Batch) (appl
 	return applied, r.machine.Changed() >= maxUnsaved || r.unsaved >= maxUnsavedBytes, sooner
 }
 
-// save brings the image up to the machine, by one atomic commit that does not wait
-// for the disk. Once that has failed it always does.
+// save commits all changes to the store atomically, without syncing. After one
+// failure it always fails.
 func (r *replica) save() error {
-	r.savingMu.Lock()
-	defer r.savingMu.Unlock()
-	if r.estranged != nil {
-		return r.estranged
+	r.saveMu.Lock()
+	defer r.saveMu.Unlock()
+	if r.saveErr != nil {
+		return r.saveErr
 	}
 	r.mu.Lock()
 	changes := r.machine.TakeChanges()
 	r.unsaved = 0
 	r.mu.Unlock()
-	if err := r.image.Commit(changes); err != nil {
-		r.estranged = fmt.Errorf("raftnode: commit group %d: %w", r.group, err)
+	if err := r.state.Commit(changes); err != nil {
+		r.saveErr = fmt.Errorf("raftnode: commit group %d: %w", r.group, err)
 	}
-	return r.estranged
+	return r.saveErr
 }
 
 // Lookup implements sm.IOnDiskStateMachine and is never called: reads go
 // through View.
 func (r *replica) Lookup(any) (any, error) {
-	return nil, errors.New("raftnode: read through View")
+	return nil, errors.New("raftnode: Lookup is not supported; use View")
 }
 
 // Sync implements sm.IOnDiskStateMachine. Groups that sync at the same time
@@ -290,11 +284,11 @@ func (r *replica) PrepareSnapshot() (any, error) {
 	if err := r.save(); err != nil {
 		return nil, err
 	}
-	return r.image.Snapshot(), nil
+	return r.state.Snapshot(), nil
 }
 
-// SaveSnapshot implements sm.IOnDiskStateMachine. The engine calls it once
-// after each PrepareSnapshot.
+// SaveSnapshot implements sm.IOnDiskStateMachine. Dragonboat calls it once after
+// each PrepareSnapshot.
 func (r *replica) SaveSnapshot(prepared any, w io.Writer, stop <-chan struct{}) error {
 	snapshot := prepared.(*pebblestore.Snapshot)
 	defer snapshot.Close()
@@ -305,29 +299,29 @@ func (r *replica) SaveSnapshot(prepared any, w io.Writer, stop <-chan struct{}) 
 	return err
 }
 
-// RecoverFromSnapshot implements sm.IOnDiskStateMachine. The image is
-// replaced as a whole, and survives a crash as a whole, before the machine is.
+// RecoverFromSnapshot implements sm.IOnDiskStateMachine. It replaces the stored
+// state atomically and durably, and then reloads the state machine.
 func (r *replica) RecoverFromSnapshot(from io.Reader, stop <-chan struct{}) error {
-	err := r.image.Restore(from, stop)
+	err := r.state.Restore(from, stop)
 	if errors.Is(err, pebblestore.ErrStopped) {
 		return sm.ErrSnapshotStopped
 	}
 	if err != nil {
-		return fmt.Errorf("raftnode: install a snapshot of group %d: %w", r.group, err)
+		return fmt.Errorf("raftnode: install snapshot of group %d: %w", r.group, err)
 	}
 	machine, err := r.load()
 	if err != nil {
 		return err
 	}
-	r.enthrone(machine)
+	r.setMachine(machine)
 	r.counters.snapshotsInstalled.Add(1)
-	r.installed()
-	r.wakeOffice()
+	r.notifyInstalled()
+	r.wakeLeaderLoop()
 	return nil
 }
 
-// Close implements sm.IOnDiskStateMachine. It saves, so that the next start has less
-// of the log to apply; a failure costs no more than that. The store stays open.
+// Close implements sm.IOnDiskStateMachine. Saving only shortens the log replay at
+// the next start, so an error is ignored. The store stays open.
 func (r *replica) Close() error {
 	_ = r.save()
 	return nil
@@ -340,25 +334,24 @@ func (r *replica) view(fn func(*statemachine.Machine)) {
 	fn(r.machine)
 }
 
-// led notes who leads.
-func (r *replica) led(leader backend.LeaderInfo) {
+func (r *replica) setLeader(leader backend.LeaderInfo) {
 	r.leaderMu.Lock()
 	r.leader = leader
 	r.leaderMu.Unlock()
 	r.counters.leaderChanges.Add(1)
-	r.wakeOffice()
+	r.wakeLeaderLoop()
 }
 
-// leads returns what is known of the leader, and whether it is this node.
-func (r *replica) leads() (backend.LeaderInfo, bool) {
+// leaderInfo returns the known leader and reports whether it is this node.
+func (r *replica) leaderInfo() (backend.LeaderInfo, bool) {
 	r.leaderMu.Lock()
 	defer r.leaderMu.Unlock()
 	return r.leader, r.leader.Leader == r.node
 }
 
-func (r *replica) wakeOffice() {
+func (r *replica) wakeLeaderLoop() {
 	select {
-	case r.news <- struct{}{}:
+	case r.wakeup <- struct{}{}:
 	default:
 	}
 }

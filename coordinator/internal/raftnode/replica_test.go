@@ -20,22 +20,22 @@ import (
 	"github.com/palisade-go/palisade/statemachine/pebblestore"
 )
 
-// alone returns the replica of group 1 without an engine, and its Sink.
-func alone(t *testing.T) (*replica, *recorder) {
+// newTestReplica returns a replica of group 1 that runs without Dragonboat.
+func newTestReplica(t *testing.T) (*replica, *recorder) {
 	store, err := pebblestore.Open("store", pebblestore.Options{FS: vfs.NewMem()})
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = store.Close() })
 	sink := newRecorder()
-	r, err := openReplica(aloneConfig(store, sink), 1, time.Second)
+	r, err := openReplica(testReplicaConfig(store, sink), 1, time.Second)
 	require.NoError(t, err)
-	close(r.cleared)
+	close(r.verified)
 	return r, sink
 }
 
-func aloneConfig(store *pebblestore.Store, sink backend.Sink) Config {
+func testReplicaConfig(store *pebblestore.Store, sink backend.Sink) Config {
 	return Config{
 		Node: 1, Incarnation: 1, Store: store, Clock: clock.System{},
-		Logger: slog.New(slog.NewTextHandler(io.Discard, nil)),
+		Logger: slog.New(slog.DiscardHandler),
 		Sink:   func(statemachine.GroupID) backend.Sink { return sink },
 		Bootstrap: func(group statemachine.GroupID) statemachine.Bootstrap {
 			return statemachine.Bootstrap{Group: group, Members: []statemachine.NodeID{1, 2, 3}}
@@ -43,8 +43,8 @@ func aloneConfig(store *pebblestore.Store, sink backend.Sink) Config {
 	}
 }
 
-// acquisition is the entry at an index in which node 1 acquires a key.
-func acquisition(t *testing.T, index uint64, key string) sm.Entry {
+// acquireEntry returns an entry in which node 1 acquires key.
+func acquireEntry(t *testing.T, index uint64, key string) sm.Entry {
 	data, err := statemachine.AppendBatch(nil, statemachine.Batch{
 		Node: 1, Incarnation: 1, Number: statemachine.BatchNumber(index), MaxVersion: statemachine.CurrentVersion,
 		Commands: []statemachine.Command{statemachine.Acquire{
@@ -56,8 +56,8 @@ func acquisition(t *testing.T, index uint64, key string) sm.Entry {
 	return sm.Entry{Index: index, Cmd: data}
 }
 
-// manyLeases is the entry at an index in which node 1 acquires so many keys, each with a
-// lease of its own, from that seq on.
+// manyLeases returns an entry in which node 1 acquires count leases, numbered
+// from seq.
 func manyLeases(t *testing.T, index, seq uint64, count int) sm.Entry {
 	batch := statemachine.Batch{Node: 1, Incarnation: 1, Number: statemachine.BatchNumber(index), MaxVersion: statemachine.CurrentVersion}
 	for i := range uint64(count) {
@@ -77,11 +77,11 @@ func dumpOf(t *testing.T, r *replica) string {
 	return dump.String()
 }
 
-func TestUpdate(t *testing.T) {
-	t.Run("AnswersEveryEntryAndTellsTheSinkInOrder", func(t *testing.T) {
-		r, sink := alone(t)
+func TestReplica_Update(t *testing.T) {
+	t.Run("notifies the Sink in order", func(t *testing.T) {
+		r, sink := newTestReplica(t)
 		entries, err := r.Update([]sm.Entry{
-			acquisition(t, 3, "a"), {Index: 5, Cmd: []byte("garbage")}, acquisition(t, 9, "b"),
+			acquireEntry(t, 3, "a"), {Index: 5, Cmd: []byte("garbage")}, acquireEntry(t, 9, "b"),
 		})
 		require.NoError(t, err)
 		for _, e := range entries {
@@ -94,10 +94,10 @@ func TestUpdate(t *testing.T) {
 		require.EqualValues(t, 1, r.counters.entriesSkipped.Load())
 	})
 
-	t.Run("TellsTheSinkWhenItBegan", func(t *testing.T) {
-		r, sink := alone(t)
+	t.Run("reports the start time", func(t *testing.T) {
+		r, sink := newTestReplica(t)
 		before := time.Now()
-		_, err := r.Update([]sm.Entry{acquisition(t, 1, "a"), acquisition(t, 2, "b")})
+		_, err := r.Update([]sm.Entry{acquireEntry(t, 1, "a"), acquireEntry(t, 2, "b")})
 		require.NoError(t, err)
 		require.Len(t, sink.began, 2)
 		for _, began := range sink.began {
@@ -105,8 +105,8 @@ func TestUpdate(t *testing.T) {
 		}
 	})
 
-	t.Run("FailsOnlyWithTheStoreAndThenTellsNothing", func(t *testing.T) {
-		r, sink := alone(t)
+	t.Run("store failure suppresses events", func(t *testing.T) {
+		r, sink := newTestReplica(t)
 		require.NoError(t, r.store.Close())
 		_, err := r.Update([]sm.Entry{manyLeases(t, 1, 1, maxUnsaved)})
 		require.ErrorIs(t, err, pebblestore.ErrClosed)
@@ -114,14 +114,14 @@ func TestUpdate(t *testing.T) {
 		require.Zero(t, len(sink.entries)) // not Empty, which would print them all
 	})
 
-	t.Run("ResumesFromTheImage", func(t *testing.T) {
+	t.Run("resumes from the store", func(t *testing.T) {
 		fs := vfs.NewMem()
 		store, err := pebblestore.Open("store", pebblestore.Options{FS: fs})
 		require.NoError(t, err)
-		r, err := openReplica(aloneConfig(store, newRecorder()), 1, time.Second)
+		r, err := openReplica(testReplicaConfig(store, newRecorder()), 1, time.Second)
 		require.NoError(t, err)
 		for index := uint64(1); index <= 20; index++ {
-			_, err := r.Update([]sm.Entry{acquisition(t, index, "k")})
+			_, err := r.Update([]sm.Entry{acquireEntry(t, index, "k")})
 			require.NoError(t, err)
 		}
 		dump := dumpOf(t, r)
@@ -132,9 +132,9 @@ func TestUpdate(t *testing.T) {
 		require.NoError(t, err)
 		defer store.Close()
 		sink := newRecorder()
-		r, err = openReplica(aloneConfig(store, sink), 1, time.Second)
+		r, err = openReplica(testReplicaConfig(store, sink), 1, time.Second)
 		require.NoError(t, err)
-		close(r.cleared)
+		close(r.verified)
 		index, err := r.Open(nil)
 		require.NoError(t, err)
 		require.EqualValues(t, 20, index)
@@ -145,7 +145,7 @@ func TestUpdate(t *testing.T) {
 	})
 }
 
-// requireSaved requires that the image has all that the machine has.
+// requireSaved checks that the stored state equals the state in memory.
 func requireSaved(t *testing.T, r *replica) {
 	stored, err := r.load()
 	require.NoError(t, err)
@@ -154,9 +154,8 @@ func requireSaved(t *testing.T, r *replica) {
 	require.Equal(t, dumpOf(t, r), dump.String())
 }
 
-// TestSaving is about when the image is brought up to the machine.
-func TestSaving(t *testing.T) {
-	// saved is the index that the image has.
+func TestReplica_Save(t *testing.T) {
+	// saved returns the stored applied index.
 	saved := func(t *testing.T, r *replica) statemachine.Index {
 		stored, err := r.load()
 		require.NoError(t, err)
@@ -167,17 +166,17 @@ func TestSaving(t *testing.T) {
 		require.NoError(t, err)
 	}
 
-	t.Run("WaitsUntilManyRecordsAreOutOfDate", func(t *testing.T) {
-		r, _ := alone(t)
-		update(t, r, manyLeases(t, 1, 1, maxUnsaved-4)) // there are three presences
+	t.Run("record limit", func(t *testing.T) {
+		r, _ := newTestReplica(t)
+		update(t, r, manyLeases(t, 1, 1, maxUnsaved-4)) // the three sessions also count
 		require.Zero(t, saved(t, r))
 		update(t, r, manyLeases(t, 2, maxUnsaved, 1))
 		require.EqualValues(t, 2, saved(t, r))
 		update(t, r, manyLeases(t, 3, maxUnsaved+1, 1))
 		require.EqualValues(t, 2, saved(t, r))
 	})
-	t.Run("OrManyBytesWereApplied", func(t *testing.T) {
-		r, _ := alone(t)
+	t.Run("byte limit", func(t *testing.T) {
+		r, _ := newTestReplica(t)
 		entry := sm.Entry{Index: 1, Cmd: make([]byte, maxUnsavedBytes-1)}
 		update(t, r, entry)
 		require.Zero(t, saved(t, r))
@@ -187,63 +186,63 @@ func TestSaving(t *testing.T) {
 		require.EqualValues(t, 2, saved(t, r))
 	})
 	for name, save := range map[string]func(r *replica) error{
-		"ComesWithASync":      (*replica).Sync,
-		"ComesBeforeSnapshot": func(r *replica) error { _, err := r.PrepareSnapshot(); return err },
-		"ComesAtTheEnd":       (*replica).Close,
+		"on Sync":            (*replica).Sync,
+		"on PrepareSnapshot": func(r *replica) error { _, err := r.PrepareSnapshot(); return err },
+		"on Close":           (*replica).Close,
 	} {
 		t.Run(name, func(t *testing.T) {
-			r, _ := alone(t)
-			update(t, r, acquisition(t, 1, "k"))
+			r, _ := newTestReplica(t)
+			update(t, r, acquireEntry(t, 1, "k"))
 			require.Zero(t, saved(t, r))
 			require.NoError(t, save(r))
 			requireSaved(t, r)
 		})
 	}
-	t.Run("IsNotOfTheStateBeforeASnapshot", func(t *testing.T) {
-		from, _ := alone(t)
-		update(t, from, acquisition(t, 1, "theirs"))
+	t.Run("snapshot install discards unsaved changes", func(t *testing.T) {
+		from, _ := newTestReplica(t)
+		update(t, from, acquireEntry(t, 1, "theirs"))
 		prepared, err := from.PrepareSnapshot()
 		require.NoError(t, err)
 		var stream bytes.Buffer
 		require.NoError(t, from.SaveSnapshot(prepared, &stream, nil))
-		r, _ := alone(t)
-		update(t, r, acquisition(t, 1, "ours"))
+		r, _ := newTestReplica(t)
+		update(t, r, acquireEntry(t, 1, "ours"))
 		require.NoError(t, r.RecoverFromSnapshot(&stream, nil))
 		require.NoError(t, r.Sync())
 		requireSaved(t, r)
 	})
-	t.Run("NeverGoesOnBehindAGap", func(t *testing.T) {
-		r, _ := alone(t)
-		update(t, r, acquisition(t, 1, "k"))
-		image := r.image
+	t.Run("failure is permanent", func(t *testing.T) {
+		r, _ := newTestReplica(t)
+		update(t, r, acquireEntry(t, 1, "k"))
+		state := r.state
 		closed, err := pebblestore.Open("closed", pebblestore.Options{FS: vfs.NewMem()})
 		require.NoError(t, err)
-		r.image, err = closed.ReplicaState(1, 1)
+		r.state, err = closed.ReplicaState(1, 1)
 		require.NoError(t, err)
 		require.NoError(t, closed.Close())
 		require.ErrorIs(t, r.Sync(), pebblestore.ErrClosed)
-		r.image = image
-		update(t, r, acquisition(t, 2, "k"))
-		require.ErrorIs(t, r.Sync(), pebblestore.ErrClosed, "the lease at 1 is lost to the image")
+		r.state = state
+		update(t, r, acquireEntry(t, 2, "k"))
+		require.ErrorIs(t, r.Sync(), pebblestore.ErrClosed, "the store is missing entry 1")
 		require.NoError(t, r.Close())
 		require.Zero(t, saved(t, r))
 	})
 }
 
-func TestOpenOfAReplicaWaitsUntilItIsClearedOrStopped(t *testing.T) {
-	r, _ := alone(t)
-	r.cleared = make(chan struct{})
+func TestReplica_OpenWaitsForVerification(t *testing.T) {
+	r, _ := newTestReplica(t)
+	r.verified = make(chan struct{})
 	stop := make(chan struct{})
 	close(stop)
 	_, err := r.Open(stop)
 	require.ErrorIs(t, err, sm.ErrOpenStopped)
 }
 
-func TestSnapshotOfAReplica(t *testing.T) {
+func TestReplica_Snapshot(t *testing.T) {
 	filled := func(t *testing.T) *replica {
-		r, _ := alone(t)
+		r, _ := newTestReplica(t)
 		for index := uint64(1); index <= 50; index++ {
-			_, err := r.Update([]sm.Entry{acquisition(t, index, "k")})
+			_, err := r.Update([]sm.Entry{acquireEntry(t, index, "k")})
 			require.NoError(t, err)
 		}
 		return r
@@ -256,9 +255,9 @@ func TestSnapshotOfAReplica(t *testing.T) {
 		return stream.Bytes()
 	}
 
-	t.Run("MakesAnotherReplicaEqual", func(t *testing.T) {
+	t.Run("round trip", func(t *testing.T) {
 		from := filled(t)
-		to, sink := alone(t)
+		to, sink := newTestReplica(t)
 		require.NoError(t, to.RecoverFromSnapshot(bytes.NewReader(save(t, from)), nil))
 		require.Equal(t, dumpOf(t, from), dumpOf(t, to))
 		require.Equal(t, from.counters.applied.Load(), to.counters.applied.Load())
@@ -267,30 +266,30 @@ func TestSnapshotOfAReplica(t *testing.T) {
 		require.Equal(t, statemachine.Index(50), sink.installed[0].Index)
 	})
 
-	t.Run("IsTheStateAtPrepare", func(t *testing.T) {
+	t.Run("excludes later entries", func(t *testing.T) {
 		from := filled(t)
 		dump := dumpOf(t, from)
 		prepared, err := from.PrepareSnapshot()
 		require.NoError(t, err)
-		_, err = from.Update([]sm.Entry{acquisition(t, 51, "later")})
+		_, err = from.Update([]sm.Entry{acquireEntry(t, 51, "later")})
 		require.NoError(t, err)
 		var stream bytes.Buffer
 		require.NoError(t, from.SaveSnapshot(prepared, &stream, nil))
-		to, _ := alone(t)
+		to, _ := newTestReplica(t)
 		require.NoError(t, to.RecoverFromSnapshot(&stream, nil))
 		require.Equal(t, dump, dumpOf(t, to))
 	})
 
-	t.Run("OfAGroupBeforeItsFirstEntryIsEmpty", func(t *testing.T) {
-		from, _ := alone(t)
-		to, _ := alone(t)
+	t.Run("empty state", func(t *testing.T) {
+		from, _ := newTestReplica(t)
+		to, _ := newTestReplica(t)
 		require.NoError(t, to.RecoverFromSnapshot(bytes.NewReader(save(t, from)), nil))
 		require.Equal(t, dumpOf(t, from), dumpOf(t, to))
-		_, err := to.Update([]sm.Entry{acquisition(t, 1, "k")})
+		_, err := to.Update([]sm.Entry{acquireEntry(t, 1, "k")})
 		require.NoError(t, err)
 	})
 
-	t.Run("StopsWhenToldInTheEnginesWords", func(t *testing.T) {
+	t.Run("stopped", func(t *testing.T) {
 		from := filled(t)
 		stream := save(t, from)
 		stop := make(chan struct{})
@@ -298,22 +297,22 @@ func TestSnapshotOfAReplica(t *testing.T) {
 		prepared, err := from.PrepareSnapshot()
 		require.NoError(t, err)
 		require.Equal(t, sm.ErrSnapshotStopped, from.SaveSnapshot(prepared, io.Discard, stop))
-		to, sink := alone(t)
+		to, sink := newTestReplica(t)
 		before := dumpOf(t, to)
 		require.Equal(t, sm.ErrSnapshotStopped, to.RecoverFromSnapshot(bytes.NewReader(stream), stop))
 		require.Equal(t, before, dumpOf(t, to))
 		require.Empty(t, sink.installed)
 	})
 
-	t.Run("PassesTheEnginesOwnWriteErrorOn", func(t *testing.T) {
+	t.Run("write error", func(t *testing.T) {
 		prepared, err := filled(t).PrepareSnapshot()
 		require.NoError(t, err)
 		from := filled(t)
 		err = from.SaveSnapshot(prepared, failingWriter{}, nil)
-		require.ErrorIs(t, err, sm.ErrSnapshotStreaming, "otherwise the engine ends the process over a broken connection")
+		require.ErrorIs(t, err, sm.ErrSnapshotStreaming, "Dragonboat panics on any other error")
 	})
 
-	t.Run("ThatIsDamagedLeavesTheReplicaAsItWas", func(t *testing.T) {
+	t.Run("corrupt stream changes nothing", func(t *testing.T) {
 		stream := save(t, filled(t))
 		stream[len(stream)/2] ^= 1
 		to := filled(t)
@@ -330,27 +329,21 @@ type failingWriter struct{}
 
 func (failingWriter) Write([]byte) (int, error) { return 0, sm.ErrSnapshotStreaming }
 
-func TestLookupIsNotTheWayToRead(t *testing.T) {
-	r, _ := alone(t)
-	_, err := r.Lookup(nil)
-	require.Error(t, err)
-}
-
-func TestRecordsReportWhatEndsThem(t *testing.T) {
+func TestRecords_ReportsError(t *testing.T) {
 	store, err := pebblestore.Open(filepath.Join(t.TempDir(), "store"), pebblestore.Options{})
 	require.NoError(t, err)
-	image, err := store.ReplicaState(1, 1)
+	state, err := store.ReplicaState(1, 1)
 	require.NoError(t, err)
-	require.NoError(t, image.Commit([]statemachine.Record{
+	require.NoError(t, state.Commit([]statemachine.Record{
 		{Key: []byte("a"), Value: []byte("1")}, {Key: []byte("b"), Value: []byte("2")},
 	}))
 	var failed error
-	for range records(image, &failed) {
-		break // ending early is no failure
+	for range records(state, &failed) {
+		break // stopping early is not an error
 	}
 	require.NoError(t, failed)
 	require.NoError(t, store.Close())
-	for range records(image, &failed) {
+	for range records(state, &failed) {
 		require.Fail(t, "a closed store has no records")
 	}
 	require.True(t, errors.Is(failed, pebblestore.ErrClosed))

@@ -2,6 +2,7 @@ package raftnode
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"sync"
 	"time"
@@ -38,6 +39,27 @@ const (
 	resendTicks = electionTicks - 2
 )
 
+// Transfer asks the group's leader to transfer leadership to the given member. It
+// does not wait; Sink.Leader reports success. The leader drops proposals until
+// the transfer succeeds or an election timeout passes.
+//
+// The error wraps ErrUnknownGroup, ErrClosed or ErrNotReady.
+func (n *Node) Transfer(group statemachine.GroupID, to statemachine.NodeID) error {
+	r := n.replica(group)
+	if r == nil {
+		return fmt.Errorf("%w: %d", ErrUnknownGroup, group)
+	}
+	n.wake(r) // a transfer never times out while the group is quiesced
+	if !n.guard.enter() {
+		return ErrClosed
+	}
+	defer n.guard.leave()
+	if err := n.host.RequestLeaderTransfer(uint64(group), uint64(to)); err != nil {
+		return fmt.Errorf("%w: transfer group %d to node %d: %w", ErrNotReady, group, to, err)
+	}
+	return nil
+}
+
 // Resign transfers every leadership of this node to a reachable, caught-up
 // member, spreading the groups across members. It prepares for Close: from then
 // on the node ignores transfers to itself, although it still votes.
@@ -53,7 +75,7 @@ func (n *Node) Resign(ctx context.Context) {
 		r.resign()
 		campaigning := func() bool { return r.campaigning(campaignTicks * n.cfg.tick()) }
 		if !campaigning() {
-			if _, leads := r.leads(); !leads {
+			if _, leads := r.leaderInfo(); !leads {
 				continue
 			}
 		}
@@ -71,7 +93,7 @@ func (n *Node) Resign(ctx context.Context) {
 // prefer different members, in case one of them passes the leadership back.
 func (n *Node) startTransfer(ctx context.Context, r *replica) {
 	rotation := int(r.group) + int(r.transferAttempts.Add(1))
-	n.own.Go(func() { n.transferLeadership(ctx, r, rotation) })
+	n.workers.Go(func() { n.transferLeadership(ctx, r, rotation) })
 }
 
 // transferLeadership moves the leadership of r's group to another member, if this
@@ -95,7 +117,7 @@ func (n *Node) transferLeadership(ctx context.Context, r *replica, rotation int)
 	tick, start := n.cfg.tick(), time.Now()
 	chosen := start
 	n.poll(ctx, func() bool {
-		leader, leads := r.leads()
+		leader, leads := r.leaderInfo()
 		switch {
 		case leader.Leader != 0 && leader.Term > t.term:
 			return true
@@ -117,11 +139,11 @@ func (n *Node) transferLeadership(ctx context.Context, r *replica, rotation int)
 // beginTransfer waits for any earlier transfer to end and attaches a new one to
 // r. It returns nil if there is nothing to transfer.
 func (n *Node) beginTransfer(ctx context.Context, r *replica) *transfer {
-	if len(n.cfg.Members) == 1 || !n.gate.enter() {
+	if len(n.cfg.Members) == 1 || !n.guard.enter() {
 		return nil
 	}
 	log, err := n.host.GetLogReader(uint64(r.group))
-	n.gate.leave()
+	n.guard.leave()
 	if err != nil {
 		return nil
 	}
@@ -132,7 +154,7 @@ func (n *Node) beginTransfer(ctx context.Context, r *replica) *transfer {
 		}
 	}
 	n.poll(ctx, func() bool {
-		leader, leads := r.leads()
+		leader, leads := r.leaderInfo()
 		t.term = leader.Term
 		_, t.startIndex = log.GetRange()
 		return !leads || r.transfer.CompareAndSwap(nil, t)
@@ -150,7 +172,7 @@ func (n *Node) findCandidates(ctx context.Context, r *replica, t *transfer) (can
 	tick, start := n.cfg.tick(), time.Now()
 	needed := len(n.cfg.Members) / 2 // peers that form a quorum with this node
 	n.poll(ctx, func() bool {
-		if leader, leads := r.leads(); !leads || leader.Term != t.term {
+		if leader, leads := r.leaderInfo(); !leads || leader.Term != t.term {
 			return true
 		}
 		ready, responded, pending := t.tally()

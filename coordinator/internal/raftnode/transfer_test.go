@@ -2,14 +2,17 @@ package raftnode
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/lni/dragonboat/v4/raftpb"
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/coordinator/internal/diskspace"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -57,9 +60,6 @@ func TestResign_AvoidsUnsuitablePeer(t *testing.T) {
 
 func TestResign(t *testing.T) {
 	const tick = election / electionTicks
-	withTap := func(tap tap) option {
-		return withConfig(func(cfg *Config) { cfg.Network = tappedNetwork{cfg.Network, tap} })
-	}
 
 	simulate(t, "skips a lagging peer", func(t *testing.T) {
 		var lagging atomic.Bool
@@ -134,5 +134,28 @@ func TestResign(t *testing.T) {
 		c.peers[1].node.Resign(ctx)
 		require.Equal(t, tick, time.Since(start))
 		require.LessOrEqual(t, c.peers[1].resign(), election/2)
+	})
+}
+
+func TestDiskMonitor_TransfersToReachablePeer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var low atomic.Bool
+		c := startLedBy1(t, 3, withGroups(2), withConfig(func(cfg *Config) {
+			cfg.Gauge = func(string) (uint64, error) {
+				if cfg.Node == 1 && low.Load() {
+					return 0, nil
+				}
+				return diskspace.ResumeFreeBytes, nil
+			}
+		}))
+		c.peers[2].stop()
+		low.Store(true)
+		eventually(t, "low disk space", func() bool {
+			_, err := c.peers[1].node.DiskSpace()
+			return errors.Is(err, diskspace.ErrLow)
+		})
+		time.Sleep(election / 2)
+		require.EqualValues(t, 3, c.leader(1).id)
+		require.EqualValues(t, 3, c.leader(2).id)
 	})
 }

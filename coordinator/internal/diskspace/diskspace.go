@@ -1,0 +1,110 @@
+// Package diskspace detects low disk space. Dragonboat panics on the first failed
+// write, so a node must react before the disk is full.
+//
+// [Check] tests the free space at startup, and [Level] tracks it with hysteresis
+// while the node runs. Both consider only the free bytes that the file system
+// reports, not inodes or user quotas.
+package diskspace
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"math"
+	"path/filepath"
+
+	"golang.org/x/sys/unix"
+)
+
+const (
+	// MinFreeBytes is the free space that a node needs to start and to accept new
+	// requests.
+	MinFreeBytes = 256 << 20
+	// ResumeFreeBytes is the free space at which a node recovers from low disk
+	// space. The margin exceeds the 48 MiB that the two stores temporarily use when
+	// they replace tables, so compactions do not cause flapping.
+	ResumeFreeBytes = MinFreeBytes + 64<<20
+)
+
+// ErrLow matches every *Error.
+var ErrLow = errors.New("low disk space")
+
+// Error reports that a directory has too little free space.
+type Error struct {
+	Dir         string
+	FreeBytes   uint64
+	NeededBytes uint64
+}
+
+// Error implements error.
+func (e *Error) Error() string {
+	return fmt.Sprintf("%v: %s has %d bytes free and needs %d", ErrLow, e.Dir, e.FreeBytes, e.NeededBytes)
+}
+
+// Is reports whether target is ErrLow.
+func (e *Error) Is(target error) bool { return target == ErrLow }
+
+// Level tracks whether disk space is low. The zero value means that it is not.
+type Level struct{ low bool }
+
+// Update records the current free bytes. It reports whether space is low and
+// whether that has changed since the previous call.
+func (l *Level) Update(free uint64) (low, changed bool) {
+	before := l.low
+	l.low = free < l.NeededBytes()
+	return l.low, l.low != before
+}
+
+// NeededBytes returns the threshold for the next Update.
+func (l *Level) NeededBytes() uint64 {
+	if l.low {
+		return ResumeFreeBytes
+	}
+	return MinFreeBytes
+}
+
+// Gauge returns the bytes available to an unprivileged process on the file system
+// that holds dir.
+type Gauge func(dir string) (uint64, error)
+
+// Free is a Gauge that uses statfs. If dir does not exist, it measures the
+// nearest existing parent.
+func Free(dir string) (uint64, error) {
+	for {
+		var stat unix.Statfs_t
+		err := unix.Statfs(dir, &stat)
+		parent := filepath.Dir(dir)
+		switch {
+		case err == nil:
+			return available(stat.Blocks, stat.Bavail, fragmentBytes(&stat)), nil
+		case errors.Is(err, unix.EINTR):
+			// Interrupted by one of the Go runtime's signals; retry.
+		case errors.Is(err, fs.ErrNotExist) && parent != dir:
+			dir = parent
+		default:
+			return 0, fmt.Errorf("free disk space: %w", &fs.PathError{Op: "statfs", Path: dir, Err: err})
+		}
+	}
+}
+
+// available converts free blocks to bytes. Some FUSE file systems report a size
+// of zero blocks; they are treated as unlimited.
+func available(blocks, free, blockBytes uint64) uint64 {
+	if blocks == 0 || free > math.MaxUint64/max(blockBytes, 1) {
+		return math.MaxUint64
+	}
+	return free * blockBytes
+}
+
+// Check returns an *Error if less than MinFreeBytes is available for dir, which
+// need not exist.
+func Check(gauge Gauge, dir string) error {
+	free, err := gauge(dir)
+	if err != nil {
+		return err
+	}
+	if free < MinFreeBytes {
+		return &Error{Dir: dir, FreeBytes: free, NeededBytes: MinFreeBytes}
+	}
+	return nil
+}

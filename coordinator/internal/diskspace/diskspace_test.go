@@ -1,0 +1,99 @@
+package diskspace
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"math"
+	"os"
+	"path/filepath"
+	"syscall"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"golang.org/x/sys/unix"
+)
+
+func TestLevel(t *testing.T) {
+	type step struct {
+		free         uint64
+		low, changed bool
+	}
+	var l Level
+	for i, s := range []step{
+		{free: MinFreeBytes},
+		{free: MinFreeBytes - 1, low: true, changed: true},
+		{free: 0, low: true},
+		{free: MinFreeBytes, low: true},
+		{free: ResumeFreeBytes - 1, low: true},
+		{free: ResumeFreeBytes, changed: true},
+		{free: MinFreeBytes},
+		{free: MinFreeBytes - 1, low: true, changed: true},
+	} {
+		low, changed := l.Update(s.free)
+		require.Equal(t, s.low, low, "step %d", i)
+		require.Equal(t, s.changed, changed, "step %d", i)
+		needed := uint64(MinFreeBytes)
+		if low {
+			needed = ResumeFreeBytes
+		}
+		require.Equal(t, needed, l.NeededBytes(), "step %d", i)
+	}
+}
+
+func TestError(t *testing.T) {
+	var err error = &Error{Dir: "some/where", FreeBytes: 17, NeededBytes: MinFreeBytes}
+	require.Equal(t, "low disk space: some/where has 17 bytes free and needs 268435456", err.Error())
+	require.ErrorIs(t, fmt.Errorf("open: %w", err), ErrLow)
+}
+
+func TestFree(t *testing.T) {
+	dir := t.TempDir()
+
+	t.Run("plausible value", func(t *testing.T) {
+		var stat unix.Statfs_t
+		require.NoError(t, unix.Statfs(dir, &stat))
+		free, err := Free(dir)
+		require.NoError(t, err)
+		require.NotZero(t, free)
+		require.LessOrEqual(t, free, stat.Blocks*fragmentBytes(&stat))
+	})
+	t.Run("missing directory", func(t *testing.T) {
+		_, err := Free(filepath.Join(dir, "not", "there", "yet"))
+		require.NoError(t, err)
+		require.NoDirExists(t, filepath.Join(dir, "not"))
+		_, err = Free(filepath.Join("not", "there", "yet"))
+		require.NoError(t, err)
+	})
+	t.Run("error names the path", func(t *testing.T) {
+		file := filepath.Join(dir, "file")
+		require.NoError(t, os.WriteFile(file, nil, 0o600))
+		_, err := Free(filepath.Join(file, "below"))
+		require.ErrorIs(t, err, syscall.ENOTDIR)
+		var at *fs.PathError
+		require.ErrorAs(t, err, &at)
+		require.Equal(t, filepath.Join(file, "below"), at.Path)
+	})
+}
+
+func TestAvailable(t *testing.T) {
+	require.EqualValues(t, 12, available(5, 3, 4))
+	require.EqualValues(t, 0, available(5, 0, 4), "full")
+	require.EqualValues(t, uint64(math.MaxUint64), available(0, 0, 4096), "unknown size")
+	require.EqualValues(t, uint64(math.MaxUint64), available(math.MaxUint64, math.MaxUint64, 4096), "no overflow")
+}
+
+func TestCheck(t *testing.T) {
+	free := func(bytes uint64, err error) Gauge {
+		return func(dir string) (uint64, error) {
+			require.Equal(t, "dir", dir)
+			return bytes, err
+		}
+	}
+	require.NoError(t, Check(free(MinFreeBytes, nil), "dir"))
+	var low *Error
+	require.ErrorAs(t, Check(free(MinFreeBytes-1, nil), "dir"), &low)
+	require.Equal(t, Error{Dir: "dir", FreeBytes: MinFreeBytes - 1, NeededBytes: MinFreeBytes}, *low)
+	unknown := errors.New("statfs failed")
+	require.ErrorIs(t, Check(free(0, unknown), "dir"), unknown)
+}

@@ -1,0 +1,194 @@
+package raftnode
+
+import (
+	"context"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator/internal/expiry"
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+// leaderLoop proposes the commands that package expiry schedules while this
+// replica leads. Each group has its own goroutine, so a stuck group delays no
+// other.
+//
+//	idle --elected--> barrier --passed in the same term--> active
+//	  ^                |   ^                                |  |
+//	  |                |   +------ new term, or paused -----+  |
+//	  +----------------+------------ lost leadership ----------+
+type leaderLoop struct {
+	node    *Node
+	replica *replica
+	term    uint64 // term of the last promotion
+	timer   *time.Timer
+	stall   stallDetector
+}
+
+func (l *leaderLoop) run(ctx context.Context) {
+	l.timer = time.NewTimer(0)
+	defer l.timer.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-l.replica.wakeup:
+		case <-l.timer.C:
+		}
+		l.timer.Stop()
+		leader, leads := l.replica.leaderInfo()
+		if !leads {
+			l.demote()
+			continue // the next leader change wakes the loop
+		}
+		if l.active() && leader.Term != l.term {
+			l.demote()
+		}
+		if !l.active() && !l.promote(ctx, leader.Term) {
+			continue
+		}
+		l.proposeDue(ctx)
+	}
+}
+
+func (l *leaderLoop) active() bool {
+	l.replica.proposerMu.Lock()
+	defer l.replica.proposerMu.Unlock()
+	return l.replica.proposer.IsLeader()
+}
+
+func (l *leaderLoop) demote() {
+	l.replica.proposerMu.Lock()
+	defer l.replica.proposerMu.Unlock()
+	l.replica.proposer.Demote()
+}
+
+// promote activates the proposer after a ReadIndex barrier, provided that this
+// node still leads in term. The barrier proves that everything earlier leaders
+// committed has been applied here. On failure, promote schedules a retry.
+//
+// The term may still change right after the check. That is harmless: the
+// resulting proposals are either dropped or conditional on the state that this
+// replica saw.
+func (l *leaderLoop) promote(ctx context.Context, term uint64) bool {
+	if err := l.node.barrier(ctx, l.replica.group, l.node.cfg.ElectionTimeout); err != nil {
+		l.transferIfStalled(ctx, true) // the barrier also waits for the apply loop
+		l.timer.Reset(l.node.cfg.ElectionTimeout / 10)
+		return false
+	}
+	leader, leads := l.replica.leaderInfo()
+	if !leads || leader.Term != term {
+		l.timer.Reset(0)
+		return false
+	}
+	l.replica.proposerMu.Lock()
+	defer l.replica.proposerMu.Unlock()
+	l.replica.proposer.Promote(l.replica.clock.Now())
+	l.stall.watching = false // the barrier shows that the apply loop runs
+	l.term = term
+	l.replica.counters.promotions.Add(1)
+	return true
+}
+
+// proposeDue proposes the commands that are due and schedules the next check.
+func (l *leaderLoop) proposeDue(ctx context.Context) {
+	r := l.replica
+	plan, wait := l.due()
+	if plan.Barrier {
+		l.node.log.Info("leader loop was paused; extending lease deadlines", "group", r.group)
+		l.timer.Reset(0)
+		return
+	}
+	l.transferIfStalled(ctx, len(plan.Batches) > 0)
+	for _, commands := range plan.Batches {
+		data, err := statemachine.AppendBatch(nil, statemachine.Batch{Commands: commands})
+		if err != nil {
+			l.node.log.Error("cannot encode leader commands", "group", r.group, "cause", err)
+			continue
+		}
+		r.counters.countProposed(commands)
+		// The result is not needed: a lost command becomes due again.
+		l.node.Propose(r.group, data, l.node.retryInterval(), func(error) {})
+	}
+	l.timer.Reset(wait)
+}
+
+// transferIfStalled starts a leadership transfer if this leader has stopped
+// applying its own proposals.
+func (l *leaderLoop) transferIfStalled(ctx context.Context, proposed bool) {
+	r := l.replica
+	if l.stall.stalled(time.Now(), proposed, r.counters.applied.Load(), 2*l.node.retryInterval()) && len(l.node.cfg.Members) > 1 {
+		l.node.log.Warn("apply loop stalled; transferring leadership", "group", r.group)
+		l.node.startTransfer(ctx, r)
+	}
+}
+
+// due returns the proposer's plan and the time until the next check.
+func (l *leaderLoop) due() (expiry.Plan, time.Duration) {
+	r := l.replica
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	r.proposerMu.Lock()
+	defer r.proposerMu.Unlock()
+	now := r.clock.Now()
+	plan := r.proposer.Due(now, r.machine)
+	return plan, alignWait(time.Now(), max(plan.Wake.Sub(now), 0))
+}
+
+func (c *counters) countProposed(commands []statemachine.Command) {
+	for _, command := range commands {
+		switch command.(type) {
+		case statemachine.Expire, statemachine.ExpireMaxHold:
+			c.expireProposed.Add(1)
+		case statemachine.Sweep:
+			c.sweepsProposed.Add(1)
+		}
+	}
+}
+
+// stallDetector detects a leader whose apply loop is stuck, for example on a slow
+// disk. Replication does not need the apply loop, so the node stays leader. But
+// its expiry commands refer to outdated batches and have no effect, so another
+// member must take over.
+//
+// It uses the runtime's monotonic clock, so a system suspend does not count as a
+// stall.
+type stallDetector struct {
+	watching bool
+	applied  uint64    // applied index when watching began
+	since    time.Time // when watching began
+}
+
+// stalled reports whether nothing has been applied for timeout after a proposal.
+func (s *stallDetector) stalled(now time.Time, proposed bool, applied uint64, timeout time.Duration) bool {
+	if !proposed && !s.watching {
+		return false
+	}
+	if !s.watching || applied != s.applied {
+		s.watching, s.applied, s.since = proposed, applied, now
+		return false
+	}
+	if now.Sub(s.since) < timeout {
+		return false
+	}
+	s.since = now // report again after another timeout
+	return true
+}
+
+// wakeIntervals are the intervals to which periodic checks are aligned, longest
+// first. Waking an idle process costs far more than a check, so the checks of all
+// groups should coincide.
+var wakeIntervals = [...]time.Duration{time.Second, 250 * time.Millisecond}
+
+// wakeEpoch is the origin of the intervals, shared by all nodes in the process.
+var wakeEpoch = time.Now()
+
+// alignWait shortens wait so that it ends on a multiple of the longest interval
+// that fits into it. A wait shorter than every interval is unchanged.
+func alignWait(now time.Time, wait time.Duration) time.Duration {
+	for _, interval := range wakeIntervals {
+		if wait >= interval {
+			return wait - (now.Sub(wakeEpoch)+wait)%interval
+		}
+	}
+	return wait
+}

@@ -1,0 +1,204 @@
+package raftnode
+
+import (
+	"context"
+	"math/rand/v2"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/clock"
+	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+// awaitEnd waits until a lease in group 1 ends for the given reason.
+func (p *peer) awaitEnd(id statemachine.LeaseID, reason statemachine.EndReason) {
+	p.cluster.t.Helper()
+	p.sinks[0].awaitEvent(p.cluster.t, statemachine.Ended{Lease: id, Reason: reason})
+}
+
+func TestLeaderLoop(t *testing.T) {
+	const ttl = 8 * election
+
+	simulate(t, "expires a lease one TTL after the last renewal", func(t *testing.T) {
+		c := start(t, 3)
+		leader := c.leader(1)
+		holder := c.other(leader)
+		id := holder.acquire(1, "k", ttl)
+		for range 6 {
+			time.Sleep(ttl / 2)
+			holder.send(1)
+		}
+		require.Zero(t, leader.node.Stats(1).ExpireProposed)
+		renewed := time.Now()
+		holder.stop()
+		leader.awaitEnd(id, statemachine.EndExpired)
+		require.Equal(t, ttl, time.Since(renewed))
+		require.NotZero(t, leader.node.Stats(1).ExpireProposed)
+	})
+
+	simulate(t, "expires the leases of a dead leader", func(t *testing.T) {
+		c := start(t, 3)
+		dead := c.leader(1)
+		id := dead.acquire(1, "k", ttl)
+		dead.stop()
+		c.first().awaitEnd(id, statemachine.EndExpired)
+		require.NotZero(t, c.leader(1).node.Stats(1).Promotions)
+	})
+
+	simulate(t, "sweeps an earlier incarnation", func(t *testing.T) {
+		c := start(t, 3)
+		p := c.other(c.leader(1))
+		id := p.acquire(1, "k", time.Hour)
+		p.stop()
+		require.NoError(t, p.start())
+		p.send(1)
+		p.awaitEnd(id, statemachine.EndSwept)
+		require.NotZero(t, c.leader(1).node.Stats(1).SweepsProposed)
+	})
+
+	simulate(t, "enforces max hold after a restart", func(t *testing.T) {
+		p := start(t, 1).peers[1]
+		p.send(1, statemachine.Acquire{
+			Seq: 1, Claims: []statemachine.Claim{{Key: "k", Mode: statemachine.Exclusive}}, TTL: time.Hour, MaxHold: ttl,
+		})
+		time.Sleep(ttl / 2)
+		p.stop()
+		restarted := time.Now()
+		require.NoError(t, p.start())
+		p.awaitEnd(statemachine.LeaseID{Node: 1, Incarnation: 1, Seq: 1}, statemachine.EndMaxHold)
+		require.GreaterOrEqual(t, time.Since(restarted), ttl)
+	})
+
+	simulate(t, "grants a grace period after a suspend", func(t *testing.T) {
+		var clk jumpingClock
+		c := start(t, 3, withConfig(func(cfg *Config) { cfg.Clock = &clk }))
+		leader := c.leader(1)
+		id := c.other(leader).acquire(1, "k", ttl)
+		time.Sleep(election)
+		promotions := leader.node.Stats(1).Promotions
+		clk.offset.Add(int64(ttl)) // the lease now looks overdue
+		resumed := time.Now()
+		leader.awaitEnd(id, statemachine.EndExpired)
+		require.GreaterOrEqual(t, time.Since(resumed), ttl/2)
+		require.Greater(t, leader.node.Stats(1).Promotions, promotions)
+	})
+
+	simulate(t, "frequent elections do not extend a lease past twice its TTL", func(t *testing.T) {
+		c := start(t, 3)
+		dead := c.other(c.leader(1))
+		id := dead.acquire(1, "k", ttl)
+		dead.stop()
+		for range 8 {
+			c.transfer(1, c.other(c.leader(1)))
+			time.Sleep(ttl / 4)
+		}
+		require.False(t, c.first().holds(id))
+	})
+}
+
+// jumpingClock simulates a system suspend, which advances the lease clock but
+// not the runtime's timers.
+type jumpingClock struct{ offset atomic.Int64 }
+
+func (c *jumpingClock) Now() clock.Instant {
+	return runtimeClock{}.Now().Add(time.Duration(c.offset.Load()))
+}
+
+func TestLeaderLoop_RequiresBarrier(t *testing.T) {
+	simulate(t, "no quorum", func(t *testing.T) {
+		p := newCluster(t, 3).peers[1]
+		require.NoError(t, p.start())
+		time.Sleep(election / 2)
+		p.node.replica(1).setLeader(backend.LeaderInfo{Leader: p.id, Term: 99})
+		time.Sleep(4 * election)
+		require.Zero(t, p.node.Stats(1).Promotions)
+	})
+	simulate(t, "other term", func(t *testing.T) {
+		p := start(t, 1).peers[1]
+		p.send(1)
+		synctest.Wait()
+		leader, leads := p.node.replica(1).leaderInfo()
+		require.True(t, leads)
+		ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
+		defer cancel()
+		promote := func(term uint64) bool {
+			o := &leaderLoop{node: p.node, replica: p.node.replica(1), timer: time.NewTimer(time.Hour)}
+			defer o.timer.Stop()
+			return o.promote(ctx, term)
+		}
+		require.False(t, promote(leader.Term-1))
+		require.False(t, promote(leader.Term+1))
+		require.True(t, promote(leader.Term))
+	})
+}
+
+func TestStallDetector(t *testing.T) {
+	const bound = 10 * time.Second
+	start := time.Now()
+	at := func(seconds int) time.Time { return start.Add(time.Duration(seconds) * time.Second) }
+	var s stallDetector
+	require.False(t, s.stalled(at(0), false, 7, bound), "nothing proposed")
+	require.False(t, s.stalled(at(100), true, 7, bound), "first proposal")
+	require.False(t, s.stalled(at(109), false, 7, bound))
+	require.True(t, s.stalled(at(110), false, 7, bound))
+	require.False(t, s.stalled(at(119), false, 7, bound), "already reported")
+	require.True(t, s.stalled(at(120), false, 7, bound))
+	require.False(t, s.stalled(at(121), false, 8, bound), "entry applied")
+	require.False(t, s.stalled(at(500), false, 8, bound), "nothing proposed since")
+	require.False(t, s.stalled(at(501), true, 8, bound))
+	require.False(t, s.stalled(at(509), true, 9, bound), "entry applied")
+	require.False(t, s.stalled(at(518), true, 9, bound))
+	require.True(t, s.stalled(at(519), true, 9, bound))
+}
+
+// Replication does not need the leader's apply loop, so a stall causes no
+// election. A dead holder's lease must expire anyway (G6).
+func TestLeaderLoop_TransfersWhenStalled(t *testing.T) {
+	testutil.Integration(t) // blocks on a mutex, which needs the real clock
+	c := start(t, 3)
+	leader := c.leader(1)
+	dead := c.other(leader)
+	id := dead.acquire(1, "k", 4*election)
+	third := c.other(leader, dead)
+	stuck := leader.sinks[0]
+	stuck.mu.Lock() // blocks Sink.Applied and thus the apply loop
+	defer stuck.mu.Unlock()
+	dead.send(1) // the leader may still apply this batch
+	dead.send(1) // but not this one, so its Expire commands are outdated
+	dead.stop()
+	third.awaitEnd(id, statemachine.EndExpired)
+	require.Equal(t, third.id, third.node.Leader(1).Leader)
+}
+
+func TestAlignWait(t *testing.T) {
+	at := func(d time.Duration) time.Time { return wakeEpoch.Add(d) }
+	const ms = time.Millisecond
+	for _, c := range []struct{ now, wait, want time.Duration }{
+		{0, time.Second, time.Second},
+		{1 * ms, time.Second, 999 * ms},
+		{999 * ms, time.Second, 1 * ms},
+		{300 * ms, 2700 * ms, 2700 * ms},
+		{300 * ms, 2699 * ms, 1700 * ms},
+		{0, 937 * ms, 750 * ms},
+		{749 * ms, 250 * ms, 1 * ms},
+		{751 * ms, 250 * ms, 249 * ms},
+		{751 * ms, 249 * ms, 249 * ms},
+		{751 * ms, 0, 0},
+	} {
+		require.Equal(t, c.want, alignWait(at(c.now), c.wait), "%v from %v", c.wait, c.now)
+	}
+	seed := rand.Uint64()
+	random := rand.New(rand.NewPCG(seed, 0))
+	for range 10_000 {
+		now, wait := time.Duration(random.Int64N(int64(time.Hour))), time.Duration(random.Int64N(int64(5*time.Second)))
+		got := alignWait(at(now), wait)
+		require.LessOrEqual(t, got, wait, "seed %d", seed)
+		require.Zero(t, wait > 0 && got <= 0, "seed %d: wait of %v at %v became zero", seed, wait, now)
+	}
+}

@@ -1,0 +1,147 @@
+package raftnode
+
+import (
+	"context"
+	"fmt"
+	"log"
+	"log/slog"
+	"os"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/lni/dragonboat/v4/logger"
+)
+
+// dragonboatLog forwards Dragonboat's log output to the loggers of all open
+// Nodes. Warnings are logged at debug level, because Dragonboat warns about
+// routine events such as elections and dropped proposals.
+//
+// Dragonboat has one logger per process and does not say which Node a message
+// concerns, so every logger receives every message. If the program has set
+// Dragonboat's logger factory before the first Open, that logger stays in place
+// and must not block.
+var dragonboatLog struct {
+	once  sync.Once
+	mu    sync.Mutex
+	sinks []*slog.Logger // one for each open Node
+	last  map[string]*logLimit
+}
+
+// logLimit is the rate limit of one kind of message.
+type logLimit struct {
+	next       time.Time
+	suppressed int
+}
+
+// logInterval is the minimum time between two messages of the same kind.
+const logInterval = 5 * time.Second
+
+// addLogger forwards Dragonboat's output to log until remove is called.
+func addLogger(log *slog.Logger) (remove func()) {
+	dragonboatLog.once.Do(func() {
+		// SetLoggerFactory panics if the program has already set a factory.
+		defer func() { _ = recover() }()
+		logger.SetLoggerFactory(func(name string) logger.ILogger { return dragonboatLogger(name) })
+	})
+	dragonboatLog.mu.Lock()
+	defer dragonboatLog.mu.Unlock()
+	dragonboatLog.sinks = append(dragonboatLog.sinks, log)
+	var once sync.Once
+	return func() {
+		once.Do(func() {
+			dragonboatLog.mu.Lock()
+			defer dragonboatLog.mu.Unlock()
+			at := slices.Index(dragonboatLog.sinks, log)
+			dragonboatLog.sinks = slices.Delete(dragonboatLog.sinks, at, at+1)
+		})
+	}
+}
+
+// dragonboatLogger is the logger of the named Dragonboat package.
+type dragonboatLogger string
+
+var _ logger.ILogger = dragonboatLogger("")
+
+func (dragonboatLogger) SetLevel(logger.LogLevel) {}
+func (dragonboatLogger) Debugf(string, ...any)    {}
+func (dragonboatLogger) Infof(string, ...any)     {}
+
+func (l dragonboatLogger) Warningf(format string, args ...any) { l.log(slog.LevelDebug, format, args) }
+func (l dragonboatLogger) Errorf(format string, args ...any)   { l.log(slog.LevelError, format, args) }
+
+// Panicf panics with an error, because NewNodeHost swallows other panic values.
+// The error holds the whole message, since the process may exit before the log
+// record is written.
+func (l dragonboatLogger) Panicf(format string, args ...any) {
+	err := &fatalError{pkg: string(l), text: fmt.Sprintf(format, args...)}
+	l.emit(slog.LevelError, err.text, 0)
+	panic(err)
+}
+
+// fatalError is the panic value for a fatal Dragonboat error.
+type fatalError struct{ pkg, text string }
+
+func (e *fatalError) Error() string { return e.pkg + ": " + e.text }
+
+func (l dragonboatLogger) log(level slog.Level, format string, args []any) {
+	suppressed, allowed := allowLog(string(l)+format, time.Now())
+	if allowed {
+		l.emit(level, fmt.Sprintf(format, args...), suppressed)
+	}
+}
+
+// allowLog reports whether a message may be logged now, and how many of its kind
+// were suppressed since the last one. Kinds are Dragonboat's format strings, so
+// their number is bounded.
+func allowLog(kind string, now time.Time) (suppressed int, allowed bool) {
+	dragonboatLog.mu.Lock()
+	defer dragonboatLog.mu.Unlock()
+	if dragonboatLog.last == nil {
+		dragonboatLog.last = make(map[string]*logLimit)
+	}
+	q := dragonboatLog.last[kind]
+	if q == nil {
+		q = &logLimit{}
+		dragonboatLog.last[kind] = q
+	}
+	if now.Before(q.next) {
+		q.suppressed++
+		return 0, false
+	}
+	suppressed = q.suppressed
+	*q = logLimit{next: now.Add(logInterval)}
+	return suppressed, true
+}
+
+func (l dragonboatLogger) emit(level slog.Level, text string, suppressed int) {
+	dragonboatLog.mu.Lock()
+	sinks := slices.Clone(dragonboatLog.sinks)
+	dragonboatLog.mu.Unlock()
+	attrs := []slog.Attr{slog.String("engine", string(l))}
+	if suppressed > 0 {
+		attrs = append(attrs, slog.Int("suppressed", suppressed))
+	}
+	seen := make(map[*slog.Logger]bool)
+	for _, sink := range sinks {
+		if !seen[sink] {
+			seen[sink] = true
+			sink.LogAttrs(context.Background(), level, text, attrs...)
+		}
+	}
+}
+
+// Dragonboat's logging library redirects the standard logger and clears its flags
+// during package initialization. This init runs later and undoes that. It does
+// not affect a logger that is configured in main.
+func init() { restoreStandardLogger() }
+
+// restoreStandardLogger restores the default output and flags if Dragonboat has
+// replaced them.
+func restoreStandardLogger() {
+	if fmt.Sprintf("%T", log.Writer()) != "capnslog.packageWriter" {
+		return
+	}
+	log.SetOutput(os.Stderr)
+	log.SetFlags(log.LstdFlags)
+}

@@ -1,0 +1,253 @@
+package raftnode
+
+import (
+	"context"
+	"math/rand/v2"
+	"sync"
+	"time"
+
+	"github.com/lni/dragonboat/v4/raftio"
+	"github.com/lni/dragonboat/v4/raftpb"
+
+	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/transport"
+)
+
+// stream sends messages to one peer and reconnects as needed. It dials lazily and
+// drops messages that it cannot send, which Raft tolerates. It is not safe for
+// concurrent use.
+//
+// After a send error, Dragonboat would wait 0.25 to 1.5 s before reconnecting.
+// That can exceed the election timeout, so a restarted node would campaign before
+// it received a heartbeat. A stream therefore hides errors, redials immediately,
+// and then backs off from a tenth to half of the election timeout.
+type stream struct {
+	ctx         context.Context
+	cancel      context.CancelFunc
+	dial        func(context.Context) (transport.Conn, error)
+	unreachable func(group, replica uint64)
+
+	out         outbound // out.conn is nil while disconnected
+	dialing     chan dialResult
+	tick        time.Duration // initial backoff, and how long a batch waits for a dial
+	backoff     time.Duration // delay after the next failed dial
+	nextDial    time.Time
+	lastFailure time.Time       // when the last connection failed
+	reported    map[uint64]bool // groups that know of the last failure
+}
+
+type dialResult struct {
+	conn transport.Conn
+	err  error
+}
+
+var _ raftio.IConnection = (*stream)(nil)
+
+func newStream(ctx context.Context, election time.Duration,
+	dial func(context.Context) (transport.Conn, error), unreachable func(group, replica uint64)) *stream {
+	ctx, cancel := context.WithCancel(ctx)
+	tick := election / 10
+	return &stream{ctx: ctx, cancel: cancel, dial: dial, unreachable: unreachable, tick: tick, backoff: tick, reported: map[uint64]bool{}}
+}
+
+// SendMessageBatch implements raftio.IConnection. It waits at most one tick for a
+// dial and never returns an error.
+//
+// If the connection turns out to be broken, the batch is sent again on a new one.
+// The connection may have been idle for hours, and the batch may be needed to
+// wake a group.
+func (s *stream) SendMessageBatch(batch raftpb.MessageBatch) error {
+	for range 2 {
+		if s.out.conn == nil && !s.connect() {
+			s.reportUnreachable(batch)
+			return nil
+		}
+		if s.out.sendBatch(batch) == nil {
+			return nil
+		}
+		s.disconnect()
+		s.reportUnreachable(batch) // earlier batches may be lost even if the retry succeeds
+		s.redial()
+	}
+	return nil
+}
+
+// connect tries to establish a connection and reports whether it succeeded.
+func (s *stream) connect() bool {
+	if s.dialing == nil {
+		if time.Now().Before(s.nextDial) {
+			return false
+		}
+		s.startDial()
+	}
+	timer := time.NewTimer(s.tick)
+	defer timer.Stop()
+	select {
+	case done := <-s.dialing:
+		s.dialing = nil
+		if done.err != nil {
+			s.backOff()
+			return false
+		}
+		s.out.conn, s.backoff = done.conn, s.tick
+		return true
+	case <-timer.C:
+	case <-s.ctx.Done():
+	}
+	return false
+}
+
+func (s *stream) startDial() {
+	done := make(chan dialResult, 1)
+	s.dialing = done
+	go func() {
+		conn, err := s.dial(s.ctx)
+		done <- dialResult{conn, err}
+	}()
+}
+
+// redial reconnects immediately, unless the previous connection also failed
+// within the last tick. A peer that accepts and then drops every connection must
+// not cause a dial per batch.
+func (s *stream) redial() {
+	now := time.Now()
+	if now.Sub(s.lastFailure) < s.tick {
+		s.backOff()
+	} else {
+		s.startDial()
+	}
+	s.lastFailure = now
+}
+
+// backOff postpones the next dial. Jitter keeps peers from reconnecting in
+// lockstep.
+func (s *stream) backOff() {
+	s.nextDial = time.Now().Add(s.backoff/2 + rand.N(s.backoff/2+1))
+	s.backoff = min(2*s.backoff, 5*s.tick)
+	clear(s.reported)
+}
+
+func (s *stream) disconnect() {
+	s.out.Close()
+	s.out.conn = nil
+	clear(s.reported)
+}
+
+// reportUnreachable notifies Raft of a dropped batch, once per group and failure.
+func (s *stream) reportUnreachable(batch raftpb.MessageBatch) {
+	for _, m := range batch.Requests {
+		if !s.reported[m.ShardID] {
+			s.reported[m.ShardID] = true
+			s.unreachable(m.ShardID, m.To)
+		}
+	}
+}
+
+// Close implements raftio.IConnection. It cancels a dial in progress and waits
+// for it.
+func (s *stream) Close() {
+	s.cancel()
+	if s.out.conn != nil {
+		s.disconnect()
+	}
+	if s.dialing == nil {
+		return
+	}
+	if done := <-s.dialing; done.conn != nil {
+		_ = done.conn.Close()
+	}
+}
+
+// connection is Dragonboat's handle on a stream. The stream outlives it; see
+// streamPool.
+type connection struct {
+	*stream
+	target    string
+	transport *raftTransport
+}
+
+// SendMessageBatch implements raftio.IConnection.
+func (c *connection) SendMessageBatch(batch raftpb.MessageBatch) error {
+	c.transport.inbound.tieBreaker.observeSend(batch)
+	replicas := c.transport.inbound.replicas
+	for i := range batch.Requests {
+		m := &batch.Requests[i]
+		if t := transferFor(replicas, m); t != nil && t.observeSend(m) {
+			batch.Requests = append(batch.Requests, raftpb.Message{
+				Type: raftpb.TimeoutNow, ShardID: m.ShardID, From: m.From, To: m.To, Term: m.Term,
+			})
+		}
+	}
+	err := c.stream.SendMessageBatch(batch)
+	if c.out.conn == nil && c.dialing == nil { // the last dial failed
+		for i := range batch.Requests {
+			m := &batch.Requests[i]
+			if t := transferFor(replicas, m); t != nil {
+				t.setReachable(statemachine.NodeID(m.To), false)
+			}
+		}
+	}
+	return err
+}
+
+// Close implements raftio.IConnection. A disconnected stream is not pooled,
+// because its backoff would be stale when it is reused.
+func (c *connection) Close() {
+	if c.stream.out.conn == nil {
+		c.stream.Close()
+		return
+	}
+	c.transport.pool.put(c.target, c.stream)
+}
+
+// streamPool keeps streams open after Dragonboat closes them, which it does after
+// a minute without traffic. The message that wakes a quiesced group must not need
+// a dial: on a slow network it would be dropped, and the next attempt comes an
+// election timeout later.
+type streamPool struct {
+	inUse func(address string) bool // reports whether a member still has the address
+
+	mu      sync.Mutex
+	streams map[string]*stream // by address
+}
+
+func newStreamPool(inUse func(address string) bool) *streamPool {
+	return &streamPool{inUse: inUse, streams: make(map[string]*stream)}
+}
+
+// take removes and returns the stream to address, or nil.
+func (k *streamPool) take(address string) *stream {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.pruneLocked()
+	s := k.streams[address]
+	delete(k.streams, address)
+	return s
+}
+
+// put stores the stream to address. Dragonboat uses one per address at a time.
+func (k *streamPool) put(address string, s *stream) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.streams[address] = s
+	k.pruneLocked()
+}
+
+// pruneLocked closes streams to addresses that members no longer use.
+func (k *streamPool) pruneLocked() {
+	for address, s := range k.streams {
+		if !k.inUse(address) {
+			s.Close()
+			delete(k.streams, address)
+		}
+	}
+}
+
+func (k *streamPool) close() {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	for _, s := range k.streams {
+		s.Close()
+	}
+	clear(k.streams)
+}

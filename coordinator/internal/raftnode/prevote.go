@@ -1,0 +1,92 @@
+package raftnode
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/lni/dragonboat/v4/raftio"
+	"github.com/lni/dragonboat/v4/raftpb"
+
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+// tieBreaker prevents a split vote when two followers campaign simultaneously.
+//
+// If their PreVote requests cross, both are granted. Each node then votes for
+// itself, and the group waits another election timeout. To avoid this, a node
+// that has just sent a PreVote delays an equivalent request from a higher node ID
+// by one tick, which is enough time to win. Raft tolerates any message delay, and
+// one delay of one tick cannot prevent an election.
+//
+// Requests are equivalent if they have the same term and last log entry.
+// Otherwise one of them is rejected anyway.
+type tieBreaker struct {
+	node    statemachine.NodeID
+	tick    time.Duration
+	deliver raftio.MessageHandler
+
+	closing context.Context
+	cancel  context.CancelFunc
+	delayed sync.WaitGroup
+
+	mu   sync.Mutex
+	sent map[uint64]preVote // by group
+}
+
+// preVote describes the last PreVote request that this node sent.
+type preVote struct {
+	term, logTerm, logIndex uint64
+	at                      time.Time
+}
+
+// ties reports whether m is equivalent to c and c is less than a tick old.
+func (c preVote) ties(m raftpb.Message, tick time.Duration) bool {
+	return c.term == m.Term && c.logTerm == m.LogTerm && c.logIndex == m.LogIndex && time.Since(c.at) < tick
+}
+
+func newTieBreaker(node statemachine.NodeID, tick time.Duration, deliver raftio.MessageHandler) *tieBreaker {
+	c := &tieBreaker{node: node, tick: tick, deliver: deliver, sent: make(map[uint64]preVote)}
+	c.closing, c.cancel = context.WithCancel(context.Background())
+	return c
+}
+
+// observeSend records the PreVote requests in an outgoing batch.
+func (c *tieBreaker) observeSend(batch raftpb.MessageBatch) {
+	for i := range batch.Requests {
+		if m := &batch.Requests[i]; m.Type == raftpb.RequestPreVote {
+			c.mu.Lock()
+			c.sent[m.ShardID] = preVote{m.Term, m.LogTerm, m.LogIndex, time.Now()}
+			c.mu.Unlock()
+		}
+	}
+}
+
+// delay reports whether m ties with this node's own request. If so, it delivers m
+// later, and the caller must remove m from the batch.
+func (c *tieBreaker) delay(batch raftpb.MessageBatch, m raftpb.Message) bool {
+	if m.Type != raftpb.RequestPreVote || statemachine.NodeID(m.From) < c.node {
+		return false
+	}
+	c.mu.Lock()
+	own := c.sent[m.ShardID]
+	c.mu.Unlock()
+	if !own.ties(m, c.tick) {
+		return false
+	}
+	batch.Requests = []raftpb.Message{m}
+	c.delayed.Go(func() {
+		select {
+		case <-time.After(c.tick):
+			c.deliver(batch)
+		case <-c.closing.Done():
+		}
+	})
+	return true
+}
+
+// close drops delayed requests. The listener must already be closed.
+func (c *tieBreaker) close() {
+	c.cancel()
+	c.delayed.Wait()
+}

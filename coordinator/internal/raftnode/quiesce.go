@@ -1,0 +1,167 @@
+package raftnode
+
+import (
+	"context"
+	"math/rand/v2"
+	"time"
+
+	"github.com/lni/dragonboat/v4/raftio"
+	"github.com/lni/dragonboat/v4/raftpb"
+
+	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/transport"
+)
+
+// An idle group quiesces: its replicas stop sending heartbeats and do not
+// campaign. This removes most of the cost of an idle cluster. A follower quiesces
+// after twenty election timeouts with no reads and no messages except heartbeats,
+// and tells the other replicas to do the same. The leader never quiesces first,
+// because active followers send it a RateLimit message every election timeout. A
+// message or a read wakes a replica.
+//
+// Dragonboat does not always wake a group when necessary. In particular, a
+// proposal does not wake the local replica, so a leader that died while the group
+// was quiesced would never be replaced. Each node therefore checks its groups
+// once per election timeout, and wakes a group that has applied nothing if:
+//   - it has leases or waiters, which cannot expire without a live leader;
+//   - this node has proposed an entry;
+//   - the leader is unknown, is unreachable, or is this node and lacks a quorum;
+//     or
+//   - this node leads and a member has become reachable again, since that member
+//     may be a former leader that does not know it was replaced.
+
+// wakeAfter is the number of idle checks after which a group with leases or
+// waiters is woken. It leaves time for several attempts before the group
+// quiesces.
+const wakeAfter = 3
+
+// groupWatch tracks the activity of one group.
+type groupWatch struct {
+	applied uint64 // applied index at the last check
+	idle    int    // checks since the last applied entry or wakeup
+}
+
+// shouldWake reports whether to wake the group. An urgent group is woken at the
+// first idle check, and a group in use after wakeAfter idle checks.
+func (w *groupWatch) shouldWake(applied uint64, urgent, inUse bool) bool {
+	if applied != w.applied {
+		w.applied, w.idle = applied, 0
+		return false
+	}
+	w.idle++
+	if !urgent && (!inUse || w.idle < wakeAfter) {
+		return false
+	}
+	w.idle = 0
+	return true
+}
+
+// watchGroups checks all groups until ctx ends. It never blocks on a group, so a
+// stuck group delays no other.
+func (n *Node) watchGroups(ctx context.Context) {
+	ticker := time.NewTicker(n.cfg.ElectionTimeout)
+	defer ticker.Stop()
+	watches := make([]groupWatch, len(n.replicas))
+	down := make(map[statemachine.NodeID]bool)
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticker.C:
+		}
+		returned := n.peerReturned(down)
+		for i, r := range n.replicas {
+			leader, leads := r.leaderInfo()
+			urgent := r.proposed.Swap(false) || !n.leaderAvailable(leader.Leader) || leads && returned
+			if watches[i].shouldWake(r.counters.applied.Load(), urgent, r.inUse()) {
+				n.wake(r)
+			}
+		}
+	}
+}
+
+// leaderAvailable reports whether leader is a reachable peer, or is this node and
+// can reach a quorum.
+func (n *Node) leaderAvailable(leader statemachine.NodeID) bool {
+	if leader != n.cfg.Node {
+		return leader != 0 && !n.cfg.Unreachable(leader)
+	}
+	unreachable := 0
+	for _, member := range n.cfg.Members {
+		if member != n.cfg.Node && n.cfg.Unreachable(member) {
+			unreachable++
+		}
+	}
+	return 2*unreachable < len(n.cfg.Members)
+}
+
+// peerReturned reports whether a peer in down has become reachable, and updates
+// down.
+func (n *Node) peerReturned(down map[statemachine.NodeID]bool) bool {
+	returned := false
+	for _, member := range n.cfg.Members {
+		unreachable := member != n.cfg.Node && n.cfg.Unreachable(member)
+		returned = returned || down[member] && !unreachable
+		down[member] = unreachable
+	}
+	return returned
+}
+
+// inUse reports whether the group has leases or waiters, or is applying entries.
+func (r *replica) inUse() bool {
+	if !r.mu.TryRLock() {
+		return true
+	}
+	defer r.mu.RUnlock()
+	stats := r.machine.Stats()
+	return stats.Leases > 0 || stats.Waiters > 0
+}
+
+// wake unquiesces the group with a ReadIndex request, which makes the leader send
+// heartbeats. The result is ignored: a replica that is too busy to accept the
+// request is already awake.
+func (n *Node) wake(r *replica) {
+	if !n.guard.enter() {
+		return
+	}
+	defer n.guard.leave()
+	_, _ = n.host.ReadIndex(uint64(r.group), 2*n.cfg.ElectionTimeout)
+}
+
+// discoverLeaders prompts all leaders to contact this node after it starts. A
+// quiesced leader sends no heartbeats, so the node would otherwise campaign and
+// depose a healthy leader. It does not block.
+func (n *Node) discoverLeaders(ctx context.Context) {
+	for _, member := range n.cfg.Members {
+		if member != n.cfg.Node {
+			n.workers.Go(func() { n.requestHeartbeats(ctx, member) })
+		}
+	}
+}
+
+// requestHeartbeats sends member a ReadIndex request for every group. A leader
+// reacts with heartbeats, and a follower forwards the request. The local replica
+// drops the responses, which match no pending read. Errors are ignored, because a
+// member that is down does the same when it starts.
+func (n *Node) requestHeartbeats(ctx context.Context, member statemachine.NodeID) {
+	address, err := n.cfg.Resolve(member)
+	if err != nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	defer cancel()
+	conn, err := n.cfg.Network.Dial(ctx, n.cfg.Address, address, transport.KindRaft)
+	if err != nil {
+		return
+	}
+	out := outbound{conn: closeWithContext(ctx, conn)}
+	defer out.Close()
+	batch := raftpb.MessageBatch{DeploymentId: n.cfg.DeploymentID, BinVer: raftio.TransportBinVersion}
+	for _, r := range n.replicas {
+		batch.Requests = append(batch.Requests, raftpb.Message{
+			Type: raftpb.ReadIndex, ShardID: uint64(r.group), From: uint64(n.cfg.Node), To: uint64(member),
+			Hint: 1 + rand.Uint64N(1<<63), HintHigh: 1 + rand.Uint64N(1<<63),
+		})
+	}
+	_ = out.sendBatch(batch)
+}

@@ -1,0 +1,135 @@
+package raftnode
+
+import (
+	"fmt"
+	"iter"
+	"sync/atomic"
+	"time"
+
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+// Stats holds the counters of one replica since Open.
+type Stats struct {
+	LeaderChanges      uint64 // changes of leader or term, including loss of the leader
+	Promotions         uint64 // activations of the leader loop
+	ExpireProposed     uint64 // Expire and ExpireMaxHold commands
+	SweepsProposed     uint64
+	SnapshotsInstalled uint64 // snapshots received from a peer
+	SnapshotsCreated   uint64 // includes aborted snapshots
+	EntriesSkipped     uint64 // malformed entries
+	AppliedIndex       statemachine.Index
+}
+
+type counters struct {
+	leaderChanges, promotions            atomic.Uint64
+	expireProposed, sweepsProposed       atomic.Uint64
+	snapshotsInstalled, snapshotsCreated atomic.Uint64
+	entriesSkipped, applied              atomic.Uint64
+}
+
+// Stats returns the counters of a group, or the zero value for an unknown group.
+// It never blocks.
+func (n *Node) Stats(group statemachine.GroupID) Stats {
+	r := n.replica(group)
+	if r == nil {
+		return Stats{}
+	}
+	c := &r.counters
+	return Stats{
+		LeaderChanges:      c.leaderChanges.Load(),
+		Promotions:         c.promotions.Load(),
+		ExpireProposed:     c.expireProposed.Load(),
+		SweepsProposed:     c.sweepsProposed.Load(),
+		SnapshotsInstalled: c.snapshotsInstalled.Load(),
+		SnapshotsCreated:   c.snapshotsCreated.Load(),
+		EntriesSkipped:     c.entriesSkipped.Load(),
+		AppliedIndex:       statemachine.Index(c.applied.Load()),
+	}
+}
+
+// ApplyingSince returns when the group's apply loop began its current operation:
+// applying committed entries or syncing the store. It never blocks.
+//
+// It returns false if the loop is idle or the group is unknown. It also returns
+// false during a snapshot install, whose duration depends on the snapshot's size.
+func (n *Node) ApplyingSince(group statemachine.GroupID) (time.Time, bool) {
+	r := n.replica(group)
+	if r == nil {
+		return time.Time{}, false
+	}
+	return r.applying.Since()
+}
+
+// walkStep is the number of keys that Walk reads per acquisition of the read
+// lock.
+const walkStep = 256
+
+// Walk calls fn for each key of the local replica that has a holder or waiters,
+// in no particular order, until fn returns false. See statemachine.Machine.Walk
+// for the queue argument.
+//
+// Unlike View, it locks the replica for only a few keys at a time and calls fn
+// without the lock. The only error is ErrUnknownGroup.
+func (n *Node) Walk(group statemachine.GroupID, queue int, fn func(statemachine.KeySummary) bool) error {
+	r := n.replica(group)
+	if r == nil {
+		return fmt.Errorf("%w: %d", ErrUnknownGroup, group)
+	}
+	var machine *statemachine.Machine
+	r.view(func(m *statemachine.Machine) { machine = m })
+	// If a snapshot is installed meanwhile, the walk continues on the old state
+	// machine, which no longer changes.
+	next, stop := iter.Pull(machine.Walk(queue))
+	defer stop()
+	step := make([]statemachine.KeySummary, 0, walkStep)
+	for {
+		step = step[:0]
+		r.view(func(*statemachine.Machine) {
+			for summary, ok := next(); ok; summary, ok = next() {
+				if step = append(step, summary); len(step) == walkStep {
+					return
+				}
+			}
+		})
+		for _, summary := range step {
+			if !fn(summary) {
+				return nil
+			}
+		}
+		if len(step) < walkStep {
+			return nil
+		}
+	}
+}
+
+// SessionStatus describes a node's session as seen by the local replica.
+type SessionStatus struct {
+	Session statemachine.Session
+	// SinceRenewal is the time since this replica applied the session's last batch.
+	// Opening the replica or installing a snapshot resets it.
+	SinceRenewal time.Duration
+}
+
+// Sessions returns the group's sessions ordered by node ID, or nil for an unknown
+// group.
+func (n *Node) Sessions(group statemachine.GroupID) []SessionStatus {
+	r := n.replica(group)
+	if r == nil {
+		return nil
+	}
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	r.proposerMu.Lock()
+	defer r.proposerMu.Unlock()
+	now := r.clock.Now()
+	sessions := r.machine.Sessions()
+	statuses := make([]SessionStatus, len(sessions))
+	for i, p := range sessions {
+		statuses[i].Session = p
+		if at, ok := r.proposer.LastRenewal(p.Node); ok {
+			statuses[i].SinceRenewal = now.Sub(at)
+		}
+	}
+	return statuses
+}

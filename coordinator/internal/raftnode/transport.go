@@ -1,0 +1,353 @@
+package raftnode
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"github.com/lni/dragonboat/v4/config"
+	"github.com/lni/dragonboat/v4/raftio"
+	"github.com/lni/dragonboat/v4/raftpb"
+
+	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/transport"
+)
+
+const dialTimeout = 5 * time.Second
+
+// transportFactory connects Dragonboat to a transport.Network.
+type transportFactory struct {
+	network  transport.Network
+	listen   string
+	address  string // advertised to peers
+	node     statemachine.NodeID
+	members  []statemachine.NodeID
+	resolve  func(statemachine.NodeID) (string, error) // see Config
+	replicas []*replica                                // indexed by group - 1
+	election time.Duration
+}
+
+var _ config.TransportFactory = (*transportFactory)(nil)
+
+// Create implements config.TransportFactory.
+func (f *transportFactory) Create(host config.NodeHostConfig, messages raftio.MessageHandler, chunks raftio.ChunkHandler) raftio.ITransport {
+	return &raftTransport{
+		factory:    f,
+		deployment: host.GetDeploymentID(),
+		inbound: &inbound{
+			node: f.node, members: f.members, replicas: f.replicas,
+			messages: messages, chunks: chunks,
+			tieBreaker: newTieBreaker(f.node, f.election/electionTicks, messages),
+		},
+		pool: newStreamPool(f.isMemberAddress),
+	}
+}
+
+func (f *transportFactory) isMemberAddress(address string) bool {
+	return slices.ContainsFunc(f.members, func(member statemachine.NodeID) bool {
+		current, err := f.resolve(member)
+		return err == nil && current == address
+	})
+}
+
+// Validate implements config.TransportFactory.
+func (f *transportFactory) Validate(address string) bool { return validAddress(address) }
+
+// raftTransport implements Dragonboat's transport on a transport.Network.
+type raftTransport struct {
+	factory    *transportFactory
+	deployment uint64
+	inbound    *inbound
+	pool       *streamPool
+	listener   io.Closer // nil before Start and after Close
+}
+
+var _ raftio.ITransport = (*raftTransport)(nil)
+
+func (l *raftTransport) Name() string { return "palisade" }
+
+// Start begins listening. Dragonboat calls Close even if Start fails.
+func (l *raftTransport) Start() error {
+	listener, err := l.factory.network.Listen(l.factory.listen, l.inbound)
+	if err != nil {
+		return fmt.Errorf("raftnode: listen on %s: %w", l.factory.listen, err)
+	}
+	l.listener = listener
+	return nil
+}
+
+// Close waits until no more messages are being received. Dragonboat has already
+// closed all connections.
+func (l *raftTransport) Close() error {
+	l.pool.close()
+	if l.listener == nil {
+		return nil
+	}
+	err := l.listener.Close()
+	l.listener = nil
+	l.inbound.tieBreaker.close()
+	return err
+}
+
+func (l *raftTransport) dial(ctx context.Context, target string, kind transport.Kind) (transport.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	defer cancel()
+	conn, err := l.factory.network.Dial(ctx, l.factory.address, target, kind)
+	if err != nil {
+		return nil, fmt.Errorf("raftnode: dial %s: %w", target, err)
+	}
+	return conn, nil
+}
+
+// GetConnection implements raftio.ITransport. The connection dials lazily.
+// Dragonboat always passes the same ctx and cancels it on shutdown.
+func (l *raftTransport) GetConnection(ctx context.Context, target string) (raftio.IConnection, error) {
+	s := l.pool.take(target)
+	if s == nil {
+		s = newStream(ctx, l.factory.election, func(ctx context.Context) (transport.Conn, error) {
+			return l.dial(ctx, target, transport.KindRaft)
+		}, l.unreachable)
+	}
+	return &connection{stream: s, target: target, transport: l}, nil
+}
+
+// GetSnapshotConnection implements raftio.ITransport. On shutdown Dragonboat
+// cancels ctx and waits for sends in progress. The connection closes with ctx so
+// that a slow peer cannot block the shutdown.
+func (l *raftTransport) GetSnapshotConnection(ctx context.Context, target string) (raftio.ISnapshotConnection, error) {
+	conn, err := l.dial(ctx, target, transport.KindSnapshot)
+	if err != nil {
+		return nil, err
+	}
+	return &outbound{conn: closeWithContext(ctx, conn)}, nil
+}
+
+// contextConn is a connection that closes when a context ends.
+type contextConn struct {
+	transport.Conn
+	stop func() bool
+}
+
+func closeWithContext(ctx context.Context, conn transport.Conn) contextConn {
+	return contextConn{conn, context.AfterFunc(ctx, func() { _ = conn.Close() })}
+}
+
+// Close implements transport.Conn.
+func (l contextConn) Close() error {
+	l.stop()
+	return l.Conn.Close()
+}
+
+// unreachable reports a failed send to Raft, as Dragonboat's own transport does.
+func (l *raftTransport) unreachable(group, replica uint64) {
+	l.inbound.messages(raftpb.MessageBatch{
+		DeploymentId: l.deployment, BinVer: raftio.TransportBinVersion,
+		Requests: []raftpb.Message{{Type: raftpb.Unreachable, ShardID: group, From: replica, To: uint64(l.factory.node)}},
+	})
+}
+
+// inbound validates messages from peers. Dragonboat panics on an invalid message;
+// inbound closes the connection instead.
+type inbound struct {
+	node     statemachine.NodeID
+	members  []statemachine.NodeID
+	replicas []*replica // indexed by group - 1
+	messages raftio.MessageHandler
+	chunks   raftio.ChunkHandler
+
+	tieBreaker *tieBreaker
+}
+
+var _ transport.Handler = (*inbound)(nil)
+
+var errInvalidMessage = errors.New("raftnode: invalid message")
+
+// peerMessageTypes are the message types that a peer may send. The other types
+// are local to Dragonboat, and InstallSnapshot even names a local file.
+var peerMessageTypes = map[raftpb.MessageType]bool{
+	raftpb.NoOP:               true,
+	raftpb.Ping:               true,
+	raftpb.Pong:               true,
+	raftpb.Propose:            true,
+	raftpb.Replicate:          true,
+	raftpb.ReplicateResp:      true,
+	raftpb.RequestVote:        true,
+	raftpb.RequestVoteResp:    true,
+	raftpb.RequestPreVote:     true,
+	raftpb.RequestPreVoteResp: true,
+	raftpb.Heartbeat:          true,
+	raftpb.HeartbeatResp:      true,
+	raftpb.ReadIndex:          true,
+	raftpb.Quiesce:            true,
+	raftpb.ReadIndexResp:      true,
+	raftpb.SnapshotReceived:   true,
+	raftpb.LeaderTransfer:     true,
+	raftpb.TimeoutNow:         true,
+	raftpb.RateLimit:          true,
+}
+
+// Receive implements transport.Handler.
+func (i *inbound) Receive(from transport.Peer, kind transport.Kind, frame []byte) error {
+	switch kind {
+	case transport.KindRaft:
+		return i.receiveMessages(from, frame)
+	case transport.KindSnapshot:
+		return i.receiveChunk(from, frame)
+	}
+	return fmt.Errorf("%w: from %s: unexpected frame kind %d", errInvalidMessage, from, kind)
+}
+
+func (i *inbound) receiveMessages(from transport.Peer, frame []byte) error {
+	var batch raftpb.MessageBatch
+	if err := catchPanic(func() error { return batch.Unmarshal(frame) }); err != nil {
+		return fmt.Errorf("%w: from %s: %w", errInvalidMessage, from, err)
+	}
+	for _, m := range batch.Requests {
+		if !peerMessageTypes[m.Type] {
+			return fmt.Errorf("%w: from %s: unexpected message type %v", errInvalidMessage, from, m.Type)
+		}
+		if err := i.check(from, m.ShardID, m.From, m.To); err != nil {
+			return fmt.Errorf("%w: from %s: %w", errInvalidMessage, from, err)
+		}
+		if t := transferFor(i.replicas, &m); t != nil {
+			t.setReachable(statemachine.NodeID(m.From), true)
+		}
+	}
+	batch.Requests = slices.DeleteFunc(batch.Requests, func(m raftpb.Message) bool {
+		return i.shouldDrop(m) || i.tieBreaker.delay(batch, m)
+	})
+	i.messages(batch)
+	return nil
+}
+
+// shouldDrop reports whether a valid message must be discarded: TimeoutNow after
+// Resign, or Quiesce for a group that has leases or waiters. Dragonboat obeys any
+// Quiesce message, and a follower may send one by mistake while it receives a
+// snapshot or after a long pause.
+func (i *inbound) shouldDrop(m raftpb.Message) bool {
+	if m.Type == raftpb.TimeoutNow {
+		return !i.replicas[m.ShardID-1].acceptTimeoutNow(m.Term)
+	}
+	return m.Type == raftpb.Quiesce && i.replicas[m.ShardID-1].inUse()
+}
+
+func (i *inbound) receiveChunk(from transport.Peer, frame []byte) error {
+	var chunk raftpb.Chunk
+	if err := catchPanic(func() error { return chunk.Unmarshal(frame) }); err != nil {
+		return fmt.Errorf("%w: from %s: %w", errInvalidMessage, from, err)
+	}
+	if err := i.check(from, chunk.ShardID, chunk.From, chunk.ReplicaID); err != nil {
+		return fmt.Errorf("%w: from %s: %w", errInvalidMessage, from, err)
+	}
+	if !i.chunks(chunk) {
+		return fmt.Errorf("raftnode: from %s: snapshot chunk rejected", from)
+	}
+	return nil
+}
+
+// check verifies a message's group, sender and recipient.
+func (i *inbound) check(peer transport.Peer, group, from, to uint64) error {
+	switch {
+	case from != peer.Node:
+		return fmt.Errorf("sender claims to be node %d", from)
+	case group < 1 || group > uint64(len(i.replicas)):
+		return fmt.Errorf("group %d is out of range 1 to %d", group, len(i.replicas))
+	case statemachine.NodeID(to) != i.node:
+		return fmt.Errorf("addressed to node %d, but this is node %d", to, i.node)
+	case !slices.Contains(i.members, statemachine.NodeID(from)):
+		return fmt.Errorf("node %d is not a member", from)
+	}
+	return nil
+}
+
+// outbound encodes messages into the frames of one connection. It is not safe for
+// concurrent use.
+type outbound struct {
+	conn   transport.Conn
+	buffer []byte
+}
+
+var _ raftio.ISnapshotConnection = (*outbound)(nil)
+
+// Close implements raftio.ISnapshotConnection.
+func (o *outbound) Close() {
+	_ = o.conn.Close()
+}
+
+// maxBuffer is the size of the largest buffer that is kept for reuse.
+const maxBuffer = 1 << 20
+
+type marshaler interface {
+	Size() int
+	MarshalTo([]byte) (int, error)
+}
+
+func (o *outbound) send(message marshaler) error {
+	size := message.Size()
+	if size > transport.MaxFrameBytes {
+		return fmt.Errorf("raftnode: message of %d bytes exceeds frame limit of %d", size, transport.MaxFrameBytes)
+	}
+	if cap(o.buffer) < size {
+		o.buffer = make([]byte, size)
+	}
+	written, err := message.MarshalTo(o.buffer[:size])
+	if err != nil {
+		return fmt.Errorf("raftnode: encode message: %w", err)
+	}
+	err = o.conn.Send(o.buffer[:written])
+	if cap(o.buffer) > maxBuffer {
+		o.buffer = nil
+	}
+	return err
+}
+
+// sendBatch sends messages in order, splitting a batch that exceeds one frame.
+// Dragonboat has the same size limit but does not count the envelope.
+func (o *outbound) sendBatch(batch raftpb.MessageBatch) error {
+	requests := batch.Requests
+	if len(requests) <= 1 || batch.Size() <= transport.MaxFrameBytes {
+		return o.send(&batch)
+	}
+	half := len(requests) / 2
+	batch.Requests = requests[:half]
+	if err := o.sendBatch(batch); err != nil {
+		return err
+	}
+	batch.Requests = requests[half:]
+	return o.sendBatch(batch)
+}
+
+// SendChunk implements raftio.ISnapshotConnection.
+func (o *outbound) SendChunk(chunk raftpb.Chunk) error { return o.send(&chunk) }
+
+// registry maps replicas to addresses. Replica IDs are node IDs, so it ignores
+// the addresses that Dragonboat learns from messages.
+//
+// Resolve runs on a Raft worker for every message. The address is also the
+// connection key, so a node that moves gets a new connection immediately.
+type registry struct {
+	members []statemachine.NodeID
+	resolve func(statemachine.NodeID) (string, error)
+}
+
+// Create implements config.NodeRegistryFactory.
+func (r *registry) Create(string, uint64, config.TargetValidator) (raftio.INodeRegistry, error) {
+	return r, nil
+}
+
+func (r *registry) Resolve(_, replica uint64) (address, key string, err error) {
+	node := statemachine.NodeID(replica)
+	if !slices.Contains(r.members, node) {
+		return "", "", fmt.Errorf("raftnode: node %d is not a member", node)
+	}
+	address, err = r.resolve(node)
+	return address, address, err
+}
+
+func (r *registry) Add(uint64, uint64, string) {}
+func (r *registry) Remove(uint64, uint64)      {}
+func (r *registry) RemoveShard(uint64)         {}
+func (r *registry) Close() error               { return nil }

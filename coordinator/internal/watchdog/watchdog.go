@@ -1,0 +1,38 @@
+// Package watchdog detects stalled event loops.
+//
+// A loop marks the beginning and end of each iteration, and any goroutine can ask
+// when the current iteration began. Waiting for work between iterations is not a
+// stall. Neither is a system suspend, because the package uses the runtime's
+// monotonic clock.
+package watchdog
+
+import (
+	"sync/atomic"
+	"time"
+)
+
+// start is the origin of timestamps, which lets them fit in an atomic integer.
+var start = time.Now()
+
+// Watchdog monitors one loop. The zero value is idle. Calls to Begin and End must
+// not overlap; Since is safe for concurrent use and never blocks.
+type Watchdog struct {
+	// since is the beginning of the current iteration in nanoseconds after start, or
+	// 0 if the loop is idle.
+	since atomic.Int64
+}
+
+// Begin marks the beginning of an iteration.
+func (w *Watchdog) Begin() { w.since.Store(max(1, int64(time.Since(start)))) }
+
+// End marks the end of an iteration.
+func (w *Watchdog) End() { w.since.Store(0) }
+
+// Since returns when the current iteration began, or false if the loop is idle.
+func (w *Watchdog) Since() (time.Time, bool) {
+	since := w.since.Load()
+	if since == 0 {
+		return time.Time{}, false
+	}
+	return start.Add(time.Duration(since)), true
+}
