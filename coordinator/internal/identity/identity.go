@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/gofrs/flock"
 	"github.com/google/uuid"
 
 	"github.com/palisade-go/palisade/statemachine"
@@ -53,7 +54,7 @@ type Identity struct {
 	BootID BootID
 	// Peers holds the records of the other members.
 	Peers *Peers
-	lock  *os.File
+	lock  *flock.Flock
 }
 
 // BootID is a random ID that is generated at each start.
@@ -75,16 +76,16 @@ func Open(dir string, node statemachine.NodeID, configured Bootstrap) (*Identity
 	if err := makeDir(filepath.Clean(dir)); err != nil {
 		return nil, fmt.Errorf("data directory: %w", err)
 	}
-	lock, err := lockDir(dir)
+	lock, err := lockDir(dir, os.O_RDWR|os.O_CREATE)
 	if err != nil {
 		return nil, err
 	}
 	if err := checkAccess(dir); err != nil {
-		return nil, errors.Join(err, unlock(lock))
+		return nil, errors.Join(err, lock.Unlock())
 	}
 	id, err := open(dir, node, configured.normalized())
 	if err != nil {
-		return nil, errors.Join(err, unlock(lock))
+		return nil, errors.Join(err, lock.Unlock())
 	}
 	id.lock = lock
 	return id, nil
@@ -282,5 +283,5 @@ func HostID(cluster string, node statemachine.NodeID) string {
 // Close unlocks the directory. Later writes through Peers fail with ErrClosed.
 func (id *Identity) Close() error {
 	id.Peers.close()
-	return unlock(id.lock)
+	return id.lock.Unlock()
 }

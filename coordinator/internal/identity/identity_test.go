@@ -74,7 +74,14 @@ func TestOpen_InUse(t *testing.T) {
 func TestClose_UnlocksInheritedDescriptor(t *testing.T) {
 	dir := t.TempDir()
 	id := mustOpen(t, dir)
-	inherited, err := unix.Dup(int(id.lock.Fd()))
+	// Package flock does not expose its descriptor, so find it by inode.
+	var want, got unix.Stat_t
+	require.NoError(t, unix.Stat(id.lock.Path(), &want))
+	fd := 0
+	for ; unix.Fstat(fd, &got) != nil || got.Dev != want.Dev || got.Ino != want.Ino; fd++ {
+		require.Less(t, fd, 1024, "lock file is not open")
+	}
+	inherited, err := unix.Dup(fd)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, unix.Close(inherited)) }()
 	require.ErrorIs(t, CheckFree(dir), ErrInUse)

@@ -7,54 +7,36 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/gofrs/flock"
 	"golang.org/x/sys/unix"
 )
 
-// CheckFree returns ErrInUse if another node has the directory open, and nil if
-// nobody has or there is no such directory. It changes nothing.
+// CheckFree returns ErrInUse if another node has the directory open. It creates
+// nothing, and returns nil if the directory does not exist.
 func CheckFree(dir string) error {
-	f, err := os.Open(filepath.Join(dir, lockFile))
+	lock, err := lockDir(dir, os.O_RDONLY)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("data directory: %w", err)
+		return err
 	}
-	return errors.Join(lockFor(f, dir), unlock(f))
+	return lock.Unlock()
 }
 
-// lockDir takes the directory's lock, or fails at once with ErrInUse. The
-// lock is flock's, which belongs to the open file: it excludes a second open
-// in this process too, and the kernel drops it with the process.
-func lockDir(dir string) (*os.File, error) {
-	path := filepath.Join(dir, lockFile)
-	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
+// lockDir opens the lock file with flag and locks it, or fails with ErrInUse
+// without waiting. Unlike an fcntl lock, flock also excludes other nodes in this
+// process.
+func lockDir(dir string, flag int) (*flock.Flock, error) {
+	lock := flock.New(filepath.Join(dir, lockFile), flock.SetFlag(flag))
+	locked, err := lock.TryLock()
 	if err != nil {
-		return nil, fmt.Errorf("data directory: %w", err)
+		return nil, fmt.Errorf("lock data directory %s: %w", dir, err)
 	}
-	if err := lockFor(f, dir); err != nil {
-		return nil, errors.Join(err, unlock(f))
+	if !locked {
+		return nil, fmt.Errorf("%s: %w", dir, ErrInUse)
 	}
-	return f, nil
-}
-
-// lockFor locks an open file until unlock.
-func lockFor(f *os.File, dir string) error {
-	err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB)
-	if errors.Is(err, unix.EWOULDBLOCK) {
-		err = ErrInUse
-	}
-	if err != nil {
-		return fmt.Errorf("%s: %w", dir, err)
-	}
-	return nil
-}
-
-// unlock unlocks and closes a file. Closing it would not be enough: a process that
-// this one is just starting has a copy of every open file until it is on its own,
-// and the lock is that of all copies.
-func unlock(f *os.File) error {
-	return errors.Join(unix.Flock(int(f.Fd()), unix.LOCK_UN), f.Close())
+	return lock, nil
 }
 
 // checkAccess verifies the permissions that the stores need under dir: all files
