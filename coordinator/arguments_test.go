@@ -3,114 +3,323 @@ package coordinator_test
 import (
 	"context"
 	"errors"
-	"io/fs"
+	"fmt"
 	"math"
-	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
+	"github.com/palisade-go/palisade/coordinator/locktest"
 )
 
-// What looks odd and is right. What is wrong is in badinput_test.go.
-
-func TestTheEdgesOfWhatIsAllowedAreAllowed(t *testing.T) {
+func TestArguments_BoundaryValues(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 1)
-	node := c.Node(1).Coordinator()
-	const least = 4 * coordinator.DefaultSingleNodeElectionTimeout
-	c.Node(1).Clock().Freeze() // the least ttl lasts as long as the others
-	odd := "\x00\xff\xc3(\n" + strings.Repeat("é", 600)
-	zeroFirst := odd[:1022] // a zero byte in front is told from that of a trace
-	for name, right := range map[string]coordinator.AcquireOption{
-		"the least ttl":          coordinator.WithTTL(least),
-		"the greatest ttl":       coordinator.WithTTL(24 * time.Hour),
-		"the least max hold":     coordinator.WithMaxHold(least),
-		"the greatest max hold":  coordinator.WithMaxHold(math.MaxInt64),
-		"the greatest wait":      coordinator.WithWaitTimeout(math.MaxInt64),
-		"no metadata":            coordinator.WithMetadata(""),
-		"the longest metadata":   coordinator.WithMetadata(odd[1:1025]),
-		"the longest with 0":     coordinator.WithMetadata(zeroFirst),
-		"the shortest id":        coordinator.WithRequestID("\x00"),
-		"the longest request id": coordinator.WithRequestID(odd[:128]),
+	_, n := setup(t, 1)
+	co := n.Coordinator()
+	const minTTL = 4 * coordinator.DefaultSingleNodeElectionTimeout
+	n.Clock().Freeze() // keeps the minimum TTL from expiring
+	data := "\x00\xff\xc3(\n" + strings.Repeat("é", 600)
+	zeroFirst := data[:1022] // escaping a leading NUL takes two bytes
+	for name, opt := range map[string]coordinator.AcquireOption{
+		"min TTL":           coordinator.WithTTL(minTTL),
+		"max TTL":           coordinator.WithTTL(24 * time.Hour),
+		"shortest max hold": coordinator.WithMaxHold(minTTL),
+		"longest max hold":  coordinator.WithMaxHold(math.MaxInt64),
+		"max wait":          coordinator.WithWaitTimeout(math.MaxInt64),
+		"empty metadata":    coordinator.WithMetadata(""),
+		"max metadata":      coordinator.WithMetadata(data[1:1025]),
+		"leading NUL":       coordinator.WithMetadata(zeroFirst),
+		"min request ID":    coordinator.WithRequestID("\x00"),
+		"max request ID":    coordinator.WithRequestID(data[:128]),
 	} {
-		release(t, acquire(t, c.Node(1), name, right))
-		lease, err := try(t, c.Node(1), name, right)
+		harness.Release(t, n.Acquire(t, name, opt))
+		lease, err := n.TryAcquire(t, name, opt)
 		require.NoError(t, err, name)
-		holder := inspect(t, c.Node(1), name).Holder
+		holder := n.Inspect(t, name).Holder
 		require.Equal(t, lease.Token(), holder.Token, name)
-		require.Contains(t, []string{"", odd[1:1025], zeroFirst}, holder.Metadata)
-		require.Contains(t, []string{"", "\x00", odd[:128]}, holder.RequestID)
+		require.Contains(t, []string{"", data[1:1025], zeroFirst}, holder.Metadata)
+		require.Contains(t, []string{"", "\x00", data[:128]}, holder.RequestID)
 	}
 
-	c.Node(1).Clock().Thaw()
+	n.Clock().Thaw()
 
-	t.Run("TheGreatestMaxHoldIsNoLimit", func(t *testing.T) {
-		lease := acquire(t, c.Node(1), "for ever", coordinator.WithMaxHold(math.MaxInt64))
-		require.NoError(t, lease.EnsureRemaining(patient(t), long*89/100))
-		requireOpen(t, lease)
-		require.Equal(t, lease.Token(), inspect(t, c.Node(1), "for ever").Holder.Token)
+	t.Run("max hold does not overflow", func(t *testing.T) {
+		lease := n.Acquire(t, "forever", coordinator.WithMaxHold(math.MaxInt64))
+		require.NoError(t, lease.EnsureRemaining(harness.Context(t), harness.TTL*89/100))
+		harness.RequireHeld(t, lease)
+		require.Equal(t, lease.Token(), n.Inspect(t, "forever").Holder.Token)
 	})
-	t.Run("AKeyThatIsRepeatedCountsOnce", func(t *testing.T) {
-		keys := make([]string, 64*100) // 64 are allowed
+	t.Run("duplicates do not count toward MaxKeys", func(t *testing.T) {
+		keys := make([]string, 64*100)
 		for i := range keys {
 			keys[i] = strings.Repeat("k", i%64+1)
 		}
-		set, err := node.AcquireAll(patient(t), keys)
+		set, err := co.AcquireAll(harness.Context(t), keys)
 		require.NoError(t, err)
 		require.Len(t, set.Keys(), 64)
-		require.NoError(t, set.Release(patient(t)))
+		require.NoError(t, set.Release(harness.Context(t)))
 	})
-	t.Run("WhatAlwaysRemainsIsEnsured", func(t *testing.T) {
-		lease := acquire(t, c.Node(1), "held")
-		before := batches(c.Node(1))
+	t.Run("non-positive EnsureRemaining", func(t *testing.T) {
+		lease := n.Acquire(t, "held")
+		before := n.Status().Batches
 		for _, d := range []time.Duration{0, -1, math.MinInt64} {
-			require.NoError(t, lease.EnsureRemaining(patient(t), d))
+			require.NoError(t, lease.EnsureRemaining(harness.Context(t), d))
 		}
-		require.Equal(t, before, batches(c.Node(1)))
+		require.Equal(t, before, n.Status().Batches)
 	})
-	t.Run("ABindingToNoContextEndsWithTheLease", func(t *testing.T) {
-		lease := acquire(t, c.Node(1), "bound")
-		var none context.Context
-		bound, unbind := lease.Bind(none)
+	t.Run("Bind with nil parent", func(t *testing.T) {
+		lease := n.Acquire(t, "bound")
+		var nilCtx context.Context
+		bound, unbind := lease.Bind(nilCtx)
 		defer unbind()
 		require.NoError(t, bound.Err())
-		release(t, lease)
+		harness.Release(t, lease)
 		<-bound.Done()
 	})
 }
 
-func TestS111OddKeys(t *testing.T) {
+// Invalid calls return a descriptive error and propose nothing.
+func TestArguments_Invalid(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 1)
-	odd := []string{
-		" ", "  ", "/", "a", "a/", "/a", "a//b", "a/b", "a\x00b", "a\x00", "\x00", "\xff\xfe", "\xc3\x28",
-		"\u00e9", "e\u0301", "..", "../..", ".", "\n", "{", "}", "{}", "{a}", "{a}b", "a{}", "{a}{b}", "{a}{c}", "}{",
-		strings.Repeat("k", 512), strings.Repeat("k", 511) + "\x00", strings.Repeat("\xff", 512),
+	c, n := setup(t, 1, harness.StableLeaders())
+	b := &invalidCalls{
+		t: t, co: n.Coordinator(), ctx: harness.Context(t),
+		lease: n.Acquire(t, "held"),
+		named: n.Acquire(t, "named", coordinator.WithRequestID("id")),
 	}
-	held := make(map[string]*coordinator.Lease)
-	for _, key := range odd {
-		lease, err := try(t, c.Node(1), key)
-		require.NoError(t, err, "%q is taken for another one", key)
-		require.Equal(t, key, lease.Key())
-		held[key] = lease
+	var err error
+	b.set, err = b.co.AcquireAll(b.ctx, []string{c.KeyIn(1, "set"), c.KeyIn(2, "set"), c.KeyIn(3, "set")})
+	require.NoError(t, err)
+	before := dumpGroups(t, c, n)
+	status := b.co.Status()
+
+	t.Run("options", func(t *testing.T) { requireRejected(t, b.options(), 1) })
+	// Repeated, because a select between two ready channels is random.
+	t.Run("contexts", func(t *testing.T) { requireRejected(t, b.contexts(), 100) })
+	t.Run("keys", func(t *testing.T) { requireRejected(t, b.keys(), 1) })
+	t.Run("other", func(t *testing.T) { requireRejected(t, b.others(), 1) })
+
+	require.Equal(t, before, dumpGroups(t, c, n))
+	now := b.co.Status()
+	require.Equal(t, status.Batches+locktest.Groups, now.Batches) // from dumpGroups
+	require.Equal(t, status.Requests, now.Requests)
+	for _, lease := range []harness.Handle{b.lease, b.named, b.set} {
+		require.True(t, lease.Held())
+		require.NoError(t, lease.Release(b.ctx))
 	}
-	for _, key := range odd {
-		_, err := try(t, c.Node(1), key)
-		var busy *coordinator.LockedError
-		require.ErrorAs(t, err, &busy)
-		require.Equal(t, key, busy.Holders[0].Key)
-		require.Equal(t, held[key].Token(), busy.Holders[0].Token)
-		require.Equal(t, key, inspect(t, c.Node(1), key).Holder.Key)
+	c.WaitIdle(t)
+}
+
+// invalidCall is a call and the error it must return.
+type invalidCall struct {
+	op       string // expected Error.Op
+	call     func() error
+	wantErr  error
+	wantText []string
+}
+
+// invalidCalls builds the test cases. Its leases stay held throughout.
+type invalidCalls struct {
+	t            *testing.T
+	co           *coordinator.Coordinator
+	ctx          context.Context
+	lease, named *coordinator.Lease // named has the request ID "id"
+	set          *coordinator.LeaseSet
+}
+
+type options = []coordinator.AcquireOption
+
+// single returns the calls that take one key, by name.
+func (b *invalidCalls) single(ctx context.Context, key string, opts options) map[string]func() error {
+	return map[string]func() error{
+		"Acquire":    func() error { _, err := b.co.Acquire(ctx, key, opts...); return err },
+		"TryAcquire": func() error { _, err := b.co.TryAcquire(ctx, key, opts...); return err },
+		"Do": func() error {
+			return b.co.Do(ctx, key, func(context.Context, *coordinator.Lease) error {
+				b.t.Errorf("fn called for %q", key)
+				return nil
+			}, opts...)
+		},
 	}
-	require.NoError(t, filepath.WalkDir(c.Node(1).Dir(), func(path string, _ fs.DirEntry, err error) error {
-		require.NotContains(t, filepath.Base(path), "kkkk", "a path is made of a key")
-		if errors.Is(err, fs.ErrNotExist) {
-			return nil // the node still works
+}
+
+// multi returns the calls that take a list of keys, by name.
+func (b *invalidCalls) multi(ctx context.Context, keys []string, opts options) map[string]func() error {
+	return map[string]func() error{
+		"AcquireAll":    func() error { _, err := b.co.AcquireAll(ctx, keys, opts...); return err },
+		"TryAcquireAll": func() error { _, err := b.co.TryAcquireAll(ctx, keys, opts...); return err },
+		"DoAll": func() error {
+			return b.co.DoAll(ctx, keys, func(context.Context, *coordinator.LeaseSet) error {
+				b.t.Errorf("fn called for %q", keys)
+				return nil
+			}, opts...)
+		},
+	}
+}
+
+// expect returns one test case per call.
+func expect(calls map[string]func() error, wantErr error, wantText ...string) (cases []invalidCall) {
+	for op, call := range calls {
+		cases = append(cases, invalidCall{op, call, wantErr, wantText})
+	}
+	return cases
+}
+
+func (b *invalidCalls) keys() (cases []invalidCall) {
+	for _, bad := range []struct{ key, wantText string }{
+		{"", "empty"},
+		{strings.Repeat("k", 513), "513 bytes"},
+		{strings.Repeat("\xff", 4<<10), "4096 bytes"},
+		{strings.Repeat("k", 1<<20), "1048576 bytes"},
+	} {
+		cases = append(cases, expect(b.single(b.ctx, bad.key, nil), coordinator.ErrInvalid, bad.wantText)...)
+		cases = append(cases, expect(b.multi(b.ctx, []string{"good", bad.key}, nil), coordinator.ErrInvalid, bad.wantText)...)
+		cases = append(cases,
+			invalidCall{"Inspect", func() error { _, err := b.co.Inspect(b.ctx, bad.key); return err }, coordinator.ErrInvalid, []string{bad.wantText}},
+			invalidCall{"LookupRequest", func() error { _, err := b.co.LookupRequest(b.ctx, bad.key, "id"); return err }, coordinator.ErrInvalid, []string{bad.wantText}})
+	}
+	tooMany := make([]string, 65)
+	for i := range tooMany {
+		tooMany[i] = fmt.Sprint("key-", i)
+	}
+	cases = append(cases, expect(b.multi(b.ctx, nil, nil), coordinator.ErrInvalid, "no key")...)
+	cases = append(cases, expect(b.multi(b.ctx, []string{}, nil), coordinator.ErrInvalid, "no key")...)
+	cases = append(cases, expect(b.multi(b.ctx, tooMany, nil), coordinator.ErrInvalid, "65 keys")...)
+	cases = append(cases, expect(b.multi(b.ctx, append(tooMany, tooMany...), nil), coordinator.ErrInvalid, "65 keys")...)
+	return append(cases, expect(b.multi(b.ctx, []string{"", strings.Repeat("k", 600)}, nil), coordinator.ErrInvalid,
+		"empty", "600 bytes")...)
+}
+
+func (b *invalidCalls) options() (cases []invalidCall) {
+	const minTTL = 4 * harness.StableElectionTimeout
+	text := strings.Repeat("é", 600)
+	for _, bad := range []struct {
+		opts     options
+		wantText []string
+	}{
+		{options{coordinator.WithTTL(0)}, []string{"ttl 0s"}},
+		{options{coordinator.WithTTL(-1)}, []string{"ttl -1ns"}},
+		{options{coordinator.WithTTL(math.MinInt64)}, []string{"ttl -2562047h47m16.854775808s"}},
+		{options{coordinator.WithTTL(minTTL - 1)}, []string{"ttl 7.999999999s"}},
+		{options{coordinator.WithTTL(24*time.Hour + 1)}, []string{"ttl 24h0m0.000000001s"}},
+		{options{coordinator.WithTTL(math.MaxInt64)}, []string{"ttl 2562047h47m16.854775807s"}},
+		{options{coordinator.WithMaxHold(0)}, []string{"max hold 0s"}},
+		{options{coordinator.WithMaxHold(math.MinInt64)}, []string{"max hold -2562047h"}},
+		{options{coordinator.WithMaxHold(minTTL - 1)}, []string{"max hold 7.999999999s"}},
+		{options{coordinator.WithWaitTimeout(0)}, []string{"wait timeout 0s"}},
+		{options{coordinator.WithWaitTimeout(-1)}, []string{"wait timeout -1ns"}},
+		{options{coordinator.WithWaitTimeout(math.MinInt64)}, []string{"wait timeout -2562047h"}},
+		{options{coordinator.WithMetadata(text[:1025])}, []string{"metadata", "1025 bytes", "1024"}},
+		{options{coordinator.WithMetadata("\x00" + text[:1022])}, []string{"metadata", "1023 bytes", "1022"}},
+		{options{coordinator.WithMetadata(strings.Repeat("m", 16<<20))}, []string{"metadata", "16777216 bytes"}},
+		{options{coordinator.WithRequestID("")}, []string{"request ID", "0 bytes"}},
+		{options{coordinator.WithRequestID(text[:129])}, []string{"request ID", "129 bytes", "128"}},
+		{options{coordinator.WithRequestID("id")}, []string{`request ID "id"`, "in use"}},
+		{options{nil}, []string{"option 0 is nil"}},
+		{options{coordinator.WithTTL(-1), nil, coordinator.WithWaitTimeout(0)}, []string{"option 1 is nil", "ttl -1ns", "wait 0s"}},
+	} {
+		cases = append(cases, expect(b.single(b.ctx, "key", bad.opts), coordinator.ErrInvalid, bad.wantText...)...)
+		cases = append(cases, expect(b.multi(b.ctx, []string{"key", "other"}, bad.opts), coordinator.ErrInvalid, bad.wantText...)...)
+	}
+	return append(cases, expect(b.multi(b.ctx, nil, options{coordinator.WithTTL(-1)}), coordinator.ErrInvalid, "no key", "ttl -1ns")...)
+}
+
+// contexts covers nil and canceled contexts. Shutdown and Release accept a
+// canceled context, so they are tested only with nil.
+func (b *invalidCalls) contexts() (cases []invalidCall) {
+	canceled, cancel := context.WithCancelCause(b.ctx)
+	cancel(errors.New("custom cause"))
+	expired, stop := context.WithDeadline(b.ctx, time.Now().Add(-time.Second))
+	stop()
+	var nilCtx context.Context
+	for _, bad := range []struct {
+		ctx      context.Context
+		wantErr  error
+		wantText []string
+	}{
+		{nilCtx, coordinator.ErrInvalid, []string{"nil context"}},
+		{canceled, context.Canceled, []string{"custom cause"}},
+		{expired, context.DeadlineExceeded, nil},
+	} {
+		cases = append(cases, expect(b.single(bad.ctx, "key", nil), bad.wantErr, bad.wantText...)...)
+		cases = append(cases, expect(b.single(bad.ctx, "held", nil), bad.wantErr, bad.wantText...)...)
+		cases = append(cases, expect(b.single(bad.ctx, "key", options{coordinator.WithRequestID("another")}), bad.wantErr, bad.wantText...)...)
+		cases = append(cases, expect(b.multi(bad.ctx, []string{"a", "b", "c"}, nil), bad.wantErr, bad.wantText...)...)
+		cases = append(cases,
+			invalidCall{"Inspect", func() error { _, err := b.co.Inspect(bad.ctx, "key"); return err }, bad.wantErr, bad.wantText},
+			invalidCall{"LookupRequest", func() error { _, err := b.co.LookupRequest(bad.ctx, "key", "id"); return err }, bad.wantErr, bad.wantText},
+			invalidCall{"WaitReady", func() error { return b.co.WaitReady(bad.ctx) }, bad.wantErr, bad.wantText},
+			invalidCall{"EnsureRemaining", func() error { return b.lease.EnsureRemaining(bad.ctx, harness.TTL*85/100) }, bad.wantErr, bad.wantText},
+			invalidCall{"EnsureRemaining", func() error { return b.set.EnsureRemaining(bad.ctx, 0) }, bad.wantErr, bad.wantText})
+	}
+	nilContext := []string{"nil context"}
+	return append(cases,
+		invalidCall{"Release", func() error { return b.lease.Release(nilCtx) }, coordinator.ErrInvalid, nilContext},
+		invalidCall{"Release", func() error { return b.set.Release(nilCtx) }, coordinator.ErrInvalid, nilContext},
+		invalidCall{"Shutdown", func() error { return b.co.Shutdown(nilCtx) }, coordinator.ErrInvalid, nilContext})
+}
+
+func (b *invalidCalls) others() []invalidCall {
+	var (
+		noLease  *coordinator.Lease
+		noSet    *coordinator.LeaseSet
+		tooLong  = []string{"54m0s"}
+		nilLease = []string{"nil"}
+	)
+	return []invalidCall{
+		{"Do", func() error { return b.co.Do(b.ctx, "key", nil) }, coordinator.ErrInvalid, []string{"the function is nil"}},
+		{"DoAll", func() error { return b.co.DoAll(b.ctx, []string{"key"}, nil) }, coordinator.ErrInvalid, []string{"the function is nil"}},
+		{"LookupRequest", func() error { _, err := b.co.LookupRequest(b.ctx, "key", ""); return err }, coordinator.ErrInvalid, []string{"request id has 0 bytes"}},
+		{"LookupRequest", func() error { _, err := b.co.LookupRequest(b.ctx, "key", strings.Repeat("i", 129)); return err }, coordinator.ErrInvalid, []string{"request id has 129 bytes"}},
+		{"EnsureRemaining", func() error { return b.lease.EnsureRemaining(b.ctx, harness.TTL*9/10) }, coordinator.ErrInvalid, tooLong},
+		{"EnsureRemaining", func() error { return b.lease.EnsureRemaining(b.ctx, math.MaxInt64) }, coordinator.ErrInvalid, tooLong},
+		{"EnsureRemaining", func() error { return b.set.EnsureRemaining(b.ctx, harness.TTL) }, coordinator.ErrInvalid, tooLong},
+		{"EnsureRemaining", func() error { return noLease.EnsureRemaining(b.ctx, 1) }, coordinator.ErrLeaseLost, nilLease},
+		{"EnsureRemaining", func() error { return noSet.EnsureRemaining(b.ctx, 1) }, coordinator.ErrLeaseLost, nilLease},
+		{"Release", func() error { return noLease.Release(b.ctx) }, coordinator.ErrLeaseLost, nilLease},
+		{"Release", func() error { return (&coordinator.LeaseSet{}).Release(b.ctx) }, coordinator.ErrLeaseLost, nilLease},
+	}
+}
+
+func requireRejected(t *testing.T, cases []invalidCall, times int) {
+	for i, tc := range cases {
+		err := tc.call()
+		var e *coordinator.Error
+		require.ErrorAs(t, err, &e, "case %d, %s: %q", i, tc.op, tc.wantText)
+		require.ErrorIs(t, err, tc.wantErr)
+		for _, text := range tc.wantText {
+			assert.ErrorContains(t, err, text)
 		}
-		return err
-	}))
+		require.Equal(t, tc.op, e.Op, "%v", err)
+		require.Equal(t, coordinator.OutcomeNotApplied, e.Outcome, "%v", err)
+		require.Less(t, len(err.Error()), 500) // oversized input is not echoed
+		for range times - 1 {
+			require.ErrorIs(t, tc.call(), tc.wantErr)
+		}
+	}
+}
+
+// batchFields matches the fields of a dump that change with every batch.
+var batchFields = regexp.MustCompile(` (applied|last|wall)=\d+`)
+
+// dumpGroups returns the state of every replica without batchFields. It first
+// commits one batch per group to flush anything n has proposed.
+func dumpGroups(t *testing.T, c *harness.Cluster, n *harness.Node) (dumps []string) {
+	t.Helper()
+	for group := 1; group <= locktest.Groups; group++ {
+		n.LookupRequest(t, c.KeyIn(group, "barrier"), "unused")
+	}
+	require.NoError(t, c.WaitEqualDumps(harness.Context(t)))
+	for group := 1; group <= locktest.Groups; group++ {
+		for _, dump := range c.Dumps(group) {
+			dumps = append(dumps, batchFields.ReplaceAllString(dump.Text, ""))
+		}
+	}
+	return dumps
 }

@@ -9,197 +9,162 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/internal/testutil"
 )
 
-// How a node goes, and what becomes of the calls that are under way.
-
-// everyCall calls everything that a coordinator has, and returns the errors by
-// name.
-func everyCall(ctx context.Context, c *coordinator.Coordinator, key string) map[string]error {
-	errs := make(map[string]error)
-	_, errs["Acquire"] = c.Acquire(ctx, key)
-	_, errs["AcquireWithID"] = c.Acquire(ctx, key, coordinator.WithRequestID("id"))
-	_, errs["TryAcquire"] = c.TryAcquire(ctx, key)
-	_, errs["AcquireAll"] = c.AcquireAll(ctx, []string{key, "other"})
-	_, errs["TryAcquireAll"] = c.TryAcquireAll(ctx, []string{key, "other"})
-	errs["Do"] = c.Do(ctx, key, func(context.Context, *coordinator.Lease) error { return nil })
-	errs["DoAll"] = c.DoAll(ctx, []string{key}, func(context.Context, *coordinator.LeaseSet) error { return nil })
-	_, errs["Inspect"] = c.Inspect(ctx, key)
-	_, errs["Resolve"] = c.LookupRequest(ctx, key, "id")
-	errs["WaitReady"] = c.WaitReady(ctx)
-	return errs
-}
-
-func requireAllClosed(t *testing.T, errs map[string]error) {
-	t.Helper()
-	for name, err := range errs {
-		require.ErrorIs(t, err, coordinator.ErrClosed, name)
-		require.Equal(t, coordinator.OutcomeNotApplied, outcomeOf(t, err), name)
-	}
-}
-
-// awaitOtherLeader waits until another node leads the group of a key.
-func awaitOtherLeader(t *testing.T, c *locktest.Cluster, key string, than int) {
-	t.Helper()
-	require.NoError(t, c.Await(patient(t), "another leader", func() bool {
-		leader := c.Leader(key)
-		return leader != 0 && leader != than
-	}))
-}
-
-func TestS117BlockedCallsEndWhenTheNodeCloses(t *testing.T) {
+func TestClose_UnblocksCallsWithoutQuorum(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3)
-	n := c.Node(1)
-	node := n.Coordinator()
-	ctx := patient(t)
-	holder := acquire(t, c.Node(2), "held")
-	mine := acquire(t, n, "mine")
-	c.Isolate(1)               // so that nothing is answered any more
-	advance(c, time.Minute, 1) // so that Ensure has to renew
+	c, n := setup(t, 3)
+	co := n.Coordinator()
+	ctx := harness.Context(t)
+	holder := c.Node(2).Acquire(t, "held")
+	lease := n.Acquire(t, "mine")
+	c.Isolate(n.ID())
+	n.Clock().Advance(time.Minute) // forces EnsureRemaining to renew
 	calls := []func() error{
-		func() error { _, err := node.Acquire(ctx, "held"); return err },
-		func() error { _, err := node.Acquire(ctx, "free"); return err },
-		func() error { _, err := node.Acquire(ctx, "free", coordinator.WithRequestID("id")); return err },
-		func() error { _, err := node.AcquireAll(ctx, []string{"a", "b", "c"}); return err },
-		func() error { return node.WaitReady(ctx) },
-		func() error { return mine.EnsureRemaining(ctx, long*9/10-time.Second) },
+		func() error { _, err := co.Acquire(ctx, "held"); return err },
+		func() error { _, err := co.Acquire(ctx, "free"); return err },
+		func() error { _, err := co.Acquire(ctx, "free", coordinator.WithRequestID("id")); return err },
+		func() error { _, err := co.AcquireAll(ctx, []string{"a", "b", "c"}); return err },
+		func() error { return co.WaitReady(ctx) },
+		func() error { return lease.EnsureRemaining(ctx, harness.TTL*9/10-time.Second) },
 		func() error {
-			return node.Do(ctx, "held", func(context.Context, *coordinator.Lease) error { return nil })
+			return co.Do(ctx, "held", func(context.Context, *coordinator.Lease) error { return nil })
 		},
 	}
-	const each = 15
-	errs := make(chan error, each*len(calls))
-	for range each {
+	const callers = 15
+	errs := make(chan error, callers*len(calls))
+	for range callers {
 		for _, call := range calls {
 			go func() { errs <- call() }()
 		}
 	}
-	require.NoError(t, c.Await(ctx, "the acquires to be under way", func() bool {
-		return node.Status().Requests >= 3*each+2
-	}))
+	c.WaitFor(t, func() bool {
+		return co.Status().Requests >= 3*callers+2
+	})
 	closed := make(chan struct{})
 	go func() {
 		defer close(closed)
 		n.Close()
 	}()
 	for range cap(errs) {
-		select {
-		case err := <-errs:
-			require.ErrorIs(t, err, coordinator.ErrClosed)
-		case <-ctx.Done():
-			require.FailNow(t, "a call is still blocked")
-		}
+		err := harness.Receive(t, errs)
+		require.ErrorIs(t, err, coordinator.ErrClosed)
 	}
 	<-closed
-	requireAllClosed(t, everyCall(ctx, node, "key"))
-	require.ErrorIs(t, mine.Err(), coordinator.ErrClosed)
-	requireOpen(t, holder)
+	harness.RequireClosed(t, co)
+	require.ErrorIs(t, lease.Err(), coordinator.ErrClosed)
+	harness.RequireHeld(t, holder)
 }
 
-func TestCloseEndsAllLeasesAndTellsTheOthers(t *testing.T) {
+func TestClose_ReleasesLeases(t *testing.T) {
 	t.Parallel()
-	c := newSteadyCluster(t, 3)
-	require.NoError(t, c.MoveLeader(patient(t), "key", 1))
-	node := c.Node(1).Coordinator()
-	lease := acquire(t, c.Node(1), "key")
-	waiter := ask(t, c.Node(1), "held")
-	set, err := node.AcquireAll(patient(t), []string{"a", "b"})
+	c, n := setup(t, 3, harness.StableLeaders())
+	require.NoError(t, c.MoveLeader(harness.Context(t), "key", 1))
+	co := n.Coordinator()
+	lease := n.Acquire(t, "key")
+	set, err := co.AcquireAll(harness.Context(t), []string{"a", "b"})
 	require.NoError(t, err)
-	waiter.granted()
-	next := ask(t, c.Node(2), "key")
-	awaitLine(t, c, c.Node(2), "key", 1)
+	next := c.Node(2).StartAcquire(t, "key")
+	c.Node(2).WaitQueueLen(t, "key", 1)
 
 	results := make([]error, 8)
-	parallel(len(results), func(i int) { results[i] = node.Close() })
+	harness.Parallel(len(results), func(i int) { results[i] = co.Close() })
 	for _, err := range results {
 		require.NoError(t, err)
 	}
-	require.NoError(t, node.Close())
-	for _, l := range []handle{lease, set} {
+	require.NoError(t, co.Close())
+	for _, l := range []harness.Handle{lease, set} {
 		require.False(t, l.Held())
 		<-l.Done()
 		require.ErrorIs(t, l.Err(), coordinator.ErrLeaseLost)
 		require.ErrorIs(t, l.Err(), coordinator.ErrClosed)
 		require.ErrorIs(t, context.Cause(l.Context()), coordinator.ErrClosed)
-		require.ErrorIs(t, l.Release(patient(t)), coordinator.ErrLeaseLost)
+		require.ErrorIs(t, l.Release(harness.Context(t)), coordinator.ErrLeaseLost)
 	}
-	require.Greater(t, next.granted().Token(), lease.Token(), "without waiting for an expiry")
+	// The next waiter is granted the key without an expiry.
+	require.Greater(t, next.Lease().Token(), lease.Token())
 	require.Zero(t, c.Node(2).Stats().ExpiriesProposed+c.Node(3).Stats().ExpiriesProposed)
-	awaitOtherLeader(t, c, "key", 1)
-	requireAllClosed(t, everyCall(patient(t), node, "key"))
-	require.NoError(t, node.Shutdown(patient(t)))
-	require.NoError(t, node.Status().Err)
+	c.WaitOtherLeader(t, "key", 1)
+	harness.RequireClosed(t, co)
+	require.NoError(t, co.Shutdown(harness.Context(t)))
+	require.NoError(t, co.Status().Err)
 }
 
-func TestCloseWithoutAQuorumIsBounded(t *testing.T) {
+func TestClose_CompletesPendingReleases(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3)
-	lease := acquire(t, c.Node(1), "key")
-	c.Isolate(1)
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		c.Node(1).Close()
-	}()
-	select {
-	case <-done:
-	case <-patient(t).Done():
-		require.FailNow(t, "Close hangs")
+	_, n := setup(t, 1)
+	for range testutil.ByTier(3, 10, 10) {
+		lease := n.Acquire(t, "key")
+		released := make(chan error, 1)
+		go func() { released <- lease.Release(harness.Context(t)) }()
+		harness.Receive(t, lease.Done())
+		start := time.Now()
+		n.Close()
+		// Close waits two election timeouts for the commit. The outcome may be unknown
+		// only if that was not enough.
+		inTime := time.Since(start) < 2*coordinator.DefaultSingleNodeElectionTimeout
+		switch err := <-released; {
+		case err == nil:
+		case !inTime && errors.Is(err, coordinator.ErrClosed):
+			require.Equal(t, coordinator.OutcomeUnknown, harness.Outcome(t, err))
+		default:
+			require.ErrorIs(t, err, coordinator.ErrLeaseLost) // Close won the race
+		}
+		n.Restart()
 	}
-	require.ErrorIs(t, lease.Err(), coordinator.ErrClosed)
-	awaitCut(t, c, 1)
 }
 
-func TestShutdownWaitsForTheHolders(t *testing.T) {
+func TestShutdown_WaitsForHolders(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3)
-	ctx := patient(t)
+	c, n := setup(t, 3)
+	ctx := harness.Context(t)
 	require.NoError(t, c.MoveLeader(ctx, "key", 1))
-	node := c.Node(1).Coordinator()
-	lease := acquire(t, c.Node(1), "key")
-	lost := acquire(t, c.Node(1), "limited", coordinator.WithMaxHold(5*long))
-	other := acquire(t, c.Node(2), "other", coordinator.WithTTL(longer))
-	waiter := ask(t, c.Node(1), "other", coordinator.WithTTL(longer))
-	awaitLine(t, c, c.Node(2), "other", 1)
+	co := n.Coordinator()
+	lease := n.Acquire(t, "key")
+	lost := n.Acquire(t, "limited", coordinator.WithMaxHold(5*harness.TTL))
+	other := c.Node(2).Acquire(t, "other", coordinator.WithTTL(harness.LongTTL))
+	waiter := n.StartAcquire(t, "other", coordinator.WithTTL(harness.LongTTL))
+	c.Node(2).WaitQueueLen(t, "other", 1)
 
-	var none context.Context
-	require.ErrorIs(t, node.Shutdown(none), coordinator.ErrInvalid)
 	short, cancel := context.WithTimeout(ctx, locktest.ElectionTimeout)
 	defer cancel()
-	err := node.Shutdown(short)
+	err := co.Shutdown(short)
 	require.ErrorIs(t, err, context.DeadlineExceeded)
 	require.ErrorContains(t, err, "held")
-	require.ErrorIs(t, waiter.failed(), coordinator.ErrClosed)
-	requireAllClosed(t, everyCall(ctx, node, "key"))
-	requireOpen(t, lease)
-	for range 5 { // held leases go on being renewed
-		advance(c, long/2, 1)
-		require.NoError(t, lease.EnsureRemaining(ctx, long*85/100))
+	require.ErrorIs(t, waiter.Err(), coordinator.ErrClosed)
+	harness.RequireClosed(t, co)
+	harness.RequireHeld(t, lease)
+	// Held leases are still renewed.
+	for range 5 {
+		n.Clock().Advance(harness.TTL / 2)
+		require.NoError(t, lease.EnsureRemaining(ctx, harness.TTL*85/100))
 	}
-	advance(c, 2*long, 1)
-	require.False(t, lost.Held(), "whoever loses its lease is not waited for")
+	// Shutdown does not wait for lost leases.
+	n.Clock().Advance(2 * harness.TTL)
+	require.False(t, lost.Held())
 	require.False(t, lease.Held())
 
-	require.NoError(t, node.Shutdown(ctx))
-	c.Node(1).Close()
+	require.NoError(t, co.Shutdown(ctx))
+	n.Close()
 	require.True(t, other.Held())
-	awaitOtherLeader(t, c, "key", 1)
+	c.WaitOtherLeader(t, "key", 1)
 }
 
-func TestShutdownEndsWhenTheLastHolderReleases(t *testing.T) {
+func TestShutdown_ReturnsAfterLastRelease(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 1)
-	ctx := patient(t)
-	node := c.Node(1).Coordinator()
-	lease := acquire(t, c.Node(1), "key")
+	c, n := setup(t, 1)
+	ctx := harness.Context(t)
+	co := n.Coordinator()
+	lease := n.Acquire(t, "key")
 	done := make(chan error, 1)
-	go func() { done <- node.Shutdown(ctx) }()
-	require.NoError(t, c.Await(ctx, "new requests to be refused", func() bool {
-		_, err := node.Inspect(ctx, "key")
+	go func() { done <- co.Shutdown(ctx) }()
+	c.WaitFor(t, func() bool {
+		_, err := co.Inspect(ctx, "key")
 		return errors.Is(err, coordinator.ErrClosed)
-	}))
+	})
 	select {
 	case err := <-done:
 		require.FailNow(t, "Shutdown did not wait", "%v", err)
@@ -207,31 +172,16 @@ func TestShutdownEndsWhenTheLastHolderReleases(t *testing.T) {
 	}
 	require.NoError(t, lease.Release(ctx))
 	require.NoError(t, <-done)
-	require.ErrorIs(t, lease.Err(), coordinator.ErrReleased, "it was not lost")
+	require.ErrorIs(t, lease.Err(), coordinator.ErrReleased)
 }
 
-func TestCloseConfirmsTheReleasesUnderWay(t *testing.T) {
+func TestShutdown_WaitsForReleaseAsync(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 1)
-	n := c.Node(1)
-	for range 10 {
-		lease := acquire(t, n, "key")
-		released := make(chan error, 1)
-		go func() { released <- lease.Release(patient(t)) }()
-		awaitEnd(t, lease)
-		began := time.Now()
-		n.Close()
-		// Close waits two election timeouts for the group. A machine that is too
-		// busy for that leaves the caller in doubt, and says so.
-		inTime := time.Since(began) < 2*coordinator.DefaultSingleNodeElectionTimeout
-		// Close may also have been first; but in time nobody is left in doubt.
-		switch err := <-released; {
-		case err == nil:
-		case !inTime && errors.Is(err, coordinator.ErrClosed):
-			require.Equal(t, coordinator.OutcomeUnknown, outcomeOf(t, err))
-		default:
-			require.ErrorIs(t, err, coordinator.ErrLeaseLost)
-		}
-		n.Restart()
-	}
+	c, n := setup(t, 3, harness.StableLeaders())
+	lease := n.Acquire(t, "key")
+	require.NoError(t, lease.ReleaseAsync())
+	require.NoError(t, n.Coordinator().Shutdown(harness.Context(t)))
+	require.Equal(t, coordinator.StateReleased, lease.State())
+	_, err := c.Node(2).TryAcquire(t, "key")
+	require.NoError(t, err)
 }

@@ -3,6 +3,7 @@ package coordinator_test
 import (
 	"context"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -11,27 +12,28 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 )
 
-// One test for each guarantee, on real engines, in the words of
-// docs/guarantees.md. Where a package below shows it better, this is the
-// proof that the whole keeps it too.
+// This file checks each guarantee in docs/guarantees.md on a real Raft cluster.
 
-func TestG1OneOwner(t *testing.T) {
+// G1: a key has at most one holder, even while leaders crash.
+func TestGuarantee_MutualExclusion(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3)
-	ctx := patient(t)
-	register := token.NewGuard()
-	var inside atomic.Pointer[coordinator.Lease]
-	var entries atomic.Int32
+	c := harness.New(t, 3)
+	ctx := harness.Context(t)
+	guard := token.NewGuard()
+	var holder atomic.Pointer[coordinator.Lease]
+	var grants atomic.Int32
 	stop := make(chan struct{})
-	working := make(chan struct{})
+	stopped := make(chan struct{})
 	go func() {
-		defer close(working)
-		parallel(6, func(i int) {
-			node := c.Node(i%2 + 1).Coordinator() // the third is the one that dies
+		defer close(stopped)
+		harness.Parallel(6, func(i int) {
+			node := c.Node(i%2 + 1).Coordinator() // node 3 is the leader that crashes
 			for {
 				select {
 				case <-stop:
@@ -43,66 +45,67 @@ func TestG1OneOwner(t *testing.T) {
 					t.Errorf("acquire: %v", err)
 					return
 				}
-				if other := inside.Swap(lease); other != nil && other.Held() && lease.Held() {
+				if other := holder.Swap(lease); other != nil && other.Held() && lease.Held() {
 					t.Errorf("tokens %v and %v are both held", other.Token(), lease.Token())
 				}
-				if err := register.Accept("key", lease.Token()); err != nil {
-					t.Errorf("the register: %v", err)
+				if err := guard.Accept("key", lease.Token()); err != nil {
+					t.Errorf("guard: %v", err)
 				}
-				entries.Add(1)
-				inside.CompareAndSwap(lease, nil)
+				grants.Add(1)
+				holder.CompareAndSwap(lease, nil)
 				if err := lease.Release(ctx); err != nil {
 					t.Errorf("release: %v", err)
 				}
 			}
 		})
 	}()
-	for round := range 3 {
+	for round := range testutil.ByTier(2, 3, 10) {
 		require.NoError(t, c.MoveLeader(ctx, "key", 3))
-		before, changes := entries.Load(), c.Stats().LeaderChanges
+		before, changes := grants.Load(), c.Stats().LeaderChanges
 		c.Node(3).Kill()
-		require.NoError(t, c.Await(ctx, "entries under the next leader", func() bool { return entries.Load() > before+10 }))
+		c.WaitFor(t, func() bool { return grants.Load() > before+10 })
 		require.Greater(t, c.Stats().LeaderChanges, changes, "round %d", round)
 		c.Node(3).Restart()
 		require.NoError(t, c.WaitReady(ctx))
 	}
 	close(stop)
-	<-working
-	awaitNothingLeft(t, c)
+	<-stopped
+	c.WaitIdle(t)
 }
 
-func TestG2TokensOnlyRise(t *testing.T) {
+// G2: every grant of a key has a greater token than all earlier grants.
+func TestGuarantee_MonotonicTokens(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3, locktest.WithSnapshotEntries(10))
-	ctx := patient(t)
+	c := harness.New(t, 3, locktest.WithSnapshotEntries(10))
+	ctx := harness.Context(t)
 	last := token.Token(0)
-	rises := func(after string) {
+	requireIncrease := func(after string) {
 		t.Helper()
 		for _, n := range c.Nodes() {
 			if !n.Running() {
 				continue
 			}
-			lease := acquire(t, n, "key")
+			lease := n.Acquire(t, "key")
 			require.Greater(t, lease.Token(), last, "after %s", after)
 			last = lease.Token()
-			release(t, lease)
+			harness.Release(t, lease)
 		}
 	}
-	rises("the birth")
+	requireIncrease("bootstrap")
 	for to := 1; to <= 3; to++ {
 		require.NoError(t, c.MoveLeader(ctx, "key", to))
-		rises("a change of leader")
+		requireIncrease("a leader change")
 	}
 
 	c.Node(3).Kill()
 	for range 10 {
-		rises("the deletion of the key")
+		requireIncrease("deleting the key's record")
 	}
 	c.Node(3).Restart()
 	require.NoError(t, c.WaitReady(ctx))
 	require.NoError(t, c.MoveLeader(ctx, "key", 3))
 	require.NotZero(t, c.Node(3).Stats().SnapshotsInstalled)
-	rises("a snapshot that the leader was given")
+	requireIncrease("restoring the leader from a snapshot")
 
 	for _, n := range c.Nodes() {
 		n.Kill()
@@ -111,216 +114,334 @@ func TestG2TokensOnlyRise(t *testing.T) {
 		n.Restart()
 	}
 	require.NoError(t, c.WaitReady(ctx))
-	rises("a restart of all nodes")
+	requireIncrease("a restart of all nodes")
 }
 
-func TestG7FirstComeFirstServed(t *testing.T) {
+// G3: a holder detects the loss of its lease from its own clock, before the key
+// is granted again.
+func TestGuarantee_LocalLossDetection(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 5)
-	last := coordinator.WithTTL(longer) // of all but the one who dies
-	lease := acquire(t, c.Node(1), "key", last)
-	node := c.Node(1)
-	var line []*inLine
-	// One for each way in which a key becomes free.
-	for i, opts := range [][]coordinator.AcquireOption{
-		{last},
-		{last, coordinator.WithMaxHold(long / 4)},
-		{last},
-		{},
-		{last},
+	c := harness.New(t, 3)
+	for method, isLost := range map[string]func(*coordinator.Lease) bool{
+		"Held":       func(l *coordinator.Lease) bool { return !l.Held() },
+		"Err":        func(l *coordinator.Lease) bool { return l.Err() != nil },
+		"State":      func(l *coordinator.Lease) bool { return l.State() == coordinator.StateLost },
+		"Remaining":  func(l *coordinator.Lease) bool { return l.Remaining() == 0 },
+		"ContextErr": func(l *coordinator.Lease) bool { return l.Context().Err() != nil },
 	} {
-		line = append(line, ask(t, c.Node(i%4+2), "key", opts...))
-		awaitLine(t, c, node, "key", i+1)
+		t.Run(method, func(t *testing.T) {
+			lease := c.Node(1).Acquire(t, "key")
+			require.False(t, isLost(lease))
+			c.Advance(harness.TTL, 1)
+			require.True(t, isLost(lease))
+			require.ErrorIs(t, lease.Err(), coordinator.ErrLeaseLost)
+			harness.Receive(t, lease.Done())
+		})
 	}
-	_, err := try(t, node, "key")
-	require.ErrorIs(t, err, coordinator.ErrLocked)
+	t.Run("partition with maximum clock drift", func(t *testing.T) {
+		c.Node(1).Clock().SetRate(0.95)
+		c.Node(2).Clock().SetRate(1.05)
+		c.Node(3).Clock().SetRate(1.05)
+		lease, next, before := c.PartitionHolder(t, 0, func() { c.Isolate(1) })
+		second := next.Lease()
+		require.False(t, lease.Held())
+		require.Greater(t, second.Token(), lease.Token())
+		require.Greater(t, c.Dropped(1), before.Dropped)
+	})
+}
 
-	goesOn := func(how string, to *inLine, behind int) {
-		t.Helper()
-		next := to.granted()
-		require.Greater(t, next.Token(), lease.Token(), how)
-		info := inspect(t, node, "key")
-		require.Equal(t, next.Token(), info.Holder.Token, how)
-		require.Len(t, info.Waiters, behind, how)
-		lease = next
+// G4: leases expire only through the Raft log, so all replicas agree.
+func TestGuarantee_ReplicatedExpiry(t *testing.T) {
+	t.Parallel()
+	c := harness.New(t, 3, harness.StableLeaders())
+	ctx := harness.Context(t)
+	require.NoError(t, c.MoveLeader(ctx, "key", 2))
+	lost := c.Node(1).Acquire(t, "key")
+	c.Node(1).Kill()
+	next := c.Node(2).StartAcquire(t, "key", coordinator.WithTTL(harness.LongTTL))
+	c.Node(2).WaitQueueLen(t, "key", 1)
+
+	// A follower's clock has no effect.
+	c.Advance(10*harness.TTL, 3)
+	other := c.Node(3).Acquire(t, "elsewhere")
+	harness.Release(t, other)
+	next.RequireBlocked()
+	require.Zero(t, c.Stats().ExpiriesProposed)
+
+	// The leader's clock triggers a proposal, which replicas apply regardless of
+	// their own clocks.
+	c.Node(3).Clock().Freeze()
+	c.Advance(2*harness.TTL, 2)
+	c.KeepLeaderUntil(t, 2, "key", next.Done())
+	require.Greater(t, next.Lease().Token(), lost.Token())
+	require.NotZero(t, c.Stats().ExpiriesProposed)
+	require.NoError(t, c.WaitEqualDumps(ctx))
+}
+
+// G5: a lease survives a failover that takes less than half its TTL.
+func TestGuarantee_LeaseSurvivesFailover(t *testing.T) {
+	t.Parallel()
+	c := harness.New(t, 3)
+	ctx := harness.Context(t)
+	const ttl = harness.TTL
+	lease := c.Node(1).Acquire(t, "key")
+	first := lease.Token()
+	for _, leader := range []int{2, 3} {
+		require.NoError(t, c.MoveLeader(ctx, "key", leader))
+		require.NoError(t, lease.EnsureRemaining(ctx, ttl*85/100))
+		changes := c.Stats().LeaderChanges
+		c.Node(leader).Kill()
+		c.Advance(ttl/2-harness.Timeout, 1, 5-leader) // simulates a slow election
+		_, err := c.WaitLeader(ctx, "key")
+		require.NoError(t, err)
+		require.Greater(t, c.Stats().LeaderChanges, changes)
+		require.NoError(t, lease.EnsureRemaining(ctx, ttl*85/100))
+		harness.RequireHeld(t, lease)
+		c.Node(leader).Restart()
+		require.NoError(t, c.WaitReady(ctx))
 	}
-	release(t, lease)
-	goesOn("a release", line[0], 4)
-	release(t, lease)
-	goesOn("a release", line[1], 3)
-	line[2].leave()
-	require.ErrorIs(t, line[2].failed(), context.Canceled)
-	advance(c, long/4, 1, 2, 3, 4, 5)
-	goesOn("the limit, past one that has left", line[3], 1)
-	c.Node(5).Kill()
-	letPass(t, c, 2*long, 1, 2, 3, 4)
-	goesOn("the expiry", line[4], 0)
+	require.Equal(t, first, lease.Token())
+	require.Zero(t, c.Stats().ExpiriesProposed)
+}
+
+// G6: the keys of a crashed node are freed within two TTLs.
+func TestGuarantee_BoundedExpiry(t *testing.T) {
+	t.Parallel()
+	c := harness.New(t, 3)
+	ctx := harness.Context(t)
+	require.NoError(t, c.MoveLeader(ctx, "key", 1))
+	dead := c.Node(1).Acquire(t, "key")
+	next := c.Node(2).StartAcquire(t, "key", coordinator.WithTTL(harness.LongTTL))
+	c.Node(2).WaitQueueLen(t, "key", 1)
+	c.Node(1).Kill() // both holder and leader
+	_, err := c.WaitLeader(ctx, "key")
+	require.NoError(t, err)
+	require.Equal(t, dead.Token(), c.Node(2).Inspect(t, "key").Holder.Token)
+	next.RequireBlocked()
+
+	c.SyncAndAdvance(t, 2*harness.TTL, 2, 3)
+	require.Greater(t, next.Lease().Token(), dead.Token())
 	require.NotZero(t, c.Stats().ExpiriesProposed)
 }
 
-func TestG8ManyKeysNoDeadlock(t *testing.T) {
+// G7: waiters are granted a key in arrival order, however the key becomes free.
+func TestGuarantee_FIFOFairness(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3)
-	ctx := patient(t)
-	keys := []string{c.KeyIn(1, "a"), c.KeyIn(1, "b"), c.KeyIn(2, "c"), c.KeyIn(3, "d")}
-	owners := make(map[string]*atomic.Int32)
-	for _, key := range keys {
-		owners[key] = new(atomic.Int32)
+	c := harness.New(t, 5)
+	longTTL := coordinator.WithTTL(harness.LongTTL)
+	lease := c.Node(1).Acquire(t, "key", longTTL)
+	node := c.Node(1)
+	var waiters []*harness.Pending
+	for i, opts := range [][]coordinator.AcquireOption{
+		{longTTL}, // releases
+		{longTTL, coordinator.WithMaxHold(harness.TTL / 4)}, // reaches its max hold
+		{longTTL}, // cancels
+		{},        // crashes
+		{longTTL},
+	} {
+		waiters = append(waiters, c.Node(i%4+2).StartAcquire(t, "key", opts...))
+		node.WaitQueueLen(t, "key", i+1)
 	}
-	var got, gaveUp atomic.Int32
+	_, err := node.TryAcquire(t, "key")
+	require.ErrorIs(t, err, coordinator.ErrLocked)
+
+	requireGrant := func(after string, waiter *harness.Pending, queueLen int) {
+		t.Helper()
+		next := waiter.Lease()
+		require.Greater(t, next.Token(), lease.Token(), after)
+		info := node.Inspect(t, "key")
+		require.Equal(t, next.Token(), info.Holder.Token, after)
+		require.Len(t, info.Waiters, queueLen, after)
+		lease = next
+	}
+	harness.Release(t, lease)
+	requireGrant("release", waiters[0], 4)
+	harness.Release(t, lease)
+	requireGrant("release", waiters[1], 3)
+	waiters[2].Cancel()
+	require.ErrorIs(t, waiters[2].Err(), context.Canceled)
+	c.Advance(harness.TTL/4, 1, 2, 3, 4, 5)
+	requireGrant("max hold", waiters[3], 1)
+	c.Node(5).Kill()
+	c.SyncAndAdvance(t, 2*harness.TTL, 1, 2, 3, 4)
+	requireGrant("expiry", waiters[4], 0)
+	require.NotZero(t, c.Stats().ExpiriesProposed)
+}
+
+// G8: AcquireAll acquires all keys or none, and never deadlocks, whatever the
+// order of the keys.
+func TestGuarantee_DeadlockFreedom(t *testing.T) {
+	t.Parallel()
+	c := harness.New(t, 3)
+	ctx := harness.Context(t)
+	keys := []string{c.KeyIn(1, "a"), c.KeyIn(1, "b"), c.KeyIn(2, "c"), c.KeyIn(3, "d")}
+	holders := make(map[string]*atomic.Int32)
+	for _, key := range keys {
+		holders[key] = new(atomic.Int32)
+	}
+	var acquired, timeouts atomic.Int32
 	seed := time.Now().UnixNano()
 	t.Logf("seed %d", seed)
-	parallel(6, func(i int) {
-		random := rand.New(rand.NewPCG(uint64(seed), uint64(i)))
+	harness.Parallel(6, func(i int) {
+		rng := rand.New(rand.NewPCG(uint64(seed), uint64(i)))
 		for range 20 {
-			mine := append([]string(nil), keys...)
-			random.Shuffle(len(mine), func(i, j int) { mine[i], mine[j] = mine[j], mine[i] })
-			mine = mine[:1+random.IntN(len(mine))]
+			subset := slices.Clone(keys)
+			rng.Shuffle(len(subset), func(i, j int) { subset[i], subset[j] = subset[j], subset[i] })
+			subset = subset[:1+rng.IntN(len(subset))]
 			var opts []coordinator.AcquireOption
-			if random.IntN(3) == 0 {
-				opts = append(opts, coordinator.WithWaitTimeout(time.Duration(1+random.IntN(5))*time.Millisecond))
+			if rng.IntN(3) == 0 {
+				opts = append(opts, coordinator.WithWaitTimeout(time.Duration(1+rng.IntN(5))*time.Millisecond))
 			}
-			set, err := c.Node(i%3+1).Coordinator().AcquireAll(ctx, mine, opts...)
+			set, err := c.Node(i%3+1).Coordinator().AcquireAll(ctx, subset, opts...)
 			if err != nil {
 				if len(opts) == 0 || set != nil {
-					t.Errorf("acquire %v: %v, %v", mine, set, err)
+					t.Errorf("acquire %v: %v, %v", subset, set, err)
 				}
-				gaveUp.Add(1)
+				timeouts.Add(1)
 				continue
 			}
-			got.Add(1)
-			for _, key := range mine {
-				if owners[key].Add(1) != 1 {
-					t.Errorf("%q has two owners", key)
+			acquired.Add(1)
+			for _, key := range subset {
+				if holders[key].Add(1) != 1 {
+					t.Errorf("%q has two holders", key)
 				}
 			}
-			for _, key := range mine {
-				owners[key].Add(-1)
+			for _, key := range subset {
+				holders[key].Add(-1)
 			}
 			if err := set.Release(ctx); err != nil {
 				t.Errorf("release: %v", err)
 			}
 		}
 	})
-	t.Logf("%d got all, %d gave up and got none", got.Load(), gaveUp.Load())
-	require.NotZero(t, got.Load())
-	require.NotZero(t, gaveUp.Load())
-	awaitNothingLeft(t, c)
+	t.Logf("%d acquired, %d timed out", acquired.Load(), timeouts.Load())
+	require.NotZero(t, acquired.Load())
+	require.NotZero(t, timeouts.Load())
+	c.WaitIdle(t)
 }
 
-func TestG9Once(t *testing.T) {
+// G9: a command takes effect at most once, even if messages are lost or duplicated.
+func TestGuarantee_AtMostOnce(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3)
-	ctx := patient(t)
+	c := harness.New(t, 3)
+	ctx := harness.Context(t)
 	require.NoError(t, c.MoveLeader(ctx, "key", 1))
-	for _, way := range [][2]int{{1, 2}, {2, 1}, {1, 3}, {3, 1}} {
-		c.Drop(way[0], way[1], 0.05)
-		c.Duplicate(way[0], way[1], 0.3)
-		c.Delay(way[0], way[1], 0, 3*time.Millisecond)
+	retries := func() (sum uint64) {
+		for _, n := range c.Nodes() {
+			sum += n.Status().Retries
+		}
+		return sum
 	}
-	const each = 40
-	parallel(3, func(i int) {
-		for range each {
+	before := retries()
+	for _, link := range [][2]int{{1, 2}, {2, 1}, {1, 3}, {3, 1}} {
+		c.Drop(link[0], link[1], 0.05)
+		c.Duplicate(link[0], link[1], 0.3)
+		c.Delay(link[0], link[1], 0, 3*time.Millisecond)
+	}
+	var acquired atomic.Uint64
+	faultsOccurred := func() bool {
+		traffic := c.Traffic(1, 2)
+		return traffic.Dropped > 0 && traffic.Duplicated > 0 && retries() > before
+	}
+	harness.Parallel(3, func(i int) {
+		for round := 0; round < testutil.ByTier(10, 40, 200) || !faultsOccurred(); round++ {
 			lease, err := c.Node(i+1).Coordinator().Acquire(ctx, "key")
 			if err != nil {
 				t.Errorf("acquire: %v", err)
 				return
 			}
+			acquired.Add(1)
 			if err := lease.Release(ctx); err != nil {
 				t.Errorf("release: %v", err)
 			}
 		}
 	})
-	retries, met := uint64(0), c.Traffic(1, 2)
-	for _, n := range c.Nodes() {
-		retries += n.Coordinator().Status().Retries
-	}
-	require.NotZero(t, met.Dropped)
-	require.NotZero(t, met.Duplicated)
-	require.NotZero(t, retries, "no batch was sent twice")
 	c.Heal()
-	awaitNothingLeft(t, c)
-	// Each acquire took one token, not two.
-	require.Equal(t, token.Token(3*each+1), acquire(t, c.Node(1), "key").Token())
+	c.WaitIdle(t)
+	// Each Acquire consumed exactly one token.
+	require.Equal(t, token.Token(acquired.Load()+1), c.Node(1).Acquire(t, "key").Token())
 }
 
-func TestG10Truth(t *testing.T) {
+// G10: an error reports whether the request took effect, and a request with an
+// unknown outcome is withdrawn in the background.
+func TestGuarantee_AccurateOutcomes(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3)
-	ctx := patient(t)
+	c := harness.New(t, 3)
+	ctx := harness.Context(t)
 	node := c.Node(1).Coordinator()
 
 	_, err := node.Acquire(ctx, "")
-	require.Equal(t, coordinator.OutcomeNotApplied, outcomeOf(t, err))
-	held := acquire(t, c.Node(2), "taken")
-	_, err = try(t, c.Node(1), "taken")
-	require.Equal(t, coordinator.OutcomeNotApplied, outcomeOf(t, err))
+	require.Equal(t, coordinator.OutcomeNotApplied, harness.Outcome(t, err))
+	held := c.Node(2).Acquire(t, "taken")
+	_, err = c.Node(1).TryAcquire(t, "taken")
+	require.Equal(t, coordinator.OutcomeNotApplied, harness.Outcome(t, err))
 
 	c.Isolate(1)
 	_, err = node.Acquire(ctx, "free", coordinator.WithWaitTimeout(locktest.ElectionTimeout))
 	require.ErrorIs(t, err, coordinator.ErrUnavailable)
 	require.ErrorIs(t, err, context.DeadlineExceeded)
-	require.Equal(t, coordinator.OutcomeUnknown, outcomeOf(t, err))
-	require.NotZero(t, node.Status().Requests, "it is withdrawn in the background")
-	awaitCut(t, c, 1)
+	require.Equal(t, coordinator.OutcomeUnknown, harness.Outcome(t, err))
+	require.NotZero(t, node.Status().Requests)
+	c.WaitDropped(t, 1)
 	c.Heal()
-	release(t, held)
-	awaitNothingLeft(t, c)
+	harness.Release(t, held)
+	c.WaitIdle(t)
 }
 
-func TestG11Bounded(t *testing.T) {
+// G11: request sizes, queue lengths and open requests are limited.
+func TestGuarantee_BoundedResources(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 1, locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
+	c := harness.New(t, 1, locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
 		cfg.Limits = coordinator.Limits{MaxKeys: 3, MaxWaiters: 2, MaxRequests: 4}
 	}))
-	ctx := patient(t)
+	ctx := harness.Context(t)
 	node := c.Node(1).Coordinator()
-	before := batches(c.Node(1))
-	for _, refused := range []struct {
+	before := c.Node(1).Status().Batches
+	for _, tc := range []struct {
 		limit string
 		call  func() error
 	}{
-		{"513 bytes: at most 512", func() error {
+		{"513 bytes", func() error {
 			_, err := node.Acquire(ctx, strings.Repeat("k", 513))
 			return err
 		}},
-		{"metadata has 1025 bytes: at most 1024", func() error {
+		{"1025 bytes", func() error {
 			_, err := node.Acquire(ctx, "key", coordinator.WithMetadata(strings.Repeat("m", 1025)))
 			return err
 		}},
-		{"request id has 129 bytes: must be 1 to 128", func() error {
+		{"129 bytes", func() error {
 			_, err := node.Acquire(ctx, "key", coordinator.WithRequestID(strings.Repeat("r", 129)))
 			return err
 		}},
-		{"4 keys: at most 3", func() error {
+		{"4 keys", func() error {
 			_, err := node.AcquireAll(ctx, []string{"a", "b", "c", "d"})
 			return err
 		}},
 	} {
-		err := refused.call()
+		err := tc.call()
 		require.ErrorIs(t, err, coordinator.ErrInvalid)
-		require.ErrorContains(t, err, refused.limit)
+		require.ErrorContains(t, err, tc.limit)
 	}
-	require.Equal(t, before, batches(c.Node(1)), "nothing was proposed")
+	require.Equal(t, before, c.Node(1).Status().Batches)
 
-	held := acquire(t, c.Node(1), "key")
-	var line []*inLine
+	held := c.Node(1).Acquire(t, "key")
+	var waiters []*harness.Pending
 	for i := range 2 {
-		line = append(line, ask(t, c.Node(1), "key"))
-		awaitLine(t, c, c.Node(1), "key", i+1)
+		waiters = append(waiters, c.Node(1).StartAcquire(t, "key"))
+		c.Node(1).WaitQueueLen(t, "key", i+1)
 	}
 	_, err := node.Acquire(ctx, "key")
 	require.ErrorIs(t, err, coordinator.ErrQueueFull)
-	require.Equal(t, coordinator.OutcomeNotApplied, outcomeOf(t, err))
-	other := acquire(t, c.Node(1), "other")
+	require.Equal(t, coordinator.OutcomeNotApplied, harness.Outcome(t, err))
+	other := c.Node(1).Acquire(t, "other")
 	_, err = node.Acquire(ctx, "one too many")
 	require.ErrorIs(t, err, coordinator.ErrQueueFull)
-	require.ErrorContains(t, err, "4 requests of this node")
+	require.ErrorContains(t, err, "4 requests")
 
-	release(t, other)
-	release(t, held)
-	for _, l := range line {
-		release(t, l.granted())
+	harness.Release(t, other)
+	harness.Release(t, held)
+	for _, l := range waiters {
+		harness.Release(t, l.Lease())
 	}
-	awaitNothingLeft(t, c)
+	c.WaitIdle(t)
 }

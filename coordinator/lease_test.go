@@ -3,259 +3,347 @@ package coordinator_test
 import (
 	"context"
 	"errors"
+	"fmt"
+	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/internal/testutil"
 )
 
-func TestLeaseContext(t *testing.T) {
+func TestLease_Context(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 1)
+	_, n := setup(t, 1)
 	type valueKey struct{}
-	with := context.WithValue(patient(t), valueKey{}, "of the acquire")
-	take := func(t *testing.T) *coordinator.Lease {
+	ctx := context.WithValue(harness.Context(t), valueKey{}, "from Acquire")
+	newLease := func(t *testing.T) *coordinator.Lease {
 		t.Helper()
-		lease, err := c.Node(1).Coordinator().Acquire(with, "key")
+		lease, err := n.Coordinator().Acquire(ctx, "key")
 		require.NoError(t, err)
 		return lease
 	}
-	t.Run("HasTheValuesOfTheAcquire", func(t *testing.T) {
-		lease := take(t)
-		require.Equal(t, "of the acquire", lease.Context().Value(valueKey{}))
+	t.Run("inherits values but no deadline", func(t *testing.T) {
+		lease := newLease(t)
+		require.Equal(t, "from Acquire", lease.Context().Value(valueKey{}))
 		_, has := lease.Context().Deadline()
 		require.False(t, has)
-		release(t, lease)
+		harness.Release(t, lease)
 	})
-	t.Run("ItsCauseIsTheRelease", func(t *testing.T) {
-		lease := take(t)
+	t.Run("canceled by release", func(t *testing.T) {
+		lease := newLease(t)
 		require.NoError(t, context.Cause(lease.Context()))
-		release(t, lease)
+		harness.Release(t, lease)
 		<-lease.Context().Done()
 		require.ErrorIs(t, lease.Context().Err(), context.Canceled)
 		require.ErrorIs(t, context.Cause(lease.Context()), coordinator.ErrReleased)
 	})
-	t.Run("ItsCauseIsTheLoss", func(t *testing.T) {
-		lease := take(t)
-		advance(c, long, 1)
-		require.Error(t, lease.Context().Err(), "it looks at the clock itself")
+	t.Run("canceled by loss", func(t *testing.T) {
+		lease := newLease(t)
+		n.Clock().Advance(harness.TTL)
+		require.Error(t, lease.Context().Err())
 		require.ErrorIs(t, context.Cause(lease.Context()), coordinator.ErrLeaseLost)
-		require.ErrorContains(t, context.Cause(lease.Context()), "window")
+		require.ErrorContains(t, context.Cause(lease.Context()), "renewal timed out")
 	})
-	t.Run("ABoundOneEndsWithItsParent", func(t *testing.T) {
-		lease := take(t)
-		reason := errors.New("enough")
-		parent, cancel := context.WithCancelCause(context.WithValue(patient(t), valueKey{}, "of the parent"))
+	t.Run("Bind follows the parent", func(t *testing.T) {
+		lease := newLease(t)
+		reason := errors.New("custom cause")
+		parent, cancel := context.WithCancelCause(context.WithValue(harness.Context(t), valueKey{}, "from parent"))
 		bound, unbind := lease.Bind(parent)
 		defer unbind()
-		require.Equal(t, "of the parent", bound.Value(valueKey{}))
+		require.Equal(t, "from parent", bound.Value(valueKey{}))
 		require.NoError(t, bound.Err())
 		cancel(reason)
 		<-bound.Done()
 		require.ErrorIs(t, context.Cause(bound), reason)
-		requireOpen(t, lease)
-		release(t, lease)
+		harness.RequireHeld(t, lease)
+		harness.Release(t, lease)
 	})
-	t.Run("ABoundOneEndsWithTheLease", func(t *testing.T) {
-		lease := take(t)
-		released, unbind := lease.Bind(patient(t))
+	t.Run("Bind follows the lease", func(t *testing.T) {
+		lease := newLease(t)
+		released, unbind := lease.Bind(harness.Context(t))
 		defer unbind()
-		release(t, lease)
+		harness.Release(t, lease)
 		<-released.Done()
 		require.ErrorIs(t, context.Cause(released), coordinator.ErrReleased)
 
-		lease = take(t)
-		lost, unbind := lease.Bind(patient(t))
+		lease = newLease(t)
+		lost, unbind := lease.Bind(harness.Context(t))
 		defer unbind()
-		advance(c, long, 1)
-		require.Error(t, lost.Err(), "it looks at the clock itself")
+		n.Clock().Advance(harness.TTL)
+		require.Error(t, lost.Err())
 		require.ErrorIs(t, context.Cause(lost), coordinator.ErrLeaseLost)
 	})
-	t.Run("UnbindEndsTheBoundOneAlone", func(t *testing.T) {
-		lease := take(t)
-		bound, unbind := lease.Bind(patient(t))
+	t.Run("unbind keeps the lease", func(t *testing.T) {
+		lease := newLease(t)
+		bound, unbind := lease.Bind(harness.Context(t))
 		unbind()
 		<-bound.Done()
 		require.ErrorIs(t, context.Cause(bound), context.Canceled)
-		requireOpen(t, lease)
-		release(t, lease)
+		harness.RequireHeld(t, lease)
+		harness.Release(t, lease)
 	})
 }
 
-func TestLeaseRelease(t *testing.T) {
+func TestLease_EnsureRemaining(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3)
-	require.NoError(t, c.MoveLeader(patient(t), "key", 2))
-	t.Run("ASecondOneReturnsNil", func(t *testing.T) {
-		lease := acquire(t, c.Node(1), "key")
-		for range 3 {
-			release(t, lease)
-			require.Equal(t, coordinator.StateReleased, lease.State())
-		}
-	})
-	t.Run("EndsTheOwnershipHereFirst", func(t *testing.T) {
-		lease := acquire(t, c.Node(1), "key")
-		c.Isolate(1)
-		ctx, cancel := context.WithTimeout(context.Background(), time.Millisecond)
-		defer cancel()
-		err := lease.Release(ctx)
-		require.ErrorIs(t, err, context.DeadlineExceeded)
-		require.Equal(t, coordinator.OutcomeUnknown, outcomeOf(t, err))
-		require.False(t, lease.Held())
-		<-lease.Done()
-		<-lease.AtRisk()
-		require.Equal(t, coordinator.StateReleasing, lease.State())
-		require.NotNil(t, inspect(t, c.Node(2), "key").Holder)
-		c.Heal()
-		release(t, lease)
-		require.Equal(t, coordinator.StateReleased, lease.State())
-		require.Nil(t, inspect(t, c.Node(2), "key").Holder)
-	})
-	t.Run("ItsOwnContextDoesNotCutItShort", func(t *testing.T) {
-		lease := acquire(t, c.Node(1), "key")
-		require.NoError(t, lease.Release(lease.Context()))
-		lease = acquire(t, c.Node(1), "key")
-		bound, unbind := lease.Bind(patient(t))
-		defer unbind()
-		require.NoError(t, lease.Release(bound))
-		require.Nil(t, inspect(t, c.Node(2), "key").Holder)
-	})
-	t.Run("WithoutAContextItIsRefused", func(t *testing.T) {
-		lease := acquire(t, c.Node(1), "key")
-		var none context.Context
-		require.ErrorIs(t, lease.Release(none), coordinator.ErrInvalid)
-		requireOpen(t, lease)
-		release(t, lease)
-	})
-}
-
-func TestLeaseEnsure(t *testing.T) {
-	t.Parallel()
-	c := newSteadyCluster(t, 3)
-	ctx := patient(t)
-	lease := acquire(t, c.Node(1), "key")
-	const window = long * 9 / 10
-	t.Run("SendsNothingWhileEnoughRemains", func(t *testing.T) {
-		before := batches(c.Node(1))
-		require.NoError(t, lease.EnsureRemaining(ctx, window/2))
+	c, n := setup(t, 3, harness.StableLeaders())
+	ctx := harness.Context(t)
+	lease := n.Acquire(t, "key")
+	const validity = harness.TTL * 9 / 10
+	t.Run("enough time left", func(t *testing.T) {
+		before := n.Status().Batches
+		require.NoError(t, lease.EnsureRemaining(ctx, validity/2))
 		require.NoError(t, lease.EnsureRemaining(ctx, -1))
-		require.Equal(t, before, batches(c.Node(1)))
+		require.Equal(t, before, n.Status().Batches)
 	})
-	t.Run("RenewsWhenLessRemains", func(t *testing.T) {
-		advance(c, window/10, 1)
-		require.Less(t, lease.Remaining(), window*95/100)
-		before := batches(c.Node(1))
-		require.NoError(t, lease.EnsureRemaining(ctx, window*95/100))
-		require.Greater(t, batches(c.Node(1)), before)
-		require.GreaterOrEqual(t, lease.Remaining(), window*95/100-patience)
-		require.LessOrEqual(t, lease.Remaining(), window)
+	t.Run("renews", func(t *testing.T) {
+		n.Clock().Advance(validity / 10)
+		require.Less(t, lease.Remaining(), validity*95/100)
+		before := n.Status().Batches
+		require.NoError(t, lease.EnsureRemaining(ctx, validity*95/100))
+		require.Greater(t, n.Status().Batches, before)
+		require.GreaterOrEqual(t, lease.Remaining(), validity*95/100-harness.Timeout)
+		require.LessOrEqual(t, lease.Remaining(), validity)
 	})
-	t.Run("RefusesMoreThanCanRemain", func(t *testing.T) {
-		err := lease.EnsureRemaining(ctx, window+1)
+	t.Run("exceeds the validity period", func(t *testing.T) {
+		require.NoError(t, lease.EnsureRemaining(ctx, validity-time.Minute))
+		err := lease.EnsureRemaining(ctx, validity)
 		require.ErrorIs(t, err, coordinator.ErrInvalid)
-		requireOpen(t, lease)
+		harness.RequireHeld(t, lease)
 	})
-	t.Run("DoesNotAddToAMaxHold", func(t *testing.T) {
-		limited := acquire(t, c.Node(1), "limited", coordinator.WithMaxHold(long/2))
-		require.LessOrEqual(t, limited.Remaining(), window/2)
-		require.ErrorIs(t, limited.EnsureRemaining(ctx, window*3/4), coordinator.ErrInvalid)
-		release(t, limited)
+	t.Run("exceeds max hold", func(t *testing.T) {
+		limited := n.Acquire(t, "limited", coordinator.WithMaxHold(harness.TTL/2))
+		require.LessOrEqual(t, limited.Remaining(), validity/2)
+		require.ErrorIs(t, limited.EnsureRemaining(ctx, validity*3/4), coordinator.ErrInvalid)
+		harness.Release(t, limited)
 	})
-	t.Run("IsUnavailableWithoutAQuorum", func(t *testing.T) {
-		c.Isolate(1)
-		advance(c, window/2, 1)
+	t.Run("no quorum", func(t *testing.T) {
+		c.Isolate(n.ID())
+		n.Clock().Advance(validity / 2)
 		short, cancel := context.WithTimeout(ctx, time.Millisecond)
 		defer cancel()
-		err := lease.EnsureRemaining(short, window*95/100)
+		err := lease.EnsureRemaining(short, validity*95/100)
 		require.ErrorIs(t, err, coordinator.ErrUnavailable)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
-		requireOpen(t, lease)
+		harness.RequireHeld(t, lease)
 	})
-	t.Run("EndsWithTheLease", func(t *testing.T) {
+	t.Run("lease ends", func(t *testing.T) {
 		waiting := make(chan error, 1)
-		go func() { waiting <- lease.EnsureRemaining(ctx, window*95/100) }()
-		advance(c, window/2, 1)
+		go func() { waiting <- lease.EnsureRemaining(ctx, validity*95/100) }()
+		n.Clock().Advance(validity / 2)
 		require.False(t, lease.Held())
 		require.ErrorIs(t, <-waiting, coordinator.ErrLeaseLost)
 		c.Heal()
-		other := acquire(t, c.Node(1), "key")
-		release(t, other)
+		other := n.Acquire(t, "key")
+		harness.Release(t, other)
 		require.ErrorIs(t, other.EnsureRemaining(ctx, 1), coordinator.ErrReleased)
 	})
 }
 
-func TestWithMaxHold(t *testing.T) {
+func TestLease_MaxHold(t *testing.T) {
 	t.Parallel()
-	c := newSteadyCluster(t, 3)
-	ctx := patient(t)
+	c, n := setup(t, 3, harness.StableLeaders())
+	ctx := harness.Context(t)
 	require.NoError(t, c.MoveLeader(ctx, "key", 2))
-	t.Run("TheHolderLearnsItFromItsClock", func(t *testing.T) {
-		lease := acquire(t, c.Node(1), "key", coordinator.WithTTL(2*long), coordinator.WithMaxHold(long))
-		advance(c, long/2, 1)
-		require.NoError(t, lease.EnsureRemaining(ctx, long/10))
+	t.Run("enforced by the holder", func(t *testing.T) {
+		lease := n.Acquire(t, "key", coordinator.WithTTL(2*harness.TTL), coordinator.WithMaxHold(harness.TTL))
+		n.Clock().Advance(harness.TTL / 2)
+		require.NoError(t, lease.EnsureRemaining(ctx, harness.TTL/10))
 		require.True(t, lease.Held())
-		advance(c, long*4/10, 1)
-		require.False(t, lease.Held(), "however well it is renewed")
+		n.Clock().Advance(harness.TTL * 4 / 10)
+		require.False(t, lease.Held())
 		require.ErrorIs(t, lease.Err(), coordinator.ErrLeaseLost)
 		require.ErrorContains(t, lease.Err(), "max hold")
-		require.EqualValues(t, 1, c.Node(1).Coordinator().Status().LostMaxHold)
-		awaitNothingLeft(t, c)
+		require.EqualValues(t, 1, n.Status().LostMaxHold)
+		c.WaitIdle(t)
 	})
-	t.Run("TheGroupGivesTheKeyOnByItself", func(t *testing.T) {
-		lease := acquire(t, c.Node(1), "key", coordinator.WithTTL(2*long), coordinator.WithMaxHold(long))
-		next := ask(t, c.Node(3), "key", coordinator.WithTTL(10*long))
-		awaitLine(t, c, c.Node(3), "key", 1)
+	t.Run("enforced by the leader", func(t *testing.T) {
+		lease := n.Acquire(t, "key", coordinator.WithTTL(2*harness.TTL), coordinator.WithMaxHold(harness.TTL))
+		next := c.Node(3).StartAcquire(t, "key", coordinator.WithTTL(10*harness.TTL))
+		c.Node(3).WaitQueueLen(t, "key", 1)
 		proposed := c.Stats().ExpiriesProposed
-		letPass(t, c, long, 2) // by the leader's clock alone
-		underLeader(t, c, 2, "key", next.done)
-		require.Greater(t, next.granted().Token(), lease.Token())
+		c.SyncAndAdvance(t, harness.TTL, 2)
+		c.KeepLeaderUntil(t, 2, "key", next.Done())
+		require.Greater(t, next.Lease().Token(), lease.Token())
 		require.Greater(t, c.Stats().ExpiriesProposed, proposed)
-		awaitEnd(t, lease)
+		harness.Receive(t, lease.Done())
 		require.ErrorContains(t, lease.Err(), "max hold")
 	})
 }
 
-func TestWithWaitBoundsTheWaitOnly(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 1)
-	holder := acquire(t, c.Node(1), "key")
-	err := timedOut(t, c.Node(1), "key")
-	require.ErrorIs(t, err, context.DeadlineExceeded)
-	require.NotErrorIs(t, err, coordinator.ErrUnavailable)
-	require.NoError(t, patient(t).Err())
-	release(t, holder)
-	lease := acquire(t, c.Node(1), "key", coordinator.WithWaitTimeout(patience))
-	_, has := lease.Context().Deadline()
-	require.False(t, has)
-	advance(c, long/2, 1)
-	require.NoError(t, lease.EnsureRemaining(patient(t), long*8/10))
-}
-
-func TestReleaseKeepsToTheDeadlineOfAContextThatComesFromTheLease(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3)
-	lease := acquire(t, c.Node(1), "key")
-	c.Isolate(1)
-	ctx, cancel := context.WithTimeout(lease.Context(), locktest.ElectionTimeout)
-	defer cancel()
-	released := make(chan error, 1)
-	go func() { released <- lease.Release(ctx) }()
-	select {
-	case err := <-released:
-		require.ErrorIs(t, err, context.DeadlineExceeded)
-	case <-patient(t).Done():
-		require.FailNow(t, "Release waits for the TTL")
+func TestLease_NilAndZeroValuesAreLost(t *testing.T) {
+	for _, lease := range []*coordinator.Lease{nil, {}} {
+		require.Empty(t, lease.Key())
+		require.Zero(t, lease.Token())
+		requireLost(t, lease)
 	}
-	awaitCut(t, c, 1)
+	for _, s := range []*coordinator.LeaseSet{nil, {}} {
+		require.Empty(t, s.Keys())
+		tok, ok := s.Token("key")
+		require.Zero(t, tok)
+		require.False(t, ok)
+		requireLost(t, s)
+	}
 }
 
-func TestEnsureOfTheWholeWindowIsRefused(t *testing.T) {
+func requireLost(t *testing.T, h harness.Handle) {
+	t.Helper()
+	require.False(t, h.Held())
+	require.Equal(t, coordinator.StateLost, h.State())
+	require.Zero(t, h.Remaining())
+	require.ErrorIs(t, h.Err(), coordinator.ErrLeaseLost)
+	<-h.Done()
+	<-h.AtRisk()
+	<-h.Context().Done()
+	require.ErrorIs(t, context.Cause(h.Context()), coordinator.ErrLeaseLost)
+	bound, unbind := h.Bind(harness.Context(t))
+	defer unbind()
+	<-bound.Done()
+	require.ErrorIs(t, context.Cause(bound), coordinator.ErrLeaseLost)
+	require.ErrorIs(t, h.EnsureRemaining(harness.Context(t), 1), coordinator.ErrLeaseLost)
+	require.ErrorIs(t, h.Release(harness.Context(t)), coordinator.ErrLeaseLost)
+	err := h.ReleaseAsync()
+	require.ErrorIs(t, err, coordinator.ErrLeaseLost)
+	require.ErrorContains(t, err, "ReleaseAsync")
+	require.Equal(t, coordinator.OutcomeNotApplied, harness.Outcome(t, err))
+}
+
+func TestLease_ConcurrentUse(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 1)
-	lease := acquire(t, c.Node(1), "key")
-	require.ErrorIs(t, lease.EnsureRemaining(patient(t), long*9/10), coordinator.ErrInvalid)
-	require.NoError(t, lease.EnsureRemaining(patient(t), long*9/10-time.Minute))
+	c, n := setup(t, 1)
+	co := n.Coordinator()
+	var shared atomic.Pointer[coordinator.Lease]
+	harness.Parallel(8, func(i int) {
+		for range testutil.ByTier(30, 150, 1500) {
+			lease, err := co.Acquire(harness.Context(t), "key")
+			if err != nil || lease == nil {
+				t.Errorf("acquire: %v, %v", lease, err)
+				return
+			}
+			tok := lease.Token()
+			shared.Store(lease)
+			// This may be another goroutine's lease by now.
+			other := shared.Load()
+			_, _, _, _ = other.Held(), other.Token(), other.Remaining(), other.State()
+			if i%2 == 0 {
+				_ = other.Release(harness.Context(t))
+			}
+			if lease.Token() != tok {
+				t.Error("token changed")
+			}
+			if err := lease.Release(harness.Context(t)); err != nil {
+				t.Errorf("release: %v", err)
+			}
+		}
+	})
+	c.WaitIdle(t)
+}
+
+// One batch per group renews all leases every TTL/4, whether or not the
+// application reads their channels.
+func TestLease_RenewalsAreBatched(t *testing.T) {
+	t.Parallel()
+	c, n := setup(t, 1)
+	const count, ttl, quarters = 100, locktest.TTL, 12
+	n.Clock().Freeze()
+	type channels struct{ done, atRisk <-chan struct{} }
+	var unread []channels
+	var leases []*coordinator.Lease
+	for i := range count {
+		lease := n.Acquire(t, fmt.Sprintf("key-%d", i), coordinator.WithTTL(ttl))
+		leases = append(leases, lease)
+		unread = append(unread, channels{lease.Done(), lease.AtRisk()})
+	}
+	for _, g := range n.Status().Groups {
+		require.NotZero(t, g.Leases)
+	}
+	before := n.Status().Batches
+	for range quarters {
+		n.Clock().Advance(ttl / 4)
+		// The clock is frozen, so a renewed lease has its full validity period left.
+		c.WaitFor(t, func() bool {
+			return !slices.ContainsFunc(leases, func(l *coordinator.Lease) bool { return l.Remaining() < ttl*9/10 })
+		})
+	}
+	require.Equal(t, before+quarters*locktest.Groups, n.Status().Batches)
+	for _, lease := range leases {
+		harness.RequireHeld(t, lease)
+	}
+	n.Clock().Advance(ttl)
+	for _, u := range unread {
+		<-u.done
+		<-u.atRisk
+	}
+	for _, lease := range leases {
+		require.ErrorIs(t, lease.Err(), coordinator.ErrLeaseLost)
+	}
+	harness.Release(t, n.Acquire(t, "key-0"))
+	c.WaitIdle(t)
+}
+
+func TestLease_RenewalStopsAfterRelease(t *testing.T) {
+	t.Parallel()
+	c, n := setup(t, 1)
+	ctx := harness.Context(t)
+	probe := n.Acquire(t, c.KeyIn(2, "probe"))
+	harness.Parallel(16, func(i int) {
+		for j := range 20 {
+			lease, err := n.Coordinator().Acquire(ctx, fmt.Sprintf("{%s}%d-%d", c.KeyIn(1, "tag"), i, j))
+			if err != nil {
+				t.Errorf("acquire: %v", err)
+				return
+			}
+			if err := lease.Release(ctx); err != nil {
+				t.Errorf("release: %v", err)
+			}
+		}
+	})
+	group := func(i int) coordinator.GroupStatus { return n.Status().Groups[i-1] }
+	require.Zero(t, group(1).Leases)
+	require.Zero(t, group(1).Keys)
+	require.Equal(t, 1, n.Status().Requests)
+	idle, renewing := group(1).AppliedIndex, group(2).AppliedIndex
+	for range 8 { // two TTLs
+		before := group(2).AppliedIndex
+		n.Clock().Advance(harness.TTL / 4)
+		c.WaitFor(t, func() bool { return group(2).AppliedIndex > before })
+	}
+	require.True(t, probe.Held())
+	require.GreaterOrEqual(t, group(2).AppliedIndex, renewing+8)
+	require.Equal(t, idle, group(1).AppliedIndex)
+}
+
+// When a set loses one key, it keeps the others until Release, so that the caller
+// can finish cleaning up before another holder starts.
+func TestLeaseSet_PartialLoss(t *testing.T) {
+	t.Parallel()
+	c, n := setup(t, 3, harness.StableLeaders())
+	ctx := harness.Context(t)
+	kept, lost := c.KeyIn(1, "kept"), c.KeyIn(2, "lost")
+	require.NoError(t, c.MoveLeader(ctx, kept, 2))
+	require.NoError(t, c.MoveLeader(ctx, lost, 3))
+	set, err := n.Coordinator().AcquireAll(ctx, []string{kept, lost})
+	require.NoError(t, err)
+	next := c.Node(2).StartAcquire(t, kept)
+	c.Node(2).WaitQueueLen(t, kept, 1)
+
+	c.ForceExpiry(t, 3, lost, set.Done())
+	require.ErrorIs(t, set.Err(), coordinator.ErrLeaseLost)
+	require.False(t, set.Held())
+	require.Equal(t, coordinator.StateLost, set.State())
+	require.Zero(t, set.Remaining())
+	require.ErrorIs(t, context.Cause(set.Context()), coordinator.ErrLeaseLost)
+	harness.Release(t, c.Node(3).Acquire(t, lost))
+	require.Len(t, c.Node(2).Inspect(t, kept).Waiters, 1)
+	next.RequireBlocked()
+
+	err = set.Release(ctx)
+	require.ErrorIs(t, err, coordinator.ErrLeaseLost)
+	require.NotNil(t, next.Lease())
 }

@@ -1,39 +1,19 @@
 package coordinator_test
 
 import (
-	"context"
-	"flag"
-	"os"
-	"runtime"
-	"strconv"
 	"testing"
-	"time"
 
-	"go.uber.org/goleak"
-
-	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
+	"github.com/palisade-go/palisade/coordinator/locktest"
 )
 
-// patience bounds every wait of the tests, and the whole of many of them. It is
-// far above what they need on a busy machine: a test that reaches it has failed.
-const patience = 3 * time.Minute
+func TestMain(m *testing.M) { harness.Main(m) }
 
-// TestMain is also where the test binary becomes one node of a cluster of
-// processes; see nodeProcess.
-func TestMain(m *testing.M) {
-	if os.Getenv(nodeProcessVariable) != "" {
-		os.Exit(runNodeProcess())
-	}
-	// The command line may say otherwise.
-	if err := flag.Set("test.parallel", strconv.Itoa(coordinator.Beside*runtime.GOMAXPROCS(0))); err != nil {
-		panic(err)
-	}
-	goleak.VerifyTestMain(m)
-}
-
-// patient returns a context that ends with the test, and after patience.
-func patient(t testing.TB) context.Context {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
-	t.Cleanup(cancel)
-	return ctx
+// setup starts a cluster and returns it with the node whose Coordinator is under
+// test. API tests get their node only from here, and use members 2 and up as
+// peers.
+func setup(t testing.TB, members int, opts ...locktest.Option) (*harness.Cluster, *harness.Node) {
+	t.Helper()
+	c := harness.New(t, members, opts...)
+	return c, c.Node(1)
 }

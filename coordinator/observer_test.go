@@ -3,60 +3,67 @@ package coordinator_test
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"sync"
 	"testing"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
+	sdktrace "go.opentelemetry.io/otel/sdk/trace"
+	"go.opentelemetry.io/otel/sdk/trace/tracetest"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/logs"
+	"github.com/palisade-go/palisade/coordinator/metrics"
+	"github.com/palisade-go/palisade/coordinator/tracing"
+	"github.com/palisade-go/palisade/internal/testutil"
 )
 
-// watcher keeps what an observer is told, and tells the observers of the library.
-type watcher struct {
-	sights *sights
-
-	mu     sync.Mutex
-	events []coordinator.Event
-	news   chan struct{} // closed at the next event
+// recorder is an Observer that stores all events.
+type recorder struct {
+	mu      sync.Mutex
+	events  []coordinator.Event
+	changed chan struct{} // closed by the next event
 }
 
-func (w *watcher) Observe(e coordinator.Event) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.sights.Observe(e)
-	w.events = append(w.events, e)
-	if w.news != nil {
-		close(w.news)
-		w.news = nil
+func (r *recorder) Observe(e coordinator.Event) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.events = append(r.events, e)
+	if r.changed != nil {
+		close(r.changed)
+		r.changed = nil
 	}
 }
 
-// all returns the events that satisfy like, and a channel that is closed at the
-// next event of any kind.
-func (w *watcher) all(like func(coordinator.Event) bool) (found []coordinator.Event, next <-chan struct{}) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	for _, e := range w.events {
-		if like(e) {
+// filter returns the matching events and a channel that the next event closes.
+func (r *recorder) filter(match func(coordinator.Event) bool) (found []coordinator.Event, next <-chan struct{}) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, e := range r.events {
+		if match(e) {
 			found = append(found, e)
 		}
 	}
-	if w.news == nil {
-		w.news = make(chan struct{})
+	if r.changed == nil {
+		r.changed = make(chan struct{})
 	}
-	return found, w.news
+	return found, r.changed
 }
 
-// await waits for an event.
-func await[E coordinator.Event](t testing.TB, w *watcher, like func(E) bool) E {
+// waitEvent returns the first matching event, waiting for it if necessary.
+func waitEvent[E coordinator.Event](t testing.TB, r *recorder, match func(E) bool) E {
 	t.Helper()
-	ctx := patient(t)
+	ctx := harness.Context(t)
 	for {
-		found, next := w.all(func(e coordinator.Event) bool {
-			one, ok := e.(E)
-			return ok && like(one)
+		found, next := r.filter(func(e coordinator.Event) bool {
+			typed, ok := e.(E)
+			return ok && match(typed)
 		})
 		if len(found) > 0 {
 			return found[0].(E)
@@ -65,20 +72,20 @@ func await[E coordinator.Event](t testing.TB, w *watcher, like func(E) bool) E {
 		case <-next:
 		case <-ctx.Done():
 			var kind E
-			require.FailNow(t, "was not told", "%T, of %v", kind, w.events)
+			t.Fatalf("timed out waiting for %T", kind)
 		}
 	}
 }
 
-// awaitState waits until a request for a key has come to a state.
-func awaitState(t testing.TB, w *watcher, key string, to coordinator.State) *coordinator.StateEvent {
+// waitState waits until a request for key enters the given state.
+func waitState(t testing.TB, r *recorder, key string, to coordinator.State) *coordinator.StateEvent {
 	t.Helper()
-	return await(t, w, func(e *coordinator.StateEvent) bool { return e.Keys[0] == key && e.To == to })
+	return waitEvent(t, r, func(e *coordinator.StateEvent) bool { return e.Keys[0] == key && e.To == to })
 }
 
-// states returns the states that a request has come to.
-func (w *watcher) states(request uint64) (states []coordinator.State) {
-	transitions, _ := w.all(func(e coordinator.Event) bool {
+// states returns the states that a request has entered, in order.
+func (r *recorder) states(request uint64) (states []coordinator.State) {
+	transitions, _ := r.filter(func(e coordinator.Event) bool {
 		t, ok := e.(*coordinator.StateEvent)
 		return ok && t.Request == request
 	})
@@ -88,360 +95,441 @@ func (w *watcher) states(request uint64) (states []coordinator.State) {
 	return states
 }
 
-// newWatched returns a steady cluster and what its first node tells.
-func newWatched(t *testing.T, nodes int, opts ...locktest.Option) (*locktest.Cluster, *watcher) {
+// newObserved is like setup, but also records the node's events.
+func newObserved(t *testing.T, members int, opts ...locktest.Option) (*harness.Cluster, *harness.Node, *recorder) {
 	t.Helper()
-	w := &watcher{sights: newSights()}
-	watch := locktest.WithConfig(func(node int, cfg *coordinator.Config) {
+	r := &recorder{}
+	observe := locktest.WithConfig(func(node int, cfg *coordinator.Config) {
 		if node == 1 {
-			cfg.Observers = append(cfg.Observers, w)
+			cfg.Observers = append(cfg.Observers, r)
 		}
 	})
-	return newSteadyCluster(t, nodes, append(opts, watch)...), w
+	c, n := setup(t, members, append(opts, harness.StableLeaders(), observe)...)
+	return c, n, r
 }
 
 type contextKey struct{}
 
-func TestObserverIsToldOfALease(t *testing.T) {
+func TestObserver_LeaseLifecycle(t *testing.T) {
 	t.Parallel()
-	c, w := newWatched(t, 1)
-	ctx := context.WithValue(patient(t), contextKey{}, "value")
+	c, n, rec := newObserved(t, 1)
+	ctx := context.WithValue(harness.Context(t), contextKey{}, "value")
 	before := time.Now()
-	lease, err := c.Node(1).Coordinator().Acquire(ctx, "key", coordinator.WithRequestID("id"), coordinator.WithTTL(longer/2))
+	lease, err := n.Coordinator().Acquire(ctx, "key", coordinator.WithRequestID("id"), coordinator.WithTTL(harness.LongTTL/2))
 	require.NoError(t, err)
-	letPass(t, c, time.Minute, 1)
-	token := lease.Token()
-	require.NoError(t, lease.EnsureRemaining(ctx, longer/2*9/10-time.Minute/2), "what has passed is renewed")
-	release(t, lease)
+	c.SyncAndAdvance(t, time.Minute, 1)
+	tok := lease.Token()
+	require.NoError(t, lease.EnsureRemaining(ctx, harness.LongTTL/2*9/10-time.Minute/2))
+	harness.Release(t, lease)
 
-	active := awaitState(t, w, "key", coordinator.StateActive)
+	active := waitState(t, rec, "key", coordinator.StateActive)
 	require.Equal(t, coordinator.StateRequested, active.From)
 	require.Equal(t, coordinator.ResultAcquired, active.Result)
 	require.NoError(t, active.Err)
-	subject := active.RequestMeta
-	require.Equal(t, "value", subject.Context.Value(contextKey{}))
-	subject.Context = nil
+	meta := active.RequestMeta
+	require.Equal(t, "value", meta.Context.Value(contextKey{}))
+	meta.Context = nil
 	require.Equal(t, coordinator.RequestMeta{
-		Request: 1, Keys: []string{"key"}, RequestID: "id", TTL: longer / 2, Group: c.Group("key"), Token: token,
-	}, subject)
+		Request: 1, Keys: []string{"key"}, RequestID: "id", TTL: harness.LongTTL / 2, Group: c.Group("key"), Token: tok,
+	}, meta)
 	require.WithinRange(t, active.At, before, time.Now())
 
-	releasing := awaitState(t, w, "key", coordinator.StateReleasing)
+	releasing := waitState(t, rec, "key", coordinator.StateReleasing)
 	require.Equal(t, coordinator.StateActive, releasing.From)
 	require.GreaterOrEqual(t, releasing.Duration, time.Minute)
-	require.Greater(t, releasing.Remaining, long)
-	require.Equal(t, token, releasing.Token)
-	w.requireShown(t, releasing)
-	released := awaitState(t, w, "key", coordinator.StateReleased)
+	require.Greater(t, releasing.Remaining, harness.TTL)
+	require.Equal(t, tok, releasing.Token)
+	released := waitState(t, rec, "key", coordinator.StateReleased)
 	require.Equal(t, coordinator.StateReleasing, released.From)
-	require.Less(t, released.Duration, time.Minute, "of the confirmation alone")
-	require.Equal(t, []coordinator.State{coordinator.StateActive, coordinator.StateReleasing, coordinator.StateReleased}, w.states(active.Request))
+	require.Less(t, released.Duration, time.Minute) // covers only the release
+	require.Equal(t, []coordinator.State{coordinator.StateActive, coordinator.StateReleasing, coordinator.StateReleased}, rec.states(active.Request))
 
-	committed := await(t, w, func(e *coordinator.CommitEvent) bool { return e.Group == c.Group("key") })
+	committed := waitEvent(t, rec, func(e *coordinator.CommitEvent) bool { return e.Group == c.Group("key") })
 	require.Positive(t, committed.Bytes)
 	require.Positive(t, committed.Attempts)
 	require.Positive(t, committed.ApplyDuration)
-	require.Less(t, committed.ApplyDuration, time.Minute, "counted from the beginning of this apply")
-	renewed := await(t, w, func(e *coordinator.CommitEvent) bool { return e.Leases > 0 })
+	require.Less(t, committed.ApplyDuration, time.Minute)
+	renewed := waitEvent(t, rec, func(e *coordinator.CommitEvent) bool { return e.Leases > 0 })
 	require.Equal(t, 1, renewed.Leases)
 	require.Equal(t, c.Group("key"), renewed.Group)
-	await(t, w, func(e *coordinator.LeaderEvent) bool { return e.Leader == 1 && e.Term > 0 })
+	waitEvent(t, rec, func(e *coordinator.LeaderEvent) bool { return e.Leader == 1 && e.Term > 0 })
 }
 
-func TestObserverIsToldHowAWaitEnds(t *testing.T) {
+func TestObserver_AcquireResults(t *testing.T) {
 	t.Parallel()
 	limited := locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Limits.MaxWaiters = 1 })
-	c, w := newWatched(t, 3, limited)
-	node := c.Node(1)
-	held := acquire(t, c.Node(2), "key", coordinator.WithTTL(longer))
-	failed := func(end coordinator.AcquireResult, from coordinator.State, err error) {
+	c, n, rec := newObserved(t, 3, limited)
+	held := c.Node(2).Acquire(t, "key", coordinator.WithTTL(harness.LongTTL))
+	// Distinct TTLs identify the requests.
+	waitQueued := func(ttl time.Duration) *coordinator.StateEvent {
+		return waitEvent(t, rec, func(e *coordinator.StateEvent) bool { return e.To == coordinator.StateQueued && e.TTL == ttl })
+	}
+	requireFailed := func(result coordinator.AcquireResult, from coordinator.State, err error) {
 		t.Helper()
 		require.Error(t, err)
-		e := await(t, w, func(e *coordinator.StateEvent) bool { return e.To == coordinator.StateFailed && e.Result == end })
+		e := waitEvent(t, rec, func(e *coordinator.StateEvent) bool { return e.To == coordinator.StateFailed && e.Result == result })
 		require.Equal(t, from, e.From)
 		require.ErrorIs(t, err, e.Err)
-		require.Equal(t, outcomeOf(t, err), e.Outcome)
+		require.Equal(t, harness.Outcome(t, err), e.Outcome)
 		require.Zero(t, e.Token)
-		w.requireShown(t, e)
 	}
 
-	_, err := try(t, node, "key")
-	failed(coordinator.ResultLocked, coordinator.StateRequested, err)
+	_, err := n.TryAcquire(t, "key")
+	requireFailed(coordinator.ResultLocked, coordinator.StateRequested, err)
 
-	failed(coordinator.ResultTimeout, coordinator.StateQueued, timedOut(t, node, "key"))
+	requireFailed(coordinator.ResultTimeout, coordinator.StateQueued, n.AcquireUntilTimeout(t, "key"))
 
-	waiting := ask(t, node, "key", coordinator.WithTTL(longer))
-	awaitLine(t, c, node, "key", 1)
-	queued := await(t, w, func(e *coordinator.StateEvent) bool { return e.To == coordinator.StateQueued && e.TTL == longer })
+	waiting := n.StartAcquire(t, "key", coordinator.WithTTL(harness.LongTTL))
+	n.WaitQueueLen(t, "key", 1)
+	queued := waitEvent(t, rec, func(e *coordinator.StateEvent) bool {
+		return e.To == coordinator.StateQueued && e.TTL == harness.LongTTL
+	})
 	require.Equal(t, coordinator.StateRequested, queued.From)
-	_, err = node.Coordinator().Acquire(patient(t), "key")
-	failed(coordinator.ResultQueueFull, coordinator.StateRequested, err)
-	waiting.leave()
-	failed(coordinator.ResultCanceled, coordinator.StateQueued, waiting.failed())
-	awaitLine(t, c, node, "key", 0)
+	_, err = n.Coordinator().Acquire(harness.Context(t), "key")
+	requireFailed(coordinator.ResultQueueFull, coordinator.StateRequested, err)
+	waiting.Cancel()
+	requireFailed(coordinator.ResultCanceled, coordinator.StateQueued, waiting.Err())
+	n.WaitQueueLen(t, "key", 0)
 
-	turn := ask(t, node, "key", coordinator.WithTTL(longer/2))
-	awaitLine(t, c, node, "key", 1)
-	release(t, held)
-	lease := turn.granted()
-	active := await(t, w, func(e *coordinator.StateEvent) bool { return e.To == coordinator.StateActive && e.TTL == longer/2 })
+	next := n.StartAcquire(t, "key", coordinator.WithTTL(harness.LongTTL/2))
+	waitQueued(harness.LongTTL / 2)
+	harness.Release(t, held)
+	lease := next.Lease()
+	active := waitEvent(t, rec, func(e *coordinator.StateEvent) bool {
+		return e.To == coordinator.StateActive && e.TTL == harness.LongTTL/2
+	})
 	require.Equal(t, coordinator.StateQueued, active.From)
 	require.Equal(t, lease.Token(), active.Token)
-	w.requireShown(t, active)
-	require.Equal(t, []coordinator.State{coordinator.StateQueued, coordinator.StateActive}, w.states(active.Request))
+	require.Equal(t, []coordinator.State{coordinator.StateQueued, coordinator.StateActive}, rec.states(active.Request))
 
-	c.Isolate(1)
-	_, err = node.Coordinator().TryAcquire(patient(t), "other")
-	failed(coordinator.ResultUnavailable, coordinator.StateRequested, err)
-	c.Heal()
-
-	behind := ask(t, node, "key")
-	awaitLine(t, c, node, "key", 1)
-	node.Close()
-	failed(coordinator.ResultClosed, coordinator.StateQueued, behind.failed())
+	last := n.StartAcquire(t, "key", coordinator.WithTTL(harness.LongTTL/4))
+	waitQueued(harness.LongTTL / 4)
+	n.Close()
+	requireFailed(coordinator.ResultClosed, coordinator.StateQueued, last.Err())
 }
 
-func TestObserverIsToldOfANodeThatIsFull(t *testing.T) {
+func TestObserver_Unavailable(t *testing.T) {
 	t.Parallel()
-	c, w := newWatched(t, 1, locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Limits.MaxRequests = 1 }))
-	lease := acquire(t, c.Node(1), "key")
-	_, err := c.Node(1).Coordinator().Acquire(patient(t), "free")
+	c, n, rec := newObserved(t, 3)
+	c.Isolate(n.ID())
+	_, err := n.Coordinator().Acquire(harness.Context(t), "key", coordinator.WithWaitTimeout(locktest.ElectionTimeout))
+	e := waitState(t, rec, "key", coordinator.StateFailed)
+	require.Equal(t, coordinator.ResultUnavailable, e.Result)
+	require.Equal(t, coordinator.StateRequested, e.From)
+	require.ErrorIs(t, err, e.Err)
+	require.Equal(t, harness.Outcome(t, err), e.Outcome)
+}
+
+func TestObserver_MaxRequests(t *testing.T) {
+	t.Parallel()
+	_, n, rec := newObserved(t, 1, locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Limits.MaxRequests = 1 }))
+	lease := n.Acquire(t, "key")
+	_, err := n.Coordinator().Acquire(harness.Context(t), "free")
 	require.ErrorIs(t, err, coordinator.ErrQueueFull)
-	e := awaitState(t, w, "free", coordinator.StateFailed)
-	require.Equal(t, coordinator.ResultNodeFull, e.Result, "no queue is long")
-	w.requireShown(t, e)
-	release(t, lease)
+	e := waitState(t, rec, "free", coordinator.StateFailed)
+	require.Equal(t, coordinator.ResultNodeFull, e.Result)
+	harness.Release(t, lease)
 }
 
-func TestObserverIsToldOnceHowTheWaitOfSharedCallersEnds(t *testing.T) {
+func TestObserver_JoinedRequestFailsOnce(t *testing.T) {
 	t.Parallel()
-	c, w := newWatched(t, 1)
-	node := c.Node(1)
-	held := acquire(t, node, "key")
-	told := func(id string, end coordinator.AcquireResult, err error) {
+	_, n, rec := newObserved(t, 1)
+	held := n.Acquire(t, "key")
+	requireResult := func(id string, result coordinator.AcquireResult, err error) {
 		t.Helper()
 		require.Error(t, err)
-		e := await(t, w, func(e *coordinator.StateEvent) bool {
-			return e.To == coordinator.StateFailed && e.RequestID == id && e.Result != coordinator.ResultUnavailable // see timedOut
+		e := waitEvent(t, rec, func(e *coordinator.StateEvent) bool {
+			// Skip attempts that AcquireUntilTimeout retried.
+			return e.To == coordinator.StateFailed && e.RequestID == id && e.Result != coordinator.ResultUnavailable
 		})
-		require.Equal(t, end, e.Result, "%v", e.Err)
-		w.requireShown(t, e)
-		awaitLine(t, c, node, "key", 0)
-		release(t, acquire(t, node, "behind "+id)) // told of behind all that is told of the request
-		awaitState(t, w, "behind "+id, coordinator.StateReleased)
-		require.Equal(t, []coordinator.State{coordinator.StateQueued, coordinator.StateFailed}, w.states(e.Request))
+		require.Equal(t, result, e.Result, "%v", e.Err)
+		n.WaitQueueLen(t, "key", 0)
+		// Events are ordered, so this flushes those of the failed request.
+		harness.Release(t, n.Acquire(t, "flush "+id))
+		waitState(t, rec, "flush "+id, coordinator.StateReleased)
+		require.Equal(t, []coordinator.State{coordinator.StateQueued, coordinator.StateFailed}, rec.states(e.Request))
 	}
-	told("one", coordinator.ResultTimeout, timedOut(t, node, "key", coordinator.WithRequestID("one")))
+	requireResult("one", coordinator.ResultTimeout, n.AcquireUntilTimeout(t, "key", coordinator.WithRequestID("one")))
 
-	first, last := ask(t, node, "key", coordinator.WithRequestID("two")), ask(t, node, "key", coordinator.WithRequestID("two"))
-	await(t, w, func(e *coordinator.StateEvent) bool { return e.To == coordinator.StateQueued && e.RequestID == "two" })
-	first.leave()
-	require.Error(t, first.failed())
-	last.leave()
-	told("two", coordinator.ResultCanceled, last.failed())
-	release(t, held)
+	first, last := n.StartAcquire(t, "key", coordinator.WithRequestID("two")), n.StartAcquire(t, "key", coordinator.WithRequestID("two"))
+	waitEvent(t, rec, func(e *coordinator.StateEvent) bool { return e.To == coordinator.StateQueued && e.RequestID == "two" })
+	first.Cancel()
+	require.Error(t, first.Err())
+	last.Cancel()
+	requireResult("two", coordinator.ResultCanceled, last.Err())
+	harness.Release(t, held)
 }
 
-func TestObserverIsToldOfALoss(t *testing.T) {
+func TestObserver_LossReasons(t *testing.T) {
 	t.Parallel()
-	for _, loss := range []struct {
+	for _, tc := range []struct {
 		reason coordinator.LossReason
 		nodes  int
 		opts   []coordinator.AcquireOption
-		lose   func(*testing.T, *locktest.Cluster)
+		lose   func(*testing.T, *harness.Cluster, *harness.Node)
 	}{
-		{coordinator.LossRenewalTimeout, 1, nil, func(_ *testing.T, c *locktest.Cluster) { advance(c, long*95/100, 1) }},
-		{coordinator.LossMaxHold, 1, []coordinator.AcquireOption{coordinator.WithMaxHold(long / 2)}, func(_ *testing.T, c *locktest.Cluster) {
-			advance(c, long/2, 1)
+		{coordinator.LossRenewalTimeout, 1, nil, func(_ *testing.T, _ *harness.Cluster, n *harness.Node) {
+			n.Clock().Advance(harness.TTL * 95 / 100)
 		}},
-		{coordinator.LossExpired, 3, nil, func(t *testing.T, c *locktest.Cluster) {
-			c.Node(1).Clock().Freeze() // its own clock will never tell it
-			c.Isolate(1)
-			next := ask(t, c.Node(2), "key", coordinator.WithTTL(longer))
-			letPass(t, c, 2*long, 2, 3)
-			next.granted()
+		{coordinator.LossMaxHold, 1, options{coordinator.WithMaxHold(harness.TTL / 2)}, func(_ *testing.T, _ *harness.Cluster, n *harness.Node) {
+			n.Clock().Advance(harness.TTL / 2)
+		}},
+		{coordinator.LossExpired, 3, nil, func(t *testing.T, c *harness.Cluster, n *harness.Node) {
+			n.Clock().Freeze() // prevents a local timeout
+			c.Isolate(n.ID())
+			next := c.Node(2).StartAcquire(t, "key", coordinator.WithTTL(harness.LongTTL))
+			c.SyncAndAdvance(t, 2*harness.TTL, 2, 3)
+			next.Lease()
 			c.Heal()
 		}},
-		{coordinator.LossUnknown, 3, nil, func(t *testing.T, c *locktest.Cluster) {
-			c.Node(1).Clock().Freeze()
-			c.Isolate(1)
-			next := ask(t, c.Node(2), "key", coordinator.WithTTL(longer))
-			letPass(t, c, 2*long, 2, 3)
-			next.granted()
+		{coordinator.LossUnknown, 3, nil, func(t *testing.T, c *harness.Cluster, n *harness.Node) {
+			n.Clock().Freeze()
+			c.Isolate(n.ID())
+			next := c.Node(2).StartAcquire(t, "key", coordinator.WithTTL(harness.LongTTL))
+			c.SyncAndAdvance(t, 2*harness.TTL, 2, 3)
+			next.Lease()
+			// The node catches up from a snapshot, which does not record why the lease ended.
 			churn := c.KeyIn(c.Group("key"), "churn")
-			for range 2 * few { // the log is cut, and the expiry is not in the snapshot
-				release(t, acquire(t, c.Node(2), churn))
+			for range 2 * harness.SnapshotEntries {
+				harness.Release(t, c.Node(2).Acquire(t, churn))
 			}
 			c.Heal()
 		}},
-		{coordinator.LossClosed, 1, nil, func(_ *testing.T, c *locktest.Cluster) { c.Node(1).Close() }},
+		{coordinator.LossClosed, 1, nil, func(_ *testing.T, _ *harness.Cluster, n *harness.Node) { n.Close() }},
 	} {
-		t.Run(loss.reason.String(), func(t *testing.T) {
+		t.Run(tc.reason.String(), func(t *testing.T) {
 			t.Parallel()
-			c, w := newWatched(t, loss.nodes, locktest.WithSnapshotEntries(few))
-			lease := acquire(t, c.Node(1), "key", loss.opts...)
-			loss.lose(t, c)
-			awaitEnd(t, lease)
+			c, n, rec := newObserved(t, tc.nodes, locktest.WithSnapshotEntries(harness.SnapshotEntries))
+			lease := n.Acquire(t, "key", tc.opts...)
+			tc.lose(t, c, n)
+			harness.Receive(t, lease.Done())
 
-			e := awaitState(t, w, "key", coordinator.StateLost)
+			e := waitState(t, rec, "key", coordinator.StateLost)
 			require.Equal(t, coordinator.StateActive, e.From)
-			require.Equal(t, loss.reason, e.Loss)
+			require.Equal(t, tc.reason, e.Loss)
 			require.Equal(t, lease.Err(), e.Err)
 			require.Equal(t, lease.Token(), e.Token)
-			w.requireShown(t, e)
-			require.Equal(t, []coordinator.State{coordinator.StateActive, coordinator.StateLost}, w.states(e.Request))
-			if loss.reason == coordinator.LossExpired {
-				require.Equal(t, 1, await(t, w, func(e *coordinator.ExpiryEvent) bool { return true }).Leases)
+			require.Equal(t, []coordinator.State{coordinator.StateActive, coordinator.StateLost}, rec.states(e.Request))
+			if tc.reason == coordinator.LossExpired {
+				require.Equal(t, 1, waitEvent(t, rec, func(*coordinator.ExpiryEvent) bool { return true }).Leases)
 			}
-			if loss.reason == coordinator.LossClosed {
-				return // nothing is told any more
+			if tc.reason == coordinator.LossClosed {
+				return // no events follow Close
 			}
 
+			// Only the first late release is reported.
 			for range 2 {
-				require.ErrorIs(t, lease.Release(patient(t)), coordinator.ErrLeaseLost)
+				require.ErrorIs(t, lease.Release(harness.Context(t)), coordinator.ErrLeaseLost)
 			}
-			release(t, acquire(t, c.Node(1), "another")) // told of behind what the releases tell of
-			awaitState(t, w, "another", coordinator.StateReleasing)
-			overruns, _ := w.all(func(e coordinator.Event) bool { _, ok := e.(*coordinator.LateReleaseEvent); return ok })
-			require.Len(t, overruns, 1)
-			overrun := overruns[0].(*coordinator.LateReleaseEvent)
-			require.Equal(t, e.RequestMeta, overrun.RequestMeta)
-			require.Equal(t, loss.reason, overrun.Loss)
+			harness.Release(t, n.Acquire(t, "another")) // flushes earlier events
+			waitState(t, rec, "another", coordinator.StateReleasing)
+			lateReleases, _ := rec.filter(func(e coordinator.Event) bool { _, ok := e.(*coordinator.LateReleaseEvent); return ok })
+			require.Len(t, lateReleases, 1)
+			late := lateReleases[0].(*coordinator.LateReleaseEvent)
+			require.Equal(t, e.RequestMeta, late.RequestMeta)
+			require.Equal(t, tc.reason, late.Loss)
 		})
 	}
 }
 
-func TestObserverIsToldThatRenewingFailsWhenItBeginsAndWhenItLasts(t *testing.T) {
+func TestObserver_RenewalFailures(t *testing.T) {
 	t.Parallel()
-	c, w := newWatched(t, 3)
-	lease := acquire(t, c.Node(1), "key")
-	defer func() { _ = lease.Release(patient(t)) }()
-	told := func(failing, lasting bool) *coordinator.RenewalEvent {
-		return await(t, w, func(e *coordinator.RenewalEvent) bool {
-			return e.Leases == 1 && e.Failing == failing && e.Persistent == lasting
+	c, n, rec := newObserved(t, 3)
+	lease := n.Acquire(t, "key")
+	defer func() { _ = lease.Release(harness.Context(t)) }()
+	waitRenewal := func(failing, persistent bool) *coordinator.RenewalEvent {
+		return waitEvent(t, rec, func(e *coordinator.RenewalEvent) bool {
+			return e.Leases == 1 && e.Failing == failing && e.Persistent == persistent
 		})
 	}
-	c.Isolate(1)
-	advance(c, long/4, 1) // a renewal is due
-	told(true, false)
-	lasting, _ := w.all(func(e coordinator.Event) bool { r, ok := e.(*coordinator.RenewalEvent); return ok && r.Persistent })
-	require.Empty(t, lasting)
-	advance(c, long/4, 1)
-	told(true, true)
-	require.True(t, lease.Held(), "it is told before the loss")
+	c.Isolate(n.ID())
+	n.Clock().Advance(harness.TTL / 4) // a renewal is due
+	waitRenewal(true, false)
+	persistent, _ := rec.filter(func(e coordinator.Event) bool { r, ok := e.(*coordinator.RenewalEvent); return ok && r.Persistent })
+	require.Empty(t, persistent)
+	n.Clock().Advance(harness.TTL / 4)
+	waitRenewal(true, true)
+	require.True(t, lease.Held())
 	c.Heal()
-	told(false, true)
+	waitRenewal(false, true)
 	require.True(t, lease.Held())
 }
 
-func TestObserverThatDoesNotReturnHoldsNobodyUp(t *testing.T) {
-	t.Parallel()
-	stuck := newStuckObserver()
-	c, w := newWatched(t, 1, locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
-		cfg.Observers = append(cfg.Observers, stuck)
-	}))
-	const workers, pairs = 64, 2 + coordinator.ObserverBacklog/3/64 // three transitions each
-	parallel(workers, func(i int) {
-		for range pairs {
-			release(t, acquire(t, c.Node(1), fmt.Sprintf("key %d", i)))
-		}
-	})
-	close(stuck.free)
-	c.Node(1).Close()
-	require.Positive(t, stuck.dropped)
-	require.GreaterOrEqual(t, stuck.told, uint64(coordinator.ObserverBacklog))
-	told, dropped := uint64(0), uint64(0)
-	for _, e := range w.events {
-		if d, ok := e.(*coordinator.DroppedEvent); ok {
-			dropped += d.Events
-		} else {
-			told++
-		}
-	}
-	require.Equal(t, told+dropped, stuck.told+stuck.dropped, "each event is told of or counted")
+// blockedObserver blocks until unblock is closed. Read its counters only after
+// the node is closed.
+type blockedObserver struct {
+	unblock           chan struct{}
+	received, dropped uint64
 }
 
-func TestCloseLeavesAnObserverThatDoesNotReturn(t *testing.T) {
-	t.Parallel()
-	stuck := newStuckObserver()
-	defer close(stuck.free)
-	c, err := coordinator.Open(patient(t), coordinator.Config{Dir: t.TempDir(), Observers: []coordinator.Observer{stuck}})
-	require.NoError(t, err)
-	require.NoError(t, c.WaitReady(patient(t))) // a leader: an event
-	require.NoError(t, c.Close())
-	require.Zero(t, stuck.told)
-}
+func newBlockedObserver() *blockedObserver { return &blockedObserver{unblock: make(chan struct{})} }
 
-// stuckObserver does not return until it is freed. What it counts may be looked at
-// when its node is closed.
-type stuckObserver struct {
-	free          chan struct{}
-	told, dropped uint64
-}
-
-func newStuckObserver() *stuckObserver { return &stuckObserver{free: make(chan struct{})} }
-
-func (o *stuckObserver) Observe(e coordinator.Event) {
-	<-o.free
+func (o *blockedObserver) Observe(e coordinator.Event) {
+	<-o.unblock
 	if d, ok := e.(*coordinator.DroppedEvent); ok {
 		o.dropped += d.Events
 		return
 	}
-	o.told++
+	o.received++
 }
 
-// carrier has the value of a context travel as its trace.
-type carrier struct{}
+func TestObserver_BlockedObserverDropsEvents(t *testing.T) {
+	t.Parallel()
+	blocked := newBlockedObserver()
+	_, n, rec := newObserved(t, 1, locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
+		cfg.Observers = append(cfg.Observers, blocked)
+	}))
+	const workers, pairs = 64, 2 + coordinator.ObserverBacklog/3/64 // three events per pair
+	harness.Parallel(workers, func(i int) {
+		for range pairs {
+			harness.Release(t, n.Acquire(t, fmt.Sprintf("key %d", i)))
+		}
+	})
+	close(blocked.unblock)
+	n.Close()
+	require.Positive(t, blocked.dropped)
+	require.GreaterOrEqual(t, blocked.received, uint64(coordinator.ObserverBacklog))
+	received, dropped := uint64(0), uint64(0)
+	for _, e := range rec.events {
+		if d, ok := e.(*coordinator.DroppedEvent); ok {
+			dropped += d.Events
+		} else {
+			received++
+		}
+	}
+	// Each observer receives or counts every event.
+	require.Equal(t, received+dropped, blocked.received+blocked.dropped)
+}
 
-func (carrier) Observe(coordinator.Event) {}
+func TestObserver_BlockedObserverDoesNotBlockClose(t *testing.T) {
+	t.Parallel()
+	blocked := newBlockedObserver()
+	defer close(blocked.unblock)
+	c, err := coordinator.Open(harness.Context(t), coordinator.Config{Dir: t.TempDir(), Observers: []coordinator.Observer{blocked}})
+	require.NoError(t, err)
+	require.NoError(t, c.WaitReady(harness.Context(t))) // the election emits an event
+	require.NoError(t, c.Close())
+	require.Zero(t, blocked.received)
+}
 
-func (carrier) Trace(ctx context.Context) string {
+// propagator is a TracePropagator that uses a context value as the trace.
+type propagator struct{}
+
+func (propagator) Observe(coordinator.Event) {}
+
+func (propagator) Trace(ctx context.Context) string {
 	trace, _ := ctx.Value(contextKey{}).(string)
 	return trace
 }
 
-func TestTheTraceOfAHolderIsShownToThoseThatWaitForIt(t *testing.T) {
+func TestObserver_PropagatesHolderTrace(t *testing.T) {
 	t.Parallel()
-	c, w := newWatched(t, 3, locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
-		cfg.Observers = append(cfg.Observers, carrier{}, carrier{})
+	c, n, rec := newObserved(t, 3, locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
+		cfg.Observers = append(cfg.Observers, propagator{}, propagator{})
 	}))
-	traced := context.WithValue(patient(t), contextKey{}, "trace of 2")
+	traced := context.WithValue(harness.Context(t), contextKey{}, "holder trace")
 	a, b, d := c.KeyIn(1, "a"), c.KeyIn(1, "b"), c.KeyIn(1, "d")
 	held, err := c.Node(2).Coordinator().AcquireAll(traced, []string{a, b}, coordinator.WithMetadata("metadata"))
 	require.NoError(t, err)
-	lacks := acquire(t, c.Node(2), "c")
+	untraced := c.Node(2).Acquire(t, "c")
 
-	behind := func(keys ...string) []coordinator.Holder {
-		ctx, leave := context.WithCancel(patient(t))
-		defer leave()
+	blockedBy := func(keys ...string) []coordinator.Holder {
+		ctx, cancel := context.WithCancel(harness.Context(t))
+		defer cancel()
 		done := make(chan struct{})
 		go func() {
 			defer close(done)
-			_, _ = c.Node(1).Coordinator().AcquireAll(ctx, keys)
+			_, _ = n.Coordinator().AcquireAll(ctx, keys)
 		}()
-		e := awaitState(t, w, keys[0], coordinator.StateQueued)
-		leave()
+		e := waitState(t, rec, keys[0], coordinator.StateQueued)
+		cancel()
 		<-done
 		return e.BlockedBy
 	}
-	holders := behind(a, b, d)
-	require.Len(t, holders, 2, "nobody holds d")
+	holders := blockedBy(a, b, d)
+	require.Len(t, holders, 2) // d is free
 	for i, h := range holders {
 		require.Equal(t, held.Keys()[i], h.Key)
-		require.Equal(t, "trace of 2", h.Trace)
+		require.Equal(t, "holder trace", h.Trace)
 		require.Equal(t, "metadata", h.Metadata)
 		tok, _ := held.Token(h.Key)
 		require.Equal(t, tok, h.Token)
 	}
-	without := behind("c")
+	without := blockedBy("c")
 	require.Len(t, without, 1)
 	require.Empty(t, without[0].Trace)
-	require.Equal(t, lacks.Token(), without[0].Token)
+	require.Equal(t, untraced.Token(), without[0].Token)
 
-	var busy *coordinator.LockedError
-	_, err = c.Node(3).Coordinator().TryAcquire(patient(t), b)
-	require.ErrorAs(t, err, &busy)
-	require.Equal(t, "trace of 2", busy.Holders[0].Trace)
-	require.Equal(t, "metadata", busy.Holders[0].Metadata)
-	require.Equal(t, "trace of 2", inspect(t, c.Node(3), a).Holder.Trace)
+	var locked *coordinator.LockedError
+	_, err = c.Node(3).Coordinator().TryAcquire(harness.Context(t), b)
+	require.ErrorAs(t, err, &locked)
+	require.Equal(t, "holder trace", locked.Holders[0].Trace)
+	require.Equal(t, "metadata", locked.Holders[0].Metadata)
+	require.Equal(t, "holder trace", c.Node(3).Inspect(t, a).Holder.Trace)
+}
+
+// Regression test: log replay starts before Open returns, and used to panic
+// because event dispatch was not yet initialized.
+func TestObserver_LogReplayDuringOpen(t *testing.T) {
+	t.Parallel()
+	const groups = 32 // the first groups replay while the last ones open
+	cfg := coordinator.Config{Dir: t.TempDir(), Groups: groups, Observers: []coordinator.Observer{propagator{}}}
+	store := vfs.NewCrashableMem()
+	open := func() *coordinator.Coordinator {
+		c, err := coordinator.Open(hooks.With(harness.Context(t), hooks.Env{StoreFS: store}), cfg)
+		require.NoError(t, err)
+		require.NoError(t, c.WaitReady(harness.Context(t)))
+		return c
+	}
+	c := open()
+	for i := range 4 * groups {
+		lease, err := c.Acquire(harness.Context(t), fmt.Sprintf("key %d", i))
+		require.NoError(t, err)
+		harness.Release(t, lease)
+	}
+	applied := c.Status().Groups[0].AppliedIndex
+	crashed := store.CrashClone(vfs.CrashCloneCfg{})
+	require.NoError(t, c.Close())
+
+	store = crashed
+	c = open()
+	defer func() { require.NoError(t, c.Close()) }()
+	require.Greater(t, c.Status().Groups[0].AppliedIndex, applied)
+}
+
+// The logs, metrics and tracing packages test their output in detail. This test
+// connects them to a real node.
+func TestObserver_BuiltInObservers(t *testing.T) {
+	t.Parallel()
+	var output testutil.Buffer
+	m, spans := metrics.New(), tracetest.NewSpanRecorder()
+	registry := prometheus.NewPedanticRegistry()
+	registry.MustRegister(m)
+	_, n := setup(t, 1, harness.StableLeaders(), locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
+		cfg.Observers = []coordinator.Observer{
+			m,
+			logs.New(slog.New(slog.NewTextHandler(&output, nil)), logs.Options{}),
+			tracing.New(sdktrace.NewTracerProvider(sdktrace.WithSpanProcessor(spans)), tracing.Options{}),
+		}
+	}))
+	lease := n.Acquire(t, "key")
+	n.Clock().Advance(harness.TTL)
+	require.False(t, lease.Held())
+	n.Close() // flushes the events
+
+	require.Contains(t, output.String(), "to=lost")
+	var names []string
+	for _, span := range spans.Ended() {
+		names = append(names, span.Name())
+	}
+	require.Subset(t, names, []string{"palisade.acquire", "palisade.hold"})
+	families, err := registry.Gather()
+	require.NoError(t, err)
+	counters := make(map[string]float64)
+	for _, family := range families {
+		for _, metric := range family.GetMetric() {
+			counters[family.GetName()] += metric.GetCounter().GetValue()
+		}
+	}
+	require.EqualValues(t, 1, counters["palisade_leases_lost_total"])
 }

@@ -9,236 +9,167 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 )
 
-func TestWithRequestID(t *testing.T) {
+func TestRequestID(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 1)
-	n := c.Node(1)
-	node := n.Coordinator()
+	c, n := setup(t, 1)
+	co := n.Coordinator()
 	id := coordinator.WithRequestID("id")
-	t.Run("ASecondAcquireJoinsOneThatWaits", func(t *testing.T) {
-		holder := acquire(t, n, "key")
-		one := ask(t, n, "key", id)
-		awaitLine(t, c, n, "key", 1)
-		two := ask(t, n, "key", id)
-		three := ask(t, n, "key", coordinator.WithRequestID("another"))
-		awaitLine(t, c, n, "key", 2)
-		release(t, holder)
-		first, second := one.granted(), two.granted()
+	t.Run("joins an existing request", func(t *testing.T) {
+		holder := n.Acquire(t, "key")
+		one := n.StartAcquire(t, "key", id)
+		n.WaitQueueLen(t, "key", 1)
+		two := n.StartAcquire(t, "key", id)
+		three := n.StartAcquire(t, "key", coordinator.WithRequestID("another"))
+		n.WaitQueueLen(t, "key", 2)
+		harness.Release(t, holder)
+		first, second := one.Lease(), two.Lease()
 		require.Equal(t, first.Token(), second.Token())
-		three.waits()
+		three.RequireBlocked()
 
-		joined := acquire(t, n, "key", id) // one that holds is joined too
+		joined := n.Acquire(t, "key", id) // a granted request can be joined too
 		require.Equal(t, first.Token(), joined.Token())
-		release(t, second)
+		harness.Release(t, second)
 		for _, l := range []*coordinator.Lease{first, second, joined} {
-			require.ErrorIs(t, l.Err(), coordinator.ErrReleased, "a release ends it for all")
-			require.NoError(t, l.Release(patient(t)))
+			require.ErrorIs(t, l.Err(), coordinator.ErrReleased)
+			require.NoError(t, l.Release(harness.Context(t)))
 		}
-		release(t, three.granted())
-		awaitNothingLeft(t, c)
+		harness.Release(t, three.Lease())
+		c.WaitIdle(t)
 	})
-	t.Run("SeveralKeysAreJoinedToo", func(t *testing.T) {
-		one, err := node.AcquireAll(patient(t), []string{"b", "a"}, id)
+	t.Run("joins a lease set", func(t *testing.T) {
+		one, err := co.AcquireAll(harness.Context(t), []string{"b", "a"}, id)
 		require.NoError(t, err)
-		two, err := node.AcquireAll(patient(t), []string{"a", "b", "a"}, id)
+		two, err := co.AcquireAll(harness.Context(t), []string{"a", "b", "a"}, id)
 		require.NoError(t, err)
-		require.NoError(t, one.Release(patient(t)))
+		require.NoError(t, one.Release(harness.Context(t)))
 		require.ErrorIs(t, two.Err(), coordinator.ErrReleased)
 	})
-	t.Run("OtherTermsUnderTheSameIDAreRefused", func(t *testing.T) {
-		lease := acquire(t, n, "key", id)
-		before := batches(n)
+	t.Run("rejects different parameters", func(t *testing.T) {
+		lease := n.Acquire(t, "key", id)
+		before := n.Status().Batches
 		for _, call := range []func() error{
-			func() error { _, err := node.Acquire(patient(t), "other", id); return err },
-			func() error { _, err := node.AcquireAll(patient(t), []string{"key", "other"}, id); return err },
-			func() error { _, err := node.Acquire(patient(t), "key", id, coordinator.WithTTL(longer)); return err },
-			func() error { _, err := node.Acquire(patient(t), "key", id, coordinator.WithMaxHold(long)); return err },
+			func() error { _, err := co.Acquire(harness.Context(t), "other", id); return err },
+			func() error { _, err := co.AcquireAll(harness.Context(t), []string{"key", "other"}, id); return err },
+			func() error {
+				_, err := co.Acquire(harness.Context(t), "key", id, coordinator.WithTTL(harness.LongTTL))
+				return err
+			},
+			func() error {
+				_, err := co.Acquire(harness.Context(t), "key", id, coordinator.WithMaxHold(harness.TTL))
+				return err
+			},
 		} {
 			err := call()
 			require.ErrorIs(t, err, coordinator.ErrInvalid)
 			require.ErrorContains(t, err, `"id"`)
-			require.Equal(t, coordinator.OutcomeNotApplied, outcomeOf(t, err))
+			require.Equal(t, coordinator.OutcomeNotApplied, harness.Outcome(t, err))
 		}
-		require.Equal(t, before, batches(n))
-		release(t, lease)
+		require.Equal(t, before, n.Status().Batches)
+		harness.Release(t, lease)
 	})
-	t.Run("ItIsWithdrawnWhenTheLastCallerHasLeft", func(t *testing.T) {
-		holder := acquire(t, n, "key")
-		one, two := ask(t, n, "key", id), ask(t, n, "key", id)
-		awaitLine(t, c, n, "key", 1)
-		one.leave()
-		require.ErrorIs(t, one.failed(), context.Canceled)
-		require.Len(t, inspect(t, n, "key").Waiters, 1)
-		two.waits()
-		two.leave()
-		require.ErrorIs(t, two.failed(), context.Canceled)
-		awaitLine(t, c, n, "key", 0)
-		release(t, holder)
-		awaitNothingLeft(t, c)
+	t.Run("withdrawn when the last caller cancels", func(t *testing.T) {
+		holder := n.Acquire(t, "key")
+		one, two := n.StartAcquire(t, "key", id), n.StartAcquire(t, "key", id)
+		n.WaitQueueLen(t, "key", 1)
+		one.Cancel()
+		require.ErrorIs(t, one.Err(), context.Canceled)
+		require.Len(t, n.Inspect(t, "key").Waiters, 1)
+		two.RequireBlocked()
+		two.Cancel()
+		require.ErrorIs(t, two.Err(), context.Canceled)
+		n.WaitQueueLen(t, "key", 0)
+		harness.Release(t, holder)
+		c.WaitIdle(t)
 	})
-	t.Run("OneThatIsGivenBackIsNotJoined", func(t *testing.T) {
-		first := acquire(t, n, "key", id)
-		ended, cancel := context.WithCancel(patient(t))
+	t.Run("does not join a released request", func(t *testing.T) {
+		first := n.Acquire(t, "key", id)
+		ended, cancel := context.WithCancel(harness.Context(t))
 		cancel()
-		_ = first.Release(ended) // it goes on in the background
-		second := acquire(t, n, "key", id)
+		_ = first.Release(ended) // continues in the background
+		second := n.Acquire(t, "key", id)
 		require.Greater(t, second.Token(), first.Token())
-		release(t, second)
+		harness.Release(t, second)
 	})
-	t.Run("ATryDoesNotWaitForOneInLine", func(t *testing.T) {
-		holder := acquire(t, n, "key")
-		one := ask(t, n, "key", id)
-		awaitLine(t, c, n, "key", 1)
-		_, err := try(t, n, "key", id)
+	t.Run("TryAcquire does not join a queued request", func(t *testing.T) {
+		holder := n.Acquire(t, "key")
+		one := n.StartAcquire(t, "key", id)
+		n.WaitQueueLen(t, "key", 1)
+		_, err := n.TryAcquire(t, "key", id)
 		require.ErrorIs(t, err, coordinator.ErrLocked)
-		one.waits()
-		release(t, holder)
-		lease := one.granted()
-		same, err := try(t, n, "key", id)
+		one.RequireBlocked()
+		harness.Release(t, holder)
+		lease := one.Lease()
+		same, err := n.TryAcquire(t, "key", id)
 		require.NoError(t, err)
 		require.Equal(t, lease.Token(), same.Token())
-		release(t, lease)
+		harness.Release(t, lease)
 	})
-	t.Run("AnAcquireDoesNotShareTheFateOfATry", func(t *testing.T) {
-		holder := acquire(t, n, "key")
+	t.Run("Acquire survives a concurrent TryAcquire", func(t *testing.T) {
+		holder := n.Acquire(t, "key")
 		for range 20 {
 			tried := make(chan error, 1)
 			go func() {
-				_, err := node.TryAcquire(patient(t), "key", id)
+				_, err := co.TryAcquire(harness.Context(t), "key", id)
 				tried <- err
 			}()
-			waiter := ask(t, n, "key", id)
-			if err := <-tried; err != nil && !errors.Is(err, coordinator.ErrUnavailable) { // by a busy machine
+			waiter := n.StartAcquire(t, "key", id)
+			if err := <-tried; err != nil && !errors.Is(err, coordinator.ErrUnavailable) { // possible under CPU load
 				require.ErrorIs(t, err, coordinator.ErrLocked)
 			}
-			awaitLine(t, c, n, "key", 1)
-			waiter.leave()
-			require.ErrorIs(t, waiter.failed(), context.Canceled)
+			n.WaitQueueLen(t, "key", 1)
+			waiter.Cancel()
+			require.ErrorIs(t, waiter.Err(), context.Canceled)
 		}
-		release(t, holder)
-		awaitNothingLeft(t, c)
+		harness.Release(t, holder)
+		c.WaitIdle(t)
 	})
-	t.Run("OthersAreShownTheID", func(t *testing.T) {
-		lease := acquire(t, n, "key", id)
-		waiter := ask(t, n, "key", coordinator.WithRequestID("next"), coordinator.WithMetadata("of the night"))
-		awaitLine(t, c, n, "key", 1)
-		info := inspect(t, n, "key")
+	t.Run("visible in Inspect", func(t *testing.T) {
+		lease := n.Acquire(t, "key", id)
+		waiter := n.StartAcquire(t, "key", coordinator.WithRequestID("next"), coordinator.WithMetadata("nightly"))
+		n.WaitQueueLen(t, "key", 1)
+		info := n.Inspect(t, "key")
 		require.Equal(t, "id", info.Holder.RequestID)
 		require.Equal(t, "next", info.Waiters[0].RequestID)
-		require.Equal(t, "of the night", info.Waiters[0].Metadata)
-		release(t, lease)
-		release(t, waiter.granted())
+		require.Equal(t, "nightly", info.Waiters[0].Metadata)
+		harness.Release(t, lease)
+		harness.Release(t, waiter.Lease())
 	})
 }
 
-func TestResolve(t *testing.T) {
+func TestRequestID_DeadlockIsDetectedPerCaller(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3)
-	ctx := patient(t)
-	n := c.Node(1)
-	resolve := func(id string) coordinator.RequestInfo {
-		t.Helper()
-		return resolve(t, n, "key", id)
-	}
-	before := batches(n)
-	require.Equal(t, coordinator.RequestInfo{State: coordinator.RequestAbsent}, resolve("id"))
-	require.Greater(t, batches(n), before, "an empty batch makes it stay true")
+	_, n := setup(t, 1)
+	co := n.Coordinator()
+	held := n.Acquire(t, "key")
+	waiter := n.StartAcquire(t, "key", coordinator.WithRequestID("id"))
+	n.WaitQueueLen(t, "key", 1)
+	_, err := co.Acquire(held.Context(), "key", coordinator.WithRequestID("id"))
+	require.ErrorIs(t, err, coordinator.ErrWouldDeadlock)
+	harness.Release(t, held)
+	harness.Release(t, waiter.Lease())
 
-	lease := acquire(t, n, "key", coordinator.WithRequestID("id"))
-	require.Equal(t, coordinator.RequestInfo{State: coordinator.RequestHeld, Token: lease.Token()}, resolve("id"))
-	waiter := ask(t, n, "key", coordinator.WithRequestID("next"))
-	awaitLine(t, c, n, "key", 1)
-	require.Equal(t, coordinator.RequestPending, resolve("next").State)
-	other, err := answered(t, func(ctx context.Context) (coordinator.RequestInfo, error) {
-		return c.Node(2).Coordinator().LookupRequest(ctx, "key", "id")
-	})
+	// Joining a granted request does not wait, so it cannot deadlock.
+	lease := n.Acquire(t, "key", coordinator.WithRequestID("again"))
+	joined, err := co.Acquire(lease.Context(), "key", coordinator.WithRequestID("again"))
 	require.NoError(t, err)
-	require.Equal(t, coordinator.RequestAbsent, other.State, "another node has nothing under the id")
-
-	t.Run("WhatIsBeingWithdrawnIsPending", func(t *testing.T) {
-		c.Isolate(1)
-		waiter.leave()
-		require.ErrorIs(t, waiter.failed(), context.Canceled)
-		require.Equal(t, coordinator.RequestPending, resolve("next").State)
-		_, err := n.Coordinator().LookupRequest(ctx, "key", "id")
-		require.ErrorIs(t, err, coordinator.ErrUnavailable, "without a quorum there is no answer")
-		awaitCut(t, c, 1)
-		c.Heal()
-		require.NoError(t, c.Await(ctx, "the withdrawal", func() bool { return resolve("next").State == coordinator.RequestAbsent }))
-	})
-	t.Run("WhatAnEarlierStartLeftIsAbsent", func(t *testing.T) {
-		n.Kill()
-		n.Restart()
-		require.NoError(t, c.WaitReady(ctx))
-		require.Equal(t, coordinator.RequestAbsent, resolve("id").State)
-	})
-	t.Run("AReleasedOneIsAbsent", func(t *testing.T) {
-		for range 20 {
-			lease := acquire(t, n, "key", coordinator.WithRequestID("third"))
-			require.Equal(t, coordinator.RequestHeld, resolve("third").State)
-			release(t, lease)
-			require.Equal(t, coordinator.RequestAbsent, resolve("third").State)
-		}
-	})
-}
-
-// Whoever has released a request knows that it is over: the node must not
-// take longer to see it.
-func TestAReleasedRequestIsNeverPending(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 1)
-	ctx := patient(t)
-	node := c.Node(1).Coordinator()
-	for range 300 {
-		lease, err := node.Acquire(ctx, "key", coordinator.WithRequestID("id"))
-		require.NoError(t, err)
-		require.NoError(t, lease.Release(ctx))
-		require.Equal(t, coordinator.RequestAbsent, resolve(t, c.Node(1), "key", "id").State)
-	}
-}
-
-func TestAWaitForOneselfIsJudgedByEachCallersOwnContext(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 1)
-	node := c.Node(1).Coordinator()
-	held := acquire(t, c.Node(1), "key")
-	waiting := make(chan error, 1)
-	go func() {
-		lease, err := node.Acquire(patient(t), "key", coordinator.WithRequestID("id"))
-		if err == nil {
-			err = lease.Release(patient(t))
-		}
-		waiting <- err
-	}()
-	require.NoError(t, c.Await(patient(t), "the request to be in line", func() bool {
-		info, err := node.Inspect(patient(t), "key")
-		return err == nil && len(info.Waiters) == 1
-	}))
-	_, err := node.Acquire(held.Context(), "key", coordinator.WithRequestID("id"))
-	require.ErrorIs(t, err, coordinator.ErrWouldDeadlock, "whoever holds the key would wait for itself")
-	release(t, held)
-	require.NoError(t, <-waiting, "whoever holds nothing goes on")
-
-	lease := acquire(t, c.Node(1), "key", coordinator.WithRequestID("again"))
-	joined, err := node.Acquire(lease.Context(), "key", coordinator.WithRequestID("again"))
-	require.NoError(t, err, "what is owned is joined without a wait")
 	require.Equal(t, lease.Token(), joined.Token())
-	release(t, lease)
+	harness.Release(t, lease)
 }
 
-// A Release ends the lease for all who joined; whoever gets its answer after
-// that must not be handed a lease that has ended.
-func TestAJoinedLeaseIsHeldWhenItIsHandedOut(t *testing.T) {
+// Regression test: Acquire returned a shared lease that another caller had
+// already released.
+func TestRequestID_DoesNotReturnReleasedLease(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 1)
-	node := c.Node(1).Coordinator()
-	ctx := patient(t)
+	_, n := setup(t, 1)
+	co := n.Coordinator()
+	ctx := harness.Context(t)
 	var ended atomic.Int32
-	parallel(4, func(int) {
+	harness.Parallel(4, func(int) {
 		for range 100 {
-			lease, err := node.Acquire(ctx, "key", coordinator.WithRequestID("id"))
+			lease, err := co.Acquire(ctx, "key", coordinator.WithRequestID("id"))
 			if err != nil {
 				t.Errorf("acquire: %v", err)
 				return
@@ -246,10 +177,10 @@ func TestAJoinedLeaseIsHeldWhenItIsHandedOut(t *testing.T) {
 			if !lease.Held() {
 				ended.Add(1)
 			}
-			_ = lease.Release(ctx) // another caller may have done it
+			_ = lease.Release(ctx)
 		}
 	})
-	// Another caller can release it between the answer and the question; the
-	// old fault handed out an ended lease nearly every time.
+	// Another caller can still release between Acquire and Held, so allow some. The
+	// bug affected nearly every call.
 	require.Less(t, ended.Load(), int32(200))
 }

@@ -2,46 +2,47 @@ package coordinator_test
 
 import (
 	"context"
+	"net/http"
+	"net/http/httptest"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/internal/testutil"
 )
 
-// Each counter of Status moves when that happens which it counts, and by as
-// much.
 func TestStatus(t *testing.T) {
 	t.Parallel()
-	c := newSteadyCluster(t, 3, locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Limits.MaxWaiters = 1 }))
-	ctx := patient(t)
-	n := c.Node(1)
-	node := n.Coordinator()
+	c, n := setup(t, 3, harness.StableLeaders(), locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Limits.MaxWaiters = 1 }))
+	ctx := harness.Context(t)
+	co := n.Coordinator()
 	require.NoError(t, c.MoveLeader(ctx, "key", 2))
-	moves := func(t *testing.T, by uint64, count func(coordinator.Status) uint64, happen func()) {
+	requireDelta := func(t *testing.T, delta uint64, count func(coordinator.Status) uint64, action func()) {
 		t.Helper()
-		before := count(node.Status())
-		happen()
-		require.Equal(t, before+by, count(node.Status()))
+		before := count(co.Status())
+		action()
+		require.Equal(t, before+delta, count(co.Status()))
 	}
-	t.Run("NamesTheNode", func(t *testing.T) {
-		s := node.Status()
+	t.Run("identity", func(t *testing.T) {
+		s := co.Status()
 		require.Equal(t, "locktest", s.Cluster)
 		require.Equal(t, coordinator.NodeID(1), s.NodeID)
 		require.EqualValues(t, 1, s.Incarnation)
 		require.NoError(t, s.Err)
 		n.Restart()
-		node = n.Coordinator()
+		co = n.Coordinator()
 		require.NoError(t, c.WaitReady(ctx))
-		require.EqualValues(t, 2, node.Status().Incarnation)
+		require.EqualValues(t, 2, co.Status().Incarnation)
 	})
-	t.Run("ShowsTheGroups", func(t *testing.T) {
+	t.Run("groups", func(t *testing.T) {
 		require.NoError(t, c.MoveLeader(ctx, "key", 2))
-		lease := acquire(t, n, "key")
-		waiter := ask(t, n, "key")
-		awaitLine(t, c, n, "key", 1)
-		s := node.Status()
+		lease := n.Acquire(t, "key")
+		waiter := n.StartAcquire(t, "key")
+		n.WaitQueueLen(t, "key", 1)
+		s := co.Status()
 		require.Equal(t, 2, s.Requests)
 		require.Len(t, s.Groups, locktest.Groups)
 		g := s.Groups[c.Group("key")-1]
@@ -54,78 +55,79 @@ func TestStatus(t *testing.T) {
 			g.Sessions[i].SinceRenewal = 0
 		}
 		require.Equal(t, []coordinator.SessionStatus{{NodeID: 1, Incarnation: 2}, {NodeID: 2, Incarnation: 1}, {NodeID: 3, Incarnation: 1}}, g.Sessions)
-		release(t, lease)
-		release(t, waiter.granted())
-		awaitNothingLeft(t, c)
+		harness.Release(t, lease)
+		harness.Release(t, waiter.Lease())
+		c.WaitIdle(t)
 	})
-	t.Run("CountsWhatBecameOfAcquires", func(t *testing.T) {
-		moves(t, 1, func(s coordinator.Status) uint64 { return s.Acquired }, func() { release(t, acquire(t, n, "key")) })
-		holder := acquire(t, c.Node(2), "key")
-		moves(t, 1, func(s coordinator.Status) uint64 { return s.Locked }, func() {
-			moves(t, 1, func(s coordinator.Status) uint64 { return s.RejectedLocked }, func() {
-				_, err := node.TryAcquire(ctx, "key")
+	t.Run("acquire results", func(t *testing.T) {
+		requireDelta(t, 1, func(s coordinator.Status) uint64 { return s.Acquired }, func() { harness.Release(t, n.Acquire(t, "key")) })
+		holder := c.Node(2).Acquire(t, "key")
+		requireDelta(t, 1, func(s coordinator.Status) uint64 { return s.Locked }, func() {
+			requireDelta(t, 1, func(s coordinator.Status) uint64 { return s.RejectedLocked }, func() {
+				_, err := co.TryAcquire(ctx, "key")
 				require.ErrorIs(t, err, coordinator.ErrLocked)
 			})
 		})
-		moves(t, 1, func(s coordinator.Status) uint64 { return s.Timeouts }, func() {
-			_, err := node.Acquire(ctx, "key", coordinator.WithWaitTimeout(2*steadyElection))
+		requireDelta(t, 1, func(s coordinator.Status) uint64 { return s.Timeouts }, func() {
+			err := n.AcquireUntilTimeout(t, "key")
 			require.ErrorIs(t, err, context.DeadlineExceeded)
 		})
-		awaitLine(t, c, n, "key", 0)
-		moves(t, 1, func(s coordinator.Status) uint64 { return s.Canceled }, func() {
-			waiter := ask(t, n, "key")
-			awaitLine(t, c, n, "key", 1)
-			moves(t, 1, func(s coordinator.Status) uint64 { return s.QueueFull }, func() {
-				moves(t, 1, func(s coordinator.Status) uint64 { return s.RejectedQueueFull }, func() {
-					_, err := node.Acquire(ctx, "key")
+		n.WaitQueueLen(t, "key", 0)
+		requireDelta(t, 1, func(s coordinator.Status) uint64 { return s.Canceled }, func() {
+			waiter := n.StartAcquire(t, "key")
+			n.WaitQueueLen(t, "key", 1)
+			requireDelta(t, 1, func(s coordinator.Status) uint64 { return s.QueueFull }, func() {
+				requireDelta(t, 1, func(s coordinator.Status) uint64 { return s.RejectedQueueFull }, func() {
+					_, err := co.Acquire(ctx, "key")
 					require.ErrorIs(t, err, coordinator.ErrQueueFull)
 				})
 			})
-			waiter.leave()
-			require.ErrorIs(t, waiter.failed(), context.Canceled)
+			waiter.Cancel()
+			require.ErrorIs(t, waiter.Err(), context.Canceled)
 		})
-		moves(t, 1, func(s coordinator.Status) uint64 { return s.OtherFailures }, func() {
-			lease := acquire(t, n, "mine")
-			_, err := node.Acquire(lease.Context(), "mine")
+		requireDelta(t, 1, func(s coordinator.Status) uint64 { return s.OtherFailures }, func() {
+			lease := n.Acquire(t, "mine")
+			_, err := co.Acquire(lease.Context(), "mine")
 			require.ErrorIs(t, err, coordinator.ErrWouldDeadlock)
-			release(t, lease)
+			harness.Release(t, lease)
 		})
-		release(t, holder)
+		harness.Release(t, holder)
 	})
-	t.Run("CountsLosses", func(t *testing.T) {
-		moves(t, 1, func(s coordinator.Status) uint64 { return s.LostRenewalTimeout }, func() {
-			lease := acquire(t, n, "key")
-			advance(c, long, 1)
+	t.Run("losses", func(t *testing.T) {
+		requireDelta(t, 1, func(s coordinator.Status) uint64 { return s.LostRenewalTimeout }, func() {
+			lease := n.Acquire(t, "key")
+			n.Clock().Advance(harness.TTL)
 			require.False(t, lease.Held())
 		})
-		moves(t, 1, func(s coordinator.Status) uint64 { return s.LostMaxHold }, func() {
-			lease := acquire(t, n, "key", coordinator.WithTTL(2*long), coordinator.WithMaxHold(long))
-			advance(c, long, 1)
+		requireDelta(t, 1, func(s coordinator.Status) uint64 { return s.LostMaxHold }, func() {
+			lease := n.Acquire(t, "key", coordinator.WithTTL(2*harness.TTL), coordinator.WithMaxHold(harness.TTL))
+			n.Clock().Advance(harness.TTL)
 			require.False(t, lease.Held())
 		})
-		awaitNothingLeft(t, c)
+		c.WaitIdle(t)
 		require.NoError(t, c.MoveLeader(ctx, "key", 2))
-		moves(t, 1, func(s coordinator.Status) uint64 { return s.LostExpired }, func() {
-			moves(t, 1, func(s coordinator.Status) uint64 { return s.Expiries }, func() {
-				lease := acquire(t, n, "key")
-				expireAtLeader(t, c, 2, "key", lease.Done())
+		requireDelta(t, 1, func(s coordinator.Status) uint64 { return s.LostExpired }, func() {
+			requireDelta(t, 1, func(s coordinator.Status) uint64 { return s.Expiries }, func() {
+				lease := n.Acquire(t, "key")
+				c.ForceExpiry(t, 2, "key", lease.Done())
 			})
 		})
 	})
-	t.Run("CountsBatchesAndWhatFails", func(t *testing.T) {
-		lease := acquire(t, n, "key")
-		before := node.Status()
-		advance(c, long/2, 1)
-		require.NoError(t, lease.EnsureRemaining(ctx, long*8/10))
-		require.Greater(t, node.Status().Batches, before.Batches)
+	t.Run("batches and failures", func(t *testing.T) {
+		testutil.Integration(t) // waits for three election timeouts
+		lease := n.Acquire(t, "key")
+		before := co.Status()
+		n.Clock().Advance(harness.TTL / 2)
+		require.NoError(t, lease.EnsureRemaining(ctx, harness.TTL*8/10))
+		require.Greater(t, co.Status().Batches, before.Batches)
 
-		before = node.Status()
-		c.Isolate(1)
-		_, err := node.TryAcquire(ctx, "key")
+		before = co.Status()
+		c.Isolate(n.ID())
+		_, err := co.TryAcquire(ctx, "key")
 		require.ErrorIs(t, err, coordinator.ErrUnavailable)
 		c.Heal()
 		require.NoError(t, c.WaitReady(ctx))
-		after := node.Status()
+		after := co.Status()
 		require.Equal(t, before.Unavailable+1, after.Unavailable)
 		require.Greater(t, after.Retries, before.Retries)
 		require.Greater(t, after.RenewFailures, before.RenewFailures)
@@ -134,15 +136,114 @@ func TestStatus(t *testing.T) {
 		leader, err := c.WaitLeader(ctx, "key")
 		require.NoError(t, err)
 		require.NoError(t, c.MoveLeader(ctx, "key", leader%3+1))
-		require.NoError(t, c.Await(ctx, "the node to know the next leader", func() bool {
-			return node.Status().LeaderChanges > after.LeaderChanges
-		}))
+		c.WaitFor(t, func() bool {
+			return co.Status().LeaderChanges > after.LeaderChanges
+		})
 	})
-	t.Run("IsThereAfterClose", func(t *testing.T) {
-		before := node.Status()
+	t.Run("after Close", func(t *testing.T) {
+		before := co.Status()
 		n.Close()
-		after := node.Status()
+		after := co.Status()
 		require.Equal(t, before.Acquired, after.Acquired)
 		require.NoError(t, after.Err)
 	})
+}
+
+// A node needs a quorum once, to catch up after it starts. From then on, Ready
+// and Live ignore the quorum.
+func TestHealth_IgnoresQuorumLoss(t *testing.T) {
+	t.Parallel()
+	c, n := setup(t, 3)
+	ctx := harness.Context(t)
+	for _, member := range c.Nodes() {
+		require.NoError(t, member.Coordinator().Live())
+		c.WaitFor(t, func() bool { return member.Coordinator().Ready() == nil })
+	}
+	for _, member := range c.Nodes() {
+		member.Kill()
+	}
+
+	n.Restart()
+	co := n.Coordinator()
+	err := co.Ready()
+	require.ErrorIs(t, err, coordinator.ErrUnavailable)
+	require.ErrorContains(t, err, "group 1")
+	require.Equal(t, coordinator.OutcomeNotApplied, harness.Outcome(t, err))
+	require.NoError(t, co.Live())
+
+	c.Node(2).Restart()
+	c.WaitFor(t, func() bool { return co.Ready() == nil })
+
+	c.Node(2).Kill()
+	_, err = co.TryAcquire(ctx, "key")
+	require.ErrorIs(t, err, coordinator.ErrUnavailable)
+	require.NoError(t, co.Ready())
+	require.NoError(t, co.Live())
+}
+
+func TestHealth_ReadyOnlyAfterCatchingUp(t *testing.T) {
+	t.Parallel()
+	c, n := setup(t, 3)
+	n.Kill()
+	c.Node(2).Acquire(t, "key")
+	c.Isolate(n.ID())
+	n.Restart()
+	co := n.Coordinator()
+	c.WaitFor(t, func() bool { return co.Status().Retries > 0 })
+	require.ErrorIs(t, co.Ready(), coordinator.ErrUnavailable)
+	require.Zero(t, n.GroupStatus("key").Leases)
+	c.Heal()
+	c.WaitFor(t, func() bool { return co.Ready() == nil })
+	require.Equal(t, 1, n.GroupStatus("key").Leases)
+}
+
+func TestHealth_DuringShutdown(t *testing.T) {
+	t.Parallel()
+	c, n := setup(t, 1)
+	ctx := harness.Context(t)
+	co := n.Coordinator()
+	c.WaitFor(t, func() bool { return co.Ready() == nil })
+	lease := n.Acquire(t, "key")
+	canceled, cancel := context.WithCancel(ctx)
+	cancel()
+	require.ErrorIs(t, co.Shutdown(canceled), context.Canceled)
+	require.ErrorIs(t, co.Ready(), coordinator.ErrClosed)
+	require.True(t, lease.Held())
+	require.NoError(t, co.Live())
+	harness.Release(t, lease)
+	n.Close()
+	require.ErrorIs(t, co.Ready(), coordinator.ErrClosed)
+	require.NoError(t, co.Live())
+}
+
+func TestHealth_Handlers(t *testing.T) {
+	t.Parallel()
+	c, n := setup(t, 1)
+	co := n.Coordinator()
+	c.WaitFor(t, func() bool { return co.Ready() == nil })
+	handlers := map[string]http.Handler{"Live": co.LiveHandler(), "Ready": co.ReadyHandler()}
+	serve := func(name, method string) *httptest.ResponseRecorder {
+		resp := httptest.NewRecorder()
+		handlers[name].ServeHTTP(resp, httptest.NewRequest(method, "/any/path", nil))
+		return resp
+	}
+	for name := range handlers {
+		for _, method := range []string{http.MethodGet, http.MethodHead} {
+			resp := serve(name, method)
+			require.Equal(t, http.StatusOK, resp.Code, "%s %s", method, name)
+			require.Equal(t, "text/plain; charset=utf-8", resp.Header().Get("Content-Type"))
+			require.Equal(t, "ok\n", resp.Body.String()) // a real server omits the body for HEAD
+		}
+		for _, method := range []string{http.MethodPost, http.MethodPut, http.MethodDelete, http.MethodOptions, "get"} {
+			resp := serve(name, method)
+			require.Equal(t, http.StatusMethodNotAllowed, resp.Code, "%s %s", method, name)
+			require.Equal(t, "GET, HEAD", resp.Header().Get("Allow"))
+		}
+	}
+	n.Close()
+	resp := serve("Ready", http.MethodGet)
+	require.Equal(t, http.StatusServiceUnavailable, resp.Code)
+	require.Equal(t, co.Ready().Error()+"\n", resp.Body.String())
+	require.Equal(t, "text/plain; charset=utf-8", resp.Header().Get("Content-Type"))
+	require.Equal(t, http.StatusOK, serve("Live", http.MethodGet).Code)
 }

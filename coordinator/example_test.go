@@ -1,0 +1,392 @@
+package coordinator_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log"
+	"log/slog"
+	"os"
+	"os/signal"
+	"syscall"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/transport"
+)
+
+// The context passed to Acquire bounds only the wait. The lease is renewed in the
+// background until it is released or lost.
+func ExampleCoordinator_Acquire() {
+	dir, err := os.MkdirTemp("", "palisade")
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer os.RemoveAll(dir)
+	c, err := coordinator.Open(context.Background(), coordinator.Config{Dir: dir})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer c.Close()
+
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	lease, err := c.Acquire(ctx, "invoice-export", coordinator.WithTTL(5*time.Second))
+	if err != nil {
+		log.Fatal(err)
+	}
+	cancel() // does not affect the lease
+	fmt.Println("held:", lease.Held())
+
+	// Locks are not reentrant: a second Acquire waits like any other.
+	_, err = c.Acquire(context.Background(), "invoice-export", coordinator.WithWaitTimeout(50*time.Millisecond))
+	fmt.Println("timed out:", errors.Is(err, context.DeadlineExceeded))
+
+	if err := lease.Release(context.Background()); err != nil {
+		log.Fatal(err)
+	}
+	<-lease.Done()
+	fmt.Println("held:", lease.Held())
+	fmt.Println("cause:", context.Cause(lease.Context()))
+	// Output:
+	// held: true
+	// timed out: true
+	// held: false
+	// cause: lease released
+}
+
+// TryAcquire fails instead of waiting for a held key. The error identifies the
+// holder.
+func ExampleCoordinator_TryAcquire() {
+	ctx := context.Background()
+	dir, err := os.MkdirTemp("", "palisade")
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer os.RemoveAll(dir)
+	c, err := coordinator.Open(ctx, coordinator.Config{Dir: dir})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer c.Close()
+
+	lease, err := c.TryAcquire(ctx, "nightly", coordinator.WithMetadata("May export"))
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer lease.Release(ctx)
+
+	_, err = c.TryAcquire(ctx, "nightly")
+	fmt.Println("locked:", errors.Is(err, coordinator.ErrLocked))
+	var locked *coordinator.LockedError
+	if errors.As(err, &locked) {
+		for _, holder := range locked.Holders {
+			fmt.Printf("%s is held by node %d: %s\n", holder.Key, holder.Node, holder.Metadata)
+		}
+	}
+	// Output:
+	// locked: true
+	// nightly is held by node 1: May export
+}
+
+// AcquireAll acquires all keys or none. The keys can be listed in any order
+// without risk of deadlock.
+func ExampleCoordinator_AcquireAll() {
+	ctx := context.Background()
+	dir, err := os.MkdirTemp("", "palisade")
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer os.RemoveAll(dir)
+	c, err := coordinator.Open(ctx, coordinator.Config{Dir: dir})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer c.Close()
+
+	set, err := c.AcquireAll(ctx, []string{"account/bob", "account/alice"})
+	if err != nil {
+		log.Fatal(err)
+	}
+	for _, key := range set.Keys() {
+		fence, ok := set.Token(key)
+		fmt.Println(key, ok, fence.Valid())
+	}
+
+	// Alice's account is locked, so this call acquires neither key.
+	_, err = c.TryAcquireAll(ctx, []string{"account/carol", "account/alice"})
+	fmt.Println("locked:", errors.Is(err, coordinator.ErrLocked))
+
+	if err := set.Release(ctx); err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println("held:", set.Held())
+	// Output:
+	// account/alice true true
+	// account/bob true true
+	// locked: true
+	// held: false
+}
+
+// Do holds a lock while a function runs, and releases it when the function
+// returns or panics. The function's context is canceled if the lease is lost.
+func ExampleCoordinator_Do() {
+	ctx := context.Background()
+	dir, err := os.MkdirTemp("", "palisade")
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer os.RemoveAll(dir)
+	c, err := coordinator.Open(ctx, coordinator.Config{Dir: dir})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer c.Close()
+
+	err = c.Do(ctx, "compaction", func(ctx context.Context, lease *coordinator.Lease) error {
+		fmt.Println("inside:", lease.Held(), ctx.Err())
+		// The context records the held key, so a nested Acquire fails instead of blocking
+		// forever.
+		_, err := c.Acquire(ctx, "compaction")
+		fmt.Println("would deadlock:", errors.Is(err, coordinator.ErrWouldDeadlock))
+		return errors.New("nothing to compact")
+	})
+	fmt.Println("Do returns:", err)
+
+	info, err := c.Inspect(ctx, "compaction")
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println("free:", info.Holder == nil)
+	// Output:
+	// inside: true <nil>
+	// would deadlock: true
+	// Do returns: nothing to compact
+	// free: true
+}
+
+// A paused process can write after its lease has ended. A guard at the resource
+// rejects that write, because it has already seen a greater fencing token.
+func ExampleLease_Token() {
+	ctx := context.Background()
+	dir, err := os.MkdirTemp("", "palisade")
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer os.RemoveAll(dir)
+	c, err := coordinator.Open(ctx, coordinator.Config{Dir: dir})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer c.Close()
+
+	guard := token.NewGuard() // runs next to the protected resource
+	document := ""
+	write := func(text string, fence token.Token) error {
+		return guard.Do("document", fence, func() error {
+			document = text
+			return nil
+		})
+	}
+	paused, err := c.Acquire(ctx, "document")
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println("first holder:", write("draft", paused.Token()))
+	if err := paused.Release(ctx); err != nil { // an expiry has the same effect
+		log.Fatal(err)
+	}
+	next, err := c.Acquire(ctx, "document")
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer next.Release(ctx)
+	fmt.Println("next holder:", write("final", next.Token()))
+
+	err = write("draft, continued", paused.Token())
+	fmt.Println("late write is stale:", errors.Is(err, token.ErrStale))
+	fmt.Println("document:", document)
+	// Output:
+	// first holder: <nil>
+	// next holder: <nil>
+	// late write is stale: true
+	// document: final
+}
+
+// Calls on one node that use the same request ID share a lease. LookupRequest
+// reports the state of such a request, for example after a timeout.
+func ExampleCoordinator_LookupRequest() {
+	ctx := context.Background()
+	dir, err := os.MkdirTemp("", "palisade")
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer os.RemoveAll(dir)
+	c, err := coordinator.Open(ctx, coordinator.Config{Dir: dir})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer c.Close()
+
+	const key, id = "order/4711", "payment-of-order-4711"
+	first, err := c.Acquire(ctx, key, coordinator.WithRequestID(id))
+	if err != nil {
+		log.Fatal(err)
+	}
+	second, err := c.Acquire(ctx, key, coordinator.WithRequestID(id))
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println("same lease:", first.Token() == second.Token())
+
+	info, err := c.LookupRequest(ctx, key, id)
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println(info.State, info.Token == first.Token())
+
+	// An absent request cannot be granted later by a delayed message.
+	info, err = c.LookupRequest(ctx, key, "refund-of-order-4711")
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println(info.State)
+
+	// Release ends the lease for both callers.
+	if err := first.Release(ctx); err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println(second.Held())
+	// Output:
+	// same lease: true
+	// held true
+	// absent
+	// false
+}
+
+// This example shuts down gracefully on SIGTERM:
+//
+//  1. The signal stops new work. Work in progress finishes and releases its lease.
+//  2. Shutdown makes ReadyHandler return 503, fails queued requests and waits
+//     for the remaining holders.
+//  3. If that takes too long, Close ends the remaining leases so that other
+//     nodes need not wait for them to expire.
+//
+// On Kubernetes, allow enough time for all three steps:
+//
+//	terminationGracePeriodSeconds > preStop + longest hold + Config.MaxCloseDuration()
+func ExampleCoordinator_Shutdown() {
+	const longestHold = 20 * time.Second
+	stop, cancel := signal.NotifyContext(context.Background(), syscall.SIGTERM, os.Interrupt)
+	defer cancel()
+	dir, err := os.MkdirTemp("", "palisade")
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer os.RemoveAll(dir)
+	c, err := coordinator.Open(stop, coordinator.Config{Dir: dir})
+	if err != nil {
+		log.Fatal(err)
+	}
+	started, finished := make(chan struct{}), make(chan struct{})
+	go func() {
+		defer close(finished)
+		lease, err := c.Acquire(stop, "invoice-export") // the signal cancels the wait
+		if err != nil {
+			return
+		}
+		close(started)
+		for stop.Err() == nil && lease.Held() {
+			exportOne(lease.Context()) // the signal does not interrupt a step
+		}
+		fmt.Println("released:", lease.Release(context.Background()))
+	}()
+
+	<-started
+	terminate() // simulates Kubernetes
+	<-stop.Done()
+	shutdownCtx, cancelShutdown := context.WithTimeout(context.Background(), longestHold)
+	defer cancelShutdown()
+	err = c.Shutdown(shutdownCtx)
+	if errors.Is(err, context.DeadlineExceeded) {
+		err = errors.Join(err, c.Close())
+	}
+	<-finished
+	fmt.Println("shut down:", err)
+	// Output:
+	// released: <nil>
+	// shut down: <nil>
+}
+
+// exportOne simulates one step of the work.
+func exportOne(ctx context.Context) {
+	timer := time.NewTimer(10 * time.Millisecond)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+	case <-ctx.Done(): // lease lost
+	}
+}
+
+func terminate() {
+	if err := syscall.Kill(os.Getpid(), syscall.SIGTERM); err != nil {
+		log.Fatal(err)
+	}
+}
+
+// This example runs one member of a three-node cluster. Every machine runs the
+// same program with its own NodeID and certificate.
+func Example_cluster() {
+	stop, cancel := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer cancel()
+	c, err := coordinator.Open(stop, coordinator.Config{
+		Dir: "/var/lib/billing/locks", Cluster: "billing", NodeID: 1,
+		Peers: map[coordinator.NodeID]string{
+			1: "app-1.internal:7400", 2: "app-2.internal:7400", 3: "app-3.internal:7400",
+		},
+		TLS:    transport.TLS{CAFile: "ca.pem", CertFile: "app-1.pem", KeyFile: "app-1.key"},
+		Logger: slog.Default(),
+	})
+	if err != nil {
+		log.Fatal(err)
+	}
+	if err := c.WaitReady(stop); err != nil {
+		log.Print(err) // not fatal: Acquire also waits for a quorum
+	}
+	if err := exportEveryMinute(stop, c); err != nil {
+		log.Print(err)
+	}
+	// stop may already be canceled, so Shutdown needs a new context.
+	shutdownCtx, cancelShutdown := context.WithTimeout(context.Background(), 30*time.Second)
+	defer cancelShutdown()
+	if err := c.Shutdown(shutdownCtx); err != nil {
+		log.Print(err, c.Close())
+	}
+}
+
+// exportEveryMinute runs export under a lock until ctx is canceled or a permanent
+// error occurs.
+func exportEveryMinute(ctx context.Context, c *coordinator.Coordinator) error {
+	ticker := time.NewTicker(time.Minute)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ticker.C:
+		case <-ctx.Done():
+			return nil
+		}
+		err := c.Do(ctx, "invoice-export", export, coordinator.WithMaxHold(10*time.Minute))
+		switch {
+		case err == nil || ctx.Err() != nil:
+		case errors.Is(err, coordinator.ErrClosed), errors.Is(err, coordinator.ErrInvalid):
+			return err
+		default:
+			log.Print(err) // retry on the next tick
+		}
+	}
+}
+
+// export represents the application's job. A lock serializes jobs but does not
+// deduplicate them, so a real job first checks whether there is work left. It
+// passes the lease's token with every write.
+func export(context.Context, *coordinator.Lease) error { return nil }

@@ -1,0 +1,222 @@
+package harness
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/locktest"
+)
+
+// Cluster is a locktest.Cluster with test helpers.
+type Cluster struct{ *locktest.Cluster }
+
+// New starts a cluster whose default lease TTL is TTL.
+func New(t testing.TB, nodes int, opts ...locktest.Option) *Cluster {
+	t.Helper()
+	withTTL := locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.TTL = TTL })
+	return &Cluster{locktest.New(t, nodes, append([]locktest.Option{withTTL}, opts...)...)}
+}
+
+// StableLeaders selects StableElectionTimeout. Use it if an unplanned election
+// would break the test, for example because the test counts log entries or
+// partitions a particular leader.
+func StableLeaders() locktest.Option {
+	return locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.ElectionTimeout = StableElectionTimeout })
+}
+
+// Node returns the node with the given ID, starting at 1.
+func (c *Cluster) Node(id int) *Node { return &Node{c.Cluster.Node(id), c} }
+
+// Nodes returns all nodes in order of ID.
+func (c *Cluster) Nodes() (nodes []*Node) {
+	for _, n := range c.Cluster.Nodes() {
+		nodes = append(nodes, &Node{n, c})
+	}
+	return nodes
+}
+
+// WaitFor waits until cond returns true.
+func (c *Cluster) WaitFor(t testing.TB, cond func() bool) {
+	t.Helper()
+	require.NoError(t, c.Await(Context(t), "condition", cond))
+}
+
+// WaitIdle waits until no running node has an open request and the requests of
+// previous incarnations have been swept. It then asserts that the replicas agree
+// and contain no lease, waiter or key.
+func (c *Cluster) WaitIdle(t testing.TB) {
+	t.Helper()
+	running := slices.DeleteFunc(c.Nodes(), func(n *Node) bool { return !n.Running() })
+	hasOrphans := func(g coordinator.GroupStatus) bool { return g.Leases+g.Waiters > 0 }
+	c.WaitFor(t, func() bool {
+		return !slices.ContainsFunc(running, func(n *Node) bool {
+			s := n.Status()
+			return s.Requests > 0 || !Registered(s) || slices.ContainsFunc(s.Groups, hasOrphans)
+		})
+	})
+	require.NoError(t, c.WaitEqualDumps(Context(t)))
+	for _, n := range running {
+		for _, g := range n.Coordinator().Status().Groups {
+			require.Zero(t, g.Leases, "leases of group %d on node %d", g.Group, n.ID())
+			require.Zero(t, g.Waiters, "waiters of group %d on node %d", g.Group, n.ID())
+			require.Zero(t, g.Keys, "keys of group %d on node %d", g.Group, n.ID())
+		}
+	}
+}
+
+// MoveAllLeaders makes node the leader of every group and waits until its status
+// shows that.
+func (c *Cluster) MoveAllLeaders(t testing.TB, node int) {
+	t.Helper()
+	for group := 1; group <= locktest.Groups; group++ {
+		require.NoError(t, c.MoveLeader(Context(t), c.KeyIn(group, "key"), node))
+	}
+	c.WaitFor(t, func() bool {
+		for _, g := range c.Node(node).Coordinator().Status().Groups {
+			if int(g.Leader) != node {
+				return false
+			}
+		}
+		return true
+	})
+}
+
+// WaitOtherLeader waits until a node other than old leads the key's group.
+func (c *Cluster) WaitOtherLeader(t testing.TB, key string, old int) {
+	t.Helper()
+	c.WaitFor(t, func() bool {
+		leader := c.Leader(key)
+		return leader != 0 && leader != old
+	})
+}
+
+// Advance moves the clocks of the given nodes forward by d.
+func (c *Cluster) Advance(d time.Duration, nodes ...int) {
+	for _, n := range nodes {
+		c.Node(n).Clock().Advance(d)
+	}
+}
+
+// SyncAndAdvance is like Advance, but first waits for the nodes to catch up. A
+// lagging replica would apply earlier renewals after the clock jump and measure
+// their TTLs from there.
+func (c *Cluster) SyncAndAdvance(t testing.TB, d time.Duration, nodes ...int) {
+	t.Helper()
+	for _, n := range nodes {
+		require.NoError(t, c.Node(n).Coordinator().WaitReady(Context(t)))
+	}
+	c.Advance(d, nodes...)
+}
+
+// AdvanceLeader advances only the leader's clock, and returns once the leader has
+// checked the keys' groups for expired leases. It detects the check with probe
+// leases, acquired on node other, whose max hold ends within d.
+//
+// d must be at least TTL/10 and less than TTL/4, which the leader would treat as
+// a stall.
+func (c *Cluster) AdvanceLeader(t testing.TB, leader, other int, d time.Duration, keys ...string) {
+	t.Helper()
+	var probes []*coordinator.Lease
+	for _, key := range keys {
+		key = fmt.Sprintf("{%s}probe", key)
+		probes = append(probes, c.Node(other).Acquire(t, key, coordinator.WithTTL(LongTTL), coordinator.WithMaxHold(TTL/10)))
+	}
+	c.SyncAndAdvance(t, d, leader)
+	for _, lease := range probes {
+		c.KeepLeaderUntil(t, leader, lease.Key(), lease.Done())
+		require.ErrorContains(t, lease.Err(), "max hold")
+	}
+}
+
+// KeepLeaderUntil waits until done is closed. If an election moves the key's
+// group away from leader in the meantime, it moves the leadership back.
+func (c *Cluster) KeepLeaderUntil(t testing.TB, leader int, key string, done <-chan struct{}) {
+	t.Helper()
+	repeatUntil(t, done, func(ctx context.Context) { require.NoError(t, c.MoveLeader(ctx, key, leader)) })
+}
+
+// ForceExpiry expires the lease of a live node by advancing only the leader's
+// clock. It repeats until done is closed, because the holder renews after every
+// leader change.
+func (c *Cluster) ForceExpiry(t testing.TB, leader int, key string, done <-chan struct{}) {
+	t.Helper()
+	repeatUntil(t, done, func(ctx context.Context) {
+		require.NoError(t, c.MoveLeader(ctx, key, leader))
+		c.Advance(2*TTL, leader)
+	})
+}
+
+func repeatUntil(t testing.TB, done <-chan struct{}, fn func(context.Context)) {
+	t.Helper()
+	for ctx := Context(t); ; {
+		require.NoError(t, ctx.Err())
+		fn(ctx)
+		select {
+		case <-done:
+			return
+		case <-time.After(2 * StableElectionTimeout):
+		}
+	}
+}
+
+// Dropped returns the number of dropped frames sent to or from node.
+func (c *Cluster) Dropped(node int) uint64 {
+	dropped := uint64(0)
+	for _, n := range c.Nodes() {
+		if n.ID() != node {
+			dropped += c.Traffic(node, n.ID()).Dropped + c.Traffic(n.ID(), node).Dropped
+		}
+	}
+	return dropped
+}
+
+// WaitDropped waits until a frame to or from node has been dropped, which shows
+// that a network fault took effect.
+func (c *Cluster) WaitDropped(t testing.TB, node int) {
+	t.Helper()
+	c.WaitFor(t, func() bool { return c.Dropped(node) > 0 })
+}
+
+// WaitLinkDropped is like WaitDropped for one direction between two nodes.
+func (c *Cluster) WaitLinkDropped(t testing.TB, from, to int) {
+	t.Helper()
+	c.WaitFor(t, func() bool { return c.Traffic(from, to).Dropped > 0 })
+}
+
+// Counts holds the number of proposed expiries and of node 1's dropped frames.
+type Counts struct{ Expiries, Dropped uint64 }
+
+// PartitionHolder acquires a key on node 1 with the minimum TTL, requests it on
+// node 2, acquires and releases another key rounds times, and calls partition. It
+// returns the lease, node 2's request and the counts before the partition.
+//
+// CPU load can expire such a short lease early, so PartitionHolder retries until
+// the lease is still held when the partition begins.
+func (c *Cluster) PartitionHolder(t testing.TB, rounds int, partition func()) (*coordinator.Lease, *Pending, Counts) {
+	t.Helper()
+	const attempts = 20
+	for attempt := range attempts {
+		key := fmt.Sprintf("key-%d", c.Node(1).Coordinator().Status().Acquired)
+		require.NoError(t, c.MoveLeader(Context(t), key, 2+attempt%2))
+		lease := c.Node(1).Acquire(t, key, coordinator.WithTTL(locktest.MinTTL))
+		next := c.Node(2).StartAcquire(t, key)
+		for range rounds {
+			Release(t, c.Node(1).Acquire(t, key+"-other"))
+		}
+		before := Counts{c.Stats().ExpiriesProposed, c.Dropped(1)}
+		partition()
+		if lease.Held() {
+			return lease, next, before
+		}
+		c.Heal()
+		Release(t, next.Lease())
+	}
+	t.Fatalf("lease expired before the partition in all %d attempts", attempts)
+	return nil, nil, Counts{}
+}

@@ -1,0 +1,285 @@
+// Package harness provides the helpers shared by the coordinator's API and
+// integration tests. It wraps package locktest with methods that fail the test
+// instead of returning an error.
+//
+// The tests must pass on an overloaded machine. Leases therefore have a TTL of
+// one hour and expire only when a test advances a clock, and calls that time out
+// on their own are retried.
+package harness
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"iter"
+	"math/rand/v2"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.uber.org/goleak"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/identity"
+	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/statemachine/pebblestore"
+)
+
+const (
+	// Timeout bounds every wait. Only a failing test reaches it.
+	Timeout = 2 * time.Minute
+
+	// TTL is the default lease TTL of a Cluster.
+	TTL = time.Hour
+
+	// LongTTL is for requests that must survive while clocks advance by a few TTLs.
+	LongTTL = 20 * TTL
+
+	// StableElectionTimeout is long enough that CPU load causes no election.
+	StableElectionTimeout = 2 * time.Second
+
+	// SnapshotEntries is the snapshot interval that Node.CompactLogs assumes.
+	SnapshotEntries = 64
+)
+
+// Main runs a package's tests and checks for leaked goroutines. It raises the
+// default of -test.parallel, because the tests mostly wait for elections.
+func Main(m *testing.M) {
+	perCPU := 4
+	if testutil.Race {
+		perCPU = 2
+	}
+	if err := flag.Set("test.parallel", strconv.Itoa(perCPU*runtime.GOMAXPROCS(0))); err != nil {
+		panic(err)
+	}
+	goleak.VerifyTestMain(m)
+}
+
+// Context returns a context that is canceled after Timeout or during test cleanup.
+func Context(t testing.TB) context.Context {
+	ctx, cancel := context.WithTimeout(context.Background(), Timeout)
+	t.Cleanup(cancel)
+	return ctx
+}
+
+// Receive returns the next value from ch. It fails the test after Timeout.
+func Receive[T any](t testing.TB, ch <-chan T) (v T) {
+	t.Helper()
+	select {
+	case v = <-ch:
+	case <-time.After(Timeout):
+		t.Fatal("timed out waiting on a channel")
+	}
+	return v
+}
+
+// Go runs fn in a new goroutine and returns a channel that receives its result.
+func Go(fn func() error) <-chan error {
+	result := make(chan error, 1)
+	go func() { result <- fn() }()
+	return result
+}
+
+// Call returns the result of fn. It fails the test if fn blocks for Timeout.
+func Call(t testing.TB, fn func() error) error {
+	t.Helper()
+	return Receive(t, Go(fn))
+}
+
+// Retry calls fn until it returns anything but ErrUnavailable, or Timeout passes.
+func Retry[T any](t testing.TB, fn func(context.Context) (T, error)) (T, error) {
+	ctx := Context(t)
+	for {
+		v, err := fn(ctx)
+		if !errors.Is(err, coordinator.ErrUnavailable) || ctx.Err() != nil {
+			return v, err
+		}
+	}
+}
+
+// Parallel calls fn(0) to fn(n-1) concurrently and waits for them to return.
+func Parallel(n int, fn func(i int)) {
+	var wg sync.WaitGroup
+	for i := range n {
+		wg.Go(func() { fn(i) })
+	}
+	wg.Wait()
+}
+
+// Rand returns a randomly seeded generator and logs the seed.
+func Rand(t testing.TB) *rand.Rand {
+	seed := uint64(time.Now().UnixNano())
+	t.Logf("seed %d", seed)
+	return rand.New(rand.NewPCG(seed, 0))
+}
+
+// Handle is the method set shared by Lease and LeaseSet.
+type Handle interface {
+	Context() context.Context
+	Bind(context.Context) (context.Context, context.CancelFunc)
+	Done() <-chan struct{}
+	AtRisk() <-chan struct{}
+	Err() error
+	Held() bool
+	State() coordinator.State
+	Remaining() time.Duration
+	EnsureRemaining(context.Context, time.Duration) error
+	Release(context.Context) error
+	ReleaseAsync() error
+}
+
+// Release releases h and waits for the release to commit.
+func Release(t testing.TB, h Handle) {
+	t.Helper()
+	require.NoError(t, h.Release(Context(t)))
+}
+
+// RequireHeld asserts that h has been neither released nor lost.
+func RequireHeld(t testing.TB, h Handle) {
+	t.Helper()
+	require.NoError(t, h.Err())
+	select {
+	case <-h.Done():
+		require.FailNow(t, "Done is closed")
+	default:
+	}
+}
+
+// Outcome returns the outcome of err, which must wrap a *coordinator.Error.
+func Outcome(t testing.TB, err error) coordinator.Outcome {
+	t.Helper()
+	var e *coordinator.Error
+	require.ErrorAs(t, err, &e)
+	return e.Outcome
+}
+
+// RequireClosed asserts that c rejects every request with ErrClosed.
+func RequireClosed(t testing.TB, c *coordinator.Coordinator) {
+	t.Helper()
+	ctx, key := Context(t), "key"
+	errs := make(map[string]error)
+	_, errs["Acquire"] = c.Acquire(ctx, key)
+	_, errs["AcquireWithID"] = c.Acquire(ctx, key, coordinator.WithRequestID("id"))
+	_, errs["TryAcquire"] = c.TryAcquire(ctx, key)
+	_, errs["AcquireAll"] = c.AcquireAll(ctx, []string{key, "other"})
+	_, errs["TryAcquireAll"] = c.TryAcquireAll(ctx, []string{key, "other"})
+	errs["Do"] = c.Do(ctx, key, func(context.Context, *coordinator.Lease) error { return nil })
+	errs["DoAll"] = c.DoAll(ctx, []string{key}, func(context.Context, *coordinator.LeaseSet) error { return nil })
+	_, errs["Inspect"] = c.Inspect(ctx, key)
+	_, errs["LookupRequest"] = c.LookupRequest(ctx, key, "id")
+	errs["WaitReady"] = c.WaitReady(ctx)
+	for name, err := range errs {
+		require.ErrorIs(t, err, coordinator.ErrClosed, name)
+		require.Equal(t, coordinator.OutcomeNotApplied, Outcome(t, err), name)
+	}
+}
+
+// Registered reports whether every group has a session for the node's current
+// incarnation. It skips groups without state, such as those of a closed node.
+func Registered(s coordinator.Status) bool {
+	return !slices.ContainsFunc(s.Groups, func(g coordinator.GroupStatus) bool {
+		return g.AppliedIndex > 0 && !slices.ContainsFunc(g.Sessions, func(n coordinator.SessionStatus) bool {
+			return n.NodeID == s.NodeID && n.Incarnation == s.Incarnation
+		})
+	})
+}
+
+// StoredDumps returns a dump of each group's state machine, read from the data
+// directory of a stopped node.
+func StoredDumps(t *testing.T, dir string, node, groups int) []string {
+	t.Helper()
+	store, err := pebblestore.Open(filepath.Join(dir, identity.MachinesDir), pebblestore.Options{})
+	require.NoError(t, err)
+	defer func() { require.NoError(t, store.Close()) }()
+	var dumps []string
+	for group := statemachine.GroupID(1); group <= statemachine.GroupID(groups); group++ {
+		replica, err := store.ReplicaState(uint64(group), uint64(node))
+		require.NoError(t, err)
+		machine, err := statemachine.Load(statemachine.Bootstrap{Group: group}, records(t, replica))
+		require.NoError(t, err)
+		var dump strings.Builder
+		require.NoError(t, machine.Dump(&dump))
+		dumps = append(dumps, dump.String())
+	}
+	return dumps
+}
+
+func records(t *testing.T, replica *pebblestore.ReplicaState) iter.Seq2[[]byte, []byte] {
+	errStop := errors.New("stop iteration")
+	return func(yield func(key, value []byte) bool) {
+		err := replica.ForEach(func(key, value []byte) error {
+			if !yield(key, value) {
+				return errStop
+			}
+			return nil
+		})
+		if !errors.Is(err, errStop) {
+			require.NoError(t, err)
+		}
+	}
+}
+
+// A Gate stalls the goroutines that call Pass while it is closed.
+type Gate struct {
+	mu      sync.Mutex
+	open    chan struct{} // closed while the gate is open
+	blocked chan struct{} // signaled when a goroutine blocks in Pass
+}
+
+// NewGate returns an open Gate.
+func NewGate() *Gate {
+	g := &Gate{blocked: make(chan struct{}, 1), open: make(chan struct{})}
+	close(g.open)
+	return g
+}
+
+// Pass blocks until the gate is open.
+func (g *Gate) Pass() {
+	g.mu.Lock()
+	open := g.open
+	g.mu.Unlock()
+	select {
+	case <-open:
+		return
+	default:
+	}
+	select {
+	case g.blocked <- struct{}{}:
+	default:
+	}
+	<-open
+}
+
+// Close closes the gate, which must be open.
+func (g *Gate) Close() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.open = make(chan struct{})
+}
+
+// Open opens the gate. It is idempotent.
+func (g *Gate) Open() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	select {
+	case <-g.open:
+	default:
+		close(g.open)
+	}
+}
+
+// Blocked reports whether a goroutine has blocked since the last WaitBlocked.
+func (g *Gate) Blocked() bool { return len(g.blocked) > 0 }
+
+// WaitBlocked waits until a goroutine blocks in Pass.
+func (g *Gate) WaitBlocked(t *testing.T) {
+	t.Helper()
+	Receive(t, g.blocked)
+}

@@ -1,0 +1,178 @@
+package harness
+
+import (
+	"context"
+	"errors"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/locktest"
+)
+
+// Node is a locktest.Node with test helpers.
+type Node struct {
+	*locktest.Node
+	cluster *Cluster
+}
+
+// Status returns the status of the node's coordinator.
+func (n *Node) Status() coordinator.Status { return n.Coordinator().Status() }
+
+// GroupStatus returns the node's view of the key's group.
+func (n *Node) GroupStatus(key string) coordinator.GroupStatus {
+	return n.Status().Groups[n.cluster.Group(key)-1]
+}
+
+// Acquire acquires key or fails the test.
+func (n *Node) Acquire(t testing.TB, key string, opts ...coordinator.AcquireOption) *coordinator.Lease {
+	t.Helper()
+	ctx := Context(t)
+	lease, err := n.Coordinator().Acquire(ctx, key, opts...)
+	// Under CPU load, a short lease can expire before Acquire returns.
+	for errors.Is(err, coordinator.ErrLeaseLost) && ctx.Err() == nil {
+		lease, err = n.Coordinator().Acquire(ctx, key, opts...)
+	}
+	require.NoError(t, err)
+	return lease
+}
+
+// TryAcquire calls Coordinator.TryAcquire, retrying on ErrUnavailable.
+func (n *Node) TryAcquire(t testing.TB, key string, opts ...coordinator.AcquireOption) (*coordinator.Lease, error) {
+	return Retry(t, func(ctx context.Context) (*coordinator.Lease, error) {
+		return n.Coordinator().TryAcquire(ctx, key, opts...)
+	})
+}
+
+// AcquireUntilTimeout requests a held key and returns the timeout error. It
+// retries with a longer wait if the request times out before it is queued.
+func (n *Node) AcquireUntilTimeout(t testing.TB, key string, opts ...coordinator.AcquireOption) error {
+	t.Helper()
+	for wait := locktest.ElectionTimeout; ; wait *= 2 {
+		_, err := n.Coordinator().Acquire(Context(t), key, append(opts, coordinator.WithWaitTimeout(wait))...)
+		require.Error(t, err)
+		if !errors.Is(err, coordinator.ErrUnavailable) || wait > Timeout {
+			return err
+		}
+	}
+}
+
+// Inspect calls Coordinator.Inspect, retrying on ErrUnavailable.
+func (n *Node) Inspect(t testing.TB, key string) coordinator.KeyInfo {
+	t.Helper()
+	info, err := Retry(t, func(ctx context.Context) (coordinator.KeyInfo, error) {
+		return n.Coordinator().Inspect(ctx, key)
+	})
+	require.NoError(t, err)
+	return info
+}
+
+// LookupRequest calls Coordinator.LookupRequest, retrying on ErrUnavailable.
+func (n *Node) LookupRequest(t testing.TB, key, id string) coordinator.RequestInfo {
+	t.Helper()
+	info, err := Retry(t, func(ctx context.Context) (coordinator.RequestInfo, error) {
+		return n.Coordinator().LookupRequest(ctx, key, id)
+	})
+	require.NoError(t, err)
+	return info
+}
+
+// WaitQueueLen waits until the node sees exactly want waiters for key.
+func (n *Node) WaitQueueLen(t testing.TB, key string, want int) {
+	t.Helper()
+	got := -1
+	err := n.cluster.Await(Context(t), "queue length", func() bool {
+		info, err := n.Coordinator().Inspect(Context(t), key)
+		got = len(info.Waiters)
+		return err == nil && got == want
+	})
+	require.NoError(t, err, "got %d waiters for %q, want %d", got, key, want)
+}
+
+// CompactLogs writes enough entries to compact every group's Raft log. The
+// cluster must use locktest.WithSnapshotEntries(SnapshotEntries).
+func (n *Node) CompactLogs(t testing.TB) {
+	t.Helper()
+	c := n.cluster
+	Parallel(locktest.Groups, func(i int) {
+		key := c.KeyIn(i+1, "churn")
+		for range 2 * SnapshotEntries {
+			lease, err := n.Coordinator().Acquire(Context(t), key)
+			if err == nil {
+				err = lease.Release(Context(t))
+			}
+			if err != nil {
+				t.Errorf("churn in group %d: %v", i+1, err)
+				return
+			}
+		}
+	})
+	require.NoError(t, c.WaitReady(Context(t)))
+}
+
+// Pending is an Acquire call running in the background.
+type Pending struct {
+	// Cancel cancels the call's context.
+	Cancel context.CancelFunc
+
+	t     testing.TB
+	done  chan struct{}
+	lease *coordinator.Lease
+	err   error
+}
+
+// StartAcquire calls Coordinator.Acquire in a new goroutine.
+func (n *Node) StartAcquire(t testing.TB, key string, opts ...coordinator.AcquireOption) *Pending {
+	ctx, cancel := context.WithCancel(Context(t))
+	p := &Pending{t: t, Cancel: cancel, done: make(chan struct{})}
+	c := n.Coordinator()
+	go func() {
+		defer close(p.done)
+		p.lease, p.err = c.Acquire(ctx, key, opts...)
+	}()
+	return p
+}
+
+// Done returns a channel that is closed when the call returns.
+func (p *Pending) Done() <-chan struct{} { return p.done }
+
+// Result waits for the call and returns its results.
+func (p *Pending) Result() (*coordinator.Lease, error) {
+	<-p.done
+	return p.lease, p.err
+}
+
+// Lease waits for the call, asserts that it succeeded and returns the lease.
+func (p *Pending) Lease() *coordinator.Lease {
+	p.t.Helper()
+	<-p.done
+	require.NoError(p.t, p.err)
+	return p.lease
+}
+
+// Err waits for the call, asserts that it failed and returns the error.
+func (p *Pending) Err() error {
+	p.t.Helper()
+	<-p.done
+	require.Error(p.t, p.err)
+	return p.err
+}
+
+// Returned reports whether the call has returned.
+func (p *Pending) Returned() bool {
+	select {
+	case <-p.done:
+		return true
+	default:
+		return false
+	}
+}
+
+// RequireBlocked asserts that the call has not returned.
+func (p *Pending) RequireBlocked() {
+	p.t.Helper()
+	if p.Returned() {
+		require.FailNow(p.t, "Acquire returned early", "lease %v, error %v", p.lease, p.err)
+	}
+}

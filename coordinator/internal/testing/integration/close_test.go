@@ -1,0 +1,468 @@
+package integration
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
+	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/transport"
+)
+
+// A node can be opened and stopped before its peers have ever run, and can still
+// bootstrap with them later.
+func TestClose_BeforeBootstrap(t *testing.T) {
+	testutil.Integration(t)
+	t.Parallel()
+	names := []string{"memory", "TCP"}
+	harness.Parallel(len(names), func(i int) {
+		t.Run(names[i], func(t *testing.T) {
+			m := newManualCluster(t, names[i] == "TCP")
+			const starts = 2
+			for round := range starts {
+				c := m.open(1, hooks.Env{})
+				require.Equal(t, uint64(round+1), c.Status().Incarnation)
+				requireNotReady(t, c)
+				blocked := make(chan error, 2)
+				started := make(chan struct{}, 2)
+				go func() { started <- struct{}{}; blocked <- c.WaitReady(context.Background()) }()
+				go func() {
+					started <- struct{}{}
+					_, err := c.Acquire(context.Background(), "key")
+					blocked <- err
+				}()
+				<-started
+				<-started
+				stop := (*coordinator.Coordinator).Close
+				if round%2 == 1 {
+					stop = func(c *coordinator.Coordinator) error { return c.Shutdown(harness.Context(t)) }
+				}
+				require.NoError(t, harness.Call(t, func() error { return stop(c) }))
+				for range cap(blocked) {
+					require.ErrorIs(t, <-blocked, coordinator.ErrClosed)
+				}
+				require.ErrorIs(t, c.WaitReady(harness.Context(t)), coordinator.ErrClosed)
+			}
+
+			var nodes []*coordinator.Coordinator
+			for id := range m.peers {
+				nodes = append(nodes, m.open(id, hooks.Env{}))
+			}
+			for _, c := range nodes {
+				require.NoError(t, c.WaitReady(harness.Context(t)))
+				lease, err := c.Acquire(harness.Context(t), "key")
+				require.NoError(t, err)
+				harness.Release(t, lease)
+				if c.Status().NodeID == 1 {
+					require.Equal(t, uint64(starts+1), c.Status().Incarnation)
+				}
+			}
+			stopAll(t, nodes, (*coordinator.Coordinator).Close)
+		})
+	})
+}
+
+func requireNotReady(t *testing.T, c *coordinator.Coordinator) {
+	t.Helper()
+	short, cancel := context.WithTimeout(context.Background(), locktest.ElectionTimeout)
+	defer cancel()
+	err := harness.Call(t, func() error { return c.WaitReady(short) })
+	require.ErrorIs(t, err, context.DeadlineExceeded)
+	require.ErrorIs(t, err, coordinator.ErrUnavailable)
+	require.ErrorContains(t, err, "group 1")
+	require.Equal(t, coordinator.OutcomeNotApplied, harness.Outcome(t, err))
+
+	ctx, cancelCause := context.WithCancelCause(context.Background())
+	cause := errors.New("custom cause")
+	defer time.AfterFunc(locktest.ElectionTimeout, func() { cancelCause(cause) }).Stop()
+	err = harness.Call(t, func() error { return c.WaitReady(ctx) })
+	require.ErrorIs(t, err, context.Canceled)
+	require.ErrorIs(t, err, cause)
+}
+
+func TestClose_WithoutQuorum(t *testing.T) {
+	testutil.Integration(t)
+	t.Parallel()
+	t.Run("Shutdown honors its context", func(t *testing.T) {
+		c := harness.New(t, 3)
+		lease := c.Node(1).Acquire(t, "key")
+		c.Isolate(1)
+		ctx, cancel := context.WithTimeout(context.Background(), locktest.ElectionTimeout*3/4)
+		defer cancel()
+		node := c.Node(1).Coordinator()
+		err := harness.Call(t, func() error { return node.Shutdown(ctx) })
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		harness.RequireHeld(t, lease)
+		require.NoError(t, harness.Call(t, node.Close))
+		require.ErrorIs(t, lease.Err(), coordinator.ErrLeaseLost)
+		require.NoError(t, harness.Call(t, node.Close))
+		require.NoError(t, harness.Call(t, func() error { return node.Shutdown(ctx) }))
+		c.WaitDropped(t, 1)
+	})
+	t.Run("leases end before Close blocks", func(t *testing.T) {
+		// Block a Raft callback so that Close cannot finish.
+		m := newManualCluster(t, false)
+		var stuck atomic.Bool
+		blocked, unblock := make(chan struct{}), make(chan struct{})
+		node := m.open(1, hooks.Env{OnChange: func() {
+			if stuck.CompareAndSwap(true, false) {
+				close(blocked)
+				<-unblock
+			}
+		}})
+		others := []*coordinator.Coordinator{m.open(2, hooks.Env{}), m.open(3, hooks.Env{})}
+		lease, err := node.Acquire(harness.Context(t), "key")
+		require.NoError(t, err)
+		stuck.Store(true)
+		m.network.Isolate(m.peers[1])
+		<-blocked // triggered by the loss of the leader
+		closed := make(chan error, 1)
+		go func() { closed <- node.Close() }()
+		harness.Receive(t, lease.Done())
+		require.ErrorIs(t, lease.Err(), coordinator.ErrClosed)
+		harness.RequireClosed(t, node)
+		select {
+		case err := <-closed:
+			require.FailNow(t, "Close did not wait for Raft to stop", "%v", err)
+		default:
+		}
+		close(unblock)
+		require.NoError(t, <-closed)
+		m.network.HealAll()
+		stopAll(t, others, (*coordinator.Coordinator).Close)
+	})
+}
+
+func TestClose_DuringElection(t *testing.T) {
+	testutil.Integration(t)
+	t.Parallel()
+	for name, fault := range map[string]func(*harness.Cluster){
+		"election succeeds": func(*harness.Cluster) {},
+		"no quorum":         func(c *harness.Cluster) { c.Node(2).Kill() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := harness.New(t, 3)
+			c.MoveAllLeaders(t, 3)
+			node := c.Node(1).Coordinator()
+			lease := c.Node(1).Acquire(t, "key")
+			waiter := c.Node(1).StartAcquire(t, "key")
+			c.Node(1).WaitQueueLen(t, "key", 1)
+			// Keep nodes 1 and 2 from electing a leader.
+			c.Isolate(1)
+			c.Node(3).Kill()
+			leaderless := func() bool {
+				for _, g := range node.Status().Groups {
+					if g.Leader != 0 {
+						return false
+					}
+				}
+				return true
+			}
+			c.WaitFor(t, leaderless)
+			fault(c)
+			c.Heal()
+			require.NoError(t, harness.Call(t, node.Close))
+			require.ErrorIs(t, lease.Err(), coordinator.ErrClosed)
+			require.ErrorIs(t, waiter.Err(), coordinator.ErrClosed)
+
+			c.Node(1).Close()
+			c.Node(2).Restart()
+			c.Node(3).Restart()
+			c.Node(1).Restart()
+			require.NoError(t, c.WaitReady(harness.Context(t)))
+			harness.Release(t, c.Node(1).Acquire(t, "key"))
+			c.WaitIdle(t)
+		})
+	}
+}
+
+func TestClose_TransfersLeadership(t *testing.T) {
+	testutil.Integration(t)
+	t.Parallel()
+	c := harness.New(t, 3, harness.StableLeaders())
+	ctx := harness.Context(t)
+	for name, stop := range map[string]func(*coordinator.Coordinator) error{
+		"Shutdown": func(n *coordinator.Coordinator) error { return n.Shutdown(ctx) },
+		"Close":    (*coordinator.Coordinator).Close,
+	} {
+		t.Run(name, func(t *testing.T) {
+			c.MoveAllLeaders(t, 1)
+			var others []*coordinator.Lease
+			for group := 1; group <= locktest.Groups; group++ {
+				for _, node := range []int{2, 3} {
+					others = append(others, c.Node(node).Acquire(t, c.KeyIn(group, name)+string(rune('0'+node))))
+				}
+			}
+			node, changes := c.Node(1).Coordinator(), c.Stats().LeaderChanges
+			require.NoError(t, stop(node))
+
+			// The stopped node knows the new leaders only if it transferred leadership before
+			// stopping.
+			leaders := make(map[coordinator.NodeID]int)
+			for _, g := range node.Status().Groups {
+				require.NotEqual(t, coordinator.NodeID(1), g.Leader, "group %d", g.Group)
+				require.NotZero(t, g.Leader, "group %d", g.Group)
+				leaders[g.Leader]++
+			}
+			require.Len(t, leaders, 2) // spread over both peers
+			require.GreaterOrEqual(t, c.Stats().LeaderChanges, changes+locktest.Groups)
+			c.Node(1).Close()
+			for group := 1; group <= locktest.Groups; group++ {
+				c.WaitOtherLeader(t, c.KeyIn(group, "key"), 1)
+			}
+			c.Advance(harness.TTL/4, 2, 3) // a renewal is due
+			for _, lease := range others {
+				require.NoError(t, lease.EnsureRemaining(ctx, harness.TTL*85/100))
+				harness.RequireHeld(t, lease)
+				harness.Release(t, lease)
+			}
+			require.Zero(t, c.Stats().ExpiriesProposed)
+			c.Node(1).Restart()
+			require.NoError(t, c.WaitReady(ctx))
+		})
+	}
+}
+
+// The node holds more leases than one batch can release. The leader sweeps the
+// rest.
+func TestClose_ManyLeases(t *testing.T) {
+	testutil.Integration(t)
+	t.Parallel()
+	c := harness.New(t, 3, harness.StableLeaders())
+	const count = 3000
+	leases := acquireMany(t, c.Node(1), "key", count, func(int) time.Duration { return harness.TTL })
+	first, last := leases[0].Key(), leases[count-1].Key()
+	next := []*harness.Pending{c.Node(2).StartAcquire(t, first), c.Node(3).StartAcquire(t, last)}
+	c.Node(2).WaitQueueLen(t, first, 1)
+	c.Node(2).WaitQueueLen(t, last, 1)
+	c.Node(1).Close()
+	require.Greater(t, next[0].Lease().Token(), leases[0].Token())
+	require.Greater(t, next[1].Lease().Token(), leases[count-1].Token())
+	c.WaitFor(t, func() bool { return c.Node(2).GroupStatus("key").Leases == 2 })
+	for _, lease := range leases[1 : count-1] {
+		require.ErrorIs(t, lease.Err(), coordinator.ErrClosed)
+	}
+	lease, err := c.Node(2).TryAcquire(t, leases[count/2].Key())
+	require.NoError(t, err)
+	require.Greater(t, lease.Token(), leases[count/2].Token())
+	require.Zero(t, c.Stats().ExpiriesProposed)
+	require.NotZero(t, c.Stats().SweepsProposed)
+}
+
+func TestClose_WhileTakingSnapshot(t *testing.T) {
+	testutil.Integration(t)
+	t.Parallel()
+	c := harness.New(t, 1, locktest.WithSnapshotEntries(1))
+	n, rng := c.Node(1), harness.Rand(t)
+	last := token.Token(0)
+	const rounds = 8
+	for round := range rounds {
+		closeNow := make(chan struct{})
+		remaining := atomic.Int64{}
+		remaining.Store(1 + rng.Int64N(60))
+		node := n.Coordinator()
+		stopped := make(chan struct{})
+		go func() {
+			defer close(stopped)
+			harness.Parallel(4, func(i int) {
+				for {
+					lease, err := node.Acquire(context.Background(), fmt.Sprint("key ", i))
+					if err != nil {
+						return // node closed
+					}
+					if remaining.Add(-1) == 0 {
+						close(closeNow)
+					}
+					_ = lease.Release(context.Background())
+				}
+			})
+		}()
+		<-closeNow
+		n.Close()
+		<-stopped
+		n.Restart()
+		lease := n.Acquire(t, "key 0")
+		require.Greater(t, lease.Token(), last, "round %d", round)
+		last = lease.Token()
+		harness.Release(t, lease)
+	}
+	require.Greater(t, n.Stats().SnapshotsCreated, uint64(2*rounds))
+	c.WaitIdle(t)
+}
+
+// stalledNetwork blocks outgoing snapshot chunks, like a peer that has stopped
+// reading.
+type stalledNetwork struct {
+	transport.Network
+	gate *harness.Gate
+}
+
+func (n stalledNetwork) Dial(ctx context.Context, from, to string, kind transport.Kind) (transport.Conn, error) {
+	conn, err := n.Network.Dial(ctx, from, to, kind)
+	if err != nil || kind != transport.KindSnapshot {
+		return conn, err
+	}
+	return &stalledConn{Conn: conn, gate: n.gate, closed: make(chan struct{})}, nil
+}
+
+type stalledConn struct {
+	transport.Conn
+	gate   *harness.Gate
+	once   sync.Once
+	closed chan struct{}
+}
+
+func (c *stalledConn) Send(frame []byte) error {
+	passed := make(chan struct{})
+	go func() {
+		defer close(passed)
+		c.gate.Pass()
+	}()
+	select {
+	case <-passed:
+		return c.Conn.Send(frame)
+	case <-c.closed:
+		return transport.ErrClosed
+	}
+}
+
+func (c *stalledConn) Close() error {
+	c.once.Do(func() { close(c.closed) })
+	return c.Conn.Close()
+}
+
+// Close aborts a stalled snapshot transfer, and the next leader sends a new
+// snapshot.
+func TestClose_WhileSendingSnapshot(t *testing.T) {
+	testutil.Integration(t)
+	t.Parallel()
+	m := newManualCluster(t, false)
+	stall := harness.NewGate()
+	t.Cleanup(stall.Open)
+	var controls [4]hooks.Controls // indexed by node ID
+	open := func(id coordinator.NodeID, gate *harness.Gate) *coordinator.Coordinator {
+		return m.open(id, hooks.Env{
+			SnapshotEntries: harness.SnapshotEntries, OnOpen: func(c hooks.Controls) { controls[id] = c },
+			Network: func(ep transport.Endpoint) (transport.Network, error) {
+				joined, err := m.network.Join(ep)
+				return stalledNetwork{joined, gate}, err
+			},
+		})
+	}
+	node1, node2, lagging := open(1, stall), open(2, harness.NewGate()), open(3, harness.NewGate())
+	for _, c := range []*coordinator.Coordinator{node1, node2, lagging} {
+		require.NoError(t, c.WaitReady(harness.Context(t)))
+	}
+	require.NoError(t, lagging.Close())
+	for i := range locktest.Groups * 2 * harness.SnapshotEntries { // compacts all logs
+		lease, err := node2.Acquire(harness.Context(t), fmt.Sprint("key ", i))
+		require.NoError(t, err)
+		harness.Release(t, lease)
+	}
+	stall.Close()
+	lagging = open(3, harness.NewGate())
+	require.Eventually(t, func() bool {
+		for group := 1; group <= locktest.Groups; group++ {
+			_ = controls[2].TransferLeadership(group, 1) // best effort
+		}
+		return stall.Blocked()
+	}, harness.Timeout, 20*time.Millisecond)
+
+	require.NoError(t, harness.Call(t, node1.Close))
+	require.NoError(t, lagging.WaitReady(harness.Context(t)))
+	installed := uint64(0)
+	for group := 1; group <= locktest.Groups; group++ {
+		installed += controls[3].Stats(group).SnapshotsInstalled
+	}
+	require.NotZero(t, installed)
+	stall.Open()
+	node1 = open(1, stall)
+	require.NoError(t, node1.WaitReady(harness.Context(t)))
+	stopAll(t, []*coordinator.Coordinator{node1, node2, lagging}, (*coordinator.Coordinator).Close)
+}
+
+// Node 2 closes while keys are being granted to its waiters. Every key must reach
+// node 3 without an expiry.
+func TestClose_RacesWithGrants(t *testing.T) {
+	testutil.Integration(t)
+	t.Parallel()
+	c := harness.New(t, 3, harness.StableLeaders())
+	const rounds, keys, maxRounds = 4, 40, 50
+	rng := harness.Rand(t)
+	granted, total := 0, 0
+	// Continue until both outcomes of the race have occurred.
+	for round := 0; round < rounds || granted == 0 || granted == total; round++ {
+		require.Less(t, round, maxRounds, "%d requests, %d granted before Close", total, granted)
+		total += keys
+		var leases []*coordinator.Lease
+		var next, third []*harness.Pending
+		for i := range keys {
+			key := fmt.Sprintf("key %d", i)
+			leases = append(leases, c.Node(1).Acquire(t, key))
+			next = append(next, c.Node(2).StartAcquire(t, key))
+		}
+		waitTotalWaiters(t, c, keys)
+		for i := range keys {
+			third = append(third, c.Node(3).StartAcquire(t, fmt.Sprintf("key %d", i)))
+		}
+		waitTotalWaiters(t, c, 2*keys)
+
+		// Close after a random number of releases.
+		node, at := c.Node(2).Coordinator(), 1+rng.Int64N(keys/2)
+		var released atomic.Int64
+		closeNow := make(chan struct{})
+		harness.Parallel(keys+1, func(i int) {
+			if i == keys {
+				<-closeNow
+				_ = node.Close() // Node.Close checks the error below
+				return
+			}
+			if err := leases[i].Release(harness.Context(t)); err != nil {
+				t.Errorf("release: %v", err)
+			}
+			if released.Add(1) == at {
+				close(closeNow)
+			}
+		})
+		c.Node(2).Close()
+		for i, l := range next {
+			lease, err := l.Result()
+			if err != nil {
+				require.ErrorIs(t, err, coordinator.ErrClosed)
+				continue
+			}
+			granted++
+			require.ErrorIs(t, lease.Err(), coordinator.ErrClosed, "key %d", i)
+		}
+		for _, l := range third {
+			harness.Release(t, l.Lease())
+		}
+		require.Zero(t, c.Stats().ExpiriesProposed, "round %d", round)
+		c.Node(2).Restart()
+		require.NoError(t, c.WaitReady(harness.Context(t)))
+		c.WaitIdle(t)
+	}
+	t.Logf("%d of %d requests were granted before Close", granted, total)
+}
+
+func waitTotalWaiters(t *testing.T, c *harness.Cluster, n int) {
+	t.Helper()
+	c.WaitFor(t, func() bool {
+		total := 0
+		for _, g := range c.Node(1).Status().Groups {
+			total += g.Waiters
+		}
+		return total == n
+	})
+}

@@ -1,0 +1,209 @@
+package integration
+
+import (
+	"context"
+	"log/slog"
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
+	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/internal/testutil"
+)
+
+// waitDiskLow waits until the node's low disk space status equals low.
+func waitDiskLow(t *testing.T, c *harness.Cluster, n *harness.Node, low bool) {
+	t.Helper()
+	c.WaitFor(t, func() bool {
+		return (n.Status().DiskErr != nil) == low
+	})
+}
+
+func groupsLed(c *harness.Cluster, n *harness.Node) (led int) {
+	for group := 1; group <= locktest.Groups; group++ {
+		if c.Leader(c.KeyIn(group, "any")) == n.ID() {
+			led++
+		}
+	}
+	return led
+}
+
+// A node runs low on disk space while it leads all groups, holds leases and has a
+// queued request.
+func TestDiskSpace_OneNodeLow(t *testing.T) {
+	testutil.Integration(t)
+	t.Parallel()
+	var output testutil.Buffer
+	c := harness.New(t, 3, locktest.WithLogger(slog.New(slog.NewTextHandler(&output, &slog.HandlerOptions{Level: slog.LevelWarn}))))
+	low, other := c.Node(1), c.Node(2)
+	node := low.Coordinator()
+	c.MoveAllLeaders(t, low.ID())
+	held := low.Acquire(t, c.KeyIn(1, "held"))
+	released := low.Acquire(t, c.KeyIn(2, "released"))
+	remote := other.Acquire(t, c.KeyIn(3, "theirs"))
+	waiting := low.StartAcquire(t, remote.Key())
+	other.WaitQueueLen(t, remote.Key(), 1)
+
+	low.SetDiskFree(coordinator.MinFreeDiskBytes - 1)
+	waitDiskLow(t, c, low, true)
+
+	t.Run("transfers leadership", func(t *testing.T) {
+		c.WaitFor(t, func() bool { return groupsLed(c, low) == 0 })
+	})
+	t.Run("rejects new requests", func(t *testing.T) {
+		before := node.Status().Requests
+		for name, call := range map[string]func(context.Context) error{
+			"Acquire":       func(ctx context.Context) error { _, err := node.Acquire(ctx, "new"); return err },
+			"TryAcquire":    func(ctx context.Context) error { _, err := node.TryAcquire(ctx, "new"); return err },
+			"AcquireAll":    func(ctx context.Context) error { _, err := node.AcquireAll(ctx, []string{"new", "newer"}); return err },
+			"TryAcquireAll": func(ctx context.Context) error { _, err := node.TryAcquireAll(ctx, []string{"new"}); return err },
+			"Inspect":       func(ctx context.Context) error { _, err := node.Inspect(ctx, "new"); return err },
+			"LookupRequest": func(ctx context.Context) error { _, err := node.LookupRequest(ctx, "new", "id"); return err },
+			"WaitReady":     node.WaitReady,
+		} {
+			// No deadline: the call must fail immediately.
+			err := call(context.Background())
+			require.ErrorIs(t, err, coordinator.ErrUnavailable, name)
+			require.ErrorIs(t, err, coordinator.ErrDiskSpace, name)
+			require.Equal(t, coordinator.OutcomeNotApplied, harness.Outcome(t, err), name)
+			var space *coordinator.DiskSpaceError
+			require.ErrorAs(t, err, &space, name)
+			require.EqualValues(t, coordinator.MinFreeDiskBytes-1, space.FreeBytes, name)
+			require.EqualValues(t, coordinator.ResumeFreeDiskBytes, space.NeededBytes, name)
+			require.True(t, strings.HasPrefix(space.Dir, low.Dir()), name)
+		}
+		require.Equal(t, before, node.Status().Requests)
+		require.Nil(t, other.Inspect(t, "new").Holder)
+	})
+	t.Run("stays low below the resume threshold", func(t *testing.T) {
+		low.SetDiskFree(coordinator.ResumeFreeDiskBytes - 1)
+		c.WaitFor(t, func() bool {
+			return node.Status().DiskFreeBytes == coordinator.ResumeFreeDiskBytes-1
+		})
+		require.ErrorIs(t, node.Status().DiskErr, coordinator.ErrDiskSpace)
+		require.ErrorIs(t, node.Ready(), coordinator.ErrDiskSpace)
+		require.NoError(t, node.Live())
+	})
+	t.Run("renews and releases", func(t *testing.T) {
+		c.Advance(harness.TTL/4, low.ID())
+		require.NoError(t, held.EnsureRemaining(harness.Context(t), harness.TTL*17/20))
+		harness.Release(t, released)
+		require.Nil(t, other.Inspect(t, released.Key()).Holder)
+	})
+	t.Run("keeps queued requests", func(t *testing.T) {
+		waiting.RequireBlocked()
+		harness.Release(t, remote)
+		lease := waiting.Lease()
+		require.Greater(t, lease.Token(), remote.Token())
+		harness.Release(t, lease)
+	})
+	t.Run("other nodes are unaffected", func(t *testing.T) {
+		require.NoError(t, other.Coordinator().WaitReady(harness.Context(t)))
+		harness.Release(t, other.Acquire(t, "new"))
+		require.NoError(t, other.Status().DiskErr)
+		require.NoError(t, other.Coordinator().Ready())
+	})
+	t.Run("transfers leadership again if elected", func(t *testing.T) {
+		key := c.KeyIn(1, "any")
+		before := low.Stats().LeaderChanges
+		leader, err := c.WaitLeader(harness.Context(t), key)
+		require.NoError(t, err)
+		require.NotEqual(t, low.ID(), leader)
+		require.NoError(t, c.MoveLeader(harness.Context(t), key, low.ID()))
+		c.WaitFor(t, func() bool {
+			leader := c.Leader(key)
+			return leader != 0 && leader != low.ID()
+		})
+		require.Greater(t, low.Stats().LeaderChanges, before+1)
+	})
+	t.Run("recovers without a restart", func(t *testing.T) {
+		low.SetDiskFree(coordinator.ResumeFreeDiskBytes)
+		waitDiskLow(t, c, low, false)
+		require.NoError(t, node.WaitReady(harness.Context(t)))
+		harness.Release(t, low.Acquire(t, "new"))
+		require.True(t, held.Held())
+		harness.Release(t, held)
+		require.NoError(t, c.MoveLeader(harness.Context(t), held.Key(), low.ID()))
+	})
+	t.Run("logs each transition once", func(t *testing.T) {
+		c.WaitFor(t, func() bool { return strings.Contains(output.String(), "there is enough disk space again") })
+		require.Equal(t, 1, strings.Count(output.String(), "too little disk space: "), "%v", &output)
+		require.Equal(t, 1, strings.Count(output.String(), "there is enough disk space again"), "%v", &output)
+	})
+	c.WaitIdle(t)
+}
+
+// Identical nodes fill their disks at the same time. They must keep renewing
+// leases instead of passing leadership around forever.
+func TestDiskSpace_AllNodesLow(t *testing.T) {
+	testutil.Integration(t)
+	t.Parallel()
+	c := harness.New(t, 3)
+	var leases []*coordinator.Lease
+	for _, n := range c.Nodes() {
+		leases = append(leases, n.Acquire(t, c.KeyIn(n.ID(), "held")))
+	}
+	for _, n := range c.Nodes() {
+		n.SetDiskFree(0)
+	}
+	for _, n := range c.Nodes() {
+		waitDiskLow(t, c, n, true)
+	}
+	for range 5 {
+		c.Advance(harness.TTL/4, 1, 2, 3)
+		for _, lease := range leases {
+			require.NoError(t, lease.EnsureRemaining(harness.Context(t), harness.TTL*17/20))
+		}
+	}
+	for _, n := range c.Nodes() {
+		n.SetDiskFree(coordinator.ResumeFreeDiskBytes)
+		waitDiskLow(t, c, n, false)
+	}
+	for _, lease := range leases {
+		harness.Release(t, lease)
+	}
+	require.NoError(t, c.WaitReady(harness.Context(t)))
+	c.WaitIdle(t)
+}
+
+// If a disk space check fails, the node keeps running with the previous result.
+func TestDiskSpace_CheckFails(t *testing.T) {
+	testutil.Integration(t)
+	t.Parallel()
+	var output testutil.Buffer
+	results := make(chan error)
+	done := make(chan struct{})
+	calls := 0
+	ctx := hooks.With(harness.Context(t), hooks.Env{Gauge: func(string) (uint64, error) {
+		if calls++; calls <= 2 { // the checks in Open
+			return coordinator.MinFreeDiskBytes, nil
+		}
+		select {
+		case err := <-results:
+			return 0, err
+		case <-done:
+			return 0, nil
+		}
+	}})
+	c, err := coordinator.Open(ctx, coordinator.Config{Dir: t.TempDir(), Logger: slog.New(slog.NewTextHandler(&output, nil))})
+	require.NoError(t, err)
+	for range 2 {
+		results <- os.ErrDeadlineExceeded
+	}
+	// Each result is sent twice. The second send returns only after the first result
+	// has been processed.
+	results <- nil // zero bytes free
+	results <- nil
+	require.ErrorIs(t, c.Status().DiskErr, coordinator.ErrDiskSpace)
+	results <- os.ErrDeadlineExceeded
+	results <- os.ErrDeadlineExceeded
+	require.ErrorIs(t, c.Status().DiskErr, coordinator.ErrDiskSpace)
+	close(done)
+	require.NoError(t, c.Close())
+	require.Equal(t, 2, strings.Count(output.String(), "can't find out how much disk space is free"), "%v", &output)
+}

@@ -1,0 +1,202 @@
+package integration
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"os"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.uber.org/goleak"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
+	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/transport"
+)
+
+// The tests in this file measure the whole process, so they do not run in parallel.
+
+// Repeatedly stopping a TCP cluster leaks no goroutine, file or port.
+func TestLeak_CloseAndShutdown(t *testing.T) {
+	testutil.Integration(t)
+	rounds := testutil.ByTier(0, 4, 20)
+	dir := t.TempDir()
+	peers := make(map[coordinator.NodeID]string)
+	for i, address := range testutil.ReserveAddrs(t, 3) {
+		peers[coordinator.NodeID(i+1)] = address
+	}
+	baseline := goleak.IgnoreCurrent()
+	files := openFiles(t)
+	for round := range rounds {
+		var nodes []*coordinator.Coordinator
+		for id, address := range peers {
+			c, err := coordinator.Open(harness.Context(t), coordinator.Config{
+				Dir: filepath.Join(dir, fmt.Sprintf("node-%d", id)), Cluster: "leaving", NodeID: id, Peers: peers, TLS: transport.Insecure,
+				Listen: address, Groups: 2, ElectionTimeout: locktest.ElectionTimeout, TTL: harness.TTL,
+			})
+			require.NoError(t, err, "round %d", round)
+			nodes = append(nodes, c)
+		}
+		var leases []*coordinator.Lease
+		for _, c := range nodes {
+			lease, err := c.Acquire(harness.Context(t), fmt.Sprintf("key of node %d", c.Status().NodeID))
+			require.NoError(t, err, "round %d", round)
+			leases = append(leases, lease)
+		}
+		require.Greater(t, len(openFiles(t)), len(files))
+		stop := (*coordinator.Coordinator).Close
+		if round%2 == 1 {
+			for _, lease := range leases {
+				require.NoError(t, lease.Release(harness.Context(t)), "round %d", round)
+			}
+			stop = func(c *coordinator.Coordinator) error { return c.Shutdown(harness.Context(t)) }
+		}
+		stopAll(t, nodes, stop)
+		require.NoError(t, goleak.Find(baseline), "goroutines after round %d", round)
+		requireFiles(t, files, "round %d", round)
+		for id, address := range peers {
+			l, err := net.Listen("tcp", address)
+			require.NoError(t, err, "the port of node %d after round %d", id, round)
+			require.NoError(t, l.Close())
+		}
+	}
+}
+
+// Restarts, canceled requests and failed Open calls leak no goroutine, file or
+// memory.
+func TestLeak_FailedAndCanceledCalls(t *testing.T) {
+	testutil.Integration(t)
+	dir, inUse := t.TempDir(), t.TempDir()
+	open := func() *coordinator.Coordinator {
+		c, err := coordinator.Open(harness.Context(t), coordinator.Config{Dir: dir, Groups: 2, TTL: harness.TTL})
+		require.NoError(t, err)
+		return c
+	}
+	other, err := coordinator.Open(harness.Context(t), coordinator.Config{Dir: inUse, Groups: 2, TTL: harness.TTL})
+	require.NoError(t, err)
+	defer func() { require.NoError(t, other.Close()) }()
+	require.NoError(t, other.WaitReady(harness.Context(t)))
+	held, err := other.Acquire(harness.Context(t), "held")
+	require.NoError(t, err)
+
+	restart := func(n int) {
+		for range n {
+			c := open()
+			_, err := c.Acquire(harness.Context(t), "key")
+			require.NoError(t, err)
+			require.NoError(t, c.Close())
+		}
+	}
+	cancelRequests := func(n int) {
+		const workers = 50
+		harness.Parallel(workers, func(w int) {
+			for i := range n / workers {
+				ctx, cancel := context.WithCancel(context.Background())
+				done := make(chan error, 1)
+				go func() {
+					_, err := other.Acquire(ctx, "held", coordinator.WithMetadata(fmt.Sprint(w, i)))
+					done <- err
+				}()
+				cancel()
+				if err := <-done; !errors.Is(err, context.Canceled) {
+					t.Errorf("got %v, want context.Canceled", err)
+				}
+			}
+		})
+	}
+	canceled, cancel := context.WithCancel(context.Background())
+	cancel()
+	failOpens := func(n int) {
+		for i := range n {
+			ctx, cfg := context.Background(), coordinator.Config{Dir: dir, Groups: 2}
+			switch i % 4 {
+			case 0:
+				cfg.Dir = inUse
+			case 1:
+				cfg.Groups = 3 // differs from the bootstrap config
+			case 2:
+				cfg.Groups = -1
+			case 3:
+				ctx = canceled
+			}
+			c, err := coordinator.Open(ctx, cfg)
+			require.Error(t, err)
+			require.Nil(t, c)
+		}
+	}
+	// Warm up pools and caches.
+	restart(3)
+	cancelRequests(500)
+	failOpens(20)
+	harness.Release(t, held)
+	held, err = other.Acquire(harness.Context(t), "held")
+	require.NoError(t, err)
+
+	goroutines, files, heap := goleak.IgnoreCurrent(), openFiles(t), testutil.HeapBytes()
+	restart(20)
+	cancelRequests(2000)
+	failOpens(200)
+	require.NoError(t, other.WaitReady(harness.Context(t)))
+	require.NoError(t, goleak.Find(goroutines))
+	requireFiles(t, files)
+	after := testutil.HeapBytes()
+	t.Logf("heap %d KiB before and %d KiB after", heap>>10, after>>10)
+	require.LessOrEqual(t, after, heap+8<<20)
+	harness.Release(t, held)
+}
+
+// requireFiles asserts that the same files are open as before. It waits for
+// sockets, because a connection accepted during shutdown may be closed only by
+// the garbage collector.
+func requireFiles(t *testing.T, before []string, msgAndArgs ...any) {
+	t.Helper()
+	ticker := time.NewTicker(10 * time.Millisecond)
+	defer ticker.Stop()
+	timeout := harness.Context(t).Done()
+	for {
+		after := openFiles(t)
+		if slices.Equal(before, after) {
+			return
+		}
+		require.Equal(t, withoutSockets(before), withoutSockets(after), msgAndArgs...)
+		runtime.GC()
+		select {
+		case <-ticker.C:
+		case <-timeout:
+			require.Equal(t, before, after, msgAndArgs...)
+		}
+	}
+}
+
+func withoutSockets(files []string) []string {
+	return slices.DeleteFunc(slices.Clone(files), func(name string) bool { return strings.HasPrefix(name, "socket:") })
+}
+
+// openFiles returns the sorted targets of the process's file descriptors.
+func openFiles(t *testing.T) []string {
+	const dir = "/dev/fd"
+	entries, err := os.ReadDir(dir)
+	require.NoError(t, err)
+	var open []string
+	for _, e := range entries {
+		target, err := os.Readlink(filepath.Join(dir, e.Name()))
+		switch {
+		case err == nil:
+			open = append(open, target)
+		case !errors.Is(err, fs.ErrNotExist): // ErrNotExist is ReadDir's own descriptor
+			open = append(open, e.Name()) // not a symlink on this platform
+		}
+	}
+	slices.Sort(open)
+	return open
+}

@@ -1,0 +1,94 @@
+package integration
+
+import (
+	"context"
+	"fmt"
+	"path/filepath"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
+	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/transport"
+)
+
+func TestMain(m *testing.M) { harness.Main(m) }
+
+// manualCluster is a three-node cluster whose nodes the test opens one at a time,
+// with hooks that locktest does not expose.
+type manualCluster struct {
+	t       *testing.T
+	dir     string
+	network *transport.Memory // nil for TCP
+	peers   map[coordinator.NodeID]string
+}
+
+func newManualCluster(t *testing.T, tcp bool) *manualCluster {
+	m := &manualCluster{t: t, dir: t.TempDir(), peers: make(map[coordinator.NodeID]string)}
+	for i, address := range testutil.ReserveAddrs(t, 3) {
+		m.peers[coordinator.NodeID(i+1)] = address
+	}
+	if !tcp {
+		m.network = transport.NewMemory(1)
+		t.Cleanup(func() { require.NoError(t, m.network.Close()) })
+	}
+	return m
+}
+
+// open starts a node and closes it during test cleanup.
+func (m *manualCluster) open(id coordinator.NodeID, env hooks.Env) *coordinator.Coordinator {
+	m.t.Helper()
+	if m.network != nil && env.Network == nil {
+		env.Network = m.network.Join
+	}
+	c, err := coordinator.Open(hooks.With(context.Background(), env), coordinator.Config{
+		Dir: filepath.Join(m.dir, fmt.Sprintf("node-%d", id)), Cluster: "manual", NodeID: id, Peers: m.peers,
+		Listen: m.peers[id], Groups: locktest.Groups, ElectionTimeout: locktest.ElectionTimeout, TTL: harness.TTL,
+		TLS: transport.Insecure,
+	})
+	require.NoError(m.t, err)
+	m.t.Cleanup(func() { require.NoError(m.t, c.Close()) })
+	return c
+}
+
+// stopAll stops the nodes concurrently, so that their waits for a quorum overlap.
+func stopAll(t *testing.T, nodes []*coordinator.Coordinator, stop func(*coordinator.Coordinator) error) {
+	harness.Parallel(len(nodes), func(i int) {
+		if err := stop(nodes[i]); err != nil {
+			t.Errorf("stop node %d: %v", nodes[i].Status().NodeID, err)
+		}
+	})
+}
+
+// waitElection waits until node sees a term greater than term in the key's group,
+// and returns the difference.
+func waitElection(t *testing.T, c *harness.Cluster, node int, key string, term uint64) uint64 {
+	t.Helper()
+	c.WaitFor(t, func() bool { return c.Node(node).GroupStatus(key).Term > term })
+	return c.Node(node).GroupStatus(key).Term - term
+}
+
+// acquireMany acquires count keys in the group of the hash tag.
+func acquireMany(t *testing.T, n *harness.Node, tag string, count int, ttl func(i int) time.Duration) []*coordinator.Lease {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(context.Background(), 10*harness.Timeout)
+	defer cancel()
+	const workers = 256
+	leases, errs := make([]*coordinator.Lease, count), make([]error, workers)
+	var next atomic.Int64
+	harness.Parallel(workers, func(worker int) {
+		for i := int(next.Add(1)) - 1; i < count && errs[worker] == nil; i = int(next.Add(1)) - 1 {
+			leases[i], errs[worker] = n.Coordinator().Acquire(ctx, fmt.Sprintf("{%s}%d-%d", tag, n.ID(), i), coordinator.WithTTL(ttl(i)))
+		}
+	})
+	for _, err := range errs {
+		require.NoError(t, err)
+	}
+	return leases
+}

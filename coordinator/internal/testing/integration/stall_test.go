@@ -1,0 +1,344 @@
+package integration
+
+import (
+	"context"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/clock"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
+	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/transport"
+)
+
+// gatedCluster is a three-node, single-group cluster whose internal loops can be
+// stalled, as by a slow disk, while the network keeps working.
+type gatedCluster struct {
+	t       *testing.T
+	network *transport.Memory
+	nodes   []*gatedNode
+}
+
+type gatedNode struct {
+	*coordinator.Coordinator
+	controls hooks.Controls
+	clock    *offsetClock
+	apply    *harness.Gate // passed after each log entry is applied
+	batches  *harness.Gate // passed while each batch is built
+}
+
+// offsetClock is the system clock plus an offset.
+type offsetClock struct{ offset atomic.Int64 }
+
+func (c *offsetClock) Now() clock.Instant {
+	return clock.System{}.Now().Add(time.Duration(c.offset.Load()))
+}
+
+// newGatedCluster starts the nodes and waits until they are ready.
+func newGatedCluster(t *testing.T) *gatedCluster {
+	c := &gatedCluster{t: t, network: transport.NewMemory(0)}
+	dir := t.TempDir() // removed after c.stop runs
+	t.Cleanup(c.stop)
+	peers := make(map[coordinator.NodeID]string)
+	for i := 1; i <= 3; i++ {
+		peers[coordinator.NodeID(i)] = c.address(i)
+	}
+	for i := 1; i <= 3; i++ {
+		n := &gatedNode{clock: &offsetClock{}, apply: harness.NewGate(), batches: harness.NewGate()}
+		env := hooks.Env{
+			Network: c.network.Join, Clock: n.clock, OnChange: n.apply.Pass,
+			Wall:   func() time.Time { n.batches.Pass(); return time.Now() },
+			OnOpen: func(controls hooks.Controls) { n.controls = controls },
+		}
+		opened, err := coordinator.Open(hooks.With(harness.Context(t), env), coordinator.Config{
+			Dir: filepath.Join(dir, fmt.Sprint("node-", i)), Cluster: "gated", NodeID: coordinator.NodeID(i), Peers: peers,
+			Groups: 1, TLS: transport.Insecure, ElectionTimeout: time.Second, TTL: harness.TTL,
+		})
+		require.NoError(t, err)
+		n.Coordinator = opened
+		c.nodes = append(c.nodes, n)
+	}
+	for _, n := range c.nodes {
+		require.NoError(t, n.WaitReady(harness.Context(t)))
+	}
+	// Wait for the startup batches, so that a gate stalls only the test's own.
+	c.eventually("session registration", func() bool {
+		return !slices.ContainsFunc(c.nodes, func(n *gatedNode) bool { return !harness.Registered(n.Status()) })
+	})
+	return c
+}
+
+func (c *gatedCluster) address(node int) string { return fmt.Sprintf("gated-%d:7400", node) }
+
+func (c *gatedCluster) node(i int) *gatedNode { return c.nodes[i-1] }
+
+func (c *gatedCluster) stop() {
+	c.network.HealAll()
+	for _, n := range c.nodes {
+		n.apply.Open()
+		n.batches.Open()
+	}
+	harness.Parallel(len(c.nodes), func(i int) {
+		if err := c.nodes[i].controls.Kill(); err != nil {
+			c.t.Errorf("node %d: %v", i+1, err)
+		}
+	})
+	require.NoError(c.t, c.network.Close())
+}
+
+func (c *gatedCluster) advance(d time.Duration, nodes ...int) {
+	for _, n := range nodes {
+		c.node(n).clock.offset.Add(int64(d))
+	}
+}
+
+func (n *gatedNode) leader() int {
+	leader, _ := n.controls.Leader(1)
+	return int(leader)
+}
+
+func (n *gatedNode) applied() uint64 { return n.Status().Groups[0].AppliedIndex }
+
+func (c *gatedCluster) moveLeader(node int) {
+	c.t.Helper()
+	c.eventually("leadership transfer", func() bool {
+		if leader := c.node(node).leader(); leader != node && leader != 0 {
+			// The request is dropped while another transfer is in progress.
+			_ = c.node(leader).controls.TransferLeadership(1, uint64(node))
+		}
+		for _, n := range c.nodes {
+			if n.leader() != node {
+				return false
+			}
+		}
+		return true
+	})
+}
+
+func (c *gatedCluster) eventually(desc string, cond func() bool) {
+	c.t.Helper()
+	require.Eventually(c.t, cond, harness.Timeout, 20*time.Millisecond, desc)
+}
+
+// A leader with a stalled apply loop commits its renewals but never sees them
+// applied. It must give up the lease before another node gets the key.
+func TestStall_UnappliedRenewalDoesNotExtendLease(t *testing.T) {
+	testutil.Integration(t)
+	t.Parallel()
+	c := newGatedCluster(t)
+	ctx := harness.Context(t)
+	a, b := c.node(1), c.node(2)
+	c.moveLeader(1)
+	lease, err := a.Acquire(ctx, "key")
+	require.NoError(t, err)
+	a.apply.Close()
+	next := make(chan *coordinator.Lease, 1)
+	go func() {
+		second, err := b.Acquire(ctx, "key", coordinator.WithTTL(harness.LongTTL))
+		if err != nil {
+			t.Errorf("acquire: %v", err)
+		}
+		next <- second
+	}()
+	a.apply.WaitBlocked(t)
+	stalled := a.applied()
+
+	c.advance(harness.TTL/2, 1)
+	renewed := make(chan error, 1)
+	go func() { renewed <- lease.EnsureRemaining(ctx, harness.TTL*85/100) }()
+	c.eventually("renewal applied on node 2", func() bool { return b.applied() > stalled+1 })
+	c.eventually("leadership transfer", func() bool {
+		_ = a.controls.TransferLeadership(1, 2) // best effort
+		return b.leader() == 2 && c.node(3).leader() == 2
+	})
+	require.Empty(t, renewed)
+	require.Empty(t, next)
+
+	c.advance(2*harness.TTL, 1, 2, 3)
+	c.eventually("next grant", func() bool { return len(next) == 1 })
+	require.False(t, lease.Held())
+	require.ErrorIs(t, <-renewed, coordinator.ErrLeaseLost)
+	require.Equal(t, stalled, a.applied())
+	second := <-next
+	require.Greater(t, second.Token(), lease.Token())
+
+	a.apply.Open()
+	require.NoError(t, a.WaitReady(ctx))
+	require.ErrorIs(t, lease.Err(), coordinator.ErrLeaseLost)
+	require.ErrorIs(t, lease.EnsureRemaining(ctx, 1), coordinator.ErrLeaseLost)
+	require.NoError(t, second.Release(ctx))
+}
+
+// A node pauses between building a request and sending it. The resulting grant is
+// already past its validity period, so the node must release it and request the
+// key again.
+func TestStall_DelayedRequestGetsFreshLease(t *testing.T) {
+	testutil.Integration(t)
+	t.Parallel()
+	c := newGatedCluster(t)
+	ctx := harness.Context(t)
+	a, b := c.node(1), c.node(2)
+	c.moveLeader(3)
+	a.batches.Close()
+	first := make(chan *coordinator.Lease, 1)
+	go func() {
+		lease, err := a.Acquire(ctx, "key")
+		if err != nil {
+			t.Errorf("acquire: %v", err)
+		}
+		first <- lease
+	}()
+	a.batches.WaitBlocked(t)
+
+	// Meanwhile, node 2 acquires the key and three TTLs pass.
+	expired, err := b.Acquire(ctx, "key", coordinator.WithMaxHold(harness.TTL))
+	require.NoError(t, err)
+	require.NoError(t, c.node(3).WaitReady(ctx))
+	c.advance(3*harness.TTL, 1, 3) // not node 2, which would release the key itself
+	c.eventually("expiry", func() bool {
+		info, err := b.Inspect(ctx, "key")
+		return err == nil && info.Holder == nil
+	})
+	require.NotZero(t, c.node(3).controls.Stats(1).ExpiriesProposed)
+	require.Empty(t, first)
+
+	a.batches.Open()
+	lease := <-first
+	require.True(t, lease.Held())
+	require.Greater(t, lease.Remaining(), harness.TTL/2)
+	require.Greater(t, lease.Token(), expired.Token()+1) // the late grant consumed a token
+	third := make(chan *coordinator.Lease, 1)
+	go func() {
+		lease, err := c.node(3).Acquire(ctx, "key")
+		if err != nil {
+			t.Errorf("acquire: %v", err)
+		}
+		third <- lease
+	}()
+	c.eventually("node 3 queued", func() bool {
+		info, err := b.Inspect(ctx, "key")
+		return err == nil && len(info.Waiters) == 1 && info.Holder.Token == lease.Token()
+	})
+	require.NoError(t, lease.Release(ctx))
+	require.Greater(t, (<-third).Token(), lease.Token())
+}
+
+// A new leader that has not applied all committed entries must return
+// ErrUnavailable instead of a stale result.
+func TestStall_NewLeaderServesNoStaleState(t *testing.T) {
+	testutil.Integration(t)
+	t.Parallel()
+	requireUnavailable := func(t *testing.T, n *gatedNode) {
+		t.Helper()
+		_, err := n.TryAcquire(harness.Context(t), "key")
+		require.ErrorIs(t, err, coordinator.ErrUnavailable)
+		_, err = n.Inspect(harness.Context(t), "key")
+		require.ErrorIs(t, err, coordinator.ErrUnavailable)
+	}
+	holder := func(t *testing.T, n *gatedNode) token.Token {
+		t.Helper()
+		require.NoError(t, n.WaitReady(harness.Context(t)))
+		info, err := harness.Retry(t, func(ctx context.Context) (coordinator.KeyInfo, error) { return n.Inspect(ctx, "key") })
+		require.NoError(t, err)
+		require.NotNil(t, info.Holder)
+		var locked *coordinator.LockedError
+		_, err = harness.Retry(t, func(ctx context.Context) (*coordinator.Lease, error) { return n.TryAcquire(ctx, "key") })
+		require.ErrorAs(t, err, &locked)
+		require.Equal(t, info.Holder.Token, locked.Holders[0].Token)
+		return info.Holder.Token
+	}
+	// Node 3 lacks the grant in both cases, so only node 2 can be elected.
+	t.Run("committed by the old leader", func(t *testing.T) {
+		c := newGatedCluster(t)
+		node1, node2, node3 := c.node(1), c.node(2), c.node(3)
+		c.moveLeader(1)
+		node2.apply.Close()
+		_, err := node1.Acquire(harness.Context(t), "filler")
+		require.NoError(t, err)
+		node2.apply.WaitBlocked(t)
+		c.network.Isolate(c.address(3))
+		lease, err := node1.Acquire(harness.Context(t), "key")
+		require.NoError(t, err)
+		fence, committed := lease.Token(), node1.applied()
+		require.NoError(t, node1.controls.Kill())
+		c.network.Rejoin(c.address(3))
+
+		requireUnavailable(t, node2)
+		requireUnavailable(t, node3)
+		require.Less(t, node2.applied(), committed)
+		node2.apply.Open()
+		require.Equal(t, fence, holder(t, node2))
+		require.Equal(t, fence, holder(t, node3))
+		require.Equal(t, 2, node3.leader())
+	})
+	t.Run("committed by the new leader", func(t *testing.T) {
+		for attempt := 1; ; attempt++ {
+			c, fence, arrived := electStalledNode(t)
+			if !arrived {
+				require.Less(t, attempt, 5)
+				continue
+			}
+			node2, node3 := c.node(2), c.node(3)
+			require.Less(t, node2.applied(), node3.applied())
+			requireUnavailable(t, node2)
+			node2.apply.Open()
+			require.Equal(t, fence, holder(t, node2))
+			require.Equal(t, fence, holder(t, node3))
+			return
+		}
+	})
+}
+
+// electStalledNode replicates a grant to node 2 only, kills the leader and lets
+// node 2 win the election with its apply loop stalled. It returns the grant's
+// token. arrived is false if the entry was lost with the old leader.
+func electStalledNode(t *testing.T) (c *gatedCluster, fence token.Token, arrived bool) {
+	t.Helper()
+	c = newGatedCluster(t)
+	node1, node2, node3 := c.node(1), c.node(2), c.node(3)
+	c.moveLeader(1)
+	node2.apply.Close()
+	// Node 2 receives the entries, but its acknowledgments are dropped.
+	c.network.Isolate(c.address(3))
+	c.network.BlackHole(c.address(2), c.address(1))
+	var wg sync.WaitGroup
+	for _, key := range []string{"filler", "key"} {
+		sent := node1.Status().Batches
+		wg.Go(func() {
+			_, _ = node1.Acquire(context.Background(), key) // fails when the node is killed
+		})
+		c.eventually("batch sent", func() bool { return node1.Status().Batches > sent })
+	}
+	traffic := func() uint64 { return c.network.Stats(c.address(1), c.address(2)).Delivered }
+	sent := traffic()
+	c.eventually("entry delivered", func() bool { return traffic() > sent+2 })
+	c.eventually("acknowledgment dropped", func() bool {
+		return c.network.Stats(c.address(2), c.address(1)).Dropped > 0
+	})
+	require.NoError(t, node1.controls.Kill())
+	wg.Wait()
+	c.network.Rejoin(c.address(3))
+
+	c.eventually("election", func() bool { return node3.leader() > 1 })
+	if node3.leader() == 3 {
+		return c, 0, false // node 2's log was no longer than node 3's
+	}
+	node2.apply.WaitBlocked(t)
+	require.NoError(t, node3.WaitReady(harness.Context(t)))
+	info, err := harness.Retry(t, func(ctx context.Context) (coordinator.KeyInfo, error) { return node3.Inspect(ctx, "key") })
+	require.NoError(t, err)
+	if info.Holder == nil {
+		return c, 0, false
+	}
+	return c, info.Holder.Token, true
+}

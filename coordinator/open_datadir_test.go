@@ -1,0 +1,293 @@
+package coordinator_test
+
+import (
+	"bytes"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/raftnode"
+	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/statemachine/pebblestore"
+	"github.com/palisade-go/palisade/transport"
+)
+
+// This file holds the data directory and environment cases of
+// TestOpen_FailsWithoutSideEffects.
+
+// withDir sets Config.Dir to a path that choose creates in a scratch directory.
+func withDir(choose func(t *testing.T, dir string) string) func(*testing.T, *openArgs) func() {
+	return func(t *testing.T, args *openArgs) func() {
+		dir := filepath.Join(args.root, "scratch")
+		require.NoError(t, os.Mkdir(dir, 0o700))
+		args.cfg.Dir = choose(t, dir)
+		return func() { require.NoError(t, os.RemoveAll(dir)) }
+	}
+}
+
+var invalidPaths = []openCase{
+	{name: "file", wantErr: syscall.ENOTDIR, wantText: []string{"/the-file: not a directory"}, prepare: withDir(func(t *testing.T, dir string) string {
+		return createFile(t, dir, "the-file")
+	})},
+	{name: "parent is a file", wantErr: syscall.ENOTDIR, wantText: []string{"/the-file/below: not a directory"}, prepare: withDir(func(t *testing.T, dir string) string {
+		return filepath.Join(createFile(t, dir, "the-file"), "below")
+	})},
+	{name: "symlink to a file", wantErr: syscall.ENOTDIR, wantText: []string{"/the-link: not a directory"}, prepare: withDir(func(t *testing.T, dir string) string {
+		link := filepath.Join(dir, "the-link")
+		require.NoError(t, os.Symlink(createFile(t, dir, "the-file"), link))
+		return link
+	})},
+	{name: "symlink loop", wantErr: syscall.ELOOP, wantText: []string{"/the-link"}, prepare: withDir(func(t *testing.T, dir string) string {
+		link := filepath.Join(dir, "the-link")
+		require.NoError(t, os.Symlink(link, link))
+		return link
+	})},
+	{name: "name too long", wantErr: syscall.ENAMETOOLONG, wantText: []string{"file name too long"}, prepare: withDir(func(_ *testing.T, dir string) string {
+		return filepath.Join(dir, strings.Repeat("n", 4096))
+	})},
+	{name: "NUL in name", wantErr: syscall.EINVAL, wantText: []string{"invalid argument"}, prepare: withDir(func(_ *testing.T, dir string) string {
+		return filepath.Join(dir, "no\x00de")
+	})},
+	{name: "in use", wantErr: coordinator.ErrDirectoryInUse, wantText: []string{"DIR"}, prepare: inUse(func(*openArgs) {}), opensStores: true},
+	{name: "in use through a symlink", wantErr: coordinator.ErrDirectoryInUse, wantText: []string{"/the-link"}, opensStores: true, prepare: func(t *testing.T, args *openArgs) func() {
+		link := filepath.Join(t.TempDir(), "the-link")
+		require.NoError(t, os.Symlink(args.cfg.Dir, link))
+		return inUse(func(args *openArgs) { args.cfg.Dir = link })(t, args)
+	}},
+}
+
+func createFile(t *testing.T, dir, name string) string {
+	t.Helper()
+	path := filepath.Join(dir, name)
+	require.NoError(t, os.WriteFile(path, []byte("content"), 0o600))
+	return path
+}
+
+// inUse keeps a node running in the directory and applies change to the second
+// Open.
+func inUse(change func(*openArgs)) func(*testing.T, *openArgs) func() {
+	return func(t *testing.T, args *openArgs) func() {
+		c, err := coordinator.Open(args.ctx, args.cfg)
+		require.NoError(t, err)
+		if len(args.cfg.Peers) == 0 {
+			settle(t, c)
+		}
+		change(args)
+		return func() { require.NoError(t, c.Close()) }
+	}
+}
+
+func mismatchCase(name string, change func(*coordinator.Config), wantText ...string) openCase {
+	return openCase{name: name, wantText: append(wantText, "DIR"), prepare: withConfig(change), mismatch: true}
+}
+
+var mismatchedConfigs = []openCase{
+	mismatchCase("NodeID", func(c *coordinator.Config) {
+		c.NodeID, c.Listen = 2, c.Peers[2]
+	}, "node", "1", "2"),
+	mismatchCase("Cluster", func(c *coordinator.Config) { c.Cluster = "reports" },
+		"cluster", "billing", "reports"),
+	mismatchCase("Peers", func(c *coordinator.Config) { c.Peers[4] = c.Peers[3]; delete(c.Peers, 3) },
+		"members", "[1 2 3]", "[1 2 4]"),
+	mismatchCase("no Peers", func(c *coordinator.Config) { c.Peers, c.Listen = nil, "" },
+		"members", "[1 2 3]", "[1]"),
+	mismatchCase("Groups", func(c *coordinator.Config) { c.Groups = 3 },
+		"groups", "2", "3"),
+	mismatchCase("Epoch", func(c *coordinator.Config) { c.Epoch = 7 },
+		"epoch", "0", "7"),
+	mismatchCase("multiple fields", func(c *coordinator.Config) { c.Cluster, c.Epoch, c.Groups = "reports", 7, 3 },
+		"billing", "reports", "epoch", "groups"),
+}
+
+// replaceFile overwrites a file in the data directory.
+func replaceFile(name, file, content string, wantErr error, opensStores bool, wantText ...string) openCase {
+	return openCase{name: name, wantErr: wantErr, wantText: append(wantText, "DIR"), opensStores: opensStores, prepare: func(t *testing.T, args *openArgs) func() {
+		path := filepath.Join(args.cfg.Dir, filepath.FromSlash(file))
+		original, err := os.ReadFile(path)
+		require.NoError(t, err)
+		require.NoError(t, os.WriteFile(path, []byte(content), 0o600))
+		return func() { require.NoError(t, os.WriteFile(path, original, 0o600)) }
+	}}
+}
+
+// editFile replaces the first occurrence of old in a file.
+func editFile(name, file, old, other string, wantErr error, opensStores bool, wantText ...string) openCase {
+	return openCase{name: name, wantErr: wantErr, wantText: append(wantText, "DIR"), opensStores: opensStores, prepare: func(t *testing.T, args *openArgs) func() {
+		original, err := os.ReadFile(filepath.Join(args.cfg.Dir, file))
+		require.NoError(t, err)
+		require.Contains(t, string(original), old)
+		return replaceFile("", file, strings.Replace(string(original), old, other, 1), nil, false).prepare(t, args)
+	}}
+}
+
+func logStoreDir(t *testing.T, dir string) string {
+	t.Helper()
+	found, err := filepath.Glob(filepath.Join(dir, "raft", "replicas", "*", "raftlog"))
+	require.NoError(t, err)
+	require.Len(t, found, 1)
+	return found[0]
+}
+
+// corruptManifest flips a bit in the manifest of a Pebble database.
+func corruptManifest(name string, locate func(t *testing.T, dir string) string, wantText ...string) openCase {
+	return openCase{name: name, wantErr: coordinator.ErrDirectoryCorrupt, wantText: wantText, opensStores: true, prepare: func(t *testing.T, args *openArgs) func() {
+		manifests, err := filepath.Glob(filepath.Join(locate(t, args.cfg.Dir), "MANIFEST-*"))
+		require.NoError(t, err)
+		require.NotEmpty(t, manifests)
+		path := manifests[len(manifests)-1]
+		original, err := os.ReadFile(path)
+		require.NoError(t, err)
+		bad := append([]byte(nil), original...)
+		bad[10] ^= 1 // in the first record
+		require.NoError(t, os.WriteFile(path, bad, 0o600))
+		return func() { require.NoError(t, os.WriteFile(path, original, 0o600)) }
+	}}
+}
+
+// wrongFileType replaces a file with a directory or vice versa.
+func wrongFileType(name, file string, wantErr error, opensStores bool, create func(path string) error) openCase {
+	return openCase{name: name, wantErr: wantErr, wantText: []string{"DIR/" + file}, opensStores: opensStores, prepare: func(t *testing.T, args *openArgs) func() {
+		path := filepath.Join(args.cfg.Dir, file)
+		backup := filepath.Join(t.TempDir(), file)
+		require.NoError(t, os.Rename(path, backup))
+		require.NoError(t, create(path))
+		return func() {
+			require.NoError(t, os.Remove(path))
+			require.NoError(t, os.Rename(backup, path))
+		}
+	}}
+}
+
+func makeDir(path string) error  { return os.Mkdir(path, 0o700) }
+func makeFile(path string) error { return os.WriteFile(path, []byte("content"), 0o600) }
+
+var corruptFiles = []openCase{
+	replaceFile("newer format", "identity.json", `{"format":2}`, coordinator.ErrDirectoryFormat, false, "is of format 2, this version reads up to 1"),
+	editFile("different log store setting", "identity.json", "logstore=palisade-raftlog", "logstore=sharded-pebble", coordinator.ErrDirectoryFormat, false,
+		"logstore=sharded-pebble", "logstore=palisade-raftlog"),
+	replaceFile("empty identity", "identity.json", "", coordinator.ErrDirectoryCorrupt, false, "identity.json"),
+	replaceFile("identity without format", "identity.json", "{}", coordinator.ErrDirectoryCorrupt, false, "identity.json: format 0"),
+	replaceFile("incarnation overflow", "incarnation", "9223372036854775808\n", coordinator.ErrDirectoryCorrupt, false, "incarnation"),
+	replaceFile("invalid peer record", "peers.json", `{"met":{"1":{"directory":"00"}}}`, coordinator.ErrDirectoryCorrupt, false, "peers.json: node 1"),
+	replaceFile("corrupt Dragonboat marker", "raft/dragonboat.ds", "0123456789", coordinator.ErrDirectoryCorrupt, true, "dragonboat.ds: its sum is wrong"),
+	wrongFileType("LOCK is a directory", "LOCK", syscall.EISDIR, false, makeDir),
+	wrongFileType("identity is a directory", "identity.json", syscall.EISDIR, false, makeDir),
+	wrongFileType("machines is a file", "machines", syscall.ENOTDIR, true, makeFile),
+	wrongFileType("raft is a file", "raft", syscall.ENOTDIR, true, makeFile),
+	corruptManifest("corrupt log store", logStoreDir, "DIR/raft", "raftlog"),
+	{name: "Dragonboat log store", wantErr: coordinator.ErrDirectoryFormat, wantText: []string{"DIR/raft", "the engine's sharded pebble"}, opensStores: true, prepare: func(t *testing.T, args *openArgs) func() {
+		logDB := filepath.Join(filepath.Dir(logStoreDir(t, args.cfg.Dir)), "logdb-0")
+		require.NoError(t, os.Mkdir(logDB, 0o700))
+		return func() { require.NoError(t, os.Remove(logDB)) }
+	}},
+	{name: "missing log", wantErr: coordinator.ErrDirectoryCorrupt, wantText: []string{"DIR", "group 1", "has no log"}, opensStores: true, prepare: func(t *testing.T, args *openArgs) func() {
+		path, backup := filepath.Join(args.cfg.Dir, "raft"), filepath.Join(t.TempDir(), "raft")
+		require.NoError(t, os.Rename(path, backup))
+		return func() { require.NoError(t, os.Rename(backup, path)) }
+	}},
+}
+
+// changeRecords writes the records returned by change to the stored state of
+// group 1. change receives the current records of groups 1 and 2.
+func changeRecords(name string, wantErr error, change func(t *testing.T, groups [2][]statemachine.Record) []statemachine.Record, wantText ...string) openCase {
+	return openCase{name: name, wantErr: wantErr, wantText: append(wantText, "DIR"), opensStores: true, prepare: func(t *testing.T, args *openArgs) func() {
+		withReplicas := func(do func([2]*pebblestore.ReplicaState)) {
+			store, err := pebblestore.Open(filepath.Join(args.cfg.Dir, "machines"), pebblestore.Options{})
+			require.NoError(t, err)
+			defer func() { require.NoError(t, store.Close()) }()
+			one, err := store.ReplicaState(1, 1)
+			require.NoError(t, err)
+			two, err := store.ReplicaState(2, 1)
+			require.NoError(t, err)
+			do([2]*pebblestore.ReplicaState{one, two})
+		}
+		var undo []statemachine.Record
+		withReplicas(func(groups [2]*pebblestore.ReplicaState) {
+			var original [2][]statemachine.Record
+			for i, replica := range groups {
+				require.NoError(t, replica.ForEach(func(key, value []byte) error {
+					original[i] = append(original[i], statemachine.Record{Key: bytes.Clone(key), Value: bytes.Clone(value)})
+					return nil
+				}))
+			}
+			changes := change(t, original)
+			// To undo, delete the changed keys and restore the original records.
+			for _, record := range changes {
+				undo = append(undo, statemachine.Record{Key: record.Key})
+			}
+			undo = append(undo, original[0]...)
+			require.NoError(t, groups[0].Commit(changes))
+		})
+		return func() {
+			withReplicas(func(groups [2]*pebblestore.ReplicaState) { require.NoError(t, groups[0].Commit(undo)) })
+		}
+	}}
+}
+
+// A group's first record is its metadata and the second is node 1's session.
+var corruptRecords = []openCase{
+	changeRecords("unknown record kind", coordinator.ErrDirectoryCorrupt, func(*testing.T, [2][]statemachine.Record) []statemachine.Record {
+		return []statemachine.Record{{Key: []byte("?"), Value: []byte("?")}}
+	}, "group 1", "record 3f", "unknown kind 63"),
+	changeRecords("flipped bit", coordinator.ErrDirectoryCorrupt, func(_ *testing.T, groups [2][]statemachine.Record) []statemachine.Record {
+		value := append([]byte(nil), groups[0][1].Value...)
+		value[1] ^= 0x80
+		return []statemachine.Record{{Key: groups[0][1].Key, Value: value}}
+	}, "group 1", "record 02"),
+	changeRecords("truncated record", coordinator.ErrDirectoryCorrupt, func(_ *testing.T, groups [2][]statemachine.Record) []statemachine.Record {
+		return []statemachine.Record{{Key: groups[0][1].Key, Value: groups[0][1].Value[:3]}}
+	}, "group 1", "record 02"),
+	changeRecords("wrong group", coordinator.ErrDirectoryCorrupt, func(_ *testing.T, groups [2][]statemachine.Record) []statemachine.Record {
+		return groups[1]
+	}, "image of group 2, expected group 1"),
+	changeRecords("missing metadata", coordinator.ErrDirectoryCorrupt, func(_ *testing.T, groups [2][]statemachine.Record) []statemachine.Record {
+		return []statemachine.Record{{Key: groups[0][0].Key}}
+	}, "image without meta"),
+	changeRecords("newer format", coordinator.ErrDirectoryFormat, func(_ *testing.T, groups [2][]statemachine.Record) []statemachine.Record {
+		value := append([]byte(nil), groups[0][1].Value...)
+		value[0]++
+		return []statemachine.Record{{Key: groups[0][1].Key, Value: value}}
+	}, "group 1", "record format 2, this binary knows 1"),
+	corruptManifest("corrupt store", func(_ *testing.T, dir string) string { return filepath.Join(dir, "machines") }, "DIR/machines"),
+}
+
+var environmentConflicts = []openCase{
+	{name: "port in use", wantErr: transport.ErrAddressInUse, wantText: []string{"127.0.0.1:"}, prepare: func(t *testing.T, args *openArgs) func() {
+		return occupyPort(t, args.cfg.Listen)
+	}},
+	{name: "port in use, wildcard listener", wantErr: syscall.EADDRINUSE, wantText: []string{"address in use"}, prepare: func(t *testing.T, args *openArgs) func() {
+		args.cfg.Listen = ""
+		return occupyPort(t, args.cfg.Peers[1])
+	}},
+	{name: "port and directory in use", wantErr: transport.ErrAddressInUse, wantText: []string{"the directory is in use", "DIR"}, opensStores: true, prepare: inUse(func(*openArgs) {})},
+	{name: "non-local address", wantErr: syscall.EADDRNOTAVAIL, wantText: []string{`"192.0.2.1:7400"`}, prepare: withConfig(func(c *coordinator.Config) {
+		c.Listen = "192.0.2.1:7400"
+	})},
+	{name: "Dragonboat soft settings file", wantErr: raftnode.ErrStraySettings, wantText: []string{"/dragonboat-soft-settings.json: remove it"}, prepare: func(t *testing.T, _ *openArgs) func() {
+		return inWorkingDirectory(t, "dragonboat-soft-settings.json")
+	}},
+	{name: "Dragonboat hard settings file", wantErr: raftnode.ErrStraySettings, wantText: []string{"/dragonboat-hard-settings.json: remove it"}, prepare: func(t *testing.T, _ *openArgs) func() {
+		return inWorkingDirectory(t, "dragonboat-hard-settings.json")
+	}},
+}
+
+func occupyPort(t *testing.T, address string) (undo func()) {
+	t.Helper()
+	listener, err := net.Listen("tcp", address)
+	require.NoError(t, err)
+	return func() { require.NoError(t, listener.Close()) }
+}
+
+// inWorkingDirectory changes to a temporary directory and creates a file there.
+func inWorkingDirectory(t *testing.T, name string) (remove func()) {
+	t.Helper()
+	t.Chdir(t.TempDir())
+	require.NoError(t, os.WriteFile(name, []byte("{}"), 0o600))
+	return func() { require.NoError(t, os.Remove(name)) }
+}

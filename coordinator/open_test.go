@@ -1,0 +1,356 @@
+package coordinator_test
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"math"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"go.uber.org/goleak"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
+	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/transport"
+	"github.com/palisade-go/palisade/transport/transporttest"
+)
+
+// openCase is a way to make Open fail on a data directory that is otherwise valid.
+type openCase struct {
+	name string
+	// prepare introduces the fault. It returns a function that undoes any change to
+	// the file system or network, or nil.
+	prepare  func(t *testing.T, args *openArgs) (undo func())
+	wantErr  error
+	wantText []string // substrings of the error; DIR is replaced by the data directory
+	// opensStores is set if the stores are opened, which increments the incarnation
+	// and may rewrite their files.
+	opensStores bool
+	// mismatch is set if the error is a *MismatchError instead of wantErr.
+	mismatch bool
+}
+
+// openArgs holds the arguments of Open.
+type openArgs struct {
+	ctx  context.Context
+	root string // temporary directory that contains cfg.Dir
+	cfg  coordinator.Config
+}
+
+func withConfig(change func(*coordinator.Config)) func(*testing.T, *openArgs) func() {
+	return func(_ *testing.T, args *openArgs) func() {
+		change(&args.cfg)
+		return nil
+	}
+}
+
+func singleNodeArgs(t *testing.T) openArgs {
+	root := t.TempDir()
+	return openArgs{context.Background(), root, coordinator.Config{Dir: filepath.Join(root, "parent", "node"), Groups: 2}}
+}
+
+// memberArgs configures one of three members. Its peers never run.
+func memberArgs(t *testing.T) openArgs {
+	args := singleNodeArgs(t)
+	peers := testutil.ReserveAddrs(t, 3)
+	args.cfg.Cluster, args.cfg.NodeID, args.cfg.TLS = "billing", 1, transport.Insecure
+	args.cfg.Peers = map[coordinator.NodeID]string{1: peers[0], 2: peers[1], 3: peers[2]}
+	args.cfg.Listen = peers[0]
+	args.cfg.ElectionTimeout = coordinator.DefaultSingleNodeElectionTimeout
+	return args
+}
+
+// openAndClose opens and closes the node and returns its incarnation.
+func (args openArgs) openAndClose(t *testing.T) uint64 {
+	t.Helper()
+	c, err := coordinator.Open(args.ctx, args.cfg)
+	require.NoError(t, err)
+	defer func() { require.NoError(t, c.Close()) }()
+	if len(args.cfg.Peers) == 0 {
+		settle(t, c)
+	}
+	return c.Status().Incarnation
+}
+
+// settle commits a batch in every group of a single node, after which the node
+// writes nothing more.
+func settle(t *testing.T, c *coordinator.Coordinator) {
+	t.Helper()
+	set, err := c.AcquireAll(harness.Context(t), []string{"a", "b", "c", "d", "e", "f", "g", "h"})
+	require.NoError(t, err)
+	for _, g := range c.Status().Groups {
+		require.NotZero(t, g.Leases, "group %d", g.Group)
+	}
+	require.NoError(t, set.Release(harness.Context(t)))
+}
+
+// run checks that Open fails without changing files or leaking goroutines, and
+// succeeds once the fault is undone. It takes and returns the latest incarnation.
+func (tc openCase) run(t *testing.T, good openArgs, last uint64) uint64 {
+	defer goleak.VerifyNone(t, goleak.IgnoreCurrent())
+	bad := good
+	bad.cfg.Peers = maps.Clone(good.cfg.Peers)
+	undo := tc.prepare(t, &bad)
+	if undo != nil {
+		undo = sync.OnceFunc(undo)
+		defer undo() // a failure must not affect later cases
+	}
+	before := readTree(t, good.root, tc.opensStores)
+	c, err := coordinator.Open(bad.ctx, bad.cfg)
+	if err == nil {
+		require.NoError(t, c.Close())
+		require.FailNow(t, "Open succeeded")
+	}
+	require.Nil(t, c)
+	require.Equal(t, coordinator.OutcomeNotApplied, harness.Outcome(t, err))
+	if tc.mismatch {
+		var mismatch *coordinator.MismatchError
+		require.ErrorAs(t, err, &mismatch)
+	} else {
+		require.ErrorIs(t, err, tc.wantErr)
+	}
+	for _, text := range tc.wantText {
+		assert.ErrorContains(t, err, strings.ReplaceAll(text, "DIR", good.cfg.Dir))
+	}
+	require.Equal(t, before, readTree(t, good.root, tc.opensStores))
+	if undo == nil {
+		return last
+	}
+	undo()
+	last++
+	if tc.opensStores {
+		last++
+	}
+	require.Equal(t, last, good.openAndClose(t))
+	return last
+}
+
+// readTree returns the mode and content of every file under root. If opensStores
+// is set, it skips the stores and the incarnation file.
+func readTree(t *testing.T, root string, opensStores bool) map[string]string {
+	t.Helper()
+	all := make(map[string]string)
+	require.NoError(t, filepath.Walk(root, func(path string, info os.FileInfo, err error) error {
+		if err != nil {
+			return err
+		}
+		name, _ := filepath.Rel(root, path)
+		switch base := filepath.Base(path); {
+		case opensStores && (base == "machines" || base == "raftlog") && info.IsDir():
+			return filepath.SkipDir
+		case opensStores && base == "incarnation":
+		case info.Mode().IsRegular():
+			content, err := os.ReadFile(path)
+			all[name] = fmt.Sprint(info.Mode(), " ", string(content))
+			return err
+		case info.Mode()&os.ModeSymlink != 0:
+			target, err := os.Readlink(path)
+			all[name] = fmt.Sprint(info.Mode(), " ", target)
+			return err
+		default:
+			all[name] = info.Mode().String()
+		}
+		return nil
+	}))
+	return all
+}
+
+func TestOpen_FailsWithoutSideEffects(t *testing.T) {
+	for _, suite := range []struct {
+		name  string
+		good  func(*testing.T) openArgs
+		cases []openCase
+	}{
+		{"single node config", singleNodeArgs, invalidSingleNodeConfigs},
+		{"member config", memberArgs, invalidMemberConfigs},
+		{"path", singleNodeArgs, invalidPaths},
+		{"mismatch", memberArgs, mismatchedConfigs},
+		{"files", singleNodeArgs, corruptFiles},
+		{"state machine", singleNodeArgs, corruptRecords},
+		{"environment", memberArgs, environmentConflicts},
+	} {
+		t.Run(suite.name, func(t *testing.T) {
+			good := suite.good(t)
+			last := good.openAndClose(t)
+			for _, tc := range suite.cases {
+				t.Run(tc.name, func(t *testing.T) { last = tc.run(t, good, last) })
+			}
+			require.Equal(t, last+1, good.openAndClose(t))
+		})
+	}
+}
+
+func TestOpen_CertificateOfAnotherNode(t *testing.T) {
+	files := transporttest.NewCA(t).Issue(t, t.TempDir(), transporttest.CertSpec{Cluster: "billing", Node: 2})
+	dir := filepath.Join(t.TempDir(), "data")
+	_, err := coordinator.Open(context.Background(), coordinator.Config{
+		Dir: dir, Cluster: "billing", NodeID: 1, TLS: files,
+		Peers: map[coordinator.NodeID]string{1: "a:7400", 2: "b:7400", 3: "c:7400"},
+	})
+	require.ErrorIs(t, err, coordinator.ErrInvalid)
+	require.ErrorContains(t, err, "palisade://billing/1")
+	require.ErrorContains(t, err, "palisade://billing/2")
+	require.NoDirExists(t, dir)
+}
+
+// A single node has no peers that could detect the loss, so Open must.
+func TestOpen_SingleNodeWithMissingStores(t *testing.T) {
+	dir := t.TempDir()
+	cfg := coordinator.Config{Dir: dir}
+	c, err := coordinator.Open(context.Background(), cfg)
+	require.NoError(t, err)
+	require.NoError(t, c.Close())
+	for _, name := range []string{"raft", "machines"} {
+		require.NoError(t, os.RemoveAll(filepath.Join(dir, name)))
+	}
+	_, err = coordinator.Open(context.Background(), cfg)
+	require.ErrorIs(t, err, coordinator.ErrDirectoryCorrupt)
+	require.ErrorContains(t, err, dir)
+}
+
+func TestOpen_LowDiskSpace(t *testing.T) {
+	require.EqualValues(t, 256<<20, coordinator.MinFreeDiskBytes)
+	require.EqualValues(t, 320<<20, coordinator.ResumeFreeDiskBytes)
+
+	free := uint64(coordinator.MinFreeDiskBytes - 1)
+	ctx := hooks.With(harness.Context(t), hooks.Env{Gauge: func(string) (uint64, error) { return free, nil }})
+	requireFails := func(t *testing.T, dir string) {
+		_, err := coordinator.Open(ctx, coordinator.Config{Dir: dir})
+		require.ErrorIs(t, err, coordinator.ErrDiskSpace)
+		require.Equal(t, coordinator.OutcomeNotApplied, harness.Outcome(t, err))
+		var spaceErr *coordinator.DiskSpaceError
+		require.ErrorAs(t, err, &spaceErr)
+		require.Equal(t, coordinator.DiskSpaceError{Dir: dir, FreeBytes: free, NeededBytes: coordinator.MinFreeDiskBytes}, *spaceErr)
+	}
+	parent := t.TempDir()
+	dir := filepath.Join(parent, "parent", "node")
+
+	t.Run("creates no directory", func(t *testing.T) {
+		requireFails(t, dir)
+		require.NoDirExists(t, filepath.Dir(dir))
+	})
+	t.Run("leaves the directory unchanged", func(t *testing.T) {
+		free++
+		c, err := coordinator.Open(ctx, coordinator.Config{Dir: dir})
+		require.NoError(t, err)
+		require.NoError(t, c.Close())
+		before := readTree(t, dir, false)
+		require.NotEmpty(t, before)
+		free--
+		requireFails(t, dir)
+		require.Equal(t, before, readTree(t, dir, false))
+	})
+	t.Run("succeeds once space is free", func(t *testing.T) {
+		free++
+		c, err := coordinator.Open(ctx, coordinator.Config{Dir: dir})
+		require.NoError(t, err)
+		require.EqualValues(t, 2, c.Status().Incarnation) // the failed Open does not count
+		require.NoError(t, c.Close())
+	})
+}
+
+func invalidConfig(name string, change func(*coordinator.Config), wantText ...string) openCase {
+	return openCase{name: name, prepare: withConfig(change), wantErr: coordinator.ErrInvalid, wantText: wantText}
+}
+
+func withPeers(change func(map[coordinator.NodeID]string)) func(*coordinator.Config) {
+	return func(c *coordinator.Config) { change(c.Peers) }
+}
+
+// peerAddrs sets the addresses of nodes 2 and 3.
+func peerAddrs(two, three string) func(*coordinator.Config) {
+	return func(c *coordinator.Config) { c.Peers[2], c.Peers[3] = two, three }
+}
+
+var invalidMemberConfigs = []openCase{
+	invalidConfig("no Dir", func(c *coordinator.Config) { c.Dir = "" }, "Dir"),
+	invalidConfig("no Cluster", func(c *coordinator.Config) { c.Cluster = "" }, "Cluster"),
+	invalidConfig("long Cluster", func(c *coordinator.Config) { c.Cluster = strings.Repeat("c", 65) }, "Cluster", "64"),
+	invalidConfig("newline in Cluster", func(c *coordinator.Config) { c.Cluster = "billing\n" }, "Cluster", `"billing\n"`),
+
+	invalidConfig("two peers", withPeers(func(p map[coordinator.NodeID]string) { delete(p, 3) }), "Peers has 2 members: must be 1, 3, 5 or 7"),
+	invalidConfig("four peers", withPeers(func(p map[coordinator.NodeID]string) { p[4] = "d.example:7400" }), "Peers has 4 members"),
+	invalidConfig("nine peers", withPeers(func(p map[coordinator.NodeID]string) {
+		for id := coordinator.NodeID(4); id <= 9; id++ {
+			p[id] = strings.Repeat("x", int(id)) + ":7400"
+		}
+	}), "Peers has 9 members"),
+	invalidConfig("NodeID not in Peers", func(c *coordinator.Config) { c.NodeID = 9 }, "NodeID 9 is not in Peers"),
+	invalidConfig("no NodeID", func(c *coordinator.Config) { c.NodeID = 0 }, "NodeID is missing: it is required with Peers"),
+	invalidConfig("peer ID zero", withPeers(func(p map[coordinator.NodeID]string) { p[0] = p[3]; delete(p, 3) }), "Peers has a node 0"),
+
+	invalidConfig("duplicate address", withPeers(func(p map[coordinator.NodeID]string) { p[3] = p[2] }), "Peers[2] and Peers[3] have one address, 127.0.0.1:"),
+	invalidConfig("duplicate with different case", peerAddrs("a.example:7400", "A.Example:7400"), "Peers[2] and Peers[3] have one address, a.example:7400"),
+	invalidConfig("duplicate with trailing dot", peerAddrs("a.example.:7400", "a.example:7400"), "Peers[2] and Peers[3] have one address, a.example:7400"),
+	invalidConfig("duplicate with padded port", peerAddrs("a.example:7400", "a.example:07400"), "Peers[2] and Peers[3] have one address, a.example:7400"),
+	invalidConfig("duplicate IPv6 address", peerAddrs("[::1]:7400", "[0:0:0:0:0:0:0:1]:7400"), "Peers[2] and Peers[3] have one address, [::1]:7400"),
+	invalidConfig("duplicate IPv6 with different case", peerAddrs("[fd00::ab]:7400", "[FD00:0::AB]:7400"), "Peers[2] and Peers[3] have one address, [fd00::ab]:7400"),
+	invalidConfig("duplicate IPv4-mapped address", peerAddrs("192.0.2.7:7400", "[::ffff:192.0.2.7]:7400"), "Peers[2] and Peers[3] have one address, 192.0.2.7:7400"),
+
+	invalidConfig("empty address", peerAddrs("", "c:1"), `Peers[2]: address "": missing port in address`),
+	invalidConfig("no port", peerAddrs("b.example", "c:1"), `Peers[2]: address "b.example": missing port in address`),
+	invalidConfig("no host", peerAddrs(":7400", "c:1"), `Peers[2]: address ":7400" has no host`),
+	invalidConfig("wildcard address", peerAddrs("0.0.0.0:7400", "[::]:7400"), `Peers[2]: address "0.0.0.0:7400" stands for all interfaces`, `Peers[3]: address "[::]:7400" stands for all interfaces`),
+	invalidConfig("URL", peerAddrs("http://b.example:7400", "c:1"), `Peers[2]: address "http://b.example:7400": too many colons`),
+	invalidConfig("IPv6 without brackets", peerAddrs("fd00::1:7400", "c:1"), `Peers[2]: address "fd00::1:7400": too many colons`),
+	invalidConfig("invalid host characters", peerAddrs("b .example:7400", "c\x00:7400"), `Peers[2]: address "b .example:7400": the host has a space`, `Peers[3]: address "c\x00:7400": the host has a space or a control character`),
+	invalidConfig("long host", peerAddrs(strings.Repeat("h", 1<<20)+":1", "c:1"), "Peers[2]: ", "the host has 1048576 bytes, at most 254 are allowed"),
+	invalidConfig("port zero", peerAddrs("b:0", "c:1"), `Peers[2]: address "b:0": the port must be 1 to 65535`),
+	invalidConfig("port too high", peerAddrs("b:65536", "c:1"), `Peers[2]: address "b:65536": the port must be 1 to 65535`),
+	invalidConfig("non-numeric port", peerAddrs("b:http", "c:-1"), `Peers[2]: address "b:http": the port must be`, `Peers[3]: address "c:-1": the port must be`),
+	invalidConfig("Listen without port", func(c *coordinator.Config) { c.Listen = "nowhere" }, `Listen: address "nowhere": missing port`),
+	invalidConfig("Listen on port zero", func(c *coordinator.Config) { c.Listen = ":0" }, `Listen: address ":0": the port must be 1 to 65535`),
+
+	invalidConfig("short ElectionTimeout", func(c *coordinator.Config) { c.ElectionTimeout = 50 * time.Millisecond }, "ElectionTimeout is 50ms: must be 100ms to 1m0s in steps of 50ms"),
+	invalidConfig("long ElectionTimeout", func(c *coordinator.Config) { c.ElectionTimeout, c.TTL = 61*time.Second, time.Hour }, "ElectionTimeout is 1m1s"),
+	invalidConfig("unaligned ElectionTimeout", func(c *coordinator.Config) { c.ElectionTimeout = 1001 * time.Millisecond }, "ElectionTimeout is 1.001s"),
+	invalidConfig("negative ElectionTimeout", func(c *coordinator.Config) { c.ElectionTimeout = -time.Second }, "ElectionTimeout is -1s"),
+	invalidConfig("overflowing ElectionTimeout", func(c *coordinator.Config) { c.ElectionTimeout = math.MaxInt64 }, "ElectionTimeout is 2562047h"),
+	invalidConfig("Epoch too high", func(c *coordinator.Config) { c.Epoch = 1024 }, "Epoch is 1024: at most 1023"),
+	invalidConfig("negative Groups", func(c *coordinator.Config) { c.Groups = -1 }, "Groups is -1: must be 1 to 256"),
+	invalidConfig("too many Groups", func(c *coordinator.Config) { c.Groups = 257 }, "Groups is 257"),
+	invalidConfig("short TTL", func(c *coordinator.Config) { c.TTL = 400*time.Millisecond - 1 }, "TTL is 399.999999ms: must be from 4 times ElectionTimeout, 400ms, to 24h0m0s"),
+	invalidConfig("negative TTL", func(c *coordinator.Config) { c.TTL = -1 }, "TTL is -1ns"),
+	invalidConfig("long TTL", func(c *coordinator.Config) { c.TTL = 24*time.Hour + 1 }, "TTL is 24h0m0.000000001s"),
+	invalidConfig("MaxKeys too high", func(c *coordinator.Config) { c.Limits.MaxKeys = 129 }, "Limits.Keys is 129: must be 1 to 128"),
+	invalidConfig("negative MaxWaiters", func(c *coordinator.Config) { c.Limits.MaxWaiters = -1 }, "Limits.Queue is -1"),
+	invalidConfig("negative MaxRequests", func(c *coordinator.Config) { c.Limits.MaxRequests = -1 }, "Limits.Requests is -1"),
+
+	invalidConfig("no TLS", func(c *coordinator.Config) { c.TLS = transport.TLS{} }, "TLS is not set", "transport.Insecure"),
+	invalidConfig("incomplete TLS", func(c *coordinator.Config) { c.TLS = transport.TLS{CAFile: "ca.pem"} }, "TLS lacks CertFile and KeyFile"),
+	invalidConfig("missing TLS files", func(c *coordinator.Config) {
+		c.TLS = transport.TLS{CAFile: "no-ca.pem", CertFile: "no-cert.pem", KeyFile: "no-key.pem"}
+	}, "open no-ca.pem"),
+	invalidConfig("TLS files not PEM", func(c *coordinator.Config) {
+		c.TLS = transport.TLS{CAFile: "config.go", CertFile: "config.go", KeyFile: "config.go"}
+	}, "CAFile: it has no certificate in PEM"),
+	invalidConfig("multiple errors", func(c *coordinator.Config) { c.Dir, c.Groups, c.Epoch = "", 999, 9999 }, "Dir is missing", "Groups is 999", "Epoch is 9999"),
+}
+
+var invalidSingleNodeConfigs = []openCase{
+	invalidConfig("Listen without Peers", func(c *coordinator.Config) { c.Listen = ":7400" }, "Listen is :7400, but a single node has no network"),
+	invalidConfig("short TTL", func(c *coordinator.Config) { c.TTL = 399 * time.Millisecond }, "TTL is 399ms", "400ms"),
+	invalidConfig("incomplete TLS", func(c *coordinator.Config) { c.TLS = transport.TLS{CAFile: "ca.pem"} }, "TLS lacks CertFile and KeyFile"),
+	{
+		name: "nil context", wantErr: coordinator.ErrInvalid, wantText: []string{"nil context"},
+		prepare: func(_ *testing.T, args *openArgs) func() { args.ctx = nil; return nil },
+	},
+	{
+		name: "canceled context", wantErr: context.Canceled,
+		prepare: func(_ *testing.T, args *openArgs) func() {
+			ctx, cancel := context.WithCancel(args.ctx)
+			cancel()
+			args.ctx = ctx
+			return nil
+		},
+	},
+}
