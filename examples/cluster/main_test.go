@@ -1,98 +1,39 @@
 package main
 
 import (
-	"bufio"
-	"bytes"
 	"io"
-	"os"
-	"os/exec"
+	"regexp"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
-	"go.uber.org/goleak"
+
+	"github.com/palisade-go/palisade/examples/internal/runner"
+	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/token"
 )
 
-// programVariable makes the test binary the program, and so do the processes
-// that it starts.
-const programVariable = "PALISADE_TEST_CLUSTER_PROGRAM"
-
 func TestMain(m *testing.M) {
-	if os.Getenv(programVariable) != "" {
+	if runner.IsChild() {
 		main()
-		os.Exit(0)
+		return
 	}
-	goleak.VerifyTestMain(m)
+	m.Run()
 }
 
-// program is the example as its users run it.
-type program struct {
-	t     *testing.T
-	cmd   *exec.Cmd
-	dir   string // for its temporary files
-	out   *bufio.Reader
-	errs  bytes.Buffer
-	alive *os.File // ends when it and all processes that it has started are gone
-}
+func TestCluster(t *testing.T) {
+	testutil.Integration(t)
+	var out strings.Builder
+	require.NoError(t, demo(t.Context(), io.MultiWriter(&out, t.Output())))
 
-// startProgram starts the example, set up further if need be.
-func startProgram(t *testing.T, setUp func(*exec.Cmd)) *program {
-	p := &program{t: t, cmd: exec.Command(os.Args[0]), dir: t.TempDir()}
-	p.cmd.Env = append(os.Environ(), programVariable+"=1", "TMPDIR="+p.dir)
-	p.cmd.Stderr = &p.errs
-	output, err := p.cmd.StdoutPipe()
-	require.NoError(t, err)
-	p.out = bufio.NewReader(output)
-	// Whoever starts a process hands on this end, without knowing of it.
-	alive, held, err := os.Pipe()
-	require.NoError(t, err)
-	p.alive, p.cmd.ExtraFiles = alive, []*os.File{held}
-	setUp(p.cmd)
-	require.NoError(t, p.cmd.Start())
-	require.NoError(t, held.Close())
-	t.Cleanup(func() {
-		_ = p.cmd.Process.Kill()
-		_ = p.cmd.Wait()
-		_ = alive.Close()
-	})
-	return p
-}
-
-// readUntil reads its output up to a line that has a text.
-func (p *program) readUntil(text string) {
-	p.t.Helper()
-	for line := ""; !strings.Contains(line, text); {
-		var err error
-		if line, err = p.out.ReadString('\n'); err != nil {
-			_ = p.cmd.Wait() // it has ended, and all that it said is there then
-			require.NoError(p.t, err, "%q was not said; it said last: %s%s", text, line, &p.errs)
-		}
+	var tokens []uint64
+	for _, m := range regexp.MustCompile(`acquired with token (\d+)`).FindAllStringSubmatch(out.String(), -1) {
+		tok, err := token.Parse(m[1])
+		require.NoError(t, err)
+		tokens = append(tokens, uint64(tok))
 	}
-}
-
-// wait waits until the program has ended, and returns the rest of its output
-// and its status.
-func (p *program) wait() (output string, status int) {
-	p.t.Helper()
-	rest, err := io.ReadAll(p.out)
-	require.NoError(p.t, err)
-	_ = p.cmd.Wait() // the status says it
-	return string(rest), p.cmd.ProcessState.ExitCode()
-}
-
-// requireNoProcess waits until no process is left.
-func (p *program) requireNoProcess() {
-	p.t.Helper()
-	require.NoError(p.t, p.alive.SetReadDeadline(time.Now().Add(patience)))
-	_, err := p.alive.Read(make([]byte, 1))
-	require.ErrorIs(p.t, err, io.EOF, "a process is left")
-}
-
-// requireNoFile checks that no temporary file is left.
-func (p *program) requireNoFile() {
-	p.t.Helper()
-	left, err := os.ReadDir(p.dir)
-	require.NoError(p.t, err)
-	require.Empty(p.t, left)
+	require.Len(t, tokens, 4)
+	require.IsIncreasing(t, tokens)
+	require.Contains(t, out.String(), "node 2: rejected")
+	require.Contains(t, out.String(), `node 1: read "final version"`)
 }

@@ -1,110 +1,171 @@
 package main
 
 import (
-	"bufio"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
+	"io/fs"
 	"os"
-	"os/signal"
-	"syscall"
+	"path/filepath"
+	"strings"
 	"time"
 
+	"github.com/gofrs/flock"
+
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/examples/internal/runner"
+	"github.com/palisade-go/palisade/token"
 )
 
-// maxLeave is how long a node that is told to stop waits for the confirmation
-// that its lock is released. Without a quorum there is none.
-const maxLeave = 5 * time.Second
+const (
+	clusterName = "example"
+	lockKey     = "report"
+)
 
-// runNode opens a node and carries out orders, one after the other, until stop
-// ends or the orders do. Then it leaves. A process that another one has
-// started thus ends with it: the orders come through a pipe, which the system
-// closes when the other one is gone, however that came about.
-func runNode(stop context.Context, s settings, in io.Reader, out io.Writer) error {
-	// When nobody reads any more what it says, it goes on to the end.
-	signal.Ignore(syscall.SIGPIPE)
-	if err := makeCertificates(s.dir); err != nil {
+// runNode opens a node and executes commands until ctx is done or the input ends.
+func runNode(ctx context.Context, id coordinator.NodeID, dir string, addrs []string) error {
+	ctx, commands := runner.Commands(ctx)
+	peers := map[coordinator.NodeID]string{}
+	for i, addr := range addrs {
+		peers[coordinator.NodeID(i+1)] = addr
+	}
+	certDir := filepath.Join(dir, "certs")
+	if err := ensureCerts(certDir, peers); err != nil {
 		return err
 	}
-	node, err := coordinator.Open(stop, s.config())
+	node, err := coordinator.Open(ctx, coordinator.Config{
+		Dir:     filepath.Join(dir, fmt.Sprintf("node-%d", id)),
+		Cluster: clusterName,
+		NodeID:  id,
+		Peers:   peers,
+		TLS:     tlsFiles(certDir, id),
+		// These are shorter than the defaults to speed up the demo.
+		ElectionTimeout: 500 * time.Millisecond,
+		TTL:             4 * time.Second,
+	})
 	if err != nil {
 		return err
 	}
-	w := &worker{node: node, document: s.document(), ttl: s.ttl, out: out}
-	w.say("opened", "incarnation %d, process %d", node.Status().Incarnation, os.Getpid())
-	err = work(stop, w, in)
-	return errors.Join(err, w.leave())
-}
+	// Close gives up any lease that is still held. That is safe here because it runs
+	// between commands. See examples/kubernetes for draining work with Shutdown.
+	defer node.Close()
+	if err := node.WaitReady(ctx); err != nil {
+		return err
+	}
+	fmt.Printf("ready (pid %d)\n", os.Getpid())
 
-// work carries out orders until stop ends, the orders do, or the other nodes
-// refuse this one. Between two orders nothing is left half done: there it may
-// stop.
-func work(stop context.Context, w *worker, in io.Reader) error {
-	ctx, cancel := context.WithCancel(stop)
-	defer cancel()
-	ready := make(chan error, 1)
-	go func() { ready <- w.node.WaitReady(ctx) }()
-	orders := readLines(ctx, in)
+	w := &worker{node: node, file: filepath.Join(dir, "report.json")}
 	for {
 		select {
-		case <-stop.Done():
+		case <-ctx.Done():
 			return nil
-		case err := <-ready:
-			if stop.Err() != nil {
-				return nil
+		case command := <-commands:
+			switch reply, err := w.execute(ctx, command); {
+			case errors.Is(err, token.ErrStale):
+				fmt.Println("rejected:", err)
+			case err != nil:
+				fmt.Println("error:", err)
+			default:
+				fmt.Println(reply)
 			}
-			if err != nil {
-				return err
-			}
-			w.say("ready", "")
-		case order, more := <-orders:
-			if !more {
-				return nil
-			}
-			w.obey(ctx, order)
-		case place := <-w.request.place():
-			w.say("waiting", "%s", place)
-		case answer := <-w.request.answer():
-			w.take(ctx, answer)
-		case <-w.ended:
-			w.lose()
 		}
 	}
 }
 
-// readLines reads lines into a channel, which it closes at their end. Lines
-// that come after ctx has ended are dropped.
-func readLines(ctx context.Context, in io.Reader) <-chan string {
-	lines := make(chan string)
-	go func() {
-		defer close(lines)
-		for scanner := bufio.NewScanner(in); scanner.Scan(); {
-			select {
-			case lines <- scanner.Text():
-			case <-ctx.Done():
-				return
-			}
-		}
-	}()
-	return lines
+type worker struct {
+	node  *coordinator.Coordinator
+	file  string
+	lease *coordinator.Lease // the most recent lease, which may have ended
 }
 
-// leave is the recipe for SIGTERM: nothing new is begun, what is held is
-// released at a safe point, and only what is not confirmed in time is left to
-// Close, which ends it. Others go on at once, without waiting for an expiry.
-func (w *worker) leave() error {
-	bounded, done := context.WithTimeout(context.Background(), maxLeave)
-	defer done()
-	released := w.giveBack(bounded)
-	err := w.node.Shutdown(bounded)
-	if errors.Is(err, context.DeadlineExceeded) {
-		err = errors.Join(err, w.node.Close())
+func (w *worker) execute(ctx context.Context, command string) (reply string, err error) {
+	verb, text, _ := strings.Cut(command, " ")
+	if w.lease == nil && (verb == "write" || verb == "release") {
+		return "", errors.New("acquire the lock first")
 	}
-	if err = errors.Join(released, err); err != nil {
-		return fmt.Errorf("leave: %w", err)
+	switch verb {
+	case "acquire":
+		if err := w.acquire(ctx); err != nil {
+			return "", err
+		}
+		return "acquired with token " + w.lease.Token().String(), nil
+	case "write":
+		// Checking w.lease.Held here would not make the write safe, because the
+		// process can be paused right after the check. Only the token check does.
+		return "wrote", writeDocument(w.file, document{w.lease.Token(), text})
+	case "read":
+		doc, err := readDocument(w.file)
+		return fmt.Sprintf("read %q", doc.Text), err
+	case "release":
+		return "released", w.lease.Release(ctx)
+	default:
+		return "", errors.New("usage: acquire | write TEXT | read | release")
 	}
-	w.say("stopped", "")
-	return nil
+}
+
+// acquire waits for the lock, retrying while the cluster is unavailable.
+func (w *worker) acquire(ctx context.Context) error {
+	if w.lease != nil && w.lease.Held() {
+		return errors.New("lock already held")
+	}
+	for ctx.Err() == nil {
+		lease, err := w.node.Acquire(ctx, lockKey)
+		if err == nil {
+			w.lease = lease
+		}
+		if !errors.Is(err, coordinator.ErrUnavailable) {
+			return err
+		}
+		fmt.Println("retrying:", err)
+		time.Sleep(time.Second)
+	}
+	return ctx.Err()
+}
+
+// document is the protected resource. It stores the token of the last write next
+// to the data, so that both change atomically.
+type document struct {
+	Token token.Token
+	Text  string
+}
+
+func readDocument(file string) (doc document, err error) {
+	data, err := os.ReadFile(file)
+	if errors.Is(err, fs.ErrNotExist) {
+		return doc, nil
+	}
+	if err == nil {
+		err = json.Unmarshal(data, &doc)
+	}
+	return doc, err
+}
+
+// writeDocument replaces the file, or returns token.ErrStale if the file has a
+// higher token. To survive power loss, it would also need to sync the file and its
+// directory.
+func writeDocument(file string, doc document) error {
+	// The file lock makes the check and the write atomic across processes.
+	lock := flock.New(file + ".lock")
+	if err := lock.Lock(); err != nil {
+		return err
+	}
+	defer lock.Close()
+
+	current, err := readDocument(file)
+	if err != nil {
+		return err
+	}
+	write := token.Write{Resource: filepath.Base(file), Token: doc.Token}
+	if err := write.CheckFence(current.Token); err != nil {
+		return err
+	}
+	data, err := json.Marshal(doc)
+	if err != nil {
+		return err
+	}
+	if err := os.WriteFile(file+".tmp", data, 0o600); err != nil {
+		return err
+	}
+	return os.Rename(file+".tmp", file)
 }

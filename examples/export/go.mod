@@ -5,7 +5,6 @@ go 1.25.0
 require (
 	github.com/palisade-go/palisade v0.0.0
 	github.com/stretchr/testify v1.12.1
-	go.uber.org/goleak v1.3.0
 	modernc.org/sqlite v1.57.0
 )
 

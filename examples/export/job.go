@@ -5,159 +5,154 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"net/url"
+	"path/filepath"
 	"time"
 
+	_ "modernc.org/sqlite" // registers the "sqlite" driver
+
+	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/token/sqlfence"
 )
 
-// lease is what the job needs of its *coordinator.Lease.
-type lease interface {
-	Token() token.Token
-	Err() error
-	Ensure(ctx context.Context, d time.Duration) error
-	Bind(parent context.Context) (context.Context, context.CancelFunc)
+const (
+	// resource is both the lock key and the name of the fenced resource. Tokens of
+	// different keys are not comparable, so a resource must always use the same key.
+	resource = "export"
+
+	pageSize       = 100
+	pageDuration   = time.Second // expected upper bound for one page
+	commitTimeout  = 30 * time.Second
+	commitAttempts = 3
+)
+
+const schema = `
+CREATE TABLE IF NOT EXISTS orders (
+	id    INTEGER PRIMARY KEY AUTOINCREMENT,
+	cents INTEGER NOT NULL
+);
+CREATE TABLE IF NOT EXISTS pages (
+	number INTEGER PRIMARY KEY,
+	orders INTEGER NOT NULL,
+	cents  INTEGER NOT NULL,
+	writes INTEGER NOT NULL DEFAULT 1 -- makes duplicate writes visible
+);`
+
+// openDB opens the shared database. With _txlock=immediate, a transaction waits
+// for the write lock when it begins. Otherwise it could fail with SQLITE_BUSY when
+// it upgrades from reading to writing.
+func openDB(dir string) (*sql.DB, error) {
+	options := url.Values{
+		"_txlock": {"immediate"},
+		"_pragma": {"busy_timeout(10000)", "journal_mode(WAL)", "synchronous(FULL)"},
+	}
+	dsn := url.URL{Scheme: "file", OmitHost: true, Path: filepath.Join(dir, "orders.db"), RawQuery: options.Encode()}
+	return sql.Open("sqlite", dsn.String())
 }
 
-// job exports a month: it writes pages of invoices, a step each. It remembers
-// nothing from one step to the next but the page before, so any owner of the
-// month's lease can go on where another one was stopped.
-//
-// This is the part to copy. Three things bound what a late owner can do:
-//
-//	the lease      ends the loop soon after it is lost, so that little is done
-//	               in vain. It can't keep a process that was stopped from writing.
-//	the token      keeps it out: the database refuses the write of an owner
-//	               after whom another one has come
-//	the operation  tells what is done, where the token would allow it again
-type job struct {
-	ledger *ledger
-	fence  fence
-	month  string
-	// stepTime bounds a step. The lease is renewed, if need be, to last longer
-	// than that before each step, so that a step that keeps to its time is not
-	// begun in vain.
-	stepTime time.Duration
-	// work stands for what takes long: rendering, signing, asking a service. It
-	// has to end when its context does.
-	work func(context.Context, page) error
-	// look is called before the last look at the lease. The story stops
-	// processes there.
-	look func(page)
-	// done is told of each step.
-	done func(page, token.Receipt)
-}
-
-// resourceOf names the pages of a month, and the key of the lease under which
-// they are written. Each month has a lease, so its tokens are compared with
-// each other and with no others.
-func resourceOf(month string) string { return "export of " + month }
-
-// errStepTime is why the context of a step has ended that took too long.
-var errStepTime = errors.New("the step took longer than it may")
-
-// run exports the month, from its first page on. Steps that are done already,
-// of the same orders, are answered by the fence and not done again. When it
-// returns nil, each order that was there when it read the last page has its
-// invoice. After an error the pages that are written stay, and the next owner
-// goes on from there; the error has coordinator.ErrLeaseLost if the lease was
-// lost, token.ErrStale if a later owner was here, token.ErrUnknown if a page
-// may be written and may not.
-func (j *job) run(ctx context.Context, l lease) error {
-	ctx, cancel := l.Bind(ctx)
-	defer cancel()
-	// Before anything is read: from here on no owner before this one can change
-	// what it reads.
-	err := j.fence.Accept(ctx, token.Write{Resource: resourceOf(j.month), Token: l.Token()})
-	if err != nil {
-		return because(ctx, fmt.Errorf("accept: %w", err))
-	}
-	last := page{month: j.month}
-	for more := true; more; {
-		if last, more, err = j.step(ctx, l, last); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// step writes the page after the one before, and says whether more may follow.
-func (j *job) step(ctx context.Context, l lease, before page) (_ page, more bool, err error) {
-	number := before.step + 1
-	defer func() {
-		if err != nil {
-			err = fmt.Errorf("step %d: %w", number, err)
-		}
-	}()
-
-	// 1. Is there time for a whole step? A lost lease has none.
-	if err := l.Ensure(ctx, j.stepTime); err != nil {
-		return page{}, false, err
-	}
-	ctx, cancel := context.WithTimeoutCause(ctx, j.stepTime, errStepTime)
-	defer cancel()
-
-	// 2. The work, outside of a transaction: one that is open while the work
-	// goes on, or while the process is stopped, holds up everybody else.
-	orders, err := j.ledger.after(ctx, before)
-	if err != nil {
-		return page{}, false, because(ctx, fmt.Errorf("read the orders: %w", err))
-	}
-	if len(orders) == 0 {
-		return before, false, nil
-	}
-	next := before.next(orders)
-	if err := j.work(ctx, next); err != nil {
-		return page{}, false, because(ctx, fmt.Errorf("work: %w", err))
-	}
-
-	// 3. The last look. It only saves a transaction that would be refused: the
-	// process can be stopped after it as well as before.
-	j.look(next)
-	if err := l.Err(); err != nil {
-		return page{}, false, err
-	}
-
-	// 4. The page, with the token and the operation, at once.
-	receipt, err := j.commit(ctx, l.Token(), next)
-	if err != nil {
-		return page{}, false, because(ctx, fmt.Errorf("write: %w", err))
-	}
-	j.done(next, receipt)
-	return next, next.full(), nil
-}
-
-// maxCommits is how often a step is presented to the fence at most, if the
-// answer gets lost.
-const maxCommits = 3
-
-// commit writes a page. If the answer was lost it asks again, with the same
-// operation: the fence then tells what became of it, and does it if it was not
-// done.
-func (j *job) commit(ctx context.Context, t token.Token, p page) (token.Receipt, error) {
-	w := token.Write{Resource: resourceOf(j.month), Token: t, IdempotencyKey: p.operation()}
-	var unknown error
-	for range maxCommits {
-		receipt, err := j.fence.Do(ctx, w, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
-			return j.ledger.write(ctx, tx, p)
-		})
-		switch {
-		case errors.Is(err, token.ErrUnknownOutcome):
-			unknown = err
-		case err == nil, errors.Is(err, token.ErrStale):
-			return receipt, err // either tells: it is done, or it was not and will not be
-		default:
-			return receipt, errors.Join(unknown, err)
-		}
-	}
-	return token.Receipt{}, unknown
-}
-
-// because adds to an error why the context has ended, if it has: the lease was
-// lost, the step took too long, or the program stops.
-func because(ctx context.Context, err error) error {
-	cause := context.Cause(ctx)
-	if cause == nil || errors.Is(err, cause) {
+// migrate creates the job's tables and the guard's. They share a database because
+// the guard checks the token in the transaction that writes the page.
+func migrate(ctx context.Context, db *sql.DB) error {
+	if _, err := db.ExecContext(ctx, schema); err != nil {
 		return err
 	}
-	return fmt.Errorf("%w: %w", cause, err)
+	return sqlfence.Migrate(ctx, db, sqlfence.SQLite)
+}
+
+// page summarizes up to pageSize consecutive orders.
+type page struct {
+	number, orders int
+	lastID, cents  int64
+}
+
+// idempotencyKey identifies the page and its input, but not the node or attempt.
+// The next holder therefore skips unchanged pages and rewrites changed ones.
+//
+// The last order ID identifies the input because orders are append-only. If rows
+// can change, include their versions or a digest.
+func (p page) idempotencyKey() token.IdempotencyKey {
+	return token.IdempotencyKey(fmt.Sprintf("page-%d/last-order-%d", p.number, p.lastID))
+}
+
+// job exports all orders, one page per transaction. It combines three mechanisms:
+//
+//   - The lease stops the job soon after the lock is lost, which avoids wasted work.
+//   - The fencing token rejects writes from a previous holder.
+//   - The idempotency key prevents a retry or a later holder from repeating a write.
+type job struct {
+	db           *sql.DB
+	guard        *sqlfence.Guard
+	beforeCommit func(page) // lets the demo stall the job
+}
+
+// run exports all pages. After an error, committed pages remain and any node can
+// run the job again.
+func (j *job) run(ctx context.Context, lease *coordinator.Lease) error {
+	// Fence out previous holders first, so that they cannot change what this run reads.
+	if err := j.guard.Accept(ctx, token.Write{Resource: resource, Token: lease.Token()}); err != nil {
+		return err
+	}
+	var prev page
+	for {
+		// Do not start a page if the lease could expire before it is finished.
+		if err := lease.EnsureRemaining(ctx, pageDuration); err != nil {
+			return err
+		}
+		// Do slow work outside the transaction. A process that is paused inside a
+		// transaction blocks all other writers.
+		p, err := j.nextPage(ctx, prev)
+		if err != nil || p.orders == 0 {
+			return err
+		}
+		j.beforeCommit(p)
+		receipt, err := j.commit(ctx, lease.Token(), p)
+		if err != nil {
+			return fmt.Errorf("commit page %d: %w", p.number, err)
+		}
+		fmt.Printf("page %d: %d orders, replayed=%t\n", p.number, p.orders, receipt.Replayed)
+		if p.orders < pageSize {
+			return nil
+		}
+		prev = p
+	}
+}
+
+func (j *job) nextPage(ctx context.Context, prev page) (page, error) {
+	p := page{number: prev.number + 1}
+	err := j.db.QueryRowContext(ctx, `
+		SELECT count(*), coalesce(max(id), 0), coalesce(sum(cents), 0)
+		FROM (SELECT id, cents FROM orders WHERE id > ? ORDER BY id LIMIT ?)`,
+		prev.lastID, pageSize).Scan(&p.orders, &p.lastID, &p.cents)
+	return p, err
+}
+
+// commit writes a page. If the outcome is unknown, it retries with the same
+// idempotency key, and the guard either replays the result or performs the write.
+func (j *job) commit(ctx context.Context, tok token.Token, p page) (token.Receipt, error) {
+	// Canceling a commit could leave its outcome unknown. It is safe to continue
+	// after the lease is lost, because the guard checks the token.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), commitTimeout)
+	defer cancel()
+
+	write := token.Write{Resource: resource, Token: tok, IdempotencyKey: p.idempotencyKey()}
+	var errs error
+	for range commitAttempts {
+		receipt, err := j.guard.Do(ctx, write, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
+			_, err := tx.ExecContext(ctx, `
+				INSERT INTO pages (number, orders, cents) VALUES (?, ?, ?)
+				ON CONFLICT (number) DO UPDATE
+				SET orders = excluded.orders, cents = excluded.cents, writes = writes + 1`,
+				p.number, p.orders, p.cents)
+			return nil, err
+		})
+		if err == nil {
+			return receipt, nil
+		}
+		errs = errors.Join(errs, err) // an earlier attempt may have committed
+		if !errors.Is(err, token.ErrUnknownOutcome) {
+			break
+		}
+	}
+	return token.Receipt{}, errs
 }

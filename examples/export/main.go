@@ -1,65 +1,150 @@
-// Command export shows what keeps a process that was stopped from overwriting
-// the work of the one after it: a job that exports invoices from a database, on
-// three nodes that run as three processes.
-//
-//	go run -C examples/export .
-//
-// It tells what happens and checks it. A sentence is printed only after what
-// it says was found to be so; if something is not, the program says what
-// happened instead and ends with status 1. README.md has the output.
-//
-// # Reading the source
-//
-// job.go is the part to copy: a loop of bounded steps under a lease, each of
-// which is written with the lease's token and an operation id. fence.go says
-// what the job needs of a guard; page.go and ledger.go are what it reads and
-// writes; worker.go and node.go are the process around it, from its opening to
-// its end on SIGTERM.
-//
-// The rest is the director of the play: process.go and cluster.go for the
-// processes, story.go for the order of the chapters overwritten.go, refused.go,
-// repeated.go and stopped.go, and export.go for the facts in the database that
-// they look at.
+// Command export runs a resumable batch job on a SQLite database that three
+// processes share. It pauses the job's process, lets another node take over, and
+// shows the database rejecting the first node's late write.
 package main
 
 import (
 	"context"
+	"database/sql"
 	"errors"
 	"flag"
 	"fmt"
 	"io"
+	"log"
 	"os"
 	"os/signal"
+	"path/filepath"
+	"strings"
 	"syscall"
+	"time"
 
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/examples/internal/runner"
+	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/token/sqlfence"
+	"github.com/palisade-go/palisade/transport"
 )
 
 func main() {
-	if err := start(os.Args[1:], os.Stdin, os.Stdout, asItIs); err != nil {
-		fmt.Fprintln(os.Stderr, "export:", err)
-		os.Exit(1)
+	id := flag.Uint64("node", 0, "node `ID` (set by the demo)")
+	dir := flag.String("dir", "", "data `directory` (set by the demo)")
+	addrs := flag.String("addrs", "", "`addresses` of all nodes (set by the demo)")
+	flag.Parse()
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+
+	var err error
+	if *id == 0 {
+		err = demo(ctx, os.Stdout)
+	} else {
+		err = runNode(ctx, coordinator.NodeID(*id), *dir, strings.Split(*addrs, ","))
+	}
+	if err != nil {
+		log.Fatal(err)
 	}
 }
 
-// asItIs is for start: the guard as it is.
-func asItIs(g *sqlfence.Guard) fence { return g }
-
-// start is the whole program: the story, or one node of it. The nodes see the
-// guard through a lens, with which tests show them one that does not do its
-// work.
-func start(args []string, in io.Reader, out io.Writer, lens func(*sqlfence.Guard) fence) error {
-	s, err := parse(args)
-	if errors.Is(err, flag.ErrHelp) {
-		return nil
-	}
+func demo(ctx context.Context, out io.Writer) error {
+	c, err := runner.New(ctx, out)
 	if err != nil {
 		return err
 	}
-	stop, cancel := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
-	defer cancel()
-	if s.node == 0 {
-		return tellAll(stop, out, chapters)
+	db, err := openDB(c.Dir)
+	if err != nil {
+		return errors.Join(err, c.Close())
 	}
-	return runNode(stop, s, in, out, lens)
+	c.Do(func() error { return migrate(ctx, db) })
+	c.Do(func() error { return addOrders(ctx, db, 250) })
+	c.Start(1, 2, 3)
+
+	c.Heading("Node 1 exports 250 orders and is paused before its last commit")
+	c.Send(1, "export-and-stall", "stalled")
+	c.Pause(1)
+
+	c.Heading("Another order arrives, and node 2 takes over when the lease expires")
+	c.Do(func() error { return addOrders(ctx, db, 1) })
+	c.Send(2, "export", "done")
+
+	c.Heading("Node 1 resumes and tries to commit its outdated page")
+	c.Resume(1)
+	c.Send(1, "continue", "rejected")
+
+	c.Do(func() error {
+		var orders, pages, writes int
+		row := db.QueryRowContext(ctx, "SELECT sum(orders), count(*), sum(writes) FROM pages")
+		if err := row.Scan(&orders, &pages, &writes); err != nil {
+			return err
+		}
+		fmt.Fprintf(out, "\nexported %d orders in %d pages with %d writes\n", orders, pages, writes)
+		return nil
+	})
+	return errors.Join(db.Close(), c.Close())
+}
+
+func addOrders(ctx context.Context, db *sql.DB, n int) error {
+	_, err := db.ExecContext(ctx, "INSERT INTO orders (cents) VALUES (1999)"+strings.Repeat(", (1999)", n-1))
+	return err
+}
+
+// runNode opens a node and runs the job for each command on standard input.
+func runNode(ctx context.Context, id coordinator.NodeID, dir string, addrs []string) error {
+	ctx, commands := runner.Commands(ctx)
+	db, err := openDB(dir)
+	if err != nil {
+		return err
+	}
+	defer db.Close()
+	guard, err := sqlfence.New(db, sqlfence.SQLite, sqlfence.Config{})
+	if err != nil {
+		return err
+	}
+
+	peers := map[coordinator.NodeID]string{}
+	for i, addr := range addrs {
+		peers[coordinator.NodeID(i+1)] = addr
+	}
+	node, err := coordinator.Open(ctx, coordinator.Config{
+		Dir:     filepath.Join(dir, fmt.Sprintf("node-%d", id)),
+		Cluster: "export",
+		NodeID:  id,
+		Peers:   peers,
+		TLS:     transport.Insecure, // see examples/cluster for mutual TLS
+		// These are shorter than the defaults to speed up the demo.
+		ElectionTimeout: 500 * time.Millisecond,
+		TTL:             6 * time.Second,
+	})
+	if err != nil {
+		return err
+	}
+	defer node.Close()
+	if err := node.WaitReady(ctx); err != nil {
+		return err
+	}
+	fmt.Println("ready")
+
+	nextCommand := func() string {
+		select {
+		case command := <-commands:
+			return command
+		case <-ctx.Done():
+			return ""
+		}
+	}
+	for command := nextCommand(); command != ""; command = nextCommand() {
+		j := &job{db: db, guard: guard, beforeCommit: func(p page) {
+			if command == "export-and-stall" && p.orders < pageSize {
+				fmt.Printf("stalled before committing page %d\n", p.number)
+				nextCommand()
+			}
+		}}
+		switch err := node.Do(ctx, resource, j.run); {
+		case errors.Is(err, token.ErrStale):
+			fmt.Println("rejected: stale token")
+		case err != nil:
+			fmt.Println("error:", err)
+		default:
+			fmt.Println("done")
+		}
+	}
+	return nil
 }

@@ -1,67 +1,175 @@
-// Command gateway puts a check of fencing tokens before a service that has
-// none:
-//
-//	go run ./examples/gateway
-//
-// It tells a story and checks it. A sentence is printed only after what it says
-// was found to be so; if something is not, the program says what happened
-// instead and ends with status 1.
-//
-// Read story.go first, then the chapters in their order: direct.go, guarded.go,
-// repeated.go, restarted.go. The rest is what they happen on: service.go for the
-// service, door.go for the gateway, worker.go for those who write, and network.go
-// for what can happen to a request on its way.
+// Command gateway puts a fencing reverse proxy in front of an HTTP service that
+// does not check tokens. It demonstrates a rejected stale write and a deduplicated
+// retry, before and after a restart of the proxy.
 package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
+	"log"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
 	"os"
-	"os/signal"
 	"path/filepath"
-	"time"
+	"strings"
+	"sync"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/token/httpfence"
+	"github.com/palisade-go/palisade/token/httpfence/diskstore"
 )
 
-// maxStory bounds the whole program. The story needs some 5 s.
-const maxStory = time.Minute
-
 func main() {
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
-	defer stop()
-	if err := run(ctx, os.Stdout, openGateway); err != nil {
-		fmt.Fprintln(os.Stderr, "gateway:", err)
-		os.Exit(1)
+	if err := run(context.Background(), os.Stdout); err != nil {
+		log.Fatal(err)
 	}
 }
 
-// run tells the whole story to out. It returns the first thing that was not as
-// it should be. In any case all that it has started ends, and its files are
-// removed.
-func run(ctx context.Context, out io.Writer, open opener) error {
-	ctx, cancel := context.WithTimeout(ctx, maxStory)
-	defer cancel()
+func run(ctx context.Context, out io.Writer) error {
 	dir, err := os.MkdirTemp("", "palisade-gateway-")
 	if err != nil {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	locks, err := coordinator.Open(ctx, coordinator.Config{Dir: filepath.Join(dir, "node")})
+	service := httptest.NewServer(&documentService{})
+	defer service.Close()
+
+	// Without Peers, Open starts a single-node cluster.
+	node, err := coordinator.Open(ctx, coordinator.Config{Dir: filepath.Join(dir, "node")})
 	if err != nil {
 		return err
 	}
-	defer locks.Close()
-	if err := locks.WaitReady(ctx); err != nil {
-		return err
-	}
-	service, err := startService()
+	defer node.Close()
+	previous, err := node.Acquire(ctx, "report")
 	if err != nil {
 		return err
 	}
-	defer service.stop()
-	s := &story{out: out, locks: locks, service: service, open: open, fences: filepath.Join(dir, "fences")}
-	defer func() { _ = s.closeDoor() }() // the story has ended, well or not
-	return s.tellAll(ctx)
+	if err := previous.Release(ctx); err != nil {
+		return err
+	}
+	lease, err := node.Acquire(ctx, "report")
+	if err != nil {
+		return err
+	}
+	defer lease.Release(ctx)
+
+	// Transport adds the token to each request and sends nothing once the lease ends.
+	holder := &http.Client{Transport: &httpfence.Transport{Lease: lease}}
+	delayed := &http.Client{Transport: delayedTransport{previous.Token()}}
+	appendCtx := httpfence.WithIdempotencyKey(ctx, "append-1")
+
+	fences := filepath.Join(dir, "fences")
+	err = withGateway(service.URL, fences, func(base string) {
+		doc := base + "/documents/report"
+		fmt.Fprintln(out, "gateway started")
+		// Reads carry the token too, so the previous holder cannot write between
+		// this read and the append that follows it.
+		fmt.Fprintln(out, "  read:       ", send(ctx, holder, http.MethodGet, doc, ""))
+		fmt.Fprintln(out, "  stale write:", send(ctx, delayed, http.MethodPost, doc, "outdated"))
+		fmt.Fprintln(out, "  append:     ", send(appendCtx, holder, http.MethodPost, doc, "hello"))
+		fmt.Fprintln(out, "  retry:      ", send(appendCtx, holder, http.MethodPost, doc, "hello"))
+	})
+	if err != nil {
+		return err
+	}
+	return withGateway(service.URL, fences, func(base string) {
+		doc := base + "/documents/report"
+		fmt.Fprintln(out, "gateway restarted")
+		fmt.Fprintln(out, "  stale write:", send(ctx, delayed, http.MethodPost, doc, "outdated"))
+		fmt.Fprintln(out, "  retry:      ", send(appendCtx, holder, http.MethodPost, doc, "hello"))
+		fmt.Fprintln(out, "  read:       ", send(ctx, holder, http.MethodGet, doc, ""))
+	})
+}
+
+// withGateway runs a gateway for the service at serviceURL until fn returns. The
+// gateway stores tokens and responses in dir.
+func withGateway(serviceURL, dir string, fn func(gatewayURL string)) error {
+	target, err := url.Parse(serviceURL)
+	if err != nil {
+		return err
+	}
+	store, err := diskstore.Open(dir, diskstore.Config{})
+	if err != nil {
+		return err
+	}
+	defer store.Close()
+	resource, err := httpfence.ByPath("/documents/") // fence each document separately
+	if err != nil {
+		return err
+	}
+	guard, err := httpfence.New(store, httpfence.Config{Resource: resource})
+	if err != nil {
+		return err
+	}
+	gateway, err := httpfence.NewGateway(guard, httpfence.GatewayConfig{Target: target})
+	if err != nil {
+		return err
+	}
+	defer gateway.Close()
+
+	server := httptest.NewServer(gateway) // use an http.Server in production
+	defer server.Close()
+	fn(server.URL)
+	return nil
+}
+
+// send performs a request and describes the result.
+func send(ctx context.Context, client *http.Client, method, target, body string) string {
+	req, err := http.NewRequestWithContext(ctx, method, target, strings.NewReader(body))
+	if err != nil {
+		return err.Error()
+	}
+	resp, err := client.Do(req)
+	if err != nil {
+		return err.Error()
+	}
+	defer resp.Body.Close()
+	if err := httpfence.Error(resp); errors.Is(err, token.ErrStale) {
+		return resp.Status + " (stale token)"
+	} else if err != nil {
+		return err.Error()
+	}
+	text, err := io.ReadAll(resp.Body)
+	if err != nil {
+		return err.Error()
+	}
+	if receipt, err := httpfence.ReceiptOf(resp); err == nil && receipt.Replayed {
+		return fmt.Sprintf("%s %q (replayed)", resp.Status, text)
+	}
+	return fmt.Sprintf("%s %q", resp.Status, text)
+}
+
+// delayedTransport simulates requests that were sent under an earlier lease and
+// then delayed in the network.
+type delayedTransport struct{ token token.Token }
+
+func (t delayedTransport) RoundTrip(req *http.Request) (*http.Response, error) {
+	req = req.Clone(req.Context())
+	req.Header.Set(httpfence.TokenHeader, t.token.String())
+	return http.DefaultTransport.RoundTrip(req)
+}
+
+// documentService is the unmodified backend. POST appends to a document, and every
+// response contains the whole document.
+type documentService struct {
+	mu   sync.Mutex
+	text []byte
+}
+
+func (s *documentService) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	body, err := io.ReadAll(r.Body)
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusBadRequest)
+		return
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if r.Method == http.MethodPost {
+		s.text = append(s.text, body...)
+	}
+	_, _ = w.Write(s.text)
 }

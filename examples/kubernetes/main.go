@@ -1,26 +1,13 @@
-// Command kubernetes is a worker that runs in three pods of a StatefulSet, of
-// which one at a time works. It shows what a program with a node inside needs
-// to live in Kubernetes:
-//
-//   - settings.go: the members from the pod's host name, and the Config;
-//   - probes.go: /livez and /readyz;
-//   - worker.go: a lease, work in steps under it, and a safe point between
-//     two steps;
-//   - main.go: how the program ends on SIGTERM without losing the lease;
-//   - manifests: StatefulSet, Service, PodDisruptionBudget, NetworkPolicy. The
-//     test of this package checks that they fit the program.
-//
-// It also runs without Kubernetes, as three processes on one machine:
-//
-//	go run ./examples/kubernetes -insecure -dir /tmp/n1 -node 1 -http 127.0.0.1:8081 \
-//	  -peers 1=127.0.0.1:7401,2=127.0.0.1:7402,3=127.0.0.1:7403
+// Command kubernetes is a worker for a StatefulSet in which one pod works at a
+// time. It demonstrates peer discovery, health probes and graceful shutdown.
 package main
 
 import (
 	"context"
 	"errors"
-	"fmt"
-	"io"
+	"log"
+	"net"
+	"net/http"
 	"os"
 	"os/signal"
 	"syscall"
@@ -29,72 +16,113 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 )
 
+// stepsPerLease limits how long one pod works before it releases the lock.
+const stepsPerLease = 60
+
 func main() {
-	if err := start(os.Args[1:], os.Stdout); err != nil {
-		fmt.Fprintln(os.Stderr, "kubernetes:", err)
-		os.Exit(1)
+	hostname, err := os.Hostname()
+	if err != nil {
+		log.Fatal(err)
+	}
+	cfg, err := parseConfig(os.Args[1:], hostname)
+	if err != nil {
+		log.Fatal(err)
+	}
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	if err := run(ctx, cfg); err != nil {
+		log.Fatal(err)
 	}
 }
 
-// start reads the settings and runs until the process is told to stop.
-func start(args []string, out io.Writer) error {
-	host, err := os.Hostname()
+// run works until ctx is done or the node fails, and then shuts down.
+func run(ctx context.Context, cfg config) error {
+	node, err := coordinator.Open(ctx, cfg.node)
 	if err != nil {
 		return err
 	}
-	s, err := parse(args, host)
-	if err != nil {
-		return err
-	}
-	stop, cancel := signal.NotifyContext(context.Background(), syscall.SIGTERM, os.Interrupt)
-	defer cancel()
-	return run(stop, s, out)
-}
-
-// run opens the node and works until stop ends, or the node had to stop by
-// itself. Then it leaves.
-func run(stop context.Context, s settings, out io.Writer) error {
-	node, err := coordinator.Open(stop, s.config())
-	if err != nil {
-		return err
-	}
-	probes, err := serveProbes(s.http, node)
+	listener, err := net.Listen("tcp", cfg.httpAddr)
 	if err != nil {
 		return errors.Join(err, node.Close())
 	}
-	fmt.Fprintf(out, "node %d is open\n", s.node)
-	again := time.NewTicker(askAgainEach)
-	defer again.Stop()
-	w := &worker{node: node, key: s.key, step: s.step, out: out, again: again.C}
-	worked := make(chan error, 1)
-	go func() { worked <- w.run(stop) }()
-	select {
-	case <-stop.Done():
-	case err = <-worked: // the worker, or its node, can't go on
-		worked <- err
-	}
-	left := leave(node, s)
-	err = errors.Join(left, <-worked, node.Status().Err, probes.close())
-	if err == nil {
-		fmt.Fprintf(out, "node %d has left\n", s.node)
-	}
-	return err
+	mux := http.NewServeMux()
+	mux.Handle("/livez", node.LiveHandler())
+	mux.Handle("/readyz", node.ReadyHandler())
+	server := &http.Server{Handler: mux, ReadHeaderTimeout: 5 * time.Second}
+	go func() { _ = server.Serve(listener) }() // if this fails, so does the liveness probe
+	defer server.Close()                       // keep serving probes during shutdown
+
+	ctx, cancel := context.WithCancel(ctx)
+	done := make(chan error, 1)
+	go func() {
+		defer cancel()
+		done <- work(ctx, node, cfg)
+	}()
+	<-ctx.Done()
+	err = shutdown(node, cfg.drainTimeout)
+	return errors.Join(err, <-done, node.Status().Err)
 }
 
-// leave is the recipe for SIGTERM. By now nothing new is begun. From here on
-// ReadyHandler answers 503; whoever waits in line fails; whoever holds a lease
-// has as long as a step may take to come to its safe point and release. Only
-// what is still held after that is lost, by Close.
-//
-// The probes go on being answered meanwhile: a process that does not answer
-// looks dead. What bounds all this is terminationGracePeriodSeconds, see
-// manifests/statefulset.yaml.
-func leave(node *coordinator.Coordinator, s settings) error {
-	bounded, done := context.WithTimeout(context.Background(), s.hold)
-	defer done()
-	err := node.Shutdown(bounded)
+// shutdown fails the readiness probe and queued requests, and waits for held leases
+// to be released. Leases still held after timeout are lost. The pod's
+// terminationGracePeriodSeconds must exceed timeout plus Config.MaxCloseDuration.
+func shutdown(node *coordinator.Coordinator, timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	err := node.Shutdown(ctx)
 	if errors.Is(err, context.DeadlineExceeded) {
 		err = errors.Join(err, node.Close())
 	}
 	return err
+}
+
+// work repeatedly acquires the lock and runs steps, until ctx is done or the node
+// is closed.
+func work(ctx context.Context, node *coordinator.Coordinator, cfg config) error {
+	for ctx.Err() == nil {
+		lease, err := node.Acquire(ctx, cfg.key)
+		switch {
+		case err == nil:
+			runSteps(ctx, lease, cfg)
+		case ctx.Err() != nil, errors.Is(err, coordinator.ErrClosed):
+			return nil
+		case errors.Is(err, coordinator.ErrInvalid):
+			return err // a retry cannot succeed
+		default:
+			// Back off, because some errors, such as low disk space, return immediately.
+			cfg.node.Logger.Warn("acquire failed, retrying", "err", err)
+			_ = sleep(ctx, time.Second)
+		}
+	}
+	return nil
+}
+
+// runSteps works under lease and then releases it. It checks ctx only between
+// steps, so SIGTERM does not interrupt a step. Losing the lease does.
+func runSteps(ctx context.Context, lease *coordinator.Lease, cfg config) {
+	logger := cfg.node.Logger.With("key", lease.Key(), "token", lease.Token())
+	for step := 1; step <= stepsPerLease && ctx.Err() == nil; step++ {
+		logger.Info("step started", "step", step)
+		// Replace the sleep with real work. Use lease.Context() for every call, and
+		// send lease.Token() with every write.
+		if err := sleep(lease.Context(), cfg.step); err != nil {
+			logger.Warn("step aborted", "err", err)
+			break
+		}
+	}
+	// ctx may be canceled by now. Release waits at most one TTL.
+	if err := lease.Release(context.Background()); err != nil {
+		logger.Warn("release failed", "err", err)
+		return
+	}
+	logger.Info("lock released")
+}
+
+func sleep(ctx context.Context, d time.Duration) error {
+	select {
+	case <-time.After(d):
+		return nil
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
 }

@@ -1,87 +1,129 @@
-// Command observed is a program whose locks can be watched: three nodes in this
-// one process, under contention, with the page of each, their metrics and their
-// logs:
-//
-//	go run ./examples/observed
-//
-// It prints where the pages are, and goes on until it is interrupted. Something is
-// wrong in it all the time, for the pages to show: look who holds report/daily, who
-// waits for it, and why nightly/close is lost again and again.
-//
-// Read sight.go first: it is all that a program needs. Then node.go for where it
-// belongs, and work.go for what goes on.
+// Command observed runs three nodes under a synthetic load and serves their
+// dashboards and Prometheus metrics until it is interrupted.
 package main
 
 import (
 	"context"
 	"flag"
 	"fmt"
-	"io"
+	"log"
 	"log/slog"
 	"net"
 	"net/http"
 	"os"
 	"os/signal"
+	"path/filepath"
+	"syscall"
 	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/dashboard"
+	"github.com/palisade-go/palisade/coordinator/logs"
+	"github.com/palisade-go/palisade/coordinator/metrics"
+	"github.com/palisade-go/palisade/examples/internal/runner"
+	"github.com/palisade-go/palisade/transport"
 )
 
-// settings are the flags of the command.
-type settings struct {
-	listen string        // where the pages are served
-	last   time.Duration // how long it goes on; 0: until it is interrupted
-	breaks time.Duration // when two of the three nodes are closed; 0: never
-}
-
 func main() {
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
-	defer stop()
-	var s settings
-	flag.StringVar(&s.listen, "listen", "127.0.0.1:8080", "`address` at which the pages are served")
-	flag.DurationVar(&s.last, "for", 0, "how long it goes on; 0: until it is interrupted")
-	flag.DurationVar(&s.breaks, "break", 0, "after how long two of the three nodes are closed, for the page of node 1 to show; 0: never")
+	listen := flag.String("listen", "127.0.0.1:8080", "HTTP listen `address`")
+	duration := flag.Duration("for", 0, "exit after this long (default: run until interrupted)")
+	breakAfter := flag.Duration("break", 0, "stop nodes 2 and 3 after this long to show a loss of quorum")
 	flag.Parse()
-	if err := run(ctx, os.Stdout, os.Stderr, s); err != nil {
-		fmt.Fprintln(os.Stderr, "observed:", err)
-		os.Exit(1)
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	if *duration > 0 {
+		time.AfterFunc(*duration, stop)
+	}
+
+	listener, err := net.Listen("tcp", *listen)
+	if err != nil {
+		log.Fatal(err)
+	}
+	mux := http.NewServeMux()
+	server := &http.Server{Handler: mux, ReadHeaderTimeout: 10 * time.Second}
+	go func() { log.Fatal(server.Serve(listener)) }()
+	fmt.Printf("dashboard: http://%s/node/1/ (also /node/2/ and /node/3/)\n", listener.Addr())
+	fmt.Printf("metrics:   http://%s/metrics\n", listener.Addr())
+	fmt.Println("The load deliberately loses leases, so expect warnings.")
+
+	if err := run(ctx, mux, slog.Default(), *breakAfter); err != nil {
+		log.Fatal(err)
 	}
 }
 
-// run works until ctx ends, or for as long as the settings say. In any case all
-// that it has started ends, and its files are removed.
-func run(ctx context.Context, out, log io.Writer, s settings) error {
-	if s.last > 0 {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, s.last)
-		defer cancel()
-	}
+// run starts the cluster, registers its handlers on mux and generates load until
+// ctx is done.
+func run(ctx context.Context, mux *http.ServeMux, logger *slog.Logger, breakAfter time.Duration) error {
 	dir, err := os.MkdirTemp("", "palisade-observed-")
 	if err != nil {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	listener, err := net.Listen("tcp", s.listen)
+	addrs, err := runner.FreeAddrs(3)
 	if err != nil {
 		return err
 	}
-	site := newSite(slog.New(slog.NewTextHandler(log, nil)))
-	server := &http.Server{Handler: site, ReadHeaderTimeout: 10 * time.Second}
-	served := make(chan error, 1)
-	go func() { served <- server.Serve(listener) }()
-	defer func() {
-		_ = server.Close()
-		<-served
-	}()
+	registry := prometheus.NewRegistry()
+	mux.Handle("/metrics", promhttp.HandlerFor(registry, promhttp.HandlerOpts{}))
+	mux.Handle("/{$}", http.RedirectHandler("/node/1/", http.StatusFound))
 
-	nodes, err := openNodes(ctx, dir, site)
-	defer nodes.close()
+	peers := map[coordinator.NodeID]string{1: addrs[0], 2: addrs[1], 3: addrs[2]}
+	var nodes []*node
+	for id := range peers {
+		n, err := openNode(ctx, mux, registry, coordinator.Config{
+			Dir:     filepath.Join(dir, fmt.Sprint(id)),
+			Cluster: "observed",
+			NodeID:  id,
+			Peers:   peers,
+			Groups:  3,
+			TLS:     transport.Insecure,
+			Logger:  logger.With("node", id),
+			// These are shorter than the defaults so that failures show up quickly.
+			ElectionTimeout: 300 * time.Millisecond,
+			TTL:             4 * time.Second,
+		})
+		if err != nil {
+			return err
+		}
+		defer n.Close()
+		if breakAfter > 0 && id != 1 {
+			defer time.AfterFunc(breakAfter, func() { _ = n.Close() }).Stop()
+		}
+		nodes = append(nodes, n)
+	}
+	for _, n := range nodes {
+		if err := n.WaitReady(ctx); err != nil {
+			return err
+		}
+	}
+	generateLoad(ctx, nodes)
+	return nil
+}
+
+type node struct {
+	*coordinator.Coordinator
+	metrics *metrics.Metrics
+}
+
+// openNode opens a node with a dashboard, metrics and an event log.
+func openNode(ctx context.Context, mux *http.ServeMux, registry prometheus.Registerer, cfg coordinator.Config) (*node, error) {
+	dash, collector := dashboard.New(dashboard.Options{}), metrics.New()
+	cfg.Observers = []coordinator.Observer{dash, collector, logs.New(cfg.Logger, logs.Options{})}
+	c, err := coordinator.Open(ctx, cfg)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	fmt.Fprintln(out, "Leases are lost all the time here, for the pages to show; the log says so.")
-	fmt.Fprintf(out, "the pages:    http://%s/node/1/  /node/2/  /node/3/\n", listener.Addr())
-	fmt.Fprintf(out, "the metrics:  http://%s/metrics\n", listener.Addr())
-	if s.breaks > 0 {
-		defer time.AfterFunc(s.breaks, nodes[1:].close).Stop()
-	}
-	return work(ctx, nodes)
+	// Observers receive events. Attach also lets them read the node's current state.
+	dash.Attach(c)
+	collector.Attach(c)
+
+	// The path and the label include the node ID only because this process runs
+	// several nodes.
+	id := fmt.Sprint(cfg.NodeID)
+	mux.Handle("/node/"+id+"/", http.StripPrefix("/node/"+id, dash))
+	prometheus.WrapRegistererWith(prometheus.Labels{"node": id}, registry).MustRegister(collector)
+	return &node{c, collector}, nil
 }

@@ -1,56 +1,155 @@
-// Command quickstart shows what a lock with fencing tokens does, on three
-// nodes that run in this one process over real TCP and real files:
-//
-//	go run ./examples/quickstart
-//
-// It tells a story and checks it. A sentence is printed only after what it
-// says was found to be so; if something is not, the program says what happened
-// instead and ends with status 1.
-//
-// Read story.go first, then the chapters in their order: job.go, line.go,
-// cutoff.go, failover.go, transfers.go, goodbye.go. The rest is what they
-// happen on: cluster.go and link.go for the nodes and the network between
-// them, document.go and bank.go for what the locks protect.
+// Command quickstart runs a three-node cluster in one process and demonstrates a
+// wait queue, a multi-key transfer and a rejected stale write.
 package main
 
 import (
 	"context"
+	"errors"
+	"flag"
 	"fmt"
-	"io"
+	"log"
 	"os"
-	"os/signal"
+	"path/filepath"
+	"strings"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/transport"
 )
 
-// maxStory bounds the whole program. The story needs some 10 s.
-const maxStory = 2 * time.Minute
-
 func main() {
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
-	defer stop()
-	if err := run(ctx, os.Stdout, token.NewGuard().Do); err != nil {
-		fmt.Fprintln(os.Stderr, "quickstart:", err)
-		os.Exit(1)
+	addrs := flag.String("addrs", "127.0.0.1:7301,127.0.0.1:7302,127.0.0.1:7303", "addresses of the three nodes")
+	flag.Parse()
+	if err := run(context.Background(), log.New(os.Stdout, "", 0), strings.Split(*addrs, ",")); err != nil {
+		log.Fatal(err)
 	}
 }
 
-// run tells the whole story to out. It returns the first thing that was not as
-// it should be. In any case the nodes are stopped and their files are removed.
-func run(ctx context.Context, out io.Writer, guard fence) error {
-	ctx, cancel := context.WithTimeout(ctx, maxStory)
-	defer cancel()
+func run(ctx context.Context, out *log.Logger, addrs []string) error {
+	if len(addrs) != 3 {
+		return errors.New("-addrs needs three addresses")
+	}
 	dir, err := os.MkdirTemp("", "palisade-quickstart-")
 	if err != nil {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	nodes, err := openCluster(ctx, dir)
+
+	// In production, each instance of your service opens one node.
+	peers := map[coordinator.NodeID]string{1: addrs[0], 2: addrs[1], 3: addrs[2]}
+	nodes := cluster{}
+	for id := range peers {
+		nodes[id], err = coordinator.Open(ctx, coordinator.Config{
+			Dir:             filepath.Join(dir, fmt.Sprint(id)),
+			Cluster:         "quickstart",
+			NodeID:          id,
+			Peers:           peers,
+			Groups:          4,                  // keys are sharded over four Raft groups
+			TLS:             transport.Insecure, // see examples/cluster for mutual TLS
+			ElectionTimeout: 300 * time.Millisecond,
+		})
+		if err != nil {
+			return err
+		}
+		defer nodes[id].Close()
+	}
+	for _, node := range nodes {
+		if err := node.WaitReady(ctx); err != nil {
+			return err
+		}
+	}
+	out.Println("cluster ready: 3 nodes, 4 Raft groups")
+	return errors.Join(queue(ctx, out, nodes), transfer(ctx, out, nodes[1]), staleWrite(ctx, out, nodes))
+}
+
+type cluster map[coordinator.NodeID]*coordinator.Coordinator
+
+// queue shows that waiters acquire a key in FIFO order, with increasing tokens.
+func queue(ctx context.Context, out *log.Logger, nodes cluster) error {
+	lease, err := nodes[1].Acquire(ctx, "report")
 	if err != nil {
 		return err
 	}
-	defer nodes.close()
-	s := &story{out: out, cluster: nodes, document: &document{guard: guard}}
-	return s.tellAll(ctx)
+	out.Printf("\nnode 1 acquired report with token %s", lease.Token())
+
+	done := make(chan error, 2)
+	for i, id := range []coordinator.NodeID{2, 3} {
+		go func() {
+			// Do acquires the key, calls the function and releases the key.
+			done <- nodes[id].Do(ctx, "report", func(_ context.Context, l *coordinator.Lease) error {
+				out.Printf("node %d acquired report with token %s", id, l.Token())
+				return nil
+			})
+		}()
+		// Wait until this request is queued before starting the next one.
+		var info coordinator.KeyInfo
+		for len(info.Waiters) <= i && len(done) == 0 {
+			if info, err = nodes[1].Inspect(ctx, "report"); err != nil {
+				return err
+			}
+		}
+		out.Printf("node %d queued at position %d", id, len(info.Waiters))
+	}
+	err = lease.Release(ctx)
+	return errors.Join(err, <-done, <-done)
+}
+
+// transfer locks two accounts. AcquireAll acquires all keys or none, and
+// concurrent calls cannot deadlock even if they list the keys in different orders.
+// Locks do not roll back partial writes, so a real ledger also needs a transaction.
+func transfer(ctx context.Context, out *log.Logger, node *coordinator.Coordinator) error {
+	var guard token.Guard // tracks the highest token seen for each account
+	balance := map[string]int{"alice": 100, "bob": 100}
+	change := map[string]int{"alice": -30, "bob": +30}
+
+	out.Println("\ntransferring 30 from alice to bob")
+	leases, err := node.AcquireAll(ctx, []string{"alice", "bob"})
+	if err != nil {
+		return err
+	}
+	defer leases.Release(ctx)
+	for _, key := range leases.Keys() {
+		// Each group issues its own tokens, so use the token of the key being written.
+		tok, _ := leases.Token(key)
+		if err := guard.Do(key, tok, func() error { balance[key] += change[key]; return nil }); err != nil {
+			return err
+		}
+		info, err := node.Inspect(ctx, key)
+		if err != nil {
+			return err
+		}
+		out.Printf("%s: balance %d (group %d, token %s)", key, balance[key], info.Group, tok)
+	}
+	return nil
+}
+
+// staleWrite shows why the resource must check tokens: a stalled holder can
+// resume after its lease has expired and another node has acquired the key.
+func staleWrite(ctx context.Context, out *log.Logger, nodes cluster) error {
+	var guard token.Guard
+	var document string
+	write := func(tok token.Token, text string) error {
+		return guard.Do("document", tok, func() error { document = text; return nil })
+	}
+
+	// WithMaxHold makes the lease expire, as a long process pause would.
+	stalled, err := nodes[1].Acquire(ctx, "document", coordinator.WithMaxHold(2*time.Second))
+	if err != nil {
+		return err
+	}
+	out.Printf("\nnode 1 acquired document with token %s, then stalled", stalled.Token())
+
+	err = nodes[2].Do(ctx, "document", func(_ context.Context, l *coordinator.Lease) error {
+		out.Printf("lease expired; node 2 acquired document with token %s", l.Token())
+		return write(l.Token(), "written by node 2")
+	})
+	if err != nil {
+		return err
+	}
+	if err := write(stalled.Token(), "written by node 1"); errors.Is(err, token.ErrStale) {
+		out.Printf("node 1 resumed; write rejected: %v", err)
+	}
+	out.Printf("document: %s", document)
+	return nil
 }

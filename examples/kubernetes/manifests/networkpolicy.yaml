@@ -1,6 +1,5 @@
-# Whoever reaches the raft port without TLS can take part: only the pods may.
-# The other way round, a pod needs its peers and their names, and is let out to
-# nothing else: add what your work needs to egress.
+# Restricts the Raft port to the worker pods. Egress allows only peers and DNS; add
+# the destinations that your application needs.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -22,8 +21,8 @@ spec:
       ports:
         - protocol: TCP
           port: 7400
-    # The kubelet's probes. Where it comes from depends on the network plugin;
-    # the answers tell no secrets.
+    # Kubelet probes. Their source address depends on the network plugin, and the
+    # responses contain no secrets.
     - ports:
         - protocol: TCP
           port: 8080

@@ -1,5 +1,5 @@
-# Drains of machines take one node at a time, so the quorum stays. With five or
-# seven nodes it is still one: the next is to have caught up first.
+# Evict one pod at a time to preserve the quorum. Keep this at 1 with five or seven
+# replicas, so that each node catches up before the next one stops.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

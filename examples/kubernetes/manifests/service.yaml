@@ -1,5 +1,5 @@
-# The names worker-0.worker, worker-1.worker, ... of the pods. No traffic goes
-# through it.
+# Headless Service that provides the DNS names worker-0.worker, worker-1.worker, and
+# so on.
 apiVersion: v1
 kind: Service
 metadata:
@@ -8,8 +8,7 @@ metadata:
     app: worker
 spec:
   clusterIP: None
-  # Nodes look for one another before they are ready; without this none would
-  # ever be.
+  # Nodes must resolve each other before any of them can become ready.
   publishNotReadyAddresses: true
   selector:
     app: worker

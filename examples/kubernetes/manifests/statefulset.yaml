@@ -1,6 +1,6 @@
-# Not a Deployment, and no autoscaler: the members are fixed, and each has a name
-# and a volume that stay. docs/operations.md says how to make the Secret, what to
-# change for one machine, and what to do when a volume is lost.
+# Membership is fixed, and each node needs a stable name and volume. Do not use a
+# Deployment or an autoscaler. See docs/operations.md for creating the Secret and
+# recovering from a lost volume.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -9,12 +9,11 @@ metadata:
     app: worker
 spec:
   serviceName: worker
-  # Fixed at birth, and the same as -replicas below: 1, 3, 5 or 7.
+  # 1, 3, 5 or 7. Fixed at bootstrap, and must match -replicas below.
   replicas: 3
-  # One after the other would be a deadlock: the first is ready when the cluster
-  # has begun, and at its birth that takes all nodes.
+  # OrderedReady would deadlock: a new cluster is not ready until all nodes run.
   podManagementPolicy: Parallel
-  # An update takes one pod at a time, and goes on when that is ready again.
+  # Update one pod at a time, waiting for each to become ready.
   updateStrategy:
     type: RollingUpdate
   selector:
@@ -25,13 +24,13 @@ spec:
       labels:
         app: worker
     spec:
-      # More than -hold (20 s) and what Close takes at most (33 s: 3 election
-      # timeouts of 1 s, and 30 s). There is no preStop pause to be added.
+      # Must exceed -drain (20 s) plus Config.MaxCloseDuration (33 s by default). If
+      # you add a preStop hook, add its duration too.
       terminationGracePeriodSeconds: 60
       automountServiceAccountToken: false
-      # Two nodes on one machine would be lost together, and the quorum with
-      # them. On a cluster of one machine, as kind makes, all pods but one stay
-      # Pending: make it preferredDuringSchedulingIgnoredDuringExecution there.
+      # Run each pod on a different host, so that one host failure cannot break the
+      # quorum. On a single-host cluster such as kind, use
+      # preferredDuringSchedulingIgnoredDuringExecution instead.
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -48,34 +47,33 @@ spec:
           type: RuntimeDefault
       containers:
         - name: worker
-          # Of the file that CGO_ENABLED=0 go build ./examples/kubernetes makes.
+          # Build the binary with: CGO_ENABLED=0 go build ./examples/kubernetes
           image: registry.example/worker:1
           args:
             - -dir=/data/node
             - -cluster=billing
-            # Raised when the cluster is founded anew, and never else.
+            # Increase only when recreating the cluster.
             - -epoch=0
             - -service=worker
             - -replicas=3
             - -port=7400
             - -http=:8080
-            - -hold=20s
+            - -drain=20s
             - -tls=/tls
           ports:
             - name: raft
               containerPort: 7400
             - name: http
               containerPort: 8080
-          # A node may take a while to open what it has; the other probes wait
-          # for this one, 2 minutes at most.
+          # Allow up to 2 minutes to load the data directory.
           startupProbe:
             httpGet:
               path: /livez
               port: http
             periodSeconds: 2
             failureThreshold: 60
-          # Live is false only when a loop has been stuck for 30 s. A lost
-          # quorum is no reason to restart anything.
+          # Fails if an internal loop stalls for 30 s. Losing the quorum does not
+          # fail it, because a restart would not help.
           livenessProbe:
             httpGet:
               path: /livez
@@ -90,13 +88,12 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 5
             failureThreshold: 1
-          # A node with 8 groups takes some 40 MiB when little is held.
+          # A node with 8 groups and few leases uses about 40 MiB.
           resources:
             requests:
               cpu: 250m
               memory: 128Mi
-            # No limit of the processor: a throttled node misses renewals and
-            # elections.
+            # No CPU limit: throttling delays renewals and elections.
             limits:
               memory: 512Mi
           securityContext:
@@ -112,25 +109,23 @@ spec:
               mountPath: /tls
               readOnly: true
       volumes:
-        # ca.pem, and node-1.pem, node-1.key and so on: a certificate for each
-        # node, with the URI SAN palisade://billing/1 for pod worker-0. All pods
-        # see all keys, because they have one template: whoever takes over one
-        # of them can be any node.
+        # Contains ca.pem, node-1.pem, node-1.key, and so on. The certificate for
+        # worker-0 has the URI SAN palisade://billing/1. Every pod mounts all keys,
+        # so a compromised pod can impersonate any node.
         - name: tls
           secret:
             secretName: worker-tls
-            # Readable for the group of the process, and nobody else.
+            # Readable only by the owner and fsGroup.
             defaultMode: 0440
-  # One volume a node, and never two nodes or another one on it. An emptyDir
-  # would be lost with its pod, and the next pod refused for ever. On a shared
-  # disk, or one that can be attached elsewhere while the old machine still
-  # runs, a pod must not be forced to another machine within twice the longest
-  # TTL in use.
+  # Each node needs its own persistent volume. With an emptyDir, a replacement pod
+  # would lose its state and its peers would reject it permanently. If the volume
+  # can be reattached while the old host still runs, wait twice the longest TTL in
+  # use before forcing the pod onto another host.
   volumeClaimTemplates:
     - metadata:
         name: data
       spec:
-        # Stable since Kubernetes 1.29; of CSI drivers that know it.
+        # Requires CSI driver support. Stable since Kubernetes 1.29.
         accessModes:
           - ReadWriteOncePod
         resources:

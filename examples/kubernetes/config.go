@@ -1,0 +1,95 @@
+package main
+
+import (
+	"errors"
+	"flag"
+	"fmt"
+	"log/slog"
+	"math"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/kube"
+	"github.com/palisade-go/palisade/transport"
+)
+
+type config struct {
+	node         coordinator.Config
+	key          string
+	httpAddr     string
+	step         time.Duration
+	drainTimeout time.Duration
+}
+
+// parseConfig parses the command line. In a StatefulSet, the node ID and peers
+// follow from hostname, -service and -replicas. Elsewhere, -node and -peers set them.
+func parseConfig(args []string, hostname string) (config, error) {
+	cfg := config{node: coordinator.Config{Logger: slog.Default()}}
+	flags := flag.NewFlagSet("kubernetes", flag.ContinueOnError)
+	flags.StringVar(&cfg.node.Dir, "dir", "", "data `directory` on the node's persistent volume")
+	flags.StringVar(&cfg.node.Cluster, "cluster", "billing", "cluster `name`; must match the certificates")
+	flags.Uint64Var(&cfg.node.Epoch, "epoch", 0, "token epoch; increase it when recreating the cluster")
+	flags.IntVar(&cfg.node.Groups, "groups", coordinator.DefaultGroups, "number of Raft groups; fixed at bootstrap")
+	flags.StringVar(&cfg.key, "key", "report", "lock `key` to hold while working")
+	flags.StringVar(&cfg.httpAddr, "http", ":8080", "listen `address` for /livez and /readyz")
+	flags.DurationVar(&cfg.step, "step", time.Second, "duration of one simulated work step")
+	flags.DurationVar(&cfg.drainTimeout, "drain", 20*time.Second, "time allowed to finish the current step after SIGTERM")
+	tlsDir := flags.String("tls", "", "`directory` containing ca.pem, node-ID.pem and node-ID.key")
+	insecure := flags.Bool("insecure", false, "disable TLS, which lets any client impersonate a node")
+	service := flags.String("service", "", "`name` of the StatefulSet's headless Service")
+	replicas := flags.Int("replicas", 3, "number of pods in the StatefulSet")
+	port := flags.Uint("port", 7400, "Raft `port`")
+	id := flags.Uint64("node", 0, "node `ID`, used with -peers")
+	peers := flags.String("peers", "", "all nodes as `id=host:port,...`; replaces -service")
+	err := flags.Parse(args)
+	if err != nil {
+		return config{}, err
+	}
+
+	switch {
+	case flags.NArg() > 0:
+		err = fmt.Errorf("unexpected argument %q", flags.Arg(0))
+	case (*tlsDir != "") == *insecure:
+		err = errors.New("exactly one of -tls and -insecure is required")
+	case (*service != "") == (*peers != ""):
+		err = errors.New("exactly one of -service and -peers is required")
+	case *port > math.MaxUint16:
+		err = fmt.Errorf("-port %d is out of range", *port)
+	case *service != "":
+		cfg.node.NodeID, cfg.node.Peers, err = kube.PeersFromStatefulSet(
+			hostname, kube.HeadlessService(*service), *replicas, uint16(*port))
+	default:
+		cfg.node.NodeID = coordinator.NodeID(*id)
+		cfg.node.Peers, err = parsePeers(*peers)
+	}
+	if err != nil {
+		return config{}, err
+	}
+
+	// The node reloads these files, so certificates can be rotated without a restart.
+	cfg.node.TLS = transport.TLS{
+		CAFile:   filepath.Join(*tlsDir, "ca.pem"),
+		CertFile: filepath.Join(*tlsDir, fmt.Sprintf("node-%d.pem", cfg.node.NodeID)),
+		KeyFile:  filepath.Join(*tlsDir, fmt.Sprintf("node-%d.key", cfg.node.NodeID)),
+	}
+	if *insecure {
+		cfg.node.TLS = transport.Insecure
+	}
+	return cfg, nil
+}
+
+func parsePeers(list string) (map[coordinator.NodeID]string, error) {
+	peers := map[coordinator.NodeID]string{}
+	for peer := range strings.SplitSeq(list, ",") {
+		id, addr, _ := strings.Cut(peer, "=")
+		n, err := strconv.ParseUint(id, 10, 64)
+		if err != nil || addr == "" {
+			return nil, fmt.Errorf("-peers: %q is not id=host:port", peer)
+		}
+		peers[coordinator.NodeID(n)] = addr
+	}
+	return peers, nil
+}
