@@ -15,26 +15,26 @@ import (
 	"github.com/palisade-go/palisade/bench/report"
 )
 
-// describe notes where and how the run takes place.
-func (r *run) describe(began time.Time) {
-	r.results.Began = began.UTC().Truncate(time.Second)
+// recordEnvironment adds the machine, revision and settings to the results.
+func (r *run) recordEnvironment(start time.Time) {
+	r.results.Start = start.UTC().Truncate(time.Second)
 	r.results.Machine = report.Machine{
 		Processor:   field("/proc/cpuinfo", "model name"),
 		Cores:       runtime.NumCPU(),
-		MemoryBytes: memory(),
+		MemoryBytes: totalMemory(),
 		Kernel:      firstWord("/proc/sys/kernel/osrelease"),
 		Go:          runtime.Version(),
 		FileSystem:  fileSystem(r.base),
-		LoadBefore:  load(),
+		LoadBefore:  loadAverage(),
 	}
 	r.results.Revision = revision()
 	r.results.Settings = map[string]string{
-		"rounds": strconv.Itoa(r.rounds), "for": r.trial.For.String(), "warm": r.trial.Warm.String(),
+		"rounds": strconv.Itoa(r.rounds), "for": r.trial.Duration.String(), "warm": r.trial.Warmup.String(),
 		"settle": r.trial.Settle.String(), "idle": r.trial.Idle.String(), "leases": strconv.Itoa(r.trial.Leases), "waiters": strconv.Itoa(r.trial.Waiters),
 	}
 }
 
-// field returns the value of a line "name : value" of a file, "" if it has none.
+// field returns the value of a "name: value" line in file, or "".
 func field(file, name string) string {
 	f, err := os.Open(file)
 	if err != nil {
@@ -59,18 +59,18 @@ func firstWord(file string) string {
 	return word
 }
 
-func memory() uint64 {
+func totalMemory() uint64 {
 	kilobytes, _, _ := strings.Cut(field("/proc/meminfo", "MemTotal"), " ")
-	n, _ := strconv.ParseUint(kilobytes, 10, 64) // 0: not known
+	n, _ := strconv.ParseUint(kilobytes, 10, 64) // 0 if unknown
 	return n << 10
 }
 
-func load() float64 {
-	n, _ := strconv.ParseFloat(firstWord("/proc/loadavg"), 64) // 0: not known
+func loadAverage() float64 {
+	n, _ := strconv.ParseFloat(firstWord("/proc/loadavg"), 64) // 0 if unknown
 	return n
 }
 
-// fileSystem names the file system of a directory as the mount table has it.
+// fileSystem returns the file system type of dir, or "".
 func fileSystem(dir string) string {
 	var wanted unix.Stat_t
 	if err := unix.Stat(dir, &wanted); err != nil {
@@ -92,8 +92,8 @@ func fileSystem(dir string) string {
 	return ""
 }
 
-// revision names the commit of the checkout, with a plus sign when files differ
-// from it; "" when git does not know.
+// revision returns the current Git commit, with a "+" suffix if the working tree
+// is modified. It returns "" on error.
 func revision() string {
 	commit, err := exec.Command("git", "rev-parse", "--short=12", "HEAD").Output()
 	if err != nil {

@@ -1,3 +1,14 @@
+// Command bench compares Palisade with etcd, ZooKeeper, Redis and PostgreSQL
+// locks, and writes the results as Markdown tables, JSON and SVG charts.
+//
+//	go run . -peers all
+//
+// Use -peers to select systems and -only to select workloads. Systems that are
+// not installed are skipped, with an installation hint. Only Linux is supported.
+//
+// Each round runs the systems one at a time, with empty data directories on the
+// same disk. Ratios are computed within a round, which reduces the effect of
+// changing machine load. See docs/benchmarks.md for the method.
 package main
 
 import (
@@ -12,30 +23,30 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/palisade-go/palisade/bench/member"
-	"github.com/palisade-go/palisade/bench/peer"
-	"github.com/palisade-go/palisade/bench/peer/engine"
-	"github.com/palisade-go/palisade/bench/peer/etcd"
-	"github.com/palisade-go/palisade/bench/peer/holder"
-	"github.com/palisade-go/palisade/bench/peer/palisade"
-	"github.com/palisade-go/palisade/bench/peer/postgres"
-	"github.com/palisade-go/palisade/bench/peer/redis"
-	"github.com/palisade-go/palisade/bench/peer/zookeeper"
+	"github.com/palisade-go/palisade/bench/driver"
+	"github.com/palisade-go/palisade/bench/driver/engine"
+	"github.com/palisade-go/palisade/bench/driver/etcd"
+	"github.com/palisade-go/palisade/bench/driver/holder"
+	"github.com/palisade-go/palisade/bench/driver/palisade"
+	"github.com/palisade-go/palisade/bench/driver/postgres"
+	"github.com/palisade-go/palisade/bench/driver/redis"
+	"github.com/palisade-go/palisade/bench/driver/zookeeper"
+	"github.com/palisade-go/palisade/bench/process"
 	"github.com/palisade-go/palisade/bench/workload"
 )
 
-// allPeers are those that can be compared, in the order in which they run.
-func allPeers() []peer.Peer {
-	return []peer.Peer{palisade.Peer{}, etcd.Peer{}, zookeeper.Peer{}, redis.Peer{}, postgres.Peer{}}
+// allDrivers returns the supported systems in run order.
+func allDrivers() []driver.Driver {
+	return []driver.Driver{palisade.Driver{}, etcd.Driver{}, zookeeper.Driver{}, redis.Driver{}, postgres.Driver{}}
 }
 
-// roles are what this program can be started as, instead of as the benchmark.
-func roles() map[string]func() member.Service {
-	return map[string]func() member.Service{
+// roles returns the services that this program can run as a child process.
+func roles() map[string]func() process.Service {
+	return map[string]func() process.Service{
 		palisade.Role: palisade.NewNode,
 		engine.Role:   engine.NewNode,
 		etcd.Role:     etcd.NewServer,
-		holder.Role: func() member.Service {
+		holder.Role: func() process.Service {
 			return holder.NewClient(map[string]holder.Dialer{
 				"etcd": etcd.Dial, "zookeeper": zookeeper.Dial, "redis": redis.Dial, "postgres": postgres.Dial,
 			})
@@ -44,7 +55,7 @@ func roles() map[string]func() member.Service {
 }
 
 func main() {
-	if status, isMember := member.Serve(roles()); isMember {
+	if status, isChild := process.Serve(roles()); isChild {
 		os.Exit(status)
 	}
 	ctx, cancel := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
@@ -57,25 +68,22 @@ func main() {
 	}
 }
 
-// What a death is preceded by, and how long all is watched: longer than any peer
-// takes to elect.
 const (
-	deathLead  = time.Second
-	deathWatch = 10 * time.Second
+	killAfter        = time.Second
+	failoverDuration = 10 * time.Second // longer than any system's election
 )
 
-// settings are what the flags say.
+// settings holds the parsed flags.
 type settings struct {
-	peers     []peer.Peer
+	systems   []driver.Driver
 	workloads []workload.Workload
 	rounds    int
 	trial     workload.Trial
 	dir       string
-	out, page string
-	command   string // without what only this machine knows
+	out       string
+	command   string // command line without local paths
 }
 
-// bench does what the command line asks for.
 func bench(ctx context.Context, args []string) error {
 	s, err := parse(args)
 	if err != nil {
@@ -83,84 +91,83 @@ func bench(ctx context.Context, args []string) error {
 	}
 	r := newRun(s, os.Stdout)
 	r.results.Command = s.command
-	if err := r.everything(ctx); err != nil {
+	if err := r.runRounds(ctx); err != nil {
 		return err
 	}
 	if err := r.publish(); err != nil {
 		return err
 	}
 	if r.results.Failed() {
-		return errors.New("something failed that should have been measured; see above")
+		return errors.New("some workloads failed; see above")
 	}
 	return nil
 }
 
 func parse(args []string) (settings, error) {
 	var s settings
-	var peers, only string
+	var systems, only string
 	flags := flag.NewFlagSet("bench", flag.ContinueOnError)
-	flags.StringVar(&peers, "peers", "all", "the peers to compare, with commas: "+strings.Join(peerNames(), ", "))
-	flags.StringVar(&only, "only", "", "the workloads to run, with commas, or the words before their hyphens (default all)")
-	flags.IntVar(&s.rounds, "rounds", 3, "how many rounds")
-	flags.DurationVar(&s.trial.For, "for", 3*time.Second, "how long pairs are counted")
-	flags.DurationVar(&s.trial.Warm, "warm", 500*time.Millisecond, "how long pairs run before they are counted")
-	flags.DurationVar(&s.trial.Settle, "settle", 25*time.Second, "how long a new cluster is left alone before it counts as idle")
-	flags.DurationVar(&s.trial.Idle, "idle", 10*time.Second, "how long a cluster at rest is watched")
-	flags.IntVar(&s.trial.Leases, "leases", 1_000_000, "how many leases a full cluster holds")
-	flags.IntVar(&s.trial.Waiters, "waiters", 100_000, "how many requests stand in line in a full cluster")
-	flags.StringVar(&s.dir, "dir", ".", "where the clusters get a directory each; on a disk")
-	flags.StringVar(&s.out, "out", "results", "the directory for results.json, tables.md and the charts")
-	flags.StringVar(&s.page, "page", "", "a Markdown page to write the tables and charts into, between its markers")
-	s.trial.Lead, s.trial.Watch = deathLead, deathWatch
+	flags.StringVar(&systems, "peers", "all", "comma-separated systems to compare: "+strings.Join(systemNames(), ", "))
+	flags.StringVar(&only, "only", "", "comma-separated workloads or families, such as own-256 or own (default all)")
+	flags.IntVar(&s.rounds, "rounds", 3, "number of rounds")
+	flags.DurationVar(&s.trial.Duration, "for", 3*time.Second, "measurement time of throughput workloads")
+	flags.DurationVar(&s.trial.Warmup, "warm", 500*time.Millisecond, "warm-up time of throughput workloads")
+	flags.DurationVar(&s.trial.Settle, "settle", 25*time.Second, "delay before measuring an idle cluster")
+	flags.DurationVar(&s.trial.Idle, "idle", 10*time.Second, "measurement time of idle workloads")
+	flags.IntVar(&s.trial.Leases, "leases", 1_000_000, "number of leases in the leases workload")
+	flags.IntVar(&s.trial.Waiters, "waiters", 100_000, "number of queued requests in the waiters workload")
+	flags.StringVar(&s.dir, "dir", ".", "parent directory for cluster data; must be on disk")
+	flags.StringVar(&s.out, "out", "results", "output directory for results.json, tables.md and charts")
+	s.trial.KillAfter, s.trial.FailoverDuration = killAfter, failoverDuration
 	if err := flags.Parse(args); err != nil {
 		return s, err
 	}
 	if flags.NArg() > 0 {
-		return s, fmt.Errorf("what is %q? See -help", flags.Arg(0))
+		return s, fmt.Errorf("unexpected argument %q", flags.Arg(0))
 	}
-	if s.rounds < 1 || s.trial.For <= 0 || s.trial.Warm < 0 || s.trial.Settle < 0 || s.trial.Idle <= 0 || s.trial.Leases < 1 || s.trial.Waiters < 1 {
-		return s, errors.New("-rounds, -for, -idle, -leases and -waiters must be above zero")
+	if s.rounds < 1 || s.trial.Duration <= 0 || s.trial.Warmup < 0 || s.trial.Settle < 0 || s.trial.Idle <= 0 || s.trial.Leases < 1 || s.trial.Waiters < 1 {
+		return s, errors.New("-rounds, -for, -idle, -leases and -waiters must be positive; -warm and -settle must not be negative")
 	}
 	s.command = command(flags)
 	var err error
 	if s.workloads, err = workload.Select(only); err != nil {
 		return s, err
 	}
-	s.peers, err = selectPeers(peers)
+	s.systems, err = selectSystems(systems)
 	return s, err
 }
 
-// command is the command line without the flags that name directories.
+// command returns the command line without the directory flags.
 func command(flags *flag.FlagSet) string {
 	words := []string{"go", "run", "."}
 	flags.Visit(func(f *flag.Flag) {
-		if !slices.Contains([]string{"dir", "out", "page"}, f.Name) {
+		if f.Name != "dir" && f.Name != "out" {
 			words = append(words, "-"+f.Name, f.Value.String())
 		}
 	})
 	return strings.Join(words, " ")
 }
 
-func peerNames() []string {
+func systemNames() []string {
 	var names []string
-	for _, p := range allPeers() {
+	for _, p := range allDrivers() {
 		names = append(names, p.Name())
 	}
 	return names
 }
 
-func selectPeers(list string) ([]peer.Peer, error) {
-	all := allPeers()
+func selectSystems(list string) ([]driver.Driver, error) {
+	all := allDrivers()
 	if list == "all" {
 		return all, nil
 	}
-	var chosen []peer.Peer
+	var selected []driver.Driver
 	for _, name := range strings.Split(list, ",") {
-		i := slices.Index(peerNames(), name)
+		i := slices.Index(systemNames(), name)
 		if i < 0 {
-			return nil, fmt.Errorf("there is no peer %q; there are: %s", name, strings.Join(peerNames(), " "))
+			return nil, fmt.Errorf("unknown system %q (available: %s)", name, strings.Join(systemNames(), " "))
 		}
-		chosen = append(chosen, all[i])
+		selected = append(selected, all[i])
 	}
-	return chosen, nil
+	return selected, nil
 }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"encoding/json"
 	"os"
 	"path/filepath"
 	"strings"
@@ -10,59 +11,133 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
-	"github.com/palisade-go/palisade/bench/member"
+	"github.com/palisade-go/palisade/bench/driver"
+	"github.com/palisade-go/palisade/bench/process"
+	"github.com/palisade-go/palisade/bench/report"
+	"github.com/palisade-go/palisade/bench/workload"
 	"github.com/palisade-go/palisade/coordinator"
 )
 
 func TestMain(m *testing.M) {
-	if status, isMember := member.Serve(roles()); isMember {
+	if status, isChild := process.Serve(roles()); isChild {
 		os.Exit(status)
 	}
 	goleak.VerifyTestMain(m)
 }
 
-func TestTheDefaultsAreAllPeersAndWorkloads(t *testing.T) {
+func TestParse_Defaults(t *testing.T) {
 	s, err := parse(nil)
 	require.NoError(t, err)
-	require.Equal(t, []string{"palisade", "etcd", "zookeeper", "redis", "postgres"}, peerNames())
-	require.Len(t, s.peers, 5)
+	require.Equal(t, []string{"palisade", "etcd", "zookeeper", "redis", "postgres"}, systemNames())
+	require.Len(t, s.systems, 5)
 	require.NotEmpty(t, s.workloads)
 	require.Equal(t, 3, s.rounds)
-	require.Equal(t, 3*time.Second, s.trial.For)
-	require.Greater(t, s.trial.Settle, 20*coordinator.DefaultElectionTimeout, "then Palisade's groups rest")
+	require.Equal(t, 3*time.Second, s.trial.Duration)
+	require.Greater(t, s.trial.Settle, 20*coordinator.DefaultElectionTimeout, "groups need time to quiesce")
 	require.Equal(t, 10*time.Second, s.trial.Idle)
 	require.Equal(t, 1_000_000, s.trial.Leases)
 	require.Equal(t, 100_000, s.trial.Waiters)
 	require.Equal(t, "go run .", s.command)
 }
 
-func TestPeersAndWorkloadsAreChosen(t *testing.T) {
+func TestParse_Selection(t *testing.T) {
 	s, err := parse([]string{"-peers", "etcd,palisade", "-only", "own-1,one"})
 	require.NoError(t, err)
-	require.Equal(t, "etcd", s.peers[0].Name())
-	require.Equal(t, "palisade", s.peers[1].Name())
-	require.Len(t, s.peers, 2)
+	require.Equal(t, "etcd", s.systems[0].Name())
+	require.Equal(t, "palisade", s.systems[1].Name())
+	require.Len(t, s.systems, 2)
 	require.Len(t, s.workloads, 3)
 }
 
-// The command is shown in docs, so it has no path of this machine.
-func TestTheCommandHasNoDirectories(t *testing.T) {
+// The command is published with the results, so it must not contain local paths.
+func TestParse_CommandOmitsPaths(t *testing.T) {
 	dir := t.TempDir()
-	s, err := parse([]string{"-dir", dir, "-for", "1s", "-out", dir, "-page", filepath.Join(dir, "x.md"), "-peers", "all"})
+	s, err := parse([]string{"-dir", dir, "-for", "1s", "-out", dir, "-peers", "all"})
 	require.NoError(t, err)
 	require.Equal(t, "go run . -for 1s -peers all", s.command)
 }
 
-func TestWhatIsWrongWithTheCommandLineIsSaid(t *testing.T) {
+func TestParse_Errors(t *testing.T) {
 	for want, args := range map[string][]string{
-		`there is no peer "consul"`:     {"-peers", "palisade,consul"},
-		`there is no workload "speed"`:  {"-only", "speed"},
-		"must be above zero":            {"-rounds", "0"},
+		`unknown system "consul"`:       {"-peers", "palisade,consul"},
+		`unknown workload "speed"`:      {"-only", "speed"},
+		"must be positive":              {"-rounds", "0"},
 		"-idle, -leases":                {"-leases", "-1"},
-		`what is "palisade"`:            {"palisade"},
+		"unexpected argument":           {"palisade"},
 		"flag provided but not defined": {"-fast"},
 	} {
 		_, err := parse(args)
 		require.ErrorContains(t, err, want, strings.Join(args, " "))
 	}
+}
+
+// diskDir returns an empty directory on disk. It uses the package directory if
+// the temporary directory is in memory.
+func diskDir(t *testing.T) string {
+	t.Helper()
+	dir := t.TempDir()
+	if driver.CheckDisk(dir) == nil {
+		return dir
+	}
+	dir, err := os.MkdirTemp(".", ".bench-test-")
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, os.RemoveAll(dir)) })
+	return dir
+}
+
+// TestBench_Smoke runs the whole command briefly against real Palisade processes.
+func TestBench_Smoke(t *testing.T) {
+	dir := diskDir(t)
+	out := t.TempDir()
+	err := bench(t.Context(), []string{
+		"-peers", "palisade", "-only", "idle,own-1,own-16,one-16,many,leases,waiters", "-rounds", "1",
+		"-for", "300ms", "-warm", "50ms", "-settle", "100ms", "-idle", "100ms", "-leases", "300", "-waiters", "3000",
+		"-dir", dir, "-out", out,
+	})
+	require.NoError(t, err)
+
+	var results report.Results
+	text, err := os.ReadFile(filepath.Join(out, "results.json"))
+	require.NoError(t, err)
+	require.NoError(t, json.Unmarshal(text, &results))
+	for _, c := range []struct {
+		workload, system string
+		metric           workload.Metric
+	}{
+		{"baseline", "machine", workload.SyncP50},
+		{"baseline", "machine", workload.RoundTripP50},
+		{"own-1", "engine", workload.AcquireP50},
+		{"own-1", "engine", workload.ProposalsPerSecond},
+		{"own-256", "engine", workload.ProposalsPerSecond},
+		{"own-1", "palisade", workload.AcquireP50},
+		{"own-1", "palisade", workload.ReleaseP50},
+		{"own-16", "palisade", workload.PairsPerSecond},
+		{"one-16", "palisade", workload.PairsPerSecond},
+		{"one-16", "palisade", workload.MaxWorkerPairs},
+		{"many-16", "palisade", workload.PairsPerSecond},
+		{"leases", "palisade", workload.Startup},
+		{"leases", "palisade", workload.LeasesRecovered},
+		{"waiters", "palisade", workload.StacksWaiterNode},
+	} {
+		s := results.Summary(c.workload, c.system, c.metric.Name)
+		require.Equal(t, 1, s.Rounds, "%s of %s, %s", c.metric.Name, c.system, c.workload)
+		require.Positive(t, s.Median, "%s of %s, %s", c.metric.Name, c.system, c.workload)
+	}
+	require.Equal(t, 1, results.Summary("idle", "palisade", workload.CPU.Name).Rounds)
+	require.Zero(t, results.Summary("own-1", "engine", workload.PairsPerSecond.Name).Rounds, "Dragonboat reports proposals, not pairs")
+	require.False(t, results.Failed())
+	require.NotEmpty(t, results.Verdicts)
+	require.NotZero(t, results.Machine.Cores)
+	require.NotZero(t, results.Machine.MemoryBytes)
+	require.NotEmpty(t, results.Machine.Kernel)
+	require.NotEmpty(t, results.Machine.FileSystem)
+
+	tables, err := os.ReadFile(filepath.Join(out, "tables.md"))
+	require.NoError(t, err)
+	require.Contains(t, string(tables), "| acquire p50, ms")
+	require.NotContains(t, string(tables), dir)
+	require.FileExists(t, filepath.Join(out, "own.svg"))
+	left, err := os.ReadDir(dir)
+	require.NoError(t, err)
+	require.Empty(t, left)
 }

@@ -1,137 +1,134 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"maps"
 	"os"
+	"path/filepath"
 	"slices"
 	"time"
 
-	"github.com/palisade-go/palisade/bench/floor"
-	"github.com/palisade-go/palisade/bench/member"
-	"github.com/palisade-go/palisade/bench/peer"
+	"github.com/palisade-go/palisade/bench/baseline"
+	"github.com/palisade-go/palisade/bench/driver"
+	"github.com/palisade-go/palisade/bench/process"
 	"github.com/palisade-go/palisade/bench/report"
 	"github.com/palisade-go/palisade/bench/workload"
 )
 
-// maxOpen bounds the opening of a cluster.
-const maxOpen = 2 * time.Minute
+const openTimeout = 2 * time.Minute
 
-// run is one run of the benchmark.
+// run holds the state of one benchmark invocation.
 type run struct {
 	settings
-	screen  io.Writer
-	base    string // for the directories of clusters
+	stdout  io.Writer
+	base    string // parent of the cluster directories
 	results report.Results
 }
 
-func newRun(s settings, screen io.Writer) *run { return &run{settings: s, screen: screen} }
+func newRun(s settings, stdout io.Writer) *run { return &run{settings: s, stdout: stdout} }
 
-func (r *run) say(format string, args ...any) { fmt.Fprintf(r.screen, format+"\n", args...) }
+func (r *run) logf(format string, args ...any) { fmt.Fprintf(r.stdout, format+"\n", args...) }
 
-// everything measures all rounds. A workload that fails is noted, and the run
-// goes on.
-func (r *run) everything(ctx context.Context) error {
-	began := time.Now()
-	if err := peer.CheckDisk(r.dir); err != nil {
+// runRounds runs all rounds. It records failed workloads and continues.
+func (r *run) runRounds(ctx context.Context) error {
+	start := time.Now()
+	if err := driver.CheckDisk(r.dir); err != nil {
 		return err
 	}
-	// The name is hidden from tools that walk over the source.
+	// The leading dot hides the directory from the go command.
 	base, err := os.MkdirTemp(r.dir, ".bench-")
 	if err != nil {
 		return err
 	}
 	defer os.RemoveAll(base)
 	r.base = base
-	r.describe(began)
-	present := r.present()
+	r.recordEnvironment(start)
+	installed := r.installed()
 	for round := 1; round <= r.rounds; round++ {
 		trial := r.trial
 		trial.Round, trial.Dir = round, base
-		if err := r.floor(ctx, trial); err != nil {
+		if err := r.runBaseline(ctx, trial); err != nil {
 			return err
 		}
-		for _, p := range present {
-			for _, c := range r.clusters(p, round) {
-				r.cluster(ctx, p, c, trial)
+		for _, p := range installed {
+			for _, c := range r.planClusters(p, round) {
+				r.runCluster(ctx, p, c, trial)
 				if ctx.Err() != nil {
 					return fmt.Errorf("stopped: %w", context.Cause(ctx))
 				}
 			}
 		}
 	}
-	r.results.Took = time.Since(began).Round(time.Second).String()
-	r.results.Judge(r.trial.Leases)
+	r.results.Duration = time.Since(start).Round(time.Second).String()
+	r.results.CheckTargets(r.trial.Leases)
 	return nil
 }
 
-// present returns the peers that are installed, and names the others.
-func (r *run) present() []peer.Peer {
-	var present []peer.Peer
-	r.results.Peers = map[string]string{}
-	for _, p := range r.peers {
-		if why := p.Missing(); why != "" {
-			r.gap(report.Gap{Peer: p.Name(), Why: why})
+// installed returns the systems that can run and records the others as skipped.
+func (r *run) installed() []driver.Driver {
+	var installed []driver.Driver
+	r.results.Systems = map[string]string{}
+	for _, p := range r.systems {
+		if reason := p.Missing(); reason != "" {
+			r.skip(report.Skip{System: p.Name(), Reason: reason})
 			continue
 		}
-		r.results.Peers[p.Name()] = p.Version()
-		present = append(present, p)
+		r.results.Systems[p.Name()] = p.Version()
+		installed = append(installed, p)
 	}
-	if _, err := peer.Written(r.base); err != nil {
-		r.gap(report.Gap{Peer: "all", Workload: "disk, " + workload.BytesPerPair.Name, Why: err.Error()})
+	if _, err := driver.BytesWritten(r.base); err != nil {
+		r.skip(report.Skip{System: "all", Workload: "disk, " + workload.BytesPerPair.Name, Reason: err.Error()})
 	}
-	if why := member.SyncsMissing(); why != "" {
-		r.gap(report.Gap{Peer: "all", Workload: "disk, " + workload.SyncsPerPair.Name, Why: why})
+	if reason := process.StraceMissing(); reason != "" {
+		r.skip(report.Skip{System: "all", Workload: "disk, " + workload.SyncsPerPair.Name, Reason: reason})
 	}
-	return present
+	return installed
 }
 
-// gap notes something that is not measured, once.
-func (r *run) gap(g report.Gap) {
-	for _, known := range r.results.Gaps {
+// skip records a missing measurement, ignoring duplicates.
+func (r *run) skip(g report.Skip) {
+	for _, known := range r.results.Skips {
 		if known == g {
 			return
 		}
 	}
-	r.results.Gaps = append(r.results.Gaps, g)
+	r.results.Skips = append(r.results.Skips, g)
 	verb := "skipped"
 	if g.Failed {
 		verb = "FAILED"
 	}
-	r.say("%-9s %-12s %s: %s", g.Peer, g.Workload, verb, g.Why)
+	r.logf("%-9s %-12s %s: %s", g.System, g.Workload, verb, g.Reason)
 }
 
-func (r *run) sample(name, peer string, round int, v workload.Values) {
-	r.results.Samples = append(r.results.Samples, report.Sample{Workload: name, Peer: peer, Round: round, Values: v})
-	r.say("%-9s %-12s round %d: %s", peer, name, round, report.Line(v))
+func (r *run) sample(name, system string, round int, v workload.Values) {
+	r.results.Samples = append(r.results.Samples, report.Sample{Workload: name, System: system, Round: round, Values: v})
+	r.logf("%-9s %-12s round %d: %s", system, name, round, report.Line(v))
 }
 
-// floor measures the machine itself. Without it there is nothing to compare
-// with, so a failure ends the run.
-func (r *run) floor(ctx context.Context, t workload.Trial) error {
-	dir, err := r.directory()
+// runBaseline measures the disk, the loopback interface and bare Dragonboat.
+func (r *run) runBaseline(ctx context.Context, t workload.Trial) error {
+	dir, err := r.newClusterDir()
 	if err != nil {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	values, err := floor.Disk(dir, t)
+	values, err := baseline.Disk(dir, t)
 	if err != nil {
 		return fmt.Errorf("measure the disk: %w", err)
 	}
-	trips, err := floor.Loopback(t)
+	loopback, err := baseline.Loopback(t)
 	if err != nil {
 		return fmt.Errorf("measure the loopback interface: %w", err)
 	}
-	for name, value := range trips {
-		values[name] = value
-	}
-	r.sample(floor.Floor, floor.Machine, t.Round, values)
-	proposals, err := floor.Proposals(ctx, dir, t)
+	maps.Copy(values, loopback)
+	r.sample(baseline.Name, baseline.Machine, t.Round, values)
+	proposals, err := baseline.Proposals(ctx, dir, t)
 	if err != nil {
-		return fmt.Errorf("measure the engine: %w", err)
+		return fmt.Errorf("measure Dragonboat: %w", err)
 	}
 	for _, name := range slices.Sorted(maps.Keys(proposals)) {
 		r.sample(name, "engine", t.Round, proposals[name])
@@ -139,28 +136,27 @@ func (r *run) floor(ctx context.Context, t workload.Trial) error {
 	return nil
 }
 
-func (r *run) directory() (string, error) { return os.MkdirTemp(r.base, "cluster-") }
+func (r *run) newClusterDir() (string, error) { return os.MkdirTemp(r.base, "cluster-") }
 
-// clusterPlan is a cluster to be opened, and what it is put through.
+// clusterPlan lists the workloads that share a cluster.
 type clusterPlan struct {
 	groups    int
 	workloads []workload.Workload
 }
 
-// clusters says which clusters of a peer a round needs: one of its usual kind,
-// one for each other number of groups, and one for each workload that wants to
-// be alone.
-func (r *run) clusters(p peer.Peer, round int) []clusterPlan {
+// planClusters returns the clusters that a system needs in a round: one for each
+// group count, and one for each exclusive workload.
+func (r *run) planClusters(p driver.Driver, round int) []clusterPlan {
 	var plans []clusterPlan
-	byGroups := map[int]int{} // the place in plans
-	grouped, hasGroups := p.(peer.Grouped)
+	byGroups := map[int]int{} // group count to index in plans
+	grouped, hasGroups := p.(driver.Sharded)
 	for _, w := range r.workloads {
 		groups := w.Groups
 		switch {
 		case groups != 0 && !hasGroups:
-			r.gap(report.Gap{Peer: p.Name(), Workload: w.Name, Why: "it has no groups"})
+			r.skip(report.Skip{System: p.Name(), Workload: w.Name, Reason: "not sharded"})
 			continue
-		case w.Alone:
+		case w.Exclusive:
 			if round == 1 {
 				plans = append(plans, clusterPlan{groups, []workload.Workload{w}})
 			}
@@ -168,31 +164,31 @@ func (r *run) clusters(p peer.Peer, round int) []clusterPlan {
 		case groups != 0 && groups == grouped.DefaultGroups():
 			groups = 0
 		}
-		at, planned := byGroups[groups]
+		i, planned := byGroups[groups]
 		if !planned {
-			at = len(plans)
-			byGroups[groups] = at
+			i = len(plans)
+			byGroups[groups] = i
 			plans = append(plans, clusterPlan{groups: groups})
 		}
-		plans[at].workloads = append(plans[at].workloads, w)
+		plans[i].workloads = append(plans[i].workloads, w)
 	}
 	return plans
 }
 
-// cluster opens a cluster and puts it through its workloads. After a failure it
-// opens another for the rest of them.
-func (r *run) cluster(ctx context.Context, p peer.Peer, plan clusterPlan, t workload.Trial) {
+// runCluster runs the workloads of a plan. After a failure, it opens a new
+// cluster for the remaining workloads.
+func (r *run) runCluster(ctx context.Context, p driver.Driver, plan clusterPlan, t workload.Trial) {
 	for len(plan.workloads) > 0 && ctx.Err() == nil {
 		done := 0
-		err := r.with(ctx, p, plan.groups, func(c peer.Cluster) error {
+		err := r.withCluster(ctx, p, plan.groups, func(c driver.Cluster) error {
 			t.Cluster = c
 			for _, w := range plan.workloads {
 				done++
 				v, err := w.Measure(ctx, t)
-				var unfit *workload.UnfitError
+				var unsupported *workload.UnsupportedError
 				switch {
-				case errors.As(err, &unfit):
-					r.gap(report.Gap{Peer: p.Name(), Workload: w.Name, Why: unfit.Why})
+				case errors.As(err, &unsupported):
+					r.skip(report.Skip{System: p.Name(), Workload: w.Name, Reason: unsupported.Reason})
 				case err != nil:
 					return err
 				default:
@@ -206,27 +202,61 @@ func (r *run) cluster(ctx context.Context, p peer.Peer, plan clusterPlan, t work
 			if done > 0 {
 				name = plan.workloads[done-1].Name
 			}
-			r.gap(report.Gap{Peer: p.Name(), Workload: name, Why: err.Error(), Failed: true})
+			r.skip(report.Skip{System: p.Name(), Workload: name, Reason: err.Error(), Failed: true})
 		}
 		if done == 0 {
-			return // it does not even open
+			return // Open failed
 		}
 		plan.workloads = plan.workloads[done:]
 	}
 }
 
-// with opens a cluster of a peer for do, and closes it.
-func (r *run) with(ctx context.Context, p peer.Peer, groups int, do func(peer.Cluster) error) error {
-	dir, err := r.directory()
+// withCluster opens a cluster, calls do and closes the cluster.
+func (r *run) withCluster(ctx context.Context, p driver.Driver, groups int, do func(driver.Cluster) error) error {
+	dir, err := r.newClusterDir()
 	if err != nil {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	opening, cancel := context.WithTimeout(ctx, maxOpen)
+	openCtx, cancel := context.WithTimeout(ctx, openTimeout)
 	defer cancel()
-	c, err := p.Open(opening, peer.Setup{Dir: dir, Groups: groups})
+	c, err := p.Open(openCtx, driver.Config{Dir: dir, Groups: groups})
 	if err != nil {
 		return fmt.Errorf("open: %w", err)
 	}
 	return errors.Join(do(c), c.Close())
+}
+
+// publish prints the tables and writes all output files.
+func (r *run) publish() error {
+	var tables, raw bytes.Buffer
+	r.results.WriteTables(&tables)
+	if err := r.results.WriteJSON(&raw); err != nil {
+		return err
+	}
+	r.logf("\n%s", tables.String())
+	if err := os.MkdirAll(r.out, 0o755); err != nil {
+		return err
+	}
+	for name, content := range map[string][]byte{"results.json": raw.Bytes(), "tables.md": tables.Bytes()} {
+		if err := os.WriteFile(filepath.Join(r.out, name), content, 0o644); err != nil {
+			return err
+		}
+	}
+	for _, c := range report.Charts {
+		svg, err := r.results.RenderChart(c)
+		if err != nil {
+			return err
+		}
+		file := filepath.Join(r.out, c.File)
+		if svg == nil {
+			err = os.RemoveAll(file) // do not keep a chart from an earlier run
+		} else {
+			err = os.WriteFile(file, svg, 0o644)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -1,18 +1,24 @@
 package report
 
 import (
-	"fmt"
-	"html"
-	"io"
+	"bytes"
+	"errors"
+	"image/color"
+	"slices"
 
-	"github.com/palisade-go/palisade/bench/measure"
+	"gonum.org/v1/plot"
+	"gonum.org/v1/plot/plotter"
+	"gonum.org/v1/plot/vg"
+	"gonum.org/v1/plot/vg/draw"
+	"gonum.org/v1/plot/vg/vgsvg"
+
 	"github.com/palisade-go/palisade/bench/workload"
 )
 
-// Chart is some panels in one picture. A panel has one workload and metric, and
-// a bar for each peer. All bars of a panel begin at zero and have one scale.
+// Chart is a grid of bar charts. Each panel shows one metric of one workload, with
+// a bar for each system's median and whiskers for its range.
 type Chart struct {
-	File   string // its name, with .svg
+	File   string
 	Title  string
 	panels []panel
 }
@@ -23,165 +29,101 @@ type panel struct {
 	title    string
 }
 
-// Charts are those of a report.
+// Charts lists the charts of a report.
 var Charts = []Chart{
-	{"own.svg", "Acquire and confirmed release, on own keys: pairs per second", []panel{
+	{"own.svg", "Uncontended throughput (acquire/release pairs per second)", []panel{
 		{"own-1", workload.PairsPerSecond, "1 worker"}, {"own-16", workload.PairsPerSecond, "16 workers"},
 		{"own-256", workload.PairsPerSecond, "256 workers"}, {"own-1024", workload.PairsPerSecond, "1,024 workers"},
 	}},
-	{"latency.svg", "How long an acquire takes, on own keys: milliseconds", []panel{
+	{"latency.svg", "Uncontended acquire latency (ms)", []panel{
 		{"own-1", workload.AcquireP50, "1 worker, p50"}, {"own-1", workload.AcquireP99, "1 worker, p99"},
 		{"own-256", workload.AcquireP50, "256 workers, p50"}, {"own-256", workload.AcquireP99, "256 workers, p99"},
 	}},
-	{"one.svg", "Workers that take turns on one key: hand-overs per second", []panel{
+	{"one.svg", "Throughput on one contended key (pairs per second)", []panel{
 		{"one-16", workload.PairsPerSecond, "16 workers"}, {"one-256", workload.PairsPerSecond, "256 workers"},
 	}},
-	{"groups.svg", "256 workers on own keys, by groups; and 16 workers on 16 keys each: pairs per second", []panel{
+	{"groups.svg", "Sharded (256 workers) and multi-key (16 workers) throughput (pairs per second)", []panel{
 		{"groups-1", workload.PairsPerSecond, "1 group"}, {"groups-8", workload.PairsPerSecond, "8 groups"},
 		{"groups-64", workload.PairsPerSecond, "64 groups"}, {"many-16", workload.PairsPerSecond, "16 keys at once"},
 	}},
-	{"death.svg", "After a death, until the next grant: milliseconds", []panel{
-		{"leader", workload.ToNextGrant, "a leader's"}, {"holder", workload.ToNextGrant, "a holder's, T = 5 s"},
+	{"recovery.svg", "Time from a crash to the next grant (ms)", []panel{
+		{"leader", workload.ToNextGrant, "leader crash"}, {"holder", workload.ToNextGrant, "holder crash, TTL 5 s"},
 	}},
-	{"cost.svg", "What it costs, all members together", []panel{
-		{"disk", workload.SyncsPerPair, "syncs for a pair"}, {"disk", workload.BytesPerPair, "bytes written for a pair"},
-		{"idle", workload.CPU, "idle: % of a core"},
+	{"cost.svg", "Cluster-wide resource use", []panel{
+		{"disk", workload.SyncsPerPair, "syncs per pair"}, {"disk", workload.BytesPerPair, "bytes written per pair"},
+		{"idle", workload.CPU, "idle CPU (% of a core)"},
 	}},
 }
 
-// The sizes of a chart, in pixels. Panels stand in two columns.
-const (
-	panelWidth  = 380
-	labelWidth  = 78
-	valueWidth  = 70
-	barHeight   = 16
-	barStep     = 24
-	titleHeight = 34
-	headHeight  = 26
-	panelGap    = 14
-	columns     = 2
-)
-
-// style has colours that can be read on white and on black; the words follow the
-// reader's theme.
-const style = `<style>
-text { font: 12px system-ui, sans-serif; fill: #1f2328 }
-.title { font-weight: 600; font-size: 14px }
-.head { font-weight: 600 }
-.value { fill: #59636e }
-.ours { fill: #0a7d5a }
-.other { fill: #8c96a3 }
-.spread { stroke: #1f2328; stroke-width: 1.5 }
-.axis { stroke: #8c96a3; stroke-width: 1 }
-@media (prefers-color-scheme: dark) {
-  text { fill: #e6edf3 }
-  .value { fill: #9da7b3 }
-  .ours { fill: #2fbf8f }
-  .other { fill: #6e7681 }
-  .spread { stroke: #e6edf3 }
-}
-</style>
-`
-
-// drawn is a panel that has numbers.
-type drawn struct {
-	title string
-	bars  []bar
-}
-
-type bar struct {
-	peer string
-	measure.Spread
-}
-
-// WriteChart draws a chart of the results as SVG. It returns false, and writes
-// nothing, when there are no numbers for it.
-func (r *Results) WriteChart(w io.Writer, c Chart) (bool, error) {
-	var panels []drawn
-	for _, p := range c.panels {
-		d := drawn{title: p.title}
-		for _, peer := range r.peers(p.workload) {
-			if s := r.Spread(p.workload, peer, p.metric.Name); s.Rounds > 0 {
-				d.bars = append(d.bars, bar{peer, s})
-			}
+// RenderChart returns the chart as SVG, or nil if there is no data for it.
+func (r *Results) RenderChart(c Chart) ([]byte, error) {
+	const columns, panelWidth, panelHeight, titleHeight = 2, 300, 170, 24 // sizes in points
+	var plots []*plot.Plot
+	for _, panel := range c.panels {
+		p, err := r.plotPanel(panel)
+		if err != nil {
+			return nil, err
 		}
-		if len(d.bars) > 0 {
-			panels = append(panels, d)
+		if p != nil {
+			plots = append(plots, p)
 		}
 	}
-	if len(panels) == 0 {
-		return false, nil
+	if len(plots) == 0 {
+		return nil, nil
 	}
-	rows, height := 0, titleHeight
-	for i := 0; i < len(panels); i += columns {
-		height += rowHeight(panels[i:min(i+columns, len(panels))])
-		rows++
+	tiles := draw.Tiles{
+		Cols: columns, Rows: (len(plots) + columns - 1) / columns,
+		PadTop: titleHeight, PadLeft: 8, PadRight: 8, PadX: 16, PadY: 8,
 	}
-	out := &writer{w: w}
-	out.printf("<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"%d\" height=\"%d\" viewBox=\"0 0 %d %d\" role=\"img\">\n",
-		columns*panelWidth, height, columns*panelWidth, height)
-	out.printf("<title>%s</title>\n%s", html.EscapeString(c.Title), style)
-	out.printf("<text class=\"title\" x=\"4\" y=\"18\">%s</text>\n", html.EscapeString(c.Title))
-	top := titleHeight
-	for i := 0; i < len(panels); i += columns {
-		row := panels[i:min(i+columns, len(panels))]
-		for column, d := range row {
-			d.draw(out, column*panelWidth, top)
+	svg := vgsvg.New(columns*panelWidth, vg.Length(titleHeight+tiles.Rows*panelHeight))
+	canvas := draw.New(svg)
+	frame := plot.New()
+	frame.Title.Text = c.Title
+	frame.HideAxes()
+	frame.Draw(canvas)
+	for i, p := range plots {
+		p.Draw(tiles.At(canvas, i%columns, i/columns))
+	}
+	var buf bytes.Buffer
+	_, err := svg.WriteTo(&buf)
+	return buf.Bytes(), err
+}
+
+// plotPanel returns the plot of a panel, or nil if there is no data for it.
+func (r *Results) plotPanel(spec panel) (*plot.Plot, error) {
+	p := plot.New()
+	p.Title.Text = spec.title
+	var names []string
+	for _, system := range slices.Backward(r.systems(spec.workload)) { // the y axis points up
+		s := r.Summary(spec.workload, system, spec.metric.Name)
+		if s.Rounds == 0 {
+			continue
 		}
-		top += rowHeight(row)
-	}
-	out.printf("</svg>\n")
-	return true, out.err
-}
-
-func rowHeight(row []drawn) int {
-	most := 0
-	for _, d := range row {
-		most = max(most, len(d.bars))
-	}
-	return headHeight + most*barStep + panelGap
-}
-
-// draw writes a panel with its upper left corner at a point.
-func (d drawn) draw(out *writer, left, top int) {
-	out.printf("<text class=\"head\" x=\"%d\" y=\"%d\">%s</text>\n", left+4, top+14, html.EscapeString(d.title))
-	most := 0.0
-	for _, b := range d.bars {
-		most = max(most, b.Most)
-	}
-	scale := 0.0 // of a panel in which all is zero
-	if most > 0 {
-		scale = float64(panelWidth-labelWidth-valueWidth) / most
-	}
-	zero := left + labelWidth
-	for i, b := range d.bars {
-		y := top + headHeight + i*barStep
-		class := "other"
-		if b.peer == palisade {
-			class = "ours"
+		y := float64(len(names))
+		names = append(names, system)
+		bar, barErr := plotter.NewBarChart(plotter.Values{s.Median}, 12)
+		whiskers, whiskersErr := plotter.NewXErrorBars(struct {
+			plotter.XYs
+			plotter.XErrors
+		}{plotter.XYs{{X: s.Median, Y: y}}, plotter.XErrors{{Low: s.Median - s.Min, High: s.Max - s.Median}}})
+		label, labelErr := plotter.NewLabels(plotter.XYLabels{
+			XYs: plotter.XYs{{X: s.Max, Y: y}}, Labels: []string{formatNumber(s.Median)},
+		})
+		if err := errors.Join(barErr, whiskersErr, labelErr); err != nil {
+			return nil, err
 		}
-		at := func(value float64) float64 { return float64(zero) + value*scale }
-		out.printf("<text x=\"%d\" y=\"%d\" text-anchor=\"end\">%s</text>\n", zero-6, y+barHeight-4, html.EscapeString(b.peer))
-		out.printf("<rect class=\"%s\" x=\"%d\" y=\"%d\" width=\"%.1f\" height=\"%d\"/>\n", class, zero, y, b.Median*scale, barHeight)
-		if b.Least < b.Most {
-			middle := y + barHeight/2
-			out.printf("<path class=\"spread\" d=\"M%.1f %dH%.1fM%.1f %dv8M%.1f %dv8\"/>\n",
-				at(b.Least), middle, at(b.Most), at(b.Least), middle-4, at(b.Most), middle-4)
+		bar.Horizontal, bar.XMin, bar.LineStyle.Width = true, y, 0
+		bar.Color = color.Gray{Y: 0xaa}
+		if system == palisade {
+			bar.Color = color.RGBA{R: 0x2f, G: 0xbf, B: 0x8f, A: 0xff}
 		}
-		out.printf("<text class=\"value\" x=\"%.1f\" y=\"%d\">%s</text>\n", at(b.Most)+6, y+barHeight-4, number(b.Median))
+		label.Offset = vg.Point{X: 4, Y: -3}
+		p.Add(bar, whiskers, label)
 	}
-	bottom := top + headHeight + len(d.bars)*barStep
-	out.printf("<path class=\"axis\" d=\"M%d %dV%d\"/>\n", zero, top+headHeight-4, bottom-4)
-}
-
-// writer keeps the first error.
-type writer struct {
-	w   io.Writer
-	err error
-}
-
-func (w *writer) printf(format string, args ...any) {
-	if w.err == nil {
-		_, w.err = fmt.Fprintf(w.w, format, args...)
+	if len(names) == 0 {
+		return nil, nil
 	}
+	p.NominalY(names...)
+	p.Y.Min, p.Y.Max = -0.5, float64(len(names))-0.5
+	return p, nil
 }

@@ -1,19 +1,24 @@
 package report
 
 import (
+	"cmp"
 	"fmt"
 	"io"
+	"maps"
 	"math"
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
+	"github.com/palisade-go/palisade/bench/baseline"
 	"github.com/palisade-go/palisade/bench/measure"
 	"github.com/palisade-go/palisade/bench/workload"
 )
 
-// number writes a number with three digits that count, and its thousands apart.
-func number(f float64) string {
+// formatNumber formats f with thousands separators and up to three decimals,
+// using fewer decimals for larger values.
+func formatNumber(f float64) string {
 	magnitude := math.Abs(f)
 	switch {
 	case magnitude >= 100 || f == math.Trunc(f) && magnitude >= 10:
@@ -40,20 +45,19 @@ func thousands(digits string) string {
 	return sign + digits
 }
 
-// spread writes a median, and its bounds when there were several rounds.
-func spread(s measure.Spread) string {
+// formatSummary formats the median, followed by the range if the rounds differ.
+func formatSummary(s measure.Summary) string {
 	switch {
 	case s.Rounds == 0:
 		return "-"
-	case s.Rounds == 1 || s.Least == s.Most:
-		return number(s.Median)
+	case s.Rounds == 1 || s.Min == s.Max:
+		return formatNumber(s.Median)
 	default:
-		return fmt.Sprintf("%s (%s–%s)", number(s.Median), number(s.Least), number(s.Most))
+		return fmt.Sprintf("%s (%s–%s)", formatNumber(s.Median), formatNumber(s.Min), formatNumber(s.Max))
 	}
 }
 
-// table is rows of cells under a head, as Markdown has it; it can be read as
-// plain text too.
+// table is a Markdown table with aligned columns. The first row is the header.
 type table struct{ rows [][]string }
 
 func (t *table) row(cells ...string) { t.rows = append(t.rows, cells) }
@@ -83,57 +87,57 @@ func (t *table) write(w io.Writer) {
 func (t *table) line(w io.Writer, row []string, widths []int) {
 	var b strings.Builder
 	for i, cell := range row {
-		room := strings.Repeat(" ", max(widths[i]-len([]rune(cell)), 0))
+		padding := strings.Repeat(" ", max(widths[i]-len([]rune(cell)), 0))
 		if i == 0 {
-			b.WriteString("| " + cell + room)
+			b.WriteString("| " + cell + padding)
 		} else {
-			b.WriteString(" | " + room + cell)
+			b.WriteString(" | " + padding + cell)
 		}
 	}
 	fmt.Fprintln(w, b.String()+" |")
 }
 
-// peers returns those that have a sample in a workload, in the order in which
-// they came first.
-func (r *Results) peers(name string) []string {
+// systems returns the systems that have samples for a workload, in run order.
+func (r *Results) systems(name string) []string {
 	var list []string
 	for _, s := range r.Samples {
-		if s.Workload == name && !slices.Contains(list, s.Peer) {
-			list = append(list, s.Peer)
+		if s.Workload == name && !slices.Contains(list, s.System) {
+			list = append(list, s.System)
 		}
 	}
 	return list
 }
 
-// WriteTables writes the verdicts, a table for each workload, and what was not
-// measured.
+// WriteTables writes a Markdown report: the environment, the targets, one table
+// per workload, and the skipped measurements.
 func (r *Results) WriteTables(w io.Writer) {
+	r.writeEnvironment(w)
 	r.writeVerdicts(w)
-	r.writeFloor(w)
+	r.writeBaseline(w)
 	for _, l := range workload.All() {
-		if peers := r.peers(l.Name); len(peers) > 0 {
-			fmt.Fprintf(w, "\n**%s**: %s\n\n", l.Name, l.About)
-			r.writeWorkload(w, l.Name, peers)
+		if systems := r.systems(l.Name); len(systems) > 0 {
+			fmt.Fprintf(w, "\n**%s**: %s\n\n", l.Name, l.Description)
+			r.writeWorkload(w, l.Name, systems)
 		}
 	}
-	if len(r.Gaps) > 0 {
+	if len(r.Skips) > 0 {
 		fmt.Fprintf(w, "\nNot measured:\n\n")
-		for _, line := range r.gaps() {
+		for _, line := range r.skips() {
 			fmt.Fprintln(w, "- "+line)
 		}
 	}
 }
 
-// gaps writes what was not measured, in one line for each peer and reason.
-func (r *Results) gaps() []string {
+// skips returns one line for each system and skip reason.
+func (r *Results) skips() []string {
 	type cause struct {
-		peer, why string
-		failed    bool
+		system, reason string
+		failed         bool
 	}
 	var order []cause
 	workloads := map[cause][]string{}
-	for _, g := range r.Gaps {
-		c := cause{g.Peer, g.Why, g.Failed}
+	for _, g := range r.Skips {
+		c := cause{g.System, g.Reason, g.Failed}
 		if !slices.Contains(order, c) {
 			order = append(order, c)
 		}
@@ -143,56 +147,56 @@ func (r *Results) gaps() []string {
 	}
 	var lines []string
 	for _, c := range order {
-		line := c.peer
+		line := c.system
 		if names := workloads[c]; len(names) > 0 {
 			line += " (" + strings.Join(names, ", ") + ")"
 		}
 		if c.failed {
 			line += " FAILED"
 		}
-		lines = append(lines, line+": "+c.why)
+		lines = append(lines, line+": "+c.reason)
 	}
 	return lines
 }
 
 func (r *Results) writeVerdicts(w io.Writer) {
 	var t table
-	t.row("target", "limit", "got", "verdict")
+	t.row("target", "limit", "result", "verdict")
 	for _, v := range r.Verdicts {
-		t.row(v.Target, v.relation(), spread(v.Got), v.Outcome)
+		t.row(v.Target, v.formatLimit(), formatSummary(v.Got), v.Outcome)
 	}
 	t.write(w)
 }
 
-// writeWorkload writes a line for each metric, with the ratio of the library to
-// every other peer. A ratio is that of the same round.
-func (r *Results) writeWorkload(w io.Writer, name string, peers []string) {
+// writeWorkload writes one row per metric, including the per-round ratio of
+// Palisade to each other system.
+func (r *Results) writeWorkload(w io.Writer, name string, systems []string) {
 	var t table
-	head := []string{""}
-	head = append(head, peers...)
-	for _, p := range peers {
-		if compared(p, peers) {
-			head = append(head, palisade+" / "+p)
+	header := []string{""}
+	header = append(header, systems...)
+	for _, p := range systems {
+		if hasRatio(p, systems) {
+			header = append(header, palisade+" / "+p)
 		}
 	}
-	t.row(head...)
+	t.row(header...)
 	for _, m := range workload.Metrics {
 		line := []string{m.Name}
 		if m.Unit != "" && !strings.Contains(m.Name, "/s") {
 			line[0] += ", " + m.Unit
 		}
 		measured := false
-		for _, p := range peers {
-			s := r.Spread(name, p, m.Name)
+		for _, p := range systems {
+			s := r.Summary(name, p, m.Name)
 			measured = measured || s.Rounds > 0
-			line = append(line, spread(s))
+			line = append(line, formatSummary(s))
 		}
 		if !measured {
 			continue
 		}
-		for _, p := range peers {
-			if compared(p, peers) {
-				line = append(line, spread(measure.RatioOf(r.Rounds(name, palisade, m.Name), r.Rounds(name, p, m.Name))))
+		for _, p := range systems {
+			if hasRatio(p, systems) {
+				line = append(line, formatSummary(measure.Ratio(r.Rounds(name, palisade, m.Name), r.Rounds(name, p, m.Name))))
 			}
 		}
 		t.row(line...)
@@ -200,18 +204,43 @@ func (r *Results) writeWorkload(w io.Writer, name string, peers []string) {
 	t.write(w)
 }
 
-// compared says whether a peer has a column of ratios.
-func compared(peer string, peers []string) bool {
-	return peer != palisade && slices.Contains(peers, palisade)
+// hasRatio reports whether system gets a ratio column.
+func hasRatio(system string, systems []string) bool {
+	return system != palisade && slices.Contains(systems, palisade)
 }
 
-// Line writes numbers in one line, in the order of a table.
+// Line formats values on one line, in table order.
 func Line(values map[string]float64) string {
 	var parts []string
 	for _, m := range workload.Metrics {
 		if value, measured := values[m.Name]; measured {
-			parts = append(parts, fmt.Sprintf("%s %s", m.Name, number(value)))
+			parts = append(parts, fmt.Sprintf("%s %s", m.Name, formatNumber(value)))
 		}
 	}
 	return strings.Join(parts, ", ")
+}
+
+func (r *Results) writeBaseline(w io.Writer) {
+	systems := r.systems(baseline.Name)
+	if len(systems) == 0 {
+		return
+	}
+	fmt.Fprintf(w, "\n**%s**: disk and loopback latency\n\n", baseline.Name)
+	r.writeWorkload(w, baseline.Name, systems)
+}
+
+func (r *Results) writeEnvironment(w io.Writer) {
+	m := r.Machine
+	fmt.Fprintf(w, "Measured on %s with `%s` (%s).\n\n", r.Start.Format(time.DateOnly), r.Command, r.Duration)
+	fmt.Fprintf(w, "Machine: %s, %d cores, %s GiB, Linux %s, %s, %s.", cmp.Or(m.Processor, "unknown CPU"),
+		m.Cores, formatNumber(float64(m.MemoryBytes>>20)/1024), cmp.Or(m.Kernel, "?"), cmp.Or(m.FileSystem, "unknown file system"), m.Go)
+	fmt.Fprintf(w, " Initial load average %s.", formatNumber(m.LoadBefore))
+	if r.Revision != "" {
+		fmt.Fprintf(w, " Revision %s.", r.Revision)
+	}
+	var versions []string
+	for _, system := range slices.Sorted(maps.Keys(r.Systems)) {
+		versions = append(versions, system+": "+r.Systems[system])
+	}
+	fmt.Fprintf(w, "\n\nVersions: %s.\n\n", strings.Join(versions, ", "))
 }

@@ -7,134 +7,132 @@ import (
 	"slices"
 	"time"
 
-	"github.com/palisade-go/palisade/bench/crew"
-	"github.com/palisade-go/palisade/bench/peer"
+	"github.com/palisade-go/palisade/bench/driver"
+	"github.com/palisade-go/palisade/bench/loadgen"
 )
 
-// keysOf is which keys the workers of a workload take.
-type keysOf struct {
-	name, about string
-	keys        crew.Keys
+// keyPattern is a named key access pattern.
+type keyPattern struct {
+	name, description string
+	keys              loadgen.Keys
 }
 
 var (
-	ownKeys  = keysOf{"own", "on keys of their own", crew.Own}
-	oneKey   = keysOf{"one", "on one key", crew.One}
-	manyKeys = keysOf{"many", "on 16 keys of their own at once", crew.Many}
+	ownKeys  = keyPattern{"own", "on uncontended keys", loadgen.Own}
+	oneKey   = keyPattern{"one", "on one key", loadgen.One}
+	manyKeys = keyPattern{"many", "acquiring 16 uncontended keys at once", loadgen.Many}
 )
 
-// pairs is acquire and confirmed release, again and again, by workers that are
-// spread evenly over the sites.
-func pairs(k keysOf, workers int) Workload {
+// pairs measures the throughput and latency of acquire/release pairs, with
+// workers spread evenly over the pools.
+func pairs(k keyPattern, workers int) Workload {
 	name := fmt.Sprintf("%s-%d", k.name, workers)
 	return Workload{
-		Name:  name,
-		About: fmt.Sprintf("%s %s", count(workers, "worker"), k.about),
+		Name:        name,
+		Description: fmt.Sprintf("%s %s", plural(workers, "worker"), k.description),
 		Measure: func(ctx context.Context, t Trial) (Values, error) {
-			plan := crew.Plan{Workers: workers, Keys: k.keys, Prefix: t.key(name), Warm: t.Warm, For: t.For}
-			tally, err := Run(ctx, t.Cluster.Sites(), plan)
-			if err == nil && tally.Pairs == 0 {
-				plan.For *= slowFactor
-				tally, err = Run(ctx, t.Cluster.Sites(), plan)
+			plan := loadgen.Plan{Workers: workers, Keys: k.keys, Prefix: t.key(name), Warmup: t.Warmup, Duration: t.Duration}
+			result, err := Run(ctx, t.Cluster.Pools(), plan)
+			if err == nil && result.Pairs == 0 {
+				plan.Duration *= slowFactor
+				result, err = Run(ctx, t.Cluster.Pools(), plan)
 			}
 			if err != nil {
 				return nil, err
 			}
-			return valuesOf(tally, k.keys)
+			return valuesOf(result, k.keys)
 		},
 	}
 }
 
-// Own is the workload of so many workers on keys of their own.
+// Own returns the workload in which each worker uses its own keys.
 func Own(workers int) Workload { return pairs(ownKeys, workers) }
 
-// grouped is pairs of many workers on a number of groups.
+// grouped returns own-256 with the given number of Raft groups.
 func grouped(groups int) Workload {
 	const workers = 256
 	w := pairs(ownKeys, workers)
 	w.Name = fmt.Sprintf("groups-%d", groups)
-	w.About = fmt.Sprintf("%d workers on keys of their own, over %s", workers, count(groups, "group"))
+	w.Description = fmt.Sprintf("%d workers on uncontended keys, %s", workers, plural(groups, "group"))
 	w.Groups = groups
 	return w
 }
 
-func count(n int, what string) string {
+func plural(n int, noun string) string {
 	if n == 1 {
-		return "1 " + what
+		return "1 " + noun
 	}
-	return fmt.Sprintf("%d %ss", n, what)
+	return fmt.Sprintf("%d %ss", n, noun)
 }
 
-// Run carries out a plan with workers at all sites at once. Fewer workers than
-// sites work at each site in turn, so that it does not matter where the leaders
-// are.
-func Run(ctx context.Context, sites []peer.Site, plan crew.Plan) (crew.Tally, error) {
-	if plan.Workers >= len(sites) {
-		return together(ctx, sites, plan.Split(len(sites)))
+// Run executes a plan on all pools concurrently. If there are fewer workers than
+// pools, it runs them on each pool in turn, so that the result does not depend on
+// which member is the leader.
+func Run(ctx context.Context, pools []driver.Pool, plan loadgen.Plan) (loadgen.Result, error) {
+	if plan.Workers >= len(pools) {
+		return runConcurrently(ctx, pools, plan.Split(len(pools)))
 	}
-	plan.For /= time.Duration(len(sites))
-	var sum crew.Tally
-	for _, site := range sites {
-		tally, err := together(ctx, []peer.Site{site}, []crew.Plan{plan})
+	plan.Duration /= time.Duration(len(pools))
+	var sum loadgen.Result
+	for _, pool := range pools {
+		result, err := runConcurrently(ctx, []driver.Pool{pool}, []loadgen.Plan{plan})
 		if err != nil {
-			return crew.Tally{}, err
+			return loadgen.Result{}, err
 		}
-		// The same workers as at the site before.
-		turns := sum.Turns
-		sum.Append(tally)
-		if turns != nil {
-			for i, n := range tally.Turns {
-				turns[i] += n
+		// The same workers run on every pool, so add up their counts.
+		counts := sum.WorkerPairs
+		sum.Append(result)
+		if counts != nil {
+			for i, n := range result.WorkerPairs {
+				counts[i] += n
 			}
-			sum.Turns = turns
+			sum.WorkerPairs = counts
 		}
 	}
 	return sum, nil
 }
 
-// together runs a plan at each site, all at the same time.
-func together(ctx context.Context, sites []peer.Site, plans []crew.Plan) (crew.Tally, error) {
-	err := each(sites, func(i int, s peer.Site) error { return s.Ready(ctx, plans[i].Workers) })
+// runConcurrently runs plans[i] on pools[i] and merges the results.
+func runConcurrently(ctx context.Context, pools []driver.Pool, plans []loadgen.Plan) (loadgen.Result, error) {
+	err := forEachPool(pools, func(i int, s driver.Pool) error { return s.Prepare(ctx, plans[i].Workers) })
 	if err != nil {
-		return crew.Tally{}, err
+		return loadgen.Result{}, err
 	}
-	tallies := make([]crew.Tally, len(sites))
-	err = each(sites, func(i int, s peer.Site) (err error) {
-		tallies[i], err = s.Run(ctx, plans[i])
+	results := make([]loadgen.Result, len(pools))
+	err = forEachPool(pools, func(i int, s driver.Pool) (err error) {
+		results[i], err = s.Run(ctx, plans[i])
 		return err
 	})
 	if err != nil {
-		return crew.Tally{}, err
+		return loadgen.Result{}, err
 	}
-	var sum crew.Tally
-	for _, tally := range tallies {
-		sum.Merge(tally)
+	var sum loadgen.Result
+	for _, result := range results {
+		sum.Merge(result)
 	}
 	return sum, nil
 }
 
-// each calls do for all sites at once and waits for all.
-func each(sites []peer.Site, do func(int, peer.Site) error) error {
-	errs := make(chan error, len(sites))
-	for i, site := range sites {
-		go func() { errs <- do(i, site) }()
+// forEachPool calls do concurrently for every pool and joins the errors.
+func forEachPool(pools []driver.Pool, do func(int, driver.Pool) error) error {
+	errs := make(chan error, len(pools))
+	for i, pool := range pools {
+		go func() { errs <- do(i, pool) }()
 	}
 	var all []error
-	for range sites {
+	for range pools {
 		all = append(all, <-errs)
 	}
 	return errors.Join(all...)
 }
 
-// slowFactor is how much longer a peer is watched that ends no pair in the usual
-// time.
+// slowFactor extends the measurement time for a second attempt if no pair
+// completed.
 const slowFactor = 5
 
-// errNoPair fails a run in whose time nobody came to an end: there is nothing
-// to compare.
-var errNoPair = errors.New("no pair ended in the time that counts: give more with -for")
+var errNoPair = errors.New("no pair completed during the measurement: increase -for")
 
-func valuesOf(t crew.Tally, keys crew.Keys) (Values, error) {
+func valuesOf(t loadgen.Result, keys loadgen.Keys) (Values, error) {
 	if t.Pairs == 0 {
 		return nil, errNoPair
 	}
@@ -146,9 +144,9 @@ func valuesOf(t crew.Tally, keys crew.Keys) (Values, error) {
 	v.setTime(ReleaseP50, t.Release.Quantile(0.5))
 	v.setTime(ReleaseP99, t.Release.Quantile(0.99))
 	v.setTime(ReleaseP999, t.Release.Quantile(0.999))
-	if keys == crew.One {
-		v.set(MostTurns, float64(slices.Max(t.Turns)))
-		v.set(FewestTurns, float64(slices.Min(t.Turns)))
+	if keys == loadgen.One {
+		v.set(MaxWorkerPairs, float64(slices.Max(t.WorkerPairs)))
+		v.set(MinWorkerPairs, float64(slices.Min(t.WorkerPairs)))
 	}
 	return v, nil
 }

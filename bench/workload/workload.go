@@ -1,3 +1,4 @@
+// Package workload defines the benchmark's workloads and the metrics they report.
 package workload
 
 import (
@@ -7,73 +8,70 @@ import (
 	"strings"
 	"time"
 
-	"github.com/palisade-go/palisade/bench/peer"
+	"github.com/palisade-go/palisade/bench/driver"
 )
 
-// Workload measures one thing of a cluster.
+// Workload is one benchmark scenario.
 type Workload struct {
-	// Name is one word, as the flag -only has it.
+	// Name identifies the workload in the -only flag.
 	Name string
-	// About is the heading of its table.
-	About string
-	// Groups is over how many Raft groups the cluster spreads its keys.
-	// Default: the peer's own number.
+	// Description is the heading of its result table.
+	Description string
+	// Groups is the number of Raft groups. Zero selects the system's default.
 	Groups int
-	// Alone wants a new cluster for itself, and leaves it in disorder. It is
-	// run once, not in each round.
-	Alone bool
-	// Measure puts the cluster through it. The error is an *UnfitError when the
-	// cluster can't do what it takes.
+	// Exclusive workloads need a dedicated cluster and run only in the first round.
+	Exclusive bool
+	// Measure runs the workload. It returns an *UnsupportedError if the cluster
+	// lacks a required capability.
 	Measure func(context.Context, Trial) (Values, error)
 }
 
-// Trial is one cluster and how it is to be measured.
+// Trial holds the cluster and parameters for one measurement.
 type Trial struct {
-	Cluster peer.Cluster
-	// Dir is on the disk that the members write to.
+	Cluster driver.Cluster
+	// Dir is a directory on the same disk as the cluster's data.
 	Dir string
-	// Pairs are counted for the time For, after Warm.
-	Warm, For time.Duration
-	// Lead is how long workers are at work before a death, and Watch how long
-	// they are in all.
-	Lead, Watch time.Duration
-	// Settle is how long a new cluster is left alone before it counts as idle.
+	// Pairs are counted for Duration, starting after Warmup.
+	Warmup, Duration time.Duration
+	// KillAfter is how long the crash workloads run before killing a process.
+	// FailoverDuration is the total duration of the leader workload.
+	KillAfter, FailoverDuration time.Duration
+	// Settle is the delay before measuring an idle cluster.
 	Settle time.Duration
-	// Idle is how long an idle cluster is watched.
+	// Idle is the measurement time for an idle cluster.
 	Idle time.Duration
-	// Leases and Waiters are how many a loaded cluster has.
+	// Leases and Waiters are the sizes of the capacity workloads.
 	Leases, Waiters int
-	// Round makes keys differ from those of other rounds.
+	// Round is the round number. It is part of the keys, so that rounds do not share
+	// any.
 	Round int
 }
 
-// key returns a name for the keys of a workload.
 func (t Trial) key(name string) string { return fmt.Sprintf("%s/%d", name, t.Round) }
 
-// UnfitError says why a cluster can't be measured.
-type UnfitError struct{ Why string }
+// UnsupportedError reports that a system cannot run a workload.
+type UnsupportedError struct{ Reason string }
 
-// Error is the reason.
-func (e *UnfitError) Error() string { return e.Why }
+func (e *UnsupportedError) Error() string { return e.Reason }
 
-// All returns the workloads in the order in which they are run.
+// All returns the workloads in run order.
 func All() []Workload {
 	return []Workload{
-		// First, while no client has a session that it keeps alive.
+		// These run first, before client sessions generate keepalive traffic.
 		idle(0), idle(8), idle(64),
 		pairs(ownKeys, 1), pairs(ownKeys, 16), pairs(ownKeys, 256), pairs(ownKeys, 1024),
 		pairs(oneKey, 16), pairs(oneKey, 256),
 		pairs(manyKeys, 16),
 		grouped(1), grouped(8), grouped(64),
 		disk(),
-		holderDeath(), leaderDeath(),
+		holderCrash(), leaderCrash(),
 		renewing(), leases(), waiters(),
 	}
 }
 
-// Select returns the workloads that a list of names, with commas, asks for: all
-// when it is empty. A name that no workload has may be the part of some before
-// the hyphen.
+// Select returns the workloads in a comma-separated list, or all workloads if the
+// list is empty. A name without an exact match selects a family: "own" selects
+// own-1, own-16, and so on.
 func Select(list string) ([]Workload, error) {
 	all := All()
 	if list == "" {
@@ -81,18 +79,18 @@ func Select(list string) ([]Workload, error) {
 	}
 	wanted := map[string]bool{}
 	for _, name := range strings.Split(list, ",") {
-		found := only(all, func(w Workload) bool { return w.Name == name })
+		found := filter(all, func(w Workload) bool { return w.Name == name })
 		if len(found) == 0 {
-			found = only(all, func(w Workload) bool { return w.family() == name })
+			found = filter(all, func(w Workload) bool { return w.family() == name })
 		}
 		if len(found) == 0 {
-			return nil, fmt.Errorf("there is no workload %q; there are: %s", name, names(all))
+			return nil, fmt.Errorf("unknown workload %q (available: %s)", name, names(all))
 		}
 		for _, w := range found {
 			wanted[w.Name] = true
 		}
 	}
-	return only(all, func(w Workload) bool { return wanted[w.Name] }), nil
+	return filter(all, func(w Workload) bool { return wanted[w.Name] }), nil
 }
 
 func (w Workload) family() string {
@@ -100,7 +98,7 @@ func (w Workload) family() string {
 	return family
 }
 
-func only(list []Workload, keep func(Workload) bool) []Workload {
+func filter(list []Workload, keep func(Workload) bool) []Workload {
 	return slices.DeleteFunc(slices.Clone(list), func(w Workload) bool { return !keep(w) })
 }
 
@@ -111,3 +109,69 @@ func names(list []Workload) string {
 	}
 	return strings.Join(all, " ")
 }
+
+// Metric describes a measured quantity.
+type Metric struct {
+	Name           string
+	Unit           string
+	HigherIsBetter bool
+}
+
+// The metrics of all workloads.
+var (
+	PairsPerSecond     = Metric{"pairs/s", "1/s", true}
+	ProposalsPerSecond = Metric{"proposals/s", "1/s", true}
+	AcquireP50         = Metric{"acquire p50", "ms", false}
+	AcquireP99         = Metric{"acquire p99", "ms", false}
+	AcquireP999        = Metric{"acquire p99.9", "ms", false}
+	ReleaseP50         = Metric{"release p50", "ms", false}
+	ReleaseP99         = Metric{"release p99", "ms", false}
+	ReleaseP999        = Metric{"release p99.9", "ms", false}
+	MaxWorkerPairs     = Metric{"max pairs/worker", "", false}
+	MinWorkerPairs     = Metric{"min pairs/worker", "", true}
+
+	ToNextGrant      = Metric{"to next grant", "ms", false}
+	ToNextGrantByTTL = Metric{"to next grant / TTL", "", false}
+
+	CPU = Metric{"CPU", "% of a core", false}
+
+	SyncsPerPair = Metric{"syncs/pair", "", false}
+	BytesPerPair = Metric{"bytes/pair", "B", false}
+
+	HeapPerLease     = Metric{"heap/lease and replica", "B", false}
+	HeapReplica      = Metric{"heap/lease in replica state", "B", false}
+	HeapHolder       = Metric{"extra heap/lease on holder", "B", false}
+	Renewals         = Metric{"renewal entries/s", "1/s", false}
+	FillPerSecond    = Metric{"leases acquired/s", "1/s", true}
+	Startup          = Metric{"startup", "ms", false}
+	StartupOpen      = Metric{"startup: Open", "ms", false}
+	StartupCPU       = Metric{"startup: total CPU", "ms", false}
+	LeasesRecovered  = Metric{"leases recovered", "", true}
+	HeapPerWaiter    = Metric{"heap/waiter and replica", "B", false}
+	HeapWaiterNode   = Metric{"extra heap/waiter on requester", "B", false}
+	StacksWaiterNode = Metric{"stack/waiter on requester", "B", false}
+
+	SyncP50      = Metric{"fdatasync p50", "ms", false}
+	SyncP99      = Metric{"fdatasync p99", "ms", false}
+	RoundTripP50 = Metric{"round trip p50", "ms", false}
+	RoundTripP99 = Metric{"round trip p99", "ms", false}
+)
+
+// Metrics lists all metrics in table order.
+var Metrics = []Metric{
+	PairsPerSecond, ProposalsPerSecond, AcquireP50, AcquireP99, AcquireP999, ReleaseP50, ReleaseP99, ReleaseP999, MaxWorkerPairs, MinWorkerPairs,
+	ToNextGrant, ToNextGrantByTTL, CPU, SyncsPerPair, BytesPerPair,
+	HeapPerLease, HeapReplica, HeapHolder, Renewals, FillPerSecond, Startup, StartupOpen, StartupCPU, LeasesRecovered,
+	HeapPerWaiter, HeapWaiterNode, StacksWaiterNode,
+	SyncP50, SyncP99, RoundTripP50, RoundTripP99,
+}
+
+// Values maps metric names to measurements.
+type Values map[string]float64
+
+func (v Values) set(m Metric, value float64) { v[m.Name] = value }
+
+func (v Values) setTime(m Metric, d time.Duration) { v.set(m, Milliseconds(d)) }
+
+// Milliseconds converts d to the unit of all time metrics.
+func Milliseconds(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }

@@ -1,0 +1,129 @@
+// Package baseline measures the costs underlying any replicated lock on this
+// machine: a disk sync, a loopback round trip and a bare Dragonboat proposal.
+package baseline
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"path/filepath"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/palisade-go/palisade/bench/driver"
+	"github.com/palisade-go/palisade/bench/driver/engine"
+	"github.com/palisade-go/palisade/bench/loadgen"
+	"github.com/palisade-go/palisade/bench/measure"
+	"github.com/palisade-go/palisade/bench/workload"
+)
+
+// The system and workload names under which Disk and Loopback are reported.
+const (
+	Machine = "machine"
+	Name    = "baseline"
+)
+
+const (
+	recordBytes = 256      // about one log entry with one acquire
+	fileBytes   = 64 << 20 // preallocated, as in a write-ahead log
+)
+
+// Disk measures fdatasync latency after small appends to a file in dir.
+func Disk(dir string, t workload.Trial) (v workload.Values, err error) {
+	f, err := os.Create(filepath.Join(dir, "syncs"))
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	if err := unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_KEEP_SIZE, 0, fileBytes); err != nil {
+		return nil, fmt.Errorf("fallocate: %w", err)
+	}
+	var h measure.Histogram
+	record := make([]byte, recordBytes)
+	end := loadgen.Now().Add(t.Duration)
+	for start := loadgen.Now(); start < end; start = loadgen.Now() {
+		if _, err := f.Write(record); err != nil {
+			return nil, err
+		}
+		if err := unix.Fdatasync(int(f.Fd())); err != nil {
+			return nil, fmt.Errorf("fdatasync: %w", err)
+		}
+		h.Add(loadgen.Now().Sub(start))
+	}
+	return workload.Values{
+		workload.SyncP50.Name: workload.Milliseconds(h.Quantile(0.5)),
+		workload.SyncP99.Name: workload.Milliseconds(h.Quantile(0.99)),
+	}, nil
+}
+
+// Loopback measures TCP round-trip latency on the loopback interface.
+func Loopback(t workload.Trial) (v workload.Values, err error) {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		return nil, err
+	}
+	defer listener.Close()
+	go echo(listener)
+	conn, err := net.Dial("tcp", listener.Addr().String())
+	if err != nil {
+		return nil, err
+	}
+	defer conn.Close()
+	var h measure.Histogram
+	record := make([]byte, recordBytes)
+	end := loadgen.Now().Add(t.Duration)
+	for start := loadgen.Now(); start < end; start = loadgen.Now() {
+		if _, err := conn.Write(record); err != nil {
+			return nil, err
+		}
+		if _, err := io.ReadFull(conn, record); err != nil {
+			return nil, err
+		}
+		h.Add(loadgen.Now().Sub(start))
+	}
+	return workload.Values{
+		workload.RoundTripP50.Name: workload.Milliseconds(h.Quantile(0.5)),
+		workload.RoundTripP99.Name: workload.Milliseconds(h.Quantile(0.99)),
+	}, nil
+}
+
+// echo accepts one connection and echoes its input until it is closed.
+func echo(listener net.Listener) {
+	conn, err := listener.Accept()
+	if err != nil {
+		return
+	}
+	defer conn.Close()
+	_, _ = io.Copy(conn, conn)
+}
+
+// Proposals measures bare Dragonboat with 1 and 256 proposers. It returns the
+// values by workload name.
+func Proposals(ctx context.Context, dir string, t workload.Trial) (byWorkload map[string]workload.Values, err error) {
+	cluster, err := engine.Driver{}.Open(ctx, driver.Config{Dir: dir})
+	if err != nil {
+		return nil, err
+	}
+	defer func() {
+		if closeErr := cluster.Close(); err == nil {
+			err = closeErr
+		}
+	}()
+	t.Cluster = cluster
+	byWorkload = make(map[string]workload.Values)
+	for _, w := range []workload.Workload{workload.Own(1), workload.Own(256)} {
+		v, err := w.Measure(ctx, t)
+		if err != nil {
+			return nil, err
+		}
+		// Release is a no-op in this driver, so each pair is one proposal.
+		v[workload.ProposalsPerSecond.Name] = v[workload.PairsPerSecond.Name]
+		for _, m := range []workload.Metric{workload.PairsPerSecond, workload.ReleaseP50, workload.ReleaseP99, workload.ReleaseP999} {
+			delete(v, m.Name)
+		}
+		byWorkload[w.Name] = v
+	}
+	return byWorkload, nil
+}

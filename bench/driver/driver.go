@@ -1,0 +1,142 @@
+// Package driver defines the interfaces between the benchmark and a lock system.
+// Its subpackages implement them for each system.
+package driver
+
+import (
+	"context"
+	"time"
+
+	"github.com/palisade-go/palisade/bench/loadgen"
+)
+
+// Driver starts clusters of one lock system.
+type Driver interface {
+	// Name returns the system's name in the -peers flag.
+	Name() string
+	// Version returns the system's version.
+	Version() string
+	// Missing describes a missing dependency and how to install it, or returns "" if
+	// the system can run.
+	Missing() string
+	// Open starts an empty cluster and waits until it is ready. On error, no process
+	// is left running.
+	Open(ctx context.Context, s Config) (Cluster, error)
+}
+
+// Config configures a cluster.
+type Config struct {
+	// Dir is an empty directory for the cluster's files.
+	Dir string
+	// Groups is the number of Raft groups of a Sharded driver. Zero selects its
+	// default.
+	Groups int
+}
+
+// Sharded is a Driver whose system shards keys over Raft groups.
+type Sharded interface {
+	// DefaultGroups returns the default number of groups.
+	DefaultGroups() int
+}
+
+// Members is the cluster size of replicated systems.
+const Members = 3
+
+// TTL is the default time to live of sessions and leases.
+const TTL = 15 * time.Second
+
+// Cluster is a running instance of a system.
+type Cluster interface {
+	// Pools returns three worker pools. In a replicated system, pool i uses member
+	// i.
+	Pools() []Pool
+	// PIDs returns the members' process IDs.
+	PIDs() []int
+	// Close stops all members. It must be called only once.
+	Close() error
+}
+
+// Pool is a loadgen.Pool in this process or in a child process.
+type Pool interface {
+	// Prepare opens lockers for the given number of workers.
+	Prepare(ctx context.Context, workers int) error
+	// Run executes a plan.
+	Run(ctx context.Context, p loadgen.Plan) (loadgen.Result, error)
+}
+
+// LeaderKiller is a Cluster that supports the leader failover workload.
+type LeaderKiller interface {
+	// Leader returns the zero-based index of the leader for key.
+	Leader(ctx context.Context, key string) (int, error)
+	// Kill sends SIGKILL to a member and waits for it to exit.
+	Kill(member int) error
+	// RestartMember starts a killed member and waits until it is ready.
+	RestartMember(ctx context.Context, member int) error
+}
+
+// HolderStarter is a Cluster that supports the holder crash workload.
+type HolderStarter interface {
+	// Hold acquires key in a process other than the leader, and holds it until that
+	// process is killed.
+	Hold(ctx context.Context, key string, ttl time.Duration) (Holder, error)
+}
+
+// Holder is a process that holds a key.
+type Holder interface {
+	// Pool returns a worker pool that survives the holder.
+	Pool() Pool
+	// Kill sends SIGKILL to the process and waits for it to exit.
+	Kill() error
+	// Restore restarts the process if it was a cluster member.
+	Restore(ctx context.Context) error
+}
+
+// LocalPools converts in-process pools to the Pool interface.
+func LocalPools(list []*loadgen.Pool) []Pool {
+	var pools []Pool
+	for _, s := range list {
+		pools = append(pools, s)
+	}
+	return pools
+}
+
+// Stats describes a member's memory use and lock state.
+type Stats struct {
+	Heap, Stacks uint64 // bytes in use after a garbage collection
+	Leases       int    // cluster-wide, as seen by this member
+	Waiters      int
+	// Batches counts the log entries this member has proposed since it started.
+	Batches uint64
+}
+
+// Load describes Count leases to hold or requests to queue.
+type Load struct {
+	Prefix string
+	Count  int
+	// Queues is the number of keys that queued requests are spread over.
+	Queues int
+	TTL    time.Duration
+}
+
+// Startup describes the restart of one member.
+type Startup struct {
+	// Duration is the time from process start until the member was ready.
+	Duration time.Duration
+	// Opened is the time from process start until its state was loaded.
+	Opened time.Duration
+	// Leases is the number of leases recovered from its store and log.
+	Leases int
+}
+
+// Loader is a Cluster that supports the capacity workloads.
+type Loader interface {
+	// Fill acquires and holds keys on a member.
+	Fill(ctx context.Context, member int, l Load) error
+	// Queue queues requests on a member for keys that are already held.
+	Queue(ctx context.Context, member int, l Load) error
+	// CancelWaiters cancels a member's queued requests.
+	CancelWaiters(ctx context.Context, member int) error
+	// Stats returns the statistics of each member.
+	Stats(ctx context.Context) ([]Stats, error)
+	// Restart kills and restarts all members, and waits until they are ready.
+	Restart(ctx context.Context) ([]Startup, error)
+}

@@ -1,0 +1,207 @@
+// Package palisade benchmarks a three-node Palisade cluster. Each node shares a
+// process with its workers, as it would in a service. Nodes use the default
+// settings and, like the other systems, no TLS.
+package palisade
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"syscall"
+	"time"
+
+	"github.com/palisade-go/palisade/bench/driver"
+	"github.com/palisade-go/palisade/bench/process"
+	"github.com/palisade-go/palisade/coordinator"
+)
+
+// Cluster is a running three-node cluster.
+type Cluster struct {
+	dir    string
+	groups int
+	ports  *process.Ports
+	nodes  [driver.Members]*process.Process
+}
+
+// Driver starts Palisade clusters.
+type Driver struct{}
+
+// Name implements driver.Driver.
+func (Driver) Name() string { return "palisade" }
+
+// Version implements driver.Driver.
+func (Driver) Version() string { return "this checkout" }
+
+// Missing implements driver.Driver. Palisade is linked into the benchmark.
+func (Driver) Missing() string { return "" }
+
+// DefaultGroups implements driver.Sharded.
+func (Driver) DefaultGroups() int { return coordinator.DefaultGroups }
+
+// Open implements driver.Driver.
+func (Driver) Open(ctx context.Context, s driver.Config) (driver.Cluster, error) { return Open(ctx, s) }
+
+// Open starts three nodes and waits until they are ready.
+func Open(ctx context.Context, s driver.Config) (*Cluster, error) {
+	ports, err := process.ReservePorts(driver.Members)
+	if err != nil {
+		return nil, err
+	}
+	c := &Cluster{dir: s.Dir, groups: s.Groups, ports: ports}
+	for i := range c.nodes {
+		if err := c.start(ctx, i); err != nil {
+			return nil, errors.Join(err, c.Close())
+		}
+	}
+	for i := range c.nodes {
+		if err := c.waitReady(ctx, i, &ReadyReply{}); err != nil {
+			return nil, errors.Join(err, c.Close())
+		}
+	}
+	return c, nil
+}
+
+// start starts a node's process and opens the node.
+func (c *Cluster) start(ctx context.Context, i int) error {
+	name := fmt.Sprintf("node%d", i+1)
+	dir := filepath.Join(c.dir, name)
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		return err
+	}
+	proc, err := process.StartRole(c.dir, name, Role)
+	if err != nil {
+		return err
+	}
+	c.nodes[i] = proc
+	args := OpenArgs{Dir: dir, NodeID: nodeID(i), Peers: map[coordinator.NodeID]string{}, Groups: c.groups}
+	for j := range c.nodes {
+		args.Peers[nodeID(j)] = c.ports.Address(j)
+	}
+	return proc.Call(ctx, "Open", args, &process.Empty{})
+}
+
+func (c *Cluster) waitReady(ctx context.Context, i int, reply *ReadyReply) error {
+	return c.nodes[i].Call(ctx, "WaitReady", process.Empty{}, reply)
+}
+
+func nodeID(i int) coordinator.NodeID { return coordinator.NodeID(i + 1) }
+
+// Pools implements driver.Cluster.
+func (c *Cluster) Pools() []driver.Pool {
+	var pools []driver.Pool
+	for _, p := range c.nodes {
+		pools = append(pools, p.Pool())
+	}
+	return pools
+}
+
+// PIDs implements driver.Cluster.
+func (c *Cluster) PIDs() []int { return process.PIDs(c.nodes[:]) }
+
+// Close implements driver.Cluster.
+func (c *Cluster) Close() error {
+	defer c.ports.Free()
+	return process.StopAll(c.nodes[:], syscall.SIGTERM)
+}
+
+// Leader implements driver.LeaderKiller.
+func (c *Cluster) Leader(ctx context.Context, key string) (int, error) {
+	var leader coordinator.NodeID
+	if err := c.nodes[0].Call(ctx, "Leader", key, &leader); err != nil {
+		return 0, err
+	}
+	if leader == 0 {
+		return 0, fmt.Errorf("no leader for key %q", key)
+	}
+	return int(leader) - 1, nil
+}
+
+// Kill implements driver.LeaderKiller.
+func (c *Cluster) Kill(i int) error { return c.nodes[i].Kill() }
+
+// RestartMember implements driver.LeaderKiller.
+func (c *Cluster) RestartMember(ctx context.Context, i int) error {
+	if err := c.start(ctx, i); err != nil {
+		return err
+	}
+	return c.waitReady(ctx, i, &ReadyReply{})
+}
+
+// Hold implements driver.HolderStarter.
+func (c *Cluster) Hold(ctx context.Context, key string, ttl time.Duration) (driver.Holder, error) {
+	leader, err := c.Leader(ctx, key)
+	if err != nil {
+		return nil, err
+	}
+	h := &holder{cluster: c, member: (leader + 1) % driver.Members}
+	return h, c.nodes[h.member].Call(ctx, "Hold", HoldArgs{key, ttl}, &process.Empty{})
+}
+
+// holder is a node that holds a key.
+type holder struct {
+	cluster *Cluster
+	member  int
+}
+
+func (h *holder) Pool() driver.Pool { return h.cluster.nodes[(h.member+1)%driver.Members].Pool() }
+func (h *holder) Kill() error       { return h.cluster.Kill(h.member) }
+
+func (h *holder) Restore(ctx context.Context) error { return h.cluster.RestartMember(ctx, h.member) }
+
+// Fill implements driver.Loader.
+func (c *Cluster) Fill(ctx context.Context, i int, l driver.Load) error {
+	return c.nodes[i].Call(ctx, "Fill", l, &process.Empty{})
+}
+
+// Queue implements driver.Loader.
+func (c *Cluster) Queue(ctx context.Context, i int, l driver.Load) error {
+	return c.nodes[i].Call(ctx, "Queue", l, &process.Empty{})
+}
+
+// CancelWaiters implements driver.Loader.
+func (c *Cluster) CancelWaiters(ctx context.Context, i int) error {
+	return c.nodes[i].Call(ctx, "CancelWaiters", process.Empty{}, &process.Empty{})
+}
+
+// Stats implements driver.Loader.
+func (c *Cluster) Stats(ctx context.Context) ([]driver.Stats, error) {
+	stats := make([]driver.Stats, len(c.nodes))
+	for i, p := range c.nodes {
+		if err := p.Call(ctx, "Stats", process.Empty{}, &stats[i]); err != nil {
+			return nil, err
+		}
+	}
+	return stats, nil
+}
+
+// Restart implements driver.Loader. It kills the nodes because a clean shutdown
+// would release their leases.
+func (c *Cluster) Restart(ctx context.Context) ([]driver.Startup, error) {
+	for _, p := range c.nodes {
+		if err := p.Kill(); err != nil {
+			return nil, err
+		}
+	}
+	startups := make([]driver.Startup, len(c.nodes))
+	errs := make(chan error, len(c.nodes))
+	start := time.Now()
+	for i := range c.nodes {
+		go func() {
+			var reply ReadyReply
+			err := c.start(ctx, i)
+			startups[i].Opened = time.Since(start)
+			if err == nil {
+				err = c.waitReady(ctx, i, &reply)
+			}
+			startups[i].Duration, startups[i].Leases = time.Since(start), reply.Leases
+			errs <- err
+		}()
+	}
+	var all []error
+	for range c.nodes {
+		all = append(all, <-errs)
+	}
+	return startups, errors.Join(all...)
+}

@@ -1,0 +1,260 @@
+package palisade
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"runtime"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/palisade-go/palisade/bench/driver"
+	"github.com/palisade-go/palisade/bench/loadgen"
+	"github.com/palisade-go/palisade/bench/process"
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/transport"
+)
+
+// Role is the child process role of a node.
+const Role = "palisade"
+
+const callTimeout = 10 * time.Minute
+
+// Node is the RPC service of a node process.
+type Node struct {
+	process.PoolService
+	node *coordinator.Coordinator
+	load load
+}
+
+// NewNode returns an unopened node.
+func NewNode() process.Service { return &Node{} }
+
+// OpenArgs configures a node.
+type OpenArgs struct {
+	Dir    string
+	NodeID coordinator.NodeID
+	Peers  map[coordinator.NodeID]string
+	Groups int // 0 selects the default
+}
+
+// Open opens the node.
+func (n *Node) Open(s OpenArgs, _ *process.Empty) error {
+	node, err := coordinator.Open(context.Background(), coordinator.Config{
+		Dir: s.Dir, Cluster: "bench", NodeID: s.NodeID, Peers: s.Peers, Groups: s.Groups, TLS: transport.Insecure,
+		Logger: slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn})),
+	})
+	if err != nil {
+		return err
+	}
+	n.node = node
+	n.Workers = loadgen.NewPool(func(context.Context) (loadgen.Locker, error) { return &locker{node: node}, nil })
+	return nil
+}
+
+// ReadyReply is the result of WaitReady.
+type ReadyReply struct {
+	// Leases is the highest lease count observed during recovery.
+	Leases int
+}
+
+// WaitReady waits until every group is ready.
+func (n *Node) WaitReady(_ process.Empty, reply *ReadyReply) error {
+	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
+	defer cancel()
+	ready := make(chan error, 1)
+	go func() { ready <- n.node.WaitReady(ctx) }()
+	ticker := time.NewTicker(10 * time.Millisecond)
+	defer ticker.Stop()
+	for {
+		leases, _ := n.counts()
+		reply.Leases = max(reply.Leases, leases)
+		select {
+		case err := <-ready:
+			return err
+		case <-ticker.C:
+		}
+	}
+}
+
+// Leader reports the leader of the key's group, or 0 if it is unknown.
+func (n *Node) Leader(key string, leader *coordinator.NodeID) error {
+	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
+	defer cancel()
+	info, err := n.node.Inspect(ctx, key)
+	if err != nil {
+		return err
+	}
+	for _, g := range n.node.Status().Groups {
+		if g.Group == info.Group {
+			*leader = g.Leader
+		}
+	}
+	return nil
+}
+
+// HoldArgs are the arguments of Hold.
+type HoldArgs struct {
+	Key string
+	TTL time.Duration
+}
+
+// Hold acquires a key and never releases it.
+func (n *Node) Hold(h HoldArgs, _ *process.Empty) error {
+	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
+	defer cancel()
+	_, err := n.node.Acquire(ctx, h.Key, coordinator.WithTTL(h.TTL))
+	return err
+}
+
+// Close stops the workers and the node.
+func (n *Node) Close() error {
+	if n.node == nil {
+		return nil
+	}
+	n.load.cancelWaiters()
+	return errors.Join(n.Workers.Close(), n.node.Close())
+}
+
+// locker implements loadgen.Locker. All workers of a node share its coordinator.
+type locker struct {
+	node  *coordinator.Coordinator
+	lease interface{ Release(context.Context) error } // nil if nothing is held
+}
+
+func (l *locker) Acquire(ctx context.Context, keys []string) error {
+	if len(keys) == 1 {
+		lease, err := l.node.Acquire(ctx, keys[0])
+		if err != nil {
+			return err
+		}
+		l.lease = lease
+		return nil
+	}
+	leases, err := l.node.AcquireAll(ctx, keys)
+	if err != nil {
+		return err
+	}
+	l.lease = leases
+	return nil
+}
+
+func (l *locker) Release(ctx context.Context) error {
+	if l.lease == nil {
+		return nil
+	}
+	err := l.lease.Release(ctx)
+	l.lease = nil
+	return err
+}
+
+func (l *locker) Close() error { return nil }
+
+// fillers is the number of goroutines that Fill uses.
+const fillers = 1024
+
+// load holds the leases and queued requests of the capacity workloads.
+type load struct {
+	leases  []*coordinator.Lease // retained so that they count toward the heap
+	waiting sync.WaitGroup
+	cancel  context.CancelFunc // nil if no requests are queued
+}
+
+func (l *load) cancelWaiters() {
+	if l.cancel == nil {
+		return
+	}
+	l.cancel()
+	l.waiting.Wait()
+	l.cancel = nil
+}
+
+// Fill acquires and holds l.Count keys.
+func (n *Node) Fill(l driver.Load, _ *process.Empty) error {
+	ctx, cancel := context.WithCancelCause(context.Background())
+	defer cancel(nil)
+	leases := make([]*coordinator.Lease, l.Count)
+	var next atomic.Int64
+	var wg sync.WaitGroup
+	for range fillers {
+		wg.Go(func() {
+			for ctx.Err() == nil {
+				i := int(next.Add(1)) - 1
+				if i >= l.Count {
+					return
+				}
+				lease, err := n.node.Acquire(ctx, fmt.Sprintf("%s/%d", l.Prefix, i), coordinator.WithTTL(l.TTL))
+				if err != nil {
+					cancel(err)
+				}
+				leases[i] = lease
+			}
+		})
+	}
+	wg.Wait()
+	n.load.leases = append(n.load.leases, leases...)
+	return context.Cause(ctx)
+}
+
+// Queue requests keys that are already held, and returns once the local replicas
+// show all l.Count requests as queued.
+func (n *Node) Queue(l driver.Load, _ *process.Empty) error {
+	_, before := n.counts()
+	ctx, cancel := context.WithCancel(context.Background())
+	n.load.cancel = cancel
+	failed := make(chan error, 1)
+	for i := range l.Count {
+		n.load.waiting.Go(func() {
+			_, err := n.node.Acquire(ctx, fmt.Sprintf("%s/%d", l.Prefix, i%l.Queues), coordinator.WithTTL(l.TTL))
+			if ctx.Err() != nil {
+				return
+			}
+			select {
+			case failed <- errors.Join(errors.New("queued request returned early"), err):
+			default:
+			}
+		})
+	}
+	ticker := time.NewTicker(10 * time.Millisecond)
+	defer ticker.Stop()
+	for {
+		if _, waiters := n.counts(); waiters >= before+l.Count {
+			return nil
+		}
+		select {
+		case err := <-failed:
+			return err
+		case <-ticker.C:
+		}
+	}
+}
+
+// CancelWaiters cancels the requests made by Queue.
+func (n *Node) CancelWaiters(process.Empty, *process.Empty) error {
+	n.load.cancelWaiters()
+	return nil
+}
+
+// Stats collects garbage and reports the node's statistics.
+func (n *Node) Stats(_ process.Empty, w *driver.Stats) error {
+	runtime.GC()
+	runtime.GC() // objects with finalizers need a second cycle
+	var stats runtime.MemStats
+	runtime.ReadMemStats(&stats)
+	w.Heap, w.Stacks = stats.HeapAlloc, stats.StackInuse
+	w.Leases, w.Waiters = n.counts()
+	w.Batches = n.node.Status().Batches
+	return nil
+}
+
+// counts returns the number of leases and waiters in the local replicas.
+func (n *Node) counts() (leases, waiters int) {
+	for _, g := range n.node.Status().Groups {
+		leases += g.Leases
+		waiters += g.Waiters
+	}
+	return leases, waiters
+}

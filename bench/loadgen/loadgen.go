@@ -1,0 +1,328 @@
+// Package loadgen generates lock traffic.
+//
+// A Pool executes a Plan and returns a Result. Each worker in the pool repeatedly
+// acquires and releases keys through its own Locker. One acquire and its
+// confirmed release are called a pair.
+package loadgen
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/palisade-go/palisade/bench/measure"
+)
+
+// Keys is a key access pattern.
+type Keys int
+
+// Key access patterns.
+const (
+	// Own cycles each worker through 16 private keys, so that even a single worker
+	// uses several Raft groups.
+	Own Keys = iota
+	// One makes all workers contend for the same key.
+	One
+	// Many makes each worker acquire its 16 private keys at once.
+	Many
+)
+
+const keysPerWorker = 16
+
+// Plan describes the load that a pool generates.
+type Plan struct {
+	// Workers is the number of workers in this pool. First is the index of its first
+	// worker among all pools.
+	Workers, First int
+	Keys           Keys
+	// Prefix is the prefix of all keys. With One, it is the whole key.
+	Prefix string
+	// Pairs are counted for Duration, starting after Warmup.
+	Warmup, Duration time.Duration
+	// Iterations limits the attempts per worker. Zero means no limit.
+	Iterations int
+	// Pause is the delay after each pair.
+	Pause time.Duration
+	// IgnoreErrors counts errors instead of aborting the run.
+	IgnoreErrors bool
+	// RecordGrants fills in Result.Grants.
+	RecordGrants bool
+}
+
+// keys returns a function that selects a worker's keys for each iteration.
+func (p Plan) keys(worker int) func(iteration int) []string {
+	if p.Keys == One {
+		one := []string{p.Prefix}
+		return func(int) []string { return one }
+	}
+	own := make([]string, keysPerWorker)
+	for i := range own {
+		own[i] = fmt.Sprintf("%s/%d/%d", p.Prefix, worker, i)
+	}
+	if p.Keys == Many {
+		return func(int) []string { return own }
+	}
+	return func(iteration int) []string { return own[iteration%keysPerWorker : iteration%keysPerWorker+1] }
+}
+
+// Split divides the workers evenly among the given number of pools.
+func (p Plan) Split(pools int) []Plan {
+	parts := make([]Plan, pools)
+	first := p.First
+	for i := range parts {
+		parts[i] = p
+		parts[i].First = first
+		parts[i].Workers = p.Workers / pools
+		if i < p.Workers%pools {
+			parts[i].Workers++
+		}
+		first += parts[i].Workers
+	}
+	return parts
+}
+
+// Grant records when a successful acquire started and returned.
+type Grant struct{ Requested, Granted Instant }
+
+// Result summarizes a run.
+type Result struct {
+	// Pairs is the number of pairs completed in the measurement interval, whose
+	// length is Duration.
+	Pairs    uint64
+	Duration time.Duration
+	// Acquire and Release are the latencies of those pairs.
+	Acquire, Release measure.Histogram
+	// WorkerPairs is the number of pairs per worker.
+	WorkerPairs []uint64
+	// Failures counts the errors ignored because of Plan.IgnoreErrors.
+	Failures uint64
+	// Grants lists all grants, including those outside the interval, if
+	// Plan.RecordGrants is set.
+	Grants []Grant
+}
+
+// Merge adds the result of a concurrent run.
+func (r *Result) Merge(other Result) {
+	r.Pairs += other.Pairs
+	r.Duration = max(r.Duration, other.Duration)
+	r.Acquire.Merge(other.Acquire)
+	r.Release.Merge(other.Release)
+	r.WorkerPairs = append(r.WorkerPairs, other.WorkerPairs...)
+	r.Failures += other.Failures
+	r.Grants = append(r.Grants, other.Grants...)
+}
+
+// Append adds the result of a subsequent run.
+func (r *Result) Append(other Result) {
+	duration := r.Duration + other.Duration
+	r.Merge(other)
+	r.Duration = duration
+}
+
+// PerSecond returns the throughput in pairs per second.
+func (r *Result) PerSecond() float64 {
+	if r.Duration <= 0 {
+		return 0
+	}
+	return float64(r.Pairs) / r.Duration.Seconds()
+}
+
+// Locker is one worker's lock client. It need not be safe for concurrent use.
+type Locker interface {
+	// Acquire blocks until all keys are held.
+	Acquire(ctx context.Context, keys []string) error
+	// Release releases the keys of the last Acquire and waits for confirmation. It
+	// is also called after a failed Acquire.
+	Release(ctx context.Context) error
+	Close() error
+}
+
+// Pool runs workers. It keeps their Lockers open between plans.
+type Pool struct {
+	open func(ctx context.Context) (Locker, error)
+	now  func() Instant
+
+	mu      sync.Mutex
+	lockers []Locker
+}
+
+// NewPool returns a pool that calls open to create each worker's Locker.
+func NewPool(open func(ctx context.Context) (Locker, error)) *Pool {
+	return &Pool{open: open, now: Now}
+}
+
+// Prepare opens Lockers for the given number of workers, so that connection setup
+// is excluded from the measurement.
+func (s *Pool) Prepare(ctx context.Context, workers int) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for len(s.lockers) < workers {
+		locker, err := s.open(ctx)
+		if err != nil {
+			return fmt.Errorf("open locker %d: %w", len(s.lockers), err)
+		}
+		s.lockers = append(s.lockers, locker)
+	}
+	return nil
+}
+
+// Run executes a plan. Workers that are queued when the time is up finish their
+// pair before Run returns. The first error aborts the run unless p.IgnoreErrors
+// is set.
+func (s *Pool) Run(ctx context.Context, p Plan) (Result, error) {
+	if err := s.Prepare(ctx, p.Workers); err != nil {
+		return Result{}, err
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	from := s.now().Add(p.Warmup)
+	w := worker{plan: p, now: s.now, from: from, to: from.Add(p.Duration)}
+	results := make([]Result, p.Workers)
+	var wg sync.WaitGroup
+	for i := range p.Workers {
+		wg.Go(func() {
+			result, err := w.work(ctx, s.lockers[i], p.First+i)
+			if err != nil {
+				cancel(fmt.Errorf("worker %d: %w", p.First+i, err))
+			}
+			results[i] = result
+		})
+	}
+	wg.Wait()
+	if err := context.Cause(ctx); err != nil {
+		return Result{}, err
+	}
+	sum := Result{Duration: p.Duration}
+	for _, r := range results {
+		sum.Merge(r)
+	}
+	return sum, nil
+}
+
+// Close closes all Lockers.
+func (s *Pool) Close() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	var errs []error
+	for _, locker := range s.lockers {
+		errs = append(errs, locker.Close())
+	}
+	s.lockers = nil
+	return errors.Join(errs...)
+}
+
+// worker holds the read-only state shared by the workers of a run.
+type worker struct {
+	plan     Plan
+	now      func() Instant
+	from, to Instant // measurement interval
+}
+
+// errorBackoff prevents busy looping during a failover. It is much shorter than
+// an election, so it barely affects the result.
+const errorBackoff = 5 * time.Millisecond
+
+func (w worker) work(ctx context.Context, locker Locker, index int) (Result, error) {
+	r := Result{WorkerPairs: make([]uint64, 1)}
+	keys := w.plan.keys(index)
+	for iteration := 0; w.plan.Iterations == 0 || iteration < w.plan.Iterations; iteration++ {
+		start := w.now()
+		if start >= w.to {
+			return r, nil
+		}
+		err := locker.Acquire(ctx, keys(iteration))
+		granted := w.now()
+		if err == nil && w.plan.RecordGrants {
+			r.Grants = append(r.Grants, Grant{start, granted})
+		}
+		err = errors.Join(err, locker.Release(ctx))
+		end := w.now()
+		switch {
+		case ctx.Err() != nil:
+			return r, nil // Run reports the cause
+		case err != nil && !w.plan.IgnoreErrors:
+			return r, err
+		case err != nil:
+			r.Failures++
+			sleep(ctx, errorBackoff)
+		case end >= w.from && end < w.to:
+			r.Pairs++
+			r.WorkerPairs[0]++
+			r.Acquire.Add(granted.Sub(start))
+			r.Release.Add(end.Sub(granted))
+		}
+		if w.plan.Pause > 0 {
+			sleep(ctx, w.plan.Pause)
+		}
+	}
+	return r, nil
+}
+
+func sleep(ctx context.Context, d time.Duration) {
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+	case <-ctx.Done():
+	}
+}
+
+// CloseAll closes all non-nil pools.
+func CloseAll(pools []*Pool) error {
+	var errs []error
+	for _, s := range pools {
+		if s != nil {
+			errs = append(errs, s.Close())
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// Instant is a CLOCK_MONOTONIC reading in nanoseconds. Instants from different
+// processes on one machine are comparable to within a few microseconds.
+type Instant int64
+
+// baseTime and baseInstant are the same moment on the runtime and kernel clocks.
+var baseTime, baseInstant = calibrate()
+
+// calibrate reads both clocks repeatedly and returns the closest pair of
+// readings.
+func calibrate() (time.Time, Instant) {
+	const tries = 100
+	var (
+		before  time.Time
+		now     Instant
+		elapsed = time.Duration(math.MaxInt64)
+	)
+	for range tries {
+		start := time.Now()
+		machine := kernelNow()
+		if d := time.Since(start); d < elapsed {
+			before, now, elapsed = start, machine, d
+		}
+	}
+	return before, now
+}
+
+func kernelNow() Instant {
+	var ts unix.Timespec
+	if err := unix.ClockGettime(unix.CLOCK_MONOTONIC, &ts); err != nil {
+		panic(fmt.Sprintf("loadgen: read CLOCK_MONOTONIC: %v", err))
+	}
+	return Instant(ts.Nano())
+}
+
+// Now returns the current instant. It avoids a system call, whose cost would
+// distort short measurements.
+func Now() Instant { return baseInstant.Add(time.Since(baseTime)) }
+
+// Add returns the instant d later.
+func (i Instant) Add(d time.Duration) Instant { return i + Instant(d) }
+
+// Sub returns the time from o to i.
+func (i Instant) Sub(o Instant) time.Duration { return time.Duration(i - o) }

@@ -1,0 +1,202 @@
+// Package report checks benchmark results against the project's performance
+// targets and formats them as JSON, Markdown and SVG.
+package report
+
+import (
+	"encoding/json"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/palisade-go/palisade/bench/measure"
+	"github.com/palisade-go/palisade/bench/workload"
+)
+
+// Sample holds the values of one workload for one system in one round.
+type Sample struct {
+	Workload string             `json:"workload"`
+	System   string             `json:"peer"`
+	Round    int                `json:"round"`
+	Values   map[string]float64 `json:"values"`
+}
+
+// Skip records a measurement that was skipped or failed.
+type Skip struct {
+	System string `json:"peer"`
+	// Workload is empty if the whole system was skipped.
+	Workload string `json:"workload,omitempty"`
+	Reason   string `json:"why"`
+	// Failed distinguishes an error from an unsupported workload or missing system.
+	Failed bool `json:"failed,omitempty"`
+}
+
+// Machine describes the benchmark host.
+type Machine struct {
+	Processor   string `json:"processor"`
+	Cores       int    `json:"cores"`
+	MemoryBytes uint64 `json:"memoryBytes"`
+	Kernel      string `json:"kernel"`
+	Go          string `json:"go"`
+	// FileSystem is the file system type of the data directories.
+	FileSystem string `json:"fileSystem"`
+	// LoadBefore is the one-minute load average at the start of the run.
+	LoadBefore float64 `json:"loadBefore"`
+}
+
+// Results is the complete output of a run.
+type Results struct {
+	Command  string            `json:"command"`
+	Start    time.Time         `json:"began"`
+	Duration string            `json:"took"`
+	Machine  Machine           `json:"machine"`
+	Revision string            `json:"revision"`
+	Settings map[string]string `json:"settings"`
+	Systems  map[string]string `json:"peers"` // versions by name
+	Samples  []Sample          `json:"samples"`
+	Skips    []Skip            `json:"gaps"`
+	Verdicts []Verdict         `json:"verdicts"`
+}
+
+// Rounds returns a metric's values by round.
+func (r *Results) Rounds(workload, system, metric string) map[int]float64 {
+	values := map[int]float64{}
+	for _, s := range r.Samples {
+		if s.Workload != workload || s.System != system {
+			continue
+		}
+		if value, measured := s.Values[metric]; measured {
+			values[s.Round] = value
+		}
+	}
+	return values
+}
+
+// Summary summarizes a metric over all rounds.
+func (r *Results) Summary(workload, system, metric string) measure.Summary {
+	var values []float64
+	for _, value := range r.Rounds(workload, system, metric) {
+		values = append(values, value)
+	}
+	return measure.Summarize(values)
+}
+
+// Failed reports whether any measurement failed.
+func (r *Results) Failed() bool {
+	for _, g := range r.Skips {
+		if g.Failed {
+			return true
+		}
+	}
+	return false
+}
+
+// WriteJSON writes the results, including every sample.
+func (r *Results) WriteJSON(w io.Writer) error {
+	encoder := json.NewEncoder(w)
+	encoder.SetIndent("", "  ")
+	return encoder.Encode(r)
+}
+
+// series identifies one metric of one workload and system.
+type series struct {
+	workload, system string
+	metric           workload.Metric
+}
+
+// target is a performance goal: a limit on a metric or on the ratio of two
+// metrics.
+type target struct {
+	text  string
+	value series
+	by    series // denominator; zero for an absolute limit
+	limit float64
+	// atLeast makes limit a lower bound instead of an upper bound.
+	atLeast bool
+	// leases is the smallest -leases value for which the target applies.
+	leases int
+}
+
+const palisade = "palisade"
+
+func serial(system string, m workload.Metric) series { return series{"own-1", system, m} }
+func rate(name, system string) series                { return series{name, system, workload.PairsPerSecond} }
+
+// fullLoad is the number of leases that the capacity targets require.
+const fullLoad = 1_000_000
+
+var targets = []target{
+	{text: "own-1: acquire p50 / Dragonboat", value: serial(palisade, workload.AcquireP50), by: serial("engine", workload.AcquireP50), limit: 1.3},
+	{text: "own-1: acquire p50 / etcd", value: serial(palisade, workload.AcquireP50), by: serial("etcd", workload.AcquireP50), limit: 0.75},
+	{text: "own-16: throughput / etcd", value: rate("own-16", palisade), by: rate("own-16", "etcd"), limit: 2, atLeast: true},
+	{text: "own-256: throughput / etcd", value: rate("own-256", palisade), by: rate("own-256", "etcd"), limit: 10, atLeast: true},
+	{text: "own-256: throughput / Redis", value: rate("own-256", palisade), by: rate("own-256", "redis"), limit: 1, atLeast: true},
+	{text: "one-16: throughput / serial Dragonboat proposals", value: rate("one-16", palisade), by: serial("engine", workload.ProposalsPerSecond), limit: 0.8, atLeast: true},
+	{text: "one-16: throughput / etcd", value: rate("one-16", palisade), by: rate("one-16", "etcd"), limit: 5, atLeast: true},
+	{text: "handoff time: one-256 / one-16", value: rate("one-16", palisade), by: rate("one-256", palisade), limit: 1.3},
+	{text: "renewal entries: 1,000,000 leases / 3,000 leases", value: series{"leases", palisade, workload.Renewals}, by: series{"renewing", palisade, workload.Renewals}, limit: 1.1, leases: fullLoad},
+	{text: "heap bytes per lease and replica, 1,000,000 leases", value: series{"leases", palisade, workload.HeapPerLease}, limit: 600, leases: fullLoad},
+	{text: "idle-8: % of a core", value: series{"idle-8", palisade, workload.CPU}, limit: 3},
+	{text: "idle-64: % of a core", value: series{"idle-64", palisade, workload.CPU}, limit: 12},
+	{text: "startup with 1,000,000 leases, ms", value: series{"leases", palisade, workload.Startup}, limit: 10_000, leases: fullLoad},
+}
+
+// The outcomes of a Verdict.
+const (
+	Met       = "met"
+	Missed    = "missed"
+	Undecided = "undecided" // met in only some rounds
+	Unknown   = "not measured"
+)
+
+// Verdict is the result of checking one target.
+type Verdict struct {
+	Target  string          `json:"target"`
+	Limit   float64         `json:"limit"`
+	AtLeast bool            `json:"atLeast,omitempty"`
+	Got     measure.Summary `json:"got"`
+	Outcome string          `json:"outcome"`
+}
+
+// CheckTargets sets r.Verdicts. leases is the value of the -leases flag.
+func (r *Results) CheckTargets(leases int) {
+	r.Verdicts = nil
+	for _, t := range targets {
+		v := Verdict{Target: t.text, Limit: t.limit, AtLeast: t.atLeast, Outcome: Unknown}
+		if leases >= t.leases {
+			v.Got = r.evaluate(t)
+			v.Outcome = outcome(t, v.Got)
+		}
+		r.Verdicts = append(r.Verdicts, v)
+	}
+}
+
+func (r *Results) evaluate(t target) measure.Summary {
+	value := r.Rounds(t.value.workload, t.value.system, t.value.metric.Name)
+	if t.by == (series{}) {
+		return r.Summary(t.value.workload, t.value.system, t.value.metric.Name)
+	}
+	return measure.Ratio(value, r.Rounds(t.by.workload, t.by.system, t.by.metric.Name))
+}
+
+// outcome returns Met or Missed only if all rounds agree.
+func outcome(t target, got measure.Summary) string {
+	if got.Rounds == 0 {
+		return Unknown
+	}
+	meets := func(value float64) bool { return value <= t.limit && !t.atLeast || value >= t.limit && t.atLeast }
+	switch minOK, maxOK := meets(got.Min), meets(got.Max); {
+	case minOK && maxOK:
+		return Met
+	case !minOK && !maxOK:
+		return Missed
+	default:
+		return Undecided
+	}
+}
+
+func (v Verdict) formatLimit() string {
+	if v.AtLeast {
+		return fmt.Sprintf("at least %s", formatNumber(v.Limit))
+	}
+	return fmt.Sprintf("at most %s", formatNumber(v.Limit))
+}
