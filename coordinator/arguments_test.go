@@ -188,8 +188,8 @@ func (b *invalidCalls) keys() (cases []invalidCall) {
 	for i := range tooMany {
 		tooMany[i] = fmt.Sprint("key-", i)
 	}
-	cases = append(cases, expect(b.multi(b.ctx, nil, nil), coordinator.ErrInvalid, "no key")...)
-	cases = append(cases, expect(b.multi(b.ctx, []string{}, nil), coordinator.ErrInvalid, "no key")...)
+	cases = append(cases, expect(b.multi(b.ctx, nil, nil), coordinator.ErrInvalid, "0 keys")...)
+	cases = append(cases, expect(b.multi(b.ctx, []string{}, nil), coordinator.ErrInvalid, "0 keys")...)
 	cases = append(cases, expect(b.multi(b.ctx, tooMany, nil), coordinator.ErrInvalid, "65 keys")...)
 	cases = append(cases, expect(b.multi(b.ctx, append(tooMany, tooMany...), nil), coordinator.ErrInvalid, "65 keys")...)
 	return append(cases, expect(b.multi(b.ctx, []string{"", strings.Repeat("k", 600)}, nil), coordinator.ErrInvalid,
@@ -203,31 +203,31 @@ func (b *invalidCalls) options() (cases []invalidCall) {
 		opts     options
 		wantText []string
 	}{
-		{options{coordinator.WithTTL(0)}, []string{"ttl 0s"}},
-		{options{coordinator.WithTTL(-1)}, []string{"ttl -1ns"}},
-		{options{coordinator.WithTTL(math.MinInt64)}, []string{"ttl -2562047h47m16.854775808s"}},
-		{options{coordinator.WithTTL(minTTL - 1)}, []string{"ttl 7.999999999s"}},
-		{options{coordinator.WithTTL(24*time.Hour + 1)}, []string{"ttl 24h0m0.000000001s"}},
-		{options{coordinator.WithTTL(math.MaxInt64)}, []string{"ttl 2562047h47m16.854775807s"}},
-		{options{coordinator.WithMaxHold(0)}, []string{"max hold 0s"}},
-		{options{coordinator.WithMaxHold(math.MinInt64)}, []string{"max hold -2562047h"}},
-		{options{coordinator.WithMaxHold(minTTL - 1)}, []string{"max hold 7.999999999s"}},
-		{options{coordinator.WithWaitTimeout(0)}, []string{"wait timeout 0s"}},
-		{options{coordinator.WithWaitTimeout(-1)}, []string{"wait timeout -1ns"}},
-		{options{coordinator.WithWaitTimeout(math.MinInt64)}, []string{"wait timeout -2562047h"}},
+		{options{coordinator.WithTTL(0)}, []string{"TTL is 0s"}},
+		{options{coordinator.WithTTL(-1)}, []string{"TTL is -1ns"}},
+		{options{coordinator.WithTTL(math.MinInt64)}, []string{"TTL is -2562047h47m16.854775808s"}},
+		{options{coordinator.WithTTL(minTTL - 1)}, []string{"TTL is 7.999999999s"}},
+		{options{coordinator.WithTTL(24*time.Hour + 1)}, []string{"TTL is 24h0m0.000000001s"}},
+		{options{coordinator.WithTTL(math.MaxInt64)}, []string{"TTL is 2562047h47m16.854775807s"}},
+		{options{coordinator.WithMaxHold(0)}, []string{"max hold is 0s"}},
+		{options{coordinator.WithMaxHold(math.MinInt64)}, []string{"max hold is -2562047h"}},
+		{options{coordinator.WithMaxHold(minTTL - 1)}, []string{"max hold is 7.999999999s"}},
+		{options{coordinator.WithWaitTimeout(0)}, []string{"wait timeout is 0s"}},
+		{options{coordinator.WithWaitTimeout(-1)}, []string{"wait timeout is -1ns"}},
+		{options{coordinator.WithWaitTimeout(math.MinInt64)}, []string{"wait timeout is -2562047h"}},
 		{options{coordinator.WithMetadata(text[:1025])}, []string{"metadata", "1025 bytes", "1024"}},
 		{options{coordinator.WithMetadata("\x00" + text[:1022])}, []string{"metadata", "1023 bytes", "1022"}},
 		{options{coordinator.WithMetadata(strings.Repeat("m", 16<<20))}, []string{"metadata", "16777216 bytes"}},
-		{options{coordinator.WithRequestID("")}, []string{"request ID", "0 bytes"}},
+		{options{coordinator.WithRequestID("")}, []string{"request ID is empty"}},
 		{options{coordinator.WithRequestID(text[:129])}, []string{"request ID", "129 bytes", "128"}},
 		{options{coordinator.WithRequestID("id")}, []string{`request ID "id"`, "in use"}},
 		{options{nil}, []string{"option 0 is nil"}},
-		{options{coordinator.WithTTL(-1), nil, coordinator.WithWaitTimeout(0)}, []string{"option 1 is nil", "ttl -1ns", "wait 0s"}},
+		{options{coordinator.WithTTL(-1), nil, coordinator.WithWaitTimeout(0)}, []string{"option 1 is nil", "TTL is -1ns", "wait timeout is 0s"}},
 	} {
 		cases = append(cases, expect(b.single(b.ctx, "key", bad.opts), coordinator.ErrInvalid, bad.wantText...)...)
 		cases = append(cases, expect(b.multi(b.ctx, []string{"key", "other"}, bad.opts), coordinator.ErrInvalid, bad.wantText...)...)
 	}
-	return append(cases, expect(b.multi(b.ctx, nil, options{coordinator.WithTTL(-1)}), coordinator.ErrInvalid, "no key", "ttl -1ns")...)
+	return append(cases, expect(b.multi(b.ctx, nil, options{coordinator.WithTTL(-1)}), coordinator.ErrInvalid, "0 keys", "TTL is -1ns")...)
 }
 
 // contexts covers nil and canceled contexts. Shutdown and Release accept a
@@ -243,7 +243,7 @@ func (b *invalidCalls) contexts() (cases []invalidCall) {
 		wantErr  error
 		wantText []string
 	}{
-		{nilCtx, coordinator.ErrInvalid, []string{"nil context"}},
+		{nilCtx, coordinator.ErrInvalid, []string{"context is nil"}},
 		{canceled, context.Canceled, []string{"custom cause"}},
 		{expired, context.DeadlineExceeded, nil},
 	} {
@@ -258,7 +258,7 @@ func (b *invalidCalls) contexts() (cases []invalidCall) {
 			invalidCall{"EnsureRemaining", func() error { return b.lease.EnsureRemaining(bad.ctx, harness.TTL*85/100) }, bad.wantErr, bad.wantText},
 			invalidCall{"EnsureRemaining", func() error { return b.set.EnsureRemaining(bad.ctx, 0) }, bad.wantErr, bad.wantText})
 	}
-	nilContext := []string{"nil context"}
+	nilContext := []string{"context is nil"}
 	return append(cases,
 		invalidCall{"Release", func() error { return b.lease.Release(nilCtx) }, coordinator.ErrInvalid, nilContext},
 		invalidCall{"Release", func() error { return b.set.Release(nilCtx) }, coordinator.ErrInvalid, nilContext},
@@ -273,10 +273,10 @@ func (b *invalidCalls) others() []invalidCall {
 		nilLease = []string{"nil"}
 	)
 	return []invalidCall{
-		{"Do", func() error { return b.co.Do(b.ctx, "key", nil) }, coordinator.ErrInvalid, []string{"the function is nil"}},
-		{"DoAll", func() error { return b.co.DoAll(b.ctx, []string{"key"}, nil) }, coordinator.ErrInvalid, []string{"the function is nil"}},
-		{"LookupRequest", func() error { _, err := b.co.LookupRequest(b.ctx, "key", ""); return err }, coordinator.ErrInvalid, []string{"request id has 0 bytes"}},
-		{"LookupRequest", func() error { _, err := b.co.LookupRequest(b.ctx, "key", strings.Repeat("i", 129)); return err }, coordinator.ErrInvalid, []string{"request id has 129 bytes"}},
+		{"Do", func() error { return b.co.Do(b.ctx, "key", nil) }, coordinator.ErrInvalid, []string{"function is nil"}},
+		{"DoAll", func() error { return b.co.DoAll(b.ctx, []string{"key"}, nil) }, coordinator.ErrInvalid, []string{"function is nil"}},
+		{"LookupRequest", func() error { _, err := b.co.LookupRequest(b.ctx, "key", ""); return err }, coordinator.ErrInvalid, []string{"request ID is empty"}},
+		{"LookupRequest", func() error { _, err := b.co.LookupRequest(b.ctx, "key", strings.Repeat("i", 129)); return err }, coordinator.ErrInvalid, []string{"request ID", "129 bytes"}},
 		{"EnsureRemaining", func() error { return b.lease.EnsureRemaining(b.ctx, harness.TTL*9/10) }, coordinator.ErrInvalid, tooLong},
 		{"EnsureRemaining", func() error { return b.lease.EnsureRemaining(b.ctx, math.MaxInt64) }, coordinator.ErrInvalid, tooLong},
 		{"EnsureRemaining", func() error { return b.set.EnsureRemaining(b.ctx, harness.TTL) }, coordinator.ErrInvalid, tooLong},

@@ -436,7 +436,7 @@ func TestGuarantee_BoundedResources(t *testing.T) {
 	other := c.Node(1).Acquire(t, "other")
 	_, err = node.Acquire(ctx, "one too many")
 	require.ErrorIs(t, err, coordinator.ErrQueueFull)
-	require.ErrorContains(t, err, "4 requests")
+	require.ErrorContains(t, err, "MaxRequests (4)")
 
 	harness.Release(t, other)
 	harness.Release(t, held)

@@ -180,10 +180,7 @@ func TestObserver_AcquireResults(t *testing.T) {
 	requireFailed(coordinator.ResultTimeout, coordinator.StateQueued, n.AcquireUntilTimeout(t, "key"))
 
 	waiting := n.StartAcquire(t, "key", coordinator.WithTTL(harness.LongTTL))
-	n.WaitQueueLen(t, "key", 1)
-	queued := waitEvent(t, rec, func(e *coordinator.StateEvent) bool {
-		return e.To == coordinator.StateQueued && e.TTL == harness.LongTTL
-	})
+	queued := waitQueued(harness.LongTTL)
 	require.Equal(t, coordinator.StateRequested, queued.From)
 	_, err = n.Coordinator().Acquire(harness.Context(t), "key")
 	requireFailed(coordinator.ResultQueueFull, coordinator.StateRequested, err)

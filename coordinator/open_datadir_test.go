@@ -32,19 +32,19 @@ func withDir(choose func(t *testing.T, dir string) string) func(*testing.T, *ope
 }
 
 var invalidPaths = []openCase{
-	{name: "file", wantErr: syscall.ENOTDIR, wantText: []string{"/the-file: not a directory"}, prepare: withDir(func(t *testing.T, dir string) string {
-		return createFile(t, dir, "the-file")
+	{name: "file", wantErr: syscall.ENOTDIR, wantText: []string{"/file: not a directory"}, prepare: withDir(func(t *testing.T, dir string) string {
+		return createFile(t, dir, "file")
 	})},
-	{name: "parent is a file", wantErr: syscall.ENOTDIR, wantText: []string{"/the-file/below: not a directory"}, prepare: withDir(func(t *testing.T, dir string) string {
-		return filepath.Join(createFile(t, dir, "the-file"), "below")
+	{name: "parent is a file", wantErr: syscall.ENOTDIR, wantText: []string{"/file/below: not a directory"}, prepare: withDir(func(t *testing.T, dir string) string {
+		return filepath.Join(createFile(t, dir, "file"), "below")
 	})},
-	{name: "symlink to a file", wantErr: syscall.ENOTDIR, wantText: []string{"/the-link: not a directory"}, prepare: withDir(func(t *testing.T, dir string) string {
-		link := filepath.Join(dir, "the-link")
-		require.NoError(t, os.Symlink(createFile(t, dir, "the-file"), link))
+	{name: "symlink to a file", wantErr: syscall.ENOTDIR, wantText: []string{"/link: not a directory"}, prepare: withDir(func(t *testing.T, dir string) string {
+		link := filepath.Join(dir, "link")
+		require.NoError(t, os.Symlink(createFile(t, dir, "file"), link))
 		return link
 	})},
-	{name: "symlink loop", wantErr: syscall.ELOOP, wantText: []string{"/the-link"}, prepare: withDir(func(t *testing.T, dir string) string {
-		link := filepath.Join(dir, "the-link")
+	{name: "symlink loop", wantErr: syscall.ELOOP, wantText: []string{"/link"}, prepare: withDir(func(t *testing.T, dir string) string {
+		link := filepath.Join(dir, "link")
 		require.NoError(t, os.Symlink(link, link))
 		return link
 	})},
@@ -55,8 +55,8 @@ var invalidPaths = []openCase{
 		return filepath.Join(dir, "no\x00de")
 	})},
 	{name: "in use", wantErr: coordinator.ErrDirectoryInUse, wantText: []string{"DIR"}, prepare: inUse(func(*openArgs) {}), opensStores: true},
-	{name: "in use through a symlink", wantErr: coordinator.ErrDirectoryInUse, wantText: []string{"/the-link"}, opensStores: true, prepare: func(t *testing.T, args *openArgs) func() {
-		link := filepath.Join(t.TempDir(), "the-link")
+	{name: "in use through a symlink", wantErr: coordinator.ErrDirectoryInUse, wantText: []string{"/link"}, opensStores: true, prepare: func(t *testing.T, args *openArgs) func() {
+		link := filepath.Join(t.TempDir(), "link")
 		require.NoError(t, os.Symlink(args.cfg.Dir, link))
 		return inUse(func(args *openArgs) { args.cfg.Dir = link })(t, args)
 	}},
@@ -175,7 +175,7 @@ var corruptFiles = []openCase{
 	replaceFile("identity without format", "identity.json", "{}", coordinator.ErrDirectoryCorrupt, false, "identity.json: format 0"),
 	replaceFile("incarnation overflow", "incarnation", "9223372036854775808\n", coordinator.ErrDirectoryCorrupt, false, "incarnation"),
 	replaceFile("invalid peer record", "peers.json", `{"met":{"1":{"directory":"00"}}}`, coordinator.ErrDirectoryCorrupt, false, "peers.json: node 1"),
-	replaceFile("corrupt Dragonboat marker", "raft/dragonboat.ds", "0123456789", coordinator.ErrDirectoryCorrupt, true, "dragonboat.ds: its sum is wrong"),
+	replaceFile("corrupt Dragonboat marker", "raft/dragonboat.ds", "0123456789", coordinator.ErrDirectoryCorrupt, true, "dragonboat.ds: checksum"),
 	wrongFileType("LOCK is a directory", "LOCK", syscall.EISDIR, false, makeDir),
 	wrongFileType("identity is a directory", "identity.json", syscall.EISDIR, false, makeDir),
 	wrongFileType("machines is a file", "machines", syscall.ENOTDIR, true, makeFile),
@@ -265,7 +265,7 @@ var environmentConflicts = []openCase{
 		args.cfg.Listen = ""
 		return occupyPort(t, args.cfg.Peers[1])
 	}},
-	{name: "port and directory in use", wantErr: transport.ErrAddressInUse, wantText: []string{"the directory is in use", "DIR"}, opensStores: true, prepare: inUse(func(*openArgs) {})},
+	{name: "port and directory in use", wantErr: transport.ErrAddressInUse, wantText: []string{"directory in use", "DIR"}, opensStores: true, prepare: inUse(func(*openArgs) {})},
 	{name: "non-local address", wantErr: syscall.EADDRNOTAVAIL, wantText: []string{`"192.0.2.1:7400"`}, prepare: withConfig(func(c *coordinator.Config) {
 		c.Listen = "192.0.2.1:7400"
 	})},

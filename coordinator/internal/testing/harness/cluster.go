@@ -53,7 +53,7 @@ func (c *Cluster) WaitFor(t testing.TB, cond func() bool) {
 func (c *Cluster) WaitIdle(t testing.TB) {
 	t.Helper()
 	running := slices.DeleteFunc(c.Nodes(), func(n *Node) bool { return !n.Running() })
-	hasOrphans := func(g coordinator.GroupStatus) bool { return g.Leases+g.Waiters > 0 }
+	hasOrphans := func(g coordinator.GroupStatus) bool { return g.Orphans > 0 }
 	c.WaitFor(t, func() bool {
 		return !slices.ContainsFunc(running, func(n *Node) bool {
 			s := n.Status()

@@ -6,6 +6,7 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -131,9 +132,9 @@ func TestDiskSpace_OneNodeLow(t *testing.T) {
 		require.NoError(t, c.MoveLeader(harness.Context(t), held.Key(), low.ID()))
 	})
 	t.Run("logs each transition once", func(t *testing.T) {
-		c.WaitFor(t, func() bool { return strings.Contains(output.String(), "there is enough disk space again") })
-		require.Equal(t, 1, strings.Count(output.String(), "too little disk space: "), "%v", &output)
-		require.Equal(t, 1, strings.Count(output.String(), "there is enough disk space again"), "%v", &output)
+		c.WaitFor(t, func() bool { return strings.Contains(output.String(), "disk space recovered") })
+		require.Equal(t, 1, strings.Count(output.String(), "low disk space; "), "%v", &output)
+		require.Equal(t, 1, strings.Count(output.String(), "disk space recovered"), "%v", &output)
 	})
 	c.WaitIdle(t)
 }
@@ -205,5 +206,7 @@ func TestDiskSpace_CheckFails(t *testing.T) {
 	require.ErrorIs(t, c.Status().DiskErr, coordinator.ErrDiskSpace)
 	close(done)
 	require.NoError(t, c.Close())
-	require.Equal(t, 2, strings.Count(output.String(), "can't find out how much disk space is free"), "%v", &output)
+	warnings := func() int { return strings.Count(output.String(), "cannot determine free disk space") }
+	require.Eventually(t, func() bool { return warnings() >= 2 }, harness.Timeout, 10*time.Millisecond)
+	require.Equal(t, 2, warnings(), "%v", &output)
 }
