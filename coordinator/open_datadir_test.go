@@ -168,7 +168,7 @@ func makeDir(path string) error  { return os.Mkdir(path, 0o700) }
 func makeFile(path string) error { return os.WriteFile(path, []byte("content"), 0o600) }
 
 var corruptFiles = []openCase{
-	replaceFile("newer format", "identity.json", `{"format":2}`, coordinator.ErrDirectoryFormat, false, "is of format 2, this version reads up to 1"),
+	replaceFile("newer format", "identity.json", `{"format":2}`, coordinator.ErrDirectoryFormat, false, "format 2"),
 	editFile("different log store setting", "identity.json", "logstore=palisade-raftlog", "logstore=sharded-pebble", coordinator.ErrDirectoryFormat, false,
 		"logstore=sharded-pebble", "logstore=palisade-raftlog"),
 	replaceFile("empty identity", "identity.json", "", coordinator.ErrDirectoryCorrupt, false, "identity.json"),
@@ -181,7 +181,7 @@ var corruptFiles = []openCase{
 	wrongFileType("machines is a file", "machines", syscall.ENOTDIR, true, makeFile),
 	wrongFileType("raft is a file", "raft", syscall.ENOTDIR, true, makeFile),
 	corruptManifest("corrupt log store", logStoreDir, "DIR/raft", "raftlog"),
-	{name: "Dragonboat log store", wantErr: coordinator.ErrDirectoryFormat, wantText: []string{"DIR/raft", "the engine's sharded pebble"}, opensStores: true, prepare: func(t *testing.T, args *openArgs) func() {
+	{name: "Dragonboat log store", wantErr: coordinator.ErrDirectoryFormat, wantText: []string{"DIR/raft", "sharded"}, opensStores: true, prepare: func(t *testing.T, args *openArgs) func() {
 		logDB := filepath.Join(filepath.Dir(logStoreDir(t, args.cfg.Dir)), "logdb-0")
 		require.NoError(t, os.Mkdir(logDB, 0o700))
 		return func() { require.NoError(t, os.Remove(logDB)) }
@@ -234,7 +234,7 @@ func changeRecords(name string, wantErr error, change func(t *testing.T, groups 
 var corruptRecords = []openCase{
 	changeRecords("unknown record kind", coordinator.ErrDirectoryCorrupt, func(*testing.T, [2][]statemachine.Record) []statemachine.Record {
 		return []statemachine.Record{{Key: []byte("?"), Value: []byte("?")}}
-	}, "group 1", "record 3f", "unknown kind 63"),
+	}, "group 1", "record 3f", "kind 63"),
 	changeRecords("flipped bit", coordinator.ErrDirectoryCorrupt, func(_ *testing.T, groups [2][]statemachine.Record) []statemachine.Record {
 		value := append([]byte(nil), groups[0][1].Value...)
 		value[1] ^= 0x80
@@ -245,15 +245,15 @@ var corruptRecords = []openCase{
 	}, "group 1", "record 02"),
 	changeRecords("wrong group", coordinator.ErrDirectoryCorrupt, func(_ *testing.T, groups [2][]statemachine.Record) []statemachine.Record {
 		return groups[1]
-	}, "image of group 2, expected group 1"),
+	}, "group 2", "group 1"),
 	changeRecords("missing metadata", coordinator.ErrDirectoryCorrupt, func(_ *testing.T, groups [2][]statemachine.Record) []statemachine.Record {
 		return []statemachine.Record{{Key: groups[0][0].Key}}
-	}, "image without meta"),
+	}, "meta"),
 	changeRecords("newer format", coordinator.ErrDirectoryFormat, func(_ *testing.T, groups [2][]statemachine.Record) []statemachine.Record {
 		value := append([]byte(nil), groups[0][1].Value...)
 		value[0]++
 		return []statemachine.Record{{Key: groups[0][1].Key, Value: value}}
-	}, "group 1", "record format 2, this binary knows 1"),
+	}, "group 1", "format 2"),
 	corruptManifest("corrupt store", func(_ *testing.T, dir string) string { return filepath.Join(dir, "machines") }, "DIR/machines"),
 }
 

@@ -54,16 +54,41 @@ func TestRelease(t *testing.T) {
 	})
 }
 
-// Release ignores the cancellation that it causes itself, but not a deadline.
-func TestRelease_HonorsDeadlineOfDerivedContext(t *testing.T) {
+// Release cancels all contexts derived from the lease. It ignores that
+// cancellation, but still honors their deadlines and the parents passed to Bind.
+func TestRelease_DerivedContext(t *testing.T) {
 	t.Parallel()
 	c, n := setup(t, 3)
-	lease := n.Acquire(t, "key")
-	c.Isolate(n.ID())
-	ctx, cancel := context.WithTimeout(lease.Context(), locktest.ElectionTimeout)
+	parent, cancel := context.WithCancel(harness.Context(t))
 	defer cancel()
-	require.ErrorIs(t, harness.Call(t, func() error { return lease.Release(ctx) }), context.DeadlineExceeded)
-	c.WaitDropped(t, n.ID())
+	bind := func(parent context.Context, lease *coordinator.Lease) context.Context {
+		ctx, unbind := lease.Bind(parent)
+		t.Cleanup(unbind)
+		return ctx
+	}
+	timed := n.Acquire(t, "timed")
+	bound, nested, wrapped := n.Acquire(t, "bound"), n.Acquire(t, "nested"), n.Acquire(t, "wrapped")
+	c.Isolate(n.ID())
+
+	ctx, stop := context.WithTimeout(timed.Context(), locktest.ElectionTimeout)
+	defer stop()
+	require.ErrorIs(t, harness.Call(t, func() error { return timed.Release(ctx) }), context.DeadlineExceeded)
+
+	var results []<-chan error
+	for lease, ctx := range map[*coordinator.Lease]context.Context{
+		bound:   bind(parent, bound),
+		nested:  bind(bind(parent, nested), nested),
+		wrapped: bind(context.WithValue(bind(parent, wrapped), contextKey{}, 1), wrapped),
+	} {
+		results = append(results, harness.Go(func() error { return lease.Release(ctx) }))
+		harness.Receive(t, lease.Done())
+	}
+	cancel()
+	for _, result := range results {
+		err := harness.Receive(t, result)
+		require.ErrorIs(t, err, context.Canceled)
+		require.Equal(t, coordinator.OutcomeUnknown, harness.Outcome(t, err))
+	}
 }
 
 func TestRelease_ProceedsWithCanceledContext(t *testing.T) {
