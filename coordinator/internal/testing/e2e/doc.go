@@ -1,55 +1,48 @@
-// Package e2e runs a cluster as operating-system processes over TCP with
-// TLS, breaks what can be broken from outside, and checks what the clients saw.
-// It is all test; this file is its explanation.
+// Package e2e tests clusters whose nodes are separate processes. It contains
+// only tests, and they run only in the integration and nightly tiers.
 //
-//	nemesis      draws faults, begins them, heals them, waits for progress
-//	fleet        the processes of the nodes: this test binary, started again
-//	link         a TCP proxy for each node's way to each other: cut, stalled,
-//	             swallowed, reset, slow
-//	crew         the workers of a node, and what their parent tells them
-//	worker       a client inside a node's process: acquires, writes, lingers,
-//	             releases, and writes after a pause without asking its lease
-//	register     what the locks protect, in the parent, which nothing kills:
-//	             it refuses stale tokens and logs each write
-//	generation   some keys, used by all workers for one series of faults; its
-//	             history is checked while the next one runs
+// # Harness
 //
-// # What is checked
+// Each node is a child process that runs the test binary. The test controls it
+// over net/rpc. Nodes connect to each other over TCP with mutual TLS, optionally
+// through proxies that inject network faults.
 //
-//   - The history of each generation keeps the contract (package history): one
-//     owner, tokens rise, sets are owned together, a busy try had a reason, the
-//     register is one. Undecided is failed.
-//   - The register's log: tokens rise from write to write that was accepted; it
-//     is what the journals of the writers say; the last accepted is what is read.
-//   - No worker is told that it still owns a key when the register knows of a
-//     greater token.
-//   - After each series of faults every worker owns a key of every group again,
-//     within a generous limit.
-//   - An error says what happened: nothing but what the method names.
-//   - A process ends when it is told or killed, and not otherwise. At the end
-//     all nodes have the same state and nobody has anything left.
-//   - Each kind of fault had its effect: bytes were held back, a process stood
-//     still, a refusal came with its reason.
+// Workers inside each node acquire keys and write to a fenced register. The
+// register runs in the test process, so it outlives every writer. Workers
+// record their calls in journals. A run is divided into rounds, each with new
+// keys and journals, to keep every history small enough to check.
 //
-// # What it can't do
+// Every test that runs workers checks that:
 //
-// Clocks can't be moved from outside a process; internal/sim and the keeper's
-// scenarios do that. Power loss is not a SIGKILL, after which the system still
-// has what was written; see raftnode/disktest. The full disk needs the right to
-// mount a file system; without it that fault is named as not run.
+//   - the history of each round passes history.Check;
+//   - the register's log matches the journals, and accepted tokens never
+//     decrease;
+//   - no lease reports that it is held after the register saw a higher token;
+//   - calls return only their documented errors;
+//   - no process exits unexpectedly, leaks goroutines or reports a data race;
+//   - at the end, all replicas are equal and have no leases or waiters.
 //
-// # Running it
+// When a cluster test fails, it keeps the node logs, goroutine dumps, journals
+// and data directories, and prints their location.
 //
-//	go test ./coordinator/internal/testing/e2e                 each fault once, in any order
+// # Torture test
+//
+// TestTorture injects process, network and disk faults. After healing them, it
+// requires every worker to acquire a key in every group. By default it injects
+// each kind of fault once and checks that the fault had an effect:
+//
+//	PALISADE_TEST=integration go test ./coordinator/internal/testing/e2e -run TestTorture
+//
+// With -time it injects random, overlapping faults for that long. SIGINT ends
+// the run early and still prints the report:
+//
 //	go test ./coordinator/internal/testing/e2e -v -run TestTorture -time 2h -timeout 0
 //
-// The second draws faults, which overlap, until the time is up. After each ten
-// minutes it goes on for ten without those that restart a node, so that it can
-// be seen whether a node grows. Every five minutes it says how it stands. SIGINT
-// ends it in good order, with its report.
+// The full-disk fault needs permission to mount a tmpfs and is skipped
+// otherwise. Clock faults are covered by package sim.
 //
-// -seed draws the same plan again; how the system schedules the processes is
-// not fixed by it. -ttl changes T; the election timeout is a quarter of it.
-// After a failure the logs of the nodes with their states and goroutines, the
-// journals, the register's log and the events are kept, and their place is said.
+// # Replay
+//
+// Random tests log their seed. The -seed flag repeats their random choices, but
+// not the scheduling of the processes.
 package e2e

@@ -3,292 +3,357 @@ package e2e
 import (
 	"errors"
 	"fmt"
-	"net/rpc"
+	"maps"
 	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
 	"syscall"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/diskspace"
 )
 
-// processFaults are those of the processes of the nodes.
+// faultKind is a fault that the torture test can inject.
+type faultKind struct {
+	name         string
+	inject       func(*nemesis) fault
+	needsHealthy bool // inject works only while no other fault is active
+	restarts     bool // the fault restarts a process
+}
+
+// fault is an injected fault. Any field may be nil.
+type fault struct {
+	heal      func()
+	verify    func()      // called after the cluster has recovered
+	hadEffect func() bool // nil means true
+}
+
 var processFaults = []faultKind{
-	{name: "kill a node", begin: (*nemesis).killOne, restarts: true},
-	{name: "kill the leader", begin: (*nemesis).killLeader, alone: true, restarts: true},
-	{name: "kill the leader at rest", begin: (*nemesis).killAtRest, alone: true, restarts: true},
-	{name: "kill all", begin: (*nemesis).killAll, restarts: true},
-	{name: "kill a node while it starts", begin: (*nemesis).killStarting, restarts: true},
-	{name: "kill a node while it stops", begin: (*nemesis).killStopping, restarts: true},
-	{name: "pause shorter than T", begin: (*nemesis).pauseShort},
-	{name: "pause longer than T", begin: (*nemesis).pauseLong, alone: true},
-	{name: "pause all", begin: (*nemesis).pauseAll},
-	{name: "wipe a directory", begin: (*nemesis).wipe, alone: true, restarts: true},
-	{name: "restart in order", begin: (*nemesis).roll, alone: true, restarts: true},
+	{name: "kill one node", inject: (*nemesis).killOne, restarts: true},
+	{name: "kill all nodes", inject: (*nemesis).killAll, restarts: true},
+	{name: "kill leader", inject: (*nemesis).killLeader, needsHealthy: true, restarts: true},
+	{name: "kill quiesced leader", inject: (*nemesis).killQuiescedLeader, needsHealthy: true, restarts: true},
+	{name: "kill during startup", inject: (*nemesis).killDuringStartup, restarts: true},
+	{name: "kill during shutdown", inject: (*nemesis).killDuringShutdown, restarts: true},
+	{name: "pause shorter than TTL", inject: (*nemesis).pauseShort},
+	{name: "pause longer than TTL", inject: (*nemesis).pauseLong, needsHealthy: true},
+	{name: "pause all nodes", inject: (*nemesis).pauseAll},
+	{name: "wipe data directory", inject: (*nemesis).wipe, needsHealthy: true, restarts: true},
+	{name: "rolling restart", inject: (*nemesis).rollingRestart, needsHealthy: true, restarts: true},
 }
 
-func (n *nemesis) killOne() (fault, error) {
-	victim := n.free()
-	return fault{heal: func() error { return n.revive(victim) }}, n.kill(victim)
+var networkFaults = []faultKind{
+	{name: "one-way partition", inject: (*nemesis).partitionOneWay},
+	{name: "two-way partition", inject: (*nemesis).partitionTwoWay},
+	{name: "isolate node", inject: func(n *nemesis) fault { return disrupt(stall, n.randomNodeProxies()...) }},
+	{name: "blackhole node", inject: func(n *nemesis) fault { return disrupt(discard, n.randomNodeProxies()...) }},
+	{name: "reset connections", inject: func(n *nemesis) fault { return disrupt(reset, n.randomNodeProxies()...) }},
+	{name: "stall replies", inject: (*nemesis).stallReplies},
+	{name: "slow network", inject: (*nemesis).slowNetwork},
+	{name: "flapping network", inject: (*nemesis).flap},
 }
 
-// killStarting kills a node, and then its process again and again at some point
-// of the way to an open node.
-func (n *nemesis) killStarting() (fault, error) {
-	victim := n.free()
-	if err := n.kill(victim); err != nil {
-		return fault{}, err
-	}
-	for range 1 + n.random.IntN(4) {
-		p, err := n.spawn(victim)
-		if err != nil {
-			return fault{}, err
-		}
-		p.orders.Go("Node.Open", n.opening(victim), &p.incarnation, make(chan *rpc.Call, 1))
-		n.hold(time.Duration(n.random.Int64N(int64(400 * time.Millisecond))))
-		if err := p.kill(); err != nil {
-			return fault{}, err
-		}
-	}
-	return fault{heal: func() error { return n.revive(victim) }}, nil
+// victim picks a healthy node.
+func (n *nemesis) victim() nodeID { return pick(n.rng, n.healthy()...) }
+
+// restart starts nodes. Their workers start once all faults are healed.
+func (n *nemesis) restart(ids ...nodeID) {
+	n.start(shuffled(n.rng, ids)...)
+	n.restarted = append(n.restarted, ids...)
 }
 
-// killStopping kills a node at some point of its shutdown.
-func (n *nemesis) killStopping() (fault, error) {
-	victim := n.free()
-	p := n.running[victim]
-	if err := n.lookAt(victim); err != nil {
-		return fault{}, err
+func (n *nemesis) killNodes(ids ...nodeID) fault {
+	for _, id := range ids {
+		n.kill(id)
 	}
-	p.orders.Go("Node.Shutdown", n.Limit, &Nothing{}, make(chan *rpc.Call, 1))
-	n.hold(time.Duration(n.random.Int64N(int64(300 * time.Millisecond))))
-	return fault{heal: func() error { return n.revive(victim) }}, n.killUnseen(victim)
+	return fault{heal: func() { n.restart(ids...) }}
 }
 
-// killLeader kills the node that leads most groups. Afterwards each of them
-// has had an election.
-func (n *nemesis) killLeader() (fault, error) {
-	victim, leads, err := n.leader()
-	if err != nil {
-		return fault{}, err
-	}
-	if leads == 0 {
-		return fault{}, errors.New("nobody leads anything, although nothing was broken")
-	}
-	return fault{heal: func() error { return n.revive(victim) }, verify: n.replaced(victim, leads)}, n.kill(victim)
-}
+func (n *nemesis) killOne() fault { return n.killNodes(n.victim()) }
 
-// replaced returns a check that as many elections have come since as a node led groups.
-func (n *nemesis) replaced(victim, leads int) func() error {
-	terms := n.tally.terms()
-	return func() error {
-		if now := n.tally.terms(); now < terms+uint64(leads) {
-			return fmt.Errorf("node %d led %d groups, and there were %d elections", victim, leads, now-terms)
-		}
-		return nil
-	}
-}
+func (n *nemesis) killAll() fault { return n.killNodes(n.healthy()...) }
 
-// killAtRest kills the node that leads most groups when nobody has asked for anything for
-// so long that they rest. Others lead them before anybody asks again.
-func (n *nemesis) killAtRest() (fault, error) {
-	if _, err := n.standStill(); err != nil {
-		return fault{}, err
-	}
-	if err := n.awaitSilence(); err != nil {
-		return fault{}, err
-	}
-	victim, leads, err := n.leader()
-	if err != nil {
-		return fault{}, err
-	}
-	replaced := n.replaced(victim, leads)
-	if err := n.kill(victim); err != nil {
-		return fault{}, err
-	}
-	for began := time.Now(); ; {
-		if err := n.look(); err != nil {
-			return fault{}, err
-		}
-		err := replaced()
-		if err == nil {
-			break
-		}
-		if time.Since(began) > n.Limit {
-			return fault{}, fmt.Errorf("at rest: %w", err)
-		}
-		n.hold(n.Election / 4)
-	}
-	return fault{heal: func() error { return n.revive(victim) }}, n.goOn()
-}
-
-// awaitSilence waits until no node has said anything to another for an election timeout.
-func (n *nemesis) awaitSilence() error {
-	carried := -1
-	for began := time.Now(); ; {
-		now := 0
-		for _, l := range n.links {
-			now += l.soFar()
-		}
-		if now == carried {
-			return nil
-		}
-		if time.Since(began) > n.Limit {
-			return fmt.Errorf("the nodes talk to one another %v after the last request", n.Limit)
-		}
-		carried = now
-		n.hold(n.Election)
-	}
-}
-
-// killAll kills all that run.
-func (n *nemesis) killAll() (fault, error) {
-	victims := n.allFree()
-	for _, node := range victims {
-		if err := n.kill(node); err != nil {
-			return fault{}, err
+// killLeader kills the node that leads the most groups, and verifies that at
+// least that many elections follow.
+func (n *nemesis) killLeader() fault {
+	var victim nodeID
+	led := 0
+	for _, id := range n.ids {
+		if s := n.sample(id); s.GroupsLed > led {
+			victim, led = id, s.GroupsLed
 		}
 	}
-	return fault{heal: func() error {
-		for _, i := range n.random.Perm(len(victims)) {
-			if err := n.revive(victims[i]); err != nil {
-				return err
+	require.NotZero(n.t, led, "healthy cluster has no leader")
+	want := n.termSum() + uint64(led)
+	f := n.killNodes(victim)
+	f.verify = func() {
+		waitFor(n.t, fmt.Sprintf("elections in the %d groups that node %d led", led, victim), func() bool {
+			for id := range n.running {
+				n.sample(id)
 			}
-		}
-		return nil
-	}}, nil
-}
-
-// stop makes a node stand still.
-func (n *nemesis) stop(node int) error {
-	n.stopped[node] = true
-	return n.running[node].stop()
-}
-
-// resume lets it go on.
-func (n *nemesis) resume(node int) error {
-	delete(n.stopped, node)
-	return n.running[node].signal(syscall.SIGCONT)
-}
-
-func (n *nemesis) pauseShort() (fault, error) {
-	victim := n.free()
-	if err := n.stop(victim); err != nil {
-		return fault{}, err
+			return n.termSum() >= want
+		})
 	}
-	n.hold(n.between(0.1, 0.5))
-	return fault{heal: func() error { return n.resume(victim) }}, nil
+	return f
 }
 
-// pauseAll pauses all that run, as a suspended machine does, and lets them go on
-// one after the other.
-func (n *nemesis) pauseAll() (fault, error) {
-	victims := n.allFree()
-	for _, node := range victims {
-		if err := n.stop(node); err != nil {
-			return fault{}, err
+// killQuiescedLeader kills a leader while all groups are quiesced. The groups
+// must hold elections even though no request wakes them.
+func (n *nemesis) killQuiescedLeader() fault {
+	n.checkLiveness() // leaves the workers idle
+	traffic := func() (total int64) {
+		for _, p := range n.proxies {
+			total += p.forwarded.Load()
 		}
+		return total
 	}
-	n.hold(n.between(0.1, 1.5))
-	return fault{heal: func() error {
-		for _, i := range n.random.Perm(len(victims)) {
-			if err := n.resume(victims[i]); err != nil {
-				return err
+	waitFor(n.t, "all groups to quiesce", func() bool {
+		before := traffic()
+		time.Sleep(n.config.ElectionTimeout)
+		return traffic() == before
+	})
+	f := n.killLeader()
+	f.verify()
+	n.resumeWorkers()
+	return f
+}
+
+func (n *nemesis) killDuringStartup() fault {
+	id := n.victim()
+	f := n.killNodes(id)
+	for range 1 + n.rng.IntN(4) {
+		n.spawn(id).send("Open", n.nodeConfig(id), nil)
+		time.Sleep(time.Duration(n.rng.Int64N(int64(400 * time.Millisecond))))
+		n.remove(id).kill()
+	}
+	return f
+}
+
+func (n *nemesis) killDuringShutdown() fault {
+	id := n.victim()
+	n.sample(id)
+	n.running[id].send("Shutdown", nil, nil)
+	time.Sleep(time.Duration(n.rng.Int64N(int64(300 * time.Millisecond))))
+	n.remove(id).kill()
+	return fault{heal: func() { n.restart(id) }}
+}
+
+// pauseNodes stops processes for at least d. Healing resumes them one by one.
+func (n *nemesis) pauseNodes(d time.Duration, ids ...nodeID) fault {
+	for _, id := range ids {
+		n.paused[id] = true
+		n.running[id].pause()
+	}
+	sleep(n.ctx, d)
+	return fault{heal: func() {
+		for i, id := range shuffled(n.rng, ids) {
+			if i > 0 {
+				sleep(n.ctx, n.randomTTLs(0, 0.1))
 			}
-			n.hold(n.between(0, 0.1))
+			delete(n.paused, id)
+			n.running[id].signal(syscall.SIGCONT)
 		}
-		return nil
-	}}, nil
+	}}
 }
 
-// poisedWorkers is how many workers of a node hold a key while it is paused.
-const poisedWorkers = 2
+func (n *nemesis) pauseShort() fault { return n.pauseNodes(n.randomTTLs(0.1, 0.5), n.victim()) }
 
-// pauseLong pauses a node with holders until somebody has taken over from one
-// of them and written. When the node goes on they write too, without a look at
-// their leases.
-func (n *nemesis) pauseLong() (fault, error) {
-	victim := n.free()
-	p := n.running[victim]
-	var poised []Poised
-	if err := p.ask("Poise", min(poisedWorkers, n.Workers), &poised); err != nil {
-		return fault{}, err
-	}
-	if err := n.stop(victim); err != nil {
-		return fault{}, err
-	}
-	limit := time.NewTimer(n.Limit)
-	defer limit.Stop()
-	for {
-		overtaken, moved := n.register.overtaken(n.generation, poised)
-		if overtaken {
-			break
-		}
-		select {
-		case <-moved:
-		case <-limit.C:
-			return fault{}, fmt.Errorf("nobody has taken over from node %d within %v of its pause: %v", p.number, n.Limit, poised)
-		}
-	}
-	n.hold(n.between(0, 0.5))
-	_, stale := n.register.counts()
+func (n *nemesis) pauseAll() fault { return n.pauseNodes(n.randomTTLs(0.1, 1.5), n.healthy()...) }
+
+// pauseLong pauses a node until another node has taken over one of its keys and
+// written to it. The paused holder then writes too, and must be fenced off.
+func (n *nemesis) pauseLong() fault {
+	id := n.victim()
+	var held []HeldKey
+	n.running[id].call("HoldKeys", 2, &held)
+	pause := n.pauseNodes(0, id)
+	n.waitForTakeover(held)
+	sleep(n.ctx, n.randomTTLs(0, 0.5))
+	before := n.register.staleWrites()
 	return fault{
-		heal: func() error {
-			return errors.Join(n.resume(victim), p.ask("GoOn", Nothing{}, &Nothing{}))
+		heal: func() {
+			pause.heal()
+			n.running[id].call("ResumeWorkers", nil, nil)
 		},
-		verify: func() error {
-			if _, now := n.register.counts(); now == stale {
-				return errors.New("no write of a paused holder was refused")
+		verify: func() { require.Greater(n.t, n.register.staleWrites(), before, "paused holder was not fenced off") },
+	}
+}
+
+// wipe restarts a node with an empty data directory, which its peers must
+// reject. Healing restores the original directory.
+func (n *nemesis) wipe() fault {
+	id := n.victim()
+	n.kill(id)
+	dir, backup := n.dataDir(id), n.dataDir(id)+"-backup"
+	require.NoError(n.t, os.Rename(dir, backup))
+	n.start(id)
+	p := n.remove(id)
+	var reason coordinator.RejectReason
+	p.call("WaitRejected", nil, &reason)
+	require.Equal(n.t, coordinator.RejectDirectory, reason)
+	return fault{heal: func() {
+		p.kill()
+		require.NoError(n.t, os.RemoveAll(dir))
+		require.NoError(n.t, os.Rename(backup, dir))
+		n.restart(id)
+	}}
+}
+
+func (n *nemesis) rollingRestart() fault {
+	for _, id := range shuffled(n.rng, n.ids) {
+		n.stop("Shutdown", id)
+		n.start(id)
+		n.startWorkers(id)
+	}
+	return fault{}
+}
+
+// setModes sets the modes of the proxies until the fault is healed.
+func setModes(up, down mode, proxies ...*proxy) fault {
+	affected := func() (total int64) {
+		for _, p := range proxies {
+			total += p.affected.Load()
+		}
+		return total
+	}
+	before := affected()
+	for _, p := range proxies {
+		p.set(up, down)
+	}
+	return fault{
+		heal: func() {
+			for _, p := range proxies {
+				p.heal()
 			}
-			return nil
 		},
-	}, nil
+		hadEffect: func() bool { return affected() > before },
+	}
 }
 
-// wipe takes a node's directory away. The node must be refused, and told why,
-// until it has it back.
-func (n *nemesis) wipe() (fault, error) {
-	victim := n.free()
-	if err := n.kill(victim); err != nil {
-		return fault{}, err
-	}
-	data := n.data(victim)
-	aside := data + "-aside"
-	if err := os.Rename(data, aside); err != nil {
-		return fault{}, err
-	}
-	p, err := n.start(victim)
-	if err != nil {
-		return fault{}, err
-	}
-	var r Readiness
-	if err := p.ask("WaitReady", n.Limit, &r); err != nil {
-		return fault{}, err
-	}
-	if r.Refused != coordinator.RejectDirectory {
-		return fault{}, fmt.Errorf("node %d with an empty directory should be refused for that, but: %+v", victim, r)
-	}
-	return fault{heal: func() error {
-		if err := errors.Join(n.killUnseen(victim), os.RemoveAll(data), os.Rename(aside, data)); err != nil {
-			return err
-		}
-		return n.revive(victim)
-	}}, nil
+// disrupt applies an action to both directions of the proxies.
+func disrupt(a action, proxies ...*proxy) fault {
+	return setModes(mode{action: a}, mode{action: a}, proxies...)
 }
 
-// roll restarts the nodes one after the other in good order, as an update
-// does.
-func (n *nemesis) roll() (fault, error) {
-	for _, i := range n.random.Perm(n.Nodes) {
-		node := i + 1
-		if err := n.shutdown(node); err != nil {
-			return fault{}, err
-		}
-		if err := n.revive(node); err != nil {
-			return fault{}, err
-		}
-		if err := n.employ(); err != nil {
-			return fault{}, err
-		}
+// randomNodeProxies returns all proxies to and from a random node.
+func (n *nemesis) randomNodeProxies() (proxies []*proxy) {
+	id := pick(n.rng, n.ids...)
+	for _, peer := range n.except(id) {
+		proxies = append(proxies, n.proxies[link{id, peer}], n.proxies[link{peer, id}])
 	}
-	return fault{}, nil
+	return proxies
+}
+
+func (n *nemesis) partitionOneWay() fault {
+	ids := shuffled(n.rng, n.ids)
+	return disrupt(stall, n.proxies[link{ids[0], ids[1]}])
+}
+
+func (n *nemesis) partitionTwoWay() fault {
+	ids := shuffled(n.rng, n.ids)
+	return disrupt(stall, n.proxies[link{ids[0], ids[1]}], n.proxies[link{ids[1], ids[0]}])
+}
+
+// stallReplies withholds the replies on connections that one node dials. Only
+// handshakes have replies, so it first resets the existing connections.
+func (n *nemesis) stallReplies() fault {
+	ids := shuffled(n.rng, n.ids)
+	proxies := []*proxy{n.proxies[link{ids[0], ids[1]}], n.proxies[link{ids[0], ids[2]}]}
+	disrupt(reset, proxies...)
+	return setModes(mode{}, mode{action: stall}, proxies...)
+}
+
+// slowNetwork delays all traffic by up to a quarter of the election timeout.
+func (n *nemesis) slowNetwork() fault {
+	slow := func() mode {
+		return mode{delay: time.Millisecond + time.Duration(n.rng.Int64N(int64(n.config.ElectionTimeout/4)))}
+	}
+	return setModes(slow(), slow(), slices.Collect(maps.Values(n.proxies))...)
+}
+
+// flap disconnects a node briefly, several times.
+func (n *nemesis) flap() fault {
+	proxies := n.randomNodeProxies()
+	hadEffect := false
+	for range 3 + n.rng.IntN(5) {
+		f := disrupt(pick(n.rng, stall, reset), proxies...)
+		sleep(n.ctx, n.randomTTLs(0.01, 0.1))
+		f.heal()
+		sleep(n.ctx, n.randomTTLs(0.01, 0.1))
+		hadEffect = hadEffect || f.hadEffect()
+	}
+	return fault{hadEffect: func() bool { return hadEffect }}
+}
+
+// tmpfsNode is the node whose disk the torture test fills.
+const tmpfsNode nodeID = 3
+
+func (n *nemesis) ballastPath() string { return filepath.Join(n.nodeDir(tmpfsNode), "ballast") }
+
+// diskFaults mounts a small tmpfs for tmpfsNode and returns the fault that fills
+// it. It returns nil if the mount fails.
+func (n *nemesis) diskFaults() []faultKind {
+	dir := n.nodeDir(tmpfsNode)
+	if out, err := exec.Command("mount", "-t", "tmpfs", "-o", "size=640m,mode=700", "tmpfs", dir).CombinedOutput(); err != nil {
+		n.t.Logf("skipping the full-disk fault: %v: %s", err, out)
+		return nil
+	}
+	n.t.Cleanup(func() {
+		if n.t.Failed() {
+			_ = os.Remove(n.ballastPath())
+			assert.NoError(n.t, os.CopyFS(dir+"-copy", os.DirFS(dir)))
+		}
+		out, err := exec.Command("umount", dir).CombinedOutput()
+		assert.NoError(n.t, err, "%s", out)
+	})
+	return []faultKind{{name: "full disk", inject: (*nemesis).fillDisk, needsHealthy: true, restarts: true}}
+}
+
+// fillDisk fills a node's disk until the node reports low space, and then
+// completely. The node may exit, in which case healing restarts it.
+func (n *nemesis) fillDisk() fault {
+	p := n.running[tmpfsNode]
+	n.growBallast(coordinator.MinFreeDiskBytes / 2)
+	waitFor(n.t, "low disk space", func() bool { return n.sample(tmpfsNode).DiskLow })
+	sleep(n.ctx, n.randomTTLs(0.2, 0.5))
+	n.growBallast(0)
+	p.exitsWithin(n.randomTTLs(0.5, 1.5))
+	return fault{heal: func() {
+		require.NoError(n.t, os.Remove(n.ballastPath()))
+		var err error
+		waitFor(n.t, "the node to recover or exit", func() bool {
+			var s Sample
+			err = p.try("Sample", nil, &s)
+			return err != nil || !s.DiskLow
+		})
+		if err != nil {
+			n.logf("node %d exited on a full disk: %v", tmpfsNode, n.remove(tmpfsNode).wait())
+			n.restart(tmpfsNode)
+		}
+	}}
+}
+
+// growBallast extends the ballast file until at most wantFree bytes are free.
+func (n *nemesis) growBallast(wantFree uint64) {
+	file, err := os.OpenFile(n.ballastPath(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+	require.NoError(n.t, err)
+	defer file.Close()
+	chunk := make([]byte, 1<<20)
+	for {
+		free, err := diskspace.Free(n.nodeDir(tmpfsNode))
+		require.NoError(n.t, err)
+		if free <= wantFree {
+			return
+		}
+		_, err = file.Write(chunk[:min(uint64(len(chunk)), free-wantFree)])
+		if errors.Is(err, syscall.ENOSPC) {
+			return
+		}
+		require.NoError(n.t, err)
+	}
 }

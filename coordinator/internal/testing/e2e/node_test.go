@@ -8,183 +8,282 @@ import (
 	"net/rpc"
 	"os"
 	"runtime"
+	"sync/atomic"
 	"time"
 
 	"go.uber.org/goleak"
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/crashfs"
 	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/transport"
 )
 
-// clusterName is that of the fleet's cluster.
-const clusterName = "torture"
+const clusterName = "e2e"
 
-// The files that a node's process inherits: on one it serves its parent, on
-// the other it calls the register.
+// File descriptors that a child inherits from startProcess.
 const (
-	ordersFile   = 3
-	registerFile = 4
+	controlFD  = 3 // the child serves Node
+	registerFD = 4 // the parent serves Register
 )
 
-// Node is a node in a process of its own. Its methods are what its parent may
-// ask for, one after the other.
+// Empty is the argument or reply of an RPC that has none.
+type Empty struct{}
+
+// Node is the RPC service of a child process. The parent calls one method at a
+// time.
 type Node struct {
 	register *rpc.Client
-	number   int
-	start    NodeStart
-	node     *coordinator.Coordinator
+	config   NodeConfig
+	coord    *coordinator.Coordinator // nil unless open
 	controls hooks.Controls
-	crew     *crew // nil: nobody works
+	pool     *workerPool                   // nil unless workers are running
+	leases   map[string]*coordinator.Lease // from Acquire
+	diskFree atomic.Uint64
 }
 
-// NodeStart is what a node is opened with.
-type NodeStart struct {
-	Dir             string
-	Number          int
-	Peers           map[coordinator.NodeID]string
-	Groups          int
-	Election, TTL   time.Duration
-	SnapshotEntries uint64
-	TLS             transport.TLS
-	Journals        string // directory
+// NodeConfig is the argument of Node.Open.
+type NodeConfig struct {
+	ID                   nodeID
+	Dir                  string
+	Peers                map[nodeID]string
+	TLS                  transport.TLS
+	Groups               int
+	ElectionTimeout, TTL time.Duration
+	SnapshotEntries      uint64
+
+	JournalDir     string
+	LongHolds      bool          // workers sometimes hold a lease for up to two TTLs
+	HostnamePrefix string        // if set, the hostname becomes this prefix plus the node ID
+	DiskFree       uint64        // if set, overrides the free disk space, in bytes
+	Crash          crashfs.Crash // if set, the process crashes at this disk operation
 }
 
-// Nothing is an argument or an answer without content.
-type Nothing struct{}
-
-// runNode serves the parent until it hangs up, and returns the exit status: 0
-// only if the node was closed and left no goroutine.
-func runNode() int {
-	orders, err := testutil.InheritedConn(ordersFile)
+// runNode serves RPCs until the parent disconnects. It returns an error if the
+// coordinator is then still open or has leaked goroutines.
+func runNode() error {
+	control, err := testutil.InheritedConn(controlFD)
 	if err != nil {
-		return complain(err)
+		return err
 	}
-	calls, err := testutil.InheritedConn(registerFile)
+	register, err := testutil.InheritedConn(registerFD)
 	if err != nil {
-		return complain(err)
+		return err
 	}
-	n := &Node{register: rpc.NewClient(calls)}
+	n := &Node{register: rpc.NewClient(register), leases: map[string]*coordinator.Lease{}}
 	server := rpc.NewServer()
 	if err := server.Register(n); err != nil {
-		return complain(err)
+		return err
 	}
-	server.ServeConn(orders)
-	if n.node != nil {
-		return complain(errors.New("the parent has hung up and the node is still open"))
+	server.ServeConn(control)
+	if n.coord != nil {
+		return errors.New("parent disconnected while the coordinator was open")
 	}
-	if err := errors.Join(n.register.Close(), goleak.Find()); err != nil {
-		return complain(err)
-	}
-	return 0
+	return errors.Join(n.register.Close(), goleak.Find())
 }
 
-func complain(err error) int {
-	fmt.Fprintln(os.Stderr, "node process:", err)
-	return 1
+// nopObserver enables event delivery and tracing, so that the faults also
+// exercise those code paths.
+type nopObserver struct{}
+
+var _ coordinator.TracePropagator = nopObserver{}
+
+func (nopObserver) Observe(coordinator.Event)    {}
+func (nopObserver) Trace(context.Context) string { return "" }
+
+func (n *Node) Open(cfg NodeConfig, _ *Empty) (err error) {
+	if cfg.HostnamePrefix != "" {
+		if err := n.SetHostname(fmt.Sprintf("%s%d", cfg.HostnamePrefix, cfg.ID), nil); err != nil {
+			return err
+		}
+	}
+	env := hooks.Env{SnapshotEntries: cfg.SnapshotEntries, OnOpen: func(c hooks.Controls) { n.controls = c }}
+	if cfg.DiskFree > 0 {
+		n.diskFree.Store(cfg.DiskFree)
+		env.Gauge = func(string) (uint64, error) { return n.diskFree.Load(), nil }
+	}
+	if cfg.Crash.At > 0 {
+		var disk crashfs.Disk
+		disk.Arm(cfg.Crash)
+		env.LogFS, env.StoreFS, env.EngineFS = disk.PebbleFS(), disk.PebbleFS(), disk.DragonboatFS()
+	}
+	var observers []coordinator.Observer
+	if cfg.ID%2 == 1 { // cover nodes with and without observers
+		observers = append(observers, nopObserver{})
+	}
+	n.config = cfg
+	n.coord, err = coordinator.Open(hooks.With(context.Background(), env), coordinator.Config{
+		Dir: cfg.Dir, Cluster: clusterName, NodeID: cfg.ID, Peers: cfg.Peers, TLS: cfg.TLS,
+		Groups: cfg.Groups, ElectionTimeout: cfg.ElectionTimeout, TTL: cfg.TTL,
+		Logger: slog.New(slog.NewTextHandler(os.Stderr, nil)), Observers: observers,
+	})
+	return err
 }
 
-// Open opens the node. The answer is its incarnation.
-func (n *Node) Open(s NodeStart, incarnation *uint64) error {
-	ctx := hooks.With(context.Background(), hooks.Env{
-		SnapshotEntries: s.SnapshotEntries,
-		OnOpen:          func(c hooks.Controls) { n.controls = c },
-	})
-	node, err := coordinator.Open(ctx, coordinator.Config{
-		Dir: s.Dir, Cluster: clusterName, NodeID: coordinator.NodeID(s.Number), Peers: s.Peers, Groups: s.Groups,
-		ElectionTimeout: s.Election, TTL: s.TTL, TLS: s.TLS,
-		Logger: slog.New(slog.NewTextHandler(os.Stderr, nil)),
-	})
+func (n *Node) Close(Empty, *Empty) error {
+	err := n.coord.Close()
+	n.coord = nil
+	return err
+}
+
+// Shutdown shuts down the coordinator while the workers are still using it.
+func (n *Node) Shutdown(Empty, *Empty) error {
+	if n.pool != nil {
+		n.pool.shuttingDown.Store(true)
+	}
+	ctx, cancel := waitContext()
+	defer cancel()
+	err := n.coord.Shutdown(ctx)
+	if n.pool != nil {
+		err = errors.Join(err, n.pool.stop())
+	}
+	n.coord = nil
+	return err
+}
+
+func (n *Node) WaitReady(Empty, *Empty) error {
+	ctx, cancel := waitContext()
+	defer cancel()
+	return n.coord.WaitReady(ctx)
+}
+
+// WaitRejected waits until a peer permanently rejects this node.
+func (n *Node) WaitRejected(_ Empty, reason *coordinator.RejectReason) error {
+	err := n.WaitReady(Empty{}, nil)
+	var rejected *coordinator.PeerRejectedError
+	if !errors.As(err, &rejected) || !rejected.ByPeer || !errors.Is(err, coordinator.ErrClosed) {
+		return fmt.Errorf("WaitReady returned %v, want a rejection", err)
+	}
+	*reason = rejected.Reason
+	return nil
+}
+
+// Acquire acquires key with longTTL and holds it until Drain.
+func (n *Node) Acquire(key string, tok *token.Token) error {
+	ctx, cancel := waitContext()
+	defer cancel()
+	lease, err := n.coord.Acquire(ctx, key, coordinator.WithTTL(longTTL))
 	if err != nil {
 		return err
 	}
-	n.node, n.number, n.start = node, s.Number, s
-	*incarnation = node.Status().Incarnation
+	n.leases[key], *tok = lease, lease.Token()
 	return nil
 }
 
-// Readiness is what came of waiting for all groups.
-type Readiness struct {
-	Problem string                   // "" if they are ready
-	Refused coordinator.RejectReason // why a peer refuses this node for ever
+// Held returns the token of a lease from Acquire, or an error if it was lost.
+func (n *Node) Held(key string, tok *token.Token) error {
+	*tok = n.leases[key].Token()
+	return n.leases[key].Err()
 }
 
-// WaitReady waits until all groups answer.
-func (n *Node) WaitReady(limit time.Duration, r *Readiness) error {
-	ctx, cancel := context.WithTimeout(context.Background(), limit)
+// Renew waits until the key's group has applied a renewal that was sent after
+// this call began.
+func (n *Node) Renew(key string, _ *Empty) error {
+	const validity = longTTL * 9 / 10
+	for start := time.Now(); ; {
+		// Only a renewal sent after start leaves validity-elapsed remaining.
+		// Using elapsed as the timeout doubles it with each attempt.
+		elapsed := time.Since(start) + 1
+		ctx, cancel := context.WithTimeout(context.Background(), elapsed)
+		err := n.leases[key].EnsureRemaining(ctx, validity-elapsed)
+		cancel()
+		retry := errors.Is(err, coordinator.ErrUnavailable) || errors.Is(err, context.DeadlineExceeded)
+		if !retry || elapsed > waitTimeout {
+			return err
+		}
+	}
+}
+
+// Inspect returns the token of the key's current holder, or zero if it is free.
+func (n *Node) Inspect(key string, tok *token.Token) error {
+	ctx, cancel := waitContext()
 	defer cancel()
-	err := n.node.WaitReady(ctx)
-	if err == nil {
-		return nil
+	for {
+		info, err := n.coord.Inspect(ctx, key)
+		if info.Holder != nil {
+			*tok = info.Holder.Token
+		}
+		if !errors.Is(err, coordinator.ErrUnavailable) || ctx.Err() != nil {
+			return err
+		}
 	}
-	r.Problem = err.Error()
-	var refused *coordinator.PeerRejectedError
-	if errors.As(err, &refused) && refused.ByPeer && errors.Is(err, coordinator.ErrClosed) {
-		r.Refused = refused.Reason
+}
+
+// Drain stops the workers and releases the leases from Acquire.
+func (n *Node) Drain(Empty, *Empty) error {
+	ctx, cancel := waitContext()
+	defer cancel()
+	err := n.pool.stop()
+	n.pool = nil
+	for _, lease := range n.leases {
+		err = errors.Join(err, lease.Release(ctx))
+	}
+	return err
+}
+
+// TransferLeadership requests a transfer of every group that this node leads.
+// Transfers are best effort, so the caller must check the result.
+func (n *Node) TransferLeadership(to nodeID, _ *Empty) error {
+	for _, g := range n.coord.Status().Groups {
+		if g.Leader == n.config.ID {
+			_ = n.controls.TransferLeadership(g.Group, uint64(to))
+		}
 	}
 	return nil
 }
 
-// Sample is what a node shows of itself.
+// Sample is a summary of a node's status.
 type Sample struct {
-	Goroutines int
-	Problem    string // why it had to stop by itself
-	DiskShort  bool
-	Leads      int
+	Err        string // Status.Err
+	DiskLow    bool
+	GroupsLed  int
 	Terms      []uint64 // by group
 	Requests   int
-
-	Batches, Retries, RenewFailures  uint64
-	LostWindow, LostLimit, LostGroup uint64
-	Expiries                         uint64
-	ExpiriesProposed, Sweeps         uint64
-	SnapshotsMade, SnapshotsTaken    uint64
-	Acquired, Busy, Timeouts         uint64
-	Cancelled, Unavailable, Other    uint64
+	Goroutines int
+	Counters   map[string]uint64
 }
 
-// Look answers with a sample, and never waits.
-func (n *Node) Look(_ Nothing, s *Sample) error {
-	status := n.node.Status()
+// expiredWhileValid names a counter that must stay zero (G3).
+const expiredWhileValid = "leases expired while still valid"
+
+func (n *Node) Sample(_ Empty, s *Sample) error {
+	st := n.coord.Status()
 	*s = Sample{
-		Goroutines: runtime.NumGoroutine(), DiskShort: status.DiskErr != nil, Requests: status.Requests,
-		Batches: status.Batches, Retries: status.Retries, RenewFailures: status.RenewFailures,
-		LostWindow: status.LostRenewalTimeout, LostLimit: status.LostMaxHold, LostGroup: status.LostExpired, Expiries: status.Expiries,
-		Acquired: status.Acquired, Busy: status.Locked, Timeouts: status.Timeouts, Cancelled: status.Canceled,
-		Unavailable: status.Unavailable, Other: status.OtherFailures,
+		DiskLow: st.DiskErr != nil, Requests: st.Requests, Goroutines: runtime.NumGoroutine(),
+		Counters: map[string]uint64{
+			"batches":                        st.Batches,
+			"batch retries":                  st.Retries,
+			"renewal failures":               st.RenewFailures,
+			"leases lost to renewal timeout": st.LostRenewalTimeout,
+			"leases lost to max hold":        st.LostMaxHold,
+			expiredWhileValid:                st.LostExpired,
+		},
 	}
-	if status.Err != nil {
-		s.Problem = status.Err.Error()
+	if st.Err != nil {
+		s.Err = st.Err.Error()
 	}
-	for _, g := range status.Groups {
+	for _, g := range st.Groups {
 		s.Terms = append(s.Terms, g.Term)
-		if g.Leader == status.NodeID {
-			s.Leads++
+		if g.Leader == st.NodeID {
+			s.GroupsLed++
 		}
-		f := n.controls.Stats(g.Group)
-		s.ExpiriesProposed += f.ExpiriesProposed
-		s.Sweeps += f.SweepsProposed
-		s.SnapshotsMade += f.SnapshotsCreated
-		s.SnapshotsTaken += f.SnapshotsInstalled
+		stats := n.controls.Stats(g.Group)
+		s.Counters["expiries proposed"] += stats.ExpiriesProposed
+		s.Counters["sweeps proposed"] += stats.SweepsProposed
+		s.Counters["snapshots created"] += stats.SnapshotsCreated
+		s.Counters["snapshots installed"] += stats.SnapshotsInstalled
 	}
 	return nil
 }
 
-// Dumps returns the states of all groups, once all that was committed before
-// the call has been applied here.
-func (n *Node) Dumps(limit time.Duration, dumps *[]string) error {
-	ctx, cancel := context.WithTimeout(context.Background(), limit)
-	defer cancel()
-	if err := n.node.WaitReady(ctx); err != nil {
+// Dumps waits for the local replicas to catch up and returns their states.
+func (n *Node) Dumps(_ Empty, dumps *[]string) error {
+	if err := n.WaitReady(Empty{}, nil); err != nil {
 		return err
 	}
-	return n.State(Nothing{}, dumps)
-}
-
-// State returns the states of all groups as they are here.
-func (n *Node) State(_ Nothing, dumps *[]string) error {
-	for group := 1; group <= n.start.Groups; group++ {
+	for group := 1; group <= n.config.Groups; group++ {
 		_, dump, err := n.controls.Dump(group)
 		if err != nil {
 			return err
@@ -194,70 +293,15 @@ func (n *Node) State(_ Nothing, dumps *[]string) error {
 	return nil
 }
 
-// WorkOrder starts a crew.
-type WorkOrder struct {
-	Generation, Workers int
-	Seed                uint64
-}
-
-// Work lets workers run until Rest or Shutdown.
-func (n *Node) Work(o WorkOrder, _ *Nothing) error {
-	c, err := n.newCrew(o)
-	n.crew = c
-	return err
-}
-
-// Turn makes all workers go on with another generation, and returns when
-// nobody has anything of the one before.
-func (n *Node) Turn(generation int, _ *Nothing) error { return n.crew.turn(generation) }
-
-// Progress makes each worker own a key of every group, once, and then wait for
-// GoOn.
-func (n *Node) Progress(_ Nothing, slowest *Turnabout) error { return n.crew.progress(slowest) }
-
-// Poise makes workers own a key each, and wait for GoOn before they write once
-// more, without a look at their leases.
-func (n *Node) Poise(workers int, all *[]Poised) error { return n.crew.poise(workers, all) }
-
-// GoOn ends the wait of a Progress or a Poise.
-func (n *Node) GoOn(Nothing, *Nothing) error {
-	close(n.crew.goOn)
-	return nil
-}
-
-// Rest ends the work, and waits until the node has nothing left in any group.
-func (n *Node) Rest(limit time.Duration, _ *Nothing) error {
-	if err := n.crew.stop(); err != nil {
-		return err
+// LogState writes the status and the replica states to stderr.
+func (n *Node) LogState(Empty, *Empty) error {
+	if n.coord == nil {
+		return nil
 	}
-	n.crew = nil
-	// Withdrawals go on after their callers have left.
-	again := time.NewTicker(20 * time.Millisecond)
-	defer again.Stop()
-	enough := time.NewTimer(limit)
-	defer enough.Stop()
-	for n.node.Status().Requests > 0 {
-		select {
-		case <-again.C:
-		case <-enough.C:
-			return fmt.Errorf("%d requests are left after the last caller", n.node.Status().Requests)
-		}
+	fmt.Fprintf(os.Stderr, "%+v\n", n.coord.Status())
+	for group := 1; group <= n.config.Groups; group++ {
+		index, dump, err := n.controls.Dump(group)
+		fmt.Fprintf(os.Stderr, "group %d at index %d (error: %v):\n%s\n", group, index, err, dump)
 	}
 	return nil
-}
-
-// Shutdown stops the node in good order while its workers go on as long as they
-// can. The process ends when the parent hangs up.
-func (n *Node) Shutdown(limit time.Duration, _ *Nothing) error {
-	if n.crew != nil {
-		n.crew.leaving.Store(true)
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), limit)
-	defer cancel()
-	err := n.node.Shutdown(ctx)
-	if n.crew != nil {
-		err = errors.Join(err, n.crew.stop())
-	}
-	n.node = nil
-	return err
 }

@@ -2,200 +2,255 @@ package e2e
 
 import (
 	"context"
-	"errors"
+	"flag"
 	"fmt"
+	"io"
+	"math/rand/v2"
 	"net/rpc"
 	"os"
 	"os/exec"
-	"os/signal"
+	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
+	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.uber.org/goleak"
 
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
-// process is one incarnation of a node, as its parent sees it. One goroutine
-// uses it.
+// childEnv makes the test binary run as a node instead of running tests.
+const childEnv = "PALISADE_E2E_CHILD"
+
+const (
+	// waitTimeout bounds every wait. It is generous, for busy machines.
+	waitTimeout = 2 * time.Minute
+	// longTTL is longer than any test that uses it.
+	longTTL = time.Hour
+)
+
+var seedFlag = flag.Uint64("seed", 0, "random seed; 0 picks one")
+
+func TestMain(m *testing.M) {
+	if os.Getenv(childEnv) == "" {
+		goleak.VerifyTestMain(m)
+	} else if err := runNode(); err != nil {
+		fmt.Fprintln(os.Stderr, "node process:", err)
+		os.Exit(1)
+	}
+}
+
+// integration marks t as a parallel test of the integration tier.
+func integration(t *testing.T) {
+	t.Helper()
+	testutil.Integration(t)
+	t.Parallel()
+}
+
+func newRand(t *testing.T) *rand.Rand {
+	t.Helper()
+	seed := *seedFlag
+	if seed == 0 {
+		seed = rand.Uint64()
+	}
+	t.Logf("replay with -run '^%s$' -seed %d", t.Name(), seed)
+	return rand.New(rand.NewPCG(seed, 0))
+}
+
+func pick[T any](rng *rand.Rand, from ...T) T { return from[rng.IntN(len(from))] }
+
+func shuffled[T any](rng *rand.Rand, s []T) []T {
+	s = slices.Clone(s)
+	rng.Shuffle(len(s), func(i, j int) { s[i], s[j] = s[j], s[i] })
+	return s
+}
+
+func waitContext() (context.Context, context.CancelFunc) {
+	return context.WithTimeout(context.Background(), waitTimeout)
+}
+
+func testContext(t *testing.T) context.Context {
+	ctx, cancel := waitContext()
+	t.Cleanup(cancel)
+	return ctx
+}
+
+// sleep blocks for d or until ctx is done.
+func sleep(ctx context.Context, d time.Duration) {
+	select {
+	case <-time.After(d):
+	case <-ctx.Done():
+	}
+}
+
+// waitFor polls cond until it is true. Unlike require.Eventually, it calls cond
+// on the test goroutine, so cond may fail the test.
+func waitFor(t *testing.T, what string, cond func() bool) {
+	t.Helper()
+	for start := time.Now(); !cond(); time.Sleep(20 * time.Millisecond) {
+		if time.Since(start) > waitTimeout {
+			t.Fatalf("timed out waiting for %s", what)
+		}
+	}
+}
+
+// process is the parent's handle to a child process that runs runNode.
 type process struct {
-	number      int
-	incarnation uint64
-	cmd         *exec.Cmd
-	log         *os.File
-	orders      *rpc.Client
-	limit       time.Duration // of an order
-	gone        chan struct{} // closed when the process has ended, and all that it wrote is in the register
-	sample      Sample        // the last
+	t         *testing.T
+	cmd       *exec.Cmd
+	client    *rpc.Client
+	logPath   string
+	logOffset int64         // where this process's output starts
+	done      chan struct{} // closed once the child has exited and its register calls have finished
 }
 
-// startProcess starts a process, which is no node yet.
-func startProcess(number int, logName string, register *Register, limit time.Duration) (*process, error) {
-	log, err := os.OpenFile(logName, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
-	if err != nil {
-		return nil, err
-	}
-	p := &process{number: number, cmd: exec.Command(os.Args[0]), log: log, limit: limit, gone: make(chan struct{})}
-	p.cmd.Env = append(os.Environ(), nodeVariable+"=1")
-	p.cmd.Stdout, p.cmd.Stderr = log, log
-	// A process group of its own keeps the terminal's Ctrl-C from the nodes. And
-	// if the parent is killed while a node is stopped with SIGSTOP, the system
-	// finds a group with a stopped process that nobody can continue any more, and
-	// sends it SIGHUP and SIGCONT.
-	p.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	orders, theirOrders, err := testutil.SocketPair()
-	if err != nil {
-		return nil, errors.Join(err, log.Close())
-	}
-	calls, theirCalls, err := testutil.SocketPair()
-	if err != nil {
-		return nil, errors.Join(err, log.Close(), orders.Close(), theirOrders.Close())
-	}
-	p.cmd.ExtraFiles = []*os.File{theirOrders, theirCalls} // from 3 on
-	err = p.cmd.Start()
-	if err := errors.Join(err, theirOrders.Close(), theirCalls.Close()); err != nil {
-		return nil, errors.Join(err, log.Close(), orders.Close(), calls.Close())
-	}
-	p.orders = rpc.NewClient(orders)
+// startProcess starts a child by calling start, and kills it when the test
+// ends. The child appends its output to logPath.
+func startProcess(t *testing.T, logPath string, register *Register, start func(*exec.Cmd) error) *process {
+	t.Helper()
+	log, err := os.OpenFile(logPath, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+	require.NoError(t, err)
+	defer log.Close()
+	offset, err := log.Seek(0, io.SeekEnd)
+	require.NoError(t, err)
+	control, childControl, err := testutil.SocketPair()
+	require.NoError(t, err)
+	defer childControl.Close()
+	registerConn, childRegister, err := testutil.SocketPair()
+	require.NoError(t, err)
+	defer childRegister.Close()
 	server := rpc.NewServer()
-	if err := server.RegisterName("Register", register); err != nil {
-		return nil, err
-	}
+	require.NoError(t, server.Register(register))
+
+	cmd := exec.Command(os.Args[0])
+	// By default the race detector delays every exit by a second.
+	cmd.Env = append(os.Environ(), childEnv+"=1", "GORACE=atexit_sleep_ms=0")
+	cmd.Stdout, cmd.Stderr = log, log
+	cmd.ExtraFiles = []*os.File{childControl, childRegister}
+	// A separate process group shields the child from Ctrl-C. It also makes the
+	// kernel send SIGHUP and SIGCONT to a stopped child if the parent dies.
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	require.NoError(t, start(cmd))
+
+	p := &process{t: t, cmd: cmd, client: rpc.NewClient(control), logPath: logPath, logOffset: offset, done: make(chan struct{})}
 	go func() {
-		defer close(p.gone)
-		server.ServeConn(calls)
+		defer close(p.done)
+		server.ServeConn(registerConn)
 	}()
-	return p, nil
+	t.Cleanup(p.cleanup)
+	return p
 }
 
-// ask gives an order and waits for the answer. A process that does not answer
-// within the limit is stuck.
-func (p *process) ask(what string, args, answer any) error {
-	return p.askWithin(p.limit, what, args, answer)
+// startStandalone starts a child that is not part of a cluster.
+func startStandalone(t *testing.T, start func(*exec.Cmd) error) *process {
+	t.Helper()
+	return startProcess(t, filepath.Join(t.TempDir(), "child.log"), &Register{}, start)
 }
 
-func (p *process) askWithin(d time.Duration, what string, args, answer any) error {
-	call := p.orders.Go("Node."+what, args, answer, make(chan *rpc.Call, 1))
-	limit := time.NewTimer(d)
-	defer limit.Stop()
+// send starts a call to a method of Node. Both args and reply may be nil.
+func (p *process) send(method string, args, reply any) *rpc.Call {
+	if args == nil {
+		args = Empty{}
+	}
+	return p.client.Go("Node."+method, args, reply, nil)
+}
+
+func awaitCall(call *rpc.Call, timeout time.Duration) error {
 	select {
 	case <-call.Done:
-		if call.Error != nil {
-			return fmt.Errorf("%s of node %d: %w", what, p.number, call.Error)
-		}
-		return nil
-	case <-limit.C:
-		return fmt.Errorf("%s of node %d: no answer within %v", what, p.number, d)
+		return call.Error
+	case <-time.After(timeout):
+		return fmt.Errorf("%s: no reply within %v", call.ServiceMethod, timeout)
 	}
 }
 
-// look takes a sample.
-func (p *process) look() error {
-	var s Sample // gob sends no zeros, so what was there would stay
-	err := p.ask("Look", Nothing{}, &s)
-	if err == nil {
-		p.sample = s
-	}
-	return err
+// try calls a method of Node. It waits longer than the child does, so that a
+// timeout in the child is reported with the child's own error.
+func (p *process) try(method string, args, reply any) error {
+	return awaitCall(p.send(method, args, reply), waitTimeout+10*time.Second)
 }
 
-func (p *process) signal(s syscall.Signal) error {
-	if err := p.cmd.Process.Signal(s); err != nil {
-		return fmt.Errorf("send %v to node %d: %w", s, p.number, err)
-	}
-	return nil
+// call is like try but fails the test on error.
+func (p *process) call(method string, args, reply any) {
+	p.t.Helper()
+	require.NoError(p.t, p.try(method, args, reply), "%s; see %s", method, p.logPath)
 }
 
-// stop stops the process with SIGSTOP, and returns when it stands still.
-func (p *process) stop() error {
-	ctx, cancel := context.WithTimeout(context.Background(), p.limit)
-	defer cancel()
-	changed := make(chan os.Signal, 1)
-	signal.Notify(changed, syscall.SIGCHLD)
-	defer signal.Stop(changed)
-	if err := p.signal(syscall.SIGSTOP); err != nil {
-		return err
-	}
-	for {
-		var status syscall.WaitStatus
+func (p *process) signal(sig syscall.Signal) {
+	p.t.Helper()
+	require.NoError(p.t, p.cmd.Process.Signal(sig))
+}
+
+// pause sends SIGSTOP and waits until the process has stopped.
+func (p *process) pause() {
+	p.t.Helper()
+	p.signal(syscall.SIGSTOP)
+	var status syscall.WaitStatus
+	waitFor(p.t, "the process to stop", func() bool {
 		pid, err := syscall.Wait4(p.cmd.Process.Pid, &status, syscall.WNOHANG|syscall.WUNTRACED, nil)
-		switch {
-		case err != nil:
-			return fmt.Errorf("look whether node %d stands still: %w", p.number, err)
-		case pid == p.cmd.Process.Pid && status.Stopped():
-			return nil
-		case pid == p.cmd.Process.Pid:
-			return fmt.Errorf("node %d should stand still, but it has ended: %v", p.number, status)
-		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
-			return fmt.Errorf("node %d should stand still: %w", p.number, ctx.Err())
-		}
-	}
+		require.NoError(p.t, err)
+		return pid != 0
+	})
+	require.True(p.t, status.Stopped(), "unexpected exit; see %s", p.logPath)
 }
 
-// kill ends the process with SIGKILL, paused or not, and checks that this is
-// what it ended of.
-func (p *process) kill() error {
-	if err := p.signal(syscall.SIGKILL); err != nil {
-		return err
-	}
-	state, err := p.wait()
-	if err != nil {
-		return err
-	}
-	if status, ok := state.Sys().(syscall.WaitStatus); !ok || status.Signal() != syscall.SIGKILL {
-		return fmt.Errorf("node %d should have been killed, but it had ended by itself: %v", p.number, state)
-	}
-	return nil
+// kill sends SIGKILL. It fails the test if the process had already exited.
+func (p *process) kill() {
+	p.t.Helper()
+	p.signal(syscall.SIGKILL)
+	require.True(p.t, wasKilled(p.wait()), "unexpected exit:\n%s", p.output())
 }
 
-// close waits for the end of a process whose node is closed.
-func (p *process) close() error {
-	if err := p.orders.Close(); err != nil {
-		return err
-	}
-	state, err := p.wait()
-	if err != nil {
-		return err
-	}
-	if !state.Success() {
-		return fmt.Errorf("node %d should have ended well: %v", p.number, state)
-	}
-	return nil
+func wasKilled(state *os.ProcessState) bool {
+	return state.Sys().(syscall.WaitStatus).Signal() == syscall.SIGKILL
 }
 
-// wait waits until the process has ended and all that it wrote is in the
-// register.
-func (p *process) wait() (*os.ProcessState, error) {
-	limit := time.NewTimer(p.limit)
-	defer limit.Stop()
+func (p *process) exitsWithin(d time.Duration) bool {
 	select {
-	case <-p.gone:
-	case <-limit.C:
-		return nil, fmt.Errorf("node %d does not end within %v", p.number, p.limit)
+	case <-p.done:
+		return true
+	case <-time.After(d):
+		return false
 	}
-	_ = p.cmd.Wait() // the state tells it better
-	_ = p.orders.Close()
-	return p.cmd.ProcessState, p.log.Close()
 }
 
-// dump makes a process that may be stuck say in its log what it has and what
-// its goroutines do, and ends it.
-func (p *process) dump() {
-	const patience = 10 * time.Second
-	_ = p.signal(syscall.SIGCONT)
-	var s Sample
-	var state []string
-	err := errors.Join(p.askWithin(patience, "Look", Nothing{}, &s), p.askWithin(patience, "State", Nothing{}, &state))
-	_, _ = fmt.Fprintf(p.log, "\n%+v\n%s\n%v\n", s, strings.Join(state, "\n"), err)
-	_ = p.signal(syscall.SIGQUIT)
-	limit := time.NewTimer(patience)
-	defer limit.Stop()
-	select {
-	case <-p.gone:
-	case <-limit.C:
-		_ = p.signal(syscall.SIGKILL)
+// wait waits for the process to exit and checks its output for data races.
+func (p *process) wait() *os.ProcessState {
+	p.t.Helper()
+	require.True(p.t, p.exitsWithin(waitTimeout), "process did not exit; see %s", p.logPath)
+	_ = p.cmd.Wait() // callers check ProcessState
+	_ = p.client.Close()
+	if out := p.output(); strings.Contains(out, "WARNING: DATA RACE") {
+		p.t.Errorf("data race in child process:\n%s", out)
 	}
-	_, _ = p.wait()
+	return p.cmd.ProcessState
+}
+
+// output returns what the process has written to stdout and stderr.
+func (p *process) output() string {
+	log, err := os.ReadFile(p.logPath)
+	require.NoError(p.t, err)
+	return string(log[p.logOffset:])
+}
+
+// cleanup kills the process if it is still running. If the test failed, it
+// first makes the process log its state and goroutines.
+func (p *process) cleanup() {
+	if p.cmd.ProcessState != nil {
+		return
+	}
+	if p.t.Failed() {
+		const grace = 10 * time.Second
+		out := p.output()
+		p.t.Logf("end of %s:\n%s", p.logPath, out[max(0, len(out)-4096):])
+		_ = p.cmd.Process.Signal(syscall.SIGCONT)
+		_ = awaitCall(p.send("LogState", nil, nil), grace)
+		_ = p.cmd.Process.Signal(syscall.SIGQUIT)
+		p.exitsWithin(grace)
+	}
+	_ = p.cmd.Process.Kill()
+	p.wait()
 }

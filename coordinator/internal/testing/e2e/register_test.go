@@ -5,176 +5,213 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"slices"
 	"sync"
+	"testing"
 
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator/locktest/history"
 	"github.com/palisade-go/palisade/token"
 )
 
-// Register is what the locks protect: a value for each key of a generation,
-// which only a token that is not stale may change. It lives in the parent, so
-// that it outlasts every writer. The methods with two arguments are called by
-// the processes of the nodes.
+// Register is the resource that the locks protect: one fenced value per key. It
+// runs in the test process, and workers call its exported methods over RPC.
 type Register struct {
-	dir string
-
-	mu     sync.Mutex
-	open   map[int]*volume
-	wrong  []string
-	moved  chan struct{} // closed and replaced at each accepted write and each wrong
-	stale  int
-	writes int
+	mu         sync.Mutex
+	rounds     map[int]*registerRound
+	accepted   map[nodeID]int
+	stale      int
+	violations []string
 }
 
-// volume is the part of the register for a generation.
-type volume struct {
-	guard token.Guard
-
-	mu     sync.Mutex
-	log    *os.File
-	values map[string]string
+// registerRound is the register's state for one round.
+type registerRound struct {
+	guard  token.Guard
+	Values map[string]string
+	Log    []loggedWrite
 }
 
-// WriteOrder is a write of a client.
-type WriteOrder struct {
-	Generation int         `json:"-"`
-	Resource   string      `json:"resource"`
-	Token      token.Token `json:"token"`
-	Value      string      `json:"value"`
+// Access is the argument of Register.Write. Register.Read uses only Round and Key.
+type Access struct {
+	Node  nodeID
+	Round int
+	Key   string
+	Token token.Token
+	Value string
 }
 
-// logged is a line of a volume's log.
-type logged struct {
-	WriteOrder
-	Accepted bool `json:"accepted"`
+type loggedWrite struct {
+	Access
+	Accepted bool
 }
 
-func newRegister(dir string) *Register {
-	return &Register{dir: dir, open: map[int]*volume{}, moved: make(chan struct{})}
+var errRoundClosed = errors.New("round is closed")
+
+func newRegister() *Register {
+	return &Register{rounds: map[int]*registerRound{}, accepted: map[nodeID]int{}}
 }
 
-func (r *Register) logName(generation int) string {
-	return filepath.Join(r.dir, fmt.Sprintf("register-%d.log", generation))
-}
-
-// begin opens the volume of a generation.
-func (r *Register) begin(generation int) error {
-	log, err := os.Create(r.logName(generation))
-	if err != nil {
-		return err
-	}
+// Write atomically checks the token, stores the value and logs the attempt.
+func (r *Register) Write(a Access, stale *bool) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.open[generation] = &volume{log: log, values: map[string]string{}}
-	return nil
-}
-
-// end closes a volume that nobody writes any more, and returns its values.
-func (r *Register) end(generation int) (map[string]string, error) {
-	r.mu.Lock()
-	v := r.open[generation]
-	delete(r.open, generation)
-	r.mu.Unlock()
-	return v.values, v.log.Close()
-}
-
-func (r *Register) volume(generation int) (*volume, error) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	v := r.open[generation]
-	if v == nil {
-		return nil, fmt.Errorf("the register of generation %d is closed", generation)
+	round := r.rounds[a.Round]
+	if round == nil {
+		return errRoundClosed
 	}
-	return v, nil
-}
-
-// Write judges a write, and logs it. The check, the log and the value are one
-// step.
-func (r *Register) Write(w WriteOrder, stale *bool) error {
-	v, err := r.volume(w.Generation)
-	if err != nil {
-		return err
-	}
-	err = v.guard.Do(w.Resource, w.Token, func() error { return v.put(w, true) })
-	*stale = errors.Is(err, token.ErrStale)
-	if *stale {
-		err = v.put(w, false)
-	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.writes++
-	if *stale {
+	switch err := round.guard.Accept(a.Key, a.Token); {
+	case err == nil:
+		round.Values[a.Key] = a.Value
+		r.accepted[a.Node]++
+	case errors.Is(err, token.ErrStale):
+		*stale = true
 		r.stale++
-	}
-	r.moveLocked()
-	return err
-}
-
-func (v *volume) put(w WriteOrder, accepted bool) error {
-	text, err := json.Marshal(logged{w, accepted})
-	if err != nil {
+	default:
 		return err
 	}
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	if accepted {
-		v.values[w.Resource] = w.Value
-	}
-	_, err = v.log.Write(append(text, '\n'))
-	return err
-}
-
-// Read returns the value of a resource.
-func (r *Register) Read(w WriteOrder, value *string) error {
-	v, err := r.volume(w.Generation)
-	if err != nil {
-		return err
-	}
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	*value = v.values[w.Resource]
+	round.Log = append(round.Log, loggedWrite{a, !*stale})
 	return nil
 }
 
-// Report is told what a process has found wrong.
-func (r *Register) Report(what string, _ *Nothing) error {
+func (r *Register) Read(a Access, value *string) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.wrong = append(r.wrong, what)
-	r.moveLocked()
+	round := r.rounds[a.Round]
+	if round == nil {
+		return errRoundClosed
+	}
+	*value = round.Values[a.Key]
 	return nil
 }
 
-func (r *Register) moveLocked() {
-	close(r.moved)
-	r.moved = make(chan struct{})
+// Report records a violation that a worker detected.
+func (r *Register) Report(violation string, _ *Empty) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.violations = append(r.violations, violation)
+	return nil
 }
 
-// reported returns what the processes have found wrong.
 func (r *Register) reported() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return slices.Clone(r.wrong)
+	return slices.Clone(r.violations)
 }
 
-// overtaken says whether a greater token than one of these was accepted for
-// its resource, and returns a channel that is closed when that may have changed.
-func (r *Register) overtaken(generation int, writers []Poised) (bool, <-chan struct{}) {
+func (r *Register) highest(round int, key string) token.Token {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	v := r.open[generation]
-	for _, w := range writers {
-		if v.guard.Highest(w.Resource) > w.Token {
-			return true, r.moved
+	return r.rounds[round].guard.Highest(key)
+}
+
+func (r *Register) acceptedFrom(id nodeID) int {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.accepted[id]
+}
+
+func (r *Register) staleWrites() int {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.stale
+}
+
+func (r *Register) openRound(round int) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.rounds[round] = &registerRound{Values: map[string]string{}}
+}
+
+// closeRound checks a round against its history and discards it if they match.
+func (r *Register) closeRound(round int, records []history.Record) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if err := r.rounds[round].check(records); err != nil {
+		return err
+	}
+	delete(r.rounds, round)
+	return nil
+}
+
+// save writes the open rounds to a file, for debugging.
+func (r *Register) save(path string) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	data, err := json.MarshalIndent(r.rounds, "", "\t")
+	if err != nil {
+		return err
+	}
+	return os.WriteFile(path, data, 0o600)
+}
+
+// check verifies that the log obeys the fencing rule, and that it matches both
+// the final values and the writes in the history.
+func (r *registerRound) check(records []history.Record) error {
+	var errs []error
+	highest, last := map[string]token.Token{}, map[string]string{}
+	recorded := map[string]history.Record{} // by value; every write has a unique one
+	for _, rec := range records {
+		if rec.Kind == history.Write {
+			recorded[rec.Value] = rec
 		}
 	}
-	return false, r.moved
+	for _, w := range r.Log {
+		if w.Accepted != (w.Token >= highest[w.Key]) {
+			errs = append(errs, fmt.Errorf("fencing violated: %+v after token %v", w, highest[w.Key]))
+		}
+		want := history.Stale
+		if w.Accepted {
+			want, highest[w.Key], last[w.Key] = history.OK, w.Token, w.Value
+		}
+		rec, ok := recorded[w.Value]
+		delete(recorded, w.Value)
+		if !ok || rec.Resource != w.Key || rec.Token != w.Token || rec.Outcome != want && rec.Outcome != history.Unknown {
+			errs = append(errs, fmt.Errorf("mismatch: register logged %+v, worker recorded %v", w, rec))
+		}
+	}
+	for _, rec := range recorded {
+		if rec.Outcome != history.Unknown {
+			errs = append(errs, fmt.Errorf("write missing from the log: %v", rec))
+		}
+	}
+	for key, want := range last {
+		if got := r.Values[key]; got != want {
+			errs = append(errs, fmt.Errorf("final value of %q is %q, want %q", key, got, want))
+		}
+	}
+	return errors.Join(errs...)
 }
 
-// counts returns how many writes there were, and how many of them were refused.
-func (r *Register) counts() (writes, stale int) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.writes, r.stale
+func TestRegister_CheckDetectsInconsistencies(t *testing.T) {
+	integration(t)
+	write := func(o history.Outcome, tok token.Token, value string) history.Record {
+		return history.Record{Kind: history.Write, Outcome: o, Resource: "k", Token: tok, Value: value}
+	}
+	records := []history.Record{
+		write(history.OK, 1, "a"), write(history.Unknown, 1, "b"), write(history.OK, 3, "c"),
+		write(history.Stale, 2, "d"), write(history.Unknown, 4, "never arrived"),
+	}
+	for _, tc := range []struct {
+		name, want string
+		corrupt    func(*registerRound)
+	}{
+		{"stale write accepted", "fencing violated", func(r *registerRound) { r.Log[3].Accepted = true }},
+		{"valid write rejected", "fencing violated", func(r *registerRound) { r.Log[1].Accepted = false }},
+		{"unrecorded write", "mismatch", func(r *registerRound) { r.Log[1].Value = "x" }},
+		{"different outcome", "mismatch", func(r *registerRound) { r.Log[0].Accepted = false }},
+		{"different token", "mismatch", func(r *registerRound) { r.Log[2].Token++ }},
+		{"duplicate write", "mismatch", func(r *registerRound) { r.Log = append(r.Log, r.Log[2]) }},
+		{"lost write", "missing", func(r *registerRound) { r.Log = r.Log[1:] }},
+		{"old final value", "final value", func(r *registerRound) { r.Values["k"] = "a" }},
+	} {
+		r := newRegister()
+		r.openRound(0)
+		for _, rec := range records[:4] {
+			require.NoError(t, r.Write(Access{Key: "k", Token: rec.Token, Value: rec.Value}, new(bool)))
+		}
+		require.NoError(t, r.rounds[0].check(records))
+		tc.corrupt(r.rounds[0])
+		require.ErrorContains(t, r.closeRound(0, records), tc.want, tc.name)
+	}
 }

@@ -2,10 +2,10 @@ package e2e
 
 import (
 	"context"
-	"errors"
 	"flag"
 	"fmt"
-	"math/rand/v2"
+	"io/fs"
+	"maps"
 	"os"
 	"os/signal"
 	"path/filepath"
@@ -15,126 +15,240 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/coordinator/locktest/history"
 )
 
 var (
-	runTime = flag.Duration("time", 0, "for how long to draw faults; 0: a fixed plan of each of them")
-	runSeed = flag.Uint64("seed", 0, "draws the plan; 0: a new one")
-	runTTL  = flag.Duration("ttl", 4*time.Second, "the TTL; the election timeout is a quarter of it")
+	tortureTime = flag.Duration("time", 0, "how long TestTorture injects random faults; 0 injects each fault once")
+	tortureTTL  = flag.Duration("ttl", 4*time.Second, "lease TTL in TestTorture; the election timeout is a quarter of it")
 )
 
-// reportEvery is how often a long run says how it stands.
-const reportEvery = 5 * time.Minute
-
-// A cluster of processes works while everything that can be broken from outside
-// is broken, and what the clients saw keeps the contract.
 func TestTorture(t *testing.T) {
-	seed := *runSeed
-	if seed == 0 {
-		seed = rand.Uint64()
+	ctx := t.Context()
+	if *tortureTime == 0 {
+		integration(t)
+	} else {
+		var stop context.CancelFunc
+		ctx, stop = signal.NotifyContext(ctx, os.Interrupt)
+		defer stop()
 	}
-	t.Logf("replay: go test ./coordinator/internal/testing/e2e -v -run TestTorture -seed %d -time %v -ttl %v -timeout 0", seed, *runTime, *runTTL)
-	dir, err := os.MkdirTemp("", "torture-")
-	require.NoError(t, err)
-	t.Logf("logs, journals and events are in %s until the end, and stay there after a failure", dir)
-	events, err := os.Create(filepath.Join(dir, "events.log"))
-	require.NoError(t, err)
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
-	defer stop()
-	s := settings{
-		Nodes: 3, Groups: 8, Workers: 4, TTL: *runTTL, Election: *runTTL / 4, SnapshotEntries: 150, Limit: 2 * time.Minute,
+	c := newCluster(t)
+	c.config.Groups, c.config.SnapshotEntries, c.config.LongHolds = 8, 150, true
+	c.config.TTL, c.config.ElectionTimeout = *tortureTTL, *tortureTTL/4
+	for _, from := range c.ids {
+		for _, to := range c.except(from) {
+			c.proxies[link{from, to}] = newProxy(t, "127.0.0.1:0", c.addrs[to])
+		}
 	}
-	f, err := newFleet(s, dir, testutil.ReserveAddrs(t, s.Nodes), certify(t, dir, s.Nodes), newTally(events))
-	require.NoError(t, err)
 	n := &nemesis{
-		fleet: f, ctx: ctx, random: rand.New(rand.NewPCG(seed, 0)), stopped: map[int]bool{}, hasty: *runTime == 0,
+		cluster: c, ctx: ctx, started: time.Now(), paused: map[nodeID]bool{},
+		faults: map[string]uint64{}, operations: map[string]uint64{},
 	}
-	p := newPlan(n, *runTime, append(slices.Clone(processFaults), n.diskFaults()...), linkFaults)
-	err = n.run(p, t.Logf)
-	err = errors.Join(err, f.close(err != nil), events.Close())
-	t.Logf("\n%s", f.tally.report(f.register, seed, s))
-	require.NoError(t, err, "everything is kept in %s", dir)
-	if *runTime == 0 && ctx.Err() == nil {
-		require.Empty(t, names(p.missing(n)), "faults that nobody noticed")
+	defer n.report()
+	nodeFaults := slices.Concat(processFaults, n.diskFaults())
+
+	c.start(c.ids...)
+	c.startWorkers(c.ids...)
+	c.checkLiveness()
+	c.resumeWorkers()
+	n.logUsage()
+	if *tortureTime == 0 {
+		n.runEachFault(nodeFaults)
+	} else {
+		n.runRandomFaults(nodeFaults)
 	}
-	require.NoError(t, os.RemoveAll(dir))
+	n.logUsage()
+	_, records := c.finish()
+	n.count(records)
 }
 
-// run breaks and heals until the plan has nothing more.
-func (n *nemesis) run(p *plan, say func(string, ...any)) error {
-	if err := n.begin(); err != nil {
-		return err
+// nemesis injects faults into a cluster and heals them.
+type nemesis struct {
+	*cluster
+	ctx       context.Context // done when the run should end early
+	started   time.Time
+	restarted []nodeID // running, but without workers yet
+	paused    map[nodeID]bool
+
+	faults          map[string]uint64 // faults that had an effect, by name
+	operations      map[string]uint64 // checked operations, by kind and outcome
+	slowestRecovery time.Duration
+}
+
+// runEachFault injects each fault once in random order, pairing node faults with
+// network faults.
+func (n *nemesis) runEachFault(nodeFaults []faultKind) {
+	rounds := make([][]faultKind, max(len(nodeFaults), len(networkFaults)))
+	for _, kinds := range [][]faultKind{nodeFaults, networkFaults} {
+		for i, k := range shuffled(n.rng, kinds) {
+			rounds[i] = append(rounds[i], k)
+		}
 	}
-	if err := n.measureAll(); err != nil {
-		return err
+	for _, kinds := range rounds {
+		n.runRound(n.randomTTLs(0.1, 0.4), kinds...)
 	}
-	reported := time.Now()
-	checked := make(chan error, 1)
-	checked <- nil
-	for n.ctx.Err() == nil {
-		kinds := p.next(n)
-		if kinds == nil {
+	// Retry the faults that had no effect, such as a partition of an idle link.
+	for _, k := range slices.Concat(nodeFaults, networkFaults) {
+		for retry := 0; n.faults[k.name] == 0; retry++ {
+			require.Less(n.t, retry, 3, "fault %q had no effect", k.name)
+			n.runRound(n.randomTTLs(0.1, 0.4), k)
+		}
+	}
+}
+
+// runRandomFaults injects overlapping faults until the time is up. Every other
+// phase leaves out faults that restart nodes, so that resource leaks can build up
+// and show in the logged usage.
+func (n *nemesis) runRandomFaults(nodeFaults []faultKind) {
+	const phase, usageInterval = 10 * time.Minute, 5 * time.Minute
+	phases := [][]faultKind{nodeFaults, slices.DeleteFunc(slices.Clone(nodeFaults), func(k faultKind) bool { return k.restarts })}
+	for logged := time.Now(); n.ctx.Err() == nil && time.Since(n.started) < *tortureTime; {
+		outage := n.randomTTLs(0.2, 0.7)
+		if n.rng.IntN(10) == 0 {
+			outage = n.randomTTLs(0.7, 4)
+		}
+		n.runRound(outage, n.pickFaults(phases[time.Since(n.started)/phase%2])...)
+		if time.Since(logged) > usageInterval {
+			logged = time.Now()
+			n.logUsage()
+		}
+	}
+}
+
+// pickFaults picks up to two network faults and up to two node faults.
+func (n *nemesis) pickFaults(nodeFaults []faultKind) (kinds []faultKind) {
+	for range n.rng.IntN(3) {
+		kinds = append(kinds, pick(n.rng, networkFaults...))
+	}
+	if len(kinds) > 0 && n.rng.IntN(3) == 0 {
+		return kinds
+	}
+	first, second := pick(n.rng, nodeFaults...), pick(n.rng, nodeFaults...)
+	if first.needsHealthy {
+		return slices.Insert(kinds, 0, first)
+	}
+	if !second.needsHealthy && n.rng.IntN(2) == 0 {
+		kinds = append(kinds, second)
+	}
+	return shuffled(n.rng, append(kinds, first))
+}
+
+// runRound injects faults in order, waits for the outage to pass and heals them
+// in random order. It then checks liveness and the round's history.
+func (n *nemesis) runRound(outage time.Duration, kinds ...faultKind) {
+	var active []fault
+	for _, k := range kinds {
+		if len(n.healthy()) == 0 {
 			break
 		}
-		if err := n.series(kinds...); err != nil {
-			return errors.Join(err, <-checked)
+		n.logf("inject: %s", k.name)
+		active = append(active, k.inject(n))
+	}
+	sleep(n.ctx, outage)
+	healed := time.Now()
+	for _, i := range n.rng.Perm(len(active)) {
+		if active[i].heal != nil {
+			n.logf("heal: %s", kinds[i].name)
+			healed = time.Now()
+			active[i].heal()
 		}
-		// What is over is checked while the next faults are made.
-		if err := <-checked; err != nil {
-			return err
+	}
+	n.startWorkers(n.restarted...)
+	n.restarted = nil
+	n.checkLiveness()
+	recovery := time.Since(healed).Round(time.Millisecond)
+	n.slowestRecovery = max(n.slowestRecovery, recovery)
+	n.logf("recovered in %v", recovery)
+	n.resumeWorkers()
+
+	for i, f := range active {
+		if f.verify != nil {
+			f.verify()
 		}
-		over, err := n.turn()
-		if err != nil {
-			return err
+		if f.hadEffect == nil || f.hadEffect() {
+			n.faults[kinds[i].name]++
 		}
-		go func() { checked <- n.checkGeneration(over) }()
-		if time.Since(reported) > reportEvery {
-			reported = time.Now()
-			if err := n.measureAll(); err != nil {
-				return err
+	}
+	n.nextRound()
+	n.count(n.checkRound(n.round - 1))
+}
+
+// healthy returns the nodes whose workers are running.
+func (n *nemesis) healthy() []nodeID {
+	return slices.DeleteFunc(slices.Clone(n.ids), func(id nodeID) bool { return n.running[id] == nil || n.paused[id] })
+}
+
+// randomTTLs returns a random duration between low and high times the TTL.
+func (n *nemesis) randomTTLs(low, high float64) time.Duration {
+	return time.Duration((low + n.rng.Float64()*(high-low)) * float64(n.config.TTL))
+}
+
+// termSum adds up the highest sampled term of each group. Every election
+// increases it.
+func (n *nemesis) termSum() (sum uint64) {
+	for group := range n.config.Groups {
+		var highest uint64
+		for _, s := range n.samples {
+			highest = max(highest, s.Terms[group])
+		}
+		sum += highest
+	}
+	return sum
+}
+
+// logf logs with a timestamp, for comparison with the node logs.
+func (n *nemesis) logf(format string, args ...any) {
+	n.t.Helper()
+	n.t.Logf("%s round %d: %s", time.Now().Format("15:04:05.000"), n.round, fmt.Sprintf(format, args...))
+}
+
+// logUsage logs the resource usage of each node. Memory and open files come from
+// /proc and are zero on systems without it.
+func (n *nemesis) logUsage() {
+	for _, id := range n.ids {
+		proc := fmt.Sprintf("/proc/%d/", n.running[id].cmd.Process.Pid)
+		var totalPages, residentPages int
+		statm, _ := os.ReadFile(proc + "statm")
+		_, _ = fmt.Sscan(string(statm), &totalPages, &residentPages)
+		files, _ := os.ReadDir(proc + "fd")
+		var diskBytes int64
+		_ = filepath.Walk(n.dataDir(id), func(_ string, info fs.FileInfo, err error) error {
+			if err == nil && info.Mode().IsRegular() { // the node deletes files concurrently
+				diskBytes += info.Size()
 			}
-			say("%s", n.tally.line(n.register))
-		}
+			return nil
+		})
+		n.logf("node %d: %d MiB resident, %d goroutines, %d open files, %d KiB on disk",
+			id, residentPages*os.Getpagesize()>>20, n.sample(id).Goroutines, len(files), diskBytes>>10)
 	}
-	if err := <-checked; err != nil {
-		return err
-	}
-	return n.finish()
 }
 
-// finish ends the work, compares the nodes and stops them in good order.
-func (n *nemesis) finish() error {
-	if err := n.measureAll(); err != nil {
-		return err
-	}
-	if err := n.rest(); err != nil {
-		return err
-	}
-	if err := n.look(); err != nil {
-		return err
-	}
-	if err := n.checkGeneration(n.generation); err != nil {
-		return err
-	}
-	for _, node := range n.members() {
-		if err := n.shutdown(node); err != nil {
-			return err
+func (n *nemesis) count(records []history.Record) {
+	for _, r := range records {
+		kind := string(r.Kind)
+		if len(r.Keys) > 1 {
+			kind += " (multi-key)"
 		}
+		n.operations[fmt.Sprintf("%s: %s", kind, r.Outcome)]++
+		n.operations["all"]++
 	}
-	return errors.Join(n.wrong(), n.races())
 }
 
-func (n *nemesis) measureAll() error {
-	if err := n.look(); err != nil {
-		return err
-	}
-	for _, node := range n.members() {
-		u, err := n.measure(node)
-		if err != nil {
-			return fmt.Errorf("measure node %d: %w", node, err)
+func (n *nemesis) report() {
+	counters := map[string]uint64{"elections": n.termSum(), "node starts": uint64(len(n.samples))}
+	for _, s := range n.samples {
+		for name, value := range s.Counters {
+			counters[name] += value
 		}
-		n.tally.used(node, u)
 	}
-	return nil
+	table := func(m map[string]uint64) (text string) {
+		for _, name := range slices.Sorted(maps.Keys(m)) {
+			text += fmt.Sprintf("%10d %s\n", m[name], name)
+		}
+		return text
+	}
+	n.t.Logf("%d nodes, %d groups, %d workers per node, TTL %v: %d rounds in %v, slowest recovery %v\n"+
+		"checked operations:\n%sfaults:\n%scounters:\n%s",
+		len(n.ids), n.config.Groups, workersPerNode, n.config.TTL, n.round, time.Since(n.started).Round(time.Second),
+		n.slowestRecovery, table(n.operations), table(n.faults), table(counters))
 }

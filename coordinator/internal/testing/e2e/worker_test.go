@@ -5,81 +5,222 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/locktest/history"
+	"github.com/palisade-go/palisade/token"
 )
 
-// What a worker may be told.
-const (
-	toTurn     = "turn"
-	toProgress = "progress"
-	toPoise    = "poise"
-)
+// workerPool runs the workers of one node, inside the child process.
+type workerPool struct {
+	node         *Node
+	name         string // unique to the node and incarnation
+	workers      []*worker
+	journal      *journal
+	resume       chan struct{} // closed by ResumeWorkers
+	shuttingDown atomic.Bool
 
-// worker is a client: one goroutine that takes leases and writes under them.
+	ctx    context.Context
+	cancel context.CancelFunc
+	wg     sync.WaitGroup
+}
+
+// journal records the calls of one process during one round.
+type journal struct {
+	*history.Recorder
+	file  *os.File
+	round int
+	keys  []string // one in each group
+	// A multi-key request stays within one key set, so history.Check can search
+	// each set separately.
+	keySets [][]string
+}
+
+func (j *journal) close() error { return errors.Join(j.Err(), j.file.Close()) }
+
+// openJournal starts the journal of a round. All nodes derive the same keys.
+func (p *workerPool) openJournal(round int) error {
+	path := filepath.Join(p.node.config.JournalDir, fmt.Sprintf("journal-%d-%s.jsonl", round, p.name))
+	file, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+	if err != nil {
+		return err
+	}
+	j := &journal{Recorder: history.NewJournal(file, p.name+" "), file: file, round: round}
+	for i := 0; len(j.keys) < p.node.config.Groups; i++ {
+		if key := fmt.Sprintf("{%d.%d}", round, i); p.node.controls.Group(key) == len(j.keys)+1 {
+			j.keys = append(j.keys, key)
+		}
+	}
+	for set := range slices.Chunk(j.keys, 2) {
+		if len(j.keySets) < 2 {
+			set = append(set, set[0]+"b") // same hash tag, so same group
+		}
+		j.keySets = append(j.keySets, set)
+	}
+	p.journal = j
+	return nil
+}
+
+// run interrupts the workers, runs task on each of them and waits until each has
+// called reply. A task may continue after replying.
+func (p *workerPool) run(workers []*worker, task func(w *worker, reply func(error))) (err error) {
+	replies := make(chan error, len(workers))
+	for _, w := range workers {
+		w.tasks <- func() { task(w, func(err error) { replies <- err }) }
+		w.interrupt()
+	}
+	for range workers {
+		err = errors.Join(err, <-replies)
+	}
+	return err
+}
+
+// newPause returns a function that blocks until the next ResumeWorkers.
+func (p *workerPool) newPause() func() {
+	resume := make(chan struct{})
+	p.resume = resume
+	return func() {
+		select {
+		case <-resume:
+		case <-p.ctx.Done():
+		}
+	}
+}
+
+func (p *workerPool) stop() error {
+	p.cancel()
+	p.wg.Wait()
+	return p.journal.close()
+}
+
+// Workload is the argument of Node.StartWorkers.
+type Workload struct {
+	Round int
+	Seed  uint64
+}
+
+// StartWorkers runs workers until Drain or Shutdown.
+func (n *Node) StartWorkers(load Workload, _ *Empty) error {
+	p := &workerPool{node: n, name: fmt.Sprintf("node%d.%d", n.config.ID, n.coord.Status().Incarnation)}
+	if err := p.openJournal(load.Round); err != nil {
+		return err
+	}
+	p.ctx, p.cancel = context.WithCancel(context.Background())
+	for i := range workersPerNode {
+		w := &worker{
+			pool: p, index: i, ttl: n.config.TTL, minTTL: 4 * n.config.ElectionTimeout,
+			rng: rand.New(rand.NewPCG(load.Seed, uint64(i))), tasks: make(chan func(), 1),
+			journal: p.journal, client: p.journal.Client(n.coord), cancelStep: func() {},
+		}
+		p.workers = append(p.workers, w)
+		p.wg.Go(w.loop)
+	}
+	n.pool = p
+	return nil
+}
+
+// SwitchRound returns once no worker uses the previous round's keys or journal.
+func (n *Node) SwitchRound(round int, _ *Empty) error {
+	p, previous := n.pool, n.pool.journal
+	if err := p.openJournal(round); err != nil {
+		return err
+	}
+	err := p.run(p.workers, func(w *worker, reply func(error)) {
+		w.journal, w.client = p.journal, p.journal.Client(n.coord)
+		reply(nil)
+	})
+	return errors.Join(err, previous.close())
+}
+
+// AcquireInEveryGroup makes each worker acquire and release a key in every
+// group. Workers then wait for ResumeWorkers, so as not to delay slower ones.
+func (n *Node) AcquireInEveryGroup(Empty, *Empty) error {
+	pause := n.pool.newPause()
+	return n.pool.run(n.pool.workers, func(w *worker, reply func(error)) {
+		for _, key := range shuffled(w.rng, w.journal.keys) {
+			lease, err := w.acquireWithRetry(key)
+			if err != nil {
+				reply(err)
+				return
+			}
+			w.write(lease, key)
+			w.release(lease)
+		}
+		reply(nil)
+		pause()
+	})
+}
+
+// HeldKey is a key that a worker holds, with its fencing token.
+type HeldKey struct {
+	Key   string
+	Token token.Token
+}
+
+// HoldKeys makes count workers each acquire a different key and write to it.
+// After ResumeWorkers they write again without checking their leases.
+func (n *Node) HoldKeys(count int, held *[]HeldKey) error {
+	pause := n.pool.newPause()
+	*held = make([]HeldKey, count)
+	return n.pool.run(n.pool.workers[:count], func(w *worker, reply func(error)) {
+		key := w.journal.keys[(w.journal.round+w.index)%len(w.journal.keys)]
+		lease, err := w.acquireWithRetry(key)
+		if err != nil {
+			reply(err)
+			return
+		}
+		w.write(lease, key)
+		(*held)[w.index] = HeldKey{key, lease.Token(key)}
+		reply(nil)
+		pause()
+		w.write(lease, key)
+		w.release(lease)
+	})
+}
+
+// ResumeWorkers ends the pause that follows AcquireInEveryGroup and HoldKeys.
+func (n *Node) ResumeWorkers(Empty, *Empty) error {
+	close(n.pool.resume)
+	return nil
+}
+
+// worker is a client goroutine. It takes random steps unless the pool gives it a
+// task.
 type worker struct {
-	crew   *crew
-	number int
-	orders chan order
-	page   *page
-	client *history.Client
-	random *rand.Rand
-	values int
+	pool        *workerPool
+	index       int
+	ttl, minTTL time.Duration
+	rng         *rand.Rand
+	tasks       chan func()
+	journal     *journal
+	client      *history.Client
+	writes      int
 
-	mu     sync.Mutex
-	cancel context.CancelFunc // of what it is doing of its own accord; nil: nothing
+	mu         sync.Mutex
+	cancelStep context.CancelFunc
 }
 
-// errLeft says that the node takes no more requests because it is told to stop.
-var errLeft = errors.New("the node is leaving")
-
-func (w *worker) run() {
-	for w.crew.life.Err() == nil {
-		select {
-		case o := <-w.orders:
-			w.obey(o)
-			continue
-		default:
-		}
-		ctx, done := w.begin()
-		err := w.step(ctx)
-		done()
-		if errors.Is(err, errLeft) {
-			w.leave()
-			return
-		}
-	}
-}
-
-// leave answers what it can't do any more.
-func (w *worker) leave() {
-	for {
-		select {
-		case o := <-w.orders:
-			o.done <- answer{err: errLeft}
-		case <-w.crew.life.Done():
-			return
-		}
-	}
-}
-
-// begin returns a context for what the worker does of its own accord. An order
-// ends it.
-func (w *worker) begin() (context.Context, func()) {
-	ctx, cancel := context.WithCancel(w.crew.life)
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.cancel = cancel
-	if len(w.orders) > 0 {
-		cancel()
-	}
-	return ctx, func() {
+func (w *worker) loop() {
+	for w.pool.ctx.Err() == nil {
+		// Publish cancel before polling, so that no interrupt is missed.
+		ctx, cancel := context.WithCancel(w.pool.ctx)
 		w.mu.Lock()
-		defer w.mu.Unlock()
-		w.cancel = nil
+		w.cancelStep = cancel
+		w.mu.Unlock()
+		select {
+		case task := <-w.tasks:
+			task()
+		default:
+			if err := w.step(ctx); errors.Is(err, coordinator.ErrClosed) {
+				<-ctx.Done()
+			}
+		}
 		cancel()
 	}
 }
@@ -87,98 +228,182 @@ func (w *worker) begin() (context.Context, func()) {
 func (w *worker) interrupt() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.cancel != nil {
-		w.cancel()
-	}
+	w.cancelStep()
 }
 
-// wait waits for a while, or until ctx ends or the node leaves.
-func (w *worker) wait(ctx context.Context, d time.Duration) {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-	case <-ctx.Done():
-	case <-w.crew.node.node.Done():
+// upTo returns a random duration in [0, d).
+func (w *worker) upTo(d time.Duration) time.Duration { return time.Duration(w.rng.Int64N(int64(d))) }
+
+func (w *worker) chance(percent int) bool { return w.rng.IntN(100) < percent }
+
+// step makes one random acquire call, then uses and releases the lease. It
+// returns the error of the acquire call.
+func (w *worker) step(ctx context.Context) (err error) {
+	sleep(ctx, w.upTo(10*time.Millisecond))
+	keys := shuffled(w.rng, pick(w.rng, w.journal.keySets...))
+	keys = keys[:1+w.rng.IntN(len(keys))]
+
+	// Short timeouts make cancellation race with the grant.
+	timeout := 4 * w.ttl
+	if w.chance(30) {
+		timeout = pick(w.rng, 10*time.Millisecond, 300*time.Millisecond)
 	}
-}
-
-// upTo draws a duration.
-func (w *worker) upTo(d time.Duration) time.Duration { return time.Duration(w.random.Int64N(int64(d))) }
-
-// likely is true in so many of a hundred cases.
-func (w *worker) likely(percent int) bool { return w.random.IntN(100) < percent }
-
-func (w *worker) ttl() time.Duration { return w.crew.node.start.TTL }
-
-// shortest is the shortest TTL that is allowed.
-func (w *worker) shortest() time.Duration { return 4 * w.crew.node.start.Election }
-
-// step is one thing that a worker does: one acquire and what comes of it.
-func (w *worker) step(ctx context.Context) error {
-	w.wait(ctx, w.upTo(10*time.Millisecond))
-	family := w.page.keys.families[w.random.IntN(len(w.page.keys.families))]
-	key := family[w.random.IntN(len(family))]
-	some := w.some(family)
-	asked, cancel := w.patience(ctx)
+	callCtx, cancel := context.WithTimeout(ctx, w.upTo(timeout))
 	defer cancel()
-	opts, limited := w.options()
+
+	var opts []coordinator.AcquireOption
+	if w.chance(25) {
+		opts = append(opts, coordinator.WithTTL(w.minTTL+w.upTo(w.ttl)))
+	}
+	hasMaxHold := w.chance(5)
+	if hasMaxHold {
+		opts = append(opts, coordinator.WithMaxHold(w.minTTL+w.upTo(w.ttl)))
+	}
+	if w.chance(20) {
+		opts = append(opts, coordinator.WithMetadata(fmt.Sprintf("worker %d", w.index)))
+	}
+
 	var lease *history.Lease
-	var err error
-	try := false
-	switch n := w.random.IntN(100); {
-	case n < 50:
-		lease, err = w.client.Acquire(asked, key, opts...)
-		some = []string{key}
-	case n < 70:
-		try = true
-		lease, err = w.client.TryAcquire(asked, key, opts...)
-		some = []string{key}
-	case n < 90:
-		lease, err = w.client.AcquireAll(asked, some, opts...)
-	default:
-		try = true
-		lease, err = w.client.TryAcquireAll(asked, some, opts...)
+	try := w.chance(30)
+	acquire, acquireAll := w.client.Acquire, w.client.AcquireAll
+	if try {
+		acquire, acquireAll = w.client.TryAcquire, w.client.TryAcquireAll
+	}
+	if w.chance(30) {
+		lease, err = acquireAll(callCtx, keys, opts...)
+	} else {
+		keys = keys[:1]
+		lease, err = acquire(callCtx, keys[0], opts...)
 	}
 	if err != nil {
-		return w.judge(asked, try, err)
+		if !w.expectedError(callCtx, try, err) {
+			w.report("unexpected acquire error: %v", err)
+		}
+		return err
 	}
-	w.own(ctx, lease, some, limited)
+	w.use(ctx, lease, keys, hasMaxHold)
+	w.release(lease)
 	return nil
 }
 
-// some draws keys of a family, in any order.
-func (w *worker) some(family []string) []string {
-	n := 1 + w.random.IntN(len(family))
-	var some []string
-	for _, i := range w.random.Perm(len(family))[:n] {
-		some = append(some, family[i])
+// expectedError reports whether an acquire call is allowed to return err.
+func (w *worker) expectedError(ctx context.Context, try bool, err error) bool {
+	var e *coordinator.Error
+	switch {
+	case !errors.As(err, &e):
+		return false
+	case errors.Is(err, coordinator.ErrClosed):
+		return w.pool.shuttingDown.Load()
+	case errors.Is(err, coordinator.ErrLocked):
+		return try && e.Outcome != coordinator.OutcomeApplied
+	case errors.Is(err, coordinator.ErrUnavailable), errors.Is(err, coordinator.ErrDiskSpace):
+		return e.Outcome != coordinator.OutcomeApplied
+	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled):
+		return ctx.Err() != nil
 	}
-	return some
+	return errors.Is(err, coordinator.ErrLeaseLost)
 }
 
-// patience draws for how long an acquire is waited for: it may be given up very
-// soon, in the midst of a grant.
-func (w *worker) patience(ctx context.Context) (context.Context, context.CancelFunc) {
-	switch n := w.random.IntN(100); {
-	case n < 15:
-		return context.WithTimeout(ctx, w.upTo(10*time.Millisecond))
+// acquireWithRetry retries transient errors until the pool stops.
+func (w *worker) acquireWithRetry(key string) (*history.Lease, error) {
+	for ctx := w.pool.ctx; ; sleep(ctx, 50*time.Millisecond) {
+		lease, err := w.client.Acquire(ctx, key)
+		transient := errors.Is(err, coordinator.ErrUnavailable) || errors.Is(err, coordinator.ErrLeaseLost)
+		if !transient || ctx.Err() != nil {
+			return lease, err
+		}
+	}
+}
+
+// use is the critical section. Some of its writes deliberately skip the lease
+// check, so that only the fencing token protects the register.
+func (w *worker) use(ctx context.Context, lease *history.Lease, keys []string, hasMaxHold bool) {
+	for range 1 + w.rng.IntN(3) {
+		if lease.Held() {
+			w.write(lease, keys...)
+		}
+		sleep(ctx, w.upTo(5*time.Millisecond))
+	}
+	long := w.pool.node.config.LongHolds
+	switch n := w.rng.IntN(100); {
+	case long && n < 8:
+		sleep(ctx, w.upTo(w.ttl/20))
+		w.write(lease, keys...)
+	case long && n < 9:
+		sleep(ctx, w.upTo(2*w.ttl))
+		w.write(lease, keys...)
+	case long && (n < 10 || hasMaxHold && n < 20):
+		// Each call of Held extends the recorded period of ownership.
+		ctx, cancel := context.WithTimeout(ctx, 2*w.ttl)
+		defer cancel()
+		for ctx.Err() == nil && lease.Held() && !w.pool.shuttingDown.Load() {
+			sleep(ctx, 100*time.Millisecond)
+		}
+		w.write(lease, keys...)
 	case n < 30:
-		return context.WithTimeout(ctx, w.upTo(300*time.Millisecond))
+		for _, key := range keys {
+			_, _ = w.client.Read(key, func() (value string, err error) {
+				err = w.pool.node.register.Call("Register.Read", Access{Round: w.journal.round, Key: key}, &value)
+				return value, err
+			})
+		}
 	}
-	return context.WithTimeout(ctx, w.upTo(4*w.ttl()))
 }
 
-// options draws the options of an acquire, and says whether the hold is limited.
-func (w *worker) options() (opts []coordinator.AcquireOption, limited bool) {
-	if w.likely(25) {
-		opts = append(opts, coordinator.WithTTL(w.shortest()+w.upTo(w.ttl())))
+// write writes a unique value to each key. If the register rejects the token of
+// a lease that is still held, mutual exclusion was violated.
+func (w *worker) write(lease *history.Lease, keys ...string) {
+	for _, key := range keys {
+		w.writes++
+		a := Access{
+			Node: w.pool.node.config.ID, Round: w.journal.round, Key: key, Token: lease.Token(key),
+			Value: fmt.Sprintf("%s.%d.%d", w.pool.name, w.index, w.writes),
+		}
+		stale := false
+		err := w.client.Write(key, a.Token, a.Value, func() error {
+			err := w.pool.node.register.Call("Register.Write", a, &stale)
+			if stale {
+				return token.ErrStale
+			}
+			return err
+		})
+		switch {
+		case stale && lease.Held():
+			w.report("token %v of %q is stale but its lease is still held", a.Token, key)
+		case err != nil && !stale:
+			w.report("write: %v", err)
+		}
 	}
-	if limited = w.likely(5); limited {
-		opts = append(opts, coordinator.WithMaxHold(w.shortest()+w.upTo(w.ttl())))
+}
+
+// release releases the lease, sometimes with a timeout too short for a commit.
+func (w *worker) release(lease *history.Lease) {
+	timeout := 2 * w.ttl
+	if w.chance(10) {
+		timeout = 1 + w.upTo(5*time.Millisecond)
 	}
-	if w.likely(20) {
-		opts = append(opts, coordinator.WithMetadata(fmt.Sprintf("worker %d", w.number)))
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	start := time.Now()
+	err := lease.Release(ctx)
+	var e *coordinator.Error
+	unknown := errors.As(err, &e) && e.Outcome == coordinator.OutcomeUnknown
+	switch {
+	case err == nil, errors.Is(err, coordinator.ErrLeaseLost):
+	case unknown && errors.Is(err, context.DeadlineExceeded) && ctx.Err() != nil:
+	case unknown && errors.Is(err, coordinator.ErrUnavailable) && time.Since(start) >= w.minTTL:
+	default:
+		w.report("unexpected Release error: %v", err)
 	}
-	return opts, limited
+	if lease.Held() {
+		w.report("lease still held after Release returned %v", err)
+	}
+}
+
+// report sends a violation to the parent, which fails the test.
+func (w *worker) report(format string, args ...any) {
+	msg := fmt.Sprintf("%s worker %d: ", w.pool.name, w.index) + fmt.Sprintf(format, args...)
+	if err := w.pool.node.register.Call("Register.Report", msg, nil); err != nil {
+		fmt.Fprintf(os.Stderr, "report %q: %v\n", msg, err)
+	}
 }

@@ -51,7 +51,7 @@ func Start(root string, journal *os.File, fault Fault) (*Tracer, error) {
 		return nil, err
 	}
 	w := &Tracer{root: root, fault: fault, journal: bufio.NewWriter(journal), opened: make(map[int]string)}
-	if w.listener, err = install(); err != nil {
+	if w.listener, err = installTraceFilter(); err != nil {
 		return nil, err
 	}
 	go func() {

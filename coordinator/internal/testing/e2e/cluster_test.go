@@ -1,0 +1,337 @@
+package e2e
+
+import (
+	"bytes"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"net/rpc"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/locktest/history"
+	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/transport"
+	"github.com/palisade-go/palisade/transport/transporttest"
+)
+
+type nodeID = coordinator.NodeID
+
+// workersPerNode is the number of client goroutines in each node.
+const workersPerNode = 4
+
+// cluster is three nodes, each in its own process. Its methods fail the test on
+// error and must be called from the test goroutine.
+type cluster struct {
+	// Settings. A change takes effect the next time a node starts.
+	config   NodeConfig // nodeConfig fills in the per-node fields
+	addrs    map[nodeID]string
+	proxies  map[link]*proxy // links without a proxy connect directly
+	startCmd func(*exec.Cmd) error
+
+	t        *testing.T
+	rng      *rand.Rand
+	dir      string
+	ids      []nodeID
+	tls      map[nodeID]transport.TLS
+	running  map[nodeID]*process
+	samples  map[*process]Sample // the latest of each process, including exited ones
+	register *Register
+	round    int
+}
+
+// link identifies the connections that one node dials to another.
+type link struct{ from, to nodeID }
+
+// newCluster returns a cluster in which no node is running yet.
+func newCluster(t *testing.T) *cluster {
+	t.Helper()
+	dir, err := os.MkdirTemp("", "palisade-e2e-")
+	require.NoError(t, err)
+	c := &cluster{
+		config: NodeConfig{Groups: 3, ElectionTimeout: 400 * time.Millisecond, TTL: 4 * time.Second, JournalDir: dir},
+		addrs:  map[nodeID]string{}, proxies: map[link]*proxy{}, startCmd: (*exec.Cmd).Start,
+		t: t, rng: newRand(t), dir: dir, tls: map[nodeID]transport.TLS{},
+		running: map[nodeID]*process{}, samples: map[*process]Sample{}, register: newRegister(),
+	}
+	t.Cleanup(func() {
+		assert.Empty(t, c.register.reported())
+		if t.Failed() {
+			t.Logf("logs, journals and data are kept in %s", dir)
+			require.NoError(t, c.register.save(filepath.Join(dir, "register.json")))
+		} else {
+			require.NoError(t, os.RemoveAll(dir))
+		}
+	})
+	ca := transporttest.NewCA(t)
+	for i, addr := range testutil.ReserveAddrs(t, 3) {
+		id := nodeID(i + 1)
+		c.ids = append(c.ids, id)
+		c.addrs[id] = addr
+		c.tls[id] = ca.Issue(t, t.TempDir(), transporttest.CertSpec{Cluster: clusterName, Node: uint64(id)})
+		require.NoError(t, os.Mkdir(c.nodeDir(id), 0o700))
+	}
+	c.nextRound()
+	return c
+}
+
+func (c *cluster) nodeDir(id nodeID) string { return filepath.Join(c.dir, fmt.Sprintf("node-%d", id)) }
+
+func (c *cluster) dataDir(id nodeID) string { return filepath.Join(c.nodeDir(id), "data") }
+
+// except returns the IDs of all nodes but one.
+func (c *cluster) except(id nodeID) []nodeID {
+	return slices.DeleteFunc(slices.Clone(c.ids), func(other nodeID) bool { return other == id })
+}
+
+func (c *cluster) nodeConfig(id nodeID) NodeConfig {
+	cfg := c.config
+	cfg.ID, cfg.Dir, cfg.TLS, cfg.Peers = id, c.dataDir(id), c.tls[id], maps.Clone(c.addrs)
+	for l, p := range c.proxies {
+		if l.from == id {
+			cfg.Peers[l.to] = p.addr()
+		}
+	}
+	return cfg
+}
+
+// spawn starts a node's process without opening its coordinator.
+func (c *cluster) spawn(id nodeID) *process {
+	c.t.Helper()
+	c.running[id] = startProcess(c.t, c.nodeDir(id)+".log", c.register, c.startCmd)
+	return c.running[id]
+}
+
+// start starts and opens nodes. It does not wait until they are ready.
+func (c *cluster) start(ids ...nodeID) {
+	c.t.Helper()
+	for _, id := range ids {
+		c.spawn(id).call("Open", c.nodeConfig(id), nil)
+	}
+}
+
+func (c *cluster) waitReady(ids ...nodeID) {
+	c.t.Helper()
+	for _, id := range ids {
+		c.running[id].call("WaitReady", nil, nil)
+	}
+}
+
+func (c *cluster) workload() Workload { return Workload{Round: c.round, Seed: c.rng.Uint64()} }
+
+// startWorkers waits until the nodes are ready and starts their workers.
+func (c *cluster) startWorkers(ids ...nodeID) {
+	c.t.Helper()
+	c.waitReady(ids...)
+	for _, id := range ids {
+		c.running[id].call("StartWorkers", c.workload(), nil)
+	}
+}
+
+// remove marks a node as no longer running and returns its process.
+func (c *cluster) remove(id nodeID) *process {
+	p := c.running[id]
+	delete(c.running, id)
+	return p
+}
+
+// kill takes a last sample of a node and kills it.
+func (c *cluster) kill(id nodeID) {
+	c.t.Helper()
+	c.sample(id)
+	c.remove(id).kill()
+}
+
+// stop calls method, "Close" or "Shutdown", and requires a clean exit.
+func (c *cluster) stop(method string, ids ...nodeID) {
+	c.t.Helper()
+	for _, id := range ids {
+		c.sample(id)
+		p := c.remove(id)
+		p.call(method, nil, nil)
+		require.NoError(c.t, p.client.Close())
+		require.True(c.t, p.wait().Success(), "node %d:\n%s", id, p.output())
+		require.NotContains(c.t, p.output(), "panic")
+	}
+}
+
+// sample returns a node's status. It fails the test if the node has failed or
+// any worker has reported a violation.
+func (c *cluster) sample(id nodeID) (s Sample) {
+	c.t.Helper()
+	c.running[id].call("Sample", nil, &s)
+	c.samples[c.running[id]] = s
+	require.Empty(c.t, s.Err, "node %d failed", id)
+	require.Zero(c.t, s.Counters[expiredWhileValid], "node %d: %s", id, expiredWhileValid)
+	require.Empty(c.t, c.register.reported())
+	return s
+}
+
+// token calls a method of Node that takes a key and returns a token.
+func (c *cluster) token(id nodeID, method, key string) (tok token.Token) {
+	c.t.Helper()
+	c.running[id].call(method, key, &tok)
+	return tok
+}
+
+// waitForWrites waits until each node has made a new, accepted write.
+func (c *cluster) waitForWrites(ids ...nodeID) {
+	c.t.Helper()
+	for _, id := range ids {
+		before := c.register.acceptedFrom(id)
+		waitFor(c.t, fmt.Sprintf("a write from node %d", id), func() bool {
+			require.Empty(c.t, c.register.reported())
+			return c.register.acceptedFrom(id) > before
+		})
+	}
+}
+
+// waitForTakeover waits until the register has accepted a higher token for one
+// of the held keys.
+func (c *cluster) waitForTakeover(held []HeldKey) {
+	c.t.Helper()
+	waitFor(c.t, fmt.Sprintf("a new holder after %v", held), func() bool {
+		return slices.ContainsFunc(held, func(h HeldKey) bool { return c.register.highest(c.round, h.Key) > h.Token })
+	})
+}
+
+// checkLiveness waits until every worker has acquired a key in every group. The
+// workers then stay idle until resumeWorkers.
+func (c *cluster) checkLiveness() {
+	c.t.Helper()
+	calls := map[nodeID]*rpc.Call{}
+	for id, p := range c.running {
+		calls[id] = p.send("AcquireInEveryGroup", nil, nil)
+	}
+	for id, call := range calls {
+		require.NoError(c.t, awaitCall(call, waitTimeout), "node %d", id)
+	}
+}
+
+func (c *cluster) resumeWorkers() {
+	c.t.Helper()
+	for id, p := range c.running {
+		p.call("ResumeWorkers", nil, nil)
+		c.sample(id)
+	}
+}
+
+// nextRound switches all workers to new keys and journals.
+func (c *cluster) nextRound() {
+	c.t.Helper()
+	c.round++
+	c.register.openRound(c.round)
+	for _, p := range c.running {
+		p.call("SwitchRound", c.round, nil)
+	}
+}
+
+// checkRound checks and returns the history of a finished round. If the history
+// is valid, it deletes the round's data.
+func (c *cluster) checkRound(round int) (records []history.Record) {
+	c.t.Helper()
+	journals, err := filepath.Glob(filepath.Join(c.dir, fmt.Sprintf("journal-%d-*.jsonl", round)))
+	require.NoError(c.t, err)
+	for _, path := range journals {
+		data, err := os.ReadFile(path)
+		require.NoError(c.t, err)
+		part, err := history.ReadJournal(bytes.NewReader(data))
+		require.NoError(c.t, err)
+		records = append(records, part...)
+	}
+	require.NotEmpty(c.t, records, "round %d", round)
+	require.NoError(c.t, history.Check(records, waitTimeout), "round %d", round)
+	require.NoError(c.t, c.register.closeRound(round, records), "round %d", round)
+	for _, path := range journals {
+		require.NoError(c.t, os.Remove(path))
+	}
+	return records
+}
+
+// finish stops the workers, checks that all replicas are equal and empty, checks
+// the last round and shuts down the nodes. It returns the final dump of each
+// group and the last round's history.
+func (c *cluster) finish() (dumps []string, records []history.Record) {
+	c.t.Helper()
+	for _, id := range c.ids {
+		c.running[id].call("Drain", nil, nil)
+	}
+	for _, id := range c.ids {
+		// Cancellations continue in the background after their callers return.
+		waitFor(c.t, "all requests to finish", func() bool { return c.sample(id).Requests == 0 })
+	}
+	// A retransmitted batch may still be in flight.
+	waitFor(c.t, "equal replicas", func() bool {
+		all := make([][]string, len(c.ids))
+		for i, id := range c.ids {
+			c.running[id].call("Dumps", nil, &all[i])
+		}
+		dumps = all[0]
+		return len(slices.CompactFunc(all, slices.Equal)) == 1
+	})
+	for _, dump := range dumps {
+		require.False(c.t, hasRequests(dump), dump)
+	}
+	records = c.checkRound(c.round)
+	c.stop("Shutdown", c.ids...)
+	return dumps, records
+}
+
+// hasRequests reports whether a state machine dump lists a lease, waiter or key.
+var hasRequests = regexp.MustCompile(`(?m)^(lease|wait|key) `).MatchString
+
+// canaries tracks one long-lived lease per node. Tests use them to show that a
+// fault on one node does not affect the leases of the others.
+type canaries struct {
+	c      *cluster
+	tokens map[nodeID]token.Token
+}
+
+func newCanaries(c *cluster, ids ...nodeID) *canaries {
+	c.t.Helper()
+	cs := &canaries{c, map[nodeID]token.Token{}}
+	cs.acquire(ids...)
+	return cs
+}
+
+func canaryKey(id nodeID) string { return fmt.Sprintf("canary-%d", id) }
+
+// acquire makes each node acquire its key and checks that the token increased.
+func (cs *canaries) acquire(ids ...nodeID) {
+	cs.c.t.Helper()
+	for _, id := range ids {
+		tok := cs.c.token(id, "Acquire", canaryKey(id))
+		require.Greater(cs.c.t, tok, cs.tokens[id])
+		cs.tokens[id] = tok
+	}
+}
+
+// requireHeld checks that holder still has its lease, and that Inspect reports
+// that lease on each observer.
+func (cs *canaries) requireHeld(holder nodeID, observers ...nodeID) {
+	cs.c.t.Helper()
+	require.Equal(cs.c.t, cs.tokens[holder], cs.c.token(holder, "Held", canaryKey(holder)))
+	for _, id := range observers {
+		require.Equal(cs.c.t, cs.tokens[holder], cs.c.token(id, "Inspect", canaryKey(holder)), "on node %d", id)
+	}
+}
+
+// requireRenewable checks that each node can renew its lease, and that all
+// running nodes report that lease.
+func (cs *canaries) requireRenewable(ids ...nodeID) {
+	cs.c.t.Helper()
+	for _, id := range ids {
+		cs.c.running[id].call("Renew", canaryKey(id), nil)
+		cs.requireHeld(id, slices.Sorted(maps.Keys(cs.c.running))...)
+	}
+}

@@ -1,0 +1,112 @@
+package e2e
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+)
+
+// ampleDiskSpace is well above the low-space thresholds.
+const ampleDiskSpace uint64 = 4 * coordinator.ResumeFreeDiskBytes
+
+func TestOpen_LocksDataDirectory(t *testing.T) {
+	integration(t)
+	dir, symlink := t.TempDir(), filepath.Join(t.TempDir(), "link")
+	require.NoError(t, os.Symlink(dir, symlink))
+	paths := []string{dir, symlink}
+	ctx := testContext(t)
+	open := func(path string) (*coordinator.Coordinator, error) {
+		return coordinator.Open(ctx, coordinator.Config{Dir: path, Cluster: clusterName, NodeID: 1, Groups: 3})
+	}
+	requireInUse := func() {
+		t.Helper()
+		for _, path := range paths {
+			_, err := open(path)
+			require.ErrorIs(t, err, coordinator.ErrDirectoryInUse)
+			require.ErrorContains(t, err, path)
+		}
+	}
+
+	// Another process holds the lock and is unaffected by the failed attempts.
+	owner := startStandalone(t, (*exec.Cmd).Start)
+	owner.call("Open", NodeConfig{ID: 1, Dir: dir, Groups: 3}, nil)
+	requireInUse()
+	owner.call("WaitReady", nil, nil)
+
+	// Killing the process frees the lock. One of several concurrent calls gets it.
+	owner.kill()
+	opened := make(chan *coordinator.Coordinator, 8)
+	var wg sync.WaitGroup
+	for i := range cap(opened) {
+		wg.Go(func() {
+			if c, err := open(paths[i%2]); err == nil {
+				opened <- c
+			} else {
+				assert.ErrorIs(t, err, coordinator.ErrDirectoryInUse)
+			}
+		})
+	}
+	wg.Wait()
+	require.Len(t, opened, 1)
+	requireInUse()
+	c := <-opened
+	require.NoError(t, c.WaitReady(ctx))
+
+	// Close frees the lock too.
+	require.NoError(t, c.Close())
+	c, err := open(symlink)
+	require.NoError(t, err)
+	require.NoError(t, c.Close())
+}
+
+// The last write of a single node's Open records its admission. If that write
+// fails, Open must stop Dragonboat, which would otherwise panic on the closed
+// store.
+func TestOpen_LateFailureStopsRaft(t *testing.T) {
+	integration(t)
+	cfg := coordinator.Config{Dir: t.TempDir(), Groups: 2}
+	obstacle := filepath.Join(cfg.Dir, "peers.json.new")
+	var checks atomic.Int32
+	var once sync.Once
+	ctx := testContext(t)
+	_, err := coordinator.Open(hooks.With(ctx, hooks.Env{Gauge: func(string) (uint64, error) {
+		if checks.Add(1) > 1 { // Dragonboat starts between the first two disk space checks
+			once.Do(func() { assert.NoError(t, os.Mkdir(obstacle, 0o700)) })
+		}
+		return ampleDiskSpace, nil
+	}}), cfg)
+	require.ErrorIs(t, err, syscall.EISDIR)
+	var e *coordinator.Error
+	require.ErrorAs(t, err, &e)
+	require.Equal(t, coordinator.OutcomeNotApplied, e.Outcome)
+
+	require.NoError(t, os.Remove(obstacle))
+	c, err := coordinator.Open(ctx, cfg)
+	require.NoError(t, err)
+	require.NoError(t, c.WaitReady(ctx))
+	require.NoError(t, c.Close())
+}
+
+func TestOpen_PathIsAFile(t *testing.T) {
+	integration(t)
+	path := filepath.Join(t.TempDir(), "file")
+	require.NoError(t, os.WriteFile(path, []byte("content"), 0o600))
+	for _, dir := range []string{path, filepath.Join(path, "child")} {
+		_, err := coordinator.Open(testContext(t), coordinator.Config{Dir: dir})
+		require.ErrorIs(t, err, syscall.ENOTDIR)
+		require.ErrorContains(t, err, dir)
+	}
+	content, err := os.ReadFile(path)
+	require.NoError(t, err)
+	require.Equal(t, "content", string(content))
+}

@@ -1,0 +1,413 @@
+package e2e
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/syscallfault"
+	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/transport"
+)
+
+// The tests in this file run a short workload in a child process under
+// syscallfault. They rebuild the data directory from the journal, as a power
+// loss would have left it, and check that no acknowledged state is missing. The
+// nightly tier tests every point in the journal; the integration tier samples.
+
+// The traced workload opens and closes its nodes tracedStarts times, and
+// acquires tracedGrants leases each time.
+const tracedStarts, tracedGrants = 2, 6
+
+var tracedKeys = []string{"stock", "invoices", "mail"}
+
+// Journal notes, which record what the workload has observed.
+const (
+	noteOpened  = "opened"  // followed by the node ID and incarnation
+	noteGranted = "granted" // followed by the key and token
+	noteError   = "error"   // followed by the error text
+	noteClosed  = "closed"
+)
+
+// TraceConfig is the argument of Node.RunTraced.
+type TraceConfig struct {
+	Nodes         int
+	Root, Journal string
+	Fault         syscallfault.Fault
+}
+
+// RunTraced runs the traced workload until it completes or a call fails. It then
+// exits the process, because tracing cannot be stopped.
+func (*Node) RunTraced(cfg TraceConfig, _ *Empty) error {
+	journal, err := os.Create(cfg.Journal)
+	if err != nil {
+		return err
+	}
+	tracer, err := syscallfault.Start(cfg.Root, journal, cfg.Fault)
+	if err != nil {
+		return err
+	}
+	for range tracedStarts {
+		err := withNodes(slices.Repeat([]string{cfg.Root}, cfg.Nodes), func(nodes []*coordinator.Coordinator) error {
+			return tracedWorkload(tracer, nodes)
+		})
+		if err != nil {
+			tracer.Note("%s %v", noteError, err)
+			break
+		}
+		tracer.Note(noteClosed)
+	}
+	os.Exit(0)
+	return nil
+}
+
+func tracedWorkload(tracer *syscallfault.Tracer, nodes []*coordinator.Coordinator) error {
+	ctx, cancel := waitContext()
+	defer cancel()
+	for i, node := range nodes {
+		tracer.Note("%s %d %d", noteOpened, i+1, node.Status().Incarnation)
+	}
+	for i := range tracedGrants {
+		node, key := nodes[i%len(nodes)], tracedKeys[i%len(tracedKeys)]
+		lease, err := node.Acquire(ctx, key)
+		if err != nil {
+			return err
+		}
+		tracer.Note("%s %s %d", noteGranted, key, lease.Token())
+		if _, err := node.Acquire(ctx, key, coordinator.WithWaitTimeout(time.Millisecond)); !errors.Is(err, context.DeadlineExceeded) {
+			return fmt.Errorf("acquire a held key: %w", err)
+		}
+		if i == tracedGrants-1 {
+			break // close the node while it holds a lease
+		}
+		if err := lease.Release(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// withNodes opens an in-process cluster with one node under each root, calls fn
+// and closes the cluster.
+func withNodes(roots []string, fn func([]*coordinator.Coordinator) error) (err error) {
+	// Frequent snapshots exercise log compaction too.
+	ctx := hooks.With(context.Background(), hooks.Env{SnapshotEntries: 8, Network: transport.NewMemory(1).Join})
+	peers := map[nodeID]string{}
+	for i := range roots {
+		peers[nodeID(i+1)] = fmt.Sprintf("node-%d:7400", i+1)
+	}
+	var nodes []*coordinator.Coordinator
+	defer func() {
+		for _, node := range nodes {
+			err = errors.Join(err, node.Close())
+		}
+	}()
+	for i, root := range roots {
+		// Open must create and sync the parent directory as well.
+		cfg := coordinator.Config{Dir: filepath.Join(root, "parent", fmt.Sprintf("node-%d", i+1)), Groups: 2}
+		if len(roots) > 1 {
+			cfg.Cluster, cfg.NodeID, cfg.Peers = clusterName, nodeID(i+1), peers
+			cfg.ElectionTimeout, cfg.TLS = 500*time.Millisecond, transport.Insecure
+		}
+		node, err := coordinator.Open(ctx, cfg)
+		if err != nil {
+			return err
+		}
+		nodes = append(nodes, node)
+	}
+	return fn(nodes)
+}
+
+// trace is the result of one run of the traced workload.
+type trace struct {
+	root    string
+	journal []syscallfault.Operation
+	failed  []int // journal indexes of the calls that failed
+	final   *replay
+	crashed bool
+	output  string
+}
+
+// runTraced runs the traced workload in a child. Unless the fault was injected,
+// it requires the workload to complete.
+func runTraced(t *testing.T, nodes int, fault syscallfault.Fault) trace {
+	t.Helper()
+	dir := t.TempDir()
+	defer os.RemoveAll(dir) // a sweep runs many times within one test
+	cfg := TraceConfig{nodes, filepath.Join(dir, "root"), filepath.Join(dir, "journal"), fault}
+	require.NoError(t, os.Mkdir(cfg.Root, 0o700))
+	p := startStandalone(t, (*exec.Cmd).Start)
+	require.ErrorIs(t, p.try("RunTraced", cfg, nil), io.ErrUnexpectedEOF, "%+v", fault)
+	tr := trace{root: cfg.Root, final: newReplay(t), crashed: !p.wait().Success(), output: p.output()}
+	data, err := os.ReadFile(cfg.Journal)
+	require.NoError(t, err)
+	tr.journal, err = syscallfault.ReadJournal(bytes.NewReader(data))
+	require.NoError(t, err)
+	for i, op := range tr.journal {
+		tr.final.apply(op)
+		if op.Errno != 0 {
+			require.Equal(t, fault.Errno, op.Errno, "error was not injected: %v", op)
+			tr.failed = append(tr.failed, i)
+		}
+	}
+	if len(tr.failed) == 0 {
+		require.False(t, tr.crashed, tr.output)
+		require.Equal(t, tracedStarts, tr.final.closes, tr.final.err)
+		require.EqualValues(t, tracedStarts, tr.final.incarnations[1])
+		require.Len(t, tr.final.tokens, len(tracedKeys))
+	}
+	return tr
+}
+
+// replay is the state at some point of a journal: the disk, and everything that
+// had been acknowledged to the workload.
+type replay struct {
+	t            *testing.T
+	image        *syscallfault.Image
+	incarnations map[int]uint64
+	tokens       map[string]token.Token
+	closes       int
+	err          string
+}
+
+func newReplay(t *testing.T) *replay {
+	return &replay{t: t, image: syscallfault.NewImage(), incarnations: map[int]uint64{}, tokens: map[string]token.Token{}}
+}
+
+func (r *replay) apply(op syscallfault.Operation) {
+	require.NoError(r.t, r.image.Apply(op))
+	if op.Kind != syscallfault.Note {
+		return
+	}
+	switch note, args, _ := strings.Cut(op.To, " "); note {
+	case noteOpened:
+		var id int
+		var incarnation uint64
+		_, err := fmt.Sscan(args, &id, &incarnation)
+		require.NoError(r.t, err)
+		require.Greater(r.t, incarnation, r.incarnations[id])
+		r.incarnations[id] = incarnation
+	case noteGranted:
+		var key string
+		var tok uint64
+		_, err := fmt.Sscan(args, &key, &tok)
+		require.NoError(r.t, err)
+		require.Greater(r.t, token.Token(tok), r.tokens[key])
+		r.tokens[key] = token.Token(tok)
+	case noteClosed:
+		r.closes++
+	case noteError:
+		r.err = args
+	}
+}
+
+// requireRecovery opens each node on the data that survives for it. The nodes
+// must work, and must not reuse an acknowledged incarnation or token.
+func (r *replay) requireRecovery(rng *rand.Rand, desc string, byNode ...syscallfault.Survival) {
+	t := r.t
+	desc = fmt.Sprintf("%s, surviving data %v", desc, byNode)
+	dir := t.TempDir()
+	defer os.RemoveAll(dir)
+	var roots []string
+	for i, survival := range byNode {
+		roots = append(roots, filepath.Join(dir, strconv.Itoa(i+1)))
+		require.NoError(t, r.image.Materialize(roots[i], survival, rng))
+	}
+	require.NoError(t, withNodes(roots, func(nodes []*coordinator.Coordinator) error {
+		for i, node := range nodes {
+			require.Greater(t, node.Status().Incarnation, r.incarnations[i+1], desc)
+		}
+		ctx := testContext(t)
+		for i, key := range tracedKeys {
+			lease, err := nodes[i%len(nodes)].Acquire(ctx, key)
+			require.NoError(t, err, desc)
+			require.Greater(t, lease.Token(), r.tokens[key], desc)
+			require.NoError(t, lease.Release(ctx), desc)
+		}
+		return nil
+	}), desc)
+}
+
+func TestPowerLoss_KeepsAcknowledgedState(t *testing.T) {
+	integration(t)
+	for _, tc := range []struct {
+		name           string
+		nodes, samples int
+		victims        []int
+	}{
+		{"single node", 1, 36, []int{1}},
+		{"all of three", 3, 6, []int{1, 2, 3}},
+		{"one of three", 3, 6, []int{2}},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			t.Parallel()
+			rng := newRand(t)
+			journal := runTraced(t, tc.nodes, syscallfault.Fault{}).journal
+			stride := testutil.ByTier(0, 1+len(journal)/tc.samples, 1)
+			r, next, syncs, losses := newReplay(t), rng.IntN(stride), -1, 0
+			for i, op := range journal {
+				r.apply(op)
+				// Skip points where nothing new was synced or acknowledged.
+				if i < next || op.Kind != syscallfault.Note && r.image.Syncs() == syncs {
+					continue
+				}
+				next, syncs = i+stride, r.image.Syncs()
+				survivals := []syscallfault.Survival{syscallfault.Synced, syscallfault.Prefix, syscallfault.Scattered}
+				for _, survival := range shuffled(rng, survivals)[:testutil.ByTier(0, 1, len(survivals))] {
+					byNode := slices.Repeat([]syscallfault.Survival{syscallfault.All}, tc.nodes)
+					for _, id := range tc.victims {
+						byNode[id-1] = survival
+					}
+					r.requireRecovery(rng, fmt.Sprintf("after operation %d (%v)", i, op), byNode...)
+					losses++
+				}
+			}
+			t.Logf("%d power losses in %d operations", losses, len(journal))
+			require.Greater(t, losses, tc.samples/4)
+		})
+	}
+}
+
+// When a file operation fails, the node must return the error, panic with it, or
+// complete the workload. A power loss after that must lose no acknowledged state.
+func TestSyscallFault_ReportedAndRecoverable(t *testing.T) {
+	integration(t)
+	for name, persistent := range map[string]bool{"once": false, "persistent": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			result := sweepFaults(t, 12, syscallfault.Fault{Persistent: persistent})
+			require.Positive(t, result.errors)
+			require.Positive(t, result.panics)
+		})
+	}
+}
+
+// A failed sync loses data even if the next sync succeeds. The node must
+// therefore stop at the first failed sync or write instead of retrying it.
+func TestSyscallFault_FailedSyncOrWriteIsFatal(t *testing.T) {
+	integration(t)
+	for _, kind := range []syscallfault.Kind{syscallfault.Sync, syscallfault.Write} {
+		t.Run(kind.String(), func(t *testing.T) {
+			t.Parallel()
+			result := sweepFaults(t, 8, syscallfault.Fault{Only: kind})
+			require.Empty(t, result.unsafe)
+			require.Positive(t, result.panics)
+		})
+	}
+}
+
+// sweepResult counts how the node reacted to the injected faults.
+type sweepResult struct {
+	errors, panics, ignored int
+	unsafe                  []string // ignored faults that safeToIgnore does not allow
+}
+
+// sweepFaults runs the workload repeatedly and injects the fault at a later call
+// each time, until the workload completes before reaching it.
+func sweepFaults(t *testing.T, samples int, fault syscallfault.Fault) (result sweepResult) {
+	rng := newRand(t)
+	calls := 0 // a lower bound, because successful reads are not journaled
+	for _, op := range runTraced(t, 1, syscallfault.Fault{}).journal {
+		if op.Kind != syscallfault.Note && (fault.Only == 0 || op.Kind == fault.Only) {
+			calls++
+		}
+	}
+	stride := testutil.ByTier(0, max(1, calls/samples), 1)
+	for fault.At = 1 + rng.IntN(stride); ; fault.At += stride {
+		fault.Errno = pick(rng, syscall.EIO, syscall.ENOSPC)
+		tr := runTraced(t, 1, fault)
+		if len(tr.failed) == 0 {
+			break
+		}
+		op := tr.journal[tr.failed[0]]
+		desc := fmt.Sprintf("%+v at %v", fault, op)
+		require.True(t, fault.Persistent || len(tr.failed) == 1, desc)
+		switch {
+		case tr.crashed:
+			result.panics++
+			require.Contains(t, tr.output, "panic: ", desc)
+			require.Contains(t, tr.output, fault.Errno.Error(), desc)
+			require.NotRegexp(t, "runtime error|fatal error:", tr.output, desc)
+		case tr.final.err != "":
+			result.errors++
+			cause := fault.Errno.Error()
+			if strings.HasSuffix(op.Path, "/raft/LOCK") {
+				cause = "lock file" // Dragonboat discards the errno
+			}
+			require.Contains(t, tr.final.err, cause, desc)
+			require.Contains(t, tr.final.err, tr.root, desc)
+		default:
+			result.ignored++
+			require.Equal(t, tracedStarts, tr.final.closes, desc)
+			if !safeToIgnore(tr.journal, tr.failed[0]) {
+				result.unsafe = append(result.unsafe, desc)
+			}
+		}
+		tr.final.requireRecovery(nil, desc, pick(rng, syscallfault.Synced, syscallfault.Synced, syscallfault.All))
+	}
+	t.Logf("%d errors, %d panics, %d faults ignored", result.errors, result.panics, result.ignored)
+	require.Greater(t, result.errors+result.panics+result.ignored, samples/2)
+	return result
+}
+
+// safeToIgnore reports whether the failed write or sync at journal[failed] cannot
+// have lost data. That holds for the zeros that preallocate a write-ahead log.
+// It also holds for a compaction, which keeps its durable inputs when it fails.
+// A failed compaction marks the store as failed, so the workload completes only
+// if the node was about to close.
+func safeToIgnore(journal []syscallfault.Operation, failed int) bool {
+	path, data := journal[failed].Path, journal[failed].Data
+	switch filepath.Ext(path) {
+	case ".sst":
+		return true
+	case ".log":
+		return len(data) > 0 && len(bytes.Trim(data, "\x00")) == 0
+	}
+	if journal[failed].Kind != syscallfault.Sync || filepath.Base(path) != "machines" {
+		return false
+	}
+	// A directory sync covers all entries created since the previous one. It
+	// belongs to a failed compaction if they are all tables that were deleted
+	// before the node closed. The table of a completed flush would remain.
+	deleted := map[string]bool{}
+	for _, op := range journal[failed:] {
+		if op.Kind == syscallfault.Note && op.To == noteClosed {
+			break
+		}
+		if op.Kind == syscallfault.Unlink && op.Errno == 0 {
+			deleted[op.Path] = true
+		}
+	}
+	tables := 0
+	for _, op := range slices.Backward(journal[:failed]) {
+		switch {
+		case op.Kind == syscallfault.Sync && op.Path == path:
+			return tables > 0
+		case op.Kind == syscallfault.Open && op.Flags&syscall.O_CREAT != 0 && filepath.Dir(op.Path) == path:
+			if filepath.Ext(op.Path) != ".sst" || !deleted[op.Path] {
+				return false
+			}
+			tables++
+		case (op.Kind == syscallfault.Rename || op.Kind == syscallfault.Link) && filepath.Dir(op.To) == path:
+			return false
+		}
+	}
+	return false
+}

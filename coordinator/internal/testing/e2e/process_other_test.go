@@ -1,0 +1,12 @@
+//go:build !linux
+
+package e2e
+
+import (
+	"errors"
+	"os/exec"
+)
+
+func startInUTSNamespace(*exec.Cmd) error { return errors.ErrUnsupported }
+
+func (*Node) SetHostname(string, *Empty) error { return errors.ErrUnsupported }
