@@ -8,29 +8,29 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 )
 
-// Clock is what a node counts its windows and deadlines with: the machine's
-// clock, scaled and shifted. It never goes back. It goes on counting while its
-// node is stopped. All methods are safe for concurrent use and return at once.
+// Clock is the monotonic clock that a node uses for lease validity and expiry. It
+// follows the system clock with an adjustable rate and offset, and keeps running
+// while the node is stopped. Its methods are safe for concurrent use and do not
+// block.
 //
-// A node that sleeps notices a change only when it wakes, as after a
-// suspension of the machine: within a sixteenth of the shortest TTL in use, a
-// second at most. Questions to a lease notice it at once.
+// Lease methods such as Held see a change immediately. Background work sees it on
+// its next wakeup, within 1/16 of the shortest TTL in use and at most one second.
 type Clock struct {
 	t testing.TB
 
 	mu     sync.Mutex
-	from   clock.Instant // of the machine's clock, when base was set
-	base   time.Duration // what this clock showed then
+	from   clock.Instant // system time when base was set
+	base   time.Duration // this clock's reading at from
 	rate   float64
 	frozen bool
-	shift  time.Duration // of the wall clock
+	shift  time.Duration // wall clock offset
 }
 
 func newClock(t testing.TB) *Clock {
 	return &Clock{t: t, from: clock.System{}.Now(), base: time.Hour, rate: 1}
 }
 
-// Elapsed returns what the clock shows: the time since an arbitrary start.
+// Elapsed returns the clock's reading, measured from an arbitrary origin.
 func (c *Clock) Elapsed() time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -44,31 +44,32 @@ func (c *Clock) nowLocked() time.Duration {
 	return c.base + time.Duration(float64(clock.System{}.Now().Sub(c.from))*c.rate)
 }
 
-// rebaseLocked makes what the clock shows now the point that it goes on from.
+// rebaseLocked sets base to the current reading, so that a rate change applies
+// only to future time.
 func (c *Clock) rebaseLocked() {
 	now := c.nowLocked()
 	c.from, c.base = clock.System{}.Now(), max(c.base, now)
 }
 
-// Advance moves the clock forward by d, as a suspension of the machine does.
-// It fails the test if d is negative: these clocks never go back.
+// Advance moves the clock forward by d, as if the machine had been suspended. It
+// fails the test if d is negative.
 func (c *Clock) Advance(d time.Duration) {
 	c.t.Helper()
 	if d < 0 {
-		c.t.Fatalf("locktest: Advance(%v): a clock does not go back", d)
+		c.t.Fatalf("locktest: Advance(%v): duration must not be negative", d)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.base += d
 }
 
-// SetRate makes the clock run at rate times the machine's from now on. 1.05 is
-// the fastest and 0.95 the slowest that the guarantees allow for. It fails the
-// test if rate is not above zero; Freeze stops a clock.
+// SetRate makes the clock run at rate times real time. The guarantees assume a
+// rate between 0.95 and 1.05. SetRate fails the test unless rate is positive; use
+// Freeze to stop the clock.
 func (c *Clock) SetRate(rate float64) {
 	c.t.Helper()
 	if !(rate > 0) {
-		c.t.Fatalf("locktest: SetRate(%v): a rate is above zero", rate)
+		c.t.Fatalf("locktest: SetRate(%v): rate must be positive", rate)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -76,14 +77,13 @@ func (c *Clock) SetRate(rate float64) {
 	c.rate = rate
 }
 
-// Freeze stops the clock: the node believes that no time passes, as in a pause
-// that its clocks do not count. It neither renews nor loses anything by the
-// clock meanwhile, and asks nothing again because it got no answer in time.
+// Freeze stops the clock, simulating a pause that the node cannot detect. While
+// the clock is frozen, the node's renewal, expiry and retry deadlines do not
+// arrive.
 //
-// That is beyond what the guarantees allow for, as is a rate more than 5 % off:
-// a holder on such a clock trusts its lease while another owns the key (G3 does
-// not hold), and a guard alone keeps it out. Package history would call that a
-// violation; its documentation says how such a test is checked.
+// A frozen clock exceeds the 5% drift that G3 assumes. A lease can then report
+// that it is held after the key was granted again, and only fencing protects the
+// resource. See package history for how to check such a test.
 func (c *Clock) Freeze() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -91,8 +91,8 @@ func (c *Clock) Freeze() {
 	c.frozen = true
 }
 
-// Thaw lets a frozen clock run on from where it stopped. Advance makes it
-// count the pause after all.
+// Thaw resumes a frozen clock from where it stopped. To include the paused time,
+// also call Advance.
 func (c *Clock) Thaw() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -100,23 +100,21 @@ func (c *Clock) Thaw() {
 	c.frozen = false
 }
 
-// ShiftWall moves the node's wall clock by d, forward or back. It is another
-// clock: it is shown to others, as the time of a Holder for instance, and
-// nothing is counted with it.
+// ShiftWall moves the node's wall clock by d, which may be negative. The wall
+// clock affects only informational timestamps such as Holder.Since.
 func (c *Clock) ShiftWall(d time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.shift += d
 }
 
-// wall returns what the node's wall clock shows.
 func (c *Clock) wall() time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return time.Now().Add(c.shift)
 }
 
-// nodeClock is the Clock as a node sees it.
+// nodeClock adapts Clock to clock.Clock without adding Now to the public API.
 type nodeClock struct{ *Clock }
 
 // Now implements clock.Clock.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"path/filepath"
 	"strings"
@@ -17,42 +18,40 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-// maxReady bounds how long New waits for a cluster to be ready, and stopMax
-// how long a node may take to stop. A busy machine needs a few seconds.
+// These timeouts are generous, for busy machines.
 const (
-	maxReady = 2 * time.Minute
-	maxStop  = 2 * time.Minute
+	readyTimeout = 2 * time.Minute
+	stopTimeout  = 2 * time.Minute
 )
 
-// Cluster is some nodes in this process. All methods are safe for concurrent
-// use.
+// Cluster is a set of nodes in the current process. Its methods are safe for
+// concurrent use.
 type Cluster struct {
 	t         testing.TB
 	opts      options
-	network   *transport.Memory // nil: TCP
-	nodes     []*Node           // node i+1 is at i
+	network   *transport.Memory // nil with WithTCP
+	nodes     []*Node           // indexed by ID-1
 	addresses map[coordinator.NodeID]string
-	news      *news
-	leaks     *leaks
+	notifier  *notifier
+	leaks     *leakDetector
 }
 
-// New opens a cluster of 1, 3, 5 or 7 nodes, in directories that are removed
-// after the test, and returns when every group has a leader and every node has
-// caught up. It fails the test at once if that can't be done.
+// New starts a cluster of 1, 3, 5 or 7 nodes in temporary directories. It blocks
+// until every group has a leader and every node has caught up, and fails the test
+// if that takes more than two minutes.
 //
-// When the test ends the nodes that still run are killed. What of the cluster
-// does not stop within a few minutes, a goroutine of its nodes included, fails
-// the test.
+// When the test ends, the cluster kills its remaining nodes. The test fails if a
+// node does not stop or leaks goroutines.
 func New(t testing.TB, nodes int, opts ...Option) *Cluster {
 	t.Helper()
 	switch nodes {
 	case 1, 3, 5, 7:
 	default:
-		t.Fatalf("locktest: a cluster has 1, 3, 5 or 7 nodes, not %d", nodes)
+		t.Fatalf("locktest: cluster must have 1, 3, 5 or 7 nodes, got %d", nodes)
 	}
 	c := &Cluster{
 		t: t, opts: options{seed: time.Now().UnixNano()},
-		addresses: make(map[coordinator.NodeID]string), news: newNews(), leaks: newLeaks(),
+		addresses: make(map[coordinator.NodeID]string), notifier: newNotifier(), leaks: newLeakDetector(),
 	}
 	for i, opt := range opts {
 		if opt == nil {
@@ -63,74 +62,73 @@ func New(t testing.TB, nodes int, opts ...Option) *Cluster {
 	if !c.opts.tcp {
 		c.network = transport.NewMemory(c.opts.seed)
 	}
-	kept := &keptLog{}
+	logs := &logTail{}
 	if c.opts.logger == nil {
-		c.opts.logger = kept.logger()
+		c.opts.logger = logs.logger()
 	}
 	root := t.TempDir()
 	for i := 1; i <= nodes; i++ {
 		c.nodes = append(c.nodes, &Node{
-			cluster: c, number: i, dir: filepath.Join(root, fmt.Sprintf("node-%d", i)), clock: newClock(t),
+			cluster: c, id: i, dir: filepath.Join(root, fmt.Sprintf("node-%d", i)), clock: newClock(t),
 		})
 	}
-	t.Cleanup(func() { c.cleanUp(kept) })
+	t.Cleanup(func() { c.cleanUp(logs) })
 	c.open()
 	return c
 }
 
-// place gives each node its address.
-func (c *Cluster) place() {
+func (c *Cluster) assignAddresses() {
 	c.t.Helper()
 	for _, n := range c.nodes {
-		id := coordinator.NodeID(n.number)
+		id := coordinator.NodeID(n.id)
 		if c.network != nil {
-			c.addresses[id] = fmt.Sprintf("node-%d:7400", n.number)
+			c.addresses[id] = fmt.Sprintf("node-%d:7400", n.id)
 			continue
 		}
-		// All stay taken until each has one, so that no two are the same.
+		// Keep all listeners open until the end, so that the ports are distinct.
 		listener, err := net.Listen("tcp", "127.0.0.1:0")
 		if err != nil {
-			c.t.Fatalf("locktest: a port for node %d: %v", n.number, err)
+			c.t.Fatalf("locktest: allocate port for node %d: %v", n.id, err)
 		}
 		defer listener.Close()
 		c.addresses[id] = listener.Addr().String()
 	}
 }
 
-// portTries is how often a cluster WithTCP is opened: another process may
-// take a port that was free a moment ago.
-const portTries = 5
+// maxListenAttempts bounds the retries when another process takes a TCP port
+// before the node listens on it.
+const maxListenAttempts = 5
 
-// open opens all nodes and waits until they are ready, and until every group has the
-// newest rules, which it gets when all its nodes have met. A test would else depend
-// on how fast it is.
+// open starts all nodes and waits until they are ready. It also waits for the
+// groups to upgrade to the current state machine version, so that tests do not
+// race with the upgrade.
 func (c *Cluster) open() {
 	c.t.Helper()
 	for try := 1; ; try++ {
-		c.place()
+		c.assignAddresses()
 		err := c.startAll()
 		if err == nil {
 			break
 		}
-		if c.network != nil || !errors.Is(err, syscall.EADDRINUSE) || try == portTries {
+		if c.network != nil || !errors.Is(err, syscall.EADDRINUSE) || try == maxListenAttempts {
 			c.t.Fatalf("locktest: %v", err)
 		}
-		// Addresses are no part of what a directory remembers.
+		// Data directories do not store addresses, so the retry can reuse them.
 		if err := c.stopNodes(); err != nil {
 			c.t.Fatalf("locktest: %v", err)
 		}
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), maxReady)
+	ctx, cancel := context.WithTimeout(context.Background(), readyTimeout)
 	defer cancel()
 	if err := c.WaitReady(ctx); err != nil {
-		c.t.Fatalf("locktest: the cluster is not ready: %v", err)
+		c.t.Fatalf("locktest: cluster not ready: %v", err)
 	}
-	if err := c.Await(ctx, "the groups to have the newest rules", c.upgraded); err != nil {
+	if err := c.Await(ctx, "the state machine upgrade", c.upgraded); err != nil {
 		c.t.Fatal(err)
 	}
 }
 
-// upgraded reports whether every node knows every group to have the newest rules.
+// upgraded reports whether all replicas run the current state machine version.
 func (c *Cluster) upgraded() bool {
 	for _, n := range c.nodes {
 		for _, g := range n.Coordinator().Status().Groups {
@@ -145,23 +143,22 @@ func (c *Cluster) upgraded() bool {
 func (c *Cluster) startAll() error {
 	for _, n := range c.nodes {
 		if err := n.start(); err != nil {
-			return fmt.Errorf("open node %d: %w", n.number, err)
+			return fmt.Errorf("open node %d: %w", n.id, err)
 		}
 	}
 	return nil
 }
 
-// cleanUp ends what is left of the cluster when the test has ended.
-func (c *Cluster) cleanUp(kept *keptLog) {
+func (c *Cluster) cleanUp(logs *logTail) {
 	if err := c.stopAll(); err != nil {
 		c.t.Errorf("locktest: %v", err)
-	} else if left := c.leaks.wait(maxStop); left != "" {
-		c.t.Errorf("locktest: goroutines of the cluster go on:\n%s", left)
+	} else if left := c.leaks.wait(stopTimeout); left != "" {
+		c.t.Errorf("locktest: leaked goroutines:\n%s", left)
 	}
 	if c.t.Failed() {
-		c.t.Logf("locktest: seed of the network's faults: %d; WithSeed(%d) draws the same again", c.opts.seed, c.opts.seed)
-		if text := kept.String(); text != "" {
-			c.t.Logf("locktest: what the nodes logged:\n%s", text)
+		c.t.Logf("locktest: replay network faults with WithSeed(%d)", c.opts.seed)
+		if text := logs.String(); text != "" {
+			c.t.Logf("locktest: node logs:\n%s", text)
 		}
 	}
 }
@@ -171,78 +168,178 @@ func (c *Cluster) stopAll() error {
 	if c.network == nil {
 		return c.stopNodes()
 	}
-	// A node that is cut off would first wait for what can't come.
+	// Heal first, so that no node waits for an unreachable peer.
 	c.network.HealAll()
 	return errors.Join(c.stopNodes(), c.network.Close())
 }
 
-// stopNodes kills the nodes that run, at the same time: none of them is needed
-// by another one any longer.
+// stopNodes kills all running nodes concurrently.
 func (c *Cluster) stopNodes() error {
 	errs := make([]error, len(c.nodes))
 	var stopping sync.WaitGroup
 	for i, n := range c.nodes {
-		stopping.Add(1)
-		go func() {
-			defer stopping.Done()
-			errs[i] = n.stop((*running).kill)
-		}()
+		stopping.Go(func() { errs[i] = n.stop((*instance).kill) })
 	}
 	stopping.Wait()
 	return errors.Join(errs...)
 }
 
-// Node returns node i, from 1. It fails the test if there is no such node.
+// Node returns the node with ID i. IDs start at 1. It fails the test if there is
+// no such node.
 func (c *Cluster) Node(i int) *Node {
 	c.t.Helper()
 	if i < 1 || i > len(c.nodes) {
-		c.t.Fatalf("locktest: node %d of a cluster of %d", i, len(c.nodes))
+		c.t.Fatalf("locktest: no node %d in a cluster of %d", i, len(c.nodes))
 	}
 	return c.nodes[i-1]
 }
 
-// Nodes returns all nodes, in the order of their numbers.
+// Nodes returns all nodes, ordered by ID.
 func (c *Cluster) Nodes() []*Node { return append([]*Node(nil), c.nodes...) }
 
-// WaitReady waits until all nodes that run are ready, or ctx ends; see
-// coordinator.WaitReady. It returns what the nodes say that are not.
+// WaitReady calls [coordinator.Coordinator.WaitReady] on all running nodes
+// concurrently and returns their joined errors.
 func (c *Cluster) WaitReady(ctx context.Context) error {
 	running := c.running()
 	errs := make([]error, len(running))
 	var waiting sync.WaitGroup
 	for i, r := range running {
-		waiting.Add(1)
-		go func() {
-			defer waiting.Done()
+		waiting.Go(func() {
 			if err := r.coordinator.WaitReady(ctx); err != nil {
-				errs[i] = fmt.Errorf("node %d: %w", r.number, err)
+				errs[i] = fmt.Errorf("node %d: %w", r.id, err)
 			}
-		}()
+		})
 	}
 	waiting.Wait()
 	return errors.Join(errs...)
 }
 
-// running returns the nodes that run, in the order of their numbers.
-func (c *Cluster) running() []*running {
-	var all []*running
+// running returns the running nodes, ordered by ID.
+func (c *Cluster) running() []*instance {
+	var all []*instance
 	for _, n := range c.nodes {
-		if r := n.runs(); r != nil {
+		if r := n.current(); r != nil {
 			all = append(all, r)
 		}
 	}
 	return all
 }
 
-// String shows the cluster in one line.
+// String lists each node as running or stopped.
 func (c *Cluster) String() string {
 	parts := make([]string, len(c.nodes))
 	for i, n := range c.nodes {
 		state := "stopped"
-		if n.runs() != nil {
-			state = "runs"
+		if n.current() != nil {
+			state = "running"
 		}
-		parts[i] = fmt.Sprintf("node %d %s", n.number, state)
+		parts[i] = fmt.Sprintf("node %d %s", n.id, state)
 	}
 	return strings.Join(parts, ", ")
+}
+
+// ElectionTimeout is the default Config.ElectionTimeout of a multi-node cluster.
+// It balances test speed against spurious elections on a busy machine. A single
+// node uses [coordinator.DefaultSingleNodeElectionTimeout].
+const ElectionTimeout = 400 * time.Millisecond
+
+// TTL is the default Config.TTL. MinTTL is the shortest TTL allowed with the
+// default ElectionTimeout.
+const (
+	TTL    = 10 * ElectionTimeout
+	MinTTL = 4 * ElectionTimeout
+)
+
+// Groups is the default Config.Groups.
+const Groups = 3
+
+// Option configures a Cluster.
+type Option func(*options)
+
+type options struct {
+	tcp             bool
+	seed            int64
+	configure       []func(node int, cfg *coordinator.Config)
+	snapshotEntries uint64
+	placement       bool
+	logger          *slog.Logger
+}
+
+// WithTCP connects the nodes over TCP on 127.0.0.1 instead of in memory. The
+// network fault methods and Traffic then fail the test.
+func WithTCP() Option { return func(o *options) { o.tcp = true } }
+
+// WithSeed seeds the random choices of Delay, Drop and Duplicate. By default the
+// seed comes from the current time. It is logged if the test fails.
+func WithSeed(seed int64) Option { return func(o *options) { o.seed = seed } }
+
+// WithConfig calls change before every start of a node. Multiple WithConfig
+// options are applied in order.
+//
+// The Config arrives with this package's ElectionTimeout, TTL and Groups. Dir,
+// Cluster, NodeID, Peers, TLS and Logger are also set and rarely need to change.
+func WithConfig(change func(node int, cfg *coordinator.Config)) Option {
+	return func(o *options) { o.configure = append(o.configure, change) }
+}
+
+// WithSnapshotEntries makes each group take a snapshot every n log entries, so
+// that a lagging node must catch up from a snapshot. The default is the
+// production interval, which few tests reach.
+func WithSnapshotEntries(n uint64) Option { return func(o *options) { o.snapshotEntries = n } }
+
+// WithPlacement enables leader placement, which moves a group's leadership to the
+// node that uses it most, as in production. By default, leadership changes only
+// on MoveLeader or when the leader stops or becomes unreachable.
+func WithPlacement() Option { return func(o *options) { o.placement = true } }
+
+// WithLogger sets Config.Logger for all nodes. By default, the most recent
+// records at level Info and above are buffered and printed if the test fails.
+func WithLogger(l *slog.Logger) Option { return func(o *options) { o.logger = l } }
+
+// notifier wakes Await calls when a replica changes.
+type notifier struct {
+	mu      sync.Mutex
+	changed chan struct{} // closed and replaced on each change
+}
+
+func newNotifier() *notifier { return &notifier{changed: make(chan struct{})} }
+
+// notify wakes all waiters without blocking.
+func (n *notifier) notify() {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	close(n.changed)
+	n.changed = make(chan struct{})
+}
+
+// next returns a channel that is closed on the next change.
+func (n *notifier) next() <-chan struct{} {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.changed
+}
+
+// pollInterval covers conditions that do not depend on a replica change.
+const pollInterval = 20 * time.Millisecond
+
+// Await blocks until cond returns true. If ctx is done first, it returns an error
+// that wraps ctx.Err() and includes description.
+//
+// Await calls cond immediately, every 20 ms, and whenever a replica applies an
+// entry, installs a snapshot or sees a leader change. cond should return quickly.
+func (c *Cluster) Await(ctx context.Context, description string, cond func() bool) error {
+	ticker := time.NewTicker(pollInterval)
+	defer ticker.Stop()
+	for {
+		changed := c.notifier.next()
+		if cond() {
+			return nil
+		}
+		select {
+		case <-changed:
+		case <-ticker.C:
+		case <-ctx.Done():
+			return fmt.Errorf("locktest: waiting for %s (%v): %w", description, c, ctx.Err())
+		}
+	}
 }

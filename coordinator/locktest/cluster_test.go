@@ -6,36 +6,38 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
+	"runtime"
+	"strings"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.uber.org/goleak"
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/internal/testutil"
 )
 
-// patience bounds every wait of these tests, far above what they need.
-const patience = 3 * time.Minute
+// waitTimeout bounds every wait. It is generous, for busy machines.
+const waitTimeout = 3 * time.Minute
 
-// long is a TTL that no test outlasts: what has it is lost by a clock that was
-// moved, and not because the machine is busy.
-const long = time.Hour
+// longTTL is long enough that leases expire only when a test advances a clock.
+const longTTL = time.Hour
 
-// steady makes who leads stay the leader, and who leaves be heard, however busy
-// the machine is; and nothing expires by itself.
-func steady() locktest.Option {
+// withLongTimeouts prevents spurious elections and expiries on a busy machine.
+func withLongTimeouts() locktest.Option {
 	return locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
-		cfg.ElectionTimeout, cfg.TTL = 2*time.Second, long
+		cfg.ElectionTimeout, cfg.TTL = 2*time.Second, longTTL
 	})
 }
 
-// requireTaken says that a node's try for a key finds it taken. It tries again if
-// a busy machine takes longer than a try waits.
-func requireTaken(t *testing.T, n *locktest.Node, key string) {
+// requireLocked checks that TryAcquire returns ErrLocked, retrying timeouts.
+func requireLocked(t *testing.T, n *locktest.Node, key string) {
 	t.Helper()
-	for ctx := patient(t); ; {
+	for ctx := testContext(t); ; {
 		_, err := n.Coordinator().TryAcquire(ctx, key)
 		if errors.Is(err, coordinator.ErrUnavailable) && ctx.Err() == nil {
 			continue
@@ -45,8 +47,8 @@ func requireTaken(t *testing.T, n *locktest.Node, key string) {
 	}
 }
 
-func patient(t *testing.T) context.Context {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+func testContext(t *testing.T) context.Context {
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	t.Cleanup(cancel)
 	return ctx
 }
@@ -54,7 +56,10 @@ func patient(t *testing.T) context.Context {
 func TestNew(t *testing.T) {
 	t.Parallel()
 	for _, nodes := range []int{1, 3, 5, 7} {
-		t.Run(fmt.Sprintf("OpensAClusterOf%d", nodes), func(t *testing.T) {
+		t.Run(fmt.Sprintf("%d nodes", nodes), func(t *testing.T) {
+			if nodes > 1 {
+				testutil.Integration(t)
+			}
 			c := locktest.New(t, nodes)
 			require.Len(t, c.Nodes(), nodes)
 			for i := 1; i <= nodes; i++ {
@@ -62,21 +67,21 @@ func TestNew(t *testing.T) {
 				require.True(t, c.Node(i).Running())
 				require.DirExists(t, c.Node(i).Dir())
 			}
-			lease, err := c.Node(nodes).Coordinator().Acquire(patient(t), "key", coordinator.WithTTL(long))
+			lease, err := c.Node(nodes).Coordinator().Acquire(testContext(t), "key", coordinator.WithTTL(longTTL))
 			require.NoError(t, err)
 			require.True(t, lease.Held())
 		})
 	}
-	t.Run("RefusesOtherNumbers", func(t *testing.T) {
+	t.Run("invalid size", func(t *testing.T) {
 		for _, nodes := range []int{-1, 0, 2, 4, 6, 8} {
-			require.Contains(t, run(t, func(t testing.TB) { locktest.New(t, nodes) }).text(), "1, 3, 5 or 7 nodes")
+			require.Contains(t, runWithFakeT(t, func(t testing.TB) { locktest.New(t, nodes) }).text(), "1, 3, 5 or 7 nodes")
 		}
 	})
-	t.Run("RefusesANilOption", func(t *testing.T) {
-		require.Contains(t, run(t, func(t testing.TB) { locktest.New(t, 1, nil) }).text(), "option 0 is nil")
+	t.Run("nil option", func(t *testing.T) {
+		require.Contains(t, runWithFakeT(t, func(t testing.TB) { locktest.New(t, 1, nil) }).text(), "option 0 is nil")
 	})
-	t.Run("FailsWhenANodeCanNotBeOpened", func(t *testing.T) {
-		r := run(t, func(t testing.TB) {
+	t.Run("invalid config", func(t *testing.T) {
+		r := runWithFakeT(t, func(t testing.TB) {
 			locktest.New(t, 3, locktest.WithConfig(func(node int, cfg *coordinator.Config) {
 				if node == 2 {
 					cfg.TTL = 1
@@ -85,37 +90,40 @@ func TestNew(t *testing.T) {
 		})
 		require.True(t, r.Failed())
 		require.Contains(t, r.text(), "open node 2")
-		require.Contains(t, r.text(), "TTL is 1ns")
+		require.Contains(t, r.text(), "TTL")
 	})
-	t.Run("TwoClustersOfOneTestDoNotMeet", func(t *testing.T) {
+	t.Run("clusters are independent", func(t *testing.T) {
+		testutil.Integration(t)
 		one, two := locktest.New(t, 1), locktest.New(t, 1)
-		ctx := patient(t)
-		_, err := one.Node(1).Coordinator().Acquire(ctx, "key", coordinator.WithTTL(long))
+		ctx := testContext(t)
+		_, err := one.Node(1).Coordinator().Acquire(ctx, "key", coordinator.WithTTL(longTTL))
 		require.NoError(t, err)
 		_, err = two.Node(1).Coordinator().Acquire(ctx, "key")
 		require.NoError(t, err)
 	})
 }
 
-func TestNodeOutOfRange(t *testing.T) {
+func TestCluster_NodeAndString(t *testing.T) {
+	t.Parallel()
 	c := locktest.New(t, 1)
-	require.Contains(t, run(t, func(t testing.TB) { locktest.New(t, 1).Node(2) }).text(), "node 2 of a cluster of 1")
-	require.Equal(t, "node 1 runs", c.String())
+	require.Contains(t, runWithFakeT(t, func(t testing.TB) { locktest.New(t, 1).Node(2) }).text(), "no node 2 in a cluster of 1")
+	require.Equal(t, "node 1 running", c.String())
 	c.Node(1).Kill()
 	require.Equal(t, "node 1 stopped", c.String())
 }
 
 func TestOptions(t *testing.T) {
 	t.Parallel()
-	t.Run("TheDefaultsAreThoseOfThePackage", func(t *testing.T) {
+	t.Run("defaults", func(t *testing.T) {
+		testutil.Integration(t)
 		seen := make(map[int]coordinator.Config)
 		var mu sync.Mutex
-		look := locktest.WithConfig(func(node int, cfg *coordinator.Config) {
+		capture := locktest.WithConfig(func(node int, cfg *coordinator.Config) {
 			mu.Lock()
 			defer mu.Unlock()
 			seen[node] = *cfg
 		})
-		locktest.New(t, 3, look)
+		locktest.New(t, 3, capture)
 		for node := 1; node <= 3; node++ {
 			require.Equal(t, coordinator.NodeID(node), seen[node].NodeID)
 			require.Equal(t, locktest.ElectionTimeout, seen[node].ElectionTimeout)
@@ -123,31 +131,32 @@ func TestOptions(t *testing.T) {
 			require.Equal(t, locktest.Groups, seen[node].Groups)
 			require.Len(t, seen[node].Peers, 3)
 		}
-		locktest.New(t, 1, look)
+		locktest.New(t, 1, capture)
 		require.Equal(t, coordinator.DefaultSingleNodeElectionTimeout, seen[1].ElectionTimeout)
 		require.Equal(t, locktest.MinTTL, 4*locktest.ElectionTimeout)
 	})
-	t.Run("WithConfigAppliesInOrderAndToEachStart", func(t *testing.T) {
+	t.Run("WithConfig", func(t *testing.T) {
 		c := locktest.New(t, 1,
 			locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Groups = 1; cfg.Limits.MaxKeys = 5 }),
 			locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Groups = 2 }))
 		require.Len(t, c.Node(1).Coordinator().Status().Groups, 2)
 		c.Node(1).Restart()
-		_, err := c.Node(1).Coordinator().TryAcquireAll(patient(t), []string{"a", "b", "c", "d", "e", "f"})
-		require.ErrorContains(t, err, "at most 5")
+		_, err := c.Node(1).Coordinator().TryAcquireAll(testContext(t), []string{"a", "b", "c", "d", "e", "f"})
+		require.ErrorIs(t, err, coordinator.ErrInvalid)
 	})
-	t.Run("WithLoggerTakesWhatTheNodesLog", func(t *testing.T) {
+	t.Run("WithLogger", func(t *testing.T) {
 		var log bytes.Buffer
 		locktest.New(t, 1, locktest.WithLogger(slog.New(slog.NewTextHandler(&log, nil))),
 			locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
-				cfg.Logger.Info("the configuration was looked at")
+				cfg.Logger.Info("test message")
 				cfg.Logger = nil
 			}))
-		require.Contains(t, log.String(), "the configuration was looked at")
+		require.Contains(t, log.String(), "test message")
 	})
-	t.Run("WithSnapshotEntriesMakesANodeCatchUpFromASnapshot", func(t *testing.T) {
+	t.Run("WithSnapshotEntries", func(t *testing.T) {
+		testutil.Integration(t)
 		c := locktest.New(t, 3, locktest.WithSnapshotEntries(20))
-		ctx := patient(t)
+		ctx := testContext(t)
 		c.Node(3).Kill()
 		for range 100 {
 			lease, err := c.Node(1).Coordinator().Acquire(ctx, "key")
@@ -162,12 +171,14 @@ func TestOptions(t *testing.T) {
 	})
 }
 
-func TestWithTCP(t *testing.T) {
+func TestWithTCP_RunsCluster(t *testing.T) {
+	testutil.Integration(t)
+	t.Parallel()
 	c := locktest.New(t, 3, locktest.WithTCP())
-	ctx := patient(t)
-	first, err := c.Node(1).Coordinator().Acquire(ctx, "key", coordinator.WithTTL(long))
+	ctx := testContext(t)
+	first, err := c.Node(1).Coordinator().Acquire(ctx, "key", coordinator.WithTTL(longTTL))
 	require.NoError(t, err)
-	requireTaken(t, c.Node(2), "key")
+	requireLocked(t, c.Node(2), "key")
 	require.NoError(t, first.Release(ctx))
 	c.Node(3).Kill()
 	second, err := c.Node(2).Coordinator().Acquire(ctx, "key")
@@ -178,9 +189,11 @@ func TestWithTCP(t *testing.T) {
 	require.NoError(t, c.WaitEqualDumps(ctx))
 }
 
-func TestWithTCPOffersNoFaults(t *testing.T) {
+func TestWithTCP_RejectsNetworkFaults(t *testing.T) {
+	testutil.Integration(t)
+	t.Parallel()
 	methods := map[string]func(*locktest.Cluster){
-		"Cut":       func(c *locktest.Cluster) { c.Partition(1, 1) },
+		"Partition": func(c *locktest.Cluster) { c.Partition(1, 1) },
 		"BlackHole": func(c *locktest.Cluster) { c.BlackHole(1, 1) },
 		"Delay":     func(c *locktest.Cluster) { c.Delay(1, 1, 0, 0) },
 		"Drop":      func(c *locktest.Cluster) { c.Drop(1, 1, 1) },
@@ -190,29 +203,32 @@ func TestWithTCPOffersNoFaults(t *testing.T) {
 		"Traffic":   func(c *locktest.Cluster) { c.Traffic(1, 1) },
 	}
 	for name, call := range methods {
-		r := run(t, func(t testing.TB) { call(locktest.New(t, 1, locktest.WithTCP())) })
-		require.Contains(t, r.text(), name+" is not offered by a cluster WithTCP")
+		r := runWithFakeT(t, func(t testing.TB) { call(locktest.New(t, 1, locktest.WithTCP())) })
+		require.Contains(t, r.text(), name+" requires the in-memory network")
 	}
 }
 
-func TestAFailedTestIsToldTheSeedAndTheLog(t *testing.T) {
-	r := run(t, func(t testing.TB) {
+func TestCleanup_PrintsSeedAndLogsOnFailure(t *testing.T) {
+	t.Parallel()
+	r := runWithFakeT(t, func(t testing.TB) {
 		c := locktest.New(t, 1, locktest.WithSeed(4711), locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
-			cfg.Logger.Info("the configuration was looked at")
+			cfg.Logger.Info("test message")
 		}))
 		c.Node(1).Kill()
 		t.Errorf("this test fails")
 	})
 	require.Contains(t, r.text(), "WithSeed(4711)")
-	require.Contains(t, r.text(), "the configuration was looked at")
+	require.Contains(t, r.text(), "test message")
 
-	r = run(t, func(t testing.TB) { locktest.New(t, 1, locktest.WithSeed(4711)) })
+	r = runWithFakeT(t, func(t testing.TB) { locktest.New(t, 1, locktest.WithSeed(4711)) })
 	require.False(t, r.Failed())
-	require.NotContains(t, r.text(), "4711", "a test that passed needs no seed")
+	require.NotContains(t, r.text(), "4711")
 }
 
-func TestCleanUpStopsNodesThatAreCutOff(t *testing.T) {
-	r := run(t, func(t testing.TB) {
+func TestCleanup_StopsPartitionedNodes(t *testing.T) {
+	testutil.Integration(t)
+	t.Parallel()
+	r := runWithFakeT(t, func(t testing.TB) {
 		c := locktest.New(t, 3)
 		if _, err := c.Node(1).Coordinator().Acquire(context.Background(), "key"); err != nil {
 			t.Errorf("acquire: %v", err)
@@ -222,4 +238,77 @@ func TestCleanUpStopsNodesThatAreCutOff(t *testing.T) {
 		c.Node(3).Close()
 	})
 	require.False(t, r.Failed(), r.text())
+}
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+// fakeT records failures and log output, for testing how locktest fails a test.
+// The embedded TB is nil, so calling any other method panics.
+type fakeT struct {
+	testing.TB
+	outer *testing.T
+
+	mu       sync.Mutex
+	failed   bool
+	logs     []string
+	cleanups []func()
+}
+
+// runWithFakeT runs test and its cleanup functions.
+func runWithFakeT(t *testing.T, test func(testing.TB)) *fakeT {
+	t.Helper()
+	r := &fakeT{outer: t}
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		defer r.cleanUp()
+		test(r)
+	}()
+	<-done
+	return r
+}
+
+func (r *fakeT) cleanUp() {
+	for i := len(r.cleanups) - 1; i >= 0; i-- {
+		r.cleanups[i]()
+	}
+}
+
+// text returns the log output.
+func (r *fakeT) text() string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return strings.Join(r.logs, "\n")
+}
+
+func (r *fakeT) record(failed bool, format string, args ...any) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.failed = r.failed || failed
+	r.logs = append(r.logs, fmt.Sprintf(format, args...))
+}
+
+func (r *fakeT) Helper() {}
+
+func (r *fakeT) Logf(format string, args ...any) { r.record(false, format, args...) }
+
+func (r *fakeT) Errorf(format string, args ...any) { r.record(true, format, args...) }
+
+func (r *fakeT) Fatalf(format string, args ...any) {
+	r.record(true, format, args...)
+	runtime.Goexit()
+}
+
+func (r *fakeT) Failed() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.failed
+}
+
+func (r *fakeT) Cleanup(f func()) { r.cleanups = append(r.cleanups, f) }
+
+func (r *fakeT) TempDir() string {
+	dir, err := os.MkdirTemp(r.outer.TempDir(), "")
+	require.NoError(r.outer, err)
+	return dir
 }

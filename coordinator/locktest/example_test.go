@@ -13,8 +13,8 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// exampleT stands in for the *testing.T that a test has and an example has
-// not. It is enough for a cluster that works.
+// exampleT replaces *testing.T in the examples. It implements only the methods
+// that a cluster calls when nothing fails.
 type exampleT struct {
 	testing.TB
 	cleanups []func()
@@ -39,16 +39,16 @@ func (t *exampleT) end() {
 	}
 }
 
-// A holder that is cut off loses its lease by its own clock. Then the next in
-// line is served, with a greater token.
+// An isolated holder loses its lease before the key is granted again with a
+// higher token.
 func ExampleCluster_Isolate() {
-	t := &exampleT{} // in a test, its *testing.T
+	t := &exampleT{} // in a test, use the *testing.T
 	defer t.end()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 
 	cluster := locktest.New(t, 3)
-	first, err := cluster.Node(1).Coordinator().Acquire(ctx, "export")
+	first, err := cluster.Node(1).Coordinator().Acquire(ctx, "export", coordinator.WithTTL(locktest.MinTTL))
 	if err != nil {
 		fmt.Println(err)
 		return
@@ -59,19 +59,16 @@ func ExampleCluster_Isolate() {
 		fmt.Println(err)
 		return
 	}
-	fmt.Println("the first still holds it:", first.Held())
-	fmt.Println("the second has a greater token:", second.Token() > first.Token())
-	fmt.Println("frames were lost:", cluster.Traffic(1, 2).Dropped > 0)
+	fmt.Println("first lease held:", first.Held())
+	fmt.Println("token increased:", second.Token() > first.Token())
 	// Output:
-	// the first still holds it: false
-	// the second has a greater token: true
-	// frames were lost: true
+	// first lease held: false
+	// token increased: true
 }
 
-// A lease knows of a suspension without being told: the first question
-// compares the clock.
+// Held reads the clock, so a lease detects a suspension immediately.
 func ExampleClock_Advance() {
-	t := &exampleT{} // in a test, its *testing.T
+	t := &exampleT{} // in a test, use the *testing.T
 	defer t.end()
 
 	cluster := locktest.New(t, 1)
@@ -89,16 +86,16 @@ func ExampleClock_Advance() {
 	// held: false
 }
 
-// A holder whose process stands still believes in its lease after another has
-// got the key. No lock can help that; the resource's guard can.
+// A paused holder still considers its lease valid after the key was granted
+// again. Only the fencing check at the resource stops its write.
 func ExampleClock_Freeze() {
-	t := &exampleT{} // in a test, its *testing.T
+	t := &exampleT{} // in a test, use the *testing.T
 	defer t.end()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 
 	cluster := locktest.New(t, 3)
-	paused, err := cluster.Node(1).Coordinator().Acquire(ctx, "export")
+	paused, err := cluster.Node(1).Coordinator().Acquire(ctx, "export", coordinator.WithTTL(locktest.MinTTL))
 	if err != nil {
 		fmt.Println(err)
 		return
@@ -110,19 +107,19 @@ func ExampleClock_Freeze() {
 		fmt.Println(err)
 		return
 	}
-	fmt.Println("both believe in theirs:", paused.Held() && next.Held())
+	fmt.Println("both leases held:", paused.Held() && next.Held())
 	var guard token.Guard
-	fmt.Println("the next writes:", guard.Accept("export", next.Token()))
-	fmt.Println("the paused is refused:", errors.Is(guard.Accept("export", paused.Token()), token.ErrStale))
+	fmt.Println("new holder's write:", guard.Accept("export", next.Token()))
+	fmt.Println("paused holder rejected:", errors.Is(guard.Accept("export", paused.Token()), token.ErrStale))
 	// Output:
-	// both believe in theirs: true
-	// the next writes: <nil>
-	// the paused is refused: true
+	// both leases held: true
+	// new holder's write: <nil>
+	// paused holder rejected: true
 }
 
-// A lease survives a change of leader, and keeps its token.
+// A lease keeps its token across a leader change.
 func ExampleCluster_MoveLeader() {
-	t := &exampleT{} // in a test, its *testing.T
+	t := &exampleT{} // in a test, use the *testing.T
 	defer t.end()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()

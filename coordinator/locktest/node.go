@@ -10,94 +10,94 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/diskspace"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/transport"
 )
 
-// Node is one node of a Cluster, running or not. All methods are safe for
+// Node is a running or stopped member of a Cluster. Its methods are safe for
 // concurrent use.
 type Node struct {
-	cluster *Cluster
-	number  int
-	dir     string
-	clock   *Clock
-	free    atomic.Pointer[uint64] // of the disk; nil: what the disk says
+	cluster  *Cluster
+	id       int
+	dir      string
+	clock    *Clock
+	diskFree atomic.Pointer[uint64] // set by SetDiskFree
 
-	// turn is held while the node is started or stopped.
-	turn sync.Mutex
+	// lifecycleMu serializes start and stop.
+	lifecycleMu sync.Mutex
 
-	mu      sync.Mutex
-	run     *running // nil: stopped
-	last    *coordinator.Coordinator
-	address string                      // of the last start, in the network
-	changes []func(*coordinator.Config) // of all restarts
-	before  Stats                       // counted by earlier starts
+	mu        sync.Mutex
+	instance  *instance // nil when stopped
+	last      *coordinator.Coordinator
+	address   string                      // of the latest instance
+	changes   []func(*coordinator.Config) // accumulated by Restart
+	pastStats Stats                       // totals of earlier instances
 }
 
-// running is one start of a node.
-type running struct {
-	number      int
+// instance is one incarnation of a node.
+type instance struct {
+	id          int
 	coordinator *coordinator.Coordinator
 	controls    hooks.Controls
 	groups      int
 }
 
-func (r *running) close() error { return r.coordinator.Close() }
+func (r *instance) close() error { return r.coordinator.Close() }
 
-func (r *running) kill() error { return r.controls.Kill() }
+func (r *instance) kill() error { return r.controls.Kill() }
 
-// ID returns the number of the node, which is its NodeID too.
-func (n *Node) ID() int { return n.number }
+// ID returns the node's Config.NodeID.
+func (n *Node) ID() int { return n.id }
 
-// Dir returns the node's data directory, which stays when the node stops.
+// Dir returns the node's data directory, which exists until the test ends.
 func (n *Node) Dir() string { return n.dir }
 
-// Clock returns the node's clock. It stays the same through restarts.
+// Clock returns the node's clock, which persists across restarts.
 func (n *Node) Clock() *Clock { return n.clock }
 
-// Coordinator returns the node's coordinator: that of the last start if the
-// node is stopped.
+// Coordinator returns the node's current coordinator. If the node is stopped, it
+// returns the closed one. Restart creates a new coordinator.
 func (n *Node) Coordinator() *coordinator.Coordinator {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.last
 }
 
-// Running reports whether the node runs.
-func (n *Node) Running() bool { return n.runs() != nil }
+// Running reports whether the node has not been stopped by Close or Kill.
+func (n *Node) Running() bool { return n.current() != nil }
 
-func (n *Node) runs() *running {
+func (n *Node) current() *instance {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.run
+	return n.instance
 }
 
-// Close stops the node in good order, as Coordinator.Close does, and marks the
-// test as failed if that returns an error. It waits until the node has
-// stopped. A node that is stopped stays so.
+// Close calls [coordinator.Coordinator.Close] and blocks until the node has
+// stopped. An error marks the test as failed. Closing a stopped node does
+// nothing.
 func (n *Node) Close() {
 	n.cluster.t.Helper()
-	if err := n.stop((*running).close); err != nil {
+	if err := n.stop((*instance).close); err != nil {
 		n.cluster.t.Errorf("locktest: %v", err)
 	}
 }
 
-// Kill stops the node as the death of its process does: its leases are lost
-// here at once, and no other node is told anything. Otherwise it is as Close.
-// What the node has written survives; a crash of its machine could lose some
-// of it.
+// Kill is like Close but simulates a process crash: the node's leases are lost
+// immediately, and its peers are not notified. Unlike in a power loss, everything
+// that the node has written survives.
 func (n *Node) Kill() {
 	n.cluster.t.Helper()
-	if err := n.stop((*running).kill); err != nil {
+	if err := n.stop((*instance).kill); err != nil {
 		n.cluster.t.Errorf("locktest: %v", err)
 	}
 }
 
-// Restart opens the node again on the same directory, as its next incarnation,
-// and closes it first if it runs. The changes apply to the configuration, from
-// now on: after those of WithConfig and of earlier restarts. It does not wait
-// until the node is ready. It fails the test at once if the node can't be
-// opened.
+// Restart closes the node if it is running and reopens it on the same directory.
+// It does not wait until the node is ready. It fails the test if Open fails.
+//
+// The changes apply to this and all later restarts, after those from WithConfig
+// and from earlier calls.
 func (n *Node) Restart(changes ...func(*coordinator.Config)) {
 	n.cluster.t.Helper()
 	n.Close()
@@ -105,19 +105,18 @@ func (n *Node) Restart(changes ...func(*coordinator.Config)) {
 	n.changes = append(n.changes, changes...)
 	n.mu.Unlock()
 	if err := n.start(); err != nil {
-		n.cluster.t.Fatalf("locktest: open node %d: %v", n.number, err)
+		n.cluster.t.Fatalf("locktest: open node %d: %v", n.id, err)
 	}
 }
 
-// start opens the node.
 func (n *Node) start() error {
-	n.turn.Lock()
-	defer n.turn.Unlock()
-	if n.runs() != nil {
-		return errors.New("it runs")
+	n.lifecycleMu.Lock()
+	defer n.lifecycleMu.Unlock()
+	if n.current() != nil {
+		return errors.New("already running")
 	}
 	cfg := n.config()
-	r := &running{number: n.number}
+	r := &instance{id: n.id}
 	var network func(transport.Endpoint) (transport.Network, error)
 	if n.cluster.network != nil {
 		network = n.cluster.network.Join
@@ -129,26 +128,26 @@ func (n *Node) start() error {
 		SnapshotEntries:  n.cluster.opts.snapshotEntries,
 		DisablePlacement: !n.cluster.opts.placement,
 		Gauge:            n.gauge,
-		OnChange:         n.cluster.news.tell,
+		OnChange:         n.cluster.notifier.notify,
 		OnOpen:           func(c hooks.Controls) { r.controls = c },
 	})
 	var err error
-	n.cluster.leaks.watch(func() { r.coordinator, err = coordinator.Open(ctx, cfg) })
+	n.cluster.leaks.track(func() { r.coordinator, err = coordinator.Open(ctx, cfg) })
 	if err != nil {
 		return err
 	}
 	r.groups = len(r.coordinator.Status().Groups)
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.run, n.last, n.address = r, r.coordinator, cfg.Peers[cfg.NodeID]
+	n.instance, n.last, n.address = r, r.coordinator, cfg.Peers[cfg.NodeID]
 	return nil
 }
 
-// config returns the configuration of the next start.
+// config returns the configuration for the next instance.
 func (n *Node) config() coordinator.Config {
 	c := n.cluster
 	cfg := coordinator.Config{
-		Dir: n.dir, Cluster: "locktest", NodeID: coordinator.NodeID(n.number), Peers: maps.Clone(c.addresses),
+		Dir: n.dir, Cluster: "locktest", NodeID: coordinator.NodeID(n.id), Peers: maps.Clone(c.addresses),
 		ElectionTimeout: ElectionTimeout, TTL: TTL, Groups: Groups, Logger: c.opts.logger, TLS: transport.Insecure,
 	}
 	switch {
@@ -158,7 +157,7 @@ func (n *Node) config() coordinator.Config {
 		cfg.Listen = cfg.Peers[cfg.NodeID]
 	}
 	for _, change := range c.opts.configure {
-		change(n.number, &cfg)
+		change(n.id, &cfg)
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -168,29 +167,99 @@ func (n *Node) config() coordinator.Config {
 	return cfg
 }
 
-// stop stops the node, if it runs, and waits until it has stopped.
-func (n *Node) stop(how func(*running) error) error {
-	n.turn.Lock()
-	defer n.turn.Unlock()
-	r := n.runs()
+// stop calls stopFn if the node is running, and waits for it to return.
+func (n *Node) stop(stopFn func(*instance) error) error {
+	n.lifecycleMu.Lock()
+	defer n.lifecycleMu.Unlock()
+	r := n.current()
 	if r == nil {
 		return nil
 	}
 	done := make(chan error, 1)
-	go func() { done <- how(r) }()
-	timer := time.NewTimer(maxStop)
+	go func() { done <- stopFn(r) }()
+	timer := time.NewTimer(stopTimeout)
 	defer timer.Stop()
 	select {
 	case err := <-done:
 		n.mu.Lock()
 		defer n.mu.Unlock()
-		n.run = nil
-		n.before = n.before.plus(r.faults())
+		n.instance = nil
+		n.pastStats = n.pastStats.plus(r.stats())
 		if err != nil {
-			return fmt.Errorf("node %d did not stop well: %w", n.number, err)
+			return fmt.Errorf("stop node %d: %w", n.id, err)
 		}
 		return nil
 	case <-timer.C:
-		return fmt.Errorf("node %d has not stopped within %v", n.number, maxStop)
+		return fmt.Errorf("node %d did not stop within %v", n.id, stopTimeout)
 	}
+}
+
+// SetDiskFree overrides the free disk space that the node sees. The override
+// persists across restarts.
+//
+// The node reports low disk space below [coordinator.MinFreeDiskBytes] and
+// recovers at [coordinator.ResumeFreeDiskBytes]. It polls several times per
+// second, so use [Cluster.Await] to wait for Status().DiskErr to change.
+func (n *Node) SetDiskFree(bytes uint64) { n.diskFree.Store(&bytes) }
+
+// gauge implements diskspace.Gauge.
+func (n *Node) gauge(dir string) (uint64, error) {
+	if free := n.diskFree.Load(); free != nil {
+		return *free, nil
+	}
+	return diskspace.Free(dir)
+}
+
+// Stats counts replica events. Tests use it to check that a fault had an effect.
+type Stats struct {
+	// LeaderChanges counts the changes of leader or term that replicas observed,
+	// including the loss of a leader. One election counts several times per node.
+	LeaderChanges uint64
+	// ExpiriesProposed counts the expiry commands that leaders proposed after a
+	// missed renewal or an exceeded max hold. It includes commands that had no
+	// effect because a renewal was applied first.
+	ExpiriesProposed uint64
+	// SweepsProposed counts the commands proposed to remove the requests of closed
+	// or superseded sessions.
+	SweepsProposed uint64
+	// SnapshotsInstalled counts the snapshots received from other nodes.
+	SnapshotsInstalled uint64
+	// SnapshotsCreated counts the snapshots started, including aborted ones.
+	SnapshotsCreated uint64
+}
+
+// Stats returns the totals for all nodes since New.
+func (c *Cluster) Stats() Stats {
+	var sum Stats
+	for _, n := range c.nodes {
+		sum = sum.plus(n.Stats())
+	}
+	return sum
+}
+
+// Stats returns the totals for the node's groups, across restarts.
+func (n *Node) Stats() Stats {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.instance == nil {
+		return n.pastStats
+	}
+	return n.pastStats.plus(n.instance.stats())
+}
+
+func (r *instance) stats() Stats {
+	var sum Stats
+	for group := 1; group <= r.groups; group++ {
+		sum = sum.plus(Stats(r.controls.Stats(group)))
+	}
+	return sum
+}
+
+func (s Stats) plus(more Stats) Stats {
+	s.LeaderChanges += more.LeaderChanges
+	s.ExpiriesProposed += more.ExpiriesProposed
+	s.SweepsProposed += more.SweepsProposed
+	s.SnapshotsInstalled += more.SnapshotsInstalled
+	s.SnapshotsCreated += more.SnapshotsCreated
+	return s
 }

@@ -7,32 +7,34 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/internal/testutil"
 )
 
-func TestKill(t *testing.T) {
+func TestNode_Kill(t *testing.T) {
+	testutil.Integration(t)
 	t.Parallel()
 	c := locktest.New(t, 3)
-	ctx := patient(t)
+	ctx := testContext(t)
 	require.NoError(t, c.MoveLeader(ctx, "key", 2))
 	killed := c.Node(1).Coordinator()
-	lease, err := killed.Acquire(ctx, "key", coordinator.WithTTL(long))
+	lease, err := killed.Acquire(ctx, "key", coordinator.WithTTL(longTTL))
 	require.NoError(t, err)
 
 	c.Node(1).Kill()
 	require.False(t, c.Node(1).Running())
 	require.ErrorIs(t, lease.Err(), coordinator.ErrLeaseLost)
 	require.ErrorIs(t, lease.Err(), coordinator.ErrClosed)
-	require.Same(t, killed, c.Node(1).Coordinator(), "the last one stays to be asked")
+	require.Same(t, killed, c.Node(1).Coordinator())
 	_, err = killed.Acquire(ctx, "other")
 	require.ErrorIs(t, err, coordinator.ErrClosed)
 	c.Node(1).Kill()
 
-	t.Run("NobodyIsTold", func(t *testing.T) {
-		requireTaken(t, c.Node(2), "key")
+	t.Run("peers are not notified", func(t *testing.T) {
+		requireLocked(t, c.Node(2), "key")
 	})
-	t.Run("TheKeyGoesOnWhenTheOthersHaveWaitedLongEnough", func(t *testing.T) {
-		c.Node(2).Clock().Advance(2 * long)
-		c.Node(3).Clock().Advance(2 * long)
+	t.Run("lease expires", func(t *testing.T) {
+		c.Node(2).Clock().Advance(2 * longTTL)
+		c.Node(3).Clock().Advance(2 * longTTL)
 		next, err := c.Node(2).Coordinator().Acquire(ctx, "key")
 		require.NoError(t, err)
 		require.Greater(t, next.Token(), lease.Token())
@@ -40,45 +42,46 @@ func TestKill(t *testing.T) {
 	})
 }
 
-func TestClose(t *testing.T) {
+func TestNode_Close(t *testing.T) {
+	testutil.Integration(t)
 	t.Parallel()
-	c := locktest.New(t, 3, steady())
-	ctx := patient(t)
+	c := locktest.New(t, 3, withLongTimeouts())
+	ctx := testContext(t)
 	_, err := c.Node(1).Coordinator().Acquire(ctx, "key")
 	require.NoError(t, err)
 	c.Node(1).Close()
 	_, err = c.Node(2).Coordinator().Acquire(ctx, "key")
-	require.NoError(t, err, "the others are told, and need not wait for an expiry")
+	require.NoError(t, err)
 	require.Zero(t, c.Stats().ExpiriesProposed)
 	c.Node(1).Close()
 }
 
-func TestRestart(t *testing.T) {
+func TestNode_Restart(t *testing.T) {
+	testutil.Integration(t)
 	t.Parallel()
-	c := locktest.New(t, 3)
-	ctx := patient(t)
-	node := c.Node(2)
+	ctx := testContext(t)
+	node := locktest.New(t, 1).Node(1)
 
-	t.Run("OpensAStoppedNodeAsItsNextIncarnation", func(t *testing.T) {
+	t.Run("stopped node", func(t *testing.T) {
 		node.Kill()
 		before := node.Coordinator().Status().Incarnation
 		node.Restart()
 		require.Equal(t, before+1, node.Coordinator().Status().Incarnation)
 		require.NoError(t, node.Coordinator().WaitReady(ctx))
 	})
-	t.Run("ClosesANodeThatRuns", func(t *testing.T) {
+	t.Run("running node", func(t *testing.T) {
 		running := node.Coordinator()
 		node.Restart()
 		_, err := running.Acquire(ctx, "key")
 		require.ErrorIs(t, err, coordinator.ErrClosed)
 	})
-	t.Run("ChangesStayForLaterRestarts", func(t *testing.T) {
+	t.Run("config changes persist", func(t *testing.T) {
 		node.Restart(func(cfg *coordinator.Config) { cfg.Limits.MaxKeys = 1 })
 		node.Restart()
 		_, err := node.Coordinator().AcquireAll(ctx, []string{"a", "b"})
 		require.ErrorIs(t, err, coordinator.ErrInvalid)
 	})
-	t.Run("CountsOfEarlierStartsStay", func(t *testing.T) {
+	t.Run("stats persist", func(t *testing.T) {
 		require.NoError(t, node.Coordinator().WaitReady(ctx))
 		before := node.Stats()
 		require.NotZero(t, before.LeaderChanges)
@@ -87,11 +90,31 @@ func TestRestart(t *testing.T) {
 		node.Restart()
 		require.GreaterOrEqual(t, node.Stats().LeaderChanges, before.LeaderChanges)
 	})
-	t.Run("FailsTheTestWhenTheNodeCanNotBeOpened", func(t *testing.T) {
-		r := run(t, func(t testing.TB) {
+	t.Run("invalid config", func(t *testing.T) {
+		r := runWithFakeT(t, func(t testing.TB) {
 			locktest.New(t, 1).Node(1).Restart(func(cfg *coordinator.Config) { cfg.Groups = 7 })
 		})
 		require.True(t, r.Failed())
 		require.Contains(t, r.text(), "open node 1")
 	})
+}
+
+func TestNode_SetDiskFree(t *testing.T) {
+	t.Parallel()
+	c := locktest.New(t, 1)
+	n := c.Node(1)
+	await := func(what string, free uint64, short bool) {
+		require.NoError(t, c.Await(testContext(t), what, func() bool {
+			s := n.Coordinator().Status()
+			return s.DiskFreeBytes == free && (s.DiskErr != nil) == short
+		}))
+	}
+	require.NotZero(t, n.Coordinator().Status().DiskFreeBytes)
+	n.SetDiskFree(coordinator.MinFreeDiskBytes - 1)
+	await("low disk space", coordinator.MinFreeDiskBytes-1, true)
+	n.SetDiskFree(coordinator.ResumeFreeDiskBytes)
+	await("recovery", coordinator.ResumeFreeDiskBytes, false)
+
+	n.Restart()
+	await("the override to apply after a restart", coordinator.ResumeFreeDiskBytes, false)
 }

@@ -1,6 +1,7 @@
 package history_test
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -13,107 +14,105 @@ import (
 
 const never = history.Never
 
-// The steps of the histories below.
-
-func granted(call, back history.Instant, client string, t token.Token, keys ...string) history.Record {
-	r := history.Record{Kind: history.Acquire, Outcome: history.OK, Client: client, Keys: keys, Call: call, Return: back}
+func granted(call, ret history.Instant, client string, t token.Token, keys ...string) history.Record {
+	r := history.Record{Kind: history.Acquire, Outcome: history.OK, Client: client, Keys: keys, Call: call, Return: ret}
 	for range keys {
 		r.Tokens = append(r.Tokens, t)
 	}
 	return r
 }
 
-func ended(call, back history.Instant, client string, t token.Token, key string) history.Record {
-	r := history.Record{Kind: history.End, Outcome: history.OK, Client: client, Keys: []string{key}, Tokens: []token.Token{t}, Call: call, Return: back}
-	if back == never {
+func ended(call, ret history.Instant, client string, t token.Token, key string) history.Record {
+	r := history.Record{Kind: history.End, Outcome: history.OK, Client: client, Keys: []string{key}, Tokens: []token.Token{t}, Call: call, Return: ret}
+	if ret == never {
 		r.Outcome = history.Unknown
 	}
 	return r
 }
 
-func busy(call, back history.Instant, keys ...string) history.Record {
-	return history.Record{Kind: history.Try, Outcome: history.Locked, Client: "t", Keys: keys, Call: call, Return: back}
+func locked(call, ret history.Instant, keys ...string) history.Record {
+	return history.Record{Kind: history.Try, Outcome: history.Locked, Client: "t", Keys: keys, Call: call, Return: ret}
 }
 
-func wrote(call, back history.Instant, o history.Outcome, t token.Token, value string) history.Record {
-	return history.Record{Kind: history.Write, Outcome: o, Client: "w", Resource: "r", Token: t, Value: value, Call: call, Return: back}
+func wrote(call, ret history.Instant, o history.Outcome, t token.Token, value string) history.Record {
+	return history.Record{Kind: history.Write, Outcome: o, Client: "w", Resource: "r", Token: t, Value: value, Call: call, Return: ret}
 }
 
-func read(call, back history.Instant, value string) history.Record {
-	return history.Record{Kind: history.Read, Outcome: history.OK, Client: "r", Resource: "r", Value: value, Call: call, Return: back}
+func read(call, ret history.Instant, value string) history.Record {
+	return history.Record{Kind: history.Read, Outcome: history.OK, Client: "r", Resource: "r", Value: value, Call: call, Return: ret}
 }
 
-func TestCheckFindsWhatIsBroken(t *testing.T) {
+func TestCheck_DetectsViolations(t *testing.T) {
 	for name, row := range map[string]struct {
 		records []history.Record
 		broken  bool
 	}{
-		"NothingHappened": {},
-		"OneAfterTheOther": {records: []history.Record{
+		"empty": {},
+		"sequential holders": {records: []history.Record{
 			granted(1, 2, "a", 1, "k"), ended(3, 4, "a", 1, "k"), granted(5, 6, "b", 2, "k"), ended(7, 8, "b", 2, "k"),
 		}},
-		"AWaiterIsGrantedWithinTheRelease": {records: []history.Record{
+		"grant during release": {records: []history.Record{
 			granted(1, 2, "a", 1, "k"), granted(1, 9, "b", 2, "k"), ended(5, 20, "a", 1, "k"), ended(30, 31, "b", 2, "k"),
 		}},
-		"TwoOwnersAtOnce": {broken: true, records: []history.Record{
+		"two holders": {broken: true, records: []history.Record{
 			granted(1, 2, "a", 1, "k"), granted(3, 4, "b", 2, "k"), ended(5, 6, "a", 1, "k"), ended(5, 6, "b", 2, "k"),
 		}},
-		"AHolderTrustsItsLeaseWhenTheNextWasGranted": {broken: true, records: []history.Record{
+		"held after the next grant": {broken: true, records: []history.Record{
 			granted(1, 2, "a", 1, "k"), granted(3, 4, "b", 2, "k"), ended(5, never, "a", 1, "k"), ended(6, never, "b", 2, "k"),
 		}},
-		"AHolderThatWasNotSeenAnyMoreMayHaveExpired": {records: []history.Record{
+		"expired holder": {records: []history.Record{
 			granted(1, 2, "a", 1, "k"), ended(3, never, "a", 1, "k"), granted(3, 9, "b", 2, "k"), ended(10, never, "b", 2, "k"),
 		}},
-		"AKeyThatNeverEndsIsNotGrantedAgain": {broken: true, records: []history.Record{
+		"grant without end": {broken: true, records: []history.Record{
 			granted(1, 2, "a", 1, "k"), granted(3, 4, "b", 2, "k"), ended(9, 9, "b", 2, "k"),
 		}},
-		"ATokenThatIsNotGreater": {broken: true, records: []history.Record{
+		"repeated token": {broken: true, records: []history.Record{
 			granted(1, 2, "a", 5, "k"), ended(3, 4, "a", 5, "k"), granted(5, 6, "b", 5, "k"), ended(7, 8, "b", 5, "k"),
 		}},
-		"ATokenThatIsLowerAfterOneThatEnded": {broken: true, records: []history.Record{
+		"decreasing token": {broken: true, records: []history.Record{
 			granted(1, 2, "a", 6, "k"), ended(3, 4, "a", 6, "k"), granted(5, 6, "b", 5, "k"), ended(7, 8, "b", 5, "k"),
 		}},
-		"TokensOfTwoKeysDoNotCompare": {records: []history.Record{
+		"tokens are per key": {records: []history.Record{
 			granted(1, 2, "a", 6, "k"), granted(3, 4, "a", 2, "l"), ended(5, 6, "a", 6, "k"), ended(5, 6, "a", 2, "l"),
 		}},
-		"ASetIsOwnedTogether": {records: []history.Record{
+		"set held together": {records: []history.Record{
 			granted(1, 2, "a", 1, "k"), granted(1, 6, "b", 2, "k", "l"), ended(3, 4, "a", 1, "k"),
 			ended(7, 8, "b", 2, "k"), ended(7, 8, "b", 2, "l"),
 		}},
-		"ASetOfWhichOneKeyWasNeverFree": {broken: true, records: []history.Record{
+		"set with a key that was never free": {broken: true, records: []history.Record{
 			granted(1, 2, "a", 1, "k"), granted(1, 6, "b", 2, "k", "l"), ended(9, 10, "a", 1, "k"),
 			ended(11, 12, "b", 2, "k"), ended(11, 12, "b", 2, "l"),
 		}},
-		"ASetWhoseKeysWereFreeAtDifferentTimes": {broken: true, records: []history.Record{
+		"set with keys free at different times": {broken: true, records: []history.Record{
 			granted(1, 2, "a", 1, "k"), ended(3, 4, "a", 1, "k"), // k is free between 4 and 7
 			granted(1, 2, "b", 1, "l"), ended(9, 10, "b", 1, "l"), // l is free from 9 on
 			granted(7, 8, "a", 3, "k"), ended(20, 21, "a", 3, "k"),
 			granted(1, 15, "c", 2, "k", "l"), ended(16, 17, "c", 2, "k"), ended(16, 17, "c", 2, "l"),
 		}},
-		"ABusyTryWhileTheKeyIsHeld": {records: []history.Record{granted(1, 2, "a", 1, "k"), busy(3, 4, "k"), ended(5, 6, "a", 1, "k")}},
-		"ABusyTryWhileARequestIsUnderWay": {records: []history.Record{
-			{Kind: history.Acquire, Outcome: history.Failed, Client: "a", Keys: []string{"k"}, Call: 1, Return: 2}, busy(30, 31, "j", "k"),
+		"locked by holder": {records: []history.Record{granted(1, 2, "a", 1, "k"), locked(3, 4, "k"), ended(5, 6, "a", 1, "k")}},
+		"locked by pending cancellation": {records: []history.Record{
+			{Kind: history.Acquire, Outcome: history.Failed, Client: "a", Keys: []string{"k"}, Call: 1, Return: 2}, locked(30, 31, "j", "k"),
 		}},
-		"ABusyTryForNoReason":         {broken: true, records: []history.Record{granted(1, 2, "a", 1, "k"), ended(3, 4, "a", 1, "k"), busy(5, 6, "k")}},
-		"ABusyTryForAnotherKey":       {broken: true, records: []history.Record{granted(1, 2, "a", 1, "l"), busy(3, 4, "k"), ended(5, 6, "a", 1, "l")}},
-		"ABusyTryIsNoReasonForItself": {broken: true, records: []history.Record{busy(1, 9, "k"), busy(2, 8, "k")}},
-		"ABusyTryWhileAnotherHadItForAMoment": {records: []history.Record{
-			granted(1, 2, "a", 1, "l"), busy(3, 8, "k", "l"), busy(4, 5, "k"), busy(10, 11, "k"), ended(20, 21, "a", 1, "l"),
+		"locked after release":      {broken: true, records: []history.Record{granted(1, 2, "a", 1, "k"), ended(3, 4, "a", 1, "k"), locked(5, 6, "k")}},
+		"locked by a different key": {broken: true, records: []history.Record{granted(1, 2, "a", 1, "l"), locked(3, 4, "k"), ended(5, 6, "a", 1, "l")}},
+		"locked by a failed try":    {broken: true, records: []history.Record{locked(1, 9, "k"), locked(2, 8, "k")}},
+		"locked by a partial multi-key try": {records: []history.Record{
+			granted(1, 2, "a", 1, "l"), locked(3, 8, "k", "l"), locked(4, 5, "k"), locked(10, 11, "k"), ended(20, 21, "a", 1, "l"),
 		}},
-		"ABusyTryOfSeveralKeysIsNoReasonForItself": {broken: true, records: []history.Record{busy(1, 9, "k", "l")}},
-		"WritesInTheOrderOfTokens":                 {records: []history.Record{wrote(1, 2, history.OK, 1, "x"), wrote(3, 4, history.OK, 2, "y"), read(5, 6, "y")}},
-		"AnEqualTokenWritesAgain":                  {records: []history.Record{wrote(1, 2, history.OK, 1, "x"), wrote(3, 4, history.OK, 1, "y"), read(5, 6, "y")}},
-		"AStaleWriteIsAccepted":                    {broken: true, records: []history.Record{wrote(1, 2, history.OK, 2, "x"), wrote(3, 4, history.OK, 1, "y")}},
-		"AWriteIsRefusedForNoReason":               {broken: true, records: []history.Record{wrote(1, 2, history.OK, 2, "x"), wrote(3, 4, history.Stale, 2, "y")}},
-		"AStaleWriteIsRefused":                     {records: []history.Record{wrote(1, 2, history.OK, 2, "x"), wrote(3, 4, history.Stale, 1, "y"), read(5, 6, "x")}},
-		"ARefusedWriteShows":                       {broken: true, records: []history.Record{wrote(1, 2, history.OK, 2, "x"), wrote(3, 4, history.Stale, 1, "y"), read(5, 6, "y")}},
-		"AnAcceptedWriteIsLost":                    {broken: true, records: []history.Record{wrote(1, 2, history.OK, 1, "x"), wrote(3, 4, history.OK, 2, "y"), read(5, 6, "x")}},
-		"AnUnknownWriteShowsLater":                 {records: []history.Record{wrote(1, never, history.Unknown, 1, "x"), read(2, 3, ""), read(4, 5, "x")}},
-		"AnUnknownWriteNeverShows":                 {records: []history.Record{wrote(1, never, history.Unknown, 1, "x"), wrote(2, 3, history.OK, 2, "y"), read(4, 5, "y")}},
-		"AnUnknownStaleWriteMustNotShow": {broken: true, records: []history.Record{
+		"multi-key try locked by itself": {broken: true, records: []history.Record{locked(1, 9, "k", "l")}},
+		"writes in token order":          {records: []history.Record{wrote(1, 2, history.OK, 1, "x"), wrote(3, 4, history.OK, 2, "y"), read(5, 6, "y")}},
+		"equal token accepted":           {records: []history.Record{wrote(1, 2, history.OK, 1, "x"), wrote(3, 4, history.OK, 1, "y"), read(5, 6, "y")}},
+		"stale write accepted":           {broken: true, records: []history.Record{wrote(1, 2, history.OK, 2, "x"), wrote(3, 4, history.OK, 1, "y")}},
+		"valid write rejected":           {broken: true, records: []history.Record{wrote(1, 2, history.OK, 2, "x"), wrote(3, 4, history.Stale, 2, "y")}},
+		"stale write rejected":           {records: []history.Record{wrote(1, 2, history.OK, 2, "x"), wrote(3, 4, history.Stale, 1, "y"), read(5, 6, "x")}},
+		"rejected write visible":         {broken: true, records: []history.Record{wrote(1, 2, history.OK, 2, "x"), wrote(3, 4, history.Stale, 1, "y"), read(5, 6, "y")}},
+		"accepted write lost":            {broken: true, records: []history.Record{wrote(1, 2, history.OK, 1, "x"), wrote(3, 4, history.OK, 2, "y"), read(5, 6, "x")}},
+		"unknown write visible later":    {records: []history.Record{wrote(1, never, history.Unknown, 1, "x"), read(2, 3, ""), read(4, 5, "x")}},
+		"unknown write never visible":    {records: []history.Record{wrote(1, never, history.Unknown, 1, "x"), wrote(2, 3, history.OK, 2, "y"), read(4, 5, "y")}},
+		"unknown stale write visible": {broken: true, records: []history.Record{
 			wrote(1, 2, history.OK, 2, "y"), wrote(3, never, history.Unknown, 1, "x"), read(4, 5, "y"), read(6, 7, "x"),
 		}},
-		"ReadsGoBack": {broken: true, records: []history.Record{
+		"non-monotonic reads": {broken: true, records: []history.Record{
 			wrote(1, 9, history.OK, 1, "x"), read(2, 3, "x"), read(4, 5, ""),
 		}},
 	} {
@@ -129,44 +128,136 @@ func TestCheckFindsWhatIsBroken(t *testing.T) {
 	}
 }
 
-func TestCheckRefusesRecordsOfNoRun(t *testing.T) {
-	for says, r := range map[string]history.Record{
-		"returned before it was called": granted(5, 4, "a", 1, "k"),
-		"no key":                        granted(1, 2, "a", 1),
-		"not one token a key":           {Kind: history.Acquire, Outcome: history.OK, Keys: []string{"k"}},
-		"an unknown outcome that ended": wrote(1, 2, history.Unknown, 1, "x"),
-		"an outcome that it can't have": {Kind: history.Acquire, Outcome: history.Locked, Keys: []string{"k"}},
-		"not one key with one token":    {Kind: history.End, Keys: []string{"k", "l"}},
-		"no resource":                   {Kind: history.Write, Outcome: history.OK, Token: 1},
-		"no token":                      {Kind: history.Write, Outcome: history.OK, Resource: "r"},
-		"no resource, or not done":      {Kind: history.Read, Resource: "r", Outcome: history.Unknown, Return: never},
-		"an unknown kind":               {Kind: "guess"},
+func TestCheck_RejectsInvalidRecords(t *testing.T) {
+	for want, r := range map[string]history.Record{
+		"Return precedes Call":  granted(5, 4, "a", 1, "k"),
+		"no key":                granted(1, 2, "a", 1),
+		"one token per key":     {Kind: history.Acquire, Outcome: history.OK, Keys: []string{"k"}},
+		"unknown outcome":       wrote(1, 2, history.Unknown, 1, "x"),
+		"invalid outcome":       {Kind: history.Acquire, Outcome: history.Locked, Keys: []string{"k"}},
+		"one key and one token": {Kind: history.End, Keys: []string{"k", "l"}},
+		"invalid resource":      {Kind: history.Write, Outcome: history.OK, Token: 1},
+		"token or outcome":      {Kind: history.Write, Outcome: history.OK, Resource: "r"},
+		"resource or outcome":   {Kind: history.Read, Resource: "r", Outcome: history.Unknown, Return: never},
+		"unknown kind":          {Kind: "guess"},
 	} {
 		err := history.Check([]history.Record{r}, time.Minute)
-		require.ErrorIs(t, err, history.ErrInvalid, says)
-		require.ErrorContains(t, err, says)
+		require.ErrorIs(t, err, history.ErrInvalid, want)
+		require.ErrorContains(t, err, want)
 	}
 	require.ErrorIs(t, history.Check(nil, 0), history.ErrInvalid)
 }
 
-// A search that can't end in time is no success.
-func TestCheckIsUndecidedWhenTimeIsUp(t *testing.T) {
+func TestCheck_UndecidedOnTimeout(t *testing.T) {
 	var records []history.Record
-	for i := range 400 { // all at once, and none of it fits the read
+	for i := range 400 { // concurrent writes, none of which matches the read
 		records = append(records, wrote(1, 1000, history.OK, 1, strings.Repeat("x", i)))
 	}
-	err := history.Check(append(records, read(1001, 1002, "no such")), time.Millisecond)
+	err := history.Check(append(records, read(1001, 1002, "never written")), time.Millisecond)
 	require.ErrorIs(t, err, history.ErrUndecided)
 	require.NotErrorIs(t, err, history.ErrViolation)
 	require.ErrorContains(t, err, `resource ["r"]`)
 	require.ErrorContains(t, err, "401 operations")
 }
 
-func TestVisualizeShowsThePart(t *testing.T) {
+func TestVisualize_ShowsOnePartition(t *testing.T) {
 	var page strings.Builder
 	records := []history.Record{granted(1, 2, "a", 1, "k"), ended(3, 4, "a", 1, "k"), wrote(1, 2, history.OK, 2, "x")}
 	require.NoError(t, history.Visualize(&page, records, "k", time.Minute))
-	require.True(t, strings.Contains(page.String(), "held by 1, last token 1"), "the state after the acquire")
-	require.False(t, strings.Contains(page.String(), "write"), "what is about other things is left out")
+	require.Contains(t, page.String(), "held by 1, last token 1")
+	require.NotContains(t, page.String(), "write")
 	require.ErrorIs(t, history.Visualize(&page, records, "other", time.Minute), history.ErrInvalid)
+}
+
+// at adds a large offset, to check that errors show relative times.
+func at(ms int) history.Instant {
+	return history.Instant(90*time.Hour + time.Duration(ms)*time.Millisecond)
+}
+
+func TestCheck_ErrorShowsOnlyNearbyOperations(t *testing.T) {
+	var records []history.Record
+	for i := range 300 {
+		n := token.Token(i + 1)
+		records = append(records,
+			granted(at(10*i), at(10*i+1), "a", n, "k"), ended(at(10*i+2), at(10*i+3), "a", n, "k"),
+			wrote(at(10*i), at(10*i+1), history.OK, n, "x"), read(at(10*i+2), at(10*i+3), "x"))
+	}
+	for i := range 7 { // requests that stay queued until the end
+		n := token.Token(1000 + i)
+		ret := 5000 + 10*i
+		records = append(records, granted(at(1000+i), at(ret), "waiter", n, "k"), ended(at(ret+1), at(ret+2), "waiter", n, "k"))
+	}
+	slices.Reverse(records)
+	require.NoError(t, history.Check(records, time.Minute))
+
+	for i, r := range records {
+		switch {
+		case r.Kind == history.End && r.Tokens[0] == 150:
+			records[i].Call, records[i].Return, records[i].Outcome = at(1502), never, history.Unknown
+		case r.Kind == history.Read && r.Call == at(1502):
+			records[i].Value = "y"
+		}
+	}
+	err := history.Check(records, time.Minute)
+	require.ErrorIs(t, err, history.ErrViolation)
+	require.Equal(t, `history: guarantee violated: resource ["r"]: linearized 301 of 600 operations, ending with
+  [1.452000, 1.453000] r: read "r" "x": done
+  [1.460000, 1.461000] w: write "r" 147 "x": done
+  [1.462000, 1.463000] r: read "r" "x": done
+  [1.470000, 1.471000] w: write "r" 148 "x": done
+  [1.472000, 1.473000] r: read "r" "x": done
+  [1.480000, 1.481000] w: write "r" 149 "x": done
+  [1.482000, 1.483000] r: read "r" "x": done
+  [1.490000, 1.491000] w: write "r" 150 "x": done
+  [1.492000, 1.493000] r: read "r" "x": done
+  [1.500000, 1.501000] w: write "r" 151 "x": done
+state: {value "x", highest token 151}
+cannot continue with:
+  [1.502000, 1.503000] r: read "r" "y": done
+use Visualize to see the full history
+history: guarantee violated: key ["k"]: linearized 299 of 614 operations, ending with
+  [1.442000, 1.443000] a: end ["k"] [145]: done
+  [1.450000, 1.451000] a: acquire ["k"] [146]: done
+  [1.452000, 1.453000] a: end ["k"] [146]: done
+  [1.460000, 1.461000] a: acquire ["k"] [147]: done
+  [1.462000, 1.463000] a: end ["k"] [147]: done
+  [1.470000, 1.471000] a: acquire ["k"] [148]: done
+  [1.472000, 1.473000] a: end ["k"] [148]: done
+  [1.480000, 1.481000] a: acquire ["k"] [149]: done
+  [1.482000, 1.483000] a: end ["k"] [149]: done
+  [1.490000, 1.491000] a: acquire ["k"] [150]: done
+state: "k" held by 150, last token 150
+cannot continue with:
+  [1.500000, 1.501000] a: acquire ["k"] [151]: done
+  [1.000000, 5.000000] waiter: acquire ["k"] [1000]: done
+  [1.001000, 5.010000] waiter: acquire ["k"] [1001]: done
+  [1.002000, 5.020000] waiter: acquire ["k"] [1002]: done
+  [1.003000, 5.030000] waiter: acquire ["k"] [1003]: done
+  and 3 more
+the current lease ended later:
+  [1.502000, …] a: end ["k"] [150]: unknown
+use Visualize to see the full history`, err.Error())
+}
+
+func TestCheck_ErrorIsDeterministic(t *testing.T) {
+	var records []history.Record
+	for i := range 6 { // any grant can come first, but no other can follow it
+		records = append(records, granted(at(0), at(1), "a", token.Token(i+1), "k"))
+	}
+	first := history.Check(records, time.Minute)
+	require.ErrorIs(t, first, history.ErrViolation)
+	for range 10 {
+		require.Equal(t, first.Error(), history.Check(records, time.Minute).Error())
+	}
+}
+
+func TestCheck_ErrorAtFirstOperation(t *testing.T) {
+	err := history.Check([]history.Record{read(at(0), at(1), "z"), read(at(2), at(3), ""), locked(at(9000), at(9001), "k")}, time.Minute)
+	require.ErrorIs(t, err, history.ErrViolation)
+	require.Equal(t, `history: guarantee violated: ErrLocked without a conflicting request:
+  [9.000000, 9.001000] t: try ["k"] []: busy
+history: guarantee violated: resource ["r"]: linearized 0 of 2 operations
+cannot start with:
+  [0.000000, 0.001000] r: read "r" "z": done
+use Visualize to see the full history`, err.Error())
 }

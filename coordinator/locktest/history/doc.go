@@ -1,72 +1,58 @@
-// Package history checks what a program did with locks against the contract.
+// Package history records lock operations and checks that they are linearizable.
 //
-// A test records the calls of its clients: when each was made, when it
-// returned, what it said. Check then looks for an order of the operations, each
-// at some moment between its call and its return, in which the contract holds.
-// If there is none, a guarantee was broken. It finds what assertions inside a
-// program miss: each process can be right by itself, and two of them wrong
-// together.
+// A [Recorder] notes when each call started, when it returned, and its result.
+// [Check] then searches for an order of the operations that is consistent with
+// those times and satisfies the guarantees. This finds violations that no single
+// client can observe, such as two processes holding the same key.
 //
 //	recorder := history.NewRecorder()
-//	client := recorder.Client(node)           // a goroutine each
+//	client := recorder.Client(node) // one per goroutine
 //	lease, err := client.Acquire(ctx, "key")
-//	…
+//	...
 //	err = lease.Release(ctx)
-//	…
-//	require.NoError(t, history.Check(recorder.Records(), time.Minute))
+//	...
+//	err = history.Check(recorder.Records(), time.Minute)
 //
-// # What is checked
+// # Checked properties
 //
-//	a key       at most one lease owns it at a time (G1); a lease owns it from
-//	            some moment of the acquire that returned it, and to the last
-//	            moment at which its holder still trusted it at least (G3); tokens
-//	            rise from grant to grant (G2); the keys of one acquire are owned
-//	            together at some moment of it (G8)
-//	a try       that was refused as busy had a reason: another request for one
-//	            of its keys was under way, or held it
-//	a resource  a write is accepted if its token is the greatest accepted so far
-//	            or greater, and refused as stale only if it is lower; a read
-//	            returns the last write that was accepted (package token)
+//   - At most one lease holds a key at a time (G1).
+//   - A key's tokens increase with each grant (G2).
+//   - A lease holds its key at least until it last reported being held (G3).
+//   - The keys of a multi-key request are all held at the same instant (G8).
+//   - TryAcquire returns ErrLocked only if another request may have been holding
+//     or waiting for one of its keys.
+//   - A resource rejects a write as stale exactly when it has accepted a higher
+//     token. A read returns the last accepted write.
 //
-// A call whose outcome is unknown may have taken effect at any moment from its
-// call on, or never. An acquire that returned an error leaves nothing (G10): if
-// it does, a later acquire of the key does not return, which is for the test to
-// bound.
+// An operation with an unknown outcome may take effect at any time after it
+// started, or never.
 //
-// The order in which requests are served (G7) can't be seen from outside, as the
-// calls overlap, and is not checked here.
+// Check does not verify FIFO order (G7), which overlapping calls hide. It assumes
+// that a failed acquire holds nothing (G10). A violation of G10 blocks later
+// calls, so tests should detect it with a timeout.
 //
-// # Deciding
+// # Search time
 //
-// The search is that of porcupine, for each key and resource by itself; keys
-// that were taken together are searched together. It can take exponential time.
-// A search that does not end in time is ErrUndecided: it proves nothing and is
-// no success.
+// Check uses Porcupine. It searches each resource separately, and likewise each
+// set of keys that multi-key requests connect. A search can take exponential
+// time. If it times out, Check returns [ErrUndecided], which tests should treat as
+// a failure. A long test should periodically switch to new keys and check each
+// period on its own.
 //
-// # Clocks beyond the bound
+// # Clock drift
 //
-// A holder whose clock is frozen, or more than 5 % slower than true, may learn
-// too late that its lease is over, and so may any holder if a leader's clock is
-// more than 5 % fast: then G3 does not hold, by design. What the holder recorded
-// by Held, Err or Release has it trust a lease that is over, and Check reports a
-// violation that is no fault of the coordinator. A test with locktest's
-// Clock.Freeze, or such a rate, has two ways:
+// G3 assumes that no holder's clock is more than 5% slow and no leader's clock is
+// more than 5% fast. Beyond that, a lease may report being held after it expired,
+// and Check reports a violation. A test that freezes a clock or exceeds these
+// rates should do one of the following:
 //
-//   - it checks only the records of Kind Write and Read, which a guard keeps
-//     right on any clock;
-//   - it calls Clock.Advance with twice the TTL of the lease before the holder
-//     asks, so that the holder learns of the loss.
+//   - Check only the [Write] and [Read] records. Fencing does not depend on clocks.
+//   - Advance the holder's clock by twice the TTL before it calls Held, Err or
+//     Release.
 //
-// # Processes that die
+// # Multiple processes
 //
-// A process that is killed takes with it what it has not written. NewJournal
-// makes a Recorder that writes each call before it is made, and each grant and
-// each answer of a lease as it comes; ReadJournal reads what is there, a call
-// that has not returned as one of unknown outcome. A long run takes new keys and
-// new journals from time to time, and checks what is over: the search of one
-// history of hours may never end.
-//
-// Records are plain values, with a form in JSON, on the clock that all processes
-// of a machine share (CLOCK_BOOTTIME on Linux). So those of several processes
-// can be checked together.
+// Records can be encoded as JSON. On Linux their timestamps are comparable across
+// the processes of one machine. A process that may be killed should use
+// [NewJournal], which writes each record immediately.
 package history

@@ -10,8 +10,8 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// A holder that trusted its lease at a moment when the next one had been
-// granted: each process by itself saw nothing wrong.
+// Client A's lease still reports being held after the key was granted to B.
+// Neither client can detect this on its own.
 func ExampleCheck() {
 	key, first, second := []string{"export"}, []token.Token{33}, []token.Token{34}
 	at := func(ms int) history.Instant { return history.Instant(ms) * history.Instant(time.Millisecond) }
@@ -25,12 +25,12 @@ func ExampleCheck() {
 	fmt.Println(strings.ReplaceAll(err.Error(), "…", "..."))
 	// Output:
 	// true
-	// history: the contract was broken: key ["export"]: 1 of 4 operations could be put in order
+	// history: guarantee violated: key ["export"]: linearized 1 of 4 operations
 	//   [0.000000, 0.001000] A: acquire ["export"] [33]: done
-	// then it is: "export" held by 33, last token 33
-	// and no order goes on with:
+	// state: "export" held by 33, last token 33
+	// cannot continue with:
 	//   [0.002000, 0.003000] B: acquire ["export"] [34]: done
-	// the end of what was held came later:
+	// the current lease ended later:
 	//   [0.004000, ...] A: end ["export"] [33]: unknown
-	// Visualize draws all of it
+	// use Visualize to see the full history
 }

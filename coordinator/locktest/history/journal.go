@@ -8,36 +8,35 @@ import (
 	"io"
 )
 
-// NewJournal returns a Recorder that writes each record to w as it happens and
-// keeps none, for processes that are killed and for runs that are long. Its
-// clients are named with the prefix who, so that those of several processes can
-// be told apart.
+// NewJournal returns a Recorder that writes records to w instead of keeping them
+// in memory. Use it for long runs and for processes that may be killed. Client
+// names start with prefix, which should identify the process. Read the journal
+// with [ReadJournal], and check [Recorder.Err] for write errors.
 //
-// A call is written before it is made. So a process that ends in the midst of
-// it leaves a record with an unknown outcome, and one that ends while it holds a
-// lease leaves an end that may come at any time. For that w has to pass on each
-// Write before it returns, as an os.File does; it is used by one goroutine at a
-// time. ReadJournal reads what was written. Err tells whether all of it was.
-func NewJournal(w io.Writer, who string) *Recorder {
+// Each acquire or write is journaled before it starts, so one that a crash
+// interrupts has an Unknown outcome. So does the End of a lease held at the
+// crash. This requires an unbuffered w, such as an *os.File. Writes to w are
+// serialized.
+func NewJournal(w io.Writer, prefix string) *Recorder {
 	r := NewRecorder()
-	r.who, r.journal = who, &journal{to: w}
+	r.prefix, r.journal = prefix, &journal{w: w}
 	return r
 }
 
-// Err returns why a record could not be written; nil: all were. From then on
-// nothing is written.
+// Err returns the first error from writing the journal, or nil. The Recorder
+// writes nothing after an error.
 func (r *Recorder) Err() error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.journal == nil {
 		return nil
 	}
-	return r.journal.failed
+	return r.journal.err
 }
 
-// ReadJournal returns the records of a journal, in the order of their calls'
-// beginnings. The last line of a process that was killed may be cut short: then
-// it is left out. Errors: ErrInvalid, and those of reading.
+// ReadJournal returns a journal's records in the order in which they first
+// appear. It ignores an incomplete last line. It returns [ErrInvalid] for any
+// other malformed line, and passes on read errors.
 func ReadJournal(from io.Reader) ([]Record, error) {
 	var records []Record
 	at := map[uint64]int{}
@@ -52,7 +51,7 @@ func ReadJournal(from io.Reader) ([]Record, error) {
 		}
 		var l line
 		if err := json.Unmarshal(text, &l); err != nil {
-			return nil, fmt.Errorf("%w: line %q of a journal: %w", ErrInvalid, text, err)
+			return nil, fmt.Errorf("%w: journal line %q: %w", ErrInvalid, text, err)
 		}
 		for _, e := range l {
 			if i, known := at[e.Number]; known {
@@ -65,38 +64,38 @@ func ReadJournal(from io.Reader) ([]Record, error) {
 	}
 }
 
-// line is what a journal says at one moment, whole or not at all.
+// line is a group of entries that is written atomically.
 type line []entry
 
-// entry is all there is to know of an operation if nothing more is heard of it.
-// A later one with its number takes its place.
+// entry is the latest known state of an operation. A later entry with the same
+// Number replaces it.
 type entry struct {
 	Number uint64 `json:"number"`
 	Record Record `json:"record"`
 }
 
-// journal writes lines. Recorder.mu guards it.
+// journal is guarded by Recorder.mu.
 type journal struct {
-	to      io.Writer
-	numbers uint64
-	failed  error
+	w          io.Writer
+	lastNumber uint64
+	err        error
 }
 
 // next returns the number of a new operation.
 func (j *journal) next() uint64 {
-	j.numbers++
-	return j.numbers
+	j.lastNumber++
+	return j.lastNumber
 }
 
 func (j *journal) put(l line) {
-	if j.failed != nil {
+	if j.err != nil {
 		return
 	}
 	text, err := json.Marshal(l)
 	if err == nil {
-		_, err = j.to.Write(append(text, '\n'))
+		_, err = j.w.Write(append(text, '\n'))
 	}
 	if err != nil {
-		j.failed = fmt.Errorf("history: write a journal: %w", err)
+		j.err = fmt.Errorf("history: write journal: %w", err)
 	}
 }

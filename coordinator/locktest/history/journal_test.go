@@ -6,6 +6,7 @@ import (
 	"errors"
 	"strings"
 	"testing"
+	"testing/iotest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -16,7 +17,7 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// lines is a journal that can be cut off at each line.
+// lines stores each write separately, so that tests can truncate the journal.
 type lines struct {
 	all    []string
 	broken error
@@ -31,7 +32,7 @@ func (l *lines) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// upTo returns the records of a process that ended after it had written n lines.
+// upTo returns the records in the first n lines.
 func (l *lines) upTo(t *testing.T, n int) []history.Record {
 	t.Helper()
 	records, err := history.ReadJournal(strings.NewReader(strings.Join(l.all[:n], "")))
@@ -41,24 +42,23 @@ func (l *lines) upTo(t *testing.T, n int) []history.Record {
 
 func (l *lines) now(t *testing.T) []history.Record { return l.upTo(t, len(l.all)) }
 
-// A journal says at every moment what is known if the process ends there.
-func TestAJournalIsWholeAtEveryMoment(t *testing.T) {
+func TestJournal_EveryPrefixIsValid(t *testing.T) {
 	node := locktest.New(t, 1).Node(1).Coordinator()
 	var written lines
 	recorder := history.NewJournal(&written, "node 1, ")
 	client := recorder.Client(node)
-	ctx := within(t, time.Minute)
+	ctx := timeoutContext(t, time.Minute)
 
 	set, err := client.AcquireAll(ctx, []string{"l", "k", "l"})
 	require.NoError(t, err)
 	begun, granted := written.upTo(t, 1), written.upTo(t, 2)
-	require.Len(t, begun, 1, "it is there before it was made")
+	require.Len(t, begun, 1)
 	require.Equal(t, history.Acquire, begun[0].Kind)
 	require.Equal(t, history.Unknown, begun[0].Outcome)
 	require.Equal(t, history.Never, begun[0].Return)
 	require.Equal(t, []string{"k", "l"}, begun[0].Keys)
 	require.Equal(t, "node 1, client 1", begun[0].Client)
-	require.Len(t, written.all, 2, "the grant and its ends are one line")
+	require.Len(t, written.all, 2, "a grant and its ends must share a line")
 	require.Len(t, granted, 3)
 	require.Equal(t, history.OK, granted[0].Outcome)
 	require.GreaterOrEqual(t, granted[0].Call, begun[0].Call)
@@ -67,25 +67,25 @@ func TestAJournalIsWholeAtEveryMoment(t *testing.T) {
 		require.Equal(t, history.End, end.Kind)
 		require.Equal(t, []string{key}, end.Keys)
 		require.Equal(t, []token.Token{set.Token(key)}, end.Tokens)
-		require.Equal(t, history.Never, end.Return, "it may end at any time")
+		require.Equal(t, history.Never, end.Return)
 	}
 
 	require.True(t, set.Held())
-	trusted := written.now(t)
-	require.Len(t, trusted, 3)
-	require.Greater(t, trusted[2].Call, granted[2].Call, "it was trusted later than at the grant")
+	afterHeld := written.now(t)
+	require.Len(t, afterHeld, 3)
+	require.Greater(t, afterHeld[2].Call, granted[2].Call)
 
 	value := "x"
 	require.NoError(t, client.Write("r", set.Token("k"), value, func() error {
 		records := written.now(t)
-		require.Equal(t, history.Unknown, records[3].Outcome, "a write is there before it is made")
+		require.Equal(t, history.Unknown, records[3].Outcome, "a write must be journaled before it starts")
 		require.Equal(t, value, records[3].Value)
 		return nil
 	}))
 	require.Equal(t, history.OK, written.now(t)[3].Outcome)
 	n := len(written.all)
 	_, err = client.Read("r", func() (string, error) {
-		require.Len(t, written.all, n, "a read that does not return has done nothing")
+		require.Len(t, written.all, n, "a read must be journaled only after it returns")
 		return value, nil
 	})
 	require.NoError(t, err)
@@ -101,7 +101,7 @@ func TestAJournalIsWholeAtEveryMoment(t *testing.T) {
 	n = len(written.all)
 	require.False(t, set.Held())
 	require.NoError(t, set.Release(ctx))
-	require.Len(t, written.all, n, "what has ended does not end again")
+	require.Len(t, written.all, n)
 	records := written.now(t)
 	require.Len(t, records, 7)
 	require.Equal(t, history.Locked, records[5].Outcome)
@@ -110,13 +110,13 @@ func TestAJournalIsWholeAtEveryMoment(t *testing.T) {
 	require.Equal(t, history.OK, records[2].Outcome)
 
 	require.NoError(t, recorder.Err())
-	require.Empty(t, recorder.Records(), "a journal keeps none")
+	require.Empty(t, recorder.Records())
 	for n := range len(written.all) + 1 {
-		require.NoError(t, history.Check(written.upTo(t, n), time.Minute), "cut off after %d lines", n)
+		require.NoError(t, history.Check(written.upTo(t, n), time.Minute), "first %d lines", n)
 	}
 }
 
-func TestAJournalThatCanNotBeWrittenSaysSo(t *testing.T) {
+func TestJournal_StopsAfterWriteError(t *testing.T) {
 	full := errors.New("full")
 	written := lines{broken: full}
 	recorder := history.NewJournal(&written, "")
@@ -124,7 +124,7 @@ func TestAJournalThatCanNotBeWrittenSaysSo(t *testing.T) {
 	require.ErrorIs(t, recorder.Err(), full)
 	written.broken = nil
 	recorder.Add(read(3, 4, "x"))
-	require.Empty(t, written.all, "a journal with a gap would be a lie")
+	require.Empty(t, written.all)
 	require.NoError(t, history.NewRecorder().Err())
 }
 
@@ -140,16 +140,11 @@ func TestReadJournal(t *testing.T) {
 
 	records, err = history.ReadJournal(strings.NewReader(whole[:len(whole)-1]))
 	require.NoError(t, err)
-	require.Equal(t, []history.Record{read(1, 2, "x")}, records, "the last line was cut short")
+	require.Equal(t, []history.Record{read(1, 2, "x")}, records)
 
 	_, err = history.ReadJournal(strings.NewReader("nonsense\n"))
 	require.ErrorIs(t, err, history.ErrInvalid)
 	torn := errors.New("torn")
-	_, err = history.ReadJournal(brokenReader{torn})
+	_, err = history.ReadJournal(iotest.ErrReader(torn))
 	require.ErrorIs(t, err, torn)
 }
-
-type brokenReader struct{ err error }
-
-// Read implements io.Reader.
-func (r brokenReader) Read([]byte) (int, error) { return 0, r.err }

@@ -3,32 +3,34 @@ package history
 import (
 	"errors"
 	"fmt"
+	"math"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/token"
 )
 
-// Kind says what a Record is about.
+// Kind is the type of a recorded operation.
 type Kind string
 
-// The kinds of records. Part of the JSON form; never change.
+// Record kinds. The values are part of the JSON format and must not change.
 const (
-	Acquire Kind = "acquire" // Keys; Tokens if Outcome is Done
-	Try     Kind = "try"     // likewise, and Busy
-	End     Kind = "end"     // of one key of a lease, with its token
-	Write   Kind = "write"   // Resource, Token, Value; Done, Stale or Unknown
-	Read    Kind = "read"    // Resource and the Value that was read; Done
+	Acquire Kind = "acquire" // Acquire or AcquireAll
+	Try     Kind = "try"     // TryAcquire or TryAcquireAll
+	End     Kind = "end"     // release or expiry of one key of a lease
+	Write   Kind = "write"   // fenced write; the outcome is OK, Stale or Unknown
+	Read    Kind = "read"    // read of a resource; the outcome is OK
 )
 
-// Outcome says how a call ended.
+// Outcome is the result of an operation.
 type Outcome string
 
-// The outcomes of calls. Part of the JSON form; never change.
+// Outcomes. The values are part of the JSON format and must not change.
 const (
 	OK      Outcome = "done"
-	Failed  Outcome = "nothing" // an error: nothing was done, or it was undone
-	Locked  Outcome = "busy"    // of a Try
-	Stale   Outcome = "stale"   // of a Write
+	Failed  Outcome = "nothing" // had no effect, or was rolled back
+	Locked  Outcome = "busy"    // a Try found a key locked
+	Stale   Outcome = "stale"   // a Write was rejected
 	Unknown Outcome = "unknown"
 )
 
@@ -36,90 +38,88 @@ const (
 type Record struct {
 	Kind    Kind    `json:"kind"`
 	Outcome Outcome `json:"outcome"`
-	// Client names who called; a client does one thing after the other. It is
-	// for people.
+	// Client names the caller. It is used only for display.
 	Client string `json:"client"`
 
-	// Keys are those of an Acquire or a Try, and Tokens those of the lease, one a
-	// key. An End has one of each.
+	// Keys lists the keys of an Acquire or Try. If the outcome is OK, Tokens has the
+	// token of each key. An End has one key and one token.
 	Keys   []string      `json:"keys,omitempty"`
 	Tokens []token.Token `json:"tokens,omitempty"`
 
-	// Resource, Token and Value are those of a Write or a Read.
+	// Resource and Value are set for a Write or Read, and Token for a Write.
 	Resource string      `json:"resource,omitempty"`
 	Token    token.Token `json:"token,omitempty"`
 	Value    string      `json:"value,omitempty"`
 
-	// Call was read before the call was made, Return after it returned. The
-	// Call of an End is the last moment before which the holder is known to have
-	// trusted the lease: it was read before a question that was answered with
-	// yes, or before the release. Its Return is Never unless the release was
-	// confirmed.
+	// Call is a time just before the operation started, and Return a time just after
+	// it returned. Return is Never if the outcome is Unknown.
+	//
+	// For an End, Call is the last time the lease is known to have been held. Return
+	// is Never unless the release was confirmed.
 	Call   Instant `json:"call"`
 	Return Instant `json:"return"`
 }
 
-// ErrInvalid says that records are not those of any run.
+// ErrInvalid reports a malformed record or argument.
 var ErrInvalid = errors.New("history: invalid record")
 
-// validate returns nil for a record that the models understand.
 func (r Record) validate() error {
-	problem := func(what string) error { return fmt.Errorf("%w: %s in %+v", ErrInvalid, what, r) }
+	invalid := func(what string) error { return fmt.Errorf("%w: %s in %+v", ErrInvalid, what, r) }
 	if r.Return < r.Call {
-		return problem("it returned before it was called")
+		return invalid("Return precedes Call")
 	}
 	if r.Outcome == Unknown && r.Return != Never {
-		return problem("an unknown outcome that ended")
+		return invalid("unknown outcome requires Return to be Never")
 	}
 	switch r.Kind {
 	case Acquire, Try:
 		switch {
 		case len(r.Keys) == 0:
-			return problem("no key")
+			return invalid("no key")
 		case r.Outcome == OK && len(r.Tokens) != len(r.Keys):
-			return problem("not one token a key")
+			return invalid("need one token per key")
 		case r.Outcome == Locked && r.Kind != Try, r.Outcome == Stale:
-			return problem("an outcome that it can't have")
+			return invalid("invalid outcome")
 		}
 	case End:
 		if len(r.Keys) != 1 || len(r.Tokens) != 1 {
-			return problem("not one key with one token")
+			return invalid("need exactly one key and one token")
 		}
 	case Write:
 		if r.Resource == "" || !r.Token.Valid() || r.Outcome != OK && r.Outcome != Stale && r.Outcome != Unknown {
-			return problem("no resource, no token, or an outcome that it can't have")
+			return invalid("invalid resource, token or outcome")
 		}
 	case Read:
 		if r.Resource == "" || r.Outcome != OK {
-			return problem("no resource, or not done")
+			return invalid("invalid resource or outcome")
 		}
 	default:
-		return problem("an unknown kind")
+		return invalid("unknown kind")
 	}
 	return nil
 }
 
-// String tells the record in a line.
+// String formats the record on one line.
 func (r Record) String() string {
 	until := "…"
 	if r.Return != Never {
 		until = fmt.Sprint(int64(r.Return))
 	}
-	return fmt.Sprintf("[%d, %s] %s", r.Call, until, r.what())
+	return fmt.Sprintf("[%d, %s] %s", r.Call, until, r.describe())
 }
 
-// told is as String, with times in seconds since start.
-func (r Record) told(start Instant) string {
+// format is like String but shows times in seconds since start.
+func (r Record) format(start Instant) string {
 	seconds := func(i Instant) string { return fmt.Sprintf("%.6f", time.Duration(i.since(start)).Seconds()) }
 	until := "…"
 	if r.Return != Never {
 		until = seconds(r.Return)
 	}
-	return fmt.Sprintf("[%s, %s] %s", seconds(r.Call), until, r.what())
+	return fmt.Sprintf("[%s, %s] %s", seconds(r.Call), until, r.describe())
 }
 
-// what tells the record without its times.
-func (r Record) what() string {
+// describe formats the record without its times.
+func (r Record) describe() string {
 	what := fmt.Sprintf("%s %q %v", r.Kind, r.Keys, r.Tokens)
 	switch r.Kind {
 	case Write:
@@ -136,4 +136,22 @@ func firstCall(records []Record) Instant {
 		first = min(first, r.Call)
 	}
 	return first
+}
+
+// Instant is a reading of the system's monotonic clock, in nanoseconds.
+type Instant int64
+
+// Never is the Return time of an operation that may still take effect.
+const Never Instant = math.MaxInt64
+
+// Now returns the current instant. On Linux it reads CLOCK_BOOTTIME, which all
+// processes share. Instants from different machines are not comparable.
+func Now() Instant { return Instant(clock.System{}.Now()) }
+
+// since returns i-start, preserving Never.
+func (i Instant) since(start Instant) Instant {
+	if i == Never {
+		return Never
+	}
+	return i - start
 }

@@ -1,8 +1,10 @@
 package history
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 
 	"github.com/palisade-go/palisade/coordinator"
@@ -15,24 +17,24 @@ type Recorder struct {
 	records []Record
 	open    map[*Lease]struct{} // leases without an End
 	clients int
-	who     string   // comes before the names of clients
-	journal *journal // takes the place of records; nil: they are kept
+	prefix  string   // prepended to client names
+	journal *journal // if set, used instead of records
 }
 
-// NewRecorder returns a Recorder with no records.
+// NewRecorder returns a Recorder that keeps its records in memory.
 func NewRecorder() *Recorder { return &Recorder{open: map[*Lease]struct{}{}} }
 
-// Add takes records that were made elsewhere: by programs that acquire with
-// Coordinator.Do, or that call the coordinator through code of their own.
+// Add adds records of calls that did not go through a [Client]. Use [Now] for
+// their Call and Return times.
 //
-//   - Call is Now before the call is made, and Return is Now after it returned.
-//   - An Acquire and the End of each of its keys are added in one call: a grant
-//     without an end is one that never ends. A journal has them whole or not at
-//     all.
-//   - An acquire by Do returns when fn begins. Its End has as its Call the last
-//     moment at which fn is known to have trusted the lease, read before Held
-//     said yes. Its Outcome is Unknown and its Return Never, as Do does not tell
-//     whether the release was confirmed.
+// Add an Acquire together with the End of each of its keys, because a grant
+// without an End holds its key forever. A journal writes the records of one Add
+// atomically.
+//
+// For Coordinator.Do, the Acquire returns when the callback starts. The End's
+// Call is the time just before Held last returned true. Its Outcome is Unknown
+// and its Return is Never, because Do does not report whether the release was
+// confirmed.
 func (r *Recorder) Add(records ...Record) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -47,8 +49,8 @@ func (r *Recorder) Add(records ...Record) {
 	r.journal.put(l)
 }
 
-// begin notes a call that is about to be made, and returns its number in the
-// journal; zero if there is none.
+// begin journals the start of a call and returns its entry number. It does
+// nothing if there is no journal.
 func (r *Recorder) begin(record Record) uint64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -61,7 +63,7 @@ func (r *Recorder) begin(record Record) uint64 {
 	return number
 }
 
-// finish takes the record of a call that has returned.
+// finish records a completed call.
 func (r *Recorder) finish(number uint64, record Record) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -72,10 +74,9 @@ func (r *Recorder) finish(number uint64, record Record) {
 	r.journal.put(line{{number, record}})
 }
 
-// Records returns what was recorded so far; of a journal nothing. A lease that
-// has not ended is there with an End that may come at any time after its holder
-// was last seen to trust it. A call that has not returned is not there: wait
-// for all of them first.
+// Records returns the records so far, or nil for a Recorder from NewJournal. It
+// omits calls in progress, so wait for all calls to return first. Leases that
+// were not released have End records with an Unknown outcome.
 func (r *Recorder) Records() []Record {
 	if r.journal != nil {
 		return nil
@@ -84,21 +85,20 @@ func (r *Recorder) Records() []Record {
 	defer r.mu.Unlock()
 	records := append([]Record(nil), r.records...)
 	for l := range r.open {
-		records = append(records, l.ending(Unknown)...)
+		records = append(records, l.endRecords(Unknown)...)
 	}
 	return records
 }
 
-// Client returns a client whose calls are recorded. Its calls are for one
-// goroutine at a time.
+// Client returns a new Client that calls c and records to r.
 func (r *Recorder) Client(c *coordinator.Coordinator) *Client {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.clients++
-	return &Client{recorder: r, coordinator: c, name: fmt.Sprint(r.who, "client ", r.clients)}
+	return &Client{recorder: r, coordinator: c, name: fmt.Sprint(r.prefix, "client ", r.clients)}
 }
 
-// outcome says what is known of a call by its error.
+// outcome classifies the error of an acquire call.
 func outcome(err error) Outcome {
 	var e *coordinator.Error
 	switch {
@@ -112,17 +112,18 @@ func outcome(err error) Outcome {
 	return Failed
 }
 
-// returned is when a call has had its effect at the latest.
-func returned(o Outcome) Instant {
+// returnTime returns the latest time at which a call that just returned can take
+// effect.
+func returnTime(o Outcome) Instant {
 	if o == Unknown {
 		return Never
 	}
 	return Now()
 }
 
-// Write records a write to a resource that checks the token: write does it, and
-// its error is returned. An error that has token.ErrStale was refused, and every
-// other may have taken effect.
+// Write calls write, records it as a fenced write of value to resource, and
+// returns its error. The outcome is Stale for [token.ErrStale] and Unknown for
+// any other error.
 func (c *Client) Write(resource string, t token.Token, value string, write func() error) error {
 	number := c.recorder.begin(Record{Kind: Write, Client: c.name, Resource: resource, Token: t, Value: value})
 	call := Now()
@@ -135,12 +136,13 @@ func (c *Client) Write(resource string, t token.Token, value string, write func(
 		o = Unknown
 	}
 	c.recorder.finish(number, Record{
-		Kind: Write, Outcome: o, Client: c.name, Resource: resource, Token: t, Value: value, Call: call, Return: returned(o),
+		Kind: Write, Outcome: o, Client: c.name, Resource: resource, Token: t, Value: value, Call: call, Return: returnTime(o),
 	})
 	return err
 }
 
-// Read records a read of a resource. One that failed is not recorded.
+// Read calls read and returns its result. If read succeeds, it is recorded as a
+// read of resource.
 func (c *Client) Read(resource string, read func() (string, error)) (string, error) {
 	call := Now()
 	value, err := read()
@@ -150,4 +152,214 @@ func (c *Client) Read(resource string, read func() (string, error)) (string, err
 		})
 	}
 	return value, err
+}
+
+// Client wraps a coordinator and records the calls made through it. Create one
+// per goroutine with [Recorder.Client].
+type Client struct {
+	recorder    *Recorder
+	coordinator *coordinator.Coordinator
+	name        string
+}
+
+// Acquire calls and records [coordinator.Coordinator.Acquire].
+func (c *Client) Acquire(ctx context.Context, key string, opts ...coordinator.AcquireOption) (*Lease, error) {
+	return c.one(Acquire, key, func() (*coordinator.Lease, error) { return c.coordinator.Acquire(ctx, key, opts...) })
+}
+
+// TryAcquire calls and records [coordinator.Coordinator.TryAcquire].
+func (c *Client) TryAcquire(ctx context.Context, key string, opts ...coordinator.AcquireOption) (*Lease, error) {
+	return c.one(Try, key, func() (*coordinator.Lease, error) { return c.coordinator.TryAcquire(ctx, key, opts...) })
+}
+
+// AcquireAll calls and records [coordinator.Coordinator.AcquireAll].
+func (c *Client) AcquireAll(ctx context.Context, keys []string, opts ...coordinator.AcquireOption) (*Lease, error) {
+	return c.all(Acquire, keys, func() (*coordinator.LeaseSet, error) { return c.coordinator.AcquireAll(ctx, keys, opts...) })
+}
+
+// TryAcquireAll calls and records [coordinator.Coordinator.TryAcquireAll].
+func (c *Client) TryAcquireAll(ctx context.Context, keys []string, opts ...coordinator.AcquireOption) (*Lease, error) {
+	return c.all(Try, keys, func() (*coordinator.LeaseSet, error) { return c.coordinator.TryAcquireAll(ctx, keys, opts...) })
+}
+
+func (c *Client) one(kind Kind, key string, acquire func() (*coordinator.Lease, error)) (*Lease, error) {
+	call := c.begin(kind, []string{key})
+	lease, err := acquire()
+	if err != nil {
+		call.failed(err)
+		return nil, err
+	}
+	return call.granted(lease, []token.Token{lease.Token()}), nil
+}
+
+func (c *Client) all(kind Kind, keys []string, acquire func() (*coordinator.LeaseSet, error)) (*Lease, error) {
+	keys = slices.Clone(keys)
+	slices.Sort(keys)
+	call := c.begin(kind, slices.Compact(keys))
+	set, err := acquire()
+	if err != nil {
+		call.failed(err)
+		return nil, err
+	}
+	tokens := make([]token.Token, len(call.Keys))
+	for i, key := range call.Keys {
+		tokens[i], _ = set.Token(key)
+	}
+	return call.granted(set, tokens), nil
+}
+
+// call is an acquire in progress.
+type call struct {
+	Record
+	client *Client
+	number uint64
+}
+
+// begin records the start of an acquire. The keys must be sorted and distinct.
+func (c *Client) begin(kind Kind, keys []string) call {
+	r := Record{Kind: kind, Client: c.name, Keys: keys}
+	number := c.recorder.begin(r)
+	r.Call = Now()
+	return call{r, c, number}
+}
+
+func (c call) failed(err error) {
+	c.Outcome = outcome(err)
+	c.Return = returnTime(c.Outcome)
+	c.client.recorder.finish(c.number, c.Record)
+}
+
+// granted records a successful acquire. Groups grant their keys one after
+// another, so the last grant is the linearization point.
+func (c call) granted(held handle, tokens []token.Token) *Lease {
+	l := &Lease{held: held, client: c.client, keys: c.Keys, tokens: tokens, lastHeld: Now()}
+	c.Outcome, c.Tokens, c.Return = OK, tokens, l.lastHeld
+	r := c.client.recorder
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.open[l] = struct{}{}
+	if r.journal == nil {
+		r.records = append(r.records, c.Record)
+		return l
+	}
+	for range l.keys {
+		l.ends = append(l.ends, r.journal.next())
+	}
+	// Write the grant and its End records atomically. A grant without an End would
+	// appear to hold its key forever.
+	r.journal.put(append(line{{c.number, c.Record}}, l.entries(Unknown)...))
+	return l
+}
+
+// handle is a coordinator.Lease or a coordinator.LeaseSet.
+type handle interface {
+	Context() context.Context
+	Done() <-chan struct{}
+	Err() error
+	Release(context.Context) error
+}
+
+var (
+	_ handle = (*coordinator.Lease)(nil)
+	_ handle = (*coordinator.LeaseSet)(nil)
+)
+
+// Lease wraps a lease or lease set and records its use. It is not safe for
+// concurrent use.
+type Lease struct {
+	held     handle
+	client   *Client
+	keys     []string
+	tokens   []token.Token
+	lastHeld Instant  // when the lease last reported being held; guarded by Recorder.mu
+	ends     []uint64 // journal entry number of each key's End
+}
+
+// Context returns the context of the underlying lease.
+func (l *Lease) Context() context.Context { return l.held.Context() }
+
+// Done returns the Done channel of the underlying lease.
+func (l *Lease) Done() <-chan struct{} { return l.held.Done() }
+
+// Err returns the error of the underlying lease. If that is nil, it records that
+// the lease was still held.
+func (l *Lease) Err() error {
+	checkedAt := Now()
+	err := l.held.Err()
+	if err == nil {
+		r := l.client.recorder
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		l.lastHeld = checkedAt
+		if _, open := r.open[l]; open && r.journal != nil {
+			r.journal.put(l.entries(Unknown))
+		}
+	}
+	return err
+}
+
+// entries returns the End records as a journal line.
+func (l *Lease) entries(o Outcome) line {
+	var entries line
+	for i, end := range l.endRecords(o) {
+		entries = append(entries, entry{l.ends[i], end})
+	}
+	return entries
+}
+
+// Held calls Err and reports whether it returned nil.
+func (l *Lease) Held() bool { return l.Err() == nil }
+
+// Token returns the fencing token for key, or zero if the lease does not cover
+// key.
+func (l *Lease) Token(key string) token.Token {
+	for i, k := range l.keys {
+		if k == key {
+			return l.tokens[i]
+		}
+	}
+	return 0
+}
+
+// Release releases the underlying lease. The first call records an End for each
+// key.
+func (l *Lease) Release(ctx context.Context) error {
+	call := Now()
+	err := l.held.Release(ctx)
+	r := l.client.recorder
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if _, open := r.open[l]; !open {
+		return err
+	}
+	delete(r.open, l)
+	o := OK
+	switch {
+	case errors.Is(err, coordinator.ErrLeaseLost):
+		o = Unknown // the group may expire the lease at any time after lastHeld
+	case err != nil:
+		o, l.lastHeld = Unknown, call
+	default:
+		l.lastHeld = call
+	}
+	if r.journal != nil {
+		r.journal.put(l.entries(o))
+		return err
+	}
+	r.records = append(r.records, l.endRecords(o)...)
+	return err
+}
+
+// endRecords returns one End per key, because keys in different groups are
+// released at different times.
+func (l *Lease) endRecords(o Outcome) []Record {
+	var ends []Record
+	until := returnTime(o)
+	for i, key := range l.keys {
+		ends = append(ends, Record{
+			Kind: End, Outcome: o, Client: l.client.name, Keys: []string{key}, Tokens: []token.Token{l.tokens[i]},
+			Call: l.lastHeld, Return: until,
+		})
+	}
+	return ends
 }

@@ -12,12 +12,16 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.uber.org/goleak"
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/locktest/history"
+	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 )
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // file is a resource that checks tokens.
 type file struct {
@@ -43,14 +47,15 @@ func (f *file) read() (string, error) {
 	return f.text, nil
 }
 
-func within(t *testing.T, d time.Duration) context.Context {
+func timeoutContext(t *testing.T, d time.Duration) context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), d)
 	t.Cleanup(cancel)
 	return ctx
 }
 
-// A real cluster under contention, of which a node dies and comes back.
-func TestARunOfARealClusterKeepsTheContract(t *testing.T) {
+// Workers contend for a key while the node that holds it is killed and restarted.
+func TestRecorder_RealClusterPassesCheck(t *testing.T) {
+	testutil.Integration(t)
 	c := locktest.New(t, 3)
 	recorder := history.NewRecorder()
 	var f file
@@ -62,7 +67,7 @@ func TestARunOfARealClusterKeepsTheContract(t *testing.T) {
 		random := rand.New(rand.NewPCG(uint64(n), uint64(worker)))
 		for i := range 12 {
 			ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
-			turn(ctx, t, client, &f, random, fmt.Sprintf("%d.%d.%d", n, worker, i))
+			workerStep(ctx, t, client, &f, random, fmt.Sprintf("%d.%d.%d", n, worker, i))
 			cancel()
 		}
 	}
@@ -72,7 +77,7 @@ func TestARunOfARealClusterKeepsTheContract(t *testing.T) {
 			go work(n, worker)
 		}
 	}
-	lost, err := recorder.Client(c.Node(3).Coordinator()).Acquire(within(t, time.Minute), "file")
+	lost, err := recorder.Client(c.Node(3).Coordinator()).Acquire(timeoutContext(t, time.Minute), "file")
 	require.NoError(t, err)
 	require.True(t, lost.Held())
 	c.Node(3).Kill()
@@ -91,7 +96,7 @@ func TestARunOfARealClusterKeepsTheContract(t *testing.T) {
 	require.NotZero(t, seen[history.Acquire][history.OK])
 	require.NotZero(t, seen[history.Try][history.Locked])
 	require.NotZero(t, seen[history.End][history.OK])
-	require.NotZero(t, seen[history.End][history.Unknown], "the one that died")
+	require.NotZero(t, seen[history.End][history.Unknown], "lease of the killed node")
 	require.NotZero(t, seen[history.Write][history.OK])
 	require.NotZero(t, seen[history.Read][history.OK])
 
@@ -101,7 +106,7 @@ func TestARunOfARealClusterKeepsTheContract(t *testing.T) {
 	require.NoError(t, json.Unmarshal(data, &again))
 	require.Equal(t, records, again)
 
-	// The same run with one lie in it.
+	// Falsify one record, so that an early lease is held until the end of the run.
 	for i, r := range again {
 		if r.Kind == history.End && r.Outcome == history.OK && r.Keys[0] == "file" {
 			again[i].Call, again[i].Return = again[len(again)-1].Return-1, history.Never
@@ -109,11 +114,11 @@ func TestARunOfARealClusterKeepsTheContract(t *testing.T) {
 			break
 		}
 	}
-	require.ErrorIs(t, history.Check(again, time.Minute), history.ErrViolation, "a holder that trusted its lease to the end of the run")
+	require.ErrorIs(t, history.Check(again, time.Minute), history.ErrViolation)
 }
 
-// turn is one thing that a worker does.
-func turn(ctx context.Context, t *testing.T, client *history.Client, f *file, random *rand.Rand, text string) {
+// workerStep acquires the file's key in a random way, writes, reads and releases.
+func workerStep(ctx context.Context, t *testing.T, client *history.Client, f *file, random *rand.Rand, text string) {
 	var lease *history.Lease
 	var err error
 	switch random.IntN(4) {
@@ -145,12 +150,12 @@ func turn(ctx context.Context, t *testing.T, client *history.Client, f *file, ra
 	}
 }
 
-func TestWhatTheRecorderSays(t *testing.T) {
+func TestRecorder_RecordsOutcomes(t *testing.T) {
 	c := locktest.New(t, 1)
 	node := c.Node(1).Coordinator()
 	recorder := history.NewRecorder()
 	client := recorder.Client(node)
-	ctx := within(t, time.Minute)
+	ctx := timeoutContext(t, time.Minute)
 	last := func() history.Record {
 		records := recorder.Records()
 		return records[len(records)-1]
@@ -159,10 +164,10 @@ func TestWhatTheRecorderSays(t *testing.T) {
 	lease, err := client.Acquire(ctx, "key")
 	require.NoError(t, err)
 	open := last()
-	require.Equal(t, history.End, open.Kind, "an open lease may end at any time")
+	require.Equal(t, history.End, open.Kind)
 	require.Equal(t, history.Never, open.Return)
 	require.True(t, lease.Held())
-	require.Greater(t, last().Call, open.Call, "it was trusted later than at the grant")
+	require.Greater(t, last().Call, open.Call)
 
 	_, err = client.TryAcquire(ctx, "key")
 	require.ErrorIs(t, err, coordinator.ErrLocked)
@@ -182,11 +187,11 @@ func TestWhatTheRecorderSays(t *testing.T) {
 	require.Equal(t, history.OK, last().Outcome)
 	n := len(recorder.Records())
 	require.NoError(t, lease.Release(ctx))
-	require.Len(t, recorder.Records(), n, "a second release ends nothing")
+	require.Len(t, recorder.Records(), n, "second Release was recorded")
 	require.False(t, lease.Held())
 	require.Zero(t, lease.Token("other"))
 
-	cause := errors.New("cut off")
+	cause := errors.New("connection lost")
 	require.ErrorIs(t, client.Write("file", 5, "x", func() error { return cause }), cause)
 	require.Equal(t, history.Unknown, last().Outcome)
 	require.Equal(t, history.Never, last().Return)
@@ -205,25 +210,24 @@ func TestWhatTheRecorderSays(t *testing.T) {
 	require.Equal(t, history.Never, last().Return)
 }
 
-// What is added is there with the rest, and a journal has it whole or not at all.
-func TestAddTakesWhatWasRecordedElsewhere(t *testing.T) {
+func TestRecorder_Add(t *testing.T) {
 	c := locktest.New(t, 1)
 	var disk bytes.Buffer
 	journal, recorder := history.NewJournal(&disk, ""), history.NewRecorder()
 	var lease []history.Record
 	call := history.Now()
-	require.NoError(t, c.Node(1).Coordinator().Do(within(t, time.Minute), "key", func(_ context.Context, l *coordinator.Lease) error {
+	require.NoError(t, c.Node(1).Coordinator().Do(timeoutContext(t, time.Minute), "key", func(_ context.Context, l *coordinator.Lease) error {
 		lease = []history.Record{granted(call, history.Now(), "do", l.Token(), "key")}
-		asked := history.Now()
+		checkedAt := history.Now()
 		require.True(t, l.Held())
-		lease = append(lease, ended(asked, never, "do", l.Token(), "key"))
+		lease = append(lease, ended(checkedAt, never, "do", l.Token(), "key"))
 		return nil
 	}))
-	next, err := recorder.Client(c.Node(1).Coordinator()).Acquire(within(t, time.Minute), "key")
+	next, err := recorder.Client(c.Node(1).Coordinator()).Acquire(timeoutContext(t, time.Minute), "key")
 	require.NoError(t, err)
 	require.True(t, next.Held())
 	recorder.Add(lease...)
-	require.NoError(t, history.Check(recorder.Records(), time.Minute), "on one clock with the recorder")
+	require.NoError(t, history.Check(recorder.Records(), time.Minute))
 
 	journal.Add(lease...)
 	require.Equal(t, 1, bytes.Count(disk.Bytes(), []byte("\n")))
@@ -231,8 +235,8 @@ func TestAddTakesWhatWasRecordedElsewhere(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, lease, records)
 
-	lies := history.NewRecorder()
-	lease[1].Call = history.Now() // that it trusted its lease until now
-	lies.Add(lease[0], lease[1], recorder.Records()[0], ended(history.Now(), never, "next", next.Token("key"), "key"))
-	require.ErrorIs(t, history.Check(lies.Records(), time.Minute), history.ErrViolation)
+	falsified := history.NewRecorder()
+	lease[1].Call = history.Now() // overlaps the next lease
+	falsified.Add(lease[0], lease[1], recorder.Records()[0], ended(history.Now(), never, "next", next.Token("key"), "key"))
+	require.ErrorIs(t, history.Check(falsified.Records(), time.Minute), history.ErrViolation)
 }

@@ -95,7 +95,10 @@ func TestDisk_LowSpace(t *testing.T) {
 	err := f.running[1].try("Acquire", "new", nil)
 	require.ErrorContains(t, err, coordinator.ErrDiskSpace.Error())
 	require.ErrorContains(t, err, coordinator.OutcomeNotApplied.String())
-	f.leases.requireRenewable(f.ids...)
+	for _, id := range f.ids {
+		f.running[id].call("Renew", canaryKey(id), nil)
+		f.leases.requireHeld(id, 2, 3) // node 1 rejects Inspect too
+	}
 	f.waitForWrites(2, 3)
 
 	f.running[1].call("SetDiskFree", ampleDiskSpace, nil)

@@ -1,25 +1,31 @@
 package syscallfault
 
 import (
+	"bytes"
 	"fmt"
+	"maps"
+	"math/rand/v2"
+	"os"
 	"path"
+	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 )
 
-// Image is a directory as its process sees it, and as it is on the disk.
+// Image models a directory tree, both in the page cache and on disk.
 type Image struct {
 	root  *inode
 	open  map[int]*inode
 	syncs int
 }
 
-// NewImage returns an empty directory whose own name is durable.
+// NewImage returns the image of an empty, durable directory.
 func NewImage() *Image { return &Image{root: newDir(), open: make(map[int]*inode)} }
 
 // inode is a file, a directory or a symbolic link.
 type inode struct {
-	link string // what a symbolic link points to
+	link string // target of a symbolic link
 
 	durable []byte
 	cached  []byte
@@ -35,13 +41,12 @@ func newDir() *inode {
 	return &inode{dir: true, durableNames: make(map[string]*inode), cachedNames: make(map[string]*inode)}
 }
 
-// change is a write, or a new length if data is nil.
+// change is a write, or a truncation to offset if data is nil.
 type change struct {
 	offset int64
 	data   []byte
 }
 
-// apply returns what the change makes of content.
 func (c change) apply(content []byte) []byte {
 	end := c.offset + int64(len(c.data))
 	if c.data == nil {
@@ -61,7 +66,7 @@ func resized(content []byte, size int64) []byte {
 	return append(content, make([]byte, size-int64(len(content)))...)
 }
 
-// dirChange gives a name to an inode and takes one away, as one step.
+// dirChange atomically adds a directory entry, removes one, or both.
 type dirChange struct {
 	add    string
 	inode  *inode
@@ -77,11 +82,11 @@ func (n dirChange) apply(names map[string]*inode) {
 	}
 }
 
-// Syncs counts how often more became durable. Two moments with the same count
-// leave the same after a loss of power, if nothing else survives.
+// Syncs returns the number of syncs that made a change durable. The durable state
+// is the same for as long as this number is.
 func (m *Image) Syncs() int { return m.syncs }
 
-// Apply makes a call of the journal take place.
+// Apply applies the next operation of a journal.
 func (m *Image) Apply(o Operation) error {
 	if o.Errno != 0 {
 		if o.Kind == Sync {
@@ -143,7 +148,7 @@ func (m *Image) openFile(o Operation) error {
 
 func (m *Image) rename(from, to string) error {
 	if path.Dir(from) != path.Dir(to) {
-		return fmt.Errorf("a rename across directories is not modelled")
+		return fmt.Errorf("rename across directories is not supported")
 	}
 	moved, err := m.find(from)
 	if err != nil {
@@ -156,7 +161,7 @@ func (m *Image) addEntry(at string, to *inode) error {
 	return m.changeDir(at, dirChange{add: path.Base(at), inode: to})
 }
 
-// changeDir changes names in the directory that at lies in.
+// changeDir applies n to the parent directory of a path.
 func (m *Image) changeDir(at string, n dirChange) error {
 	dir, err := m.find(path.Dir(at))
 	if err != nil {
@@ -167,7 +172,7 @@ func (m *Image) changeDir(at string, n dirChange) error {
 	return nil
 }
 
-// find returns what the process sees at a path; "." is the directory itself.
+// find looks up a path in the cached state. The root is ".".
 func (m *Image) find(at string) (*inode, error) {
 	found := m.root
 	if at == "." {
@@ -186,7 +191,7 @@ func (i *inode) write(c change) {
 	i.pending = append(i.pending, c)
 }
 
-// sync makes durable what is pending, and reports whether there was anything.
+// sync makes the pending changes durable and reports whether there were any.
 func (i *inode) sync() bool {
 	if len(i.pending)+len(i.pendingNames) == 0 {
 		return false
@@ -201,5 +206,96 @@ func (i *inode) sync() bool {
 	return true
 }
 
-// dropPending is what a failed sync does with what was pending.
 func (i *inode) dropPending() { i.pending, i.pendingNames = nil, nil }
+
+// Survival selects which unsynced changes survive a failure.
+type Survival int
+
+const (
+	// Synced keeps only durable changes.
+	Synced Survival = iota
+	// Prefix keeps a random prefix of the changes to each file and directory. The
+	// last write may be torn.
+	Prefix
+	// Scattered keeps a random subset of each file's changes, with torn writes and
+	// zero-filled gaps. Directories keep a prefix, because journaling file systems
+	// preserve the order of their changes.
+	Scattered
+	// All keeps every change, as when only the process crashes.
+	All
+)
+
+var survivalNames = [...]string{Synced: "synced", Prefix: "prefix", Scattered: "scattered", All: "all"}
+
+// String returns the lowercase name of the constant.
+func (s Survival) String() string { return survivalNames[s] }
+
+// Materialize creates dir and writes the surviving files into it. For Synced and
+// All, random may be nil.
+func (m *Image) Materialize(dir string, survival Survival, random *rand.Rand) error {
+	return m.root.materialize(dir, survival, random)
+}
+
+func (i *inode) materialize(at string, survival Survival, random *rand.Rand) error {
+	switch {
+	case i.link != "":
+		return os.Symlink(i.link, at)
+	case !i.dir:
+		return os.WriteFile(at, i.content(survival, random), 0o600)
+	}
+	if err := os.Mkdir(at, 0o700); err != nil {
+		return err
+	}
+	names := i.names(survival, random)
+	for _, name := range slices.Sorted(maps.Keys(names)) {
+		if err := names[name].materialize(filepath.Join(at, name), survival, random); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (i *inode) names(survival Survival, random *rand.Rand) map[string]*inode {
+	if survival == All {
+		return i.cachedNames
+	}
+	names := maps.Clone(i.durableNames)
+	if survival == Synced {
+		return names
+	}
+	for _, n := range i.pendingNames[:random.IntN(len(i.pendingNames)+1)] {
+		n.apply(names)
+	}
+	return names
+}
+
+func (i *inode) content(survival Survival, random *rand.Rand) []byte {
+	content := bytes.Clone(i.durable)
+	switch survival {
+	case All:
+		return i.cached
+	case Prefix:
+		kept := i.pending[:random.IntN(len(i.pending)+1)]
+		for n, c := range kept {
+			if n == len(kept)-1 {
+				c = c.torn(random)
+			}
+			content = c.apply(content)
+		}
+	case Scattered:
+		for _, c := range i.pending {
+			if random.IntN(2) == 0 {
+				content = c.torn(random).apply(content)
+			}
+		}
+	}
+	return content
+}
+
+// torn truncates a write at a random byte, with probability 1/2.
+func (c change) torn(random *rand.Rand) change {
+	if len(c.data) > 0 && random.IntN(2) == 0 {
+		c.data = c.data[:random.IntN(len(c.data)+1)]
+	}
+	return c
+}

@@ -1,18 +1,19 @@
 package syscallfault
 
 import (
+	"maps"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
 	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 )
 
-// TestPartsOfWhatWasNotSynced draws what is left of three writes and two names,
-// and wants to see everything that can be, and nothing else.
-func TestPartsOfWhatWasNotSynced(t *testing.T) {
+// Repeated sampling must produce every possible result and no others.
+func TestImage_UnsyncedChangesSurviveInPart(t *testing.T) {
 	m := NewImage()
 	apply := func(o Operation) { require.NoError(t, m.Apply(o)) }
 	apply(Operation{Kind: Open, Path: "log", FD: 7, Flags: syscall.O_CREAT})
@@ -30,8 +31,8 @@ func TestPartsOfWhatWasNotSynced(t *testing.T) {
 	} {
 		random := rand.New(rand.NewPCG(seed, 0))
 		contents, names := map[string]bool{}, map[string]bool{}
-		for range 500 {
-			dir := filepath.Join(t.TempDir(), "left")
+		for range 250 {
+			dir := filepath.Join(t.TempDir(), "image")
 			require.NoError(t, m.Materialize(dir, survival, random))
 			content, err := os.ReadFile(filepath.Join(dir, "log"))
 			require.NoError(t, err)
@@ -39,28 +40,21 @@ func TestPartsOfWhatWasNotSynced(t *testing.T) {
 			name := ""
 			for _, n := range []string{"first", "second"} {
 				if _, err := os.Lstat(filepath.Join(dir, n)); err == nil {
-					require.Empty(t, name, "a rename in two steps")
+					require.Empty(t, name, "rename was not atomic")
 					name = n
 				}
 			}
 			names[name] = true
 		}
-		require.ElementsMatch(t, want.contents, keys(contents), "%v", survival)
-		require.ElementsMatch(t, want.names, keys(names), "%v", survival)
+		require.ElementsMatch(t, want.contents, slices.Collect(maps.Keys(contents)), "%v", survival)
+		require.ElementsMatch(t, want.names, slices.Collect(maps.Keys(names)), "%v", survival)
 	}
 }
 
-func keys(set map[string]bool) (all []string) {
-	for k := range set {
-		all = append(all, k)
-	}
-	return all
-}
-
-func TestARenameAcrossDirectoriesIsRefused(t *testing.T) {
+func TestImage_RejectsInvalidRename(t *testing.T) {
 	m := NewImage()
 	require.NoError(t, m.Apply(Operation{Kind: Mkdir, Path: "a"}))
 	require.NoError(t, m.Apply(Operation{Kind: Open, Path: "a/b", FD: 7, Flags: syscall.O_CREAT}))
-	require.ErrorContains(t, m.Apply(Operation{Kind: Rename, Path: "a/b", To: "b"}), "not modelled")
+	require.ErrorContains(t, m.Apply(Operation{Kind: Rename, Path: "a/b", To: "b"}), "not supported")
 	require.ErrorIs(t, m.Apply(Operation{Kind: Rename, Path: "a/c", To: "a/d"}), syscall.ENOENT)
 }

@@ -9,8 +9,7 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 )
 
-// A process that ends while it writes leaves a journal of all before.
-func TestAJournalIsReadUpToWhereItWasCut(t *testing.T) {
+func TestReadJournal_IgnoresTruncatedRecord(t *testing.T) {
 	want := []Operation{
 		{Kind: Open, Path: "a/b", FD: 1001, Flags: syscall.O_CREAT | syscall.O_RDWR},
 		{Kind: Write, Path: "a/b", FD: 1001, Offset: 1 << 40, Data: []byte("data"), Errno: syscall.EIO},
@@ -29,9 +28,9 @@ func TestAJournalIsReadUpToWhereItWasCut(t *testing.T) {
 			n++
 		}
 		got, err := ReadJournal(bytes.NewReader(whole.Bytes()[:cut]))
-		require.NoError(t, err, "cut at %d", cut)
-		require.Equal(t, want[:n], append([]Operation{}, got...), "cut at %d", cut)
+		require.NoError(t, err, "truncated at %d", cut)
+		require.Equal(t, want[:n], append([]Operation{}, got...), "truncated at %d", cut)
 	}
 	_, err := ReadJournal(bytes.NewReader([]byte{0xc1}))
-	require.Error(t, err, "that is no journal")
+	require.Error(t, err)
 }

@@ -6,7 +6,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// PebbleFS returns the file system of the two stores, the log's and the machines'.
+// PebbleFS returns the file system for the Raft log and state machine stores.
 func (d *Disk) PebbleFS() vfs.FS { return pebbleFS{vfs.Default, d} }
 
 type pebbleFS struct {
@@ -20,7 +20,7 @@ type pebbleFile struct {
 	name string
 }
 
-// open changes the disk by opening a file.
+// open counts opening a file for writing as an operation.
 func (f pebbleFS) open(name string, open func() (vfs.File, error)) (file vfs.File, err error) {
 	err = f.disk.change(func() error {
 		file, err = open()
@@ -81,7 +81,7 @@ func (f pebbleFile) WriteAt(p []byte, offset int64) (int, error) {
 	return f.disk.write(f.name, p, func(p []byte) (int, error) { return f.File.WriteAt(p, offset) })
 }
 
-// Preallocate does nothing: room is taken by what is written.
+// Preallocate does nothing, so files use only the space that was written.
 func (f pebbleFile) Preallocate(int64, int64) error { return nil }
 
 func (f pebbleFile) Sync() error { return f.disk.change(f.File.Sync) }

@@ -8,22 +8,24 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/internal/testutil"
 )
 
-func TestLeaders(t *testing.T) {
+func TestCluster_Leader(t *testing.T) {
+	testutil.Integration(t)
 	t.Parallel()
-	c := locktest.New(t, 3, steady())
-	ctx := patient(t)
+	c := locktest.New(t, 3, withLongTimeouts())
+	ctx := testContext(t)
 	key := c.KeyIn(2, "key")
 	require.Equal(t, 2, c.Group(key))
 
-	t.Run("MoveLeaderMakesEachNodeTheLeader", func(t *testing.T) {
+	t.Run("move to each node", func(t *testing.T) {
 		for _, to := range []int{1, 2, 3, 3, 1} {
 			require.NoError(t, c.MoveLeader(ctx, key, to))
 			require.Equal(t, to, c.Leader(key))
 		}
 	})
-	t.Run("MoveLeaderGivesUpWithItsContext", func(t *testing.T) {
+	t.Run("move to stopped node", func(t *testing.T) {
 		require.NoError(t, c.MoveLeader(ctx, key, 1))
 		c.Node(3).Kill()
 		short, cancel := context.WithTimeout(ctx, locktest.ElectionTimeout)
@@ -32,7 +34,7 @@ func TestLeaders(t *testing.T) {
 		c.Node(3).Restart()
 		require.NoError(t, c.WaitReady(ctx))
 	})
-	t.Run("AnIsolatedLeaderIsNone", func(t *testing.T) {
+	t.Run("isolated leader", func(t *testing.T) {
 		require.NoError(t, c.MoveLeader(ctx, key, 1))
 		before := c.Stats().LeaderChanges
 		c.Isolate(1)
@@ -46,46 +48,48 @@ func TestLeaders(t *testing.T) {
 		require.NoError(t, err)
 		require.NotEqual(t, 1, leader)
 	})
-	t.Run("WithoutAMajorityThereIsNone", func(t *testing.T) {
+	t.Run("no majority", func(t *testing.T) {
 		c.Node(1).Kill()
 		c.Node(2).Kill()
 		require.Zero(t, c.Leader(key))
-		ended, cancel := context.WithCancel(ctx)
+		canceled, cancel := context.WithCancel(ctx)
 		cancel()
-		_, err := c.WaitLeader(ended, key)
+		_, err := c.WaitLeader(canceled, key)
 		require.ErrorIs(t, err, context.Canceled)
 		require.ErrorContains(t, err, key)
 	})
 }
 
-func TestGroupsOfKeys(t *testing.T) {
-	r := run(t, func(t testing.TB) { locktest.New(t, 1).KeyIn(locktest.Groups+1, "key") })
+func TestCluster_GroupLookupFailures(t *testing.T) {
+	testutil.Integration(t)
+	r := runWithFakeT(t, func(t testing.TB) { locktest.New(t, 1).KeyIn(locktest.Groups+1, "key") })
 	require.Contains(t, r.text(), "no key belongs to group 4")
-	r = run(t, func(t testing.TB) {
+	r = runWithFakeT(t, func(t testing.TB) {
 		c := locktest.New(t, 1)
 		c.Node(1).Kill()
 		c.Group("key")
 	})
-	require.Contains(t, r.text(), "no node runs")
+	require.Contains(t, r.text(), "no node is running")
 }
 
-func TestAwait(t *testing.T) {
+func TestCluster_Await(t *testing.T) {
+	t.Parallel()
 	c := locktest.New(t, 1)
-	t.Run("AsksOnceAtLeast", func(t *testing.T) {
-		ended, cancel := context.WithCancel(context.Background())
+	t.Run("canceled context", func(t *testing.T) {
+		canceled, cancel := context.WithCancel(context.Background())
 		cancel()
-		require.NoError(t, c.Await(ended, "nothing", func() bool { return true }))
+		require.NoError(t, c.Await(canceled, "nothing", func() bool { return true }))
 	})
-	t.Run("NamesWhatItWaitedFor", func(t *testing.T) {
+	t.Run("timeout", func(t *testing.T) {
 		short, cancel := context.WithTimeout(context.Background(), time.Millisecond)
 		defer cancel()
-		err := c.Await(short, "a miracle", func() bool { return false })
+		err := c.Await(short, "the condition", func() bool { return false })
 		require.ErrorIs(t, err, context.DeadlineExceeded)
-		require.ErrorContains(t, err, "a miracle")
-		require.ErrorContains(t, err, "node 1 runs")
+		require.ErrorContains(t, err, "the condition")
+		require.ErrorContains(t, err, "node 1 running")
 	})
-	t.Run("HearsOfALogEntry", func(t *testing.T) {
-		ctx := patient(t)
+	t.Run("applied entry", func(t *testing.T) {
+		ctx := testContext(t)
 		before := c.Dumps(c.Group("key"))[0].Index
 		go c.Node(1).Coordinator().Acquire(ctx, "key")
 		require.NoError(t, c.Await(ctx, "the acquire", func() bool { return c.Dumps(c.Group("key"))[0].Index > before }))

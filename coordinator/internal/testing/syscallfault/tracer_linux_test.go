@@ -13,14 +13,16 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/internal/testutil"
 )
 
-// The test binary is a child that changes files when the first of these names
-// its directory. The others say which call fails, and whether for ever.
+// childEnv makes the test binary run child in the given directory. The other
+// variables set the Fault.
 const (
-	childEnv      = "KERNELTEST_CHILD"
-	atEnv         = "KERNELTEST_AT"
-	persistentEnv = "KERNELTEST_EVER"
+	childEnv      = "SYSCALLFAULT_CHILD"
+	atEnv         = "SYSCALLFAULT_AT"
+	persistentEnv = "SYSCALLFAULT_PERSISTENT"
 )
 
 func TestMain(m *testing.M) {
@@ -34,8 +36,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// child watches itself making steps. It notes the name of each that took place,
-// and what an error was.
+// child runs the steps under a Tracer and notes the name and error of each.
 func child(dir string) error {
 	journal, err := os.Create(filepath.Join(dir, "journal"))
 	if err != nil {
@@ -61,7 +62,6 @@ func child(dir string) error {
 	return nil
 }
 
-// step is something that the child does below its root.
 type step struct {
 	name string
 	do   func() error
@@ -78,11 +78,11 @@ func steps(root string) []step {
 			return err
 		}},
 		{"write", func() error { _, err := log.Write([]byte("abcdef")); return err }},
-		{"write in the midst", func() error { _, err := log.WriteAt([]byte("CD"), 2); return err }},
+		{"overwrite", func() error { _, err := log.WriteAt([]byte("CD"), 2); return err }},
 		{"sync the log", func() error { return log.Sync() }},
 		{"sync the directories", func() error { return errors.Join(syncDir(in("store")), syncDir(root)) }},
 		{"write more", func() error { _, err := log.Write([]byte("ghi")); return err }},
-		{"shorten", func() error { return log.Truncate(8) }},
+		{"truncate", func() error { return log.Truncate(8) }},
 		{"rename", func() error { return os.Rename(in("store/1.log"), in("store/2.log")) }},
 		{"append by name", func() error {
 			f, err := os.OpenFile(in("store/2.log"), os.O_WRONLY|os.O_APPEND, 0)
@@ -92,9 +92,9 @@ func steps(root string) []step {
 			_, err = f.Write([]byte("!"))
 			return errors.Join(err, f.Close())
 		}},
-		{"write anew", func() error { return os.WriteFile(in("notes"), []byte("one"), 0o600) }},
-		{"write anew again", func() error { return os.WriteFile(in("notes"), []byte("2"), 0o600) }},
-		{"remove all of a directory", func() error {
+		{"write file", func() error { return os.WriteFile(in("notes"), []byte("one"), 0o600) }},
+		{"replace file", func() error { return os.WriteFile(in("notes"), []byte("2"), 0o600) }},
+		{"remove a tree", func() error {
 			err := errors.Join(os.MkdirAll(in("a/b"), 0o700), os.WriteFile(in("a/b/c"), nil, 0o600))
 			return errors.Join(err, os.RemoveAll(in("a")))
 		}},
@@ -110,14 +110,16 @@ func syncDir(dir string) error {
 	return errors.Join(d.Sync(), d.Close())
 }
 
-// runChild runs a child, and returns its journal and its root.
+// runChild runs child in a new process and returns its journal and root. It needs
+// kernel support that the default tier must not depend on.
 func runChild(t *testing.T, at int, persistent bool) ([]Operation, string) {
 	t.Helper()
+	testutil.Integration(t)
 	dir := t.TempDir()
 	root := filepath.Join(dir, "root")
 	require.NoError(t, os.Mkdir(root, 0o700))
 	cmd := exec.Command(os.Args[0])
-	cmd.Env = append(os.Environ(), childEnv+"="+dir, atEnv+"="+strconv.Itoa(at))
+	cmd.Env = append(os.Environ(), childEnv+"="+dir, atEnv+"="+strconv.Itoa(at), "GORACE=atexit_sleep_ms=0")
 	if persistent {
 		cmd.Env = append(cmd.Env, persistentEnv+"=1")
 	}
@@ -131,7 +133,7 @@ func runChild(t *testing.T, at int, persistent bool) ([]Operation, string) {
 	return journal, root
 }
 
-// tree returns what is below a directory: files by content, and links.
+// tree maps each path under root to its content or link target.
 func tree(t *testing.T, root string) map[string]string {
 	t.Helper()
 	found := make(map[string]string)
@@ -157,7 +159,7 @@ func tree(t *testing.T, root string) map[string]string {
 	return found
 }
 
-// after returns the Image after a note.
+// after applies the journal up to the given note.
 func after(t *testing.T, journal []Operation, note string) *Image {
 	t.Helper()
 	m := NewImage()
@@ -167,18 +169,18 @@ func after(t *testing.T, journal []Operation, note string) *Image {
 			return m
 		}
 	}
-	require.FailNow(t, "there is no note "+note)
+	require.FailNow(t, "missing note "+note)
 	return nil
 }
 
 func materialize(t *testing.T, m *Image, survival Survival) map[string]string {
 	t.Helper()
-	dir := filepath.Join(t.TempDir(), "left")
+	dir := filepath.Join(t.TempDir(), "image")
 	require.NoError(t, m.Materialize(dir, survival, nil))
 	return tree(t, dir)
 }
 
-func TestTheJournalTellsWhatTookPlace(t *testing.T) {
+func TestTracer_JournalReproducesFiles(t *testing.T) {
 	journal, root := runChild(t, 0, false)
 	last := steps("")[len(steps(""))-1].name
 	m := after(t, journal, last)
@@ -200,18 +202,18 @@ func TestTheJournalTellsWhatTookPlace(t *testing.T) {
 	}
 }
 
-func TestNothingIsDurableBeforeItsSync(t *testing.T) {
+func TestTracer_DurableOnlyAfterSync(t *testing.T) {
 	journal, _ := runChild(t, 0, false)
 	require.Empty(t, materialize(t, after(t, journal, "write"), Synced))
-	require.Empty(t, materialize(t, after(t, journal, "sync the log"), Synced), "its directory was not synced")
+	require.Empty(t, materialize(t, after(t, journal, "sync the log"), Synced), "directory is not synced yet")
 	require.Equal(t, "abCDef", materialize(t, after(t, journal, "sync the directories"), Synced)["store/1.log"])
-	require.Equal(t, "abCDef", materialize(t, after(t, journal, "rename"), Synced)["store/1.log"], "under its old name")
-	require.Zero(t, after(t, journal, "write in the midst").Syncs())
+	require.Equal(t, "abCDef", materialize(t, after(t, journal, "rename"), Synced)["store/1.log"], "rename is not synced yet")
+	require.Zero(t, after(t, journal, "overwrite").Syncs())
 	require.Equal(t, 3, after(t, journal, "sync the directories").Syncs())
-	require.Equal(t, 3, after(t, journal, "write anew").Syncs())
+	require.Equal(t, 3, after(t, journal, "write file").Syncs())
 }
 
-func TestACallFails(t *testing.T) {
+func TestTracer_InjectsFault(t *testing.T) {
 	whole, _ := runChild(t, 0, false)
 	calls := len(slices.DeleteFunc(slices.Clone(whole), func(o Operation) bool { return o.Kind == Note }))
 	require.Greater(t, calls, 20)
@@ -230,14 +232,14 @@ func TestACallFails(t *testing.T) {
 			if !persistent {
 				require.Len(t, failed, 1, "call %d", at)
 			}
-			// The standard library tries another way to remove a name.
+			// os.RemoveAll retries a failed unlink.
 			removed := failed[0].Kind == Unlink && !persistent
-			require.True(t, reported || removed, "call %d, %v: nobody was told", at, failed)
+			require.True(t, reported || removed, "call %d, %v: no error was returned", at, failed)
 		}
 	}
 }
 
-func TestAFailedSyncIsNotMadeUpForByTheNext(t *testing.T) {
+func TestImage_FailedSyncLosesData(t *testing.T) {
 	m := NewImage()
 	require.NoError(t, m.Apply(Operation{Kind: Open, Path: "log", FD: 7, Flags: syscall.O_CREAT}))
 	require.NoError(t, m.Apply(Operation{Kind: Open, Path: ".", FD: 8}))
@@ -247,5 +249,5 @@ func TestAFailedSyncIsNotMadeUpForByTheNext(t *testing.T) {
 	require.NoError(t, m.Apply(Operation{Kind: Write, FD: 7, Offset: 4, Data: []byte("kept")}))
 	require.NoError(t, m.Apply(Operation{Kind: Sync, FD: 7}))
 	require.Equal(t, map[string]string{"log": "\x00\x00\x00\x00kept"}, materialize(t, m, Synced))
-	require.Equal(t, map[string]string{"log": "lostkept"}, materialize(t, m, All), "it can be read until the power is lost")
+	require.Equal(t, map[string]string{"log": "lostkept"}, materialize(t, m, All), "data stays in the page cache")
 }

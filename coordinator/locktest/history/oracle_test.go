@@ -11,32 +11,33 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/locktest/history"
+	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 )
 
-var seedFlag = flag.Uint64("history.seed", 0, "the seed of the random histories; 0 draws one")
+var seedFlag = flag.Uint64("history.seed", 0, "seed for the random histories; 0 picks one")
 
-// world is the contract once more, in the plainest form: all keys and resources
-// in one state, and every order tried.
-type world struct {
+// oracle is a brute-force checker. It keeps all keys and resources in one state
+// and tries every order.
+type oracle struct {
 	holder, last map[string]token.Token
 	fence        map[string]token.Token
 	value        map[string]string
 }
 
-// fits reports whether some order of what is left keeps the contract.
-func (w world) fits(left []history.Record) bool {
-	if len(left) == 0 {
+// linearizable reports whether some order of the remaining records is valid.
+func (w oracle) linearizable(remaining []history.Record) bool {
+	if len(remaining) == 0 {
 		return true
 	}
-	for i, r := range left {
-		first := !slices.ContainsFunc(left, func(other history.Record) bool { return other.Return < r.Call })
+	for i, r := range remaining {
+		first := !slices.ContainsFunc(remaining, func(other history.Record) bool { return other.Return < r.Call })
 		if !first {
 			continue
 		}
-		rest := slices.Delete(slices.Clone(left), i, i+1)
-		for _, next := range w.after(r) {
-			if next.fits(rest) {
+		rest := slices.Delete(slices.Clone(remaining), i, i+1)
+		for _, next := range w.step(r) {
+			if next.linearizable(rest) {
 				return true
 			}
 		}
@@ -44,8 +45,8 @@ func (w world) fits(left []history.Record) bool {
 	return false
 }
 
-func (w world) after(r history.Record) []world {
-	next := world{clone(w.holder), clone(w.last), clone(w.fence), map[string]string{}}
+func (w oracle) step(r history.Record) []oracle {
+	next := oracle{clone(w.holder), clone(w.last), clone(w.fence), map[string]string{}}
 	for k, v := range w.value {
 		next.value[k] = v
 	}
@@ -57,7 +58,7 @@ func (w world) after(r history.Record) []world {
 		next.holder[r.Keys[0]] = 0
 	case history.Acquire:
 		if r.Outcome != history.OK {
-			return []world{w}
+			return []oracle{w}
 		}
 		for i, key := range r.Keys {
 			if w.holder[key] != 0 || r.Tokens[i] <= w.last[key] {
@@ -74,14 +75,14 @@ func (w world) after(r history.Record) []world {
 		next.fence[r.Resource], next.value[r.Resource] = r.Token, r.Value
 		switch {
 		case r.Outcome == history.Unknown && accepted:
-			return []world{w, next}
+			return []oracle{w, next}
 		case r.Outcome == history.Unknown, r.Outcome == history.Stale && !accepted:
-			return []world{w}
+			return []oracle{w}
 		case accepted != (r.Outcome == history.OK):
 			return nil
 		}
 	}
-	return []world{next}
+	return []oracle{next}
 }
 
 func clone(m map[string]token.Token) map[string]token.Token {
@@ -92,21 +93,21 @@ func clone(m map[string]token.Token) map[string]token.Token {
 	return c
 }
 
-// draw makes a history that may be right and is often almost right.
-func draw(random *rand.Rand) []history.Record {
+// randomHistory returns a short history that is either valid or nearly valid.
+func randomHistory(random *rand.Rand) []history.Record {
 	var records []history.Record
 	interval := func() (history.Instant, history.Instant) {
 		call := history.Instant(random.IntN(12))
 		return call, call + history.Instant(random.IntN(6))
 	}
 	for t := token.Token(1); len(records) < 6; t++ {
-		call, back := interval()
+		call, ret := interval()
 		if random.IntN(2) == 0 {
 			keys := []string{"k", "l"}[random.IntN(2):]
-			r := granted(call, back, "c", max(1, t-token.Token(random.IntN(2))), keys...)
+			r := granted(call, ret, "c", max(1, t-token.Token(random.IntN(2))), keys...)
 			records = append(records, r)
 			for i, key := range keys {
-				call := back + history.Instant(random.IntN(4))
+				call := ret + history.Instant(random.IntN(4))
 				end := call + history.Instant(random.IntN(4))
 				if random.IntN(4) == 0 {
 					end = never
@@ -118,38 +119,39 @@ func draw(random *rand.Rand) []history.Record {
 		value := []string{"x", "y"}[random.IntN(2)]
 		switch random.IntN(4) {
 		case 0:
-			records = append(records, read(call, back, value))
+			records = append(records, read(call, ret, value))
 		case 1:
-			records = append(records, wrote(call, back, history.Stale, t, value))
+			records = append(records, wrote(call, ret, history.Stale, t, value))
 		case 2:
 			records = append(records, wrote(call, never, history.Unknown, t, value))
 		default:
-			records = append(records, wrote(call, back, history.OK, t, value))
+			records = append(records, wrote(call, ret, history.OK, t, value))
 		}
 	}
 	return records
 }
 
-func TestAgreesWithTryingEveryOrder(t *testing.T) {
+func TestCheck_MatchesBruteForce(t *testing.T) {
 	seed := *seedFlag
 	if seed == 0 {
 		seed = rand.Uint64()
 	}
 	random := rand.New(rand.NewPCG(seed, 0))
-	kept, broken := 0, 0
-	for n := range 4000 {
-		records := draw(random)
-		fits := world{value: map[string]string{}}.fits(records)
+	valid, broken := 0, 0
+	runs := testutil.ByTier(1000, 2000, 40_000)
+	for n := range runs {
+		records := randomHistory(random)
+		ok := oracle{value: map[string]string{}}.linearizable(records)
 		err := history.Check(records, time.Minute)
-		if fits {
-			kept++
+		if ok {
+			valid++
 		} else {
 			broken++
 		}
-		if fits != (err == nil) || err != nil && !errors.Is(err, history.ErrViolation) {
-			require.Fail(t, "they differ", "history %d of -history.seed %d: every order says kept=%v, Check says %v\n%v", n, seed, fits, err, records)
+		if ok != (err == nil) || err != nil && !errors.Is(err, history.ErrViolation) {
+			t.Fatalf("history %d with -history.seed %d: oracle returned %v, Check returned %v\n%v", n, seed, ok, err, records)
 		}
 	}
-	require.Greater(t, kept, 200, "seed %d", seed)
-	require.Greater(t, broken, 200, "seed %d", seed)
+	require.Greater(t, valid, runs/20, "seed %d", seed)
+	require.Greater(t, broken, runs/20, "seed %d", seed)
 }

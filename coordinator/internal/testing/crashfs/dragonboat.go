@@ -8,13 +8,12 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/raftnode"
 )
 
-// DragonboatFS returns the file system of what the engine keeps beside its log.
+// DragonboatFS returns the file system for Dragonboat's snapshots and metadata.
 func (d *Disk) DragonboatFS() raftnode.FS {
-	// The engine takes no other type than this one.
+	// Dragonboat rejects custom file systems unless they are wrapped in an ErrorFS.
 	return vfs.Wrap(dragonboatFS{vfs.Default, d}, nopInjector{})
 }
 
-// nopInjector is an injector that injects nothing.
 type nopInjector struct{}
 
 // MaybeError implements vfs.Injector.
@@ -31,7 +30,7 @@ type dragonboatFile struct {
 	name string
 }
 
-// open changes the disk by opening a file.
+// open counts opening a file for writing as an operation.
 func (f dragonboatFS) open(name string, open func() (vfs.File, error)) (file vfs.File, err error) {
 	err = f.disk.change(func() error {
 		file, err = open()

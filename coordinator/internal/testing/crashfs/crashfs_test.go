@@ -12,8 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// childEnv makes the test binary write two files and end in between.
-const childEnv = "DISKTEST_TEST_CHILD"
+// childEnv makes the test binary call runChild instead of running tests.
+const childEnv = "CRASHFS_TEST_CHILD"
 
 func TestMain(m *testing.M) {
 	if dir := os.Getenv(childEnv); dir != "" {
@@ -22,8 +22,8 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// runChild makes three changes in the stores' file system and three in the
-// engine's: each creates, writes and syncs a file. It ends at one of them.
+// runChild creates, writes and syncs a file on each file system, and crashes at
+// one of these six operations. Adding 10 to the operation number sets LogOnly.
 func runChild(dir string) {
 	at, err := strconv.Atoi(os.Getenv(childEnv + "_AT"))
 	if err != nil {
@@ -55,20 +55,20 @@ func runChild(dir string) {
 	os.Exit(0)
 }
 
-func TestTheProcessEndsInTheMidstOfAChange(t *testing.T) {
+func TestDisk_CrashesAtOperation(t *testing.T) {
 	torn := "ab\xa5"
 	for name, c := range map[string]struct {
 		at            int
-		log, snapshot any // nil: there is no such file
+		log, snapshot any // nil if the file does not exist
 	}{
-		"TheCreationOfALog":      {at: 1},
-		"AWriteToTheLog":         {at: 2, log: torn},
-		"ASyncOfTheLog":          {at: 3, log: "abc"},
-		"TheCreationOfASnapshot": {at: 4, log: "abc"},
-		"AWriteToASnapshot":      {at: 5, log: "abc", snapshot: torn},
-		"ASyncOfASnapshot":       {at: 6, log: "abc", snapshot: "abc"},
-		"TheFirstWriteToALog":    {at: 11, log: torn},
-		"NoneOfThese":            {at: 7, log: "abc", snapshot: "abc"},
+		"create log":      {at: 1},
+		"write log":       {at: 2, log: torn},
+		"sync log":        {at: 3, log: "abc"},
+		"create snapshot": {at: 4, log: "abc"},
+		"write snapshot":  {at: 5, log: "abc", snapshot: torn},
+		"sync snapshot":   {at: 6, log: "abc", snapshot: "abc"},
+		"log only":        {at: 11, log: torn},
+		"no crash":        {at: 7, log: "abc", snapshot: "abc"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
@@ -87,7 +87,7 @@ func TestTheProcessEndsInTheMidstOfAChange(t *testing.T) {
 	}
 }
 
-// content returns what is in a file, nil if there is none.
+// content returns a file's content, or nil if it does not exist.
 func content(t *testing.T, path string) any {
 	data, err := os.ReadFile(path)
 	if os.IsNotExist(err) {
@@ -97,13 +97,13 @@ func content(t *testing.T, path string) any {
 	return string(data)
 }
 
-func TestTorn(t *testing.T) {
+func TestCrash_TornWrite(t *testing.T) {
 	p := []byte("abcdef")
 	require.Empty(t, Crash{}.torn(p))
 	require.Equal(t, []byte("abc"), Crash{Part: 3}.torn(p))
-	require.Equal(t, p, Crash{Part: 6}.torn(p), "the whole")
-	require.Equal(t, []byte("a"), Crash{Part: 8}.torn(p), "one more than the length and one")
+	require.Equal(t, p, Crash{Part: 6}.torn(p))
+	require.Equal(t, []byte("a"), Crash{Part: 8}.torn(p), "Part wraps around")
 	require.Equal(t, []byte("abcd\x00\x00"), Crash{Part: 4, Tail: Zeros}.torn(p))
 	require.Equal(t, []byte("ab\xa5\x5a\x01\xa5"), Crash{Part: 2, Tail: Garbage}.torn(p))
-	require.Equal(t, []byte("abcdef"), p, "the caller's bytes stay")
+	require.Equal(t, []byte("abcdef"), p, "input was modified")
 }

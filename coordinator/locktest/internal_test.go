@@ -2,15 +2,17 @@ package locktest
 
 import (
 	"context"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/internal/testutil"
 )
 
-func TestDumps(t *testing.T) {
+func TestCluster_Dumps(t *testing.T) {
 	t.Parallel()
 	c := New(t, 3, WithConfig(func(_ int, cfg *coordinator.Config) { cfg.TTL = time.Hour }))
 	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
@@ -27,9 +29,10 @@ func TestDumps(t *testing.T) {
 		require.Contains(t, d.Text, "key")
 	}
 	c.Node(2).Kill()
-	require.Len(t, c.Dumps(group), 2, "a node that is stopped has none")
+	require.Len(t, c.Dumps(group), 2)
 
-	t.Run("WaitEqualDumpsGivesUpWithItsContext", func(t *testing.T) {
+	t.Run("lagging replica", func(t *testing.T) {
+		testutil.Integration(t)
 		c.Node(2).Restart()
 		require.NoError(t, c.WaitReady(ctx))
 		c.Isolate(3)
@@ -44,14 +47,46 @@ func TestDumps(t *testing.T) {
 	})
 }
 
-func TestDiffer(t *testing.T) {
+func TestCompareDumps(t *testing.T) {
 	same := []Dump{{1, 5, "a\nb"}, {2, 5, "a\nb"}, {3, 4, "a"}}
-	require.NoError(t, differ(1, same))
+	require.NoError(t, compareDumps(1, same))
 	require.False(t, sameIndex(same))
 	require.True(t, sameIndex(same[:2]))
 
-	err := differ(7, []Dump{{1, 5, "a\nb"}, {3, 5, "a\nc"}})
+	err := compareDumps(7, []Dump{{1, 5, "a\nb"}, {3, 5, "a\nc"}})
 	require.ErrorContains(t, err, "group 7 at index 5 differs between node 1 and node 3")
 	require.ErrorContains(t, err, "line 2\n- b\n+ c")
-	require.ErrorContains(t, differ(7, []Dump{{1, 5, "a"}, {3, 5, "a\nc"}}), "line 2\n- \n+ c")
+	require.ErrorContains(t, compareDumps(7, []Dump{{1, 5, "a"}, {3, 5, "a\nc"}}), "line 2\n- \n+ c")
+}
+
+func TestLeakDetector(t *testing.T) {
+	mine, others := newLeakDetector(), newLeakDetector()
+	require.Empty(t, mine.stacks())
+	end := make(chan struct{})
+	started := make(chan struct{})
+	mine.track(func() {
+		go func() {
+			go func() { // inherits the label
+				close(started)
+				<-end
+			}()
+		}()
+	})
+	<-started
+	require.Contains(t, mine.wait(time.Millisecond), "TestLeakDetector")
+	require.Empty(t, others.stacks())
+	close(end)
+	require.Empty(t, mine.wait(time.Minute))
+}
+
+func TestLogTail_KeepsNewestRecords(t *testing.T) {
+	l := &logTail{}
+	l.logger().Info("first")
+	l.logger().Info(strings.Repeat("x", maxLogBytes))
+	l.logger().Debug("verbose")
+	l.logger().Info("last")
+	require.Len(t, l.String(), maxLogBytes)
+	require.NotContains(t, l.String(), "first")
+	require.NotContains(t, l.String(), "verbose")
+	require.True(t, strings.HasSuffix(l.String(), "msg=last\n"))
 }
