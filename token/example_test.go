@@ -7,7 +7,7 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// A writer that was paused comes back after the next one has written.
+// A paused holder resumes after the next holder has written.
 func ExampleGuard_Do() {
 	var guard token.Guard
 	var document string
@@ -18,13 +18,13 @@ func ExampleGuard_Do() {
 		})
 	}
 
-	fmt.Println(save("from the second owner", 34))
-	fmt.Println(save("from the first owner, late", 33))
+	fmt.Println(save("new holder's text", 34))
+	fmt.Println(save("old holder's text", 33))
 	fmt.Println(document)
 	// Output:
 	// <nil>
-	// token: stale: resource "document" refuses token 33, it has accepted 34
-	// from the second owner
+	// token: stale: resource "document" rejected token 33: highest accepted is 34
+	// new holder's text
 }
 
 func ExampleParse() {
@@ -34,5 +34,5 @@ func ExampleParse() {
 	fmt.Println(errors.Is(err, token.ErrInvalid), err)
 	// Output:
 	// 1 1 <nil>
-	// true token: invalid: 0 means none
+	// true token: invalid: zero token
 }

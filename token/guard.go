@@ -6,91 +6,71 @@ import (
 	"sync/atomic"
 )
 
-// Guard protects resources that live in this process: for each it keeps the
-// greatest token accepted and refuses lower ones. The zero value is ready for
-// use. A Guard must not be copied after first use. All methods are safe for
-// concurrent use.
+// Guard protects in-process resources by rejecting stale tokens. It is safe for
+// concurrent use. The zero value is ready to use and must not be copied after
+// first use.
 //
-// A guard belongs to one lock key, or to several resources that are each
-// protected by their own lock key: tokens of different lock keys do not
-// compare, so two lock keys must never present their tokens for one resource.
+// Each resource must always be protected by the same lock key, because tokens of
+// different keys are not comparable.
 //
-// It keeps one small entry for each resource that was ever accepted, for as
-// long as it lives. There is no way to forget one: after that the guard would
-// accept any paused writer. Drop the guard together with its resources.
+// A Guard keeps one small entry per resource for its whole lifetime. Entries
+// cannot be removed, since that would let a stale holder write again.
 type Guard struct {
 	mu     sync.Mutex
 	fences map[string]*fence // entries are added, never removed
 }
 
-// fence is what a guard keeps of one resource.
+// fence is the state of one resource.
 type fence struct {
-	// mu is held over a check, and from the check to the end of the write
-	// that Do runs. That makes them one step.
+	// mu makes the check and the write atomic.
 	mu sync.Mutex
-	// highest is the greatest token accepted. It is written with mu held and
-	// read without, so that Highest does not wait for a write.
-	// Invariant: it only rises.
+	// highest never decreases. It is written under mu but read without it, so that
+	// Highest does not wait for a write.
 	highest atomic.Uint64
 }
 
-// NewGuard returns a guard that has accepted nothing yet.
+// NewGuard returns an empty Guard.
 func NewGuard() *Guard { return new(Guard) }
 
-// Accept returns nil if t is at least the greatest token accepted for resource
-// so far, and keeps t as the greatest. It waits while a Do or DoOnce runs for
-// the resource.
+// Accept raises the fence of resource to t. It blocks while a write to the
+// resource is running.
 //
-// On error the guard is unchanged: *StaleError (ErrStale) for a lower token,
-// ErrInvalid for zero, for a value that is not a token, and for an empty
-// resource.
+// It returns a [*StaleError] if t is below the fence, and [ErrInvalid] if t is
+// invalid or resource is empty. On error the fence is unchanged.
 //
-// Accept does not cover the write that follows it. Between the two a greater
-// token may be accepted and its write done, which the late one then
-// overwrites. Use it only where the resource itself can't mix up the order,
-// and Do otherwise.
+// Accept does not protect a write made after it returns, because a newer holder
+// may write in between. Use [Guard.Do] for writes.
 func (g *Guard) Accept(resource string, t Token) error {
 	return g.run(resource, t, atLeast, func() error { return nil })
 }
 
-// AcceptStrict is Accept for leases that allow one write each: it refuses a
-// token that equals the greatest accepted as well.
+// AcceptStrict is like [Guard.Accept] but also rejects a token equal to the
+// fence.
 func (g *Guard) AcceptStrict(resource string, t Token) error {
 	return g.run(resource, t, greater, func() error { return nil })
 }
 
-// Do accepts t like Accept and runs write before anything else is accepted for
-// the resource, so that check and write are one step. It returns write's
-// error, or Accept's, in which case write was not called. A nil write is
-// refused with ErrInvalid.
+// Do atomically raises the fence of resource to t and calls write. It returns the
+// error from write, or an error of [Guard.Accept] without calling write. A nil
+// write returns [ErrInvalid].
 //
-// Do waits while another Do or DoOnce runs for the same resource, and checks
-// after the wait; other resources don't wait for each other. write must not
-// call the guard's Accept, AcceptOnce, Do or DoOnce for the same resource: it
-// would wait for itself.
+// Calls for the same resource are serialized, so write deadlocks if it calls any
+// method other than Highest for that resource.
 //
-// The token is kept before write runs and stays kept when write fails, panics
-// or leaves by runtime.Goexit. If it were kept only after success, this could
-// happen:
-//
-//	writer 5: write changes half of the resource, then fails
-//	writer 4: wakes from a pause, is accepted, overwrites the work of 5
-//
-// The owner of the same lease may try again, since an equal token is accepted.
+// The fence stays raised if write fails or panics. Otherwise a stale holder could
+// overwrite the part that was applied. The caller may retry with the same token.
 func (g *Guard) Do(resource string, t Token, write func() error) error {
 	return g.run(resource, t, atLeast, write)
 }
 
-// DoStrict is Do for leases that allow one write each: it refuses a token that
-// equals the greatest accepted as well. A write that failed has used up its
-// token.
+// DoStrict is like [Guard.Do] but also rejects a token equal to the fence, which
+// allows one write per lease. A failed write uses up its token.
 func (g *Guard) DoStrict(resource string, t Token, write func() error) error {
 	return g.run(resource, t, greater, write)
 }
 
-// Highest returns the greatest token accepted for resource, zero if none was.
-// It never waits for a write; the token it returns may belong to a write that
-// still runs, or has failed.
+// Highest returns the highest token accepted for resource, or zero if there is
+// none. It does not wait for a running write.
 func (g *Guard) Highest(resource string) Token {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -100,16 +80,15 @@ func (g *Guard) Highest(resource string) Token {
 	return 0
 }
 
-// A rule says whether a valid token may follow the greatest accepted before.
+// A rule reports whether a token passes the fence.
 type rule func(given, highest Token) bool
 
 func atLeast(given, highest Token) bool { return given >= highest }
 func greater(given, highest Token) bool { return given > highest }
 
-// run checks the arguments, then does check, raise and write as one step.
 func (g *Guard) run(resource string, t Token, allowed rule, write func() error) error {
 	if resource == "" {
-		return fmt.Errorf("%w: the resource has no name", ErrInvalid)
+		return fmt.Errorf("%w: empty resource name", ErrInvalid)
 	}
 	if err := t.check(); err != nil {
 		return fmt.Errorf("%w (for resource %s)", err, clip(resource))
@@ -119,7 +98,7 @@ func (g *Guard) run(resource string, t Token, allowed rule, write func() error) 
 	}
 	f := g.fence(resource)
 	f.mu.Lock()
-	defer f.mu.Unlock() // by panic and Goexit of write too
+	defer f.mu.Unlock()
 	highest := Token(f.highest.Load())
 	if !allowed(t, highest) {
 		return &StaleError{Resource: resource, Given: t, Highest: highest}
@@ -128,8 +107,7 @@ func (g *Guard) run(resource string, t Token, allowed rule, write func() error) 
 	return write()
 }
 
-// fence returns the entry of a resource and makes it at first use. A first
-// valid token is always accepted, so refusals make no entries.
+// fence returns the entry for resource, creating it on first use.
 func (g *Guard) fence(resource string) *fence {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -1,31 +1,34 @@
 package token
 
-import "fmt"
+import (
+	"errors"
+	"fmt"
+)
 
-// Token is the fencing token of a grant. Zero means none. Tokens of one lock
-// key compare with <; tokens of different lock keys do not compare.
+// Token is a fencing token. Zero means "no token". Tokens of the same lock key
+// are ordered by <; tokens of different keys are not comparable.
 type Token uint64
 
-// The bits of a token. Part of every stored form; never change them.
+// The bit layout is part of every stored format and must not change.
 const (
 	counterBits = 53
 	epochBits   = 10
 )
 
 const (
-	// MaxEpoch is the last epoch, 1023.
+	// MaxEpoch is the highest epoch, 1023.
 	MaxEpoch uint64 = 1<<epochBits - 1
-	// MaxCounter is the last counter of an epoch, 2^53-1. A group that grants
-	// a million leases a second reaches it after 285 years.
+	// MaxCounter is the highest counter, 2^53-1. At a million requests per second, a
+	// group reaches it after 285 years.
 	MaxCounter uint64 = 1<<counterBits - 1
 )
 
-// maxValue is the greatest token: bit 63 stays zero.
+// maxValue is the highest valid token.
 const maxValue = MaxEpoch<<counterBits | MaxCounter
 
-// New makes the token of an epoch and a counter. The error matches ErrInvalid;
-// when epoch is above EpochMax or counter above CounterMax it matches
-// ErrExhausted too. Counter 0 is refused: it belongs to no grant.
+// New returns the token with the given epoch and counter. It returns [ErrInvalid]
+// if counter is zero. If epoch exceeds [MaxEpoch] or counter exceeds
+// [MaxCounter], the error matches both ErrInvalid and [ErrExhausted].
 func New(epoch, counter uint64) (Token, error) {
 	switch {
 	case epoch > MaxEpoch:
@@ -33,28 +36,27 @@ func New(epoch, counter uint64) (Token, error) {
 	case counter > MaxCounter:
 		return 0, fmt.Errorf("%w: counter %d is above %d: %w", ErrInvalid, counter, MaxCounter, ErrExhausted)
 	case counter == 0:
-		return 0, fmt.Errorf("%w: counter 0 belongs to no grant", ErrInvalid)
+		return 0, fmt.Errorf("%w: counter is zero", ErrInvalid)
 	}
 	return Token(epoch<<counterBits | counter), nil
 }
 
-// Epoch returns the epoch, 0..EpochMax.
+// Epoch returns the epoch of t, from 0 to [MaxEpoch].
 func (t Token) Epoch() uint64 { return uint64(t) >> counterBits & MaxEpoch }
 
-// Counter returns the counter, 0..CounterMax.
+// Counter returns the counter of t, from 0 to [MaxCounter].
 func (t Token) Counter() uint64 { return uint64(t) & MaxCounter }
 
-// IsZero says whether t is none.
+// IsZero reports whether t is the zero token.
 func (t Token) IsZero() bool { return t == 0 }
 
-// Valid says whether t can be the token of a grant: bit 63 is zero and the
-// counter is not. Zero is not valid.
+// Valid reports whether t could have been issued: bit 63 is clear and the counter
+// is nonzero.
 func (t Token) Valid() bool { return t.check() == nil }
 
-// Next returns the token of the next grant in the same epoch. It returns
-// ErrExhausted after the last counter: going on into the next epoch would take
-// it from the operator, who has to raise the epoch above all ever used. It
-// returns ErrInvalid when t itself is not valid.
+// Next returns the next token in the same epoch, or [ErrInvalid] if t is invalid.
+// At [MaxCounter] it returns [ErrExhausted] instead of carrying into the epoch,
+// which only the operator assigns.
 func (t Token) Next() (Token, error) {
 	if err := t.check(); err != nil {
 		return 0, err
@@ -65,22 +67,64 @@ func (t Token) Next() (Token, error) {
 	return t + 1, nil
 }
 
-// check returns nil for the token of a grant and otherwise says what is wrong.
 func (t Token) check() error {
 	if t == 0 {
-		return fmt.Errorf("%w: 0 means none", ErrInvalid)
+		return fmt.Errorf("%w: zero token", ErrInvalid)
 	}
-	return t.checkOrNone()
+	return t.checkOrZero()
 }
 
-// checkOrNone is check for the places where none is an answer: columns, JSON
-// fields, records.
-func (t Token) checkOrNone() error {
+// checkOrZero is like check but allows zero, which is a legal stored value.
+func (t Token) checkOrZero() error {
 	switch {
 	case uint64(t) > maxValue:
 		return fmt.Errorf("%w: %s needs more than 63 bits", ErrInvalid, t)
 	case t != 0 && t.Counter() == 0:
-		return fmt.Errorf("%w: %s has counter 0, which belongs to no grant", ErrInvalid, t)
+		return fmt.Errorf("%w: %s has counter 0", ErrInvalid, t)
 	}
 	return nil
+}
+
+var (
+	// ErrInvalid reports a malformed token or another invalid argument.
+	ErrInvalid = errors.New("token: invalid")
+	// ErrStale reports that a guard rejected an outdated token. Every [StaleError]
+	// wraps it.
+	ErrStale = errors.New("token: stale")
+	// ErrUnknownOutcome reports that a write may or may not have been applied.
+	// Retrying with the same idempotency key is safe. Without a key, inspect the
+	// resource before retrying.
+	ErrUnknownOutcome = errors.New("token: outcome unknown")
+	// ErrExhausted reports that a counter or epoch would overflow.
+	ErrExhausted = errors.New("token: exhausted")
+)
+
+// StaleError reports that a guard rejected a token. The write was not applied.
+type StaleError struct {
+	Resource string
+	Given    Token // the rejected token
+	// Highest is the resource's fence. It equals Given only if a strict method
+	// rejected the second use of a token.
+	Highest Token
+}
+
+// Error implements the error interface.
+func (e *StaleError) Error() string {
+	if e.Given == e.Highest {
+		return fmt.Sprintf("%v: resource %s rejected token %s: already used", ErrStale, clip(e.Resource), e.Given)
+	}
+	return fmt.Sprintf("%v: resource %s rejected token %s: highest accepted is %s",
+		ErrStale, clip(e.Resource), e.Given, e.Highest)
+}
+
+// Unwrap returns [ErrStale].
+func (e *StaleError) Unwrap() error { return ErrStale }
+
+// clip quotes and truncates untrusted input for an error message.
+func clip(s string) string {
+	const maxBytes = 64
+	if len(s) > maxBytes {
+		return fmt.Sprintf("%q... (%d bytes)", s[:maxBytes], len(s))
+	}
+	return fmt.Sprintf("%q", s)
 }

@@ -7,78 +7,82 @@ import (
 )
 
 const (
-	// MaxResourceBytes is the length of the longest name of a resource.
+	// MaxResourceBytes is the maximum length of a resource name.
 	MaxResourceBytes = 512
-	// MaxIdempotencyKeyBytes is the length of the longest operation id.
+	// MaxIdempotencyKeyBytes is the maximum length of an idempotency key.
 	MaxIdempotencyKeyBytes = 255
 )
 
-// IdempotencyKey is an operation id: it names one thing to be done to a resource,
-// whoever does it and however often it is tried. Choose it from the work, as
-// "invoices of 2026-11", not from the attempt; then the next owner's attempt
-// is known as the same operation too. The same id for two different things
-// makes a guard take the second for done.
+// IdempotencyKey identifies one operation on a resource across retries and lock
+// holders. Derive it from the work, as in "invoices-2026-11", so that the next
+// holder uses the same key. If two different operations share a key, the guard
+// does not apply the second.
 type IdempotencyKey string
 
-// Write is what a writer presents to a guard that outlives the process. Each
-// guard says with which of its methods.
+// Write describes a write to a durable guard.
 type Write struct {
-	// Resource names what is written: 1..ResourceBytesMax bytes of UTF-8 with
-	// no zero byte. It belongs to one lock key, for ever: tokens of different
-	// lock keys do not compare.
+	// Resource names the protected data: 1 to MaxResourceBytes bytes of UTF-8
+	// without zero bytes. It must always be protected by the same lock key.
 	Resource string
-	// Token is the token of the lease under which the write is made.
+	// Token is the fencing token of the writer's lease.
 	Token Token
-	// IdempotencyKey makes the guard do this once: at most OperationBytesMax bytes
-	// of UTF-8 with no zero byte. Empty means that the guard only looks at the
-	// token.
+	// IdempotencyKey, if set, deduplicates retries. It is at most
+	// MaxIdempotencyKeyBytes bytes of UTF-8 without zero bytes.
 	IdempotencyKey IdempotencyKey
 }
 
-// Validate returns nil for a write that a guard can decide about, and otherwise
-// ErrInvalid with what is wrong.
+// Validate returns an error wrapping [ErrInvalid] if a field of w is invalid.
 func (w Write) Validate() error {
 	if w.Resource == "" {
-		return fmt.Errorf("%w: the resource has no name", ErrInvalid)
+		return fmt.Errorf("%w: empty resource name", ErrInvalid)
 	}
-	if err := checkName("name of the resource", w.Resource, MaxResourceBytes); err != nil {
+	if err := checkName("resource name", w.Resource, MaxResourceBytes); err != nil {
 		return err
 	}
 	if err := w.Token.check(); err != nil {
 		return fmt.Errorf("%w (for resource %s)", err, clip(w.Resource))
 	}
-	return checkName("operation id", string(w.IdempotencyKey), MaxIdempotencyKeyBytes)
+	return checkName("idempotency key", string(w.IdempotencyKey), MaxIdempotencyKeyBytes)
 }
 
-// CheckFence returns nil if w may follow the greatest token accepted before, zero
-// if none was: its token is that one or greater. Otherwise it returns a
-// *StaleError.
-//
-// It is the rule of every guard, and no guard by itself: what it is given has
-// to be read, and the token kept, in one step with the write.
-func (w Write) CheckFence(highest Token) error { return w.judge(atLeast, highest) }
+// CheckFence returns a [*StaleError] if w.Token is below highest, the resource's
+// fence. It is a building block for guards: the caller must read the fence, raise
+// it and write in one atomic step.
+func (w Write) CheckFence(highest Token) error { return w.checkFence(atLeast, highest) }
 
-// CheckFenceStrict is Judge for leases that allow one write each: it refuses a token
-// that equals the greatest accepted as well.
-func (w Write) CheckFenceStrict(highest Token) error { return w.judge(greater, highest) }
+// CheckFenceStrict is like [Write.CheckFence] but also rejects a token equal to
+// the fence.
+func (w Write) CheckFenceStrict(highest Token) error { return w.checkFence(greater, highest) }
 
-func (w Write) judge(allowed rule, highest Token) error {
+func (w Write) checkFence(allowed rule, highest Token) error {
 	if !allowed(w.Token, highest) {
 		return &StaleError{Resource: w.Resource, Given: w.Token, Highest: highest}
 	}
 	return nil
 }
 
-// checkName refuses what some store could not keep as it is: PostgreSQL has no
-// text with a zero byte or with bytes that are not UTF-8.
-func checkName(what, name string, bytesMax int) error {
+// checkName rejects names that not every store can represent. PostgreSQL text,
+// for example, cannot hold zero bytes or invalid UTF-8.
+func checkName(field, name string, maxBytes int) error {
 	switch {
-	case len(name) > bytesMax:
-		return fmt.Errorf("%w: %s %s is longer than %d bytes", ErrInvalid, what, clip(name), bytesMax)
+	case len(name) > maxBytes:
+		return fmt.Errorf("%w: %s %s is longer than %d bytes", ErrInvalid, field, clip(name), maxBytes)
 	case !utf8.ValidString(name):
-		return fmt.Errorf("%w: %s %s is not UTF-8", ErrInvalid, what, clip(name))
+		return fmt.Errorf("%w: %s %s is not UTF-8", ErrInvalid, field, clip(name))
 	case strings.IndexByte(name, 0) >= 0:
-		return fmt.Errorf("%w: %s %s has a zero byte", ErrInvalid, what, clip(name))
+		return fmt.Errorf("%w: %s %s has a zero byte", ErrInvalid, field, clip(name))
 	}
 	return nil
+}
+
+// Receipt is the result of an applied write. A retry with the same idempotency
+// key returns the original Token and Value.
+type Receipt struct {
+	// Token is the token with which the write was applied.
+	Token Token
+	// Value is the result of the write function.
+	Value []byte
+	// Replayed reports that an earlier attempt applied the write and this attempt
+	// did not.
+	Replayed bool
 }

@@ -9,107 +9,114 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// concurrentRules let many writers at a guard at once, with everything that
-// they can do.
-var concurrentRules = []rule{
-	{statement: "ConcurrentWritersLeaveWhatSomeOrderOfThemLeaves", check: concurrentWriters},
-}
+// writers is the number of concurrent calls per resource. The worst-case cost of
+// the linearizability check is exponential in it.
+const writers = 12
 
-// writers is how many there are at once.
-const writers = 32
-
-// turnsOfRound is how many writes a writer makes in a round at most: an order
-// of all that happens in a round is to be found soon, and the ids of operations
-// are to stay few.
-const turnsOfRound = 16
-
-// concurrentWriters draws what the writers do, with tokens that overlap and
-// operations that collide. They make one call each at once, and wait for one
-// another: a writer that ran ahead would leave only refusals to the others.
-func concurrentWriters(t *trial) {
-	d := newDraw(t)
-	all := t.steps / 2 / writers
-	seen := make(map[effect]int)
-	for first := 0; first < all; first += turnsOfRound {
-		lists := listsOf("round", first/turnsOfRound+1)
-		t.calls = nil
-		for at := range min(turnsOfRound, all-first) {
+// testConcurrentCalls makes random calls with overlapping tokens and colliding
+// idempotency keys. Calls run in batches, because a writer that ran ahead would
+// make all the others stale.
+func testConcurrentCalls(t *fixture) {
+	const batchesPerRound = 16 // keeps each resource within MaxIdempotencyKeys
+	g := newGenerator(t)
+	batches := t.opts.Steps / 2 / (writers * listsPerRound)
+	counts := make(map[string]int)
+	for first := 0; first < batches; first += batchesPerRound {
+		lists := listNames(first / batchesPerRound)
+		for batch := range min(batchesPerRound, batches-first) {
 			var calls []call
-			for who := range writers {
-				c := d.concurrent(at)
-				c.write.Resource = lists[d.IntN(len(lists))]
-				if c.verb != accept {
-					c.entry += fmt.Sprintf(" of writer %d", who+1)
-				}
+			for i := range writers * listsPerRound {
+				c := g.call(fmt.Sprintf("entry %d.%d", batch, i))
+				c.write = on(lists[i%listsPerRound], token.Token(1+2*batch+g.IntN(4)), g.key(c, 2*batch))
 				calls = append(calls, c)
 			}
-			t.together(calls)
+			t.runConcurrently(calls)
 		}
 		for _, c := range t.calls {
-			seen[c.seen().effect]++
+			counts[string(c.observed().effect)]++
 		}
 		for _, list := range lists {
-			t.judgeHistory(list)
+			t.checkLinearizable(list)
 		}
+		t.reset()
 	}
-	t.requireEffects(seen)
-	t.Logf("outcomes with seed %d: %v", t.seed, seen)
+	t.requireCoverage(counts, string(written), string(stale))
+	if !t.opts.NoIdempotencyKeys {
+		t.requireCoverage(counts, string(replayed))
+	}
 }
 
-// requireEffects fails a run that has shown nothing about an effect.
-func (t *trial) requireEffects(seen map[effect]int) {
+// The write with the highest token must be last in the list.
+func testConcurrentTokens(t *fixture) {
+	t.contend(func(i int) call { return call{method: appendAny, write: on("", token.Token(1+i), "")} })
+}
+
+// The highest token must end up as the fence.
+func testConcurrentAccepts(t *fixture) {
+	t.contend(func(i int) call { return call{method: accept, write: on("", token.Token(1+i), "")} })
+}
+
+// No write may be lost.
+func testConcurrentSameToken(t *fixture) {
+	t.contend(func(int) call { return call{method: appendAny, write: on("", 5, "")} })
+}
+
+// Exactly one write may succeed.
+func testConcurrentStrict(t *fixture) {
+	t.contend(func(int) call { return call{method: appendStrict, write: on("", 5, "")} })
+}
+
+// Exactly one write may be applied; the others must be replayed.
+func testConcurrentSameKey(t *fixture) {
+	t.contend(func(i int) call {
+		return call{method: []method{appendAny, appendStrict}[i%2], write: on("", token.Token(1+i%3), "bill")}
+	})
+}
+
+// contend repeatedly races one call per writer against a fresh resource and checks
+// the history. It fills in the resource and entry of each call.
+func (t *fixture) contend(newCall func(writer int) call) {
 	t.Helper()
-	for _, effect := range []effect{written, stale, repeated} {
-		if seen[effect] == 0 && !(effect == repeated && t.traits.NoIdempotencyKeys) {
-			t.stop("", "%d writers saw no call that came to %q: %v", writers, effect, seen)
+	const rounds = 16
+	g := newGenerator(t)
+	for round := range rounds {
+		list := fmt.Sprintf("list %d", round)
+		var calls []call
+		for _, writer := range g.Perm(writers) {
+			c := newCall(writer)
+			c.write.Resource = list
+			if c.method != accept {
+				c.entry = fmt.Sprintf("entry %d", writer)
+			}
+			calls = append(calls, c)
 		}
+		t.runConcurrently(calls)
+		t.checkLinearizable(list)
 	}
 }
 
-// concurrent draws the call of a writer's turn, without the resource. Tokens
-// rise turn by turn, as those of owners that follow one another, and some are
-// late.
-func (d *draw) concurrent(at int) call {
-	c := d.call(fmt.Sprintf("entry %d", at+1))
-	c.write.Token = token.Token(1 + 2*at + d.IntN(4))
-	c.write.IdempotencyKey = d.operation(c, 2*at)
-	return c
-}
-
-// together makes all calls at once and waits for their ends.
-func (t *trial) together(calls []call) {
-	var done sync.WaitGroup
-	start := make(chan struct{}) // closed here, once every call has its goroutine
+func (t *fixture) runConcurrently(calls []call) {
+	var wg sync.WaitGroup
+	start := make(chan struct{})
 	for i := range calls {
-		done.Add(1)
-		go func() {
-			defer done.Done()
+		wg.Go(func() {
 			<-start
 			c := &calls[i]
-			c.began = t.clock.Add(1)
-			*c = c.run(t.ctx, t.guard)
-			c.ended = t.clock.Add(1)
-		}()
+			c.start = t.clock.Add(1)
+			*c = c.run(t.Context(), t.guard)
+			c.end = t.clock.Add(1)
+		})
 	}
 	close(start)
-	done.Wait()
+	wg.Wait()
+	slices.SortFunc(calls, func(a, b call) int { return cmp.Compare(a.end, b.end) })
 	t.calls = append(t.calls, calls...)
-	slices.SortFunc(t.calls, func(a, b call) int { return cmp.Compare(a.ended, b.ended) })
 }
 
-// judgeHistory checks what the calls at a resource came to and left there, and
-// returns that.
-func (t *trial) judgeHistory(resource string) shelf {
+func (t *fixture) checkLinearizable(resource string) {
 	t.Helper()
-	h := history{traits: t.traits}
-	for _, c := range t.calls {
-		if c.write.Resource == resource {
-			h.calls = append(h.calls, c)
-		}
+	final := state{highest: t.highest(resource), entries: t.entries(resource)}
+	if !t.model.linearizable(t.callsFor(resource), final) {
+		t.failf(resource, "history is not linearizable: final fence %s, final list %q", final.highest, final.entries)
 	}
-	h.left = shelf{highest: t.highest(resource), entries: t.entries(resource)}
-	if err := h.check(); err != nil {
-		t.stop(resource, "%v", err)
-	}
-	return h.left
 }

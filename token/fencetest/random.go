@@ -4,141 +4,214 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 
 	"github.com/palisade-go/palisade/token"
 )
 
-// randomRules compare a guard with the reference where nobody thought of it.
-var randomRules = []rule{
-	{statement: "RandomWritesGiveWhatTheReferenceGives", check: randomWrites},
-}
+// Random tests switch to fresh resources every round. That keeps the lists short
+// enough to read back after every call.
+const (
+	stepsPerRound = 120
+	listsPerRound = 3
+)
 
-// stepsOfEpisode is after how many steps a random run goes on at other
-// resources. Lists stay short, so that reading them after each step costs
-// little.
-const stepsOfEpisode = 120
-
-// randomWrites makes one write after the other and compares outcome, receipt,
-// list and fence after each.
-func randomWrites(t *trial) {
-	d := newDraw(t)
+func testRandomCalls(t *fixture) {
+	g := newGenerator(t)
 	seen := make(map[string]int)
-	for step := range t.steps {
-		c := d.next(step)
-		var before token.Token
-		if s := t.model.shelves[c.write.Resource]; s != nil { // none of a name that is refused
-			before = s.highest
-		}
+	for step := range t.opts.Steps {
+		c := g.next(step)
+		before := t.model.resources[c.write.Resource].highest
 		seen[kindOf(t.compare(c), before)]++
-		if step%stepsOfEpisode == stepsOfEpisode-1 {
-			t.same()
+		if step%stepsPerRound == stepsPerRound-1 {
+			t.checkAll()
 		}
-		if t.reopen != nil && step%(t.steps/6) == t.steps/12 {
+		if t.opts.Reopen != nil && step%(t.opts.Steps/6) == t.opts.Steps/12 {
 			t.restart()
-			t.same()
+			t.checkAll()
 		}
 	}
-	t.requireKinds(seen)
+	t.requireCoverage(seen, string(written), string(accepted), string(stale), "stale with an equal token",
+		string(failed), string(invalid), string(canceled))
+	if !t.opts.NoIdempotencyKeys {
+		t.requireCoverage(seen, string(replayed), "replayed with a lower token", "replayed with a higher token")
+	}
 }
 
-// kindOf tells outcomes apart by what a guard had to look at.
+// kindOf classifies a call for coverage, given the fence before the call.
 func kindOf(c call, before token.Token) string {
-	effect := c.seen().effect
+	effect := c.observed().effect
 	switch {
 	case effect == stale && c.write.Token == before:
 		return "stale with an equal token"
-	case effect == repeated && c.write.Token < before:
-		return "repeated with a lower token"
-	case effect == repeated && c.write.Token > before:
-		return "repeated with a greater token"
-	case effect == unknown: // of a failed write
+	case effect == replayed && c.write.Token < before:
+		return "replayed with a lower token"
+	case effect == replayed && c.write.Token > before:
+		return "replayed with a higher token"
+	case effect == unknown: // only a failed write can be unknown
 		return string(failed)
 	}
 	return string(effect)
 }
 
-// requireKinds fails a run that missed a kind of outcome: it has shown nothing
-// about it.
-func (t *trial) requireKinds(seen map[string]int) {
+// requireCoverage fails a random test that never produced one of the outcomes.
+func (t *fixture) requireCoverage(seen map[string]int, kinds ...string) {
 	t.Helper()
-	kinds := []string{
-		string(written), string(accepted), string(stale), "stale with an equal token",
-		string(failed), string(invalid), string(ended),
-	}
-	if !t.traits.NoIdempotencyKeys {
-		kinds = append(kinds, string(repeated), "repeated with a lower token", "repeated with a greater token")
-	}
 	for _, kind := range kinds {
 		if seen[kind] == 0 {
-			t.stop("", "a run of %d steps saw no outcome of the kind %q: %v", t.steps, kind, seen)
+			t.failf("", "%d steps produced no %q outcome: %v", t.opts.Steps, kind, seen)
 		}
 	}
-	t.Logf("outcomes of %d steps with seed %d: %v", t.steps, t.seed, seen)
 }
 
-// draw draws writes.
-type draw struct {
+// generator generates random calls.
+type generator struct {
 	*rand.Rand
-	traits Options
+	opts Options
 }
 
-func newDraw(t *trial) *draw {
-	t.seeded = true
-	return &draw{Rand: rand.New(rand.NewPCG(t.seed, 0)), traits: t.traits}
+func newGenerator(t *fixture) *generator {
+	return &generator{Rand: rand.New(rand.NewPCG(t.opts.Seed, 0)), opts: t.opts}
 }
 
-// next draws the call of a step. Tokens lie near one another and rise slowly,
-// as those of owners that follow one another and are late.
-func (d *draw) next(step int) call {
-	episode, at := step/stepsOfEpisode, step%stepsOfEpisode
-	lists := listsOf("episode", episode)
-	c := d.call(fmt.Sprintf("entry %d", step))
-	c.write = on(lists[d.IntN(len(lists))], token.Token(1+at/12+d.IntN(4)), "")
-	// What is rare comes at fixed steps, so that no run misses it by chance.
+// next generates the call for a step. Tokens rise slowly and overlap, like those
+// of successive holders whose writes are delayed.
+func (g *generator) next(step int) call {
+	round, offset := step/stepsPerRound, step%stepsPerRound
+	lists := listNames(round)
+	c := g.call(fmt.Sprintf("entry %d", step))
+	c.write = on(lists[g.IntN(len(lists))], token.Token(1+offset/12+g.IntN(4)), "")
+	// Rare cases occur at fixed steps, so that every run covers them.
 	switch step % 40 {
 	case 20:
-		c.write = badWrites[d.IntN(len(badWrites))]
+		c.write = badWrites[g.IntN(len(badWrites))]
 	case 39:
-		c.write.Token = 1000 // which would be taken
-		c.finished = context.Canceled
+		c.write.Token = 1000 // above the fence
+		c.ctxErr = context.Canceled
 	default:
-		c.write.IdempotencyKey = d.operation(c, 0)
+		c.write.IdempotencyKey = g.key(c, 0)
 	}
 	return c
 }
 
-// listsOf names the few resources of a part of a run.
-func listsOf(part string, number int) []string {
-	lists := make([]string, 3)
+func listNames(round int) []string {
+	lists := make([]string, listsPerRound)
 	for i := range lists {
-		lists[i] = fmt.Sprintf("list %d of %s %d", i+1, part, number)
+		lists[i] = fmt.Sprintf("list %d.%d", round, i)
 	}
 	return lists
 }
 
-// call draws a verb, and whether the write fails.
-func (d *draw) call(entry string) call {
-	c := call{verb: appendAny, entry: entry}
-	if d.IntN(8) == 0 {
+// call picks a method and whether the write fails.
+func (g *generator) call(entry string) call {
+	c := call{method: appendAny, entry: entry}
+	if g.IntN(8) == 0 {
 		c.entry = "fail " + entry
 	}
-	switch n := d.IntN(10); {
+	switch n := g.IntN(10); {
 	case n == 0:
-		c.verb, c.entry = accept, ""
+		c.method, c.entry = accept, ""
 	case n < 4:
-		c.verb = appendOnce
+		c.method = appendStrict
 	}
 	return c
 }
 
-// operation draws an id out of few, or none. What becomes of an operation whose
-// write failed is a guard's own choice where it can't take the write back, so
-// those have none there.
-func (d *draw) operation(c call, from int) token.IdempotencyKey {
-	const few = 8
-	none := d.traits.NoIdempotencyKeys || c.verb == accept || c.fails() && d.traits.KeepsFenceOfFailedWrite
-	if none || d.IntN(3) == 0 {
+// key picks an idempotency key from a small range, or none. Failing writes get no
+// key if the guard cannot roll back, because the result of retrying them is
+// unspecified.
+func (g *generator) key(c call, from int) token.IdempotencyKey {
+	const keyRange = 8
+	none := g.opts.NoIdempotencyKeys || c.method == accept || c.fails() && g.opts.KeepsFenceOfFailedWrite
+	if none || g.IntN(3) == 0 {
 		return ""
 	}
-	return token.IdempotencyKey(fmt.Sprintf("operation %d", from+d.IntN(few)))
+	return token.IdempotencyKey(fmt.Sprintf("operation %d", from+g.IntN(keyRange)))
+}
+
+const (
+	scheduleWriters   = 3 // with tokens 1, 2 and 3
+	writesPerWriter   = 2
+	writesPerSchedule = scheduleWriters * writesPerWriter
+)
+
+// testInterleavings runs three writers with two writes each in every order and
+// with every choice of idempotency keys. If Options.Steps does not allow for all
+// combinations, it samples them evenly.
+func testInterleavings(t *fixture) {
+	orders := interleavings()
+	scripts := allScripts(t.opts)
+	all := len(orders) * len(scripts)
+	stride := max(1, all*writesPerSchedule/t.opts.Steps)
+	first := int(t.opts.Seed % uint64(stride))
+	ran := 0
+	for i := first; i < all; i += stride {
+		ran++
+		resource := fmt.Sprintf("list %d", i)
+		next := make([]int, scheduleWriters)
+		for _, writer := range orders[i%len(orders)] {
+			key := scripts[i/len(orders)][writer][next[writer]]
+			next[writer]++
+			t.compare(call{method: appendAny, write: on(resource, token.Token(writer+1), key), entry: t.newEntry()})
+		}
+		t.reset()
+	}
+	t.Logf("ran %d of %d schedules of %d writes", ran, all, writesPerSchedule)
+}
+
+// interleavings returns every order of writes as a sequence of writer indexes.
+func interleavings() [][]int {
+	var all [][]int
+	var extend func(order []int)
+	extend = func(order []int) {
+		if len(order) == writesPerSchedule {
+			all = append(all, slices.Clone(order))
+			return
+		}
+		for writer := range scheduleWriters {
+			count := 0
+			for _, w := range order {
+				if w == writer {
+					count++
+				}
+			}
+			if count < writesPerWriter {
+				extend(append(order, writer))
+			}
+		}
+	}
+	extend(nil)
+	return all
+}
+
+// script holds the idempotency key of each write.
+type script [scheduleWriters][writesPerWriter]token.IdempotencyKey
+
+// allScripts returns every assignment of the keys "", "a" and "b", omitting those
+// that only swap "a" and "b".
+func allScripts(opts Options) []script {
+	if opts.NoIdempotencyKeys {
+		return make([]script, 1)
+	}
+	keys := []token.IdempotencyKey{"", "a", "b"}
+	var all []script
+	var extend func(s script, n int)
+	extend = func(s script, n int) {
+		if n == writesPerSchedule {
+			all = append(all, s)
+			return
+		}
+		choices := 2 // "b" may appear only after "a"
+		for i := range n {
+			if s[i/writesPerWriter][i%writesPerWriter] != "" {
+				choices = len(keys)
+			}
+		}
+		for _, key := range keys[:choices] {
+			s[n/writesPerWriter][n%writesPerWriter] = key
+			extend(s, n+1)
+		}
+	}
+	extend(script{}, 0)
+	return all
 }

@@ -6,10 +6,9 @@ import (
 	"github.com/palisade-go/palisade/token/fencetest"
 )
 
-func TestTokenGuardKeepsTheRules(t *testing.T) {
-	traits := fencetest.TraitsOfRun()
-	traits.NoIdempotencyKeys, traits.KeepsFenceOfFailedWrite = true, true
-	fencetest.Run(t, traits, func(*testing.T) fencetest.Guard {
+func TestTokenGuard_Conformance(t *testing.T) {
+	opts := fencetest.Options{NoIdempotencyKeys: true, KeepsFenceOfFailedWrite: true, Seed: *fencetest.SeedFlag}
+	fencetest.Run(t, opts, func(*testing.T) fencetest.Guard {
 		return &memory{lists: make(map[string][]string)}
 	})
 }

@@ -9,54 +9,51 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// TestDecideEqualsTheRulesInWords walks through every combination that tells
-// rules apart, and compares with the order of decisions as the package comment
-// has it.
-func TestDecideEqualsTheRulesInWords(t *testing.T) {
-	mine, others := Fingerprint{1}, Fingerprint{2}
+func TestDecide_AllCombinations(t *testing.T) {
+	same, other := Fingerprint{1}, Fingerprint{2}
 	records := map[string]*Record{
-		"not known":      nil,
-		"begun":          {Token: 5, Fingerprint: mine},
-		"answered":       {Token: 5, Fingerprint: mine, Response: &Response{Status: 200}},
-		"another begun":  {Token: 5, Fingerprint: others},
-		"another's done": {Token: 5, Fingerprint: others, Response: &Response{Status: 200}},
+		"absent":          nil,
+		"pending":         {Token: 5, Fingerprint: same},
+		"completed":       {Token: 5, Fingerprint: same, Response: &Response{Status: 200}},
+		"other pending":   {Token: 5, Fingerprint: other},
+		"other completed": {Token: 5, Fingerprint: other, Response: &Response{Status: 200}},
 	}
-	seen := map[verdict]int{}
-	for known, record := range records {
+	seen := map[action]int{}
+	for name, record := range records {
 		for given := token.Token(4); given <= 6; given++ {
-			for _, once := range []bool{false, true} {
+			for _, strict := range []bool{false, true} {
 				for _, idempotent := range []bool{false, true} {
-					a := attempt{write: token.Write{Resource: "r", Token: given, IdempotencyKey: "o"}, print: mine, idempotent: idempotent}
-					a.rule = token.Write.CheckFence
-					if once {
-						a.rule = token.Write.CheckFenceStrict
+					a := attempt{write: token.Write{Resource: "r", Token: given, IdempotencyKey: "o"}, fingerprint: same, idempotent: idempotent}
+					a.check = token.Write.CheckFence
+					if strict {
+						a.check = token.Write.CheckFenceStrict
 					}
-					isStale := given < 5 || once && given == 5
-					want := run
+					isStale := given < 5 || strict && given == 5
+					want := actionRun
 					switch {
-					case known == "another begun" || known == "another's done":
-						want = reused
-					case known == "answered":
-						want = replay
-					case known == "begun" && (!idempotent || isStale):
-						want = unknown
-					case known == "not known" && isStale:
-						want = stale
+					case name == "other pending" || name == "other completed":
+						want = actionReused
+					case name == "completed":
+						want = actionReplay
+					case name == "pending" && (!idempotent || isStale):
+						want = actionUnknown
+					case name == "absent" && isStale:
+						want = actionStale
 					}
-					kept := ResourceState{Highest: 5, Record: record}
-					got, err := a.decide(kept)
-					at := fmt.Sprintf("%s, token %s, once %v, idempotent %v", known, given, once, idempotent)
-					require.Equal(t, want, got, at)
-					require.Equal(t, want == stale, err != nil, at)
+					state := ResourceState{Highest: 5, Record: record}
+					got, err := a.decide(state)
+					desc := fmt.Sprintf("%s, token %s, strict %v, idempotent %v", name, given, strict, idempotent)
+					require.Equal(t, want, got, desc)
+					require.Equal(t, want == actionStale, err != nil, desc)
 					raised := token.Token(0)
-					if given == 6 && want != reused {
+					if given == 6 && want != actionReused {
 						raised = 6
 					}
-					require.Equal(t, raised, a.raises(got, kept), at)
+					require.Equal(t, raised, a.newFence(got, state), desc)
 					seen[got]++
 				}
 			}
 		}
 	}
-	require.Len(t, seen, 5, "every verdict was reached")
+	require.Len(t, seen, 5)
 }

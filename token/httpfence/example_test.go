@@ -15,17 +15,16 @@ import (
 	"github.com/palisade-go/palisade/token/httpfence"
 )
 
-// held is a lease that lasts. In a program it is a *coordinator.Lease.
+// held stands in for a *coordinator.Lease.
 type held token.Token
 
 func (h held) Token() token.Token       { return token.Token(h) }
 func (h held) Err() error               { return nil }
 func (h held) Context() context.Context { return context.Background() }
 
-// A service checks its requests, and its clients send the tokens of their
-// leases.
+// The server wraps its handler in a guard, and clients send their lease's token.
 func Example() {
-	store, err := httpfence.NewMemoryStore(httpfence.MemoryConfig{}) // a service has a diskstore
+	store, err := httpfence.NewMemoryStore(httpfence.MemoryConfig{}) // use diskstore in production
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -45,8 +44,8 @@ func Example() {
 	})))
 	defer server.Close()
 
-	add := func(lease httpfence.Lease, operation token.IdempotencyKey, line string) {
-		ctx := httpfence.WithIdempotencyKey(context.Background(), operation)
+	add := func(lease httpfence.Lease, key token.IdempotencyKey, line string) {
+		ctx := httpfence.WithIdempotencyKey(context.Background(), key)
 		req, err := http.NewRequestWithContext(ctx, http.MethodPost, server.URL+"/documents/7", strings.NewReader(line))
 		if err != nil {
 			log.Fatal(err)
@@ -69,31 +68,31 @@ func Example() {
 			log.Fatal(err)
 		}
 		text, _ := io.ReadAll(resp.Body)
-		fmt.Printf("token %s, repeated %v: %s\n", receipt.Token, receipt.Replayed, text)
+		fmt.Printf("token %s, replayed %v: %s\n", receipt.Token, receipt.Replayed, text)
 	}
 	add(held(33), "monday", "one")
 	add(held(34), "tuesday", "two")
-	add(held(33), "wednesday", "three") // a late owner, with something new
-	add(held(34), "tuesday", "two")     // the owner, again
+	add(held(33), "wednesday", "three") // stale holder
+	add(held(34), "tuesday", "two")     // retry
 	http.DefaultTransport.(*http.Transport).CloseIdleConnections()
 	// Output:
-	// token 33, repeated false: one;
-	// token 34, repeated false: one;two;
+	// token 33, replayed false: one;
+	// token 34, replayed false: one;two;
 	// stale: 33 after 34
-	// token 34, repeated true: one;two;
+	// token 34, replayed true: one;two;
 }
 
-// A gateway stands before a service that can't check.
+// A gateway protects a service that does not check tokens.
 func ExampleNewGateway() {
 	service := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		fmt.Fprint(w, "the service was asked to ", r.Method, " ", r.URL.Path)
+		fmt.Fprint(w, r.Method, " ", r.URL.Path)
 	}))
 	defer service.Close()
 	target, err := url.Parse(service.URL)
 	if err != nil {
 		log.Fatal(err)
 	}
-	store, err := httpfence.NewMemoryStore(httpfence.MemoryConfig{}) // a gateway has a diskstore
+	store, err := httpfence.NewMemoryStore(httpfence.MemoryConfig{}) // use diskstore in production
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -126,8 +125,7 @@ func ExampleNewGateway() {
 	// 428 application/problem+json
 }
 
-// A handler that knows that nothing was done says so, and the same operation may
-// be tried again.
+// A handler reports that it had no effect, so that a retry runs it again.
 func ExampleSetOutcome() {
 	handler := func(w http.ResponseWriter, r *http.Request) {
 		if noPaper {

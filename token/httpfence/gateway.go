@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"net"
 	"net/http"
@@ -17,72 +16,69 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// GatewayConfig says what stands behind a gateway. Target is required.
+// GatewayConfig configures a [Gateway].
 type GatewayConfig struct {
-	// Target is the service: http or https, a host, and a path that is put
-	// before that of each request. Nothing else may reach the service, or the
-	// gateway guards nothing. Required.
+	// Target is the http or https URL of the upstream service. Its path is prepended
+	// to each request's path. The service must be reachable only through the
+	// gateway. Required.
 	Target *url.URL
-	// Transport sends the requests. It must not repeat one by itself; the
-	// default does not, because the gateway takes off the header that would let
-	// it. Close does not end its connections. Default: one for this gateway, over
-	// TCP or TLS, without a proxy.
+	// Transport sends upstream requests. It must not retry writes, and Close does
+	// not close its connections. If nil, the gateway creates its own transport,
+	// which ignores proxy environment variables.
 	Transport http.RoundTripper
-	// Logger takes why a request could not be sent on or answered. Default:
-	// nothing is logged.
+	// Logger receives upstream errors. If nil, logging is disabled.
 	Logger *slog.Logger
 }
 
-// Gateway is a reverse proxy with a guard, for a service that can't check a
-// token by itself. It may be used concurrently.
+// Gateway is a guarded reverse proxy for a service that cannot check tokens
+// itself. It is safe for concurrent use.
 type Gateway struct {
 	handler http.Handler
 	close   func()
 }
 
-// NewGateway makes a gateway. Config.HandlerTimeMax of the guard bounds how long
-// a write waits for the service. The error is token.ErrInvalid, for each field
-// that is wrong.
+// NewGateway returns a gateway that checks requests with guard. The guard's
+// [Config.HandlerTimeout] limits each upstream write. Invalid arguments return
+// [token.ErrInvalid].
 func NewGateway(guard *Guard, cfg GatewayConfig) (*Gateway, error) {
 	return newGateway(guard, cfg, (*Guard).Wrap)
 }
 
-// NewGatewayStrict is NewGateway for leases that allow one write each, as
-// Guard.WrapOnce.
+// NewGatewayStrict is like [NewGateway] but uses [Guard.WrapStrict].
 func NewGatewayStrict(guard *Guard, cfg GatewayConfig) (*Gateway, error) {
 	return newGateway(guard, cfg, (*Guard).WrapStrict)
 }
 
 func newGateway(guard *Guard, cfg GatewayConfig, wrap func(*Guard, http.Handler) http.Handler) (*Gateway, error) {
-	var problems []error
+	var errs []error
 	if guard == nil {
-		problems = append(problems, fmt.Errorf("%w: the guard is nil", token.ErrInvalid))
+		errs = append(errs, fmt.Errorf("%w: guard is nil", token.ErrInvalid))
 	}
 	if err := checkTarget(cfg.Target); err != nil {
-		problems = append(problems, fmt.Errorf("%w: GatewayConfig.Target %w", token.ErrInvalid, err))
+		errs = append(errs, fmt.Errorf("%w: GatewayConfig.Target %w", token.ErrInvalid, err))
 	}
-	if problems != nil {
-		return nil, errors.Join(problems...)
+	if errs != nil {
+		return nil, errors.Join(errs...)
 	}
 	gateway := &Gateway{close: func() {}}
 	if cfg.Transport == nil {
-		own := newUpstreamTransport()
-		cfg.Transport, gateway.close = own, own.CloseIdleConnections
+		transport := newUpstreamTransport()
+		cfg.Transport, gateway.close = transport, transport.CloseIdleConnections
 	}
 	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.NewTextHandler(io.Discard, nil))
+		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
 	target := *cfg.Target
 	proxy := &httputil.ReverseProxy{
 		Rewrite:      func(r *httputil.ProxyRequest) { rewrite(r, &target) },
 		Transport:    cfg.Transport,
-		ErrorHandler: func(w http.ResponseWriter, r *http.Request, err error) { notAnswered(w, r, err, cfg.Logger) },
+		ErrorHandler: func(w http.ResponseWriter, r *http.Request, err error) { upstreamError(w, r, err, cfg.Logger) },
 		ErrorLog:     slog.NewLogLogger(cfg.Logger.Handler(), slog.LevelError),
 	}
 	gateway.handler = wrap(guard, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		sent := &trace{}
-		ctx := context.WithValue(r.Context(), traceKey{}, sent)
-		proxy.ServeHTTP(w, r.WithContext(httptrace.WithClientTrace(ctx, sent.hooks())))
+		trace := &connTrace{}
+		ctx := context.WithValue(r.Context(), traceKey{}, trace)
+		proxy.ServeHTTP(w, r.WithContext(httptrace.WithClientTrace(ctx, trace.hooks())))
 	}))
 	return gateway, nil
 }
@@ -90,15 +86,15 @@ func newGateway(guard *Guard, cfg GatewayConfig, wrap func(*Guard, http.Handler)
 // ServeHTTP implements http.Handler.
 func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if r.Method == http.MethodConnect {
-		w.Header().Set("Allow", "") // a tunnel would go around the guard
-		kindInvalid.problem("the gateway makes no tunnels").ServeHTTP(w, r)
+		w.Header().Set("Allow", "") // a tunnel would bypass the guard
+		kindInvalid.problem("CONNECT is not supported").ServeHTTP(w, r)
 		return
 	}
 	g.handler.ServeHTTP(w, r)
 }
 
-// Close ends the idle connections to the service. Call it when the server has
-// stopped; what is still being served ends by itself.
+// Close closes idle upstream connections. It does not interrupt active requests,
+// so call it after the server has shut down.
 func (g *Gateway) Close() error {
 	g.close()
 	return nil
@@ -109,17 +105,17 @@ func checkTarget(target *url.URL) error {
 	case target == nil:
 		return errors.New("is nil")
 	case target.Scheme != "http" && target.Scheme != "https":
-		return fmt.Errorf("has the scheme %q, not http or https", target.Scheme)
+		return fmt.Errorf("has scheme %q, want http or https", target.Scheme)
 	case target.Host == "":
 		return errors.New("has no host")
 	case target.RawQuery != "" || target.Fragment != "" || target.User != nil:
-		return errors.New("has a query, a fragment or a user")
+		return errors.New("must not have a query, fragment or user")
 	}
 	return nil
 }
 
-// newUpstreamTransport returns what sends to the service. It reads nothing from
-// the environment: a proxy there would be one more place that may repeat.
+// newUpstreamTransport returns a transport that uses no proxy, because a proxy
+// might retry requests.
 func newUpstreamTransport() *http.Transport {
 	return &http.Transport{
 		DialContext:         (&net.Dialer{Timeout: dialTimeout}).DialContext,
@@ -127,7 +123,7 @@ func newUpstreamTransport() *http.Transport {
 		MaxIdleConnsPerHost: maxIdleConnections,
 		IdleConnTimeout:     idleTimeout,
 		ForceAttemptHTTP2:   true,
-		DisableCompression:  true, // answers pass as they are
+		DisableCompression:  true, // forward responses unchanged
 	}
 }
 
@@ -137,26 +133,26 @@ const (
 	maxIdleConnections = 32
 )
 
-// notPassed are fields that the service does not get.
-var notPassed = []string{
-	// net/http repeats a request that has a key when its connection breaks, on
-	// the assumption that the server knows it again. This one need not.
+// strippedHeaders are removed from upstream requests.
+var strippedHeaders = []string{
+	// net/http retries a request with one of these headers on a broken connection,
+	// but the upstream service does not deduplicate.
 	IdempotencyKeyHeader, "X-Idempotency-Key",
-	// What is sent over a connection that was taken over goes around the guard.
+	// An upgraded connection would bypass the guard.
 	"Upgrade", "Connection",
-	// They make a write of what the guard took for a read.
+	// These could turn an unchecked read into a write.
 	"X-Http-Method-Override", "X-Http-Method", "X-Method-Override",
 }
 
-// rewrite makes the request for the service. Fencing-Token is passed on: it
-// does no harm, and a service that learns to check it can.
+// rewrite builds the upstream request. It keeps Fencing-Token so that the service
+// can also check it.
 func rewrite(r *httputil.ProxyRequest, target *url.URL) {
 	r.SetURL(target)
 	r.SetXForwarded()
 	for name := range r.Out.Header {
-		for _, not := range notPassed {
+		for _, stripped := range strippedHeaders {
 			// Some servers read an underscore as a hyphen.
-			if strings.EqualFold(strings.ReplaceAll(name, "_", "-"), not) {
+			if strings.EqualFold(strings.ReplaceAll(name, "_", "-"), stripped) {
 				delete(r.Out.Header, name)
 			}
 		}
@@ -165,27 +161,26 @@ func rewrite(r *httputil.ProxyRequest, target *url.URL) {
 
 type traceKey struct{}
 
-// notAnswered answers a request that the service has not. Where no connection
-// was made, nothing was done. Otherwise the service may have got the request,
-// and may go on with it.
-func notAnswered(w http.ResponseWriter, r *http.Request, err error, logger *slog.Logger) {
-	logger.Warn("the service has not answered", "method", r.Method, "path", r.URL.Path, "cause", err)
-	sent, _ := r.Context().Value(traceKey{}).(*trace)
-	_, isWrite := r.Context().Value(markKey{}).(*mark)
+// upstreamError responds to a failed upstream request. Once a connection has been
+// made, the service may have received the write, so its outcome is unknown.
+func upstreamError(w http.ResponseWriter, r *http.Request, err error, logger *slog.Logger) {
+	logger.Warn("upstream request failed", "method", r.Method, "path", r.URL.Path, "cause", err)
+	trace, _ := r.Context().Value(traceKey{}).(*connTrace)
+	_, isWrite := r.Context().Value(outcomeKey{}).(*outcomeOverride)
 	switch {
-	case sent != nil && !sent.possible():
+	case trace != nil && !trace.maybeSent():
 		SetOutcome(r.Context(), OutcomeNotApplied)
-		kindUnreachable.problem("no connection was made").ServeHTTP(w, r)
+		kindUnreachable.problem("connection failed").ServeHTTP(w, r)
 		return
 	case !isWrite:
-		kindUnreachable.problem("no answer to a request that writes nothing").ServeHTTP(w, r)
+		kindUnreachable.problem("no response from upstream").ServeHTTP(w, r)
 		return
 	}
 	SetOutcome(r.Context(), OutcomeUnknown)
-	p := kindUnknown.problem("the service has not answered")
+	p := kindUnknown.problem("no response from upstream")
 	p.Status = http.StatusBadGateway
 	if errors.Is(err, context.DeadlineExceeded) {
-		p.Detail, p.Status = "the service has not answered in time", http.StatusGatewayTimeout
+		p.Detail, p.Status = "upstream request timed out", http.StatusGatewayTimeout
 	}
 	p.ServeHTTP(w, r)
 }

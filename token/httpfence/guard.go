@@ -1,54 +1,196 @@
 package httpfence
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net/http"
+	"slices"
+	"time"
 
 	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/token/internal/keymutex"
+	"github.com/palisade-go/palisade/token/internal/validate"
 )
 
-// Guard checks the tokens of HTTP requests. It belongs to one store, and stands
-// in one process: two guards of one resource, behind a load balancer, don't
-// know of each other. All methods may be called concurrently.
-type Guard struct {
-	store Store
-	cfg   Config
-	turns *turns
-	// inside holds one element for each guarded request. It is never closed.
-	inside chan struct{}
+// Default values for [Config].
+const (
+	DefaultMaxRequestBytes  = 1 << 20
+	DefaultMaxResponseBytes = 64 << 10
+	DefaultMaxRequests      = 256
+	DefaultMaxWaiters       = 32
+	DefaultBodyTimeout      = 30 * time.Second
+	DefaultWaitTimeout      = 30 * time.Second
+	DefaultHandlerTimeout   = time.Minute
+)
+
+const (
+	// RequestBytesLimit is the upper bound for Config.MaxRequestBytes.
+	RequestBytesLimit = 64 << 20
+	// ResponseBytesLimit is the upper bound for Config.MaxResponseBytes.
+	ResponseBytesLimit = 16 << 20
+)
+
+// Config configures a [Guard]. Only Resource is required; other fields use their
+// default when zero. The functions may be called concurrently.
+type Config struct {
+	// Resource returns the name of the resource that a request accesses; see
+	// [ByPath]. Requests that can modify the same data must get the same name. It
+	// must not read the body. An error or invalid name rejects the request, so route
+	// unguarded paths around the guard.
+	Resource func(*http.Request) (string, error)
+	// Safe reports whether a request is read-only and therefore needs no token. By
+	// default GET, HEAD, OPTIONS and TRACE are safe.
+	Safe func(*http.Request) bool
+	// Idempotent reports whether a request may safely run twice, like a PUT of a
+	// whole document. If so, a retry after an unknown outcome runs the handler
+	// again, unless its token is stale. By default no request is idempotent.
+	Idempotent func(*http.Request) bool
+	// Outcome classifies a response when the handler has not called [SetOutcome].
+	// For example, it can map 429 to OutcomeNotApplied to allow a retry. Like the
+	// handler, it runs with the resource locked. By default every response,
+	// including an error, is OutcomeApplied and is replayed.
+	Outcome func(status int, header http.Header) Outcome
+	// RequireIdempotencyKey rejects writes without an Idempotency-Key header.
+	RequireIdempotencyKey bool
+	// OnStale, if set, is called for each request rejected as stale.
+	OnStale func(*token.StaleError)
+	// Logger receives store errors, which are hidden from clients. If nil, logging
+	// is disabled.
+	Logger *slog.Logger
+
+	// MaxRequestBytes limits a request body, which is buffered in memory. The
+	// default is 1 MiB and the maximum is RequestBytesLimit.
+	MaxRequestBytes int64
+	// MaxResponseBytes limits a stored response, including its headers. A larger
+	// response is still sent, but retries get ErrResponseNotStored. The default is
+	// 64 KiB and the maximum is ResponseBytesLimit.
+	MaxResponseBytes int
+	// MaxRequests limits concurrent guarded requests. Further requests get status
+	// 503. The default is 256.
+	MaxRequests int
+	// MaxWaiters limits the requests waiting for one resource. Further requests get
+	// status 503. The default is 32.
+	MaxWaiters int
+	// BodyTimeout limits the time to read a request body. The default is 30 seconds.
+	BodyTimeout time.Duration
+	// WaitTimeout limits the wait for a resource, after which the request gets
+	// status 503. The default is 30 seconds.
+	WaitTimeout time.Duration
+	// HandlerTimeout is the timeout of the handler's context for a write. A handler
+	// that ignores it keeps the resource locked. The default is 1 minute.
+	HandlerTimeout time.Duration
 }
 
-// New makes a guard. The store is not closed by it, and belongs to it alone.
-// The error is token.ErrInvalid, once for each field that is wrong.
+func (c Config) withDefaults() Config {
+	if c.Safe == nil {
+		c.Safe = safeMethod
+	}
+	if c.Idempotent == nil {
+		c.Idempotent = func(*http.Request) bool { return false }
+	}
+	if c.Outcome == nil {
+		c.Outcome = func(int, http.Header) Outcome { return OutcomeApplied }
+	}
+	if c.OnStale == nil {
+		c.OnStale = func(*token.StaleError) {}
+	}
+	if c.Logger == nil {
+		c.Logger = slog.New(slog.DiscardHandler)
+	}
+	c.MaxRequestBytes = cmp.Or(c.MaxRequestBytes, DefaultMaxRequestBytes)
+	c.MaxResponseBytes = cmp.Or(c.MaxResponseBytes, DefaultMaxResponseBytes)
+	c.MaxRequests = cmp.Or(c.MaxRequests, DefaultMaxRequests)
+	c.MaxWaiters = cmp.Or(c.MaxWaiters, DefaultMaxWaiters)
+	c.BodyTimeout = cmp.Or(c.BodyTimeout, DefaultBodyTimeout)
+	c.WaitTimeout = cmp.Or(c.WaitTimeout, DefaultWaitTimeout)
+	c.HandlerTimeout = cmp.Or(c.HandlerTimeout, DefaultHandlerTimeout)
+	return c
+}
+
+// safeMethods are defined by RFC 9110, section 9.2.1. Any other method, including
+// a lowercase spelling, is treated as a write.
+var safeMethods = []string{http.MethodGet, http.MethodHead, http.MethodOptions, http.MethodTrace}
+
+func safeMethod(r *http.Request) bool { return slices.Contains(safeMethods, r.Method) }
+
+// check reports all invalid fields.
+func (c Config) check() error {
+	var errs []error
+	report := func(format string, args ...any) {
+		errs = append(errs, fmt.Errorf("%w: Config."+format, append([]any{token.ErrInvalid}, args...)...))
+	}
+	if c.Resource == nil {
+		report("Resource is nil")
+	}
+	if c.MaxRequestBytes < 0 || c.MaxRequestBytes > RequestBytesLimit {
+		report("MaxRequestBytes is %d, want 0 to %d", c.MaxRequestBytes, RequestBytesLimit)
+	}
+	if c.MaxResponseBytes < 0 || c.MaxResponseBytes > ResponseBytesLimit {
+		report("MaxResponseBytes is %d, want 0 to %d", c.MaxResponseBytes, ResponseBytesLimit)
+	}
+	for _, f := range []struct {
+		name  string
+		value int
+	}{{"MaxRequests", c.MaxRequests}, {"MaxWaiters", c.MaxWaiters}} {
+		if f.value < 0 {
+			report("%s is %d, must not be negative", f.name, f.value)
+		}
+	}
+	for _, f := range []struct {
+		name  string
+		value time.Duration
+	}{{"BodyTimeout", c.BodyTimeout}, {"WaitTimeout", c.WaitTimeout}, {"HandlerTimeout", c.HandlerTimeout}} {
+		if f.value < 0 {
+			report("%s is %v, must not be negative", f.name, f.value)
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// Guard is HTTP middleware that checks fencing tokens. It is safe for concurrent
+// use. Guards do not coordinate with each other, so all requests for a resource
+// must pass through the same Guard.
+type Guard struct {
+	store    Store
+	cfg      Config
+	locks    keymutex.Map
+	inflight chan struct{} // semaphore for Config.MaxRequests
+}
+
+// New returns a guard that uses store exclusively. The caller remains responsible
+// for closing the store. Invalid arguments return [token.ErrInvalid].
 func New(store Store, cfg Config) (*Guard, error) {
 	err := cfg.check()
 	if store == nil {
-		err = errors.Join(fmt.Errorf("%w: the store is nil", token.ErrInvalid), err)
+		err = errors.Join(fmt.Errorf("%w: store is nil", token.ErrInvalid), err)
 	}
 	if err != nil {
 		return nil, err
 	}
 	cfg = cfg.withDefaults()
 	return &Guard{
-		store: store, cfg: cfg, turns: newTurns(cfg.MaxWaiters), inside: make(chan struct{}, cfg.MaxRequests),
+		store:    store,
+		cfg:      cfg,
+		locks:    keymutex.Map{MaxWaiters: cfg.MaxWaiters},
+		inflight: make(chan struct{}, cfg.MaxRequests),
 	}, nil
 }
 
-// Wrap returns a handler that lets a write through to next if its token is at
-// least the greatest accepted for its resource. What else it answers, and when,
-// is in the package comment. Wrapping several handlers with one Guard is how
-// resources that all of them write are guarded.
+// Wrap returns a handler that passes a write to next only if its token is at
+// least the resource's fence. See the package documentation for details. Handlers
+// that modify the same resources must be wrapped by the same Guard.
 func (g *Guard) Wrap(next http.Handler) http.Handler { return g.wrap(next, token.Write.CheckFence) }
 
-// WrapStrict is Wrap for leases that allow one write each: it refuses a token
-// that equals the greatest accepted as well.
+// WrapStrict is like [Guard.Wrap] but also rejects a write whose token equals the
+// fence, which allows one write per lease.
 func (g *Guard) WrapStrict(next http.Handler) http.Handler {
 	return g.wrap(next, token.Write.CheckFenceStrict)
 }
 
-func (g *Guard) wrap(next http.Handler, judge rule) http.Handler {
+func (g *Guard) wrap(next http.Handler, check fenceCheck) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		serve := g.serveWrite
 		if g.cfg.Safe(r) {
@@ -59,49 +201,49 @@ func (g *Guard) wrap(next http.Handler, judge rule) http.Handler {
 			serve = g.serveRead
 		}
 		select {
-		case g.inside <- struct{}{}:
-			defer func() { <-g.inside }()
+		case g.inflight <- struct{}{}:
+			defer func() { <-g.inflight }()
 		default:
-			kindBusy.problem("%d requests are inside", g.cfg.MaxRequests).ServeHTTP(w, r)
+			kindBusy.problem("%d requests in flight", g.cfg.MaxRequests).ServeHTTP(w, r)
 			return
 		}
-		if answer := serve(w, r, next, judge); answer != nil {
-			answer.ServeHTTP(w, r)
+		if resp := serve(w, r, next, check); resp != nil {
+			resp.ServeHTTP(w, r)
 		}
 	})
 }
 
-// Accept raises the fence of w.Resource to w.Token, so that no owner before it
-// writes any more. A new owner calls it before it reads. It waits for the
-// resource's turn; that ends with ctx. An operation id is refused, because
-// nothing is done. On failure the fence is as it was, unless the store could
-// not tell: *token.StaleError, token.ErrInvalid, the context's error, or
-// ErrUnavailable with the cause.
+// Accept raises the fence of w.Resource to w.Token without writing. A new holder
+// calls it before reading. It blocks until the resource is free or ctx is done.
+//
+// It returns a [*token.StaleError] for a stale token, and [token.ErrInvalid] if w
+// is invalid or has an idempotency key. Other errors wrap [ErrUnavailable] and
+// their cause. After a store error, the fence may have been raised.
 func (g *Guard) Accept(ctx context.Context, w token.Write) error {
 	if err := w.Validate(); err != nil {
 		return err
 	}
 	if w.IdempotencyKey != "" {
-		return fmt.Errorf("%w: an operation id where nothing is done", token.ErrInvalid)
+		return fmt.Errorf("%w: Accept takes no idempotency key", token.ErrInvalid)
 	}
-	give, err := g.turns.take(ctx, w.Resource)
+	unlock, err := g.locks.Lock(ctx, w.Resource)
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrUnavailable, err)
 	}
-	defer give()
+	defer unlock()
 	return g.accept(ctx, w)
 }
 
-// accept is Accept with the turn held.
+// accept requires the resource to be locked.
 func (g *Guard) accept(ctx context.Context, w token.Write) error {
-	kept, err := g.store.Load(ctx, w.Resource, "")
+	state, err := g.store.Load(ctx, w.Resource, "")
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrUnavailable, err)
 	}
-	if err := w.CheckFence(kept.Highest); err != nil {
+	if err := w.CheckFence(state.Highest); err != nil {
 		return err
 	}
-	if w.Token == kept.Highest {
+	if w.Token == state.Highest {
 		return nil
 	}
 	if err := g.store.Save(ctx, w.Resource, Change{Highest: w.Token}); err != nil {
@@ -110,35 +252,30 @@ func (g *Guard) accept(ctx context.Context, w token.Write) error {
 	return nil
 }
 
-// Highest returns the greatest token accepted for a resource, zero if none was.
-// It does not wait for a turn: the token may belong to a write that still runs.
-// On failure it is ErrUnavailable with the store's error.
+// Highest returns the highest token accepted for resource, or zero if there is
+// none. It does not wait for a running write. Store errors wrap [ErrUnavailable].
 func (g *Guard) Highest(ctx context.Context, resource string) (token.Token, error) {
-	kept, err := g.store.Load(ctx, resource, "")
+	state, err := g.store.Load(ctx, resource, "")
 	if err != nil {
 		return 0, fmt.Errorf("%w: %w", ErrUnavailable, err)
 	}
-	return kept.Highest, nil
+	return state.Highest, nil
 }
 
-// Prune forgets an operation, whatever is known of it: an attempt at it that
-// is not stale runs again. It is for somebody who has looked at the resource
-// and knows that an operation whose outcome is unknown was not done. It waits
-// for the resource's turn; that ends with ctx. To forget one that is not known
-// is no error.
-func (g *Guard) Prune(ctx context.Context, resource string, operation token.IdempotencyKey) error {
-	if operation == "" {
-		return fmt.Errorf("%w: no operation to forget", token.ErrInvalid)
-	}
-	if err := (token.Write{Resource: resource, Token: 1, IdempotencyKey: operation}).Validate(); err != nil {
+// Prune deletes the record for key, if any, so that a retry runs the handler
+// again. Use it after verifying that an operation with an unknown outcome was not
+// applied. It blocks until the resource is free or ctx is done. Errors wrap
+// [token.ErrInvalid] or [ErrUnavailable].
+func (g *Guard) Prune(ctx context.Context, resource string, key token.IdempotencyKey) error {
+	if err := validate.IdempotencyKey(resource, key); err != nil {
 		return err
 	}
-	give, err := g.turns.take(ctx, resource)
+	unlock, err := g.locks.Lock(ctx, resource)
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrUnavailable, err)
 	}
-	defer give()
-	if err := g.store.Save(ctx, resource, Change{IdempotencyKey: operation}); err != nil {
+	defer unlock()
+	if err := g.store.Save(ctx, resource, Change{IdempotencyKey: key}); err != nil {
 		return fmt.Errorf("%w: %w", ErrUnavailable, err)
 	}
 	return nil

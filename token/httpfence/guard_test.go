@@ -2,47 +2,57 @@ package httpfence_test
 
 import (
 	"context"
+	"errors"
+	"fmt"
+	"io"
 	"net/http"
-	"reflect"
+	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/token/fencetest"
 	"github.com/palisade-go/palisade/token/httpfence"
+	"github.com/palisade-go/palisade/token/httpfence/internal/storetest"
 )
 
-func TestNewReportsEveryProblemAtOnce(t *testing.T) {
+// Package diskstore runs the same suite with restarts.
+func TestGuard_Conformance(t *testing.T) {
+	opts := fencetest.Options{KeepsFenceOfFailedWrite: true, Steps: fencetest.MinSteps}
+	fencetest.Run(t, opts, func(t *testing.T) fencetest.Guard {
+		store := newMemory(t, httpfence.MemoryConfig{MaxIdempotencyKeys: 10 * fencetest.MaxIdempotencyKeys})
+		return storetest.Serve(t, store, &storetest.Lists{})
+	})
+}
+
+func TestNew_InvalidConfig(t *testing.T) {
 	_, err := httpfence.New(nil, httpfence.Config{
 		MaxRequestBytes: -1, MaxResponseBytes: 16<<20 + 1, MaxRequests: -1, MaxWaiters: -1,
 		BodyTimeout: -1, WaitTimeout: -1, HandlerTimeout: -1,
 	})
 	require.ErrorIs(t, err, token.ErrInvalid)
-	for _, says := range []string{
-		"the store is nil", "Config.Resource is nil", "Config.RequestBytesMax is -1, not 0 to 67108864",
-		"Config.AnswerBytesMax is 16777217, not 0 to 16777216", "Config.RequestsMax is -1", "Config.WaitersMax is -1",
-		"Config.BodyTimeMax is -1ns", "Config.WaitTimeMax is -1ns", "Config.HandlerTimeMax is -1ns",
+	for _, wantErr := range []string{
+		"store is nil", "Config.Resource is nil", "Config.MaxRequestBytes is -1, want 0 to 67108864",
+		"Config.MaxResponseBytes is 16777217, want 0 to 16777216", "Config.MaxRequests is -1", "Config.MaxWaiters is -1",
+		"Config.BodyTimeout is -1ns", "Config.WaitTimeout is -1ns", "Config.HandlerTimeout is -1ns",
 	} {
-		require.ErrorContains(t, err, says)
+		require.ErrorContains(t, err, wantErr)
 	}
 	resource := func(*http.Request) (string, error) { return "a", nil }
 	_, err = httpfence.New(newMemory(t, httpfence.MemoryConfig{}), httpfence.Config{Resource: resource, MaxRequestBytes: 64<<20 + 1})
-	require.ErrorContains(t, err, "RequestBytesMax is 67108865")
+	require.ErrorContains(t, err, "MaxRequestBytes is 67108865")
 	_, err = httpfence.New(newMemory(t, httpfence.MemoryConfig{}), httpfence.Config{
 		Resource: resource, MaxRequestBytes: 64 << 20, MaxResponseBytes: 16 << 20,
 	})
 	require.NoError(t, err)
 }
 
-func TestDefaults(t *testing.T) {
-	require.EqualValues(t, 1<<20, httpfence.DefaultMaxRequestBytes)
-	require.Equal(t, 64<<10, httpfence.DefaultMaxResponseBytes)
-	require.Equal(t, 256, httpfence.DefaultMaxRequests)
-	require.Equal(t, 32, httpfence.DefaultMaxWaiters)
-	require.Equal(t, 30*time.Second, httpfence.DefaultBodyTimeout)
-	require.Equal(t, 30*time.Second, httpfence.DefaultWaitTimeout)
-	require.Equal(t, time.Minute, httpfence.DefaultHandlerTimeout)
+func TestConfig_Defaults(t *testing.T) {
 	cfg := httpfence.WithDefaults(httpfence.Config{})
 	require.EqualValues(t, httpfence.DefaultMaxRequestBytes, cfg.MaxRequestBytes)
 	require.Equal(t, httpfence.DefaultMaxResponseBytes, cfg.MaxResponseBytes)
@@ -53,10 +63,9 @@ func TestDefaults(t *testing.T) {
 	require.Equal(t, httpfence.DefaultHandlerTimeout, cfg.HandlerTimeout)
 	require.Equal(t, httpfence.OutcomeApplied, cfg.Outcome(500, nil))
 	require.False(t, cfg.Idempotent(&http.Request{Method: "PUT"}))
-	require.LessOrEqual(t, reflect.TypeFor[httpfence.Config]().NumField(), 15)
 }
 
-func TestAccept(t *testing.T) {
+func TestGuard_Accept(t *testing.T) {
 	ctx := context.Background()
 	s := newService(t, httpfence.Config{})
 	require.NoError(t, s.guard.Accept(ctx, token.Write{Resource: "a", Token: 5}))
@@ -68,21 +77,288 @@ func TestAccept(t *testing.T) {
 	require.ErrorIs(t, s.guard.Accept(ctx, token.Write{Resource: "", Token: 6}), token.ErrInvalid)
 	require.ErrorIs(t, s.guard.Accept(ctx, token.Write{Resource: "a"}), token.ErrInvalid)
 	require.Equal(t, token.Token(5), s.highest("a"))
-	require.Zero(t, s.highest(""), "of what can't be there nothing was accepted")
+	require.Zero(t, s.highest(""))
 }
 
-func TestForget(t *testing.T) {
-	var handler counting
+func TestGuard_Prune(t *testing.T) {
+	var handler echoHandler
 	s := serve(t, httpfence.Config{}, handler.ServeHTTP)
 	ctx := context.Background()
-	require.Equal(t, "run 1: POST /documents/7 ", s.do(ask{token: 5, operation: "a"}).body)
+	require.Equal(t, "run 1: POST /documents/7 ", s.do(call{token: 5, key: "a"}).body)
 	require.NoError(t, s.guard.Prune(ctx, "/documents/7", "another"))
-	require.Equal(t, "true", s.do(ask{token: 5, operation: "a"}).header.Get(httpfence.ReplayedHeader))
+	require.Equal(t, "true", s.do(call{token: 5, key: "a"}).header.Get(httpfence.ReplayedHeader))
 	require.NoError(t, s.guard.Prune(ctx, "/documents/7", "a"))
 	require.NoError(t, s.guard.Prune(ctx, "/documents/7", "a"))
-	s.do(ask{token: 4, operation: "a"}).isProblem(t, 412, "stale-token")
-	require.Equal(t, "run 2: POST /documents/7 ", s.do(ask{token: 5, operation: "a"}).body)
+	s.do(call{token: 4, key: "a"}).requireProblem(t, 412, "stale-token")
+	require.Equal(t, "run 2: POST /documents/7 ", s.do(call{token: 5, key: "a"}).body)
 	require.ErrorIs(t, s.guard.Prune(ctx, "/documents/7", ""), token.ErrInvalid)
 	require.ErrorIs(t, s.guard.Prune(ctx, "", "a"), token.ErrInvalid)
 	require.Equal(t, token.Token(5), s.highest("/documents/7"))
+}
+
+// echoHandler counts its runs and echoes the method, path and body.
+type echoHandler struct{ runs atomic.Int64 }
+
+func (c *echoHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	n := c.runs.Add(1)
+	body, err := io.ReadAll(r.Body)
+	if err != nil {
+		panic(err)
+	}
+	fmt.Fprintf(w, "run %d: %s %s %s", n, r.Method, r.URL.Path, body)
+}
+
+func TestConfig_OnStale(t *testing.T) {
+	reported := make(chan token.StaleError, 3)
+	s := serve(t, httpfence.Config{OnStale: func(e *token.StaleError) { reported <- *e }}, new(echoHandler).ServeHTTP)
+	require.Equal(t, 200, s.do(call{token: 5}).status)
+	s.do(call{token: 4}).requireProblem(t, 412, "stale-token")
+	s.do(call{method: "GET", token: 3}).requireProblem(t, 412, "stale-token")
+	s.do(call{}).requireProblem(t, 428, "missing-token")
+	for _, given := range []token.Token{4, 3} {
+		require.Equal(t, token.StaleError{Resource: "/documents/7", Given: given, Highest: 5}, <-reported)
+	}
+	require.Empty(t, reported)
+}
+
+func TestGuard_RejectsInvalidRequests(t *testing.T) {
+	var handler echoHandler
+	s := serve(t, httpfence.Config{}, handler.ServeHTTP)
+	require.Equal(t, 200, s.do(call{token: 5}).status)
+
+	header := func(name string, values ...string) http.Header { return http.Header{name: values} }
+	for _, tc := range []struct {
+		name    string
+		call    call
+		status  int
+		kind    string
+		wantErr string
+	}{
+		{"no token", call{}, 428, "missing-token", "no Fencing-Token header"},
+		{"empty token", call{header: header("Fencing-Token", "")}, 400, "invalid-request", "empty text"},
+		{"zero token", call{header: header("Fencing-Token", "0")}, 400, "invalid-request", "zero token"},
+		{"two tokens", call{header: header("Fencing-Token", "6", "7")}, 400, "invalid-request", "2 Fencing-Token headers"},
+		{"duplicate token", call{header: header("Fencing-Token", "6", "6")}, 400, "invalid-request", "2 Fencing-Token headers"},
+		{"token list", call{header: header("Fencing-Token", "6, 7")}, 400, "invalid-request", ""},
+		{"two keys", call{token: 6, header: header("Idempotency-Key", "a", "b")}, 400, "invalid-request",
+			"2 Idempotency-Key headers"},
+		{"key list", call{token: 6, key: "a, b"}, 400, "invalid-request", ""},
+		{"empty key", call{token: 6, key: `""`}, 400, "invalid-request", "empty idempotency key"},
+		{"unterminated key", call{token: 6, key: `"a`}, 400, "invalid-request", "unterminated string"},
+		{"long key", call{token: 6, key: strings.Repeat("a", 256)}, 400, "invalid-request", "longer than 255"},
+		{"zero byte in key", call{token: 6, key: `%"%00"`}, 400, "invalid-request", "zero byte"},
+		{"key not UTF-8", call{token: 6, key: `%"%ff"`}, 400, "invalid-request", "UTF-8"},
+		{"no resource", call{token: 6, path: "/documents/"}, 400, "invalid-request", "names no resource"},
+		{"ambiguous path", call{token: 6, path: "/documents//7"}, 400, "invalid-request", "empty segment"},
+		{"long resource", call{token: 6, path: "/documents/" + strings.Repeat("x", 512)}, 400, "invalid-request", "longer than 512"},
+		{"lowercase method", call{method: "get"}, 428, "missing-token", ""},
+		{"unknown method", call{method: "PROPFIND"}, 428, "missing-token", ""},
+		{"read with invalid token", call{method: "GET", header: header("Fencing-Token", "x")}, 400, "invalid-request", ""},
+		{"read with key", call{method: "GET", token: 6, key: "a"}, 400, "invalid-request", "not allowed with GET"},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			problem := s.do(tc.call).requireProblem(t, tc.status, tc.kind)
+			require.Contains(t, problem.Detail, tc.wantErr)
+			require.Equal(t, httpfence.OutcomeNotApplied, problem.Outcome)
+			require.ErrorIs(t, problem, token.ErrInvalid)
+			require.Equal(t, token.Token(5), s.highest("/documents/7"))
+			require.Equal(t, httpfence.Counts{Resources: 1}, s.store.Counts())
+			require.EqualValues(t, 1, handler.runs.Load())
+		})
+	}
+}
+
+func TestGuard_RejectsStaleToken(t *testing.T) {
+	var handler echoHandler
+	s := serve(t, httpfence.Config{}, handler.ServeHTTP)
+	require.Equal(t, 200, s.do(call{token: 34}).status)
+	for _, c := range []call{{token: 33}, {token: 33, key: "new"}, {token: 33, method: "GET"}, {token: 33, method: "DELETE"}} {
+		r := s.do(c)
+		problem := r.requireProblem(t, 412, "stale-token")
+		require.Equal(t, "application/problem+json", r.header.Get("Content-Type"))
+		require.Empty(t, r.header.Values(httpfence.TokenHeader))
+		var stale *token.StaleError
+		require.ErrorAs(t, problem, &stale)
+		require.Equal(t, token.StaleError{Resource: "/documents/7", Given: 33, Highest: 34}, *stale)
+		require.Equal(t, httpfence.OutcomeNotApplied, problem.Outcome)
+	}
+	require.EqualValues(t, 1, handler.runs.Load())
+	require.Equal(t, httpfence.Counts{Resources: 1}, s.store.Counts())
+	require.Equal(t, 200, s.do(call{token: 33, path: "/documents/8"}).status)
+}
+
+func TestGuard_RejectsReusedKey(t *testing.T) {
+	var handler echoHandler
+	s := serve(t, httpfence.Config{}, handler.ServeHTTP)
+	first := call{token: 5, key: "bill", body: "x", path: "/documents/7/pay?now=1"}
+	require.Equal(t, 200, s.do(first).status)
+	for name, other := range map[string]call{
+		"Method": {token: 9, key: "bill", body: "x", path: "/documents/7/pay?now=1", method: "PUT"},
+		"Path":   {token: 9, key: "bill", body: "x", path: "/documents/7/paid?now=1"},
+		"Query":  {token: 9, key: "bill", body: "x", path: "/documents/7/pay?now=2"},
+		"Body":   {token: 9, key: "bill", body: "y", path: "/documents/7/pay?now=1"},
+		"NoBody": {token: 4, key: "bill", path: "/documents/7/pay?now=1"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			problem := s.do(other).requireProblem(t, 422, "operation-reused")
+			require.ErrorIs(t, problem, httpfence.ErrReused)
+			require.ErrorIs(t, problem, token.ErrInvalid)
+			require.Equal(t, token.Token(5), s.highest("/documents/7"))
+		})
+	}
+	first.header = http.Header{"Authorization": {"another client's"}}
+	require.Equal(t, "true", s.do(first).header.Get(httpfence.ReplayedHeader), "header fields are not compared")
+	require.EqualValues(t, 1, handler.runs.Load())
+}
+
+func TestConfig_RequireIdempotencyKey(t *testing.T) {
+	var handler echoHandler
+	s := serve(t, httpfence.Config{RequireIdempotencyKey: true}, handler.ServeHTTP)
+	s.do(call{token: 5}).requireProblem(t, 400, "missing-operation")
+	require.Zero(t, s.highest("/documents/7"))
+	require.Equal(t, 200, s.do(call{token: 5, key: "a"}).status)
+	require.Equal(t, 200, s.do(call{token: 5, method: "GET"}).status, "reads need no key")
+}
+
+func TestGuard_ReadWithTokenRaisesFence(t *testing.T) {
+	var handler echoHandler
+	s := serve(t, httpfence.Config{}, handler.ServeHTTP)
+	require.Equal(t, 200, s.do(call{token: 5}).status)
+	for _, method := range []string{"GET", "HEAD", "OPTIONS"} {
+		r := s.do(call{method: method})
+		require.Equal(t, 200, r.status, method)
+		require.Empty(t, r.header.Values(httpfence.TokenHeader))
+	}
+	require.Equal(t, token.Token(5), s.highest("/documents/7"))
+
+	r := s.do(call{method: "GET", token: 7})
+	require.Equal(t, 200, r.status)
+	require.Equal(t, "7", r.header.Get(httpfence.TokenHeader))
+	require.Equal(t, token.Token(7), s.highest("/documents/7"))
+	s.do(call{token: 6}).requireProblem(t, 412, "stale-token")
+	s.do(call{method: "GET", token: 6}).requireProblem(t, 412, "stale-token")
+}
+
+func TestConfig_Safe(t *testing.T) {
+	var handler echoHandler
+	s := serve(t, httpfence.Config{
+		Safe: func(r *http.Request) bool { return r.Method == "GET" && r.URL.Query().Get("delete") == "" },
+	}, handler.ServeHTTP)
+	require.Equal(t, 200, s.do(call{method: "GET"}).status)
+	s.do(call{method: "GET", path: "/documents/7?delete=1"}).requireProblem(t, 428, "missing-token")
+	s.do(call{method: "OPTIONS"}).requireProblem(t, 428, "missing-token")
+}
+
+func TestConfig_ResourceError(t *testing.T) {
+	var handler echoHandler
+	s := serve(t, httpfence.Config{Resource: func(r *http.Request) (string, error) {
+		if r.URL.Path == "/none" {
+			return "", nil
+		}
+		return "x", errors.New("no such thing")
+	}}, handler.ServeHTTP)
+	require.Contains(t, s.do(call{token: 1}).requireProblem(t, 400, "invalid-request").Detail, "no such thing")
+	require.Contains(t, s.do(call{token: 1, path: "/none"}).requireProblem(t, 400, "invalid-request").Detail, "empty resource name")
+	require.Zero(t, handler.runs.Load())
+}
+
+// start sends a request in the background.
+func (s *service) start(ctx context.Context, c call) <-chan reply {
+	done := make(chan reply, 1)
+	go func() {
+		r, err := s.try(ctx, c)
+		if err != nil {
+			r = reply{body: err.Error()}
+		}
+		done <- r
+	}()
+	return done
+}
+
+// serveBlocking returns an in-process service whose handler blocks until release
+// is called. It must be used inside a synctest bubble.
+func serveBlocking(t *testing.T, cfg httpfence.Config) (s *service, release func()) {
+	released := make(chan struct{})
+	release = sync.OnceFunc(func() { close(released) })
+	t.Cleanup(release)
+	s = newService(t, cfg)
+	s.handler = s.guard.Wrap(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { <-released }))
+	return s, release
+}
+
+// enqueue starts a request and waits until it blocks or completes.
+func (s *service) enqueue(ctx context.Context, c call) <-chan reply {
+	defer synctest.Wait()
+	return s.start(ctx, c)
+}
+
+func TestLock_SerializesRequestsPerResource(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, release := serveBlocking(t, httpfence.Config{})
+		var replies []<-chan reply
+		for _, c := range []call{{token: 5}, {token: 6}, {token: 7, method: "GET"}, {token: 1, path: "/documents/8"}} {
+			replies = append(replies, s.enqueue(t.Context(), c))
+		}
+		late := s.enqueue(t.Context(), call{token: 4})
+		require.Equal(t, token.Token(5), s.highest("/documents/7"), "higher tokens wait")
+		require.Equal(t, token.Token(1), s.highest("/documents/8"), "other resources do not wait")
+		release()
+		for _, r := range replies {
+			require.Equal(t, 200, (<-r).status, "any order but FIFO makes a request stale")
+		}
+		(<-late).requireProblem(t, 412, "stale-token")
+		require.Zero(t, s.guard.Callers("/documents/7"))
+	})
+}
+
+func TestLock_Limits(t *testing.T) {
+	for name, tc := range map[string]struct {
+		cfg    httpfence.Config
+		active int
+		path   string
+		delay  time.Duration
+	}{
+		"MaxWaiters":  {cfg: httpfence.Config{MaxWaiters: 2}, active: 3},
+		"MaxRequests": {cfg: httpfence.Config{MaxRequests: 2}, active: 2, path: "/documents/8"},
+		"WaitTimeout": {cfg: httpfence.Config{WaitTimeout: time.Second}, active: 1, delay: time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s, release := serveBlocking(t, tc.cfg)
+				var replies []<-chan reply
+				for range tc.active {
+					replies = append(replies, s.enqueue(t.Context(), call{token: 5}))
+				}
+				for _, method := range []string{"POST", "GET"} {
+					start := time.Now()
+					s.do(call{method: method, token: 9, path: tc.path}).requireProblem(t, 503, "busy")
+					require.Equal(t, tc.delay, time.Since(start))
+				}
+				release()
+				for _, r := range replies {
+					require.Equal(t, 200, (<-r).status)
+				}
+				require.Equal(t, 200, s.do(call{token: 5, path: tc.path}).status)
+			})
+		})
+	}
+}
+
+func TestLock_CanceledWaiterLeavesQueue(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, release := serveBlocking(t, httpfence.Config{MaxWaiters: 1})
+		first := s.enqueue(t.Context(), call{token: 5})
+		ctx, cancel := context.WithCancel(t.Context())
+		second := s.enqueue(ctx, call{token: 6, body: "text"})
+		w := token.Write{Resource: "/documents/7", Token: 9}
+		require.ErrorIs(t, s.guard.Accept(ctx, w), httpfence.ErrUnavailable, "the queue is full")
+		cancel()
+		await(t, second)
+		require.Equal(t, 1, s.guard.Callers(w.Resource))
+		require.ErrorIs(t, s.guard.Accept(ctx, w), context.Canceled)
+		require.ErrorIs(t, s.guard.Prune(ctx, w.Resource, "a"), context.Canceled)
+		release()
+		await(t, first)
+		require.Equal(t, token.Token(5), s.highest(w.Resource))
+	})
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"log"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -14,23 +15,28 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.uber.org/goleak"
 
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/token/httpfence"
 )
 
-// patience bounds each wait for something that happens at once.
-const patience = 20 * time.Second
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// service is a handler behind a guard, on a port.
+// discardLog hides the server's reports of intentional panics.
+var discardLog = log.New(io.Discard, "", 0)
+
+const testTimeout = 20 * time.Second
+
+// service is a guarded handler under test.
 type service struct {
-	t      *testing.T
-	store  *faultyStore
-	guard  *httpfence.Guard
-	server *httptest.Server
+	t       *testing.T
+	store   *faultyStore
+	guard   *httpfence.Guard
+	server  *httptest.Server
+	handler http.Handler // called directly if server is nil
 }
 
-// documents names the resources of the tests.
 func documents(t *testing.T) func(*http.Request) (string, error) {
 	t.Helper()
 	resource, err := httpfence.ByPath("/documents/")
@@ -38,7 +44,7 @@ func documents(t *testing.T) func(*http.Request) (string, error) {
 	return resource
 }
 
-// serve starts a service. Config.Resource is documents if it is not set.
+// serve starts a TCP server. Config.Resource defaults to ByPath("/documents/").
 func serve(t *testing.T, cfg httpfence.Config, handler http.HandlerFunc) *service {
 	t.Helper()
 	s := newService(t, cfg)
@@ -59,64 +65,68 @@ func newService(t *testing.T, cfg httpfence.Config) *service {
 
 func (s *service) listen(handler http.Handler) {
 	s.server = httptest.NewUnstartedServer(handler)
-	s.server.Config.ErrorLog = silent // a panic of a handler is a test's own
+	s.server.Config.ErrorLog = discardLog
 	s.server.Start()
-	// On a connection that was used before, the client's transport would repeat
-	// a request that broke it.
+	// Prevent net/http from retrying requests, which it does only on reused
+	// connections.
 	s.server.Client().Transport.(*http.Transport).DisableKeepAlives = true
 	s.t.Cleanup(s.server.Close)
 }
 
-// ask is a request of the tests. The zero value of a field leaves it out.
-type ask struct {
-	method, path, body string // POST /documents/7
+// call describes a request. A zero token or key omits the header.
+type call struct {
+	method, path, body string // default: POST /documents/7
 	token              token.Token
-	operation          string // as in the header
+	key                string // raw header value
 	header             http.Header
 }
 
-func (a ask) request(ctx context.Context, base string) *http.Request {
-	if a.method == "" {
-		a.method = http.MethodPost
+func (c call) request(ctx context.Context, base string) *http.Request {
+	if c.method == "" {
+		c.method = http.MethodPost
 	}
-	if a.path == "" {
-		a.path = "/documents/7"
+	if c.path == "" {
+		c.path = "/documents/7"
 	}
-	req, err := http.NewRequestWithContext(ctx, a.method, base+a.path, strings.NewReader(a.body))
+	req, err := http.NewRequestWithContext(ctx, c.method, base+c.path, strings.NewReader(c.body))
 	if err != nil {
 		panic(err)
 	}
-	for name, values := range a.header {
+	for name, values := range c.header {
 		req.Header[name] = values
 	}
-	if a.token != 0 {
-		req.Header.Set(httpfence.TokenHeader, a.token.String())
+	if c.token != 0 {
+		req.Header.Set(httpfence.TokenHeader, c.token.String())
 	}
-	if a.operation != "" {
-		req.Header.Set(httpfence.IdempotencyKeyHeader, a.operation)
+	if c.key != "" {
+		req.Header.Set(httpfence.IdempotencyKeyHeader, c.key)
 	}
 	return req
 }
 
-// reply is an answer that was read to its end.
+// reply is a fully read response.
 type reply struct {
 	status  int
 	header  http.Header
 	trailer http.Header
 	body    string
-	problem *httpfence.Problem // nil for the handler's own answers
+	problem *httpfence.Problem // nil if the handler responded
 }
 
-// do sends a request and reads the answer.
-func (s *service) do(a ask) reply {
+func (s *service) do(c call) reply {
 	s.t.Helper()
-	r, err := s.try(context.Background(), a)
+	r, err := s.try(context.Background(), c)
 	require.NoError(s.t, err)
 	return r
 }
 
-func (s *service) try(ctx context.Context, a ask) (reply, error) {
-	resp, err := s.server.Client().Do(a.request(ctx, s.server.URL))
+func (s *service) try(ctx context.Context, c call) (reply, error) {
+	if s.server == nil {
+		w := httptest.NewRecorder()
+		s.handler.ServeHTTP(w, c.request(ctx, "http://service"))
+		return read(w.Result())
+	}
+	resp, err := s.server.Client().Do(c.request(ctx, s.server.URL))
 	if err != nil {
 		return reply{}, err
 	}
@@ -139,8 +149,7 @@ func read(resp *http.Response) (reply, error) {
 	return r, err
 }
 
-// isProblem checks that an answer is a problem of a type, and its status.
-func (r reply) isProblem(t *testing.T, status int, name string) *httpfence.Problem {
+func (r reply) requireProblem(t *testing.T, status int, name string) *httpfence.Problem {
 	t.Helper()
 	require.NotNil(t, r.problem, "status %d: %s", r.status, r.body)
 	require.Equal(t, httpfence.ProblemBase+name, r.problem.Type)
@@ -158,14 +167,13 @@ func (s *service) highest(resource string) token.Token {
 	return highest
 }
 
-// raw sends bytes over a connection of their own and returns the answer to
-// them. With shut the sending side ends after the bytes.
-func (s *service) raw(bytes string, shut bool) reply {
+// raw sends bytes on a new connection and reads the response.
+func (s *service) raw(bytes string, closeWrite bool) reply {
 	s.t.Helper()
 	conn := s.dial()
 	_, err := io.WriteString(conn, bytes)
 	require.NoError(s.t, err)
-	if shut {
+	if closeWrite {
 		require.NoError(s.t, conn.(*net.TCPConn).CloseWrite())
 	}
 	resp, err := http.ReadResponse(bufio.NewReader(conn), nil)
@@ -179,36 +187,35 @@ func (s *service) dial() net.Conn {
 	s.t.Helper()
 	conn, err := net.Dial("tcp", s.server.Listener.Addr().String())
 	require.NoError(s.t, err)
-	require.NoError(s.t, conn.SetDeadline(time.Now().Add(patience)))
+	require.NoError(s.t, conn.SetDeadline(time.Now().Add(testTimeout)))
 	s.t.Cleanup(func() { _ = conn.Close() })
 	return conn
 }
 
-// await waits for a signal.
-func await[T any](t *testing.T, what string, from <-chan T) T {
+func await[T any](t *testing.T, from <-chan T) T {
 	t.Helper()
 	select {
 	case v := <-from:
 		return v
-	case <-time.After(patience):
-		t.Fatalf("no %s after %v", what, patience)
+	case <-time.After(testTimeout):
+		t.Fatal("timed out")
 		panic("not reached")
 	}
 }
 
-// faultyStore is a store whose Nth call fails, before it has an effect or after.
+// faultyStore fails its nth call.
 type faultyStore struct {
 	*httpfence.MemoryStore
 
 	mu    sync.Mutex
 	calls int
-	fail  int  // the call that fails; zero: none
-	after bool // it has its effect first
+	fail  int  // number of the failing call, or zero
+	after bool // fail after taking effect
 }
 
 type storeFault struct{ call int }
 
-func (f storeFault) Error() string { return fmt.Sprintf("the store's disk, call %d", f.call) }
+func (f storeFault) Error() string { return fmt.Sprintf("disk failure at call %d", f.call) }
 
 // failNth makes the Nth call from now on fail.
 func (f *faultyStore) failNth(n int, after bool) {
@@ -233,11 +240,11 @@ func (f *faultyStore) hit() bool {
 	return f.fail > 0 && f.calls >= f.fail
 }
 
-func (f *faultyStore) Load(ctx context.Context, resource string, operation token.IdempotencyKey) (httpfence.ResourceState, error) {
+func (f *faultyStore) Load(ctx context.Context, resource string, key token.IdempotencyKey) (httpfence.ResourceState, error) {
 	if _, _, err := f.count(); err != nil {
 		return httpfence.ResourceState{}, err
 	}
-	return f.MemoryStore.Load(ctx, resource, operation)
+	return f.MemoryStore.Load(ctx, resource, key)
 }
 
 func (f *faultyStore) Save(ctx context.Context, resource string, change httpfence.Change) error {

@@ -1,108 +1,105 @@
 package httpfence
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
+	"mime"
 	"net/http"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/palisade-go/palisade/token"
 )
 
 var (
-	// ErrUnavailable says that the guard could not let the request through:
-	// too many wait, its store does not answer, or the service behind a gateway
-	// could not be reached. Nothing was done; the same request may be sent again.
+	// ErrUnavailable reports that the guard is overloaded, its store failed, or the
+	// upstream service is unreachable. The request was not applied and may be
+	// retried.
 	ErrUnavailable = errors.New("httpfence: unavailable")
-	// ErrReused says that an operation id came again with another method, path,
-	// query or body. Nothing was done now. It is found together with
-	// token.ErrInvalid.
-	ErrReused = fmt.Errorf("%w: operation id of another request", token.ErrInvalid)
-	// ErrResponseNotStored says that the operation took effect before, and that its answer
-	// was too large to be kept. Problem.Original has the status of that answer.
-	ErrResponseNotStored = errors.New("httpfence: done before, the answer was not kept")
-	// ErrNoGuard says that an answer does not have the mark of a guard: whatever
-	// answered, a service without one or a cache on the way, has not checked
-	// the token.
-	ErrNoGuard = errors.New("httpfence: not answered by a guard")
+	// ErrReused reports that an idempotency key was already used with a different
+	// method, path, query or body. It wraps [token.ErrInvalid].
+	ErrReused = fmt.Errorf("%w: idempotency key reused for a different request", token.ErrInvalid)
+	// ErrResponseNotStored reports that the operation was already applied but its
+	// response was too large to store. [Problem.Original] holds its status.
+	ErrResponseNotStored = errors.New("httpfence: already applied, response not stored")
+	// ErrNoGuard reports that a response has no valid Fencing-Token header, which
+	// means that no guard checked the request.
+	ErrNoGuard = errors.New("httpfence: response did not come from a guard")
 )
 
-// ProblemBase begins the types of all problems: the page that describes them.
-// It never changes.
+// ProblemBase is the common prefix of all problem type URIs.
 const ProblemBase = "https://github.com/palisade-go/palisade/blob/main/docs/fencing/http.md#"
 
-// A kind is what all problems of one type have in common. The names are part
-// of the protocol; they never change.
+// kind describes a problem type. Its name is part of the wire format.
 type kind struct {
 	name    string
 	status  int
 	title   string
 	outcome Outcome
 	err     error
-	// retry says that the client does well to wait for a moment and to ask
-	// again.
-	retry bool
+	retry   bool // send Retry-After
 }
 
 var (
 	kindInvalid = kind{"invalid-request", http.StatusBadRequest,
-		"The request can't be checked", OutcomeNotApplied, token.ErrInvalid, false}
+		"Invalid request", OutcomeNotApplied, token.ErrInvalid, false}
 	kindMissingToken = kind{"missing-token", http.StatusPreconditionRequired,
-		"The request has no fencing token", OutcomeNotApplied, token.ErrInvalid, false}
-	kindMissingOperation = kind{"missing-operation", http.StatusBadRequest,
-		"The request has no operation id", OutcomeNotApplied, token.ErrInvalid, false}
+		"Missing fencing token", OutcomeNotApplied, token.ErrInvalid, false}
+	kindMissingKey = kind{"missing-operation", http.StatusBadRequest,
+		"Missing idempotency key", OutcomeNotApplied, token.ErrInvalid, false}
 	kindStale = kind{"stale-token", http.StatusPreconditionFailed,
-		"A later owner has been here", OutcomeNotApplied, token.ErrStale, false}
+		"Stale fencing token", OutcomeNotApplied, token.ErrStale, false}
 	kindReused = kind{"operation-reused", http.StatusUnprocessableEntity,
-		"The operation id belongs to another request", OutcomeNotApplied, ErrReused, false}
+		"Idempotency key reused", OutcomeNotApplied, ErrReused, false}
 	kindTooLarge = kind{"body-too-large", http.StatusRequestEntityTooLarge,
-		"The body is too large", OutcomeNotApplied, token.ErrInvalid, false}
+		"Request body too large", OutcomeNotApplied, token.ErrInvalid, false}
 	kindSlow = kind{"body-too-slow", http.StatusRequestTimeout,
-		"The body did not come in time", OutcomeNotApplied, ErrUnavailable, false}
+		"Request body timed out", OutcomeNotApplied, ErrUnavailable, false}
 	kindBusy = kind{"busy", http.StatusServiceUnavailable,
-		"Too many requests wait for the resource", OutcomeNotApplied, ErrUnavailable, true}
+		"Resource busy", OutcomeNotApplied, ErrUnavailable, true}
 	kindStore = kind{"store-unavailable", http.StatusServiceUnavailable,
-		"The guard can't read or write what it keeps", OutcomeNotApplied, ErrUnavailable, true}
+		"Fence store unavailable", OutcomeNotApplied, ErrUnavailable, true}
 	kindUnreachable = kind{"upstream-unreachable", http.StatusBadGateway,
-		"The service could not be reached", OutcomeNotApplied, ErrUnavailable, true}
+		"Upstream unreachable", OutcomeNotApplied, ErrUnavailable, true}
 	kindUnknown = kind{"outcome-unknown", http.StatusConflict,
-		"Whether the operation took effect is not known", OutcomeUnknown, token.ErrUnknownOutcome, false}
-	kindNotKept = kind{"answer-not-kept", http.StatusConflict,
-		"The operation took effect, its answer was not kept", OutcomeApplied, ErrResponseNotStored, false}
+		"Outcome unknown", OutcomeUnknown, token.ErrUnknownOutcome, false}
+	kindNotStored = kind{"answer-not-kept", http.StatusConflict,
+		"Response not stored", OutcomeApplied, ErrResponseNotStored, false}
 )
 
 var kinds = []kind{
-	kindInvalid, kindMissingToken, kindMissingOperation, kindStale, kindReused, kindTooLarge, kindSlow, kindBusy,
-	kindStore, kindUnreachable, kindUnknown, kindNotKept,
+	kindInvalid, kindMissingToken, kindMissingKey, kindStale, kindReused, kindTooLarge, kindSlow, kindBusy,
+	kindStore, kindUnreachable, kindUnknown, kindNotStored,
 }
 
-// Problem is a guard's answer that is not the handler's: a problem document of
-// RFC 9457. As an error it is found with errors.As, and in it, with errors.Is,
-// what it means: token.ErrStale (also as a *token.StaleError), token.ErrInvalid,
-// token.ErrUnknown, ErrUnavailable, ErrReused or ErrNotKept.
+// Problem is an RFC 9457 problem document that a guard sends instead of the
+// handler's response. As an error, it wraps a [*token.StaleError],
+// [token.ErrInvalid], [token.ErrUnknownOutcome], [ErrUnavailable], [ErrReused] or
+// [ErrResponseNotStored].
 type Problem struct {
 	Type   string `json:"type"`
 	Title  string `json:"title"`
 	Status int    `json:"status"`
 	Detail string `json:"detail,omitempty"`
-	// Outcome is what is known of the operation, or of the request if it named
-	// none.
+	// Outcome describes whether the operation took effect.
 	Outcome Outcome `json:"outcome"`
-	// Resource is what the guard calls that which the request would write.
+	// Resource is the name returned by Config.Resource.
 	Resource string `json:"resource,omitempty"`
-	// Given and Highest are those of a token.StaleError.
+	// Given and Highest are set for a stale token, as in token.StaleError.
 	Given   token.Token `json:"given,omitempty"`
 	Highest token.Token `json:"highest,omitempty"`
-	// Original is the status of the answer that was not kept.
+	// Original is the status of a response that was too large to store.
 	Original int `json:"original,omitempty"`
 
 	kind kind
 }
 
-// problem makes a problem of a kind. The detail is shown to the client.
+// problem returns a Problem of this kind. The detail is visible to the client.
 func (k kind) problem(format string, args ...any) *Problem {
 	return &Problem{
 		Type: ProblemBase + k.name, Title: k.title, Status: k.status, Outcome: k.outcome,
@@ -110,14 +107,13 @@ func (k kind) problem(format string, args ...any) *Problem {
 	}
 }
 
-// staleProblem tells of a refusal.
 func staleProblem(stale *token.StaleError) *Problem {
 	p := kindStale.problem("%v", stale)
 	p.Resource, p.Given, p.Highest = stale.Resource, stale.Given, stale.Highest
 	return p
 }
 
-// Error says what the problem is.
+// Error implements the error interface.
 func (p *Problem) Error() string {
 	text := fmt.Sprintf("httpfence: %s (%d, %s)", strings.ToLower(p.Title), p.Status, p.Outcome)
 	if p.Detail != "" {
@@ -126,7 +122,7 @@ func (p *Problem) Error() string {
 	return text
 }
 
-// Unwrap returns what the problem means, by its type.
+// Unwrap returns the error that corresponds to the problem type.
 func (p *Problem) Unwrap() error {
 	if p.kind.name == kindStale.name {
 		return &token.StaleError{Resource: p.Resource, Given: p.Given, Highest: p.Highest}
@@ -134,18 +130,17 @@ func (p *Problem) Unwrap() error {
 	return p.kind.err
 }
 
-// retryAfter is what a client is asked to wait when it may ask again.
 const retryAfter = time.Second
 
-// ServeHTTP answers with the problem.
+// ServeHTTP writes the problem as an HTTP response.
 func (p *Problem) ServeHTTP(w http.ResponseWriter, _ *http.Request) {
 	body, err := json.Marshal(p)
-	if err != nil { // a Problem that was made by hand, with a value that is no token
-		http.Error(w, "httpfence: a problem that can't be told", http.StatusInternalServerError)
+	if err != nil { // only if the caller set an invalid token
+		http.Error(w, "httpfence: cannot encode problem", http.StatusInternalServerError)
 		return
 	}
 	h := w.Header()
-	h.Set("Content-Type", problemType)
+	h.Set("Content-Type", problemMediaType)
 	h.Set("Content-Length", strconv.Itoa(len(body)))
 	h.Set("Cache-Control", "no-store")
 	h.Set("X-Content-Type-Options", "nosniff")
@@ -153,8 +148,149 @@ func (p *Problem) ServeHTTP(w http.ResponseWriter, _ *http.Request) {
 		h.Set("Retry-After", strconv.Itoa(int(retryAfter/time.Second)))
 	}
 	w.WriteHeader(p.Status)
-	_, _ = w.Write(body) // whoever does not read it asks again
+	_, _ = w.Write(body)
 }
 
-// problemType is the media type of RFC 9457.
-const problemType = "application/problem+json"
+// problemMediaType is the media type of RFC 9457.
+const problemMediaType = "application/problem+json"
+
+const maxProblemBytes = 64 << 10
+
+// Error returns a [*Problem] if resp is a guard's problem document, and closes
+// the body. For any other response it returns nil and leaves the body readable. A
+// truncated or malformed problem document returns [token.ErrUnknownOutcome].
+func Error(resp *http.Response) error {
+	media, _, err := mime.ParseMediaType(resp.Header.Get("Content-Type"))
+	if err != nil || media != problemMediaType || resp.StatusCode < 400 {
+		return nil
+	}
+	body, err := io.ReadAll(io.LimitReader(resp.Body, maxProblemBytes+1))
+	if err == nil && len(body) > maxProblemBytes {
+		err = fmt.Errorf("problem document exceeds %d bytes", maxProblemBytes)
+	}
+	problem, foreign := &Problem{}, false
+	if err == nil {
+		problem, foreign, err = decodeProblem(body)
+	}
+	if foreign && err == nil {
+		// The problem is the application's own, so restore the body.
+		resp.Body = &bufferedBody{Reader: strings.NewReader(string(body)), Closer: resp.Body}
+		return nil
+	}
+	closeErr := resp.Body.Close()
+	if err != nil {
+		return fmt.Errorf("%w: status %d: %w", token.ErrUnknownOutcome, resp.StatusCode, errors.Join(err, closeErr))
+	}
+	problem.Status = resp.StatusCode // the status member is only advisory (RFC 9457)
+	return problem
+}
+
+type bufferedBody struct {
+	io.Reader
+	io.Closer
+}
+
+// decodeProblem parses a problem document. It reports foreign if the type does
+// not start with ProblemBase.
+func decodeProblem(body []byte) (p *Problem, foreign bool, err error) {
+	var head struct {
+		Type string `json:"type"`
+	}
+	if err := json.Unmarshal(body, &head); err != nil {
+		return nil, false, fmt.Errorf("problem document: %w", err)
+	}
+	name, ours := strings.CutPrefix(head.Type, ProblemBase)
+	if !ours {
+		return nil, true, nil
+	}
+	p = &Problem{}
+	if err := json.Unmarshal(body, p); err != nil {
+		return nil, false, fmt.Errorf("problem document: %w", err)
+	}
+	for _, k := range kinds {
+		if k.name == name {
+			p.kind = k
+		}
+	}
+	switch {
+	case p.kind.name == "":
+		return nil, false, fmt.Errorf("unknown problem type %.64q", name)
+	case name == kindStale.name && (!p.Given.Valid() || !p.Highest.Valid() || p.Given > p.Highest):
+		return nil, false, fmt.Errorf("problem %s with given %s and highest %s", name, p.Given, p.Highest)
+	}
+	return p, false, nil
+}
+
+// ReceiptOf returns the receipt in the headers of a response for which [Error]
+// returned nil. It does not read the body, so Value is nil. It returns
+// [ErrNoGuard] if the response did not pass through a guard.
+func ReceiptOf(resp *http.Response) (token.Receipt, error) {
+	t, err := tokenOf(resp.Header)
+	if err != nil {
+		return token.Receipt{}, fmt.Errorf("%w: status %d: %w", ErrNoGuard, resp.StatusCode, err)
+	}
+	return token.Receipt{Token: t, Replayed: resp.Header.Get(ReplayedHeader) == "true"}, nil
+}
+
+// Outcome describes whether a request took effect.
+type Outcome uint8
+
+const (
+	// OutcomeUnknown means that the request may have taken effect. Retries get an
+	// outcome-unknown problem.
+	OutcomeUnknown Outcome = iota
+	// OutcomeNotApplied means that the request had no effect. A retry runs the
+	// handler again.
+	OutcomeNotApplied
+	// OutcomeApplied means that the response is final, even if it is an error.
+	// Retries get a replay.
+	OutcomeApplied
+)
+
+// outcomeNames are part of the wire format.
+var outcomeNames = [...]string{OutcomeUnknown: "unknown", OutcomeNotApplied: "not applied", OutcomeApplied: "applied"}
+
+// String returns the name of the outcome.
+func (o Outcome) String() string {
+	if int(o) < len(outcomeNames) {
+		return outcomeNames[o]
+	}
+	return fmt.Sprintf("Outcome(%d)", uint8(o))
+}
+
+// MarshalText encodes the outcome as its name.
+func (o Outcome) MarshalText() ([]byte, error) { return []byte(o.String()), nil }
+
+// UnmarshalText decodes a name. For forward compatibility, unrecognized names
+// decode as [OutcomeUnknown].
+func (o *Outcome) UnmarshalText(text []byte) error {
+	*o = OutcomeUnknown
+	for i, name := range outcomeNames {
+		if string(text) == name {
+			*o = Outcome(i)
+		}
+	}
+	return nil
+}
+
+// SetOutcome lets a guarded handler report the outcome of its request, overriding
+// [Config.Outcome]. The last call before the handler returns wins. It has no
+// effect unless ctx belongs to a write with an idempotency key. It is safe for
+// concurrent use.
+func SetOutcome(ctx context.Context, outcome Outcome) {
+	if m, ok := ctx.Value(outcomeKey{}).(*outcomeOverride); ok {
+		m.set.Store(int32(outcome) + 1)
+	}
+}
+
+type outcomeKey struct{}
+
+// outcomeOverride holds the value passed to SetOutcome.
+type outcomeOverride struct {
+	set atomic.Int32 // the Outcome plus one, or zero if unset
+}
+
+func (m *outcomeOverride) get() (Outcome, bool) {
+	v := m.set.Load()
+	return Outcome(v - 1), v > 0
+}

@@ -9,21 +9,20 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"testing/iotest"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/token"
 )
 
-// answerOf returns what a client gets of a handler.
-func answerOf(h http.Handler) *http.Response {
+func responseOf(h http.Handler) *http.Response {
 	w := httptest.NewRecorder()
 	h.ServeHTTP(w, httptest.NewRequest("POST", "/", nil))
 	return w.Result()
 }
 
-// pinned are the problems as they go over the wire. Part of the protocol: a
-// client of today reads them for ever.
+// pinned lists the problem types of the wire format, which must not change.
 var pinned = []struct {
 	name    string
 	status  int
@@ -45,7 +44,7 @@ var pinned = []struct {
 	{"answer-not-kept", 409, OutcomeApplied, []error{ErrResponseNotStored}, false},
 }
 
-func TestEveryProblemIsReadAsItWasWritten(t *testing.T) {
+func TestProblem_RoundTrip(t *testing.T) {
 	require.Len(t, pinned, len(kinds))
 	sentinels := []error{
 		token.ErrInvalid, token.ErrStale, token.ErrUnknownOutcome, token.ErrExhausted, ErrUnavailable, ErrReused, ErrResponseNotStored, ErrNoGuard,
@@ -59,7 +58,7 @@ func TestEveryProblemIsReadAsItWasWritten(t *testing.T) {
 				sent = staleProblem(&token.StaleError{Resource: "r", Given: 33, Highest: 1<<62 + 1})
 			}
 			sent.Resource, sent.Original = "r", 201
-			resp := answerOf(sent)
+			resp := responseOf(sent)
 			require.Equal(t, want.status, resp.StatusCode)
 			require.Equal(t, "application/problem+json", resp.Header.Get("Content-Type"))
 			require.Equal(t, want.retry, resp.Header.Get("Retry-After") == "1")
@@ -77,75 +76,74 @@ func TestEveryProblemIsReadAsItWasWritten(t *testing.T) {
 				require.Equal(t, wanted, errors.Is(got, sentinel), "%v", sentinel)
 			}
 			require.Contains(t, got.Error(), got.Detail)
-			require.Contains(t, string(page), "\n#### "+want.name+"\n", "the page that the type leads to describes it")
+			require.Contains(t, string(page), "\n#### "+want.name+"\n", "the type URI must resolve to a heading")
 		})
 	}
 }
 
-func TestStaleProblemHasTheTokensAsStrings(t *testing.T) {
+func TestProblem_StaleJSON(t *testing.T) {
 	p := staleProblem(&token.StaleError{Resource: "r", Given: 33, Highest: 1<<62 + 1})
 	var fields map[string]any
-	require.NoError(t, json.NewDecoder(answerOf(p).Body).Decode(&fields))
+	require.NoError(t, json.NewDecoder(responseOf(p).Body).Decode(&fields))
 	require.Equal(t, map[string]any{
-		"type": ProblemBase + "stale-token", "title": "A later owner has been here", "status": 412.0, "outcome": "not applied",
-		"detail":   `token: stale: resource "r" refuses token 33, it has accepted 4611686018427387905`,
+		"type": ProblemBase + "stale-token", "title": "Stale fencing token", "status": 412.0, "outcome": "not applied",
+		"detail":   `token: stale: resource "r" rejected token 33: highest accepted is 4611686018427387905`,
 		"resource": "r", "given": "33", "highest": "4611686018427387905",
 	}, fields)
 }
 
-// bodyOf is a body that knows whether it was closed.
-type bodyOf struct {
+type trackedBody struct {
 	io.Reader
 	closed bool
 }
 
-func (b *bodyOf) Close() error {
+func (b *trackedBody) Close() error {
 	b.closed = true
 	return nil
 }
 
-func response(status int, media, text string) (*http.Response, *bodyOf) {
-	body := &bodyOf{Reader: strings.NewReader(text)}
+func response(status int, media, text string) (*http.Response, *trackedBody) {
+	body := &trackedBody{Reader: strings.NewReader(text)}
 	return &http.Response{StatusCode: status, Header: http.Header{"Content-Type": {media}}, Body: body}, body
 }
 
-func TestErrorLeavesOtherAnswersAsTheyAre(t *testing.T) {
+func TestError_IgnoresOtherResponses(t *testing.T) {
 	foreign := `{"type":"https://example.org/problems/out-of-credit","title":"You do not have enough credit."}`
-	for _, row := range []struct {
+	for _, tc := range []struct {
 		name        string
 		status      int
 		media, text string
 	}{
-		{"Success", 200, "text/plain", "text"},
-		{"AFailure", 500, "text/plain", "text"},
-		{"NoMediaType", 500, "", "text"},
-		{"AProblemOfSomebodyElse", 403, "application/problem+json; charset=utf-8", foreign},
-		{"AProblemWithoutAType", 403, "application/problem+json", `{}`},
-		{"AProblemDocumentThatIsAnAnswer", 200, "application/problem+json", `{"type":"` + ProblemBase + `stale-token"}`},
+		{"success", 200, "text/plain", "text"},
+		{"failure", 500, "text/plain", "text"},
+		{"no media type", 500, "", "text"},
+		{"foreign problem", 403, "application/problem+json; charset=utf-8", foreign},
+		{"problem without type", 403, "application/problem+json", `{}`},
+		{"problem with status 200", 200, "application/problem+json", `{"type":"` + ProblemBase + `stale-token"}`},
 	} {
-		t.Run(row.name, func(t *testing.T) {
-			resp, body := response(row.status, row.media, row.text)
+		t.Run(tc.name, func(t *testing.T) {
+			resp, body := response(tc.status, tc.media, tc.text)
 			require.NoError(t, Error(resp))
 			require.False(t, body.closed)
 			read, err := io.ReadAll(resp.Body)
 			require.NoError(t, err)
-			require.Equal(t, row.text, string(read), "its body is still to be read")
+			require.Equal(t, tc.text, string(read))
 			require.NoError(t, resp.Body.Close())
 			require.True(t, body.closed)
 		})
 	}
 }
 
-func TestProblemThatIsNotWhatAGuardWritesIsUnknown(t *testing.T) {
+func TestError_MalformedProblem(t *testing.T) {
 	document := func(rest string) string { return `{"type":"` + ProblemBase + rest }
 	for name, text := range map[string]string{
-		"NoJSON":              "<html>",
-		"CutOff":              document(`stale-token","given":"3`),
-		"AnUnknownType":       document(`never-heard-of"}`),
-		"StaleWithoutTokens":  document(`stale-token"}`),
-		"StaleWithTooHigh":    document(`stale-token","given":"9","highest":"8"}`),
-		"StaleWithATokenOf64": document(`stale-token","given":"9","highest":"18446744073709551615"}`),
-		"TooLong":             document(`busy","detail":"`) + strings.Repeat("x", 64<<10) + `"}`,
+		"not JSON":          "<html>",
+		"truncated":         document(`stale-token","given":"3`),
+		"unknown type":      document(`other"}`),
+		"missing tokens":    document(`stale-token"}`),
+		"token above fence": document(`stale-token","given":"9","highest":"8"}`),
+		"invalid token":     document(`stale-token","given":"9","highest":"18446744073709551615"}`),
+		"too long":          document(`busy","detail":"`) + strings.Repeat("x", 64<<10) + `"}`,
 	} {
 		t.Run(name, func(t *testing.T) {
 			resp, body := response(412, "application/problem+json", text)
@@ -156,15 +154,11 @@ func TestProblemThatIsNotWhatAGuardWritesIsUnknown(t *testing.T) {
 		})
 	}
 	resp, body := response(412, "application/problem+json", "")
-	body.Reader = io.MultiReader(strings.NewReader(document(`busy"`)), badReader{})
+	body.Reader = io.MultiReader(strings.NewReader(document(`busy"`)), iotest.ErrReader(io.ErrUnexpectedEOF))
 	require.ErrorIs(t, Error(resp), io.ErrUnexpectedEOF)
 }
 
-type badReader struct{}
-
-func (badReader) Read([]byte) (int, error) { return 0, io.ErrUnexpectedEOF }
-
-func TestOutcomeOfALaterVersionIsUnknown(t *testing.T) {
+func TestOutcome_Text(t *testing.T) {
 	for _, o := range []Outcome{OutcomeUnknown, OutcomeNotApplied, OutcomeApplied} {
 		text, err := o.MarshalText()
 		require.NoError(t, err)
@@ -175,11 +169,11 @@ func TestOutcomeOfALaterVersionIsUnknown(t *testing.T) {
 	read := OutcomeApplied
 	require.NoError(t, read.UnmarshalText([]byte("half applied")))
 	require.Equal(t, OutcomeUnknown, read)
-	require.Equal(t, OutcomeUnknown, Outcome(0), "the zero value promises nothing")
+	require.Equal(t, OutcomeUnknown, Outcome(0))
 	require.Equal(t, "Outcome(9)", Outcome(9).String())
 }
 
-func TestReceiptOfSaysWhetherAGuardHasAnswered(t *testing.T) {
+func TestReceiptOf(t *testing.T) {
 	resp, _ := response(200, "", "")
 	_, err := ReceiptOf(resp)
 	require.ErrorIs(t, err, ErrNoGuard)
@@ -196,8 +190,7 @@ func TestReceiptOfSaysWhetherAGuardHasAnswered(t *testing.T) {
 	require.Equal(t, token.Receipt{Token: 7, Replayed: true}, receipt)
 }
 
-// FuzzProblem: whatever the document, it is one of ours that means what its
-// type says, somebody else's, or an error.
+// A decoded problem must be consistent with its type.
 func FuzzProblem(f *testing.F) {
 	for _, k := range kinds {
 		f.Add([]byte(`{"type":"` + ProblemBase + k.name + `","status":1,"given":"1","highest":"2","outcome":"applied"}`))

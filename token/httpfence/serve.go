@@ -6,12 +6,14 @@ import (
 	"errors"
 	"io"
 	"net/http"
+	"os"
+	"time"
 
 	"github.com/palisade-go/palisade/token"
 )
 
-// presented returns what a request presents: headers and resource, checked.
-func (g *Guard) presented(r *http.Request) (token.Write, *Problem) {
+// parseRequest extracts and validates the token, idempotency key and resource.
+func (g *Guard) parseRequest(r *http.Request) (token.Write, *Problem) {
 	var w token.Write
 	var err error
 	if w.Token, err = tokenOf(r.Header); errors.Is(err, errNoToken) {
@@ -19,11 +21,11 @@ func (g *Guard) presented(r *http.Request) (token.Write, *Problem) {
 	} else if err != nil {
 		return w, kindInvalid.problem("%v", err)
 	}
-	if w.IdempotencyKey, err = operationOf(r.Header); err != nil {
+	if w.IdempotencyKey, err = keyOf(r.Header); err != nil {
 		return w, kindInvalid.problem("%v", err)
 	}
 	if w.Resource, err = g.cfg.Resource(r); err != nil {
-		return w, kindInvalid.problem("the request names no resource: %v", err)
+		return w, kindInvalid.problem("invalid resource: %v", err)
 	}
 	if err := w.Validate(); err != nil {
 		return w, kindInvalid.problem("%v", err)
@@ -31,128 +33,125 @@ func (g *Guard) presented(r *http.Request) (token.Write, *Problem) {
 	return w, nil
 }
 
-// turn waits for the resource's turn.
-func (g *Guard) turn(r *http.Request, resource string) (give func(), problem *Problem) {
+// lock locks resource, waiting at most Config.WaitTimeout.
+func (g *Guard) lock(r *http.Request, resource string) (unlock func(), problem *Problem) {
 	ctx, cancel := context.WithTimeout(r.Context(), g.cfg.WaitTimeout)
 	defer cancel()
-	give, err := g.turns.take(ctx, resource)
+	unlock, err := g.locks.Lock(ctx, resource)
 	if err != nil {
 		return nil, kindBusy.problem("resource %.64q: %v", resource, err)
 	}
-	return give, nil
+	return unlock, nil
 }
 
-// serveRead accepts the token of a request that writes nothing, and returns
-// what answers it: an owner that reads before it writes shuts out those before
-// it.
-func (g *Guard) serveRead(w http.ResponseWriter, r *http.Request, next http.Handler, _ rule) http.Handler {
-	asked, problem := g.presented(r)
+// serveRead raises the fence for a safe request. It returns the handler to run
+// after the resource is unlocked.
+func (g *Guard) serveRead(w http.ResponseWriter, r *http.Request, next http.Handler, _ fenceCheck) http.Handler {
+	write, problem := g.parseRequest(r)
 	if problem != nil {
 		return problem
 	}
-	if asked.IdempotencyKey != "" {
-		return kindInvalid.problem("%s: nothing is done by %.16s", IdempotencyKeyHeader, r.Method)
+	if write.IdempotencyKey != "" {
+		return kindInvalid.problem("%s is not allowed with %.16s", IdempotencyKeyHeader, r.Method)
 	}
-	give, problem := g.turn(r, asked.Resource)
+	unlock, problem := g.lock(r, write.Resource)
 	if problem != nil {
 		return problem
 	}
-	defer give()
-	err := g.accept(r.Context(), asked)
+	defer unlock()
+	err := g.accept(r.Context(), write)
 	var stale *token.StaleError
 	switch {
 	case errors.As(err, &stale):
 		g.cfg.OnStale(stale)
 		return staleProblem(stale)
 	case err != nil:
-		return g.storeProblem(asked, err)
+		return g.storeProblem(write, err)
 	}
-	w.Header().Set(TokenHeader, asked.Token.String())
+	w.Header().Set(TokenHeader, write.Token.String())
 	return next
 }
 
-// serveWrite lets a write through, or answers in its place. It returns what is
-// still to be sent, nil if nothing is: by then the turn has been given on, and
-// a client that reads slowly holds up nobody.
-func (g *Guard) serveWrite(w http.ResponseWriter, r *http.Request, next http.Handler, judge rule) http.Handler {
-	asked, problem := g.presented(r)
+// serveWrite checks and runs a write. It returns a handler that sends the
+// response, or nil if it was already sent. Sending after the resource is unlocked
+// keeps a slow client from blocking others.
+func (g *Guard) serveWrite(w http.ResponseWriter, r *http.Request, next http.Handler, check fenceCheck) http.Handler {
+	write, problem := g.parseRequest(r)
 	if problem != nil {
 		return problem
 	}
-	if asked.IdempotencyKey == "" && g.cfg.RequireIdempotencyKey {
-		return kindMissingOperation.problem("this guard wants the header %s with each write", IdempotencyKeyHeader)
+	if write.IdempotencyKey == "" && g.cfg.RequireIdempotencyKey {
+		return kindMissingKey.problem("writes require the %s header", IdempotencyKeyHeader)
 	}
 	body, problem := readBody(w, r, g.cfg.MaxRequestBytes, g.cfg.BodyTimeout)
 	if problem != nil {
 		return problem
 	}
-	give, problem := g.turn(r, asked.Resource)
+	unlock, problem := g.lock(r, write.Resource)
 	if problem != nil {
 		return problem
 	}
-	defer give()
+	defer unlock()
 
-	a := attempt{write: asked, print: fingerprintOf(r, body), rule: judge, idempotent: g.cfg.Idempotent(r)}
-	kept, err := g.store.Load(r.Context(), asked.Resource, asked.IdempotencyKey)
+	a := attempt{write: write, fingerprint: fingerprintOf(r, body), check: check, idempotent: g.cfg.Idempotent(r)}
+	state, err := g.store.Load(r.Context(), write.Resource, write.IdempotencyKey)
 	if err != nil {
-		return g.storeProblem(asked, err)
+		return g.storeProblem(write, err)
 	}
-	v, why := a.decide(kept)
-	change := Change{Highest: a.raises(v, kept)}
-	if v == run && asked.IdempotencyKey != "" {
-		change.IdempotencyKey, change.Record = asked.IdempotencyKey, &Record{Token: asked.Token, Fingerprint: a.print}
+	v, staleErr := a.decide(state)
+	change := Change{Highest: a.newFence(v, state)}
+	if v == actionRun && write.IdempotencyKey != "" {
+		change.IdempotencyKey, change.Record = write.IdempotencyKey, &Record{Token: write.Token, Fingerprint: a.fingerprint}
 	}
 	if change != (Change{}) {
-		// Before the handler runs: what it does can't be taken back.
-		if err := g.store.Save(r.Context(), asked.Resource, change); err != nil {
-			return g.storeProblem(asked, err)
+		// Save first, because the handler's effects cannot be rolled back.
+		if err := g.store.Save(r.Context(), write.Resource, change); err != nil {
+			return g.storeProblem(write, err)
 		}
 	}
 	switch v {
-	case run:
+	case actionRun:
 		return g.run(w, r, next, a, body)
-	case replay:
-		return sendAgain(asked, kept.Record)
-	case unknown:
-		p := kindUnknown.problem("operation %.64q was begun under token %s", asked.IdempotencyKey, kept.Record.Token)
-		p.Resource = asked.Resource
+	case actionReplay:
+		return replayResponse(write, state.Record)
+	case actionUnknown:
+		p := kindUnknown.problem("operation %.64q started with token %s and has no recorded result", write.IdempotencyKey, state.Record.Token)
+		p.Resource = write.Resource
 		return p
-	case reused:
-		return kindReused.problem("operation %.64q came before with another method, path, query or body", asked.IdempotencyKey)
+	case actionReused:
+		return kindReused.problem("key %.64q was used with a different method, path, query or body", write.IdempotencyKey)
 	}
 	var stale *token.StaleError
-	errors.As(why, &stale) // the rules return nothing else
+	errors.As(staleErr, &stale) // a fenceCheck returns no other error
 	g.cfg.OnStale(stale)
 	return staleProblem(stale)
 }
 
-// sendAgain gives the answer of an operation that took effect before.
-func sendAgain(asked token.Write, known *Record) http.Handler {
-	if known.Response.Omitted {
-		p := kindNotKept.problem("operation %.64q took effect under token %s and was answered with status %d",
-			asked.IdempotencyKey, known.Token, known.Response.Status)
-		p.Resource, p.Original = asked.Resource, known.Response.Status
+// replayResponse returns a handler that sends a stored response.
+func replayResponse(write token.Write, record *Record) http.Handler {
+	if record.Response.Omitted {
+		p := kindNotStored.problem("operation %.64q was applied with token %s and returned status %d",
+			write.IdempotencyKey, record.Token, record.Response.Status)
+		p.Resource, p.Original = write.Resource, record.Response.Status
 		return p
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set(ReplayedHeader, "true")
-		known.Response.send(w, known.Token)
+		record.Response.send(w, record.Token)
 	})
 }
 
-// run runs the handler with the turn held, the fence raised, and the operation,
-// if there is one, marked as begun. When the handler panics the mark stays: the
-// outcome is unknown, and the server ends the connection.
+// run calls the handler with the resource locked. If the handler panics, the
+// record stays pending and retries report an unknown outcome.
 func (g *Guard) run(w http.ResponseWriter, r *http.Request, next http.Handler, a attempt, body []byte) http.Handler {
-	// The client's leaving does not end the handler's context. The resource may
-	// be half written then, whoever asks again could be told nothing, and what
-	// the handler has sent on to others would go on after its turn.
-	said := &mark{}
-	ctx := context.WithValue(context.WithoutCancel(r.Context()), markKey{}, said)
+	// Ignore client disconnects. Canceling could leave the resource half written
+	// with no response to replay, and upstream work could outlive the lock.
+	override := &outcomeOverride{}
+	ctx := context.WithValue(context.WithoutCancel(r.Context()), outcomeKey{}, override)
 	ctx, cancel := context.WithTimeout(ctx, g.cfg.HandlerTimeout)
 	defer cancel()
 	deadline, _ := ctx.Deadline()
-	client := &sender{ResponseWriter: w, until: deadline}
+	client := &deadlineWriter{ResponseWriter: w, deadline: deadline}
 	r = r.WithContext(ctx)
 	r.ContentLength, r.TransferEncoding = int64(len(body)), nil
 	r.Body = http.NoBody
@@ -160,49 +159,147 @@ func (g *Guard) run(w http.ResponseWriter, r *http.Request, next http.Handler, a
 		r.Body = io.NopCloser(bytes.NewReader(body))
 	}
 	if a.write.IdempotencyKey == "" {
-		to := &passer{to: client, token: a.write.Token}
-		next.ServeHTTP(to, r)
-		to.begin()
+		dst := &streamWriter{dst: client, token: a.write.Token}
+		next.ServeHTTP(dst, r)
+		dst.ensureHeader()
 		return nil
 	}
 	rec := newRecorder(client, g.cfg.MaxResponseBytes, a.write.Token)
 	next.ServeHTTP(rec, r)
-	return g.conclude(ctx, a, rec, said)
+	return g.saveOutcome(ctx, a, rec, override)
 }
 
-// conclude keeps the answer, or what else is known of the operation, and
-// returns what is to be sent then.
-func (g *Guard) conclude(ctx context.Context, a attempt, rec *recorder, said *mark) http.Handler {
-	answer := rec.finish()
-	outcome, told := said.said()
-	if !told {
-		outcome = g.cfg.Outcome(answer.Status, rec.sealed)
+// saveOutcome completes or deletes the pending record, and returns a handler that
+// sends the response.
+func (g *Guard) saveOutcome(ctx context.Context, a attempt, rec *recorder, override *outcomeOverride) http.Handler {
+	resp := rec.finish()
+	outcome, ok := override.get()
+	if !ok {
+		outcome = g.cfg.Outcome(resp.Status, rec.snapshot)
 	}
 	change := Change{IdempotencyKey: a.write.IdempotencyKey}
 	switch outcome {
 	case OutcomeApplied:
-		change.Record = &Record{Token: a.write.Token, Fingerprint: a.print, Response: rec.kept(answer)}
+		change.Record = &Record{Token: a.write.Token, Fingerprint: a.fingerprint, Response: rec.storable(resp)}
 	case OutcomeNotApplied:
 	default:
-		return rec.reply(answer)
+		return rec.reply(resp)
 	}
-	// The handler's time may be over; that is no reason to forget what it did.
+	// Record the result even if the handler's deadline has passed.
 	if err := g.store.Save(context.WithoutCancel(ctx), a.write.Resource, change); err != nil {
-		cause := g.storeProblem(a.write, err).Detail
-		if rec.passed {
-			panic(http.ErrAbortHandler) // the client must not take it for whole
+		g.storeProblem(a.write, err)
+		if rec.streaming {
+			panic(http.ErrAbortHandler) // the client must not see a complete response
 		}
-		p := kindUnknown.problem("the handler has answered with status %d, but %s", answer.Status, cause)
+		p := kindUnknown.problem("handler returned status %d, but the fence store failed", resp.Status)
 		p.Status, p.Resource = http.StatusInternalServerError, a.write.Resource
 		return p
 	}
-	return rec.reply(answer)
+	return rec.reply(resp)
 }
 
-// storeProblem logs why the store failed and returns what the client is told.
+// storeProblem logs a store error and returns a problem that hides its details.
 func (g *Guard) storeProblem(w token.Write, err error) *Problem {
 	g.cfg.Logger.Error("fence store failed", "resource", w.Resource, "operation", string(w.IdempotencyKey), "cause", err)
-	p := kindStore.problem("the guard's store failed")
+	p := kindStore.problem("fence store failed")
 	p.Resource = w.Resource
 	return p
+}
+
+// action is the guard's decision about a write.
+type action uint8
+
+const (
+	actionRun     action = iota + 1 // run the handler
+	actionReplay                    // send the stored response
+	actionUnknown                   // an earlier attempt is still pending
+	actionReused                    // the key was used for a different request
+	actionStale                     // the token fails the fence check
+)
+
+// fenceCheck is token.Write.CheckFence or token.Write.CheckFenceStrict.
+type fenceCheck func(w token.Write, highest token.Token) error
+
+// attempt holds the properties of a request that determine its action.
+type attempt struct {
+	write       token.Write
+	fingerprint Fingerprint
+	check       fenceCheck
+	idempotent  bool // result of Config.Idempotent
+}
+
+// decide implements steps 4 and 5 in the package documentation. The error is
+// non-nil only for actionStale.
+func (a attempt) decide(state ResourceState) (action, error) {
+	if record := state.Record; record != nil {
+		switch {
+		case record.Fingerprint != a.fingerprint:
+			return actionReused, nil
+		case record.Response != nil:
+			return actionReplay, nil
+		case !a.idempotent || a.check(a.write, state.Highest) != nil:
+			// Reporting a stale token would imply that the write was not applied.
+			return actionUnknown, nil
+		}
+		return actionRun, nil
+	}
+	if err := a.check(a.write, state.Highest); err != nil {
+		return actionStale, err
+	}
+	return actionRun, nil
+}
+
+// newFence returns the new fence, or zero if it does not change.
+func (a attempt) newFence(v action, state ResourceState) token.Token {
+	if v == actionStale || v == actionReused || a.write.Token <= state.Highest {
+		return 0
+	}
+	return a.write.Token
+}
+
+// readBody reads the whole request body. It runs before the resource is locked,
+// so that a slow client cannot block other requests.
+func readBody(w http.ResponseWriter, r *http.Request, maxBytes int64, timeout time.Duration) ([]byte, *Problem) {
+	if r.ContentLength > maxBytes {
+		return nil, tooLarge(w, maxBytes)
+	}
+	if r.Body == nil || r.Body == http.NoBody {
+		return nil, nil
+	}
+	ctx, cancel := context.WithTimeout(r.Context(), timeout)
+	defer cancel()
+	rc := http.NewResponseController(w)
+	fired := make(chan struct{})
+	stop := context.AfterFunc(ctx, func() {
+		defer close(fired)
+		// If w does not support deadlines, only the client can end the read.
+		_ = rc.SetReadDeadline(time.Unix(1, 0))
+	})
+	body, err := io.ReadAll(io.LimitReader(r.Body, maxBytes+1))
+	if !stop() {
+		<-fired
+	}
+	switch {
+	case int64(len(body)) > maxBytes:
+		return nil, tooLarge(w, maxBytes)
+	case errors.Is(err, os.ErrDeadlineExceeded):
+		w.Header().Set("Connection", "close")
+		return nil, kindSlow.problem("body incomplete after %v, or request canceled", timeout)
+	case err != nil:
+		w.Header().Set("Connection", "close")
+		return nil, kindInvalid.problem("read body: %v", err)
+	}
+	if ctx.Err() != nil {
+		// The read finished just as the deadline was set. Clear the deadline, or the
+		// server would treat the client as disconnected.
+		_ = rc.SetReadDeadline(time.Time{})
+	}
+	return body, nil
+}
+
+// tooLarge rejects the request and closes the connection, which still holds the
+// unread part of the body.
+func tooLarge(w http.ResponseWriter, maxBytes int64) *Problem {
+	w.Header().Set("Connection", "close")
+	return kindTooLarge.problem("body exceeds %d bytes", maxBytes)
 }

@@ -12,44 +12,40 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// Lease is what a Transport needs of a lease. A *coordinator.Lease has it.
+// Lease is the subset of *coordinator.Lease that a [Transport] uses.
 type Lease interface {
-	// Token is the fencing token.
+	// Token returns the fencing token.
 	Token() token.Token
-	// Err is nil while the lease is owned, and says why not afterwards.
+	// Err returns nil while the lease is held, and afterward the reason it ended.
 	Err() error
-	// Context ends when the lease ends.
+	// Context returns a context that is canceled when the lease ends.
 	Context() context.Context
 }
 
-// Transport is an http.RoundTripper for requests that are made under a lease.
-// It adds the token to each, and to those that write something the operation id
-// of their context. It sends nothing once the lease has ended, and a request
-// ends when the lease does, and so does the reading of its answer.
+// Transport is an [http.RoundTripper] that adds a lease's token to each request,
+// and the key from [WithIdempotencyKey] to each write. When the lease ends, it
+// cancels active requests, including reads of their bodies, and rejects new ones.
 //
-// A request is refused with token.ErrInvalid, and not sent, if it has a
-// Fencing-Token header already, or an Idempotency-Key header besides the
-// operation of its context; if token or operation are none; and if it follows
-// a redirect to another scheme, host or port: there the token would mean
-// nothing, and without it the write would go unchecked.
+// It returns [token.ErrInvalid] without sending if the token or key is invalid,
+// if a header it would add is already set, or if the request was redirected to
+// another scheme, host or port, where the token would not be checked.
 //
-// An error of a request that may have reached the server is token.ErrUnknown
-// too, joined with the cause, unless its method is safe. Refusals of the guard
-// are answers and no errors: see Error.
+// If a write fails after it may have reached the server, the error wraps
+// [token.ErrUnknownOutcome]. A guard's rejection is a normal response; use
+// [Error] to detect it.
 type Transport struct {
-	// Base sends the requests. Default: http.DefaultTransport.
+	// Base sends the requests. If nil, http.DefaultTransport is used.
 	Base http.RoundTripper
-	// Lease is the lease. Required.
+	// Lease supplies the token. Required.
 	Lease Lease
 }
 
-type operationKey struct{}
+type idempotencyContextKey struct{}
 
-// WithIdempotencyKey returns a context whose requests, sent by a Transport, are
-// attempts at the operation. Requests with a safe method are none: they don't
-// carry the id.
-func WithIdempotencyKey(ctx context.Context, operation token.IdempotencyKey) context.Context {
-	return context.WithValue(ctx, operationKey{}, operation)
+// WithIdempotencyKey returns a context that makes [Transport] send key with each
+// request whose method is not safe.
+func WithIdempotencyKey(ctx context.Context, key token.IdempotencyKey) context.Context {
+	return context.WithValue(ctx, idempotencyContextKey{}, key)
 }
 
 // RoundTrip implements http.RoundTripper.
@@ -57,21 +53,21 @@ func (t *Transport) RoundTrip(req *http.Request) (*http.Response, error) {
 	out, err := t.prepare(req)
 	if err != nil {
 		if req.Body != nil {
-			_ = req.Body.Close() // a RoundTripper closes it whatever happens
+			_ = req.Body.Close() // required by the RoundTripper contract
 		}
 		return nil, err
 	}
 	ctx, cancel := context.WithCancelCause(req.Context())
 	lease := t.Lease.Context()
 	stop := context.AfterFunc(lease, func() {
-		cancel(fmt.Errorf("httpfence: the lease has ended: %w", context.Cause(lease)))
+		cancel(fmt.Errorf("httpfence: lease ended: %w", context.Cause(lease)))
 	})
 	end := func() {
 		stop()
 		cancel(nil)
 	}
-	var sent trace
-	out = out.WithContext(httptrace.WithClientTrace(ctx, sent.hooks()))
+	var trace connTrace
+	out = out.WithContext(httptrace.WithClientTrace(ctx, trace.hooks()))
 	base := t.Base
 	if base == nil {
 		base = http.DefaultTransport
@@ -80,7 +76,7 @@ func (t *Transport) RoundTrip(req *http.Request) (*http.Response, error) {
 	if err != nil {
 		err = withCause(ctx, err)
 		end()
-		if sent.possible() && !safeMethod(req) {
+		if trace.maybeSent() && !safeMethod(req) {
 			err = fmt.Errorf("%w: %w", token.ErrUnknownOutcome, err)
 		}
 		return nil, err
@@ -93,24 +89,24 @@ func (t *Transport) RoundTrip(req *http.Request) (*http.Response, error) {
 // prepare returns a copy of the request with the headers added.
 func (t *Transport) prepare(req *http.Request) (*http.Request, error) {
 	if t.Lease == nil {
-		return nil, fmt.Errorf("%w: a transport without a lease", token.ErrInvalid)
+		return nil, fmt.Errorf("%w: Transport.Lease is nil", token.ErrInvalid)
 	}
 	if err := t.Lease.Err(); err != nil {
-		return nil, fmt.Errorf("httpfence: nothing was sent: %w", err)
+		return nil, fmt.Errorf("httpfence: request not sent: %w", err)
 	}
 	if ctx := req.Context(); ctx.Err() != nil {
-		return nil, withCause(ctx, fmt.Errorf("httpfence: nothing was sent: %w", ctx.Err()))
+		return nil, withCause(ctx, fmt.Errorf("httpfence: request not sent: %w", ctx.Err()))
 	}
 	if err := sameOrigin(req); err != nil {
 		return nil, err
 	}
 	if n := len(req.Header.Values(TokenHeader)); n > 0 {
-		return nil, fmt.Errorf("%w: the request has a header %s already", token.ErrInvalid, TokenHeader)
+		return nil, fmt.Errorf("%w: request already has a %s header", token.ErrInvalid, TokenHeader)
 	}
-	operation, named := req.Context().Value(operationKey{}).(token.IdempotencyKey)
-	named = named && !safeMethod(req)
-	// The resource is the server's to name. What it is called here is not sent.
-	w := token.Write{Resource: "resource", Token: t.Lease.Token(), IdempotencyKey: operation}
+	key, hasKey := req.Context().Value(idempotencyContextKey{}).(token.IdempotencyKey)
+	hasKey = hasKey && !safeMethod(req)
+	// The server names the resource. This placeholder only satisfies Validate.
+	w := token.Write{Resource: "resource", Token: t.Lease.Token(), IdempotencyKey: key}
 	if err := w.Validate(); err != nil {
 		return nil, err
 	}
@@ -119,48 +115,47 @@ func (t *Transport) prepare(req *http.Request) (*http.Request, error) {
 		out.Header = make(http.Header)
 	}
 	out.Header.Set(TokenHeader, w.Token.String())
-	if named {
-		if operation == "" {
-			return nil, fmt.Errorf("%w: empty operation id", token.ErrInvalid)
+	if hasKey {
+		if key == "" {
+			return nil, fmt.Errorf("%w: empty idempotency key", token.ErrInvalid)
 		}
 		if len(req.Header.Values(IdempotencyKeyHeader)) > 0 {
-			return nil, fmt.Errorf("%w: the request has a header %s, and its context an operation",
+			return nil, fmt.Errorf("%w: %s set in both the header and the context",
 				token.ErrInvalid, IdempotencyKeyHeader)
 		}
-		out.Header.Set(IdempotencyKeyHeader, formatOperation(operation))
+		out.Header.Set(IdempotencyKeyHeader, formatKey(key))
 	}
 	return out, nil
 }
 
-// sameOrigin refuses what follows a redirect away from where the first request
-// of the chain was sent.
+// sameOrigin rejects a redirect away from the origin of the first request.
 func sameOrigin(req *http.Request) error {
 	first := req
 	for first.Response != nil && first.Response.Request != nil {
 		first = first.Response.Request
 	}
 	if first.URL.Scheme != req.URL.Scheme || first.URL.Host != req.URL.Host {
-		return fmt.Errorf("%w: redirected from %s://%s to %s://%s, where the token means nothing",
+		return fmt.Errorf("%w: redirected from %s://%s to another origin, %s://%s",
 			token.ErrInvalid, first.URL.Scheme, first.URL.Host, req.URL.Scheme, req.URL.Host)
 	}
 	return nil
 }
 
-// trace finds out whether a request may have reached the server.
-type trace struct{ asked, got atomic.Bool }
+// connTrace records whether a request may have reached the server.
+type connTrace struct{ requested, got atomic.Bool }
 
-func (t *trace) hooks() *httptrace.ClientTrace {
+func (t *connTrace) hooks() *httptrace.ClientTrace {
 	return &httptrace.ClientTrace{
-		GetConn: func(string) { t.asked.Store(true) },
+		GetConn: func(string) { t.requested.Store(true) },
 		GotConn: func(httptrace.GotConnInfo) { t.got.Store(true) },
 	}
 }
 
-// possible is false only if a connection was looked for and none was found. A
-// RoundTripper that has no such hooks may have sent anything.
-func (t *trace) possible() bool { return t.got.Load() || !t.asked.Load() }
+// maybeSent is false only if the transport tried and failed to get a connection.
+// A transport that calls no trace hooks may have sent the request.
+func (t *connTrace) maybeSent() bool { return t.got.Load() || !t.requested.Load() }
 
-// withCause adds why ctx has ended, if it has.
+// withCause adds the cause of ctx to err if ctx is done.
 func withCause(ctx context.Context, err error) error {
 	if cause := context.Cause(ctx); cause != nil && !errors.Is(err, cause) {
 		return fmt.Errorf("%w: %w", cause, err)
@@ -168,11 +163,11 @@ func withCause(ctx context.Context, err error) error {
 	return err
 }
 
-// leaseBody is the body of an answer. Its reading ends with the lease.
+// leaseBody is a response body whose reads fail once the lease ends.
 type leaseBody struct {
 	io.ReadCloser
 	ctx context.Context
-	end func() // may be called again
+	end func() // idempotent
 }
 
 // Read implements io.Reader.

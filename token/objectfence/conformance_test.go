@@ -9,18 +9,18 @@ import (
 	"github.com/palisade-go/palisade/token/objectfence/storetest"
 )
 
-func TestStoresKeepTheRules(t *testing.T) {
-	t.Run("InFiles", func(t *testing.T) {
+func TestStore_Conformance(t *testing.T) {
+	t.Run("file", func(t *testing.T) {
 		storetest.Run(t, func(t *testing.T) objectfence.Store {
 			store, err := objectfence.OpenFileStore(t.TempDir())
 			require.NoError(t, err)
 			return store
 		})
 	})
-	t.Run("InMemory", func(t *testing.T) {
+	t.Run("memory", func(t *testing.T) {
 		storetest.Run(t, func(*testing.T) objectfence.Store { return objectfence.NewMemStore() })
 	})
-	t.Run("OverHTTP", func(t *testing.T) {
+	t.Run("HTTP", func(t *testing.T) {
 		storetest.Run(t, func(t *testing.T) objectfence.Store { return objectfence.NewServedStore(t) })
 	})
 }

@@ -10,8 +10,7 @@ import (
 	"github.com/palisade-go/palisade/token/objectfence"
 )
 
-// A holder that was paused comes back after the next one has written, and the
-// next one repeats what was done already.
+// The guard rejects a stale holder and deduplicates a repeated operation.
 func Example() {
 	dir, err := os.MkdirTemp("", "objects")
 	if err != nil {
@@ -27,14 +26,14 @@ func Example() {
 		log.Fatal(err)
 	}
 
-	// report adds a line; the token is that of the lease.
+	// In a real program, the token comes from lease.Token().
 	report := func(fence token.Token, day token.IdempotencyKey, line string) {
 		w := token.Write{Resource: "report", Token: fence, IdempotencyKey: day}
 		receipt, err := guard.Do(context.Background(), w, func(_ context.Context, old []byte) (objectfence.Update, error) {
 			body := append(old, line...)
 			return objectfence.Update{Body: body, Value: fmt.Appendf(nil, "%d bytes", len(body))}, nil
 		})
-		fmt.Printf("%s, token %s, repeated %t, error %v\n", receipt.Value, receipt.Token, receipt.Replayed, err)
+		fmt.Printf("%s, token %s, replayed %t, error %v\n", receipt.Value, receipt.Token, receipt.Replayed, err)
 	}
 	report(33, "monday", "one\n")
 	report(34, "tuesday", "two\n")
@@ -43,14 +42,14 @@ func Example() {
 	content, err := guard.Current(context.Background(), "report")
 	fmt.Printf("%q, token %s, error %v\n", content.Body, content.Token, err)
 	// Output:
-	// 4 bytes, token 33, repeated false, error <nil>
-	// 8 bytes, token 34, repeated false, error <nil>
-	// , token 0, repeated false, error token: stale: resource "report" refuses token 33, it has accepted 34
-	// 4 bytes, token 33, repeated true, error <nil>
+	// 4 bytes, token 33, replayed false, error <nil>
+	// 8 bytes, token 34, replayed false, error <nil>
+	// , token 0, replayed false, error token: stale: resource "report" rejected token 33: highest accepted is 34
+	// 4 bytes, token 33, replayed true, error <nil>
 	// "one\ntwo\n", token 34, error <nil>
 }
 
-// Versions to which nothing points are listed first, and deleted last.
+// List the objects, ask which are unreferenced, and then delete those.
 func ExampleGuard_Unreferenced() {
 	ctx := context.Background()
 	dir, err := os.MkdirTemp("", "objects")

@@ -6,34 +6,39 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
+	"path/filepath"
+	"runtime"
+
+	"github.com/gofrs/flock"
 )
 
-// The files of a FileStore beside its objects. No Name begins with a dot.
+// These names cannot collide with objects, which never start with a dot.
 const (
 	lockFile = ".lock"
-	nextFile = ".next"
+	tempFile = ".next"
 )
 
-// FileStore is a Store in a directory of a local file system, one file for each
-// object. Any number of processes may use one directory at once. Its ETags are
-// those of the contents: two states of an object with the same body have the
-// same one.
+// FileStore is a [Store] that keeps one file per object in a local directory.
+// Multiple processes may share the directory. ETags are content hashes.
 //
-// Readers need no lock: a file is made whole under a name of its own, and then
-// renamed. The lock is the kernel's (flock), so it ends with the process that
-// has it. Network file systems that do not have it on all machines at once, or
-// whose rename is none, are no place for a FileStore.
+// Writers take an flock, write a temporary file and rename it. Readers take no
+// lock. Do not use a network file system unless it provides a shared flock and
+// atomic renames.
 type FileStore struct {
 	dir  string
 	disk disk
 }
 
-// OpenFileStore returns the store in a directory, which must be there. It makes
-// the file with the lock in it. Errors: the operating system's;
-// errors.ErrUnsupported where it has no flock.
+// OpenFileStore opens a store in an existing directory and creates its lock file.
+// It returns [errors.ErrUnsupported] on Windows and on systems without file
+// locks.
 func OpenFileStore(dir string) (*FileStore, error) {
+	if runtime.GOOS == "windows" { // cannot sync a directory
+		return nil, fmt.Errorf("objectfence: %w", errors.ErrUnsupported)
+	}
 	info, err := os.Stat(dir)
 	if err != nil {
 		return nil, fmt.Errorf("objectfence: %w", err)
@@ -44,106 +49,105 @@ func OpenFileStore(dir string) (*FileStore, error) {
 	s := &FileStore{dir: dir, disk: osDisk{dir}}
 	unlock, locked, err := s.disk.lock()
 	if err != nil {
-		return nil, s.failed("lock", err)
+		return nil, s.wrapError("lock", err)
 	}
-	if locked { // otherwise it is there
+	if locked {
 		if err := unlock(); err != nil {
-			return nil, s.failed("unlock", err)
+			return nil, s.wrapError("unlock", err)
 		}
 	}
 	return s, nil
 }
 
-// Get implements Store. It costs an fsync of the directory: the file may have
-// been renamed by a process that has not come to that yet.
+// Get implements [Store]. It syncs the directory, because the writer that renamed
+// the file may not have done so yet.
 func (s *FileStore) Get(ctx context.Context, name Name) (Object, error) {
 	if err := name.Validate(); err != nil {
 		return Object{}, err
 	}
 	if ctx.Err() != nil {
-		return Object{}, ended(ctx)
+		return Object{}, contextError(ctx)
 	}
 	body, err := s.disk.read(string(name))
 	if errors.Is(err, fs.ErrNotExist) {
 		return Object{}, fmt.Errorf("%w: %s in %s", ErrNotFound, name, s.dir)
 	}
 	if err != nil {
-		return Object{}, s.failed("read", err)
+		return Object{}, s.wrapError("read", err)
 	}
-	if err := s.disk.syncNames(); err != nil {
-		return Object{}, s.failed("sync", err)
+	if err := s.disk.syncDir(); err != nil {
+		return Object{}, s.wrapError("sync", err)
 	}
 	return Object{Body: body, ETag: fileETag(body)}, nil
 }
 
-// PutIf implements Store. It waits for the directory's lock, which other writers
-// have for the time of one PutIf; ctx ends that wait, and nothing after it. It
-// costs an fsync of the file and one of the directory.
+// PutIf implements [Store]. It syncs the file and the directory. The context
+// cancels only the wait for the directory lock.
 func (s *FileStore) PutIf(ctx context.Context, name Name, body []byte, match ETag) (etag ETag, err error) {
 	if err := name.Validate(); err != nil {
 		return Absent, err
 	}
 	if len(body) > MaxObjectBytes {
-		return Absent, fmt.Errorf("%w: %d bytes, at most %d are allowed", ErrTooLarge, len(body), MaxObjectBytes)
+		return Absent, fmt.Errorf("%w: %d bytes exceeds the limit of %d", ErrTooLarge, len(body), MaxObjectBytes)
 	}
-	err = s.locked(ctx, func() error { return s.replace(string(name), body, match) })
+	err = s.withLock(ctx, func() error { return s.replace(string(name), body, match) })
 	if err != nil {
 		return Absent, err
 	}
 	return fileETag(body), nil
 }
 
-// replace is PutIf with the lock held.
+// replace requires the directory lock.
 func (s *FileStore) replace(name string, body []byte, match ETag) error {
-	now := Absent
+	current := Absent
 	switch old, err := s.disk.read(name); {
 	case err == nil:
-		now = fileETag(old)
+		current = fileETag(old)
 	case !errors.Is(err, fs.ErrNotExist):
-		return s.failed("read", err)
+		return s.wrapError("read", err)
 	}
-	if now != match {
+	if current != match {
 		return fmt.Errorf("%w: %s in %s", ErrPreconditionFailed, name, s.dir)
 	}
-	// What an earlier writer left half done is overwritten here: there is one
-	// such file, as there is one writer.
-	if err := s.disk.create(nextFile); err != nil {
-		return s.failed("create", err)
+	// The lock admits one writer, so one temporary name suffices. This also
+	// overwrites anything left by a crashed writer.
+	if err := s.disk.create(tempFile); err != nil {
+		return s.wrapError("create", err)
 	}
-	if err := s.disk.write(nextFile, body); err != nil {
-		return s.failed("write", err)
+	if err := s.disk.write(tempFile, body); err != nil {
+		return s.wrapError("write", err)
 	}
-	if err := s.disk.sync(nextFile); err != nil {
-		return s.failed("sync", err)
+	if err := s.disk.sync(tempFile); err != nil {
+		return s.wrapError("sync", err)
 	}
-	if err := s.disk.rename(nextFile, name); err != nil {
-		return s.failed("rename", err)
+	if err := s.disk.rename(tempFile, name); err != nil {
+		return s.wrapError("rename", err)
 	}
-	return s.failed("sync", s.disk.syncNames())
+	return s.wrapError("sync", s.disk.syncDir())
 }
 
-// Remove deletes the object, if it is there. It waits for the lock as PutIf
-// does. Guards never delete; see Guard.Collect for what may be.
+// Remove deletes an object if it exists, waiting for the directory lock like
+// PutIf. Use [Guard.Unreferenced] to find objects that are safe to delete.
 func (s *FileStore) Remove(ctx context.Context, name Name) error {
 	if err := name.Validate(); err != nil {
 		return err
 	}
-	return s.locked(ctx, func() error {
+	return s.withLock(ctx, func() error {
 		if err := s.disk.remove(string(name)); err != nil {
-			return s.failed("remove", err)
+			return s.wrapError("remove", err)
 		}
-		return s.failed("sync", s.disk.syncNames())
+		return s.wrapError("sync", s.disk.syncDir())
 	})
 }
 
 // List returns the names of all objects, in no particular order.
 func (s *FileStore) List(ctx context.Context) ([]Name, error) {
 	if ctx.Err() != nil {
-		return nil, ended(ctx)
+		return nil, contextError(ctx)
 	}
 	files, err := s.disk.list()
 	if err != nil {
-		return nil, s.failed("list", err)
+		return nil, s.wrapError("list", err)
 	}
 	var names []Name
 	for _, file := range files {
@@ -154,36 +158,138 @@ func (s *FileStore) List(ctx context.Context) ([]Name, error) {
 	return names, nil
 }
 
-// locked runs fn with the directory's lock.
-func (s *FileStore) locked(ctx context.Context, fn func() error) (err error) {
+// withLock runs fn while holding the directory lock.
+func (s *FileStore) withLock(ctx context.Context, fn func() error) (err error) {
 	for try := 0; ; try++ {
 		if ctx.Err() != nil {
-			return ended(ctx)
+			return contextError(ctx)
 		}
 		unlock, locked, err := s.disk.lock()
 		if err != nil {
-			return s.failed("lock", err)
+			return s.wrapError("lock", err)
 		}
 		if locked {
-			// A lock that can't be given back stays with the file that was
-			// opened for it, and ends with the process at the latest.
-			defer unlock()
+			// An unlock error does not affect the result of fn. The kernel releases
+			// the lock when the process exits.
+			defer func() { _ = unlock() }()
 			return fn()
 		}
-		if err := pause(ctx, try); err != nil {
+		if err := backoff(ctx, try); err != nil {
 			return err
 		}
 	}
 }
 
-func (s *FileStore) failed(what string, err error) error {
+func (s *FileStore) wrapError(op string, err error) error {
 	if err == nil {
 		return nil
 	}
-	return fmt.Errorf("objectfence: %s in %s: %w", what, s.dir, err)
+	return fmt.Errorf("objectfence: %s in %s: %w", op, s.dir, err)
 }
 
 func fileETag(body []byte) ETag {
 	sum := sha256.Sum256(body)
 	return ETag(`"` + hex.EncodeToString(sum[:]) + `"`)
+}
+
+// disk splits a FileStore's I/O into steps at which tests can inject faults.
+// Names are relative to the store's directory.
+type disk interface {
+	// lock tries to take the directory's exclusive lock without blocking.
+	lock() (unlock func() error, locked bool, err error)
+	// read returns a file's content, fs.ErrNotExist or ErrTooLarge.
+	read(name string) ([]byte, error)
+	// create creates or truncates a file.
+	create(name string) error
+	write(name string, body []byte) error
+	sync(name string) error
+	rename(from, to string) error
+	// syncDir makes renames and removals durable.
+	syncDir() error
+	remove(name string) error
+	list() ([]string, error)
+}
+
+type osDisk struct{ dir string }
+
+func (d osDisk) path(name string) string { return filepath.Join(d.dir, name) }
+
+// lock opens the lock file on every call, so that it also excludes other
+// goroutines in this process.
+func (d osDisk) lock() (unlock func() error, locked bool, err error) {
+	l := flock.New(d.path(lockFile), flock.SetFlag(os.O_CREATE|os.O_RDWR), flock.SetPermissions(0o644))
+	locked, err = l.TryLock()
+	return l.Unlock, locked, err
+}
+
+func (d osDisk) read(name string) (body []byte, err error) {
+	file, err := os.Open(d.path(name))
+	if err != nil {
+		return nil, err
+	}
+	defer file.Close()
+	body, err = io.ReadAll(io.LimitReader(file, MaxObjectBytes+1))
+	if err != nil {
+		return nil, err
+	}
+	if len(body) > MaxObjectBytes {
+		return nil, ErrTooLarge
+	}
+	return body, nil
+}
+
+func (d osDisk) create(name string) error {
+	file, err := os.OpenFile(d.path(name), os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o644)
+	if err != nil {
+		return err
+	}
+	return file.Close()
+}
+
+func (d osDisk) write(name string, body []byte) error {
+	return d.open(name, func(file *os.File) error {
+		_, err := file.Write(body)
+		return err
+	})
+}
+
+func (d osDisk) sync(name string) error { return d.open(name, (*os.File).Sync) }
+
+func (d osDisk) open(name string, do func(*os.File) error) error {
+	file, err := os.OpenFile(d.path(name), os.O_WRONLY, 0)
+	if err != nil {
+		return err
+	}
+	return errors.Join(do(file), file.Close())
+}
+
+func (d osDisk) rename(from, to string) error { return os.Rename(d.path(from), d.path(to)) }
+
+func (d osDisk) syncDir() error {
+	dir, err := os.Open(d.dir)
+	if err != nil {
+		return err
+	}
+	return errors.Join(dir.Sync(), dir.Close())
+}
+
+func (d osDisk) remove(name string) error {
+	if err := os.Remove(d.path(name)); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
+}
+
+func (d osDisk) list() ([]string, error) {
+	entries, err := os.ReadDir(d.dir)
+	if err != nil {
+		return nil, err
+	}
+	var names []string
+	for _, entry := range entries {
+		if entry.Type().IsRegular() {
+			names = append(names, entry.Name())
+		}
+	}
+	return names, nil
 }

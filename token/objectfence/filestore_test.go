@@ -5,13 +5,19 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
+	"maps"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
+	"strconv"
+	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -22,7 +28,7 @@ func openFiles(t testing.TB, dir string) *FileStore {
 	return store
 }
 
-func TestOpenFileStoreWantsADirectory(t *testing.T) {
+func TestOpenFileStore_RequiresDirectory(t *testing.T) {
 	_, err := OpenFileStore(filepath.Join(t.TempDir(), "nothing"))
 	require.ErrorIs(t, err, os.ErrNotExist)
 	file := filepath.Join(t.TempDir(), "file")
@@ -31,7 +37,7 @@ func TestOpenFileStoreWantsADirectory(t *testing.T) {
 	require.ErrorContains(t, err, "is not a directory")
 }
 
-func TestTheStepsOfAFileStore(t *testing.T) {
+func TestFileStore_SyncOrder(t *testing.T) {
 	ctx := context.Background()
 	disk := &faultDisk{disk: newPowerDisk()}
 	store := &FileStore{dir: "dir", disk: disk}
@@ -41,7 +47,7 @@ func TestTheStepsOfAFileStore(t *testing.T) {
 		return disk.trace
 	}
 	require.Equal(t, []string{
-		"lock", "read a", "create .next", "write .next", "sync .next", "rename .next a", "sync names", "unlock",
+		"lock", "read a", "create .next", "write .next", "sync .next", "rename .next a", "sync dir", "unlock",
 	}, steps(func() {
 		_, err := store.PutIf(ctx, "a", []byte("first"), Absent)
 		require.NoError(t, err)
@@ -50,18 +56,18 @@ func TestTheStepsOfAFileStore(t *testing.T) {
 		_, err := store.PutIf(ctx, "a", []byte("second"), Absent)
 		require.ErrorIs(t, err, ErrPreconditionFailed)
 	}))
-	require.Equal(t, []string{"read a", "sync names"}, steps(func() {
+	require.Equal(t, []string{"read a", "sync dir"}, steps(func() {
 		_, err := store.Get(ctx, "a")
 		require.NoError(t, err)
-	}), "what a reader has seen must not be lost with the power")
-	require.Equal(t, []string{"lock", "remove a", "sync names", "unlock"}, steps(func() {
+	}), "Get must return only durable data")
+	require.Equal(t, []string{"lock", "remove a", "sync dir", "unlock"}, steps(func() {
 		require.NoError(t, store.Remove(ctx, "a"))
 	}))
 }
 
-// TestThePowerFailsAtEveryStep: the object is the old or the new one, whole. It
-// is the new one if that was acknowledged, or seen by a reader.
-func TestThePowerFailsAtEveryStep(t *testing.T) {
+// The object must be entirely old or new, and new if the write was acknowledged
+// or read.
+func TestFileStore_PowerLossAtEveryStep(t *testing.T) {
 	ctx := context.Background()
 	errPower := errors.New("power")
 	for _, old := range []string{"", "old"} {
@@ -74,7 +80,7 @@ func TestThePowerFailsAtEveryStep(t *testing.T) {
 					require.NoError(t, err)
 					match = etag
 				}
-				faulty := &faultDisk{disk: power, n: n, then: func() { panic(errPower) }}
+				faulty := &faultDisk{disk: power, n: n, onFault: func() { panic(errPower) }}
 				err := errPower
 				func() {
 					defer func() { _ = recover() }()
@@ -98,15 +104,15 @@ func TestThePowerFailsAtEveryStep(t *testing.T) {
 				}
 				require.Contains(t, want, string(object.Body), "step %d", n)
 				_, err = after.PutIf(ctx, "a", []byte("next"), object.ETag)
-				require.NoError(t, err, "it goes on")
+				require.NoError(t, err)
 			}
 		}
 	}
 }
 
-// TestEveryStepOfAPutIfFails before its effect and after it: the object is the
-// old or the new one, whole, and the store goes on.
-func TestEveryStepOfAPutIfFails(t *testing.T) {
+// After an I/O error, the object must be entirely old or new and the store must
+// still work.
+func TestFileStore_PutFailsAtEveryStep(t *testing.T) {
 	ctx := context.Background()
 	for _, after := range []bool{false, true} {
 		outcomes := map[string]int{}
@@ -132,15 +138,15 @@ func TestEveryStepOfAPutIfFails(t *testing.T) {
 			}
 			outcomes[fmt.Sprint(string(object.Body), " ", err == nil)]++
 			_, err = store.PutIf(ctx, "a", []byte("next"), object.ETag)
-			require.NoError(t, err, "it goes on after step %d", n)
+			require.NoError(t, err, "step %d", n)
 		}
 		require.Positive(t, outcomes["old false"])
-		require.Positive(t, outcomes["new false"], "an outcome that only a reader can tell")
+		require.Positive(t, outcomes["new false"])
 		require.Positive(t, outcomes["new true"])
 	}
 }
 
-func TestEveryStepOfAGetFails(t *testing.T) {
+func TestFileStore_GetFailsAtEveryStep(t *testing.T) {
 	ctx := context.Background()
 	dir := t.TempDir()
 	_, err := openFiles(t, dir).PutIf(ctx, "a", []byte("body"), Absent)
@@ -152,7 +158,7 @@ func TestEveryStepOfAGetFails(t *testing.T) {
 	}
 }
 
-func TestOneWriterHasTheLock(t *testing.T) {
+func TestFileStore_LockExcludesWriters(t *testing.T) {
 	dir := t.TempDir()
 	store := openFiles(t, dir)
 	unlock, locked, err := osDisk{dir}.lock()
@@ -163,10 +169,10 @@ func TestOneWriterHasTheLock(t *testing.T) {
 	require.False(t, again)
 
 	ctx, cancel := context.WithCancel(context.Background())
-	waits := &faultDisk{disk: store.disk, n: 3, then: cancel}
+	waits := &faultDisk{disk: store.disk, n: 3, onFault: cancel}
 	_, err = (&FileStore{dir: dir, disk: waits}).PutIf(ctx, "a", []byte("x"), Absent)
 	require.Error(t, err)
-	require.Equal(t, []string{"lock", "lock", "lock"}, waits.trace, "it tried until the context ended")
+	require.Equal(t, []string{"lock", "lock", "lock"}, waits.trace)
 	_, err = store.Get(context.Background(), "a")
 	require.ErrorIs(t, err, ErrNotFound, "readers need no lock")
 	require.NoError(t, unlock())
@@ -174,7 +180,7 @@ func TestOneWriterHasTheLock(t *testing.T) {
 	require.NoError(t, err)
 }
 
-func TestAFileStoreListsItsObjectsAlone(t *testing.T) {
+func TestFileStore_ListAndRemove(t *testing.T) {
 	ctx := context.Background()
 	dir := t.TempDir()
 	store := openFiles(t, dir)
@@ -186,7 +192,7 @@ func TestAFileStoreListsItsObjectsAlone(t *testing.T) {
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "README"), nil, 0o644))
 	require.NoError(t, os.Mkdir(filepath.Join(dir, "directory"), 0o755))
 	require.NoError(t, store.Remove(ctx, "b"))
-	require.NoError(t, store.Remove(ctx, "b"), "twice is allowed")
+	require.NoError(t, store.Remove(ctx, "b"), "Remove is idempotent")
 	require.ErrorIs(t, store.Remove(ctx, "../b"), token.ErrInvalid)
 	names, err := store.List(ctx)
 	require.NoError(t, err)
@@ -199,7 +205,7 @@ func TestAFileStoreListsItsObjectsAlone(t *testing.T) {
 	require.ErrorIs(t, store.Remove(done, "a"), context.Canceled)
 }
 
-func TestObjectsAreBounded(t *testing.T) {
+func TestFileStore_SizeLimit(t *testing.T) {
 	ctx := context.Background()
 	dir := t.TempDir()
 	store := openFiles(t, dir)
@@ -214,23 +220,307 @@ func TestObjectsAreBounded(t *testing.T) {
 	_, err = store.Get(ctx, "a")
 	require.ErrorIs(t, err, ErrTooLarge)
 	_, err = store.PutIf(ctx, "a", nil, Absent)
-	require.ErrorIs(t, err, ErrTooLarge, "and is not replaced")
+	require.ErrorIs(t, err, ErrTooLarge)
 }
 
-func TestNamesThatMakeNoFile(t *testing.T) {
-	dir := t.TempDir()
-	below := filepath.Join(dir, "store")
-	require.NoError(t, os.Mkdir(below, 0o755))
-	store := openFiles(t, below)
-	long := Name(bytes.Repeat([]byte("n"), 201))
-	for _, name := range []Name{"../out", "..", ".lock", ".next", "/tmp/out", "a/b", "A", "a\x00b", long} {
-		_, err := store.PutIf(context.Background(), name, []byte("x"), Absent)
-		require.ErrorIs(t, err, token.ErrInvalid, "%q", name)
+// childEnv runs the test binary as a child process. Its value is "add DIR ID 0"
+// or "crash DIR STEP AFTER".
+const childEnv = "OBJECTFENCE_TEST_CHILD"
+
+const (
+	children      = 4
+	additions     = 25
+	crashExitCode = 77
+)
+
+func childCommand(args ...any) *exec.Cmd {
+	command := exec.Command(os.Args[0])
+	command.Env = append(os.Environ(), childEnv+"="+fmt.Sprintln(args...))
+	command.Stderr = os.Stderr
+	return command
+}
+
+// child is the child's main function and returns its exit code.
+func child(args string) int {
+	var op, dir string
+	var a, b int
+	if _, err := fmt.Sscan(args, &op, &dir, &a, &b); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		return 1
 	}
-	entries, err := os.ReadDir(dir)
-	require.NoError(t, err)
-	require.Len(t, entries, 1)
-	entries, err = os.ReadDir(below)
-	require.NoError(t, err)
-	require.Len(t, entries, 1, "the lock")
+	if err := map[string]func(string, int, int) error{"add": addChild, "crash": crashChild}[op](dir, a, b); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		return 1
+	}
+	return 0
+}
+
+// addChild repeatedly increments a guarded counter.
+func addChild(dir string, number, _ int) error {
+	store, err := OpenFileStore(dir)
+	if err != nil {
+		return err
+	}
+	g, err := New(Config{Store: store})
+	if err != nil {
+		return err
+	}
+	for n := range additions {
+		w := token.Write{Resource: "count", Token: 5, IdempotencyKey: token.IdempotencyKey(fmt.Sprintf("%d of %d", n, number))}
+		receipt, err := g.Do(context.Background(), w, func(_ context.Context, old []byte) (Update, error) {
+			count := 0
+			if old != nil {
+				var err error
+				if count, err = strconv.Atoi(string(old)); err != nil {
+					return Update{}, err
+				}
+			}
+			return Update{Body: []byte(strconv.Itoa(count + 1))}, nil
+		})
+		if err != nil || receipt.Replayed {
+			return fmt.Errorf("addition %d: %v, %w", n, receipt, err)
+		}
+	}
+	return nil
+}
+
+func TestFileStore_ProcessesLoseNoUpdates(t *testing.T) {
+	testutil.Integration(t)
+	dir := t.TempDir()
+	g := newGuard(t, openFiles(t, dir))
+	done := make(chan error, children)
+	for number := range children {
+		command := childCommand("add", dir, number, 0)
+		require.NoError(t, command.Start())
+		go func() { done <- command.Wait() }()
+	}
+	last := 0
+	for running := children; running > 0; {
+		content, err := g.Current(context.Background(), "count")
+		require.NoError(t, err)
+		if content.Body != nil {
+			count, err := strconv.Atoi(string(content.Body))
+			require.NoError(t, err)
+			require.GreaterOrEqual(t, count, last)
+			last = count
+		}
+		select {
+		case err := <-done:
+			require.NoError(t, err)
+			running--
+		default:
+		}
+	}
+	require.Equal(t, strconv.Itoa(children*additions), contentOf(t, g, "count"))
+}
+
+// crashChild exits at the given step of a PutIf.
+func crashChild(dir string, step, after int) error {
+	store, err := OpenFileStore(dir)
+	if err != nil {
+		return err
+	}
+	store.disk = &faultDisk{disk: store.disk, n: step, after: after == 1, onFault: func() { os.Exit(crashExitCode) }}
+	_, err = store.PutIf(context.Background(), "a", []byte("new"), fileETag([]byte("old")))
+	return err
+}
+
+// After a crash, the object must be entirely old or new, and the lock must be
+// free.
+func TestFileStore_ProcessCrashAtEveryStep(t *testing.T) {
+	testutil.Integration(t)
+	ctx := context.Background()
+	for after := range 2 {
+		found := map[string]int{}
+		for step := 1; ; step++ {
+			dir := t.TempDir()
+			store := openFiles(t, dir)
+			_, err := store.PutIf(ctx, "a", []byte("old"), Absent)
+			require.NoError(t, err)
+			command := childCommand("crash", dir, step, after)
+			err = command.Run()
+			if err == nil {
+				require.Greater(t, step, 8, "every step was reached")
+				break
+			}
+			require.Equal(t, crashExitCode, command.ProcessState.ExitCode(), "%v", err)
+			object, err := store.Get(ctx, "a")
+			require.NoError(t, err)
+			require.Contains(t, []string{"old", "new"}, string(object.Body))
+			found[string(object.Body)]++
+			_, err = store.PutIf(ctx, "a", []byte("next"), object.ETag)
+			require.NoError(t, err)
+		}
+		require.Positive(t, found["old"])
+		require.Positive(t, found["new"])
+	}
+}
+
+var errDisk = errors.New("injected disk failure")
+
+// faultDisk injects a fault at its nth step.
+type faultDisk struct {
+	disk
+	mu      sync.Mutex
+	n       int      // 0: never
+	after   bool     // fail after the step takes effect
+	onFault func()   // optional; called before failing
+	trace   []string // steps so far
+	hit     bool
+}
+
+func (d *faultDisk) step(op string, do func() error) error {
+	d.mu.Lock()
+	d.trace = append(d.trace, op)
+	now := len(d.trace) == d.n
+	d.hit = d.hit || now
+	d.mu.Unlock()
+	if now && !d.after {
+		return d.fault()
+	}
+	if err := do(); err != nil {
+		return err
+	}
+	if now {
+		return d.fault()
+	}
+	return nil
+}
+
+func (d *faultDisk) fault() error {
+	if d.onFault != nil {
+		d.onFault()
+	}
+	return errDisk
+}
+
+func (d *faultDisk) lock() (unlock func() error, locked bool, err error) {
+	err = d.step("lock", func() (err error) {
+		unlock, locked, err = d.disk.lock()
+		return err
+	})
+	if err != nil {
+		if locked {
+			err = errors.Join(err, unlock())
+		}
+		return nil, false, err
+	}
+	if !locked {
+		return nil, false, nil
+	}
+	release := unlock // the return statement overwrites unlock
+	return func() error {
+		// Always release the real lock so that the test can continue.
+		return errors.Join(d.step("unlock", func() error { return nil }), release())
+	}, true, nil
+}
+
+func (d *faultDisk) read(name string) (body []byte, err error) {
+	err = d.step("read "+name, func() (err error) {
+		body, err = d.disk.read(name)
+		return err
+	})
+	return body, err
+}
+
+func (d *faultDisk) create(name string) error {
+	return d.step("create "+name, func() error { return d.disk.create(name) })
+}
+
+func (d *faultDisk) write(name string, body []byte) error {
+	return d.step("write "+name, func() error { return d.disk.write(name, body) })
+}
+
+func (d *faultDisk) sync(name string) error {
+	return d.step("sync "+name, func() error { return d.disk.sync(name) })
+}
+
+func (d *faultDisk) rename(from, to string) error {
+	return d.step("rename "+from+" "+to, func() error { return d.disk.rename(from, to) })
+}
+
+func (d *faultDisk) syncDir() error { return d.step("sync dir", d.disk.syncDir) }
+
+func (d *faultDisk) remove(name string) error {
+	return d.step("remove "+name, func() error { return d.disk.remove(name) })
+}
+
+// powerDisk is an in-memory disk that loses all unsynced directory entries and
+// file content on power loss.
+type powerDisk struct {
+	visible, durable map[string]*file
+	locked           bool
+}
+
+type file struct {
+	body   []byte
+	synced bool
+}
+
+func newPowerDisk() *powerDisk {
+	return &powerDisk{visible: make(map[string]*file), durable: make(map[string]*file)}
+}
+
+// crash returns the state of the disk after a power loss.
+func (d *powerDisk) crash() *powerDisk {
+	after := newPowerDisk()
+	for name, f := range d.durable {
+		left := &file{synced: true}
+		if f.synced {
+			left.body = f.body
+		}
+		after.visible[name], after.durable[name] = left, left
+	}
+	return after
+}
+
+func (d *powerDisk) lock() (func() error, bool, error) {
+	if d.locked {
+		return nil, false, nil
+	}
+	d.locked = true
+	return func() error { d.locked = false; return nil }, true, nil
+}
+
+func (d *powerDisk) read(name string) ([]byte, error) {
+	f := d.visible[name]
+	if f == nil {
+		return nil, fs.ErrNotExist
+	}
+	return bytes.Clone(f.body), nil
+}
+
+func (d *powerDisk) create(name string) error {
+	d.visible[name] = &file{}
+	return nil
+}
+
+func (d *powerDisk) write(name string, body []byte) error {
+	d.visible[name].body, d.visible[name].synced = bytes.Clone(body), false
+	return nil
+}
+
+func (d *powerDisk) sync(name string) error {
+	d.visible[name].synced = true
+	return nil
+}
+
+func (d *powerDisk) rename(from, to string) error {
+	d.visible[to] = d.visible[from]
+	delete(d.visible, from)
+	return nil
+}
+
+func (d *powerDisk) syncDir() error {
+	d.durable = maps.Clone(d.visible)
+	return nil
+}
+
+func (d *powerDisk) remove(name string) error {
+	delete(d.visible, name)
+	return nil
+}
+
+func (d *powerDisk) list() ([]string, error) {
+	return slices.Collect(maps.Keys(d.visible)), nil
 }

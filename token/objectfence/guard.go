@@ -1,9 +1,12 @@
 package objectfence
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"strings"
 
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/token/internal/keymutex"
@@ -11,155 +14,317 @@ import (
 )
 
 const (
-	// DefaultMaxIdempotencyKeys is how many operations of a resource are remembered when
-	// Config does not say.
+	// DefaultMaxIdempotencyKeys is the default for Config.MaxIdempotencyKeys.
 	DefaultMaxIdempotencyKeys = 64
-	// IdempotencyKeysLimit is the greatest Config.OperationsMax.
+	// IdempotencyKeysLimit is the upper bound for Config.MaxIdempotencyKeys.
 	IdempotencyKeysLimit = 128
-	// MaxValueBytes is the length of the longest value of an Update.
+	// MaxValueBytes is the maximum length of Update.Value.
 	MaxValueBytes = 1024
 )
 
-// Config says what New is to guard, and how.
+// Config configures a [Guard].
 type Config struct {
 	// Store holds the objects. Required.
 	Store Store
-	// MaxIdempotencyKeys is how many operations the guard remembers for each
-	// resource; the oldest are forgotten first. Raise it if more operations than
-	// that may come between the first attempt at one and the last retry. Each
-	// makes the pointer larger, by its id and value, and the pointer is read and
-	// written with every call. Default: OperationsDefault; at most
-	// OperationsLimit.
+	// MaxIdempotencyKeys is the number of receipts kept per resource. The oldest is
+	// evicted first, after which a retry is applied again. Receipts enlarge the
+	// pointer, which every call reads. Zero means DefaultMaxIdempotencyKeys, and the
+	// maximum is IdempotencyKeysLimit.
 	MaxIdempotencyKeys int
 }
 
-// Guard protects resources whose content is an object of a Store. All methods
-// are safe for concurrent use, also by Guards of several processes on one Store.
+// Guard protects resources in a [Store]. It is safe for concurrent use, and
+// guards in different processes may share a store. Its methods block on the store
+// until their context is done.
 type Guard struct {
-	store         Store
-	maxOperations int
-	// turns spares the writers of one process what they would lose to each
-	// other: all but one would make a version in vain. It is not needed for any
-	// guarantee.
-	turns keymutex.Map
+	store   Store
+	maxKeys int
+	// locks keeps writers in this process from racing and uploading versions that
+	// are never used. Correctness does not depend on it.
+	locks keymutex.Map
 }
 
-// Content is what a resource holds.
+// Content is the current state of a resource.
 type Content struct {
 	// Body is nil if nothing was written yet.
 	Body []byte
-	// Token is the greatest token accepted, zero if none was.
+	// Token is the highest token accepted, or zero if there is none.
 	Token token.Token
 }
 
-// New makes a guard. It does not ask the store for anything; Probe does.
-//
-// Errors: token.ErrInvalid, with every problem of the Config.
+// New returns a guard, or [token.ErrInvalid] if config is invalid. It does not
+// contact the store; see [Probe].
 func New(config Config) (*Guard, error) {
-	var problems []error
+	var errs []error
 	if config.Store == nil {
-		problems = append(problems, fmt.Errorf("%w: Store is nil", token.ErrInvalid))
+		errs = append(errs, fmt.Errorf("%w: Store is nil", token.ErrInvalid))
 	}
 	if config.MaxIdempotencyKeys < 0 || config.MaxIdempotencyKeys > IdempotencyKeysLimit {
-		problems = append(problems,
-			fmt.Errorf("%w: OperationsMax is %d, not 0 to %d", token.ErrInvalid, config.MaxIdempotencyKeys, IdempotencyKeysLimit))
+		errs = append(errs,
+			fmt.Errorf("%w: MaxIdempotencyKeys is %d, want 0 to %d", token.ErrInvalid, config.MaxIdempotencyKeys, IdempotencyKeysLimit))
 	}
-	if len(problems) > 0 {
-		return nil, errors.Join(problems...)
+	if len(errs) > 0 {
+		return nil, errors.Join(errs...)
 	}
-	g := &Guard{store: config.Store, maxOperations: config.MaxIdempotencyKeys}
-	if g.maxOperations == 0 {
-		g.maxOperations = DefaultMaxIdempotencyKeys
+	g := &Guard{store: config.Store, maxKeys: config.MaxIdempotencyKeys}
+	if g.maxKeys == 0 {
+		g.maxKeys = DefaultMaxIdempotencyKeys
 	}
 	return g, nil
 }
 
-// Accept returns nil if w's token is at least the greatest accepted for the
-// resource, and keeps it as the greatest. A new owner calls it before it reads,
-// so that no owner before it can write any more. It blocks for the store, and
-// while others move the pointer; ctx ends that.
+// Accept raises the fence of w.Resource to w.Token without changing the content.
+// A new holder calls it before reading.
 //
-// On success the token is kept. On failure it is not, except after
-// token.ErrUnknown. Errors: *token.StaleError; token.ErrInvalid, also for an
-// operation id, as nothing is done here; those of Do that are not about its
-// update. It costs one Get and, if the token is greater, one PutIf.
+// It blocks and fails like [Guard.Do], and returns [token.ErrInvalid] if w has an
+// idempotency key. It costs one Get, plus one PutIf if the fence changes.
 func (g *Guard) Accept(ctx context.Context, w token.Write) error {
 	if err := w.Validate(); err != nil {
 		return err
 	}
 	if w.IdempotencyKey != "" {
-		return fmt.Errorf("%w: Accept does nothing that has an operation id, and was given %.64q",
-			token.ErrInvalid, string(w.IdempotencyKey))
+		return fmt.Errorf("%w: Accept takes no idempotency key", token.ErrInvalid)
 	}
-	return g.move(ctx, w.Resource, func(at state) (*pointer, error) {
-		if err := w.CheckFence(at.Token); err != nil {
+	return g.updatePointer(ctx, w.Resource, func(cur state) (*pointer, error) {
+		if err := w.CheckFence(cur.Token); err != nil {
 			return nil, err
 		}
-		return raise(at, w), nil
+		return raise(cur, w), nil
 	})
 }
 
-// Highest returns the greatest token accepted for the resource, zero if none
-// was. It blocks for the store; ctx ends that. Errors: token.ErrInvalid for the
-// name; ErrDamaged, ErrFormat; the store's. It costs one Get.
+// Highest returns the highest token accepted for resource, or zero if there is
+// none. It costs one Get. Errors wrap [token.ErrInvalid], [ErrCorrupt],
+// [ErrFormat] or a store error.
 func (g *Guard) Highest(ctx context.Context, resource string) (token.Token, error) {
 	if err := validate.Resource(resource); err != nil {
 		return 0, err
 	}
-	at, err := g.read(ctx, resource)
-	return at.Token, err
+	cur, err := g.read(ctx, resource)
+	return cur.Token, err
 }
 
-// Receipt returns the receipt of an operation that took effect, with Repeated
-// true, and false if none is remembered. An owner that has called Accept learns
-// from it whether work that takes long is still to be done: no earlier owner can
-// do it any more. Do looks again by itself. It blocks, fails and costs like
-// Highest; an operation without an id is token.ErrInvalid.
+// Receipt returns the stored receipt for key, with Replayed set, and reports
+// whether there is one. Call it after [Guard.Accept] to skip expensive work that
+// an earlier holder has completed. Its cost and errors are those of
+// [Guard.Highest].
 func (g *Guard) Receipt(
-	ctx context.Context, resource string, id token.IdempotencyKey,
-) (receipt token.Receipt, known bool, err error) {
-	if err := validate.IdempotencyKey(resource, id); err != nil {
+	ctx context.Context, resource string, key token.IdempotencyKey,
+) (receipt token.Receipt, found bool, err error) {
+	if err := validate.IdempotencyKey(resource, key); err != nil {
 		return token.Receipt{}, false, err
 	}
-	at, err := g.read(ctx, resource)
+	cur, err := g.read(ctx, resource)
 	if err != nil {
 		return token.Receipt{}, false, err
 	}
-	receipt, known = at.recall(id)
-	return receipt, known, nil
+	receipt, found = cur.receipt(key)
+	return receipt, found, nil
 }
 
-// Current returns the resource's content, whole and as it was written. It blocks
-// for the store; ctx ends that. A write that comes meanwhile is in it or not.
-// Errors: token.ErrInvalid for the name; ErrDamaged, ErrFormat; the store's. It
-// costs two Gets, and two more for each write that came between them whose
-// predecessor was deleted at once.
+// Current returns the verified content of resource. It costs two Gets, and
+// retries if the version is replaced and deleted between them. Its errors are
+// those of [Guard.Highest].
 func (g *Guard) Current(ctx context.Context, resource string) (Content, error) {
 	if err := validate.Resource(resource); err != nil {
 		return Content{}, err
 	}
-	at, err := g.read(ctx, resource)
+	cur, err := g.read(ctx, resource)
 	for err == nil {
 		var body []byte
-		body, err = g.fetch(ctx, at)
+		body, err = g.fetch(ctx, cur)
 		if err == nil {
-			return Content{Body: body, Token: at.Token}, nil
+			return Content{Body: body, Token: cur.Token}, nil
 		}
 		if !errors.Is(err, ErrNotFound) {
 			break
 		}
-		at, err = g.reread(ctx, at)
+		cur, err = g.reread(ctx, cur)
 	}
 	return Content{}, err
 }
 
-// raise returns the pointer with w's token as the greatest, nil if it is that
-// already.
-func raise(at state, w token.Write) *pointer {
-	if w.Token <= at.Token {
+// raise returns the pointer with its fence raised to w.Token, or nil if it would
+// not change.
+func raise(cur state, w token.Write) *pointer {
+	if w.Token <= cur.Token {
 		return nil
 	}
-	next := at.pointer
+	next := cur.pointer
 	next.Token = w.Token
 	return &next
+}
+
+// Update is the result of a change function.
+type Update struct {
+	// Body is the new content, at most MaxObjectBytes long.
+	Body []byte
+	// Value is returned in the receipt. It is at most MaxValueBytes long.
+	Value []byte
+}
+
+// errSuperseded reports that a version was replaced and deleted after the pointer
+// was read.
+var errSuperseded = errors.New("version superseded")
+
+// Do atomically replaces the content of w.Resource with the result of change,
+// raises the fence to w.Token, and records w.IdempotencyKey if it is set. If the
+// key is already recorded, Do raises the fence if necessary and returns the
+// original receipt without calling change, even for a stale token.
+//
+// The change function receives a copy of the current content, or nil before the
+// first write. Do calls it again after each conflict until ctx is done, so it
+// must have no side effects. It deadlocks if it writes to the same resource
+// through g. Each attempt costs two Gets and two PutIf calls.
+//
+// Do returns a [*token.StaleError] for a stale token and [token.ErrInvalid] for
+// invalid arguments. It may also return [ErrTooLarge], [ErrCorrupt], [ErrFormat],
+// or an error from change, ctx or the store. After an error or panic the resource
+// is unchanged, unless the error is [token.ErrUnknownOutcome]. An unused version
+// may remain; see [Guard.Unreferenced].
+func (g *Guard) Do(
+	ctx context.Context, w token.Write, change func(ctx context.Context, old []byte) (Update, error),
+) (token.Receipt, error) {
+	return g.write(ctx, w, w.CheckFence, change)
+}
+
+// DoStrict is like [Guard.Do] but also rejects a token equal to the fence, which
+// allows one write per lease. A call to Accept uses up the token too.
+func (g *Guard) DoStrict(
+	ctx context.Context, w token.Write, change func(ctx context.Context, old []byte) (Update, error),
+) (token.Receipt, error) {
+	return g.write(ctx, w, w.CheckFenceStrict, change)
+}
+
+func (g *Guard) write(
+	ctx context.Context, w token.Write, check func(highest token.Token) error,
+	change func(ctx context.Context, old []byte) (Update, error),
+) (receipt token.Receipt, err error) {
+	if err := w.Validate(); err != nil {
+		return token.Receipt{}, err
+	}
+	if change == nil {
+		return token.Receipt{}, fmt.Errorf("%w: nil change for resource %.64q", token.ErrInvalid, w.Resource)
+	}
+	err = g.updatePointer(ctx, w.Resource, func(cur state) (*pointer, error) {
+		if w.IdempotencyKey != "" {
+			var found bool
+			if receipt, found = cur.receipt(w.IdempotencyKey); found {
+				return raise(cur, w), nil
+			}
+		}
+		if err := check(cur.Token); err != nil {
+			return nil, err
+		}
+		next, value, err := g.prepare(ctx, cur, w, change)
+		receipt = token.Receipt{Token: w.Token, Value: value}
+		return next, err
+	})
+	if err != nil {
+		return token.Receipt{}, err
+	}
+	return receipt, nil
+}
+
+// prepare calls change and uploads the new version. It returns the new pointer
+// and the receipt's value.
+func (g *Guard) prepare(
+	ctx context.Context, cur state, w token.Write, change func(ctx context.Context, old []byte) (Update, error),
+) (*pointer, []byte, error) {
+	old, err := g.fetch(ctx, cur)
+	if errors.Is(err, ErrNotFound) {
+		if _, err := g.reread(ctx, cur); err != nil {
+			return nil, nil, err
+		}
+		return nil, nil, errSuperseded
+	}
+	if err != nil {
+		return nil, nil, err
+	}
+	update, err := change(ctx, old)
+	if err != nil {
+		return nil, nil, err
+	}
+	if len(update.Body) > MaxObjectBytes {
+		return nil, nil, fmt.Errorf("%w: content of %d bytes exceeds the limit of %d",
+			ErrTooLarge, len(update.Body), MaxObjectBytes)
+	}
+	if len(update.Value) > MaxValueBytes {
+		return nil, nil, fmt.Errorf("%w: value of %d bytes exceeds the limit of %d",
+			ErrTooLarge, len(update.Value), MaxValueBytes)
+	}
+	id, err := newID()
+	if err != nil {
+		return nil, nil, err
+	}
+	next := cur.pointer
+	next.Token = w.Token
+	next.Version = &version{Name: versionName(w, id), Bytes: len(update.Body), SHA256: sumOf(update.Body)}
+	value := cloneValue(update.Value)
+	if w.IdempotencyKey != "" {
+		next.Operations = append(slices.Clone(next.Operations), operation{w.IdempotencyKey, w.Token, value})
+		next.Operations = next.Operations[max(0, len(next.Operations)-g.maxKeys):]
+	}
+	if err := g.writeVersion(ctx, next.Version.Name, update.Body); err != nil {
+		return nil, nil, fmt.Errorf("write version of %.64q: %w", w.Resource, err)
+	}
+	return &next, cloneValue(value), nil
+}
+
+// writeVersion uploads a version. No pointer refers to it yet, so a failure
+// cannot affect the resource.
+func (g *Guard) writeVersion(ctx context.Context, name Name, body []byte) error {
+	_, err := g.store.PutIf(ctx, name, body, Absent)
+	if !errors.Is(err, ErrPreconditionFailed) {
+		return err
+	}
+	// The name is unique, so a conflict suggests that a proxy retried this request.
+	object, getErr := g.store.Get(ctx, name)
+	if getErr != nil || !bytes.Equal(object.Body, body) {
+		return errors.Join(err, getErr)
+	}
+	return nil
+}
+
+// cloneValue copies value and normalizes empty to nil, so that original and
+// replayed receipts are equal.
+func cloneValue(value []byte) []byte { return append([]byte(nil), value...) }
+
+// Unreferenced returns the objects in listed that are safe to delete: versions of
+// resource that are not current and never will be. First list the objects under
+// [VersionPrefix], then call Unreferenced, then delete the results at any time.
+//
+// A listed version may belong to a write in progress. Unreferenced therefore
+// swaps the pointer, keeping its fence and version, which forces that writer to
+// start over. A reader whose version is deleted also retries.
+//
+// It ignores names that are not versions of resource, and returns nothing if the
+// resource has no pointer. It blocks and fails like [Guard.Accept], but checks no
+// token. It costs one Get and one PutIf.
+func (g *Guard) Unreferenced(ctx context.Context, resource string, listed []Name) (garbage []Name, err error) {
+	if err := validate.Resource(resource); err != nil {
+		return nil, err
+	}
+	var current Name
+	missing := false
+	err = g.updatePointer(ctx, resource, func(cur state) (*pointer, error) {
+		current = ""
+		if cur.Version != nil {
+			current = cur.Version.Name
+		}
+		if missing = cur.etag == Absent; missing {
+			// Creating a pointer would require a token.
+			return nil, nil
+		}
+		return &cur.pointer, nil
+	})
+	if err != nil || missing {
+		return nil, err
+	}
+	for _, name := range listed {
+		if name != current && strings.HasPrefix(string(name), string(VersionPrefix(resource))) {
+			garbage = append(garbage, name)
+		}
+	}
+	return garbage, nil
 }

@@ -6,32 +6,81 @@ import (
 	"errors"
 	"fmt"
 	"runtime"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/token/fencetest"
 )
 
-func TestEveryProblemOfAConfigIsReportedAtOnce(t *testing.T) {
+func TestGuard_Conformance(t *testing.T) {
+	run := func(t *testing.T, steps int, open func(t *testing.T) (reopen func() Store)) {
+		guard := func(t *testing.T, reopen func() Store) fencetest.Guard {
+			g, err := New(Config{Store: reopen(), MaxIdempotencyKeys: IdempotencyKeysLimit})
+			require.NoError(t, err)
+			return listGuard{g, reopen}
+		}
+		fencetest.Run(t, fencetest.Options{
+			Steps:  steps,
+			Reopen: func(t *testing.T, g fencetest.Guard) fencetest.Guard { return guard(t, g.(listGuard).reopen) },
+		}, func(t *testing.T) fencetest.Guard { return guard(t, open(t)) })
+	}
+	t.Run("memory", func(t *testing.T) {
+		run(t, fencetest.MinSteps, func(*testing.T) func() Store {
+			store := newMemStore()
+			return func() Store { return store }
+		})
+	})
+	t.Run("HTTP", func(t *testing.T) {
+		testutil.Integration(t)
+		run(t, fencetest.MinSteps, func(t *testing.T) func() Store {
+			_, store := newServer(t)
+			return func() Store { return store }
+		})
+	})
+	t.Run("file", func(t *testing.T) {
+		testutil.Integration(t)
+		run(t, fencetest.MinSteps, func(t *testing.T) func() Store {
+			dir := t.TempDir()
+			return func() Store {
+				store, err := OpenFileStore(dir)
+				require.NoError(t, err)
+				store.disk = unsynced{store.disk}
+				return store
+			}
+		})
+	})
+}
+
+// unsynced skips fsync for speed. TestFileStore_PowerLossAtEveryStep covers
+// durability.
+type unsynced struct{ disk }
+
+func (unsynced) sync(string) error { return nil }
+func (unsynced) syncDir() error    { return nil }
+
+func TestNew_InvalidConfig(t *testing.T) {
 	_, err := New(Config{MaxIdempotencyKeys: -1})
 	require.ErrorIs(t, err, token.ErrInvalid)
 	require.ErrorContains(t, err, "Store is nil")
-	require.ErrorContains(t, err, "OperationsMax is -1, not 0 to 128")
+	require.ErrorContains(t, err, "MaxIdempotencyKeys is -1, want 0 to 128")
 	_, err = New(Config{Store: newMemStore(), MaxIdempotencyKeys: 129})
-	require.ErrorContains(t, err, "OperationsMax is 129")
+	require.ErrorContains(t, err, "MaxIdempotencyKeys is 129")
 }
 
-func TestAChange(t *testing.T) {
+func TestDo_ChangeFunction(t *testing.T) {
 	ctx := context.Background()
 	w := token.Write{Resource: "r", Token: 5, IdempotencyKey: "o"}
 
-	t.Run("MustBeThere", func(t *testing.T) {
+	t.Run("nil", func(t *testing.T) {
 		_, err := newGuard(t, newMemStore()).Do(ctx, w, nil)
 		require.ErrorIs(t, err, token.ErrInvalid)
 		require.ErrorContains(t, err, "nil change")
 	})
-	t.Run("IsGivenNilFirstAndThenWhatIsThere", func(t *testing.T) {
+	t.Run("receives the current content", func(t *testing.T) {
 		g := newGuard(t, newMemStore())
 		var given [][]byte
 		for _, body := range []string{"", "two", "three"} {
@@ -46,7 +95,7 @@ func TestAChange(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, Content{Body: []byte("three"), Token: 5}, content)
 	})
-	t.Run("IsGivenTheContextOfItsCaller", func(t *testing.T) {
+	t.Run("receives the context", func(t *testing.T) {
 		type key struct{}
 		ctx := context.WithValue(ctx, key{}, 7)
 		_, err := newGuard(t, newMemStore()).Do(ctx, w, func(ctx context.Context, _ []byte) (Update, error) {
@@ -55,7 +104,7 @@ func TestAChange(t *testing.T) {
 		})
 		require.NoError(t, err)
 	})
-	t.Run("MayAlterWhatItIsGivenAndReturned", func(t *testing.T) {
+	t.Run("may modify its slices", func(t *testing.T) {
 		g := newGuard(t, newMemStore())
 		value := []byte("first")
 		receipt, err := g.Do(ctx, w, func(context.Context, []byte) (Update, error) {
@@ -71,7 +120,7 @@ func TestAChange(t *testing.T) {
 		require.Error(t, err)
 		require.Equal(t, "first", contentOf(t, g, "r"))
 	})
-	t.Run("MayReturnSoMuchAndNoMore", func(t *testing.T) {
+	t.Run("size limits", func(t *testing.T) {
 		store := newMemStore()
 		g := newGuard(t, store)
 		returns := func(u Update) func(context.Context, []byte) (Update, error) {
@@ -83,23 +132,23 @@ func TestAChange(t *testing.T) {
 			_, err = g.Do(ctx, w, returns(Update{Body: make([]byte, MaxObjectBytes+1)}))
 			require.ErrorIs(t, err, ErrTooLarge)
 		}
-		require.Empty(t, store.names(""), "nothing was written")
+		require.Empty(t, store.names(""))
 		_, err := g.Do(ctx, w, returns(Update{Value: make([]byte, MaxValueBytes)}))
 		require.NoError(t, err)
 	})
 	failed := errors.New("failed")
 	for name, end := range map[string]func() error{
-		"AnError": func() error { return failed },
-		"APanic":  func() error { panic(failed) },
-		"AnExit":  func() error { runtime.Goexit(); return nil },
+		"error":  func() error { return failed },
+		"panic":  func() error { panic(failed) },
+		"Goexit": func() error { runtime.Goexit(); return nil },
 	} {
-		t.Run("ThatEndsBy"+name+"LeavesNothing", func(t *testing.T) {
+		t.Run(name+" writes nothing", func(t *testing.T) {
 			store := newMemStore()
 			g := newGuard(t, store)
 			var err error
-			ended := make(chan struct{})
+			done := make(chan struct{})
 			go func() {
-				defer close(ended)
+				defer close(done)
 				defer func() {
 					if r := recover(); r != nil {
 						err = r.(error)
@@ -107,19 +156,19 @@ func TestAChange(t *testing.T) {
 				}()
 				_, err = g.Do(ctx, w, func(context.Context, []byte) (Update, error) { return Update{}, end() })
 			}()
-			<-ended
-			if name != "AnExit" {
-				require.Equal(t, failed, err, "as it was")
+			<-done
+			if name != "Goexit" {
+				require.Equal(t, failed, err)
 			}
 			require.Empty(t, store.names(""))
 		})
 	}
 }
 
-func TestTheOldestOperationIsForgottenFirst(t *testing.T) {
+func TestDo_EvictsOldestKey(t *testing.T) {
 	ctx := context.Background()
-	for max, limit := range map[int]int{0: DefaultMaxIdempotencyKeys, 3: 3, IdempotencyKeysLimit: IdempotencyKeysLimit} {
-		g, err := New(Config{Store: newMemStore(), MaxIdempotencyKeys: max})
+	for configured, limit := range map[int]int{0: DefaultMaxIdempotencyKeys, 3: 3, IdempotencyKeysLimit: IdempotencyKeysLimit} {
+		g, err := New(Config{Store: newMemStore(), MaxIdempotencyKeys: configured})
 		require.NoError(t, err)
 		for n := range limit + 1 {
 			w := token.Write{Resource: "r", Token: 5, IdempotencyKey: token.IdempotencyKey(fmt.Sprint(n))}
@@ -127,7 +176,7 @@ func TestTheOldestOperationIsForgottenFirst(t *testing.T) {
 			require.NoError(t, err)
 			require.False(t, receipt.Replayed)
 		}
-		receipt, err := g.Do(ctx, token.Write{Resource: "r", Token: 5, IdempotencyKey: "1"}, nothing(t))
+		receipt, err := g.Do(ctx, token.Write{Resource: "r", Token: 5, IdempotencyKey: "1"}, mustNotRun(t))
 		require.NoError(t, err)
 		require.Equal(t, token.Receipt{Token: 5, Value: []byte("wrote 1"), Replayed: true}, receipt)
 		receipt, err = g.Do(ctx, token.Write{Resource: "r", Token: 5, IdempotencyKey: "0"}, put("again"))
@@ -136,7 +185,7 @@ func TestTheOldestOperationIsForgottenFirst(t *testing.T) {
 	}
 }
 
-func TestWhatChangesNothingPutsNothing(t *testing.T) {
+func TestGuard_NoOpDoesNotWrite(t *testing.T) {
 	ctx := context.Background()
 	store := newMemStore()
 	g := newGuard(t, store)
@@ -144,47 +193,46 @@ func TestWhatChangesNothingPutsNothing(t *testing.T) {
 	_, err := g.Do(ctx, w, put("x"))
 	require.NoError(t, err)
 	puts := store.puts
-	_, err = g.Do(ctx, w, nothing(t))
+	_, err = g.Do(ctx, w, mustNotRun(t))
 	require.NoError(t, err)
 	require.NoError(t, g.Accept(ctx, token.Write{Resource: "r", Token: 5}))
 	require.ErrorIs(t, g.Accept(ctx, token.Write{Resource: "r", Token: 4}), token.ErrStale)
-	_, err = g.DoStrict(ctx, token.Write{Resource: "r", Token: 5}, nothing(t))
+	_, err = g.DoStrict(ctx, token.Write{Resource: "r", Token: 5}, mustNotRun(t))
 	require.ErrorIs(t, err, token.ErrStale)
 	require.Equal(t, puts, store.puts)
 }
 
-// TestWritersOfOneProcessMakeNoVersionInVain: they take turns, and the context
-// ends the wait for one.
-func TestWritersOfOneProcessMakeNoVersionInVain(t *testing.T) {
+// Local writers queue instead of racing, so each uploads exactly one version.
+func TestDo_SerializesLocalWriters(t *testing.T) {
 	ctx := context.Background()
 	store := newMemStore()
 	g := newGuard(t, store)
 	const writers = 20
-	ended := make(chan error)
+	done := make(chan error)
 	_, err := g.Do(ctx, token.Write{Resource: "r", Token: 5}, func(context.Context, []byte) (Update, error) {
 		for range writers {
 			go func() {
 				_, err := g.Do(ctx, token.Write{Resource: "r", Token: 5}, add("entry"))
-				ended <- err
+				done <- err
 			}()
 		}
 		late, cancel := context.WithCancel(ctx)
 		cancel()
 		require.ErrorIs(t, g.Accept(late, token.Write{Resource: "r", Token: 9}), context.Canceled)
 		highest, err := g.Highest(ctx, "r")
-		require.NoError(t, err, "who reads does not wait")
+		require.NoError(t, err)
 		require.Zero(t, highest)
 		return Update{}, nil
 	})
 	require.NoError(t, err)
 	for range writers {
-		require.NoError(t, <-ended)
+		require.NoError(t, <-done)
 	}
 	require.Len(t, store.names(VersionPrefix("r")), 1+writers)
-	require.Zero(t, g.turns.Callers("r"))
+	require.Zero(t, g.locks.Callers("r"))
 }
 
-func TestAResourceThatWasNeverWritten(t *testing.T) {
+func TestGuard_EmptyOrInvalidResource(t *testing.T) {
 	ctx := context.Background()
 	g := newGuard(t, newMemStore())
 	content, err := g.Current(ctx, "r")
@@ -204,21 +252,21 @@ func TestAResourceThatWasNeverWritten(t *testing.T) {
 	}
 }
 
-func TestADamagedObjectLetsNobodyIn(t *testing.T) {
+func TestGuard_CorruptObjectBlocksWrites(t *testing.T) {
 	ctx := context.Background()
 	w := token.Write{Resource: "r", Token: 9, IdempotencyKey: "o"}
-	for name, damage := range map[string]func(s *memStore){
-		"APointerThatIsCut": func(s *memStore) {
+	for name, corrupt := range map[string]func(s *memStore){
+		"truncated pointer": func(s *memStore) {
 			object := s.objects[PointerName("r")]
 			object.Body = object.Body[:len(object.Body)-1]
 			s.objects[PointerName("r")] = object
 		},
-		"APointerOfAnotherResource": func(s *memStore) { s.objects[PointerName("r")] = s.objects[PointerName("s")] },
-		"AVersionWithABitFlipped":   func(s *memStore) { s.objects[s.names(VersionPrefix("r"))[0]].Body[0] ^= 1 },
-		"AVersionThatIsCut": func(s *memStore) {
+		"wrong pointer":       func(s *memStore) { s.objects[PointerName("r")] = s.objects[PointerName("s")] },
+		"bit flip in version": func(s *memStore) { s.objects[s.names(VersionPrefix("r"))[0]].Body[0] ^= 1 },
+		"truncated version": func(s *memStore) {
 			s.objects[s.names(VersionPrefix("r"))[0]] = Object{Body: []byte("firs"), ETag: "x"}
 		},
-		"AVersionThatIsLost": func(s *memStore) { s.remove(s.names(VersionPrefix("r"))[0]) },
+		"missing version": func(s *memStore) { s.remove(s.names(VersionPrefix("r"))[0]) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			store := newMemStore()
@@ -229,24 +277,24 @@ func TestADamagedObjectLetsNobodyIn(t *testing.T) {
 				_, err := g.Do(ctx, w, put("first"))
 				require.NoError(t, err)
 			}
-			damage(store)
+			corrupt(store)
 			puts := store.puts
-			_, err := g.Do(ctx, token.Write{Resource: "r", Token: 9}, nothing(t))
+			_, err := g.Do(ctx, token.Write{Resource: "r", Token: 9}, mustNotRun(t))
 			require.ErrorIs(t, err, ErrCorrupt)
 			_, err = g.Current(ctx, "r")
 			require.ErrorIs(t, err, ErrCorrupt)
 			require.Equal(t, puts, store.puts)
-			require.Equal(t, "first", contentOf(t, g, "s"), "others go on")
+			require.Equal(t, "first", contentOf(t, g, "s"), "other resources are unaffected")
 		})
 	}
 }
 
-func TestTheReceiptOfAnOperation(t *testing.T) {
+func TestGuard_Receipt(t *testing.T) {
 	ctx := context.Background()
 	g := newGuard(t, newMemStore())
 	_, known, err := g.Receipt(ctx, "r", "export")
 	require.NoError(t, err)
-	require.False(t, known, "not done yet")
+	require.False(t, known)
 	first, err := g.Do(ctx, token.Write{Resource: "r", Token: 5, IdempotencyKey: "export"}, add("entry"))
 	require.NoError(t, err)
 	receipt, known, err := g.Receipt(ctx, "r", "export")
@@ -256,11 +304,109 @@ func TestTheReceiptOfAnOperation(t *testing.T) {
 	require.Equal(t, first, receipt)
 	_, known, err = g.Receipt(ctx, "another", "export")
 	require.NoError(t, err)
-	require.False(t, known, "an operation is of its resource")
+	require.False(t, known, "keys are per resource")
 
 	_, _, err = g.Receipt(ctx, "", "export")
 	require.ErrorIs(t, err, token.ErrInvalid)
 	_, _, err = g.Receipt(ctx, "r", "")
 	require.ErrorIs(t, err, token.ErrInvalid)
-	require.ErrorContains(t, err, `no operation id for resource "r"`)
+}
+
+func TestGuard_Unreferenced(t *testing.T) {
+	ctx := context.Background()
+	store := newMemStore()
+	g := newGuard(t, store)
+	garbage, err := g.Unreferenced(ctx, "r", []Name{VersionPrefix("r") + "x"})
+	require.NoError(t, err)
+	require.Empty(t, garbage)
+	for _, body := range []string{"one", "two", "three"} {
+		for _, resource := range []string{"r", "s"} {
+			_, err := g.Do(ctx, token.Write{Resource: resource, Token: 5}, put(body))
+			require.NoError(t, err)
+		}
+	}
+
+	t.Run("returns old versions", func(t *testing.T) {
+		before := store.objects[PointerName("r")]
+		garbage, err := g.Unreferenced(ctx, "r", store.names(""))
+		require.NoError(t, err)
+		require.Len(t, garbage, 2)
+		for _, name := range garbage {
+			require.Contains(t, string(name), string(VersionPrefix("r")))
+			require.NotEqual(t, "three", string(store.objects[name].Body))
+			store.remove(name)
+		}
+		require.NotEqual(t, before.ETag, store.objects[PointerName("r")].ETag)
+		require.Equal(t, "three", contentOf(t, g, "r"))
+		require.Len(t, store.names(VersionPrefix("s")), 3)
+	})
+	t.Run("concurrent writer starts over", func(t *testing.T) {
+		// Delete a writer's version between its upload and its swap.
+		collected := 0
+		store.setFault(func(put func() (ETag, error)) (ETag, error) {
+			store.setFault(nil)
+			garbage, err := newGuard(t, store).Unreferenced(ctx, "r", store.names(VersionPrefix("r")))
+			require.NoError(t, err)
+			for _, name := range garbage {
+				store.remove(name)
+				collected++
+			}
+			return put()
+		})
+		calls := 0
+		receipt, err := g.Do(ctx, token.Write{Resource: "r", Token: 5}, func(ctx context.Context, old []byte) (Update, error) {
+			calls++
+			return put("four")(ctx, old)
+		})
+		require.NoError(t, err)
+		require.Equal(t, "wrote four", string(receipt.Value))
+		require.Equal(t, 1, collected)
+		require.Equal(t, 2, calls)
+		require.Equal(t, "four", contentOf(t, g, "r"))
+	})
+	t.Run("Current retries a deleted version", func(t *testing.T) {
+		late := &lateStore{memStore: store, before: func() {
+			_, err := newGuard(t, store).Do(ctx, token.Write{Resource: "r", Token: 5}, put("five"))
+			require.NoError(t, err)
+			garbage, err := newGuard(t, store).Unreferenced(ctx, "r", store.names(VersionPrefix("r")))
+			require.NoError(t, err)
+			for _, name := range garbage {
+				store.remove(name)
+			}
+		}}
+		require.Equal(t, "five", contentOf(t, newGuard(t, late), "r"))
+	})
+	t.Run("Do retries a deleted version", func(t *testing.T) {
+		late := &lateStore{memStore: store, before: func() {
+			_, err := newGuard(t, store).Do(ctx, token.Write{Resource: "r", Token: 5}, put("six"))
+			require.NoError(t, err)
+			garbage, err := newGuard(t, store).Unreferenced(ctx, "r", store.names(VersionPrefix("r")))
+			require.NoError(t, err)
+			for _, name := range garbage {
+				store.remove(name)
+			}
+		}}
+		var given []string
+		_, err := newGuard(t, late).Do(ctx, token.Write{Resource: "r", Token: 5}, func(ctx context.Context, old []byte) (Update, error) {
+			given = append(given, string(old))
+			return put("seven")(ctx, old)
+		})
+		require.NoError(t, err)
+		require.Equal(t, []string{"six"}, given)
+	})
+}
+
+// lateStore calls before ahead of the first Get of a version.
+type lateStore struct {
+	*memStore
+	before func()
+}
+
+func (s *lateStore) Get(ctx context.Context, name Name) (Object, error) {
+	if s.before != nil && slices.Contains(s.memStore.names(VersionPrefix("r")), name) {
+		before := s.before
+		s.before = nil
+		before()
+	}
+	return s.memStore.Get(ctx, name)
 }

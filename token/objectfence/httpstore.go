@@ -7,57 +7,54 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"strings"
 
 	"github.com/palisade-go/palisade/token"
 )
 
-// HTTPStore is a Store behind HTTP conditional requests: GET, and PUT with
-// If-Match or If-None-Match. Not every server looks at those; Probe tells.
+// HTTPStore is a [Store] that uses GET, and PUT with If-Match or If-None-Match.
+// Use [Probe] to verify that the server honors these headers.
 type HTTPStore struct {
 	client *http.Client
 	base   *url.URL
 }
 
-// NewHTTPStore returns a store whose objects have the URL base, a slash and
-// their name. The client adds what the server wants for authorization, in its
-// Transport, and may have a time limit; the one that is given is not changed.
-// base is an absolute URL of http or https, without query and fragment.
-// Otherwise, and without a client, the error is token.ErrInvalid.
+// NewHTTPStore returns a store whose objects are at base/name. The client
+// supplies authentication and timeouts, and is not modified. It returns
+// [token.ErrInvalid] if client is nil or base is not an absolute http or https
+// URL without a query or fragment.
 func NewHTTPStore(client *http.Client, base string) (*HTTPStore, error) {
 	if client == nil {
-		return nil, fmt.Errorf("%w: no client", token.ErrInvalid)
+		return nil, fmt.Errorf("%w: client is nil", token.ErrInvalid)
 	}
 	parsed, err := url.Parse(base)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", token.ErrInvalid, err)
 	}
-	known := parsed.Scheme == "http" || parsed.Scheme == "https"
-	if !known || parsed.Host == "" || parsed.RawQuery != "" || parsed.Fragment != "" {
-		return nil, fmt.Errorf("%w: %s is not a URL of http or https alone", token.ErrInvalid, parsed.Redacted())
+	isHTTP := parsed.Scheme == "http" || parsed.Scheme == "https"
+	if !isHTTP || parsed.Host == "" || parsed.RawQuery != "" || parsed.Fragment != "" {
+		return nil, fmt.Errorf("%w: %s must be an http or https URL without query or fragment", token.ErrInvalid, parsed.Redacted())
 	}
-	own := *client
-	// A client that follows a redirect makes a GET of some PUTs, and takes its
-	// answer for that of the PUT.
-	own.CheckRedirect = func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
-	return &HTTPStore{client: &own, base: parsed}, nil
+	clone := *client
+	// A redirect can turn a PUT into a GET, whose success would look like a write.
+	clone.CheckRedirect = func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
+	return &HTTPStore{client: &clone, base: parsed}, nil
 }
 
-// StatusError says that a server answered with a status that is none of those
-// expected.
+// StatusError reports an unexpected HTTP status.
 type StatusError struct {
 	Method string
 	Name   Name
 	Status int
 }
 
-// Error names the request and the status.
+// Error implements the error interface.
 func (e *StatusError) Error() string {
 	return fmt.Sprintf("objectfence: %s %s: status %d %s", e.Method, e.Name, e.Status, http.StatusText(e.Status))
 }
 
-// Unwrap lets errors.Is find ErrRefused for a status that says that the server
-// did nothing: 4xx, but for a request that it did not get whole in time, of which
-// a proxy may say so too.
+// Unwrap returns [ErrRejected] for a 4xx status other than 408, which a proxy may
+// send after it has forwarded the request.
 func (e *StatusError) Unwrap() error {
 	if e.Status >= 400 && e.Status < 500 && e.Status != http.StatusRequestTimeout {
 		return ErrRejected
@@ -65,14 +62,14 @@ func (e *StatusError) Unwrap() error {
 	return nil
 }
 
-// Get implements Store. It costs one request. Errors besides those of Store:
-// ErrETag; *StatusError; the client's.
+// Get implements [Store] with one request. It may also return [ErrETag] or a
+// [*StatusError].
 func (s *HTTPStore) Get(ctx context.Context, name Name) (Object, error) {
 	response, err := s.do(ctx, http.MethodGet, name, nil, nil)
 	if err != nil {
 		return Object{}, err
 	}
-	defer response.Body.Close() // it was only read
+	defer response.Body.Close()
 	switch response.StatusCode {
 	case http.StatusOK:
 	case http.StatusNotFound:
@@ -87,9 +84,8 @@ func (s *HTTPStore) Get(ctx context.Context, name Name) (Object, error) {
 		return Object{}, fmt.Errorf("GET %s: %w", name, err)
 	}
 	if response.ContentLength < 0 && len(response.TransferEncoding) == 0 && response.ProtoMajor < 2 {
-		// The end of the connection would be the end of the body, also where it
-		// was cut.
-		return Object{}, fmt.Errorf("objectfence: GET %s: the answer does not say how long it is", name)
+		// Without a length, a truncated body would look complete.
+		return Object{}, fmt.Errorf("objectfence: GET %s: response has unknown length", name)
 	}
 	body, err := io.ReadAll(io.LimitReader(response.Body, MaxObjectBytes+1))
 	if err != nil {
@@ -101,11 +97,11 @@ func (s *HTTPStore) Get(ctx context.Context, name Name) (Object, error) {
 	return Object{Body: body, ETag: etag}, nil
 }
 
-// PutIf implements Store. It costs one request, which is not repeated by
-// itself. Errors besides those of Store: *StatusError; the client's.
+// PutIf implements [Store] with one request, which it never retries. It may also
+// return a [*StatusError].
 func (s *HTTPStore) PutIf(ctx context.Context, name Name, body []byte, match ETag) (ETag, error) {
 	if len(body) > MaxObjectBytes {
-		return Absent, fmt.Errorf("%w: %d bytes, at most %d are allowed", ErrTooLarge, len(body), MaxObjectBytes)
+		return Absent, fmt.Errorf("%w: %d bytes exceeds the limit of %d", ErrTooLarge, len(body), MaxObjectBytes)
 	}
 	condition := http.Header{}
 	if match == Absent {
@@ -126,14 +122,14 @@ func (s *HTTPStore) PutIf(ctx context.Context, name Name, body []byte, match ETa
 	case http.StatusOK, http.StatusCreated, http.StatusNoContent:
 		etag, err := etagOf(response)
 		if err != nil {
-			return Absent, nil // the PUT succeeded; only its ETag was not said
+			return Absent, nil // the PUT still succeeded
 		}
 		return etag, nil
 	case http.StatusPreconditionFailed, http.StatusConflict:
 		return Absent, fmt.Errorf("%w: %s", ErrPreconditionFailed, name)
 	case http.StatusNotFound:
-		if match != Absent { // some servers say so of an object that is gone
-			return Absent, fmt.Errorf("%w: %s is gone", ErrPreconditionFailed, name)
+		if match != Absent { // some servers return 404 instead of 412
+			return Absent, fmt.Errorf("%w: %s does not exist", ErrPreconditionFailed, name)
 		}
 	}
 	return Absent, &StatusError{Method: http.MethodPut, Name: name, Status: response.StatusCode}
@@ -156,9 +152,9 @@ func (s *HTTPStore) do(
 	if header != nil {
 		request.Header = header
 	}
-	// Of a body that is packed on its way, other ETags are sent.
+	// Compression changes the ETag.
 	request.Header.Set("Accept-Encoding", "identity")
-	request.Header.Set("Cache-Control", "no-cache") // a stale pointer is no answer
+	request.Header.Set("Cache-Control", "no-cache")
 	response, err := s.client.Do(request)
 	if err != nil {
 		return nil, fmt.Errorf("objectfence: %w", err)
@@ -166,19 +162,41 @@ func (s *HTTPStore) do(
 	return response, nil
 }
 
-// etagOf returns the one strong ETag of an answer.
 func etagOf(response *http.Response) (ETag, error) {
 	values := response.Header.Values("Etag")
 	if len(values) > 1 {
-		return Absent, fmt.Errorf("%w: there are %d", ErrETag, len(values))
+		return Absent, fmt.Errorf("%w: %d ETag headers", ErrETag, len(values))
 	}
 	etag := ETag(response.Header.Get("Etag"))
 	return etag, checkETag(etag)
 }
 
-// drain reads what an answer says besides, so that the connection can be used
-// again.
+// drain discards the body so that the connection can be reused.
 func drain(body io.Reader) {
-	const bytesMax = 64 << 10
-	_, _ = io.CopyN(io.Discard, body, bytesMax) // the status has said what there is to know
+	const maxBytes = 64 << 10
+	_, _ = io.CopyN(io.Discard, body, maxBytes)
+}
+
+const maxETagBytes = 1024
+
+// checkETag requires a strong ETag (RFC 9110, section 8.8.3). A weak ETag can
+// match different content, so it is unsafe for compare-and-swap.
+func checkETag(etag ETag) error {
+	s := string(etag)
+	switch {
+	case s == "":
+		return fmt.Errorf("%w: header missing", ErrETag)
+	case len(s) > maxETagBytes:
+		return fmt.Errorf("%w: %.64q... is longer than %d bytes", ErrETag, s, maxETagBytes)
+	case strings.HasPrefix(s, "W/"):
+		return fmt.Errorf("%w: %.64q is weak", ErrETag, s)
+	case len(s) < 2 || s[0] != '"' || s[len(s)-1] != '"':
+		return fmt.Errorf("%w: %.64q is not quoted", ErrETag, s)
+	}
+	for _, c := range []byte(s[1 : len(s)-1]) {
+		if c <= ' ' || c == '"' || c == 0x7f {
+			return fmt.Errorf("%w: %.64q contains %q", ErrETag, s, c)
+		}
+	}
+	return nil
 }

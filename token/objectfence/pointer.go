@@ -2,6 +2,7 @@ package objectfence
 
 import (
 	"bytes"
+	"crypto/rand"
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
@@ -11,53 +12,49 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// Part of the format; never change.
+// These constants are part of the stored format.
 const (
 	pointerFormat = 1
-	// maxMoves is how many moves a pointer remembers, its own included.
-	maxMoves = 32
-	// idBytes is the length of the random id of a move or a version.
+	// maxSwaps is the number of swap IDs kept in a pointer.
+	maxSwaps = 32
+	// idBytes is the length of a swap ID or version ID.
 	idBytes = 16
 )
 
-// MaxPointerBytes is the size of the largest pointer. OperationsLimit operations
-// with the longest ids and values fit.
+// MaxPointerBytes is the maximum size of a pointer. It fits
+// [IdempotencyKeysLimit] receipts with the longest keys and values.
 const MaxPointerBytes = 512 << 10
 
-// pointer is the small object that is moved by PutIf: the fence of a resource,
-// where its content is, and what was done.
+// pointer is the only mutable object of a resource.
 type pointer struct {
-	// Format is pointerFormat.
-	Format int `json:"format"`
-	// Resource is the name that the pointer's own name was made from.
+	Format   int    `json:"format"`
 	Resource string `json:"resource"`
-	// Token is the greatest token accepted. It only rises.
+	// Token is the fence. It never decreases.
 	Token token.Token `json:"token"`
-	// Version is where the content is; nil until the first write.
+	// Version is nil until the first write.
 	Version *version `json:"version,omitempty"`
-	// Operations are those remembered, the oldest first.
+	// Operations holds the receipts, oldest first.
 	Operations []operation `json:"operations,omitempty"`
-	// Moves are the ids of the last PutIfs of this pointer, the newest last. So
-	// whoever lost the answer of one can tell whether it took effect, and no two
-	// states of a pointer are equal.
-	Moves []string `json:"moves"`
+	// Swaps holds the IDs of recent swaps, oldest first. They let a writer resolve a
+	// lost response, and make each state unique, which prevents the ABA problem with
+	// content-based ETags.
+	Swaps []string `json:"moves"`
 }
 
-// version names an object that never changes.
+// version identifies an immutable content object.
 type version struct {
 	Name   Name   `json:"name"`
 	Bytes  int    `json:"bytes"`
 	SHA256 string `json:"sha256"`
 }
 
-// operation is one that took effect.
+// operation is a stored receipt.
 type operation struct {
 	ID    token.IdempotencyKey `json:"id"`
 	Token token.Token          `json:"token"`
 	Value []byte               `json:"value,omitempty"`
 }
 
-// find returns the operation with that id, nil if none is remembered.
 func (p pointer) find(id token.IdempotencyKey) *operation {
 	for i := range p.Operations {
 		if p.Operations[i].ID == id {
@@ -67,9 +64,7 @@ func (p pointer) find(id token.IdempotencyKey) *operation {
 	return nil
 }
 
-// recall returns the receipt of the operation with that id, false if none is
-// remembered.
-func (p pointer) recall(id token.IdempotencyKey) (token.Receipt, bool) {
+func (p pointer) receipt(id token.IdempotencyKey) (token.Receipt, bool) {
 	o := p.find(id)
 	if o == nil {
 		return token.Receipt{}, false
@@ -77,37 +72,34 @@ func (p pointer) recall(id token.IdempotencyKey) (token.Receipt, bool) {
 	return token.Receipt{Token: o.Token, Value: cloneValue(o.Value), Replayed: true}, true
 }
 
-// lastMove is the id of the PutIf that made this state, "" if there is no
-// pointer yet.
-func (p pointer) lastMove() string {
-	if len(p.Moves) == 0 {
+// lastSwap returns the ID of the newest swap, or "" if there is none.
+func (p pointer) lastSwap() string {
+	if len(p.Swaps) == 0 {
 		return ""
 	}
-	return p.Moves[len(p.Moves)-1]
+	return p.Swaps[len(p.Swaps)-1]
 }
 
-// moved says whether the PutIf with that id took effect, as far as is
-// remembered.
-func (p pointer) moved(id string) bool { return slices.Contains(p.Moves, id) }
+func (p pointer) hasSwap(id string) bool { return slices.Contains(p.Swaps, id) }
 
-// follows says whether all moves after the one with the id last are remembered.
-func (p pointer) follows(last string) bool {
+// hasSwapsSince reports whether p still lists every swap after last.
+func (p pointer) hasSwapsSince(last string) bool {
 	if last == "" {
-		return len(p.Moves) < maxMoves
+		return len(p.Swaps) < maxSwaps
 	}
-	return p.moved(last)
+	return p.hasSwap(last)
 }
 
-// after returns the pointer as it is to become, by the move with that id.
-func (p pointer) after(id string) pointer {
-	p.Moves = append(slices.Clone(p.Moves), id)
-	if tooMany := len(p.Moves) - maxMoves; tooMany > 0 {
-		p.Moves = p.Moves[tooMany:]
+// withSwap returns a copy of p with id as its newest swap.
+func (p pointer) withSwap(id string) pointer {
+	p.Swaps = append(slices.Clone(p.Swaps), id)
+	if tooMany := len(p.Swaps) - maxSwaps; tooMany > 0 {
+		p.Swaps = p.Swaps[tooMany:]
 	}
 	return p
 }
 
-// encode returns the one spelling of the pointer.
+// encode returns the canonical encoding of p.
 func (p pointer) encode() ([]byte, error) {
 	var text bytes.Buffer
 	encoder := json.NewEncoder(&text)
@@ -117,72 +109,72 @@ func (p pointer) encode() ([]byte, error) {
 		return nil, fmt.Errorf("objectfence: pointer of %.64q: %w", p.Resource, err)
 	}
 	if text.Len() > MaxPointerBytes {
-		return nil, fmt.Errorf("%w: a pointer of %d bytes, at most %d are allowed", ErrTooLarge, text.Len(), MaxPointerBytes)
+		return nil, fmt.Errorf("%w: pointer of %d bytes exceeds the limit of %d", ErrTooLarge, text.Len(), MaxPointerBytes)
 	}
 	return text.Bytes(), nil
 }
 
-// decodePointer reads what encode writes for the resource, and nothing else.
+// decodePointer accepts only the canonical encoding of a valid pointer for
+// resource.
 func decodePointer(data []byte, resource string) (pointer, error) {
-	damaged := func(format string, args ...any) (pointer, error) {
+	corrupt := func(format string, args ...any) (pointer, error) {
 		return pointer{}, fmt.Errorf("%w: pointer of %.64q: %s", ErrCorrupt, resource, fmt.Sprintf(format, args...))
 	}
 	if len(data) > MaxPointerBytes {
-		return damaged("%d bytes", len(data))
+		return corrupt("%d bytes", len(data))
 	}
 	var head struct {
 		Format int `json:"format"`
 	}
 	if err := json.Unmarshal(data, &head); err != nil {
-		return damaged("%v", err)
+		return corrupt("%v", err)
 	}
 	if head.Format != pointerFormat {
-		return pointer{}, fmt.Errorf("%w: pointer of %.64q has format %d, this code knows %d",
+		return pointer{}, fmt.Errorf("%w: pointer of %.64q has format %d, want %d",
 			ErrFormat, resource, head.Format, pointerFormat)
 	}
 	var p pointer
 	if err := json.Unmarshal(data, &p); err != nil {
-		return damaged("%v", err)
+		return corrupt("%v", err)
 	}
 	if p.Resource != resource {
-		return damaged("it is that of %.64q", p.Resource)
+		return corrupt("belongs to %.64q", p.Resource)
 	}
 	if err := p.check(); err != nil {
-		return damaged("%v", err)
+		return corrupt("%v", err)
 	}
-	// Unknown and doubled fields, other spellings and what follows the end.
+	// Re-encoding detects unknown fields, duplicate fields and other variations.
 	if again, err := p.encode(); err != nil || !bytes.Equal(again, data) {
-		return damaged("it is not spelled as a guard does")
+		return corrupt("non-canonical encoding")
 	}
 	return p, nil
 }
 
-// check returns nil if the fields are such as a guard writes.
 func (p pointer) check() error {
 	if !p.Token.Valid() {
-		return fmt.Errorf("%s is not a token", p.Token)
+		return fmt.Errorf("invalid token %s", p.Token)
 	}
 	if v := p.Version; v != nil {
 		if v.Name.Validate() != nil || !isHex(v.SHA256, sha256.Size) || v.Bytes < 0 || v.Bytes > MaxObjectBytes {
-			return fmt.Errorf("version %.80q of %d bytes", string(v.Name), v.Bytes)
+			return fmt.Errorf("invalid version %.80q of %d bytes", string(v.Name), v.Bytes)
 		}
 	}
 	if len(p.Operations) > IdempotencyKeysLimit {
 		return fmt.Errorf("%d operations", len(p.Operations))
 	}
 	for i, o := range p.Operations {
-		asked := token.Write{Resource: p.Resource, Token: o.Token, IdempotencyKey: o.ID}
-		doubled := p.find(o.ID) != &p.Operations[i]
-		if asked.Validate() != nil || o.ID == "" || o.Token > p.Token || len(o.Value) > MaxValueBytes || doubled {
-			return fmt.Errorf("operation %d is none", i)
+		w := token.Write{Resource: p.Resource, Token: o.Token, IdempotencyKey: o.ID}
+		duplicate := p.find(o.ID) != &p.Operations[i]
+		if w.Validate() != nil || o.ID == "" || o.Token > p.Token || len(o.Value) > MaxValueBytes || duplicate {
+			return fmt.Errorf("invalid operation at index %d", i)
 		}
 	}
-	if len(p.Moves) == 0 || len(p.Moves) > maxMoves {
-		return fmt.Errorf("%d moves", len(p.Moves))
+	if len(p.Swaps) == 0 || len(p.Swaps) > maxSwaps {
+		return fmt.Errorf("%d swap IDs", len(p.Swaps))
 	}
-	for _, id := range p.Moves {
+	for _, id := range p.Swaps {
 		if !isHex(id, idBytes) {
-			return fmt.Errorf("move %.64q", id)
+			return fmt.Errorf("invalid swap ID %.64q", id)
 		}
 	}
 	return nil
@@ -191,4 +183,36 @@ func (p pointer) check() error {
 func isHex(s string, bytes int) bool {
 	decoded, err := hex.DecodeString(s)
 	return err == nil && len(decoded) == bytes && hex.EncodeToString(decoded) == s
+}
+
+// resourceName returns the common prefix of a resource's objects. Hashing maps
+// any resource name to a valid object name of fixed length.
+func resourceName(resource string) string {
+	sum := sha256.Sum256([]byte(resource))
+	return hex.EncodeToString(sum[:])
+}
+
+// PointerName returns the name of the resource's pointer object.
+func PointerName(resource string) Name {
+	return Name(resourceName(resource) + ".pointer")
+}
+
+// VersionPrefix returns the prefix shared by the names of the resource's versions
+// and by no other object.
+func VersionPrefix(resource string) Name {
+	return Name(resourceName(resource) + ".version.")
+}
+
+// versionName includes a random ID. If two writers with the same token shared a
+// name, deleting the loser's version would delete the winner's.
+func versionName(w token.Write, id string) Name {
+	return VersionPrefix(w.Resource) + Name(fmt.Sprintf("%016x.%s", uint64(w.Token), id))
+}
+
+func newID() (string, error) {
+	id := make([]byte, idBytes)
+	if _, err := rand.Read(id); err != nil {
+		return "", fmt.Errorf("objectfence: %w", err)
+	}
+	return hex.EncodeToString(id), nil
 }

@@ -2,6 +2,7 @@ package objectfence
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 
@@ -9,68 +10,156 @@ import (
 )
 
 const (
-	// MaxNameBytes is the length of the longest Name.
+	// MaxNameBytes is the maximum length of a Name.
 	MaxNameBytes = 200
-	// MaxObjectBytes is the size of the largest object. It is kept in memory.
+	// MaxObjectBytes is the maximum size of an object.
 	MaxObjectBytes = 64 << 20
 )
 
-// Name is the name of an object in a Store: 1..NameBytesMax characters of a to
-// z, 0 to 9, '-', '_' and '.', of which the first is no '.'. It is the same in a
-// URL and in any file system, also in one that does not tell upper from lower
-// case.
+// Name is an object name: 1 to [MaxNameBytes] characters from a-z, 0-9, '-', '_'
+// and '.', not starting with '.'. Such names are safe in URLs and on
+// case-insensitive file systems.
 type Name string
 
-// Validate returns nil for a name that a Store takes, and otherwise
-// token.ErrInvalid.
+// Validate returns [token.ErrInvalid] if n is not a valid name.
 func (n Name) Validate() error {
 	const allowed = "abcdefghijklmnopqrstuvwxyz0123456789-_."
 	switch {
 	case n == "":
-		return fmt.Errorf("%w: the object has no name", token.ErrInvalid)
+		return fmt.Errorf("%w: empty object name", token.ErrInvalid)
 	case len(n) > MaxNameBytes:
-		return fmt.Errorf("%w: name %.64q... of an object is longer than %d bytes", token.ErrInvalid, string(n), MaxNameBytes)
+		return fmt.Errorf("%w: object name %.64q... is longer than %d bytes", token.ErrInvalid, string(n), MaxNameBytes)
 	case n[0] == '.':
-		return fmt.Errorf("%w: name %.64q of an object begins with a dot", token.ErrInvalid, string(n))
-	case strings.Trim(string(n), allowed) != "" || strings.ContainsFunc(string(n), func(r rune) bool {
-		return !strings.ContainsRune(allowed, r)
-	}):
-		return fmt.Errorf("%w: name %.64q of an object has other characters than %s", token.ErrInvalid, string(n), allowed)
+		return fmt.Errorf("%w: object name %.64q starts with a dot", token.ErrInvalid, string(n))
+	case strings.ContainsFunc(string(n), func(r rune) bool { return !strings.ContainsRune(allowed, r) }):
+		return fmt.Errorf("%w: object name %.64q may contain only %s", token.ErrInvalid, string(n), allowed)
 	}
 	return nil
 }
 
-// ETag names one state of an object. Two states with the same body may have the
-// same one.
+// ETag identifies a state of an object. States with equal content may share an
+// ETag.
 type ETag string
 
-// Absent is the ETag of an object that is not there.
+// Absent is the ETag of an object that does not exist.
 const Absent ETag = ""
 
-// Object is what a Store has under a name.
+// Object is the result of [Store.Get].
 type Object struct {
 	Body []byte
 	ETag ETag // never Absent
 }
 
-// Store is an object store that compares. Its methods are safe for concurrent
-// use, also by several processes. Package storetest checks one.
+// Store is an object store with conditional writes. It must be safe for
+// concurrent use by multiple goroutines and processes. Package storetest tests an
+// implementation.
 type Store interface {
-	// Get returns the object, whole, as the last PutIf left it that had returned
-	// nil before, or a later one. It blocks for the store; ctx ends that. What it
-	// returns is durable.
-	//
-	// Errors: ErrNotFound; token.ErrInvalid for the name; ErrTooLarge; its own.
+	// Get returns a complete, durable object that is at least as new as the last
+	// successful PutIf. Its errors include ErrNotFound, ErrTooLarge, and
+	// token.ErrInvalid for an invalid name.
 	Get(ctx context.Context, name Name) (Object, error)
 
-	// PutIf replaces the object if its ETag is match, or makes it if match is
-	// Absent and it is not there. Of two calls with one match at most one
-	// succeeds. It blocks for the store; ctx ends that. On success the body is
-	// durable, and is what every later Get sees; the ETag is that of the new
-	// state, or Absent if the store did not say.
+	// PutIf atomically writes the object if its current ETag is match. Use Absent to
+	// create it. On success the body is durable and visible to later Gets. The
+	// result is the new ETag, or Absent if the backend does not report it.
 	//
-	// Errors: ErrChanged, ErrRefused, ErrTooLarge and token.ErrInvalid, after
-	// which this call has done nothing and never will. After every other error it
-	// may have replaced the object or not, and may do it later.
+	// ErrPreconditionFailed, ErrRejected, ErrTooLarge and token.ErrInvalid guarantee
+	// that the call had no effect. After any other error, the write may have taken
+	// effect or may still do so.
 	PutIf(ctx context.Context, name Name, body []byte, match ETag) (ETag, error)
+}
+
+// Errors returned by a [Store].
+var (
+	// ErrNotFound reports that an object does not exist.
+	ErrNotFound = errors.New("objectfence: object not found")
+	// ErrPreconditionFailed reports that PutIf wrote nothing because the object's
+	// ETag did not match.
+	ErrPreconditionFailed = errors.New("objectfence: precondition failed")
+	// ErrRejected reports that the store rejected a request for another reason, such
+	// as missing permissions. Nothing was written.
+	ErrRejected = errors.New("objectfence: request rejected by store")
+	// ErrETag reports that a response lacks a valid strong ETag.
+	ErrETag = errors.New("objectfence: no strong ETag")
+	// ErrTooLarge reports that [MaxObjectBytes], [MaxValueBytes] or
+	// [MaxPointerBytes] was exceeded. Nothing was written.
+	ErrTooLarge = errors.New("objectfence: too large")
+)
+
+var (
+	// ErrNoConditionalWrites is returned by [Probe] if the store ignores
+	// preconditions, which makes it unsafe for fencing.
+	ErrNoConditionalWrites = errors.New("objectfence: store ignores preconditions")
+	// ErrFormat reports an unsupported pointer format version.
+	ErrFormat = errors.New("objectfence: unknown format")
+	// ErrCorrupt reports an invalid pointer, or a missing or altered version. Writes
+	// to the resource fail until it is repaired, because guessing the fence could
+	// admit a stale writer.
+	ErrCorrupt = errors.New("objectfence: corrupt object")
+)
+
+// ProbeName is the object that [Probe] writes and leaves in the store.
+const ProbeName Name = "probe"
+
+// Probe verifies that store enforces preconditions, and returns
+// [ErrNoConditionalWrites] if it does not. Call it at startup: a server or proxy
+// that ignores If-Match reports success while accepting stale writes.
+//
+// It costs one Get and five PutIf calls. If it conflicts with a concurrent Probe,
+// it retries until ctx is done.
+func Probe(ctx context.Context, store Store) error {
+	for try := 0; ; try++ {
+		err := probe(ctx, store)
+		if !errors.Is(err, errConcurrentProbe) {
+			return err
+		}
+		if err := backoff(ctx, try); err != nil {
+			return err
+		}
+	}
+}
+
+var errConcurrentProbe = errors.New("concurrent probe")
+
+func probe(ctx context.Context, store Store) error {
+	put := func(match ETag) (ETag, error) {
+		id, err := newID() // a unique body yields a new ETag
+		if err != nil {
+			return Absent, err
+		}
+		return store.PutIf(ctx, ProbeName, []byte(id+"\n"), match)
+	}
+	if _, err := put(Absent); err != nil && !errors.Is(err, ErrPreconditionFailed) {
+		return fmt.Errorf("probe: create: %w", err)
+	}
+	first, err := store.Get(ctx, ProbeName)
+	if err != nil {
+		return fmt.Errorf("probe: %w", err)
+	}
+	mustFail := func(desc string, match ETag) error {
+		switch _, err := put(match); {
+		case err == nil:
+			return fmt.Errorf("%w: %s succeeded", ErrNoConditionalWrites, desc)
+		case !errors.Is(err, ErrPreconditionFailed):
+			return fmt.Errorf("probe: %s: %w", desc, err)
+		}
+		return nil
+	}
+	if err := mustFail("duplicate create", Absent); err != nil {
+		return err
+	}
+	id, err := newID()
+	if err != nil {
+		return err
+	}
+	if err := mustFail("replace with wrong ETag", ETag(`"`+id+`"`)); err != nil {
+		return err
+	}
+	switch _, err := put(first.ETag); {
+	case errors.Is(err, ErrPreconditionFailed):
+		return errConcurrentProbe
+	case err != nil:
+		return fmt.Errorf("probe: replace: %w", err)
+	}
+	return mustFail("replace with outdated ETag", first.ETag)
 }

@@ -3,15 +3,17 @@ package sqlfence
 import (
 	"context"
 	"database/sql"
+	_ "embed" // the schema
+	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"time"
 
 	"github.com/palisade-go/palisade/token"
 )
 
-// Dialect says which database it is that a guard talks to. The zero value is
-// none.
+// Dialect selects the type of database. The zero value is invalid.
 type Dialect uint8
 
 const (
@@ -32,65 +34,60 @@ func (d Dialect) String() string {
 	return fmt.Sprintf("Dialect(%d)", uint8(d))
 }
 
-// database is what the dialects do differently.
+// database holds the behavior that differs between dialects.
 type database interface {
-	// hold locks the fence of w's resource until the end of tx, and makes it
-	// if there is none. It has the first statement of tx.
-	hold(ctx context.Context, tx *sql.Tx, w token.Write) (fence, error)
-	// raise sets the fence to w's token, also if it is that already. If tx is no
-	// longer the transaction that held the fence, it changes nothing and returns
-	// ErrEnded.
+	// lockFence locks the resource's fence row until tx ends, creating it if
+	// necessary. It must run first in tx.
+	lockFence(ctx context.Context, tx *sql.Tx, w token.Write) (fence, error)
+	// raise writes w.Token to the fence row, even if the value is unchanged. It
+	// returns ErrTxDone if the transaction that locked the row has ended.
 	raise(ctx context.Context, tx *sql.Tx, w token.Write, held fence) error
-	// again says whether the database ended a transaction with err for the sake
-	// of another one.
-	again(err error) bool
-	// undone says whether err, the answer to a COMMIT, means that nothing was
-	// committed.
-	undone(err error) bool
+	// retryable reports whether err is a conflict with another transaction.
+	retryable(err error) bool
+	// notCommitted reports whether a COMMIT error proves that nothing was committed.
+	notCommitted(err error) bool
 }
 
-// fence is a fence's row as a transaction found it.
+// fence is a locked fence row.
 type fence struct {
-	highest token.Token // zero: there was none
-	// transaction is PostgreSQL's number of the transaction that holds it.
+	highest token.Token // zero if the row is new
+	// transaction is the ID of the locking transaction (PostgreSQL only).
 	transaction int64
 }
 
-// words are the texts of a dialect's statements that only differ in spelling.
-type words struct {
+// queries holds the statements that differ only in syntax between dialects.
+type queries struct {
 	schema         string
-	exists         string // whether palisade_schema is there
-	lockMigrations string // none if empty
-	recall         string
-	record         string
-	forget         string
+	exists         string // checks for the palisade_schema table
+	lockMigrations string // optional
+	loadReceipt    string
+	saveReceipt    string
+	prune          string
 	highest        string
 }
 
-// database returns what d does, nil if d is none.
-func (d Dialect) database(idleMax time.Duration) database {
+// database returns the implementation of d, or nil if d is invalid.
+func (d Dialect) database(idleTimeout time.Duration) database {
 	switch d {
 	case PostgreSQL:
-		return postgres{maxIdle: strconv.FormatInt(idleMax.Milliseconds(), 10)}
+		return postgres{idleTimeout: strconv.FormatInt(idleTimeout.Milliseconds(), 10)}
 	case SQLite:
 		return sqlite{}
 	}
 	return nil
 }
 
-// words returns d's statements.
-func (d Dialect) words() words {
+func (d Dialect) queries() queries {
 	switch d {
 	case PostgreSQL:
-		return postgresWords
+		return postgresQueries
 	case SQLite:
-		return sqliteWords
+		return sqliteQueries
 	}
-	return words{}
+	return queries{}
 }
 
-// levels lists the isolation levels that d offers. LevelDefault is what the
-// database is set to.
+// levels returns the isolation levels that d supports.
 func (d Dialect) levels() []sql.IsolationLevel {
 	if d == PostgreSQL {
 		return []sql.IsolationLevel{
@@ -98,4 +95,206 @@ func (d Dialect) levels() []sql.IsolationLevel {
 		}
 	}
 	return []sql.IsolationLevel{sql.LevelDefault, sql.LevelSerializable}
+}
+
+type postgres struct {
+	idleTimeout string // milliseconds
+}
+
+//go:embed schema/postgresql.sql
+var postgresSchema string
+
+// If FOR UPDATE has to wait for a writer, it then returns the new row at read
+// committed and fails with 40001 at higher levels. It never returns an old fence.
+//
+// The locking statements also return the transaction ID for raise to check, and
+// set a transaction-local idle timeout unless one is already set.
+const (
+	postgresLock = `SELECT token, txid_current(), ` + postgresSetTimeout + `
+FROM palisade_fence WHERE resource = $2 FOR UPDATE`
+	postgresCreate = `INSERT INTO palisade_fence (resource, token) VALUES ($2, $3)
+ON CONFLICT (resource) DO NOTHING RETURNING txid_current(), ` + postgresSetTimeout
+	postgresSetTimeout = `CASE WHEN current_setting('idle_in_transaction_session_timeout') = '0'
+THEN set_config('idle_in_transaction_session_timeout', $1, true) END`
+	postgresRaise = `UPDATE palisade_fence SET token = $2
+WHERE resource = $1 AND txid_current_if_assigned() = $3`
+)
+
+// The advisory lock key is the ASCII string "palisade" read as an integer.
+var postgresQueries = queries{
+	schema:         postgresSchema,
+	exists:         `SELECT to_regclass('palisade_schema') IS NOT NULL`,
+	lockMigrations: `SELECT pg_advisory_xact_lock(8097872805151990885)`,
+	loadReceipt:    `SELECT token, value FROM palisade_operation WHERE resource = $1 AND operation = $2`,
+	saveReceipt: `INSERT INTO palisade_operation (resource, operation, token, value, at)
+VALUES ($1, $2, $3, $4, clock_timestamp())`,
+	prune: `DELETE FROM palisade_operation WHERE (resource, operation) IN (
+SELECT resource, operation FROM palisade_operation
+WHERE at < clock_timestamp() - $1::bigint * interval '1 millisecond' ORDER BY at LIMIT $2)`,
+	highest: `SELECT token FROM palisade_fence WHERE resource = $1`,
+}
+
+// lockFence loops only if another transaction creates or deletes the row between
+// the two statements.
+func (p postgres) lockFence(ctx context.Context, tx *sql.Tx, w token.Write) (fence, error) {
+	for {
+		var found fence
+		var column, limit any
+		err := tx.QueryRowContext(ctx, postgresLock, p.idleTimeout, w.Resource).Scan(&column, &found.transaction, &limit)
+		if err == nil {
+			found.highest, err = readToken("fence", w.Resource, column)
+			return found, err
+		}
+		if !errors.Is(err, sql.ErrNoRows) {
+			return fence{}, fmt.Errorf("sqlfence: lock fence: %w", err)
+		}
+		err = tx.QueryRowContext(ctx, postgresCreate, p.idleTimeout, w.Resource, int64(w.Token)).Scan(&found.transaction, &limit)
+		if err == nil {
+			return found, nil
+		}
+		if !errors.Is(err, sql.ErrNoRows) {
+			return fence{}, fmt.Errorf("sqlfence: create fence: %w", err)
+		}
+	}
+}
+
+// raise updates the row even if the token is unchanged. At repeatable read, this
+// makes a waiting transaction fail with 40001 and retry with a new snapshot. A
+// row lock alone would let it continue with a snapshot that predates this write.
+func (postgres) raise(ctx context.Context, tx *sql.Tx, w token.Write, held fence) error {
+	result, err := tx.ExecContext(ctx, postgresRaise, w.Resource, int64(w.Token), held.transaction)
+	if err != nil {
+		return fmt.Errorf("sqlfence: raise fence: %w", wrapTxDone(err))
+	}
+	return checkRaised(result)
+}
+
+// sqlStater is implemented by the errors of pgx and lib/pq.
+type sqlStater interface{ SQLState() string }
+
+func sqlState(err error) string {
+	var stater sqlStater
+	if errors.As(err, &stater) {
+		return stater.SQLState()
+	}
+	return ""
+}
+
+// retryable matches serialization_failure and deadlock_detected.
+func (postgres) retryable(err error) bool {
+	return slices.Contains([]string{"40001", "40P01"}, sqlState(err))
+}
+
+// notCommitted matches the error classes raised by deferred constraints, triggers
+// and transaction conflicts. Other errors, such as a shutdown, can arrive after
+// the commit has succeeded.
+func (postgres) notCommitted(err error) bool {
+	const completionUnknown = "40003" // statement_completion_unknown
+	state := sqlState(err)
+	return len(state) == 5 && state != completionUnknown &&
+		slices.Contains([]string{"22", "23", "40", "44", "P0"}, state[:2])
+}
+
+type sqlite struct{}
+
+//go:embed schema/sqlite.sql
+var sqliteSchema string
+
+// The transaction starts with an INSERT to take the write lock before reading. If
+// it read first, a concurrent write would make it fail with SQLITE_BUSY_SNAPSHOT
+// instead of waiting.
+const (
+	sqliteCreate    = `INSERT INTO palisade_fence (resource, token) VALUES (?1, ?2) ON CONFLICT (resource) DO NOTHING`
+	sqliteRead      = `SELECT token FROM palisade_fence WHERE resource = ?1`
+	sqliteSavepoint = `SAVEPOINT palisade`
+	sqliteRelease   = `RELEASE palisade`
+	sqliteRaise     = `UPDATE palisade_fence SET token = ?2 WHERE resource = ?1`
+)
+
+// sqliteNow is the Unix time in milliseconds. Unlike unixepoch, julianday exists
+// in all supported versions; 2440587.5 is the Julian day of the Unix epoch.
+const sqliteNow = `CAST((julianday('now') - 2440587.5) * 86400000 AS INTEGER)`
+
+var sqliteQueries = queries{
+	schema:      sqliteSchema,
+	exists:      `SELECT EXISTS (SELECT 1 FROM sqlite_master WHERE type = 'table' AND name = 'palisade_schema')`,
+	loadReceipt: `SELECT token, value FROM palisade_operation WHERE resource = ?1 AND operation = ?2`,
+	saveReceipt: `INSERT INTO palisade_operation (resource, operation, token, value, at)
+VALUES (?1, ?2, ?3, ?4, ` + sqliteNow + `)`,
+	prune: `DELETE FROM palisade_operation WHERE rowid IN (
+SELECT rowid FROM palisade_operation WHERE at < ` + sqliteNow + ` - ?1 ORDER BY at LIMIT ?2)`,
+	highest: sqliteRead,
+}
+
+// lockFence also sets a savepoint, which lets raise detect that the transaction
+// has ended. SQLite rolls back on some errors and then runs later statements in
+// autocommit mode.
+func (sqlite) lockFence(ctx context.Context, tx *sql.Tx, w token.Write) (fence, error) {
+	var found fence
+	result, err := tx.ExecContext(ctx, sqliteCreate, w.Resource, int64(w.Token))
+	if err != nil {
+		return found, fmt.Errorf("sqlfence: lock fence: %w", err)
+	}
+	inserted, err := result.RowsAffected()
+	if err != nil {
+		return found, fmt.Errorf("sqlfence: create fence: %w", err)
+	}
+	if inserted == 0 {
+		var column any
+		if err := tx.QueryRowContext(ctx, sqliteRead, w.Resource).Scan(&column); err != nil {
+			return found, fmt.Errorf("sqlfence: read fence: %w", err)
+		}
+		if found.highest, err = readToken("fence", w.Resource, column); err != nil {
+			return found, err
+		}
+	}
+	if _, err := tx.ExecContext(ctx, sqliteSavepoint); err != nil {
+		return found, fmt.Errorf("sqlfence: create savepoint: %w", err)
+	}
+	return found, nil
+}
+
+func (sqlite) raise(ctx context.Context, tx *sql.Tx, w token.Write, _ fence) error {
+	if _, err := tx.ExecContext(ctx, sqliteRelease); err != nil {
+		const generic = 1 // SQLITE_ERROR, here for "no such savepoint"
+		if sqliteCode(err) == generic {
+			return fmt.Errorf("%w: %w", ErrTxDone, err)
+		}
+		return fmt.Errorf("sqlfence: release savepoint: %w", wrapTxDone(err))
+	}
+	result, err := tx.ExecContext(ctx, sqliteRaise, w.Resource, int64(w.Token))
+	if err != nil {
+		return fmt.Errorf("sqlfence: raise fence: %w", wrapTxDone(err))
+	}
+	return checkRaised(result)
+}
+
+// coder is implemented by the errors of modernc.org/sqlite.
+type coder interface{ Code() int }
+
+// sqliteCode returns the primary result code, the low byte of an extended one.
+func sqliteCode(err error) int {
+	var c coder
+	if errors.As(err, &c) {
+		return c.Code() & 0xff
+	}
+	return 0
+}
+
+const (
+	codeBusy       = 5  // SQLITE_BUSY
+	codeLocked     = 6  // SQLITE_LOCKED, in shared-cache mode
+	codeConstraint = 19 // SQLITE_CONSTRAINT
+)
+
+func (sqlite) retryable(err error) bool {
+	code := sqliteCode(err)
+	return code == codeBusy || code == codeLocked
+}
+
+// notCommitted matches errors that occur before the commit starts: a blocking
+// reader or a deferred constraint. After an I/O error, recovery may still
+// complete the commit.
+func (d sqlite) notCommitted(err error) bool {
+	return d.retryable(err) || sqliteCode(err) == codeConstraint
 }

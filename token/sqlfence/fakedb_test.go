@@ -10,20 +10,20 @@ import (
 	"testing"
 )
 
-// fakeDB is a database of one connection at a time that knows the statements
-// of the PostgreSQL dialect and two of a user. It stands in for a server where a
-// test needs an answer that no real one gives on demand.
+// fakeDB is a driver that simulates the guard's PostgreSQL statements for one
+// connection at a time. It can return errors that are hard to trigger on a real
+// server.
 type fakeDB struct {
 	committed state
-	open      *state // of the transaction that runs
-	number    int64  // of that transaction
+	open      *state // the open transaction, or nil
+	txID      int64  // ID of the open transaction
 	rollbacks int
-	old       int64    // operations that Forget would find
-	forgets   [][2]any // the arguments of its statements
-	limit     any      // of idleness, as the last transaction that got a fence has set it
+	old       int64    // receipts old enough to prune
+	prunes    [][2]any // arguments of each prune statement
+	limit     any      // the last idle timeout set
 
-	// before is asked before each statement, begin and commit; an error of it is
-	// the answer, and nothing is done. after is asked after.
+	// before and after run around every statement, including BEGIN and COMMIT. If
+	// either returns an error, the statement fails with it.
 	before, after func(statement string) error
 }
 
@@ -54,7 +54,6 @@ func (s state) clone() state {
 	return state{maps.Clone(s.fences), maps.Clone(s.operations), append([]string(nil), s.data...)}
 }
 
-// Connect is of driver.Connector, Driver too.
 func (f *fakeDB) Connect(context.Context) (driver.Conn, error) { return fakeConn{f}, nil }
 func (f *fakeDB) Driver() driver.Driver                        { return nil }
 
@@ -72,7 +71,7 @@ func (c fakeConn) BeginTx(context.Context, driver.TxOptions) (driver.Tx, error) 
 	return c, c.f.do(begin, func() {
 		opened := c.f.committed.clone()
 		c.f.open = &opened
-		c.f.number++
+		c.f.txID++
 	})
 }
 
@@ -91,7 +90,6 @@ func (c fakeConn) Rollback() error {
 	return nil
 }
 
-// do asks before and after around an effect.
 func (f *fakeDB) do(statement string, effect func()) error {
 	if f.before != nil {
 		if err := f.before(statement); err != nil {
@@ -105,7 +103,7 @@ func (f *fakeDB) do(statement string, effect func()) error {
 	return nil
 }
 
-// rows are what a statement returns: none or one.
+// rows holds at most one row.
 type rows struct {
 	values  []driver.Value
 	changed int64
@@ -132,47 +130,46 @@ func (c fakeConn) run(statement string, args []driver.NamedValue) (result rows, 
 		case postgresLock:
 			if found, ok := s.fences[arg(1).(string)]; ok {
 				c.f.limit = arg(0)
-				result.values = []driver.Value{found, c.f.number, c.f.limit}
+				result.values = []driver.Value{found, c.f.txID, c.f.limit}
 			}
-		case postgresMake:
+		case postgresCreate:
 			if _, ok := s.fences[arg(1).(string)]; !ok {
 				s.fences[arg(1).(string)] = arg(2)
 				c.f.limit = arg(0)
-				result.values = []driver.Value{c.f.number, c.f.limit}
+				result.values = []driver.Value{c.f.txID, c.f.limit}
 			}
 		case postgresRaise:
-			if c.f.open != nil && arg(2) == c.f.number {
+			if c.f.open != nil && arg(2) == c.f.txID {
 				s.fences[arg(0).(string)] = arg(1)
 				result.changed = 1
 			}
-		case postgresWords.recall:
+		case postgresQueries.loadReceipt:
 			if found, ok := s.operations[[2]string{arg(0).(string), arg(1).(string)}]; ok {
 				result.values = []driver.Value{found.token, found.value}
 			}
-		case postgresWords.record:
+		case postgresQueries.saveReceipt:
 			s.operations[[2]string{arg(0).(string), arg(1).(string)}] = record{arg(2), arg(3)}
 			result.changed = 1
-		case postgresWords.highest:
+		case postgresQueries.highest:
 			if found, ok := s.fences[arg(0).(string)]; ok {
 				result.values = []driver.Value{found}
 			}
-		case postgresWords.forget:
-			c.f.forgets = append(c.f.forgets, [2]any{arg(0), arg(1)})
+		case postgresQueries.prune:
+			c.f.prunes = append(c.f.prunes, [2]any{arg(0), arg(1)})
 			result.changed = min(c.f.old, arg(1).(int64))
 			c.f.old -= result.changed
 		case userWrites:
 			s.data = append(s.data, arg(0).(string))
 			result.changed = 1
-		case userCommits: // as SQL, behind the back of database/sql
+		case userCommits: // a COMMIT that bypasses database/sql
 			c.f.committed, c.f.open = *c.f.open, nil
 		default:
-			panic("the fake does not know " + statement)
+			panic("unexpected statement: " + statement)
 		}
 	})
 	return result, err
 }
 
-// Columns is of driver.Rows, Close and Next too.
 func (r *rows) Columns() []string { return make([]string, len(r.values)) }
 func (r *rows) Close() error      { return nil }
 

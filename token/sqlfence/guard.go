@@ -5,33 +5,86 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"math"
+	"slices"
+	"time"
 
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/token/internal/validate"
 )
 
-// Guard protects resources that are rows of one database, whatever rows those
-// are. For each it keeps the greatest token accepted, in a table beside them. A
-// resource belongs to one lock key: tokens of different lock keys do not
-// compare. All methods are safe for concurrent use, from any number of
-// processes.
-type Guard struct {
-	db        *sql.DB
-	words     words
-	isolation sql.IsolationLevel
-	attempts  attempts
+// DefaultMaxAttempts is the default for Config.MaxAttempts.
+const DefaultMaxAttempts = 20
+
+// DefaultIdleTimeout is the default for Config.IdleTimeout. It is twice the
+// default lease TTL, so a holder paused for that long has lost its lease.
+const DefaultIdleTimeout = 30 * time.Second
+
+// maxIdleTimeout is the highest value that PostgreSQL accepts.
+const maxIdleTimeout = math.MaxInt32 * time.Millisecond
+
+// Config configures a [Guard]. The zero value is valid.
+type Config struct {
+	// Isolation is the isolation level of guarded transactions. PostgreSQL supports
+	// read committed, repeatable read and serializable; SQLite supports only
+	// serializable. Fencing is correct at each level. Higher levels cause more
+	// retries, but also isolate the write function from unguarded transactions. The
+	// default is the database's own setting.
+	Isolation sql.IsolationLevel
+	// MaxAttempts limits how often a transaction is tried after serialization
+	// failures, deadlocks or busy errors before the call returns ErrContended. Raise
+	// it if many writers share a resource above read committed. Zero means
+	// DefaultMaxAttempts.
+	MaxAttempts int
+	// IdleTimeout limits the time between statements of a guarded transaction.
+	// PostgreSQL then ends the session and rolls back, so that a paused holder
+	// cannot block the next one indefinitely. An existing nonzero
+	// idle_in_transaction_session_timeout takes precedence. The resolution is one
+	// millisecond, and zero means DefaultIdleTimeout. It must be zero for SQLite.
+	IdleTimeout time.Duration
 }
 
-// New returns a guard over db, which has the tables of Schema. It asks the
-// database nothing and never blocks. It returns ErrInvalid, naming all that is
-// wrong, for a nil db, an unknown dialect, and a Config that d does not offer.
-func New(db *sql.DB, d Dialect, c Config) (*Guard, error) {
-	problems := c.check(d)
-	if db == nil {
-		problems = errors.Join(fmt.Errorf("%w: db is nil", token.ErrInvalid), problems)
+// check reports all fields that are invalid for d.
+func (c Config) check(d Dialect) error {
+	var errs []error
+	if d.database(0) == nil {
+		errs = append(errs, fmt.Errorf("%w: dialect: %v is neither PostgreSQL nor SQLite", token.ErrInvalid, d))
+	} else if !slices.Contains(d.levels(), c.Isolation) {
+		errs = append(errs, fmt.Errorf("%w: Isolation: %v does not support %v", token.ErrInvalid, d, c.Isolation))
 	}
-	if problems != nil {
-		return nil, problems
+	if c.MaxAttempts < 0 {
+		errs = append(errs, fmt.Errorf("%w: MaxAttempts: %d is negative", token.ErrInvalid, c.MaxAttempts))
+	}
+	switch {
+	case c.IdleTimeout < 0, c.IdleTimeout > 0 && c.IdleTimeout < time.Millisecond, c.IdleTimeout > maxIdleTimeout:
+		errs = append(errs, fmt.Errorf("%w: IdleTimeout: %v is not between 1ms and %v", token.ErrInvalid, c.IdleTimeout, maxIdleTimeout))
+	case c.IdleTimeout > 0 && d == SQLite:
+		errs = append(errs, fmt.Errorf("%w: IdleTimeout: %v does not support it", token.ErrInvalid, d))
+	}
+	return errors.Join(errs...)
+}
+
+// Guard protects resources in one database. It is safe for concurrent use, and
+// guards in different processes may share the database. Each resource must always
+// be protected by the same lock key.
+type Guard struct {
+	db          *sql.DB
+	queries     queries
+	isolation   sql.IsolationLevel
+	database    database
+	maxAttempts int
+	backoff     func(ctx context.Context, attempt int) error // replaced in tests
+}
+
+// New returns a guard for db, which must contain the tables created by [Migrate].
+// It does not contact the database. Invalid arguments return [token.ErrInvalid].
+func New(db *sql.DB, d Dialect, c Config) (*Guard, error) {
+	errs := c.check(d)
+	if db == nil {
+		errs = errors.Join(fmt.Errorf("%w: db is nil", token.ErrInvalid), errs)
+	}
+	if errs != nil {
+		return nil, errs
 	}
 	if c.MaxAttempts == 0 {
 		c.MaxAttempts = DefaultMaxAttempts
@@ -40,122 +93,117 @@ func New(db *sql.DB, d Dialect, c Config) (*Guard, error) {
 		c.IdleTimeout = DefaultIdleTimeout
 	}
 	return &Guard{
-		db: db, words: d.words(), isolation: c.Isolation,
-		attempts: attempts{database: d.database(c.IdleTimeout), max: c.MaxAttempts, pause: pause},
+		db:          db,
+		queries:     d.queries(),
+		isolation:   c.Isolation,
+		database:    d.database(c.IdleTimeout),
+		maxAttempts: c.MaxAttempts,
+		backoff:     backoff,
 	}, nil
 }
 
-// Do runs fn in a transaction that holds the fence of w.Resource, and commits
-// what fn wrote together with the raised fence and the operation's receipt. It
-// blocks while another transaction holds the fence, and as long as fn does,
-// until ctx ends. On success the receipt has w.Token and fn's value, and all is
-// durable; or an earlier attempt at w.Operation took effect, then the receipt
-// is that attempt's, Repeated is true, and fn was not called. On failure
-// nothing is left, of fn's rows, the fence and the operation, unless the error
-// is token.ErrUnknown or ErrEnded.
+// Do runs fn in a transaction and commits its writes together with the raised
+// fence and the receipt, which holds the value returned by fn. If
+// w.IdempotencyKey is already recorded, Do raises the fence if necessary and
+// returns the original receipt without calling fn, even for a stale token. Do
+// blocks while another transaction holds the fence, until ctx is done.
 //
-// The errors are token.ErrInvalid for what Write.Check refuses, a nil fn and a
-// value of more than ValueBytesMax bytes; *token.StaleError if a greater
-// token was accepted before; ErrContended if AttemptsMax attempts were ended
-// by the database; token.ErrUnknown if the answer to the commit was lost;
-// ErrEnded; ErrDamaged; fn's own; the database's; and with any of them the
-// context's and its cause, if it has ended. Beside fn's statements it costs BEGIN,
-// COMMIT and, on PostgreSQL, four more; two without an operation id, and up to
-// two more for a new resource. On SQLite, in the process, it is up to seven.
+// The function fn must write only through tx, return every error from it, and
+// neither commit nor roll back. It runs again after a conflict, so it must have
+// no other side effects. If it fails or panics, the transaction is rolled back.
 //
-// fn writes through tx alone, returns every error that it gets from it, and
-// neither commits nor rolls back. It may run several times, each time in a new
-// transaction, so it has no effect outside of tx. The ctx it is given is Do's.
-// If fn panics or calls runtime.Goexit, the transaction is rolled back.
+// Besides errors from fn, the database and ctx (including its cause), Do returns:
+//   - a [*token.StaleError] if w.Token is below the fence;
+//   - [token.ErrInvalid] for invalid arguments or a value over [MaxValueBytes];
+//   - [token.ErrUnknownOutcome] if the result of the commit is unknown;
+//   - [ErrContended], [ErrCorrupt] or [ErrTxDone].
+//
+// Any error other than ErrUnknownOutcome and ErrTxDone means that nothing was
+// written.
+//
+// On PostgreSQL, Do adds two statements to the transaction, two more with an
+// idempotency key, and up to two more for a new resource. On SQLite it adds up to
+// seven.
 func (g *Guard) Do(
 	ctx context.Context, w token.Write, fn func(ctx context.Context, tx *sql.Tx) ([]byte, error),
 ) (token.Receipt, error) {
 	return g.do(ctx, w, token.Write.CheckFence, fn)
 }
 
-// DoStrict is Do for leases that allow one write each: it refuses a token that
-// equals the greatest accepted as well. A write that failed has not used up its
-// token.
+// DoStrict is like [Guard.Do] but also rejects a token equal to the fence, which
+// allows one write per lease. A failed write does not use up its token.
 func (g *Guard) DoStrict(
 	ctx context.Context, w token.Write, fn func(ctx context.Context, tx *sql.Tx) ([]byte, error),
 ) (token.Receipt, error) {
 	return g.do(ctx, w, token.Write.CheckFenceStrict, fn)
 }
 
-// Accept raises the fence of w.Resource to w.Token without a write. A new owner
-// calls it before it reads what it will write by: from then on no earlier owner
-// can change that. It blocks and fails like Do. An operation id in w is
-// refused with token.ErrInvalid, as nothing is done here.
+// Accept raises the fence of w.Resource to w.Token without writing. A new holder
+// calls it before reading. It blocks and fails like [Guard.Do], and returns
+// [token.ErrInvalid] if w has an idempotency key.
 func (g *Guard) Accept(ctx context.Context, w token.Write) error {
 	if err := w.Validate(); err != nil {
 		return err
 	}
 	if w.IdempotencyKey != "" {
-		return fmt.Errorf("%w: Accept does nothing that an operation id could name, and was given %q",
-			token.ErrInvalid, w.IdempotencyKey)
+		return fmt.Errorf("%w: Accept takes no idempotency key", token.ErrInvalid)
 	}
-	return g.begin(ctx, func(tx *sql.Tx) (commit bool, err error) {
-		held, err := g.attempts.database.hold(ctx, tx, w)
+	return g.runTx(ctx, func(tx *sql.Tx) (commit bool, err error) {
+		held, err := g.database.lockFence(ctx, tx, w)
 		if err != nil {
 			return false, err
 		}
 		if err := w.CheckFence(held.highest); err != nil {
 			return false, err
 		}
-		return g.raiseAbove(ctx, tx, w, held)
+		return g.raiseIfHigher(ctx, tx, w, held)
 	})
 }
 
-// Highest returns the greatest token accepted for a resource, zero if none was.
-// It does not wait for a transaction that holds the fence, which may raise it a
-// moment later. It reads outside a transaction and costs one statement. The
-// errors are token.ErrInvalid for what can't be a resource's name, ErrDamaged,
-// ErrContended and the database's.
+// Highest returns the highest committed token for resource, or zero if there is
+// none. It runs one query and does not lock the fence. Errors wrap
+// [token.ErrInvalid], [ErrCorrupt], [ErrContended] or a database error.
 func (g *Guard) Highest(ctx context.Context, resource string) (token.Token, error) {
 	if err := validate.Resource(resource); err != nil {
 		return 0, err
 	}
 	var highest token.Token
-	err := g.attempts.run(ctx, func() error {
+	err := g.retry(ctx, func() error {
 		var column any
-		err := g.db.QueryRowContext(ctx, g.words.highest, resource).Scan(&column)
+		err := g.db.QueryRowContext(ctx, g.queries.highest, resource).Scan(&column)
 		if errors.Is(err, sql.ErrNoRows) {
 			return nil
 		}
 		if err != nil {
-			return fmt.Errorf("sqlfence: read the fence: %w", err)
+			return fmt.Errorf("sqlfence: read fence: %w", err)
 		}
-		highest, err = readToken("the fence", resource, column)
+		highest, err = readToken("fence", resource, column)
 		return err
 	})
-	return highest, finished(ctx, err)
+	return highest, withContextError(ctx, err)
 }
 
-// Receipt returns the receipt of an operation that took effect, with Repeated
-// true, and false if none is remembered. An owner that has called Accept learns
-// from it whether work that takes long is still to be done: no earlier owner can
-// do it any more. Do looks again by itself. It does not wait for a transaction
-// that is at the operation, reads outside a transaction, and costs one statement.
-// The errors are token.ErrInvalid for what can't be the name of a resource or an
-// operation, ErrDamaged, ErrContended and the database's.
+// Receipt returns the stored receipt for key, with Replayed set, and reports
+// whether there is one. Call it after [Guard.Accept] to skip expensive work that
+// an earlier holder has completed. Its cost and errors are those of
+// [Guard.Highest].
 func (g *Guard) Receipt(
-	ctx context.Context, resource string, operation token.IdempotencyKey,
-) (receipt token.Receipt, known bool, err error) {
-	if err := validate.IdempotencyKey(resource, operation); err != nil {
+	ctx context.Context, resource string, key token.IdempotencyKey,
+) (receipt token.Receipt, found bool, err error) {
+	if err := validate.IdempotencyKey(resource, key); err != nil {
 		return token.Receipt{}, false, err
 	}
-	w := token.Write{Resource: resource, IdempotencyKey: operation}
-	err = g.attempts.run(ctx, func() error {
+	w := token.Write{Resource: resource, IdempotencyKey: key}
+	err = g.retry(ctx, func() error {
 		var err error
-		receipt, known, err = g.recall(ctx, g.db, w)
+		receipt, found, err = g.loadReceipt(ctx, g.db, w)
 		return err
 	})
-	return receipt, known, finished(ctx, err)
+	return receipt, found, withContextError(ctx, err)
 }
 
-// do is Do with the rule that decides.
 func (g *Guard) do(
-	ctx context.Context, w token.Write, judge func(token.Write, token.Token) error,
+	ctx context.Context, w token.Write, check func(token.Write, token.Token) error,
 	fn func(ctx context.Context, tx *sql.Tx) ([]byte, error),
 ) (token.Receipt, error) {
 	if err := w.Validate(); err != nil {
@@ -165,19 +213,19 @@ func (g *Guard) do(
 		return token.Receipt{}, fmt.Errorf("%w: nil function for resource %q", token.ErrInvalid, w.Resource)
 	}
 	var receipt token.Receipt
-	err := g.begin(ctx, func(tx *sql.Tx) (commit bool, err error) {
-		held, err := g.attempts.database.hold(ctx, tx, w)
+	err := g.runTx(ctx, func(tx *sql.Tx) (commit bool, err error) {
+		held, err := g.database.lockFence(ctx, tx, w)
 		if err != nil {
 			return false, err
 		}
-		var known bool
-		if receipt, known, err = g.recall(ctx, tx, w); err != nil {
+		var found bool
+		if receipt, found, err = g.loadReceipt(ctx, tx, w); err != nil {
 			return false, err
 		}
-		if known {
-			return g.raiseAbove(ctx, tx, w, held)
+		if found {
+			return g.raiseIfHigher(ctx, tx, w, held)
 		}
-		if err := judge(w, held.highest); err != nil {
+		if err := check(w, held.highest); err != nil {
 			return false, err
 		}
 		value, err := fn(ctx, tx)
@@ -185,16 +233,16 @@ func (g *Guard) do(
 			return false, err
 		}
 		if len(value) > MaxValueBytes {
-			return false, fmt.Errorf("%w: the value of the write has %d bytes, more than %d",
+			return false, fmt.Errorf("%w: value of %d bytes exceeds the limit of %d",
 				token.ErrInvalid, len(value), MaxValueBytes)
 		}
-		// After fn, so that these statements find out if its transaction is gone
-		// or has failed. Before it they would be gone as well, unnoticed.
-		if err := g.attempts.database.raise(ctx, tx, w, held); err != nil {
+		// Raising the fence after fn also detects whether fn ended or aborted the
+		// transaction.
+		if err := g.database.raise(ctx, tx, w, held); err != nil {
 			return false, err
 		}
-		receipt = token.Receipt{Token: w.Token, Value: oneEmpty(value)}
-		return true, g.record(ctx, tx, w, value)
+		receipt = token.Receipt{Token: w.Token, Value: nilIfEmpty(value)}
+		return true, g.saveReceipt(ctx, tx, w, value)
 	})
 	if err != nil {
 		return token.Receipt{}, err
@@ -202,17 +250,108 @@ func (g *Guard) do(
 	return receipt, nil
 }
 
-// raiseAbove raises the fence if w's token is above it. Otherwise there is
-// nothing to commit.
-func (g *Guard) raiseAbove(ctx context.Context, tx *sql.Tx, w token.Write, held fence) (commit bool, err error) {
+// raiseIfHigher raises the fence and requests a commit only if w.Token exceeds
+// it.
+func (g *Guard) raiseIfHigher(ctx context.Context, tx *sql.Tx, w token.Write, held fence) (commit bool, err error) {
 	if w.Token <= held.highest {
 		return false, nil
 	}
-	return true, g.attempts.database.raise(ctx, tx, w, held)
+	return true, g.database.raise(ctx, tx, w, held)
 }
 
-// begin runs work in one transaction after the other, until the database lets
-// one end by itself.
-func (g *Guard) begin(ctx context.Context, work func(*sql.Tx) (commit bool, err error)) error {
-	return finished(ctx, g.attempts.run(ctx, func() error { return g.transaction(ctx, work) }))
+// runTx runs work in a transaction and retries on conflicts.
+func (g *Guard) runTx(ctx context.Context, work func(*sql.Tx) (commit bool, err error)) error {
+	return withContextError(ctx, g.retry(ctx, func() error { return g.transaction(ctx, work) }))
+}
+
+// MaxValueBytes is the maximum length of the value returned by a write function.
+const MaxValueBytes = 64 << 10
+
+// loadReceipt looks up w.IdempotencyKey. While the fence is locked, no other
+// transaction can insert it.
+func (g *Guard) loadReceipt(ctx context.Context, q querier, w token.Write) (receipt token.Receipt, found bool, err error) {
+	if w.IdempotencyKey == "" {
+		return token.Receipt{}, false, nil
+	}
+	var column any
+	var value []byte
+	err = q.QueryRowContext(ctx, g.queries.loadReceipt, w.Resource, string(w.IdempotencyKey)).Scan(&column, &value)
+	if errors.Is(err, sql.ErrNoRows) {
+		return token.Receipt{}, false, nil
+	}
+	if err != nil {
+		return token.Receipt{}, false, fmt.Errorf("sqlfence: read receipt: %w", err)
+	}
+	t, err := readToken(fmt.Sprintf("operation %q", w.IdempotencyKey), w.Resource, column)
+	if err != nil {
+		return token.Receipt{}, false, err
+	}
+	return token.Receipt{Token: t, Value: nilIfEmpty(value), Replayed: true}, true, nil
+}
+
+func (g *Guard) saveReceipt(ctx context.Context, tx *sql.Tx, w token.Write, value []byte) error {
+	if w.IdempotencyKey == "" {
+		return nil
+	}
+	if value == nil {
+		value = []byte{} // nil would be NULL
+	}
+	_, err := tx.ExecContext(ctx, g.queries.saveReceipt, w.Resource, string(w.IdempotencyKey), int64(w.Token), value)
+	if err != nil {
+		return fmt.Errorf("sqlfence: save receipt: %w", wrapTxDone(err))
+	}
+	return nil
+}
+
+// nilIfEmpty keeps original and replayed receipts equal, however the driver
+// represents an empty value.
+func nilIfEmpty(value []byte) []byte {
+	if len(value) == 0 {
+		return nil
+	}
+	return value
+}
+
+// MaxPruneRows is the batch size of [Guard.Prune].
+const MaxPruneRows = 1000
+
+// Prune deletes receipts older than age, measured by the database's clock, and
+// returns how many it deleted, even on error. Receipts accumulate until they are
+// pruned. Fences are never deleted.
+//
+// A retry of a pruned operation is applied again unless its token is stale, so
+// age must exceed the longest retry period plus any forward clock jump. An age
+// below one millisecond returns [token.ErrInvalid].
+//
+// Prune deletes the oldest receipts first, in separate transactions of up to
+// [MaxPruneRows] rows, until it is finished or ctx is done.
+func (g *Guard) Prune(ctx context.Context, age time.Duration) (int64, error) {
+	if age < time.Millisecond {
+		return 0, fmt.Errorf("%w: age %v is less than a millisecond", token.ErrInvalid, age)
+	}
+	milliseconds := age.Milliseconds()
+	if age%time.Millisecond != 0 {
+		milliseconds++ // never prune early
+	}
+	var deleted int64
+	for {
+		var rows int64
+		err := g.retry(ctx, func() error {
+			result, err := g.db.ExecContext(ctx, g.queries.prune, milliseconds, MaxPruneRows)
+			if err != nil {
+				return fmt.Errorf("sqlfence: prune: %w", err)
+			}
+			if rows, err = result.RowsAffected(); err != nil {
+				return fmt.Errorf("sqlfence: prune: %w", err)
+			}
+			return nil
+		})
+		if err != nil {
+			return deleted, withContextError(ctx, err)
+		}
+		deleted += rows
+		if rows < MaxPruneRows {
+			return deleted, nil
+		}
+	}
 }

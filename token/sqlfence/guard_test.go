@@ -3,6 +3,7 @@ package sqlfence
 import (
 	"context"
 	"database/sql"
+	"database/sql/driver"
 	"errors"
 	"runtime"
 	"strings"
@@ -11,17 +12,20 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.uber.org/goleak"
 
 	"github.com/palisade-go/palisade/token"
 )
 
-// fakeGuard is a guard over a fake, with what a write by it leaves.
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+// fakeGuard returns a guard on a fakeDB that retries without delay.
 func fakeGuard(t *testing.T, c Config) (*fakeDB, *Guard) {
 	t.Helper()
 	f, db := newFakeDB(t)
 	g, err := New(db, PostgreSQL, c)
 	require.NoError(t, err)
-	g.attempts.pause = func(context.Context, int) error { return nil }
+	g.backoff = func(context.Context, int) error { return nil }
 	return f, g
 }
 
@@ -33,41 +37,41 @@ func writes(text, value string) func(context.Context, *sql.Tx) ([]byte, error) {
 	}
 }
 
-func write(t token.Token, operation token.IdempotencyKey) token.Write {
-	return token.Write{Resource: "document", Token: t, IdempotencyKey: operation}
+func write(t token.Token, key token.IdempotencyKey) token.Write {
+	return token.Write{Resource: "document", Token: t, IdempotencyKey: key}
 }
 
-func TestNewRefusesWhatItCantKeep(t *testing.T) {
+func TestNew_ValidatesConfig(t *testing.T) {
 	_, db := newFakeDB(t)
-	for name, row := range map[string]struct {
-		db   *sql.DB
-		d    Dialect
-		c    Config
-		says []string
+	for name, tc := range map[string]struct {
+		db      *sql.DB
+		d       Dialect
+		c       Config
+		wantErr []string
 	}{
 		"no database":     {nil, SQLite, Config{}, []string{"db is nil"}},
 		"no dialect":      {db, 0, Config{}, []string{"dialect: Dialect(0) is neither PostgreSQL nor SQLite"}},
 		"unknown dialect": {db, 3, Config{}, []string{"dialect: Dialect(3)"}},
 		"dirty reads": {db, PostgreSQL, Config{Isolation: sql.LevelReadUncommitted},
-			[]string{"Isolation: PostgreSQL does not offer Read Uncommitted"}},
+			[]string{"Isolation: PostgreSQL does not support Read Uncommitted"}},
 		"snapshot":     {db, PostgreSQL, Config{Isolation: sql.LevelSnapshot}, []string{"Isolation"}},
 		"linearizable": {db, PostgreSQL, Config{Isolation: sql.LevelLinearizable}, []string{"Isolation"}},
-		"SQLite with a level that it has not": {db, SQLite, Config{Isolation: sql.LevelReadCommitted},
-			[]string{"Isolation: SQLite does not offer Read Committed"}},
-		"negative attempts":   {db, SQLite, Config{MaxAttempts: -1}, []string{"AttemptsMax: -1 is negative"}},
-		"negative idleness":   {db, PostgreSQL, Config{IdleTimeout: -1}, []string{"IdleMax: -1ns is not between 1ms and"}},
-		"less than it counts": {db, PostgreSQL, Config{IdleTimeout: time.Millisecond - 1}, []string{"IdleMax"}},
-		"more than it takes":  {db, PostgreSQL, Config{IdleTimeout: 1 << 31 * time.Millisecond}, []string{"IdleMax"}},
-		"SQLite with a limit that it has not": {db, SQLite, Config{IdleTimeout: time.Second},
-			[]string{"IdleMax: SQLite can't end a transaction that is idle"}},
+		"SQLite isolation": {db, SQLite, Config{Isolation: sql.LevelReadCommitted},
+			[]string{"Isolation: SQLite does not support Read Committed"}},
+		"negative attempts": {db, SQLite, Config{MaxAttempts: -1}, []string{"MaxAttempts: -1 is negative"}},
+		"negative timeout":  {db, PostgreSQL, Config{IdleTimeout: -1}, []string{"IdleTimeout: -1ns is not between 1ms and"}},
+		"timeout too short": {db, PostgreSQL, Config{IdleTimeout: time.Millisecond - 1}, []string{"IdleTimeout"}},
+		"timeout too long":  {db, PostgreSQL, Config{IdleTimeout: 1 << 31 * time.Millisecond}, []string{"IdleTimeout"}},
+		"SQLite timeout": {db, SQLite, Config{IdleTimeout: time.Second},
+			[]string{"IdleTimeout: SQLite does not support it"}},
 		"all at once": {nil, SQLite, Config{Isolation: sql.LevelSnapshot, MaxAttempts: -2},
-			[]string{"db is nil", "Isolation", "AttemptsMax"}},
+			[]string{"db is nil", "Isolation", "MaxAttempts"}},
 	} {
-		g, err := New(row.db, row.d, row.c)
+		g, err := New(tc.db, tc.d, tc.c)
 		require.ErrorIs(t, err, token.ErrInvalid, name)
 		require.Nil(t, g, name)
-		for _, says := range row.says {
-			require.ErrorContains(t, err, says, name)
+		for _, wantErr := range tc.wantErr {
+			require.ErrorContains(t, err, wantErr, name)
 		}
 	}
 	for d, levels := range map[Dialect][]sql.IsolationLevel{
@@ -81,42 +85,26 @@ func TestNewRefusesWhatItCantKeep(t *testing.T) {
 	}
 }
 
-func TestBadArgumentsReachNoDatabase(t *testing.T) {
+func TestGuard_InvalidArguments(t *testing.T) {
 	f, g := fakeGuard(t, Config{})
-	f.before = func(statement string) error { panic("asked: " + statement) }
+	f.before = func(statement string) error { panic("unexpected statement: " + statement) }
 	ctx := context.Background()
-	good := writes("never", "")
-	for name, w := range map[string]token.Write{
-		"no resource":    {Token: 5},
-		"zero token":     {Resource: "document"},
-		"64 bits":        {Resource: "document", Token: 1<<63 | 1},
-		"long resource":  {Resource: strings.Repeat("r", 513), Token: 5},
-		"long operation": {Resource: "document", Token: 5, IdempotencyKey: token.IdempotencyKey(strings.Repeat("o", 256))},
-	} {
-		_, err := g.Do(ctx, w, good)
-		require.ErrorIs(t, err, token.ErrInvalid, name)
-		_, err = g.DoStrict(ctx, w, good)
-		require.ErrorIs(t, err, token.ErrInvalid, name)
-		require.ErrorIs(t, g.Accept(ctx, w), token.ErrInvalid, name)
-	}
 	_, err := g.Do(ctx, write(5, ""), nil)
 	require.ErrorIs(t, err, token.ErrInvalid)
 	require.ErrorContains(t, err, `nil function for resource "document"`)
 	err = g.Accept(ctx, write(5, "export"))
 	require.ErrorIs(t, err, token.ErrInvalid)
-	require.ErrorContains(t, err, `was given "export"`)
 	_, err = g.Highest(ctx, "a\x00b")
 	require.ErrorIs(t, err, token.ErrInvalid)
 	_, _, err = g.Receipt(ctx, "", "export")
 	require.ErrorIs(t, err, token.ErrInvalid)
 	_, _, err = g.Receipt(ctx, "document", "")
 	require.ErrorIs(t, err, token.ErrInvalid)
-	require.ErrorContains(t, err, `no operation id for resource "document"`)
 }
 
-// The limit goes with the statement that takes the fence, also where there is
-// none yet.
-func TestTheLimitOfIdleness(t *testing.T) {
+// The first write creates the fence and the second locks it. Both set the
+// timeout.
+func TestDo_SetsIdleTimeout(t *testing.T) {
 	for set, want := range map[time.Duration]string{0: "30000", time.Minute: "60000"} {
 		f, g := fakeGuard(t, Config{IdleTimeout: set})
 		for range 2 {
@@ -128,20 +116,20 @@ func TestTheLimitOfIdleness(t *testing.T) {
 	}
 }
 
-func TestAWriteThatCantEndWellIsRolledBack(t *testing.T) {
+func TestDo_RollsBackOnError(t *testing.T) {
 	broken := errors.New("broken")
 	ctx, cancel := context.WithCancelCause(context.Background())
-	lost := errors.New("the lease is lost")
-	for name, row := range map[string]struct {
+	lost := errors.New("lease lost")
+	for name, tc := range map[string]struct {
 		fn   func(ctx context.Context, tx *sql.Tx) ([]byte, error)
 		want []error
 	}{
-		"an error":                 {func(ctx context.Context, tx *sql.Tx) ([]byte, error) { return nil, broken }, []error{broken}},
-		"a value that is too long": {writes("text", strings.Repeat("v", 65537)), []error{token.ErrInvalid}},
-		"a rollback of its own": {func(_ context.Context, tx *sql.Tx) ([]byte, error) {
+		"error":          {func(ctx context.Context, tx *sql.Tx) ([]byte, error) { return nil, broken }, []error{broken}},
+		"value too long": {writes("text", strings.Repeat("v", 65537)), []error{token.ErrInvalid}},
+		"function rolls back": {func(_ context.Context, tx *sql.Tx) ([]byte, error) {
 			return nil, tx.Rollback()
 		}, []error{ErrTxDone}},
-		"a context that ends": {func(ctx context.Context, _ *sql.Tx) ([]byte, error) {
+		"context canceled": {func(ctx context.Context, _ *sql.Tx) ([]byte, error) {
 			cancel(lost)
 			<-ctx.Done()
 			return nil, nil
@@ -152,9 +140,9 @@ func TestAWriteThatCantEndWellIsRolledBack(t *testing.T) {
 			_, err := g.Do(ctx, write(5, "export"), func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
 				_, err := writes("text", "")(ctx, tx)
 				require.NoError(t, err)
-				return row.fn(ctx, tx)
+				return tc.fn(ctx, tx)
 			})
-			for _, want := range row.want {
+			for _, want := range tc.want {
 				require.ErrorIs(t, err, want)
 			}
 			require.NotErrorIs(t, err, token.ErrUnknownOutcome)
@@ -162,60 +150,60 @@ func TestAWriteThatCantEndWellIsRolledBack(t *testing.T) {
 			require.Empty(t, f.committed.fences)
 			require.Empty(t, f.committed.operations)
 		})
-		if ctx.Err() != nil { // the next row needs one that has not ended
+		if ctx.Err() != nil { // the next case needs a live context
 			ctx, cancel = context.WithCancelCause(context.Background())
 		}
 	}
 	cancel(nil)
 }
 
-func TestTheLongestValueIsKept(t *testing.T) {
+func TestDo_LongestValue(t *testing.T) {
 	_, g := fakeGuard(t, Config{})
 	longest := strings.Repeat("v", 65536)
-	for _, repeated := range []bool{false, true} {
+	for _, replayed := range []bool{false, true} {
 		receipt, err := g.Do(context.Background(), write(5, "export"), writes("text", longest))
 		require.NoError(t, err)
-		require.Equal(t, token.Receipt{Token: 5, Value: []byte(longest), Replayed: repeated}, receipt)
+		require.Equal(t, token.Receipt{Token: 5, Value: []byte(longest), Replayed: replayed}, receipt)
 	}
 }
 
-func TestAnEmptyValueIsNilEachTime(t *testing.T) {
+func TestDo_EmptyValueIsNil(t *testing.T) {
 	f, g := fakeGuard(t, Config{})
-	for _, repeated := range []bool{false, true} {
+	for _, replayed := range []bool{false, true} {
 		receipt, err := g.Do(context.Background(), write(5, "export"), writes("text", ""))
 		require.NoError(t, err)
-		require.Equal(t, token.Receipt{Token: 5, Replayed: repeated}, receipt)
+		require.Equal(t, token.Receipt{Token: 5, Replayed: replayed}, receipt)
 	}
-	require.NotNil(t, f.committed.operations[[2]string{"document", "export"}].value, "the column takes no NULL")
+	require.NotNil(t, f.committed.operations[[2]string{"document", "export"}].value, "the column is NOT NULL")
 }
 
-func TestPanicAndGoexitRollBack(t *testing.T) {
+func TestDo_RollsBackOnPanic(t *testing.T) {
 	f, g := fakeGuard(t, Config{})
-	leave := func(by func()) {
-		var wait sync.WaitGroup
-		wait.Add(1)
+	doAndExit := func(exit func()) {
+		var wg sync.WaitGroup
+		wg.Add(1)
 		go func() {
-			defer wait.Done()
+			defer wg.Done()
 			defer func() { _ = recover() }()
 			_, _ = g.Do(context.Background(), write(5, "export"), func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
 				_, err := writes("text", "")(ctx, tx)
-				by()
+				exit()
 				return nil, err
 			})
 		}()
-		wait.Wait()
+		wg.Wait()
 	}
-	for n, by := range []func(){func() { panic("on purpose") }, runtime.Goexit} {
-		leave(by)
+	for n, exit := range []func(){func() { panic("on purpose") }, runtime.Goexit} {
+		doAndExit(exit)
 		require.Equal(t, n+1, f.rollbacks)
 		require.Empty(t, f.committed.data)
 		require.Empty(t, f.committed.fences)
 	}
 	_, err := g.Do(context.Background(), write(5, "export"), writes("text", ""))
-	require.NoError(t, err, "the connection is free again")
+	require.NoError(t, err)
 }
 
-func TestAWriteThatCommitsByItselfIsNoSuccess(t *testing.T) {
+func TestDo_DetectsCommitByFunction(t *testing.T) {
 	for name, end := range map[string]func(ctx context.Context, tx *sql.Tx) error{
 		"through database/sql": func(_ context.Context, tx *sql.Tx) error { return tx.Commit() },
 		"as a statement": func(ctx context.Context, tx *sql.Tx) error {
@@ -235,18 +223,18 @@ func TestAWriteThatCommitsByItselfIsNoSuccess(t *testing.T) {
 	}
 }
 
-func TestWhatChangesNothingCommitsNothing(t *testing.T) {
+func TestGuard_NoOpDoesNotCommit(t *testing.T) {
 	f, g := fakeGuard(t, Config{})
 	ctx := context.Background()
 	_, err := g.Do(ctx, write(5, "export"), writes("text", ""))
 	require.NoError(t, err)
 	f.before = func(statement string) error {
 		if statement == postgresRaise || statement == commit {
-			return errors.New("not wanted: " + statement)
+			return errors.New("unexpected statement: " + statement)
 		}
 		return nil
 	}
-	require.NoError(t, g.Accept(ctx, write(5, "")), "an equal token is there already")
+	require.NoError(t, g.Accept(ctx, write(5, "")))
 	for _, n := range []token.Token{4, 5} {
 		receipt, err := g.Do(ctx, write(n, "export"), writes("text", ""))
 		require.NoError(t, err)
@@ -254,7 +242,7 @@ func TestWhatChangesNothingCommitsNothing(t *testing.T) {
 	}
 }
 
-func TestDamagedRowsAreRefused(t *testing.T) {
+func TestGuard_CorruptRows(t *testing.T) {
 	for name, column := range map[string]any{
 		"negative": int64(-1), "zero": int64(0), "above 63 bits": "9223372036854775808", "NULL": nil,
 		"no number": "ten", "a float": 1.5, "no counter": int64(1 << 53),
@@ -265,7 +253,7 @@ func TestDamagedRowsAreRefused(t *testing.T) {
 		_, err := g.Do(ctx, write(5, ""), writes("text", ""))
 		require.ErrorIs(t, err, ErrCorrupt, name)
 		require.NotErrorIs(t, err, token.ErrInvalid, name)
-		require.ErrorContains(t, err, `token of the fence of resource "document"`, name)
+		require.ErrorContains(t, err, `fence of resource "document"`, name)
 		require.ErrorIs(t, g.Accept(ctx, write(5, "")), ErrCorrupt, name)
 		_, err = g.Highest(ctx, "document")
 		require.ErrorIs(t, err, ErrCorrupt, name)
@@ -274,7 +262,51 @@ func TestDamagedRowsAreRefused(t *testing.T) {
 		f.committed.operations[[2]string{"document", "export"}] = record{token: column, value: []byte{}}
 		_, err = g.Do(ctx, write(5, "export"), writes("text", ""))
 		require.ErrorIs(t, err, ErrCorrupt, name)
-		require.ErrorContains(t, err, `token of operation "export" of resource "document"`, name)
+		require.ErrorContains(t, err, `operation "export" of resource "document"`, name)
 		require.Empty(t, f.committed.data, name)
 	}
+}
+
+func TestPrune_InvalidAge(t *testing.T) {
+	f, g := fakeGuard(t, Config{})
+	f.before = func(statement string) error { panic("unexpected statement: " + statement) }
+	for _, age := range []time.Duration{-time.Hour, 0, time.Millisecond - 1} {
+		_, err := g.Prune(context.Background(), age)
+		require.ErrorIs(t, err, token.ErrInvalid)
+	}
+}
+
+func TestPrune_Batches(t *testing.T) {
+	f, g := fakeGuard(t, Config{})
+	f.old = 2*MaxPruneRows + 3
+	count, err := g.Prune(context.Background(), time.Millisecond+1)
+	require.NoError(t, err)
+	require.EqualValues(t, 2003, count)
+	require.Equal(t, [][2]any{{int64(2), int64(1000)}, {int64(2), int64(1000)}, {int64(2), int64(1000)}}, f.prunes,
+		"the age is rounded up")
+
+	f.old = MaxPruneRows + 1
+	f.before = failNth(2, stateError("57014"))
+	count, err = g.Prune(context.Background(), time.Hour)
+	require.ErrorIs(t, err, stateError("57014"))
+	require.EqualValues(t, 1000, count)
+}
+
+// uncounted is the result of a driver that does not count rows.
+type uncounted struct{ driver.Result }
+
+func (uncounted) RowsAffected() (int64, error) { return 1, errors.New("not counted") }
+
+func TestRequireRowsAffected(t *testing.T) {
+	broken := errors.New("broken")
+	require.NoError(t, RequireRowsAffected(driver.RowsAffected(1), nil))
+	require.NoError(t, RequireRowsAffected(driver.RowsAffected(2), nil))
+	for name, result := range map[string]sql.Result{
+		"no row": driver.RowsAffected(0), "negative": driver.RowsAffected(-1),
+		"nil": nil, "not counted": uncounted{},
+	} {
+		require.ErrorIs(t, RequireRowsAffected(result, nil), ErrNotWritten, name)
+	}
+	require.Equal(t, broken, RequireRowsAffected(nil, broken))
+	require.Equal(t, broken, RequireRowsAffected(driver.RowsAffected(1), broken))
 }

@@ -7,24 +7,21 @@ import (
 	"strings"
 )
 
-// SchemaVersion is the version of the tables that this package works with.
+// SchemaVersion is the schema version that this package uses.
 const SchemaVersion = 1
 
-// Schema returns the statements that make the tables, as text to read and to
-// put into migrations of one's own; empty if d is none. Each may be run again
-// and then does nothing. The names of the tables have no schema: PostgreSQL
-// puts and looks for them where the connection's search_path says.
-func Schema(d Dialect) string { return d.words().schema }
+// Schema returns idempotent SQL that creates the guard's tables, for use with
+// your own migration tool. It returns "" if d is invalid. Table names are
+// unqualified, so PostgreSQL resolves them through search_path.
+func Schema(d Dialect) string { return d.queries().schema }
 
-// Migrate makes the tables if they are not there. It may be called at each
-// start, by any number of processes at once, and waits for the one that is at
-// it until ctx ends. If the tables are there it only reads, so a program needs
-// no right to make tables then. On failure nothing is left, but for
-// token.ErrUnknown, after which it may be called again. ErrSchema says that a
-// later version of this package has made the tables.
+// Migrate creates the guard's tables if necessary. It is safe to call at every
+// startup and after any error. It waits for concurrent migrations until ctx is
+// done. If the tables are current, it needs only read access. If they are newer
+// than [SchemaVersion], it returns [ErrSchema].
 func Migrate(ctx context.Context, db *sql.DB, d Dialect) error {
-	// Read committed: what a process that waited for the lock sees is no older
-	// than the lock.
+	// At read committed, a process that waited for the migration lock sees the
+	// tables that the previous holder created.
 	level := sql.LevelReadCommitted
 	if d == SQLite {
 		level = sql.LevelDefault
@@ -34,59 +31,59 @@ func Migrate(ctx context.Context, db *sql.DB, d Dialect) error {
 		return err
 	}
 	found := 0
-	err = g.attempts.run(ctx, func() error {
+	err = g.retry(ctx, func() error {
 		found, err = g.version(ctx, db)
 		return err
 	})
 	if err != nil || found == SchemaVersion {
-		return finished(ctx, err)
+		return withContextError(ctx, err)
 	}
-	return g.begin(ctx, func(tx *sql.Tx) (commit bool, err error) {
-		if lock := g.words.lockMigrations; lock != "" {
+	return g.runTx(ctx, func(tx *sql.Tx) (commit bool, err error) {
+		if lock := g.queries.lockMigrations; lock != "" {
 			if _, err := tx.ExecContext(ctx, lock); err != nil {
-				return false, fmt.Errorf("sqlfence: wait for another migration: %w", err)
+				return false, fmt.Errorf("sqlfence: acquire migration lock: %w", err)
 			}
 		}
 		if _, err := g.version(ctx, tx); err != nil {
 			return false, err
 		}
-		for _, statement := range statements(g.words.schema) {
+		for _, statement := range statements(g.queries.schema) {
 			if _, err := tx.ExecContext(ctx, statement); err != nil {
-				return false, fmt.Errorf("sqlfence: make the tables: %w", err)
+				return false, fmt.Errorf("sqlfence: create tables: %w", err)
 			}
 		}
 		return true, nil
 	})
 }
 
-// querier is what can be asked, a database or a transaction of it.
+// querier is a *sql.DB or *sql.Tx.
 type querier interface {
 	QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row
 }
 
-// version returns the version of the tables, zero if there are none.
-func (g *Guard) version(ctx context.Context, from querier) (int, error) {
+// version returns the installed schema version, or zero if there is none.
+func (g *Guard) version(ctx context.Context, q querier) (int, error) {
 	var exists bool
-	if err := from.QueryRowContext(ctx, g.words.exists).Scan(&exists); err != nil {
-		return 0, fmt.Errorf("sqlfence: look for the tables: %w", err)
+	if err := q.QueryRowContext(ctx, g.queries.exists).Scan(&exists); err != nil {
+		return 0, fmt.Errorf("sqlfence: check for tables: %w", err)
 	}
 	if !exists {
 		return 0, nil
 	}
 	var version sql.Null[int]
-	err := from.QueryRowContext(ctx, `SELECT max(version) FROM palisade_schema`).Scan(&version)
+	err := q.QueryRowContext(ctx, `SELECT max(version) FROM palisade_schema`).Scan(&version)
 	if err != nil {
-		return 0, fmt.Errorf("sqlfence: read the version of the tables: %w", err)
+		return 0, fmt.Errorf("sqlfence: read schema version: %w", err)
 	}
 	if version.V > SchemaVersion {
-		return 0, fmt.Errorf("%w: the tables have version %d, and this package knows up to %d",
+		return 0, fmt.Errorf("%w: found version %d, want at most %d",
 			ErrSchema, version.V, SchemaVersion)
 	}
 	return version.V, nil
 }
 
-// statements splits a schema. Not every driver takes several at once; and a
-// semicolon ends a line in these files and is nowhere else.
+// statements splits a schema for drivers that accept one statement at a time. The
+// schema files use semicolons only to end statements.
 func statements(schema string) []string {
 	var list []string
 	for _, statement := range strings.Split(schema, ";\n") {

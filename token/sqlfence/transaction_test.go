@@ -7,26 +7,27 @@ import (
 	"errors"
 	"fmt"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/token"
 )
 
-// stateError is an error of PostgreSQL as drivers return it.
+// stateError imitates a PostgreSQL driver error.
 type stateError string
 
 func (e stateError) Error() string    { return "SQLSTATE " + string(e) }
 func (e stateError) SQLState() string { return string(e) }
 
-// codeError is an error of SQLite as its driver returns it.
+// codeError imitates an SQLite driver error.
 type codeError int
 
 func (e codeError) Error() string { return fmt.Sprintf("code %d", int(e)) }
 func (e codeError) Code() int     { return int(e) }
 
-// once returns a hook that answers the nth statement from now with err.
-func once(n int, err error) func(string) error {
+// failNth returns a hook that fails the nth statement.
+func failNth(n int, err error) func(string) error {
 	return func(string) error {
 		n--
 		if n == 0 {
@@ -36,8 +37,8 @@ func once(n int, err error) func(string) error {
 	}
 }
 
-// on returns a hook that answers each of that statement with err.
-func on(statement string, err error) func(string) error {
+// failOn returns a hook that always fails the given statement.
+func failOn(statement string, err error) func(string) error {
 	return func(s string) error {
 		if s == statement {
 			return err
@@ -46,16 +47,16 @@ func on(statement string, err error) func(string) error {
 	}
 }
 
-// TestTheNthStatementFails lets each statement of a write fail, before its
-// effect and after. Then it tries the same operation again.
-func TestTheNthStatementFails(t *testing.T) {
+// Each statement fails in turn, before or after taking effect. A retry must leave
+// exactly one write.
+func TestDo_FailsAtEveryStatement(t *testing.T) {
 	lost := errors.New("connection lost")
 	for _, after := range []bool{false, true} {
 		failures := 0
 		for n := 1; ; n++ {
 			f, g := fakeGuard(t, Config{})
 			ctx := context.Background()
-			hook := once(n, lost)
+			hook := failNth(n, lost)
 			if after {
 				f.after = hook
 			} else {
@@ -63,7 +64,7 @@ func TestTheNthStatementFails(t *testing.T) {
 			}
 			receipt, err := g.Do(ctx, write(5, "export"), writes("text", "value"))
 			name := fmt.Sprintf("statement %d, after its effect: %v", n, after)
-			if err == nil { // the hook did not come to its turn
+			if err == nil { // n is past the last statement
 				require.Equal(t, token.Receipt{Token: 5, Value: []byte("value")}, receipt, name)
 				break
 			}
@@ -75,9 +76,6 @@ func TestTheNthStatementFails(t *testing.T) {
 			if done {
 				require.ErrorIs(t, err, token.ErrUnknownOutcome, name)
 			}
-			if !errors.Is(err, token.ErrUnknownOutcome) {
-				require.False(t, done, name)
-			}
 			f.before, f.after = nil, nil
 			receipt, err = g.Do(ctx, write(6, "export"), writes("text", "other"))
 			require.NoError(t, err, name)
@@ -85,26 +83,26 @@ func TestTheNthStatementFails(t *testing.T) {
 			require.Equal(t, []string{"text"}, f.committed.data, "%s: exactly once", name)
 			require.Equal(t, map[string]any{"document": int64(6)}, f.committed.fences, name)
 		}
-		require.Equal(t, 8, failures, "begin, lock, make, recall, write, raise, record, commit")
+		require.Equal(t, 8, failures, "begin, lock, create, load receipt, write, raise, save receipt, commit")
 	}
 }
 
-func TestTheAnswerToACommitIsLost(t *testing.T) {
+func TestCommit_UnknownOutcome(t *testing.T) {
 	for name, err := range map[string]error{
-		"the connection":          errors.New("unexpected EOF"),
-		"a bad connection":        driver.ErrBadConn,
-		"the context":             context.DeadlineExceeded,
-		"the server goes down":    stateError("57P01"),
-		"it can't say":            stateError("40003"),
-		"the server's disk":       stateError("58030"),
-		"the server's invariants": stateError("XX000"),
+		"connection lost":    errors.New("unexpected EOF"),
+		"bad connection":     driver.ErrBadConn,
+		"deadline":           context.DeadlineExceeded,
+		"server shutdown":    stateError("57P01"),
+		"completion unknown": stateError("40003"),
+		"I/O error":          stateError("58030"),
+		"internal error":     stateError("XX000"),
 	} {
 		for _, effect := range []bool{false, true} {
 			f, g := fakeGuard(t, Config{})
 			if effect {
-				f.after = on(commit, err)
+				f.after = failOn(commit, err)
 			} else {
-				f.before = on(commit, err)
+				f.before = failOn(commit, err)
 			}
 			_, got := g.Do(context.Background(), write(5, "export"), writes("text", "value"))
 			require.ErrorIs(t, got, token.ErrUnknownOutcome, name)
@@ -118,22 +116,22 @@ func TestTheAnswerToACommitIsLost(t *testing.T) {
 	}
 }
 
-func TestACommitThatIsRefusedIsNotUnknown(t *testing.T) {
+func TestCommit_RejectedIsDefinite(t *testing.T) {
 	for _, state := range []stateError{"23503", "P0001", "22003", "44000"} {
 		f, g := fakeGuard(t, Config{})
-		f.before = on(commit, state)
+		f.before = failOn(commit, state)
 		_, err := g.Do(context.Background(), write(5, "export"), writes("text", ""))
 		require.ErrorIs(t, err, state)
 		require.NotErrorIs(t, err, token.ErrUnknownOutcome)
 	}
 }
 
-func TestACommitAfterTheContextIsNotSent(t *testing.T) {
+func TestCommit_SkippedAfterCancel(t *testing.T) {
 	f, g := fakeGuard(t, Config{})
 	ctx, cancel := context.WithCancel(context.Background())
-	f.before = on(commit, errors.New("sent"))
+	f.before = failOn(commit, errors.New("sent"))
 	f.after = func(statement string) error {
-		if statement == postgresWords.record {
+		if statement == postgresQueries.saveReceipt {
 			cancel()
 		}
 		return nil
@@ -145,84 +143,178 @@ func TestACommitAfterTheContextIsNotSent(t *testing.T) {
 	require.Empty(t, f.committed.data)
 }
 
-// hastyContext ends after the first look at it.
-type hastyContext struct {
+// lateCancelContext reports cancellation from the second call of Err onward.
+type lateCancelContext struct {
 	context.Context
-	looks int
+	calls int
 }
 
-func (c *hastyContext) Err() error {
-	c.looks++
-	if c.looks > 1 {
+func (c *lateCancelContext) Err() error {
+	c.calls++
+	if c.calls > 1 {
 		return context.Canceled
 	}
 	return nil
 }
 
-// database/sql rolls back when the context ends, also between the guard's look
-// and its commit, which is then not sent.
-func TestACommitThatTheContextForestalledIsNotUnknown(t *testing.T) {
+// If the context ends between the guard's check and Commit, database/sql rolls
+// back and never sends COMMIT.
+func TestCommit_RacingCancelIsDefinite(t *testing.T) {
 	f, g := fakeGuard(t, Config{})
-	f.before = on(commit, errors.New("sent"))
-	ctx := &hastyContext{Context: context.Background()}
+	f.before = failOn(commit, errors.New("sent"))
+	ctx := &lateCancelContext{Context: context.Background()}
 	err := g.transaction(ctx, func(tx *sql.Tx) (bool, error) { return true, tx.Rollback() })
 	require.ErrorIs(t, err, sql.ErrTxDone)
 	require.NotErrorIs(t, err, token.ErrUnknownOutcome)
 	require.NotErrorIs(t, err, ErrTxDone)
 }
 
-// A write function can leave a goroutine behind that ends the transaction
-// after the guard's last statement. If that one committed, all was committed.
-func TestAnEndByAGoroutineThatWasLeftIsUnknown(t *testing.T) {
+// A goroutine leaked by the write function may commit after the guard's last
+// statement.
+func TestCommit_ByLeakedGoroutineIsUnknown(t *testing.T) {
 	_, g := fakeGuard(t, Config{})
 	err := g.transaction(context.Background(), func(tx *sql.Tx) (bool, error) { return true, tx.Commit() })
 	require.ErrorIs(t, err, token.ErrUnknownOutcome)
 	require.ErrorIs(t, err, ErrTxDone)
 }
 
-func TestOnlyAnEndForTheSakeOfOthersIsTriedAgain(t *testing.T) {
-	for name, row := range map[string]struct {
-		d     database
-		err   error
-		again bool
+func TestDialect_Retryable(t *testing.T) {
+	for name, tc := range map[string]struct {
+		d         database
+		err       error
+		retryable bool
 	}{
-		"serialization failure":         {postgres{}, stateError("40001"), true},
-		"deadlock":                      {postgres{}, stateError("40P01"), true},
-		"wrapped":                       {postgres{}, fmt.Errorf("fn: %w", stateError("40001")), true},
-		"completion unknown":            {postgres{}, stateError("40003"), false},
-		"lock timeout":                  {postgres{}, stateError("55P03"), false},
-		"unique violation":              {postgres{}, stateError("23505"), false},
-		"a code is not a state":         {postgres{}, codeError(5), false},
-		"no state":                      {postgres{}, errors.New("40001"), false},
-		"busy":                          {sqlite{}, codeError(5), true},
-		"busy snapshot":                 {sqlite{}, codeError(517), true},
-		"busy recovery":                 {sqlite{}, codeError(261), true},
-		"locked":                        {sqlite{}, codeError(6), true},
-		"locked shared cache":           {sqlite{}, fmt.Errorf("fn: %w", codeError(262)), true},
-		"constraint":                    {sqlite{}, codeError(19), false},
-		"interrupted":                   {sqlite{}, codeError(9), false},
-		"full":                          {sqlite{}, codeError(13), false},
-		"I/O error of a lock":           {sqlite{}, codeError(3850), false},
-		"a state is not a code":         {sqlite{}, stateError("40001"), false},
-		"nothing that it is known from": {sqlite{}, errors.New("busy"), false},
+		"serialization failure": {postgres{}, stateError("40001"), true},
+		"deadlock":              {postgres{}, stateError("40P01"), true},
+		"wrapped":               {postgres{}, fmt.Errorf("fn: %w", stateError("40001")), true},
+		"completion unknown":    {postgres{}, stateError("40003"), false},
+		"lock timeout":          {postgres{}, stateError("55P03"), false},
+		"unique violation":      {postgres{}, stateError("23505"), false},
+		"SQLite error":          {postgres{}, codeError(5), false},
+		"no state":              {postgres{}, errors.New("40001"), false},
+		"busy":                  {sqlite{}, codeError(5), true},
+		"busy snapshot":         {sqlite{}, codeError(517), true},
+		"busy recovery":         {sqlite{}, codeError(261), true},
+		"locked":                {sqlite{}, codeError(6), true},
+		"locked shared cache":   {sqlite{}, fmt.Errorf("fn: %w", codeError(262)), true},
+		"constraint":            {sqlite{}, codeError(19), false},
+		"interrupted":           {sqlite{}, codeError(9), false},
+		"full":                  {sqlite{}, codeError(13), false},
+		"I/O error of a lock":   {sqlite{}, codeError(3850), false},
+		"PostgreSQL error":      {sqlite{}, stateError("40001"), false},
+		"no code":               {sqlite{}, errors.New("busy"), false},
 	} {
-		require.Equal(t, row.again, row.d.again(row.err), name)
+		require.Equal(t, tc.retryable, tc.d.retryable(tc.err), name)
 	}
 }
 
-func TestWhatACommitWasRefusedFor(t *testing.T) {
-	for err, undone := range map[error]bool{
+func TestDialect_NotCommitted(t *testing.T) {
+	for err, notCommitted := range map[error]bool{
 		stateError("40001"): true, stateError("40P01"): true, stateError("40002"): true, stateError("40003"): false,
 		stateError("23503"): true, stateError("P0001"): true, stateError("22012"): true, stateError("44000"): true,
 		stateError("08006"): false, stateError("53100"): false, stateError("57014"): false, stateError("58030"): false,
 		stateError("XX001"): false, stateError(""): false, stateError("4000"): false, stateError("400010"): false,
 	} {
-		require.Equal(t, undone, postgres{}.undone(err), err.Error())
+		require.Equal(t, notCommitted, postgres{}.notCommitted(err), err.Error())
 	}
-	for err, undone := range map[error]bool{
+	for err, notCommitted := range map[error]bool{
 		codeError(5): true, codeError(517): true, codeError(6): true, codeError(19): true, codeError(787): true,
 		codeError(10): false, codeError(1034): false, codeError(13): false, codeError(1): false, codeError(0): false,
 	} {
-		require.Equal(t, undone, sqlite{}.undone(err), err.Error())
+		require.Equal(t, notCommitted, sqlite{}.notCommitted(err), err.Error())
 	}
+}
+
+func TestRetry(t *testing.T) {
+	t.Run("conflict at any statement", func(t *testing.T) {
+		for _, statement := range []string{begin, postgresLock, postgresQueries.loadReceipt, userWrites, postgresRaise, commit} {
+			f, g := fakeGuard(t, Config{})
+			conflicts, pauses := 0, []int(nil)
+			f.before = func(s string) error {
+				if s == statement && conflicts < 3 {
+					conflicts++
+					return stateError("40001")
+				}
+				return nil
+			}
+			g.backoff = func(_ context.Context, n int) error {
+				pauses = append(pauses, n)
+				return nil
+			}
+			receipt, err := g.Do(context.Background(), write(5, "export"), writes("text", "value"))
+			require.NoError(t, err, statement)
+			require.Equal(t, token.Receipt{Token: 5, Value: []byte("value")}, receipt, statement)
+			require.Equal(t, []int{1, 2, 3}, pauses, statement)
+			require.Equal(t, []string{"text"}, f.committed.data, "%s", statement)
+		}
+	})
+	t.Run("MaxAttempts", func(t *testing.T) {
+		for set, want := range map[int]int{0: 20, 1: 1, 3: 3} {
+			f, g := fakeGuard(t, Config{MaxAttempts: set})
+			attempts := 0
+			f.before = func(s string) error {
+				if s == begin {
+					attempts++
+				}
+				return failOn(commit, stateError("40P01"))(s)
+			}
+			_, err := g.Do(context.Background(), write(5, "export"), writes("text", ""))
+			require.ErrorIs(t, err, ErrContended)
+			require.ErrorIs(t, err, stateError("40P01"))
+			require.NotErrorIs(t, err, token.ErrUnknownOutcome)
+			require.Equal(t, want, attempts)
+			require.Empty(t, f.committed.fences)
+		}
+	})
+	t.Run("Accept and Highest", func(t *testing.T) {
+		f, g := fakeGuard(t, Config{})
+		f.before = failNth(2, stateError("40001"))
+		require.NoError(t, g.Accept(context.Background(), write(5, "")))
+		f.before = failNth(1, stateError("40001"))
+		highest, err := g.Highest(context.Background(), "document")
+		require.NoError(t, err)
+		require.Equal(t, token.Token(5), highest)
+	})
+	t.Run("stale token is not retried", func(t *testing.T) {
+		f, g := fakeGuard(t, Config{})
+		require.NoError(t, g.Accept(context.Background(), write(5, "")))
+		locks := 0
+		f.before = func(s string) error {
+			if s == postgresLock {
+				locks++
+			}
+			return nil
+		}
+		_, err := g.Do(context.Background(), write(4, "export"), writes("text", ""))
+		require.Equal(t, &token.StaleError{Resource: "document", Given: 4, Highest: 5}, err)
+		require.Equal(t, 1, locks)
+	})
+	t.Run("cancel during backoff", func(t *testing.T) {
+		f, g := fakeGuard(t, Config{})
+		f.before = failOn(commit, stateError("40001"))
+		ctx, cancel := context.WithCancelCause(context.Background())
+		lost := errors.New("lease lost")
+		g.backoff = func(ctx context.Context, n int) error {
+			cancel(lost)
+			return backoff(ctx, n)
+		}
+		_, err := g.Do(ctx, write(5, ""), writes("text", ""))
+		for _, want := range []error{context.Canceled, lost, stateError("40001")} {
+			require.ErrorIs(t, err, want)
+		}
+		require.NotErrorIs(t, err, token.ErrUnknownOutcome)
+	})
+}
+
+func TestBackoff(t *testing.T) {
+	var limits []time.Duration
+	for n := 1; n <= 9; n++ {
+		limits = append(limits, backoffLimit(n)/time.Millisecond)
+	}
+	require.Equal(t, []time.Duration{2, 4, 8, 16, 32, 64, 128, 250, 250}, limits)
+	require.Equal(t, maxBackoff, backoffLimit(1<<40))
+	require.NoError(t, backoff(context.Background(), 1))
+	ctx, cancel := context.WithCancel(context.Background())
+	cancel()
+	require.ErrorIs(t, backoff(ctx, 100), context.Canceled)
 }

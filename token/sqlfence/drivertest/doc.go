@@ -1,11 +1,11 @@
-// Package drivertest is the tests of sqlfence on real databases, in a module of
-// its own, so that no user of palisade gets their drivers. SQLite runs in the
-// tests' process. PostgreSQL is the one whose connection string is in the
-// variable PALISADE_POSTGRES; without it its tests are skipped, and fail if CI
-// is set:
+// Package drivertest tests sqlfence against real databases. It is a separate
+// module so that users of Palisade do not depend on the drivers.
 //
-//	bash .ci/run databases     starts a server, runs the tests, and stops it
-//	PALISADE_POSTGRES='host=/var/run/postgresql user=postgres' go test ./...
+// By default the tests use SQLite, in process. The integration tier adds the
+// PostgreSQL server whose superuser connection string is in PALISADE_POSTGRES:
 //
-// The tests make schemas of their own in that database and drop them again.
+//	PALISADE_TEST=integration PALISADE_POSTGRES='host=/var/run/postgresql user=postgres' go test
+//
+// Each test creates and drops its own schema. If the variable is unset, the
+// PostgreSQL tests are skipped, or fail if CI is set.
 package drivertest

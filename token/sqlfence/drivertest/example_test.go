@@ -15,7 +15,7 @@ import (
 	"github.com/palisade-go/palisade/token/sqlfence"
 )
 
-// openExample makes a database with a table of a program.
+// openExample creates a database with one application table.
 func openExample(ctx context.Context) (db *sql.DB, closeAll func()) {
 	dir, err := os.MkdirTemp("", "sqlfence")
 	if err != nil {
@@ -36,9 +36,9 @@ func openExample(ctx context.Context) (db *sql.DB, closeAll func()) {
 	}
 }
 
-// A guarded write of two owners, of which the first comes late.
+// The guard deduplicates a repeated fee and rejects a stale holder.
 func Example_guard() {
-	ctx := context.Background() // in a program: lease.Context()
+	ctx := context.Background() // use lease.Context() in a real program
 	db, closeAll := openExample(ctx)
 	defer closeAll()
 	if err := sqlfence.Migrate(ctx, db, sqlfence.SQLite); err != nil {
@@ -49,28 +49,27 @@ func Example_guard() {
 		log.Fatal(err)
 	}
 
-	fee := func(fence token.Token, operation token.IdempotencyKey) {
-		w := token.Write{Resource: "account/ada", Token: fence, IdempotencyKey: operation}
+	fee := func(fence token.Token, key token.IdempotencyKey) {
+		w := token.Write{Resource: "account/ada", Token: fence, IdempotencyKey: key}
 		receipt, err := guard.Do(ctx, w, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
 			var cents int64
 			err := tx.QueryRowContext(ctx, `UPDATE account SET cents = cents - 100 WHERE id = 'ada' RETURNING cents`).Scan(&cents)
 			return fmt.Append(nil, cents), err
 		})
-		fmt.Printf("token %v, %s: left %s, repeated %v, stale %v\n",
-			fence, operation, receipt.Value, receipt.Replayed, errors.Is(err, token.ErrStale))
+		fmt.Printf("token %v, %s: balance %s, replayed %v, stale %v\n",
+			fence, key, receipt.Value, receipt.Replayed, errors.Is(err, token.ErrStale))
 	}
-	fee(33, "fee of May")
-	fee(34, "fee of May") // the next owner can't know that it was done
-	fee(34, "fee of June")
-	fee(33, "fee of July") // the first owner wakes up
+	fee(33, "fee for May")
+	fee(34, "fee for May") // the next holder repeats the operation
+	fee(34, "fee for June")
+	fee(33, "fee for July") // the first holder resumes
 	// Output:
-	// token 33, fee of May: left 900, repeated false, stale false
-	// token 34, fee of May: left 900, repeated true, stale false
-	// token 34, fee of June: left 800, repeated false, stale false
-	// token 33, fee of July: left , repeated false, stale true
+	// token 33, fee for May: balance 900, replayed false, stale false
+	// token 34, fee for May: balance 900, replayed true, stale false
+	// token 34, fee for June: balance 800, replayed false, stale false
+	// token 33, fee for July: balance , replayed false, stale true
 }
 
-// openGuard makes a guard of such a database, as Example_guard does.
 func openGuard(ctx context.Context) (guard *sqlfence.Guard, closeAll func()) {
 	db, closeAll := openExample(ctx)
 	err := sqlfence.Migrate(ctx, db, sqlfence.SQLite)
@@ -83,24 +82,24 @@ func openGuard(ctx context.Context) (guard *sqlfence.Guard, closeAll func()) {
 	return guard, closeAll
 }
 
-// A job that is to run once a night, on whichever node is first. The others get
-// the lock after it, and find it done before they begin what takes long.
-func Example_onceANight() {
-	ctx := context.Background() // in a program: lease.Context()
+// Every node runs the nightly job under the lock, but only the first does the
+// work.
+func Example_scheduledJob() {
+	ctx := context.Background() // use lease.Context() in a real program
 	guard, closeAll := openGuard(ctx)
 	defer closeAll()
 
 	interest := func(fence token.Token, night string) error {
 		w := token.Write{Resource: "accounts", Token: fence}
 		if err := guard.Accept(ctx, w); err != nil {
-			return err // a later owner is here
+			return err
 		}
-		// From now on no earlier owner can write, so this is the last word.
-		w.IdempotencyKey = token.IdempotencyKey("interest of " + night)
+		// Earlier holders are now fenced off, so they cannot add a receipt later.
+		w.IdempotencyKey = token.IdempotencyKey("interest-" + night)
 		if _, done, err := guard.Receipt(ctx, w.Resource, w.IdempotencyKey); done || err != nil {
 			return err
 		}
-		fmt.Printf("token %v works for %s\n", fence, night) // takes long, and holds no row
+		fmt.Printf("token %v runs the job for %s\n", fence, night) // no rows are locked here
 		_, err := guard.Do(ctx, w, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
 			_, err := tx.ExecContext(ctx, `UPDATE account SET cents = cents + 1`)
 			return nil, err
@@ -111,15 +110,15 @@ func Example_onceANight() {
 	fmt.Println(interest(34, "2026-12-21")) // the next node
 	fmt.Println(interest(35, "2026-12-22"))
 	// Output:
-	// token 33 works for 2026-12-21
+	// token 33 runs the job for 2026-12-21
 	// <nil>
 	// <nil>
-	// token 35 works for 2026-12-22
+	// token 35 runs the job for 2026-12-22
 	// <nil>
 }
 
-// The plain pattern: a condition in the statement, and no table of a guard.
-func Example_plain() {
+// A fence column protects a single row without the guard's tables.
+func Example_fenceColumn() {
 	ctx := context.Background()
 	db, closeAll := openExample(ctx)
 	defer closeAll()
@@ -133,6 +132,6 @@ func Example_plain() {
 	fmt.Println(set("eve", 0, 34))
 	// Output:
 	// <nil>
-	// sqlfence: not written: a later owner has written, or there is no such row
-	// sqlfence: not written: a later owner has written, or there is no such row
+	// sqlfence: not written: stale token or missing row
+	// sqlfence: not written: stale token or missing row
 }

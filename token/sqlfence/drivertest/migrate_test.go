@@ -12,103 +12,103 @@ import (
 	"github.com/palisade-go/palisade/token/sqlfence"
 )
 
-func TestManyMigrateAtOnce(t *testing.T) {
-	onEach(t, func(t *testing.T, p place) {
+func TestMigrate_Concurrent(t *testing.T) {
+	onEach(t, func(t *testing.T, tgt target) {
 		const processes = 8
-		connect := p.open(t)
+		connect := tgt.open(t)
 		start, done := make(chan struct{}), make(chan error, processes)
 		for range processes {
 			db := connect(t)
 			go func() {
 				<-start
-				done <- sqlfence.Migrate(context.Background(), db, p.dialect)
+				done <- sqlfence.Migrate(context.Background(), db, tgt.dialect)
 			}()
 		}
 		close(start)
 		for range processes {
 			require.NoError(t, <-done)
 		}
-		r := resource{place: p, db: connect(t)}
-		require.EqualValues(t, 1, r.number(t, `SELECT count(*) FROM palisade_schema`))
-		require.EqualValues(t, sqlfence.SchemaVersion, r.number(t, `SELECT version FROM palisade_schema`))
+		f := fixture{target: tgt, db: connect(t)}
+		require.EqualValues(t, 1, f.queryInt(t, `SELECT count(*) FROM palisade_schema`))
+		require.EqualValues(t, sqlfence.SchemaVersion, f.queryInt(t, `SELECT version FROM palisade_schema`))
 	})
 }
 
-func TestMigrateKeepsWhatIsThere(t *testing.T) {
-	onEach(t, func(t *testing.T, p place) {
-		r := newResource(t, p, sqlfence.Config{})
+func TestMigrate_KeepsData(t *testing.T) {
+	onEach(t, func(t *testing.T, tgt target) {
+		f := newFixture(t, tgt, sqlfence.Config{})
 		w := token.Write{Resource: "document", Token: 5, IdempotencyKey: "export"}
-		_, err := r.guard.Do(context.Background(), w, r.increment(5))
+		_, err := f.guard.Do(context.Background(), w, f.increment(5))
 		require.NoError(t, err)
-		require.NoError(t, sqlfence.Migrate(context.Background(), r.db, p.dialect))
-		require.Equal(t, left{fence: 5, operations: 1, writes: 1}, r.left(t))
+		require.NoError(t, sqlfence.Migrate(context.Background(), f.db, tgt.dialect))
+		require.Equal(t, dbState{fence: 5, receipts: 1, writes: 1}, f.dbState(t))
 	})
 }
 
-func TestTheSchemaCanBeRunByHand(t *testing.T) {
-	onEach(t, func(t *testing.T, p place) {
-		r := resource{place: p, db: p.open(t)(t)}
+func TestSchema_Idempotent(t *testing.T) {
+	onEach(t, func(t *testing.T, tgt target) {
+		f := fixture{target: tgt, db: tgt.open(t)(t)}
 		for range 2 {
-			r.exec(t, sqlfence.Schema(p.dialect))
+			f.exec(t, sqlfence.Schema(tgt.dialect))
 		}
-		require.NoError(t, sqlfence.Migrate(context.Background(), r.db, p.dialect))
-		require.NoError(t, newGuard(t, p, r.db, sqlfence.Config{}).Accept(context.Background(),
+		require.NoError(t, sqlfence.Migrate(context.Background(), f.db, tgt.dialect))
+		require.NoError(t, newGuard(t, tgt, f.db, sqlfence.Config{}).Accept(context.Background(),
 			token.Write{Resource: "document", Token: 5}))
 	})
 }
 
-func TestALaterSchemaIsRefused(t *testing.T) {
-	onEach(t, func(t *testing.T, p place) {
-		r := newResource(t, p, sqlfence.Config{})
-		r.exec(t, `INSERT INTO palisade_schema (version) VALUES ($1)`, sqlfence.SchemaVersion+1)
-		err := sqlfence.Migrate(context.Background(), r.db, p.dialect)
+func TestMigrate_RejectsNewerSchema(t *testing.T) {
+	onEach(t, func(t *testing.T, tgt target) {
+		f := newFixture(t, tgt, sqlfence.Config{})
+		f.exec(t, `INSERT INTO palisade_schema (version) VALUES ($1)`, sqlfence.SchemaVersion+1)
+		err := sqlfence.Migrate(context.Background(), f.db, tgt.dialect)
 		require.ErrorIs(t, err, sqlfence.ErrSchema)
-		require.ErrorContains(t, err, "have version 2, and this package knows up to 1")
+		require.ErrorContains(t, err, "found version 2, want at most 1")
 	})
 }
 
-func TestAMigrationThatWasNotFinishedIs(t *testing.T) {
-	onEach(t, func(t *testing.T, p place) {
-		r := newResource(t, p, sqlfence.Config{})
-		r.exec(t, `DELETE FROM palisade_schema`)
-		r.exec(t, `DROP TABLE palisade_operation`)
-		require.NoError(t, sqlfence.Migrate(context.Background(), r.db, p.dialect))
-		require.Equal(t, left{}, r.left(t))
-		require.EqualValues(t, 1, r.number(t, `SELECT version FROM palisade_schema`))
+func TestMigrate_CompletesPartialSchema(t *testing.T) {
+	onEach(t, func(t *testing.T, tgt target) {
+		f := newFixture(t, tgt, sqlfence.Config{})
+		f.exec(t, `DELETE FROM palisade_schema`)
+		f.exec(t, `DROP TABLE palisade_operation`)
+		require.NoError(t, sqlfence.Migrate(context.Background(), f.db, tgt.dialect))
+		require.Equal(t, dbState{}, f.dbState(t))
+		require.EqualValues(t, 1, f.queryInt(t, `SELECT version FROM palisade_schema`))
 	})
 }
 
-// A program's role often may not make tables.
-func TestMigrateNeedsNoRightsWhereNothingIsToBeDone(t *testing.T) {
+// These grants are the ones listed in docs/fencing/sql.md.
+func TestGuard_MinimalPrivileges(t *testing.T) {
 	c := inOwnSchema(t, postgresConfig(t))
 	owner := connectTo(c)(t)
 	require.NoError(t, sqlfence.Migrate(context.Background(), owner, sqlfence.PostgreSQL))
-	r := resource{place: postgresAt(sql.LevelDefault), db: owner}
+	f := fixture{target: postgresAt(sql.LevelDefault), db: owner}
 	schema := c.RuntimeParams["search_path"]
 	role := "role_of_" + schema
-	r.exec(t, `CREATE ROLE `+role)
+	f.exec(t, `CREATE ROLE `+role)
 	t.Cleanup(func() {
 		db := stdlib.OpenDB(*c)
 		defer db.Close()
 		_, err := db.ExecContext(context.Background(), `DROP OWNED BY `+role+`; DROP ROLE `+role)
 		require.NoError(t, err)
 	})
-	r.exec(t, `GRANT USAGE ON SCHEMA `+schema+` TO `+role)
-	r.exec(t, `GRANT SELECT ON palisade_schema TO `+role)
-	r.exec(t, `GRANT SELECT, INSERT, UPDATE ON palisade_fence TO `+role)
-	r.exec(t, `GRANT SELECT, INSERT, DELETE ON palisade_operation TO `+role)
+	f.exec(t, `GRANT USAGE ON SCHEMA `+schema+` TO `+role)
+	f.exec(t, `GRANT SELECT ON palisade_schema TO `+role)
+	f.exec(t, `GRANT SELECT, INSERT, UPDATE ON palisade_fence TO `+role)
+	f.exec(t, `GRANT SELECT, INSERT, DELETE ON palisade_operation TO `+role)
 
 	limited := c.Copy()
 	limited.RuntimeParams["role"] = role
 	db := connectTo(limited)(t)
 	ctx := context.Background()
 	require.NoError(t, sqlfence.Migrate(ctx, db, sqlfence.PostgreSQL))
-	g := newGuard(t, r.place, db, sqlfence.Config{})
+	g := newGuard(t, f.target, db, sqlfence.Config{})
 	_, err := g.Do(ctx, token.Write{Resource: "document", Token: 5, IdempotencyKey: "export"},
 		func(context.Context, *sql.Tx) ([]byte, error) { return nil, nil })
-	require.NoError(t, err, "these are all the rights that a guard needs")
+	require.NoError(t, err)
 	require.NoError(t, g.Accept(ctx, token.Write{Resource: "document", Token: 6}))
-	_, err = g.Prune(ctx, forgetAge)
+	_, err = g.Prune(ctx, pruneAge)
 	require.NoError(t, err)
 	_, err = db.ExecContext(ctx, `CREATE TABLE other (id bigint)`)
 	require.ErrorContains(t, err, "42501", "the role is limited")

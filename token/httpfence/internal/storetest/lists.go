@@ -20,22 +20,22 @@ import (
 	"github.com/palisade-go/palisade/token/httpfence"
 )
 
-// Lists is a service that checks nothing: it adds entries to lists. What is
-// repeated and what is once is not its business, so the entry comes in a header,
-// which is no part of a request's fingerprint. The zero value is ready for use.
+// Lists is an unguarded HTTP service that appends entries to lists. The entry is
+// sent in a header, so that retries with different entries have the same
+// fingerprint. The zero value is ready to use.
 type Lists struct {
 	mu    sync.Mutex
 	lists map[string][]string
 }
 
 const (
-	entryHeader = "Test-Entry"
-	onceHeader  = "Test-Once"
+	entryHeader  = "Test-Entry"
+	strictHeader = "Test-Strict"
 )
 
 func resourceOf(r *http.Request) (string, error) { return r.URL.Query().Get("list"), nil }
 
-// ServeHTTP adds the entry of a write, and fails after that if it is to.
+// ServeHTTP appends the entry, then fails if the entry starts with "fail".
 func (l *Lists) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	resource, _ := resourceOf(r)
 	l.mu.Lock()
@@ -53,14 +53,13 @@ func (l *Lists) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	l.lists[resource] = append(l.lists[resource], entry)
 	if strings.HasPrefix(entry, "fail") {
-		http.Error(w, "it was told to fail", http.StatusInternalServerError)
+		http.Error(w, "injected failure", http.StatusInternalServerError)
 		return
 	}
 	fmt.Fprint(w, len(l.lists[resource]))
 }
 
-// GuardedLists are lists behind a guard, as their client has them: a
-// fencetest.Guard each call of which goes over TCP.
+// GuardedLists implements fencetest.Guard as an HTTP client of a guarded Lists.
 type GuardedLists struct {
 	lists  *Lists
 	guard  *httpfence.Guard
@@ -68,37 +67,35 @@ type GuardedLists struct {
 	client http.RoundTripper
 }
 
-// Serve starts the service behind a guard with that store, until Stop or the end
-// of the test.
+// Serve serves service behind a guard until Stop is called or the test ends.
 func Serve(t *testing.T, store httpfence.Store, service *Lists) *GuardedLists {
 	t.Helper()
 	guard, err := httpfence.New(store, httpfence.Config{Resource: resourceOf, MaxWaiters: 1000, MaxRequests: 1000})
 	require.NoError(t, err)
-	many, once := guard.Wrap(service), guard.WrapStrict(service)
+	normal, strict := guard.Wrap(service), guard.WrapStrict(service)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.Header.Get(onceHeader) != "" {
-			once.ServeHTTP(w, r)
+		if r.Header.Get(strictHeader) != "" {
+			strict.ServeHTTP(w, r)
 			return
 		}
-		many.ServeHTTP(w, r)
+		normal.ServeHTTP(w, r)
 	}))
 	t.Cleanup(server.Close)
 	return &GuardedLists{lists: service, guard: guard, server: server, client: server.Client().Transport}
 }
 
-// Stop ends the server and returns the service.
+// Stop closes the server and returns the service.
 func (g *GuardedLists) Stop() *Lists {
 	g.server.Close()
 	return g.lists
 }
 
-// leaseOf is a lease that lasts.
-type leaseOf token.Token
+// staticLease is a lease that never ends.
+type staticLease token.Token
 
-// Token implements httpfence.Lease.
-func (l leaseOf) Token() token.Token     { return token.Token(l) }
-func (leaseOf) Err() error               { return nil }
-func (leaseOf) Context() context.Context { return context.Background() }
+func (l staticLease) Token() token.Token     { return token.Token(l) }
+func (staticLease) Err() error               { return nil }
+func (staticLease) Context() context.Context { return context.Background() }
 
 func (g *GuardedLists) request(ctx context.Context, method string, w token.Write) (*http.Request, error) {
 	return http.NewRequestWithContext(ctx, method, g.server.URL+"/?list="+url.QueryEscape(w.Resource), nil)
@@ -111,7 +108,7 @@ func (g *GuardedLists) Append(ctx context.Context, w token.Write, entry string) 
 
 // AppendStrict implements fencetest.Guard.
 func (g *GuardedLists) AppendStrict(ctx context.Context, w token.Write, entry string) (token.Receipt, error) {
-	return g.append(ctx, w, entry, http.Header{onceHeader: {"1"}})
+	return g.append(ctx, w, entry, http.Header{strictHeader: {"1"}})
 }
 
 func (g *GuardedLists) append(ctx context.Context, w token.Write, entry string, header http.Header) (token.Receipt, error) {
@@ -130,7 +127,7 @@ func (g *GuardedLists) append(ctx context.Context, w token.Write, entry string, 
 }
 
 func (g *GuardedLists) send(req *http.Request, w token.Write) (token.Receipt, error) {
-	client := http.Client{Transport: &httpfence.Transport{Base: g.client, Lease: leaseOf(w.Token)}}
+	client := http.Client{Transport: &httpfence.Transport{Base: g.client, Lease: staticLease(w.Token)}}
 	resp, err := client.Do(req)
 	if err != nil {
 		return token.Receipt{}, err
@@ -152,7 +149,7 @@ func (g *GuardedLists) send(req *http.Request, w token.Write) (token.Receipt, er
 	return receipt, nil
 }
 
-// Accept is a read with the token: it reaches no further than the list.
+// Accept implements fencetest.Guard with a GET request.
 func (g *GuardedLists) Accept(ctx context.Context, w token.Write) error {
 	req, err := g.request(ctx, http.MethodGet, w)
 	if err != nil {

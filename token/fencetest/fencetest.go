@@ -1,0 +1,156 @@
+// Package fencetest is a conformance suite for fencing guards. Adapt a guard to
+// the [Guard] interface and call [Run]:
+//
+//	func TestGuard(t *testing.T) {
+//		fencetest.Run(t, fencetest.Options{}, func(t *testing.T) fencetest.Guard {
+//			return openAdapter(t)
+//		})
+//	}
+//
+// The suite compares the guard with a sequential model of the rules in package
+// token. It covers token comparison, input validation, idempotency keys, failed
+// writes and restarts, using scripted and random calls. Concurrent histories are
+// checked for linearizability with Porcupine.
+//
+// A failure prints the recent calls and the seed. The seed reproduces the calls,
+// but not the scheduling of concurrent ones.
+//
+// The suite does not inject crashes or disk and network faults, and it can miss a
+// very short gap between check and write. Run it with the race detector, and test
+// faults with hooks specific to the guard.
+package fencetest
+
+import (
+	"cmp"
+	"context"
+	"testing"
+	"time"
+
+	"github.com/palisade-go/palisade/token"
+)
+
+// Guard adapts the guard under test. It protects one list of strings per
+// resource, initially empty. All methods must be safe for concurrent use.
+//
+// Retries of an operation use different entries, so that the list shows which
+// attempt was applied. A guard that compares the content of retries must exclude
+// the entry from that comparison.
+type Guard interface {
+	// Append appends entry in a guarded write. The receipt's Value is the new length
+	// of the list in decimal. If entry starts with "fail", the write function must
+	// append it and then return an error.
+	Append(ctx context.Context, w token.Write, entry string) (token.Receipt, error)
+	// AppendStrict is like Append but also rejects a token equal to the fence.
+	AppendStrict(ctx context.Context, w token.Write, entry string) (token.Receipt, error)
+	// Accept raises the fence without writing.
+	Accept(ctx context.Context, w token.Write) error
+	// Highest returns the fence, or zero if there is none. It may return
+	// token.ErrInvalid for an invalid resource name.
+	Highest(ctx context.Context, resource string) (token.Token, error)
+	// Entries reads the list, bypassing the guard. The name is always valid.
+	Entries(ctx context.Context, resource string) ([]string, error)
+}
+
+// Values for [Options.Steps].
+const (
+	// DefaultSteps suits guards that take at most a millisecond per write.
+	DefaultSteps = 2000
+	// MinSteps is the minimum. A shorter random test could miss a kind of outcome by
+	// chance, which fails the test.
+	MinSteps = 500
+	// StepsForAll covers every interleaving and choice of idempotency keys for three
+	// writers with two writes each.
+	StepsForAll = 197_100
+)
+
+// MaxIdempotencyKeys is the most idempotency keys the suite uses per resource.
+// The guard under test must retain at least that many.
+const MaxIdempotencyKeys = 64
+
+// Options describes the guard's capabilities and the size of the run.
+type Options struct {
+	// NoIdempotencyKeys skips the deduplication tests.
+	NoIdempotencyKeys bool
+	// KeepsFenceOfFailedWrite indicates that the guard cannot roll back: a failed
+	// write raises the fence and may leave its entry in the list.
+	KeepsFenceOfFailedWrite bool
+	// Reopen simulates a restart by closing g and opening the same data. It is never
+	// called concurrently with a method of g. If nil, the restart tests are skipped.
+	Reopen func(t *testing.T, g Guard) Guard
+
+	// Steps is the number of calls per random test; the concurrent test makes about
+	// half as many. It must be at least MinSteps. Zero means DefaultSteps.
+	Steps int
+	// Seed seeds the random tests. Zero picks a new seed for each run.
+	Seed uint64
+}
+
+type testCase struct {
+	name       string
+	run        func(*fixture)
+	applicable bool
+}
+
+func testCases(opts Options) []testCase {
+	keys, rollback, durable := !opts.NoIdempotencyKeys, !opts.KeepsFenceOfFailedWrite, opts.Reopen != nil
+	return []testCase{
+		{"InitialState", testInitialState, true},
+		{"LowerToken", testLowerToken, true},
+		{"EqualToken", testEqualToken, true},
+		{"Strict", testStrict, true},
+		{"Epochs", testEpochs, true},
+		{"IndependentResources", testIndependentResources, true},
+		{"Accept", testAccept, true},
+		{"AcceptProtectsReads", testAcceptProtectsReads, true},
+		{"RejectedWrite", testRejectedWrite, true},
+		{"InvalidInput", testInvalidInput, true},
+		{"AcceptRejectsKey", testAcceptRejectsKey, keys},
+		{"LongNames", testLongNames, true},
+		{"CanceledContext", testCanceledContext, true},
+		{"ResourceNames", testResourceNames, true},
+		{"KeyNames", testKeyNames, keys},
+		{"NameSeparators", testNameSeparators, keys},
+		{"TokenAndKey", testTokenAndKey, keys},
+		{"Replay", testReplay, keys},
+		{"KeyRetention", testKeyRetention, keys},
+		{"ReplayRaisesFence", testReplayRaisesFence, keys},
+		{"KeysArePerResource", testKeysArePerResource, keys},
+		{"EmptyKey", testEmptyKey, true},
+		{"ReceiptIsCopied", testReceiptIsCopied, keys},
+		{"Rollback", testRollback, rollback},
+		{"RollbackDiscardsKey", testRollbackDiscardsKey, rollback && keys},
+		{"FailedWriteKeepsFence", testFailedWriteKeepsFence, !rollback},
+		{"FailedWriteIsNotReplayed", testFailedWriteIsNotReplayed, !rollback && keys},
+		{"ReopenKeepsFences", testReopenKeepsFences, durable},
+		{"ReopenKeepsKeys", testReopenKeepsKeys, durable && keys},
+		{"RandomCalls", testRandomCalls, true},
+		{"Interleavings", testInterleavings, true},
+		{"ConcurrentTokens", testConcurrentTokens, true},
+		{"ConcurrentAccepts", testConcurrentAccepts, true},
+		{"ConcurrentSameToken", testConcurrentSameToken, true},
+		{"ConcurrentStrict", testConcurrentStrict, true},
+		{"ConcurrentSameKey", testConcurrentSameKey, keys},
+		{"ConcurrentCalls", testConcurrentCalls, true},
+	}
+}
+
+// Run runs the suite as subtests of t. Each subtest calls open, which must return
+// an empty guard and register any cleanup with t.Cleanup.
+func Run(t *testing.T, opts Options, open func(t *testing.T) Guard) {
+	t.Helper()
+	opts.Steps = cmp.Or(opts.Steps, DefaultSteps)
+	opts.Seed = cmp.Or(opts.Seed, uint64(time.Now().UnixNano()))
+	if opts.Steps < MinSteps {
+		t.Fatalf("fencetest: Options.Steps is %d, want at least %d", opts.Steps, MinSteps)
+	}
+	for _, tc := range testCases(opts) {
+		t.Run(tc.name, func(t *testing.T) {
+			if !tc.applicable {
+				t.Skip("not applicable with these Options")
+			}
+			f := newFixture(t, opts, open(t))
+			tc.run(f)
+			f.checkAll()
+		})
+	}
+}

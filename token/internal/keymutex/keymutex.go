@@ -1,0 +1,90 @@
+// Package keymutex provides a context-aware mutex per string key.
+package keymutex
+
+import (
+	"context"
+	"errors"
+	"sync"
+)
+
+// ErrTooManyWaiters is returned by Lock when a key already has MaxWaiters waiters.
+var ErrTooManyWaiters = errors.New("too many waiters")
+
+// Map holds one mutex per key. Idle keys use no memory. The zero value is ready
+// to use.
+type Map struct {
+	// MaxWaiters limits the callers waiting for one key, excluding the holder.
+	// Zero means no limit. It must not change after first use.
+	MaxWaiters int
+
+	mu      sync.Mutex
+	entries map[string]*entry
+}
+
+type entry struct {
+	sem  chan struct{} // holds one element while the key is locked
+	refs int           // holder plus waiters; guarded by Map.mu
+}
+
+// Lock blocks until it has locked key and returns an unlock function, which must
+// be called exactly once. If ctx is done, Lock returns ctx.Err(), even if the key
+// is free.
+func (m *Map) Lock(ctx context.Context, key string) (unlock func(), err error) {
+	e, err := m.ref(key)
+	if err != nil {
+		return nil, err
+	}
+	select {
+	case e.sem <- struct{}{}:
+	case <-ctx.Done():
+		m.unref(key, e)
+		return nil, ctx.Err()
+	}
+	unlock = func() {
+		<-e.sem
+		m.unref(key, e)
+	}
+	// The select picks at random if both cases are ready.
+	if err := ctx.Err(); err != nil {
+		unlock()
+		return nil, err
+	}
+	return unlock, nil
+}
+
+// Callers returns the number of callers that hold or wait for key.
+func (m *Map) Callers(key string) int {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if e := m.entries[key]; e != nil {
+		return e.refs
+	}
+	return 0
+}
+
+func (m *Map) ref(key string) (*entry, error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.entries == nil {
+		m.entries = make(map[string]*entry)
+	}
+	e := m.entries[key]
+	if e == nil {
+		e = &entry{sem: make(chan struct{}, 1)}
+		m.entries[key] = e
+	}
+	if m.MaxWaiters > 0 && e.refs > m.MaxWaiters {
+		return nil, ErrTooManyWaiters
+	}
+	e.refs++
+	return e, nil
+}
+
+func (m *Map) unref(key string, e *entry) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	e.refs--
+	if e.refs == 0 {
+		delete(m.entries, key)
+	}
+}

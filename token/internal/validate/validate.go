@@ -1,0 +1,24 @@
+// Package validate checks the arguments of guard methods that take no token.
+package validate
+
+import (
+	"fmt"
+
+	"github.com/palisade-go/palisade/token"
+)
+
+// Resource returns token.ErrInvalid if the resource name is invalid.
+func Resource(resource string) error {
+	return token.Write{Resource: resource, Token: 1}.Validate()
+}
+
+// IdempotencyKey returns token.ErrInvalid if resource or key is invalid or empty.
+func IdempotencyKey(resource string, key token.IdempotencyKey) error {
+	if err := (token.Write{Resource: resource, Token: 1, IdempotencyKey: key}).Validate(); err != nil {
+		return err
+	}
+	if key == "" {
+		return fmt.Errorf("%w: empty idempotency key for resource %.64q", token.ErrInvalid, resource)
+	}
+	return nil
+}

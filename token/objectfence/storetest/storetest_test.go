@@ -1,0 +1,102 @@
+package storetest
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/token/objectfence"
+)
+
+// fakeStore is an in-memory store with an optional bug.
+type fakeStore struct {
+	bug string
+
+	mu      sync.Mutex
+	objects map[objectfence.Name]objectfence.Object
+	puts    int
+}
+
+func newFakeStore(bug string) *fakeStore {
+	return &fakeStore{bug: bug, objects: make(map[objectfence.Name]objectfence.Object)}
+}
+
+func (s *fakeStore) Get(ctx context.Context, name objectfence.Name) (objectfence.Object, error) {
+	if err := errors.Join(name.Validate(), ctx.Err()); err != nil {
+		return objectfence.Object{}, err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	object, ok := s.objects[name]
+	if !ok {
+		return object, objectfence.ErrNotFound
+	}
+	if s.bug == "torn reads" && s.puts > 1 {
+		object.Body = object.Body[:len(object.Body)/2]
+	}
+	object.Body = bytes.Clone(object.Body)
+	return object, nil
+}
+
+func (s *fakeStore) PutIf(
+	ctx context.Context, name objectfence.Name, body []byte, match objectfence.ETag,
+) (objectfence.ETag, error) {
+	if err := errors.Join(name.Validate(), ctx.Err()); err != nil {
+		return objectfence.Absent, err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch {
+	case s.bug == "ignores If-None-Match" && match == objectfence.Absent:
+	case s.bug == "ignores If-Match" && match != objectfence.Absent:
+	case s.objects[name].ETag != match:
+		return objectfence.Absent, objectfence.ErrPreconditionFailed
+	}
+	if s.bug == "racy check" {
+		s.mu.Unlock()
+		time.Sleep(time.Second) // fake time: lets every other writer pass the check
+		s.mu.Lock()
+	}
+	if s.bug != "constant ETag" {
+		s.puts++
+	}
+	etag := objectfence.ETag(fmt.Sprintf(`"%d"`, s.puts))
+	s.objects[name] = objectfence.Object{Body: bytes.Clone(body), ETag: etag}
+	return etag, nil
+}
+
+type panicReporter struct{}
+
+func (panicReporter) Helper()               {}
+func (panicReporter) Fatalf(string, ...any) { panic("test failed") }
+
+func TestRun_PassesCorrectStore(t *testing.T) {
+	Run(t, func(*testing.T) objectfence.Store { return newFakeStore("") })
+}
+
+func TestRun_DetectsBrokenStores(t *testing.T) {
+	for _, tc := range []testCase{
+		{"ignores If-None-Match", testCreate},
+		{"ignores If-Match", testWrongETag},
+		{"ignores If-Match", testReplaceMissing},
+		{"constant ETag", testReplace},
+		{"racy check", testConcurrentPuts},
+		{"racy check", testNoLostUpdates},
+		{"torn reads", testNoTornReads},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				require.PanicsWithValue(t, "test failed", func() {
+					tc.check(t.Context(), panicReporter{}, newFakeStore(tc.name))
+				})
+			})
+		})
+	}
+}

@@ -1,0 +1,141 @@
+package drivertest
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"flag"
+	"math/rand/v2"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/token/sqlfence"
+)
+
+// These statements use a fence column instead of a Guard.
+const (
+	fencedUpdate = `UPDATE document SET writes = writes + 1, writer = $2, last_fence = $2
+WHERE id = $1 AND last_fence <= $2`
+	fencedUpsert = `INSERT INTO document (id, writes, writer, last_fence) VALUES ($1, 1, $2, $2)
+ON CONFLICT (id) DO UPDATE
+SET writes = document.writes + 1, writer = excluded.writer, last_fence = excluded.last_fence
+WHERE document.last_fence <= excluded.last_fence`
+)
+
+// retryTransaction runs work in a transaction and retries serialization failures.
+func (f fixture) retryTransaction(ctx context.Context, work func(*sql.Tx) error) error {
+	for {
+		err := f.inTransaction(ctx, work)
+		if !isSerializationFailure(err) {
+			return err
+		}
+	}
+}
+
+func (f fixture) inTransaction(ctx context.Context, work func(*sql.Tx) error) error {
+	tx, err := f.db.BeginTx(ctx, &sql.TxOptions{Isolation: f.level})
+	if err != nil {
+		return err
+	}
+	defer func() { _ = tx.Rollback() }()
+	if err := work(tx); err != nil {
+		return err
+	}
+	return tx.Commit()
+}
+
+func isSerializationFailure(err error) bool {
+	var state interface{ SQLState() string }
+	return errors.As(err, &state) && state.SQLState() == "40001"
+}
+
+func TestFenceColumn_RejectsStaleToken(t *testing.T) {
+	onEach(t, func(t *testing.T, tgt target) {
+		f := newFixture(t, tgt, sqlfence.Config{})
+		run := func(statement, id string, fence int64) error {
+			return sqlfence.RequireRowsAffected(f.db.ExecContext(context.Background(), f.sql(statement), id, fence))
+		}
+		require.NoError(t, run(fencedUpdate, "document", 5))
+		require.NoError(t, run(fencedUpdate, "document", 5), "equal token")
+		require.ErrorIs(t, run(fencedUpdate, "document", 4), sqlfence.ErrNotWritten)
+		require.ErrorIs(t, run(fencedUpdate, "no such", 6), sqlfence.ErrNotWritten)
+		require.NoError(t, run(fencedUpsert, "document", 6))
+		require.ErrorIs(t, run(fencedUpsert, "document", 5), sqlfence.ErrNotWritten)
+		require.NoError(t, run(fencedUpsert, "new", 5))
+		require.ErrorIs(t, run(fencedUpsert, "new", 4), sqlfence.ErrNotWritten)
+		require.EqualValues(t, 3, f.queryInt(t, `SELECT writes FROM document WHERE id = 'document'`))
+		require.EqualValues(t, 1, f.queryInt(t, `SELECT writes FROM document WHERE id = 'new'`))
+	})
+}
+
+var seedFlag = flag.Uint64("seed", 0, "random seed; 0 picks a new one")
+
+const (
+	writers         = 32
+	writesPerWriter = 3
+)
+
+// shuffled runs one concurrent writer per token, started in random order, and
+// returns the number of successful writes. All others must fail with wantErr.
+func shuffled(t *testing.T, wantErr error, write func(ctx context.Context, w token.Token) error) int64 {
+	t.Helper()
+	seed := *seedFlag
+	if seed == 0 {
+		seed = rand.Uint64()
+	}
+	t.Logf("replay with: go test -run '%s' -seed %d", t.Name(), seed)
+	start := make(chan struct{})
+	var wg sync.WaitGroup
+	var written atomic.Int64
+	for _, n := range rand.New(rand.NewPCG(seed, 0)).Perm(writers) {
+		wg.Add(1)
+		go func() {
+			defer wg.Done()
+			<-start
+			for range writesPerWriter {
+				switch err := write(context.Background(), token.Token(n+1)); {
+				case err == nil:
+					written.Add(1)
+				case !errors.Is(err, wantErr):
+					t.Errorf("token %d: %v", n+1, err)
+				}
+			}
+		}()
+	}
+	close(start)
+	wg.Wait()
+	return written.Load()
+}
+
+func TestFenceColumn_ConcurrentUpdates(t *testing.T) {
+	onEach(t, func(t *testing.T, tgt target) {
+		f := newFixture(t, tgt, sqlfence.Config{})
+		written := shuffled(t, sqlfence.ErrNotWritten, func(ctx context.Context, n token.Token) error {
+			return f.retryTransaction(ctx, func(tx *sql.Tx) error {
+				return sqlfence.RequireRowsAffected(tx.ExecContext(ctx, f.sql(fencedUpdate), "document", int64(n)))
+			})
+		})
+		require.GreaterOrEqual(t, written, int64(writesPerWriter))
+		require.Equal(t, dbState{writes: written}, f.dbState(t))
+		require.EqualValues(t, writers, f.queryInt(t, `SELECT writer FROM document`))
+		require.EqualValues(t, writers, f.queryInt(t, `SELECT last_fence FROM document`))
+	})
+}
+
+func TestFenceColumn_ConcurrentUpserts(t *testing.T) {
+	onEach(t, func(t *testing.T, tgt target) {
+		f := newFixture(t, tgt, sqlfence.Config{})
+		written := shuffled(t, sqlfence.ErrNotWritten, func(ctx context.Context, n token.Token) error {
+			return f.retryTransaction(ctx, func(tx *sql.Tx) error {
+				return sqlfence.RequireRowsAffected(tx.ExecContext(ctx, f.sql(fencedUpsert), "new", int64(n)))
+			})
+		})
+		require.GreaterOrEqual(t, written, int64(writesPerWriter))
+		require.Equal(t, written, f.queryInt(t, `SELECT writes FROM document WHERE id = 'new'`))
+		require.EqualValues(t, writers, f.queryInt(t, `SELECT writer FROM document WHERE id = 'new'`))
+	})
+}

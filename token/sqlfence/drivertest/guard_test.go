@@ -1,0 +1,326 @@
+package drivertest
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/token/fencetest"
+	"github.com/palisade-go/palisade/token/sqlfence"
+)
+
+// lists implements fencetest.Guard.
+type lists struct{ fixture }
+
+var errInjected = errors.New("injected failure")
+
+func (l lists) add(list, text string) func(context.Context, *sql.Tx) ([]byte, error) {
+	return func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
+		var length int
+		err := tx.QueryRowContext(ctx, l.sql(`SELECT count(*) FROM entry WHERE list = $1`), list).Scan(&length)
+		if err != nil {
+			return nil, err
+		}
+		length++
+		_, err = tx.ExecContext(ctx, l.sql(`INSERT INTO entry (list, seq, text) VALUES ($1, $2, $3)`), list, length, text)
+		if err != nil {
+			return nil, err
+		}
+		if strings.HasPrefix(text, "fail") {
+			return nil, errInjected
+		}
+		return []byte(strconv.Itoa(length)), nil
+	}
+}
+
+func (l lists) Append(ctx context.Context, w token.Write, entry string) (token.Receipt, error) {
+	return l.guard.Do(ctx, w, l.add(w.Resource, entry))
+}
+
+func (l lists) AppendStrict(ctx context.Context, w token.Write, entry string) (token.Receipt, error) {
+	return l.guard.DoStrict(ctx, w, l.add(w.Resource, entry))
+}
+
+func (l lists) Accept(ctx context.Context, w token.Write) error { return l.guard.Accept(ctx, w) }
+
+func (l lists) Highest(ctx context.Context, fixture string) (token.Token, error) {
+	return l.guard.Highest(ctx, fixture)
+}
+
+func (l lists) Entries(ctx context.Context, list string) ([]string, error) {
+	rows, err := l.db.QueryContext(ctx, l.sql(`SELECT text FROM entry WHERE list = $1 ORDER BY seq`), list)
+	if err != nil {
+		return nil, err
+	}
+	defer rows.Close()
+	var entries []string
+	for rows.Next() {
+		var text string
+		if err := rows.Scan(&text); err != nil {
+			return nil, err
+		}
+		entries = append(entries, text)
+	}
+	return entries, rows.Err()
+}
+
+func TestGuard_Conformance(t *testing.T) {
+	testutil.Integration(t)
+	onEach(t, func(t *testing.T, tgt target) {
+		fencetest.Run(t, fencetest.Options{
+			Steps: fencetest.MinSteps, // each step commits to disk
+			Reopen: func(t *testing.T, g fencetest.Guard) fencetest.Guard {
+				old := g.(lists)
+				require.NoError(t, old.db.Close())
+				old.db = old.connect(t)
+				old.guard = newGuard(t, tgt, old.db, sqlfence.Config{})
+				return old
+			},
+		}, func(t *testing.T) fencetest.Guard { return lists{newFixture(t, tgt, sqlfence.Config{})} })
+	})
+}
+
+func TestGuard_Receipt(t *testing.T) {
+	onEach(t, func(t *testing.T, tgt target) {
+		f := newFixture(t, tgt, sqlfence.Config{})
+		ctx := context.Background()
+		_, known, err := f.guard.Receipt(ctx, "document", "export")
+		require.NoError(t, err)
+		require.False(t, known)
+
+		_, err = f.guard.Do(ctx, token.Write{Resource: "document", Token: 5, IdempotencyKey: "export"}, f.increment(5))
+		require.NoError(t, err)
+		receipt, known, err := f.guard.Receipt(ctx, "document", "export")
+		require.NoError(t, err)
+		require.True(t, known)
+		require.Equal(t, token.Receipt{Token: 5, Value: []byte("1"), Replayed: true}, receipt)
+		require.Equal(t, dbState{fence: 5, receipts: 1, writes: 1}, f.dbState(t))
+
+		_, known, err = f.guard.Receipt(ctx, "another", "export")
+		require.NoError(t, err)
+		require.False(t, known, "keys are per resource")
+	})
+}
+
+func statement(text string) func(context.Context, *sql.Tx) error {
+	return func(ctx context.Context, tx *sql.Tx) error {
+		_, err := tx.ExecContext(ctx, text)
+		return err
+	}
+}
+
+// badEnds lists ways for a write function to end its transaction without
+// returning an error.
+var badEnds = map[string]struct {
+	end func(context.Context, *sql.Tx) error
+	// commits is set if the function's earlier writes are committed.
+	commits bool
+	only    sqlfence.Dialect
+}{
+	"Commit":           {func(_ context.Context, tx *sql.Tx) error { return tx.Commit() }, true, 0},
+	"Rollback":         {func(_ context.Context, tx *sql.Tx) error { return tx.Rollback() }, false, 0},
+	"COMMIT":           {statement(`COMMIT`), true, 0},
+	"ROLLBACK":         {statement(`ROLLBACK`), false, 0},
+	"COMMIT and BEGIN": {statement(`COMMIT; BEGIN`), true, 0},
+	"ignored error": {func(ctx context.Context, tx *sql.Tx) error {
+		if statement(`SELECT 1/0`)(ctx, tx) == nil {
+			return errors.New("no error")
+		}
+		return nil
+	}, false, sqlfence.PostgreSQL},
+	"implicit rollback": {func(ctx context.Context, tx *sql.Tx) error {
+		if statement(`INSERT OR ROLLBACK INTO document VALUES ('document', 0, 0, 0)`)(ctx, tx) == nil {
+			return errors.New("no error")
+		}
+		return nil
+	}, false, sqlfence.SQLite},
+}
+
+func TestDo_DetectsEndedTransaction(t *testing.T) {
+	onEach(t, func(t *testing.T, tgt target) {
+		for name, tc := range badEnds {
+			if tc.only != 0 && tc.only != tgt.dialect {
+				continue
+			}
+			t.Run(name, func(t *testing.T) {
+				f := newFixture(t, tgt, sqlfence.Config{})
+				ctx := context.Background()
+				require.NoError(t, f.guard.Accept(ctx, token.Write{Resource: "document", Token: 4}))
+				w := token.Write{Resource: "document", Token: 5, IdempotencyKey: "export"}
+				_, err := f.guard.Do(ctx, w, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
+					value, err := f.increment(5)(ctx, tx)
+					return value, errors.Join(err, tc.end(ctx, tx))
+				})
+				require.Error(t, err)
+				if name != "ignored error" {
+					require.ErrorIs(t, err, sqlfence.ErrTxDone)
+				}
+				want := dbState{fence: 4}
+				if tc.commits {
+					want.writes = 1
+				}
+				require.Equal(t, want, f.dbState(t))
+
+				// The pooled connections must still work.
+				for range 3 {
+					receipt, err := f.guard.Do(ctx, w, f.increment(5))
+					require.NoError(t, err)
+					require.Equal(t, token.Token(5), receipt.Token)
+				}
+				require.Equal(t, dbState{fence: 5, receipts: 1, writes: want.writes + 1}, f.dbState(t))
+			})
+		}
+	})
+}
+
+func TestDo_AllowsSavepoints(t *testing.T) {
+	onEach(t, func(t *testing.T, tgt target) {
+		f := newFixture(t, tgt, sqlfence.Config{})
+		w := token.Write{Resource: "document", Token: 5, IdempotencyKey: "export"}
+		_, err := f.guard.Do(context.Background(), w, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
+			if _, err := f.increment(5)(ctx, tx); err != nil {
+				return nil, err
+			}
+			for _, text := range []string{`SAVEPOINT mine`, `UPDATE document SET writes = 100`, `ROLLBACK TO mine`} {
+				if err := statement(text)(ctx, tx); err != nil {
+					return nil, err
+				}
+			}
+			return nil, nil
+		})
+		require.NoError(t, err)
+		require.Equal(t, dbState{fence: 5, receipts: 1, writes: 1}, f.dbState(t))
+	})
+}
+
+func TestDo_DeferredConstraintRollsBack(t *testing.T) {
+	onEach(t, func(t *testing.T, tgt target) {
+		f := newFixture(t, tgt, sqlfence.Config{})
+		ctx := context.Background()
+		w := token.Write{Resource: "document", Token: 5, IdempotencyKey: "export"}
+		_, err := f.guard.Do(ctx, w, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
+			if _, err := f.increment(5)(ctx, tx); err != nil {
+				return nil, err
+			}
+			return nil, statement(`INSERT INTO child VALUES (1)`)(ctx, tx)
+		})
+		require.ErrorContains(t, err, "sqlfence: commit: ")
+		require.NotErrorIs(t, err, token.ErrUnknownOutcome)
+		require.Equal(t, dbState{}, f.dbState(t))
+		_, err = f.guard.Do(ctx, w, f.increment(5))
+		require.NoError(t, err)
+		require.Equal(t, dbState{fence: 5, receipts: 1, writes: 1}, f.dbState(t))
+	})
+}
+
+// Tables created by hand may lack the CHECK constraints.
+func TestGuard_CorruptFence(t *testing.T) {
+	onEach(t, func(t *testing.T, tgt target) {
+		for name, value := range map[string]string{
+			"negative": "-5", "zero": "0", "NULL": "NULL", "no counter": "9007199254740992",
+			"above 63 bits": "9223372036854775808", "a fraction": "5.5",
+		} {
+			f := newFixture(t, tgt, sqlfence.Config{})
+			f.exec(t, `DROP TABLE palisade_fence`)
+			f.exec(t, `CREATE TABLE palisade_fence (resource TEXT PRIMARY KEY, token NUMERIC)`)
+			f.exec(t, `INSERT INTO palisade_fence VALUES ('document', `+value+`)`)
+			ctx := context.Background()
+			_, err := f.guard.Do(ctx, token.Write{Resource: "document", Token: 5, IdempotencyKey: "export"}, f.increment(5))
+			require.ErrorIs(t, err, sqlfence.ErrCorrupt, name)
+			require.ErrorIs(t, f.guard.Accept(ctx, token.Write{Resource: "document", Token: 5}), sqlfence.ErrCorrupt, name)
+			_, err = f.guard.Highest(ctx, "document")
+			require.ErrorIs(t, err, sqlfence.ErrCorrupt, name)
+			require.Zero(t, f.queryInt(t, `SELECT writes FROM document`), name)
+		}
+	})
+}
+
+func TestSchema_RejectsInvalidTokens(t *testing.T) {
+	onEach(t, func(t *testing.T, tgt target) {
+		f := newFixture(t, tgt, sqlfence.Config{})
+		values := []string{"-5", "0", "NULL", "9223372036854775808"}
+		if tgt.dialect == sqlfence.SQLite {
+			values = append(values, "'ten'", "5.5") // PostgreSQL would round 5.5 to 6
+		}
+		for _, value := range values {
+			_, err := f.db.ExecContext(context.Background(), `INSERT INTO palisade_fence VALUES ('document', `+value+`)`)
+			require.Error(t, err, value)
+		}
+	})
+}
+
+const pruneAge = time.Hour
+
+// backdate moves a receipt's timestamp into the past.
+func (f fixture) backdate(t *testing.T, key string, by time.Duration) {
+	t.Helper()
+	if f.dialect == sqlfence.SQLite {
+		f.exec(t, `UPDATE palisade_operation SET at = at - $1 WHERE operation = $2`, by.Milliseconds(), key)
+		return
+	}
+	f.exec(t, `UPDATE palisade_operation SET at = at - $1::bigint * interval '1 millisecond' WHERE operation = $2`,
+		by.Milliseconds(), key)
+}
+
+func TestPrune_DeletesOnlyOldReceipts(t *testing.T) {
+	onEach(t, func(t *testing.T, tgt target) {
+		f := newFixture(t, tgt, sqlfence.Config{})
+		ctx := context.Background()
+		write := func(key token.IdempotencyKey, n token.Token) (token.Receipt, error) {
+			return f.guard.Do(ctx, token.Write{Resource: "document", Token: n, IdempotencyKey: key}, f.increment(1))
+		}
+		for _, key := range []token.IdempotencyKey{"old", "recent"} {
+			_, err := write(key, 5)
+			require.NoError(t, err)
+		}
+		const margin = time.Minute // longer than the test
+		f.backdate(t, "old", pruneAge+margin)
+		f.backdate(t, "recent", pruneAge-margin)
+		count, err := f.guard.Prune(ctx, pruneAge)
+		require.NoError(t, err)
+		require.EqualValues(t, 1, count)
+
+		receipt, err := write("recent", 6)
+		require.NoError(t, err)
+		require.Equal(t, token.Receipt{Token: 5, Value: []byte("2"), Replayed: true}, receipt)
+		_, err = write("old", 5)
+		require.ErrorIs(t, err, token.ErrStale, "the fence must remain")
+		receipt, err = write("old", 6)
+		require.NoError(t, err)
+		require.Equal(t, token.Receipt{Token: 6, Value: []byte("3")}, receipt)
+	})
+}
+
+func TestPrune_MultipleBatches(t *testing.T) {
+	onEach(t, func(t *testing.T, tgt target) {
+		f := newFixture(t, tgt, sqlfence.Config{})
+		const many = 2*sqlfence.MaxPruneRows + 1
+		blob, at := "bytea", "now() - interval '2 hours'"
+		if tgt.dialect == sqlfence.SQLite {
+			blob, at = "BLOB", "(strftime('%s', 'now') - 7200) * 1000"
+		}
+		f.exec(t, fmt.Sprintf(`WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < %d)
+			INSERT INTO palisade_operation SELECT 'document', CAST(i AS TEXT), 5, CAST('' AS %s), %s FROM n`, many, blob, at))
+		ctx := context.Background()
+		_, err := f.guard.Do(ctx, token.Write{Resource: "document", Token: 5, IdempotencyKey: "recent"}, f.increment(5))
+		require.NoError(t, err)
+		count, err := f.guard.Prune(ctx, pruneAge)
+		require.NoError(t, err)
+		require.EqualValues(t, many, count)
+		require.Equal(t, dbState{fence: 5, receipts: 1, writes: 1}, f.dbState(t))
+
+		ended, cancel := context.WithCancel(ctx)
+		cancel()
+		_, err = f.guard.Prune(ended, pruneAge)
+		require.ErrorIs(t, err, context.Canceled)
+	})
+}

@@ -1,0 +1,345 @@
+package drivertest
+
+import (
+	"bufio"
+	"context"
+	"crypto/rand"
+	"database/sql"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"os/user"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/stdlib"
+	"github.com/stretchr/testify/require"
+	"go.uber.org/goleak"
+	_ "modernc.org/sqlite"
+
+	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/token/sqlfence"
+)
+
+// childEnv runs the test binary as a child process. Its value is a key of roles.
+const childEnv = "SQLFENCE_TEST_CHILD"
+
+func TestMain(m *testing.M) {
+	if name := os.Getenv(childEnv); name != "" {
+		if err := roles[name](); err != nil {
+			fmt.Fprintln(os.Stderr, "child:", err)
+			os.Exit(1)
+		}
+		os.Exit(0)
+	}
+	goleak.VerifyTestMain(m)
+}
+
+// maxConnections exceeds the number of concurrent calls in any test.
+const maxConnections = 40
+
+// target is a database configuration under test.
+type target struct {
+	name    string
+	dialect sqlfence.Dialect
+	level   sql.IsolationLevel
+	// open creates an empty database and returns a function that connects to it.
+	open func(t *testing.T) (connect func(t *testing.T) *sql.DB)
+}
+
+var levels = []sql.IsolationLevel{sql.LevelReadCommitted, sql.LevelRepeatableRead, sql.LevelSerializable}
+
+func targets() []target {
+	list := []target{
+		{"SQLite/WAL", sqlfence.SQLite, sql.LevelDefault, openSQLite("wal", 60_000)},
+		{"SQLite/RollbackJournal", sqlfence.SQLite, sql.LevelSerializable, openSQLite("delete", 60_000)},
+		{"PostgreSQL/SimpleProtocol", sqlfence.PostgreSQL, sql.LevelDefault, openPostgresSimple},
+	}
+	for _, level := range levels {
+		name := "PostgreSQL/" + strings.ReplaceAll(level.String(), " ", "")
+		list = append(list, seq{name, sqlfence.PostgreSQL, level, openPostgres})
+	}
+	return list
+}
+
+// onEach runs test on every target in parallel. At most two use PostgreSQL at a
+// time, to stay within its default limit of 100 connections.
+func onEach(t *testing.T, test func(t *testing.T, tgt target)) {
+	onServer := make(chan struct{}, 2)
+	for _, tgt := range targets() {
+		t.Run(tgt.name, func(t *testing.T) {
+			t.Parallel()
+			if tgt.dialect == sqlfence.PostgreSQL {
+				onServer <- struct{}{}
+				t.Cleanup(func() { <-onServer }) // runs after the pools are closed
+			}
+			test(t, tgt)
+		})
+	}
+}
+
+func postgresAt(level sql.IsolationLevel) target {
+	return target{"PostgreSQL", sqlfence.PostgreSQL, level, openPostgres}
+}
+
+func sqliteDSN(file, journal string, busyMilliseconds int) string {
+	return fmt.Sprintf("file:%s?_pragma=busy_timeout(%d)&_pragma=journal_mode(%s)&_pragma=foreign_keys(1)",
+		file, busyMilliseconds, journal)
+}
+
+func openSQLite(journal string, busyMilliseconds int) func(*testing.T) func(*testing.T) *sql.DB {
+	return func(t *testing.T) func(*testing.T) *sql.DB {
+		dsn := sqliteDSN(filepath.Join(t.TempDir(), "test.db"), journal, busyMilliseconds)
+		return func(t *testing.T) *sql.DB {
+			t.Helper()
+			db, err := sql.Open("sqlite", dsn)
+			require.NoError(t, err)
+			return pool(t, db)
+		}
+	}
+}
+
+// pool sets up db and closes it at the end of the test.
+func pool(t *testing.T, db *sql.DB) *sql.DB {
+	db.SetMaxOpenConns(maxConnections)
+	db.SetMaxIdleConns(maxConnections)
+	t.Cleanup(func() { require.NoError(t, db.Close()) })
+	return db
+}
+
+// sql converts $n placeholders to the target's syntax.
+func (tgt target) sql(statement string) string {
+	if tgt.dialect == sqlfence.SQLite {
+		return strings.ReplaceAll(statement, "$", "?")
+	}
+	return statement
+}
+
+// fixture is a database with the guard's tables and appTables.
+type fixture struct {
+	target
+	db      *sql.DB
+	guard   *sqlfence.Guard
+	connect func(*testing.T) *sql.DB
+}
+
+// appTables hold the data that the tests protect.
+const appTables = `
+CREATE TABLE document (id TEXT PRIMARY KEY, writes BIGINT NOT NULL, writer BIGINT NOT NULL, last_fence BIGINT NOT NULL);
+INSERT INTO document VALUES ('document', 0, 0, 0);
+CREATE TABLE entry (list TEXT, seq BIGINT, text TEXT, PRIMARY KEY (list, seq));
+CREATE TABLE parent (id BIGINT PRIMARY KEY);
+CREATE TABLE child (parent BIGINT REFERENCES parent (id) DEFERRABLE INITIALLY DEFERRED);`
+
+// newFixture creates the tables. By default its guard retries almost
+// indefinitely.
+func newFixture(t *testing.T, tgt target, c sqlfence.Config) fixture {
+	t.Helper()
+	f := fixture{target: tgt, connect: tgt.open(t)}
+	f.db = f.connect(t)
+	require.NoError(t, sqlfence.Migrate(context.Background(), f.db, tgt.dialect))
+	f.exec(t, appTables)
+	f.guard = newGuard(t, tgt, f.db, c)
+	return f
+}
+
+func newGuard(t *testing.T, tgt target, db *sql.DB, c sqlfence.Config) *sqlfence.Guard {
+	t.Helper()
+	c.Isolation = tgt.level
+	if c.MaxAttempts == 0 {
+		c.MaxAttempts = 10_000
+	}
+	g, err := sqlfence.New(db, tgt.dialect, c)
+	require.NoError(t, err)
+	return g
+}
+
+func (f fixture) exec(t *testing.T, statement string, args ...any) {
+	t.Helper()
+	_, err := f.db.ExecContext(context.Background(), f.sql(statement), args...)
+	require.NoError(t, err)
+}
+
+func (f fixture) queryInt(t *testing.T, query string, args ...any) int64 {
+	t.Helper()
+	var n int64
+	require.NoError(t, f.db.QueryRowContext(context.Background(), f.sql(query), args...).Scan(&n), query)
+	return n
+}
+
+// dbState summarizes the fence, the number of receipts and the counter.
+type dbState struct{ fence, receipts, writes int64 }
+
+func (f fixture) dbState(t *testing.T) dbState {
+	t.Helper()
+	return dbState{
+		fence:    f.queryInt(t, `SELECT coalesce(max(token), 0) FROM palisade_fence`),
+		receipts: f.queryInt(t, `SELECT count(*) FROM palisade_operation`),
+		writes:   f.queryInt(t, `SELECT writes FROM document`),
+	}
+}
+
+// increment returns a write function that reads and writes the counter in
+// separate statements, which exposes lost updates.
+func (f fixture) increment(writer any) func(context.Context, *sql.Tx) ([]byte, error) {
+	return func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
+		var writes int64
+		if err := tx.QueryRowContext(ctx, `SELECT writes FROM document`).Scan(&writes); err != nil {
+			return nil, err
+		}
+		_, err := tx.ExecContext(ctx, f.sql(`UPDATE document SET writes = $1, writer = $2`), writes+1, writer)
+		return fmt.Append(nil, writes+1), err
+	}
+}
+
+const postgresEnv = "PALISADE_POSTGRES"
+
+// postgresConfig returns the connection settings or skips the test.
+func postgresConfig(t *testing.T) *pgx.ConnConfig {
+	t.Helper()
+	testutil.Integration(t)
+	dsn := os.Getenv(postgresEnv)
+	if dsn == "" {
+		const msg = postgresEnv + " is not set"
+		if os.Getenv("CI") != "" {
+			t.Fatal(msg)
+		}
+		t.Skip(msg)
+	}
+	c, err := pgx.ParseConfig(dsn)
+	require.NoError(t, err)
+	return c
+}
+
+func openPostgres(t *testing.T) func(*testing.T) *sql.DB {
+	return connectTo(inOwnSchema(t, postgresConfig(t)))
+}
+
+// openPostgresSimple avoids prepared statements, as a client behind a transaction
+// pooler would.
+func openPostgresSimple(t *testing.T) func(*testing.T) *sql.DB {
+	c := inOwnSchema(t, postgresConfig(t))
+	c.DefaultQueryExecMode = pgx.QueryExecModeSimpleProtocol
+	return connectTo(c)
+}
+
+func connectTo(c *pgx.ConnConfig) func(*testing.T) *sql.DB {
+	return func(t *testing.T) *sql.DB { return pool(t, stdlib.OpenDB(*c)) }
+}
+
+// inOwnSchema creates a schema that is dropped when the test ends.
+func inOwnSchema(t *testing.T, c *pgx.ConnConfig) *pgx.ConnConfig {
+	t.Helper()
+	schema := "palisade_test_" + strings.ToLower(rand.Text())
+	run := func(statement string) {
+		db := stdlib.OpenDB(*c)
+		defer db.Close()
+		_, err := db.ExecContext(context.Background(), statement)
+		require.NoError(t, err)
+	}
+	run(`CREATE SCHEMA ` + schema)
+	// A test that failed may have left a transaction open.
+	t.Cleanup(func() { run(`SET lock_timeout = '10s'; DROP SCHEMA ` + schema + ` CASCADE`) })
+	own := c.Copy()
+	own.RuntimeParams["search_path"] = schema
+	return own
+}
+
+// server is a private PostgreSQL instance that a test may crash. It listens only
+// on a Unix socket.
+type server struct {
+	bin, dir string
+	runsAs   *syscall.Credential // nil for the current user
+	running  *exec.Cmd
+	drained  chan struct{} // closed when stderr reaches EOF
+}
+
+// newServer starts an instance using the binaries of the shared test server.
+func newServer(t *testing.T) *server {
+	t.Helper()
+	db := stdlib.OpenDB(*postgresConfig(t))
+	defer db.Close()
+	s := &server{}
+	require.NoError(t, db.QueryRowContext(context.Background(),
+		`SELECT setting FROM pg_config WHERE name = 'BINDIR'`).Scan(&s.bin))
+	var err error
+	s.dir, err = os.MkdirTemp("", "palisade-postgres") // t.TempDir may be too long for a socket path
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, os.RemoveAll(s.dir)) })
+	if os.Geteuid() == 0 { // PostgreSQL refuses to run as root
+		s.runAs(t, "postgres")
+	}
+	initdb := s.command("initdb", "-D", s.data(), "-U", "postgres", "-A", "trust", "-E", "UTF8", "--no-sync")
+	out, err := initdb.CombinedOutput()
+	require.NoError(t, err, "%s", out)
+	s.start(t)
+	t.Cleanup(func() { s.stop(t) })
+	return s
+}
+
+func (s *server) data() string { return filepath.Join(s.dir, "data") }
+
+func (s *server) runAs(t *testing.T, name string) {
+	t.Helper()
+	account, err := user.Lookup(name)
+	require.NoError(t, err)
+	uid, err := strconv.ParseUint(account.Uid, 10, 32)
+	require.NoError(t, err)
+	gid, err := strconv.ParseUint(account.Gid, 10, 32)
+	require.NoError(t, err)
+	s.runsAs = &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}
+	require.NoError(t, os.Chown(s.dir, int(uid), int(gid)))
+}
+
+func (s *server) command(program string, args ...string) *exec.Cmd {
+	c := exec.Command(filepath.Join(s.bin, program), args...)
+	c.Dir = s.dir
+	c.SysProcAttr = &syscall.SysProcAttr{Credential: s.runsAs}
+	return c
+}
+
+// start starts the server and waits until it accepts connections.
+func (s *server) start(t *testing.T) {
+	t.Helper()
+	s.running = s.command("postgres", "-D", s.data(), "-k", s.dir, "-c", "listen_addresses=", "-c", "max_connections=100")
+	stderr, err := s.running.StderrPipe()
+	require.NoError(t, err)
+	require.NoError(t, s.running.Start())
+	lines := bufio.NewReader(stderr)
+	var log strings.Builder
+	for {
+		line, err := lines.ReadString('\n')
+		log.WriteString(line)
+		require.NoError(t, err, "%s", &log)
+		if strings.Contains(line, "ready to accept connections") {
+			break
+		}
+	}
+	drained := make(chan struct{})
+	s.drained = drained
+	go func() {
+		defer close(drained)
+		_, _ = io.Copy(io.Discard, lines)
+	}()
+}
+
+// stop performs an immediate shutdown, so that the next start runs crash
+// recovery.
+func (s *server) stop(t *testing.T) {
+	t.Helper()
+	require.NoError(t, s.running.Process.Signal(syscall.SIGQUIT))
+	<-s.drained
+	_ = s.running.Wait()
+}
+
+func (s *server) config(t *testing.T) *pgx.ConnConfig {
+	t.Helper()
+	c, err := pgx.ParseConfig("host=" + s.dir + " user=postgres dbname=postgres")
+	require.NoError(t, err)
+	return c
+}

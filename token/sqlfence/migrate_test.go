@@ -1,0 +1,34 @@
+package sqlfence
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// Deployed databases use this schema. A change needs a new SchemaVersion and new
+// golden files.
+func TestSchema_Golden(t *testing.T) {
+	require.Equal(t, 1, SchemaVersion)
+	for d, name := range map[Dialect]string{PostgreSQL: "postgresql", SQLite: "sqlite"} {
+		golden := filepath.Join("testdata", "golden", name+"-1.sql")
+		want, err := os.ReadFile(golden)
+		require.NoError(t, err)
+		require.Equal(t, string(want), Schema(d))
+	}
+	require.Empty(t, Schema(0))
+}
+
+func TestSchema_Statements(t *testing.T) {
+	for _, d := range []Dialect{PostgreSQL, SQLite} {
+		list := statements(Schema(d))
+		require.Len(t, list, 5, "%v", d)
+		for _, statement := range list {
+			require.NotContains(t, statement, ";", "%v: a semicolon in a comment would split it", d)
+			require.Equal(t, 1, strings.Count(statement, "CREATE ")+strings.Count(statement, "INSERT "), statement)
+		}
+	}
+}
