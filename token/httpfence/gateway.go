@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log"
 	"log/slog"
 	"net"
 	"net/http"
@@ -26,7 +27,8 @@ type GatewayConfig struct {
 	// not close its connections. If nil, the gateway creates its own transport,
 	// which ignores proxy environment variables.
 	Transport http.RoundTripper
-	// Logger receives upstream errors. If nil, logging is disabled.
+	// Logger receives upstream errors after the resource is unlocked. If nil,
+	// logging is disabled.
 	Logger *slog.Logger
 }
 
@@ -34,6 +36,7 @@ type GatewayConfig struct {
 // itself. It is safe for concurrent use.
 type Gateway struct {
 	handler http.Handler
+	logger  *slog.Logger
 	close   func()
 }
 
@@ -69,16 +72,20 @@ func newGateway(guard *Guard, cfg GatewayConfig, wrap func(*Guard, http.Handler)
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
 	target := *cfg.Target
-	proxy := &httputil.ReverseProxy{
-		Rewrite:      func(r *httputil.ProxyRequest) { rewrite(r, &target) },
-		Transport:    cfg.Transport,
-		ErrorHandler: func(w http.ResponseWriter, r *http.Request, err error) { upstreamError(w, r, err, cfg.Logger) },
-		ErrorLog:     slog.NewLogLogger(cfg.Logger.Handler(), slog.LevelError),
-	}
+	gateway.logger = cfg.Logger
 	gateway.handler = wrap(guard, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		trace := &connTrace{}
-		ctx := context.WithValue(r.Context(), traceKey{}, trace)
-		proxy.ServeHTTP(w, r.WithContext(httptrace.WithClientTrace(ctx, trace.hooks())))
+		var trace connTrace
+		errorLog := log.New(r.Context().Value(errorLogKey{}).(*strings.Builder), "", 0)
+		proxy := httputil.ReverseProxy{
+			Rewrite:   func(r *httputil.ProxyRequest) { rewrite(r, &target) },
+			Transport: cfg.Transport,
+			ErrorLog:  errorLog,
+			ErrorHandler: func(w http.ResponseWriter, r *http.Request, err error) {
+				errorLog.Print(err)
+				upstreamError(w, r, err, trace.maybeSent())
+			},
+		}
+		proxy.ServeHTTP(w, r.WithContext(httptrace.WithClientTrace(r.Context(), trace.hooks())))
 	}))
 	return gateway, nil
 }
@@ -90,7 +97,15 @@ func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		kindInvalid.problem("CONNECT is not supported").ServeHTTP(w, r)
 		return
 	}
-	g.handler.ServeHTTP(w, r)
+	// The proxy runs with the resource locked and the logger may block, so buffer
+	// errors until the guard returns. The proxy panics on a truncated body.
+	var errs strings.Builder
+	defer func() {
+		if errs.Len() > 0 {
+			g.logger.Warn("upstream request failed", "method", r.Method, "path", r.URL.Path, "error", strings.TrimSpace(errs.String()))
+		}
+	}()
+	g.handler.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), errorLogKey{}, &errs)))
 }
 
 // Close closes idle upstream connections. It does not interrupt active requests,
@@ -159,16 +174,15 @@ func rewrite(r *httputil.ProxyRequest, target *url.URL) {
 	}
 }
 
-type traceKey struct{}
+// errorLogKey is the context key for a request's *strings.Builder of proxy errors.
+type errorLogKey struct{}
 
 // upstreamError responds to a failed upstream request. Once a connection has been
 // made, the service may have received the write, so its outcome is unknown.
-func upstreamError(w http.ResponseWriter, r *http.Request, err error, logger *slog.Logger) {
-	logger.Warn("upstream request failed", "method", r.Method, "path", r.URL.Path, "cause", err)
-	trace, _ := r.Context().Value(traceKey{}).(*connTrace)
+func upstreamError(w http.ResponseWriter, r *http.Request, err error, maybeSent bool) {
 	_, isWrite := r.Context().Value(outcomeKey{}).(*outcomeOverride)
 	switch {
-	case trace != nil && !trace.maybeSent():
+	case !maybeSent:
 		SetOutcome(r.Context(), OutcomeNotApplied)
 		kindUnreachable.problem("connection failed").ServeHTTP(w, r)
 		return

@@ -55,10 +55,11 @@ type Config struct {
 	Outcome func(status int, header http.Header) Outcome
 	// RequireIdempotencyKey rejects writes without an Idempotency-Key header.
 	RequireIdempotencyKey bool
-	// OnStale, if set, is called for each request rejected as stale.
+	// OnStale, if set, is called for each request rejected as stale. It runs after
+	// the resource is unlocked, so blocking delays only that request.
 	OnStale func(*token.StaleError)
-	// Logger receives store errors, which are hidden from clients. If nil, logging
-	// is disabled.
+	// Logger receives store errors, which are hidden from clients. Like OnStale, it
+	// can delay only the failed request. If nil, logging is disabled.
 	Logger *slog.Logger
 
 	// MaxRequestBytes limits a request body, which is buffered in memory. The
@@ -192,13 +193,19 @@ func (g *Guard) WrapStrict(next http.Handler) http.Handler {
 
 func (g *Guard) wrap(next http.Handler, check fenceCheck) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		serve := g.serveWrite
+		x := &exchange{Guard: g}
+		defer func() { // deferred first so that it runs last, even after a panic
+			if x.notify != nil {
+				x.notify()
+			}
+		}()
+		serve := x.serveWrite
 		if g.cfg.Safe(r) {
 			if len(r.Header.Values(TokenHeader)) == 0 {
 				next.ServeHTTP(w, r)
 				return
 			}
-			serve = g.serveRead
+			serve = x.serveRead
 		}
 		select {
 		case g.inflight <- struct{}{}:

@@ -5,11 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"net/http"
+	"net/url"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/iotest"
 	"testing/synctest"
 	"time"
 
@@ -361,4 +364,64 @@ func TestLock_CanceledWaiterLeavesQueue(t *testing.T) {
 		await(t, first)
 		require.Equal(t, token.Token(5), s.highest(w.Resource))
 	})
+}
+
+type writerFunc func([]byte) (int, error)
+
+func (f writerFunc) Write(p []byte) (int, error) { return f(p) }
+
+type transportFunc func(*http.Request) (*http.Response, error)
+
+func (f transportFunc) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
+
+// A blocked logger or OnStale callback must hold neither the resource lock nor a
+// MaxRequests slot.
+func TestGuard_BlockedCallbackDoesNotStallOthers(t *testing.T) {
+	upstream := transportFunc(func(r *http.Request) (*http.Response, error) {
+		resp := &http.Response{StatusCode: 200, Body: http.NoBody}
+		switch r.URL.RawQuery {
+		case "fail":
+			return nil, io.ErrUnexpectedEOF
+		case "truncate":
+			resp.Body = io.NopCloser(iotest.ErrReader(io.ErrUnexpectedEOF))
+		}
+		return resp, nil
+	})
+	for name, tc := range map[string]struct {
+		call     call
+		failCall int // the store call to fail, or zero
+	}{
+		"stale write":         {call: call{token: 4}},
+		"stale read":          {call: call{token: 4, method: "GET"}},
+		"load error":          {call: call{token: 5}, failCall: 1},
+		"load error on read":  {call: call{token: 5, method: "GET"}, failCall: 1},
+		"error saving fence":  {call: call{token: 6}, failCall: 2},
+		"error saving result": {call: call{token: 5, key: "a"}, failCall: 3},
+		"upstream error":      {call: call{token: 5, path: "/documents/7?fail"}},
+		"upstream body error": {call: call{token: 5, path: "/documents/7?truncate"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				block := func() { <-t.Context().Done() }
+				logger := slog.New(slog.NewTextHandler(writerFunc(func(p []byte) (int, error) {
+					block()
+					return len(p), nil
+				}), nil))
+				s := newService(t, httpfence.Config{
+					MaxRequests: 1, Logger: logger, OnStale: func(*token.StaleError) { block() },
+				})
+				var err error
+				s.handler, err = httpfence.NewGateway(s.guard, httpfence.GatewayConfig{
+					Target: &url.URL{Scheme: "http", Host: "upstream"}, Transport: upstream, Logger: logger,
+				})
+				require.NoError(t, err)
+				require.Equal(t, 200, s.do(call{token: 5}).status)
+
+				s.store.failNth(tc.failCall, false)
+				require.Empty(t, s.enqueue(t.Context(), tc.call), "the callback was not called")
+				require.Zero(t, s.guard.Callers("/documents/7"), "the resource is still locked")
+				require.Equal(t, 200, s.do(call{token: 7}).status)
+			})
+		})
+	}
 }

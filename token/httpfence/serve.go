@@ -12,8 +12,16 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
+// exchange is the state of one guarded request.
+type exchange struct {
+	*Guard
+	// notify, if set, calls Config.OnStale or Config.Logger. They may block, so it
+	// runs only after the resource lock and the MaxRequests slot are released.
+	notify func()
+}
+
 // parseRequest extracts and validates the token, idempotency key and resource.
-func (g *Guard) parseRequest(r *http.Request) (token.Write, *Problem) {
+func (x *exchange) parseRequest(r *http.Request) (token.Write, *Problem) {
 	var w token.Write
 	var err error
 	if w.Token, err = tokenOf(r.Header); errors.Is(err, errNoToken) {
@@ -24,7 +32,7 @@ func (g *Guard) parseRequest(r *http.Request) (token.Write, *Problem) {
 	if w.IdempotencyKey, err = keyOf(r.Header); err != nil {
 		return w, kindInvalid.problem("%v", err)
 	}
-	if w.Resource, err = g.cfg.Resource(r); err != nil {
+	if w.Resource, err = x.cfg.Resource(r); err != nil {
 		return w, kindInvalid.problem("invalid resource: %v", err)
 	}
 	if err := w.Validate(); err != nil {
@@ -34,10 +42,10 @@ func (g *Guard) parseRequest(r *http.Request) (token.Write, *Problem) {
 }
 
 // lock locks resource, waiting at most Config.WaitTimeout.
-func (g *Guard) lock(r *http.Request, resource string) (unlock func(), problem *Problem) {
-	ctx, cancel := context.WithTimeout(r.Context(), g.cfg.WaitTimeout)
+func (x *exchange) lock(r *http.Request, resource string) (unlock func(), problem *Problem) {
+	ctx, cancel := context.WithTimeout(r.Context(), x.cfg.WaitTimeout)
 	defer cancel()
-	unlock, err := g.locks.Lock(ctx, resource)
+	unlock, err := x.locks.Lock(ctx, resource)
 	if err != nil {
 		return nil, kindBusy.problem("resource %.64q: %v", resource, err)
 	}
@@ -46,27 +54,26 @@ func (g *Guard) lock(r *http.Request, resource string) (unlock func(), problem *
 
 // serveRead raises the fence for a safe request. It returns the handler to run
 // after the resource is unlocked.
-func (g *Guard) serveRead(w http.ResponseWriter, r *http.Request, next http.Handler, _ fenceCheck) http.Handler {
-	write, problem := g.parseRequest(r)
+func (x *exchange) serveRead(w http.ResponseWriter, r *http.Request, next http.Handler, _ fenceCheck) http.Handler {
+	write, problem := x.parseRequest(r)
 	if problem != nil {
 		return problem
 	}
 	if write.IdempotencyKey != "" {
 		return kindInvalid.problem("%s is not allowed with %.16s", IdempotencyKeyHeader, r.Method)
 	}
-	unlock, problem := g.lock(r, write.Resource)
+	unlock, problem := x.lock(r, write.Resource)
 	if problem != nil {
 		return problem
 	}
 	defer unlock()
-	err := g.accept(r.Context(), write)
+	err := x.accept(r.Context(), write)
 	var stale *token.StaleError
 	switch {
 	case errors.As(err, &stale):
-		g.cfg.OnStale(stale)
-		return staleProblem(stale)
+		return x.rejectStale(stale)
 	case err != nil:
-		return g.storeProblem(write, err)
+		return x.storeProblem(write, err)
 	}
 	w.Header().Set(TokenHeader, write.Token.String())
 	return next
@@ -75,47 +82,48 @@ func (g *Guard) serveRead(w http.ResponseWriter, r *http.Request, next http.Hand
 // serveWrite checks and runs a write. It returns a handler that sends the
 // response, or nil if it was already sent. Sending after the resource is unlocked
 // keeps a slow client from blocking others.
-func (g *Guard) serveWrite(w http.ResponseWriter, r *http.Request, next http.Handler, check fenceCheck) http.Handler {
-	write, problem := g.parseRequest(r)
+func (x *exchange) serveWrite(w http.ResponseWriter, r *http.Request, next http.Handler, check fenceCheck) http.Handler {
+	write, problem := x.parseRequest(r)
 	if problem != nil {
 		return problem
 	}
-	if write.IdempotencyKey == "" && g.cfg.RequireIdempotencyKey {
+	if write.IdempotencyKey == "" && x.cfg.RequireIdempotencyKey {
 		return kindMissingKey.problem("writes require the %s header", IdempotencyKeyHeader)
 	}
-	body, problem := readBody(w, r, g.cfg.MaxRequestBytes, g.cfg.BodyTimeout)
+	body, problem := readBody(w, r, x.cfg.MaxRequestBytes, x.cfg.BodyTimeout)
 	if problem != nil {
 		return problem
 	}
-	unlock, problem := g.lock(r, write.Resource)
+	a := attempt{write: write, fingerprint: fingerprintOf(r, body), check: check, idempotent: x.cfg.Idempotent(r)}
+	unlock, problem := x.lock(r, write.Resource)
 	if problem != nil {
 		return problem
 	}
 	defer unlock()
 
-	a := attempt{write: write, fingerprint: fingerprintOf(r, body), check: check, idempotent: g.cfg.Idempotent(r)}
-	state, err := g.store.Load(r.Context(), write.Resource, write.IdempotencyKey)
+	state, err := x.store.Load(r.Context(), write.Resource, write.IdempotencyKey)
 	if err != nil {
-		return g.storeProblem(write, err)
+		return x.storeProblem(write, err)
 	}
-	v, staleErr := a.decide(state)
-	change := Change{Highest: a.newFence(v, state)}
-	if v == actionRun && write.IdempotencyKey != "" {
+	act, staleErr := a.decide(state)
+	change := Change{Highest: a.newFence(act, state)}
+	if act == actionRun && write.IdempotencyKey != "" {
 		change.IdempotencyKey, change.Record = write.IdempotencyKey, &Record{Token: write.Token, Fingerprint: a.fingerprint}
 	}
 	if change != (Change{}) {
 		// Save first, because the handler's effects cannot be rolled back.
-		if err := g.store.Save(r.Context(), write.Resource, change); err != nil {
-			return g.storeProblem(write, err)
+		if err := x.store.Save(r.Context(), write.Resource, change); err != nil {
+			return x.storeProblem(write, err)
 		}
 	}
-	switch v {
+	switch act {
 	case actionRun:
-		return g.run(w, r, next, a, body)
+		return x.run(w, r, next, a, body)
 	case actionReplay:
 		return replayResponse(write, state.Record)
 	case actionUnknown:
-		p := kindUnknown.problem("operation %.64q started with token %s and has no recorded result", write.IdempotencyKey, state.Record.Token)
+		p := kindUnknown.problem("operation %.64q started with token %s and has no recorded result",
+			write.IdempotencyKey, state.Record.Token)
 		p.Resource = write.Resource
 		return p
 	case actionReused:
@@ -123,8 +131,7 @@ func (g *Guard) serveWrite(w http.ResponseWriter, r *http.Request, next http.Han
 	}
 	var stale *token.StaleError
 	errors.As(staleErr, &stale) // a fenceCheck returns no other error
-	g.cfg.OnStale(stale)
-	return staleProblem(stale)
+	return x.rejectStale(stale)
 }
 
 // replayResponse returns a handler that sends a stored response.
@@ -143,12 +150,12 @@ func replayResponse(write token.Write, record *Record) http.Handler {
 
 // run calls the handler with the resource locked. If the handler panics, the
 // record stays pending and retries report an unknown outcome.
-func (g *Guard) run(w http.ResponseWriter, r *http.Request, next http.Handler, a attempt, body []byte) http.Handler {
+func (x *exchange) run(w http.ResponseWriter, r *http.Request, next http.Handler, a attempt, body []byte) http.Handler {
 	// Ignore client disconnects. Canceling could leave the resource half written
 	// with no response to replay, and upstream work could outlive the lock.
 	override := &outcomeOverride{}
 	ctx := context.WithValue(context.WithoutCancel(r.Context()), outcomeKey{}, override)
-	ctx, cancel := context.WithTimeout(ctx, g.cfg.HandlerTimeout)
+	ctx, cancel := context.WithTimeout(ctx, x.cfg.HandlerTimeout)
 	defer cancel()
 	deadline, _ := ctx.Deadline()
 	client := &deadlineWriter{ResponseWriter: w, deadline: deadline}
@@ -164,18 +171,18 @@ func (g *Guard) run(w http.ResponseWriter, r *http.Request, next http.Handler, a
 		dst.ensureHeader()
 		return nil
 	}
-	rec := newRecorder(client, g.cfg.MaxResponseBytes, a.write.Token)
+	rec := newRecorder(client, x.cfg.MaxResponseBytes, a.write.Token)
 	next.ServeHTTP(rec, r)
-	return g.saveOutcome(ctx, a, rec, override)
+	return x.saveOutcome(ctx, a, rec, override)
 }
 
 // saveOutcome completes or deletes the pending record, and returns a handler that
 // sends the response.
-func (g *Guard) saveOutcome(ctx context.Context, a attempt, rec *recorder, override *outcomeOverride) http.Handler {
+func (x *exchange) saveOutcome(ctx context.Context, a attempt, rec *recorder, override *outcomeOverride) http.Handler {
 	resp := rec.finish()
 	outcome, ok := override.get()
 	if !ok {
-		outcome = g.cfg.Outcome(resp.Status, rec.snapshot)
+		outcome = x.cfg.Outcome(resp.Status, rec.snapshot)
 	}
 	change := Change{IdempotencyKey: a.write.IdempotencyKey}
 	switch outcome {
@@ -186,8 +193,8 @@ func (g *Guard) saveOutcome(ctx context.Context, a attempt, rec *recorder, overr
 		return rec.reply(resp)
 	}
 	// Record the result even if the handler's deadline has passed.
-	if err := g.store.Save(context.WithoutCancel(ctx), a.write.Resource, change); err != nil {
-		g.storeProblem(a.write, err)
+	if err := x.store.Save(context.WithoutCancel(ctx), a.write.Resource, change); err != nil {
+		x.deferStoreLog(a.write, err)
 		if rec.streaming {
 			panic(http.ErrAbortHandler) // the client must not see a complete response
 		}
@@ -198,9 +205,20 @@ func (g *Guard) saveOutcome(ctx context.Context, a attempt, rec *recorder, overr
 	return rec.reply(resp)
 }
 
+func (x *exchange) rejectStale(stale *token.StaleError) *Problem {
+	x.notify = func() { x.cfg.OnStale(stale) }
+	return staleProblem(stale)
+}
+
+func (x *exchange) deferStoreLog(w token.Write, err error) {
+	x.notify = func() {
+		x.cfg.Logger.Error("fence store failed", "resource", w.Resource, "idempotency_key", string(w.IdempotencyKey), "error", err)
+	}
+}
+
 // storeProblem logs a store error and returns a problem that hides its details.
-func (g *Guard) storeProblem(w token.Write, err error) *Problem {
-	g.cfg.Logger.Error("fence store failed", "resource", w.Resource, "operation", string(w.IdempotencyKey), "cause", err)
+func (x *exchange) storeProblem(w token.Write, err error) *Problem {
+	x.deferStoreLog(w, err)
 	p := kindStore.problem("fence store failed")
 	p.Resource = w.Resource
 	return p
@@ -250,8 +268,8 @@ func (a attempt) decide(state ResourceState) (action, error) {
 }
 
 // newFence returns the new fence, or zero if it does not change.
-func (a attempt) newFence(v action, state ResourceState) token.Token {
-	if v == actionStale || v == actionReused || a.write.Token <= state.Highest {
+func (a attempt) newFence(act action, state ResourceState) token.Token {
+	if act == actionStale || act == actionReused || a.write.Token <= state.Highest {
 		return 0
 	}
 	return a.write.Token
