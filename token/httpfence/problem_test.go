@@ -76,7 +76,7 @@ func TestProblem_RoundTrip(t *testing.T) {
 				require.Equal(t, wanted, errors.Is(got, sentinel), "%v", sentinel)
 			}
 			require.Contains(t, got.Error(), got.Detail)
-			require.Contains(t, string(page), "\n#### "+want.name+"\n", "the type URI must resolve to a heading")
+			require.Contains(t, string(page), "\n### "+want.name+"\n", "the type URI must resolve to a heading")
 		})
 	}
 }
