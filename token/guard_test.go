@@ -117,9 +117,7 @@ func TestGuard_DoIsAtomic(t *testing.T) {
 	var cells [resources]struct{ written, half token.Token }
 	var running sync.WaitGroup
 	for writer := range writers {
-		running.Add(1)
-		go func() {
-			defer running.Done()
+		running.Go(func() {
 			random := rand.New(rand.NewPCG(seed, uint64(writer)))
 			for i := range writes {
 				resource := random.IntN(resources)
@@ -138,7 +136,7 @@ func TestGuard_DoIsAtomic(t *testing.T) {
 					_ = guard.Accept(fmt.Sprint(resource), given)
 				}
 			}
-		}()
+		})
 	}
 	running.Wait()
 	for resource := range cells {

@@ -47,7 +47,8 @@ var pinned = []struct {
 func TestProblem_RoundTrip(t *testing.T) {
 	require.Len(t, pinned, len(kinds))
 	sentinels := []error{
-		token.ErrInvalid, token.ErrStale, token.ErrUnknownOutcome, token.ErrExhausted, ErrUnavailable, ErrReused, ErrResponseNotStored, ErrNoGuard,
+		token.ErrInvalid, token.ErrStale, token.ErrUnknownOutcome, token.ErrExhausted,
+		ErrUnavailable, ErrReused, ErrResponseNotStored, ErrNoGuard,
 	}
 	page, err := os.ReadFile("../../docs/fencing/http.md")
 	require.NoError(t, err)

@@ -181,16 +181,14 @@ func TestDo_RollsBackOnPanic(t *testing.T) {
 	f, g := fakeGuard(t, Config{})
 	doAndExit := func(exit func()) {
 		var wg sync.WaitGroup
-		wg.Add(1)
-		go func() {
-			defer wg.Done()
+		wg.Go(func() {
 			defer func() { _ = recover() }()
 			_, _ = g.Do(context.Background(), write(5, "export"), func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
 				_, err := writes("text", "")(ctx, tx)
 				exit()
 				return nil, err
 			})
-		}()
+		})
 		wg.Wait()
 	}
 	for n, exit := range []func(){func() { panic("on purpose") }, runtime.Goexit} {

@@ -211,12 +211,10 @@ func concurrently(n int, do func(i int) error) error {
 	errs := make([]error, n)
 	var wg sync.WaitGroup
 	for i := range n {
-		wg.Add(1)
-		go func() {
-			defer wg.Done()
+		wg.Go(func() {
 			<-begin
 			errs[i] = do(i)
-		}()
+		})
 	}
 	close(begin)
 	wg.Wait()

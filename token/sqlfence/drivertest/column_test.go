@@ -92,9 +92,7 @@ func shuffled(t *testing.T, wantErr error, write func(ctx context.Context, w tok
 	var wg sync.WaitGroup
 	var written atomic.Int64
 	for _, n := range rand.New(rand.NewPCG(seed, 0)).Perm(writers) {
-		wg.Add(1)
-		go func() {
-			defer wg.Done()
+		wg.Go(func() {
 			<-start
 			for range writesPerWriter {
 				switch err := write(context.Background(), token.Token(n+1)); {
@@ -104,7 +102,7 @@ func shuffled(t *testing.T, wantErr error, write func(ctx context.Context, w tok
 					t.Errorf("token %d: %v", n+1, err)
 				}
 			}
-		}()
+		})
 	}
 	close(start)
 	wg.Wait()

@@ -322,13 +322,11 @@ func (l *load) run(t *testing.T, every int, disturb func()) {
 	l.failed = make(chan error, 1_000_000)
 	var wg sync.WaitGroup
 	for worker := range l.workers {
-		wg.Add(1)
-		go func() {
-			defer wg.Done()
+		wg.Go(func() {
 			for n := range l.operations {
 				l.untilDone(ctx, token.IdempotencyKey(fmt.Sprintf("operation %d of %d", n, worker)))
 			}
-		}()
+		})
 	}
 	values := make(map[int]bool)
 	replayed, disturbances := 0, 0

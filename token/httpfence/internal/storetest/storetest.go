@@ -159,7 +159,8 @@ func testEviction(s *fixture) {
 	s.save("other", httpfence.Change{IdempotencyKey: "old", Record: Answered(1, 1)})
 	for i := range 3 * MaxIdempotencyKeys {
 		s.save("a", httpfence.Change{IdempotencyKey: id(i), Record: Begun(1, byte(i))})
-		s.save("a", httpfence.Change{IdempotencyKey: id(max(0, i-2)), Record: Answered(1, byte(max(0, i-2)))}) // does not change the eviction order
+		// Completing a record must not change the eviction order.
+		s.save("a", httpfence.Change{IdempotencyKey: id(max(0, i-2)), Record: Answered(1, byte(max(0, i-2)))})
 		for j := range i + 1 {
 			retained := j > i-MaxIdempotencyKeys
 			require.Equal(s.t, retained, s.load("a", id(j)).Record != nil, "operation %d after %d", j, i)
@@ -191,9 +192,7 @@ func testConcurrentResources(s *fixture) {
 	var writers sync.WaitGroup
 	for i := range 16 {
 		resource := fmt.Sprint("resource-", i)
-		writers.Add(1)
-		go func() {
-			defer writers.Done()
+		writers.Go(func() {
 			for n := range 20 {
 				t := token.Token(1 + n)
 				change := httpfence.Change{Highest: t, IdempotencyKey: token.IdempotencyKey(fmt.Sprint(n)), Record: Begun(t, byte(i))}
@@ -205,7 +204,7 @@ func testConcurrentResources(s *fixture) {
 					s.t.Errorf("%s: %v", resource, err)
 				}
 			}
-		}()
+		})
 	}
 	writers.Wait()
 	for i := range 16 {
