@@ -1,98 +1,134 @@
+// Package logs writes coordinator events to a [log/slog] logger.
+//
+//	cfg.Observers = append(cfg.Observers, logs.New(slog.Default(), logs.Options{}))
+//
+// # Levels
+//
+//   - Debug: routine acquires and releases, including timeouts and cancellations.
+//   - Info: leader changes, renewal recovery, and leases or requests ended by
+//     Close.
+//   - Warn: lost or expired leases, late releases, renewals failing for a quarter
+//     of the shortest TTL, unavailable groups, full queues and dropped events.
+//
+// Records are written asynchronously but carry the time of the event, so they may
+// appear out of order relative to other output.
+//
+// # Rate limiting
+//
+// At Info and above, each message is logged at most [Options.LinesPerMinute]
+// times per minute. The number of suppressed records is logged with the first
+// event after that minute. Debug records are not limited.
+//
+// # Attributes
+//
+// Records about a request include key, keys (the count, if more than one),
+// request, request_id, token, group and ttl. Depending on the event, they also
+// include from and to (states), duration, remaining, result, outcome, loss and
+// error. Lease metadata and context values are never logged.
 package logs
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"log/slog"
 	"runtime"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
 )
 
-// DefaultLinesPerMinute is the default of Options.LinesPerMinute.
+// DefaultLinesPerMinute is the default for [Options.LinesPerMinute].
 const DefaultLinesPerMinute = 60
 
-// Options say what is written. The zero value of a field means its default.
+// Options configures the observer. The zero value is ready to use.
 type Options struct {
-	// NormalizeKey returns what is written instead of a key: "order/{id}" for
-	// "order/4711", say, so that lines can be grouped and ids stay out of the log.
-	// With it an error is written without what may have keys in it: which of this
-	// library's errors it is, and what it says of nodes and disks. The request id, which
-	// is the program's own, is written as it is. It is called by one goroutine for each
-	// node. Default: keys are written as they are.
+	// NormalizeKey, if non-nil, maps each key to the value to log, for example
+	// "order/4711" to "order/{id}". Error text that could contain keys is then
+	// omitted. Request IDs are logged unchanged. NormalizeKey is called from one
+	// goroutine per node.
 	NormalizeKey func(key string) string
-	// LinesPerMinute bounds the lines of each kind at info and above. Default: 60.
+	// LinesPerMinute limits each message at Info and above. If it is not positive,
+	// DefaultLinesPerMinute is used.
 	LinesPerMinute int
 }
 
-// New returns an observer that writes to logger. A handler that blocks loses lines,
-// which are counted, and holds nobody up. Several nodes may share it, and its limits.
+// New returns an observer that writes to logger. A slow handler causes events to
+// be dropped and counted; it never delays lock operations. Nodes that share the
+// observer also share its rate limits.
 func New(logger *slog.Logger, o Options) coordinator.Observer {
 	if o.LinesPerMinute <= 0 {
 		o.LinesPerMinute = DefaultLinesPerMinute
 	}
-	return &observer{logger: logger, options: o, limits: limits{most: o.LinesPerMinute, kinds: make(map[string]*limit)}, led: make(map[int]bool)}
+	return &observer{
+		logger:    logger,
+		options:   o,
+		limiter:   limiter{perMinute: o.LinesPerMinute, windows: make(map[string]*window)},
+		hadLeader: make(map[int]bool),
+	}
 }
 
 type observer struct {
 	logger  *slog.Logger
 	options Options
-	limits  limits
+	limiter limiter
 
-	mu  sync.Mutex
-	led map[int]bool // the groups that have had a leader
+	mu        sync.Mutex
+	hadLeader map[int]bool // by group
 }
 
 // Observe implements coordinator.Observer.
 func (o *observer) Observe(e coordinator.Event) {
 	switch e := e.(type) {
 	case *coordinator.StateEvent:
-		o.transition(e)
+		o.stateChanged(e)
 	case *coordinator.LateReleaseEvent:
-		level, message := slog.LevelWarn, "a lost lease was released only now"
-		if e.Loss == coordinator.LossClosed { // a program that stops when it is told to does that
-			level, message = slog.LevelInfo, "a lease was released after the end of its node"
+		level, message := slog.LevelWarn, "lease released after loss"
+		if e.Loss == coordinator.LossClosed { // expected during shutdown
+			level, message = slog.LevelInfo, "lease released after close"
 		}
 		o.write(level, message, e.At, func() []slog.Attr {
-			return append(o.subject(&e.RequestMeta), slog.Duration("took", e.After), slog.String("loss", e.Loss.String()))
+			return append(o.requestAttrs(&e.RequestMeta), slog.Duration("duration", e.After), slog.String("loss", e.Loss.String()))
 		})
 	case *coordinator.RenewalEvent:
-		level, message := slog.LevelInfo, "renewing works again"
+		level, message := slog.LevelInfo, "renewal recovered"
 		switch {
 		case e.Failing && e.Persistent:
-			level, message = slog.LevelWarn, "renewing fails"
+			level, message = slog.LevelWarn, "renewal failing"
 		case e.Failing:
-			message = "an attempt to renew has failed"
+			message = "renewal attempt failed"
 		}
-		if !e.Persistent || e.Leases == 0 { // nothing is at stake
+		if !e.Persistent || e.Leases == 0 { // no lease is at risk
 			level = slog.LevelDebug
 		}
-		o.write(level, message, e.At, leasesOf(e.Group, e.Leases))
+		o.write(level, message, e.At, groupAttrs(e.Group, e.Leases))
 	case *coordinator.CommitEvent:
-		o.catchUp(e.At) // the events that come most regularly
+		o.reportSuppressed(e.At) // commits occur regularly while leases are held
 	case *coordinator.ExpiryEvent:
-		o.write(slog.LevelWarn, "a group has expired leases of this node", e.At, leasesOf(e.Group, e.Leases))
+		o.write(slog.LevelWarn, "leases expired", e.At, groupAttrs(e.Group, e.Leases))
 	case *coordinator.LeaderEvent:
 		o.leaderChanged(e)
 	case *coordinator.DroppedEvent:
-		o.write(slog.LevelWarn, "events were not logged: the log is too slow", time.Now(), func() []slog.Attr {
+		o.write(slog.LevelWarn, "events dropped: logger too slow", time.Now(), func() []slog.Attr {
 			return []slog.Attr{slog.Uint64("events", e.Events)}
 		})
 	}
 }
 
-// leaderChanged says who leads a group. That nobody does is news only after somebody
-// did: each start begins so.
+// leaderChanged logs a leader change. Every group starts without a leader, so a
+// missing leader is logged at Info only if the group has had one.
 func (o *observer) leaderChanged(e *coordinator.LeaderEvent) {
 	o.mu.Lock()
-	led := o.led[e.Group]
-	o.led[e.Group] = led || e.Leader != 0
+	hadLeader := o.hadLeader[e.Group]
+	o.hadLeader[e.Group] = hadLeader || e.Leader != 0
 	o.mu.Unlock()
-	level, message := slog.LevelInfo, "a group is led by a node"
+	level, message := slog.LevelInfo, "leader elected"
 	if e.Leader == 0 {
-		message = "a group has no leader"
-		if !led {
+		message = "no leader"
+		if !hadLeader {
 			level = slog.LevelDebug
 		}
 	}
@@ -105,70 +141,67 @@ func (o *observer) leaderChanged(e *coordinator.LeaderEvent) {
 	})
 }
 
-// leasesOf says how many leases in which group.
-func leasesOf(group, leases int) func() []slog.Attr {
+func groupAttrs(group, leases int) func() []slog.Attr {
 	return func() []slog.Attr { return []slog.Attr{slog.Int("group", group), slog.Int("leases", leases)} }
 }
 
-func (o *observer) transition(t *coordinator.StateEvent) {
-	level, message := lineOf(t)
-	o.write(level, message, t.At, func() []slog.Attr {
-		attrs := append(o.subject(&t.RequestMeta),
-			slog.String("from", t.From.String()), slog.String("to", t.To.String()), slog.Duration("took", t.Duration))
-		switch t.To {
+func (o *observer) stateChanged(e *coordinator.StateEvent) {
+	level, message := describe(e)
+	o.write(level, message, e.At, func() []slog.Attr {
+		attrs := append(o.requestAttrs(&e.RequestMeta),
+			slog.String("from", e.From.String()), slog.String("to", e.To.String()), slog.Duration("duration", e.Duration))
+		switch e.To {
 		case coordinator.StateReleasing:
-			attrs = append(attrs, slog.Duration("remaining", t.Remaining))
+			attrs = append(attrs, slog.Duration("remaining", e.Remaining))
 		case coordinator.StateLost:
-			attrs = append(attrs, slog.String("loss", t.Loss.String()))
+			attrs = append(attrs, slog.String("loss", e.Loss.String()))
 		case coordinator.StateFailed:
-			attrs = append(attrs, slog.String("wait", t.Result.String()), slog.String("outcome", t.Outcome.String()))
+			attrs = append(attrs, slog.String("result", e.Result.String()), slog.String("outcome", e.Outcome.String()))
 		}
-		if text := o.errorText(t.Err); text != "" {
+		if text := o.errorText(e.Err); text != "" {
 			attrs = append(attrs, slog.String("error", text))
 		}
 		return attrs
 	})
 }
 
-// errorText returns what is written of an error, empty for nothing.
 func (o *observer) errorText(err error) string {
 	switch {
 	case err == nil:
 		return ""
 	case o.options.NormalizeKey != nil:
-		return causeOf(err)
+		return redactError(err)
 	}
 	return err.Error()
 }
 
-// lineOf returns the level and the message of a transition.
-func lineOf(t *coordinator.StateEvent) (slog.Level, string) {
-	switch t.To {
+// describe returns the level and message for a state change.
+func describe(e *coordinator.StateEvent) (slog.Level, string) {
+	switch e.To {
 	case coordinator.StateQueued:
-		return slog.LevelDebug, "a request is queued"
+		return slog.LevelDebug, "request queued"
 	case coordinator.StateActive:
-		return slog.LevelDebug, "a lease is acquired"
+		return slog.LevelDebug, "lease acquired"
 	case coordinator.StateReleasing:
-		return slog.LevelDebug, "a lease is released"
+		return slog.LevelDebug, "lease released"
 	case coordinator.StateReleased:
-		return slog.LevelDebug, "a release is confirmed"
+		return slog.LevelDebug, "release confirmed"
 	case coordinator.StateLost:
-		if t.Loss == coordinator.LossClosed {
-			return slog.LevelInfo, "a lease has ended with its node"
+		if e.Loss == coordinator.LossClosed {
+			return slog.LevelInfo, "lease ended by close"
 		}
-		return slog.LevelWarn, "a lease is lost"
+		return slog.LevelWarn, "lease lost"
 	}
-	switch t.Result {
+	switch e.Result {
 	case coordinator.ResultLocked, coordinator.ResultTimeout, coordinator.ResultCanceled:
-		return slog.LevelDebug, "a request has ended without a lease"
+		return slog.LevelDebug, "lease not acquired"
 	case coordinator.ResultClosed:
-		return slog.LevelInfo, "a request has ended with its node"
+		return slog.LevelInfo, "request ended by close"
 	}
-	return slog.LevelWarn, "a request has failed"
+	return slog.LevelWarn, "acquire failed"
 }
 
-// subject describes a request.
-func (o *observer) subject(s *coordinator.RequestMeta) []slog.Attr {
+func (o *observer) requestAttrs(s *coordinator.RequestMeta) []slog.Attr {
 	key := s.Keys[0]
 	if o.options.NormalizeKey != nil {
 		key = o.options.NormalizeKey(key)
@@ -188,30 +221,129 @@ func (o *observer) subject(s *coordinator.RequestMeta) []slog.Attr {
 	return append(attrs, slog.Int("group", s.Group), slog.Duration("ttl", s.TTL))
 }
 
-// write writes a line, unless nobody wants it or there were too many of its kind.
+// write logs a record, subject to the logger's level and the rate limit.
 func (o *observer) write(level slog.Level, message string, at time.Time, attrs func() []slog.Attr) {
-	o.catchUp(at)
-	if !o.logger.Enabled(context.Background(), level) || level >= slog.LevelInfo && !o.limits.pass(message, at) {
+	o.reportSuppressed(at)
+	if !o.logger.Enabled(context.Background(), level) || level >= slog.LevelInfo && !o.limiter.allow(message, at) {
 		return
 	}
-	o.put(level, message, at, attrs())
+	o.emit(level, message, at, attrs())
 }
 
-// put hands a line to the logger's handler with the time of its event, which is some
-// time ago: observers are told of what has gathered.
-func (o *observer) put(level slog.Level, message string, at time.Time, attrs []slog.Attr) {
+// emit calls the handler directly so that the record has the event's time.
+func (o *observer) emit(level slog.Level, message string, at time.Time, attrs []slog.Attr) {
 	var caller [1]uintptr
-	runtime.Callers(2, caller[:]) // without Callers and put
-	line := slog.NewRecord(at, level, message, caller[0])
-	line.AddAttrs(attrs...)
-	_ = o.logger.Handler().Handle(context.Background(), line) // as slog does: there is nobody to tell
+	runtime.Callers(2, caller[:]) // skip Callers and emit
+	record := slog.NewRecord(at, level, message, caller[0])
+	record.AddAttrs(attrs...)
+	_ = o.logger.Handler().Handle(context.Background(), record) // slog.Logger also ignores this error
 }
 
-// catchUp says how many lines were left out in the minutes that are over.
-func (o *observer) catchUp(at time.Time) {
-	for _, omitted := range o.limits.omissions(at) {
+// reportSuppressed logs the counts of suppressed records for expired windows.
+func (o *observer) reportSuppressed(at time.Time) {
+	for _, omitted := range o.limiter.flush(at) {
 		if o.logger.Enabled(context.Background(), slog.LevelWarn) {
-			o.put(slog.LevelWarn, "lines were left out", at, omitted.attrs())
+			o.emit(slog.LevelWarn, "log records suppressed", at, omitted.attrs())
 		}
 	}
+}
+
+// sentinels are errors whose text never contains a key.
+var sentinels = []error{
+	coordinator.ErrUnavailable, coordinator.ErrQueueFull, coordinator.ErrLocked, coordinator.ErrLeaseLost, coordinator.ErrClosed,
+	context.DeadlineExceeded, context.Canceled,
+}
+
+// redactError returns the parts of err that cannot contain keys: sentinel errors,
+// peer rejections and disk space errors. The result may be empty.
+func redactError(err error) string {
+	var parts []string
+	for _, known := range sentinels {
+		if errors.Is(err, known) {
+			parts = append(parts, known.Error())
+		}
+	}
+	var rejected *coordinator.PeerRejectedError
+	if errors.As(err, &rejected) {
+		parts = append(parts, rejected.Error())
+	}
+	var space *coordinator.DiskSpaceError
+	if errors.As(err, &space) {
+		parts = append(parts, space.Error())
+	}
+	return strings.Join(parts, "; ")
+}
+
+// limiter limits each message to perMinute records in a fixed one-minute window.
+// Unlike a token bucket, a window has an end at which to report the number of
+// suppressed records.
+type limiter struct {
+	perMinute int
+
+	mu         sync.Mutex
+	windows    map[string]*window // keyed by message, of which there is a fixed set
+	unreported int                // number of windows with unreported suppressed records
+}
+
+// window counts the records of one message.
+type window struct {
+	since      time.Time
+	lines      int
+	suppressed int
+}
+
+// expired reports whether at is outside the window. Slightly older events belong
+// to the window because events can arrive out of order. A larger backward step of
+// the clock starts a new window.
+func (w *window) expired(at time.Time) bool { return at.Sub(w.since).Abs() >= time.Minute }
+
+// allow reports whether message may be logged at the given time.
+func (l *limiter) allow(message string, at time.Time) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	w := l.windows[message]
+	if w == nil {
+		w = &window{}
+		l.windows[message] = w
+	}
+	if w.expired(at) {
+		w.since, w.lines = at, 0
+	}
+	if w.lines < l.perMinute {
+		w.lines++
+		return true
+	}
+	if w.suppressed == 0 {
+		l.unreported++
+	}
+	w.suppressed++
+	return false
+}
+
+// suppression is the number of records suppressed for one message.
+type suppression struct {
+	message string
+	lines   int
+}
+
+// flush returns and resets the suppressed counts of expired windows.
+func (l *limiter) flush(at time.Time) (all []suppression) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.unreported == 0 {
+		return nil
+	}
+	for message, w := range l.windows {
+		if w.suppressed > 0 && w.expired(at) {
+			all = append(all, suppression{message, w.suppressed})
+			w.suppressed = 0
+			l.unreported--
+		}
+	}
+	slices.SortFunc(all, func(a, b suppression) int { return cmp.Compare(a.message, b.message) })
+	return all
+}
+
+func (o suppression) attrs() []slog.Attr {
+	return []slog.Attr{slog.String("message", o.message), slog.Int("count", o.lines)}
 }

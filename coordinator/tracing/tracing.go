@@ -1,7 +1,48 @@
+// Package tracing records coordinator events as OpenTelemetry spans. It depends
+// only on the OpenTelemetry API; the application supplies the SDK.
+//
+//	cfg.Observers = append(cfg.Observers, tracing.New(otel.GetTracerProvider(), tracing.Options{}))
+//
+// # Spans
+//
+//	palisade.acquire       from an acquire call until it returns
+//	palisade.hold          from the grant until release or loss
+//	palisade.release       from a release until its confirmation
+//	palisade.late_release  from a loss until the holder releases the lease
+//
+// Each span is a child of the span in the acquire's context, if any. Spans are
+// created asynchronously after they end. A slow tracer loses spans but never
+// delays lock operations.
+//
+// # Links
+//
+// The acquire span of a queued request or a failed TryAcquire links to the spans
+// of the holders that blocked it, even on other nodes. For this purpose a 55-byte
+// W3C traceparent is stored with each lease; see [coordinator.TracePropagator]. A
+// link exists only if the holder's node has tracing enabled and the holder's
+// context had a span.
+//
+// # Attributes and status
+//
+//	palisade.key         first key
+//	palisade.keys        number of keys, if more than one
+//	palisade.request     node-local request number
+//	palisade.request_id  caller's request ID, if set
+//	palisade.token       fencing token, as a decimal string
+//	palisade.group       Raft group
+//	palisade.ttl         TTL in seconds
+//	palisade.queued      whether the acquire was queued
+//	palisade.result      acquire result; "released" or "lost" for a hold
+//	palisade.loss        reason for a loss
+//
+// Lease metadata is never recorded. Lost leases, late releases and failed
+// acquires have status Error, unless they were caused by a locked key, the
+// caller's timeout or cancellation, or Close.
 package tracing
 
 import (
 	"context"
+	"encoding/hex"
 	"errors"
 	"strings"
 	"time"
@@ -13,20 +54,20 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 )
 
-// scope is the name of the tracer.
+// scope is the instrumentation scope name.
 const scope = "github.com/palisade-go/palisade/coordinator/tracing"
 
-// Options say what is told. The zero value of a field means its default.
+// Options configures the observer. The zero value is ready to use.
 type Options struct {
-	// NormalizeKey returns what is told instead of a key: "order/{id}" for
-	// "order/4711", say. With it the text of errors is left out, which may have keys
-	// in it; the request id, which is the program's own, is told as it is. It is called
-	// by one goroutine for each node. Default: keys are told as they are.
+	// NormalizeKey, if non-nil, maps each key to the value to record, for example
+	// "order/4711" to "order/{id}". Error text is then omitted because it could
+	// contain keys. Request IDs are recorded unchanged. NormalizeKey is called from
+	// one goroutine per node.
 	NormalizeKey func(key string) string
 }
 
-// New returns an observer that makes spans with a tracer of provider. It keeps
-// nothing between one event and the next.
+// New returns an observer that creates spans using provider. It is stateless and
+// may be shared by several nodes.
 func New(provider trace.TracerProvider, o Options) coordinator.TracePropagator {
 	return &observer{tracer: provider.Tracer(scope), options: o}
 }
@@ -36,81 +77,81 @@ type observer struct {
 	options Options
 }
 
-// Trace implements coordinator.TraceCarrier.
-func (o *observer) Trace(ctx context.Context) string { return parentOf(ctx) }
+// Trace implements coordinator.TracePropagator.
+func (o *observer) Trace(ctx context.Context) string { return formatTraceparent(ctx) }
 
 // Observe implements coordinator.Observer.
 func (o *observer) Observe(e coordinator.Event) {
 	switch e := e.(type) {
 	case *coordinator.StateEvent:
-		o.transition(e)
+		o.stateChanged(e)
 	case *coordinator.LateReleaseEvent:
-		failed := "released after its loss"
-		if e.Loss == coordinator.LossClosed { // a program that stops when it is told to does that
-			failed = ""
+		errorText := "lease released after loss"
+		if e.Loss == coordinator.LossClosed { // expected during shutdown
+			errorText = ""
 		}
-		o.span("palisade.overrun", &e.RequestMeta, e.At, e.After, told{failed: failed, attributes: []attribute.KeyValue{lossOf(e.Loss)}})
+		o.span("palisade.late_release", &e.RequestMeta, e.At, e.After, spanDetails{errorText: errorText, attributes: []attribute.KeyValue{lossAttr(e.Loss)}})
 	}
 }
 
-func (o *observer) transition(t *coordinator.StateEvent) {
-	switch t.To {
+func (o *observer) stateChanged(e *coordinator.StateEvent) {
+	switch e.To {
 	case coordinator.StateActive, coordinator.StateFailed:
-		o.span("palisade.wait", &t.RequestMeta, t.At, t.Duration, told{
-			failed: o.failureOf(t), links: linksOf(t),
-			attributes: []attribute.KeyValue{endOf(t.Result.String()), attribute.Bool("palisade.queued", t.From == coordinator.StateQueued)},
+		o.span("palisade.acquire", &e.RequestMeta, e.At, e.Duration, spanDetails{
+			errorText: o.errorStatus(e), links: holderLinks(e),
+			attributes: []attribute.KeyValue{resultAttr(e.Result.String()), attribute.Bool("palisade.queued", e.From == coordinator.StateQueued)},
 		})
 	case coordinator.StateReleasing:
-		o.span("palisade.hold", &t.RequestMeta, t.At, t.Duration, told{attributes: []attribute.KeyValue{endOf("released")}})
+		o.span("palisade.hold", &e.RequestMeta, e.At, e.Duration, spanDetails{attributes: []attribute.KeyValue{resultAttr("released")}})
 	case coordinator.StateLost:
-		o.span("palisade.hold", &t.RequestMeta, t.At, t.Duration, told{
-			failed: o.failureOf(t), attributes: []attribute.KeyValue{endOf("lost"), lossOf(t.Loss)},
+		o.span("palisade.hold", &e.RequestMeta, e.At, e.Duration, spanDetails{
+			errorText: o.errorStatus(e), attributes: []attribute.KeyValue{resultAttr("lost"), lossAttr(e.Loss)},
 		})
 	case coordinator.StateReleased:
-		o.span("palisade.release", &t.RequestMeta, t.At, t.Duration, told{})
+		o.span("palisade.release", &e.RequestMeta, e.At, e.Duration, spanDetails{})
 	}
 }
 
-func endOf(how string) attribute.KeyValue { return attribute.String("palisade.end", how) }
+func resultAttr(result string) attribute.KeyValue { return attribute.String("palisade.result", result) }
 
-func lossOf(reason coordinator.LossReason) attribute.KeyValue {
+func lossAttr(reason coordinator.LossReason) attribute.KeyValue {
 	return attribute.String("palisade.loss", reason.String())
 }
 
-// failureOf returns what to say of a transition that is an error, empty for one
-// that is none.
-func (o *observer) failureOf(t *coordinator.StateEvent) string {
-	var what string
-	switch t.To {
+// errorStatus returns the span's error description, or "" if the event is not an
+// error.
+func (o *observer) errorStatus(e *coordinator.StateEvent) string {
+	var status string
+	switch e.To {
 	case coordinator.StateLost:
-		if t.Loss == coordinator.LossClosed {
+		if e.Loss == coordinator.LossClosed {
 			return ""
 		}
-		what = "lost: " + t.Loss.String()
+		status = "lost: " + e.Loss.String()
 	case coordinator.StateFailed:
-		switch t.Result {
+		switch e.Result {
 		case coordinator.ResultLocked, coordinator.ResultTimeout, coordinator.ResultCanceled, coordinator.ResultClosed:
 			return ""
 		}
-		what = "failed: " + t.Result.String()
+		status = "failed: " + e.Result.String()
 	default:
 		return ""
 	}
-	if t.Err != nil && o.options.NormalizeKey == nil {
-		return valid(t.Err.Error())
+	if e.Err != nil && o.options.NormalizeKey == nil {
+		return validUTF8(e.Err.Error())
 	}
-	return what
+	return status
 }
 
-// linksOf returns links to those whom a request has waited for, or has met.
-func linksOf(t *coordinator.StateEvent) (links []trace.Link) {
-	holders := t.BlockedBy
-	var busy *coordinator.LockedError
-	if errors.As(t.Err, &busy) {
-		holders = busy.Holders
+// holderLinks returns links to the holders that blocked a request.
+func holderLinks(e *coordinator.StateEvent) (links []trace.Link) {
+	holders := e.BlockedBy
+	var locked *coordinator.LockedError
+	if errors.As(e.Err, &locked) {
+		holders = locked.Holders
 	}
 	for _, h := range holders {
-		if c, ok := parseParent(h.Trace); ok {
+		if c, ok := parseTraceparent(h.Trace); ok {
 			links = append(links, trace.Link{SpanContext: c, Attributes: []attribute.KeyValue{
 				attribute.Int64("palisade.node", int64(h.Node)), attribute.String("palisade.token", h.Token.String()),
 			}})
@@ -119,38 +160,37 @@ func linksOf(t *coordinator.StateEvent) (links []trace.Link) {
 	return links
 }
 
-// told is what differs from span to span.
-type told struct {
-	failed     string // empty: it is no error
+// spanDetails holds the parts of a span that depend on the event type.
+type spanDetails struct {
+	errorText  string // empty if the span is not an error
 	links      []trace.Link
 	attributes []attribute.KeyValue
 }
 
-// span makes a span that ended at an instant and took some time.
-func (o *observer) span(name string, s *coordinator.RequestMeta, end time.Time, took time.Duration, told told) {
+// span records a span that has already ended.
+func (o *observer) span(name string, s *coordinator.RequestMeta, end time.Time, duration time.Duration, details spanDetails) {
 	_, span := o.tracer.Start(s.Context, name,
-		trace.WithTimestamp(end.Add(-took)), trace.WithLinks(told.links...), trace.WithAttributes(told.attributes...))
+		trace.WithTimestamp(end.Add(-duration)), trace.WithLinks(details.links...), trace.WithAttributes(details.attributes...))
 	if span.IsRecording() {
-		span.SetAttributes(o.subject(s)...)
+		span.SetAttributes(o.requestAttrs(s)...)
 	}
-	if told.failed != "" {
-		span.SetStatus(codes.Error, told.failed)
+	if details.errorText != "" {
+		span.SetStatus(codes.Error, details.errorText)
 	}
 	span.End(trace.WithTimestamp(end))
 }
 
-// valid makes UTF-8 of any bytes: one text that is none makes exporters reject all
-// that they would send with it.
-func valid(text string) string { return strings.ToValidUTF8(text, "\uFFFD") }
+// validUTF8 replaces invalid bytes. Exporters reject a whole batch of spans if
+// one string is not valid UTF-8.
+func validUTF8(text string) string { return strings.ToValidUTF8(text, "\uFFFD") }
 
-// subject describes a request.
-func (o *observer) subject(s *coordinator.RequestMeta) []attribute.KeyValue {
+func (o *observer) requestAttrs(s *coordinator.RequestMeta) []attribute.KeyValue {
 	key := s.Keys[0]
 	if o.options.NormalizeKey != nil {
 		key = o.options.NormalizeKey(key)
 	}
 	attributes := []attribute.KeyValue{
-		attribute.String("palisade.key", valid(key)),
+		attribute.String("palisade.key", validUTF8(key)),
 		attribute.Int64("palisade.request", int64(s.Request)),
 		attribute.Int("palisade.group", s.Group),
 		attribute.Float64("palisade.ttl", s.TTL.Seconds()),
@@ -159,10 +199,40 @@ func (o *observer) subject(s *coordinator.RequestMeta) []attribute.KeyValue {
 		attributes = append(attributes, attribute.Int("palisade.keys", len(s.Keys)))
 	}
 	if s.RequestID != "" {
-		attributes = append(attributes, attribute.String("palisade.request_id", valid(s.RequestID)))
+		attributes = append(attributes, attribute.String("palisade.request_id", validUTF8(s.RequestID)))
 	}
 	if s.Token != 0 {
 		attributes = append(attributes, attribute.String("palisade.token", s.Token.String()))
 	}
 	return attributes
+}
+
+// formatTraceparent encodes the span in ctx as specified by
+// https://www.w3.org/TR/trace-context-1/#traceparent-header. It returns "" if ctx
+// has no span.
+func formatTraceparent(ctx context.Context) string {
+	c := trace.SpanContextFromContext(ctx)
+	if !c.IsValid() {
+		return ""
+	}
+	return "00-" + c.TraceID().String() + "-" + c.SpanID().String() + "-" + c.TraceFlags().String()
+}
+
+// parseTraceparent decodes a version 00 traceparent and reports whether it is
+// valid.
+func parseTraceparent(s string) (trace.SpanContext, bool) {
+	parts := strings.Split(s, "-")
+	if len(parts) != 4 || parts[0] != "00" {
+		return trace.SpanContext{}, false
+	}
+	id, idErr := trace.TraceIDFromHex(parts[1])
+	span, spanErr := trace.SpanIDFromHex(parts[2])
+	flags, flagsErr := hex.DecodeString(parts[3])
+	if idErr != nil || spanErr != nil || flagsErr != nil || len(flags) != 1 {
+		return trace.SpanContext{}, false
+	}
+	c := trace.NewSpanContext(trace.SpanContextConfig{
+		TraceID: id, SpanID: span, TraceFlags: trace.TraceFlags(flags[0]), Remote: true,
+	})
+	return c, c.IsValid()
 }

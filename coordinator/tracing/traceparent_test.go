@@ -10,26 +10,26 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 )
 
-func TestParentIsTheTraceparentOfTheW3C(t *testing.T) {
-	const text = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01" // the example of the standard
+func TestTraceparent_RoundTrip(t *testing.T) {
+	const text = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01" // from the W3C specification
 	require.LessOrEqual(t, len(text), coordinator.MaxTraceBytes)
-	c, ok := parseParent(text)
+	c, ok := parseTraceparent(text)
 	require.True(t, ok)
 	require.True(t, c.IsRemote())
 	require.True(t, c.IsSampled())
-	require.Equal(t, text, parentOf(trace.ContextWithSpanContext(context.Background(), c)))
-	require.Empty(t, parentOf(context.Background()))
+	require.Equal(t, text, formatTraceparent(trace.ContextWithSpanContext(context.Background(), c)))
+	require.Empty(t, formatTraceparent(context.Background()))
 
-	notSampled, ok := parseParent(text[:len(text)-1] + "0")
+	notSampled, ok := parseTraceparent(text[:len(text)-1] + "0")
 	require.True(t, ok)
 	require.False(t, notSampled.IsSampled())
 }
 
-func TestWhatIsNoParent(t *testing.T) {
+func TestTraceparent_Invalid(t *testing.T) {
 	for _, text := range []string{
 		"", "-", "---", "text",
-		"01-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01",   // another version
-		"00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01-x", // more than version 0 has
+		"01-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01",   // unknown version
+		"00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01-x", // extra field
 		"00-00000000000000000000000000000000-b7ad6b7169203331-01",
 		"00-0af7651916cd43dd8448eb211c80319c-0000000000000000-01",
 		"00-0af7651916cd43dd8448eb211c80319-b7ad6b7169203331-01",
@@ -38,7 +38,7 @@ func TestWhatIsNoParent(t *testing.T) {
 		"00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-0101",
 		"00-0AF7651916CD43DD8448EB211C80319C-b7ad6b7169203331-01",
 	} {
-		_, ok := parseParent(text)
+		_, ok := parseTraceparent(text)
 		require.False(t, ok, text)
 	}
 }
