@@ -1,7 +1,50 @@
+// Package dashboard serves a read-only web UI that shows lock holders, wait
+// queues, lost leases and the state of the Raft groups.
+//
+//	d := dashboard.New(dashboard.Options{})
+//	cfg.Observers = append(cfg.Observers, d)
+//	c, err := coordinator.Open(ctx, cfg)
+//	if err != nil {
+//		return err
+//	}
+//	d.Attach(c)
+//	mux.Handle("/palisade/", http.StripPrefix("/palisade", d))
+//
+// Groups, leases and queues cover the whole cluster. They are read from the local
+// replicas, so they are available without a quorum but may be stale. Latencies,
+// losses and trends cover only the local node.
+//
+// Anyone who can reach the handler can see keys and request IDs. Use
+// [Options.Authorize] to restrict access.
+//
+// # Endpoints
+//
+//	/      /json       overview; accepts sort (waiters, remaining, age, key) and page
+//	/key   /json/key   one key, given as key or hex; accepts page and linearizable
+//	/find  /json/find  up to 100 keys that start with prefix
+//
+// In JSON, durations are in seconds. Tokens are strings because they can exceed
+// the precision of JavaScript numbers.
+//
+// # Cost
+//
+// Memory use is bounded regardless of the number of keys and events. While the
+// overview is being viewed, all keys are scanned at most once every two seconds,
+// and viewers share the result. Each search runs its own scan. One search runs at
+// a time and seven may wait; further searches get 503 Service Unavailable.
 package dashboard
 
 import (
+	"bytes"
+	"crypto/sha256"
+	"embed"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
 	"net/http"
+	"net/url"
+	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -9,58 +52,213 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 )
 
-// Options say what is shown, and to whom. The zero value of a field means its
-// default.
+// Options configures a [Dashboard]. The zero value is ready to use.
 type Options struct {
-	// Authorize is asked for every request; an error is answered by 403, and is not
-	// shown. Default: whoever can reach the handler may read.
+	// Authorize is called for every request. If it returns an error, the response is
+	// 403 Forbidden and does not include the error. If Authorize is nil, all
+	// requests are allowed.
 	Authorize func(*http.Request) error
-	// ShowMetadata shows the metadata of leases and waiters, which may be private.
-	// Default: it is left out.
+	// ShowMetadata displays the metadata of leases and waiters, which is hidden by
+	// default because it may be sensitive.
 	ShowMetadata bool
 }
 
-// Dashboard is the page of one node: an observer of it and a handler. Its methods
-// are safe for concurrent use.
+// Dashboard is a [coordinator.Observer] and an [http.Handler] for one node. It is
+// safe for concurrent use.
 type Dashboard struct {
-	options  Options
-	watched  atomic.Pointer[watched]
-	survey   survey
-	searches searches
+	options   Options
+	attached  atomic.Pointer[attachment]
+	scanCache scanCache
+	searches  searchLimiter
 
 	mu     sync.Mutex
-	memory memory
+	recent recent
 }
 
-// watched is the node, and since when it is watched.
-type watched struct {
+// attachment records the argument and time of the Attach call.
+type attachment struct {
 	node  *coordinator.Coordinator
 	since time.Time
 }
 
-// ended reports whether the node takes no more requests.
-func (w *watched) ended() bool {
+// done reports whether the node has closed or stopped.
+func (a *attachment) done() bool {
 	select {
-	case <-w.node.Done():
+	case <-a.node.Done():
 		return true
 	default:
 		return false
 	}
 }
 
-// New returns the page of a node that is not open yet.
+// New returns a Dashboard. Add it to Config.Observers before opening the
+// coordinator, then call [Dashboard.Attach].
 func New(o Options) *Dashboard {
-	return &Dashboard{options: o, searches: newSearches(), memory: newMemory()}
+	return &Dashboard{options: o, searches: newSearchLimiter(), recent: newRecent()}
 }
 
-// Attach shows what c knows. Call it once, after Open; c may be closed at any time.
+// Attach sets the coordinator to display. Call it once, after Open. The dashboard
+// keeps serving after c is closed.
 func (d *Dashboard) Attach(c *coordinator.Coordinator) {
-	d.watched.Store(&watched{c, time.Now()})
+	d.attached.Store(&attachment{c, time.Now()})
 }
 
 // Observe implements coordinator.Observer.
 func (d *Dashboard) Observe(e coordinator.Event) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.memory.note(e)
+	d.recent.record(e)
+}
+
+//go:embed page.html style.css live.js
+var files embed.FS
+
+// assets maps the paths of static files to their content types.
+var assets = map[string]string{"/style.css": "text/css; charset=utf-8", "/live.js": "text/javascript; charset=utf-8"}
+
+// policy is the Content-Security-Policy. It forbids inline scripts and
+// cross-origin requests.
+const policy = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src data:; form-action 'self'; " +
+	"base-uri 'none'; frame-ancestors 'none'"
+
+// ServeHTTP serves GET and HEAD requests. Use [http.StripPrefix] to mount the
+// dashboard under a path.
+func (d *Dashboard) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	h := w.Header()
+	h.Set("Content-Security-Policy", policy)
+	h.Set("X-Content-Type-Options", "nosniff")
+	h.Set("Referrer-Policy", "no-referrer")
+	if d.options.Authorize != nil && d.options.Authorize(r) != nil {
+		http.Error(w, "forbidden", http.StatusForbidden)
+		return
+	}
+	if r.Method != http.MethodGet && r.Method != http.MethodHead {
+		h.Set("Allow", "GET, HEAD")
+		http.Error(w, "method not allowed", http.StatusMethodNotAllowed)
+		return
+	}
+	path := "/" + strings.TrimPrefix(r.URL.Path, "/")
+	if kind, ok := assets[path]; ok {
+		serveFile(w, r, path[1:], kind)
+		return
+	}
+	h.Set("Cache-Control", "no-store")
+	query := r.URL.Query()
+	switch path {
+	case "/":
+		render(w, http.StatusOK, "main", d.view(r.Context(), time.Now(), parseListOptions(query)))
+	case "/key", "/json/key":
+		d.serveKey(w, r, query, path == "/json/key")
+	case "/find", "/json/find":
+		d.serveSearch(w, r, query, path == "/json/find")
+	case "/json":
+		writeJSON(w, http.StatusOK, d.view(r.Context(), time.Now(), parseListOptions(query)))
+	default:
+		http.NotFound(w, r)
+	}
+}
+
+func (d *Dashboard) serveKey(w http.ResponseWriter, r *http.Request, query url.Values, asJSON bool) {
+	key, err := parseKey(query)
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusBadRequest)
+		return
+	}
+	v, err := d.inspect(r.Context(), key, intParam(query, "page"), query.Has("linearizable"))
+	status := http.StatusOK
+	switch {
+	case errors.Is(err, coordinator.ErrInvalid):
+		http.Error(w, err.Error(), http.StatusBadRequest)
+		return
+	case err != nil:
+		serveUnavailable(w, err)
+		return
+	case !v.InUse:
+		status = http.StatusNotFound
+	}
+	if asJSON {
+		writeJSON(w, status, v)
+		return
+	}
+	render(w, status, "key", v)
+}
+
+func (d *Dashboard) serveSearch(w http.ResponseWriter, r *http.Request, query url.Values, asJSON bool) {
+	h := searchResult{Prefix: query.Get("prefix"), Keys: []keyRow{}}
+	if a := d.attached.Load(); a != nil {
+		var err error
+		if h, err = d.search(r.Context(), a.node.Keys(r.Context(), queuePreview), h.Prefix); err != nil {
+			serveUnavailable(w, err)
+			return
+		}
+	}
+	if asJSON {
+		writeJSON(w, http.StatusOK, h)
+		return
+	}
+	render(w, http.StatusOK, "find", h)
+}
+func serveUnavailable(w http.ResponseWriter, err error) {
+	w.Header().Set("Retry-After", "1")
+	http.Error(w, err.Error(), http.StatusServiceUnavailable)
+}
+
+// parseKey returns the key given by the hex or key parameter.
+func parseKey(query url.Values) (string, error) {
+	if query.Has("hex") {
+		key, err := hex.DecodeString(query.Get("hex"))
+		if err != nil {
+			return "", errors.New("invalid hex parameter")
+		}
+		return string(key), nil
+	}
+	return query.Get("key"), nil
+}
+
+// parseListOptions uses the defaults for missing or invalid parameters.
+func parseListOptions(query url.Values) listOptions {
+	c := listOptions{sort: orders[0].name, page: intParam(query, "page")}
+	for _, o := range orders {
+		if o.name == query.Get("sort") {
+			c.sort = o.name
+		}
+	}
+	return c
+}
+
+// intParam returns the named parameter if it is between 1 and 100,000, and 1
+// otherwise.
+func intParam(query url.Values, name string) int {
+	n, err := strconv.Atoi(query.Get(name))
+	if err != nil || n < 1 || n > 100_000 {
+		return 1
+	}
+	return n
+}
+
+// serveFile serves an embedded file with an ETag.
+func serveFile(w http.ResponseWriter, r *http.Request, name, kind string) {
+	data, err := files.ReadFile(name)
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusInternalServerError)
+		return
+	}
+	sum := sha256.Sum256(data)
+	w.Header().Set("Content-Type", kind)
+	w.Header().Set("Cache-Control", "no-cache")
+	w.Header().Set("ETag", `"`+hex.EncodeToString(sum[:8])+`"`)
+	http.ServeContent(w, r, "", time.Time{}, bytes.NewReader(data))
+}
+
+func writeJSON(w http.ResponseWriter, status int, v any) {
+	var b bytes.Buffer
+	encoder := json.NewEncoder(&b)
+	encoder.SetIndent("", " ")
+	if err := encoder.Encode(v); err != nil {
+		http.Error(w, err.Error(), http.StatusInternalServerError)
+		return
+	}
+	w.Header().Set("Content-Type", "application/json")
+	w.WriteHeader(status)
+	_, _ = b.WriteTo(w) // the client may have disconnected
 }

@@ -1,19 +1,101 @@
 package dashboard
 
 import (
+	"cmp"
+	"context"
 	"fmt"
 	"math"
 	"slices"
+
+	"github.com/palisade-go/palisade/coordinator"
 )
 
-// The size of the drawing of who waits for whom.
+const (
+	// queuesShown is the number of queues listed and used for the wait-for graph.
+	queuesShown = 30
+	// waitersSampled is the number of waiters per queue used for the graph.
+	waitersSampled = 1000
+	// keysPerEdge is the number of example keys on each edge.
+	keysPerEdge = 3
+)
+
+type pair struct{ waiter, holder coordinator.NodeID }
+
+// waitsFor returns the edges of the wait-for graph, heaviest first.
+func waitsFor(ctx context.Context, c *coordinator.Coordinator, queues []coordinator.KeyState) []waitEdge {
+	counts := map[pair]map[string]int{}
+	for _, q := range queues {
+		k, inUse, err := c.InspectLocal(ctx, q.Key, waitersSampled)
+		if err != nil || !inUse || k.Holder == nil {
+			continue // best effort: the key may have been released since the scan
+		}
+		for _, w := range k.Queue {
+			p := pair{w.Node, k.Holder.Node}
+			if counts[p] == nil {
+				counts[p] = map[string]int{}
+			}
+			counts[p][k.Key]++
+		}
+	}
+	edges := make([]waitEdge, 0, len(counts))
+	for p, keys := range counts {
+		e := waitEdge{Waiter: uint64(p.waiter), Holder: uint64(p.holder)}
+		for key, n := range keys {
+			e.Requests += n
+			e.Keys = append(e.Keys, key)
+		}
+		slices.SortFunc(e.Keys, func(a, b string) int { return cmp.Or(keys[b]-keys[a], cmp.Compare(a, b)) })
+		e.Keys = e.Keys[:min(keysPerEdge, len(e.Keys))]
+		edges = append(edges, e)
+	}
+	slices.SortFunc(edges, func(a, b waitEdge) int {
+		return cmp.Or(b.Requests-a.Requests, cmp.Compare(a.Waiter, b.Waiter), cmp.Compare(a.Holder, b.Holder))
+	})
+	return edges
+}
+
+// hasCycle reports whether the graph has a cycle of two or more nodes. A node has
+// many independent callers, so a cycle does not imply a deadlock.
+func hasCycle(edges []waitEdge) bool {
+	next := map[uint64][]uint64{}
+	for _, e := range edges {
+		if e.Waiter != e.Holder {
+			next[e.Waiter] = append(next[e.Waiter], e.Holder)
+		}
+	}
+	const (
+		visiting = 1
+		done     = 2
+	)
+	state := map[uint64]int{}
+	var visit func(uint64) bool
+	visit = func(n uint64) bool {
+		state[n] = visiting
+		for _, to := range next[n] {
+			if state[to] == visiting || state[to] == 0 && visit(to) {
+				return true
+			}
+		}
+		state[n] = done
+		return false
+	}
+	for n := range next {
+		if state[n] == 0 && visit(n) {
+			return true
+		}
+	}
+	return false
+}
+
+// Dimensions of the wait-for graph, in SVG units.
 const (
 	graphWidth, graphHeight = 520.0, 300.0
 	nodeRadius              = 24.0
 	graphMargin             = 64.0
 )
 
-// graph is a drawing: nodes on an ellipse, and arrows from who waits to who holds.
+// graph is the SVG layout of the wait-for graph. Nodes lie on an ellipse, and
+// arrows point from waiters to holders.
 type graph struct {
 	Width, Height float64
 	Nodes         []graphNode
@@ -28,13 +110,12 @@ type graphNode struct {
 type graphArrow struct {
 	Path  string
 	Width string
-	X, Y  string // of the label
+	X, Y  string // label position
 	Label string
 	Title string
 }
 
-// newGraph draws the edges between the nodes of the cluster.
-func newGraph(v View) graph {
+func newGraph(v overview) graph {
 	ids := []uint64{v.Node.ID}
 	for _, p := range v.Peers {
 		ids = append(ids, p.ID)
@@ -52,21 +133,21 @@ func newGraph(v View) graph {
 			graphWidth/2 + (graphWidth/2-graphMargin-nodeRadius)*math.Cos(angle),
 			graphHeight/2 + (graphHeight/2-graphMargin)*math.Sin(angle),
 		}
-		g.Nodes = append(g.Nodes, graphNode{id, number1(at[id].x), number1(at[id].y)})
+		g.Nodes = append(g.Nodes, graphNode{id, coord(at[id].x), coord(at[id].y)})
 	}
-	most := 1
+	peak := 1
 	for _, e := range v.WaitsFor {
-		most = max(most, e.Requests)
+		peak = max(peak, e.Requests)
 	}
 	for _, e := range v.WaitsFor {
 		a := graphArrow{
-			Label: fmt.Sprint(e.Requests), Width: number1(1.5 + 3*math.Sqrt(float64(e.Requests)/float64(most))),
-			Title: fmt.Sprintf("%d requests of node %d wait for node %d", e.Requests, e.Waiter, e.Holder),
+			Label: fmt.Sprint(e.Requests), Width: coord(1.5 + 3*math.Sqrt(float64(e.Requests)/float64(peak))),
+			Title: fmt.Sprintf("%d requests on node %d are waiting for node %d", e.Requests, e.Waiter, e.Holder),
 		}
 		if e.Waiter == e.Holder {
 			a.loop(at[e.Waiter])
 		} else {
-			a.bow(at[e.Waiter], at[e.Holder])
+			a.curve(at[e.Waiter], at[e.Holder])
 		}
 		g.Arrows = append(g.Arrows, a)
 	}
@@ -75,20 +156,20 @@ func newGraph(v View) graph {
 
 type point struct{ x, y float64 }
 
-// bow goes from the rim of a node to that of another, bent to one side, so that two
-// that go to and fro can be told apart.
-func (a *graphArrow) bow(from, to point) {
+// curve connects two nodes. It bends to one side so that arrows in opposite
+// directions do not overlap.
+func (a *graphArrow) curve(from, to point) {
 	dx, dy := to.x-from.x, to.y-from.y
 	length := math.Hypot(dx, dy)
 	ux, uy := dx/length, dy/length
 	const bend = 26.0
 	middle := point{(from.x+to.x)/2 - uy*bend*2, (from.y+to.y)/2 + ux*bend*2}
 	start, end := toward(from, middle, nodeRadius), toward(to, middle, nodeRadius+7)
-	a.Path = fmt.Sprintf("M%s %s Q%s %s %s %s", number1(start.x), number1(start.y), number1(middle.x), number1(middle.y), number1(end.x), number1(end.y))
-	a.X, a.Y = number1((from.x+to.x)/2-uy*(bend+12)), number1((from.y+to.y)/2+ux*(bend+12)+4)
+	a.Path = fmt.Sprintf("M%s %s Q%s %s %s %s", coord(start.x), coord(start.y), coord(middle.x), coord(middle.y), coord(end.x), coord(end.y))
+	a.X, a.Y = coord((from.x+to.x)/2-uy*(bend+12)), coord((from.y+to.y)/2+ux*(bend+12)+4)
 }
 
-// loop goes from a node to itself, away from the middle of the drawing.
+// loop connects a node to itself, on the side facing away from the center.
 func (a *graphArrow) loop(at point) {
 	dx, dy := at.x-graphWidth/2, at.y-graphHeight/2
 	length := math.Hypot(dx, dy)
@@ -101,16 +182,17 @@ func (a *graphArrow) loop(at point) {
 	}
 	start, end := rim(-0.6, nodeRadius), rim(0.6, nodeRadius+7)
 	one, two := rim(-0.75, nodeRadius+44), rim(0.75, nodeRadius+44)
-	a.Path = fmt.Sprintf("M%s %s C%s %s %s %s %s %s", number1(start.x), number1(start.y), number1(one.x), number1(one.y),
-		number1(two.x), number1(two.y), number1(end.x), number1(end.y))
+	a.Path = fmt.Sprintf("M%s %s C%s %s %s %s %s %s", coord(start.x), coord(start.y), coord(one.x), coord(one.y),
+		coord(two.x), coord(two.y), coord(end.x), coord(end.y))
 	label := rim(0, nodeRadius+24)
-	a.X, a.Y = number1(label.x), number1(label.y+4)
+	a.X, a.Y = coord(label.x), coord(label.y+4)
 }
 
-// toward returns the point at a distance from one in the direction of another.
+// toward returns the point at the given distance along the line between two
+// points.
 func toward(from, to point, distance float64) point {
 	length := math.Hypot(to.x-from.x, to.y-from.y)
 	return point{from.x + (to.x-from.x)/length*distance, from.y + (to.y-from.y)/length*distance}
 }
 
-func number1(f float64) string { return fmt.Sprintf("%.1f", f) }
+func coord(f float64) string { return fmt.Sprintf("%.1f", f) }

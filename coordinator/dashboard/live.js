@@ -1,24 +1,24 @@
-// Fetches the page anew every two seconds while it is looked at, and puts in what
-// has changed. Without it the page is the same, and shows news when it is reloaded.
+// Reloads the page's sections every two seconds while the tab is visible. The
+// dashboard also works without this script.
 "use strict";
 
-const everyMs = 2000;
-const state = document.getElementById("live");
+const intervalMs = 2000;
+const statusText = document.getElementById("live");
 const pause = document.getElementById("pause");
 let paused = false;
 let failed = 0;
-let shown = state ? state.textContent : ""; // of when the sections are that were not held back
+let shown = statusText ? statusText.textContent : ""; // time of the last refresh
 
-// busy: somebody is at work in an element, who must not lose it.
-function busy(element) {
+// Reports whether replacing element would lose the user's focus or selection.
+function inUse(element) {
   const selection = document.getSelection();
   return element.contains(document.activeElement) && document.activeElement !== document.body ||
     selection && !selection.isCollapsed && element.contains(selection.anchorNode);
 }
 
-function say(text, stale) {
-  state.textContent = text;
-  state.parentElement.classList.toggle("stale", stale);
+function setStatus(text, stale) {
+  statusText.textContent = text;
+  statusText.parentElement.classList.toggle("stale", stale);
 }
 
 async function refresh() {
@@ -26,17 +26,17 @@ async function refresh() {
     return;
   }
   try {
-    const answer = await fetch(location.href, { cache: "no-store", signal: AbortSignal.timeout(5 * everyMs) });
-    const news = new DOMParser().parseFromString(await answer.text(), "text/html");
-    if (!news.getElementById("live")) {
-      throw new Error(answer.statusText);
+    const response = await fetch(location.href, { cache: "no-store", signal: AbortSignal.timeout(5 * intervalMs) });
+    const fresh = new DOMParser().parseFromString(await response.text(), "text/html");
+    if (!fresh.getElementById("live")) {
+      throw new Error(response.statusText);
     }
     let held = false;
     for (const old of document.querySelectorAll("[data-live]")) {
-      const next = news.getElementById(old.id);
+      const next = fresh.getElementById(old.id);
       if (next && old.innerHTML !== next.innerHTML) {
-        if (busy(old)) {
-          old.dataset.held ||= shown; // the style sheet shows it
+        if (inUse(old)) {
+          old.dataset.held ||= shown; // displayed by style.css
           held = true;
           continue;
         }
@@ -50,27 +50,27 @@ async function refresh() {
       delete old.dataset.held;
     }
     failed = 0;
-    shown = news.getElementById("live").textContent;
-    say(held ? shown + ", but for what is selected" : shown, false);
+    shown = fresh.getElementById("live").textContent;
+    setStatus(held ? shown + " (selection not updated)" : shown, false);
   } catch (error) {
     failed++;
-    say("no news for " + Math.round(failed * everyMs / 1000) + " s: " + error.message, true);
+    setStatus("update failing for " + Math.round(failed * intervalMs / 1000) + " s: " + error.message, true);
   }
 }
 
-async function follow() {
+async function poll() {
   for (;;) {
-    await new Promise((next) => setTimeout(next, everyMs));
+    await new Promise((next) => setTimeout(next, intervalMs));
     await refresh();
   }
 }
 
-if (state && pause) {
+if (statusText && pause) {
   pause.hidden = false;
   pause.addEventListener("click", () => {
     paused = !paused;
     pause.setAttribute("aria-pressed", String(paused));
-    pause.textContent = paused ? "Go on" : "Pause";
+    pause.textContent = paused ? "Resume" : "Pause";
   });
-  follow();
+  poll();
 }

@@ -1,139 +1,152 @@
 package dashboard
 
-import "time"
+import (
+	"context"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"maps"
+	"strings"
+	"time"
 
-// View is all that the page shows, as JSON. Durations are in seconds. Lists are
-// bounded; the totals are not.
-type View struct {
-	At       time.Time         `json:"at"`
-	Node     Node              `json:"node"`
-	Peers    []Peer            `json:"peers"`
-	Groups   []Group           `json:"groups"`
-	Totals   Totals            `json:"totals"`
-	Survey   Survey            `json:"survey"`
-	Leases   Leases            `json:"leases"`
-	Queues   []Key             `json:"queues"` // the longest
-	WaitsFor []WaitsFor        `json:"waits_for"`
-	Cycle    bool              `json:"waits_for_has_cycle"`
-	Hot      []HotKey          `json:"hot_keys"` // of this node's waits
-	Losses   []Loss            `json:"losses"`   // of this node, the newest first
-	Events   []Happening       `json:"events"`   // of this node, the newest first
-	WaitEnds map[string]uint64 `json:"wait_ends"`
-	Dropped  uint64            `json:"dropped_events"` // of which nothing here tells
-	Trend    []Minute          `json:"trend"`          // of this node, by the minute, the oldest first
+	"github.com/palisade-go/palisade/coordinator"
+)
+
+// overview is the data of the main page, for both HTML and JSON. Durations are in
+// seconds. Lists may be truncated, but totals are complete.
+type overview struct {
+	At    time.Time  `json:"at"`
+	Node  nodeView   `json:"node"`
+	Peers []peerView `json:"peers"`
+
+	// Cluster-wide state, read from the local replicas.
+	Groups   []groupView `json:"groups"`
+	Totals   totals      `json:"totals"`
+	Scan     scanInfo    `json:"scan"`
+	Leases   leaseList   `json:"leases"`
+	Queues   []keyRow    `json:"queues"` // longest first
+	WaitsFor []waitEdge  `json:"waits_for"`
+	Cycle    bool        `json:"waits_for_has_cycle"`
+
+	// Activity of the local node.
+	Hot            []hotKey          `json:"hot_keys"`
+	Losses         []lossRow         `json:"losses"` // newest first
+	Events         []eventRow        `json:"events"` // newest first
+	AcquireResults map[string]uint64 `json:"acquire_results"`
+	Dropped        uint64            `json:"dropped_events"`
+	Trend          []trendPoint      `json:"trend"` // oldest first
 }
 
-// Node is the node whose page this is.
-type Node struct {
-	Open        bool    `json:"open"` // it takes requests
+// nodeView describes the local node.
+type nodeView struct {
+	Open        bool    `json:"open"` // accepting requests
 	Cluster     string  `json:"cluster"`
 	ID          uint64  `json:"id"`
 	Incarnation uint64  `json:"incarnation"`
-	Watched     float64 `json:"watched_seconds"`
+	Uptime      float64 `json:"uptime_seconds"`
 	Requests    int     `json:"requests"`
 	DiskFree    uint64  `json:"disk_free_bytes"`
-	// Problems say what is wrong with the node, in words; none if it is well.
+	// Problems is empty if the node is healthy.
 	Problems []string `json:"problems"`
 }
 
-// Peer is another node.
-type Peer struct {
-	ID      uint64 `json:"id"`
-	Address string `json:"address"`
-	Reached bool   `json:"reached"`
-	Problem string `json:"problem"`
+type peerView struct {
+	ID        uint64 `json:"id"`
+	Address   string `json:"address"`
+	Reachable bool   `json:"reachable"`
+	Problem   string `json:"problem"`
 }
 
-// Group is what this node's replica of a group knows.
-type Group struct {
-	ID           int     `json:"id"`
-	Leader       uint64  `json:"leader"` // 0: none is known
-	Term         uint64  `json:"term"`
-	Applied      uint64  `json:"applied_index"`
-	Applying     float64 `json:"applying_seconds"`
-	Leases       int     `json:"leases"`
-	Waiters      int     `json:"waiters"`
-	LongestQueue int     `json:"longest_queue"`
-	Nodes        []Heard `json:"nodes"`
+// groupView describes the local replica of a group.
+type groupView struct {
+	ID           int           `json:"id"`
+	Leader       uint64        `json:"leader"` // 0 if unknown
+	Term         uint64        `json:"term"`
+	Applied      uint64        `json:"applied_index"`
+	Applying     float64       `json:"applying_seconds"`
+	Leases       int           `json:"leases"`
+	Waiters      int           `json:"waiters"`
+	LongestQueue int           `json:"longest_queue"`
+	Sessions     []sessionView `json:"sessions"`
 }
 
-// Heard is when a group last applied something of a node.
-type Heard struct {
-	ID    uint64  `json:"id"`
-	Known bool    `json:"known"` // it has announced itself
-	Ago   float64 `json:"ago_seconds"`
-	Left  bool    `json:"left"`
+// sessionView describes a node's session in a group.
+type sessionView struct {
+	ID           uint64  `json:"id"`
+	Known        bool    `json:"known"` // the node has opened a session
+	SinceRenewal float64 `json:"since_renewal_seconds"`
+	Closed       bool    `json:"closed"`
 }
 
-// Totals are sums over all groups.
-type Totals struct {
+// totals holds sums over all groups.
+type totals struct {
 	Leases  int `json:"leases"`
 	Waiters int `json:"waiters"`
 	Keys    int `json:"keys"`
 }
 
-// Survey says of when the lists of keys are.
-type Survey struct {
-	Age  float64 `json:"age_seconds"`
-	Took float64 `json:"took_seconds"`
+// scanInfo describes the scan that produced the key lists.
+type scanInfo struct {
+	Age      float64 `json:"age_seconds"`
+	Duration float64 `json:"duration_seconds"`
 }
 
-// Leases are one page of the leases that are listed.
-type Leases struct {
-	Sort   string `json:"sort"`
-	Page   int    `json:"page"` // from 1
-	Pages  int    `json:"pages"`
-	Listed int    `json:"listed"` // on all pages
-	More   bool   `json:"more"`   // there are more, which are not listed
-	Rows   []Key  `json:"rows"`
+// leaseList is one page of the lease list.
+type leaseList struct {
+	Sort   string   `json:"sort"`
+	Page   int      `json:"page"` // 1-based
+	Pages  int      `json:"pages"`
+	Listed int      `json:"listed"` // total across all pages
+	More   bool     `json:"more"`   // the list is truncated
+	Rows   []keyRow `json:"rows"`
 }
 
-// Key is a key that is held or waited for.
-type Key struct {
-	// Key has its bytes, if they are UTF-8; KeyHex has them in any case.
-	Key     string   `json:"key"`
-	KeyHex  string   `json:"key_hex"`
-	Group   int      `json:"group"`
-	Held    bool     `json:"held"`
-	Holder  uint64   `json:"holder"`
-	Token   string   `json:"token"`
-	Age     float64  `json:"age_seconds"` // by the wall clocks of two machines: for display
-	TTL     float64  `json:"ttl_seconds"`
-	Left    float64  `json:"remaining_seconds"`
-	Request string   `json:"request_id"`
-	Meta    string   `json:"metadata,omitempty"`
-	Waiters int      `json:"waiters"`
-	Queue   []Waiter `json:"queue"` // the first of them
+// keyRow describes a key that has a holder or waiters.
+type keyRow struct {
+	// Key has invalid UTF-8 replaced. KeyHex has the exact bytes.
+	Key       string      `json:"key"`
+	KeyHex    string      `json:"key_hex"`
+	Group     int         `json:"group"`
+	Held      bool        `json:"held"`
+	Holder    uint64      `json:"holder"`
+	Token     string      `json:"token"`
+	Age       float64     `json:"age_seconds"` // subject to clock skew
+	TTL       float64     `json:"ttl_seconds"`
+	Remaining float64     `json:"remaining_seconds"`
+	Request   string      `json:"request_id"`
+	Meta      string      `json:"metadata,omitempty"`
+	Waiters   int         `json:"waiters"`
+	Queue     []waiterRow `json:"queue"` // may be truncated
 }
 
-// Waiter is a request in line.
-type Waiter struct {
-	Place   int     `json:"place"` // from 1
-	Node    uint64  `json:"node"`
-	Waits   float64 `json:"waits_seconds"` // by the wall clocks of two machines: for display
-	Request string  `json:"request_id"`
-	Meta    string  `json:"metadata,omitempty"`
+// waiterRow describes a queued request.
+type waiterRow struct {
+	Position int     `json:"position"` // 1-based
+	Node     uint64  `json:"node"`
+	Waiting  float64 `json:"waiting_seconds"` // subject to clock skew
+	Request  string  `json:"request_id"`
+	Meta     string  `json:"metadata,omitempty"`
 }
 
-// WaitsFor says that requests of a node wait for keys that another one, or itself,
-// holds. Only the longest queues are looked at, and the first of each.
-type WaitsFor struct {
+// waitEdge counts the requests on node Waiter that are queued for keys held by
+// node Holder. The two may be the same node.
+type waitEdge struct {
 	Waiter   uint64   `json:"waiter"`
 	Holder   uint64   `json:"holder"`
 	Requests int      `json:"requests"`
-	Keys     []string `json:"keys"` // those with most of them
+	Keys     []string `json:"keys"` // keys with the most such requests
 }
 
-// HotKey is a key for which this node has waited: for Waited at most, and for
-// Waited-Excess at least, within the last 10 to 20 minutes.
-type HotKey struct {
+// hotKey is the estimated local wait time for a key over the last 10 to 20
+// minutes. Waited may be too high by up to Excess.
+type hotKey struct {
 	Key    string  `json:"key"`
 	Waited float64 `json:"waited_seconds"`
 	Excess float64 `json:"excess_seconds"`
 }
 
-// Loss is a lease of this node that was lost.
-type Loss struct {
+// lossRow describes a lease lost by the local node.
+type lossRow struct {
 	At      time.Time `json:"at"`
 	Request uint64    `json:"request"`
 	Key     string    `json:"key"`
@@ -141,49 +154,217 @@ type Loss struct {
 	Token   string    `json:"token"`
 	Group   int       `json:"group"`
 	Reason  string    `json:"reason"`
-	Why     string    `json:"why"`
+	Detail  string    `json:"detail"`
 	Held    float64   `json:"held_seconds"`
 	TTL     float64   `json:"ttl_seconds"`
-	// ReleasedAfter is how long after the loss its owner released it: work may have
-	// gone on until then. Nil: not yet.
+	// ReleasedAfter is the time from the loss to the release, or nil if the holder
+	// has not released the lease.
 	ReleasedAfter *float64 `json:"released_after_seconds"`
 }
 
-// Happening is something that happened to the node or a group.
-type Happening struct {
-	At   time.Time `json:"at"`
-	Bad  bool      `json:"bad"`
-	What string    `json:"what"`
+// eventRow is an entry in the list of recent events.
+type eventRow struct {
+	At      time.Time `json:"at"`
+	Bad     bool      `json:"bad"`
+	Message string    `json:"message"`
 }
 
-// Minute is what happened in a minute at this node.
-type Minute struct {
+// trendPoint summarizes one minute of local activity.
+type trendPoint struct {
 	At            time.Time `json:"at"`
 	Acquired      int       `json:"acquired"`
 	Failed        int       `json:"failed"`
 	Losses        int       `json:"losses"`
 	LeaderChanges int       `json:"leader_changes"`
-	WaitP50       float64   `json:"wait_p50_seconds"` // rounded up to a power of two
+	WaitP50       float64   `json:"wait_p50_seconds"` // rounded up to a bucket boundary
 	WaitP99       float64   `json:"wait_p99_seconds"`
 }
 
-// KeyView is all that is known of one key, as JSON.
-type KeyView struct {
+// keyDetails is the data of a key's page.
+type keyDetails struct {
 	At time.Time `json:"at"`
-	Key
-	Taken bool `json:"taken"`
-	Page  int  `json:"page"` // of the queue, from 1
-	Pages int  `json:"pages"`
-	// Asked: the group was asked. Otherwise it is what this node's replica knows.
-	Asked   bool   `json:"asked"`
-	Problem string `json:"problem"` // why the group gave no answer
+	keyRow
+	InUse        bool   `json:"in_use"`
+	Page         int    `json:"page"` // of the queue, 1-based
+	Pages        int    `json:"pages"`
+	Linearizable bool   `json:"linearizable"`
+	Problem      string `json:"problem"` // error from a linearizable read
 }
 
-// Hits are the keys that begin with a text, as JSON.
-type Hits struct {
-	Prefix string `json:"prefix"`
-	More   bool   `json:"more"` // there are more than those
-	Keys   []Key  `json:"keys"`
+// searchResult is the data of the search page.
+type searchResult struct {
+	Prefix string   `json:"prefix"`
+	More   bool     `json:"more"` // the list is truncated
+	Keys   []keyRow `json:"keys"`
 }
 
 func seconds(d time.Duration) float64 { return d.Seconds() }
+
+const (
+	rowsPerPage  = 100
+	hotShown     = 20
+	waitersShown = 200 // per page of a key's queue
+)
+
+// listOptions selects the order and page of the lease list.
+type listOptions struct {
+	sort string
+	page int // 1-based
+}
+
+// view builds the main page's data.
+func (d *Dashboard) view(ctx context.Context, now time.Time, c listOptions) overview {
+	v := overview{
+		At: now.UTC(), Node: nodeView{Problems: []string{}}, Peers: []peerView{}, Groups: []groupView{}, Queues: []keyRow{},
+		WaitsFor: []waitEdge{}, Leases: leaseList{Sort: c.sort, Page: 1, Pages: 1, Rows: []keyRow{}},
+	}
+	d.mu.Lock()
+	m := &d.recent
+	v.Hot, v.Losses, v.Events, v.Trend = m.hotKeys.hottest(now, hotShown), m.losses.newest(), m.events.newest(), m.trend.view(now)
+	v.AcquireResults, v.Dropped = maps.Clone(m.results), m.dropped
+	d.mu.Unlock()
+	a := d.attached.Load()
+	if a == nil {
+		v.Node.Problems = append(v.Node.Problems, "node is not open yet")
+		return v
+	}
+	v.setStatus(a.node.Status(), a.done())
+	v.Node.Uptime = seconds(now.Sub(a.since))
+	// Other requests share the scan, so this client must not cancel it.
+	scan := d.scanCache.get(a.node.Keys(context.WithoutCancel(ctx), queuePreview))
+	if scan.err != nil {
+		v.Node.Problems = append(v.Node.Problems, "key list is incomplete: "+scan.err.Error())
+	}
+	v.Scan = scanInfo{Age: seconds(max(0, now.Sub(scan.at))), Duration: seconds(scan.duration)}
+	all := scan.leases[c.sort]
+	v.Leases.Listed, v.Leases.Pages = len(all), max(1, (len(all)+rowsPerPage-1)/rowsPerPage)
+	v.Leases.More = len(all) == maxListed && v.Totals.Keys > maxListed
+	v.Leases.Page = min(max(1, c.page), v.Leases.Pages)
+	for _, k := range all[(v.Leases.Page-1)*rowsPerPage : min(v.Leases.Page*rowsPerPage, len(all))] {
+		v.Leases.Rows = append(v.Leases.Rows, d.key(k, scan.at))
+	}
+	for _, k := range scan.queues {
+		v.Queues = append(v.Queues, d.key(k, scan.at))
+	}
+	v.WaitsFor = waitsFor(ctx, a.node, scan.queues)
+	v.Cycle = hasCycle(v.WaitsFor)
+	return v
+}
+
+// setStatus fills in the node, peers and groups. The done argument reports
+// whether the node has closed or stopped.
+func (v *overview) setStatus(s coordinator.Status, done bool) {
+	n := &v.Node
+	n.Open, n.Cluster, n.ID, n.Incarnation = !done, s.Cluster, uint64(s.NodeID), s.Incarnation
+	n.Requests, n.DiskFree = s.Requests, s.DiskFreeBytes
+	problem := func(format string, args ...any) { n.Problems = append(n.Problems, fmt.Sprintf(format, args...)) }
+	switch {
+	case s.Err != nil:
+		problem("node stopped after a fatal error: %v", s.Err)
+	case done:
+		problem("node is closed; showing its last known state")
+	}
+	if s.DiskErr != nil {
+		problem("%v", s.DiskErr)
+	}
+	if !s.Admitted {
+		problem("node has not been admitted by all peers")
+	}
+	for _, p := range s.Peers {
+		peer := peerView{ID: uint64(p.NodeID), Address: p.Address, Reachable: p.Reachable}
+		if p.Err != nil {
+			peer.Problem = p.Err.Error()
+		}
+		if !p.Reachable {
+			problem("node %d is unreachable", p.NodeID)
+		}
+		v.Peers = append(v.Peers, peer)
+	}
+	for _, g := range s.Groups {
+		if g.Leader == 0 && !done {
+			problem("group %d has no leader", g.Group)
+		}
+		group := groupView{
+			ID: g.Group, Leader: uint64(g.Leader), Term: g.Term, Applied: g.AppliedIndex, Applying: seconds(g.ApplyDuration),
+			Leases: g.Leases, Waiters: g.Waiters, LongestQueue: g.LongestQueue, Sessions: []sessionView{},
+		}
+		for _, h := range g.Sessions {
+			group.Sessions = append(group.Sessions, sessionView{uint64(h.NodeID), h.Incarnation != 0, seconds(h.SinceRenewal), h.Closed})
+		}
+		v.Groups = append(v.Groups, group)
+		v.Totals.Leases += g.Leases
+		v.Totals.Waiters += g.Waiters
+		v.Totals.Keys += g.Keys
+	}
+}
+
+// key converts k to a table row, with ages relative to at.
+func (d *Dashboard) key(k coordinator.KeyState, at time.Time) keyRow {
+	row := keyRow{
+		Key: strings.ToValidUTF8(k.Key, "\uFFFD"), KeyHex: hex.EncodeToString([]byte(k.Key)), Group: k.Group, Waiters: k.Waiters,
+		Queue: d.waiterRows(k.Queue, 1, at),
+	}
+	if h := k.Holder; h != nil {
+		row.Held, row.Holder, row.Token = true, uint64(h.Node), h.Token.String()
+		row.Age, row.TTL, row.Remaining = seconds(max(0, at.Sub(h.Since))), seconds(k.TTL), seconds(k.Remaining)
+		row.Request = h.RequestID
+		row.Meta = d.metadata(h.Metadata)
+	}
+	return row
+}
+
+// waiterRows converts queue to table rows, numbered from position.
+func (d *Dashboard) waiterRows(queue []coordinator.Waiter, position int, at time.Time) []waiterRow {
+	rows := make([]waiterRow, len(queue))
+	for i, w := range queue {
+		rows[i] = waiterRow{
+			Position: position + i, Node: uint64(w.Node), Waiting: seconds(max(0, at.Sub(w.Since))), Request: w.RequestID,
+			Meta: d.metadata(w.Metadata),
+		}
+	}
+	return rows
+}
+
+func (d *Dashboard) metadata(s string) string {
+	if !d.options.ShowMetadata {
+		return ""
+	}
+	return s
+}
+
+// readTimeout limits a linearizable read.
+const readTimeout = 5 * time.Second
+
+// inspect builds a key's page from the local replica. If linearizable is set, it
+// first tries to bring the replica up to date.
+func (d *Dashboard) inspect(ctx context.Context, key string, page int, linearizable bool) (keyDetails, error) {
+	now := time.Now()
+	v := keyDetails{At: now.UTC()}
+	a := d.attached.Load()
+	if a == nil {
+		return v, errors.New("node is not open yet")
+	}
+	if linearizable {
+		ctx, cancel := context.WithTimeout(ctx, readTimeout)
+		defer cancel()
+		if _, err := a.node.Inspect(ctx, key); err != nil {
+			v.Problem = "linearizable read failed: " + err.Error()
+		} else {
+			v.Linearizable = true
+		}
+		now = time.Now()
+		v.At = now.UTC()
+	}
+	// Read after Inspect, which waits for the replica to catch up.
+	state, inUse, err := a.node.InspectLocal(ctx, key, max(1, page)*waitersShown)
+	if err != nil {
+		return v, err
+	}
+	v.Pages = max(1, (state.Waiters+waitersShown-1)/waitersShown)
+	v.Page = min(max(1, page), v.Pages)
+	from := min((v.Page-1)*waitersShown, len(state.Queue))
+	state.Queue = state.Queue[from:min(from+waitersShown, len(state.Queue))]
+	v.InUse, v.keyRow = inUse, d.key(state, now)
+	v.Queue = d.waiterRows(state.Queue, from+1, now)
+	return v, nil
+}

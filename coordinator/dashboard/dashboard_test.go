@@ -1,0 +1,530 @@
+package dashboard
+
+import (
+	"context"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/internal/testutil"
+)
+
+// site is a cluster with a dashboard on node 1.
+type site struct {
+	testing.TB
+	*locktest.Cluster
+	dashboard *Dashboard
+	url       string
+}
+
+func newSite(t testing.TB, nodes int, o Options, opts ...locktest.Option) *site {
+	t.Helper()
+	s := &site{TB: t, dashboard: New(o)}
+	opts = append(opts, locktest.WithConfig(func(node int, cfg *coordinator.Config) {
+		cfg.TTL = time.Hour
+		if node == 1 {
+			cfg.Observers = append(cfg.Observers, s.dashboard)
+		}
+	}))
+	s.Cluster = locktest.New(t, nodes, opts...)
+	s.dashboard.Attach(s.coordinator(1))
+	s.url = serve(t, s.dashboard)
+	return s
+}
+
+// serve mounts a dashboard under a prefix and returns its URL.
+func serve(t testing.TB, dashboard *Dashboard) string {
+	mux := http.NewServeMux()
+	mux.Handle("/some/where/", http.StripPrefix("/some/where", dashboard))
+	server := httptest.NewServer(mux)
+	t.Cleanup(server.Close)
+	return server.URL + "/some/where/"
+}
+
+func (s *site) coordinator(node int) *coordinator.Coordinator { return s.Node(node).Coordinator() }
+
+func testContext(t testing.TB) context.Context {
+	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
+	t.Cleanup(cancel)
+	return ctx
+}
+
+// hold acquires keys on node.
+func (s *site) hold(node int, opts []coordinator.AcquireOption, keys ...string) *coordinator.LeaseSet {
+	s.Helper()
+	set, err := s.coordinator(node).AcquireAll(testContext(s), keys, opts...)
+	require.NoError(s, err)
+	return set
+}
+
+// enqueue queues requests for key on node until the test ends.
+func (s *site) enqueue(node, requests int, key string) {
+	s.Helper()
+	info, err := s.coordinator(1).Inspect(testContext(s), key)
+	require.NoError(s, err)
+	ctx, cancel := context.WithCancel(testContext(s))
+	done := make(chan struct{}, requests)
+	for range requests {
+		go func() {
+			_, _ = s.coordinator(node).Acquire(ctx, key)
+			done <- struct{}{}
+		}()
+	}
+	s.Cleanup(func() {
+		cancel()
+		for range requests {
+			<-done
+		}
+	})
+	require.NoError(s, s.Await(testContext(s), "queued requests", func() bool {
+		now, err := s.coordinator(1).Inspect(testContext(s), key)
+		return err == nil && len(now.Waiters) == len(info.Waiters)+requests
+	}))
+}
+
+func get(t testing.TB, address string) (status int, header http.Header, body string) {
+	t.Helper()
+	resp, err := http.Get(address)
+	require.NoError(t, err)
+	defer resp.Body.Close()
+	text, err := io.ReadAll(resp.Body)
+	require.NoError(t, err)
+	return resp.StatusCode, resp.Header, string(text)
+}
+
+// view fetches the JSON overview, bypassing the scan cache.
+func (s *site) view(query string) (v overview) {
+	s.Helper()
+	invalidateScan(s.dashboard)
+	_, _, body := get(s, s.url+"json"+query)
+	require.NoError(s, json.Unmarshal([]byte(body), &v))
+	return v
+}
+
+// awaitView polls the overview until cond is true.
+func (s *site) awaitView(query string, cond func(overview) bool) (v overview) {
+	s.Helper()
+	require.NoError(s, s.Await(testContext(s), "the view", func() bool {
+		v = s.view(query)
+		return cond(v)
+	}))
+	return v
+}
+
+// countGroups returns the number of distinct groups that keys belong to.
+func countGroups(s *site, keys ...string) int {
+	groups := map[int]bool{}
+	for _, key := range keys {
+		groups[s.Group(key)] = true
+	}
+	return len(groups)
+}
+
+func TestDashboard_Overview(t *testing.T) {
+	s := newSite(t, 3, Options{})
+	set := s.hold(2, []coordinator.AcquireOption{coordinator.WithRequestID("an id"), coordinator.WithMetadata("private")}, "busy", "also busy")
+	s.enqueue(3, 2, "busy")
+	s.enqueue(1, 1, "busy")
+	v := s.awaitView("", func(v overview) bool {
+		return len(v.Queues) == 1 && v.Queues[0].Waiters == 3 && v.Totals.Keys == 2 && len(v.Node.Problems) == 0
+	})
+
+	require.Equal(t, "locktest", v.Node.Cluster)
+	require.True(t, v.Node.Open)
+	require.EqualValues(t, 1, v.Node.ID)
+	require.Equal(t, 1, v.Node.Requests)
+	require.Len(t, v.Peers, 2)
+	require.Len(t, v.Groups, locktest.Groups)
+	group := v.Groups[s.Group("busy")-1]
+	require.NotZero(t, group.Leader)
+	require.Equal(t, 3, group.Waiters)
+	require.Equal(t, 3, group.LongestQueue)
+	require.Len(t, group.Sessions, 3)
+	require.Equal(t, totals{Leases: countGroups(s, "busy", "also busy"), Waiters: 3, Keys: 2}, v.Totals)
+
+	require.Len(t, v.Leases.Rows, 2)
+	row := v.Leases.Rows[0]
+	tok, _ := set.Token("busy")
+	require.Equal(t, "busy", row.Key)
+	require.EqualValues(t, 2, row.Holder)
+	require.Equal(t, tok.String(), row.Token)
+	require.Equal(t, "an id", row.Request)
+	require.Equal(t, 3600.0, row.TTL)
+	require.Less(t, 3000.0, row.Remaining)
+	require.Empty(t, row.Meta)
+	require.Equal(t, []uint64{3, 3, 1}, []uint64{row.Queue[0].Node, row.Queue[1].Node, row.Queue[2].Node})
+	require.Equal(t, []waitEdge{
+		{Waiter: 3, Holder: 2, Requests: 2, Keys: []string{"busy"}},
+		{Waiter: 1, Holder: 2, Requests: 1, Keys: []string{"busy"}},
+	}, v.WaitsFor)
+	require.False(t, v.Cycle)
+	require.Equal(t, "also busy", s.view("?sort=key").Leases.Rows[0].Key)
+
+	_, header, html := get(t, s.url)
+	require.Equal(t, "text/html; charset=utf-8", header.Get("Content-Type"))
+	for _, shown := range []string{"<title>Palisade locktest, node 1</title>", ">busy</a>", ">also busy</a>", tok.String(), "an id", `class="arrow"`} {
+		require.Contains(t, html, shown)
+	}
+	require.NotContains(t, html, "private")
+}
+
+func TestDashboard_WaitCycle(t *testing.T) {
+	s := newSite(t, 3, Options{})
+	s.hold(2, nil, "key2")
+	s.hold(3, nil, "key3")
+	s.enqueue(3, 1, "key2")
+	s.enqueue(2, 2, "key2")
+	s.enqueue(2, 1, "key3")
+	v := s.awaitView("", func(v overview) bool { return len(v.WaitsFor) == 3 })
+	require.Equal(t, waitEdge{Waiter: 2, Holder: 2, Requests: 2, Keys: []string{"key2"}}, v.WaitsFor[0])
+	require.True(t, v.Cycle)
+	_, _, html := get(t, s.url)
+	require.Contains(t, html, "The graph has a cycle")
+	require.Contains(t, html, "itself")
+}
+
+func TestDashboard_KeyPage(t *testing.T) {
+	s := newSite(t, 3, Options{ShowMetadata: true})
+	s.hold(2, []coordinator.AcquireOption{coordinator.WithMetadata("shown")}, "busy")
+	s.enqueue(3, 2, "busy")
+	key := func(query string) (status int, v keyDetails) {
+		status, _, body := get(t, s.url+"json/key?"+query)
+		require.NoError(t, json.Unmarshal([]byte(body), &v))
+		return status, v
+	}
+	for query, linearizable := range map[string]bool{"key=busy": false, "key=busy&linearizable": true, "hex=62757379": false} {
+		status, v := key(query)
+		require.Equal(t, http.StatusOK, status)
+		require.Equal(t, linearizable, v.Linearizable)
+		require.True(t, v.InUse)
+		require.EqualValues(t, 2, v.Holder)
+		require.Equal(t, "shown", v.Meta)
+		require.Equal(t, s.Group("busy"), v.Group)
+		require.Len(t, v.Queue, 2)
+		require.Equal(t, 2, v.Queue[1].Position)
+	}
+	status, v := key("key=free")
+	require.Equal(t, http.StatusNotFound, status)
+	require.False(t, v.InUse)
+	_, _, html := get(t, s.url+"key?key=free")
+	require.Contains(t, html, "The key is free")
+	status, _, _ = get(t, s.url+"json/key?hex=x")
+	require.Equal(t, http.StatusBadRequest, status)
+	status, _, _ = get(t, s.url+"json/key?key=")
+	require.Equal(t, http.StatusBadRequest, status)
+
+	t.Run("without quorum", func(t *testing.T) {
+		testutil.Integration(t) // waits for the read to time out
+		s.Isolate(1)
+		_, _, body := get(t, s.url+"json/key?key=busy&linearizable")
+		require.NoError(t, json.Unmarshal([]byte(body), &v))
+		require.True(t, v.InUse)
+		require.False(t, v.Linearizable)
+		require.Contains(t, v.Problem, "linearizable read failed")
+		require.Len(t, v.Queue, 2)
+	})
+}
+
+// hookContext calls onDone whenever its Done method is called.
+type hookContext struct {
+	context.Context
+	onDone func()
+}
+
+func (l *hookContext) Done() <-chan struct{} {
+	l.onDone()
+	return l.Context.Done()
+}
+
+// A linearizable read on a lagging replica must report the lease's TTL and
+// remaining time, which are only known locally after catching up.
+func TestDashboard_LinearizableReadCatchesUp(t *testing.T) {
+	s := newSite(t, 3, Options{})
+	for i := 0; ; i++ {
+		require.Less(t, i, 100, "every read timed out")
+		s.Isolate(1)
+		key := strings.Repeat("late", i+1) // acquired while node 1 is isolated
+		s.hold(2, nil, key)
+		var v keyDetails
+		resp := httptest.NewRecorder()
+		ctx := &hookContext{testContext(t), sync.OnceFunc(s.Heal)}
+		s.dashboard.ServeHTTP(resp, httptest.NewRequest(http.MethodGet, "/json/key?linearizable&key="+key, nil).WithContext(ctx))
+		require.NoError(t, json.Unmarshal(resp.Body.Bytes(), &v))
+		if !v.Linearizable {
+			continue
+		}
+		require.EqualValues(t, 2, v.Holder)
+		require.Equal(t, 3600.0, v.TTL)
+		require.Positive(t, v.Remaining)
+		return
+	}
+}
+
+func TestDashboard_Search(t *testing.T) {
+	s := newSite(t, 1, Options{})
+	for i := range 3 {
+		var keys []string
+		for j := range 60 {
+			keys = append(keys, strings.Repeat("x", i)+"/"+hex.EncodeToString([]byte{byte(j)}))
+		}
+		s.hold(1, nil, keys...)
+	}
+	find := func(prefix string) (h searchResult) {
+		_, _, body := get(t, s.url+"json/find?prefix="+url.QueryEscape(prefix))
+		require.NoError(t, json.Unmarshal([]byte(body), &h))
+		return h
+	}
+	require.Len(t, find("xx/").Keys, 60)
+	require.Len(t, find("x/0").Keys, 16)
+	require.Empty(t, find("y").Keys)
+	require.False(t, find("xx/").More)
+	h := find("")
+	require.Len(t, h.Keys, 100)
+	require.True(t, h.More)
+	_, _, html := get(t, s.url+"find?prefix=x/00")
+	require.Contains(t, html, ">x/00</a>")
+}
+
+func TestDashboard_SearchOverload(t *testing.T) {
+	s := newSite(t, 1, Options{})
+	free := blockSearches(s.dashboard)
+	for _, path := range []string{"find?prefix=k", "json/find?prefix=k"} {
+		status, header, _ := get(t, s.url+path)
+		require.Equal(t, http.StatusServiceUnavailable, status)
+		require.Equal(t, "1", header.Get("Retry-After"))
+	}
+	invalidateScan(s.dashboard)
+	status, _, _ := get(t, s.url)
+	require.Equal(t, http.StatusOK, status)
+	free()
+	status, _, _ = get(t, s.url+"find?prefix=k")
+	require.Equal(t, http.StatusOK, status)
+}
+
+func TestDashboard_EscapesKeys(t *testing.T) {
+	every := make([]byte, 256)
+	for i := range every {
+		every[i] = byte(i)
+	}
+	s := newSite(t, 1, Options{})
+	const script = `"></a><script>alert(1)</script><svg onload=alert(1)>`
+	unusual := []string{string(every), script, "javascript:alert(1)", "\xff", "\u202eright to left", "&lt;", "a b+c%2F"}
+	s.hold(1, []coordinator.AcquireOption{coordinator.WithRequestID(script)}, unusual...)
+	s.enqueue(1, 1, script)
+	v := s.awaitView("?sort=key", func(v overview) bool { return len(v.Leases.Rows) == len(unusual) && len(v.Queues) == 1 })
+	var keys []string
+	for _, row := range v.Leases.Rows {
+		key, err := hex.DecodeString(row.KeyHex)
+		require.NoError(t, err)
+		keys = append(keys, string(key))
+		for _, query := range []string{"hex=" + row.KeyHex, "key=" + url.QueryEscape(string(key))} {
+			status, _, html := get(t, s.url+"key?"+query)
+			require.Equal(t, http.StatusOK, status, "%q", key)
+			require.NotContains(t, html, "<script>alert")
+			require.NotContains(t, html, "<svg onload")
+		}
+	}
+	require.ElementsMatch(t, unusual, keys)
+	for _, path := range []string{"", "find?prefix=" + url.QueryEscape(script), "?sort=" + url.QueryEscape(script), "json"} {
+		_, _, body := get(t, s.url+path)
+		require.NotContains(t, body, "<script>alert")
+		require.NotContains(t, body, "<svg onload")
+		if path != "json" {
+			require.NotContains(t, body, "\u202e", "unescaped bidirectional override")
+		}
+	}
+}
+
+func TestDashboard_LostLease(t *testing.T) {
+	s := newSite(t, 1, Options{})
+	set := s.hold(1, nil, "lost")
+	s.Node(1).Clock().Advance(2 * time.Hour)
+	<-set.Done()
+	require.Error(t, set.Release(testContext(t)))
+	v := s.awaitView("", func(v overview) bool { return len(v.Losses) == 1 && v.Losses[0].ReleasedAfter != nil })
+	require.Equal(t, "renewal_timeout", v.Losses[0].Reason)
+	_, _, html := get(t, s.url)
+	require.Contains(t, html, "<b>renewal_timeout</b>: no renewal was confirmed in time")
+	for _, id := range []string{"losses", "hot"} {
+		require.Contains(t, section(html, id), `<a class="key" href="key?hex=`+hex.EncodeToString([]byte("lost"))+`">lost</a>`, id)
+	}
+}
+
+// section returns the HTML of the section with the given ID.
+func section(html, id string) string {
+	_, from, _ := strings.Cut(html, `<section id="`+id+`"`)
+	text, _, _ := strings.Cut(from, "</section>")
+	return text
+}
+
+func TestDashboard_NoQuorum(t *testing.T) {
+	s := newSite(t, 3, Options{})
+	s.hold(1, nil, "held")
+	s.awaitView("", func(v overview) bool { return len(v.Node.Problems) == 0 })
+	_, _, html := get(t, s.url)
+	const staleWarning = "may be stale"
+	require.NotContains(t, html, staleWarning)
+	s.Isolate(1)
+	v := s.awaitView("", func(v overview) bool {
+		return strings.Contains(strings.Join(v.Node.Problems, "; "), fmt.Sprintf("group %d has no leader", s.Group("held")))
+	})
+	require.NotEmpty(t, v.Events)
+	_, _, html = get(t, s.url)
+	require.Contains(t, html, "<strong>Problem:</strong>")
+	require.Contains(t, html, ">unknown</strong>")
+	require.Contains(t, section(html, "leases"), staleWarning)
+}
+
+func TestDashboard_BeforeAttachAndAfterClose(t *testing.T) {
+	before := serve(t, New(Options{}))
+	for path, want := range map[string]int{"": 200, "key?key=k": 503, "find?prefix=k": 200, "json": 200, "json/find": 200} {
+		status, _, body := get(t, before+path)
+		require.Equal(t, want, status, path)
+		if !strings.Contains(path, "find") {
+			require.Contains(t, body, "not open yet")
+		}
+	}
+	s := newSite(t, 1, Options{})
+	set, err := s.coordinator(1).AcquireAll(testContext(t), []string{"k"})
+	require.NoError(t, err)
+	defer set.Release(testContext(t))
+	s.Node(1).Close()
+	v := s.awaitView("", func(v overview) bool { return len(v.Losses) == 1 })
+	require.Equal(t, "closed", v.Losses[0].Reason)
+	require.False(t, v.Node.Open)
+	require.Equal(t, []string{"node is closed; showing its last known state"}, v.Node.Problems)
+	_, _, html := get(t, s.url)
+	require.NotContains(t, html, "All peers are reachable")
+	status, _, _ := get(t, s.url+"key?key=k&linearizable")
+	require.Contains(t, []int{http.StatusOK, http.StatusNotFound}, status)
+}
+
+func TestDashboard_AuthorizationAndHeaders(t *testing.T) {
+	dashboard := New(Options{Authorize: func(r *http.Request) error {
+		if r.Header.Get("Authorization") != "right" {
+			return errors.New("a secret reason")
+		}
+		return nil
+	}})
+	address := serve(t, dashboard)
+	do := func(method, path, authorization string) *http.Response {
+		r, err := http.NewRequest(method, address+path, nil)
+		require.NoError(t, err)
+		r.Header.Set("Authorization", authorization)
+		resp, err := http.DefaultClient.Do(r)
+		require.NoError(t, err)
+		t.Cleanup(func() { resp.Body.Close() })
+		return resp
+	}
+	for _, path := range []string{"", "json", "key?key=k", "json/key?key=k", "find", "style.css", "live.js", "other"} {
+		resp := do(http.MethodGet, path, "wrong")
+		require.Equal(t, http.StatusForbidden, resp.StatusCode, path)
+		body, err := io.ReadAll(resp.Body)
+		require.NoError(t, err)
+		require.NotContains(t, string(body), "secret")
+		for _, method := range []string{http.MethodPost, http.MethodPut, http.MethodDelete, http.MethodPatch, http.MethodOptions} {
+			resp := do(method, path, "right")
+			require.Equal(t, http.StatusMethodNotAllowed, resp.StatusCode, path)
+			require.Equal(t, "GET, HEAD", resp.Header.Get("Allow"))
+		}
+		resp = do(http.MethodHead, path, "right")
+		require.Equal(t, path == "other", resp.StatusCode == http.StatusNotFound, path)
+		require.Contains(t, resp.Header.Get("Content-Security-Policy"), "default-src 'none'")
+		require.Equal(t, "nosniff", resp.Header.Get("X-Content-Type-Options"))
+		require.Equal(t, "no-referrer", resp.Header.Get("Referrer-Policy"))
+	}
+	first := do(http.MethodGet, "style.css", "right")
+	require.Equal(t, "text/css; charset=utf-8", first.Header.Get("Content-Type"))
+	require.NotEmpty(t, first.Header.Get("ETag"))
+	require.Equal(t, "no-store", do(http.MethodGet, "json", "right").Header.Get("Cache-Control"))
+}
+
+func TestOverview_FatalError(t *testing.T) {
+	var v overview
+	v.setStatus(coordinator.Status{Err: errors.New("superseded"), Admitted: true, Groups: []coordinator.GroupStatus{{Group: 1}}}, true)
+	require.False(t, v.Node.Open)
+	require.Equal(t, []string{"node stopped after a fatal error: superseded"}, v.Node.Problems)
+}
+
+// fill acquires the given number of keys on node 1.
+func (s *site) fill(keys int) {
+	s.Helper()
+	const batchSize = 50
+	var wg sync.WaitGroup
+	const workers = 64
+	for f := range workers {
+		wg.Go(func() {
+			for i := f * batchSize; i < keys; i += workers * batchSize {
+				batch := make([]string, batchSize)
+				for j := range batch {
+					batch[j] = fmt.Sprintf("order/%012d/%s", i+j, strings.Repeat("x", 40))
+				}
+				set, err := s.coordinator(1).AcquireAll(testContext(s), batch)
+				if err != nil {
+					s.Error(err)
+					return
+				}
+				s.Cleanup(func() { _ = set.ReleaseAsync() })
+			}
+		})
+	}
+	wg.Wait()
+}
+
+func TestDashboard_BoundedResponseSize(t *testing.T) {
+	leases, waiters := testutil.ByTier(2_000, 10_000, 100_000), testutil.ByTier(499, 999, 9_999)
+	s := newSite(t, 1, Options{})
+	s.hold(1, nil, "hot")
+	s.fill(leases)
+	s.enqueue(1, waiters, "hot")
+	v := s.awaitView("", func(v overview) bool { return len(v.Queues) == 1 && v.Queues[0].Waiters == waiters })
+	require.Equal(t, leases+1, v.Totals.Keys)
+	require.Equal(t, "hot", v.Leases.Rows[0].Key)
+	require.Len(t, v.Leases.Rows, 100)
+	require.Len(t, v.Queues[0].Queue, 5)
+	require.Equal(t, 1000, v.Leases.Listed)
+	require.True(t, v.Leases.More)
+	require.Len(t, s.view("?page=10").Leases.Rows, 100)
+	require.Equal(t, 10, s.view("?page=99").Leases.Page)
+	for _, path := range []string{"", "?sort=age&page=10", "json", "key?key=hot", "key?key=hot&page=50", "key?key=hot&linearizable", "json/key?key=hot", "find?prefix=order", "json/find?prefix="} {
+		_, _, body := get(t, s.url+path)
+		require.Less(t, len(body), 200_000, path)
+		require.LessOrEqual(t, strings.Count(body, "<tr>"), 201+1+30, path)
+	}
+	_, _, html := get(t, s.url+"key?key=hot&page=50")
+	require.Contains(t, html, fmt.Sprintf(`<tr><td class="n">%d</td>`, waiters), "last waiter")
+}
+
+func BenchmarkPage(b *testing.B) {
+	for _, leases := range []int{100, 100_000} {
+		s := newSite(b, 1, Options{})
+		s.fill(leases)
+		request := httptest.NewRequest(http.MethodGet, "/", nil)
+		b.Run(fmt.Sprintf("%d leases", leases), func(b *testing.B) {
+			b.ReportAllocs()
+			for range b.N {
+				s.dashboard.ServeHTTP(httptest.NewRecorder(), request)
+			}
+		})
+		b.Run(fmt.Sprintf("%d leases, uncached", leases), func(b *testing.B) {
+			b.ReportAllocs()
+			for range b.N {
+				invalidateScan(s.dashboard)
+				s.dashboard.ServeHTTP(httptest.NewRecorder(), request)
+			}
+		})
+	}
+}

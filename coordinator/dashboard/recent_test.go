@@ -1,0 +1,154 @@
+package dashboard
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+)
+
+var noon = time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC)
+
+func requestMeta(request int) coordinator.RequestMeta {
+	return coordinator.RequestMeta{Request: uint64(request), Keys: []string{fmt.Sprint("key ", request)}, TTL: time.Minute, Token: 7, Group: 3}
+}
+
+func TestRecent_AcquireResults(t *testing.T) {
+	d := New(Options{})
+	for result := coordinator.ResultOther; result <= coordinator.ResultClosed; result++ {
+		to := coordinator.StateFailed
+		if result == coordinator.ResultAcquired {
+			to = coordinator.StateActive
+		}
+		for range int(result) + 1 {
+			d.Observe(&coordinator.StateEvent{RequestMeta: requestMeta(1), At: noon, To: to, Result: result, Duration: time.Second})
+		}
+	}
+	v := d.view(t.Context(), noon, listOptions{})
+	for result := coordinator.ResultOther; result <= coordinator.ResultClosed; result++ {
+		require.EqualValues(t, result+1, v.AcquireResults[result.String()])
+	}
+	require.EqualValues(t, coordinator.ResultAcquired+1, v.Trend[59].Acquired)
+	require.Equal(t, 55-v.Trend[59].Acquired, v.Trend[59].Failed)
+	require.Greater(t, v.Trend[59].WaitP50, 1.0)
+	require.Equal(t, []hotKey{{Key: "key 1", Waited: 55}}, v.Hot)
+}
+
+func TestRecent_Losses(t *testing.T) {
+	d := New(Options{})
+	details := map[string]bool{}
+	for reason := coordinator.LossUnknown; reason <= coordinator.LossClosed; reason++ {
+		d.Observe(&coordinator.StateEvent{
+			RequestMeta: requestMeta(int(reason)), At: noon, From: coordinator.StateActive, To: coordinator.StateLost, Loss: reason, Duration: time.Second,
+		})
+		l := d.view(t.Context(), noon, listOptions{}).Losses[0]
+		require.Equal(t, lossRow{
+			At: noon, Request: uint64(reason), Key: fmt.Sprint("key ", int(reason)), Keys: 1, Token: "7", Group: 3,
+			Reason: reason.String(), Detail: l.Detail, Held: 1, TTL: 60,
+		}, l)
+		details[l.Detail] = true
+	}
+	require.Len(t, details, 6)
+	d.Observe(&coordinator.LateReleaseEvent{RequestMeta: requestMeta(int(coordinator.LossMaxHold)), At: noon, After: 3 * time.Second})
+	for _, l := range d.view(t.Context(), noon, listOptions{}).Losses {
+		if l.Request == uint64(coordinator.LossMaxHold) {
+			require.Equal(t, 3.0, *l.ReleasedAfter)
+		} else {
+			require.Nil(t, l.ReleasedAfter)
+		}
+	}
+	require.Equal(t, 6, d.view(t.Context(), noon, listOptions{}).Trend[59].Losses)
+}
+
+func TestRecent_Events(t *testing.T) {
+	d := New(Options{})
+	for _, e := range []coordinator.Event{
+		&coordinator.LeaderEvent{At: noon, Group: 3, Term: 5},
+		&coordinator.LeaderEvent{At: noon, Group: 3, Leader: 2, Term: 5},
+		&coordinator.RenewalEvent{At: noon, Group: 3, Failing: true, Leases: 8}, // transient: not shown
+		&coordinator.RenewalEvent{At: noon, Group: 3, Leases: 8},
+		&coordinator.RenewalEvent{At: noon, Group: 3, Failing: true, Leases: 9},
+		&coordinator.RenewalEvent{At: noon, Group: 3, Failing: true, Persistent: true, Leases: 9},
+		&coordinator.RenewalEvent{At: noon, Group: 3, Persistent: true, Leases: 9},
+		&coordinator.RenewalEvent{At: noon, Group: 3, Failing: true, Persistent: true}, // no leases: not shown
+		&coordinator.ExpiryEvent{At: noon, Group: 3, Leases: 9},
+		&coordinator.CommitEvent{At: noon, Group: 3},
+		&coordinator.DroppedEvent{Events: 11},
+	} {
+		d.Observe(e)
+	}
+	v := d.view(t.Context(), noon, listOptions{})
+	require.Equal(t, []eventRow{
+		{noon, true, "group 3: 9 local leases expired"},
+		{noon, false, "group 3: renewal recovered, 9 leases"},
+		{noon, true, "group 3: renewal failing, 9 leases"},
+		{noon, false, "group 3: node 2 is leader in term 5"},
+		{noon, true, "group 3: no leader in term 5"},
+	}, v.Events)
+	require.Equal(t, 2, v.Trend[59].LeaderChanges)
+	require.EqualValues(t, 11, v.Dropped)
+}
+
+func TestRecent_BoundedMemory(t *testing.T) {
+	m := newRecent()
+	for i := range 10_000 {
+		at := noon.Add(time.Duration(i) * time.Second)
+		m.record(&coordinator.StateEvent{RequestMeta: requestMeta(i), At: at, To: coordinator.StateActive, Result: coordinator.ResultAcquired, Duration: time.Second})
+		if i%10 == 0 {
+			m.record(&coordinator.StateEvent{RequestMeta: requestMeta(i), At: at, To: coordinator.StateLost})
+			m.record(&coordinator.ExpiryEvent{At: at, Leases: i})
+		}
+	}
+	require.Len(t, m.hotKeys.current.counters, topKCounters)
+	require.Len(t, m.hotKeys.previous.counters, topKCounters)
+	require.Equal(t, maxLosses, cap(m.losses.newest()))
+	require.Len(t, m.losses.values, maxLosses)
+	require.Len(t, m.events.values, maxEvents)
+	require.Len(t, m.results, 10)
+	require.Equal(t, "key 9990", m.losses.newest()[0].Key)
+	require.Equal(t, "key 8000", m.losses.newest()[maxLosses-1].Key)
+	require.Contains(t, m.events.newest()[0].Message, "9990")
+}
+
+func TestTrend_Quantiles(t *testing.T) {
+	for _, d := range []time.Duration{0, 1, waitUnit, waitUnit + 1, time.Millisecond, time.Second, time.Hour, 36 * time.Hour} {
+		m := &minute{}
+		m.wait(d)
+		got := m.quantile(0.5)
+		require.GreaterOrEqual(t, got, d)
+		require.Less(t, got, max(2*d, waitUnit+1))
+	}
+	m := &minute{}
+	require.Zero(t, m.quantile(0.5))
+	for range 99 {
+		m.wait(waitUnit)
+	}
+	m.wait(time.Second)
+	require.Equal(t, waitUnit, m.quantile(0.5))
+	require.Equal(t, waitUnit, m.quantile(0.99))
+	m.wait(time.Second)
+	require.Greater(t, m.quantile(0.99), time.Second)
+	m.wait(1 << 62)
+	require.Equal(t, 1, m.waits[waitBuckets-1])
+}
+
+func TestTrend_KeepsOneHour(t *testing.T) {
+	now := time.Date(2026, 1, 1, 12, 30, 30, 0, time.UTC)
+	tr := &trend{}
+	tr.get(now).losses = 1
+	tr.get(now.Add(-59 * time.Minute)).losses = 2
+	tr.get(now.Add(-60 * time.Minute)).losses = 3 // overwrites the slot of the current minute
+	view := tr.view(now)
+	require.Len(t, view, trendMinutes)
+	require.Equal(t, 2, view[0].Losses)
+	require.Zero(t, view[59].Losses)
+	require.Equal(t, now.Truncate(time.Minute), view[59].At)
+	tr.get(now).losses = 1
+	require.Equal(t, 1, tr.view(now)[59].Losses)
+	for _, m := range tr.view(now.Add(2 * time.Hour)) {
+		require.Zero(t, m.Losses)
+	}
+}

@@ -1,0 +1,150 @@
+package dashboard
+
+import (
+	"bytes"
+	"encoding/hex"
+	"fmt"
+	"html/template"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// templates defines the pages "main", "key" and "find".
+var templates = template.Must(template.New("page.html").Funcs(template.FuncMap{
+	"text": quoteIfNeeded, "duration": formatSeconds, "clock": formatTime, "bytes": formatBytes, "graph": newGraph, "sparklines": sparklines,
+	"orders": func() (names []string) {
+		for _, o := range orders {
+			names = append(names, o.name)
+		}
+		return names
+	},
+	"hex":   func(s string) string { return hex.EncodeToString([]byte(s)) },
+	"pages": nearbyPages, "percent": percent, "dec": func(i int) int { return i - 1 }, "inc": func(i int) int { return i + 1 },
+}).ParseFS(files, "page.html"))
+
+// Leaderless reports whether any of the keys is in a group with no known leader.
+func (v overview) Leaderless(keys []keyRow) bool {
+	return slices.ContainsFunc(v.Groups, func(g groupView) bool {
+		return g.Leader == 0 && slices.ContainsFunc(keys, func(k keyRow) bool { return k.Group == g.ID })
+	})
+}
+
+// render buffers its output so that a template error cannot produce a partial
+// page.
+func render(w http.ResponseWriter, status int, name string, data any) {
+	var b bytes.Buffer
+	if err := templates.ExecuteTemplate(&b, name, data); err != nil {
+		http.Error(w, err.Error(), http.StatusInternalServerError)
+		return
+	}
+	w.Header().Set("Content-Type", "text/html; charset=utf-8")
+	w.WriteHeader(status)
+	_, _ = b.WriteTo(w) // the client may have disconnected
+}
+
+// quoteIfNeeded returns s as a Go string literal if any of it needs escaping.
+func quoteIfNeeded(s string) string {
+	if q := strconv.Quote(s); q[1:len(q)-1] != s {
+		return q
+	}
+	return s
+}
+
+// formatSeconds formats a duration with two or three significant digits.
+func formatSeconds(s float64) string {
+	d := time.Duration(s * float64(time.Second))
+	switch {
+	case d <= 0:
+		return "0"
+	case d < time.Millisecond:
+		return fmt.Sprintf("%.2f ms", s*1e3)
+	case d < 10*time.Millisecond:
+		return fmt.Sprintf("%.1f ms", s*1e3)
+	case d < time.Second:
+		return fmt.Sprintf("%.0f ms", s*1e3)
+	case d < 10*time.Second:
+		return fmt.Sprintf("%.1f s", s)
+	case d < time.Minute:
+		return fmt.Sprintf("%.0f s", s)
+	case d < time.Hour:
+		return fmt.Sprintf("%d min %02d s", d/time.Minute, d%time.Minute/time.Second)
+	case d < 48*time.Hour:
+		return fmt.Sprintf("%d h %02d min", d/time.Hour, d%time.Hour/time.Minute)
+	}
+	return fmt.Sprintf("%d d %02d h", d/(24*time.Hour), d%(24*time.Hour)/time.Hour)
+}
+
+func formatTime(t time.Time) string { return t.Format("15:04:05") }
+
+func formatBytes(n uint64) string {
+	const unit = 1024
+	units := []string{"B", "KiB", "MiB", "GiB", "TiB", "PiB"}
+	f, i := float64(n), 0
+	for f >= unit && i < len(units)-1 {
+		f, i = f/unit, i+1
+	}
+	return fmt.Sprintf("%.4g %s", f, units[i])
+}
+
+// percent returns left/whole as a percentage between 0 and 100.
+func percent(left, whole float64) int {
+	if whole <= 0 {
+		return 0
+	}
+	return int(min(1, max(0, left/whole)) * 100)
+}
+
+// nearbyPages returns the page numbers to link to from page at.
+func nearbyPages(at, all int) (near []int) {
+	for i := max(1, at-4); i <= min(all, at+4); i++ {
+		near = append(near, i)
+	}
+	return near
+}
+
+// Dimensions of a sparkline, in SVG units.
+const (
+	sparkWidth, sparkHeight = 240, 40
+	sparkStep               = sparkWidth / trendMinutes
+)
+
+// sparkline is a small chart with one bar per minute.
+type sparkline struct {
+	Name, Now, Peak string
+	Bad             bool // highlight as a problem
+	Path            string
+	Width, Height   int
+}
+
+func sparklines(minutes []trendPoint) []sparkline {
+	count := func(f float64) string { return fmt.Sprintf("%.0f", f) }
+	return []sparkline{
+		newSparkline("leases acquired per minute", minutes, false, count, func(m trendPoint) float64 { return float64(m.Acquired) }),
+		newSparkline("acquire latency, p50", minutes, false, formatSeconds, func(m trendPoint) float64 { return m.WaitP50 }),
+		newSparkline("acquire latency, p99", minutes, false, formatSeconds, func(m trendPoint) float64 { return m.WaitP99 }),
+		newSparkline("failed acquires per minute", minutes, false, count, func(m trendPoint) float64 { return float64(m.Failed) }),
+		newSparkline("leases lost per minute", minutes, true, count, func(m trendPoint) float64 { return float64(m.Losses) }),
+		newSparkline("leader or term changes per minute", minutes, false, count, func(m trendPoint) float64 { return float64(m.LeaderChanges) }),
+	}
+}
+
+func newSparkline(name string, minutes []trendPoint, bad bool, show func(float64) string, value func(trendPoint) float64) sparkline {
+	peak := 0.0
+	for _, m := range minutes {
+		peak = max(peak, value(m))
+	}
+	var path strings.Builder
+	for i, m := range minutes {
+		if v := value(m); v > 0 {
+			height := max(1, v/peak*sparkHeight)
+			fmt.Fprintf(&path, "M%d %dv%.1f", i*sparkStep+sparkStep/2, sparkHeight, -height)
+		}
+	}
+	return sparkline{
+		Name: name, Now: show(value(minutes[len(minutes)-1])), Peak: show(peak), Bad: bad && peak > 0, Path: path.String(),
+		Width: sparkWidth, Height: sparkHeight,
+	}
+}

@@ -1,0 +1,214 @@
+package dashboard
+
+import (
+	"cmp"
+	"container/heap"
+	"context"
+	"errors"
+	"iter"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator"
+)
+
+const (
+	// scanCacheTTL is the minimum time between scans.
+	scanCacheTTL = 2 * time.Second
+	// maxListed is the number of leases kept for each sort order.
+	maxListed = 1000
+	// queuePreview is the number of waiters shown per key in lists.
+	queuePreview = 5
+)
+
+// order is a sort order for the lease list.
+type order struct {
+	name string
+	less func(a, b *coordinator.KeyState) bool
+}
+
+// orders lists the sort orders. The first is the default.
+var orders = []order{
+	{"waiters", func(a, b *coordinator.KeyState) bool {
+		if a.Waiters != b.Waiters {
+			return a.Waiters > b.Waiters
+		}
+		return a.Remaining < b.Remaining
+	}},
+	{"remaining", func(a, b *coordinator.KeyState) bool { return a.Remaining < b.Remaining }},
+	{"age", func(a, b *coordinator.KeyState) bool { return a.Holder.Since.Before(b.Holder.Since) }},
+	{"key", func(a, b *coordinator.KeyState) bool { return a.Key < b.Key }},
+}
+
+// keySeq is the result of Coordinator.Keys.
+type keySeq = iter.Seq2[coordinator.KeyState, error]
+
+// scanCache shares one scan of all keys between requests.
+type scanCache struct {
+	mu   sync.Mutex // held during a scan
+	scan *scanResult
+}
+
+// scanResult is the immutable result of a scan.
+type scanResult struct {
+	at       time.Time
+	duration time.Duration
+	leases   map[string][]coordinator.KeyState // up to maxListed per sort order
+	queues   []coordinator.KeyState            // longest first, including keys with no holder
+	err      error                             // non-nil if the scan ended early
+}
+
+// get returns the cached result, or scans keys if the result is too old. Slow
+// scans are cached longer, so that scanning takes at most a tenth of the time.
+func (s *scanCache) get(keys keySeq) *scanResult {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if f := s.scan; f != nil {
+		if age := time.Since(f.at); age < max(scanCacheTTL, 10*f.duration) {
+			return f
+		}
+	}
+	s.scan = scanKeys(keys)
+	return s.scan
+}
+
+func scanKeys(keys keySeq) *scanResult {
+	f := &scanResult{at: time.Now(), leases: make(map[string][]coordinator.KeyState, len(orders))}
+	heaps := make([]boundedHeap, len(orders))
+	for i, o := range orders {
+		heaps[i].less = o.less
+	}
+	queues := boundedHeap{less: func(a, b *coordinator.KeyState) bool {
+		if a.Waiters != b.Waiters {
+			return a.Waiters > b.Waiters
+		}
+		return a.Key < b.Key
+	}}
+	for k, err := range keys {
+		if err != nil {
+			f.err = err
+			break
+		}
+		if k.Holder != nil {
+			for i := range heaps {
+				heaps[i].offer(&k, maxListed)
+			}
+		}
+		if k.Waiters > 0 {
+			queues.offer(&k, queuesShown)
+		}
+	}
+	f.queues = queues.sorted()
+	for i, o := range orders {
+		f.leases[o.name] = heaps[i].sorted()
+	}
+	f.duration = time.Since(f.at)
+	return f
+}
+
+// boundedHeap retains the keys that sort first. Its root is the next key to
+// evict.
+type boundedHeap struct {
+	keys []coordinator.KeyState
+	less func(a, b *coordinator.KeyState) bool
+}
+
+// offer adds k if it is among the first limit keys seen so far.
+func (f *boundedHeap) offer(k *coordinator.KeyState, limit int) {
+	switch {
+	case len(f.keys) < limit:
+		heap.Push(f, *k)
+	case f.less(k, &f.keys[0]):
+		f.keys[0] = *k
+		heap.Fix(f, 0)
+	}
+}
+
+// sorted returns the keys in order. The heap must not be used afterwards.
+func (f *boundedHeap) sorted() []coordinator.KeyState {
+	slices.SortStableFunc(f.keys, func(a, b coordinator.KeyState) int {
+		switch {
+		case f.less(&a, &b):
+			return -1
+		case f.less(&b, &a):
+			return 1
+		}
+		return cmp.Compare(a.Key, b.Key)
+	})
+	return f.keys
+}
+
+func (f *boundedHeap) Len() int           { return len(f.keys) }
+func (f *boundedHeap) Less(i, j int) bool { return f.less(&f.keys[j], &f.keys[i]) }
+func (f *boundedHeap) Swap(i, j int)      { f.keys[i], f.keys[j] = f.keys[j], f.keys[i] }
+func (f *boundedHeap) Push(k any)         { f.keys = append(f.keys, k.(coordinator.KeyState)) }
+func (f *boundedHeap) Pop() any           { panic("unreachable") }
+
+const (
+	// maxHits is the maximum number of search results.
+	maxHits = 100
+	// maxSearches is the maximum number of running and waiting searches.
+	maxSearches = 8
+	// searchStep is the number of keys scanned between checks for cancellation.
+	searchStep = 256
+)
+
+// searchLimiter runs one search at a time and bounds the number waiting.
+type searchLimiter struct {
+	slots   chan struct{} // semaphore of size maxSearches
+	running chan struct{} // semaphore of size 1
+}
+
+func newSearchLimiter() searchLimiter {
+	return searchLimiter{make(chan struct{}, maxSearches), make(chan struct{}, 1)}
+}
+
+// begin waits until a search may run and returns a function to call afterwards.
+// It returns nil if too many searches are waiting or ctx is done.
+func (s *searchLimiter) begin(ctx context.Context) (end func()) {
+	select {
+	case s.slots <- struct{}{}:
+	default:
+		return nil
+	}
+	select {
+	case s.running <- struct{}{}:
+		return func() {
+			<-s.running
+			<-s.slots
+		}
+	case <-ctx.Done():
+		<-s.slots
+		return nil
+	}
+}
+
+// search returns the first maxHits keys that start with prefix.
+func (d *Dashboard) search(ctx context.Context, keys keySeq, prefix string) (searchResult, error) {
+	h := searchResult{Prefix: prefix, Keys: []keyRow{}}
+	end := d.searches.begin(ctx)
+	if end == nil {
+		return h, cmp.Or(ctx.Err(), errors.New("too many concurrent searches"))
+	}
+	defer end()
+	now, scanned := time.Now(), 0
+	for k, err := range keys {
+		if err != nil {
+			return h, err
+		}
+		if scanned++; scanned%searchStep == 0 && ctx.Err() != nil {
+			return h, ctx.Err()
+		}
+		if !strings.HasPrefix(k.Key, prefix) {
+			continue
+		}
+		if len(h.Keys) == maxHits {
+			h.More = true
+			break
+		}
+		h.Keys = append(h.Keys, d.key(k, now))
+	}
+	return h, nil
+}

@@ -1,0 +1,93 @@
+package dashboard
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+)
+
+func invalidateScan(d *Dashboard) {
+	d.scanCache.mu.Lock()
+	defer d.scanCache.mu.Unlock()
+	d.scanCache.scan = nil
+}
+
+// blockSearches occupies all search slots until free is called.
+func blockSearches(d *Dashboard) (free func()) {
+	for range maxSearches {
+		d.searches.slots <- struct{}{}
+	}
+	return func() {
+		for range maxSearches {
+			<-d.searches.slots
+		}
+	}
+}
+
+func TestSearchLimiter(t *testing.T) {
+	s := newSearchLimiter()
+	end := s.begin(context.Background())
+	require.NotNil(t, end)
+	waiting, cancel := context.WithCancel(context.Background())
+	results := make(chan func(), 7)
+	for range 7 {
+		go func() { results <- s.begin(waiting) }()
+	}
+	require.Eventually(t, func() bool { return len(s.slots) == 8 }, time.Minute, time.Millisecond)
+	require.Nil(t, s.begin(context.Background()))
+	end()
+	end = <-results
+	require.NotNil(t, end)
+	cancel()
+	for range 6 {
+		require.Nil(t, <-results)
+	}
+	end()
+	require.Empty(t, s.slots)
+	require.Empty(t, s.running)
+}
+func TestSearch_StopsWhenCanceled(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	scanned := 0
+	keys := func(yield func(coordinator.KeyState, error) bool) {
+		cancel()
+		for scanned < 10*searchStep && yield(coordinator.KeyState{Key: "key"}, nil) {
+			scanned++
+		}
+	}
+	_, err := New(Options{}).search(ctx, keys, "other")
+	require.ErrorIs(t, err, context.Canceled)
+	require.LessOrEqual(t, scanned, searchStep)
+}
+
+func TestScan_ReportsIteratorError(t *testing.T) {
+	keys := func(yield func(coordinator.KeyState, error) bool) {
+		if yield(coordinator.KeyState{Key: "key", Waiters: 1}, nil) {
+			yield(coordinator.KeyState{}, coordinator.ErrUnavailable)
+		}
+	}
+	result := scanKeys(keys)
+	require.ErrorIs(t, result.err, coordinator.ErrUnavailable)
+	require.Len(t, result.queues, 1)
+
+	_, err := New(Options{}).search(t.Context(), keys, "")
+	require.ErrorIs(t, err, coordinator.ErrUnavailable)
+}
+
+func TestScanCache_ReusesRecentResult(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var cache scanCache
+		keys := func(func(coordinator.KeyState, error) bool) {}
+		result := cache.get(keys)
+		time.Sleep(scanCacheTTL - 1)
+		require.Same(t, result, cache.get(keys))
+		time.Sleep(time.Nanosecond)
+		require.NotSame(t, result, cache.get(keys))
+	})
+}

@@ -1,0 +1,112 @@
+package dashboard
+
+import (
+	"cmp"
+	"container/heap"
+	"slices"
+	"time"
+)
+
+const (
+	// topKCounters is the number of keys that a topK tracks. A key's sum is
+	// overestimated by at most total/topKCounters.
+	topKCounters = 128
+	// hotKeyPeriod is the interval at which hotKeys discards old data.
+	hotKeyPeriod = 10 * time.Minute
+)
+
+// topK estimates the keys with the largest sums in fixed memory. It always
+// includes every key whose sum exceeds total/topKCounters.
+//
+// It implements Space-Saving: Metwally, Agrawal and El Abbadi, "Efficient
+// Computation of Frequent and Top-k Elements in Data Streams", 2005.
+type topK struct {
+	byKey    map[string]*counter
+	counters []*counter // min-heap by sum
+}
+
+// counter tracks one key, whose true sum is between sum-excess and sum.
+type counter struct {
+	key         string
+	sum, excess time.Duration
+	index       int // in the heap
+}
+
+func newTopK() *topK { return &topK{byKey: make(map[string]*counter, topKCounters)} }
+
+func (s *topK) add(key string, d time.Duration) {
+	c := s.byKey[key]
+	switch {
+	case c != nil:
+	case len(s.counters) < topKCounters:
+		c = &counter{key: key}
+		heap.Push(s, c)
+		s.byKey[key] = c
+	default: // replace the smallest counter and inherit its sum
+		c = s.counters[0]
+		delete(s.byKey, c.key)
+		c.key, c.excess = key, c.sum
+		s.byKey[key] = c
+	}
+	c.sum += d
+	heap.Fix(s, c.index)
+}
+
+func (s *topK) Len() int           { return len(s.counters) }
+func (s *topK) Less(i, j int) bool { return s.counters[i].sum < s.counters[j].sum }
+func (s *topK) Swap(i, j int) {
+	s.counters[i], s.counters[j] = s.counters[j], s.counters[i]
+	s.counters[i].index, s.counters[j].index = i, j
+}
+func (s *topK) Push(c any) {
+	c.(*counter).index = len(s.counters)
+	s.counters = append(s.counters, c.(*counter))
+}
+func (s *topK) Pop() any { panic("unreachable") }
+
+// hotKeys tracks wait time per key over the current and the previous period.
+type hotKeys struct {
+	start             time.Time // start of the current period
+	current, previous *topK
+}
+
+func newHotKeys() hotKeys { return hotKeys{current: newTopK(), previous: newTopK()} }
+
+// rotate starts a new period if the current one has ended. Slightly older events
+// count toward the current period because events can arrive out of order.
+func (h *hotKeys) rotate(at time.Time) {
+	switch age := at.Sub(h.start); {
+	case age > -hotKeyPeriod && age < hotKeyPeriod:
+		return
+	case age >= hotKeyPeriod && age < 2*hotKeyPeriod:
+		h.previous = h.current
+	default: // long idle time, or a large backward step of the clock
+		h.previous = newTopK()
+	}
+	h.start, h.current = at, newTopK()
+}
+
+func (h *hotKeys) add(at time.Time, key string, d time.Duration) {
+	h.rotate(at)
+	h.current.add(key, d)
+}
+
+// hottest returns the n keys with the most wait time.
+func (h *hotKeys) hottest(at time.Time, n int) []hotKey {
+	h.rotate(at)
+	sums := map[string]counter{}
+	for _, s := range []*topK{h.current, h.previous} {
+		for _, c := range s.counters {
+			sum := sums[c.key]
+			sums[c.key] = counter{sum: sum.sum + c.sum, excess: sum.excess + c.excess}
+		}
+	}
+	keys := make([]hotKey, 0, len(sums))
+	for key, c := range sums {
+		keys = append(keys, hotKey{Key: key, Waited: seconds(c.sum), Excess: seconds(c.excess)})
+	}
+	slices.SortFunc(keys, func(a, b hotKey) int {
+		return cmp.Or(cmp.Compare(b.Waited, a.Waited), cmp.Compare(a.Key, b.Key))
+	})
+	return keys[:min(n, len(keys))]
+}
