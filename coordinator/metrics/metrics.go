@@ -1,9 +1,29 @@
+// Package metrics exports a coordinator's activity and status to Prometheus.
+//
+//	m := metrics.New()
+//	cfg.Observers = append(cfg.Observers, m)
+//	c, err := coordinator.Open(ctx, cfg)
+//	if err != nil {
+//		return err
+//	}
+//	m.Attach(c)
+//	prometheus.MustRegister(m)
+//
+// All metric names start with palisade_. Labels never contain keys or request
+// IDs, so the number of series depends only on the number of groups and peers.
+//
+// The [observability guide] lists the metrics and links to alerting rules and a
+// Grafana dashboard.
+//
+// [observability guide]: https://github.com/palisade-go/palisade/blob/main/docs/observability.md
 package metrics
 
 import (
 	"errors"
+	"strconv"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -13,55 +33,55 @@ import (
 
 const namespace = "palisade"
 
-// Metrics is an observer of a node and a collector of what it was told. All its
-// methods are safe for concurrent use. Nodes that share one are counted as one.
+// Metrics is a [coordinator.Observer] and a [prometheus.Collector]. It is safe
+// for concurrent use. If several nodes share it, their events are aggregated.
 type Metrics struct {
-	waits, holds, overrunTimes                                        *prometheus.HistogramVec
-	releases, remaining, commits, applies, sizes, delays              prometheus.Histogram
-	losses                                                            *prometheus.CounterVec
-	overruns, expiries, renewals, renewFailures, staleWrites, retries prometheus.Counter
-	leaderChanges, elections, dropped                                 prometheus.Counter
+	acquires, holds, lateReleaseTimes                                     *prometheus.HistogramVec
+	releases, remaining, commits, applies, sizes, delays                  prometheus.Histogram
+	losses                                                                *prometheus.CounterVec
+	lateReleases, expiries, renewals, renewFailures, staleWrites, retries prometheus.Counter
+	leaderChanges, elections, dropped                                     prometheus.Counter
 
-	watched atomic.Pointer[status]
+	attached atomic.Pointer[statusCollector]
 
 	mu    sync.Mutex
-	terms map[int]uint64 // by group
+	terms map[int]uint64 // highest term seen, by group
 }
 
-// New returns metrics that have counted nothing.
+// New returns a Metrics with all counters at zero.
 func New() *Metrics {
 	m := &Metrics{
-		waits:         vector("wait_seconds", "How long requests waited, by how that ended.", durations, "end"),
-		holds:         vector("hold_seconds", "How long leases were held, until they were released or lost.", durations, "end"),
-		releases:      histogram("release_seconds", "From a release to its confirmation.", durations),
-		remaining:     histogram("remaining_ratio", "What was left of the safe window at a release, as a share of the TTL.", shares),
-		overrunTimes:  vector("overrun_seconds", "How long after its loss a lost lease was released, by the reason of the loss.", durations, "reason"),
-		commits:       histogram("commit_seconds", "From a batch's first attempt until it is seen applied.", durations),
-		applies:       histogram("apply_seconds", "The last part of commit_seconds: from when a replica began to apply the batch.", durations),
-		sizes:         histogram("batch_bytes", "Sizes of the batches.", prometheus.ExponentialBuckets(64, 4, 8)),
-		delays:        histogram("schedule_delay_seconds", "How late a timer of a second was.", durations),
-		overruns:      counter("overruns_total", "Leases released by their owner after they were lost, except by the closing of the node."),
-		expiries:      counter("expiries_total", "Leases that a group expired although this process lived."),
-		renewals:      counter("renewals_total", "Batches seen applied while the node had leases in their group: each renews them all."),
-		renewFailures: counter("renew_failures_total", "How often renewing leases began to fail in a group."),
-		staleWrites:   counter("stale_writes_total", "Writes that guards refused as stale."),
-		retries:       counter("batch_retries_total", "Attempts to send a batch again."),
-		leaderChanges: counter("leader_changes_total", "Changes of leader or term, all groups together."),
-		elections:     counter("elections_total", "Rises of a term, all groups together."),
-		dropped:       counter("dropped_events_total", "Events that were not counted."),
+		acquires:         histogramVec("acquire_duration_seconds", "Duration of acquire calls, by result.", durationBuckets, "result"),
+		holds:            histogramVec("hold_duration_seconds", "Time from grant to release or loss.", durationBuckets, "result"),
+		releases:         histogram("release_duration_seconds", "Time from a release to its confirmation.", durationBuckets),
+		remaining:        histogram("remaining_ratio", "Lease validity remaining at release, as a fraction of the TTL.", ratioBuckets),
+		lateReleaseTimes: histogramVec("late_release_seconds", "Time from the loss of a lease to its release, by loss reason.", durationBuckets, "reason"),
+		commits:          histogram("commit_duration_seconds", "Time from first proposing a batch to applying it locally.", durationBuckets),
+		applies:          histogram("apply_duration_seconds", "Part of the commit duration spent applying the batch locally.", durationBuckets),
+		sizes:            histogram("batch_bytes", "Size of committed batches.", prometheus.ExponentialBuckets(64, 4, 8)),
+		delays:           histogram("schedule_delay_seconds", "Lateness of a one-second timer, which indicates process pauses.", durationBuckets),
+		lateReleases:     counter("late_releases_total", "Leases released after being lost, excluding losses caused by Close."),
+		expiries:         counter("leases_expired_total", "Leases of this process expired by a group leader."),
+		renewals:         counter("renewals_total", "Committed batches that renewed this node's leases in a group."),
+		renewFailures:    counter("renew_failures_total", "Times that renewal started failing in a group."),
+		staleWrites:      counter("stale_writes_total", "Writes rejected for a stale fencing token, as passed to RecordStale."),
+		retries:          counter("batch_retries_total", "Retried batch proposals."),
+		leaderChanges:    counter("leader_changes_total", "Leader or term changes across all groups."),
+		elections:        counter("elections_total", "Term increases across all groups."),
+		dropped:          counter("dropped_events_total", "Events dropped before they could be counted."),
 		losses: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Namespace: namespace, Name: "losses_total", Help: "Leases lost, by reason.",
+			Namespace: namespace, Name: "leases_lost_total", Help: "Leases lost, by reason.",
 		}, []string{"reason"}),
 		terms: make(map[int]uint64),
 	}
-	// What has not happened yet shows as zero: an alert on a rise needs the zero.
-	for end := coordinator.ResultOther; end <= coordinator.ResultClosed; end++ {
-		m.waits.WithLabelValues(end.String())
+	// Initialize all label values so that increase() detects the first event.
+	for result := coordinator.ResultOther; result <= coordinator.ResultClosed; result++ {
+		m.acquires.WithLabelValues(result.String())
 	}
 	for reason := coordinator.LossUnknown; reason <= coordinator.LossClosed; reason++ {
 		m.losses.WithLabelValues(reason.String())
 		if reason != coordinator.LossClosed {
-			m.overrunTimes.WithLabelValues(reason.String())
+			m.lateReleaseTimes.WithLabelValues(reason.String())
 		}
 	}
 	m.holds.WithLabelValues(released)
@@ -69,23 +89,23 @@ func New() *Metrics {
 	return m
 }
 
-// How a hold ends, as a label.
+// Values of the result label of hold_duration_seconds.
 const (
 	released = "released"
 	lost     = "lost"
 )
 
-// durations go from half a millisecond to about 36 hours: a TTL is 24 at most.
-var durations = prometheus.ExponentialBuckets(0.0005, 3, 18)
+// durationBuckets range from 0.5 ms to about 18 hours.
+var durationBuckets = prometheus.ExponentialBuckets(0.0005, 3, 18)
 
-// shares end at 0.9, which is all that a window ever is of its TTL.
-var shares = prometheus.LinearBuckets(0.1, 0.1, 9)
+// ratioBuckets end at 0.9, because a lease's validity is at most 0.9 TTL.
+var ratioBuckets = prometheus.LinearBuckets(0.1, 0.1, 9)
 
 func histogram(name, help string, buckets []float64) prometheus.Histogram {
 	return prometheus.NewHistogram(prometheus.HistogramOpts{Namespace: namespace, Name: name, Help: help, Buckets: buckets})
 }
 
-func vector(name, help string, buckets []float64, label string) *prometheus.HistogramVec {
+func histogramVec(name, help string, buckets []float64, label string) *prometheus.HistogramVec {
 	return prometheus.NewHistogramVec(prometheus.HistogramOpts{Namespace: namespace, Name: name, Help: help, Buckets: buckets}, []string{label})
 }
 
@@ -93,14 +113,14 @@ func counter(name, help string) prometheus.Counter {
 	return prometheus.NewCounter(prometheus.CounterOpts{Namespace: namespace, Name: name, Help: help})
 }
 
-// RecordStale counts err if it is a guard's refusal of a stale token, and returns it
-// as it is:
+// RecordStale increments palisade_stale_writes_total if err wraps
+// [token.ErrStale]. It returns err unchanged:
 //
-//	return m.Refused(guard.Accept(resource, lease.Token()))
+//	return m.RecordStale(guard.Accept(resource, lease.Token()))
 //
-// A guard of package httpfence answers by itself. It tells its Config.OnStale:
+// With package httpfence, call it from Config.OnStale:
 //
-//	OnStale: func(err *token.StaleError) { m.Refused(err) },
+//	OnStale: func(err *token.StaleError) { m.RecordStale(err) },
 func (m *Metrics) RecordStale(err error) error {
 	if errors.Is(err, token.ErrStale) {
 		m.staleWrites.Inc()
@@ -112,11 +132,11 @@ func (m *Metrics) RecordStale(err error) error {
 func (m *Metrics) Observe(e coordinator.Event) {
 	switch e := e.(type) {
 	case *coordinator.StateEvent:
-		m.transition(e)
+		m.stateChanged(e)
 	case *coordinator.LateReleaseEvent:
-		if e.Loss != coordinator.LossClosed { // a program that stops when it is told to does that
-			m.overruns.Inc()
-			m.overrunTimes.WithLabelValues(e.Loss.String()).Observe(e.After.Seconds())
+		if e.Loss != coordinator.LossClosed { // expected during shutdown
+			m.lateReleases.Inc()
+			m.lateReleaseTimes.WithLabelValues(e.Loss.String()).Observe(e.After.Seconds())
 		}
 	case *coordinator.CommitEvent:
 		m.commits.Observe(e.Duration.Seconds())
@@ -127,14 +147,15 @@ func (m *Metrics) Observe(e coordinator.Event) {
 			m.renewals.Inc()
 		}
 	case *coordinator.RenewalEvent:
-		if e.Failing && !e.Persistent && e.Leases > 0 { // without one nothing is at stake, as before the first leader
+		// Count the start of each outage, and only if it affects leases.
+		if e.Failing && !e.Persistent && e.Leases > 0 {
 			m.renewFailures.Inc()
 		}
 	case *coordinator.ExpiryEvent:
 		m.expiries.Add(float64(e.Leases))
 	case *coordinator.LeaderEvent:
 		m.leaderChanges.Inc()
-		if m.rises(e.Group, e.Term) {
+		if m.advanceTerm(e.Group, e.Term) {
 			m.elections.Inc()
 		}
 	case *coordinator.DroppedEvent:
@@ -142,8 +163,8 @@ func (m *Metrics) Observe(e coordinator.Event) {
 	}
 }
 
-// rises notes the term of a group, and reports whether it is a new one.
-func (m *Metrics) rises(group int, term uint64) bool {
+// advanceTerm records a group's term and reports whether it increased.
+func (m *Metrics) advanceTerm(group int, term uint64) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if term <= m.terms[group] {
@@ -153,45 +174,135 @@ func (m *Metrics) rises(group int, term uint64) bool {
 	return true
 }
 
-func (m *Metrics) transition(t *coordinator.StateEvent) {
-	switch t.To {
+func (m *Metrics) stateChanged(e *coordinator.StateEvent) {
+	switch e.To {
 	case coordinator.StateActive, coordinator.StateFailed:
-		m.waits.WithLabelValues(t.Result.String()).Observe(t.Duration.Seconds())
+		m.acquires.WithLabelValues(e.Result.String()).Observe(e.Duration.Seconds())
 	case coordinator.StateReleasing:
-		m.holds.WithLabelValues(released).Observe(t.Duration.Seconds())
-		m.remaining.Observe(t.Remaining.Seconds() / t.TTL.Seconds())
+		m.holds.WithLabelValues(released).Observe(e.Duration.Seconds())
+		m.remaining.Observe(e.Remaining.Seconds() / e.TTL.Seconds())
 	case coordinator.StateLost:
-		m.holds.WithLabelValues(lost).Observe(t.Duration.Seconds())
-		m.losses.WithLabelValues(t.Loss.String()).Inc()
+		m.holds.WithLabelValues(lost).Observe(e.Duration.Seconds())
+		m.losses.WithLabelValues(e.Loss.String()).Inc()
 	case coordinator.StateReleased:
-		m.releases.Observe(t.Duration.Seconds())
+		m.releases.Observe(e.Duration.Seconds())
 	}
 }
 
-// parts are all that a Metrics counts itself.
-func (m *Metrics) parts() []prometheus.Collector {
+// collectors returns all metrics except those derived from Status.
+func (m *Metrics) collectors() []prometheus.Collector {
 	return []prometheus.Collector{
-		m.waits, m.holds, m.releases, m.remaining, m.overrunTimes, m.commits, m.applies, m.sizes, m.delays, m.losses, m.overruns,
+		m.acquires, m.holds, m.releases, m.remaining, m.lateReleaseTimes, m.commits, m.applies, m.sizes, m.delays, m.losses, m.lateReleases,
 		m.expiries, m.renewals, m.renewFailures, m.staleWrites, m.retries, m.leaderChanges, m.elections, m.dropped,
 	}
 }
 
 // Describe implements prometheus.Collector.
-func (m *Metrics) Describe(to chan<- *prometheus.Desc) {
-	for _, part := range m.parts() {
-		part.Describe(to)
+func (m *Metrics) Describe(ch chan<- *prometheus.Desc) {
+	for _, c := range m.collectors() {
+		c.Describe(ch)
 	}
 	for _, d := range statusDescs {
-		to <- d
+		ch <- d
 	}
 }
 
 // Collect implements prometheus.Collector.
-func (m *Metrics) Collect(to chan<- prometheus.Metric) {
-	for _, part := range m.parts() {
-		part.Collect(to)
+func (m *Metrics) Collect(ch chan<- prometheus.Metric) {
+	for _, c := range m.collectors() {
+		c.Collect(ch)
 	}
-	if s := m.watched.Load(); s != nil {
-		s.collect(to)
+	if s := m.attached.Load(); s != nil {
+		s.collect(ch)
 	}
+}
+
+// tick is the sampling interval for scheduling delay.
+const tick = time.Second
+
+// Attach adds metrics that are read from c.Status at each scrape. It also starts
+// a goroutine that measures scheduling delay until c.Done is closed. Call Attach
+// once, after Open.
+func (m *Metrics) Attach(c *coordinator.Coordinator) {
+	m.attached.Store(&statusCollector{c})
+	go func() {
+		timer := time.NewTimer(tick)
+		defer timer.Stop()
+		for start := time.Now(); ; start = time.Now() {
+			timer.Reset(tick)
+			select {
+			case <-c.Done():
+				return
+			case <-timer.C:
+				m.delays.Observe((time.Since(start) - tick).Seconds())
+			}
+		}
+	}()
+}
+
+// statusCollector converts a node's Status to metrics.
+type statusCollector struct{ node *coordinator.Coordinator }
+
+var (
+	requests       = desc("requests_in_flight", "Local requests that are waiting, held or being released.")
+	groupIsLeader  = desc("group_is_leader", "Whether this node leads the group (1 or 0).", "group")
+	groupHasLeader = desc("group_has_leader", "Whether this node knows the group's leader (1 or 0).", "group")
+	groupApplied   = desc("group_applied_index", "Last log index applied by the local replica.", "group")
+	groupLeases    = desc("group_leases", "Leases held in the group by all nodes.", "group")
+	groupWaiters   = desc("group_waiters", "Requests queued in the group by all nodes.", "group")
+	groupQueue     = desc("group_longest_queue", "Length of the group's longest queue.", "group")
+	peerReachable  = desc("peer_reachable", "Whether the last probe of the peer succeeded (1 or 0).", "peer")
+	diskFree       = desc("disk_free_bytes", "Free space on the data directory's file system.")
+	up             = desc("up", "Whether the node is running (1) or has closed or stopped (0).")
+	stopped        = desc("stopped", "Whether the node stopped after a fatal error (1 or 0).")
+	droppedLogs    = desc("log_records_dropped_total", "Log records dropped because Config.Logger was too slow.")
+
+	statusDescs = []*prometheus.Desc{
+		requests, groupIsLeader, groupHasLeader, groupApplied, groupLeases, groupWaiters, groupQueue,
+		peerReachable, diskFree, up, stopped, droppedLogs,
+	}
+)
+
+func desc(name, help string, labels ...string) *prometheus.Desc {
+	return prometheus.NewDesc(prometheus.BuildFQName(namespace, "", name), help, labels, nil)
+}
+
+func (s *statusCollector) collect(ch chan<- prometheus.Metric) {
+	gauge := func(d *prometheus.Desc, value float64, labels ...string) {
+		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, value, labels...)
+	}
+	status := s.node.Status()
+	gauge(requests, float64(status.Requests))
+	for _, g := range status.Groups {
+		group := strconv.Itoa(g.Group)
+		gauge(groupIsLeader, boolToFloat(g.Leader == status.NodeID), group)
+		gauge(groupHasLeader, boolToFloat(g.Leader != 0), group)
+		gauge(groupApplied, float64(g.AppliedIndex), group)
+		gauge(groupLeases, float64(g.Leases), group)
+		gauge(groupWaiters, float64(g.Waiters), group)
+		gauge(groupQueue, float64(g.LongestQueue), group)
+	}
+	for _, p := range status.Peers {
+		gauge(peerReachable, boolToFloat(p.Reachable), strconv.FormatUint(uint64(p.NodeID), 10))
+	}
+	gauge(diskFree, float64(status.DiskFreeBytes))
+	gauge(up, boolToFloat(!isDone(s.node)))
+	gauge(stopped, boolToFloat(status.Err != nil))
+	ch <- prometheus.MustNewConstMetric(droppedLogs, prometheus.CounterValue, float64(status.DroppedLogRecords))
+}
+
+func isDone(c *coordinator.Coordinator) bool {
+	select {
+	case <-c.Done():
+		return true
+	default:
+		return false
+	}
+}
+
+func boolToFloat(b bool) float64 {
+	if b {
+		return 1
+	}
+	return 0
 }

@@ -1,44 +1,42 @@
-# Alerts on the series of coordinator/metrics. docs/tuning.md derives the thresholds and says what each alert means and what to
-# do. palisade.rules_test.yml tests them:
+# Alerting rules for the metrics of coordinator/metrics. Runbooks are in
+# docs/observability.md. To test changes:
 #
 #     promtool check rules palisade.rules.yml
 #     promtool test rules palisade.rules_test.yml
 #
-# One job is one cluster: give each cluster a job of its own. Labels of your own (namespace, pod) do no harm.
-#
-# A critical alert means that work stands still, or soon will, or that a guarantee was broken: wake somebody. A warning can wait
-# for the morning. A threshold that is called a choice follows from nothing: it is where we would begin.
+# Use one Prometheus job per cluster. Critical alerts should page; warnings can
+# wait for working hours. Thresholds that are not derived from the settings
+# below or from library limits are starting points; adjust them to your load.
 
 groups:
   - name: palisade-settings
     rules:
-      # The two lines to change: the smallest TTL in use, of Config.TTL and WithTTL, and Config.ElectionTimeout, whose default is
-      # 1 s, and 100 ms for a single node: 0.1 here. Keep one value of each; for clusters that differ, the smaller TTL and the
-      # shorter election timeout.
+      # Set these to the smallest TTL in use (Config.TTL or WithTTL) and to
+      # Config.ElectionTimeout, which defaults to 1 s, or 0.1 s for a single
+      # node. If clusters differ, use the smallest values.
       - record: palisade:ttl_seconds
         expr: vector(15)
       - record: palisade:election_timeout_seconds
         expr: vector(1)
-      # An attempt to send a batch has failed after this (docs/time.md).
+      # Timeout of one batch proposal: min(TTL/8, election timeout).
       - record: palisade:attempt_timeout_seconds
         expr: clamp_max(palisade:ttl_seconds / 8, scalar(palisade:election_timeout_seconds))
 
   - name: palisade-records
     rules:
-      # A quantile of 1 is the upper bound of the highest bucket with something in it: what was longest, rounded up.
+      # Quantile 1 is the maximum, rounded up to a bucket boundary.
       - record: instance:palisade_schedule_delay_seconds:max1h
         expr: histogram_quantile(1, rate(palisade_schedule_delay_seconds_bucket[1h]))
-      # Without those whose max hold was reached: what they may take follows from it, not from the TTL.
-      - record: instance:palisade_overrun_seconds:max15m
-        expr: histogram_quantile(1, sum without (reason) (rate(palisade_overrun_seconds_bucket{reason!="limit"}[15m])))
-      - record: instance:palisade_commit_seconds:p99_10m
-        expr: histogram_quantile(0.99, rate(palisade_commit_seconds_bucket[10m]))
-      # The least that one lease in a hundred had left when it was released.
+      # Excludes max_hold losses, whose safety margin does not depend on the TTL.
+      - record: instance:palisade_late_release_seconds:max15m
+        expr: histogram_quantile(1, sum without (reason) (rate(palisade_late_release_seconds_bucket{reason!="max_hold"}[15m])))
+      - record: instance:palisade_commit_duration_seconds:p99_10m
+        expr: histogram_quantile(0.99, rate(palisade_commit_duration_seconds_bucket[10m]))
       - record: instance:palisade_remaining_ratio:p1_1h
         expr: histogram_quantile(0.01, rate(palisade_remaining_ratio_bucket[1h]))
-      # Every replica tells of the whole group, so the greatest is the latest that any of them knows.
-      - record: job_group:palisade_group_waits:max
-        expr: max by (job, group) (palisade_group_waits)
+      # Every replica reports the whole group, so use max rather than sum.
+      - record: job_group:palisade_group_waiters:max
+        expr: max by (job, group) (palisade_group_waiters)
       - record: job_group:palisade_group_longest_queue:max
         expr: max by (job, group) (palisade_group_longest_queue)
 
@@ -49,92 +47,91 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: Node {{ $labels.instance }} of {{ $labels.job }} had to stop by itself.
-          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadenodestopped
+          summary: Node {{ $labels.instance }} of {{ $labels.job }} stopped after a fatal error.
+          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenodestopped
 
-      # Each node knows all members, so one that tells nothing is missed.
+      # The cluster size is a node's number of peers plus one.
       - alert: PalisadeNodeMissing
-        expr: count by (job) (palisade_up) < max by (job) (count by (job, instance) (palisade_peer_reached)) + 1
+        expr: count by (job) (palisade_up) < max by (job) (count by (job, instance) (palisade_peer_reachable)) + 1
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: Only {{ $value }} nodes of {{ $labels.job }} are scraped, and it has more members.
-          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadenodemissing
+          summary: Only {{ $value }} members of {{ $labels.job }} are being scraped.
+          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenodemissing
 
-      # The day is a choice: of a cluster that was taken down for good this is silent after it.
+      # Resolves after a day, so a decommissioned cluster does not alert forever.
       - alert: PalisadeClusterMissing
         expr: count by (job) (last_over_time(palisade_up[1d])) unless count by (job) (palisade_up)
         for: 5m
         labels:
           severity: critical
         annotations:
-          summary: No node of {{ $labels.job }} is scraped any more, and {{ $value }} were within a day.
-          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadeclustermissing
+          summary: All {{ $value }} nodes of {{ $labels.job }} have stopped reporting metrics.
+          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeclustermissing
 
-      # Where no cluster was scraped within a day either, this alone can fire.
       - alert: PalisadeNoMetrics
         expr: absent(palisade_up)
         for: 5m
         labels:
           severity: critical
         annotations:
-          summary: No node of any cluster is scraped, so no alert can tell how they are.
-          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadenometrics
+          summary: No Palisade metrics are being scraped.
+          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenometrics
 
-      # A node asks each peer every 10 s.
-      - alert: PalisadePeerNotReached
-        expr: palisade_peer_reached == 0
+      # Peers are probed every 10 s.
+      - alert: PalisadePeerUnreachable
+        expr: palisade_peer_reachable == 0
         for: 2m
         labels:
           severity: warning
         annotations:
-          summary: Node {{ $labels.instance }} of {{ $labels.job }} does not reach node {{ $labels.peer }}.
-          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadepeernotreached
+          summary: Node {{ $labels.instance }} of {{ $labels.job }} cannot reach node {{ $labels.peer }}.
+          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadepeerunreachable
 
-      # Below 256 MiB a node takes on nothing new until it has 320 MiB again. 0 means that it is not known.
-      - alert: PalisadeDiskShort
+      # A node rejects new requests below 256 MiB and resumes at 320 MiB. A value
+      # of 0 means unknown.
+      - alert: PalisadeDiskLow
         expr: palisade_disk_free_bytes < 320 * 2 ^ 20 > 0
         labels:
           severity: critical
         annotations:
-          summary: Node {{ $labels.instance }} of {{ $labels.job }} has {{ $value | humanize1024 }}B of disk left and takes on nothing new below 256 MiB.
-          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadediskshort
+          summary: Node {{ $labels.instance }} of {{ $labels.job }} has {{ $value | humanize1024 }}B of free disk space and rejects new requests below 256 MiB.
+          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadedisklow
 
-      # The day ahead is a choice.
       - alert: PalisadeDiskFilling
         expr: predict_linear(palisade_disk_free_bytes[6h], 24 * 3600) < 256 * 2 ^ 20 and palisade_disk_free_bytes > 0
         for: 1h
         labels:
           severity: warning
         annotations:
-          summary: The disk of node {{ $labels.instance }} of {{ $labels.job }} is full within a day at this rate.
-          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadediskfilling
+          summary: Node {{ $labels.instance }} of {{ $labels.job }} is predicted to run out of disk space within a day.
+          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadediskfilling
 
-      - alert: PalisadeProcessStalls
+      - alert: PalisadeProcessPaused
         expr: instance:palisade_schedule_delay_seconds:max1h > scalar(palisade:ttl_seconds) / 4
         labels:
           severity: warning
         annotations:
-          summary: Process {{ $labels.instance }} of {{ $labels.job }} stood still for up to {{ $value | printf "%.3g" }} s, more than a quarter of the TTL.
-          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadeprocessstalls
+          summary: Node {{ $labels.instance }} of {{ $labels.job }} paused for up to {{ $value | printf "%.3g" }} s, more than a quarter of the TTL.
+          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeprocesspaused
 
-      - alert: PalisadeReplicaStandsStill
-        expr: changes(palisade_group_applied[5m]) == 0 and on (job, group) max by (job, group) (changes(palisade_group_applied[5m])) > 0
+      - alert: PalisadeReplicaStalled
+        expr: changes(palisade_group_applied_index[5m]) == 0 and on (job, group) max by (job, group) (changes(palisade_group_applied_index[5m])) > 0
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: Node {{ $labels.instance }} of {{ $labels.job }} applies nothing of group {{ $labels.group }}, and others do.
-          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadereplicastandsstill
+          summary: Node {{ $labels.instance }} of {{ $labels.job }} has stopped applying entries in group {{ $labels.group }}.
+          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadereplicastalled
 
       - alert: PalisadeEventsDropped
         expr: increase(palisade_dropped_events_total[10m]) > 0
         labels:
           severity: warning
         annotations:
-          summary: The metrics of {{ $labels.instance }} of {{ $labels.job }} have missed events and count too little.
-          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadeeventsdropped
+          summary: Node {{ $labels.instance }} of {{ $labels.job }} dropped events, so its metrics undercount.
+          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeeventsdropped
 
   - name: palisade-groups
     rules:
@@ -144,8 +141,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: No node of {{ $labels.job }} knows a leader of group {{ $labels.group }}.
-          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadenoleader
+          summary: Group {{ $labels.group }} of {{ $labels.job }} has no leader.
+          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenoleader
 
       - alert: PalisadeNodeWithoutLeader
         expr: palisade_group_has_leader == 0 and on (job, group) max by (job, group) (palisade_group_has_leader) == 1
@@ -153,149 +150,146 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: Node {{ $labels.instance }} of {{ $labels.job }} knows no leader of group {{ $labels.group }}, and others do.
-          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadenodewithoutleader
+          summary: Node {{ $labels.instance }} of {{ $labels.job }} has lost contact with the leader of group {{ $labels.group }}.
+          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenodewithoutleader
 
-      # Ten in an hour are a choice: above what a rolling restart of three nodes takes.
-      - alert: PalisadeElectionsOften
+      # The threshold allows for a rolling restart of three nodes.
+      - alert: PalisadeFrequentElections
         expr: max by (job) (increase(palisade_elections_total[1h]) / on (job, instance) count by (job, instance) (palisade_group_has_leader)) > 10
         labels:
           severity: warning
         annotations:
-          summary: The groups of {{ $labels.job }} had {{ $value | printf "%.0f" }} elections each in an hour.
-          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadeelectionsoften
+          summary: Cluster {{ $labels.job }} had {{ $value | printf "%.0f" }} elections per group in the last hour.
+          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadefrequentelections
 
       - alert: PalisadeCommitsSlow
-        expr: instance:palisade_commit_seconds:p99_10m > scalar(palisade:attempt_timeout_seconds) / 2
+        expr: instance:palisade_commit_duration_seconds:p99_10m > scalar(palisade:attempt_timeout_seconds) / 2
         for: 10m
         labels:
           severity: warning
         annotations:
-          summary: One commit in a hundred takes {{ $value | printf "%.3g" }} s at {{ $labels.instance }} of {{ $labels.job }}, more than half of what an attempt may take.
-          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadecommitsslow
+          summary: Node {{ $labels.instance }} of {{ $labels.job }} has a p99 commit latency of {{ $value | printf "%.3g" }} s, more than half the proposal timeout.
+          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadecommitsslow
 
-      # An election makes renewing fail once. Anew in every five minutes is no election.
-      - alert: PalisadeRenewingFails
+      # One election causes a single failure, which does not trigger this alert.
+      - alert: PalisadeRenewalsFailing
         expr: increase(palisade_renew_failures_total[5m]) > 0
         for: 15m
         labels:
           severity: warning
         annotations:
-          summary: Renewing fails again and again at {{ $labels.instance }} of {{ $labels.job }}.
-          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisaderenewingfails
+          summary: Renewals keep failing on node {{ $labels.instance }} of {{ $labels.job }}.
+          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisaderenewalsfailing
 
   - name: palisade-leases
     rules:
       - alert: PalisadeLeaseLost
-        expr: increase(palisade_losses_total{reason=~"window|expired"}[10m]) > 0
+        expr: increase(palisade_leases_lost_total{reason=~"renewal_timeout|expired"}[10m]) > 0
         labels:
           severity: warning
         annotations:
-          summary: Leases of {{ $labels.instance }} of {{ $labels.job }} were lost because their group was not heard in time ({{ $labels.reason }}).
-          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadeleaselost
+          summary: Node {{ $labels.instance }} of {{ $labels.job }} lost leases that were not renewed in time ({{ $labels.reason }}).
+          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeleaselost
 
-      - alert: PalisadeLeaseTakenAway
-        expr: increase(palisade_losses_total{reason=~"stopped|unknown"}[10m]) > 0
+      - alert: PalisadeUnexpectedLeaseLoss
+        expr: increase(palisade_leases_lost_total{reason=~"stopped|unknown"}[10m]) > 0
         labels:
           severity: critical
         annotations:
-          summary: Leases of {{ $labels.instance }} of {{ $labels.job }} were taken away although it was heard ({{ $labels.reason }}).
-          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadeleasetakenaway
+          summary: Node {{ $labels.instance }} of {{ $labels.job }} lost leases unexpectedly ({{ $labels.reason }}).
+          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeunexpectedleaseloss
 
-      # Each one, as no series has the max hold, of which a tenth is all that an owner has to stop in.
       - alert: PalisadeMaxHoldReached
-        expr: increase(palisade_losses_total{reason="limit"}[10m]) > 0
+        expr: increase(palisade_leases_lost_total{reason="max_hold"}[10m]) > 0
         labels:
           severity: warning
         annotations:
-          summary: Leases of {{ $labels.instance }} of {{ $labels.job }} were lost because their max hold was reached.
-          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisademaxholdreached
+          summary: Node {{ $labels.instance }} of {{ $labels.job }} lost leases that reached their max hold.
+          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisademaxholdreached
 
-      # A lease that is renewed as it should be has more than 0.6 of its TTL left at any moment; at half, renewing has failed.
+      # Timely renewals keep more than 0.6 TTL remaining.
       - alert: PalisadeLeaseNearlyLost
         expr: instance:palisade_remaining_ratio:p1_1h < 0.5
         labels:
           severity: warning
         annotations:
-          summary: One lease in a hundred at {{ $labels.instance }} of {{ $labels.job }} had {{ $value | humanizePercentage }} of its TTL left, or less, when it was released.
-          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadeleasenearlylost
+          summary: On node {{ $labels.instance }} of {{ $labels.job }}, 1% of leases had at most {{ $value | humanizePercentage }} of their TTL left at release.
+          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeleasenearlylost
 
-      # The window ends at 0.9 of the TTL, and from the whole of it on somebody else may own the key.
-      - alert: PalisadeOverrun
-        expr: instance:palisade_overrun_seconds:max15m > scalar(palisade:ttl_seconds) / 10
+      # Validity ends at 0.9 TTL, and the key can be granted again 0.1 TTL later.
+      - alert: PalisadeLateRelease
+        expr: instance:palisade_late_release_seconds:max15m > scalar(palisade:ttl_seconds) / 10
         labels:
           severity: warning
         annotations:
-          summary: An owner at {{ $labels.instance }} of {{ $labels.job }} went on for up to {{ $value | printf "%.3g" }} s after its lease was lost.
-          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadeoverrun
+          summary: Node {{ $labels.instance }} of {{ $labels.job }} released a lease up to {{ $value | printf "%.3g" }} s after losing it.
+          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadelaterelease
 
       - alert: PalisadeStaleWrites
         expr: increase(palisade_stale_writes_total[10m]) > 0
         labels:
           severity: warning
         annotations:
-          summary: A guard refused writes of {{ $labels.instance }} of {{ $labels.job }} as stale.
-          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadestalewrites
+          summary: Node {{ $labels.instance }} of {{ $labels.job }} reported writes with stale fencing tokens.
+          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadestalewrites
 
-      - alert: PalisadeStaleWritesGoOn
+      - alert: PalisadePersistentStaleWrites
         expr: increase(palisade_stale_writes_total[5m]) > 0
         for: 15m
         labels:
           severity: critical
         annotations:
-          summary: Guards have refused writes of {{ $labels.instance }} of {{ $labels.job }} as stale for a quarter of an hour.
-          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadestalewritesgoon
+          summary: Node {{ $labels.instance }} of {{ $labels.job }} has reported stale writes for 15 minutes.
+          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadepersistentstalewrites
 
-  - name: palisade-waits
+  - name: palisade-acquires
     rules:
-      # A try fails like this during an election, and an acquire that was in line when its node was cut off.
+      # The delay ignores brief failures during an election.
       - alert: PalisadeUnavailable
-        expr: increase(palisade_wait_seconds_count{end="unavailable"}[5m]) > 0
+        expr: increase(palisade_acquire_duration_seconds_count{result="unavailable"}[5m]) > 0
         for: 5m
         labels:
           severity: critical
         annotations:
-          summary: Requests of {{ $labels.instance }} of {{ $labels.job }} get no answer.
-          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadeunavailable
+          summary: Acquires on node {{ $labels.instance }} of {{ $labels.job }} are failing with ErrUnavailable.
+          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeunavailable
 
       - alert: PalisadeQueueFull
-        expr: increase(palisade_wait_seconds_count{end="queue full"}[10m]) > 0
+        expr: increase(palisade_acquire_duration_seconds_count{result="queue_full"}[10m]) > 0
         labels:
           severity: warning
         annotations:
-          summary: Requests of {{ $labels.instance }} of {{ $labels.job }} were refused because a queue is full.
-          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadequeuefull
+          summary: Acquires on node {{ $labels.instance }} of {{ $labels.job }} were rejected because a queue is full.
+          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadequeuefull
 
-      # A tenth is a choice.
-      - alert: PalisadeWaitsInVain
+      - alert: PalisadeAcquireTimeouts
         expr: |
-          sum by (job) (rate(palisade_wait_seconds_count{end="timeout"}[15m]))
-            / sum by (job) (rate(palisade_wait_seconds_count{end=~"acquired|timeout"}[15m])) > 0.1
+          sum by (job) (rate(palisade_acquire_duration_seconds_count{result="timeout"}[15m]))
+            / sum by (job) (rate(palisade_acquire_duration_seconds_count{result=~"acquired|timeout"}[15m])) > 0.1
         for: 15m
         labels:
           severity: warning
         annotations:
-          summary: In {{ $labels.job }} {{ $value | humanizePercentage }} of those who waited gave up before their turn.
-          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadewaitsinvain
+          summary: In cluster {{ $labels.job }}, {{ $value | humanizePercentage }} of acquires time out.
+          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeacquiretimeouts
 
-      # Four fifths and twenty are choices.
-      - alert: PalisadeOneLongQueue
+      - alert: PalisadeHotKey
         expr: |
-          job_group:palisade_group_longest_queue:max / (job_group:palisade_group_waits:max > 20) > 0.8
+          job_group:palisade_group_longest_queue:max / (job_group:palisade_group_waiters:max > 20) > 0.8
         for: 15m
         labels:
           severity: warning
         annotations:
-          summary: Of all who wait in group {{ $labels.group }} of {{ $labels.job }} {{ $value | humanizePercentage }} wait for one key.
-          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadeonelongqueue
+          summary: In group {{ $labels.group }} of {{ $labels.job }}, {{ $value | humanizePercentage }} of waiters are queued for one key.
+          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadehotkey
 
-      # Its least is above its greatest of before, and above ten, which is a choice.
-      - alert: PalisadeQueueGrows
+      # The recent minimum exceeds the maximum of an earlier period.
+      - alert: PalisadeQueueGrowing
         expr: |
           min_over_time(job_group:palisade_group_longest_queue:max[15m])
             > max_over_time(job_group:palisade_group_longest_queue:max[15m] offset 20m) > 10
         labels:
           severity: warning
         annotations:
-          summary: The longest queue of group {{ $labels.group }} of {{ $labels.job }} grows, and had {{ $value }} requests at least.
-          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadequeuegrows
+          summary: The longest queue in group {{ $labels.group }} of {{ $labels.job }} has grown to at least {{ $value }} requests.
+          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadequeuegrowing

@@ -1,7 +1,7 @@
-# promtool test rules palisade.rules_test.yml
+# Run with: promtool test rules palisade.rules_test.yml
 #
-# One test an alert: first near to it, without exp_alerts, then one step further. A bucket that a series does not name has
-# nothing of its own in it. At the end a cluster that is well, and restarted.
+# Each alert is checked just below its threshold (no exp_alerts) and just above.
+# Empty histogram buckets are omitted.
 
 rule_files:
   - palisade.rules.yml
@@ -14,13 +14,13 @@ group_eval_order:
   - palisade-nodes
   - palisade-groups
   - palisade-leases
-  - palisade-waits
+  - palisade-acquires
 
 tests:
   - name: settings
     interval: 1m
     promql_expr_test:
-      - expr: palisade:attempt_timeout_seconds # of T = 15 s and E = 1 s
+      - expr: palisade:attempt_timeout_seconds # TTL 15 s, election timeout 1 s
         eval_time: 1m
         exp_samples:
           - labels: palisade:attempt_timeout_seconds
@@ -28,7 +28,7 @@ tests:
 
   - name: PalisadeNodeStopped
     interval: 1m
-    input_series: # b is closed
+    input_series: # b closes normally
       - series: palisade_stopped{job="w", instance="a"}
         values: 0x9 1x9
       - series: palisade_up{job="w", instance="a"}
@@ -45,27 +45,27 @@ tests:
         exp_alerts:
           - exp_labels: {job: w, instance: a, severity: critical}
             exp_annotations:
-              summary: Node a of w had to stop by itself.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadenodestopped
+              summary: Node a of w stopped after a fatal error.
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenodestopped
 
   - name: PalisadeNodeMissing
     interval: 1m
-    input_series: # the third stops at 10m, and another cluster has one node and no peers
+    input_series: # c stops at 10m; the other job is a single-node cluster
       - series: palisade_up{job="w", instance="a"}
         values: 1x30
       - series: palisade_up{job="w", instance="b"}
         values: 1x30
       - series: palisade_up{job="w", instance="c"}
         values: 1x9 stale
-      - series: palisade_up{job="lonely", instance="d"}
+      - series: palisade_up{job="single", instance="d"}
         values: 1x30
-      - series: palisade_peer_reached{job="w", instance="a", peer="2"}
+      - series: palisade_peer_reachable{job="w", instance="a", peer="2"}
         values: 1x30
-      - series: palisade_peer_reached{job="w", instance="a", peer="3"}
+      - series: palisade_peer_reachable{job="w", instance="a", peer="3"}
         values: 1x30
-      - series: palisade_peer_reached{job="w", instance="b", peer="1"}
+      - series: palisade_peer_reachable{job="w", instance="b", peer="1"}
         values: 1x30
-      - series: palisade_peer_reached{job="w", instance="b", peer="3"}
+      - series: palisade_peer_reachable{job="w", instance="b", peer="3"}
         values: 1x30
     alert_rule_test:
       - alertname: PalisadeNodeMissing
@@ -75,12 +75,12 @@ tests:
         exp_alerts:
           - exp_labels: {job: w, severity: warning}
             exp_annotations:
-              summary: Only 2 nodes of w are scraped, and it has more members.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadenodemissing
+              summary: Only 2 members of w are being scraped.
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenodemissing
 
   - name: PalisadeClusterMissing
     interval: 1m
-    input_series: # both nodes of w stop, one of v does; the other cluster is scraped all the time
+    input_series: # all nodes of w stop, but only one node of v
       - series: palisade_up{job="w", instance="a"}
         values: 1x9 stale
       - series: palisade_up{job="w", instance="b"}
@@ -97,8 +97,8 @@ tests:
         exp_alerts: &missing
           - exp_labels: {job: w, severity: critical}
             exp_annotations:
-              summary: No node of w is scraped any more, and 2 were within a day.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadeclustermissing
+              summary: All 2 nodes of w have stopped reporting metrics.
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeclustermissing
       - alertname: PalisadeClusterMissing
         eval_time: 24h
         exp_alerts: *missing
@@ -107,7 +107,7 @@ tests:
 
   - name: PalisadeNoMetrics
     interval: 1m
-    input_series: # one node of one cluster is enough to be silent
+    input_series: # any scraped node suppresses the alert
       - series: palisade_up{job="w", instance="a"}
         values: 0x9 stale
     alert_rule_test:
@@ -120,48 +120,48 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical}
             exp_annotations:
-              summary: No node of any cluster is scraped, so no alert can tell how they are.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadenometrics
+              summary: No Palisade metrics are being scraped.
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenometrics
 
-  - name: PalisadePeerNotReached
+  - name: PalisadePeerUnreachable
     interval: 1m
-    input_series: # peer 2 comes back within two minutes
-      - series: palisade_peer_reached{job="w", instance="a", peer="2"}
+    input_series: # peer 2 recovers within two minutes
+      - series: palisade_peer_reachable{job="w", instance="a", peer="2"}
         values: 1x9 0x1 1x9
-      - series: palisade_peer_reached{job="w", instance="a", peer="3"}
+      - series: palisade_peer_reachable{job="w", instance="a", peer="3"}
         values: 1x9 0x9
     alert_rule_test:
-      - alertname: PalisadePeerNotReached
+      - alertname: PalisadePeerUnreachable
         eval_time: 11m
-      - alertname: PalisadePeerNotReached
+      - alertname: PalisadePeerUnreachable
         eval_time: 12m
         exp_alerts:
           - exp_labels: {job: w, instance: a, peer: "3", severity: warning}
             exp_annotations:
-              summary: Node a of w does not reach node 3.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadepeernotreached
+              summary: Node a of w cannot reach node 3.
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadepeerunreachable
 
-  - name: PalisadeDiskShort
+  - name: PalisadeDiskLow
     interval: 1m
-    input_series: # 320 MiB, then a byte less; and one that does not know
+    input_series: # a drops one byte below 320 MiB; b reports unknown
       - series: palisade_disk_free_bytes{job="w", instance="a"}
         values: 335544320 335544319
       - series: palisade_disk_free_bytes{job="w", instance="b"}
         values: 0 0
     alert_rule_test:
-      - alertname: PalisadeDiskShort
+      - alertname: PalisadeDiskLow
         eval_time: 0m
-      - alertname: PalisadeDiskShort
+      - alertname: PalisadeDiskLow
         eval_time: 1m
         exp_alerts:
           - exp_labels: {job: w, instance: a, severity: critical}
             exp_annotations:
-              summary: Node a of w has 320MiB of disk left and takes on nothing new below 256 MiB.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadediskshort
+              summary: Node a of w has 320MiB of free disk space and rejects new requests below 256 MiB.
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadedisklow
 
   - name: PalisadeDiskFilling
     interval: 1m
-    input_series: # of 32 GiB, 16 MiB a minute are 22.5 GiB a day, and 32 MiB a minute 45 GiB
+    input_series: # 32 GiB free; a uses 22.5 GiB per day, b uses 45 GiB
       - series: palisade_disk_free_bytes{job="w", instance="a"}
         values: 34359738368-16777216x120
       - series: palisade_disk_free_bytes{job="w", instance="b"}
@@ -170,18 +170,18 @@ tests:
         values: 0x120
     alert_rule_test:
       - alertname: PalisadeDiskFilling
-        eval_time: 60m # b is seen to fill up from the second sample on
+        eval_time: 60m # the prediction needs two samples
       - alertname: PalisadeDiskFilling
         eval_time: 62m
         exp_alerts:
           - exp_labels: {job: w, instance: b, severity: warning}
             exp_annotations:
-              summary: The disk of node b of w is full within a day at this rate.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadediskfilling
+              summary: Node b of w is predicted to run out of disk space within a day.
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadediskfilling
 
-  - name: PalisadeProcessStalls
+  - name: PalisadeProcessPaused
     interval: 1m
-    input_series: # a was up to 3.28 s late, b once more than that
+    input_series: # delays stay within 3.28 s on a and exceed it once on b
       - series: palisade_schedule_delay_seconds_bucket{job="w", instance="a", le="1.0935000000000001"}
         values: 0+59x30
       - series: palisade_schedule_delay_seconds_bucket{job="w", instance="a", le="3.2805000000000004"}
@@ -199,41 +199,41 @@ tests:
       - series: palisade_schedule_delay_seconds_bucket{job="w", instance="b", le="+Inf"}
         values: 0+60x30
     alert_rule_test:
-      - alertname: PalisadeProcessStalls
+      - alertname: PalisadeProcessPaused
         eval_time: 19m
-      - alertname: PalisadeProcessStalls
+      - alertname: PalisadeProcessPaused
         eval_time: 20m
         exp_alerts:
           - exp_labels: {job: w, instance: b, severity: warning}
             exp_annotations:
-              summary: Process b of w stood still for up to 9.84 s, more than a quarter of the TTL.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadeprocessstalls
+              summary: Node b of w paused for up to 9.84 s, more than a quarter of the TTL.
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeprocesspaused
 
-  - name: PalisadeReplicaStandsStill
+  - name: PalisadeReplicaStalled
     interval: 1m
-    input_series: # group 1 moves at b alone from 10m on; group 2 is idle
-      - series: palisade_group_applied{job="w", instance="a", group="1"}
+    input_series: # after 10m, group 1 advances only on b; group 2 is idle
+      - series: palisade_group_applied_index{job="w", instance="a", group="1"}
         values: 0+5x9 45x20
-      - series: palisade_group_applied{job="w", instance="b", group="1"}
+      - series: palisade_group_applied_index{job="w", instance="b", group="1"}
         values: 0+5x30
-      - series: palisade_group_applied{job="w", instance="a", group="2"}
+      - series: palisade_group_applied_index{job="w", instance="a", group="2"}
         values: 7x30
-      - series: palisade_group_applied{job="w", instance="b", group="2"}
+      - series: palisade_group_applied_index{job="w", instance="b", group="2"}
         values: 7x30
     alert_rule_test:
-      - alertname: PalisadeReplicaStandsStill
-        eval_time: 17m # 5 min without a change, and not for 5 min yet
-      - alertname: PalisadeReplicaStandsStill
+      - alertname: PalisadeReplicaStalled
+        eval_time: 17m # still pending
+      - alertname: PalisadeReplicaStalled
         eval_time: 20m
         exp_alerts:
           - exp_labels: {job: w, instance: a, group: "1", severity: warning}
             exp_annotations:
-              summary: Node a of w applies nothing of group 1, and others do.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadereplicastandsstill
+              summary: Node a of w has stopped applying entries in group 1.
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadereplicastalled
 
   - name: PalisadeEventsDropped
     interval: 1m
-    input_series: # what was dropped long ago is over
+    input_series: # old drops do not count
       - series: palisade_dropped_events_total{job="w", instance="a"}
         values: 5x9 6x30
     alert_rule_test:
@@ -244,14 +244,14 @@ tests:
         exp_alerts:
           - exp_labels: {job: w, instance: a, severity: warning}
             exp_annotations:
-              summary: The metrics of a of w have missed events and count too little.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadeeventsdropped
+              summary: Node a of w dropped events, so its metrics undercount.
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeeventsdropped
       - alertname: PalisadeEventsDropped
         eval_time: 25m
 
   - name: PalisadeNoLeader
     interval: 1m
-    input_series: # nobody knows one for a minute, then a alone does, then nobody again
+    input_series: # no leader for a minute, then only a knows one, then no leader again
       - series: palisade_group_has_leader{job="w", instance="a", group="1"}
         values: 1x9 0 1x9 0x9
       - series: palisade_group_has_leader{job="w", instance="b", group="1"}
@@ -266,12 +266,12 @@ tests:
         exp_alerts:
           - exp_labels: {job: w, group: "1", severity: critical}
             exp_annotations:
-              summary: No node of w knows a leader of group 1.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadenoleader
+              summary: Group 1 of w has no leader.
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenoleader
 
   - name: PalisadeNodeWithoutLeader
     interval: 1m
-    input_series: # of group 2 nobody knows one, which is another alert
+    input_series: # group 2 has no leader at all, which is PalisadeNoLeader
       - series: palisade_group_has_leader{job="w", instance="a", group="1"}
         values: 1x30
       - series: palisade_group_has_leader{job="w", instance="b", group="1"}
@@ -288,12 +288,12 @@ tests:
         exp_alerts:
           - exp_labels: {job: w, instance: b, group: "1", severity: warning}
             exp_annotations:
-              summary: Node b of w knows no leader of group 1, and others do.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadenodewithoutleader
+              summary: Node b of w has lost contact with the leader of group 1.
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenodewithoutleader
 
-  - name: PalisadeElectionsOften
+  - name: PalisadeFrequentElections
     interval: 1m
-    input_series: # w had 20 in an hour over two groups, busy 24
+    input_series: # two groups each; w has 20 elections in an hour, busy has 24
       - series: palisade_elections_total{job="w", instance="a"}
         values: 0x9 20x60
       - series: palisade_group_has_leader{job="w", instance="a", group="1"}
@@ -307,70 +307,70 @@ tests:
       - series: palisade_group_has_leader{job="busy", instance="a", group="2"}
         values: 1x70
     alert_rule_test:
-      - alertname: PalisadeElectionsOften
+      - alertname: PalisadeFrequentElections
         eval_time: 30m
-      - alertname: PalisadeElectionsOften
+      - alertname: PalisadeFrequentElections
         eval_time: 60m
         exp_alerts:
           - exp_labels: {job: busy, severity: warning}
             exp_annotations:
-              summary: The groups of busy had 12 elections each in an hour.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadeelectionsoften
+              summary: Cluster busy had 12 elections per group in the last hour.
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadefrequentelections
 
   - name: PalisadeCommitsSlow
     interval: 1m
-    input_series: # of a hundred commits one takes long at a, and two at b
-      - series: palisade_commit_seconds_bucket{job="w", instance="a", le="0.36450000000000005"}
+    input_series: # 1% of commits are slow on a, 2% on b
+      - series: palisade_commit_duration_seconds_bucket{job="w", instance="a", le="0.36450000000000005"}
         values: 0+99x30
-      - series: palisade_commit_seconds_bucket{job="w", instance="a", le="1.0935000000000001"}
+      - series: palisade_commit_duration_seconds_bucket{job="w", instance="a", le="1.0935000000000001"}
         values: 0+100x30
-      - series: palisade_commit_seconds_bucket{job="w", instance="a", le="+Inf"}
+      - series: palisade_commit_duration_seconds_bucket{job="w", instance="a", le="+Inf"}
         values: 0+100x30
-      - series: palisade_commit_seconds_bucket{job="w", instance="b", le="0.36450000000000005"}
+      - series: palisade_commit_duration_seconds_bucket{job="w", instance="b", le="0.36450000000000005"}
         values: 0+98x30
-      - series: palisade_commit_seconds_bucket{job="w", instance="b", le="1.0935000000000001"}
+      - series: palisade_commit_duration_seconds_bucket{job="w", instance="b", le="1.0935000000000001"}
         values: 0+100x30
-      - series: palisade_commit_seconds_bucket{job="w", instance="b", le="+Inf"}
+      - series: palisade_commit_duration_seconds_bucket{job="w", instance="b", le="+Inf"}
         values: 0+100x30
     alert_rule_test:
       - alertname: PalisadeCommitsSlow
-        eval_time: 10m # it takes two samples and ten minutes
+        eval_time: 10m # still pending
       - alertname: PalisadeCommitsSlow
         eval_time: 11m
         exp_alerts:
           - exp_labels: {job: w, instance: b, severity: warning}
             exp_annotations:
-              summary: One commit in a hundred takes 0.729 s at b of w, more than half of what an attempt may take.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadecommitsslow
+              summary: Node b of w has a p99 commit latency of 0.729 s, more than half the proposal timeout.
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadecommitsslow
 
-  - name: PalisadeRenewingFails
+  - name: PalisadeRenewalsFailing
     interval: 1m
-    input_series: # a has an election every ten minutes, b fails every three
+    input_series: # a fails every ten minutes, b every three
       - series: palisade_renew_failures_total{job="w", instance="a"}
         values: 0x9 1x9 2x9 3x9
       - series: palisade_renew_failures_total{job="w", instance="b"}
         values: 0x2 1x2 2x2 3x2 4x2 5x2 6x2 7x2 8x2
     alert_rule_test:
-      - alertname: PalisadeRenewingFails
+      - alertname: PalisadeRenewalsFailing
         eval_time: 17m
-      - alertname: PalisadeRenewingFails
+      - alertname: PalisadeRenewalsFailing
         eval_time: 18m
         exp_alerts:
           - exp_labels: {job: w, instance: b, severity: warning}
             exp_annotations:
-              summary: Renewing fails again and again at b of w.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisaderenewingfails
+              summary: Renewals keep failing on node b of w.
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisaderenewalsfailing
 
   - name: PalisadeLeaseLost
     interval: 1m
-    input_series: # losses for other reasons have alerts of their own, or none
-      - series: palisade_losses_total{job="w", instance="a", reason="window"}
+    input_series: # other loss reasons are ignored
+      - series: palisade_leases_lost_total{job="w", instance="a", reason="renewal_timeout"}
         values: 3x9 4x9
-      - series: palisade_losses_total{job="w", instance="a", reason="expired"}
+      - series: palisade_leases_lost_total{job="w", instance="a", reason="expired"}
         values: 0x30
-      - series: palisade_losses_total{job="w", instance="a", reason="closed"}
+      - series: palisade_leases_lost_total{job="w", instance="a", reason="closed"}
         values: 0+1x30
-      - series: palisade_losses_total{job="w", instance="a", reason="limit"}
+      - series: palisade_leases_lost_total{job="w", instance="a", reason="max_hold"}
         values: 0+1x30
     alert_rule_test:
       - alertname: PalisadeLeaseLost
@@ -378,39 +378,39 @@ tests:
       - alertname: PalisadeLeaseLost
         eval_time: 10m
         exp_alerts:
-          - exp_labels: {job: w, instance: a, reason: window, severity: warning}
+          - exp_labels: {job: w, instance: a, reason: renewal_timeout, severity: warning}
             exp_annotations:
-              summary: Leases of a of w were lost because their group was not heard in time (window).
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadeleaselost
+              summary: Node a of w lost leases that were not renewed in time (renewal_timeout).
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeleaselost
 
-  - name: PalisadeLeaseTakenAway
+  - name: PalisadeUnexpectedLeaseLoss
     interval: 1m
     input_series:
-      - series: palisade_losses_total{job="w", instance="a", reason="window"}
+      - series: palisade_leases_lost_total{job="w", instance="a", reason="renewal_timeout"}
         values: 0+1x30
-      - series: palisade_losses_total{job="w", instance="a", reason="expired"}
+      - series: palisade_leases_lost_total{job="w", instance="a", reason="expired"}
         values: 0+1x30
-      - series: palisade_losses_total{job="w", instance="a", reason="stopped"}
+      - series: palisade_leases_lost_total{job="w", instance="a", reason="stopped"}
         values: 0x9 1x9
-      - series: palisade_losses_total{job="w", instance="a", reason="unknown"}
+      - series: palisade_leases_lost_total{job="w", instance="a", reason="unknown"}
         values: 0x30
     alert_rule_test:
-      - alertname: PalisadeLeaseTakenAway
+      - alertname: PalisadeUnexpectedLeaseLoss
         eval_time: 9m
-      - alertname: PalisadeLeaseTakenAway
+      - alertname: PalisadeUnexpectedLeaseLoss
         eval_time: 10m
         exp_alerts:
           - exp_labels: {job: w, instance: a, reason: stopped, severity: critical}
             exp_annotations:
-              summary: Leases of a of w were taken away although it was heard (stopped).
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadeleasetakenaway
+              summary: Node a of w lost leases unexpectedly (stopped).
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeunexpectedleaseloss
 
   - name: PalisadeMaxHoldReached
     interval: 1m
     input_series:
-      - series: palisade_losses_total{job="w", instance="a", reason="window"}
+      - series: palisade_leases_lost_total{job="w", instance="a", reason="renewal_timeout"}
         values: 0+1x30
-      - series: palisade_losses_total{job="w", instance="a", reason="limit"}
+      - series: palisade_leases_lost_total{job="w", instance="a", reason="max_hold"}
         values: 2x9 3x9
     alert_rule_test:
       - alertname: PalisadeMaxHoldReached
@@ -418,14 +418,14 @@ tests:
       - alertname: PalisadeMaxHoldReached
         eval_time: 10m
         exp_alerts:
-          - exp_labels: {job: w, instance: a, reason: limit, severity: warning}
+          - exp_labels: {job: w, instance: a, reason: max_hold, severity: warning}
             exp_annotations:
-              summary: Leases of a of w were lost because their max hold was reached.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisademaxholdreached
+              summary: Node a of w lost leases that reached their max hold.
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisademaxholdreached
 
   - name: PalisadeLeaseNearlyLost
     interval: 1m
-    input_series: # of 200 releases one comes late at a, and four at b
+    input_series: # of 200 releases, one is close to expiry on a and four on b
       - series: palisade_remaining_ratio_bucket{job="w", instance="a", le="0.4"}
         values: 0+0x30
       - series: palisade_remaining_ratio_bucket{job="w", instance="a", le="0.5"}
@@ -454,42 +454,42 @@ tests:
         exp_alerts:
           - exp_labels: {job: w, instance: b, severity: warning}
             exp_annotations:
-              summary: One lease in a hundred at b of w had 46.67% of its TTL left, or less, when it was released.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadeleasenearlylost
+              summary: On node b of w, 1% of leases had at most 46.67% of their TTL left at release.
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeleasenearlylost
 
-  - name: PalisadeOverrun
+  - name: PalisadeLateRelease
     interval: 1m
-    input_series: # a released what it had lost within 1.1 s, b later than that, c what had reached its max hold
-      - series: palisade_overrun_seconds_bucket{job="w", instance="c", reason="limit", le="88.57350000000001"}
+    input_series: # a releases within 1.1 s and b later; the max_hold loss on c is ignored
+      - series: palisade_late_release_seconds_bucket{job="w", instance="c", reason="max_hold", le="88.57350000000001"}
         values: 0x30
-      - series: palisade_overrun_seconds_bucket{job="w", instance="c", reason="limit", le="+Inf"}
+      - series: palisade_late_release_seconds_bucket{job="w", instance="c", reason="max_hold", le="+Inf"}
         values: 0x9 1x20
-      - series: palisade_overrun_seconds_bucket{job="w", instance="a", reason="window", le="0.36450000000000005"}
+      - series: palisade_late_release_seconds_bucket{job="w", instance="a", reason="renewal_timeout", le="0.36450000000000005"}
         values: 0x30
-      - series: palisade_overrun_seconds_bucket{job="w", instance="a", reason="window", le="1.0935000000000001"}
+      - series: palisade_late_release_seconds_bucket{job="w", instance="a", reason="renewal_timeout", le="1.0935000000000001"}
         values: 0x9 1x20
-      - series: palisade_overrun_seconds_bucket{job="w", instance="a", reason="window", le="3.2805000000000004"}
+      - series: palisade_late_release_seconds_bucket{job="w", instance="a", reason="renewal_timeout", le="3.2805000000000004"}
         values: 0x9 1x20
-      - series: palisade_overrun_seconds_bucket{job="w", instance="a", reason="window", le="+Inf"}
+      - series: palisade_late_release_seconds_bucket{job="w", instance="a", reason="renewal_timeout", le="+Inf"}
         values: 0x9 1x20
-      - series: palisade_overrun_seconds_bucket{job="w", instance="b", reason="window", le="0.36450000000000005"}
+      - series: palisade_late_release_seconds_bucket{job="w", instance="b", reason="renewal_timeout", le="0.36450000000000005"}
         values: 0x30
-      - series: palisade_overrun_seconds_bucket{job="w", instance="b", reason="window", le="1.0935000000000001"}
+      - series: palisade_late_release_seconds_bucket{job="w", instance="b", reason="renewal_timeout", le="1.0935000000000001"}
         values: 0x9 1x20
-      - series: palisade_overrun_seconds_bucket{job="w", instance="b", reason="window", le="3.2805000000000004"}
+      - series: palisade_late_release_seconds_bucket{job="w", instance="b", reason="renewal_timeout", le="3.2805000000000004"}
         values: 0x9 1x4 2x15
-      - series: palisade_overrun_seconds_bucket{job="w", instance="b", reason="window", le="+Inf"}
+      - series: palisade_late_release_seconds_bucket{job="w", instance="b", reason="renewal_timeout", le="+Inf"}
         values: 0x9 1x4 2x15
     alert_rule_test:
-      - alertname: PalisadeOverrun
+      - alertname: PalisadeLateRelease
         eval_time: 14m
-      - alertname: PalisadeOverrun
+      - alertname: PalisadeLateRelease
         eval_time: 15m
         exp_alerts:
           - exp_labels: {job: w, instance: b, severity: warning}
             exp_annotations:
-              summary: An owner at b of w went on for up to 3.28 s after its lease was lost.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadeoverrun
+              summary: Node b of w released a lease up to 3.28 s after losing it.
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadelaterelease
 
   - name: PalisadeStaleWrites
     interval: 1m
@@ -504,10 +504,10 @@ tests:
         exp_alerts:
           - exp_labels: {job: w, instance: a, severity: warning}
             exp_annotations:
-              summary: A guard refused writes of a of w as stale.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadestalewrites
+              summary: Node a of w reported writes with stale fencing tokens.
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadestalewrites
 
-  - name: PalisadeStaleWritesGoOn
+  - name: PalisadePersistentStaleWrites
     interval: 1m
     input_series: # a stops after ten minutes
       - series: palisade_stale_writes_total{job="w", instance="a"}
@@ -515,24 +515,24 @@ tests:
       - series: palisade_stale_writes_total{job="w", instance="b"}
         values: 0+1x40
     alert_rule_test:
-      - alertname: PalisadeStaleWritesGoOn
+      - alertname: PalisadePersistentStaleWrites
         eval_time: 15m
-      - alertname: PalisadeStaleWritesGoOn
+      - alertname: PalisadePersistentStaleWrites
         eval_time: 16m
         exp_alerts:
           - exp_labels: {job: w, instance: b, severity: critical}
             exp_annotations:
-              summary: Guards have refused writes of b of w as stale for a quarter of an hour.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadestalewritesgoon
+              summary: Node b of w has reported stale writes for 15 minutes.
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadepersistentstalewrites
 
   - name: PalisadeUnavailable
     interval: 1m
-    input_series: # a had an election
-      - series: palisade_wait_seconds_count{job="w", instance="a", end="unavailable"}
+    input_series: # a has one burst during an election
+      - series: palisade_acquire_duration_seconds_count{job="w", instance="a", result="unavailable"}
         values: 0x9 30x30
-      - series: palisade_wait_seconds_count{job="w", instance="b", end="unavailable"}
+      - series: palisade_acquire_duration_seconds_count{job="w", instance="b", result="unavailable"}
         values: 0x9 0+1x30
-      - series: palisade_wait_seconds_count{job="w", instance="b", end="timeout"}
+      - series: palisade_acquire_duration_seconds_count{job="w", instance="b", result="timeout"}
         values: 0+1x40
     alert_rule_test:
       - alertname: PalisadeUnavailable
@@ -540,17 +540,17 @@ tests:
       - alertname: PalisadeUnavailable
         eval_time: 16m
         exp_alerts:
-          - exp_labels: {job: w, instance: b, end: unavailable, severity: critical}
+          - exp_labels: {job: w, instance: b, result: unavailable, severity: critical}
             exp_annotations:
-              summary: Requests of b of w get no answer.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadeunavailable
+              summary: Acquires on node b of w are failing with ErrUnavailable.
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeunavailable
 
   - name: PalisadeQueueFull
     interval: 1m
     input_series:
-      - series: palisade_wait_seconds_count{job="w", instance="a", end="queue full"}
+      - series: palisade_acquire_duration_seconds_count{job="w", instance="a", result="queue_full"}
         values: 4x9 5x9
-      - series: palisade_wait_seconds_count{job="w", instance="a", end="busy"}
+      - series: palisade_acquire_duration_seconds_count{job="w", instance="a", result="locked"}
         values: 0+1x30
     alert_rule_test:
       - alertname: PalisadeQueueFull
@@ -558,68 +558,68 @@ tests:
       - alertname: PalisadeQueueFull
         eval_time: 10m
         exp_alerts:
-          - exp_labels: {job: w, instance: a, end: queue full, severity: warning}
+          - exp_labels: {job: w, instance: a, result: queue_full, severity: warning}
             exp_annotations:
-              summary: Requests of a of w were refused because a queue is full.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadequeuefull
+              summary: Acquires on node a of w were rejected because a queue is full.
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadequeuefull
 
-  - name: PalisadeWaitsInVain
+  - name: PalisadeAcquireTimeouts
     interval: 1m
-    input_series: # a tenth of w, and one in eight of busy; tries that find a key taken do not count
-      - series: palisade_wait_seconds_count{job="w", instance="a", end="acquired"}
+    input_series: # timeouts are 9% in w and 12.5% in busy; locked results are ignored
+      - series: palisade_acquire_duration_seconds_count{job="w", instance="a", result="acquired"}
         values: 0+90x60
-      - series: palisade_wait_seconds_count{job="w", instance="a", end="timeout"}
+      - series: palisade_acquire_duration_seconds_count{job="w", instance="a", result="timeout"}
         values: 0+9x60
-      - series: palisade_wait_seconds_count{job="busy", instance="a", end="acquired"}
+      - series: palisade_acquire_duration_seconds_count{job="busy", instance="a", result="acquired"}
         values: 0+70x60
-      - series: palisade_wait_seconds_count{job="busy", instance="a", end="timeout"}
+      - series: palisade_acquire_duration_seconds_count{job="busy", instance="a", result="timeout"}
         values: 0+10x60
-      - series: palisade_wait_seconds_count{job="busy", instance="a", end="busy"}
+      - series: palisade_acquire_duration_seconds_count{job="busy", instance="a", result="locked"}
         values: 0+900x60
     alert_rule_test:
-      - alertname: PalisadeWaitsInVain
-        eval_time: 15m # it takes two samples and a quarter of an hour
-      - alertname: PalisadeWaitsInVain
+      - alertname: PalisadeAcquireTimeouts
+        eval_time: 15m # still pending
+      - alertname: PalisadeAcquireTimeouts
         eval_time: 16m
         exp_alerts:
           - exp_labels: {job: busy, severity: warning}
             exp_annotations:
-              summary: In busy 12.5% of those who waited gave up before their turn.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadewaitsinvain
+              summary: In cluster busy, 12.5% of acquires time out.
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadeacquiretimeouts
 
-  - name: PalisadeOneLongQueue
+  - name: PalisadeHotKey
     interval: 1m
-    input_series: # 17 of 20 are too few, 20 of 25 no more than four fifths, and 21 of 25 as the best replica knows it
+    input_series: # few has too few waiters, spread is exactly at 80%, w is above
       - series: palisade_group_longest_queue{job="few", instance="a", group="1"}
         values: 17x30
-      - series: palisade_group_waits{job="few", instance="a", group="1"}
+      - series: palisade_group_waiters{job="few", instance="a", group="1"}
         values: 20x30
       - series: palisade_group_longest_queue{job="spread", instance="a", group="1"}
         values: 20x30
-      - series: palisade_group_waits{job="spread", instance="a", group="1"}
+      - series: palisade_group_waiters{job="spread", instance="a", group="1"}
         values: 25x30
       - series: palisade_group_longest_queue{job="w", instance="a", group="1"}
         values: 21x30
       - series: palisade_group_longest_queue{job="w", instance="b", group="1"}
         values: 19x30
-      - series: palisade_group_waits{job="w", instance="a", group="1"}
+      - series: palisade_group_waiters{job="w", instance="a", group="1"}
         values: 25x30
-      - series: palisade_group_waits{job="w", instance="b", group="1"}
+      - series: palisade_group_waiters{job="w", instance="b", group="1"}
         values: 25x30
     alert_rule_test:
-      - alertname: PalisadeOneLongQueue
+      - alertname: PalisadeHotKey
         eval_time: 14m
-      - alertname: PalisadeOneLongQueue
+      - alertname: PalisadeHotKey
         eval_time: 15m
         exp_alerts:
           - exp_labels: {job: w, group: "1", severity: warning}
             exp_annotations:
-              summary: Of all who wait in group 1 of w 84% wait for one key.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadeonelongqueue
+              summary: In group 1 of w, 84% of waiters are queued for one key.
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadehotkey
 
-  - name: PalisadeQueueGrows
+  - name: PalisadeQueueGrowing
     interval: 1m
-    input_series: # group 1 goes up and down, group 2 grows to ten, group 3 beyond
+    input_series: # group 1 fluctuates, group 2 grows to 10, group 3 to 11
       - series: palisade_group_longest_queue{job="w", instance="a", group="1"}
         values: 10 30 20 10 30 20 10 30 20 10 30 20 10 30 20 10 30 20 10 30 20 10 30 20 30 50 40 30 50 40 30 50 40 30 50 40 30 50 40 30 50
       - series: palisade_group_longest_queue{job="w", instance="a", group="2"}
@@ -627,17 +627,17 @@ tests:
       - series: palisade_group_longest_queue{job="w", instance="a", group="3"}
         values: 10x22 11x30
     alert_rule_test:
-      - alertname: PalisadeQueueGrows
+      - alertname: PalisadeQueueGrowing
         eval_time: 37m
-      - alertname: PalisadeQueueGrows
+      - alertname: PalisadeQueueGrowing
         eval_time: 39m
         exp_alerts:
           - exp_labels: {job: w, group: "3", severity: warning}
             exp_annotations:
-              summary: The longest queue of group 3 of w grows, and had 11 requests at least.
-              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/tuning.md#palisadequeuegrows
+              summary: The longest queue in group 3 of w has grown to at least 11 requests.
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadequeuegrowing
 
-  - name: a rolling restart, one election at each stop, renewing fails once at the others, and nothing fires
+  - name: a rolling restart fires no alerts
     interval: 1m
     input_series: # a is down from 30m to 32m, b from 40m to 42m, c from 50m to 52m
       - series: palisade_up{job="w", instance="a"}
@@ -646,41 +646,41 @@ tests:
         values: 8589934592-4096x29 stale _ 8589000000-4096x58
       - series: palisade_group_has_leader{job="w", instance="a", group="1"}
         values: 1x29 stale _ 1x58
-      - series: palisade_group_applied{job="w", instance="a", group="1"}
+      - series: palisade_group_applied_index{job="w", instance="a", group="1"}
         values: 0+100x29 stale _ 3200+100x58
-      - series: palisade_group_waits{job="w", instance="a", group="1"}
+      - series: palisade_group_waiters{job="w", instance="a", group="1"}
         values: 3x29 stale _ 3x58
       - series: palisade_group_longest_queue{job="w", instance="a", group="1"}
         values: 1x29 stale _ 1x58
-      - series: palisade_peer_reached{job="w", instance="a", peer="2"}
+      - series: palisade_peer_reachable{job="w", instance="a", peer="2"}
         values: 1x29 stale _ 1x7 0x1 1x48
-      - series: palisade_peer_reached{job="w", instance="a", peer="3"}
+      - series: palisade_peer_reachable{job="w", instance="a", peer="3"}
         values: 1x29 stale _ 1x17 0x1 1x38
       - series: palisade_elections_total{job="w", instance="a"}
         values: 1x29 stale _ 1x7 2x9 3x40
       - series: palisade_renew_failures_total{job="w", instance="a"}
         values: 0x29 stale _ 0x7 1x9 2x40
-      - series: palisade_losses_total{job="w", instance="a", reason="window"}
+      - series: palisade_leases_lost_total{job="w", instance="a", reason="renewal_timeout"}
         values: 0x29 stale _ 0x58
-      - series: palisade_losses_total{job="w", instance="a", reason="expired"}
+      - series: palisade_leases_lost_total{job="w", instance="a", reason="expired"}
         values: 0x29 stale _ 0x58
-      - series: palisade_losses_total{job="w", instance="a", reason="stopped"}
+      - series: palisade_leases_lost_total{job="w", instance="a", reason="stopped"}
         values: 0x29 stale _ 0x58
-      - series: palisade_losses_total{job="w", instance="a", reason="unknown"}
+      - series: palisade_leases_lost_total{job="w", instance="a", reason="unknown"}
         values: 0x29 stale _ 0x58
-      - series: palisade_losses_total{job="w", instance="a", reason="limit"}
+      - series: palisade_leases_lost_total{job="w", instance="a", reason="max_hold"}
         values: 0x29 stale _ 0x58
       - series: palisade_dropped_events_total{job="w", instance="a"}
         values: 0x29 stale _ 0x58
       - series: palisade_stale_writes_total{job="w", instance="a"}
         values: 0x29 stale _ 0x58
-      - series: palisade_wait_seconds_count{job="w", instance="a", end="acquired"}
+      - series: palisade_acquire_duration_seconds_count{job="w", instance="a", result="acquired"}
         values: 0+50x29 stale _ 0+50x58
-      - series: palisade_wait_seconds_count{job="w", instance="a", end="timeout"}
+      - series: palisade_acquire_duration_seconds_count{job="w", instance="a", result="timeout"}
         values: 0+1x29 stale _ 0+1x58
-      - series: palisade_wait_seconds_count{job="w", instance="a", end="queue full"}
+      - series: palisade_acquire_duration_seconds_count{job="w", instance="a", result="queue_full"}
         values: 0x29 stale _ 0x58
-      - series: palisade_wait_seconds_count{job="w", instance="a", end="unavailable"}
+      - series: palisade_acquire_duration_seconds_count{job="w", instance="a", result="unavailable"}
         values: 0x29 stale _ 0x58
       - series: palisade_schedule_delay_seconds_bucket{job="w", instance="a", le="0.0015"}
         values: 0+59x29 stale _ 0+59x58
@@ -688,11 +688,11 @@ tests:
         values: 0+60x29 stale _ 0+60x58
       - series: palisade_schedule_delay_seconds_bucket{job="w", instance="a", le="+Inf"}
         values: 0+60x29 stale _ 0+60x58
-      - series: palisade_commit_seconds_bucket{job="w", instance="a", le="0.013500000000000002"}
+      - series: palisade_commit_duration_seconds_bucket{job="w", instance="a", le="0.013500000000000002"}
         values: 0+95x29 stale _ 0+95x58
-      - series: palisade_commit_seconds_bucket{job="w", instance="a", le="0.04050000000000001"}
+      - series: palisade_commit_duration_seconds_bucket{job="w", instance="a", le="0.04050000000000001"}
         values: 0+100x29 stale _ 0+100x58
-      - series: palisade_commit_seconds_bucket{job="w", instance="a", le="+Inf"}
+      - series: palisade_commit_duration_seconds_bucket{job="w", instance="a", le="+Inf"}
         values: 0+100x29 stale _ 0+100x58
       - series: palisade_remaining_ratio_bucket{job="w", instance="a", le="0.6"}
         values: 0+0x29 stale _ 0+0x58
@@ -702,9 +702,9 @@ tests:
         values: 0+50x29 stale _ 0+50x58
       - series: palisade_remaining_ratio_bucket{job="w", instance="a", le="+Inf"}
         values: 0+50x29 stale _ 0+50x58
-      - series: palisade_overrun_seconds_bucket{job="w", instance="a", reason="window", le="0.0015"}
+      - series: palisade_late_release_seconds_bucket{job="w", instance="a", reason="renewal_timeout", le="0.0015"}
         values: 0+0x29 stale _ 0+0x58
-      - series: palisade_overrun_seconds_bucket{job="w", instance="a", reason="window", le="+Inf"}
+      - series: palisade_late_release_seconds_bucket{job="w", instance="a", reason="renewal_timeout", le="+Inf"}
         values: 0+0x29 stale _ 0+0x58
       - series: palisade_up{job="w", instance="b"}
         values: 1x39 stale _ 1x48
@@ -712,41 +712,41 @@ tests:
         values: 8589934592-4096x39 stale _ 8589000000-4096x48
       - series: palisade_group_has_leader{job="w", instance="b", group="1"}
         values: 1x39 stale _ 1x48
-      - series: palisade_group_applied{job="w", instance="b", group="1"}
+      - series: palisade_group_applied_index{job="w", instance="b", group="1"}
         values: 0+100x39 stale _ 4200+100x48
-      - series: palisade_group_waits{job="w", instance="b", group="1"}
+      - series: palisade_group_waiters{job="w", instance="b", group="1"}
         values: 3x39 stale _ 3x48
       - series: palisade_group_longest_queue{job="w", instance="b", group="1"}
         values: 1x39 stale _ 1x48
-      - series: palisade_peer_reached{job="w", instance="b", peer="1"}
+      - series: palisade_peer_reachable{job="w", instance="b", peer="1"}
         values: 1x29 0x1 1x7 stale _ 1x48
-      - series: palisade_peer_reached{job="w", instance="b", peer="3"}
+      - series: palisade_peer_reachable{job="w", instance="b", peer="3"}
         values: 1x39 stale _ 1x7 0x1 1x38
       - series: palisade_elections_total{job="w", instance="b"}
         values: 1x29 2x9 stale _ 1x7 2x40
       - series: palisade_renew_failures_total{job="w", instance="b"}
         values: 0x29 1x9 stale _ 0x7 1x40
-      - series: palisade_losses_total{job="w", instance="b", reason="window"}
+      - series: palisade_leases_lost_total{job="w", instance="b", reason="renewal_timeout"}
         values: 0x39 stale _ 0x48
-      - series: palisade_losses_total{job="w", instance="b", reason="expired"}
+      - series: palisade_leases_lost_total{job="w", instance="b", reason="expired"}
         values: 0x39 stale _ 0x48
-      - series: palisade_losses_total{job="w", instance="b", reason="stopped"}
+      - series: palisade_leases_lost_total{job="w", instance="b", reason="stopped"}
         values: 0x39 stale _ 0x48
-      - series: palisade_losses_total{job="w", instance="b", reason="unknown"}
+      - series: palisade_leases_lost_total{job="w", instance="b", reason="unknown"}
         values: 0x39 stale _ 0x48
-      - series: palisade_losses_total{job="w", instance="b", reason="limit"}
+      - series: palisade_leases_lost_total{job="w", instance="b", reason="max_hold"}
         values: 0x39 stale _ 0x48
       - series: palisade_dropped_events_total{job="w", instance="b"}
         values: 0x39 stale _ 0x48
       - series: palisade_stale_writes_total{job="w", instance="b"}
         values: 0x39 stale _ 0x48
-      - series: palisade_wait_seconds_count{job="w", instance="b", end="acquired"}
+      - series: palisade_acquire_duration_seconds_count{job="w", instance="b", result="acquired"}
         values: 0+50x39 stale _ 0+50x48
-      - series: palisade_wait_seconds_count{job="w", instance="b", end="timeout"}
+      - series: palisade_acquire_duration_seconds_count{job="w", instance="b", result="timeout"}
         values: 0+1x39 stale _ 0+1x48
-      - series: palisade_wait_seconds_count{job="w", instance="b", end="queue full"}
+      - series: palisade_acquire_duration_seconds_count{job="w", instance="b", result="queue_full"}
         values: 0x39 stale _ 0x48
-      - series: palisade_wait_seconds_count{job="w", instance="b", end="unavailable"}
+      - series: palisade_acquire_duration_seconds_count{job="w", instance="b", result="unavailable"}
         values: 0x39 stale _ 0x48
       - series: palisade_schedule_delay_seconds_bucket{job="w", instance="b", le="0.0015"}
         values: 0+59x39 stale _ 0+59x48
@@ -754,11 +754,11 @@ tests:
         values: 0+60x39 stale _ 0+60x48
       - series: palisade_schedule_delay_seconds_bucket{job="w", instance="b", le="+Inf"}
         values: 0+60x39 stale _ 0+60x48
-      - series: palisade_commit_seconds_bucket{job="w", instance="b", le="0.013500000000000002"}
+      - series: palisade_commit_duration_seconds_bucket{job="w", instance="b", le="0.013500000000000002"}
         values: 0+95x39 stale _ 0+95x48
-      - series: palisade_commit_seconds_bucket{job="w", instance="b", le="0.04050000000000001"}
+      - series: palisade_commit_duration_seconds_bucket{job="w", instance="b", le="0.04050000000000001"}
         values: 0+100x39 stale _ 0+100x48
-      - series: palisade_commit_seconds_bucket{job="w", instance="b", le="+Inf"}
+      - series: palisade_commit_duration_seconds_bucket{job="w", instance="b", le="+Inf"}
         values: 0+100x39 stale _ 0+100x48
       - series: palisade_remaining_ratio_bucket{job="w", instance="b", le="0.6"}
         values: 0+0x39 stale _ 0+0x48
@@ -768,9 +768,9 @@ tests:
         values: 0+50x39 stale _ 0+50x48
       - series: palisade_remaining_ratio_bucket{job="w", instance="b", le="+Inf"}
         values: 0+50x39 stale _ 0+50x48
-      - series: palisade_overrun_seconds_bucket{job="w", instance="b", reason="window", le="0.0015"}
+      - series: palisade_late_release_seconds_bucket{job="w", instance="b", reason="renewal_timeout", le="0.0015"}
         values: 0+0x39 stale _ 0+0x48
-      - series: palisade_overrun_seconds_bucket{job="w", instance="b", reason="window", le="+Inf"}
+      - series: palisade_late_release_seconds_bucket{job="w", instance="b", reason="renewal_timeout", le="+Inf"}
         values: 0+0x39 stale _ 0+0x48
       - series: palisade_up{job="w", instance="c"}
         values: 1x49 stale _ 1x38
@@ -778,41 +778,41 @@ tests:
         values: 8589934592-4096x49 stale _ 8589000000-4096x38
       - series: palisade_group_has_leader{job="w", instance="c", group="1"}
         values: 1x49 stale _ 1x38
-      - series: palisade_group_applied{job="w", instance="c", group="1"}
+      - series: palisade_group_applied_index{job="w", instance="c", group="1"}
         values: 0+100x49 stale _ 5200+100x38
-      - series: palisade_group_waits{job="w", instance="c", group="1"}
+      - series: palisade_group_waiters{job="w", instance="c", group="1"}
         values: 3x49 stale _ 3x38
       - series: palisade_group_longest_queue{job="w", instance="c", group="1"}
         values: 1x49 stale _ 1x38
-      - series: palisade_peer_reached{job="w", instance="c", peer="1"}
+      - series: palisade_peer_reachable{job="w", instance="c", peer="1"}
         values: 1x29 0x1 1x17 stale _ 1x38
-      - series: palisade_peer_reached{job="w", instance="c", peer="2"}
+      - series: palisade_peer_reachable{job="w", instance="c", peer="2"}
         values: 1x39 0x1 1x7 stale _ 1x38
       - series: palisade_elections_total{job="w", instance="c"}
         values: 1x29 2x9 3x9 stale _ 1x38
       - series: palisade_renew_failures_total{job="w", instance="c"}
         values: 0x29 1x9 2x9 stale _ 0x38
-      - series: palisade_losses_total{job="w", instance="c", reason="window"}
+      - series: palisade_leases_lost_total{job="w", instance="c", reason="renewal_timeout"}
         values: 0x49 stale _ 0x38
-      - series: palisade_losses_total{job="w", instance="c", reason="expired"}
+      - series: palisade_leases_lost_total{job="w", instance="c", reason="expired"}
         values: 0x49 stale _ 0x38
-      - series: palisade_losses_total{job="w", instance="c", reason="stopped"}
+      - series: palisade_leases_lost_total{job="w", instance="c", reason="stopped"}
         values: 0x49 stale _ 0x38
-      - series: palisade_losses_total{job="w", instance="c", reason="unknown"}
+      - series: palisade_leases_lost_total{job="w", instance="c", reason="unknown"}
         values: 0x49 stale _ 0x38
-      - series: palisade_losses_total{job="w", instance="c", reason="limit"}
+      - series: palisade_leases_lost_total{job="w", instance="c", reason="max_hold"}
         values: 0x49 stale _ 0x38
       - series: palisade_dropped_events_total{job="w", instance="c"}
         values: 0x49 stale _ 0x38
       - series: palisade_stale_writes_total{job="w", instance="c"}
         values: 0x49 stale _ 0x38
-      - series: palisade_wait_seconds_count{job="w", instance="c", end="acquired"}
+      - series: palisade_acquire_duration_seconds_count{job="w", instance="c", result="acquired"}
         values: 0+50x49 stale _ 0+50x38
-      - series: palisade_wait_seconds_count{job="w", instance="c", end="timeout"}
+      - series: palisade_acquire_duration_seconds_count{job="w", instance="c", result="timeout"}
         values: 0+1x49 stale _ 0+1x38
-      - series: palisade_wait_seconds_count{job="w", instance="c", end="queue full"}
+      - series: palisade_acquire_duration_seconds_count{job="w", instance="c", result="queue_full"}
         values: 0x49 stale _ 0x38
-      - series: palisade_wait_seconds_count{job="w", instance="c", end="unavailable"}
+      - series: palisade_acquire_duration_seconds_count{job="w", instance="c", result="unavailable"}
         values: 0x49 stale _ 0x38
       - series: palisade_schedule_delay_seconds_bucket{job="w", instance="c", le="0.0015"}
         values: 0+59x49 stale _ 0+59x38
@@ -820,11 +820,11 @@ tests:
         values: 0+60x49 stale _ 0+60x38
       - series: palisade_schedule_delay_seconds_bucket{job="w", instance="c", le="+Inf"}
         values: 0+60x49 stale _ 0+60x38
-      - series: palisade_commit_seconds_bucket{job="w", instance="c", le="0.013500000000000002"}
+      - series: palisade_commit_duration_seconds_bucket{job="w", instance="c", le="0.013500000000000002"}
         values: 0+95x49 stale _ 0+95x38
-      - series: palisade_commit_seconds_bucket{job="w", instance="c", le="0.04050000000000001"}
+      - series: palisade_commit_duration_seconds_bucket{job="w", instance="c", le="0.04050000000000001"}
         values: 0+100x49 stale _ 0+100x38
-      - series: palisade_commit_seconds_bucket{job="w", instance="c", le="+Inf"}
+      - series: palisade_commit_duration_seconds_bucket{job="w", instance="c", le="+Inf"}
         values: 0+100x49 stale _ 0+100x38
       - series: palisade_remaining_ratio_bucket{job="w", instance="c", le="0.6"}
         values: 0+0x49 stale _ 0+0x38
@@ -834,20 +834,20 @@ tests:
         values: 0+50x49 stale _ 0+50x38
       - series: palisade_remaining_ratio_bucket{job="w", instance="c", le="+Inf"}
         values: 0+50x49 stale _ 0+50x38
-      - series: palisade_overrun_seconds_bucket{job="w", instance="c", reason="window", le="0.0015"}
+      - series: palisade_late_release_seconds_bucket{job="w", instance="c", reason="renewal_timeout", le="0.0015"}
         values: 0+0x49 stale _ 0+0x38
-      - series: palisade_overrun_seconds_bucket{job="w", instance="c", reason="window", le="+Inf"}
+      - series: palisade_late_release_seconds_bucket{job="w", instance="c", reason="renewal_timeout", le="+Inf"}
         values: 0+0x49 stale _ 0+0x38
     promql_expr_test:
       - expr: count_over_time(ALERTS{alertstate="firing"}[90m:1m])
         eval_time: 90m
-      # So that the silence says something: what was missed and not reached is seen, and did not last.
+      # Pending alerts confirm that the rules saw the restarts.
       - expr: count by (alertname) (count_over_time(ALERTS{alertstate="pending"}[90m:1m]))
         eval_time: 90m
         exp_samples:
           - labels: '{alertname="PalisadeNodeMissing"}'
             value: 1
-          - labels: '{alertname="PalisadePeerNotReached"}'
+          - labels: '{alertname="PalisadePeerUnreachable"}'
             value: 6
-          - labels: '{alertname="PalisadeRenewingFails"}'
+          - labels: '{alertname="PalisadeRenewalsFailing"}'
             value: 3
