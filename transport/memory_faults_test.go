@@ -185,7 +185,7 @@ func TestMemory_BlackHole(t *testing.T) {
 		_, err := network.Listen("b", handler(func([]byte) error { return errors.New("no") }))
 		require.NoError(t, err)
 		conn := dial(t, network, "a", "b")
-		send(t, conn, "refused")
+		send(t, conn, "bad")
 		eventually(t, func() bool { return conn.Send(nil) != nil }, "connection should break")
 		network.BlackHole("a", "b")
 		require.ErrorIs(t, conn.Send(nil), transport.ErrBroken)

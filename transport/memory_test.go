@@ -218,7 +218,7 @@ func TestMemory_HandlerErrorDropsQueue(t *testing.T) {
 	_, err := network.Listen("a", handler(func([]byte) error { <-release; return errors.New("no") }))
 	require.NoError(t, err)
 	conn := dial(t, network, "b", "a")
-	send(t, conn, "refused", "lost", "lost")
+	send(t, conn, "bad", "lost", "lost")
 	close(release)
 	require.Equal(t, transport.Stats{Sent: 3, Delivered: 1, Dropped: 2}, awaitDrained(t, network, "b", "a"))
 	require.ErrorIs(t, conn.Send(nil), transport.ErrBroken)

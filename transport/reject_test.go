@@ -21,9 +21,9 @@ func TestReply_Encoding(t *testing.T) {
 	})
 	t.Run("rejection", func(t *testing.T) {
 		peer := transport.Peer{Hello: hello(7), Address: "b:7400"}
-		rejected, err := transport.ParseReply(transport.AppendReply(nil, 300, "a copy: ü"), peer)
+		rejected, err := transport.ParseReply(transport.AppendReply(nil, 300, "denied: ü"), peer)
 		require.NoError(t, err)
-		require.Equal(t, &transport.RejectedError{Peer: peer, ByPeer: true, Code: 300, Reason: "a copy: ü"}, rejected)
+		require.Equal(t, &transport.RejectedError{Peer: peer, ByPeer: true, Code: 300, Reason: "denied: ü"}, rejected)
 	})
 	t.Run("acceptance", func(t *testing.T) {
 		rejected, err := transport.ParseReply(transport.AppendReply(nil, 0, ""), transport.Peer{})

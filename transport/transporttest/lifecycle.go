@@ -271,7 +271,7 @@ func testAddressReuse(t *testing.T, f fixture) {
 
 	in := newInbox()
 	f.listen(t, to, in)
-	require.ErrorIs(t, sendUntilError(t, oldConn, []byte("over the old link")), transport.ErrBroken)
+	require.ErrorIs(t, sendUntilError(t, oldConn, []byte("stale")), transport.ErrBroken)
 	require.NoError(t, f.dial(t, from, to, transport.KindRaft).Send([]byte("new")))
 	require.Equal(t, "new", string(in.next(t).frame))
 	never(t, old, "call of the old handler")
