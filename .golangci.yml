@@ -1,0 +1,65 @@
+version: "2"
+
+formatters:
+  enable: [gofmt]
+
+issues:
+  max-issues-per-linter: 0
+  max-same-issues: 0
+
+linters:
+  default: none
+  enable: [depguard, forbidigo, govet, ineffassign, misspell, revive, staticcheck, unused]
+
+  settings:
+    misspell:
+      locale: US
+
+    staticcheck:
+      checks: [all, -QF*]
+
+    revive:
+      rules:
+        - name: dot-imports
+        - name: error-naming
+        - name: exported
+        - name: package-comments
+        - name: receiver-naming
+
+    forbidigo:
+      analyze-types: true
+      forbid:
+        - pattern: ^msgpack\.(Marshal|Unmarshal)$
+          msg: encode field by field (decision 3)
+        - pattern: ^runtime\.SetFinalizer$
+          msg: garbage collection must not change lock state (decision 32)
+
+    depguard:
+      rules:
+        dragonboat:
+          files: [$all, "!**/internal/raftnode/**", "!**/internal/raftlog/**", "!**/testing/crashfs/**", "!**/bench/**"]
+          deny:
+            - {pkg: github.com/lni, desc: use raftnode (decision 1)}
+            - {pkg: github.com/cockroachdb/pebble$, desc: use pebble/v2 (decision 2)}
+        backend:
+          files: ["**/coordinator/*.go", "!**/coordinator/open.go", "!$test"]
+          deny:
+            - {pkg: github.com/palisade-go/palisade/coordinator/internal/admission, desc: use the backend interfaces}
+            - {pkg: github.com/palisade-go/palisade/coordinator/internal/host, desc: use the backend interfaces}
+            - {pkg: github.com/palisade-go/palisade/coordinator/internal/identity, desc: use the backend interfaces}
+            - {pkg: github.com/palisade-go/palisade/coordinator/internal/raft, desc: use the backend interfaces}
+            - {pkg: github.com/palisade-go/palisade/statemachine/pebblestore, desc: use the backend interfaces}
+        layers:
+          files: ["**/token/**", "**/statemachine/**", "**/transport/**"]
+          deny:
+            - {pkg: github.com/palisade-go/palisade/coordinator, desc: lower layers must not import coordinator}
+        examples:
+          files: ["**/examples/**", "!$test"]
+          deny:
+            - {pkg: github.com/palisade-go/palisade/internal, desc: examples use only the public API}
+        test-libraries:
+          files: [$all, "!$test", "!**/*test/*.go", "!**/testutil/*.go", "!**/internal/testing/**"]
+          deny:
+            - {pkg: github.com/stretchr/testify, desc: for tests only}
+            - {pkg: go.opentelemetry.io/otel/sdk, desc: for tests only}
+            - {pkg: testing, desc: for tests only}

@@ -1,0 +1,103 @@
+// Package repotest checks repository-wide rules that golangci-lint cannot express.
+package repotest
+
+import (
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"go/types"
+	"io/fs"
+	"os"
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+var repo = os.DirFS("../..")
+
+// readAll returns the contents of all files with the extension, by path.
+func readAll(t *testing.T, ext string) map[string]string {
+	files := map[string]string{}
+	require.NoError(t, fs.WalkDir(repo, ".", func(name string, _ fs.DirEntry, err error) error {
+		if err != nil || path.Ext(name) != ext {
+			return err
+		}
+		data, err := fs.ReadFile(repo, name)
+		files[name] = string(data)
+		return err
+	}))
+	require.NotEmpty(t, files)
+	return files
+}
+
+func submatches(pattern, text string) (found []string) {
+	for _, m := range regexp.MustCompile(pattern).FindAllStringSubmatch(text, -1) {
+		found = append(found, m[1])
+	}
+	return found
+}
+
+// Replicas and the simulator rely on these packages being deterministic.
+func TestProtocolPackages_ArePure(t *testing.T) {
+	pure := regexp.MustCompile(`^(statemachine|coordinator/internal/(session(/\w+)?|expiry|placement))$`)
+	impure := regexp.MustCompile(`^((atomic|context|log|net|os|rand|runtime|slog|sync|syscall|unsafe)\.[A-Z]|` +
+		`time\.(After|NewTi|Now|Since|Sleep|Tick|Until)|clock\.System)`)
+	fset := token.NewFileSet()
+	for name, source := range readAll(t, ".go") {
+		if !pure.MatchString(path.Dir(name)) || strings.HasSuffix(name, "_test.go") {
+			continue
+		}
+		file, err := parser.ParseFile(fset, name, source, 0)
+		require.NoError(t, err)
+		for node := range ast.Preorder(file) {
+			switch node := node.(type) {
+			case *ast.GoStmt, *ast.SelectStmt, *ast.ChanType:
+				t.Errorf("%v: concurrency in a pure package", fset.Position(node.Pos()))
+			case *ast.SelectorExpr:
+				assert.NotRegexp(t, impure, types.ExprString(node), fset.Position(node.Pos()))
+			}
+		}
+	}
+}
+
+func TestDocs_LinksResolve(t *testing.T) {
+	docs := readAll(t, ".md")
+	punctuation := regexp.MustCompile(`[^\w -]`)
+	for name, text := range docs {
+		for _, link := range submatches(`\]\(([^):\s]+)\)`, text) {
+			file, anchor, _ := strings.Cut(link, "#")
+			target := name
+			if file != "" {
+				target = path.Join(path.Dir(name), file)
+			}
+			_, err := fs.Stat(repo, target)
+			found := anchor == "" || slices.ContainsFunc(submatches(`(?m)^#+ (.*)`, docs[target]), func(heading string) bool {
+				return strings.ReplaceAll(punctuation.ReplaceAllString(strings.ToLower(heading), ""), " ", "-") == anchor
+			})
+			if err != nil || !found {
+				t.Errorf("%s: broken link %s", name, link)
+			}
+		}
+	}
+}
+
+// Every Go snippet is an excerpt of a compiled file, and every named test exists.
+func TestDocs_MatchSource(t *testing.T) {
+	normalize := func(s string) string { return strings.Join(strings.Fields(s), " ") }
+	var source strings.Builder
+	for _, text := range readAll(t, ".go") {
+		source.WriteString(normalize(text))
+	}
+	for name, text := range readAll(t, ".md") {
+		for _, snippet := range append(submatches("(?s)```go\n(.*?)```", text), submatches("`(Test\\w+)`", text)...) {
+			if !strings.Contains(source.String(), normalize(snippet)) {
+				t.Errorf("%s: not found in any Go file:\n%s", name, snippet)
+			}
+		}
+	}
+}
