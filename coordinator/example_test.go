@@ -2,6 +2,7 @@ package coordinator_test
 
 import (
 	"context"
+	"database/sql"
 	"errors"
 	"fmt"
 	"log"
@@ -13,8 +14,31 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/token/sqlfence"
 	"github.com/palisade-go/palisade/transport"
 )
+
+var db *sql.DB
+
+// This example updates a row under a lock. The WHERE clause rejects the write if a
+// later holder has already written.
+func Example() {
+	ctx := context.Background()
+	c, err := coordinator.Open(ctx, coordinator.Config{Dir: "locks"})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer c.Close()
+
+	err = c.Do(ctx, "report/42", func(ctx context.Context, lease *coordinator.Lease) error {
+		return sqlfence.RequireRowsAffected(db.ExecContext(ctx,
+			`UPDATE reports SET body = $1, last_fence = $2 WHERE id = 42 AND last_fence <= $2`,
+			"done", lease.Token()))
+	}, coordinator.WithWaitTimeout(time.Minute))
+	if err != nil {
+		log.Print(err)
+	}
+}
 
 // The context passed to Acquire bounds only the wait. The lease is renewed in the
 // background until it is released or lost.
@@ -337,26 +361,26 @@ func terminate() {
 // This example runs one member of a three-node cluster. Every machine runs the
 // same program with its own NodeID and certificate.
 func Example_cluster() {
-	stop, cancel := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	ctx, cancel := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer cancel()
-	c, err := coordinator.Open(stop, coordinator.Config{
+	c, err := coordinator.Open(ctx, coordinator.Config{
 		Dir: "/var/lib/billing/locks", Cluster: "billing", NodeID: 1,
 		Peers: map[coordinator.NodeID]string{
 			1: "app-1.internal:7400", 2: "app-2.internal:7400", 3: "app-3.internal:7400",
 		},
-		TLS:    transport.TLS{CAFile: "ca.pem", CertFile: "app-1.pem", KeyFile: "app-1.key"},
+		TLS:    transport.TLS{CAFile: "ca.pem", CertFile: "node-1.pem", KeyFile: "node-1.key"},
 		Logger: slog.Default(),
 	})
 	if err != nil {
 		log.Fatal(err)
 	}
-	if err := c.WaitReady(stop); err != nil {
+	if err := c.WaitReady(ctx); err != nil {
 		log.Print(err) // not fatal: Acquire also waits for a quorum
 	}
-	if err := exportEveryMinute(stop, c); err != nil {
+	if err := exportEveryMinute(ctx, c); err != nil {
 		log.Print(err)
 	}
-	// stop may already be canceled, so Shutdown needs a new context.
+	// ctx may already be canceled, so Shutdown needs a new context.
 	shutdownCtx, cancelShutdown := context.WithTimeout(context.Background(), 30*time.Second)
 	defer cancelShutdown()
 	if err := c.Shutdown(shutdownCtx); err != nil {

@@ -7,6 +7,7 @@
 package watchdog
 
 import (
+	"cmp"
 	"sync/atomic"
 	"time"
 )
@@ -23,7 +24,7 @@ type Watchdog struct {
 }
 
 // Begin marks the beginning of an iteration.
-func (w *Watchdog) Begin() { w.since.Store(max(1, int64(time.Since(start)))) }
+func (w *Watchdog) Begin() { w.since.Store(cmp.Or(int64(time.Since(start)), 1)) }
 
 // End marks the end of an iteration.
 func (w *Watchdog) End() { w.since.Store(0) }
