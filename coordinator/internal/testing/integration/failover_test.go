@@ -400,7 +400,9 @@ func TestFailover_InterruptedLeadershipTransfer(t *testing.T) {
 			}
 			short, cancel := context.WithTimeout(ctx, locktest.ElectionTimeout/4)
 			defer cancel()
-			_, _ = leader.Coordinator().Acquire(short, key)
+			if lease, err := leader.Coordinator().Acquire(short, key); err == nil {
+				require.NoError(t, lease.ReleaseAsync())
+			}
 			return false
 		})
 		cancel()
