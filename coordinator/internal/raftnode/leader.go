@@ -187,7 +187,9 @@ var wakeEpoch = time.Now()
 func alignWait(now time.Time, wait time.Duration) time.Duration {
 	for _, interval := range wakeIntervals {
 		if wait >= interval {
-			return wait - (now.Sub(wakeEpoch)+wait)%interval
+			// The remainder is negative on a fake clock that precedes wakeEpoch.
+			excess := (now.Sub(wakeEpoch) + wait) % interval
+			return wait - (excess+interval)%interval
 		}
 	}
 	return wait

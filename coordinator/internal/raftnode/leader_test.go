@@ -72,7 +72,7 @@ func TestLeaderLoop(t *testing.T) {
 		restarted := time.Now()
 		require.NoError(t, p.start())
 		p.awaitEnd(statemachine.LeaseID{Node: 1, Incarnation: 1, Seq: 1}, statemachine.EndMaxHold)
-		require.GreaterOrEqual(t, time.Since(restarted), ttl)
+		require.Equal(t, ttl, time.Since(restarted))
 	})
 
 	simulate(t, "grants a grace period after a suspend", func(t *testing.T) {
@@ -190,6 +190,7 @@ func TestAlignWait(t *testing.T) {
 		{751 * ms, 250 * ms, 249 * ms},
 		{751 * ms, 249 * ms, 249 * ms},
 		{751 * ms, 0, 0},
+		{-1700 * ms, time.Second, 700 * ms},
 	} {
 		require.Equal(t, c.want, alignWait(at(c.now), c.wait), "%v from %v", c.wait, c.now)
 	}
