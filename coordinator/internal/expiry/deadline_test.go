@@ -15,9 +15,9 @@ import (
 func TestDeadline(t *testing.T) {
 	const ttl = 10 * time.Second
 	for _, test := range []struct {
-		name          string
-		heard, office time.Duration
-		want          time.Duration
+		name              string
+		renewed, promoted time.Duration
+		want              time.Duration
 	}{
 		{"no leader change", 20 * time.Second, 0, 30 * time.Second},
 		{"early leader change", 20 * time.Second, 25 * time.Second, 30 * time.Second},
@@ -28,7 +28,7 @@ func TestDeadline(t *testing.T) {
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			require.Equal(t, clock.Instant(test.want),
-				deadline(clock.Instant(test.heard), clock.Instant(test.office), ttl))
+				deadline(clock.Instant(test.renewed), clock.Instant(test.promoted), ttl))
 		})
 	}
 	t.Run("no overflow", func(t *testing.T) {

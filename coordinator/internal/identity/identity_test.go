@@ -160,8 +160,8 @@ func TestOpen_IgnoresMemberOrder(t *testing.T) {
 
 func TestOpen_CorruptDirectory(t *testing.T) {
 	for name, c := range map[string]struct {
-		damage func(t *testing.T, dir string)
-		want   error
+		corrupt func(t *testing.T, dir string)
+		want    error
 	}{
 		"identity not JSON":        {write(identityFile, "{"), ErrCorrupt},
 		"identity empty":           {write(identityFile, ""), ErrCorrupt},
@@ -185,7 +185,7 @@ func TestOpen_CorruptDirectory(t *testing.T) {
 			dir := t.TempDir()
 			require.NoError(t, mustOpen(t, dir).Close())
 			require.NoError(t, os.Mkdir(filepath.Join(dir, RaftDir), 0o700))
-			c.damage(t, dir)
+			c.corrupt(t, dir)
 			before := list(t, dir)
 			_, err := Open(dir, 1, testBootstrap())
 			require.ErrorIs(t, err, c.want)

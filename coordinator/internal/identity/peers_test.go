@@ -35,9 +35,9 @@ func TestPeers_SurviveRestart(t *testing.T) {
 
 	id = mustOpen(t, dir)
 	require.True(t, id.Peers.Admitted())
-	met, known := id.Peers.Lookup(2)
+	record, known := id.Peers.Lookup(2)
 	require.True(t, known)
-	require.Equal(t, testRecord(7), met)
+	require.Equal(t, testRecord(7), record)
 	require.NoError(t, id.Peers.Record(2, testRecord(9), func(before PeerRecord, known bool) error {
 		require.True(t, known)
 		require.Equal(t, testRecord(7), before)
@@ -45,10 +45,10 @@ func TestPeers_SurviveRestart(t *testing.T) {
 	}))
 	require.NoError(t, id.Close())
 	id = mustOpen(t, dir)
-	met, _ = id.Peers.Lookup(2)
-	require.Equal(t, testRecord(9), met)
-	met, _ = id.Peers.Lookup(3)
-	require.Equal(t, testRecord(8), met)
+	record, _ = id.Peers.Lookup(2)
+	require.Equal(t, testRecord(9), record)
+	record, _ = id.Peers.Lookup(3)
+	require.Equal(t, testRecord(8), record)
 	require.True(t, id.Peers.Admitted())
 	require.NoError(t, id.Close())
 }
@@ -66,8 +66,8 @@ func TestPeers_FailedRecordChangesNothing(t *testing.T) {
 	require.NoError(t, os.Mkdir(filepath.Join(dir, peersFile+".new"), 0o700))
 	require.ErrorContains(t, id.Peers.Record(2, testRecord(2), acceptAll), peersFile)
 	require.ErrorContains(t, id.Peers.Admit(), peersFile)
-	met, _ := id.Peers.Lookup(2)
-	require.Equal(t, testRecord(1), met)
+	record, _ := id.Peers.Lookup(2)
+	require.Equal(t, testRecord(1), record)
 	require.False(t, id.Peers.Admitted())
 	require.NoError(t, id.Peers.Record(2, testRecord(1), acceptAll), "an unchanged record needs no write")
 	require.NoError(t, id.Close())
@@ -89,23 +89,23 @@ func TestPeers_NoWritesAfterClose(t *testing.T) {
 
 // A node that has lost its peer records could accept a wiped member.
 func TestPeers_CorruptFile(t *testing.T) {
-	met := func(body string) string { return `{"admitted":true,"met":{` + body + `}}` }
-	for name, damage := range map[string]func(*testing.T, string){
+	withRecords := func(body string) string { return `{"admitted":true,"met":{` + body + `}}` }
+	for name, corrupt := range map[string]func(*testing.T, string){
 		"missing":         remove(peersFile),
 		"empty":           write(peersFile, ""),
 		"not JSON":        write(peersFile, "["),
 		"no records":      write(peersFile, `{"admitted":true}`),
-		"invalid node ID": write(peersFile, met(`"x":{}`)),
+		"invalid node ID": write(peersFile, withRecords(`"x":{}`)),
 		"short id": write(peersFile,
-			met(`"2":{"directory":"00","incarnation":1,"start":"00000000000000000000000000000001"}`)),
+			withRecords(`"2":{"directory":"00","incarnation":1,"start":"00000000000000000000000000000001"}`)),
 		"invalid boot ID": write(peersFile,
-			met(`"2":{"directory":"00000000000000000000000000000001","incarnation":1,"start":"zz"}`)),
+			withRecords(`"2":{"directory":"00000000000000000000000000000001","incarnation":1,"start":"zz"}`)),
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
 			require.NoError(t, mustOpen(t, dir).Close())
 			require.NoError(t, os.Mkdir(filepath.Join(dir, RaftDir), 0o700))
-			damage(t, dir)
+			corrupt(t, dir)
 			before := list(t, dir)
 			_, err := Open(dir, 1, testBootstrap())
 			require.ErrorIs(t, err, ErrCorrupt)

@@ -79,11 +79,11 @@ func (d *diskMonitor) check() {
 	low, changed := d.level.Update(free)
 	switch {
 	case low:
-		now := &diskspace.Error{Dir: n.cfg.Dir, FreeBytes: free, NeededBytes: d.level.NeededBytes()}
-		d.low.Store(now)
+		lowErr := &diskspace.Error{Dir: n.cfg.Dir, FreeBytes: free, NeededBytes: d.level.NeededBytes()}
+		d.low.Store(lowErr)
 		if changed {
 			n.log.Warn("low disk space; transferring leadership and rejecting new requests",
-				"dir", now.Dir, "free_bytes", now.FreeBytes, "needed_bytes", now.NeededBytes)
+				"dir", lowErr.Dir, "free_bytes", lowErr.FreeBytes, "needed_bytes", lowErr.NeededBytes)
 		}
 	case changed:
 		d.low.Store(nil)

@@ -100,16 +100,16 @@ func (r *recording) crashPoints(samples int, fn func()) (seen int) {
 		}
 	}
 	every := testutil.ByTier(1+all/samples, 1+all/samples, 1)
-	turns, n := -1, r.random.IntN(every)
+	syncs, n := -1, r.random.IntN(every)
 	for i, o := range r.journal {
 		require.NoError(r.t, r.image.Apply(o), "operation %d", i)
 		if o.Kind == syscallfault.Note {
 			r.notes = append(r.notes, o.To)
 		}
-		if o.Kind != syscallfault.Note && r.image.Syncs() == turns {
+		if o.Kind != syscallfault.Note && r.image.Syncs() == syncs {
 			continue
 		}
-		turns = r.image.Syncs()
+		syncs = r.image.Syncs()
 		if n++; n%every == 0 {
 			seen++
 			fn()

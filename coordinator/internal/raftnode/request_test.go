@@ -155,9 +155,9 @@ func TestPropose_Outcome(t *testing.T) {
 
 func TestSubmitError(t *testing.T) {
 	for _, test := range []struct {
-		engine error
-		want   []error
-		not    error
+		err  error
+		want []error
+		not  error
 	}{
 		{dragonboat.ErrInvalidDeadline, []error{ErrNotApplied}, ErrUnknownOutcome},
 		{dragonboat.ErrDeadlineNotSet, []error{ErrNotApplied}, ErrUnknownOutcome},
@@ -176,9 +176,9 @@ func TestSubmitError(t *testing.T) {
 		{dragonboat.ErrAborted, []error{ErrUnknownOutcome}, ErrNotApplied},
 		{fmt.Errorf("something new"), []error{ErrUnknownOutcome}, ErrNotApplied},
 	} {
-		t.Run(test.engine.Error(), func(t *testing.T) {
-			err := submitError(test.engine)
-			require.ErrorIs(t, err, test.engine)
+		t.Run(test.err.Error(), func(t *testing.T) {
+			err := submitError(test.err)
+			require.ErrorIs(t, err, test.err)
 			for _, want := range test.want {
 				require.ErrorIs(t, err, want)
 			}
