@@ -2,8 +2,9 @@ package pebbletest
 
 import (
 	"fmt"
+	"iter"
 	"os"
-	"os/exec"
+	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -14,87 +15,217 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Once and Ever are the modes of a Fault.
-const (
-	Once = "once"
-	Ever = "ever"
-)
-
-// Fault fails the Nth operation on a file after Arm with EIO, or all from there
-// on.
-type Fault struct {
-	n     int64
-	ever  bool
-	armed atomic.Bool
-	count atomic.Int64
-	hit   atomic.Bool
+// Inject wraps fs so that an operation fails if fn returns an error for it.
+func Inject(fs vfs.FS, fn func(errorfs.Op) error) vfs.FS {
+	return errorfs.Wrap(fs, errorfs.InjectorFunc(fn))
 }
 
-// NewFault returns a fault that is not armed. mode is Once or Ever.
-func NewFault(n int, mode string) *Fault { return &Fault{n: int64(n), ever: mode == Ever} }
+// FailIf wraps fs so that the matching operations fail with err.
+func FailIf(fs vfs.FS, err error, match func(errorfs.Op) bool) vfs.FS {
+	return Inject(fs, func(op errorfs.Op) error {
+		if match(op) {
+			return err
+		}
+		return nil
+	})
+}
 
-// On returns a file system that has the fault.
-func (f *Fault) On(fs vfs.FS) vfs.FS { return errorfs.Wrap(fs, f) }
+// IsWrite reports whether op modifies the file system.
+func IsWrite(op errorfs.Op) bool { return op.Kind.ReadOrWrite() == errorfs.OpIsWrite }
 
-// Arm makes the following operations count.
+// CreatesTable reports whether op creates an sstable, the first step of a flush or compaction.
+func CreatesTable(op errorfs.Op) bool {
+	return op.Kind == errorfs.OpCreate && strings.HasSuffix(op.Path, ".sst")
+}
+
+// Fault fails the Nth file operation after Arm with EIO.
+type Fault struct {
+	N int
+	// Persistent makes all later operations fail too.
+	Persistent bool
+	// Match selects the operations that count. If nil, all do.
+	Match func(errorfs.Op) bool
+
+	armed atomic.Bool
+	count atomic.Int64
+}
+
+// Wrap returns fs with the fault injected.
+func (f *Fault) Wrap(fs vfs.FS) vfs.FS {
+	return FailIf(fs, syscall.EIO, func(op errorfs.Op) bool {
+		if !f.armed.Load() || f.Match != nil && !f.Match(op) {
+			return false
+		}
+		n := int(f.count.Add(1))
+		return n == f.N || f.Persistent && n > f.N
+	})
+}
+
+// Arm starts counting operations.
 func (f *Fault) Arm() { f.armed.Store(true) }
 
-// Disarm makes the disk well again.
+// Disarm lets all further operations succeed.
 func (f *Fault) Disarm() { f.armed.Store(false) }
 
 // Hit reports whether an operation has failed.
-func (f *Fault) Hit() bool { return f.hit.Load() }
+func (f *Fault) Hit() bool { return int(f.count.Load()) >= f.N }
 
-// MaybeError implements errorfs.Injector.
-func (f *Fault) MaybeError(errorfs.Op) error {
-	if !f.armed.Load() {
-		return nil
+func (f *Fault) String() string { return fmt.Sprintf("fault %d (persistent=%t)", f.N, f.Persistent) }
+
+// Faults yields a transient fault for one in every stride operations, until the loop
+// body finishes without hitting one. It then does the same with persistent faults.
+func Faults(t *testing.T, stride int) iter.Seq[*Fault] {
+	rng := Rand(t)
+	return func(yield func(*Fault) bool) {
+		for _, persistent := range []bool{false, true} {
+			for n, hit := 1+rng.IntN(stride), true; hit; n += stride {
+				f := &Fault{N: n, Persistent: persistent}
+				if !yield(f) {
+					return
+				}
+				hit = f.Hit()
+			}
+		}
 	}
-	if count := f.count.Add(1); count == f.n || f.ever && count > f.n {
-		f.hit.Store(true)
-		return syscall.EIO
-	}
-	return nil
 }
 
-// String implements errorfs.Injector.
-func (f *Fault) String() string { return fmt.Sprintf("fault %d", f.n) }
-
-// Child is a run of a test in a process of its own, in which it makes faults: pebble
-// ends the process when it no longer knows what is on disk, in a goroutine of its
-// own.
-type Child struct {
-	// Variable is the environment variable that makes the test a child, Args what
-	// it is set to.
-	Variable, Args string
-	// Flags are more flags of the test.
-	Flags []string
-	// OrElse is what is said in an end that pebble gives the process by mistake,
-	// and that nobody can help. Empty: there is none.
-	OrElse string
+// Sweep is like [Faults] for stores that may crash the process. It runs the workload
+// in child processes. Each fault must be tolerated, returned as an error, or reported
+// in a panic value.
+type Sweep struct {
+	// Stride is the distance between failed operations.
+	Stride int
+	// MinOps is a lower bound on the workload's file operations. It detects a sweep
+	// that injects too few faults.
+	MinOps int
+	// Prepare, if set, creates the directory that is copied for each trial.
+	Prepare func(t *testing.T, dir string)
+	// Workload arms the trial's fault and uses the store until the first error.
+	Workload func(t *testing.T, trial *Trial) error
+	// Check verifies dir after a trial, given the last values passed to Trial.Progress.
+	Check func(t *testing.T, dir string, durable, started int)
+	// KnownCrash, if set, is text that identifies an unavoidable Pebble crash that does
+	// not report its cause.
+	KnownCrash string
 }
 
-// Run runs the child. It returns the lines that it has printed, and whether a fault
-// has ended it, by a panic that says why. Any other end fails the test.
-func (c Child) Run(t *testing.T) (lines []string, ended bool) {
-	t.Helper()
-	name, _, _ := strings.Cut(t.Name(), "/")
-	cmd := exec.Command(os.Args[0], append(c.Flags, "-test.run=^"+name+"$", "-test.timeout=2m")...)
-	cmd.Env = append(os.Environ(), c.Variable+"="+c.Args)
-	out, err := cmd.CombinedOutput()
-	said := string(out)
-	lines = strings.Split(said, "\n")
-	if err == nil {
-		return lines, false
-	}
-	for _, text := range []string{"runtime error", "test timed out"} {
-		require.NotContains(t, said, text)
-	}
-	require.Contains(t, said, "panic: ")
-	if c.OrElse != "" && strings.Contains(said, c.OrElse) {
-		return lines, true
-	}
-	require.Contains(t, said, syscall.EIO.Error(), "an end that is not by design")
-	require.NotContains(t, said, "fatal error")
-	return lines, true
+// Trial is one run of a sweep's workload.
+type Trial struct {
+	*Fault
+	Dir string
+	FS  vfs.FS // injects Fault
+
+	durable, started int
 }
+
+const progressFormat = "fault %d durable %d started %d\n"
+
+// Progress records how many workload steps are durable and how many have started.
+// It also prints them, so that the parent process can run Check after a crash.
+func (tr *Trial) Progress(durable, started int) {
+	tr.durable, tr.started = durable, started
+	fmt.Printf(progressFormat, tr.N, durable, started)
+}
+
+// Run runs the sweep with transient and with persistent faults.
+func (s Sweep) Run(t *testing.T) {
+	for name, persistent := range map[string]bool{"transient": false, "persistent": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			if ChildArg() != "" {
+				s.runChild(t, persistent)
+			} else {
+				s.runParent(t)
+			}
+		})
+	}
+}
+
+// runParent starts a child, and after each crash starts another at the next fault.
+func (s Sweep) runParent(t *testing.T) {
+	root := t.TempDir()
+	if s.Prepare != nil {
+		s.Prepare(t, filepath.Join(root, "base"))
+	}
+	var crashes, errs int
+	for n := 1 + Rand(t).IntN(s.Stride); ; n += s.Stride {
+		out, err := ChildCommand(t, fmt.Sprintf("%d %q", n, root)).CombinedOutput()
+		output := string(out)
+		var durable, started int
+		for line := range strings.Lines(output) {
+			_, _ = fmt.Sscanf(line, progressFormat, &n, &durable, &started) // skips other lines
+		}
+		errs += strings.Count(output, "returned EIO\n")
+		if err == nil {
+			t.Logf("%d faults, %d errors, %d crashes", (n-1)/s.Stride, errs, crashes)
+			require.Greater(t, n, s.MinOps)
+			if s.Stride == 1 {
+				require.Positive(t, errs+crashes)
+			}
+			return
+		}
+		crashes++
+		t.Logf("fault %d crashed the process", n)
+		for _, text := range []string{"runtime error", "test timed out", "Error Trace:", "DATA RACE"} {
+			require.NotContains(t, output, text)
+		}
+		if s.KnownCrash == "" || !strings.Contains(output, s.KnownCrash) {
+			requirePanic(t, output, "", syscall.EIO)
+		}
+		s.Check(t, filepath.Join(root, "work"), durable, started)
+	}
+}
+
+// runChild runs trials until the workload finishes without hitting its fault.
+func (s Sweep) runChild(t *testing.T, persistent bool) {
+	var n int
+	var root string
+	_, err := fmt.Sscanf(ChildArg(), "%d %q", &n, &root)
+	require.NoError(t, err)
+	for ; ; n += s.Stride {
+		fault := &Fault{N: n, Persistent: persistent}
+		trial := &Trial{Fault: fault, Dir: filepath.Join(root, "work"), FS: fault.Wrap(NoSyncFS)}
+		trial.Progress(0, 0)
+		require.NoError(t, os.RemoveAll(trial.Dir))
+		if s.Prepare != nil {
+			require.NoError(t, os.CopyFS(trial.Dir, os.DirFS(filepath.Join(root, "base"))))
+		}
+		if err := s.Workload(t, trial); err != nil {
+			require.ErrorIs(t, err, syscall.EIO)
+			fmt.Println("returned EIO")
+		}
+		s.Check(t, trial.Dir, trial.durable, trial.started)
+		if !fault.Hit() {
+			return
+		}
+	}
+}
+
+// NoSyncFS is the operating system's file system with syncs disabled for speed.
+// Written data still survives a process crash.
+var NoSyncFS vfs.FS = noSyncFS{vfs.Default}
+
+type noSyncFS struct{ vfs.FS }
+
+func (fs noSyncFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	return noSync(fs.FS.Create(name, category))
+}
+
+func (fs noSyncFS) ReuseForWrite(from, to string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	return noSync(fs.FS.ReuseForWrite(from, to, category))
+}
+
+func (fs noSyncFS) OpenDir(name string) (vfs.File, error) { return noSync(fs.FS.OpenDir(name)) }
+
+func noSync(file vfs.File, err error) (vfs.File, error) {
+	if err != nil {
+		return nil, err
+	}
+	return noSyncFile{file}, nil
+}
+
+type noSyncFile struct{ vfs.File }
+
+func (noSyncFile) Sync() error                { return nil }
+func (noSyncFile) SyncData() error            { return nil }
+func (noSyncFile) SyncTo(int64) (bool, error) { return true, nil }

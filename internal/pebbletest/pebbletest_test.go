@@ -1,7 +1,6 @@
 package pebbletest
 
 import (
-	"math/rand/v2"
 	"syscall"
 	"testing"
 
@@ -28,55 +27,47 @@ func syncRoot(t *testing.T, fs vfs.FS) {
 	require.NoError(t, dir.Close())
 }
 
-func TestACameraPicturesWhatASyncMadeDurableAndWhatItDidNot(t *testing.T) {
-	cam := NewCamera("/", rand.New(rand.NewPCG(1, 1)))
-	cam.Begun.Store(1)
-	require.NoError(t, write(cam, "/synced", true))
-	syncRoot(t, cam)
-	cam.Durable.Store(1)
-	require.Greater(t, cam.Pictures(), 4, "before each operation")
-	cam.Only(Every(1000))
-	require.Zero(t, cam.Pictures())
+func TestCrashFS_KeepsSyncedData(t *testing.T) {
+	fs := NewCrashFS("/", Rand(t))
+	fs.Record(1)
+	require.NoError(t, write(fs, "/synced", true))
+	syncRoot(t, fs)
+	require.Greater(t, fs.Drain(func(Crash) {}), 4)
 
-	cam.Begun.Store(2)
-	require.NoError(t, write(cam, "/lost", false))
-	cam.Now("the end")
-	require.Equal(t, 2, cam.Pictures())
-	without := 0
-	cam.Each(t, func(crash Crash) {
-		require.Equal(t, []int{1, 2}, []int{crash.Low, crash.High}, crash.At)
+	fs.Durable.Store(1)
+	fs.Started.Store(2)
+	require.NoError(t, write(fs, "/unsynced", false))
+	fs.Drain(func(Crash) {})
+	fs.Capture("end")
+	require.Equal(t, 2, fs.Drain(func(crash Crash) {
+		require.Equal(t, []int{1, 2}, []int{crash.Durable, crash.Started})
 		_, err := crash.FS.Stat("/synced")
 		require.NoError(t, err)
-		if _, err := crash.FS.Stat("/lost"); err != nil {
-			without++
-		}
-	})
-	require.Positive(t, without)
-	require.Zero(t, cam.Pictures())
-	_, err := cam.Synced().Stat("/lost")
-	require.Error(t, err)
+		_, err = crash.FS.Stat("/unsynced")
+		require.True(t, crash.torn || err != nil)
+	}))
 }
 
-func TestAMarkerWithoutItsManifestIsImpossible(t *testing.T) {
+func TestDanglingManifest(t *testing.T) {
 	fs := vfs.NewMem()
-	require.False(t, Impossible(fs, "/"), "there is no database")
+	require.False(t, DanglingManifest(fs, "/"))
 	require.NoError(t, write(fs, "/marker.manifest.000001.MANIFEST-000001", true))
-	require.True(t, Impossible(fs, "/"))
+	require.True(t, DanglingManifest(fs, "/"))
 	require.NoError(t, write(fs, "/MANIFEST-000001", true))
-	require.False(t, Impossible(fs, "/"))
+	require.False(t, DanglingManifest(fs, "/"))
 }
 
-func TestAFaultFailsTheNthOperationOnceOrFromThereOn(t *testing.T) {
-	for mode, afterwards := range map[string]error{Once: nil, Ever: syscall.EIO} {
-		f := NewFault(3, mode)
-		fs := f.On(vfs.NewMem())
+func TestFault_FailsNthOperation(t *testing.T) {
+	for persistent, afterwards := range map[bool]error{false: nil, true: syscall.EIO} {
+		f := &Fault{N: 3, Persistent: persistent}
+		fs := f.Wrap(vfs.NewMem())
 		require.NoError(t, write(fs, "/not-armed", true))
 		f.Arm()
 		require.False(t, f.Hit())
-		require.ErrorIs(t, write(fs, "/armed", true), syscall.EIO, "create, write and sync")
+		require.ErrorIs(t, write(fs, "/armed", true), syscall.EIO, "the sync is the third operation")
 		require.True(t, f.Hit())
 		require.ErrorIs(t, write(fs, "/afterwards", true), afterwards)
 		f.Disarm()
-		require.NoError(t, write(fs, "/well", true))
+		require.NoError(t, write(fs, "/disarmed", true))
 	}
 }

@@ -1,64 +1,219 @@
 package pebbleutil
 
 import (
+	"io"
+	"os"
+	"strings"
 	"sync"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// FS is what pebble sees of the file system of one database. It hides how full the
-// disk is, and the first failed sync of a directory is final.
-type FS struct {
+// baseFS makes a failed directory sync permanent and hides disk usage from Pebble.
+type baseFS struct {
 	vfs.FS
-	names *nameSyncs
+	syncs *dirSyncs
 }
 
-// NewFS returns the file system of a database that is on fsys.
-func NewFS(fsys vfs.FS) FS { return FS{fsys, &nameSyncs{}} }
+func newBaseFS(fsys vfs.FS) baseFS { return baseFS{fsys, &dirSyncs{}} }
 
-// GetDiskUsage implements vfs.FS. Pebble asks in order to pace its deletions, which
-// is off, and would report a failure to find out as it reports a flush that failed.
-func (FS) GetDiskUsage(string) (vfs.DiskUsage, error) {
+// GetDiskUsage is unsupported because Pebble would report its failure as a
+// background error. Pebble needs it only for deletion pacing, which is disabled.
+func (baseFS) GetDiskUsage(string) (vfs.DiskUsage, error) {
 	return vfs.DiskUsage{}, vfs.ErrUnsupported
 }
 
-// Unwrap returns the file system below, for pebble's inspection.
-func (f FS) Unwrap() vfs.FS { return f.FS }
+func (f baseFS) Unwrap() vfs.FS { return f.FS }
 
-// OpenDir implements vfs.FS.
-func (f FS) OpenDir(name string) (vfs.File, error) {
+func (f baseFS) OpenDir(name string) (vfs.File, error) {
 	dir, err := f.FS.OpenDir(name)
 	if err != nil {
 		return nil, err
 	}
-	return directory{dir, f.names}, nil
+	return directory{dir, f.syncs}, nil
 }
 
-// nameSyncs are the syncs of the directories of a database, through all their
-// handles. The first that fails is the last.
+// dirSyncs serializes a database's directory syncs across all handles and records
+// the first error.
 //
-// A sync makes the names of all new files durable, whoever made them, and what
-// one that failed was to make durable is lost, though the next succeeds. A
-// compaction and a flush sync at the same time. Were the flush to ask after the
-// compaction's sync had failed, it would be told that its table is durable, and
-// be done before pebble has reported the compaction.
-type nameSyncs struct {
+// A failed sync can lose any new directory entry, even if the next sync succeeds.
+// A flush that synced right after a compaction's failed sync could otherwise
+// treat its table as durable before Pebble reports the compaction's error.
+type dirSyncs struct {
 	mu  sync.Mutex
-	err error // of the first that failed
+	err error
 }
 
 type directory struct {
 	vfs.File
-	names *nameSyncs
+	syncs *dirSyncs
 }
 
-// Sync returns the error of the first sync that failed. It waits for those that
-// run, for one of them may fail.
 func (d directory) Sync() error {
-	d.names.mu.Lock()
-	defer d.names.mu.Unlock()
-	if d.names.err == nil {
-		d.names.err = d.File.Sync()
+	d.syncs.mu.Lock()
+	defer d.syncs.mu.Unlock()
+	if d.syncs.err == nil {
+		d.syncs.err = d.File.Sync()
 	}
-	return d.names.err
+	return d.syncs.err
+}
+
+// monitoredFS routes writes through a monitor. Reads pass through.
+type monitoredFS struct {
+	vfs.FS
+	monitor *monitor
+}
+
+// open opens and tracks a writable file or a directory.
+func (f monitoredFS) open(name string, fn func() (vfs.File, error)) (vfs.File, error) {
+	file := &monitoredFile{monitor: f.monitor, manifest: strings.HasPrefix(f.PathBase(name), "MANIFEST-")}
+	err := f.monitor.mustIO(func() (err error) {
+		if file.File, err = fn(); err == nil {
+			f.monitor.files.add(file)
+		}
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return file, nil
+}
+
+func (f monitoredFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	return f.open(name, func() (vfs.File, error) {
+		f.monitor.files.willCreate(name)
+		return f.FS.Create(name, category)
+	})
+}
+
+func (f monitoredFS) ReuseForWrite(from, to string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	return f.open(to, func() (vfs.File, error) { return f.FS.ReuseForWrite(from, to, category) })
+}
+
+func (f monitoredFS) OpenReadWrite(name string, category vfs.DiskWriteCategory, opts ...vfs.OpenOption) (vfs.File, error) {
+	return f.open(name, func() (vfs.File, error) { return f.FS.OpenReadWrite(name, category, opts...) })
+}
+
+func (f monitoredFS) OpenDir(name string) (vfs.File, error) {
+	return f.open(name, func() (vfs.File, error) { return f.FS.OpenDir(name) })
+}
+
+func (f monitoredFS) Link(from, to string) error {
+	return f.monitor.mustIO(func() error { return f.FS.Link(from, to) })
+}
+
+func (f monitoredFS) Rename(from, to string) error {
+	return f.monitor.mustIO(func() error { return f.FS.Rename(from, to) })
+}
+
+func (f monitoredFS) MkdirAll(name string, mode os.FileMode) error {
+	return f.monitor.mustIO(func() error { return f.FS.MkdirAll(name, mode) })
+}
+
+// Remove may fail harmlessly, because the next Open retries it.
+func (f monitoredFS) Remove(name string) error {
+	return f.monitor.tryIO(func() error { return f.FS.Remove(name) })
+}
+
+func (f monitoredFS) RemoveAll(name string) error {
+	return f.monitor.tryIO(func() error { return f.FS.RemoveAll(name) })
+}
+
+// List is monitored although it only reads, because its error fails pebble.Open.
+func (f monitoredFS) List(name string) (names []string, err error) {
+	err = f.monitor.mustIO(func() (err error) {
+		names, err = f.FS.List(name)
+		return err
+	})
+	return names, err
+}
+
+// Lock records the lock so that the monitor can release it.
+func (f monitoredFS) Lock(name string) (io.Closer, error) {
+	var lock io.Closer
+	err := f.monitor.tryIO(func() (err error) {
+		lock, err = f.FS.Lock(name)
+		if err == nil {
+			f.monitor.lock = lock
+		}
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return monitoredLock{lock, f.monitor}, nil
+}
+
+type monitoredLock struct {
+	io.Closer
+	monitor *monitor
+}
+
+func (l monitoredLock) Close() error {
+	return l.monitor.tryIO(func() error {
+		// The next lock holder may reuse the table names.
+		l.monitor.lock = nil
+		l.monitor.files.keepTables()
+		return l.Closer.Close()
+	})
+}
+
+func (f monitoredFS) Unwrap() vfs.FS { return f.FS }
+
+type monitoredFile struct {
+	vfs.File
+	monitor  *monitor
+	manifest bool
+}
+
+func (f *monitoredFile) Write(p []byte) (n int, err error) {
+	err = f.monitor.mustIO(func() (err error) {
+		if f.manifest {
+			f.monitor.files.keepTables() // p may refer to them and reach the disk despite an error
+		}
+		n, err = f.File.Write(p)
+		return err
+	})
+	return n, err
+}
+
+func (f *monitoredFile) WriteAt(p []byte, offset int64) (n int, err error) {
+	err = f.monitor.mustIO(func() (err error) {
+		n, err = f.File.WriteAt(p, offset)
+		return err
+	})
+	return n, err
+}
+
+// Preallocate may fail harmlessly. Not all file systems support it.
+func (f *monitoredFile) Preallocate(offset, length int64) error {
+	return f.monitor.tryIO(func() error { return f.File.Preallocate(offset, length) })
+}
+
+// Stat is monitored because Pebble needs the size of a recycled WAL.
+func (f *monitoredFile) Stat() (info vfs.FileInfo, err error) {
+	err = f.monitor.mustIO(func() (err error) {
+		info, err = f.File.Stat()
+		return err
+	})
+	return info, err
+}
+
+func (f *monitoredFile) Sync() error { return f.monitor.mustIO(f.File.Sync) }
+
+func (f *monitoredFile) SyncTo(length int64) (full bool, err error) {
+	err = f.monitor.mustIO(func() (err error) {
+		full, err = f.File.SyncTo(length)
+		return err
+	})
+	return full, err
+}
+
+func (f *monitoredFile) SyncData() error { return f.monitor.mustIO(f.File.SyncData) }
+
+func (f *monitoredFile) Close() error {
+	return f.monitor.mustIO(func() error {
+		f.monitor.files.drop(f)
+		return f.File.Close()
+	})
 }

@@ -1,30 +1,75 @@
-// Package pebbleutil is what all stores on pebble do alike. It says in errors what
-// pebble says otherwise: that a directory is locked in a text, and that it can't go
-// on in a panic, a call of Fatalf, or not at all. And it keeps pebble from going on
-// after a failed sync of a directory.
+// Package pebbleutil provides the options, failure handling and record helpers
+// shared by the Pebble-backed stores.
+//
+// Pebble reacts to a disk error by panicking, calling Logger.Fatalf or retrying
+// forever. [Open] converts these reactions into errors while a database opens.
+// [OpenMonitored] does so for the lifetime of the database.
 package pebbleutil
 
 import (
 	"errors"
-	"fmt"
 	"io/fs"
+	"path/filepath"
 	"runtime"
 	"strings"
+	"sync/atomic"
 	"syscall"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/v2/vfs/atomicfs"
 )
 
-// Open opens the database, and makes it if need be. Compactions come one at a time,
-// and none before Open has returned, whatever scheduler opts has. When the disk fails
-// nothing is lost, and its error is returned: the directory is not locked, unless the disk
-// hangs as well, and what may be left behind changes nothing on the disk, but costs its
-// memory. A fault of the program stays a panic.
+// Settings used by [Options] and [HighChurnOptions]. Only DBFormat is part of the
+// stored format.
+const (
+	DBFormat = pebble.FormatTableFormatV6
+
+	MaxMemTables      = 4 // unflushed memtables at which writes stall
+	L0CompactionFiles = 8 // L0 files that trigger a compaction
+	L0CompactionDepth = 4 // overlapping L0 files that trigger a compaction
+)
+
+// Options returns the options common to all stores.
+func Options(fsys vfs.FS, memTableBytes uint64) *pebble.Options {
+	opts := &pebble.Options{
+		FS:                 fsys,
+		Logger:             Logger{},
+		FormatMajorVersion: DBFormat,
+		MemTableSize:       memTableBytes,
+		MaxOpenFiles:       128,
+	}
+	opts.Experimental.FileCacheShards = 1
+	return opts
+}
+
+// HighChurnOptions returns [Options] tuned for small databases whose records are
+// deleted soon after they are written. Tombstones free space only after they leave
+// L0, so L0 is compacted early.
 //
-// When the database is open, the store sees to its failures: pebble tries a flush or a
-// compaction that fails again at once and for ever, and tells only the listener and the
-// logger of opts.
+// Memory use is MaxMemTables memtables plus an 8 MiB block cache. A batch larger
+// than half a memtable adds its own size until it is flushed.
+func HighChurnOptions(fsys vfs.FS, memTableBytes uint64) *pebble.Options {
+	opts := Options(fsys, memTableBytes)
+	opts.MemTableStopWritesThreshold = MaxMemTables
+	opts.CacheSize = 8 << 20
+	opts.MaxManifestFileSize = 1 << 20
+	opts.L0CompactionFileThreshold = L0CompactionFiles
+	opts.L0CompactionThreshold = L0CompactionDepth
+	opts.L0StopWritesThreshold = 24
+	return opts
+}
+
+// Open opens or creates the database in dir. It overrides the compaction
+// scheduler in opts.
+//
+// If the disk fails, Open returns the error without losing data, and unlocks dir
+// unless the disk also hangs. It may leak the memory and goroutines of the partly
+// opened database, but they can no longer write to disk.
+//
+// After Open returns, the caller must handle failures through the event listener
+// and logger in opts. Pebble retries a failed flush or compaction forever,
+// without backoff.
 func Open(dir string, opts *pebble.Options) (*pebble.DB, error) {
 	d, err := open(dir, opts, true)
 	if err != nil {
@@ -33,32 +78,33 @@ func Open(dir string, opts *pebble.Options) (*pebble.DB, error) {
 	return d.DB, nil
 }
 
-// OpenWatched is Open for a store that is to outlive its failure. See Watched.
-func OpenWatched(dir string, opts *pebble.Options) (*Watched, error) {
+// OpenMonitored is like [Open], for a store whose failure must not crash the
+// process.
+func OpenMonitored(dir string, opts *pebble.Options) (*MonitoredDB, error) {
 	return open(dir, opts, false)
 }
 
-func open(dir string, opts *pebble.Options, over bool) (*Watched, error) {
-	d, compactions := &Watched{watch: newWatch()}, newCompactions()
-	opts = d.watch.options(opts)
-	err := d.watch.do(func() (err error) {
-		d.DB, err = tryOpen(dir, opts, compactions)
+func open(dir string, opts *pebble.Options, detach bool) (*MonitoredDB, error) {
+	d, sched := &MonitoredDB{monitor: newMonitor()}, newScheduler()
+	opts = d.monitor.options(opts)
+	err := d.monitor.do(func() (err error) {
+		d.DB, err = tryOpen(dir, opts, sched)
 		return err
 	})
 	if err == nil {
-		err = d.watch.open(over)
+		err = d.monitor.finishOpen(detach)
 	}
 	if err != nil {
-		d.watch.end()
+		d.monitor.awaitUnlock()
 		return nil, err
 	}
-	compactions.begin()
+	sched.start()
 	return d, nil
 }
 
-// tryOpen calls pebble's Open. When the disk fails under that, it cleans up and
-// panics, sometimes through Fatalf.
-func tryOpen(dir string, opts *pebble.Options, compactions *compactions) (db *pebble.DB, err error) {
+// tryOpen calls pebble.Open and converts the panics caused by disk errors into
+// errors. Panics that indicate a bug propagate.
+func tryOpen(dir string, opts *pebble.Options, sched *scheduler) (db *pebble.DB, err error) {
 	defer func() {
 		switch r := recover().(type) {
 		case nil:
@@ -75,18 +121,17 @@ func tryOpen(dir string, opts *pebble.Options, compactions *compactions) (db *pe
 			return nil, err
 		}
 	}
-	opts.Experimental.CompactionScheduler = compactions
+	opts.Experimental.CompactionScheduler = sched
 	return pebble.Open(dir, opts)
 }
 
-// create makes the database, unless there is one, and leaves it without a log. Pebble
-// begins the first before it takes the format that was asked for, and in the earlier
-// one a record does not say what was synced before it: after damage to the disk such a
-// log would just end early, without an error, and after a loss of power it could have
-// a batch without the one before it.
+// create creates the database if necessary and removes its first write-ahead log
+// (WAL). Pebble starts that WAL before upgrading to the requested format, and the
+// older format does not record sync offsets. Corruption in such a WAL would look
+// like its end, and a power loss could keep a batch but lose an earlier one.
 //
-// It holds the lock of the directory from the look at it to the end. Who opened the
-// database in between would lose the log that it writes.
+// The directory stays locked throughout. Otherwise create could remove the WAL of
+// a concurrent Open.
 func create(dir string, opts *pebble.Options) (err error) {
 	if err := makeDir(dir, opts.FS); err != nil {
 		return err
@@ -106,8 +151,8 @@ func create(dir string, opts *pebble.Options) (err error) {
 	}
 	first := opts.Clone()
 	first.Lock = lock
-	first.Experimental.CompactionScheduler = newCompactions()
-	first.DisableTableStats = true // who collects them waits for Open to succeed
+	first.Experimental.CompactionScheduler = newScheduler()
+	first.DisableTableStats = true // the collector goroutine leaks if Open fails
 	db, err := pebble.Open(dir, first)
 	if err != nil {
 		return err
@@ -118,8 +163,8 @@ func create(dir string, opts *pebble.Options) (err error) {
 	return removeLogs(dir, opts.FS)
 }
 
-// makeDir makes a directory that can be locked. Pebble makes it too, but syncs only the
-// parents that it finds missing.
+// makeDir creates dir so that it can be locked. It syncs each parent, because
+// Pebble does that only for directories it creates itself.
 func makeDir(dir string, fsys vfs.FS) error {
 	parent := fsys.PathDir(dir)
 	if parent == dir {
@@ -134,19 +179,19 @@ func makeDir(dir string, fsys vfs.FS) error {
 	if err := fsys.MkdirAll(dir, 0o755); err != nil {
 		return err
 	}
-	names, err := fsys.OpenDir(parent)
+	parentDir, err := fsys.OpenDir(parent)
 	if err != nil {
 		return err
 	}
-	if err := names.Sync(); err != nil {
-		_ = names.Close()
+	if err := parentDir.Sync(); err != nil {
+		_ = parentDir.Close()
 		return err
 	}
-	return names.Close()
+	return parentDir.Close()
 }
 
-// removeLogs removes the logs of a database that is closed and has nothing in them.
-// The next Open would flush them, and pebble can't clean up after a flush.
+// removeLogs removes the empty WALs of a closed database. The next Open would
+// flush them, and Pebble cannot clean up an Open that fails after a flush.
 func removeLogs(dir string, fsys vfs.FS) error {
 	names, err := fsys.List(dir)
 	if err != nil {
@@ -162,39 +207,84 @@ func removeLogs(dir string, fsys vfs.FS) error {
 	return nil
 }
 
-// lockedByUs is part of an error for which pebble has no value.
-const lockedByUs = "lock held by current process"
+// lockedInProcess identifies an error for which Pebble exports no sentinel.
+const lockedInProcess = "lock held by current process"
 
-// IsLocked reports whether err is that of an Open of a directory that is open
-// already, in this process or in another one.
+// IsLocked reports whether Open failed because this or another process has the
+// directory open.
 func IsLocked(err error) bool {
 	if err == nil {
 		return false
 	}
-	// A bare EACCES is the answer of fcntl; opening a file wraps it in a path.
-	return errors.Is(err, syscall.EAGAIN) || err == syscall.EACCES || strings.Contains(err.Error(), lockedByUs)
+	// fcntl returns a bare EACCES. A permission error is wrapped in a PathError.
+	return errors.Is(err, syscall.EAGAIN) || err == syscall.EACCES || strings.Contains(err.Error(), lockedInProcess)
 }
 
-// FatalError is what pebble calls the Fatalf of its logger with, when it no longer
-// knows what is on disk.
-type FatalError struct {
-	message string
-	cause   error // nil if pebble named none
-}
+// FormatMarker is the name of the marker file in which Pebble stores its format
+// major version.
+const FormatMarker = "format-version"
 
-// Fatal makes the error of a call of Fatalf.
-func Fatal(format string, args ...any) *FatalError {
-	err := &FatalError{message: fmt.Sprintf(format, args...)}
-	for _, arg := range args {
-		if cause, ok := arg.(error); ok {
-			err.cause = cause
-		}
+// ReadFormatMarker returns the format major version of the database in dir as
+// decimal text, or "" if there is none. It does not modify dir.
+func ReadFormatMarker(fsys vfs.FS, dir string) (string, error) {
+	text, err := atomicfs.ReadMarker(fsys, dir, FormatMarker)
+	if errors.Is(err, fs.ErrNotExist) {
+		return "", nil
 	}
-	return err
+	return text, err
 }
 
-// Error implements error.
-func (e *FatalError) Error() string { return e.message }
+// CanonicalPath returns the absolute path of dir, which need not exist, with
+// symbolic links resolved. Within a process Pebble's directory lock compares paths,
+// so two names for one directory would bypass it.
+func CanonicalPath(dir string) (string, error) {
+	path, err := filepath.Abs(dir)
+	if err != nil {
+		return "", err
+	}
+	suffix := ""
+	for {
+		resolved, err := filepath.EvalSymlinks(path)
+		if err == nil {
+			return filepath.Join(resolved, suffix), nil
+		}
+		parent := filepath.Dir(path)
+		if !errors.Is(err, fs.ErrNotExist) || parent == path {
+			return "", err
+		}
+		path, suffix = parent, filepath.Join(filepath.Base(path), suffix)
+	}
+}
 
-// Unwrap returns the error that pebble named.
-func (e *FatalError) Unwrap() error { return e.cause }
+// scheduler delays compactions until pebble.Open has returned. If Open failed
+// after starting one, the compaction would use closed resources and crash the
+// process.
+//
+// Like Pebble's default scheduler, it runs one compaction at a time. The default
+// also runs a 10 Hz ticker to detect limit changes, and leaks it when Open fails.
+// The variant embedded here has no ticker.
+type scheduler struct {
+	*pebble.ConcurrencyLimitScheduler
+	started atomic.Bool
+}
+
+func newScheduler() *scheduler {
+	return &scheduler{ConcurrencyLimitScheduler: pebble.NewConcurrencyLimitSchedulerWithNoPeriodicGrantingForTest()}
+}
+
+// TrySchedule implements pebble.CompactionScheduler.
+func (s *scheduler) TrySchedule() (bool, pebble.CompactionGrantHandle) {
+	if !s.started.Load() {
+		return false, nil
+	}
+	return s.ConcurrencyLimitScheduler.TrySchedule()
+}
+
+// start enables compactions. Releasing a grant makes the embedded scheduler run
+// any compaction that was denied earlier.
+func (s *scheduler) start() {
+	s.started.Store(true)
+	if ok, grant := s.TrySchedule(); ok {
+		grant.Done()
+	}
+}

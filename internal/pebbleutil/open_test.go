@@ -1,12 +1,8 @@
 package pebbleutil
 
 import (
-	"errors"
 	"fmt"
 	"os"
-	"os/exec"
-	"slices"
-	"strings"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -20,36 +16,17 @@ import (
 	"github.com/palisade-go/palisade/internal/pebbletest"
 )
 
-// quiet panics where pebble's own logger ends the process.
-type quiet struct{}
+func TestMain(m *testing.M) { pebbletest.Main(m) }
 
-func (quiet) Infof(string, ...any)              {}
-func (quiet) Errorf(string, ...any)             {}
-func (quiet) Fatalf(format string, args ...any) { panic(Fatal(format, args...)) }
+func options(fs vfs.FS) *pebble.Options { return Options(fs, 4<<20) }
 
-func options(fs vfs.FS) *pebble.Options {
-	opts := &pebble.Options{FS: fs, Logger: quiet{}}
-	opts.Experimental.CompactionScheduler = pebble.NewConcurrencyLimitSchedulerWithNoPeriodicGrantingForTest()
-	return opts
-}
-
-// formatted returns the options of a database in the format of the stores.
-func formatted(fs vfs.FS) *pebble.Options {
-	opts := options(fs)
-	opts.FormatMajorVersion = pebble.FormatTableFormatV6
-	return opts
-}
-
-// TestADirectoryThatIsOpenIsLocked: on disk and in memory, in this process and, by
-// a second run of the test, in another one.
-func TestADirectoryThatIsOpenIsLocked(t *testing.T) {
-	const variable = "PEBBLEDB_TEST_LOCKED"
-	if dir := os.Getenv(variable); dir != "" {
+func TestOpen_LocksDirectory(t *testing.T) {
+	if dir := pebbletest.ChildArg(); dir != "" {
 		_, err := Open(dir, options(vfs.Default))
 		require.True(t, IsLocked(err), "%v", err)
 		return
 	}
-	for name, fs := range map[string]vfs.FS{"OnDisk": vfs.Default, "InMemory": vfs.NewMem()} {
+	for name, fs := range map[string]vfs.FS{"disk": vfs.Default, "memory": vfs.NewMem()} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
 			db, err := Open(dir, options(fs))
@@ -57,10 +34,8 @@ func TestADirectoryThatIsOpenIsLocked(t *testing.T) {
 			_, err = Open(dir, options(fs))
 			require.True(t, IsLocked(err), "%v", err)
 			if fs == vfs.Default {
-				other := exec.Command(os.Args[0], "-test.run=^TestADirectoryThatIsOpenIsLocked$")
-				other.Env = append(os.Environ(), variable+"="+dir)
-				said, err := other.CombinedOutput()
-				require.NoError(t, err, "%s", said)
+				out, err := pebbletest.ChildCommand(t, dir).CombinedOutput()
+				require.NoError(t, err, "%s", out)
 			}
 			require.NoError(t, db.Close())
 			db, err = Open(dir, options(fs))
@@ -69,20 +44,19 @@ func TestADirectoryThatIsOpenIsLocked(t *testing.T) {
 		})
 	}
 	require.False(t, IsLocked(nil))
-	require.False(t, IsLocked(&os.PathError{Op: "open", Path: "LOCK", Err: syscall.EACCES}), "no right to open it")
+	require.False(t, IsLocked(&os.PathError{Op: "open", Path: "LOCK", Err: syscall.EACCES}), "permission error")
 }
 
-// TestADiskThatFailsUnderOpenIsAnError fails every operation in turn, from there
-// on. Some of these make pebble panic.
-func TestADiskThatFailsUnderOpenIsAnError(t *testing.T) {
+// Some of these faults make pebble.Open panic.
+func TestOpen_FaultSweepOnCreate(t *testing.T) {
 	failures := 0
 	for n, reached := 1, true; reached; n++ {
-		fault := pebbletest.NewFault(n, pebbletest.Ever)
+		fault := &pebbletest.Fault{N: n, Persistent: true}
 		fault.Arm()
-		db, err := Open("db", formatted(fault.On(vfs.NewMem())))
+		db, err := Open("db", options(fault.Wrap(vfs.NewMem())))
 		fault.Disarm()
 		reached = fault.Hit()
-		if err == nil { // pebble does without its last operations
+		if err == nil { // Pebble tolerates errors in its last operations
 			require.NoError(t, db.Close())
 			continue
 		}
@@ -94,11 +68,11 @@ func TestADiskThatFailsUnderOpenIsAnError(t *testing.T) {
 	require.Greater(t, failures, 10)
 }
 
-// Records that can't be read may be the end of a log or damage to the disk. Pebble
-// tells the one from the other by what later records say was synced before them.
-func TestDamageToALogIsNotItsEnd(t *testing.T) {
+// Pebble distinguishes corruption from the end of a WAL by the sync offsets in later
+// records. The first WAL of a database must have them too.
+func TestOpen_DetectsCorruptWAL(t *testing.T) {
 	disk := vfs.NewCrashableMem()
-	db, err := Open("db", formatted(disk))
+	db, err := Open("db", options(disk))
 	require.NoError(t, err)
 	for range 1000 {
 		require.NoError(t, db.Set([]byte("key"), make([]byte, 100), pebble.Sync))
@@ -106,52 +80,34 @@ func TestDamageToALogIsNotItsEnd(t *testing.T) {
 	crash := disk.CrashClone(vfs.CrashCloneCfg{})
 	require.NoError(t, db.Close())
 
-	logs, err := crash.List("db")
-	require.NoError(t, err)
-	logs = slices.DeleteFunc(logs, func(name string) bool { return !strings.HasSuffix(name, ".log") })
+	logs := pebbletest.Files(t, crash, "db", ".log")
 	require.Len(t, logs, 1)
-	file, err := crash.OpenReadWrite("db/"+logs[0], vfs.WriteCategoryUnspecified)
-	require.NoError(t, err)
-	_, err = file.WriteAt([]byte("damage"), 5000)
-	require.NoError(t, err)
-	require.NoError(t, file.Close())
-	_, err = Open("db", formatted(crash))
+	pebbletest.FlipBit(t, crash, logs[0], 5000)
+	_, err = Open("db", options(crash))
 	require.True(t, pebble.IsCorruptionError(err), "%v", err)
 }
 
-// What a database of an earlier format has in its log is kept.
-func TestADatabaseOfAnEarlierFormatIsBroughtToOurs(t *testing.T) {
+func TestOpen_FormatUpgradeKeepsWAL(t *testing.T) {
 	disk := vfs.NewCrashableMem()
-	db, err := pebble.Open("db", options(disk))
+	db, err := pebble.Open("db", &pebble.Options{FS: disk, Logger: Logger{}})
 	require.NoError(t, err)
 	require.Less(t, db.FormatMajorVersion(), pebble.FormatWALSyncChunks)
 	require.NoError(t, db.Set([]byte("key"), []byte("value"), pebble.Sync))
 	crash := disk.CrashClone(vfs.CrashCloneCfg{})
 	require.NoError(t, db.Close())
 
-	db, err = Open("db", formatted(crash))
+	db, err = Open("db", options(crash))
 	require.NoError(t, err)
-	value, closer, err := db.Get([]byte("key"))
-	require.NoError(t, err)
-	require.Equal(t, "value", string(value))
-	require.NoError(t, closer.Close())
+	requireKey(t, db, "key", "after the upgrade")
 	require.NoError(t, db.Close())
 }
 
-func TestFatalKeepsTheCause(t *testing.T) {
-	cause := errors.New("the cause")
-	err := fmt.Errorf("store: %w", Fatal("%s failed: %v", "a sync", cause))
-	require.EqualError(t, err, "store: a sync failed: the cause")
-	require.ErrorIs(t, err, cause)
-	require.NoError(t, errors.Unwrap(Fatal("no cause")))
-}
-
-// Another Open comes before each operation of one that makes the database. Whoever gets
-// the directory keeps what it writes.
-func TestTwoWhoMakeADatabaseLoseNothing(t *testing.T) {
-	for name, end := range map[string]func(*pebble.DB) error{
-		"AndOneIsClosed": func(db *pebble.DB) error { return db.Close() },
-		"AndOneIsOpen":   func(*pebble.DB) error { return nil },
+// A second Open runs before each file operation of an Open that creates the database.
+// If the second one gets the lock, its write must survive.
+func TestOpen_ConcurrentCreate(t *testing.T) {
+	for name, finish := range map[string]func(*pebble.DB) error{
+		"other closes":     func(db *pebble.DB) error { return db.Close() },
+		"other stays open": func(*pebble.DB) error { return nil },
 	} {
 		t.Run(name, func(t *testing.T) {
 			others := 0
@@ -159,11 +115,11 @@ func TestTwoWhoMakeADatabaseLoseNothing(t *testing.T) {
 				disk := vfs.NewMem()
 				var operations atomic.Int64
 				var other *pebble.DB
-				db, err := Open("dir/db", formatted(errorfs.Wrap(disk, errorfs.InjectorFunc(func(errorfs.Op) error {
+				db, err := Open("dir/db", options(pebbletest.Inject(disk, func(errorfs.Op) error {
 					if operations.Add(1) != n {
 						return nil
 					}
-					db, err := Open("dir/db", formatted(disk))
+					db, err := Open("dir/db", options(disk))
 					if err != nil {
 						assert.True(t, IsLocked(err), "%v", err)
 						return nil
@@ -171,24 +127,177 @@ func TestTwoWhoMakeADatabaseLoseNothing(t *testing.T) {
 					other = db
 					others++
 					assert.NoError(t, db.Set([]byte("key"), []byte("value"), pebble.Sync))
-					assert.NoError(t, end(db))
+					assert.NoError(t, finish(db))
 					return nil
-				}))))
+				})))
 				reached = operations.Load() >= n
 				if err != nil {
 					require.True(t, IsLocked(err), "%v", err)
 					require.NoError(t, other.Close())
-					db, err = Open("dir/db", formatted(disk))
+					db, err = Open("dir/db", options(disk))
 					require.NoError(t, err)
 				}
 				if other != nil {
-					_, closer, err := db.Get([]byte("key"))
-					require.NoError(t, err, "operation %d", n)
-					require.NoError(t, closer.Close())
+					requireKey(t, db, "key", fmt.Sprint("operation ", n))
 				}
 				require.NoError(t, db.Close())
 			}
-			require.Greater(t, others, 3, "nothing was tested")
+			require.Greater(t, others, 3)
 		})
 	}
+}
+
+// crashedDisk returns a database whose WAL the next Open must replay and flush.
+// It includes a range deletion, which makes Pebble read the table right after the
+// flush.
+func crashedDisk(t *testing.T) *vfs.MemFS {
+	t.Helper()
+	disk := vfs.NewCrashableMem()
+	db, err := Open("db", options(disk))
+	require.NoError(t, err)
+	for i := range 10 {
+		require.NoError(t, db.Set(fmt.Append(nil, "key-", i), []byte("value"), pebble.Sync))
+	}
+	require.NoError(t, db.DeleteRange([]byte("a"), []byte("b"), pebble.Sync))
+	after := disk.CrashClone(vfs.CrashCloneCfg{})
+	require.NoError(t, db.Close())
+	return after
+}
+
+// requireIntact checks that a crashedDisk still has all its keys.
+func requireIntact(t *testing.T, disk vfs.FS, at string) {
+	t.Helper()
+	db, err := Open("db", options(disk))
+	require.NoError(t, err, at)
+	for i := range 10 {
+		requireKey(t, db, fmt.Sprint("key-", i), at)
+	}
+	require.NoError(t, db.Close(), at)
+}
+
+func requireKey(t *testing.T, db *pebble.DB, key, at string) {
+	t.Helper()
+	value, _, err := Get(db, []byte(key))
+	require.NoError(t, err, at)
+	require.Equal(t, "value", string(value), at)
+}
+
+// Pebble would retry the flush forever.
+func TestOpen_FullDisk(t *testing.T) {
+	if !pebbletest.InSubprocess(t) {
+		return
+	}
+	disk := crashedDisk(t)
+	var tables, writes atomic.Int64
+	_, err := Open("db", options(pebbletest.Inject(disk, func(op errorfs.Op) error {
+		if pebbletest.IsWrite(op) {
+			writes.Add(1)
+		}
+		if pebbletest.CreatesTable(op) {
+			tables.Add(1)
+			return syscall.ENOSPC
+		}
+		return nil
+	})))
+	require.ErrorIs(t, err, syscall.ENOSPC)
+	require.EqualValues(t, 1, tables.Load())
+	before := writes.Load()
+	requireIntact(t, disk, "after freeing space")
+	require.Equal(t, before, writes.Load(), "the abandoned database wrote to disk")
+}
+
+// Pebble would close resources that the flush goroutines still use.
+func TestOpen_FaultSweepAfterFlush(t *testing.T) {
+	if !pebbletest.InSubprocess(t) {
+		return
+	}
+	failures := 0
+	for fault := range pebbletest.Faults(t, 1) {
+		disk := crashedDisk(t)
+		db, err := Open("db", options(pebbletest.Inject(fault.Wrap(disk), func(op errorfs.Op) error {
+			if pebbletest.CreatesTable(op) {
+				fault.Arm()
+			}
+			return nil
+		})))
+		fault.Disarm()
+		if err == nil { // Pebble tolerates some errors
+			require.NoError(t, db.Close())
+		} else {
+			failures++
+			require.ErrorIs(t, err, syscall.EIO)
+		}
+		requireIntact(t, disk, fault.String())
+	}
+	require.Greater(t, failures, 20)
+}
+
+// Flushing the WAL during Open can make a compaction due. It must not start, because
+// Open may still fail and close the resources it uses.
+func TestOpen_FailureStartsNoCompaction(t *testing.T) {
+	if !pebbletest.InSubprocess(t) {
+		return
+	}
+	disk := vfs.NewCrashableMem()
+	opts := options(disk)
+	opts.DisableAutomaticCompactions = true
+	db, err := Open("db", opts)
+	require.NoError(t, err)
+	for i := range 8 {
+		require.NoError(t, db.Set([]byte("key"), fmt.Append(nil, i), pebble.Sync))
+		require.NoError(t, db.Flush())
+	}
+	require.NoError(t, db.Set([]byte("key"), []byte("last"), pebble.Sync))
+	for range 50 {
+		crash := disk.CrashClone(vfs.CrashCloneCfg{})
+		// Open renames the OPTIONS file as one of its last steps.
+		_, err := Open("db", options(pebbletest.FailIf(crash, syscall.EIO, func(op errorfs.Op) bool {
+			return op.Kind == errorfs.OpRename
+		})))
+		require.ErrorIs(t, err, syscall.EIO)
+	}
+	require.NoError(t, db.Close())
+}
+
+// Flushes, compactions and manifest rotations sync the directory through separate
+// handles, and a failed sync can lose the files of any of them.
+func TestBaseFS_DirectorySyncErrorIsPermanent(t *testing.T) {
+	var syncs atomic.Int32
+	reached, release := make(chan struct{}), make(chan struct{})
+	fs := newBaseFS(pebbletest.Inject(vfs.NewMem(), func(op errorfs.Op) error {
+		if op.Kind != errorfs.OpFileSync || syncs.Add(1) != 1 {
+			return nil
+		}
+		close(reached)
+		<-release
+		return syscall.EIO
+	}))
+	require.NoError(t, fs.MkdirAll("db", 0o700))
+	var dirs [3]vfs.File
+	for i := range dirs {
+		dir, err := fs.OpenDir("db")
+		require.NoError(t, err)
+		t.Cleanup(func() { require.NoError(t, dir.Close()) })
+		dirs[i] = dir
+	}
+	compaction, flush := make(chan error, 1), make(chan error, 1)
+	go func() { compaction <- dirs[0].Sync() }()
+	<-reached
+	go func() { flush <- dirs[1].Sync() }() // overlaps the first sync
+	close(release)
+	require.ErrorIs(t, <-compaction, syscall.EIO)
+	require.ErrorIs(t, <-flush, syscall.EIO)
+	require.ErrorIs(t, dirs[0].Sync(), syscall.EIO)
+	require.ErrorIs(t, dirs[2].Sync(), syscall.EIO)
+	require.EqualValues(t, 1, syncs.Load(), "the sync was retried")
+}
+
+func TestHighChurnOptions(t *testing.T) {
+	opts := HighChurnOptions(nil, 1<<20)
+	require.EqualValues(t, 21, opts.FormatMajorVersion, "part of the stored format")
+	require.EqualValues(t, 1<<20, opts.MemTableSize)
+	require.Equal(t, 4, opts.MemTableStopWritesThreshold)
+	require.EqualValues(t, 8<<20, opts.CacheSize)
+	require.Equal(t, 128, opts.MaxOpenFiles)
+	require.EqualValues(t, 1<<20, opts.MaxManifestFileSize)
 }

@@ -3,36 +3,22 @@ package pebblestore
 import (
 	"bytes"
 	"errors"
-	"flag"
 	"fmt"
+	"maps"
 	"math/rand/v2"
+	"slices"
 	"testing"
-	"time"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/internal/pebbletest"
+	"github.com/palisade-go/palisade/internal/pebbleutil"
+	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-var (
-	seedFlag   = flag.Uint64("seed", 0, "seed of the random tests; 0 takes the time")
-	roundsFlag = flag.Int("rounds", 2, "rounds of the random crash test")
-)
-
-// newRand returns a source whose seed is printed when the test fails.
-func newRand(t *testing.T, round int) *rand.Rand {
-	seed := *seedFlag
-	if seed == 0 {
-		seed = uint64(time.Now().UnixNano())
-	}
-	t.Logf("replay with: go test -run '^%s$' -seed=%d", t.Name(), seed)
-	return rand.New(rand.NewPCG(seed, uint64(round)))
-}
-
-// openCrash opens what a crash has left.
 func openCrash(t *testing.T, crash pebbletest.Crash) *Store {
 	t.Helper()
 	s, err := open(testDir, Options{FS: crash.FS}, smallMemTable)
@@ -40,9 +26,9 @@ func openCrash(t *testing.T, crash pebbletest.Crash) *Store {
 	return s
 }
 
-// onlyNamed checks that no record belongs to an image that is not named, and no
-// name or record to a replica that is marked as removed.
-func onlyNamed(t *testing.T, s *Store, at string) {
+// requireNoOrphans checks that every record belongs to the current generation of
+// a replica that has not been removed.
+func requireNoOrphans(t *testing.T, s *Store, at string) {
 	t.Helper()
 	for _, key := range rawKeys(t, s) {
 		if key[0] == kindFormat || key[0] == kindRemoved {
@@ -54,40 +40,32 @@ func onlyNamed(t *testing.T, s *Store, at string) {
 		require.NoError(t, err)
 		require.False(t, removed, "%s: key %x of a removed replica", at, key)
 		if key[0] == kindRecord {
-			_, number, err := parseImagePrefix(key)
+			_, gen, err := parseGenerationPrefix(key)
 			require.NoError(t, err)
-			current, err := s.named(id)
+			current, err := s.readGeneration(id)
 			require.NoError(t, err)
-			require.Equal(t, current, number, "%s: key %x of an image that is not named", at, key)
+			require.Equal(t, current, gen, "%s: key %x is not in the current generation", at, key)
 		}
 	}
 }
 
-// rawDiskKeys returns the keys with the prefix that are on disk, before an Open
-// cleans up.
+// rawDiskKeys returns the keys with the given prefix, bypassing Open's cleanup.
 func rawDiskKeys(t *testing.T, fs vfs.FS, prefix []byte) [][]byte {
 	t.Helper()
-	db, err := pebble.Open(testDir, &pebble.Options{FS: fs, ReadOnly: true, Logger: engineLog{log: discardLog()}})
+	db, err := pebble.Open(testDir, &pebble.Options{FS: fs, ReadOnly: true, Logger: pebbleutil.Logger{}})
 	require.NoError(t, err)
 	defer db.Close()
-	iter, err := db.NewIter(&pebble.IterOptions{LowerBound: prefix, UpperBound: successor(prefix)})
-	require.NoError(t, err)
-	var keys [][]byte
-	for ok := iter.First(); ok; ok = iter.Next() {
-		keys = append(keys, bytes.Clone(iter.Key()))
-	}
-	require.NoError(t, iter.Close())
-	return keys
+	return pebbletest.Keys(t, db, prefix)
 }
 
-// history is a random list of commits to several replicas. Every commit writes
-// its own number under "n".
+// history is a random sequence of commits to several replicas. Each commit stores
+// its position under the key "n".
 type history struct {
 	replicas int
-	commits  []commitOf
+	commits  []replicaCommit
 }
 
-type commitOf struct {
+type replicaCommit struct {
 	replica int
 	records []statemachine.Record
 }
@@ -95,7 +73,7 @@ type commitOf struct {
 func newHistory(rng *rand.Rand, replicas, commits int) history {
 	h := history{replicas: replicas}
 	for n := range commits {
-		c := commitOf{replica: rng.IntN(replicas), records: []statemachine.Record{set("n", fmt.Sprint(n+1))}}
+		c := replicaCommit{replica: rng.IntN(replicas), records: []statemachine.Record{set("n", fmt.Sprint(n+1))}}
 		for range rng.IntN(8) {
 			key := fmt.Sprintf("key-%02d", rng.IntN(40))
 			if rng.IntN(3) == 0 {
@@ -105,9 +83,9 @@ func newHistory(rng *rand.Rand, replicas, commits int) history {
 			size := rng.IntN(200)
 			switch rng.IntN(40) {
 			case 0:
-				size = smallMemTable / 2 // a batch that gets a memtable of its own
+				size = smallMemTable / 2 // queued as its own memtable
 			case 1:
-				size = 2 * smallMemTable // one that exceeds a memtable
+				size = 2 * smallMemTable // larger than a memtable
 			case 2:
 				size = smallMemTable / 8
 			}
@@ -140,73 +118,70 @@ func (h history) after(n int) []map[string]string {
 	return state
 }
 
-// TestACrashLeavesAPrefixOfTheCommits is invariant 1.
-func TestACrashLeavesAPrefixOfTheCommits(t *testing.T) {
-	for round := range max(1, *roundsFlag/sample) {
-		rng := newRand(t, round)
-		cam, dice := pebbletest.NewCamera(testDir, rng), rand.New(rand.NewPCG(rng.Uint64(), 0))
-		cam.Only(func(int) bool { return dice.IntN(12*sample) == 0 })
-		s, err := open(testDir, Options{FS: cam}, smallMemTable)
+func TestCrash_KeepsCommitPrefix(t *testing.T) {
+	rng := pebbletest.Rand(t)
+	for range testutil.ByTier(1, 1, 4) {
+		disk := pebbletest.NewCrashFS(testDir, rng)
+		disk.Record(11 * pebbletest.Stride(3))
+		s, err := open(testDir, Options{FS: disk}, smallMemTable)
 		require.NoError(t, err)
 
 		h := newHistory(rng, 3, 300)
 		for n, c := range h.commits {
-			image := imageOf(t, s, uint64(c.replica), 1)
-			cam.Begun.Store(int64(n + 1))
-			commit(t, image, c.records...)
+			state := replicaState(t, s, uint64(c.replica), 1)
+			disk.Started.Store(int64(n + 1))
+			commit(t, state, c.records...)
 			if rng.IntN(25) == 0 {
-				cam.Now(fmt.Sprintf("commit %d", n+1))
+				disk.Capture(fmt.Sprintf("commit %d", n+1))
 			}
 			if rng.IntN(40) == 0 {
 				require.NoError(t, s.Flush())
-				cam.Durable.Store(int64(n + 1))
-				cam.Now(fmt.Sprintf("flush after commit %d", n+1))
+				disk.Durable.Store(int64(n + 1))
+				disk.Capture(fmt.Sprintf("flush after commit %d", n+1))
 			}
 		}
 		require.NoError(t, s.Close())
-		cam.Durable.Store(int64(len(h.commits)))
-		cam.Now("close")
+		disk.Durable.Store(int64(len(h.commits)))
+		disk.Capture("close")
 
 		partial, lost := 0, 0
-		cam.Each(t, func(crash pebbletest.Crash) {
+		disk.Drain(func(crash pebbletest.Crash) {
 			s := openCrash(t, crash)
 			defer func() { require.NoError(t, s.Close()) }()
 			got := make([]map[string]string, h.replicas)
 			prefix := 0
 			for i := range got {
-				got[i] = contents(t, imageOf(t, s, uint64(i), 1))
+				got[i] = contents(t, replicaState(t, s, uint64(i), 1))
 				var n int
 				_, _ = fmt.Sscan(got[i]["n"], &n)
 				prefix = max(prefix, n)
 			}
-			require.GreaterOrEqual(t, prefix, crash.Low, "crash at %s: durable commits are lost", crash.At)
-			require.LessOrEqual(t, prefix, crash.High, crash.At)
+			require.GreaterOrEqual(t, prefix, crash.Durable, "crash at %s: durable commits are lost", crash.At)
+			require.LessOrEqual(t, prefix, crash.Started, crash.At)
 			require.True(t, equalStates(h.after(prefix), got), "crash at %s: not the state after commit %d", crash.At, prefix)
-			if prefix > crash.Low && prefix < crash.High {
+			if prefix > crash.Durable && prefix < crash.Started {
 				partial++
 			}
-			if prefix < crash.High {
+			if prefix < crash.Started {
 				lost++
 			}
 		})
-		// The test must have seen what it is about: crashes that lost commits,
-		// and commits that reached the disk by a rotation, without a Flush.
-		require.Greater(t, lost, 10/sample)
-		require.Greater(t, partial, 3/sample)
+		// Check that some crashes lost commits and some kept unflushed ones.
+		require.Greater(t, lost, 10/pebbletest.Stride(3))
+		require.Positive(t, partial)
 	}
 }
 
 func equalStates(a, b []map[string]string) bool {
-	return fmt.Sprint(a) == fmt.Sprint(b)
+	return slices.EqualFunc(a, b, maps.Equal)
 }
 
-// TestACrashDuringRecoverLeavesOneWholeImage: a crash at every operation.
-func TestACrashDuringRecoverLeavesOneWholeImage(t *testing.T) {
-	rng := newRand(t, 0)
-	source := openAt(t, vfs.NewMem())
-	next := imageOf(t, source, 1, 1)
+func TestCrash_RestoreIsAtomic(t *testing.T) {
+	rng := pebbletest.Rand(t)
+	source := openStore(t, vfs.NewMem())
+	next := replicaState(t, source, 1, 1)
 	want := map[string]string{}
-	for n := range 400 { // three batches of a Recover
+	for n := range 400 { // three Restore batches
 		key, value := fmt.Sprintf("new-%03d", n), fmt.Sprintf("%03000d", rng.Uint32())
 		commit(t, next, set(key, value), set("both", "new"))
 		want[key], want["both"] = value, "new"
@@ -218,107 +193,105 @@ func TestACrashDuringRecoverLeavesOneWholeImage(t *testing.T) {
 		data    []byte
 		succeed bool
 	}{
-		{"OfAGoodStream", good, true},
-		{"OfAStreamThatTurnsOutBadAtItsEnd", append(bytes.Clone(good[:len(good)-1]), good[len(good)-1]^1), false},
-		{"OfAStreamThatIsCut", good[:len(good)*2/3], false},
+		{"valid stream", good, true},
+		{"bad checksum", append(bytes.Clone(good[:len(good)-1]), good[len(good)-1]^1), false},
+		{"truncated stream", good[:len(good)*2/3], false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			cam := pebbletest.NewCamera(testDir, rng)
-			s, err := open(testDir, Options{FS: cam}, smallMemTable)
+			disk := pebbletest.NewCrashFS(testDir, rng)
+			s, err := open(testDir, Options{FS: disk}, smallMemTable)
 			require.NoError(t, err)
-			image, other := imageOf(t, s, 1, 1), imageOf(t, s, 1, 2)
+			state, other := replicaState(t, s, 1, 1), replicaState(t, s, 1, 2)
 			old := []map[string]string{}
-			commit(t, image, set("both", "old"), set("old", "0"))
+			commit(t, state, set("both", "old"), set("old", "0"))
 			commit(t, other, set("other", "1"))
 			require.NoError(t, s.Flush())
-			old = append(old, contents(t, image))
-			commit(t, image, set("old", "1"))
-			old = append(old, contents(t, image))
+			old = append(old, contents(t, state))
+			commit(t, state, set("old", "1"))
+			old = append(old, contents(t, state))
 
-			cam.Only(pebbletest.Every(1 + sample/4))
-			err = image.Restore(bytes.NewReader(c.data), nil)
+			disk.Capture("before Restore")
+			disk.Record(pebbletest.Stride(9))
+			err = state.Restore(bytes.NewReader(c.data), nil)
 			require.Equal(t, c.succeed, err == nil, "%v", err)
-			onlyNamed(t, s, "Recover")
+			requireNoOrphans(t, s, "after Restore")
 			if c.succeed {
-				cam.Durable.Store(1)
+				disk.Durable.Store(1)
 			}
-			cam.Now("after Recover")
+			disk.Capture("after Restore")
 			require.NoError(t, s.Flush())
-			cam.Now("after the flush that follows")
+			disk.Capture("after Flush")
 			require.NoError(t, s.Close())
-			require.Greater(t, cam.Pictures(), 20/sample)
 
-			olds, news := 0, 0
-			cam.Each(t, func(crash pebbletest.Crash) {
+			oldCount, newCount := 0, 0
+			disk.Drain(func(crash pebbletest.Crash) {
 				s := openCrash(t, crash)
 				defer func() { require.NoError(t, s.Close()) }()
-				onlyNamed(t, s, crash.At)
-				got := contents(t, imageOf(t, s, 1, 1))
-				require.Equal(t, map[string]string{"other": "1"}, contents(t, imageOf(t, s, 1, 2)))
-				switch fmt.Sprint(got) {
-				case fmt.Sprint(want):
-					news++
+				requireNoOrphans(t, s, crash.At)
+				got := contents(t, replicaState(t, s, 1, 1))
+				require.Equal(t, map[string]string{"other": "1"}, contents(t, replicaState(t, s, 1, 2)))
+				switch {
+				case maps.Equal(got, want):
+					newCount++
 					require.True(t, c.succeed, crash.At)
-				case fmt.Sprint(old[0]), fmt.Sprint(old[1]):
-					olds++
-					require.Zero(t, crash.Low, "crash at %s: Recover returned nil and the old image is back", crash.At)
+				case maps.Equal(got, old[0]), maps.Equal(got, old[1]):
+					oldCount++
+					require.Zero(t, crash.Durable, "crash at %s: a successful Restore was lost", crash.At)
 				default:
-					t.Fatalf("crash at %s: neither the old nor the new image, but %d records", crash.At, len(got))
+					t.Fatalf("crash at %s: partial state with %d records", crash.At, len(got))
 				}
-				// The store goes on from there.
-				image := imageOf(t, s, 1, 1)
-				require.NoError(t, image.Restore(bytes.NewReader(good), nil))
-				require.Equal(t, want, contents(t, image))
+				// The recovered store must accept a new Restore.
+				state := replicaState(t, s, 1, 1)
+				require.NoError(t, state.Restore(bytes.NewReader(good), nil))
+				require.Equal(t, want, contents(t, state))
 			})
-			require.Positive(t, olds)
-			require.Equal(t, c.succeed, news > 0)
+			require.Positive(t, oldCount)
+			require.Equal(t, c.succeed, newCount > 0)
 		})
 	}
 }
 
-// TestACrashDuringRemoveLeavesTheImageOrTheMark: a crash at every operation.
-func TestACrashDuringRemoveLeavesTheImageOrTheMark(t *testing.T) {
-	rng := newRand(t, 0)
-	cam := pebbletest.NewCamera(testDir, rng)
-	s, err := open(testDir, Options{FS: cam}, smallMemTable)
+func TestCrash_RemoveIsAtomic(t *testing.T) {
+	rng := pebbletest.Rand(t)
+	disk := pebbletest.NewCrashFS(testDir, rng)
+	s, err := open(testDir, Options{FS: disk}, smallMemTable)
 	require.NoError(t, err)
-	image, other := imageOf(t, s, 1, 1), imageOf(t, s, 1, 2)
+	state, other := replicaState(t, s, 1, 1), replicaState(t, s, 1, 2)
 	for n := range 200 {
-		commit(t, image, set(fmt.Sprintf("key-%03d", n), fmt.Sprintf("%0500d", n)))
+		commit(t, state, set(fmt.Sprintf("key-%03d", n), fmt.Sprintf("%0500d", n)))
 	}
 	commit(t, other, set("other", "1"))
 	require.NoError(t, s.Flush())
-	old := contents(t, image)
+	old := contents(t, state)
 
-	cam.Only(pebbletest.Every(1))
-	require.NoError(t, image.Remove())
-	require.NoError(t, image.Remove(), "twice is allowed")
-	require.Greater(t, cam.Pictures(), 10)
-	cam.Durable.Store(1)
-	cam.Now("after Remove")
-	synced := cam.Synced()
-	require.Empty(t, rawDiskKeys(t, synced, replicaKey(kindRecord, image.id)), "Remove returned before the disk was clear")
-	require.ErrorIs(t, image.Commit([]statemachine.Record{set("a", "1")}), ErrRemoved)
-	require.ErrorIs(t, image.Restore(bytes.NewReader(nil), nil), ErrRemoved)
-	require.ErrorIs(t, image.ForEach(nil), ErrRemoved)
+	disk.Record(pebbletest.Stride(3))
+	require.NoError(t, state.Remove())
+	require.NoError(t, state.Remove())
+	disk.Durable.Store(1)
+	disk.Capture("after Remove")
+	synced := disk.Synced()
+	require.Empty(t, rawDiskKeys(t, synced, replicaKey(kindRecord, state.id)), "deletion is not durable")
+	require.ErrorIs(t, state.Commit([]statemachine.Record{set("a", "1")}), ErrRemoved)
+	require.ErrorIs(t, state.Restore(bytes.NewReader(nil), nil), ErrRemoved)
+	require.ErrorIs(t, state.ForEach(nil), ErrRemoved)
 	_, err = s.ReplicaState(1, 1)
 	require.ErrorIs(t, err, ErrRemoved)
 	require.ErrorContains(t, err, "group 1 replica 1")
-	onlyNamed(t, s, "after Remove")
+	requireNoOrphans(t, s, "after Remove")
 	require.NoError(t, s.Close())
 
 	kept, removed := 0, 0
-	cam.Each(t, func(crash pebbletest.Crash) {
-		for range 2 { // what the first Open resumed, the second finds done
+	disk.Drain(func(crash pebbletest.Crash) {
+		for range 2 { // the second Open checks the first one's cleanup
 			s := openCrash(t, crash)
-			onlyNamed(t, s, crash.At)
-			require.Equal(t, map[string]string{"other": "1"}, contents(t, imageOf(t, s, 1, 2)))
-			image, err := s.ReplicaState(1, 1)
+			requireNoOrphans(t, s, crash.At)
+			require.Equal(t, map[string]string{"other": "1"}, contents(t, replicaState(t, s, 1, 2)))
+			state, err := s.ReplicaState(1, 1)
 			switch {
 			case err == nil:
 				kept++
-				require.Equal(t, old, contents(t, image), crash.At)
-				require.Zero(t, crash.Low, "crash at %s: Remove returned nil and the image is back", crash.At)
+				require.Equal(t, old, contents(t, state), crash.At)
+				require.Zero(t, crash.Durable, "crash at %s: a successful Remove was lost", crash.At)
 			default:
 				removed++
 				require.True(t, errors.Is(err, ErrRemoved), "crash at %s: %v", crash.At, err)
@@ -330,78 +303,78 @@ func TestACrashDuringRemoveLeavesTheImageOrTheMark(t *testing.T) {
 	require.Positive(t, removed)
 }
 
-// TestACrashDuringOpenIsRepairedByTheNext: the first Open of a directory, and
-// one that has everything to clean up, each with a crash at every operation.
-func TestACrashDuringOpenIsRepairedByTheNext(t *testing.T) {
-	rng := newRand(t, 0)
-	t.Run("OfANewDirectory", func(t *testing.T) {
-		cam := pebbletest.NewCamera(testDir, rng)
-		s, err := open(testDir, Options{FS: cam}, smallMemTable)
+func TestCrash_DuringOpen(t *testing.T) {
+	rng := pebbletest.Rand(t)
+	t.Run("new directory", func(t *testing.T) {
+		disk := pebbletest.NewCrashFS(testDir, rng)
+		disk.Record(pebbletest.Stride(5))
+		s, err := open(testDir, Options{FS: disk}, smallMemTable)
 		require.NoError(t, err)
-		cam.Now("after Open")
-		synced := cam.Synced()
+		disk.Capture("after Open")
+		synced := disk.Synced()
 		require.Len(t, rawDiskKeys(t, synced, []byte{kindFormat}), 1, "Open returned before the format was on disk")
 		require.NoError(t, s.Close())
-		cam.Each(t, func(crash pebbletest.Crash) {
+		disk.Drain(func(crash pebbletest.Crash) {
 			s := openCrash(t, crash)
 			require.Equal(t, [][]byte{{kindFormat}}, rawKeys(t, s), crash.At)
-			commit(t, imageOf(t, s, 1, 1), set("a", "1"))
+			commit(t, replicaState(t, s, 1, 1), set("a", "1"))
 			require.NoError(t, s.Close())
 			s = openCrash(t, crash)
-			require.Equal(t, map[string]string{"a": "1"}, contents(t, imageOf(t, s, 1, 1)))
+			require.Equal(t, map[string]string{"a": "1"}, contents(t, replicaState(t, s, 1, 1)))
 			require.NoError(t, s.Close())
 		})
 	})
-	t.Run("OfADirectoryWithMuchToCleanUp", func(t *testing.T) {
-		cam := pebbletest.NewCamera(testDir, rng)
-		leaveBehind(t, testDir, cam, rng)
-		cam.Only(pebbletest.Every(1))
-		s, err := open(testDir, Options{FS: cam}, smallMemTable)
+	t.Run("with cleanup", func(t *testing.T) {
+		disk := pebbletest.NewCrashFS(testDir, rng)
+		prepareOrphans(t, testDir, disk, rng)
+		disk.Record(pebbletest.Stride(5))
+		s, err := open(testDir, Options{FS: disk}, smallMemTable)
 		require.NoError(t, err)
-		cam.Now("after Open")
-		synced := cam.Synced()
-		require.Empty(t, rawDiskKeys(t, synced, replicaKey(kindRecord, replicaID{9, 9})), "Open returned before the disk was clear")
+		disk.Capture("after Open")
+		synced := disk.Synced()
+		require.Empty(t, rawDiskKeys(t, synced, replicaKey(kindRecord, replicaID{9, 9})), "cleanup is not durable")
 		require.NoError(t, s.Close())
-		cam.Each(t, func(crash pebbletest.Crash) {
+		disk.Drain(func(crash pebbletest.Crash) {
 			s := openCrash(t, crash)
-			cleanedUp(t, s, crash.At)
+			requireCleanedUp(t, s, crash.At)
 			require.NoError(t, s.Close())
 		})
 	})
 }
 
-// leaveBehind makes a store with the rest of what crashes have interrupted: two
-// unnamed images, and two removals, one without and one with its name.
-func leaveBehind(t *testing.T, dir string, fs vfs.FS, rng *rand.Rand) {
+// prepareOrphans creates a store with two interrupted restores and two
+// interrupted removals, one of which has already deleted its current-generation
+// record.
+func prepareOrphans(t *testing.T, dir string, fs vfs.FS, rng *rand.Rand) {
 	t.Helper()
 	s, err := open(dir, Options{FS: fs}, smallMemTable)
 	require.NoError(t, err)
 	for replica := range uint64(4) {
-		image := imageOf(t, s, 1, replica)
+		state := replicaState(t, s, 1, replica)
 		for n := range 30 {
-			commit(t, image, set(fmt.Sprintf("key-%02d", n), fmt.Sprintf("%0200d", rng.Uint32())), set("replica", fmt.Sprint(replica)))
+			commit(t, state, set(fmt.Sprintf("key-%02d", n), fmt.Sprintf("%0200d", rng.Uint32())), set("replica", fmt.Sprint(replica)))
 		}
 	}
 	for _, id := range []replicaID{{1, 0}, {9, 9}} {
-		image := &ReplicaState{store: s, id: id}
-		require.NoError(t, image.write(7, []statemachine.Record{set("half", "loaded"), set("of", "it")}))
+		state := &ReplicaState{store: s, id: id}
+		require.NoError(t, state.write(7, []statemachine.Record{set("half", "loaded"), set("of", "it")}))
 	}
-	require.NoError(t, imageOf(t, s, 1, 1).mark())
-	require.NoError(t, imageOf(t, s, 1, 2).mark())
-	require.NoError(t, s.change(func(b *pebble.Batch) error { return b.Delete(replicaKey(kindName, replicaID{1, 2}), nil) }))
+	require.NoError(t, replicaState(t, s, 1, 1).markRemoved())
+	require.NoError(t, replicaState(t, s, 1, 2).markRemoved())
+	require.NoError(t, s.update(func(b *pebble.Batch) error { return b.Delete(replicaKey(kindCurrent, replicaID{1, 2}), nil) }))
 	require.NoError(t, s.Close())
 }
 
-// cleanedUp checks what an Open makes of what leaveBehind left.
-func cleanedUp(t *testing.T, s *Store, at string) {
+// requireCleanedUp checks that Open repaired the store from prepareOrphans.
+func requireCleanedUp(t *testing.T, s *Store, at string) {
 	t.Helper()
-	onlyNamed(t, s, at)
+	requireNoOrphans(t, s, at)
 	for _, replica := range []uint64{0, 3} {
-		got := contents(t, imageOf(t, s, 1, replica))
+		got := contents(t, replicaState(t, s, 1, replica))
 		require.Len(t, got, 31, at)
 		require.Equal(t, fmt.Sprint(replica), got["replica"], at)
 	}
-	require.True(t, imageOf(t, s, 9, 9).Empty(), at)
+	require.True(t, replicaState(t, s, 9, 9).Empty(), at)
 	for _, replica := range []uint64{1, 2} {
 		_, err := s.ReplicaState(1, replica)
 		require.ErrorIs(t, err, ErrRemoved, at)

@@ -1,72 +1,74 @@
-// Package pebblestore keeps the images of a node's lock machines on disk.
+// Package pebblestore persists a node's lock state machines in one Pebble
+// database.
 //
-// A store is one pebble database for the machines of all groups. An image is
-// the set of records (key and value, opaque here) that one replica's machine
-// had after some command of its log; it is named by group, replica and image
-// number. The apply loop commits the records that a command changed; the Raft
-// log is the write-ahead log, so nothing is synced until Flush.
+// A [ReplicaState] holds the opaque key-value records of one replica. The apply
+// loop commits the records that each Raft entry changes. The Raft log serves as
+// the write-ahead log, so commits are not guaranteed to be durable until
+// [Store.Flush].
+//
+// Records are stored under a generation number. Restoring a snapshot writes a new
+// generation and then atomically makes it current.
 //
 // # Invariants
 //
-//  1. What survives a crash is a prefix of the commits, in the order in which
-//     they returned, and it holds every commit that had returned when the last
-//     successful Flush was called. A commit is there whole or not at all. (The
-//     engine's own log is off; its memtables reach the disk in order, one
-//     synced manifest edit at a time, and no batch spans two of them.)
-//  2. A replica has at most one image that is named. Only the named one is ever
-//     read. A record names an image in the same batch as its first commit, or
-//     after the whole of a recovered stream was verified.
-//  3. An image number is never used twice while the store is open, and what an
-//     unnamed number holds is deleted by the next Open.
-//  4. A replica that was removed stays removed: its mark is never deleted.
+//  1. Commits are atomic. A crash leaves a prefix of them that includes every
+//     commit that returned before the last successful Flush began. This holds
+//     without Pebble's write-ahead log because memtables are flushed in order,
+//     each flush is one synced manifest edit, and no batch spans two memtables.
+//  2. A replica has at most one current generation, and no other is read. A
+//     generation becomes current in the batch of its first commit, or after its
+//     whole snapshot stream has been verified.
+//  3. Generation numbers are not reused while the store is open. Open deletes
+//     generations that are not current.
+//  4. A replica's removal marker is never deleted.
 //
-// # What it does not do
+// # Failures
 //
-// It does not read records, does not retry, and does not outlive a failing
-// disk. The first failure of a background write is final: every later Commit
-// and Flush returns it, and the process is expected to end. Where the engine no
-// longer knows what is on disk, a writer would wait for ever, or no call is there
-// to return the failure, the store ends the process itself, by a panic with an
-// error. It does not protect from two stores on one directory that reach it through
+// The first failed background write is permanent. Later commits and flushes
+// return it, and the process is expected to exit. The store panics if Pebble
+// reports a fatal error, if a stalled writer would wait forever, or if no running
+// call can return the error. The panic value is an error that contains the
+// directory and the cause.
+//
+// The directory lock does not detect two stores that reach one directory through
 // different mounts.
 //
-// # Keys
+// # Key format
 //
-// The number in a box is its length in bytes. Integers are big-endian, so that
-// keys sort by kind, group, replica, image. The formats, here and below, are
-// fixed by the files under testdata/golden.
+// Numbers in the boxes are lengths in bytes. Integers are big-endian, so keys
+// sort by kind, group, replica and generation. The files in testdata/golden pin
+// the key and stream formats.
 //
-//	Store format, first key of the store. Written before anything else.
+//	Format record, written first.
 //	+------+          +---------------------+-------------+
 //	| 0x00 |    ->    | magic "PALISADE" 8  | version 2   |
 //	+------+          +---------------------+-------------+
 //
-//	Name: which image of the replica is the current one.
+//	Current generation of a replica.
 //	+------+---------+-----------+          +----------------+
-//	| 0x01 | group 8 | replica 8 |    ->    | image number 8 |
+//	| 0x01 | group 8 | replica 8 |    ->    |  generation 8  |
 //	+------+---------+-----------+          +----------------+
 //
-//	Removed: the replica was removed from this node, for good.
+//	Removal marker.
 //	+------+---------+-----------+
 //	| 0x02 | group 8 | replica 8 |    ->    (empty)
 //	+------+---------+-----------+
 //
-//	Record of an image.
+//	State machine record.
 //	+------+---------+-----------+----------------+------------+          +--------------+
-//	| 0x03 | group 8 | replica 8 | image number 8 | record key |    ->    | record value |
+//	| 0x03 | group 8 | replica 8 |  generation 8  | record key |    ->    | record value |
 //	+------+---------+-----------+----------------+------------+          +--------------+
 //
-// # Stream
+// # Snapshot stream format
 //
-// The form in which an image travels to another replica. Records come in
-// strictly rising order of their keys. Nothing follows the trailer.
+// Records appear in strictly increasing key order. Nothing follows the trailer.
 //
 //	Header
 //	+--------------------+-----------+
 //	| magic "PALIMAGE" 8 | version 2 |
 //	+--------------------+-----------+
 //
-//	Record, any number of them
+//	Record (zero or more)
 //	+------+--------------+----------------+-----+-------+
 //	| 0x01 | key length 2 | value length 4 | key | value |
 //	+------+--------------+----------------+-----+-------+
@@ -76,13 +78,10 @@
 //	| 0x00 | records 8 | checksum 4  |
 //	+------+-----------+-------------+
 //
-// The checksum is the CRC-32C of every byte before it, header included. A reader
-// looks at the version before anything that follows, and trusts no record before
-// the checksum was verified.
+// The checksum is the CRC-32C of all preceding bytes, including the header.
 //
 // # Concurrency
 //
-// All methods are safe for concurrent use. Commit, Recover and Remove of one
-// image exclude one another; images of different replicas do not wait for each
-// other.
+// All methods are safe for concurrent use. Commit, Restore and Remove are
+// serialized per replica.
 package pebblestore

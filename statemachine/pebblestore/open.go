@@ -3,28 +3,25 @@ package pebblestore
 import (
 	"errors"
 	"fmt"
-	"io"
-	"io/fs"
-	"log/slog"
-	"path/filepath"
+	"strconv"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/palisade-go/palisade/internal/pebbleutil"
 )
 
-// Open opens the store in dir, which it makes if need be, with its parents. It
-// deletes what a crash may have left: images that are not named and the rest of
-// replicas that are marked as removed. It blocks for the disk, but reads only
-// one key of each image. After an error nothing is open.
+// Open opens the store in dir, creating the directory and its parents if
+// necessary. It cleans up after any Restore or Remove that a crash interrupted,
+// reading one key per generation.
 //
-// Errors: ErrInUse, ErrFormat when the store or its engine has a format that
-// this code does not know, ErrCorrupt, or the engine's; all name dir.
+// It returns ErrInUse, ErrFormat, ErrCorrupt or an I/O error. All errors include
+// dir.
 func Open(dir string, opts Options) (*Store, error) {
 	return open(dir, opts, memTableBytes)
 }
 
-// open is Open with another size of memtables. Tests make it small, to see many
-// rotations.
+// open is Open with a configurable memtable size, for tests.
 func open(dir string, opts Options, memTable uint64) (s *Store, err error) {
 	defer func() {
 		if err != nil {
@@ -33,165 +30,161 @@ func open(dir string, opts Options, memTable uint64) (s *Store, err error) {
 	}()
 	path, fsys := dir, opts.FS
 	if fsys == nil {
-		// The engine's lock compares names, and the kernel's does not tell two
-		// stores of one process apart: there must be one name for a directory.
 		fsys = vfs.Default
-		if path, err = resolve(dir); err != nil {
+		if path, err = pebbleutil.CanonicalPath(dir); err != nil {
 			return nil, err
 		}
 	}
-	log := opts.Logger
-	if log == nil {
-		log = slog.New(slog.NewTextHandler(io.Discard, nil))
-	}
-	if err := checkEngineFormat(fsys, path); err != nil {
+	if err := checkPebbleFormat(fsys, path); err != nil {
 		return nil, err
 	}
-	failure := newFailure(dir, log)
-	defer failure.await()()
-	db, err := openEngine(path, engineOptions(fsys, failure, memTable))
+	failure := newFailure(dir, opts.Logger)
+	defer failure.addWaiter()()
+	db, err := openPebble(path, pebbleOptions(fsys, failure, memTable))
 	if err != nil {
 		return nil, err
 	}
 	s = &Store{
 		dir:     dir,
 		db:      db,
-		gate:    newGate(),
+		guard:   newCloseGuard(),
 		failure: failure,
 		flusher: &flusher{db: db, failure: failure},
 	}
-	s.mu.images = make(map[replicaID]*ReplicaState)
+	s.mu.replicas = make(map[replicaID]*ReplicaState)
 	s.mu.snapshots = make(map[*Snapshot]struct{})
-	if err := s.begin(); err != nil {
+	if err := s.init(); err != nil {
 		return nil, errors.Join(err, s.db.Close())
 	}
 	return s, nil
 }
 
-// begin brings what is on disk into order and makes that durable.
-func (s *Store) begin() error {
+// init checks the format and durably cleans up after a crash.
+func (s *Store) init() error {
 	if err := s.checkFormat(); err != nil {
 		return err
 	}
 	if err := s.resumeRemovals(); err != nil {
 		return err
 	}
-	if err := s.dropUnnamed(); err != nil {
+	if err := s.dropOrphans(); err != nil {
 		return err
 	}
 	return s.flusher.flush()
 }
 
-// checkFormat writes the format record into an empty store and checks it in any
-// other. The record is the first commit of a store, so by invariant 1 a store
-// without it has nothing else either.
+// checkFormat verifies the format record, or writes it if the store is empty. The
+// record is the first commit, so a valid store cannot have other keys without it.
 func (s *Store) checkFormat() error {
 	value, ok, err := s.get([]byte{kindFormat})
 	if err != nil {
 		return err
 	}
 	if ok {
-		return checkFormatValue(value)
+		return pebbleutil.CheckFormatRecord(value, storeMagic, storeVersion, ErrFormat)
 	}
-	other, err := s.first(nil, nil)
+	other, err := s.firstKey(nil, nil)
 	if err != nil {
 		return err
 	}
 	if other != nil {
-		return fmt.Errorf("%w: no format record, but key %x; this binary knows version %d", ErrFormat, other, storeVersion)
+		return fmt.Errorf("%w: found key %x but no format record, want version %d", ErrFormat, other, storeVersion)
 	}
-	return s.change(func(batch *pebble.Batch) error {
-		return batch.Set([]byte{kindFormat}, formatValue(storeVersion), nil)
+	return s.update(func(batch *pebble.Batch) error {
+		return batch.Set([]byte{kindFormat}, pebbleutil.FormatRecord(storeMagic, storeVersion), nil)
 	})
 }
 
-// resumeRemovals deletes what is left of the replicas that are marked.
+// resumeRemovals deletes the remaining data of replicas marked as removed.
 func (s *Store) resumeRemovals() error {
-	for at := []byte{kindRemoved}; ; {
-		mark, err := s.first(at, []byte{kindRemoved + 1})
-		if err != nil || mark == nil {
+	for lower := []byte{kindRemoved}; ; {
+		marker, err := s.firstKey(lower, []byte{kindRemoved + 1})
+		if err != nil || marker == nil {
 			return err
 		}
-		id, err := parseReplicaKey(mark)
+		id, err := parseReplicaKey(marker)
 		if err != nil {
 			return err
 		}
 		records := replicaKey(kindRecord, id)
-		left, err := s.first(records, successor(records))
+		remaining, err := s.firstKey(records, pebbleutil.PrefixEnd(records))
 		if err != nil {
 			return err
 		}
-		number, err := s.named(id)
+		gen, err := s.readGeneration(id)
 		if err != nil {
 			return err
 		}
-		if left != nil || number != unnamed {
+		if remaining != nil || gen != noGeneration {
 			if err := s.erase(id); err != nil {
 				return err
 			}
 		}
-		at = successor(mark)
+		lower = pebbleutil.PrefixEnd(marker)
 	}
 }
 
-// dropUnnamed deletes every image but the named ones. It reads one key of each.
-func (s *Store) dropUnnamed() error {
-	for at := []byte{kindRecord}; ; {
-		key, err := s.first(at, []byte{kindRecord + 1})
+// dropOrphans deletes all generations that are not current.
+func (s *Store) dropOrphans() error {
+	for lower := []byte{kindRecord}; ; {
+		key, err := s.firstKey(lower, []byte{kindRecord + 1})
 		if err != nil || key == nil {
 			return err
 		}
-		id, number, err := parseImagePrefix(key)
+		id, gen, err := parseGenerationPrefix(key)
 		if err != nil {
 			return err
 		}
-		current, err := s.named(id)
+		current, err := s.readGeneration(id)
 		if err != nil {
 			return err
 		}
-		if number != current {
-			image := ReplicaState{store: s, id: id}
-			if err := image.drop(number); err != nil {
+		if gen != current {
+			state := ReplicaState{store: s, id: id}
+			if err := state.drop(gen); err != nil {
 				return err
 			}
 		}
-		at = successor(imagePrefix(id, number))
+		lower = pebbleutil.PrefixEnd(generationPrefix(id, gen))
 	}
 }
 
-// first returns the first key from lower on and below upper, nil if there is
-// none. A nil bound does not bound.
-func (s *Store) first(lower, upper []byte) (key []byte, err error) {
-	iter, err := s.db.NewIter(&pebble.IterOptions{LowerBound: lower, UpperBound: upper})
+func (s *Store) firstKey(lower, upper []byte) ([]byte, error) {
+	key, err := pebbleutil.FirstKey(s.db, lower, upper)
 	if err != nil {
-		return nil, s.readError(err)
-	}
-	if iter.First() {
-		key = append([]byte{}, iter.Key()...)
-	}
-	if err := iter.Close(); err != nil {
 		return nil, s.readError(err)
 	}
 	return key, nil
 }
 
-// resolve returns the one absolute name of dir, which need not exist: links are
-// followed in the part of it that does.
-func resolve(dir string) (string, error) {
-	path, err := filepath.Abs(dir)
-	if err != nil {
-		return "", err
+const memTableBytes = 8 << 20
+
+func openPebble(path string, opts *pebble.Options) (*pebble.DB, error) {
+	db, err := pebbleutil.Open(path, opts)
+	if pebbleutil.IsLocked(err) {
+		return nil, fmt.Errorf("%w: %w", ErrInUse, err)
 	}
-	rest := ""
-	for {
-		real, err := filepath.EvalSymlinks(path)
-		if err == nil {
-			return filepath.Join(real, rest), nil
-		}
-		parent := filepath.Dir(path)
-		if !errors.Is(err, fs.ErrNotExist) || parent == path {
-			return "", err
-		}
-		path, rest = parent, filepath.Join(filepath.Base(path), rest)
+	return db, pebbleutil.WrapCorruption(err, ErrCorrupt)
+}
+
+func pebbleOptions(fsys vfs.FS, failure *failure, memTable uint64) *pebble.Options {
+	opts := pebbleutil.HighChurnOptions(fsys, memTable)
+	opts.Logger = failure.Logger(failure.Panic)
+	opts.EventListener = failure.listener()
+	opts.DisableWAL = true // the Raft log is the write-ahead log
+	return opts
+}
+
+// checkPebbleFormat rejects a directory that a later release has upgraded to a newer
+// Pebble format. Pebble itself would accept any format it supports.
+func checkPebbleFormat(fsys vfs.FS, path string) error {
+	text, err := pebbleutil.ReadFormatMarker(fsys, path)
+	if err != nil || text == "" {
+		return err
 	}
+	format, err := strconv.ParseUint(text, 10, 64)
+	if err != nil || format > uint64(pebbleutil.DBFormat) {
+		return fmt.Errorf("%w: found Pebble format %q, want %d", ErrFormat, text, pebbleutil.DBFormat)
+	}
+	return nil
 }

@@ -1,39 +1,38 @@
 package pebblestore
 
 import (
+	"errors"
 	"fmt"
 	"io"
 
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// Snapshot is an image as it was when Prepare was called. It keeps the engine
-// from dropping what was overwritten since, so close it soon.
+// Snapshot is a point-in-time view of a replica's records. Close it promptly,
+// because it prevents Pebble from reclaiming overwritten data.
 type Snapshot struct {
 	store *Store
 	id    replicaID
-	// number is unnamed for a replica without an image.
-	number uint64
-	// view is nil when the image is unnamed or err is set. It may be closed
-	// only by who takes the snapshot out of store.mu.snapshots.
+	gen   uint64
+	// view is nil if gen is noGeneration or err is set. Only Store.release closes
+	// it.
 	view *pebble.Snapshot
-	err  error // why Prepare could not make one
+	err  error // why the snapshot could not be taken
 }
 
-// Snapshot returns the state of the image at the call. It does not wait for a
-// Commit or Recover that runs, and they do not wait for the snapshot. The caller
-// must close it. When the store is closed or the replica removed, WriteTo says
-// so.
-func (i *ReplicaState) Snapshot() *Snapshot {
-	s := i.store
-	if err := s.gate.enter(); err != nil {
-		return &Snapshot{store: s, id: i.id, err: err}
+// Snapshot returns a view of the replica's current records, which the caller must
+// close. It neither waits for nor blocks Commit and Restore. If the store is
+// closed or the replica is removed, [Snapshot.WriteTo] returns the error.
+func (rs *ReplicaState) Snapshot() *Snapshot {
+	s := rs.store
+	if err := s.guard.enter(); err != nil {
+		return &Snapshot{store: s, id: rs.id, err: err}
 	}
-	defer s.gate.leave()
+	defer s.guard.leave()
 
-	sn := i.view()
+	sn := rs.view()
 	if sn.view != nil {
-		// Close of the store waits for this call, so it finds the snapshot.
+		// Store.Close waits for this call, so it cannot miss the snapshot.
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.mu.snapshots[sn] = struct{}{}
@@ -41,35 +40,34 @@ func (i *ReplicaState) Snapshot() *Snapshot {
 	return sn
 }
 
-// view returns a snapshot that the store does not know yet.
-func (i *ReplicaState) view() *Snapshot {
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	sn := &Snapshot{store: i.store, id: i.id, number: i.mu.number}
+// view returns a snapshot that is not yet registered with the store.
+func (rs *ReplicaState) view() *Snapshot {
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	sn := &Snapshot{store: rs.store, id: rs.id, gen: rs.mu.gen}
 	switch {
-	case i.mu.removed:
-		sn.err = i.removedError()
-	case i.mu.number != unnamed:
-		sn.view = i.store.db.NewSnapshot()
+	case rs.mu.removed:
+		sn.err = rs.removedError()
+	case rs.mu.gen != noGeneration:
+		sn.view = rs.store.db.NewSnapshot()
 	}
 	return sn
 }
 
-// WriteTo writes the snapshot to w in the stream format. It may be called again.
-// It blocks as w does, and looks at stop before every record; a nil stop never
-// stops. On failure w has got a part that no Recover accepts.
+// WriteTo writes the snapshot to w in the stream format. It can be called more
+// than once. It checks stop, which may be nil, before each record. Restore
+// rejects the partial output of a failed call.
 //
-// Errors: ErrStopped, ErrClosed (of the snapshot or the store), ErrRemoved, the
-// engine's read error, or w's.
+// It returns ErrStopped, ErrClosed, ErrRemoved, a read error or an error from w.
 func (sn *Snapshot) WriteTo(w io.Writer, stop <-chan struct{}) error {
 	if sn.err != nil {
 		return sn.err
 	}
-	if err := sn.store.gate.enter(); err != nil {
+	if err := sn.store.guard.enter(); err != nil {
 		return err
 	}
-	defer sn.store.gate.leave()
-	if err := sn.store.gate.check(stop); err != nil {
+	defer sn.store.guard.leave()
+	if err := sn.store.guard.check(stop); err != nil {
 		return err
 	}
 
@@ -77,13 +75,13 @@ func (sn *Snapshot) WriteTo(w io.Writer, stop <-chan struct{}) error {
 	if err != nil {
 		return sn.writeError(err)
 	}
-	if sn.number != unnamed {
+	if sn.gen != noGeneration {
 		records, err := sn.scan()
 		if err != nil {
 			return err
 		}
-		err = records.each(func(key, value []byte) error {
-			if err := sn.store.gate.check(stop); err != nil {
+		err = records.forEach(func(key, value []byte) error {
+			if err := sn.store.guard.check(stop); err != nil {
 				return err
 			}
 			if err := out.record(key, value); err != nil {
@@ -101,8 +99,8 @@ func (sn *Snapshot) WriteTo(w io.Writer, stop <-chan struct{}) error {
 	return nil
 }
 
-// scan opens a walk over the snapshot. The walk holds what it needs by itself,
-// so a Close that comes after it does no harm.
+// scan starts a scan of the snapshot. The iterator pins its own data, so the
+// snapshot may be closed during the scan.
 func (sn *Snapshot) scan() (*scan, error) {
 	s := sn.store
 	s.mu.Lock()
@@ -110,11 +108,11 @@ func (sn *Snapshot) scan() (*scan, error) {
 	if _, open := s.mu.snapshots[sn]; !open {
 		return nil, fmt.Errorf("%w: snapshot of %s", ErrClosed, sn.id)
 	}
-	return s.scan(sn.view, imagePrefix(sn.id, sn.number))
+	return s.scan(sn.view, generationPrefix(sn.id, sn.gen))
 }
 
-// Close releases the snapshot. Later calls, and calls after the store's Close,
-// do nothing. It does not block. A WriteTo that runs goes on to its end.
+// Close releases the snapshot without interrupting a running WriteTo. It is
+// idempotent and may be called after [Store.Close].
 func (sn *Snapshot) Close() {
 	s := sn.store
 	s.mu.Lock()
@@ -122,17 +120,16 @@ func (sn *Snapshot) Close() {
 	s.release(sn)
 }
 
-// release closes the engine's snapshot if it is still held. s.mu must be held.
+// release closes sn if it is still open. s.mu must be held.
 func (s *Store) release(sn *Snapshot) {
 	if _, open := s.mu.snapshots[sn]; !open {
 		return
 	}
 	delete(s.mu.snapshots, sn)
-	// The engine's Close only takes the snapshot off a list; it returns no error.
+	// Closing a Pebble snapshot cannot fail.
 	_ = sn.view.Close()
 }
 
-// closeSnapshots closes those that their owners have not.
 func (s *Store) closeSnapshots() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -141,7 +138,104 @@ func (s *Store) closeSnapshots() {
 	}
 }
 
-// writeError tells a fault of the receiver from one of the store.
 func (sn *Snapshot) writeError(err error) error {
 	return fmt.Errorf("write snapshot of %s: %w", sn.id, err)
+}
+
+// restoreBatchBytes bounds a Restore batch, so that memory use does not grow with
+// the snapshot.
+const restoreBatchBytes = 512 << 10
+
+// Restore atomically and durably replaces the replica's records with the snapshot
+// stream in r, which must contain nothing else. It checks stop, which may be nil,
+// before each record. It needs disk space for both the old and new records. Open
+// snapshots are unaffected.
+//
+// After an error the old records remain. After a disk error or a crash, the next
+// Open finds either all old or all new records.
+//
+// It returns ErrCorrupt for an invalid stream, ErrFormat for an unsupported
+// version, ErrStopped, ErrRemoved, ErrClosed, an error from r, or the store's
+// disk error.
+func (rs *ReplicaState) Restore(r io.Reader, stop <-chan struct{}) error {
+	leave, err := rs.enter()
+	if err != nil {
+		return err
+	}
+	defer leave()
+
+	old, gen := rs.current(), rs.next
+	rs.next++
+	if err := rs.load(gen, r, stop); err != nil {
+		if dropErr := rs.drop(gen); dropErr != nil {
+			return errors.Join(err, dropErr)
+		}
+		return err
+	}
+	// Switch only after the checksum is verified, and drop the old generation only
+	// after the switch is durable.
+	if err := rs.activate(gen); err != nil {
+		return err
+	}
+	if err := rs.store.flusher.flush(); err != nil {
+		return err
+	}
+	if old == noGeneration {
+		return nil
+	}
+	return rs.drop(old)
+}
+
+// load writes the stream's records to generation gen and verifies the whole
+// stream.
+func (rs *ReplicaState) load(gen uint64, r io.Reader, stop <-chan struct{}) error {
+	if err := rs.store.guard.check(stop); err != nil {
+		return err
+	}
+	stream, err := newStreamReader(r)
+	if err != nil {
+		return err
+	}
+	for more := true; more; {
+		err := rs.store.update(func(batch *pebble.Batch) error {
+			more, err = rs.loadBatch(batch, gen, stream, stop)
+			return err
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// loadBatch fills batch from stream. It returns false after verifying the
+// trailer.
+func (rs *ReplicaState) loadBatch(batch *pebble.Batch, gen uint64, stream *streamReader, stop <-chan struct{}) (bool, error) {
+	key := generationPrefix(rs.id, gen)
+	for batch.Len() < restoreBatchBytes {
+		if err := rs.store.guard.check(stop); err != nil {
+			return false, err
+		}
+		more, err := stream.next()
+		if err != nil || !more {
+			return false, err
+		}
+		key = append(key[:generationPrefixBytes], stream.key...)
+		if err := batch.Set(key, stream.value, nil); err != nil {
+			return false, fmt.Errorf("batch for %s: %w", rs.id, err)
+		}
+	}
+	return true, nil
+}
+
+// activate makes gen the current generation without flushing.
+func (rs *ReplicaState) activate(gen uint64) error {
+	err := rs.store.update(func(batch *pebble.Batch) error {
+		return batch.Set(replicaKey(kindCurrent, rs.id), encodeGeneration(gen), nil)
+	})
+	if err != nil {
+		return err
+	}
+	rs.setCurrent(gen)
+	return nil
 }

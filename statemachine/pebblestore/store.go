@@ -8,154 +8,163 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/palisade-go/palisade/internal/pebbleutil"
 )
 
-// Options holds what a caller may choose. The zero value is ready to use.
+var (
+	// ErrFormat means that a directory or snapshot stream has an unsupported format.
+	ErrFormat = errors.New("unknown store format")
+
+	// ErrInUse means that this or another process has the directory open.
+	ErrInUse = errors.New("store directory is in use")
+
+	// ErrCorrupt means that stored data or a snapshot stream failed validation.
+	ErrCorrupt = errors.New("store data is corrupt")
+
+	// ErrTooLarge means that a record exceeds MaxKeyBytes or MaxValueBytes.
+	ErrTooLarge = errors.New("record too large")
+
+	// ErrRemoved means that the replica was removed from this node.
+	ErrRemoved = errors.New("replica removed")
+
+	// ErrStopped means that the caller's stop channel was closed.
+	ErrStopped = errors.New("stopped by caller")
+
+	// ErrClosed means that the store or snapshot is closed.
+	ErrClosed = errors.New("store or snapshot is closed")
+)
+
+// Options configures a store. The zero value is valid.
 type Options struct {
-	// FS is the file system that holds the directory. Tests give one in memory
-	// or one with faults. Default: the operating system's.
+	// FS is the file system to use. If nil, vfs.Default is used.
 	FS vfs.FS
 
-	// Logger gets the warnings and errors of the store and of its engine.
-	// Default: they are discarded.
+	// Logger receives warnings and errors. If nil, logging is disabled.
 	Logger *slog.Logger
 }
 
-// Store holds the images of all replicas of one node.
+// Store holds the state of all replicas on a node.
 type Store struct {
 	dir     string
 	db      *pebble.DB
-	gate    *gate
+	guard   *closeGuard
 	failure *failure
 	flusher *flusher
 
 	mu struct {
 		sync.Mutex
-		images    map[replicaID]*ReplicaState
-		snapshots map[*Snapshot]struct{} // those that hold an engine's snapshot
+		replicas  map[replicaID]*ReplicaState
+		snapshots map[*Snapshot]struct{} // snapshots with an open Pebble view
 	}
 
-	closing sync.Once
-	closed  error // what the first Close returned
+	closeOnce sync.Once
+	closeErr  error // result of the first Close
 }
 
-// ReplicaState returns the image of the replica, which is empty when nothing was ever
-// committed to it. There is one handle for each (group, replica): a second call
-// returns the same one. The first call reads two records.
+// ReplicaState returns the state of a replica, which is empty until its first
+// commit. Calls with the same arguments return the same value.
 //
-// Errors: ErrRemoved when the replica was removed from this node, ErrCorrupt,
-// ErrClosed, or the engine's read error.
+// It returns ErrRemoved, ErrCorrupt, ErrClosed or a read error.
 func (s *Store) ReplicaState(group, replica uint64) (*ReplicaState, error) {
-	if err := s.gate.enter(); err != nil {
+	if err := s.guard.enter(); err != nil {
 		return nil, err
 	}
-	defer s.gate.leave()
-	image, err := s.handle(replicaID{group, replica})
+	defer s.guard.leave()
+	state, err := s.handle(replicaID{group, replica})
 	if err != nil {
 		return nil, err
 	}
-	if image.isRemoved() {
-		return nil, image.removedError()
+	if state.isRemoved() {
+		return nil, state.removedError()
 	}
-	return image, nil
+	return state, nil
 }
 
-// handle returns the one handle of the replica, and makes it if there is none.
+// handle returns the cached state for id, loading it on first use.
 func (s *Store) handle(id replicaID) (*ReplicaState, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if image, ok := s.mu.images[id]; ok {
-		return image, nil
+	if state, ok := s.mu.replicas[id]; ok {
+		return state, nil
 	}
 	if _, removed, err := s.get(replicaKey(kindRemoved, id)); err != nil {
 		return nil, err
 	} else if removed {
 		return nil, fmt.Errorf("%w: %s", ErrRemoved, id)
 	}
-	number, err := s.named(id)
+	gen, err := s.readGeneration(id)
 	if err != nil {
 		return nil, err
 	}
-	image := newImage(s, id, number)
-	s.mu.images[id] = image
-	return image, nil
+	state := newReplicaState(s, id, gen)
+	s.mu.replicas[id] = state
+	return state, nil
 }
 
-// Flush returns when everything committed before the call, to any image, is
-// durable. It blocks for the disk: calls that overlap share its work, and a call
-// with nothing to do returns at once. On failure what was committed since the
-// last successful Flush may or may not survive a crash, as a prefix; the store
-// has failed for good.
+// Flush blocks until all earlier commits of all replicas are durable. Concurrent
+// calls share a flush, and a call with no new commits returns immediately.
 //
-// Errors: ErrClosed, or the failure of the store.
+// It returns ErrClosed or the store's disk error. A disk error is permanent, and
+// any prefix of the commits since the last successful Flush may survive it.
 func (s *Store) Flush() error {
-	if err := s.gate.enter(); err != nil {
+	if err := s.guard.enter(); err != nil {
 		return err
 	}
-	defer s.gate.leave()
+	defer s.guard.leave()
 	return s.flusher.flush()
 }
 
-// DiskBytes returns how many bytes the store takes on disk: live files, those
-// not yet deleted, and those being written. It is 0 after Close. It does no I/O.
+// DiskBytes returns the store's disk usage, including obsolete files and files
+// being written. It does no I/O and returns 0 after Close.
 func (s *Store) DiskBytes() uint64 {
-	if err := s.gate.enter(); err != nil {
+	if err := s.guard.enter(); err != nil {
 		return 0
 	}
-	defer s.gate.leave()
+	defer s.guard.leave()
 	return s.db.Metrics().DiskSpaceUsage()
 }
 
-// Close makes every commit durable and releases the directory. It waits for the
-// calls that are inside the store; Recover, WriteTo and Each end early with
-// ErrClosed. Snapshots that are still open are closed. The first call decides
-// the result; later ones wait for it and return the same. After an error the
-// directory is released all the same, and what was committed since the last
-// successful Flush may be lost.
+// Close flushes the store, closes open snapshots and unlocks the directory. It
+// waits for running calls; Restore, WriteTo and ForEach return early with
+// ErrClosed. Repeated calls return the same result. After an error the directory
+// is still unlocked, but unflushed commits may be lost.
 //
-// It must not be called from within Each.
+// Close must not be called from a ForEach callback.
 func (s *Store) Close() error {
-	s.closing.Do(func() {
-		defer s.failure.await()()
-		s.gate.shut()
+	s.closeOnce.Do(func() {
+		defer s.failure.addWaiter()()
+		s.guard.close()
 		s.closeSnapshots()
 		err := s.flusher.flush()
 		if closeErr := s.db.Close(); closeErr != nil {
 			err = errors.Join(err, fmt.Errorf("close lock store %s: %w", s.dir, closeErr))
 		}
-		s.closed = err
+		s.closeErr = err
 	})
-	return s.closed
+	return s.closeErr
 }
 
-// get returns a copy of the value of key, and whether there is one.
 func (s *Store) get(key []byte) ([]byte, bool, error) {
-	value, closer, err := s.db.Get(key)
-	if errors.Is(err, pebble.ErrNotFound) {
-		return nil, false, nil
-	}
+	value, found, err := pebbleutil.Get(s.db, key)
 	if err != nil {
 		return nil, false, s.readError(err)
 	}
-	value = append([]byte(nil), value...)
-	if err := closer.Close(); err != nil {
-		return nil, false, s.readError(err)
-	}
-	return value, true, nil
+	return value, found, nil
 }
 
-// named returns the number of the replica's image, unnamed when it has none.
-func (s *Store) named(id replicaID) (uint64, error) {
-	value, ok, err := s.get(replicaKey(kindName, id))
+// readGeneration returns the replica's current generation, or noGeneration.
+func (s *Store) readGeneration(id replicaID) (uint64, error) {
+	value, ok, err := s.get(replicaKey(kindCurrent, id))
 	if err != nil || !ok {
-		return unnamed, err
+		return noGeneration, err
 	}
-	return parseNameValue(id, value)
+	return decodeGeneration(id, value)
 }
 
-// apply commits the batch, unsynced. On failure nothing of it was applied.
+// apply commits batch atomically without flushing.
 func (s *Store) apply(batch *pebble.Batch) error {
-	if err := s.failure.get(); err != nil {
+	if err := s.failure.report(); err != nil {
 		return err
 	}
 	if err := s.db.Apply(batch, pebble.NoSync); err != nil {
@@ -165,9 +174,8 @@ func (s *Store) apply(batch *pebble.Batch) error {
 	return nil
 }
 
-// change commits what fill puts into a batch. fill's own error is returned as
-// it is, and nothing was applied then.
-func (s *Store) change(fill func(*pebble.Batch) error) error {
+// update commits the batch that fill builds, unless fill returns an error.
+func (s *Store) update(fill func(*pebble.Batch) error) error {
 	batch := s.db.NewBatch()
 	defer batch.Close()
 	if err := fill(batch); err != nil {
@@ -177,8 +185,67 @@ func (s *Store) change(fill func(*pebble.Batch) error) error {
 }
 
 func (s *Store) readError(err error) error {
-	if pebble.IsCorruptionError(err) {
-		err = fmt.Errorf("%w: %w", ErrCorrupt, err)
+	return fmt.Errorf("read lock store %s: %w", s.dir, pebbleutil.WrapCorruption(err, ErrCorrupt))
+}
+
+// closeGuard delays Close until running calls finish, because Pebble panics if it
+// is used after Close.
+type closeGuard struct {
+	mu struct {
+		sync.Mutex
+		active int
+		closed bool
 	}
-	return fmt.Errorf("read lock store %s: %w", s.dir, err)
+	closing chan struct{} // closed by close, to interrupt long calls
+	idle    chan struct{} // closed after that, when no call is active
+}
+
+func newCloseGuard() *closeGuard {
+	return &closeGuard{closing: make(chan struct{}), idle: make(chan struct{})}
+}
+
+// enter registers a call, or returns ErrClosed. On success the caller must call
+// leave.
+func (g *closeGuard) enter() error {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.mu.closed {
+		return ErrClosed
+	}
+	g.mu.active++
+	return nil
+}
+
+func (g *closeGuard) leave() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.mu.active--
+	if g.mu.closed && g.mu.active == 0 {
+		close(g.idle)
+	}
+}
+
+// close rejects new calls and waits for active ones. It must be called once.
+func (g *closeGuard) close() {
+	g.mu.Lock()
+	g.mu.closed = true
+	close(g.closing)
+	if g.mu.active == 0 {
+		close(g.idle)
+	}
+	g.mu.Unlock()
+	<-g.idle
+}
+
+// check returns ErrStopped if stop is closed, or ErrClosed if the store is
+// closing. It does not block, and stop may be nil.
+func (g *closeGuard) check(stop <-chan struct{}) error {
+	select {
+	case <-stop:
+		return ErrStopped
+	case <-g.closing:
+		return ErrClosed
+	default:
+		return nil
+	}
 }

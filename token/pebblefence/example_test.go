@@ -3,6 +3,7 @@ package pebblefence_test
 import (
 	"context"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"log"
 
@@ -13,8 +14,7 @@ import (
 	"github.com/palisade-go/palisade/token/pebblefence"
 )
 
-// A holder that was paused comes back after the next one has written, and the
-// next one repeats what was done already.
+// This example rejects a write from a stale lock holder and deduplicates a retry.
 func Example() {
 	db, err := pebble.Open("accounts", &pebble.Options{FS: vfs.NewMem()})
 	if err != nil {
@@ -26,7 +26,7 @@ func Example() {
 		log.Fatal(err)
 	}
 
-	// pay adds to the balance of the account; the token is that of the lease.
+	// pay credits the account. In a real program, fence comes from Lease.Token.
 	pay := func(fence token.Token, payment token.IdempotencyKey, amount uint64) (token.Receipt, error) {
 		w := token.Write{Resource: "account 7", Token: fence, IdempotencyKey: payment}
 		return guard.Do(context.Background(), w, func(batch *pebble.Batch) ([]byte, error) {
@@ -47,15 +47,22 @@ func Example() {
 	}
 
 	show := func(receipt token.Receipt, err error) {
-		fmt.Printf("%s, token %s, repeated %t, error %v\n", receipt.Value, receipt.Token, receipt.Replayed, err)
+		switch {
+		case errors.Is(err, token.ErrStale):
+			fmt.Println("rejected: stale token")
+		case err != nil:
+			log.Fatal(err)
+		default:
+			fmt.Printf("%s, token %s, replayed %t\n", receipt.Value, receipt.Token, receipt.Replayed)
+		}
 	}
 	show(pay(33, "payment 1", 10))
 	show(pay(34, "payment 2", 5))
 	show(pay(33, "payment 3", 99))
 	show(pay(34, "payment 1", 10))
 	// Output:
-	// balance 10, token 33, repeated false, error <nil>
-	// balance 15, token 34, repeated false, error <nil>
-	// , token 0, repeated false, error token: stale: resource "account 7" refuses token 33, it has accepted 34
-	// balance 10, token 33, repeated true, error <nil>
+	// balance 10, token 33, replayed false
+	// balance 15, token 34, replayed false
+	// rejected: stale token
+	// balance 10, token 33, replayed true
 }

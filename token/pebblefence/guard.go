@@ -4,42 +4,121 @@ import (
 	"bytes"
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
 
 	"github.com/cockroachdb/pebble/v2"
 
+	"github.com/palisade-go/palisade/internal/pebbleutil"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/token/internal/keymutex"
 	"github.com/palisade-go/palisade/token/internal/validate"
 )
 
-// Guard protects resources whose data is in one pebble database. All methods
-// are safe for concurrent use; those of one resource take turns.
+var (
+	// ErrBatch means that a write function touched keys under the guard's prefix, or
+	// left its batch closed or malformed. Nothing was written.
+	ErrBatch = errors.New("pebblefence: invalid batch")
+	// ErrCommitted means that a write function committed the batch itself. Its data
+	// was written, but the fence and idempotency key were not.
+	ErrCommitted = errors.New("pebblefence: batch committed by write function")
+	// ErrTooLarge means that a write function returned more than MaxValueBytes.
+	// Nothing was written.
+	ErrTooLarge = errors.New("pebblefence: value too large")
+	// ErrReplaced means that a newer Guard exists for the same database and prefix.
+	// Nothing was written, and the error is permanent.
+	ErrReplaced = errors.New("pebblefence: replaced by a newer guard")
+	// ErrFailed means that an earlier commit failed, so memory and disk may differ.
+	// Nothing was written. The database must be reopened.
+	ErrFailed = errors.New("pebblefence: guard failed")
+	// ErrFormat means that the prefix holds unrelated data or an unsupported
+	// version.
+	ErrFormat = errors.New("pebblefence: unknown format")
+	// ErrCorrupt means that a stored record failed validation. Nothing was written.
+	// Writes that need the record fail until it is repaired, because guessing a
+	// fence could admit a stale writer.
+	ErrCorrupt = errors.New("pebblefence: corrupt record")
+)
+
+const (
+	// MaxPrefixBytes is the maximum length of Config.Prefix.
+	MaxPrefixBytes = 255
+	// DefaultMaxIdempotencyKeys is the default for Config.MaxIdempotencyKeys.
+	DefaultMaxIdempotencyKeys = 1000
+	// IdempotencyKeysLimit is the maximum for Config.MaxIdempotencyKeys.
+	IdempotencyKeysLimit = 1_000_000
+	// MaxValueBytes is the maximum length of the value that a write function
+	// returns. One value is stored per idempotency key, so return a reference to
+	// large data instead of the data itself.
+	MaxValueBytes = 64 << 10
+)
+
+// Config configures a Guard.
+type Config struct {
+	// DB holds both the data and the fences. It must have its write-ahead log
+	// enabled and use pebble.DefaultComparer. Required.
+	DB *pebble.DB
+	// Prefix is the key prefix reserved for the guard, 1 to MaxPrefixBytes long. It
+	// must not overlap application keys or another guard's prefix. It must stay the
+	// same across restarts, or the guard starts with no fences. Required.
+	Prefix []byte
+	// MaxIdempotencyKeys is the number of idempotency keys retained per resource.
+	// The oldest is evicted first, so the number must exceed the writes that can
+	// occur between a first attempt and its last retry. Each key uses twice its
+	// length, plus its receipt's value and about 60 bytes.
+	//
+	// Zero means DefaultMaxIdempotencyKeys. The maximum is IdempotencyKeysLimit.
+	MaxIdempotencyKeys int
+}
+
+// validate reports all invalid fields.
+func (c Config) validate() error {
+	var problems []error
+	report := func(format string, args ...any) {
+		problems = append(problems, fmt.Errorf("%w: "+format, append([]any{token.ErrInvalid}, args...)...))
+	}
+	if c.DB == nil {
+		report("DB is nil")
+	}
+	if len(c.Prefix) == 0 || len(c.Prefix) > MaxPrefixBytes {
+		report("Prefix has %d bytes, want 1 to %d", len(c.Prefix), MaxPrefixBytes)
+	}
+	if c.MaxIdempotencyKeys < 0 || c.MaxIdempotencyKeys > IdempotencyKeysLimit {
+		report("MaxIdempotencyKeys is %d, want 0 to %d", c.MaxIdempotencyKeys, IdempotencyKeysLimit)
+	}
+	return errors.Join(problems...)
+}
+
+func (c Config) maxOperations() uint64 {
+	if c.MaxIdempotencyKeys == 0 {
+		return DefaultMaxIdempotencyKeys
+	}
+	return uint64(c.MaxIdempotencyKeys)
+}
+
+// Guard fences writes to resources stored in a Pebble database. It is safe for
+// concurrent use. Calls for the same resource are serialized.
 type Guard struct {
 	keys          keyspace
 	store         *store
 	maxOperations uint64
-	// id is drawn by New and kept in the database, where a later New replaces
-	// it.
+	// id is random and stored in the database, where a newer Guard overwrites it.
 	id    []byte
-	turns keymutex.Map
+	locks keymutex.Map
 }
 
-// New makes a guard of what the database holds under the prefix. It blocks for
-// the disk. On success the guard's id is on disk, and a Guard that was made
-// before with the same database and prefix will write nothing more. On failure
-// nothing is held; the id may be on disk.
+// New returns a guard for the configured database and prefix. It blocks for one
+// synced commit.
 //
-// There must be one Guard for a database and prefix at a time: its turns are
-// what makes check and write one step. New can't find the other Guard, but the
-// other one finds that it was replaced before each of its writes. A call that it
-// has begun may still commit once.
+// Use one Guard per database and prefix, because its in-memory locks make the
+// token check and the write atomic. New makes any earlier Guard fail with
+// ErrReplaced, possibly even if New itself fails. A call already running on the
+// earlier Guard may still commit.
 //
-// Errors: token.ErrInvalid for a bad Config, with every problem; ErrFormat;
-// pebble.ErrClosed and pebble.ErrReadOnly; the engine's, as for a database
-// without a write-ahead log. It costs one read and one synced commit.
+// New returns token.ErrInvalid for an invalid Config, ErrFormat, or a Pebble
+// error if the database is closed, is read-only or has no write-ahead log.
 func New(config Config) (*Guard, error) {
-	if err := config.check(); err != nil {
+	if err := config.validate(); err != nil {
 		return nil, err
 	}
 	g := &Guard{
@@ -48,7 +127,7 @@ func New(config Config) (*Guard, error) {
 		maxOperations: config.maxOperations(),
 		id:            make([]byte, guardBytes),
 	}
-	// Numbers that are counted up would be equal for two calls at once.
+	// A stored counter could give two concurrent calls the same ID.
 	if _, err := rand.Read(g.id); err != nil {
 		return nil, fmt.Errorf("pebblefence: %w", err)
 	}
@@ -57,9 +136,9 @@ func New(config Config) (*Guard, error) {
 		return nil, err
 	}
 	if !found {
-		format = formatRecord()
+		format = pebbleutil.FormatRecord(formatMagic, formatVersion)
 	}
-	if err := checkFormatRecord(format); err != nil {
+	if err := pebbleutil.CheckFormatRecord(format, formatMagic, formatVersion, ErrFormat); err != nil {
 		return nil, err
 	}
 	batch := config.DB.NewBatch()
@@ -75,25 +154,21 @@ func New(config Config) (*Guard, error) {
 	return g, nil
 }
 
-// Accept returns nil if w's token is at least the greatest accepted for the
-// resource, and keeps it as the greatest. A new owner calls it before it reads,
-// so that no owner before it can write any more. It waits for the resource's
-// turn; ctx ends that.
+// Accept durably raises the resource's fence to w.Token without writing data. A
+// new lock holder calls it before reading, to fence off earlier holders.
 //
-// On success the token is on disk. On failure it is not, except after
-// token.ErrUnknown. Errors: *token.StaleError; token.ErrInvalid, also for an
-// operation id, as nothing is done here; those of Do that are not about its
-// write. It costs two reads and, if the token is greater, one more and one synced
-// commit.
+// It returns *token.StaleError if w.Token is below the fence, and
+// token.ErrInvalid if w is invalid or has an idempotency key. Otherwise it blocks
+// and fails like [Guard.Do].
 func (g *Guard) Accept(ctx context.Context, w token.Write) error {
 	if err := w.Validate(); err != nil {
 		return err
 	}
 	if w.IdempotencyKey != "" {
-		return fmt.Errorf("%w: Accept does nothing that has an operation id, and was given %.64q",
+		return fmt.Errorf("%w: Accept does not take an idempotency key, got %.64q",
 			token.ErrInvalid, string(w.IdempotencyKey))
 	}
-	return g.turn(ctx, w.Resource, func(f fence) error {
+	return g.withFence(ctx, w.Resource, func(f fence) error {
 		if err := w.CheckFence(f.highest); err != nil {
 			return err
 		}
@@ -101,55 +176,54 @@ func (g *Guard) Accept(ctx context.Context, w token.Write) error {
 	})
 }
 
-// Highest returns the greatest token accepted for the resource, zero if none
-// was. It waits for the resource's turn, which ctx ends, so that the token is on
-// disk: the engine shows a commit to readers before that. It must not be called
-// within a write function of the same resource.
+// Highest returns the highest token accepted for resource, or zero if there is
+// none. To return only a durable token, it waits for running calls on the
+// resource, so it must not be called from a write function for that resource.
 //
-// Errors: token.ErrInvalid for the name; those of Do that are not about its
-// write. It costs two reads.
+// It returns token.ErrInvalid for an invalid name, and the same context and
+// storage errors as [Guard.Do].
 func (g *Guard) Highest(ctx context.Context, resource string) (highest token.Token, err error) {
 	if err := validate.Resource(resource); err != nil {
 		return 0, err
 	}
-	err = g.turn(ctx, resource, func(f fence) error {
+	err = g.withFence(ctx, resource, func(f fence) error {
 		highest = f.highest
 		return nil
 	})
 	return highest, err
 }
 
-// Receipt returns the receipt of an operation that took effect, with Repeated
-// true, and false if none is remembered. An owner that has called Accept learns
-// from it whether work that takes long is still to be done: no earlier owner can
-// do it any more. Do looks again by itself. It waits and fails like Highest, and
-// an operation without an id is token.ErrInvalid. It costs three reads.
+// Receipt returns the stored receipt for an idempotency key, with Replayed set,
+// and reports whether there is one. After Accept, a lock holder can use it to
+// skip expensive work that is already done.
+//
+// It blocks and fails like [Guard.Highest]. An empty key returns
+// token.ErrInvalid.
 func (g *Guard) Receipt(
 	ctx context.Context, resource string, id token.IdempotencyKey,
-) (receipt token.Receipt, known bool, err error) {
+) (receipt token.Receipt, ok bool, err error) {
 	if err := validate.IdempotencyKey(resource, id); err != nil {
 		return token.Receipt{}, false, err
 	}
 	w := token.Write{Resource: resource, IdempotencyKey: id}
-	err = g.turn(ctx, resource, func(f fence) error {
+	err = g.withFence(ctx, resource, func(f fence) error {
 		o, found, err := g.operation(w, f)
 		if found {
-			receipt, known = o.receipt(), true
+			receipt, ok = o.receipt(), true
 		}
 		return err
 	})
-	return receipt, known, err
+	return receipt, ok, err
 }
 
-// turn runs fn with the resource's fence when nobody else works on the
-// resource.
-func (g *Guard) turn(ctx context.Context, resource string, fn func(fence) error) error {
-	give, err := g.turns.Lock(ctx, resource)
+// withFence locks resource and calls fn with its fence.
+func (g *Guard) withFence(ctx context.Context, resource string, fn func(fence) error) error {
+	unlock, err := g.locks.Lock(ctx, resource)
 	if err != nil {
-		return ended(ctx)
+		return contextError(ctx)
 	}
-	defer give() // by panic and Goexit of a write function too
-	if err := g.current(); err != nil {
+	defer unlock()
+	if err := g.checkCurrent(); err != nil {
 		return err
 	}
 	f, err := g.fence(resource)
@@ -159,8 +233,8 @@ func (g *Guard) turn(ctx context.Context, resource string, fn func(fence) error)
 	return fn(f)
 }
 
-// current returns nil if this is still the guard of its prefix.
-func (g *Guard) current() error {
+// checkCurrent returns ErrReplaced if a newer Guard owns the prefix.
+func (g *Guard) checkCurrent() error {
 	id, _, err := g.store.get(g.keys.guard())
 	if err != nil {
 		return err
@@ -173,12 +247,12 @@ func (g *Guard) current() error {
 
 // fence reads the fence of a resource.
 func (g *Guard) fence(resource string) (fence, error) {
-	value, found, err := g.sealed(g.keys.fence(resource))
+	value, found, err := g.get(g.keys.fence(resource))
 	if err != nil {
 		return fence{}, err
 	}
 	if !found {
-		return fence{first: firstNumber, next: firstNumber}, nil
+		return fence{first: firstSeq, next: firstSeq}, nil
 	}
 	f, err := decodeFence(value)
 	if err != nil {
@@ -187,7 +261,7 @@ func (g *Guard) fence(resource string) (fence, error) {
 	return f, nil
 }
 
-// raise makes w's token the greatest, if it is not.
+// raise commits w.Token as the fence if it is higher than f.
 func (g *Guard) raise(w token.Write, f fence) error {
 	if w.Token <= f.highest {
 		return nil
@@ -200,34 +274,42 @@ func (g *Guard) raise(w token.Write, f fence) error {
 	return g.commit(batch)
 }
 
-// commit makes the batch durable, if this is still the guard of its prefix.
+// commit makes batch durable unless the guard has been replaced.
 func (g *Guard) commit(batch *pebble.Batch) error {
-	// A write function takes its time, in which a later guard can have come. One
-	// that comes between here and the commit is not seen: the engine has no
-	// commit with a condition.
-	if err := g.current(); err != nil {
+	// A newer Guard may have been created while the write function ran. One created
+	// after this check goes undetected, because Pebble has no conditional commit.
+	if err := g.checkCurrent(); err != nil {
 		return err
 	}
 	return g.store.commit(batch)
 }
 
-// sealed reads a record that has a checksum, and returns it without.
-func (g *Guard) sealed(key []byte) ([]byte, bool, error) {
+// get reads a record, and verifies and strips its checksum.
+func (g *Guard) get(key []byte) ([]byte, bool, error) {
 	record, found, err := g.store.get(key)
 	if err != nil || !found {
 		return nil, false, err
 	}
-	value, err := unseal(key[len(g.keys.prefix):], record)
+	value, err := pebbleutil.VerifyChecksum(key[len(g.keys.prefix):], record, ErrCorrupt)
 	if err != nil {
 		return nil, false, fmt.Errorf("key %.64q: %w", key, err)
 	}
 	return value, true, nil
 }
 
-// set puts a record and its checksum into the batch.
+// set adds a checksummed record to batch.
 func (g *Guard) set(batch *pebble.Batch, key, value []byte) error {
-	if err := batch.Set(key, seal(key[len(g.keys.prefix):], value), nil); err != nil {
+	if err := batch.Set(key, pebbleutil.AppendChecksum(key[len(g.keys.prefix):], value), nil); err != nil {
 		return fmt.Errorf("pebblefence: %w", err)
 	}
 	return nil
+}
+
+// contextError wraps both ctx.Err and the cancellation cause.
+func contextError(ctx context.Context) error {
+	err, cause := ctx.Err(), context.Cause(ctx)
+	if errors.Is(cause, err) {
+		return fmt.Errorf("pebblefence: nothing was written: %w", cause)
+	}
+	return fmt.Errorf("pebblefence: nothing was written: %w: %w", err, cause)
 }

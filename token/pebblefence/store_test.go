@@ -1,7 +1,6 @@
 package pebblefence
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"runtime"
@@ -16,12 +15,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/internal/pebbletest"
+	"github.com/palisade-go/palisade/internal/pebbleutil"
 	"github.com/palisade-go/palisade/token"
 )
 
-// fatalLog does what a test wants when the engine can't go on.
+// fatalLog is a Pebble logger with a configurable Fatalf.
 type fatalLog struct {
-	quietLog
+	pebbleutil.Logger
 	fatalf func(error)
 	called atomic.Int64
 }
@@ -31,17 +31,17 @@ func (l *fatalLog) Fatalf(format string, args ...any) {
 	l.fatalf(fmt.Errorf(format, args...))
 }
 
-var errDisk = errors.New("the disk is gone")
+var errDisk = errors.New("disk failed")
 
-// brokenDB is a database that can't write its log once broken is set.
+// brokenDB returns a database whose WAL writes fail while broken is set.
 func brokenDB(t *testing.T, fatalf func(error)) (db *pebble.DB, log *fatalLog, broken *atomic.Bool) {
 	broken = new(atomic.Bool)
-	fs := errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
-		if broken.Load() && op.Kind.ReadOrWrite() == errorfs.OpIsWrite && strings.HasSuffix(op.Path, ".log") {
+	fs := pebbletest.Inject(vfs.NewMem(), func(op errorfs.Op) error {
+		if broken.Load() && pebbletest.IsWrite(op) && strings.HasSuffix(op.Path, ".log") {
 			return errDisk
 		}
 		return nil
-	}))
+	})
 	log = &fatalLog{fatalf: fatalf}
 	opts := options(fs)
 	opts.Logger = log
@@ -50,100 +50,96 @@ func brokenDB(t *testing.T, fatalf func(error)) (db *pebble.DB, log *fatalLog, b
 	return db, log, broken
 }
 
-// brokenGuard is a guard of a brokenDB.
 func brokenGuard(t *testing.T, fatalf func(error)) (g *Guard, log *fatalLog, broken *atomic.Bool) {
 	db, log, broken := brokenDB(t, fatalf)
 	t.Cleanup(func() {
 		broken.Store(false)
-		_ = db.Close() // it says again what it could not write
+		_ = db.Close() // repeats the WAL error
 	})
 	return newGuard(t, db), log, broken
 }
 
-// TestACommitThatFails: what the engine shows afterwards may not be on disk, so
-// nothing of it may be told.
-func TestACommitThatFails(t *testing.T) {
+// After a failed commit, Pebble serves data that may not be on disk. The guard must not
+// report it as written.
+func TestDo_CommitFailureIsPermanent(t *testing.T) {
 	w := token.Write{Resource: "r", Token: 5, IdempotencyKey: "o"}
 	for name, fatalf := range map[string]func(error){
-		"AndReturns": func(error) {},
-		"AndPanics":  func(err error) { panic(err) },
-		"AndExits":   func(error) { runtime.Goexit() },
+		"Fatalf returns":      func(error) {},
+		"Fatalf panics":       func(err error) { panic(err) },
+		"Fatalf calls Goexit": func(error) { runtime.Goexit() },
 	} {
 		t.Run(name, func(t *testing.T) {
 			g, log, broken := brokenGuard(t, fatalf)
-			ctx := context.Background()
+			ctx := t.Context()
 			broken.Store(true)
 			var err error
 			var panicked any
-			ended := make(chan struct{})
+			done := make(chan struct{})
 			go func() {
-				defer close(ended)
+				defer close(done)
 				defer func() { panicked = recover() }()
-				_, err = g.Do(ctx, w, put("data", "perhaps"))
+				_, err = g.Do(ctx, w, put("data", "unsynced"))
 			}()
-			<-ended
-			require.Positive(t, log.called.Load(), "the fault happened")
+			<-done
+			require.Positive(t, log.called.Load())
 			switch name {
-			case "AndReturns":
+			case "Fatalf returns":
 				require.ErrorIs(t, err, token.ErrUnknownOutcome)
 				require.ErrorIs(t, err, errDisk)
-			case "AndPanics":
+			case "Fatalf panics":
 				require.ErrorContains(t, panicked.(error), errDisk.Error())
-			case "AndExits":
+			case "Fatalf calls Goexit":
 				require.ErrorIs(t, err, token.ErrUnknownOutcome)
 			}
-			require.Equal(t, "perhaps", read(t, g.store.db, "data"), "the engine shows what may not be on disk")
+			require.Equal(t, "unsynced", read(t, g.store.db, "data"))
 
 			broken.Store(false)
-			_, err = g.Do(ctx, w, nothing(t))
-			require.ErrorIs(t, err, ErrFailed, "the operation is found, and must not be called done")
-			for name, call := range methods(g) {
-				require.ErrorIs(t, call(token.Write{Resource: "other", Token: 9}), ErrFailed, name)
-			}
-			_, err = g.Highest(ctx, "r")
-			require.ErrorIs(t, err, ErrFailed)
-			require.Zero(t, g.turns.Callers("r"))
+			_, err = g.Do(ctx, w, mustNotRun(t))
+			require.ErrorIs(t, err, ErrFailed, "replayed a receipt that may not be durable")
+			require.ErrorIs(t, g.Accept(ctx, token.Write{Resource: "other", Token: 9}), ErrFailed)
+			requireAllFail(t, g, ErrFailed)
+			require.Zero(t, g.locks.Callers("r"))
 		})
 	}
 }
 
-// The engine panics when it can't write its log, and its lock is never free again. This
-// is done by a write around the guard, while the guard's own failure is not yet known.
-func TestCallsThatWaitForTheEnginesLockReturn(t *testing.T) {
-	if !pebbletest.Apart(t) { // what waits for the lock is left behind
+// An unguarded write makes Pebble panic with its commit lock held, before the guard has
+// recorded its own failure. Calls blocked on that lock must still return.
+func TestDo_FailureWakesBlockedCommits(t *testing.T) {
+	if !pebbletest.InSubprocess(t) {
 		return
 	}
 	for name, end := range map[string]func(error){
-		"WhenFatalfReturns": func(error) {},
-		"WhenFatalfPanics":  func(err error) { panic(err) },
+		"Fatalf returns": func(error) {},
+		"Fatalf panics":  func(err error) { panic(err) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			fatal, free := make(chan struct{}, 2), make(chan struct{})
+			fatal, release := make(chan struct{}, 2), make(chan struct{})
 			db, _, broken := brokenDB(t, func(err error) {
 				fatal <- struct{}{}
-				<-free
+				<-release
 				end(err)
 			})
 			g := newGuard(t, db)
-			ended := make(chan any)
+			done := make(chan any)
 			do := func(resource string, write func(*pebble.Batch) ([]byte, error)) {
 				var err error
 				defer func() {
-					if r := recover(); r != nil { // as an HTTP server does
+					if r := recover(); r != nil { // as net/http does
 						err = r.(error)
 					}
-					ended <- err
+					done <- err
 				}()
-				_, err = g.Do(context.Background(), token.Write{Resource: resource, Token: 1}, write)
+				_, err = g.Do(t.Context(), token.Write{Resource: resource, Token: 1}, write)
 			}
 			broken.Store(true)
-			for _, resource := range []string{"first", "second"} { // the log keeps its error after the first
+			for _, resource := range []string{"first", "second"} { // the WAL writer retains its error after the first
 				go do(resource, put(resource, "value"))
 				<-fatal
 			}
 			require.Panics(t, func() {
-				for range 2 { // it tells of it when a block is full
-					_ = db.Set([]byte("around"), make([]byte, 33_000), pebble.NoSync)
+				for range 2 { // Pebble notices the error when a WAL block fills
+					_ = db.Set([]byte("unguarded"), make([]byte, 33_000), pebble.NoSync)
 				}
 			})
 
@@ -158,30 +154,30 @@ func TestCallsThatWaitForTheEnginesLockReturn(t *testing.T) {
 			for range waiting {
 				<-writes
 			}
-			close(free)
+			close(release)
 			for range waiting + 2 {
-				require.ErrorContains(t, (<-ended).(error), errDisk.Error())
+				require.ErrorContains(t, (<-done).(error), errDisk.Error())
 			}
 		})
 	}
 }
 
-func TestAReadThatFailsWritesNothing(t *testing.T) {
+func TestGuard_ReadErrorIsTransient(t *testing.T) {
 	var broken atomic.Bool
 	mem := vfs.NewMem()
-	fs := errorfs.Wrap(mem, errorfs.InjectorFunc(func(op errorfs.Op) error {
+	fs := pebbletest.Inject(mem, func(op errorfs.Op) error {
 		if broken.Load() && op.Kind.ReadOrWrite() == errorfs.OpIsRead && strings.HasSuffix(op.Path, ".sst") {
 			return errDisk
 		}
 		return nil
-	}))
+	})
 	opts := options(fs)
 	opts.CacheSize = 1
 	db, err := pebble.Open(testDir, opts)
 	require.NoError(t, err)
 	defer db.Close()
 	g := newGuard(t, db)
-	ctx := context.Background()
+	ctx := t.Context()
 	w := token.Write{Resource: "r", Token: 5, IdempotencyKey: "o"}
 	_, err = g.Do(ctx, w, put("data", "first"))
 	require.NoError(t, err)
@@ -189,17 +185,15 @@ func TestAReadThatFailsWritesNothing(t *testing.T) {
 	before := dump(t, db)
 
 	broken.Store(true)
-	for name, call := range methods(g) {
-		require.ErrorIs(t, call(token.Write{Resource: "r", Token: 9}), errDisk, name)
-	}
+	requireAllFail(t, g, errDisk)
 	broken.Store(false)
 	require.Equal(t, before, dump(t, db))
-	again, err := g.Do(ctx, w, nothing(t))
-	require.NoError(t, err, "a read that failed ends nothing")
-	require.True(t, again.Replayed)
+	retry, err := g.Do(ctx, w, mustNotRun(t))
+	require.NoError(t, err)
+	require.True(t, retry.Replayed)
 }
 
-func TestAnEnginesPanicBeforeTheCommitPassesThrough(t *testing.T) {
+func TestDo_PebblePanicBeforeCommit(t *testing.T) {
 	opts := options(vfs.NewMem())
 	opts.FormatMajorVersion = pebble.FormatMinSupported
 	db, err := pebble.Open(testDir, opts)
@@ -208,11 +202,11 @@ func TestAnEnginesPanicBeforeTheCommitPassesThrough(t *testing.T) {
 	g := newGuard(t, db)
 	w := token.Write{Resource: "r", Token: 5, IdempotencyKey: "o"}
 	require.Panics(t, func() {
-		_, _ = g.Do(context.Background(), w, func(b *pebble.Batch) ([]byte, error) {
-			return nil, b.DeleteSized([]byte("k"), 3, nil) // needs a later format
+		_, _ = g.Do(t.Context(), w, func(b *pebble.Batch) ([]byte, error) {
+			return nil, b.DeleteSized([]byte("k"), 3, nil) // requires a newer Pebble format
 		})
 	})
-	receipt, err := g.Do(context.Background(), w, put("data", "x"))
-	require.NoError(t, err, "nothing was begun, so the guard goes on")
+	receipt, err := g.Do(t.Context(), w, put("data", "x"))
+	require.NoError(t, err, "the commit never started, so the guard must remain usable")
 	require.False(t, receipt.Replayed)
 }

@@ -6,44 +6,48 @@ import (
 	"fmt"
 
 	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/rangekey"
 
 	"github.com/palisade-go/palisade/token"
 )
 
-// Do runs write and commits what it put into the batch, together with w's token
-// as the greatest accepted and w's operation, if it has one. It waits for the
-// resource's turn, which ctx ends; once write has returned nil, ctx is not
-// looked at any more. It waits for the disk, and for the engine when that holds
-// writers back, and ctx ends neither.
+// Do checks w.Token against the resource's fence, calls write, and commits the
+// batch together with the new fence and w's idempotency key, if any. The value
+// that write returns becomes the receipt's Value. On success the commit is
+// durable.
 //
-// The batch is indexed: write reads through it the data and what it wrote
-// itself. It must not touch keys under the guard's prefix, nor commit, close,
-// reset or keep the batch, nor call the guard for the same resource, which would
-// wait for itself. What write reads was written under w's token or before only
-// if the owner called Accept first or all that it reads belongs to w's resource.
+// If the idempotency key is already stored, Do skips write and returns the
+// original receipt with Replayed set, regardless of w.Token. A higher token still
+// raises the fence.
 //
-// On success everything is on disk. If w's operation took effect before, write
-// is not called and the first receipt is returned, with Repeated true and
-// whatever w's token; a greater token is kept as the greatest all the same. On
-// failure, also when write panics or exits the goroutine, nothing was written
-// and nothing is remembered, except after token.ErrUnknown and ErrCommitted.
+// The batch is indexed, so reads through it see the database and the batch's own
+// writes. Only data that belongs to w.Resource is protected from concurrent
+// writers. write must not touch keys under the guard's prefix, and must not
+// commit, close, reset or retain the batch. Calling the guard for the same
+// resource deadlocks.
 //
-// Errors: write's own; token.ErrInvalid for w and for a nil write;
-// *token.StaleError; the context's; ErrBatch, ErrCommitted, ErrTooLarge;
-// ErrReplaced, ErrFailed, ErrDamaged, pebble.ErrClosed; token.ErrUnknown when
-// the engine failed to commit and its logger's Fatalf returned, or when another
-// call failed meanwhile; the engine's when it could not read. It costs one synced
-// commit and four reads of the database, and two more when an operation is
-// forgotten for the new one.
+// Do waits for other calls on the resource, then for one synced commit. Canceling
+// ctx interrupts only the first wait.
+//
+// Do returns:
+//   - *token.StaleError if w.Token is below the fence
+//   - token.ErrInvalid if w is invalid or write is nil
+//   - the error from write or ctx
+//   - ErrBatch, ErrCommitted or ErrTooLarge if write misbehaves
+//   - ErrReplaced, ErrFailed, ErrCorrupt, pebble.ErrClosed or a read error
+//   - token.ErrUnknownOutcome if this or a concurrent commit failed
+//
+// Nothing is written if write panics or Do returns an error, except for
+// token.ErrUnknownOutcome and ErrCommitted.
 func (g *Guard) Do(
 	ctx context.Context, w token.Write, write func(*pebble.Batch) ([]byte, error),
 ) (token.Receipt, error) {
 	return g.write(ctx, w, w.CheckFence, write)
 }
 
-// DoStrict is Do for leases that allow one write each: it refuses a token that
-// equals the greatest accepted as well, unless w's operation took effect before.
-// Accept uses a token up.
+// DoStrict is like [Guard.Do] but also rejects a token equal to the fence, which
+// allows one write per lease. A stored idempotency key is still replayed. Accept
+// counts as that one write.
 func (g *Guard) DoStrict(
 	ctx context.Context, w token.Write, write func(*pebble.Batch) ([]byte, error),
 ) (token.Receipt, error) {
@@ -51,7 +55,7 @@ func (g *Guard) DoStrict(
 }
 
 func (g *Guard) write(
-	ctx context.Context, w token.Write, judge func(highest token.Token) error, write func(*pebble.Batch) ([]byte, error),
+	ctx context.Context, w token.Write, checkFence func(highest token.Token) error, write func(*pebble.Batch) ([]byte, error),
 ) (receipt token.Receipt, err error) {
 	if err := w.Validate(); err != nil {
 		return token.Receipt{}, err
@@ -59,16 +63,16 @@ func (g *Guard) write(
 	if write == nil {
 		return token.Receipt{}, fmt.Errorf("%w: nil write for resource %.64q", token.ErrInvalid, w.Resource)
 	}
-	err = g.turn(ctx, w.Resource, func(f fence) error {
-		known, found, err := g.operation(w, f)
+	err = g.withFence(ctx, w.Resource, func(f fence) error {
+		op, found, err := g.operation(w, f)
 		if err != nil {
 			return err
 		}
 		if found {
-			receipt = known.receipt()
+			receipt = op.receipt()
 			return g.raise(w, f)
 		}
-		if err := judge(f.highest); err != nil {
+		if err := checkFence(f.highest); err != nil {
 			return err
 		}
 		receipt, err = g.apply(w, f, write)
@@ -80,28 +84,27 @@ func (g *Guard) write(
 	return receipt, nil
 }
 
-// operation returns what is remembered of w's operation.
+// operation looks up w's idempotency key.
 func (g *Guard) operation(w token.Write, f fence) (operation, bool, error) {
 	if w.IdempotencyKey == "" {
 		return operation{}, false, nil
 	}
-	value, found, err := g.sealed(g.keys.operation(w.Resource, w.IdempotencyKey))
+	value, found, err := g.get(g.keys.operation(w.Resource, w.IdempotencyKey))
 	if err != nil || !found {
 		return operation{}, false, err
 	}
 	o, err := decodeOperation(value, f)
 	if err != nil {
-		return operation{}, false, fmt.Errorf("operation %.64q of %.64q: %w", string(w.IdempotencyKey), w.Resource, err)
+		return operation{}, false, fmt.Errorf("idempotency key %.64q of %.64q: %w", string(w.IdempotencyKey), w.Resource, err)
 	}
 	return o, true, nil
 }
 
-// apply runs the write function and commits. The resource's turn is ours and w
-// was judged.
+// apply calls write and commits. The caller has locked the resource and checked
+// the token.
 func (g *Guard) apply(w token.Write, f fence, write func(*pebble.Batch) ([]byte, error)) (token.Receipt, error) {
-	// The batch is left to the garbage collector: Close would hand it to the
-	// engine's next caller, whose write would then take in what is put into a
-	// batch that a write function has kept.
+	// Do not close the batch. Close returns it to Pebble's pool, where a write
+	// function that retained it could modify another caller's batch.
 	batch := g.store.db.NewIndexedBatch()
 	value, err := write(batch)
 	if wasCommitted(batch) {
@@ -119,7 +122,7 @@ func (g *Guard) apply(w token.Write, f fence, write func(*pebble.Batch) ([]byte,
 	receipt := token.Receipt{Token: w.Token, Value: cloneValue(value)}
 	f.highest = w.Token
 	if w.IdempotencyKey != "" {
-		if f, err = g.remember(batch, w, f, receipt.Value); err != nil {
+		if f, err = g.addOperation(batch, w, f, receipt.Value); err != nil {
 			return token.Receipt{}, err
 		}
 	}
@@ -130,4 +133,74 @@ func (g *Guard) apply(w token.Write, f fence, write func(*pebble.Batch) ([]byte,
 		return token.Receipt{}, err
 	}
 	return receipt, nil
+}
+
+// wasCommitted reports whether batch has been committed. It needs both checks: a
+// large batch loses its sequence number, and a coarse clock can leave the stats
+// zero.
+func wasCommitted(batch *pebble.Batch) bool {
+	return batch.SeqNum() != 0 || batch.CommitStats() != (pebble.BatchCommitStats{})
+}
+
+// checkBatch verifies that a write function's batch is well formed and does not
+// touch the guard's keys.
+func (g *Guard) checkBatch(batch *pebble.Batch) error {
+	if !batch.Indexed() {
+		return fmt.Errorf("%w: batch was closed", ErrBatch)
+	}
+	count := uint32(0)
+	for reader := batch.Reader(); ; {
+		kind, key, value, more, err := reader.Next()
+		if err != nil {
+			return fmt.Errorf("%w: %w", ErrBatch, err)
+		}
+		if !more {
+			break
+		}
+		if kind != pebble.InternalKeyKindLogData {
+			count++
+		}
+		if err := g.keys.checkEntry(kind, key, value); err != nil {
+			return err
+		}
+	}
+	// SetRepr can cause a mismatch, which would be fatal to the database during the
+	// commit.
+	if count != batch.Count() {
+		return fmt.Errorf("%w: batch has %d entries, header counts %d", ErrBatch, count, batch.Count())
+	}
+	return nil
+}
+
+// checkEntry returns ErrBatch if a batch entry may affect a key under the prefix.
+func (k keyspace) checkEntry(kind pebble.InternalKeyKind, key, value []byte) error {
+	switch kind {
+	case pebble.InternalKeyKindLogData:
+		return nil // has no key
+	case pebble.InternalKeyKindSet, pebble.InternalKeyKindSetWithDelete, pebble.InternalKeyKindMerge,
+		pebble.InternalKeyKindDelete, pebble.InternalKeyKindDeleteSized, pebble.InternalKeyKindSingleDelete:
+		if k.contains(key) {
+			return fmt.Errorf("%w: %s of reserved key %.64q", ErrBatch, kind, key)
+		}
+		return nil
+	case pebble.InternalKeyKindRangeDelete:
+		return k.checkRange(kind, key, value)
+	case pebble.InternalKeyKindRangeKeySet, pebble.InternalKeyKindRangeKeyUnset, pebble.InternalKeyKindRangeKeyDelete:
+		span, err := rangekey.Decode(pebble.MakeInternalKey(key, 0, kind), value, nil)
+		if err != nil {
+			return fmt.Errorf("%w: %w", ErrBatch, err)
+		}
+		return k.checkRange(kind, span.Start, span.End)
+	default:
+		// The effect of other kinds, such as ingestions and excisions, cannot be
+		// checked.
+		return fmt.Errorf("%w: unsupported entry kind %s", ErrBatch, kind)
+	}
+}
+
+func (k keyspace) checkRange(kind pebble.InternalKeyKind, start, end []byte) error {
+	if k.overlaps(start, end) {
+		return fmt.Errorf("%w: %s of [%.64q, %.64q) overlaps the reserved prefix", ErrBatch, kind, start, end)
+	}
+	return nil
 }

@@ -1,7 +1,6 @@
 package pebblefence
 
 import (
-	"context"
 	"errors"
 	"runtime"
 	"strings"
@@ -14,11 +13,11 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-func TestAWriteFunction(t *testing.T) {
-	ctx := context.Background()
+func TestDo_WriteFunction(t *testing.T) {
+	ctx := t.Context()
 	w := token.Write{Resource: "r", Token: 5, IdempotencyKey: "o"}
 
-	t.Run("ReadsWhatIsThereAndWhatItWrote", func(t *testing.T) {
+	t.Run("reads its own writes", func(t *testing.T) {
 		g := memGuard(t)
 		require.NoError(t, g.store.db.Set([]byte("balance"), []byte("7"), nil))
 		_, err := g.Do(ctx, w, func(b *pebble.Batch) ([]byte, error) {
@@ -35,26 +34,26 @@ func TestAWriteFunction(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, "8", read(t, g.store.db, "balance"))
 	})
-	t.Run("MustBeThere", func(t *testing.T) {
+	t.Run("nil", func(t *testing.T) {
 		_, err := memGuard(t).Do(ctx, w, nil)
 		require.ErrorIs(t, err, token.ErrInvalid)
 		require.ErrorContains(t, err, "nil write")
 	})
-	t.Run("MayWriteNothing", func(t *testing.T) {
+	t.Run("empty batch", func(t *testing.T) {
 		g := memGuard(t)
 		receipt, err := g.Do(ctx, w, func(*pebble.Batch) ([]byte, error) { return nil, nil })
 		require.NoError(t, err)
 		require.Equal(t, token.Receipt{Token: 5}, receipt)
-		again, err := g.Do(ctx, w, nothing(t))
+		retry, err := g.Do(ctx, w, mustNotRun(t))
 		require.NoError(t, err)
-		require.Equal(t, token.Receipt{Token: 5, Replayed: true}, again)
+		require.Equal(t, token.Receipt{Token: 5, Replayed: true}, retry)
 	})
-	t.Run("GivesNoAndAnEmptyValueAlike", func(t *testing.T) {
+	t.Run("empty value", func(t *testing.T) {
 		receipt, err := memGuard(t).Do(ctx, w, func(*pebble.Batch) ([]byte, error) { return []byte{}, nil })
 		require.NoError(t, err)
 		require.Nil(t, receipt.Value)
 	})
-	t.Run("MayUseItsValueAfterwards", func(t *testing.T) {
+	t.Run("value is copied", func(t *testing.T) {
 		g := memGuard(t)
 		value := []byte("first")
 		receipt, err := g.Do(ctx, w, func(*pebble.Batch) ([]byte, error) { return value, nil })
@@ -62,7 +61,7 @@ func TestAWriteFunction(t *testing.T) {
 		copy(value, "other")
 		require.Equal(t, "first", string(receipt.Value))
 	})
-	t.Run("MayReturnALongValueButNoLonger", func(t *testing.T) {
+	t.Run("value size limit", func(t *testing.T) {
 		g := memGuard(t)
 		returns := func(length int) func(*pebble.Batch) ([]byte, error) {
 			return func(b *pebble.Batch) ([]byte, error) {
@@ -78,11 +77,11 @@ func TestAWriteFunction(t *testing.T) {
 		}
 		_, err := g.Do(ctx, w, returns(65536))
 		require.NoError(t, err)
-		again, err := g.Do(ctx, w, nothing(t))
+		retry, err := g.Do(ctx, w, mustNotRun(t))
 		require.NoError(t, err)
-		require.Len(t, again.Value, 65536)
+		require.Len(t, retry.Value, 65536)
 	})
-	t.Run("MayFillABatchThatIsLargerThanAMemtable", func(t *testing.T) {
+	t.Run("large batch", func(t *testing.T) {
 		mem := vfs.NewCrashableMem()
 		g := newGuard(t, openDB(t, mem))
 		_, err := g.Do(ctx, w, func(b *pebble.Batch) ([]byte, error) {
@@ -91,42 +90,40 @@ func TestAWriteFunction(t *testing.T) {
 		require.NoError(t, err)
 		g = newGuard(t, openDB(t, mem.CrashClone(vfs.CrashCloneCfg{})))
 		require.Len(t, read(t, g.store.db, "data"), 8<<20)
-		again, err := g.Do(ctx, w, nothing(t))
+		retry, err := g.Do(ctx, w, mustNotRun(t))
 		require.NoError(t, err)
-		require.Equal(t, token.Receipt{Token: 5, Value: []byte("large"), Replayed: true}, again)
+		require.Equal(t, token.Receipt{Token: 5, Value: []byte("large"), Replayed: true}, retry)
 	})
 }
 
-// nothing is a write function that must not be called.
-func nothing(t *testing.T) func(*pebble.Batch) ([]byte, error) {
+// mustNotRun returns a write function that fails the test if it is called.
+func mustNotRun(t *testing.T) func(*pebble.Batch) ([]byte, error) {
 	return func(*pebble.Batch) ([]byte, error) {
 		t.Error("the write function was called")
 		return nil, nil
 	}
 }
 
-// TestAWriteThatDoesNotEndWellLeavesNothing: and its resource's turn is given
-// on, and the same operation may be tried again.
-func TestAWriteThatDoesNotEndWellLeavesNothing(t *testing.T) {
-	ctx := context.Background()
+func TestDo_AbortedWriteHasNoEffect(t *testing.T) {
+	ctx := t.Context()
 	w := token.Write{Resource: "r", Token: 5, IdempotencyKey: "o"}
 	failed := errors.New("failed")
 	for name, end := range map[string]func() error{
-		"AnError": func() error { return failed },
-		"APanic":  func() error { panic(failed) },
-		"APanicOfTheEngine": func() error {
-			panic(pebble.ErrClosed) // of another database; not ours to catch
+		"error": func() error { return failed },
+		"panic": func() error { panic(failed) },
+		"Pebble panic": func() error {
+			panic(pebble.ErrClosed) // from another database, so the guard must not recover it
 		},
-		"AnExit": func() error { runtime.Goexit(); return nil },
+		"Goexit": func() error { runtime.Goexit(); return nil },
 	} {
 		t.Run(name, func(t *testing.T) {
 			g := memGuard(t)
 			before := dump(t, g.store.db)
 			var err error
 			var panicked any
-			ended := make(chan struct{})
+			done := make(chan struct{})
 			go func() {
-				defer close(ended)
+				defer close(done)
 				defer func() { panicked = recover() }()
 				_, err = g.Do(ctx, w, func(b *pebble.Batch) ([]byte, error) {
 					if err := b.Set([]byte("data"), []byte("half"), nil); err != nil {
@@ -135,18 +132,18 @@ func TestAWriteThatDoesNotEndWellLeavesNothing(t *testing.T) {
 					return nil, end()
 				})
 			}()
-			<-ended
+			<-done
 			switch name {
-			case "AnError":
-				require.Equal(t, failed, err, "as it was")
-			case "APanic":
+			case "error":
+				require.Equal(t, failed, err)
+			case "panic":
 				require.Equal(t, failed, panicked)
-			case "APanicOfTheEngine":
+			case "Pebble panic":
 				require.Equal(t, pebble.ErrClosed, panicked)
 			}
 			require.Equal(t, before, dump(t, g.store.db))
-			require.Zero(t, g.turns.Callers("r"))
-			// A lower token may come: nothing of this one was kept.
+			require.Zero(t, g.locks.Callers("r"))
+			// Neither the token nor the idempotency key was stored.
 			receipt, err := g.Do(ctx, token.Write{Resource: "r", Token: 4, IdempotencyKey: "o"}, put("data", "whole"))
 			require.NoError(t, err)
 			require.False(t, receipt.Replayed)
@@ -155,39 +152,39 @@ func TestAWriteThatDoesNotEndWellLeavesNothing(t *testing.T) {
 	}
 }
 
-// TestABatchThatWasKeptWritesNothingElse: the engine hands batches that were
-// closed to its next callers. A kept one must never be the next write's.
-func TestABatchThatWasKeptWritesNothingElse(t *testing.T) {
+// Pebble pools closed batches. A batch that a write function retains must not be reused
+// for another write.
+func TestDo_RetainedBatchIsNotReused(t *testing.T) {
 	g := memGuard(t)
-	ctx := context.Background()
+	ctx := t.Context()
 	failed := errors.New("failed")
 	for _, end := range []error{nil, failed} {
-		var kept *pebble.Batch
+		var retainedBatch *pebble.Batch
 		_, err := g.Do(ctx, token.Write{Resource: "r", Token: 5}, func(b *pebble.Batch) ([]byte, error) {
-			kept = b
+			retainedBatch = b
 			return nil, end
 		})
 		require.Equal(t, end, err)
 		for range 20 {
 			_, err := g.Do(ctx, token.Write{Resource: "r", Token: 5}, func(b *pebble.Batch) ([]byte, error) {
-				require.NotSame(t, kept, b)
+				require.NotSame(t, retainedBatch, b)
 				if end == nil {
-					// The engine sees the misuse of one that was committed.
-					require.Panics(t, func() { _ = kept.Set([]byte("stowaway"), nil, nil) })
+					// Pebble detects the use of a committed batch.
+					require.Panics(t, func() { _ = retainedBatch.Set([]byte("leaked"), nil, nil) })
 					return nil, nil
 				}
-				return nil, kept.Set([]byte("stowaway"), nil, nil)
+				return nil, retainedBatch.Set([]byte("leaked"), nil, nil)
 			})
 			require.NoError(t, err)
 		}
 	}
-	require.NotContains(t, dump(t, g.store.db), "stowaway")
+	require.NotContains(t, dump(t, g.store.db), "leaked")
 }
 
-func TestABatchThatTheWriteFunctionCommits(t *testing.T) {
-	ctx := context.Background()
+func TestDo_BatchCommittedByWriteFunction(t *testing.T) {
+	ctx := t.Context()
 	w := token.Write{Resource: "r", Token: 5, IdempotencyKey: "o"}
-	for name, size := range map[string]int{"Small": 1, "LargerThanAMemtable": 8 << 20} {
+	for name, size := range map[string]int{"small": 1, "large": 8 << 20} {
 		t.Run(name, func(t *testing.T) {
 			for _, failed := range []error{nil, errors.New("failed")} {
 				g := memGuard(t)
@@ -200,11 +197,108 @@ func TestABatchThatTheWriteFunctionCommits(t *testing.T) {
 				if failed != nil {
 					require.ErrorIs(t, err, failed)
 				}
-				require.Len(t, read(t, g.store.db, "data"), size, "it is there, as the error says")
+				require.Len(t, read(t, g.store.db, "data"), size)
 				highest, err := g.Highest(ctx, "r")
 				require.NoError(t, err)
 				require.Zero(t, highest)
 			}
 		})
 	}
+}
+
+// The reserved range is ["fence/", "fence0").
+func TestDo_ProtectsReservedKeys(t *testing.T) {
+	ctx := t.Context()
+	key := func(s string) []byte { return []byte(s) }
+	type fill = func(b *pebble.Batch) error
+	rejected := map[string]fill{
+		"Set":                func(b *pebble.Batch) error { return b.Set(key("fence/x"), nil, nil) },
+		"Set of prefix":      func(b *pebble.Batch) error { return b.Set(key("fence/"), nil, nil) },
+		"SetDeferred":        func(b *pebble.Batch) error { copy(b.SetDeferred(7, 0).Key, "fence/x"); return nil },
+		"Merge":              func(b *pebble.Batch) error { return b.Merge(key("fence/x"), key("v"), nil) },
+		"Delete":             func(b *pebble.Batch) error { return b.Delete(key("fence/x"), nil) },
+		"DeleteSized":        func(b *pebble.Batch) error { return b.DeleteSized(key("fence/x"), 3, nil) },
+		"SingleDelete":       func(b *pebble.Batch) error { return b.SingleDelete(key("fence/x"), nil) },
+		"DeleteRange":        func(b *pebble.Batch) error { return b.DeleteRange(key("a"), key("z"), nil) },
+		"DeleteRange inside": func(b *pebble.Batch) error { return b.DeleteRange(key("fence/a"), key("fence/b"), nil) },
+		"DeleteRange over start": func(b *pebble.Batch) error {
+			return b.DeleteRange(key("a"), key("fence/\x00"), nil)
+		},
+		"DeleteRange over end": func(b *pebble.Batch) error {
+			return b.DeleteRange(key("fence/\xff\xff"), key("z"), nil)
+		},
+		"RangeKeySet":    func(b *pebble.Batch) error { return b.RangeKeySet(key("a"), key("z"), nil, key("v"), nil) },
+		"RangeKeyUnset":  func(b *pebble.Batch) error { return b.RangeKeyUnset(key("a"), key("z"), nil, nil) },
+		"RangeKeyDelete": func(b *pebble.Batch) error { return b.RangeKeyDelete(key("a"), key("z"), nil) },
+		"Apply": func(b *pebble.Batch) error {
+			var other pebble.Batch
+			if err := other.Delete(key("fence/x"), nil); err != nil {
+				return err
+			}
+			return b.Apply(&other, nil)
+		},
+		"large batch": func(b *pebble.Batch) error {
+			for n := range 1000 {
+				if err := b.Set([]byte{'k', byte(n), byte(n >> 8)}, nil, nil); err != nil {
+					return err
+				}
+			}
+			return b.Delete(key("fence/x"), nil)
+		},
+		"closed batch": func(b *pebble.Batch) error { return b.Close() },
+		"wrong count": func(b *pebble.Batch) error {
+			var other pebble.Batch
+			if err := other.Set(key("k"), key("v"), nil); err != nil {
+				return err
+			}
+			repr := append([]byte(nil), other.Repr()...)
+			repr[8] = 2
+			return b.SetRepr(repr)
+		},
+	}
+	for name, fill := range rejected {
+		t.Run("rejects "+name, func(t *testing.T) {
+			g := memGuard(t)
+			before := dump(t, g.store.db)
+			_, err := g.Do(ctx, token.Write{Resource: "r", Token: 5, IdempotencyKey: "o"}, func(b *pebble.Batch) ([]byte, error) {
+				return nil, fill(b)
+			})
+			require.ErrorIs(t, err, ErrBatch)
+			require.Equal(t, before, dump(t, g.store.db))
+			_, err = g.Do(ctx, token.Write{Resource: "r", Token: 4, IdempotencyKey: "o"}, put("data", "x"))
+			require.NoError(t, err, "the rejected write raised the fence")
+		})
+	}
+	allowed := map[string]fill{
+		"Set above":       func(b *pebble.Batch) error { return b.Set(key("fence0"), key("v"), nil) },
+		"Set below":       func(b *pebble.Batch) error { return b.Set(key("fence"), key("v"), nil) },
+		"Merge":           func(b *pebble.Batch) error { return b.Merge(key("k"), key("v"), nil) },
+		"Delete":          func(b *pebble.Batch) error { return b.Delete(key("k"), nil) },
+		"SingleDelete":    func(b *pebble.Batch) error { return b.SingleDelete(key("k"), nil) },
+		"DeleteSized":     func(b *pebble.Batch) error { return b.DeleteSized(key("k"), 3, nil) },
+		"range below":     func(b *pebble.Batch) error { return b.DeleteRange(key("a"), key("fence/"), nil) },
+		"range above":     func(b *pebble.Batch) error { return b.DeleteRange(key("fence0"), key("z"), nil) },
+		"range key above": func(b *pebble.Batch) error { return b.RangeKeySet(key("fence0"), key("z"), nil, key("v"), nil) },
+		"LogData":         func(b *pebble.Batch) error { return b.LogData(key("fence/x"), nil) },
+	}
+	for name, fill := range allowed {
+		t.Run("accepts "+name, func(t *testing.T) {
+			g := memGuard(t)
+			_, err := g.Do(ctx, token.Write{Resource: "r", Token: 5}, func(b *pebble.Batch) ([]byte, error) {
+				return nil, fill(b)
+			})
+			require.NoError(t, err)
+		})
+	}
+}
+
+func TestCheckEntry_RejectsUnknownKinds(t *testing.T) {
+	keys := newKeyspace(testPrefix)
+	for _, kind := range []pebble.InternalKeyKind{
+		pebble.InternalKeyKindIngestSST, pebble.InternalKeyKindExcise, pebble.InternalKeyKindMax, pebble.InternalKeyKindInvalid,
+	} {
+		require.ErrorIs(t, keys.checkEntry(kind, []byte("k"), []byte("v")), ErrBatch, "%s", kind)
+	}
+	err := keys.checkEntry(pebble.InternalKeyKindRangeKeySet, []byte("k"), nil)
+	require.ErrorIs(t, err, ErrBatch, "malformed range key")
 }

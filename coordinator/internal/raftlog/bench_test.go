@@ -7,14 +7,14 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/cockroachdb/pebble/v2"
 	"github.com/lni/dragonboat/v4/config"
 	"github.com/lni/dragonboat/v4/plugin/tan"
 	"github.com/lni/dragonboat/v4/raftio"
 	"github.com/lni/dragonboat/v4/raftpb"
+
+	"github.com/palisade-go/palisade/internal/pebbletest"
 )
 
-// commandBytes is the size of a command in the benchmarks.
 const commandBytes = 100
 
 func benchEntries(first uint64, n int) []raftpb.Entry {
@@ -25,27 +25,22 @@ func benchEntries(first uint64, n int) []raftpb.Entry {
 	return list
 }
 
-// BenchmarkSaveRaftState saves steps of one worker: entries, and a commit index
-// alone. Tan is the one of the engine's own stores that can be had by itself.
+// BenchmarkSaveRaftState measures one worker's updates. With zero entries, only
+// the commit index changes. Tan is the only Dragonboat store that can be opened
+// directly.
 func BenchmarkSaveRaftState(b *testing.B) {
 	for _, store := range []struct {
 		name    string
 		factory config.LogDBFactory
 	}{
-		{"Raftlog", ours()},
-		{"RaftlogUnsynced", NewFactory(Options{FS: newUnsynced()})},
+		{"Raftlog", newTestFactory()},
+		{"RaftlogUnsynced", NewFactory(Options{FS: pebbletest.NoSyncFS})},
 		{"Tan", tan.Factory},
 	} {
 		for _, n := range []int{0, 1, 16, 256} {
 			b.Run(fmt.Sprintf("%s/%dEntries", store.name, n), func(b *testing.B) {
 				dir := b.TempDir()
-				cfg := config.NodeHostConfig{
-					NodeHostDir: dir, RaftAddress: "localhost:26000", RTTMillisecond: 10,
-					Expert: config.ExpertConfig{LogDB: config.GetTinyMemLogDBConfig(), Engine: config.GetDefaultEngineConfig()},
-				}
-				if err := cfg.Prepare(); err != nil {
-					b.Fatal(err)
-				}
+				cfg := nodeHostConfig(b, dir)
 				s, err := store.factory.Create(cfg, func(config.LogDBInfo) {}, []string{dir}, []string{dir})
 				if err != nil {
 					b.Fatal(err)
@@ -61,7 +56,7 @@ func benchmarkSave(b *testing.B, s raftio.ILogDB, n int) {
 	list := benchEntries(1, max(n, 1))
 	updates := []raftpb.Update{{ShardID: 1, ReplicaID: 1, State: raftpb.State{Term: 1}, EntriesToSave: benchEntries(1, 1)}}
 	last := uint64(1)
-	if n == 0 { // as many entries as there will be commit indexes
+	if n == 0 { // preload one entry per commit index
 		updates[0].EntriesToSave = benchEntries(1, b.N+1)
 	}
 	if err := s.SaveRaftState(updates, 1); err != nil {
@@ -87,69 +82,13 @@ func benchmarkSave(b *testing.B, s raftio.ILogDB, n int) {
 	}
 }
 
-// BenchmarkEntryRecords is why an entry is a record of its own: what it costs
-// against all entries of a step in one record, which an overwrite and a removal
-// would have to cut.
-func BenchmarkEntryRecords(b *testing.B) {
-	for _, n := range []int{1, 16, 256} {
-		for _, form := range []string{"OneEach", "OneForAll"} {
-			for _, fs := range []string{"Disk", "Unsynced"} {
-				b.Run(fmt.Sprintf("%dEntries/%s/%s", n, form, fs), func(b *testing.B) {
-					var opts Options
-					if fs == "Unsynced" {
-						opts.FS = newUnsynced()
-					}
-					s, err := open(b.TempDir(), opts, memTableBytes)
-					if err != nil {
-						b.Fatal(err)
-					}
-					defer s.Close()
-					benchmarkRecords(b, s, n, form == "OneEach")
-				})
-			}
-		}
-	}
-}
-
-func benchmarkRecords(b *testing.B, s *Store, n int, oneEach bool) {
-	id := replicaID{1, 1}
-	list := benchEntries(1, n)
-	b.ReportAllocs()
-	for i := range b.N {
-		c := s.begin()
-		if oneEach {
-			for j := range list {
-				list[j].Index = uint64(i*n + j + 1)
-				if err := c.putEntry(id, &list[j]); err != nil {
-					b.Fatal(err)
-				}
-			}
-		} else {
-			all := raftpb.EntryBatch{Entries: list}
-			op := c.batch.SetDeferred(entryKeyBytes, all.SizeUpperLimit())
-			putEntryKey(op.Key, id, uint64(i))
-			if _, err := all.MarshalTo(op.Value); err != nil {
-				b.Fatal(err)
-			}
-			if err := op.Finish(); err != nil {
-				b.Fatal(err)
-			}
-		}
-		if err := c.batch.Commit(pebble.Sync); err != nil {
-			b.Fatal(err)
-		}
-		c.close()
-	}
-}
-
-// BenchmarkPropose proposes through the engine, on this store and on the one that
-// is the engine's default.
+// BenchmarkPropose compares this store with Dragonboat's default, end to end.
 func BenchmarkPropose(b *testing.B) {
 	for _, store := range []struct {
 		name    string
 		factory func() config.LogDBFactory
 	}{
-		{"Raftlog", ours},
+		{"Raftlog", newTestFactory},
 		{"Default", func() config.LogDBFactory { return nil }},
 	} {
 		for _, nodes := range []int{1, 3} {
@@ -172,20 +111,18 @@ func BenchmarkPropose(b *testing.B) {
 }
 
 func benchmarkPropose(b *testing.B, h *host, callers int) {
-	var left atomic.Int64
-	left.Store(int64(b.N))
-	var group sync.WaitGroup
+	var remaining atomic.Int64
+	remaining.Store(int64(b.N))
+	var wg sync.WaitGroup
 	b.ResetTimer()
 	for range callers {
-		group.Add(1)
-		go func() {
-			defer group.Done()
-			for left.Add(-1) >= 0 {
+		wg.Go(func() {
+			for remaining.Add(-1) >= 0 {
 				h.propose(1, 2)
 			}
-		}()
+		})
 	}
-	group.Wait()
+	wg.Wait()
 	b.StopTimer()
 	b.ReportMetric(float64(b.N)/b.Elapsed().Seconds(), "proposals/s")
 }

@@ -16,14 +16,15 @@ import (
 	"github.com/lni/dragonboat/v4/raftio"
 	"github.com/lni/dragonboat/v4/raftpb"
 	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/internal/pebbletest"
+	"github.com/palisade-go/palisade/internal/testutil"
 )
 
-// TestItDoesWhatTheModelDoes: random operations, and after each the reads of a
-// replica and of the whole are those of the model.
-func TestItDoesWhatTheModelDoes(t *testing.T) {
-	rng := newRand(t)
+func TestStore_MatchesModel(t *testing.T) {
+	rng := pebbletest.Rand(t)
 	fs := vfs.NewMem()
-	a := newAuthor(rng)
+	gen := newGenerator(rng)
 	var s *Store
 	openStore := func() raftio.ILogDB {
 		var err error
@@ -31,79 +32,81 @@ func TestItDoesWhatTheModelDoes(t *testing.T) {
 		require.NoError(t, err)
 		return s
 	}
-	count := conform(t, a, openStore, func() {
-		got, err := dump(s, a.ids)
+	count := runAgainstModel(t, gen, openStore, func() {
+		got, err := dump(s, gen.ids)
 		require.NoError(t, err)
-		require.Equal(t, a.model.dump(), got)
-	}, *stepsFlag)
-	for _, kind := range []string{"step", "snapshot", "remove entries", "bootstrap", "import", "remove", "compact", "open"} {
-		require.Positive(t, count[kind], "nothing was tested of %q", kind)
+		require.Equal(t, gen.model.dump(), got)
+	}, testutil.ByTier(800, 1500, 20_000))
+	for _, kind := range append([]string{"open"}, operationKinds...) {
+		require.Positive(t, count[kind], kind)
 	}
 }
 
-// TestTheEnginesStoresDoWhatTheModelDoes holds the model, and so this store,
-// against the log stores that the engine brings with it, as far as they go.
-func TestTheEnginesStoresDoWhatTheModelDoes(t *testing.T) {
+// operationKinds lists the prefixes of operation names, in matching order.
+var operationKinds = []string{"step", "snapshot", "remove entries", "bootstrap", "import", "remove", "compact"}
+
+// Running Dragonboat's own stores against the model validates the model.
+func TestModel_MatchesDragonboatStores(t *testing.T) {
+	testutil.Integration(t)
 	for _, c := range []struct {
-		name    string
-		factory config.LogDBFactory
-		noState bool
+		name      string
+		factory   config.LogDBFactory
+		skipState bool
 	}{
 		{"Tan", tan.Factory, false},
-		// It ends the process when Tan and the sharded pebble differ, which they do
-		// in whether the entry of the snapshot counts.
+		// The tee store panics if Tan and sharded Pebble disagree, as they do on
+		// whether ReadRaftState counts the entry at the snapshot index.
 		{"TanAndShardedPebble", tee.TanPebbleLogDBFactory, true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			rng := newRand(t)
-			a := newAuthor(rng)
-			a.tame, a.noState = true, c.noState
+			rng := pebbletest.Rand(t)
+			gen := newGenerator(rng)
+			gen.portable, gen.skipState = true, c.skipState
 			dir := t.TempDir()
-			cfg := engineConfig(t, dir)
-			conform(t, a, func() raftio.ILogDB {
+			cfg := nodeHostConfig(t, dir)
+			runAgainstModel(t, gen, func() raftio.ILogDB {
 				s, err := c.factory.Create(cfg, func(config.LogDBInfo) {}, []string{dir}, []string{dir})
 				require.NoError(t, err)
 				return s
-			}, func() {}, *stepsFlag/5)
+			}, func() {}, 300)
 		})
 	}
 }
 
-// conform makes the store do what the author writes. It returns how often it did
-// what.
-func conform(t *testing.T, a *author, openStore func() raftio.ILogDB, whole func(), steps int) map[string]int {
+// runAgainstModel applies generated operations to a store and compares it with
+// the model after each. It returns the number of operations of each kind.
+func runAgainstModel(t *testing.T, gen *generator, openStore func() raftio.ILogDB, compareAll func(), steps int) map[string]int {
 	count := map[string]int{}
 	s := openStore()
 	defer func() { require.NoError(t, s.Close()) }()
 	for step := range steps {
-		if a.rng.IntN(60) == 0 {
+		if gen.rng.IntN(60) == 0 {
 			count["open"]++
 			require.NoError(t, s.Close())
 			s = openStore()
 		}
-		op := a.next()
-		var kind string
-		for _, k := range []string{"step", "snapshot", "remove entries", "bootstrap", "import", "remove", "compact"} {
-			if kind == "" && len(op.name) >= len(k) && op.name[:len(k)] == k {
-				kind = k
+		op := gen.next()
+		for _, kind := range operationKinds {
+			if strings.HasPrefix(op.name, kind) {
+				count[kind]++
+				break
 			}
 		}
-		count[kind]++
 		at := fmt.Sprintf("step %d: %s", step, op.name)
 		require.NoError(t, op.call(s), at)
-		compare(t, a, s, a.ids[a.rng.IntN(len(a.ids))], at)
+		compare(t, gen, s, gen.ids[gen.rng.IntN(len(gen.ids))], at)
 		if step%20 == 0 {
-			compareList(t, a, s, at)
-			whole()
+			compareList(t, gen, s, at)
+			compareAll()
 		}
 	}
 	return count
 }
 
-// compare compares what can be asked of a replica.
-func compare(t *testing.T, a *author, s raftio.ILogDB, id replicaID, at string) {
+// compare checks all read methods for one replica against the model.
+func compare(t *testing.T, gen *generator, s raftio.ILogDB, id replicaID, at string) {
 	t.Helper()
-	r := a.model.replica(id)
+	r := gen.model.replica(id)
 	ss, err := s.GetSnapshot(id.group, id.replica)
 	require.NoError(t, err, at)
 	require.Equal(t, r.snapshot.Index, ss.Index, at)
@@ -120,26 +123,26 @@ func compare(t *testing.T, a *author, s raftio.ILogDB, id replicaID, at string) 
 			require.Equal(t, r.bootstrap.Addresses, b.Addresses, at)
 		}
 	}
-	compareState(t, a, s, id, at)
-	compareEntries(t, a, s, id, at)
+	compareState(t, gen, s, id, at)
+	compareEntries(t, gen, s, id, at)
 }
 
-func compareState(t *testing.T, a *author, s raftio.ILogDB, id replicaID, at string) {
+func compareState(t *testing.T, gen *generator, s raftio.ILogDB, id replicaID, at string) {
 	t.Helper()
-	r := a.model.replica(id)
-	if a.noState && r.snapshot.Index > 0 {
+	r := gen.model.replica(id)
+	if gen.skipState && r.snapshot.Index > 0 {
 		return
 	}
 	state, err := s.ReadRaftState(id.group, id.replica, r.snapshot.Index)
-	if !r.known {
+	if !r.exists {
 		require.ErrorIs(t, err, raftio.ErrNoSavedLog, at)
 		return
 	}
 	require.NoError(t, err, at)
 	require.Equal(t, r.state, state.State, at)
 	first := max(r.snapshot.Index, r.removed+1)
-	if a.tame && state.EntryCount > 0 && r.last() > r.snapshot.Index {
-		// Whether the entry of the snapshot counts is all the same to the engine.
+	if gen.portable && state.EntryCount > 0 && r.last() > r.snapshot.Index {
+		// Dragonboat accepts a range with or without the entry at the snapshot index.
 		require.Contains(t, []uint64{first, r.snapshot.Index + 1}, state.FirstIndex, at)
 		require.Equal(t, r.last(), state.FirstIndex+state.EntryCount-1, at)
 		return
@@ -152,22 +155,22 @@ func compareState(t *testing.T, a *author, s raftio.ILogDB, id replicaID, at str
 	require.Equal(t, r.last()-first+1, state.EntryCount, at)
 }
 
-func compareEntries(t *testing.T, a *author, s raftio.ILogDB, id replicaID, at string) {
+func compareEntries(t *testing.T, gen *generator, s raftio.ILogDB, id replicaID, at string) {
 	t.Helper()
-	r := a.model.replica(id)
+	r := gen.model.replica(id)
 	for range 4 {
-		low, high, maxSize := a.bounds(r)
+		low, high, maxSize := gen.bounds(r)
 		want, wantSize := r.iterate(low, high, maxSize)
 		got, size, err := s.IterateEntries([]raftpb.Entry{}, 0, id.group, id.replica, low, high, maxSize)
 		require.NoError(t, err, at)
-		require.Equal(t, brief(want), brief(got), "%s: entries %d to %d of at most %d bytes", at, low, high, maxSize)
+		require.Equal(t, summarize(want), summarize(got), "%s: entries %d to %d of at most %d bytes", at, low, high, maxSize)
 		require.True(t, slices.EqualFunc(want, got, equalEntries), "%s: entries %d to %d of at most %d bytes", at, low, high, maxSize)
 		require.Equal(t, wantSize, size, at)
 	}
 }
 
-// brief says which entries these are.
-func brief(list []raftpb.Entry) string {
+// summarize lists the index and term of each entry.
+func summarize(list []raftpb.Entry) string {
 	var out strings.Builder
 	for _, e := range list {
 		fmt.Fprintf(&out, "%d of term %d\n", e.Index, e.Term)
@@ -181,12 +184,13 @@ func equalEntries(a, b raftpb.Entry) bool {
 	return cmd && reflect.DeepEqual(a, b)
 }
 
-// bounds returns arguments for IterateEntries.
-func (a *author) bounds(r *modelReplica) (low, high, maxSize uint64) {
-	rng := a.rng
+// bounds returns random arguments for IterateEntries.
+func (gen *generator) bounds(r *modelReplica) (low, high, maxSize uint64) {
+	rng := gen.rng
 	sizes := []uint64{0, 1, 1 + rng.Uint64N(1000), 1 + rng.Uint64N(5000), math.MaxUint64}
-	if a.tame {
-		// What the engine's log reader asks for. Tan takes no limit to be none.
+	if gen.portable {
+		// Request only what Dragonboat's log reader would. Tan treats a zero maxSize as
+		// unlimited.
 		first := max(r.removed, r.snapshot.Index) + 1
 		if first > r.last() {
 			return first, first, 1
@@ -197,7 +201,7 @@ func (a *author) bounds(r *modelReplica) (low, high, maxSize uint64) {
 	low = 1 + rng.Uint64N(r.last()+2)
 	high = low + rng.Uint64N(r.last()+3)
 	maxSize = sizes[rng.IntN(len(sizes))]
-	if len(r.log) > 0 && rng.IntN(3) == 0 { // exactly what some of the entries take
+	if len(r.log) > 0 && rng.IntN(3) == 0 { // put maxSize exactly on an entry boundary
 		low = r.removed + 1 + rng.Uint64N(uint64(len(r.log)))
 		high = r.last() + 1
 		_, maxSize = r.iterate(low, low+1+rng.Uint64N(high-low), math.MaxUint64)
@@ -205,11 +209,11 @@ func (a *author) bounds(r *modelReplica) (low, high, maxSize uint64) {
 	return low, high, maxSize
 }
 
-func compareList(t *testing.T, a *author, s raftio.ILogDB, at string) {
+func compareList(t *testing.T, gen *generator, s raftio.ILogDB, at string) {
 	t.Helper()
 	want := []raftio.NodeInfo{}
-	for _, id := range a.ids {
-		if a.model.replica(id).bootstrap != nil {
+	for _, id := range gen.ids {
+		if gen.model.replica(id).bootstrap != nil {
 			want = append(want, raftio.GetNodeInfo(id.group, id.replica))
 		}
 	}
@@ -218,9 +222,8 @@ func compareList(t *testing.T, a *author, s raftio.ILogDB, at string) {
 	require.ElementsMatch(t, want, got, at)
 }
 
-// engineConfig is a configuration of the engine that is complete enough for its
-// own log stores.
-func engineConfig(t *testing.T, dir string) config.NodeHostConfig {
+// nodeHostConfig returns the minimal configuration that Dragonboat's stores accept.
+func nodeHostConfig(t testing.TB, dir string) config.NodeHostConfig {
 	cfg := config.NodeHostConfig{
 		NodeHostDir: dir, RaftAddress: "localhost:26000", RTTMillisecond: 10,
 		Expert: config.ExpertConfig{LogDB: config.GetTinyMemLogDBConfig(), Engine: config.GetDefaultEngineConfig()},

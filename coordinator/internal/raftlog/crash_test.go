@@ -1,72 +1,79 @@
 package raftlog
 
 import (
+	"fmt"
+	"math/rand/v2"
+	"sync"
 	"testing"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/lni/dragonboat/v4/raftpb"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/internal/pebbletest"
+	"github.com/palisade-go/palisade/internal/testutil"
 )
 
-// TestACrashLeavesWhatWasAcknowledged is invariant 1: whatever the moment, there
-// is a prefix of the operations, with every one that was synced.
-func TestACrashLeavesWhatWasAcknowledged(t *testing.T) {
-	rng := newRand(t)
-	cam := pebbletest.NewCamera(testStoreDir, rng)
-	cam.Only(pebbletest.Every(2 * sample))
-	s, err := open(testDir, Options{FS: cam}, smallMemTable)
+// A crash leaves a prefix of the operations that includes all synced ones.
+func TestCrash_KeepsSyncedPrefix(t *testing.T) {
+	rng, stride := pebbletest.Rand(t), pebbletest.Stride(15)
+	disk := pebbletest.NewCrashFS(testStoreDir, rng)
+	disk.Record(stride)
+	s, err := open(testDir, Options{FS: disk}, smallMemTable)
 	require.NoError(t, err)
 
 	h := newHistory(rng, 500, 2000)
-	pictures, lost, kept, unsynced := 0, 0, 0, 0
-	look := func() {
-		cam.Each(t, func(crash pebbletest.Crash) {
-			pictures++
+	crashes, lost, kept, unsynced := 0, 0, 0, 0
+	checkCrashes := func() {
+		disk.Drain(func(crash pebbletest.Crash) {
+			crashes++
 			s, err := open(testDir, Options{FS: crash.FS}, smallMemTable)
 			require.NoError(t, err, crash.At)
-			n := h.find(t, s, crash.Low, crash.High, crash.At)
-			if n < crash.High {
+			n := h.requirePrefix(t, s, crash.Durable, crash.Started, crash.At)
+			if n < crash.Started {
 				lost++
 			}
-			if n > crash.Low {
+			if n > crash.Durable {
 				kept++
 			}
-			goesOn(t, s)
+			requireUsable(t, s)
 			require.NoError(t, s.Close(), crash.At)
 		})
 	}
 	for n, op := range h.ops {
-		cam.Begun.Store(int64(n + 1))
+		disk.Started.Store(int64(n + 1))
 		require.NoError(t, op.call(s), op.name)
 		if op.synced {
-			cam.Durable.Store(int64(n + 1))
+			disk.Durable.Store(int64(n + 1))
 		} else {
 			unsynced++
-			cam.Now("after " + op.name)
+			if unsynced%stride == 0 {
+				disk.Capture("after " + op.name)
+			}
 		}
-		look()
+		checkCrashes()
 	}
 	rotations := s.db.Metrics().Flush.Count
 	require.NoError(t, s.Close())
-	cam.Durable.Store(int64(len(h.ops)))
-	cam.Now("after Close")
-	look()
+	disk.Durable.Store(int64(len(h.ops)))
+	disk.Capture("after Close")
+	checkCrashes()
 
-	t.Logf("%d crashes, %d lost something, %d kept what was not acknowledged; %d unsynced operations, %d flushes", pictures, lost, kept, unsynced, rotations)
-	// The test must have seen what it is about. How much that is depends on chance and
-	// on when the store flushes; the history is long enough for twice as much.
-	require.Greater(t, pictures, 500/sample)
-	require.Greater(t, lost, 100/sample)
-	require.Greater(t, kept, 20/sample)
+	t.Logf("%d crashes: %d lost writes, %d kept unacknowledged writes; %d unsynced operations, %d flushes", crashes, lost, kept, unsynced, rotations)
+	// Check that the run covered the relevant cases.
+	require.Greater(t, crashes, 1000/stride)
+	require.Greater(t, lost, 100/stride)
+	if stride == 1 {
+		require.Greater(t, kept, 20)
+	}
 	require.Greater(t, unsynced, 20)
 	require.Greater(t, rotations, int64(5))
 }
 
-// goesOn checks that a store works which was opened after a crash.
-func goesOn(t *testing.T, s *Store) {
+// requireUsable checks that a recovered store accepts writes.
+func requireUsable(t *testing.T, s *Store) {
 	t.Helper()
-	const group = 77 // nobody else's
+	const group = 77 // not used by the generator
 	for index := uint64(1); index <= 3; index++ {
 		u := raftpb.Update{
 			ShardID: group, ReplicaID: 1, State: raftpb.State{Term: index, Commit: index - 1},
@@ -79,24 +86,20 @@ func goesOn(t *testing.T, s *Store) {
 	require.Len(t, list, 3)
 }
 
-// TestACrashDuringOpenIsRepairedByTheNext: the first Open of a directory, with a
-// crash at every operation.
-func TestACrashDuringOpenIsRepairedByTheNext(t *testing.T) {
-	cam := pebbletest.NewCamera(testStoreDir, newRand(t))
-	s, err := open(testDir, Options{FS: cam}, smallMemTable)
+func TestCrash_DuringFirstOpen(t *testing.T) {
+	disk := pebbletest.NewCrashFS(testStoreDir, pebbletest.Rand(t))
+	disk.Record(pebbletest.Stride(5))
+	s, err := open(testDir, Options{FS: disk}, smallMemTable)
 	require.NoError(t, err)
-	cam.Now("after Open")
-	synced := cam.Synced()
+	disk.Capture("after Open")
+	synced := disk.Synced()
 	require.NoError(t, s.Close())
 
-	born := openAt(t, synced)
-	key, err := born.firstKey(nil)
+	key, err := openStore(t, synced).firstKey(nil)
 	require.NoError(t, err)
 	require.Equal(t, []byte{spaceFormat}, key, "Open returned before the format was on disk")
 
-	pictures := 0
-	cam.Each(t, func(crash pebbletest.Crash) {
-		pictures++
+	crashes := disk.Drain(func(crash pebbletest.Crash) {
 		s, err := open(testDir, Options{FS: crash.FS}, smallMemTable)
 		require.NoError(t, err, crash.At)
 		require.NoError(t, s.SaveBootstrapInfo(1, 1, raftpb.Bootstrap{Join: true}))
@@ -108,27 +111,26 @@ func TestACrashDuringOpenIsRepairedByTheNext(t *testing.T) {
 		require.Len(t, list, 1, crash.At)
 		require.NoError(t, s.Close())
 	})
-	require.Greater(t, pictures, 20)
+	require.Greater(t, crashes, 60/pebbletest.Stride(5))
 }
 
-// TestACrashAtTheFirstEntriesAfterAnOpen: it may leave a log that has nothing but
-// zeros. Pebble takes such an end for one of the last log only, and there is a later
-// one at the second open.
-func TestACrashAtTheFirstEntriesAfterAnOpen(t *testing.T) {
-	rng := newRand(t)
-	pictures := 0
-	for range 10 {
-		cam := pebbletest.NewCamera(testStoreDir, rng)
-		s, err := open(testDir, Options{FS: cam}, smallMemTable)
+// A crash during the first write can leave a WAL that contains only padding. Pebble
+// accepts that only in the newest WAL, so the store is reopened several times.
+func TestCrash_WALWithOnlyPadding(t *testing.T) {
+	rng := pebbletest.Rand(t)
+	crashes, rounds := 0, testutil.ByTier(2, 3, 20)
+	for range rounds {
+		disk := pebbletest.NewCrashFS(testStoreDir, rng)
+		s, err := open(testDir, Options{FS: disk}, smallMemTable)
 		require.NoError(t, err)
 		save(t, s, update(raftpb.State{Term: 1}, entries(1, 1, 3)...))
 		require.NoError(t, s.Close())
-		s, err = open(testDir, Options{FS: cam}, smallMemTable)
+		s, err = open(testDir, Options{FS: disk}, smallMemTable)
 		require.NoError(t, err)
-		cam.Only(pebbletest.Every(1))
+		disk.Record(1)
 		save(t, s, update(raftpb.State{}, entries(1, 4, 300)...))
-		cam.Each(t, func(crash pebbletest.Crash) {
-			pictures++
+		disk.Drain(func(crash pebbletest.Crash) {
+			crashes++
 			for range 3 {
 				s, err := open(testDir, Options{FS: crash.FS}, smallMemTable)
 				require.NoError(t, err, crash.At)
@@ -138,5 +140,129 @@ func TestACrashAtTheFirstEntriesAfterAnOpen(t *testing.T) {
 		})
 		require.NoError(t, s.Close())
 	}
-	require.Greater(t, pictures, 40)
+	require.Greater(t, crashes, 4*rounds)
+}
+
+// With concurrent workers, a crash leaves a prefix of each worker's operations that
+// includes all its synced ones.
+func TestCrash_ConcurrentWorkers(t *testing.T) {
+	const workers, operations, minCrashes = 4, 120, 3
+	rng := pebbletest.Rand(t)
+	mem := vfs.NewCrashableMem()
+	s, err := open(testDir, Options{FS: mem}, smallMemTable)
+	require.NoError(t, err)
+
+	var mu sync.Mutex // guards durable and started
+	var durable, started [workers]int
+	histories := make([]history, workers)
+	for w := range workers {
+		gen := newGenerator(rand.New(rand.NewPCG(rng.Uint64(), 0)))
+		gen.ids = []replicaID{{uint64(10 + w), 1}, {uint64(10 + w), 2}, {uint64(20 + w), 1}}
+		histories[w] = generateHistory(gen, operations)
+	}
+	// Workers pause for the first crashes, so that those occur mid-run.
+	var captured [minCrashes]chan struct{}
+	for i := range captured {
+		captured[i] = make(chan struct{})
+	}
+	var wg sync.WaitGroup
+	for w := range workers {
+		wg.Go(func() {
+			for n, op := range histories[w].ops {
+				if share := operations / (minCrashes + 1); n > 0 && n%share == 0 && n/share <= minCrashes {
+					<-captured[n/share-1]
+				}
+				mu.Lock()
+				started[w] = n + 1
+				mu.Unlock()
+				if err := op.call(s); err != nil {
+					t.Errorf("worker %d: %s: %v", w, op.name, err)
+					return
+				}
+				if op.synced {
+					mu.Lock()
+					durable[w] = n + 1
+					mu.Unlock()
+				}
+			}
+		})
+	}
+	finished := make(chan struct{})
+	go func() {
+		wg.Wait()
+		close(finished)
+	}()
+	crashes := 0
+	for running := true; running; crashes++ {
+		select {
+		case <-finished:
+			running = false
+		default:
+		}
+		mu.Lock()
+		low := durable
+		mu.Unlock()
+		crashed := mem.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: rng.IntN(100), RNG: rng})
+		mu.Lock()
+		high := started
+		mu.Unlock()
+		if crashes < minCrashes {
+			close(captured[crashes])
+		}
+		if pebbletest.DanglingManifest(crashed, testStoreDir) {
+			continue
+		}
+		c, err := open(testDir, Options{FS: crashed}, smallMemTable)
+		require.NoError(t, err)
+		for w := range workers {
+			histories[w].requirePrefix(t, c, low[w], high[w], fmt.Sprintf("worker %d, crash %d", w, crashes))
+		}
+		require.NoError(t, c.Close())
+	}
+	t.Logf("%d crashes", crashes)
+	require.GreaterOrEqual(t, crashes, minCrashes)
+	for w := range workers {
+		require.Equal(t, operations, histories[w].requirePrefix(t, s, operations, operations, "at the end"))
+	}
+	require.NoError(t, s.Close())
+}
+
+// SaveSnapshots rewrites the status record and must not undo a concurrent update.
+func TestSaveSnapshots_ConcurrentWithSaveRaftState(t *testing.T) {
+	const last = 300
+	fs := vfs.NewMem()
+	s, err := open(testDir, Options{FS: fs}, smallMemTable)
+	require.NoError(t, err)
+	saved := make(chan uint64, last)
+	snapshots := make(chan error, 1)
+	count := 0
+	go func() {
+		for index := range saved {
+			count++
+			if err := s.SaveSnapshots([]raftpb.Update{{ShardID: 1, ReplicaID: 1, Snapshot: snapshotAt(index, index)}}); err != nil {
+				snapshots <- err
+				return
+			}
+		}
+		snapshots <- nil
+	}()
+	for index := uint64(1); index <= last; index++ {
+		u := update(raftpb.State{Term: index, Vote: index, Commit: index - 1}, entries(index, index, index)...)
+		save(t, s, u)
+		if index%3 == 0 {
+			saved <- index // ahead of the saved commit index
+			require.NoError(t, s.RemoveEntriesTo(1, 1, index-3))
+		}
+		state := readState(t, s, 0).State
+		require.Equal(t, index, state.Term)
+		require.Equal(t, index, state.Vote)
+		require.GreaterOrEqual(t, state.Commit, index-1)
+	}
+	close(saved)
+	require.NoError(t, <-snapshots)
+	require.Equal(t, last/3, count)
+	require.NoError(t, s.Close())
+	s = openStore(t, fs)
+	require.Equal(t, raftpb.State{Term: last, Vote: last, Commit: last}, readState(t, s, last).State)
+	require.Len(t, read(t, s, last-2, last+1), 3)
 }

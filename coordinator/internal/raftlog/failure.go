@@ -3,103 +3,132 @@ package raftlog
 import (
 	"fmt"
 	"log/slog"
-	"sync"
 	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/palisade-go/palisade/internal/pebbleutil"
 )
 
-// failure remembers the first thing that went wrong with the disk, for good.
+// failure decides which disk errors crash the process.
 //
-// A write or sync that failed is known to its caller, and the first is final. Of a
-// flush or a compaction that failed pebble tells no caller: it tries again at once and
-// for ever. The first failure of these ends the process, as the engine does after one
-// of a write: there may be no next write that would find it.
+// A failed write or sync is returned to its caller. A failed flush or compaction
+// has no caller, and Pebble would retry it forever, so it crashes the process.
 type failure struct {
-	dir string
-	log *slog.Logger
+	*pebbleutil.Health
 
-	// open is false while the store opens or closes, which returns what it meets.
+	// open is false during Open and Close, which return errors instead of crashing.
 	open atomic.Bool
-	// writing is how many goroutines are in a call of pebble that may begin a
-	// new write-ahead log.
+	// writing counts the goroutines inside a Pebble call that may rotate the WAL.
 	writing atomic.Int32
-
-	mu  sync.Mutex // guards err
-	err error
 }
 
-func newFailure(dir string, log *slog.Logger) *failure { return &failure{dir: dir, log: log} }
-
-// opened says that pebble's Open has returned.
-func (f *failure) opened() { f.open.Store(true) }
-
-// closes says that pebble's Close is called next.
-func (f *failure) closes() { f.open.Store(false) }
-
-// get returns the first failure, or nil. It does not wait for the disk.
-func (f *failure) get() error {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return f.err
+func newFailure(dir string, log *slog.Logger) *failure {
+	return &failure{Health: pebbleutil.NewHealth("log store", dir, log)}
 }
 
-// set records the failure, unless there is one, and returns the one there is.
-func (f *failure) set(cause error) error {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if f.err == nil {
-		f.err = fmt.Errorf("log store %s failed: %w", f.dir, cause)
-		f.log.Error("log store failed", "dir", f.dir, "cause", cause)
-	}
-	return f.err
-}
+// fatal records cause and crashes the process.
+func (f *failure) fatal(cause error) { crash(f.Fail(cause)) }
 
-// ofLog returns err, which is from a change of a write-ahead log or nil.
+// walError records and returns the result of a WAL operation.
 //
-// When the log can't be changed for a new one, pebble panics with a mutex that its
-// deferred functions unlock once too often, and the process would end without a word
-// of why. So it is ended here when that may happen. Otherwise pebble returns the error
-// to whoever waits for a sync, and no call gets into pebble after it.
-func (f *failure) ofLog(err error) error {
+// If WAL rotation fails, Pebble panics and then unlocks an unlocked mutex, which
+// kills the process without printing the cause. walError therefore crashes first
+// if a rotation may be in progress. Otherwise Pebble returns the error to the
+// callers waiting for a sync, and no later write reaches Pebble.
+func (f *failure) walError(err error) error {
 	if err == nil || !f.open.Load() {
 		return err
 	}
-	failed := f.set(err)
+	failed := f.Fail(err)
 	if f.writing.Load() > 0 {
-		end(failed)
+		crash(failed)
 	}
 	return err
 }
 
-// end ends the process by a panic with an error. It does not return. The panic is
-// in a goroutine of its own: pebble's deferred functions would wait for locks, or
-// fail.
-func end(err error) {
+// crash panics with err and does not return. It panics on a new goroutine because
+// Pebble's deferred calls could deadlock or fail.
+func crash(err error) {
 	go func() { panic(err) }()
 	select {}
 }
 
-// listener returns pebble's event listener. Pebble calls it with its mutex held,
-// so nothing here may call pebble or wait.
+// listener returns the store's event listener. Pebble calls it with its mutex
+// held, so it must not call back into Pebble.
 //
-// Writers that are held back because a flush or a compaction has failed would wait for
-// ever. They can't be woken with an error: they too need the end of the process.
-func listener(failure *failure, stall *stall) *pebble.EventListener {
+// A background error must also crash the process because stalled writers cannot
+// be woken with an error and would wait forever.
+func listener(failure *failure, stall *stallNotifier) *pebble.EventListener {
 	return &pebble.EventListener{
 		BackgroundError: func(cause error) {
-			if err := failure.set(cause); failure.open.Load() {
-				end(err)
+			if err := failure.Fail(cause); failure.open.Load() {
+				crash(err)
 			}
 		},
 		DataCorruption: func(info pebble.DataCorruptionInfo) {
-			// The default ends the process; the reader gets an error as well.
-			failure.set(fmt.Errorf("%w: %s: %w", ErrCorrupt, info.Path, info.Details))
+			// Pebble's default handler is fatal. The reader also gets an error.
+			_ = failure.Fail(fmt.Errorf("%w: %s: %w", ErrCorrupt, info.Path, info.Details))
 		},
 		WriteStallBegin: func(info pebble.WriteStallBeginInfo) {
 			stall.set(true)
-			failure.log.Warn("log store holds writers back", "dir", failure.dir, "reason", info.Reason)
+			failure.LogStall(info)
 		},
 		WriteStallEnd: func() { stall.set(false) },
+	}
+}
+
+// stallNotifier reports Pebble's write stalls to Dragonboat, which then rejects
+// proposals with ErrSystemBusy instead of queuing them behind a blocked worker.
+//
+// It uses its own goroutine to avoid a deadlock. Pebble emits events with its
+// mutex held, and Dragonboat's callback needs a mutex that NodeHost.RemoveData
+// holds while writing to this store.
+type stallNotifier struct {
+	stalled atomic.Bool
+	changed chan struct{} // capacity 1
+	stop    chan struct{}
+	done    chan struct{} // nil until start; closed when the goroutine exits
+}
+
+func newStallNotifier() *stallNotifier {
+	return &stallNotifier{changed: make(chan struct{}, 1), stop: make(chan struct{})}
+}
+
+// set never blocks.
+func (s *stallNotifier) set(stalled bool) {
+	s.stalled.Store(stalled)
+	select {
+	case s.changed <- struct{}{}:
+	default: // a notification is already pending
+	}
+}
+
+// start calls fn sequentially on state changes until close. Rapid changes are
+// coalesced, and fn may block. start must be called at most once.
+func (s *stallNotifier) start(fn func(stalled bool)) {
+	s.done = make(chan struct{})
+	go func() {
+		defer close(s.done)
+		for reported := false; ; {
+			select {
+			case <-s.stop:
+				return
+			case <-s.changed:
+			}
+			if stalled := s.stalled.Load(); stalled != reported {
+				reported = stalled
+				fn(stalled)
+			}
+		}
+	}()
+}
+
+// close stops the notifier and waits for a running callback. It must be called
+// once.
+func (s *stallNotifier) close() {
+	close(s.stop)
+	if s.done != nil {
+		<-s.done
 	}
 }

@@ -1,12 +1,11 @@
 package raftlog
 
 import (
-	"fmt"
-	"os"
-	"os/exec"
-	"path/filepath"
+	"bytes"
+	"errors"
 	"runtime"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -14,210 +13,211 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+	"github.com/lni/dragonboat/v4/config"
+	"github.com/lni/dragonboat/v4/raftpb"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/internal/pebbletest"
 	"github.com/palisade-go/palisade/internal/pebbleutil"
 )
 
-// TestOpenOnAFullDiskReturns: pebble's Open would try to flush what it replays for
-// ever.
-func TestOpenOnAFullDiskReturns(t *testing.T) {
-	if !pebbletest.Apart(t) {
-		return
-	}
-	dir := t.TempDir()
-	s, err := open(dir, Options{FS: newUnsynced()}, memTableBytes)
-	require.NoError(t, err)
-	fill(t, s, 1, 1, 1000) // one memtable, which is several of the next open
-	require.NoError(t, s.Close())
-
-	var fulls atomic.Int64
-	full := errorfs.Wrap(newUnsynced(), errorfs.InjectorFunc(func(op errorfs.Op) error {
-		if op.Kind == errorfs.OpCreate && strings.HasSuffix(op.Path, ".sst") {
-			fulls.Add(1)
-			return syscall.ENOSPC
-		}
-		return nil
-	}))
-	_, err = open(dir, Options{FS: full}, smallMemTable)
-	require.ErrorIs(t, err, syscall.ENOSPC)
-	require.ErrorContains(t, err, dir)
-	tried := fulls.Load()
-	require.Positive(t, tried)
-
-	// There is room again, and the directory is not locked.
-	s, err = open(dir, Options{FS: newUnsynced()}, smallMemTable)
-	require.NoError(t, err)
-	require.Len(t, readOf(t, s, 1, 1, 1001), 1000)
-	require.NoError(t, s.Close())
-	require.Equal(t, tried, fulls.Load(), "what was left behind goes on")
-}
-
-// TestOpenThatFailsAfterAFlushReturns: pebble's Open would close what the
-// goroutines of the flush still use. Every file operation fails that comes after
-// the first table was begun.
-func TestOpenThatFailsAfterAFlushReturns(t *testing.T) {
-	if !pebbletest.Apart(t) {
-		return
-	}
-	dir := t.TempDir()
-	base := filepath.Join(dir, "base")
-	s, err := open(base, Options{FS: newUnsynced()}, memTableBytes)
-	require.NoError(t, err)
-	fill(t, s, 1, 1, 300)
-	require.NoError(t, s.Close())
-	for n := int64(1); ; n += sample {
-		work := filepath.Join(dir, fmt.Sprint(n))
-		require.NoError(t, os.CopyFS(work, os.DirFS(base)))
-		var count atomic.Int64
-		fs := errorfs.Wrap(newUnsynced(), errorfs.InjectorFunc(func(op errorfs.Op) error {
-			begun := op.Kind == errorfs.OpCreate && strings.HasSuffix(op.Path, ".sst")
-			if (begun || count.Load() > 0) && count.Add(1) > n {
-				return syscall.EIO
-			}
-			return nil
+// Pebble would also crash, but without printing the cause.
+func TestFailure_WALRotationPanics(t *testing.T) {
+	pebbletest.RequireCrash(t, "log store "+testStoreDir, syscall.ENOSPC, func() {
+		var full atomic.Bool
+		s := openStore(t, pebbletest.FailIf(vfs.NewMem(), syscall.ENOSPC, func(op errorfs.Op) bool {
+			return full.Load() && (op.Kind == errorfs.OpCreate || op.Kind == errorfs.OpReuseForWrite) && strings.HasSuffix(op.Path, ".log")
 		}))
-		s, err := open(work, Options{FS: fs}, smallMemTable)
-		if err == nil {
-			require.Greater(t, n, int64(30), "nothing was tested")
-			_ = s.Close()
-			return
-		}
-		require.ErrorIs(t, err, syscall.EIO)
-		s, err = open(work, Options{FS: newUnsynced()}, smallMemTable)
-		require.NoError(t, err, "after fault %d", n)
-		require.Len(t, readOf(t, s, 1, 1, 301), 300)
-		require.NoError(t, s.Close())
-		require.NoError(t, os.RemoveAll(work))
-	}
-}
-
-// TestALogThatCanNotBeChangedEndsTheProcess: pebble would end it too, without a
-// word of why.
-func TestALogThatCanNotBeChangedEndsTheProcess(t *testing.T) {
-	const childEnv = "RAFTLOG_TEST_ROTATE"
-	if dir := os.Getenv(childEnv); dir != "" {
-		var failing atomic.Bool
-		fs := errorfs.Wrap(vfs.Default, errorfs.InjectorFunc(func(op errorfs.Op) error {
-			if failing.Load() && (op.Kind == errorfs.OpCreate || op.Kind == errorfs.OpReuseForWrite) && strings.HasSuffix(op.Path, ".log") {
-				return syscall.ENOSPC
-			}
-			return nil
-		}))
-		s, err := open(dir, Options{FS: fs}, smallMemTable)
-		require.NoError(t, err)
-		failing.Store(true)
+		full.Store(true)
 		fill(t, s, 1, 1, 10_000)
-		return
-	}
-	child := exec.Command(os.Args[0], "-test.run=^TestALogThatCanNotBeChangedEndsTheProcess$", "-test.timeout=2m")
-	dir := t.TempDir()
-	child.Env = append(os.Environ(), childEnv+"="+dir)
-	out, err := child.CombinedOutput()
-	require.Error(t, err)
-	require.Contains(t, string(out), "panic: log store "+dir)
-	require.Contains(t, string(out), syscall.ENOSPC.Error())
-	require.NotContains(t, string(out), "fatal error")
+	})
 }
 
-// flushFails opens a store on a disk that is full, and begins a flush. That goes on when
-// goes is closed.
-func flushFails(t *testing.T, dir string, goes chan struct{}) *Store {
+// startFailingFlush opens a store and starts a flush that fails once the returned
+// channel is closed.
+func startFailingFlush(t *testing.T) (*Store, chan struct{}) {
 	t.Helper()
-	var full atomic.Bool
-	s, err := open(dir, Options{FS: errorfs.Wrap(vfs.Default, errorfs.InjectorFunc(func(op errorfs.Op) error {
-		if full.Load() && op.Kind == errorfs.OpCreate && strings.HasSuffix(op.Path, ".sst") {
-			<-goes
+	release := make(chan struct{})
+	s, err := open(testDir, Options{FS: pebbletest.Inject(vfs.NewMem(), func(op errorfs.Op) error {
+		if pebbletest.CreatesTable(op) {
+			<-release
 			return syscall.ENOSPC
 		}
 		return nil
-	}))}, memTableBytes)
+	})}, memTableBytes)
 	require.NoError(t, err)
-	full.Store(true)
 	_, err = s.db.AsyncFlush()
 	require.NoError(t, err)
-	return s
+	return s, release
 }
 
-// TestAFlushThatFailsEndsTheProcess: also when nobody writes any more. Pebble would try
-// again for ever.
-func TestAFlushThatFailsEndsTheProcess(t *testing.T) {
-	const childEnv = "RAFTLOG_TEST_FLUSH"
-	if dir := os.Getenv(childEnv); dir != "" {
-		goes := make(chan struct{})
-		close(goes)
-		flushFails(t, dir, goes)
-		select {}
-	}
-	child := exec.Command(os.Args[0], "-test.run=^TestAFlushThatFailsEndsTheProcess$", "-test.timeout=2m")
-	dir := t.TempDir()
-	child.Env = append(os.Environ(), childEnv+"="+dir)
-	out, err := child.CombinedOutput()
-	require.Error(t, err)
-	require.Contains(t, string(out), "panic: log store "+dir)
-	require.Contains(t, string(out), syscall.ENOSPC.Error())
+// Pebble would retry forever, and an idle store has no call to return the error.
+func TestFailure_FlushPanics(t *testing.T) {
+	pebbletest.RequireCrash(t, "log store "+testStoreDir, syscall.ENOSPC, func() {
+		_, release := startFailingFlush(t)
+		close(release)
+	})
 }
 
-func TestTheFirstFailureIsKept(t *testing.T) {
-	f := newFailure("/here", orDiscard(nil))
-	_ = f.set(syscall.ENOSPC)
-	_ = f.set(syscall.EIO)
-	require.ErrorIs(t, f.get(), syscall.ENOSPC)
-}
-
-func TestCloseReturnsTheFailureOfAFlush(t *testing.T) {
-	goes := make(chan struct{})
-	s := flushFails(t, t.TempDir(), goes)
+func TestFailure_CloseReturnsFlushError(t *testing.T) {
+	s, release := startFailingFlush(t)
 	closed := make(chan error, 1)
 	go func() { closed <- s.Close() }()
 	for s.failure.open.Load() {
 		runtime.Gosched()
 	}
-	close(goes)
+	close(release)
 	require.ErrorIs(t, <-closed, syscall.ENOSPC)
 }
 
-// What a failed sync of the directory was to make durable is lost, though the next
-// one succeeds. A flush that came with the next would be done, and its write-ahead
-// log be gone.
-func TestAFailedSyncOfTheDirectoryIsFinal(t *testing.T) {
-	mem := vfs.NewMem()
-	require.NoError(t, mem.MkdirAll(testStoreDir, 0o700))
-	syncs := 0
-	disk := newFailure(testStoreDir, orDiscard(nil))
-	disk.opened()
-	fs := pebbleutil.NewFS(databaseFS{errorfs.Wrap(mem, errorfs.InjectorFunc(func(op errorfs.Op) error {
-		if op.Kind != errorfs.OpFileSync {
-			return nil
-		}
-		if syncs++; syncs == 1 {
-			return syscall.EIO
-		}
-		return nil
-	})), disk})
-	for range 2 { // a compaction's handle, and a flush's
-		dir, err := fs.OpenDir(testStoreDir)
-		require.NoError(t, err)
-		require.ErrorIs(t, dir.Sync(), syscall.EIO)
-		require.NoError(t, dir.Close())
-	}
-	require.Equal(t, 1, syncs)
-	require.ErrorIs(t, disk.get(), syscall.EIO)
+func TestFailure_DirectorySyncFailsStore(t *testing.T) {
+	f := newFailure("/", nil)
+	f.open.Store(true)
+	fs := walFS{pebbletest.FailIf(vfs.NewMem(), syscall.EIO, func(op errorfs.Op) bool { return op.Kind == errorfs.OpFileSync }), f}
+	dir, err := fs.OpenDir("/")
+	require.NoError(t, err)
+	require.ErrorIs(t, dir.Sync(), syscall.EIO)
+	require.NoError(t, dir.Close())
+	require.ErrorIs(t, f.Err(), syscall.EIO)
 }
 
-// TestNothingIsWrittenOnceTheLogHasFailed: also not by a call that was let in before.
-// Pebble could begin a new log for it, and end the process without a word of why.
-func TestNothingIsWrittenOnceTheLogHasFailed(t *testing.T) {
+// A write that started before the WAL failed must not reach Pebble, where it could
+// trigger a rotation and a crash that does not print the cause.
+func TestFailure_AbortsRunningWrite(t *testing.T) {
 	s, err := open(t.TempDir(), Options{}, memTableBytes)
 	require.NoError(t, err)
 	key := []byte{spaceFormat + 1}
-	err = s.alone(func(c *change) error {
-		_ = s.failure.ofLog(syscall.EIO)
+	err = s.updateExclusive(func(c *txn) error {
+		_ = s.failure.walError(syscall.EIO)
 		return c.batch.Set(key, nil, nil)
 	})
 	require.ErrorIs(t, err, syscall.EIO)
 	_, _, err = s.db.Get(key)
 	require.ErrorIs(t, err, pebble.ErrNotFound)
 	_ = s.Close()
+}
+
+// The workload reopens a populated store and runs 40 more operations.
+func TestStore_FaultSweep(t *testing.T) {
+	const prepared = 50
+	h := newHistory(pebbletest.Rand(t), prepared+40, 6000)
+	mustOpen := func(t *testing.T, dir string, memTable uint64) *Store {
+		s, err := open(dir, Options{FS: pebbletest.NoSyncFS}, memTable)
+		require.NoError(t, err)
+		return s
+	}
+	pebbletest.Sweep{
+		Stride: pebbletest.Stride(31),
+		MinOps: 150,
+		Prepare: func(t *testing.T, dir string) {
+			// With a large memtable, the next Open has to replay and flush everything.
+			s := mustOpen(t, dir, memTableBytes)
+			for _, op := range h.ops[:prepared] {
+				require.NoError(t, op.call(s), op.name)
+			}
+			require.NoError(t, s.Close())
+		},
+		Workload: func(t *testing.T, trial *pebbletest.Trial) error {
+			trial.Arm()
+			s, err := open(trial.Dir, Options{FS: trial.FS}, smallMemTable)
+			if err != nil {
+				require.ErrorContains(t, err, trial.Dir)
+				return err
+			}
+			durable := 0
+			for n, op := range h.ops[prepared:] {
+				trial.Progress(durable, n+1)
+				if err := op.call(s); err != nil {
+					requirePermanent(t, s)
+					return errors.Join(err, s.Close())
+				}
+				if op.synced {
+					durable = n + 1
+					trial.Progress(durable, n+1)
+				}
+			}
+			return s.Close()
+		},
+		Check: func(t *testing.T, dir string, durable, started int) {
+			s := mustOpen(t, dir, smallMemTable)
+			h.requirePrefix(t, s, prepared+durable, prepared+started, "first open")
+			requireUsable(t, s)
+			require.NoError(t, s.Close())
+			s = mustOpen(t, dir, smallMemTable)
+			h.requirePrefix(t, s, prepared+durable, prepared+started, "second open")
+			require.NoError(t, s.Close())
+		},
+	}.Run(t)
+}
+
+// requirePermanent checks that a failed store rejects further writes.
+func requirePermanent(t *testing.T, s *Store) {
+	t.Helper()
+	failure := s.failure.Err()
+	if failure == nil {
+		return // a read error does not fail the store
+	}
+	u := raftpb.Update{ShardID: 78, ReplicaID: 1, State: raftpb.State{Term: 1}}
+	require.Equal(t, failure, s.SaveRaftState([]raftpb.Update{u}, 1))
+	require.Equal(t, failure, s.SaveBootstrapInfo(78, 1, raftpb.Bootstrap{}))
+	require.Equal(t, failure, s.RemoveEntriesTo(78, 1, 1))
+}
+
+// The busy callback reports the start and end of a write stall. It must not deadlock
+// when it needs a mutex that a stalled writer holds, as in NodeHost.RemoveData.
+func TestStall_NotifiesDragonboat(t *testing.T) {
+	var stalled atomic.Bool
+	release := make(chan struct{})
+	fs := pebbletest.Inject(vfs.NewMem(), func(op errorfs.Op) error {
+		if pebbletest.CreatesTable(op) && stalled.Load() {
+			<-release
+		}
+		return nil
+	})
+	var nodeHost sync.Mutex // stands in for the NodeHost mutex
+	reported := make(chan config.LogDBInfo, 100)
+	called := make(chan struct{}, 100)
+	cfg := config.NodeHostConfig{Expert: config.ExpertConfig{LogDB: config.LogDBConfig{Shards: 2}}}
+	db, err := NewFactory(Options{FS: fs}).Create(cfg, func(info config.LogDBInfo) {
+		called <- struct{}{}
+		nodeHost.Lock()
+		defer nodeHost.Unlock()
+		reported <- info
+	}, []string{testDir}, nil)
+	require.NoError(t, err)
+	s := db.(*Store)
+
+	stalled.Store(true)
+	nodeHost.Lock()
+	wrote := make(chan error, 1)
+	go func() { // write enough to stall
+		for index := uint64(1); ; index++ {
+			list := entries(1, index, index)
+			list[0].Cmd = bytes.Repeat([]byte{1}, memTableBytes/4)
+			err := s.SaveRaftState([]raftpb.Update{update(raftpb.State{Term: 1}, list...)}, 1)
+			if err != nil || index == pebbleutil.MaxMemTables*5 {
+				wrote <- err
+				return
+			}
+		}
+	}()
+	<-called
+	require.True(t, s.stall.stalled.Load())
+	// Write while holding the mutex that the callback is waiting for.
+	removed := make(chan error, 1)
+	go func() {
+		defer nodeHost.Unlock()
+		removed <- s.RemoveNodeData(7, 7)
+	}()
+	stalled.Store(false)
+	close(release)
+	require.NoError(t, <-wrote)
+	require.NoError(t, <-removed)
+	for _, busy := range []bool{true, false} {
+		for shard := range uint64(2) {
+			require.Equal(t, config.LogDBInfo{Shard: shard, Busy: busy}, <-reported)
+		}
+	}
+	require.NoError(t, s.Close())
+	require.Empty(t, reported)
 }

@@ -5,18 +5,80 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"log/slog"
 	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
-	"github.com/cockroachdb/pebble/v2/vfs/atomicfs"
+	"github.com/lni/dragonboat/v4/config"
+	"github.com/lni/dragonboat/v4/raftio"
+
+	"github.com/palisade-go/palisade/internal/pebbleutil"
 )
 
-// open opens the store below dir, the engine's directory, and makes it if need
-// be. memTable is memTableBytes, or less in tests that want to see many
-// rotations. After an error nothing is open.
+// These values are stored in the data directory and must not change. Dragonboat
+// checks Name and BinaryFormat at every start.
+const (
+	// Name identifies the log store implementation.
+	Name = "palisade-raftlog"
+	// BinaryFormat identifies the format. Dragonboat's own stores use 100 and 210.
+	BinaryFormat uint32 = 0x50520000 + storeVersion
+	// DirName is the store's subdirectory in Dragonboat's directory.
+	DirName = "raftlog"
+)
+
+// Options configures a store. The zero value is valid.
+type Options struct {
+	// FS is the file system to use. If nil, vfs.Default is used.
+	FS vfs.FS
+
+	// Logger receives warnings and errors. If nil, logging is disabled.
+	Logger *slog.Logger
+}
+
+// Factory opens stores for Dragonboat. It ignores config.ExpertConfig.FS, whose
+// type is incompatible with Pebble's.
+type Factory struct{ options Options }
+
+var _ config.LogDBFactory = (*Factory)(nil)
+
+// NewFactory returns a value for config.ExpertConfig.LogDBFactory.
+func NewFactory(opts Options) *Factory { return &Factory{opts} }
+
+// Name implements config.LogDBFactory.
+func (*Factory) Name() string { return Name }
+
+// Create opens or creates the store in the DirName subdirectory of dirs[0]. A
+// separate WAL directory is not supported. If busy is non-nil, it is called when
+// a write stall begins or ends.
+//
+// Errors include *FormatError, ErrInUse and ErrCorrupt.
+func (f *Factory) Create(cfg config.NodeHostConfig, busy config.LogDBCallback,
+	dirs []string, walDirs []string) (raftio.ILogDB, error) {
+	if len(dirs) != 1 || len(walDirs) > 1 || len(walDirs) == 1 && walDirs[0] != "" && walDirs[0] != dirs[0] {
+		return nil, fmt.Errorf("log store requires one directory for data and WAL: got %q and %q", dirs, walDirs)
+	}
+	s, err := open(dirs[0], f.options, memTableBytes)
+	if err != nil {
+		return nil, err
+	}
+	if busy != nil {
+		// Dragonboat tracks the busy state per LogDB shard, and this store serves all
+		// shards.
+		shards := max(cfg.Expert.LogDB.Shards, 1)
+		s.stall.start(func(stalled bool) {
+			for shard := range shards {
+				busy(config.LogDBInfo{Shard: shard, Busy: stalled})
+			}
+		})
+	}
+	return s, nil
+}
+
+// open opens or creates the store under Dragonboat's directory dir. Tests pass a
+// small memTable size to force frequent rotations.
 func open(dir string, opts Options, memTable uint64) (s *Store, err error) {
 	fsys := opts.FS
 	if fsys == nil {
@@ -28,18 +90,18 @@ func open(dir string, opts Options, memTable uint64) (s *Store, err error) {
 			s, err = nil, fmt.Errorf("open log store %s: %w", path, err)
 		}
 	}()
-	if err := refuseOthers(fsys, dir); err != nil {
+	if err := checkNoBuiltinStore(fsys, dir); err != nil {
 		return nil, err
 	}
-	if err := refuseDatabase(fsys, path); err != nil {
+	if err := checkPebbleFormat(fsys, path); err != nil {
 		return nil, err
 	}
-	failure, stall := newFailure(path, orDiscard(opts.Logger)), newStall()
-	db, err := openDatabase(path, databaseOptions(fsys, failure, listener(failure, stall), memTable))
+	failure, stall := newFailure(path, opts.Logger), newStallNotifier()
+	db, err := openPebble(path, pebbleOptions(fsys, failure, listener(failure, stall), memTable))
 	if err != nil {
 		return nil, err
 	}
-	failure.opened()
+	failure.open.Store(true)
 	s = newStore(path, db, failure, stall)
 	if err := s.checkFormat(); err != nil {
 		return nil, errors.Join(err, s.Close())
@@ -47,16 +109,15 @@ func open(dir string, opts Options, memTable uint64) (s *Store, err error) {
 	return s, nil
 }
 
-// others are the names of directories of log stores that the engine brings with
-// it, and what they are. The first is the beginning of a name.
-var others = []struct{ name, what string }{
-	{"logdb-", "the engine's sharded pebble"},
-	{"tandb", "the engine's Tan"},
+// builtinStores lists the directory name prefixes of Dragonboat's own log stores.
+var builtinStores = []struct{ prefix, name string }{
+	{"logdb-", "sharded Pebble"},
+	{"tandb", "Tan"},
 }
 
-// refuseOthers refuses a directory of the engine that has another log store: this
-// one would begin with an empty log beside it.
-func refuseOthers(fsys vfs.FS, dir string) error {
+// checkNoBuiltinStore rejects a directory that holds another log store. Opening
+// it would silently start from an empty log.
+func checkNoBuiltinStore(fsys vfs.FS, dir string) error {
 	names, err := fsys.List(dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -66,71 +127,61 @@ func refuseOthers(fsys vfs.FS, dir string) error {
 	}
 	slices.Sort(names)
 	for _, name := range names {
-		for _, other := range others {
-			if strings.HasPrefix(name, other.name) {
-				return &FormatError{Dir: dir, Found: fmt.Sprintf("%s, a log store of another kind: %s", name, other.what)}
+		for _, builtin := range builtinStores {
+			if strings.HasPrefix(name, builtin.prefix) {
+				return &FormatError{Dir: dir, Found: fmt.Sprintf("Dragonboat's %s log store in %s", builtin.name, name)}
 			}
 		}
 	}
 	return nil
 }
 
-// formatMarker is the name under which pebble keeps the format of a database.
-const formatMarker = "format-version"
+// legacyMarker is a file that only old Pebble versions write. Current versions do
+// not recognize such a database and would create a new one among its files.
+const legacyMarker = "CURRENT"
 
-// earlierPebble is the name of a file that pebble no longer makes. It overlooks a
-// database of that time, and would make a new one between its files.
-const earlierPebble = "CURRENT"
-
-// refuseDatabase refuses a database in a format that is not the one that
-// databases are made in here. Pebble would go on with a later one that it knows,
-// and would bring an earlier one, of whatever program, to this one.
-func refuseDatabase(fsys vfs.FS, path string) error {
+// checkPebbleFormat rejects any Pebble format other than pebbleutil.DBFormat.
+// Pebble itself would accept a newer format and upgrade an older one, even in
+// another program's database.
+func checkPebbleFormat(fsys vfs.FS, path string) error {
 	if _, err := fsys.Stat(path); errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	if _, err := fsys.Stat(fsys.PathJoin(path, earlierPebble)); err == nil {
-		return &FormatError{Dir: path, Found: "a database of an earlier pebble"}
+	if _, err := fsys.Stat(fsys.PathJoin(path, legacyMarker)); err == nil {
+		return &FormatError{Dir: path, Found: "a legacy Pebble database"}
 	}
-	text, err := atomicfs.ReadMarker(fsys, path, formatMarker)
-	if errors.Is(err, fs.ErrNotExist) || err == nil && text == "" {
-		return nil // there is no database, or one whose birth has just begun
-	}
-	if err != nil {
+	text, err := pebbleutil.ReadFormatMarker(fsys, path)
+	if err != nil || text == "" {
 		return err
 	}
 	format, err := strconv.ParseUint(text, 10, 32)
-	switch found := fmt.Sprintf("a pebble database of format %q, not %d", text, databaseFormat); {
-	case err == nil && format == uint64(databaseFormat):
+	switch found := fmt.Sprintf("Pebble format %q, want %d", text, pebbleutil.DBFormat); {
+	case err == nil && format == uint64(pebbleutil.DBFormat):
 		return nil
-	case err == nil && format < uint64(databaseFormat) && isEmpty(fsys, path):
-		return nil // a database begins with an early format and is brought to ours
+	case err == nil && format < uint64(pebbleutil.DBFormat) && isEmpty(fsys, path):
+		return nil // creation was interrupted before the format upgrade
 	default:
 		return &FormatError{Dir: path, Found: found}
 	}
 }
 
-// isEmpty reports whether there is a database without a key. It changes nothing.
+// isEmpty reports whether path holds a database with no keys. It opens it
+// read-only.
 func isEmpty(fsys vfs.FS, path string) bool {
-	failure := newFailure(path, orDiscard(nil))
-	db, err := openDatabase(path, &pebble.Options{
-		FS: fsys, ReadOnly: true, Logger: databaseLog{failure}, EventListener: listener(failure, newStall()),
+	failure := newFailure(path, nil)
+	db, err := openPebble(path, &pebble.Options{
+		FS: fsys, ReadOnly: true, Logger: failure.Logger(failure.fatal), EventListener: listener(failure, newStallNotifier()),
 	})
 	if err != nil {
 		return false
 	}
 	defer db.Close()
-	iter, err := db.NewIter(nil)
-	if err != nil {
-		return false
-	}
-	defer iter.Close()
-	return !iter.First() && iter.Error() == nil
+	key, err := pebbleutil.FirstKey(db, nil, nil)
+	return key == nil && err == nil
 }
 
-// checkFormat writes the format record into an empty store and checks it in any
-// other. The record is synced before anything else is written, so a store without
-// it has nothing else either.
+// checkFormat verifies the format record, or writes it if the store is empty. The
+// record is synced first, so a valid store cannot have other keys without it.
 func (s *Store) checkFormat() error {
 	key := []byte{spaceFormat}
 	value, closer, err := s.db.Get(key)
@@ -149,10 +200,36 @@ func (s *Store) checkFormat() error {
 		return err
 	}
 	if other != nil {
-		return &FormatError{Dir: s.dir, Found: fmt.Sprintf("no format record, but key %x", other)}
+		return &FormatError{Dir: s.dir, Found: fmt.Sprintf("key %x but no format record", other)}
 	}
-	return s.alone(func(c *change) error {
-		c.durable = true
-		return c.batch.Set(key, formatValue(), nil)
+	return s.updateExclusive(func(tx *txn) error {
+		tx.durable = true
+		return tx.batch.Set(key, formatValue(), nil)
 	})
+}
+
+// memTableBytes is the size of a memtable and of a WAL file. Including recycled
+// ones, there are at most pebbleutil.MaxMemTables+2 WAL files.
+const memTableBytes = 8 << 20
+
+func openPebble(dir string, opts *pebble.Options) (*pebble.DB, error) {
+	db, err := pebbleutil.Open(dir, opts)
+	if pebbleutil.IsLocked(err) {
+		return nil, fmt.Errorf("%w: %w", ErrInUse, err)
+	}
+	return db, pebbleutil.WrapCorruption(err, ErrCorrupt)
+}
+
+func pebbleOptions(fsys vfs.FS, failure *failure, listener *pebble.EventListener, memTable uint64) *pebble.Options {
+	opts := pebbleutil.HighChurnOptions(walFS{fsys, failure}, memTable)
+	opts.Logger = failure.Logger(failure.fatal)
+	opts.EventListener = listener
+	// Never split a flush. A removed replica's range tombstone could otherwise end
+	// up alone in a small L0 table that no compaction picks.
+	opts.FlushSplitBytes = 1 << 40
+	opts.TargetFileSizes[0] = 2 * int64(memTable)
+	opts.TargetFileSizes[1] = 4 << 20 // doubles with each further level
+	// Most entries are deleted before they leave L0, so compression does not pay off.
+	opts.ApplyCompressionSettings(func() pebble.DBCompressionSettings { return pebble.DBCompressionNone })
+	return opts
 }

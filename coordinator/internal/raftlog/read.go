@@ -2,21 +2,18 @@ package raftlog
 
 import (
 	"bytes"
-	"errors"
 	"fmt"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/lni/dragonboat/v4/raftio"
 	"github.com/lni/dragonboat/v4/raftpb"
+
+	"github.com/palisade-go/palisade/internal/pebbleutil"
 )
 
-// IterateEntries appends the replica's entries from low on to entries, in order,
-// and adds what the engine counts as their sizes to size. It ends before high, or
-// at the end of the log, or with the first entry that brings size above maxSize:
-// that one is still appended, so there is at least one. If there is no entry low,
-// nothing is appended.
-//
-// Errors: ErrCorrupt, ErrClosed, or pebble's read error.
+// IterateEntries appends the replica's entries in [low, high) to entries and adds
+// their SizeUpperLimit to size. It stops after the first entry that takes size
+// above maxSize. If entry low does not exist, it appends nothing.
 func (s *Store) IterateEntries(entries []raftpb.Entry, size uint64, group, replica uint64,
 	low, high, maxSize uint64) ([]raftpb.Entry, uint64, error) {
 	if err := s.enter(); err != nil {
@@ -24,7 +21,7 @@ func (s *Store) IterateEntries(entries []raftpb.Entry, size uint64, group, repli
 	}
 	defer s.leave()
 	id := replicaID{group, replica}
-	take := func(index uint64, value []byte) error {
+	add := func(index uint64, value []byte) error {
 		e, err := decodeEntry(index, value)
 		if err == nil {
 			entries = append(entries, e)
@@ -34,11 +31,11 @@ func (s *Store) IterateEntries(entries []raftpb.Entry, size uint64, group, repli
 	}
 	var err error
 	if low+1 == high {
-		// The engine asks for many terms, one entry each.
-		err = s.get(s.db, id, entryKey(id, low), func(value []byte) error { return take(low, value) })
+		// Term lookups read a single entry and are frequent, so avoid an iterator.
+		err = s.get(s.db, id, entryKey(id, low), func(value []byte) error { return add(low, value) })
 	} else {
-		err = s.each(id, low, high, func(index uint64, value []byte) (more bool, err error) {
-			err = take(index, value)
+		err = s.forEachEntry(id, low, high, func(index uint64, value []byte) (more bool, err error) {
+			err = add(index, value)
 			return size <= maxSize, err
 		})
 	}
@@ -48,8 +45,8 @@ func (s *Store) IterateEntries(entries []raftpb.Entry, size uint64, group, repli
 	return entries, size, nil
 }
 
-// each calls fn with the entries from low on, and none if there is no entry low.
-func (s *Store) each(id replicaID, low, high uint64, fn func(index uint64, value []byte) (more bool, err error)) (err error) {
+// forEachEntry calls fn for the entries in [low, high) if entry low exists.
+func (s *Store) forEachEntry(id replicaID, low, high uint64, fn func(index uint64, value []byte) (more bool, err error)) (err error) {
 	if low >= high {
 		return nil
 	}
@@ -69,7 +66,7 @@ func (s *Store) each(id replicaID, low, high uint64, fn func(index uint64, value
 		}
 		if index != next {
 			if next == low {
-				return nil // it was removed
+				return nil // entry low was removed
 			}
 			return s.recordError(id, fmt.Errorf("%w: entry %d follows entry %d", ErrCorrupt, index, next-1))
 		}
@@ -88,30 +85,28 @@ func (s *Store) each(id replicaID, low, high uint64, fn func(index uint64, value
 	return nil
 }
 
-// ReadRaftState returns the hard state of the replica and which entries it has
-// from index snapshot on. It looks for the first and the last of them.
-//
-// Errors: raftio.ErrNoSavedLog when nothing was written of the replica,
-// ErrCorrupt, ErrClosed, or pebble's read error.
+// ReadRaftState returns the replica's hard state and the range of its entries
+// starting at index snapshot. It verifies that the first and last entries exist.
+// It returns raftio.ErrNoSavedLog if the replica has no saved state.
 func (s *Store) ReadRaftState(group, replica, snapshot uint64) (raftio.RaftState, error) {
 	if err := s.enter(); err != nil {
 		return raftio.RaftState{}, err
 	}
 	defer s.leave()
 	id := replicaID{group, replica}
-	f, known, err := s.load(id)
+	meta, exists, err := s.load(id)
 	if err != nil {
 		return raftio.RaftState{}, err
 	}
-	if !known {
+	if !exists {
 		return raftio.RaftState{}, raftio.ErrNoSavedLog
 	}
-	state := raftio.RaftState{State: f.State, FirstIndex: snapshot}
-	first := max(snapshot, f.removed+1)
-	if first > f.last || snapshot == f.last {
+	state := raftio.RaftState{State: meta.State, FirstIndex: snapshot}
+	first := max(snapshot, meta.removed+1)
+	if first > meta.last || snapshot == meta.last {
 		return state, nil
 	}
-	for _, index := range [...]uint64{first, f.last} {
+	for _, index := range [...]uint64{first, meta.last} {
 		found := false
 		err := s.get(s.db, id, entryKey(id, index), func(value []byte) error {
 			found = true
@@ -122,41 +117,37 @@ func (s *Store) ReadRaftState(group, replica, snapshot uint64) (raftio.RaftState
 			return raftio.RaftState{}, err
 		}
 		if !found {
-			return raftio.RaftState{}, s.recordError(id, fmt.Errorf("%w: entry %d of %d to %d is missing", ErrCorrupt, index, f.removed+1, f.last))
+			return raftio.RaftState{}, s.recordError(id, fmt.Errorf("%w: entry %d of %d to %d is missing", ErrCorrupt, index, meta.removed+1, meta.last))
 		}
 	}
-	state.FirstIndex, state.EntryCount = first, f.last-first+1
+	state.FirstIndex, state.EntryCount = first, meta.last-first+1
 	return state, nil
 }
 
-// GetSnapshot returns the metadata of the replica's last snapshot. It is empty
-// when there is none.
-//
-// Errors: ErrCorrupt, ErrClosed, or pebble's read error.
+// GetSnapshot returns the metadata of the replica's latest snapshot, or the zero
+// value if there is none.
 func (s *Store) GetSnapshot(group, replica uint64) (ss raftpb.Snapshot, err error) {
 	if err := s.enter(); err != nil {
 		return raftpb.Snapshot{}, err
 	}
 	defer s.leave()
 	id := replicaID{group, replica}
-	err = s.get(s.db, id, keyOf(id, kindSnapshot), func(value []byte) (err error) {
+	err = s.get(s.db, id, recordKey(id, kindSnapshot), func(value []byte) (err error) {
 		ss, err = decodeSnapshot(value)
 		return err
 	})
 	return ss, err
 }
 
-// GetBootstrapInfo returns how the replica was started.
-//
-// Errors: raftio.ErrNoBootstrapInfo when the replica is not here, ErrCorrupt,
-// ErrClosed, or pebble's read error.
+// GetBootstrapInfo returns the replica's bootstrap record, or
+// raftio.ErrNoBootstrapInfo.
 func (s *Store) GetBootstrapInfo(group, replica uint64) (b raftpb.Bootstrap, err error) {
 	if err := s.enter(); err != nil {
 		return raftpb.Bootstrap{}, err
 	}
 	defer s.leave()
 	id, found := replicaID{group, replica}, false
-	err = s.get(s.db, id, keyOf(id, kindBootstrap), func(value []byte) (err error) {
+	err = s.get(s.db, id, recordKey(id, kindBootstrap), func(value []byte) (err error) {
 		found = true
 		b, err = decodeBootstrap(value)
 		return err
@@ -167,18 +158,16 @@ func (s *Store) GetBootstrapInfo(group, replica uint64) (b raftpb.Bootstrap, err
 	return b, err
 }
 
-// ListNodeInfo returns the replicas that were bootstrapped here, in order. It
-// reads one key of each.
-//
-// Errors: ErrCorrupt, ErrClosed, or pebble's read error.
+// ListNodeInfo returns the bootstrapped replicas in key order. It reads one key
+// per replica.
 func (s *Store) ListNodeInfo() ([]raftio.NodeInfo, error) {
 	if err := s.enter(); err != nil {
 		return nil, err
 	}
 	defer s.leave()
 	found := []raftio.NodeInfo{}
-	for at := []byte{spaceReplica}; ; {
-		key, err := s.firstKey(at)
+	for lower := []byte{spaceReplica}; ; {
+		key, err := s.firstKey(lower)
 		if err != nil || key == nil {
 			return found, err
 		}
@@ -186,23 +175,17 @@ func (s *Store) ListNodeInfo() ([]raftio.NodeInfo, error) {
 		if err != nil {
 			return nil, fmt.Errorf("read log store %s: %w", s.dir, err)
 		}
-		if bytes.Equal(key, keyOf(id, kindBootstrap)) { // which is its first
+		if bytes.Equal(key, recordKey(id, kindBootstrap)) { // sorts first among a replica's keys
 			found = append(found, raftio.GetNodeInfo(id.group, id.replica))
 		}
-		_, at = span(id)
+		_, lower = span(id)
 	}
 }
 
-// firstKey returns the first key from lower on, nil if there is none.
-func (s *Store) firstKey(lower []byte) (key []byte, err error) {
-	iter, err := s.db.NewIter(&pebble.IterOptions{LowerBound: lower})
+// firstKey returns the first key at or after lower, or nil.
+func (s *Store) firstKey(lower []byte) ([]byte, error) {
+	key, err := pebbleutil.FirstKey(s.db, lower, nil)
 	if err != nil {
-		return nil, s.readError(err)
-	}
-	if iter.First() {
-		key = bytes.Clone(iter.Key())
-	}
-	if err := errors.Join(iter.Error(), iter.Close()); err != nil {
 		return nil, s.readError(err)
 	}
 	return key, nil

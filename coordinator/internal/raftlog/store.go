@@ -7,33 +7,62 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/lni/dragonboat/v4/raftio"
+
+	"github.com/palisade-go/palisade/internal/pebbleutil"
 )
 
-// Store is the log store of a node.
+var (
+	// ErrInUse means that this or another process has the directory open.
+	ErrInUse = errors.New("log store is in use")
+
+	// ErrCorrupt means that stored data failed validation.
+	ErrCorrupt = errors.New("log store is corrupt")
+
+	// ErrInvalidUpdate means that an update would violate a log invariant. Nothing
+	// was written.
+	ErrInvalidUpdate = errors.New("invalid log update")
+
+	// ErrClosed is returned after Close.
+	ErrClosed = errors.New("log store is closed")
+)
+
+// FormatError reports that a directory does not hold a log store in the supported
+// format. The data in the directory is unchanged.
+type FormatError struct {
+	Dir   string
+	Found string // description of the contents
+}
+
+// Error implements error.
+func (e *FormatError) Error() string {
+	return fmt.Sprintf("%s is not a log store of version %d: found %s", e.Dir, storeVersion, e.Found)
+}
+
+// Store is a node's Raft log store. Its methods return ErrClosed after Close and
+// ErrCorrupt if they read an invalid record.
 type Store struct {
 	dir     string
 	db      *pebble.DB
 	failure *failure
-	stall   *stall
+	stall   *stallNotifier
 
-	// order is held from reading what a replica has until the batch that changes
-	// it has its place in the write-ahead log. SaveRaftState shares it: at any
-	// time one step worker writes a replica. Everything else holds it alone,
-	// because it may write a replica of any worker. Nobody holds it while waiting
-	// for a sync.
+	// order is held from reading a replica's metadata until its batch is queued in
+	// the WAL, but never during a sync. SaveRaftState takes a read lock, because
+	// step workers write disjoint replicas. Other writes may touch any replica and
+	// take the write lock.
 	order sync.RWMutex
 
-	mu       sync.Mutex // guards the map; what it holds belongs to who holds order
+	mu       sync.Mutex // guards the map; order guards its values
 	replicas map[replicaID]*replica
 
-	alive  sync.RWMutex // shared by every call, held alone by Close
-	closed bool
-	end    error // what the first Close returned
+	closeMu  sync.RWMutex // read-locked by every call, locked by Close
+	closed   bool
+	closeErr error // result of the first Close
 }
 
 var _ raftio.ILogDB = (*Store)(nil)
 
-func newStore(dir string, db *pebble.DB, failure *failure, stall *stall) *Store {
+func newStore(dir string, db *pebble.DB, failure *failure, stall *stallNotifier) *Store {
 	return &Store{
 		dir: dir, db: db, failure: failure, stall: stall,
 		replicas: make(map[replicaID]*replica),
@@ -46,60 +75,132 @@ func (*Store) Name() string { return Name }
 // BinaryFormat implements raftio.ILogDB.
 func (*Store) BinaryFormat() uint32 { return BinaryFormat }
 
-// Close makes everything durable and releases the directory. It waits for the
-// calls that are inside the store. The first call decides the result; later ones
-// wait for it and return the same. Calls of other methods return ErrClosed from
-// then on. After an error the directory is released all the same, and what was not
-// yet synced may be lost.
+// Close waits for running calls, makes all writes durable and unlocks the
+// directory. Repeated calls return the same result. After an error the directory
+// is still unlocked, but unsynced writes may be lost.
 func (s *Store) Close() error {
-	s.alive.Lock()
-	defer s.alive.Unlock()
+	s.closeMu.Lock()
+	defer s.closeMu.Unlock()
 	if s.closed {
-		return s.end
+		return s.closeErr
 	}
 	s.closed = true
-	s.failure.closes()
+	s.failure.open.Store(false)
 	if err := s.db.Close(); err != nil {
-		s.end = fmt.Errorf("close log store %s: %w", s.dir, err)
+		s.closeErr = fmt.Errorf("close log store %s: %w", s.dir, err)
 	}
 	s.stall.close()
-	s.end = errors.Join(s.end, s.failure.get())
-	return s.end
+	s.closeErr = errors.Join(s.closeErr, s.failure.Err())
+	return s.closeErr
 }
 
-// enter begins a call that may read. leave must follow when it returns nil.
+// enter keeps the store open until leave is called, or returns ErrClosed.
 func (s *Store) enter() error {
-	s.alive.RLock()
+	s.closeMu.RLock()
 	if s.closed {
-		s.alive.RUnlock()
+		s.closeMu.RUnlock()
 		return fmt.Errorf("%w: %s", ErrClosed, s.dir)
 	}
 	return nil
 }
 
-// enterToWrite is enter for a call that writes: it also returns the failure of
-// the store.
-func (s *Store) enterToWrite() error {
+// enterWrite is like enter but also returns an error if the store has failed.
+func (s *Store) enterWrite() error {
 	if err := s.enter(); err != nil {
 		return err
 	}
-	if err := s.failure.get(); err != nil {
+	if err := s.failure.Err(); err != nil {
 		s.leave()
 		return err
 	}
 	return nil
 }
 
-func (s *Store) leave() { s.alive.RUnlock() }
+func (s *Store) leave() { s.closeMu.RUnlock() }
 
 func (s *Store) readError(err error) error {
-	if pebble.IsCorruptionError(err) {
-		err = fmt.Errorf("%w: %w", ErrCorrupt, err)
-	}
-	return fmt.Errorf("read log store %s: %w", s.dir, err)
+	return fmt.Errorf("read log store %s: %w", s.dir, pebbleutil.WrapCorruption(err, ErrCorrupt))
 }
 
-// recordError says which record could not be read.
 func (s *Store) recordError(id replicaID, err error) error {
 	return fmt.Errorf("read log store %s: %s: %w", s.dir, id, err)
+}
+
+// replicaMeta is the state against which a replica's updates are validated.
+type replicaMeta struct {
+	status
+	snapshot uint64 // snapshot index, or 0
+}
+
+// replica caches a replica's metadata so that writes do not have to read it.
+type replica struct {
+	id replicaID
+	// current reflects the last committed batch; next includes the open transaction.
+	current, next replicaMeta
+	editing       bool // next is in use
+}
+
+// replica returns the cache entry for id, loading it on first use.
+func (s *Store) replica(id replicaID) (*replica, error) {
+	s.mu.Lock()
+	r := s.replicas[id]
+	s.mu.Unlock()
+	if r != nil {
+		return r, nil
+	}
+	meta, _, err := s.load(id)
+	if err != nil {
+		return nil, err
+	}
+	r = &replica{id: id, current: meta}
+	s.mu.Lock()
+	s.replicas[id] = r
+	s.mu.Unlock()
+	return r, nil
+}
+
+// load reads a replica's metadata and reports whether it has a status record.
+func (s *Store) load(id replicaID) (meta replicaMeta, exists bool, err error) {
+	// Read both records from one consistent view.
+	view := s.db.NewSnapshot()
+	defer view.Close()
+	err = s.get(view, id, recordKey(id, kindStatus), func(value []byte) (err error) {
+		exists = true
+		meta.status, err = decodeStatus(value)
+		return err
+	})
+	if err != nil {
+		return replicaMeta{}, false, err
+	}
+	err = s.get(view, id, recordKey(id, kindSnapshot), func(value []byte) error {
+		ss, err := decodeSnapshot(value)
+		meta.snapshot = ss.Index
+		return err
+	})
+	if err != nil {
+		return replicaMeta{}, false, err
+	}
+	if meta.snapshot > meta.Commit {
+		return replicaMeta{}, false, s.recordError(id, fmt.Errorf("%w: snapshot %d is beyond the commit index %d", ErrCorrupt, meta.snapshot, meta.Commit))
+	}
+	return meta, exists, nil
+}
+
+// get calls fn with key's value if the key exists, and annotates fn's error with
+// id.
+func (s *Store) get(from pebble.Reader, id replicaID, key []byte, fn func(value []byte) error) error {
+	value, closer, err := from.Get(key)
+	if errors.Is(err, pebble.ErrNotFound) {
+		return nil
+	}
+	if err != nil {
+		return s.readError(err)
+	}
+	if err := fn(value); err != nil {
+		return errors.Join(s.recordError(id, err), closer.Close())
+	}
+	if err := closer.Close(); err != nil {
+		return s.readError(err)
+	}
+	return nil
 }

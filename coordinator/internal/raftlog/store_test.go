@@ -11,10 +11,11 @@ import (
 	"github.com/lni/dragonboat/v4/raftpb"
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/internal/pebbleutil"
 	"github.com/palisade-go/palisade/statemachine/pebblestore"
 )
 
-func TestCloseIsIdempotentAndFinal(t *testing.T) {
+func TestStore_Close(t *testing.T) {
 	s, err := open(testDir, Options{FS: vfs.NewMem()}, smallMemTable)
 	require.NoError(t, err)
 	require.NoError(t, s.Close())
@@ -38,7 +39,7 @@ func TestCloseIsIdempotentAndFinal(t *testing.T) {
 	}
 }
 
-func TestADirectoryIsOpenOnce(t *testing.T) {
+func TestOpen_DirectoryInUse(t *testing.T) {
 	dir := t.TempDir()
 	s, err := open(dir, Options{}, smallMemTable)
 	require.NoError(t, err)
@@ -51,26 +52,24 @@ func TestADirectoryIsOpenOnce(t *testing.T) {
 	require.NoError(t, s.Close())
 }
 
-func TestTheFactory(t *testing.T) {
+func TestFactory_Create(t *testing.T) {
 	dir := t.TempDir()
 	f := NewFactory(Options{})
-	require.Equal(t, "palisade-raftlog", f.Name(), "the engine has it in its directory")
+	require.Equal(t, "palisade-raftlog", f.Name(), "stored in data directories")
 	_, err := f.Create(config.NodeHostConfig{}, nil, []string{dir}, []string{t.TempDir()})
 	require.ErrorContains(t, err, "one directory")
 	for _, wal := range [][]string{nil, {""}, {dir}} {
 		s, err := f.Create(config.NodeHostConfig{}, func(config.LogDBInfo) {}, []string{dir}, wal)
 		require.NoError(t, err)
 		require.Equal(t, f.Name(), s.Name())
-		require.Equal(t, uint32(0x50520001), s.BinaryFormat(), "the engine has it in its directory")
+		require.Equal(t, uint32(0x50520001), s.BinaryFormat(), "stored in data directories")
 		require.NoError(t, s.Close())
 	}
 }
 
-// TestOtherDirectoriesAreRefused: with an error that says what was found, and
-// without a change.
-func TestOtherDirectoriesAreRefused(t *testing.T) {
+func TestOpen_RejectsOtherFormats(t *testing.T) {
 	database := func(fs vfs.FS, format pebble.FormatMajorVersion, pairs ...string) {
-		db, err := pebble.Open(testDir+"/raftlog", &pebble.Options{FS: fs, FormatMajorVersion: format, Logger: databaseLog{newFailure("", orDiscard(nil))}})
+		db, err := pebble.Open(testStoreDir, &pebble.Options{FS: fs, FormatMajorVersion: format, Logger: pebbleutil.Logger{}})
 		require.NoError(t, err)
 		for i := 0; i < len(pairs); i += 2 {
 			require.NoError(t, db.Set([]byte(pairs[i]), []byte(pairs[i+1]), pebble.Sync))
@@ -86,29 +85,29 @@ func TestOtherDirectoriesAreRefused(t *testing.T) {
 		name, found string
 		prepare     func(fs vfs.FS)
 	}{
-		{"TheEnginesShardedPebble", "logdb-0, a log store of another kind: the engine's sharded pebble", func(fs vfs.FS) {
+		{"sharded Pebble", "Dragonboat's sharded Pebble log store in logdb-0", func(fs vfs.FS) {
 			require.NoError(t, fs.MkdirAll(testDir+"/logdb-0", 0o755))
 		}},
-		{"TheEnginesTan", "tandb, a log store of another kind: the engine's Tan", func(fs vfs.FS) {
+		{"Tan", "Dragonboat's Tan log store in tandb", func(fs vfs.FS) {
 			require.NoError(t, fs.MkdirAll(testDir+"/tandb", 0o755))
 		}},
-		{"AnEarlierPebble", "a database of an earlier pebble", func(fs vfs.FS) {
+		{"legacy Pebble", "a legacy Pebble database", func(fs vfs.FS) {
 			require.NoError(t, fs.MkdirAll(testDir+"/raftlog", 0o755))
 			file(fs, testDir+"/raftlog/CURRENT")
 		}},
-		{"TheStoreOfTheMachines", "the store of the lock machines, version 1", func(fs vfs.FS) {
+		{"lock store", "a lock store of version 1", func(fs vfs.FS) {
 			s, err := pebblestore.Open(testDir+"/raftlog", pebblestore.Options{FS: fs})
 			require.NoError(t, err)
 			require.NoError(t, s.Close())
 		}},
-		{"ALaterVersion", "a log store of version 2", func(fs vfs.FS) { database(fs, databaseFormat, "\x00", storeMagic+"\x00\x02") }},
-		{"AnotherFormatRecord", "format record 6f74686572", func(fs vfs.FS) { database(fs, databaseFormat, "\x00", "other") }},
-		{"ADatabaseOfAnybody", "no format record, but key 6b6579", func(fs vfs.FS) { database(fs, databaseFormat, "key", "value") }},
-		{"ADatabaseOfAnybodyInAnEarlierFormat", `a pebble database of format "020", not 21`, func(fs vfs.FS) {
-			database(fs, databaseFormat-1, "key", "value")
+		{"newer version", "a log store of version 2", func(fs vfs.FS) { database(fs, pebbleutil.DBFormat, "\x00", storeMagic+"\x00\x02") }},
+		{"unknown format record", "format record 6f74686572", func(fs vfs.FS) { database(fs, pebbleutil.DBFormat, "\x00", "other") }},
+		{"unrelated database", "key 6b6579 but no format record", func(fs vfs.FS) { database(fs, pebbleutil.DBFormat, "key", "value") }},
+		{"older Pebble format", `Pebble format "020", want 21`, func(fs vfs.FS) {
+			database(fs, pebbleutil.DBFormat-1, "key", "value")
 		}},
-		{"ADatabaseInALaterFormat", `a pebble database of format "22", not 21`, func(fs vfs.FS) { laterFormat(t, fs, "22") }},
-		{"ADatabaseInAFormatThatIsNone", `a pebble database of format "zz", not 21`, func(fs vfs.FS) { laterFormat(t, fs, "zz") }},
+		{"newer Pebble format", `Pebble format "22", want 21`, func(fs vfs.FS) { setPebbleFormat(t, fs, "22") }},
+		{"invalid Pebble format", `Pebble format "zz", want 21`, func(fs vfs.FS) { setPebbleFormat(t, fs, "zz") }},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			fs := vfs.NewMem()
@@ -127,12 +126,12 @@ func TestOtherDirectoriesAreRefused(t *testing.T) {
 	}
 }
 
-// laterFormat makes a database whose format is said to be text.
-func laterFormat(t *testing.T, fs vfs.FS, text string) {
+// setPebbleFormat creates a store and overwrites its Pebble format marker.
+func setPebbleFormat(t *testing.T, fs vfs.FS, text string) {
 	s, err := open(testDir, Options{FS: fs}, smallMemTable)
 	require.NoError(t, err)
 	require.NoError(t, s.Close())
-	marker, _, err := atomicfs.LocateMarker(fs, testDir+"/raftlog", formatMarker)
+	marker, _, err := atomicfs.LocateMarker(fs, testDir+"/raftlog", pebbleutil.FormatMarker)
 	require.NoError(t, err)
 	require.NoError(t, marker.Move(text))
 	require.NoError(t, marker.Close())
@@ -145,9 +144,8 @@ func listing(t *testing.T, fs vfs.FS) []string {
 	return append(names, below...)
 }
 
-// TestDamageIsFoundAndNamed puts damaged values where the checksums of pebble
-// find nothing.
-func TestDamageIsFoundAndNamed(t *testing.T) {
+// The invalid values are written through Pebble, so its checksums pass.
+func TestRead_DetectsCorruptRecords(t *testing.T) {
 	id := replicaID{1, 1}
 	prepare := func(t *testing.T) (*vfs.MemFS, func(edit func(*pebble.Batch))) {
 		fs := vfs.NewMem()
@@ -160,7 +158,7 @@ func TestDamageIsFoundAndNamed(t *testing.T) {
 		return fs, func(edit func(*pebble.Batch)) {
 			s, err := open(testDir, Options{FS: fs}, smallMemTable)
 			require.NoError(t, err)
-			require.NoError(t, s.alone(func(c *change) error { edit(c.batch); return nil }))
+			require.NoError(t, s.updateExclusive(func(c *txn) error { edit(c.batch); return nil }))
 			require.NoError(t, s.Close())
 		}
 	}
@@ -178,26 +176,26 @@ func TestDamageIsFoundAndNamed(t *testing.T) {
 		return func(b *pebble.Batch) { _ = b.Set(key, value, nil) }
 	}
 	for _, c := range []struct {
-		name, says string
-		change     func(*pebble.Batch)
+		name, wantText string
+		mutate         func(*pebble.Batch)
 	}{
-		{"AStatusThatIsCut", "status has 39 bytes", set(keyOf(id, kindStatus), make([]byte, 39))},
-		{"ACommitIndexBeyondTheLog", "commit 11, last 10", set(keyOf(id, kindStatus), statusValue(11, 0, 10))},
-		{"MoreRemovedThanThereWas", "removed 11", set(keyOf(id, kindStatus), statusValue(8, 11, 10))},
-		{"ASnapshotBeyondTheCommitIndex", "snapshot 5 is beyond the commit index 4", set(keyOf(id, kindStatus), statusValue(4, 0, 10))},
-		{"ALogWithoutItsEnd", "entry 12 of 1 to 12 is missing", set(keyOf(id, kindStatus), statusValue(8, 0, 12))},
-		{"AnEntryThatIsMissing", "entry 8 follows entry 6", func(b *pebble.Batch) { _ = b.Delete(entryKey(id, 7), nil) }},
-		{"AnEntryThatIsNone", "entry 7", set(entryKey(id, 7), []byte("nonsense"))},
-		{"AnEntryInTheWrongPlace", "entry 7 says that it is entry 9", set(entryKey(id, 7), marshal(t, &entries(1, 9, 9)[0]))},
-		{"AnEntryWithMoreBehindIt", "entry 7", set(entryKey(id, 7), append(marshal(t, &entries(1, 7, 7)[0]), 0))},
-		{"ASnapshotThatIsNone", "snapshot", set(keyOf(id, kindSnapshot), []byte{0xff})},
-		{"ASnapshotOfNothing", "snapshot without an index", set(keyOf(id, kindSnapshot), nil)},
-		{"ABootstrapThatIsNone", "bootstrap", set(keyOf(id, kindBootstrap), []byte{0xff})},
+		{"truncated status", "status has 39 bytes", set(recordKey(id, kindStatus), make([]byte, 39))},
+		{"commit beyond log", "commit 11, last 10", set(recordKey(id, kindStatus), statusValue(11, 0, 10))},
+		{"removed beyond log", "removed 11", set(recordKey(id, kindStatus), statusValue(8, 11, 10))},
+		{"snapshot beyond commit", "snapshot 5 is beyond the commit index 4", set(recordKey(id, kindStatus), statusValue(4, 0, 10))},
+		{"missing last entry", "entry 12 of 1 to 12 is missing", set(recordKey(id, kindStatus), statusValue(8, 0, 12))},
+		{"gap in log", "entry 8 follows entry 6", func(b *pebble.Batch) { _ = b.Delete(entryKey(id, 7), nil) }},
+		{"malformed entry", "entry 7", set(entryKey(id, 7), []byte("nonsense"))},
+		{"wrong entry index", "entry 7 decodes to index 9", set(entryKey(id, 7), marshal(t, &entries(1, 9, 9)[0]))},
+		{"trailing bytes", "entry 7", set(entryKey(id, 7), append(marshal(t, &entries(1, 7, 7)[0]), 0))},
+		{"malformed snapshot", "snapshot", set(recordKey(id, kindSnapshot), []byte{0xff})},
+		{"empty snapshot", "snapshot without an index", set(recordKey(id, kindSnapshot), nil)},
+		{"malformed bootstrap", "bootstrap", set(recordKey(id, kindBootstrap), []byte{0xff})},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			fs, damage := prepare(t)
-			damage(c.change)
-			s := openAt(t, fs)
+			fs, corrupt := prepare(t)
+			corrupt(c.mutate)
+			s := openStore(t, fs)
 			found := 0
 			for _, err := range readAll(s) {
 				if err == nil {
@@ -205,17 +203,17 @@ func TestDamageIsFoundAndNamed(t *testing.T) {
 				}
 				found++
 				require.ErrorIs(t, err, ErrCorrupt)
-				require.ErrorContains(t, err, c.says)
+				require.ErrorContains(t, err, c.wantText)
 				require.ErrorContains(t, err, "group 1 replica 1")
 				require.ErrorContains(t, err, testDir)
 			}
 			require.Positive(t, found)
 		})
 	}
-	t.Run("AKeyOfNobody", func(t *testing.T) {
-		fs, damage := prepare(t)
-		damage(set([]byte{spaceReplica, 7}, nil))
-		_, err := openAt(t, fs).ListNodeInfo()
+	t.Run("invalid key", func(t *testing.T) {
+		fs, corrupt := prepare(t)
+		corrupt(set([]byte{spaceReplica, 7}, nil))
+		_, err := openStore(t, fs).ListNodeInfo()
 		require.ErrorIs(t, err, ErrCorrupt)
 		require.ErrorContains(t, err, "key 0107")
 	})

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"sync"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -16,25 +15,76 @@ import (
 	"github.com/palisade-go/palisade/token/httpfence"
 )
 
-// Store is a httpfence.Store in a directory. It may be used concurrently, for
-// one resource by one caller at a time, as a httpfence.Guard does.
+var (
+	// ErrInUse means that this or another process has the directory open.
+	ErrInUse = errors.New("diskstore: directory is in use")
+	// ErrFormat means that the directory holds unrelated data or an unsupported
+	// version.
+	ErrFormat = errors.New("diskstore: unknown format")
+	// ErrCorrupt means that a stored record failed validation. Calls that need the
+	// record fail until it is repaired.
+	ErrCorrupt = errors.New("diskstore: corrupt record")
+	// ErrFailed means that a disk error has disabled the store until it is reopened.
+	// A Save that returns it may have been applied.
+	ErrFailed = errors.New("diskstore: store failed")
+	// ErrClosed is returned after Close. Nothing was written.
+	ErrClosed = errors.New("diskstore: store is closed")
+)
+
+const (
+	// DefaultMaxIdempotencyKeys is the default for Config.MaxIdempotencyKeys.
+	DefaultMaxIdempotencyKeys = 1000
+	// IdempotencyKeysLimit is the maximum for Config.MaxIdempotencyKeys.
+	IdempotencyKeysLimit = 1_000_000
+)
+
+// Config configures a Store. The zero value is valid.
+type Config struct {
+	// MaxIdempotencyKeys is the number of idempotency keys retained per resource.
+	// The oldest is evicted first, so the number must exceed the requests that can
+	// occur between a first attempt and its last retry. Each key uses twice its
+	// length, plus its response and about 80 bytes.
+	//
+	// Zero means DefaultMaxIdempotencyKeys. The maximum is IdempotencyKeysLimit. The
+	// value may change between restarts.
+	MaxIdempotencyKeys int
+
+	fs vfs.FS // overridden by tests
+}
+
+func (c Config) validate() error {
+	if c.MaxIdempotencyKeys < 0 || c.MaxIdempotencyKeys > IdempotencyKeysLimit {
+		return fmt.Errorf("%w: Config.MaxIdempotencyKeys is %d, want 0 to %d", token.ErrInvalid, c.MaxIdempotencyKeys, IdempotencyKeysLimit)
+	}
+	return nil
+}
+
+func (c Config) maxKeys() uint64 {
+	if c.MaxIdempotencyKeys == 0 {
+		return DefaultMaxIdempotencyKeys
+	}
+	return uint64(c.MaxIdempotencyKeys)
+}
+
+// Store is a durable httpfence.Store. It is safe for concurrent use if calls for
+// the same resource are serialized, which httpfence.Guard ensures.
 type Store struct {
 	dir string
-	max uint64 // operations of a resource
-	db  *pebbleutil.Watched
+	max uint64 // idempotency keys per resource
+	db  *pebbleutil.MonitoredDB
 
-	// mu is held for reading by whoever waits for the engine, which must not be
-	// closed under them, and for writing by Close.
+	// mu is read-locked by calls that use the database and locked by Close.
 	mu     sync.RWMutex
 	closed bool
 }
 
 var _ httpfence.Store = (*Store)(nil)
 
-// Open opens the store in dir, which it makes if need be, with its parents. It
-// blocks for the disk. After an error nothing is open, and it can be tried again:
-// ErrInUse, ErrFormat, token.ErrInvalid, or the engine's error, as that of a full
-// disk; all name dir.
+// Open opens the store in dir, creating the directory and its parents if
+// necessary.
+//
+// It returns ErrInUse, ErrFormat, token.ErrInvalid for an invalid Config, or an
+// I/O error. All errors include dir. A failed Open can be retried.
 func Open(dir string, cfg Config) (*Store, error) {
 	s, err := open(dir, cfg)
 	if err != nil {
@@ -44,38 +94,34 @@ func Open(dir string, cfg Config) (*Store, error) {
 }
 
 func open(dir string, cfg Config) (*Store, error) {
-	if err := cfg.check(); err != nil {
+	if err := cfg.validate(); err != nil {
 		return nil, err
 	}
 	path, fsys := dir, cfg.fs
 	if fsys == nil {
-		// The engine's lock compares names: there must be one for a directory.
 		fsys = vfs.Default
 		if err := os.MkdirAll(dir, 0o700); err != nil {
 			return nil, err
 		}
 		var err error
-		if path, err = filepath.Abs(dir); err != nil {
-			return nil, err
-		}
-		if path, err = filepath.EvalSymlinks(path); err != nil {
+		if path, err = pebbleutil.CanonicalPath(dir); err != nil {
 			return nil, err
 		}
 	}
-	db, err := openEngine(path, fsys)
+	db, err := openPebble(path, fsys)
 	if err != nil {
 		return nil, err
 	}
-	s := &Store{dir: dir, max: cfg.maxOperations(), db: db}
-	if err := s.do(s.begin); err != nil {
+	s := &Store{dir: dir, max: cfg.maxKeys(), db: db}
+	if err := s.do(s.init); err != nil {
 		return nil, errors.Join(err, db.Close())
 	}
 	return s, nil
 }
 
-// begin writes the format into an empty store and checks it in any other. It is
-// the first commit, so what has none and is not empty is something else.
-func (s *Store) begin() error {
+// init verifies the format record, or writes it if the store is empty. The record
+// is the first commit, so a valid store cannot have other keys without it.
+func (s *Store) init() error {
 	value, found, err := s.get(formatKey())
 	if err != nil {
 		return err
@@ -83,29 +129,19 @@ func (s *Store) begin() error {
 	if found {
 		return checkFormat(value)
 	}
-	iter, err := s.db.NewIter(nil)
+	key, err := pebbleutil.FirstKey(s.db.DB, nil, nil)
 	if err != nil {
 		return err
 	}
-	empty := !iter.First()
-	if err := iter.Close(); err != nil {
-		return err
+	if key != nil {
+		return fmt.Errorf("%w: no format record", ErrFormat)
 	}
-	if !empty {
-		return fmt.Errorf("%w: it has keys and no mark", ErrFormat)
-	}
-	batch := s.db.NewBatch()
-	defer batch.Close()
-	if err := batch.Set(formatKey(), formatValue(), nil); err != nil {
-		return err
-	}
-	return s.db.Apply(batch, pebble.Sync)
+	return s.db.Set(formatKey(), formatValue(), pebble.Sync)
 }
 
-// Close releases the directory, also when it returns an error. It waits for the calls
-// that are inside. It may be called again. All that Save has returned nil for is on
-// disk already. When the disk has failed and also hangs, Close waits some seconds, and the
-// directory is in use until that ends.
+// Close waits for running calls and unlocks the directory, even if it returns an
+// error. Later calls return nil. If a failed disk also hangs, Close gives up
+// after 10 seconds, and the directory stays locked until the disk responds.
 func (s *Store) Close() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -119,9 +155,8 @@ func (s *Store) Close() error {
 	return nil
 }
 
-// do calls fn, which may use the engine. When the engine has failed it returns ErrFailed:
-// the engine shows a commit to readers before it is on disk, so what can be read from
-// then on may be lost at the next start.
+// do calls fn, which may use the database. After a failure it returns ErrFailed
+// even for reads, because Pebble makes a commit visible before it is durable.
 func (s *Store) do(fn func() error) error {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -135,42 +170,42 @@ func (s *Store) do(fn func() error) error {
 	return err
 }
 
-// Load implements httpfence.Store. It reads one or two keys. Errors: ErrClosed,
-// ErrFailed, ErrDamaged, or the engine's.
-func (s *Store) Load(_ context.Context, resource string, operation token.IdempotencyKey) (httpfence.ResourceState, error) {
-	var kept httpfence.ResourceState
+// Load implements [httpfence.Store]. It returns ErrClosed, ErrFailed, ErrCorrupt
+// or a read error.
+func (s *Store) Load(_ context.Context, resource string, id token.IdempotencyKey) (httpfence.ResourceState, error) {
+	var state httpfence.ResourceState
 	err := s.do(func() (err error) {
-		kept, err = s.load(resource, operation)
+		state, err = s.load(resource, id)
 		return err
 	})
 	if err != nil {
 		return httpfence.ResourceState{}, err
 	}
-	return kept, nil
+	return state, nil
 }
 
-func (s *Store) load(resource string, operation token.IdempotencyKey) (kept httpfence.ResourceState, err error) {
+func (s *Store) load(resource string, id token.IdempotencyKey) (state httpfence.ResourceState, err error) {
 	f, err := s.fence(resource)
 	if err != nil {
-		return kept, err
+		return state, err
 	}
-	kept.Highest = f.highest
-	if operation == "" {
-		return kept, nil
+	state.Highest = f.highest
+	if id == "" {
+		return state, nil
 	}
-	known, found, err := s.record(resource, operation)
+	rec, found, err := s.record(resource, id)
 	if found {
-		kept.Record = &known.Record
+		state.Record = &rec.Record
 	}
-	return kept, err
+	return state, err
 }
 
-// Save implements httpfence.Store: one batch, synced. After ErrFailed it may
-// have been made, and may not; after any other error it was not: ErrClosed,
-// ErrDamaged, or the engine's.
+// Save implements [httpfence.Store] and blocks for one synced commit. After
+// ErrFailed the change may have been applied. After ErrClosed, ErrCorrupt or a
+// read error it was not.
 func (s *Store) Save(_ context.Context, resource string, change httpfence.Change) error {
-	// What change points to is the caller's again after a failure, while save may still
-	// run.
+	// Encode first: after a failure, save may still be running while the caller
+	// reuses change.Record.
 	var encoded []byte
 	if change.Record != nil {
 		encoded = record{Record: *change.Record}.encode()
@@ -178,23 +213,23 @@ func (s *Store) Save(_ context.Context, resource string, change httpfence.Change
 	return s.do(func() error { return s.save(resource, change.Highest, change.IdempotencyKey, encoded) })
 }
 
-// save makes a change whose record is encoded; nil forgets the operation.
-func (s *Store) save(resource string, highest token.Token, operation token.IdempotencyKey, encoded []byte) error {
+// save applies a change. A nil encoded record deletes the idempotency key.
+func (s *Store) save(resource string, highest token.Token, id token.IdempotencyKey, encoded []byte) error {
 	f, err := s.fence(resource)
 	if err != nil {
 		return err
 	}
 	batch := s.db.NewBatch()
 	defer batch.Close()
-	before := f
-	if operation != "" {
-		if f, err = s.change(batch, f, resource, operation, encoded); err != nil {
+	prev := f
+	if id != "" {
+		if f, err = s.updateRecord(batch, f, resource, id, encoded); err != nil {
 			return err
 		}
 	}
 	f.highest = max(f.highest, highest)
-	if batch.Empty() && f == before {
-		return nil // what was not known is forgotten, and leaves nothing
+	if batch.Empty() && f == prev {
+		return nil // nothing changed, so do not create a fence
 	}
 	if err := put(batch, fenceKey(resource), f.encode()); err != nil {
 		return err
@@ -202,10 +237,10 @@ func (s *Store) save(resource string, highest token.Token, operation token.Idemp
 	return s.db.Apply(batch, pebble.Sync)
 }
 
-// change puts the change of an operation's record into the batch and returns
-// the fence as it is then.
-func (s *Store) change(batch *pebble.Batch, f fence, resource string, operation token.IdempotencyKey, encoded []byte) (fence, error) {
-	before, found, err := s.record(resource, operation)
+// updateRecord sets or deletes a record in batch, evicts records over the limit,
+// and returns the updated fence.
+func (s *Store) updateRecord(batch *pebble.Batch, f fence, resource string, id token.IdempotencyKey, encoded []byte) (fence, error) {
+	prev, found, err := s.record(resource, id)
 	if err != nil {
 		return f, err
 	}
@@ -213,31 +248,31 @@ func (s *Store) change(batch *pebble.Batch, f fence, resource string, operation 
 		if !found {
 			return f, nil
 		}
-		if before.number == f.next-1 {
-			// An attempt that was not applied must not push out what was, however
-			// often it is tried.
+		if prev.seq == f.next-1 {
+			// Reuse the sequence number, so that repeated failed attempts do not evict
+			// completed requests.
 			f.next--
 		}
-		return f, forget(batch, resource, operation, before.number)
+		return f, deleteRecord(batch, resource, id, prev.seq)
 	}
-	number := before.number
+	seq := prev.seq
 	if !found {
-		number = f.next
+		seq = f.next
 		f.next++
-		if err := batch.Set(numberKey(resource, number), []byte(operation), nil); err != nil {
+		if err := batch.Set(seqKey(resource, seq), []byte(id), nil); err != nil {
 			return f, err
 		}
 	}
-	if err := put(batch, operationKey(resource, operation), numbered(encoded, number)); err != nil {
+	if err := put(batch, recordKey(resource, id), setSeq(encoded, seq)); err != nil {
 		return f, err
 	}
 	for ; f.next-f.first > s.max; f.first++ {
-		oldest, found, err := s.get(numberKey(resource, f.first))
+		oldest, found, err := s.get(seqKey(resource, f.first))
 		if err != nil {
 			return f, err
 		}
 		if found {
-			if err := forget(batch, resource, token.IdempotencyKey(oldest), f.first); err != nil {
+			if err := deleteRecord(batch, resource, token.IdempotencyKey(oldest), f.first); err != nil {
 				return f, err
 			}
 		}
@@ -245,10 +280,73 @@ func (s *Store) change(batch *pebble.Batch, f fence, resource string, operation 
 	return f, nil
 }
 
-// forget deletes an operation and its number.
-func forget(batch *pebble.Batch, resource string, operation token.IdempotencyKey, number uint64) error {
-	if err := batch.Delete(operationKey(resource, operation), nil); err != nil {
+// deleteRecord deletes a record and its index entry.
+func deleteRecord(batch *pebble.Batch, resource string, id token.IdempotencyKey, seq uint64) error {
+	if err := batch.Delete(recordKey(resource, id), nil); err != nil {
 		return err
 	}
-	return batch.Delete(numberKey(resource, number), nil)
+	return batch.Delete(seqKey(resource, seq), nil)
+}
+
+// fence reads a resource's fence. An unknown resource has an empty one.
+func (s *Store) fence(resource string) (fence, error) {
+	value, found, err := s.getVerified(fenceKey(resource))
+	if err != nil {
+		return fence{}, fmt.Errorf("fence of %.64q: %w", resource, err)
+	}
+	if !found {
+		return fence{first: firstSeq, next: firstSeq}, nil
+	}
+	f, err := decodeFence(value)
+	if err != nil {
+		return fence{}, fmt.Errorf("fence of %.64q: %w", resource, err)
+	}
+	return f, nil
+}
+
+func (s *Store) record(resource string, id token.IdempotencyKey) (record, bool, error) {
+	value, found, err := s.getVerified(recordKey(resource, id))
+	if err == nil && !found {
+		return record{}, false, nil
+	}
+	var r record
+	if err == nil {
+		r, err = decodeRecord(value)
+	}
+	if err != nil {
+		return record{}, false, fmt.Errorf("idempotency key %.64q of %.64q: %w", id, resource, err)
+	}
+	return r, true, nil
+}
+
+// getVerified reads a value, and verifies and strips its checksum.
+func (s *Store) getVerified(key []byte) (value []byte, found bool, err error) {
+	if value, found, err = s.get(key); err != nil || !found {
+		return nil, false, err
+	}
+	value, err = pebbleutil.VerifyChecksum(key, value, ErrCorrupt)
+	return value, true, err
+}
+
+func (s *Store) get(key []byte) (value []byte, found bool, err error) {
+	value, found, err = pebbleutil.Get(s.db.DB, key)
+	return value, found, pebbleutil.WrapCorruption(err, ErrCorrupt)
+}
+
+// put adds a checksummed value to batch.
+func put(batch *pebble.Batch, key, value []byte) error {
+	return batch.Set(key, pebbleutil.AppendChecksum(key, value), nil)
+}
+
+const memTableBytes = 4 << 20
+
+func openPebble(dir string, fsys vfs.FS) (*pebbleutil.MonitoredDB, error) {
+	opts := pebbleutil.Options(fsys, memTableBytes)
+	// Corruption fails only the affected read. The default handler would fail the store.
+	opts.EventListener = &pebble.EventListener{DataCorruption: func(pebble.DataCorruptionInfo) {}}
+	db, err := pebbleutil.OpenMonitored(dir, opts)
+	if pebbleutil.IsLocked(err) {
+		return nil, fmt.Errorf("%w: %w", ErrInUse, err)
+	}
+	return db, err
 }

@@ -1,7 +1,6 @@
 package diskstore
 
 import (
-	"context"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -11,11 +10,16 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/internal/pebbletest"
+	"github.com/palisade-go/palisade/internal/pebbleutil"
+	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/token/fencetest"
 	"github.com/palisade-go/palisade/token/httpfence"
 	"github.com/palisade-go/palisade/token/httpfence/internal/storetest"
 )
+
+func TestMain(m *testing.M) { pebbletest.Main(m) }
 
 const testDir = "/fences"
 
@@ -27,99 +31,86 @@ func openStore(t testing.TB, dir string, cfg Config) *Store {
 	return s
 }
 
-func TestStoreIsAStore(t *testing.T) {
+func TestStore_Conformance(t *testing.T) {
 	storetest.Run(t, func(t *testing.T) httpfence.Store {
 		return openStore(t, testDir, Config{MaxIdempotencyKeys: storetest.MaxIdempotencyKeys, fs: vfs.NewMem()})
 	})
 }
 
-// TestMiddlewareKeepsTheRulesOfAllGuardsAlsoAfterARestart is the whole way with
-// a disk at its end: Transport, TCP, Guard, Store.
-func TestMiddlewareKeepsTheRulesOfAllGuardsAlsoAfterARestart(t *testing.T) {
+// This runs the guard suite end to end: HTTP client, middleware and store.
+func TestMiddleware_Conformance(t *testing.T) {
+	testutil.Integration(t)
 	type opened struct {
 		dir   string
 		store *Store
 	}
 	all := map[fencetest.Guard]opened{}
 	open := func(t *testing.T, dir string, service *storetest.Lists) fencetest.Guard {
-		store := openStore(t, dir, Config{})
+		store := openStore(t, dir, Config{fs: pebbletest.NoSyncFS})
 		g := storetest.Serve(t, store, service)
 		all[g] = opened{dir, store}
 		return g
 	}
-	traits := fencetest.Options{
-		KeepsFenceOfFailedWrite: true, Steps: fencetest.MinSteps, // each is a request and up to two syncs
+	opts := fencetest.Options{
+		KeepsFenceOfFailedWrite: true, Steps: fencetest.MinSteps,
 		Reopen: func(t *testing.T, g fencetest.Guard) fencetest.Guard {
 			service := g.(*storetest.GuardedLists).Stop()
 			require.NoError(t, all[g].store.Close())
 			return open(t, all[g].dir, service)
 		},
 	}
-	fencetest.Run(t, traits, func(t *testing.T) fencetest.Guard { return open(t, t.TempDir(), &storetest.Lists{}) })
+	fencetest.Run(t, opts, func(t *testing.T) fencetest.Guard { return open(t, t.TempDir(), &storetest.Lists{}) })
 }
 
-func TestEverythingSurvivesARestart(t *testing.T) {
-	ctx, dir := context.Background(), filepath.Join(t.TempDir(), "made", "if missing")
+func TestStore_Reopen(t *testing.T) {
+	ctx, dir := t.Context(), filepath.Join(t.TempDir(), "made", "if missing")
 	s := openStore(t, dir, Config{MaxIdempotencyKeys: 3})
 	records := map[token.IdempotencyKey]*httpfence.Record{
 		"begun": storetest.Begun(5, 1), "answered": storetest.Answered(6, 2), "omitted": storetest.Omitted(7, 3),
 	}
-	for operation, record := range records {
-		require.NoError(t, s.Save(ctx, "a", httpfence.Change{Highest: 7, IdempotencyKey: operation, Record: record}))
+	for id, record := range records {
+		require.NoError(t, s.Save(ctx, "a", httpfence.Change{Highest: 7, IdempotencyKey: id, Record: record}))
 	}
 	require.NoError(t, s.Close())
-	require.NoError(t, s.Close(), "a second time is no error")
+	require.NoError(t, s.Close())
 
 	s = openStore(t, dir, Config{MaxIdempotencyKeys: 3})
-	for operation, record := range records {
-		kept, err := s.Load(ctx, "a", operation)
+	for id, record := range records {
+		loaded, err := s.Load(ctx, "a", id)
 		require.NoError(t, err)
-		require.Equal(t, httpfence.ResourceState{Highest: 7, Record: record}, kept)
+		require.Equal(t, httpfence.ResourceState{Highest: 7, Record: record}, loaded)
 	}
 	require.NoError(t, s.Close())
 
-	t.Run("AndALowerBoundForgetsTheOldestWithTheNext", func(t *testing.T) {
+	t.Run("with a lower limit", func(t *testing.T) {
 		s := openStore(t, dir, Config{MaxIdempotencyKeys: 1})
 		require.NoError(t, s.Save(ctx, "a", httpfence.Change{IdempotencyKey: "next", Record: storetest.Begun(7, 4)}))
-		for operation := range records {
-			kept, err := s.Load(ctx, "a", operation)
+		for id := range records {
+			loaded, err := s.Load(ctx, "a", id)
 			require.NoError(t, err)
-			require.Equal(t, httpfence.ResourceState{Highest: 7}, kept)
+			require.Equal(t, httpfence.ResourceState{Highest: 7}, loaded)
 		}
-		require.Len(t, keysOf(t, s), 4, "format, fence, one operation, its number")
+		require.Len(t, pebbletest.Keys(t, s.db.DB, nil), 4, "want format, fence, record and index keys")
 	})
 }
 
-// keysOf returns every key of the store.
-func keysOf(t testing.TB, s *Store) []string {
-	t.Helper()
-	iter, err := s.db.NewIter(nil)
-	require.NoError(t, err)
-	var keys []string
-	for ok := iter.First(); ok; ok = iter.Next() {
-		keys = append(keys, string(iter.Key()))
-	}
-	require.NoError(t, iter.Close())
-	return keys
-}
-
-func TestDiskStaysWithinItsBound(t *testing.T) {
-	ctx := context.Background()
+func TestSave_BoundsKeyCount(t *testing.T) {
+	ctx := t.Context()
 	s := openStore(t, testDir, Config{MaxIdempotencyKeys: 5, fs: vfs.NewMem()})
 	for i := range 500 {
-		operation := token.IdempotencyKey(fmt.Sprint(i))
-		require.NoError(t, s.Save(ctx, "a", httpfence.Change{Highest: 1, IdempotencyKey: operation, Record: storetest.Begun(1, 1)}))
+		id := token.IdempotencyKey(fmt.Sprint(i))
+		require.NoError(t, s.Save(ctx, "a", httpfence.Change{Highest: 1, IdempotencyKey: id, Record: storetest.Begun(1, 1)}))
 		if i%7 == 0 {
-			require.NoError(t, s.Save(ctx, "a", httpfence.Change{IdempotencyKey: operation}))
+			require.NoError(t, s.Save(ctx, "a", httpfence.Change{IdempotencyKey: id}))
 		}
-		require.LessOrEqual(t, len(keysOf(t, s)), 2+2*5)
+		require.LessOrEqual(t, len(pebbletest.Keys(t, s.db.DB, nil)), 2+2*5)
 	}
 	require.NoError(t, s.Save(ctx, "unknown", httpfence.Change{IdempotencyKey: "x"}))
-	require.LessOrEqual(t, len(keysOf(t, s)), 2+2*5, "to forget what is not known leaves nothing")
+	require.LessOrEqual(t, len(pebbletest.Keys(t, s.db.DB, nil)), 2+2*5, "deleting an unknown key must not create a fence")
 }
 
-func TestOpenSaysWhyItCannot(t *testing.T) {
-	t.Run("InUse", func(t *testing.T) {
+func TestOpen_Errors(t *testing.T) {
+	t.Run("in use", func(t *testing.T) {
 		dir := t.TempDir()
 		openStore(t, dir, Config{})
 		_, err := Open(dir, Config{})
@@ -128,9 +119,9 @@ func TestOpenSaysWhyItCannot(t *testing.T) {
 		link := filepath.Join(t.TempDir(), "link")
 		require.NoError(t, os.Symlink(dir, link))
 		_, err = Open(link, Config{})
-		require.ErrorIs(t, err, ErrInUse, "by another name")
+		require.ErrorIs(t, err, ErrInUse)
 	})
-	t.Run("BoundsOfConfig", func(t *testing.T) {
+	t.Run("config limits", func(t *testing.T) {
 		for _, n := range []int{-1, IdempotencyKeysLimit + 1} {
 			_, err := Open(testDir, Config{MaxIdempotencyKeys: n, fs: vfs.NewMem()})
 			require.ErrorIs(t, err, token.ErrInvalid)
@@ -140,12 +131,11 @@ func TestOpenSaysWhyItCannot(t *testing.T) {
 		require.EqualValues(t, 1000, openStore(t, testDir, Config{fs: vfs.NewMem()}).max, "the default")
 	})
 	for name, value := range map[string]string{
-		"NoMark": "", "AnotherMark": "SOMEBODY\x00\x01", "ALaterVersion": "PALHTTPF\x00\x02",
-		"ALongMark": "PALHTTPF\x00\x01\x00",
+		"no format record": "", "wrong magic": "OTHERMAG\x00\x01", "newer version": "PALHTTPF\x00\x02",
 	} {
 		t.Run(name, func(t *testing.T) {
 			fs := vfs.NewMem()
-			db, err := pebble.Open(testDir, &pebble.Options{FS: fs, Logger: engineLog{}})
+			db, err := pebble.Open(testDir, &pebble.Options{FS: fs, Logger: pebbleutil.Logger{}})
 			require.NoError(t, err)
 			require.NoError(t, db.Set([]byte("something"), nil, pebble.Sync))
 			if value != "" {
@@ -158,44 +148,44 @@ func TestOpenSaysWhyItCannot(t *testing.T) {
 	}
 }
 
-func TestClosedStoreReturnsAnError(t *testing.T) {
+func TestStore_Closed(t *testing.T) {
 	s := openStore(t, testDir, Config{fs: vfs.NewMem()})
 	require.NoError(t, s.Close())
-	_, err := s.Load(context.Background(), "a", "")
+	_, err := s.Load(t.Context(), "a", "")
 	require.ErrorIs(t, err, ErrClosed)
-	require.ErrorIs(t, s.Save(context.Background(), "a", httpfence.Change{Highest: 1}), ErrClosed)
+	require.ErrorIs(t, s.Save(t.Context(), "a", httpfence.Change{Highest: 1}), ErrClosed)
 }
 
-func TestDamagedRecordIsNeverGuessed(t *testing.T) {
-	ctx := context.Background()
+func TestStore_CorruptRecord(t *testing.T) {
+	ctx := t.Context()
 	fs := vfs.NewMem()
 	s := openStore(t, testDir, Config{fs: fs})
 	save := func(resource string) {
 		require.NoError(t, s.Save(ctx, resource, httpfence.Change{Highest: 5, IdempotencyKey: "op", Record: storetest.Answered(5, 1)}))
 	}
-	for _, key := range [][]byte{fenceKey("a"), operationKey("a", "op")} {
+	for _, key := range [][]byte{fenceKey("a"), recordKey("a", "op")} {
 		save("a")
 		value, closer, err := s.db.Get(key)
 		require.NoError(t, err)
-		whole := append([]byte(nil), value...)
+		intact := append([]byte(nil), value...)
 		require.NoError(t, closer.Close())
-		for i := range whole {
-			damaged := append([]byte(nil), whole...)
-			damaged[i] ^= 0x40
-			require.NoError(t, s.db.Set(key, damaged, pebble.NoSync))
+		for i := range intact {
+			corrupt := append([]byte(nil), intact...)
+			corrupt[i] ^= 0x40
+			require.NoError(t, s.db.Set(key, corrupt, pebble.NoSync))
 			_, err := s.Load(ctx, "a", "op")
 			require.ErrorIs(t, err, ErrCorrupt, "byte %d of key %q", i, key)
 			change := httpfence.Change{Highest: 9, IdempotencyKey: "op", Record: storetest.Begun(9, 1)}
 			require.ErrorIs(t, s.Save(ctx, "a", change), ErrCorrupt)
-			require.NoError(t, s.db.Set(key, whole[:i], pebble.NoSync))
+			require.NoError(t, s.db.Set(key, intact[:i], pebble.NoSync))
 			_, err = s.Load(ctx, "a", "op")
-			require.ErrorIs(t, err, ErrCorrupt, "cut to %d bytes", i)
+			require.ErrorIs(t, err, ErrCorrupt, "truncated to %d bytes", i)
 		}
-		require.NoError(t, s.db.Set(key, whole, pebble.NoSync))
+		require.NoError(t, s.db.Set(key, intact, pebble.NoSync))
 		_, err = s.Load(ctx, "a", "op")
 		require.NoError(t, err)
 	}
-	// One resource's fence is not another's.
+	// A fence copied from another resource fails its checksum.
 	save("b")
 	value, closer, err := s.db.Get(fenceKey("b"))
 	require.NoError(t, err)

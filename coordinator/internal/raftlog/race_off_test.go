@@ -1,5 +1,0 @@
-//go:build !race
-
-package raftlog
-
-const sample = 1

@@ -1,0 +1,132 @@
+package raftlog
+
+import (
+	"strings"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+)
+
+// walFS reports every WAL write error to failure and pads WAL files with zeros.
+type walFS struct {
+	vfs.FS
+	failure *failure
+}
+
+func (d walFS) open(name string, fn func() (vfs.File, error)) (vfs.File, error) {
+	file, err := fn()
+	if !strings.HasSuffix(name, ".log") {
+		return file, err
+	}
+	if d.failure.walError(err) != nil {
+		return nil, err
+	}
+	return newPaddedFile(walFile{file, d.failure}), nil
+}
+
+func (d walFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	return d.open(name, func() (vfs.File, error) { return d.FS.Create(name, category) })
+}
+
+func (d walFS) ReuseForWrite(from, to string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	return d.open(to, func() (vfs.File, error) { return d.FS.ReuseForWrite(from, to, category) })
+}
+
+func (d walFS) OpenReadWrite(name string, category vfs.DiskWriteCategory, opts ...vfs.OpenOption) (vfs.File, error) {
+	return d.open(name, func() (vfs.File, error) { return d.FS.OpenReadWrite(name, category, opts...) })
+}
+
+// OpenDir also reports errors, because Pebble syncs the directory for each new
+// WAL.
+func (d walFS) OpenDir(name string) (vfs.File, error) {
+	dir, err := d.FS.OpenDir(name)
+	if err != nil {
+		return nil, err
+	}
+	return walFile{dir, d.failure}, nil
+}
+
+func (d walFS) Unwrap() vfs.FS { return d.FS }
+
+// walFile is a writable WAL file or its directory. Preallocate errors are not
+// reported: some file systems do not support it, and Pebble ignores them.
+type walFile struct {
+	vfs.File
+	failure *failure
+}
+
+func (f walFile) Write(p []byte) (int, error) {
+	n, err := f.File.Write(p)
+	return n, f.failure.walError(err)
+}
+
+func (f walFile) WriteAt(p []byte, offset int64) (int, error) {
+	n, err := f.File.WriteAt(p, offset)
+	return n, f.failure.walError(err)
+}
+
+// Stat reports errors because Pebble needs the size of a recycled WAL.
+func (f walFile) Stat() (vfs.FileInfo, error) {
+	info, err := f.File.Stat()
+	return info, f.failure.walError(err)
+}
+
+func (f walFile) Sync() error { return f.failure.walError(f.File.Sync()) }
+
+func (f walFile) SyncTo(length int64) (bool, error) {
+	full, err := f.File.SyncTo(length)
+	return full, f.failure.walError(err)
+}
+
+func (f walFile) SyncData() error { return f.failure.walError(f.File.SyncData()) }
+
+func (f walFile) Close() error { return f.failure.walError(f.File.Close()) }
+
+// walPadding is the step by which a WAL file grows. It is small because all
+// groups wait for the sync that writes the padding.
+const walPadding = 256 << 10
+
+var zeros [walPadding]byte
+
+// paddedFile is a WAL file padded with zeros to the next multiple of walPadding.
+//
+// Syncing a file that has grown, or that uses preallocated blocks for the first
+// time, also waits for the file system journal. Overwriting synced zeros does
+// not. Pebble recycles WALs for the same reason, but a new database has none to
+// recycle and its first ones are short.
+//
+// The padding is safe after a crash. It never overwrites a record, and Pebble
+// reads every WAL as if it were recycled: each record carries a checksum and a
+// log number. A closed WAL ends with a trailer, and an unclosed one ends after
+// its last valid record. Open flushes an unclosed WAL before starting another, so
+// Pebble never expects a trailer in it.
+type paddedFile struct {
+	walFile
+	written int64 // bytes written by Pebble
+	size    int64 // including padding
+}
+
+// newPaddedFile wraps a new or recycled WAL. If Stat fails, the file is treated
+// as empty.
+func newPaddedFile(file walFile) *paddedFile {
+	f := &paddedFile{walFile: file}
+	if info, err := file.File.Stat(); err == nil {
+		f.size = info.Size()
+	}
+	return f
+}
+
+func (f *paddedFile) Write(p []byte) (int, error) {
+	n, err := f.walFile.Write(p)
+	f.written += int64(n)
+	if err == nil && f.written > f.size {
+		f.grow()
+	}
+	return n, err
+}
+
+// grow writes the padding. It ignores errors, because a nearly full disk may
+// still have room for entries.
+func (f *paddedFile) grow() {
+	f.size = (f.written/walPadding + 1) * walPadding
+	_, _ = f.File.WriteAt(zeros[:f.size-f.written], f.written)
+}

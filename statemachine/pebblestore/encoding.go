@@ -1,0 +1,262 @@
+package pebblestore
+
+import (
+	"bufio"
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io"
+)
+
+// The first byte of each key. These values are stored and must not change.
+const (
+	kindFormat  byte = 0x00
+	kindCurrent byte = 0x01
+	kindRemoved byte = 0x02
+	kindRecord  byte = 0x03
+)
+
+// These values define the stored format and must not change.
+const (
+	storeMagic            = "PALISADE"
+	storeVersion          = 1
+	replicaKeyBytes       = 1 + 8 + 8
+	generationPrefixBytes = replicaKeyBytes + 8
+	generationBytes       = 8
+	firstGeneration       = uint64(1)
+	noGeneration          = uint64(0) // the replica has never been written
+)
+
+type replicaID struct{ group, replica uint64 }
+
+func (id replicaID) String() string {
+	return fmt.Sprintf("group %d replica %d", id.group, id.replica)
+}
+
+// replicaKey returns the replica's key of the given kind. For kindRecord it is
+// the common prefix of all generations.
+func replicaKey(kind byte, id replicaID) []byte {
+	key := make([]byte, 0, generationPrefixBytes)
+	key = append(key, kind)
+	key = binary.BigEndian.AppendUint64(key, id.group)
+	return binary.BigEndian.AppendUint64(key, id.replica)
+}
+
+func generationPrefix(id replicaID, gen uint64) []byte {
+	return binary.BigEndian.AppendUint64(replicaKey(kindRecord, id), gen)
+}
+
+// parseReplicaKey extracts the replica from a key of any kind except kindFormat.
+func parseReplicaKey(key []byte) (replicaID, error) {
+	if len(key) < replicaKeyBytes {
+		return replicaID{}, fmt.Errorf("%w: key %x is shorter than %d bytes", ErrCorrupt, key, replicaKeyBytes)
+	}
+	return replicaID{
+		group:   binary.BigEndian.Uint64(key[1:]),
+		replica: binary.BigEndian.Uint64(key[9:]),
+	}, nil
+}
+
+func parseGenerationPrefix(key []byte) (replicaID, uint64, error) {
+	if len(key) < generationPrefixBytes {
+		return replicaID{}, 0, fmt.Errorf("%w: key %x is shorter than %d bytes", ErrCorrupt, key, generationPrefixBytes)
+	}
+	id, err := parseReplicaKey(key)
+	return id, binary.BigEndian.Uint64(key[replicaKeyBytes:]), err
+}
+
+func encodeGeneration(gen uint64) []byte {
+	return binary.BigEndian.AppendUint64(nil, gen)
+}
+
+func decodeGeneration(id replicaID, value []byte) (uint64, error) {
+	if len(value) != generationBytes {
+		return 0, fmt.Errorf("%w: generation of %s has %d bytes, want %d", ErrCorrupt, id, len(value), generationBytes)
+	}
+	gen := binary.BigEndian.Uint64(value)
+	if gen < firstGeneration {
+		return 0, fmt.Errorf("%w: %s has generation %d, want at least %d", ErrCorrupt, id, gen, firstGeneration)
+	}
+	return gen, nil
+}
+
+// These values, except the buffer size, define the stream format and must not
+// change.
+const (
+	streamMagic   = "PALIMAGE"
+	streamVersion = 1
+
+	tagTrailer byte = 0x00
+	tagRecord  byte = 0x01
+
+	streamHeaderBytes = len(streamMagic) + 2
+	recordHeadBytes   = 2 + 4 // after the tag
+	countBytes        = 8
+	checksumBytes     = 4
+
+	streamBufferBytes = 64 << 10
+)
+
+var castagnoli = crc32.MakeTable(crc32.Castagnoli)
+
+// streamWriter encodes a snapshot stream.
+type streamWriter struct {
+	out   *bufio.Writer
+	sum   uint32
+	count uint64
+	head  [1 + recordHeadBytes]byte
+}
+
+// newStreamWriter writes the header to w.
+func newStreamWriter(w io.Writer) (*streamWriter, error) {
+	sw := &streamWriter{out: bufio.NewWriterSize(w, streamBufferBytes)}
+	header := binary.BigEndian.AppendUint16([]byte(streamMagic), streamVersion)
+	return sw, sw.write(header)
+}
+
+func (sw *streamWriter) write(data []byte) error {
+	sw.sum = crc32.Update(sw.sum, castagnoli, data)
+	_, err := sw.out.Write(data)
+	return err
+}
+
+// record writes one record, which must satisfy checkBounds.
+func (sw *streamWriter) record(key, value []byte) error {
+	sw.head[0] = tagRecord
+	binary.BigEndian.PutUint16(sw.head[1:], uint16(len(key)))
+	binary.BigEndian.PutUint32(sw.head[3:], uint32(len(value)))
+	if err := sw.write(sw.head[:]); err != nil {
+		return err
+	}
+	if err := sw.write(key); err != nil {
+		return err
+	}
+	sw.count++
+	return sw.write(value)
+}
+
+// trailer writes the trailer and flushes the buffer.
+func (sw *streamWriter) trailer() error {
+	trailer := binary.BigEndian.AppendUint64([]byte{tagTrailer}, sw.count)
+	if err := sw.write(trailer); err != nil {
+		return err
+	}
+	if _, err := sw.out.Write(binary.BigEndian.AppendUint32(nil, sw.sum)); err != nil {
+		return err
+	}
+	return sw.out.Flush()
+}
+
+// streamReader decodes an untrusted snapshot stream. It validates lengths before
+// allocating. It returns ErrFormat for an unsupported version and ErrCorrupt for
+// invalid input.
+type streamReader struct {
+	in    *bufio.Reader
+	sum   uint32
+	count uint64
+	key   []byte
+	value []byte
+}
+
+// newStreamReader reads and validates the header.
+func newStreamReader(r io.Reader) (*streamReader, error) {
+	sr := &streamReader{in: bufio.NewReaderSize(r, streamBufferBytes)}
+	var header [streamHeaderBytes]byte
+	if err := sr.read(header[:]); err != nil {
+		return nil, err
+	}
+	if string(header[:len(streamMagic)]) != streamMagic {
+		return nil, fmt.Errorf("%w: stream begins with %x, want %x", ErrCorrupt, header[:len(streamMagic)], streamMagic)
+	}
+	if version := binary.BigEndian.Uint16(header[len(streamMagic):]); version != streamVersion {
+		return nil, fmt.Errorf("%w: stream has version %d, want version %d", ErrFormat, version, streamVersion)
+	}
+	return sr, nil
+}
+
+// read fills data and adds it to the checksum.
+func (sr *streamReader) read(data []byte) error {
+	if err := sr.readRaw(data); err != nil {
+		return err
+	}
+	sr.sum = crc32.Update(sr.sum, castagnoli, data)
+	return nil
+}
+
+func (sr *streamReader) readRaw(data []byte) error {
+	_, err := io.ReadFull(sr.in, data)
+	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
+		return fmt.Errorf("%w: stream truncated after %d records", ErrCorrupt, sr.count)
+	}
+	if err != nil {
+		return fmt.Errorf("read stream: %w", err)
+	}
+	return nil
+}
+
+// next reads a record into sr.key and sr.value. It returns false after verifying
+// the trailer and the end of the input.
+func (sr *streamReader) next() (bool, error) {
+	var tag [1]byte
+	if err := sr.read(tag[:]); err != nil {
+		return false, err
+	}
+	switch tag[0] {
+	case tagRecord:
+		return true, sr.readRecord()
+	case tagTrailer:
+		return false, sr.readTrailer()
+	default:
+		return false, fmt.Errorf("%w: invalid stream tag 0x%02x after %d records", ErrCorrupt, tag[0], sr.count)
+	}
+}
+
+func (sr *streamReader) readRecord() error {
+	var head [recordHeadBytes]byte
+	if err := sr.read(head[:]); err != nil {
+		return err
+	}
+	keyBytes := int(binary.BigEndian.Uint16(head[0:]))
+	valueBytes := binary.BigEndian.Uint32(head[2:])
+	if keyBytes > MaxKeyBytes || valueBytes > MaxValueBytes {
+		return fmt.Errorf("%w: stream record %d has a %d-byte key and a %d-byte value, limits are %d and %d",
+			ErrCorrupt, sr.count+1, keyBytes, valueBytes, MaxKeyBytes, MaxValueBytes)
+	}
+	record := make([]byte, keyBytes+int(valueBytes))
+	if err := sr.read(record); err != nil {
+		return err
+	}
+	if sr.count > 0 && bytes.Compare(sr.key, record[:keyBytes]) >= 0 {
+		return fmt.Errorf("%w: stream record %d is out of order", ErrCorrupt, sr.count+1)
+	}
+	sr.key, sr.value = record[:keyBytes], record[keyBytes:]
+	sr.count++
+	return nil
+}
+
+func (sr *streamReader) readTrailer() error {
+	var count [countBytes]byte
+	if err := sr.read(count[:]); err != nil {
+		return err
+	}
+	if n := binary.BigEndian.Uint64(count[:]); n != sr.count {
+		return fmt.Errorf("%w: stream trailer counts %d records, read %d", ErrCorrupt, n, sr.count)
+	}
+	want := sr.sum
+	var sum [checksumBytes]byte
+	if err := sr.readRaw(sum[:]); err != nil {
+		return err
+	}
+	if got := binary.BigEndian.Uint32(sum[:]); got != want {
+		return fmt.Errorf("%w: stream checksum is %08x, computed %08x", ErrCorrupt, got, want)
+	}
+	switch _, err := sr.in.ReadByte(); {
+	case err == nil:
+		return fmt.Errorf("%w: data after stream trailer", ErrCorrupt)
+	case !errors.Is(err, io.EOF):
+		return fmt.Errorf("read stream: %w", err)
+	}
+	return nil
+}
