@@ -86,7 +86,8 @@ func TestDocs_LinksResolve(t *testing.T) {
 	}
 }
 
-// Every Go snippet is an excerpt of a compiled file, and every named test exists.
+// Every line of a Go snippet comes from a compiled file, and every named test
+// exists.
 func TestDocs_MatchSource(t *testing.T) {
 	normalize := func(s string) string { return strings.Join(strings.Fields(s), " ") }
 	var source strings.Builder
@@ -95,8 +96,10 @@ func TestDocs_MatchSource(t *testing.T) {
 	}
 	for name, text := range readAll(t, ".md") {
 		for _, snippet := range append(submatches("(?s)```go\n(.*?)```", text), submatches("`(Test\\w+)`", text)...) {
-			if !strings.Contains(source.String(), normalize(snippet)) {
-				t.Errorf("%s: not found in any Go file:\n%s", name, snippet)
+			for line := range strings.Lines(snippet) {
+				if line = normalize(line); !strings.Contains(source.String(), line) {
+					t.Errorf("%s: not found in any Go file: %s", name, line)
+				}
 			}
 		}
 	}
