@@ -9,11 +9,8 @@ import (
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
-// Numbers of leases that benchmarks fill a machine with.
-var fills = []int{10_000, 1_000_000}
-
-// fill returns a machine in which incarnation 1 of node 1 holds that many leases
-// of one key each. Nothing of it counts as changed.
+// fill returns a machine in which node 1 holds the given number of single-key
+// leases, with no pending changes.
 func fill(t testing.TB, leases int) *Machine {
 	const each = 1000
 	g := newGroup(t)
@@ -28,27 +25,26 @@ func fill(t testing.TB, leases int) *Machine {
 	return g.m
 }
 
-// ofEach runs a benchmark for each number of leases.
-func ofEach(b *testing.B, run func(b *testing.B, leases int)) {
-	for _, leases := range fills {
+// forEachSize runs a benchmark on a small and a large number of leases.
+func forEachSize(b *testing.B, run func(b *testing.B, leases int)) {
+	for _, leases := range []int{10_000, 1_000_000} {
 		b.Run(fmt.Sprintf("leases=%d", leases), func(b *testing.B) { run(b, leases) })
 	}
 }
 
-// meter adds up the processor time that an iteration takes, collections of
-// garbage included: other work on the machine changes it less than the time.
-type meter struct{ from, sum time.Duration }
+// cpuTimer accumulates CPU time, including garbage collection. It is less
+// sensitive to other load than wall time.
+type cpuTimer struct{ from, sum time.Duration }
 
-func (m *meter) start() { m.from = testutil.CPUTime() }
-func (m *meter) stop()  { m.sum += testutil.CPUTime() - m.from }
+func (m *cpuTimer) start() { m.from = testutil.CPUTime() }
+func (m *cpuTimer) stop()  { m.sum += testutil.CPUTime() - m.from }
 
-// report reports what an iteration took for each of its leases.
-func (m *meter) report(b *testing.B, leases int) {
+// report reports the CPU time per lease and iteration.
+func (m *cpuTimer) report(b *testing.B, leases int) {
 	b.ReportMetric(float64(m.sum.Nanoseconds())/float64(b.N)/float64(leases), "cpu-ns/lease")
 }
 
-// BenchmarkHeap is what a replica keeps in memory: of a lease with its key, and
-// of a request in line.
+// BenchmarkHeap measures the memory per lease, including its key, and per waiter.
 func BenchmarkHeap(b *testing.B) {
 	b.Run("lease", func(b *testing.B) {
 		const leases = 200_000
@@ -75,7 +71,7 @@ func BenchmarkHeap(b *testing.B) {
 	})
 }
 
-// BenchmarkApply is the life of a thousand leases, in two batches.
+// BenchmarkApply acquires and releases 1,000 leases in two batches.
 func BenchmarkApply(b *testing.B) {
 	const leases = 1000
 	g := newGroup(b)
@@ -84,7 +80,7 @@ func BenchmarkApply(b *testing.B) {
 		names[i] = fmt.Sprintf("customer/%08d/billing", i)
 	}
 	seq := Seq(0)
-	var cpu meter
+	var cpu cpuTimer
 	b.ReportAllocs()
 	b.ResetTimer()
 	cpu.start()
@@ -103,7 +99,7 @@ func BenchmarkApply(b *testing.B) {
 	cpu.report(b, leases)
 }
 
-// BenchmarkBatch is the encoding and decoding of a batch of a thousand acquires.
+// BenchmarkBatch encodes and decodes a batch of 1,000 acquires.
 func BenchmarkBatch(b *testing.B) {
 	const leases = 1000
 	batch := Batch{Node: 1, Incarnation: 1, Number: 1, MaxVersion: CurrentVersion}
@@ -115,7 +111,7 @@ func BenchmarkBatch(b *testing.B) {
 		b.Fatal(err)
 	}
 	b.Run("encode", func(b *testing.B) {
-		var cpu meter
+		var cpu cpuTimer
 		b.ReportAllocs()
 		cpu.start()
 		for range b.N {
@@ -127,7 +123,7 @@ func BenchmarkBatch(b *testing.B) {
 		cpu.report(b, leases)
 	})
 	b.Run("decode", func(b *testing.B) {
-		var cpu meter
+		var cpu cpuTimer
 		b.ReportAllocs()
 		cpu.start()
 		for range b.N {
@@ -140,44 +136,33 @@ func BenchmarkBatch(b *testing.B) {
 	})
 }
 
-// BenchmarkLoad makes a machine from its image, as a start does.
+// BenchmarkLoad measures the restore of a machine at startup.
 func BenchmarkLoad(b *testing.B) {
-	ofEach(b, func(b *testing.B, leases int) {
-		var image []Record
-		for key, value := range fill(b, leases).Records() {
-			image = append(image, Record{key, value})
-		}
-		records := func(yield func(key, value []byte) bool) {
-			for _, r := range image {
-				if !yield(r.Key, r.Value) {
-					return
-				}
-			}
-		}
-		var cpu meter
+	forEachSize(b, func(b *testing.B, leases int) {
+		records := sequence(recordsOf(fill(b, leases)))
+		var cpu cpuTimer
 		b.ReportAllocs()
 		b.ResetTimer()
 		for range b.N {
-			runtime.GC() // of the last one
+			runtime.GC() // collect the previous machine
 			cpu.start()
-			m, err := Load(testGenesis, records)
+			m, err := Load(testBootstrap, records)
 			cpu.stop()
 			if err != nil {
 				b.Fatal(err)
 			}
 			if n := m.Stats().Leases; n != leases {
-				b.Fatalf("%d leases, not %d", n, leases)
+				b.Fatalf("got %d leases, want %d", n, leases)
 			}
 		}
 		cpu.report(b, leases)
 	})
 }
 
-// BenchmarkSweep ends what an incarnation left, slice by slice, as all replicas
-// do after a start.
+// BenchmarkSweep measures the removal of a restarted node's leases.
 func BenchmarkSweep(b *testing.B) {
-	ofEach(b, func(b *testing.B, leases int) {
-		var cpu meter
+	forEachSize(b, func(b *testing.B, leases int) {
+		var cpu cpuTimer
 		b.ReportAllocs()
 		for range b.N {
 			b.StopTimer()

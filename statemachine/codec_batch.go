@@ -1,63 +1,42 @@
 package statemachine
 
-import "fmt"
+import (
+	"fmt"
+	"time"
+)
 
-// batchFormat is the version of the form below, the first byte of a batch. It
-// changes only together with the machine version, so that no binary in a group
-// meets a batch that it can't read.
+// batchFormat is the first byte of an encoded batch. It may change only with the
+// machine version, so that no member receives a batch it cannot decode.
 const batchFormat = 1
 
-// A batch, as it stands in a log entry. All numbers are msgpack integers in
-// their shortest form, all texts msgpack bins: equal batches have equal bytes.
+// Batch encoding. Numbers are shortest-form msgpack integers and strings are
+// msgpack bins, so equal batches have equal encodings. Fields are unsigned unless
+// marked otherwise, and durations are in nanoseconds.
 //
-//	+--------+------+-----------+-------------+--------+--------+------+-------+----------+
-//	| format | node | directory | incarnation | number | speaks | wall | count | commands |
-//	| 1 byte | uint |  bin(16)  |    uint     |  uint  |  uint  | int  | uint  |          |
-//	+--------+------+-----------+-------------+--------+--------+------+-------+----------+
+//	batch    format (raw byte), node, directory (bin 16), incarnation, number,
+//	         max version, wall time (int), count, commands
+//	command  code, version, body (bin)
+//	claim    mode, key (bin)
 //
-// A command. The version is that of the machine in which this form of the
-// command first had a meaning; it is looked at before the body.
+// A command's version is the machine version that introduced its encoding. It is
+// checked before the body is read. The version 1 bodies, by code:
 //
-//	+------+---------+----------------------+
-//	| code | version | body                 |
-//	| uint |  uint   | bin(length of body)  |
-//	+------+---------+----------------------+
-//
-// Bodies, by code and version:
-//
-//	             +-----+------+-----+-------+------------+----------+-----------+-------+--------+
-//	1.1 Acquire  | seq | wait | TTL | limit | request id | metadata | queue max | count | claims |
-//	             |uint | bool | int |  int  | bin(..128) |bin(..1024)|   uint   | uint  |        |
-//	             +-----+------+-----+-------+------------+----------+-----------+-------+--------+
-//	                                                       +------+------------+
-//	                                               a claim | mode | key        |
-//	                                                       | uint | bin(..512) |
-//	                                                       +------+------------+
-//	             +-----+
-//	2.1 Cancel   | seq |                     durations are nanoseconds
-//	3.1 Release  |uint |
-//	             +-----+
-//	4.1 Leave    (empty)
-//	             +------+-------------+------+-----+
-//	5.1 Expire   | node | incarnation | last | TTL |
-//	             | uint |    uint     | uint | int |
-//	             +------+-------------+------+-----+
-//	             +------+-------------+------+
-//	6.1 Expire-  | node | incarnation | seq  |
-//	    Limit    | uint |    uint     | uint |
-//	             +------+-------------+------+
-//	             +------+                    +---------+
-//	7.1 Sweep    | node |        8.1 Upgrade | version |
-//	             | uint |                    |  uint   |
-//	             +------+                    +---------+
+//	1 Acquire        seq, wait (bool), TTL (int), max hold (int), request ID (bin),
+//	                 metadata (bin), max waiters, count, claims
+//	2 Cancel         seq
+//	3 Release        seq
+//	4 CloseSession   (empty)
+//	5 Expire         node, incarnation, last batch, TTL (int)
+//	6 ExpireMaxHold  node, incarnation, seq
+//	7 Sweep          node
+//	8 Upgrade        version
 
-// minCommandBytes is the length of the shortest command: code, version, head
-// of an empty body.
+// minCommandBytes is the encoded size of a command with an empty body.
 const minCommandBytes = 4
 
-// AppendBatch appends the encoded batch to dst. The error names the bound of
-// the format that the batch exceeds, or the command that has no form; dst is
-// unchanged then. It does not judge what the machine will judge.
+// AppendBatch appends the encoding of b to dst. It returns dst and an error if b
+// exceeds a size limit or contains a command that cannot be encoded. All other
+// validation is left to [Machine.Apply].
 func AppendBatch(dst []byte, b Batch) ([]byte, error) {
 	w := newWriter(append(dst, batchFormat))
 	w.uint(uint64(b.Node))
@@ -77,7 +56,7 @@ func AppendBatch(dst []byte, b Batch) ([]byte, error) {
 	}
 	data, err := w.finish()
 	if err == nil && len(data)-len(dst) > MaxBatchBytes {
-		err = fmt.Errorf("batch has %d bytes, at most %d are allowed", len(data)-len(dst), MaxBatchBytes)
+		err = fmt.Errorf("batch has %d bytes, limit is %d", len(data)-len(dst), MaxBatchBytes)
 	}
 	if err != nil {
 		return dst, fmt.Errorf("statemachine: encode batch: %w", err)
@@ -85,23 +64,22 @@ func AppendBatch(dst []byte, b Batch) ([]byte, error) {
 	return data, nil
 }
 
-// DecodeBatch decodes what AppendBatch encoded, and nothing else: every length
-// is checked against the bytes that are there and the bounds of the format
-// before anything is allocated, and bytes too many are refused. Commands that
-// this binary does not know become Unknown. All errors wrap ErrMalformed; that
-// of a later format wraps ErrNewer as well. The batch shares no memory with
-// data. Decoding of an encoded batch gives an equal one, with nil for empty
-// slices.
+// DecodeBatch decodes a batch encoded by [AppendBatch]. Unrecognized commands
+// decode as [Unknown] and empty slices as nil. The result does not alias data.
+//
+// It is safe on untrusted input: it checks each length before allocating, and
+// rejects non-canonical encodings and trailing bytes. Every error wraps
+// [ErrMalformed]. The error for a newer format also wraps
+// [ErrUnsupportedVersion].
 func DecodeBatch(data []byte) (b Batch, err error) {
-	// The one place where a panic is recovered: the bytes may come from
-	// anywhere, and no state has been touched yet.
+	// Recovering is safe here because decoding modifies no state.
 	defer func() {
 		if cause := recover(); cause != nil {
 			b, err = Batch{}, fmt.Errorf("%w: batch: decoder panicked: %v", ErrMalformed, cause)
 		}
 	}()
 	if len(data) > MaxBatchBytes {
-		return Batch{}, fmt.Errorf("%w: batch of %d bytes, at most %d are allowed", ErrMalformed, len(data), MaxBatchBytes)
+		return Batch{}, fmt.Errorf("%w: batch of %d bytes, limit is %d", ErrMalformed, len(data), MaxBatchBytes)
 	}
 	r := newReader(data)
 	if r.format("batch format", batchFormat) {
@@ -119,8 +97,8 @@ func (r *reader) batch() Batch {
 		Directory:   r.directory(),
 		Incarnation: Incarnation(r.uint("incarnation")),
 		Number:      BatchNumber(r.uint("number")),
-		MaxVersion:  Version(r.uint("speaks")),
-		WallTime:    r.int("wall"),
+		MaxVersion:  Version(r.uint("max version")),
+		WallTime:    r.int("wall time"),
 	}
 	n := r.count("commands", MaxCommands, minCommandBytes)
 	if n == 0 {
@@ -137,11 +115,11 @@ func (r *reader) batch() Batch {
 	return b
 }
 
-// format reads a format version and says whether it is the known one.
+// format reads a format byte and reports whether it equals known.
 func (r *reader) format(field string, known byte) bool {
 	v := r.byte(field)
 	if r.err == nil && v > known {
-		r.err = fmt.Errorf("%w: %w: %s %d, this binary knows %d", ErrMalformed, ErrUnsupportedVersion, field, v, known)
+		r.err = fmt.Errorf("%w: %w: %s %d, this binary supports %d", ErrMalformed, ErrUnsupportedVersion, field, v, known)
 	}
 	if r.err == nil && v != known {
 		r.fail("%s %d, expected %d", field, v, known)
@@ -157,4 +135,202 @@ func (r *reader) directory() DirectoryID {
 	}
 	copy(d[:], s)
 	return d
+}
+
+// Command codes are part of the log format. Do not renumber them.
+const (
+	codeAcquire       = 1
+	codeCancel        = 2
+	codeRelease       = 3
+	codeCloseSession  = 4
+	codeExpire        = 5
+	codeExpireMaxHold = 6
+	codeSweep         = 7
+	codeUpgrade       = 8
+)
+
+// commandHeader identifies a command's encoding by its code and the machine
+// version that introduced it.
+type commandHeader struct {
+	code  uint64
+	since Version
+}
+
+// headerOf returns the header of c. It returns false for Unknown, nil and
+// pointers.
+func headerOf(c Command) (commandHeader, bool) {
+	switch c.(type) {
+	case Acquire:
+		return commandHeader{codeAcquire, 1}, true
+	case Cancel:
+		return commandHeader{codeCancel, 1}, true
+	case Release:
+		return commandHeader{codeRelease, 1}, true
+	case CloseSession:
+		return commandHeader{codeCloseSession, 1}, true
+	case Expire:
+		return commandHeader{codeExpire, 1}, true
+	case ExpireMaxHold:
+		return commandHeader{codeExpireMaxHold, 1}, true
+	case Sweep:
+		return commandHeader{codeSweep, 1}, true
+	case Upgrade:
+		return commandHeader{codeUpgrade, 1}, true
+	}
+	return commandHeader{}, false
+}
+
+// maxCommandVersion is the latest machine version that added a command encoding.
+const maxCommandVersion Version = 1
+
+// decodable reports whether this binary can decode a command with header f.
+func decodable(f commandHeader) bool {
+	return f.code >= codeAcquire && f.code <= codeUpgrade && f.since <= maxCommandVersion
+}
+
+// minClaimBytes is the encoded size of a claim with an empty key.
+const minClaimBytes = 3
+
+// command writes c. Unknown has an empty body because decoding discards it.
+func (w *writer) command(c Command) {
+	f, ok := headerOf(c)
+	if u, unknown := c.(Unknown); unknown {
+		f, ok = commandHeader{u.Code, u.Version}, true
+		if decodable(f) || f.since == 0 {
+			w.setErr(fmt.Errorf("unknown command with the known code %d and version %d", u.Code, u.Version))
+		}
+	}
+	if !ok {
+		w.setErr(fmt.Errorf("%T is not a command", c))
+		return
+	}
+	w.uint(f.code)
+	w.uint(uint64(f.since))
+	body := newWriter(nil)
+	body.body(c)
+	data, err := body.finish()
+	w.setErr(err)
+	w.bin("body", string(data), MaxBatchBytes)
+}
+
+// body writes the fields of c.
+func (w *writer) body(c Command) {
+	switch c := c.(type) {
+	case Acquire:
+		w.uint(uint64(c.Seq))
+		w.bool(c.Wait)
+		w.int(int64(c.TTL))
+		w.int(int64(c.MaxHold))
+		w.bin("request id", c.RequestID, MaxRequestIDBytes)
+		w.bin("metadata", c.Metadata, MaxMetadataBytes)
+		w.uint(c.MaxWaiters)
+		w.claims(c.Claims)
+	case Cancel:
+		w.uint(uint64(c.Seq))
+	case Release:
+		w.uint(uint64(c.Seq))
+	case Expire:
+		w.uint(uint64(c.Node))
+		w.uint(uint64(c.Incarnation))
+		w.uint(uint64(c.LastBatch))
+		w.int(int64(c.TTL))
+	case ExpireMaxHold:
+		w.uint(uint64(c.Lease.Node))
+		w.uint(uint64(c.Lease.Incarnation))
+		w.uint(uint64(c.Lease.Seq))
+	case Sweep:
+		w.uint(uint64(c.Node))
+	case Upgrade:
+		w.uint(uint64(c.Version))
+	}
+}
+
+func (w *writer) claims(claims []Claim) {
+	w.count("claims", len(claims), MaxClaims)
+	for _, c := range claims {
+		w.uint(uint64(c.Mode))
+		w.bin("key", c.Key, MaxKeyBytes)
+	}
+}
+
+// command reads one command, skipping the body if the header is unrecognized.
+func (r *reader) command() Command {
+	f := commandHeader{code: r.uint("command code"), since: Version(r.uint("command version"))}
+	n := r.binLen("command body", MaxBatchBytes)
+	if r.err != nil {
+		return nil
+	}
+	if f.since == 0 {
+		r.fail("command version 0")
+		return nil
+	}
+	if !decodable(f) {
+		r.take(n)
+		return Unknown{Code: f.code, Version: f.since}
+	}
+	limit := r.limit
+	r.limit = r.at() + n
+	c := r.body(f)
+	r.end("command body")
+	r.limit = limit
+	return c
+}
+
+// body reads the fields of a decodable command.
+func (r *reader) body(f commandHeader) Command {
+	switch f.code {
+	case codeAcquire:
+		return Acquire{
+			Seq:        Seq(r.uint("seq")),
+			Wait:       r.bool("wait"),
+			TTL:        time.Duration(r.int("TTL")),
+			MaxHold:    time.Duration(r.int("max hold")),
+			RequestID:  r.bin("request id", MaxRequestIDBytes),
+			Metadata:   r.bin("metadata", MaxMetadataBytes),
+			MaxWaiters: r.uint("max waiters"),
+			Claims:     r.claims(),
+		}
+	case codeCancel:
+		return Cancel{Seq: Seq(r.uint("seq"))}
+	case codeRelease:
+		return Release{Seq: Seq(r.uint("seq"))}
+	case codeCloseSession:
+		return CloseSession{}
+	case codeExpire:
+		return Expire{
+			Node:        NodeID(r.uint("node")),
+			Incarnation: Incarnation(r.uint("incarnation")),
+			LastBatch:   BatchNumber(r.uint("last batch")),
+			TTL:         time.Duration(r.int("TTL")),
+		}
+	case codeExpireMaxHold:
+		return ExpireMaxHold{Lease: LeaseID{
+			Node:        NodeID(r.uint("node")),
+			Incarnation: Incarnation(r.uint("incarnation")),
+			Seq:         Seq(r.uint("seq")),
+		}}
+	case codeSweep:
+		return Sweep{Node: NodeID(r.uint("node"))}
+	default: // codeUpgrade; decodable rejects other codes
+		return Upgrade{Version: Version(r.uint("version"))}
+	}
+}
+
+func (r *reader) claims() []Claim {
+	n := r.count("claims", MaxClaims, minClaimBytes)
+	if r.err != nil || n == 0 {
+		return nil
+	}
+	claims := r.claimBuf[:0]
+	if r.claimBuf == nil {
+		claims = make([]Claim, 0, n)
+	}
+	for range n {
+		mode := r.uint("mode")
+		if mode > 255 {
+			r.fail("mode: %d, limit is 255", mode)
+		}
+		claims = append(claims, Claim{Mode: Mode(mode), Key: r.bin("key", MaxKeyBytes)})
+	}
+	return claims
 }

@@ -8,63 +8,43 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// recordKind is the first byte of a record's key. Part of the format; never
-// renumber.
+// recordKind is the first byte of a record key. The values are stored on disk. Do
+// not renumber them.
 type recordKind uint8
 
 const (
-	recordMeta     recordKind = 1
-	recordPresence recordKind = 2
-	recordLease    recordKind = 3
-	recordWait     recordKind = 4
+	recordMeta    recordKind = 1
+	recordSession recordKind = 2
+	recordLease   recordKind = 3
+	recordWaiter  recordKind = 4
 )
 
-// recordFormat is the version of the values below, their first byte.
+// recordFormat is the first byte of a record value.
 const recordFormat = 1
 
-// The image of a machine is one record a thing, so that a change costs the
-// same whatever the length of a queue. Keys sort by kind, node, incarnation,
-// seq; numbers in keys are big endian.
+// Record encoding. Each session and request has its own record, so the cost of a
+// write does not depend on queue length. Keys consist of the kind and big-endian
+// 8-byte numbers:
 //
-//	          +-------+
-//	meta      | 0x01  |
-//	          | 1 byte|
-//	          +-------+---------+
-//	presence  | 0x02  |  node   |
-//	          | 1 byte| 8 bytes |
-//	          +-------+---------+-------------+---------+
-//	lease     | 0x03  |  node   | incarnation |   seq   |
-//	wait      | 0x04  | 8 bytes |   8 bytes   | 8 bytes |
-//	          +-------+---------+-------------+---------+
+//	meta     0x01
+//	session  0x02, node
+//	lease    0x03, node, incarnation, seq
+//	waiter   0x04, node, incarnation, seq
 //
-// Values begin with the format; the rest are msgpack values in their shortest
-// form, texts are bins, durations and wall clocks are nanoseconds. In the meta
-// format and version keep their places for ever, so that every binary finds
-// out that an image is newer than itself.
+// Values start with the format byte. The other fields are encoded as in a batch:
 //
-//	          +--------+---------+-------+---------+-------+---------+-------+
-//	meta      | format | version | group | applied | epoch | counter | place |
-//	          | 1 byte |  uint   | uint  |  uint   | uint  |  uint   | uint  |
-//	          +--------+---------+-------+---------+-------+---------+-------+
-//	          +--------+-----------+-------------+------+--------+------+------+
-//	presence  | format | directory | incarnation | last | speaks | left | wall |
-//	          | 1 byte |  bin(16)  |    uint     | uint |  uint  | bool | int  |
-//	          +--------+-----------+-------------+------+--------+------+------+
-//	          +--------+-------+------+--------------------------------+
-//	lease     | format | token | last | request                        |
-//	          | 1 byte | uint  | uint |                                |
-//	          +--------+-------+------+--------------------------------+
-//	wait      | format | request                                       |
-//	          | 1 byte |                                               |
-//	          +--------+-----------------------------------------------+
-//	          +-----+-------+-------+-------+------------+------------+-------+--------+
-//	request   | TTL | limit | place | since | request id |  metadata  | count | claims |
-//	          | int |  int  | uint  |  int  | bin(..128) | bin(..1024)| uint  |        |
-//	          +-----+-------+-------+-------+------------+------------+-------+--------+
+//	meta     version, group, applied index, epoch, counter, ticket
+//	session  directory (bin 16), incarnation, last batch, max version,
+//	         closed (bool), wall time (int)
+//	lease    token, last batch, request
+//	waiter   request
+//	request  TTL (int), max hold (int), ticket, since (int), request ID (bin),
+//	         metadata (bin), count, claims
 //
-// A claim is written as in a batch.
+// The format and version must stay first in the meta record, so that any binary
+// can detect state written by a newer one.
 
-// metaValue is the meta with the group that it belongs to.
+// metaValue is the content of the meta record.
 type metaValue struct {
 	Meta
 	group GroupID
@@ -84,7 +64,7 @@ func (rw *recordWriter) meta(m metaValue) Record {
 func (r *reader) meta() metaValue {
 	version := Version(r.uint("version"))
 	if r.err == nil && version > CurrentVersion {
-		r.err = fmt.Errorf("%w: the image has machine version %d, this binary knows %d", ErrUnsupportedVersion, version, CurrentVersion)
+		r.err = fmt.Errorf("%w: state has machine version %d, this binary supports %d", ErrUnsupportedVersion, version, CurrentVersion)
 	}
 	return metaValue{
 		group: GroupID(r.uint("group")),
@@ -93,13 +73,13 @@ func (r *reader) meta() metaValue {
 			Applied: Index(r.uint("applied")),
 			Epoch:   r.uint("epoch"),
 			Counter: r.uint("counter"),
-			Ticket:  r.uint("place"),
+			Ticket:  r.uint("ticket"),
 		},
 	}
 }
 
-func (rw *recordWriter) presence(p Session) Record {
-	w := rw.begin(recordPresence, LeaseID{Node: p.Node})
+func (rw *recordWriter) session(p Session) Record {
+	w := rw.begin(recordSession, LeaseID{Node: p.Node})
 	w.bin("directory", string(p.Directory[:]), len(p.Directory))
 	w.uint(uint64(p.Incarnation))
 	w.uint(uint64(p.LastBatch))
@@ -109,15 +89,15 @@ func (rw *recordWriter) presence(p Session) Record {
 	return rw.end()
 }
 
-func (r *reader) presence(node NodeID) Session {
+func (r *reader) session(node NodeID) Session {
 	return Session{
 		Node:        node,
 		Directory:   r.directory(),
 		Incarnation: Incarnation(r.uint("incarnation")),
-		LastBatch:   BatchNumber(r.uint("last")),
-		MaxVersion:  Version(r.uint("speaks")),
-		Closed:      r.bool("left"),
-		WallTime:    r.int("wall"),
+		LastBatch:   BatchNumber(r.uint("last batch")),
+		MaxVersion:  Version(r.uint("max version")),
+		Closed:      r.bool("closed"),
+		WallTime:    r.int("wall time"),
 	}
 }
 
@@ -125,43 +105,43 @@ func (rw *recordWriter) lease(l Lease) Record {
 	w := rw.begin(recordLease, l.ID)
 	w.uint(uint64(l.Token))
 	w.uint(uint64(l.LastBatch))
-	w.request(l.wait())
+	w.request(l.waiter())
 	return rw.end()
 }
 
 func (r *reader) lease(id LeaseID) Lease {
-	tok, last := token.Token(r.uint("token")), BatchNumber(r.uint("last"))
+	tok, last := token.Token(r.uint("last batch")), BatchNumber(r.uint("last"))
 	l := r.request(id)
 	l.Token, l.LastBatch = tok, last
 	return l
 }
 
-// wait returns the part of a lease that it has in common with a wait.
-func (l Lease) wait() Waiter {
+// waiter returns the fields that l shares with a Waiter.
+func (l Lease) waiter() Waiter {
 	return Waiter{
 		ID: l.ID, Claims: l.Claims, TTL: l.TTL, MaxHold: l.MaxHold,
 		Ticket: l.Ticket, Since: l.Since, RequestID: l.RequestID, Metadata: l.Metadata,
 	}
 }
 
-func (rw *recordWriter) wait(w Waiter) Record {
-	rw.begin(recordWait, w.ID).request(w)
+func (rw *recordWriter) waiter(w Waiter) Record {
+	rw.begin(recordWaiter, w.ID).request(w)
 	return rw.end()
 }
 
-// none returns the record that deletes the one of a lease or wait.
-func (rw *recordWriter) none(kind recordKind, id LeaseID) Record {
+// deletion returns a record that deletes a lease or waiter.
+func (rw *recordWriter) deletion(kind recordKind, id LeaseID) Record {
 	rw.begin(kind, id)
 	return Record{Key: rw.end().Key}
 }
 
-// request returns the record of a request that is not over.
+// request returns the record of a held or queued request.
 func (rw *recordWriter) request(r *request) Record {
 	rw.claims = r.appendClaims(rw.claims[:0])
 	if r.phase == held {
-		return rw.lease(r.leaseOn(rw.claims))
+		return rw.lease(r.leaseWithClaims(rw.claims))
 	}
-	return rw.wait(r.leaseOn(rw.claims).wait())
+	return rw.waiter(r.leaseWithClaims(rw.claims).waiter())
 }
 
 func (w *writer) request(r Waiter) {
@@ -174,13 +154,13 @@ func (w *writer) request(r Waiter) {
 	w.claims(r.Claims)
 }
 
-// request reads what a lease and a wait have in common.
+// request reads the fields common to leases and waiters.
 func (r *reader) request(id LeaseID) Lease {
 	return Lease{
 		ID:        id,
 		TTL:       time.Duration(r.int("TTL")),
-		MaxHold:   time.Duration(r.int("limit")),
-		Ticket:    r.uint("place"),
+		MaxHold:   time.Duration(r.int("max hold")),
+		Ticket:    r.uint("ticket"),
 		Since:     r.int("since"),
 		RequestID: r.bin("request id", MaxRequestIDBytes),
 		Metadata:  r.bin("metadata", MaxMetadataBytes),
@@ -188,30 +168,28 @@ func (r *reader) request(id LeaseID) Lease {
 	}
 }
 
-// record is what one record says: the field of its kind.
+// record is a decoded record. kind selects the valid field.
 type record struct {
-	kind     recordKind
-	meta     metaValue
-	presence Session
-	lease    Lease // of a wait as well: without token and batch
+	kind    recordKind
+	meta    metaValue
+	session Session
+	lease   Lease // also used for a waiter, without Token and LastBatch
 }
 
-// recordDecoder reads records. There can be millions, so it is made once.
+// recordDecoder decodes records, reusing its buffers between calls.
 type recordDecoder struct{ r *reader }
 
 func newRecordDecoder() *recordDecoder {
 	r := newReader(nil)
-	r.room = make([]Claim, 0, 1)
+	r.claimBuf = make([]Claim, 0, 1)
 	return &recordDecoder{r}
 }
 
-// close gives back what the decoder has borrowed.
+// close returns the msgpack decoder to its pool.
 func (d *recordDecoder) close() { d.r.close() }
 
-// decode reads one record. Like DecodeBatch it checks every length, accepts only
-// the form that is written, and turns a panic of the msgpack library into an
-// error, because no state has been touched yet. The claims are valid until the
-// next call.
+// decode decodes one record with the same strictness as DecodeBatch. The claims
+// in the result are valid until the next call.
 func (d *recordDecoder) decode(key, value []byte) (rec record, err error) {
 	defer func() {
 		if cause := recover(); cause != nil {
@@ -229,11 +207,11 @@ func (d *recordDecoder) decode(key, value []byte) (rec record, err error) {
 		switch kind {
 		case recordMeta:
 			rec.meta = r.meta()
-		case recordPresence:
-			rec.presence = r.presence(id.Node)
+		case recordSession:
+			rec.session = r.session(id.Node)
 		case recordLease:
 			rec.lease = r.lease(id)
-		default: // recordWait: splitKey admits no other
+		default: // recordWaiter; splitKey rejects other kinds
 			rec.lease = r.request(id)
 		}
 	}
@@ -243,33 +221,31 @@ func (d *recordDecoder) decode(key, value []byte) (rec record, err error) {
 	return rec, nil
 }
 
-// recordWriter writes records one behind the other, so that many of them cost no
-// more allocations than one. What the machine has is within the bounds, so
-// writing can't fail.
+// recordWriter encodes records into a shared buffer to save allocations. Encoding
+// cannot fail, because the machine holds only validated data.
 type recordWriter struct {
 	w           *writer
-	start, body int     // of the record being written, in the buffer
-	claims      []Claim // of one request after the other
+	start, body int     // buffer offsets of the current key and value
+	claims      []Claim // scratch space
 }
 
-// newRecordWriter returns a writer with room for records of so many bytes; more
-// make it grow.
+// newRecordWriter returns a writer with the given initial capacity.
 func newRecordWriter(bytes int) *recordWriter {
 	return &recordWriter{w: newWriter(make([]byte, 0, bytes))}
 }
 
-// close gives back what the writer has borrowed. The records stay.
+// close returns the msgpack encoder to its pool. The records remain valid.
 func (rw *recordWriter) close() { _, _ = rw.w.finish() }
 
-// begin writes a key, with what of id belongs to the kind, and the format. It
-// returns what writes the rest.
+// begin writes a record's key and format byte, and returns the writer for the
+// rest of the value.
 func (rw *recordWriter) begin(kind recordKind, id LeaseID) *writer {
 	w := rw.w
 	buf := append(w.buf, byte(kind))
 	if kind != recordMeta {
 		buf = binary.BigEndian.AppendUint64(buf, uint64(id.Node))
 	}
-	if kind == recordLease || kind == recordWait {
+	if kind == recordLease || kind == recordWaiter {
 		buf = binary.BigEndian.AppendUint64(buf, uint64(id.Incarnation))
 		buf = binary.BigEndian.AppendUint64(buf, uint64(id.Seq))
 	}
@@ -278,17 +254,17 @@ func (rw *recordWriter) begin(kind recordKind, id LeaseID) *writer {
 	return w
 }
 
-// end returns the record.
+// end returns the record started by begin.
 func (rw *recordWriter) end() Record {
 	buf := rw.w.buf
 	r := Record{Key: buf[rw.start:rw.body:rw.body], Value: buf[rw.body:len(buf):len(buf)]}
 	if rw.w.err != nil {
-		broken("record %x: %w", r.Key, rw.w.err)
+		panicf("record %x: %w", r.Key, rw.w.err)
 	}
 	return r
 }
 
-// splitKey reads a record's key: kind and up to three numbers.
+// splitKey parses a record key.
 func splitKey(key []byte) (kind recordKind, id LeaseID, err error) {
 	if len(key) == 0 {
 		return 0, LeaseID{}, fmt.Errorf("%w: empty key", ErrMalformed)
@@ -297,9 +273,9 @@ func splitKey(key []byte) (kind recordKind, id LeaseID, err error) {
 	numbers := 0
 	switch kind {
 	case recordMeta:
-	case recordPresence:
+	case recordSession:
 		numbers = 1
-	case recordLease, recordWait:
+	case recordLease, recordWaiter:
 		numbers = 3
 	default:
 		return 0, LeaseID{}, fmt.Errorf("%w: unknown kind %d", ErrMalformed, kind)

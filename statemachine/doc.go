@@ -1,88 +1,74 @@
-// Package statemachine is the lock machine: the pure function from the log of
-// a group to who holds which key and who waits for it. All replicas of a group
-// run it on the same entries and reach the same state.
+// Package statemachine implements the replicated lock table of one Raft group. A
+// [Machine] is deterministic: replicas that apply the same log agree on the
+// holder and the wait queue of every key.
 //
-// # Nouns
+// Each log entry is a [Batch] of commands from a node or from the leader.
+// [Machine.Apply] applies a batch and returns events that describe the result.
+// [Machine.TakeChanges] returns the records to persist, and [Load] restores a
+// machine from them.
 //
-// A Machine is one group's state. A Batch is what one log entry carries: the
-// Commands of one node, numbered, or those of the leader. A request asks for
-// one or several claims (keys) at once; its LeaseID is node, incarnation and
-// seq. Granted, it is a Lease with a token; in line, it is a Wait with a place
-// in the queue of each of its keys. A Presence is what the group knows of a
-// node. Events say what a batch did. Records are the machine's image on disk,
-// one a thing.
+// The package has no clock, I/O, goroutines or randomness. The leader measures
+// TTLs and proposes an [Expire] command when one elapses. Routing keys to groups
+// is up to the caller.
 //
-// # The life of a request
+// # Sessions
 //
-//	                     Acquire
-//	                        |
-//	   nothing in the way   |   something in the way, Wait
-//	    +-------------------+--------------------+
-//	    |                   |                    |
-//	    |                   | invalid, busy,     |
-//	    |                   | queue full,        |
-//	    |                   | exhausted          v
-//	    |                   v               +--------+
-//	    |              no trace, Refused    | in line| -- Cancel, Expire, Sweep --+
-//	    |                                   +--------+                            |
-//	    |                                        | first on all its keys,         |
-//	    v                                        | none of them held              |
-//	+-------+                                    |                                |
-//	| lease | <----------------------------------+                                |
-//	+-------+                                                                     |
-//	    |                                                                         |
-//	    +-- Release, Cancel, Expire, ExpireLimit, Sweep --> no trace, Ended <-----+
+// Each member has a [Session] that records its incarnation and its last applied
+// batch number. Every new batch renews the session. A batch that is not newer
+// than the last one is ignored, so retries take effect at most once.
 //
-// A request is granted iff for all of its claims the key is not held and no
-// other request is ahead in its queue: a place reserves. Whatever ends a
-// request wakes, in the same command, those whose turn has come by it, in the
-// order of their places. A request takes its place in all queues in one
-// command, so of two requests the earlier is ahead everywhere and no cycle can
-// form.
+// # Requests
 //
-// The counter of a request's token is its place. So the tokens of a key rise, as
-// its leases come in the order of places, and who waits knows its token already.
-// Its node can therefore go on to the next in line by itself, when that is its
-// own (see Queued.Behind), and need not wait for the log to say so. In groups of
-// version 1 a token was made at the grant.
+// A request claims one or more keys and is identified by a [LeaseID]. It is a
+// [Waiter] while queued and a [Lease] once granted.
+//
+//	           +--> rejected
+//	           |
+//	Acquire ---+--> queued ---> ended by Cancel, Expire or Sweep
+//	           |      |
+//	           |      v
+//	           +--> held -----> ended by Release, Cancel, Expire,
+//	                            ExpireMaxHold or Sweep
+//
+// A request is granted when none of its keys is held and it is first in all of
+// their queues. A waiter therefore reserves its keys, even those that have no
+// holder. A command that ends a request also grants the waiters it unblocks, in
+// arrival order.
+//
+// A request joins all of its queues in one command. Any two requests thus have
+// the same order in every queue they share, and waiters cannot form a cycle.
+//
+// # Tickets and fencing tokens
+//
+// Each accepted request receives a ticket, its arrival number in the group. The
+// ticket is also the counter of its fencing token. A key is granted in ticket
+// order, so its tokens increase.
+//
+// Because a waiter's token is known in advance, a node can hand a key to its own
+// next waiter before the release commits; see [Queued]. Machine version 1
+// allocates the token at grant time and does not support this local handoff.
 //
 // # Invariants
 //
-// They hold between any two batches. Check verifies 1 to 11; a build with the
-// tag invariants does so after each batch and panics. 12 and 13 are the tests'.
+// The following hold between batches. [Machine.Check] verifies 1 to 11, and the
+// "invariants" build tag runs it after every batch. Tests verify 12 and 13.
 //
-//  1. A key has at most one lease, and a lease holds all its keys.
-//  2. Those in the line of a key stand in the order of their places, the lease
-//     first.
-//  3. No request is left waiting that could be granted, unless the group is of
-//     version 1 and its token counter has come to its end.
-//  4. A waiter stands in the lines of all its keys; a lease at the front of all
-//     of its.
-//  5. Nothing is left of a free key, an ended request, a gone incarnation that
-//     has nothing.
-//  6. Every lease and wait belongs to a member's present incarnation or to a
-//     lower one.
-//  7. Tokens of leases are unique and not above the counter.
-//  8. Every count that is kept equals a recount.
-//  9. Places are unique and not above the last given; within an owner and TTL
-//     requests are linked by rising place.
-//  10. Every request obeys the bounds of a command.
-//  11. Whatever differs from the image is noted as changed.
-//  12. Equal logs give equal events, equal dumps and equal images.
-//  13. The state from an image at any index and the rest of the log equals the
-//     state from the whole log; and the image kept by TakeChanges equals
-//     Records.
-//
-// # What it does not do
-//
-// It knows no time: durations are data, and the leader proposes an Expire when
-// one has passed. It does no I/O, starts no goroutine, takes no mutex, draws no
-// random number and logs nothing. No result depends on the order of a map. It
-// does not know which key belongs to which group.
-//
-// # Callers
-//
-// One caller at a time may change a machine; see Machine. Nothing recovers a
-// panic but the two decoders, which touch no state: a machine that panicked is
-// half changed, and its process must end.
+//  1. A key has at most one lease, and a lease holds all of its keys.
+//  2. Each queue is in ticket order, with the holder first.
+//  3. No grantable request remains queued, unless a version 1 group has run out
+//     of tokens.
+//  4. A request is in the queue of each of its keys.
+//  5. Free keys, ended requests and superseded incarnations without requests
+//     occupy no state.
+//  6. Every request belongs to a member's current or earlier incarnation.
+//  7. Lease tokens are unique and do not exceed the counter.
+//  8. Every cached count is accurate.
+//  9. Tickets are unique and do not exceed the last one issued. Requests with the
+//     same owner and TTL are linked in ticket order.
+//  10. Every request is within the limits of an Acquire command.
+//  11. Every difference from the stored records is tracked as a change.
+//  12. Equal logs produce equal events, dumps and records.
+//  13. Loading the records at any index and applying the rest of the log gives
+//     the same state as applying the whole log. The accumulated output of
+//     TakeChanges equals Records.
 package statemachine

@@ -7,11 +7,12 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// Event is one of Applied, Rejected, Granted, Queued, Refused and Ended. All
-// replicas compute the same events; the node they belong to listens.
+// Event is a result of applying a batch: [Applied], [BatchRejected], [Granted],
+// [Queued], [CommandRejected] or [Ended]. Every replica computes the same events,
+// so a node learns the outcome of its requests from its local replica.
 type Event interface{ event() }
 
-// Applied says that a batch took effect. It comes before the events of the
+// Applied reports that a node's batch took effect. It precedes the events of the
 // batch's commands.
 type Applied struct {
 	Node        NodeID
@@ -19,114 +20,115 @@ type Applied struct {
 	Number      BatchNumber
 }
 
-// BatchRejected says that a whole batch was ignored for what its sender is. A
-// batch that is merely a repetition is ignored without an event.
+// BatchRejected reports that a batch was ignored because its sender has no valid
+// session. Duplicate batches are ignored without an event.
 type BatchRejected struct {
 	Node        NodeID
 	Directory   DirectoryID
 	Incarnation Incarnation
 	Number      BatchNumber
 	Reason      BatchRejectReason
-	// Known is the presence that the batch met.
+	// Known is the node's session at the time of the rejection.
 	Known Session
 }
 
-// BatchRejectReason says why a batch was rejected.
+// BatchRejectReason is the reason for a BatchRejected event.
 type BatchRejectReason uint8
 
-// The reasons for rejecting a batch. The numbers are part of no format.
+// Reasons for rejecting a batch. The values are not persisted.
 const (
-	// RejectedSuperseded: a higher incarnation of the node was seen.
+	// RejectedSuperseded means that the node has a newer incarnation.
 	RejectedSuperseded BatchRejectReason = iota + 1
-	// RejectedLeft: this incarnation has left.
+	// RejectedClosed means that the incarnation has closed its session.
 	RejectedClosed
-	// RejectedDirectory: the node is known under another directory id.
+	// RejectedDirectory means that the session has a different directory ID.
 	RejectedDirectory
 )
 
-// Granted says that a request became a lease.
+// Granted reports that a request became a lease.
 type Granted struct {
 	Lease LeaseID
 	Token token.Token
-	// LastBatch is the last batch of the owner's presence at the grant. The
-	// owner counts its limit from the first sending of that batch. It is
-	// zero when the owner is an incarnation that is gone.
+	// LastBatch is the owner's last applied batch at the time of the grant, or zero
+	// for a superseded incarnation. The owner measures max hold from the time it
+	// first sent that batch.
 	LastBatch BatchNumber
 }
 
-// Queued says that a request took its place in the queues of its keys.
+// Queued reports that a request joined the queues of its keys.
 type Queued struct {
 	Lease LeaseID
-	// Token is the one that the request will have when it is granted; zero in a
-	// group of machine version 1, where nobody knows it yet.
+	// Token is the fencing token that the request will have when granted. It is zero
+	// in machine version 1.
 	Token token.Token
-	// Predecessor is the request directly ahead, if both are of one incarnation and want
-	// one key. When that ends as a lease, this one is next: nobody ever comes
-	// between them. Zero if there is none.
+	// Predecessor is the request directly ahead in the queue, if both are single-key
+	// requests of the same incarnation, and zero otherwise. No request can come
+	// between the two, which makes local handoff safe.
 	Predecessor Seq
 }
 
-// CommandRejected says that one command of an applied batch was not carried out.
+// CommandRejected reports that one command in an applied batch had no effect.
 type CommandRejected struct {
 	Node        NodeID
 	Incarnation Incarnation
 	Number      BatchNumber
-	Ordinal     int // position of the command in the batch, from 0
-	// Seq is that of an Acquire; 0 of another command, and of any command
-	// that is refused for its version, whose body not every binary can read.
+	Ordinal     int // index in Batch.Commands
+	// Seq identifies a rejected Acquire. It is zero for other commands, and for
+	// RejectedVersion because some replicas may be unable to decode the command.
 	Seq    Seq
 	Reason CommandRejectReason
-	// Holders are the leases in the way of an Acquire that is refused as
-	// busy or for a full queue, at most one a claim; a claim that only a
-	// waiter reserves names none.
+	// Holders lists the conflicting leases for RejectedLocked and RejectedQueueFull,
+	// at most one per claim. A key that is only reserved by a waiter has no entry.
 	Holders []Holder
 }
 
-// CommandRejectReason says why a command was refused.
+// CommandRejectReason is the reason for a CommandRejected event.
 type CommandRejectReason uint8
 
-// The reasons for refusing a command. The numbers are part of no format.
+// Reasons for rejecting a command. The values are not persisted.
 const (
-	// RefusedBusy: a try found a key held, or reserved by a waiter.
+	// RejectedLocked means that Acquire.Wait was false and a key was held or
+	// reserved by a waiter.
 	RejectedLocked CommandRejectReason = iota + 1
-	// RefusedQueueFull: a key's queue is as long as the request allows.
+	// RejectedQueueFull means that a key's queue had reached Acquire.MaxWaiters.
 	RejectedQueueFull
-	// RefusedInvalid: the command contradicts the rules (claims unsorted or
-	// repeated, a seq in use, a leader's command in a node's batch, …).
+	// RejectedInvalid means that the command was invalid, for example because of
+	// unsorted claims, a seq in use, or a leader command in a node's batch.
 	RejectedInvalid
-	// RefusedVersion: the command is newer than the group's machine version.
+	// RejectedVersion means that the command is newer than the group's machine
+	// version.
 	RejectedVersion
-	// RefusedExhausted: the group's token counter has come to its end, so
-	// nobody is granted anything any more or let in line who is not there yet.
+	// RejectedExhausted means that the group has run out of fencing tokens and
+	// accepts no new requests.
 	RejectedExhausted
 )
 
-// Ended says that a lease, or a request that was waiting, is over.
+// Ended reports that a lease or waiter was removed.
 type Ended struct {
 	Lease   LeaseID
 	Reason  EndReason
-	Waiting bool // it was a request in line, not a lease
+	Waiting bool // the request was still queued
 }
 
-// EndReason says why a lease or a wait ended.
+// EndReason is the reason for an Ended event.
 type EndReason uint8
 
-// The reasons for an end. The numbers are part of no format.
+// Reasons for ending a request. The values are not persisted.
 const (
-	EndReleased EndReason = iota + 1 // by a Release, or by a Cancel that came after the grant
-	EndCanceled                      // by a Cancel, in line
-	EndExpired
-	EndMaxHold
-	EndSwept // its incarnation is gone or has left
+	EndReleased EndReason = iota + 1 // Release, or Cancel after the grant
+	EndCanceled                      // Cancel while queued
+	EndExpired                       // the session was not renewed within the TTL
+	EndMaxHold                       // the lease reached its max hold
+	EndSwept                         // the session was closed or superseded
 )
 
-// Holder is what is shown of a lease to others.
+// Holder describes the lease on one key.
 type Holder struct {
 	Lease LeaseID
 	Key   string
 	Token token.Token
-	// Since is the wall clock, in nanoseconds since 1970, that the owner's
-	// batch carried last before the grant. For display only.
+	// Since approximates the grant time in Unix nanoseconds, for display only. It is
+	// the WallTime of the owner's last batch before the grant.
 	Since     int64
 	RequestID string
 	Metadata  string
@@ -140,24 +142,24 @@ func (Queued) event()          {}
 func (CommandRejected) event() {}
 func (Ended) event()           {}
 
-// String returns the reason in words.
+// String returns a short description of the reason.
 func (r BatchRejectReason) String() string {
 	switch r {
 	case RejectedSuperseded:
 		return "superseded"
 	case RejectedClosed:
-		return "left"
+		return "session closed"
 	case RejectedDirectory:
-		return "other directory"
+		return "directory mismatch"
 	}
-	return fmt.Sprintf("reject reason %d", uint8(r))
+	return fmt.Sprintf("BatchRejectReason(%d)", uint8(r))
 }
 
-// String returns the reason in words.
+// String returns a short description of the reason.
 func (r CommandRejectReason) String() string {
 	switch r {
 	case RejectedLocked:
-		return "busy"
+		return "locked"
 	case RejectedQueueFull:
 		return "queue full"
 	case RejectedInvalid:
@@ -167,22 +169,22 @@ func (r CommandRejectReason) String() string {
 	case RejectedExhausted:
 		return "exhausted"
 	}
-	return fmt.Sprintf("refuse reason %d", uint8(r))
+	return fmt.Sprintf("CommandRejectReason(%d)", uint8(r))
 }
 
-// String returns the reason in words.
+// String returns a short description of the reason.
 func (r EndReason) String() string {
 	switch r {
 	case EndReleased:
 		return "released"
 	case EndCanceled:
-		return "cancelled"
+		return "canceled"
 	case EndExpired:
 		return "expired"
 	case EndMaxHold:
-		return "limit"
+		return "max hold"
 	case EndSwept:
 		return "swept"
 	}
-	return fmt.Sprintf("end reason %d", uint8(r))
+	return fmt.Sprintf("EndReason(%d)", uint8(r))
 }

@@ -7,9 +7,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// FuzzDecodeBatch: no bytes make the decoder panic or give a batch that can't
-// be encoded again. What it accepts has one form only, so the bytes come back;
-// of a command that it does not know the body is lost, but not its name.
+// FuzzDecodeBatch checks that the decoder never panics and that accepted input
+// re-encodes to the same bytes, except for the bodies of unknown commands.
 func FuzzDecodeBatch(f *testing.F) {
 	for _, b := range sampleBatches() {
 		f.Add(encoded(f, b))
@@ -38,7 +37,8 @@ func FuzzDecodeBatch(f *testing.F) {
 	})
 }
 
-// FuzzDecodeRecord: the same for the records of an image.
+// FuzzDecodeRecord checks that the decoder never panics and that an accepted
+// record re-encodes to the same bytes.
 func FuzzDecodeRecord(f *testing.F) {
 	for key, value := range sampleMachine(f).Records() {
 		f.Add(key, value)
@@ -55,47 +55,45 @@ func FuzzDecodeRecord(f *testing.F) {
 		switch rec.kind {
 		case recordMeta:
 			again = metaRecord(rec.meta)
-		case recordPresence:
-			again = presenceRecord(rec.presence)
+		case recordSession:
+			again = sessionRecord(rec.session)
 		case recordLease:
 			again = leaseRecord(rec.lease)
-		case recordWait:
-			again = waitRecord(rec.lease.wait())
+		case recordWaiter:
+			again = waiterRecord(rec.lease.waiter())
 		}
 		require.Equal(t, Record{Key: key, Value: value}, again)
 	})
 }
 
-// FuzzCommands turns bytes into batches, four bytes a command, and applies
-// them: the invariants hold after each, the events are the model's, and the
-// image is whole.
+// FuzzCommands builds a batch from every four input bytes and compares the
+// machine with the model.
 func FuzzCommands(f *testing.F) {
 	f.Add([]byte{0x00, 1, 1, 1, 0x10, 1, 2, 1, 0x01, 2, 1, 1})
 	f.Add([]byte{0x00, 1, 1, 0x3f, 0x01, 0x81, 1, 0x33, 0x02, 1, 1, 1, 0x03, 0, 0, 0, 0x41, 0, 0, 0})
 	f.Fuzz(func(t *testing.T, data []byte) {
-		m := New(testGenesis)
-		plain := newModel()
-		image := make(map[string]string)
-		keepImage(image, m.TakeChanges())
+		m := New(testBootstrap)
+		ref := newModel()
+		stored := make(map[string]string)
+		applyChanges(stored, m.TakeChanges())
 		numbers := make(map[NodeID]BatchNumber)
 		incarnations := map[NodeID]Incarnation{1: 1, 2: 1, 3: 1}
 		for index := Index(1); len(data) >= 4 && index < 300; index++ {
 			b := fuzzBatch(data[:4], m, numbers, incarnations)
 			data = data[4:]
-			require.Equal(t, eventText(plain.apply(index, b)), eventText(m.Apply(index, b)))
+			require.Equal(t, eventText(ref.apply(index, b)), eventText(m.Apply(index, b)))
 			require.NoError(t, m.Check())
-			keepImage(image, m.TakeChanges())
+			applyChanges(stored, m.TakeChanges())
 		}
-		require.Equal(t, plain.dump(), dump(t, m))
-		require.Equal(t, imageOf(m), image)
-		loaded, err := Load(testGenesis, m.Records())
+		require.Equal(t, ref.dump(), dump(t, m))
+		require.Equal(t, recordMap(m), stored)
+		loaded, err := Load(testBootstrap, m.Records())
 		require.NoError(t, err)
 		require.Equal(t, dump(t, m), dump(t, loaded))
 	})
 }
 
-// fuzzBatch makes a batch of one command: what, by whom, on which seq, with
-// which keys.
+// fuzzBatch builds a batch from four bytes: node, command, seq and key set.
 func fuzzBatch(data []byte, m *Machine, numbers map[NodeID]BatchNumber, incarnations map[NodeID]Incarnation) Batch {
 	node := NodeID(1 + data[0]%3)
 	seq := Seq(data[2])

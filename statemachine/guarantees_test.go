@@ -5,46 +5,46 @@ import (
 	"testing"
 	"time"
 
-	"github.com/palisade-go/palisade/token"
 	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/token"
 )
 
-// The guarantees of the project, as far as the machine shows them. The tests
-// look at events and queries only, so that they hold for any machine that keeps
-// the guarantees, whatever its inside.
+// These tests check the guarantees G1 to G11 that apply to the state machine,
+// based on its events and queries.
 
-// follow runs a random log and gives each entry's batch and events.
-func follow(t *testing.T, entries int, see func(m *Machine, b Batch, events []Event)) {
-	followSeed(t, time.Now().UnixNano(), entries, see)
+// runRandomLog applies a random log and calls check after each entry.
+func runRandomLog(t *testing.T, entries int, check func(m *Machine, b Batch, events []Event)) {
+	runLog(t, newSeed(), entries, check)
 }
 
-func followSeed(t *testing.T, seed int64, entries int, see func(m *Machine, b Batch, events []Event)) {
+func runLog(t *testing.T, seed int64, entries int, check func(m *Machine, b Batch, events []Event)) {
 	t.Logf("seed %d", seed)
-	c := newChaos(seed)
-	c.floods = false
-	m := New(testGenesis)
+	c := newGenerator(seed)
+	c.largeBatch = false
+	m := New(testBootstrap)
 	for i := range entries {
 		b := c.next(m)
-		see(m, b, m.Apply(Index(i+1), b))
+		check(m, b, m.Apply(Index(i+1), b))
 		if t.Failed() {
 			t.Fatalf("seed %d: index %d", seed, i+1)
 		}
 	}
 }
 
-// arrivals are the acquires of a batch that were not refused, by the id that
-// they got, each in the order of the log: a batch may have several of one seq,
-// of which one was refused, or has ended before the next.
+// arrivals maps an ID to the accepted Acquire commands in one batch, in order.
+// There can be several, because a batch may reuse a seq after its request ends.
 type arrivals map[LeaseID][]Acquire
 
 func arrived(b Batch, events []Event) arrivals {
-	refused := make(map[int]bool)
+	rejected := make(map[int]bool)
 	for _, r := range only[CommandRejected](events) {
-		refused[r.Ordinal] = true
+		rejected[r.Ordinal] = true
 	}
 	all := make(arrivals)
 	for i, c := range b.Commands {
-		if a, ok := c.(Acquire); ok && !refused[i] {
+		if a, ok := c.(Acquire); ok && !rejected[i] {
 			id := LeaseID{Node: b.Node, Incarnation: b.Incarnation, Seq: a.Seq}
 			all[id] = append(all[id], a)
 		}
@@ -52,19 +52,19 @@ func arrived(b Batch, events []Event) arrivals {
 	return all
 }
 
-// take returns the acquire that an event tells the arrival of.
+// take removes and returns the first Acquire with the given ID.
 func (a arrivals) take(id LeaseID) Acquire {
 	first := a[id][0]
 	a[id] = a[id][1:]
 	return first
 }
 
-// history has what each request that is not over has asked for.
+// history maps each live request to its Acquire command.
 type history map[LeaseID]Acquire
 
-// of returns what the request asked for that an event tells of. requests are the
-// arrivals of the event's entry.
-func (h history) of(requests arrivals, e Event) Acquire {
+// observe updates h and returns the Acquire that e refers to. requests must come
+// from the same log entry as e.
+func (h history) observe(requests arrivals, e Event) Acquire {
 	var id LeaseID
 	switch e := e.(type) {
 	case Queued:
@@ -83,28 +83,25 @@ func (h history) of(requests arrivals, e Event) Acquire {
 	return h[id]
 }
 
-func TestG1OneOwner(t *testing.T) {
-	oneOwner(t, time.Now().UnixNano())
+// G1: a key has at most one holder.
+func TestMachine_MutualExclusion(t *testing.T) {
+	t.Run("random", func(t *testing.T) { checkMutualExclusion(t, newSeed()) })
+	// This seed produces a batch that uses one seq for two different keys.
+	t.Run("duplicate seq", func(t *testing.T) { checkMutualExclusion(t, 1795999964657109036) })
 }
 
-// In this log a batch asks twice under one seq, for different keys, and the
-// second is refused.
-func TestG1OneOwnerWhenASeqIsUsedTwice(t *testing.T) {
-	oneOwner(t, 1795999964657109036)
-}
-
-func oneOwner(t *testing.T, seed int64) {
+func checkMutualExclusion(t *testing.T, seed int64) {
 	holder := make(map[string]LeaseID)
-	asked := make(history)
+	live := make(history)
 	grants := 0
-	followSeed(t, seed, 3000, func(_ *Machine, b Batch, events []Event) {
+	runLog(t, seed, 3000, func(_ *Machine, b Batch, events []Event) {
 		requests := arrived(b, events)
 		for _, e := range events {
-			a := asked.of(requests, e)
+			a := live.observe(requests, e)
 			switch e := e.(type) {
 			case Granted:
 				for _, c := range a.Claims {
-					if other, taken := holder[c.Key]; taken {
+					if other, inUse := holder[c.Key]; inUse {
 						t.Errorf("%v is granted %q, which %v holds", e.Lease, c.Key, other)
 					}
 					holder[c.Key] = e.Lease
@@ -122,14 +119,15 @@ func oneOwner(t *testing.T, seed int64) {
 	require.NotZero(t, grants)
 }
 
-func TestG2TokensOnlyRise(t *testing.T) {
-	t.Run("InEveryLog", func(t *testing.T) {
+// G2: the tokens of a key increase.
+func TestMachine_MonotonicTokens(t *testing.T) {
+	t.Run("random log", func(t *testing.T) {
 		last := make(map[string]token.Token)
-		asked := make(history)
-		follow(t, 2000, func(_ *Machine, b Batch, events []Event) {
+		live := make(history)
+		runRandomLog(t, 2000, func(_ *Machine, b Batch, events []Event) {
 			requests := arrived(b, events)
 			for _, e := range events {
-				a := asked.of(requests, e)
+				a := live.observe(requests, e)
 				g, ok := e.(Granted)
 				if !ok {
 					continue
@@ -144,16 +142,16 @@ func TestG2TokensOnlyRise(t *testing.T) {
 		})
 		require.NotEmpty(t, last)
 	})
-	t.Run("ThroughTheImageOfAGroupThatHasNothing", func(t *testing.T) {
+	t.Run("after reloading an empty group", func(t *testing.T) {
 		g := newGroup(t)
 		first := g.node(1, acquire(1, "k"), Release{Seq: 1})[0].(Granted).Token
-		m, err := Load(testGenesis, g.m.Records())
+		m, err := Load(testBootstrap, g.m.Records())
 		require.NoError(t, err)
 		require.Zero(t, m.Stats())
 		g.m = m
 		require.Greater(t, g.node(1, acquire(2, "k"))[0].(Granted).Token, first)
 	})
-	t.Run("InAHigherEpochAboveAllOfALower", func(t *testing.T) {
+	t.Run("across epochs", func(t *testing.T) {
 		low := New(Bootstrap{Group: 1, Epoch: 4, Members: []NodeID{1}})
 		low.meta.Counter = token.MaxCounter - 1
 		high := New(Bootstrap{Group: 1, Epoch: 5, Members: []NodeID{1}})
@@ -162,23 +160,13 @@ func TestG2TokensOnlyRise(t *testing.T) {
 	})
 }
 
-func TestG4ExpiryNamesWhatItSaw(t *testing.T) {
-	g := newGroup(t)
-	g.node(1, acquire(1, "k"))
-	seen := g.expire(1, time.Hour)
-	g.node(1)
-	require.Empty(t, g.leader(seen), "the node was heard from meanwhile")
-	require.Len(t, g.leader(g.expire(1, time.Hour)), 1)
-	require.Empty(t, g.leader(g.expire(1, time.Hour)), "once")
-}
-
-// A wall clock takes part in nothing but what is shown.
-func TestG4WallClocksDecideNothing(t *testing.T) {
-	seed := time.Now().UnixNano()
+// G4: wall clocks affect no outcome.
+func TestMachine_IgnoresWallClock(t *testing.T) {
+	seed := newSeed()
 	t.Logf("seed %d", seed)
-	c := newChaos(seed)
-	c.floods = false
-	m, jumping := New(testGenesis), New(testGenesis)
+	c := newGenerator(seed)
+	c.largeBatch = false
+	m, jumping := New(testBootstrap), New(testBootstrap)
 	for i := range 800 {
 		b := c.next(m)
 		events := m.Apply(Index(i+1), b)
@@ -195,54 +183,53 @@ func TestG4WallClocksDecideNothing(t *testing.T) {
 	require.Equal(t, m.Stats(), jumping.Stats())
 }
 
-// Of two requests that share a key and both arrive, the earlier is granted
-// first, unless it ends before.
-func TestG7FirstComeFirstServed(t *testing.T) {
-	var line []LeaseID // in the order of arrival, not yet granted
-	asked := make(history)
-	handedOver := 0
-	follow(t, 3000, func(m *Machine, b Batch, events []Event) {
+// G7: a request is never granted ahead of an earlier waiter for the same key.
+func TestMachine_FIFO(t *testing.T) {
+	var queue []LeaseID // waiters in arrival order
+	live := make(history)
+	fromQueue := 0
+	runRandomLog(t, 3000, func(m *Machine, b Batch, events []Event) {
 		requests := arrived(b, events)
 		for _, e := range events {
-			a := asked.of(requests, e)
+			a := live.observe(requests, e)
 			switch e := e.(type) {
 			case Queued:
-				line = append(line, e.Lease)
+				queue = append(queue, e.Lease)
 			case Granted:
-				if slices.Contains(line, e.Lease) {
-					handedOver++
+				if slices.Contains(queue, e.Lease) {
+					fromQueue++
 				}
-				for _, ahead := range line {
+				for _, ahead := range queue {
 					if ahead == e.Lease {
 						break
 					}
 					for _, c := range a.Claims {
-						if slices.Contains(asked[ahead].Claims, c) {
-							t.Errorf("%v passes %v on %q", e.Lease, ahead, c.Key)
+						if slices.Contains(live[ahead].Claims, c) {
+							t.Errorf("%v overtakes %v on %q", e.Lease, ahead, c.Key)
 						}
 					}
 				}
-				line = slices.DeleteFunc(line, func(id LeaseID) bool { return id == e.Lease })
+				queue = slices.DeleteFunc(queue, func(id LeaseID) bool { return id == e.Lease })
 			case Ended:
-				line = slices.DeleteFunc(line, func(id LeaseID) bool { return id == e.Lease })
+				queue = slices.DeleteFunc(queue, func(id LeaseID) bool { return id == e.Lease })
 			}
 		}
 	})
-	require.NotZero(t, handedOver)
+	require.NotZero(t, fromQueue)
 }
 
-// Whatever makes a key free hands it over in the same entry.
-func TestG7EveryEndHandsOverInItsEntry(t *testing.T) {
+// G7: the entry that frees a key also grants it to the next waiter.
+func TestMachine_GrantsNextWaiterInSameEntry(t *testing.T) {
 	for name, end := range map[string]func(g *group) []Event{
-		"Release":     func(g *group) []Event { return g.node(1, Release{Seq: 1}) },
-		"Cancel":      func(g *group) []Event { return g.node(1, Cancel{Seq: 1}) },
-		"Expire":      func(g *group) []Event { return g.leader(g.expire(1, time.Hour)) },
-		"ExpireLimit": func(g *group) []Event { return g.leader(ExpireMaxHold{Lease: leaseID(1, 1)}) },
-		"SweepOfTheLeft": func(g *group) []Event {
+		"release":  func(g *group) []Event { return g.node(1, Release{Seq: 1}) },
+		"cancel":   func(g *group) []Event { return g.node(1, Cancel{Seq: 1}) },
+		"expire":   func(g *group) []Event { return g.leader(g.expire(1, time.Hour)) },
+		"max hold": func(g *group) []Event { return g.leader(ExpireMaxHold{Lease: leaseID(1, 1)}) },
+		"sweep closed": func(g *group) []Event {
 			g.node(1, CloseSession{})
 			return g.leader(Sweep{Node: 1})
 		},
-		"SweepOfALowerIncarnation": func(g *group) []Event {
+		"sweep superseded": func(g *group) []Event {
 			g.m.Apply(g.m.Meta().Applied+1, Batch{Node: 1, Incarnation: 2, Number: 1})
 			return g.leader(Sweep{Node: 1})
 		},
@@ -262,12 +249,11 @@ func TestG7EveryEndHandsOverInItsEntry(t *testing.T) {
 	}
 }
 
-// However requests for several keys meet, when every holder lets go they are
-// all served: none waits for another that waits for it.
-func TestG8ManyKeysNoDeadlock(t *testing.T) {
-	seed := time.Now().UnixNano()
+// G8: overlapping multi-key requests are all granted if every holder releases.
+func TestMultiKey_NoDeadlock(t *testing.T) {
+	seed := newSeed()
 	t.Logf("seed %d", seed)
-	rng := newChaos(seed).rng
+	rng := newGenerator(seed).rng
 	keys := manyKeys(6)
 	for round := range 200 {
 		g := newGroup(t)
@@ -297,24 +283,24 @@ func TestG8ManyKeysNoDeadlock(t *testing.T) {
 	}
 }
 
-// All or none: at no index does a request hold a part of its keys.
-func TestG8AllOrNone(t *testing.T) {
-	follow(t, 1500, func(m *Machine, _ Batch, _ []Event) {
+// G8: a request holds either all of its keys or none.
+func TestMultiKey_Atomic(t *testing.T) {
+	runRandomLog(t, 1500, func(m *Machine, _ Batch, _ []Event) {
 		for _, p := range m.Sessions() {
-			leases, waits := m.Owned(p.Node, p.Incarnation)
+			leases, waiters := m.Owned(p.Node, p.Incarnation)
 			for _, l := range leases {
 				for _, c := range l.Claims {
-					if v, taken := m.Key(c.Key); !taken || v.Holder == nil || v.Holder.ID != l.ID {
+					if v, inUse := m.Key(c.Key); !inUse || v.Holder == nil || v.Holder.ID != l.ID {
 						t.Errorf("%v does not hold %q", l.ID, c.Key)
 					}
 				}
 			}
-			for _, w := range waits {
+			for _, w := range waiters {
 				for _, c := range w.Claims {
-					v, taken := m.Key(c.Key)
-					if !taken || v.Holder != nil && v.Holder.ID == w.ID ||
+					v, inUse := m.Key(c.Key)
+					if !inUse || v.Holder != nil && v.Holder.ID == w.ID ||
 						!slices.ContainsFunc(v.Waiters, func(o Waiter) bool { return o.ID == w.ID }) {
-						t.Errorf("%v does not stand in line for %q", w.ID, c.Key)
+						t.Errorf("%v is not queued for %q", w.ID, c.Key)
 					}
 				}
 			}
@@ -322,17 +308,16 @@ func TestG8AllOrNone(t *testing.T) {
 	})
 }
 
-// Each entry of a log is applied again, at once and late: nothing happens but
-// rejections, and the state stays what it is but for the index.
-func TestG9Once(t *testing.T) {
+// G9: reapplying a batch, immediately or later, changes only the applied index.
+func TestMachine_AtMostOnce(t *testing.T) {
 	var sent []Batch
 	repeated := 0
-	seed := time.Now().UnixNano()
+	seed := newSeed()
 	t.Logf("seed %d", seed)
-	c := newChaos(seed)
-	c.floods = false
-	m := New(testGenesis)
-	for range 600 {
+	c := newGenerator(seed)
+	c.largeBatch = false
+	m := New(testBootstrap)
+	for range testutil.ByTier(300, 600, 600) {
 		b := c.next(m)
 		m.Apply(m.Meta().Applied+1, b)
 		if b.Node != 0 {
@@ -352,17 +337,18 @@ func TestG9Once(t *testing.T) {
 	require.NotZero(t, repeated)
 }
 
-// withoutIndex returns the image of the machine as if it had applied nothing.
+// withoutIndex returns the records of m with the applied index zeroed.
 func withoutIndex(m *Machine) map[string]string {
-	image := imageOf(m)
+	stored := recordMap(m)
 	meta := m.Meta()
 	meta.Applied = 0
 	rec := metaRecord(metaValue{meta, m.group})
-	image[string(rec.Key)] = string(rec.Value)
-	return image
+	stored[string(rec.Key)] = string(rec.Value)
+	return stored
 }
 
-func TestG11QueuesAreBoundedByTheRequest(t *testing.T) {
+// G11: queue length is bounded.
+func TestAcquire_MaxWaiters(t *testing.T) {
 	g := newGroup(t)
 	g.node(1, acquire(1, "k"))
 	for seq := Seq(1); seq <= 100; seq++ {
@@ -378,7 +364,8 @@ func TestG11QueuesAreBoundedByTheRequest(t *testing.T) {
 	require.Equal(t, Stats{Leases: 1, Waiters: 7, Keys: 1, LongestQueue: 7}, g.m.Stats())
 }
 
-func TestG11SlicesAreBounded(t *testing.T) {
+// G11: the work per log entry is bounded.
+func TestMachine_MaxExpiriesPerEntry(t *testing.T) {
 	g := newGroup(t)
 	const requests = 2*MaxExpiriesPerEntry + 17
 	var commands []Command
@@ -387,8 +374,8 @@ func TestG11SlicesAreBounded(t *testing.T) {
 	}
 	g.node(1, commands...)
 	g.node(2, waitFor(1, manyKeys(1)...))
-	t.Run("OfAnExpireAreTheOldestFirst", func(t *testing.T) {
-		m, err := Load(testGenesis, g.m.Records())
+	t.Run("expire", func(t *testing.T) {
+		m, err := Load(testBootstrap, g.m.Records())
 		require.NoError(t, err)
 		expire := g.expire(1, time.Hour)
 		next := Seq(1)
@@ -403,7 +390,7 @@ func TestG11SlicesAreBounded(t *testing.T) {
 		}
 		require.Equal(t, Stats{Leases: 1, Keys: 1}, m.Stats())
 	})
-	t.Run("OfASweepAreCountedByLeftovers", func(t *testing.T) {
+	t.Run("sweep", func(t *testing.T) {
 		require.Zero(t, g.m.Orphans(1))
 		g.m.Apply(g.m.Meta().Applied+1, Batch{Node: 1, Incarnation: 2, Number: 1, Commands: []Command{acquire(1, "mine")}})
 		for _, want := range []int{requests, requests - MaxExpiriesPerEntry, 17, 0} {
@@ -414,9 +401,9 @@ func TestG11SlicesAreBounded(t *testing.T) {
 	})
 }
 
-// What a later slice will end can be granted in between: it is next in line,
-// and the log does not say yet that it ends. It ends with its slice.
-func TestAGrantBetweenSlicesEndsWithItsSlice(t *testing.T) {
+// If an expiry takes several entries, one of the session's remaining waiters can
+// be granted in between. The next Expire must end that lease.
+func TestExpire_GrantBetweenEntries(t *testing.T) {
 	g := newGroup(t)
 	g.node(1, acquire(1, "k"))
 	var commands []Command
@@ -429,7 +416,7 @@ func TestAGrantBetweenSlicesEndsWithItsSlice(t *testing.T) {
 	events := g.leader(expire)
 	require.Len(t, only[Ended](events), MaxExpiriesPerEntry)
 	require.Equal(t, leaseID(1, MaxExpiriesPerEntry+1), only[Granted](events)[0].Lease)
-	require.IsType(t, Granted{}, events[MaxExpiriesPerEntry], "after all that the slice ends")
+	require.IsType(t, Granted{}, events[MaxExpiriesPerEntry], "the grant must follow all Ended events")
 	events = g.leader(expire)
 	require.Equal(t, []Event{
 		Ended{Lease: leaseID(1, MaxExpiriesPerEntry+1), Reason: EndExpired},

@@ -2,5 +2,5 @@
 
 package statemachine
 
-// checkAfterApply does nothing in a build without the tag invariants.
-func (m *Machine) checkAfterApply() {}
+// checkInvariants is enabled by the "invariants" build tag.
+const checkInvariants = false

@@ -2,179 +2,179 @@ package statemachine
 
 import "fmt"
 
-// Machine is the lock machine of one group: all its leases, waits and
-// presences in memory. Its methods never block and use no clock. One caller at
-// a time may use Apply, Skip or TakeChanges, and nobody anything else
-// meanwhile; the other methods change nothing and may run side by side.
+// Machine holds the sessions, leases and waiters of one group in memory. Its
+// methods never block.
+//
+// Apply, Skip and TakeChanges require exclusive access. The other methods are
+// read-only and may run concurrently with each other.
 type Machine struct {
 	group   GroupID
 	meta    Meta
-	members []*member             // by rising node
-	keys    table[string, *stand] // the front of each line
+	members []*member                  // sorted by node ID
+	keys    table[string, *queueEntry] // front of each key's queue
 	lengths queueLengths
 	leases  int
-	waits   int
+	waiters int
 	changes changes
 
-	// ready and events are filled by the command being applied and empty
-	// between commands and batches.
+	// ready is empty between commands, and events is empty between batches.
 	ready  []*request
 	events []Event
 }
 
-// New returns the machine of a group before its first entry: machine version
-// 1, nothing held, the members known but not announced. All of it counts as
-// changed, so the first TakeChanges makes an image that is whole in itself.
+// New returns the initial state of a group: machine version 1, no requests, and
+// an unannounced session for each member. The first call to TakeChanges returns
+// all of this state.
 func New(g Bootstrap) *Machine {
 	m := &Machine{group: g.Group, meta: Meta{Epoch: g.Epoch, Version: 1}}
 	for _, node := range g.Members {
-		p, added := m.enroll(node)
+		p, added := m.addMember(node)
 		if added {
-			m.changes.presence(p)
+			m.changes.session(p)
 		}
 	}
 	m.changes.meta = true
 	return m
 }
 
-// Apply applies the batch of the log entry at index and returns what happened,
-// in order. Equal batches at equal indexes give equal events and equal states
-// on every replica. The events belong to the caller. Batches that say nothing
-// new and batches of unknown nodes give none; no batch gives an error.
+// Apply applies the batch at the given log index and returns the resulting events
+// in order. The caller owns the result. Duplicate batches and batches from
+// non-members produce no events.
 //
-// index must be above Meta().Applied, and Meta().Version must not be above
-// Binary: an Upgrade may have raised it, and a replica that does not know the
-// new rules must stop (ErrNewer) rather than apply another entry. Apply panics
-// otherwise, before it changes anything. Any other panic is a fault of the
-// machine, leaves it half changed and must not be recovered.
+// Apply panics without changing state if index is not greater than
+// Meta().Applied, or if an Upgrade has raised Meta().Version above
+// [CurrentVersion]. In the second case the panic value wraps
+// [ErrUnsupportedVersion]. Any other panic is a bug that leaves the machine
+// inconsistent, and must not be recovered.
 //
-// A command costs O(its claims × log of the requests it grants), whatever the
-// length of the queues; Expire and Sweep end at most SliceMax requests. Only the
-// Upgrade to version 2 goes over all who wait, once in a group's life.
+// The cost of a command depends on the requests it adds, ends and grants, but not
+// on queue length. The exception is the one-time upgrade to version 2, which
+// visits every request.
 func (m *Machine) Apply(index Index, b Batch) []Event {
 	m.advance(index)
 	if b.Node == 0 {
-		m.applyLeaders(&b)
+		m.applyLeaderBatch(&b)
 	} else {
-		m.applyNodes(&b)
+		m.applyNodeBatch(&b)
 	}
-	m.checkAfterApply()
+	if checkInvariants {
+		if err := m.Check(); err != nil {
+			panicf("after index %d: %w", m.meta.Applied, err)
+		}
+	}
 	events := m.events
 	m.events = nil
 	return events
 }
 
-// Skip records that the log entry at index carried no batch: only the applied
-// index moves. The same holds for index as in Apply.
+// Skip advances the applied index past a log entry that has no batch. It panics
+// under the same conditions as Apply.
 func (m *Machine) Skip(index Index) { m.advance(index) }
 
-// Meta returns what the group knows of itself.
+// Meta returns the group's version and counters.
 func (m *Machine) Meta() Meta { return m.meta }
 
 func (m *Machine) advance(index Index) {
 	if index <= m.meta.Applied {
-		broken("index %d applied after index %d", index, m.meta.Applied)
+		panicf("index %d applied after index %d", index, m.meta.Applied)
 	}
 	if m.meta.Version > CurrentVersion {
-		panic(fmt.Errorf("%w: the group has machine version %d, this binary knows %d", ErrUnsupportedVersion, m.meta.Version, CurrentVersion))
+		panic(fmt.Errorf("%w: the group has machine version %d, this binary supports %d", ErrUnsupportedVersion, m.meta.Version, CurrentVersion))
 	}
 	m.meta.Applied = index
 	m.changes.meta = true
 }
 
-// applyNodes applies a batch of a node.
-func (m *Machine) applyNodes(b *Batch) {
+func (m *Machine) applyNodeBatch(b *Batch) {
 	p := m.member(b.Node)
 	if p == nil || !m.admit(p, b) {
 		return
 	}
 	m.emit(Applied{Node: b.Node, Incarnation: b.Incarnation, Number: b.Number})
 	for i, c := range b.Commands {
-		m.applyNodesCommand(p, c, refusal{
+		m.applyNodeCommand(p, c, commandInfo{
 			node: b.Node, incarnation: b.Incarnation, number: b.Number, ordinal: i, seq: seqOf(c),
 		})
 	}
 }
 
-// applyNodesCommand applies one command of a node's batch. Nothing follows a
-// Leave of the same batch, as no batch follows it.
-func (m *Machine) applyNodesCommand(p *member, c Command, at refusal) {
-	if !m.gate(c, at) {
+func (m *Machine) applyNodeCommand(p *member, c Command, info commandInfo) {
+	if !m.checkCommand(c, info) {
 		return
 	}
-	if p.presence.Closed {
-		m.refuse(at, RejectedInvalid)
+	if p.session.Closed {
+		m.rejectCommand(info, RejectedInvalid)
 		return
 	}
 	switch c := c.(type) {
 	case Acquire:
-		m.acquire(p, c, at)
+		m.acquire(p, c, info)
 	case Cancel:
 		m.cancel(p, c)
 	case Release:
 		m.release(p, c)
 	case CloseSession:
-		m.leave(p)
+		m.closeSession(p)
 	default:
-		m.refuse(at, RejectedInvalid)
+		m.rejectCommand(info, RejectedInvalid)
 	}
 }
 
-// applyLeaders applies a batch of the leader. What follows an Upgrade that
-// took effect is refused, unread: it was written under the old rules, and a
-// binary that does not know the new ones must stop with this index, having done
-// what the others did.
-func (m *Machine) applyLeaders(b *Batch) {
+// applyLeaderBatch applies a leader batch. Commands after a successful Upgrade
+// are rejected unread, so that a binary without support for the new version
+// reaches the same state at this index before it stops.
+func (m *Machine) applyLeaderBatch(b *Batch) {
 	version := m.meta.Version
 	for i, c := range b.Commands {
 		if m.meta.Version != version {
-			m.refuse(refusal{ordinal: i}, RejectedInvalid)
+			m.rejectCommand(commandInfo{ordinal: i}, RejectedInvalid)
 			continue
 		}
-		m.applyLeadersCommand(c, refusal{ordinal: i, seq: seqOf(c)})
+		m.applyLeaderCommand(c, commandInfo{ordinal: i, seq: seqOf(c)})
 	}
 }
 
-func (m *Machine) applyLeadersCommand(c Command, at refusal) {
-	if !m.gate(c, at) {
+func (m *Machine) applyLeaderCommand(c Command, info commandInfo) {
+	if !m.checkCommand(c, info) {
 		return
 	}
 	switch c := c.(type) {
 	case Expire:
 		m.expire(c)
 	case ExpireMaxHold:
-		m.expireLimit(c)
+		m.expireMaxHold(c)
 	case Sweep:
 		m.sweep(c)
 	case Upgrade:
 		m.upgrade(c)
 	default:
-		m.refuse(at, RejectedInvalid)
+		m.rejectCommand(info, RejectedInvalid)
 	}
 }
 
-// gate looks at the version of a command before anything else of it, and
-// refuses one that is newer than the group. A binary that does not know the
-// command reads it as Unknown; one that does must refuse it too while the
-// group's version is lower, and in the same words, or the two would differ: so
-// this refusal tells nothing that stands in the body.
-func (m *Machine) gate(c Command, at refusal) bool {
-	form, ok := formOf(c)
+// checkCommand reports whether c is valid in the group's machine version, and
+// rejects it if not.
+//
+// An older binary decodes a new command as Unknown. Until the group is upgraded,
+// a newer binary must emit an identical rejection, so the event includes nothing
+// from the command's body.
+func (m *Machine) checkCommand(c Command, info commandInfo) bool {
+	header, ok := headerOf(c)
 	_, unknown := c.(Unknown)
 	switch {
-	case unknown, ok && form.since > m.meta.Version:
-		at.seq = 0
-		m.refuse(at, RejectedVersion)
+	case unknown, ok && header.since > m.meta.Version:
+		info.seq = 0
+		m.rejectCommand(info, RejectedVersion)
 		return false
 	case !ok:
-		m.refuse(at, RejectedInvalid)
+		m.rejectCommand(info, RejectedInvalid)
 		return false
 	}
 	return true
 }
 
-// refusal is where a command stands that may be refused.
-type refusal struct {
+// commandInfo holds the details of a possible CommandRejected event.
+type commandInfo struct {
 	node        NodeID
 	incarnation Incarnation
 	number      BatchNumber
@@ -183,7 +183,7 @@ type refusal struct {
 	holders     []Holder
 }
 
-// seqOf returns the seq of an Acquire, 0 of any other command.
+// seqOf returns the seq of an Acquire, or 0 for any other command.
 func seqOf(c Command) Seq {
 	if a, ok := c.(Acquire); ok {
 		return a.Seq
@@ -191,17 +191,17 @@ func seqOf(c Command) Seq {
 	return 0
 }
 
-func (m *Machine) refuse(at refusal, reason CommandRejectReason) {
+func (m *Machine) rejectCommand(info commandInfo, reason CommandRejectReason) {
 	m.emit(CommandRejected{
-		Node: at.node, Incarnation: at.incarnation, Number: at.number, Ordinal: at.ordinal,
-		Seq: at.seq, Reason: reason, Holders: at.holders,
+		Node: info.node, Incarnation: info.incarnation, Number: info.number, Ordinal: info.ordinal,
+		Seq: info.seq, Reason: reason, Holders: info.holders,
 	})
 }
 
 func (m *Machine) emit(e Event) { m.events = append(m.events, e) }
 
-// broken panics: the machine or its caller is broken, and to go on would let
-// replicas differ.
-func broken(format string, args ...any) {
+// panicf reports a bug in the machine or its caller. Continuing could make
+// replicas diverge.
+func panicf(format string, args ...any) {
 	panic(fmt.Errorf("statemachine: "+format, args...))
 }

@@ -1,23 +1,26 @@
 package statemachine
 
 import (
+	"fmt"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 )
 
-func TestApplyPanicsBeforeItChangesAnything(t *testing.T) {
-	t.Run("WhenTheIndexIsNotAboveTheLast", func(t *testing.T) {
+func TestApply_PanicsWithoutChangingState(t *testing.T) {
+	t.Run("stale index", func(t *testing.T) {
 		g := newGroup(t)
 		g.m.Apply(5, Batch{})
 		before := dump(t, g.m)
 		require.PanicsWithError(t, "statemachine: index 5 applied after index 5", func() { g.m.Apply(5, Batch{}) })
 		require.PanicsWithError(t, "statemachine: index 4 applied after index 5", func() { g.m.Skip(4) })
 		require.Equal(t, before, dump(t, g.m))
-		g.m.Apply(9, Batch{}) // indexes of the engine's own entries are missing
+		g.m.Apply(9, Batch{}) // gaps are allowed, because Raft has entries of its own
 		require.Equal(t, Index(9), g.m.Meta().Applied)
 	})
-	t.Run("WhenTheGroupIsNewerThanTheBinary", func(t *testing.T) {
+	t.Run("unsupported version", func(t *testing.T) {
 		g := newGroup(t)
 		for node := NodeID(1); node <= 3; node++ {
 			g.m.Apply(Index(node), Batch{Node: node, Incarnation: 1, Number: 1, MaxVersion: CurrentVersion + 1})
@@ -33,14 +36,14 @@ func TestApplyPanicsBeforeItChangesAnything(t *testing.T) {
 			require.True(t, ok)
 			require.ErrorIs(t, err, ErrUnsupportedVersion)
 			require.Equal(t, before, dump(t, g.m))
-			_, err = Load(testGenesis, g.m.Records())
+			_, err = Load(testBootstrap, g.m.Records())
 			require.ErrorIs(t, err, ErrUnsupportedVersion)
 		}()
 		g.leader()
 	})
 }
 
-func TestCommandsThatAreNoneAreRefused(t *testing.T) {
+func TestApply_RejectsNilAndPointerCommands(t *testing.T) {
 	g := newGroup(t)
 	a := acquire(1, "a")
 	for i, e := range g.node(1, nil, &a, &CloseSession{}) {
@@ -50,7 +53,7 @@ func TestCommandsThatAreNoneAreRefused(t *testing.T) {
 	require.NoError(t, g.m.Check())
 }
 
-func TestEventsBelongToTheCaller(t *testing.T) {
+func TestApply_DoesNotReuseEvents(t *testing.T) {
 	g := newGroup(t)
 	first := g.node(1, acquire(1, "a"))
 	kept := eventText(first)
@@ -58,13 +61,13 @@ func TestEventsBelongToTheCaller(t *testing.T) {
 	require.Equal(t, kept, eventText(first))
 }
 
-func TestAnEpochThatCantBeIsRefusedNotWrapped(t *testing.T) {
+func TestAcquire_EpochOverflow(t *testing.T) {
 	m := New(Bootstrap{Group: 1, Epoch: 1 << 10, Members: []NodeID{1}})
 	events := m.Apply(1, Batch{Node: 1, Incarnation: 1, Number: 1, Commands: []Command{acquire(1, "a")}})
 	require.Equal(t, RejectedExhausted, events[1].(CommandRejected).Reason)
 }
 
-func TestMembersAreTakenOnce(t *testing.T) {
+func TestNew_DeduplicatesMembers(t *testing.T) {
 	m := New(Bootstrap{Group: 1, Members: []NodeID{3, 1, 3, 2, 1}})
 	require.NoError(t, m.Check())
 	var nodes []NodeID
@@ -75,11 +78,99 @@ func TestMembersAreTakenOnce(t *testing.T) {
 	require.Equal(t, []NodeID{1, 2, 3}, nodes)
 }
 
-func TestReasonsHaveWords(t *testing.T) {
-	require.Equal(t, "other directory", RejectedDirectory.String())
+func TestReasons_String(t *testing.T) {
+	require.Equal(t, "directory mismatch", RejectedDirectory.String())
 	require.Equal(t, "queue full", RejectedQueueFull.String())
 	require.Equal(t, "swept", EndSwept.String())
-	require.Equal(t, "reject reason 0", BatchRejectReason(0).String())
-	require.Equal(t, "refuse reason 99", CommandRejectReason(99).String())
-	require.Equal(t, "end reason 0", EndReason(0).String())
+	require.Equal(t, "BatchRejectReason(0)", BatchRejectReason(0).String())
+	require.Equal(t, "CommandRejectReason(99)", CommandRejectReason(99).String())
+	require.Equal(t, "EndReason(0)", EndReason(0).String())
+}
+
+// Changing a limit requires a new machine version.
+func TestLimits_Unchanged(t *testing.T) {
+	require.Equal(t, 512, MaxKeyBytes)
+	require.Equal(t, 1024, MaxMetadataBytes)
+	require.Equal(t, 128, MaxRequestIDBytes)
+	require.Equal(t, 128, MaxClaims)
+	require.Equal(t, 4096, MaxCommands)
+	require.Equal(t, 4<<20, MaxBatchBytes)
+	require.Equal(t, 1000, MaxExpiriesPerEntry)
+	require.Equal(t, Version(2), CurrentVersion)
+}
+
+func manyKeys(n int) []string {
+	keys := make([]string, n)
+	for i := range keys {
+		keys[i] = fmt.Sprintf("key-%05d", i)
+	}
+	return keys
+}
+
+func TestAcquire_Validation(t *testing.T) {
+	long := strings.Repeat("k", MaxKeyBytes)
+	with := func(change func(*Acquire)) Acquire {
+		a := acquire(1, "k")
+		change(&a)
+		return a
+	}
+	for name, c := range map[string]struct {
+		acquire Acquire
+		granted bool
+	}{
+		"longest key":         {acquire(1, long), true},
+		"key too long":        {acquire(1, long+"k"), false},
+		"empty key":           {acquire(1, ""), false},
+		"most claims":         {acquire(1, manyKeys(MaxClaims)...), true},
+		"too many claims":     {acquire(1, manyKeys(MaxClaims+1)...), false},
+		"no claims":           {acquire(1), false},
+		"unsorted claims":     {acquire(1, "b", "a"), false},
+		"duplicate claims":    {acquire(1, "a", "a"), false},
+		"zero seq":            {acquire(0, "a"), false},
+		"longest metadata":    {with(func(a *Acquire) { a.Metadata = strings.Repeat("m", MaxMetadataBytes) }), true},
+		"metadata too long":   {with(func(a *Acquire) { a.Metadata = strings.Repeat("m", MaxMetadataBytes+1) }), false},
+		"longest request ID":  {with(func(a *Acquire) { a.RequestID = strings.Repeat("r", MaxRequestIDBytes) }), true},
+		"request ID too long": {with(func(a *Acquire) { a.RequestID = strings.Repeat("r", MaxRequestIDBytes+1) }), false},
+		"smallest TTL":        {with(func(a *Acquire) { a.TTL = 1 }), true},
+		"zero TTL":            {with(func(a *Acquire) { a.TTL = 0 }), false},
+		"negative TTL":        {with(func(a *Acquire) { a.TTL = -time.Second }), false},
+		"negative max hold":   {with(func(a *Acquire) { a.MaxHold = -1 }), false},
+		"zero mode":           {with(func(a *Acquire) { a.Claims[0].Mode = 0 }), false},
+		"unknown mode":        {with(func(a *Acquire) { a.Claims[0].Mode = Exclusive + 1 }), false},
+		"not in byte order":   {acquire(1, "\x00", "\xff\xfe", "é"), false},
+		"binary keys":         {acquire(1, "\x00", "é", "\xff\xfe"), true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			g := newGroup(t)
+			before := g.m.Stats()
+			events := g.node(1, c.acquire)
+			require.Len(t, events, 1)
+			if c.granted {
+				require.IsType(t, Granted{}, events[0])
+			} else {
+				require.Equal(t, CommandRejected{Node: 1, Incarnation: 1, Number: 1, Seq: c.acquire.Seq, Reason: RejectedInvalid}, events[0])
+				require.Equal(t, before, g.m.Stats())
+				require.Zero(t, g.m.Meta().Ticket)
+			}
+			require.NoError(t, g.m.Check())
+		})
+	}
+}
+
+func TestAcquire_ComparesKeysBytewise(t *testing.T) {
+	odd := []string{" ", "/", "a", "a/", "/a", "a//b", "a/b", "a\x00b", "a\x00", "\x00", "\xff", "\xc3\xa9", "e\xcc\x81", "..", ".",
+		"A", strings.Repeat("a", MaxKeyBytes), strings.Repeat("a", MaxKeyBytes-1), "{a}", "a,b"}
+	for i, held := range odd {
+		g := newGroup(t)
+		require.IsType(t, Granted{}, g.node(1, acquire(1, held))[0])
+		for j, other := range odd {
+			events := g.node(2, acquire(Seq(j+1), other))
+			if i == j {
+				require.Equal(t, RejectedLocked, events[0].(CommandRejected).Reason, "%q", held)
+			} else {
+				require.IsType(t, Granted{}, events[0], "%q while %q is held", other, held)
+			}
+		}
+		require.NoError(t, g.m.Check())
+	}
 }

@@ -9,31 +9,29 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// model is the lock machine once more, as plainly as the design says it: one
-// slice of requests in the order of arrival, and a search through all of it
-// for every question. It shares nothing with the machine but the types of
-// batches and events.
+// model is a naive reference implementation of Machine that keeps all requests in
+// one slice and uses linear search. It shares only data types with Machine.
 type model struct {
-	meta      Meta
-	presences []Session // by node
-	requests  []asked   // by Place
-	events    []Event
+	meta     Meta
+	sessions []Session      // by node
+	requests []modelRequest // by ticket
+	events   []Event
 }
 
-type asked struct {
+type modelRequest struct {
 	Acquire
-	id    LeaseID
-	token token.Token // zero: in line
-	last  BatchNumber
-	place uint64
-	since int64
+	id     LeaseID
+	token  token.Token // zero while queued
+	last   BatchNumber
+	ticket uint64
+	since  int64
 }
 
-// newModel returns the model of testGenesis.
+// newModel returns the equivalent of New(testBootstrap).
 func newModel() *model {
 	m := &model{meta: Meta{Version: 1}}
-	for _, node := range testGenesis.Members {
-		m.presences = append(m.presences, Session{Node: node})
+	for _, node := range testBootstrap.Members {
+		m.sessions = append(m.sessions, Session{Node: node})
 	}
 	return m
 }
@@ -42,41 +40,41 @@ func (m *model) apply(index Index, b Batch) []Event {
 	m.meta.Applied, m.events = index, nil
 	p := &Session{}
 	if b.Node != 0 {
-		if p = m.presence(b.Node); p == nil || !m.admitted(p, b) {
+		if p = m.session(b.Node); p == nil || !m.admitted(p, b) {
 			return m.events
 		}
-		m.say(Applied{b.Node, b.Incarnation, b.Number})
+		m.emit(Applied{b.Node, b.Incarnation, b.Number})
 	}
 	version := m.meta.Version
 	for i, c := range b.Commands {
 		if m.meta.Version != version {
-			m.say(CommandRejected{b.Node, b.Incarnation, b.Number, i, 0, RejectedInvalid, nil})
+			m.emit(CommandRejected{b.Node, b.Incarnation, b.Number, i, 0, RejectedInvalid, nil})
 			continue
 		}
-		refuse := func(seq Seq, why CommandRejectReason, holders []Holder) {
-			m.say(CommandRejected{b.Node, b.Incarnation, b.Number, i, seq, why, holders})
+		reject := func(seq Seq, reason CommandRejectReason, holders []Holder) {
+			m.emit(CommandRejected{b.Node, b.Incarnation, b.Number, i, seq, reason, holders})
 		}
-		mine := func(seq Seq) LeaseID { return LeaseID{b.Node, b.Incarnation, seq} }
+		ownID := func(seq Seq) LeaseID { return LeaseID{b.Node, b.Incarnation, seq} }
 		_, unknown := c.(Unknown)
 		switch c := c.(type) {
 		case Acquire:
 			if b.Node != 0 && !p.Closed {
-				m.acquire(p, c, refuse)
+				m.acquire(p, c, reject)
 				continue
 			}
 		case Cancel:
 			if b.Node != 0 && !p.Closed {
-				m.end(0, func(r asked) (EndReason, bool) {
+				m.end(0, func(r modelRequest) (EndReason, bool) {
 					if r.token == 0 {
-						return EndCanceled, r.id == mine(c.Seq)
+						return EndCanceled, r.id == ownID(c.Seq)
 					}
-					return EndReleased, r.id == mine(c.Seq)
+					return EndReleased, r.id == ownID(c.Seq)
 				})
 				continue
 			}
 		case Release:
 			if b.Node != 0 && !p.Closed {
-				m.end(0, func(r asked) (EndReason, bool) { return EndReleased, r.id == mine(c.Seq) && r.token != 0 })
+				m.end(0, func(r modelRequest) (EndReason, bool) { return EndReleased, r.id == ownID(c.Seq) && r.token != 0 })
 				continue
 			}
 		case CloseSession:
@@ -86,9 +84,9 @@ func (m *model) apply(index Index, b Batch) []Event {
 			}
 		case Expire:
 			if b.Node == 0 {
-				p := m.presence(c.Node)
+				p := m.session(c.Node)
 				if p != nil && p.Incarnation == c.Incarnation && p.LastBatch == c.LastBatch && !p.Closed {
-					m.end(MaxExpiriesPerEntry, func(r asked) (EndReason, bool) {
+					m.end(MaxExpiriesPerEntry, func(r modelRequest) (EndReason, bool) {
 						return EndExpired, r.id.Node == c.Node && r.id.Incarnation == c.Incarnation && r.TTL <= c.TTL
 					})
 				}
@@ -96,21 +94,21 @@ func (m *model) apply(index Index, b Batch) []Event {
 			}
 		case ExpireMaxHold:
 			if b.Node == 0 {
-				m.end(0, func(r asked) (EndReason, bool) {
+				m.end(0, func(r modelRequest) (EndReason, bool) {
 					return EndMaxHold, r.id == c.Lease && r.token != 0 && r.MaxHold > 0
 				})
 				continue
 			}
 		case Sweep:
 			if b.Node == 0 {
-				m.end(MaxExpiriesPerEntry, func(r asked) (EndReason, bool) {
-					return EndSwept, r.id.Node == c.Node && m.gone(r.id)
+				m.end(MaxExpiriesPerEntry, func(r modelRequest) (EndReason, bool) {
+					return EndSwept, r.id.Node == c.Node && m.orphaned(r.id)
 				})
 				continue
 			}
 		case Upgrade:
 			if b.Node == 0 {
-				if !slices.ContainsFunc(m.presences, func(p Session) bool {
+				if !slices.ContainsFunc(m.sessions, func(p Session) bool {
 					return p.Incarnation == 0 || p.MaxVersion < c.Version
 				}) {
 					m.upgrade(c.Version)
@@ -120,22 +118,22 @@ func (m *model) apply(index Index, b Batch) []Event {
 		}
 		a, _ := c.(Acquire)
 		if unknown {
-			refuse(0, RejectedVersion, nil)
+			reject(0, RejectedVersion, nil)
 		} else {
-			refuse(a.Seq, RejectedInvalid, nil)
+			reject(a.Seq, RejectedInvalid, nil)
 		}
 	}
 	return m.events
 }
 
-func (m *model) say(e Event) { m.events = append(m.events, e) }
+func (m *model) emit(e Event) { m.events = append(m.events, e) }
 
-func (m *model) presence(node NodeID) *Session {
-	i := slices.IndexFunc(m.presences, func(p Session) bool { return p.Node == node })
+func (m *model) session(node NodeID) *Session {
+	i := slices.IndexFunc(m.sessions, func(p Session) bool { return p.Node == node })
 	if i < 0 {
 		return nil
 	}
-	return &m.presences[i]
+	return &m.sessions[i]
 }
 
 func (m *model) admitted(p *Session, b Batch) bool {
@@ -151,27 +149,27 @@ func (m *model) admitted(p *Session, b Batch) bool {
 		return false
 	}
 	if reason != 0 {
-		m.say(BatchRejected{b.Node, b.Directory, b.Incarnation, b.Number, reason, *p})
+		m.emit(BatchRejected{b.Node, b.Directory, b.Incarnation, b.Number, reason, *p})
 		return false
 	}
 	*p = Session{b.Node, b.Directory, b.Incarnation, b.Number, b.MaxVersion, false, b.WallTime}
 	return true
 }
 
-// gone says whether the incarnation of the request is over or has left.
-func (m *model) gone(id LeaseID) bool {
-	p := m.presence(id.Node)
+// orphaned reports whether the request's session is superseded or closed.
+func (m *model) orphaned(id LeaseID) bool {
+	p := m.session(id.Node)
 	return id.Incarnation < p.Incarnation || p.Closed
 }
 
-func (m *model) acquire(p *Session, c Acquire, refuse func(Seq, CommandRejectReason, []Holder)) {
+func (m *model) acquire(p *Session, c Acquire, reject func(Seq, CommandRejectReason, []Holder)) {
 	id := LeaseID{p.Node, p.Incarnation, c.Seq}
 	sorted := slices.IsSortedFunc(c.Claims, func(a, b Claim) int { return cmp.Compare(a.Key, b.Key) })
 	distinct := len(slices.Compact(slices.Clone(c.Claims))) == len(c.Claims)
-	if slices.ContainsFunc(m.requests, func(r asked) bool { return r.id == id }) ||
+	if slices.ContainsFunc(m.requests, func(r modelRequest) bool { return r.id == id }) ||
 		len(c.Claims) == 0 || !sorted || !distinct || c.TTL <= 0 || c.MaxHold < 0 || c.Seq == 0 ||
 		slices.ContainsFunc(c.Claims, func(c Claim) bool { return c.Key == "" || c.Mode != Exclusive }) {
-		refuse(c.Seq, RejectedInvalid, nil)
+		reject(c.Seq, RejectedInvalid, nil)
 		return
 	}
 	var holders []Holder
@@ -193,32 +191,32 @@ func (m *model) acquire(p *Session, c Acquire, refuse func(Seq, CommandRejectRea
 	}
 	switch {
 	case !free && !c.Wait:
-		refuse(c.Seq, RejectedLocked, holders)
+		reject(c.Seq, RejectedLocked, holders)
 	case !free && full:
-		refuse(c.Seq, RejectedQueueFull, holders)
+		reject(c.Seq, RejectedQueueFull, holders)
 	case m.meta.Counter == token.MaxCounter:
-		refuse(c.Seq, RejectedExhausted, nil)
+		reject(c.Seq, RejectedExhausted, nil)
 	default:
 		m.meta.Ticket++
 		if m.meta.Version > 1 {
 			m.meta.Counter = m.meta.Ticket
 		}
-		r := asked{Acquire: c, id: id, place: m.meta.Ticket, since: p.WallTime}
+		r := modelRequest{Acquire: c, id: id, ticket: m.meta.Ticket, since: p.WallTime}
 		if !free {
-			m.say(m.queued(r))
+			m.emit(m.queued(r))
 		}
 		m.requests = append(m.requests, r)
-		m.wake()
+		m.grantReady()
 	}
 }
 
-// queued says what a request learns when it gets in line behind all others.
-func (m *model) queued(r asked) Queued {
+// queued returns the event for appending r to its queues.
+func (m *model) queued(r modelRequest) Queued {
 	q := Queued{Lease: r.id}
 	if m.meta.Version == 1 {
 		return q
 	}
-	q.Token, _ = token.New(m.meta.Epoch, r.place)
+	q.Token, _ = token.New(m.meta.Epoch, r.ticket)
 	for _, ahead := range m.requests {
 		if len(r.Claims) == 1 && ahead.claims(r.Claims[0].Key) {
 			q.Predecessor = 0
@@ -230,63 +228,61 @@ func (m *model) queued(r asked) Queued {
 	return q
 }
 
-// upgrade gives all who wait places above every token, when places become
-// tokens.
+// upgrade raises the version. Leaving version 1 renumbers the waiters.
 func (m *model) upgrade(to Version) {
-	waits := 0
+	waiters := 0
 	for _, r := range m.requests {
 		if r.token == 0 {
-			waits++
+			waiters++
 		}
 	}
-	end := max(m.meta.Ticket, m.meta.Counter) + uint64(waits)
+	end := max(m.meta.Ticket, m.meta.Counter) + uint64(waiters)
 	if to <= m.meta.Version || m.meta.Version == 1 && end > token.MaxCounter {
 		return
 	}
 	if m.meta.Version == 1 {
-		place := end - uint64(waits)
+		ticket := end - uint64(waiters)
 		for i := range m.requests {
 			if r := &m.requests[i]; r.token == 0 {
-				place++
-				r.place = place
+				ticket++
+				r.ticket = ticket
 			}
 		}
-		slices.SortFunc(m.requests, func(a, b asked) int { return cmp.Compare(a.place, b.place) })
+		slices.SortFunc(m.requests, func(a, b modelRequest) int { return cmp.Compare(a.ticket, b.ticket) })
 		m.meta.Ticket, m.meta.Counter = end, end
 	}
 	m.meta.Version = to
 }
 
-func (r asked) claims(key string) bool {
+func (r modelRequest) claims(key string) bool {
 	return slices.ContainsFunc(r.Claims, func(c Claim) bool { return c.Key == key })
 }
 
-// end ends the requests that which picks, the oldest first and at most limit
-// (0: all), and only then wakes.
-func (m *model) end(limit int, which func(asked) (EndReason, bool)) {
+// end ends the oldest matching requests and then grants the freed keys. A limit
+// of 0 ends all of them.
+func (m *model) end(limit int, which func(modelRequest) (EndReason, bool)) {
 	ended := 0
-	m.requests = slices.DeleteFunc(m.requests, func(r asked) bool {
+	m.requests = slices.DeleteFunc(m.requests, func(r modelRequest) bool {
 		reason, ends := which(r)
 		if !ends || limit > 0 && ended == limit {
 			return false
 		}
 		ended++
-		m.say(Ended{r.id, reason, r.token == 0})
+		m.emit(Ended{r.id, reason, r.token == 0})
 		return true
 	})
-	m.wake()
+	m.grantReady()
 }
 
-// wake grants, the earliest first, every request in line that nothing ahead of
-// it and no holder stands in the way of.
-func (m *model) wake() {
+// grantReady grants every waiter that conflicts with no holder or earlier waiter.
+func (m *model) grantReady() {
 	for i := range m.requests {
 		r := &m.requests[i]
 		if r.token != 0 || m.meta.Version == 1 && m.meta.Counter == token.MaxCounter {
 			continue
 		}
-		if slices.ContainsFunc(m.requests, func(o asked) bool {
-			return (o.token != 0 || o.place < r.place) &&
+		if slices.ContainsFunc(m.requests, func(o modelRequest) bool {
+			return (o.token != 0 || o.ticket < r.ticket) &&
 				slices.ContainsFunc(r.Claims, func(c Claim) bool { return o.claims(c.Key) })
 		}) {
 			continue
@@ -295,12 +291,12 @@ func (m *model) wake() {
 			m.meta.Counter++
 			r.token, _ = token.New(m.meta.Epoch, m.meta.Counter)
 		} else {
-			r.token, _ = token.New(m.meta.Epoch, r.place)
+			r.token, _ = token.New(m.meta.Epoch, r.ticket)
 		}
-		if p := m.presence(r.id.Node); p.Incarnation == r.id.Incarnation {
+		if p := m.session(r.id.Node); p.Incarnation == r.id.Incarnation {
 			r.last, r.since = p.LastBatch, p.WallTime
 		}
-		m.say(Granted{r.id, r.token, r.last})
+		m.emit(Granted{r.id, r.token, r.last})
 	}
 }
 
@@ -309,17 +305,18 @@ func (m *model) dump() string {
 	var out strings.Builder
 	fmt.Fprintf(&out, "meta group=1 applied=%d epoch=%d counter=%d version=%d place=%d\n",
 		m.meta.Applied, m.meta.Epoch, m.meta.Counter, m.meta.Version, m.meta.Ticket)
-	for _, p := range m.presences {
+	for _, p := range m.sessions {
+		fmt.Fprintf(&out, "presence %d", p.Node)
 		if p.Incarnation == 0 {
-			fmt.Fprintf(&out, "presence %d not announced\n", p.Node)
+			fmt.Fprintln(&out, " not announced")
 			continue
 		}
-		fmt.Fprintf(&out, "presence %d incarnation=%d last=%d speaks=%d directory=%v", p.Node, p.Incarnation, p.LastBatch, p.MaxVersion, p.Directory)
-		fmt.Fprintln(&out, tail(" left", p.Closed)+tail(fmt.Sprintf(" wall=%d", p.WallTime), p.WallTime != 0))
+		fmt.Fprintf(&out, " incarnation=%d last=%d speaks=%d directory=%v", p.Incarnation, p.LastBatch, p.MaxVersion, p.Directory)
+		fmt.Fprintln(&out, textIf(" left", p.Closed)+textIf(fmt.Sprintf(" wall=%d", p.WallTime), p.WallTime != 0))
 	}
 	type line struct{ holder, waiters string }
 	keys := make(map[string]line)
-	byID := slices.SortedFunc(slices.Values(m.requests), func(a, b asked) int {
+	byID := slices.SortedFunc(slices.Values(m.requests), func(a, b modelRequest) int {
 		return cmp.Or(cmp.Compare(a.id.Node, b.id.Node), cmp.Compare(a.id.Incarnation, b.id.Incarnation), cmp.Compare(a.id.Seq, b.id.Seq))
 	})
 	for _, r := range byID {
@@ -328,12 +325,12 @@ func (m *model) dump() string {
 		} else {
 			fmt.Fprintf(&out, "lease %v token=%d last=%d", r.id, r.token, r.last)
 		}
-		fmt.Fprintf(&out, " place=%d ttl=%v", r.place, r.TTL)
+		fmt.Fprintf(&out, " place=%d ttl=%v", r.ticket, r.TTL)
 		for _, c := range r.Claims {
 			fmt.Fprintf(&out, " %q", c.Key)
 		}
-		fmt.Fprintln(&out, tail(fmt.Sprintf(" limit=%v", r.MaxHold), r.MaxHold != 0)+tail(fmt.Sprintf(" since=%d", r.since), r.since != 0)+
-			tail(fmt.Sprintf(" request=%q", r.RequestID), r.RequestID != "")+tail(fmt.Sprintf(" metadata=%q", r.Metadata), r.Metadata != ""))
+		fmt.Fprintln(&out, textIf(fmt.Sprintf(" limit=%v", r.MaxHold), r.MaxHold != 0)+textIf(fmt.Sprintf(" since=%d", r.since), r.since != 0)+
+			textIf(fmt.Sprintf(" request=%q", r.RequestID), r.RequestID != "")+textIf(fmt.Sprintf(" metadata=%q", r.Metadata), r.Metadata != ""))
 	}
 	var names []string
 	for _, r := range m.requests {
@@ -353,12 +350,12 @@ func (m *model) dump() string {
 	slices.Sort(names)
 	for _, name := range names {
 		k := keys[name]
-		fmt.Fprintln(&out, fmt.Sprintf("key %q", name)+cmp.Or(k.holder, " not held")+tail(" waiters"+k.waiters, k.waiters != ""))
+		fmt.Fprintln(&out, fmt.Sprintf("key %q", name)+cmp.Or(k.holder, " not held")+textIf(" waiters"+k.waiters, k.waiters != ""))
 	}
 	return out.String()
 }
 
-func tail(text string, present bool) string {
+func textIf(text string, present bool) string {
 	if present {
 		return text
 	}

@@ -1,36 +1,39 @@
 package statemachine
 
 import (
+	"bufio"
 	"cmp"
+	"fmt"
+	"io"
 	"iter"
 	"slices"
 	"time"
 )
 
-// Session returns what the group knows of the node, false when it is no
-// member. A member that has not announced itself has Incarnation 0.
+// Session returns the node's session, or false if the node is not a member.
+// Incarnation is 0 until the node's first batch is applied.
 func (m *Machine) Session(node NodeID) (Session, bool) {
 	p := m.member(node)
 	if p == nil {
 		return Session{}, false
 	}
-	return p.presence, true
+	return p.session, true
 }
 
-// Sessions returns the presences of all members, by node.
+// Sessions returns the sessions of all members, sorted by node ID.
 func (m *Machine) Sessions() []Session {
-	presences := make([]Session, 0, len(m.members))
+	sessions := make([]Session, 0, len(m.members))
 	for _, p := range m.members {
-		presences = append(presences, p.presence)
+		sessions = append(sessions, p.session)
 	}
-	return presences
+	return sessions
 }
 
-// Key returns a copy of what the group knows of the key, false when it is
-// free. It costs O(waiters).
+// Key returns a copy of the key's holder and waiters, or false if it has neither.
+// It takes O(waiters) time.
 func (m *Machine) Key(name string) (KeyView, bool) {
-	front, taken := m.keys.get(name)
-	if !taken {
+	front, inUse := m.keys.get(name)
+	if !inUse {
 		return KeyView{}, false
 	}
 	v := KeyView{Key: front.name}
@@ -41,23 +44,23 @@ func (m *Machine) Key(name string) (KeyView, bool) {
 	if front.waiters > 0 {
 		v.Waiters = make([]Waiter, 0, front.waiters)
 	}
-	for s := front.head(); s != nil; s = s.next {
-		v.Waiters = append(v.Waiters, s.request.wait())
+	for s := front.firstWaiter(); s != nil; s = s.next {
+		v.Waiters = append(v.Waiters, s.request.waiter())
 	}
 	return v, true
 }
 
-// Holder returns what is shown of the lease on the key, false when nobody holds
-// it. It costs the same whatever the length of the queue.
+// Holder returns the key's holder, or false if the key is not held. It takes
+// constant time.
 func (m *Machine) Holder(name string) (Holder, bool) {
-	front, taken := m.keys.get(name)
-	if !taken || !front.isHeld() {
+	front, inUse := m.keys.get(name)
+	if !inUse || !front.isHeld() {
 		return Holder{}, false
 	}
 	return front.holder(), true
 }
 
-// Lease returns the lease, false when there is none.
+// Lease returns the lease with the given ID, or false if there is none.
 func (m *Machine) Lease(id LeaseID) (Lease, bool) {
 	r := m.find(id)
 	if r == nil || r.phase != held {
@@ -66,18 +69,18 @@ func (m *Machine) Lease(id LeaseID) (Lease, bool) {
 	return r.lease(), true
 }
 
-// Waiter returns the request in line, false when there is none.
+// Waiter returns the queued request with the given ID, or false if there is none.
 func (m *Machine) Waiter(id LeaseID) (Waiter, bool) {
 	r := m.find(id)
 	if r == nil || r.phase != waiting {
 		return Waiter{}, false
 	}
-	return r.wait(), true
+	return r.waiter(), true
 }
 
-// Position returns the place of a waiting request in that queue of its keys in
-// which most are ahead of it: 1 is the head. It is false when the request does
-// not wait. It costs O(requests ahead).
+// Position returns a waiter's queue position, where 1 is the first waiter, or
+// false if the request is not queued. For a multi-key request it returns the
+// largest position. It takes time linear in the number of requests ahead.
 func (m *Machine) Position(id LeaseID) (int, bool) {
 	r := m.find(id)
 	if r == nil || r.phase != waiting {
@@ -98,8 +101,8 @@ func (m *Machine) Position(id LeaseID) (int, bool) {
 	return longest, true
 }
 
-// Owned returns what an incarnation of the node has, each by seq. It costs
-// O(requests × log requests).
+// Owned returns an incarnation's leases and waiters, each sorted by seq. It takes
+// O(n log n) time in the size of the result.
 func (m *Machine) Owned(node NodeID, incarnation Incarnation) ([]Lease, []Waiter) {
 	p := m.member(node)
 	if p == nil {
@@ -110,30 +113,30 @@ func (m *Machine) Owned(node NodeID, incarnation Incarnation) ([]Lease, []Waiter
 		return nil, nil
 	}
 	var leases []Lease
-	var waits []Waiter
+	var waiters []Waiter
 	for _, r := range o.bySeq() {
 		if r.phase == held {
 			leases = append(leases, r.lease())
 		} else {
-			waits = append(waits, r.wait())
+			waiters = append(waiters, r.waiter())
 		}
 	}
-	return leases, waits
+	return leases, waiters
 }
 
-// MaxHoldLeases returns the leases that have a limit, by Place. The machine
-// must not change meanwhile. It costs O(all requests).
+// MaxHoldLeases iterates over the leases that have a max hold, in ticket order.
+// It scans all requests. The machine must not change during the iteration.
 func (m *Machine) MaxHoldLeases() iter.Seq[Lease] {
 	return func(yield func(Lease) bool) {
 		var limited []*request
 		for _, o := range m.owners() {
 			for r := range o.all() {
-				if r.phase == held && r.told().limit > 0 {
+				if r.phase == held && r.options().maxHold > 0 {
 					limited = append(limited, r)
 				}
 			}
 		}
-		slices.SortFunc(limited, byPlace)
+		slices.SortFunc(limited, byTicket)
 		for _, r := range limited {
 			if !yield(r.lease()) {
 				return
@@ -142,71 +145,69 @@ func (m *Machine) MaxHoldLeases() iter.Seq[Lease] {
 	}
 }
 
-// TTLs returns the distinct TTLs of the requests of the node's present
-// incarnation, rising. It costs O(result).
+// TTLs returns the distinct TTLs used by the node's current incarnation, in
+// increasing order. It takes time linear in the size of the result.
 func (m *Machine) TTLs(node NodeID) []time.Duration {
 	p := m.member(node)
-	if p == nil || len(p.present.buckets) == 0 {
+	if p == nil || len(p.current.buckets) == 0 {
 		return nil
 	}
-	ttls := make([]time.Duration, 0, len(p.present.buckets))
-	for _, b := range p.present.buckets {
+	ttls := make([]time.Duration, 0, len(p.current.buckets))
+	for _, b := range p.current.buckets {
 		ttls = append(ttls, b.ttl)
 	}
 	return ttls
 }
 
-// Orphans returns how many requests a Sweep of the node would end, if it
-// were not bounded by SliceMax.
+// Orphans returns the number of the node's requests that are awaiting a [Sweep].
 func (m *Machine) Orphans(node NodeID) int {
 	p := m.member(node)
 	if p == nil {
 		return 0
 	}
 	n := 0
-	for _, o := range p.leftovers() {
+	for _, o := range p.orphaned() {
 		n += o.requests.size()
 	}
 	return n
 }
 
-// Stats counts what a machine has.
+// Stats summarizes the size of a machine.
 type Stats struct {
 	Leases, Waiters int
-	Keys            int // held or waited for
-	LongestQueue    int // waiters of the key that has most
+	Keys            int // keys with a holder or waiter
+	LongestQueue    int // most waiters on any key
 }
 
-// Stats returns the counts. It costs the same whatever the machine has.
+// Stats returns the current counts in constant time.
 func (m *Machine) Stats() Stats {
-	return Stats{Leases: m.leases, Waiters: m.waits, Keys: m.keys.size(), LongestQueue: m.lengths.longest}
+	return Stats{Leases: m.leases, Waiters: m.waiters, Keys: m.keys.size(), LongestQueue: m.lengths.longest}
 }
 
-// Records returns the whole image in the order of keys. The machine must not
-// change meanwhile; key and value belong to the caller. It costs
-// O(requests × log requests).
+// Records iterates over the entire state as records, in key order. The caller
+// owns each key and value. The machine must not change during the iteration. It
+// takes O(n log n) time for n requests.
 func (m *Machine) Records() iter.Seq2[[]byte, []byte] {
 	return func(yield func(key, value []byte) bool) {
-		// A writer of its own for each: the records of a whole machine are not
-		// wanted in one piece.
-		say := func(write func(*recordWriter) Record) bool {
+		// Use a writer per record to avoid buffering the entire state.
+		emit := func(write func(*recordWriter) Record) bool {
 			rw := newRecordWriter(128)
 			defer rw.close()
 			r := write(rw)
 			return yield(r.Key, r.Value)
 		}
-		if !say(func(rw *recordWriter) Record { return rw.meta(metaValue{m.meta, m.group}) }) {
+		if !emit(func(rw *recordWriter) Record { return rw.meta(metaValue{m.meta, m.group}) }) {
 			return
 		}
 		for _, p := range m.members {
-			if !say(func(rw *recordWriter) Record { return rw.presence(p.presence) }) {
+			if !emit(func(rw *recordWriter) Record { return rw.session(p.session) }) {
 				return
 			}
 		}
-		for _, ph := range []phase{held, waiting} { // in the order of the kinds
+		for _, ph := range []phase{held, waiting} { // lease keys sort before waiter keys
 			for _, o := range m.owners() {
 				for _, r := range o.bySeq() {
-					if r.phase == ph && !say(func(rw *recordWriter) Record { return rw.request(r) }) {
+					if r.phase == ph && !emit(func(rw *recordWriter) Record { return rw.request(r) }) {
 						return
 					}
 				}
@@ -215,16 +216,16 @@ func (m *Machine) Records() iter.Seq2[[]byte, []byte] {
 	}
 }
 
-// owners returns all owners, by node and incarnation.
+// owners returns all owners, sorted by node and incarnation.
 func (m *Machine) owners() []*owner {
 	var owners []*owner
 	for _, p := range m.members {
-		owners = append(append(owners, p.older...), p.present)
+		owners = append(append(owners, p.older...), p.current)
 	}
 	return owners
 }
 
-// all returns the owner's requests by TTL and Place.
+// all iterates over the owner's requests, ordered by TTL and then ticket.
 func (o *owner) all() iter.Seq[*request] {
 	return func(yield func(*request) bool) {
 		for _, b := range o.buckets {
@@ -237,7 +238,7 @@ func (o *owner) all() iter.Seq[*request] {
 	}
 }
 
-// bySeq returns the owner's requests by seq.
+// bySeq returns the owner's requests sorted by seq.
 func (o *owner) bySeq() []*request {
 	requests := make([]*request, 0, o.requests.size())
 	requests = slices.AppendSeq(requests, o.all())
@@ -245,12 +246,148 @@ func (o *owner) bySeq() []*request {
 	return requests
 }
 
-// sortedKeys returns the fronts of all lines, by the name of the key.
-func (m *Machine) sortedKeys() []*stand {
-	fronts := make([]*stand, 0, m.keys.size())
+// sortedKeys returns the front of every queue, sorted by key.
+func (m *Machine) sortedKeys() []*queueEntry {
+	fronts := make([]*queueEntry, 0, m.keys.size())
 	for _, front := range m.keys.entries {
 		fronts = append(fronts, front)
 	}
-	slices.SortFunc(fronts, func(a, b *stand) int { return cmp.Compare(a.name, b.name) })
+	slices.SortFunc(fronts, func(a, b *queueEntry) int { return cmp.Compare(a.name, b.name) })
 	return fronts
+}
+
+// KeySummary describes a key's holder and the start of its queue.
+type KeySummary struct {
+	// Holder describes the lease. If Held is false, the key is reserved by its first
+	// waiter and only Holder.Key is set.
+	Holder  Holder
+	Held    bool
+	Waiters int
+	Queue   []Waiter // the first waiters, in queue order
+}
+
+// KeySummary returns a summary that lists at most queue waiters, or false if the
+// key is free. It takes O(queue) time.
+func (m *Machine) KeySummary(name string, queue int) (KeySummary, bool) {
+	front, inUse := m.keys.get(name)
+	if !inUse {
+		return KeySummary{}, false
+	}
+	return front.summary(queue), true
+}
+
+// Walk iterates over the keys that have a holder or waiter, in no particular
+// order. Each summary lists at most queue waiters.
+//
+// Unlike the other iterators, Walk allows the machine to change while the loop
+// body runs. A key that is in use throughout is visited exactly once, and a free
+// key is never visited. A key that is freed and reacquired during the walk may be
+// visited twice or not at all.
+func (m *Machine) Walk(queue int) iter.Seq[KeySummary] {
+	return func(yield func(KeySummary) bool) {
+		// If the table is rebuilt, the loop continues over the old map. That map
+		// contains every key that has stayed in use, but its values may be stale.
+		for name := range m.keys.entries {
+			if g, inUse := m.KeySummary(name, queue); inUse && !yield(g) {
+				return
+			}
+		}
+	}
+}
+
+// summary describes the queue that starts at s.
+func (s *queueEntry) summary(queue int) KeySummary {
+	g := KeySummary{Holder: Holder{Key: s.name}, Held: s.isHeld(), Waiters: int(s.waiters)}
+	if g.Held {
+		g.Holder = s.holder()
+	}
+	for w := s.firstWaiter(); w != nil && len(g.Queue) < queue; w = w.next {
+		g.Queue = append(g.Queue, w.request.waiter())
+	}
+	return g
+}
+
+// Dump writes the entire state to w as sorted text, with one line per session,
+// request and key. Equal states produce equal text. It returns the first write
+// error, and takes O(n log n) time in the size of the state.
+func (m *Machine) Dump(w io.Writer) error {
+	out := bufio.NewWriter(w)
+	fmt.Fprintf(out, "meta group=%d applied=%d epoch=%d counter=%d version=%d place=%d\n",
+		m.group, m.meta.Applied, m.meta.Epoch, m.meta.Counter, m.meta.Version, m.meta.Ticket)
+	var l line
+	for _, p := range m.members {
+		l.session(p.session)
+		l.flush(out)
+	}
+	for _, o := range m.owners() {
+		for _, r := range o.bySeq() {
+			l.request(r)
+			l.flush(out)
+		}
+	}
+	for _, front := range m.sortedKeys() {
+		l.key(front)
+		l.flush(out)
+	}
+	return out.Flush()
+}
+
+// line builds one line of Dump output. Compatibility fixtures store this text, so
+// its wording must not change.
+type line []byte
+
+func (l *line) add(format string, args ...any) { *l = fmt.Appendf(*l, format, args...) }
+
+// opt calls add if present is true.
+func (l *line) opt(present bool, format string, args ...any) {
+	if present {
+		l.add(format, args...)
+	}
+}
+
+// flush writes and resets the line. Write errors are reported by out.Flush.
+func (l *line) flush(out *bufio.Writer) {
+	_, _ = out.Write(append(*l, '\n'))
+	*l = (*l)[:0]
+}
+
+func (l *line) session(p Session) {
+	l.add("presence %d", p.Node)
+	if p.Incarnation == 0 {
+		l.add(" not announced")
+		return
+	}
+	l.add(" incarnation=%d last=%d speaks=%d directory=%v", p.Incarnation, p.LastBatch, p.MaxVersion, p.Directory)
+	l.opt(p.Closed, " left")
+	l.opt(p.WallTime != 0, " wall=%d", p.WallTime)
+}
+
+func (l *line) request(r *request) {
+	if r.phase == held {
+		l.add("lease %v token=%d last=%d", r.id(), uint64(r.token), r.lastBatch)
+	} else {
+		l.add("wait %v", r.id())
+	}
+	l.add(" place=%d ttl=%v", r.ticket, r.ttl())
+	for _, s := range r.claims() {
+		l.add(" %q", s.name)
+	}
+	t := r.options()
+	l.opt(t.maxHold != 0, " limit=%v", t.maxHold)
+	l.opt(r.since != 0, " since=%d", r.since)
+	l.opt(t.requestID != "", " request=%q", t.requestID)
+	l.opt(t.metadata != "", " metadata=%q", t.metadata)
+}
+
+func (l *line) key(front *queueEntry) {
+	l.add("key %q", front.name)
+	if front.isHeld() {
+		l.add(" holder=%v", front.request.id())
+	} else {
+		l.add(" not held")
+	}
+	l.opt(front.waiters > 0, " waiters")
+	for s := front.firstWaiter(); s != nil; s = s.next {
+		l.add(" %v", s.request.id())
+	}
 }

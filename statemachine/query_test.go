@@ -1,6 +1,8 @@
 package statemachine
 
 import (
+	"fmt"
+	"iter"
 	"slices"
 	"testing"
 	"time"
@@ -22,17 +24,17 @@ func TestQueries(t *testing.T) {
 	other := Lease{ID: leaseID(1, 3), Claims: claims("c"), Token: 2, TTL: 10 * time.Second, LastBatch: 1, Ticket: 2}
 	wait := Waiter{ID: leaseID(2, 1), Claims: claims("b", "x"), TTL: time.Second, MaxHold: time.Minute, Ticket: 3}
 
-	t.Run("LeaseAndWaitKnowTheirOwn", func(t *testing.T) {
+	t.Run("Lease and Waiter", func(t *testing.T) {
 		got, ok := g.m.Lease(leaseID(1, 5))
 		require.True(t, ok)
 		require.Equal(t, lease, got)
 		_, ok = g.m.Lease(leaseID(2, 1))
-		require.False(t, ok, "it waits")
-		waits, ok := g.m.Waiter(leaseID(2, 1))
+		require.False(t, ok)
+		waiters, ok := g.m.Waiter(leaseID(2, 1))
 		require.True(t, ok)
-		require.Equal(t, wait, waits)
+		require.Equal(t, wait, waiters)
 		_, ok = g.m.Waiter(leaseID(1, 5))
-		require.False(t, ok, "it holds")
+		require.False(t, ok)
 		for _, id := range []LeaseID{{}, leaseID(9, 5), leaseID(1, 6), {Node: 1, Incarnation: 2, Seq: 5}} {
 			_, ok = g.m.Lease(id)
 			require.False(t, ok)
@@ -42,7 +44,7 @@ func TestQueries(t *testing.T) {
 			require.False(t, ok)
 		}
 	})
-	t.Run("HolderIsThatOfTheKeyAndDoesNotCopyItsLine", func(t *testing.T) {
+	t.Run("Holder", func(t *testing.T) {
 		h, held := g.m.Holder("b")
 		require.True(t, held)
 		require.Equal(t, Holder{Lease: lease.ID, Key: "b", Token: 1, RequestID: "r", Metadata: "m", TTL: lease.TTL}, h)
@@ -52,62 +54,62 @@ func TestQueries(t *testing.T) {
 		}
 		require.Zero(t, testing.AllocsPerRun(100, func() { g.m.Holder("b") }))
 	})
-	t.Run("KeyShowsHolderAndLine", func(t *testing.T) {
-		v, taken := g.m.Key("b")
-		require.True(t, taken)
+	t.Run("Key", func(t *testing.T) {
+		v, inUse := g.m.Key("b")
+		require.True(t, inUse)
 		require.Equal(t, lease, *v.Holder)
-		var line []LeaseID
+		var queue []LeaseID
 		for _, w := range v.Waiters {
-			line = append(line, w.ID)
+			queue = append(queue, w.ID)
 		}
-		require.Equal(t, []LeaseID{leaseID(2, 1), leaseID(3, 9), leaseID(3, 2)}, line)
-		v, taken = g.m.Key("x")
-		require.True(t, taken)
+		require.Equal(t, []LeaseID{leaseID(2, 1), leaseID(3, 9), leaseID(3, 2)}, queue)
+		v, inUse = g.m.Key("x")
+		require.True(t, inUse)
 		require.Nil(t, v.Holder, "reserved, not held")
 		require.Len(t, v.Waiters, 2)
-		_, taken = g.m.Key("free")
-		require.False(t, taken)
+		_, inUse = g.m.Key("free")
+		require.False(t, inUse)
 	})
-	t.Run("WhatIsReturnedIsACopy", func(t *testing.T) {
+	t.Run("results are copies", func(t *testing.T) {
 		v, _ := g.m.Key("b")
 		v.Holder.Claims[0].Key = "changed"
 		v.Waiters[0].Claims[0].Key = "changed"
 		require.NoError(t, g.m.Check())
 	})
-	t.Run("PositionIsThatOfTheLongestQueue", func(t *testing.T) {
+	t.Run("Position", func(t *testing.T) {
 		for id, want := range map[LeaseID]int{leaseID(2, 1): 1, leaseID(3, 9): 2, leaseID(3, 2): 3, leaseID(3, 1): 2} {
 			got, ok := g.m.Position(id)
 			require.True(t, ok)
 			require.Equal(t, want, got, "%v", id)
 		}
 		_, ok := g.m.Position(leaseID(1, 5))
-		require.False(t, ok, "it holds")
+		require.False(t, ok)
 	})
-	t.Run("OwnedIsSortedBySeq", func(t *testing.T) {
-		leases, waits := g.m.Owned(1, 1)
+	t.Run("Owned", func(t *testing.T) {
+		leases, waiters := g.m.Owned(1, 1)
 		require.Equal(t, []Lease{other, lease}, leases)
-		require.Empty(t, waits)
-		leases, waits = g.m.Owned(3, 1)
+		require.Empty(t, waiters)
+		leases, waiters = g.m.Owned(3, 1)
 		require.Empty(t, leases)
-		require.Equal(t, []Seq{1, 2, 9}, []Seq{waits[0].ID.Seq, waits[1].ID.Seq, waits[2].ID.Seq})
-		leases, waits = g.m.Owned(3, 2)
+		require.Equal(t, []Seq{1, 2, 9}, []Seq{waiters[0].ID.Seq, waiters[1].ID.Seq, waiters[2].ID.Seq})
+		leases, waiters = g.m.Owned(3, 2)
 		require.Empty(t, leases)
-		require.Empty(t, waits)
+		require.Empty(t, waiters)
 		leases, _ = g.m.Owned(9, 1)
 		require.Empty(t, leases)
 	})
-	t.Run("LimitedLeasesAreLeasesWithALimit", func(t *testing.T) {
+	t.Run("MaxHoldLeases", func(t *testing.T) {
 		require.Equal(t, []Lease{lease}, slices.Collect(g.m.MaxHoldLeases()))
 		for range g.m.MaxHoldLeases() {
 			break
 		}
 	})
-	t.Run("TTLsAreDistinctAndRise", func(t *testing.T) {
+	t.Run("TTLs", func(t *testing.T) {
 		require.Equal(t, []time.Duration{10 * time.Second}, g.m.TTLs(1))
 		require.Equal(t, []time.Duration{time.Second}, g.m.TTLs(2))
 		require.Empty(t, g.m.TTLs(9))
 	})
-	t.Run("PresenceIsFalseForNoMember", func(t *testing.T) {
+	t.Run("Session", func(t *testing.T) {
 		_, ok := g.m.Session(9)
 		require.False(t, ok)
 		p, ok := g.m.Session(3)
@@ -115,7 +117,7 @@ func TestQueries(t *testing.T) {
 		require.Equal(t, Session{Node: 3, Incarnation: 1, LastBatch: 1, MaxVersion: CurrentVersion}, p)
 		require.Zero(t, g.m.Orphans(9))
 	})
-	t.Run("RecordsMayBeLeftEarly", func(t *testing.T) {
+	t.Run("Records stops early", func(t *testing.T) {
 		all := len(recordsOf(g.m))
 		for n := 1; n <= all; n++ {
 			seen := 0
@@ -129,7 +131,7 @@ func TestQueries(t *testing.T) {
 	})
 }
 
-func TestTTLsFollowTheRequests(t *testing.T) {
+func TestTTLs_TracksRequests(t *testing.T) {
 	g := newGroup(t)
 	with := func(seq Seq, ttl time.Duration) Acquire {
 		a := acquire(seq, manyKeys(int(seq))[seq-1])
@@ -144,11 +146,11 @@ func TestTTLsFollowTheRequests(t *testing.T) {
 	g.node(1, Release{Seq: 1})
 	require.Equal(t, []time.Duration{1, 3}, g.m.TTLs(1))
 	g.m.Apply(g.m.Meta().Applied+1, Batch{Node: 1, Incarnation: 2, Number: 1})
-	require.Empty(t, g.m.TTLs(1), "they are the lower incarnation's")
+	require.Empty(t, g.m.TTLs(1), "a superseded incarnation does not count")
 	require.Equal(t, 2, g.m.Orphans(1))
 }
 
-func TestStatsKnowTheLongestQueue(t *testing.T) {
+func TestStats_LongestQueue(t *testing.T) {
 	g := newGroup(t)
 	longest := func() int { return g.m.Stats().LongestQueue }
 	g.node(1, acquire(1, "a"), acquire(2, "b"))
@@ -158,10 +160,85 @@ func TestStatsKnowTheLongestQueue(t *testing.T) {
 	g.node(2, waitFor(4, "a", "b"), waitFor(5, "b"))
 	require.Equal(t, 3, longest())
 	g.node(2, Cancel{Seq: 1})
-	require.Equal(t, 3, longest(), "of b")
+	require.Equal(t, 3, longest(), "b still has three waiters")
 	g.node(2, Cancel{Seq: 5})
 	require.Equal(t, 2, longest())
 	g.node(2, Cancel{Seq: 2}, Cancel{Seq: 3}, Cancel{Seq: 4})
 	require.Zero(t, longest())
 	require.Equal(t, Stats{Leases: 2, Keys: 2}, g.m.Stats())
+}
+
+func TestWalk_Summaries(t *testing.T) {
+	g := newGroup(t)
+	a := acquire(5, "a", "b")
+	a.RequestID, a.Metadata = "r", "m"
+	g.node(1, a)
+	g.node(2, waitFor(1, "b", "x"))
+	g.node(3, waitFor(9, "b"), waitFor(2, "b"))
+	holder := func(key string) Holder {
+		return Holder{Lease: leaseID(1, 5), Key: key, Token: 1, RequestID: "r", Metadata: "m", TTL: 10 * time.Second}
+	}
+	first, _ := g.m.Waiter(leaseID(2, 1))
+	second, _ := g.m.Waiter(leaseID(3, 9))
+	want := map[string]KeySummary{
+		"a": {Holder: holder("a"), Held: true},
+		"b": {Holder: holder("b"), Held: true, Waiters: 3, Queue: []Waiter{first, second}},
+		"x": {Holder: Holder{Key: "x"}, Waiters: 1, Queue: []Waiter{first}},
+	}
+	seen := map[string]KeySummary{}
+	for summary := range g.m.Walk(2) {
+		require.NotContains(t, seen, summary.Holder.Key)
+		seen[summary.Holder.Key] = summary
+		one, inUse := g.m.KeySummary(summary.Holder.Key, 2)
+		require.True(t, inUse)
+		require.Equal(t, summary, one)
+	}
+	require.Equal(t, want, seen)
+	_, inUse := g.m.KeySummary("free", 2)
+	require.False(t, inUse)
+	for summary := range g.m.Walk(0) {
+		require.Empty(t, summary.Queue)
+	}
+}
+
+func TestWalk_MachineChangesDuringIteration(t *testing.T) {
+	skipIfCheckingInvariants(t)
+	const kept, released, added = 100, 4 * minTableShrink, 100
+	g := newGroup(t)
+	seq := Seq(0)
+	take := func(name string, i int) {
+		seq++
+		g.node(1, acquire(seq, fmt.Sprintf("%s %d", name, i)))
+	}
+	for i := range kept {
+		take("kept", i)
+	}
+	before := seq
+	for i := range released {
+		take("released", i)
+	}
+	next, stop := iter.Pull(g.m.Walk(0))
+	defer stop()
+	seen := map[string]bool{}
+	for range 10 {
+		summary, ok := next()
+		require.True(t, ok)
+		seen[summary.Holder.Key] = true
+	}
+	for i := range added {
+		take("added", i)
+	}
+	peak := g.m.keys.peak
+	for s := before + 1; s <= before+released; s++ {
+		g.node(1, Release{Seq: s})
+	}
+	require.Less(t, g.m.keys.peak, peak, "table was not rebuilt")
+	for summary, ok := next(); ok; summary, ok = next() {
+		require.NotContains(t, seen, summary.Holder.Key, "visited twice")
+		require.NotContains(t, summary.Holder.Key, "released")
+		seen[summary.Holder.Key] = true
+	}
+	for i := range kept {
+		require.Contains(t, seen, fmt.Sprintf("kept %d", i))
+	}
 }

@@ -1,102 +1,98 @@
 package statemachine
 
-// stand is one claim of a request, and its place in the line of its key. The
-// line is first who holds the key, if anybody does, and then those who wait for
-// it, first come first. A key that is neither held nor waited for has none.
+// queueEntry links one claim of a request into its key's queue. A queue consists
+// of the holder, if any, followed by the waiters in FIFO order.
 //
-// The key has no object of its own: of a million leases hardly one is waited
-// for. What there is to know of a line its front has: the first in it, which is
-// what Machine.keys leads to.
-type stand struct {
+// Most keys have no waiters, so there is no separate object per key. Machine.keys
+// points to the front entry, which stores the tail pointer and the waiter count.
+type queueEntry struct {
 	request *request
-	name    string // of the key
-	next    *stand // behind; nil: this is the last
-	prev    *stand // ahead; of the front: the last
-	waiters int32  // of the front: how many of the line wait
+	name    string      // key
+	next    *queueEntry // nil at the tail
+	prev    *queueEntry // at the front, points to the tail
+	waiters int32       // valid only at the front
 	mode    Mode
 }
 
-// isFront says whether a stand is the first of its line.
-func (s *stand) isFront() bool { return s.prev.next == nil }
+// isFront reports whether s is first in its queue.
+func (s *queueEntry) isFront() bool { return s.prev.next == nil }
 
-// isHeld says whether a line, of which s is the front, has a holder.
-func (s *stand) isHeld() bool { return s.request.phase == held }
+// isHeld reports whether s belongs to a lease.
+func (s *queueEntry) isHeld() bool { return s.request.phase == held }
 
-// head returns the first that waits in the line of which s is the front, nil if
-// none does.
-func (s *stand) head() *stand {
+// firstWaiter returns the first waiter in the queue that starts at s, or nil.
+func (s *queueEntry) firstWaiter() *queueEntry {
 	if s.isHeld() {
 		return s.next
 	}
 	return s
 }
 
-// turn returns the request whose turn it is on the key: the first in line while
-// the key is not held. A place reserves, so nobody else can have it. s is the
-// front, nil of a free key.
-func (s *stand) turn() *request {
+// eligible returns the only request that may be granted the key, or nil if the
+// key is held or free. s must be the front of its queue, or nil.
+func (s *queueEntry) eligible() *request {
 	if s == nil || s.isHeld() {
 		return nil
 	}
 	return s.request
 }
 
-// turned accounts for a change of whose turn it is on a key. A request whose
-// turn has come on all its keys is noted in m.ready. This is what makes every
-// hand-over cost the same whatever the number of claims of those in line.
-func (m *Machine) turned(before, after *request) {
+// updateEligible records a change of a key's eligible request. A request that
+// becomes eligible for all of its keys is added to m.ready. Keeping a count
+// avoids rechecking every key of a waiter on each release.
+func (m *Machine) updateEligible(before, after *request) {
 	if before == after {
 		return
 	}
 	if before != nil {
-		before.turns--
+		before.eligibleKeys--
 	}
 	if after != nil {
-		after.turns++
-		if int(after.turns) == len(after.claims()) {
+		after.eligibleKeys++
+		if int(after.eligibleKeys) == len(after.claims()) {
 			m.ready = append(m.ready, after)
 		}
 	}
 }
 
-// join puts s at the end of the line of its key. A request that has been granted
-// begins the line.
-func (m *Machine) join(s *stand) {
-	front, taken := m.keys.get(s.name)
+// enqueue appends s to its key's queue. If s belongs to a lease, the queue must
+// be empty.
+func (m *Machine) enqueue(s *queueEntry) {
+	front, inUse := m.keys.get(s.name)
 	switch {
-	case !taken:
+	case !inUse:
 		front, s.prev = s, s
 		m.keys.put(s.name, s)
 	case s.isHeld():
-		broken("key %q is held by %v and can't be given to %v", s.name, front.request.id(), s.request.id())
+		panicf("key %q is held by %v and cannot be granted to %v", s.name, front.request.id(), s.request.id())
 	default:
-		s.name = front.name // one copy of the bytes for all
+		s.name = front.name // share one copy of the string
 		last := front.prev
 		last.next, s.prev, front.prev = s, last, s
 	}
 	if s.isHeld() {
 		return
 	}
-	m.count(front, 1)
+	m.addWaiters(front, 1)
 	if s == front {
-		m.turned(nil, s.request)
+		m.updateEligible(nil, s.request)
 	}
 }
 
-// hand gives the key to the first in line, whose request has just been granted.
-func (m *Machine) hand(s *stand) {
+// promote updates the queue after the request of s has been granted.
+func (m *Machine) promote(s *queueEntry) {
 	if !s.isFront() {
-		broken("key %q can't be given to %v, which is not the first in line", s.name, s.request.id())
+		panicf("key %q cannot be granted to %v, which is not first in the queue", s.name, s.request.id())
 	}
-	m.count(s, -1)
-	m.turned(s.request, nil)
+	m.addWaiters(s, -1)
+	m.updateEligible(s.request, nil)
 }
 
-// part takes s out of the line of its key.
-func (m *Machine) part(s *stand) {
+// dequeue removes s from its key's queue.
+func (m *Machine) dequeue(s *queueEntry) {
 	front, _ := m.keys.get(s.name)
 	if !s.isHeld() {
-		m.count(front, -1)
+		m.addWaiters(front, -1)
 	}
 	switch next := s.next; {
 	case s != front:
@@ -108,26 +104,25 @@ func (m *Machine) part(s *stand) {
 		}
 	case next == nil:
 		m.keys.remove(s.name)
-		m.turned(s.turn(), nil)
+		m.updateEligible(s.eligible(), nil)
 	default:
 		next.prev, next.waiters = s.prev, s.waiters
 		m.keys.put(next.name, next)
-		m.turned(s.turn(), next.turn())
+		m.updateEligible(s.eligible(), next.eligible())
 	}
 	s.prev, s.next, s.waiters = nil, nil, 0
 }
 
-// count changes the number of those who wait in the line of a front.
-func (m *Machine) count(front *stand, by int32) {
+// addWaiters adjusts the waiter count of the queue that starts at front.
+func (m *Machine) addWaiters(front *queueEntry, by int32) {
 	m.lengths.move(int(front.waiters), int(front.waiters+by))
 	front.waiters += by
 }
 
-// queueLengths counts the keys by the length of their queue, so that the
-// longest is known without a search. Lengths change by one, so when the last
-// key of the longest length goes, the next longest is one less.
+// queueLengths is a histogram of queue lengths that tracks the maximum in
+// constant time. A length changes by one at a time, so the maximum does too.
 type queueLengths struct {
-	keys    []int // keys[n] have a queue of length n; keys[0] is not counted
+	keys    []int // keys[n] is the number of keys with n waiters, for n > 0
 	longest int
 }
 
@@ -149,3 +144,44 @@ func (q *queueLengths) move(from, to int) {
 		q.keys = nil
 	}
 }
+
+// minTableShrink is the size up to which a table is never rebuilt.
+const minTableShrink = 1024
+
+// table is a map that releases memory as it shrinks, which a Go map does not. It
+// is rebuilt when it falls to an eighth of its peak size, at an amortized cost of
+// one copy per seven deletions.
+type table[K comparable, V any] struct {
+	entries map[K]V
+	peak    int // largest size since the last rebuild
+}
+
+func (t *table[K, V]) get(k K) (V, bool) {
+	v, ok := t.entries[k]
+	return v, ok
+}
+
+// reserve presizes an empty table for n entries.
+func (t *table[K, V]) reserve(n int) { t.entries, t.peak = make(map[K]V, n), n }
+
+func (t *table[K, V]) put(k K, v V) {
+	if t.entries == nil {
+		t.entries = make(map[K]V)
+	}
+	t.entries[k] = v
+	t.peak = max(t.peak, len(t.entries))
+}
+
+func (t *table[K, V]) remove(k K) {
+	delete(t.entries, k)
+	if t.peak <= minTableShrink || len(t.entries) > t.peak/8 {
+		return
+	}
+	rebuilt := make(map[K]V, len(t.entries))
+	for k, v := range t.entries {
+		rebuilt[k] = v
+	}
+	t.entries, t.peak = rebuilt, len(rebuilt)
+}
+
+func (t *table[K, V]) size() int { return len(t.entries) }

@@ -1,57 +1,65 @@
 package statemachine
 
 import (
+	"cmp"
 	"flag"
+	"fmt"
+	"math/rand"
+	"slices"
 	"testing"
 	"time"
 
-	"github.com/palisade-go/palisade/token"
 	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/token"
 )
 
-var (
-	randomTime = flag.Duration("random.time", 4*time.Second, "how long the random test goes on")
-	randomSeed = flag.Int64("random.seed", 0, "the one seed to run; 0: many, from the clock")
-)
+var seedFlag = flag.Int64("seed", 0, "seed for randomized tests; 0 picks a new one")
 
-// TestRandomAgainstModel applies random batches to the machine and to the
-// model: after each the events and the states are equal and all invariants
-// hold. In the end every kind of event must have happened.
-func TestRandomAgainstModel(t *testing.T) {
-	seen := make(tally)
-	if *randomSeed != 0 {
-		runAgainstModel(t, *randomSeed, seen)
+func newSeed() int64 { return cmp.Or(*seedFlag, time.Now().UnixNano()) }
+
+// The machine and the model must agree on events and state after every batch.
+func TestMachine_MatchesModel(t *testing.T) {
+	seen := make(eventCounts)
+	if *seedFlag != 0 {
+		runAgainstModel(t, *seedFlag, seen)
 		return
 	}
-	first := time.Now().UnixNano()
-	t.Logf("first seed %d", first)
-	runs := int64(0)
-	for end := time.Now().Add(*randomTime); time.Now().Before(end) || runs < 32; runs++ {
-		runAgainstModel(t, first+runs, seen)
+	// Fixed seeds keep the coverage check deterministic.
+	for seed := range int64(12) {
+		runAgainstModel(t, seed+1, seen)
 	}
-	t.Logf("%d seeds: %v", runs, seen)
 	for _, kind := range []string{
-		"applied", "granted", "handed over", "queued",
-		"rejected superseded", "rejected left", "rejected other directory",
-		"refused busy", "refused queue full", "refused invalid", "refused version", "refused exhausted",
-		"ended released", "ended cancelled waiting", "ended expired", "ended expired waiting",
-		"ended limit", "ended swept", "ended swept waiting",
-		"queued behind its own", "upgraded with a line",
+		"applied", "granted", "granted from queue", "queued",
+		"rejected superseded", "rejected session closed", "rejected directory mismatch",
+		"rejected locked", "rejected queue full", "rejected invalid", "rejected version", "rejected exhausted",
+		"ended released", "ended canceled waiting", "ended expired", "ended expired waiting",
+		"ended max hold", "ended swept", "ended swept waiting",
+		"queued with predecessor", "upgraded with waiters",
 	} {
-		require.NotZero(t, seen[kind], "no event of the kind %q in %d seeds from %d", kind, runs, first)
+		require.NotZero(t, seen[kind], "event %q never occurred", kind)
+	}
+	if testutil.ByTier(false, true, true) {
+		runAgainstModel(t, 32, seen) // multiples of 32 include a very large batch
+	}
+	first := newSeed()
+	t.Logf("first random seed %d", first)
+	for i := range testutil.ByTier[int64](2, 8, 2000) {
+		runAgainstModel(t, first+i, seen)
 	}
 }
 
-func runAgainstModel(t *testing.T, seed int64, seen tally) {
-	const replay = "go test ./statemachine -run TestRandomAgainstModel -random.seed"
-	c := newChaos(seed)
-	m := New(testGenesis)
-	plain := newModel()
-	if seed%8 == 1 { // the counter comes to its end on the way
+func runAgainstModel(t *testing.T, seed int64, seen eventCounts) {
+	const replay = "go test ./statemachine -run TestMachine_MatchesModel -seed"
+	c := newGenerator(seed)
+	m := New(testBootstrap)
+	ref := newModel()
+	if seed%8 == 1 { // run out of tokens partway through
 		m.meta.Counter = token.MaxCounter - 10
-		plain.meta.Counter = m.meta.Counter
+		ref.meta.Counter = m.meta.Counter
 	}
-	image := make(map[string]string)
+	stored := make(map[string]string)
 	index := Index(0)
 	for range 300 {
 		index += Index(1 + c.rng.Intn(2))
@@ -60,23 +68,23 @@ func runAgainstModel(t *testing.T, seed int64, seen tally) {
 		events := m.Apply(index, b)
 		seen.add(events)
 		if m.Meta().Version > before && m.Stats().Waiters > 0 {
-			seen["upgraded with a line"]++
+			seen["upgraded with waiters"]++
 		}
-		require.Equal(t, eventText(plain.apply(index, b)), eventText(events), "%s %d: events at index %d", replay, seed, index)
-		require.Equal(t, plain.events, events, "%s %d: events at index %d", replay, seed, index)
-		require.Equal(t, plain.dump(), dump(t, m), "%s %d: state at index %d", replay, seed, index)
+		require.Equal(t, eventText(ref.apply(index, b)), eventText(events), "%s %d: events at index %d", replay, seed, index)
+		require.Equal(t, ref.events, events, "%s %d: events at index %d", replay, seed, index)
+		require.Equal(t, ref.dump(), dump(t, m), "%s %d: state at index %d", replay, seed, index)
 		require.NoError(t, m.Check(), "%s %d: index %d", replay, seed, index)
 		if c.rng.Intn(4) == 0 {
-			keepImage(image, m.TakeChanges())
-			require.Equal(t, imageOf(m), image, "%s %d: image at index %d", replay, seed, index)
+			applyChanges(stored, m.TakeChanges())
+			require.Equal(t, recordMap(m), stored, "%s %d: records at index %d", replay, seed, index)
 		}
 	}
 }
 
-// tally counts events by kind.
-type tally map[string]int
+// eventCounts counts events by kind.
+type eventCounts map[string]int
 
-func (s tally) add(events []Event) {
+func (s eventCounts) add(events []Event) {
 	ended := 0
 	for _, e := range events {
 		switch e := e.(type) {
@@ -87,21 +95,182 @@ func (s tally) add(events []Event) {
 		case Granted:
 			s["granted"]++
 			if ended > 0 {
-				s["handed over"]++
+				s["granted from queue"]++
 			}
 		case Queued:
 			s["queued"]++
 			if e.Predecessor != 0 {
-				s["queued behind its own"]++
+				s["queued with predecessor"]++
 			}
 		case CommandRejected:
-			s["refused "+e.Reason.String()]++
+			s["rejected "+e.Reason.String()]++
 		case Ended:
 			ended++
-			s["ended "+e.Reason.String()+tail(" waiting", e.Waiting)]++
+			s["ended "+e.Reason.String()+textIf(" waiting", e.Waiting)]++
 		}
 	}
-	if ended == MaxExpiriesPerEntry {
-		s["slice"]++
+}
+
+// generator produces random batches from three nodes, with restarts, duplicates,
+// gaps, closed sessions and expiries. It uses few keys to force conflicts.
+type generator struct {
+	rng         *rand.Rand
+	incarnation map[NodeID]Incarnation
+	number      map[NodeID]BatchNumber
+	seq         map[NodeID]Seq
+	sent        []Batch
+	largeBatch  bool // generate one very large batch
+}
+
+func newGenerator(seed int64) *generator {
+	return &generator{
+		rng:         rand.New(rand.NewSource(seed)),
+		largeBatch:  seed%32 == 0,
+		incarnation: make(map[NodeID]Incarnation), number: make(map[NodeID]BatchNumber), seq: make(map[NodeID]Seq),
 	}
+}
+
+// next returns a batch. It inspects m to choose targets for leader commands.
+func (c *generator) next(m *Machine) Batch {
+	b := c.generate(m)
+	c.sent = append(c.sent, b)
+	return b
+}
+
+func (c *generator) generate(m *Machine) Batch {
+	switch n := c.rng.Intn(100); {
+	case n < 5 && len(c.sent) > 0: // duplicate a recent batch
+		return c.sent[len(c.sent)-1-c.rng.Intn(min(20, len(c.sent)))]
+	case n < 25:
+		return c.leaderBatch(m)
+	}
+	node := NodeID(1 + c.rng.Intn(3))
+	known, _ := m.Session(node)
+	if c.incarnation[node] == 0 || c.rng.Intn(60) == 0 || known.Closed && c.rng.Intn(2) == 0 {
+		c.incarnation[node]++
+		c.number[node], c.seq[node] = 0, 0
+	}
+	c.number[node] += BatchNumber(1 + c.rng.Intn(8)/7)
+	b := Batch{
+		Node: node, Incarnation: c.incarnation[node], Number: c.number[node],
+		MaxVersion: CurrentVersion, WallTime: int64(c.rng.Intn(3)),
+	}
+	b.Directory[0] = byte(node)
+	c.corruptHeader(&b)
+	n := c.rng.Intn(5)
+	if c.largeBatch && len(c.sent) > 50 { // more requests than one Expire can end
+		n = MaxExpiriesPerEntry + 300
+		c.largeBatch = false
+	}
+	for range n {
+		b.Commands = append(b.Commands, c.command(node, n > 100))
+	}
+	return b
+}
+
+// corruptHeader occasionally alters a header field of b.
+func (c *generator) corruptHeader(b *Batch) {
+	switch c.rng.Intn(100) {
+	case 0:
+		b.Directory[0] = 99
+	case 1:
+		b.Incarnation -= Incarnation(c.rng.Intn(2))
+	case 2:
+		b.Number = BatchNumber(c.rng.Intn(int(b.Number) + 1))
+	case 3:
+		b.Node = 9
+	case 4:
+		b.MaxVersion = Version(c.rng.Intn(3))
+	}
+}
+
+func (c *generator) command(node NodeID, many bool) Command {
+	known := Seq(1 + c.rng.Int63n(int64(c.seq[node])+1))
+	switch n := c.rng.Intn(100); {
+	case n < 55 || many:
+		return c.acquire(node, many)
+	case n < 70:
+		return Cancel{Seq: known}
+	case n < 94:
+		return Release{Seq: known}
+	case n < 95:
+		if c.rng.Intn(4) == 0 {
+			return CloseSession{}
+		}
+		return Sweep{Node: node}
+	case n < 96:
+		return Unknown{Code: uint64(c.rng.Intn(3) * 40), Version: 1 + CurrentVersion}
+	}
+	c.seq[node]++
+	return Release{Seq: c.seq[node]}
+}
+
+func (c *generator) acquire(node NodeID, many bool) Acquire {
+	c.seq[node]++
+	a := Acquire{
+		Seq: c.seq[node], Wait: c.rng.Intn(4) > 0, TTL: time.Duration(1 + c.rng.Intn(3)),
+		MaxHold: time.Duration(max(0, c.rng.Intn(4)-2)), MaxWaiters: uint64(max(0, c.rng.Intn(10)-6)),
+	}
+	letters := "abcdefgh"
+	for i := c.rng.Intn(len(letters)); i < len(letters) && len(a.Claims) < 4; i += 1 + c.rng.Intn(6) {
+		a.Claims = append(a.Claims, Claim{Key: letters[i : i+1], Mode: Exclusive})
+	}
+	if many {
+		a.MaxWaiters = 0
+		if c.rng.Intn(10) > 0 {
+			a.Claims = []Claim{{Key: fmt.Sprintf("k%d", a.Seq%1250), Mode: Exclusive}}
+		}
+	}
+	if c.rng.Intn(10) == 0 {
+		a.RequestID, a.Metadata = "r", "m"
+	}
+	switch c.rng.Intn(100) {
+	case 0:
+		a.Claims = append(a.Claims, a.Claims[0])
+	case 1:
+		a.Claims = nil
+	case 2:
+		a.TTL = 0
+	case 3:
+		a.MaxHold = -1
+	case 4:
+		slices.Reverse(a.Claims)
+	case 5:
+		a.Seq = Seq(c.rng.Int63n(int64(a.Seq)))
+	case 6:
+		a.Claims[0].Mode = 0
+	case 7:
+		a.Claims[0].Key = ""
+	}
+	return a
+}
+
+func (c *generator) leaderBatch(m *Machine) Batch {
+	p := m.Sessions()[c.rng.Intn(3)]
+	commands := []Command{
+		Expire{Node: p.Node, Incarnation: p.Incarnation, LastBatch: p.LastBatch, TTL: time.Duration(c.rng.Intn(4))},
+		Sweep{Node: p.Node},
+	}
+	switch c.rng.Intn(8) {
+	case 0:
+		commands[0] = Expire{Node: p.Node, Incarnation: p.Incarnation, LastBatch: p.LastBatch - 1, TTL: 5}
+	case 1:
+		commands[0] = Expire{Node: p.Node, Incarnation: p.Incarnation - 1, LastBatch: p.LastBatch, TTL: 5}
+	case 2:
+		commands = append(commands, Upgrade{Version: Version(c.rng.Intn(3))}, Cancel{Seq: 1}, Sweep{Node: 9}, Expire{Node: 9})
+	}
+	leases, waiters := m.Owned(p.Node, p.Incarnation)
+	if len(leases) > 0 {
+		commands = append(commands, ExpireMaxHold{Lease: leases[c.rng.Intn(len(leases))].ID})
+	}
+	if len(waiters) > 0 {
+		commands = append(commands, ExpireMaxHold{Lease: waiters[0].ID})
+	}
+	if len(leases) > MaxExpiriesPerEntry && c.rng.Intn(2) == 0 {
+		return Batch{Commands: []Command{Expire{Node: p.Node, Incarnation: p.Incarnation, LastBatch: p.LastBatch, TTL: 3}}}
+	}
+	if c.rng.Intn(4) > 0 {
+		commands = commands[c.rng.Intn(len(commands)):][:1]
+	}
+	return Batch{Commands: commands}
 }

@@ -8,123 +8,119 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// phase is where a request is in its life.
+// phase is the lifecycle state of a request.
 type phase uint8
 
 const (
-	waiting phase = iota // in line
-	held                 // a lease
-	over                 // ended; only a pending record deletion remembers it
+	waiting phase = iota // queued
+	held                 // granted
+	ended                // retained only until its record is deleted
 )
 
-// request is one request that waits or holds. There can be millions, so the
-// layout is part of the design: what the bucket knows (owner, TTL) is not
-// repeated, what few requests have is behind one pointer, and a request of one
-// claim is one allocation of 128 bytes.
+// request is a lease or a waiter. There can be millions, so the layout is
+// compact: the owner and TTL are stored in the bucket, and uncommon fields are
+// behind a pointer. A plain single-key request is one 128-byte allocation.
 type request struct {
 	bucket     *bucket
-	prev, next *request // in the bucket, by Place
-	rare       *rare    // nil: nothing of it
+	prev, next *request      // bucket links, in ticket order
+	extra      *requestExtra // nil for a single-key request without options
 	seq        Seq
 	token      token.Token // zero while waiting
-	last       BatchNumber // zero while waiting
-	place      uint64
+	lastBatch  BatchNumber // zero while waiting
+	ticket     uint64
 	since      int64
 
-	change int32 // position in changes.requests plus one; 0: unchanged
+	change int32 // index in changes.requests plus one, or 0 if unchanged
 	phase  phase
-	stored recordKind // of the record that the image has; 0: none
-	// turns counts the claims for which it is this request's turn: their key
-	// is not held and nobody is ahead. Invariant: a waiting request with
-	// turns == len(claims()) is granted before the command ends, unless the
-	// group is stuck.
-	turns uint8
+	stored recordKind // kind of the stored record, or 0 if none
+	// eligibleKeys counts the queues in which this waiter is at the front. Once that
+	// is all of them, the current command grants the request.
+	eligibleKeys uint8
 
-	own [1]stand // the claim, if there is one only
+	inline [1]queueEntry // storage for a single claim
 }
 
-// rare is what few requests have.
-type rare struct {
-	texts
-	claims []stand // if there are several
+// requestExtra holds the fields that most requests do not need.
+type requestExtra struct {
+	requestOptions
+	claims []queueEntry // set for a multi-key request
 }
 
-// texts are what a request can do without.
-type texts struct {
-	limit     time.Duration
+// requestOptions holds the optional fields of an Acquire.
+type requestOptions struct {
+	maxHold   time.Duration
 	requestID string
 	metadata  string
 }
 
-// newRequest returns a request with room for its claims.
-func newRequest(claims int, t texts) *request {
+// newRequest allocates a request with the given number of claims.
+func newRequest(claims int, t requestOptions) *request {
 	r := new(request)
-	if claims > 1 || t != (texts{}) {
-		r.rare = &rare{texts: t}
+	if claims > 1 || t != (requestOptions{}) {
+		r.extra = &requestExtra{requestOptions: t}
 	}
 	if claims > 1 {
-		r.rare.claims = make([]stand, claims)
+		r.extra.claims = make([]queueEntry, claims)
 	}
 	return r
 }
 
-// claims returns the claims, sorted by key. They stay where they are for the
-// life of the request.
-func (r *request) claims() []stand {
-	if r.rare != nil && r.rare.claims != nil {
-		return r.rare.claims
+// claims returns r's queue entries, sorted by key. Their addresses are stable for
+// the lifetime of r.
+func (r *request) claims() []queueEntry {
+	if r.extra != nil && r.extra.claims != nil {
+		return r.extra.claims
 	}
-	return r.own[:]
+	return r.inline[:]
 }
 
-// told returns the texts, empty ones if there are none.
-func (r *request) told() texts {
-	if r.rare == nil {
-		return texts{}
+func (r *request) options() requestOptions {
+	if r.extra == nil {
+		return requestOptions{}
 	}
-	return r.rare.texts
+	return r.extra.requestOptions
 }
 
 func (r *request) id() LeaseID {
 	o := r.bucket.owner
-	return LeaseID{Node: o.member.presence.Node, Incarnation: o.incarnation, Seq: r.seq}
+	return LeaseID{Node: o.member.session.Node, Incarnation: o.incarnation, Seq: r.seq}
 }
 
 func (r *request) ttl() time.Duration { return r.bucket.ttl }
 
 // appendClaims appends a copy of the claims.
 func (r *request) appendClaims(to []Claim) []Claim {
-	stands := r.claims()
-	to = slices.Grow(to, len(stands))
-	for i := range stands {
-		to = append(to, Claim{Key: stands[i].name, Mode: stands[i].mode})
+	entries := r.claims()
+	to = slices.Grow(to, len(entries))
+	for i := range entries {
+		to = append(to, Claim{Key: entries[i].name, Mode: entries[i].mode})
 	}
 	return to
 }
 
-// lease returns the copy of a held request that others may see.
-func (r *request) lease() Lease { return r.leaseOn(r.appendClaims(nil)) }
+// lease returns a copy of r as a Lease.
+func (r *request) lease() Lease { return r.leaseWithClaims(r.appendClaims(nil)) }
 
-// leaseOn is lease with these claims. Of a waiting request it has no token.
-func (r *request) leaseOn(claims []Claim) Lease {
-	t := r.told()
+// leaseWithClaims is like lease, but uses the given claims instead of allocating.
+func (r *request) leaseWithClaims(claims []Claim) Lease {
+	t := r.options()
 	return Lease{
-		ID: r.id(), Claims: claims, Token: r.token, TTL: r.ttl(), MaxHold: t.limit, LastBatch: r.last,
-		Ticket: r.place, Since: r.since, RequestID: t.requestID, Metadata: t.metadata,
+		ID: r.id(), Claims: claims, Token: r.token, TTL: r.ttl(), MaxHold: t.maxHold, LastBatch: r.lastBatch,
+		Ticket: r.ticket, Since: r.since, RequestID: t.requestID, Metadata: t.metadata,
 	}
 }
 
-// wait returns the copy of a waiting request that others may see.
-func (r *request) wait() Waiter { return r.lease().wait() }
+// waiter returns a copy of r as a Waiter.
+func (r *request) waiter() Waiter { return r.lease().waiter() }
 
-// holder returns what is shown of the holder of a key to those that want it.
-func (s *stand) holder() Holder {
+// holder describes the lease that s belongs to.
+func (s *queueEntry) holder() Holder {
 	r := s.request
-	t := r.told()
+	t := r.options()
 	return Holder{
 		Lease: r.id(), Key: s.name, Token: r.token, Since: r.since,
 		RequestID: t.requestID, Metadata: t.metadata, TTL: r.ttl(),
 	}
 }
 
-func byPlace(a, b *request) int { return cmp.Compare(a.place, b.place) }
+func byTicket(a, b *request) int { return cmp.Compare(a.ticket, b.ticket) }

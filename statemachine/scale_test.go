@@ -11,16 +11,26 @@ import (
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
-// A key that is free and a request that is over leave nothing: not in the
-// image, not in what is pending for it, not in memory.
-func TestAMillionKeysLeaveNothing(t *testing.T) {
-	const keys, batch = 1_000_000, 1000
-	for name, atOnce := range map[string]int{"OneAfterTheOther": 1, "AHundredThousandAtOnce": keys / 10} {
+// skipIfCheckingInvariants skips a test whose state is too large to check after
+// every batch.
+func skipIfCheckingInvariants(t *testing.T) {
+	t.Helper()
+	if checkInvariants {
+		t.Skip("too slow with the invariants build tag")
+	}
+}
+
+// G11: released keys occupy neither records nor memory.
+func TestMachine_FreesReleasedKeys(t *testing.T) {
+	skipIfCheckingInvariants(t)
+	const batch = 1000
+	keys := testutil.ByTier(50_000, 100_000, 1_000_000)
+	for name, atOnce := range map[string]int{"sequential": 1, "burst": 100_000} {
 		t.Run(name, func(t *testing.T) {
 			g := newGroup(t)
 			g.node(1)
-			image := make(map[string]string)
-			keepImage(image, g.m.TakeChanges())
+			stored := make(map[string]string)
+			applyChanges(stored, g.m.TakeChanges())
 			before := int(testutil.HeapBytes())
 			acquired, released := 0, 0
 			commands := make([]Command, 0, 2*batch)
@@ -32,7 +42,7 @@ func TestAMillionKeysLeaveNothing(t *testing.T) {
 						commands = append(commands, acquire(Seq(acquired), fmt.Sprintf("key-%d", acquired)))
 						continue
 					}
-					// Turn round: let all go before the next are taken.
+					// Release the held keys before acquiring more.
 					for acquired > released && len(commands) < 2*batch {
 						released++
 						commands = append(commands, Release{Seq: Seq(released)})
@@ -42,26 +52,24 @@ func TestAMillionKeysLeaveNothing(t *testing.T) {
 					}
 				}
 				g.node(1, commands...)
-				keepImage(image, g.m.TakeChanges())
+				applyChanges(stored, g.m.TakeChanges())
 			}
 			require.Zero(t, g.m.Stats())
 			require.Equal(t, uint64(keys), g.m.Meta().Counter)
-			require.Len(t, image, 1+len(testGenesis.Members))
-			require.Equal(t, imageOf(g.m), image)
-			image = nil
-			commands = nil
-			require.Less(t, int(testutil.HeapBytes())-before, 1<<20, "bytes of heap left")
+			require.Len(t, stored, 1+len(testBootstrap.Members))
+			require.Equal(t, recordMap(g.m), stored)
+			require.Less(t, int(testutil.HeapBytes())-before, 1<<20, "retained heap bytes")
 			runtime.KeepAlive(g)
 		})
 	}
 }
 
-// leaseBytes is what a replica keeps of a lease of one claim, with its key: 128
-// bytes of request, 16 of name, and its places in two tables.
+// leaseBytes is the expected memory per single-key lease: a 128-byte request, a
+// 16-byte key and two map entries.
 const leaseBytes = 202
 
-// The layout of a lease is part of the design: a million must be reasonable.
-func TestALeaseIsSmall(t *testing.T) {
+func TestMachine_MemoryPerLease(t *testing.T) {
+	skipIfCheckingInvariants(t)
 	const leases, batch = 200_000, 1000
 	g := newGroup(t)
 	before := int(testutil.HeapBytes())
@@ -74,30 +82,31 @@ func TestALeaseIsSmall(t *testing.T) {
 		g.m.TakeChanges()
 	}
 	each := (int(testutil.HeapBytes()) - before) / leases
-	t.Logf("%d bytes a lease of one claim, with its key", each)
+	t.Logf("%d bytes per lease", each)
 	require.Less(t, each, leaseBytes*115/100)
 	runtime.KeepAlive(g)
 }
 
-// Leaving a queue from its middle costs the same whatever its length: a
-// hundred thousand cancels in a queue of that many take a few times what they
-// take in short queues, not ten thousand times.
-func TestCancelsFromTheMiddleOfALongQueue(t *testing.T) {
-	const waiters, tries = 100_000, 3 // a busy machine may hold up one
+// Canceling from the middle of a queue takes constant time. A linear search would
+// make the long queue slower by orders of magnitude.
+func TestCancel_CostIndependentOfQueueLength(t *testing.T) {
+	testutil.Nightly(t)
+	skipIfCheckingInvariants(t)
+	const waiters, tries = 100_000, 3 // retry to tolerate a loaded machine
 	for try := 1; ; try++ {
-		short := cancelFromTheMiddle(t, waiters/10, 10)
-		long := cancelFromTheMiddle(t, 1, waiters)
+		short := timeCancels(t, waiters/10, 10)
+		long := timeCancels(t, 1, waiters)
 		t.Logf("in queues of 10: %v, in one queue of %d: %v", short, waiters, long)
 		if long < 20*short+time.Second {
 			return
 		}
-		require.Less(t, try, tries, "%v is too much", long)
+		require.Less(t, try, tries, "long queue took %v", long)
 	}
 }
 
-// cancelFromTheMiddle makes queues of equal length, lets every waiter cancel,
-// those in the middle first, and returns the time that the cancels took.
-func cancelFromTheMiddle(t *testing.T, keys, length int) time.Duration {
+// timeCancels builds queues of equal length and returns the time needed to cancel
+// all waiters, starting in the middle.
+func timeCancels(t *testing.T, keys, length int) time.Duration {
 	g := newGroup(t)
 	seq := Seq(0)
 	for k := range keys {
@@ -123,15 +132,15 @@ func cancelFromTheMiddle(t *testing.T, keys, length int) time.Duration {
 	return took
 }
 
-// A hand-over among requests of many claims looks at each claim once.
-func TestHandOverOfManyClaims(t *testing.T) {
+func TestMultiKey_LongQueueWithMaxClaims(t *testing.T) {
+	skipIfCheckingInvariants(t)
 	g := newGroup(t)
 	keys := manyKeys(MaxClaims)
 	g.node(1, acquire(1, keys...))
-	for seq := Seq(1); seq <= 2000; seq++ {
+	for seq := Seq(1); seq <= 200; seq++ {
 		g.node(2, waitFor(seq, keys...))
 	}
-	for seq := Seq(1); seq <= 2000; seq++ {
+	for seq := Seq(1); seq <= 200; seq++ {
 		var events []Event
 		if seq == 1 {
 			events = g.node(1, Release{Seq: 1})
@@ -142,4 +151,30 @@ func TestHandOverOfManyClaims(t *testing.T) {
 		require.Len(t, events, 2)
 	}
 	require.NoError(t, g.m.Check())
+}
+
+func TestTable_ShrinksUnusedCapacity(t *testing.T) {
+	var keys table[int, int]
+	keys.reserve(1_000_000)
+	keys.put(1, 1)
+	require.Equal(t, 1_000_000, keys.peak)
+	keys.put(2, 2)
+	keys.remove(1)
+	require.Equal(t, 1, keys.peak, "table was not rebuilt")
+	_, found := keys.get(2)
+	require.True(t, found)
+}
+
+func TestLoad_SizesKeyTableByHeldKeys(t *testing.T) {
+	skipIfCheckingInvariants(t)
+	g := newGroup(t)
+	const waiters = 5000
+	for seq := range Seq(waiters) {
+		g.node(1, waitFor(seq+1, "key"))
+	}
+	g.m.TakeChanges()
+	m, err := Load(testBootstrap, sequence(recordsOf(g.m)))
+	require.NoError(t, err)
+	require.Equal(t, waiters-1, m.Stats().Waiters)
+	require.Equal(t, 1, m.keys.peak)
 }

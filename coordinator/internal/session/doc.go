@@ -1,59 +1,53 @@
-// Package session settles what one node asked of one group.
+// Package session implements the client side of the lock protocol for one node
+// and one Raft group. Package statemachine is the replicated side.
 //
-// It joins the batcher (what is sent), the keeper (what may be trusted) and
-// the ordered stream of the group's events, and tells the shell around it
-// what became of each request. It is the client half of the protocol; the
-// lock machine is the other half.
+// A [Session] sends commands through package batcher, tracks lease validity with
+// package keepalive, and matches the group's events to local requests. It uses no
+// clock, goroutines or channels. Its driver passes in each input with the current
+// time, calls [Session.Flush], and executes the result of [Session.Effects].
 //
-// A request goes this way:
+// # Request lifecycle
 //
-//	           Queued            Granted
-//	asked ------------> queued ------------> held
-//	| | \                |                   | |
-//	| |  \ Refused       | Cancel            | | lost: window, expiry, limit
-//	| |   +--> (over)    v                   | v
-//	| +-------------> leaving <--------------+ Release
-//	|     Cancel       ^ |
-//	+------------------+ |  the Cancel or Release is seen applied
-//	 came too late       v
-//	                   (over), or asked again if it came too late
+//	requested ---> queued ---> held
+//	    |            |           |
+//	    +------------+-----------+---> releasing ---> finished
+//	     canceled, released or lost
 //
-// Rules:
+// A request for a free key goes directly from requested to held. A rejected
+// request is removed immediately.
 //
-//  1. A request is settled only by the log, but for rule 8: by an event, or by a
-//     state that covers the entry (Installed). What an attempt returns is a hint.
+// The outcome of a request comes from the log, either as an event
+// ([Session.Applied]) or as a snapshot ([Session.Installed]). The result of a
+// proposal only affects retry timing. Events and snapshots older than the last
+// one processed are ignored. Any lease or waiter that the group has for this
+// incarnation but that matches no local request is released.
 //
-//  2. Events at or below the index of the state last installed are dropped,
-//     and a state below the last event is not used.
+// # Retries
 //
-//  3. An acquire that turns out dead is asked again under a new seq, if its
-//     caller still waits; a seq is never sent in two batches.
+// An unconfirmed batch is resent unchanged. In three cases, a request whose
+// caller is still waiting is instead resubmitted under a new seq:
 //
-//  4. A lease or place that comes too late to be trusted is given back at
-//     once, and asked for again when the group has it back, if its caller
-//     still waits. One that comes for nobody is given back too.
+//   - Its batch was overtaken by a later one and can no longer be applied.
+//   - It was granted or queued, but its validity had ended by the time the event
+//     arrived. The session first releases it and waits for confirmation.
+//   - It was a non-waiting request, rejected only because of leases that this
+//     node had released before the call.
 //
-//  5. What the state holds for this incarnation and the hub does not know is
-//     released.
+// # Stalled sessions
 //
-//  6. A node that has seen none of its batches applied for the pace uses no
-//     new numbers but for Release, Cancel and Leave, so that a stalled
-//     replica does not keep its node's presence alive.
+// A session is stalled if it has batches in flight but has seen none applied for
+// its shortest TTL or max hold. It then creates new batches only for Release,
+// Cancel and CloseSession. Otherwise a node with a stalled replica would keep
+// renewing leases that it cannot use.
 //
-//  7. A try that is refused for nothing but what this node had given back before
-//     is asked again: it comes behind the Release then, wherever the Release was
-//     when it was refused. What was given back later was in its way.
+// # Local handoff
 //
-//  8. Who gives a lease back hands the key on at once, if the next in line is of
-//     this node and has no limit. The log says the same as soon as it has the
-//     Release: nobody ever comes between the two, the next one has had its token
-//     since it got in line, and all that could end it meanwhile ends it in either
-//     place. Its window is the one that its place had. Its end is confirmed after that
-//     of the one before, however their batches arrive.
+// When a lease is released and the next waiter belongs to the same session and
+// has no max hold, the waiter is granted the key before the release commits. This
+// is safe because no request can come between the two, the waiter's token was
+// fixed when it was queued, and any command that ends a waiter would equally end
+// it as a lease. The new lease keeps the validity it had as a waiter.
 //
-// The shell may Hold batches back for a moment. No window gets shorter by it.
-//
-// The package is pure: no clock, goroutine or channel. Every input carries
-// the time; the effects it caused are taken with Effects. One caller at a
-// time.
+// The end of such a lease is confirmed only after the end of its predecessor,
+// regardless of the order in which their batches are applied.
 package session

@@ -8,88 +8,87 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// Ref is the shell's name for one acquire. It stays the same when the
-// request is asked again under a new seq.
+// Ref is the driver's nonzero ID for a request or barrier. It does not change
+// when a request is resubmitted under a new seq.
 type Ref uint64
 
-// Effect is one of Send, Granted, Queued, Refused, Unavailable, Lost, Over,
-// Failing, Recovered, Reached, Left and Fatal. The shell carries effects out in
-// order.
+// Effect is an action or notification produced by a Session. The driver must
+// process effects in order.
 type Effect interface{ effect() }
 
-// Send asks for one attempt to propose a batch.
+// Send instructs the driver to propose a batch once.
 type Send struct {
 	Number  statemachine.BatchNumber
 	Attempt int
 	Data    []byte
-	Timeout time.Duration // after this the attempt counts as failed
+	Timeout time.Duration // time limit for this attempt
 }
 
-// Granted hands a lease to its caller. Its window is HeardAt + 0.9*TTL, and
-// ends at LimitEnd at the latest, if that is not zero.
+// Granted delivers a lease. It is valid until Session.LastRenewal + 0.9*TTL, or
+// until MaxHoldEnd if that is nonzero and earlier.
 type Granted struct {
 	Ref        Ref
 	Lease      statemachine.LeaseID
 	Token      token.Token
 	MaxHoldEnd clock.Instant
-	// Handoff says that this node did it by itself (rule 8).
+	// Handoff is set if the lease was granted by local handoff.
 	Handoff bool
 }
 
-// Queued says that the request has its place in line.
+// Queued reports that the request joined the wait queue.
 type Queued struct{ Ref Ref }
 
-// Rejected ends a request that the group did not accept. Nothing is left.
+// Rejected reports that the group rejected the request. No Finished follows.
 type Rejected struct {
 	Ref     Ref
 	Reason  statemachine.CommandRejectReason
 	Holders []statemachine.Holder
 }
 
-// Unavailable ends a wait whose place can't be trusted any longer; its
-// withdrawal goes on (Over follows).
+// Unavailable reports that a waiting request failed because it expired or the
+// session is closing. Finished follows.
 type Unavailable struct{ Ref Ref }
 
-// Lost ends a lease without its owner's doing. What the group may still
-// have of it is being released (Over follows).
+// Lost reports that a lease ended without being released. Finished follows once
+// the group no longer has the lease.
 type Lost struct {
 	Ref    Ref
 	Reason LossReason
 }
 
-// LossReason says why a lease was lost.
+// LossReason is the reason for a Lost effect.
 type LossReason uint8
 
-// The reasons for a loss.
+// Reasons for losing a lease.
 const (
-	LostRenewalTimeout LossReason = iota + 1 // the group was not heard for 0.9*T
-	LostMaxHold                              // max hold reached
-	LostExpired                              // the group expired it
-	LostSwept                                // the group holds this incarnation for gone
-	LostUnknown                              // the group's state no longer has it
+	LostRenewalTimeout LossReason = iota + 1 // no renewal was confirmed for 0.9*TTL
+	LostMaxHold                              // the lease reached its max hold
+	LostExpired                              // the leader expired the lease
+	LostSwept                                // the session was closed or superseded
+	LostUnknown                              // the lease is missing from the group's state
 )
 
-// Finished says that the group has nothing left of a request that was cancelled,
-// released, lost or unavailable.
+// Finished reports that a canceled, released, lost or unavailable request no
+// longer exists in the group.
 type Finished struct{ Ref Ref }
 
-// Failing says that renewing has begun to fail; Recovered that it works
-// again.
+// Failing reports the first failed attempt since the last confirmed renewal.
 type Failing struct{}
 
-// Recovered: see Failing.
+// Recovered reports the first confirmed renewal after Failing.
 type Recovered struct{}
 
-// BarrierReached says that a batch first sent after a Mark was seen applied. So the
-// windows count from after it, and whatever was sent before it is settled: the
-// state of the local replica tells of it. What was only asked before, and had
-// no room in a batch yet, may still be on its way.
+// BarrierReached reports that a batch first sent after the Barrier call has been
+// applied. The session was therefore renewed after the call, and the local
+// replica reflects the outcome of all earlier batches. Commands that did not fit
+// into those batches may still be pending.
 type BarrierReached struct{ Ref Ref }
 
-// Closed says that the group knows that this node has gone.
+// Closed reports that the group has applied CloseSession.
 type Closed struct{}
 
-// Fatal says that this node may no longer speak for its id.
+// Fatal reports an unrecoverable error, such as another process using this node's
+// ID. The session sends nothing afterwards.
 type Fatal struct{ Err error }
 
 func (Send) effect()           {}

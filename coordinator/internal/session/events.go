@@ -9,134 +9,135 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// Applied takes the events of one log entry.
-func (h *Session) Applied(index statemachine.Index, events []statemachine.Event, now clock.Instant) {
-	if index <= h.seen {
+// Applied processes the events of the log entry at index. It ignores an entry
+// that is covered by an earlier call or snapshot.
+func (s *Session) Applied(index statemachine.Index, events []statemachine.Event, now clock.Instant) {
+	if index <= s.lastIndex {
 		return
 	}
-	h.begin(now)
-	h.seen = index
-	var mine *batcher.Inflight
+	s.expire(now)
+	s.lastIndex = index
+	var local *batcher.Inflight
 	for _, e := range events {
 		switch e := e.(type) {
 		case statemachine.Applied:
-			mine = h.applied(e, now)
+			local = s.onApplied(e, now)
 		case statemachine.BatchRejected:
-			h.rejected(e)
+			s.onBatchRejected(e)
 		case statemachine.Granted:
-			if h.own(e.Lease) {
-				send, known := h.batcher.FirstSend(e.LastBatch)
-				h.granted(e.Lease, grant{e.Token, send, known}, now)
+			if s.owns(e.Lease) {
+				send, known := s.batcher.FirstSend(e.LastBatch)
+				s.onGranted(e.Lease, grant{e.Token, send, known}, now)
 			}
 		case statemachine.Queued:
-			if h.own(e.Lease) {
-				h.queued(e.Lease.Seq, now)
-				h.follow(e)
+			if s.owns(e.Lease) {
+				s.onQueued(e.Lease.Seq, now)
+				s.trackNextWaiter(e)
 			}
 		case statemachine.CommandRejected:
-			if e.Node == h.cfg.Identity.Node && e.Incarnation == h.cfg.Identity.Incarnation {
-				h.refused(e)
+			if e.Node == s.cfg.Identity.Node && e.Incarnation == s.cfg.Identity.Incarnation {
+				s.onCommandRejected(e)
 			}
 		case statemachine.Ended:
-			if h.own(e.Lease) {
-				h.ended(e)
+			if s.owns(e.Lease) {
+				s.onEnded(e)
 			}
 		}
 	}
-	if mine != nil {
-		// After the events: the batch may have ended what it was granted.
-		for _, c := range mine.Commands {
-			h.done(c)
+	if local != nil {
+		// Process commands after events, because one batch can both acquire and cancel
+		// a request.
+		for _, c := range local.Commands {
+			s.commandApplied(c)
 		}
-		h.reach(mine.Number)
+		s.completeBarriers(local.Number)
 	}
 }
 
-func (h *Session) own(id statemachine.LeaseID) bool {
-	return id.Node == h.cfg.Identity.Node && id.Incarnation == h.cfg.Identity.Incarnation
+func (s *Session) owns(id statemachine.LeaseID) bool {
+	return id.Node == s.cfg.Identity.Node && id.Incarnation == s.cfg.Identity.Incarnation
 }
 
-// applied settles the batch with that number, and finds the ones before it
-// that are dead. It returns the batch, nil if it is not of this hub or was settled
-// before.
-func (h *Session) applied(e statemachine.Applied, now clock.Instant) *batcher.Inflight {
-	if e.Node != h.cfg.Identity.Node || e.Incarnation < h.cfg.Identity.Incarnation {
+// onApplied settles an applied batch and the batches that it overtook. It returns
+// the batch, or nil if it belongs to another session or was already settled.
+func (s *Session) onApplied(e statemachine.Applied, now clock.Instant) *batcher.Inflight {
+	if e.Node != s.cfg.Identity.Node || e.Incarnation < s.cfg.Identity.Incarnation {
 		return nil
 	}
-	if e.Incarnation > h.cfg.Identity.Incarnation {
-		h.fatal(fmt.Errorf("%w: incarnation %d, this is %d", ErrSuperseded, e.Incarnation, h.cfg.Identity.Incarnation))
+	if e.Incarnation > s.cfg.Identity.Incarnation {
+		s.fatal(fmt.Errorf("%w: group has incarnation %d, local is %d", ErrSuperseded, e.Incarnation, s.cfg.Identity.Incarnation))
 		return nil
 	}
-	flight, dead, err := h.batcher.Settle(e.Number)
+	batch, overtaken, err := s.batcher.Settle(e.Number)
 	if err != nil {
-		h.fatal(err)
+		s.fatal(err)
 		return nil
 	}
-	for _, f := range dead {
+	for _, f := range overtaken {
 		for _, c := range f.Commands {
-			h.died(c)
+			s.commandDropped(c)
 		}
 	}
-	h.settled = now
-	if flight != nil {
-		h.heard(flight.FirstSend)
+	s.settledAt = now
+	if batch != nil {
+		s.renewed(batch.FirstSend)
 	}
-	return flight
+	return batch
 }
 
-// heard moves the windows of the group.
-func (h *Session) heard(send clock.Instant) {
-	if h.keeper.Renewed(send) {
-		h.say(Recovered{})
+// renewed extends the validity of all leases and waiters.
+func (s *Session) renewed(send clock.Instant) {
+	if s.keepalive.Renewed(send) {
+		s.emit(Recovered{})
 	}
 }
 
-// reach answers the marks up to a number.
-func (h *Session) reach(number statemachine.BatchNumber) {
-	rest := h.marks[:0]
-	for _, m := range h.marks {
-		if m.number <= number {
-			h.say(BarrierReached{m.ref})
+// completeBarriers completes the barriers that wait for batches up to number.
+func (s *Session) completeBarriers(number statemachine.BatchNumber) {
+	rest := s.barriers[:0]
+	for _, b := range s.barriers {
+		if b.number <= number {
+			s.emit(BarrierReached{b.ref})
 			continue
 		}
-		rest = append(rest, m)
+		rest = append(rest, b)
 	}
-	h.marks = rest
+	s.barriers = rest
 }
 
-// died handles a command that never will take effect: its batch's number has
-// been passed.
-func (h *Session) died(c statemachine.Command) {
+// commandDropped handles a command that can no longer take effect because its
+// batch was overtaken.
+func (s *Session) commandDropped(c statemachine.Command) {
 	switch c := c.(type) {
 	case statemachine.Acquire:
-		r := h.bySeq[c.Seq]
+		r := s.bySeq[c.Seq]
 		switch {
 		case r == nil:
-		case r.phase == asked:
-			h.number(r)
-		case r.phase == leaving:
-			// Nobody waits, and there is nothing to give back.
-			h.over(r)
+		case r.phase == requested:
+			s.submit(r)
+		case r.phase == releasing:
+			// The request was canceled and never reached the group.
+			s.finish(r)
 		}
 	case statemachine.Cancel:
-		h.again(c.Seq)
+		s.resendRelease(c.Seq)
 	case statemachine.Release:
-		h.again(c.Seq)
+		s.resendRelease(c.Seq)
 	case statemachine.CloseSession:
-		h.batcher.Add(c)
+		s.batcher.Add(c)
 	}
 }
 
-// again puts the end of a request in line once more.
-func (h *Session) again(seq statemachine.Seq) {
-	if r := h.bySeq[seq]; r != nil && r.phase == leaving {
-		h.batcher.Add(r.last())
+// resendRelease queues a request's Release or Cancel again.
+func (s *Session) resendRelease(seq statemachine.Seq) {
+	if r := s.bySeq[seq]; r != nil && r.phase == releasing {
+		s.batcher.Add(r.endCommand())
 	}
 }
 
-// done handles a command that took effect, where no event of its own will
-// tell: after a Cancel or Release nothing of the request is left.
-func (h *Session) done(c statemachine.Command) {
+// commandApplied completes a Cancel, Release or CloseSession. These commands do
+// not always produce an event.
+func (s *Session) commandApplied(c statemachine.Command) {
 	var seq statemachine.Seq
 	switch c := c.(type) {
 	case statemachine.Cancel:
@@ -144,126 +145,127 @@ func (h *Session) done(c statemachine.Command) {
 	case statemachine.Release:
 		seq = c.Seq
 	case statemachine.CloseSession:
-		h.say(Closed{})
+		s.emit(Closed{})
 		return
 	default:
 		return
 	}
-	if r := h.bySeq[seq]; r != nil && r.phase == leaving {
-		h.over(r)
+	if r := s.bySeq[seq]; r != nil && r.phase == releasing {
+		s.finish(r)
 	}
 }
 
-func (h *Session) rejected(e statemachine.BatchRejected) {
-	id := h.cfg.Identity
+func (s *Session) onBatchRejected(e statemachine.BatchRejected) {
+	id := s.cfg.Identity
 	if e.Node != id.Node || e.Directory != id.Directory || e.Incarnation != id.Incarnation {
 		return
 	}
 	switch e.Reason {
 	case statemachine.RejectedSuperseded:
-		h.fatal(fmt.Errorf("%w: incarnation %d, this is %d", ErrSuperseded, e.Known.Incarnation, id.Incarnation))
+		s.fatal(fmt.Errorf("%w: group has incarnation %d, local is %d", ErrSuperseded, e.Known.Incarnation, id.Incarnation))
 	case statemachine.RejectedDirectory:
-		h.fatal(fmt.Errorf("%w: %s, this is %s", ErrDirectory, e.Known.Directory, id.Directory))
+		s.fatal(fmt.Errorf("%w: group has %s, local is %s", ErrDirectory, e.Known.Directory, id.Directory))
 	case statemachine.RejectedClosed:
-		// A late batch of ours after our own Leave.
+		// A delayed batch arrived after CloseSession. This is harmless.
 	}
 }
 
-// grant is what the hub needs of a granted lease.
+// grant holds the details of a granted lease.
 type grant struct {
 	token token.Token
-	// send is the first send of the batch that the lease record names, if
-	// that is known.
+	// send is the first send time of the lease's LastBatch. It is valid only if
+	// known is set.
 	send  clock.Instant
 	known bool
 }
 
-// granted hands a lease to its caller, or gives it back: one that nobody
-// waits for, and one whose window is over before it could be used.
-func (h *Session) granted(id statemachine.LeaseID, g grant, now clock.Instant) {
-	r := h.bySeq[id.Seq]
+// onGranted delivers a lease to its caller. It releases the lease instead if
+// there is no caller or its validity has already ended.
+func (s *Session) onGranted(id statemachine.LeaseID, g grant, now clock.Instant) {
+	r := s.bySeq[id.Seq]
 	switch {
 	case r == nil:
-		if !h.leaving {
-			h.disown(id.Seq, release)
+		if !s.closing {
+			s.releaseOrphan(id.Seq, release)
 		}
 		return
-	case r.phase == leaving || r.phase == held:
+	case r.phase == releasing || r.phase == held:
 		return
 	}
-	ttl, limit := r.ttl, r.ask.MaxHold
-	sendKnown := g.known || limit == 0 // only a limit counts from it
-	if !sendKnown || !h.keeper.Usable(now, ttl, limit, g.send) {
-		h.late(r, release)
+	ttl, maxHold := r.ttl, r.args.MaxHold
+	sendKnown := g.known || maxHold == 0 // only max hold depends on the send time
+	if !sendKnown || !s.keepalive.Usable(now, ttl, maxHold, g.send) {
+		s.releaseAndRetry(r, release)
 		return
 	}
-	r.phase, r.ask = held, nil
-	h.leases++
-	end := h.keeper.Hold(r.seq, ttl, limit, g.send)
-	h.say(Granted{Ref: r.ref, Lease: id, Token: g.token, MaxHoldEnd: end})
+	r.phase, r.args = held, nil
+	s.leases++
+	end := s.keepalive.Hold(r.seq, ttl, maxHold, g.send)
+	s.emit(Granted{Ref: r.ref, Lease: id, Token: g.token, MaxHoldEnd: end})
 }
 
-// queued notes that a request has its place in line. A place that could not
-// be trusted any longer is given back: the caller was never told of it, and
-// goes on waiting.
-func (h *Session) queued(seq statemachine.Seq, now clock.Instant) {
-	r := h.bySeq[seq]
+// onQueued records that a request was queued. If its validity has already ended,
+// the request is canceled and resubmitted without notifying the caller.
+func (s *Session) onQueued(seq statemachine.Seq, now clock.Instant) {
+	r := s.bySeq[seq]
 	switch {
 	case r == nil:
-		if !h.leaving {
-			h.disown(seq, cancel)
+		if !s.closing {
+			s.releaseOrphan(seq, cancel)
 		}
-	case r.phase == asked && !h.keeper.Usable(now, r.ttl, 0, 0):
-		h.late(r, cancel)
-	case r.phase == asked:
+	case r.phase == requested && !s.keepalive.Usable(now, r.ttl, 0, 0):
+		s.releaseAndRetry(r, cancel)
+	case r.phase == requested:
 		r.phase = queued
-		h.keeper.Wait(seq, r.ttl, r.ask.MaxHold)
-		h.say(Queued{r.ref})
+		s.keepalive.Wait(seq, r.ttl, r.args.MaxHold)
+		s.emit(Queued{r.ref})
 	}
 }
 
-func (h *Session) refused(e statemachine.CommandRejected) {
-	r := h.bySeq[e.Seq]
+func (s *Session) onCommandRejected(e statemachine.CommandRejected) {
+	r := s.bySeq[e.Seq]
 	switch {
 	case e.Seq == 0 || r == nil:
-	case r.phase == leaving:
-		h.over(r)
-	case r.phase == asked && e.Reason == statemachine.RejectedLocked && h.gaveBack(e.Holders, r):
-		h.number(r)
-	case r.phase == asked:
-		h.forget(r)
-		h.say(Rejected{r.ref, e.Reason, e.Holders})
+	case r.phase == releasing:
+		s.finish(r)
+	case r.phase == requested && e.Reason == statemachine.RejectedLocked && s.releasedBefore(e.Holders, r):
+		s.submit(r)
+	case r.phase == requested:
+		s.remove(r)
+		s.emit(Rejected{r.ref, e.Reason, e.Holders})
 	}
 }
 
-// gaveBack reports whether all that is in the way of a try was on its way back
-// from here when the try was asked for.
-func (h *Session) gaveBack(holders []statemachine.Holder, try *request) bool {
+// releasedBefore reports whether all holders are local leases whose release began
+// before try was requested. Later releases do not count, or a key that circulates
+// between local callers could keep try retrying forever.
+func (s *Session) releasedBefore(holders []statemachine.Holder, try *request) bool {
 	for _, holder := range holders {
-		r := h.bySeq[holder.Lease.Seq]
-		if !h.own(holder.Lease) || r == nil || r.phase != leaving || r.after > try.after {
+		r := s.bySeq[holder.Lease.Seq]
+		if !s.owns(holder.Lease) || r == nil || r.phase != releasing || r.after > try.after {
 			return false
 		}
 	}
 	return len(holders) > 0
 }
 
-// ended handles an end that this node did not ask for.
-func (h *Session) ended(e statemachine.Ended) {
-	r := h.bySeq[e.Lease.Seq]
+// onEnded removes a request that the group has ended, and notifies its caller if
+// it was still queued or held.
+func (s *Session) onEnded(e statemachine.Ended) {
+	r := s.bySeq[e.Lease.Seq]
 	if r == nil {
 		return
 	}
 	switch r.phase {
 	case queued:
-		h.say(Unavailable{r.ref})
+		s.emit(Unavailable{r.ref})
 	case held:
-		h.say(Lost{r.ref, lossOf(e.Reason)})
+		s.emit(Lost{r.ref, lossReason(e.Reason)})
 	}
-	h.over(r)
+	s.finish(r)
 }
 
-func lossOf(reason statemachine.EndReason) LossReason {
+func lossReason(reason statemachine.EndReason) LossReason {
 	switch reason {
 	case statemachine.EndExpired:
 		return LostExpired
@@ -273,4 +275,59 @@ func lossOf(reason statemachine.EndReason) LossReason {
 		return LostSwept
 	}
 	return LostUnknown
+}
+
+// nextWaiter is a local request queued directly behind another local request.
+type nextWaiter struct {
+	request *request
+	lease   statemachine.LeaseID
+	token   token.Token
+}
+
+// trackNextWaiter records a candidate for local handoff. If the predecessor was
+// released before this event arrived, the handoff happens now.
+func (s *Session) trackNextWaiter(e statemachine.Queued) {
+	r, ahead := s.bySeq[e.Lease.Seq], s.bySeq[e.Predecessor]
+	if r == nil || r.phase != queued || ahead == nil {
+		return
+	}
+	s.nextWaiters[e.Predecessor] = &nextWaiter{r, e.Lease, e.Token}
+	if ahead.phase == releasing && (ahead.endBy == release || ahead.handoff) {
+		s.handOff(e.Predecessor)
+	}
+}
+
+// handOff grants a released lease's key to the next waiter, if it is local. The
+// waiter is still valid, or expire would have canceled it.
+//
+// A waiter with a max hold is not eligible. Max hold is measured from the batch
+// recorded in the replicated grant, which does not exist yet.
+func (s *Session) handOff(from statemachine.Seq) {
+	next := s.nextWaiters[from]
+	delete(s.nextWaiters, from)
+	if next == nil {
+		return
+	}
+	r := next.request
+	// The waiter may have ended or been resubmitted under a new seq.
+	if s.bySeq[next.lease.Seq] != r || r.phase != queued || r.args.MaxHold != 0 {
+		return
+	}
+	r.phase, r.args, r.handoff, r.awaitsPredecessor = held, nil, true, true
+	s.handoffs[from] = append(s.handoffs[from], r)
+	s.leases++
+	s.keepalive.Hold(r.seq, r.ttl, 0, 0)
+	s.emit(Granted{Ref: r.ref, Lease: next.lease, Token: next.token, Handoff: true})
+}
+
+// predecessorFinished lets the recipients of a handoff finish, now that the group
+// has removed their predecessor. There can be several if the predecessor's
+// release had to be resent.
+func (s *Session) predecessorFinished(recipients []*request) {
+	for _, r := range recipients {
+		r.awaitsPredecessor = false
+		if r.finishDeferred {
+			s.finish(r)
+		}
+	}
 }

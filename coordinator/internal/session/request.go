@@ -6,60 +6,58 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// phase is where a request is; see the package comment.
+// phase is the lifecycle state of a request; see the package documentation.
 type phase uint8
 
 const (
-	asked phase = iota + 1
+	requested phase = iota + 1
 	queued
 	held
-	leaving
+	releasing
 )
 
-// ending is the command that ends a request.
-type ending uint8
+// endKind selects the command that ends a request.
+type endKind uint8
 
 const (
-	cancel ending = iota + 1
+	cancel endKind = iota + 1
 	release
 )
 
-// request is one acquire on its way, up to the end of its lease. One without
-// a ref has no caller: the hub found it in the group and gives it back. There
-// can be a million leases, so what only some phases need is behind a pointer.
+// request tracks one Acquire call until the group has removed its lease. There
+// can be millions, so the struct is kept small.
 type request struct {
-	ref Ref
+	ref Ref // zero for an orphan, which has no caller
 	seq statemachine.Seq
-	// after is the last seq that was given before the call; of a leaving request,
-	// before its end was asked for. So it tells which came first (rule 7).
+	// after is the value of Session.lastSeq when the request was made, or when its
+	// release began. It orders acquires and releases for releasedBefore.
 	after statemachine.Seq
 	ttl   time.Duration
-	// ask is what was asked for, for asking again. A lease is not asked for
-	// again: of it, it is nil.
-	ask   *Request
+	// args is retained for resubmission until the request is granted.
+	args  *Request
 	phase phase
-	by    ending // of a leaving request
-	// late says that what is being given back came too late, and that the
-	// caller still waits for something better.
-	late bool
-	// early says that this node handed the key on to the request by itself (rule
-	// 8): the group may still have it in line.
-	early bool
-	// behind says that the group may still have the one who handed the key on, and
-	// gone that it has nothing of this one any more. The end is confirmed after both:
-	// whoever hears of it may rely on the key being free.
-	behind, gone bool
+	endBy endKind // valid while releasing
+	// retry is set if the request must be resubmitted once it is released.
+	retry bool
+	// handoff is set if the request was granted by local handoff, so the group may
+	// still have it queued.
+	handoff bool
+	// awaitsPredecessor is set from a handoff until the predecessor finishes, and
+	// finishDeferred if this request ends during that time. Finished waits for both
+	// requests, because the caller may then assume that neither holds the key.
+	awaitsPredecessor, finishDeferred bool
 }
 
-// last returns the command that ends a leaving request.
-func (r *request) last() statemachine.Command {
-	if r.by == release {
+// endCommand returns the Release or Cancel for a releasing request.
+func (r *request) endCommand() statemachine.Command {
+	if r.endBy == release {
 		return statemachine.Release{Seq: r.seq}
 	}
 	return statemachine.Cancel{Seq: r.seq}
 }
 
-// Request is what a caller wants; see statemachine.Acquire.
+// Request holds the arguments of Acquire. See [statemachine.Acquire] for the
+// fields.
 type Request struct {
 	Claims     []statemachine.Claim
 	Wait       bool

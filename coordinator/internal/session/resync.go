@@ -9,61 +9,61 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// Installed settles from a state, because the entries that it covers bring
-// no events: after a snapshot install or when the replica was opened.
+// Installed reconciles the session with a snapshot of the group's state. It is
+// called when a replica opens or installs a snapshot, because the entries covered
+// produce no events. A state older than the last processed entry is ignored.
 //
-// A batch above the presence's last one is not settled and goes on being
-// retried. One at or below it either took effect or never will; the state
-// shows which.
-func (h *Session) Installed(state statemachine.SessionState, now clock.Instant) {
-	if state.Index < h.seen {
+// Batches after state.Session.LastBatch stay in flight. Every other batch either
+// took effect or never will, and the state shows which.
+func (s *Session) Installed(state statemachine.SessionState, now clock.Instant) {
+	if state.Index < s.lastIndex {
 		return
 	}
-	h.begin(now)
-	h.seen = state.Index
-	h.resync(state, now)
+	s.expire(now)
+	s.lastIndex = state.Index
+	s.resync(state, now)
 }
 
-func (h *Session) resync(state statemachine.SessionState, now clock.Instant) {
-	id, known := h.cfg.Identity, state.Session
+func (s *Session) resync(state statemachine.SessionState, now clock.Instant) {
+	id, known := s.cfg.Identity, state.Session
 	switch {
 	case known.Incarnation == 0:
-		return // not announced yet: nothing can be settled
+		return // no batch from this node has been applied
 	case known.Directory != id.Directory:
-		h.fatal(fmt.Errorf("%w: %s, this is %s", ErrDirectory, known.Directory, id.Directory))
+		s.fatal(fmt.Errorf("%w: group has %s, local is %s", ErrDirectory, known.Directory, id.Directory))
 		return
 	case known.Incarnation > id.Incarnation:
-		h.fatal(fmt.Errorf("%w: incarnation %d, this is %d", ErrSuperseded, known.Incarnation, id.Incarnation))
+		s.fatal(fmt.Errorf("%w: group has incarnation %d, local is %d", ErrSuperseded, known.Incarnation, id.Incarnation))
 		return
 	case known.Incarnation < id.Incarnation:
 		return
 	}
-	has := h.possessions(state)
-	covered, err := h.batcher.Cover(known.LastBatch)
+	index := s.indexState(state)
+	covered, err := s.batcher.SettleThrough(known.LastBatch)
 	if err != nil {
-		h.fatal(err)
+		s.fatal(err)
 		return
 	}
-	if send, ok := h.batcher.FirstSend(known.LastBatch); ok && len(covered) > 0 {
-		h.settled = now
-		h.heard(send)
+	if send, ok := s.batcher.FirstSend(known.LastBatch); ok && len(covered) > 0 {
+		s.settledAt = now
+		s.renewed(send)
 	}
 	for _, f := range covered {
 		for _, c := range f.Commands {
-			h.cover(c, has, known.Closed, now)
+			s.reconcileCommand(c, index, known.Closed, now)
 		}
 	}
-	for _, r := range h.sorted() {
-		h.compare(r, has, now)
+	for _, r := range s.sorted() {
+		s.reconcileRequest(r, index, now)
 	}
-	h.disownUnknown(state)
-	h.reach(known.LastBatch)
+	s.releaseOrphans(state)
+	s.completeBarriers(known.LastBatch)
 }
 
-// possessions is what a state has of this incarnation.
-type possessions struct {
-	leases map[statemachine.Seq]lease
-	waits  map[statemachine.Seq]struct{}
+// stateIndex holds a snapshot's leases and waiters by seq.
+type stateIndex struct {
+	leases  map[statemachine.Seq]lease
+	waiters map[statemachine.Seq]struct{}
 }
 
 type lease struct {
@@ -71,92 +71,93 @@ type lease struct {
 	grant
 }
 
-// possessions looks the state through before the batches are covered that its
-// leases name, because their first sends are forgotten then.
-func (h *Session) possessions(state statemachine.SessionState) possessions {
-	has := possessions{map[statemachine.Seq]lease{}, map[statemachine.Seq]struct{}{}}
+// indexState must run before SettleThrough, which discards the first send times
+// that the leases need.
+func (s *Session) indexState(state statemachine.SessionState) stateIndex {
+	index := stateIndex{map[statemachine.Seq]lease{}, map[statemachine.Seq]struct{}{}}
 	for _, l := range state.Leases {
-		send, known := h.batcher.FirstSend(l.LastBatch)
-		has.leases[l.ID.Seq] = lease{l.ID, grant{l.Token, send, known}}
+		send, known := s.batcher.FirstSend(l.LastBatch)
+		index.leases[l.ID.Seq] = lease{l.ID, grant{l.Token, send, known}}
 	}
 	for _, w := range state.Waiters {
-		has.waits[w.ID.Seq] = struct{}{}
+		index.waiters[w.ID.Seq] = struct{}{}
 	}
-	return has
+	return index
 }
 
-func (p possessions) has(seq statemachine.Seq) bool {
+func (p stateIndex) contains(seq statemachine.Seq) bool {
 	_, isLease := p.leases[seq]
-	_, isWait := p.waits[seq]
-	return isLease || isWait
+	_, isWaiter := p.waiters[seq]
+	return isLease || isWaiter
 }
 
-// cover settles one command of a batch at or below the presence's last: what
-// it asked for is there, or the command is dead or was overtaken, which comes
-// to the same.
-func (h *Session) cover(c statemachine.Command, has possessions, left bool, now clock.Instant) {
-	took := false
+// reconcileCommand infers the outcome of a command in a batch that the snapshot
+// covers. A command without a visible effect was either overtaken or later
+// undone, and both cases are handled alike.
+func (s *Session) reconcileCommand(c statemachine.Command, index stateIndex, closed bool, now clock.Instant) {
+	applied := false
 	switch c := c.(type) {
 	case statemachine.Acquire:
-		if l, ok := has.leases[c.Seq]; ok {
-			h.granted(l.id, l.grant, now)
+		if l, ok := index.leases[c.Seq]; ok {
+			s.onGranted(l.id, l.grant, now)
 			return
 		}
-		if _, ok := has.waits[c.Seq]; ok {
-			h.queued(c.Seq, now)
+		if _, ok := index.waiters[c.Seq]; ok {
+			s.onQueued(c.Seq, now)
 			return
 		}
 	case statemachine.Cancel:
-		took = !has.has(c.Seq)
+		applied = !index.contains(c.Seq)
 	case statemachine.Release:
-		took = !has.has(c.Seq)
+		applied = !index.contains(c.Seq)
 	case statemachine.CloseSession:
-		took = left
+		applied = closed
 	}
-	if took {
-		h.done(c)
+	if applied {
+		s.commandApplied(c)
 	} else {
-		h.died(c)
+		s.commandDropped(c)
 	}
 }
 
-// compare settles a request that no covered command has settled.
-func (h *Session) compare(r *request, has possessions, now clock.Instant) {
-	l, isLease := has.leases[r.seq]
+// reconcileRequest detects grants and expiries in the entries that the snapshot
+// covers.
+func (s *Session) reconcileRequest(r *request, index stateIndex, now clock.Instant) {
+	l, isLease := index.leases[r.seq]
 	switch {
 	case r.phase == queued && isLease:
-		h.granted(l.id, l.grant, now)
-	case r.phase == queued && !has.has(r.seq):
-		h.say(Unavailable{r.ref})
-		h.over(r)
-	case r.phase == held && !has.has(r.seq): // one that is early may be in line
-		h.say(Lost{r.ref, LostUnknown})
-		h.over(r)
+		s.onGranted(l.id, l.grant, now)
+	case r.phase == queued && !index.contains(r.seq):
+		s.emit(Unavailable{r.ref})
+		s.finish(r)
+	case r.phase == held && !index.contains(r.seq): // may still be queued after a handoff
+		s.emit(Lost{r.ref, LostUnknown})
+		s.finish(r)
 	}
 }
 
-// disownUnknown gives back what the state has for this incarnation without a
-// request here.
-func (h *Session) disownUnknown(state statemachine.SessionState) {
-	if h.leaving {
+// releaseOrphans ends the leases and waiters in state that match no local
+// request.
+func (s *Session) releaseOrphans(state statemachine.SessionState) {
+	if s.closing {
 		return
 	}
 	for _, l := range state.Leases {
-		if h.bySeq[l.ID.Seq] == nil {
-			h.disown(l.ID.Seq, release)
+		if s.bySeq[l.ID.Seq] == nil {
+			s.releaseOrphan(l.ID.Seq, release)
 		}
 	}
 	for _, w := range state.Waiters {
-		if h.bySeq[w.ID.Seq] == nil {
-			h.disown(w.ID.Seq, cancel)
+		if s.bySeq[w.ID.Seq] == nil {
+			s.releaseOrphan(w.ID.Seq, cancel)
 		}
 	}
 }
 
-// sorted returns the requests by rising seq.
-func (h *Session) sorted() []*request {
-	all := make([]*request, 0, len(h.bySeq))
-	for _, r := range h.bySeq {
+// sorted returns the requests in seq order.
+func (s *Session) sorted() []*request {
+	all := make([]*request, 0, len(s.bySeq))
+	for _, r := range s.bySeq {
 		all = append(all, r)
 	}
 	slices.SortFunc(all, func(a, b *request) int { return cmp.Compare(a.seq, b.seq) })

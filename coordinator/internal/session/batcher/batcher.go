@@ -9,47 +9,45 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// Limits of what is in flight.
+// Limits on the number of inflight batches and on the size of each. A batch may
+// exceed MaxBytes by one command.
 const (
 	MaxInflight = 4
 	MaxCommands = 1024
 	MaxBytes    = 256 << 10
 )
 
-// Identity is what every batch of this incarnation says of its sender.
+// Identity identifies the sender of a batch.
 type Identity struct {
 	Node        statemachine.NodeID
 	Directory   statemachine.DirectoryID
 	Incarnation statemachine.Incarnation
 }
 
-// Inflight is a batch that was sent and is not settled.
+// Inflight is a batch that has been sent and whose outcome is not yet known.
 type Inflight struct {
 	Number   statemachine.BatchNumber
 	Commands []statemachine.Command
-	Data     []byte // the log entry; the same for every attempt
-	// FirstSend is when the batch was cut, before its first attempt was
-	// handed to the engine. A retry never moves it: the group may have
-	// applied the first attempt.
+	Data     []byte // encoded batch, identical for every attempt
+	// FirstSend is the time just before the first attempt. Retries do not change it,
+	// because the first attempt may be the one that is applied.
 	FirstSend clock.Instant
-	Attempt   int           // number of the latest attempt, from 1
-	RetryAt   clock.Instant // when that attempt counts as failed
+	Attempt   int           // latest attempt, starting at 1
+	RetryAt   clock.Instant // when the latest attempt times out
 }
 
-// Batcher holds the pending commands and the flights of one group.
+// Batcher holds a node's pending commands and inflight batches for one group.
 type Batcher struct {
 	identity Identity
 	next     statemachine.BatchNumber
-	flights  []*Inflight // by number, rising
-	// endings and acquires are what waits to be cut, each in its order. Endings
-	// go first: so what a node gives back is never behind what it asks for next,
-	// also when the batch with it had to be sent again under another number.
-	// acquires has those that were withdrawn since, too: they are not in wanted.
-	endings   []statemachine.Command
+	inflight []*Inflight // sorted by number
+	// releases and acquires are FIFO queues of pending commands. Withdrawn acquires
+	// are removed from wanted immediately and from acquires lazily.
+	releases  []statemachine.Command
 	acquires  []statemachine.Command
 	wanted    map[statemachine.Seq]struct{}
-	withdrawn int // how many of acquires
-	// settled is the highest number seen applied, settledSend its FirstSend.
+	withdrawn int // withdrawn commands still in acquires
+	// settled is the last batch number applied, and settledSend is its FirstSend.
 	settled     statemachine.BatchNumber
 	settledSend clock.Instant
 }
@@ -59,10 +57,10 @@ func New(identity Identity) *Batcher {
 	return &Batcher{identity: identity, next: 1, wanted: map[statemachine.Seq]struct{}{}}
 }
 
-// Add puts a command in line for the next batch, behind those of its kind.
+// Add queues a command for the next batch.
 func (b *Batcher) Add(c statemachine.Command) {
-	if Ending(c) {
-		b.endings = append(b.endings, c)
+	if IsRelease(c) {
+		b.releases = append(b.releases, c)
 		return
 	}
 	b.acquires = append(b.acquires, c)
@@ -71,9 +69,8 @@ func (b *Batcher) Add(c statemachine.Command) {
 	}
 }
 
-// Ending reports whether a command only ever gives something up. Those may
-// use new numbers even when a node has lost sight of the group.
-func Ending(c statemachine.Command) bool {
+// IsRelease reports whether c is a Release, Cancel or CloseSession.
+func IsRelease(c statemachine.Command) bool {
 	switch c.(type) {
 	case statemachine.Release, statemachine.Cancel, statemachine.CloseSession:
 		return true
@@ -81,10 +78,9 @@ func Ending(c statemachine.Command) bool {
 	return false
 }
 
-// Withdraw takes a pending Acquire out again, and reports whether it was
-// still pending: if so, the group never hears of it. It costs the same
-// however many are pending, on average: while a group is silent all its
-// callers give up one by one.
+// Withdraw removes a pending Acquire so that it is never sent, and reports
+// whether it was still pending. It takes amortized constant time, because every
+// caller may time out while a group is unavailable.
 func (b *Batcher) Withdraw(seq statemachine.Seq) bool {
 	if _, ok := b.wanted[seq]; !ok {
 		return false
@@ -108,41 +104,42 @@ func (b *Batcher) isWithdrawn(c statemachine.Command) bool {
 	return !wanted
 }
 
-// shrink gives the memory of a burst back when nothing is left of it.
+// shrink frees the memory of empty queues.
 func (b *Batcher) shrink() {
-	if len(b.endings) == 0 {
-		b.endings = nil
+	if len(b.releases) == 0 {
+		b.releases = nil
 	}
 	if len(b.acquires) == 0 {
 		b.acquires, b.wanted = nil, map[statemachine.Seq]struct{}{}
 	}
 }
 
-// DropPending forgets all that was not cut yet.
+// DropPending discards all pending commands.
 func (b *Batcher) DropPending() {
-	b.endings, b.acquires, b.withdrawn = nil, nil, 0
+	b.releases, b.acquires, b.withdrawn = nil, nil, 0
 	b.shrink()
 }
 
-// Pending returns how many commands wait to be cut.
-func (b *Batcher) Pending() int { return len(b.endings) + len(b.acquires) - b.withdrawn }
+// Pending returns the number of commands not yet in a batch.
+func (b *Batcher) Pending() int { return len(b.releases) + len(b.acquires) - b.withdrawn }
 
-// Inflight returns what is in flight, by rising number. The slice is valid
-// until the next call that changes the Batcher.
-func (b *Batcher) Inflight() []*Inflight { return b.flights }
+// Inflight returns the inflight batches, sorted by number. The slice is valid
+// until the Batcher is next modified.
+func (b *Batcher) Inflight() []*Inflight { return b.inflight }
 
-// Next returns the number that the next cut will get.
+// Next returns the number of the next batch.
 func (b *Batcher) Next() statemachine.BatchNumber { return b.next }
 
-// Room reports whether another batch may be in flight.
-func (b *Batcher) Room() bool { return len(b.flights) < MaxInflight }
+// HasRoom reports whether fewer than MaxInflight batches are in flight.
+func (b *Batcher) HasRoom() bool { return len(b.inflight) < MaxInflight }
 
-// Cut makes the next batch of pending commands, as many as fit; with none
-// pending it makes an empty one, which renews. With endingsOnly it leaves the
-// Acquires pending. The flight counts as sent from now on. An error says that the
-// batch could not be encoded; its commands are dropped, since they never will be.
-func (b *Batcher) Cut(now clock.Instant, wall int64, endingsOnly bool) (*Inflight, error) {
-	commands := b.take(endingsOnly)
+// Build creates the next batch from as many pending commands as fit and marks it
+// as sent at now. The batch may be empty, in which case it only renews the
+// session. If releasesOnly is set, Acquire commands stay pending.
+//
+// If the batch cannot be encoded, Build drops its commands and returns an error.
+func (b *Batcher) Build(now clock.Instant, wall int64, releasesOnly bool) (*Inflight, error) {
+	commands := b.take(releasesOnly)
 	data, err := statemachine.AppendBatch(nil, statemachine.Batch{
 		Node:        b.identity.Node,
 		Directory:   b.identity.Directory,
@@ -157,22 +154,22 @@ func (b *Batcher) Cut(now clock.Instant, wall int64, endingsOnly bool) (*Infligh
 	}
 	f := &Inflight{Number: b.next, Commands: commands, Data: data, FirstSend: now}
 	b.next++
-	b.flights = append(b.flights, f)
+	b.inflight = append(b.inflight, f)
 	return f, nil
 }
 
-// take removes the commands of one batch from the pending ones.
-func (b *Batcher) take(endingsOnly bool) []statemachine.Command {
+// take dequeues the commands for one batch.
+func (b *Batcher) take(releasesOnly bool) []statemachine.Command {
 	var taken []statemachine.Command
 	size := 0
-	// from takes of one list until the batch is full.
+	// from consumes list until the batch is full and returns the remainder.
 	from := func(list []statemachine.Command) []statemachine.Command {
-		looked := 0
+		consumed := 0
 		for _, c := range list {
 			if len(taken) == MaxCommands || size >= MaxBytes {
 				break
 			}
-			looked++
+			consumed++
 			if b.isWithdrawn(c) {
 				b.withdrawn--
 				continue
@@ -183,20 +180,20 @@ func (b *Batcher) take(endingsOnly bool) []statemachine.Command {
 			taken = append(taken, c)
 			size += sizeOf(c)
 		}
-		return slices.Delete(list, 0, looked)
+		return slices.Delete(list, 0, consumed)
 	}
-	b.endings = from(b.endings)
-	if !endingsOnly {
+	b.releases = from(b.releases)
+	if !releasesOnly {
 		b.acquires = from(b.acquires)
 	}
 	b.shrink()
 	return taken
 }
 
-// HasEnding reports whether a Release, Cancel or Leave is pending.
-func (b *Batcher) HasEnding() bool { return len(b.endings) > 0 }
+// HasRelease reports whether a Release, Cancel or CloseSession is pending.
+func (b *Batcher) HasRelease() bool { return len(b.releases) > 0 }
 
-// sizeOf is about how many bytes a command takes in a log entry.
+// sizeOf estimates the encoded size of c in bytes.
 func sizeOf(c statemachine.Command) int {
 	const frame = 48
 	a, ok := c.(statemachine.Acquire)
@@ -210,48 +207,47 @@ func sizeOf(c statemachine.Command) int {
 	return size
 }
 
-// ErrNotSent says that the group applied a number that was never sent here:
-// another process speaks under this identity.
-var ErrNotSent = errors.New("a batch number was applied that this node never sent")
+// ErrNotSent means that the group applied a batch number that this Batcher never
+// used, so another process must be running with the same identity.
+var ErrNotSent = errors.New("applied batch was never sent by this node")
 
-// Settle notes that a number was seen applied. It returns the flight of it
-// and the dead flights before it, by rising number. The flight is nil when
-// the number was settled before.
-func (b *Batcher) Settle(number statemachine.BatchNumber) (applied *Inflight, dead []*Inflight, err error) {
-	covered, err := b.Cover(number)
+// Settle records that a batch was applied. It removes and returns that batch and,
+// in order, the earlier ones that it overtook. applied is nil if the batch was
+// already settled. An unused number yields ErrNotSent.
+func (b *Batcher) Settle(number statemachine.BatchNumber) (applied *Inflight, overtaken []*Inflight, err error) {
+	covered, err := b.SettleThrough(number)
 	if n := len(covered); n > 0 && covered[n-1].Number == number {
 		return covered[n-1], covered[:n-1], nil
 	}
 	return nil, covered, err
 }
 
-// Cover removes and returns all flights up to a number, by rising number:
-// for a state in which the batch with that number is the last one applied.
-// Which of those before it took effect, the state has to tell. A number that
-// was never cut is ErrNotSent.
-func (b *Batcher) Cover(number statemachine.BatchNumber) ([]*Inflight, error) {
+// SettleThrough removes and returns, in order, the inflight batches up to and
+// including number. It is used after a snapshot, from which the caller must
+// determine the commands that took effect. An unused number yields ErrNotSent.
+func (b *Batcher) SettleThrough(number statemachine.BatchNumber) ([]*Inflight, error) {
 	if number >= b.next {
-		return nil, fmt.Errorf("%w: number %d, the last one sent is %d", ErrNotSent, number, b.next-1)
+		return nil, fmt.Errorf("%w: batch %d, last sent %d", ErrNotSent, number, b.next-1)
 	}
 	n := 0
-	for n < len(b.flights) && b.flights[n].Number <= number {
-		if f := b.flights[n]; f.Number == number {
+	for n < len(b.inflight) && b.inflight[n].Number <= number {
+		if f := b.inflight[n]; f.Number == number {
 			b.settled, b.settledSend = f.Number, f.FirstSend
 		}
 		n++
 	}
-	covered := slices.Clone(b.flights[:n])
-	b.flights = slices.Delete(b.flights, 0, n) // keeps no pointer to what has gone
+	covered := slices.Clone(b.inflight[:n])
+	b.inflight = slices.Delete(b.inflight, 0, n)
 	return covered, nil
 }
 
-// FirstSend returns when a number was first sent, for a flight or for the
-// last number settled; false for any other, whose time is not kept.
+// FirstSend returns the first send time of an inflight batch or of the last
+// applied batch. It returns false for any other number.
 func (b *Batcher) FirstSend(number statemachine.BatchNumber) (clock.Instant, bool) {
 	if number == b.settled && number != 0 {
 		return b.settledSend, true
 	}
-	for _, f := range b.flights {
+	for _, f := range b.inflight {
 		if f.Number == number {
 			return f.FirstSend, true
 		}

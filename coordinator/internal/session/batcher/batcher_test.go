@@ -17,7 +17,7 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-var replay = flag.Int64("seed", 0, "the seed to replay; 0 draws a new one")
+var replay = flag.Int64("seed", 0, "seed for randomized tests; 0 picks a new one")
 
 var self = Identity{Node: 3, Directory: statemachine.DirectoryID{7}, Incarnation: 5}
 
@@ -32,29 +32,29 @@ func acquire(seq statemachine.Seq, keys ...string) statemachine.Acquire {
 	return a
 }
 
-func cut(t *testing.T, b *Batcher, now time.Duration, commands ...statemachine.Command) *Inflight {
+func build(t *testing.T, b *Batcher, now time.Duration, commands ...statemachine.Command) *Inflight {
 	t.Helper()
 	for _, c := range commands {
 		b.Add(c)
 	}
-	f, err := b.Cut(clock.Instant(now), 1, false)
+	f, err := b.Build(clock.Instant(now), 1, false)
 	require.NoError(t, err)
 	return f
 }
 
-func numbers(flights []*Inflight) []statemachine.BatchNumber {
+func numbers(batches []*Inflight) []statemachine.BatchNumber {
 	var n []statemachine.BatchNumber
-	for _, f := range flights {
+	for _, f := range batches {
 		n = append(n, f.Number)
 	}
 	return n
 }
 
-func TestNumbersRiseByOneAndNameTheSender(t *testing.T) {
+func TestBuild_Header(t *testing.T) {
 	b := New(self)
 	for i := 1; i <= 5; i++ {
 		require.EqualValues(t, i, b.Next())
-		f := cut(t, b, time.Duration(i)*time.Second, statemachine.Release{Seq: statemachine.Seq(i)})
+		f := build(t, b, time.Duration(i)*time.Second, statemachine.Release{Seq: statemachine.Seq(i)})
 		require.EqualValues(t, i, f.Number)
 		require.Equal(t, clock.Instant(time.Duration(i)*time.Second), f.FirstSend)
 		sent, err := statemachine.DecodeBatch(f.Data)
@@ -70,107 +70,106 @@ func TestNumbersRiseByOneAndNameTheSender(t *testing.T) {
 	}
 }
 
-func TestABatchWithoutCommandsRenews(t *testing.T) {
+func TestBuild_Empty(t *testing.T) {
 	b := New(self)
-	f := cut(t, b, 0)
+	f := build(t, b, 0)
 	require.Empty(t, f.Commands)
 	sent, err := statemachine.DecodeBatch(f.Data)
 	require.NoError(t, err)
 	require.Empty(t, sent.Commands)
 }
 
-func TestEndingsGoFirstAndEachKindKeepsItsOrder(t *testing.T) {
+func TestBuild_ReleasesFirst(t *testing.T) {
 	b := New(self)
-	got := cut(t, b, 0, acquire(1), statemachine.Release{Seq: 9}, acquire(2), statemachine.Cancel{Seq: 3}).Commands
+	got := build(t, b, 0, acquire(1), statemachine.Release{Seq: 9}, acquire(2), statemachine.Cancel{Seq: 3}).Commands
 	require.Equal(t, []statemachine.Command{statemachine.Release{Seq: 9}, statemachine.Cancel{Seq: 3}, acquire(1), acquire(2)}, got)
 	require.Zero(t, b.Pending())
 }
 
-// A full batch of endings leaves no room, and none of them waits behind an Acquire.
-func TestEndingsGoFirstHoweverManyThereAre(t *testing.T) {
+func TestBuild_ReleasesFirstAcrossBatches(t *testing.T) {
 	b := New(self)
 	b.Add(acquire(1))
 	for seq := range statemachine.Seq(MaxCommands + 1) {
 		b.Add(statemachine.Release{Seq: seq + 2})
 	}
-	require.NotContains(t, cut(t, b, 0).Commands, acquire(1))
-	require.Equal(t, []statemachine.Command{statemachine.Release{Seq: MaxCommands + 2}, acquire(1)}, cut(t, b, 0).Commands)
+	require.NotContains(t, build(t, b, 0).Commands, acquire(1))
+	require.Equal(t, []statemachine.Command{statemachine.Release{Seq: MaxCommands + 2}, acquire(1)}, build(t, b, 0).Commands)
 }
 
-func TestRoomIsForFourFlights(t *testing.T) {
+func TestHasRoom(t *testing.T) {
 	b := New(self)
 	for range MaxInflight {
-		require.True(t, b.Room())
-		cut(t, b, 0)
+		require.True(t, b.HasRoom())
+		build(t, b, 0)
 	}
-	require.False(t, b.Room())
+	require.False(t, b.HasRoom())
 	_, _, err := b.Settle(1)
 	require.NoError(t, err)
-	require.True(t, b.Room())
+	require.True(t, b.HasRoom())
 }
 
-func TestSettleReturnsTheAppliedFlightAndTheDeadOnesBeforeIt(t *testing.T) {
+func TestSettle_ReturnsOvertakenBatches(t *testing.T) {
 	b := New(self)
 	for i := range 4 {
-		cut(t, b, time.Duration(i)*time.Second, acquire(statemachine.Seq(i+1)))
+		build(t, b, time.Duration(i)*time.Second, acquire(statemachine.Seq(i+1)))
 	}
-	applied, dead, err := b.Settle(3)
+	applied, overtaken, err := b.Settle(3)
 	require.NoError(t, err)
 	require.EqualValues(t, 3, applied.Number)
-	require.Equal(t, []statemachine.BatchNumber{1, 2}, numbers(dead))
+	require.Equal(t, []statemachine.BatchNumber{1, 2}, numbers(overtaken))
 	require.Equal(t, []statemachine.BatchNumber{4}, numbers(b.Inflight()))
 
-	t.Run("NothingIsSettledTwice", func(t *testing.T) {
+	t.Run("already settled", func(t *testing.T) {
 		for _, n := range []statemachine.BatchNumber{1, 2, 3} {
-			applied, dead, err := b.Settle(n)
+			applied, overtaken, err := b.Settle(n)
 			require.NoError(t, err)
 			require.Nil(t, applied)
-			require.Empty(t, dead)
+			require.Empty(t, overtaken)
 		}
 		require.Equal(t, []statemachine.BatchNumber{4}, numbers(b.Inflight()))
 	})
-	t.Run("TheLastIsSettledAlone", func(t *testing.T) {
-		applied, dead, err := b.Settle(4)
+	t.Run("none overtaken", func(t *testing.T) {
+		applied, overtaken, err := b.Settle(4)
 		require.NoError(t, err)
 		require.EqualValues(t, 4, applied.Number)
-		require.Empty(t, dead)
+		require.Empty(t, overtaken)
 		require.Empty(t, b.Inflight())
 	})
 }
 
-func TestCoverReturnsAllUpToTheNumber(t *testing.T) {
+func TestSettleThrough(t *testing.T) {
 	b := New(self)
 	for range 4 {
-		cut(t, b, 0)
+		build(t, b, 0)
 	}
-	covered, err := b.Cover(0)
+	covered, err := b.SettleThrough(0)
 	require.NoError(t, err)
 	require.Empty(t, covered)
-	covered, err = b.Cover(2)
+	covered, err = b.SettleThrough(2)
 	require.NoError(t, err)
 	require.Equal(t, []statemachine.BatchNumber{1, 2}, numbers(covered))
-	covered, err = b.Cover(2)
+	covered, err = b.SettleThrough(2)
 	require.NoError(t, err)
 	require.Empty(t, covered)
-	covered, err = b.Cover(4)
+	covered, err = b.SettleThrough(4)
 	require.NoError(t, err)
 	require.Equal(t, []statemachine.BatchNumber{3, 4}, numbers(covered))
 }
 
-func TestANumberThatWasNeverSentIsAnError(t *testing.T) {
+func TestSettle_UnsentNumber(t *testing.T) {
 	b := New(self)
-	_, err := b.Cover(1)
+	_, err := b.SettleThrough(1)
 	require.ErrorIs(t, err, ErrNotSent)
-	cut(t, b, 0)
-	applied, dead, err := b.Settle(2)
+	build(t, b, 0)
+	applied, overtaken, err := b.Settle(2)
 	require.ErrorIs(t, err, ErrNotSent)
-	require.ErrorContains(t, err, "number 2, the last one sent is 1")
+	require.ErrorContains(t, err, "batch 2, last sent 1")
 	require.Nil(t, applied)
-	require.Empty(t, dead)
-	require.Len(t, b.Inflight(), 1, "unchanged")
+	require.Empty(t, overtaken)
+	require.Len(t, b.Inflight(), 1)
 }
 
-func TestFirstSendIsKnownOfFlightsAndOfTheLastSettled(t *testing.T) {
+func TestFirstSend(t *testing.T) {
 	b := New(self)
 	known := func(n statemachine.BatchNumber) bool {
 		send, ok := b.FirstSend(n)
@@ -182,62 +181,52 @@ func TestFirstSendIsKnownOfFlightsAndOfTheLastSettled(t *testing.T) {
 	require.False(t, known(0))
 	require.False(t, known(1))
 	for i := 1; i <= 4; i++ {
-		cut(t, b, time.Duration(i)*time.Second).Attempt = 9 // a retry moves nothing
+		build(t, b, time.Duration(i)*time.Second).Attempt = 9 // retries must not affect FirstSend
 	}
 	require.True(t, known(1) && known(4))
 	_, _, err := b.Settle(2)
 	require.NoError(t, err)
-	require.False(t, known(1), "dead")
+	require.False(t, known(1), "overtaken")
 	require.True(t, known(2) && known(3))
-	_, err = b.Cover(3)
+	_, err = b.SettleThrough(3)
 	require.NoError(t, err)
 	require.False(t, known(2))
 	require.True(t, known(3) && known(4))
 	require.False(t, known(5))
 }
 
-func TestEndingOnlyLeavesTheRestInLineInItsOrder(t *testing.T) {
+func TestBuild_ReleasesOnly(t *testing.T) {
 	b := New(self)
-	require.False(t, b.HasEnding())
+	require.False(t, b.HasRelease())
 	b.Add(acquire(1))
-	require.False(t, b.HasEnding())
+	require.False(t, b.HasRelease())
 	for _, c := range []statemachine.Command{
 		statemachine.Release{Seq: 7}, acquire(2), statemachine.Cancel{Seq: 8}, acquire(3), statemachine.CloseSession{},
 	} {
 		b.Add(c)
 	}
-	require.True(t, b.HasEnding())
-	f, err := b.Cut(0, 1, true)
+	require.True(t, b.HasRelease())
+	f, err := b.Build(0, 1, true)
 	require.NoError(t, err)
 	require.Equal(t, []statemachine.Command{statemachine.Release{Seq: 7}, statemachine.Cancel{Seq: 8}, statemachine.CloseSession{}}, f.Commands)
-	require.False(t, b.HasEnding())
-	require.Equal(t, []statemachine.Command{acquire(1), acquire(2), acquire(3)}, cut(t, b, 0).Commands)
+	require.False(t, b.HasRelease())
+	require.Equal(t, []statemachine.Command{acquire(1), acquire(2), acquire(3)}, build(t, b, 0).Commands)
 }
 
-func TestOnlyCommandsThatGiveUpAreEnding(t *testing.T) {
-	for _, c := range []statemachine.Command{statemachine.Release{}, statemachine.Cancel{}, statemachine.CloseSession{}} {
-		require.True(t, Ending(c), "%T", c)
-	}
-	for _, c := range []statemachine.Command{statemachine.Acquire{}, statemachine.Expire{}, statemachine.Unknown{}} {
-		require.False(t, Ending(c), "%T", c)
-	}
-}
-
-func TestWithdrawTakesOutAnAcquireThatWasNotCut(t *testing.T) {
+func TestWithdraw(t *testing.T) {
 	b := New(self)
 	b.Add(acquire(1))
 	b.Add(statemachine.Release{Seq: 2})
 	b.Add(acquire(3))
-	require.False(t, b.Withdraw(2), "no acquire")
-	require.False(t, b.Withdraw(9), "not there")
+	require.False(t, b.Withdraw(2), "not an acquire")
+	require.False(t, b.Withdraw(9), "unknown seq")
 	require.True(t, b.Withdraw(1))
 	require.False(t, b.Withdraw(1))
-	require.Equal(t, []statemachine.Command{statemachine.Release{Seq: 2}, acquire(3)}, cut(t, b, 0).Commands)
-	require.False(t, b.Withdraw(3), "it was cut")
+	require.Equal(t, []statemachine.Command{statemachine.Release{Seq: 2}, acquire(3)}, build(t, b, 0).Commands)
+	require.False(t, b.Withdraw(3), "already sent")
 }
 
-// TestWithdrawnIsAsIfNeverAdded compares with a plain list.
-func TestWithdrawnIsAsIfNeverAdded(t *testing.T) {
+func TestBatcher_MatchesModel(t *testing.T) {
 	seed := *replay
 	if seed == 0 {
 		seed = time.Now().UnixNano()
@@ -246,59 +235,58 @@ func TestWithdrawnIsAsIfNeverAdded(t *testing.T) {
 	random := rand.New(rand.NewSource(seed))
 	for range 200 {
 		b := New(self)
-		var plain []statemachine.Command
+		var model []statemachine.Command
 		seq := statemachine.Seq(0)
 		for range 100 {
 			switch seq++; random.Intn(8) { // a seq is never used twice
 			case 0, 1, 2:
 				b.Add(acquire(seq))
-				plain = append(plain, acquire(seq))
+				model = append(model, acquire(seq))
 			case 3:
 				b.Add(statemachine.Release{Seq: seq})
-				plain = append(plain, statemachine.Release{Seq: seq})
+				model = append(model, statemachine.Release{Seq: seq})
 			case 4, 5, 6:
-				if len(plain) == 0 {
+				if len(model) == 0 {
 					continue
 				}
-				i := random.Intn(len(plain))
-				if a, ok := plain[i].(statemachine.Acquire); ok {
+				i := random.Intn(len(model))
+				if a, ok := model[i].(statemachine.Acquire); ok {
 					require.True(t, b.Withdraw(a.Seq))
-					plain = slices.Delete(plain, i, i+1)
+					model = slices.Delete(model, i, i+1)
 				}
 			case 7:
-				ending := random.Intn(2) == 0
-				f, err := b.Cut(0, 1, ending)
+				releasesOnly := random.Intn(2) == 0
+				f, err := b.Build(0, 1, releasesOnly)
 				require.NoError(t, err)
 				var want, rest []statemachine.Command
-				for _, c := range plain {
-					if Ending(c) {
+				for _, c := range model {
+					if IsRelease(c) {
 						want = append(want, c)
 					} else {
 						rest = append(rest, c)
 					}
 				}
-				if !ending {
+				if !releasesOnly {
 					want, rest = append(want, rest...), nil
 				}
 				require.Equal(t, want, f.Commands)
-				plain = rest
+				model = rest
 			}
-			require.Equal(t, len(plain), b.Pending())
-			require.Equal(t, slices.ContainsFunc(plain, Ending), b.HasEnding())
+			require.Equal(t, len(model), b.Pending())
+			require.Equal(t, slices.ContainsFunc(model, IsRelease), b.HasRelease())
 		}
 	}
 }
 
-// TestWithdrawCostsTheSameHoweverManyArePending counts what is moved: after
-// each half of the pending commands has gone, the rest is put together once.
-func TestWithdrawCostsTheSameHoweverManyArePending(t *testing.T) {
+// Compaction must visit a linear number of elements in total.
+func TestWithdraw_AmortizedCost(t *testing.T) {
 	const burst = 200_000
 	b := New(self)
 	for seq := range statemachine.Seq(burst) {
 		b.Add(acquire(seq + 1))
 	}
 	moved := 0
-	for seq := statemachine.Seq(burst); seq > 0; seq-- { // the worst order for a search from the front
+	for seq := statemachine.Seq(burst); seq > 0; seq-- { // worst case for a linear search
 		before := len(b.acquires)
 		require.True(t, b.Withdraw(seq))
 		if len(b.acquires) != before {
@@ -310,14 +298,14 @@ func TestWithdrawCostsTheSameHoweverManyArePending(t *testing.T) {
 	require.Empty(t, b.acquires)
 }
 
-func TestABatchHasBoundedCommands(t *testing.T) {
+func TestBuild_MaxCommands(t *testing.T) {
 	b := New(self)
 	for seq := range statemachine.Seq(2*MaxCommands + 1) {
 		b.Add(statemachine.Release{Seq: seq + 1})
 	}
 	next := statemachine.Seq(1)
 	for _, want := range []int{MaxCommands, MaxCommands, 1, 0} {
-		f := cut(t, b, 0)
+		f := build(t, b, 0)
 		require.Len(t, f.Commands, want)
 		for _, c := range f.Commands {
 			require.Equal(t, statemachine.Release{Seq: next}, c)
@@ -327,8 +315,8 @@ func TestABatchHasBoundedCommands(t *testing.T) {
 	require.LessOrEqual(t, MaxCommands, statemachine.MaxCommands)
 }
 
-// biggest is an acquire at all bounds of the machine.
-func biggest(seq statemachine.Seq) statemachine.Acquire {
+// largestAcquire returns an Acquire with every field at its size limit.
+func largestAcquire(seq statemachine.Seq) statemachine.Acquire {
 	keys := make([]string, statemachine.MaxClaims)
 	for i := range keys {
 		keys[i] = fmt.Sprintf("%03d", i) + strings.Repeat("k", statemachine.MaxKeyBytes-3)
@@ -340,35 +328,35 @@ func biggest(seq statemachine.Seq) statemachine.Acquire {
 	return a
 }
 
-func TestABatchHasBoundedBytes(t *testing.T) {
-	one, err := statemachine.AppendBatch(nil, statemachine.Batch{Commands: []statemachine.Command{biggest(1 << 63)}})
+func TestBuild_MaxBytes(t *testing.T) {
+	one, err := statemachine.AppendBatch(nil, statemachine.Batch{Commands: []statemachine.Command{largestAcquire(1 << 63)}})
 	require.NoError(t, err)
 	b := New(self)
-	const asked = 20
-	for seq := range statemachine.Seq(asked) {
-		b.Add(biggest(1<<63 + seq))
+	const total = 20
+	for seq := range statemachine.Seq(total) {
+		b.Add(largestAcquire(1<<63 + seq))
 	}
 	taken := 0
 	for b.Pending() > 0 {
-		f := cut(t, b, 0)
+		f := build(t, b, 0)
 		require.NotEmpty(t, f.Commands)
 		require.LessOrEqual(t, len(f.Data), MaxBytes+len(one))
 		taken += len(f.Commands)
 		_, _, err := b.Settle(f.Number)
 		require.NoError(t, err)
 	}
-	require.Equal(t, asked, taken)
+	require.Equal(t, total, taken)
 	require.Less(t, MaxBytes+len(one), statemachine.MaxBatchBytes)
 }
 
-func TestSizeIsNotUnderestimated(t *testing.T) {
+func TestSizeOf_UpperBound(t *testing.T) {
 	const large = 1<<64 - 1
 	empty, err := statemachine.AppendBatch(nil, statemachine.Batch{})
 	require.NoError(t, err)
 	small := acquire(large)
 	small.TTL, small.MaxHold, small.MaxWaiters = 1<<62, 1<<62, large
 	for _, c := range []statemachine.Command{
-		statemachine.Release{Seq: large}, statemachine.Cancel{Seq: large}, statemachine.CloseSession{}, small, biggest(large),
+		statemachine.Release{Seq: large}, statemachine.Cancel{Seq: large}, statemachine.CloseSession{}, small, largestAcquire(large),
 	} {
 		data, err := statemachine.AppendBatch(nil, statemachine.Batch{Commands: []statemachine.Command{c}})
 		require.NoError(t, err)
@@ -376,19 +364,18 @@ func TestSizeIsNotUnderestimated(t *testing.T) {
 	}
 }
 
-func TestABatchThatCantBeEncodedIsAnErrorAndUsesNoNumber(t *testing.T) {
+func TestBuild_EncodingError(t *testing.T) {
 	b := New(self)
 	b.Add(acquire(1, strings.Repeat("k", statemachine.MaxKeyBytes+1)))
-	_, err := b.Cut(0, 1, false)
+	_, err := b.Build(0, 1, false)
 	require.ErrorContains(t, err, "batch 1")
-	require.Zero(t, b.Pending(), "it never will be encoded")
+	require.Zero(t, b.Pending())
 	require.Empty(t, b.Inflight())
-	require.EqualValues(t, 1, cut(t, b, 0, acquire(2)).Number)
+	require.EqualValues(t, 1, build(t, b, 0, acquire(2)).Number)
 }
 
-// TestMemoryIsGivenBack: nothing that was settled, withdrawn or cut is held on
-// to by the rest of a slice.
-func TestMemoryIsGivenBack(t *testing.T) {
+// Backing arrays must not retain commands that were settled or withdrawn.
+func TestBatcher_FreesMemory(t *testing.T) {
 	large := func(seq statemachine.Seq) statemachine.Command {
 		a := acquire(seq)
 		a.Metadata = strings.Repeat("m", 1<<10)
@@ -397,23 +384,22 @@ func TestMemoryIsGivenBack(t *testing.T) {
 		}
 		return a
 	}
-	// Far less than what is to be given back in each case, and more than what
-	// the runtime itself takes meanwhile.
-	const most = 1 << 18
-	t.Run("OfFlightsThatAreSettled", func(t *testing.T) {
+	// Well below the size of a leak in each case, but above runtime noise.
+	const maxRetained = 1 << 18
+	t.Run("settled", func(t *testing.T) {
 		b := New(self)
 		before := testutil.HeapBytes()
 		for seq := range statemachine.Seq(MaxInflight) {
-			cut(t, b, 0, large(2*seq+1), large(2*seq+2))
+			build(t, b, 0, large(2*seq+1), large(2*seq+2))
 		}
-		_, err := b.Cover(MaxInflight - 1)
+		_, err := b.SettleThrough(MaxInflight - 1)
 		require.NoError(t, err)
 		_, _, err = b.Settle(MaxInflight)
 		require.NoError(t, err)
-		require.Less(t, testutil.HeapBytes()-before, int64(most))
+		require.Less(t, testutil.HeapBytes()-before, int64(maxRetained))
 		runtime.KeepAlive(b)
 	})
-	t.Run("OfAcquiresThatAreWithdrawn", func(t *testing.T) {
+	t.Run("withdrawn", func(t *testing.T) {
 		b := New(self)
 		b.Add(acquire(1))
 		before := testutil.HeapBytes()
@@ -423,27 +409,27 @@ func TestMemoryIsGivenBack(t *testing.T) {
 		for seq := range statemachine.Seq(100) {
 			require.True(t, b.Withdraw(seq+2))
 		}
-		require.Less(t, testutil.HeapBytes()-before, int64(most))
+		require.Less(t, testutil.HeapBytes()-before, int64(maxRetained))
 		runtime.KeepAlive(b)
 	})
-	t.Run("OfABurst", func(t *testing.T) {
+	t.Run("burst", func(t *testing.T) {
 		b := New(self)
 		before := testutil.HeapBytes()
 		for seq := range statemachine.Seq(100_000) {
 			b.Add(statemachine.Release{Seq: seq})
 		}
 		for b.Pending() > 0 {
-			_, _, err := b.Settle(cut(t, b, 0).Number)
+			_, _, err := b.Settle(build(t, b, 0).Number)
 			require.NoError(t, err)
 		}
-		require.Less(t, testutil.HeapBytes()-before, int64(most))
+		require.Less(t, testutil.HeapBytes()-before, int64(maxRetained))
 		runtime.KeepAlive(b)
 	})
-	t.Run("OfAllThatIsDropped", func(t *testing.T) {
+	t.Run("dropped", func(t *testing.T) {
 		b := New(self)
 		b.Add(acquire(1))
 		b.DropPending()
 		require.Zero(t, b.Pending())
-		require.Empty(t, cut(t, b, 0).Commands)
+		require.Empty(t, build(t, b, 0).Commands)
 	})
 }

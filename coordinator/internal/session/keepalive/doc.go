@@ -1,29 +1,23 @@
-// Package keepalive decides, for what one node has in one group, when to renew
-// and when to stop trusting.
+// Package keepalive decides when a session must be renewed and when its leases
+// stop being valid.
 //
-// With T the TTL of a lease, H its limit, and firstSend(b) the instant read
-// before batch b of this node was first handed to the engine:
+// Let firstSend(b) be the local time just before batch b was first proposed. A
+// lease is valid until the earlier of:
 //
-//	window end = min( firstSend(last own batch seen applied) + 0.9*T,
-//	                  firstSend(the batch that the lease record names) + 0.9*H )
+//	firstSend(last batch seen applied)     + 0.9*TTL
+//	firstSend(last batch before the grant) + 0.9*MaxHold (if set)
 //
-// Why it holds: no replica proposes the expiry earlier than T after it
-// applied that batch, which is not before the batch was first sent. With
-// clocks that run up to 5 % off either way, 0.9*T on a slow clock is at most
-// 0.9/0.95*T = 0.947*T of true time, and T on a fast clock is at least
-// T/1.05 = 0.952*T. Counting from the reply or from a retry would break it:
-// the first attempt may be the one that was applied.
+// This is safe because a leader proposes an expiry no sooner than TTL after
+// applying the batch, and it cannot apply a batch before it is sent. If clock
+// rates are within 5% of real time, 0.9*TTL on a slow clock lasts at most
+// 0.9/0.95 = 0.947 TTL, while TTL on a fast clock lasts at least 1/1.05 = 0.952
+// TTL. Measuring from a retry or from the reply would be unsafe, because the
+// first attempt may be the one that was applied.
 //
-// Rules:
+// A renewal is due every quarter of the shortest TTL or max hold in use. All
+// leases share one renewal time, so the cost of a renewal does not depend on
+// their number.
 //
-//  1. Every input brings the time, and what is over by then is over before
-//     the input counts. A lease that was lost stays lost.
-//  2. While anything is kept, a batch goes out at least every quarter of the
-//     pace, the smallest T or H kept; an attempt that is not answered within
-//     an eighth has failed.
-//  3. All leases of a group share one number, the first send of the last
-//     batch seen applied; so a renewal costs the same for one lease and for
-//     a million.
-//
-// The package is pure: no clock, goroutine or channel. One caller at a time.
+// The package uses no clock, goroutines or channels. A Tracker is not safe for
+// concurrent use.
 package keepalive

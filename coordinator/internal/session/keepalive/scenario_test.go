@@ -7,90 +7,94 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
-	"github.com/palisade-go/palisade/coordinator/internal/scenariotest"
+	"github.com/palisade-go/palisade/internal/scenariotest"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// TestScenarios runs the files of testdata. Instants are durations since the
-// start of the clock. The commands are:
+// TestScenarios runs the files in testdata. Times are durations since the clock
+// started. Each command calls the Tracker method of the same name, except poll,
+// which prints the results of PopExpired, RenewAt and Next.
 //
-//	hold SEQ ttl=D [limit=D send=D]   a lease; send is the first send of the
-//	                                  batch that its record names
-//	wait SEQ ttl=D [limit=D]          a place in line
-//	drop SEQ                          it was given back
-//	sent at=D                         a new batch goes out
-//	heard send=D                      a batch first sent then was seen applied
-//	failed                            an attempt came to nothing
-//	hurry                             the leader changed
-//	usable at=D ttl=D [limit=D send=D]
-//	look at=D                         what is over, and when to renew and wake
+//	hold SEQ ttl=D [max-hold=D send=TIME]
+//	wait SEQ ttl=D [max-hold=D]
+//	drop SEQ
+//	sent at=TIME
+//	renewed send=TIME
+//	failed
+//	renew-now
+//	usable at=TIME ttl=D [max-hold=D send=TIME]
+//	poll at=TIME
 func TestScenarios(t *testing.T) {
-	scenariotest.Run(t, func(*testing.T) scenariotest.Play { return director{New(), map[statemachine.Seq]time.Duration{}}.play })
+	scenariotest.Run(t, func(t *testing.T) scenariotest.Handler {
+		return scenario{t, New(), map[statemachine.Seq]time.Duration{}}.run
+	})
 }
 
-// director carries out the commands of a scenario.
-type director struct {
+// scenario holds the state of one scenario file.
+type scenario struct {
+	t    *testing.T
 	k    *Tracker
 	ttls map[statemachine.Seq]time.Duration
 }
 
-func (d director) play(c scenariotest.Command) (string, error) {
-	seq := func() statemachine.Seq { return statemachine.Seq(c.Number(0)) }
+func (s scenario) run(line string) string {
+	c := scenariotest.Parse(s.t, line)
+	seq := func() statemachine.Seq { return statemachine.Seq(c.UintArg(0)) }
 	instant := func(name string) clock.Instant { return clock.Instant(c.Duration(name, 0)) }
-	ttl, limit := c.Duration("ttl", 0), c.Duration("limit", 0)
+	ttl, maxHold := c.Duration("ttl", 0), c.Duration("max-hold", 0)
 	switch c.Verb {
 	case "hold":
-		d.ttls[seq()] = ttl
-		if end := d.k.Hold(seq(), ttl, limit, instant("send")); limit > 0 {
-			return fmt.Sprintf("its limit is reached at %v\n", time.Duration(end)), nil
+		s.ttls[seq()] = ttl
+		if end := s.k.Hold(seq(), ttl, maxHold, instant("send")); maxHold > 0 {
+			return fmt.Sprintf("max hold ends at %v\n", time.Duration(end))
 		}
 	case "wait":
-		d.ttls[seq()] = ttl
-		d.k.Wait(seq(), ttl, limit)
+		s.ttls[seq()] = ttl
+		s.k.Wait(seq(), ttl, maxHold)
 	case "drop":
-		d.k.Drop(seq(), d.ttls[seq()])
+		s.k.Drop(seq(), s.ttls[seq()])
 	case "sent":
-		d.k.Sent(instant("at"))
-	case "heard":
-		if d.k.Renewed(instant("send")) {
-			return "recovered\n", nil
+		s.k.Sent(instant("at"))
+	case "renewed":
+		if s.k.Renewed(instant("send")) {
+			return "recovered\n"
 		}
 	case "failed":
-		if d.k.Failed() {
-			return "endangered\n", nil
+		if s.k.Failed() {
+			return "failing\n"
 		}
-		return "still endangered\n", nil
-	case "hurry":
-		d.k.RenewNow()
+		return "still failing\n"
+	case "renew-now":
+		s.k.RenewNow()
 	case "usable":
-		if d.k.Usable(instant("at"), ttl, limit, instant("send")) {
-			return "usable\n", nil
+		if s.k.Usable(instant("at"), ttl, maxHold, instant("send")) {
+			return "usable\n"
 		}
-		return "too late\n", nil
-	case "look":
-		return d.look(instant("at")), nil
+		return "not usable\n"
+	case "poll":
+		return s.poll(instant("at"))
 	default:
-		return "", fmt.Errorf("unknown command %q", c.Verb)
+		s.t.Fatalf("unknown command %q", line)
 	}
-	return "", nil
+	return ""
 }
 
-func (d director) look(now clock.Instant) string {
+func (s scenario) poll(now clock.Instant) string {
 	var out strings.Builder
-	for _, o := range d.k.PopExpired(now) {
-		fmt.Fprintf(&out, "%d is over: %s\n", o.Seq, map[Reason]string{TTLPassed: "ttl", MaxHoldPassed: "limit"}[o.Reason])
+	for _, o := range s.k.PopExpired(now) {
+		fmt.Fprintf(&out, "%d expired: %s\n", o.Seq, map[Reason]string{TTLPassed: "ttl", MaxHoldPassed: "max hold"}[o.Reason])
 	}
-	next, ok := d.k.Next(now)
-	renew, due := d.k.RenewAt()
+	next, ok := s.k.Next(now)
+	renew, due := s.k.RenewAt()
 	switch {
 	case !ok && !due:
-		out.WriteString("nothing is kept\n")
+		out.WriteString("idle\n")
 	case ok && due && renew <= now:
-		fmt.Fprintf(&out, "renew now, wake at %v\n", time.Duration(next))
+		fmt.Fprintf(&out, "renew now, poll at %v\n", time.Duration(next))
 	case ok && due:
-		fmt.Fprintf(&out, "renew at %v, wake at %v\n", time.Duration(renew), time.Duration(next))
+		fmt.Fprintf(&out, "renew at %v, poll at %v\n", time.Duration(renew), time.Duration(next))
 	default:
-		fmt.Fprintf(&out, "Next says %v, and RenewAt %v\n", ok, due)
+		fmt.Fprintf(&out, "inconsistent: Next ok=%v, RenewAt ok=%v\n", ok, due)
 	}
 	return out.String()
 }

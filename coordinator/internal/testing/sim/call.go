@@ -10,200 +10,200 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// phase is where a call is, as its caller knows.
+// phase is the state of a call as its caller sees it.
 type phase int
 
 const (
-	asked phase = iota
+	requested phase = iota
 	queued
-	holds
-	given  // its caller has left, or has given the lease back; Over follows
-	lost   // Over follows
-	failed // Over follows
-	over
-	refused
+	held
+	releasing   // canceled or released; awaiting Finished
+	lost        // awaiting Finished
+	unavailable // awaiting Finished
+	finished
+	rejected
 )
 
-// call is one request to one group, from the asking until the group has
-// nothing of it.
+// call is one request to one group, from Acquire until Finished or Rejected.
 type call struct {
 	client  *client
-	shell   *shell
+	driver  *driver
 	ref     session.Ref
-	ask     session.Request
-	seqs    []statemachine.Seq // of the acquires that were sent for it
+	req     session.Request
+	seqs    []statemachine.Seq // one per submission
 	phase   phase
 	granted session.Granted
-	// taken says that the hub has taken the Cancel, and when.
-	taken   bool
-	takenAt time.Duration
+	// canceled is set, at canceledAt, when the session processes the Cancel.
+	canceled   bool
+	canceledAt time.Duration
 }
 
-// newCall asks a group.
-func newCall(c *client, s *shell, ask session.Request) *call {
-	n := s.n
+// newCall submits a request. It stores the call's Ref in the metadata, so that
+// the driver can match sent commands to calls.
+func newCall(c *client, d *driver, req session.Request) *call {
+	n := d.n
 	n.refs++
-	ca := &call{client: c, shell: s, ref: n.refs, ask: ask}
-	ca.ask.Metadata = strconv.FormatUint(uint64(ca.ref), 10)
-	s.calls[ca.ref] = ca
-	s.input(func(h *session.Session, now clock.Instant) { h.Acquire(ca.ref, ca.ask, now) })
+	ca := &call{client: c, driver: d, ref: n.refs, req: req}
+	ca.req.Metadata = strconv.FormatUint(uint64(ca.ref), 10)
+	d.calls[ca.ref] = ca
+	d.input(func(s *session.Session, now clock.Instant) { s.Acquire(ca.ref, ca.req, now) })
 	return ca
 }
 
-// refOf reads the call's ref out of the metadata of its request.
+// refOf parses the Ref that newCall stored in a request's metadata.
 func refOf(metadata string) session.Ref {
 	ref, _ := strconv.ParseUint(metadata, 10, 64)
 	return session.Ref(ref)
 }
 
-// open says that the caller waits for an answer.
-func (c *call) open() bool { return c.phase == asked || c.phase == queued }
+// pending reports whether the caller is waiting for a grant.
+func (c *call) pending() bool { return c.phase == requested || c.phase == queued }
 
-// final says that the group has nothing of it.
-func (c *call) final() bool { return c.phase == over || c.phase == refused }
+// done reports whether the request no longer exists in the group.
+func (c *call) done() bool { return c.phase == finished || c.phase == rejected }
 
-// trusts says that the caller takes itself for the owner: what Held returns.
-func (c *call) trusts() bool {
-	s := c.shell
-	if c.phase != holds || !s.n.running {
+// valid reports whether the caller considers its lease valid. It mirrors
+// coordinator.Lease.Held.
+func (c *call) valid() bool {
+	d := c.driver
+	if c.phase != held || !d.n.running {
 		return false
 	}
-	now := s.n.local()
-	return s.hasHeard && now < s.heard.Add(keepalive.Validity(c.ask.TTL)) &&
+	now := d.n.now()
+	return d.hasRenewed && now < d.renewedAt.Add(keepalive.Validity(c.req.TTL)) &&
 		(c.granted.MaxHoldEnd == 0 || now < c.granted.MaxHoldEnd)
 }
 
-// move is the only way from phase to phase.
-func (c *call) move(to phase) {
-	w := c.shell.n.w
-	if c.phase == holds && to != holds {
-		w.owners.remove(c)
+// setPhase changes the phase and keeps the holder checker up to date.
+func (c *call) setPhase(to phase) {
+	sim := c.driver.n.sim
+	if c.phase == held && to != held {
+		sim.holders.remove(c)
 	}
 	c.phase = to
-	if to == holds {
-		w.owners.add(c)
+	if to == held {
+		sim.holders.add(c)
 	}
 }
 
-// giveBack ends the wait, or the hold. One who holds asks first whether it
-// still is the owner.
-func (c *call) giveBack() {
+// release cancels or releases the request. Like the coordinator, it marks a lease
+// as lost instead if its validity has ended.
+func (c *call) release() {
 	switch {
-	case c.open(), c.phase == holds && c.trusts():
-		c.move(given)
-		c.shell.n.w.count["withdrawn"]++
-		c.shell.input(func(h *session.Session, now clock.Instant) {
-			c.taken, c.takenAt = true, c.shell.n.w.now
-			h.Cancel(c.ref, now)
+	case c.pending(), c.phase == held && c.valid():
+		c.setPhase(releasing)
+		c.driver.n.sim.count["withdrawn"]++
+		c.driver.input(func(s *session.Session, now clock.Instant) {
+			c.canceled, c.canceledAt = true, c.driver.n.sim.now
+			s.Cancel(c.ref, now)
 		})
-	case c.phase == holds:
-		c.move(lost)
-		c.shell.input(func(h *session.Session, now clock.Instant) { h.MarkLost(c.ref, now) })
+	case c.phase == held:
+		c.setPhase(lost)
+		c.driver.input(func(s *session.Session, now clock.Instant) { s.MarkLost(c.ref, now) })
 	}
 }
 
-// close ends the call because the node goes: its caller is told, and nothing
-// is expected any longer.
+// close abandons the call when its node shuts down.
 func (c *call) close() {
-	if !c.final() {
-		c.move(over)
+	if !c.done() {
+		c.setPhase(finished)
 	}
 }
 
-// wrong says that the hub may not tell that here.
-func (c *call) wrong(e session.Effect) {
-	n := c.shell.n
-	n.w.fail("effects", "node %d, group %d, call %d in phase %d: %T %+v", n.id, c.shell.r.g.id, c.ref, c.phase, e, e)
+// unexpected fails the simulation for an effect that is invalid in c's phase.
+func (c *call) unexpected(e session.Effect) {
+	n := c.driver.n
+	n.sim.fail("effects", "node %d, group %d, call %d in phase %d: %T %+v", n.id, c.driver.r.g.id, c.ref, c.phase, e, e)
 }
 
-// effect is what the caller is told.
-func (c *call) effect(e session.Effect) {
-	n, w, oracle := c.shell.n, c.shell.n.w, c.shell.r.g.oracle
-	if n.leaving && c.final() {
-		return // it was told that the node goes
+// handle validates and applies an effect.
+func (c *call) handle(e session.Effect) {
+	n, sim, oracle := c.driver.n, c.driver.n.sim, c.driver.r.g.oracle
+	if n.closing && c.done() {
+		return // abandoned by close
 	}
-	// What crosses a Cancel on its way to the hub is told as if there were none.
-	crossing := c.phase == given && !c.taken
-	// What was over before the Cancel counts is told in the same step.
-	late := c.phase == given && c.takenAt == w.now
+	// Any effect may arrive until the session has processed the Cancel.
+	cancelPending := c.phase == releasing && !c.canceled
+	// Session.Cancel first reports expired requests, at the same simulated time.
+	late := c.phase == releasing && c.canceledAt == sim.now
 	switch e := e.(type) {
 	case session.Queued:
-		if !c.open() && !crossing {
-			c.wrong(e)
+		if !c.pending() && !cancelPending {
+			c.unexpected(e)
 		}
-		if c.open() {
-			w.count["queued"]++
-			c.move(queued)
+		if c.pending() {
+			sim.count["queued"]++
+			c.setPhase(queued)
 		}
 	case session.Granted:
-		c.take(e, crossing)
+		c.onGranted(e, cancelPending)
 	case session.Rejected:
-		if !c.open() && !crossing {
-			c.wrong(e)
+		if !c.pending() && !cancelPending {
+			c.unexpected(e)
 		}
-		w.count["refused"]++
-		oracle.over(c)
-		c.end(refused)
+		sim.count["rejected"]++
+		oracle.checkFinished(c)
+		c.end(rejected)
 	case session.Unavailable:
-		if !c.open() && !crossing && !late {
-			c.wrong(e)
+		if !c.pending() && !cancelPending && !late {
+			c.unexpected(e)
 		}
-		w.count["unavailable"]++
-		if w.undisturbed() && !n.leaving {
-			w.fail("peace", "node %d, call %d: its place is not trusted any longer", n.id, c.ref)
+		sim.count["unavailable"]++
+		if sim.stable() && !n.closing {
+			sim.fail("stability", "node %d, call %d: waiter failed without a fault", n.id, c.ref)
 		}
-		c.move(failed)
-		c.client.fails()
+		c.setPhase(unavailable)
+		c.client.onFailed()
 	case session.Lost:
-		if c.phase != holds && c.phase != lost && !crossing && !late {
-			c.wrong(e)
+		if c.phase != held && c.phase != lost && !cancelPending && !late {
+			c.unexpected(e)
 		}
-		w.count["losses"]++
-		if byClock := e.Reason == session.LostRenewalTimeout || e.Reason == session.LostMaxHold; byClock && c.trusts() {
-			w.fail("loss", "node %d, call %d is lost (%d), and its window is open", n.id, c.ref, e.Reason)
+		sim.count["losses"]++
+		if byClock := e.Reason == session.LostRenewalTimeout || e.Reason == session.LostMaxHold; byClock && c.valid() {
+			sim.fail("loss", "node %d, call %d: lease lost (reason %d) while still valid", n.id, c.ref, e.Reason)
 		}
-		if w.undisturbed() && e.Reason != session.LostMaxHold {
-			w.fail("peace", "node %d, call %d: its lease is lost (%d)", n.id, c.ref, e.Reason)
+		if sim.stable() && e.Reason != session.LostMaxHold {
+			sim.fail("stability", "node %d, call %d: lease lost (reason %d) without a fault", n.id, c.ref, e.Reason)
 		}
-		oracle.lost(c, e.Reason)
-		c.move(lost)
-		c.client.loses()
+		oracle.checkLost(c, e.Reason)
+		c.setPhase(lost)
+		c.client.onLost()
 	case session.Finished:
-		if c.phase != lost && c.phase != failed && !(c.phase == given && c.taken) {
-			c.wrong(e)
+		if c.phase != lost && c.phase != unavailable && (c.phase != releasing || !c.canceled) {
+			c.unexpected(e)
 		}
-		oracle.over(c)
-		c.end(over)
+		oracle.checkFinished(c)
+		c.end(finished)
 	}
 }
 
-// take is the moment in which the caller becomes the owner.
-func (c *call) take(e session.Granted, crossing bool) {
-	n := c.shell.n
-	if !c.open() && !crossing || e.Lease.Incarnation != n.incarnation {
-		c.wrong(e)
+// onGranted makes the caller a holder.
+func (c *call) onGranted(e session.Granted, cancelPending bool) {
+	n := c.driver.n
+	if !c.pending() && !cancelPending || e.Lease.Incarnation != n.incarnation {
+		c.unexpected(e)
 	}
-	if !c.open() {
-		return // the Cancel is on its way
+	if !c.pending() {
+		return // a Cancel is pending
 	}
-	n.w.count["held"]++
+	n.sim.count["held"]++
 	c.granted = e
-	oracle := c.shell.r.g.oracle
-	if s := oracle.stands[e.Lease]; s != nil && s.waits {
-		oracle.handedOn(c)
+	oracle := c.driver.r.g.oracle
+	if state := oracle.requests[e.Lease]; state != nil && state.queued {
+		oracle.checkHandoff(c)
 	}
-	c.move(holds)
-	if !c.trusts() {
-		n.w.fail("G3", "node %d, group %d, call %d: granted when its window is over", n.id, c.shell.r.g.id, c.ref)
+	c.setPhase(held)
+	if !c.valid() {
+		n.sim.fail("G3", "node %d, group %d, call %d: granted after its validity ended", n.id, c.driver.r.g.id, c.ref)
 	}
-	c.client.gets()
+	c.client.onGranted()
 }
 
 func (c *call) end(to phase) {
-	c.move(to)
+	c.setPhase(to)
 	for _, seq := range c.seqs {
-		delete(c.shell.bySeq, seq)
+		delete(c.driver.bySeq, seq)
 	}
-	delete(c.shell.calls, c.ref)
-	c.client.settles()
+	delete(c.driver.calls, c.ref)
+	c.client.onDone()
 }

@@ -4,44 +4,45 @@ import (
 	"slices"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/session"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// client is a goroutine of the program: it asks for some keys, group by group
-// in rising order, holds them for a while when it has all, and gives
-// everything back, at the latest when it fails to get one or loses one.
+// client simulates an application goroutine. In each round it acquires keys from
+// one or more groups in increasing group order, holds them and releases them. It
+// releases early if a request fails or a lease is lost.
 type client struct {
 	n      *node
 	number int
 	random stream
 
-	round  int // tells what was planned for an earlier one
-	want   []want
-	calls  []*call       // of the groups that were asked
-	has    int           // how many of them were granted
-	holdOn time.Duration // once it has all
-	backs  bool          // it gives back what it has
-	closed bool          // its process has ended
+	round     int // invalidates timers from earlier rounds
+	requests  []groupRequest
+	calls     []*call       // one per group requested so far
+	granted   int           // number of calls granted
+	holdTime  time.Duration // measured from the last grant
+	releasing bool
+	closed    bool // the node has stopped
 }
 
-// want is what a client asks one group for.
-type want struct {
+// groupRequest is the part of a round that goes to one group.
+type groupRequest struct {
 	replica *replica
-	ask     session.Request
+	req     session.Request
 }
 
 func newClient(n *node, number int) *client {
-	return &client{n: n, number: number, random: newStream(n.w.seed, "client", number, n.incarnation)}
+	return &client{n: n, number: number, random: newStream(n.sim.seed, "client", number, n.incarnation)}
 }
 
-// think pauses, and begins another round.
+// think starts another round after a random delay.
 func (c *client) think() {
-	c.n.timer(c.random.within(c.n.w.setting.think), func() {
+	c.n.timer(c.random.within(c.n.sim.cfg.think), func() {
 		switch {
-		case c.n.w.quiet || c.closed:
+		case c.n.sim.healed || c.closed:
 		case c.random.chance(7):
-			c.mark()
+			c.barrier()
 		default:
 			c.begin()
 		}
@@ -50,28 +51,28 @@ func (c *client) think() {
 
 func (c *client) begin() {
 	c.round++
-	holdOn := c.random.within(c.n.w.setting.hold)
+	holdTime := c.random.within(c.n.sim.cfg.hold)
 	if c.random.chance(5) {
-		holdOn = c.random.between(0, longest)
+		holdTime = c.random.between(0, maxDuration)
 	}
-	c.ask(c.draw(), holdOn)
+	c.acquire(c.nextRequests(), holdTime)
 	if c.random.chance(60) {
-		c.later(c.random.between(0, c.n.w.setting.patience), func() {
-			if c.has < len(c.want) {
-				c.back()
+		c.after(c.random.between(0, c.n.sim.cfg.waitTimeout), func() {
+			if c.granted < len(c.requests) {
+				c.releaseAll()
 			}
 		})
 	}
 }
 
-// ask asks for the first part, and for the others when it has that.
-func (c *client) ask(all []want, holdOn time.Duration) {
-	c.want, c.holdOn, c.calls, c.has, c.backs = all, holdOn, nil, 0, false
-	c.askNext()
+// acquire submits the requests one at a time, each after the previous grant.
+func (c *client) acquire(all []groupRequest, holdTime time.Duration) {
+	c.requests, c.holdTime, c.calls, c.granted, c.releasing = all, holdTime, nil, 0, false
+	c.acquireNext()
 }
 
-// later plans something for this round.
-func (c *client) later(d time.Duration, do func()) {
+// after schedules a callback that runs only if the round has not ended.
+func (c *client) after(d time.Duration, do func()) {
 	round := c.round
 	c.n.timer(d, func() {
 		if c.round == round && !c.closed {
@@ -80,99 +81,102 @@ func (c *client) later(d time.Duration, do func()) {
 	})
 }
 
-// draw decides what to ask for: mostly one key of one group, now and then two
-// of them, or one of each of several groups.
-func (c *client) draw() []want {
+// nextRequests chooses the requests for a round: usually one key, and sometimes
+// two keys in one group or one key in each of several groups.
+func (c *client) nextRequests() []groupRequest {
+	if workload := c.n.sim.cfg.workload; workload != nil {
+		// The plan numbers the clients from 1, in node order.
+		return []groupRequest{{c.n.replicas[0], slices.Concat(workload...)[c.number-1]}}
+	}
 	r := c.random
-	ask := session.Request{Wait: r.chance(80), TTL: ttlShort}
+	req := session.Request{Wait: r.chance(80), TTL: ttlShort}
 	if r.chance(50) {
-		ask.TTL = ttlLong
+		req.TTL = ttlLong
 	}
 	if r.chance(30) {
-		ask.MaxHold = limitShort
+		req.MaxHold = maxHoldShort
 		if r.chance(50) {
-			ask.MaxHold = limitLong
+			req.MaxHold = maxHoldLong
 		}
 	}
 	if r.chance(20) {
-		ask.MaxWaiters = 2
+		req.MaxWaiters = 2
 	}
 	if len(c.n.replicas) == 1 || r.chance(70) {
 		replica := c.n.replicas[r.IntN(len(c.n.replicas))]
-		ask.Claims = replica.g.claims(r, 1+r.IntN(10)/7)
-		return []want{{replica, ask}}
+		req.Claims = replica.g.claims(r, 1+r.IntN(10)/7)
+		return []groupRequest{{replica, req}}
 	}
-	var all []want
-	for _, replica := range c.n.replicas { // by rising group
+	var all []groupRequest
+	for _, replica := range c.n.replicas { // in group order
 		if len(all) == 0 || r.chance(60) {
-			ask.Claims = replica.g.claims(r, 1)
-			all = append(all, want{replica, ask})
+			req.Claims = replica.g.claims(r, 1)
+			all = append(all, groupRequest{replica, req})
 		}
 	}
 	return all
 }
 
-// claims draws some keys of the group, at most two.
+// claims returns n random keys of the group. n must be 1 or 2.
 func (g *group) claims(r stream, n int) []statemachine.Claim {
 	first := r.IntN(len(g.keys))
-	places := []int{first}
+	indexes := []int{first}
 	if n > 1 {
-		places = append(places, (first+1+r.IntN(len(g.keys)-1))%len(g.keys))
+		indexes = append(indexes, (first+1+r.IntN(len(g.keys)-1))%len(g.keys))
 	}
-	slices.Sort(places)
+	slices.Sort(indexes)
 	var claims []statemachine.Claim
-	for _, p := range places {
+	for _, p := range indexes {
 		claims = append(claims, statemachine.Claim{Key: g.keys[p], Mode: statemachine.Exclusive})
 	}
 	return claims
 }
 
-// askNext asks the next group.
-func (c *client) askNext() {
-	next := c.want[len(c.calls)]
-	c.calls = append(c.calls, newCall(c, next.replica.shell, next.ask))
+func (c *client) acquireNext() {
+	next := c.requests[len(c.calls)]
+	c.calls = append(c.calls, newCall(c, next.replica.driver, next.req))
 }
 
-// gets is told when a group has granted its part.
-func (c *client) gets() {
-	c.has++
+// onGranted requests the next group's keys or starts the hold time.
+func (c *client) onGranted() {
+	c.granted++
 	switch {
-	case c.backs:
-	case c.has < len(c.want):
-		c.askNext()
+	case c.releasing:
+	case c.granted < len(c.requests):
+		c.acquireNext()
 	default:
-		w := c.n.w
-		if len(c.want) > 1 {
-			w.count["sets held"]++
+		sim := c.n.sim
+		if len(c.requests) > 1 {
+			sim.count["multi-group holds"]++
 		}
-		c.later(c.holdOn, c.back)
+		c.after(c.holdTime, c.releaseAll)
 	}
 }
 
-// fails is told when a group gives nothing.
-func (c *client) fails() {
+// onFailed rolls back the round after a request has failed.
+func (c *client) onFailed() {
 	if len(c.calls) > 1 {
-		c.n.w.count["rolled back"]++
+		c.n.sim.count["rolled back"]++
 	}
-	c.back()
+	c.releaseAll()
 }
 
-// loses is told when a part was lost. The rest stays held while the caller
-// unwinds.
-func (c *client) loses() { c.later(c.random.between(0, 300*time.Millisecond), c.back) }
+// onLost releases the remaining leases after a delay that models the
+// application's cleanup.
+func (c *client) onLost() { c.after(c.random.between(0, 300*time.Millisecond), c.releaseAll) }
 
-// back gives back what it has, and what it has asked for.
-func (c *client) back() {
-	c.backs = true
-	for _, one := range c.calls {
-		one.giveBack()
+// releaseAll releases or cancels every call of the round.
+func (c *client) releaseAll() {
+	c.releasing = true
+	for _, ca := range c.calls {
+		ca.release()
 	}
 }
 
-// settles is told when a group has nothing left of a call.
-func (c *client) settles() {
-	if !c.backs {
-		c.fails() // it was refused, or it ended by itself
+// onDone starts the next round once all calls are done.
+func (c *client) onDone() {
+	if !c.releasing {
+		c.onFailed() // rejected, or ended by the group
 	}
 	if !c.busy() {
 		c.round++
@@ -180,22 +184,68 @@ func (c *client) settles() {
 	}
 }
 
-// busy says that some group has something of it.
+// busy reports whether any call is not yet done.
 func (c *client) busy() bool {
-	return slices.ContainsFunc(c.calls, func(one *call) bool { return !one.final() })
+	return slices.ContainsFunc(c.calls, func(ca *call) bool { return !ca.done() })
 }
 
-// close ends the goroutine with its process.
+// close stops the client when its node shuts down.
 func (c *client) close() {
 	c.closed = true
-	for _, one := range c.calls {
-		one.close()
+	for _, ca := range c.calls {
+		ca.close()
 	}
 }
 
-// calm has one who holds end its hold before long.
-func (c *client) calm() {
-	if c.has == len(c.want) && c.busy() && !c.backs {
-		c.later(c.random.within(c.n.w.setting.hold), c.back)
+// releaseSoon cuts an unusually long hold short, so that the liveness check can
+// assume config.hold.
+func (c *client) releaseSoon() {
+	if c.granted == len(c.requests) && c.busy() && !c.releasing {
+		c.after(c.random.within(c.n.sim.cfg.hold), c.releaseAll)
 	}
+}
+
+// barrier is a pending Session.Barrier call.
+type barrier struct {
+	client *client
+	after  statemachine.BatchNumber // last batch sent before the call
+}
+
+// barrier starts a barrier on a random group, and sometimes cancels it.
+func (c *client) barrier() {
+	c.round++
+	d := c.n.replicas[c.random.IntN(len(c.n.replicas))].driver
+	c.n.refs++
+	ref := c.n.refs
+	b := &barrier{client: c}
+	d.input(func(s *session.Session, now clock.Instant) {
+		b.after = d.batches.highest
+		d.barriers[ref] = b
+		s.Barrier(ref, now)
+	})
+	if c.random.chance(20) {
+		c.after(c.random.between(0, time.Second), func() {
+			d.input(func(s *session.Session, _ clock.Instant) {
+				if d.barriers[ref] == b {
+					delete(d.barriers, ref)
+					s.CancelBarrier(ref)
+					c.think()
+				}
+			})
+		})
+	}
+}
+
+// onBarrierReached checks that a batch sent after the barrier has been applied.
+func (d *driver) onBarrierReached(ref session.Ref) {
+	b := d.barriers[ref]
+	last := d.r.g.oracle.batches[d.n.id]
+	if b == nil || last.Incarnation != d.n.incarnation || last.Number <= b.after {
+		d.n.sim.fail("barrier", "node %d, group %d: barrier %d reached early, last batch is %+v", d.n.id, d.r.g.id, ref, last)
+		return
+	}
+	delete(d.barriers, ref)
+	d.n.sim.count["barriers reached"]++
+	b.client.round++
+	b.client.think()
 }

@@ -7,115 +7,112 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// group is one Raft group as it looks from outside: a log that only grows,
-// and a leader or none. What Raft does to get there is left out, and so is
-// what never came to the log.
+// group models a Raft group as a committed log and an optional leader.
 type group struct {
-	w       *world
-	id      statemachine.GroupID
-	genesis statemachine.Bootstrap
-	keys    []string
-	random  stream
+	sim       *simulation
+	id        statemachine.GroupID
+	bootstrap statemachine.Bootstrap
+	keys      []string
+	random    stream
 
 	log    []statemachine.Batch // index 1 is log[0]
-	leader *node                // nil: none
+	leader *node                // nil if there is no leader
 	term   int
-	// vacant is how many strikes keep the group from having a leader.
-	vacant int
-	// unfit is since when the leader can't be heard; zero while it can.
-	unfit  time.Duration
-	oracle *oracle
+	// electionBlocks counts the active faults that prevent an election.
+	electionBlocks int
+	// unreachableAt is when the leader became unreachable, or zero.
+	unreachableAt time.Duration
+	oracle        *oracle
 }
 
-func newGroup(w *world, id statemachine.GroupID) *group {
+func newGroup(sim *simulation, id statemachine.GroupID) *group {
 	g := &group{
-		w: w, id: id, genesis: statemachine.Bootstrap{Group: id, Members: w.setting.members()},
-		random: newStream(w.seed, "group", id),
+		sim: sim, id: id, bootstrap: statemachine.Bootstrap{Group: id, Members: sim.cfg.members()},
+		random: newStream(sim.seed, "group", id),
 	}
-	for i := range w.setting.keys {
-		g.keys = append(g.keys, fmt.Sprintf("g%d/k%04d", id, i))
+	for i := range sim.cfg.keys {
+		g.keys = append(g.keys, keyName(id, i))
 	}
 	g.oracle = newOracle(g)
 	return g
 }
 
-// end is the index of the last entry.
-func (g *group) end() statemachine.Index { return statemachine.Index(len(g.log)) }
+func (g *group) lastIndex() statemachine.Index { return statemachine.Index(len(g.log)) }
 
-// elect makes a node the leader that can be heard; without a majority of such
-// nodes there is none.
+// elect picks a random reachable node as leader, if a majority is reachable.
 func (g *group) elect() {
 	g.leader = nil
-	var fit []*node
-	for _, n := range g.w.nodes {
-		if n.fit() {
-			fit = append(fit, n)
+	var candidates []*node
+	for _, n := range g.sim.nodes {
+		if n.reachable() {
+			candidates = append(candidates, n)
 		}
 	}
-	if len(fit) <= len(g.w.nodes)/2 || g.vacant > 0 {
-		return // supervise looks again
+	if len(candidates) <= len(g.sim.nodes)/2 || g.electionBlocks > 0 {
+		return // supervise retries
 	}
-	g.w.count["elections"]++
-	g.crown(fit[g.random.IntN(len(fit))])
+	g.sim.count["elections"]++
+	g.setLeader(candidates[g.random.IntN(len(candidates))])
 }
 
-// crown makes a node the leader.
-func (g *group) crown(leader *node) {
+// setLeader starts a new term and notifies the replicas.
+func (g *group) setLeader(leader *node) {
 	g.term++
-	g.leader, g.unfit = leader, 0
-	g.w.trace("group %d: node %d leads", g.id, leader.id)
-	for _, n := range g.w.nodes {
-		n.replica(g).hears()
+	g.leader, g.unreachableAt = leader, 0
+	g.sim.trace("group %d: node %d becomes leader", g.id, leader.id)
+	for _, n := range g.sim.nodes {
+		n.replica(g).notifyLeader()
 	}
 }
 
-// supervise has the group elect another leader when it has none, or one that was
-// not heard for an election timeout.
+// supervise periodically starts an election if the group has no leader or the
+// leader has been unreachable for an election timeout.
 func (g *group) supervise() {
 	switch {
 	case g.leader == nil:
 		g.elect()
-	case g.leader.fit():
-		g.unfit = 0
-	case g.unfit == 0:
-		g.unfit = g.w.now
-	case g.w.now-g.unfit > election:
+	case g.leader.reachable():
+		g.unreachableAt = 0
+	case g.unreachableAt == 0:
+		g.unreachableAt = g.sim.now
+	case g.sim.now-g.unreachableAt > electionTimeout:
 		g.elect()
 	}
-	g.w.after(g.random.between(100*time.Millisecond, 500*time.Millisecond), g.supervise)
+	g.sim.after(g.random.between(100*time.Millisecond, 500*time.Millisecond), g.supervise)
 }
 
-// propose carries data of a node to the log: its own batches, and its
-// proposals as a leader, which come there also when it no longer leads.
-// refused is called if the engine knows at once that nothing comes of it.
-func (g *group) propose(n *node, data []byte, refused func()) {
-	trips := n.ills.trips(g)
-	for _, trip := range trips {
-		g.w.after(trip.takes, func() {
+// propose sends data to the log. Proposals are forwarded, so a former leader's
+// can still commit. onError is called if there is no reachable leader.
+func (g *group) propose(n *node, data []byte, onError func()) {
+	deliveries := n.faults.deliveries(g)
+	for _, d := range deliveries {
+		g.sim.after(d.delay, func() {
 			switch {
-			case n.cutOut > 0 && n.running:
-				g.w.count[n.cutName()]++
-			case g.leader == nil || !g.leader.fit():
-				refused()
+			case n.blockedOut > 0 && n.running:
+				g.sim.count[n.partitionName()]++
+			case g.leader == nil || !g.leader.reachable():
+				onError()
 			default:
-				trip.arrives()
+				d.onArrival()
 				g.commit(data)
 			}
 		})
 	}
 }
 
-// commit appends an entry to the log. All replicas apply it in their own time.
+// commit appends an entry to the log. Replicas apply it asynchronously.
 func (g *group) commit(data []byte) {
 	batch, err := statemachine.DecodeBatch(data)
 	if err != nil {
-		g.w.fail("encoding", "%v", err)
+		g.sim.fail("encoding", "%v", err)
 		return
 	}
 	g.log = append(g.log, batch)
-	g.w.tell("group %d: batch %d of %d.%d with %d commands\n", g.id, batch.Number, batch.Node, batch.Incarnation, len(batch.Commands))
+	g.sim.record("group %d: batch %d of %d.%d with %d commands\n", g.id, batch.Number, batch.Node, batch.Incarnation, len(batch.Commands))
 	g.oracle.committed(batch)
-	for _, n := range g.w.nodes {
+	for _, n := range g.sim.nodes {
 		n.replica(g).catchUp()
 	}
 }
+
+func keyName(id statemachine.GroupID, i int) string { return fmt.Sprintf("g%d/k%04d", id, i) }

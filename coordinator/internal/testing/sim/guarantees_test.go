@@ -10,27 +10,27 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// calm is a world of three nodes and one group in which nothing goes wrong but
-// what the test does. Its clocks are off by as much as is promised.
-func calm(seed int64) *world {
-	w := newWorld(seed, setting{
-		nodes: 3, groups: 1, keys: 3, troubled: time.Hour,
-		trip: span{time.Millisecond, 20 * time.Millisecond}, think: span{time.Hour, time.Hour}, dumpEvery: 1,
+// newScripted returns a three-node simulation with no clients or faults. One
+// clock is 5% slow and another is 5% fast.
+func newScripted(seed int64) *simulation {
+	sim := newSimulation(seed, config{
+		nodes: 3, groups: 1, keys: 3, faultPhase: time.Hour,
+		latency: span{time.Millisecond, 20 * time.Millisecond}, think: span{time.Hour, time.Hour}, dumpEvery: 1,
 	}, nil)
-	w.begin()
-	for i, n := range w.nodes {
-		n.watch.adjust(0, []float64{0.95, 1.05, 1}[(int(seed)+i)%3])
+	sim.begin()
+	for i, n := range sim.nodes {
+		n.clock.setRate(0, []float64{0.95, 1.05, 1}[(int(seed)+i)%3])
 	}
-	w.heal()
-	return w
+	sim.heal()
+	return sim
 }
 
-// asks has a client of the node wait in line for a key, which it then keeps.
-func (n *node) asks(key int, ttl time.Duration) *call {
+// acquire starts a client that waits for a key and then holds it for an hour.
+func (n *node) acquire(key int, ttl time.Duration) *call {
 	r := n.replicas[0]
 	c := newClient(n, 1)
 	n.clients = append(n.clients, c)
-	c.ask([]want{{r, session.Request{
+	c.acquire([]groupRequest{{r, session.Request{
 		Claims: []statemachine.Claim{{Key: r.g.keys[key], Mode: statemachine.Exclusive}}, Wait: true, TTL: ttl,
 	}}}, time.Hour)
 	return c.calls[0]
@@ -38,120 +38,114 @@ func (n *node) asks(key int, ttl time.Duration) *call {
 
 func (c *call) is(p phase) func() bool { return func() bool { return c.phase == p } }
 
-// twoInLine has node 1 own key 0, and node 2 wait for it; node 2 leads.
-func twoInLine(t *testing.T, w *world) (owner, waiter *call) {
-	w.groups[0].crown(w.nodes[1])
-	owner = w.nodes[0].asks(0, ttlShort)
-	require.True(t, w.until(time.Second, owner.is(holds)), "%v", w)
-	waiter = w.nodes[1].asks(0, ttlShort)
-	require.True(t, w.until(time.Second, waiter.is(queued)), "%v", w)
-	return owner, waiter
+// holderAndWaiter makes node 1 hold key 0 while node 2, the leader, waits for it.
+func holderAndWaiter(t *testing.T, sim *simulation) (holder, waiter *call) {
+	sim.groups[0].setLeader(sim.nodes[1])
+	holder = sim.nodes[0].acquire(0, ttlShort)
+	require.True(t, sim.until(time.Second, holder.is(held)), "%v", sim)
+	waiter = sim.nodes[1].acquire(0, ttlShort)
+	require.True(t, sim.until(time.Second, waiter.is(queued)), "%v", sim)
+	return holder, waiter
 }
 
-// TestStalledReplicaDoesNotKeepItsNode: the replica of node 1 stops applying,
-// and everything else of it goes on. It loses its lease, and the group lets it
-// go within 2*T: a node that renewed blindly would keep its key for ever.
-func TestStalledReplicaDoesNotKeepItsNode(t *testing.T) {
+// A node whose replica stops applying must stop renewing. Otherwise it would
+// block the key forever with a lease that it considers lost.
+func TestStalledReplica_LeaseIsFreed(t *testing.T) {
 	for seed := range int64(20) {
-		w := calm(seed + 1)
-		owner, waiter := twoInLine(t, w)
-		w.nodes[0].replicas[0].stalled++
-		// It goes on asking for things, as a busy node does.
+		sim := newScripted(seed + 1)
+		holder, waiter := holderAndWaiter(t, sim)
+		sim.nodes[0].replicas[0].stalled++
+		// New requests must not keep the session alive.
 		for i := range 100 {
-			w.after(time.Duration(i)*100*time.Millisecond, func() { w.nodes[0].asks(1, ttlLong) })
+			sim.after(time.Duration(i)*100*time.Millisecond, func() { sim.nodes[0].acquire(1, ttlLong) })
 		}
-		// It may renew for T after it last saw a batch applied, and then the
-		// group waits for T; for clocks that are 5 % off.
-		require.True(t, w.until(ttlShort*21/10+ttlShort/2, waiter.is(holds)), "seed %d: %v", seed+1, w)
-		require.Equal(t, lost, owner.phase, "seed %d", seed+1)
-		require.Nil(t, w.failure)
+		// Allow one TTL of renewals and one until the expiry, plus drift and slack.
+		require.True(t, sim.until(ttlShort*21/10+ttlShort/2, waiter.is(held)), "seed %d: %v", seed+1, sim)
+		require.Equal(t, lost, holder.phase, "seed %d", seed+1)
+		require.Nil(t, sim.failure)
 	}
 }
 
-// TestTheWindowEndsBeforeTheExpiry (G3): the owner's clock is 5 % slow, the
-// leader's 5 % fast, and the owner can't be heard from some moment on. Its
-// window is over before the group ends its lease. With clocks that are off by
-// 8 % it is not, so the moment is met.
-func TestTheWindowEndsBeforeTheExpiry(t *testing.T) {
-	run := func(seed int64, off float64) *world {
-		w := calm(seed)
-		w.nodes[0].watch.adjust(w.now, 1-off)
-		w.nodes[1].watch.adjust(w.now, 1+off)
-		w.groups[0].crown(w.nodes[1])
-		owner := w.nodes[0].asks(0, ttlLong)
-		require.True(t, w.until(time.Second, owner.is(holds)), "%v", w)
-		w.until(w.groups[0].random.between(ttlLong, 2*ttlLong), never)
-		w.nodes[0].cutOut++
-		w.until(2*ttlLong, never)
-		require.NotZero(t, w.count["expired"], "seed %d", seed)
-		return w
+// G3: a partitioned holder's validity ends before the leader expires its lease,
+// even if the holder's clock is 5% slow and the leader's is 5% fast. The same run
+// must fail at 8%, which shows that the test reaches the margin.
+func TestClockDrift_ValidityEndsBeforeExpiry(t *testing.T) {
+	run := func(seed int64, drift float64) *simulation {
+		sim := newScripted(seed)
+		sim.nodes[0].clock.setRate(sim.now, 1-drift)
+		sim.nodes[1].clock.setRate(sim.now, 1+drift)
+		sim.groups[0].setLeader(sim.nodes[1])
+		holder := sim.nodes[0].acquire(0, ttlLong)
+		require.True(t, sim.until(time.Second, holder.is(held)), "%v", sim)
+		sim.until(sim.groups[0].random.between(ttlLong, 2*ttlLong), never)
+		sim.nodes[0].blockedOut++
+		sim.until(2*ttlLong, never)
+		require.NotZero(t, sim.count["expired"], "seed %d", seed)
+		return sim
 	}
 	for seed := range int64(20) {
 		require.Nil(t, run(seed+1, 0.05).failure)
-		over := run(seed+1, 0.08).failure
-		require.NotNil(t, over, "seed %d", seed+1)
-		require.Equal(t, "G3", over.kind, "%v", over)
+		violation := run(seed+1, 0.08).failure
+		require.NotNil(t, violation, "seed %d", seed+1)
+		require.Equal(t, "G3", violation.kind, "%v", violation)
 	}
 }
 
-// TestElectionsCostNoLease (G5): a group that is without a leader again and
-// again, each time for less than T/2, costs nobody its lease.
-func TestElectionsCostNoLease(t *testing.T) {
+// G5: repeated leaderless periods shorter than TTL/2 cause no lease loss.
+func TestElections_KeepLeases(t *testing.T) {
 	for seed := range int64(20) {
-		w := calm(seed + 1)
-		owner, waiter := twoInLine(t, w)
-		g := w.groups[0]
-		before := w.count["elections"]
+		sim := newScripted(seed + 1)
+		holder, waiter := holderAndWaiter(t, sim)
+		g := sim.groups[0]
+		before := sim.count["elections"]
 		for range 20 {
 			g.leader = nil
-			g.vacant++
-			w.until(g.random.between(0, ttlShort/2-50*time.Millisecond), never)
-			g.vacant--
+			g.electionBlocks++
+			sim.until(g.random.between(0, ttlShort/2-50*time.Millisecond), never)
+			g.electionBlocks--
 			g.elect()
-			// So long that one round trip gets through.
-			w.until(g.random.between(ttlShort/4, ttlShort), never)
-			require.True(t, owner.trusts(), "seed %d: %v", seed+1, w)
+			// Allow at least one round trip between elections.
+			sim.until(g.random.between(ttlShort/4, ttlShort), never)
+			require.True(t, holder.valid(), "seed %d: %v", seed+1, sim)
 		}
-		require.GreaterOrEqual(t, w.count["elections"], before+20)
+		require.GreaterOrEqual(t, sim.count["elections"], before+20)
 		require.Equal(t, queued, waiter.phase)
-		require.Zero(t, w.count["losses"]+w.count["unavailable"]+w.count["expired"])
-		require.Nil(t, w.failure)
+		require.Zero(t, sim.count["losses"]+sim.count["unavailable"]+sim.count["expired"])
+		require.Nil(t, sim.failure)
 	}
 }
 
-// TestTheDeadAreLetGo (G6): the owner's process ends for good, and elections
-// follow each other faster than T. The next in line has the key within 2*T and
-// one election, for clocks that are 5 % off.
-func TestTheDeadAreLetGo(t *testing.T) {
+// G6: a crashed holder's key is regranted within about two TTLs plus election
+// time, even if leaders change more often than once per TTL.
+func TestElections_DeadHolderExpires(t *testing.T) {
 	for seed := range int64(20) {
-		w := calm(seed + 1)
-		owner, waiter := twoInLine(t, w)
-		w.nodes[0].stop(time.Hour)
-		g := w.groups[0]
+		sim := newScripted(seed + 1)
+		holder, waiter := holderAndWaiter(t, sim)
+		sim.nodes[0].stop(time.Hour)
+		g := sim.groups[0]
 		var again func()
 		again = func() {
 			g.elect()
-			w.after(g.random.between(ttlShort/8, ttlShort/4), again)
+			sim.after(g.random.between(ttlShort/8, ttlShort/4), again)
 		}
 		again()
-		require.True(t, w.until(2*ttlShort*21/20+2*election, waiter.is(holds)), "seed %d: %v", seed+1, w)
-		require.Greater(t, w.count["elections"], 5)
-		require.NotZero(t, w.count["expired"])
-		require.Equal(t, over, owner.phase)
-		require.Nil(t, w.failure)
+		require.True(t, sim.until(2*ttlShort*21/20+2*electionTimeout, waiter.is(held)), "seed %d: %v", seed+1, sim)
+		require.Greater(t, sim.count["elections"], 5)
+		require.NotZero(t, sim.count["expired"])
+		require.Equal(t, finished, holder.phase)
+		require.Nil(t, sim.failure)
 	}
 }
 
 func never() bool { return false }
 
-// TestWhatIsWrongIsSeen: checks that can't be seen to fail in a world whose
-// rules are right are shown to fail on what the log could say.
-func TestWhatIsWrongIsSeen(t *testing.T) {
+// Correct code never triggers the oracle, so test it with invalid events.
+func TestOracle_DetectsViolations(t *testing.T) {
 	id := func(seq statemachine.Seq) statemachine.LeaseID {
 		return statemachine.LeaseID{Node: 1, Incarnation: 1, Seq: seq}
 	}
-	asked := func(o *oracle, seq statemachine.Seq) {
-		o.read(statemachine.Batch{Node: 1, Incarnation: 1, Commands: []statemachine.Command{
+	addRequest := func(o *oracle, seq statemachine.Seq) {
+		o.recordClaims(statemachine.Batch{Node: 1, Incarnation: 1, Commands: []statemachine.Command{
 			statemachine.Acquire{Seq: seq, Claims: []statemachine.Claim{{Key: "k"}}},
 		}})
 	}
@@ -159,46 +153,46 @@ func TestWhatIsWrongIsSeen(t *testing.T) {
 		name, kind string
 		events     []statemachine.Event
 	}{
-		{"TwoOwners", "G1", []statemachine.Event{
+		{"two holders", "G1", []statemachine.Event{
 			statemachine.Granted{Lease: id(1), Token: 1}, statemachine.Granted{Lease: id(2), Token: 2},
 		}},
-		{"ATokenThatDoesNotRise", "G2", []statemachine.Event{
+		{"repeated token", "G2", []statemachine.Event{
 			statemachine.Granted{Lease: id(1), Token: 5}, statemachine.Ended{Lease: id(1)},
 			statemachine.Granted{Lease: id(2), Token: 5},
 		}},
-		{"APassedWaiter", "G7", []statemachine.Event{
+		{"waiter overtakes waiter", "G7", []statemachine.Event{
 			statemachine.Queued{Lease: id(1)}, statemachine.Queued{Lease: id(2)},
 			statemachine.Granted{Lease: id(2), Token: 1},
 		}},
-		{"ATryThatPassesAWaiter", "G7", []statemachine.Event{
+		{"try overtakes waiter", "G7", []statemachine.Event{
 			statemachine.Queued{Lease: id(1)}, statemachine.Granted{Lease: id(2), Token: 1},
 		}},
-		{"ABatchTwice", "G9", []statemachine.Event{
+		{"duplicate batch", "G9", []statemachine.Event{
 			statemachine.Applied{Node: 1, Incarnation: 1, Number: 3}, statemachine.Applied{Node: 1, Incarnation: 1, Number: 3},
 		}},
-		{"ABatchOfAnEarlierIncarnation", "G9", []statemachine.Event{
+		{"superseded batch", "G9", []statemachine.Event{
 			statemachine.Applied{Node: 1, Incarnation: 2, Number: 1}, statemachine.Applied{Node: 1, Incarnation: 1, Number: 9},
 		}},
-		{"AGrantAfterTheEnd", "G9", []statemachine.Event{
+		{"grant after end", "G9", []statemachine.Event{
 			statemachine.Granted{Lease: id(1), Token: 1}, statemachine.Ended{Lease: id(1)},
 			statemachine.Granted{Lease: id(1), Token: 2},
 		}},
-		{"APlaceOfAnOwner", "G9", []statemachine.Event{
+		{"queued after grant", "G9", []statemachine.Event{
 			statemachine.Granted{Lease: id(1), Token: 1}, statemachine.Queued{Lease: id(1)},
 		}},
-		{"AnEndOfWhatNeverWas", "G9", []statemachine.Event{statemachine.Ended{Lease: id(7)}}},
+		{"end of unknown request", "G9", []statemachine.Event{statemachine.Ended{Lease: id(7)}}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			w := newWorld(1, setting{nodes: 1, groups: 1, keys: 1, dumpEvery: 1}, nil)
-			o := w.groups[0].oracle
-			asked(o, 1)
-			asked(o, 2)
+			sim := newSimulation(1, config{nodes: 1, groups: 1, keys: 1, dumpEvery: 1}, nil)
+			o := sim.groups[0].oracle
+			addRequest(o, 1)
+			addRequest(o, 2)
 			for i, e := range c.events {
-				require.Nil(t, w.failure, "at event %d", i)
+				require.Nil(t, sim.failure, "at event %d", i)
 				o.event(e)
 			}
-			require.NotNil(t, w.failure)
-			require.Equal(t, c.kind, w.failure.kind)
+			require.NotNil(t, sim.failure)
+			require.Equal(t, c.kind, sim.failure.kind)
 		})
 	}
 }

@@ -12,23 +12,23 @@ import (
 
 // node is one process, with a replica of every group.
 type node struct {
-	w      *world
+	sim    *simulation
 	id     statemachine.NodeID
 	random stream
-	watch  watch
-	ills   ills
+	clock  nodeClock
+	faults activeFaults
 
-	incarnation statemachine.Incarnation
-	life        int // tells what was planned for an earlier start
-	running     bool
-	leaving     bool
-	paused      int           // strikes that stop all of it
-	asleep      int           // strikes that suspend its machine
-	slept       time.Duration // in all, up to the last waking
-	sleepsSince time.Duration
-	held        []func() // what came while it was paused
-	cutIn       int      // nothing comes to it
-	cutOut      int      // nothing comes from it
+	incarnation  statemachine.Incarnation
+	generation   int // invalidates timers from earlier runs
+	running      bool
+	closing      bool
+	paused       int           // active pause faults
+	suspended    int           // active suspend faults
+	suspendedFor time.Duration // total duration of completed suspends
+	suspendedAt  time.Duration
+	deferred     []func() // callbacks deferred by a pause
+	blockedIn    int      // active inbound partitions
+	blockedOut   int      // active outbound partitions
 
 	replicas []*replica
 	clients  []*client
@@ -36,117 +36,117 @@ type node struct {
 	seq      statemachine.Seq
 }
 
-func newNode(w *world, id statemachine.NodeID) *node {
-	n := &node{w: w, id: id, random: newStream(w.seed, "node", id)}
-	n.watch = watch{base: clock.Instant(n.random.between(time.Second, time.Hour)), rate: 1}
-	n.ills = ills{n: n, random: newStream(w.seed, "ills", id), arrived: map[int]int{}}
-	for _, g := range w.groups {
-		n.replicas = append(n.replicas, &replica{n: n, g: g, random: newStream(w.seed, "replica", id, g.id)})
+func newNode(sim *simulation, id statemachine.NodeID) *node {
+	n := &node{sim: sim, id: id, random: newStream(sim.seed, "node", id)}
+	n.clock = nodeClock{base: clock.Instant(n.random.between(time.Second, time.Hour)), rate: 1}
+	n.faults = activeFaults{n: n, random: newStream(sim.seed, "ills", id), arrived: map[int]int{}}
+	for _, g := range sim.groups {
+		n.replicas = append(n.replicas, &replica{n: n, g: g, random: newStream(sim.seed, "replica", id, g.id)})
 	}
 	return n
 }
 
 func (n *node) replica(g *group) *replica { return n.replicas[g.id-1] }
 
-// local is what the node's clock shows.
-func (n *node) local() clock.Instant { return n.watch.at(n.w.now) }
+// now reads the node's monotonic clock.
+func (n *node) now() clock.Instant { return n.clock.at(n.sim.now) }
 
-// wall is what its wall clock shows.
-func (n *node) wall() int64 { return int64(n.w.now) + n.watch.wall }
+// wall reads the node's wall clock.
+func (n *node) wall() int64 { return int64(n.sim.now) + n.clock.wall }
 
-// still says that nothing of the process moves.
-func (n *node) still() bool { return n.paused > 0 || n.asleep > 0 }
+// frozen reports whether the node is paused or suspended.
+func (n *node) frozen() bool { return n.paused > 0 || n.suspended > 0 }
 
-// fit says that the node can be heard, and hears, as a leader has to.
-func (n *node) fit() bool { return n.running && !n.still() && n.cutIn == 0 && n.cutOut == 0 }
-
-// cutName is the fault that keeps the node's messages back.
-func (n *node) cutName() string {
-	switch {
-	case n.cutIn == 0:
-		return "mute node"
-	case n.cutOut == 0:
-		return "deaf node"
-	}
-	return "cut node"
+// reachable reports whether the node can send and receive messages.
+func (n *node) reachable() bool {
+	return n.running && !n.frozen() && n.blockedIn == 0 && n.blockedOut == 0
 }
 
-// identity is what its batches say of it.
+// partitionName returns the counter name of the node's current partition.
+func (n *node) partitionName() string {
+	switch {
+	case n.blockedIn == 0:
+		return "outbound partition"
+	case n.blockedOut == 0:
+		return "inbound partition"
+	}
+	return "full partition"
+}
+
 func (n *node) identity() batcher.Identity {
 	return batcher.Identity{Node: n.id, Directory: statemachine.DirectoryID{byte(n.id)}, Incarnation: n.incarnation}
 }
 
-// timer plans something for this start of the node. The process has to run
-// for it: a paused one does it when it goes on, and timers stand still while
-// the machine is suspended.
+// timer schedules a callback in the node's current run. A pause defers the
+// callback until the node resumes, and a suspend extends the delay.
 func (n *node) timer(d time.Duration, do func()) {
-	life, slept := n.life, n.sleptBy()
+	generation, suspendedFor := n.generation, n.totalSuspended()
 	var due func()
 	due = func() {
-		switch late := n.sleptBy() - slept; {
-		case life != n.life || !n.running:
+		switch late := n.totalSuspended() - suspendedFor; {
+		case generation != n.generation || !n.running:
 		case late > 0:
-			slept += late
-			n.w.after(late, due)
+			suspendedFor += late
+			n.sim.after(late, due)
 		case n.paused > 0:
-			n.held = append(n.held, do)
+			n.deferred = append(n.deferred, do)
 		default:
 			do()
 		}
 	}
-	n.w.after(d, due)
+	n.sim.after(d, due)
 }
 
-// arrives plans that something comes from another node. It does not come to a
-// node that sleeps or is cut off; missed is called then.
-func (n *node) arrives(d time.Duration, do, missed func()) {
-	life := n.life
-	n.w.after(d, func() {
+// receive schedules an incoming message. If the node is then suspended or
+// partitioned, missed is called instead of do.
+func (n *node) receive(d time.Duration, do, missed func()) {
+	generation := n.generation
+	n.sim.after(d, func() {
 		switch {
-		case life != n.life || !n.running:
-		case n.cutIn > 0:
-			n.w.count[n.cutName()]++
+		case generation != n.generation || !n.running:
+		case n.blockedIn > 0:
+			n.sim.count[n.partitionName()]++
 			missed()
-		case n.asleep > 0:
+		case n.suspended > 0:
 			missed()
 		case n.paused > 0:
-			n.held = append(n.held, do)
+			n.deferred = append(n.deferred, do)
 		default:
 			do()
 		}
 	})
 }
 
-// at plans something for an instant of the node's clock.
+// at schedules a callback for a time on the node's own clock.
 func (n *node) at(instant clock.Instant, do func()) {
-	n.timer(n.watch.lasts(instant.Sub(n.local())), func() {
-		if n.local() < instant {
-			n.at(instant, do) // the clock has become slower
+	n.timer(n.clock.simDuration(instant.Sub(n.now())), func() {
+		if n.now() < instant {
+			n.at(instant, do) // the clock slowed down in the meantime
 			return
 		}
 		do()
 	})
 }
 
-// sleptBy is how long the machine was suspended in all.
-func (n *node) sleptBy() time.Duration {
-	if n.asleep > 0 {
-		return n.slept + n.w.now - n.sleepsSince
+// totalSuspended returns the time spent suspended, including a current suspend.
+func (n *node) totalSuspended() time.Duration {
+	if n.suspended > 0 {
+		return n.suspendedFor + n.sim.now - n.suspendedAt
 	}
-	return n.slept
+	return n.suspendedFor
 }
 
-// start is a new start of the process, with what its disk has.
+// start starts a new incarnation from the state on disk.
 func (n *node) start() {
 	n.incarnation++
-	n.life++
-	n.running, n.leaving = true, false
-	n.held, n.clients, n.seq = nil, nil, 0
+	n.generation++
+	n.running, n.closing = true, false
+	n.deferred, n.clients, n.seq = nil, nil, 0
 	for _, r := range n.replicas {
 		r.open()
 	}
-	if !n.w.quiet {
-		for _, number := range n.w.clientsOf(n) {
+	if !n.sim.healed {
+		for _, number := range n.sim.clientsOf(n) {
 			c := newClient(n, number)
 			n.clients = append(n.clients, c)
 			c.think()
@@ -154,48 +154,72 @@ func (n *node) start() {
 	}
 }
 
-// stop ends the process; it starts again later.
-func (n *node) stop(lasts time.Duration) {
+// stop kills the node and restarts it after the given duration.
+func (n *node) stop(duration time.Duration) {
 	if !n.running {
 		return
 	}
-	n.running, n.held = false, nil
-	n.life++
+	n.running, n.deferred = false, nil
+	n.generation++
 	for _, c := range n.clients {
 		c.close()
 	}
 	for _, r := range n.replicas {
 		r.disk.crash()
 	}
-	life := n.life
-	n.w.after(lasts, func() {
-		if n.life == life && !n.running {
+	generation := n.generation
+	n.sim.after(duration, func() {
+		if n.generation == generation && !n.running {
 			n.start()
 		}
 	})
 }
 
-// resume does what had to wait, in the order in which it came.
+// resume runs the deferred callbacks in order.
 func (n *node) resume() {
-	for len(n.held) > 0 && !n.still() {
-		do := n.held[0]
-		n.held = n.held[1:]
+	for len(n.deferred) > 0 && !n.frozen() {
+		do := n.deferred[0]
+		n.deferred = n.deferred[1:]
 		do()
 	}
 }
 
-// reconnect has the node hear what it missed.
+// reconnect delivers the leader changes and entries that the node missed.
 func (n *node) reconnect() {
-	if !n.running || n.still() || n.cutIn > 0 {
+	if !n.running || n.frozen() || n.blockedIn > 0 {
 		return
 	}
 	for _, r := range n.replicas {
-		r.hears()
+		r.notifyLeader()
 		r.catchUp()
 	}
 }
 
 func (n *node) String() string {
-	return fmt.Sprintf("node %d.%d running=%v leaving=%v paused=%d asleep=%d in=%d out=%d",
-		n.id, n.incarnation, n.running, n.leaving, n.paused, n.asleep, n.cutIn, n.cutOut)
+	return fmt.Sprintf("node %d.%d running=%v closing=%v paused=%d suspended=%d blockedIn=%d blockedOut=%d",
+		n.id, n.incarnation, n.running, n.closing, n.paused, n.suspended, n.blockedIn, n.blockedOut)
+}
+
+// nodeClock is a monotonic clock with an adjustable rate, plus a wall clock
+// offset. It keeps running while the node is paused or suspended.
+type nodeClock struct {
+	base  clock.Instant // reading at since
+	since time.Duration // simulated time of the last rate change
+	rate  float64       // 1 means no drift
+	wall  int64         // wall clock offset in nanoseconds
+}
+
+// at returns the clock's reading at a simulated time.
+func (c *nodeClock) at(now time.Duration) clock.Instant {
+	return c.base + clock.Instant(float64(now-c.since)*c.rate)
+}
+
+// setRate changes the rate from now on.
+func (c *nodeClock) setRate(now time.Duration, rate float64) {
+	c.base, c.since, c.rate = c.at(now), now, rate
+}
+
+// simDuration converts a duration on this clock to simulated time, rounding up.
+func (c *nodeClock) simDuration(d time.Duration) time.Duration {
+	return time.Duration(float64(d)/c.rate) + 1
 }

@@ -5,110 +5,215 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/palisade-go/palisade/coordinator/internal/session"
+	"github.com/palisade-go/palisade/statemachine"
 )
 
-// part is one thing of a plan that can be left out: a client or a strike.
-type part struct {
-	number int
-	node   int     // the place of the node that it is about
-	strike *strike // nil: the part is a client of the node
+// Durations shared by all simulations.
+const (
+	electionTimeout = time.Second
+	ttlShort        = 4 * time.Second
+	ttlLong         = 10 * time.Second
+	maxHoldShort    = 4 * time.Second
+	maxHoldLong     = 7 * time.Second
+	// maxDuration bounds the random durations of injections and holds. It exceeds
+	// every TTL and max hold.
+	maxDuration = 20 * time.Second
+)
+
+// config sets the size and timing of a simulation.
+type config struct {
+	nodes, groups int
+	clients       int // per node
+	keys          int // per group
+	injections    int
+	faultPhase    time.Duration // time until all faults are healed
+	latency       span          // one-way network delay
+	think, hold   span          // time between a client's rounds, and time it holds its keys
+	waitTimeout   time.Duration // upper bound for clients that use a wait timeout
+	// dumpEvery is the number of entries between checks of the entire state.
+	dumpEvery int
+
+	// faults, if set, names the faults to inject instead of a random subset.
+	faults []string
+	// workload, if set, replaces the random clients. Node i has one client for each
+	// request in workload[i], which it sends repeatedly to the first group.
+	workload [][]session.Request
 }
 
-// strike is one time that a fault happens.
-type strike struct {
-	number int
-	fault  fault
-	at     time.Duration
-	lasts  time.Duration
-	node   int
-	group  int
+// randomConfig returns one of three kinds of config: small, with few clients and
+// keys; hot, with long queues for two keys; or large, with many commands per
+// batch.
+func randomConfig(seed int64) config {
+	r := newStream(seed, "setting")
+	if r.chance(largePercent) {
+		return config{
+			nodes: 3 + 2*r.IntN(2), groups: 1 + r.IntN(2), clients: 200 + r.IntN(400), keys: 100 + r.IntN(400),
+			injections: 12 + r.IntN(12), faultPhase: 30 * time.Second,
+			latency: span{10 * time.Millisecond, 80 * time.Millisecond},
+			think:   span{0, 200 * time.Millisecond}, hold: span{0, 200 * time.Millisecond},
+			waitTimeout: 4 * time.Second,
+			dumpEvery:   512,
+		}
+	}
+	if newStream(seed, "hot").chance(hotPercent) { // a separate stream preserves older seeds
+		return config{
+			nodes: 3, groups: 1, clients: 5 + r.IntN(30), keys: 2,
+			injections: 20 + r.IntN(40), faultPhase: 30 * time.Second,
+			latency: span{time.Millisecond, 40 * time.Millisecond},
+			think:   span{0, 50 * time.Millisecond}, hold: span{0, 200 * time.Millisecond},
+			waitTimeout: 15 * time.Second,
+			dumpEvery:   64,
+		}
+	}
+	cfg := config{
+		nodes: 3, groups: 1 + r.IntN(3), clients: 1 + r.IntN(5), keys: 2 + r.IntN(2),
+		injections: 20 + r.IntN(50), faultPhase: time.Minute,
+		latency: span{time.Millisecond, 20 * time.Millisecond},
+		think:   span{0, time.Second}, hold: span{0, 8 * time.Second},
+		waitTimeout: 15 * time.Second,
+		dumpEvery:   4,
+	}
+	if r.chance(20) {
+		cfg.nodes = 5
+	}
+	return cfg
 }
 
-// plan is what a seed has in store, in the order of the numbers.
-type plan []part
+// largePercent is the percentage of configs that are large.
+const largePercent = 10
 
-// drawPlan numbers the clients, then the strikes by their time. Each world
-// knows only some of the faults, or they would hide one another: with an
-// election every other second, say, nothing but graces is ever seen. Most
-// clocks are off from the beginning.
-func drawPlan(seed int64, s setting) plan {
+// hotPercent is the percentage of the remaining configs that are hot.
+const hotPercent = 15
+
+func (cfg config) large() bool { return cfg.clients >= 100 }
+
+func (cfg config) members() []statemachine.NodeID {
+	var all []statemachine.NodeID
+	for i := range cfg.nodes {
+		all = append(all, statemachine.NodeID(i+1))
+	}
+	return all
+}
+
+func (cfg config) String() string {
+	return fmt.Sprintf("%d nodes, %d groups, %d clients per node, %d keys per group, %d injections",
+		cfg.nodes, cfg.groups, cfg.clients, cfg.keys, cfg.injections)
+}
+
+// planItem is a client or a fault injection. Shrinking removes items by number.
+type planItem struct {
+	number    int
+	node      int        // index in simulation.nodes
+	injection *injection // nil for a client
+}
+
+// injection is one occurrence of a fault.
+type injection struct {
+	number   int
+	fault    fault
+	at       time.Duration
+	duration time.Duration
+	node     int
+	group    int
+}
+
+// plan lists the items of a simulation in number order.
+type plan []planItem
+
+// randomPlan returns the clients followed by the injections in time order.
+//
+// Each plan uses only a subset of the faults (swarm testing), because faults can
+// mask each other. Frequent elections, for example, keep postponing expiries.
+func randomPlan(seed int64, cfg config) plan {
 	r := newStream(seed, "plan")
 	var p plan
-	for node := range s.nodes {
-		for range s.clients {
-			p = append(p, part{number: len(p) + 1, node: node})
+	for node := range cfg.nodes {
+		clients := cfg.clients
+		if cfg.workload != nil {
+			clients = len(cfg.workload[node])
+		}
+		for range clients {
+			p = append(p, planItem{number: len(p) + 1, node: node})
 		}
 	}
-	some, total := someFaults(r)
-	strikes := make([]*strike, s.strikes)
-	for i := range strikes {
-		st := &strike{
-			fault: drawFault(some, r.IntN(total)), at: r.between(0, s.troubled),
-			lasts: r.between(0, 2*time.Second), // mostly short against a TTL, sometimes far longer
-			node:  r.IntN(s.nodes), group: r.IntN(s.groups),
+	faults, total := chooseFaults(r, cfg.faults)
+	injections := make([]*injection, cfg.injections)
+	for i := range injections {
+		inj := &injection{
+			fault: weightedFault(faults, r.IntN(total)), at: r.between(0, cfg.faultPhase),
+			duration: r.between(0, 2*time.Second), // usually well below a TTL
+			node:     r.IntN(cfg.nodes), group: r.IntN(cfg.groups),
 		}
 		if r.chance(25) {
-			st.lasts = r.between(0, longest)
+			inj.duration = r.between(0, maxDuration)
 		}
-		strikes[i] = st
+		injections[i] = inj
 	}
-	for node := range s.nodes {
-		if r.chance(75) {
-			strikes = append(strikes, &strike{fault: faultNamed("clock speed"), node: node})
+	// Unless the config selects the faults, most clocks drift from the start.
+	for node := range cfg.nodes {
+		if cfg.faults == nil && r.chance(75) {
+			injections = append(injections, &injection{fault: faultNamed("clock drift"), node: node})
 		}
 	}
-	slices.SortStableFunc(strikes, func(a, b *strike) int { return cmp.Compare(a.at, b.at) })
-	for _, st := range strikes {
-		st.number = len(p) + 1
-		p = append(p, part{number: st.number, node: st.node, strike: st})
+	slices.SortStableFunc(injections, func(a, b *injection) int { return cmp.Compare(a.at, b.at) })
+	for _, inj := range injections {
+		inj.number = len(p) + 1
+		p = append(p, planItem{number: inj.number, node: inj.node, injection: inj})
 	}
 	return p
 }
 
 func faultNamed(name string) fault {
-	return faults[slices.IndexFunc(faults, func(f fault) bool { return f.name == name })]
+	return allFaults[slices.IndexFunc(allFaults, func(f fault) bool { return f.name == name })]
 }
 
-// someFaults draws about half of the table, and returns the sum of the weights.
-func someFaults(r stream) (some []fault, total int) {
-	for len(some) == 0 {
-		for _, f := range faults {
+// chooseFaults returns the named faults and their total weight. Without names, it
+// picks each fault with probability 1/2.
+func chooseFaults(r stream, names []string) (faults []fault, total int) {
+	for _, name := range names {
+		f := faultNamed(name)
+		faults, total = append(faults, f), total+f.weight
+	}
+	for len(faults) == 0 {
+		for _, f := range allFaults {
 			if r.chance(50) {
-				some, total = append(some, f), total+f.weight
+				faults, total = append(faults, f), total+f.weight
 			}
 		}
 	}
-	return some, total
+	return faults, total
 }
 
-// drawFault returns the fault at a place of the weights.
-func drawFault(some []fault, place int) fault {
-	for _, f := range some {
-		if place < f.weight {
+// weightedFault returns the fault at an offset into the cumulative weights.
+func weightedFault(faults []fault, offset int) fault {
+	for _, f := range faults {
+		if offset < f.weight {
 			return f
 		}
-		place -= f.weight
+		offset -= f.weight
 	}
-	panic("beyond the weights")
+	panic("offset exceeds total weight")
 }
 
-// without returns the plan less some numbers.
+// without returns a copy of p that omits the given items.
 func (p plan) without(numbers []int) plan {
-	return slices.DeleteFunc(slices.Clone(p), func(one part) bool { return slices.Contains(numbers, one.number) })
+	return slices.DeleteFunc(slices.Clone(p), func(item planItem) bool { return slices.Contains(numbers, item.number) })
 }
 
 func (p plan) numbers() []int {
 	var all []int
-	for _, one := range p {
-		all = append(all, one.number)
+	for _, item := range p {
+		all = append(all, item.number)
 	}
 	return all
 }
 
-func (p part) String() string {
-	if p.strike == nil {
-		return fmt.Sprintf("%d: a client of node %d", p.number, p.node+1)
+func (p planItem) String() string {
+	if p.injection == nil {
+		return fmt.Sprintf("%d: client on node %d", p.number, p.node+1)
 	}
-	s := p.strike
-	return fmt.Sprintf("%d: %s at %v for %v, node %d, group %d", p.number, s.fault.name, s.at, s.lasts, s.node+1, s.group+1)
+	inj := p.injection
+	return fmt.Sprintf("%d: %s at %v for %v, node %d, group %d", p.number, inj.fault.name, inj.at, inj.duration, inj.node+1, inj.group+1)
 }

@@ -2,7 +2,10 @@ package sim
 
 import (
 	"fmt"
+	"hash/fnv"
+	"maps"
 	"slices"
+	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/expiry"
@@ -10,8 +13,8 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// replica is a node's copy of a group, with what proposes expiries and with
-// the hub that listens.
+// replica holds a node's state machine, expiry proposer and session driver for
+// one group.
 type replica struct {
 	n      *node
 	g      *group
@@ -20,143 +23,310 @@ type replica struct {
 	machine  *statemachine.Machine
 	disk     disk
 	digest   *digest
-	applying bool // an apply is planned
-	stalled  int  // strikes that keep it from applying
+	applying bool // an apply is scheduled
+	stalled  int  // active faults that block applying
 	proposer *expiry.Proposer
-	office   office
-	shell    *shell
+	leader   leaderState
+	driver   *driver
 }
 
-// open starts the replica with what the disk has.
+// open starts the replica from the state on disk.
 func (r *replica) open() {
 	n := r.n
-	r.applying, r.office = false, office{}
+	r.applying, r.leader = false, leaderState{}
 	r.machine = r.load()
 	r.digest = digestOf(r.machine)
-	r.proposer = expiry.New(election)
-	r.proposer.Reset(n.local(), r.machine)
-	r.shell = newShell(r)
+	r.proposer = expiry.New(electionTimeout)
+	r.proposer.Reset(n.now(), r.machine)
+	r.driver = newDriver(r)
 	if n.random.chance(50) {
-		r.shell.flush() // the state comes after the announcement
-		r.shell.schedule()
+		r.driver.flush() // send the first batch before Installed
+		r.driver.schedule()
 	}
-	r.installed()()
+	r.sendState()
 	r.catchUp()
-	r.hears()
+	r.notifyLeader()
 }
 
 func (r *replica) load() *statemachine.Machine {
 	if r.disk.synced == nil {
-		m := statemachine.New(r.g.genesis)
+		m := statemachine.New(r.g.bootstrap)
 		r.disk.replace(m)
 	}
-	m, err := r.disk.load(r.g.genesis)
+	m, err := r.disk.load(r.g.bootstrap)
 	if err != nil {
 		panic(fmt.Errorf("node %d, group %d: %w", r.n.id, r.g.id, err))
 	}
 	return m
 }
 
-// installed returns the input that tells the hub the machine's state.
-func (r *replica) installed() func() {
-	presence, _ := r.machine.Session(r.n.id)
-	leases, waits := r.machine.Owned(r.n.id, presence.Incarnation)
-	state := statemachine.SessionState{Index: r.machine.Meta().Applied, Session: presence, Leases: leases, Waiters: waits}
-	s := r.shell
-	return func() {
-		s.input(func(h *session.Session, now clock.Instant) {
-			s.sees(presence.Incarnation, presence.LastBatch, now)
-			h.Installed(state, now)
-		})
-	}
+// sendState passes the machine's current state to Session.Installed.
+func (r *replica) sendState() {
+	current, _ := r.machine.Session(r.n.id)
+	leases, waiters := r.machine.Owned(r.n.id, current.Incarnation)
+	state := statemachine.SessionState{Index: r.machine.Meta().Applied, Session: current, Leases: leases, Waiters: waiters}
+	d := r.driver
+	d.input(func(s *session.Session, now clock.Instant) {
+		d.observeApplied(current.Incarnation, current.LastBatch, now)
+		s.Installed(state, now)
+	})
 }
 
-// behind says that there is something to apply.
-func (r *replica) behind() bool { return r.machine.Meta().Applied < r.g.end() }
+// behind reports whether there are committed entries to apply.
+func (r *replica) behind() bool { return r.machine.Meta().Applied < r.g.lastIndex() }
 
-// catchUp plans the next apply, if there is something.
+// catchUp schedules an apply if the replica is behind.
 func (r *replica) catchUp() {
 	if r.applying || !r.n.running || !r.behind() {
 		return
 	}
 	r.applying = true
 	machine := r.machine
-	r.n.arrives(r.n.ills.lag(), func() {
+	r.n.receive(r.n.faults.applyDelay(), func() {
 		r.applying = false
 		if r.stalled > 0 {
-			r.n.w.count["stalled replica"]++
-			return // catchUp is called again at the end of that
+			r.n.sim.count["stalled replica"]++
+			return // the fault calls catchUp when it ends
 		}
 		if machine != r.machine {
-			r.catchUp() // this was planned for another state
+			r.catchUp() // the machine was replaced in the meantime
 			return
 		}
 		for range 1 + r.random.IntN(8) {
-			if r.behind() && r.n.w.failure == nil {
+			if r.behind() && r.n.sim.failure == nil {
 				r.apply()
 			}
 		}
-		r.enter()
+		r.maybePromote()
 		r.catchUp()
 	}, func() { r.applying = false })
 }
 
 // apply applies the next entry.
 func (r *replica) apply() {
-	n, w := r.n, r.n.w
+	n, sim := r.n, r.n.sim
 	index := r.machine.Meta().Applied + 1
-	now, batch := n.local(), r.g.log[index-1]
+	now, batch := n.now(), r.g.log[index-1]
 	events := r.machine.Apply(index, batch)
 	changed := r.machine.TakeChanges()
 	r.disk.commit(changed)
 	for _, c := range changed {
-		r.digest.note(c)
+		r.digest.update(c)
 	}
-	r.g.oracle.replicated(r)
+	r.g.oracle.checkReplica(r)
 	if batch.Node == 0 || len(events) > 0 {
-		w.commands += len(batch.Commands)
+		sim.commands += len(batch.Commands)
 	}
 	if r.proposer.Observe(now, r.machine, events) {
-		r.duty(0)
+		r.scheduleLeaderLoop(0)
 	}
 	if len(events) > 0 {
-		r.shell.applied(index, slices.Clone(events))
+		r.driver.applied(index, slices.Clone(events))
 	}
 	if r.random.chance(5) {
 		r.disk.sync()
 	}
 }
 
-// replace makes another state the replica's.
+// replace switches the replica to a reloaded machine.
 func (r *replica) replace(m *statemachine.Machine) {
 	r.machine, r.digest = m, digestOf(m)
-	r.g.oracle.replicated(r)
-	r.proposer.Reset(r.n.local(), m)
-	r.installed()()
-	if r.office.term != 0 {
-		r.office.asked = false
-		r.askBarrier()
+	r.g.oracle.checkReplica(r)
+	r.proposer.Reset(r.n.now(), m)
+	r.sendState()
+	if r.leader.term != 0 {
+		r.leader.hasReadIndex = false
+		r.requestReadIndex()
 	}
 	r.catchUp()
 }
 
-// install brings the replica up by a snapshot of the one that is furthest,
-// and says whether there is one that is ahead.
+// install installs a snapshot from the most advanced reachable replica. It
+// returns false if none is ahead.
 func (r *replica) install() bool {
-	if !r.n.fit() {
+	if !r.n.reachable() {
 		return false
 	}
 	var from *replica
-	for _, n := range r.n.w.nodes {
-		if other := n.replica(r.g); n.fit() && other != r && (from == nil || other.machine.Meta().Applied > from.machine.Meta().Applied) {
+	for _, n := range r.n.sim.nodes {
+		if other := n.replica(r.g); n.reachable() && other != r && (from == nil || other.machine.Meta().Applied > from.machine.Meta().Applied) {
 			from = other
 		}
 	}
 	if from == nil || from.machine.Meta().Applied <= r.machine.Meta().Applied {
 		return false
 	}
-	r.n.w.trace("node %d, group %d: snapshot at %d, it had %d", r.n.id, r.g.id, from.machine.Meta().Applied, r.machine.Meta().Applied)
+	r.n.sim.trace("node %d, group %d: installing snapshot at index %d over index %d", r.n.id, r.g.id, from.machine.Meta().Applied, r.machine.Meta().Applied)
 	r.disk.replace(from.machine)
 	r.replace(r.load())
 	return true
+}
+
+// leaderState is a replica's view of leadership, which may be out of date.
+type leaderState struct {
+	knownTerm    int // latest term observed
+	term         int // term in which this replica is leader, or 0
+	readIndex    statemachine.Index
+	hasReadIndex bool
+	timerID      int // invalidates earlier leader loop timers
+	delayed      int // active faults that delay leader notifications
+}
+
+// notifyLeader reports the current leader to the replica after a random delay.
+func (r *replica) notifyLeader() {
+	g := r.g
+	if g.leader == nil || !r.n.running {
+		return
+	}
+	term, leader := g.term, g.leader
+	delay := r.random.between(0, 100*time.Millisecond)
+	if r.leader.delayed > 0 && !r.n.sim.healed {
+		delay += r.random.between(0, 5*time.Second)
+	}
+	r.n.receive(delay, func() {
+		l := &r.leader
+		if term <= l.knownTerm {
+			return
+		}
+		l.knownTerm = term
+		r.driver.leaderChanged()
+		l.term, l.hasReadIndex = 0, false
+		r.proposer.Demote()
+		if leader == r.n {
+			l.term = term
+			r.requestReadIndex()
+		}
+	}, func() {})
+}
+
+// requestReadIndex retries ReadIndex until it succeeds or the replica learns of a
+// new term. It succeeds only on the current leader.
+func (r *replica) requestReadIndex() {
+	l, term := &r.leader, r.leader.term
+	if term == r.g.term && r.g.leader == r.n && r.n.reachable() {
+		l.readIndex, l.hasReadIndex = r.g.lastIndex(), true
+		r.maybePromote()
+		return
+	}
+	r.n.timer(electionTimeout/10, func() {
+		if l.term == term && !l.hasReadIndex {
+			r.requestReadIndex()
+		}
+	})
+}
+
+// maybePromote starts the leader loop once the read index has been applied.
+func (r *replica) maybePromote() {
+	l := &r.leader
+	if l.term == 0 || !l.hasReadIndex || r.proposer.IsLeader() || r.machine.Meta().Applied < l.readIndex {
+		return
+	}
+	r.n.sim.count["promotions"]++
+	r.proposer.Promote(r.n.now())
+	r.scheduleLeaderLoop(0)
+}
+
+// scheduleLeaderLoop schedules the next run of the expiry proposer, replacing any
+// earlier schedule.
+func (r *replica) scheduleLeaderLoop(in time.Duration) {
+	l := &r.leader
+	l.timerID++
+	timerID, drv := l.timerID, r.driver
+	r.n.timer(in, func() {
+		if drv != r.driver || timerID != l.timerID || !r.proposer.IsLeader() {
+			return
+		}
+		now := r.n.now()
+		plan := r.proposer.Due(now, r.machine)
+		if plan.Barrier {
+			r.n.sim.count["repeated promotions"]++
+			l.hasReadIndex = false
+			r.requestReadIndex()
+			return
+		}
+		for _, commands := range plan.Batches {
+			data, err := statemachine.AppendBatch(nil, statemachine.Batch{Commands: commands})
+			if err != nil {
+				r.n.sim.fail("encoding", "%v", err)
+				return
+			}
+			r.n.sim.trace("node %d, group %d proposes %+v", r.n.id, r.g.id, commands)
+			r.g.propose(r.n, data, func() {})
+		}
+		r.scheduleLeaderLoop(r.n.clock.simDuration(plan.Wake.Sub(now)))
+	})
+}
+
+// disk simulates the store of one replica.
+type disk struct {
+	synced   map[string][]byte
+	unsynced []statemachine.Record
+}
+
+// commit writes records without syncing them.
+func (d *disk) commit(changed []statemachine.Record) { d.unsynced = append(d.unsynced, changed...) }
+
+// sync makes the committed records durable.
+func (d *disk) sync() {
+	for _, r := range d.unsynced {
+		if r.Value == nil {
+			delete(d.synced, string(r.Key))
+		} else {
+			d.synced[string(r.Key)] = r.Value
+		}
+	}
+	d.unsynced = nil
+}
+
+// crash discards the unsynced records.
+func (d *disk) crash() { d.unsynced = nil }
+
+// replace overwrites the store with the state of m.
+func (d *disk) replace(m *statemachine.Machine) {
+	d.synced, d.unsynced = map[string][]byte{}, nil
+	for key, value := range m.Records() {
+		d.synced[string(key)] = value
+	}
+}
+
+// load restores a machine from the synced records.
+func (d *disk) load(g statemachine.Bootstrap) (*statemachine.Machine, error) {
+	return statemachine.Load(g, func(yield func(key, value []byte) bool) {
+		for _, key := range slices.Sorted(maps.Keys(d.synced)) {
+			if !yield([]byte(key), d.synced[key]) {
+				return
+			}
+		}
+	})
+}
+
+// digest is the sum of the hashes of a replica's records. It is updated
+// incrementally, which makes it cheap enough to compare at every index.
+type digest struct {
+	records map[string]uint64
+	sum     uint64
+}
+
+// digestOf computes a digest from scratch.
+func digestOf(m *statemachine.Machine) *digest {
+	d := &digest{records: map[string]uint64{}}
+	for key, value := range m.Records() {
+		d.update(statemachine.Record{Key: key, Value: value})
+	}
+	return d
+}
+
+// update applies one changed record.
+func (d *digest) update(r statemachine.Record) {
+	d.sum -= d.records[string(r.Key)]
+	if r.Value == nil {
+		delete(d.records, string(r.Key))
+		return
+	}
+	h := fnv.New64a()
+	_, _ = h.Write(r.Key) // a hash never fails
+	_, _ = h.Write([]byte{0})
+	_, _ = h.Write(r.Value)
+	d.records[string(r.Key)] = h.Sum64()
+	d.sum += h.Sum64()
 }

@@ -1,17 +1,21 @@
 package sim
 
-import "slices"
+import (
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+)
 
-// shrink returns what can be left out of a plan so that it still fails: no
-// more of the rest can be left out alone, unless goOn said before that it is
-// enough. It halves what is left out at a time, and begins with half (delta
-// debugging).
-func shrink(numbers []int, goOn func() bool, fails func(without []int) bool) (without []int) {
+// shrink uses delta debugging to find plan items that can be omitted while fails
+// still returns true. Unless keepGoing stops it early, no remaining item can be
+// omitted on its own.
+func shrink(numbers []int, keepGoing func() bool, fails func(without []int) bool) (without []int) {
 	kept := numbers
 	for size := (len(kept) + 1) / 2; len(kept) > 0; {
 		shrunk := false
 		for from := 0; from < len(kept); {
-			if !goOn() {
+			if !keepGoing() {
 				return without
 			}
 			to := min(from+size, len(kept))
@@ -19,7 +23,7 @@ func shrink(numbers []int, goOn func() bool, fails func(without []int) bool) (wi
 			if fails(trial) {
 				without, shrunk = trial, true
 				kept = slices.Delete(slices.Clone(kept), from, to)
-				continue // the next ones have moved to from
+				continue // the next chunk now starts at from
 			}
 			from = to
 		}
@@ -31,21 +35,61 @@ func shrink(numbers []int, goOn func() bool, fails func(without []int) bool) (wi
 	return without
 }
 
-// smallest runs the world of a failure again and again, each time without
-// some of its plan, and returns the failure with the least that is left, and
-// that rest. change prepares each world.
-func smallest(f *failure, s setting, goOn func() bool, change func(*world)) (*failure, plan) {
-	all := drawPlan(f.seed, s)
-	least := f
-	shrink(all.without(f.without).numbers(), goOn, func(without []int) bool {
-		w := newWorld(f.seed, s, slices.Sorted(slices.Values(append(slices.Clone(f.without), without...))))
-		change(w)
-		again := w.run()
+// minimize shrinks the plan that caused f. It returns the smallest plan found
+// that fails the same check, and that failure. setup is called before each run.
+func minimize(f *failure, cfg config, keepGoing func() bool, setup func(*simulation)) (*failure, plan) {
+	all := randomPlan(f.seed, cfg)
+	best := f
+	shrink(all.without(f.without).numbers(), keepGoing, func(without []int) bool {
+		sim := newSimulation(f.seed, cfg, slices.Sorted(slices.Values(append(slices.Clone(f.without), without...))))
+		setup(sim)
+		again := sim.run()
 		if again == nil || again.kind != f.kind {
 			return false
 		}
-		least = again
+		best = again
 		return true
 	})
-	return least, all.without(least.without)
+	return best, all.without(best.without)
+}
+
+// formatRanges formats sorted numbers as in "1-5,7".
+func formatRanges(numbers []int) string {
+	var parts []string
+	for i := 0; i < len(numbers); {
+		first := i
+		for i++; i < len(numbers) && numbers[i] == numbers[i-1]+1; i++ {
+		}
+		if last := i - 1; last > first {
+			parts = append(parts, fmt.Sprintf("%d-%d", numbers[first], numbers[last]))
+		} else {
+			parts = append(parts, strconv.Itoa(numbers[first]))
+		}
+	}
+	return strings.Join(parts, ",")
+}
+
+// parseRanges is the inverse of formatRanges.
+func parseRanges(text string) ([]int, error) {
+	var numbers []int
+	if text == "" {
+		return nil, nil
+	}
+	for _, item := range strings.Split(text, ",") {
+		from, to, isRange := strings.Cut(item, "-")
+		first, err := strconv.Atoi(from)
+		if err != nil {
+			return nil, fmt.Errorf("invalid number %q: %w", item, err)
+		}
+		last := first
+		if isRange {
+			if last, err = strconv.Atoi(to); err != nil {
+				return nil, fmt.Errorf("invalid range %q: %w", item, err)
+			}
+		}
+		for n := first; n <= last; n++ {
+			numbers = append(numbers, n)
+		}
+	}
+	return numbers, nil
 }

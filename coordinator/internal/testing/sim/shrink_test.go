@@ -15,7 +15,7 @@ func TestShrink(t *testing.T) {
 	rest := func(without []int) []int {
 		return slices.DeleteFunc(slices.Clone(all), func(n int) bool { return slices.Contains(without, n) })
 	}
-	t.Run("LeavesWhatItTakesAndNothingElse", func(t *testing.T) {
+	t.Run("keeps only required items", func(t *testing.T) {
 		for _, needed := range [][]int{{}, {1}, {200}, {17, 18}, {3, 99, 180}, {5, 6, 7, 8, 9, 100}} {
 			without := shrink(all, always, func(without []int) bool {
 				require.True(t, slices.IsSorted(without))
@@ -24,62 +24,61 @@ func TestShrink(t *testing.T) {
 			require.Equal(t, needed, append([]int{}, rest(without)...))
 		}
 	})
-	t.Run("EndsWhenItIsEnough", func(t *testing.T) {
+	t.Run("stops early", func(t *testing.T) {
 		tries := 0
 		without := shrink(all, func() bool { return tries < 10 }, func([]int) bool { tries++; return tries == 1 })
 		require.Equal(t, 10, tries)
 		require.Equal(t, all[:100], without)
 	})
-	t.Run("LeavesNothingOutThatHides", func(t *testing.T) {
+	t.Run("all items required", func(t *testing.T) {
 		require.Empty(t, shrink(all, always, func([]int) bool { return false }))
 	})
 }
 
 func always() bool { return true }
 
-// TestAFlawIsFoundAndShrunk: clocks that are off by more than is promised cost
-// the guarantee, which is found within a few seeds. What is left of the plan
-// fails in the same way, and no part of it can be left out.
-func TestAFlawIsFoundAndShrunk(t *testing.T) {
-	flaw := func(w *world) { w.clockError = 25 }
+// Clock drift beyond the supported 5% violates G3. The simulator must find the
+// violation and shrink it to a minimal plan.
+func TestSimulation_FindsAndShrinksViolation(t *testing.T) {
+	excessDrift := func(sim *simulation) { sim.driftPercent = 25 }
 	for seed := int64(1); seed <= 60; seed++ {
-		s := drawSetting(seed)
-		if s.crowded() {
-			continue // too large to be shrunk a dozen times
+		cfg := randomConfig(seed)
+		if cfg.large() {
+			continue // too slow to shrink
 		}
-		w := newWorld(seed, s, nil)
-		flaw(w)
-		f := w.run()
+		sim := newSimulation(seed, cfg, nil)
+		excessDrift(sim)
+		f := sim.run()
 		if f == nil {
 			continue
 		}
 		require.Equal(t, "G3", f.kind, "%v", f)
-		least, rest := smallest(f, s, always, flaw)
-		t.Logf("seed %d: %d parts, %d are left: %v\n%s", seed, len(w.plan), len(rest), least, planText(rest))
-		require.Equal(t, f.kind, least.kind)
-		require.Less(t, len(rest), len(w.plan)/4)
+		best, rest := minimize(f, cfg, always, excessDrift)
+		t.Logf("seed %d: shrunk from %d to %d items: %v\n%s", seed, len(sim.plan), len(rest), best, planText(rest))
+		require.Equal(t, f.kind, best.kind)
+		require.Less(t, len(rest), len(sim.plan)/4)
 		for _, number := range rest.numbers() {
-			fewer := newWorld(seed, s, append(slices.Clone(least.without), number))
-			flaw(fewer)
+			fewer := newSimulation(seed, cfg, append(slices.Clone(best.without), number))
+			excessDrift(fewer)
 			again := fewer.run()
-			require.True(t, again == nil || again.kind != f.kind, "without %d it fails still", number)
+			require.True(t, again == nil || again.kind != f.kind, "still fails without item %d", number)
 		}
-		right := newWorld(seed, s, least.without)
-		require.Nil(t, right.run(), "without the flaw")
+		control := newSimulation(seed, cfg, best.without)
+		require.Nil(t, control.run(), "fails with supported drift")
 		return
 	}
-	require.Fail(t, "the flaw was not found")
+	require.Fail(t, "no seed violated G3")
 }
 
-func TestNumbers(t *testing.T) {
+func TestRanges_RoundTrip(t *testing.T) {
 	for _, numbers := range [][]int{nil, {1}, {1, 2, 3}, {1, 3, 4, 5, 9}} {
-		again, err := parseNumbers(numbersText(numbers))
+		again, err := parseRanges(formatRanges(numbers))
 		require.NoError(t, err)
 		require.Equal(t, numbers, again)
 	}
-	require.Equal(t, "1,3-5,9", numbersText([]int{1, 3, 4, 5, 9}))
+	require.Equal(t, "1,3-5,9", formatRanges([]int{1, 3, 4, 5, 9}))
 	for _, text := range []string{"x", "1-", "1,,2"} {
-		_, err := parseNumbers(text)
+		_, err := parseRanges(text)
 		require.Error(t, err, text)
 	}
 }

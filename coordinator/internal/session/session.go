@@ -1,0 +1,446 @@
+package session
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator/internal/clock"
+	"github.com/palisade-go/palisade/coordinator/internal/session/batcher"
+	"github.com/palisade-go/palisade/coordinator/internal/session/keepalive"
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+// Errors reported by Fatal.
+var (
+	// ErrSuperseded means that the group has seen a newer incarnation of this node.
+	ErrSuperseded = errors.New("session superseded by a newer incarnation")
+	// ErrDirectory means that the node's session has a different directory ID.
+	ErrDirectory = errors.New("node is registered with a different data directory")
+)
+
+// Config configures a Session. NextSeq and Wall are called synchronously and must
+// not block.
+type Config struct {
+	Identity batcher.Identity
+	NextSeq  func() statemachine.Seq // returns increasing, node-wide sequence numbers
+	Wall     func() int64            // returns Unix nanoseconds, for display only
+	// Attempt is the timeout of one proposal. It is capped at an eighth of the
+	// shortest TTL or max hold in use. TTLs must be at least 4*Attempt.
+	Attempt time.Duration
+	// Backoff is the delay, before jitter, between AttemptFailed and the retry.
+	Backoff time.Duration
+}
+
+// Session tracks one node's requests in one group. It is not safe for concurrent
+// use.
+type Session struct {
+	cfg         Config
+	batcher     *batcher.Batcher
+	keepalive   *keepalive.Tracker
+	byRef       map[Ref]*request
+	bySeq       map[statemachine.Seq]*request
+	nextWaiters map[statemachine.Seq]*nextWaiter // handoff candidates, by predecessor
+	handoffs    map[statemachine.Seq][]*request  // handoff recipients, by predecessor
+	barriers    []barrier
+	effects     []Effect
+
+	lastSeq     statemachine.Seq   // last seq assigned
+	leases      int                // number of held requests
+	lastIndex   statemachine.Index // index of the last entry or snapshot
+	settledAt   clock.Instant      // when a local batch was last seen applied
+	pausedUntil clock.Instant      // see PauseUntil
+	closing     bool               // Close was called
+	stopped     bool               // Fatal was emitted
+}
+
+// barrier waits until a batch with at least the given number is applied.
+type barrier struct {
+	ref    Ref
+	number statemachine.BatchNumber
+}
+
+// New returns a Session. Its first Flush announces the node to the group.
+func New(cfg Config) *Session {
+	return &Session{
+		cfg:         cfg,
+		batcher:     batcher.New(cfg.Identity),
+		keepalive:   keepalive.New(),
+		byRef:       map[Ref]*request{},
+		bySeq:       map[statemachine.Seq]*request{},
+		nextWaiters: map[statemachine.Seq]*nextWaiter{},
+		handoffs:    map[statemachine.Seq][]*request{},
+		settledAt:   math.MinInt64,
+	}
+}
+
+// Effects returns the effects produced since the previous call, in order.
+func (s *Session) Effects() []Effect {
+	effects := s.effects
+	s.effects = nil
+	return effects
+}
+
+// LastRenewal returns the first send time of the last applied batch, from which
+// lease validity is measured. It returns false if no batch has been applied.
+func (s *Session) LastRenewal() (clock.Instant, bool) { return s.keepalive.LastRenewal() }
+
+// Leases returns the number of held leases, excluding those being released.
+func (s *Session) Leases() int { return s.leases }
+
+// Len returns the number of tracked requests, including those being released.
+func (s *Session) Len() int { return len(s.bySeq) }
+
+// Acquire requests a lease. It results in Granted, Rejected or Unavailable,
+// possibly after Queued. After Close it emits Unavailable immediately.
+func (s *Session) Acquire(ref Ref, args Request, now clock.Instant) {
+	s.expire(now)
+	if s.closing {
+		s.emit(Unavailable{ref})
+		s.emit(Finished{ref})
+		return
+	}
+	r := &request{ref: ref, after: s.lastSeq, phase: requested, ttl: args.TTL, args: &args}
+	s.byRef[ref] = r
+	s.submit(r)
+}
+
+// Cancel withdraws a request, or releases it if it has been granted. Finished
+// follows.
+func (s *Session) Cancel(ref Ref, now clock.Instant) {
+	s.expire(now)
+	switch r := s.byRef[ref]; {
+	case r == nil:
+		s.emit(Finished{ref})
+	case r.phase == requested && s.batcher.Withdraw(r.seq):
+		s.finish(r)
+	case r.phase == requested, r.phase == queued:
+		s.startRelease(r, cancel)
+	case r.phase == held:
+		s.startRelease(r, release)
+		s.handOff(r.seq)
+	case r.phase == releasing:
+		r.retry = false
+	}
+}
+
+// Release releases a lease and hands the key to the next local waiter if
+// possible. Finished follows once the group has applied the release.
+func (s *Session) Release(ref Ref, now clock.Instant) { s.Cancel(ref, now) }
+
+// MarkLost ends a lease whose holder noticed the end of its validity before the
+// session did. If the lease was still held, Lost and Finished follow.
+func (s *Session) MarkLost(ref Ref, now clock.Instant) {
+	s.expire(now)
+	if r := s.byRef[ref]; r != nil && r.phase == held {
+		s.lose(r, LostRenewalTimeout)
+	}
+}
+
+// Barrier emits BarrierReached once a batch first sent after this call is
+// applied. The session sends an empty batch if necessary. Barrier is a no-op
+// after Close.
+func (s *Session) Barrier(ref Ref, now clock.Instant) {
+	s.expire(now)
+	if s.closing {
+		return
+	}
+	s.barriers = append(s.barriers, barrier{ref, s.batcher.Next()})
+}
+
+// CancelBarrier removes a pending barrier.
+func (s *Session) CancelBarrier(ref Ref) {
+	for i, b := range s.barriers {
+		if b.ref == ref {
+			s.barriers = append(s.barriers[:i], s.barriers[i+1:]...)
+			return
+		}
+	}
+}
+
+// Close drops all requests and closes the session. Closed follows. The driver
+// must invalidate its leases first, because the group may regrant their keys
+// immediately.
+//
+// Close cancels as many requests as fit into the final batch, so that other nodes
+// need not wait for the leader's sweep.
+func (s *Session) Close(now clock.Instant) {
+	s.expire(now)
+	if !s.closing {
+		s.closing, s.pausedUntil = true, 0
+		s.batcher.DropPending()
+		for _, r := range s.sorted() {
+			if s.batcher.Pending() == batcher.MaxCommands-1 {
+				break
+			}
+			s.batcher.Add(statemachine.Cancel{Seq: r.seq})
+		}
+		s.batcher.Add(statemachine.CloseSession{})
+		clear(s.byRef)
+		clear(s.bySeq)
+		clear(s.nextWaiters)
+		clear(s.handoffs)
+		s.leases = 0
+		s.barriers = nil
+		s.keepalive = keepalive.New()
+	}
+}
+
+// PauseUntil delays new batches until the given time. A time in the past ends the
+// pause. Renewals are still sent when due, and carry any pending commands, so a
+// pause never shortens a lease's validity.
+func (s *Session) PauseUntil(until clock.Instant) { s.pausedUntil = until }
+
+// Settled reports whether no batch is in flight.
+func (s *Session) Settled() bool { return len(s.batcher.Inflight()) == 0 }
+
+// Inflight returns the batch with the given number, if it is in flight.
+func (s *Session) Inflight(number statemachine.BatchNumber) (f *batcher.Inflight, ok bool) {
+	for _, f := range s.batcher.Inflight() {
+		if f.Number == number {
+			return f, true
+		}
+	}
+	return nil, false
+}
+
+// LeaderChanged resends all inflight batches and schedules an immediate renewal.
+func (s *Session) LeaderChanged(now clock.Instant) {
+	s.expire(now)
+	for _, f := range s.batcher.Inflight() {
+		s.attempt(f, now)
+	}
+	s.keepalive.RenewNow()
+}
+
+// AttemptFailed schedules an early retry after a proposal returned an error. The
+// failed attempt may still be applied.
+func (s *Session) AttemptFailed(number statemachine.BatchNumber, attempt int, now clock.Instant) {
+	s.expire(now)
+	if f, ok := s.Inflight(number); ok && f.Attempt == attempt {
+		s.recordFailure()
+		f.RetryAt = min(f.RetryAt, now.Add(s.cfg.Backoff+s.jitter(f, s.cfg.Backoff)))
+	}
+}
+
+// Flush expires leases and sends due retries, pending commands and a renewal if
+// needed. The driver must call it before waiting for more input. Calling it once
+// after several inputs lets them share a batch.
+func (s *Session) Flush(now clock.Instant) {
+	s.expire(now)
+	if s.stopped {
+		return
+	}
+	for _, f := range s.batcher.Inflight() {
+		if now >= f.RetryAt {
+			s.recordFailure()
+			s.attempt(f, now)
+		}
+	}
+	for s.batcher.HasRoom() && s.needsBatch(now) {
+		f, err := s.batcher.Build(now, s.cfg.Wall(), s.stalled(now))
+		if err != nil {
+			s.fatal(fmt.Errorf("encode batch: %w", err))
+			return
+		}
+		s.keepalive.Sent(now)
+		s.attempt(f, now)
+	}
+}
+
+// Next returns when Flush must next be called, or false if no call is needed
+// until the next input.
+func (s *Session) Next(now clock.Instant) (clock.Instant, bool) {
+	if s.stopped {
+		return 0, false
+	}
+	next, ok := s.keepalive.Next(now)
+	// Ignore a due renewal that cannot be sent, or the driver would spin.
+	if due, active := s.keepalive.RenewAt(); active && s.batcher.HasRoom() && !s.stalled(now) {
+		next = min(next, max(now, due))
+	}
+	for _, f := range s.batcher.Inflight() {
+		if !ok || f.RetryAt < next {
+			next, ok = f.RetryAt, true
+		}
+	}
+	if now < s.pausedUntil && (!ok || s.pausedUntil < next) {
+		next, ok = s.pausedUntil, true
+	}
+	return next, ok
+}
+
+// expire ends the requests whose validity has ended. It runs before each input,
+// so that a late renewal cannot revive a lease.
+func (s *Session) expire(now clock.Instant) {
+	for _, o := range s.keepalive.PopExpired(now) {
+		r := s.bySeq[o.Seq]
+		switch {
+		case r.phase == queued:
+			s.emit(Unavailable{r.ref})
+			s.startRelease(r, cancel)
+		case o.Reason == keepalive.MaxHoldPassed:
+			s.lose(r, LostMaxHold)
+		default:
+			s.lose(r, LostRenewalTimeout)
+		}
+	}
+}
+
+// needsBatch reports whether a new batch should be sent now.
+func (s *Session) needsBatch(now clock.Instant) bool {
+	if s.stalled(now) {
+		return s.batcher.HasRelease()
+	}
+	if due, active := s.keepalive.RenewAt(); active && now >= due {
+		return true
+	}
+	return now >= s.pausedUntil && (s.batcher.Pending() > 0 ||
+		s.batcher.Next() == 1 || // the first batch announces the node
+		len(s.barriers) > 0 && s.barriers[len(s.barriers)-1].number == s.batcher.Next())
+}
+
+// stalled reports whether inflight batches have gone unconfirmed for the shortest
+// TTL or max hold. See the package documentation.
+func (s *Session) stalled(now clock.Instant) bool {
+	inflight := s.batcher.Inflight()
+	if len(inflight) == 0 {
+		return false
+	}
+	shortest := s.keepalive.ShortestTimeout()
+	if shortest == 0 {
+		shortest = 4 * s.cfg.Attempt
+	}
+	return now.Sub(max(s.settledAt, inflight[0].FirstSend)) >= shortest
+}
+
+// attempt sends or resends a batch.
+func (s *Session) attempt(f *batcher.Inflight, now clock.Instant) {
+	if s.stopped {
+		return
+	}
+	timeout := s.cfg.Attempt
+	if shortest := s.keepalive.ShortestTimeout(); shortest > 0 {
+		timeout = min(timeout, shortest/8)
+	}
+	f.Attempt++
+	f.RetryAt = now.Add(timeout + s.jitter(f, timeout/4))
+	s.emit(Send{f.Number, f.Attempt, f.Data, timeout})
+}
+
+// recordFailure emits Failing for the first of a series of failed attempts.
+func (s *Session) recordFailure() {
+	if s.keepalive.Failed() {
+		s.emit(Failing{})
+	}
+}
+
+// jitter returns a deterministic pseudorandom duration in [0, d).
+func (s *Session) jitter(f *batcher.Inflight, d time.Duration) time.Duration {
+	if d <= 0 {
+		return 0
+	}
+	// Hash the attempt's identity with the SplitMix64 finalizer.
+	x := uint64(s.cfg.Identity.Node)<<48 ^ uint64(f.Number)<<8 ^ uint64(f.Attempt)
+	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
+	x = (x ^ x>>27) * 0x94d049bb133111eb
+	x ^= x >> 31
+	return time.Duration(x % uint64(d))
+}
+
+// submit assigns r a new seq and queues its Acquire.
+func (s *Session) submit(r *request) {
+	if r.seq != 0 {
+		delete(s.bySeq, r.seq)
+		delete(s.nextWaiters, r.seq)
+	}
+	r.seq = s.cfg.NextSeq()
+	s.lastSeq = r.seq
+	r.phase = requested
+	s.bySeq[r.seq] = r
+	s.batcher.Add(r.args.command(r.seq))
+}
+
+// lose reports a lease as lost and releases it, in case the group still has it.
+func (s *Session) lose(r *request, reason LossReason) {
+	s.emit(Lost{r.ref, reason})
+	s.startRelease(r, release)
+}
+
+// startRelease queues the Release or Cancel that ends r.
+func (s *Session) startRelease(r *request, by endKind) {
+	if r.handoff {
+		by = cancel // the group may still have r queued, and Release ignores waiters
+	}
+	s.untrack(r)
+	r.phase, r.endBy, r.after = releasing, by, s.lastSeq
+	s.batcher.Add(r.endCommand())
+}
+
+// releaseAndRetry releases a request that was granted or queued too late to be
+// valid. It is resubmitted only after the release is confirmed, so that it cannot
+// conflict with itself.
+func (s *Session) releaseAndRetry(r *request, by endKind) {
+	s.startRelease(r, by)
+	r.retry = true
+}
+
+// finish removes or resubmits a request that no longer exists in the group. After
+// a local handoff, it is deferred until the predecessor has finished.
+func (s *Session) finish(r *request) {
+	if r.phase == releasing && r.awaitsPredecessor {
+		r.finishDeferred = true
+		return
+	}
+	recipients := s.handoffs[r.seq]
+	delete(s.handoffs, r.seq)
+	if r.retry {
+		r.retry = false
+		s.submit(r)
+	} else {
+		s.remove(r)
+		if r.ref != 0 {
+			s.emit(Finished{r.ref})
+		}
+	}
+	s.predecessorFinished(recipients)
+}
+
+// untrack stops tracking the validity of r.
+func (s *Session) untrack(r *request) {
+	s.keepalive.Drop(r.seq, r.ttl)
+	if r.phase == held {
+		s.leases--
+	}
+}
+
+func (s *Session) remove(r *request) {
+	s.untrack(r)
+	delete(s.bySeq, r.seq)
+	delete(s.nextWaiters, r.seq)
+	if r.ref != 0 {
+		delete(s.byRef, r.ref)
+	}
+	if len(s.bySeq) == 0 {
+		// Go maps do not shrink, so replace them.
+		s.byRef, s.bySeq = map[Ref]*request{}, map[statemachine.Seq]*request{}
+		s.nextWaiters, s.handoffs = map[statemachine.Seq]*nextWaiter{}, map[statemachine.Seq][]*request{}
+	}
+}
+
+// releaseOrphan ends a lease or waiter that matches no local request.
+func (s *Session) releaseOrphan(seq statemachine.Seq, by endKind) {
+	r := &request{seq: seq}
+	s.bySeq[seq] = r
+	s.startRelease(r, by)
+}
+
+func (s *Session) fatal(err error) {
+	if !s.stopped {
+		s.stopped = true
+		s.emit(Fatal{err})
+	}
+}
+
+func (s *Session) emit(e Effect) { s.effects = append(s.effects, e) }

@@ -1,0 +1,115 @@
+package sim
+
+import (
+	"time"
+
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+// checkLiveness runs a healed simulation and verifies that every waiter
+// completes, every lease is released and no state remains.
+func (sim *simulation) checkLiveness() {
+	if sim.failure != nil {
+		return
+	}
+	bound := sim.waitBound()
+	for _, n := range sim.nodes {
+		for _, c := range n.clients {
+			c.releaseSoon()
+		}
+	}
+	if !sim.until(bound, func() bool { return sim.waiting() == 0 }) {
+		sim.fail("progress", "%d clients still waiting %v after the last fault: %v", sim.waiting(), bound, sim)
+		return
+	}
+	if !sim.until(bound, sim.idle) {
+		sim.fail("leak", "not idle %v after the last grant: %v", bound, sim)
+		return
+	}
+	sim.checkNoLeaks()
+}
+
+// stable reports whether the effects of all faults have passed. From then on, no
+// lease or waiter may be lost except to its max hold.
+func (sim *simulation) stable() bool { return sim.healed && sim.now > sim.healedAt+2*maxDuration }
+
+// waitBound returns the longest time that a waiter may need after healing.
+//
+// A dead holder's lease expires within two TTLs plus an election (G6), and a
+// leader that restarted or installed a snapshot can add two more. A stalled
+// session can add one TTL, and its delayed proposals another. After that, each
+// request ahead in the queue takes its hold time plus at most two seconds for the
+// release and the next grant. In the worst case, every outstanding request is
+// ahead.
+func (sim *simulation) waitBound() time.Duration {
+	requests := 0
+	for _, n := range sim.nodes {
+		for _, c := range n.clients {
+			if c.busy() {
+				requests += len(c.requests)
+			}
+		}
+	}
+	const recovery = 4*ttlLong + 2*ttlLong + 2*electionTimeout
+	return recovery + time.Duration(requests)*(sim.cfg.hold.hi+2*time.Second)
+}
+
+// waiting returns the number of clients waiting for a grant.
+func (sim *simulation) waiting() int {
+	waiting := 0
+	for _, n := range sim.nodes {
+		for _, c := range n.clients {
+			if c.busy() && c.granted < len(c.requests) && !c.releasing {
+				waiting++
+			}
+		}
+	}
+	return waiting
+}
+
+// idle reports whether no requests remain and all replicas are caught up.
+func (sim *simulation) idle() bool {
+	for _, n := range sim.nodes {
+		for _, c := range n.clients {
+			if c.busy() {
+				return false
+			}
+		}
+		for _, r := range n.replicas {
+			d := r.driver
+			if r.behind() || len(d.mailbox) > 0 || d.session.Len() > 0 || d.hasTimer() {
+				return false
+			}
+		}
+	}
+	for _, g := range sim.groups {
+		if g.oracle.machine.Stats() != (statemachine.Stats{}) {
+			return false
+		}
+	}
+	return true
+}
+
+// checkNoLeaks verifies that an idle simulation has no leftover state.
+func (sim *simulation) checkNoLeaks() {
+	for _, g := range sim.groups {
+		o := g.oracle
+		if len(o.queues) > 0 || len(o.holders) > 0 {
+			o.fail("leak", "leftover waiters %v and holders %v", o.queues, o.holders)
+		}
+		for _, n := range sim.nodes {
+			r := n.replica(g)
+			o.checkInvariants(r.machine)
+			if hashState(r.machine) != hashState(o.machine) {
+				o.fail("determinism", "final state of node %d differs", n.id)
+			}
+			// A closing node abandons its calls and barriers when it stops.
+			if !n.closing && len(r.driver.barriers)+len(r.driver.calls) > 0 {
+				o.fail("leak", "node %d has %d barriers and %d calls pending", n.id, len(r.driver.barriers), len(r.driver.calls))
+			}
+		}
+	}
+	if len(sim.holders.byKey) > 0 || len(sim.holders.contested) > 0 {
+		sim.fail("leak", "%d keys still have holders", len(sim.holders.byKey))
+	}
+}

@@ -1,0 +1,274 @@
+package sim
+
+import (
+	"flag"
+	"runtime"
+	"runtime/debug"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator/internal/session"
+	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+var (
+	seedFlag    = flag.Int64("seed", 0, "replay one seed of TestSimulation_Random or TestSimulation_Cases")
+	withoutFlag = flag.String("without", "", "plan items to omit with -seed, such as 3,7-9")
+	timeFlag    = flag.Duration("time", 0, "run TestSimulation_Random for this long instead of a fixed number of seeds")
+)
+
+// shrinkTime limits the time spent shrinking a failure.
+const shrinkTime = time.Minute
+
+// TestSimulation_Random runs new seeds on all CPUs.
+func TestSimulation_Random(t *testing.T) {
+	if *seedFlag != 0 {
+		runSeed(t, *seedFlag, randomConfig(*seedFlag), noSetup)
+		return
+	}
+	// Simulations allocate heavily but retain little.
+	defer debug.SetGCPercent(debug.SetGCPercent(400))
+	runs := testutil.ByTier[int64](10, 60, 2000)
+	// One large config takes longer than many small ones.
+	includeLarge := *timeFlag > 0 || testutil.ByTier(false, !testutil.Race, true)
+	if testutil.Race {
+		runs /= 4
+	}
+	start := time.Now()
+	t.Logf("first seed %d", start.UnixNano())
+	var next, completed, commands atomic.Int64
+	more := func() bool {
+		if *timeFlag > 0 {
+			return time.Since(start) < *timeFlag
+		}
+		return completed.Load() < runs
+	}
+	var wg sync.WaitGroup
+	for range runtime.GOMAXPROCS(0) {
+		wg.Go(func() {
+			for more() && !t.Failed() {
+				seed := start.UnixNano() + next.Add(1) - 1
+				if cfg := randomConfig(seed); includeLarge || !cfg.large() {
+					commands.Add(int64(runSeed(t, seed, cfg, noSetup).commands))
+					completed.Add(1)
+				}
+			}
+		})
+	}
+	wg.Wait()
+	t.Logf("%d simulations, %d commands applied across replicas", completed.Load(), commands.Load())
+}
+
+// outcomes lists the coverage counters other than those of the faults.
+var outcomes = []string{
+	"elections", "promotions", "repeated promotions", "grants", "grants from queue", "held", "queued", "rejected", "withdrawn", "losses",
+	"unavailable", "released", "canceled", "expired", "max hold", "swept", "resubmitted", "late grants", "retries",
+	"barriers reached", "multi-group holds", "rolled back", "sessions closed", "handoffs",
+}
+
+// Random plans must be able to produce every fault and outcome. Fixed seeds keep
+// this check deterministic.
+func TestSimulation_Coverage(t *testing.T) {
+	missing := slices.Clone(outcomes)
+	for _, f := range allFaults {
+		missing = append(missing, f.name)
+	}
+	for seed := int64(1); seed <= 60 && len(missing) > 0; seed++ {
+		if cfg := randomConfig(seed); !cfg.large() {
+			sim := newSimulation(seed, cfg, nil)
+			require.Nil(t, sim.run())
+			missing = slices.DeleteFunc(missing, func(name string) bool { return sim.count[name] > 0 })
+		}
+	}
+	require.Empty(t, missing, "never occurred")
+}
+
+func TestSimulation_RegressionSeeds(t *testing.T) {
+	for name, seed := range map[string]int64{
+		// The simulated replica stopped applying entries.
+		"snapshot races with scheduled apply": 1796058921891399547,
+		// The leak check reported the barrier.
+		"pending barrier on closing node": 1797741000000026630,
+	} {
+		t.Run(name, func(t *testing.T) {
+			require.Nil(t, newSimulation(seed, randomConfig(seed), nil).run())
+		})
+	}
+}
+
+func noSetup(*simulation) {}
+
+// runSeed runs one simulation. On failure it shrinks the plan and reports a replay
+// command. With -seed and -v it logs a trace.
+func runSeed(t *testing.T, seed int64, cfg config, setup func(*simulation)) *simulation {
+	skipped, err := parseRanges(*withoutFlag)
+	if err != nil {
+		t.Errorf("-without: %v", err)
+	}
+	sim := newSimulation(seed, cfg, skipped)
+	setup(sim)
+	if *seedFlag != 0 && testing.Verbose() {
+		sim.print = func(line string) { t.Log(line) }
+		t.Logf("%v\n%v", cfg, planText(sim.plan))
+	}
+	f := sim.run()
+	sim.trace("%d commands applied, %d logged: %v", sim.commands, sim.logged, sim.count)
+	if f != nil {
+		t.Errorf("%v", f)
+		start := time.Now()
+		keepGoing := func() bool { return *withoutFlag == "" && time.Since(start) < shrinkTime }
+		shrunk, rest := minimize(f, cfg, keepGoing, setup)
+		t.Logf("shrunk to: %v\n%s\nreplay with: go test ./coordinator/internal/testing/sim -run '%s$' -v -seed=%d -without=%s",
+			shrunk, planText(rest), t.Name(), seed, formatRanges(shrunk.without))
+	}
+	return sim
+}
+
+func planText(p plan) string {
+	var lines []string
+	for i, item := range p {
+		if i == 80 {
+			lines = append(lines, "  ...")
+			break
+		}
+		lines = append(lines, "  "+item.String())
+	}
+	return strings.Join(lines, "\n")
+}
+
+// TestSimulation_Cases runs small fixed workloads under selected faults, which
+// concentrates many interleavings on one protocol feature at a time.
+func TestSimulation_Cases(t *testing.T) {
+	type clients = []session.Request
+	request := func(keys ...int) session.Request {
+		req := session.Request{Wait: true, TTL: ttlShort}
+		for _, key := range keys {
+			req.Claims = append(req.Claims, statemachine.Claim{Key: keyName(1, key), Mode: statemachine.Exclusive})
+		}
+		return req
+	}
+	a, b, ab := request(0), request(1), request(0, 1)
+	try, limited := a, a
+	try.Wait = false
+	limited.TTL, limited.MaxHold = ttlLong, maxHoldShort
+
+	// The group stays at version 1 until node 3 has announced itself.
+	delayUpgrade := func(sim *simulation) { partitionOutbound(sim, &injection{node: 2, duration: 3 * time.Second}) }
+	// Node 1 is as slow, and the others are as fast, as the guarantees allow.
+	extremeDrift := func(sim *simulation) {
+		for i, rate := range []float64{0.95, 1.05, 1.05} {
+			sim.nodes[i].clock.setRate(0, rate)
+		}
+	}
+	const commonFaults = "lost proposals, lost responses, outbound partition, stalled replica"
+
+	for _, tc := range []struct {
+		name         string
+		node1, node2 clients
+		faults       string // in addition to commonFaults
+		want         string // coverage counters that must be nonzero
+		setup        func(*simulation)
+	}{
+		{"one key", clients{a}, clients{a}, "", "canceled, expired, unavailable, late grants", noSetup},
+		{"handoff", clients{a, a}, clients{a}, "", "handoffs, canceled, expired", noSetup},
+		{"upgrade", clients{a, a}, clients{a}, "", "upgraded with waiters, handoffs", delayUpgrade},
+		{"multi-key", clients{ab}, clients{a, b}, "", "grants from queue, canceled, late grants", noSetup},
+		{"try", clients{a, try}, clients{a}, "", "rejected", noSetup},
+		{"delayed batches", clients{a}, clients{a}, "delayed proposals, duplicated proposals, slow apply", "expired", noSetup},
+		{"overtaken batches", clients{a, b}, nil, "reordered proposals", "resubmitted", noSetup},
+		{"leader changes", clients{a}, clients{a}, "election, stalled leader", "promotions, expired", noSetup},
+		{"snapshot", clients{a}, clients{a}, "snapshot install", "resubmitted, expired", noSetup},
+		{"restart", clients{a}, clients{a}, "crash", "swept, expired", noSetup},
+		{"pause", clients{a}, clients{a}, "pause, slow driver", "losses, unavailable, late grants", noSetup},
+		{"max hold", clients{a}, clients{limited}, "", "max hold, expired", noSetup},
+		{"clock drift", clients{a}, clients{a}, "", "losses, expired", extremeDrift},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			cfg := config{
+				nodes: 3, groups: 1, keys: 2, injections: 20, faultPhase: 30 * time.Second,
+				latency: span{time.Millisecond, 40 * time.Millisecond},
+				think:   span{0, time.Second}, hold: span{0, 2 * time.Second}, waitTimeout: 15 * time.Second,
+				dumpEvery: 4,
+				faults:    splitLists(commonFaults, tc.faults),
+				workload:  []clients{tc.node1, tc.node2, nil},
+			}
+			if *seedFlag != 0 {
+				runSeed(t, *seedFlag, cfg, tc.setup)
+				return
+			}
+			// Continue past minSeeds until every expected outcome has occurred.
+			minSeeds := testutil.ByTier[int64](8, 16, 2000)
+			missing := splitLists(commonFaults, tc.faults, tc.want)
+			for seed := int64(1); (seed <= minSeeds || len(missing) > 0) && !t.Failed(); seed++ {
+				require.Less(t, seed, minSeeds+200, "never occurred: %q", missing)
+				sim := runSeed(t, seed, cfg, tc.setup)
+				missing = slices.DeleteFunc(missing, func(name string) bool { return sim.count[name] > 0 })
+			}
+		})
+	}
+}
+
+// splitLists returns the elements of comma-separated lists.
+func splitLists(lists ...string) []string {
+	var names []string
+	for _, list := range lists {
+		if list != "" {
+			names = append(names, strings.Split(list, ", ")...)
+		}
+	}
+	return names
+}
+
+// historySeeds returns a few fixed seeds. Those with many clients run only
+// in the nightly tier.
+func historySeeds() []int64 {
+	var seeds []int64
+	for seed := int64(1); seed <= testutil.ByTier[int64](6, 10, 10); seed++ {
+		if randomConfig(seed).clients <= 5 || testutil.ByTier(false, false, true) {
+			seeds = append(seeds, seed)
+		}
+	}
+	return seeds
+}
+
+// Replay and shrinking require the history to depend only on the seed.
+func TestSimulation_Deterministic(t *testing.T) {
+	seen := map[string]int64{}
+	for _, seed := range historySeeds() {
+		first, second := newSimulation(seed, randomConfig(seed), nil), newSimulation(seed, randomConfig(seed), nil)
+		require.Nil(t, first.run(), "seed %d", seed)
+		require.Nil(t, second.run(), "seed %d", seed)
+		history := string(first.history.Sum(nil))
+		require.Equal(t, history, string(second.history.Sum(nil)), "seed %d", seed)
+		require.Zero(t, seen[history], "seeds %d and %d have the same history", seed, seen[history])
+		seen[history] = seed
+	}
+}
+
+// G4: removing the wall clock jumps from a plan does not change its history.
+func TestSimulation_IgnoresWallClock(t *testing.T) {
+	jumped := 0
+	for _, seed := range historySeeds() {
+		cfg := randomConfig(seed)
+		var jumps []int
+		for _, p := range randomPlan(seed, cfg) {
+			if p.injection != nil && p.injection.fault.name == "wall clock jump" {
+				jumps = append(jumps, p.number)
+			}
+		}
+		with, control := newSimulation(seed, cfg, nil), newSimulation(seed, cfg, jumps)
+		require.Nil(t, with.run(), "seed %d", seed)
+		require.Nil(t, control.run(), "seed %d", seed)
+		require.Equal(t, with.history.Sum(nil), control.history.Sum(nil), "seed %d", seed)
+		require.Zero(t, control.count["wall clock jump"], "seed %d", seed)
+		jumped += with.count["wall clock jump"]
+	}
+	require.NotZero(t, jumped)
+}

@@ -1,0 +1,325 @@
+package statemachine
+
+import (
+	"bufio"
+	"bytes"
+	"encoding/hex"
+	"flag"
+	"fmt"
+	"math"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// sampleBatches covers every command and the boundaries of the integer encodings.
+// The map keys are part of the golden file names.
+func sampleBatches() map[string]Batch {
+	id := LeaseID{Node: 2, Incarnation: 300, Seq: 70000}
+	directory := DirectoryID{0: 0xab, 15: 0xcd}
+	return map[string]Batch{
+		"empty":  {Node: 1, Directory: directory, Incarnation: 1, Number: 1, MaxVersion: 1, WallTime: 1700000000000000000},
+		"zero":   {},
+		"leader": {Commands: []Command{Expire{Node: 2, Incarnation: 300, LastBatch: 9, TTL: 15 * time.Second}, ExpireMaxHold{Lease: id}, Sweep{Node: 3}, Upgrade{Version: 2}}},
+		"node": {Node: 1, Directory: directory, Incarnation: 7, Number: 128, MaxVersion: 1, WallTime: -1, Commands: []Command{
+			Acquire{Seq: 1, Claims: claims("invoice-export"), TTL: 15 * time.Second},
+			Acquire{Seq: 2, Claims: claims("a", "b{c}", "\x00\xff"), Wait: true, TTL: time.Minute, MaxHold: time.Hour,
+				RequestID: "r-1", Metadata: "host=app-0", MaxWaiters: 1000},
+			Cancel{Seq: 2}, Release{Seq: 1}, CloseSession{},
+			Unknown{Code: 9, Version: 1}, Unknown{Code: 1, Version: 2},
+		}},
+		"borders": {Node: 127, Incarnation: 128, Number: 255, MaxVersion: 256, WallTime: math.MinInt64, Commands: []Command{
+			Cancel{Seq: 65535}, Cancel{Seq: 65536}, Cancel{Seq: math.MaxUint32}, Cancel{Seq: math.MaxUint32 + 1}, Cancel{Seq: math.MaxUint64},
+			Acquire{TTL: -1, MaxHold: -32}, Acquire{TTL: -33, MaxHold: -128}, Acquire{TTL: -129, MaxHold: -32768},
+			Acquire{TTL: -32769, MaxHold: math.MinInt32}, Acquire{TTL: math.MinInt32 - 1, MaxHold: math.MaxInt64},
+			Acquire{Claims: []Claim{{Mode: 0}, {Mode: 255, Key: strings.Repeat("k", MaxKeyBytes)}}, Metadata: strings.Repeat("m", 256)},
+			Unknown{Code: math.MaxUint64, Version: math.MaxUint64},
+		}},
+	}
+}
+
+func encoded(t testing.TB, b Batch) []byte {
+	data, err := AppendBatch(nil, b)
+	require.NoError(t, err)
+	return data
+}
+
+func TestBatch_RoundTrip(t *testing.T) {
+	for name, b := range sampleBatches() {
+		t.Run(name, func(t *testing.T) {
+			data := encoded(t, b)
+			got, err := DecodeBatch(data)
+			require.NoError(t, err)
+			require.Equal(t, b, got)
+			require.Equal(t, data, encoded(t, got))
+
+			appended, err := AppendBatch([]byte("before"), b)
+			require.NoError(t, err)
+			require.Equal(t, append([]byte("before"), data...), appended)
+		})
+	}
+	t.Run("empty slices become nil", func(t *testing.T) {
+		got, err := DecodeBatch(encoded(t, Batch{Commands: []Command{Acquire{Claims: []Claim{}}}}))
+		require.NoError(t, err)
+		require.Equal(t, Batch{Commands: []Command{Acquire{}}}, got)
+		got, err = DecodeBatch(encoded(t, Batch{Commands: []Command{}}))
+		require.NoError(t, err)
+		require.Equal(t, Batch{}, got)
+	})
+	t.Run("does not alias input", func(t *testing.T) {
+		data := encoded(t, sampleBatches()["node"])
+		got, err := DecodeBatch(data)
+		require.NoError(t, err)
+		clear(data)
+		require.Equal(t, sampleBatches()["node"], got)
+	})
+}
+
+func TestAppendBatch_Errors(t *testing.T) {
+	one := func(c Command) Batch { return Batch{Commands: []Command{c}} }
+	many := Batch{Commands: make([]Command, MaxCommands)}
+	for i := range many.Commands {
+		many.Commands[i] = Acquire{Metadata: strings.Repeat("m", MaxMetadataBytes)}
+	}
+	for text, b := range map[string]Batch{
+		"command 0: statemachine: key has 513 bytes, limit is 512":        one(Acquire{Claims: claims(strings.Repeat("k", MaxKeyBytes+1))}),
+		"command 0: statemachine: metadata has 1025 bytes, limit is 1024": one(Acquire{Metadata: strings.Repeat("m", MaxMetadataBytes+1)}),
+		"command 0: statemachine: request id has 129 bytes, limit is 128": one(Acquire{RequestID: strings.Repeat("r", MaxRequestIDBytes+1)}),
+		"command 0: statemachine: 129 claims, limit is 128":               one(Acquire{Claims: make([]Claim, MaxClaims+1)}),
+		"statemachine: 4097 commands, limit is 4096":                      {Commands: make([]Command, MaxCommands+1)},
+		"command 0: <nil> is not a command":                               one(nil),
+		"command 0: *statemachine.CloseSession is not a command":          one(&CloseSession{}),
+		"command 0: unknown command with the known code 1 and version 1":  one(Unknown{Code: 1, Version: 1}),
+		"command 0: unknown command with the known code 99 and version 0": one(Unknown{Code: 99}),
+		"limit is 4194304": many,
+	} {
+		dst := []byte("before")
+		got, err := AppendBatch(dst, b)
+		require.ErrorContains(t, err, text)
+		require.Equal(t, dst, got)
+	}
+}
+
+func TestDecodeBatch_Errors(t *testing.T) {
+	requireMalformed := func(t *testing.T, data []byte, text string) {
+		_, err := DecodeBatch(data)
+		require.ErrorIs(t, err, ErrMalformed)
+		require.ErrorContains(t, err, text)
+	}
+	good := encoded(t, sampleBatches()["node"])
+
+	t.Run("truncated", func(t *testing.T) {
+		for n := range good {
+			_, err := DecodeBatch(good[:n])
+			require.ErrorIs(t, err, ErrMalformed, "%d of %d bytes", n, len(good))
+		}
+	})
+	t.Run("trailing bytes", func(t *testing.T) {
+		requireMalformed(t, append(bytes.Clone(good), 0), "batch: 1 trailing bytes")
+	})
+	t.Run("newer format", func(t *testing.T) {
+		data := bytes.Clone(good)
+		data[0] = batchFormat + 1
+		requireMalformed(t, data, "batch format 2, this binary supports 1")
+		_, err := DecodeBatch(data)
+		require.ErrorIs(t, err, ErrUnsupportedVersion)
+		data[0] = 0
+		_, err = DecodeBatch(data)
+		require.NotErrorIs(t, err, ErrUnsupportedVersion)
+	})
+	t.Run("too large", func(t *testing.T) {
+		requireMalformed(t, make([]byte, MaxBatchBytes+1), "batch of 4194305 bytes")
+	})
+
+	head := encoded(t, Batch{Node: 1, Incarnation: 1, Number: 1, MaxVersion: 1})
+	head = head[:len(head)-1] // strip the command count
+	with := func(tail ...byte) []byte { return append(bytes.Clone(head), tail...) }
+	command := func(code, version byte, body ...byte) []byte {
+		return with(append([]byte{1, code, version, 0xc4, byte(len(body))}, body...)...)
+	}
+	for name, c := range map[string]struct {
+		data []byte
+		text string
+	}{
+		"count exceeds input":   {with(0xcd, 0x10, 0x00), "commands: 4096 in 0 bytes"},
+		"too many commands":     {with(0xcd, 0x10, 0x01), "commands: 4097, limit is 4096"},
+		"64-bit count":          {with(0xcf, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff), "limit is 4096"},
+		"string count":          {with(0xa1, 'x'), "commands"},
+		"negative count":        {with(0xff), "expected 0xcf"},
+		"overlong integer":      {with(0xcc, 0x00), "begins with 0xcc, expected 0x0"},
+		"signed integer":        {with(0xd1, 0x01, 0x00), "begins with 0xd1, expected 0xcd"},
+		"nil integer":           {with(0xc0), "begins with 0xc0"},
+		"body exceeds input":    {with(1, codeRelease, 1, 0xc6, 0x7f, 0xff, 0xff, 0xff), "command body"},
+		"string body":           {with(1, codeRelease, 1, 0xa1, 0x05), "command body: begins with 0xa1, expected 0xc4"},
+		"nil body":              {with(1, codeCloseSession, 1, 0xc0, 0xc0), "command body: begins with 0xc0"},
+		"long body":             {command(codeRelease, 1, 5, 6), "command body: 1 trailing bytes"},
+		"short body":            {command(codeRelease, 1), "seq: unexpected end of input"},
+		"integer overruns body": {with(1, codeRelease, 1, 0xc4, 1, 0xcd, 0x01, 0x00), "command body: 2 missing bytes"},
+		"string overruns body":  {with(append([]byte{1, codeAcquire, 1, 0xc4, 6, 1, 0xc2, 1, 0, 0xc4, 3}, "abc"...)...), "request id: 3 bytes, only 0 remain"},
+		"unexpected body":       {command(codeCloseSession, 1, 0), "command body: 1 trailing bytes"},
+		"version zero":          {command(codeCloseSession, 0), "command version 0"},
+		"integer bool":          {command(codeAcquire, 1, 1, 1, 1, 0, 0xc4, 0, 0xc4, 0, 0, 0), "wait"},
+		"nil bool":              {command(codeAcquire, 1, 1, 0xc0, 1, 0, 0xc4, 0, 0xc4, 0, 0, 0), "wait: begins with 0xc0"},
+		"request ID too long":   {command(codeAcquire, 1, append([]byte{1, 0xc2, 1, 0, 0xc4, 129}, make([]byte, 129)...)...), "request id: 129 bytes, limit is 128"},
+		"claims exceed input":   {command(codeAcquire, 1, 1, 0xc2, 1, 0, 0xc4, 0, 0xc4, 0, 0, 2, 1, 0xc4, 0), "claims: 2 in 3 bytes"},
+		"too many claims":       {command(codeAcquire, 1, 1, 0xc2, 1, 0, 0xc4, 0, 0xc4, 0, 0, 0xcc, 129), "claims: 129, limit is 128"},
+		"mode overflow":         {command(codeAcquire, 1, 1, 0xc2, 1, 0, 0xc4, 0, 0xc4, 0, 0, 1, 0xcd, 1, 0, 0xc4, 0), "mode: 256"},
+		"short directory":       {[]byte{1, 1, 0xc4, 15, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1, 1, 0, 0}, "directory: 15 bytes, expected 16"},
+		"extra command":         {append(command(codeCloseSession, 1), codeCloseSession, 1, 0xc4, 0), "batch: 4 trailing bytes"},
+		"truncated unknown":     {with(1, 99, 1, 0xc4, 200, 0), "command body: 200 bytes, only 1 remain"},
+	} {
+		t.Run(name, func(t *testing.T) { requireMalformed(t, c.data, c.text) })
+	}
+
+	t.Run("unknown body is skipped", func(t *testing.T) {
+		got, err := DecodeBatch(command(99, 1, 0xff, 0xfe, 0xc1))
+		require.NoError(t, err)
+		require.Equal(t, []Command{Unknown{Code: 99, Version: 1}}, got.Commands)
+		got, err = DecodeBatch(command(codeRelease, byte(maxCommandVersion)+1, 0xc1, 0xc1))
+		require.NoError(t, err)
+		require.Equal(t, []Command{Unknown{Code: codeRelease, Version: maxCommandVersion + 1}}, got.Commands)
+	})
+}
+
+// A new command must be added to headerOf, the encoder and the decoder.
+func TestBatch_AllCommandsHaveCodes(t *testing.T) {
+	seen := make(map[uint64]bool)
+	for _, c := range []Command{
+		Acquire{}, Cancel{}, Release{}, CloseSession{}, Expire{}, ExpireMaxHold{}, Sweep{}, Upgrade{},
+	} {
+		f, ok := headerOf(c)
+		require.True(t, ok, "%T", c)
+		require.True(t, decodable(f), "%T", c)
+		require.False(t, seen[f.code], "%T has the code of another command", c)
+		seen[f.code] = true
+		got, err := DecodeBatch(encoded(t, Batch{Commands: []Command{c}}))
+		require.NoError(t, err)
+		require.Equal(t, []Command{c}, got.Commands)
+	}
+	for code := range uint64(20) {
+		require.Equal(t, seen[code], decodable(commandHeader{code, 1}), fmt.Sprintf("code %d", code))
+	}
+}
+
+func TestDecodeBatch_BoundsAllocation(t *testing.T) {
+	data := encoded(t, Batch{})
+	data = append(data[:len(data)-1], 0xcd, 0x10, 0x00) // declares 4096 commands but contains none
+	const runs = 1000
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	for range runs {
+		_, _ = DecodeBatch(data)
+	}
+	runtime.ReadMemStats(&after)
+	require.Less(t, (after.TotalAlloc-before.TotalAlloc)/runs, uint64(4096))
+}
+
+var update = flag.Bool("update", false, "rewrite golden files; never use on a released format")
+
+// golden returns the path of a golden file for format 1.
+func golden(name string) string { return filepath.Join("testdata", "golden", "v1", name) }
+
+// requireGolden compares text with the named golden file.
+func requireGolden(t *testing.T, name, text string) {
+	if *update {
+		require.NoError(t, os.MkdirAll(filepath.Dir(golden(name)), 0o755))
+		require.NoError(t, os.WriteFile(golden(name), []byte(text), 0o644))
+	}
+	want, err := os.ReadFile(golden(name))
+	require.NoError(t, err)
+	require.Equal(t, string(want), text)
+}
+
+func TestGolden_Batches(t *testing.T) {
+	for name, b := range sampleBatches() {
+		t.Run(name, func(t *testing.T) {
+			requireGolden(t, "batch_"+name+".hex", hex.Dump(encoded(t, b)))
+			got, err := DecodeBatch(readDump(t, golden("batch_"+name+".hex")))
+			require.NoError(t, err)
+			require.Equal(t, b, got)
+		})
+	}
+}
+
+func TestGolden_Records(t *testing.T) {
+	m := sampleMachine(t)
+	var records strings.Builder
+	for key, value := range m.Records() {
+		fmt.Fprintf(&records, "%x %x\n", key, value)
+	}
+	requireGolden(t, "image.hex", records.String())
+	requireGolden(t, "image.txt", dump(t, m))
+
+	loaded, err := Load(Bootstrap{Group: 7}, readRecords(t, golden("image.hex")))
+	require.NoError(t, err)
+	want, err := os.ReadFile(golden("image.txt"))
+	require.NoError(t, err)
+	require.Equal(t, string(want), dump(t, loaded))
+}
+
+// sampleMachine returns a machine that uses every record kind and field.
+func sampleMachine(t testing.TB) *Machine {
+	m := New(Bootstrap{Group: 7, Epoch: 3, Members: []NodeID{1, 2, 300, 70000}})
+	directory := DirectoryID{0: 0xab, 15: 0xcd}
+	for i, b := range []Batch{
+		{Node: 1, Directory: directory, Incarnation: 1, Number: 1, MaxVersion: 1, WallTime: 1700000000000000000, Commands: []Command{
+			Acquire{Seq: 1, Claims: claims("a", "b"), TTL: 15 * time.Second, MaxHold: time.Hour, RequestID: "r-1", Metadata: "job"},
+		}},
+		{Node: 1, Directory: directory, Incarnation: 2, Number: 200, MaxVersion: 1, WallTime: -5, Commands: []Command{
+			Acquire{Seq: 1, Claims: claims("b"), TTL: 1, Wait: true, RequestID: "r-2"},
+			Acquire{Seq: 2, Claims: claims("\x00\xff", "{c}"), TTL: time.Minute},
+		}},
+		{Node: 300, Incarnation: 70000, Number: 70000, MaxVersion: 1, Commands: []Command{
+			Acquire{Seq: 1 << 40, Claims: claims("a", "z"), TTL: 15 * time.Second, Wait: true, MaxHold: 1},
+			CloseSession{},
+		}},
+	} {
+		require.Empty(t, only[CommandRejected](m.Apply(Index(1000*(i+1)), b)))
+	}
+	require.NoError(t, m.Check())
+	return m
+}
+
+// readDump reads the bytes of a hex.Dump.
+func readDump(t *testing.T, path string) []byte {
+	var data []byte
+	for _, line := range lines(t, path) {
+		middle, _, _ := strings.Cut(line[8:], "|")
+		b, err := hex.DecodeString(strings.ReplaceAll(middle, " ", ""))
+		require.NoError(t, err)
+		data = append(data, b...)
+	}
+	return data
+}
+
+// readRecords reads records, "key value" in hexadecimal.
+func readRecords(t *testing.T, path string) func(func(key, value []byte) bool) {
+	return func(yield func(key, value []byte) bool) {
+		for _, line := range lines(t, path) {
+			key, value, _ := strings.Cut(line, " ")
+			k, err := hex.DecodeString(key)
+			require.NoError(t, err)
+			v, err := hex.DecodeString(value)
+			require.NoError(t, err)
+			if !yield(k, v) {
+				return
+			}
+		}
+	}
+}
+
+func lines(t *testing.T, path string) []string {
+	text, err := os.ReadFile(path)
+	require.NoError(t, err)
+	var lines []string
+	s := bufio.NewScanner(bytes.NewReader(text))
+	for s.Scan() {
+		lines = append(lines, s.Text())
+	}
+	return lines
+}

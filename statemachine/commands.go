@@ -1,0 +1,289 @@
+package statemachine
+
+import (
+	"slices"
+
+	"github.com/palisade-go/palisade/token"
+)
+
+// acquire grants, queues or rejects a request. The order of the checks determines
+// the rejection reason, so changing it requires a new machine version.
+func (m *Machine) acquire(p *member, c Acquire, info commandInfo) {
+	if !c.wellFormed() {
+		m.rejectCommand(info, RejectedInvalid)
+		return
+	}
+	if _, used := p.current.requests.get(c.Seq); used {
+		m.rejectCommand(info, RejectedInvalid)
+		return
+	}
+	free, full := m.availability(c)
+	switch {
+	case !free && !c.Wait:
+		info.holders = m.holders(c.Claims)
+		m.rejectCommand(info, RejectedLocked)
+	case full:
+		info.holders = m.holders(c.Claims)
+		m.rejectCommand(info, RejectedQueueFull)
+	case m.exhausted():
+		// Reject even a request that could wait, because it could never be granted.
+		m.rejectCommand(info, RejectedExhausted)
+	default:
+		r := m.addRequest(p, c)
+		if free {
+			m.grant(r)
+		}
+		claims := r.claims()
+		for i := range claims {
+			m.enqueue(&claims[i])
+		}
+		if free {
+			return
+		}
+		m.waiters++
+		m.changes.request(r)
+		m.emit(m.queuedEvent(r))
+	}
+}
+
+// queuedEvent returns the Queued event for r.
+func (m *Machine) queuedEvent(r *request) Queued {
+	e := Queued{Lease: r.id()}
+	if m.meta.Version < versionTicketTokens {
+		return e
+	}
+	e.Token = m.token(r.ticket)
+	if len(r.claims()) > 1 {
+		return e
+	}
+	// r was not granted, so it has a predecessor.
+	ahead := r.claims()[0].prev.request
+	if ahead.bucket.owner == r.bucket.owner && len(ahead.claims()) == 1 {
+		e.Predecessor = ahead.seq
+	}
+	return e
+}
+
+// availability reports whether all keys of c are free of holders and waiters, and
+// whether any of their queues has reached c.MaxWaiters.
+func (m *Machine) availability(c Acquire) (free, full bool) {
+	free = true
+	for _, claim := range c.Claims {
+		front, inUse := m.keys.get(claim.Key)
+		if !inUse {
+			continue
+		}
+		free = false
+		if c.MaxWaiters > 0 && uint64(front.waiters) >= c.MaxWaiters {
+			full = true
+		}
+	}
+	return free, full
+}
+
+// holders returns the current holders of the keys, in claim order.
+func (m *Machine) holders(claims []Claim) []Holder {
+	var holders []Holder
+	for _, claim := range claims {
+		if front, inUse := m.keys.get(claim.Key); inUse && front.isHeld() {
+			holders = append(holders, front.holder())
+		}
+	}
+	return holders
+}
+
+// addRequest creates a request with the next ticket and registers it with its
+// owner.
+func (m *Machine) addRequest(p *member, c Acquire) *request {
+	m.meta.Ticket++
+	if m.meta.Version >= versionTicketTokens {
+		m.meta.Counter = m.meta.Ticket
+	}
+	r := newRequest(len(c.Claims), requestOptions{c.MaxHold, c.RequestID, c.Metadata})
+	r.seq = c.Seq
+	r.ticket = m.meta.Ticket
+	r.since = p.session.WallTime
+	for i, claim := range c.Claims {
+		r.claims()[i] = queueEntry{request: r, name: claim.Key, mode: claim.Mode}
+	}
+	p.current.add(r, c.TTL)
+	return r
+}
+
+// exhausted reports whether the group has run out of tokens. The counter never
+// wraps, so the condition is permanent within an epoch.
+func (m *Machine) exhausted() bool {
+	return m.meta.Counter >= token.MaxCounter || m.meta.Epoch > token.MaxEpoch
+}
+
+// cannotGrant reports whether queued requests can no longer be granted. This
+// happens only in version 1, which allocates a token at grant time.
+func (m *Machine) cannotGrant() bool { return m.meta.Version < versionTicketTokens && m.exhausted() }
+
+// token returns the token for an already allocated counter in the group's epoch.
+func (m *Machine) token(counter uint64) token.Token {
+	t, err := token.New(m.meta.Epoch, counter)
+	if err != nil {
+		panicf("token with counter %d: %w", counter, err)
+	}
+	return t
+}
+
+// grant turns r into a lease. The caller must check cannotGrant first and update
+// the key queues afterwards.
+//
+// The lease records its session's last batch number and wall time. A superseded
+// incarnation has no session, so its lease records neither; the next sweep ends
+// it.
+func (m *Machine) grant(r *request) {
+	if m.meta.Version < versionTicketTokens {
+		m.meta.Counter++
+		r.token = m.token(m.meta.Counter)
+	} else {
+		r.token = m.token(r.ticket)
+	}
+	r.phase = held
+	if o := r.bucket.owner; o == o.member.current {
+		r.lastBatch = o.member.session.LastBatch
+		r.since = o.member.session.WallTime
+	}
+	m.leases++
+	m.changes.request(r)
+	m.emit(Granted{Lease: r.id(), Token: r.token, LastBatch: r.lastBatch})
+}
+
+// grantReady grants, in ticket order, the requests that reached the front of all
+// their queues during the current command. No other request can be grantable,
+// because every change of a queue's front goes through updateEligible.
+func (m *Machine) grantReady() {
+	if len(m.ready) == 0 {
+		return
+	}
+	slices.SortFunc(m.ready, byTicket)
+	for _, r := range m.ready {
+		// The same command may have ended r after it became ready.
+		if r.phase != waiting || m.cannotGrant() {
+			continue
+		}
+		m.waiters--
+		m.grant(r)
+		claims := r.claims()
+		for i := range claims {
+			m.promote(&claims[i])
+		}
+	}
+	clear(m.ready)
+	m.ready = m.ready[:0]
+}
+
+// end removes r from its queues and its owner. The caller must call grantReady
+// after the command has ended all of its requests.
+func (m *Machine) end(r *request, reason EndReason) {
+	wasQueued := r.phase == waiting
+	claims := r.claims()
+	for i := range claims {
+		m.dequeue(&claims[i])
+	}
+	if wasQueued {
+		m.waiters--
+	} else {
+		m.leases--
+	}
+	o := r.bucket.owner
+	o.remove(r)
+	o.member.prune(o)
+	r.phase = ended
+	// Deleting the stored record needs only the ID, so free the rest.
+	r.extra, r.inline[0] = nil, queueEntry{}
+	m.changes.request(r)
+	m.emit(Ended{Lease: r.id(), Reason: reason, Waiting: wasQueued})
+}
+
+// cancel ends the request whether it is queued or held, because the Cancel may
+// have raced with the grant.
+func (m *Machine) cancel(p *member, c Cancel) {
+	r, ok := p.current.requests.get(c.Seq)
+	if !ok {
+		return
+	}
+	reason := EndCanceled
+	if r.phase == held {
+		reason = EndReleased
+	}
+	m.end(r, reason)
+	m.grantReady()
+}
+
+// release ends a lease. It ignores a queued request.
+func (m *Machine) release(p *member, c Release) {
+	r, ok := p.current.requests.get(c.Seq)
+	if !ok || r.phase != held {
+		return
+	}
+	m.end(r, EndReleased)
+	m.grantReady()
+}
+
+// expire ends the oldest requests of a session that has not been renewed.
+//
+// If the session has more than MaxExpiriesPerEntry requests, one of its remaining
+// waiters may be granted a freed key. That delays other nodes only until a later
+// Expire, which is needed anyway. Ending all waiters before any lease would delay
+// them by as many commits.
+func (m *Machine) expire(c Expire) {
+	p := m.member(c.Node)
+	if p == nil {
+		return
+	}
+	known := p.session
+	if known.Incarnation != c.Incarnation || known.LastBatch != c.LastBatch || known.Closed {
+		return
+	}
+	m.endOldest(p.current.upTo(c.TTL), EndExpired)
+}
+
+func (m *Machine) expireMaxHold(c ExpireMaxHold) {
+	r := m.find(c.Lease)
+	if r == nil || r.phase != held || r.options().maxHold == 0 {
+		return
+	}
+	m.end(r, EndMaxHold)
+	m.grantReady()
+}
+
+// sweep ends the oldest requests of the node's closed or superseded incarnations.
+// As in expire, a remaining waiter may be granted in the meantime.
+func (m *Machine) sweep(c Sweep) {
+	p := m.member(c.Node)
+	if p == nil {
+		return
+	}
+	var buckets []*bucket
+	for _, o := range p.orphaned() {
+		buckets = append(buckets, o.buckets...)
+	}
+	m.endOldest(buckets, EndSwept)
+}
+
+// endOldest ends the oldest requests in buckets. It grants the freed keys only
+// afterwards, so that none goes to a waiter that is about to end.
+func (m *Machine) endOldest(buckets []*bucket, reason EndReason) {
+	for _, r := range oldestRequests(buckets) {
+		m.end(r, reason)
+	}
+	m.grantReady()
+}
+
+// find returns the request with the given ID, or nil.
+func (m *Machine) find(id LeaseID) *request {
+	p := m.member(id.Node)
+	if p == nil {
+		return nil
+	}
+	o := p.owner(id.Incarnation)
+	if o == nil {
+		return nil
+	}
+	r, _ := o.requests.get(id.Seq)
+	return r
+}

@@ -1,0 +1,82 @@
+package statemachine
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// Other tests rely on Check, so verify that it detects each kind of corruption.
+func TestCheck_DetectsCorruption(t *testing.T) {
+	for name, c := range map[string]struct {
+		invariant string
+		fault     func(m *Machine, lease, first, second *request)
+	}{
+		"two holders":            {"invariant 1", func(m *Machine, lease, first, _ *request) { first.phase, first.token = held, lease.token }},
+		"holder not indexed":     {"invariant 1", func(m *Machine, lease, first, _ *request) { m.keys.put("a", &first.claims()[0]) }},
+		"holder behind waiter":   {"invariant 1", func(m *Machine, lease, _, _ *request) { moveToTail(m, &lease.claims()[0]) }},
+		"queue order":            {"invariant 2", func(m *Machine, _, first, second *request) { swapTickets(first, second) }},
+		"grantable waiter":       {"invariant 3", func(m *Machine, lease, _, second *request) { queueOnFreeKey(m, second) }},
+		"leftover ready":         {"invariant 3", func(m *Machine, lease, first, _ *request) { m.ready = append(m.ready, first) }},
+		"waiter not queued":      {"invariant 4", func(m *Machine, _, first, _ *request) { m.dequeue(&first.claims()[0]) }},
+		"free key retained":      {"invariant 5", func(m *Machine, _, _, _ *request) { m.keys.put("free", new(queueEntry)) }},
+		"ended request retained": {"invariant 5", func(m *Machine, _, _, second *request) { second.phase = ended }},
+		"empty incarnation retained": {"invariant 5", func(m *Machine, lease, _, _ *request) {
+			p := lease.bucket.owner.member
+			p.older = []*owner{{member: p, incarnation: 1}}
+			p.session.Incarnation, p.current.incarnation = 2, 2
+		}},
+		"wrong incarnation":   {"invariant 6", func(m *Machine, lease, _, _ *request) { lease.bucket.owner.incarnation = 9 }},
+		"member order":        {"invariant 6", func(m *Machine, _, _, _ *request) { m.members[0], m.members[1] = m.members[1], m.members[0] }},
+		"future batch":        {"invariant 6", func(m *Machine, lease, _, _ *request) { lease.lastBatch += 9 }},
+		"unissued token":      {"invariant 7", func(m *Machine, lease, _, _ *request) { lease.token += 9 }},
+		"waiter with token":   {"invariant 7", func(m *Machine, lease, first, _ *request) { first.token = lease.token }},
+		"lease count":         {"invariant 8", func(m *Machine, _, _, _ *request) { m.leases++ }},
+		"waiter count":        {"invariant 8", func(m *Machine, _, _, _ *request) { m.waiters-- }},
+		"queue length":        {"invariant 8", func(m *Machine, lease, _, _ *request) { lease.claims()[0].waiters++ }},
+		"longest queue":       {"invariant 8", func(m *Machine, _, _, _ *request) { m.lengths.longest++ }},
+		"length histogram":    {"invariant 8", func(m *Machine, _, _, _ *request) { m.lengths.keys[1]++ }},
+		"eligible count":      {"invariant 8", func(m *Machine, _, first, _ *request) { first.eligibleKeys++ }},
+		"request not indexed": {"invariant 9", func(m *Machine, lease, _, _ *request) { lease.bucket.owner.requests.remove(lease.seq) }},
+		"wrong seq":           {"invariant 9", func(m *Machine, lease, _, _ *request) { lease.seq = 55 }},
+		"bucket tail":         {"invariant 9", func(m *Machine, lease, _, _ *request) { lease.bucket.tail = nil }},
+		"empty bucket":        {"invariant 9", func(m *Machine, lease, _, _ *request) { lease.bucket.head = nil }},
+		"unissued ticket":     {"invariant 9", func(m *Machine, _, _, second *request) { second.ticket = 99 }},
+		"duplicate ticket":    {"invariant 9", func(m *Machine, lease, first, _ *request) { lease.ticket = first.ticket }},
+		"negative TTL":        {"invariant 10", func(m *Machine, lease, _, _ *request) { lease.bucket.ttl = -1 * time.Second }},
+		"unknown mode":        {"invariant 10", func(m *Machine, lease, _, _ *request) { lease.claims()[0].mode = 7 }},
+		"untracked change":    {"invariant 11", func(m *Machine, _, first, _ *request) { m.changes.drop(first) }},
+		"wrong change index":  {"invariant 11", func(m *Machine, lease, first, _ *request) { lease.change, first.change = first.change, lease.change }},
+	} {
+		t.Run(name, func(t *testing.T) {
+			g := newGroup(t)
+			g.node(1, acquire(1, "a"))
+			g.node(2, waitFor(1, "a", "b"))
+			g.node(3, waitFor(1, "a"))
+			require.NoError(t, g.m.Check())
+			c.fault(g.m, g.m.find(leaseID(1, 1)), g.m.find(leaseID(2, 1)), g.m.find(leaseID(3, 1)))
+			require.ErrorContains(t, g.m.Check(), c.invariant+":")
+		})
+	}
+}
+
+func swapTickets(a, b *request) { a.ticket, b.ticket = b.ticket, a.ticket }
+
+// moveToTail moves the front entry s to the tail of its queue.
+func moveToTail(m *Machine, s *queueEntry) {
+	waiters := s.waiters
+	next := s.next
+	next.prev, next.waiters = s, waiters
+	s.prev.next, s.next = s, nil
+	m.keys.put(s.name, next)
+}
+
+// queueOnFreeKey adds a waiter that should have been granted.
+func queueOnFreeKey(m *Machine, like *request) {
+	r := m.addRequest(like.bucket.owner.member, waitFor(50, "free"))
+	m.enqueue(&r.claims()[0])
+	m.ready = nil
+	m.waiters++
+	m.changes.request(r)
+}

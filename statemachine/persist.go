@@ -1,0 +1,351 @@
+package statemachine
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"iter"
+	"slices"
+)
+
+// changes tracks the state that differs from the stored records. A request that
+// is created and ended between two TakeChanges calls is dropped from the set, so
+// the set stays bounded even if TakeChanges is never called.
+type changes struct {
+	meta     bool
+	sessions []*member
+	requests []*request // unordered; request.change is the index plus one
+}
+
+func (c *changes) session(p *member) {
+	if !p.changed {
+		p.changed = true
+		c.sessions = append(c.sessions, p)
+	}
+}
+
+func (c *changes) request(r *request) {
+	if r.phase == ended && r.stored == 0 {
+		c.drop(r)
+		return
+	}
+	if r.change == 0 {
+		c.requests = append(c.requests, r)
+		r.change = int32(len(c.requests))
+	}
+}
+
+// drop removes r by moving the last element into its slot.
+func (c *changes) drop(r *request) {
+	end := len(c.requests) - 1
+	last := c.requests[end]
+	c.requests[r.change-1] = last
+	last.change = r.change
+	c.requests[end] = nil
+	c.requests = c.requests[:end]
+	r.change = 0
+}
+
+// Changed returns the number of sessions and requests with changes that
+// TakeChanges has not yet returned.
+func (m *Machine) Changed() int { return len(m.changes.sessions) + len(m.changes.requests) }
+
+// TakeChanges returns the records that changed since the previous call, sorted by
+// key and without duplicates. A nil Value is a deletion. The caller owns the
+// result. The cost depends only on the number of changes.
+//
+// After [New], the first call returns the entire state. After [Load] it returns
+// nothing, unless Load completed an interrupted upgrade. After Apply or Skip it
+// returns at least the meta record.
+func (m *Machine) TakeChanges() []Record {
+	c := &m.changes
+	records := make([]Record, 0, 1+len(c.sessions)+len(c.requests))
+	rw := newRecordWriter(c.bytes())
+	defer rw.close()
+	if c.meta {
+		c.meta = false
+		records = append(records, rw.meta(metaValue{m.meta, m.group}))
+	}
+	for i, p := range c.sessions {
+		p.changed = false
+		c.sessions[i] = nil
+		records = append(records, rw.session(p.session))
+	}
+	c.sessions = c.sessions[:0]
+	for i, r := range c.requests {
+		r.change = 0
+		c.requests[i] = nil
+		records = r.appendChange(records, rw)
+	}
+	c.requests = c.requests[:0]
+	if cap(c.requests) > minTableShrink {
+		c.requests = nil
+	}
+	slices.SortFunc(records, func(a, b Record) int {
+		if order := bytes.Compare(a.Key, b.Key); order != 0 {
+			return order
+		}
+		// If a seq was reused, keep the new record and drop the deletion.
+		return len(b.Value) - len(a.Value)
+	})
+	return slices.CompactFunc(records, func(a, b Record) bool { return bytes.Equal(a.Key, b.Key) })
+}
+
+// bytes estimates the encoded size of the changed records.
+func (c *changes) bytes() int {
+	const key, value = 26, 80
+	bytes := (1 + len(c.sessions) + len(c.requests)) * key
+	for _, r := range c.requests {
+		if r.phase != ended {
+			bytes += value
+		}
+	}
+	return bytes + (1+len(c.sessions))*value
+}
+
+// appendChange appends the records that bring r's stored state up to date.
+func (r *request) appendChange(records []Record, rw *recordWriter) []Record {
+	kind := r.kind()
+	if r.stored != 0 && r.stored != kind {
+		records = append(records, rw.deletion(r.stored, r.id()))
+	}
+	r.stored = kind
+	if kind != 0 {
+		records = append(records, rw.request(r))
+	}
+	return records
+}
+
+// kind returns the record kind for r's phase, or 0 if r has ended.
+func (r *request) kind() recordKind {
+	switch r.phase {
+	case waiting:
+		return recordWaiter
+	case held:
+		return recordLease
+	}
+	return 0
+}
+
+// Load restores a machine from key-value records in any order. It does not retain
+// their bytes. With no records it returns New(g). Otherwise it uses only g.Group,
+// which must match the stored group. It takes O(n log n) time for n records.
+//
+// The error wraps [ErrUnsupportedVersion] if the records require a newer binary.
+// Any other error wraps [ErrMalformed] and identifies the invalid record or the
+// violated invariant.
+func Load(g Bootstrap, records iter.Seq2[[]byte, []byte]) (*Machine, error) {
+	l := loader{
+		m:        &Machine{group: g.Group},
+		sessions: make(map[NodeID]Session),
+		owners:   make(map[ownerID]*owner),
+		counts:   make(map[ownerID]int),
+	}
+	var first error
+	found := false
+	d := newRecordDecoder()
+	defer d.close()
+	for key, value := range records {
+		found = true
+		err := l.add(d, key, value)
+		if errors.Is(err, ErrUnsupportedVersion) {
+			return nil, err
+		}
+		// Records from a newer binary may look malformed. Keep reading, in case the
+		// meta record reports an unsupported version.
+		if first == nil {
+			first = err
+		}
+	}
+	switch {
+	case !found:
+		return New(g), nil
+	case first != nil:
+		return nil, first
+	case !l.meta:
+		return nil, fmt.Errorf("%w: missing meta record", ErrMalformed)
+	}
+	if err := l.link(); err != nil {
+		return nil, err
+	}
+	if err := l.m.check(true); err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrMalformed, err)
+	}
+	return l.m, nil
+}
+
+// loader collects all records before linking them, so that it can sort the
+// requests and presize the maps.
+type loader struct {
+	m        *Machine
+	meta     bool
+	sessions map[NodeID]Session
+	owners   map[ownerID]*owner
+	counts   map[ownerID]int // requests per owner
+	requests []*request      // not yet linked into their buckets
+	leased   int             // number of held keys
+}
+
+type ownerID struct {
+	node        NodeID
+	incarnation Incarnation
+}
+
+// add decodes and collects one record.
+func (l *loader) add(d *recordDecoder, key, value []byte) error {
+	rec, err := d.decode(key, value)
+	if err == nil {
+		switch rec.kind {
+		case recordMeta:
+			err = l.addMeta(rec.meta)
+		case recordSession:
+			err = l.addSession(rec.session)
+		case recordLease:
+			err = l.addRequest(&rec.lease, held, recordLease)
+		default: // recordWaiter; the decoder rejects other kinds
+			err = l.addRequest(&rec.lease, waiting, recordWaiter)
+		}
+	}
+	if err != nil {
+		return fmt.Errorf("record %x: %w", key, err)
+	}
+	return nil
+}
+
+func (l *loader) addMeta(v metaValue) error {
+	if l.meta {
+		return fmt.Errorf("%w: duplicate meta record", ErrMalformed)
+	}
+	if v.group != l.m.group {
+		return fmt.Errorf("%w: state belongs to group %d, expected group %d", ErrMalformed, v.group, l.m.group)
+	}
+	l.meta = true
+	l.m.meta = v.Meta
+	return nil
+}
+
+func (l *loader) addSession(p Session) error {
+	if _, dup := l.sessions[p.Node]; dup {
+		return fmt.Errorf("%w: duplicate session for node %d", ErrMalformed, p.Node)
+	}
+	l.sessions[p.Node] = p
+	return nil
+}
+
+// addRequest collects a lease or a waiter.
+func (l *loader) addRequest(lease *Lease, ph phase, stored recordKind) error {
+	if len(lease.Claims) == 0 {
+		return fmt.Errorf("%w: %w", ErrMalformed, violated(10, "request %v has no claim", lease.ID))
+	}
+	id := ownerID{lease.ID.Node, lease.ID.Incarnation}
+	o, ok := l.owners[id]
+	if !ok {
+		o = &owner{incarnation: id.incarnation}
+		l.owners[id] = o
+	}
+	r := newRequest(len(lease.Claims), requestOptions{lease.MaxHold, lease.RequestID, lease.Metadata})
+	r.bucket = o.bucket(lease.TTL)
+	r.phase, r.stored = ph, stored
+	r.seq = lease.ID.Seq
+	r.token, r.lastBatch = lease.Token, lease.LastBatch
+	r.ticket = lease.Ticket
+	r.since = lease.Since
+	for i, c := range lease.Claims {
+		r.claims()[i] = queueEntry{request: r, name: c.Key, mode: c.Mode}
+	}
+	l.counts[id]++
+	if ph == held {
+		l.leased += len(lease.Claims)
+	}
+	l.requests = append(l.requests, r)
+	return nil
+}
+
+// link creates the members, then adds the requests to their owners and queues in
+// ticket order.
+func (l *loader) link() error {
+	for _, p := range l.sessions {
+		m, _ := l.m.addMember(p.Node)
+		m.session = p
+		m.current.incarnation = p.Incarnation
+	}
+	if err := l.linkOwners(); err != nil {
+		return err
+	}
+	slices.SortFunc(l.requests, byTicket)
+	l.m.keys.reserve(l.leased)
+	for _, r := range l.requests {
+		o := r.bucket.owner
+		if _, dup := o.requests.get(r.seq); dup {
+			return fmt.Errorf("%w: node %d has two requests with seq %d", ErrMalformed, o.member.session.Node, r.seq)
+		}
+		o.link(r)
+		if err := l.linkClaims(r); err != nil {
+			return err
+		}
+	}
+	// A stored waiter can be ready only if the group ran out of tokens. Load's
+	// invariant check reports any other case.
+	l.m.ready = nil
+	// A version 1 binary applies an Upgrade by storing the new version, without
+	// renumbering, and stops at the next entry. Complete that upgrade now.
+	if l.m.meta.Version >= versionTicketTokens && l.m.meta.Counter != l.m.meta.Ticket {
+		l.m.renumber()
+		l.m.changes.meta = true
+	}
+	return nil
+}
+
+// linkOwners attaches the owners to their members in incarnation order.
+func (l *loader) linkOwners() error {
+	ids := make([]ownerID, 0, len(l.owners))
+	for id := range l.owners {
+		ids = append(ids, id)
+	}
+	slices.SortFunc(ids, func(a, b ownerID) int {
+		if a.node != b.node {
+			return cmp.Compare(a.node, b.node)
+		}
+		return cmp.Compare(a.incarnation, b.incarnation)
+	})
+	for _, id := range ids {
+		o := l.owners[id]
+		p := l.m.member(id.node)
+		switch {
+		case p == nil:
+			return fmt.Errorf("%w: node %d has requests but no session", ErrMalformed, id.node)
+		case id.incarnation > p.session.Incarnation:
+			return fmt.Errorf("%w: requests from incarnation %d of node %d, but its session has incarnation %d",
+				ErrMalformed, id.incarnation, id.node, p.session.Incarnation)
+		case id.incarnation == p.session.Incarnation:
+			p.current = o
+		default:
+			p.older = append(p.older, o)
+		}
+		o.member = p
+		o.requests.reserve(l.counts[id])
+	}
+	return nil
+}
+
+func (l *loader) linkClaims(r *request) error {
+	claims := r.claims()
+	for i := range claims {
+		s := &claims[i]
+		switch front, inUse := l.m.keys.get(s.name); {
+		case inUse && s.isHeld() && front.isHeld():
+			return fmt.Errorf("%w: key %q is held by both %v and %v", ErrMalformed, s.name, front.request.id(), r.id())
+		case inUse && s.isHeld():
+			return fmt.Errorf("%w: %w", ErrMalformed,
+				violated(2, "key %q: lease %v is queued behind waiter %v", s.name, r.id(), front.request.id()))
+		}
+		l.m.enqueue(s)
+	}
+	if r.phase == waiting {
+		l.m.waiters++
+	} else {
+		l.m.leases++
+	}
+	return nil
+}
