@@ -264,6 +264,7 @@ func TestCrash_RemoveIsAtomic(t *testing.T) {
 	require.NoError(t, s.Flush())
 	old := contents(t, state)
 
+	disk.Capture("before Remove")
 	disk.Record(pebbletest.Stride(3))
 	require.NoError(t, state.Remove())
 	require.NoError(t, state.Remove())

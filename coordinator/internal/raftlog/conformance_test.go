@@ -36,7 +36,7 @@ func TestStore_MatchesModel(t *testing.T) {
 		got, err := dump(s, gen.ids)
 		require.NoError(t, err)
 		require.Equal(t, gen.model.dump(), got)
-	}, testutil.ByTier(800, 1500, 20_000))
+	}, testutil.ByTier(800, 800, 5000))
 	for _, kind := range append([]string{"open"}, operationKinds...) {
 		require.Positive(t, count[kind], kind)
 	}

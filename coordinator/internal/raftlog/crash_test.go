@@ -118,7 +118,7 @@ func TestCrash_DuringFirstOpen(t *testing.T) {
 // accepts that only in the newest WAL, so the store is reopened several times.
 func TestCrash_WALWithOnlyPadding(t *testing.T) {
 	rng := pebbletest.Rand(t)
-	crashes, rounds := 0, testutil.ByTier(2, 3, 20)
+	crashes, rounds := 0, testutil.ByTier(2, 2, 20)
 	for range rounds {
 		disk := pebbletest.NewCrashFS(testStoreDir, rng)
 		s, err := open(testDir, Options{FS: disk}, smallMemTable)

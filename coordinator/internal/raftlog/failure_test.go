@@ -168,7 +168,7 @@ func requirePermanent(t *testing.T, s *Store) {
 func TestStall_NotifiesDragonboat(t *testing.T) {
 	var stalled atomic.Bool
 	release := make(chan struct{})
-	fs := pebbletest.Inject(vfs.NewMem(), func(op errorfs.Op) error {
+	fs := pebbletest.Inject(pebbletest.NoSyncFS, func(op errorfs.Op) error {
 		if pebbletest.CreatesTable(op) && stalled.Load() {
 			<-release
 		}
@@ -183,7 +183,7 @@ func TestStall_NotifiesDragonboat(t *testing.T) {
 		nodeHost.Lock()
 		defer nodeHost.Unlock()
 		reported <- info
-	}, []string{testDir}, nil)
+	}, []string{t.TempDir()}, nil)
 	require.NoError(t, err)
 	s := db.(*Store)
 
