@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/token/httpfence"
 	"github.com/palisade-go/palisade/token/httpfence/internal/storetest"
@@ -81,6 +82,7 @@ func TestMemoryStore_Limits(t *testing.T) {
 }
 
 func TestMemoryStore_Defaults(t *testing.T) {
+	testutil.Integration(t)
 	ctx := context.Background()
 	m := newMemory(t, httpfence.MemoryConfig{})
 	for i := range 65 {

@@ -206,6 +206,7 @@ func TestFileStore_ListAndRemove(t *testing.T) {
 }
 
 func TestFileStore_SizeLimit(t *testing.T) {
+	testutil.Nightly(t)
 	ctx := context.Background()
 	dir := t.TempDir()
 	store := openFiles(t, dir)

@@ -35,14 +35,14 @@ func TestGuard_Conformance(t *testing.T) {
 		})
 	})
 	t.Run("HTTP", func(t *testing.T) {
-		testutil.Integration(t)
+		testutil.Nightly(t)
 		run(t, fencetest.MinSteps, func(t *testing.T) func() Store {
 			_, store := newServer(t)
 			return func() Store { return store }
 		})
 	})
 	t.Run("file", func(t *testing.T) {
-		testutil.Integration(t)
+		testutil.Nightly(t)
 		run(t, fencetest.MinSteps, func(t *testing.T) func() Store {
 			dir := t.TempDir()
 			return func() Store {

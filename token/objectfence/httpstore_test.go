@@ -13,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -189,6 +190,7 @@ func TestHTTPStore_TruncatedResponse(t *testing.T) {
 }
 
 func TestHTTPStore_SizeLimit(t *testing.T) {
+	testutil.Integration(t)
 	ctx := context.Background()
 	server, store := newServer(t)
 	server.setFault(func(w http.ResponseWriter, r *http.Request, _ http.HandlerFunc) {

@@ -62,7 +62,7 @@ func targets() []target {
 	}
 	for _, level := range levels {
 		name := "PostgreSQL/" + strings.ReplaceAll(level.String(), " ", "")
-		list = append(list, seq{name, sqlfence.PostgreSQL, level, openPostgres})
+		list = append(list, target{name, sqlfence.PostgreSQL, level, openPostgres})
 	}
 	return list
 }
