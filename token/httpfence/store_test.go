@@ -32,7 +32,7 @@ func TestMemoryStore_Limits(t *testing.T) {
 	t.Run("size stays bounded", func(t *testing.T) {
 		m := newMemory(t, httpfence.MemoryConfig{MaxIdempotencyKeys: 4, MaxResources: 3, MaxResponseBytes: 1000})
 		for i := range 2000 {
-			record := storetest.Begun(1, byte(i))
+			record := storetest.Pending(1, byte(i))
 			key, resource := token.IdempotencyKey(fmt.Sprint(i)), fmt.Sprint(i%3)
 			require.NoError(t, m.Save(ctx, resource, httpfence.Change{Highest: 1, IdempotencyKey: key, Record: record}))
 			record.Response = &httpfence.Response{Status: 200, Body: []byte(strings.Repeat("x", i%300))}
@@ -51,7 +51,7 @@ func TestMemoryStore_Limits(t *testing.T) {
 	t.Run("oversized response keeps its status", func(t *testing.T) {
 		m := newMemory(t, httpfence.MemoryConfig{MaxResponseBytes: 10})
 		for key, body := range map[token.IdempotencyKey]string{"fits": "0123456789", "not": "x"} {
-			record := storetest.Begun(1, 1)
+			record := storetest.Pending(1, 1)
 			record.Response = &httpfence.Response{Status: 202, Body: []byte(body)}
 			if key == "not" {
 				record.Response.Header = map[string][]string{"Name": {"0123456"}}
@@ -86,7 +86,7 @@ func TestMemoryStore_Defaults(t *testing.T) {
 	ctx := context.Background()
 	m := newMemory(t, httpfence.MemoryConfig{})
 	for i := range 65 {
-		change := httpfence.Change{IdempotencyKey: token.IdempotencyKey(fmt.Sprint(i)), Record: storetest.Begun(1, 1)}
+		change := httpfence.Change{IdempotencyKey: token.IdempotencyKey(fmt.Sprint(i)), Record: storetest.Pending(1, 1)}
 		require.NoError(t, m.Save(ctx, "a", change))
 	}
 	require.Equal(t, 64, m.Counts().IdempotencyKeys)
@@ -94,7 +94,7 @@ func TestMemoryStore_Defaults(t *testing.T) {
 		require.NoError(t, m.Save(ctx, fmt.Sprint(i), httpfence.Change{Highest: 1}))
 	}
 	require.ErrorIs(t, m.Save(ctx, "one more", httpfence.Change{Highest: 1}), httpfence.ErrFull)
-	big := storetest.Begun(1, 1)
+	big := storetest.Pending(1, 1)
 	big.Response = &httpfence.Response{Status: 200, Body: make([]byte, 64<<20+1)}
 	require.NoError(t, m.Save(ctx, "a", httpfence.Change{IdempotencyKey: "big", Record: big}))
 	state, err := m.Load(ctx, "a", "big")

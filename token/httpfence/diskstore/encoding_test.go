@@ -32,7 +32,7 @@ func TestGolden_Version1(t *testing.T) {
 	requireFence("fence-of-none", "a", fence{first: 1, next: 1})
 
 	for name, r := range map[string]*httpfence.Record{
-		"begun": storetest.Begun(33, 7), "answered": storetest.Answered(1<<62+1, 8), "omitted": storetest.Omitted(34, 9),
+		"begun": storetest.Pending(33, 7), "answered": storetest.Completed(1<<62+1, 8), "omitted": storetest.Omitted(34, 9),
 	} {
 		key, want := recordKey("/documents/7", "bill of ü"), record{seq: 3, Record: *r}
 		requireLine(name, key, pebbleutil.AppendChecksum(key, want.encode()))
@@ -43,7 +43,7 @@ func TestGolden_Version1(t *testing.T) {
 }
 
 func TestDecode_RejectsInvalidRecords(t *testing.T) {
-	good := record{seq: 1, Record: *storetest.Answered(5, 1)}.encode()
+	good := record{seq: 1, Record: *storetest.Completed(5, 1)}.encode()
 	at := func(i int, bytes ...byte) []byte {
 		changed := append([]byte(nil), good...)
 		copy(changed[i:], bytes)
@@ -60,7 +60,7 @@ func TestDecode_RejectsInvalidRecords(t *testing.T) {
 		"field count too high": at(count, 0xff, 0xff, 0xff, 0xff),
 		"name too long":        at(count+4, 0xff, 0xff, 0xff, 0xff),
 		"unsorted names":       at(count+8, 'Z'),
-		"data after started":   append(record{seq: 1, Record: *storetest.Begun(5, 1)}.encode(), 0),
+		"data after started":   append(record{seq: 1, Record: *storetest.Pending(5, 1)}.encode(), 0),
 		"data after omitted":   append(record{seq: 1, Record: *storetest.Omitted(5, 1)}.encode(), 0),
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -80,10 +80,10 @@ func TestDecode_RejectsInvalidRecords(t *testing.T) {
 
 // A decoder must either return ErrCorrupt or round-trip its input.
 func FuzzRecord(f *testing.F) {
-	for _, r := range []*httpfence.Record{storetest.Begun(1, 1), storetest.Answered(2, 2), storetest.Omitted(3, 3)} {
+	for _, r := range []*httpfence.Record{storetest.Pending(1, 1), storetest.Completed(2, 2), storetest.Omitted(3, 3)} {
 		f.Add(record{seq: 7, Record: *r}.encode())
 	}
-	empty := storetest.Begun(1, 1)
+	empty := storetest.Pending(1, 1)
 	empty.Response = &httpfence.Response{Status: 204, Header: http.Header{}}
 	f.Add(record{seq: 1, Record: *empty}.encode())
 	f.Fuzz(func(t *testing.T, value []byte) {

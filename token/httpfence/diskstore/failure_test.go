@@ -34,11 +34,11 @@ func workload() []save {
 	var saves []save
 	for i := range 12 {
 		resource, id, t := fmt.Sprint("resource-", i%2), token.IdempotencyKey(fmt.Sprint("op-", i)), token.Token(1+i)
-		begin := httpfence.Change{Highest: t, IdempotencyKey: id, Record: storetest.Begun(t, byte(i))}
+		begin := httpfence.Change{Highest: t, IdempotencyKey: id, Record: storetest.Pending(t, byte(i))}
 		saves = append(saves, save{resource, begin})
 		switch i % 4 {
 		case 0, 1:
-			saves = append(saves, save{resource, httpfence.Change{IdempotencyKey: id, Record: storetest.Answered(t, byte(i))}})
+			saves = append(saves, save{resource, httpfence.Change{IdempotencyKey: id, Record: storetest.Completed(t, byte(i))}})
 		case 2:
 			saves = append(saves, save{resource, httpfence.Change{IdempotencyKey: id}})
 		}
@@ -188,7 +188,7 @@ func TestOpen_FaultSweep(t *testing.T) {
 
 // large returns a change that fills a hundredth of a memtable.
 func large(n int) httpfence.Change {
-	record := storetest.Answered(token.Token(n), 1)
+	record := storetest.Completed(token.Token(n), 1)
 	record.Response.Body = make([]byte, memTableBytes/100)
 	return httpfence.Change{Highest: token.Token(n), IdempotencyKey: "op", Record: record}
 }
@@ -291,7 +291,7 @@ func TestStore_CorruptBlockFailsOnlyItsReaders(t *testing.T) {
 	s, err := Open(testDir, Config{fs: disk})
 	require.NoError(t, err)
 	for _, resource := range []string{"a", "b", "c"} {
-		record := storetest.Answered(1, 1)
+		record := storetest.Completed(1, 1)
 		record.Response.Body = make([]byte, bodyBytes)
 		for i := range record.Response.Body {
 			record.Response.Body[i] = byte(rng.Uint32()) // incompressible

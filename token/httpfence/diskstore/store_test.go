@@ -66,7 +66,7 @@ func TestStore_Reopen(t *testing.T) {
 	ctx, dir := t.Context(), filepath.Join(t.TempDir(), "made", "if missing")
 	s := openStore(t, dir, Config{MaxIdempotencyKeys: 3})
 	records := map[token.IdempotencyKey]*httpfence.Record{
-		"begun": storetest.Begun(5, 1), "answered": storetest.Answered(6, 2), "omitted": storetest.Omitted(7, 3),
+		"begun": storetest.Pending(5, 1), "answered": storetest.Completed(6, 2), "omitted": storetest.Omitted(7, 3),
 	}
 	for id, record := range records {
 		require.NoError(t, s.Save(ctx, "a", httpfence.Change{Highest: 7, IdempotencyKey: id, Record: record}))
@@ -84,7 +84,7 @@ func TestStore_Reopen(t *testing.T) {
 
 	t.Run("with a lower limit", func(t *testing.T) {
 		s := openStore(t, dir, Config{MaxIdempotencyKeys: 1})
-		require.NoError(t, s.Save(ctx, "a", httpfence.Change{IdempotencyKey: "next", Record: storetest.Begun(7, 4)}))
+		require.NoError(t, s.Save(ctx, "a", httpfence.Change{IdempotencyKey: "next", Record: storetest.Pending(7, 4)}))
 		for id := range records {
 			loaded, err := s.Load(ctx, "a", id)
 			require.NoError(t, err)
@@ -99,7 +99,7 @@ func TestSave_BoundsKeyCount(t *testing.T) {
 	s := openStore(t, testDir, Config{MaxIdempotencyKeys: 5, fs: vfs.NewMem()})
 	for i := range 500 {
 		id := token.IdempotencyKey(fmt.Sprint(i))
-		require.NoError(t, s.Save(ctx, "a", httpfence.Change{Highest: 1, IdempotencyKey: id, Record: storetest.Begun(1, 1)}))
+		require.NoError(t, s.Save(ctx, "a", httpfence.Change{Highest: 1, IdempotencyKey: id, Record: storetest.Pending(1, 1)}))
 		if i%7 == 0 {
 			require.NoError(t, s.Save(ctx, "a", httpfence.Change{IdempotencyKey: id}))
 		}
@@ -161,7 +161,7 @@ func TestStore_CorruptRecord(t *testing.T) {
 	fs := vfs.NewMem()
 	s := openStore(t, testDir, Config{fs: fs})
 	save := func(resource string) {
-		require.NoError(t, s.Save(ctx, resource, httpfence.Change{Highest: 5, IdempotencyKey: "op", Record: storetest.Answered(5, 1)}))
+		require.NoError(t, s.Save(ctx, resource, httpfence.Change{Highest: 5, IdempotencyKey: "op", Record: storetest.Completed(5, 1)}))
 	}
 	for _, key := range [][]byte{fenceKey("a"), recordKey("a", "op")} {
 		save("a")
@@ -175,7 +175,7 @@ func TestStore_CorruptRecord(t *testing.T) {
 			require.NoError(t, s.db.Set(key, corrupt, pebble.NoSync))
 			_, err := s.Load(ctx, "a", "op")
 			require.ErrorIs(t, err, ErrCorrupt, "byte %d of key %q", i, key)
-			change := httpfence.Change{Highest: 9, IdempotencyKey: "op", Record: storetest.Begun(9, 1)}
+			change := httpfence.Change{Highest: 9, IdempotencyKey: "op", Record: storetest.Pending(9, 1)}
 			require.ErrorIs(t, s.Save(ctx, "a", change), ErrCorrupt)
 			require.NoError(t, s.db.Set(key, intact[:i], pebble.NoSync))
 			_, err = s.Load(ctx, "a", "op")

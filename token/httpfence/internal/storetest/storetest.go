@@ -61,14 +61,14 @@ func (s *fixture) load(resource string, key token.IdempotencyKey) httpfence.Reso
 	return state
 }
 
-// Begun returns a pending record.
-func Begun(t token.Token, fingerprint byte) *httpfence.Record {
+// Pending returns a pending record.
+func Pending(t token.Token, fingerprint byte) *httpfence.Record {
 	return &httpfence.Record{Token: t, Fingerprint: httpfence.Fingerprint{fingerprint}}
 }
 
-// Answered returns a record whose response has a header, trailer and body.
-func Answered(t token.Token, fingerprint byte) *httpfence.Record {
-	r := Begun(t, fingerprint)
+// Completed returns a record whose response has a header, trailer and body.
+func Completed(t token.Token, fingerprint byte) *httpfence.Record {
+	r := Pending(t, fingerprint)
 	r.Response = &httpfence.Response{
 		Status:  http.StatusCreated,
 		Header:  http.Header{"Content-Type": {"text/plain"}, "Link": {"<a>", "<b>"}, "X-Empty": {""}},
@@ -80,7 +80,7 @@ func Answered(t token.Token, fingerprint byte) *httpfence.Record {
 
 // Omitted returns a record whose response was too large to store.
 func Omitted(t token.Token, fingerprint byte) *httpfence.Record {
-	r := Begun(t, fingerprint)
+	r := Pending(t, fingerprint)
 	r.Response = &httpfence.Response{Status: http.StatusOK, Omitted: true}
 	return r
 }
@@ -103,34 +103,34 @@ func testMonotonicFence(s *fixture) {
 		s.save("a", httpfence.Change{Highest: step.save})
 		require.Equal(s.t, step.want, s.load("a", "").Highest, "after %s", step.save)
 	}
-	s.save("a", httpfence.Change{IdempotencyKey: "op", Record: Begun(3, 1)})
+	s.save("a", httpfence.Change{IdempotencyKey: "op", Record: Pending(3, 1)})
 	require.Equal(s.t, token.Token(1<<62+1), s.load("a", "op").Highest)
 }
 
 func testRoundTrip(s *fixture) {
-	empty := Begun(2, 9)
+	empty := Pending(2, 9)
 	empty.Response = &httpfence.Response{Status: http.StatusNoContent}
 	for name, record := range map[token.IdempotencyKey]*httpfence.Record{
-		"pending": Begun(2, 7), "completed": Answered(3, 8), "omitted": Omitted(4, 9), "empty": empty,
+		"pending": Pending(2, 7), "completed": Completed(3, 8), "omitted": Omitted(4, 9), "empty": empty,
 	} {
 		s.save("a", httpfence.Change{Highest: 4, IdempotencyKey: name, Record: record})
 		require.Equal(s.t, httpfence.ResourceState{Highest: 4, Record: record}, s.load("a", name))
 	}
 	// A completed record replaces the pending one.
-	s.save("a", httpfence.Change{IdempotencyKey: "pending", Record: Answered(2, 7)})
-	require.Equal(s.t, Answered(2, 7), s.load("a", "pending").Record)
+	s.save("a", httpfence.Change{IdempotencyKey: "pending", Record: Completed(2, 7)})
+	require.Equal(s.t, Completed(2, 7), s.load("a", "pending").Record)
 }
 
 func testDelete(s *fixture) {
-	s.save("a", httpfence.Change{Highest: 2, IdempotencyKey: "one", Record: Answered(2, 1)})
-	s.save("a", httpfence.Change{IdempotencyKey: "two", Record: Answered(2, 2)})
+	s.save("a", httpfence.Change{Highest: 2, IdempotencyKey: "one", Record: Completed(2, 1)})
+	s.save("a", httpfence.Change{IdempotencyKey: "two", Record: Completed(2, 2)})
 	s.save("a", httpfence.Change{IdempotencyKey: "one"})
 	require.Equal(s.t, httpfence.ResourceState{Highest: 2}, s.load("a", "one"))
-	require.Equal(s.t, Answered(2, 2), s.load("a", "two").Record)
+	require.Equal(s.t, Completed(2, 2), s.load("a", "two").Record)
 	s.save("a", httpfence.Change{Highest: 5, IdempotencyKey: "two"})
 	require.Equal(s.t, httpfence.ResourceState{Highest: 5}, s.load("a", "two"))
-	s.save("a", httpfence.Change{IdempotencyKey: "one", Record: Begun(5, 3)})
-	require.Equal(s.t, Begun(5, 3), s.load("a", "one").Record)
+	s.save("a", httpfence.Change{IdempotencyKey: "one", Record: Pending(5, 3)})
+	require.Equal(s.t, Pending(5, 3), s.load("a", "one").Record)
 }
 
 func testNames(s *fixture) {
@@ -146,35 +146,35 @@ func testNames(s *fixture) {
 	}
 	for i, p := range pairs {
 		highest := token.Token(1 + len(p.resource))
-		s.save(p.resource, httpfence.Change{Highest: highest, IdempotencyKey: p.key, Record: Begun(1, byte(i))})
+		s.save(p.resource, httpfence.Change{Highest: highest, IdempotencyKey: p.key, Record: Pending(1, byte(i))})
 	}
 	for i, p := range pairs {
-		want := httpfence.ResourceState{Highest: token.Token(1 + len(p.resource)), Record: Begun(1, byte(i))}
+		want := httpfence.ResourceState{Highest: token.Token(1 + len(p.resource)), Record: Pending(1, byte(i))}
 		require.Equal(s.t, want, s.load(p.resource, p.key), "%q", p)
 	}
 }
 
 func testEviction(s *fixture) {
 	id := func(i int) token.IdempotencyKey { return token.IdempotencyKey(fmt.Sprint("op-", i)) }
-	s.save("other", httpfence.Change{IdempotencyKey: "old", Record: Answered(1, 1)})
+	s.save("other", httpfence.Change{IdempotencyKey: "old", Record: Completed(1, 1)})
 	for i := range 3 * MaxIdempotencyKeys {
-		s.save("a", httpfence.Change{IdempotencyKey: id(i), Record: Begun(1, byte(i))})
+		s.save("a", httpfence.Change{IdempotencyKey: id(i), Record: Pending(1, byte(i))})
 		// Completing a record must not change the eviction order.
-		s.save("a", httpfence.Change{IdempotencyKey: id(max(0, i-2)), Record: Answered(1, byte(max(0, i-2)))})
+		s.save("a", httpfence.Change{IdempotencyKey: id(max(0, i-2)), Record: Completed(1, byte(max(0, i-2)))})
 		for j := range i + 1 {
 			retained := j > i-MaxIdempotencyKeys
 			require.Equal(s.t, retained, s.load("a", id(j)).Record != nil, "operation %d after %d", j, i)
 		}
 	}
-	require.Equal(s.t, Answered(1, 1), s.load("other", "old").Record, "eviction is per resource")
+	require.Equal(s.t, Completed(1, 1), s.load("other", "old").Record, "eviction is per resource")
 	// An evicted key is inserted as the newest.
-	s.save("a", httpfence.Change{IdempotencyKey: id(0), Record: Begun(9, 0)})
-	require.Equal(s.t, Begun(9, 0), s.load("a", id(0)).Record)
+	s.save("a", httpfence.Change{IdempotencyKey: id(0), Record: Pending(9, 0)})
+	require.Equal(s.t, Pending(9, 0), s.load("a", id(0)).Record)
 	require.Nil(s.t, s.load("a", id(2*MaxIdempotencyKeys)).Record)
 }
 
 func testRecordsAreCopied(s *fixture) {
-	record := Answered(1, 1)
+	record := Completed(1, 1)
 	s.save("a", httpfence.Change{IdempotencyKey: "op", Record: record})
 	mutate := func(r *httpfence.Record) {
 		r.Token, r.Fingerprint[0], r.Response.Status = 9, 9, 500
@@ -183,9 +183,9 @@ func testRecordsAreCopied(s *fixture) {
 	}
 	mutate(record)
 	loaded := s.load("a", "op").Record
-	require.Equal(s.t, Answered(1, 1), loaded)
+	require.Equal(s.t, Completed(1, 1), loaded)
 	mutate(loaded)
-	require.Equal(s.t, Answered(1, 1), s.load("a", "op").Record)
+	require.Equal(s.t, Completed(1, 1), s.load("a", "op").Record)
 }
 
 func testConcurrentResources(s *fixture) {
@@ -195,7 +195,7 @@ func testConcurrentResources(s *fixture) {
 		writers.Go(func() {
 			for n := range 20 {
 				t := token.Token(1 + n)
-				change := httpfence.Change{Highest: t, IdempotencyKey: token.IdempotencyKey(fmt.Sprint(n)), Record: Begun(t, byte(i))}
+				change := httpfence.Change{Highest: t, IdempotencyKey: token.IdempotencyKey(fmt.Sprint(n)), Record: Pending(t, byte(i))}
 				if err := s.store.Save(context.Background(), resource, change); err != nil {
 					s.t.Errorf("%s: %v", resource, err)
 				}
@@ -208,7 +208,7 @@ func testConcurrentResources(s *fixture) {
 	}
 	writers.Wait()
 	for i := range 16 {
-		require.Equal(s.t, httpfence.ResourceState{Highest: 20, Record: Begun(20, byte(i))}, s.load(fmt.Sprint("resource-", i), "19"))
+		require.Equal(s.t, httpfence.ResourceState{Highest: 20, Record: Pending(20, byte(i))}, s.load(fmt.Sprint("resource-", i), "19"))
 	}
 }
 
@@ -284,10 +284,10 @@ func testRandomChanges(s *fixture) {
 		case 0:
 			counts["fence only"]++
 		case 1:
-			change.IdempotencyKey, change.Record = key, Begun(t, byte(step))
+			change.IdempotencyKey, change.Record = key, Pending(t, byte(step))
 			counts["pending"]++
 		case 2:
-			change.IdempotencyKey, change.Record = key, Answered(t, byte(step))
+			change.IdempotencyKey, change.Record = key, Completed(t, byte(step))
 			counts["completed"]++
 		case 3:
 			change.IdempotencyKey, change.Record = key, Omitted(t, byte(step))
