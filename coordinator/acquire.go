@@ -35,8 +35,8 @@ func (c *Coordinator) Acquire(ctx context.Context, key string, opts ...AcquireOp
 // TryAcquire is like Acquire but does not queue. If the key has a holder or an
 // earlier waiter, it returns [ErrLocked].
 //
-// TryAcquire waits for the group's response for 3 election timeouts or 1 second,
-// whichever is longer, and then returns [ErrUnavailable].
+// TryAcquire blocks until the group responds. It returns [ErrUnavailable] if
+// there is no response within 3 election timeouts (at least 1 second).
 func (c *Coordinator) TryAcquire(ctx context.Context, key string, opts ...AcquireOption) (*Lease, error) {
 	return newLease(c.acquire(ctx, "TryAcquire", []string{key}, true, opts))
 }
@@ -46,8 +46,8 @@ func (c *Coordinator) TryAcquire(ctx context.Context, key string, opts ...Acquir
 //
 // The order of keys does not matter. AcquireAll visits groups in ascending order
 // and locks each group's keys atomically, so callers that hold no other locks
-// cannot deadlock. While it waits in a group, later requests cannot overtake it
-// on any of its keys there, even those that are free.
+// cannot deadlock. While AcquireAll is queued in a group, later requests for any
+// of its keys in that group queue behind it, even if the key is free.
 //
 // If the keys of one group are lost during the wait for another, AcquireAll
 // releases everything and returns [ErrLeaseLost].

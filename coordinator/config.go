@@ -70,7 +70,8 @@ type Config struct {
 
 	// Groups is the number of Raft groups that keys are sharded over, from 1 to
 	// 256. More groups can use more CPU cores and confine a stall to fewer keys.
-	// Fewer groups batch better and are faster on small machines. The default is 1.
+	// Fewer groups put more requests in each log entry and are faster on small
+	// machines. The default is 1.
 	Groups int
 
 	// Epoch sets the high bits of every fencing token, from 0 to 1023. When you
@@ -93,8 +94,8 @@ type Config struct {
 	// Limits bounds the size and number of requests.
 	Limits Limits
 
-	// Logger receives errors and warnings from background work. If nil, logging
-	// is disabled.
+	// Logger receives log records from Raft, storage and the transport. If nil,
+	// logging is disabled.
 	//
 	// The handler runs on a dedicated goroutine, so it cannot stall the node. If
 	// it falls 1,024 records behind, further records are dropped and counted in

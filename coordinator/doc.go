@@ -16,8 +16,8 @@
 //
 // A lock is held as a [Lease], which the Coordinator renews in the background.
 // If no renewal commits for the lease's time to live (TTL), the cluster expires
-// the lease and grants the key to the next waiter. The holder gives up earlier:
-// it considers the lease valid for only 0.9 × TTL after it sent the last
+// the lease and grants the key to the next waiter. To allow for clock drift, the
+// holder considers the lease valid for only 0.9 × TTL after it sent the last
 // successful renewal.
 //
 // # Fencing tokens

@@ -116,7 +116,7 @@ type CommitEvent struct {
 	Group         int
 	Bytes         int           // size of the log entry
 	Duration      time.Duration // time since the batch was first proposed
-	ApplyDuration time.Duration // the part of Duration since applying began
+	ApplyDuration time.Duration // the part of Duration spent applying the batch
 	Attempts      int           // number of times the batch was proposed
 	Leases        int           // number of leases renewed
 }

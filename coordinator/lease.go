@@ -145,8 +145,8 @@ func (l *Lease) EnsureRemaining(ctx context.Context, d time.Duration) error {
 // release. It may be called more than once and never affects a later lease on the
 // key. If the lease was already lost, Release returns [ErrLeaseLost].
 //
-// Release stops waiting when ctx is done or after one TTL, and returns the
-// context's error or [ErrUnavailable], respectively. The release then continues
+// Release returns the context's error if ctx is done before the commit, and
+// [ErrUnavailable] if one TTL passes first. In both cases the release continues
 // in the background.
 //
 // ctx may derive from [Lease.Context] or [Lease.Bind], although Release itself

@@ -147,8 +147,8 @@ type MismatchError struct {
 
 func (e *MismatchError) Error() string { return (*identity.MismatchError)(e).Error() }
 
-// Is matches [ErrDirectoryFormat] if the setting is built into the library
-// rather than taken from Config.
+// Is reports whether target is [ErrDirectoryFormat] and the mismatched setting is
+// built into the library rather than taken from Config.
 func (e *MismatchError) Is(target error) bool { return (*identity.MismatchError)(e).Is(target) }
 
 // publicError replaces internal error types with their public equivalents.

@@ -68,9 +68,9 @@ type KeyInfo struct {
 // reflects everything that the key's group committed before the call. It takes
 // one round trip to a quorum and writes nothing.
 //
-// When a holder and the next waiter are on the same node, the waiter receives the
-// key before the release commits. Until that commit, Inspect still reports the
-// previous holder.
+// When a holder and the next waiter are on the same node, the waiter may receive
+// the key before the release commits. Until that commit, Inspect still reports
+// the previous holder.
 //
 // Inspect returns [ErrUnavailable] if the node is low on disk space or the group
 // does not respond within 3 election timeouts (at least 1 second).
@@ -171,7 +171,7 @@ type RequestState uint8
 
 // The request states.
 const (
-	RequestAbsent  RequestState = iota // no such request exists or can still take effect
+	RequestAbsent  RequestState = iota // not found, and cannot take effect later
 	RequestPending                     // being submitted, canceled or released
 	RequestQueued                      // waiting for a key
 	RequestHeld                        // granted and still held

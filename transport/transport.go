@@ -20,18 +20,18 @@ const (
 
 // Network creates listeners and connections. It is safe for concurrent use.
 type Network interface {
-	// Listen starts delivering frames sent to addr to h, which may be called before
-	// Listen returns. Errors wrap ErrAddressInUse, ErrInvalid or ErrClosed.
+	// Listen listens on addr and passes incoming frames to h, which may be called
+	// before Listen returns. Errors wrap ErrAddressInUse, ErrInvalid or ErrClosed.
 	//
 	// Closing the listener breaks its connections, discards their buffered frames
 	// and waits for running Receive calls, so Close must not be called from Receive.
 	// The address can be reused once Close returns. Close is idempotent.
 	Listen(addr string, h Handler) (io.Closer, error)
 
-	// Dial connects to the listener at to. It blocks until the handshake completes
-	// or ctx is done; ctx does not affect the returned connection, which the caller
-	// must close. The from argument is the caller's advertised address and need not
-	// have a listener.
+	// Dial connects to the address given by the to argument. It blocks until the
+	// handshake completes or ctx is done; ctx does not affect the returned
+	// connection, which the caller must close. The from argument is the caller's
+	// advertised address and need not have a listener.
 	//
 	// Errors wrap ErrUnreachable, ErrRejected, ErrInvalid, ErrClosed or ctx.Err().
 	Dial(ctx context.Context, from, to string, kind Kind) (Conn, error)

@@ -31,7 +31,7 @@ type Trial struct {
 	Cluster driver.Cluster
 	// Dir is a directory on the same disk as the cluster's data.
 	Dir string
-	// Pairs are counted for Duration, starting after Warmup.
+	// Acquire-release pairs are counted for Duration, starting after Warmup.
 	Warmup, Duration time.Duration
 	// KillAfter is how long the crash workloads run before killing a process.
 	// FailoverDuration is the total duration of the leader workload.
@@ -42,8 +42,8 @@ type Trial struct {
 	Idle time.Duration
 	// Leases and Waiters are the sizes of the capacity workloads.
 	Leases, Waiters int
-	// Round is the round number. It is part of the keys, so that rounds do not share
-	// any.
+	// Round is the round number. Lock keys include it so that each round uses
+	// different keys.
 	Round int
 }
 

@@ -20,7 +20,7 @@
 // # Endpoints
 //
 //	/      /json       overview; accepts sort (waiters, remaining, age, key) and page
-//	/key   /json/key   one key, given as key or hex; accepts page and linearizable
+//	/key   /json/key   one key, named by ?key= or ?hex=; accepts page and linearizable
 //	/find  /json/find  up to 100 keys that start with prefix
 //
 // In JSON, durations are in seconds. Tokens are strings because they can exceed

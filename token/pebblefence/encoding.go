@@ -9,7 +9,8 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// The first byte after the prefix. These values are stored and must not change.
+// Record kinds, encoded as the first key byte after the prefix. These values are
+// stored and must not change.
 const (
 	kindFormat    byte = 0x00
 	kindGuard     byte = 0x01

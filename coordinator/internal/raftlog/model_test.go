@@ -58,7 +58,7 @@ func (m model) saveSnapshot(id replicaID, ss raftpb.Snapshot) {
 	}
 }
 
-// raise raises the commit index to the snapshot.
+// raise advances the commit index to at least the snapshot index.
 func (r *modelReplica) raise() { r.state.Commit = max(r.state.Commit, r.snapshot.Index) }
 
 func (m model) removeEntries(id replicaID, index uint64) {
@@ -258,7 +258,7 @@ func (gen *generator) update(id replicaID) (u raftpb.Update, synced bool) {
 	if gen.rng.IntN(25) == 0 {
 		after := state.Commit
 		if gen.portable {
-			after = last // Tan keeps old entries beyond a received snapshot
+			after = last // Dragonboat's Tan log store keeps old entries beyond a received snapshot
 		}
 		u.Snapshot = gen.metadata(id, after+1+gen.rng.Uint64N(20), state.Term)
 		last, state.Commit = u.Snapshot.Index, u.Snapshot.Index

@@ -59,7 +59,8 @@ func TestStalledReplica_LeaseIsFreed(t *testing.T) {
 		for i := range 100 {
 			sim.after(time.Duration(i)*100*time.Millisecond, func() { sim.nodes[0].acquire(1, ttlLong) })
 		}
-		// Allow one TTL of renewals and one until the expiry, plus drift and slack.
+		// The node renews for one more TTL, and the lease expires one TTL later. Add 5%
+		// for clock drift and a margin of TTL/2.
 		require.True(t, sim.until(ttlShort*21/10+ttlShort/2, waiter.is(held)), "seed %d: %v", seed+1, sim)
 		require.Equal(t, lost, holder.phase, "seed %d", seed+1)
 		require.Nil(t, sim.failure)

@@ -18,7 +18,8 @@ import (
 const bypassMagic = 0x70616c69
 
 // minTracedFD is the lowest descriptor of a traced file. The filter ignores lower
-// descriptors, because the runtime uses its own while no goroutine can run.
+// descriptors, because the Go runtime uses them while all goroutines, including
+// the tracer, are stopped.
 const minTracedFD = 1000
 
 var (

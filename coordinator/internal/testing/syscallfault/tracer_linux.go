@@ -168,7 +168,7 @@ func (t *Tracer) handle(c call) (uintptr, syscall.Errno, error) {
 	return value, errno, nil
 }
 
-// counts counts the call and returns true if it matches Fault.Only.
+// counts reports whether o matches Fault.Only and, if so, increments t.calls.
 func (t *Tracer) counts(o Operation) bool {
 	if t.fault.Only != 0 && t.fault.Only != o.Kind {
 		return false
