@@ -164,12 +164,21 @@ func publicError(err error) error {
 	case errors.As(err, &disk):
 		return (*DiskSpaceError)(disk)
 	case errors.As(err, &mismatch):
-		return (*MismatchError)(mismatch)
+		return mismatchErrors{err, (*MismatchError)(mismatch)}
 	case errors.Is(err, host.ErrInvalid):
 		return fmt.Errorf("%w: %w", ErrInvalid, err)
 	}
 	return err
 }
+
+// mismatchErrors keeps the text of an error that lists several mismatches, and
+// exposes the first of them to errors.As.
+type mismatchErrors struct {
+	error
+	first *MismatchError
+}
+
+func (e mismatchErrors) Unwrap() []error { return []error{e.first, e.error} }
 
 // rejections maps handshake rejection codes to public reasons and advice.
 var rejections = map[transport.Code]struct {
