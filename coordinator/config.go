@@ -275,7 +275,7 @@ func parseAddress(s string) (address, error) {
 	if err != nil {
 		var addrErr *net.AddrError
 		if errors.As(err, &addrErr) {
-			err = errors.New(addrErr.Err) // omit the address, which may be very long
+			err = errors.New(addrErr.Err + "; want host:port") // omit the address, which may be very long
 		}
 		return address{}, err
 	}

@@ -242,7 +242,7 @@ func formatKeys(keys []string) string {
 	case 1:
 		return truncate(keys[0])
 	}
-	return fmt.Sprintf("%s and %d more", truncate(keys[0]), len(keys)-1)
+	return fmt.Sprintf("%s (+%d more)", truncate(keys[0]), len(keys)-1)
 }
 
 func truncate(s string) string {

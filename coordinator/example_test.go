@@ -7,12 +7,21 @@ import (
 	"fmt"
 	"log"
 	"log/slog"
+	"net/http"
 	"os"
 	"os/signal"
 	"syscall"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+	"go.opentelemetry.io/otel"
+
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/dashboard"
+	"github.com/palisade-go/palisade/coordinator/logs"
+	"github.com/palisade-go/palisade/coordinator/metrics"
+	"github.com/palisade-go/palisade/coordinator/tracing"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/token/sqlfence"
 	"github.com/palisade-go/palisade/transport"
@@ -414,3 +423,31 @@ func exportEveryMinute(ctx context.Context, c *coordinator.Coordinator) error {
 // deduplicate them, so a real job first checks whether there is work left. It
 // passes the lease's token with every write.
 func export(context.Context, *coordinator.Lease) error { return nil }
+
+// This example enables logs, metrics, traces and the dashboard.
+func ExampleObserver() {
+	ctx, mux := context.Background(), http.NewServeMux()
+	cfg := coordinator.Config{Dir: "locks"}
+
+	m := metrics.New()
+	d := dashboard.New(dashboard.Options{})
+	cfg.Logger = slog.Default()
+	cfg.Observers = []coordinator.Observer{
+		m,
+		d,
+		logs.New(slog.Default(), logs.Options{}),
+		tracing.New(otel.GetTracerProvider(), tracing.Options{}),
+	}
+	c, err := coordinator.Open(ctx, cfg)
+	if err != nil {
+		log.Fatal(err)
+	}
+	m.Attach(c)
+	d.Attach(c)
+	prometheus.MustRegister(m)
+	mux.Handle("/metrics", promhttp.Handler())
+	mux.Handle("/palisade/", http.StripPrefix("/palisade", d))
+
+	defer c.Close()
+	log.Print(http.ListenAndServe("localhost:8080", mux))
+}

@@ -105,9 +105,9 @@ func TestGroup_BacksOffAfterSlowYield(t *testing.T) {
 		require.True(t, yields(100, false)) // 30 ms is not slow for 100 callers
 		require.True(t, yields(2, false))
 
-		time.Sleep(3*time.Second - 1)
+		time.Sleep(3*time.Second - time.Nanosecond)
 		require.False(t, yields(1000, false))
-		time.Sleep(1)
+		time.Sleep(time.Nanosecond)
 		require.True(t, yields(1, true))
 	})
 }

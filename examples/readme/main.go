@@ -34,6 +34,7 @@ func main() {
 	defer c.Close()
 
 	// The protected resource is a directory. Its guard rejects stale tokens.
+	check(os.MkdirAll("data/accounts", 0o700))
 	store, err := objectfence.OpenFileStore("data/accounts")
 	check(err)
 	guard, err := objectfence.New(objectfence.Config{Store: store})

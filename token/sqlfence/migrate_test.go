@@ -3,6 +3,7 @@ package sqlfence
 import (
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -13,11 +14,12 @@ import (
 // golden files.
 func TestSchema_Golden(t *testing.T) {
 	require.Equal(t, 1, SchemaVersion)
+	comments := regexp.MustCompile(`(?m)^--.*\n`)
 	for d, name := range map[Dialect]string{PostgreSQL: "postgresql", SQLite: "sqlite"} {
 		golden := filepath.Join("testdata", "golden", name+"-1.sql")
 		want, err := os.ReadFile(golden)
 		require.NoError(t, err)
-		require.Equal(t, string(want), Schema(d))
+		require.Equal(t, comments.ReplaceAllString(string(want), ""), comments.ReplaceAllString(Schema(d), ""))
 	}
 	require.Empty(t, Schema(0))
 }

@@ -40,7 +40,7 @@ func (h *Host) checkListen(ctx context.Context) error {
 	if inUse := identity.CheckFree(h.cfg.Dir); inUse != nil {
 		err = fmt.Errorf("%w; %w", err, inUse)
 	}
-	return fmt.Errorf("field Listen: %w", err)
+	return fmt.Errorf("check Listen, or this node's address in Peers: %w", err)
 }
 
 // openNetwork returns the node's network. In a multi-node cluster it also

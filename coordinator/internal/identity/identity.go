@@ -36,8 +36,10 @@ const (
 	identityFile    = "identity.json"
 	incarnationFile = "incarnation"
 	lockFile        = "LOCK"
-	// MachinesDir and RaftDir are the subdirectories for the state machines and the
-	// Raft log.
+)
+
+// Subdirectories for the state machines and the Raft log.
+const (
 	MachinesDir = "machines"
 	RaftDir     = "raft"
 )

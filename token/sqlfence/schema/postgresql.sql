@@ -1,21 +1,21 @@
--- The tables of package sqlfence for PostgreSQL, version 1.
+-- sqlfence schema for PostgreSQL, version 1.
 
--- What is here, so that an older program notices a later form.
+-- The schema version, which lets an older program detect a newer schema.
 CREATE TABLE IF NOT EXISTS palisade_schema (
     version integer NOT NULL PRIMARY KEY
 );
 
--- For each resource the greatest token accepted. Deleting a row lets every
--- paused writer of that resource in. Names are compared byte by byte: an index
--- in the order of a language is damaged when that order changes with an
--- upgrade of the operating system, and could then hold a resource twice.
+-- The highest accepted token of each resource. Deleting a row allows stale
+-- writes to that resource.
+-- The "C" collation keeps the index valid when an operating system upgrade
+-- changes locale sort orders.
 CREATE TABLE IF NOT EXISTS palisade_fence (
     resource text COLLATE "C" NOT NULL PRIMARY KEY,
     token bigint NOT NULL CHECK (token > 0)
 );
 
--- The operations that took effect, with what the first attempt returned.
--- Deleting a row means that the operation can be done again.
+-- The idempotency key and result of each completed write. Deleting a row allows
+-- the write to be applied again.
 CREATE TABLE IF NOT EXISTS palisade_operation (
     resource text COLLATE "C" NOT NULL,
     operation text COLLATE "C" NOT NULL,

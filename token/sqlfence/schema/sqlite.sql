@@ -1,20 +1,19 @@
--- The tables of package sqlfence for SQLite, version 1.
+-- sqlfence schema for SQLite, version 1.
 
--- What is here, so that an older program notices a later form.
+-- The schema version, which lets an older program detect a newer schema.
 CREATE TABLE IF NOT EXISTS palisade_schema (
     version INTEGER NOT NULL PRIMARY KEY
 );
 
--- For each resource the greatest token accepted. Deleting a row lets every
--- paused writer of that resource in.
+-- The highest accepted token of each resource. Deleting a row allows stale
+-- writes to that resource.
 CREATE TABLE IF NOT EXISTS palisade_fence (
     resource TEXT COLLATE BINARY NOT NULL PRIMARY KEY,
     token BIGINT NOT NULL CHECK (typeof(token) = 'integer' AND token > 0)
 );
 
--- The operations that took effect, with what the first attempt returned.
--- Deleting a row means that the operation can be done again. The column at
--- counts milliseconds since 1970.
+-- The idempotency key and result of each completed write. Deleting a row allows
+-- the write to be applied again.
 CREATE TABLE IF NOT EXISTS palisade_operation (
     resource TEXT COLLATE BINARY NOT NULL,
     operation TEXT COLLATE BINARY NOT NULL,

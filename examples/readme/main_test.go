@@ -1,0 +1,49 @@
+package main
+
+import (
+	"os"
+	"os/exec"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/internal/testutil"
+)
+
+func TestMain(m *testing.M) {
+	if len(os.Args) > 1 && os.Args[1] == "-id" {
+		main()
+		return
+	}
+	m.Run()
+}
+
+func TestReadme_ContainsProgram(t *testing.T) {
+	source, err := os.ReadFile("main.go")
+	require.NoError(t, err)
+	readme, err := os.ReadFile("../../README.md")
+	require.NoError(t, err)
+	_, program, found := strings.Cut(string(source), "package main")
+	require.True(t, found)
+	require.Contains(t, string(readme), program)
+}
+
+func TestReadme_ThreeNodesWrite(t *testing.T) {
+	testutil.Integration(t) // uses fixed ports
+	self, err := os.Executable()
+	require.NoError(t, err)
+	dir := t.TempDir()
+	var out testutil.Buffer
+	for _, id := range []string{"1", "2", "3"} {
+		cmd := exec.CommandContext(t.Context(), self, "-id", id)
+		cmd.Dir, cmd.Stdout, cmd.Stderr = dir, &out, &out
+		require.NoError(t, cmd.Start())
+		t.Cleanup(func() { _ = cmd.Wait() })
+	}
+	require.EventuallyWithT(t, func(t *assert.CollectT) {
+		assert.Equal(t, 3, strings.Count(out.String(), "wrote bob with token"), out.String())
+	}, time.Minute, 50*time.Millisecond)
+}
