@@ -13,7 +13,7 @@ CREATE TABLE IF NOT EXISTS palisade_fence (
 );
 
 -- The idempotency key and result of each completed write. Deleting a row allows
--- the write to be applied again.
+-- the write to be applied again. The "at" column is in Unix milliseconds.
 CREATE TABLE IF NOT EXISTS palisade_operation (
     resource TEXT COLLATE BINARY NOT NULL,
     operation TEXT COLLATE BINARY NOT NULL,
