@@ -230,3 +230,60 @@ func TestDispatcher_PreservesLogRecords(t *testing.T) {
 		require.Regexp(t, `^time=\S+ level=WARN msg=slow node=1 raft.term=2\n$`, out.String())
 	})
 }
+
+// blockingError is an application error whose Is method blocks.
+type blockingError struct {
+	error
+	unblock <-chan struct{}
+}
+
+func (e blockingError) Is(target error) bool {
+	if target != context.DeadlineExceeded {
+		<-e.unblock
+	}
+	return false
+}
+
+func TestDedup_CancellationCauseCannotBlockClose(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeBackend) {
+		mustAcquire(t, c, key1)
+		ctx, cancel := context.WithTimeoutCause(t.Context(), time.Second, blockingError{errInjected, t.Context().Done()})
+		defer cancel()
+		spawnAcquire(ctx, c, []string{key1}, WithRequestID("id"))
+		<-ctx.Done()
+		synctest.Wait()
+		require.Len(t, spawn(c.Close), 1, "Close is blocked")
+	})
+}
+
+func TestDedup_TryBehindQueuedRequestNamesHolder(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeBackend) {
+		mustAcquire(t, c, key1)
+		spawnAcquire(t.Context(), c, []string{key1}, WithRequestID("id"))
+		_, err := c.TryAcquire(t.Context(), key1, WithRequestID("id"))
+		require.ErrorIs(t, err, ErrLocked)
+		require.ErrorContains(t, err, "held by node 1")
+	})
+}
+
+// Only Release frees the rest of a lost set, so retrying cannot help.
+func TestDedup_LostSetMustBeReleased(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, b *fakeBackend) {
+		acquire := func() (*LeaseSet, error) {
+			return c.AcquireAll(t.Context(), []string{key1, key2}, WithRequestID("id"), WithWaitTimeout(time.Minute))
+		}
+		set, err := acquire()
+		require.NoError(t, err)
+		b.setFault(1, dropProposal)
+		<-set.Done()
+		b.setFault(1, nil)
+
+		_, err = acquire()
+		require.ErrorIs(t, err, ErrLeaseLost)
+		require.NotErrorIs(t, err, ErrUnavailable)
+
+		require.ErrorIs(t, set.ReleaseAsync(), ErrLeaseLost)
+		_, err = acquire()
+		require.NoError(t, err)
+	})
+}

@@ -77,12 +77,19 @@ func (t *dedupTable) join(r *request, deadlock error) (e *dedupEntry, retry <-ch
 			return nil, nil, err
 		}
 	case e.canceled || done && !e.held():
+		if e.lease.needsRelease() {
+			return nil, nil, r.error(OutcomeNotApplied, fmt.Errorf("request %q must be released before its ID is reused: %w", r.id, e.lease.err()))
+		}
 		return nil, e.lease.finishedChan(), nil
 	case !e.request.matches(r):
 		return nil, nil, r.error(OutcomeNotApplied, fmt.Errorf("%w: request ID %q is in use with different keys, TTL or max hold", ErrInvalid, r.id))
 	case done || r.try == e.request.try:
 	case r.try:
-		return nil, nil, r.error(OutcomeNotApplied, &LockedError{})
+		locked := &LockedError{}
+		if cl := e.lease.currentCall(); cl != nil {
+			locked.Holders = cl.holders()
+		}
+		return nil, nil, r.error(OutcomeNotApplied, locked)
 	default:
 		// A blocking acquire must not inherit ErrLocked from a pending try.
 		return nil, e.done, nil
@@ -141,8 +148,8 @@ func (t *dedupTable) wait(ctx context.Context, e *dedupEntry, r *request) error 
 	case <-e.done:
 	case <-ctx.Done():
 		// Include the context's error so that observers can distinguish a timeout
-		// from a cancellation.
-		if t.leave(e, fmt.Errorf("%w: %w", errAllCanceled, contextError(ctx))) {
+		// from a cancellation. Omit its cause, whose methods are application code.
+		if t.leave(e, fmt.Errorf("%w: %w", errAllCanceled, ctx.Err())) {
 			return r.error(OutcomeUnknown, fmt.Errorf("request %q: %w", r.id, e.lease.canceledError(ctx)))
 		}
 	}

@@ -131,7 +131,12 @@ func (b *fakeBackend) ApplyingSince(statemachine.GroupID) (time.Time, bool) {
 	return b.applyingSince, !b.applyingSince.IsZero()
 }
 
-func (b *fakeBackend) Holders(statemachine.GroupID, []statemachine.Claim) []statemachine.Holder {
+func (b *fakeBackend) Holders(group statemachine.GroupID, claims []statemachine.Claim) []statemachine.Holder {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if holder, ok := b.machines[group].Holder(claims[0].Key); ok {
+		return []statemachine.Holder{holder}
+	}
 	return nil
 }
 

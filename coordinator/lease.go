@@ -59,7 +59,8 @@ func newLease(s *leaseState, err error) (*Lease, error) {
 
 func (l *Lease) init(s *leaseState) {
 	l.s = s
-	// A lease with a request ID cannot leak, because a caller can join it again.
+	// With a request ID, another Lease may share s, so an unreachable Lease does not
+	// imply a leak.
 	if s.c.cfg.Logger != nil && !s.hasID {
 		l.leakCheck = runtime.AddCleanup(l, (*leaseState).logLeak, s)
 	}

@@ -453,13 +453,17 @@ func (s *leaseState) drain(ctx context.Context) error {
 	return nil
 }
 
+// needsRelease reports whether keys stay locked until the holder calls Release.
+func (s *leaseState) needsRelease() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.delivered && !s.releasing
+}
+
 // logLeak runs when a Lease becomes unreachable. It must not release the lease:
 // the application may have kept only the token and still be using the resource.
 func (s *leaseState) logLeak() {
-	s.mu.Lock()
-	leaked := !s.releasing
-	s.mu.Unlock()
-	if leaked && s.c.running.Err() == nil {
+	if s.needsRelease() && s.c.running.Err() == nil {
 		tok, _ := s.token(s.keys[0])
 		s.c.events.logger.Warn("lease was garbage collected without Release; its keys stay locked",
 			"node", s.c.cfg.NodeID, "key", formatKeys(s.keys), "token", tok)

@@ -57,6 +57,9 @@ func WithMetadata(s string) AcquireOption { return func(o *acquireOptions) { o.m
 // If a request with the same ID is waiting or held, the call joins it: all
 // callers receive the same lease, and one Release ends it for all of them. The
 // keys, TTL and max hold must match, or the call fails with [ErrInvalid].
+//
+// Release a lost [LeaseSet] before reusing its ID; until then the call may fail
+// with [ErrLeaseLost].
 func WithRequestID(id string) AcquireOption {
 	return func(o *acquireOptions) { o.id, o.hasID = id, true }
 }
