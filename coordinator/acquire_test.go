@@ -142,7 +142,8 @@ func TestAcquire_ContextErrors(t *testing.T) {
 	})
 }
 
-// Whichever of the two wins, Acquire's result must match the replicated state.
+// Whether the cancellation or the grant comes first, Acquire's result must match
+// the replicated state.
 func TestAcquire_CancelRacesWithGrant(t *testing.T) {
 	t.Parallel()
 	c, n := setup(t, 1)

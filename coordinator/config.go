@@ -130,7 +130,8 @@ const (
 	electionTimeoutStep = 50 * time.Millisecond
 	maxHostBytes        = 254 // longest DNS name, including a trailing dot
 
-	// A single node stores these values in its data directory.
+	// Placeholders for the cluster name and address when Peers is empty. They are
+	// stored in the data directory.
 	singleNodeCluster = "single"
 	singleNodeAddress = "single:1"
 )

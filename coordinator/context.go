@@ -75,8 +75,9 @@ func (s *leaseState) bind(parent context.Context) (context.Context, context.Canc
 }
 
 // detach returns a context like ctx that is not canceled by the end of the lease.
-// If ctx derives from the lease, only its deadline and the cancellation of Bind's
-// parent are preserved: any other cancellation is masked by the end of the lease.
+// If ctx derives from the lease, the result keeps only ctx's deadline and the
+// cancellation of the parent passed to Bind. Other cancellations cannot be
+// observed once the end of the lease has canceled ctx.
 func (s *leaseState) detach(ctx context.Context) (context.Context, context.CancelFunc) {
 	var parent context.Context
 	for lc := enclosingLease(ctx); lc != nil; lc = enclosingLease(lc.parent) {

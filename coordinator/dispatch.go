@@ -311,7 +311,8 @@ func (g *group) emitRenewal() {
 	})
 }
 
-// emitCommits reports each inflight batch that events show as applied.
+// emitCommits emits a CommitEvent for each of this node's in-flight batches that
+// has an Applied event in events.
 func (g *group) emitCommits(events []statemachine.Event, applyBegan time.Time, now clock.Instant) {
 	if !g.c.events.enabled() {
 		return

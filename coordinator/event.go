@@ -238,7 +238,8 @@ func lossReasonOf(reason session.LossReason) LossReason {
 	case session.LostExpired:
 		return LossExpired
 	case session.LostSwept:
-		// A sweep implies a newer incarnation, which is fatal to this one.
+		// The group sweeps (removes) this session's leases when a newer incarnation of
+		// the node starts, which is fatal to this process.
 		return LossStopped
 	}
 	return LossUnknown

@@ -19,8 +19,9 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// group drives this node's session with one Raft group. A single goroutine passes
-// inputs to the session, which is pure, and performs the resulting effects.
+// group drives this node's session with one Raft group. The session does no I/O:
+// a single goroutine passes inputs to it and performs the effects that it
+// returns.
 type group struct {
 	c      *Coordinator
 	id     statemachine.GroupID
@@ -46,9 +47,9 @@ type group struct {
 	barriers  map[session.Ref]chan struct{}
 
 	persistentAt clock.Instant // when to report a renewal failure as persistent
-	persistent   bool          // it has been reported
+	persistent   bool          // the current failure has been reported as persistent
 
-	woken   int  // callers woken since the last wakeup or yield
+	woken   int  // callers woken by the latest drain
 	handoff bool // one of them received a key by local handoff
 	yield   yieldPolicy
 }

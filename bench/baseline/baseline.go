@@ -118,7 +118,8 @@ func Proposals(ctx context.Context, dir string, t workload.Trial) (byWorkload ma
 		if err != nil {
 			return nil, err
 		}
-		// Release is a no-op in this driver, so each pair is one proposal.
+		// Release is a no-op in this driver, so each acquire-release pair is one
+		// proposal.
 		v[workload.ProposalsPerSecond.Name] = v[workload.PairsPerSecond.Name]
 		for _, m := range []workload.Metric{workload.PairsPerSecond, workload.ReleaseP50, workload.ReleaseP99, workload.ReleaseP999} {
 			delete(v, m.Name)

@@ -108,7 +108,8 @@ type Stats struct {
 	Batches uint64
 }
 
-// Load describes Count leases to hold or requests to queue.
+// Load describes the leases for Loader.Fill to hold, or the requests for
+// Loader.Queue to queue.
 type Load struct {
 	Prefix string
 	Count  int

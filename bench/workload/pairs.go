@@ -48,7 +48,7 @@ func pairs(k keyPattern, workers int) Workload {
 // Own returns the workload in which each worker uses its own keys.
 func Own(workers int) Workload { return pairs(ownKeys, workers) }
 
-// grouped returns own-256 with the given number of Raft groups.
+// grouped returns the own-256 workload with the given number of Raft groups.
 func grouped(groups int) Workload {
 	const workers = 256
 	w := pairs(ownKeys, workers)

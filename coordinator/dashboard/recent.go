@@ -110,7 +110,7 @@ func describeLoss(reason coordinator.LossReason) string {
 }
 
 const (
-	// trendMinutes is the length of the trend.
+	// trendMinutes is the number of minutes of history that a trend keeps.
 	trendMinutes = 60
 	// Histogram bucket i counts waits of up to waitUnit<<i. The last bucket (about
 	// 37 hours) also counts longer waits.

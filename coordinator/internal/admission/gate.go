@@ -92,7 +92,8 @@ func (p *peer) annotate(err error) error {
 	return fmt.Errorf("%w (peer advertises address %s)", err, p.advertised)
 }
 
-// New returns a Gate. It starts open if the directory was admitted earlier.
+// New returns a Gate. It allows Raft traffic immediately if the data directory
+// was admitted in an earlier run.
 func New(cfg Config) *Gate {
 	g := &Gate{
 		cfg: cfg, nodeAt: map[string]statemachine.NodeID{}, admitted: make(chan struct{}), stopped: make(chan struct{}),

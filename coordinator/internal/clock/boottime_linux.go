@@ -76,8 +76,8 @@ const (
 	// call. It therefore also bounds the lag behind CLOCK_BOOTTIME if the sampling
 	// thread is preempted.
 	maxSampleAge = 500 * time.Microsecond
-	// jitter allows for the two clocks of a reading not being read at the same
-	// instant.
+	// jitter is the largest change in shift that is treated as noise. The monotonic
+	// and wall clocks are read at slightly different times.
 	jitter = 20 * time.Microsecond
 )
 

@@ -21,7 +21,7 @@ const maxDuration = time.Duration(math.MaxInt64 / 8)
 // renewed+TTL is safe. A leader change may have prevented renewals, so the
 // session also gets a grace period of TTL/2 from the promotion. The cap of
 // renewed+2*TTL keeps repeated elections from extending a dead holder's lease
-// forever (G6).
+// forever (G6 in docs/guarantees.md).
 //
 // A promotion at p turns a deadline d into min(max(d, p+TTL/2), renewed+2*TTL).
 // The cap is constant and later promotions dominate earlier ones, so only the

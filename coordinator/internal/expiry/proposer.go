@@ -112,7 +112,8 @@ func (p *Proposer) applied(now clock.Instant, m *statemachine.Machine, e statema
 	return superseded || ok && state.Closed || m.UpgradeTo(statemachine.CurrentVersion)
 }
 
-// granted starts the lease's max hold, if it has one.
+// granted starts the lease's max hold, if it has one. It reports whether Due must
+// be called earlier than planned.
 func (p *Proposer) granted(now clock.Instant, m *statemachine.Machine, id statemachine.LeaseID) bool {
 	lease, ok := m.Lease(id)
 	if !ok {
@@ -126,9 +127,10 @@ func (p *Proposer) granted(now clock.Instant, m *statemachine.Machine, id statem
 	return due < p.wake || p.needsEarlierPoll(now, lease.TTL)
 }
 
-// ended stops tracking a lease. If a pending Expire or Sweep ended it, more
-// requests may remain, so the command can be repeated immediately. This
-// terminates because every repetition follows progress.
+// ended stops tracking a lease and reports whether a pending Expire or Sweep
+// ended it. That command may have hit the per-entry limit, so it can be repeated
+// immediately. The repetition terminates because each round ends at least one
+// request.
 func (p *Proposer) ended(e statemachine.Ended) bool {
 	p.maxHolds.remove(e.Lease)
 	m, ok := p.sessions[e.Lease.Node]
@@ -307,8 +309,8 @@ func (p *Proposer) LastRenewal(node statemachine.NodeID) (clock.Instant, bool) {
 // wakeBy moves the next wake-up to at, if that is earlier.
 func (plan *Plan) wakeBy(at clock.Instant) { plan.Wake = min(plan.Wake, at) }
 
-// pollInterval returns the longest interval between calls to Due, given the
-// group's smallest TTL, or 0 if it has no requests.
+// pollInterval returns the longest interval between calls to Due. The ttl
+// argument is the group's smallest TTL, or 0 if the group has no requests.
 func pollInterval(ttl time.Duration) time.Duration {
 	if ttl <= 0 {
 		return maxPoll

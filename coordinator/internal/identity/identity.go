@@ -194,8 +194,8 @@ func readBounded(path string) ([]byte, error) {
 	return data, nil
 }
 
-// checkNotLost returns ErrCorrupt if any of the later files exists. They are
-// created after the missing file, so it must have been lost.
+// checkNotLost returns ErrCorrupt if any file named in later exists. Those files
+// are created after the missing one, so their presence means that it was lost.
 func checkNotLost(dir, missing string, later ...string) error {
 	for _, name := range later {
 		switch _, err := os.Lstat(filepath.Join(dir, name)); {

@@ -140,8 +140,9 @@ func (c *Candidate) Step(now clock.Instant, leader statemachine.NodeID, settled 
 // Until returns the end of the pause after StepPause or StepTransfer.
 func (c *Candidate) Until() clock.Instant { return c.until }
 
-// resetBackoff is called while this node leads. A transfer that completed after
-// its deadline still counts as a success.
+// resetBackoff restores the minimum backoff. It is called whenever this node is
+// the leader, so a transfer that completed after its deadline still counts as a
+// success.
 func (c *Candidate) resetBackoff(now clock.Instant) {
 	c.backoff = MinBackoff * c.election
 	next := now.Add(c.backoff)

@@ -160,7 +160,8 @@ func TestCrash_ConcurrentWorkers(t *testing.T) {
 		gen.ids = []replicaID{{uint64(10 + w), 1}, {uint64(10 + w), 2}, {uint64(20 + w), 1}}
 		histories[w] = generateHistory(gen, operations)
 	}
-	// Workers pause for the first crashes, so that those occur mid-run.
+	// Workers wait for each of the first minCrashes simulated crashes, so that those
+	// occur mid-run.
 	var captured [minCrashes]chan struct{}
 	for i := range captured {
 		captured[i] = make(chan struct{})
