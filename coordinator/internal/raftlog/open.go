@@ -208,8 +208,8 @@ func (s *Store) checkFormat() error {
 	})
 }
 
-// memTableBytes is the size of a memtable and of a WAL file. Including recycled
-// ones, there are at most pebbleutil.MaxMemTables+2 WAL files.
+// memTableBytes is the size of a memtable and of a WAL file. There are at most
+// pebbleutil.MaxMemTables+2 WAL files, including those kept for recycling.
 const memTableBytes = 8 << 20
 
 func openPebble(dir string, opts *pebble.Options) (*pebble.DB, error) {

@@ -48,11 +48,11 @@ type Store struct {
 
 	// order is held from reading a replica's metadata until its batch is queued in
 	// the WAL, but never during a sync. SaveRaftState takes a read lock, because
-	// step workers write disjoint replicas. Other writes may touch any replica and
-	// take the write lock.
+	// each Dragonboat worker that calls it writes a different set of replicas. Other
+	// writes may touch any replica and take the write lock.
 	order sync.RWMutex
 
-	mu       sync.Mutex // guards the map; order guards its values
+	mu       sync.Mutex // guards the replicas map; order guards its values
 	replicas map[replicaID]*replica
 
 	closeMu  sync.RWMutex // read-locked by every call, locked by Close

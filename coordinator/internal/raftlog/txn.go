@@ -49,8 +49,8 @@ func (tx *txn) edit(id replicaID) (*replica, error) {
 	return r, nil
 }
 
-// erase deletes all records of a replica. Later puts in the batch survive, but
-// the transaction must not also edit the replica.
+// erase deletes all records of a replica. Records put later in the same batch are
+// kept, but the transaction must not also call edit for the replica.
 func (tx *txn) erase(id replicaID) error {
 	lower, upper := span(id)
 	tx.durable = true

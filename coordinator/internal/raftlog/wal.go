@@ -6,7 +6,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// walFS reports every WAL write error to failure and pads WAL files with zeros.
+// walFS pads WAL files with zeros and passes their I/O errors to
+// failure.walError.
 type walFS struct {
 	vfs.FS
 	failure *failure
@@ -35,8 +36,8 @@ func (d walFS) OpenReadWrite(name string, category vfs.DiskWriteCategory, opts .
 	return d.open(name, func() (vfs.File, error) { return d.FS.OpenReadWrite(name, category, opts...) })
 }
 
-// OpenDir also reports errors, because Pebble syncs the directory for each new
-// WAL.
+// OpenDir wraps the directory so that its sync errors are reported too. Pebble
+// syncs the directory for each new WAL.
 func (d walFS) OpenDir(name string) (vfs.File, error) {
 	dir, err := d.FS.OpenDir(name)
 	if err != nil {

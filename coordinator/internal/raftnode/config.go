@@ -68,14 +68,14 @@ type Config struct {
 	ElectionTimeout time.Duration
 	// Clock measures lease deadlines.
 	Clock clock.Clock
-	// Logger receives this package's messages and Dragonboat's errors and warnings,
-	// the latter at debug level. It is called on Raft goroutines and must not block.
-	// If nil, logging is disabled.
+	// Logger receives this package's messages and Dragonboat's errors. It also
+	// receives Dragonboat's warnings, at debug level. It is called on Raft
+	// goroutines and must not block. If nil, logging is disabled.
 	Logger *slog.Logger
 	// Sink returns the receiver of a group's events. Open calls it once per group.
 	Sink func(statemachine.GroupID) backend.Sink
-	// SnapshotEntries is the number of entries between log compactions. It varies by
-	// up to 25% between groups, and a quarter of it is retained for lagging
+	// SnapshotEntries is the number of entries between log compactions. Each replica
+	// adjusts it by up to 25%, and retains a quarter as many entries for lagging
 	// followers. The default is 20,000.
 	SnapshotEntries uint64
 	// Gauge measures the free disk space for Dir. The default is diskspace.Free.

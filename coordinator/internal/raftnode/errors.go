@@ -63,7 +63,7 @@ var (
 	ErrTorn = errors.New("raftnode: log and store are inconsistent")
 	// ErrRemoved means that the replica was removed from its group.
 	ErrRemoved = errors.New("raftnode: replica removed")
-	// ErrEngine accompanies any other Dragonboat error.
+	// ErrEngine means that Dragonboat failed for any other reason.
 	ErrEngine = errors.New("raftnode: Dragonboat error")
 )
 

@@ -147,7 +147,7 @@ func (c *counters) countProposed(commands []statemachine.Command) {
 
 // stallDetector detects a leader whose apply loop is stuck, for example on a slow
 // disk. Replication does not need the apply loop, so the node stays leader. But
-// its expiry commands refer to outdated batches and have no effect, so another
+// its Expire commands carry outdated batch numbers and have no effect, so another
 // member must take over.
 //
 // It uses the runtime's monotonic clock, so a system suspend does not count as a

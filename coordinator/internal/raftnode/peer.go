@@ -33,7 +33,7 @@ type stream struct {
 	backoff     time.Duration // delay after the next failed dial
 	nextDial    time.Time
 	lastFailure time.Time       // when the last connection failed
-	reported    map[uint64]bool // groups that know of the last failure
+	reported    map[uint64]bool // groups already notified of the last failure
 }
 
 type dialResult struct {

@@ -65,7 +65,7 @@ func record(t *testing.T) *recording {
 }
 
 // startRecording starts journaling file operations under root. It returns a nil
-// watch in the parent process.
+// Tracer in the parent process.
 func startRecording(t *testing.T) (root string, w *syscallfault.Tracer) {
 	t.Helper()
 	dir := os.Getenv(recordEnv)
@@ -81,7 +81,7 @@ func startRecording(t *testing.T) (root string, w *syscallfault.Tracer) {
 	return root, w
 }
 
-// endRecording exits a successful child, because the watch cannot be stopped.
+// endRecording exits a successful child, because tracing cannot be stopped.
 func endRecording(t *testing.T) {
 	if !t.Failed() {
 		os.Exit(0)
@@ -204,8 +204,8 @@ func normalizeDump(dump string) string { return indexFields.ReplaceAllString(dum
 
 // validStates returns the states that a group may have after a crash at the
 // current point: the last recorded state and, if a batch was in flight, the next
-// one. After a restart, the state between the new session and its sweep is also
-// valid.
+// one. After a restart, the group may also have registered the new incarnation
+// without yet sweeping the requests of the old one.
 func (r *recording) validStates(group statemachine.GroupID) (valid []string) {
 	r.t.Helper()
 	state, sent := fmt.Sprintf("%s %d\n", stateNote, group), fmt.Sprintf("%s %d", sentNote, group)

@@ -30,9 +30,9 @@ import (
 //   - this node leads and a member has become reachable again, since that member
 //     may be a former leader that does not know it was replaced.
 
-// wakeAfter is the number of idle checks after which a group with leases or
-// waiters is woken. It leaves time for several attempts before the group
-// quiesces.
+// wakeAfter is the number of consecutive checks without an applied entry after
+// which a group with leases or waiters is woken. It leaves time for several
+// attempts before the group quiesces.
 const wakeAfter = 3
 
 // groupWatch tracks the activity of one group.
@@ -41,8 +41,9 @@ type groupWatch struct {
 	idle    int    // checks since the last applied entry or wakeup
 }
 
-// shouldWake reports whether to wake the group. An urgent group is woken at the
-// first idle check, and a group in use after wakeAfter idle checks.
+// shouldWake reports whether to wake the group. A check is idle if no entry was
+// applied since the previous one. The group is woken at any idle check if urgent
+// is set, and after wakeAfter idle checks if inUse is set.
 func (w *groupWatch) shouldWake(applied uint64, urgent, inUse bool) bool {
 	if applied != w.applied {
 		w.applied, w.idle = applied, 0
@@ -142,7 +143,7 @@ func (n *Node) discoverLeaders(ctx context.Context) {
 // requestHeartbeats sends member a ReadIndex request for every group. A leader
 // reacts with heartbeats, and a follower forwards the request. The local replica
 // drops the responses, which match no pending read. Errors are ignored, because a
-// member that is down does the same when it starts.
+// member that is down runs discoverLeaders itself when it starts.
 func (n *Node) requestHeartbeats(ctx context.Context, member statemachine.NodeID) {
 	address, err := n.cfg.Resolve(member)
 	if err != nil {

@@ -50,16 +50,17 @@ type replica struct {
 	wakeup chan struct{}
 
 	// mu guards the state machine. The proposer is updated under mu as well, so both
-	// always reflect the same batches. It also needs proposerMu, because the leader
-	// loop modifies it while holding mu only for reading.
+	// always reflect the same batches. The proposer also needs proposerMu, because
+	// the leader loop modifies it while holding mu only for reading.
 	mu         sync.RWMutex
 	machine    *statemachine.Machine
 	unsaved    int // bytes of the entries that were applied since the last save
 	proposerMu sync.Mutex
 	proposer   *expiry.Proposer
 
-	// saveMu is held from taking the changes until they are committed. After a
-	// failed commit the store lacks those changes, so saveErr is permanent.
+	// saveMu is held from Machine.TakeChanges until the changes are committed to the
+	// store. After a failed commit the store lacks those changes, so saveErr is
+	// permanent.
 	saveMu  sync.Mutex
 	saveErr error
 

@@ -97,7 +97,8 @@ func (n *Node) startTransfer(ctx context.Context, r *replica) {
 }
 
 // transferLeadership moves the leadership of r's group to another member, if this
-// node has it. The rotation selects among equally suitable members.
+// node has it. The first target is the candidate at index rotation, modulo the
+// number of candidates.
 func (n *Node) transferLeadership(ctx context.Context, r *replica, rotation int) {
 	t := n.beginTransfer(ctx, r)
 	if t == nil {
@@ -179,7 +180,8 @@ func (n *Node) findCandidates(ctx context.Context, r *replica, t *transfer) (can
 		elapsed := time.Since(start)
 		late := elapsed >= stragglerTicks*tick
 		if late {
-			// Unreachable may be stale, so it counts only against a silent peer.
+			// Unreachable may be stale, so consult it only for peers that have not
+			// responded.
 			pending = slices.DeleteFunc(pending, n.cfg.Unreachable)
 		}
 		if responded < needed {
@@ -207,8 +209,8 @@ func (n *Node) poll(ctx context.Context, done func() bool) {
 	}
 }
 
-// transfer holds what the transport has observed since a leadership transfer
-// began. Nothing is tracked at other times.
+// transfer holds the peer state that the transport observes during a leadership
+// transfer. Peer state is not tracked at other times.
 type transfer struct {
 	log        dragonboat.ReadonlyLogReader
 	term       uint64

@@ -25,7 +25,8 @@
 // # Retries
 //
 // An unconfirmed batch is resent unchanged. In three cases, a request whose
-// caller is still waiting is instead resubmitted under a new seq:
+// caller is still waiting is instead resubmitted under a new sequence number
+// (seq):
 //
 //   - Its batch was overtaken by a later one and can no longer be applied.
 //   - It was granted or queued, but its validity had ended by the time the event

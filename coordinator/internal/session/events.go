@@ -173,8 +173,8 @@ func (s *Session) onBatchRejected(e statemachine.BatchRejected) {
 // grant holds the details of a granted lease.
 type grant struct {
 	token token.Token
-	// send is the first send time of the lease's LastBatch. It is valid only if
-	// known is set.
+	// send is the first send time of the session's last batch applied before the
+	// grant. It is valid only if known is set.
 	send  clock.Instant
 	known bool
 }
@@ -237,8 +237,9 @@ func (s *Session) onCommandRejected(e statemachine.CommandRejected) {
 }
 
 // releasedBefore reports whether all holders are local leases whose release began
-// before try was requested. Later releases do not count, or a key that circulates
-// between local callers could keep try retrying forever.
+// before the non-waiting request try was made. Later releases do not count.
+// Otherwise the request could be resubmitted forever while local callers take
+// turns holding the key.
 func (s *Session) releasedBefore(holders []statemachine.Holder, try *request) bool {
 	for _, holder := range holders {
 		r := s.bySeq[holder.Lease.Seq]
@@ -297,8 +298,9 @@ func (s *Session) trackNextWaiter(e statemachine.Queued) {
 	}
 }
 
-// handOff grants a released lease's key to the next waiter, if it is local. The
-// waiter is still valid, or expire would have canceled it.
+// handOff grants a released lease's key to the next waiter, if it is local. It
+// need not check the waiter's validity, because Session.expire has already
+// canceled any expired waiter.
 //
 // A waiter with a max hold is not eligible. Max hold is measured from the batch
 // recorded in the replicated grant, which does not exist yet.

@@ -42,9 +42,10 @@ type request struct {
 	// handoff is set if the request was granted by local handoff, so the group may
 	// still have it queued.
 	handoff bool
-	// awaitsPredecessor is set from a handoff until the predecessor finishes, and
-	// finishDeferred if this request ends during that time. Finished waits for both
-	// requests, because the caller may then assume that neither holds the key.
+	// awaitsPredecessor is set from a handoff until the previous holder finishes.
+	// finishDeferred is set if this request ends during that time. Finished is
+	// emitted only after the group has removed both requests, because the caller may
+	// then assume that neither holds the key.
 	awaitsPredecessor, finishDeferred bool
 }
 

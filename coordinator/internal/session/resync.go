@@ -71,8 +71,9 @@ type lease struct {
 	grant
 }
 
-// indexState must run before SettleThrough, which discards the first send times
-// that the leases need.
+// indexState indexes the leases and waiters in state. It must run before
+// SettleThrough, which discards the first send times from which max hold is
+// measured.
 func (s *Session) indexState(state statemachine.SessionState) stateIndex {
 	index := stateIndex{map[statemachine.Seq]lease{}, map[statemachine.Seq]struct{}{}}
 	for _, l := range state.Leases {

@@ -302,7 +302,8 @@ func (s *Session) needsBatch(now clock.Instant) bool {
 }
 
 // stalled reports whether inflight batches have gone unconfirmed for the shortest
-// TTL or max hold. See the package documentation.
+// TTL or max hold, or for 4*Config.Attempt if there are no leases or waiters. See
+// the package documentation.
 func (s *Session) stalled(now clock.Instant) bool {
 	inflight := s.batcher.Inflight()
 	if len(inflight) == 0 {
@@ -386,8 +387,9 @@ func (s *Session) releaseAndRetry(r *request, by endKind) {
 	r.retry = true
 }
 
-// finish removes or resubmits a request that no longer exists in the group. After
-// a local handoff, it is deferred until the predecessor has finished.
+// finish removes or resubmits a request that no longer exists in the group. If r
+// was granted by local handoff and then released, this is deferred until its
+// predecessor has finished.
 func (s *Session) finish(r *request) {
 	if r.phase == releasing && r.awaitsPredecessor {
 		r.finishDeferred = true

@@ -79,8 +79,8 @@ func IsRelease(c statemachine.Command) bool {
 }
 
 // Withdraw removes a pending Acquire so that it is never sent, and reports
-// whether it was still pending. It takes amortized constant time, because every
-// caller may time out while a group is unavailable.
+// whether it was still pending. It takes amortized constant time, which matters
+// when a group is unavailable and all pending requests time out.
 func (b *Batcher) Withdraw(seq statemachine.Seq) bool {
 	if _, ok := b.wanted[seq]; !ok {
 		return false
@@ -135,7 +135,8 @@ func (b *Batcher) HasRoom() bool { return len(b.inflight) < MaxInflight }
 
 // Build creates the next batch from as many pending commands as fit and marks it
 // as sent at now. The batch may be empty, in which case it only renews the
-// session. If releasesOnly is set, Acquire commands stay pending.
+// session. wall is the time in Unix nanoseconds, for display only. If
+// releasesOnly is set, Acquire commands stay pending.
 //
 // If the batch cannot be encoded, Build drops its commands and returns an error.
 func (b *Batcher) Build(now clock.Instant, wall int64, releasesOnly bool) (*Inflight, error) {

@@ -101,8 +101,8 @@ func (k *Tracker) Failed() (first bool) {
 func (k *Tracker) RenewNow() { k.renewNow = true }
 
 // Usable reports whether a newly granted lease would be valid at now. grantSend
-// is the first send time of the lease's LastBatch, and is ignored if maxHold is
-// 0.
+// is the first send time of the session's last batch applied before the grant. It
+// is ignored if maxHold is 0.
 func (k *Tracker) Usable(now clock.Instant, ttl, maxHold time.Duration, grantSend clock.Instant) bool {
 	if !k.hasRenewed || now >= k.renewedAt.Add(Validity(ttl)) {
 		return false

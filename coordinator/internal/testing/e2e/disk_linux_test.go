@@ -17,7 +17,8 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/testing/syscallfault"
 )
 
-// SetDiskFree changes the value that NodeConfig.DiskFree set.
+// SetDiskFree changes the simulated free disk space, in bytes. The node must have
+// been opened with NodeConfig.DiskFree set.
 func (n *Node) SetDiskFree(free uint64, _ *Empty) error {
 	n.diskFree.Store(free)
 	return nil

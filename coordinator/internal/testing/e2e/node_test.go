@@ -183,8 +183,8 @@ func (n *Node) Held(key string, tok *token.Token) error {
 func (n *Node) Renew(key string, _ *Empty) error {
 	const validity = longTTL * 9 / 10
 	for start := time.Now(); ; {
-		// Only a renewal sent after start leaves validity-elapsed remaining.
-		// Using elapsed as the timeout doubles it with each attempt.
+		// The remaining time can reach validity minus elapsed only through a renewal
+		// sent after start. Each attempt waits for elapsed, so the timeout doubles.
 		elapsed := time.Since(start) + 1
 		ctx, cancel := context.WithTimeout(context.Background(), elapsed)
 		err := n.leases[key].EnsureRemaining(ctx, validity-elapsed)

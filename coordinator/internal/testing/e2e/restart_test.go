@@ -93,8 +93,8 @@ func (c *cluster) crashAndRecover(id nodeID, crash crashfs.Crash) {
 func TestCrash_TornLogRecord(t *testing.T) {
 	integration(t)
 	c, finish := newCrashCluster(t)
-	// A record header has 7 bytes, or 11 in a recycled file. A small batch has a
-	// few hundred.
+	// A WAL record header is 7 bytes, or 11 in a recycled file. A small batch is a
+	// few hundred bytes.
 	parts := []int{0, 6, 7, 1 + c.rng.IntN(64), 1 + c.rng.IntN(512), 1 + c.rng.IntN(32<<10)}
 	for _, tail := range []crashfs.Tail{crashfs.Truncated, crashfs.Zeros, crashfs.Garbage} {
 		for _, part := range shuffled(c.rng, parts)[:testutil.ByTier(0, 2, len(parts))] {

@@ -118,8 +118,8 @@ func (c *Cluster) SyncAndAdvance(t testing.TB, d time.Duration, nodes ...int) {
 // checked the keys' groups for expired leases. It detects the check with probe
 // leases, acquired on node other, whose max hold ends within d.
 //
-// d must be at least TTL/10 and less than TTL/4, which the leader would treat as
-// a stall.
+// d must be at least TTL/10 and less than TTL/4. The leader would treat a jump of
+// TTL/4 or more as a process pause.
 func (c *Cluster) AdvanceLeader(t testing.TB, leader, other int, d time.Duration, keys ...string) {
 	t.Helper()
 	var probes []*coordinator.Lease
@@ -189,7 +189,8 @@ func (c *Cluster) WaitLinkDropped(t testing.TB, from, to int) {
 	c.WaitFor(t, func() bool { return c.Traffic(from, to).Dropped > 0 })
 }
 
-// Counts holds the number of proposed expiries and of node 1's dropped frames.
+// Counts holds the number of proposed expiries and the number of dropped frames
+// sent to or from node 1.
 type Counts struct{ Expiries, Dropped uint64 }
 
 // PartitionHolder acquires a key on node 1 with the minimum TTL, requests it on

@@ -13,7 +13,8 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// The wall clock is only displayed. Shifting it on any node must not affect leases.
+// The wall clock is used only for display. Shifting it on any node must not
+// affect leases.
 func TestClock_WallClockJump(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
@@ -154,8 +155,8 @@ func TestClock_PausedHolderIsFenced(t *testing.T) {
 	require.Error(t, lease.Context().Err())
 }
 
-// A holder whose clock missed a pause learns of the expiry from the log, and must
-// not renew the expired leases.
+// A holder whose clock stopped during a pause learns of the expiry from the log,
+// and must not renew the expired leases.
 func TestClock_ExpiredLeasesAreNotRevived(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
