@@ -125,8 +125,11 @@ func (tx *txn) putEntry(id replicaID, e *raftpb.Entry) error {
 	size := e.Size()
 	op := tx.batch.SetDeferred(entryKeyBytes, size)
 	putEntryKey(op.Key, id, e.Index)
-	if n, err := e.MarshalTo(op.Value); err != nil || n != size {
-		return fmt.Errorf("marshal entry %d of %s: %d bytes of %d: %w", e.Index, id, n, size, err)
+	switch n, err := e.MarshalTo(op.Value); {
+	case err != nil:
+		return fmt.Errorf("marshal entry %d of %s: %w", e.Index, id, err)
+	case n != size:
+		return fmt.Errorf("marshal entry %d of %s: wrote %d bytes, want %d", e.Index, id, n, size)
 	}
 	return op.Finish()
 }

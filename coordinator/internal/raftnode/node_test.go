@@ -66,14 +66,17 @@ func (c *cluster) requireEqualEvents(group statemachine.GroupID) {
 		longest = max(longest, len(sink.entries))
 		sink.mu.Unlock()
 	}
-	first := c.peers[1].sinks[group-1]
+	var want any
 	for _, p := range c.peers {
 		sink := p.sinks[group-1]
 		sink.await(c.t, "all events", func() bool { return len(sink.entries) >= longest })
 		sink.mu.Lock()
 		entries := sink.entries
 		sink.mu.Unlock()
-		require.Equal(c.t, first.entries[:longest], entries[:longest], "node %d", p.id)
+		if want == nil {
+			want = entries[:longest]
+		}
+		require.Equal(c.t, want, entries[:longest], "node %d", p.id)
 		for i := 1; i < longest; i++ {
 			require.Less(c.t, entries[i-1].index, entries[i].index)
 		}
