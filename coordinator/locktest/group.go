@@ -76,8 +76,9 @@ func (c *Cluster) WaitLeader(ctx context.Context, key string) (int, error) {
 	return leader, err
 }
 
-// transferRetry exceeds the election timeout, during which a leader with a
-// pending transfer ignores new requests.
+// transferRetry is the interval between leadership transfer attempts. It exceeds
+// the election timeout, because a leader with a pending transfer ignores new
+// requests for that long.
 const transferRetry = ElectionTimeout + ElectionTimeout/4
 
 // MoveLeader transfers leadership of the key's group to the given node. It

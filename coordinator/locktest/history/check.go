@@ -20,8 +20,8 @@ var (
 	ErrUndecided = errors.New("history: undecided")
 )
 
-// Check returns nil if the records, in any order, satisfy the properties listed
-// in the package documentation.
+// Check returns nil if the records satisfy the properties listed in the package
+// documentation. The records need not be sorted.
 //
 // The timeout applies separately to each resource and each connected set of keys.
 // A search that fails runs a second time to build the error message.

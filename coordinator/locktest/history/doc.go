@@ -15,6 +15,8 @@
 //
 // # Checked properties
 //
+// The labels G1, G2 and so on refer to docs/guarantees.md.
+//
 //   - At most one lease holds a key at a time (G1).
 //   - A key's tokens increase with each grant (G2).
 //   - A lease holds its key at least until it last reported being held (G3).

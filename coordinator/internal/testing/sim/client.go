@@ -198,7 +198,7 @@ func (c *client) close() {
 }
 
 // releaseSoon cuts an unusually long hold short, so that the liveness check can
-// assume config.hold.
+// assume that every remaining hold time is bounded by config.hold.
 func (c *client) releaseSoon() {
 	if c.granted == len(c.requests) && c.busy() && !c.releasing {
 		c.after(c.random.within(c.n.sim.cfg.hold), c.releaseAll)

@@ -12,6 +12,7 @@
 // the clients and fault injections. The simulation executes the plan while an
 // oracle checks the safety guarantees after every step. It then heals all faults
 // and checks liveness: every request must complete and leave no state.
+// The labels G1, G2 and so on refer to docs/guarantees.md.
 //
 // A failing plan is shrunk by removing items. Each component has its own random
 // stream, so removing one item disturbs the others as little as possible. The

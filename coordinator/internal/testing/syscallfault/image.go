@@ -83,7 +83,7 @@ func (n dirChange) apply(names map[string]*inode) {
 }
 
 // Syncs returns the number of syncs that made a change durable. The durable state
-// is the same for as long as this number is.
+// changes only when this number increases.
 func (m *Image) Syncs() int { return m.syncs }
 
 // Apply applies the next operation of a journal.
