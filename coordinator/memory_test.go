@@ -51,7 +51,7 @@ func TestMemory_FinishedRequestsAreFreed(t *testing.T) {
 	c, ctx := openForMeasurement(t), t.Context()
 	mustAcquire(t, c, "held")
 
-	// Each iteration releases a unique key and fails on the held one.
+	// Each iteration acquires and releases a new key, and fails to acquire "held".
 	iteration := func(i int) error {
 		lease, err := c.Acquire(ctx, customerKey(i))
 		if err != nil {

@@ -376,7 +376,7 @@ func TestObserver_BlockedObserverDropsEvents(t *testing.T) {
 	_, n, rec := newObserved(t, 1, locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
 		cfg.Observers = append(cfg.Observers, blocked)
 	}))
-	const workers, pairs = 64, 2 + coordinator.ObserverBacklog/3/64 // three events per pair
+	const workers, pairs = 64, 2 + coordinator.ObserverBacklog/3/64 // three events per acquire/release pair
 	harness.Parallel(workers, func(i int) {
 		for range pairs {
 			harness.Release(t, n.Acquire(t, fmt.Sprintf("key %d", i)))

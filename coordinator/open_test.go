@@ -202,7 +202,8 @@ func TestOpen_CertificateOfAnotherNode(t *testing.T) {
 	require.NoDirExists(t, dir)
 }
 
-// A single node has no peers that could detect the loss, so Open must.
+// A single node has no peers that could detect its missing Raft state, so Open
+// must detect it.
 func TestOpen_SingleNodeWithMissingStores(t *testing.T) {
 	dir := t.TempDir()
 	cfg := coordinator.Config{Dir: dir}

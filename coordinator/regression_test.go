@@ -48,7 +48,8 @@ func (p *fullPipe) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// The leader loop logs when it detects a pause, and it also proposes expiries.
+// The loop that proposes expiries also logs when it detects a pause, so a blocked
+// log handler must not block that loop.
 func TestLogger_BlockedHandlerDoesNotStallExpiry(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)

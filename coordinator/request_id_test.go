@@ -180,7 +180,7 @@ func TestRequestID_DoesNotReturnReleasedLease(t *testing.T) {
 			_ = lease.Release(ctx)
 		}
 	})
-	// Another caller can still release between Acquire and Held, so allow some. The
-	// bug affected nearly every call.
+	// Another caller can still release between Acquire and Held, so tolerate some
+	// ended leases. The bug affected nearly every call.
 	require.Less(t, ended.Load(), int32(200))
 }

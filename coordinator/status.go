@@ -42,7 +42,7 @@ type Status struct {
 	RejectedLocked, RejectedQueueFull, RejectedOther uint64
 
 	// Lost leases, by reason. LostExpired counts leases that the group removed
-	// before the holder detected the loss.
+	// before the holder detected the loss, and leases lost to a fatal node error.
 	LostRenewalTimeout, LostMaxHold, LostExpired uint64
 
 	Batches           uint64 // log entries proposed, including renewals

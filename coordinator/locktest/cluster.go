@@ -276,8 +276,8 @@ func WithSeed(seed int64) Option { return func(o *options) { o.seed = seed } }
 // WithConfig calls change before every start of a node. Multiple WithConfig
 // options are applied in order.
 //
-// The Config arrives with this package's ElectionTimeout, TTL and Groups. Dir,
-// Cluster, NodeID, Peers, TLS and Logger are also set and rarely need to change.
+// change receives a Config with this package's ElectionTimeout, TTL and Groups.
+// Dir, Cluster, NodeID, Peers, TLS and Logger are also set.
 func WithConfig(change func(node int, cfg *coordinator.Config)) Option {
 	return func(o *options) { o.configure = append(o.configure, change) }
 }
@@ -319,7 +319,8 @@ func (n *notifier) next() <-chan struct{} {
 	return n.changed
 }
 
-// pollInterval covers conditions that do not depend on a replica change.
+// pollInterval is how often to recheck a condition that can become true without a
+// notification.
 const pollInterval = 20 * time.Millisecond
 
 // Await blocks until cond returns true. If ctx is done first, it returns an error

@@ -64,7 +64,8 @@ func (n *Node) Coordinator() *coordinator.Coordinator {
 	return n.last
 }
 
-// Running reports whether the node has not been stopped by Close or Kill.
+// Running reports whether the node is running. It is false after Close or Kill,
+// until Restart.
 func (n *Node) Running() bool { return n.current() != nil }
 
 func (n *Node) current() *instance {

@@ -101,7 +101,7 @@ func (o *observer) Observe(e coordinator.Event) {
 		case e.Failing:
 			message = "renewal attempt failed"
 		}
-		if !e.Persistent || e.Leases == 0 { // no lease is at risk
+		if !e.Persistent || e.Leases == 0 { // the failure was brief or affects no lease
 			level = slog.LevelDebug
 		}
 		o.write(level, message, e.At, groupAttrs(e.Group, e.Leases))

@@ -589,7 +589,7 @@ tests:
 
   - name: PalisadeHotKey
     interval: 1m
-    input_series: # few has too few waiters, spread is exactly at 80%, w is above
+    input_series: # job "few" has too few waiters, "spread" is exactly at 80%, "w" is above
       - series: palisade_group_longest_queue{job="few", instance="a", group="1"}
         values: 17x30
       - series: palisade_group_waiters{job="few", instance="a", group="1"}

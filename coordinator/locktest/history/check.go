@@ -28,8 +28,8 @@ var (
 //
 // Check returns [ErrInvalid] for a malformed record or a timeout that is not
 // positive. Otherwise it joins one [ErrViolation] or [ErrUndecided] per failure.
-// Each shows the best partial order and the operations that could not follow it,
-// with times in seconds since the first call.
+// Each shows the partial linearization that got furthest and the operations that
+// could not follow it, with times in seconds since the first call.
 func Check(records []Record, timeout time.Duration) error {
 	if timeout <= 0 {
 		return fmt.Errorf("%w: timeout %v is not positive", ErrInvalid, timeout)
@@ -181,10 +181,10 @@ func (p partition) explain(result porcupine.CheckResult, timeout time.Duration) 
 	return fmt.Errorf("%w: %s %q: %s\nuse Visualize to see the full history", kind, p.kind, p.names, p.counterexample(order))
 }
 
-// furthest returns the partial order with the latest frontier. Ties go to the
-// longer order and then to the lexicographically first. Length alone is a poor
-// measure: granting a long-queued request too early adds an operation but
-// dead-ends before the real violation.
+// furthest returns the partial linearization with the latest frontier. Ties go to
+// the longer one and then to the lexicographically first. Length alone is a poor
+// measure: granting a long-queued request too early adds an operation, but the
+// search then fails before it reaches the real violation.
 func (p partition) furthest(orders [][]int) []int {
 	return slices.MaxFunc(append(orders, nil), func(a, b []int) int {
 		return cmp.Or(cmp.Compare(p.frontier(a), p.frontier(b)), cmp.Compare(len(a), len(b)), slices.Compare(b, a))
@@ -205,8 +205,8 @@ func (p partition) frontier(order []int) Instant {
 	return returned
 }
 
-// counterexample formats the end of a partial order and the operations that
-// cannot follow it.
+// counterexample formats the end of a partial linearization and the operations
+// that cannot follow it.
 func (p partition) counterexample(order []int) string {
 	state, remaining := p.model.Init(), slices.Clone(p.records)
 	var before []Record

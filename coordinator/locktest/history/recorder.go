@@ -31,10 +31,10 @@ func NewRecorder() *Recorder { return &Recorder{open: map[*Lease]struct{}{}} }
 // without an End holds its key forever. A journal writes the records of one Add
 // atomically.
 //
-// For Coordinator.Do, the Acquire returns when the callback starts. The End's
-// Call is the time just before Held last returned true. Its Outcome is Unknown
-// and its Return is Never, because Do does not report whether the release was
-// confirmed.
+// To record Coordinator.Do, set the Acquire's Return to the time the callback
+// starts, and the End's Call to the time just before Held last returned true. Set
+// the End's Outcome to Unknown and its Return to Never, because Do does not report
+// whether the release was confirmed.
 func (r *Recorder) Add(records ...Record) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -24,8 +24,8 @@ spec:
       labels:
         app: worker
     spec:
-      # Must exceed -drain (20 s) plus Config.MaxCloseDuration (33 s by default). If
-      # you add a preStop hook, add its duration too.
+      # Must exceed -drain (20 s) plus Config.MaxCloseDuration (34 s for this
+      # program). If you add a preStop hook, add its duration too.
       terminationGracePeriodSeconds: 60
       automountServiceAccountToken: false
       # Run each pod on a different host, so that one host failure cannot break the

@@ -234,8 +234,8 @@ func TestClose_TransfersLeadership(t *testing.T) {
 	}
 }
 
-// The node holds more leases than one batch can release. The leader sweeps the
-// rest.
+// The node holds more leases than one batch can release, so the leader must
+// remove the rest with sweep commands.
 func TestClose_ManyLeases(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()

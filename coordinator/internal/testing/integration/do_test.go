@@ -98,7 +98,8 @@ var doPhases = []doPhase{
 		c.Node(2).WaitQueueLen(t, key, 1)
 		d.cancel()
 		harness.Receive(t, d.fnCtx.Done())
-		// This flushes any premature release to the log.
+		// Commit a later batch in the same group, so that a premature release would be
+		// visible below.
 		harness.Release(t, c.Node(1).Acquire(t, c.KeyIn(c.Group(key), "flush")))
 		require.NoError(t, h.Err())
 		require.Equal(t, coordinator.NodeID(1), c.Node(2).Inspect(t, key).Holder.Node)
@@ -154,8 +155,8 @@ var doPhases = []doPhase{
 	}},
 }
 
-// Whenever its context is canceled, Do calls the callback at most once, waits for
-// it to return and leaves no key locked.
+// No matter when its context is canceled, Do calls the callback at most once,
+// waits for it to return and leaves no key locked.
 func TestDo_CanceledInEachPhase(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()

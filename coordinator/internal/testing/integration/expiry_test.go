@@ -56,7 +56,8 @@ func TestExpiry_Bounds(t *testing.T) {
 	require.Greater(t, c.Stats().ExpiriesProposed, before)
 }
 
-// Leader changes must not restart the TTL of a crashed node indefinitely.
+// Repeated leader changes must not postpone the expiry of a crashed node's lease
+// indefinitely.
 func TestExpiry_DespiteFrequentElections(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
@@ -152,8 +153,8 @@ func TestExpiry_CrashedFollowerDoesNotAffectOthers(t *testing.T) {
 	c.WaitIdle(t)
 }
 
-// A TTL applies to one request. A node's shorter lease and shorter wait expire
-// without affecting its longer lease in the same group.
+// Each request has its own TTL. A node's lease and queued request with a short
+// TTL expire without affecting its lease with a long TTL in the same group.
 func TestExpiry_MixedTTLs(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()

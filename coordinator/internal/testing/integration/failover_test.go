@@ -24,8 +24,8 @@ func TestFailover_TokensAreNotReused(t *testing.T) {
 		name   string
 		client int // node that calls Acquire
 		fault  func(*harness.Cluster)
-		// reached waits for the crash point. It returns false if an election interfered.
-		// retries is node 1's earlier retry count.
+		// reached waits for the crash point. It returns false if an election
+		// interfered. retries is node 1's Status.Retries before the fault.
 		reached func(t *testing.T, c *harness.Cluster, first *harness.Pending, retries uint64) bool
 		granted bool // whether the grant survives
 	}{
@@ -438,7 +438,8 @@ func leaderOf(t *testing.T, c *harness.Cluster, key string) int {
 	return leader
 }
 
-// runLoad generates one placement interval of requests from the given nodes.
+// runLoad sends requests from the given nodes, and then advances the clocks past
+// the interval at which leader placement measures load.
 func runLoad(t *testing.T, c *harness.Cluster, key string, nodes ...int) {
 	t.Helper()
 	for range 24 {

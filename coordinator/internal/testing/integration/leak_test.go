@@ -155,9 +155,9 @@ func TestLeak_FailedAndCanceledCalls(t *testing.T) {
 	harness.Release(t, held)
 }
 
-// requireFiles asserts that the same files are open as before. It waits for
-// sockets, because a connection accepted during shutdown may be closed only by
-// the garbage collector.
+// requireFiles asserts that the same files are open as before. It waits for extra
+// sockets to close, because a connection accepted during shutdown may stay open
+// until it is garbage collected.
 func requireFiles(t *testing.T, before []string, msgAndArgs ...any) {
 	t.Helper()
 	ticker := time.NewTicker(10 * time.Millisecond)

@@ -235,7 +235,7 @@ func TestPartition_LeaseSetLosesOneGroup(t *testing.T) {
 	c.Advance(harness.TTL, 3) // the leader that receives no renewals
 	c.KeepLeaderUntil(t, 3, lost, free.Done())
 	harness.Release(t, free.Lease())
-	if c.Node(3).GroupStatus(lost).Term == term { // a new leader could receive a release instead
+	if c.Node(3).GroupStatus(lost).Term == term { // after an election, node 1's release may commit before any expiry
 		require.NotZero(t, c.Stats().ExpiriesProposed)
 	}
 	require.Equal(t, coordinator.NodeID(1), c.Node(2).Inspect(t, kept).Holder.Node)

@@ -33,8 +33,8 @@ type gatedNode struct {
 	*coordinator.Coordinator
 	controls hooks.Controls
 	clock    *offsetClock
-	apply    *harness.Gate // passed after each log entry is applied
-	batches  *harness.Gate // passed while each batch is built
+	apply    *harness.Gate // when closed, stalls the node after it applies a log entry
+	batches  *harness.Gate // when closed, stalls the node while it builds a batch
 }
 
 // offsetClock is the system clock plus an offset.
@@ -71,7 +71,8 @@ func newGatedCluster(t *testing.T) *gatedCluster {
 	for _, n := range c.nodes {
 		require.NoError(t, n.WaitReady(harness.Context(t)))
 	}
-	// Wait for the startup batches, so that a gate stalls only the test's own.
+	// Wait until the startup batches are applied, so that a gate stalls only batches
+	// that the test causes.
 	c.eventually("session registration", func() bool {
 		return !slices.ContainsFunc(c.nodes, func(n *gatedNode) bool { return !harness.Registered(n.Status()) })
 	})
@@ -331,7 +332,7 @@ func electStalledNode(t *testing.T) (c *gatedCluster, fence token.Token, arrived
 
 	c.eventually("election", func() bool { return node3.leader() > 1 })
 	if node3.leader() == 3 {
-		return c, 0, false // node 2's log was no longer than node 3's
+		return c, 0, false // node 2 did not receive the entries
 	}
 	node2.apply.WaitBlocked(t)
 	require.NoError(t, node3.WaitReady(harness.Context(t)))

@@ -124,7 +124,8 @@ func (c *call) handle(e session.Effect) {
 	}
 	// Any effect may arrive until the session has processed the Cancel.
 	cancelPending := c.phase == releasing && !c.canceled
-	// Session.Cancel first reports expired requests, at the same simulated time.
+	// Session.Cancel reports expired requests before it cancels, so Lost or
+	// Unavailable may still arrive at the simulated time of the Cancel.
 	late := c.phase == releasing && c.canceledAt == sim.now
 	switch e := e.(type) {
 	case session.Queued:

@@ -230,8 +230,9 @@ func (d *driver) hasTimer() bool {
 	return ok
 }
 
-// batchChecker verifies that a session numbers its batches consecutively and
-// sends only releases once it is stalled.
+// batchChecker verifies that a session numbers its batches consecutively. Once no
+// inflight batch has been applied for the longest TTL, it also requires every new
+// batch to contain a release.
 type batchChecker struct {
 	highest   statemachine.BatchNumber // last sent
 	settled   statemachine.BatchNumber // last seen applied

@@ -81,8 +81,9 @@ func (g *group) supervise() {
 	g.sim.after(g.random.between(100*time.Millisecond, 500*time.Millisecond), g.supervise)
 }
 
-// propose sends data to the log. Proposals are forwarded, so a former leader's
-// can still commit. onError is called if there is no reachable leader.
+// propose sends data to the log. Proposals are forwarded to the current leader,
+// so a proposal from a former leader can still commit. onError is called if there
+// is no reachable leader.
 func (g *group) propose(n *node, data []byte, onError func()) {
 	deliveries := n.faults.deliveries(g)
 	for _, d := range deliveries {

@@ -30,7 +30,7 @@ func (sim *simulation) checkLiveness() {
 }
 
 // stable reports whether the effects of all faults have passed. From then on, no
-// lease or waiter may be lost except to its max hold.
+// waiter may fail, and a lease may be lost only by reaching its max hold.
 func (sim *simulation) stable() bool { return sim.healed && sim.now > sim.healedAt+2*maxDuration }
 
 // waitBound returns the longest time that a waiter may need after healing.

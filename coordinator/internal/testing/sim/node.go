@@ -19,7 +19,7 @@ type node struct {
 	faults activeFaults
 
 	incarnation  statemachine.Incarnation
-	generation   int // invalidates timers from earlier runs
+	generation   int // invalidates timers from earlier incarnations
 	running      bool
 	closing      bool
 	paused       int           // active pause faults
@@ -77,8 +77,8 @@ func (n *node) identity() batcher.Identity {
 	return batcher.Identity{Node: n.id, Directory: statemachine.DirectoryID{byte(n.id)}, Incarnation: n.incarnation}
 }
 
-// timer schedules a callback in the node's current run. A pause defers the
-// callback until the node resumes, and a suspend extends the delay.
+// timer schedules a callback that is dropped if the node stops first. A pause
+// defers the callback until the node resumes, and a suspend extends the delay.
 func (n *node) timer(d time.Duration, do func()) {
 	generation, suspendedFor := n.generation, n.totalSuspended()
 	var due func()

@@ -95,8 +95,9 @@ func (o *oracle) checkFinished(c *call) {
 	}
 }
 
-// checkReleased verifies that no earlier lease still holds a key when its release
-// is confirmed. A local handoff could otherwise allow that.
+// checkReleased verifies that, when c's release is confirmed, no earlier lease
+// still holds one of its keys. After a local handoff, the group lists the
+// previous holder until that holder's release commits.
 func (o *oracle) checkReleased(c *call) {
 	for _, claim := range c.req.Claims {
 		if holder, isHeld := o.holders[claim.Key]; isHeld && o.tokens[claim.Key] < c.granted.Token {
@@ -311,8 +312,9 @@ func (o *oracle) checkInvariants(m *statemachine.Machine) {
 type holderChecker struct {
 	sim   *simulation
 	byKey map[string][]*call
-	// contested lists the keys with several holders, of which at most one may be
-	// valid. A renewal could revive another, so they are checked after every step.
+	// contested lists the keys with several holders, of which at most one may have a
+	// valid lease. A renewal could make a second lease valid again, so these keys
+	// are checked after every step.
 	contested []string
 	// tokens holds the highest token delivered for each key.
 	tokens map[string]token.Token

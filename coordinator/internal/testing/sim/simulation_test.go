@@ -92,9 +92,9 @@ func TestSimulation_Coverage(t *testing.T) {
 
 func TestSimulation_RegressionSeeds(t *testing.T) {
 	for name, seed := range map[string]int64{
-		// The simulated replica stopped applying entries.
+		// The simulated replica used to stop applying entries.
 		"snapshot races with scheduled apply": 1796058921891399547,
-		// The leak check reported the barrier.
+		// The leak check used to report the abandoned barrier as a leak.
 		"pending barrier on closing node": 1797741000000026630,
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -159,9 +159,11 @@ func TestSimulation_Cases(t *testing.T) {
 	try.Wait = false
 	limited.TTL, limited.MaxHold = ttlLong, maxHoldShort
 
-	// The group stays at version 1 until node 3 has announced itself.
+	// The group cannot upgrade from state machine version 1 until a batch from node
+	// 3 commits.
 	delayUpgrade := func(sim *simulation) { partitionOutbound(sim, &injection{node: 2, duration: 3 * time.Second}) }
-	// Node 1 is as slow, and the others are as fast, as the guarantees allow.
+	// Node 1's clock runs at the slowest rate that the guarantees allow, and the
+	// other clocks run at the fastest.
 	extremeDrift := func(sim *simulation) {
 		for i, rate := range []float64{0.95, 1.05, 1.05} {
 			sim.nodes[i].clock.setRate(0, rate)

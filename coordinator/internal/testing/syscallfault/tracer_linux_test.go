@@ -110,8 +110,9 @@ func syncDir(dir string) error {
 	return errors.Join(d.Sync(), d.Close())
 }
 
-// runChild runs child in a new process and returns its journal and root. It needs
-// kernel support that the default tier must not depend on.
+// runChild runs child in a new process and returns its journal and root. It skips
+// the test unless integration tests are enabled, because tracing needs seccomp
+// user notifications.
 func runChild(t *testing.T, at int, persistent bool) ([]Operation, string) {
 	t.Helper()
 	testutil.Integration(t)
