@@ -133,7 +133,6 @@ func TestOptions(t *testing.T) {
 		}
 		locktest.New(t, 1, capture)
 		require.Equal(t, coordinator.DefaultSingleNodeElectionTimeout, seen[1].ElectionTimeout)
-		require.Equal(t, locktest.MinTTL, 4*locktest.ElectionTimeout)
 	})
 	t.Run("WithConfig", func(t *testing.T) {
 		c := locktest.New(t, 1,

@@ -43,6 +43,7 @@ type cluster struct {
 
 	mu        sync.Mutex
 	addresses map[statemachine.NodeID]string
+	moves     int
 }
 
 // peer is a cluster member, running or stopped.
@@ -130,7 +131,8 @@ func (c *cluster) move(id statemachine.NodeID) {
 		c.addresses[id] = testutil.ReserveAddrs(c.t, 1)[0]
 		return
 	}
-	c.addresses[id] = fmt.Sprintf("node-%d:%d", id, 7400+len(c.addresses[id]))
+	c.addresses[id] = fmt.Sprintf("node-%d:%d", id, 7400+c.moves)
+	c.moves++
 }
 
 func (c *cluster) address(id statemachine.NodeID) string {
