@@ -103,8 +103,8 @@ var (
 type StaleError struct {
 	Resource string
 	Given    Token // the rejected token
-	// Highest is the resource's fence. It equals Given only if a strict method
-	// rejected the second use of a token.
+	// Highest is the resource's fence. It equals Given only if a strict check, such
+	// as [Write.CheckFenceStrict], rejected the second use of a token.
 	Highest Token
 }
 

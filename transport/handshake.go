@@ -66,8 +66,8 @@ func (s *stream) setupServer(ctx context.Context, files *credentialsSource) erro
 		return s.readPreface()
 	}
 	conn := tls.Server(s.raw, &tls.Config{
-		// Check the files only after a valid ClientHello, so that garbage input causes
-		// no disk access.
+		// Check the TLS files for changes only after a valid ClientHello, so that
+		// garbage input causes no disk access.
 		GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return files.get().server(), nil },
 	})
 	if err := s.startTLS(ctx, conn); err != nil {

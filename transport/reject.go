@@ -85,7 +85,8 @@ func (e *RejectedError) Unwrap() []error {
 	return []error{ErrRejected, e.Err}
 }
 
-// receivedFrom returns e as seen by a node that peer has rejected.
+// receivedFrom returns e as the rejected node sees it. The peer argument is the
+// node that sent the rejection.
 func (e *RejectedError) receivedFrom(peer Peer) *RejectedError {
 	return &RejectedError{Peer: peer, ByPeer: true, Code: e.Code, Reason: printable(e.Reason)}
 }

@@ -142,8 +142,9 @@ func parseCredentials(ca, cert, key []byte, self string) (*credentials, error) {
 	return &credentials{pair: pair, roots: roots}, nil
 }
 
-// parseRoots parses PEM certificates. Unlike AppendCertsFromPEM, it fails on
-// malformed input, so a partly written file cannot silently drop a CA.
+// parseRoots parses PEM certificates. Unlike AppendCertsFromPEM, it fails on an
+// invalid certificate or a truncated final block, so a partly written certificate
+// is not silently dropped.
 func parseRoots(text []byte) (*x509.CertPool, error) {
 	roots, found := x509.NewCertPool(), 0
 	for {
@@ -246,7 +247,7 @@ func (c *credentials) client(kind Kind) *tls.Config {
 }
 
 // mtimeGranularity is the coarsest expected resolution of file timestamps. A file
-// modified more recently may change again without a new timestamp.
+// modified less than this long ago may change again without a new timestamp.
 const mtimeGranularity = 2 * time.Second
 
 // credentialsSource loads the TLS files and reloads them when they change. If
@@ -260,7 +261,7 @@ type credentialsSource struct {
 	mu      sync.Mutex
 	current *credentials // never nil after newCredentialsSource
 	loaded  []fs.FileInfo
-	settled bool   // loaded is old enough to reveal any later change
+	settled bool   // all mtimes in loaded were at least mtimeGranularity old
 	lastErr string // last load error, to avoid logging it repeatedly
 }
 

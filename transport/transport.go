@@ -11,8 +11,8 @@ import (
 // MaxFrameBytes is the maximum size of a frame.
 const MaxFrameBytes = 64 << 20
 
-// Limits of a connection's send queue. The frame being passed to Receive is not
-// counted, so a connection buffers at most 2*MaxFrameBytes.
+// Limits of a connection's send queue. A full queue plus the frame being passed
+// to Receive gives the documented buffer limit of 2*MaxFrameBytes.
 const (
 	maxQueueFrames = 1024
 	maxQueueBytes  = MaxFrameBytes

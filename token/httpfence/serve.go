@@ -52,8 +52,8 @@ func (x *exchange) lock(r *http.Request, resource string) (unlock func(), proble
 	return unlock, nil
 }
 
-// serveRead raises the fence for a safe request. It returns the handler to run
-// after the resource is unlocked.
+// serveRead checks and raises the fence for a request with a safe method, such as
+// GET. It returns the handler to run after the resource is unlocked.
 func (x *exchange) serveRead(w http.ResponseWriter, r *http.Request, next http.Handler, _ fenceCheck) http.Handler {
 	write, problem := x.parseRequest(r)
 	if problem != nil {
@@ -230,7 +230,7 @@ type action uint8
 const (
 	actionRun     action = iota + 1 // run the handler
 	actionReplay                    // send the stored response
-	actionUnknown                   // an earlier attempt is still pending
+	actionUnknown                   // an earlier attempt has no recorded result
 	actionReused                    // the key was used for a different request
 	actionStale                     // the token fails the fence check
 )
@@ -246,7 +246,8 @@ type attempt struct {
 	idempotent  bool // result of Config.Idempotent
 }
 
-// decide implements steps 4 and 5 in the package documentation. The error is
+// decide chooses the action for a write. It checks the idempotency record before
+// the fence, so a retry is replayed even if its token is stale. The error is
 // non-nil only for actionStale.
 func (a attempt) decide(state ResourceState) (action, error) {
 	if record := state.Record; record != nil {
@@ -256,7 +257,8 @@ func (a attempt) decide(state ResourceState) (action, error) {
 		case record.Response != nil:
 			return actionReplay, nil
 		case !a.idempotent || a.check(a.write, state.Highest) != nil:
-			// Reporting a stale token would imply that the write was not applied.
+			// The earlier attempt may have been applied, so report an unknown outcome even
+			// if the token is stale.
 			return actionUnknown, nil
 		}
 		return actionRun, nil

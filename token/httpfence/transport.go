@@ -43,7 +43,7 @@ type Transport struct {
 type idempotencyContextKey struct{}
 
 // WithIdempotencyKey returns a context that makes [Transport] send key with each
-// request whose method is not safe.
+// write. Requests with a safe method, such as GET, are sent without it.
 func WithIdempotencyKey(ctx context.Context, key token.IdempotencyKey) context.Context {
 	return context.WithValue(ctx, idempotencyContextKey{}, key)
 }

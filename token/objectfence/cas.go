@@ -38,7 +38,8 @@ func (g *Guard) read(ctx context.Context, resource string) (state, error) {
 }
 
 // reread reloads the pointer after its version was not found. If the pointer is
-// unchanged, the version is missing rather than superseded.
+// unchanged, the version cannot have been superseded, so reread returns
+// ErrCorrupt.
 func (g *Guard) reread(ctx context.Context, before state) (state, error) {
 	latest, err := g.read(ctx, before.Resource)
 	if err != nil {
@@ -109,11 +110,11 @@ func (g *Guard) updatePointer(ctx context.Context, resource string, decide func(
 }
 
 // swap replaces cur with next. It returns false and no error if it lost a race
-// and can never take effect.
+// with another writer and its own write can never take effect.
 //
 // After a lost response the request may still be in flight, so an unchanged
-// pointer proves nothing. In that case swap sends the same request again. Both
-// copies have the same precondition, so at most one succeeds.
+// pointer does not prove that it failed. In that case swap sends the same request
+// again. Both copies have the same precondition, so at most one succeeds.
 func (g *Guard) swap(ctx context.Context, cur state, next pointer) (done bool, err error) {
 	id, err := newID()
 	if err != nil {

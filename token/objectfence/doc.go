@@ -31,7 +31,7 @@
 // name:
 //
 //	H.pointer           the pointer
-//	H.version.TOKEN.ID  a version; TOKEN has 16 hex digits, the random ID 32
+//	H.version.TOKEN.ID  a version; TOKEN is 16 hex digits, ID is 32 random hex digits
 //	probe               written by Probe
 //
 // The pointer is JSON as written by encoding/json with two-space indentation, no

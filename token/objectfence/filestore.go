@@ -97,7 +97,8 @@ func (s *FileStore) PutIf(ctx context.Context, name Name, body []byte, match ETa
 	return fileETag(body), nil
 }
 
-// replace requires the directory lock.
+// replace atomically writes a file if its current ETag equals match. The caller
+// must hold the directory lock.
 func (s *FileStore) replace(name string, body []byte, match ETag) error {
 	current := Absent
 	switch old, err := s.disk.read(name); {

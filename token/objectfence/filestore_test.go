@@ -65,8 +65,8 @@ func TestFileStore_SyncOrder(t *testing.T) {
 	}))
 }
 
-// The object must be entirely old or new, and new if the write was acknowledged
-// or read.
+// After a power loss, the object must be entirely old or entirely new. It must be
+// new if PutIf succeeded or Get returned the new content.
 func TestFileStore_PowerLossAtEveryStep(t *testing.T) {
 	ctx := context.Background()
 	errPower := errors.New("power")

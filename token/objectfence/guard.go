@@ -155,7 +155,7 @@ func raise(cur state, w token.Write) *pointer {
 	return &next
 }
 
-// Update is the result of a change function.
+// Update is the result of the change function passed to [Guard.Do].
 type Update struct {
 	// Body is the new content, at most MaxObjectBytes long.
 	Body []byte
@@ -189,7 +189,8 @@ func (g *Guard) Do(
 }
 
 // DoStrict is like [Guard.Do] but also rejects a token equal to the fence, which
-// allows one write per lease. A call to Accept uses up the token too.
+// allows one write per lease. It therefore also rejects a token that was already
+// passed to [Guard.Accept].
 func (g *Guard) DoStrict(
 	ctx context.Context, w token.Write, change func(ctx context.Context, old []byte) (Update, error),
 ) (token.Receipt, error) {

@@ -396,7 +396,7 @@ func TestGuard_Unreferenced(t *testing.T) {
 	})
 }
 
-// lateStore calls before ahead of the first Get of a version.
+// lateStore runs its before hook once, just before the first Get of a version.
 type lateStore struct {
 	*memStore
 	before func()

@@ -289,8 +289,8 @@ func serveAndDiscard(serve http.HandlerFunc, r *http.Request) int {
 	return recorder.Code
 }
 
-// These stores are exported because storetest imports this package and can only
-// be called from an external test.
+// NewMemStore and NewServedStore are exported for conformance_test.go, which must
+// be an external test because storetest imports this package.
 func NewMemStore() Store { return newMemStore() }
 
 func NewServedStore(t *testing.T) Store {

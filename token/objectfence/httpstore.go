@@ -53,8 +53,8 @@ func (e *StatusError) Error() string {
 	return fmt.Sprintf("objectfence: %s %s: status %d %s", e.Method, e.Name, e.Status, http.StatusText(e.Status))
 }
 
-// Unwrap returns [ErrRejected] for a 4xx status other than 408, which a proxy may
-// send after it has forwarded the request.
+// Unwrap returns [ErrRejected] for a 4xx status other than 408, and nil
+// otherwise. A proxy may send 408 after it has forwarded the request.
 func (e *StatusError) Unwrap() error {
 	if e.Status >= 400 && e.Status < 500 && e.Status != http.StatusRequestTimeout {
 		return ErrRejected

@@ -35,9 +35,9 @@ type pointer struct {
 	Version *version `json:"version,omitempty"`
 	// Operations holds the receipts, oldest first.
 	Operations []operation `json:"operations,omitempty"`
-	// Swaps holds the IDs of recent swaps, oldest first. They let a writer resolve a
-	// lost response, and make each state unique, which prevents the ABA problem with
-	// content-based ETags.
+	// Swaps holds the IDs of recent swaps, oldest first. After a lost response, a
+	// writer looks for its ID here. The IDs also make each state unique, which
+	// prevents the ABA problem with content-based ETags.
 	Swaps []string `json:"moves"`
 }
 
@@ -203,8 +203,9 @@ func VersionPrefix(resource string) Name {
 	return Name(resourceName(resource) + ".version.")
 }
 
-// versionName includes a random ID. If two writers with the same token shared a
-// name, deleting the loser's version would delete the winner's.
+// versionName returns the name of a version object. The random id distinguishes
+// writers with the same token. Without it, deleting one writer's unused version
+// could delete the version that another writer committed.
 func versionName(w token.Write, id string) Name {
 	return VersionPrefix(w.Resource) + Name(fmt.Sprintf("%016x.%s", uint64(w.Token), id))
 }

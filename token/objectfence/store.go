@@ -59,9 +59,9 @@ type Store interface {
 	// token.ErrInvalid for an invalid name.
 	Get(ctx context.Context, name Name) (Object, error)
 
-	// PutIf atomically writes the object if its current ETag is match. Use Absent to
-	// create it. On success the body is durable and visible to later Gets. The
-	// result is the new ETag, or Absent if the backend does not report it.
+	// PutIf atomically writes the object if its current ETag equals match. Use
+	// Absent to create it. On success the body is durable and visible to later Gets.
+	// The result is the new ETag, or Absent if the backend does not report it.
 	//
 	// ErrPreconditionFailed, ErrRejected, ErrTooLarge and token.ErrInvalid guarantee
 	// that the call had no effect. After any other error, the write may have taken

@@ -157,7 +157,8 @@ func TestGuard_FaultSweep(t *testing.T) {
 			for n, step := range steps() {
 				trial.Progress(n, n+1)
 				if err := step(g); err != nil {
-					// Fatalf panics here, so a returned error means that nothing was written.
+					// A failed commit panics in the logger's Fatalf, so a returned error means
+					// that nothing was written.
 					require.NotErrorIs(t, err, token.ErrUnknownOutcome)
 					trial.Progress(n, n)
 					return err

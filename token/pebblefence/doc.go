@@ -33,8 +33,8 @@
 // The application owns the database. All guard calls must return before DB.Close,
 // and later calls return pebble.ErrClosed.
 //
-// Restoring a backup restores old fences, which may admit a stale holder. Stop
-// the writers, restore, and have each lock holder call [Guard.Accept] first.
+// Restoring a backup restores old fences, which may admit a stale holder. Stop all
+// writers during a restore, and have each holder call [Guard.Accept] afterward.
 //
 // # Disk errors
 //
@@ -44,10 +44,10 @@
 // both cases later calls return [ErrFailed], because Pebble may now serve data
 // that is not on disk.
 //
-// Restart the process and retry with the same idempotency key. Pebble may have
-// panicked while holding a lock, which blocks all other writes and DB.Close.
-// Guard calls block too if the application recovered such a panic from an
-// unguarded write.
+// To recover, restart the process and retry with the same idempotency key. A
+// restart is needed because Pebble may have panicked while holding a lock, which
+// blocks all other writes and DB.Close. Guard calls block too if the application
+// recovered such a panic from an unguarded write.
 //
 // If Pebble cannot flush its memtables, writes stall until it can.
 //

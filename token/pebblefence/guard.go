@@ -127,7 +127,8 @@ func New(config Config) (*Guard, error) {
 		maxOperations: config.maxOperations(),
 		id:            make([]byte, guardBytes),
 	}
-	// A stored counter could give two concurrent calls the same ID.
+	// The ID is random because a stored counter could give two concurrent calls of
+	// New the same ID.
 	if _, err := rand.Read(g.id); err != nil {
 		return nil, fmt.Errorf("pebblefence: %w", err)
 	}

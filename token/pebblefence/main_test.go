@@ -24,7 +24,8 @@ var testPrefix = []byte("fence/")
 
 func TestMain(m *testing.M) { pebbletest.Main(m) }
 
-// options makes Fatalf panic and avoids the default scheduler's ticker goroutine.
+// options returns Pebble options whose logger panics on Fatalf and whose
+// compaction scheduler starts no ticker goroutine.
 func options(fs vfs.FS) *pebble.Options {
 	opts := &pebble.Options{FS: fs, Logger: pebbleutil.Logger{}, FormatMajorVersion: pebble.FormatNewest}
 	opts.Experimental.CompactionScheduler = pebble.NewConcurrencyLimitSchedulerWithNoPeriodicGrantingForTest()

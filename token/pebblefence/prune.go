@@ -15,13 +15,13 @@ import (
 // size.
 const maxEvictions = 1000
 
-// Prune deletes all but the newest keep idempotency keys of resource and returns
-// the number deleted. The fence is unchanged. A retry with a deleted key runs
-// again unless its token is stale. Calling Prune is optional, because writes
-// enforce Config.MaxIdempotencyKeys themselves.
+// Prune deletes the oldest idempotency keys of resource until at most keep
+// remain, and returns the number deleted. The fence is unchanged. A retry with a
+// deleted key runs again unless its token is stale. Calling Prune is optional,
+// because writes enforce Config.MaxIdempotencyKeys themselves.
 //
 // Prune deletes up to 1000 keys per synced commit and checks ctx between commits.
-// After an error, the count excludes the last commit, which may have been
+// After an error, the count excludes the failed commit, which may have been
 // applied.
 //
 // It returns token.ErrInvalid for an invalid name or a negative keep, and the

@@ -14,8 +14,9 @@ import (
 // errors and rejects all calls after a failed commit.
 type store struct {
 	db *pebble.DB
-	// Pebble makes a commit visible before it is durable. After a failure, a receipt
-	// read from the database may not be on disk and must not be reported.
+	// failure records the first failed commit. Pebble makes a commit visible before
+	// it is durable, so after a failure, a receipt read from the database may not be
+	// on disk and must not be reported.
 	failure *pebbleutil.Latch
 }
 
@@ -48,8 +49,9 @@ func (s *store) get(key []byte) (value []byte, found bool, err error) {
 // commit applies batch atomically and syncs. After token.ErrUnknownOutcome or a
 // panic, the batch may have been applied. After any other error it was not.
 //
-// Apply runs on its own goroutine. If Pebble cannot write its log it can panic
-// while holding a lock, which would block concurrent commits forever.
+// If Pebble cannot write its log, it can panic while holding a lock, which blocks
+// concurrent Apply calls forever. Apply therefore runs on its own goroutine, so
+// that commit can return when a concurrent commit fails.
 func (s *store) commit(batch *pebble.Batch) error {
 	if err := s.failed(); err != nil {
 		return err

@@ -46,8 +46,8 @@ func (g *Guard) Do(
 }
 
 // DoStrict is like [Guard.Do] but also rejects a token equal to the fence, which
-// allows one write per lease. A stored idempotency key is still replayed. Accept
-// counts as that one write.
+// allows one write per lease. It therefore also rejects a token that was already
+// passed to [Guard.Accept]. A stored idempotency key is still replayed.
 func (g *Guard) DoStrict(
 	ctx context.Context, w token.Write, write func(*pebble.Batch) ([]byte, error),
 ) (token.Receipt, error) {

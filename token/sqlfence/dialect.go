@@ -105,7 +105,8 @@ type postgres struct {
 var postgresSchema string
 
 // If FOR UPDATE has to wait for a writer, it then returns the new row at read
-// committed and fails with 40001 at higher levels. It never returns an old fence.
+// committed and fails with a serialization failure (SQLSTATE 40001) at higher
+// isolation levels. It never returns an old fence.
 //
 // The locking statements also return the transaction ID for raise to check, and
 // set a transaction-local idle timeout unless one is already set.

@@ -19,7 +19,8 @@ var (
 	// ignored an error that ended it. The guard did not raise the fence or record a
 	// receipt, but anything the function committed remains.
 	ErrTxDone = errors.New("sqlfence: transaction ended by write function")
-	// ErrNotWritten is returned by [RequireRowsAffected] if no row changed.
+	// ErrNotWritten is returned by [RequireRowsAffected] if no row changed, or if
+	// the driver does not report a row count.
 	ErrNotWritten = errors.New("sqlfence: not written")
 	// ErrSchema reports that the tables are newer than [SchemaVersion].
 	ErrSchema = errors.New("sqlfence: unsupported schema")

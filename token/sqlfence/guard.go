@@ -31,14 +31,15 @@ type Config struct {
 	// retries, but also isolate the write function from unguarded transactions. The
 	// default is the database's own setting.
 	Isolation sql.IsolationLevel
-	// MaxAttempts limits how often a transaction is tried after serialization
-	// failures, deadlocks or busy errors before the call returns ErrContended. Raise
-	// it if many writers share a resource above read committed. Zero means
+	// MaxAttempts limits the attempts at a transaction, including the first.
+	// Serialization failures, deadlocks and busy errors are retried up to this
+	// limit, after which the call returns ErrContended. Raise it if many writers
+	// share a resource at repeatable read or serializable. Zero means
 	// DefaultMaxAttempts.
 	MaxAttempts int
-	// IdleTimeout limits the time between statements of a guarded transaction.
-	// PostgreSQL then ends the session and rolls back, so that a paused holder
-	// cannot block the next one indefinitely. An existing nonzero
+	// IdleTimeout limits the time between statements of a guarded transaction. When
+	// it expires, PostgreSQL ends the session and rolls back, so that a paused
+	// holder cannot block the next one indefinitely. An existing nonzero
 	// idle_in_transaction_session_timeout takes precedence. The resolution is one
 	// millisecond, and zero means DefaultIdleTimeout. It must be zero for SQLite.
 	IdleTimeout time.Duration
@@ -138,9 +139,10 @@ func (g *Guard) DoStrict(
 	return g.do(ctx, w, token.Write.CheckFenceStrict, fn)
 }
 
-// Accept raises the fence of w.Resource to w.Token without writing. A new holder
-// calls it before reading. It blocks and fails like [Guard.Do], and returns
-// [token.ErrInvalid] if w has an idempotency key.
+// Accept raises the fence of w.Resource to w.Token without writing application
+// data. A new holder calls it before reading, to fence off earlier holders. It
+// blocks and fails like [Guard.Do], and returns [token.ErrInvalid] if w has an
+// idempotency key.
 func (g *Guard) Accept(ctx context.Context, w token.Write) error {
 	if err := w.Validate(); err != nil {
 		return err

@@ -255,7 +255,8 @@ func testConcurrentPuts(ctx context.Context, t reporter, store objectfence.Store
 	}
 }
 
-// maxTries is far above the number of real conflicts, to allow for spurious ones.
+// maxTries limits the attempts of one increment. It is far above the expected
+// number of conflicts, because a store may also report spurious ones.
 const maxTries = 1000
 
 func testNoLostUpdates(ctx context.Context, t reporter, store objectfence.Store) {

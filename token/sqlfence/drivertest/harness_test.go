@@ -26,7 +26,8 @@ import (
 	"github.com/palisade-go/palisade/token/sqlfence"
 )
 
-// childEnv runs the test binary as a child process. Its value is a key of roles.
+// childEnv, if set, makes the test binary act as a child process. Its value
+// selects a function from the roles map.
 const childEnv = "SQLFENCE_TEST_CHILD"
 
 func TestMain(m *testing.M) {

@@ -102,8 +102,8 @@ func TestDo_ChecksFenceAfterWaiting(t *testing.T) {
 	})
 }
 
-// Above read committed, the waiter's snapshot predates the write that it waited
-// for. It must still see that write.
+// At repeatable read and serializable, the second writer takes its snapshot
+// before it waits for the first. It must still see the first write.
 func TestDo_SeesPreviousWriteAfterWaiting(t *testing.T) {
 	onEachLevel(t, func(t *testing.T, f fixture) {
 		// Make sure that the first write does not change the fence's value.

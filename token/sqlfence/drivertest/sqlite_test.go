@@ -69,8 +69,8 @@ func TestSQLite_NoLostUpdatesWithoutBusyTimeout(t *testing.T) {
 	}
 }
 
-// With a rollback journal, a reader makes COMMIT fail. That failure is definite
-// and can be retried.
+// With a rollback journal, a reader makes COMMIT fail. Nothing is committed, so
+// the guard can retry.
 func TestSQLite_ReaderBlocksCommit(t *testing.T) {
 	tgt := noBusyTimeout[1]
 	f := newFixture(t, tgt, sqlfence.Config{})
