@@ -115,7 +115,8 @@ func (r *reader) batch() Batch {
 	return b
 }
 
-// format reads a format byte and reports whether it equals known.
+// format reads a format byte and reports whether it equals known, the format that
+// this binary supports. If not, it records an error.
 func (r *reader) format(field string, known byte) bool {
 	v := r.byte(field)
 	if r.err == nil && v > known {

@@ -297,7 +297,7 @@ func readDump(t *testing.T, path string) []byte {
 	return data
 }
 
-// readRecords reads records, "key value" in hexadecimal.
+// readRecords reads a file with one hexadecimal "key value" record per line.
 func readRecords(t *testing.T, path string) func(func(key, value []byte) bool) {
 	return func(yield func(key, value []byte) bool) {
 		for _, line := range lines(t, path) {

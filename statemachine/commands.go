@@ -56,7 +56,7 @@ func (m *Machine) queuedEvent(r *request) Queued {
 	if len(r.claims()) > 1 {
 		return e
 	}
-	// r was not granted, so it has a predecessor.
+	// r has one key and was not granted, so another request is ahead of it.
 	ahead := r.claims()[0].prev.request
 	if ahead.bucket.owner == r.bucket.owner && len(ahead.claims()) == 1 {
 		e.Predecessor = ahead.seq
@@ -227,9 +227,9 @@ func (m *Machine) release(p *member, c Release) {
 // expire ends the oldest requests of a session that has not been renewed.
 //
 // If the session has more than MaxExpiriesPerEntry requests, one of its remaining
-// waiters may be granted a freed key. That delays other nodes only until a later
-// Expire, which is needed anyway. Ending all waiters before any lease would delay
-// them by as many commits.
+// waiters may be granted a freed key. Other nodes then wait until a later Expire
+// ends that lease. Ending all waiters before any lease would avoid the grant, but
+// would take just as many commits to free the key.
 func (m *Machine) expire(c Expire) {
 	p := m.member(c.Node)
 	if p == nil {

@@ -20,7 +20,8 @@
 // # Requests
 //
 // A request claims one or more keys and is identified by a [LeaseID]. It is a
-// [Waiter] while queued and a [Lease] once granted.
+// [Waiter] while queued and a [Lease] once granted. Its owner is the node
+// incarnation that sent it.
 //
 //	           +--> rejected
 //	           |

@@ -11,8 +11,8 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// These tests check the guarantees G1 to G11 that apply to the state machine,
-// based on its events and queries.
+// These tests use events and queries to check the guarantees that apply to the
+// state machine. The labels G1 to G11 refer to docs/guarantees.md.
 
 // runRandomLog applies a random log and calls check after each entry.
 func runRandomLog(t *testing.T, entries int, check func(m *Machine, b Batch, events []Event)) {

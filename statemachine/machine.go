@@ -22,9 +22,9 @@ type Machine struct {
 	events []Event
 }
 
-// New returns the initial state of a group: machine version 1, no requests, and
-// an unannounced session for each member. The first call to TakeChanges returns
-// all of this state.
+// New returns the initial state of a group: machine version 1, no requests, and a
+// session with incarnation 0 for each member. The first call to TakeChanges
+// returns all of this state.
 func New(g Bootstrap) *Machine {
 	m := &Machine{group: g.Group, meta: Meta{Epoch: g.Epoch, Version: 1}}
 	for _, node := range g.Members {
@@ -120,9 +120,10 @@ func (m *Machine) applyNodeCommand(p *member, c Command, info commandInfo) {
 	}
 }
 
-// applyLeaderBatch applies a leader batch. Commands after a successful Upgrade
-// are rejected unread, so that a binary without support for the new version
-// reaches the same state at this index before it stops.
+// applyLeaderBatch applies a leader batch. All commands after a successful
+// Upgrade are rejected, whatever their content. A binary that does not support
+// the new version therefore reaches the same state at this index, and panics at
+// the next.
 func (m *Machine) applyLeaderBatch(b *Batch) {
 	version := m.meta.Version
 	for i, c := range b.Commands {

@@ -51,7 +51,7 @@ func (w *writer) uint(n uint64) { w.setErr(w.enc.EncodeUint(n)) }
 func (w *writer) int(n int64)   { w.setErr(w.enc.EncodeInt(n)) }
 func (w *writer) bool(b bool)   { w.setErr(w.enc.EncodeBool(b)) }
 
-// bin writes s as a msgpack bin, or records an error if it is longer than max.
+// bin writes s as a msgpack bin, or records an error if it is longer than limit.
 func (w *writer) bin(field, s string, limit int) {
 	if len(s) > limit {
 		w.setErr(fmt.Errorf("statemachine: %s has %d bytes, limit is %d", field, len(s), limit))
@@ -61,7 +61,7 @@ func (w *writer) bin(field, s string, limit int) {
 	w.buf = append(w.buf, s...)
 }
 
-// count writes an element count, or records an error if it exceeds max.
+// count writes an element count, or records an error if it exceeds limit.
 func (w *writer) count(field string, n, limit int) {
 	if n > limit {
 		w.setErr(fmt.Errorf("statemachine: %d %s, limit is %d", n, field, limit))
@@ -191,7 +191,7 @@ func (r *reader) bool(field string) bool {
 	return r.accept(field, err, code, want) && b
 }
 
-// bin reads a msgpack bin of at most max bytes. The result is a copy.
+// bin reads a msgpack bin of at most limit bytes. The result is a copy.
 func (r *reader) bin(field string, limit int) string {
 	n := r.binLen(field, limit)
 	if r.err != nil || n == 0 {

@@ -285,8 +285,9 @@ func (l *loader) link() error {
 			return err
 		}
 	}
-	// A stored waiter can be ready only if the group ran out of tokens. Load's
-	// invariant check reports any other case.
+	// enqueue adds grantable waiters to m.ready. Valid state has such waiters only
+	// if a version 1 group ran out of tokens, so do not grant them. Load's invariant
+	// check reports any other case.
 	l.m.ready = nil
 	// A version 1 binary applies an Upgrade by storing the new version, without
 	// renumbering, and stops at the next entry. Complete that upgrade now.

@@ -266,8 +266,8 @@ type KeySummary struct {
 	Queue   []Waiter // the first waiters, in queue order
 }
 
-// KeySummary returns a summary that lists at most queue waiters, or false if the
-// key is free. It takes O(queue) time.
+// KeySummary returns a summary of the key, or false if the key is free. The queue
+// argument limits the number of waiters listed. It takes O(queue) time.
 func (m *Machine) KeySummary(name string, queue int) (KeySummary, bool) {
 	front, inUse := m.keys.get(name)
 	if !inUse {
@@ -277,7 +277,7 @@ func (m *Machine) KeySummary(name string, queue int) (KeySummary, bool) {
 }
 
 // Walk iterates over the keys that have a holder or waiter, in no particular
-// order. Each summary lists at most queue waiters.
+// order. The queue argument limits the number of waiters listed in each summary.
 //
 // Unlike the other iterators, Walk allows the machine to change while the loop
 // body runs. A key that is in use throughout is visited exactly once, and a free

@@ -40,6 +40,9 @@ import (
 //	unknown CODE VERSION
 //	max-version N   set Batch.MaxVersion
 //	wall N          set Batch.WallTime
+//
+// The output identifies a batch as NODE.INCARNATION#BATCH and a request as
+// NODE.INCARNATION.SEQ.
 func TestScenarios(t *testing.T) {
 	scenariotest.Run(t, func(t *testing.T) scenariotest.Handler {
 		s := &scenario{

@@ -12,7 +12,7 @@ import (
 // member holds a node's session and requests.
 type member struct {
 	session Session
-	current *owner   // the session's incarnation; may be empty
+	current *owner   // requests of the current incarnation; never nil
 	older   []*owner // superseded incarnations with requests, oldest first
 	changed bool     // listed in changes.sessions
 }

@@ -128,7 +128,7 @@ type KeyView struct {
 type Meta struct {
 	Applied Index
 	Epoch   uint64
-	Counter uint64 // last token counter issued; equals Ticket from version 2
+	Counter uint64 // last token counter issued; equals Ticket in version 2 and later
 	Version Version
 	Ticket  uint64 // last ticket issued
 }

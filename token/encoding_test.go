@@ -307,8 +307,8 @@ func TestScan(t *testing.T) {
 	})
 }
 
-// Whatever a decoder accepts must be a valid or zero token that encodes to the
-// same bytes.
+// The fuzz tests check that any input a decoder accepts is a valid or zero token
+// that encodes to the same bytes.
 
 func FuzzParse(f *testing.F) {
 	for _, v := range goldenVectors(f) {

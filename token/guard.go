@@ -50,9 +50,9 @@ func (g *Guard) AcceptStrict(resource string, t Token) error {
 	return g.run(resource, t, greater, func() error { return nil })
 }
 
-// Do atomically raises the fence of resource to t and calls write. It returns the
-// error from write, or an error of [Guard.Accept] without calling write. A nil
-// write returns [ErrInvalid].
+// Do atomically raises the fence of resource to t and calls write, returning its
+// error. If [Guard.Accept] would reject the arguments, Do returns that error
+// without calling write. It returns [ErrInvalid] if write is nil.
 //
 // Calls for the same resource are serialized, so write deadlocks if it calls any
 // method other than Highest for that resource.

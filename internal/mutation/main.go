@@ -20,8 +20,9 @@
 //	+++
 //	replacement
 //
-// A mutant may have several test lines; it is caught if any of them fails. The exit
-// status is 1 if a mutant survives or does not compile.
+// The breaks field names the violated property, usually a guarantee from
+// docs/guarantees.md. A mutant may have several test lines; it is caught if any of
+// them fails. The exit status is 1 if a mutant survives or does not compile.
 package main
 
 import (

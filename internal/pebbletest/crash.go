@@ -55,7 +55,8 @@ func NewCrashFS(dir string, rng *rand.Rand) *CrashFS {
 	return c
 }
 
-// Record starts capturing crashes before one in every stride write operations.
+// Record starts capturing crashes automatically, just before a write operation.
+// It samples one in every stride writes.
 func (c *CrashFS) Record(stride int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -94,7 +95,8 @@ func (c *CrashFS) captureLocked(at string) {
 // Synced returns a copy of the synced data.
 func (c *CrashFS) Synced() *vfs.MemFS { return c.mem.CrashClone(vfs.CrashCloneCfg{}) }
 
-// Drain calls check for each recorded crash and returns the number of calls. It then
+// Drain calls check for each recorded crash and returns the number of calls. It
+// skips crashes that [DanglingManifest] identifies as artifacts of MemFS. It then
 // discards the crashes, each of which is a copy of the whole disk.
 func (c *CrashFS) Drain(check func(Crash)) (n int) {
 	c.mu.Lock()

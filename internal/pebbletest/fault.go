@@ -72,8 +72,9 @@ func (f *Fault) Hit() bool { return int(f.count.Load()) >= f.N }
 
 func (f *Fault) String() string { return fmt.Sprintf("fault %d (persistent=%t)", f.N, f.Persistent) }
 
-// Faults yields a transient fault for one in every stride operations, until the loop
-// body finishes without hitting one. It then does the same with persistent faults.
+// Faults yields transient faults whose N increases by stride, until the loop body
+// finishes without hitting its fault. It then does the same with persistent
+// faults. The loop body must install each fault with Wrap and call Arm.
 func Faults(t *testing.T, stride int) iter.Seq[*Fault] {
 	rng := Rand(t)
 	return func(yield func(*Fault) bool) {
@@ -93,7 +94,7 @@ func Faults(t *testing.T, stride int) iter.Seq[*Fault] {
 // in child processes. Each fault must be tolerated, returned as an error, or reported
 // in a panic value.
 type Sweep struct {
-	// Stride is the distance between failed operations.
+	// Stride is the increase in Fault.N from one trial to the next.
 	Stride int
 	// MinOps is a lower bound on the workload's file operations. It detects a sweep
 	// that injects too few faults.

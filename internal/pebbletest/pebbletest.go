@@ -28,7 +28,8 @@ import (
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
-// childEnv is set in child processes, to the argument of the test.
+// childEnv is the environment variable that passes ChildCommand's argument to the
+// child process.
 const childEnv = "PEBBLETEST_CHILD"
 
 var seed = flag.Uint64("seed", rand.Uint64(), "seed for randomized store tests")

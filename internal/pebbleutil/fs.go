@@ -151,7 +151,8 @@ type monitoredLock struct {
 
 func (l monitoredLock) Close() error {
 	return l.monitor.tryIO(func() error {
-		// The next lock holder may reuse the table names.
+		// The next process or Open call to lock the directory may reuse the table
+		// names, so cleanup must no longer remove those files.
 		l.monitor.lock = nil
 		l.monitor.files.keepTables()
 		return l.Closer.Close()

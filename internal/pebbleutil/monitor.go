@@ -116,7 +116,8 @@ func (m *monitor) do(fn func() error) error {
 	}
 }
 
-// mustIO runs a disk operation that Pebble cannot continue without.
+// mustIO runs a disk operation that Pebble cannot continue without. Once the
+// monitor is armed, an error abandons the database; see fail.
 func (m *monitor) mustIO(fn func() error) error {
 	err := m.tryIO(fn)
 	if err != nil && m.armed.Load() {

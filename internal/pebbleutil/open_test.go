@@ -182,7 +182,8 @@ func requireKey(t *testing.T, db *pebble.DB, key, at string) {
 	require.Equal(t, "value", string(value), at)
 }
 
-// Pebble would retry the flush forever.
+// Open must return the error from a failed flush, which Pebble would retry
+// forever.
 func TestOpen_FullDisk(t *testing.T) {
 	if !pebbletest.InSubprocess(t) {
 		return
@@ -206,7 +207,8 @@ func TestOpen_FullDisk(t *testing.T) {
 	require.Equal(t, before, writes.Load(), "the abandoned database wrote to disk")
 }
 
-// Pebble would close resources that the flush goroutines still use.
+// Open must return an error that occurs after a flush has started. Pebble's own
+// error handling would close resources that the flush goroutines still use.
 func TestOpen_FaultSweepAfterFlush(t *testing.T) {
 	if !pebbletest.InSubprocess(t) {
 		return

@@ -35,9 +35,9 @@
 //
 // # Key format
 //
-// Numbers in the boxes are lengths in bytes. Integers are big-endian, so keys
-// sort by kind, group, replica and generation. The files in testdata/golden pin
-// the key and stream formats.
+// Decimal numbers in the boxes are lengths in bytes, so "version 2" is a two-byte
+// field. Integers are big-endian, so keys sort by kind, group, replica and
+// generation. The files in testdata/golden pin the key and stream formats.
 //
 //	Format record, written first.
 //	+------+          +---------------------+-------------+

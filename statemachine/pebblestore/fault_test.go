@@ -13,7 +13,8 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// faultMemTable causes a few rotations in each workload.
+// faultMemTable is a memtable size that causes a few memtable rotations in each
+// workload.
 const faultMemTable = 4 * smallMemTable
 
 var faultCases = map[string]struct {

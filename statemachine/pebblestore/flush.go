@@ -61,8 +61,9 @@ func (f *flusher) flush() error {
 	return call.err
 }
 
-// run performs call. Only commits counted before the flush starts are marked
-// durable. That covers all waiters, because a running call cannot be joined.
+// run performs the flush for call. Only commits counted before the flush starts
+// are marked durable. They include the commits of every waiting caller, because
+// callers can join a flush only before it starts.
 func (f *flusher) run(call *flushCall) error {
 	f.mu.Lock()
 	f.mu.next, f.mu.running = nil, call

@@ -79,7 +79,7 @@ func TestFlush(t *testing.T) {
 		call()
 		<-fs.started
 		// The running flush does not cover this commit, so the 50 calls must share a
-		// second.
+		// second flush.
 		commit(t, state, set("a", "2"))
 		for range 50 {
 			call()

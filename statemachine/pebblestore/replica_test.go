@@ -174,7 +174,8 @@ func TestDiskUsage_BoundedUnderLeaseChurn(t *testing.T) {
 	}
 }
 
-// largeTest skips a test that must write more than maxDiskBytes to show anything.
+// largeTest restricts a test that writes more than maxDiskBytes to the
+// integration tier, or to the nightly tier under the race detector.
 func largeTest(t *testing.T) {
 	testutil.Integration(t)
 	if testutil.Race {

@@ -151,8 +151,8 @@ const restoreBatchBytes = 512 << 10
 // before each record. It needs disk space for both the old and new records. Open
 // snapshots are unaffected.
 //
-// After an error the old records remain. After a disk error or a crash, the next
-// Open finds either all old or all new records.
+// After a disk error or a crash, the next Open finds either all old or all new
+// records. After any other error, the old records remain.
 //
 // It returns ErrCorrupt for an invalid stream, ErrFormat for an unsupported
 // version, ErrStopped, ErrRemoved, ErrClosed, an error from r, or the store's

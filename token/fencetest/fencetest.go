@@ -55,8 +55,8 @@ type Guard interface {
 const (
 	// DefaultSteps suits guards that take at most a millisecond per write.
 	DefaultSteps = 2000
-	// MinSteps is the minimum. A shorter random test could miss a kind of outcome by
-	// chance, which fails the test.
+	// MinSteps is the lowest allowed value. The random tests fail unless they
+	// produce every kind of outcome, and a shorter run could miss one by chance.
 	MinSteps = 500
 	// StepsForAll covers every interleaving and choice of idempotency keys for three
 	// writers with two writes each.

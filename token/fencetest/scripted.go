@@ -83,8 +83,8 @@ func testAccept(t *fixture) {
 	t.append(on("list", 7, ""), written)
 }
 
-// Once a new holder has called Accept, the old holder cannot change what it
-// reads.
+// Once a new holder has called Accept, the old holder cannot change the data that
+// the new holder reads.
 func testAcceptProtectsReads(t *fixture) {
 	t.append(on("list", 1, ""), written)
 	t.accept(on("list", 2, ""), accepted)
@@ -123,7 +123,7 @@ func mustToken(epoch, counter uint64) token.Token {
 	return tok
 }
 
-// Each of badWrites has exactly one invalid field.
+// badWrites lists writes that each have exactly one invalid field.
 var badWrites = []token.Write{
 	on("", 7, ""),
 	on(strings.Repeat("r", token.MaxResourceBytes+1), 7, ""),

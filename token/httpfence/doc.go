@@ -42,9 +42,10 @@
 //
 // # Reads
 //
-// A safe request without a token is passed through unchecked. A safe request with
-// a token is rejected if it is stale and otherwise raises the fence. A holder
-// that reads through its Transport thus fences off earlier holders.
+// A read is a request for which [Config.Safe] reports true. A read without a token
+// is passed through unchecked. A read with a token is rejected if the token is
+// stale and otherwise raises the fence. Once a holder has read through its
+// Transport, earlier holders can therefore no longer write.
 //
 // # Handlers
 //

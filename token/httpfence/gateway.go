@@ -98,7 +98,8 @@ func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	// The proxy runs with the resource locked and the logger may block, so buffer
-	// errors until the guard returns. The proxy panics on a truncated body.
+	// errors until the guard returns. Log them in a deferred call, because the proxy
+	// panics on a truncated body.
 	var errs strings.Builder
 	defer func() {
 		if errs.Len() > 0 {

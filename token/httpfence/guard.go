@@ -186,7 +186,8 @@ func New(store Store, cfg Config) (*Guard, error) {
 func (g *Guard) Wrap(next http.Handler) http.Handler { return g.wrap(next, token.Write.CheckFence) }
 
 // WrapStrict is like [Guard.Wrap] but also rejects a write whose token equals the
-// fence, which allows one write per lease.
+// fence, which allows one write per lease. A read with a token also raises the
+// fence, so a later write with that token is rejected.
 func (g *Guard) WrapStrict(next http.Handler) http.Handler {
 	return g.wrap(next, token.Write.CheckFenceStrict)
 }
@@ -241,7 +242,7 @@ func (g *Guard) Accept(ctx context.Context, w token.Write) error {
 	return g.accept(ctx, w)
 }
 
-// accept requires the resource to be locked.
+// accept checks w.Token and raises the fence. The resource must be locked.
 func (g *Guard) accept(ctx context.Context, w token.Write) error {
 	state, err := g.store.Load(ctx, w.Resource, "")
 	if err != nil {

@@ -241,8 +241,8 @@ func (p *streamWriter) ensureHeader() {
 	}
 }
 
-// deadlineWriter limits writes made while a resource is locked, so that a client
-// that stops reading cannot hold the lock forever.
+// deadlineWriter applies a timeout to response writes made while a resource is
+// locked, so that a client that stops reading cannot hold the lock forever.
 type deadlineWriter struct {
 	http.ResponseWriter
 	deadline time.Time

@@ -37,7 +37,7 @@
 //	fence     highest (8)  first (8)  next (8)  checksum (4)
 //	record    seq (8)  token (8)  fingerprint (32)  state (1)  payload  checksum (4)
 //
-//	state 0   started: no payload
+//	state 0   started (pending): no payload
 //	state 1   completed: status (2)  header fields  trailer fields  body
 //	state 2   completed, response not stored: status (2)
 //	fields    count (4), then pairs sorted by name: length (4) name  length (4) value

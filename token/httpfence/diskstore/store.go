@@ -66,8 +66,8 @@ func (c Config) maxKeys() uint64 {
 	return uint64(c.MaxIdempotencyKeys)
 }
 
-// Store is a durable httpfence.Store. It is safe for concurrent use if calls for
-// the same resource are serialized, which httpfence.Guard ensures.
+// Store is a durable httpfence.Store. It is safe for concurrent use if Save calls
+// for the same resource are serialized, which httpfence.Guard ensures.
 type Store struct {
 	dir string
 	max uint64 // idempotency keys per resource

@@ -167,7 +167,7 @@ func testEviction(s *fixture) {
 		}
 	}
 	require.Equal(s.t, Completed(1, 1), s.load("other", "old").Record, "eviction is per resource")
-	// An evicted key is inserted as the newest.
+	// A key that is saved again after its eviction becomes the newest.
 	s.save("a", httpfence.Change{IdempotencyKey: id(0), Record: Pending(9, 0)})
 	require.Equal(s.t, Pending(9, 0), s.load("a", id(0)).Record)
 	require.Nil(s.t, s.load("a", id(2*MaxIdempotencyKeys)).Record)
