@@ -110,7 +110,7 @@ func (rw *recordWriter) lease(l Lease) Record {
 }
 
 func (r *reader) lease(id LeaseID) Lease {
-	tok, last := token.Token(r.uint("last batch")), BatchNumber(r.uint("last"))
+	tok, last := token.Token(r.uint("token")), BatchNumber(r.uint("last batch"))
 	l := r.request(id)
 	l.Token, l.LastBatch = tok, last
 	return l
