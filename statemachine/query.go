@@ -295,13 +295,13 @@ func (m *Machine) Walk(queue int) iter.Seq[KeySummary] {
 	}
 }
 
-// summary describes the queue that starts at s.
-func (s *queueEntry) summary(queue int) KeySummary {
-	g := KeySummary{Holder: Holder{Key: s.name}, Held: s.isHeld(), Waiters: int(s.waiters)}
+// summary describes the queue that starts at e.
+func (e *queueEntry) summary(queue int) KeySummary {
+	g := KeySummary{Holder: Holder{Key: e.name}, Held: e.isHeld(), Waiters: int(e.waiters)}
 	if g.Held {
-		g.Holder = s.holder()
+		g.Holder = e.holder()
 	}
-	for w := s.firstWaiter(); w != nil && len(g.Queue) < queue; w = w.next {
+	for w := e.firstWaiter(); w != nil && len(g.Queue) < queue; w = w.next {
 		g.Queue = append(g.Queue, w.request.waiter())
 	}
 	return g

@@ -14,27 +14,27 @@ type queueEntry struct {
 	mode    Mode
 }
 
-// isFront reports whether s is first in its queue.
-func (s *queueEntry) isFront() bool { return s.prev.next == nil }
+// isFront reports whether e is first in its queue.
+func (e *queueEntry) isFront() bool { return e.prev.next == nil }
 
-// isHeld reports whether s belongs to a lease.
-func (s *queueEntry) isHeld() bool { return s.request.phase == held }
+// isHeld reports whether e belongs to a lease.
+func (e *queueEntry) isHeld() bool { return e.request.phase == held }
 
-// firstWaiter returns the first waiter in the queue that starts at s, or nil.
-func (s *queueEntry) firstWaiter() *queueEntry {
-	if s.isHeld() {
-		return s.next
+// firstWaiter returns the first waiter in the queue that starts at e, or nil.
+func (e *queueEntry) firstWaiter() *queueEntry {
+	if e.isHeld() {
+		return e.next
 	}
-	return s
+	return e
 }
 
 // eligible returns the only request that may be granted the key, or nil if the
-// key is held or free. s must be the front of its queue, or nil.
-func (s *queueEntry) eligible() *request {
-	if s == nil || s.isHeld() {
+// key is held or free. e must be the front of its queue, or nil.
+func (e *queueEntry) eligible() *request {
+	if e == nil || e.isHeld() {
 		return nil
 	}
-	return s.request
+	return e.request
 }
 
 // updateEligible records a change of a key's eligible request. A request that

@@ -131,100 +131,100 @@ func newGenerator(seed int64) *generator {
 }
 
 // next returns a batch. It inspects m to choose targets for leader commands.
-func (c *generator) next(m *Machine) Batch {
-	b := c.generate(m)
-	c.sent = append(c.sent, b)
+func (g *generator) next(m *Machine) Batch {
+	b := g.generate(m)
+	g.sent = append(g.sent, b)
 	return b
 }
 
-func (c *generator) generate(m *Machine) Batch {
-	switch n := c.rng.Intn(100); {
-	case n < 5 && len(c.sent) > 0: // duplicate a recent batch
-		return c.sent[len(c.sent)-1-c.rng.Intn(min(20, len(c.sent)))]
+func (g *generator) generate(m *Machine) Batch {
+	switch n := g.rng.Intn(100); {
+	case n < 5 && len(g.sent) > 0: // duplicate a recent batch
+		return g.sent[len(g.sent)-1-c.rng.Intn(min(20, len(g.sent)))]
 	case n < 25:
-		return c.leaderBatch(m)
+		return g.leaderBatch(m)
 	}
-	node := NodeID(1 + c.rng.Intn(3))
+	node := NodeID(1 + g.rng.Intn(3))
 	known, _ := m.Session(node)
-	if c.incarnation[node] == 0 || c.rng.Intn(60) == 0 || known.Closed && c.rng.Intn(2) == 0 {
-		c.incarnation[node]++
-		c.number[node], c.seq[node] = 0, 0
+	if g.incarnation[node] == 0 || g.rng.Intn(60) == 0 || known.Closed && g.rng.Intn(2) == 0 {
+		g.incarnation[node]++
+		g.number[node], g.seq[node] = 0, 0
 	}
-	c.number[node] += BatchNumber(1 + c.rng.Intn(8)/7)
+	g.number[node] += BatchNumber(1 + g.rng.Intn(8)/7)
 	b := Batch{
-		Node: node, Incarnation: c.incarnation[node], Number: c.number[node],
-		MaxVersion: CurrentVersion, WallTime: int64(c.rng.Intn(3)),
+		Node: node, Incarnation: g.incarnation[node], Number: g.number[node],
+		MaxVersion: CurrentVersion, WallTime: int64(g.rng.Intn(3)),
 	}
 	b.Directory[0] = byte(node)
-	c.corruptHeader(&b)
-	n := c.rng.Intn(5)
-	if c.largeBatch && len(c.sent) > 50 { // more requests than one Expire can end
+	g.corruptHeader(&b)
+	n := g.rng.Intn(5)
+	if g.largeBatch && len(g.sent) > 50 { // more requests than one Expire can end
 		n = MaxExpiriesPerEntry + 300
-		c.largeBatch = false
+		g.largeBatch = false
 	}
 	for range n {
-		b.Commands = append(b.Commands, c.command(node, n > 100))
+		b.Commands = append(b.Commands, g.command(node, n > 100))
 	}
 	return b
 }
 
 // corruptHeader occasionally alters a header field of b.
-func (c *generator) corruptHeader(b *Batch) {
-	switch c.rng.Intn(100) {
+func (g *generator) corruptHeader(b *Batch) {
+	switch g.rng.Intn(100) {
 	case 0:
 		b.Directory[0] = 99
 	case 1:
-		b.Incarnation -= Incarnation(c.rng.Intn(2))
+		b.Incarnation -= Incarnation(g.rng.Intn(2))
 	case 2:
-		b.Number = BatchNumber(c.rng.Intn(int(b.Number) + 1))
+		b.Number = BatchNumber(g.rng.Intn(int(b.Number) + 1))
 	case 3:
 		b.Node = 9
 	case 4:
-		b.MaxVersion = Version(c.rng.Intn(3))
+		b.MaxVersion = Version(g.rng.Intn(3))
 	}
 }
 
-func (c *generator) command(node NodeID, many bool) Command {
-	known := Seq(1 + c.rng.Int63n(int64(c.seq[node])+1))
-	switch n := c.rng.Intn(100); {
+func (g *generator) command(node NodeID, many bool) Command {
+	known := Seq(1 + g.rng.Int63n(int64(g.seq[node])+1))
+	switch n := g.rng.Intn(100); {
 	case n < 55 || many:
-		return c.acquire(node, many)
+		return g.acquire(node, many)
 	case n < 70:
 		return Cancel{Seq: known}
 	case n < 94:
 		return Release{Seq: known}
 	case n < 95:
-		if c.rng.Intn(4) == 0 {
+		if g.rng.Intn(4) == 0 {
 			return CloseSession{}
 		}
 		return Sweep{Node: node}
 	case n < 96:
-		return Unknown{Code: uint64(c.rng.Intn(3) * 40), Version: 1 + CurrentVersion}
+		return Unknown{Code: uint64(g.rng.Intn(3) * 40), Version: 1 + CurrentVersion}
 	}
-	c.seq[node]++
-	return Release{Seq: c.seq[node]}
+	g.seq[node]++
+	return Release{Seq: g.seq[node]}
 }
 
-func (c *generator) acquire(node NodeID, many bool) Acquire {
-	c.seq[node]++
+func (g *generator) acquire(node NodeID, many bool) Acquire {
+	g.seq[node]++
 	a := Acquire{
-		Seq: c.seq[node], Wait: c.rng.Intn(4) > 0, TTL: time.Duration(1 + c.rng.Intn(3)),
-		MaxHold: time.Duration(max(0, c.rng.Intn(4)-2)), MaxWaiters: uint64(max(0, c.rng.Intn(10)-6)),
+		Seq: g.seq[node], Wait: g.rng.Intn(4) > 0, TTL: time.Duration(1 + g.rng.Intn(3)),
+		MaxHold: time.Duration(max(0, g.rng.Intn(4)-2)), MaxWaiters: uint64(max(0, g.rng.Intn(10)-6)),
 	}
 	letters := "abcdefgh"
-	for i := c.rng.Intn(len(letters)); i < len(letters) && len(a.Claims) < 4; i += 1 + c.rng.Intn(6) {
+	for i := g.rng.Intn(len(letters)); i < len(letters) && len(a.Claims) < 4; i += 1 + g.rng.Intn(6) {
 		a.Claims = append(a.Claims, Claim{Key: letters[i : i+1], Mode: Exclusive})
 	}
 	if many {
 		a.MaxWaiters = 0
-		if c.rng.Intn(10) > 0 {
+		if g.rng.Intn(10) > 0 {
 			a.Claims = []Claim{{Key: fmt.Sprintf("k%d", a.Seq%1250), Mode: Exclusive}}
 		}
 	}
-	if c.rng.Intn(10) == 0 {
+	if g.rng.Intn(10) == 0 {
 		a.RequestID, a.Metadata = "r", "m"
 	}
-	switch c.rng.Intn(100) {
+	switch g.rng.Intn(100) {
 	case 0:
 		a.Claims = append(a.Claims, a.Claims[0])
 	case 1:
@@ -236,7 +236,7 @@ func (c *generator) acquire(node NodeID, many bool) Acquire {
 	case 4:
 		slices.Reverse(a.Claims)
 	case 5:
-		a.Seq = Seq(c.rng.Int63n(int64(a.Seq)))
+		a.Seq = Seq(g.rng.Int63n(int64(a.Seq)))
 	case 6:
 		a.Claims[0].Mode = 0
 	case 7:
@@ -245,32 +245,32 @@ func (c *generator) acquire(node NodeID, many bool) Acquire {
 	return a
 }
 
-func (c *generator) leaderBatch(m *Machine) Batch {
-	p := m.Sessions()[c.rng.Intn(3)]
+func (g *generator) leaderBatch(m *Machine) Batch {
+	p := m.Sessions()[g.rng.Intn(3)]
 	commands := []Command{
-		Expire{Node: p.Node, Incarnation: p.Incarnation, LastBatch: p.LastBatch, TTL: time.Duration(c.rng.Intn(4))},
+		Expire{Node: p.Node, Incarnation: p.Incarnation, LastBatch: p.LastBatch, TTL: time.Duration(g.rng.Intn(4))},
 		Sweep{Node: p.Node},
 	}
-	switch c.rng.Intn(8) {
+	switch g.rng.Intn(8) {
 	case 0:
 		commands[0] = Expire{Node: p.Node, Incarnation: p.Incarnation, LastBatch: p.LastBatch - 1, TTL: 5}
 	case 1:
 		commands[0] = Expire{Node: p.Node, Incarnation: p.Incarnation - 1, LastBatch: p.LastBatch, TTL: 5}
 	case 2:
-		commands = append(commands, Upgrade{Version: Version(c.rng.Intn(3))}, Cancel{Seq: 1}, Sweep{Node: 9}, Expire{Node: 9})
+		commands = append(commands, Upgrade{Version: Version(g.rng.Intn(3))}, Cancel{Seq: 1}, Sweep{Node: 9}, Expire{Node: 9})
 	}
 	leases, waiters := m.Owned(p.Node, p.Incarnation)
 	if len(leases) > 0 {
-		commands = append(commands, ExpireMaxHold{Lease: leases[c.rng.Intn(len(leases))].ID})
+		commands = append(commands, ExpireMaxHold{Lease: leases[g.rng.Intn(len(leases))].ID})
 	}
 	if len(waiters) > 0 {
 		commands = append(commands, ExpireMaxHold{Lease: waiters[0].ID})
 	}
-	if len(leases) > MaxExpiriesPerEntry && c.rng.Intn(2) == 0 {
+	if len(leases) > MaxExpiriesPerEntry && g.rng.Intn(2) == 0 {
 		return Batch{Commands: []Command{Expire{Node: p.Node, Incarnation: p.Incarnation, LastBatch: p.LastBatch, TTL: 3}}}
 	}
-	if c.rng.Intn(4) > 0 {
-		commands = commands[c.rng.Intn(len(commands)):][:1]
+	if g.rng.Intn(4) > 0 {
+		commands = commands[g.rng.Intn(len(commands)):][:1]
 	}
 	return Batch{Commands: commands}
 }

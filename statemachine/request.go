@@ -113,12 +113,12 @@ func (r *request) leaseWithClaims(claims []Claim) Lease {
 // waiter returns a copy of r as a Waiter.
 func (r *request) waiter() Waiter { return r.lease().waiter() }
 
-// holder describes the lease that s belongs to.
-func (s *queueEntry) holder() Holder {
-	r := s.request
+// holder describes the lease that e belongs to.
+func (e *queueEntry) holder() Holder {
+	r := e.request
 	t := r.options()
 	return Holder{
-		Lease: r.id(), Key: s.name, Token: r.token, Since: r.since,
+		Lease: r.id(), Key: e.name, Token: r.token, Since: r.since,
 		RequestID: t.requestID, Metadata: t.metadata, TTL: r.ttl(),
 	}
 }

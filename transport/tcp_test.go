@@ -162,46 +162,46 @@ func newRawPeer(t *testing.T, conn net.Conn) rawPeer {
 	return rawPeer{conn, t}
 }
 
-func (s rawPeer) send(wire ...[]byte) {
-	s.t.Helper()
-	_, err := s.Write(slices.Concat(wire...))
-	require.NoError(s.t, err)
+func (p rawPeer) send(wire ...[]byte) {
+	p.t.Helper()
+	_, err := p.Write(slices.Concat(wire...))
+	require.NoError(p.t, err)
 }
 
-func (s rawPeer) readFrame() []byte {
-	s.t.Helper()
+func (p rawPeer) readFrame() []byte {
+	p.t.Helper()
 	var header [8]byte
-	_, err := io.ReadFull(s, header[:])
-	require.NoError(s.t, err)
+	_, err := io.ReadFull(p, header[:])
+	require.NoError(p.t, err)
 	frame := make([]byte, binary.BigEndian.Uint32(header[:4]))
-	_, err = io.ReadFull(s, frame)
-	require.NoError(s.t, err)
+	_, err = io.ReadFull(p, frame)
+	require.NoError(p.t, err)
 	return frame
 }
 
-func (s rawPeer) readHello() transport.Hello {
-	s.t.Helper()
-	h, _, err := transport.ParseHello(s.readFrame())
-	require.NoError(s.t, err)
+func (p rawPeer) readHello() transport.Hello {
+	p.t.Helper()
+	h, _, err := transport.ParseHello(p.readFrame())
+	require.NoError(p.t, err)
 	return h
 }
 
 // readReply returns the other side's rejection, or nil if it accepted.
-func (s rawPeer) readReply() *transport.RejectedError {
-	s.t.Helper()
-	rejected, err := transport.ParseReply(s.readFrame(), transport.Peer{})
-	require.NoError(s.t, err)
+func (p rawPeer) readReply() *transport.RejectedError {
+	p.t.Helper()
+	rejected, err := transport.ParseReply(p.readFrame(), transport.Peer{})
+	require.NoError(p.t, err)
 	return rejected
 }
 
 // awaitClose waits for the other side to disconnect.
-func (s rawPeer) awaitClose() {
-	s.t.Helper()
-	_, err := io.Copy(io.Discard, s)
+func (p rawPeer) awaitClose() {
+	p.t.Helper()
+	_, err := io.Copy(io.Discard, p)
 	var timeout net.Error
 	if err != nil {
-		require.ErrorAs(s.t, err, &timeout)
-		require.False(s.t, timeout.Timeout(), "connection was not closed")
+		require.ErrorAs(p.t, err, &timeout)
+		require.False(p.t, timeout.Timeout(), "connection was not closed")
 	}
 }
 
@@ -212,12 +212,12 @@ func helloFrame(h transport.Hello) []byte {
 func acceptFrame() []byte { return transport.AppendFrame(nil, transport.AppendReply(nil, 0, "")) }
 
 // join completes the dialer's handshake as node.
-func (s rawPeer) join(node uint64) {
-	s.t.Helper()
-	s.send(preface(transport.KindRaft), helloFrame(hello(node)))
-	s.readHello()
-	require.Nil(s.t, s.readReply())
-	s.send(acceptFrame())
+func (p rawPeer) join(node uint64) {
+	p.t.Helper()
+	p.send(preface(transport.KindRaft), helloFrame(hello(node)))
+	p.readHello()
+	require.Nil(p.t, p.readReply())
+	p.send(acceptFrame())
 }
 
 func TestTCPConfig(t *testing.T) {

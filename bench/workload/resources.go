@@ -155,24 +155,24 @@ type leaseRun struct {
 
 // measureMemory acquires the leases and records heap growth. It fills member 0
 // first, to separate the cost on a replica from the extra cost on the holder.
-func (f *leaseRun) measureMemory(ctx context.Context) error {
-	empty, err := f.cluster.Stats(ctx)
+func (r *leaseRun) measureMemory(ctx context.Context) error {
+	empty, err := r.cluster.Stats(ctx)
 	if err != nil {
 		return err
 	}
 	start := loadgen.Now()
-	if err := f.fill(ctx, 0); err != nil {
+	if err := r.fill(ctx, 0); err != nil {
 		return err
 	}
 	elapsed := loadgen.Now().Sub(start)
-	first, err := f.cluster.Stats(ctx)
+	first, err := r.cluster.Stats(ctx)
 	if err != nil {
 		return err
 	}
 	start = loadgen.Now()
 	errs := make(chan error, driver.Members)
 	for i := 1; i < driver.Members; i++ {
-		go func() { errs <- f.fill(ctx, i) }()
+		go func() { errs <- r.fill(ctx, i) }()
 	}
 	for i := 1; i < driver.Members; i++ {
 		err = errors.Join(err, <-errs)
@@ -181,45 +181,45 @@ func (f *leaseRun) measureMemory(ctx context.Context) error {
 		return err
 	}
 	elapsed += loadgen.Now().Sub(start)
-	full, err := f.cluster.Stats(ctx)
+	full, err := r.cluster.Stats(ctx)
 	if err != nil {
 		return err
 	}
-	all := f.perMember * driver.Members
+	all := r.perMember * driver.Members
 	for i, w := range full {
 		if w.Leases != all {
 			return fmt.Errorf("member %d has %d leases, want %d", i+1, w.Leases, all)
 		}
 	}
 	replica := (heapGrowth(empty[1], first[1]) + heapGrowth(empty[2], first[2])) / 2
-	f.values.set(HeapReplica, replica/float64(f.perMember))
-	f.values.set(HeapHolder, (heapGrowth(empty[0], first[0])-replica)/float64(f.perMember))
+	r.values.set(HeapReplica, replica/float64(r.perMember))
+	r.values.set(HeapHolder, (heapGrowth(empty[0], first[0])-replica)/float64(r.perMember))
 	total := 0.0
 	for i := range full {
 		total += heapGrowth(empty[i], full[i])
 	}
-	f.values.set(HeapPerLease, total/float64(all*driver.Members))
-	f.values.set(FillPerSecond, float64(all)/elapsed.Seconds())
+	r.values.set(HeapPerLease, total/float64(all*driver.Members))
+	r.values.set(FillPerSecond, float64(all)/elapsed.Seconds())
 	return nil
 }
 
-func (f *leaseRun) fill(ctx context.Context, i int) error {
-	return f.cluster.Fill(ctx, i, driver.Load{Prefix: fmt.Sprintf("leases/%d", i), Count: f.perMember, TTL: driver.TTL})
+func (r *leaseRun) fill(ctx context.Context, i int) error {
+	return r.cluster.Fill(ctx, i, driver.Load{Prefix: fmt.Sprintf("leases/%d", i), Count: r.perMember, TTL: driver.TTL})
 }
 
 func heapGrowth(before, after driver.Stats) float64 {
 	return float64(after.Heap) - float64(before.Heap)
 }
 
-func (f *leaseRun) renewals(ctx context.Context, idle time.Duration) error {
-	rate, err := entriesPerSecond(ctx, f.cluster, idle)
-	f.values.set(Renewals, rate)
+func (r *leaseRun) renewals(ctx context.Context, idle time.Duration) error {
+	rate, err := entriesPerSecond(ctx, r.cluster, idle)
+	r.values.set(Renewals, rate)
 	return err
 }
 
 // restart kills all members and records the slowest startup.
-func (f *leaseRun) restart(ctx context.Context) error {
-	started, err := f.cluster.Restart(ctx)
+func (r *leaseRun) restart(ctx context.Context) error {
+	started, err := r.cluster.Restart(ctx)
 	if err != nil {
 		return err
 	}
@@ -232,9 +232,9 @@ func (f *leaseRun) restart(ctx context.Context) error {
 	if found == 0 {
 		return errors.New("no leases recovered after restart")
 	}
-	f.values.setTime(Startup, slowest)
-	f.values.setTime(StartupOpen, opened)
-	f.values.set(LeasesRecovered, float64(found))
+	r.values.setTime(Startup, slowest)
+	r.values.setTime(StartupOpen, opened)
+	r.values.set(LeasesRecovered, float64(found))
 	return nil
 }
 

@@ -116,35 +116,35 @@ type boundedHeap struct {
 }
 
 // offer adds k if it is among the first limit keys seen so far.
-func (f *boundedHeap) offer(k *coordinator.KeyState, limit int) {
+func (h *boundedHeap) offer(k *coordinator.KeyState, limit int) {
 	switch {
-	case len(f.keys) < limit:
-		heap.Push(f, *k)
-	case f.less(k, &f.keys[0]):
-		f.keys[0] = *k
-		heap.Fix(f, 0)
+	case len(h.keys) < limit:
+		heap.Push(h, *k)
+	case h.less(k, &h.keys[0]):
+		h.keys[0] = *k
+		heap.Fix(h, 0)
 	}
 }
 
 // sorted returns the keys in order. The heap must not be used afterwards.
-func (f *boundedHeap) sorted() []coordinator.KeyState {
-	slices.SortStableFunc(f.keys, func(a, b coordinator.KeyState) int {
+func (h *boundedHeap) sorted() []coordinator.KeyState {
+	slices.SortStableFunc(h.keys, func(a, b coordinator.KeyState) int {
 		switch {
-		case f.less(&a, &b):
+		case h.less(&a, &b):
 			return -1
-		case f.less(&b, &a):
+		case h.less(&b, &a):
 			return 1
 		}
 		return cmp.Compare(a.Key, b.Key)
 	})
-	return f.keys
+	return h.keys
 }
 
-func (f *boundedHeap) Len() int           { return len(f.keys) }
-func (f *boundedHeap) Less(i, j int) bool { return f.less(&f.keys[j], &f.keys[i]) }
-func (f *boundedHeap) Swap(i, j int)      { f.keys[i], f.keys[j] = f.keys[j], f.keys[i] }
-func (f *boundedHeap) Push(k any)         { f.keys = append(f.keys, k.(coordinator.KeyState)) }
-func (f *boundedHeap) Pop() any           { panic("unreachable") }
+func (h *boundedHeap) Len() int           { return len(h.keys) }
+func (h *boundedHeap) Less(i, j int) bool { return h.less(&h.keys[j], &h.keys[i]) }
+func (h *boundedHeap) Swap(i, j int)      { h.keys[i], h.keys[j] = h.keys[j], h.keys[i] }
+func (h *boundedHeap) Push(k any)         { h.keys = append(h.keys, k.(coordinator.KeyState)) }
+func (h *boundedHeap) Pop() any           { panic("unreachable") }
 
 const (
 	// maxHits is the maximum number of search results.

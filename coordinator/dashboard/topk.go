@@ -34,35 +34,35 @@ type counter struct {
 
 func newTopK() *topK { return &topK{byKey: make(map[string]*counter, topKCounters)} }
 
-func (s *topK) add(key string, d time.Duration) {
-	c := s.byKey[key]
+func (t *topK) add(key string, d time.Duration) {
+	c := t.byKey[key]
 	switch {
 	case c != nil:
-	case len(s.counters) < topKCounters:
+	case len(t.counters) < topKCounters:
 		c = &counter{key: key}
-		heap.Push(s, c)
-		s.byKey[key] = c
+		heap.Push(t, c)
+		t.byKey[key] = c
 	default: // replace the smallest counter and inherit its sum
-		c = s.counters[0]
-		delete(s.byKey, c.key)
+		c = t.counters[0]
+		delete(t.byKey, c.key)
 		c.key, c.excess = key, c.sum
-		s.byKey[key] = c
+		t.byKey[key] = c
 	}
 	c.sum += d
-	heap.Fix(s, c.index)
+	heap.Fix(t, c.index)
 }
 
-func (s *topK) Len() int           { return len(s.counters) }
-func (s *topK) Less(i, j int) bool { return s.counters[i].sum < s.counters[j].sum }
-func (s *topK) Swap(i, j int) {
-	s.counters[i], s.counters[j] = s.counters[j], s.counters[i]
-	s.counters[i].index, s.counters[j].index = i, j
+func (t *topK) Len() int           { return len(t.counters) }
+func (t *topK) Less(i, j int) bool { return t.counters[i].sum < t.counters[j].sum }
+func (t *topK) Swap(i, j int) {
+	t.counters[i], t.counters[j] = t.counters[j], t.counters[i]
+	t.counters[i].index, t.counters[j].index = i, j
 }
-func (s *topK) Push(c any) {
-	c.(*counter).index = len(s.counters)
-	s.counters = append(s.counters, c.(*counter))
+func (t *topK) Push(c any) {
+	c.(*counter).index = len(t.counters)
+	t.counters = append(t.counters, c.(*counter))
 }
-func (s *topK) Pop() any { panic("unreachable") }
+func (t *topK) Pop() any { panic("unreachable") }
 
 // hotKeys tracks wait time per key over the current and the previous period.
 type hotKeys struct {

@@ -211,33 +211,33 @@ type streamWriter struct {
 }
 
 // Header implements http.ResponseWriter.
-func (p *streamWriter) Header() http.Header { return p.dst.Header() }
+func (w *streamWriter) Header() http.Header { return w.dst.Header() }
 
 // WriteHeader implements http.ResponseWriter and adds the token header.
-func (p *streamWriter) WriteHeader(status int) {
-	p.wrote = p.wrote || status >= 200
-	p.Header().Set(TokenHeader, p.token.String())
-	p.dst.WriteHeader(status)
+func (w *streamWriter) WriteHeader(status int) {
+	w.wrote = w.wrote || status >= 200
+	w.Header().Set(TokenHeader, w.token.String())
+	w.dst.WriteHeader(status)
 }
 
 // Write implements http.ResponseWriter.
-func (p *streamWriter) Write(b []byte) (int, error) {
-	p.ensureHeader()
-	return p.dst.Write(b)
+func (w *streamWriter) Write(b []byte) (int, error) {
+	w.ensureHeader()
+	return w.dst.Write(b)
 }
 
 // FlushError supports http.ResponseController.
-func (p *streamWriter) FlushError() error {
-	p.ensureHeader()
-	return p.dst.flush()
+func (w *streamWriter) FlushError() error {
+	w.ensureHeader()
+	return w.dst.flush()
 }
 
 // Flush implements http.Flusher.
-func (p *streamWriter) Flush() { _ = p.FlushError() }
+func (w *streamWriter) Flush() { _ = w.FlushError() }
 
-func (p *streamWriter) ensureHeader() {
-	if !p.wrote {
-		p.WriteHeader(http.StatusOK)
+func (w *streamWriter) ensureHeader() {
+	if !w.wrote {
+		w.WriteHeader(http.StatusOK)
 	}
 }
 
@@ -252,22 +252,22 @@ type deadlineWriter struct {
 const minWriteTimeout = time.Second
 
 // Write implements http.ResponseWriter.
-func (s *deadlineWriter) Write(p []byte) (int, error) {
-	defer s.limit()()
-	return s.ResponseWriter.Write(p)
+func (w *deadlineWriter) Write(p []byte) (int, error) {
+	defer w.limit()()
+	return w.ResponseWriter.Write(p)
 }
 
-func (s *deadlineWriter) flush() error {
-	defer s.limit()()
-	return http.NewResponseController(s.ResponseWriter).Flush()
+func (w *deadlineWriter) flush() error {
+	defer w.limit()()
+	return http.NewResponseController(w.ResponseWriter).Flush()
 }
 
 // limit starts the timeout for one write and returns a function that stops it. It
 // has no effect if the ResponseWriter does not support deadlines.
-func (s *deadlineWriter) limit() (end func()) {
-	rc := http.NewResponseController(s.ResponseWriter)
+func (w *deadlineWriter) limit() (end func()) {
+	rc := http.NewResponseController(w.ResponseWriter)
 	fired := make(chan struct{})
-	timer := time.AfterFunc(max(time.Until(s.deadline), minWriteTimeout), func() {
+	timer := time.AfterFunc(max(time.Until(w.deadline), minWriteTimeout), func() {
 		defer close(fired)
 		_ = rc.SetWriteDeadline(time.Unix(1, 0))
 	})

@@ -61,12 +61,12 @@ type listGuard struct {
 	reopen func() Store
 }
 
-func (n listGuard) Append(ctx context.Context, w token.Write, entry string) (token.Receipt, error) {
-	return n.Do(ctx, w, add(entry))
+func (g listGuard) Append(ctx context.Context, w token.Write, entry string) (token.Receipt, error) {
+	return g.Do(ctx, w, add(entry))
 }
 
-func (n listGuard) AppendStrict(ctx context.Context, w token.Write, entry string) (token.Receipt, error) {
-	return n.DoStrict(ctx, w, add(entry))
+func (g listGuard) AppendStrict(ctx context.Context, w token.Write, entry string) (token.Receipt, error) {
+	return g.DoStrict(ctx, w, add(entry))
 }
 
 func add(entry string) func(context.Context, []byte) (Update, error) {
@@ -79,8 +79,8 @@ func add(entry string) func(context.Context, []byte) (Update, error) {
 	}
 }
 
-func (n listGuard) Entries(ctx context.Context, resource string) ([]string, error) {
-	content, err := n.Current(ctx, resource)
+func (g listGuard) Entries(ctx context.Context, resource string) ([]string, error) {
+	content, err := g.Current(ctx, resource)
 	return lines(content.Body), err
 }
 

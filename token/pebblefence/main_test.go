@@ -99,15 +99,15 @@ type listGuard struct {
 	fs vfs.FS
 }
 
-func (n listGuard) Append(ctx context.Context, w token.Write, entry string) (token.Receipt, error) {
-	return n.Do(ctx, w, n.add(w.Resource, entry))
+func (g listGuard) Append(ctx context.Context, w token.Write, entry string) (token.Receipt, error) {
+	return g.Do(ctx, w, g.add(w.Resource, entry))
 }
 
-func (n listGuard) AppendStrict(ctx context.Context, w token.Write, entry string) (token.Receipt, error) {
-	return n.DoStrict(ctx, w, n.add(w.Resource, entry))
+func (g listGuard) AppendStrict(ctx context.Context, w token.Write, entry string) (token.Receipt, error) {
+	return g.DoStrict(ctx, w, g.add(w.Resource, entry))
 }
 
-func (n listGuard) add(resource, entry string) func(*pebble.Batch) ([]byte, error) {
+func (g listGuard) add(resource, entry string) func(*pebble.Batch) ([]byte, error) {
 	return func(b *pebble.Batch) ([]byte, error) {
 		list, err := entries(b, resource)
 		if err != nil {
@@ -123,8 +123,8 @@ func (n listGuard) add(resource, entry string) func(*pebble.Batch) ([]byte, erro
 	}
 }
 
-func (n listGuard) Entries(_ context.Context, resource string) ([]string, error) {
-	return entries(n.store.db, resource)
+func (g listGuard) Entries(_ context.Context, resource string) ([]string, error) {
+	return entries(g.store.db, resource)
 }
 
 func entryKey(resource string, at int) []byte {

@@ -45,47 +45,47 @@ type maxHoldEntry struct {
 }
 
 // add inserts a lease or updates its deadline.
-func (l *maxHoldQueue) add(lease statemachine.LeaseID, due clock.Instant) {
-	if e, ok := l.byLease[lease]; ok {
+func (q *maxHoldQueue) add(lease statemachine.LeaseID, due clock.Instant) {
+	if e, ok := q.byLease[lease]; ok {
 		e.due = due
-		heap.Fix(l, e.position)
+		heap.Fix(q, e.position)
 		return
 	}
-	if l.byLease == nil {
-		l.byLease = make(map[statemachine.LeaseID]*maxHoldEntry)
+	if q.byLease == nil {
+		q.byLease = make(map[statemachine.LeaseID]*maxHoldEntry)
 	}
 	e := &maxHoldEntry{lease: lease, due: due}
-	l.byLease[lease] = e
-	heap.Push(l, e)
+	q.byLease[lease] = e
+	heap.Push(q, e)
 }
 
 // remove deletes a lease if it is present.
-func (l *maxHoldQueue) remove(lease statemachine.LeaseID) {
-	if e, ok := l.byLease[lease]; ok {
-		heap.Remove(l, e.position)
-		delete(l.byLease, lease)
+func (q *maxHoldQueue) remove(lease statemachine.LeaseID) {
+	if e, ok := q.byLease[lease]; ok {
+		heap.Remove(q, e.position)
+		delete(q.byLease, lease)
 	}
 }
 
 // first returns the lease with the earliest deadline, or false if the queue is
 // empty.
-func (l *maxHoldQueue) first() (statemachine.LeaseID, clock.Instant, bool) {
-	if len(l.entries) == 0 {
+func (q *maxHoldQueue) first() (statemachine.LeaseID, clock.Instant, bool) {
+	if len(q.entries) == 0 {
 		return statemachine.LeaseID{}, 0, false
 	}
-	return l.entries[0].lease, l.entries[0].due, true
+	return q.entries[0].lease, q.entries[0].due, true
 }
 
 // clear empties the queue and releases its memory.
-func (l *maxHoldQueue) clear() { *l = maxHoldQueue{} }
+func (q *maxHoldQueue) clear() { *q = maxHoldQueue{} }
 
 // Len, Less, Swap, Push and Pop implement heap.Interface.
 
-func (l *maxHoldQueue) Len() int { return len(l.entries) }
+func (q *maxHoldQueue) Len() int { return len(q.entries) }
 
 // Less breaks ties by lease ID to keep plans deterministic.
-func (l *maxHoldQueue) Less(i, j int) bool {
-	a, b := l.entries[i], l.entries[j]
+func (q *maxHoldQueue) Less(i, j int) bool {
+	a, b := q.entries[i], q.entries[j]
 	switch {
 	case a.due != b.due:
 		return a.due < b.due
@@ -97,22 +97,22 @@ func (l *maxHoldQueue) Less(i, j int) bool {
 	return a.lease.Seq < b.lease.Seq
 }
 
-func (l *maxHoldQueue) Swap(i, j int) {
-	l.entries[i], l.entries[j] = l.entries[j], l.entries[i]
-	l.entries[i].position = i
-	l.entries[j].position = j
+func (q *maxHoldQueue) Swap(i, j int) {
+	q.entries[i], q.entries[j] = q.entries[j], q.entries[i]
+	q.entries[i].position = i
+	q.entries[j].position = j
 }
 
-func (l *maxHoldQueue) Push(x any) {
+func (q *maxHoldQueue) Push(x any) {
 	e := x.(*maxHoldEntry)
-	e.position = len(l.entries)
-	l.entries = append(l.entries, e)
+	e.position = len(q.entries)
+	q.entries = append(q.entries, e)
 }
 
-func (l *maxHoldQueue) Pop() any {
-	last := len(l.entries) - 1
-	e := l.entries[last]
-	l.entries[last] = nil
-	l.entries = l.entries[:last]
+func (q *maxHoldQueue) Pop() any {
+	last := len(q.entries) - 1
+	e := q.entries[last]
+	q.entries[last] = nil
+	q.entries = q.entries[:last]
 	return e
 }

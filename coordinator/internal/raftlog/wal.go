@@ -13,40 +13,40 @@ type walFS struct {
 	failure *failure
 }
 
-func (d walFS) open(name string, fn func() (vfs.File, error)) (vfs.File, error) {
+func (w walFS) open(name string, fn func() (vfs.File, error)) (vfs.File, error) {
 	file, err := fn()
 	if !strings.HasSuffix(name, ".log") {
 		return file, err
 	}
-	if d.failure.walError(err) != nil {
+	if w.failure.walError(err) != nil {
 		return nil, err
 	}
-	return newPaddedFile(walFile{file, d.failure}), nil
+	return newPaddedFile(walFile{file, w.failure}), nil
 }
 
-func (d walFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
-	return d.open(name, func() (vfs.File, error) { return d.FS.Create(name, category) })
+func (w walFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	return w.open(name, func() (vfs.File, error) { return w.FS.Create(name, category) })
 }
 
-func (d walFS) ReuseForWrite(from, to string, category vfs.DiskWriteCategory) (vfs.File, error) {
-	return d.open(to, func() (vfs.File, error) { return d.FS.ReuseForWrite(from, to, category) })
+func (w walFS) ReuseForWrite(from, to string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	return w.open(to, func() (vfs.File, error) { return w.FS.ReuseForWrite(from, to, category) })
 }
 
-func (d walFS) OpenReadWrite(name string, category vfs.DiskWriteCategory, opts ...vfs.OpenOption) (vfs.File, error) {
-	return d.open(name, func() (vfs.File, error) { return d.FS.OpenReadWrite(name, category, opts...) })
+func (w walFS) OpenReadWrite(name string, category vfs.DiskWriteCategory, opts ...vfs.OpenOption) (vfs.File, error) {
+	return w.open(name, func() (vfs.File, error) { return w.FS.OpenReadWrite(name, category, opts...) })
 }
 
 // OpenDir wraps the directory so that its sync errors are reported too. Pebble
 // syncs the directory for each new WAL.
-func (d walFS) OpenDir(name string) (vfs.File, error) {
-	dir, err := d.FS.OpenDir(name)
+func (w walFS) OpenDir(name string) (vfs.File, error) {
+	dir, err := w.FS.OpenDir(name)
 	if err != nil {
 		return nil, err
 	}
-	return walFile{dir, d.failure}, nil
+	return walFile{dir, w.failure}, nil
 }
 
-func (d walFS) Unwrap() vfs.FS { return d.FS }
+func (w walFS) Unwrap() vfs.FS { return w.FS }
 
 // walFile is a writable WAL file or its directory. Preallocate errors are not
 // reported: some file systems do not support it, and Pebble ignores them.

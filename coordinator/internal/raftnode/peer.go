@@ -216,38 +216,38 @@ func newStreamPool(inUse func(address string) bool) *streamPool {
 }
 
 // take removes and returns the stream to address, or nil.
-func (k *streamPool) take(address string) *stream {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.pruneLocked()
-	s := k.streams[address]
-	delete(k.streams, address)
+func (p *streamPool) take(address string) *stream {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.pruneLocked()
+	s := p.streams[address]
+	delete(p.streams, address)
 	return s
 }
 
 // put stores the stream to address. Dragonboat uses one per address at a time.
-func (k *streamPool) put(address string, s *stream) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.streams[address] = s
-	k.pruneLocked()
+func (p *streamPool) put(address string, s *stream) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.streams[address] = s
+	p.pruneLocked()
 }
 
 // pruneLocked closes streams to addresses that members no longer use.
-func (k *streamPool) pruneLocked() {
-	for address, s := range k.streams {
-		if !k.inUse(address) {
+func (p *streamPool) pruneLocked() {
+	for address, s := range p.streams {
+		if !p.inUse(address) {
 			s.Close()
-			delete(k.streams, address)
+			delete(p.streams, address)
 		}
 	}
 }
 
-func (k *streamPool) close() {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	for _, s := range k.streams {
+func (p *streamPool) close() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, s := range p.streams {
 		s.Close()
 	}
-	clear(k.streams)
+	clear(p.streams)
 }

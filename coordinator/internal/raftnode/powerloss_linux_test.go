@@ -147,21 +147,21 @@ const (
 )
 
 // do sends commands and records the resulting state. There are no other senders.
-func (e *workload) do(p *peer, group statemachine.GroupID, commands ...statemachine.Command) {
-	e.t.Helper()
-	e.watch.Note("%s %d", sentNote, group)
+func (w *workload) do(p *peer, group statemachine.GroupID, commands ...statemachine.Command) {
+	w.t.Helper()
+	w.watch.Note("%s %d", sentNote, group)
 	p.send(group, commands...)
-	e.state(p, group)
+	w.state(p, group)
 }
 
-func (e *workload) state(p *peer, group statemachine.GroupID) {
-	e.t.Helper()
-	e.watch.Note("%s %d\n%s", stateNote, group, p.read(group))
+func (w *workload) state(p *peer, group statemachine.GroupID) {
+	w.t.Helper()
+	w.watch.Note("%s %d\n%s", stateNote, group, p.read(group))
 }
 
 // run acquires, queues, cancels and releases in both groups.
-func (e *workload) run(p *peer, rounds int) {
-	e.t.Helper()
+func (w *workload) run(p *peer, rounds int) {
+	w.t.Helper()
 	for round := range rounds {
 		group := statemachine.GroupID(1 + round%powerGroups)
 		first, second := p.seq+1, p.seq+2
@@ -172,28 +172,28 @@ func (e *workload) run(p *peer, rounds int) {
 				Seq: seq, Claims: []statemachine.Claim{{Key: key, Mode: statemachine.Exclusive}}, Wait: true, TTL: time.Hour,
 			}
 		}
-		e.do(p, group, acquire(first))
-		e.do(p, group, acquire(second))
+		w.do(p, group, acquire(first))
+		w.do(p, group, acquire(second))
 		switch round % 4 {
 		case 0:
-			e.do(p, group, statemachine.Cancel{Seq: second})
+			w.do(p, group, statemachine.Cancel{Seq: second})
 		case 1, 2:
-			e.do(p, group, statemachine.Release{Seq: first})
-			e.do(p, group, statemachine.Release{Seq: second})
+			w.do(p, group, statemachine.Release{Seq: first})
+			w.do(p, group, statemachine.Release{Seq: second})
 		}
 	}
 }
 
 // awaitSweep waits until the requests of the node's previous incarnation are
 // gone.
-func (e *workload) awaitSweep(p *peer) {
-	e.t.Helper()
+func (w *workload) awaitSweep(p *peer) {
+	w.t.Helper()
 	for group := statemachine.GroupID(1); group <= powerGroups; group++ {
-		e.watch.Note("%s %d", announcedNote, group)
+		w.watch.Note("%s %d", announcedNote, group)
 		p.send(group)
 		before := fmt.Sprintf(" %d.%d.", p.id, p.incarnation-1)
-		eventually(e.t, "sweep", func() bool { return !strings.Contains(p.read(group), before) })
-		e.state(p, group)
+		eventually(w.t, "sweep", func() bool { return !strings.Contains(p.read(group), before) })
+		w.state(p, group)
 	}
 }
 

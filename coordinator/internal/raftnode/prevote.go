@@ -52,33 +52,33 @@ func newTieBreaker(node statemachine.NodeID, tick time.Duration, deliver raftio.
 }
 
 // observeSend records the PreVote requests in an outgoing batch.
-func (c *tieBreaker) observeSend(batch raftpb.MessageBatch) {
+func (b *tieBreaker) observeSend(batch raftpb.MessageBatch) {
 	for i := range batch.Requests {
 		if m := &batch.Requests[i]; m.Type == raftpb.RequestPreVote {
-			c.mu.Lock()
-			c.sent[m.ShardID] = preVote{m.Term, m.LogTerm, m.LogIndex, time.Now()}
-			c.mu.Unlock()
+			b.mu.Lock()
+			b.sent[m.ShardID] = preVote{m.Term, m.LogTerm, m.LogIndex, time.Now()}
+			b.mu.Unlock()
 		}
 	}
 }
 
 // delay reports whether m ties with this node's own request. If so, it delivers m
 // later, and the caller must remove m from the batch.
-func (c *tieBreaker) delay(batch raftpb.MessageBatch, m raftpb.Message) bool {
-	if m.Type != raftpb.RequestPreVote || statemachine.NodeID(m.From) < c.node {
+func (b *tieBreaker) delay(batch raftpb.MessageBatch, m raftpb.Message) bool {
+	if m.Type != raftpb.RequestPreVote || statemachine.NodeID(m.From) < b.node {
 		return false
 	}
-	c.mu.Lock()
-	own := c.sent[m.ShardID]
-	c.mu.Unlock()
-	if !own.ties(m, c.tick) {
+	b.mu.Lock()
+	own := b.sent[m.ShardID]
+	b.mu.Unlock()
+	if !own.ties(m, b.tick) {
 		return false
 	}
 	batch.Requests = []raftpb.Message{m}
-	c.delayed.Go(func() {
+	b.delayed.Go(func() {
 		select {
-		case <-time.After(c.tick):
-			c.deliver(batch)
+		case <-time.After(b.tick):
+			b.deliver(batch)
 		case <-c.closing.Done():
 		}
 	})
@@ -86,7 +86,7 @@ func (c *tieBreaker) delay(batch raftpb.MessageBatch, m raftpb.Message) bool {
 }
 
 // close drops delayed requests. The listener must already be closed.
-func (c *tieBreaker) close() {
-	c.cancel()
-	c.delayed.Wait()
+func (b *tieBreaker) close() {
+	b.cancel()
+	b.delayed.Wait()
 }

@@ -67,35 +67,35 @@ type raftTransport struct {
 
 var _ raftio.ITransport = (*raftTransport)(nil)
 
-func (l *raftTransport) Name() string { return "palisade" }
+func (t *raftTransport) Name() string { return "palisade" }
 
 // Start begins listening. Dragonboat calls Close even if Start fails.
-func (l *raftTransport) Start() error {
-	listener, err := l.factory.network.Listen(l.factory.listen, l.inbound)
+func (t *raftTransport) Start() error {
+	listener, err := t.factory.network.Listen(t.factory.listen, t.inbound)
 	if err != nil {
-		return fmt.Errorf("raftnode: listen on %s: %w", l.factory.listen, err)
+		return fmt.Errorf("raftnode: listen on %s: %w", t.factory.listen, err)
 	}
-	l.listener = listener
+	t.listener = listener
 	return nil
 }
 
 // Close waits until no more messages are being received. Dragonboat has already
 // closed all connections.
-func (l *raftTransport) Close() error {
-	l.pool.close()
-	if l.listener == nil {
+func (t *raftTransport) Close() error {
+	t.pool.close()
+	if t.listener == nil {
 		return nil
 	}
-	err := l.listener.Close()
-	l.listener = nil
-	l.inbound.tieBreaker.close()
+	err := t.listener.Close()
+	t.listener = nil
+	t.inbound.tieBreaker.close()
 	return err
 }
 
-func (l *raftTransport) dial(ctx context.Context, target string, kind transport.Kind) (transport.Conn, error) {
+func (t *raftTransport) dial(ctx context.Context, target string, kind transport.Kind) (transport.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
-	conn, err := l.factory.network.Dial(ctx, l.factory.address, target, kind)
+	conn, err := t.factory.network.Dial(ctx, t.factory.address, target, kind)
 	if err != nil {
 		return nil, fmt.Errorf("raftnode: dial %s: %w", target, err)
 	}
@@ -104,21 +104,21 @@ func (l *raftTransport) dial(ctx context.Context, target string, kind transport.
 
 // GetConnection implements raftio.ITransport. The connection dials lazily.
 // Dragonboat always passes the same ctx and cancels it on shutdown.
-func (l *raftTransport) GetConnection(ctx context.Context, target string) (raftio.IConnection, error) {
-	s := l.pool.take(target)
+func (t *raftTransport) GetConnection(ctx context.Context, target string) (raftio.IConnection, error) {
+	s := t.pool.take(target)
 	if s == nil {
-		s = newStream(ctx, l.factory.election, func(ctx context.Context) (transport.Conn, error) {
-			return l.dial(ctx, target, transport.KindRaft)
-		}, l.unreachable)
+		s = newStream(ctx, t.factory.election, func(ctx context.Context) (transport.Conn, error) {
+			return t.dial(ctx, target, transport.KindRaft)
+		}, t.unreachable)
 	}
-	return &connection{stream: s, target: target, transport: l}, nil
+	return &connection{stream: s, target: target, transport: t}, nil
 }
 
 // GetSnapshotConnection implements raftio.ITransport. On shutdown Dragonboat
 // cancels ctx and waits for sends in progress. The connection closes with ctx so
 // that a slow peer cannot block the shutdown.
-func (l *raftTransport) GetSnapshotConnection(ctx context.Context, target string) (raftio.ISnapshotConnection, error) {
-	conn, err := l.dial(ctx, target, transport.KindSnapshot)
+func (t *raftTransport) GetSnapshotConnection(ctx context.Context, target string) (raftio.ISnapshotConnection, error) {
+	conn, err := t.dial(ctx, target, transport.KindSnapshot)
 	if err != nil {
 		return nil, err
 	}
@@ -142,10 +142,10 @@ func (l contextConn) Close() error {
 }
 
 // unreachable reports a failed send to Raft, as Dragonboat's own transport does.
-func (l *raftTransport) unreachable(group, replica uint64) {
-	l.inbound.messages(raftpb.MessageBatch{
-		DeploymentId: l.deployment, BinVer: raftio.TransportBinVersion,
-		Requests: []raftpb.Message{{Type: raftpb.Unreachable, ShardID: group, From: replica, To: uint64(l.factory.node)}},
+func (t *raftTransport) unreachable(group, replica uint64) {
+	t.inbound.messages(raftpb.MessageBatch{
+		DeploymentId: t.deployment, BinVer: raftio.TransportBinVersion,
+		Requests: []raftpb.Message{{Type: raftpb.Unreachable, ShardID: group, From: replica, To: uint64(t.factory.node)}},
 	})
 }
 

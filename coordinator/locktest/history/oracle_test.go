@@ -26,7 +26,7 @@ type oracle struct {
 }
 
 // linearizable reports whether some order of the remaining records is valid.
-func (w oracle) linearizable(remaining []history.Record) bool {
+func (o oracle) linearizable(remaining []history.Record) bool {
 	if len(remaining) == 0 {
 		return true
 	}
@@ -36,7 +36,7 @@ func (w oracle) linearizable(remaining []history.Record) bool {
 			continue
 		}
 		rest := slices.Delete(slices.Clone(remaining), i, i+1)
-		for _, next := range w.step(r) {
+		for _, next := range o.step(r) {
 			if next.linearizable(rest) {
 				return true
 			}
@@ -45,39 +45,39 @@ func (w oracle) linearizable(remaining []history.Record) bool {
 	return false
 }
 
-func (w oracle) step(r history.Record) []oracle {
-	next := oracle{clone(w.holder), clone(w.last), clone(w.fence), map[string]string{}}
-	for k, v := range w.value {
+func (o oracle) step(r history.Record) []oracle {
+	next := oracle{clone(o.holder), clone(o.last), clone(o.fence), map[string]string{}}
+	for k, v := range o.value {
 		next.value[k] = v
 	}
 	switch r.Kind {
 	case history.End:
-		if w.holder[r.Keys[0]] != r.Tokens[0] {
+		if o.holder[r.Keys[0]] != r.Tokens[0] {
 			return nil
 		}
 		next.holder[r.Keys[0]] = 0
 	case history.Acquire:
 		if r.Outcome != history.OK {
-			return []oracle{w}
+			return []oracle{o}
 		}
 		for i, key := range r.Keys {
-			if w.holder[key] != 0 || r.Tokens[i] <= w.last[key] {
+			if o.holder[key] != 0 || r.Tokens[i] <= o.last[key] {
 				return nil
 			}
 			next.holder[key], next.last[key] = r.Tokens[i], r.Tokens[i]
 		}
 	case history.Read:
-		if w.value[r.Resource] != r.Value {
+		if o.value[r.Resource] != r.Value {
 			return nil
 		}
 	case history.Write:
-		accepted := r.Token >= w.fence[r.Resource]
+		accepted := r.Token >= o.fence[r.Resource]
 		next.fence[r.Resource], next.value[r.Resource] = r.Token, r.Value
 		switch {
 		case r.Outcome == history.Unknown && accepted:
-			return []oracle{w, next}
+			return []oracle{o, next}
 		case r.Outcome == history.Unknown, r.Outcome == history.Stale && !accepted:
-			return []oracle{w}
+			return []oracle{o}
 		case accepted != (r.Outcome == history.OK):
 			return nil
 		}

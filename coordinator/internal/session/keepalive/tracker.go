@@ -73,38 +73,38 @@ func New() *Tracker {
 // Renewed records that a batch first sent at send was applied, and reports
 // whether renewal had been failing. Call PopExpired first, so that a late renewal
 // cannot revive an expired lease.
-func (k *Tracker) Renewed(send clock.Instant) (recovered bool) {
-	if !k.hasRenewed || send > k.renewedAt {
-		k.renewedAt, k.hasRenewed = send, true
+func (t *Tracker) Renewed(send clock.Instant) (recovered bool) {
+	if !t.hasRenewed || send > t.renewedAt {
+		t.renewedAt, t.hasRenewed = send, true
 	}
-	recovered = k.failing
-	k.failing = false
+	recovered = t.failing
+	t.failing = false
 	return recovered
 }
 
 // LastRenewal returns the time from which validity is measured, or false if
 // Renewed has not been called.
-func (k *Tracker) LastRenewal() (clock.Instant, bool) { return k.renewedAt, k.hasRenewed }
+func (t *Tracker) LastRenewal() (clock.Instant, bool) { return t.renewedAt, t.hasRenewed }
 
 // Sent records the first send of a new batch.
-func (k *Tracker) Sent(now clock.Instant) { k.sent, k.hasSent, k.renewNow = now, true, false }
+func (t *Tracker) Sent(now clock.Instant) { t.sent, t.hasSent, t.renewNow = now, true, false }
 
 // Failed records a failed attempt and reports whether it is the first since the
 // last renewal.
-func (k *Tracker) Failed() (first bool) {
-	first = !k.failing
-	k.failing = true
+func (t *Tracker) Failed() (first bool) {
+	first = !t.failing
+	t.failing = true
 	return first
 }
 
 // RenewNow makes a renewal due immediately.
-func (k *Tracker) RenewNow() { k.renewNow = true }
+func (t *Tracker) RenewNow() { t.renewNow = true }
 
 // Usable reports whether a newly granted lease would be valid at now. grantSend
 // is the first send time of the session's last batch applied before the grant. It
 // is ignored if maxHold is 0.
-func (k *Tracker) Usable(now clock.Instant, ttl, maxHold time.Duration, grantSend clock.Instant) bool {
-	if !k.hasRenewed || now >= k.renewedAt.Add(Validity(ttl)) {
+func (t *Tracker) Usable(now clock.Instant, ttl, maxHold time.Duration, grantSend clock.Instant) bool {
+	if !t.hasRenewed || now >= t.renewedAt.Add(Validity(ttl)) {
 		return false
 	}
 	return maxHold == 0 || now < grantSend.Add(Validity(maxHold))
@@ -112,83 +112,83 @@ func (k *Tracker) Usable(now clock.Instant, ttl, maxHold time.Duration, grantSen
 
 // Hold tracks a lease, replacing any waiter with the same seq and TTL. It returns
 // grantSend + Validity(maxHold), or 0 if maxHold is 0.
-func (k *Tracker) Hold(seq statemachine.Seq, ttl, maxHold time.Duration, grantSend clock.Instant) clock.Instant {
-	k.add(seq, ttl, maxHold)
+func (t *Tracker) Hold(seq statemachine.Seq, ttl, maxHold time.Duration, grantSend clock.Instant) clock.Instant {
+	t.add(seq, ttl, maxHold)
 	if maxHold == 0 {
 		return 0
 	}
-	l := k.maxHolds[seq]
+	l := t.maxHolds[seq]
 	l.held, l.end = true, grantSend.Add(Validity(maxHold))
-	k.deadlines.insert(l)
+	t.deadlines.insert(l)
 	return l.end
 }
 
 // Wait tracks a queued request. Its max hold affects the renewal interval but
 // does not start until Hold.
-func (k *Tracker) Wait(seq statemachine.Seq, ttl, maxHold time.Duration) { k.add(seq, ttl, maxHold) }
+func (t *Tracker) Wait(seq statemachine.Seq, ttl, maxHold time.Duration) { t.add(seq, ttl, maxHold) }
 
-func (k *Tracker) add(seq statemachine.Seq, ttl, maxHold time.Duration) {
-	k.Drop(seq, ttl)
-	seqs := k.byTTL[ttl]
+func (t *Tracker) add(seq statemachine.Seq, ttl, maxHold time.Duration) {
+	t.Drop(seq, ttl)
+	seqs := t.byTTL[ttl]
 	if seqs == nil {
 		seqs = map[statemachine.Seq]struct{}{}
-		k.byTTL[ttl] = seqs
+		t.byTTL[ttl] = seqs
 	}
 	seqs[seq] = struct{}{}
-	k.ttls.add(ttl, 1)
-	k.timeouts.add(ttl, 1)
+	t.ttls.add(ttl, 1)
+	t.timeouts.add(ttl, 1)
 	if maxHold > 0 {
-		k.maxHolds[seq] = &maxHoldEntry{seq: seq, ttl: ttl, maxHold: maxHold}
-		k.timeouts.add(maxHold, 1)
+		t.maxHolds[seq] = &maxHoldEntry{seq: seq, ttl: ttl, maxHold: maxHold}
+		t.timeouts.add(maxHold, 1)
 	}
 }
 
 // Drop stops tracking the request with the given seq and TTL, if there is one.
-func (k *Tracker) Drop(seq statemachine.Seq, ttl time.Duration) {
-	seqs := k.byTTL[ttl]
+func (t *Tracker) Drop(seq statemachine.Seq, ttl time.Duration) {
+	seqs := t.byTTL[ttl]
 	if _, tracked := seqs[seq]; !tracked {
 		return
 	}
 	delete(seqs, seq)
 	if len(seqs) == 0 {
-		delete(k.byTTL, ttl)
+		delete(t.byTTL, ttl)
 	}
-	k.ttls.add(ttl, -1)
-	k.timeouts.add(ttl, -1)
-	if l, ok := k.maxHolds[seq]; ok {
-		k.dropMaxHold(l)
+	t.ttls.add(ttl, -1)
+	t.timeouts.add(ttl, -1)
+	if l, ok := t.maxHolds[seq]; ok {
+		t.dropMaxHold(l)
 	}
 }
 
-func (k *Tracker) dropMaxHold(l *maxHoldEntry) {
-	k.timeouts.add(l.maxHold, -1)
+func (t *Tracker) dropMaxHold(l *maxHoldEntry) {
+	t.timeouts.add(l.maxHold, -1)
 	if l.held {
-		k.deadlines.remove(l)
+		t.deadlines.remove(l)
 	}
-	delete(k.maxHolds, l.seq)
-	if len(k.maxHolds) == 0 {
-		k.maxHolds, k.deadlines = map[statemachine.Seq]*maxHoldEntry{}, nil
+	delete(t.maxHolds, l.seq)
+	if len(t.maxHolds) == 0 {
+		t.maxHolds, t.deadlines = map[statemachine.Seq]*maxHoldEntry{}, nil
 	}
 }
 
 // ShortestTimeout returns the shortest tracked TTL or max hold, or 0 if the
 // Tracker is empty.
-func (k *Tracker) ShortestTimeout() time.Duration { return k.timeouts.shortest() }
+func (t *Tracker) ShortestTimeout() time.Duration { return t.timeouts.shortest() }
 
 // PopExpired removes and returns the requests whose validity has ended, sorted by
 // seq. If both deadlines have passed, the reason is TTLPassed.
-func (k *Tracker) PopExpired(now clock.Instant) []Expired {
+func (t *Tracker) PopExpired(now clock.Instant) []Expired {
 	var expired []Expired
-	for len(k.ttls) > 0 && k.hasRenewed && now >= k.renewedAt.Add(Validity(k.ttls.shortest())) {
-		ttl := k.ttls.shortest()
-		for seq := range k.byTTL[ttl] {
+	for len(t.ttls) > 0 && t.hasRenewed && now >= t.renewedAt.Add(Validity(t.ttls.shortest())) {
+		ttl := t.ttls.shortest()
+		for seq := range t.byTTL[ttl] {
 			expired = append(expired, Expired{seq, TTLPassed})
-			k.Drop(seq, ttl)
+			t.Drop(seq, ttl)
 		}
 	}
-	for len(k.deadlines) > 0 && now >= k.deadlines[0].end {
-		l := k.deadlines[0]
-		k.Drop(l.seq, l.ttl)
+	for len(t.deadlines) > 0 && now >= t.deadlines[0].end {
+		l := t.deadlines[0]
+		t.Drop(l.seq, l.ttl)
 		expired = append(expired, Expired{l.seq, MaxHoldPassed})
 	}
 	slices.SortFunc(expired, func(a, b Expired) int { return cmp.Compare(a.Seq, b.Seq) })
@@ -200,30 +200,30 @@ const immediately clock.Instant = math.MinInt64
 
 // RenewAt returns when the next renewal is due, which may be in the past. It
 // returns false if the Tracker is empty.
-func (k *Tracker) RenewAt() (clock.Instant, bool) {
-	p := k.ShortestTimeout()
+func (t *Tracker) RenewAt() (clock.Instant, bool) {
+	p := t.ShortestTimeout()
 	switch {
 	case p == 0:
 		return 0, false
-	case k.renewNow || !k.hasSent:
+	case t.renewNow || !t.hasSent:
 		return immediately, true
 	}
-	return k.sent.Add(p / 4), true
+	return t.sent.Add(p / 4), true
 }
 
 // Next returns when PopExpired should next be called, or false if the Tracker is
 // empty.
-func (k *Tracker) Next(now clock.Instant) (clock.Instant, bool) {
-	p := k.ShortestTimeout()
+func (t *Tracker) Next(now clock.Instant) (clock.Instant, bool) {
+	p := t.ShortestTimeout()
 	if p == 0 {
 		return 0, false
 	}
 	next := now.Add(min(p/16, MaxSleep))
-	if k.hasRenewed {
-		next = min(next, k.renewedAt.Add(Validity(k.ttls.shortest())))
+	if t.hasRenewed {
+		next = min(next, t.renewedAt.Add(Validity(t.ttls.shortest())))
 	}
-	if len(k.deadlines) > 0 {
-		next = min(next, k.deadlines[0].end)
+	if len(t.deadlines) > 0 {
+		next = min(next, t.deadlines[0].end)
 	}
 	return next, true
 }
@@ -259,28 +259,28 @@ func (ds durations) shortest() time.Duration {
 // deadlineHeap is a min-heap of leases ordered by max hold deadline.
 type deadlineHeap []*maxHoldEntry
 
-func (l deadlineHeap) Len() int           { return len(l) }
-func (l deadlineHeap) Less(i, j int) bool { return l[i].end < l[j].end }
-func (l deadlineHeap) Swap(i, j int) {
-	l[i], l[j] = l[j], l[i]
-	l[i].index, l[j].index = i, j
+func (h deadlineHeap) Len() int           { return len(h) }
+func (h deadlineHeap) Less(i, j int) bool { return h[i].end < h[j].end }
+func (h deadlineHeap) Swap(i, j int) {
+	h[i], h[j] = h[j], h[i]
+	h[i].index, h[j].index = i, j
 }
 
 // Push implements heap.Interface.
-func (l *deadlineHeap) Push(x any) {
+func (h *deadlineHeap) Push(x any) {
 	held := x.(*maxHoldEntry)
-	held.index = len(*l)
-	*l = append(*l, held)
+	held.index = len(*h)
+	*h = append(*h, held)
 }
 
 // Pop implements heap.Interface.
-func (l *deadlineHeap) Pop() any {
-	last := len(*l) - 1
-	held := (*l)[last]
-	(*l)[last] = nil
-	*l = (*l)[:last]
+func (h *deadlineHeap) Pop() any {
+	last := len(*h) - 1
+	held := (*h)[last]
+	(*h)[last] = nil
+	*h = (*h)[:last]
 	return held
 }
 
-func (l *deadlineHeap) insert(held *maxHoldEntry) { heap.Push(l, held) }
-func (l *deadlineHeap) remove(held *maxHoldEntry) { heap.Remove(l, held.index) }
+func (h *deadlineHeap) insert(held *maxHoldEntry) { heap.Push(h, held) }
+func (h *deadlineHeap) remove(held *maxHoldEntry) { heap.Remove(h, held.index) }

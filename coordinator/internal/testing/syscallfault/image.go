@@ -84,57 +84,57 @@ func (n dirChange) apply(names map[string]*inode) {
 
 // Syncs returns the number of syncs that made a change durable. The durable state
 // changes only when this number increases.
-func (m *Image) Syncs() int { return m.syncs }
+func (img *Image) Syncs() int { return img.syncs }
 
 // Apply applies the next operation of a journal.
-func (m *Image) Apply(o Operation) error {
+func (img *Image) Apply(o Operation) error {
 	if o.Errno != 0 {
 		if o.Kind == Sync {
-			m.open[o.FD].dropPending()
+			img.open[o.FD].dropPending()
 		}
 		return nil
 	}
-	if err := m.apply(o); err != nil {
+	if err := img.apply(o); err != nil {
 		return fmt.Errorf("%v: %w", o, err)
 	}
 	return nil
 }
 
-func (m *Image) apply(o Operation) error {
+func (img *Image) apply(o Operation) error {
 	switch o.Kind {
 	case Open:
-		return m.openFile(o)
+		return img.openFile(o)
 	case Write:
-		m.open[o.FD].write(change{o.Offset, append([]byte{}, o.Data...)})
+		img.open[o.FD].write(change{o.Offset, append([]byte{}, o.Data...)})
 	case Truncate:
-		m.open[o.FD].write(change{o.Size, nil})
+		img.open[o.FD].write(change{o.Size, nil})
 	case Sync:
-		if m.open[o.FD].sync() {
-			m.syncs++
+		if img.open[o.FD].sync() {
+			img.syncs++
 		}
 	case Mkdir:
-		return m.addEntry(o.Path, newDir())
+		return img.addEntry(o.Path, newDir())
 	case Symlink:
-		return m.addEntry(o.Path, &inode{link: o.To})
+		return img.addEntry(o.Path, &inode{link: o.To})
 	case Link:
-		linked, err := m.find(o.Path)
+		linked, err := img.find(o.Path)
 		if err != nil {
 			return err
 		}
-		return m.addEntry(o.To, linked)
+		return img.addEntry(o.To, linked)
 	case Rename:
-		return m.rename(o.Path, o.To)
+		return img.rename(o.Path, o.To)
 	case Unlink:
-		return m.changeDir(o.Path, dirChange{remove: path.Base(o.Path)})
+		return img.changeDir(o.Path, dirChange{remove: path.Base(o.Path)})
 	}
 	return nil
 }
 
-func (m *Image) openFile(o Operation) error {
-	file, err := m.find(o.Path)
+func (img *Image) openFile(o Operation) error {
+	file, err := img.find(o.Path)
 	if err != nil && o.Flags&syscall.O_CREAT != 0 {
 		file = &inode{}
-		err = m.addEntry(o.Path, file)
+		err = img.addEntry(o.Path, file)
 	}
 	if err != nil {
 		return err
@@ -142,28 +142,28 @@ func (m *Image) openFile(o Operation) error {
 	if o.Flags&syscall.O_TRUNC != 0 && len(file.cached) > 0 {
 		file.write(change{0, nil})
 	}
-	m.open[o.FD] = file
+	img.open[o.FD] = file
 	return nil
 }
 
-func (m *Image) rename(from, to string) error {
+func (img *Image) rename(from, to string) error {
 	if path.Dir(from) != path.Dir(to) {
 		return fmt.Errorf("rename across directories is not supported")
 	}
-	moved, err := m.find(from)
+	moved, err := img.find(from)
 	if err != nil {
 		return err
 	}
-	return m.changeDir(from, dirChange{add: path.Base(to), inode: moved, remove: path.Base(from)})
+	return img.changeDir(from, dirChange{add: path.Base(to), inode: moved, remove: path.Base(from)})
 }
 
-func (m *Image) addEntry(at string, to *inode) error {
-	return m.changeDir(at, dirChange{add: path.Base(at), inode: to})
+func (img *Image) addEntry(at string, to *inode) error {
+	return img.changeDir(at, dirChange{add: path.Base(at), inode: to})
 }
 
 // changeDir applies n to the parent directory of a path.
-func (m *Image) changeDir(at string, n dirChange) error {
-	dir, err := m.find(path.Dir(at))
+func (img *Image) changeDir(at string, n dirChange) error {
+	dir, err := img.find(path.Dir(at))
 	if err != nil {
 		return err
 	}
@@ -173,8 +173,8 @@ func (m *Image) changeDir(at string, n dirChange) error {
 }
 
 // find looks up a path in the cached state. The root is ".".
-func (m *Image) find(at string) (*inode, error) {
-	found := m.root
+func (img *Image) find(at string) (*inode, error) {
+	found := img.root
 	if at == "." {
 		return found, nil
 	}
@@ -232,8 +232,8 @@ func (s Survival) String() string { return survivalNames[s] }
 
 // Materialize creates dir and writes the surviving files into it. For Synced and
 // All, random may be nil.
-func (m *Image) Materialize(dir string, survival Survival, random *rand.Rand) error {
-	return m.root.materialize(dir, survival, random)
+func (img *Image) Materialize(dir string, survival Survival, random *rand.Rand) error {
+	return img.root.materialize(dir, survival, random)
 }
 
 func (i *inode) materialize(at string, survival Survival, random *rand.Rand) error {
