@@ -19,8 +19,7 @@ var (
 	// ignored an error that ended it. The guard did not raise the fence or record a
 	// receipt, but anything the function committed remains.
 	ErrTxDone = errors.New("sqlfence: transaction ended by write function")
-	// ErrNotWritten is returned by [RequireRowsAffected] if no row changed, or if
-	// the driver does not report a row count.
+	// ErrNotWritten is returned by [RequireRowsAffected] if no row changed.
 	ErrNotWritten = errors.New("sqlfence: not written")
 	// ErrSchema reports that the tables are newer than [SchemaVersion].
 	ErrSchema = errors.New("sqlfence: unsupported schema")
@@ -66,6 +65,7 @@ func wrapTxDone(err error) error {
 //	UPDATE t SET v = $2, last_fence = $3 WHERE id = $1 AND last_fence <= $3
 //
 // ErrNotWritten then means that the token is stale or the row does not exist.
+// If the driver reports no row count, the error is [token.ErrUnknownOutcome].
 //
 // This is safe at read committed and above, provided that every statement that
 // writes the row has the condition. A separate SELECT is not enough. A statement
@@ -82,7 +82,7 @@ func RequireRowsAffected(result sql.Result, err error) error {
 	}
 	rows, err := result.RowsAffected()
 	if err != nil {
-		return fmt.Errorf("%w: row count unavailable: %w", ErrNotWritten, err)
+		return fmt.Errorf("%w: row count unavailable: %w", token.ErrUnknownOutcome, err)
 	}
 	if rows < 1 {
 		return fmt.Errorf("%w: stale token or missing row", ErrNotWritten)
