@@ -140,7 +140,7 @@ func (g *generator) next(m *Machine) Batch {
 func (g *generator) generate(m *Machine) Batch {
 	switch n := g.rng.Intn(100); {
 	case n < 5 && len(g.sent) > 0: // duplicate a recent batch
-		return g.sent[len(g.sent)-1-c.rng.Intn(min(20, len(g.sent)))]
+		return g.sent[len(g.sent)-1-g.rng.Intn(min(20, len(g.sent)))]
 	case n < 25:
 		return g.leaderBatch(m)
 	}

@@ -79,7 +79,7 @@ func (b *tieBreaker) delay(batch raftpb.MessageBatch, m raftpb.Message) bool {
 		select {
 		case <-time.After(b.tick):
 			b.deliver(batch)
-		case <-c.closing.Done():
+		case <-b.closing.Done():
 		}
 	})
 	return true
