@@ -1,6 +1,7 @@
 package raftlog
 
 import (
+	"runtime"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -21,7 +22,7 @@ import (
 type syncCountFS struct {
 	vfs.FS
 	syncs   atomic.Int64
-	failing atomic.Bool
+	failing atomic.Pointer[Store] // if set, the store whose syncs fail
 }
 
 func newSyncCountFS(base vfs.FS) *syncCountFS {
@@ -33,7 +34,12 @@ func newSyncCountFS(base vfs.FS) *syncCountFS {
 		switch op.Kind {
 		case errorfs.OpFileSync, errorfs.OpFileSyncData, errorfs.OpFileSyncTo:
 			l.syncs.Add(1)
-			if l.failing.Load() {
+			if s := l.failing.Load(); s != nil {
+				// Wait until the writer is waiting for the sync. An earlier error
+				// crashes the process; see failure.walError.
+				for s.failure.writing.Load() > 0 {
+					runtime.Gosched()
+				}
 				return syscall.EIO
 			}
 		}
@@ -97,11 +103,11 @@ func TestWrite_SyncErrorIsPermanent(t *testing.T) {
 	require.NoError(t, err)
 	save(t, s, update(raftpb.State{Term: 1}, entries(1, 1, 3)...))
 
-	fs.failing.Store(true)
+	fs.failing.Store(s)
 	failed := s.SaveRaftState([]raftpb.Update{update(raftpb.State{}, entries(1, 4, 5)...)}, 1)
 	require.ErrorIs(t, failed, syscall.EIO)
 	require.ErrorContains(t, failed, testDir)
-	fs.failing.Store(false)
+	fs.failing.Store(nil)
 
 	// The disk has recovered, but the WAL's contents are unknown.
 	require.Equal(t, failed, s.SaveRaftState([]raftpb.Update{update(raftpb.State{}, entries(1, 6, 6)...)}, 1))
