@@ -90,16 +90,16 @@ func (c Config) MaxCloseDuration() time.Duration {
 
 // Free space thresholds for the file system that contains Config.Dir.
 const (
-	// MinFreeDiskBytes is the free space that a node needs. Below it, Open fails,
-	// and a running node transfers its leaderships and rejects new requests with
-	// ErrDiskSpace. Existing leases and queued requests are not affected.
+	// MinFreeDiskBytes is the free space that a node needs: 256 MiB. Below it, Open
+	// fails, and a running node transfers its leaderships and rejects new requests
+	// with ErrDiskSpace. Existing leases and queued requests are not affected.
 	//
 	// The node keeps replicating the log. If the disk fills completely, the
 	// process panics; committed data is not lost.
 	MinFreeDiskBytes = diskspace.MinFreeBytes
 
 	// ResumeFreeDiskBytes is the free space at which a node that was low on space
-	// accepts requests again.
+	// accepts requests again: 320 MiB.
 	ResumeFreeDiskBytes = diskspace.ResumeFreeBytes
 )
 
