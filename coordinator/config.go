@@ -76,7 +76,9 @@ type Config struct {
 
 	// Epoch sets the high bits of every fencing token, from 0 to 1023. When you
 	// replace a cluster, give the new one a higher Epoch so that its tokens exceed
-	// those that resources have already seen.
+	// those that resources have already seen. Compare with Status.Epoch: migrating a
+	// data directory from format 1 raises the epoch by one, and Open then accepts
+	// either value.
 	Epoch uint64
 
 	// TTL is the time to live of leases acquired without WithTTL, from

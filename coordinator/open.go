@@ -186,7 +186,8 @@ var rejections = map[transport.Code]struct {
 	advice string
 }{
 	admission.CodeDirectory: {RejectDirectory, "start the node with its original data directory; a lost directory cannot be replaced. " +
-		"If the cluster never bootstrapped (Status.Admitted is false on every node), empty all directories and start again"},
+		"If the cluster never bootstrapped (Status.Admitted is false on every node), empty all directories and start again " +
+		"with Config.Epoch set to Status.Epoch"},
 	admission.CodeStaleDataDir:  {RejectStaleDataDir, "start the node with its latest data directory; a backup cannot be used"},
 	admission.CodeDuplicateNode: {RejectDuplicateNode, "stop one of the two processes and remove the copied directory"},
 	admission.CodeAddress:       {RejectAddress, "correct Peers, or wait until the name resolves to the right host"},

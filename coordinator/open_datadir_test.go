@@ -168,7 +168,7 @@ func makeDir(path string) error  { return os.Mkdir(path, 0o700) }
 func makeFile(path string) error { return os.WriteFile(path, []byte("content"), 0o600) }
 
 var corruptFiles = []openCase{
-	replaceFile("newer format", "identity.json", `{"format":2}`, coordinator.ErrDirectoryFormat, false, "format 2"),
+	replaceFile("newer format", "identity.json", `{"format":3}`, coordinator.ErrDirectoryFormat, false, "format 3"),
 	editFile("different log store setting", "identity.json", "logstore=palisade-raftlog", "logstore=sharded-pebble", coordinator.ErrDirectoryFormat, false,
 		"logstore=sharded-pebble", "logstore=palisade-raftlog"),
 	replaceFile("empty identity", "identity.json", "", coordinator.ErrDirectoryCorrupt, false, "identity.json"),

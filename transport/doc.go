@@ -23,7 +23,7 @@
 //     breaks its connections, discards their frames and waits for running Receive
 //     calls.
 //  6. No frame is delivered until both endpoints have accepted the handshake. The
-//     listener checks the cluster ID and the protocol version, then calls
+//     listener checks the protocol version and the cluster ID, then calls
 //     [Endpoint.Admit]; the dialer then does the same. Both sides learn the code
 //     and reason of a rejection.
 //
@@ -33,8 +33,8 @@
 //	   | TLS 1.3 or plaintext preface   |
 //	   |------------------------------->|
 //	   | hello                          |
-//	   |------------------------------->|  checks certificate, cluster ID,
-//	   |                   hello, reply |  version, Admit, connection limit
+//	   |------------------------------->|  checks certificate, version,
+//	   |                   hello, reply |  cluster ID, Admit, connection limit
 //	   |<-------------------------------|
 //	   | reply                          |
 //	   |------------------------------->|

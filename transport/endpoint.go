@@ -46,17 +46,18 @@ func (e Endpoint) check() error {
 	return nil
 }
 
-// verify checks the peer's cluster ID, negotiates peer.Version and calls Admit.
+// verify negotiates peer.Version, checks the peer's cluster ID and calls Admit.
 // It returns nil if the peer is accepted.
 func (e Endpoint) verify(peer *Peer) *RejectedError {
-	if peer.ClusterID != e.Self.ClusterID {
-		return reject(*peer, CodeCluster, "cluster ID mismatch: node %d has %x, node %d has %x",
-			peer.Node, peer.ClusterID[:8], e.Self.Node, e.Self.ClusterID[:8])
-	}
+	// The version comes first, because an upgrade can also change the cluster ID.
 	version, ok := e.Self.Protocol.negotiate(peer.Protocol)
 	if !ok {
 		return reject(*peer, CodeProtocol, "no common protocol version: node %d supports %d to %d, node %d supports %d to %d",
 			peer.Node, peer.Protocol.Lowest, peer.Protocol.Highest, e.Self.Node, e.Self.Protocol.Lowest, e.Self.Protocol.Highest)
+	}
+	if peer.ClusterID != e.Self.ClusterID {
+		return reject(*peer, CodeCluster, "cluster ID mismatch: node %d has %x, node %d has %x",
+			peer.Node, peer.ClusterID[:8], e.Self.Node, e.Self.ClusterID[:8])
 	}
 	peer.Version = version
 	if err := e.Admit(*peer); err != nil {

@@ -254,12 +254,12 @@ func testCheckOrder(t *testing.T, f handshakeFixture) {
 	client.Self.ClusterID[0]++
 	client.Self.Protocol = transport.Versions{Lowest: 2, Highest: 4}
 	clientErr, _ := f.setup(t, server, client).rejected(t, server)
-	require.Equal(t, transport.CodeCluster, clientErr.Code)
-	client.Self.ClusterID = server.Self.ClusterID
-	clientErr, _ = f.setup(t, server, client).rejected(t, server)
 	require.Equal(t, transport.CodeProtocol, clientErr.Code)
-	require.Empty(t, server.admits)
 	client.Self.Protocol = server.Self.Protocol
+	clientErr, _ = f.setup(t, server, client).rejected(t, server)
+	require.Equal(t, transport.CodeCluster, clientErr.Code)
+	require.Empty(t, server.admits)
+	client.Self.ClusterID = server.Self.ClusterID
 	clientErr, _ = f.setup(t, server, client).rejected(t, server)
 	require.Equal(t, transport.CodeAdmit, clientErr.Code)
 	require.True(t, clientErr.ByPeer)

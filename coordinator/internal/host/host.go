@@ -89,6 +89,10 @@ func Open(ctx context.Context, cfg Config) (*Host, error) {
 	if err != nil {
 		return nil, err
 	}
+	if h.id.JustMigrated {
+		cfg.Logger.Warn("data directory migrated to a new epoch; a cluster that replaces this one needs a higher Config.Epoch",
+			"node", cfg.Node, "epoch", h.id.Bootstrap.Epoch, "archive", filepath.Join(cfg.Dir, identity.ArchiveDir))
+	}
 	h.store, err = pebblestore.Open(filepath.Join(cfg.Dir, identity.MachinesDir), pebblestore.Options{FS: cfg.Env.StoreFS, Logger: cfg.Logger})
 	if err != nil {
 		return nil, errors.Join(directoryError(cfg.Dir, err), h.id.Close())

@@ -17,7 +17,7 @@ import (
 )
 
 // protocol is the range of frame payload versions that this build supports.
-var protocol = transport.Versions{Lowest: 1, Highest: 1}
+var protocol = transport.Versions{Lowest: 2, Highest: 2}
 
 // probeInterval is how often a reachable peer is probed with a handshake.
 const probeInterval = 10 * time.Second
@@ -100,12 +100,21 @@ func (h *Host) resolve(n statemachine.NodeID) (string, error) {
 // differ.
 func (h *Host) rejectionError(r *transport.RejectedError) error {
 	detailed := *r
-	if theirs, err := identity.DecodeBootstrap(r.Peer.Bootstrap); err == nil && r.Code == transport.CodeCluster {
+	if version := r.Peer.Protocol.Highest; r.Code == transport.CodeCluster && version < protocol.Lowest && version > 0 {
+		// An old binary reports the epoch of a migrated directory as a cluster mismatch.
+		detailed.Code = transport.CodeProtocol
+		detailed.Reason = fmt.Sprintf("node %d supports protocol versions up to %d, this node needs %d", r.Peer.Node, version, protocol.Lowest)
+	} else if theirs, err := identity.DecodeBootstrap(r.Peer.Bootstrap); err == nil && r.Code == transport.CodeCluster {
 		var diffs []string
 		for _, d := range h.id.Bootstrap.Compare(theirs) {
 			diffs = append(diffs, fmt.Sprintf("%s is %s here and %s there", d.Field, d.Ours, d.Theirs))
 		}
 		detailed.Reason = cmp.Or(strings.Join(diffs, ", "), r.Reason)
+		ours := h.id.Bootstrap.Epoch
+		if higher := max(ours, theirs.Epoch); len(diffs) == 1 && higher == min(ours, theirs.Epoch)+1 {
+			detailed.Reason += fmt.Sprintf(" (if an upgrade raised the epoch and one node started with an empty data directory, "+
+				"empty that directory again and set Config.Epoch to %d)", higher)
+		}
 	}
 	return h.cfg.WrapRejection(&detailed)
 }

@@ -19,7 +19,7 @@ import (
 )
 
 // Format is the version of the data directory's layout.
-const Format = 1
+const Format = 2
 
 // Errors returned by Open, in addition to *MismatchError.
 var (
@@ -50,7 +50,11 @@ type Identity struct {
 	Node        statemachine.NodeID
 	Directory   statemachine.DirectoryID
 	Incarnation statemachine.Incarnation
-	Bootstrap   Bootstrap
+	// Bootstrap is the stored config. In a migrated directory, its epoch can exceed
+	// the configured one.
+	Bootstrap Bootstrap
+	// JustMigrated reports whether this Open completed a migration from format 1.
+	JustMigrated bool
 	// BootID distinguishes processes that run from copies of the directory and so
 	// have the same incarnation.
 	BootID BootID
@@ -68,12 +72,16 @@ type storedIdentity struct {
 	Node      statemachine.NodeID `json:"node"`
 	Directory string              `json:"directory"`
 	Bootstrap Bootstrap           `json:"certificate"`
+	// Migrating is set during a migration from format 1, while Directory and
+	// Bootstrap still have their old values. Migrated is set afterwards.
+	Migrating bool `json:"migrating,omitempty"`
+	Migrated  bool `json:"migrated,omitempty"`
 }
 
 // Open locks the data directory, initializes it if it is missing or empty,
-// verifies it against the configuration, and increments the incarnation. On
-// failure an existing directory is unchanged, except possibly for the
-// incarnation.
+// verifies it against the configuration, migrates it if it is of format 1, and
+// increments the incarnation. A directory that is in use or does not match the
+// configuration is left unchanged.
 func Open(dir string, node statemachine.NodeID, configured Bootstrap) (*Identity, error) {
 	if err := makeDir(filepath.Clean(dir)); err != nil {
 		return nil, fmt.Errorf("data directory: %w", err)
@@ -122,6 +130,19 @@ func syncDir(dir string) error {
 // first start. The advice holds only until a peer has recorded the directory.
 var errNeverJoined = errors.New("this data directory has never connected to a peer and can safely be deleted")
 
+func neverJoined(dir string, s storedIdentity) bool {
+	// A migration resets the peer records, but the directory still holds the epoch.
+	if s.needsMigration() || s.Migrated || len(s.Bootstrap.Members) <= 1 {
+		return false
+	}
+	peers, err := openPeers(dir)
+	if err != nil {
+		return false
+	}
+	admitted, records := peers.snapshot()
+	return !admitted && len(records) == 0
+}
+
 func open(dir string, node statemachine.NodeID, configured Bootstrap) (*Identity, error) {
 	s, err := read(dir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -130,19 +151,26 @@ func open(dir string, node statemachine.NodeID, configured Bootstrap) (*Identity
 	if err != nil {
 		return nil, err
 	}
+	if s.isEpochAlias(configured.Epoch) {
+		configured.Epoch = s.Bootstrap.Epoch
+	}
 	var problems []error
 	if s.Node != node {
 		problems = append(problems, &MismatchError{dir, "node", fmt.Sprint(s.Node), fmt.Sprint(node)})
 	}
 	if problems = append(problems, s.Bootstrap.mismatches(dir, configured)...); len(problems) > 0 {
-		if peers, err := openPeers(dir); err == nil && len(s.Bootstrap.Members) > 1 {
-			if admitted, records := peers.snapshot(); !admitted && len(records) == 0 {
-				problems = append(problems, errNeverJoined)
-			}
+		if neverJoined(dir, s) {
+			problems = append(problems, errNeverJoined)
 		}
 		return nil, errors.Join(problems...)
 	}
-	id := &Identity{Dir: dir, Node: node, Bootstrap: s.Bootstrap}
+	migrating := s.needsMigration()
+	if migrating {
+		if s, err = migrate(dir, s); err != nil {
+			return nil, err
+		}
+	}
+	id := &Identity{Dir: dir, Node: node, Bootstrap: s.Bootstrap, JustMigrated: migrating}
 	if err := parseID(s.Directory, id.Directory[:]); err != nil {
 		return nil, fmt.Errorf("%w: %s: directory: %w", ErrCorrupt, filepath.Join(dir, identityFile), err)
 	}
@@ -169,7 +197,7 @@ func read(dir string) (storedIdentity, error) {
 	if s.Format > Format {
 		return storedIdentity{}, fmt.Errorf("%w: %s is of format %d, this version reads up to %d", ErrFormat, dir, s.Format, Format)
 	}
-	if s.Format != Format {
+	if s.Format < legacyFormat {
 		return storedIdentity{}, fmt.Errorf("%w: %s: format %d", ErrCorrupt, path, s.Format)
 	}
 	return s, nil
@@ -195,7 +223,7 @@ func readBounded(path string) ([]byte, error) {
 }
 
 // checkNotLost returns ErrCorrupt if any file named in later exists. Those files
-// are created after the missing one, so their presence means that it was lost.
+// are created after the missing one, so their existence means that it was lost.
 func checkNotLost(dir, missing string, later ...string) error {
 	for _, name := range later {
 		switch _, err := os.Lstat(filepath.Join(dir, name)); {
@@ -211,19 +239,26 @@ func checkNotLost(dir, missing string, later ...string) error {
 // create writes the identity of a new directory. It rejects a directory that has
 // lost its identity file, because a reinitialized node could vote twice.
 func create(dir string, node statemachine.NodeID, configured Bootstrap) (storedIdentity, error) {
-	if err := checkNotLost(dir, identityFile, incarnationFile, peersFile, MachinesDir, RaftDir); err != nil {
+	if err := checkNotLost(dir, identityFile, incarnationFile, peersFile, MachinesDir, RaftDir, ArchiveDir); err != nil {
 		return storedIdentity{}, err
 	}
+	s := newIdentity(node, configured)
+	return s, s.write(dir)
+}
+
+// newIdentity returns an identity with a random directory ID.
+func newIdentity(node statemachine.NodeID, bootstrap Bootstrap) storedIdentity {
 	var raw statemachine.DirectoryID
-	if _, err := rand.Read(raw[:]); err != nil {
-		return storedIdentity{}, fmt.Errorf("generate directory ID: %w", err)
-	}
-	s := storedIdentity{Format: Format, Node: node, Directory: raw.String(), Bootstrap: configured}
+	_, _ = rand.Read(raw[:]) // never fails
+	return storedIdentity{Format: Format, Node: node, Directory: raw.String(), Bootstrap: bootstrap}
+}
+
+func (s storedIdentity) write(dir string) error {
 	data, err := json.MarshalIndent(s, "", "  ")
 	if err != nil {
-		return storedIdentity{}, fmt.Errorf("encode identity: %w", err)
+		return fmt.Errorf("encode identity: %w", err)
 	}
-	return s, writeSynced(dir, identityFile, append(data, '\n'))
+	return writeSynced(dir, identityFile, append(data, '\n'))
 }
 
 // nextIncarnation durably increments the incarnation and returns it.

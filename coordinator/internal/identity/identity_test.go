@@ -166,7 +166,7 @@ func TestOpen_CorruptDirectory(t *testing.T) {
 		"identity not JSON":        {write(identityFile, "{"), ErrCorrupt},
 		"identity empty":           {write(identityFile, ""), ErrCorrupt},
 		"identity of format 0":     {write(identityFile, "{}"), ErrCorrupt},
-		"identity of format 2":     {write(identityFile, `{"format":2}`), ErrFormat},
+		"identity of format 3":     {write(identityFile, `{"format":3}`), ErrFormat},
 		"identity too large":       {write(identityFile, strings.Repeat(" ", maxFileBytes+1)), ErrCorrupt},
 		"identity missing":         {remove(identityFile), ErrCorrupt},
 		"incarnation not a number": {write(incarnationFile, "x"), ErrCorrupt},
@@ -232,7 +232,7 @@ func list(t *testing.T, dir string) map[string]string {
 			return errors.Join(err)
 		}
 		data, err := os.ReadFile(path)
-		files[path] = string(data)
+		files[strings.TrimPrefix(path, dir+"/")] = string(data)
 		return err
 	}))
 	return files
