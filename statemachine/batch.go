@@ -5,28 +5,25 @@ import (
 	"time"
 )
 
-// Batch is the payload of one Raft log entry: commands from one node or from the
-// leader, applied in order.
+// Batch is the payload of one Raft log entry: a list of commands, applied in order.
 type Batch struct {
-	// Node is the sender. Zero marks a leader batch, which is unnumbered and renews
-	// no session.
-	Node NodeID
-	// Directory, Incarnation and Number identify a node's batch for deduplication.
-	// They are zero in a leader batch.
-	Directory   DirectoryID
-	Incarnation Incarnation
-	Number      BatchNumber
-	// MaxVersion is the newest machine version that the sender supports.
-	MaxVersion Version
+	// Session is the sender's session. Zero marks a control batch, which is
+	// unnumbered and renews no session. Only members build control batches.
+	Session SessionID
+	// Owner must be the session's owner, and Number must exceed that of its last
+	// applied batch. Both are zero in a control batch.
+	Owner  Owner
+	Number BatchNumber
 	// WallTime is the sender's clock in Unix nanoseconds, for display only.
 	WallTime int64
-	// Commands may be empty. Every node batch renews the sender's session.
+	// Commands may be empty. An empty batch only renews the session.
 	Commands []Command
 }
 
-// Command is an operation in a [Batch]. Nodes send [Acquire], [Cancel], [Release]
-// and [CloseSession]. The leader sends [Expire], [ExpireMaxHold], [Sweep] and
-// [Upgrade]. Any other command decodes as [Unknown].
+// Command is an operation in a [Batch]. Sessions send [Acquire], [Cancel], [Release]
+// and [CloseSession]. Control batches contain [OpenSession], [Expire],
+// [ExpireMaxHold] and [Upgrade], which are harmless if repeated or delayed. Any
+// other command decodes as [Unknown].
 type Command interface{ command() }
 
 // Mode is the lock mode of a claim.
@@ -44,7 +41,7 @@ type Claim struct {
 // Acquire requests a lease on all of its keys atomically. It results in a
 // [Granted], [Queued] or [CommandRejected] event.
 type Acquire struct {
-	Seq    Seq           // nonzero and unique within the sender's incarnation
+	Seq    Seq           // nonzero and unique within the session
 	Claims []Claim       // at least one; sorted by key, without duplicates
 	Wait   bool          // queue the request if a key is unavailable
 	TTL    time.Duration // must be positive
@@ -67,36 +64,47 @@ type Cancel struct{ Seq Seq }
 // or does not exist.
 type Release struct{ Seq Seq }
 
-// CloseSession closes the sender's session and leaves its requests for a [Sweep].
-// Later commands and batches from the same incarnation are rejected.
+// CloseSession ends the session's requests and deletes the session. If there are
+// more than [MaxExpiriesPerEntry] requests, the session remains until the leader
+// has expired the rest. It accepts no further commands.
 type CloseSession struct{}
 
+// OpenSession creates a session and results in a [SessionOpened] or
+// [SessionRejected] event. It is a no-op if Owner already has a session. It must
+// be the only command in its batch, and it never ends a request.
+type OpenSession struct {
+	Owner   Owner
+	Process Process
+	// MaxSessions limits the number of sessions. Members and clients are counted
+	// separately, so clients cannot lock members out. At the limit, the new session
+	// replaces the least recently used session that has no requests.
+	MaxSessions uint64
+	// MaxBytes limits the estimated memory used by the requests of all clients. The
+	// session's own requests count twice, so it can use at most half of what other
+	// sessions have left. Zero means no limit.
+	MaxBytes uint64
+}
+
 // Expire ends a session's leases and waiters whose TTL is at most TTL. It is a
-// no-op if the session has been renewed since LastBatch, closed or superseded.
+// no-op if the session has been renewed since LastBatch.
 //
 // It ends at most [MaxExpiriesPerEntry] requests, oldest first, and only then
 // grants the freed keys.
 type Expire struct {
-	Node        NodeID
-	Incarnation Incarnation
-	LastBatch   BatchNumber
-	TTL         time.Duration
+	Session   SessionID
+	LastBatch BatchNumber
+	TTL       time.Duration
 }
 
 // ExpireMaxHold ends a lease that has reached its max hold. It is a no-op for a
 // lease without one.
 type ExpireMaxHold struct{ Lease LeaseID }
 
-// Sweep ends the requests of a node's superseded incarnations, and of its current
-// incarnation if the session is closed.
+// Upgrade raises the group's machine version, and is a no-op if Version is not
+// newer. If it takes effect, the remaining commands in its batch are rejected.
 //
-// It ends at most [MaxExpiriesPerEntry] requests, oldest first, and only then
-// grants the freed keys.
-type Sweep struct{ Node NodeID }
-
-// Upgrade raises the group's machine version. It is a no-op unless
-// [Machine.UpgradeTo] reports true. If it takes effect, the remaining commands in
-// its batch are rejected.
+// A replica that does not support Version stops, so the proposer must first
+// verify that all members support it.
 type Upgrade struct{ Version Version }
 
 // Unknown is a command that this binary cannot decode. Applying it yields
@@ -106,8 +114,8 @@ type Unknown struct {
 	Version Version
 }
 
-// MaxExpiriesPerEntry is the most requests that one Expire or Sweep ends. It
-// bounds the time needed to apply an entry.
+// MaxExpiriesPerEntry is the most requests that one Expire or CloseSession ends.
+// It bounds the time needed to apply an entry.
 const MaxExpiriesPerEntry = 1000
 
 func (Acquire) command()       {}
@@ -116,7 +124,7 @@ func (Release) command()       {}
 func (CloseSession) command()  {}
 func (Expire) command()        {}
 func (ExpireMaxHold) command() {}
-func (Sweep) command()         {}
+func (OpenSession) command()   {}
 func (Upgrade) command()       {}
 func (Unknown) command()       {}
 
@@ -129,6 +137,8 @@ const (
 	MaxMetadataBytes = 1024
 	// MaxRequestIDBytes is the maximum length of a request ID.
 	MaxRequestIDBytes = 128
+	// MaxNameBytes is the maximum length of a client or instance name.
+	MaxNameBytes = 128
 	// MaxClaims is the maximum number of keys in a request.
 	MaxClaims = 128
 	// MaxCommands is the maximum number of commands in a batch.
@@ -166,4 +176,8 @@ func wellFormedClaims(claims []Claim) bool {
 		}
 	}
 	return true
+}
+
+func (p Process) wellFormed() bool {
+	return p.IsClient() == (p.Client != "") && len(p.Client) <= MaxNameBytes && len(p.Instance) <= MaxNameBytes
 }

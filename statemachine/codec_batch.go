@@ -7,28 +7,29 @@ import (
 
 // batchFormat is the first byte of an encoded batch. It may change only with the
 // machine version, so that no member receives a batch it cannot decode.
-const batchFormat = 1
+const batchFormat = 2
 
 // Batch encoding. Numbers are shortest-form msgpack integers and strings are
 // msgpack bins, so equal batches have equal encodings. Fields are unsigned unless
 // marked otherwise, and durations are in nanoseconds.
 //
-//	batch    format (raw byte), node, directory (bin 16), incarnation, number,
-//	         max version, wall time (int), count, commands
+//	batch    format (raw byte), session, owner (bin 16), number,
+//	         wall time (int), count, commands
 //	command  code, version, body (bin)
 //	claim    mode, key (bin)
+//	process  node, client (bin), instance (bin)
 //
 // A command's version is the machine version that introduced its encoding. It is
-// checked before the body is read. The version 1 bodies, by code:
+// checked before the body is read. The bodies, by code:
 //
 //	1 Acquire        seq, wait (bool), TTL (int), max hold (int), request ID (bin),
 //	                 metadata (bin), max waiters, count, claims
 //	2 Cancel         seq
 //	3 Release        seq
 //	4 CloseSession   (empty)
-//	5 Expire         node, incarnation, last batch, TTL (int)
-//	6 ExpireMaxHold  node, incarnation, seq
-//	7 Sweep          node
+//	5 Expire         session, last batch, TTL (int)
+//	6 ExpireMaxHold  session, seq
+//	7 OpenSession    owner (bin 16), process, max sessions, max bytes
 //	8 Upgrade        version
 
 // minCommandBytes is the encoded size of a command with an empty body.
@@ -39,11 +40,9 @@ const minCommandBytes = 4
 // validation is left to [Machine.Apply].
 func AppendBatch(dst []byte, b Batch) ([]byte, error) {
 	w := newWriter(append(dst, batchFormat))
-	w.uint(uint64(b.Node))
-	w.bin("directory", string(b.Directory[:]), len(b.Directory))
-	w.uint(uint64(b.Incarnation))
+	w.uint(uint64(b.Session))
+	w.owner(b.Owner)
 	w.uint(uint64(b.Number))
-	w.uint(uint64(b.MaxVersion))
 	w.int(b.WallTime)
 	w.count("commands", len(b.Commands), MaxCommands)
 	for i, c := range b.Commands {
@@ -93,12 +92,10 @@ func DecodeBatch(data []byte) (b Batch, err error) {
 
 func (r *reader) batch() Batch {
 	b := Batch{
-		Node:        NodeID(r.uint("node")),
-		Directory:   r.directory(),
-		Incarnation: Incarnation(r.uint("incarnation")),
-		Number:      BatchNumber(r.uint("number")),
-		MaxVersion:  Version(r.uint("max version")),
-		WallTime:    r.int("wall time"),
+		Session:  SessionID(r.uint("session")),
+		Owner:    r.owner(),
+		Number:   BatchNumber(r.uint("number")),
+		WallTime: r.int("wall time"),
 	}
 	n := r.count("commands", MaxCommands, minCommandBytes)
 	if n == 0 {
@@ -128,14 +125,25 @@ func (r *reader) format(field string, known byte) bool {
 	return r.err == nil
 }
 
-func (r *reader) directory() DirectoryID {
-	var d DirectoryID
-	s := r.bin("directory", len(d))
-	if r.err == nil && len(s) != len(d) {
-		r.fail("directory: %d bytes, expected %d", len(s), len(d))
+func (w *writer) owner(o Owner) { w.bin("owner", string(o[:]), len(o)) }
+
+func (r *reader) owner() (o Owner) {
+	s := r.bin("owner", len(o))
+	if r.err == nil && len(s) != len(o) {
+		r.fail("owner: %d bytes, expected %d", len(s), len(o))
 	}
-	copy(d[:], s)
-	return d
+	copy(o[:], s)
+	return o
+}
+
+func (w *writer) process(p Process) {
+	w.uint(uint64(p.Node))
+	w.bin("client", p.Client, MaxNameBytes)
+	w.bin("instance", p.Instance, MaxNameBytes)
+}
+
+func (r *reader) process() Process {
+	return Process{Node: NodeID(r.uint("node")), Client: r.bin("client", MaxNameBytes), Instance: r.bin("instance", MaxNameBytes)}
 }
 
 // Command codes are part of the log format. Do not renumber them.
@@ -146,7 +154,7 @@ const (
 	codeCloseSession  = 4
 	codeExpire        = 5
 	codeExpireMaxHold = 6
-	codeSweep         = 7
+	codeOpenSession   = 7
 	codeUpgrade       = 8
 )
 
@@ -162,27 +170,27 @@ type commandHeader struct {
 func headerOf(c Command) (commandHeader, bool) {
 	switch c.(type) {
 	case Acquire:
-		return commandHeader{codeAcquire, 1}, true
+		return commandHeader{codeAcquire, InitialVersion}, true
 	case Cancel:
-		return commandHeader{codeCancel, 1}, true
+		return commandHeader{codeCancel, InitialVersion}, true
 	case Release:
-		return commandHeader{codeRelease, 1}, true
+		return commandHeader{codeRelease, InitialVersion}, true
 	case CloseSession:
-		return commandHeader{codeCloseSession, 1}, true
+		return commandHeader{codeCloseSession, InitialVersion}, true
 	case Expire:
-		return commandHeader{codeExpire, 1}, true
+		return commandHeader{codeExpire, InitialVersion}, true
 	case ExpireMaxHold:
-		return commandHeader{codeExpireMaxHold, 1}, true
-	case Sweep:
-		return commandHeader{codeSweep, 1}, true
+		return commandHeader{codeExpireMaxHold, InitialVersion}, true
+	case OpenSession:
+		return commandHeader{codeOpenSession, InitialVersion}, true
 	case Upgrade:
-		return commandHeader{codeUpgrade, 1}, true
+		return commandHeader{codeUpgrade, InitialVersion}, true
 	}
 	return commandHeader{}, false
 }
 
 // maxCommandVersion is the latest machine version that added a command encoding.
-const maxCommandVersion Version = 1
+const maxCommandVersion = InitialVersion
 
 // decodable reports whether this binary can decode a command with header f.
 func decodable(f commandHeader) bool {
@@ -197,7 +205,7 @@ func (w *writer) command(c Command) {
 	f, ok := headerOf(c)
 	if u, unknown := c.(Unknown); unknown {
 		f, ok = commandHeader{u.Code, u.Version}, true
-		if decodable(f) || f.since == 0 {
+		if decodable(f) || f.since < InitialVersion {
 			w.setErr(fmt.Errorf("unknown command with the known code %d and version %d", u.Code, u.Version))
 		}
 	}
@@ -231,16 +239,17 @@ func (w *writer) body(c Command) {
 	case Release:
 		w.uint(uint64(c.Seq))
 	case Expire:
-		w.uint(uint64(c.Node))
-		w.uint(uint64(c.Incarnation))
+		w.uint(uint64(c.Session))
 		w.uint(uint64(c.LastBatch))
 		w.int(int64(c.TTL))
 	case ExpireMaxHold:
-		w.uint(uint64(c.Lease.Node))
-		w.uint(uint64(c.Lease.Incarnation))
+		w.uint(uint64(c.Lease.Session))
 		w.uint(uint64(c.Lease.Seq))
-	case Sweep:
-		w.uint(uint64(c.Node))
+	case OpenSession:
+		w.owner(c.Owner)
+		w.process(c.Process)
+		w.uint(c.MaxSessions)
+		w.uint(c.MaxBytes)
 	case Upgrade:
 		w.uint(uint64(c.Version))
 	}
@@ -261,8 +270,8 @@ func (r *reader) command() Command {
 	if r.err != nil {
 		return nil
 	}
-	if f.since == 0 {
-		r.fail("command version 0")
+	if f.since < InitialVersion {
+		r.fail("command version %d", f.since)
 		return nil
 	}
 	if !decodable(f) {
@@ -299,19 +308,17 @@ func (r *reader) body(f commandHeader) Command {
 		return CloseSession{}
 	case codeExpire:
 		return Expire{
-			Node:        NodeID(r.uint("node")),
-			Incarnation: Incarnation(r.uint("incarnation")),
-			LastBatch:   BatchNumber(r.uint("last batch")),
-			TTL:         time.Duration(r.int("TTL")),
+			Session:   SessionID(r.uint("session")),
+			LastBatch: BatchNumber(r.uint("last batch")),
+			TTL:       time.Duration(r.int("TTL")),
 		}
 	case codeExpireMaxHold:
 		return ExpireMaxHold{Lease: LeaseID{
-			Node:        NodeID(r.uint("node")),
-			Incarnation: Incarnation(r.uint("incarnation")),
-			Seq:         Seq(r.uint("seq")),
+			Session: SessionID(r.uint("session")),
+			Seq:     Seq(r.uint("seq")),
 		}}
-	case codeSweep:
-		return Sweep{Node: NodeID(r.uint("node"))}
+	case codeOpenSession:
+		return OpenSession{Owner: r.owner(), Process: r.process(), MaxSessions: r.uint("max sessions"), MaxBytes: r.uint("max bytes")}
 	default: // codeUpgrade; decodable rejects other codes
 		return Upgrade{Version: Version(r.uint("version"))}
 	}

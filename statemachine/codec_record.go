@@ -20,21 +20,21 @@ const (
 )
 
 // recordFormat is the first byte of a record value.
-const recordFormat = 1
+const recordFormat = 2
 
 // Record encoding. Each session and request has its own record, so the cost of a
 // write does not depend on queue length. Keys consist of the kind and big-endian
 // 8-byte numbers:
 //
 //	meta     0x01
-//	session  0x02, node
-//	lease    0x03, node, incarnation, seq
-//	waiter   0x04, node, incarnation, seq
+//	session  0x02, session
+//	lease    0x03, session, seq
+//	waiter   0x04, session, seq
 //
 // Values start with the format byte. The other fields are encoded as in a batch:
 //
-//	meta     version, group, applied index, epoch, counter, ticket
-//	session  directory (bin 16), incarnation, last batch, max version,
+//	meta     version, group, applied index, epoch, counter
+//	session  owner (bin 16), process, max bytes, last batch, last used,
 //	         closed (bool), wall time (int)
 //	lease    token, last batch, request
 //	waiter   request
@@ -57,7 +57,6 @@ func (rw *recordWriter) meta(m metaValue) Record {
 	w.uint(uint64(m.Applied))
 	w.uint(m.Epoch)
 	w.uint(m.Counter)
-	w.uint(m.Ticket)
 	return rw.end()
 }
 
@@ -73,31 +72,32 @@ func (r *reader) meta() metaValue {
 			Applied: Index(r.uint("applied")),
 			Epoch:   r.uint("epoch"),
 			Counter: r.uint("counter"),
-			Ticket:  r.uint("ticket"),
 		},
 	}
 }
 
-func (rw *recordWriter) session(p Session) Record {
-	w := rw.begin(recordSession, LeaseID{Node: p.Node})
-	w.bin("directory", string(p.Directory[:]), len(p.Directory))
-	w.uint(uint64(p.Incarnation))
-	w.uint(uint64(p.LastBatch))
-	w.uint(uint64(p.MaxVersion))
-	w.bool(p.Closed)
-	w.int(p.WallTime)
+func (rw *recordWriter) session(s Session) Record {
+	w := rw.begin(recordSession, LeaseID{Session: s.ID})
+	w.owner(s.Owner)
+	w.process(s.Process)
+	w.uint(s.MaxBytes)
+	w.uint(uint64(s.LastBatch))
+	w.uint(uint64(s.LastUsed))
+	w.bool(s.Closed)
+	w.int(s.WallTime)
 	return rw.end()
 }
 
-func (r *reader) session(node NodeID) Session {
+func (r *reader) session(id SessionID) Session {
 	return Session{
-		Node:        node,
-		Directory:   r.directory(),
-		Incarnation: Incarnation(r.uint("incarnation")),
-		LastBatch:   BatchNumber(r.uint("last batch")),
-		MaxVersion:  Version(r.uint("max version")),
-		Closed:      r.bool("closed"),
-		WallTime:    r.int("wall time"),
+		ID:        id,
+		Owner:     r.owner(),
+		Process:   r.process(),
+		MaxBytes:  r.uint("max bytes"),
+		LastBatch: BatchNumber(r.uint("last batch")),
+		LastUsed:  Index(r.uint("last used")),
+		Closed:    r.bool("closed"),
+		WallTime:  r.int("wall time"),
 	}
 }
 
@@ -129,7 +129,7 @@ func (rw *recordWriter) waiter(w Waiter) Record {
 	return rw.end()
 }
 
-// deletion returns a record that deletes a lease or waiter.
+// deletion returns a record that deletes a session, lease or waiter.
 func (rw *recordWriter) deletion(kind recordKind, id LeaseID) Record {
 	rw.begin(kind, id)
 	return Record{Key: rw.end().Key}
@@ -208,7 +208,7 @@ func (d *recordDecoder) decode(key, value []byte) (rec record, err error) {
 		case recordMeta:
 			rec.meta = r.meta()
 		case recordSession:
-			rec.session = r.session(id.Node)
+			rec.session = r.session(id.Session)
 		case recordLease:
 			rec.lease = r.lease(id)
 		default: // recordWaiter; splitKey rejects other kinds
@@ -243,10 +243,9 @@ func (rw *recordWriter) begin(kind recordKind, id LeaseID) *writer {
 	w := rw.w
 	buf := append(w.buf, byte(kind))
 	if kind != recordMeta {
-		buf = binary.BigEndian.AppendUint64(buf, uint64(id.Node))
+		buf = binary.BigEndian.AppendUint64(buf, uint64(id.Session))
 	}
 	if kind == recordLease || kind == recordWaiter {
-		buf = binary.BigEndian.AppendUint64(buf, uint64(id.Incarnation))
 		buf = binary.BigEndian.AppendUint64(buf, uint64(id.Seq))
 	}
 	rw.start, rw.body = len(w.buf), len(buf)
@@ -276,7 +275,7 @@ func splitKey(key []byte) (kind recordKind, id LeaseID, err error) {
 	case recordSession:
 		numbers = 1
 	case recordLease, recordWaiter:
-		numbers = 3
+		numbers = 2
 	default:
 		return 0, LeaseID{}, fmt.Errorf("%w: unknown kind %d", ErrMalformed, kind)
 	}
@@ -284,11 +283,10 @@ func splitKey(key []byte) (kind recordKind, id LeaseID, err error) {
 		return 0, LeaseID{}, fmt.Errorf("%w: %d bytes after the kind, expected %d", ErrMalformed, rest, numbers*8)
 	}
 	if numbers > 0 {
-		id.Node = NodeID(binary.BigEndian.Uint64(key[1:]))
+		id.Session = SessionID(binary.BigEndian.Uint64(key[1:]))
 	}
 	if numbers > 1 {
-		id.Incarnation = Incarnation(binary.BigEndian.Uint64(key[9:]))
-		id.Seq = Seq(binary.BigEndian.Uint64(key[17:]))
+		id.Seq = Seq(binary.BigEndian.Uint64(key[9:]))
 	}
 	return kind, id, nil
 }

@@ -8,12 +8,12 @@ import (
 
 // acquire grants, queues or rejects a request. The order of the checks determines
 // the rejection reason, so changing it requires a new machine version.
-func (m *Machine) acquire(p *member, c Acquire, info commandInfo) {
+func (m *Machine) acquire(s *session, c Acquire, info commandInfo) {
 	if !c.wellFormed() {
 		m.rejectCommand(info, RejectedInvalid)
 		return
 	}
-	if _, used := p.current.requests.get(c.Seq); used {
+	if _, used := s.requests.get(c.Seq); used {
 		m.rejectCommand(info, RejectedInvalid)
 		return
 	}
@@ -25,11 +25,13 @@ func (m *Machine) acquire(p *member, c Acquire, info commandInfo) {
 	case full:
 		info.holders = m.holders(c.Claims)
 		m.rejectCommand(info, RejectedQueueFull)
+	case s.MaxBytes > 0 && m.clientBytes+s.bytes+2*c.size() > s.MaxBytes:
+		m.rejectCommand(info, RejectedQuota)
 	case m.exhausted():
 		// Reject even a request that could wait, because it could never be granted.
 		m.rejectCommand(info, RejectedExhausted)
 	default:
-		r := m.addRequest(p, c)
+		r := m.addRequest(s, c)
 		if free {
 			m.grant(r)
 		}
@@ -42,23 +44,19 @@ func (m *Machine) acquire(p *member, c Acquire, info commandInfo) {
 		}
 		m.waiters++
 		m.changes.request(r)
-		m.emit(m.queuedEvent(r))
+		m.emit(m.queuedEvent(r, m.holders(c.Claims)))
 	}
 }
 
 // queuedEvent returns the Queued event for r.
-func (m *Machine) queuedEvent(r *request) Queued {
-	e := Queued{Lease: r.id()}
-	if m.meta.Version < versionTicketTokens {
-		return e
-	}
-	e.Token = m.token(r.ticket)
+func (m *Machine) queuedEvent(r *request, holders []Holder) Queued {
+	e := Queued{Lease: r.id(), Token: m.token(r.ticket), Holders: holders}
 	if len(r.claims()) > 1 {
 		return e
 	}
 	// r has one key and was not granted, so another request is ahead of it.
 	ahead := r.claims()[0].prev.request
-	if ahead.bucket.owner == r.bucket.owner && len(ahead.claims()) == 1 {
+	if ahead.bucket.session == r.bucket.session && len(ahead.claims()) == 1 {
 		e.Predecessor = ahead.seq
 	}
 	return e
@@ -93,20 +91,18 @@ func (m *Machine) holders(claims []Claim) []Holder {
 }
 
 // addRequest creates a request with the next ticket and registers it with its
-// owner.
-func (m *Machine) addRequest(p *member, c Acquire) *request {
-	m.meta.Ticket++
-	if m.meta.Version >= versionTicketTokens {
-		m.meta.Counter = m.meta.Ticket
-	}
+// session.
+func (m *Machine) addRequest(s *session, c Acquire) *request {
+	m.meta.Counter++
 	r := newRequest(len(c.Claims), requestOptions{c.MaxHold, c.RequestID, c.Metadata})
 	r.seq = c.Seq
-	r.ticket = m.meta.Ticket
-	r.since = p.session.WallTime
+	r.ticket = m.meta.Counter
+	r.since = s.WallTime
 	for i, claim := range c.Claims {
 		r.claims()[i] = queueEntry{request: r, name: claim.Key, mode: claim.Mode}
 	}
-	p.current.add(r, c.TTL)
+	r.bucket = s.bucket(c.TTL)
+	m.link(r)
 	return r
 }
 
@@ -115,10 +111,6 @@ func (m *Machine) addRequest(p *member, c Acquire) *request {
 func (m *Machine) exhausted() bool {
 	return m.meta.Counter >= token.MaxCounter || m.meta.Epoch > token.MaxEpoch
 }
-
-// cannotGrant reports whether queued requests can no longer be granted. This
-// happens only in version 1, which allocates a token at grant time.
-func (m *Machine) cannotGrant() bool { return m.meta.Version < versionTicketTokens && m.exhausted() }
 
 // token returns the token for an already allocated counter in the group's epoch.
 func (m *Machine) token(counter uint64) token.Token {
@@ -129,24 +121,10 @@ func (m *Machine) token(counter uint64) token.Token {
 	return t
 }
 
-// grant turns r into a lease. The caller must check cannotGrant first and update
-// the key queues afterwards.
-//
-// The lease records its session's last batch number and wall time. A superseded
-// incarnation has no session, so its lease records neither; the next sweep ends
-// it.
+// grant turns r into a lease. The caller must update the key queues afterwards.
 func (m *Machine) grant(r *request) {
-	if m.meta.Version < versionTicketTokens {
-		m.meta.Counter++
-		r.token = m.token(m.meta.Counter)
-	} else {
-		r.token = m.token(r.ticket)
-	}
-	r.phase = held
-	if o := r.bucket.owner; o == o.member.current {
-		r.lastBatch = o.member.session.LastBatch
-		r.since = o.member.session.WallTime
-	}
+	s := r.bucket.session
+	r.phase, r.token, r.lastBatch, r.since = held, m.token(r.ticket), s.LastBatch, s.WallTime
 	m.leases++
 	m.changes.request(r)
 	m.emit(Granted{Lease: r.id(), Token: r.token, LastBatch: r.lastBatch})
@@ -162,7 +140,7 @@ func (m *Machine) grantReady() {
 	slices.SortFunc(m.ready, byTicket)
 	for _, r := range m.ready {
 		// The same command may have ended r after it became ready.
-		if r.phase != waiting || m.cannotGrant() {
+		if r.phase != waiting {
 			continue
 		}
 		m.waiters--
@@ -176,7 +154,7 @@ func (m *Machine) grantReady() {
 	m.ready = m.ready[:0]
 }
 
-// end removes r from its queues and its owner. The caller must call grantReady
+// end removes r from its queues and its session. The caller must call grantReady
 // after the command has ended all of its requests.
 func (m *Machine) end(r *request, reason EndReason) {
 	wasQueued := r.phase == waiting
@@ -189,9 +167,7 @@ func (m *Machine) end(r *request, reason EndReason) {
 	} else {
 		m.leases--
 	}
-	o := r.bucket.owner
-	o.remove(r)
-	o.member.prune(o)
+	m.unlink(r)
 	r.phase = ended
 	// Deleting the stored record needs only the ID, so free the rest.
 	r.extra, r.inline[0] = nil, queueEntry{}
@@ -201,8 +177,8 @@ func (m *Machine) end(r *request, reason EndReason) {
 
 // cancel ends the request whether it is queued or held, because the Cancel may
 // have raced with the grant.
-func (m *Machine) cancel(p *member, c Cancel) {
-	r, ok := p.current.requests.get(c.Seq)
+func (m *Machine) cancel(s *session, c Cancel) {
+	r, ok := s.requests.get(c.Seq)
 	if !ok {
 		return
 	}
@@ -215,8 +191,8 @@ func (m *Machine) cancel(p *member, c Cancel) {
 }
 
 // release ends a lease. It ignores a queued request.
-func (m *Machine) release(p *member, c Release) {
-	r, ok := p.current.requests.get(c.Seq)
+func (m *Machine) release(s *session, c Release) {
+	r, ok := s.requests.get(c.Seq)
 	if !ok || r.phase != held {
 		return
 	}
@@ -227,19 +203,13 @@ func (m *Machine) release(p *member, c Release) {
 // expire ends the oldest requests of a session that has not been renewed.
 //
 // If the session has more than MaxExpiriesPerEntry requests, one of its remaining
-// waiters may be granted a freed key. Other nodes then wait until a later Expire
+// waiters may be granted a freed key. Other sessions then wait until a later Expire
 // ends that lease. Ending all waiters before any lease would avoid the grant, but
 // would take just as many commits to free the key.
 func (m *Machine) expire(c Expire) {
-	p := m.member(c.Node)
-	if p == nil {
-		return
+	if s := m.sessions[c.Session]; s != nil && s.LastBatch == c.LastBatch {
+		m.endOldest(s, s.upTo(c.TTL))
 	}
-	known := p.session
-	if known.Incarnation != c.Incarnation || known.LastBatch != c.LastBatch || known.Closed {
-		return
-	}
-	m.endOldest(p.current.upTo(c.TTL), EndExpired)
 }
 
 func (m *Machine) expireMaxHold(c ExpireMaxHold) {
@@ -249,41 +219,29 @@ func (m *Machine) expireMaxHold(c ExpireMaxHold) {
 	}
 	m.end(r, EndMaxHold)
 	m.grantReady()
-}
-
-// sweep ends the oldest requests of the node's closed or superseded incarnations.
-// As in expire, a remaining waiter may be granted in the meantime.
-func (m *Machine) sweep(c Sweep) {
-	p := m.member(c.Node)
-	if p == nil {
-		return
-	}
-	var buckets []*bucket
-	for _, o := range p.orphaned() {
-		buckets = append(buckets, o.buckets...)
-	}
-	m.endOldest(buckets, EndSwept)
+	m.deleteIfDone(r.bucket.session)
 }
 
 // endOldest ends the oldest requests in buckets. It grants the freed keys only
 // afterwards, so that none goes to a waiter that is about to end.
-func (m *Machine) endOldest(buckets []*bucket, reason EndReason) {
+func (m *Machine) endOldest(s *session, buckets []*bucket) {
+	reason := EndExpired
+	if s.Closed {
+		reason = EndClosed
+	}
 	for _, r := range oldestRequests(buckets) {
 		m.end(r, reason)
 	}
 	m.grantReady()
+	m.deleteIfDone(s)
 }
 
 // find returns the request with the given ID, or nil.
 func (m *Machine) find(id LeaseID) *request {
-	p := m.member(id.Node)
-	if p == nil {
+	s := m.sessions[id.Session]
+	if s == nil {
 		return nil
 	}
-	o := p.owner(id.Incarnation)
-	if o == nil {
-		return nil
-	}
-	r, _ := o.requests.get(id.Seq)
+	r, _ := s.requests.get(id.Seq)
 	return r
 }

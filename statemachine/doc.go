@@ -2,7 +2,7 @@
 // [Machine] is deterministic: replicas that apply the same log agree on the
 // holder and the wait queue of every key.
 //
-// Each log entry is a [Batch] of commands from a node or from the leader.
+// Each log entry is a [Batch] of commands from a session or from a member.
 // [Machine.Apply] applies a batch and returns events that describe the result.
 // [Machine.TakeChanges] returns the records to persist, and [Load] restores a
 // machine from them.
@@ -13,23 +13,29 @@
 //
 // # Sessions
 //
-// Each member has a [Session] that records its incarnation and its last applied
-// batch number. Every new batch renews the session. A batch that is not newer
-// than the last one is ignored, so retries take effect at most once.
+// Every process, member or client, sends its commands in a [Session]. Each new
+// batch renews the session. A batch whose number is not higher than the last one
+// is ignored, so retries take effect at most once.
+//
+// Only [OpenSession] creates a session, and always under a new ID. A delayed batch
+// of a deleted session is therefore ignored, rather than applied a second time.
+//
+// A session is deleted only when it has no requests: after [CloseSession], or to
+// make room for a new session. Restarting a process ends nothing. Work that the
+// old process started may still be running, so its requests expire by TTL.
 //
 // # Requests
 //
 // A request claims one or more keys and is identified by a [LeaseID]. It is a
-// [Waiter] while queued and a [Lease] once granted. Its owner is the node
-// incarnation that sent it.
+// [Waiter] while queued and a [Lease] once granted.
 //
 //	           +--> rejected
 //	           |
-//	Acquire ---+--> queued ---> ended by Cancel, Expire or Sweep
+//	Acquire ---+--> queued ---> ended by Cancel, Expire or CloseSession
 //	           |      |
 //	           |      v
 //	           +--> held -----> ended by Release, Cancel, Expire,
-//	                            ExpireMaxHold or Sweep
+//	                            ExpireMaxHold or CloseSession
 //
 // A request is granted when none of its keys is held and it is first in all of
 // their queues. A waiter therefore reserves its keys, even those that have no
@@ -45,9 +51,8 @@
 // ticket is also the counter of its fencing token. A key is granted in ticket
 // order, so its tokens increase.
 //
-// Because a waiter's token is known in advance, a node can hand a key to its own
-// next waiter before the release commits; see [Queued]. Machine version 1
-// allocates the token at grant time and does not support this local handoff.
+// Because a waiter's token is known in advance, a process can hand a key to its own
+// next waiter before the release commits; see [Queued].
 //
 // # Invariants
 //
@@ -56,16 +61,15 @@
 //
 //  1. A key has at most one lease, and a lease holds all of its keys.
 //  2. Each queue is in ticket order, with the holder first.
-//  3. No grantable request remains queued, unless a version 1 group has run out
-//     of tokens.
+//  3. No grantable request remains queued.
 //  4. A request is in the queue of each of its keys.
-//  5. Free keys, ended requests and superseded incarnations without requests
-//     occupy no state.
-//  6. Every request belongs to a member's current or earlier incarnation.
-//  7. Lease tokens are unique and do not exceed the counter.
+//  5. Free keys, ended requests and closed sessions without requests occupy no
+//     state.
+//  6. Every request belongs to a session, and an owner has at most one session.
+//  7. A lease's token consists of the group's epoch and the lease's ticket.
 //  8. Every cached count is accurate.
 //  9. Tickets are unique and do not exceed the last one issued. Requests with the
-//     same owner and TTL are linked in ticket order.
+//     same session and TTL are linked in ticket order.
 //  10. Every request is within the limits of an Acquire command.
 //  11. Every difference from the stored records is tracked as a change.
 //  12. Equal logs produce equal events, dumps and records.

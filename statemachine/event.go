@@ -7,72 +7,62 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// Event is a result of applying a batch: [Applied], [BatchRejected], [Granted],
-// [Queued], [CommandRejected] or [Ended]. Every replica computes the same events,
-// so a node learns the outcome of its requests from its local replica.
-type Event interface{ event() }
+// Event is a result of applying a batch: [SessionOpened], [SessionRejected],
+// [SessionDeleted], [Applied], [Granted], [Queued], [CommandRejected] or [Ended].
+// Every replica computes the same events, so a process can learn the outcome of
+// its requests from any of them.
+type Event interface{ session() SessionID }
 
-// Applied reports that a node's batch took effect. It precedes the events of the
-// batch's commands.
+// SessionOf returns the session that e concerns, or 0 if there is none.
+func SessionOf(e Event) SessionID { return e.session() }
+
+// SessionOpened reports that Owner has a new session.
+type SessionOpened struct {
+	Session SessionID
+	Owner   Owner
+}
+
+// SessionRejected reports that OpenSession failed because the group has reached
+// OpenSession.MaxSessions and all those sessions have requests.
+type SessionRejected struct{ Owner Owner }
+
+// SessionDeleted reports that a session without requests was closed or evicted.
+type SessionDeleted struct{ Session SessionID }
+
+// Applied reports that a session's batch took effect. It precedes the events of
+// the batch's commands.
 type Applied struct {
-	Node        NodeID
-	Incarnation Incarnation
-	Number      BatchNumber
+	Session SessionID
+	Number  BatchNumber
 }
-
-// BatchRejected reports that a batch was ignored because its sender has no valid
-// session. Duplicate batches are ignored without an event.
-type BatchRejected struct {
-	Node        NodeID
-	Directory   DirectoryID
-	Incarnation Incarnation
-	Number      BatchNumber
-	Reason      BatchRejectReason
-	// Known is the node's session at the time of the rejection.
-	Known Session
-}
-
-// BatchRejectReason is the reason for a BatchRejected event.
-type BatchRejectReason uint8
-
-// Reasons for rejecting a batch. The values are not persisted.
-const (
-	// RejectedSuperseded means that the node has a newer incarnation.
-	RejectedSuperseded BatchRejectReason = iota + 1
-	// RejectedClosed means that the incarnation has closed its session.
-	RejectedClosed
-	// RejectedDirectory means that the session has a different directory ID.
-	RejectedDirectory
-)
 
 // Granted reports that a request became a lease.
 type Granted struct {
 	Lease LeaseID
 	Token token.Token
-	// LastBatch is the owner's last applied batch at the time of the grant, or zero
-	// for a superseded incarnation. The owner measures max hold from the time it
-	// first sent that batch.
+	// LastBatch is the session's last applied batch at the time of the grant. The
+	// holder measures max hold from the time it first sent that batch.
 	LastBatch BatchNumber
 }
 
 // Queued reports that a request joined the queues of its keys.
 type Queued struct {
 	Lease LeaseID
-	// Token is the fencing token that the request will have when granted. It is zero
-	// in machine version 1.
+	// Token is the fencing token that the request will have when granted.
 	Token token.Token
 	// Predecessor is the request directly ahead in the queue, if both are single-key
-	// requests of the same incarnation, and zero otherwise. No request can come
+	// requests of the same session, and zero otherwise. No request can come
 	// between the two, which makes local handoff safe.
 	Predecessor Seq
+	// Holders lists the current leases on the keys, at most one per claim.
+	Holders []Holder
 }
 
 // CommandRejected reports that one command in an applied batch had no effect.
 type CommandRejected struct {
-	Node        NodeID
-	Incarnation Incarnation
-	Number      BatchNumber
-	Ordinal     int // index in Batch.Commands
+	Session SessionID
+	Number  BatchNumber
+	Ordinal int // index in Batch.Commands
 	// Seq identifies a rejected Acquire. It is zero for other commands, and for
 	// RejectedVersion because some replicas may be unable to decode the command.
 	Seq    Seq
@@ -93,7 +83,7 @@ const (
 	// RejectedQueueFull means that a key's queue had reached Acquire.MaxWaiters.
 	RejectedQueueFull
 	// RejectedInvalid means that the command was invalid, for example because of
-	// unsorted claims, a seq in use, or a leader command in a node's batch.
+	// unsorted claims, a seq in use, or a control command in a session's batch.
 	RejectedInvalid
 	// RejectedVersion means that the command is newer than the group's machine
 	// version.
@@ -101,6 +91,11 @@ const (
 	// RejectedExhausted means that the group has run out of fencing tokens and
 	// accepts no new requests.
 	RejectedExhausted
+	// RejectedQuota means that the request would exceed OpenSession.MaxBytes.
+	RejectedQuota
+	// RejectedNoSession means that the request could not be sent because of a
+	// SessionRejected event. The machine itself never reports it.
+	RejectedNoSession
 )
 
 // Ended reports that a lease or waiter was removed.
@@ -119,41 +114,31 @@ const (
 	EndCanceled                      // Cancel while queued
 	EndExpired                       // the session was not renewed within the TTL
 	EndMaxHold                       // the lease reached its max hold
-	EndSwept                         // the session was closed or superseded
+	EndClosed                        // the session was closed
 )
 
 // Holder describes the lease on one key.
 type Holder struct {
-	Lease LeaseID
-	Key   string
-	Token token.Token
+	Lease   LeaseID
+	Process Process
+	Key     string
+	Token   token.Token
 	// Since approximates the grant time in Unix nanoseconds, for display only. It is
-	// the WallTime of the owner's last batch before the grant.
+	// the WallTime of the session's last batch before the grant.
 	Since     int64
 	RequestID string
 	Metadata  string
 	TTL       time.Duration
 }
 
-func (Applied) event()         {}
-func (BatchRejected) event()   {}
-func (Granted) event()         {}
-func (Queued) event()          {}
-func (CommandRejected) event() {}
-func (Ended) event()           {}
-
-// String returns a short description of the reason.
-func (r BatchRejectReason) String() string {
-	switch r {
-	case RejectedSuperseded:
-		return "superseded"
-	case RejectedClosed:
-		return "session closed"
-	case RejectedDirectory:
-		return "directory mismatch"
-	}
-	return fmt.Sprintf("BatchRejectReason(%d)", uint8(r))
-}
+func (SessionRejected) session() SessionID   { return 0 }
+func (e SessionOpened) session() SessionID   { return e.Session }
+func (e SessionDeleted) session() SessionID  { return e.Session }
+func (e Applied) session() SessionID         { return e.Session }
+func (e CommandRejected) session() SessionID { return e.Session }
+func (e Granted) session() SessionID         { return e.Lease.Session }
+func (e Queued) session() SessionID          { return e.Lease.Session }
+func (e Ended) session() SessionID           { return e.Lease.Session }
 
 // String returns a short description of the reason.
 func (r CommandRejectReason) String() string {
@@ -168,6 +153,10 @@ func (r CommandRejectReason) String() string {
 		return "version"
 	case RejectedExhausted:
 		return "exhausted"
+	case RejectedQuota:
+		return "quota"
+	case RejectedNoSession:
+		return "no session"
 	}
 	return fmt.Sprintf("CommandRejectReason(%d)", uint8(r))
 }
@@ -183,8 +172,8 @@ func (r EndReason) String() string {
 		return "expired"
 	case EndMaxHold:
 		return "max hold"
-	case EndSwept:
-		return "swept"
+	case EndClosed:
+		return "closed"
 	}
 	return fmt.Sprintf("EndReason(%d)", uint8(r))
 }

@@ -16,7 +16,7 @@ func (m *Machine) Check() error { return m.check(false) }
 // expensive and cannot fail for maps that it has just built.
 func (m *Machine) check(fresh bool) error {
 	c := checker{m: m, fresh: fresh, lengths: make(map[int]int)}
-	for _, check := range []func() error{c.members, c.tokensAndTickets, c.keys, c.counts, c.tracking} {
+	for _, check := range []func() error{c.sessions, c.tickets, c.keys, c.counts, c.tracking} {
 		if err := check(); err != nil {
 			return err
 		}
@@ -38,8 +38,8 @@ type checker struct {
 }
 
 // indexed reports whether r is registered under its seq.
-func (o *owner) indexed(r *request) bool {
-	found, _ := o.requests.get(r.seq)
+func (s *session) indexed(r *request) bool {
+	found, _ := s.requests.get(r.seq)
 	return found == r
 }
 
@@ -53,68 +53,72 @@ func violated(invariant int, format string, args ...any) error {
 	return fmt.Errorf("statemachine: invariant %d: %s", invariant, fmt.Sprintf(format, args...))
 }
 
-// members checks each member's incarnations and requests.
-func (c *checker) members() error {
-	for i, p := range c.m.members {
-		node := p.session.Node
-		if node == 0 || i > 0 && c.m.members[i-1].session.Node >= node {
-			return violated(6, "node %d is out of order", node)
+// sessions checks each session and its requests.
+func (c *checker) sessions() error {
+	m := c.m
+	var (
+		clients, active int
+		clientBytes     uint64
+	)
+	for _, s := range sortedSessions(m.sessions) {
+		switch {
+		case s.ID == 0 || Index(s.ID) > s.LastUsed || s.LastUsed > m.meta.Applied || !s.Process.wellFormed():
+			return violated(6, "session %d is invalid", s.ID)
+		case m.owners[s.Owner] != s:
+			return violated(6, "session %d is not the only session of its owner", s.ID)
+		case s.Closed && s.empty():
+			return violated(5, "closed session %d was not deleted", s.ID)
+		case s.empty() == (m.active[s.ID] == s):
+			return violated(8, "session %d is indexed incorrectly", s.ID)
 		}
-		if p.current.incarnation != p.session.Incarnation {
-			return violated(6, "node %d: current incarnation is %d, session has %d",
-				node, p.current.incarnation, p.session.Incarnation)
+		if err := c.session(s); err != nil {
+			return err
 		}
-		below := Incarnation(0)
-		for _, o := range append(slices.Clone(p.older), p.current) {
-			if o != p.current && (o.incarnation <= below || o.incarnation >= p.session.Incarnation) {
-				return violated(6, "node %d: incarnation %d is out of order", node, o.incarnation)
-			}
-			below = o.incarnation
-			if o != p.current && o.requests.size() == 0 {
-				return violated(5, "node %d: empty incarnation %d was not removed", node, o.incarnation)
-			}
-			if err := c.owner(p, o); err != nil {
-				return err
-			}
+		if !s.empty() {
+			active++
 		}
+		if s.Process.IsClient() {
+			clients++
+			clientBytes += s.bytes
+		}
+	}
+	if len(m.owners) != len(m.sessions) || len(m.active) != active || m.clients != clients || m.clientBytes != clientBytes {
+		return violated(8, "session totals differ from the sessions")
 	}
 	return nil
 }
 
-func (c *checker) owner(p *member, o *owner) error {
-	if o.member != p || o.incarnation == 0 && o.requests.size() > 0 {
-		return violated(6, "node %d has requests but no session", p.session.Node)
-	}
-	n := 0
-	for i, b := range o.buckets {
-		if b.owner != o || b.head == nil || i > 0 && o.buckets[i-1].ttl >= b.ttl {
-			return violated(9, "node %d: bucket of TTL %v is empty or out of order", p.session.Node, b.ttl)
+func (c *checker) session(s *session) error {
+	n, bytes := 0, uint64(0)
+	for i, b := range s.buckets {
+		if b.session != s || b.head == nil || i > 0 && s.buckets[i-1].ttl >= b.ttl {
+			return violated(9, "session %d: bucket of TTL %v is empty or out of order", s.ID, b.ttl)
 		}
 		var before *request
 		for r := b.head; r != nil; before, r = r, r.next {
 			n++
-			if r.bucket != b || r.prev != before || !c.fresh && !o.indexed(r) {
+			bytes += r.size()
+			if r.bucket != b || r.prev != before || !c.fresh && !s.indexed(r) {
 				return violated(9, "request %v has inconsistent links", r.id())
 			}
 			if before != nil && before.ticket >= r.ticket {
 				return violated(9, "request %v is out of ticket order in its bucket", r.id())
 			}
-			if err := c.request(p, r); err != nil {
+			if err := c.request(s, r); err != nil {
 				return err
 			}
 		}
 		if b.tail != before {
-			return violated(9, "node %d: bucket of TTL %v has the wrong tail", p.session.Node, b.ttl)
+			return violated(9, "session %d: bucket of TTL %v has the wrong tail", s.ID, b.ttl)
 		}
 	}
-	if n != o.requests.size() {
-		return violated(8, "incarnation %d of node %d has %d requests, counted %d",
-			o.incarnation, p.session.Node, o.requests.size(), n)
+	if n != s.requests.size() || bytes != s.bytes {
+		return violated(8, "session %d has %d requests of %d bytes, counted %d of %d", s.ID, s.requests.size(), s.bytes, n, bytes)
 	}
 	return nil
 }
 
-func (c *checker) request(p *member, r *request) error {
+func (c *checker) request(s *session, r *request) error {
 	c.requests = append(c.requests, r)
 	if !c.wellFormed(r) {
 		return violated(10, "request %v is invalid", r.id())
@@ -123,8 +127,11 @@ func (c *checker) request(p *member, r *request) error {
 	case held:
 		c.leases++
 		c.leaseClaims += len(r.claims())
-		if r.lastBatch > p.session.LastBatch && r.bucket.owner == p.current {
-			return violated(6, "lease %v records batch %d, after the session's last batch %d", r.id(), r.lastBatch, p.session.LastBatch)
+		if want, err := token.New(c.m.meta.Epoch, r.ticket); err != nil || r.token != want {
+			return violated(7, "lease %v has token %d, which does not match its ticket", r.id(), uint64(r.token))
+		}
+		if r.lastBatch > s.LastBatch {
+			return violated(6, "lease %v records batch %d, after the session's last batch %d", r.id(), r.lastBatch, s.LastBatch)
 		}
 	case waiting:
 		c.waiters++
@@ -174,34 +181,18 @@ func (c *checker) claims(r *request) error {
 	if eligible != int(r.eligibleKeys) {
 		return violated(8, "request %v is eligible for %d keys, counted %d", r.id(), r.eligibleKeys, eligible)
 	}
-	if r.phase == waiting && eligible == len(claims) && !c.m.cannotGrant() {
+	if r.phase == waiting && eligible == len(claims) {
 		return violated(3, "request %v is grantable but still queued", r.id())
 	}
 	return nil
 }
 
-// tokensAndTickets checks that tokens and tickets are unique and were issued.
-func (c *checker) tokensAndTickets() error {
+// tickets checks that tickets are unique and were issued.
+func (c *checker) tickets() error {
 	slices.SortFunc(c.requests, byTicket)
 	for i, r := range c.requests {
-		if r.ticket == 0 || r.ticket > c.m.meta.Ticket || i > 0 && c.requests[i-1].ticket == r.ticket {
+		if r.ticket == 0 || r.ticket > c.m.meta.Counter || i > 0 && c.requests[i-1].ticket == r.ticket {
 			return violated(9, "request %v has unissued or duplicate ticket %d", r.id(), r.ticket)
-		}
-	}
-	tokens := make([]token.Token, 0, c.leases)
-	for _, r := range c.requests {
-		if r.phase != held {
-			continue
-		}
-		if r.token.Epoch() != c.m.meta.Epoch || !r.token.Valid() || r.token.Counter() > c.m.meta.Counter {
-			return violated(7, "lease %v has token %d, which was not issued", r.id(), uint64(r.token))
-		}
-		tokens = append(tokens, r.token)
-	}
-	slices.Sort(tokens)
-	for i, t := range tokens {
-		if i > 0 && tokens[i-1] == t {
-			return violated(7, "token %d was issued twice", uint64(t))
 		}
 	}
 	return nil

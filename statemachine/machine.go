@@ -8,9 +8,15 @@ import "fmt"
 // Apply, Skip and TakeChanges require exclusive access. The other methods are
 // read-only and may run concurrently with each other.
 type Machine struct {
-	group   GroupID
-	meta    Meta
-	members []*member                  // sorted by node ID
+	group GroupID
+	meta  Meta
+
+	sessions    map[SessionID]*session
+	active      map[SessionID]*session // sessions that have requests
+	owners      map[Owner]*session
+	clients     int    // number of client sessions
+	clientBytes uint64 // total size of their requests
+
 	keys    table[string, *queueEntry] // front of each key's queue
 	lengths queueLengths
 	leases  int
@@ -22,24 +28,22 @@ type Machine struct {
 	events []Event
 }
 
-// New returns the initial state of a group: machine version 1, no requests, and a
-// session with incarnation 0 for each member. The first call to TakeChanges
-// returns all of this state.
+// New returns the initial state of a group, which has no sessions. The first call
+// to TakeChanges returns all of this state.
 func New(g Bootstrap) *Machine {
-	m := &Machine{group: g.Group, meta: Meta{Epoch: g.Epoch, Version: 1}}
-	for _, node := range g.Members {
-		p, added := m.addMember(node)
-		if added {
-			m.changes.session(p)
-		}
+	return &Machine{
+		group:    g.Group,
+		meta:     Meta{Epoch: g.Epoch, Version: InitialVersion},
+		sessions: map[SessionID]*session{},
+		active:   map[SessionID]*session{},
+		owners:   map[Owner]*session{},
+		changes:  changes{meta: true, sessions: map[SessionID]*session{}},
 	}
-	m.changes.meta = true
-	return m
 }
 
 // Apply applies the batch at the given log index and returns the resulting events
-// in order. The caller owns the result. Duplicate batches and batches from
-// non-members produce no events.
+// in order. The caller owns the result. A batch produces no events if it is a
+// duplicate, or if its session is unknown, is closed or has another owner.
 //
 // Apply panics without changing state if index is not greater than
 // Meta().Applied, or if an Upgrade has raised Meta().Version above
@@ -48,14 +52,13 @@ func New(g Bootstrap) *Machine {
 // inconsistent, and must not be recovered.
 //
 // The cost of a command depends on the requests it adds, ends and grants, but not
-// on queue length. The exception is the one-time upgrade to version 2, which
-// visits every request.
+// on queue length. An OpenSession that must evict a session visits all sessions.
 func (m *Machine) Apply(index Index, b Batch) []Event {
 	m.advance(index)
-	if b.Node == 0 {
-		m.applyLeaderBatch(&b)
+	if b.Session == 0 {
+		m.applyControlBatch(&b)
 	} else {
-		m.applyNodeBatch(&b)
+		m.applySessionBatch(&b)
 	}
 	if checkInvariants {
 		if err := m.Check(); err != nil {
@@ -85,57 +88,61 @@ func (m *Machine) advance(index Index) {
 	m.changes.meta = true
 }
 
-func (m *Machine) applyNodeBatch(b *Batch) {
-	p := m.member(b.Node)
-	if p == nil || !m.admit(p, b) {
+func (m *Machine) applySessionBatch(b *Batch) {
+	s := m.sessions[b.Session]
+	if s == nil || s.Owner != b.Owner || s.Closed {
 		return
 	}
-	m.emit(Applied{Node: b.Node, Incarnation: b.Incarnation, Number: b.Number})
+	if b.Number <= s.LastBatch {
+		return // a duplicate, or overtaken by a later batch
+	}
+	s.LastBatch, s.LastUsed, s.WallTime = b.Number, m.meta.Applied, b.WallTime
+	m.changes.sessions[s.ID] = s
+	m.emit(Applied{Session: s.ID, Number: b.Number})
 	for i, c := range b.Commands {
-		m.applyNodeCommand(p, c, commandInfo{
-			node: b.Node, incarnation: b.Incarnation, number: b.Number, ordinal: i, seq: seqOf(c),
-		})
+		m.applySessionCommand(s, c, commandInfo{session: s.ID, number: b.Number, ordinal: i, seq: seqOf(c)})
 	}
 }
 
-func (m *Machine) applyNodeCommand(p *member, c Command, info commandInfo) {
+func (m *Machine) applySessionCommand(s *session, c Command, info commandInfo) {
 	if !m.checkCommand(c, info) {
 		return
 	}
-	if p.session.Closed {
+	if s.Closed {
 		m.rejectCommand(info, RejectedInvalid)
 		return
 	}
 	switch c := c.(type) {
 	case Acquire:
-		m.acquire(p, c, info)
+		m.acquire(s, c, info)
 	case Cancel:
-		m.cancel(p, c)
+		m.cancel(s, c)
 	case Release:
-		m.release(p, c)
+		m.release(s, c)
 	case CloseSession:
-		m.closeSession(p)
+		m.closeSession(s)
 	default:
 		m.rejectCommand(info, RejectedInvalid)
 	}
 }
 
-// applyLeaderBatch applies a leader batch. All commands after a successful
+// applyControlBatch applies a control batch. All commands after a successful
 // Upgrade are rejected, whatever their content. A binary that does not support
 // the new version therefore reaches the same state at this index, and panics at
 // the next.
-func (m *Machine) applyLeaderBatch(b *Batch) {
+func (m *Machine) applyControlBatch(b *Batch) {
 	version := m.meta.Version
 	for i, c := range b.Commands {
-		if m.meta.Version != version {
+		// A session's ID is its log index, so one entry cannot open two sessions.
+		if _, open := c.(OpenSession); m.meta.Version != version || open && len(b.Commands) > 1 {
 			m.rejectCommand(commandInfo{ordinal: i}, RejectedInvalid)
 			continue
 		}
-		m.applyLeaderCommand(c, commandInfo{ordinal: i, seq: seqOf(c)})
+		m.applyControlCommand(c, commandInfo{ordinal: i, seq: seqOf(c)})
 	}
 }
 
-func (m *Machine) applyLeaderCommand(c Command, info commandInfo) {
+func (m *Machine) applyControlCommand(c Command, info commandInfo) {
 	if !m.checkCommand(c, info) {
 		return
 	}
@@ -144,10 +151,10 @@ func (m *Machine) applyLeaderCommand(c Command, info commandInfo) {
 		m.expire(c)
 	case ExpireMaxHold:
 		m.expireMaxHold(c)
-	case Sweep:
-		m.sweep(c)
+	case OpenSession:
+		m.openSession(c, info)
 	case Upgrade:
-		m.upgrade(c)
+		m.meta.Version = max(m.meta.Version, c.Version)
 	default:
 		m.rejectCommand(info, RejectedInvalid)
 	}
@@ -176,12 +183,11 @@ func (m *Machine) checkCommand(c Command, info commandInfo) bool {
 
 // commandInfo holds the details of a possible CommandRejected event.
 type commandInfo struct {
-	node        NodeID
-	incarnation Incarnation
-	number      BatchNumber
-	ordinal     int
-	seq         Seq
-	holders     []Holder
+	session SessionID
+	number  BatchNumber
+	ordinal int
+	seq     Seq
+	holders []Holder
 }
 
 // seqOf returns the seq of an Acquire, or 0 for any other command.
@@ -194,7 +200,7 @@ func seqOf(c Command) Seq {
 
 func (m *Machine) rejectCommand(info commandInfo, reason CommandRejectReason) {
 	m.emit(CommandRejected{
-		Node: info.node, Incarnation: info.incarnation, Number: info.number, Ordinal: info.ordinal,
+		Session: info.session, Number: info.number, Ordinal: info.ordinal,
 		Seq: info.seq, Reason: reason, Holders: info.holders,
 	})
 }

@@ -2,27 +2,19 @@ package statemachine
 
 import (
 	"bytes"
-	"cmp"
 	"errors"
 	"fmt"
 	"iter"
 	"slices"
 )
 
-// changes tracks the state that differs from the stored records. A request that
-// is created and ended between two TakeChanges calls is dropped from the set, so
+// changes tracks the state that differs from the stored records. A session or
+// request that is created and removed between two TakeChanges calls is dropped, so
 // the set stays bounded even if TakeChanges is never called.
 type changes struct {
 	meta     bool
-	sessions []*member
+	sessions map[SessionID]*session
 	requests []*request // unordered; request.change is the index plus one
-}
-
-func (c *changes) session(p *member) {
-	if !p.changed {
-		p.changed = true
-		c.sessions = append(c.sessions, p)
-	}
 }
 
 func (c *changes) request(r *request) {
@@ -56,8 +48,7 @@ func (m *Machine) Changed() int { return len(m.changes.sessions) + len(m.changes
 // result. The cost depends only on the number of changes.
 //
 // After [New], the first call returns the entire state. After [Load] it returns
-// nothing, unless Load completed an interrupted upgrade. After Apply or Skip it
-// returns at least the meta record.
+// nothing. After Apply or Skip it returns at least the meta record.
 func (m *Machine) TakeChanges() []Record {
 	c := &m.changes
 	records := make([]Record, 0, 1+len(c.sessions)+len(c.requests))
@@ -67,12 +58,15 @@ func (m *Machine) TakeChanges() []Record {
 		c.meta = false
 		records = append(records, rw.meta(metaValue{m.meta, m.group}))
 	}
-	for i, p := range c.sessions {
-		p.changed = false
-		c.sessions[i] = nil
-		records = append(records, rw.session(p.session))
+	for id, s := range c.sessions { // records are sorted below
+		if m.sessions[id] == nil {
+			records = append(records, rw.deletion(recordSession, LeaseID{Session: id}))
+			continue
+		}
+		s.stored = true
+		records = append(records, rw.session(s.Session))
 	}
-	c.sessions = c.sessions[:0]
+	clear(c.sessions)
 	for i, r := range c.requests {
 		r.change = 0
 		c.requests[i] = nil
@@ -136,12 +130,8 @@ func (r *request) kind() recordKind {
 // Any other error wraps [ErrMalformed] and identifies the invalid record or the
 // violated invariant.
 func Load(g Bootstrap, records iter.Seq2[[]byte, []byte]) (*Machine, error) {
-	l := loader{
-		m:        &Machine{group: g.Group},
-		sessions: make(map[NodeID]Session),
-		owners:   make(map[ownerID]*owner),
-		counts:   make(map[ownerID]int),
-	}
+	l := loader{m: New(g), sessions: map[SessionID]*session{}, counts: map[SessionID]int{}}
+	l.m.changes.meta = false
 	var first error
 	found := false
 	d := newRecordDecoder()
@@ -180,16 +170,10 @@ func Load(g Bootstrap, records iter.Seq2[[]byte, []byte]) (*Machine, error) {
 type loader struct {
 	m        *Machine
 	meta     bool
-	sessions map[NodeID]Session
-	owners   map[ownerID]*owner
-	counts   map[ownerID]int // requests per owner
-	requests []*request      // not yet linked into their buckets
-	leased   int             // number of held keys
-}
-
-type ownerID struct {
-	node        NodeID
-	incarnation Incarnation
+	sessions map[SessionID]*session // includes those whose record is yet to come
+	counts   map[SessionID]int      // requests per session
+	requests []*request             // not yet linked into their buckets
+	leased   int                    // number of held keys
 }
 
 // add decodes and collects one record.
@@ -225,12 +209,21 @@ func (l *loader) addMeta(v metaValue) error {
 	return nil
 }
 
-func (l *loader) addSession(p Session) error {
-	if _, dup := l.sessions[p.Node]; dup {
-		return fmt.Errorf("%w: duplicate session for node %d", ErrMalformed, p.Node)
+func (l *loader) addSession(state Session) error {
+	s := l.session(state.ID)
+	if s.stored {
+		return fmt.Errorf("%w: duplicate session %d", ErrMalformed, state.ID)
 	}
-	l.sessions[p.Node] = p
+	s.Session, s.stored = state, true
+	l.m.addSession(s)
 	return nil
+}
+
+func (l *loader) session(id SessionID) *session {
+	if l.sessions[id] == nil {
+		l.sessions[id] = &session{Session: Session{ID: id}}
+	}
+	return l.sessions[id]
 }
 
 // addRequest collects a lease or a waiter.
@@ -238,14 +231,8 @@ func (l *loader) addRequest(lease *Lease, ph phase, stored recordKind) error {
 	if len(lease.Claims) == 0 {
 		return fmt.Errorf("%w: %w", ErrMalformed, violated(10, "request %v has no claim", lease.ID))
 	}
-	id := ownerID{lease.ID.Node, lease.ID.Incarnation}
-	o, ok := l.owners[id]
-	if !ok {
-		o = &owner{incarnation: id.incarnation}
-		l.owners[id] = o
-	}
 	r := newRequest(len(lease.Claims), requestOptions{lease.MaxHold, lease.RequestID, lease.Metadata})
-	r.bucket = o.bucket(lease.TTL)
+	r.bucket = l.session(lease.ID.Session).bucket(lease.TTL)
 	r.phase, r.stored = ph, stored
 	r.seq = lease.ID.Seq
 	r.token, r.lastBatch = lease.Token, lease.LastBatch
@@ -254,7 +241,7 @@ func (l *loader) addRequest(lease *Lease, ph phase, stored recordKind) error {
 	for i, c := range lease.Claims {
 		r.claims()[i] = queueEntry{request: r, name: c.Key, mode: c.Mode}
 	}
-	l.counts[id]++
+	l.counts[lease.ID.Session]++
 	if ph == held {
 		l.leased += len(lease.Claims)
 	}
@@ -262,70 +249,24 @@ func (l *loader) addRequest(lease *Lease, ph phase, stored recordKind) error {
 	return nil
 }
 
-// link creates the members, then adds the requests to their owners and queues in
-// ticket order.
+// link adds the requests to their sessions and queues in ticket order.
 func (l *loader) link() error {
-	for _, p := range l.sessions {
-		m, _ := l.m.addMember(p.Node)
-		m.session = p
-		m.current.incarnation = p.Incarnation
-	}
-	if err := l.linkOwners(); err != nil {
-		return err
+	for _, s := range sortedSessions(l.sessions) {
+		if !s.stored {
+			return fmt.Errorf("%w: session %d has requests but no record", ErrMalformed, s.ID)
+		}
+		s.requests.reserve(l.counts[s.ID])
 	}
 	slices.SortFunc(l.requests, byTicket)
 	l.m.keys.reserve(l.leased)
 	for _, r := range l.requests {
-		o := r.bucket.owner
-		if _, dup := o.requests.get(r.seq); dup {
-			return fmt.Errorf("%w: node %d has two requests with seq %d", ErrMalformed, o.member.session.Node, r.seq)
+		if l.m.find(r.id()) != nil {
+			return fmt.Errorf("%w: duplicate request %v", ErrMalformed, r.id())
 		}
-		o.link(r)
+		l.m.link(r)
 		if err := l.linkClaims(r); err != nil {
 			return err
 		}
-	}
-	// enqueue adds grantable waiters to m.ready. Valid state has such waiters only
-	// if a version 1 group ran out of tokens, so do not grant them. Load's invariant
-	// check reports any other case.
-	l.m.ready = nil
-	// A version 1 binary applies an Upgrade by storing the new version, without
-	// renumbering, and stops at the next entry. Complete that upgrade now.
-	if l.m.meta.Version >= versionTicketTokens && l.m.meta.Counter != l.m.meta.Ticket {
-		l.m.renumber()
-		l.m.changes.meta = true
-	}
-	return nil
-}
-
-// linkOwners attaches the owners to their members in incarnation order.
-func (l *loader) linkOwners() error {
-	ids := make([]ownerID, 0, len(l.owners))
-	for id := range l.owners {
-		ids = append(ids, id)
-	}
-	slices.SortFunc(ids, func(a, b ownerID) int {
-		if a.node != b.node {
-			return cmp.Compare(a.node, b.node)
-		}
-		return cmp.Compare(a.incarnation, b.incarnation)
-	})
-	for _, id := range ids {
-		o := l.owners[id]
-		p := l.m.member(id.node)
-		switch {
-		case p == nil:
-			return fmt.Errorf("%w: node %d has requests but no session", ErrMalformed, id.node)
-		case id.incarnation > p.session.Incarnation:
-			return fmt.Errorf("%w: requests from incarnation %d of node %d, but its session has incarnation %d",
-				ErrMalformed, id.incarnation, id.node, p.session.Incarnation)
-		case id.incarnation == p.session.Incarnation:
-			p.current = o
-		default:
-			p.older = append(p.older, o)
-		}
-		o.member = p
-		o.requests.reserve(l.counts[id])
 	}
 	return nil
 }

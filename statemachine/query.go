@@ -2,29 +2,30 @@ package statemachine
 
 import (
 	"bufio"
+	"bytes"
 	"cmp"
 	"fmt"
 	"io"
 	"iter"
+	"maps"
 	"slices"
 	"time"
 )
 
-// Session returns the node's session, or false if the node is not a member.
-// Incarnation is 0 until the node's first batch is applied.
-func (m *Machine) Session(node NodeID) (Session, bool) {
-	p := m.member(node)
-	if p == nil {
+// Session returns the session with the given ID, or false if there is none.
+func (m *Machine) Session(id SessionID) (Session, bool) {
+	s := m.sessions[id]
+	if s == nil {
 		return Session{}, false
 	}
-	return p.session, true
+	return s.Session, true
 }
 
-// Sessions returns the sessions of all members, sorted by node ID.
-func (m *Machine) Sessions() []Session {
-	sessions := make([]Session, 0, len(m.members))
-	for _, p := range m.members {
-		sessions = append(sessions, p.session)
+// ActiveSessions returns the sessions that have requests, sorted by ID.
+func (m *Machine) ActiveSessions() []Session {
+	sessions := make([]Session, 0, len(m.active))
+	for _, s := range sortedSessions(m.active) {
+		sessions = append(sessions, s.Session)
 	}
 	return sessions
 }
@@ -101,27 +102,18 @@ func (m *Machine) Position(id LeaseID) (int, bool) {
 	return longest, true
 }
 
-// Owned returns an incarnation's leases and waiters, each sorted by seq. It takes
-// O(n log n) time in the size of the result.
-func (m *Machine) Owned(node NodeID, incarnation Incarnation) ([]Lease, []Waiter) {
-	p := m.member(node)
-	if p == nil {
-		return nil, nil
-	}
-	o := p.owner(incarnation)
-	if o == nil {
-		return nil, nil
-	}
-	var leases []Lease
-	var waiters []Waiter
-	for _, r := range o.bySeq() {
-		if r.phase == held {
-			leases = append(leases, r.lease())
-		} else {
-			waiters = append(waiters, r.waiter())
+// SessionState returns the state of the owner's session, with the requests ordered
+// by TTL and then ticket. It takes time linear in their number.
+func (m *Machine) SessionState(owner Owner) SessionState {
+	state := SessionState{Index: m.meta.Applied}
+	if s := m.owners[owner]; s != nil {
+		state.Session, state.LastBatch, state.Closed = s.ID, s.LastBatch, s.Closed
+		state.Requests = slices.Grow(state.Requests, s.requests.size())
+		for r := range s.all() {
+			state.Requests = append(state.Requests, RequestState{r.seq, r.token, r.lastBatch})
 		}
 	}
-	return leases, waiters
+	return state
 }
 
 // MaxHoldLeases iterates over the leases that have a max hold, in ticket order.
@@ -129,8 +121,8 @@ func (m *Machine) Owned(node NodeID, incarnation Incarnation) ([]Lease, []Waiter
 func (m *Machine) MaxHoldLeases() iter.Seq[Lease] {
 	return func(yield func(Lease) bool) {
 		var limited []*request
-		for _, o := range m.owners() {
-			for r := range o.all() {
+		for _, s := range sortedSessions(m.active) {
+			for r := range s.all() {
 				if r.phase == held && r.options().maxHold > 0 {
 					limited = append(limited, r)
 				}
@@ -145,35 +137,23 @@ func (m *Machine) MaxHoldLeases() iter.Seq[Lease] {
 	}
 }
 
-// TTLs returns the distinct TTLs used by the node's current incarnation, in
-// increasing order. It takes time linear in the size of the result.
-func (m *Machine) TTLs(node NodeID) []time.Duration {
-	p := m.member(node)
-	if p == nil || len(p.current.buckets) == 0 {
+// TTLs returns the distinct TTLs of the session's requests, in increasing order.
+// It takes time linear in the size of the result.
+func (m *Machine) TTLs(id SessionID) []time.Duration {
+	s := m.active[id]
+	if s == nil {
 		return nil
 	}
-	ttls := make([]time.Duration, 0, len(p.current.buckets))
-	for _, b := range p.current.buckets {
+	ttls := make([]time.Duration, 0, len(s.buckets))
+	for _, b := range s.buckets {
 		ttls = append(ttls, b.ttl)
 	}
 	return ttls
 }
 
-// Orphans returns the number of the node's requests that are awaiting a [Sweep].
-func (m *Machine) Orphans(node NodeID) int {
-	p := m.member(node)
-	if p == nil {
-		return 0
-	}
-	n := 0
-	for _, o := range p.orphaned() {
-		n += o.requests.size()
-	}
-	return n
-}
-
 // Stats summarizes the size of a machine.
 type Stats struct {
+	Sessions        int
 	Leases, Waiters int
 	Keys            int // keys with a holder or waiter
 	LongestQueue    int // most waiters on any key
@@ -181,7 +161,7 @@ type Stats struct {
 
 // Stats returns the current counts in constant time.
 func (m *Machine) Stats() Stats {
-	return Stats{Leases: m.leases, Waiters: m.waiters, Keys: m.keys.size(), LongestQueue: m.lengths.longest}
+	return Stats{Sessions: len(m.sessions), Leases: m.leases, Waiters: m.waiters, Keys: m.keys.size(), LongestQueue: m.lengths.longest}
 }
 
 // Records iterates over the entire state as records, in key order. The caller
@@ -199,14 +179,14 @@ func (m *Machine) Records() iter.Seq2[[]byte, []byte] {
 		if !emit(func(rw *recordWriter) Record { return rw.meta(metaValue{m.meta, m.group}) }) {
 			return
 		}
-		for _, p := range m.members {
-			if !emit(func(rw *recordWriter) Record { return rw.session(p.session) }) {
+		for _, s := range sortedSessions(m.sessions) {
+			if !emit(func(rw *recordWriter) Record { return rw.session(s.Session) }) {
 				return
 			}
 		}
 		for _, ph := range []phase{held, waiting} { // lease keys sort before waiter keys
-			for _, o := range m.owners() {
-				for _, r := range o.bySeq() {
+			for _, s := range sortedSessions(m.active) {
+				for _, r := range s.bySeq() {
 					if r.phase == ph && !emit(func(rw *recordWriter) Record { return rw.request(r) }) {
 						return
 					}
@@ -217,18 +197,14 @@ func (m *Machine) Records() iter.Seq2[[]byte, []byte] {
 }
 
 // owners returns all owners, sorted by node and incarnation.
-func (m *Machine) owners() []*owner {
-	var owners []*owner
-	for _, p := range m.members {
-		owners = append(append(owners, p.older...), p.current)
-	}
-	return owners
+func sortedSessions(sessions map[SessionID]*session) []*session {
+	return slices.SortedFunc(maps.Values(sessions), func(a, b *session) int { return cmp.Compare(a.ID, b.ID) })
 }
 
-// all iterates over the owner's requests, ordered by TTL and then ticket.
-func (o *owner) all() iter.Seq[*request] {
+// all iterates over the session's requests, ordered by TTL and then ticket.
+func (s *session) all() iter.Seq[*request] {
 	return func(yield func(*request) bool) {
-		for _, b := range o.buckets {
+		for _, b := range s.buckets {
 			for r := b.head; r != nil; r = r.next {
 				if !yield(r) {
 					return
@@ -238,10 +214,10 @@ func (o *owner) all() iter.Seq[*request] {
 	}
 }
 
-// bySeq returns the owner's requests sorted by seq.
-func (o *owner) bySeq() []*request {
-	requests := make([]*request, 0, o.requests.size())
-	requests = slices.AppendSeq(requests, o.all())
+// bySeq returns the session's requests sorted by seq.
+func (s *session) bySeq() []*request {
+	requests := make([]*request, 0, s.requests.size())
+	requests = slices.AppendSeq(requests, s.all())
 	slices.SortFunc(requests, func(a, b *request) int { return cmp.Compare(a.seq, b.seq) })
 	return requests
 }
@@ -312,15 +288,15 @@ func (e *queueEntry) summary(queue int) KeySummary {
 // error, and takes O(n log n) time in the size of the state.
 func (m *Machine) Dump(w io.Writer) error {
 	out := bufio.NewWriter(w)
-	fmt.Fprintf(out, "meta group=%d applied=%d epoch=%d counter=%d version=%d place=%d\n",
-		m.group, m.meta.Applied, m.meta.Epoch, m.meta.Counter, m.meta.Version, m.meta.Ticket)
+	fmt.Fprintf(out, "meta group=%d applied=%d epoch=%d counter=%d version=%d\n",
+		m.group, m.meta.Applied, m.meta.Epoch, m.meta.Counter, m.meta.Version)
 	var l line
-	for _, p := range m.members {
-		l.session(p.session)
+	for _, s := range sortedSessions(m.sessions) {
+		l.session(s.Session)
 		l.flush(out)
 	}
-	for _, o := range m.owners() {
-		for _, r := range o.bySeq() {
+	for _, s := range sortedSessions(m.active) {
+		for _, r := range s.bySeq() {
 			l.request(r)
 			l.flush(out)
 		}
@@ -332,8 +308,7 @@ func (m *Machine) Dump(w io.Writer) error {
 	return out.Flush()
 }
 
-// line builds one line of Dump output. Compatibility fixtures store this text, so
-// its wording must not change.
+// line builds one line of Dump output.
 type line []byte
 
 func (l *line) add(format string, args ...any) { *l = fmt.Appendf(*l, format, args...) }
@@ -351,15 +326,14 @@ func (l *line) flush(out *bufio.Writer) {
 	*l = (*l)[:0]
 }
 
-func (l *line) session(p Session) {
-	l.add("presence %d", p.Node)
-	if p.Incarnation == 0 {
-		l.add(" not announced")
-		return
-	}
-	l.add(" incarnation=%d last=%d speaks=%d directory=%v", p.Incarnation, p.LastBatch, p.MaxVersion, p.Directory)
-	l.opt(p.Closed, " left")
-	l.opt(p.WallTime != 0, " wall=%d", p.WallTime)
+func (l *line) session(s Session) {
+	l.add("session %d owner=%x last=%d used=%d", s.ID, bytes.TrimRight(s.Owner[:], "\x00"), s.LastBatch, s.LastUsed)
+	l.opt(s.Process.Node != 0, " node=%d", s.Process.Node)
+	l.opt(s.Process.Client != "", " client=%q", s.Process.Client)
+	l.opt(s.Process.Instance != "", " instance=%q", s.Process.Instance)
+	l.opt(s.MaxBytes != 0, " max-bytes=%d", s.MaxBytes)
+	l.opt(s.Closed, " closed")
+	l.opt(s.WallTime != 0, " wall=%d", s.WallTime)
 }
 
 func (l *line) request(r *request) {
@@ -368,12 +342,12 @@ func (l *line) request(r *request) {
 	} else {
 		l.add("wait %v", r.id())
 	}
-	l.add(" place=%d ttl=%v", r.ticket, r.ttl())
+	l.add(" ticket=%d ttl=%v", r.ticket, r.ttl())
 	for _, s := range r.claims() {
 		l.add(" %q", s.name)
 	}
 	t := r.options()
-	l.opt(t.maxHold != 0, " limit=%v", t.maxHold)
+	l.opt(t.maxHold != 0, " max-hold=%v", t.maxHold)
 	l.opt(r.since != 0, " since=%d", r.since)
 	l.opt(t.requestID != "", " request=%q", t.requestID)
 	l.opt(t.metadata != "", " metadata=%q", t.metadata)

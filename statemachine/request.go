@@ -18,7 +18,7 @@ const (
 )
 
 // request is a lease or a waiter. There can be millions, so the layout is
-// compact: the owner and TTL are stored in the bucket, and uncommon fields are
+// compact: the session and TTL are stored in the bucket, and uncommon fields are
 // behind a pointer. A plain single-key request is one 128-byte allocation.
 type request struct {
 	bucket     *bucket
@@ -81,9 +81,32 @@ func (r *request) options() requestOptions {
 	return r.extra.requestOptions
 }
 
-func (r *request) id() LeaseID {
-	o := r.bucket.owner
-	return LeaseID{Node: o.member.session.Node, Incarnation: o.incarnation, Seq: r.seq}
+func (r *request) id() LeaseID { return LeaseID{Session: r.bucket.session.ID, Seq: r.seq} }
+
+// Sizes charged against OpenSession.MaxBytes, in addition to the length of each
+// string. They affect outcomes, so changing one requires a new machine version.
+const (
+	requestBytes = 256
+	claimBytes   = 128
+)
+
+// size estimates the memory that r occupies.
+func (r *request) size() uint64 {
+	t := r.options()
+	n := requestBytes + len(t.requestID) + len(t.metadata)
+	for _, c := range r.claims() {
+		n += claimBytes + len(c.name)
+	}
+	return uint64(n)
+}
+
+// size returns the size of the request that c would create.
+func (c Acquire) size() uint64 {
+	n := requestBytes + len(c.RequestID) + len(c.Metadata)
+	for _, claim := range c.Claims {
+		n += claimBytes + len(claim.Key)
+	}
+	return uint64(n)
 }
 
 func (r *request) ttl() time.Duration { return r.bucket.ttl }
@@ -111,14 +134,18 @@ func (r *request) leaseWithClaims(claims []Claim) Lease {
 }
 
 // waiter returns a copy of r as a Waiter.
-func (r *request) waiter() Waiter { return r.lease().waiter() }
+func (r *request) waiter() Waiter {
+	w := r.lease().waiter()
+	w.Process = r.bucket.session.Process
+	return w
+}
 
 // holder describes the lease that e belongs to.
 func (e *queueEntry) holder() Holder {
 	r := e.request
 	t := r.options()
 	return Holder{
-		Lease: r.id(), Key: e.name, Token: r.token, Since: r.since,
+		Lease: r.id(), Process: r.bucket.session.Process, Key: e.name, Token: r.token, Since: r.since,
 		RequestID: t.requestID, Metadata: t.metadata, TTL: r.ttl(),
 	}
 }

@@ -8,37 +8,53 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// NodeID identifies a cluster member. IDs are never reused. Zero is reserved for
-// leader batches.
+// NodeID identifies a cluster member. IDs start at 1.
 type NodeID uint64
 
 // GroupID identifies a Raft group. Groups are numbered from 1.
 type GroupID uint64
 
-// Incarnation identifies one run of a node. It increases on every restart.
+// SessionID identifies a session within a group. It is the index of the log entry
+// that opened the session, so it is never reused.
+type SessionID uint64
+
+// Owner identifies one run of a process. It is random, and an owner has at most
+// one session in each group.
+type Owner [16]byte
+
+// Process describes the process that owns a session. Exactly one of Node and
+// Client is set.
+type Process struct {
+	Node     NodeID // the member's ID
+	Client   string // the name in the client's certificate
+	Instance string // distinguishes clients that share a name; not authenticated
+}
+
+// IsClient reports whether the process is a client rather than a member.
+func (p Process) IsClient() bool { return p.Node == 0 }
+
+// Incarnation counts the starts of a member from one data directory.
 type Incarnation uint64
 
-// BatchNumber numbers the batches that an incarnation sends to a group, starting
-// at 1.
+// BatchNumber numbers the batches of a session, starting at 1.
 type BatchNumber uint64
 
-// Seq is a request's sequence number. It is unique within an incarnation, across
-// all groups.
+// Seq is a request's sequence number. It is unique within a session.
 type Seq uint64
 
 // Index is a Raft log index.
 type Index uint64
 
-// Version is a version of the state machine's behavior. A group starts at version
-// 1 and advances by [Upgrade].
+// Version is a version of the state machine's behavior. A group starts at
+// [InitialVersion] and advances by [Upgrade].
 type Version uint64
 
 // CurrentVersion is the newest machine version that this package supports.
-const CurrentVersion = versionTicketTokens
+const CurrentVersion = InitialVersion
 
-// versionTicketTokens is the first version that uses a request's ticket as its
-// token counter. Version 1 allocates the token at grant time.
-const versionTicketTokens Version = 2
+// InitialVersion is the machine version of a new group. Earlier versions predate
+// the first release and are not supported.
+const InitialVersion Version = 3
 
 // DirectoryID is the random ID assigned to a data directory when it is created.
 type DirectoryID [16]byte
@@ -47,46 +63,50 @@ type DirectoryID [16]byte
 func (d DirectoryID) String() string { return hex.EncodeToString(d[:]) }
 
 // LeaseID identifies a request and the lease that results from it. It is never
-// reused, so a delayed release or expiry cannot affect a later lease.
+// reused within a group, so a delayed release or expiry cannot affect a later
+// lease.
 type LeaseID struct {
-	Node        NodeID
-	Incarnation Incarnation
-	Seq         Seq
+	Session SessionID
+	Seq     Seq
 }
 
-// String formats the ID as "node.incarnation.seq".
-func (id LeaseID) String() string {
-	return fmt.Sprintf("%d.%d.%d", id.Node, id.Incarnation, id.Seq)
-}
+// String formats the ID as "session.seq".
+func (id LeaseID) String() string { return fmt.Sprintf("%d.%d", id.Session, id.Seq) }
 
 // Bootstrap is the initial configuration of a group. It must be identical on all
 // replicas.
 type Bootstrap struct {
-	Group   GroupID
-	Epoch   uint64 // high bits of every fencing token; see token.New
-	Members []NodeID
+	Group GroupID
+	Epoch uint64 // high bits of every fencing token; see token.New
 }
 
-// Session is a group's liveness and deduplication record for one node.
-// Incarnation is 0 until the node announces itself with its first batch.
+// Session is a group's liveness and deduplication record for one process.
 type Session struct {
-	Node        NodeID
-	Directory   DirectoryID
-	Incarnation Incarnation
-	LastBatch   BatchNumber // last batch applied
-	MaxVersion  Version
-	Closed      bool
-	WallTime    int64 // from the last batch; for display only
+	ID        SessionID
+	Owner     Owner
+	Process   Process
+	MaxBytes  uint64      // see OpenSession
+	LastBatch BatchNumber // last batch applied
+	LastUsed  Index       // index of that batch, or of the OpenSession
+	Closed    bool
+	WallTime  int64 // from the last batch; for display only
 }
 
-// SessionState is a group's view of one node's session at a log index.
+// SessionState is the state of one owner's session at a log index.
 type SessionState struct {
-	Index   Index
-	Session Session
-	// Leases and Waiters belong to the node's current incarnation. The leader
-	// sweeps those of earlier incarnations.
-	Leases  []Lease
-	Waiters []Waiter
+	Index     Index
+	Session   SessionID // 0 if the owner has no session
+	LastBatch BatchNumber
+	Closed    bool
+	Requests  []RequestState
+}
+
+// RequestState is the state of a lease or waiter. Token and LastBatch are as in
+// [Granted], and zero for a waiter.
+type RequestState struct {
+	Seq       Seq
+	Token     token.Token
+	LastBatch BatchNumber
 }
 
 // Lease is a granted request.
@@ -96,8 +116,7 @@ type Lease struct {
 	Token   token.Token
 	TTL     time.Duration
 	MaxHold time.Duration
-	// LastBatch is the owner's last applied batch at the time of the grant, or zero
-	// if the incarnation was already superseded.
+	// LastBatch is the session's last applied batch at the time of the grant.
 	LastBatch BatchNumber
 	Ticket    uint64 // arrival number within the group
 	Since     int64  // see Holder.Since
@@ -108,6 +127,7 @@ type Lease struct {
 // Waiter is a queued request.
 type Waiter struct {
 	ID        LeaseID
+	Process   Process
 	Claims    []Claim
 	TTL       time.Duration
 	MaxHold   time.Duration
@@ -128,9 +148,8 @@ type KeyView struct {
 type Meta struct {
 	Applied Index
 	Epoch   uint64
-	Counter uint64 // last token counter issued; equals Ticket in version 2 and later
+	Counter uint64 // last ticket issued
 	Version Version
-	Ticket  uint64 // last ticket issued
 }
 
 // Record is one key-value pair of the persisted state. A nil Value is a deletion.

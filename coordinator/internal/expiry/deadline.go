@@ -89,10 +89,8 @@ func (q *maxHoldQueue) Less(i, j int) bool {
 	switch {
 	case a.due != b.due:
 		return a.due < b.due
-	case a.lease.Node != b.lease.Node:
-		return a.lease.Node < b.lease.Node
-	case a.lease.Incarnation != b.lease.Incarnation:
-		return a.lease.Incarnation < b.lease.Incarnation
+	case a.lease.Session != b.lease.Session:
+		return a.lease.Session < b.lease.Session
 	}
 	return a.lease.Seq < b.lease.Seq
 }

@@ -1,7 +1,6 @@
 // Package expiry schedules the commands that a group's leader proposes on its
-// own. They expire the requests of sessions that stopped renewing, end leases
-// that reached their max hold, sweep the requests of old sessions, and upgrade
-// the state machine version.
+// own. They expire the requests of sessions that stopped renewing and end leases
+// that reached their max hold.
 //
 // Every replica has a [Proposer], which records when the replica applied each
 // session's last batch and each grant with a max hold. The caller promotes the
@@ -14,7 +13,7 @@
 //     renewed+2T).
 //  2. Expire names the largest TTL that is due and covers all smaller ones.
 //  3. A max hold runs from the grant. A leader change does not extend it.
-//  4. Requests of superseded or closed sessions are swept immediately.
+//  4. The remaining requests of a closed session expire immediately.
 //  5. A command that is still needed is proposed again after the retry interval,
 //     or immediately if it was applied but hit the per-entry limit.
 //  6. Only a promoted Proposer proposes. It demotes itself if Due is not called

@@ -17,31 +17,23 @@ const minPollTTL = 16 * time.Millisecond
 // Proposer tracks lease deadlines for one replica. Use New to create one.
 type Proposer struct {
 	retry    time.Duration
-	sessions map[statemachine.NodeID]*session
+	sessions map[statemachine.SessionID]*session
 	maxHolds maxHoldQueue
 
 	leader   bool
 	promoted clock.Instant
 	last     clock.Instant // last call to Due or Promote
 	wake     clock.Instant // Plan.Wake of the last Due
-	upgraded proposal
 }
 
-// session tracks one node's session.
+// session tracks the deadlines of one session.
 type session struct {
-	incarnation statemachine.Incarnation
-	batch       statemachine.BatchNumber
-	renewed     clock.Instant // when this replica applied that batch
+	batch   statemachine.BatchNumber
+	renewed clock.Instant // when this replica applied that batch
 
-	expire statemachine.Expire // last Expire proposed; valid if expired.pending
-	// expired and swept track the proposals in flight.
-	expired, swept proposal
-}
-
-// proposal records a command that was proposed since the last promotion.
-type proposal struct {
-	pending bool
-	at      clock.Instant
+	// expire is the Expire in flight, or zero. It is repeated at retryAt.
+	expire  statemachine.Expire
+	retryAt clock.Instant
 }
 
 // Plan tells the leader what to do next.
@@ -59,7 +51,7 @@ type Plan struct {
 // New returns a Proposer that repeats a command after retry if it is still
 // needed. Call Reset before any other method.
 func New(retry time.Duration) *Proposer {
-	return &Proposer{retry: retry, sessions: make(map[statemachine.NodeID]*session)}
+	return &Proposer{retry: retry, sessions: make(map[statemachine.SessionID]*session)}
 }
 
 // Reset rebuilds the Proposer from m after the replica is opened or installs a
@@ -68,8 +60,8 @@ func New(retry time.Duration) *Proposer {
 func (p *Proposer) Reset(now clock.Instant, m *statemachine.Machine) {
 	p.Demote()
 	clear(p.sessions)
-	for _, state := range m.Sessions() {
-		p.renew(now, state.Node, state.Incarnation, state.LastBatch)
+	for _, state := range m.ActiveSessions() {
+		p.renew(now, state.ID, state.LastBatch)
 	}
 	p.maxHolds.clear()
 	for lease := range m.MaxHoldLeases() {
@@ -98,18 +90,18 @@ func (p *Proposer) Observe(now clock.Instant, m *statemachine.Machine, events []
 			}
 		case statemachine.Ended:
 			sooner = p.ended(e) || sooner
+		case statemachine.SessionDeleted:
+			delete(p.sessions, e.Session)
 		}
 	}
 	return sooner && p.leader
 }
 
-// applied renews a session and reports whether a sweep or upgrade may be due.
+// applied renews a session and reports whether it was closed with requests left.
 func (p *Proposer) applied(now clock.Instant, m *statemachine.Machine, e statemachine.Applied) bool {
-	before, known := p.sessions[e.Node]
-	superseded := known && before.incarnation != 0 && before.incarnation != e.Incarnation
-	p.renew(now, e.Node, e.Incarnation, e.Number)
-	state, ok := m.Session(e.Node)
-	return superseded || ok && state.Closed || m.UpgradeTo(statemachine.CurrentVersion)
+	p.renew(now, e.Session, e.Number)
+	state, _ := m.Session(e.Session)
+	return state.Closed
 }
 
 // granted starts the lease's max hold, if it has one. It reports whether Due must
@@ -127,25 +119,21 @@ func (p *Proposer) granted(now clock.Instant, m *statemachine.Machine, id statem
 	return due < p.wake || p.needsEarlierPoll(now, lease.TTL)
 }
 
-// ended stops tracking a lease and reports whether a pending Expire or Sweep
-// ended it. That command may have hit the per-entry limit, so it can be repeated
+// ended stops tracking a lease and reports whether the Expire in flight ended it.
+// That command may have hit the per-entry limit, so it can be repeated
 // immediately. The repetition terminates because each round ends at least one
 // request.
 func (p *Proposer) ended(e statemachine.Ended) bool {
 	p.maxHolds.remove(e.Lease)
-	m, ok := p.sessions[e.Lease.Node]
-	if !ok {
+	if e.Reason != statemachine.EndExpired && e.Reason != statemachine.EndClosed {
 		return false
 	}
-	switch {
-	case e.Reason == statemachine.EndExpired && m.expired.pending:
-		m.expired = proposal{}
-		return true
-	case e.Reason == statemachine.EndSwept && m.swept.pending:
-		m.swept = proposal{}
-		return true
+	s := p.sessions[e.Lease.Session]
+	if s == nil || s.expire == (statemachine.Expire{}) {
+		return false
 	}
-	return false
+	s.expire = statemachine.Expire{}
+	return true
 }
 
 // needsEarlierPoll reports whether a request with this TTL requires Due to be
@@ -158,9 +146,8 @@ func (p *Proposer) needsEarlierPoll(now clock.Instant, ttl time.Duration) bool {
 // starts the grace period of TTL/2.
 func (p *Proposer) Promote(now clock.Instant) {
 	p.leader, p.promoted, p.last, p.wake = true, now, now, now
-	p.upgraded = proposal{}
-	for _, m := range p.sessions {
-		m.expired, m.swept = proposal{}, proposal{}
+	for _, s := range p.sessions {
+		s.expire = statemachine.Expire{}
 	}
 }
 
@@ -173,21 +160,21 @@ func (p *Proposer) IsLeader() bool { return p.leader }
 // Due returns the commands to propose now and marks them as pending. It returns
 // the zero Plan unless the Proposer is promoted.
 //
-// It takes O(sessions × distinct TTLs) time, plus O(log n) per expired max hold.
+// It takes O(active sessions × distinct TTLs) time, plus O(log n) per expired max hold.
 func (p *Proposer) Due(now clock.Instant, m *statemachine.Machine) Plan {
 	if !p.leader {
 		return Plan{}
 	}
-	states := m.Sessions()
+	states := m.ActiveSessions()
 	ttls := make([][]time.Duration, len(states))
 	minTTL := time.Duration(0)
 	for i, state := range states {
-		ttls[i] = m.TTLs(state.Node)
+		ttls[i] = m.TTLs(state.ID)
 		if len(ttls[i]) > 0 && (minTTL == 0 || ttls[i][0] < minTTL) {
 			minTTL = ttls[i][0]
 		}
 	}
-	// After a pause this replica may have been deposed, and nodes may have been
+	// After a pause this replica may have been deposed, and sessions may have been
 	// unable to renew through it.
 	if minTTL > 0 && now.Sub(p.last) > max(minTTL, minPollTTL)/4 {
 		p.Demote()
@@ -196,36 +183,27 @@ func (p *Proposer) Due(now clock.Instant, m *statemachine.Machine) Plan {
 	p.last = now
 
 	plan := Plan{Wake: now.Add(pollInterval(minTTL))}
-	if m.UpgradeTo(statemachine.CurrentVersion) && p.shouldPropose(now, &p.upgraded, &plan) {
-		plan.Batches = append(plan.Batches, []statemachine.Command{statemachine.Upgrade{Version: statemachine.CurrentVersion}})
-	}
 	for i, state := range states {
-		p.planSession(now, m, state, ttls[i], &plan)
+		p.planSession(now, state, ttls[i], &plan)
 	}
 	p.planMaxHolds(now, m, &plan)
 	p.wake = plan.Wake
 	return plan
 }
 
-// planSession adds the commands that are due for one session.
-func (p *Proposer) planSession(now clock.Instant, m *statemachine.Machine, state statemachine.Session, ttls []time.Duration, plan *Plan) {
-	s := p.sessions[state.Node]
-	if s == nil || s.incarnation != state.Incarnation || s.batch != state.LastBatch {
+// planSession adds an Expire for the session if one is due.
+func (p *Proposer) planSession(now clock.Instant, state statemachine.Session, ttls []time.Duration, plan *Plan) {
+	s := p.sessions[state.ID]
+	if s == nil || s.batch != state.LastBatch {
 		// The recorded time belongs to an older batch. Restarting from now is safe.
-		// Pairing the newer batch with the older time would expire a live node's
+		// Pairing the newer batch with the older time would expire a live session's
 		// leases.
-		s = p.renew(now, state.Node, state.Incarnation, state.LastBatch)
-	}
-	if m.Orphans(state.Node) > 0 && p.shouldPropose(now, &s.swept, plan) {
-		plan.Batches = append(plan.Batches, []statemachine.Command{statemachine.Sweep{Node: state.Node}})
-	}
-	if state.Closed {
-		return // Sweep covers all its requests
+		s = p.renew(now, state.ID, state.LastBatch)
 	}
 	due := time.Duration(0)
 	for _, ttl := range ttls { // ascending, as are their deadlines
 		end := deadline(s.renewed, p.promoted, ttl)
-		if end > now {
+		if end > now && !state.Closed {
 			plan.wakeBy(end)
 			break
 		}
@@ -234,14 +212,12 @@ func (p *Proposer) planSession(now clock.Instant, m *statemachine.Machine, state
 	if due == 0 {
 		return
 	}
-	expire := statemachine.Expire{Node: state.Node, Incarnation: s.incarnation, LastBatch: s.batch, TTL: due}
-	if s.expire != expire {
-		s.expired = proposal{} // the session was renewed, or a larger TTL is due
-	}
-	if p.shouldPropose(now, &s.expired, plan) {
-		s.expire = expire
+	expire := statemachine.Expire{Session: state.ID, LastBatch: s.batch, TTL: due}
+	if s.expire != expire || now >= s.retryAt {
+		s.expire, s.retryAt = expire, now.Add(p.retry)
 		plan.Batches = append(plan.Batches, []statemachine.Command{expire})
 	}
+	plan.wakeBy(s.retryAt)
 }
 
 // planMaxHolds adds the leases that have reached their max hold, at most
@@ -273,33 +249,21 @@ func (p *Proposer) planMaxHolds(now clock.Instant, m *statemachine.Machine, plan
 	}
 }
 
-// shouldPropose reports whether a needed command should be proposed now, and
-// marks it as pending if so.
-func (p *Proposer) shouldPropose(now clock.Instant, last *proposal, plan *Plan) bool {
-	if last.pending && now.Sub(last.at) < p.retry {
-		plan.wakeBy(last.at.Add(p.retry))
-		return false
-	}
-	*last = proposal{pending: true, at: now}
-	plan.wakeBy(now.Add(p.retry))
-	return true
-}
-
-// renew records that a node's batch was applied at now.
-func (p *Proposer) renew(now clock.Instant, node statemachine.NodeID, incarnation statemachine.Incarnation, batch statemachine.BatchNumber) *session {
-	s := p.sessions[node]
-	if s == nil || s.incarnation != incarnation {
-		s = &session{incarnation: incarnation}
-		p.sessions[node] = s
+// renew records that a session's batch was applied at now.
+func (p *Proposer) renew(now clock.Instant, id statemachine.SessionID, batch statemachine.BatchNumber) *session {
+	s := p.sessions[id]
+	if s == nil {
+		s = new(session)
+		p.sessions[id] = s
 	}
 	s.batch, s.renewed = batch, now
 	return s
 }
 
-// LastRenewal returns when this replica applied the node's last batch, or false
-// for an unknown node.
-func (p *Proposer) LastRenewal(node statemachine.NodeID) (clock.Instant, bool) {
-	s := p.sessions[node]
+// LastRenewal returns when this replica applied the session's last batch, or false
+// for an unknown session.
+func (p *Proposer) LastRenewal(id statemachine.SessionID) (clock.Instant, bool) {
+	s := p.sessions[id]
 	if s == nil {
 		return 0, false
 	}

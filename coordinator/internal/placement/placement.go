@@ -89,24 +89,18 @@ func New(self statemachine.NodeID, election time.Duration) *Candidate {
 	return &Candidate{self: self, election: election, backoff: MinBackoff * election}
 }
 
-// Observe counts the requests in an applied entry.
-func (c *Candidate) Observe(events []statemachine.Event, now clock.Instant) {
+// Observe counts the requests in an applied entry. local is this node's session.
+func (c *Candidate) Observe(local statemachine.SessionID, events []statemachine.Event, now clock.Instant) {
 	c.advanceWindow(now)
 	c.lastActive = now
 	for _, e := range events {
-		switch e := e.(type) {
-		case statemachine.Granted:
-			c.count(e.Lease.Node)
-		case statemachine.CommandRejected:
-			c.count(e.Node)
+		switch e.(type) {
+		case statemachine.Granted, statemachine.CommandRejected:
+			c.total++
+			if statemachine.SessionOf(e) == local {
+				c.local++
+			}
 		}
-	}
-}
-
-func (c *Candidate) count(node statemachine.NodeID) {
-	c.total++
-	if node == c.self {
-		c.local++
 	}
 }
 

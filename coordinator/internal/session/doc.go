@@ -1,10 +1,16 @@
-// Package session implements the client side of the lock protocol for one node
+// Package session implements the lock protocol for one process, member or client,
 // and one Raft group. Package statemachine is the replicated side.
 //
 // A [Session] sends commands through package batcher, tracks lease validity with
 // package keepalive, and matches the group's events to local requests. It uses no
 // clock, goroutines or channels. Its driver passes in each input with the current
 // time, calls [Session.Flush], and executes the result of [Session.Effects].
+//
+// # Opening
+//
+// A Session asks the group to open a session when it first has something to send.
+// If the group later deletes that session, the Session discards its batches,
+// opens another and resubmits the requests whose callers are still waiting.
 //
 // # Request lifecycle
 //
@@ -18,27 +24,33 @@
 //
 // The outcome of a request comes from the log, either as an event
 // ([Session.Applied]) or as a snapshot ([Session.Installed]). The result of a
-// proposal only affects retry timing. Events and snapshots older than the last
-// one processed are ignored. Any lease or waiter that the group has for this
-// incarnation but that matches no local request is released.
+// proposal only affects retry timing. Any lease or waiter that the group has for
+// this session but that matches no local request is released.
+//
+// Events may come from any replica, or from several at once. Each replica must
+// send a snapshot followed by all later events of the session, without gaps.
+// Events and snapshots older than the last one processed are ignored, so a
+// lagging replica does no harm.
 //
 // # Retries
 //
-// An unconfirmed batch is resent unchanged. In three cases, a request whose
+// An unconfirmed batch is resent unchanged. In these cases, a request whose
 // caller is still waiting is instead resubmitted under a new sequence number
 // (seq):
 //
 //   - Its batch was overtaken by a later one and can no longer be applied.
 //   - It was granted or queued, but its validity had ended by the time the event
 //     arrived. The session first releases it and waits for confirmation.
+//   - It was queued and was not renewed in time. It loses its queue position.
+//   - Its session was deleted.
 //   - It was a non-waiting request, rejected only because of leases that this
-//     node had released before the call.
+//     session had released before the call.
 //
 // # Stalled sessions
 //
 // A session is stalled if it has batches in flight but has seen none applied for
 // its shortest TTL or max hold. It then creates new batches only for Release,
-// Cancel and CloseSession. Otherwise a node with a stalled replica would keep
+// Cancel and CloseSession. Otherwise a process with a stalled replica would keep
 // renewing leases that it cannot use.
 //
 // # Local handoff

@@ -16,12 +16,14 @@ type Ref uint64
 // process effects in order.
 type Effect interface{ effect() }
 
-// Send instructs the driver to propose a batch once.
+// Send instructs the driver to propose a batch once. If Data is nil, the driver
+// must propose an OpenSession command instead.
 type Send struct {
 	Number  statemachine.BatchNumber
 	Attempt int
 	Data    []byte
 	Timeout time.Duration // time limit for this attempt
+	Retry   bool          // the previous attempt failed or timed out
 }
 
 // Granted delivers a lease. It is valid until Session.LastRenewal + 0.9*TTL, or
@@ -36,7 +38,10 @@ type Granted struct {
 }
 
 // Queued reports that the request joined the wait queue.
-type Queued struct{ Ref Ref }
+type Queued struct {
+	Ref     Ref
+	Holders []statemachine.Holder // nil if the outcome came from a snapshot
+}
 
 // Rejected reports that the group rejected the request. No Finished follows.
 type Rejected struct {
@@ -45,9 +50,9 @@ type Rejected struct {
 	Holders []statemachine.Holder
 }
 
-// Unavailable reports that a waiting request failed because it expired or the
-// session is closing. Finished follows.
-type Unavailable struct{ Ref Ref }
+// Requeued reports that a queued request lost its position because it was not
+// renewed in time. The session resubmits it.
+type Requeued struct{ Ref Ref }
 
 // Lost reports that a lease ended without being released. Finished follows once
 // the group no longer has the lease.
@@ -64,38 +69,37 @@ const (
 	LostRenewalTimeout LossReason = iota + 1 // no renewal was confirmed for 0.9*TTL
 	LostMaxHold                              // the lease reached its max hold
 	LostExpired                              // the leader expired the lease
-	LostSwept                                // the session was closed or superseded
 	LostUnknown                              // the lease is missing from the group's state
 )
 
-// Finished reports that a canceled, released, lost or unavailable request no
-// longer exists in the group.
+// Finished reports that a canceled, released or lost request no longer exists
+// in the group.
 type Finished struct{ Ref Ref }
 
 // Failing reports the first failed attempt since the last confirmed renewal.
 type Failing struct{}
 
-// Recovered reports the first confirmed renewal after Failing.
+// Recovered reports that the group has responded again after Failing.
 type Recovered struct{}
 
 // BarrierReached reports that a batch first sent after the Barrier call has been
-// applied. The session was therefore renewed after the call, and the local
-// replica reflects the outcome of all earlier batches. Commands that did not fit
+// applied. The session was therefore renewed after the call, and has seen
+// the outcome of all earlier batches. Commands that did not fit
 // into those batches may still be pending.
 type BarrierReached struct{ Ref Ref }
 
-// Closed reports that the group has applied CloseSession.
+// Closed reports that the session is closed. It sends nothing afterwards.
 type Closed struct{}
 
-// Fatal reports an unrecoverable error, such as another process using this node's
-// ID. The session sends nothing afterwards.
+// Fatal reports an unrecoverable error, such as another process using this
+// session. The session sends nothing afterwards.
 type Fatal struct{ Err error }
 
 func (Send) effect()           {}
 func (Granted) effect()        {}
 func (Queued) effect()         {}
 func (Rejected) effect()       {}
-func (Unavailable) effect()    {}
+func (Requeued) effect()       {}
 func (Lost) effect()           {}
 func (Finished) effect()       {}
 func (Failing) effect()        {}

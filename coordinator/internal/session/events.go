@@ -1,8 +1,6 @@
 package session
 
 import (
-	"fmt"
-
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/session/batcher"
 	"github.com/palisade-go/palisade/statemachine"
@@ -19,29 +17,30 @@ func (s *Session) Applied(index statemachine.Index, events []statemachine.Event,
 	s.lastIndex = index
 	var local *batcher.Inflight
 	for _, e := range events {
+		if s.ID() == 0 {
+			s.onOpenResult(e)
+			continue
+		}
+		if statemachine.SessionOf(e) != s.ID() {
+			continue
+		}
 		switch e := e.(type) {
 		case statemachine.Applied:
 			local = s.onApplied(e, now)
-		case statemachine.BatchRejected:
-			s.onBatchRejected(e)
 		case statemachine.Granted:
-			if s.owns(e.Lease) {
-				send, known := s.batcher.FirstSend(e.LastBatch)
-				s.onGranted(e.Lease, grant{e.Token, send, known}, now)
-			}
+			send, known := s.batcher.FirstSend(e.LastBatch)
+			s.onGranted(e.Lease.Seq, grant{e.Token, send, known}, now)
 		case statemachine.Queued:
-			if s.owns(e.Lease) {
-				s.onQueued(e.Lease.Seq, now)
-				s.trackNextWaiter(e)
-			}
+			s.onQueued(e.Lease.Seq, e.Holders, now)
+			s.trackNextWaiter(e)
 		case statemachine.CommandRejected:
-			if e.Node == s.cfg.Identity.Node && e.Incarnation == s.cfg.Identity.Incarnation {
-				s.onCommandRejected(e)
-			}
+			s.onCommandRejected(e)
 		case statemachine.Ended:
-			if s.owns(e.Lease) {
-				s.onEnded(e)
+			if r := s.bySeq[e.Lease.Seq]; r != nil {
+				s.onEnded(r, lossReason(e.Reason))
 			}
+		case statemachine.SessionDeleted:
+			s.onDeleted()
 		}
 	}
 	if local != nil {
@@ -54,23 +53,56 @@ func (s *Session) Applied(index statemachine.Index, events []statemachine.Event,
 	}
 }
 
-func (s *Session) owns(id statemachine.LeaseID) bool {
-	return id.Node == s.cfg.Identity.Node && id.Incarnation == s.cfg.Identity.Incarnation
+// onOpenResult handles e if it is the result of this owner's OpenSession.
+func (s *Session) onOpenResult(e statemachine.Event) {
+	switch e := e.(type) {
+	case statemachine.SessionOpened:
+		if e.Owner == s.cfg.Owner {
+			s.onOpened(e.Session)
+		}
+	case statemachine.SessionRejected:
+		if e.Owner == s.cfg.Owner {
+			s.cfg.OpenAtStart = false
+			s.batcher.DropPending()
+			for _, r := range s.sorted() {
+				s.remove(r)
+				s.emit(Rejected{Ref: r.ref, Reason: statemachine.RejectedNoSession})
+			}
+		}
+	}
+}
+
+func (s *Session) onOpened(id statemachine.SessionID) {
+	s.batcher.SetSession(id)
+	s.open, s.cfg.OpenAtStart = nil, false
+}
+
+// onDeleted handles the deletion of the session. The group has none of its
+// requests and ignores its batches from now on.
+func (s *Session) onDeleted() {
+	s.batcher = batcher.New(s.cfg.Owner)
+	for i := range s.barriers {
+		s.barriers[i].number = s.batcher.Next()
+	}
+	for _, r := range s.sorted() {
+		if s.bySeq[r.seq] == r { // r may have finished along with its predecessor
+			s.onEnded(r, LostUnknown)
+		}
+	}
+	if s.keepalive.ClearFailure() {
+		s.emit(Recovered{})
+	}
+	if s.closing {
+		s.stop(Closed{})
+	}
 }
 
 // onApplied settles an applied batch and the batches that it overtook. It returns
-// the batch, or nil if it belongs to another session or was already settled.
+// the batch, or nil if it was already settled.
 func (s *Session) onApplied(e statemachine.Applied, now clock.Instant) *batcher.Inflight {
-	if e.Node != s.cfg.Identity.Node || e.Incarnation < s.cfg.Identity.Incarnation {
-		return nil
-	}
-	if e.Incarnation > s.cfg.Identity.Incarnation {
-		s.fatal(fmt.Errorf("%w: group has incarnation %d, local is %d", ErrSuperseded, e.Incarnation, s.cfg.Identity.Incarnation))
-		return nil
-	}
 	batch, overtaken, err := s.batcher.Settle(e.Number)
 	if err != nil {
-		s.fatal(err)
+		s.stop(Fatal{err})
 		return nil
 	}
 	for _, f := range overtaken {
@@ -145,28 +177,13 @@ func (s *Session) commandApplied(c statemachine.Command) {
 	case statemachine.Release:
 		seq = c.Seq
 	case statemachine.CloseSession:
-		s.emit(Closed{})
+		s.stop(Closed{})
 		return
 	default:
 		return
 	}
 	if r := s.bySeq[seq]; r != nil && r.phase == releasing {
 		s.finish(r)
-	}
-}
-
-func (s *Session) onBatchRejected(e statemachine.BatchRejected) {
-	id := s.cfg.Identity
-	if e.Node != id.Node || e.Directory != id.Directory || e.Incarnation != id.Incarnation {
-		return
-	}
-	switch e.Reason {
-	case statemachine.RejectedSuperseded:
-		s.fatal(fmt.Errorf("%w: group has incarnation %d, local is %d", ErrSuperseded, e.Known.Incarnation, id.Incarnation))
-	case statemachine.RejectedDirectory:
-		s.fatal(fmt.Errorf("%w: group has %s, local is %s", ErrDirectory, e.Known.Directory, id.Directory))
-	case statemachine.RejectedClosed:
-		// A delayed batch arrived after CloseSession. This is harmless.
 	}
 }
 
@@ -181,12 +198,12 @@ type grant struct {
 
 // onGranted delivers a lease to its caller. It releases the lease instead if
 // there is no caller or its validity has already ended.
-func (s *Session) onGranted(id statemachine.LeaseID, g grant, now clock.Instant) {
-	r := s.bySeq[id.Seq]
+func (s *Session) onGranted(seq statemachine.Seq, g grant, now clock.Instant) {
+	r := s.bySeq[seq]
 	switch {
 	case r == nil:
 		if !s.closing {
-			s.releaseOrphan(id.Seq, release)
+			s.releaseOrphan(seq, release)
 		}
 		return
 	case r.phase == releasing || r.phase == held:
@@ -201,12 +218,12 @@ func (s *Session) onGranted(id statemachine.LeaseID, g grant, now clock.Instant)
 	r.phase, r.args = held, nil
 	s.leases++
 	end := s.keepalive.Hold(r.seq, ttl, maxHold, g.send)
-	s.emit(Granted{Ref: r.ref, Lease: id, Token: g.token, MaxHoldEnd: end})
+	s.emit(Granted{Ref: r.ref, Lease: statemachine.LeaseID{Session: s.ID(), Seq: seq}, Token: g.token, MaxHoldEnd: end})
 }
 
 // onQueued records that a request was queued. If its validity has already ended,
 // the request is canceled and resubmitted without notifying the caller.
-func (s *Session) onQueued(seq statemachine.Seq, now clock.Instant) {
+func (s *Session) onQueued(seq statemachine.Seq, holders []statemachine.Holder, now clock.Instant) {
 	r := s.bySeq[seq]
 	switch {
 	case r == nil:
@@ -218,7 +235,7 @@ func (s *Session) onQueued(seq statemachine.Seq, now clock.Instant) {
 	case r.phase == requested:
 		r.phase = queued
 		s.keepalive.Wait(seq, r.ttl, r.args.MaxHold)
-		s.emit(Queued{r.ref})
+		s.emit(Queued{r.ref, holders})
 	}
 }
 
@@ -243,25 +260,25 @@ func (s *Session) onCommandRejected(e statemachine.CommandRejected) {
 func (s *Session) releasedBefore(holders []statemachine.Holder, try *request) bool {
 	for _, holder := range holders {
 		r := s.bySeq[holder.Lease.Seq]
-		if !s.owns(holder.Lease) || r == nil || r.phase != releasing || r.after > try.after {
+		if holder.Lease.Session != s.ID() || r == nil || r.phase != releasing || r.after > try.after {
 			return false
 		}
 	}
 	return len(holders) > 0
 }
 
-// onEnded removes a request that the group has ended, and notifies its caller if
-// it was still queued or held.
-func (s *Session) onEnded(e statemachine.Ended) {
-	r := s.bySeq[e.Lease.Seq]
-	if r == nil {
-		return
-	}
+// onEnded handles a request that the group no longer has. It resubmits the request
+// if the caller is still waiting. reason applies only to a held lease.
+func (s *Session) onEnded(r *request, reason LossReason) {
 	switch r.phase {
+	case requested:
+		r.retry = true
 	case queued:
-		s.emit(Unavailable{r.ref})
+		s.emit(Requeued{r.ref})
+		s.untrack(r)
+		r.retry = true
 	case held:
-		s.emit(Lost{r.ref, lossReason(e.Reason)})
+		s.emit(Lost{r.ref, reason})
 	}
 	s.finish(r)
 }
@@ -272,8 +289,6 @@ func lossReason(reason statemachine.EndReason) LossReason {
 		return LostExpired
 	case statemachine.EndMaxHold:
 		return LostMaxHold
-	case statemachine.EndSwept:
-		return LostSwept
 	}
 	return LostUnknown
 }

@@ -2,7 +2,6 @@ package session
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
@@ -10,10 +9,13 @@ import (
 )
 
 // Installed reconciles the session with a snapshot of the group's state. It is
-// called when a replica opens or installs a snapshot, because the entries covered
-// produce no events. A state older than the last processed entry is ignored.
+// called when the process attaches to a replica or the replica installs a
+// snapshot, because the entries covered produce no events.
 //
-// Batches after state.Session.LastBatch stay in flight. Every other batch either
+// A state older than the last processed entry is ignored. It comes from a lagging
+// replica and may lack live leases or the session itself.
+//
+// Batches after state.LastBatch stay in flight. Every other batch either
 // took effect or never will, and the state shows which.
 func (s *Session) Installed(state statemachine.SessionState, now clock.Instant) {
 	if state.Index < s.lastIndex {
@@ -25,71 +27,54 @@ func (s *Session) Installed(state statemachine.SessionState, now clock.Instant) 
 }
 
 func (s *Session) resync(state statemachine.SessionState, now clock.Instant) {
-	id, known := s.cfg.Identity, state.Session
-	switch {
-	case known.Incarnation == 0:
-		return // no batch from this node has been applied
-	case known.Directory != id.Directory:
-		s.fatal(fmt.Errorf("%w: group has %s, local is %s", ErrDirectory, known.Directory, id.Directory))
-		return
-	case known.Incarnation > id.Incarnation:
-		s.fatal(fmt.Errorf("%w: group has incarnation %d, local is %d", ErrSuperseded, known.Incarnation, id.Incarnation))
-		return
-	case known.Incarnation < id.Incarnation:
-		return
+	if state.Session != s.ID() {
+		if s.ID() != 0 {
+			s.onDeleted()
+		}
+		if state.Session != 0 {
+			s.onOpened(state.Session)
+		}
 	}
 	index := s.indexState(state)
-	covered, err := s.batcher.SettleThrough(known.LastBatch)
+	covered, err := s.batcher.SettleThrough(state.LastBatch)
 	if err != nil {
-		s.fatal(err)
+		s.stop(Fatal{err})
 		return
 	}
-	if send, ok := s.batcher.FirstSend(known.LastBatch); ok && len(covered) > 0 {
+	if send, ok := s.batcher.FirstSend(state.LastBatch); ok && len(covered) > 0 {
 		s.settledAt = now
 		s.renewed(send)
 	}
 	for _, f := range covered {
 		for _, c := range f.Commands {
-			s.reconcileCommand(c, index, known.Closed, now)
+			s.reconcileCommand(c, index, state.Closed, now)
 		}
 	}
 	for _, r := range s.sorted() {
 		s.reconcileRequest(r, index, now)
 	}
 	s.releaseOrphans(state)
-	s.completeBarriers(known.LastBatch)
+	s.completeBarriers(state.LastBatch)
 }
 
-// stateIndex holds a snapshot's leases and waiters by seq.
-type stateIndex struct {
-	leases  map[statemachine.Seq]lease
-	waiters map[statemachine.Seq]struct{}
-}
-
-type lease struct {
-	id statemachine.LeaseID
-	grant
-}
+// stateIndex holds a snapshot's leases and waiters by seq. A waiter's token is zero.
+type stateIndex map[statemachine.Seq]grant
 
 // indexState indexes the leases and waiters in state. It must run before
 // SettleThrough, which discards the first send times from which max hold is
 // measured.
 func (s *Session) indexState(state statemachine.SessionState) stateIndex {
-	index := stateIndex{map[statemachine.Seq]lease{}, map[statemachine.Seq]struct{}{}}
-	for _, l := range state.Leases {
-		send, known := s.batcher.FirstSend(l.LastBatch)
-		index.leases[l.ID.Seq] = lease{l.ID, grant{l.Token, send, known}}
-	}
-	for _, w := range state.Waiters {
-		index.waiters[w.ID.Seq] = struct{}{}
+	index := make(stateIndex, len(state.Requests))
+	for _, r := range state.Requests {
+		send, known := s.batcher.FirstSend(r.LastBatch)
+		index[r.Seq] = grant{r.Token, send, known}
 	}
 	return index
 }
 
 func (p stateIndex) contains(seq statemachine.Seq) bool {
-	_, isLease := p.leases[seq]
-	_, isWaiter := p.waiters[seq]
-	return isLease || isWaiter
+	_, ok := p[seq]
+	return ok
 }
 
 // reconcileCommand infers the outcome of a command in a batch that the snapshot
@@ -99,12 +84,12 @@ func (s *Session) reconcileCommand(c statemachine.Command, index stateIndex, clo
 	applied := false
 	switch c := c.(type) {
 	case statemachine.Acquire:
-		if l, ok := index.leases[c.Seq]; ok {
-			s.onGranted(l.id, l.grant, now)
+		if g := index[c.Seq]; g.token != 0 {
+			s.onGranted(c.Seq, g, now)
 			return
 		}
-		if _, ok := index.waiters[c.Seq]; ok {
-			s.onQueued(c.Seq, now)
+		if index.contains(c.Seq) {
+			s.onQueued(c.Seq, nil, now)
 			return
 		}
 	case statemachine.Cancel:
@@ -124,16 +109,11 @@ func (s *Session) reconcileCommand(c statemachine.Command, index stateIndex, clo
 // reconcileRequest detects grants and expiries in the entries that the snapshot
 // covers.
 func (s *Session) reconcileRequest(r *request, index stateIndex, now clock.Instant) {
-	l, isLease := index.leases[r.seq]
-	switch {
-	case r.phase == queued && isLease:
-		s.onGranted(l.id, l.grant, now)
-	case r.phase == queued && !index.contains(r.seq):
-		s.emit(Unavailable{r.ref})
-		s.finish(r)
-	case r.phase == held && !index.contains(r.seq): // may still be queued after a handoff
-		s.emit(Lost{r.ref, LostUnknown})
-		s.finish(r)
+	switch g, ok := index[r.seq]; {
+	case r.phase == queued && g.token != 0:
+		s.onGranted(r.seq, g, now)
+	case (r.phase == queued || r.phase == held) && !ok: // a held lease may still be queued after a handoff
+		s.onEnded(r, LostUnknown)
 	}
 }
 
@@ -143,14 +123,9 @@ func (s *Session) releaseOrphans(state statemachine.SessionState) {
 	if s.closing {
 		return
 	}
-	for _, l := range state.Leases {
-		if s.bySeq[l.ID.Seq] == nil {
-			s.releaseOrphan(l.ID.Seq, release)
-		}
-	}
-	for _, w := range state.Waiters {
-		if s.bySeq[w.ID.Seq] == nil {
-			s.releaseOrphan(w.ID.Seq, cancel)
+	for _, r := range state.Requests {
+		if s.bySeq[r.Seq] == nil {
+			s.releaseOrphan(r.Seq, cancel)
 		}
 	}
 }

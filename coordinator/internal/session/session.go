@@ -1,7 +1,7 @@
 package session
 
 import (
-	"errors"
+	"encoding/binary"
 	"fmt"
 	"math"
 	"time"
@@ -12,20 +12,13 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// Errors reported by Fatal.
-var (
-	// ErrSuperseded means that the group has seen a newer incarnation of this node.
-	ErrSuperseded = errors.New("session superseded by a newer incarnation")
-	// ErrDirectory means that the node's session has a different directory ID.
-	ErrDirectory = errors.New("node is registered with a different data directory")
-)
-
-// Config configures a Session. NextSeq and Wall are called synchronously and must
-// not block.
+// Config configures a Session.
 type Config struct {
-	Identity batcher.Identity
-	NextSeq  func() statemachine.Seq // returns increasing, node-wide sequence numbers
-	Wall     func() int64            // returns Unix nanoseconds, for display only
+	Owner statemachine.Owner
+	// OpenAtStart opens the session at the first Flush instead of on first use.
+	OpenAtStart bool
+	// Wall returns Unix nanoseconds, for display only. It must not block.
+	Wall func() int64
 	// Attempt is the timeout of one proposal. It is capped at an eighth of the
 	// shortest TTL or max hold in use. TTLs must be at least 4*Attempt.
 	Attempt time.Duration
@@ -33,11 +26,12 @@ type Config struct {
 	Backoff time.Duration
 }
 
-// Session tracks one node's requests in one group. It is not safe for concurrent
+// Session tracks one process's requests in one group. It is not safe for concurrent
 // use.
 type Session struct {
 	cfg         Config
 	batcher     *batcher.Batcher
+	open        *batcher.Inflight // the OpenSession in flight, as batch 0
 	keepalive   *keepalive.Tracker
 	byRef       map[Ref]*request
 	bySeq       map[statemachine.Seq]*request
@@ -52,7 +46,7 @@ type Session struct {
 	settledAt   clock.Instant      // when a local batch was last seen applied
 	pausedUntil clock.Instant      // see PauseUntil
 	closing     bool               // Close was called
-	stopped     bool               // Fatal was emitted
+	stopped     bool               // Closed or Fatal was emitted
 }
 
 // barrier waits until a batch with at least the given number is applied.
@@ -61,11 +55,11 @@ type barrier struct {
 	number statemachine.BatchNumber
 }
 
-// New returns a Session. Its first Flush announces the node to the group.
+// New returns a Session without requests.
 func New(cfg Config) *Session {
 	return &Session{
 		cfg:         cfg,
-		batcher:     batcher.New(cfg.Identity),
+		batcher:     batcher.New(cfg.Owner),
 		keepalive:   keepalive.New(),
 		byRef:       map[Ref]*request{},
 		bySeq:       map[statemachine.Seq]*request{},
@@ -82,6 +76,12 @@ func (s *Session) Effects() []Effect {
 	return effects
 }
 
+// ID returns the session's ID in the group, or 0 if it is not open.
+func (s *Session) ID() statemachine.SessionID { return s.batcher.Session() }
+
+// Index returns the index of the last entry or snapshot processed.
+func (s *Session) Index() statemachine.Index { return s.lastIndex }
+
 // LastRenewal returns the first send time of the last applied batch, from which
 // lease validity is measured. It returns false if no batch has been applied.
 func (s *Session) LastRenewal() (clock.Instant, bool) { return s.keepalive.LastRenewal() }
@@ -92,12 +92,11 @@ func (s *Session) Leases() int { return s.leases }
 // Len returns the number of tracked requests, including those being released.
 func (s *Session) Len() int { return len(s.bySeq) }
 
-// Acquire requests a lease. It results in Granted, Rejected or Unavailable,
-// possibly after Queued. After Close it emits Unavailable immediately.
+// Acquire requests a lease. It results in Granted or Rejected, possibly after
+// Queued and Requeued. After Close it emits only Finished.
 func (s *Session) Acquire(ref Ref, args Request, now clock.Instant) {
 	s.expire(now)
 	if s.closing {
-		s.emit(Unavailable{ref})
 		s.emit(Finished{ref})
 		return
 	}
@@ -162,20 +161,11 @@ func (s *Session) CancelBarrier(ref Ref) {
 // Close drops all requests and closes the session. Closed follows. The driver
 // must invalidate its leases first, because the group may regrant their keys
 // immediately.
-//
-// Close cancels as many requests as fit into the final batch, so that other nodes
-// need not wait for the leader's sweep.
 func (s *Session) Close(now clock.Instant) {
 	s.expire(now)
 	if !s.closing {
 		s.closing, s.pausedUntil = true, 0
 		s.batcher.DropPending()
-		for _, r := range s.sorted() {
-			if s.batcher.Pending() == batcher.MaxCommands-1 {
-				break
-			}
-			s.batcher.Add(statemachine.Cancel{Seq: r.seq})
-		}
 		s.batcher.Add(statemachine.CloseSession{})
 		clear(s.byRef)
 		clear(s.bySeq)
@@ -184,6 +174,9 @@ func (s *Session) Close(now clock.Instant) {
 		s.leases = 0
 		s.barriers = nil
 		s.keepalive = keepalive.New()
+	}
+	if s.ID() == 0 {
+		s.stop(Closed{}) // an OpenSession in flight leaves only an empty session
 	}
 }
 
@@ -195,9 +188,17 @@ func (s *Session) PauseUntil(until clock.Instant) { s.pausedUntil = until }
 // Settled reports whether no batch is in flight.
 func (s *Session) Settled() bool { return len(s.batcher.Inflight()) == 0 }
 
+// inflight returns the proposals whose outcome is unknown.
+func (s *Session) inflight() []*batcher.Inflight {
+	if s.open != nil {
+		return []*batcher.Inflight{s.open}
+	}
+	return s.batcher.Inflight()
+}
+
 // Inflight returns the batch with the given number, if it is in flight.
 func (s *Session) Inflight(number statemachine.BatchNumber) (f *batcher.Inflight, ok bool) {
-	for _, f := range s.batcher.Inflight() {
+	for _, f := range s.inflight() {
 		if f.Number == number {
 			return f, true
 		}
@@ -205,11 +206,12 @@ func (s *Session) Inflight(number statemachine.BatchNumber) (f *batcher.Inflight
 	return nil, false
 }
 
-// LeaderChanged resends all inflight batches and schedules an immediate renewal.
-func (s *Session) LeaderChanged(now clock.Instant) {
+// Resend resends all inflight batches and schedules an immediate renewal. The
+// driver calls it when the leader changes or it switches to another member.
+func (s *Session) Resend(now clock.Instant) {
 	s.expire(now)
-	for _, f := range s.batcher.Inflight() {
-		s.attempt(f, now)
+	for _, f := range s.inflight() {
+		s.attempt(f, now, false)
 	}
 	s.keepalive.RenewNow()
 }
@@ -232,20 +234,26 @@ func (s *Session) Flush(now clock.Instant) {
 	if s.stopped {
 		return
 	}
-	for _, f := range s.batcher.Inflight() {
+	if needed := s.cfg.OpenAtStart || len(s.bySeq) > 0 || len(s.barriers) > 0; !needed {
+		s.open = nil
+	} else if s.ID() == 0 && s.open == nil {
+		s.open = new(batcher.Inflight)
+		s.attempt(s.open, now, false)
+	}
+	for _, f := range s.inflight() {
 		if now >= f.RetryAt {
 			s.recordFailure()
-			s.attempt(f, now)
+			s.attempt(f, now, true)
 		}
 	}
-	for s.batcher.HasRoom() && s.needsBatch(now) {
+	for s.ID() != 0 && s.batcher.HasRoom() && s.needsBatch(now) {
 		f, err := s.batcher.Build(now, s.cfg.Wall(), s.stalled(now))
 		if err != nil {
-			s.fatal(fmt.Errorf("encode batch: %w", err))
+			s.stop(Fatal{fmt.Errorf("encode batch: %w", err)})
 			return
 		}
 		s.keepalive.Sent(now)
-		s.attempt(f, now)
+		s.attempt(f, now, false)
 	}
 }
 
@@ -260,7 +268,7 @@ func (s *Session) Next(now clock.Instant) (clock.Instant, bool) {
 	if due, active := s.keepalive.RenewAt(); active && s.batcher.HasRoom() && !s.stalled(now) {
 		next = min(next, max(now, due))
 	}
-	for _, f := range s.batcher.Inflight() {
+	for _, f := range s.inflight() {
 		if !ok || f.RetryAt < next {
 			next, ok = f.RetryAt, true
 		}
@@ -278,8 +286,8 @@ func (s *Session) expire(now clock.Instant) {
 		r := s.bySeq[o.Seq]
 		switch {
 		case r.phase == queued:
-			s.emit(Unavailable{r.ref})
-			s.startRelease(r, cancel)
+			s.emit(Requeued{r.ref})
+			s.releaseAndRetry(r, cancel)
 		case o.Reason == keepalive.MaxHoldPassed:
 			s.lose(r, LostMaxHold)
 		default:
@@ -297,7 +305,6 @@ func (s *Session) needsBatch(now clock.Instant) bool {
 		return true
 	}
 	return now >= s.pausedUntil && (s.batcher.Pending() > 0 ||
-		s.batcher.Next() == 1 || // the first batch announces the node
 		len(s.barriers) > 0 && s.barriers[len(s.barriers)-1].number == s.batcher.Next())
 }
 
@@ -317,7 +324,7 @@ func (s *Session) stalled(now clock.Instant) bool {
 }
 
 // attempt sends or resends a batch.
-func (s *Session) attempt(f *batcher.Inflight, now clock.Instant) {
+func (s *Session) attempt(f *batcher.Inflight, now clock.Instant, retry bool) {
 	if s.stopped {
 		return
 	}
@@ -327,12 +334,12 @@ func (s *Session) attempt(f *batcher.Inflight, now clock.Instant) {
 	}
 	f.Attempt++
 	f.RetryAt = now.Add(timeout + s.jitter(f, timeout/4))
-	s.emit(Send{f.Number, f.Attempt, f.Data, timeout})
+	s.emit(Send{f.Number, f.Attempt, f.Data, timeout, retry})
 }
 
 // recordFailure emits Failing for the first of a series of failed attempts.
 func (s *Session) recordFailure() {
-	if s.keepalive.Failed() {
+	if s.ID() != 0 && s.keepalive.Failed() {
 		s.emit(Failing{})
 	}
 }
@@ -343,7 +350,7 @@ func (s *Session) jitter(f *batcher.Inflight, d time.Duration) time.Duration {
 		return 0
 	}
 	// Hash the attempt's identity with the SplitMix64 finalizer.
-	x := uint64(s.cfg.Identity.Node)<<48 ^ uint64(f.Number)<<8 ^ uint64(f.Attempt)
+	x := binary.BigEndian.Uint64(s.cfg.Owner[:]) ^ uint64(f.Number)<<8 ^ uint64(f.Attempt)
 	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
 	x = (x ^ x>>27) * 0x94d049bb133111eb
 	x ^= x >> 31
@@ -356,8 +363,8 @@ func (s *Session) submit(r *request) {
 		delete(s.bySeq, r.seq)
 		delete(s.nextWaiters, r.seq)
 	}
-	r.seq = s.cfg.NextSeq()
-	s.lastSeq = r.seq
+	s.lastSeq++
+	r.seq = s.lastSeq
 	r.phase = requested
 	s.bySeq[r.seq] = r
 	s.batcher.Add(r.args.command(r.seq))
@@ -379,9 +386,9 @@ func (s *Session) startRelease(r *request, by endKind) {
 	s.batcher.Add(r.endCommand())
 }
 
-// releaseAndRetry releases a request that was granted or queued too late to be
-// valid. It is resubmitted only after the release is confirmed, so that it cannot
-// conflict with itself.
+// releaseAndRetry releases a request whose validity ended before its caller
+// received a lease. It is resubmitted only after the release is confirmed, so that
+// it cannot conflict with itself.
 func (s *Session) releaseAndRetry(r *request, by endKind) {
 	s.startRelease(r, by)
 	r.retry = true
@@ -438,10 +445,11 @@ func (s *Session) releaseOrphan(seq statemachine.Seq, by endKind) {
 	s.startRelease(r, by)
 }
 
-func (s *Session) fatal(err error) {
+// stop emits the final effect, once.
+func (s *Session) stop(e Effect) {
 	if !s.stopped {
 		s.stopped = true
-		s.emit(Fatal{err})
+		s.emit(e)
 	}
 }
 

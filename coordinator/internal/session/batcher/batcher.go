@@ -17,13 +17,6 @@ const (
 	MaxBytes    = 256 << 10
 )
 
-// Identity identifies the sender of a batch.
-type Identity struct {
-	Node        statemachine.NodeID
-	Directory   statemachine.DirectoryID
-	Incarnation statemachine.Incarnation
-}
-
 // Inflight is a batch that has been sent and whose outcome is not yet known.
 type Inflight struct {
 	Number   statemachine.BatchNumber
@@ -36,9 +29,10 @@ type Inflight struct {
 	RetryAt   clock.Instant // when the latest attempt times out
 }
 
-// Batcher holds a node's pending commands and inflight batches for one group.
+// Batcher holds a session's pending commands and inflight batches.
 type Batcher struct {
-	identity Identity
+	owner    statemachine.Owner
+	session  statemachine.SessionID
 	next     statemachine.BatchNumber
 	inflight []*Inflight // sorted by number
 	// releases and acquires are FIFO queues of pending commands. Withdrawn acquires
@@ -53,9 +47,15 @@ type Batcher struct {
 }
 
 // New returns a Batcher whose first batch has number 1.
-func New(identity Identity) *Batcher {
-	return &Batcher{identity: identity, next: 1, wanted: map[statemachine.Seq]struct{}{}}
+func New(owner statemachine.Owner) *Batcher {
+	return &Batcher{owner: owner, next: 1, wanted: map[statemachine.Seq]struct{}{}}
 }
+
+// Session returns the ID set by SetSession, or 0.
+func (b *Batcher) Session() statemachine.SessionID { return b.session }
+
+// SetSession sets the session ID. It must be called once, before Build.
+func (b *Batcher) SetSession(id statemachine.SessionID) { b.session = id }
 
 // Add queues a command for the next batch.
 func (b *Batcher) Add(c statemachine.Command) {
@@ -142,13 +142,11 @@ func (b *Batcher) HasRoom() bool { return len(b.inflight) < MaxInflight }
 func (b *Batcher) Build(now clock.Instant, wall int64, releasesOnly bool) (*Inflight, error) {
 	commands := b.take(releasesOnly)
 	data, err := statemachine.AppendBatch(nil, statemachine.Batch{
-		Node:        b.identity.Node,
-		Directory:   b.identity.Directory,
-		Incarnation: b.identity.Incarnation,
-		Number:      b.next,
-		MaxVersion:  statemachine.CurrentVersion,
-		WallTime:    wall,
-		Commands:    commands,
+		Session:  b.session,
+		Owner:    b.owner,
+		Number:   b.next,
+		WallTime: wall,
+		Commands: commands,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("batch %d: %w", b.next, err)
@@ -209,8 +207,9 @@ func sizeOf(c statemachine.Command) int {
 }
 
 // ErrNotSent means that the group applied a batch number that this Batcher never
-// used, so another process must be running with the same identity.
-var ErrNotSent = errors.New("applied batch was never sent by this node")
+// used, so another process must be using the session, for example a clone of this
+// virtual machine.
+var ErrNotSent = errors.New("applied batch was never sent by this process")
 
 // Settle records that a batch was applied. It removes and returns that batch and,
 // in order, the earlier ones that it overtook. applied is nil if the batch was

@@ -77,6 +77,11 @@ func (t *Tracker) Renewed(send clock.Instant) (recovered bool) {
 	if !t.hasRenewed || send > t.renewedAt {
 		t.renewedAt, t.hasRenewed = send, true
 	}
+	return t.ClearFailure()
+}
+
+// ClearFailure reports whether renewal had been failing, and resets that state.
+func (t *Tracker) ClearFailure() (recovered bool) {
 	recovered = t.failing
 	t.failing = false
 	return recovered

@@ -17,20 +17,19 @@ const (
 	requested phase = iota
 	queued
 	held
-	releasing   // canceled or released; awaiting Finished
-	lost        // awaiting Finished
-	unavailable // awaiting Finished
+	releasing // canceled or released; awaiting Finished
+	lost      // awaiting Finished
 	finished
 	rejected
 )
 
 // call is one request to one group, from Acquire until Finished or Rejected.
 type call struct {
-	client  *client
+	caller  *caller
 	driver  *driver
 	ref     session.Ref
 	req     session.Request
-	seqs    []statemachine.Seq // one per submission
+	ids     []statemachine.LeaseID // one per submission
 	phase   phase
 	granted session.Granted
 	// canceled is set, at canceledAt, when the session processes the Cancel.
@@ -40,10 +39,10 @@ type call struct {
 
 // newCall submits a request. It stores the call's Ref in the metadata, so that
 // the driver can match sent commands to calls.
-func newCall(c *client, d *driver, req session.Request) *call {
+func newCall(c *caller, d *driver, req session.Request) *call {
 	n := d.n
 	n.refs++
-	ca := &call{client: c, driver: d, ref: n.refs, req: req}
+	ca := &call{caller: c, driver: d, ref: n.refs, req: req}
 	ca.req.Metadata = strconv.FormatUint(uint64(ca.ref), 10)
 	d.calls[ca.ref] = ca
 	d.input(func(s *session.Session, now clock.Instant) { s.Acquire(ca.ref, ca.req, now) })
@@ -66,7 +65,7 @@ func (c *call) done() bool { return c.phase == finished || c.phase == rejected }
 // coordinator.Lease.Held.
 func (c *call) valid() bool {
 	d := c.driver
-	if c.phase != held || !d.n.running {
+	if c.phase != held {
 		return false
 	}
 	now := d.n.now()
@@ -103,9 +102,14 @@ func (c *call) release() {
 	}
 }
 
-// close abandons the call when its node shuts down.
+// close abandons the call when its node shuts down or crashes. Work that a crashed
+// holder started may continue, so its lease must be honored while it is valid.
 func (c *call) close() {
-	if !c.done() {
+	switch n := c.driver.n; {
+	case (!n.running || c.driver != n.driver(c.driver.g)) && c.valid():
+		n.sim.count["crashed holders"]++
+		n.sim.after(100*time.Millisecond, c.close)
+	case !c.done():
 		c.setPhase(finished)
 	}
 }
@@ -113,19 +117,19 @@ func (c *call) close() {
 // unexpected fails the simulation for an effect that is invalid in c's phase.
 func (c *call) unexpected(e session.Effect) {
 	n := c.driver.n
-	n.sim.fail("effects", "node %d, group %d, call %d in phase %d: %T %+v", n.id, c.driver.r.g.id, c.ref, c.phase, e, e)
+	n.sim.fail("effects", "node %d, group %d, call %d in phase %d: %T %+v", n.id, c.driver.g.id, c.ref, c.phase, e, e)
 }
 
 // handle validates and applies an effect.
 func (c *call) handle(e session.Effect) {
-	n, sim, oracle := c.driver.n, c.driver.n.sim, c.driver.r.g.oracle
+	n, sim, oracle := c.driver.n, c.driver.n.sim, c.driver.g.oracle
 	if n.closing && c.done() {
 		return // abandoned by close
 	}
 	// Any effect may arrive until the session has processed the Cancel.
 	cancelPending := c.phase == releasing && !c.canceled
 	// Session.Cancel reports expired requests before it cancels, so Lost or
-	// Unavailable may still arrive at the simulated time of the Cancel.
+	// Requeued may still arrive at the simulated time of the Cancel.
 	late := c.phase == releasing && c.canceledAt == sim.now
 	switch e := e.(type) {
 	case session.Queued:
@@ -145,16 +149,17 @@ func (c *call) handle(e session.Effect) {
 		sim.count["rejected"]++
 		oracle.checkFinished(c)
 		c.end(rejected)
-	case session.Unavailable:
+	case session.Requeued:
 		if !c.pending() && !cancelPending && !late {
 			c.unexpected(e)
 		}
-		sim.count["unavailable"]++
+		sim.count["requeued"]++
 		if sim.stable() && !n.closing {
-			sim.fail("stability", "node %d, call %d: waiter failed without a fault", n.id, c.ref)
+			sim.fail("stability", "node %d, call %d: waiter lost its position without a fault", n.id, c.ref)
 		}
-		c.setPhase(unavailable)
-		c.client.onFailed()
+		if c.pending() {
+			c.setPhase(requested)
+		}
 	case session.Lost:
 		if c.phase != held && c.phase != lost && !cancelPending && !late {
 			c.unexpected(e)
@@ -168,9 +173,9 @@ func (c *call) handle(e session.Effect) {
 		}
 		oracle.checkLost(c, e.Reason)
 		c.setPhase(lost)
-		c.client.onLost()
+		c.caller.onLost()
 	case session.Finished:
-		if c.phase != lost && c.phase != unavailable && (c.phase != releasing || !c.canceled) {
+		if c.phase != lost && (c.phase != releasing || !c.canceled) {
 			c.unexpected(e)
 		}
 		oracle.checkFinished(c)
@@ -181,7 +186,7 @@ func (c *call) handle(e session.Effect) {
 // onGranted makes the caller a holder.
 func (c *call) onGranted(e session.Granted, cancelPending bool) {
 	n := c.driver.n
-	if !c.pending() && !cancelPending || e.Lease.Incarnation != n.incarnation {
+	if !c.pending() && !cancelPending || c.driver.g.oracle.owners[e.Lease.Session] != c.driver.owner {
 		c.unexpected(e)
 	}
 	if !c.pending() {
@@ -189,22 +194,22 @@ func (c *call) onGranted(e session.Granted, cancelPending bool) {
 	}
 	n.sim.count["held"]++
 	c.granted = e
-	oracle := c.driver.r.g.oracle
+	oracle := c.driver.g.oracle
 	if state := oracle.requests[e.Lease]; state != nil && state.queued {
 		oracle.checkHandoff(c)
 	}
 	c.setPhase(held)
 	if !c.valid() {
-		n.sim.fail("G3", "node %d, group %d, call %d: granted after its validity ended", n.id, c.driver.r.g.id, c.ref)
+		n.sim.fail("G3", "node %d, group %d, call %d: granted after its validity ended", n.id, c.driver.g.id, c.ref)
 	}
-	c.client.onGranted()
+	c.caller.onGranted()
 }
 
 func (c *call) end(to phase) {
 	c.setPhase(to)
-	for _, seq := range c.seqs {
-		delete(c.driver.bySeq, seq)
+	for _, id := range c.ids {
+		delete(c.driver.bySeq, id.Seq)
 	}
 	delete(c.driver.calls, c.ref)
-	c.client.onDone()
+	c.caller.onDone()
 }

@@ -2,14 +2,14 @@
 // cluster on one goroutine in simulated time, with a workload and faults derived
 // from a seed.
 //
-// The simulator runs the production statemachine, session and expiry packages,
-// and supplies their clocks, disks, network and callers. It must not reimplement
+// The simulator runs the production statemachine, session, fanout and expiry
+// packages, and supplies their clocks, disks, network and callers. It must not reimplement
 // their logic, or it would test its own copy.
 //
 // # Phases
 //
 // A seed determines a config, which sizes the cluster, and a plan, which lists
-// the clients and fault injections. The simulation executes the plan while an
+// the callers and fault injections. The simulation executes the plan while an
 // oracle checks the safety guarantees after every step. It then heals all faults
 // and checks liveness: every request must complete and leave no state.
 // The labels G1, G2 and so on refer to docs/guarantees.md.
@@ -23,6 +23,9 @@
 // Raft is not simulated. Each group has a single log, and proposals can be
 // dropped, duplicated, delayed or reordered on their way to it. ReadIndex
 // succeeds only on the current leader.
+//
+// A process that gets no response switches to a random member, whether or not that
+// member is healthy. Safety must not depend on the choices of package router.
 //
 // Two parts of package coordinator are modeled instead of run: Lease.Held and the
 // order in which a multi-key acquire visits groups.

@@ -13,10 +13,12 @@ import (
 // driver simulates the coordinator goroutine that runs a Session, including its
 // mailbox and timer.
 type driver struct {
-	r       *replica
+	g       *group
 	n       *node
+	owner   statemachine.Owner
 	session *session.Session
-
+	// via is the connection that proposals use. If nil, a member uses its own replica.
+	via      *attachment
 	mailbox  []func(*session.Session, clock.Instant)
 	timerID  int // invalidates earlier timers
 	calls    map[session.Ref]*call
@@ -30,19 +32,17 @@ type driver struct {
 	batches    batchChecker
 }
 
-func newDriver(r *replica) *driver {
-	n := r.n
+func newDriver(n *node, g *group) *driver {
 	d := &driver{
-		r: r, n: n,
+		g: g, n: n, owner: statemachine.Owner{byte(n.id), byte(n.incarnation)},
 		calls: map[session.Ref]*call{}, bySeq: map[statemachine.Seq]*call{}, barriers: map[session.Ref]*barrier{},
 	}
-	d.batches = newBatchChecker(n.now())
 	d.session = session.New(session.Config{
-		Identity: n.identity(),
-		NextSeq:  func() statemachine.Seq { n.seq++; return n.seq },
-		Wall:     n.wall,
-		Attempt:  electionTimeout,
-		Backoff:  electionTimeout / 20,
+		Owner:       d.owner,
+		OpenAtStart: n.member(),
+		Wall:        n.wall,
+		Attempt:     electionTimeout,
+		Backoff:     electionTimeout / 20,
 	})
 	return d
 }
@@ -76,6 +76,12 @@ func (d *driver) step(in func(*session.Session, clock.Instant)) {
 		}
 	}
 	d.renewedAt, d.hasRenewed = d.session.LastRenewal()
+	if id := d.session.ID(); id != d.batches.session {
+		d.batches = newBatchChecker(id, d.n.now())
+		for _, b := range d.barriers {
+			b.after = 0
+		}
+	}
 	for _, e := range effects {
 		d.handle(e)
 	}
@@ -99,7 +105,7 @@ func (d *driver) schedule() {
 		}
 		d.flush()
 		if next, ok := d.session.Next(d.n.now()); ok && next <= d.n.now() {
-			d.n.sim.fail("timer", "node %d, group %d: Next did not advance after Flush", d.n.id, d.r.g.id)
+			d.n.sim.fail("timer", "node %d, group %d: Next did not advance after Flush", d.n.id, d.g.id)
 		}
 		d.schedule()
 	})
@@ -112,22 +118,22 @@ func (d *driver) handle(e session.Effect) {
 		d.send(e)
 		return
 	case session.Granted:
-		n.sim.record("%d/%d granted %d as %v with %d until %d\n", n.id, d.r.g.id, e.Ref, e.Lease, e.Token, e.MaxHoldEnd)
+		n.sim.record("%d/%d granted %d as %v with %d until %d\n", n.id, d.g.id, e.Ref, e.Lease, e.Token, e.MaxHoldEnd)
 		d.calls[e.Ref].handle(e)
 	case session.Queued:
 		d.calls[e.Ref].handle(e)
 	case session.Rejected:
-		n.sim.record("%d/%d rejected %d for %d\n", n.id, d.r.g.id, e.Ref, e.Reason)
+		n.sim.record("%d/%d rejected %d for %d\n", n.id, d.g.id, e.Ref, e.Reason)
 		d.calls[e.Ref].handle(e)
-	case session.Unavailable:
+	case session.Requeued:
 		d.calls[e.Ref].handle(e)
 	case session.Finished:
-		n.sim.record("%d/%d finished %d\n", n.id, d.r.g.id, e.Ref)
+		n.sim.record("%d/%d finished %d\n", n.id, d.g.id, e.Ref)
 		if c := d.calls[e.Ref]; c != nil { // nil if the call ended before its Cancel
 			c.handle(e)
 		}
 	case session.Lost:
-		n.sim.record("%d/%d lost %d for %d\n", n.id, d.r.g.id, e.Ref, e.Reason)
+		n.sim.record("%d/%d lost %d for %d\n", n.id, d.g.id, e.Ref, e.Reason)
 	case session.BarrierReached:
 		d.onBarrierReached(e.Ref)
 	case session.Failing:
@@ -137,17 +143,17 @@ func (d *driver) handle(e session.Effect) {
 	case session.Closed:
 		n.sim.count["sessions closed"]++
 	default:
-		n.sim.fail("effects", "node %d, group %d: %T %+v", n.id, d.r.g.id, e, e)
+		n.sim.fail("effects", "node %d, group %d: %T %+v", n.id, d.g.id, e, e)
 	}
 	if n.sim.print != nil {
-		n.sim.trace("node %d, group %d: %T %+v", n.id, d.r.g.id, e, e)
+		n.sim.trace("node %d, group %d: %T %+v", n.id, d.g.id, e, e)
 	}
 }
 
 // setFailing verifies that Failing and Recovered alternate until Close.
 func (d *driver) setFailing(fails bool) {
 	if d.failing == fails && !d.n.closing {
-		d.n.sim.fail("effects", "node %d, group %d: failing=%v reported twice", d.n.id, d.r.g.id, fails)
+		d.n.sim.fail("effects", "node %d, group %d: failing=%v reported twice", d.n.id, d.g.id, fails)
 	}
 	d.failing = fails
 }
@@ -156,23 +162,34 @@ func (d *driver) setFailing(fails bool) {
 func (d *driver) applied(index statemachine.Index, events []statemachine.Event) {
 	d.input(func(s *session.Session, now clock.Instant) {
 		for _, e := range events {
-			if e, ok := e.(statemachine.Applied); ok && e.Node == d.n.id {
-				d.observeApplied(e.Incarnation, e.Number, now)
+			if e, ok := e.(statemachine.Applied); ok {
+				d.observeApplied(e.Session, e.Number, now)
 			}
 		}
 		s.Applied(index, events, now)
 	})
 }
 
+// installed passes a replica's state to the session.
+func (d *driver) installed(state statemachine.SessionState) {
+	d.input(func(s *session.Session, now clock.Instant) {
+		if state.Index < s.Index() && s.Leases() > 0 {
+			d.n.sim.count["stale states"]++
+		}
+		d.observeApplied(state.Session, state.LastBatch, now)
+		s.Installed(state, now)
+	})
+}
+
 // observeApplied reports an applied batch to the batch checker.
-func (d *driver) observeApplied(incarnation statemachine.Incarnation, number statemachine.BatchNumber, now clock.Instant) {
-	if incarnation == d.n.incarnation {
+func (d *driver) observeApplied(id statemachine.SessionID, number statemachine.BatchNumber, now clock.Instant) {
+	if id == d.batches.session {
 		d.batches.settle(number, now)
 	}
 }
 
-func (d *driver) leaderChanged() {
-	d.input(func(s *session.Session, now clock.Instant) { s.LeaderChanged(now) })
+func (d *driver) resend() {
+	d.input(func(s *session.Session, now clock.Instant) { s.Resend(now) })
 }
 
 func (d *driver) attemptFailed(sent session.Send) {
@@ -182,7 +199,12 @@ func (d *driver) attemptFailed(sent session.Send) {
 // send proposes a batch and reports a failed attempt to the session.
 func (d *driver) send(sent session.Send) {
 	n := d.n
-	if sent.Attempt > 1 {
+	if sent.Retry && !n.sim.cfg.pinned && n.random.chance(50) {
+		d.reroute()
+	}
+	if sent.Data == nil {
+		sent.Data = d.openSession()
+	} else if sent.Attempt > 1 {
 		n.sim.count["retries"]++
 	} else if batch, err := statemachine.DecodeBatch(sent.Data); err != nil {
 		n.sim.fail("encoding", "%v", err)
@@ -190,19 +212,100 @@ func (d *driver) send(sent session.Send) {
 	} else {
 		d.recordCommands(batch)
 		if violation := d.batches.checkNew(batch, n.now()); violation != "" {
-			n.sim.fail("batch numbers", "node %d, group %d: %s", n.id, d.r.g.id, violation)
+			n.sim.fail("batch numbers", "node %d, group %d: %s", n.id, d.g.id, violation)
 		}
 		if n.clock.wall != 0 {
 			n.sim.count["wall clock jump"]++
 		}
 	}
-	d.r.g.propose(n, sent.Data, func() {
-		if d != d.r.driver {
+	d.propose(sent.Data, func() {
+		if d != n.driver(d.g) {
 			return // the node has restarted
 		}
 		n.receive(n.faults.random.within(n.sim.cfg.latency), func() { d.attemptFailed(sent) }, func() {})
 	})
 	n.faults.maybeLoseResponse(d, sent)
+}
+
+// openSession returns the batch that a member builds to open d's session.
+func (d *driver) openSession() []byte {
+	open := statemachine.OpenSession{Owner: d.owner, Process: statemachine.Process{Node: d.n.id}, MaxSessions: 100}
+	if !d.n.member() {
+		open.Process, open.MaxSessions = statemachine.Process{Client: "client"}, uint64(d.n.sim.cfg.maxSessions)
+	}
+	data, err := statemachine.AppendBatch(nil, statemachine.Batch{Commands: []statemachine.Command{open}})
+	if err != nil {
+		panic(err)
+	}
+	return data
+}
+
+// propose sends data to the log through the member in use.
+func (d *driver) propose(data []byte, onError func()) {
+	if a := d.via; a != nil && (a.broken || !a.r.n.reachable()) {
+		return
+	}
+	d.g.propose(d.n, data, onError)
+}
+
+// reroute switches to a random member. Events from the previous member that are
+// already in transit still arrive, and a member keeps receiving local events.
+func (d *driver) reroute() {
+	if a := d.via; a != nil {
+		a.r.subscribers.Unsubscribe(d.owner, a)
+	}
+	d.via = nil
+	members := d.n.sim.members()
+	if to := members[d.n.random.IntN(len(members))]; to != d.n {
+		d.via = &attachment{d: d, r: to.replica(d.g)}
+		if !to.reachable() {
+			d.via.disconnect()
+			return
+		}
+		d.via.r.subscribers.Subscribe(d.via.r.machine, d.owner, d.via)
+	}
+}
+
+// attachment simulates the connection that carries a session's events from another
+// node's replica. It delivers messages in order and breaks if one is lost.
+type attachment struct {
+	d       *driver
+	r       *replica
+	arrival time.Duration // of the last message
+	broken  bool
+}
+
+func (a *attachment) Installed(state statemachine.SessionState) {
+	a.send(func() { a.d.installed(state) })
+}
+
+func (a *attachment) Applied(index statemachine.Index, events []statemachine.Event) {
+	a.send(func() { a.d.applied(index, events) })
+}
+
+func (a *attachment) send(deliver func()) {
+	n := a.d.n
+	if a.d != n.driver(a.d.g) {
+		return // the node has restarted
+	}
+	a.arrival = max(a.arrival, n.sim.now+n.random.within(n.sim.cfg.latency))
+	n.receive(a.arrival-n.sim.now, func() {
+		if !a.broken {
+			deliver()
+		}
+	}, a.disconnect)
+}
+
+// disconnect breaks the connection. The driver notices after a delay.
+func (a *attachment) disconnect() {
+	d := a.d
+	a.broken = true
+	d.n.timer(d.n.random.between(electionTimeout/10, electionTimeout), func() {
+		if d.via == a && d == d.n.driver(d.g) {
+			d.reroute()
+			d.resend()
+		}
+	})
 }
 
 // recordCommands maps the seqs in b to calls and updates the coverage counters.
@@ -212,7 +315,7 @@ func (d *driver) recordCommands(b statemachine.Batch) {
 		case statemachine.Acquire:
 			if ca := d.calls[refOf(c.Metadata)]; ca != nil {
 				d.bySeq[c.Seq] = ca
-				if ca.seqs = append(ca.seqs, c.Seq); len(ca.seqs) > 1 {
+				if ca.ids = append(ca.ids, statemachine.LeaseID{Session: b.Session, Seq: c.Seq}); len(ca.ids) > 1 {
 					d.n.sim.count["resubmitted"]++
 				}
 			}
@@ -234,14 +337,15 @@ func (d *driver) hasTimer() bool {
 // inflight batch has been applied for the longest TTL, it also requires every new
 // batch to contain a release.
 type batchChecker struct {
+	session   statemachine.SessionID
 	highest   statemachine.BatchNumber // last sent
 	settled   statemachine.BatchNumber // last seen applied
 	settledAt clock.Instant
 	sends     map[statemachine.BatchNumber]clock.Instant // first sends of inflight batches
 }
 
-func newBatchChecker(now clock.Instant) batchChecker {
-	return batchChecker{settledAt: now, sends: map[statemachine.BatchNumber]clock.Instant{}}
+func newBatchChecker(id statemachine.SessionID, now clock.Instant) batchChecker {
+	return batchChecker{session: id, settledAt: now, sends: map[statemachine.BatchNumber]clock.Instant{}}
 }
 
 // settle records that the session has seen a batch applied.

@@ -42,6 +42,7 @@ var allFaults = []fault{
 	{"shutdown", 2, shutDown},
 	{"clock drift", 3, driftClock},
 	{"wall clock jump", 3, jumpWallClock},
+	{"reroute", 4, reroute},
 }
 
 // during calls begin now, and end after the given duration or when the simulation
@@ -216,7 +217,7 @@ func slowApply(sim *simulation, inj *injection) {
 // stallReplica stops one replica from applying entries, as a hung disk would. The
 // node's proposals still commit.
 func stallReplica(sim *simulation, inj *injection) {
-	r := sim.nodes[inj.node].replica(sim.groups[inj.group])
+	r := inj.replica(sim)
 	sim.during(inj.duration, func() { r.stalled++ }, func() { r.stalled--; r.catchUp() })
 }
 
@@ -227,6 +228,23 @@ func slowDriver(sim *simulation, inj *injection) {
 	sim.during(4*inj.duration, func() { f.slowDriver++ }, func() { f.slowDriver-- })
 }
 
+// reroute makes a process switch members several times without a reason.
+func reroute(sim *simulation, inj *injection) {
+	n := sim.nodes[inj.node]
+	for i := range time.Duration(5) {
+		n.timer(i*inj.duration/5, func() {
+			sim.count["reroute"]++
+			n.drivers[inj.group].reroute()
+		})
+	}
+}
+
+// replica returns the replica that inj affects. An injection for a client affects
+// a member instead.
+func (inj *injection) replica(sim *simulation) *replica {
+	return sim.nodes[inj.node%sim.cfg.members].replicas[inj.group]
+}
+
 // pauseBatches pauses a session, as the coordinator does around a leadership
 // transfer.
 func pauseBatches(sim *simulation, inj *injection) {
@@ -234,7 +252,7 @@ func pauseBatches(sim *simulation, inj *injection) {
 	if !n.running {
 		return
 	}
-	drv := n.replicas[inj.group].driver
+	drv := n.drivers[inj.group]
 	drv.input(func(s *session.Session, now clock.Instant) {
 		if s.Len() > 0 {
 			sim.count["paused batches"]++
@@ -244,12 +262,12 @@ func pauseBatches(sim *simulation, inj *injection) {
 }
 
 // installSnapshot stalls a replica and then catches it up with a snapshot, so
-// that its session misses events. It is counted only if the session had requests.
+// that its sessions miss events. It is counted only if there were requests.
 func installSnapshot(sim *simulation, inj *injection) {
-	r := sim.nodes[inj.node].replica(sim.groups[inj.group])
+	r := inj.replica(sim)
 	sim.during(inj.duration, func() { r.stalled++ }, func() {
 		r.stalled--
-		if had := r.n.running && r.driver.session.Len() > 0; r.install() && had {
+		if had := r.machine.Stats().Keys > 0; r.install() && had {
 			sim.count["snapshot install"]++
 		}
 		r.catchUp()
@@ -274,11 +292,10 @@ func crash(sim *simulation, inj *injection) {
 // reopenReplica reloads a replica from its synced state without restarting the
 // node. It is counted only if unsynced records were lost.
 func reopenReplica(sim *simulation, inj *injection) {
-	n := sim.nodes[inj.node]
-	if !n.running || n.frozen() {
+	r := inj.replica(sim)
+	if !r.n.running || r.n.frozen() {
 		return
 	}
-	r := n.replica(sim.groups[inj.group])
 	if len(r.disk.unsynced) > 0 {
 		sim.count["replica reopened"]++
 	}
@@ -294,16 +311,16 @@ func shutDown(sim *simulation, inj *injection) {
 		return
 	}
 	sim.count["shutdown"]++
-	random := newStream(sim.seed, "strike", inj.number)
+	random := newStream(sim.seed, "injection", inj.number)
 	n.closing = true
-	for _, c := range n.clients {
+	for _, c := range n.callers {
 		c.close()
 	}
-	for _, r := range n.replicas {
-		r.driver.input(func(s *session.Session, now clock.Instant) { s.Close(now) })
+	for _, d := range n.drivers {
+		d.input(func(s *session.Session, now clock.Instant) { s.Close(now) })
 		if random.chance(50) {
-			late := newClient(n, inj.number)
-			newCall(late, r.driver, session.Request{Claims: r.g.claims(late.random, 1), Wait: true, TTL: ttlShort}).close()
+			late := newCaller(n, inj.number)
+			newCall(late, d, session.Request{Claims: d.g.claims(late.random, 1), Wait: true, TTL: ttlShort}).close()
 		}
 	}
 	n.timer(random.between(0, 2*time.Second), func() { n.stop(inj.duration) })
@@ -312,7 +329,7 @@ func shutDown(sim *simulation, inj *injection) {
 // driftClock changes a node's clock rate within the allowed drift, favoring the
 // extremes.
 func driftClock(sim *simulation, inj *injection) {
-	n, r := sim.nodes[inj.node], newStream(sim.seed, "strike", inj.number)
+	n, r := sim.nodes[inj.node], newStream(sim.seed, "injection", inj.number)
 	maxDrift := float64(sim.driftPercent) / 100
 	drift := maxDrift * (2*r.Float64() - 1)
 	switch r.IntN(3) {
@@ -329,7 +346,7 @@ func driftClock(sim *simulation, inj *injection) {
 // is counted when a batch carries the wrong time.
 func jumpWallClock(sim *simulation, inj *injection) {
 	const year = 365 * 24 * time.Hour
-	sim.nodes[inj.node].clock.wall = int64(newStream(sim.seed, "strike", inj.number).between(-year, year))
+	sim.nodes[inj.node].clock.wall = int64(newStream(sim.seed, "injection", inj.number).between(-year, year))
 }
 
 // activeFaults counts a node's active injections of each fault that affects

@@ -27,7 +27,7 @@ type group struct {
 
 func newGroup(sim *simulation, id statemachine.GroupID) *group {
 	g := &group{
-		sim: sim, id: id, bootstrap: statemachine.Bootstrap{Group: id, Members: sim.cfg.members()},
+		sim: sim, id: id, bootstrap: statemachine.Bootstrap{Group: id},
 		random: newStream(sim.seed, "group", id),
 	}
 	for i := range sim.cfg.keys {
@@ -43,12 +43,12 @@ func (g *group) lastIndex() statemachine.Index { return statemachine.Index(len(g
 func (g *group) elect() {
 	g.leader = nil
 	var candidates []*node
-	for _, n := range g.sim.nodes {
+	for _, n := range g.sim.members() {
 		if n.reachable() {
 			candidates = append(candidates, n)
 		}
 	}
-	if len(candidates) <= len(g.sim.nodes)/2 || g.electionBlocks > 0 {
+	if len(candidates) <= len(g.sim.members())/2 || g.electionBlocks > 0 {
 		return // supervise retries
 	}
 	g.sim.count["elections"]++
@@ -60,7 +60,7 @@ func (g *group) setLeader(leader *node) {
 	g.term++
 	g.leader, g.unreachableAt = leader, 0
 	g.sim.trace("group %d: node %d becomes leader", g.id, leader.id)
-	for _, n := range g.sim.nodes {
+	for _, n := range g.sim.members() {
 		n.replica(g).notifyLeader()
 	}
 }
@@ -109,9 +109,9 @@ func (g *group) commit(data []byte) {
 		return
 	}
 	g.log = append(g.log, batch)
-	g.sim.record("group %d: batch %d of %d.%d with %d commands\n", g.id, batch.Number, batch.Node, batch.Incarnation, len(batch.Commands))
+	g.sim.record("group %d: batch %d of session %d with %d commands\n", g.id, batch.Number, batch.Session, len(batch.Commands))
 	g.oracle.committed(batch)
-	for _, n := range g.sim.nodes {
+	for _, n := range g.sim.members() {
 		n.replica(g).catchUp()
 	}
 }

@@ -10,11 +10,11 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// newScripted returns a three-node simulation with no clients or faults. One
+// newScripted returns a three-node simulation with no callers or faults. One
 // clock is 5% slow and another is 5% fast.
 func newScripted(seed int64) *simulation {
 	sim := newSimulation(seed, config{
-		nodes: 3, groups: 1, keys: 3, faultPhase: time.Hour,
+		members: 3, groups: 1, keys: 3, faultPhase: time.Hour,
 		latency: span{time.Millisecond, 20 * time.Millisecond}, think: span{time.Hour, time.Hour}, dumpEvery: 1,
 	}, nil)
 	sim.begin()
@@ -25,13 +25,13 @@ func newScripted(seed int64) *simulation {
 	return sim
 }
 
-// acquire starts a client that waits for a key and then holds it for an hour.
+// acquire starts a caller that waits for a key and then holds it for an hour.
 func (n *node) acquire(key int, ttl time.Duration) *call {
-	r := n.replicas[0]
-	c := newClient(n, 1)
-	n.clients = append(n.clients, c)
-	c.acquire([]groupRequest{{r, session.Request{
-		Claims: []statemachine.Claim{{Key: r.g.keys[key], Mode: statemachine.Exclusive}}, Wait: true, TTL: ttl,
+	d := n.drivers[0]
+	c := newCaller(n, 1)
+	n.callers = append(n.callers, c)
+	c.acquire([]groupRequest{{d, session.Request{
+		Claims: []statemachine.Claim{{Key: d.g.keys[key], Mode: statemachine.Exclusive}}, Wait: true, TTL: ttl,
 	}}}, time.Hour)
 	return c.calls[0]
 }
@@ -48,13 +48,14 @@ func holderAndWaiter(t *testing.T, sim *simulation) (holder, waiter *call) {
 	return holder, waiter
 }
 
-// A node whose replica stops applying must stop renewing. Otherwise it would
-// block the key forever with a lease that it considers lost.
+// A node whose replica stops applying, and that cannot switch to another member,
+// must stop renewing. Otherwise it would block the key forever with a lease that it considers lost.
 func TestStalledReplica_LeaseIsFreed(t *testing.T) {
 	for seed := range int64(20) {
 		sim := newScripted(seed + 1)
 		holder, waiter := holderAndWaiter(t, sim)
 		sim.nodes[0].replicas[0].stalled++
+		sim.cfg.pinned = true
 		// New requests must not keep the session alive.
 		for i := range 100 {
 			sim.after(time.Duration(i)*100*time.Millisecond, func() { sim.nodes[0].acquire(1, ttlLong) })
@@ -111,7 +112,7 @@ func TestElections_KeepLeases(t *testing.T) {
 		}
 		require.GreaterOrEqual(t, sim.count["elections"], before+20)
 		require.Equal(t, queued, waiter.phase)
-		require.Zero(t, sim.count["losses"]+sim.count["unavailable"]+sim.count["expired"])
+		require.Zero(t, sim.count["losses"]+sim.count["requeued"]+sim.count["expired"])
 		require.Nil(t, sim.failure)
 	}
 }
@@ -133,7 +134,7 @@ func TestElections_DeadHolderExpires(t *testing.T) {
 		require.True(t, sim.until(2*ttlShort*21/20+2*electionTimeout, waiter.is(held)), "seed %d: %v", seed+1, sim)
 		require.Greater(t, sim.count["elections"], 5)
 		require.NotZero(t, sim.count["expired"])
-		require.Equal(t, finished, holder.phase)
+		require.False(t, holder.valid())
 		require.Nil(t, sim.failure)
 	}
 }
@@ -143,10 +144,10 @@ func never() bool { return false }
 // Correct code never triggers the oracle, so test it with invalid events.
 func TestOracle_DetectsViolations(t *testing.T) {
 	id := func(seq statemachine.Seq) statemachine.LeaseID {
-		return statemachine.LeaseID{Node: 1, Incarnation: 1, Seq: seq}
+		return statemachine.LeaseID{Session: 1, Seq: seq}
 	}
 	addRequest := func(o *oracle, seq statemachine.Seq) {
-		o.recordClaims(statemachine.Batch{Node: 1, Incarnation: 1, Commands: []statemachine.Command{
+		o.recordClaims(statemachine.Batch{Session: 1, Commands: []statemachine.Command{
 			statemachine.Acquire{Seq: seq, Claims: []statemachine.Claim{{Key: "k"}}},
 		}})
 	}
@@ -169,10 +170,10 @@ func TestOracle_DetectsViolations(t *testing.T) {
 			statemachine.Queued{Lease: id(1)}, statemachine.Granted{Lease: id(2), Token: 1},
 		}},
 		{"duplicate batch", "G9", []statemachine.Event{
-			statemachine.Applied{Node: 1, Incarnation: 1, Number: 3}, statemachine.Applied{Node: 1, Incarnation: 1, Number: 3},
+			statemachine.Applied{Session: 1, Number: 3}, statemachine.Applied{Session: 1, Number: 3},
 		}},
-		{"superseded batch", "G9", []statemachine.Event{
-			statemachine.Applied{Node: 1, Incarnation: 2, Number: 1}, statemachine.Applied{Node: 1, Incarnation: 1, Number: 9},
+		{"batch of an older session", "G9", []statemachine.Event{
+			statemachine.Applied{Session: 2, Number: 1}, statemachine.Applied{Session: 1, Number: 9},
 		}},
 		{"grant after end", "G9", []statemachine.Event{
 			statemachine.Granted{Lease: id(1), Token: 1}, statemachine.Ended{Lease: id(1)},
@@ -184,7 +185,7 @@ func TestOracle_DetectsViolations(t *testing.T) {
 		{"end of unknown request", "G9", []statemachine.Event{statemachine.Ended{Lease: id(7)}}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			sim := newSimulation(1, config{nodes: 1, groups: 1, keys: 1, dumpEvery: 1}, nil)
+			sim := newSimulation(1, config{members: 1, groups: 1, keys: 1, dumpEvery: 1}, nil)
 			o := sim.groups[0].oracle
 			addRequest(o, 1)
 			addRequest(o, 2)

@@ -1,9 +1,8 @@
 package sim
 
 import (
+	"slices"
 	"time"
-
-	"github.com/palisade-go/palisade/statemachine"
 )
 
 // checkLiveness runs a healed simulation and verifies that every waiter
@@ -14,12 +13,12 @@ func (sim *simulation) checkLiveness() {
 	}
 	bound := sim.waitBound()
 	for _, n := range sim.nodes {
-		for _, c := range n.clients {
+		for _, c := range n.callers {
 			c.releaseSoon()
 		}
 	}
 	if !sim.until(bound, func() bool { return sim.waiting() == 0 }) {
-		sim.fail("progress", "%d clients still waiting %v after the last fault: %v", sim.waiting(), bound, sim)
+		sim.fail("progress", "%d callers still waiting %v after the last fault: %v", sim.waiting(), bound, sim)
 		return
 	}
 	if !sim.until(bound, sim.idle) {
@@ -30,7 +29,7 @@ func (sim *simulation) checkLiveness() {
 }
 
 // stable reports whether the effects of all faults have passed. From then on, no
-// waiter may fail, and a lease may be lost only by reaching its max hold.
+// waiter may lose its position, and a lease may be lost only by reaching its max hold.
 func (sim *simulation) stable() bool { return sim.healed && sim.now > sim.healedAt+2*maxDuration }
 
 // waitBound returns the longest time that a waiter may need after healing.
@@ -44,7 +43,7 @@ func (sim *simulation) stable() bool { return sim.healed && sim.now > sim.healed
 func (sim *simulation) waitBound() time.Duration {
 	requests := 0
 	for _, n := range sim.nodes {
-		for _, c := range n.clients {
+		for _, c := range n.callers {
 			if c.busy() {
 				requests += len(c.requests)
 			}
@@ -54,11 +53,11 @@ func (sim *simulation) waitBound() time.Duration {
 	return recovery + time.Duration(requests)*(sim.cfg.hold.hi+2*time.Second)
 }
 
-// waiting returns the number of clients waiting for a grant.
+// waiting returns the number of callers waiting for a grant.
 func (sim *simulation) waiting() int {
 	waiting := 0
 	for _, n := range sim.nodes {
-		for _, c := range n.clients {
+		for _, c := range n.callers {
 			if c.busy() && c.granted < len(c.requests) && !c.releasing {
 				waiting++
 			}
@@ -70,24 +69,26 @@ func (sim *simulation) waiting() int {
 // idle reports whether no requests remain and all replicas are caught up.
 func (sim *simulation) idle() bool {
 	for _, n := range sim.nodes {
-		for _, c := range n.clients {
+		for _, c := range n.callers {
 			if c.busy() {
 				return false
 			}
 		}
-		for _, r := range n.replicas {
-			d := r.driver
-			if r.behind() || len(d.mailbox) > 0 || d.session.Len() > 0 || d.hasTimer() {
+		if slices.ContainsFunc(n.replicas, (*replica).behind) {
+			return false
+		}
+		for _, d := range n.drivers {
+			if len(d.mailbox) > 0 || d.session.Len() > 0 || d.hasTimer() {
 				return false
 			}
 		}
 	}
 	for _, g := range sim.groups {
-		if g.oracle.machine.Stats() != (statemachine.Stats{}) {
+		if g.oracle.machine.Stats().Keys > 0 {
 			return false
 		}
 	}
-	return true
+	return len(sim.holders.byKey) == 0
 }
 
 // checkNoLeaks verifies that an idle simulation has no leftover state.
@@ -97,19 +98,18 @@ func (sim *simulation) checkNoLeaks() {
 		if len(o.queues) > 0 || len(o.holders) > 0 {
 			o.fail("leak", "leftover waiters %v and holders %v", o.queues, o.holders)
 		}
-		for _, n := range sim.nodes {
+		for _, n := range sim.members() {
 			r := n.replica(g)
 			o.checkInvariants(r.machine)
 			if hashState(r.machine) != hashState(o.machine) {
 				o.fail("determinism", "final state of node %d differs", n.id)
 			}
+		}
+		for _, n := range sim.nodes {
 			// A closing node abandons its calls and barriers when it stops.
-			if !n.closing && len(r.driver.barriers)+len(r.driver.calls) > 0 {
-				o.fail("leak", "node %d has %d barriers and %d calls pending", n.id, len(r.driver.barriers), len(r.driver.calls))
+			if d := n.driver(g); !n.closing && len(d.barriers)+len(d.calls) > 0 {
+				o.fail("leak", "node %d has %d barriers and %d calls pending", n.id, len(d.barriers), len(d.calls))
 			}
 		}
-	}
-	if len(sim.holders.byKey) > 0 || len(sim.holders.contested) > 0 {
-		sim.fail("leak", "%d keys still have holders", len(sim.holders.byKey))
 	}
 }

@@ -6,11 +6,10 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/session"
-	"github.com/palisade-go/palisade/coordinator/internal/session/batcher"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// node is one process, with a replica of every group.
+// node is one process: a member with a replica of every group, or a client.
 type node struct {
 	sim    *simulation
 	id     statemachine.NodeID
@@ -18,7 +17,7 @@ type node struct {
 	clock  nodeClock
 	faults activeFaults
 
-	incarnation  statemachine.Incarnation
+	incarnation  int // number of starts
 	generation   int // invalidates timers from earlier incarnations
 	running      bool
 	closing      bool
@@ -30,22 +29,27 @@ type node struct {
 	blockedIn    int      // active inbound partitions
 	blockedOut   int      // active outbound partitions
 
-	replicas []*replica
-	clients  []*client
+	replicas []*replica // nil on a client
+	drivers  []*driver
+	callers  []*caller
 	refs     session.Ref
-	seq      statemachine.Seq
 }
 
 func newNode(sim *simulation, id statemachine.NodeID) *node {
 	n := &node{sim: sim, id: id, random: newStream(sim.seed, "node", id)}
 	n.clock = nodeClock{base: clock.Instant(n.random.between(time.Second, time.Hour)), rate: 1}
-	n.faults = activeFaults{n: n, random: newStream(sim.seed, "ills", id), arrived: map[int]int{}}
+	n.faults = activeFaults{n: n, random: newStream(sim.seed, "faults", id), arrived: map[int]int{}}
+	if !n.member() {
+		return n
+	}
 	for _, g := range sim.groups {
 		n.replicas = append(n.replicas, &replica{n: n, g: g, random: newStream(sim.seed, "replica", id, g.id)})
 	}
 	return n
 }
 
+func (n *node) member() bool              { return int(n.id) <= n.sim.cfg.members }
+func (n *node) driver(g *group) *driver   { return n.drivers[g.id-1] }
 func (n *node) replica(g *group) *replica { return n.replicas[g.id-1] }
 
 // now reads the node's monotonic clock.
@@ -71,10 +75,6 @@ func (n *node) partitionName() string {
 		return "inbound partition"
 	}
 	return "full partition"
-}
-
-func (n *node) identity() batcher.Identity {
-	return batcher.Identity{Node: n.id, Directory: statemachine.DirectoryID{byte(n.id)}, Incarnation: n.incarnation}
 }
 
 // timer schedules a callback that is dropped if the node stops first. A pause
@@ -141,14 +141,19 @@ func (n *node) start() {
 	n.incarnation++
 	n.generation++
 	n.running, n.closing = true, false
-	n.deferred, n.clients, n.seq = nil, nil, 0
-	for _, r := range n.replicas {
-		r.open()
+	n.deferred, n.callers, n.drivers = nil, nil, nil
+	for _, g := range n.sim.groups {
+		n.drivers = append(n.drivers, newDriver(n, g))
+		if n.member() {
+			n.replica(g).open()
+		} else {
+			n.driver(g).reroute()
+		}
 	}
 	if !n.sim.healed {
-		for _, number := range n.sim.clientsOf(n) {
-			c := newClient(n, number)
-			n.clients = append(n.clients, c)
+		for _, number := range n.sim.callersOf(n) {
+			c := newCaller(n, number)
+			n.callers = append(n.callers, c)
 			c.think()
 		}
 	}
@@ -161,11 +166,14 @@ func (n *node) stop(duration time.Duration) {
 	}
 	n.running, n.deferred = false, nil
 	n.generation++
-	for _, c := range n.clients {
+	for _, c := range n.callers {
 		c.close()
 	}
 	for _, r := range n.replicas {
 		r.disk.crash()
+		for _, a := range r.subscribers.Subscribers() {
+			a.disconnect()
+		}
 	}
 	generation := n.generation
 	n.sim.after(duration, func() {

@@ -19,7 +19,8 @@ type oracle struct {
 	digests []uint64                      // record digest at each index
 	dumps   map[statemachine.Index]uint64 // hash of Dump at sampled indexes
 
-	batches  map[statemachine.NodeID]statemachine.Applied
+	owners   map[statemachine.SessionID]statemachine.Owner // includes deleted sessions
+	batches  map[statemachine.Owner]statemachine.Applied
 	requests map[statemachine.LeaseID]*requestState // live requests
 	ended    map[statemachine.LeaseID]struct{}
 	queues   map[string][]statemachine.LeaseID // waiters in log order, by key
@@ -39,7 +40,8 @@ func newOracle(g *group) *oracle {
 	o := &oracle{
 		g: g, machine: m, digest: digestOf(m),
 		dumps:    map[statemachine.Index]uint64{0: hashState(m)},
-		batches:  map[statemachine.NodeID]statemachine.Applied{},
+		owners:   map[statemachine.SessionID]statemachine.Owner{},
+		batches:  map[statemachine.Owner]statemachine.Applied{},
 		requests: map[statemachine.LeaseID]*requestState{},
 		ended:    map[statemachine.LeaseID]struct{}{},
 		queues:   map[string][]statemachine.LeaseID{},
@@ -58,13 +60,12 @@ func (o *oracle) fail(kind, format string, args ...any) {
 // committed applies and checks a new log entry.
 func (o *oracle) committed(b statemachine.Batch) {
 	index := o.g.lastIndex()
-	version := o.machine.Meta().Version
 	events := o.machine.Apply(index, b)
-	if o.machine.Meta().Version > version && len(o.queues) > 0 {
-		o.g.sim.count["upgraded with waiters"]++
-	}
-	if b.Node == 0 || len(events) > 0 {
+	if b.Session == 0 || len(events) > 0 {
 		o.g.sim.logged += len(b.Commands)
+	}
+	if _, exists := o.machine.Session(b.Session); b.Session != 0 && !exists && len(events) == 0 {
+		o.g.sim.count["batches of deleted sessions"]++
 	}
 	o.recordClaims(b)
 	for _, e := range events {
@@ -86,10 +87,9 @@ func (o *oracle) checkFinished(c *call) {
 	if c.phase == releasing {
 		o.checkReleased(c)
 	}
-	for _, seq := range c.seqs {
-		id := statemachine.LeaseID{Node: c.driver.n.id, Incarnation: c.driver.n.incarnation, Seq: seq}
+	for _, id := range c.ids {
 		if req, has := o.requests[id]; has && (req.queued || req.held) {
-			o.fail("G10", "call %d of node %d finished, but the group still has %v", c.ref, id.Node, id)
+			o.fail("G10", "call %d of node %d finished, but the group still has %v", c.ref, c.driver.n.id, id)
 		}
 		o.forget(id)
 	}
@@ -120,7 +120,7 @@ func (o *oracle) checkLost(c *call, reason session.LossReason) {
 func (o *oracle) recordClaims(b statemachine.Batch) {
 	for _, c := range b.Commands {
 		if a, ok := c.(statemachine.Acquire); ok {
-			id := statemachine.LeaseID{Node: b.Node, Incarnation: b.Incarnation, Seq: a.Seq}
+			id := statemachine.LeaseID{Session: b.Session, Seq: a.Seq}
 			if o.requests[id] == nil {
 				o.requests[id] = &requestState{claims: a.Claims}
 			}
@@ -131,6 +131,16 @@ func (o *oracle) recordClaims(b statemachine.Batch) {
 // event checks one state machine event.
 func (o *oracle) event(e statemachine.Event) {
 	switch e := e.(type) {
+	case statemachine.SessionOpened:
+		if _, used := o.owners[e.Session]; used {
+			o.fail("G9", "session ID %d was reused", e.Session)
+		}
+		if o.batches[e.Owner].Session != 0 {
+			o.g.sim.count["sessions reopened"]++
+		}
+		o.owners[e.Session] = e.Owner
+	case statemachine.SessionRejected:
+		o.g.sim.count["sessions rejected"]++
 	case statemachine.Applied:
 		o.applied(e)
 	case statemachine.Queued:
@@ -138,7 +148,7 @@ func (o *oracle) event(e statemachine.Event) {
 	case statemachine.Granted:
 		o.granted(e)
 	case statemachine.CommandRejected:
-		o.forget(statemachine.LeaseID{Node: e.Node, Incarnation: e.Incarnation, Seq: e.Seq})
+		o.forget(statemachine.LeaseID{Session: e.Session, Seq: e.Seq})
 	case statemachine.Ended:
 		o.onEnded(e)
 	}
@@ -146,11 +156,11 @@ func (o *oracle) event(e statemachine.Event) {
 
 // applied verifies that batches are applied in order and at most once (G9).
 func (o *oracle) applied(e statemachine.Applied) {
-	last := o.batches[e.Node]
-	if e.Incarnation < last.Incarnation || e.Incarnation == last.Incarnation && e.Number <= last.Number {
+	last := o.batches[o.owners[e.Session]]
+	if e.Session < last.Session || e.Session == last.Session && e.Number <= last.Number {
 		o.fail("G9", "%+v was applied after %+v", e, last)
 	}
-	o.batches[e.Node] = e
+	o.batches[o.owners[e.Session]] = e
 }
 
 // lookup returns a request's state and verifies that it has not ended (G9).
@@ -175,9 +185,9 @@ func (o *oracle) queued(e statemachine.Queued) {
 }
 
 // canHandOff reports whether key can pass from first to last by local handoffs
-// alone, that is, whether they and all waiters between them share an incarnation.
+// alone, that is, whether they and all waiters between them share a session.
 func (o *oracle) canHandOff(first, last statemachine.LeaseID, key string) bool {
-	same := func(id statemachine.LeaseID) bool { return id.Node == last.Node && id.Incarnation == last.Incarnation }
+	same := func(id statemachine.LeaseID) bool { return id.Session == last.Session }
 	if first == last {
 		return true
 	}
@@ -307,8 +317,8 @@ func (o *oracle) checkInvariants(m *statemachine.Machine) {
 	}
 }
 
-// holderChecker verifies mutual exclusion (G1) from the clients' point of view:
-// at most one client at a time considers its lease on a key valid.
+// holderChecker verifies mutual exclusion (G1) from the callers' point of view:
+// at most one caller at a time considers its lease on a key valid.
 type holderChecker struct {
 	sim   *simulation
 	byKey map[string][]*call

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/session"
-	"github.com/palisade-go/palisade/statemachine"
 )
 
 // Durations shared by all simulations.
@@ -24,32 +23,36 @@ const (
 
 // config sets the size and timing of a simulation.
 type config struct {
-	nodes, groups int
-	clients       int // per node
-	keys          int // per group
-	injections    int
-	faultPhase    time.Duration // time until all faults are healed
-	latency       span          // one-way network delay
-	think, hold   span          // time between a client's rounds, and time it holds its keys
-	waitTimeout   time.Duration // upper bound for clients that use a wait timeout
+	members, clients int
+	groups           int
+	maxSessions      int // of clients, per group
+	callers          int // per node
+	keys             int // per group
+	injections       int
+	faultPhase       time.Duration // time until all faults are healed
+	latency          span          // one-way network delay
+	think, hold      span          // time between a caller's rounds, and time it holds its keys
+	waitTimeout      time.Duration // upper bound for callers that use a wait timeout
 	// dumpEvery is the number of entries between checks of the entire state.
 	dumpEvery int
 
+	// pinned keeps processes from switching members after a failed proposal.
+	pinned bool
 	// faults, if set, names the faults to inject instead of a random subset.
 	faults []string
-	// workload, if set, replaces the random clients. Node i has one client for each
+	// workload, if set, replaces the random callers. Node i has one caller for each
 	// request in workload[i], which it sends repeatedly to the first group.
 	workload [][]session.Request
 }
 
-// randomConfig returns one of three kinds of config: small, with few clients and
+// randomConfig returns one of three kinds of config: small, with few callers and
 // keys; hot, with long queues for two keys; or large, with many commands per
 // batch.
 func randomConfig(seed int64) config {
-	r := newStream(seed, "setting")
+	r := newStream(seed, "config")
 	if r.chance(largePercent) {
 		return config{
-			nodes: 3 + 2*r.IntN(2), groups: 1 + r.IntN(2), clients: 200 + r.IntN(400), keys: 100 + r.IntN(400),
+			members: 3, clients: r.IntN(3), maxSessions: 100, groups: 1 + r.IntN(2), callers: 200 + r.IntN(400), keys: 100 + r.IntN(400),
 			injections: 12 + r.IntN(12), faultPhase: 30 * time.Second,
 			latency: span{10 * time.Millisecond, 80 * time.Millisecond},
 			think:   span{0, 200 * time.Millisecond}, hold: span{0, 200 * time.Millisecond},
@@ -57,9 +60,9 @@ func randomConfig(seed int64) config {
 			dumpEvery:   512,
 		}
 	}
-	if newStream(seed, "hot").chance(hotPercent) { // a separate stream preserves older seeds
+	if r.chance(hotPercent) {
 		return config{
-			nodes: 3, groups: 1, clients: 5 + r.IntN(30), keys: 2,
+			members: 3, clients: r.IntN(3), maxSessions: 100, groups: 1, callers: 5 + r.IntN(30), keys: 2,
 			injections: 20 + r.IntN(40), faultPhase: 30 * time.Second,
 			latency: span{time.Millisecond, 40 * time.Millisecond},
 			think:   span{0, 50 * time.Millisecond}, hold: span{0, 200 * time.Millisecond},
@@ -68,7 +71,8 @@ func randomConfig(seed int64) config {
 		}
 	}
 	cfg := config{
-		nodes: 3, groups: 1 + r.IntN(3), clients: 1 + r.IntN(5), keys: 2 + r.IntN(2),
+		members: 3, clients: r.IntN(5), maxSessions: 1 + r.IntN(6),
+		groups: 1 + r.IntN(3), callers: 1 + r.IntN(5), keys: 2 + r.IntN(2),
 		injections: 20 + r.IntN(50), faultPhase: time.Minute,
 		latency: span{time.Millisecond, 20 * time.Millisecond},
 		think:   span{0, time.Second}, hold: span{0, 8 * time.Second},
@@ -76,7 +80,7 @@ func randomConfig(seed int64) config {
 		dumpEvery:   4,
 	}
 	if r.chance(20) {
-		cfg.nodes = 5
+		cfg.members = 5
 	}
 	return cfg
 }
@@ -87,26 +91,20 @@ const largePercent = 10
 // hotPercent is the percentage of the remaining configs that are hot.
 const hotPercent = 15
 
-func (cfg config) large() bool { return cfg.clients >= 100 }
+func (cfg config) large() bool { return cfg.callers >= 100 }
 
-func (cfg config) members() []statemachine.NodeID {
-	var all []statemachine.NodeID
-	for i := range cfg.nodes {
-		all = append(all, statemachine.NodeID(i+1))
-	}
-	return all
-}
+func (cfg config) nodes() int { return cfg.members + cfg.clients }
 
 func (cfg config) String() string {
-	return fmt.Sprintf("%d nodes, %d groups, %d clients per node, %d keys per group, %d injections",
-		cfg.nodes, cfg.groups, cfg.clients, cfg.keys, cfg.injections)
+	return fmt.Sprintf("%d members, %d clients, %d groups, %d callers per node, %d keys per group, %d injections",
+		cfg.members, cfg.clients, cfg.groups, cfg.callers, cfg.keys, cfg.injections)
 }
 
-// planItem is a client or a fault injection. Shrinking removes items by number.
+// planItem is a caller or a fault injection. Shrinking removes items by number.
 type planItem struct {
 	number    int
 	node      int        // index in simulation.nodes
-	injection *injection // nil for a client
+	injection *injection // nil for a caller
 }
 
 // injection is one occurrence of a fault.
@@ -122,19 +120,19 @@ type injection struct {
 // plan lists the items of a simulation in number order.
 type plan []planItem
 
-// randomPlan returns the clients followed by the injections in time order.
+// randomPlan returns the callers followed by the injections in time order.
 //
 // Each plan uses only a subset of the faults (swarm testing), because faults can
 // mask each other. Frequent elections, for example, keep postponing expiries.
 func randomPlan(seed int64, cfg config) plan {
 	r := newStream(seed, "plan")
 	var p plan
-	for node := range cfg.nodes {
-		clients := cfg.clients
+	for node := range cfg.nodes() {
+		callers := cfg.callers
 		if cfg.workload != nil {
-			clients = len(cfg.workload[node])
+			callers = len(cfg.workload[node])
 		}
-		for range clients {
+		for range callers {
 			p = append(p, planItem{number: len(p) + 1, node: node})
 		}
 	}
@@ -144,7 +142,7 @@ func randomPlan(seed int64, cfg config) plan {
 		inj := &injection{
 			fault: weightedFault(faults, r.IntN(total)), at: r.between(0, cfg.faultPhase),
 			duration: r.between(0, 2*time.Second), // usually well below a TTL
-			node:     r.IntN(cfg.nodes), group: r.IntN(cfg.groups),
+			node:     r.IntN(cfg.nodes()), group: r.IntN(cfg.groups),
 		}
 		if r.chance(25) {
 			inj.duration = r.between(0, maxDuration)
@@ -152,7 +150,7 @@ func randomPlan(seed int64, cfg config) plan {
 		injections[i] = inj
 	}
 	// Unless the config selects the faults, most clocks drift from the start.
-	for node := range cfg.nodes {
+	for node := range cfg.nodes() {
 		if cfg.faults == nil && r.chance(75) {
 			injections = append(injections, &injection{fault: faultNamed("clock drift"), node: node})
 		}
@@ -212,7 +210,7 @@ func (p plan) numbers() []int {
 
 func (p planItem) String() string {
 	if p.injection == nil {
-		return fmt.Sprintf("%d: client on node %d", p.number, p.node+1)
+		return fmt.Sprintf("%d: caller on node %d", p.number, p.node+1)
 	}
 	inj := p.injection
 	return fmt.Sprintf("%d: %s at %v for %v, node %d, group %d", p.number, inj.fault.name, inj.at, inj.duration, inj.node+1, inj.group+1)

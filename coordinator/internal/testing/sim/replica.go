@@ -7,14 +7,12 @@ import (
 	"slices"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/expiry"
-	"github.com/palisade-go/palisade/coordinator/internal/session"
+	"github.com/palisade-go/palisade/coordinator/internal/fanout"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// replica holds a node's state machine, expiry proposer and session driver for
-// one group.
+// replica holds a member's state machine and expiry proposer for one group.
 type replica struct {
 	n      *node
 	g      *group
@@ -27,7 +25,9 @@ type replica struct {
 	stalled  int  // active faults that block applying
 	proposer *expiry.Proposer
 	leader   leaderState
-	driver   *driver
+
+	driver      *driver // the member's own
+	subscribers *fanout.Table[*attachment]
 }
 
 // open starts the replica from the state on disk.
@@ -38,9 +38,9 @@ func (r *replica) open() {
 	r.digest = digestOf(r.machine)
 	r.proposer = expiry.New(electionTimeout)
 	r.proposer.Reset(n.now(), r.machine)
-	r.driver = newDriver(r)
+	r.driver, r.subscribers = n.driver(r.g), fanout.New[*attachment]()
 	if n.random.chance(50) {
-		r.driver.flush() // send the first batch before Installed
+		r.driver.flush() // open the session before Installed
 		r.driver.schedule()
 	}
 	r.sendState()
@@ -62,14 +62,8 @@ func (r *replica) load() *statemachine.Machine {
 
 // sendState passes the machine's current state to Session.Installed.
 func (r *replica) sendState() {
-	current, _ := r.machine.Session(r.n.id)
-	leases, waiters := r.machine.Owned(r.n.id, current.Incarnation)
-	state := statemachine.SessionState{Index: r.machine.Meta().Applied, Session: current, Leases: leases, Waiters: waiters}
-	d := r.driver
-	d.input(func(s *session.Session, now clock.Instant) {
-		d.observeApplied(current.Incarnation, current.LastBatch, now)
-		s.Installed(state, now)
-	})
+	r.driver.installed(r.machine.SessionState(r.driver.owner))
+	r.subscribers.Reset(r.machine)
 }
 
 // behind reports whether there are committed entries to apply.
@@ -114,14 +108,15 @@ func (r *replica) apply() {
 		r.digest.update(c)
 	}
 	r.g.oracle.checkReplica(r)
-	if batch.Node == 0 || len(events) > 0 {
+	if batch.Session == 0 || len(events) > 0 {
 		sim.commands += len(batch.Commands)
 	}
 	if r.proposer.Observe(now, r.machine, events) {
 		r.scheduleLeaderLoop(0)
 	}
 	if len(events) > 0 {
-		r.driver.applied(index, slices.Clone(events))
+		r.driver.applied(index, events)
+		r.subscribers.Publish(index, events)
 	}
 	if r.random.chance(5) {
 		r.disk.sync()
@@ -148,7 +143,7 @@ func (r *replica) install() bool {
 		return false
 	}
 	var from *replica
-	for _, n := range r.n.sim.nodes {
+	for _, n := range r.n.sim.members() {
 		if other := n.replica(r.g); n.reachable() && other != r && (from == nil || other.machine.Meta().Applied > from.machine.Meta().Applied) {
 			from = other
 		}
@@ -189,7 +184,10 @@ func (r *replica) notifyLeader() {
 			return
 		}
 		l.knownTerm = term
-		r.driver.leaderChanged()
+		r.driver.resend()
+		for _, a := range r.subscribers.Subscribers() {
+			a.send(a.d.resend)
+		}
 		l.term, l.hasReadIndex = 0, false
 		r.proposer.Demote()
 		if leader == r.n {

@@ -23,7 +23,7 @@ type simulation struct {
 	queue eventQueue
 	order int
 
-	nodes     []*node
+	nodes     []*node // members, then clients
 	groups    []*group
 	holders   *holderChecker
 	healFuncs []func() // each ends an active fault
@@ -50,11 +50,13 @@ func newSimulation(seed int64, cfg config, without []int) *simulation {
 	for i := range cfg.groups {
 		sim.groups = append(sim.groups, newGroup(sim, statemachine.GroupID(i+1)))
 	}
-	for i := range cfg.nodes {
+	for i := range cfg.nodes() {
 		sim.nodes = append(sim.nodes, newNode(sim, statemachine.NodeID(i+1)))
 	}
 	return sim
 }
+
+func (sim *simulation) members() []*node { return sim.nodes[:sim.cfg.members] }
 
 // run executes the fault phase and the liveness check, and returns the first
 // failure.
@@ -169,8 +171,8 @@ func (sim *simulation) heal() {
 	}
 }
 
-// clientsOf returns the plan item numbers of a node's clients.
-func (sim *simulation) clientsOf(n *node) []int {
+// callersOf returns the plan item numbers of a node's callers.
+func (sim *simulation) callersOf(n *node) []int {
 	var numbers []int
 	for _, p := range sim.plan {
 		if p.injection == nil && sim.nodes[p.node] == n {
@@ -206,16 +208,18 @@ func (sim *simulation) String() string {
 	for _, n := range sim.nodes {
 		text += "\n" + n.String()
 		for _, r := range n.replicas {
-			text += fmt.Sprintf("\n  group %d: applied=%d stalled=%d requests=%d timer=%v mailbox=%d",
-				r.g.id, r.machine.Meta().Applied, r.stalled, r.driver.session.Len(), r.driver.hasTimer(), len(r.driver.mailbox))
+			text += fmt.Sprintf("\n  group %d: applied=%d stalled=%d", r.g.id, r.machine.Meta().Applied, r.stalled)
 		}
-		for _, c := range n.clients {
+		for _, d := range n.drivers {
+			text += fmt.Sprintf("\n  group %d: session=%d requests=%d timer=%v mailbox=%d", d.g.id, d.session.ID(), d.session.Len(), d.hasTimer(), len(d.mailbox))
+		}
+		for _, c := range n.callers {
 			if !c.busy() {
 				continue
 			}
-			text += fmt.Sprintf("\n  client %d: %d of %d granted, releasing=%v:", c.number, c.granted, len(c.requests), c.releasing)
+			text += fmt.Sprintf("\n  caller %d: %d of %d granted, releasing=%v:", c.number, c.granted, len(c.requests), c.releasing)
 			for _, ca := range c.calls {
-				text += fmt.Sprintf(" call %d of group %d in phase %d", ca.ref, ca.driver.r.g.id, ca.phase)
+				text += fmt.Sprintf(" call %d of group %d in phase %d", ca.ref, ca.driver.g.id, ca.phase)
 			}
 		}
 	}
@@ -253,7 +257,7 @@ func (q *eventQueue) Pop() any {
 type stream struct{ *rand.Rand }
 
 // newStream derives a stream from a seed and a name. Changing a name, or the
-// order of the draws from a stream, invalidates the recorded regression seeds.
+// order of the draws from a stream, changes the run of every seed.
 func newStream(seed int64, name ...any) stream {
 	return stream{rand.New(rand.NewChaCha8(sha256.Sum256(fmt.Appendln(nil, append(name, seed)...))))}
 }

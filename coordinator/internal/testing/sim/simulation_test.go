@@ -69,8 +69,9 @@ func TestSimulation_Random(t *testing.T) {
 // outcomes lists the coverage counters other than those of the faults.
 var outcomes = []string{
 	"elections", "promotions", "repeated promotions", "grants", "grants from queue", "held", "queued", "rejected", "withdrawn", "losses",
-	"unavailable", "released", "canceled", "expired", "max hold", "swept", "resubmitted", "late grants", "retries",
+	"requeued", "released", "canceled", "expired", "max hold", "closed", "resubmitted", "late grants", "retries",
 	"barriers reached", "multi-group holds", "rolled back", "sessions closed", "handoffs",
+	"sessions reopened", "sessions rejected", "stale states", "crashed holders",
 }
 
 // Random plans must be able to produce every fault and outcome. Fixed seeds keep
@@ -88,19 +89,6 @@ func TestSimulation_Coverage(t *testing.T) {
 		}
 	}
 	require.Empty(t, missing, "never occurred")
-}
-
-func TestSimulation_RegressionSeeds(t *testing.T) {
-	for name, seed := range map[string]int64{
-		// The simulated replica used to stop applying entries.
-		"snapshot races with scheduled apply": 1796058921891399547,
-		// The leak check used to report the abandoned barrier as a leak.
-		"pending barrier on closing node": 1797741000000026630,
-	} {
-		t.Run(name, func(t *testing.T) {
-			require.Nil(t, newSimulation(seed, randomConfig(seed), nil).run())
-		})
-	}
 }
 
 func noSetup(*simulation) {}
@@ -146,7 +134,7 @@ func planText(p plan) string {
 // TestSimulation_Cases runs small fixed workloads under selected faults, which
 // concentrates many interleavings on one protocol feature at a time.
 func TestSimulation_Cases(t *testing.T) {
-	type clients = []session.Request
+	type callers = []session.Request
 	request := func(keys ...int) session.Request {
 		req := session.Request{Wait: true, TTL: ttlShort}
 		for _, key := range keys {
@@ -159,9 +147,7 @@ func TestSimulation_Cases(t *testing.T) {
 	try.Wait = false
 	limited.TTL, limited.MaxHold = ttlLong, maxHoldShort
 
-	// The group cannot upgrade from state machine version 1 until a batch from node
-	// 3 commits.
-	delayUpgrade := func(sim *simulation) { partitionOutbound(sim, &injection{node: 2, duration: 3 * time.Second}) }
+	oneSession := func(sim *simulation) { sim.cfg.maxSessions = 1 }
 	// Node 1's clock runs at the slowest rate that the guarantees allow, and the
 	// other clocks run at the fastest.
 	extremeDrift := func(sim *simulation) {
@@ -173,33 +159,40 @@ func TestSimulation_Cases(t *testing.T) {
 
 	for _, tc := range []struct {
 		name         string
-		node1, node2 clients
+		node1, node2 callers
 		faults       string // in addition to commonFaults
 		want         string // coverage counters that must be nonzero
 		setup        func(*simulation)
 	}{
-		{"one key", clients{a}, clients{a}, "", "canceled, expired, unavailable, late grants", noSetup},
-		{"handoff", clients{a, a}, clients{a}, "", "handoffs, canceled, expired", noSetup},
-		{"upgrade", clients{a, a}, clients{a}, "", "upgraded with waiters, handoffs", delayUpgrade},
-		{"multi-key", clients{ab}, clients{a, b}, "", "grants from queue, canceled, late grants", noSetup},
-		{"try", clients{a, try}, clients{a}, "", "rejected", noSetup},
-		{"delayed batches", clients{a}, clients{a}, "delayed proposals, duplicated proposals, slow apply", "expired", noSetup},
-		{"overtaken batches", clients{a, b}, nil, "reordered proposals", "resubmitted", noSetup},
-		{"leader changes", clients{a}, clients{a}, "election, stalled leader", "promotions, expired", noSetup},
-		{"snapshot", clients{a}, clients{a}, "snapshot install", "resubmitted, expired", noSetup},
-		{"restart", clients{a}, clients{a}, "crash", "swept, expired", noSetup},
-		{"pause", clients{a}, clients{a}, "pause, slow driver", "losses, unavailable, late grants", noSetup},
-		{"max hold", clients{a}, clients{limited}, "", "max hold, expired", noSetup},
-		{"clock drift", clients{a}, clients{a}, "", "losses, expired", extremeDrift},
+		{"one key", callers{a}, callers{a}, "", "canceled, expired, requeued, late grants", noSetup},
+		{"handoff", callers{a, a}, callers{a}, "", "handoffs, canceled, expired", noSetup},
+		{"multi-key", callers{ab}, callers{a, b}, "", "grants from queue, canceled, late grants", noSetup},
+		{"try", callers{a, try}, callers{a}, "", "rejected", noSetup},
+		{"delayed batches", callers{a}, callers{a}, "delayed proposals, duplicated proposals, slow apply", "expired", noSetup},
+		{"overtaken batches", callers{a, b}, nil, "reordered proposals", "resubmitted", noSetup},
+		{"leader changes", callers{a}, callers{a}, "election, stalled leader", "promotions, expired", noSetup},
+		{"snapshot", callers{a}, callers{a}, "snapshot install", "resubmitted, expired", noSetup},
+		{"restart", callers{a}, callers{a}, "crash", "crashed holders, expired", noSetup},
+		{"pause", callers{a}, callers{a}, "pause, slow driver", "losses, requeued, late grants", noSetup},
+		{"max hold", callers{a}, callers{limited}, "", "max hold, expired", noSetup},
+		{"clock drift", callers{a}, callers{a}, "", "losses, expired", extremeDrift},
+		{"clients", callers{a, a}, callers{a}, "reroute, snapshot install, slow apply, crash", "stale states, handoffs, requeued", noSetup},
+		{
+			"clients evict each other", callers{a}, callers{a, try}, "delayed proposals, duplicated proposals, reroute, shutdown",
+			"sessions reopened, sessions rejected, batches of deleted sessions", oneSession,
+		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			cfg := config{
-				nodes: 3, groups: 1, keys: 2, injections: 20, faultPhase: 30 * time.Second,
+				members: 3, groups: 1, keys: 2, injections: 20, faultPhase: 30 * time.Second,
 				latency: span{time.Millisecond, 40 * time.Millisecond},
 				think:   span{0, time.Second}, hold: span{0, 2 * time.Second}, waitTimeout: 15 * time.Second,
 				dumpEvery: 4,
 				faults:    splitLists(commonFaults, tc.faults),
-				workload:  []clients{tc.node1, tc.node2, nil},
+				workload:  []callers{tc.node1, tc.node2, nil},
+			}
+			if strings.HasPrefix(tc.name, "clients") {
+				cfg.clients, cfg.maxSessions, cfg.workload = 2, 100, []callers{nil, nil, nil, tc.node1, tc.node2}
 			}
 			if *seedFlag != 0 {
 				runSeed(t, *seedFlag, cfg, tc.setup)
@@ -228,12 +221,12 @@ func splitLists(lists ...string) []string {
 	return names
 }
 
-// historySeeds returns a few fixed seeds. Those with many clients run only
+// historySeeds returns a few fixed seeds. Those with many callers run only
 // in the nightly tier.
 func historySeeds() []int64 {
 	var seeds []int64
 	for seed := int64(1); seed <= testutil.ByTier[int64](6, 10, 10); seed++ {
-		if randomConfig(seed).clients <= 5 || testutil.ByTier(false, false, true) {
+		if randomConfig(seed).callers <= 5 || testutil.ByTier(false, false, true) {
 			seeds = append(seeds, seed)
 		}
 	}

@@ -9,10 +9,10 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// client simulates an application goroutine. In each round it acquires keys from
+// caller simulates an application goroutine. In each round it acquires keys from
 // one or more groups in increasing group order, holds them and releases them. It
 // releases early if a request fails or a lease is lost.
-type client struct {
+type caller struct {
 	n      *node
 	number int
 	random stream
@@ -28,16 +28,16 @@ type client struct {
 
 // groupRequest is the part of a round that goes to one group.
 type groupRequest struct {
-	replica *replica
-	req     session.Request
+	driver *driver
+	req    session.Request
 }
 
-func newClient(n *node, number int) *client {
-	return &client{n: n, number: number, random: newStream(n.sim.seed, "client", number, n.incarnation)}
+func newCaller(n *node, number int) *caller {
+	return &caller{n: n, number: number, random: newStream(n.sim.seed, "caller", number, n.incarnation)}
 }
 
 // think starts another round after a random delay.
-func (c *client) think() {
+func (c *caller) think() {
 	c.n.timer(c.random.within(c.n.sim.cfg.think), func() {
 		switch {
 		case c.n.sim.healed || c.closed:
@@ -49,7 +49,7 @@ func (c *client) think() {
 	})
 }
 
-func (c *client) begin() {
+func (c *caller) begin() {
 	c.round++
 	holdTime := c.random.within(c.n.sim.cfg.hold)
 	if c.random.chance(5) {
@@ -66,13 +66,13 @@ func (c *client) begin() {
 }
 
 // acquire submits the requests one at a time, each after the previous grant.
-func (c *client) acquire(all []groupRequest, holdTime time.Duration) {
+func (c *caller) acquire(all []groupRequest, holdTime time.Duration) {
 	c.requests, c.holdTime, c.calls, c.granted, c.releasing = all, holdTime, nil, 0, false
 	c.acquireNext()
 }
 
 // after schedules a callback that runs only if the round has not ended.
-func (c *client) after(d time.Duration, do func()) {
+func (c *caller) after(d time.Duration, do func()) {
 	round := c.round
 	c.n.timer(d, func() {
 		if c.round == round && !c.closed {
@@ -83,10 +83,10 @@ func (c *client) after(d time.Duration, do func()) {
 
 // nextRequests chooses the requests for a round: usually one key, and sometimes
 // two keys in one group or one key in each of several groups.
-func (c *client) nextRequests() []groupRequest {
+func (c *caller) nextRequests() []groupRequest {
 	if workload := c.n.sim.cfg.workload; workload != nil {
-		// The plan numbers the clients from 1, in node order.
-		return []groupRequest{{c.n.replicas[0], slices.Concat(workload...)[c.number-1]}}
+		// The plan numbers the callers from 1, in node order.
+		return []groupRequest{{c.n.drivers[0], slices.Concat(workload...)[c.number-1]}}
 	}
 	r := c.random
 	req := session.Request{Wait: r.chance(80), TTL: ttlShort}
@@ -102,16 +102,16 @@ func (c *client) nextRequests() []groupRequest {
 	if r.chance(20) {
 		req.MaxWaiters = 2
 	}
-	if len(c.n.replicas) == 1 || r.chance(70) {
-		replica := c.n.replicas[r.IntN(len(c.n.replicas))]
-		req.Claims = replica.g.claims(r, 1+r.IntN(10)/7)
-		return []groupRequest{{replica, req}}
+	if len(c.n.drivers) == 1 || r.chance(70) {
+		driver := c.n.drivers[r.IntN(len(c.n.drivers))]
+		req.Claims = driver.g.claims(r, 1+r.IntN(10)/7)
+		return []groupRequest{{driver, req}}
 	}
 	var all []groupRequest
-	for _, replica := range c.n.replicas { // in group order
+	for _, driver := range c.n.drivers { // in group order
 		if len(all) == 0 || r.chance(60) {
-			req.Claims = replica.g.claims(r, 1)
-			all = append(all, groupRequest{replica, req})
+			req.Claims = driver.g.claims(r, 1)
+			all = append(all, groupRequest{driver, req})
 		}
 	}
 	return all
@@ -132,13 +132,13 @@ func (g *group) claims(r stream, n int) []statemachine.Claim {
 	return claims
 }
 
-func (c *client) acquireNext() {
+func (c *caller) acquireNext() {
 	next := c.requests[len(c.calls)]
-	c.calls = append(c.calls, newCall(c, next.replica.driver, next.req))
+	c.calls = append(c.calls, newCall(c, next.driver, next.req))
 }
 
 // onGranted requests the next group's keys or starts the hold time.
-func (c *client) onGranted() {
+func (c *caller) onGranted() {
 	c.granted++
 	switch {
 	case c.releasing:
@@ -154,7 +154,7 @@ func (c *client) onGranted() {
 }
 
 // onFailed rolls back the round after a request has failed.
-func (c *client) onFailed() {
+func (c *caller) onFailed() {
 	if len(c.calls) > 1 {
 		c.n.sim.count["rolled back"]++
 	}
@@ -163,10 +163,10 @@ func (c *client) onFailed() {
 
 // onLost releases the remaining leases after a delay that models the
 // application's cleanup.
-func (c *client) onLost() { c.after(c.random.between(0, 300*time.Millisecond), c.releaseAll) }
+func (c *caller) onLost() { c.after(c.random.between(0, 300*time.Millisecond), c.releaseAll) }
 
 // releaseAll releases or cancels every call of the round.
-func (c *client) releaseAll() {
+func (c *caller) releaseAll() {
 	c.releasing = true
 	for _, ca := range c.calls {
 		ca.release()
@@ -174,7 +174,7 @@ func (c *client) releaseAll() {
 }
 
 // onDone starts the next round once all calls are done.
-func (c *client) onDone() {
+func (c *caller) onDone() {
 	if !c.releasing {
 		c.onFailed() // rejected, or ended by the group
 	}
@@ -185,12 +185,12 @@ func (c *client) onDone() {
 }
 
 // busy reports whether any call is not yet done.
-func (c *client) busy() bool {
+func (c *caller) busy() bool {
 	return slices.ContainsFunc(c.calls, func(ca *call) bool { return !ca.done() })
 }
 
-// close stops the client when its node shuts down.
-func (c *client) close() {
+// close stops the caller when its node shuts down.
+func (c *caller) close() {
 	c.closed = true
 	for _, ca := range c.calls {
 		ca.close()
@@ -199,7 +199,7 @@ func (c *client) close() {
 
 // releaseSoon cuts an unusually long hold short, so that the liveness check can
 // assume that every remaining hold time is bounded by config.hold.
-func (c *client) releaseSoon() {
+func (c *caller) releaseSoon() {
 	if c.granted == len(c.requests) && c.busy() && !c.releasing {
 		c.after(c.random.within(c.n.sim.cfg.hold), c.releaseAll)
 	}
@@ -207,17 +207,17 @@ func (c *client) releaseSoon() {
 
 // barrier is a pending Session.Barrier call.
 type barrier struct {
-	client *client
+	caller *caller
 	after  statemachine.BatchNumber // last batch sent before the call
 }
 
 // barrier starts a barrier on a random group, and sometimes cancels it.
-func (c *client) barrier() {
+func (c *caller) barrier() {
 	c.round++
-	d := c.n.replicas[c.random.IntN(len(c.n.replicas))].driver
+	d := c.n.drivers[c.random.IntN(len(c.n.drivers))]
 	c.n.refs++
 	ref := c.n.refs
-	b := &barrier{client: c}
+	b := &barrier{caller: c}
 	d.input(func(s *session.Session, now clock.Instant) {
 		b.after = d.batches.highest
 		d.barriers[ref] = b
@@ -239,13 +239,13 @@ func (c *client) barrier() {
 // onBarrierReached checks that a batch sent after the barrier has been applied.
 func (d *driver) onBarrierReached(ref session.Ref) {
 	b := d.barriers[ref]
-	last := d.r.g.oracle.batches[d.n.id]
-	if b == nil || last.Incarnation != d.n.incarnation || last.Number <= b.after {
-		d.n.sim.fail("barrier", "node %d, group %d: barrier %d reached early, last batch is %+v", d.n.id, d.r.g.id, ref, last)
+	last := d.g.oracle.batches[d.owner]
+	if b == nil || last.Session < d.batches.session || last.Session == d.batches.session && last.Number <= b.after {
+		d.n.sim.fail("barrier", "node %d, group %d: barrier %d reached early, last batch is %+v", d.n.id, d.g.id, ref, last)
 		return
 	}
 	delete(d.barriers, ref)
 	d.n.sim.count["barriers reached"]++
-	b.client.round++
-	b.client.think()
+	b.caller.round++
+	b.caller.think()
 }
