@@ -14,6 +14,16 @@ type Endpoint struct {
 	// Self identifies this node to its peers. All fields except Bootstrap are
 	// required.
 	Self Hello
+	// Cluster is the cluster name. Streams from other clusters are rejected. With TLS,
+	// it is required and must match the certificates; see [NodeURI].
+	Cluster string
+	// Serve is called on its own goroutine for each inbound [Stream], which is closed
+	// when Serve returns. Closing the listener closes its streams and waits for Serve.
+	// If Serve is nil, streams are rejected with CodeProtocol.
+	//
+	// Streams bypass Admit, OnReject and the per-node connection limit, so Serve
+	// should limit their number.
+	Serve func(Stream)
 	// Admit decides whether to accept a peer that passed the transport's own checks.
 	// It is called first on the listener and then on the dialer. An error rejects
 	// the peer, which receives the error's text; return a [RejectedError] to set the
@@ -43,7 +53,7 @@ func (e Endpoint) check() error {
 	if err := e.Self.check(); err != nil {
 		return fmt.Errorf("invalid Self: %w", err)
 	}
-	return nil
+	return e.identity().check()
 }
 
 // verify negotiates peer.Version, checks the peer's cluster ID and calls Admit.

@@ -77,7 +77,7 @@ func (l *Backlog) Close() { l.inner.close() }
 func (t *TCP) Warn(category, msg string) { t.warn(category, msg) }
 
 // RawConn returns the socket underlying conn.
-func RawConn(conn Conn) net.Conn { return conn.(*tcpConn).stream.raw }
+func RawConn(conn Conn) net.Conn { return conn.(*tcpConn).socket.raw }
 
 type CredentialsSource struct{ inner *credentialsSource }
 

@@ -17,8 +17,11 @@ const (
 	// frameGrowBytes caps the initial allocation for a frame. The buffer then grows
 	// as data arrives, so a forged length cannot exhaust memory.
 	frameGrowBytes = 64 << 10
-	// readBufferBytes is the size of a connection's read buffer.
+	// readBufferBytes is the read buffer size for the receiver of a Conn.
 	readBufferBytes = 16 << 10
+	// smallBufferBytes is the read buffer size for handshakes and streams, of which
+	// there may be thousands.
+	smallBufferBytes = 1 << 10
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -55,7 +58,7 @@ type frameReader struct {
 
 // newFrameReader returns a frameReader with no timeout.
 func newFrameReader(r io.Reader) *frameReader {
-	return &frameReader{in: bufio.NewReaderSize(r, readBufferBytes)}
+	return &frameReader{in: bufio.NewReaderSize(r, smallBufferBytes)}
 }
 
 // next reads a frame of at most maxBytes into a new buffer. It returns io.EOF if

@@ -8,31 +8,34 @@ import (
 	"errors"
 	"io"
 	"net"
+	"slices"
 	"strings"
 	"time"
 )
 
-// stream is a TCP connection and its handshake state. The package documentation
+// socket is a TCP connection and its handshake state. The package documentation
 // describes the handshake.
-type stream struct {
-	raw    net.Conn     // underlying socket; closing it aborts all I/O
+type socket struct {
+	raw    net.Conn     // underlying connection; closing it aborts all I/O
 	conn   net.Conn     // raw, wrapped in TLS if enabled
 	frames *frameReader // reads conn; set by setupClient or setupServer
 	kind   Kind
 	peer   Peer
 	leaf   *x509.Certificate // peer's certificate; nil without TLS
+
+	identity Identity // of the peer; set only for kindStream
 }
 
 // prefaceMagic starts a plaintext connection. It is part of the wire format.
 const prefaceMagic = "palisade"
 
-func newStream(raw net.Conn, peer Peer) *stream {
+func newSocket(raw net.Conn, peer Peer) *socket {
 	peer.Remote = raw.RemoteAddr()
-	return &stream{raw: raw, conn: raw, peer: peer}
+	return &socket{raw: raw, conn: raw, peer: peer}
 }
 
-// startTLS runs the TLS handshake and switches the stream to conn.
-func (s *stream) startTLS(ctx context.Context, conn *tls.Conn) error {
+// startTLS runs the TLS handshake and switches the socket to conn.
+func (s *socket) startTLS(ctx context.Context, conn *tls.Conn) error {
 	if err := conn.HandshakeContext(ctx); err != nil {
 		return err
 	}
@@ -42,7 +45,7 @@ func (s *stream) startTLS(ctx context.Context, conn *tls.Conn) error {
 }
 
 // setupClient starts TLS, or sends the plaintext preface if files is nil.
-func (s *stream) setupClient(ctx context.Context, files *credentialsSource) error {
+func (s *socket) setupClient(ctx context.Context, files *credentialsSource) error {
 	if files == nil {
 		s.frames = newFrameReader(s.raw)
 		_, err := s.conn.Write(append([]byte(prefaceMagic), byte(s.kind)))
@@ -53,22 +56,32 @@ func (s *stream) setupClient(ctx context.Context, files *credentialsSource) erro
 		return s.classify(err)
 	}
 	if got := conn.ConnectionState().NegotiatedProtocol; got != s.kind.protocol() {
-		return s.sendRejection(reject(s.peer, CodeHandshake, "peer does not support %s", s.kind.protocol()))
+		return s.sendRejection(reject(s.peer, CodeProtocol, "%s", s.kind.unsupported()))
 	}
 	return nil
 }
 
 // setupServer starts TLS, or reads the plaintext preface if files is nil. It sets
-// s.kind.
-func (s *stream) setupServer(ctx context.Context, files *credentialsSource) error {
+// s.kind. The key exchanges of streams are limited by throttle.
+func (s *socket) setupServer(ctx context.Context, files *credentialsSource, throttle *throttle) error {
 	if files == nil {
 		s.frames = newFrameReader(s.raw)
 		return s.readPreface()
 	}
-	conn := tls.Server(s.raw, &tls.Config{
+	limited := &handshakeConn{Conn: s.raw}
+	defer limited.finish()
+	conn := tls.Server(limited, &tls.Config{
 		// Check the TLS files for changes only after a valid ClientHello, so that
 		// garbage input causes no disk access.
-		GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return files.get().server(), nil },
+		GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+			if slices.ContainsFunc(hello.SupportedProtos, isStreamProtocol) {
+				s.kind = kindStream
+				if err := limited.acquire(ctx, throttle); err != nil {
+					return nil, err
+				}
+			}
+			return files.get().server(), nil
+		},
 	})
 	if err := s.startTLS(ctx, conn); err != nil {
 		var plain tls.RecordHeaderError
@@ -88,7 +101,10 @@ func (s *stream) setupServer(ctx context.Context, files *credentialsSource) erro
 		strings.Join(protocols(), " or ")))
 }
 
-func (s *stream) readPreface() error {
+// isStreamProtocol reports whether name is the ALPN name of any stream version.
+func isStreamProtocol(name string) bool { return strings.HasPrefix(name, "palisade-client/") }
+
+func (s *socket) readPreface() error {
 	preface := make([]byte, len(prefaceMagic)+1)
 	for at := range preface {
 		// Read single bytes to reject other protocols at the first mismatch.
@@ -104,8 +120,8 @@ func (s *stream) readPreface() error {
 		}
 		preface[at] = b
 	}
-	if s.kind = Kind(preface[len(prefaceMagic)]); !s.kind.Valid() {
-		return s.sendRejection(reject(s.peer, CodeHandshake, "unknown connection %s", s.kind))
+	if s.kind = Kind(preface[len(prefaceMagic)]); !slices.Contains(kinds[:], s.kind) {
+		return s.sendRejection(reject(s.peer, CodeProtocol, "unsupported protocol version: unknown connection %s", s.kind))
 	}
 	return nil
 }
@@ -115,10 +131,15 @@ const tlsHandshakeRecord = 0x16
 
 // classify converts TLS failures on either side to a *RejectedError. It returns
 // disconnects and timeouts unchanged.
-func (s *stream) classify(err error) error {
+func (s *socket) classify(err error) error {
 	code := CodeHandshake
-	if strings.Contains(err.Error(), "certificate") {
-		// crypto/tls does not export types for most certificate errors.
+	// crypto/tls does not export types for ALPN errors or most certificate errors.
+	switch {
+	case errors.Is(err, errRole):
+		code = CodeIdentity
+	case strings.Contains(err.Error(), "application protocol"):
+		code = CodeProtocol
+	case strings.Contains(err.Error(), "certificate"):
 		code = CodeCertificate
 	}
 	var plain tls.RecordHeaderError
@@ -129,6 +150,9 @@ func (s *stream) classify(err error) error {
 		reason := strings.TrimPrefix(remote.Err.Error(), "tls: ")
 		if code == CodeCertificate {
 			reason = "local certificate not accepted: " + reason
+		}
+		if code == CodeProtocol {
+			reason = s.kind.unsupported()
 		}
 		return &RejectedError{Peer: s.peer, ByPeer: true, Code: code, Reason: reason}
 	case errors.As(err, &timeout), errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF), errors.Is(err, net.ErrClosed),
@@ -142,9 +166,17 @@ func (s *stream) classify(err error) error {
 
 // verify checks the peer's hello against its certificate and then against the
 // local endpoint. It returns nil if the peer is accepted.
-func (s *stream) verify(local Endpoint, cluster string) *RejectedError {
+func (s *socket) verify(local Endpoint) *RejectedError {
+	if rejected := s.authenticate(Identity{Cluster: local.Cluster, Node: s.peer.Node}); rejected != nil {
+		return rejected
+	}
+	return local.verify(&s.peer)
+}
+
+// authenticate returns nil if the peer's certificate names claimed or TLS is off.
+func (s *socket) authenticate(claimed Identity) *RejectedError {
 	if s.leaf != nil {
-		want, err := NodeURI(cluster, s.peer.Node)
+		want, err := claimed.uri()
 		if err == nil {
 			err = checkURI(s.leaf, want)
 		}
@@ -152,12 +184,12 @@ func (s *stream) verify(local Endpoint, cluster string) *RejectedError {
 			return reject(s.peer, CodeIdentity, "%w", err)
 		}
 	}
-	return local.verify(&s.peer)
+	return nil
 }
 
 // clientHandshake runs the dialer's side of the hello exchange, advertising the
 // address from. It returns a *RejectedError if either side rejects.
-func (s *stream) clientHandshake(local Hello, from string, verify func() *RejectedError) error {
+func (s *socket) clientHandshake(local Hello, from string, verify func() *RejectedError) error {
 	if err := s.write(appendFrame(nil, appendHello(nil, local, from))); err != nil {
 		return err
 	}
@@ -189,7 +221,7 @@ func (s *stream) clientHandshake(local Hello, from string, verify func() *Reject
 }
 
 // serverHandshake runs the listener's side of the hello exchange.
-func (s *stream) serverHandshake(local Hello, verify func() *RejectedError) error {
+func (s *socket) serverHandshake(local Hello, verify func() *RejectedError) error {
 	message, err := s.read()
 	if err != nil {
 		return err
@@ -224,7 +256,7 @@ func (s *stream) serverHandshake(local Hello, verify func() *RejectedError) erro
 }
 
 // handleHello decodes the peer's hello into s.peer.
-func (s *stream) handleHello(message []byte) *RejectedError {
+func (s *socket) handleHello(message []byte) *RejectedError {
 	hello, from, err := parseHello(message)
 	if err != nil {
 		return reject(s.peer, CodeHandshake, "%w", err)
@@ -237,7 +269,7 @@ func (s *stream) handleHello(message []byte) *RejectedError {
 }
 
 // read returns the next handshake message, which is never empty.
-func (s *stream) read() ([]byte, error) {
+func (s *socket) read() ([]byte, error) {
 	message, err := s.frames.next(maxHelloBytes)
 	switch {
 	case errors.Is(err, errFrame):
@@ -250,13 +282,13 @@ func (s *stream) read() ([]byte, error) {
 	return message, nil
 }
 
-func (s *stream) write(wire []byte) error {
+func (s *socket) write(wire []byte) error {
 	_, err := s.conn.Write(wire)
 	return err
 }
 
 // sendRejection sends rejected to the peer and returns it.
-func (s *stream) sendRejection(rejected *RejectedError) error {
+func (s *socket) sendRejection(rejected *RejectedError) error {
 	// Best effort: the peer may have disconnected.
 	_ = s.write(appendFrame(nil, appendReply(nil, rejected)))
 	return rejected
@@ -272,7 +304,7 @@ const (
 // input would send a TCP reset, which could discard the rejection before the peer
 // reads it. So lingerClose half-closes and drains input until EOF, lingerTimeout
 // or deadline, whichever comes first.
-func (s *stream) lingerClose(deadline time.Time) {
+func (s *socket) lingerClose(deadline time.Time) {
 	defer s.raw.Close()
 	for _, conn := range []net.Conn{s.conn, s.raw} { // identical without TLS, which is harmless
 		if half, ok := conn.(interface{ CloseWrite() error }); !ok || half.CloseWrite() != nil {

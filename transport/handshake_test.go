@@ -36,7 +36,7 @@ func TestHandshake_RejectionReachesBothSides(t *testing.T) {
 			if spec.Cluster == "" {
 				spec.Cluster = "billing"
 			}
-			spec.Node, cfg.ClusterName = cfg.Self.Node, spec.Cluster
+			spec.Node, cfg.Cluster = cfg.Self.Node, spec.Cluster
 			cfg.TLS = by.Issue(t, t.TempDir(), spec, trusted...)
 		}
 	}

@@ -22,7 +22,8 @@ import (
 //	Duplicate  delivered twice at random    unaffected
 //
 // BlackHole, Drop and Duplicate deliberately violate the delivery guarantees.
-// Only Partition affects frames that are already queued.
+// Only Partition affects frames that are already queued. See [Memory.Dialer] for
+// the effect of faults on streams.
 type Memory struct {
 	seed int64
 	// verifying counts running dialer-side verifications. It is incremented only
@@ -35,6 +36,7 @@ type Memory struct {
 	closed    bool
 	listeners map[string]*memoryListener
 	paths     map[direction]*path
+	streams   map[*memoryStream]struct{} // open ends
 	isolated  map[string]struct{}
 	// changed is closed and replaced to wake blocked dials when a fault changes or a
 	// listener or the network closes.
@@ -55,6 +57,7 @@ func NewMemory(seed int64) *Memory {
 		seed:      seed,
 		listeners: make(map[string]*memoryListener),
 		paths:     make(map[direction]*path),
+		streams:   make(map[*memoryStream]struct{}),
 		isolated:  make(map[string]struct{}),
 		changed:   make(chan struct{}),
 	}
@@ -98,13 +101,13 @@ func (m *Memory) dial(ctx context.Context, dir direction, kind Kind, endpoint *E
 }
 
 // Close breaks all connections and closes all listeners. Pending and later Dial
-// and Listen calls return [ErrClosed]. Close waits for running Receive and Admit
+// and Listen calls return [ErrClosed]. Close waits for running Receive, Serve and Admit
 // calls, so it must not be called from them. It is idempotent and always returns
 // nil.
 func (m *Memory) Close() error {
 	m.mu.Lock()
 	m.closed = true
-	m.wakeDialsLocked()
+	m.notifyLocked()
 	var open []*memoryListener
 	for _, ln := range m.listeners {
 		ln.shutdownLocked()
@@ -148,8 +151,16 @@ func (m *Memory) isolatesLocked(d direction) bool {
 	return (from || to) && d.from != d.to
 }
 
-// wakeDialsLocked makes blocked dials recheck the network's state.
-func (m *Memory) wakeDialsLocked() {
+// blackHoledLocked reports whether BlackHole or Isolate affects d.
+func (m *Memory) blackHoledLocked(d direction) bool {
+	return m.paths[d].isBlackHoled() || m.isolatesLocked(d)
+}
+
+// notifyLocked makes streams and blocked dials recheck the network's state.
+func (m *Memory) notifyLocked() {
+	for s := range m.streams {
+		s.updateLocked()
+	}
 	close(m.changed)
 	m.changed = make(chan struct{})
 }
@@ -193,7 +204,7 @@ func (ln *memoryListener) shutdownLocked() {
 	for conn := range ln.conns {
 		conn.fail("listener closed")
 	}
-	ln.network.wakeDialsLocked()
+	ln.network.notifyLocked()
 }
 
 // startLocked starts delivering frames from conn. The listener must not be

@@ -159,14 +159,17 @@ func (d *memoryDial) try(ready <-chan struct{}, arrive func()) (changed, pending
 	m := d.network
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	forward, reverse := m.pathLocked(d.dir), m.pathLocked(d.dir.opposite())
+	forward, reverse := m.paths[d.dir], m.paths[d.dir.opposite()]
+	if d.kind != kindStream {
+		forward = m.pathLocked(d.dir)
+	}
 	switch {
 	case m.closed:
 		return nil, nil, fmt.Errorf("%w: dial from %q to %q", ErrClosed, d.dir.from, d.dir.to)
-	case forward.isPartitioned():
+	case forward.isPartitioned(), d.kind == kindStream && reverse.isPartitioned():
 		forward.count(Stats{DialsRefused: 1})
 		return nil, nil, fmt.Errorf("%w: from %q to %q: partitioned", ErrUnreachable, d.dir.from, d.dir.to)
-	case forward.isBlackHoled() || reverse.isBlackHoled():
+	case m.blackHoledLocked(d.dir) || m.blackHoledLocked(d.dir.opposite()):
 		if !d.held {
 			d.held = true
 			forward.count(Stats{DialsHeld: 1})

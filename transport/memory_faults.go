@@ -22,7 +22,7 @@ func (m *Memory) Partition(from, to string) {
 			}
 		}
 	}
-	m.wakeDialsLocked()
+	m.notifyLocked()
 }
 
 // BlackHole silently discards frames in one direction. Established connections in
@@ -68,7 +68,7 @@ func (m *Memory) HealAll() {
 		p.set(func(f *faults) { *f = faults{} })
 		p.setIsolated(false)
 	}
-	m.wakeDialsLocked()
+	m.notifyLocked()
 }
 
 // Isolate black-holes all traffic between addr and other addresses, including
@@ -94,7 +94,7 @@ func (m *Memory) updateIsolationLocked() {
 	for d, p := range m.paths {
 		p.setIsolated(m.isolatesLocked(d))
 	}
-	m.wakeDialsLocked()
+	m.notifyLocked()
 }
 
 // set changes the faults of one direction.
@@ -102,7 +102,7 @@ func (m *Memory) set(from, to string, change func(*faults)) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.pathLocked(direction{from: from, to: to}).set(change)
-	m.wakeDialsLocked()
+	m.notifyLocked()
 }
 
 // Stats holds cumulative counters for one direction of a [Memory] network. When
@@ -136,7 +136,8 @@ type direction struct{ from, to string }
 
 func (d direction) opposite() direction { return direction{from: d.to, to: d.from} }
 
-// path holds the faults, random source and counters of one direction.
+// path holds the faults, random source and counters of one direction. A nil path
+// has no faults and counts nothing.
 type path struct {
 	mu       sync.Mutex
 	faults   faults
@@ -183,20 +184,29 @@ func (p *path) setIsolated(isolated bool) {
 }
 
 func (p *path) isPartitioned() bool {
+	if p == nil {
+		return false
+	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.faults.partitioned
 }
 
 func (p *path) isBlackHoled() bool {
+	if p == nil {
+		return false
+	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.faults.blackHole || p.isolated
+	return p.faults.blackHole
 }
 
 // draw applies the faults to the next frame. It always consumes three random
 // numbers, so enabling one fault does not change the effects of the others.
 func (p *path) draw() delivery {
+	if p == nil {
+		return delivery{copies: 1}
+	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	dropped := p.random.Float64() < p.faults.drop
@@ -214,6 +224,9 @@ func (p *path) draw() delivery {
 }
 
 func (p *path) count(more Stats) {
+	if p == nil {
+		return
+	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.stats = p.stats.plus(more)

@@ -18,8 +18,8 @@ type Code uint16
 const (
 	CodeHandshake    Code = 1   // malformed handshake, or TLS on only one side
 	CodeCertificate  Code = 2   // certificate verification failed
-	CodeIdentity     Code = 3   // certificate names a different node or cluster
-	CodeCluster      Code = 4   // cluster ID mismatch
+	CodeIdentity     Code = 3   // certificate names a different cluster, role, node or client
+	CodeCluster      Code = 4   // cluster ID or name mismatch
 	CodeProtocol     Code = 5   // no protocol version in common
 	CodeTooManyConns Code = 6   // per-node connection limit reached
 	CodeAdmit        Code = 256 // default code for errors from Admit
@@ -51,8 +51,8 @@ func (c Code) String() string {
 // [Endpoint.Admit] may return a RejectedError to set the Code (at least
 // CodeAdmit) and Reason sent to the peer. The transport does not modify it.
 type RejectedError struct {
-	// Peer is the remote node. Its Hello is always set for CodeIdentity and higher
-	// codes, and may be zero otherwise.
+	// Peer is the remote node. Its Hello is always set for CodeCluster, CodeTooManyConns and higher
+	// codes, and may be zero otherwise. For a Stream, it has at most the node ID.
 	Peer Peer
 	// ByPeer reports whether the remote node rejected the local one.
 	ByPeer bool

@@ -29,9 +29,6 @@ type TCPConfig struct {
 	// plaintext.
 	TLS TLS
 
-	// ClusterName is the cluster name in certificates; see [NodeURI]. It is required
-	// unless TLS is Insecure.
-	ClusterName string
 	// HandshakeTimeout limits connection setup, including TLS and Admit. If zero,
 	// DefaultHandshakeTimeout is used.
 	HandshakeTimeout time.Duration
@@ -70,8 +67,8 @@ func (c TCPConfig) validate() error {
 	if err := c.TLS.Validate(); err != nil {
 		addf("%w", err)
 	} else if !c.TLS.IsInsecure() {
-		if _, err := NodeURI(c.ClusterName, max(c.Self.Node, 1)); err != nil {
-			addf("ClusterName: %w", err)
+		if _, err := NodeURI(c.Cluster, max(c.Self.Node, 1)); err != nil {
+			addf("Cluster: %w", err)
 		}
 	}
 	if c.HandshakeTimeout < 0 {
@@ -94,6 +91,7 @@ func (c TCPConfig) validate() error {
 // to 1024 frames or 64 MiB. A listener accepts up to 128 connections per node.
 type TCP struct {
 	cfg         TCPConfig
+	self        Identity
 	files       *credentialsSource // nil when Insecure
 	logLimiters sync.Map           // category string to *logLimiter
 	// resolve looks up a host name. Tests replace it.
@@ -126,7 +124,17 @@ func NewTCP(cfg TCPConfig) (*TCP, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, err
 	}
+	if cfg.TLS.IsInsecure() {
+		cfg.Logger.Warn("transport: insecure mode: traffic is not encrypted and peers are not authenticated",
+			"node", cfg.Self.Node)
+	}
+	return newTCP(cfg, cfg.identity())
+}
+
+// newTCP returns a network that authenticates as self.
+func newTCP(cfg TCPConfig, self Identity) (*TCP, error) {
 	t := &TCP{
+		self:      self,
 		cfg:       cfg,
 		listeners: make(map[string]*tcpListener),
 		conns:     make(map[*tcpConn]struct{}),
@@ -134,15 +142,12 @@ func NewTCP(cfg TCPConfig) (*TCP, error) {
 			return net.DefaultResolver.LookupNetIP(ctx, "ip", host)
 		},
 	}
-	if cfg.TLS.IsInsecure() {
-		cfg.Logger.Warn("transport: insecure mode: traffic is not encrypted and peers are not authenticated",
-			"node", cfg.Self.Node)
-	} else {
-		self, err := NodeURI(cfg.ClusterName, cfg.Self.Node)
+	if !cfg.TLS.IsInsecure() {
+		uri, err := self.uri()
 		if err != nil {
 			return nil, err
 		}
-		if t.files, err = newCredentialsSource(cfg.TLS, self, cfg.Logger); err != nil {
+		if t.files, err = newCredentialsSource(cfg.TLS, uri, cfg.Logger); err != nil {
 			return nil, err
 		}
 	}
@@ -151,7 +156,7 @@ func NewTCP(cfg TCPConfig) (*TCP, error) {
 }
 
 // Close breaks all connections and closes all listeners. Pending and later Dial
-// and Listen calls return [ErrClosed]. Close waits for running Receive and Admit
+// and Listen calls return [ErrClosed]. Close waits for running Receive, Serve and Admit
 // calls, so it must not be called from them. It is idempotent and always returns
 // nil.
 func (t *TCP) Close() error {

@@ -13,7 +13,7 @@ import (
 // tcpConn is the sending end of a TCP connection. Send appends to a bounded
 // queue, writeLoop drains it, and watch detects a disconnect.
 type tcpConn struct {
-	stream  *stream
+	socket  *socket
 	timeout time.Duration
 	dir     direction
 
@@ -25,8 +25,8 @@ type tcpConn struct {
 	err     error // non-nil once the connection is broken
 }
 
-func newTCPConn(s *stream, dir direction, timeout time.Duration) *tcpConn {
-	c := &tcpConn{stream: s, dir: dir, timeout: timeout}
+func newTCPConn(s *socket, dir direction, timeout time.Duration) *tcpConn {
+	c := &tcpConn{socket: s, dir: dir, timeout: timeout}
 	c.changed = sync.NewCond(&c.mu)
 	return c
 }
@@ -71,16 +71,16 @@ func (c *tcpConn) fail(reason string) {
 	if c.err != nil {
 		return
 	}
-	c.err = fmt.Errorf("%w: from %q to %q (%s): %s", ErrBroken, c.dir.from, c.dir.to, c.stream.kind, reason)
+	c.err = fmt.Errorf("%w: from %q to %q (%s): %s", ErrBroken, c.dir.from, c.dir.to, c.socket.kind, reason)
 	c.queue, c.bytes = nil, 0
-	c.stream.raw.Close()
+	c.socket.raw.Close()
 	c.changed.Broadcast()
 }
 
 // errLocked returns an error if the connection is closed or broken.
 func (c *tcpConn) errLocked() error {
 	if c.closed {
-		return fmt.Errorf("%w: connection from %q to %q (%s)", ErrClosed, c.dir.from, c.dir.to, c.stream.kind)
+		return fmt.Errorf("%w: connection from %q to %q (%s)", ErrClosed, c.dir.from, c.dir.to, c.socket.kind)
 	}
 	return c.err
 }
@@ -88,7 +88,7 @@ func (c *tcpConn) errLocked() error {
 // watch blocks until the peer disconnects and then breaks the connection. An idle
 // sender would not notice otherwise.
 func (c *tcpConn) watch() {
-	_, err := c.stream.frames.in.ReadByte()
+	_, err := c.socket.frames.in.ReadByte()
 	switch {
 	case err == nil:
 		c.fail("unexpected data from peer")
@@ -100,7 +100,7 @@ func (c *tcpConn) watch() {
 // writeLoop writes queued frames until the connection is broken, or closed and
 // drained.
 func (c *tcpConn) writeLoop() {
-	out := bufio.NewWriterSize(&deadlineWriter{conn: c.stream.conn, timeout: c.timeout}, writeChunkBytes)
+	out := bufio.NewWriterSize(&deadlineWriter{conn: c.socket.conn, timeout: c.timeout}, writeChunkBytes)
 	for {
 		frame, state := c.next(out.Buffered() > 0)
 		var err error
@@ -116,7 +116,7 @@ func (c *tcpConn) writeLoop() {
 			err = out.Flush()
 		case queueClosed:
 			// Close conn rather than raw so that TLS sends close_notify.
-			c.stream.conn.Close()
+			c.socket.conn.Close()
 			return
 		case queueBroken:
 			return
@@ -201,13 +201,22 @@ func (w *deadlineWriter) Write(p []byte) (n int, err error) {
 // receiver is the receiving end of a TCP connection. It does not read while
 // Receive is running, so TCP flow control slows the sender.
 type receiver struct {
-	stream   *stream
+	socket   *socket
 	listener *tcpListener
 }
 
-// run delivers frames until the connection or the listener closes.
+// run delivers frames until the connection or the listener closes, or passes a
+// stream to Serve.
 func (r *receiver) run() {
-	s, ln := r.stream, r.listener
+	s, ln := r.socket, r.listener
+	if s.kind == kindStream {
+		stream := newTCPStream(s, ln.network.cfg.IOTimeout)
+		defer stream.Close()
+		ln.network.cfg.Serve(stream)
+		return
+	}
+	// Wrap the handshake's reader, which may have buffered frames.
+	s.frames.in = bufio.NewReaderSize(s.frames.in, readBufferBytes)
 	s.frames.conn, s.frames.timeout = s.conn, ln.network.cfg.IOTimeout
 	for {
 		frame, err := s.frames.next(MaxFrameBytes)

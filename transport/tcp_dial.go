@@ -30,6 +30,15 @@ func (t *TCP) Dial(ctx context.Context, from, to string, kind Kind) (Conn, error
 		return nil, fmt.Errorf("%w: dial to %q: invalid source address of %d bytes: must be 1 to %d bytes of UTF-8",
 			ErrInvalid, to, len(from), maxFromBytes)
 	}
+	s, err := t.dial(ctx, from, to, kind)
+	if err != nil {
+		return nil, err
+	}
+	return t.open(s, direction{from: from, to: to})
+}
+
+// dial returns a socket that has completed the handshake for kind.
+func (t *TCP) dial(ctx context.Context, from, to string, kind Kind) (*socket, error) {
 	host, port, err := net.SplitHostPort(to)
 	if err == nil && (host == "" || port == "") {
 		err = errors.New("missing host or port")
@@ -45,15 +54,11 @@ func (t *TCP) Dial(ctx context.Context, from, to string, kind Kind) (Conn, error
 	}
 	defer t.running.Done()
 	d := tcpDial{network: t, dir: direction{from: from, to: to}, kind: kind}
-	s, err := d.run(ctx, host, port)
-	if err != nil {
-		return nil, err
-	}
-	return t.open(s, d.dir)
+	return d.run(ctx, host, port)
 }
 
 // open starts the sender's goroutines after a successful handshake.
-func (t *TCP) open(s *stream, dir direction) (Conn, error) {
+func (t *TCP) open(s *socket, dir direction) (Conn, error) {
 	conn := newTCPConn(s, dir, t.cfg.IOTimeout)
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -81,12 +86,12 @@ type tcpDial struct {
 
 // dialResult is the result of dialing one IP address.
 type dialResult struct {
-	stream *stream
+	socket *socket
 	err    error
 }
 
-// run returns the first stream to complete its handshake.
-func (d tcpDial) run(ctx context.Context, host, port string) (*stream, error) {
+// run returns the first socket to complete its handshake.
+func (d tcpDial) run(ctx context.Context, host, port string) (*socket, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(d.network.ctx, cancel)()
@@ -115,7 +120,7 @@ func (d tcpDial) run(ctx context.Context, host, port string) (*stream, error) {
 		case <-stagger.C:
 		case done := <-results:
 			if done.err == nil {
-				return done.stream, nil
+				return done.socket, nil
 			}
 			failures = append(failures, done.err)
 			waiting--
@@ -154,7 +159,7 @@ func (d tcpDial) lookup(ctx context.Context, host, port string) ([]netip.AddrPor
 }
 
 // attempt connects to one address and runs the handshake.
-func (d tcpDial) attempt(ctx context.Context, address netip.AddrPort) (*stream, error) {
+func (d tcpDial) attempt(ctx context.Context, address netip.AddrPort) (*socket, error) {
 	cfg := d.network.cfg
 	ctx, cancel := context.WithTimeout(ctx, cfg.HandshakeTimeout)
 	defer cancel()
@@ -165,7 +170,7 @@ func (d tcpDial) attempt(ctx context.Context, address netip.AddrPort) (*stream, 
 	if err != nil {
 		return nil, err
 	}
-	s := newStream(raw, Peer{Address: d.dir.to})
+	s := newSocket(raw, Peer{Address: d.dir.to})
 	s.kind = d.kind
 	// Closing the socket interrupts any blocked I/O.
 	release := context.AfterFunc(ctx, func() { raw.Close() })
@@ -185,7 +190,7 @@ func (d tcpDial) attempt(ctx context.Context, address netip.AddrPort) (*stream, 
 	return s, nil
 }
 
-func (d tcpDial) handshake(ctx context.Context, s *stream) error {
+func (d tcpDial) handshake(ctx context.Context, s *socket) error {
 	t := d.network
 	if err := configureSocket(s.raw, t.cfg.IOTimeout); err != nil {
 		return err
@@ -193,8 +198,11 @@ func (d tcpDial) handshake(ctx context.Context, s *stream) error {
 	if err := s.setupClient(ctx, t.files); err != nil {
 		return err
 	}
+	if d.kind == kindStream {
+		return s.dialStream(t.self)
+	}
 	return s.clientHandshake(t.cfg.Self, d.dir.from, func() *RejectedError {
-		return s.verify(t.cfg.Endpoint, t.cfg.ClusterName)
+		return s.verify(t.cfg.Endpoint)
 	})
 }
 

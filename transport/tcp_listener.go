@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"net/netip"
+	"runtime"
 	"slices"
 	"sync"
 	"syscall"
@@ -24,11 +25,12 @@ const (
 
 // tcpListener accepts connections on one address and owns them.
 type tcpListener struct {
-	network *TCP
-	addr    string // as passed to Listen
-	inner   net.Listener
-	handler Handler
-	backlog backlog
+	network  *TCP
+	addr     string // as passed to Listen
+	inner    net.Listener
+	handler  Handler
+	backlog  backlog
+	throttle *throttle
 	// ctx is canceled when the listener starts closing.
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -102,7 +104,7 @@ func closeListener(inner net.Listener) error {
 // listenOn starts accepting connections from inner.
 func (t *TCP) listenOn(inner net.Listener, addr string, h Handler) (io.Closer, error) {
 	ln := &tcpListener{
-		network: t, addr: addr, inner: inner, handler: h,
+		network: t, addr: addr, inner: inner, handler: h, throttle: newThrottle(t.cfg.HandshakeTimeout),
 		receivers: make(map[*receiver]struct{}), count: make(map[uint64]int),
 	}
 	ln.ctx, ln.cancel = context.WithCancel(t.ctx)
@@ -155,7 +157,7 @@ func (ln *tcpListener) shutdown() {
 	ln.mu.Lock()
 	defer ln.mu.Unlock()
 	for r := range ln.receivers {
-		r.stream.raw.Close()
+		r.socket.raw.Close()
 	}
 }
 
@@ -206,7 +208,7 @@ func sleep(ctx context.Context, delay time.Duration) bool {
 
 // serve runs the handshake and then delivers the connection's frames.
 func (ln *tcpListener) serve(v *pendingConn) {
-	s := newStream(v.conn, Peer{Accepted: true})
+	s := newSocket(v.conn, Peer{Accepted: true})
 	deadline := time.Now().Add(ln.network.cfg.HandshakeTimeout)
 	reserved, err := ln.handshake(s, deadline)
 	if reserved {
@@ -218,7 +220,7 @@ func (ln *tcpListener) serve(v *pendingConn) {
 		ln.backlog.remove(v)
 		return
 	}
-	r := &receiver{stream: s, listener: ln}
+	r := &receiver{socket: s, listener: ln}
 	// Register the receiver before leaving the backlog, so that shutdown always
 	// finds the connection in one of the two.
 	ln.mu.Lock()
@@ -235,7 +237,7 @@ func (ln *tcpListener) serve(v *pendingConn) {
 
 // handshake runs the listener's side of the handshake. If reserved is true, the
 // caller must call release, even after an error.
-func (ln *tcpListener) handshake(s *stream, deadline time.Time) (reserved bool, err error) {
+func (ln *tcpListener) handshake(s *socket, deadline time.Time) (reserved bool, err error) {
 	t := ln.network
 	if err := s.raw.SetDeadline(deadline); err != nil {
 		return false, err
@@ -243,11 +245,17 @@ func (ln *tcpListener) handshake(s *stream, deadline time.Time) (reserved bool, 
 	if err := configureSocket(s.raw, t.cfg.IOTimeout); err != nil {
 		return false, err
 	}
-	if err := s.setupServer(ln.ctx, t.files); err != nil {
+	if err := s.setupServer(ln.ctx, t.files, ln.throttle); err != nil {
 		return false, err
 	}
+	if s.kind == kindStream {
+		if err := s.acceptStream(t.cfg.Endpoint); err != nil {
+			return false, err
+		}
+		return false, s.raw.SetDeadline(time.Time{})
+	}
 	err = s.serverHandshake(t.cfg.Self, func() *RejectedError {
-		if rejected := s.verify(t.cfg.Endpoint, t.cfg.ClusterName); rejected != nil {
+		if rejected := s.verify(t.cfg.Endpoint); rejected != nil {
 			return rejected
 		}
 		if reserved = ln.reserve(s.peer.Node); !reserved {
@@ -261,14 +269,16 @@ func (ln *tcpListener) handshake(s *stream, deadline time.Time) (reserved bool, 
 	return reserved, s.raw.SetDeadline(time.Time{})
 }
 
-// reportFailure logs a failed handshake and passes rejections to OnReject.
-func (ln *tcpListener) reportFailure(s *stream, v *pendingConn, err error) {
+// reportFailure logs a failed handshake and passes rejected Conns to OnReject.
+func (ln *tcpListener) reportFailure(s *socket, v *pendingConn, err error) {
 	t := ln.network
 	var rejected *RejectedError
 	if errors.As(err, &rejected) {
-		t.warn(fmt.Sprint("rejected ", rejected.ByPeer, min(rejected.Code, CodeAdmit)), "connection rejected",
+		t.warn(fmt.Sprint("rejected ", s.kind == kindStream, rejected.ByPeer, min(rejected.Code, CodeAdmit)), "connection rejected",
 			"listener", ln.addr, "peer", rejected.Peer, "byPeer", rejected.ByPeer, "code", rejected.Code, "reason", rejected.Reason)
-		t.cfg.OnReject(rejected)
+		if s.kind != kindStream {
+			t.cfg.OnReject(rejected)
+		}
 		return
 	}
 	// Other failures are routine: canceled dials, port probes and evictions.
@@ -294,8 +304,9 @@ func (ln *tcpListener) release(node uint64) {
 	}
 }
 
-// maxBacklog is the maximum number of pending handshakes per listener.
-const maxBacklog = 128
+// maxBacklog is the maximum number of pending handshakes per listener. It
+// leaves room for all clients of a failed node to reconnect at once.
+const maxBacklog = 4096
 
 // backlog tracks a listener's pending handshakes, oldest first. It is safe for
 // concurrent use.
@@ -310,12 +321,14 @@ type backlog struct {
 	mu      sync.Mutex
 	closed  bool
 	pending []*pendingConn
+	counts  map[netip.Prefix]*int // entries in pending, by source
 }
 
 // pendingConn is a connection that has not completed its handshake.
 type pendingConn struct {
 	conn   net.Conn
 	source netip.Prefix
+	count  *int // backlog.counts[source], to avoid map lookups during eviction
 	closed bool // closed by the backlog; guarded by backlog.mu
 }
 
@@ -332,27 +345,39 @@ func (b *backlog) add(conn net.Conn) (added, evicted *pendingConn) {
 	if len(b.pending) >= maxBacklog {
 		evicted = b.evictLocked()
 	}
+	if b.counts == nil {
+		b.counts = make(map[netip.Prefix]*int)
+	}
+	if b.counts[v.source] == nil {
+		b.counts[v.source] = new(int)
+	}
+	v.count = b.counts[v.source]
+	*v.count++
 	b.pending = append(b.pending, v)
 	return v, evicted
 }
 
 // evictLocked closes and removes the oldest connection of the busiest source.
 func (b *backlog) evictLocked() *pendingConn {
-	count := make(map[netip.Prefix]int)
-	for _, v := range b.pending {
-		count[v.source]++
-	}
 	at := 0
 	for i, v := range b.pending {
-		if count[v.source] > count[b.pending[at].source] {
+		if *v.count > *b.pending[at].count {
 			at = i
 		}
 	}
 	v := b.pending[at]
-	b.pending = slices.Delete(b.pending, at, at+1)
+	b.deleteLocked(at)
 	v.closed = true
 	v.conn.Close()
 	return v
+}
+
+func (b *backlog) deleteLocked(at int) {
+	v := b.pending[at]
+	if *v.count--; *v.count == 0 {
+		delete(b.counts, v.source)
+	}
+	b.pending = slices.Delete(b.pending, at, at+1)
 }
 
 // remove deletes v from the backlog and reports whether it is still open.
@@ -360,7 +385,7 @@ func (b *backlog) remove(v *pendingConn) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if at := slices.Index(b.pending, v); at >= 0 {
-		b.pending = slices.Delete(b.pending, at, at+1)
+		b.deleteLocked(at)
 	}
 	return !v.closed
 }
@@ -375,6 +400,78 @@ func (b *backlog) close() {
 		v.conn.Close()
 	}
 	b.pending = nil
+}
+
+// throttle limits concurrent TLS key exchanges for streams. Without it, a burst of
+// clients would fill the scheduler's run queues, delay Raft traffic and time out
+// together.
+type throttle struct {
+	slots   chan struct{}
+	maxWait time.Duration
+}
+
+// newThrottle allows half of the CPUs, and leaves each admitted handshake half of
+// its timeout so that the work is not wasted.
+func newThrottle(timeout time.Duration) *throttle {
+	return &throttle{slots: make(chan struct{}, max(runtime.GOMAXPROCS(0)/2, 1)), maxWait: timeout / 2}
+}
+
+// maxTLSHandshakeBytes limits the input of an inbound TLS handshake. By itself,
+// crypto/tls would buffer 256 KiB for each connection in the backlog.
+const maxTLSHandshakeBytes = 32 << 10
+
+// handshakeConn limits the memory and CPU used by an inbound TLS handshake.
+type handshakeConn struct {
+	net.Conn
+	read     int
+	finished bool
+	held     *throttle // non-nil while holding a slot
+}
+
+// acquire takes a slot until the next write, so a slow peer cannot hold it.
+func (c *handshakeConn) acquire(ctx context.Context, t *throttle) error {
+	ctx, cancel := context.WithTimeout(ctx, t.maxWait)
+	defer cancel()
+	select {
+	case t.slots <- struct{}{}:
+		c.held = t
+		return nil
+	case <-ctx.Done():
+		c.Close() // the dialer would report a TLS alert as a rejection
+		return ctx.Err()
+	}
+}
+
+func (c *handshakeConn) release() {
+	if c.held != nil {
+		<-c.held.slots
+		c.held = nil
+	}
+}
+
+// finish removes the limits.
+func (c *handshakeConn) finish() {
+	c.release()
+	c.finished = true
+}
+
+// Read implements io.Reader.
+func (c *handshakeConn) Read(p []byte) (int, error) {
+	if c.finished {
+		return c.Conn.Read(p)
+	}
+	if c.read == maxTLSHandshakeBytes {
+		return 0, fmt.Errorf("TLS handshake exceeds %d bytes", maxTLSHandshakeBytes)
+	}
+	n, err := c.Conn.Read(p[:min(len(p), maxTLSHandshakeBytes-c.read)])
+	c.read += n
+	return n, err
+}
+
+// Write implements io.Writer.
+func (c *handshakeConn) Write(p []byte) (int, error) {
+	c.release()
+	return c.Conn.Write(p)
 }
 
 // sourceOf returns the IPv4 address or IPv6 /64 prefix of addr. A single host

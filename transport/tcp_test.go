@@ -70,7 +70,7 @@ func plain(node uint64) transport.TCPConfig {
 func secure(t *testing.T, ca *transporttest.CA, node uint64) transport.TCPConfig {
 	t.Helper()
 	return transport.TCPConfig{
-		Endpoint: transport.Endpoint{Self: hello(node)}, ClusterName: "billing", HandshakeTimeout: maxWait,
+		Endpoint: transport.Endpoint{Self: hello(node), Cluster: "billing"}, HandshakeTimeout: maxWait,
 		TLS: ca.Issue(t, t.TempDir(), transporttest.CertSpec{Cluster: "billing", Node: node}),
 	}
 }
@@ -230,7 +230,7 @@ func TestTCPConfig(t *testing.T) {
 		wantErr []string
 	}{
 		{"no cluster name", func(cfg *transport.TCPConfig) { cfg.TLS = files },
-			[]string{`ClusterName: transport: invalid argument: cluster name "" is not valid`}},
+			[]string{`Cluster: transport: invalid argument: cluster name "" is not valid`}},
 		{"negative timeouts", func(cfg *transport.TCPConfig) { cfg.HandshakeTimeout, cfg.IOTimeout = -1, -1 },
 			[]string{"HandshakeTimeout is -1ns: must be positive", "IOTimeout is -1ns: must be positive"}},
 		{"zero value", func(cfg *transport.TCPConfig) { *cfg = transport.TCPConfig{} },

@@ -17,11 +17,12 @@ import (
 	"time"
 )
 
-// TLS configures mutual TLS between nodes. The zero value is invalid: set all
+// TLS configures mutual TLS for a node or client. The zero value is invalid: set all
 // three files or use [Insecure].
 //
-// Each certificate must have the URI SAN returned by [NodeURI] and allow both
-// server and client authentication. Host names and revocation lists are not
+// A node's certificate must have the URI SAN returned by [NodeURI] and allow both
+// server and client authentication. A client's must have the one returned by
+// [ClientURI] and allow client authentication. Host names and revocation lists are not
 // checked. A certificate is trusted until it expires or its CA is removed from
 // CAFile.
 //
@@ -31,10 +32,10 @@ type TLS struct {
 	// CAFile is the path of the trusted CA certificates in PEM format. During a CA
 	// rotation, it should contain both the old and the new CA.
 	CAFile string
-	// CertFile is the path of the node's PEM certificate, followed by any
+	// CertFile is the path of the PEM certificate, followed by any
 	// intermediates.
 	CertFile string
-	// KeyFile is the path of the node's PEM private key.
+	// KeyFile is the path of the PEM private key.
 	KeyFile string
 
 	insecure bool
@@ -86,8 +87,37 @@ func (t TLS) Check(cluster string, node uint64) error {
 	return err
 }
 
-// maxClusterName is the maximum length of a cluster name in a certificate.
-const maxClusterName = 64
+// ClientName reads the files and returns the client name in the certificate, or ""
+// if t is [Insecure]. The error wraps [ErrInvalid] if a file is unusable or the
+// certificate is for a node or another cluster.
+func (t TLS) ClientName(cluster string) (string, error) {
+	if t.IsInsecure() {
+		return "", nil
+	}
+	if err := t.Validate(); err != nil {
+		return "", invalid(err)
+	}
+	loaded, err := t.read()
+	if err != nil {
+		return "", invalid(err)
+	}
+	name := "<name>"
+	for _, uri := range identityURIs(loaded.pair.Leaf) {
+		if _, client := splitURI(uri); client != "" {
+			name = client
+		}
+	}
+	if err := checkURI(loaded.pair.Leaf, uriScheme+"://"+cluster+clientPath+name); err != nil {
+		return "", fmt.Errorf("%w: CertFile: %w", ErrInvalid, err)
+	}
+	if _, err := ClientURI(cluster, name); err != nil {
+		return "", err
+	}
+	return name, nil
+}
+
+// maxNameBytes is the maximum length of a cluster or client name in a certificate.
+const maxNameBytes = 64
 
 // NodeURI returns the URI SAN that identifies a node:
 // palisade://<cluster>/<node>. A certificate must have exactly one URI with this
@@ -97,16 +127,8 @@ const maxClusterName = 64
 // of ASCII letters, digits, '-' and '_'. The node ID must be nonzero. Otherwise
 // the error wraps [ErrInvalid].
 func NodeURI(cluster string, node uint64) (string, error) {
-	invalid := strings.ContainsFunc(cluster, func(r rune) bool {
-		letter := 'a' <= r && r <= 'z' || 'A' <= r && r <= 'Z' || '0' <= r && r <= '9'
-		return !letter && !strings.ContainsRune("-_.", r)
-	})
-	for _, label := range strings.Split(cluster, ".") {
-		invalid = invalid || label == ""
-	}
-	if invalid || len(cluster) > maxClusterName {
-		return "", fmt.Errorf("%w: cluster name %q is not valid in a certificate: "+
-			"want 1 to %d bytes of dot-separated ASCII letters, digits, '-' and '_'", ErrInvalid, cluster, maxClusterName)
+	if err := checkName("cluster", cluster); err != nil {
+		return "", err
 	}
 	if node == 0 {
 		return "", fmt.Errorf("%w: node ID is zero", ErrInvalid)
@@ -114,7 +136,51 @@ func NodeURI(cluster string, node uint64) (string, error) {
 	return fmt.Sprintf("%s://%s/%d", uriScheme, cluster, node), nil
 }
 
-const uriScheme = "palisade"
+// ClientURI returns the URI SAN that identifies a client:
+// palisade://<cluster>/client/<name>. Any number of processes may share it. Both
+// names must follow the rules for cluster names in [NodeURI]. Otherwise the error
+// wraps [ErrInvalid].
+func ClientURI(cluster, name string) (string, error) {
+	if err := errors.Join(checkName("cluster", cluster), checkName("client", name)); err != nil {
+		return "", err
+	}
+	return uriScheme + "://" + cluster + clientPath + name, nil
+}
+
+const (
+	uriScheme  = "palisade"
+	clientPath = "/client/"
+)
+
+func checkName(field, name string) error {
+	illegal := strings.ContainsFunc(name, func(r rune) bool {
+		letter := 'a' <= r && r <= 'z' || 'A' <= r && r <= 'Z' || '0' <= r && r <= '9'
+		return !letter && !strings.ContainsRune("-_.", r)
+	})
+	if illegal || slices.Contains(strings.Split(name, "."), "") || len(name) > maxNameBytes {
+		return fmt.Errorf("%w: %s name %q is not valid in a certificate: "+
+			"want 1 to %d bytes of dot-separated ASCII letters, digits, '-' and '_'", ErrInvalid, field, name, maxNameBytes)
+	}
+	return nil
+}
+
+// splitURI returns the cluster name in uri and, for a client, the client name.
+func splitURI(uri string) (cluster, client string) {
+	_, rest, _ := strings.Cut(uri, "://")
+	cluster, _, _ = strings.Cut(rest, "/")
+	_, client, _ = strings.Cut(rest, clientPath)
+	return cluster, client
+}
+
+// roleOf returns "client" or "node".
+func roleOf(uri string) string {
+	if _, client := splitURI(uri); client != "" {
+		return "client"
+	}
+	return "node"
+}
+
+var errRole = errors.New("wrong certificate role")
 
 // credentials is an immutable, parsed snapshot of the TLS files.
 type credentials struct {
@@ -123,8 +189,8 @@ type credentials struct {
 }
 
 // parseCredentials parses PEM data and checks that the key matches the
-// certificate and that the certificate has the node URI self.
-func parseCredentials(ca, cert, key []byte, self string) (*credentials, error) {
+// certificate.
+func parseCredentials(ca, cert, key []byte) (*credentials, error) {
 	roots, err := parseRoots(ca)
 	if err != nil {
 		return nil, fmt.Errorf("CAFile: %w", err)
@@ -134,9 +200,6 @@ func parseCredentials(ca, cert, key []byte, self string) (*credentials, error) {
 		return nil, fmt.Errorf("CertFile and KeyFile: %w", err)
 	}
 	if pair.Leaf, err = x509.ParseCertificate(pair.Certificate[0]); err != nil {
-		return nil, fmt.Errorf("CertFile: %w", err)
-	}
-	if err := checkURI(pair.Leaf, self); err != nil {
 		return nil, fmt.Errorf("CertFile: %w", err)
 	}
 	return &credentials{pair: pair, roots: roots}, nil
@@ -172,19 +235,33 @@ func parseRoots(text []byte) (*x509.CertPool, error) {
 	return roots, nil
 }
 
-// checkURI checks that want is the certificate's only node URI.
-func checkURI(certificate *x509.Certificate, want string) error {
+// identityURIs returns the certificate's URI SANs that have uriScheme.
+func identityURIs(certificate *x509.Certificate) []string {
 	var named []string
 	for _, uri := range certificate.URIs {
 		if strings.EqualFold(uri.Scheme, uriScheme) {
 			named = append(named, uri.String())
 		}
 	}
+	return named
+}
+
+// checkURI checks that want is the certificate's only identity.
+func checkURI(certificate *x509.Certificate, want string) error {
+	named := identityURIs(certificate)
 	switch {
 	case len(named) == 0:
-		return fmt.Errorf("certificate has no node URI SAN, want %s", want)
+		return fmt.Errorf("certificate has no %s URI SAN, want %s", roleOf(want), want)
 	case len(named) > 1:
-		return fmt.Errorf("certificate has %d node URI SANs, want only %s", len(named), want)
+		return fmt.Errorf("certificate has %d %s URI SANs, want only %s", len(named), roleOf(want), want)
+	}
+	cluster, _ := splitURI(named[0])
+	wantCluster, _ := splitURI(want)
+	switch {
+	case roleOf(named[0]) != roleOf(want):
+		return fmt.Errorf("%w: got %s certificate %s, want %s certificate %s", errRole, roleOf(named[0]), named[0], roleOf(want), want)
+	case cluster != wantCluster:
+		return fmt.Errorf("certificate is for %s, want %s: wrong cluster name", named[0], want)
 	case named[0] != want:
 		return fmt.Errorf("certificate is for %s, want %s", named[0], want)
 	}
@@ -230,6 +307,10 @@ func (c *credentials) client(kind Kind) *tls.Config {
 			if len(chain) == 0 {
 				return &tls.CertificateVerificationError{Err: errors.New("no peer certificate")}
 			}
+			// Verify would report a client certificate only as a key usage error.
+			if uris := identityURIs(chain[0]); len(uris) == 1 && roleOf(uris[0]) == "client" {
+				return fmt.Errorf("%w: listener has client certificate %.160s, want a node certificate", errRole, uris[0])
+			}
 			intermediates := x509.NewCertPool()
 			for _, certificate := range chain[1:] {
 				intermediates.AddCert(certificate)
@@ -255,7 +336,7 @@ const mtimeGranularity = 2 * time.Second
 // credentials. It is safe for concurrent use.
 type credentialsSource struct {
 	files  TLS
-	self   string // URI of the local node
+	self   string // local URI SAN
 	logger *slog.Logger
 
 	mu      sync.Mutex
@@ -342,8 +423,19 @@ func (s *credentialsSource) stat() ([]fs.FileInfo, error) {
 	return infos, nil
 }
 
-// load reads the credentials of the node with URI self.
+// load reads the credentials and checks that the certificate has the URI self.
 func (t TLS) load(self string) (*credentials, error) {
+	loaded, err := t.read()
+	if err != nil {
+		return nil, err
+	}
+	if err := checkURI(loaded.pair.Leaf, self); err != nil {
+		return nil, fmt.Errorf("transport: TLS: CertFile: %w", err)
+	}
+	return loaded, nil
+}
+
+func (t TLS) read() (*credentials, error) {
 	var texts [][]byte
 	for _, path := range t.paths() {
 		text, err := readLimited(path)
@@ -352,7 +444,7 @@ func (t TLS) load(self string) (*credentials, error) {
 		}
 		texts = append(texts, text)
 	}
-	loaded, err := parseCredentials(texts[0], texts[1], texts[2], self)
+	loaded, err := parseCredentials(texts[0], texts[1], texts[2])
 	if err != nil {
 		return nil, fmt.Errorf("transport: TLS: %w", err)
 	}

@@ -192,7 +192,7 @@ func TestCredentials_InvalidFiles(t *testing.T) {
 			files := ca.Issue(t, t.TempDir(), node2Spec)
 			c.corrupt(t, ca, files)
 			network, err := transport.NewTCP(transport.TCPConfig{
-				Endpoint: transport.Endpoint{Self: hello(2)}, ClusterName: "billing", TLS: files,
+				Endpoint: transport.Endpoint{Self: hello(2), Cluster: "billing"}, TLS: files,
 			})
 			require.ErrorContains(t, err, c.wantErr)
 			require.ErrorContains(t, err, "transport: TLS: ")

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 )
 
 // MaxFrameBytes is the maximum size of a frame.
@@ -24,7 +23,7 @@ type Network interface {
 	// before Listen returns. Errors wrap ErrAddressInUse, ErrInvalid or ErrClosed.
 	//
 	// Closing the listener breaks its connections, discards their buffered frames
-	// and waits for running Receive calls, so Close must not be called from Receive.
+	// and waits for running Receive and Endpoint.Serve calls, which must not call Close.
 	// The address can be reused once Close returns. Close is idempotent.
 	Listen(addr string, h Handler) (io.Closer, error)
 
@@ -93,6 +92,14 @@ func checkFrame(frame []byte) error {
 	return nil
 }
 
+// invalid returns an error that wraps both err and ErrInvalid.
+func invalid(err error) error {
+	if errors.Is(err, ErrInvalid) {
+		return err
+	}
+	return fmt.Errorf("%w: %w", ErrInvalid, err)
+}
+
 var (
 	// ErrInvalid indicates an invalid argument or configuration.
 	ErrInvalid = errors.New("transport: invalid argument")
@@ -118,6 +125,8 @@ type Kind uint8
 const (
 	KindRaft     Kind = 1 // Raft messages
 	KindSnapshot Kind = 2 // snapshot chunks
+
+	kindStream Kind = 3 // a Stream; not valid for Dial
 )
 
 // String returns the name of k as used in ALPN.
@@ -127,18 +136,25 @@ func (k Kind) String() string {
 		return "messages"
 	case KindSnapshot:
 		return "chunks"
+	case kindStream:
+		return "client"
 	}
 	return fmt.Sprintf("kind %d", uint8(k))
 }
 
-// Valid reports whether k is a known kind.
-func (k Kind) Valid() bool { return slices.Contains(kinds[:], k) }
+// Valid reports whether k is a kind that Dial accepts.
+func (k Kind) Valid() bool { return k == KindRaft || k == KindSnapshot }
 
-var kinds = [...]Kind{KindRaft, KindSnapshot}
+var kinds = [...]Kind{KindRaft, KindSnapshot, kindStream}
 
 // protocol returns the ALPN protocol name for k. The suffix is the version of the
 // wire format.
 func (k Kind) protocol() string { return "palisade-" + k.String() + "/1" }
+
+// unsupported returns the reason for a rejection by a listener that lacks k.
+func (k Kind) unsupported() string {
+	return "listener does not support protocol version " + k.protocol()
+}
 
 // protocols returns the ALPN protocol names of all kinds.
 func protocols() []string {

@@ -30,15 +30,16 @@ type CA struct {
 	serial      int64
 }
 
-// CertSpec describes a node certificate. Only Cluster and Node are required; the
-// other fields are for producing invalid certificates.
+// CertSpec describes a certificate. Cluster and one of Node and Client are required;
+// the other fields are for producing invalid certificates.
 type CertSpec struct {
 	Cluster string
 	Node    uint64
+	Client  string
 
-	URIs     []string           // URI SANs; defaults to the node's URI
+	URIs     []string           // URI SANs; defaults to the node's or client's URI
 	NotAfter time.Time          // defaults to 30 days from now
-	Usages   []x509.ExtKeyUsage // defaults to server and client authentication
+	Usages   []x509.ExtKeyUsage // defaults to client and, for a node, server authentication
 }
 
 // NewCA returns a CA with a new self-signed certificate.
@@ -100,11 +101,17 @@ func (a *CA) leafTemplate(t testing.TB, spec CertSpec) *x509.Certificate {
 	}
 	if spec.URIs == nil {
 		uri, err := transport.NodeURI(spec.Cluster, spec.Node)
+		if spec.Client != "" {
+			uri, err = transport.ClientURI(spec.Cluster, spec.Client)
+		}
 		require.NoError(t, err)
 		spec.URIs = []string{uri}
 	}
 	if spec.Usages == nil {
-		spec.Usages = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth}
+		spec.Usages = []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}
+		if spec.Client == "" {
+			spec.Usages = append(spec.Usages, x509.ExtKeyUsageServerAuth)
+		}
 	}
 	template := a.template("test node", spec.NotAfter)
 	template.KeyUsage = x509.KeyUsageDigitalSignature
