@@ -15,16 +15,18 @@ import (
 // are served in FIFO order. ctx limits only the wait; the caller must release
 // the returned lease.
 //
+// Acquire keeps waiting through outages. If its request cannot be renewed for
+// 0.9 × TTL, it loses its position and joins the end of the queue again.
+//
 // Locks are not reentrant. A second Acquire of a held key waits like any other,
 // even on the same goroutine.
 //
 // If Acquire fails, the request is withdrawn in the background and needs no
 // cleanup. The error wraps the context's error or one of the following:
 //   - [ErrInvalid]: key is not 1 to 512 bytes long, or an option is invalid.
-//   - [ErrUnavailable]: the group did not respond before ctx was done, the node is
-//     low on disk space, or the queued request could not be renewed for
-//     0.9 × TTL. A retry joins the end of the queue.
-//   - [ErrLeaseLost]: the lease was lost before Acquire could return it.
+//   - [ErrUnavailable]: the group did not respond before ctx was done, the members
+//     are low on disk space, or they rejected this client.
+//   - [ErrLeaseLost]: the max hold ended before Acquire could return the lease.
 //   - [ErrQueueFull], [ErrWouldDeadlock], [ErrTokensExhausted] or [ErrClosed].
 //
 // Acquire costs one Raft commit, which concurrent requests to the group share.
@@ -50,7 +52,8 @@ func (c *Coordinator) TryAcquire(ctx context.Context, key string, opts ...Acquir
 // of its keys in that group queue behind it, even if the key is free.
 //
 // If the keys of one group are lost during the wait for another, AcquireAll
-// releases everything and returns [ErrLeaseLost].
+// releases everything and starts again. If they reach their max hold, it returns
+// [ErrLeaseLost].
 func (c *Coordinator) AcquireAll(ctx context.Context, keys []string, opts ...AcquireOption) (*LeaseSet, error) {
 	return newLeaseSet(c.acquire(ctx, "AcquireAll", keys, false, opts))
 }
@@ -118,7 +121,7 @@ func (c *Coordinator) acquire(ctx context.Context, op string, keys []string, try
 	if err := checkContext(ctx, op, keys...); err != nil {
 		return nil, err
 	}
-	if err := c.checkAccepting(); err != nil {
+	if err := c.closedErr(); err != nil {
 		return nil, r.error(OutcomeNotApplied, err)
 	}
 	// A TracePropagator is application code, so it runs on the caller's goroutine.
@@ -126,6 +129,9 @@ func (c *Coordinator) acquire(ctx context.Context, op string, keys []string, try
 
 	ctx, cancel := c.waitContext(ctx, r)
 	defer cancel()
+	if err := c.route(ctx, r); err != nil {
+		return nil, err
+	}
 	if r.hasID {
 		s, err = c.dedup.acquire(ctx, r)
 	} else {
@@ -135,9 +141,29 @@ func (c *Coordinator) acquire(ctx context.Context, op string, keys []string, try
 	return s, err
 }
 
+// route assigns the request's keys to groups, and checks that those accept requests.
+// On a client, it first waits for a connection.
+func (c *Coordinator) route(ctx context.Context, r *request) error {
+	if !r.validated {
+		if err := c.read(ctx, forever, func(context.Context) error { return nil }); err != nil {
+			return r.error(OutcomeNotApplied, err)
+		}
+		if err := c.validate(r, nil); err != nil {
+			return err
+		}
+	}
+	r.groups = c.claimsByGroup(r.keys)
+	for _, part := range r.groups {
+		if err := part.group.checkAccepting(); err != nil {
+			return r.error(OutcomeNotApplied, err)
+		}
+	}
+	return nil
+}
+
 // waitContext applies the request's timeouts to ctx.
 func (c *Coordinator) waitContext(ctx context.Context, r *request) (context.Context, context.CancelFunc) {
-	switch timeout := c.cfg.responseTimeout(); {
+	switch timeout := c.responseTimeout(); {
 	case r.try && (!r.hasWaitTimeout || r.waitTimeout > timeout):
 		return context.WithTimeoutCause(ctx, timeout, errNoResponse)
 	case r.hasWaitTimeout:
@@ -154,9 +180,6 @@ func (c *Coordinator) acquireWithoutID(ctx context.Context, r *request) (*leaseS
 	if err := c.acquireGroups(ctx, r, s); err != nil {
 		return nil, err
 	}
-	if err := s.deliver(); err != nil {
-		return nil, s.abort(r, OutcomeUnknown, endedEarly(err))
-	}
 	return s, nil
 }
 
@@ -166,6 +189,21 @@ func (c *Coordinator) acquireGroups(ctx context.Context, r *request, s *leaseSta
 	if err := c.register(s); err != nil {
 		return s.abort(r, OutcomeNotApplied, err)
 	}
+	for restarted := false; ; restarted = true {
+		result := c.acquireOnce(ctx, r, s)
+		switch {
+		case result.err == nil:
+			return nil
+		case restarted:
+			result.outcome = OutcomeUnknown // the previous attempt may not be released yet
+		}
+		if r.try || !s.restart() {
+			return s.abort(r, result.outcome, result.err)
+		}
+	}
+}
+
+func (c *Coordinator) acquireOnce(ctx context.Context, r *request, s *leaseState) callResult {
 	metadata := packMetadata(r.trace, r.metadata)
 	for i, part := range r.groups {
 		result := part.group.startCall(s, session.Request{
@@ -176,16 +214,14 @@ func (c *Coordinator) acquireGroups(ctx context.Context, r *request, s *leaseSta
 			if i > 0 {
 				result.outcome = OutcomeUnknown // earlier groups are not released yet
 			}
-			return s.abort(r, result.outcome, result.err)
+			return result
 		}
 	}
 	if err := s.activate(); err != nil {
-		return s.abort(r, OutcomeUnknown, endedEarly(err))
+		return callResult{OutcomeUnknown, fmt.Errorf("lease ended before it was returned: %w", err)}
 	}
-	return nil
+	return callResult{}
 }
-
-func endedEarly(err error) error { return fmt.Errorf("lease ended before it was returned: %w", err) }
 
 // call is a request to one group that has not been granted yet.
 type call struct {
@@ -193,8 +229,9 @@ type call struct {
 	group  *group
 	owner  *leaseState
 	claims []statemachine.Claim
-	queued atomic.Bool
-
+	// queued is nil unless the request is queued. It points to the holders at the
+	// time of queuing.
+	queued    atomic.Pointer[[]statemachine.Holder]
 	result    chan callResult // buffered, so the group goroutine never blocks
 	completed bool            // accessed only by the group goroutine
 }
@@ -254,17 +291,27 @@ func (cl *call) wait(ctx context.Context) callResult {
 
 // canceledError describes what the call was waiting for when ctx was done.
 func (cl *call) canceledError(ctx context.Context) error {
-	err := contextError(ctx)
-	if errors.Is(err, errNoResponse) {
-		err = errNoResponse // the caller's own deadline has not passed
+	err := waitError(ctx)
+	if cl.queued.Load() == nil {
+		return cl.group.c.unavailable(err)
 	}
-	if cl.queued.Load() {
-		return fmt.Errorf("canceled while queued: %s: %w", formatHolders(cl.holders()), err)
+	switch holders := cl.holders(); {
+	case cl.group.route.Local():
+		return fmt.Errorf("canceled while queued: %s: %w", formatHolders(holders), err)
+	case len(holders) > 0:
+		return fmt.Errorf("canceled while queued: %s (as of the start of the wait): %w", formatHolders(holders), err)
 	}
-	return cl.group.c.unavailable(err)
+	return fmt.Errorf("canceled while queued: %w", err)
 }
 
-// holders returns the holders of the call's keys, according to the local replica.
+// holders returns the holders of the call's keys without blocking. Unless the local
+// replica is in use, they are the holders at the time of queuing.
 func (cl *call) holders() []Holder {
-	return holdersOf(cl.group.c.replica.Holders(cl.group.id, cl.claims))
+	if g := cl.group; g.route.Local() {
+		return holdersOf(g.c.host.Holders(g.id, cl.claims))
+	}
+	if holders := cl.queued.Load(); holders != nil {
+		return holdersOf(*holders)
+	}
+	return nil
 }

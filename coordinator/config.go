@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/transport"
@@ -21,7 +22,7 @@ import (
 // NodeID identifies a member of the cluster. IDs start at 1.
 type NodeID uint64
 
-// Defaults for [Config] and [Limits].
+// Defaults for [Config], [Limits] and [ClientLimits].
 const (
 	DefaultGroups                    = 1
 	DefaultTTL                       = 15 * time.Second
@@ -31,9 +32,13 @@ const (
 	DefaultMaxKeys     = 64
 	DefaultMaxWaiters  = 10_000
 	DefaultMaxRequests = 1_000_000
+
+	DefaultMaxClientConnections = 8192
+	DefaultMaxClientSessions    = 4096
+	DefaultMaxClientBytes       = 1 << 30
 )
 
-// Config configures a node. A single node needs only Dir. A multi-node cluster
+// Config configures a member. A single node needs only Dir. A multi-node cluster
 // also needs Cluster, NodeID, Peers and TLS. For other fields, the zero value
 // selects the default.
 //
@@ -55,10 +60,11 @@ type Config struct {
 	// Peers maps every member, including this node, to a distinct host:port. It
 	// must have 1, 3, 5 or 7 entries. Addresses may change between starts, and
 	// host names are resolved on every dial. If empty, the node runs alone and
-	// does not use the network.
+	// does not use the network. To serve clients from a single member, list that
+	// member and set TLS.
 	Peers map[NodeID]string
 
-	// TLS configures mutual authentication between nodes. For local development,
+	// TLS configures mutual authentication with peers and clients. For local development,
 	// transport.Insecure disables it; any process that can reach the port can
 	// then impersonate a node.
 	TLS transport.TLS
@@ -96,6 +102,8 @@ type Config struct {
 	// Limits bounds the size and number of requests.
 	Limits Limits
 
+	// ClientLimits bounds the resources that clients can use on the members.
+	ClientLimits ClientLimits
 	// Logger receives log records from Raft, storage and the transport. If nil,
 	// logging is disabled.
 	//
@@ -109,7 +117,7 @@ type Config struct {
 	Observers []Observer
 }
 
-// Limits bounds the requests that a node makes. Zero fields select the defaults.
+// Limits bounds the requests that a process makes. Zero fields select the defaults.
 type Limits struct {
 	// MaxKeys is the maximum number of keys in one request, from 1 to 128. The
 	// default is 64.
@@ -124,11 +132,29 @@ type Limits struct {
 	MaxRequests int
 }
 
+// ClientLimits protects members from their clients. Use the same values on all
+// members. Zero fields select the defaults.
+type ClientLimits struct {
+	// MaxConnections limits the client connections of this member. Each client makes
+	// at most one. Clients with the same name can use half of the connections that
+	// other clients have left. The default is 8,192.
+	MaxConnections int
+
+	// MaxSessions limits the number of clients that hold or wait for locks in one
+	// group. Requests from further clients fail with ErrQueueFull. The default is
+	// 4,096.
+	MaxSessions int
+
+	// MaxBytes limits the memory for the leases and waiters of all clients, and is
+	// divided equally among the groups. One client can use half of what the others
+	// have left. Further requests fail with ErrQueueFull.
+	//
+	// A request counts as 256 bytes, plus 128 per key, plus the length of its keys,
+	// ID and metadata. The default is 1 GiB.
+	MaxBytes int
+}
+
 const (
-	maxGroups           = 256
-	maxTTL              = 24 * time.Hour
-	minElectionTimeout  = 100 * time.Millisecond
-	maxElectionTimeout  = time.Minute
 	electionTimeoutStep = 50 * time.Millisecond
 	maxHostBytes        = 254 // longest DNS name, including a trailing dot
 
@@ -139,7 +165,7 @@ const (
 )
 
 func (c Config) withDefaults() Config {
-	c.Peers, c.Observers = maps.Clone(c.Peers), slices.Clone(c.Observers)
+	c.Peers = maps.Clone(c.Peers)
 	if len(c.Peers) == 0 {
 		c.NodeID = cmp.Or(c.NodeID, 1)
 		c.Cluster = cmp.Or(c.Cluster, singleNodeCluster)
@@ -149,9 +175,20 @@ func (c Config) withDefaults() Config {
 		c.ElectionTimeout = cmp.Or(c.ElectionTimeout, DefaultSingleNodeElectionTimeout)
 	} else {
 		c.ElectionTimeout = cmp.Or(c.ElectionTimeout, DefaultElectionTimeout)
+	}
+	if c.listens() {
 		c.Listen = cmp.Or(c.Listen, c.defaultListen())
 	}
 	c.Groups = cmp.Or(c.Groups, DefaultGroups)
+	c.ClientLimits.MaxConnections = cmp.Or(c.ClientLimits.MaxConnections, DefaultMaxClientConnections)
+	c.ClientLimits.MaxSessions = cmp.Or(c.ClientLimits.MaxSessions, DefaultMaxClientSessions)
+	c.ClientLimits.MaxBytes = cmp.Or(c.ClientLimits.MaxBytes, DefaultMaxClientBytes)
+	return c.withCommonDefaults()
+}
+
+// withCommonDefaults fills in the fields that ClientConfig also has.
+func (c Config) withCommonDefaults() Config {
+	c.Observers = slices.Clone(c.Observers)
 	c.TTL = cmp.Or(c.TTL, DefaultTTL)
 	c.Limits.MaxKeys = cmp.Or(c.Limits.MaxKeys, DefaultMaxKeys)
 	c.Limits.MaxWaiters = cmp.Or(c.Limits.MaxWaiters, DefaultMaxWaiters)
@@ -159,13 +196,16 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// responseTimeout bounds calls that never queue. It allows for one failover, or
-// for one write to a busy disk.
-func (c Config) responseTimeout() time.Duration { return max(3*c.ElectionTimeout, time.Second) }
+// listens reports whether the member accepts connections.
+func (c Config) listens() bool {
+	return len(c.Peers) > 1 || c.TLS != (transport.TLS{}) && c.Peers[c.NodeID] != singleNodeAddress
+}
 
-func (c Config) minTTL() time.Duration              { return 4 * c.ElectionTimeout }
-func (c Config) closeSessionTimeout() time.Duration { return 2 * c.ElectionTimeout }
-func (c Config) resignTimeout() time.Duration       { return c.ElectionTimeout }
+// Time limits for the steps of Close, in election timeouts.
+const (
+	closeSessionTimeouts = 2
+	resignTimeouts       = 1
+)
 
 // defaultListen returns "" if the node's entry in Peers is missing or malformed.
 func (c Config) defaultListen() string {
@@ -185,22 +225,36 @@ func (c Config) validate() error {
 	if c.Dir == "" {
 		p.addf("Dir is missing")
 	}
-	if c.Cluster == "" {
-		p.addf("Cluster is missing: it is required with Peers")
-	} else if _, err := transport.NodeURI(c.Cluster, 1); err != nil {
-		p.addf("Cluster: %w", err)
-	}
 	c.validatePeers(&p)
-	if d := c.ElectionTimeout; d < minElectionTimeout || d > maxElectionTimeout || d%electionTimeoutStep != 0 {
-		p.addf("ElectionTimeout is %v: must be %v to %v in steps of %v", d, minElectionTimeout, maxElectionTimeout, electionTimeoutStep)
+	if d := c.ElectionTimeout; d < backend.MinElectionTimeout || d > backend.MaxElectionTimeout || d%electionTimeoutStep != 0 {
+		p.addf("ElectionTimeout is %v: must be %v to %v in steps of %v", d, backend.MinElectionTimeout, backend.MaxElectionTimeout, electionTimeoutStep)
 	}
 	if c.Epoch > token.MaxEpoch {
 		p.addf("Epoch is %d: must be at most %d", c.Epoch, uint64(token.MaxEpoch))
 	}
-	if c.Groups < 1 || c.Groups > maxGroups {
-		p.addf("Groups is %d: must be 1 to %d", c.Groups, maxGroups)
+	if c.Groups < 1 || c.Groups > backend.MaxGroups {
+		p.addf("Groups is %d: must be 1 to %d", c.Groups, backend.MaxGroups)
 	}
-	c.validateTTL(&p, c.TTL)
+	if l := c.ClientLimits; min(l.MaxConnections, l.MaxSessions, l.MaxBytes) < 1 {
+		p.addf("ClientLimits is %+v: all limits must be positive", l)
+	}
+	c.validateCommon(&p, c.ElectionTimeout)
+	if len(c.Peers) > 1 || c.TLS != (transport.TLS{}) {
+		if err := c.TLS.Check(c.Cluster, uint64(c.NodeID)); err != nil {
+			p = append(p, err)
+		}
+	}
+	return p.err("Open")
+}
+
+// validateCommon checks the fields that ClientConfig also has.
+func (c Config) validateCommon(p *problems, electionTimeout time.Duration) {
+	if c.Cluster == "" {
+		p.addf("Cluster is missing: it is required with Peers or Seeds")
+	} else if _, err := transport.NodeURI(c.Cluster, 1); err != nil {
+		p.addf("Cluster: %w", err)
+	}
+	validateTTL(p, c.TTL, electionTimeout)
 	if c.Limits.MaxKeys < 1 || c.Limits.MaxKeys > statemachine.MaxClaims {
 		p.addf("Limits.MaxKeys is %d: must be 1 to %d", c.Limits.MaxKeys, statemachine.MaxClaims)
 	}
@@ -215,17 +269,11 @@ func (c Config) validate() error {
 			p.addf("Observers[%d] is nil", i)
 		}
 	}
-	if len(c.Peers) > 1 || c.TLS != (transport.TLS{}) {
-		if err := c.TLS.Check(c.Cluster, uint64(c.NodeID)); err != nil {
-			p = append(p, err)
-		}
-	}
-	return p.err("Open")
 }
 
-func (c Config) validateTTL(p *problems, ttl time.Duration) {
-	if ttl < c.minTTL() || ttl > maxTTL {
-		p.addf("TTL is %v: must be %v (4 election timeouts) to %v", ttl, c.minTTL(), maxTTL)
+func validateTTL(p *problems, ttl, electionTimeout time.Duration) {
+	if shortest := backend.MinTTL(electionTimeout); ttl < shortest || ttl > backend.MaxTTL {
+		p.addf("TTL is %v: must be %v (4 election timeouts) to %v", ttl, shortest, backend.MaxTTL)
 	}
 }
 
@@ -256,8 +304,8 @@ func (c Config) validatePeers(p *problems) {
 	if c.Listen == "" || c.Listen == c.defaultListen() {
 		return // already validated as part of Peers
 	}
-	if len(c.Peers) == 1 {
-		p.addf("Listen is %s, but a single node has no network", c.Listen)
+	if !c.listens() {
+		p.addf("Listen is %s, but a single node has no network unless Peers and TLS are set", c.Listen)
 	}
 	if _, err := parseAddress(c.Listen); err != nil {
 		p.addf("Listen: address %q: %w", truncate(c.Listen), err)

@@ -129,3 +129,13 @@ func contextError(ctx context.Context) error {
 	}
 	return err
 }
+
+// waitError is like contextError, but does not report the response timeout as
+// context.DeadlineExceeded, because the caller's own deadline has not passed.
+func waitError(ctx context.Context) error {
+	err := contextError(ctx)
+	if errors.Is(err, errNoResponse) {
+		return errNoResponse
+	}
+	return err
+}

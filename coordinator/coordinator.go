@@ -1,30 +1,41 @@
 package coordinator
 
 import (
+	"cmp"
 	"context"
+	"crypto/rand"
+	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/relay"
+	"github.com/palisade-go/palisade/coordinator/internal/router"
 	"github.com/palisade-go/palisade/coordinator/internal/routing"
 	"github.com/palisade-go/palisade/coordinator/internal/session"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// A Coordinator is one node of a cluster, running in this process. It is safe
-// for concurrent use.
+// A Coordinator takes locks on behalf of this process. It is either a member of the
+// cluster, started by [Open], or a client, started by [Connect]. It is safe for
+// concurrent use.
 type Coordinator struct {
-	cfg      Config
+	cfg      Config // a client sets only the fields of ClientConfig
 	env      hooks.Env
-	backend  backend.Backend
-	replica  backend.Replica
-	self     backend.Identity
-	groups   []*group // indexed by group ID - 1
+	process  statemachine.Process
+	secret   relay.Secret
+	logger   *slog.Logger // identifies the process; never blocks
+	router   *router.Router
+	host     backend.Host  // nil on a client
+	groups   []*group      // indexed by group ID - 1; valid once router.Connected is true
+	started  chan struct{} // closed when the groups may use the router
 	counters counters
 	events   *dispatcher
 	dedup    dedupTable
@@ -38,7 +49,7 @@ type Coordinator struct {
 	cancelRunning context.CancelFunc
 	background    sync.WaitGroup
 
-	nextSeq, nextRef, nextRequest atomic.Uint64
+	nextRef, nextRequest atomic.Uint64
 
 	mu       sync.Mutex
 	requests map[*leaseState]struct{} // requests that may exist in a group
@@ -48,12 +59,19 @@ type Coordinator struct {
 	closeErr  error
 }
 
-func newCoordinator(cfg Config, env hooks.Env) *Coordinator {
+func newCoordinator(cfg Config, process statemachine.Process, env hooks.Env) *Coordinator {
 	c := &Coordinator{
 		cfg:      cfg,
 		env:      env,
+		process:  process,
+		started:  make(chan struct{}),
 		events:   newDispatcher(cfg.Observers, cfg.Logger),
 		requests: map[*leaseState]struct{}{},
+	}
+	rand.Read(c.secret[:])
+	c.logger = c.events.logger.With("node", cfg.NodeID)
+	if process.IsClient() {
+		c.logger = c.events.logger.With("client", process.Client, "instance", process.Instance)
 	}
 	c.dedup = dedupTable{c: c, entries: map[string]*dedupEntry{}}
 	c.accepting, c.cancelAccepting = context.WithCancelCause(context.Background())
@@ -61,20 +79,62 @@ func newCoordinator(cfg Config, env hooks.Env) *Coordinator {
 	return c
 }
 
-// start starts the backend and one goroutine for each group.
-func (c *Coordinator) start(b backend.Backend, r backend.Replica) error {
-	c.backend, c.replica, c.self = b, r, b.Identity()
-	for i := range c.cfg.Groups {
-		c.groups = append(c.groups, newGroup(c, statemachine.GroupID(i+1)))
+// start starts the router, which creates the groups once it knows the cluster. If
+// start fails, it closes host.
+func (c *Coordinator) start(host backend.Host, dialer transport.StreamDialer, seeds []string) error {
+	c.host = host
+	c.router = router.New(router.Config{
+		Process:    c.process,
+		Secret:     c.secret,
+		Dialer:     dialer,
+		Logger:     c.logger,
+		Local:      host,
+		Seeds:      seeds,
+		LookupHost: c.env.LookupHost,
+		NewSink:    c.addGroup,
+		OnChange:   c.env.OnChange,
+		OnFatal:    c.fail,
+	})
+	if err := c.router.Start(); err != nil {
+		defer c.stopGroups()
+		return errors.Join(err, c.router.Close())
 	}
-	sink := func(id statemachine.GroupID) backend.Sink { return c.groups[id-1] }
-	if err := b.Start(sink, c.fail); err != nil {
-		return err
-	}
-	for _, g := range c.groups {
-		go g.run()
-	}
+	close(c.started)
 	return nil
+}
+
+func (c *Coordinator) addGroup(cluster backend.Cluster, route *router.Route) router.Sink {
+	g := newGroup(c, cluster, route)
+	c.groups = append(c.groups, g)
+	go g.run()
+	return g
+}
+
+func (c *Coordinator) stopGroups() {
+	for _, g := range c.groups {
+		close(g.stop)
+		<-g.stopped
+	}
+}
+
+// knownGroups returns all groups, or nil on a client that has not connected yet.
+func (c *Coordinator) knownGroups() []*group {
+	if !c.router.Connected() {
+		return nil
+	}
+	return c.groups
+}
+
+// electionTimeout returns the members' election timeout, or the default on a client
+// that has not connected yet.
+func (c *Coordinator) electionTimeout() time.Duration {
+	cluster, _ := c.router.Cluster()
+	return cmp.Or(cluster.ElectionTimeout, DefaultElectionTimeout)
+}
+
+// responseTimeout bounds calls that never queue.
+func (c *Coordinator) responseTimeout() time.Duration {
+	return backend.ResponseTimeout(c.electionTimeout())
 }
 
 func (c *Coordinator) groupOf(key string) *group {
@@ -97,17 +157,6 @@ func (c *Coordinator) closedErr() error {
 		return nil
 	}
 	return context.Cause(c.accepting)
-}
-
-// checkAccepting returns an error if a new request must be rejected.
-func (c *Coordinator) checkAccepting() error {
-	if err := c.closedErr(); err != nil {
-		return err
-	}
-	if err := c.backend.Accepting(); err != nil {
-		return fmt.Errorf("%w: %w", ErrUnavailable, publicError(err))
-	}
-	return nil
 }
 
 // register tracks a request. It must be called before anything is proposed.
@@ -151,7 +200,7 @@ func (c *Coordinator) stopAccepting(cause error) []*leaseState {
 	return slices.Collect(maps.Keys(c.requests))
 }
 
-// fail handles a fatal error: the node may no longer act under its ID. It ends
+// fail handles a fatal error: the process may no longer take locks. It ends
 // all leases, but the application must still call Close.
 func (c *Coordinator) fail(cause error) {
 	c.mu.Lock()
@@ -163,9 +212,10 @@ func (c *Coordinator) fail(cause error) {
 	if !first {
 		return
 	}
-	c.events.logger.Error("node stopped after a fatal error", "node", c.cfg.NodeID, "cause", cause)
-	c.backend.Disconnect()
-	for _, s := range c.stopAccepting(fmt.Errorf("%w: %w", ErrClosed, cause)) {
+	c.logger.Error("node stopped after a fatal error", "cause", cause)
+	requests := c.stopAccepting(fmt.Errorf("%w: %w", ErrClosed, cause))
+	c.router.Disconnect()
+	for _, s := range requests {
 		s.terminate(cause, LossStopped)
 	}
 	c.cancelRunning()
@@ -194,8 +244,8 @@ func (c *Coordinator) Shutdown(ctx context.Context) error {
 // keys. Use Shutdown to let holders finish.
 //
 // Close waits up to 2 election timeouts for the groups to release the node's
-// keys; any that remain expire by TTL. It then spends up to 1 election timeout
-// transferring its leaderships. Both steps are skipped after a fatal error. If
+// keys; any that remain expire by TTL. A member then spends up to 1 election
+// timeout transferring its leaderships. Both steps are skipped after a fatal error. If
 // the replicas do not stop within another 30 seconds, Close returns an error and
 // the data directory stays locked until the process exits.
 //
@@ -209,21 +259,20 @@ func (c *Coordinator) close(graceful bool) error {
 			s.terminate(ErrClosed, LossClosed)
 		}
 		// A node that has failed or was never admitted cannot reach the groups.
-		if graceful && c.running.Err() == nil && c.backend.Health().Admitted {
+		if graceful && c.running.Err() == nil && c.health().Admitted {
 			c.closeSessions()
-			ctx, cancel := context.WithTimeout(c.running, c.cfg.resignTimeout())
-			c.replica.Resign(ctx)
-			cancel()
+			if c.host != nil {
+				ctx, cancel := context.WithTimeout(c.running, resignTimeouts*c.electionTimeout())
+				c.host.Resign(ctx)
+				cancel()
+			}
 		}
 		c.cancelRunning()
 		c.background.Wait()
-		if err := c.backend.Close(); err != nil {
+		if err := c.router.Close(); err != nil {
 			c.closeErr = &Error{"Close", "", OutcomeApplied, err}
 		}
-		for _, g := range c.groups {
-			close(g.stop)
-			<-g.stopped
-		}
+		c.stopGroups()
 		c.events.close()
 	})
 	return c.closeErr
@@ -232,7 +281,7 @@ func (c *Coordinator) close(graceful bool) error {
 // closeSessions closes the node's session in every group, so that waiters on
 // other nodes need not wait for its leases to expire.
 func (c *Coordinator) closeSessions() {
-	ctx, cancel := context.WithTimeout(c.running, c.cfg.closeSessionTimeout())
+	ctx, cancel := context.WithTimeout(c.running, closeSessionTimeouts*c.electionTimeout())
 	defer cancel()
 	for _, g := range c.groups {
 		g.inputs.put((*session.Session).Close)

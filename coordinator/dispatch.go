@@ -319,7 +319,7 @@ func (g *group) emitCommits(events []statemachine.Event, applyBegan time.Time, n
 	}
 	for _, e := range events {
 		e, ok := e.(statemachine.Applied)
-		if !ok || e.Node != g.c.self.Node || e.Incarnation != g.c.self.Incarnation {
+		if !ok || e.Session != g.session.ID() {
 			continue
 		}
 		if batch, ok := g.session.Inflight(e.Number); ok {

@@ -1,9 +1,11 @@
 // Package coordinator provides distributed locks that are replicated with Raft
 // among the processes of an application. There is no separate server.
 //
-// Each process calls [Open] once and shares the returned [Coordinator]. A
-// [Config] with only Dir set starts a single node; set Peers to form a cluster
-// of 3, 5 or 7 nodes.
+// A few processes are members: they call [Open], store the locks on disk and vote
+// in Raft. A [Config] with only Dir set starts a single member; set Peers to form
+// a cluster of 3, 5 or 7. Any other process can call [Connect] to become a client,
+// which needs no disk. Both return a [Coordinator], which the whole process should
+// share.
 //
 //	lease, err := c.Acquire(ctx, "invoice-export")
 //	if err != nil {

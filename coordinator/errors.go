@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/palisade-go/palisade/coordinator/internal/router"
 	"github.com/palisade-go/palisade/coordinator/internal/session"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/token"
@@ -17,7 +18,8 @@ var (
 	// or an earlier waiter. The error is also a *LockedError.
 	ErrLocked = errors.New("key is locked")
 
-	// ErrQueueFull means that Limits.MaxWaiters or Limits.MaxRequests was reached.
+	// ErrQueueFull means that Limits.MaxWaiters, Limits.MaxRequests or one of the
+	// members' ClientLimits was reached.
 	ErrQueueFull = errors.New("queue full")
 
 	// ErrLeaseLost means that the lease ended before it was released. Another
@@ -46,9 +48,14 @@ var (
 	// stopped after a fatal error.
 	ErrClosed = errors.New("coordinator closed")
 
-	// ErrPeerRejected means that a handshake between this node and a peer was
+	// ErrPeerRejected means that a handshake between this process and a member was
 	// rejected. The error is also a *PeerRejectedError.
 	ErrPeerRejected = errors.New("peer rejected")
+
+	// ErrClusterChanged means that the cluster was bootstrapped again while this client
+	// was running. The client stops, and the error also wraps ErrClosed. Call Close and
+	// connect again.
+	ErrClusterChanged = router.ErrClusterChanged
 )
 
 var (
@@ -172,11 +179,13 @@ func (e *PeerRejectedError) Is(target error) bool { return target == ErrPeerReje
 // peers, which usually explain it.
 func (c *Coordinator) unavailable(cause error) error {
 	err := fmt.Errorf("%w: %w", ErrUnavailable, cause)
-	health := c.backend.Health()
+	health := c.health()
 	for _, p := range health.Peers {
 		switch {
 		case errors.Is(p.Err, ErrPeerRejected):
 			err = fmt.Errorf("%w; %w", err, p.Err)
+		case p.Node == 0:
+			err = fmt.Errorf("%w; seed %s unreachable: %v", err, p.Address, p.Err)
 		case p.Err != nil && health.Admitted:
 			err = fmt.Errorf("%w; node %d unreachable: %w", err, p.Node, p.Err)
 		case p.Err != nil:
@@ -195,6 +204,10 @@ func rejectionError(e session.Rejected) error {
 		return &LockedError{holdersOf(e.Holders)}
 	case statemachine.RejectedQueueFull:
 		return ErrQueueFull
+	case statemachine.RejectedQuota:
+		return fmt.Errorf("%w: client has reached its share of the members' ClientLimits.MaxBytes", ErrQueueFull)
+	case statemachine.RejectedNoSession:
+		return fmt.Errorf("%w: group has reached the members' ClientLimits.MaxSessions", ErrQueueFull)
 	case statemachine.RejectedExhausted:
 		return fmt.Errorf("%w: bootstrap a new cluster with a higher Config.Epoch", ErrTokensExhausted)
 	}

@@ -116,7 +116,7 @@ type CommitEvent struct {
 	Group         int
 	Bytes         int           // size of the log entry
 	Duration      time.Duration // time since the batch was first proposed
-	ApplyDuration time.Duration // the part of Duration spent applying the batch
+	ApplyDuration time.Duration // the part of Duration spent in this process after the commit
 	Attempts      int           // number of times the batch was proposed
 	Leases        int           // number of leases renewed
 }
@@ -168,7 +168,7 @@ const (
 	ResultOther       AcquireResult = iota // any error not listed below
 	ResultAcquired                         // success
 	ResultLocked                           // ErrLocked
-	ResultQueueFull                        // Limits.MaxWaiters was reached
+	ResultQueueFull                        // Limits.MaxWaiters or ClientLimits was reached
 	ResultNodeFull                         // Limits.MaxRequests was reached
 	ResultTimeout                          // the deadline or wait timeout passed while queued
 	ResultCanceled                         // the context was canceled while queued
@@ -225,8 +225,7 @@ func (r LossReason) String() string {
 
 // description returns the error text for a loss detected by the session.
 func (r LossReason) description() string {
-	return enumName(r, "not found in the replicated state", "renewal timed out", "max hold reached",
-		"expired by the leader", "session superseded by a newer incarnation")
+	return enumName(r, "not found in the replicated state", "renewal timed out", "max hold reached", "expired by the leader")
 }
 
 func lossReasonOf(reason session.LossReason) LossReason {
@@ -237,10 +236,6 @@ func lossReasonOf(reason session.LossReason) LossReason {
 		return LossMaxHold
 	case session.LostExpired:
 		return LossExpired
-	case session.LostSwept:
-		// The group sweeps (removes) this session's leases when a newer incarnation of
-		// the node starts, which is fatal to this process.
-		return LossStopped
 	}
 	return LossUnknown
 }

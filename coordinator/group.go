@@ -12,21 +12,22 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/placement"
+	"github.com/palisade-go/palisade/coordinator/internal/relay"
+	"github.com/palisade-go/palisade/coordinator/internal/router"
 	"github.com/palisade-go/palisade/coordinator/internal/session"
-	"github.com/palisade-go/palisade/coordinator/internal/session/batcher"
 	"github.com/palisade-go/palisade/coordinator/internal/session/keepalive"
 	"github.com/palisade-go/palisade/coordinator/internal/watchdog"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// group drives this node's session with one Raft group. The session does no I/O:
+// group drives this process's session with one Raft group. The session does no I/O:
 // a single goroutine passes inputs to it and performs the effects that it
 // returns.
 type group struct {
-	c      *Coordinator
-	id     statemachine.GroupID
-	inputs mailbox
-
+	c             *Coordinator
+	id            statemachine.GroupID
+	route         *router.Route
+	inputs        mailbox
 	stop          chan struct{} // closed by Coordinator.close
 	stopped       chan struct{} // closed when run returns
 	sessionClosed chan struct{} // closed when the group has closed the session
@@ -36,6 +37,7 @@ type group struct {
 	lastRenewal    atomic.Int64
 	renewalFailing atomic.Bool
 	leader         atomic.Uint64
+	sessionID      atomic.Uint64
 	watchdog       watchdog.Watchdog
 
 	// The remaining fields are accessed only by the group goroutine.
@@ -62,20 +64,21 @@ const (
 	forever time.Duration = math.MaxInt64
 )
 
-func newGroup(c *Coordinator, id statemachine.GroupID) *group {
+func newGroup(c *Coordinator, cluster backend.Cluster, route *router.Route) *group {
 	g := &group{
 		c:             c,
-		id:            id,
+		id:            route.Group,
+		route:         route,
 		inputs:        mailbox{ready: make(chan struct{}, 1)},
 		stop:          make(chan struct{}),
 		stopped:       make(chan struct{}),
 		sessionClosed: make(chan struct{}),
 		session: session.New(session.Config{
-			Identity: batcher.Identity(c.self),
-			NextSeq:  func() statemachine.Seq { return statemachine.Seq(c.nextSeq.Add(1)) },
-			Wall:     func() int64 { return c.env.Wall().UnixNano() },
-			Attempt:  c.cfg.ElectionTimeout,
-			Backoff:  c.cfg.ElectionTimeout / 20,
+			Owner:       c.secret.Owner(),
+			OpenAtStart: c.host != nil,
+			Wall:        func() int64 { return c.env.Wall().UnixNano() },
+			Attempt:     cluster.ElectionTimeout,
+			Backoff:     cluster.ElectionTimeout / 20,
 		}),
 		calls:        map[session.Ref]*call{},
 		leases:       map[session.Ref]*groupLease{},
@@ -84,10 +87,18 @@ func newGroup(c *Coordinator, id statemachine.GroupID) *group {
 		yield:        yieldPolicy{gosched: runtime.Gosched},
 	}
 	if len(c.cfg.Peers) > 1 && !c.env.DisablePlacement {
-		g.placement = placement.New(c.self.Node, c.cfg.ElectionTimeout)
+		g.placement = placement.New(c.process.Node, cluster.ElectionTimeout)
 	}
 	g.lastRenewal.Store(neverRenewed)
 	return g
+}
+
+// checkAccepting returns an error if a new request must be rejected.
+func (g *group) checkAccepting() error {
+	if err := g.route.Accepting(); err != nil {
+		return fmt.Errorf("%w: %w", ErrUnavailable, publicError(err))
+	}
+	return nil
 }
 
 // validUntil returns when a lease with the given TTL stops being valid unless the
@@ -120,6 +131,11 @@ func (g *group) barrier(ctx context.Context, abort <-chan struct{}) bool {
 // run is the group goroutine.
 func (g *group) run() {
 	defer close(g.stopped)
+	select {
+	case <-g.c.started:
+	case <-g.stop:
+		return
+	}
 	timer := time.NewTimer(forever)
 	defer timer.Stop()
 	g.watchdog.Begin()
@@ -180,8 +196,11 @@ func (g *group) step(in input, now clock.Instant) {
 	effects := g.session.Effects()
 	for _, e := range effects {
 		if e, ok := e.(session.Lost); ok && g.leases[e.Ref] != nil {
-			g.leases[e.Ref].owner.lose(lossReasonOf(e.Reason))
+			g.leases[e.Ref].owner.lose(g.leases[e.Ref], lossReasonOf(e.Reason))
 		}
+	}
+	if id := uint64(g.session.ID()); id != g.sessionID.Load() {
+		g.sessionID.Store(id)
 	}
 	if at, ok := g.session.LastRenewal(); ok {
 		g.lastRenewal.Store(int64(at))
@@ -201,9 +220,9 @@ func (g *group) handleEffect(e session.Effect, now clock.Instant) {
 		if cl := g.calls[e.Ref]; cl != nil {
 			// Emit first, so that "canceled while queued" always follows a StateQueued.
 			if g.c.events.enabled() {
-				cl.owner.emitQueued(cl.holders(), now)
+				cl.owner.emitQueued(holdersOf(e.Holders), now)
 			}
-			cl.queued.Store(true)
+			cl.queued.Store(&e.Holders)
 		}
 	case session.Rejected:
 		if cl := g.calls[e.Ref]; cl != nil {
@@ -211,9 +230,10 @@ func (g *group) handleEffect(e session.Effect, now clock.Instant) {
 			g.finished(e.Ref) // first, so that the caller's next request fits in MaxRequests
 			cl.complete(callResult{OutcomeNotApplied, rejectionError(e)})
 		}
-	case session.Unavailable:
+	case session.Requeued:
+		g.c.counters.requeues.Add(1)
 		if cl := g.calls[e.Ref]; cl != nil {
-			cl.complete(callResult{OutcomeUnknown, fmt.Errorf("%w: queue position lost: session was not renewed in time", ErrUnavailable)})
+			cl.queued.Store(nil)
 		}
 	case session.Finished:
 		g.finished(e.Ref)
@@ -254,11 +274,7 @@ func (g *group) propose(e session.Send) {
 	} else {
 		g.c.counters.retries.Add(1)
 	}
-	g.c.backend.Propose(g.id, e.Data, e.Timeout, func(err error) {
-		if err != nil {
-			g.inputs.put(func(s *session.Session, now clock.Instant) { s.AttemptFailed(e.Number, e.Attempt, now) })
-		}
-	})
+	g.route.Propose(e)
 }
 
 // granted turns a call into a lease. If the caller has already canceled, its
@@ -271,7 +287,7 @@ func (g *group) granted(e session.Granted, now clock.Instant) {
 	p := &groupLease{group: g, owner: cl.owner, ref: e.Ref, token: e.Token, maxHoldEnd: e.MaxHoldEnd}
 	delete(g.calls, e.Ref)
 	g.leases[e.Ref] = p
-	cl.owner.addPart(p)
+	cl.owner.addPart(cl, p)
 	g.handoff = g.handoff || e.Handoff
 	// A local handoff or another node's release can grant a key without renewing
 	// this session.
@@ -309,23 +325,52 @@ func (g *group) stepPlacement(now clock.Instant) {
 	if g.placement == nil {
 		return
 	}
-	eligible := func() bool { return g.c.checkAccepting() == nil }
+	eligible := func() bool { return g.c.closedErr() == nil && g.route.Local() && g.c.host.Accepting() == nil }
 	switch g.placement.Step(now, statemachine.NodeID(g.leader.Load()), g.session.Settled(), eligible) {
 	case placement.StepPause:
 		g.session.PauseUntil(g.placement.Until())
 	case placement.StepTransfer:
 		g.session.PauseUntil(g.placement.Until())
-		g.c.replica.RequestLeadership(g.id)
+		g.c.host.RequestLeadership(g.id)
 	case placement.StepResume:
 		g.session.PauseUntil(0)
 	}
 }
 
-// Applied implements backend.Sink.
-func (g *group) Applied(index statemachine.Index, events []statemachine.Event, began time.Time) {
+// Applied implements router.Sink.
+func (g *group) Applied(index statemachine.Index, events []statemachine.Event) {
+	var began time.Time
+	if g.c.events.enabled() {
+		began = g.applyBegan()
+	}
+	g.inputs.put(func(s *session.Session, now clock.Instant) {
+		if index <= s.Index() {
+			return // another member has delivered this entry
+		}
+		if g.placement != nil {
+			g.placement.Observe(s.ID(), events, now)
+		}
+		g.countExpiries(events)
+		g.emitCommits(events, began, now) // while the batches are still inflight
+		s.Applied(index, events, now)
+	})
+	g.c.env.OnChange()
+}
+
+// applyBegan returns when this process began to handle the entry being delivered.
+func (g *group) applyBegan() time.Time {
+	if g.route.Local() && isClosed(g.c.started) {
+		if since, busy := g.c.host.ApplyingSince(g.id); busy {
+			return since
+		}
+	}
+	return time.Now()
+}
+
+func (g *group) countExpiries(events []statemachine.Event) {
 	expired := 0
 	for _, e := range events {
-		if e, ok := e.(statemachine.Ended); ok && !e.Waiting && e.Reason == statemachine.EndExpired && g.c.self.Owns(e.Lease) {
+		if e, ok := e.(statemachine.Ended); ok && !e.Waiting && e.Reason == statemachine.EndExpired && e.Lease.Session == g.session.ID() {
 			expired++
 		}
 	}
@@ -333,32 +378,29 @@ func (g *group) Applied(index statemachine.Index, events []statemachine.Event, b
 		g.c.counters.expiries.Add(uint64(expired))
 		g.c.events.emit(&ExpiryEvent{At: time.Now(), Group: int(g.id), Leases: expired})
 	}
-	g.inputs.put(func(s *session.Session, now clock.Instant) {
-		if g.placement != nil {
-			g.placement.Observe(events, now)
-		}
-		g.emitCommits(events, began, now) // while the batches are still inflight
-		s.Applied(index, events, now)
-	})
-	g.c.env.OnChange()
 }
 
-// Installed implements backend.Sink.
+// Installed implements router.Sink.
 func (g *group) Installed(state statemachine.SessionState) {
 	g.inputs.put(func(s *session.Session, now clock.Instant) { s.Installed(state, now) })
 	g.c.env.OnChange()
 }
 
-// Leader implements backend.Sink.
+// Leader implements router.Sink.
 func (g *group) Leader(info backend.LeaderInfo) {
 	g.c.counters.leaderChanges.Add(1)
 	g.leader.Store(uint64(info.Leader))
 	g.c.events.emit(&LeaderEvent{At: time.Now(), Group: int(g.id), Leader: NodeID(info.Leader), Term: info.Term})
-	if info.Leader != 0 {
-		g.inputs.put((*session.Session).LeaderChanged)
-	}
 	g.c.env.OnChange()
 }
+
+// Failed implements router.Sink.
+func (g *group) Failed(a relay.Attempt) {
+	g.inputs.put(func(s *session.Session, now clock.Instant) { s.AttemptFailed(a.Batch, a.Number, now) })
+}
+
+// Resend implements router.Sink.
+func (g *group) Resend() { g.inputs.put((*session.Session).Resend) }
 
 // maxHandoffYield limits how long a chain of local handoffs can delay the next
 // batch. It is shorter than a typical commit.

@@ -28,10 +28,12 @@ func (c *Coordinator) Live() error {
 			stalls = append(stalls, fmt.Errorf("group %d: %s loop stalled for %v", g.id, loop, d.Round(time.Second)))
 		}
 	}
-	for _, g := range c.groups {
-		since, busy := c.replica.ApplyingSince(g.id)
-		check("apply", g, since, busy)
-		since, busy = g.watchdog.Since()
+	for _, g := range c.knownGroups() {
+		if c.host != nil {
+			since, busy := c.host.ApplyingSince(g.id)
+			check("apply", g, since, busy)
+		}
+		since, busy := g.watchdog.Since()
 		check("renewal", g, since, busy)
 	}
 	if len(stalls) > 0 {
@@ -40,45 +42,71 @@ func (c *Coordinator) Live() error {
 	return nil
 }
 
-var errNotCaughtUp = errors.New("not caught up since startup")
+var (
+	errNotConnected = errors.New("not connected to any member")
+	errNoRoute      = errors.New("cannot reach a leader with a quorum")
+)
 
-// Ready returns nil if the node has caught up with every group since Open and is
-// accepting requests. Otherwise the error wraps [ErrUnavailable] or [ErrClosed].
-// Ready does not block.
+// Ready returns nil if this process can take locks in every group, through its own
+// replica or through another member. Otherwise the error wraps [ErrUnavailable] or
+// [ErrClosed]. Ready does not block.
 //
-// A ready node stays ready if the cluster loses its quorum, because taking the
-// node out of service would not restore the quorum.
+// A failover does not affect Ready. It fails once a group has been unreachable for
+// 3 election timeouts (at least 1 second). An idle process can take about 20 seconds
+// longer to notice.
+//
+// Without a quorum, Ready fails in every process. Use it as a readiness probe only
+// if the process is useless without locks.
 func (c *Coordinator) Ready() error {
-	if err := c.checkAccepting(); err != nil {
+	if err := c.checkReady(); err != nil {
 		return &Error{"Ready", "", OutcomeNotApplied, err}
 	}
+	return nil
+}
+
+func (c *Coordinator) checkReady() error {
+	if err := c.closedErr(); err != nil {
+		return err
+	}
+	if !c.router.Connected() {
+		return c.unavailable(errNotConnected)
+	}
 	for _, g := range c.groups {
-		if g.lastRenewal.Load() == neverRenewed {
-			return &Error{"Ready", "", OutcomeNotApplied, fmt.Errorf("group %d: %w", g.id, c.unavailable(errNotCaughtUp))}
+		if err := g.checkAccepting(); err != nil {
+			return err
+		}
+		if !g.route.Status().Ready {
+			return fmt.Errorf("group %d: %w", g.id, c.unavailable(errNoRoute))
 		}
 	}
 	return nil
 }
 
-// WaitReady blocks until every group has a leader and this node has caught up with
-// it. Unlike Ready, it contacts a quorum on every call. A new cluster becomes ready
-// only after all its members have started; afterwards a majority is enough.
+// WaitReady blocks until this process can take locks in every group. Unlike Ready, it
+// contacts a quorum on every call. A new cluster becomes ready only after all its
+// members have started; afterwards a majority is enough.
 //
-// If ctx is done first, the error wraps [ErrUnavailable] and names any peers that
-// are unreachable or rejected the handshake. WaitReady fails immediately if the
-// node is low on disk space, is closed or has a fatal error.
+// If ctx is done first, the error wraps [ErrUnavailable] and names any members that
+// are unreachable or rejected the handshake. WaitReady does not wait for these
+// conditions to end: low disk space, a fatal error, or a client that every seed
+// has rejected.
 func (c *Coordinator) WaitReady(ctx context.Context) error {
 	if err := checkContext(ctx, "WaitReady"); err != nil {
 		return err
 	}
-	for _, g := range c.groups {
-		err := c.read(ctx, forever, func(ctx context.Context) error {
-			_, err := c.backend.Query(ctx, g.id, backend.Query{Linearizable: true})
-			return err
-		})
-		if err != nil {
-			return &Error{"WaitReady", "", OutcomeNotApplied, err}
+	err := c.read(ctx, forever, func(ctx context.Context) error {
+		for _, g := range c.groups {
+			if err := g.route.Accepting(); err != nil {
+				return publicError(err)
+			}
+			if _, err := g.route.Query(ctx, backend.Query{Linearizable: true}); err != nil {
+				return err
+			}
 		}
+		return nil
+	})
+	if err != nil {
+		return &Error{"WaitReady", "", OutcomeNotApplied, err}
 	}
 	return nil
 }

@@ -42,6 +42,7 @@ type leaseState struct {
 	active     bool  // all groups have granted the request
 	delivered  bool  // a caller has the lease and is responsible for releasing it
 	releasing  bool  // a release has been submitted for every part
+	retryable  bool  // a part was lost before activation, and not to its max hold
 	hasID      bool  // immutable
 }
 
@@ -139,9 +140,13 @@ func (s *leaseState) canceledError(ctx context.Context) error {
 	return cl.canceledError(ctx)
 }
 
-func (s *leaseState) addPart(p *groupLease) {
+// addPart records the grant of cl, unless restart has abandoned that call.
+func (s *leaseState) addPart(cl *call, p *groupLease) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if s.call != cl {
+		return
+	}
 	s.parts = append(s.parts, p)
 	if s.events != nil && s.events.meta.Group == int(p.group.id) {
 		s.events.meta.Token = p.token
@@ -160,11 +165,26 @@ func (s *leaseState) activate() error {
 	}
 	s.emitResultLocked(ResultAcquired, OutcomeApplied, nil, now)
 	s.active, s.call, s.since = true, nil, now
+	s.delivered = !s.hasID // without an ID, this is the goroutine of the only caller
 	return nil
 }
 
-// deliver records that a caller is about to receive the lease. It fails if the
-// lease has ended.
+// restart prepares for another attempt if a part was lost before activation, and
+// reports whether it did. No caller has seen the lease, so its end can be undone.
+func (s *leaseState) restart() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.retryable {
+		return false
+	}
+	s.releasePartsLocked()
+	s.parts, s.call, s.endErr, s.retryable = nil, nil, nil, false
+	s.done, s.atRisk = signal{}, signal{}
+	return true
+}
+
+// deliver records that a caller is about to receive a lease with a request ID. It
+// fails if the lease has ended.
 func (s *leaseState) deliver() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -299,19 +319,23 @@ func (s *leaseState) markAtRisk() {
 }
 
 // lose ends the lease because one of its parts was lost.
-func (s *leaseState) lose(reason LossReason) {
+func (s *leaseState) lose(p *groupLease, reason LossReason) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.loseLocked(reason, s.c.now())
+	if slices.Contains(s.parts, p) { // restart may have dropped it
+		s.loseLocked(reason, s.c.now())
+	}
 }
 
 func (s *leaseState) loseLocked(reason LossReason, now clock.Instant) {
 	if s.endErr == nil {
-		s.c.counters.losses[reason].Add(1)
+		if s.retryable = !s.active && reason != LossMaxHold; !s.retryable {
+			s.c.counters.losses[reason].Add(1)
+		}
 		s.endLocked(fmt.Errorf("%w: %s", ErrLeaseLost, reason.description()), reason, now)
 	}
 	// The other parts of a delivered set stay locked until the holder releases
-	// them. A request that is not active yet is released by abort.
+	// them. A request that is not active yet is released by restart or abort.
 	if s.active && (len(s.parts) == 1 || !s.delivered) {
 		s.releaseLocked(now)
 	}
@@ -382,10 +406,14 @@ func (s *leaseState) releaseLocked(now clock.Instant) {
 	}
 	s.releasing = true
 	s.endLocked(ErrReleased, LossUnknown, now)
+	s.releasePartsLocked()
+	s.maybeFinishLocked()
+}
+
+func (s *leaseState) releasePartsLocked() {
 	for _, p := range s.parts {
 		p.group.inputs.put(func(sess *session.Session, now clock.Instant) { sess.Release(p.ref, now) })
 	}
-	s.maybeFinishLocked()
 }
 
 // groupFinished records that one group has removed the request.
@@ -465,8 +493,7 @@ func (s *leaseState) needsRelease() bool {
 func (s *leaseState) logLeak() {
 	if s.needsRelease() && s.c.running.Err() == nil {
 		tok, _ := s.token(s.keys[0])
-		s.c.events.logger.Warn("lease was garbage collected without Release; its keys stay locked",
-			"node", s.c.cfg.NodeID, "key", formatKeys(s.keys), "token", tok)
+		s.c.logger.Warn("lease was garbage collected without Release; its keys stay locked", "key", formatKeys(s.keys), "token", tok)
 	}
 }
 

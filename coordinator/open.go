@@ -11,11 +11,12 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/host"
 	"github.com/palisade-go/palisade/coordinator/internal/identity"
+	"github.com/palisade-go/palisade/coordinator/internal/relay"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
 
-// Open starts a node with a replica of every group. It does not wait for other
+// Open starts a member with a replica of every group. It does not wait for other
 // nodes; use [Coordinator.WaitReady] for that. ctx applies only to startup. The
 // caller must eventually call Shutdown or Close.
 //
@@ -34,12 +35,10 @@ func Open(ctx context.Context, cfg Config) (*Coordinator, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, err
 	}
-	c := newCoordinator(cfg, hooks.From(ctx))
+	c := newCoordinator(cfg, statemachine.Process{Node: statemachine.NodeID(cfg.NodeID)}, hooks.From(ctx))
 	h, err := host.Open(ctx, c.hostConfig())
 	if err == nil {
-		if err = c.start(h, h); err != nil {
-			err = errors.Join(err, h.Close())
-		}
+		err = c.start(h, h, nil)
 	}
 	if err != nil {
 		c.events.close()
@@ -61,6 +60,8 @@ func (c *Coordinator) hostConfig() host.Config {
 		Cluster:         c.cfg.Cluster,
 		Node:            statemachine.NodeID(c.cfg.NodeID),
 		Peers:           peers,
+		Owner:           c.secret.Owner(),
+		ClientLimits:    relay.Limits(c.cfg.ClientLimits),
 		Listen:          c.cfg.Listen,
 		TLS:             c.cfg.TLS,
 		Groups:          c.cfg.Groups,
@@ -68,7 +69,7 @@ func (c *Coordinator) hostConfig() host.Config {
 		ElectionTimeout: c.cfg.ElectionTimeout,
 		Logger:          c.events.logger,
 		Env:             c.env,
-		WrapRejection:   peerRejectedError,
+		WrapRejection:   c.peerRejectedError,
 	}
 }
 
@@ -81,7 +82,7 @@ func (c *Coordinator) hostConfig() host.Config {
 //	terminationGracePeriodSeconds > preStop + longest lock hold + MaxCloseDuration
 func (c Config) MaxCloseDuration() time.Duration {
 	c = c.withDefaults()
-	d := c.closeSessionTimeout() + c.resignTimeout() + host.CloseTimeout
+	d := (closeSessionTimeouts+resignTimeouts)*c.ElectionTimeout + host.CloseTimeout
 	if c.Logger != nil || len(c.Observers) > 0 {
 		d += flushTimeout
 	}
@@ -91,8 +92,9 @@ func (c Config) MaxCloseDuration() time.Duration {
 // Free space thresholds for the file system that contains Config.Dir.
 const (
 	// MinFreeDiskBytes is the free space that a node needs: 256 MiB. Below it, Open
-	// fails, and a running node transfers its leaderships and rejects new requests
-	// with ErrDiskSpace. Existing leases and queued requests are not affected.
+	// fails, and a running node transfers its leaderships and serves its callers
+	// through another member. If no reachable member has enough space, new requests
+	// fail with ErrDiskSpace. Existing leases and queued requests are not affected.
 	//
 	// The node keeps replicating the log. If the disk fills completely, the
 	// process panics; committed data is not lost.
@@ -105,9 +107,9 @@ const (
 
 // Errors concerning the data directory.
 var (
-	// ErrDiskSpace means that the node is low on disk space. The error is also a
-	// *DiskSpaceError. On a running node it also matches ErrUnavailable, because
-	// the node recovers when space is freed.
+	// ErrDiskSpace means that a member is low on disk space. If that member is this
+	// process, the error is also a *DiskSpaceError. Except in Open, it also matches
+	// ErrUnavailable, because the member recovers when space is freed.
 	ErrDiskSpace = diskspace.ErrLow
 
 	// ErrDirectoryInUse means that another Coordinator, in this process or another
@@ -196,18 +198,21 @@ var rejections = map[transport.Code]struct {
 	admission.CodeStorage:       {RejectStorage, "check the rejecting node's log; its disk may be full or faulty"},
 	transport.CodeCluster:       {RejectCluster, "use the same Cluster, Groups, Epoch and peer IDs on all nodes; they are fixed when a data directory is created"},
 	transport.CodeCertificate:   {RejectCertificate, "check that both certificates are signed by a trusted CA and have not expired"},
-	transport.CodeIdentity:      {RejectIdentity, "give each node a certificate whose URI matches its Cluster and NodeID; see transport.NodeURI"},
-	transport.CodeProtocol:      {RejectProtocol, "upgrade the older node"},
+	transport.CodeIdentity:      {RejectIdentity, "use a certificate whose URI matches the process's cluster, role and ID; see transport.NodeURI and transport.ClientURI"},
+	transport.CodeProtocol:      {RejectProtocol, "upgrade the older process"},
 	transport.CodeHandshake:     {RejectHandshake, "check the address, and that TLS is enabled on all nodes or on none"},
 }
 
-func peerRejectedError(r *transport.RejectedError) error {
+func (c *Coordinator) peerRejectedError(r *transport.RejectedError) error {
 	e := &PeerRejectedError{
 		Peer: NodeID(r.Peer.Node), Address: r.Peer.Address, ByPeer: r.ByPeer,
 		Reason: RejectOther, Detail: r.Reason, Advice: "check the logs of both nodes",
 	}
 	if known, ok := rejections[r.Code]; ok {
 		e.Reason, e.Advice = known.reason, known.advice
+	}
+	if c.process.IsClient() && e.Reason == RejectCluster {
+		e.Advice = "correct ClientConfig.Cluster or Seeds"
 	}
 	return e
 }

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -71,9 +72,12 @@ type request struct {
 	keys   []string // sorted and distinct
 	groups []groupClaims
 	try    bool
-	trace  string
-	values context.Context // the caller's context, used only for its values
-	began  clock.Instant
+	// validated is set once the durations have been checked against the election
+	// timeout, which a client learns only when it connects.
+	validated bool
+	trace     string
+	values    context.Context // the caller's context, used only for its values
+	began     clock.Instant
 }
 
 // groupClaims is the part of a request that belongs to one group.
@@ -96,6 +100,15 @@ func (c *Coordinator) newRequest(op string, keys []string, try bool, opts []Acqu
 		}
 		opt(&r.acquireOptions)
 	}
+	return r, c.validate(r, p)
+}
+
+// validate checks r. p holds any problems found earlier.
+func (c *Coordinator) validate(r *request, p problems) error {
+	e := backend.MinElectionTimeout
+	if r.validated = c.router.Connected(); r.validated {
+		e = c.electionTimeout()
+	}
 	if n := len(r.keys); n == 0 || n > c.cfg.Limits.MaxKeys {
 		p.addf("request has %d keys: must be 1 to %d", n, c.cfg.Limits.MaxKeys)
 	} else {
@@ -103,12 +116,12 @@ func (c *Coordinator) newRequest(op string, keys []string, try bool, opts []Acqu
 			p.checkLen("key", key, statemachine.MaxKeyBytes)
 		}
 	}
-	c.cfg.validateTTL(&p, r.ttl)
+	validateTTL(&p, r.ttl, e)
 	if r.hasWaitTimeout && r.waitTimeout <= 0 {
 		p.addf("wait timeout is %v: must be positive", r.waitTimeout)
 	}
-	if r.hasMaxHold && r.maxHold < c.cfg.minTTL() {
-		p.addf("max hold is %v: must be at least %v (4 election timeouts)", r.maxHold, c.cfg.minTTL())
+	if r.hasMaxHold && r.maxHold < backend.MinTTL(e) {
+		p.addf("max hold is %v: must be at least %v (4 election timeouts)", r.maxHold, backend.MinTTL(e))
 	}
 	if limit := maxMetadata(r.metadata); len(r.metadata) > limit {
 		p.addf("metadata has %d bytes: must be at most %d", len(r.metadata), limit)
@@ -116,11 +129,7 @@ func (c *Coordinator) newRequest(op string, keys []string, try bool, opts []Acqu
 	if r.hasID {
 		p.checkLen("request ID", r.id, statemachine.MaxRequestIDBytes)
 	}
-	if err := p.err(op, r.keys...); err != nil {
-		return nil, err
-	}
-	r.groups = c.claimsByGroup(r.keys)
-	return r, nil
+	return p.err(r.op, r.keys...)
 }
 
 // claimsByGroup partitions keys by group, in ascending group order. All nodes

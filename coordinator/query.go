@@ -1,8 +1,8 @@
 package coordinator
 
 import (
+	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"iter"
 	"math"
@@ -13,10 +13,30 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
+// Process identifies a member or a client.
+type Process struct {
+	Node     NodeID // the member's ID, or 0 for a client
+	Client   string // the client's ClientConfig.Name
+	Instance string // the client's ClientConfig.Instance
+}
+
+// String returns a description such as "node 2" or "client billing/pod-7".
+func (p Process) String() string {
+	switch {
+	case p.Client == "":
+		return fmt.Sprintf("node %d", p.Node)
+	case p.Instance == "":
+		return "client " + p.Client
+	}
+	return "client " + p.Client + "/" + p.Instance
+}
+
+func processOf(p statemachine.Process) Process { return Process{NodeID(p.Node), p.Client, p.Instance} }
+
 // Holder describes the lease on a key.
 type Holder struct {
-	Key   string
-	Node  NodeID
+	Key string
+	Process
 	Token token.Token
 	// Since is the approximate time of the grant on the holder's wall clock. It can
 	// be early by up to TTL/4 and is for display only.
@@ -30,13 +50,13 @@ type Holder struct {
 // String describes the holder in one line. It omits Metadata, which may be
 // private.
 func (h Holder) String() string {
-	return fmt.Sprintf("%q is held by node %d with token %s since about %s", h.Key, h.Node, h.Token, h.Since.UTC().Format(time.RFC3339))
+	return fmt.Sprintf("%q is held by %v with token %s since about %s", h.Key, h.Process, h.Token, h.Since.UTC().Format(time.RFC3339))
 }
 
 func holderOf(h statemachine.Holder) Holder {
 	trace, metadata := unpackMetadata(h.Metadata)
 	return Holder{
-		Key: h.Key, Node: NodeID(h.Lease.Node), Token: h.Token, Since: time.Unix(0, h.Since),
+		Key: h.Key, Process: processOf(h.Process), Token: h.Token, Since: time.Unix(0, h.Since),
 		RequestID: h.RequestID, Metadata: metadata, Trace: trace,
 	}
 }
@@ -50,7 +70,7 @@ func holdersOf(hs []statemachine.Holder) (holders []Holder) {
 
 // Waiter describes a queued request.
 type Waiter struct {
-	Node      NodeID
+	Process
 	Since     time.Time // on the waiter's wall clock; for display only
 	RequestID string
 	Metadata  string
@@ -68,30 +88,25 @@ type KeyInfo struct {
 // reflects everything that the key's group committed before the call. It takes
 // one round trip to a quorum and writes nothing.
 //
-// When a holder and the next waiter are on the same node, the waiter may receive
+// When a holder and the next waiter are in the same process, the waiter may receive
 // the key before the release commits. Until that commit, Inspect still reports
 // the previous holder.
 //
-// Inspect returns [ErrUnavailable] if the node is low on disk space or the group
-// does not respond within 3 election timeouts (at least 1 second).
+// Inspect returns [ErrUnavailable] if the group does not respond within 3 election
+// timeouts (at least 1 second). A read through another process lists at most 30,000
+// waiters.
 func (c *Coordinator) Inspect(ctx context.Context, key string) (KeyInfo, error) {
 	if err := checkQuery(ctx, "Inspect", key, nil); err != nil {
 		return KeyInfo{}, err
 	}
-	g := c.groupOf(key)
-	var result backend.Result
-	err := c.read(ctx, c.cfg.responseTimeout(), func(ctx context.Context) (err error) {
-		result, err = c.backend.Query(ctx, g.id, backend.Query{Linearizable: true, Key: key, MaxWaiters: math.MaxInt})
-		return err
-	})
+	state, _, err := c.readKey(ctx, backend.Query{Linearizable: true, Key: key, MaxWaiters: math.MaxInt})
 	if err != nil {
 		return KeyInfo{}, &Error{"Inspect", truncate(key), OutcomeNotApplied, err}
 	}
-	state := g.keyState(key, result.Key)
 	return KeyInfo{Key: key, Group: state.Group, Holder: state.Holder, Waiters: state.Queue}, nil
 }
 
-// KeyState describes a key as seen by the local replica. It may be stale.
+// KeyState describes a key as seen by one replica. It may be stale.
 type KeyState struct {
 	Key    string
 	Group  int           // from 1 to Config.Groups
@@ -108,16 +123,18 @@ type KeyState struct {
 // maxWaiters entries in Queue. The boolean reports whether the key has a holder
 // or waiters. Unlike Inspect, it works without a quorum and after Close, but the
 // result may be stale.
+//
+// A client reads the replica of the member that it uses, and fails like Inspect if
+// it cannot reach that member.
 func (c *Coordinator) InspectLocal(ctx context.Context, key string, maxWaiters int) (KeyState, bool, error) {
 	if err := checkQuery(ctx, "InspectLocal", key, nil); err != nil {
 		return KeyState{}, false, err
 	}
-	g := c.groupOf(key)
-	result, err := c.backend.Query(ctx, g.id, backend.Query{Key: key, MaxWaiters: maxWaiters})
+	state, found, err := c.readKey(ctx, backend.Query{Key: key, MaxWaiters: maxWaiters})
 	if err != nil {
 		return KeyState{}, false, &Error{"InspectLocal", truncate(key), OutcomeNotApplied, err}
 	}
-	return g.keyState(key, result.Key), result.Found, nil
+	return state, found, nil
 }
 
 // Keys iterates, in no particular order, over all keys in the cluster that have a
@@ -125,16 +142,24 @@ func (c *Coordinator) InspectLocal(ctx context.Context, key string, maxWaiters i
 // most maxWaiters waiters for each key. The keys do not form a consistent
 // snapshot.
 //
-// If ctx is done, the iterator yields one error and stops.
+// If ctx is done, or if a client loses its connection, the iterator yields one
+// error and stops.
 func (c *Coordinator) Keys(ctx context.Context, maxWaiters int) iter.Seq2[KeyState, error] {
 	return func(yield func(KeyState, error) bool) {
 		if err := checkContext(ctx, "Keys"); err != nil {
 			yield(KeyState{}, err)
 			return
 		}
+		if c.host == nil {
+			// Wait for a working connection, because a scan is not retried.
+			if _, _, err := c.readKey(ctx, backend.Query{}); err != nil {
+				yield(KeyState{}, &Error{"Keys", "", OutcomeNotApplied, err})
+				return
+			}
+		}
 		for _, g := range c.groups {
 			more := true
-			err := c.backend.Scan(ctx, g.id, maxWaiters, func(k backend.Key) bool {
+			err := g.scan(ctx, maxWaiters, func(k backend.Key) bool {
 				more = yield(g.keyState(k.Holder.Key, k), nil)
 				return more
 			})
@@ -149,16 +174,44 @@ func (c *Coordinator) Keys(ctx context.Context, maxWaiters int) iter.Seq2[KeySta
 	}
 }
 
+func (g *group) scan(ctx context.Context, maxWaiters int, fn func(backend.Key) bool) error {
+	if g.c.host != nil {
+		return g.c.host.Scan(ctx, g.id, maxWaiters, fn)
+	}
+	err := g.route.Scan(ctx, maxWaiters, fn)
+	if err != nil && ctx.Err() == nil {
+		return cmp.Or(g.c.closedErr(), g.c.unavailable(err))
+	}
+	return err
+}
+
+// readKey runs a key query and reports whether the key is in use.
+func (c *Coordinator) readKey(ctx context.Context, q backend.Query) (_ KeyState, found bool, err error) {
+	var result backend.Result
+	if c.host != nil && !q.Linearizable {
+		result, err = c.host.Query(ctx, c.groupOf(q.Key).id, q)
+	} else {
+		err = c.read(ctx, c.responseTimeout(), func(ctx context.Context) (err error) {
+			result, err = c.groupOf(q.Key).route.Query(ctx, q)
+			return err
+		})
+	}
+	if err != nil {
+		return KeyState{}, false, err
+	}
+	return c.groupOf(q.Key).keyState(q.Key, result.Key), result.Found, nil
+}
+
 func (g *group) keyState(key string, k backend.Key) KeyState {
 	state := KeyState{Key: key, Group: int(g.id), Waiters: k.Waiters}
 	for _, w := range k.Queue {
 		_, metadata := unpackMetadata(w.Metadata)
-		state.Queue = append(state.Queue, Waiter{NodeID(w.ID.Node), time.Unix(0, w.Since), w.RequestID, metadata})
+		state.Queue = append(state.Queue, Waiter{processOf(w.Process), time.Unix(0, w.Since), w.RequestID, metadata})
 	}
 	if k.Held {
 		holder := holderOf(k.Holder)
 		state.Holder, state.TTL = &holder, k.Holder.TTL
-		if g.c.self.Owns(k.Holder.Lease) {
+		if uint64(k.Holder.Lease.Session) == g.sessionID.Load() {
 			k.Remaining = g.validUntil(state.TTL).Sub(g.c.now())
 		}
 		state.Remaining = min(max(0, k.Remaining), state.TTL)
@@ -192,10 +245,10 @@ type RequestInfo struct {
 
 // LookupRequest returns the state of the request that this Coordinator made for
 // key with [WithRequestID]. Use it to monitor a queue position or to resolve an
-// [OutcomeUnknown]. Requests made before the node restarted are reported as
+// [OutcomeUnknown]. Requests made before the process restarted are reported as
 // absent.
 //
-// Pending and queued requests are reported immediately from local state, so a
+// Pending and queued requests are reported without contacting a quorum, so a
 // position may be slightly stale. In other cases LookupRequest first commits a log
 // entry, which ensures that an absent request cannot take effect later. It returns
 // [ErrUnavailable] under the same conditions as Inspect.
@@ -206,7 +259,7 @@ func (c *Coordinator) LookupRequest(ctx context.Context, key, requestID string) 
 		return RequestInfo{}, err
 	}
 	var info RequestInfo
-	err := c.read(ctx, c.cfg.responseTimeout(), func(ctx context.Context) (err error) {
+	err := c.read(ctx, c.responseTimeout(), func(ctx context.Context) (err error) {
 		info, err = c.lookupRequest(ctx, key, requestID)
 		return err
 	})
@@ -232,7 +285,8 @@ func (c *Coordinator) lookupRequest(ctx context.Context, key, id string) (Reques
 		// the new holder as a waiter.
 		return local, nil
 	}
-	result, err := c.backend.Query(ctx, c.groupOf(key).id, backend.Query{Key: key, RequestID: id})
+	g := c.groupOf(key)
+	result, err := g.route.Query(ctx, backend.Query{Key: key, RequestID: id, Session: statemachine.SessionID(g.sessionID.Load())})
 	switch {
 	case err != nil || !result.Found:
 		return local, err
@@ -252,27 +306,27 @@ func checkQuery(ctx context.Context, op, key string, p problems) error {
 	return checkContext(ctx, op, key)
 }
 
-// read calls fn with a context that also ends after timeout or when the
-// coordinator closes. It marks only timeouts and cancellations as ErrUnavailable,
-// because the backend retries transient errors.
+// read waits until the groups are known and then calls fn. Both steps end when ctx
+// is done, after timeout, or when the coordinator closes.
 func (c *Coordinator) read(ctx context.Context, timeout time.Duration, fn func(context.Context) error) error {
-	if err := c.checkAccepting(); err != nil {
+	if err := c.closedErr(); err != nil {
 		return err
 	}
 	bounded, cancel := context.WithTimeoutCause(ctx, timeout, errNoResponse)
 	defer cancel()
 	defer context.AfterFunc(c.accepting, cancel)()
 
-	switch err := fn(bounded); {
+	err := c.router.WaitConnected(bounded)
+	if err == nil {
+		err = fn(bounded)
+	}
+	switch {
 	case err == nil:
 		return nil
 	case c.closedErr() != nil:
 		return c.closedErr()
-	case ctx.Err() != nil && !errors.Is(err, ctx.Err()):
-		return c.unavailable(fmt.Errorf("%w: %w", ctx.Err(), err))
 	case bounded.Err() != nil:
-		return c.unavailable(err)
-	default:
-		return err
+		return c.unavailable(waitError(bounded))
 	}
+	return c.unavailable(err)
 }

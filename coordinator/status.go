@@ -1,18 +1,26 @@
 package coordinator
 
 import (
+	"errors"
 	"sync/atomic"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/transport"
 )
 
-// Status is a node's local view of itself, its peers and its groups. Counters
-// start at zero in Open.
+// Status is a process's local view of itself, the members and the groups. Counters
+// start at zero in Open or Connect.
 type Status struct {
-	Cluster     string
-	NodeID      NodeID
-	Incarnation uint64 // increases each time the node starts
+	Cluster string
+	Epoch   uint64 // of the cluster's fencing tokens
+
+	NodeID      NodeID // 0 on a client
+	Incarnation uint64 // increases each time a member starts
+
+	// Client and Instance are the Name and Instance of a client.
+	Client, Instance string
 
 	// Err is the fatal error that stopped the node, or nil.
 	Err error
@@ -25,12 +33,13 @@ type Status struct {
 	DiskFreeBytes uint64
 
 	// Admitted reports whether every peer has accepted this node's data directory
-	// at least once. Until then the node exchanges no Raft messages.
+	// at least once. Until then the node exchanges no Raft messages. On a client,
+	// it reports whether any member has accepted a connection.
 	Admitted bool
 
-	Peers  []PeerStatus  // the other members, sorted by ID
-	Groups []GroupStatus // sorted by group
-
+	Peers   []PeerStatus  // the other members, sorted by ID
+	Groups  []GroupStatus // sorted by group; empty until a client has connected
+	Clients int           // clients connected to this member
 	// Requests is the number of this node's requests that are waiting, held or
 	// being released.
 	Requests int
@@ -42,19 +51,24 @@ type Status struct {
 	RejectedLocked, RejectedQueueFull, RejectedOther uint64
 
 	// Lost leases, by reason. LostExpired counts leases that the group removed
-	// before the holder detected the loss, and leases lost to a fatal node error.
+	// before the holder detected the loss.
 	LostRenewalTimeout, LostMaxHold, LostExpired uint64
 
 	Batches           uint64 // log entries proposed, including renewals
 	Retries           uint64 // repeated proposals
 	RenewFailures     uint64 // times that renewal started failing
 	Expiries          uint64 // this process's leases that a group expired
+	Requeues          uint64 // waiters that lost their position because renewal failed
+	MemberSwitches    uint64 // times that a group switched to another member or connection
 	LeaderChanges     uint64 // changes of leader or term in all groups
 	DroppedLogRecords uint64 // records of any level dropped because Logger was slow
 }
 
 // PeerStatus is the result of the last attempt to connect to a peer. Peers are
 // probed every 10 seconds, and more often while they are unreachable.
+//
+// A client dials only the members that it needs; for the others, Reachable is false
+// and Err is nil. Until its first connection it lists the failed seeds, with NodeID 0.
 type PeerStatus struct {
 	NodeID    NodeID
 	Address   string
@@ -62,44 +76,42 @@ type PeerStatus struct {
 	Err       error // why the attempt failed; may be a *PeerRejectedError
 }
 
-// GroupStatus describes a Raft group as seen by the local replica.
+// GroupStatus describes a Raft group as seen by the local replica. A client sets
+// only Group, Via, Leader, Term and AppliedIndex, which is the last index it has seen.
 type GroupStatus struct {
 	Group int
-
+	// Via is the member through which this process reaches the group. On a member, it
+	// differs from Status.NodeID only while the local replica cannot serve requests.
+	Via NodeID
 	// Leader is the last known leader, or 0. An idle group sends no heartbeats and
 	// may take about 10 seconds to detect that its leader has failed.
 	Leader       NodeID
 	Term         uint64
 	AppliedIndex uint64
 
-	// MachineVersion is the version of the group's state machine. It increases
-	// automatically once all members support a newer one.
+	// MachineVersion is the version of the group's state machine.
 	MachineVersion uint64
 
-	Leases       int // leases held by all nodes
-	Waiters      int // queued requests from all nodes
+	Leases       int // leases held by all processes
+	Waiters      int // queued requests from all processes
 	Keys         int // keys that have a holder or waiters
 	LongestQueue int
-	Orphans      int // requests of closed or restarted nodes that await removal
-
+	OpenSessions int // includes idle sessions, which remain until their slot is needed
 	// ApplyDuration is how long the replica has been applying its current entries,
 	// or 0 if it is idle.
 	ApplyDuration time.Duration
 
+	// Sessions lists the sessions that have leases or waiters, sorted by ID.
 	Sessions []SessionStatus
 }
 
-// SessionStatus describes a node's session as seen by the local replica. A session
-// tracks the node's liveness within one group.
+// SessionStatus describes a session as seen by the local replica. A session tracks
+// the liveness of one run of a process within one group.
 type SessionStatus struct {
-	NodeID      NodeID
-	Incarnation uint64 // 0 if the node has never opened a session
-
-	// SinceRenewal is the time since the replica applied an entry from the node.
-	// A node without leases or waiters does not renew its session.
+	ID      uint64
+	Process Process
+	// SinceRenewal is the time since the replica applied an entry from the session.
 	SinceRenewal time.Duration
-
-	Closed bool // the node shut down cleanly
 }
 
 // counters holds the cumulative values reported by Status.
@@ -107,15 +119,15 @@ type counters struct {
 	results [ResultClosed + 1]atomic.Uint64
 	losses  [LossClosed + 1]atomic.Uint64
 
-	rejectedLocked, rejectedQueueFull, rejectedOther         atomic.Uint64
-	batches, retries, renewFailures, expiries, leaderChanges atomic.Uint64
+	rejectedLocked, rejectedQueueFull, rejectedOther                   atomic.Uint64
+	batches, retries, renewFailures, expiries, requeues, leaderChanges atomic.Uint64
 }
 
 func (c *counters) countRejection(reason statemachine.CommandRejectReason) {
 	switch reason {
 	case statemachine.RejectedLocked:
 		c.rejectedLocked.Add(1)
-	case statemachine.RejectedQueueFull:
+	case statemachine.RejectedQueueFull, statemachine.RejectedQuota, statemachine.RejectedNoSession:
 		c.rejectedQueueFull.Add(1)
 	default:
 		c.rejectedOther.Add(1)
@@ -125,12 +137,16 @@ func (c *counters) countRejection(reason statemachine.CommandRejectReason) {
 // Status returns the node's current status. It performs no I/O and may be called
 // after Close.
 func (c *Coordinator) Status() Status {
-	n, health := &c.counters, c.backend.Health()
+	n, health := &c.counters, c.health()
+	cluster, _ := c.router.Cluster()
 	s := Status{
 		Cluster:       c.cfg.Cluster,
 		NodeID:        c.cfg.NodeID,
-		Incarnation:   uint64(c.self.Incarnation),
-		DiskErr:       publicError(c.backend.Accepting()),
+		Incarnation:   health.Incarnation,
+		Epoch:         cluster.Epoch,
+		Client:        c.process.Client,
+		Instance:      c.process.Instance,
+		Clients:       health.Clients,
 		DiskFreeBytes: health.DiskFreeBytes,
 		Admitted:      health.Admitted,
 
@@ -148,44 +164,65 @@ func (c *Coordinator) Status() Status {
 
 		LostRenewalTimeout: n.losses[LossRenewalTimeout].Load(),
 		LostMaxHold:        n.losses[LossMaxHold].Load(),
-		LostExpired:        n.losses[LossExpired].Load() + n.losses[LossStopped].Load() + n.losses[LossUnknown].Load(),
+		LostExpired:        n.losses[LossExpired].Load() + n.losses[LossUnknown].Load(),
 
 		Batches:           n.batches.Load(),
 		Retries:           n.retries.Load(),
 		RenewFailures:     n.renewFailures.Load(),
 		Expiries:          n.expiries.Load(),
+		Requeues:          n.requeues.Load(),
 		LeaderChanges:     n.leaderChanges.Load(),
 		DroppedLogRecords: c.events.droppedLogRecords(),
 	}
 	c.mu.Lock()
 	s.Requests, s.Err = len(c.requests), c.fatalErr
 	c.mu.Unlock()
-	for _, p := range health.Peers {
-		id := NodeID(p.Node)
-		s.Peers = append(s.Peers, PeerStatus{NodeID: id, Address: c.cfg.Peers[id], Reachable: p.Reachable, Err: p.Err})
+	if c.host != nil {
+		s.DiskErr = publicError(c.host.Accepting())
 	}
-	for _, g := range c.groups {
-		s.Groups = append(s.Groups, c.groupStatus(g.id))
+	for _, p := range health.Peers {
+		s.Peers = append(s.Peers, PeerStatus{NodeID: NodeID(p.Node), Address: p.Address, Reachable: p.Reachable, Err: p.Err})
+	}
+	for _, g := range c.knownGroups() {
+		s.Groups = append(s.Groups, g.status())
+		s.MemberSwitches += g.route.Status().Switches
 	}
 	return s
 }
 
-func (c *Coordinator) groupStatus(id statemachine.GroupID) GroupStatus {
-	r := c.replica.Status(id)
+// health returns the state of the member's host or of the client's connections.
+func (c *Coordinator) health() backend.Health {
+	if c.host != nil {
+		return c.host.Health()
+	}
+	health := backend.Health{Peers: c.router.Peers(), Admitted: c.router.Connected()}
+	for i, p := range health.Peers {
+		var rejected *transport.RejectedError
+		if errors.As(p.Err, &rejected) {
+			health.Peers[i].Err = c.peerRejectedError(rejected)
+		}
+	}
+	return health
+}
+
+func (g *group) status() GroupStatus {
+	route, host := g.route.Status(), g.c.host
+	r := backend.GroupStatus{LeaderInfo: route.LeaderInfo, Meta: statemachine.Meta{Applied: route.Index}}
+	var applying time.Duration
+	if host != nil {
+		r = host.Status(g.id)
+		if since, busy := host.ApplyingSince(g.id); busy {
+			applying = max(0, time.Since(since))
+		}
+	}
 	status := GroupStatus{
-		Group: int(id), Leader: NodeID(r.Leader), Term: r.Term,
+		Group: int(g.id), Via: NodeID(route.Via), Leader: NodeID(r.Leader), Term: r.Term,
 		AppliedIndex: uint64(r.Meta.Applied), MachineVersion: uint64(r.Meta.Version),
 		Leases: r.Stats.Leases, Waiters: r.Stats.Waiters, Keys: r.Stats.Keys, LongestQueue: r.Stats.LongestQueue,
-		Orphans: r.Orphans,
-	}
-	if since, busy := c.replica.ApplyingSince(id); busy {
-		status.ApplyDuration = max(0, time.Since(since))
+		OpenSessions: r.Stats.Sessions, ApplyDuration: applying,
 	}
 	for _, s := range r.Sessions {
-		status.Sessions = append(status.Sessions, SessionStatus{
-			NodeID: NodeID(s.Session.Node), Incarnation: uint64(s.Session.Incarnation),
-			SinceRenewal: s.SinceRenewal, Closed: s.Session.Closed,
-		})
+		status.Sessions = append(status.Sessions, SessionStatus{uint64(s.Session.ID), processOf(s.Session.Process), s.SinceRenewal})
 	}
 	return status
 }

@@ -1,35 +1,22 @@
 // Package backend defines the boundary between the lease-holding side of a
 // coordinator and the Raft groups that serve it.
 //
-// Requests and results are plain data, so a Backend can be implemented over a
-// network. Package host implements it with local replicas.
+// Package host implements it with local replicas. Requests and results are plain
+// data, which package relay carries over the network.
 package backend
 
 import (
 	"context"
+	"strings"
 	"time"
 
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// Backend gives a coordinator access to the Raft groups. Its methods are safe
-// for concurrent use once Start has returned.
-type Backend interface {
-	// Identity identifies this process. It may be called before Start.
-	Identity() Identity
-
-	// Start begins delivering each group's changes to its Sink, possibly before
-	// Start returns. It arranges for onFatal to be called if the cluster rejects
-	// this node permanently. Close must be called even if Start fails.
-	Start(sink func(statemachine.GroupID) Sink, onFatal func(error)) error
-
-	// Propose submits an encoded batch without blocking, and calls done once. An
-	// error passed to done is only a hint to retry; the Sink reports whether the
-	// batch took effect.
-	Propose(group statemachine.GroupID, batch []byte, timeout time.Duration, done func(error))
-
-	// Query reads a group's state. It retries transient failures until ctx is
-	// done, so any earlier error is permanent.
+// Reader reads the replicas of one member, which may be remote. It is safe for
+// concurrent use.
+type Reader interface {
+	// Query reads a group's state. It waits for a leader if it needs one.
 	Query(ctx context.Context, group statemachine.GroupID, q Query) (Result, error)
 
 	// Scan calls fn for each key that has a holder or waiters, in no particular
@@ -37,9 +24,32 @@ type Backend interface {
 	// while fn runs.
 	Scan(ctx context.Context, group statemachine.GroupID, maxWaiters int, fn func(Key) bool) error
 
-	// Accepting returns nil if new requests may be made, and the reason otherwise.
-	// It is cheap enough to call for every request.
+	// Accepting returns an error if the member is low on disk space. It is cheap
+	// enough to call for every request.
 	Accepting() error
+}
+
+// Proposer submits log entries through local replicas.
+type Proposer interface {
+	// Propose submits an encoded batch without blocking, and calls done once. An
+	// error passed to done is only a hint to retry; the Sink reports whether the
+	// batch took effect.
+	Propose(group statemachine.GroupID, batch []byte, timeout time.Duration, done func(error))
+}
+
+// Host is the part of a member that a client does not have: a replica of each
+// group. Its methods are safe for concurrent use once Start has returned.
+type Host interface {
+	Reader
+	Proposer
+
+	// Cluster describes the cluster. It may be called before Start.
+	Cluster() Cluster
+
+	// Start begins delivering each group's changes to its Sink, possibly before
+	// Start returns. It arranges for onFatal to be called if the cluster rejects
+	// this node permanently. Close must be called even if Start fails.
+	Start(sink func(statemachine.GroupID) Sink, onFatal func(error)) error
 
 	// Health returns the last known state of the node without blocking.
 	Health() Health
@@ -49,10 +59,7 @@ type Backend interface {
 
 	// Close releases all resources. No Sink is called after it returns.
 	Close() error
-}
 
-// Replica provides the operations that need a local replica of each group.
-type Replica interface {
 	// Status returns the state of the group's replica.
 	Status(statemachine.GroupID) GroupStatus
 
@@ -75,11 +82,11 @@ type Replica interface {
 // Sink receives one group's changes. Its methods are called one at a time and
 // must not block, because they run on workers that all groups share.
 type Sink interface {
-	// Applied delivers the events of one log entry, in log order, with the time at
-	// which applying began. The Sink may retain events, which is never empty.
-	Applied(index statemachine.Index, events []statemachine.Event, began time.Time)
+	// Applied delivers the events of one log entry, in log order. The Sink may
+	// retain events, which is never empty, but must not modify it.
+	Applied(index statemachine.Index, events []statemachine.Event)
 
-	// Installed delivers this node's session state at startup and after each
+	// Installed delivers the process's session state at first and after each
 	// snapshot install. It replaces any undelivered events up to the state's index.
 	Installed(statemachine.SessionState)
 
@@ -88,16 +95,54 @@ type Sink interface {
 	Leader(LeaderInfo)
 }
 
-// Identity identifies one run of a node.
-type Identity struct {
-	Node        statemachine.NodeID
-	Directory   statemachine.DirectoryID
-	Incarnation statemachine.Incarnation
+// Cluster holds the settings that a process needs in order to take locks.
+type Cluster struct {
+	ID              [32]byte // hash of the bootstrap config
+	Epoch           uint64
+	Groups          int
+	ElectionTimeout time.Duration
+	Members         map[statemachine.NodeID]string // addresses
 }
 
-// Owns reports whether this run of the node made the request.
-func (id Identity) Owns(request statemachine.LeaseID) bool {
-	return request.Node == id.Node && request.Incarnation == id.Incarnation
+// Limits on the settings of a cluster and on its requests.
+const (
+	MaxGroups          = 256
+	MinElectionTimeout = 100 * time.Millisecond
+	MaxElectionTimeout = time.Minute
+	MaxTTL             = 24 * time.Hour
+)
+
+// Valid reports whether the settings are within their limits.
+func (c Cluster) Valid() bool {
+	_, zero := c.Members[0]
+	return !zero && c.Groups >= 1 && c.Groups <= MaxGroups &&
+		c.ElectionTimeout >= MinElectionTimeout && c.ElectionTimeout <= MaxElectionTimeout
+}
+
+// MinTTL returns the shortest TTL or max hold. It lets a lease survive a failover.
+func MinTTL(electionTimeout time.Duration) time.Duration { return 4 * electionTimeout }
+
+// ResponseTimeout returns how long a working group may take to respond. It allows
+// for one failover, or for one write to a busy disk.
+func ResponseTimeout(electionTimeout time.Duration) time.Duration {
+	return max(3*electionTimeout, time.Second)
+}
+
+// ValidInstance reports whether an instance name is safe to store and to print.
+func ValidInstance(name string) bool {
+	return len(name) <= statemachine.MaxNameBytes && !strings.ContainsFunc(name, func(r rune) bool { return r <= ' ' || r > '~' })
+}
+
+// MemberSession returns the command that opens a member's session. Each crash leaves
+// a session behind, so the limit is far above the number of members.
+func MemberSession(owner statemachine.Owner, node statemachine.NodeID) statemachine.OpenSession {
+	return statemachine.OpenSession{Owner: owner, Process: statemachine.Process{Node: node}, MaxSessions: 4096}
+}
+
+// OpenBatch returns the log entry for open, whose names must be valid.
+func OpenBatch(open statemachine.OpenSession) []byte {
+	data, _ := statemachine.AppendBatch(nil, statemachine.Batch{Commands: []statemachine.Command{open}}) // fails only for long names
+	return data
 }
 
 // LeaderInfo is the last known leader of a group. It may be stale.
@@ -106,23 +151,26 @@ type LeaderInfo struct {
 	Term   uint64
 }
 
-// Query describes a read. Every read reflects at least the entries already
-// delivered to the group's Sink.
+// Query describes a read.
 type Query struct {
-	// Linearizable makes the read also reflect every entry committed before it
+	// Linearizable makes the read reflect every entry committed before it
 	// began. It requires a quorum.
 	Linearizable bool
+	// MinIndex makes the read linearizable if the replica is behind this index.
+	MinIndex statemachine.Index
 	// Key is the key to read. If empty, the query is only a read barrier.
 	Key string
 	// MaxWaiters limits the length of Result.Key.Queue.
 	MaxWaiters int
-	// RequestID, if set, selects this process's request for Key instead of the key
-	// itself.
+	// RequestID, if set, selects Session's request for Key instead of the key itself.
 	RequestID string
+	Session   statemachine.SessionID
 }
 
 // Result is the result of a Query.
 type Result struct {
+	// Index is the applied index of the state that was read.
+	Index statemachine.Index
 	// Found reports whether the key is in use, or whether the request exists.
 	Found bool
 	// Key is set by a key query.
@@ -140,28 +188,31 @@ type Key struct {
 	Remaining time.Duration
 }
 
-// Eval runs q against m on behalf of caller. It leaves Key.Remaining unset,
-// because the state machine has no clock.
-func (q Query) Eval(m *statemachine.Machine, caller Identity) Result {
+// Eval runs q against m. It leaves Key.Remaining unset, because the
+// state machine has no clock.
+func (q Query) Eval(m *statemachine.Machine) Result {
+	index := m.Meta().Applied
 	if q.RequestID == "" {
 		summary, found := m.KeySummary(q.Key, q.MaxWaiters)
-		return Result{Found: found, Key: Key{KeySummary: summary}}
+		return Result{Index: index, Found: found, Key: Key{KeySummary: summary}}
 	}
 	view, _ := m.Key(q.Key)
-	if h := view.Holder; h != nil && caller.Owns(h.ID) && h.RequestID == q.RequestID {
-		return Result{Found: true}
+	if h := view.Holder; h != nil && h.ID.Session == q.Session && h.RequestID == q.RequestID {
+		return Result{Index: index, Found: true}
 	}
 	for _, w := range view.Waiters {
-		if caller.Owns(w.ID) && w.RequestID == q.RequestID {
+		if w.ID.Session == q.Session && w.RequestID == q.RequestID {
 			position, _ := m.Position(w.ID)
-			return Result{Found: true, Position: position}
+			return Result{Index: index, Found: true, Position: position}
 		}
 	}
-	return Result{}
+	return Result{Index: index}
 }
 
 // Health describes the node's disk and its connections to other members.
 type Health struct {
+	Incarnation   uint64
+	Clients       int    // connected clients
 	DiskFreeBytes uint64 // 0 if unknown
 	Admitted      bool   // the node may exchange Raft messages
 	Peers         []Peer // sorted by ID
@@ -170,6 +221,7 @@ type Health struct {
 // Peer is the result of the last attempt to connect to a member.
 type Peer struct {
 	Node      statemachine.NodeID
+	Address   string
 	Reachable bool
 	Err       error
 }
@@ -179,8 +231,7 @@ type GroupStatus struct {
 	LeaderInfo
 	Meta     statemachine.Meta
 	Stats    statemachine.Stats
-	Orphans  int
-	Sessions []SessionStatus
+	Sessions []SessionStatus // those that have requests
 }
 
 // SessionStatus describes a session as seen by a local replica.

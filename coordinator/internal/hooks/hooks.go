@@ -1,10 +1,11 @@
 // Package hooks lets tests replace a node's clock, network and file systems. The
-// replacements reach coordinator.Open through its context, which keeps test
+// replacements reach Open or Connect through its context, which keeps test
 // settings out of the public Config.
 package hooks
 
 import (
 	"context"
+	"net"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -24,6 +25,11 @@ type Env struct {
 	Wall func() time.Time
 	// Network replaces the TCP transport.
 	Network func(transport.Endpoint) (transport.Network, error)
+	// Dialer replaces the TCP dialer for client connections. Members use it too, so it
+	// must be set if Network is.
+	Dialer func(transport.Identity) transport.StreamDialer
+	// LookupHost resolves the host name of a seed.
+	LookupHost func(ctx context.Context, host string) ([]string, error)
 	// SnapshotEntries is the number of log entries between snapshots.
 	SnapshotEntries uint64
 	// DisablePlacement stops the node from requesting leadership of the groups that
@@ -35,14 +41,14 @@ type Env struct {
 	// Dragonboat's other files.
 	LogFS, StoreFS vfs.FS
 	EngineFS       raftnode.FS
-	// OnChange is called after a local replica applies an entry, installs a snapshot
-	// or sees a leader change. It must not block.
+	// OnChange is called after the process sees an entry, a snapshot or a leader
+	// change, and when a route changes. It must not block.
 	OnChange func()
-	// OnOpen receives the node's Controls before Open returns.
+	// OnOpen receives the node's Controls before Open or Connect returns.
 	OnOpen func(Controls)
 }
 
-// Controls are test-only operations on an open node.
+// Controls are test-only operations on an open node. A client has only Kill.
 type Controls struct {
 	// Kill simulates a crash: the node stops without closing its sessions or
 	// transferring leadership.
@@ -62,7 +68,7 @@ type Controls struct {
 
 // Stats lets a test verify that an injected fault had the intended effect.
 type Stats struct {
-	LeaderChanges, ExpiriesProposed, SweepsProposed, SnapshotsInstalled, SnapshotsCreated uint64
+	LeaderChanges, ExpiriesProposed, SnapshotsInstalled, SnapshotsCreated uint64
 }
 
 type envKey struct{}
@@ -80,6 +86,9 @@ func From(ctx context.Context) Env {
 	}
 	if env.Wall == nil {
 		env.Wall = time.Now
+	}
+	if env.LookupHost == nil {
+		env.LookupHost = net.DefaultResolver.LookupHost
 	}
 	if env.Gauge == nil {
 		env.Gauge = diskspace.Free

@@ -1,5 +1,6 @@
-// Package host implements backend.Backend with a local replica of every group.
-// It owns the data directory, the stores, the network and the Raft node.
+// Package host implements backend.Host with a local replica of every group.
+// It owns the data directory, the stores, the network, the Raft node and the
+// server for clients.
 package host
 
 import (
@@ -11,6 +12,7 @@ import (
 	"maps"
 	"path/filepath"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/admission"
@@ -19,6 +21,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/identity"
 	"github.com/palisade-go/palisade/coordinator/internal/raftnode"
+	"github.com/palisade-go/palisade/coordinator/internal/relay"
 	"github.com/palisade-go/palisade/coordinator/internal/routing"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/statemachine/pebblestore"
@@ -37,7 +40,9 @@ type Config struct {
 	Cluster         string
 	Node            statemachine.NodeID
 	Peers           map[statemachine.NodeID]string
-	Listen          string
+	Owner           statemachine.Owner
+	Listen          string // empty if the node has no network
+	ClientLimits    relay.Limits
 	TLS             transport.TLS
 	Groups          int
 	Epoch           uint64
@@ -50,19 +55,20 @@ type Config struct {
 	WrapRejection func(*transport.RejectedError) error
 }
 
-// Host runs the local replicas. It implements backend.Backend and
-// backend.Replica.
+// Host runs the local replicas. It implements backend.Host.
 type Host struct {
 	cfg   Config
 	id    *identity.Identity
 	store *pebblestore.Store
-
+	relay *relay.Server
 	// Set by Start.
 	node        *raftnode.Node
 	startErr    error
-	gate        *admission.Gate // nil on a single node
+	gate        *admission.Gate // nil if the node has no network
 	network     io.Closer       // nil if a test supplied the network
 	stopProbing func()
+	dialer      transport.StreamDialer
+	started     atomic.Bool
 }
 
 // Open locks the data directory and opens the state store, creating both if
@@ -97,15 +103,17 @@ func Open(ctx context.Context, cfg Config) (*Host, error) {
 	if err != nil {
 		return nil, errors.Join(directoryError(cfg.Dir, err), h.id.Close())
 	}
+	h.relay = relay.NewServer(h, h.Cluster(), cfg.ClientLimits, cfg.Logger.With("node", cfg.Node))
 	return h, nil
 }
 
-// Identity implements backend.Backend.
-func (h *Host) Identity() backend.Identity {
-	return backend.Identity{Node: h.id.Node, Directory: h.id.Directory, Incarnation: h.id.Incarnation}
+// Cluster implements backend.Host.
+func (h *Host) Cluster() backend.Cluster {
+	b := h.id.Bootstrap
+	return backend.Cluster{ID: b.Sum(), Epoch: b.Epoch, Groups: b.Groups, ElectionTimeout: h.cfg.ElectionTimeout, Members: h.cfg.Peers}
 }
 
-// Start implements backend.Backend.
+// Start implements backend.Host.
 func (h *Host) Start(sink func(statemachine.GroupID) backend.Sink, onFatal func(error)) error {
 	network, err := h.openNetwork(onFatal)
 	if err != nil {
@@ -118,6 +126,7 @@ func (h *Host) Start(sink func(statemachine.GroupID) backend.Sink, onFatal func(
 	if h.gate == nil {
 		return h.id.Peers.Admit()
 	}
+	h.started.Store(true)
 	h.startProbing(network)
 	return nil
 }
@@ -133,7 +142,7 @@ func (h *Host) nodeConfig(network transport.Network, sink func(statemachine.Grou
 	}
 	return raftnode.Config{
 		Node:         cfg.Node,
-		Incarnation:  h.id.Incarnation,
+		Owner:        cfg.Owner,
 		Members:      bootstrap.Members,
 		Groups:       cfg.Groups,
 		Dir:          filepath.Join(h.id.Dir, identity.RaftDir),
@@ -146,7 +155,7 @@ func (h *Host) nodeConfig(network transport.Network, sink func(statemachine.Grou
 		Network:      network,
 		Store:        h.store,
 		Bootstrap: func(g statemachine.GroupID) statemachine.Bootstrap {
-			return statemachine.Bootstrap{Group: g, Epoch: bootstrap.Epoch, Members: bootstrap.Members}
+			return statemachine.Bootstrap{Group: g, Epoch: bootstrap.Epoch}
 		},
 		Bootstrapped:    h.id.Peers.Admitted(),
 		ElectionTimeout: cfg.ElectionTimeout,
@@ -160,9 +169,10 @@ func (h *Host) nodeConfig(network transport.Network, sink func(statemachine.Grou
 	}
 }
 
-// Close implements backend.Backend. If Dragonboat does not stop in time, it may
+// Close implements backend.Host. If Dragonboat does not stop in time, it may
 // still use the store, so the store stays open and the directory stays locked.
 func (h *Host) Close() error {
+	h.relay.Stop()
 	var err error
 	if h.node != nil {
 		err = h.node.Close()

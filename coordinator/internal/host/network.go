@@ -12,6 +12,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/admission"
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/identity"
+	"github.com/palisade-go/palisade/coordinator/internal/relay"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -22,7 +23,7 @@ var protocol = transport.Versions{Lowest: 2, Highest: 2}
 // probeInterval is how often a reachable peer is probed with a handshake.
 const probeInterval = 10 * time.Second
 
-func (h *Host) usesTCP() bool { return h.cfg.Env.Network == nil && len(h.cfg.Peers) > 1 }
+func (h *Host) usesTCP() bool { return h.cfg.Env.Network == nil && h.cfg.Listen != "" }
 
 // checkListen verifies that the listen address is available. Start still fails
 // if another process takes the address afterwards.
@@ -43,14 +44,14 @@ func (h *Host) checkListen(ctx context.Context) error {
 	return fmt.Errorf("check Listen, or this node's address in Peers: %w", err)
 }
 
-// openNetwork returns the node's network. In a multi-node cluster it also
-// creates the admission gate.
+// openNetwork returns the node's network. If the node listens, it also creates
+// the admission gate and the dialer.
 func (h *Host) openNetwork(onFatal func(error)) (transport.Network, error) {
 	hello := transport.Hello{
 		ClusterID: h.id.Bootstrap.Sum(), Bootstrap: h.id.Bootstrap.Encode(), Node: uint64(h.id.Node),
 		Directory: h.id.Directory, Incarnation: uint64(h.id.Incarnation), BootID: h.id.BootID, Protocol: protocol,
 	}
-	if len(h.cfg.Peers) == 1 {
+	if h.cfg.Listen == "" {
 		memory := transport.NewMemory(0)
 		h.network = memory
 		return memory.Join(transport.Endpoint{Self: hello})
@@ -65,17 +66,46 @@ func (h *Host) openNetwork(onFatal func(error)) (transport.Network, error) {
 		Explain:       h.rejectionError,
 		Fail:          func(r *transport.RejectedError) { onFatal(h.rejectionError(r)) },
 	})
+	endpoint := h.gate.Endpoint()
+	endpoint.Cluster, endpoint.Serve = h.cfg.Cluster, h.serve
+	self := transport.Identity{Cluster: h.cfg.Cluster, Node: uint64(h.cfg.Node)}
 	if !h.usesTCP() {
-		return h.cfg.Env.Network(h.gate.Endpoint())
+		h.dialer = h.cfg.Env.Dialer(self)
+		return h.cfg.Env.Network(endpoint)
 	}
-	tcp, err := transport.NewTCP(transport.TCPConfig{
-		Endpoint: h.gate.Endpoint(), TLS: h.cfg.TLS, ClusterName: h.cfg.Cluster, Logger: h.cfg.Logger,
-	})
+	var err error
+	if h.dialer, err = transport.NewDialer(self, h.cfg.TLS, h.cfg.Logger); err != nil {
+		return nil, err
+	}
+	tcp, err := transport.NewTCP(transport.TCPConfig{Endpoint: endpoint, TLS: h.cfg.TLS, Logger: h.cfg.Logger})
 	if err != nil {
 		return nil, err
 	}
 	h.network = tcp
 	return tcp, nil
+}
+
+var errNotAdmitted = errors.New("member is starting, or is waiting for the other members to admit it")
+
+// serve handles a connection from a client or from another member's router.
+func (h *Host) serve(stream transport.Stream) {
+	node := statemachine.NodeID(stream.Peer().Node)
+	switch _, err := h.resolve(node); {
+	case node != 0 && err != nil:
+		relay.Refuse(stream, err)
+	case !h.started.Load() || !h.gate.Admitted():
+		relay.Refuse(stream, errNotAdmitted)
+	default:
+		h.relay.Serve(stream)
+	}
+}
+
+// DialStream implements transport.StreamDialer. It fails until the node is admitted.
+func (h *Host) DialStream(ctx context.Context, to string) (transport.Stream, error) {
+	if !h.gate.Admitted() {
+		return nil, errNotAdmitted
+	}
+	return h.dialer.DialStream(ctx, to)
 }
 
 func (h *Host) startProbing(network transport.Network) {
@@ -119,25 +149,27 @@ func (h *Host) rejectionError(r *transport.RejectedError) error {
 	return h.cfg.WrapRejection(&detailed)
 }
 
-// Health implements backend.Backend.
+// Health implements backend.Host.
 func (h *Host) Health() backend.Health {
 	free, _ := h.node.DiskSpace() // Accepting reports the error
+	health := backend.Health{Incarnation: uint64(h.id.Incarnation), Clients: h.relay.Clients(), DiskFreeBytes: free, Admitted: true}
 	if h.gate == nil {
-		return backend.Health{DiskFreeBytes: free, Admitted: true}
+		return health
 	}
-	health := backend.Health{DiskFreeBytes: free, Admitted: h.gate.Admitted()}
+	health.Admitted = h.gate.Admitted()
 	for _, p := range h.gate.PeerStates() {
 		var rejected *transport.RejectedError
 		if errors.As(p.Err, &rejected) {
 			p.Err = h.rejectionError(rejected)
 		}
-		health.Peers = append(health.Peers, backend.Peer{Node: p.Node, Reachable: p.Accepted, Err: p.Err})
+		health.Peers = append(health.Peers, backend.Peer{Node: p.Node, Address: h.cfg.Peers[p.Node], Reachable: p.Accepted, Err: p.Err})
 	}
 	return health
 }
 
-// Disconnect implements backend.Backend. The replicas stop voting.
+// Disconnect implements backend.Host. The replicas stop voting.
 func (h *Host) Disconnect() {
+	h.relay.Stop()
 	if h.gate != nil {
 		h.gate.Stop()
 	}

@@ -8,76 +8,72 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
-	"github.com/palisade-go/palisade/coordinator/internal/raftnode"
 	"github.com/palisade-go/palisade/coordinator/internal/routing"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// Propose implements backend.Backend.
+// Propose implements backend.Host.
 func (h *Host) Propose(group statemachine.GroupID, batch []byte, timeout time.Duration, done func(error)) {
 	h.node.Propose(group, batch, timeout, done)
 }
 
-// Accepting implements backend.Backend. It fails while disk space is low.
+// Accepting implements backend.Host. It fails while disk space is low.
 func (h *Host) Accepting() error {
 	_, err := h.node.DiskSpace()
 	return err
 }
 
-// Query implements backend.Backend.
+// Query implements backend.Host.
 func (h *Host) Query(ctx context.Context, group statemachine.GroupID, q backend.Query) (result backend.Result, err error) {
-	eval := func(m *statemachine.Machine) { result = q.Eval(m, h.Identity()) }
-	if q.Linearizable {
+	eval := func(m *statemachine.Machine) { result = q.Eval(m) }
+	if q.Linearizable || h.node.Stats(group).AppliedIndex < q.MinIndex {
 		err = h.node.Read(ctx, group, eval)
 	} else {
 		err = h.node.View(group, eval)
 	}
 	if result.Key.Held {
-		result.Key.Remaining = remaining(result.Key.Holder, h.node.Sessions(group))
+		result.Key.Remaining = h.remaining(group, result.Key.Holder)
 	}
 	return result, err
 }
 
-// Scan implements backend.Backend.
+// Scan implements backend.Host.
 func (h *Host) Scan(ctx context.Context, group statemachine.GroupID, maxWaiters int, fn func(backend.Key) bool) error {
-	sessions := h.node.Sessions(group)
 	err := h.node.Walk(group, maxWaiters, func(k statemachine.KeySummary) bool {
-		return ctx.Err() == nil && fn(backend.Key{KeySummary: k, Remaining: remaining(k.Holder, sessions)})
+		return ctx.Err() == nil && fn(backend.Key{KeySummary: k, Remaining: h.remaining(group, k.Holder)})
 	})
 	return cmp.Or(err, ctx.Err())
 }
 
-func remaining(holder statemachine.Holder, sessions []raftnode.SessionStatus) time.Duration {
-	for _, s := range sessions {
-		if s.Session.Node == holder.Lease.Node && s.Session.Incarnation == holder.Lease.Incarnation {
-			return holder.TTL - s.SinceRenewal
-		}
-	}
-	return 0
+func (h *Host) remaining(group statemachine.GroupID, holder statemachine.Holder) time.Duration {
+	return holder.TTL - h.node.SinceRenewal(group, holder.Lease.Session)
 }
 
-// Status implements backend.Replica.
+// Subscribe implements relay.Replicas.
+func (h *Host) Subscribe(group statemachine.GroupID, owner statemachine.Owner, sink backend.Sink) (cancel func()) {
+	return h.node.Subscribe(group, owner, sink)
+}
+
+// Status implements backend.Host.
 func (h *Host) Status(group statemachine.GroupID) backend.GroupStatus {
 	status := backend.GroupStatus{LeaderInfo: h.node.Leader(group)}
-	for _, s := range h.node.Sessions(group) {
-		status.Sessions = append(status.Sessions, backend.SessionStatus(s))
-	}
+	var sessions []statemachine.Session
 	// View fails only for an unknown group.
 	_ = h.node.View(group, func(m *statemachine.Machine) {
-		status.Meta, status.Stats = m.Meta(), m.Stats()
-		for _, s := range status.Sessions {
-			status.Orphans += m.Orphans(s.Session.Node)
-		}
+		status.Meta, status.Stats, sessions = m.Meta(), m.Stats(), m.ActiveSessions()
 	})
+	for _, s := range sessions {
+		status.Sessions = append(status.Sessions, backend.SessionStatus{Session: s, SinceRenewal: h.node.SinceRenewal(group, s.ID)})
+	}
 	return status
 }
 
-// ApplyingSince implements backend.Replica.
+// ApplyingSince implements backend.Host.
 func (h *Host) ApplyingSince(group statemachine.GroupID) (time.Time, bool) {
 	return h.node.ApplyingSince(group)
 }
 
-// Holders implements backend.Replica.
+// Holders implements backend.Host.
 func (h *Host) Holders(group statemachine.GroupID, claims []statemachine.Claim) (holders []statemachine.Holder) {
 	_ = h.node.View(group, func(m *statemachine.Machine) {
 		for _, claim := range claims {
@@ -91,12 +87,12 @@ func (h *Host) Holders(group statemachine.GroupID, claims []statemachine.Claim) 
 	return holders
 }
 
-// RequestLeadership implements backend.Replica.
+// RequestLeadership implements backend.Host.
 func (h *Host) RequestLeadership(group statemachine.GroupID) {
 	_ = h.node.Transfer(group, h.id.Node) // best effort
 }
 
-// Resign implements backend.Replica.
+// Resign implements backend.Host.
 func (h *Host) Resign(ctx context.Context) { h.node.Resign(ctx) }
 
 // Controls returns the test controls for the node. kill becomes Controls.Kill.
@@ -121,7 +117,7 @@ func (h *Host) Controls(kill func() error) hooks.Controls {
 		Stats: func(group int) hooks.Stats {
 			s := h.node.Stats(statemachine.GroupID(group))
 			return hooks.Stats{
-				LeaderChanges: s.LeaderChanges, ExpiriesProposed: s.ExpireProposed, SweepsProposed: s.SweepsProposed,
+				LeaderChanges: s.LeaderChanges, ExpiriesProposed: s.ExpireProposed,
 				SnapshotsInstalled: s.SnapshotsInstalled, SnapshotsCreated: s.SnapshotsCreated,
 			}
 		},

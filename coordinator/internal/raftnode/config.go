@@ -24,9 +24,8 @@ import (
 type Config struct {
 	// Node is the ID of this node. It must be in Members.
 	Node statemachine.NodeID
-	// Incarnation counts the starts of this node, from 1. Sink.Installed reports
-	// only the requests of this incarnation.
-	Incarnation statemachine.Incarnation
+	// Owner selects the session that Sink.Installed reports.
+	Owner statemachine.Owner
 	// Members lists all nodes. Each has a replica of every group, and its replica ID
 	// equals its node ID.
 	Members []statemachine.NodeID
@@ -103,9 +102,6 @@ func (c Config) validate() error {
 	}
 	if c.Dir == "" {
 		report("Dir is empty")
-	}
-	if c.Incarnation == 0 {
-		report("Incarnation is 0; it must be positive")
 	}
 	if c.DeploymentID == 0 {
 		report("DeploymentID is 0; it must be positive")

@@ -82,7 +82,7 @@ func (d *diskMonitor) check() {
 		lowErr := &diskspace.Error{Dir: n.cfg.Dir, FreeBytes: free, NeededBytes: d.level.NeededBytes()}
 		d.low.Store(lowErr)
 		if changed {
-			n.log.Warn("low disk space; transferring leadership and rejecting new requests",
+			n.log.Warn("low disk space; transferring leadership",
 				"dir", lowErr.Dir, "free_bytes", lowErr.FreeBytes, "needed_bytes", lowErr.NeededBytes)
 		}
 	case changed:

@@ -105,7 +105,7 @@ func (l *leaderLoop) proposeDue(ctx context.Context) {
 			l.node.log.Error("cannot encode leader commands", "group", r.group, "cause", err)
 			continue
 		}
-		r.counters.countProposed(commands)
+		r.counters.expireProposed.Add(uint64(len(commands)))
 		// The result is not needed: a lost command becomes due again.
 		l.node.Propose(r.group, data, l.node.retryInterval(), func(error) {})
 	}
@@ -132,17 +132,6 @@ func (l *leaderLoop) due() (expiry.Plan, time.Duration) {
 	now := r.clock.Now()
 	plan := r.proposer.Due(now, r.machine)
 	return plan, alignWait(time.Now(), max(plan.Wake.Sub(now), 0))
-}
-
-func (c *counters) countProposed(commands []statemachine.Command) {
-	for _, command := range commands {
-		switch command.(type) {
-		case statemachine.Expire, statemachine.ExpireMaxHold:
-			c.expireProposed.Add(1)
-		case statemachine.Sweep:
-			c.sweepsProposed.Add(1)
-		}
-	}
 }
 
 // stallDetector detects a leader whose apply loop is stuck, for example on a slow

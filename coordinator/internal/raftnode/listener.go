@@ -7,6 +7,7 @@ import (
 	"github.com/lni/dragonboat/v4/raftio"
 
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/fanout"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -73,7 +74,7 @@ func (l *listener) notifyLoop(stop <-chan struct{}) {
 		l.mu.Unlock()
 		for _, info := range pending {
 			leader := backend.LeaderInfo{Leader: statemachine.NodeID(info.LeaderID), Term: info.Term}
-			l.replica(info.ShardID).notifier.notify(func(s backend.Sink) { s.Leader(leader) })
+			l.replica(info.ShardID).notifier.setLeader(leader)
 		}
 	}
 }
@@ -97,19 +98,53 @@ func (systemEvents) SnapshotCompacted(raftio.SnapshotInfo)       {}
 func (systemEvents) LogCompacted(raftio.EntryInfo)               {}
 func (systemEvents) LogDBCompacted(raftio.EntryInfo)             {}
 
-// notifier serializes all calls to a Sink.
-type notifier struct {
-	sink    backend.Sink
-	stopped atomic.Bool
-	mu      sync.Mutex // held during a call
+// Subscribe delivers the state and events of the owner's session, and the group's
+// leader, to sink until cancel is called. It replaces the owner's previous
+// subscription. The group must exist.
+func (n *Node) Subscribe(group statemachine.GroupID, owner statemachine.Owner, sink backend.Sink) (cancel func()) {
+	r := n.replica(group)
+	r.notifier.do(func() {
+		r.view(func(m *statemachine.Machine) { r.notifier.subscribers.Subscribe(m, owner, sink) })
+		sink.Leader(r.notifier.leader)
+	})
+	return func() { r.notifier.do(func() { r.notifier.subscribers.Unsubscribe(owner, sink) }) }
 }
 
-func (n *notifier) notify(call func(backend.Sink)) {
+// notifier serializes all calls to a replica's Sinks. A new subscriber's state is
+// read under the same lock, so no event can fall between the state and the
+// subscription.
+type notifier struct {
+	stopped atomic.Bool
+
+	mu          sync.Mutex   // held during a call; acquired before replica.mu
+	local       backend.Sink // receives the events of all sessions
+	subscribers *fanout.Table[backend.Sink]
+	leader      backend.LeaderInfo // as last delivered
+}
+
+func (n *notifier) do(call func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if !n.stopped.Load() {
-		call(n.sink)
+		call()
 	}
+}
+
+func (n *notifier) applied(index statemachine.Index, events []statemachine.Event) {
+	n.do(func() {
+		n.local.Applied(index, events)
+		n.subscribers.Publish(index, events)
+	})
+}
+
+func (n *notifier) setLeader(leader backend.LeaderInfo) {
+	n.do(func() {
+		n.leader = leader
+		n.local.Leader(leader)
+		for _, s := range n.subscribers.Subscribers() {
+			s.Leader(leader)
+		}
+	})
 }
 
 // stop prevents further calls. It does not wait for a call in progress.

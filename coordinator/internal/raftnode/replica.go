@@ -15,6 +15,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/expiry"
+	"github.com/palisade-go/palisade/coordinator/internal/fanout"
 	"github.com/palisade-go/palisade/coordinator/internal/watchdog"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/statemachine/pebblestore"
@@ -23,15 +24,15 @@ import (
 // replica is the local member of one group. It implements Dragonboat's on-disk
 // state machine with an in-memory state machine that it saves to the store.
 type replica struct {
-	group       statemachine.GroupID
-	node        statemachine.NodeID
-	incarnation statemachine.Incarnation
-	bootstrap   statemachine.Bootstrap
-	clock       clock.Clock
-	log         *slog.Logger
-	store       *pebblestore.Store
-	state       *pebblestore.ReplicaState
-	notifier    notifier
+	group     statemachine.GroupID
+	node      statemachine.NodeID
+	owner     statemachine.Owner
+	bootstrap statemachine.Bootstrap
+	clock     clock.Clock
+	log       *slog.Logger
+	store     *pebblestore.Store
+	state     *pebblestore.ReplicaState
+	notifier  notifier
 
 	counters counters
 
@@ -69,6 +70,7 @@ type replica struct {
 
 	leaderMu       sync.Mutex
 	leader         backend.LeaderInfo
+	elected        chan struct{} // closed and replaced when a leader becomes known
 	resigned       bool
 	timeoutNowTerm uint64 // term of the last accepted TimeoutNow
 	timeoutNowAt   time.Time
@@ -81,18 +83,19 @@ func openReplica(cfg Config, group statemachine.GroupID, retry time.Duration) (*
 		return nil, fmt.Errorf("raftnode: open state of group %d: %w", group, err)
 	}
 	r := &replica{
-		group:       group,
-		node:        cfg.Node,
-		incarnation: cfg.Incarnation,
-		bootstrap:   cfg.Bootstrap(group),
-		clock:       cfg.Clock,
-		log:         cfg.Logger,
-		store:       cfg.Store,
-		state:       state,
-		notifier:    notifier{sink: cfg.Sink(group)},
-		verified:    make(chan struct{}),
-		wakeup:      make(chan struct{}, 1),
-		proposer:    expiry.New(retry),
+		group:     group,
+		node:      cfg.Node,
+		owner:     cfg.Owner,
+		bootstrap: cfg.Bootstrap(group),
+		clock:     cfg.Clock,
+		log:       cfg.Logger,
+		store:     cfg.Store,
+		state:     state,
+		notifier:  notifier{local: cfg.Sink(group), subscribers: fanout.New[backend.Sink]()},
+		elected:   make(chan struct{}),
+		verified:  make(chan struct{}),
+		wakeup:    make(chan struct{}, 1),
+		proposer:  expiry.New(retry),
 	}
 	machine, err := r.load()
 	if err != nil {
@@ -143,16 +146,16 @@ func (r *replica) setMachine(machine *statemachine.Machine) {
 	r.counters.applied.Store(uint64(machine.Meta().Applied))
 }
 
-// notifyInstalled reports this node's session state to the Sink.
+// notifyInstalled reports the state of its session to each Sink.
 func (r *replica) notifyInstalled() {
-	r.mu.RLock()
-	session, _ := r.machine.Session(r.node)
-	state := statemachine.SessionState{Index: r.machine.Meta().Applied, Session: session}
-	if session.Incarnation == r.incarnation {
-		state.Leases, state.Waiters = r.machine.Owned(r.node, r.incarnation)
-	}
-	r.mu.RUnlock()
-	r.notifier.notify(func(s backend.Sink) { s.Installed(state) })
+	r.notifier.do(func() {
+		var state statemachine.SessionState
+		r.view(func(m *statemachine.Machine) {
+			state = m.SessionState(r.owner)
+			r.notifier.subscribers.Reset(m)
+		})
+		r.notifier.local.Installed(state)
+	})
 }
 
 // Open implements sm.IOnDiskStateMachine. The state was loaded before Dragonboat
@@ -187,7 +190,6 @@ const (
 func (r *replica) Update(entries []sm.Entry) ([]sm.Entry, error) {
 	r.applying.Begin()
 	defer r.applying.End()
-	began, _ := r.applying.Since()
 	batches := make([]*statemachine.Batch, len(entries)) // nil for a malformed entry
 	for i := range entries {
 		entries[i].Result = sm.Result{Value: 1}
@@ -208,7 +210,7 @@ func (r *replica) Update(entries []sm.Entry) ([]sm.Entry, error) {
 	}
 	r.counters.applied.Store(entries[len(entries)-1].Index)
 	for _, e := range applied {
-		r.notifier.notify(func(s backend.Sink) { s.Applied(e.index, e.events, began) })
+		r.notifier.applied(e.index, e.events)
 	}
 	if sooner {
 		r.wakeLeaderLoop()
@@ -338,9 +340,20 @@ func (r *replica) view(fn func(*statemachine.Machine)) {
 func (r *replica) setLeader(leader backend.LeaderInfo) {
 	r.leaderMu.Lock()
 	r.leader = leader
+	if leader.Leader != 0 {
+		close(r.elected)
+		r.elected = make(chan struct{})
+	}
 	r.leaderMu.Unlock()
 	r.counters.leaderChanges.Add(1)
 	r.wakeLeaderLoop()
+}
+
+// nextLeader returns a channel that is closed when a new leader becomes known.
+func (r *replica) nextLeader() <-chan struct{} {
+	r.leaderMu.Lock()
+	defer r.leaderMu.Unlock()
+	return r.elected
 }
 
 // leaderInfo returns the known leader and reports whether it is this node.

@@ -137,17 +137,20 @@ func (n *Node) Read(ctx context.Context, group statemachine.GroupID, fn func(*st
 	pause := time.NewTimer(0)
 	defer pause.Stop()
 	last := ErrNotReady
+	var elected <-chan struct{}
 	for {
 		select {
 		case <-n.closing:
 			return ErrClosed
 		case <-ctx.Done():
 		case <-pause.C:
+		case <-elected:
 		}
 		// The select may choose the timer even though ctx has ended.
 		if ctx.Err() != nil {
 			return fmt.Errorf("raftnode: read group %d: %w (last attempt: %w)", group, context.Cause(ctx), last)
 		}
+		elected = r.nextLeader()
 		err := n.barrier(ctx, group, attempt)
 		if err == nil {
 			r.view(fn)
@@ -183,6 +186,7 @@ func (n *Node) barrier(ctx context.Context, group statemachine.GroupID, timeout 
 	if !n.guard.enter() {
 		return ErrClosed
 	}
+	elected := n.replica(group).nextLeader()
 	request, err := n.host.ReadIndex(uint64(group), timeout)
 	n.guard.leave()
 	if err != nil {
@@ -194,6 +198,8 @@ func (n *Node) barrier(ctx context.Context, group statemachine.GroupID, timeout 
 	case result := <-request.ResultC():
 		request.Release()
 		return barrierError(result)
+	case <-elected: // the request may have gone to the previous leader
+		return fmt.Errorf("%w: leader changed", ErrNotReady)
 	case <-timer.C:
 		return fmt.Errorf("%w: no result after %v", ErrNotReady, timeout+n.cfg.outcomeGrace())
 	case <-ctx.Done():

@@ -14,7 +14,6 @@ type Stats struct {
 	LeaderChanges      uint64 // changes of leader or term, including loss of the leader
 	Promotions         uint64 // activations of the leader loop
 	ExpireProposed     uint64 // Expire and ExpireMaxHold commands
-	SweepsProposed     uint64
 	SnapshotsInstalled uint64 // snapshots received from a peer
 	SnapshotsCreated   uint64 // includes aborted snapshots
 	EntriesSkipped     uint64 // malformed entries
@@ -23,7 +22,7 @@ type Stats struct {
 
 type counters struct {
 	leaderChanges, promotions            atomic.Uint64
-	expireProposed, sweepsProposed       atomic.Uint64
+	expireProposed                       atomic.Uint64
 	snapshotsInstalled, snapshotsCreated atomic.Uint64
 	entriesSkipped, applied              atomic.Uint64
 }
@@ -40,7 +39,6 @@ func (n *Node) Stats(group statemachine.GroupID) Stats {
 		LeaderChanges:      c.leaderChanges.Load(),
 		Promotions:         c.promotions.Load(),
 		ExpireProposed:     c.expireProposed.Load(),
-		SweepsProposed:     c.sweepsProposed.Load(),
 		SnapshotsInstalled: c.snapshotsInstalled.Load(),
 		SnapshotsCreated:   c.snapshotsCreated.Load(),
 		EntriesSkipped:     c.entriesSkipped.Load(),
@@ -103,33 +101,19 @@ func (n *Node) Walk(group statemachine.GroupID, queue int, fn func(statemachine.
 	}
 }
 
-// SessionStatus describes a node's session as seen by the local replica.
-type SessionStatus struct {
-	Session statemachine.Session
-	// SinceRenewal is the time since this replica applied the session's last batch.
-	// Opening the replica or installing a snapshot resets it.
-	SinceRenewal time.Duration
-}
-
-// Sessions returns the group's sessions ordered by node ID, or nil for an unknown
-// group.
-func (n *Node) Sessions(group statemachine.GroupID) []SessionStatus {
+// SinceRenewal returns the time since the local replica applied a session's last
+// batch, or 0 if it has none. Opening the replica or installing a snapshot resets
+// the time.
+func (n *Node) SinceRenewal(group statemachine.GroupID, id statemachine.SessionID) time.Duration {
 	r := n.replica(group)
 	if r == nil {
-		return nil
+		return 0
 	}
-	r.mu.RLock()
-	defer r.mu.RUnlock()
 	r.proposerMu.Lock()
 	defer r.proposerMu.Unlock()
-	now := r.clock.Now()
-	sessions := r.machine.Sessions()
-	statuses := make([]SessionStatus, len(sessions))
-	for i, p := range sessions {
-		statuses[i].Session = p
-		if at, ok := r.proposer.LastRenewal(p.Node); ok {
-			statuses[i].SinceRenewal = now.Sub(at)
-		}
+	at, ok := r.proposer.LastRenewal(id)
+	if !ok {
+		return 0
 	}
-	return statuses
+	return r.clock.Now().Sub(at)
 }

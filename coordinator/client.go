@@ -1,0 +1,120 @@
+package coordinator
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/transport"
+)
+
+// ClientConfig configures a client. Cluster, Seeds and TLS are required. For other
+// fields, the zero value selects the default.
+type ClientConfig struct {
+	// Cluster is the cluster's name. It must match Config.Cluster on the members.
+	Cluster string
+
+	// Seeds lists the host:port of one or more members. A host name may resolve to
+	// several members. The first member that responds supplies the addresses of the
+	// others. The client returns to the seeds if it cannot reach those addresses.
+	Seeds []string
+
+	// TLS holds a certificate with the URI returned by transport.ClientURI. Any number
+	// of clients may share one certificate. Use transport.Insecure if the members do.
+	TLS transport.TLS
+
+	// Name identifies the application in Holder, Waiter and the members' logs. It
+	// must match the name in the certificate, which is the default. Without TLS, the
+	// default is "client".
+	Name string
+
+	// Instance distinguishes processes that have the same Name. It is for display
+	// only and need not be unique: up to 128 printable ASCII characters, without
+	// spaces. The default is the host name.
+	Instance string
+
+	// TTL, Limits, Logger and Observers are the same as in Config. The minimum TTL
+	// depends on the members' ElectionTimeout, so each acquire checks it again.
+	TTL       time.Duration
+	Limits    Limits
+	Logger    *slog.Logger
+	Observers []Observer
+}
+
+// Connect starts a client: a process that takes locks through the members of a
+// cluster, and needs neither a disk nor a listening port. Its locks have the same
+// guarantees as a member's. If a member fails, the client switches to another and
+// keeps its leases and queue positions.
+//
+// Connect does not wait for a connection. Calls on the Coordinator do, and
+// [Coordinator.WaitReady] does nothing else. If every seed rejects the client, for
+// example because of its certificate, those calls fail with [ErrPeerRejected].
+//
+// Connect returns [ErrInvalid] if cfg is invalid; the error lists every problem.
+// ctx applies only to the call. The caller must eventually call Shutdown or Close.
+func Connect(ctx context.Context, cfg ClientConfig) (*Coordinator, error) {
+	if err := checkContext(ctx, "Connect"); err != nil {
+		return nil, err
+	}
+	common := Config{Cluster: cfg.Cluster, TTL: cfg.TTL, Limits: cfg.Limits, Logger: cfg.Logger, Observers: cfg.Observers}.withCommonDefaults()
+	var p problems
+	process := cfg.validate(&p)
+	common.validateCommon(&p, backend.MinElectionTimeout)
+	if err := p.err("Connect"); err != nil {
+		return nil, err
+	}
+
+	c := newCoordinator(common, process, hooks.From(ctx))
+	self := transport.Identity{Cluster: cfg.Cluster, Client: process.Client}
+	dialer, err := transport.NewDialer(self, cfg.TLS, c.logger)
+	if c.env.Dialer != nil {
+		dialer = c.env.Dialer(self)
+	}
+	if err == nil {
+		err = c.start(nil, dialer, slices.Clone(cfg.Seeds))
+	}
+	if err != nil {
+		c.events.close()
+		return nil, problems{err}.err("Connect")
+	}
+	if c.env.OnOpen != nil {
+		c.env.OnOpen(hooks.Controls{Kill: func() error { return c.close(false) }})
+	}
+	return c, nil
+}
+
+// validate checks the fields that Config does not have, and returns the client's
+// names.
+func (c ClientConfig) validate(p *problems) statemachine.Process {
+	if len(c.Seeds) == 0 {
+		p.addf("Seeds is empty: list the host:port of at least one member")
+	}
+	for i, seed := range c.Seeds {
+		if _, err := parsePeerAddress(seed); err != nil {
+			p.addf("Seeds[%d]: address %q: %w", i, truncate(seed), err)
+		}
+	}
+	certified, err := c.TLS.ClientName(c.Cluster)
+	if err != nil {
+		*p = append(*p, err)
+	}
+	name := cmp.Or(c.Name, certified, "client")
+	if _, err := transport.ClientURI(singleNodeCluster, name); err != nil {
+		p.addf("Name: %w", err)
+	} else if certified != "" && name != certified {
+		p.addf("Name is %q, but the certificate names %q: use Instance to distinguish processes", name, certified)
+	}
+	if !backend.ValidInstance(c.Instance) {
+		p.addf("Instance is %q: must be at most %d printable ASCII characters, without spaces", truncate(c.Instance), statemachine.MaxNameBytes)
+	}
+	if host, _ := os.Hostname(); c.Instance == "" && backend.ValidInstance(host) {
+		c.Instance = host
+	}
+	return statemachine.Process{Client: name, Instance: c.Instance}
+}

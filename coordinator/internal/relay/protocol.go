@@ -1,0 +1,247 @@
+// Package relay lets a process use the replicas of another process. A [Server] runs
+// on each member, and a [Conn] is the other end of one connection to it.
+//
+// The server only forwards. It never renews, renumbers or retries a batch, so to
+// the lock protocol it is just network delay. Closing a connection ends no lease.
+//
+// # Protocol
+//
+// Messages are CBOR maps keyed by Go field name, and unknown fields are ignored.
+// Renaming a field of any type that they contain changes the protocol.
+//
+// After the transport has authenticated both sides, the Conn sends a hello and the
+// server answers with a welcome. From then on, each frame from the Conn holds one
+// request, and each frame from the server holds one or more responses.
+//
+// Responses are numbered and never dropped, because a session must see all its
+// events (see package fanout). A server that cannot buffer a response closes the
+// connection, and the process attaches again.
+package relay
+
+import (
+	"crypto/sha256"
+	"errors"
+	"fmt"
+
+	"github.com/fxamacker/cbor/v2"
+
+	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/session/batcher"
+	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/transport"
+)
+
+// version changes when the messages change incompatibly.
+const version = 1
+
+// Limits that both sides rely on.
+const (
+	maxHelloBytes = 1 << 10
+	// maxRequestBytes allows for a full batch, which may end with a large command.
+	maxRequestBytes = batcher.MaxBytes + 128<<10
+	// maxWaiters keeps the description of one key within a frame.
+	maxWaiters = 30_000
+
+	// Concurrent requests per connection. Proposals are counted per group, and allow
+	// for retries that overlap.
+	maxQueries   = 192
+	maxScans     = 64
+	maxProposals = 4 * batcher.MaxInflight
+)
+
+// Secret proves the ownership of a session. Each process chooses one at random and
+// reveals it only to members. A certificate would not be enough, because many
+// processes can share it.
+type Secret [32]byte
+
+// Owner returns the owner ID that the secret proves.
+func (s Secret) Owner() statemachine.Owner {
+	sum := sha256.Sum256(s[:])
+	return statemachine.Owner(sum[:])
+}
+
+type hello struct {
+	Version  uint16
+	Secret   Secret
+	Instance string
+}
+
+type welcome struct {
+	Version uint16
+	Error   string // set if the server refuses the connection
+	Cluster backend.Cluster
+}
+
+// op is the type of a request. The values are part of the protocol.
+type op uint8
+
+const (
+	opPing    op = 1 // answered by an empty response
+	opAttach  op = 2 // subscribes to the session's state and events, and to leader changes
+	opDetach  op = 3
+	opPropose op = 4 // answered only if the proposal fails; without a batch, opens a session
+	opQuery   op = 5
+	opScan    op = 6 // answered by the first page of keys
+	opNext    op = 7 // requests the next page of a scan
+	opCancel  op = 8 // ends a query or scan
+)
+
+type request struct {
+	Op      op
+	Group   statemachine.GroupID
+	ID      uint64        `cbor:",omitzero"` // identifies a query or scan
+	Query   backend.Query `cbor:",omitzero"`
+	Attempt Attempt       `cbor:",omitzero"`
+	Batch   []byte        `cbor:",omitzero"`
+}
+
+// Attempt identifies one attempt to propose a batch. The server does not interpret
+// it.
+type Attempt struct {
+	Batch  statemachine.BatchNumber
+	Number int
+}
+
+type response struct {
+	Seq     uint64 // starts at 1
+	LowDisk bool   `cbor:",omitzero"`
+	More    bool   `cbor:",omitzero"` // State or Keys continues in a later response
+
+	// A change in a group.
+	Group  statemachine.GroupID       `cbor:",omitzero"`
+	Index  statemachine.Index         `cbor:",omitzero"` // of Events
+	Events []event                    `cbor:",omitzero"`
+	State  *statemachine.SessionState `cbor:",omitzero"`
+	Leader *backend.LeaderInfo        `cbor:",omitzero"`
+	Failed *Attempt                   `cbor:",omitzero"`
+
+	// The result of a query or scan.
+	ID     uint64          `cbor:",omitzero"`
+	Error  string          `cbor:",omitzero"`
+	Result *backend.Result `cbor:",omitzero"`
+	Keys   []backend.Key   `cbor:",omitzero"`
+}
+
+// event encodes a statemachine.Event. Exactly one field is set.
+type event struct {
+	SessionOpened   *statemachine.SessionOpened   `cbor:",omitempty"`
+	SessionRejected *statemachine.SessionRejected `cbor:",omitempty"`
+	SessionDeleted  *statemachine.SessionDeleted  `cbor:",omitempty"`
+	Applied         *statemachine.Applied         `cbor:",omitempty"`
+	Granted         *statemachine.Granted         `cbor:",omitempty"`
+	Queued          *statemachine.Queued          `cbor:",omitempty"`
+	CommandRejected *statemachine.CommandRejected `cbor:",omitempty"`
+	Ended           *statemachine.Ended           `cbor:",omitempty"`
+}
+
+// maxHolders is the number of holders after which each further event of an entry
+// lists only one. A small batch could otherwise cause a huge response.
+const maxHolders = 512
+
+// wrapEvents converts the events of one entry and estimates their size in bytes.
+func wrapEvents(events []statemachine.Event) (wrapped []event, size int) {
+	listed := 0
+	limit := func(holders []statemachine.Holder) []statemachine.Holder {
+		if listed += len(holders); listed > maxHolders && len(holders) > 1 {
+			holders = []statemachine.Holder{holders[0]}
+		}
+		for _, h := range holders {
+			size += itemBytes + len(h.Key) + len(h.RequestID) + len(h.Metadata)
+		}
+		return holders
+	}
+	wrapped = make([]event, len(events))
+	for i, e := range events {
+		switch e := e.(type) {
+		case statemachine.SessionOpened:
+			wrapped[i].SessionOpened = &e
+		case statemachine.SessionRejected:
+			wrapped[i].SessionRejected = &e
+		case statemachine.SessionDeleted:
+			wrapped[i].SessionDeleted = &e
+		case statemachine.Applied:
+			wrapped[i].Applied = &e
+		case statemachine.Granted:
+			wrapped[i].Granted = &e
+		case statemachine.Queued:
+			e.Holders = limit(e.Holders)
+			wrapped[i].Queued = &e
+		case statemachine.CommandRejected:
+			e.Holders = limit(e.Holders)
+			wrapped[i].CommandRejected = &e
+		case statemachine.Ended:
+			wrapped[i].Ended = &e
+		}
+	}
+	return wrapped, size + len(events)*itemBytes
+}
+
+// unwrapEvents reverses wrapEvents. Skipping an unknown event could be unsafe, so
+// that is an error.
+func unwrapEvents(wrapped []event) ([]statemachine.Event, error) {
+	events := make([]statemachine.Event, len(wrapped))
+	for i, e := range wrapped {
+		switch {
+		case e.SessionOpened != nil:
+			events[i] = *e.SessionOpened
+		case e.SessionRejected != nil:
+			events[i] = *e.SessionRejected
+		case e.SessionDeleted != nil:
+			events[i] = *e.SessionDeleted
+		case e.Applied != nil:
+			events[i] = *e.Applied
+		case e.Granted != nil:
+			events[i] = *e.Granted
+		case e.Queued != nil:
+			events[i] = *e.Queued
+		case e.CommandRejected != nil:
+			events[i] = *e.CommandRejected
+		case e.Ended != nil:
+			events[i] = *e.Ended
+		default:
+			return nil, fmt.Errorf("%w: unknown event", errProtocol)
+		}
+	}
+	return events, nil
+}
+
+var errProtocol = errors.New("protocol violation")
+
+// decoder checks that a message is well formed before it allocates memory. It
+// accepts invalid UTF-8, because keys and metadata are arbitrary bytes. The options
+// are constant and valid.
+var decoder, _ = cbor.DecOptions{
+	UTF8:              cbor.UTF8DecodeInvalid,
+	IndefLength:       cbor.IndefLengthForbidden,
+	TagsMd:            cbor.TagsForbidden,
+	FieldNameMatching: cbor.FieldNameMatchingCaseSensitive,
+}.DecMode()
+
+// send writes a frame that holds one message.
+func send(s transport.Stream, message any) error {
+	frame, err := cbor.Marshal(message)
+	if err != nil {
+		return err
+	}
+	return s.Send(frame)
+}
+
+// receive reads a frame that holds one message of at most limit bytes.
+func receive(s transport.Stream, limit int, message any) error {
+	frame, err := s.Receive(limit)
+	if err != nil {
+		return err
+	}
+	if err := decoder.Unmarshal(frame, message); err != nil {
+		return fmt.Errorf("%w: %w", errProtocol, err)
+	}
+	return nil
+}
+
+// notify sends on ch, which has a buffer of one, unless a value is already pending.
+func notify(ch chan<- struct{}) {
+	select {
+	case ch <- struct{}{}:
+	default:
+	}
+}

@@ -1,0 +1,414 @@
+package relay
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"sync"
+	"sync/atomic"
+
+	"github.com/fxamacker/cbor/v2"
+
+	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/transport"
+)
+
+const (
+	// pauseBytes is the amount of unsent responses at which the server stops reading
+	// a connection's requests.
+	pauseBytes = 1 << 20
+	// maxEventBytes is the amount of queued events at which the server closes a
+	// connection. The apply loop cannot wait for a slow reader.
+	maxEventBytes = 4 << 20
+	// frameBytes is the size at which the writer starts a new frame.
+	frameBytes = 64 << 10
+
+	statePageSize = 4096 // requests
+	scanPageSize  = 256  // keys plus waiters
+
+	// Estimates of memory use.
+	itemBytes      = 192       // a response, event or holder
+	stateBytes     = 24        // a request in a session's state
+	goroutineBytes = 8 << 10   // a proposal or query in progress
+	scanBytes      = 128 << 10 // a scan in progress
+)
+
+// serverConn is the server's end of a connection. It has one goroutine that reads
+// requests, one that writes responses, and one for each read in progress.
+type serverConn struct {
+	s       *Server
+	stream  transport.Stream
+	process statemachine.Process
+	owner   statemachine.Owner
+
+	ctx    context.Context // canceled by close, under mu
+	cancel context.CancelCauseFunc
+	wg     sync.WaitGroup
+
+	unsubscribe     map[statemachine.GroupID]func() // accessed only by the reader
+	proposals       []atomic.Int32                  // in progress, indexed by group - 1
+	buffered        atomic.Int64                    // share of Server.buffered; changed under mu
+	unsent          atomic.Int64                    // estimated size of the responses not yet written
+	queued, written chan struct{}
+
+	mu         sync.Mutex
+	queue      []outgoing
+	seq        uint64
+	eventBytes int // size of the changes in queue, except for states
+	reads      map[uint64]read
+}
+
+// outgoing is a queued response.
+type outgoing struct {
+	response
+	size int
+	// evaluate, if set, fills in the response just before it is written. Read results
+	// can be large, and this way a connection buffers only one at a time.
+	evaluate func(*response) error
+}
+
+// read is a query or scan in progress.
+type read struct {
+	cancel context.CancelFunc
+	next   chan struct{}
+}
+
+func newServerConn(s *Server, stream transport.Stream) *serverConn {
+	peer := stream.Peer()
+	c := &serverConn{
+		s:           s,
+		stream:      stream,
+		process:     statemachine.Process{Node: statemachine.NodeID(peer.Node), Client: peer.Client},
+		unsubscribe: map[statemachine.GroupID]func(){},
+		proposals:   make([]atomic.Int32, s.cluster.Groups),
+		queued:      make(chan struct{}, 1),
+		written:     make(chan struct{}, 1),
+		reads:       map[uint64]read{},
+	}
+	c.ctx, c.cancel = context.WithCancelCause(context.Background())
+	return c
+}
+
+func (c *serverConn) serve() {
+	err := c.handshake()
+	if err == nil {
+		c.wg.Go(func() { c.close(c.writeLoop()) })
+		err = c.readLoop()
+	}
+	c.close(err)
+	for _, cancel := range c.unsubscribe {
+		cancel()
+	}
+	c.wg.Wait()
+}
+
+// close ends the connection and discards its responses. It does not block.
+func (c *serverConn) close(cause error) {
+	c.mu.Lock()
+	c.cancel(cause)
+	c.queue = nil
+	c.s.buffered.Add(-c.buffered.Swap(0))
+	c.mu.Unlock()
+	_ = c.stream.Close()
+}
+
+// charge adjusts the memory attributed to the connection, which may close it.
+func (c *serverConn) charge(bytes int) {
+	c.mu.Lock()
+	if c.ctx.Err() == nil {
+		c.buffered.Add(int64(bytes))
+		c.s.buffered.Add(int64(bytes))
+	}
+	c.mu.Unlock()
+	c.s.enforceBufferLimit()
+}
+
+func (c *serverConn) handshake() error {
+	h, err := receiveHello(c.stream, helloTimeout)
+	switch {
+	case err != nil:
+		return err
+	case h.Version != version:
+		_ = send(c.stream, welcome{Version: version})
+		return fmt.Errorf("%w: client has protocol version %d, member has %d", errProtocol, h.Version, version)
+	case !backend.ValidInstance(h.Instance):
+		return fmt.Errorf("%w: invalid instance name", errProtocol)
+	}
+	c.owner, c.process.Instance = h.Secret.Owner(), h.Instance
+	return send(c.stream, welcome{Version: version, Cluster: c.s.cluster})
+}
+
+func (c *serverConn) readLoop() error {
+	for c.ctx.Err() == nil {
+		if c.unsent.Load() > pauseBytes {
+			select {
+			case <-c.written:
+			case <-c.ctx.Done():
+			}
+			continue
+		}
+		var r request
+		if err := receive(c.stream, maxRequestBytes, &r); err != nil {
+			return err
+		}
+		if err := c.handle(r); err != nil {
+			return fmt.Errorf("%w: %w", errProtocol, err)
+		}
+	}
+	return nil
+}
+
+func (c *serverConn) handle(r request) error {
+	if r.Op != opPing && (r.Group < 1 || r.Group > statemachine.GroupID(c.s.cluster.Groups)) {
+		return fmt.Errorf("unknown group %d", r.Group)
+	}
+	switch r.Op {
+	case opPing:
+		c.respond(outgoing{})
+	case opAttach:
+		c.unsubscribe[r.Group] = c.s.replicas.Subscribe(r.Group, c.owner, subscriber{c, r.Group})
+		c.s.setAttached(c)
+	case opDetach:
+		if cancel := c.unsubscribe[r.Group]; cancel != nil {
+			cancel()
+		}
+	case opPropose:
+		return c.propose(r.Group, r.Attempt, r.Batch)
+	case opQuery:
+		return c.startRead(r, goroutineBytes, c.query)
+	case opScan:
+		return c.startRead(r, scanBytes, c.scan)
+	case opNext, opCancel:
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		if read, ok := c.reads[r.ID]; ok && r.Op == opNext {
+			notify(read.next)
+		} else if ok {
+			read.cancel()
+		}
+	default:
+		return fmt.Errorf("unknown request type %d", r.Op)
+	}
+	return nil
+}
+
+func (c *serverConn) propose(group statemachine.GroupID, attempt Attempt, batch []byte) error {
+	entry, err := c.s.checkBatch(c.owner, c.process, group, batch)
+	if err != nil {
+		return err
+	}
+	size, inflight := goroutineBytes+len(entry), &c.proposals[group-1]
+	done := func(err error) {
+		inflight.Add(-1)
+		c.charge(-size)
+		if err != nil {
+			c.respond(outgoing{response: response{Group: group, Failed: &attempt}})
+		}
+	}
+	c.charge(size)
+	if inflight.Add(1) > maxProposals {
+		done(errLimit)
+	} else {
+		c.s.replicas.Propose(group, entry, c.s.cluster.ElectionTimeout, done)
+	}
+	return nil
+}
+
+// startRead runs a query or scan on its own goroutine.
+func (c *serverConn) startRead(r request, size int, run func(context.Context, request, <-chan struct{}) error) error {
+	c.mu.Lock()
+	_, duplicate := c.reads[r.ID]
+	busy := len(c.reads) >= maxQueries+maxScans+2*c.s.cluster.Groups // each group may be probed as well
+	c.mu.Unlock()
+	switch {
+	case r.ID == 0 || duplicate:
+		return fmt.Errorf("invalid read ID %d", r.ID)
+	case len(r.Query.Key) > statemachine.MaxKeyBytes || len(r.Query.RequestID) > statemachine.MaxRequestIDBytes || len(r.Batch) > 0:
+		return fmt.Errorf("read %d is too large", r.ID)
+	case busy:
+		c.respond(outgoing{response: response{ID: r.ID, Error: "too many concurrent reads"}})
+		return nil
+	}
+	r.Query.MaxWaiters = min(max(0, r.Query.MaxWaiters), maxWaiters)
+	ctx, cancel := context.WithCancel(c.ctx)
+	next := make(chan struct{}, 1)
+	c.mu.Lock()
+	c.reads[r.ID] = read{cancel, next}
+	c.mu.Unlock()
+	c.charge(size)
+	c.wg.Go(func() {
+		if err := run(ctx, r, next); err != nil && ctx.Err() == nil {
+			c.respond(outgoing{response: response{ID: r.ID, Error: err.Error()}})
+		}
+		cancel()
+		c.charge(-size)
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		delete(c.reads, r.ID)
+	})
+	return nil
+}
+
+// query waits until the replica is recent enough, and leaves the read itself to the
+// writer.
+func (c *serverConn) query(ctx context.Context, r request, _ <-chan struct{}) error {
+	q := r.Query
+	if _, err := c.s.replicas.Query(ctx, r.Group, backend.Query{Linearizable: q.Linearizable, MinIndex: q.MinIndex}); err != nil {
+		return err
+	}
+	q.Linearizable, q.MinIndex = false, 0
+	c.respond(outgoing{response{ID: r.ID}, itemBytes + len(q.Key) + len(q.RequestID), func(resp *response) error {
+		result, err := c.readKey(r.Group, q)
+		resp.Result = &result
+		return err
+	}})
+	return nil
+}
+
+// scan sends the group's keys one page at a time, as the peer asks for them.
+func (c *serverConn) scan(ctx context.Context, r request, next <-chan struct{}) error {
+	respond := func(keys []string, more bool) {
+		c.respond(outgoing{response{ID: r.ID, More: more}, len(keys) * itemBytes, func(resp *response) error {
+			for _, key := range keys {
+				result, err := c.readKey(r.Group, backend.Query{Key: key, MaxWaiters: r.Query.MaxWaiters})
+				if err != nil {
+					return err
+				}
+				if result.Found {
+					resp.Keys = append(resp.Keys, result.Key)
+				}
+			}
+			return nil
+		}})
+	}
+	var keys []string
+	items := 0
+	err := c.s.replicas.Scan(ctx, r.Group, 0, func(k backend.Key) bool {
+		keys = append(keys, k.Holder.Key)
+		if items += 1 + min(k.Waiters, r.Query.MaxWaiters); items >= scanPageSize {
+			respond(keys, true)
+			keys, items = nil, 0
+			select {
+			case <-next:
+			case <-ctx.Done():
+			}
+		}
+		return ctx.Err() == nil
+	})
+	if err == nil {
+		respond(keys, false)
+	}
+	return err
+}
+
+// readKey runs a query that does not block.
+func (c *serverConn) readKey(group statemachine.GroupID, q backend.Query) (backend.Result, error) {
+	result, err := c.s.replicas.Query(c.ctx, group, q)
+	for i := range result.Key.Queue {
+		result.Key.Queue[i].Claims = nil // large, and not part of the public API
+	}
+	return result, err
+}
+
+// respond queues a response. It does not block.
+func (c *serverConn) respond(o outgoing) {
+	o.size += itemBytes
+	c.charge(o.size)
+	c.unsent.Add(int64(o.size))
+	c.mu.Lock()
+	overflow := c.eventBytes > maxEventBytes
+	if !overflow && c.ctx.Err() == nil {
+		if o.Group != 0 && o.State == nil {
+			c.eventBytes += o.size
+		}
+		c.seq++
+		o.Seq = c.seq
+		c.queue = append(c.queue, o)
+	}
+	if overflow {
+		// Cancel before unlocking, so that no later response can follow the gap.
+		c.cancel(fmt.Errorf("%w: client is not reading its events", errLimit))
+	}
+	c.mu.Unlock()
+	if overflow {
+		c.close(nil)
+	}
+	notify(c.queued)
+}
+
+func (c *serverConn) writeLoop() error {
+	for {
+		select {
+		case <-c.queued:
+		case <-c.ctx.Done():
+			return nil
+		}
+		c.mu.Lock()
+		queue := c.queue
+		c.queue, c.eventBytes = nil, 0
+		c.mu.Unlock()
+
+		for len(queue) > 0 {
+			var frame bytes.Buffer
+			size := 0
+			for ; len(queue) > 0 && frame.Len() < frameBytes; queue = queue[1:] {
+				if err := c.encode(&frame, &queue[0]); err != nil {
+					return err
+				}
+				size += queue[0].size
+				queue[0] = outgoing{}
+			}
+			if err := c.stream.Send(frame.Bytes()); err != nil {
+				return err
+			}
+			c.charge(-size - frame.Cap())
+			c.unsent.Add(int64(-size))
+			notify(c.written)
+		}
+	}
+}
+
+// encode appends a response to frame and charges the connection for it.
+func (c *serverConn) encode(frame *bytes.Buffer, o *outgoing) error {
+	if o.evaluate != nil {
+		select {
+		case c.s.evaluating <- struct{}{}:
+			defer func() { <-c.s.evaluating }()
+		case <-c.ctx.Done():
+			return c.ctx.Err()
+		}
+		if err := o.evaluate(&o.response); err != nil {
+			o.Error = err.Error()
+		}
+	}
+	o.LowDisk = c.s.replicas.Accepting() != nil
+	before := frame.Cap()
+	err := cbor.MarshalToBuffer(&o.response, frame)
+	c.charge(frame.Cap() - before)
+	return err
+}
+
+// subscriber is the backend.Sink that forwards one group's changes.
+type subscriber struct {
+	c     *serverConn
+	group statemachine.GroupID
+}
+
+func (s subscriber) Applied(index statemachine.Index, events []statemachine.Event) {
+	wrapped, size := wrapEvents(events)
+	s.c.respond(outgoing{response: response{Group: s.group, Index: index, Events: wrapped}, size: size})
+}
+
+func (s subscriber) Installed(state statemachine.SessionState) {
+	for more := true; more; {
+		page, n := state, min(len(state.Requests), statePageSize)
+		page.Requests, state.Requests = state.Requests[:n], state.Requests[n:]
+		more = len(state.Requests) > 0
+		s.c.respond(outgoing{response: response{Group: s.group, State: &page, More: more}, size: n * stateBytes})
+	}
+}
+
+func (s subscriber) Leader(info backend.LeaderInfo) {
+	s.c.respond(outgoing{response: response{Group: s.group, Leader: &info}})
+}

@@ -1,0 +1,383 @@
+package router
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/relay"
+	"github.com/palisade-go/palisade/coordinator/internal/session"
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+// Route is a process's path to one group. It implements failover on its own
+// goroutine and is safe for concurrent use. Only Query and Scan block.
+type Route struct {
+	Group statemachine.GroupID
+
+	r                 *Router
+	sink              Sink
+	suspected         chan struct{} // the current member must be probed
+	preferenceChanged chan struct{}
+
+	current    atomic.Pointer[selection]
+	used       atomic.Bool // the process has proposed a batch
+	ready      atomic.Bool
+	allLowDisk atomic.Bool // no member with free disk space passed the last search
+	switches   atomic.Uint64
+
+	mu     sync.Mutex
+	index  statemachine.Index // highest index delivered to the sink
+	leader backend.LeaderInfo // as last delivered to the sink
+}
+
+// target is a member and the means of reaching it.
+type target struct {
+	backend.Reader
+	node statemachine.NodeID
+	conn *relay.Conn // nil for the local host
+}
+
+// broken returns a channel that is closed when the connection ends.
+func (t target) broken() <-chan struct{} {
+	if t.conn == nil {
+		return nil
+	}
+	return t.conn.Done()
+}
+
+// selection is the target in use. ctx is canceled when it is replaced.
+type selection struct {
+	target
+	ctx    context.Context
+	cancel context.CancelFunc
+}
+
+func newRoute(r *Router, group statemachine.GroupID, first target) *Route {
+	rt := &Route{Group: group, r: r, suspected: make(chan struct{}, 1), preferenceChanged: make(chan struct{}, 1)}
+	rt.attach(first)
+	return rt
+}
+
+// Status describes a route.
+type Status struct {
+	backend.LeaderInfo
+	Via      statemachine.NodeID // the member in use
+	Index    statemachine.Index  // highest index seen
+	Switches uint64              // changes of member or connection
+	// Ready is false until a member has passed a probe, and while none has passed for
+	// backend.ResponseTimeout.
+	Ready bool
+}
+
+// Status returns the state of the route.
+func (rt *Route) Status() Status {
+	rt.mu.Lock()
+	defer rt.mu.Unlock()
+	return Status{rt.leader, rt.current.Load().node, rt.index, rt.switches.Load(), rt.ready.Load()}
+}
+
+// Local reports whether the route uses this process's own replica.
+func (rt *Route) Local() bool { return rt.current.Load().conn == nil }
+
+// Accepting returns an error if new requests must be rejected, because every member
+// that could serve them is low on disk space. It is cheap enough to call for every
+// request.
+func (rt *Route) Accepting() error {
+	err := rt.current.Load().Accepting()
+	if err != nil && len(rt.r.cluster.Members) > 1 && !rt.allLowDisk.Load() {
+		notify(rt.suspected)
+		return nil
+	}
+	return err
+}
+
+// Propose makes one attempt to commit a batch or to open the session.
+func (rt *Route) Propose(s session.Send) {
+	if s.Retry {
+		notify(rt.suspected)
+	}
+	if !rt.used.Swap(true) {
+		notify(rt.preferenceChanged)
+	}
+	attempt := relay.Attempt{Batch: s.Number, Number: s.Attempt}
+	if conn := rt.current.Load().conn; conn != nil {
+		conn.Propose(rt.Group, attempt, s.Data)
+		return
+	}
+	cfg := &rt.r.cfg
+	if s.Data == nil {
+		s.Data = backend.OpenBatch(backend.MemberSession(cfg.Secret.Owner(), cfg.Process.Node))
+	}
+	cfg.Local.Propose(rt.Group, s.Data, s.Timeout, func(err error) {
+		if err != nil {
+			rt.sink.Failed(attempt)
+		}
+	})
+}
+
+// Query reads the group's state. The result reflects at least the entries already
+// delivered to the Sink. Query retries until ctx is done or the Router is closed,
+// and then returns the error of the last attempt.
+func (rt *Route) Query(ctx context.Context, q backend.Query) (backend.Result, error) {
+	e := rt.r.cluster.ElectionTimeout
+	for {
+		current := rt.current.Load()
+		attempt, cancel := context.WithCancel(ctx)
+		stop := context.AfterFunc(current.ctx, cancel)
+		slow := time.AfterFunc(e, func() { notify(rt.suspected) })
+		result, err := rt.query(attempt, current.target, q)
+		slow.Stop()
+		if err != nil {
+			notify(rt.suspected)
+			sleep(attempt, e/10)
+		} else if q.Linearizable {
+			rt.setReady(true)
+		}
+		stop()
+		cancel()
+		if err == nil || ctx.Err() != nil || rt.r.ctx.Err() != nil {
+			return result, err
+		}
+	}
+}
+
+// Scan calls fn for the group's keys, as backend.Reader does. It does not fail over,
+// because another member would repeat keys.
+func (rt *Route) Scan(ctx context.Context, maxWaiters int, fn func(backend.Key) bool) error {
+	return rt.current.Load().Scan(ctx, rt.Group, maxWaiters, fn)
+}
+
+func (rt *Route) query(ctx context.Context, t target, q backend.Query) (backend.Result, error) {
+	q.MinIndex = rt.Status().Index
+	result, err := t.Query(ctx, rt.Group, q)
+	if err == nil && result.Index < q.MinIndex {
+		// The member has made a linearizable read, so committed entries are gone.
+		err = fmt.Errorf("%w: group %d went back from index %d to %d: restart this process", ErrClusterChanged, rt.Group, q.MinIndex, result.Index)
+		rt.r.cfg.OnFatal(err)
+	}
+	return result, err
+}
+
+// probe checks that a member can serve the group.
+func (rt *Route) probe(ctx context.Context, id statemachine.NodeID, timeout time.Duration) (target, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	t := target{Reader: rt.r.cfg.Local, node: id}
+	if id != rt.r.cfg.Process.Node {
+		conn, err := rt.r.connect(ctx, id)
+		if err != nil {
+			return target{}, err
+		}
+		conn.Ping()
+		t.Reader, t.conn = conn, conn
+	}
+	_, err := rt.query(ctx, t, backend.Query{Linearizable: true})
+	return t, err
+}
+
+// run is the route's goroutine.
+func (rt *Route) run() {
+	ctx, e := rt.r.ctx, rt.r.cluster.ElectionTimeout
+	if rt.Local() {
+		rt.search(2 * e) // give the replica time to catch up
+	} else {
+		rt.search(e / 10)
+	}
+	delay := backoff{base: e / 10, limit: 8 * e}
+	var retry <-chan time.Time
+	for ctx.Err() == nil {
+		current := rt.current.Load()
+		if rt.preferred() == current.node && !rt.allLowDisk.Load() {
+			retry = nil
+		} else if retry == nil {
+			retry = time.After(delay.next())
+		}
+		select {
+		case <-ctx.Done():
+		case <-rt.suspected:
+			rt.search(e / 10)
+		case <-current.broken():
+			rt.search(0)
+		case <-rt.preferenceChanged:
+			delay.reset()
+			retry = nil
+		case <-retry:
+			retry = nil
+			if rt.allLowDisk.Load() {
+				rt.search(e / 10)
+			} else if t, err := rt.probe(ctx, rt.preferred(), e/2); err == nil && t.Accepting() == nil {
+				rt.use(t)
+				delay.reset()
+			}
+		}
+	}
+}
+
+// preferred returns the member that the route should use if it is healthy.
+func (rt *Route) preferred() statemachine.NodeID {
+	s := rt.Status()
+	switch {
+	case rt.r.cfg.Local != nil:
+		return rt.r.cfg.Process.Node
+	case rt.used.Load() && rt.r.members[s.Leader] != nil:
+		return s.Leader
+	}
+	return s.Via
+}
+
+// search probes members until it finds one that can serve the group. The current
+// member is kept unless it passes more than grace later than another. After an
+// election all members pass at about the same time, which is no reason to switch.
+func (rt *Route) search(grace time.Duration) {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	ctx, cancel := context.WithCancel(rt.r.ctx)
+	defer cancel()
+
+	e, current := rt.r.cluster.ElectionTimeout, rt.current.Load().node
+	timeout := backend.ResponseTimeout(e)
+	passed := make(chan target, len(rt.r.cluster.Members))
+	start := func(id statemachine.NodeID) {
+		wg.Go(func() {
+			for ; ctx.Err() == nil; sleep(ctx, e/10) {
+				if t, err := rt.probe(ctx, id, timeout); err == nil {
+					passed <- t
+					return
+				}
+			}
+		})
+	}
+	start(current)
+
+	var (
+		others  = time.After(min(grace, e/10))
+		unready = time.After(timeout)
+		seeds   = time.Tick(e / 2)
+		best    target
+		decide  <-chan time.Time
+	)
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-others:
+			for id := range rt.r.cluster.Members {
+				if id != current {
+					start(id)
+				}
+			}
+		case <-seeds:
+			notify(rt.r.needSeeds)
+		case <-unready:
+			rt.setReady(false)
+		case t := <-passed:
+			switch hasSpace := t.Accepting() == nil; {
+			case hasSpace && t.node == current:
+				rt.use(t)
+				return
+			case hasSpace && (decide == nil || best.Accepting() != nil):
+				best, decide = t, time.After(grace)
+			case decide == nil:
+				// A member that is low on disk space can still renew and release leases.
+				best, decide = t, time.After(e)
+			}
+		case <-decide:
+			rt.use(best)
+			return
+		}
+	}
+}
+
+// use switches to a member that has passed a probe.
+func (rt *Route) use(t target) {
+	if old := rt.current.Load(); old.conn != t.conn {
+		rt.switches.Add(1)
+		rt.attach(t)
+		old.cancel()
+		if old.conn != nil {
+			old.conn.Detach(rt.Group)
+		}
+		if t.conn == nil {
+			rt.sink.Resend() // a remote member causes this by reporting its leader
+		}
+		if log := rt.r.cfg.Logger; old.conn == nil {
+			log.Warn("local replica cannot serve requests; using another member", "group", rt.Group, "member", t.node)
+		} else {
+			log.Info("switched member", "group", rt.Group, "member", t.node)
+		}
+		defer rt.r.cfg.OnChange()
+	}
+	rt.allLowDisk.Store(t.Accepting() != nil)
+	rt.setReady(true)
+}
+
+// attach makes t the current target. The local host needs no subscription, because
+// it always delivers its events.
+func (rt *Route) attach(t target) {
+	ctx, cancel := context.WithCancel(rt.r.ctx)
+	rt.current.Store(&selection{t, ctx, cancel})
+	if t.conn != nil {
+		t.conn.Attach(rt.Group)
+	}
+}
+
+func (rt *Route) setReady(ready bool) {
+	if rt.ready.Swap(ready) != ready {
+		rt.r.cfg.OnChange()
+	}
+}
+
+// source passes one member's changes to a route's sink.
+type source struct {
+	rt   *Route
+	conn *relay.Conn // nil for the local host
+}
+
+func (s source) Applied(index statemachine.Index, events []statemachine.Event) {
+	s.advance(index)
+	s.rt.sink.Applied(index, events)
+}
+
+func (s source) Installed(state statemachine.SessionState) {
+	s.advance(state.Index)
+	s.rt.sink.Installed(state)
+}
+
+func (s source) advance(index statemachine.Index) {
+	s.rt.mu.Lock()
+	defer s.rt.mu.Unlock()
+	s.rt.index = max(s.rt.index, index)
+}
+
+func (s source) Failed(attempt relay.Attempt) { s.rt.sink.Failed(attempt) }
+
+func (s source) Leader(info backend.LeaderInfo) {
+	rt := s.rt
+	rt.mu.Lock()
+	inUse := rt.current.Load().conn == s.conn
+	// A member reports the view of its own replica, and a client that of the member
+	// in use.
+	changed := s.conn == nil || inUse && rt.r.cfg.Local == nil && info != rt.leader
+	// Nothing can have been lost before the first report on the first connection.
+	initial := s.conn != nil && rt.leader.Term == 0 && rt.switches.Load() == 0
+	if changed {
+		rt.leader = info
+	}
+	rt.mu.Unlock()
+
+	if changed {
+		rt.sink.Leader(info)
+		notify(rt.preferenceChanged)
+	}
+	switch {
+	case !inUse:
+	case info.Leader == 0:
+		notify(rt.suspected)
+	case !initial:
+		rt.sink.Resend()
+	}
+}
