@@ -21,6 +21,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/routing"
 	"github.com/palisade-go/palisade/coordinator/internal/session"
 	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/transport"
 )
 
 // A Coordinator takes locks on behalf of this process. It is either a member of the

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -14,7 +15,6 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -24,20 +24,23 @@ const (
 	stopTimeout  = 2 * time.Minute
 )
 
-// Cluster is a set of nodes in the current process. Its methods are safe for
-// concurrent use.
+// Cluster is a set of members and clients in the current process. Its methods are
+// safe for concurrent use.
 type Cluster struct {
 	t         testing.TB
 	opts      options
 	network   *transport.Memory // nil with WithTCP
-	nodes     []*Node           // indexed by ID-1
+	nodes     []*Node           // members, indexed by ID-1
 	addresses map[coordinator.NodeID]string
 	notifier  *notifier
 	leaks     *leakDetector
+
+	mu      sync.Mutex
+	clients []*Node
 }
 
-// New starts a cluster of 1, 3, 5 or 7 nodes in temporary directories. It blocks
-// until every group has a leader and every node has caught up, and fails the test
+// New starts a cluster of 1, 3, 5 or 7 members in temporary directories. It
+// blocks until every member is ready, and fails the test
 // if that takes more than two minutes.
 //
 // When the test ends, the cluster kills its remaining nodes. The test fails if a
@@ -99,9 +102,7 @@ func (c *Cluster) assignAddresses() {
 // before the node listens on it.
 const maxListenAttempts = 5
 
-// open starts all nodes and waits until they are ready. It also waits for the
-// groups to upgrade to the current state machine version, so that tests do not
-// race with the upgrade.
+// open starts all nodes and waits until they are ready.
 func (c *Cluster) open() {
 	c.t.Helper()
 	for try := 1; ; try++ {
@@ -123,21 +124,6 @@ func (c *Cluster) open() {
 	if err := c.WaitReady(ctx); err != nil {
 		c.t.Fatalf("locktest: cluster not ready: %v", err)
 	}
-	if err := c.Await(ctx, "the state machine upgrade", c.upgraded); err != nil {
-		c.t.Fatal(err)
-	}
-}
-
-// upgraded reports whether all replicas run the current state machine version.
-func (c *Cluster) upgraded() bool {
-	for _, n := range c.nodes {
-		for _, g := range n.Coordinator().Status().Groups {
-			if g.MachineVersion < uint64(statemachine.CurrentVersion) {
-				return false
-			}
-		}
-	}
-	return true
 }
 
 func (c *Cluster) startAll() error {
@@ -175,29 +161,54 @@ func (c *Cluster) stopAll() error {
 
 // stopNodes kills all running nodes concurrently.
 func (c *Cluster) stopNodes() error {
-	errs := make([]error, len(c.nodes))
+	nodes := append(c.Clients(), c.nodes...)
+	errs := make([]error, len(nodes))
 	var stopping sync.WaitGroup
-	for i, n := range c.nodes {
+	for i, n := range nodes {
 		stopping.Go(func() { errs[i] = n.stop((*instance).kill) })
 	}
 	stopping.Wait()
 	return errors.Join(errs...)
 }
 
-// Node returns the node with ID i. IDs start at 1. It fails the test if there is
-// no such node.
+// Node returns the member or client with ID i. IDs start at 1. It fails the test if
+// there is no such node.
 func (c *Cluster) Node(i int) *Node {
 	c.t.Helper()
-	if i < 1 || i > len(c.nodes) {
-		c.t.Fatalf("locktest: no node %d in a cluster of %d", i, len(c.nodes))
+	nodes := append(c.Nodes(), c.Clients()...)
+	if i < 1 || i > len(nodes) {
+		c.t.Fatalf("locktest: no node %d in a cluster of %d", i, len(nodes))
 	}
-	return c.nodes[i-1]
+	return nodes[i-1]
 }
 
-// Nodes returns all nodes, ordered by ID.
+// Nodes returns all members, ordered by ID.
 func (c *Cluster) Nodes() []*Node { return append([]*Node(nil), c.nodes...) }
 
-// WaitReady calls [coordinator.Coordinator.WaitReady] on all running nodes
+// AddClient starts a client and returns it without waiting for a connection. The
+// client receives the next unused node ID, which the network fault methods accept.
+// AddClient fails the test if [coordinator.Connect] fails.
+//
+// The changes apply to every start of the client. They receive a ClientConfig with
+// this package's TTL. Cluster, Seeds, Instance, TLS and Logger are also set.
+func (c *Cluster) AddClient(changes ...func(*coordinator.ClientConfig)) *Node {
+	c.t.Helper()
+	c.mu.Lock()
+	n := &Node{cluster: c, id: len(c.nodes) + len(c.clients) + 1, clock: newClock(c.t), clientChanges: changes}
+	c.clients = append(c.clients, n)
+	c.mu.Unlock()
+	n.Restart()
+	return n
+}
+
+// Clients returns all clients, ordered by ID.
+func (c *Cluster) Clients() []*Node {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.Clone(c.clients)
+}
+
+// WaitReady calls [coordinator.Coordinator.WaitReady] on all running members
 // concurrently and returns their joined errors.
 func (c *Cluster) WaitReady(ctx context.Context) error {
 	running := c.running()
@@ -214,7 +225,7 @@ func (c *Cluster) WaitReady(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// running returns the running nodes, ordered by ID.
+// running returns the running members, ordered by ID.
 func (c *Cluster) running() []*instance {
 	var all []*instance
 	for _, n := range c.nodes {
@@ -225,7 +236,7 @@ func (c *Cluster) running() []*instance {
 	return all
 }
 
-// String lists each node as running or stopped.
+// String lists each member as running or stopped.
 func (c *Cluster) String() string {
 	parts := make([]string, len(c.nodes))
 	for i, n := range c.nodes {
@@ -273,7 +284,7 @@ func WithTCP() Option { return func(o *options) { o.tcp = true } }
 // seed comes from the current time. It is logged if the test fails.
 func WithSeed(seed int64) Option { return func(o *options) { o.seed = seed } }
 
-// WithConfig calls change before every start of a node. Multiple WithConfig
+// WithConfig calls change before every start of a member. Multiple WithConfig
 // options are applied in order.
 //
 // change receives a Config with this package's ElectionTimeout, TTL and Groups.

@@ -1,10 +1,12 @@
 package locktest
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"maps"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -15,8 +17,8 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-// Node is a running or stopped member of a Cluster. Its methods are safe for
-// concurrent use.
+// Node is a running or stopped member or client of a Cluster. Its methods are safe
+// for concurrent use.
 type Node struct {
 	cluster  *Cluster
 	id       int
@@ -24,6 +26,7 @@ type Node struct {
 	clock    *Clock
 	diskFree atomic.Pointer[uint64] // set by SetDiskFree
 
+	clientChanges []func(*coordinator.ClientConfig)
 	// lifecycleMu serializes start and stop.
 	lifecycleMu sync.Mutex
 
@@ -40,17 +43,20 @@ type instance struct {
 	id          int
 	coordinator *coordinator.Coordinator
 	controls    hooks.Controls
-	groups      int
+	groups      int // number of replicas
 }
 
 func (r *instance) close() error { return r.coordinator.Close() }
 
 func (r *instance) kill() error { return r.controls.Kill() }
 
-// ID returns the node's Config.NodeID.
+// ID returns the node's number in the Cluster. For a member it is Config.NodeID.
 func (n *Node) ID() int { return n.id }
 
-// Dir returns the node's data directory, which exists until the test ends.
+// IsClient reports whether the node was created by AddClient.
+func (n *Node) IsClient() bool { return n.id > len(n.cluster.nodes) }
+
+// Dir returns a member's data directory, which exists until the test ends.
 func (n *Node) Dir() string { return n.dir }
 
 // Clock returns the node's clock, which persists across restarts.
@@ -85,8 +91,8 @@ func (n *Node) Close() {
 }
 
 // Kill is like Close but simulates a process crash: the node's leases are lost
-// immediately, and its peers are not notified. Unlike in a power loss, everything
-// that the node has written survives.
+// immediately, but its keys stay locked until their TTLs expire, even if it restarts.
+// Unlike in a power loss, everything that the node has written survives.
 func (n *Node) Kill() {
 	n.cluster.t.Helper()
 	if err := n.stop((*instance).kill); err != nil {
@@ -98,9 +104,12 @@ func (n *Node) Kill() {
 // It does not wait until the node is ready. It fails the test if Open fails.
 //
 // The changes apply to this and all later restarts, after those from WithConfig
-// and from earlier calls.
+// and from earlier calls. A client accepts none.
 func (n *Node) Restart(changes ...func(*coordinator.Config)) {
 	n.cluster.t.Helper()
+	if n.IsClient() && len(changes) > 0 {
+		n.cluster.t.Fatalf("locktest: node %d is a client: pass its configuration to AddClient", n.id)
+	}
 	n.Close()
 	n.mu.Lock()
 	n.changes = append(n.changes, changes...)
@@ -116,32 +125,53 @@ func (n *Node) start() error {
 	if n.current() != nil {
 		return errors.New("already running")
 	}
-	cfg := n.config()
 	r := &instance{id: n.id}
-	var network func(transport.Endpoint) (transport.Network, error)
-	if n.cluster.network != nil {
-		network = n.cluster.network.Join
-	}
-	ctx := hooks.With(context.Background(), hooks.Env{
+	address := fmt.Sprintf("client-%d", n.id)
+	env := hooks.Env{
 		Clock:            nodeClock{n.clock},
 		Wall:             n.clock.wall,
-		Network:          network,
 		SnapshotEntries:  n.cluster.opts.snapshotEntries,
 		DisablePlacement: !n.cluster.opts.placement,
 		Gauge:            n.gauge,
 		OnChange:         n.cluster.notifier.notify,
 		OnOpen:           func(c hooks.Controls) { r.controls = c },
-	})
+	}
+	if memory := n.cluster.network; memory != nil {
+		env.Network = memory.Join
+		env.Dialer = func(self transport.Identity) transport.StreamDialer { return memory.Dialer(self, address) }
+		env.LookupHost = func(_ context.Context, host string) ([]string, error) { return []string{host}, nil }
+	}
+	ctx := hooks.With(context.Background(), env)
 	var err error
-	n.cluster.leaks.track(func() { r.coordinator, err = coordinator.Open(ctx, cfg) })
+	if n.IsClient() {
+		cfg := n.clientConfig()
+		n.cluster.leaks.track(func() { r.coordinator, err = coordinator.Connect(ctx, cfg) })
+	} else {
+		cfg := n.config()
+		address, r.groups = cfg.Peers[cfg.NodeID], cmp.Or(cfg.Groups, coordinator.DefaultGroups)
+		n.cluster.leaks.track(func() { r.coordinator, err = coordinator.Open(ctx, cfg) })
+	}
 	if err != nil {
 		return err
 	}
-	r.groups = len(r.coordinator.Status().Groups)
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.instance, n.last, n.address = r, r.coordinator, cfg.Peers[cfg.NodeID]
+	n.instance, n.last, n.address = r, r.coordinator, address
 	return nil
+}
+
+func (n *Node) clientConfig() coordinator.ClientConfig {
+	c := n.cluster
+	cfg := coordinator.ClientConfig{
+		Cluster: "locktest", Instance: strconv.Itoa(n.id), TTL: TTL, Logger: c.opts.logger, TLS: transport.Insecure,
+	}
+	for _, member := range c.nodes {
+		cfg.Seeds = append(cfg.Seeds, c.address(member.id))
+	}
+	for _, change := range n.clientChanges {
+		change(&cfg)
+	}
+	return cfg
 }
 
 // config returns the configuration for the next instance.
@@ -220,9 +250,6 @@ type Stats struct {
 	// missed renewal or an exceeded max hold. It includes commands that had no
 	// effect because a renewal was applied first.
 	ExpiriesProposed uint64
-	// SweepsProposed counts the commands proposed to remove the requests of closed
-	// or superseded sessions.
-	SweepsProposed uint64
 	// SnapshotsInstalled counts the snapshots received from other nodes.
 	SnapshotsInstalled uint64
 	// SnapshotsCreated counts the snapshots started, including aborted ones.
@@ -259,7 +286,6 @@ func (r *instance) stats() Stats {
 func (s Stats) plus(more Stats) Stats {
 	s.LeaderChanges += more.LeaderChanges
 	s.ExpiriesProposed += more.ExpiriesProposed
-	s.SweepsProposed += more.SweepsProposed
 	s.SnapshotsInstalled += more.SnapshotsInstalled
 	s.SnapshotsCreated += more.SnapshotsCreated
 	return s

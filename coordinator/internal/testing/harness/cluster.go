@@ -33,7 +33,13 @@ func StableLeaders() locktest.Option {
 // Node returns the node with the given ID, starting at 1.
 func (c *Cluster) Node(id int) *Node { return &Node{c.Cluster.Node(id), c} }
 
-// Nodes returns all nodes in order of ID.
+// AddClient starts a client whose default lease TTL is TTL.
+func (c *Cluster) AddClient(changes ...func(*coordinator.ClientConfig)) *Node {
+	withTTL := func(cfg *coordinator.ClientConfig) { cfg.TTL = TTL }
+	return &Node{c.Cluster.AddClient(slices.Insert(changes, 0, withTTL)...), c}
+}
+
+// Nodes returns all members in order of ID.
 func (c *Cluster) Nodes() (nodes []*Node) {
 	for _, n := range c.Cluster.Nodes() {
 		nodes = append(nodes, &Node{n, c})
@@ -47,18 +53,13 @@ func (c *Cluster) WaitFor(t testing.TB, cond func() bool) {
 	require.NoError(t, c.Await(Context(t), "condition", cond))
 }
 
-// WaitIdle waits until no running node has an open request and the requests of
-// previous incarnations have been swept. It then asserts that the replicas agree
-// and contain no lease, waiter or key.
+// WaitIdle waits until no running member or client has an open request. It then
+// asserts that the replicas agree and contain no lease, waiter or key.
 func (c *Cluster) WaitIdle(t testing.TB) {
 	t.Helper()
-	running := slices.DeleteFunc(c.Nodes(), func(n *Node) bool { return !n.Running() })
-	hasOrphans := func(g coordinator.GroupStatus) bool { return g.Orphans > 0 }
+	running := slices.DeleteFunc(append(c.Cluster.Nodes(), c.Clients()...), func(n *locktest.Node) bool { return !n.Running() })
 	c.WaitFor(t, func() bool {
-		return !slices.ContainsFunc(running, func(n *Node) bool {
-			s := n.Status()
-			return s.Requests > 0 || !Registered(s) || slices.ContainsFunc(s.Groups, hasOrphans)
-		})
+		return !slices.ContainsFunc(running, func(n *locktest.Node) bool { return n.Coordinator().Status().Requests > 0 })
 	})
 	require.NoError(t, c.WaitEqualDumps(Context(t)))
 	for _, n := range running {

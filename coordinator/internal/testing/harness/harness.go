@@ -15,7 +15,6 @@ import (
 	"math/rand/v2"
 	"path/filepath"
 	"runtime"
-	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -179,16 +178,6 @@ func RequireClosed(t testing.TB, c *coordinator.Coordinator) {
 		require.ErrorIs(t, err, coordinator.ErrClosed, name)
 		require.Equal(t, coordinator.OutcomeNotApplied, Outcome(t, err), name)
 	}
-}
-
-// Registered reports whether every group has a session for the node's current
-// incarnation. It skips groups without state, such as those of a closed node.
-func Registered(s coordinator.Status) bool {
-	return !slices.ContainsFunc(s.Groups, func(g coordinator.GroupStatus) bool {
-		return g.AppliedIndex > 0 && !slices.ContainsFunc(g.Sessions, func(n coordinator.SessionStatus) bool {
-			return n.NodeID == s.NodeID && n.Incarnation == s.Incarnation
-		})
-	})
 }
 
 // StoredDumps returns a dump of each group's state machine, read from the data

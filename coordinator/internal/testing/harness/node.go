@@ -28,12 +28,7 @@ func (n *Node) GroupStatus(key string) coordinator.GroupStatus {
 // Acquire acquires key or fails the test.
 func (n *Node) Acquire(t testing.TB, key string, opts ...coordinator.AcquireOption) *coordinator.Lease {
 	t.Helper()
-	ctx := Context(t)
-	lease, err := n.Coordinator().Acquire(ctx, key, opts...)
-	// Under CPU load, a short lease can expire before Acquire returns.
-	for errors.Is(err, coordinator.ErrLeaseLost) && ctx.Err() == nil {
-		lease, err = n.Coordinator().Acquire(ctx, key, opts...)
-	}
+	lease, err := n.Coordinator().Acquire(Context(t), key, opts...)
 	require.NoError(t, err)
 	return lease
 }
