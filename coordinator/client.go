@@ -31,7 +31,7 @@ type ClientConfig struct {
 
 	// Name identifies the application in Holder, Waiter and the members' logs. It
 	// must match the name in the certificate, which is the default. Without TLS, the
-	// default is "client".
+	// default is "anonymous".
 	Name string
 
 	// Instance distinguishes processes that have the same Name. It is for display
@@ -104,7 +104,7 @@ func (c ClientConfig) validate(p *problems) statemachine.Process {
 	if err != nil {
 		*p = append(*p, err)
 	}
-	name := cmp.Or(c.Name, certified, "client")
+	name := cmp.Or(c.Name, certified, "anonymous")
 	if _, err := transport.ClientURI(singleNodeCluster, name); err != nil {
 		p.addf("Name: %w", err)
 	} else if certified != "" && name != certified {
