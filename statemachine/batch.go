@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// Batch is the payload of one Raft log entry: a list of commands, applied in order.
+// Batch is the payload of one Raft log entry: a list of commands, applied in
+// order.
 type Batch struct {
 	// Session is the sender's session. Zero marks a control batch, which is
 	// unnumbered and renews no session. Only members build control batches.
@@ -20,8 +21,8 @@ type Batch struct {
 	Commands []Command
 }
 
-// Command is an operation in a [Batch]. Sessions send [Acquire], [Cancel], [Release]
-// and [CloseSession]. Control batches contain [OpenSession], [Expire],
+// Command is an operation in a [Batch]. Sessions send [Acquire], [Cancel],
+// [Release] and [CloseSession]. Control batches contain [OpenSession], [Expire],
 // [ExpireMaxHold] and [Upgrade], which are harmless if repeated or delayed. Any
 // other command decodes as [Unknown].
 type Command interface{ command() }
@@ -75,13 +76,14 @@ type CloseSession struct{}
 type OpenSession struct {
 	Owner   Owner
 	Process Process
-	// MaxSessions limits the number of sessions. Members and clients are counted
-	// separately, so clients cannot lock members out. At the limit, the new session
-	// replaces the least recently used session that has no requests.
+	// MaxSessions limits the number of sessions and must be positive. Members and
+	// clients are counted separately, so clients cannot lock members out. At the
+	// limit, the new session replaces the least recently used session that has no
+	// requests.
 	MaxSessions uint64
 	// MaxBytes limits the estimated memory used by the requests of all clients. The
 	// session's own requests count twice, so it can use at most half of what other
-	// sessions have left. Zero means no limit.
+	// sessions have left. Zero means no limit. It is ignored for members.
 	MaxBytes uint64
 }
 

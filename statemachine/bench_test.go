@@ -9,7 +9,7 @@ import (
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
-// fill returns a machine in which node 1 holds the given number of single-key
+// fill returns a machine in which session 1 holds the given number of single-key
 // leases, with no pending changes.
 func fill(t testing.TB, leases int) *Machine {
 	const each = 1000
@@ -19,7 +19,7 @@ func fill(t testing.TB, leases int) *Machine {
 		for i := first; i < min(first+each, leases+1); i++ {
 			commands = append(commands, acquire(Seq(i), fmt.Sprintf("customer/%08d/billing", i)))
 		}
-		g.node(1, commands...)
+		g.send(1, commands...)
 		g.m.TakeChanges()
 	}
 	return g.m
@@ -59,10 +59,10 @@ func BenchmarkHeap(b *testing.B) {
 		const waiters = 100_000
 		for range b.N {
 			g := newGroup(b)
-			g.node(1, acquire(1, "key"))
+			g.send(1, acquire(1, "key"))
 			before := int(testutil.HeapBytes())
 			for seq := Seq(2); seq < waiters+2; seq++ {
-				g.node(2, waitFor(seq, "key"))
+				g.send(2, waitFor(seq, "key"))
 				g.m.TakeChanges()
 			}
 			b.ReportMetric(float64(int(testutil.HeapBytes())-before)/waiters, "B/waiter")
@@ -90,9 +90,9 @@ func BenchmarkApply(b *testing.B) {
 			seq++
 			acquires[i], releases[i] = acquire(seq, names[i]), Release{Seq: seq}
 		}
-		g.node(1, acquires...)
+		g.send(1, acquires...)
 		g.m.TakeChanges()
-		g.node(1, releases...)
+		g.send(1, releases...)
 		g.m.TakeChanges()
 	}
 	cpu.stop()
@@ -102,7 +102,7 @@ func BenchmarkApply(b *testing.B) {
 // BenchmarkBatch encodes and decodes a batch of 1,000 acquires.
 func BenchmarkBatch(b *testing.B) {
 	const leases = 1000
-	batch := Batch{Node: 1, Incarnation: 1, Number: 1, MaxVersion: CurrentVersion}
+	batch := Batch{Session: 1, Number: 1}
 	for i := range leases {
 		batch.Commands = append(batch.Commands, acquire(Seq(i+1), fmt.Sprintf("customer/%08d/billing", i)))
 	}
@@ -159,26 +159,22 @@ func BenchmarkLoad(b *testing.B) {
 	})
 }
 
-// BenchmarkSweep measures the removal of a restarted node's leases.
-func BenchmarkSweep(b *testing.B) {
+// BenchmarkExpire measures the removal of a crashed process's leases.
+func BenchmarkExpire(b *testing.B) {
 	forEachSize(b, func(b *testing.B, leases int) {
 		var cpu cpuTimer
 		b.ReportAllocs()
 		for range b.N {
 			b.StopTimer()
-			m := fill(b, leases)
+			g := &group{t: b, m: fill(b, leases)}
 			runtime.GC()
 			b.StartTimer()
 			cpu.start()
-			index := m.Meta().Applied + 1
-			m.Apply(index, Batch{Node: 1, Incarnation: 2, Number: 1, MaxVersion: CurrentVersion})
-			for m.Orphans(1) > 0 {
-				index++
-				m.Apply(index, Batch{Commands: []Command{Sweep{Node: 1}}})
-				m.TakeChanges()
+			for len(g.control(g.expire(1, time.Hour))) > 0 {
+				g.m.TakeChanges()
 			}
 			cpu.stop()
-			if n := m.Stats().Leases; n != 0 {
+			if n := g.m.Stats().Leases; n != 0 {
 				b.Fatalf("%d leases are left", n)
 			}
 		}

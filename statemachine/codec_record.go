@@ -65,6 +65,9 @@ func (r *reader) meta() metaValue {
 	if r.err == nil && version > CurrentVersion {
 		r.err = fmt.Errorf("%w: state has machine version %d, this binary supports %d", ErrUnsupportedVersion, version, CurrentVersion)
 	}
+	if version < InitialVersion {
+		r.fail("machine version %d, expected at least %d", version, InitialVersion)
+	}
 	return metaValue{
 		group: GroupID(r.uint("group")),
 		Meta: Meta{

@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -17,24 +18,28 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+var sampleOwner = Owner{0: 0xab, 15: 0xcd}
+
 // sampleBatches covers every command and the boundaries of the integer encodings.
 // The map keys are part of the golden file names.
 func sampleBatches() map[string]Batch {
-	id := LeaseID{Node: 2, Incarnation: 300, Seq: 70000}
-	directory := DirectoryID{0: 0xab, 15: 0xcd}
 	return map[string]Batch{
-		"empty":  {Node: 1, Directory: directory, Incarnation: 1, Number: 1, MaxVersion: 1, WallTime: 1700000000000000000},
-		"zero":   {},
-		"leader": {Commands: []Command{Expire{Node: 2, Incarnation: 300, LastBatch: 9, TTL: 15 * time.Second}, ExpireMaxHold{Lease: id}, Sweep{Node: 3}, Upgrade{Version: 2}}},
-		"node": {Node: 1, Directory: directory, Incarnation: 7, Number: 128, MaxVersion: 1, WallTime: -1, Commands: []Command{
+		"empty": {Session: 1, Owner: sampleOwner, Number: 1, WallTime: 1700000000000000000},
+		"zero":  {},
+		"control": {Commands: []Command{
+			Expire{Session: 300, LastBatch: 9, TTL: 15 * time.Second}, ExpireMaxHold{Lease: leaseID(300, 70000)}, Upgrade{Version: 4},
+			OpenSession{Owner: sampleOwner, Process: Process{Node: 2}, MaxSessions: 64},
+			OpenSession{Owner: sampleOwner, Process: Process{Client: "app", Instance: "app-0"}, MaxSessions: 4096, MaxBytes: 1 << 20},
+		}},
+		"session": {Session: 7, Owner: sampleOwner, Number: 256, WallTime: -1, Commands: []Command{
 			Acquire{Seq: 1, Claims: claims("invoice-export"), TTL: 15 * time.Second},
 			Acquire{Seq: 2, Claims: claims("a", "b{c}", "\x00\xff"), Wait: true, TTL: time.Minute, MaxHold: time.Hour,
 				RequestID: "r-1", Metadata: "host=app-0", MaxWaiters: 1000},
 			Cancel{Seq: 2}, Release{Seq: 1}, CloseSession{},
-			Unknown{Code: 9, Version: 1}, Unknown{Code: 1, Version: 2},
+			Unknown{Code: 9, Version: 3}, Unknown{Code: 1, Version: 4},
 		}},
-		"borders": {Node: 127, Incarnation: 128, Number: 255, MaxVersion: 256, WallTime: math.MinInt64, Commands: []Command{
-			Cancel{Seq: 65535}, Cancel{Seq: 65536}, Cancel{Seq: math.MaxUint32}, Cancel{Seq: math.MaxUint32 + 1}, Cancel{Seq: math.MaxUint64},
+		"borders": {Session: 127, Number: 128, WallTime: math.MinInt64, Commands: []Command{
+			Cancel{Seq: 255}, Cancel{Seq: 65535}, Cancel{Seq: 65536}, Cancel{Seq: math.MaxUint32}, Cancel{Seq: math.MaxUint32 + 1}, Cancel{Seq: math.MaxUint64},
 			Acquire{TTL: -1, MaxHold: -32}, Acquire{TTL: -33, MaxHold: -128}, Acquire{TTL: -129, MaxHold: -32768},
 			Acquire{TTL: -32769, MaxHold: math.MinInt32}, Acquire{TTL: math.MinInt32 - 1, MaxHold: math.MaxInt64},
 			Acquire{Claims: []Claim{{Mode: 0}, {Mode: 255, Key: strings.Repeat("k", MaxKeyBytes)}}, Metadata: strings.Repeat("m", 256)},
@@ -72,11 +77,11 @@ func TestBatch_RoundTrip(t *testing.T) {
 		require.Equal(t, Batch{}, got)
 	})
 	t.Run("does not alias input", func(t *testing.T) {
-		data := encoded(t, sampleBatches()["node"])
+		data := encoded(t, sampleBatches()["session"])
 		got, err := DecodeBatch(data)
 		require.NoError(t, err)
 		clear(data)
-		require.Equal(t, sampleBatches()["node"], got)
+		require.Equal(t, sampleBatches()["session"], got)
 	})
 }
 
@@ -94,7 +99,7 @@ func TestAppendBatch_Errors(t *testing.T) {
 		"statemachine: 4097 commands, limit is 4096":                      {Commands: make([]Command, MaxCommands+1)},
 		"command 0: <nil> is not a command":                               one(nil),
 		"command 0: *statemachine.CloseSession is not a command":          one(&CloseSession{}),
-		"command 0: unknown command with the known code 1 and version 1":  one(Unknown{Code: 1, Version: 1}),
+		"command 0: unknown command with the known code 1 and version 3":  one(Unknown{Code: 1, Version: 3}),
 		"command 0: unknown command with the known code 99 and version 0": one(Unknown{Code: 99}),
 		"limit is 4194304": many,
 	} {
@@ -111,7 +116,7 @@ func TestDecodeBatch_Errors(t *testing.T) {
 		require.ErrorIs(t, err, ErrMalformed)
 		require.ErrorContains(t, err, text)
 	}
-	good := encoded(t, sampleBatches()["node"])
+	good := encoded(t, sampleBatches()["session"])
 
 	t.Run("truncated", func(t *testing.T) {
 		for n := range good {
@@ -125,7 +130,7 @@ func TestDecodeBatch_Errors(t *testing.T) {
 	t.Run("newer format", func(t *testing.T) {
 		data := bytes.Clone(good)
 		data[0] = batchFormat + 1
-		requireMalformed(t, data, "batch format 2, this binary supports 1")
+		requireMalformed(t, data, "batch format 3, this binary supports 2")
 		_, err := DecodeBatch(data)
 		require.ErrorIs(t, err, ErrUnsupportedVersion)
 		data[0] = 0
@@ -136,7 +141,7 @@ func TestDecodeBatch_Errors(t *testing.T) {
 		requireMalformed(t, make([]byte, MaxBatchBytes+1), "batch of 4194305 bytes")
 	})
 
-	head := encoded(t, Batch{Node: 1, Incarnation: 1, Number: 1, MaxVersion: 1})
+	head := encoded(t, Batch{Session: 1, Number: 1})
 	head = head[:len(head)-1] // strip the command count
 	with := func(tail ...byte) []byte { return append(bytes.Clone(head), tail...) }
 	command := func(code, version byte, body ...byte) []byte {
@@ -154,32 +159,33 @@ func TestDecodeBatch_Errors(t *testing.T) {
 		"overlong integer":      {with(0xcc, 0x00), "begins with 0xcc, expected 0x0"},
 		"signed integer":        {with(0xd1, 0x01, 0x00), "begins with 0xd1, expected 0xcd"},
 		"nil integer":           {with(0xc0), "begins with 0xc0"},
-		"body exceeds input":    {with(1, codeRelease, 1, 0xc6, 0x7f, 0xff, 0xff, 0xff), "command body"},
-		"string body":           {with(1, codeRelease, 1, 0xa1, 0x05), "command body: begins with 0xa1, expected 0xc4"},
-		"nil body":              {with(1, codeCloseSession, 1, 0xc0, 0xc0), "command body: begins with 0xc0"},
-		"long body":             {command(codeRelease, 1, 5, 6), "command body: 1 trailing bytes"},
-		"short body":            {command(codeRelease, 1), "seq: unexpected end of input"},
-		"integer overruns body": {with(1, codeRelease, 1, 0xc4, 1, 0xcd, 0x01, 0x00), "command body: 2 missing bytes"},
-		"string overruns body":  {with(append([]byte{1, codeAcquire, 1, 0xc4, 6, 1, 0xc2, 1, 0, 0xc4, 3}, "abc"...)...), "request id: 3 bytes, only 0 remain"},
-		"unexpected body":       {command(codeCloseSession, 1, 0), "command body: 1 trailing bytes"},
-		"version zero":          {command(codeCloseSession, 0), "command version 0"},
-		"integer bool":          {command(codeAcquire, 1, 1, 1, 1, 0, 0xc4, 0, 0xc4, 0, 0, 0), "wait"},
-		"nil bool":              {command(codeAcquire, 1, 1, 0xc0, 1, 0, 0xc4, 0, 0xc4, 0, 0, 0), "wait: begins with 0xc0"},
-		"request ID too long":   {command(codeAcquire, 1, append([]byte{1, 0xc2, 1, 0, 0xc4, 129}, make([]byte, 129)...)...), "request id: 129 bytes, limit is 128"},
-		"claims exceed input":   {command(codeAcquire, 1, 1, 0xc2, 1, 0, 0xc4, 0, 0xc4, 0, 0, 2, 1, 0xc4, 0), "claims: 2 in 3 bytes"},
-		"too many claims":       {command(codeAcquire, 1, 1, 0xc2, 1, 0, 0xc4, 0, 0xc4, 0, 0, 0xcc, 129), "claims: 129, limit is 128"},
-		"mode overflow":         {command(codeAcquire, 1, 1, 0xc2, 1, 0, 0xc4, 0, 0xc4, 0, 0, 1, 0xcd, 1, 0, 0xc4, 0), "mode: 256"},
-		"short directory":       {[]byte{1, 1, 0xc4, 15, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1, 1, 0, 0}, "directory: 15 bytes, expected 16"},
-		"extra command":         {append(command(codeCloseSession, 1), codeCloseSession, 1, 0xc4, 0), "batch: 4 trailing bytes"},
-		"truncated unknown":     {with(1, 99, 1, 0xc4, 200, 0), "command body: 200 bytes, only 1 remain"},
+		"body exceeds input":    {with(1, codeRelease, 3, 0xc6, 0x7f, 0xff, 0xff, 0xff), "command body"},
+		"string body":           {with(1, codeRelease, 3, 0xa1, 0x05), "command body: begins with 0xa1, expected 0xc4"},
+		"nil body":              {with(1, codeCloseSession, 3, 0xc0, 0xc0), "command body: begins with 0xc0"},
+		"long body":             {command(codeRelease, 3, 5, 6), "command body: 1 trailing bytes"},
+		"short body":            {command(codeRelease, 3), "seq: unexpected end of input"},
+		"integer overruns body": {with(1, codeRelease, 3, 0xc4, 1, 0xcd, 0x01, 0x00), "command body: 2 missing bytes"},
+		"string overruns body":  {with(append([]byte{1, codeAcquire, 3, 0xc4, 6, 1, 0xc2, 1, 0, 0xc4, 3}, "abc"...)...), "request id: 3 bytes, only 0 remain"},
+		"unexpected body":       {command(codeCloseSession, 3, 0), "command body: 1 trailing bytes"},
+		"older version":         {command(codeCloseSession, 2), "command version 2"},
+		"client name too long":  {command(codeOpenSession, 3, slices.Concat([]byte{0xc4, 16}, sampleOwner[:], []byte{0, 0xc4, 129})...), "client: 129 bytes, limit is 128"},
+		"integer bool":          {command(codeAcquire, 3, 1, 1, 1, 0, 0xc4, 0, 0xc4, 0, 0, 0), "wait"},
+		"nil bool":              {command(codeAcquire, 3, 1, 0xc0, 1, 0, 0xc4, 0, 0xc4, 0, 0, 0), "wait: begins with 0xc0"},
+		"request ID too long":   {command(codeAcquire, 3, append([]byte{1, 0xc2, 1, 0, 0xc4, 129}, make([]byte, 129)...)...), "request id: 129 bytes, limit is 128"},
+		"claims exceed input":   {command(codeAcquire, 3, 1, 0xc2, 1, 0, 0xc4, 0, 0xc4, 0, 0, 2, 1, 0xc4, 0), "claims: 2 in 3 bytes"},
+		"too many claims":       {command(codeAcquire, 3, 1, 0xc2, 1, 0, 0xc4, 0, 0xc4, 0, 0, 0xcc, 129), "claims: 129, limit is 128"},
+		"mode overflow":         {command(codeAcquire, 3, 1, 0xc2, 1, 0, 0xc4, 0, 0xc4, 0, 0, 1, 0xcd, 1, 0, 0xc4, 0), "mode: 256"},
+		"short owner":           {[]byte{batchFormat, 1, 0xc4, 1, 0, 1, 0, 0}, "owner: 1 bytes, expected 16"},
+		"extra command":         {append(command(codeCloseSession, 3), codeCloseSession, 3, 0xc4, 0), "batch: 4 trailing bytes"},
+		"truncated unknown":     {with(1, 99, 3, 0xc4, 200, 0), "command body: 200 bytes, only 1 remain"},
 	} {
 		t.Run(name, func(t *testing.T) { requireMalformed(t, c.data, c.text) })
 	}
 
 	t.Run("unknown body is skipped", func(t *testing.T) {
-		got, err := DecodeBatch(command(99, 1, 0xff, 0xfe, 0xc1))
+		got, err := DecodeBatch(command(99, 3, 0xff, 0xfe, 0xc1))
 		require.NoError(t, err)
-		require.Equal(t, []Command{Unknown{Code: 99, Version: 1}}, got.Commands)
+		require.Equal(t, []Command{Unknown{Code: 99, Version: 3}}, got.Commands)
 		got, err = DecodeBatch(command(codeRelease, byte(maxCommandVersion)+1, 0xc1, 0xc1))
 		require.NoError(t, err)
 		require.Equal(t, []Command{Unknown{Code: codeRelease, Version: maxCommandVersion + 1}}, got.Commands)
@@ -190,7 +196,7 @@ func TestDecodeBatch_Errors(t *testing.T) {
 func TestBatch_AllCommandsHaveCodes(t *testing.T) {
 	seen := make(map[uint64]bool)
 	for _, c := range []Command{
-		Acquire{}, Cancel{}, Release{}, CloseSession{}, Expire{}, ExpireMaxHold{}, Sweep{}, Upgrade{},
+		Acquire{}, Cancel{}, Release{}, CloseSession{}, Expire{}, ExpireMaxHold{}, OpenSession{}, Upgrade{},
 	} {
 		f, ok := headerOf(c)
 		require.True(t, ok, "%T", c)
@@ -202,7 +208,7 @@ func TestBatch_AllCommandsHaveCodes(t *testing.T) {
 		require.Equal(t, []Command{c}, got.Commands)
 	}
 	for code := range uint64(20) {
-		require.Equal(t, seen[code], decodable(commandHeader{code, 1}), fmt.Sprintf("code %d", code))
+		require.Equal(t, seen[code], decodable(commandHeader{code, InitialVersion}), fmt.Sprintf("code %d", code))
 	}
 }
 
@@ -221,8 +227,8 @@ func TestDecodeBatch_BoundsAllocation(t *testing.T) {
 
 var update = flag.Bool("update", false, "rewrite golden files; never use on a released format")
 
-// golden returns the path of a golden file for format 1.
-func golden(name string) string { return filepath.Join("testdata", "golden", "v1", name) }
+// golden returns the path of a golden file for format 2.
+func golden(name string) string { return filepath.Join("testdata", "golden", "v2", name) }
 
 // requireGolden compares text with the named golden file.
 func requireGolden(t *testing.T, name, text string) {
@@ -262,25 +268,43 @@ func TestGolden_Records(t *testing.T) {
 	require.Equal(t, string(want), dump(t, loaded))
 }
 
+// Format 1 predates the first release. It must be refused rather than misread.
+func TestGolden_RefusesFormat1(t *testing.T) {
+	_, err := DecodeBatch(readDump(t, "testdata/golden/v1/batch_node.hex"))
+	require.ErrorIs(t, err, ErrMalformed)
+	require.ErrorContains(t, err, "batch format 1, expected 2")
+
+	_, err = Load(Bootstrap{Group: 7}, readRecords(t, "testdata/golden/v1/image.hex"))
+	require.ErrorIs(t, err, ErrMalformed)
+	require.ErrorContains(t, err, "record format 1, expected 2")
+}
+
 // sampleMachine returns a machine that uses every record kind and field.
 func sampleMachine(t testing.TB) *Machine {
-	m := New(Bootstrap{Group: 7, Epoch: 3, Members: []NodeID{1, 2, 300, 70000}})
-	directory := DirectoryID{0: 0xab, 15: 0xcd}
+	m := New(Bootstrap{Group: 7, Epoch: 3})
+	open := func(index Index, c OpenSession) {
+		c.MaxSessions = 3
+		m.Apply(index, Batch{Commands: []Command{c}})
+	}
+	open(1, OpenSession{Owner: sampleOwner, Process: Process{Node: 1}})
+	open(2, OpenSession{Owner: owner(2), Process: Process{Client: "app", Instance: "app-0"}, MaxBytes: 1 << 20})
+	open(3, OpenSession{Owner: owner(3), Process: Process{Node: 1}})
+	open(300, OpenSession{Owner: owner(4), Process: Process{Node: 70000}})
 	for i, b := range []Batch{
-		{Node: 1, Directory: directory, Incarnation: 1, Number: 1, MaxVersion: 1, WallTime: 1700000000000000000, Commands: []Command{
+		{Session: 1, Owner: sampleOwner, Number: 1, WallTime: 1700000000000000000, Commands: []Command{
 			Acquire{Seq: 1, Claims: claims("a", "b"), TTL: 15 * time.Second, MaxHold: time.Hour, RequestID: "r-1", Metadata: "job"},
 		}},
-		{Node: 1, Directory: directory, Incarnation: 2, Number: 200, MaxVersion: 1, WallTime: -5, Commands: []Command{
+		{Session: 2, Owner: owner(2), Number: 200, WallTime: -5, Commands: []Command{
 			Acquire{Seq: 1, Claims: claims("b"), TTL: 1, Wait: true, RequestID: "r-2"},
 			Acquire{Seq: 2, Claims: claims("\x00\xff", "{c}"), TTL: time.Minute},
 		}},
-		{Node: 300, Incarnation: 70000, Number: 70000, MaxVersion: 1, Commands: []Command{
+		{Session: 300, Owner: owner(4), Number: 70000, Commands: []Command{
 			Acquire{Seq: 1 << 40, Claims: claims("a", "z"), TTL: 15 * time.Second, Wait: true, MaxHold: 1},
-			CloseSession{},
 		}},
 	} {
 		require.Empty(t, only[CommandRejected](m.Apply(Index(1000*(i+1)), b)))
 	}
+	m.sessions[300].Closed = true // as if it had more requests than CloseSession can end
 	require.NoError(t, m.Check())
 	return m
 }

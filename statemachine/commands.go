@@ -25,7 +25,7 @@ func (m *Machine) acquire(s *session, c Acquire, info commandInfo) {
 	case full:
 		info.holders = m.holders(c.Claims)
 		m.rejectCommand(info, RejectedQueueFull)
-	case s.MaxBytes > 0 && m.clientBytes+s.bytes+2*c.size() > s.MaxBytes:
+	case m.exceedsQuota(s, c):
 		m.rejectCommand(info, RejectedQuota)
 	case m.exhausted():
 		// Reject even a request that could wait, because it could never be granted.
@@ -104,6 +104,12 @@ func (m *Machine) addRequest(s *session, c Acquire) *request {
 	r.bucket = s.bucket(c.TTL)
 	m.link(r)
 	return r
+}
+
+// exceedsQuota reports whether c would leave a client with more than half of the
+// bytes that other clients are not using. m.clientBytes includes s.bytes.
+func (m *Machine) exceedsQuota(s *session, c Acquire) bool {
+	return s.Process.IsClient() && s.MaxBytes > 0 && m.clientBytes+s.bytes+2*c.size() > s.MaxBytes
 }
 
 // exhausted reports whether the group has run out of tokens. The counter never
@@ -203,9 +209,9 @@ func (m *Machine) release(s *session, c Release) {
 // expire ends the oldest requests of a session that has not been renewed.
 //
 // If the session has more than MaxExpiriesPerEntry requests, one of its remaining
-// waiters may be granted a freed key. Other sessions then wait until a later Expire
-// ends that lease. Ending all waiters before any lease would avoid the grant, but
-// would take just as many commits to free the key.
+// waiters may be granted a freed key. Other sessions then wait until a later
+// Expire ends that lease. Ending all waiters before any lease would avoid the
+// grant, but would take just as many commits to free the key.
 func (m *Machine) expire(c Expire) {
 	if s := m.sessions[c.Session]; s != nil && s.LastBatch == c.LastBatch {
 		m.endOldest(s, s.upTo(c.TTL))

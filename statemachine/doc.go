@@ -17,8 +17,9 @@
 // batch renews the session. A batch whose number is not higher than the last one
 // is ignored, so retries take effect at most once.
 //
-// Only [OpenSession] creates a session, and always under a new ID. A delayed batch
-// of a deleted session is therefore ignored, rather than applied a second time.
+// Only [OpenSession] creates a session, and always under a new ID. A delayed
+// batch of a deleted session is therefore ignored, rather than applied a second
+// time.
 //
 // A session is deleted only when it has no requests: after [CloseSession], or to
 // make room for a new session. Restarting a process ends nothing. Work that the
@@ -51,8 +52,8 @@
 // ticket is also the counter of its fencing token. A key is granted in ticket
 // order, so its tokens increase.
 //
-// Because a waiter's token is known in advance, a process can hand a key to its own
-// next waiter before the release commits; see [Queued].
+// Because a waiter's token is known in advance, a process can hand a key to its
+// own next waiter before the release commits; see [Queued].
 //
 // # Invariants
 //
@@ -66,6 +67,7 @@
 //  5. Free keys, ended requests and closed sessions without requests occupy no
 //     state.
 //  6. Every request belongs to a session, and an owner has at most one session.
+//     No two sessions were last used at the same index.
 //  7. A lease's token consists of the group's epoch and the lease's ticket.
 //  8. Every cached count is accurate.
 //  9. Tickets are unique and do not exceed the last one issued. Requests with the

@@ -69,19 +69,20 @@ func FuzzDecodeRecord(f *testing.F) {
 // FuzzCommands builds a batch from every four input bytes and compares the
 // machine with the model.
 func FuzzCommands(f *testing.F) {
-	f.Add([]byte{0x00, 1, 1, 1, 0x10, 1, 2, 1, 0x01, 2, 1, 1})
-	f.Add([]byte{0x00, 1, 1, 0x3f, 0x01, 0x81, 1, 0x33, 0x02, 1, 1, 1, 0x03, 0, 0, 0, 0x41, 0, 0, 0})
+	// Two members contend for a key, and the holder releases it.
+	f.Add([]byte{0, 10, 2, 0, 1, 10, 2, 0, 0, 1, 1, 1, 1, 1, 1, 3, 0, 5, 1, 0})
+	// A client reaches its quota, expires and is evicted. Its last batch is repeated.
+	f.Add([]byte{4, 10, 1, 20, 4, 1, 1, 1, 4, 1, 2, 2, 5, 10, 1, 0, 4, 9, 2, 0, 5, 10, 1, 0, 0, 12, 2, 0, 5, 8, 0, 0})
 	f.Fuzz(func(t *testing.T, data []byte) {
 		m := New(testBootstrap)
 		ref := newModel()
 		stored := make(map[string]string)
 		applyChanges(stored, m.TakeChanges())
-		numbers := make(map[NodeID]BatchNumber)
-		incarnations := map[NodeID]Incarnation{1: 1, 2: 1, 3: 1}
+		var log []Batch
 		for index := Index(1); len(data) >= 4 && index < 300; index++ {
-			b := fuzzBatch(data[:4], m, numbers, incarnations)
-			data = data[4:]
-			require.Equal(t, eventText(ref.apply(index, b)), eventText(m.Apply(index, b)))
+			b := fuzzBatch(data[:4], m, log)
+			data, log = data[4:], append(log, b)
+			require.Equal(t, ref.apply(index, b), m.Apply(index, b))
 			require.NoError(t, m.Check())
 			applyChanges(stored, m.TakeChanges())
 		}
@@ -93,25 +94,28 @@ func FuzzCommands(f *testing.F) {
 	})
 }
 
-// fuzzBatch builds a batch from four bytes: node, command, seq and key set.
-func fuzzBatch(data []byte, m *Machine, numbers map[NodeID]BatchNumber, incarnations map[NodeID]Incarnation) Batch {
-	node := NodeID(1 + data[0]%3)
+// fuzzBatch builds a batch from four bytes: the owner, the command and two
+// arguments, usually a seq and a key set.
+func fuzzBatch(data []byte, m *Machine, log []Batch) Batch {
+	n := uint64(1 + data[0]%8)
 	seq := Seq(data[2])
 	ttl := time.Duration(1 + data[2]%3)
-	known, _ := m.Session(node)
-	switch data[1] & 0x0f {
-	case 9:
-		return Batch{Commands: []Command{Expire{Node: node, Incarnation: known.Incarnation, LastBatch: known.LastBatch, TTL: ttl}}}
-	case 10:
-		return Batch{Commands: []Command{Sweep{Node: node}}}
-	case 11:
-		return Batch{Commands: []Command{ExpireMaxHold{Lease: LeaseID{Node: node, Incarnation: known.Incarnation, Seq: seq}}}}
-	case 12:
-		incarnations[node]++
-		numbers[node] = 0
+	s := m.SessionState(owner(n))
+	switch op := data[1] & 0x0f; {
+	case op == 12 && len(log) > 0:
+		return log[int(data[2])%len(log)]
+	case op == 10 || s.Session == 0:
+		c := OpenSession{Owner: owner(n), Process: Process{Client: "app"}, MaxSessions: uint64(data[2] % 5), MaxBytes: 64 * uint64(data[3])}
+		if n <= 4 {
+			c.Process = Process{Node: NodeID(1 + n%3)}
+		}
+		return Batch{Commands: []Command{c}}
+	case op == 9:
+		return Batch{Commands: []Command{Expire{Session: s.Session, LastBatch: s.LastBatch, TTL: ttl}}}
+	case op == 11:
+		return Batch{Commands: []Command{ExpireMaxHold{Lease: leaseID(s.Session, seq)}}}
 	}
-	numbers[node]++
-	b := Batch{Node: node, Incarnation: incarnations[node], Number: numbers[node], MaxVersion: CurrentVersion, WallTime: int64(data[0])}
+	b := Batch{Session: s.Session, Owner: owner(n), Number: s.LastBatch + 1, WallTime: int64(data[0])}
 	switch data[1] & 0x0f {
 	case 0, 1, 2, 3, 4:
 		a := Acquire{Seq: seq, Wait: data[1]&0x80 == 0, TTL: ttl, MaxHold: time.Duration(data[1] >> 6), MaxWaiters: uint64(data[1] >> 4 & 0x03)}
@@ -127,6 +131,8 @@ func fuzzBatch(data []byte, m *Machine, numbers map[NodeID]BatchNumber, incarnat
 		b.Commands = []Command{Cancel{Seq: seq}}
 	case 8:
 		b.Commands = []Command{CloseSession{}}
+	case 13:
+		b.Owner = owner(uint64(data[2]))
 	}
 	return b
 }

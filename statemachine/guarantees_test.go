@@ -16,10 +16,7 @@ import (
 
 // runRandomLog applies a random log and calls check after each entry.
 func runRandomLog(t *testing.T, entries int, check func(m *Machine, b Batch, events []Event)) {
-	runLog(t, newSeed(), entries, check)
-}
-
-func runLog(t *testing.T, seed int64, entries int, check func(m *Machine, b Batch, events []Event)) {
+	seed := newSeed()
 	t.Logf("seed %d", seed)
 	c := newGenerator(seed)
 	c.largeBatch = false
@@ -45,7 +42,7 @@ func arrived(b Batch, events []Event) arrivals {
 	all := make(arrivals)
 	for i, c := range b.Commands {
 		if a, ok := c.(Acquire); ok && !rejected[i] {
-			id := LeaseID{Node: b.Node, Incarnation: b.Incarnation, Seq: a.Seq}
+			id := leaseID(b.Session, a.Seq)
 			all[id] = append(all[id], a)
 		}
 	}
@@ -85,16 +82,10 @@ func (h history) observe(requests arrivals, e Event) Acquire {
 
 // G1: a key has at most one holder.
 func TestMachine_MutualExclusion(t *testing.T) {
-	t.Run("random", func(t *testing.T) { checkMutualExclusion(t, newSeed()) })
-	// This seed produces a batch that uses one seq for two different keys.
-	t.Run("duplicate seq", func(t *testing.T) { checkMutualExclusion(t, 1795999964657109036) })
-}
-
-func checkMutualExclusion(t *testing.T, seed int64) {
 	holder := make(map[string]LeaseID)
 	live := make(history)
 	grants := 0
-	runLog(t, seed, 3000, func(_ *Machine, b Batch, events []Event) {
+	runRandomLog(t, 3000, func(_ *Machine, b Batch, events []Event) {
 		requests := arrived(b, events)
 		for _, e := range events {
 			a := live.observe(requests, e)
@@ -144,19 +135,15 @@ func TestMachine_MonotonicTokens(t *testing.T) {
 	})
 	t.Run("after reloading an empty group", func(t *testing.T) {
 		g := newGroup(t)
-		first := g.node(1, acquire(1, "k"), Release{Seq: 1})[0].(Granted).Token
-		m, err := Load(testBootstrap, g.m.Records())
-		require.NoError(t, err)
-		require.Zero(t, m.Stats())
-		g.m = m
-		require.Greater(t, g.node(1, acquire(2, "k"))[0].(Granted).Token, first)
+		first := g.send(1, acquire(1, "k"), Release{Seq: 1})[0].(Granted).Token
+		g.restart()
+		require.Equal(t, Stats{Sessions: members}, g.m.Stats())
+		require.Greater(t, g.send(1, acquire(2, "k"))[0].(Granted).Token, first)
 	})
 	t.Run("across epochs", func(t *testing.T) {
-		low := New(Bootstrap{Group: 1, Epoch: 4, Members: []NodeID{1}})
-		low.meta.Counter = token.MaxCounter - 1
-		high := New(Bootstrap{Group: 1, Epoch: 5, Members: []NodeID{1}})
-		b := Batch{Node: 1, Incarnation: 1, Number: 1, Commands: []Command{acquire(1, "k")}}
-		require.Less(t, low.Apply(1, b)[1].(Granted).Token, high.Apply(1, b)[1].(Granted).Token)
+		low, high := newGroupInEpoch(t, 4), newGroupInEpoch(t, 5)
+		low.m.meta.Counter = token.MaxCounter - 1
+		require.Less(t, low.send(1, acquire(1, "k"))[0].(Granted).Token, high.send(1, acquire(1, "k"))[0].(Granted).Token)
 	})
 }
 
@@ -221,26 +208,19 @@ func TestMachine_FIFO(t *testing.T) {
 // G7: the entry that frees a key also grants it to the next waiter.
 func TestMachine_GrantsNextWaiterInSameEntry(t *testing.T) {
 	for name, end := range map[string]func(g *group) []Event{
-		"release":  func(g *group) []Event { return g.node(1, Release{Seq: 1}) },
-		"cancel":   func(g *group) []Event { return g.node(1, Cancel{Seq: 1}) },
-		"expire":   func(g *group) []Event { return g.leader(g.expire(1, time.Hour)) },
-		"max hold": func(g *group) []Event { return g.leader(ExpireMaxHold{Lease: leaseID(1, 1)}) },
-		"sweep closed": func(g *group) []Event {
-			g.node(1, CloseSession{})
-			return g.leader(Sweep{Node: 1})
-		},
-		"sweep superseded": func(g *group) []Event {
-			g.m.Apply(g.m.Meta().Applied+1, Batch{Node: 1, Incarnation: 2, Number: 1})
-			return g.leader(Sweep{Node: 1})
-		},
+		"release":  func(g *group) []Event { return g.send(1, Release{Seq: 1}) },
+		"cancel":   func(g *group) []Event { return g.send(1, Cancel{Seq: 1}) },
+		"expire":   func(g *group) []Event { return g.control(g.expire(1, time.Hour)) },
+		"max hold": func(g *group) []Event { return g.control(ExpireMaxHold{Lease: leaseID(1, 1)}) },
+		"close":    func(g *group) []Event { return g.send(1, CloseSession{})[:2] }, // omit SessionDeleted
 	} {
 		t.Run(name, func(t *testing.T) {
 			g := newGroup(t)
 			a := acquire(1, "k")
 			a.MaxHold = time.Minute
-			g.node(1, a)
-			g.node(2, waitFor(1, "k"))
-			g.node(3, waitFor(1, "k"))
+			g.send(1, a)
+			g.send(2, waitFor(1, "k"))
+			g.send(3, waitFor(1, "k"))
 			events := end(g)
 			require.Len(t, events, 2)
 			require.Equal(t, leaseID(1, 1), events[0].(Ended).Lease)
@@ -270,32 +250,31 @@ func TestMultiKey_NoDeadlock(t *testing.T) {
 			rng.Shuffle(len(picked), func(i, j int) { picked[i], picked[j] = picked[j], picked[i] })
 			picked = picked[:1+rng.Intn(4)]
 			slices.Sort(picked)
-			take(g.node(NodeID(1+rng.Intn(3)), waitFor(seq, picked...)))
+			take(g.send(SessionID(1+rng.Intn(3)), waitFor(seq, picked...)))
 		}
 		for len(held) > 0 {
 			n := rng.Intn(len(held))
 			id := held[n]
 			held = slices.Delete(held, n, n+1)
-			take(g.node(id.Node, Release{Seq: id.Seq}))
+			take(g.send(id.Session, Release{Seq: id.Seq}))
 		}
 		require.Len(t, served, requests, "seed %d, round %d", seed, round)
-		require.Zero(t, g.m.Stats())
+		require.Equal(t, Stats{Sessions: members}, g.m.Stats())
 	}
 }
 
 // G8: a request holds either all of its keys or none.
 func TestMultiKey_Atomic(t *testing.T) {
 	runRandomLog(t, 1500, func(m *Machine, _ Batch, _ []Event) {
-		for _, p := range m.Sessions() {
-			leases, waiters := m.Owned(p.Node, p.Incarnation)
-			for _, l := range leases {
+		for _, s := range m.ActiveSessions() {
+			for _, r := range m.SessionState(s.Owner).Requests {
+				l, _ := m.Lease(leaseID(s.ID, r.Seq))
 				for _, c := range l.Claims {
 					if v, inUse := m.Key(c.Key); !inUse || v.Holder == nil || v.Holder.ID != l.ID {
 						t.Errorf("%v does not hold %q", l.ID, c.Key)
 					}
 				}
-			}
-			for _, w := range waiters {
+				w, _ := m.Waiter(leaseID(s.ID, r.Seq))
 				for _, c := range w.Claims {
 					v, inUse := m.Key(c.Key)
 					if !inUse || v.Holder != nil && v.Holder.ID == w.ID ||
@@ -320,7 +299,7 @@ func TestMachine_AtMostOnce(t *testing.T) {
 	for range testutil.ByTier(300, 600, 600) {
 		b := c.next(m)
 		m.Apply(m.Meta().Applied+1, b)
-		if b.Node != 0 {
+		if b.Session != 0 {
 			sent = append(sent, b)
 		}
 		if len(sent) == 0 {
@@ -329,7 +308,7 @@ func TestMachine_AtMostOnce(t *testing.T) {
 		for _, again := range []Batch{sent[len(sent)-1], sent[c.rng.Intn(len(sent))]} {
 			before := withoutIndex(m)
 			events := m.Apply(m.Meta().Applied+1, again)
-			require.Len(t, events, len(only[BatchRejected](events)), "seed %d: %+v", seed, again)
+			require.Empty(t, events, "seed %d: %+v", seed, again)
 			require.Equal(t, before, withoutIndex(m), "seed %d: %+v", seed, again)
 			repeated++
 		}
@@ -350,18 +329,18 @@ func withoutIndex(m *Machine) map[string]string {
 // G11: queue length is bounded.
 func TestAcquire_MaxWaiters(t *testing.T) {
 	g := newGroup(t)
-	g.node(1, acquire(1, "k"))
+	g.send(1, acquire(1, "k"))
 	for seq := Seq(1); seq <= 100; seq++ {
 		a := waitFor(seq, "k")
 		a.MaxWaiters = 7
-		e := g.node(2, a)[0]
+		e := g.send(2, a)[0]
 		if seq <= 7 {
 			require.Equal(t, leaseID(2, seq), e.(Queued).Lease)
 		} else {
 			require.Equal(t, RejectedQueueFull, e.(CommandRejected).Reason)
 		}
 	}
-	require.Equal(t, Stats{Leases: 1, Waiters: 7, Keys: 1, LongestQueue: 7}, g.m.Stats())
+	require.Equal(t, Stats{Sessions: members, Leases: 1, Waiters: 7, Keys: 1, LongestQueue: 7}, g.m.Stats())
 }
 
 // G11: the work per log entry is bounded.
@@ -372,8 +351,8 @@ func TestMachine_MaxExpiriesPerEntry(t *testing.T) {
 	for i, key := range manyKeys(requests) {
 		commands = append(commands, acquire(Seq(i+1), key))
 	}
-	g.node(1, commands...)
-	g.node(2, waitFor(1, manyKeys(1)...))
+	g.send(1, commands...)
+	g.send(2, waitFor(1, manyKeys(1)...))
 	t.Run("expire", func(t *testing.T) {
 		m, err := Load(testBootstrap, g.m.Records())
 		require.NoError(t, err)
@@ -388,36 +367,55 @@ func TestMachine_MaxExpiriesPerEntry(t *testing.T) {
 			}
 			require.NoError(t, m.Check())
 		}
-		require.Equal(t, Stats{Leases: 1, Keys: 1}, m.Stats())
+		require.Equal(t, Stats{Sessions: members, Leases: 1, Keys: 1}, m.Stats())
 	})
-	t.Run("sweep", func(t *testing.T) {
-		require.Zero(t, g.m.Orphans(1))
-		g.m.Apply(g.m.Meta().Applied+1, Batch{Node: 1, Incarnation: 2, Number: 1, Commands: []Command{acquire(1, "mine")}})
-		for _, want := range []int{requests, requests - MaxExpiriesPerEntry, 17, 0} {
-			require.Equal(t, want, g.m.Orphans(1))
-			require.Len(t, only[Ended](g.leader(Sweep{Node: 1})), min(want, MaxExpiriesPerEntry))
-		}
-		require.Equal(t, Stats{Leases: 2, Keys: 2}, g.m.Stats())
+	t.Run("close", func(t *testing.T) {
+		require.Len(t, only[Ended](g.send(1, CloseSession{})), MaxExpiriesPerEntry)
+		g.restart()
+		require.True(t, g.m.SessionState(owner(1)).Closed)
+		require.Empty(t, g.apply(g.batch(1)), "a closed session cannot be renewed")
+		require.Empty(t, g.control(OpenSession{Owner: owner(1), Process: Process{Node: 1}, MaxSessions: 9}), "or reopened")
+
+		expire := g.expire(1, time.Hour)
+		require.Len(t, g.control(expire), MaxExpiriesPerEntry)
+		require.Equal(t, []Event{Ended{Lease: leaseID(1, requests), Reason: EndClosed}, SessionDeleted{Session: 1}}, g.control(expire)[16:])
+		require.Empty(t, g.control(expire))
+		require.Equal(t, Stats{Sessions: members - 1, Leases: 1, Keys: 1}, g.m.Stats())
+		require.NoError(t, g.m.Check())
 	})
+}
+
+func TestExpireMaxHold_DeletesClosedSession(t *testing.T) {
+	g := newGroup(t)
+	const last = MaxExpiriesPerEntry + 1
+	var commands []Command
+	for seq := range Seq(last) {
+		a := waitFor(seq+1, "k")
+		a.MaxHold = time.Minute
+		commands = append(commands, a)
+	}
+	g.send(1, append(commands, CloseSession{})...)
+	id := leaseID(1, last)
+	require.Equal(t, []Event{Ended{Lease: id, Reason: EndMaxHold}, SessionDeleted{Session: 1}}, g.control(ExpireMaxHold{Lease: id}))
 }
 
 // If an expiry takes several entries, one of the session's remaining waiters can
 // be granted in between. The next Expire must end that lease.
 func TestExpire_GrantBetweenEntries(t *testing.T) {
 	g := newGroup(t)
-	g.node(1, acquire(1, "k"))
+	g.send(1, acquire(1, "k"))
 	var commands []Command
 	for seq := Seq(2); seq <= MaxExpiriesPerEntry+2; seq++ {
 		commands = append(commands, waitFor(seq, "k"))
 	}
-	g.node(1, commands...)
-	g.node(2, waitFor(1, "k"))
+	g.send(1, commands...)
+	g.send(2, waitFor(1, "k"))
 	expire := g.expire(1, time.Hour)
-	events := g.leader(expire)
+	events := g.control(expire)
 	require.Len(t, only[Ended](events), MaxExpiriesPerEntry)
 	require.Equal(t, leaseID(1, MaxExpiriesPerEntry+1), only[Granted](events)[0].Lease)
 	require.IsType(t, Granted{}, events[MaxExpiriesPerEntry], "the grant must follow all Ended events")
-	events = g.leader(expire)
+	events = g.control(expire)
 	require.Equal(t, []Event{
 		Ended{Lease: leaseID(1, MaxExpiriesPerEntry+1), Reason: EndExpired},
 		Ended{Lease: leaseID(1, MaxExpiriesPerEntry+2), Reason: EndExpired, Waiting: true},

@@ -1,6 +1,7 @@
 package statemachine
 
 import (
+	"encoding/binary"
 	"fmt"
 	"strings"
 	"testing"
@@ -9,45 +10,72 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-var testBootstrap = Bootstrap{Group: 1, Members: []NodeID{1, 2, 3}}
+var testBootstrap = Bootstrap{Group: 1}
 
-// group wraps a machine and numbers each node's batches.
+// members is the number of sessions that newGroup opens.
+const members = 3
+
+// group wraps a machine and builds its batches.
 type group struct {
-	t      testing.TB
-	m      *Machine
-	number map[NodeID]BatchNumber
+	t testing.TB
+	m *Machine
 }
 
-func newGroup(t testing.TB) *group {
-	return &group{t: t, m: newMachine(), number: make(map[NodeID]BatchNumber)}
+// newGroup returns a group in which sessions 1 to 3 belong to the owner and the
+// member with the same number.
+func newGroup(t testing.TB) *group { return newGroupInEpoch(t, 0) }
+
+func newGroupInEpoch(t testing.TB, epoch uint64) *group {
+	g := &group{t: t, m: New(Bootstrap{Group: testBootstrap.Group, Epoch: epoch})}
+	for n := range uint64(members) {
+		g.open(OpenSession{Owner: owner(n + 1), Process: Process{Node: NodeID(n + 1)}, MaxSessions: members})
+	}
+	return g
 }
 
-// newMachine returns an empty machine that is already at CurrentVersion.
-func newMachine() *Machine {
-	m := New(testBootstrap)
-	m.meta.Version = CurrentVersion
-	return m
+func owner(n uint64) (o Owner) {
+	binary.LittleEndian.PutUint64(o[:], n)
+	return o
 }
 
-// node applies the node's next batch in incarnation 1 and returns the events that
-// follow Applied.
-func (g *group) node(node NodeID, commands ...Command) []Event {
-	g.number[node]++
-	events := g.m.Apply(g.m.Meta().Applied+1, Batch{
-		Node: node, Incarnation: 1, Number: g.number[node], MaxVersion: CurrentVersion, Commands: commands,
-	})
-	require.Equal(g.t, Applied{Node: node, Incarnation: 1, Number: g.number[node]}, events[0])
+// open applies c, which must create a session.
+func (g *group) open(c OpenSession) SessionID {
+	opened := only[SessionOpened](g.control(c))
+	require.Len(g.t, opened, 1)
+	return opened[0].Session
+}
+
+// batch returns the session's next batch.
+func (g *group) batch(id SessionID, commands ...Command) Batch {
+	s, _ := g.m.Session(id)
+	return Batch{Session: id, Owner: s.Owner, Number: s.LastBatch + 1, Commands: commands}
+}
+
+func (g *group) apply(b Batch) []Event { return g.m.Apply(g.m.Meta().Applied+1, b) }
+
+// send applies the session's next batch and returns the events that follow
+// Applied.
+func (g *group) send(id SessionID, commands ...Command) []Event {
+	b := g.batch(id, commands...)
+	events := g.apply(b)
+	require.Equal(g.t, Applied{Session: id, Number: b.Number}, events[0])
 	return events[1:]
 }
 
-// leader applies a leader batch.
-func (g *group) leader(commands ...Command) []Event {
-	return g.m.Apply(g.m.Meta().Applied+1, Batch{Commands: commands})
-}
+// control applies a control batch.
+func (g *group) control(commands ...Command) []Event { return g.apply(Batch{Commands: commands}) }
 
 // expire returns the Expire that a leader would propose now.
-func (g *group) expire(node NodeID, ttl time.Duration) Expire {
-	return Expire{Node: node, Incarnation: 1, LastBatch: g.number[node], TTL: ttl}
+func (g *group) expire(id SessionID, ttl time.Duration) Expire {
+	s, _ := g.m.Session(id)
+	return Expire{Session: id, LastBatch: s.LastBatch, TTL: ttl}
+}
+
+// restart reloads the machine from its records.
+func (g *group) restart() {
+	m, err := Load(testBootstrap, g.m.Records())
+	require.NoError(g.t, err)
+	g.m = m
 }
 
 func acquire(seq Seq, keys ...string) Acquire {
@@ -68,7 +96,7 @@ func claims(keys ...string) []Claim {
 	return claims
 }
 
-func leaseID(node NodeID, seq Seq) LeaseID { return LeaseID{Node: node, Incarnation: 1, Seq: seq} }
+func leaseID(id SessionID, seq Seq) LeaseID { return LeaseID{Session: id, Seq: seq} }
 
 // only returns the events of type E.
 func only[E Event](events []Event) []E {
@@ -106,7 +134,7 @@ func dump(t testing.TB, m *Machine) string {
 }
 
 func metaRecord(v metaValue) Record  { return newRecordWriter(0).meta(v) }
-func sessionRecord(p Session) Record { return newRecordWriter(0).session(p) }
+func sessionRecord(s Session) Record { return newRecordWriter(0).session(s) }
 func leaseRecord(l Lease) Record     { return newRecordWriter(0).lease(l) }
 func waiterRecord(w Waiter) Record   { return newRecordWriter(0).waiter(w) }
 func requestKey(kind recordKind, id LeaseID) []byte {
@@ -118,23 +146,23 @@ func eventText(events []Event) string {
 	var l strings.Builder
 	for _, e := range events {
 		switch e := e.(type) {
+		case SessionOpened:
+			fmt.Fprintf(&l, "opened session %d owner=%02x", e.Session, e.Owner[0])
+		case SessionRejected:
+			fmt.Fprintf(&l, "rejected session owner=%02x", e.Owner[0])
+		case SessionDeleted:
+			fmt.Fprintf(&l, "deleted session %d", e.Session)
 		case Applied:
-			fmt.Fprintf(&l, "applied %d.%d#%d", e.Node, e.Incarnation, e.Number)
-		case BatchRejected:
-			fmt.Fprintf(&l, "rejected batch %d.%d#%d %s, session is at %d.%d#%d",
-				e.Node, e.Incarnation, e.Number, e.Reason, e.Known.Node, e.Known.Incarnation, e.Known.LastBatch)
+			fmt.Fprintf(&l, "applied %d#%d", e.Session, e.Number)
 		case Granted:
 			fmt.Fprintf(&l, "granted %v token=%d last=%d", e.Lease, uint64(e.Token), e.LastBatch)
 		case Queued:
-			fmt.Fprintf(&l, "queued %v", e.Lease)
-			if e.Token != 0 {
-				fmt.Fprintf(&l, " token=%d", uint64(e.Token))
-			}
+			fmt.Fprintf(&l, "queued %v token=%d", e.Lease, uint64(e.Token))
 			if e.Predecessor != 0 {
 				fmt.Fprintf(&l, " predecessor=%d", e.Predecessor)
 			}
 		case CommandRejected:
-			fmt.Fprintf(&l, "rejected %d.%d#%d command=%d", e.Node, e.Incarnation, e.Number, e.Ordinal)
+			fmt.Fprintf(&l, "rejected %d#%d command=%d", e.Session, e.Number, e.Ordinal)
 			if e.Seq != 0 {
 				fmt.Fprintf(&l, " seq=%d", e.Seq)
 			}

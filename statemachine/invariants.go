@@ -60,17 +60,23 @@ func (c *checker) sessions() error {
 		clients, active int
 		clientBytes     uint64
 	)
+	lastUsed := make(map[Index]bool, len(m.sessions))
 	for _, s := range sortedSessions(m.sessions) {
 		switch {
 		case s.ID == 0 || Index(s.ID) > s.LastUsed || s.LastUsed > m.meta.Applied || !s.Process.wellFormed():
 			return violated(6, "session %d is invalid", s.ID)
 		case m.owners[s.Owner] != s:
 			return violated(6, "session %d is not the only session of its owner", s.ID)
+		case lastUsed[s.LastUsed]: // eviction would depend on map order
+			return violated(6, "session %d was last used at the same index as another", s.ID)
 		case s.Closed && s.empty():
 			return violated(5, "closed session %d was not deleted", s.ID)
 		case s.empty() == (m.active[s.ID] == s):
 			return violated(8, "session %d is indexed incorrectly", s.ID)
+		case !s.stored && m.changes.sessions[s.ID] != s:
+			return violated(11, "session %d has an untracked change", s.ID)
 		}
+		lastUsed[s.LastUsed] = true
 		if err := c.session(s); err != nil {
 			return err
 		}

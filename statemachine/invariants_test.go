@@ -13,47 +13,52 @@ func TestCheck_DetectsCorruption(t *testing.T) {
 		invariant string
 		fault     func(m *Machine, lease, first, second *request)
 	}{
-		"two holders":            {"invariant 1", func(m *Machine, lease, first, _ *request) { first.phase, first.token = held, lease.token }},
-		"holder not indexed":     {"invariant 1", func(m *Machine, lease, first, _ *request) { m.keys.put("a", &first.claims()[0]) }},
-		"holder behind waiter":   {"invariant 1", func(m *Machine, lease, _, _ *request) { moveToTail(m, &lease.claims()[0]) }},
-		"queue order":            {"invariant 2", func(m *Machine, _, first, second *request) { swapTickets(first, second) }},
-		"grantable waiter":       {"invariant 3", func(m *Machine, lease, _, second *request) { queueOnFreeKey(m, second) }},
-		"leftover ready":         {"invariant 3", func(m *Machine, lease, first, _ *request) { m.ready = append(m.ready, first) }},
-		"waiter not queued":      {"invariant 4", func(m *Machine, _, first, _ *request) { m.dequeue(&first.claims()[0]) }},
-		"free key retained":      {"invariant 5", func(m *Machine, _, _, _ *request) { m.keys.put("free", new(queueEntry)) }},
-		"ended request retained": {"invariant 5", func(m *Machine, _, _, second *request) { second.phase = ended }},
-		"empty incarnation retained": {"invariant 5", func(m *Machine, lease, _, _ *request) {
-			p := lease.bucket.owner.member
-			p.older = []*owner{{member: p, incarnation: 1}}
-			p.session.Incarnation, p.current.incarnation = 2, 2
-		}},
-		"wrong incarnation":   {"invariant 6", func(m *Machine, lease, _, _ *request) { lease.bucket.owner.incarnation = 9 }},
-		"member order":        {"invariant 6", func(m *Machine, _, _, _ *request) { m.members[0], m.members[1] = m.members[1], m.members[0] }},
-		"future batch":        {"invariant 6", func(m *Machine, lease, _, _ *request) { lease.lastBatch += 9 }},
-		"unissued token":      {"invariant 7", func(m *Machine, lease, _, _ *request) { lease.token += 9 }},
-		"waiter with token":   {"invariant 7", func(m *Machine, lease, first, _ *request) { first.token = lease.token }},
-		"lease count":         {"invariant 8", func(m *Machine, _, _, _ *request) { m.leases++ }},
-		"waiter count":        {"invariant 8", func(m *Machine, _, _, _ *request) { m.waiters-- }},
-		"queue length":        {"invariant 8", func(m *Machine, lease, _, _ *request) { lease.claims()[0].waiters++ }},
-		"longest queue":       {"invariant 8", func(m *Machine, _, _, _ *request) { m.lengths.longest++ }},
-		"length histogram":    {"invariant 8", func(m *Machine, _, _, _ *request) { m.lengths.keys[1]++ }},
-		"eligible count":      {"invariant 8", func(m *Machine, _, first, _ *request) { first.eligibleKeys++ }},
-		"request not indexed": {"invariant 9", func(m *Machine, lease, _, _ *request) { lease.bucket.owner.requests.remove(lease.seq) }},
-		"wrong seq":           {"invariant 9", func(m *Machine, lease, _, _ *request) { lease.seq = 55 }},
-		"bucket tail":         {"invariant 9", func(m *Machine, lease, _, _ *request) { lease.bucket.tail = nil }},
-		"empty bucket":        {"invariant 9", func(m *Machine, lease, _, _ *request) { lease.bucket.head = nil }},
-		"unissued ticket":     {"invariant 9", func(m *Machine, _, _, second *request) { second.ticket = 99 }},
-		"duplicate ticket":    {"invariant 9", func(m *Machine, lease, first, _ *request) { lease.ticket = first.ticket }},
-		"negative TTL":        {"invariant 10", func(m *Machine, lease, _, _ *request) { lease.bucket.ttl = -1 * time.Second }},
-		"unknown mode":        {"invariant 10", func(m *Machine, lease, _, _ *request) { lease.claims()[0].mode = 7 }},
-		"untracked change":    {"invariant 11", func(m *Machine, _, first, _ *request) { m.changes.drop(first) }},
-		"wrong change index":  {"invariant 11", func(m *Machine, lease, first, _ *request) { lease.change, first.change = first.change, lease.change }},
+		"two holders":             {"invariant 1", func(m *Machine, lease, first, _ *request) { first.phase, first.token = held, m.token(first.ticket) }},
+		"holder not indexed":      {"invariant 1", func(m *Machine, lease, first, _ *request) { m.keys.put("a", &first.claims()[0]) }},
+		"holder behind waiter":    {"invariant 1", func(m *Machine, lease, _, _ *request) { moveToTail(m, &lease.claims()[0]) }},
+		"queue order":             {"invariant 2", func(m *Machine, _, first, second *request) { swapTickets(first, second) }},
+		"grantable waiter":        {"invariant 3", func(m *Machine, lease, _, second *request) { queueOnFreeKey(m, second) }},
+		"leftover ready":          {"invariant 3", func(m *Machine, lease, first, _ *request) { m.ready = append(m.ready, first) }},
+		"waiter not queued":       {"invariant 4", func(m *Machine, _, first, _ *request) { m.dequeue(&first.claims()[0]) }},
+		"free key retained":       {"invariant 5", func(m *Machine, _, _, _ *request) { m.keys.put("free", new(queueEntry)) }},
+		"ended request retained":  {"invariant 5", func(m *Machine, _, _, second *request) { second.phase = ended }},
+		"closed session retained": {"invariant 5", func(m *Machine, _, _, _ *request) { m.sessions[7].Closed = true }},
+		"duplicate owner":         {"invariant 6", func(m *Machine, _, _, _ *request) { m.sessions[7].Owner = owner(1) }},
+		"invalid process":         {"invariant 6", func(m *Machine, _, _, _ *request) { m.sessions[7].Process.Node = 1 }},
+		"future last use":         {"invariant 6", func(m *Machine, _, _, _ *request) { m.sessions[7].LastUsed++ }},
+		"duplicate last use":      {"invariant 6", func(m *Machine, _, _, _ *request) { m.sessions[1].LastUsed = 7 }},
+		"session not active":      {"invariant 8", func(m *Machine, _, _, _ *request) { delete(m.active, 1) }},
+		"owner retained":          {"invariant 8", func(m *Machine, _, _, _ *request) { m.owners[owner(9)] = m.sessions[1] }},
+		"client count":            {"invariant 8", func(m *Machine, _, _, _ *request) { m.clients++ }},
+		"client bytes":            {"invariant 8", func(m *Machine, _, _, _ *request) { m.clientBytes++ }},
+		"session bytes":           {"invariant 8", func(m *Machine, _, _, _ *request) { m.sessions[1].bytes++ }},
+		"untracked session":       {"invariant 11", func(m *Machine, _, _, _ *request) { delete(m.changes.sessions, 7) }},
+		"future batch":            {"invariant 6", func(m *Machine, lease, _, _ *request) { lease.lastBatch += 9 }},
+		"unissued token":          {"invariant 7", func(m *Machine, lease, _, _ *request) { lease.token += 9 }},
+		"waiter with token":       {"invariant 7", func(m *Machine, lease, first, _ *request) { first.token = lease.token }},
+		"lease count":             {"invariant 8", func(m *Machine, _, _, _ *request) { m.leases++ }},
+		"waiter count":            {"invariant 8", func(m *Machine, _, _, _ *request) { m.waiters-- }},
+		"queue length":            {"invariant 8", func(m *Machine, lease, _, _ *request) { lease.claims()[0].waiters++ }},
+		"longest queue":           {"invariant 8", func(m *Machine, _, _, _ *request) { m.lengths.longest++ }},
+		"length histogram":        {"invariant 8", func(m *Machine, _, _, _ *request) { m.lengths.keys[1]++ }},
+		"eligible count":          {"invariant 8", func(m *Machine, _, first, _ *request) { first.eligibleKeys++ }},
+		"request not indexed":     {"invariant 9", func(m *Machine, lease, _, _ *request) { lease.bucket.session.requests.put(lease.seq, nil) }},
+		"wrong seq":               {"invariant 9", func(m *Machine, lease, _, _ *request) { lease.seq = 55 }},
+		"bucket tail":             {"invariant 9", func(m *Machine, lease, _, _ *request) { lease.bucket.tail = nil }},
+		"empty bucket":            {"invariant 9", func(m *Machine, lease, _, _ *request) { lease.bucket.head = nil }},
+		"unissued ticket":         {"invariant 9", func(m *Machine, _, _, second *request) { second.ticket = 99 }},
+		"duplicate ticket":        {"invariant 9", func(m *Machine, lease, first, _ *request) { first.ticket = lease.ticket }},
+		"negative TTL":            {"invariant 10", func(m *Machine, lease, _, _ *request) { lease.bucket.ttl = -1 * time.Second }},
+		"unknown mode":            {"invariant 10", func(m *Machine, lease, _, _ *request) { lease.claims()[0].mode = 7 }},
+		"untracked change":        {"invariant 11", func(m *Machine, _, first, _ *request) { m.changes.drop(first) }},
+		"wrong change index":      {"invariant 11", func(m *Machine, lease, first, _ *request) { lease.change, first.change = first.change, lease.change }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			g := newGroup(t)
-			g.node(1, acquire(1, "a"))
-			g.node(2, waitFor(1, "a", "b"))
-			g.node(3, waitFor(1, "a"))
+			g.send(1, acquire(1, "a"))
+			g.send(2, waitFor(1, "a", "b"))
+			g.send(3, waitFor(1, "a"))
+			g.open(OpenSession{Owner: owner(7), Process: Process{Client: "app"}, MaxSessions: 1}) // session 7
 			require.NoError(t, g.m.Check())
 			c.fault(g.m, g.m.find(leaseID(1, 1)), g.m.find(leaseID(2, 1)), g.m.find(leaseID(3, 1)))
 			require.ErrorContains(t, g.m.Check(), c.invariant+":")
@@ -74,7 +79,7 @@ func moveToTail(m *Machine, s *queueEntry) {
 
 // queueOnFreeKey adds a waiter that should have been granted.
 func queueOnFreeKey(m *Machine, like *request) {
-	r := m.addRequest(like.bucket.owner.member, waitFor(50, "free"))
+	r := m.addRequest(like.bucket.session, waitFor(50, "free"))
 	m.enqueue(&r.claims()[0])
 	m.ready = nil
 	m.waiters++

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/token"
 )
 
 func TestApply_PanicsWithoutChangingState(t *testing.T) {
@@ -22,13 +24,7 @@ func TestApply_PanicsWithoutChangingState(t *testing.T) {
 	})
 	t.Run("unsupported version", func(t *testing.T) {
 		g := newGroup(t)
-		for node := NodeID(1); node <= 3; node++ {
-			g.m.Apply(Index(node), Batch{Node: node, Incarnation: 1, Number: 1, MaxVersion: CurrentVersion + 1})
-		}
-		require.True(t, g.m.UpgradeTo(CurrentVersion+1))
-		require.False(t, g.m.UpgradeTo(CurrentVersion))
-		require.False(t, g.m.UpgradeTo(CurrentVersion+2))
-		g.leader(Upgrade{Version: CurrentVersion + 1})
+		g.control(Upgrade{Version: CurrentVersion + 1})
 		require.Equal(t, CurrentVersion+1, g.m.Meta().Version)
 		before := dump(t, g.m)
 		defer func() {
@@ -39,50 +35,47 @@ func TestApply_PanicsWithoutChangingState(t *testing.T) {
 			_, err = Load(testBootstrap, g.m.Records())
 			require.ErrorIs(t, err, ErrUnsupportedVersion)
 		}()
-		g.leader()
+		g.control()
 	})
 }
 
 func TestApply_RejectsNilAndPointerCommands(t *testing.T) {
 	g := newGroup(t)
 	a := acquire(1, "a")
-	for i, e := range g.node(1, nil, &a, &CloseSession{}) {
-		require.Equal(t, CommandRejected{Node: 1, Incarnation: 1, Number: 1, Ordinal: i, Reason: RejectedInvalid}, e)
+	for i, e := range g.send(1, nil, &a, &CloseSession{}) {
+		require.Equal(t, CommandRejected{Session: 1, Number: 1, Ordinal: i, Reason: RejectedInvalid}, e)
 	}
-	require.Equal(t, []Event{CommandRejected{Reason: RejectedInvalid}}, g.leader(nil))
+	require.Equal(t, []Event{CommandRejected{Reason: RejectedInvalid}}, g.control(nil))
 	require.NoError(t, g.m.Check())
 }
 
 func TestApply_DoesNotReuseEvents(t *testing.T) {
 	g := newGroup(t)
-	first := g.node(1, acquire(1, "a"))
+	first := g.send(1, acquire(1, "a"))
 	kept := eventText(first)
-	g.node(2, acquire(1, "b"), acquire(2, "c"))
+	g.send(2, acquire(1, "b"), acquire(2, "c"))
 	require.Equal(t, kept, eventText(first))
 }
 
 func TestAcquire_EpochOverflow(t *testing.T) {
-	m := New(Bootstrap{Group: 1, Epoch: 1 << 10, Members: []NodeID{1}})
-	events := m.Apply(1, Batch{Node: 1, Incarnation: 1, Number: 1, Commands: []Command{acquire(1, "a")}})
-	require.Equal(t, RejectedExhausted, events[1].(CommandRejected).Reason)
+	events := newGroupInEpoch(t, token.MaxEpoch+1).send(1, acquire(1, "a"))
+	require.Equal(t, RejectedExhausted, events[0].(CommandRejected).Reason)
 }
 
-func TestNew_DeduplicatesMembers(t *testing.T) {
-	m := New(Bootstrap{Group: 1, Members: []NodeID{3, 1, 3, 2, 1}})
-	require.NoError(t, m.Check())
-	var nodes []NodeID
-	for _, p := range m.Sessions() {
-		nodes = append(nodes, p.Node)
-		require.Equal(t, Session{Node: p.Node}, p)
+// The decoder enforces the same limit, so scenarios cannot cover this.
+func TestOpenSession_NameLength(t *testing.T) {
+	g := newGroup(t)
+	long := strings.Repeat("n", MaxNameBytes)
+	for _, p := range []Process{{Client: long + "n"}, {Client: "app", Instance: long + "n"}} {
+		require.Equal(t, []Event{CommandRejected{Reason: RejectedInvalid}}, g.control(OpenSession{Owner: owner(9), Process: p, MaxSessions: 1}))
 	}
-	require.Equal(t, []NodeID{1, 2, 3}, nodes)
+	g.open(OpenSession{Owner: owner(9), Process: Process{Client: long, Instance: long}, MaxSessions: 1})
+	g.restart()
 }
 
 func TestReasons_String(t *testing.T) {
-	require.Equal(t, "directory mismatch", RejectedDirectory.String())
+	require.Equal(t, "no session", RejectedNoSession.String())
 	require.Equal(t, "queue full", RejectedQueueFull.String())
-	require.Equal(t, "swept", EndSwept.String())
-	require.Equal(t, "BatchRejectReason(0)", BatchRejectReason(0).String())
 	require.Equal(t, "CommandRejectReason(99)", CommandRejectReason(99).String())
 	require.Equal(t, "EndReason(0)", EndReason(0).String())
 }
@@ -92,11 +85,12 @@ func TestLimits_Unchanged(t *testing.T) {
 	require.Equal(t, 512, MaxKeyBytes)
 	require.Equal(t, 1024, MaxMetadataBytes)
 	require.Equal(t, 128, MaxRequestIDBytes)
+	require.Equal(t, 128, MaxNameBytes)
 	require.Equal(t, 128, MaxClaims)
 	require.Equal(t, 4096, MaxCommands)
 	require.Equal(t, 4<<20, MaxBatchBytes)
 	require.Equal(t, 1000, MaxExpiriesPerEntry)
-	require.Equal(t, Version(2), CurrentVersion)
+	require.Equal(t, Version(3), CurrentVersion)
 }
 
 func manyKeys(n int) []string {
@@ -143,14 +137,14 @@ func TestAcquire_Validation(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			g := newGroup(t)
 			before := g.m.Stats()
-			events := g.node(1, c.acquire)
+			events := g.send(1, c.acquire)
 			require.Len(t, events, 1)
 			if c.granted {
 				require.IsType(t, Granted{}, events[0])
 			} else {
-				require.Equal(t, CommandRejected{Node: 1, Incarnation: 1, Number: 1, Seq: c.acquire.Seq, Reason: RejectedInvalid}, events[0])
+				require.Equal(t, CommandRejected{Session: 1, Number: 1, Seq: c.acquire.Seq, Reason: RejectedInvalid}, events[0])
 				require.Equal(t, before, g.m.Stats())
-				require.Zero(t, g.m.Meta().Ticket)
+				require.Zero(t, g.m.Meta().Counter)
 			}
 			require.NoError(t, g.m.Check())
 		})
@@ -162,9 +156,9 @@ func TestAcquire_ComparesKeysBytewise(t *testing.T) {
 		"A", strings.Repeat("a", MaxKeyBytes), strings.Repeat("a", MaxKeyBytes-1), "{a}", "a,b"}
 	for i, held := range odd {
 		g := newGroup(t)
-		require.IsType(t, Granted{}, g.node(1, acquire(1, held))[0])
+		require.IsType(t, Granted{}, g.send(1, acquire(1, held))[0])
 		for j, other := range odd {
-			events := g.node(2, acquire(Seq(j+1), other))
+			events := g.send(2, acquire(Seq(j+1), other))
 			if i == j {
 				require.Equal(t, RejectedLocked, events[0].(CommandRejected).Reason, "%q", held)
 			} else {

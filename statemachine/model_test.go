@@ -1,6 +1,7 @@
 package statemachine
 
 import (
+	"bytes"
 	"cmp"
 	"fmt"
 	"slices"
@@ -13,7 +14,7 @@ import (
 // one slice and uses linear search. It shares only data types with Machine.
 type model struct {
 	meta     Meta
-	sessions []Session      // by node
+	sessions []*Session     // by ID
 	requests []modelRequest // by ticket
 	events   []Event
 }
@@ -28,148 +29,161 @@ type modelRequest struct {
 }
 
 // newModel returns the equivalent of New(testBootstrap).
-func newModel() *model {
-	m := &model{meta: Meta{Version: 1}}
-	for _, node := range testBootstrap.Members {
-		m.sessions = append(m.sessions, Session{Node: node})
-	}
-	return m
-}
+func newModel() *model { return &model{meta: Meta{Version: InitialVersion}} }
 
 func (m *model) apply(index Index, b Batch) []Event {
 	m.meta.Applied, m.events = index, nil
-	p := &Session{}
-	if b.Node != 0 {
-		if p = m.session(b.Node); p == nil || !m.admitted(p, b) {
-			return m.events
+	s := m.session(b.Session)
+	if b.Session != 0 {
+		if s == nil || s.Owner != b.Owner || s.Closed || b.Number <= s.LastBatch {
+			return nil
 		}
-		m.emit(Applied{b.Node, b.Incarnation, b.Number})
+		s.LastBatch, s.LastUsed, s.WallTime = b.Number, index, b.WallTime
+		m.emit(Applied{b.Session, b.Number})
 	}
-	version := m.meta.Version
 	for i, c := range b.Commands {
-		if m.meta.Version != version {
-			m.emit(CommandRejected{b.Node, b.Incarnation, b.Number, i, 0, RejectedInvalid, nil})
-			continue
+		reject := func(reason CommandRejectReason, holders []Holder) {
+			a, _ := c.(Acquire)
+			m.emit(CommandRejected{b.Session, b.Number, i, a.Seq, reason, holders})
 		}
-		reject := func(seq Seq, reason CommandRejectReason, holders []Holder) {
-			m.emit(CommandRejected{b.Node, b.Incarnation, b.Number, i, seq, reason, holders})
+		switch _, unknown := c.(Unknown); {
+		case unknown:
+			reject(RejectedVersion, nil)
+		case s == nil:
+			m.controlCommand(c, len(b.Commands) == 1, reject)
+		case s.Closed:
+			reject(RejectedInvalid, nil)
+		default:
+			m.sessionCommand(s, c, reject)
 		}
-		ownID := func(seq Seq) LeaseID { return LeaseID{b.Node, b.Incarnation, seq} }
-		_, unknown := c.(Unknown)
-		switch c := c.(type) {
-		case Acquire:
-			if b.Node != 0 && !p.Closed {
-				m.acquire(p, c, reject)
-				continue
-			}
-		case Cancel:
-			if b.Node != 0 && !p.Closed {
-				m.end(0, func(r modelRequest) (EndReason, bool) {
-					if r.token == 0 {
-						return EndCanceled, r.id == ownID(c.Seq)
-					}
-					return EndReleased, r.id == ownID(c.Seq)
-				})
-				continue
-			}
-		case Release:
-			if b.Node != 0 && !p.Closed {
-				m.end(0, func(r modelRequest) (EndReason, bool) { return EndReleased, r.id == ownID(c.Seq) && r.token != 0 })
-				continue
-			}
-		case CloseSession:
-			if b.Node != 0 && !p.Closed {
-				p.Closed = true
-				continue
-			}
-		case Expire:
-			if b.Node == 0 {
-				p := m.session(c.Node)
-				if p != nil && p.Incarnation == c.Incarnation && p.LastBatch == c.LastBatch && !p.Closed {
-					m.end(MaxExpiriesPerEntry, func(r modelRequest) (EndReason, bool) {
-						return EndExpired, r.id.Node == c.Node && r.id.Incarnation == c.Incarnation && r.TTL <= c.TTL
-					})
-				}
-				continue
-			}
-		case ExpireMaxHold:
-			if b.Node == 0 {
-				m.end(0, func(r modelRequest) (EndReason, bool) {
-					return EndMaxHold, r.id == c.Lease && r.token != 0 && r.MaxHold > 0
-				})
-				continue
-			}
-		case Sweep:
-			if b.Node == 0 {
-				m.end(MaxExpiriesPerEntry, func(r modelRequest) (EndReason, bool) {
-					return EndSwept, r.id.Node == c.Node && m.orphaned(r.id)
-				})
-				continue
-			}
-		case Upgrade:
-			if b.Node == 0 {
-				if !slices.ContainsFunc(m.sessions, func(p Session) bool {
-					return p.Incarnation == 0 || p.MaxVersion < c.Version
-				}) {
-					m.upgrade(c.Version)
-				}
-				continue
-			}
-		}
-		a, _ := c.(Acquire)
-		if unknown {
-			reject(0, RejectedVersion, nil)
-		} else {
-			reject(a.Seq, RejectedInvalid, nil)
-		}
+		m.deleteSessions(func(s *Session) bool { return s.Closed && m.bytes(s) == 0 })
 	}
 	return m.events
 }
 
+type rejectFunc func(CommandRejectReason, []Holder)
+
+func (m *model) sessionCommand(s *Session, c Command, reject rejectFunc) {
+	switch c := c.(type) {
+	case Acquire:
+		m.acquire(s, c, reject)
+	case Cancel:
+		m.end(EndReleased, func(r modelRequest) bool { return r.id == leaseID(s.ID, c.Seq) && r.token != 0 })
+		m.end(EndCanceled, func(r modelRequest) bool { return r.id == leaseID(s.ID, c.Seq) })
+	case Release:
+		m.end(EndReleased, func(r modelRequest) bool { return r.id == leaseID(s.ID, c.Seq) && r.token != 0 })
+	case CloseSession:
+		s.Closed = true
+		m.end(EndClosed, func(r modelRequest) bool { return r.id.Session == s.ID })
+	default:
+		reject(RejectedInvalid, nil)
+	}
+}
+
+func (m *model) controlCommand(c Command, alone bool, reject rejectFunc) {
+	switch c := c.(type) {
+	case OpenSession:
+		if !alone || (c.Process.Node == 0) == (c.Process.Client == "") {
+			reject(RejectedInvalid, nil)
+			return
+		}
+		m.open(c)
+	case Expire:
+		if s := m.session(c.Session); s != nil && s.LastBatch == c.LastBatch {
+			reason := EndExpired
+			if s.Closed {
+				reason = EndClosed
+			}
+			m.end(reason, func(r modelRequest) bool { return r.id.Session == s.ID && r.TTL <= c.TTL })
+		}
+	case ExpireMaxHold:
+		m.end(EndMaxHold, func(r modelRequest) bool { return r.id == c.Lease && r.token != 0 && r.MaxHold > 0 })
+	case Upgrade: // a no-op while there is only one version
+	default:
+		reject(RejectedInvalid, nil)
+	}
+}
+
 func (m *model) emit(e Event) { m.events = append(m.events, e) }
 
-func (m *model) session(node NodeID) *Session {
-	i := slices.IndexFunc(m.sessions, func(p Session) bool { return p.Node == node })
+func (m *model) session(id SessionID) *Session {
+	i := slices.IndexFunc(m.sessions, func(s *Session) bool { return s.ID == id })
 	if i < 0 {
 		return nil
 	}
-	return &m.sessions[i]
+	return m.sessions[i]
 }
 
-func (m *model) admitted(p *Session, b Batch) bool {
-	reason := BatchRejectReason(0)
-	switch {
-	case p.Incarnation > 0 && b.Directory != p.Directory:
-		reason = RejectedDirectory
-	case b.Incarnation < p.Incarnation:
-		reason = RejectedSuperseded
-	case b.Incarnation == p.Incarnation && p.Closed:
-		reason = RejectedClosed
-	case b.Incarnation == 0, b.Number == 0, b.Incarnation == p.Incarnation && b.Number <= p.LastBatch:
-		return false
+func (m *model) open(c OpenSession) {
+	var sameKind []*Session
+	for _, s := range m.sessions {
+		if s.Owner == c.Owner {
+			return
+		}
+		if (s.Process.Node == 0) == (c.Process.Node == 0) {
+			sameKind = append(sameKind, s)
+		}
 	}
-	if reason != 0 {
-		m.emit(BatchRejected{b.Node, b.Directory, b.Incarnation, b.Number, reason, *p})
-		return false
+	if len(sameKind) >= int(c.MaxSessions) {
+		slices.SortFunc(sameKind, func(a, b *Session) int { return cmp.Compare(a.LastUsed, b.LastUsed) })
+		i := slices.IndexFunc(sameKind, func(s *Session) bool { return m.bytes(s) == 0 })
+		if i < 0 {
+			m.emit(SessionRejected{c.Owner})
+			return
+		}
+		m.deleteSessions(func(s *Session) bool { return s == sameKind[i] })
 	}
-	*p = Session{b.Node, b.Directory, b.Incarnation, b.Number, b.MaxVersion, false, b.WallTime}
-	return true
+	id := SessionID(m.meta.Applied)
+	m.sessions = append(m.sessions, &Session{ID: id, Owner: c.Owner, Process: c.Process, MaxBytes: c.MaxBytes, LastUsed: m.meta.Applied})
+	m.emit(SessionOpened{id, c.Owner})
 }
 
-// orphaned reports whether the request's session is superseded or closed.
-func (m *model) orphaned(id LeaseID) bool {
-	p := m.session(id.Node)
-	return id.Incarnation < p.Incarnation || p.Closed
+func (m *model) deleteSessions(match func(*Session) bool) {
+	for _, s := range m.sessions {
+		if match(s) {
+			m.emit(SessionDeleted{s.ID})
+		}
+	}
+	m.sessions = slices.DeleteFunc(m.sessions, match)
 }
 
-func (m *model) acquire(p *Session, c Acquire, reject func(Seq, CommandRejectReason, []Holder)) {
-	id := LeaseID{p.Node, p.Incarnation, c.Seq}
+// bytes returns the total size of the session's requests.
+func (m *model) bytes(s *Session) (n int) {
+	for _, r := range m.requests {
+		if r.id.Session == s.ID {
+			n += modelSize(r.Acquire)
+		}
+	}
+	return n
+}
+
+func modelSize(c Acquire) int {
+	n := 256 + len(c.RequestID+c.Metadata)
+	for _, claim := range c.Claims {
+		n += 128 + len(claim.Key)
+	}
+	return n
+}
+
+// quota returns half of the bytes that the other clients have left for s.
+func (m *model) quota(s *Session) int {
+	left := int(s.MaxBytes)
+	for _, other := range m.sessions {
+		if other != s && other.Process.Node == 0 {
+			left -= m.bytes(other)
+		}
+	}
+	return left / 2
+}
+
+func (m *model) acquire(s *Session, c Acquire, reject rejectFunc) {
+	id := LeaseID{s.ID, c.Seq}
 	sorted := slices.IsSortedFunc(c.Claims, func(a, b Claim) int { return cmp.Compare(a.Key, b.Key) })
 	distinct := len(slices.Compact(slices.Clone(c.Claims))) == len(c.Claims)
 	if slices.ContainsFunc(m.requests, func(r modelRequest) bool { return r.id == id }) ||
 		len(c.Claims) == 0 || !sorted || !distinct || c.TTL <= 0 || c.MaxHold < 0 || c.Seq == 0 ||
 		slices.ContainsFunc(c.Claims, func(c Claim) bool { return c.Key == "" || c.Mode != Exclusive }) {
-		reject(c.Seq, RejectedInvalid, nil)
+		reject(RejectedInvalid, nil)
 		return
 	}
 	var holders []Holder
@@ -184,26 +198,25 @@ func (m *model) acquire(p *Session, c Acquire, reject func(Seq, CommandRejectRea
 			if r.token == 0 {
 				waiters++
 			} else {
-				holders = append(holders, Holder{r.id, claim.Key, r.token, r.since, r.RequestID, r.Metadata, r.TTL})
+				holders = append(holders, Holder{r.id, m.session(r.id.Session).Process, claim.Key, r.token, r.since, r.RequestID, r.Metadata, r.TTL})
 			}
 		}
 		full = full || c.MaxWaiters > 0 && waiters >= int(c.MaxWaiters)
 	}
 	switch {
 	case !free && !c.Wait:
-		reject(c.Seq, RejectedLocked, holders)
+		reject(RejectedLocked, holders)
 	case !free && full:
-		reject(c.Seq, RejectedQueueFull, holders)
+		reject(RejectedQueueFull, holders)
+	case s.Process.Node == 0 && s.MaxBytes > 0 && m.bytes(s)+modelSize(c) > m.quota(s):
+		reject(RejectedQuota, nil)
 	case m.meta.Counter == token.MaxCounter:
-		reject(c.Seq, RejectedExhausted, nil)
+		reject(RejectedExhausted, nil)
 	default:
-		m.meta.Ticket++
-		if m.meta.Version > 1 {
-			m.meta.Counter = m.meta.Ticket
-		}
-		r := modelRequest{Acquire: c, id: id, ticket: m.meta.Ticket, since: p.WallTime}
+		m.meta.Counter++
+		r := modelRequest{Acquire: c, id: id, ticket: m.meta.Counter, since: s.WallTime}
 		if !free {
-			m.emit(m.queued(r))
+			m.emit(m.queued(r, holders))
 		}
 		m.requests = append(m.requests, r)
 		m.grantReady()
@@ -211,16 +224,13 @@ func (m *model) acquire(p *Session, c Acquire, reject func(Seq, CommandRejectRea
 }
 
 // queued returns the event for appending r to its queues.
-func (m *model) queued(r modelRequest) Queued {
-	q := Queued{Lease: r.id}
-	if m.meta.Version == 1 {
-		return q
-	}
+func (m *model) queued(r modelRequest, holders []Holder) Queued {
+	q := Queued{Lease: r.id, Holders: holders}
 	q.Token, _ = token.New(m.meta.Epoch, r.ticket)
 	for _, ahead := range m.requests {
 		if len(r.Claims) == 1 && ahead.claims(r.Claims[0].Key) {
 			q.Predecessor = 0
-			if len(ahead.Claims) == 1 && ahead.id.Node == r.id.Node && ahead.id.Incarnation == r.id.Incarnation {
+			if len(ahead.Claims) == 1 && ahead.id.Session == r.id.Session {
 				q.Predecessor = ahead.id.Seq
 			}
 		}
@@ -228,43 +238,15 @@ func (m *model) queued(r modelRequest) Queued {
 	return q
 }
 
-// upgrade raises the version. Leaving version 1 renumbers the waiters.
-func (m *model) upgrade(to Version) {
-	waiters := 0
-	for _, r := range m.requests {
-		if r.token == 0 {
-			waiters++
-		}
-	}
-	end := max(m.meta.Ticket, m.meta.Counter) + uint64(waiters)
-	if to <= m.meta.Version || m.meta.Version == 1 && end > token.MaxCounter {
-		return
-	}
-	if m.meta.Version == 1 {
-		ticket := end - uint64(waiters)
-		for i := range m.requests {
-			if r := &m.requests[i]; r.token == 0 {
-				ticket++
-				r.ticket = ticket
-			}
-		}
-		slices.SortFunc(m.requests, func(a, b modelRequest) int { return cmp.Compare(a.ticket, b.ticket) })
-		m.meta.Ticket, m.meta.Counter = end, end
-	}
-	m.meta.Version = to
-}
-
 func (r modelRequest) claims(key string) bool {
 	return slices.ContainsFunc(r.Claims, func(c Claim) bool { return c.Key == key })
 }
 
-// end ends the oldest matching requests and then grants the freed keys. A limit
-// of 0 ends all of them.
-func (m *model) end(limit int, which func(modelRequest) (EndReason, bool)) {
+// end ends the oldest matching requests and then grants the freed keys.
+func (m *model) end(reason EndReason, match func(modelRequest) bool) {
 	ended := 0
 	m.requests = slices.DeleteFunc(m.requests, func(r modelRequest) bool {
-		reason, ends := which(r)
-		if !ends || limit > 0 && ended == limit {
+		if !match(r) || ended == MaxExpiriesPerEntry {
 			return false
 		}
 		ended++
@@ -278,7 +260,7 @@ func (m *model) end(limit int, which func(modelRequest) (EndReason, bool)) {
 func (m *model) grantReady() {
 	for i := range m.requests {
 		r := &m.requests[i]
-		if r.token != 0 || m.meta.Version == 1 && m.meta.Counter == token.MaxCounter {
+		if r.token != 0 {
 			continue
 		}
 		if slices.ContainsFunc(m.requests, func(o modelRequest) bool {
@@ -287,15 +269,9 @@ func (m *model) grantReady() {
 		}) {
 			continue
 		}
-		if m.meta.Version == 1 {
-			m.meta.Counter++
-			r.token, _ = token.New(m.meta.Epoch, m.meta.Counter)
-		} else {
-			r.token, _ = token.New(m.meta.Epoch, r.ticket)
-		}
-		if p := m.session(r.id.Node); p.Incarnation == r.id.Incarnation {
-			r.last, r.since = p.LastBatch, p.WallTime
-		}
+		s := m.session(r.id.Session)
+		r.token, _ = token.New(m.meta.Epoch, r.ticket)
+		r.last, r.since = s.LastBatch, s.WallTime
 		m.emit(Granted{r.id, r.token, r.last})
 	}
 }
@@ -303,34 +279,28 @@ func (m *model) grantReady() {
 // dump writes the state as Machine.Dump does.
 func (m *model) dump() string {
 	var out strings.Builder
-	fmt.Fprintf(&out, "meta group=1 applied=%d epoch=%d counter=%d version=%d place=%d\n",
-		m.meta.Applied, m.meta.Epoch, m.meta.Counter, m.meta.Version, m.meta.Ticket)
-	for _, p := range m.sessions {
-		fmt.Fprintf(&out, "presence %d", p.Node)
-		if p.Incarnation == 0 {
-			fmt.Fprintln(&out, " not announced")
-			continue
-		}
-		fmt.Fprintf(&out, " incarnation=%d last=%d speaks=%d directory=%v", p.Incarnation, p.LastBatch, p.MaxVersion, p.Directory)
-		fmt.Fprintln(&out, textIf(" left", p.Closed)+textIf(fmt.Sprintf(" wall=%d", p.WallTime), p.WallTime != 0))
+	fmt.Fprintf(&out, "meta group=1 applied=%d epoch=%d counter=%d version=%d\n", m.meta.Applied, m.meta.Epoch, m.meta.Counter, m.meta.Version)
+	for _, s := range m.sessions {
+		fmt.Fprintf(&out, "session %d owner=%x last=%d used=%d", s.ID, bytes.TrimRight(s.Owner[:], "\x00"), s.LastBatch, s.LastUsed)
+		fmt.Fprintln(&out, field(" node=%d", s.Process.Node)+field(" client=%q", s.Process.Client)+field(" instance=%q", s.Process.Instance)+
+			field(" max-bytes=%d", s.MaxBytes)+textIf(" closed", s.Closed)+field(" wall=%d", s.WallTime))
 	}
 	type line struct{ holder, waiters string }
 	keys := make(map[string]line)
 	byID := slices.SortedFunc(slices.Values(m.requests), func(a, b modelRequest) int {
-		return cmp.Or(cmp.Compare(a.id.Node, b.id.Node), cmp.Compare(a.id.Incarnation, b.id.Incarnation), cmp.Compare(a.id.Seq, b.id.Seq))
+		return cmp.Or(cmp.Compare(a.id.Session, b.id.Session), cmp.Compare(a.id.Seq, b.id.Seq))
 	})
 	for _, r := range byID {
 		if r.token == 0 {
-			fmt.Fprintf(&out, "wait %v", r.id)
+			fmt.Fprintf(&out, "waiter %v", r.id)
 		} else {
 			fmt.Fprintf(&out, "lease %v token=%d last=%d", r.id, r.token, r.last)
 		}
-		fmt.Fprintf(&out, " place=%d ttl=%v", r.ticket, r.TTL)
+		fmt.Fprintf(&out, " ticket=%d ttl=%v", r.ticket, r.TTL)
 		for _, c := range r.Claims {
 			fmt.Fprintf(&out, " %q", c.Key)
 		}
-		fmt.Fprintln(&out, textIf(fmt.Sprintf(" limit=%v", r.MaxHold), r.MaxHold != 0)+textIf(fmt.Sprintf(" since=%d", r.since), r.since != 0)+
-			textIf(fmt.Sprintf(" request=%q", r.RequestID), r.RequestID != "")+textIf(fmt.Sprintf(" metadata=%q", r.Metadata), r.Metadata != ""))
+		fmt.Fprintln(&out, field(" max-hold=%v", r.MaxHold)+field(" since=%d", r.since)+field(" request=%q", r.RequestID)+field(" metadata=%q", r.Metadata))
 	}
 	var names []string
 	for _, r := range m.requests {
@@ -353,6 +323,12 @@ func (m *model) dump() string {
 		fmt.Fprintln(&out, fmt.Sprintf("key %q", name)+cmp.Or(k.holder, " not held")+textIf(" waiters"+k.waiters, k.waiters != ""))
 	}
 	return out.String()
+}
+
+// field formats v, or returns "" if it is zero.
+func field[T comparable](format string, v T) string {
+	var zero T
+	return textIf(fmt.Sprintf(format, v), v != zero)
 }
 
 func textIf(text string, present bool) string {

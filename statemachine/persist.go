@@ -9,8 +9,8 @@ import (
 )
 
 // changes tracks the state that differs from the stored records. A session or
-// request that is created and removed between two TakeChanges calls is dropped, so
-// the set stays bounded even if TakeChanges is never called.
+// request that is created and removed between two TakeChanges calls is dropped,
+// so the set stays bounded even if TakeChanges is never called.
 type changes struct {
 	meta     bool
 	sessions map[SessionID]*session
@@ -88,7 +88,7 @@ func (m *Machine) TakeChanges() []Record {
 
 // bytes estimates the encoded size of the changed records.
 func (c *changes) bytes() int {
-	const key, value = 26, 80
+	const key, value = 18, 80
 	bytes := (1 + len(c.sessions) + len(c.requests)) * key
 	for _, r := range c.requests {
 		if r.phase != ended {

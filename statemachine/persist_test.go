@@ -19,15 +19,15 @@ func TestTakeChanges(t *testing.T) {
 		stored := make(map[string]string)
 		applyChanges(stored, m.TakeChanges())
 		require.Equal(t, recordMap(m), stored)
-		require.Len(t, stored, 1+len(testBootstrap.Members))
+		require.Len(t, stored, 1)
 		require.Empty(t, m.TakeChanges())
 	})
 	t.Run("sorted by key", func(t *testing.T) {
 		g := newGroup(t)
 		g.m.TakeChanges()
-		g.node(2, acquire(1, "a"), acquire(2, "b"))
-		g.node(1, waitFor(1, "a"), waitFor(2, "b"))
-		g.node(2, Release{Seq: 1})
+		g.send(2, acquire(1, "a"), acquire(2, "b"))
+		g.send(1, waitFor(1, "a"), waitFor(2, "b"))
+		g.send(2, Release{Seq: 1})
 		changes := g.m.TakeChanges()
 		require.True(t, slices.IsSortedFunc(changes, func(a, b Record) int { return bytes.Compare(a.Key, b.Key) }))
 		var kinds []byte
@@ -39,10 +39,10 @@ func TestTakeChanges(t *testing.T) {
 	})
 	t.Run("grant replaces waiter record", func(t *testing.T) {
 		g := newGroup(t)
-		g.node(1, acquire(1, "a"))
-		g.node(2, waitFor(1, "a"))
+		g.send(1, acquire(1, "a"))
+		g.send(2, waitFor(1, "a"))
 		g.m.TakeChanges()
-		g.node(1, Release{Seq: 1})
+		g.send(1, Release{Seq: 1})
 		changes := g.m.TakeChanges()
 		require.Len(t, changes, 5)
 		require.Equal(t, Record{Key: requestKey(recordLease, leaseID(1, 1))}, changes[2])
@@ -53,7 +53,7 @@ func TestTakeChanges(t *testing.T) {
 	t.Run("omits short-lived requests", func(t *testing.T) {
 		g := newGroup(t)
 		g.m.TakeChanges()
-		g.node(1, acquire(1, "a"), waitFor(2, "a"), Cancel{Seq: 2}, Release{Seq: 1})
+		g.send(1, acquire(1, "a"), waitFor(2, "a"), Cancel{Seq: 2}, Release{Seq: 1})
 		changes := g.m.TakeChanges()
 		require.Len(t, changes, 2, "meta and session")
 	})
@@ -61,9 +61,9 @@ func TestTakeChanges(t *testing.T) {
 		g := newGroup(t)
 		cmd := acquire(1, "a", "b")
 		cmd.Metadata = "metadata"
-		g.node(1, cmd, acquire(2, "c"))
+		g.send(1, cmd, acquire(2, "c"))
 		g.m.TakeChanges()
-		g.node(1, Release{Seq: 1}, Release{Seq: 2})
+		g.send(1, Release{Seq: 1}, Release{Seq: 2})
 		require.Len(t, g.m.changes.requests, 2)
 		for _, r := range g.m.changes.requests {
 			require.Nil(t, r.extra)
@@ -73,9 +73,9 @@ func TestTakeChanges(t *testing.T) {
 	t.Run("reused seq", func(t *testing.T) {
 		g := newGroup(t)
 		stored := make(map[string]string)
-		g.node(1, acquire(1, "a"))
+		g.send(1, acquire(1, "a"))
 		applyChanges(stored, g.m.TakeChanges())
-		g.node(1, Release{Seq: 1}, acquire(1, "b"))
+		g.send(1, Release{Seq: 1}, acquire(1, "b"))
 		changes := g.m.TakeChanges()
 		require.Len(t, changes, 3)
 		applyChanges(stored, changes)
@@ -83,21 +83,21 @@ func TestTakeChanges(t *testing.T) {
 	})
 	t.Run("bounded if never called", func(t *testing.T) {
 		g := newGroup(t)
-		g.node(1, acquire(1, "held"))
+		g.send(1, acquire(1, "held"))
 		for seq := Seq(2); seq < 5000; seq++ {
-			g.node(1, acquire(seq, "a"), Release{Seq: seq})
+			g.send(1, acquire(seq, "a"), Release{Seq: seq})
+			g.open(OpenSession{Owner: owner(uint64(members + seq)), Process: Process{Client: "app"}, MaxSessions: 1})
 		}
-		require.Len(t, g.m.changes.requests, 1)
-		require.Len(t, g.m.changes.sessions, len(testBootstrap.Members))
+		require.Equal(t, members+2, g.m.Changed(), "the members, one client and one lease")
 	})
 	t.Run("omits unchanged records", func(t *testing.T) {
 		skipIfCheckingInvariants(t)
 		g := newGroup(t)
 		for i, key := range manyKeys(3000) {
-			g.node(1, acquire(Seq(i+1), key))
+			g.send(1, acquire(Seq(i+1), key))
 		}
 		g.m.TakeChanges()
-		g.node(1, acquire(9000, "another"))
+		g.send(1, acquire(9000, "another"))
 		require.Len(t, g.m.TakeChanges(), 3)
 	})
 }
@@ -157,28 +157,8 @@ func TestLoad(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, dump(t, sample), dump(t, m))
 	})
-	t.Run("completes an older binary's upgrade", func(t *testing.T) {
-		g := &group{t: t, m: New(testBootstrap), number: make(map[NodeID]BatchNumber)}
-		for node := range NodeID(3) {
-			g.node(node+1, waitFor(1, "a"))
-		}
-		g.node(1, acquire(2, "b"), Release{Seq: 2}, acquire(3, "b"))
-		records := recordsOf(g.m)
-		meta := g.m.Meta()
-		meta.Applied, meta.Version = meta.Applied+1, versionTicketTokens
-		records[0] = metaRecord(metaValue{Meta: meta, group: testBootstrap.Group})
-		g.leader(Upgrade{Version: versionTicketTokens})
-
-		m, err := Load(testBootstrap, sequence(records))
-		require.NoError(t, err)
-		require.Equal(t, dump(t, g.m), dump(t, m))
-		stored := make(map[string]string)
-		applyChanges(stored, records)
-		applyChanges(stored, m.TakeChanges())
-		require.Equal(t, recordMap(g.m), stored)
-	})
-	t.Run("ignores bootstrap members and epoch", func(t *testing.T) {
-		m, err := Load(Bootstrap{Group: 7, Epoch: 9, Members: []NodeID{1, 42}}, sample.Records())
+	t.Run("ignores bootstrap epoch", func(t *testing.T) {
+		m, err := Load(Bootstrap{Group: 7, Epoch: 9}, sample.Records())
 		require.NoError(t, err)
 		require.Equal(t, dump(t, sample), dump(t, m))
 	})
@@ -187,53 +167,51 @@ func TestLoad(t *testing.T) {
 func TestLoad_Errors(t *testing.T) {
 	bootstrap := Bootstrap{Group: 7}
 	sample := sampleMachine(t)
-	id := LeaseID{Node: 1, Incarnation: 1, Seq: 1}
+	id := leaseID(1, 1)
 	lease, ok := sample.Lease(id)
 	require.True(t, ok)
-	wait := Waiter{ID: LeaseID{Node: 1, Incarnation: 2, Seq: 9}, Claims: claims("free"), TTL: 1, Ticket: 5}
+	wait := Waiter{ID: leaseID(1, 9), Claims: claims("free"), TTL: 1, Ticket: 5}
 	with := func(change func(*Lease)) Record {
 		l := lease
 		l.ID.Seq, l.Claims, l.Ticket = 77, claims("other"), 5
-		l.Token, _ = token.New(3, 3)
+		l.Token, _ = token.New(3, 5)
 		change(&l)
 		return leaseRecord(l)
 	}
-	// Make ticket 5 and token 3 valid, so that each case has exactly one defect.
+	// Make ticket 5 valid, so that each case has exactly one defect.
 	meta := metaValue{Meta: sample.Meta(), group: 7}
-	meta.Counter, meta.Ticket = 10, 10
+	meta.Counter = 10
 
 	for name, c := range map[string]struct {
 		add  Record
 		text string
 	}{
-		"empty key":          {Record{Key: nil, Value: []byte{1}}, "empty key"},
-		"unknown kind":       {Record{Key: []byte{9}, Value: []byte{1}}, "unknown kind 9"},
-		"short key":          {Record{Key: []byte{2, 0}, Value: []byte{1}}, "1 bytes after the kind, expected 8"},
-		"empty value":        {Record{Key: requestKey(recordWaiter, id)}, "record format"},
-		"format zero":        {Record{Key: requestKey(recordWaiter, id), Value: []byte{0}}, "record format 0, expected 1"},
-		"trailing bytes":     {Record{Key: sessionRecord(Session{Node: 9}).Key, Value: append(sessionRecord(Session{Node: 9}).Value, 0)}, "1 trailing bytes"},
-		"duplicate meta":     {metaRecord(meta), "duplicate meta"},
-		"duplicate session":  {sessionRecord(Session{Node: 1}), "duplicate session for node 1"},
-		"node zero":          {sessionRecord(Session{}), "invariant 6"},
-		"two holders":        {with(func(l *Lease) { l.Claims = claims("a") }), "held by both 1.1.1 and 1.1.77"},
-		"duplicate request":  {waiterRecord(Waiter{ID: id, Claims: claims("x"), TTL: 1, Ticket: 5}), "two requests with seq 1"},
-		"non-member":         {with(func(l *Lease) { l.ID.Node = 5 }), "node 5 has requests but no session"},
-		"future incarnation": {with(func(l *Lease) { l.ID.Incarnation = 3 }), "incarnation 3 of node 1, but its session has incarnation 2"},
-		"incarnation zero":   {with(func(l *Lease) { l.ID.Incarnation = 0 }), "invariant 6"},
-		"unannounced node":   {with(func(l *Lease) { l.ID.Node, l.ID.Incarnation = 2, 0 }), "invariant 6"},
-		"future batch":       {with(func(l *Lease) { l.ID.Incarnation, l.LastBatch = 2, 201 }), "invariant 6"},
-		"grantable waiter":   {waiterRecord(wait), "invariant 3"},
-		"duplicate token":    {with(func(l *Lease) { l.Token = lease.Token }), "invariant 7"},
-		"unissued token":     {with(func(l *Lease) { l.Token, _ = token.New(3, 11) }), "invariant 7"},
-		"wrong epoch":        {with(func(l *Lease) { l.Token, _ = token.New(2, 2) }), "invariant 7"},
-		"zero token":         {with(func(l *Lease) { l.Token = 0 }), "invariant 7"},
-		"duplicate ticket":   {with(func(l *Lease) { l.Ticket = 1; l.TTL = 3 }), "invariant 9"},
-		"unissued ticket":    {with(func(l *Lease) { l.Ticket = 11 }), "invariant 9"},
-		"zero TTL":           {with(func(l *Lease) { l.TTL = 0 }), "invariant 10"},
-		"no claims":          {with(func(l *Lease) { l.Claims = nil }), "invariant 10"},
-		"unsorted claims":    {with(func(l *Lease) { l.Claims = claims("y", "x") }), "invariant 10"},
-		"zero seq":           {with(func(l *Lease) { l.ID.Seq = 0 }), "invariant 10"},
-		"truncated value":    {Record{Key: with(func(*Lease) {}).Key, Value: with(func(*Lease) {}).Value[:9]}, "record 03"},
+		"empty key":         {Record{Key: nil, Value: []byte{1}}, "empty key"},
+		"unknown kind":      {Record{Key: []byte{9}, Value: []byte{1}}, "unknown kind 9"},
+		"short key":         {Record{Key: []byte{2, 0}, Value: []byte{1}}, "1 bytes after the kind, expected 8"},
+		"empty value":       {Record{Key: requestKey(recordWaiter, id)}, "record format"},
+		"format zero":       {Record{Key: requestKey(recordWaiter, id), Value: []byte{0}}, "record format 0, expected 2"},
+		"trailing bytes":    {Record{Key: sessionRecord(Session{ID: 9}).Key, Value: append(sessionRecord(Session{ID: 9}).Value, 0)}, "1 trailing bytes"},
+		"duplicate meta":    {metaRecord(meta), "duplicate meta"},
+		"duplicate session": {sessionRecord(Session{ID: 1}), "duplicate session 1"},
+		"session zero":      {sessionRecord(Session{}), "invariant 6"},
+		"two holders":       {with(func(l *Lease) { l.Claims = claims("a") }), "held by both 1.1 and 1.77"},
+		"duplicate request": {waiterRecord(Waiter{ID: id, Claims: claims("x"), TTL: 1, Ticket: 5}), "duplicate request 1.1"},
+		"unknown session":   {with(func(l *Lease) { l.ID.Session = 5 }), "session 5 has requests but no record"},
+		"duplicate owner":   {sessionRecord(Session{ID: 9, LastUsed: 9, Owner: sampleOwner, Process: Process{Node: 1}}), "only session of its owner"},
+		"future batch":      {with(func(l *Lease) { l.LastBatch = 2 }), "invariant 6"},
+		"grantable waiter":  {waiterRecord(wait), "invariant 3"},
+		"duplicate token":   {with(func(l *Lease) { l.Token = lease.Token }), "invariant 7"},
+		"unissued token":    {with(func(l *Lease) { l.Token, _ = token.New(3, 11) }), "invariant 7"},
+		"wrong epoch":       {with(func(l *Lease) { l.Token, _ = token.New(2, 5) }), "invariant 7"},
+		"zero token":        {with(func(l *Lease) { l.Token = 0 }), "invariant 7"},
+		"duplicate ticket":  {with(func(l *Lease) { l.Ticket, l.Token, l.TTL = 1, lease.Token, 3 }), "invariant 9"},
+		"unissued ticket":   {with(func(l *Lease) { l.Ticket, l.Token = 11, lease.Token+10 }), "invariant 9"},
+		"zero TTL":          {with(func(l *Lease) { l.TTL = 0 }), "invariant 10"},
+		"no claims":         {with(func(l *Lease) { l.Claims = nil }), "invariant 10"},
+		"unsorted claims":   {with(func(l *Lease) { l.Claims = claims("y", "x") }), "invariant 10"},
+		"zero seq":          {with(func(l *Lease) { l.ID.Seq = 0 }), "invariant 10"},
+		"truncated value":   {Record{Key: with(func(*Lease) {}).Key, Value: with(func(*Lease) {}).Value[:9]}, "record 03"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			records := append(recordsOf(sample), c.add)
@@ -266,7 +244,14 @@ func TestLoad_Errors(t *testing.T) {
 		records := append([]Record{{Key: []byte{9}, Value: []byte{7}}}, recordsOf(sample)[1:]...)
 		_, err := Load(bootstrap, sequence(append(records, metaRecord(newer))))
 		require.ErrorIs(t, err, ErrUnsupportedVersion)
-		require.ErrorContains(t, err, "machine version 3, this binary supports 2")
+		require.ErrorContains(t, err, "machine version 4, this binary supports 3")
+	})
+	t.Run("older version", func(t *testing.T) {
+		older := meta
+		older.Version = InitialVersion - 1
+		_, err := Load(bootstrap, sequence([]Record{metaRecord(older)}))
+		require.ErrorIs(t, err, ErrMalformed)
+		require.ErrorContains(t, err, "machine version 2")
 	})
 	t.Run("newer record format", func(t *testing.T) {
 		records := recordsOf(sample)
@@ -318,7 +303,7 @@ func replayLog(t *testing.T, seed int64, entries int) (log [][]byte, events [][]
 	return log, events, dumps
 }
 
-func decode(t *testing.T, data []byte) Batch {
+func decode(t testing.TB, data []byte) Batch {
 	b, err := DecodeBatch(data)
 	require.NoError(t, err)
 	return b
@@ -373,7 +358,7 @@ func TestLoad_AtEveryIndex(t *testing.T) {
 }
 
 func TestSkip_AdvancesOnlyIndex(t *testing.T) {
-	m := New(testBootstrap)
+	m := newGroup(t).m
 	m.TakeChanges()
 	before := recordMap(m)
 	m.Skip(7)

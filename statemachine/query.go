@@ -102,8 +102,8 @@ func (m *Machine) Position(id LeaseID) (int, bool) {
 	return longest, true
 }
 
-// SessionState returns the state of the owner's session, with the requests ordered
-// by TTL and then ticket. It takes time linear in their number.
+// SessionState returns the state of the owner's session, with the requests
+// ordered by TTL and then ticket. It takes time linear in their number.
 func (m *Machine) SessionState(owner Owner) SessionState {
 	state := SessionState{Index: m.meta.Applied}
 	if s := m.owners[owner]; s != nil {
@@ -196,7 +196,7 @@ func (m *Machine) Records() iter.Seq2[[]byte, []byte] {
 	}
 }
 
-// owners returns all owners, sorted by node and incarnation.
+// sortedSessions returns the sessions sorted by ID.
 func sortedSessions(sessions map[SessionID]*session) []*session {
 	return slices.SortedFunc(maps.Values(sessions), func(a, b *session) int { return cmp.Compare(a.ID, b.ID) })
 }
@@ -340,7 +340,7 @@ func (l *line) request(r *request) {
 	if r.phase == held {
 		l.add("lease %v token=%d last=%d", r.id(), uint64(r.token), r.lastBatch)
 	} else {
-		l.add("wait %v", r.id())
+		l.add("waiter %v", r.id())
 	}
 	l.add(" ticket=%d ttl=%v", r.ticket, r.ttl())
 	for _, s := range r.claims() {

@@ -14,15 +14,15 @@ func TestQueries(t *testing.T) {
 	g := newGroup(t)
 	a := acquire(5, "a", "b")
 	a.MaxHold, a.RequestID, a.Metadata = time.Hour, "r", "m"
-	g.node(1, a, acquire(3, "c"))
+	g.send(1, a, acquire(3, "c"))
 	w := waitFor(1, "b", "x")
 	w.TTL, w.MaxHold = time.Second, time.Minute
-	g.node(2, w)
-	g.node(3, waitFor(9, "b"), waitFor(2, "a", "b", "c"), waitFor(1, "x"))
+	g.send(2, w)
+	g.send(3, waitFor(9, "b"), waitFor(2, "a", "b", "c"), waitFor(1, "x"))
+	idle := g.open(OpenSession{Owner: owner(7), Process: Process{Client: "app"}, MaxSessions: 1})
 	lease := Lease{ID: leaseID(1, 5), Claims: claims("a", "b"), Token: 1, TTL: 10 * time.Second, MaxHold: time.Hour,
 		LastBatch: 1, Ticket: 1, RequestID: "r", Metadata: "m"}
-	other := Lease{ID: leaseID(1, 3), Claims: claims("c"), Token: 2, TTL: 10 * time.Second, LastBatch: 1, Ticket: 2}
-	wait := Waiter{ID: leaseID(2, 1), Claims: claims("b", "x"), TTL: time.Second, MaxHold: time.Minute, Ticket: 3}
+	wait := Waiter{ID: leaseID(2, 1), Process: Process{Node: 2}, Claims: claims("b", "x"), TTL: time.Second, MaxHold: time.Minute, Ticket: 3}
 
 	t.Run("Lease and Waiter", func(t *testing.T) {
 		got, ok := g.m.Lease(leaseID(1, 5))
@@ -35,7 +35,7 @@ func TestQueries(t *testing.T) {
 		require.Equal(t, wait, waiters)
 		_, ok = g.m.Waiter(leaseID(1, 5))
 		require.False(t, ok)
-		for _, id := range []LeaseID{{}, leaseID(9, 5), leaseID(1, 6), {Node: 1, Incarnation: 2, Seq: 5}} {
+		for _, id := range []LeaseID{{}, leaseID(9, 5), leaseID(1, 6)} {
 			_, ok = g.m.Lease(id)
 			require.False(t, ok)
 			_, ok = g.m.Waiter(id)
@@ -47,7 +47,7 @@ func TestQueries(t *testing.T) {
 	t.Run("Holder", func(t *testing.T) {
 		h, held := g.m.Holder("b")
 		require.True(t, held)
-		require.Equal(t, Holder{Lease: lease.ID, Key: "b", Token: 1, RequestID: "r", Metadata: "m", TTL: lease.TTL}, h)
+		require.Equal(t, Holder{Lease: lease.ID, Process: Process{Node: 1}, Key: "b", Token: 1, RequestID: "r", Metadata: "m", TTL: lease.TTL}, h)
 		for _, key := range []string{"x", "free"} {
 			_, held = g.m.Holder(key)
 			require.False(t, held, "%q is reserved or free", key)
@@ -85,18 +85,22 @@ func TestQueries(t *testing.T) {
 		_, ok := g.m.Position(leaseID(1, 5))
 		require.False(t, ok)
 	})
-	t.Run("Owned", func(t *testing.T) {
-		leases, waiters := g.m.Owned(1, 1)
-		require.Equal(t, []Lease{other, lease}, leases)
-		require.Empty(t, waiters)
-		leases, waiters = g.m.Owned(3, 1)
-		require.Empty(t, leases)
-		require.Equal(t, []Seq{1, 2, 9}, []Seq{waiters[0].ID.Seq, waiters[1].ID.Seq, waiters[2].ID.Seq})
-		leases, waiters = g.m.Owned(3, 2)
-		require.Empty(t, leases)
-		require.Empty(t, waiters)
-		leases, _ = g.m.Owned(9, 1)
-		require.Empty(t, leases)
+	t.Run("SessionState", func(t *testing.T) {
+		for n, want := range map[uint64]SessionState{
+			1: {Index: 7, Session: 1, LastBatch: 1, Requests: []RequestState{{5, 1, 1}, {3, 2, 1}}},
+			3: {Index: 7, Session: 3, LastBatch: 1, Requests: []RequestState{{Seq: 9}, {Seq: 2}, {Seq: 1}}},
+			7: {Index: 7, Session: idle},
+			9: {Index: 7},
+		} {
+			require.Equal(t, want, g.m.SessionState(owner(n)))
+		}
+	})
+	t.Run("ActiveSessions", func(t *testing.T) {
+		var ids []SessionID
+		for _, s := range g.m.ActiveSessions() {
+			ids = append(ids, s.ID)
+		}
+		require.Equal(t, []SessionID{1, 2, 3}, ids)
 	})
 	t.Run("MaxHoldLeases", func(t *testing.T) {
 		require.Equal(t, []Lease{lease}, slices.Collect(g.m.MaxHoldLeases()))
@@ -112,10 +116,9 @@ func TestQueries(t *testing.T) {
 	t.Run("Session", func(t *testing.T) {
 		_, ok := g.m.Session(9)
 		require.False(t, ok)
-		p, ok := g.m.Session(3)
+		s, ok := g.m.Session(3)
 		require.True(t, ok)
-		require.Equal(t, Session{Node: 3, Incarnation: 1, LastBatch: 1, MaxVersion: CurrentVersion}, p)
-		require.Zero(t, g.m.Orphans(9))
+		require.Equal(t, Session{ID: 3, Owner: owner(3), Process: Process{Node: 3}, LastBatch: 1, LastUsed: 6}, s)
 	})
 	t.Run("Records stops early", func(t *testing.T) {
 		all := len(recordsOf(g.m))
@@ -139,44 +142,41 @@ func TestTTLs_TracksRequests(t *testing.T) {
 		return a
 	}
 	require.Empty(t, g.m.TTLs(1))
-	g.node(1, with(1, 3), with(2, 1), with(3, 3), with(4, 2))
+	g.send(1, with(1, 3), with(2, 1), with(3, 3), with(4, 2))
 	require.Equal(t, []time.Duration{1, 2, 3}, g.m.TTLs(1))
-	g.node(1, Release{Seq: 4})
+	g.send(1, Release{Seq: 4})
 	require.Equal(t, []time.Duration{1, 3}, g.m.TTLs(1))
-	g.node(1, Release{Seq: 1})
+	g.send(1, Release{Seq: 1})
 	require.Equal(t, []time.Duration{1, 3}, g.m.TTLs(1))
-	g.m.Apply(g.m.Meta().Applied+1, Batch{Node: 1, Incarnation: 2, Number: 1})
-	require.Empty(t, g.m.TTLs(1), "a superseded incarnation does not count")
-	require.Equal(t, 2, g.m.Orphans(1))
 }
 
 func TestStats_LongestQueue(t *testing.T) {
 	g := newGroup(t)
 	longest := func() int { return g.m.Stats().LongestQueue }
-	g.node(1, acquire(1, "a"), acquire(2, "b"))
+	g.send(1, acquire(1, "a"), acquire(2, "b"))
 	require.Zero(t, longest())
-	g.node(2, waitFor(1, "a"), waitFor(2, "a"), waitFor(3, "b"))
+	g.send(2, waitFor(1, "a"), waitFor(2, "a"), waitFor(3, "b"))
 	require.Equal(t, 2, longest())
-	g.node(2, waitFor(4, "a", "b"), waitFor(5, "b"))
+	g.send(2, waitFor(4, "a", "b"), waitFor(5, "b"))
 	require.Equal(t, 3, longest())
-	g.node(2, Cancel{Seq: 1})
+	g.send(2, Cancel{Seq: 1})
 	require.Equal(t, 3, longest(), "b still has three waiters")
-	g.node(2, Cancel{Seq: 5})
+	g.send(2, Cancel{Seq: 5})
 	require.Equal(t, 2, longest())
-	g.node(2, Cancel{Seq: 2}, Cancel{Seq: 3}, Cancel{Seq: 4})
+	g.send(2, Cancel{Seq: 2}, Cancel{Seq: 3}, Cancel{Seq: 4})
 	require.Zero(t, longest())
-	require.Equal(t, Stats{Leases: 2, Keys: 2}, g.m.Stats())
+	require.Equal(t, Stats{Sessions: members, Leases: 2, Keys: 2}, g.m.Stats())
 }
 
 func TestWalk_Summaries(t *testing.T) {
 	g := newGroup(t)
 	a := acquire(5, "a", "b")
 	a.RequestID, a.Metadata = "r", "m"
-	g.node(1, a)
-	g.node(2, waitFor(1, "b", "x"))
-	g.node(3, waitFor(9, "b"), waitFor(2, "b"))
+	g.send(1, a)
+	g.send(2, waitFor(1, "b", "x"))
+	g.send(3, waitFor(9, "b"), waitFor(2, "b"))
 	holder := func(key string) Holder {
-		return Holder{Lease: leaseID(1, 5), Key: key, Token: 1, RequestID: "r", Metadata: "m", TTL: 10 * time.Second}
+		return Holder{Lease: leaseID(1, 5), Process: Process{Node: 1}, Key: key, Token: 1, RequestID: "r", Metadata: "m", TTL: 10 * time.Second}
 	}
 	first, _ := g.m.Waiter(leaseID(2, 1))
 	second, _ := g.m.Waiter(leaseID(3, 9))
@@ -208,7 +208,7 @@ func TestWalk_MachineChangesDuringIteration(t *testing.T) {
 	seq := Seq(0)
 	take := func(name string, i int) {
 		seq++
-		g.node(1, acquire(seq, fmt.Sprintf("%s %d", name, i)))
+		g.send(1, acquire(seq, fmt.Sprintf("%s %d", name, i)))
 	}
 	for i := range kept {
 		take("kept", i)
@@ -230,7 +230,7 @@ func TestWalk_MachineChangesDuringIteration(t *testing.T) {
 	}
 	peak := g.m.keys.peak
 	for s := before + 1; s <= before+released; s++ {
-		g.node(1, Release{Seq: s})
+		g.send(1, Release{Seq: s})
 	}
 	require.Less(t, g.m.keys.peak, peak, "table was not rebuilt")
 	for summary, ok := next(); ok; summary, ok = next() {

@@ -32,16 +32,17 @@ func TestMachine_MatchesModel(t *testing.T) {
 	}
 	for _, kind := range []string{
 		"applied", "granted", "granted from queue", "queued",
-		"rejected superseded", "rejected session closed", "rejected directory mismatch",
+		"session opened", "session rejected", "session deleted", "session evicted", "batch of deleted session",
 		"rejected locked", "rejected queue full", "rejected invalid", "rejected version", "rejected exhausted",
 		"ended released", "ended canceled waiting", "ended expired", "ended expired waiting",
-		"ended max hold", "ended swept", "ended swept waiting",
-		"queued with predecessor", "upgraded with waiters",
+		"ended max hold", "ended closed", "ended closed waiting",
+		"queued with predecessor", "rejected quota",
 	} {
 		require.NotZero(t, seen[kind], "event %q never occurred", kind)
 	}
 	if testutil.ByTier(false, true, true) {
-		runAgainstModel(t, 32, seen) // multiples of 32 include a very large batch
+		runAgainstModel(t, 32, seen) // see generator.largeBatch
+		require.NotZero(t, seen["closed with requests left"])
 	}
 	first := newSeed()
 	t.Logf("first random seed %d", first)
@@ -64,11 +65,13 @@ func runAgainstModel(t *testing.T, seed int64, seen eventCounts) {
 	for range 300 {
 		index += Index(1 + c.rng.Intn(2))
 		b := c.next(m)
-		before := m.Meta().Version
+		if _, exists := m.Session(b.Session); b.Session != 0 && !exists {
+			seen["batch of deleted session"]++
+		}
 		events := m.Apply(index, b)
 		seen.add(events)
-		if m.Meta().Version > before && m.Stats().Waiters > 0 {
-			seen["upgraded with waiters"]++
+		if s, _ := m.Session(b.Session); s.Closed {
+			seen["closed with requests left"]++
 		}
 		require.Equal(t, eventText(ref.apply(index, b)), eventText(events), "%s %d: events at index %d", replay, seed, index)
 		require.Equal(t, ref.events, events, "%s %d: events at index %d", replay, seed, index)
@@ -90,8 +93,13 @@ func (s eventCounts) add(events []Event) {
 		switch e := e.(type) {
 		case Applied:
 			s["applied"]++
-		case BatchRejected:
-			s["rejected "+e.Reason.String()]++
+		case SessionOpened:
+			s["session opened"]++
+			s["session evicted"] += len(only[SessionDeleted](events))
+		case SessionRejected:
+			s["session rejected"]++
+		case SessionDeleted:
+			s["session deleted"]++
 		case Granted:
 			s["granted"]++
 			if ended > 0 {
@@ -111,26 +119,32 @@ func (s eventCounts) add(events []Event) {
 	}
 }
 
-// generator produces random batches from three nodes, with restarts, duplicates,
-// gaps, closed sessions and expiries. It uses few keys to force conflicts.
+// generator produces random batches from two members and three clients, with
+// restarts, duplicates, gaps, closed sessions and expiries. It uses few keys and
+// low limits to force conflicts.
 type generator struct {
-	rng         *rand.Rand
-	incarnation map[NodeID]Incarnation
-	number      map[NodeID]BatchNumber
-	seq         map[NodeID]Seq
-	sent        []Batch
-	largeBatch  bool // generate one very large batch
+	rng     *rand.Rand
+	senders [5]sender
+	owners  uint64 // number of owners so far
+	sent    []Batch
+	// largeBatch adds one batch with more requests than one entry can end. If
+	// largeClose is set, that batch also closes the session.
+	largeBatch, largeClose bool
+}
+
+// sender is one run of a process.
+type sender struct {
+	owner   Owner
+	session SessionID // may have been deleted
+	number  BatchNumber
+	seq     Seq
 }
 
 func newGenerator(seed int64) *generator {
-	return &generator{
-		rng:         rand.New(rand.NewSource(seed)),
-		largeBatch:  seed%32 == 0,
-		incarnation: make(map[NodeID]Incarnation), number: make(map[NodeID]BatchNumber), seq: make(map[NodeID]Seq),
-	}
+	return &generator{rng: rand.New(rand.NewSource(seed)), largeBatch: seed%32 == 0, largeClose: seed%64 == 32}
 }
 
-// next returns a batch. It inspects m to choose targets for leader commands.
+// next returns a batch. It inspects m to choose targets for control commands.
 func (g *generator) next(m *Machine) Batch {
 	b := g.generate(m)
 	g.sent = append(g.sent, b)
@@ -141,74 +155,83 @@ func (g *generator) generate(m *Machine) Batch {
 	switch n := g.rng.Intn(100); {
 	case n < 5 && len(g.sent) > 0: // duplicate a recent batch
 		return g.sent[len(g.sent)-1-g.rng.Intn(min(20, len(g.sent)))]
-	case n < 25:
-		return g.leaderBatch(m)
+	case n < 25 && len(m.ActiveSessions()) > 0:
+		return g.controlBatch(m)
 	}
-	node := NodeID(1 + g.rng.Intn(3))
-	known, _ := m.Session(node)
-	if g.incarnation[node] == 0 || g.rng.Intn(60) == 0 || known.Closed && g.rng.Intn(2) == 0 {
-		g.incarnation[node]++
-		g.number[node], g.seq[node] = 0, 0
+	i := g.rng.Intn(len(g.senders))
+	s, member := &g.senders[i], i < 2
+	if s.owner == (Owner{}) || g.rng.Intn(40) == 0 { // restart
+		g.owners++
+		*s = sender{owner: owner(g.owners)}
 	}
-	g.number[node] += BatchNumber(1 + g.rng.Intn(8)/7)
-	b := Batch{
-		Node: node, Incarnation: g.incarnation[node], Number: g.number[node],
-		MaxVersion: CurrentVersion, WallTime: int64(g.rng.Intn(3)),
+	switch id := m.SessionState(s.owner).Session; {
+	case id == 0 && (s.session == 0 || g.rng.Intn(2) == 0):
+		if member {
+			return g.open(s.owner, Process{Node: NodeID(i + 1)})
+		}
+		return g.open(s.owner, Process{Client: "app", Instance: fmt.Sprint(i)})
+	case id != 0 && id != s.session:
+		*s = sender{owner: s.owner, session: id}
 	}
-	b.Directory[0] = byte(node)
-	g.corruptHeader(&b)
-	n := g.rng.Intn(5)
-	if g.largeBatch && len(g.sent) > 50 { // more requests than one Expire can end
-		n = MaxExpiriesPerEntry + 300
+	s.number += BatchNumber(1 + g.rng.Intn(8)/7)
+	b := Batch{Session: s.session, Owner: s.owner, Number: s.number, WallTime: int64(g.rng.Intn(3))}
+	if g.largeBatch && member && len(g.sent) > 50 {
 		g.largeBatch = false
+		for range MaxExpiriesPerEntry + 300 {
+			b.Commands = append(b.Commands, g.acquire(s, true))
+		}
+		if g.largeClose {
+			b.Commands = append(b.Commands, CloseSession{})
+		}
+		return b
 	}
-	for range n {
-		b.Commands = append(b.Commands, g.command(node, n > 100))
+	switch g.rng.Intn(50) {
+	case 0:
+		b.Owner = g.senders[g.rng.Intn(len(g.senders))].owner
+	case 1:
+		b.Number = BatchNumber(g.rng.Intn(int(b.Number) + 1))
+	}
+	for range g.rng.Intn(5) {
+		b.Commands = append(b.Commands, g.command(s))
 	}
 	return b
 }
 
-// corruptHeader occasionally alters a header field of b.
-func (g *generator) corruptHeader(b *Batch) {
-	switch g.rng.Intn(100) {
+func (g *generator) open(o Owner, p Process) Batch {
+	c := OpenSession{Owner: o, Process: p, MaxSessions: uint64(2 + g.rng.Intn(2)), MaxBytes: uint64(g.rng.Intn(3) * 8000)}
+	switch g.rng.Intn(30) {
 	case 0:
-		b.Directory[0] = 99
+		return Batch{Commands: []Command{c, c}}
 	case 1:
-		b.Incarnation -= Incarnation(g.rng.Intn(2))
-	case 2:
-		b.Number = BatchNumber(g.rng.Intn(int(b.Number) + 1))
-	case 3:
-		b.Node = 9
-	case 4:
-		b.MaxVersion = Version(g.rng.Intn(3))
+		c.Process.Node ^= 1
 	}
+	return Batch{Commands: []Command{c}}
 }
 
-func (g *generator) command(node NodeID, many bool) Command {
-	known := Seq(1 + g.rng.Int63n(int64(g.seq[node])+1))
+func (g *generator) command(s *sender) Command {
+	known := Seq(1 + g.rng.Int63n(int64(s.seq)+1))
 	switch n := g.rng.Intn(100); {
-	case n < 55 || many:
-		return g.acquire(node, many)
+	case n < 55:
+		return g.acquire(s, false)
 	case n < 70:
 		return Cancel{Seq: known}
-	case n < 94:
+	case n < 93:
 		return Release{Seq: known}
+	case n < 94:
+		return CloseSession{}
 	case n < 95:
-		if g.rng.Intn(4) == 0 {
-			return CloseSession{}
-		}
-		return Sweep{Node: node}
+		return Expire{Session: s.session, LastBatch: s.number, TTL: 5}
 	case n < 96:
 		return Unknown{Code: uint64(g.rng.Intn(3) * 40), Version: 1 + CurrentVersion}
 	}
-	g.seq[node]++
-	return Release{Seq: g.seq[node]}
+	s.seq++
+	return Release{Seq: s.seq}
 }
 
-func (g *generator) acquire(node NodeID, many bool) Acquire {
-	g.seq[node]++
+func (g *generator) acquire(s *sender, many bool) Acquire {
+	s.seq++
 	a := Acquire{
-		Seq: g.seq[node], Wait: g.rng.Intn(4) > 0, TTL: time.Duration(1 + g.rng.Intn(3)),
+		Seq: s.seq, Wait: g.rng.Intn(4) > 0, TTL: time.Duration(1 + g.rng.Intn(3)),
 		MaxHold: time.Duration(max(0, g.rng.Intn(4)-2)), MaxWaiters: uint64(max(0, g.rng.Intn(10)-6)),
 	}
 	letters := "abcdefgh"
@@ -245,29 +268,19 @@ func (g *generator) acquire(node NodeID, many bool) Acquire {
 	return a
 }
 
-func (g *generator) leaderBatch(m *Machine) Batch {
-	p := m.Sessions()[g.rng.Intn(3)]
+func (g *generator) controlBatch(m *Machine) Batch {
+	active := m.ActiveSessions()
+	s := active[g.rng.Intn(len(active))]
+	requests := m.SessionState(s.Owner).Requests
 	commands := []Command{
-		Expire{Node: p.Node, Incarnation: p.Incarnation, LastBatch: p.LastBatch, TTL: time.Duration(g.rng.Intn(4))},
-		Sweep{Node: p.Node},
+		Expire{Session: s.ID, LastBatch: s.LastBatch, TTL: time.Duration(g.rng.Intn(5))},
+		ExpireMaxHold{Lease: leaseID(s.ID, requests[g.rng.Intn(len(requests))].Seq)},
 	}
 	switch g.rng.Intn(8) {
 	case 0:
-		commands[0] = Expire{Node: p.Node, Incarnation: p.Incarnation, LastBatch: p.LastBatch - 1, TTL: 5}
+		commands[0] = Expire{Session: s.ID, LastBatch: s.LastBatch - 1, TTL: 5}
 	case 1:
-		commands[0] = Expire{Node: p.Node, Incarnation: p.Incarnation - 1, LastBatch: p.LastBatch, TTL: 5}
-	case 2:
-		commands = append(commands, Upgrade{Version: Version(g.rng.Intn(3))}, Cancel{Seq: 1}, Sweep{Node: 9}, Expire{Node: 9})
-	}
-	leases, waiters := m.Owned(p.Node, p.Incarnation)
-	if len(leases) > 0 {
-		commands = append(commands, ExpireMaxHold{Lease: leases[g.rng.Intn(len(leases))].ID})
-	}
-	if len(waiters) > 0 {
-		commands = append(commands, ExpireMaxHold{Lease: waiters[0].ID})
-	}
-	if len(leases) > MaxExpiriesPerEntry && g.rng.Intn(2) == 0 {
-		return Batch{Commands: []Command{Expire{Node: p.Node, Incarnation: p.Incarnation, LastBatch: p.LastBatch, TTL: 3}}}
+		commands = append(commands, Upgrade{Version: CurrentVersion - Version(g.rng.Intn(2))}, Cancel{Seq: 1}, Expire{Session: s.ID + 1})
 	}
 	if g.rng.Intn(4) > 0 {
 		commands = commands[g.rng.Intn(len(commands)):][:1]

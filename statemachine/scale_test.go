@@ -28,7 +28,7 @@ func TestMachine_FreesReleasedKeys(t *testing.T) {
 	for name, atOnce := range map[string]int{"sequential": 1, "burst": 100_000} {
 		t.Run(name, func(t *testing.T) {
 			g := newGroup(t)
-			g.node(1)
+			g.send(1)
 			stored := make(map[string]string)
 			applyChanges(stored, g.m.TakeChanges())
 			before := int(testutil.HeapBytes())
@@ -51,17 +51,50 @@ func TestMachine_FreesReleasedKeys(t *testing.T) {
 						}
 					}
 				}
-				g.node(1, commands...)
+				g.send(1, commands...)
 				applyChanges(stored, g.m.TakeChanges())
 			}
-			require.Zero(t, g.m.Stats())
+			require.Equal(t, Stats{Sessions: members}, g.m.Stats())
 			require.Equal(t, uint64(keys), g.m.Meta().Counter)
-			require.Len(t, stored, 1+len(testBootstrap.Members))
+			require.Len(t, stored, 1+members)
 			require.Equal(t, recordMap(g.m), stored)
 			require.Less(t, int(testutil.HeapBytes())-before, 1<<20, "retained heap bytes")
 			runtime.KeepAlive(g)
 		})
 	}
+}
+
+// G11: records and memory level off while short-lived clients come and go. Half
+// of them close their session, and the others leave a lease to expire.
+func TestMachine_BoundedUnderSessionChurn(t *testing.T) {
+	skipIfCheckingInvariants(t)
+	const maxSessions, warmup = 64, 1000
+	g := newGroup(t)
+	stored := make(map[string]string)
+	before := 0
+	for n := range testutil.ByTier[uint64](20_000, 50_000, 1_000_000) {
+		if n == warmup {
+			before = int(testutil.HeapBytes())
+		}
+		name := fmt.Sprint("app-", n)
+		id := g.open(OpenSession{
+			Owner: owner(members + 1 + n), Process: Process{Client: "app", Instance: name}, MaxSessions: maxSessions, MaxBytes: 1000,
+		})
+		require.IsType(t, Granted{}, g.send(id, acquire(1, name))[0])
+		if n%3 == 0 { // other sessions are deleted before they are stored
+			applyChanges(stored, g.m.TakeChanges())
+		}
+		if n%2 == 0 {
+			g.send(id, CloseSession{})
+		} else {
+			g.control(g.expire(id, time.Hour))
+		}
+	}
+	applyChanges(stored, g.m.TakeChanges())
+	require.Less(t, int(testutil.HeapBytes())-before, 128<<10, "retained heap bytes")
+	require.Equal(t, Stats{Sessions: members + maxSessions}, g.m.Stats())
+	require.Equal(t, recordMap(g.m), stored)
+	require.NoError(t, g.m.Check())
 }
 
 // leaseBytes is the expected memory per single-key lease: a 128-byte request, a
@@ -78,7 +111,7 @@ func TestMachine_MemoryPerLease(t *testing.T) {
 		for i := first; i < first+batch; i++ {
 			commands = append(commands, acquire(Seq(i), fmt.Sprintf("invoice:%08d", i)))
 		}
-		g.node(1, commands...)
+		g.send(1, commands...)
 		g.m.TakeChanges()
 	}
 	each := (int(testutil.HeapBytes()) - before) / leases
@@ -111,23 +144,23 @@ func timeCancels(t *testing.T, keys, length int) time.Duration {
 	seq := Seq(0)
 	for k := range keys {
 		name := fmt.Sprintf("key-%d", k)
-		g.node(1, acquire(Seq(k+1), name))
+		g.send(1, acquire(Seq(k+1), name))
 		for first := 0; first < length; first += MaxCommands {
 			var commands []Command
 			for range min(MaxCommands, length-first) {
 				seq++
 				commands = append(commands, waitFor(seq, name))
 			}
-			g.node(2, commands...)
+			g.send(2, commands...)
 		}
 	}
-	require.Equal(t, Stats{Leases: keys, Waiters: keys * length, Keys: keys, LongestQueue: length}, g.m.Stats())
+	require.Equal(t, Stats{Sessions: members, Leases: keys, Waiters: keys * length, Keys: keys, LongestQueue: length}, g.m.Stats())
 	start := time.Now()
 	for i := range seq {
-		g.node(2, Cancel{Seq: (seq/2+i)%seq + 1})
+		g.send(2, Cancel{Seq: (seq/2+i)%seq + 1})
 	}
 	took := time.Since(start)
-	require.Equal(t, Stats{Leases: keys, Keys: keys}, g.m.Stats())
+	require.Equal(t, Stats{Sessions: members, Leases: keys, Keys: keys}, g.m.Stats())
 	require.NoError(t, g.m.Check())
 	return took
 }
@@ -136,16 +169,16 @@ func TestMultiKey_LongQueueWithMaxClaims(t *testing.T) {
 	skipIfCheckingInvariants(t)
 	g := newGroup(t)
 	keys := manyKeys(MaxClaims)
-	g.node(1, acquire(1, keys...))
+	g.send(1, acquire(1, keys...))
 	for seq := Seq(1); seq <= 200; seq++ {
-		g.node(2, waitFor(seq, keys...))
+		g.send(2, waitFor(seq, keys...))
 	}
 	for seq := Seq(1); seq <= 200; seq++ {
 		var events []Event
 		if seq == 1 {
-			events = g.node(1, Release{Seq: 1})
+			events = g.send(1, Release{Seq: 1})
 		} else {
-			events = g.node(2, Release{Seq: seq - 1})
+			events = g.send(2, Release{Seq: seq - 1})
 		}
 		require.Equal(t, leaseID(2, seq), events[1].(Granted).Lease)
 		require.Len(t, events, 2)
@@ -170,7 +203,7 @@ func TestLoad_SizesKeyTableByHeldKeys(t *testing.T) {
 	g := newGroup(t)
 	const waiters = 5000
 	for seq := range Seq(waiters) {
-		g.node(1, waitFor(seq+1, "key"))
+		g.send(1, waitFor(seq+1, "key"))
 	}
 	g.m.TakeChanges()
 	m, err := Load(testBootstrap, sequence(recordsOf(g.m)))

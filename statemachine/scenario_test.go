@@ -13,18 +13,17 @@ import (
 	"github.com/palisade-go/palisade/internal/scenariotest"
 )
 
-// TestScenarios runs the files in testdata against a machine with members 1, 2
-// and 3. Each input line is one of:
+// TestScenarios runs each file in testdata against the result of newGroup. Each
+// input line is one of:
 //
-//	1: CMD; CMD     apply node 1's next batch, which may be empty
-//	1.2#5@9: CMD    the same, overriding the incarnation (2), batch number (5)
-//	                or directory (9); a higher incarnation stays in effect
-//	leader: CMD     apply a leader batch
+//	1: CMD; CMD     apply session 1's next batch, which may be empty
+//	1#5@9: CMD      the same, overriding the batch number (5) or owner (9)
+//	control: CMD    apply a control batch
 //	repeat          apply the previous batch again
 //	state           print the state
 //	restart         reload the machine from its records
 //	counter N       set the token counter
-//	version N       set the machine version (default CurrentVersion)
+//	version N       set the machine version (default InitialVersion)
 //
 // CMD is one of:
 //
@@ -33,21 +32,19 @@ import (
 //	cancel SEQ
 //	release SEQ
 //	close
-//	expire NODE.INCARNATION#BATCH [ttl=10s]
-//	expire-max-hold NODE.INCARNATION.SEQ
-//	sweep NODE
+//	expire SESSION#BATCH [ttl=10s]
+//	expire-max-hold SESSION.SEQ
+//	open OWNER [node=N] [client=S] [instance=S] [max-sessions=100] [max-bytes=N]
 //	upgrade VERSION
 //	unknown CODE VERSION
-//	max-version N   set Batch.MaxVersion
 //	wall N          set Batch.WallTime
 //
-// The output identifies a batch as NODE.INCARNATION#BATCH and a request as
-// NODE.INCARNATION.SEQ.
+// The output identifies a batch as SESSION#BATCH and a request as SESSION.SEQ.
 func TestScenarios(t *testing.T) {
 	scenariotest.Run(t, func(t *testing.T) scenariotest.Handler {
 		s := &scenario{
-			t: t, m: newMachine(), stored: make(map[string]string),
-			incarnation: make(map[NodeID]Incarnation), number: make(map[NodeID]BatchNumber),
+			group: newGroup(t), stored: make(map[string]string), number: make(map[SessionID]BatchNumber),
+			owners: map[SessionID]Owner{1: owner(1), 2: owner(2), 3: owner(3)},
 		}
 		return func(line string) string {
 			out := s.run(line)
@@ -59,12 +56,11 @@ func TestScenarios(t *testing.T) {
 
 // scenario holds the state of one scenario file.
 type scenario struct {
-	t           *testing.T
-	m           *Machine
-	stored      map[string]string // accumulated output of TakeChanges
-	incarnation map[NodeID]Incarnation
-	number      map[NodeID]BatchNumber
-	last        Batch
+	*group
+	stored map[string]string   // accumulated output of TakeChanges
+	owners map[SessionID]Owner // includes deleted sessions
+	number map[SessionID]BatchNumber
+	last   Batch
 }
 
 func (s *scenario) run(line string) string {
@@ -81,16 +77,11 @@ func (s *scenario) run(line string) string {
 	case "repeat":
 		return s.apply(s.last)
 	case "state":
-		return scenariotest.FormatDump(dump(s.t, s.m))
+		return dump(s.t, s.m)
 	case "restart":
-		var err error
-		s.m, err = Load(testBootstrap, s.m.Records())
-		require.NoError(s.t, err)
+		s.restart()
 	case "counter":
 		s.m.meta.Counter = c.UintArg(0)
-		if s.m.meta.Version >= versionTicketTokens {
-			s.m.meta.Ticket = s.m.meta.Counter
-		}
 	case "version":
 		s.m.meta.Version = Version(c.UintArg(0))
 	default:
@@ -99,31 +90,22 @@ func (s *scenario) run(line string) string {
 	return ""
 }
 
-// newBatch returns an empty batch from "leader" or from
-// "node[.incarnation][#number][@directory]".
+// newBatch returns an empty batch from "control" or "session[#number][@owner]".
 func (s *scenario) newBatch(sender string) Batch {
-	if sender == "leader" {
+	if sender == "control" {
 		return Batch{}
 	}
-	sender, directory, _ := strings.Cut(sender, "@")
+	sender, ownerText, _ := strings.Cut(sender, "@")
 	sender, number, _ := strings.Cut(sender, "#")
-	sender, incarnation, _ := strings.Cut(sender, ".")
-	node := NodeID(s.parseUint(sender))
-	b := Batch{Node: node, Incarnation: max(1, s.incarnation[node]), MaxVersion: CurrentVersion}
-	b.Directory[15] = byte(s.parseUint(cmp.Or(directory, sender)))
-	if incarnation != "" {
-		b.Incarnation = Incarnation(s.parseUint(incarnation))
+	id := SessionID(s.parseUint(sender))
+	b := Batch{Session: id, Owner: s.owners[id], Number: s.number[id] + 1}
+	if ownerText != "" {
+		b.Owner = owner(s.parseUint(ownerText))
 	}
-	if b.Incarnation > s.incarnation[node] {
-		s.incarnation[node], s.number[node] = b.Incarnation, 0
-	}
-	b.Number = s.number[node] + 1
 	if number != "" {
 		b.Number = BatchNumber(s.parseUint(number))
 	}
-	if b.Incarnation == s.incarnation[node] {
-		s.number[node] = max(s.number[node], b.Number)
-	}
+	s.number[id] = max(s.number[id], b.Number)
 	return b
 }
 
@@ -150,22 +132,23 @@ func (s *scenario) addCommand(b *Batch, c *scenariotest.Command) {
 		add(CloseSession{})
 	case "expire":
 		e := Expire{TTL: c.Duration("ttl", defaultTTL)}
-		_, err := fmt.Sscanf(c.Arg(0), "%d.%d#%d", &e.Node, &e.Incarnation, &e.LastBatch)
+		_, err := fmt.Sscanf(c.Arg(0), "%d#%d", &e.Session, &e.LastBatch)
 		require.NoError(s.t, err)
 		add(e)
 	case "expire-max-hold":
 		var id LeaseID
-		_, err := fmt.Sscanf(c.Arg(0), "%d.%d.%d", &id.Node, &id.Incarnation, &id.Seq)
+		_, err := fmt.Sscanf(c.Arg(0), "%d.%d", &id.Session, &id.Seq)
 		require.NoError(s.t, err)
 		add(ExpireMaxHold{Lease: id})
-	case "sweep":
-		add(Sweep{Node: NodeID(c.UintArg(0))})
+	case "open":
+		add(OpenSession{
+			Owner: owner(c.UintArg(0)), MaxSessions: c.Uint("max-sessions", 100), MaxBytes: c.Uint("max-bytes", 0),
+			Process: Process{Node: NodeID(c.Uint("node", 0)), Client: c.Option("client"), Instance: c.Option("instance")},
+		})
 	case "upgrade":
 		add(Upgrade{Version: Version(c.UintArg(0))})
 	case "unknown":
 		add(Unknown{Code: c.UintArg(0), Version: Version(c.UintArg(1))})
-	case "max-version":
-		b.MaxVersion = Version(c.UintArg(0))
 	case "wall":
 		b.WallTime = int64(c.UintArg(0))
 	default:
@@ -177,6 +160,9 @@ func (s *scenario) addCommand(b *Batch, c *scenariotest.Command) {
 func (s *scenario) apply(b Batch) string {
 	index := s.m.Meta().Applied + 1
 	events := s.m.Apply(index, decode(s.t, encoded(s.t, b)))
+	for _, e := range only[SessionOpened](events) {
+		s.owners[e.Session] = e.Owner
+	}
 	applyChanges(s.stored, s.m.TakeChanges())
 	require.Equal(s.t, recordMap(s.m), s.stored, "records at index %d", index)
 	return cmp.Or(eventText(events), "(no events)\n")

@@ -91,8 +91,8 @@ func (m *Machine) deleteSession(s *session) {
 	m.emit(SessionDeleted{Session: s.ID})
 }
 
-// bucket lists a session's requests with the same TTL in ticket order. Grouping by
-// TTL lets Expire visit only the requests that it ends.
+// bucket lists a session's requests with the same TTL in ticket order. Grouping
+// by TTL lets Expire visit only the requests that it ends.
 type bucket struct {
 	session    *session
 	ttl        time.Duration

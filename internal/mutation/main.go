@@ -5,7 +5,7 @@
 // Run it from the repository root:
 //
 //	go run ./internal/mutation            # all mutants
-//	go run ./internal/mutation sweep ttl  # names that contain "sweep" or "ttl"
+//	go run ./internal/mutation quota ttl  # names that contain "quota" or "ttl"
 //	go run ./internal/mutation -list
 //
 // Mutants are defined in mutants/*.txt:

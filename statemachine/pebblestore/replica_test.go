@@ -241,13 +241,13 @@ func BenchmarkStart(b *testing.B) {
 	commitBatch := func(state *ReplicaState, n int, value []byte) {
 		records := make([]statemachine.Record, batchSize)
 		for i := range records {
-			key := make([]byte, 25) // the length of a lease key
-			binary.BigEndian.PutUint64(key[17:], uint64(n*batchSize+i))
+			key := make([]byte, 17) // the length of a lease key
+			binary.BigEndian.PutUint64(key[9:], uint64(n*batchSize+i))
 			records[i] = statemachine.Record{Key: key, Value: value}
 		}
 		require.NoError(b, state.Commit(records))
 	}
-	var read, swept, compacted float64
+	var read, deleted, compacted float64
 	for range b.N {
 		s, err := Open(b.TempDir(), Options{})
 		require.NoError(b, err)
@@ -279,7 +279,7 @@ func BenchmarkStart(b *testing.B) {
 		require.NoError(b, s.Flush())
 		after := s.db.Metrics()
 		require.NoError(b, s.Close())
-		swept += float64(testutil.CPUTime() - start)
+		deleted += float64(testutil.CPUTime() - start)
 		written := func(level int) uint64 {
 			return after.Levels[level].TableBytesCompacted - before.Levels[level].TableBytesCompacted
 		}
@@ -289,6 +289,6 @@ func BenchmarkStart(b *testing.B) {
 	}
 	per := float64(b.N) * leases
 	b.ReportMetric(read/per, "cpu-ns/read")
-	b.ReportMetric(swept/per, "cpu-ns/swept")
-	b.ReportMetric(compacted/per, "B-compacted/swept")
+	b.ReportMetric(deleted/per, "cpu-ns/deleted")
+	b.ReportMetric(compacted/per, "B-compacted/deleted")
 }
