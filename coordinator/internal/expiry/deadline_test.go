@@ -61,7 +61,7 @@ func TestMaxHoldQueue_MatchesModel(t *testing.T) {
 	var l maxHoldQueue
 	model := make(map[statemachine.LeaseID]clock.Instant)
 	for range 5_000 {
-		id := statemachine.LeaseID{Node: 1, Incarnation: 1, Seq: statemachine.Seq(random.Intn(50))}
+		id := statemachine.LeaseID{Session: 1, Seq: statemachine.Seq(random.Intn(50))}
 		if random.Intn(2) == 0 {
 			model[id] = clock.Instant(random.Intn(1000))
 			l.add(id, model[id])
@@ -86,8 +86,7 @@ func TestMaxHoldQueue_MatchesModel(t *testing.T) {
 func TestMaxHoldQueue_BreaksTiesByLeaseID(t *testing.T) {
 	var l maxHoldQueue
 	for _, id := range []statemachine.LeaseID{
-		{Node: 2, Incarnation: 1, Seq: 1}, {Node: 1, Incarnation: 2, Seq: 1},
-		{Node: 1, Incarnation: 1, Seq: 2}, {Node: 1, Incarnation: 1, Seq: 1},
+		{Session: 2, Seq: 1}, {Session: 1, Seq: 2}, {Session: 1, Seq: 1},
 	} {
 		l.add(id, 7)
 	}
@@ -100,5 +99,5 @@ func TestMaxHoldQueue_BreaksTiesByLeaseID(t *testing.T) {
 		order = append(order, id.String())
 		l.remove(id)
 	}
-	require.Equal(t, []string{"1.1.1", "1.1.2", "1.2.1", "2.1.1"}, order)
+	require.Equal(t, []string{"1.1", "1.2", "2.1"}, order)
 }

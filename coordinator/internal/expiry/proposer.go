@@ -160,7 +160,8 @@ func (p *Proposer) IsLeader() bool { return p.leader }
 // Due returns the commands to propose now and marks them as pending. It returns
 // the zero Plan unless the Proposer is promoted.
 //
-// It takes O(active sessions × distinct TTLs) time, plus O(log n) per expired max hold.
+// It takes O(active sessions × distinct TTLs) time, plus O(log n) per expired max
+// hold.
 func (p *Proposer) Due(now clock.Instant, m *statemachine.Machine) Plan {
 	if !p.leader {
 		return Plan{}
@@ -261,7 +262,7 @@ func (p *Proposer) renew(now clock.Instant, id statemachine.SessionID, batch sta
 }
 
 // LastRenewal returns when this replica applied the session's last batch, or false
-// for an unknown session.
+// if the session is deleted or has been empty and idle since Reset.
 func (p *Proposer) LastRenewal(id statemachine.SessionID) (clock.Instant, bool) {
 	s := p.sessions[id]
 	if s == nil {

@@ -21,29 +21,17 @@ type group struct {
 	machine  *statemachine.Machine
 	proposer *Proposer
 	index    statemachine.Index
-	nodes    map[statemachine.NodeID]*sender
+	seq      statemachine.Seq
 	sooner   bool // result of the last Observe
 }
 
-// sender holds a node's sequence numbers.
-type sender struct {
-	incarnation statemachine.Incarnation
-	batch       statemachine.BatchNumber
-	seq         statemachine.Seq
-}
-
-// newGroup returns a follower of an empty three-node group.
+// newGroup returns a follower of a group in which nodes 1 to 3 have empty sessions.
 func newGroup(t *testing.T) *group {
-	g := &group{
-		t:        t,
-		machine:  statemachine.New(statemachine.Bootstrap{Group: 1, Members: []statemachine.NodeID{1, 2, 3}}),
-		proposer: New(retry),
-		nodes:    make(map[statemachine.NodeID]*sender),
-	}
-	for node := statemachine.NodeID(1); node <= 3; node++ {
-		g.nodes[node] = &sender{incarnation: 1}
-	}
+	g := &group{t: t, machine: statemachine.New(statemachine.Bootstrap{Group: 1}), proposer: New(retry)}
 	g.proposer.Reset(g.now, g.machine)
+	for node := statemachine.NodeID(1); node <= 3; node++ {
+		g.open(node)
+	}
 	return g
 }
 
@@ -54,34 +42,32 @@ func newLeader(t *testing.T) *group {
 	return g
 }
 
-// send applies the next batch of a node.
-func (g *group) send(node statemachine.NodeID, commands ...statemachine.Command) {
-	s := g.nodes[node]
-	s.batch++
-	g.apply(statemachine.Batch{
-		Node: node, Directory: statemachine.DirectoryID{byte(node)}, Incarnation: s.incarnation,
-		Number: s.batch, MaxVersion: statemachine.CurrentVersion, Commands: commands,
-	})
+func owner(node statemachine.NodeID) statemachine.Owner { return statemachine.Owner{byte(node)} }
+
+func (g *group) open(node statemachine.NodeID) {
+	g.commit([][]statemachine.Command{{statemachine.OpenSession{Owner: owner(node), Process: statemachine.Process{Node: node}, MaxSessions: 3}}})
 }
 
-// restart applies the first batch of a node's next incarnation.
-func (g *group) restart(node statemachine.NodeID) {
-	s := g.nodes[node]
-	s.incarnation++
-	s.batch = 0
-	g.send(node)
+// batch returns the next batch of a node.
+func (g *group) batch(node statemachine.NodeID, commands ...statemachine.Command) statemachine.Batch {
+	s := g.machine.SessionState(owner(node))
+	return statemachine.Batch{Session: s.Session, Owner: owner(node), Number: s.LastBatch + 1, Commands: commands}
+}
+
+// send applies the next batch of a node.
+func (g *group) send(node statemachine.NodeID, commands ...statemachine.Command) {
+	g.apply(g.batch(node, commands...))
 }
 
 // lease acquires a new key for a node.
 func (g *group) lease(node statemachine.NodeID, ttl, maxHold time.Duration) statemachine.LeaseID {
-	s := g.nodes[node]
-	s.seq++
-	key := fmt.Sprintf("key-%d-%d-%d", node, s.incarnation, s.seq)
-	g.send(node, statemachine.Acquire{
-		Seq: s.seq, Claims: []statemachine.Claim{{Key: key, Mode: statemachine.Exclusive}},
+	g.seq++
+	b := g.batch(node, statemachine.Acquire{
+		Seq: g.seq, Claims: []statemachine.Claim{{Key: fmt.Sprint("key-", g.seq), Mode: statemachine.Exclusive}},
 		TTL: ttl, MaxHold: maxHold,
 	})
-	id := statemachine.LeaseID{Node: node, Incarnation: s.incarnation, Seq: s.seq}
+	g.apply(b)
+	id := statemachine.LeaseID{Session: b.Session, Seq: g.seq}
 	_, held := g.machine.Lease(id)
 	require.True(g.t, held)
 	return id
@@ -132,8 +118,8 @@ func (g *group) one(plan Plan) statemachine.Command {
 
 // expireOf returns the Expire command for a node's last batch.
 func (g *group) expireOf(node statemachine.NodeID, ttl time.Duration) statemachine.Expire {
-	s := g.nodes[node]
-	return statemachine.Expire{Node: node, Incarnation: s.incarnation, LastBatch: s.batch, TTL: ttl}
+	s := g.machine.SessionState(owner(node))
+	return statemachine.Expire{Session: s.Session, LastBatch: s.LastBatch, TTL: ttl}
 }
 
 func TestProposer_Expire(t *testing.T) {
@@ -258,12 +244,8 @@ func TestProposer_Expire(t *testing.T) {
 		g.lease(1, 2*time.Second, 0)
 		g.run(2 * time.Second)
 		// Apply a batch without calling Observe.
-		s := g.nodes[1]
-		s.batch++
 		g.index++
-		g.machine.Apply(g.index, statemachine.Batch{
-			Node: 1, Directory: statemachine.DirectoryID{1}, Incarnation: 1, Number: s.batch,
-		})
+		g.machine.Apply(g.index, g.batch(1))
 		require.Empty(t, g.run(4*time.Second))
 		require.Equal(t, g.expireOf(1, 2*time.Second), g.one(g.due()))
 	})
@@ -289,79 +271,48 @@ func TestProposer_ResetDropsOldState(t *testing.T) {
 	g.proposer.Reset(g.now, newGroup(t).machine)
 	require.Empty(t, g.proposer.maxHolds.entries)
 	require.Empty(t, g.proposer.maxHolds.byLease)
-	require.Zero(t, g.proposer.sessions[1].incarnation)
+	require.Empty(t, g.proposer.sessions)
 }
 
-func TestProposer_Sweep(t *testing.T) {
-	t.Run("superseded session", func(t *testing.T) {
-		g := newLeader(t)
-		g.lease(1, 2*time.Second, 0)
-		g.due()
-		g.restart(1)
-		require.True(t, g.sooner)
-		plan := g.due()
-		require.Equal(t, statemachine.Sweep{Node: 1}, g.one(plan))
-		g.commit(plan.Batches)
-		require.Zero(t, g.machine.Stats().Leases)
-		require.Empty(t, g.due().Batches)
-	})
-
-	t.Run("closed session", func(t *testing.T) {
-		g := newLeader(t)
-		g.lease(1, 2*time.Second, 0)
-		g.run(1900 * time.Millisecond)
-		g.send(1, statemachine.CloseSession{})
-		require.True(t, g.sooner)
-		require.Equal(t, statemachine.Sweep{Node: 1}, g.one(g.due()))
-		again := g.run(5 * time.Second)
-		require.NotEmpty(t, again)
-		for _, commands := range again {
-			require.Equal(t, []statemachine.Command{statemachine.Sweep{Node: 1}}, commands)
-		}
-	})
-
-	t.Run("continues after the per-entry limit", func(t *testing.T) {
-		g := newLeader(t)
-		for range statemachine.MaxExpiriesPerEntry + 1 {
-			g.lease(1, 2*time.Second, 0)
-		}
-		g.restart(1)
-		for _, remaining := range []int{1, 0} {
-			plan := g.due()
-			require.Equal(t, statemachine.Sweep{Node: 1}, g.one(plan))
-			require.Empty(t, g.due().Batches)
-			g.commit(plan.Batches)
-			require.True(t, g.sooner)
-			require.Equal(t, remaining, g.machine.Stats().Leases)
-		}
-		require.Empty(t, g.due().Batches)
-	})
-
-	t.Run("retried despite renewals", func(t *testing.T) {
-		g := newLeader(t)
-		g.lease(1, time.Hour, 0)
-		g.restart(1)
-		require.Len(t, g.due().Batches, 1)
-		g.at(retry / 2)
-		g.send(1)
-		require.Empty(t, g.due().Batches)
-		g.at(retry)
-		require.Equal(t, statemachine.Sweep{Node: 1}, g.one(g.due()))
-	})
-}
-
-func TestProposer_UpgradeWaitsForAllMembers(t *testing.T) {
+// The requests that CloseSession leaves behind expire without waiting for their TTL.
+func TestProposer_ClosedSession(t *testing.T) {
 	g := newLeader(t)
-	for node := statemachine.NodeID(1); node <= 3; node++ {
-		require.Empty(t, g.due().Batches)
-		g.send(node)
+	for range 2 * statemachine.MaxExpiriesPerEntry {
+		g.lease(1, time.Minute, 0)
 	}
-	require.True(t, g.sooner)
-	plan := g.due()
-	require.Equal(t, statemachine.Upgrade{Version: statemachine.CurrentVersion}, g.one(plan))
+	g.lease(1, time.Hour, 0)
 	require.Empty(t, g.due().Batches)
-	g.commit(plan.Batches)
+	g.send(1, statemachine.CloseSession{})
+	require.True(t, g.sooner)
+	want := g.expireOf(1, time.Hour)
+	require.Equal(t, want, g.one(g.due())) // this proposal is lost
+	require.Empty(t, g.run(retry))
+	for _, remaining := range []int{1, 0} {
+		plan := g.due()
+		require.Equal(t, want, g.one(plan))
+		require.Empty(t, g.due().Batches, "one entry at a time")
+		g.commit(plan.Batches)
+		require.True(t, g.sooner)
+		require.Equal(t, remaining, g.machine.Stats().Leases)
+	}
 	require.Empty(t, g.run(time.Minute))
+	require.Empty(t, g.proposer.sessions)
+}
+
+func TestProposer_ForgetsDeletedSessions(t *testing.T) {
+	g := newGroup(t)
+	g.at(time.Second)
+	g.send(1)
+	g.lease(2, time.Hour, time.Hour)
+	g.send(3)
+	g.open(4) // evicts session 1
+	g.send(2, statemachine.CloseSession{})
+	require.Len(t, g.proposer.sessions, 1)
+	require.Empty(t, g.proposer.maxHolds.entries)
+	_, ok := g.proposer.LastRenewal(1)
+	require.False(t, ok)
+	renewed, _ := g.proposer.LastRenewal(3)
+	require.Equal(t, g.now, renewed)
 }
 
 func TestProposer_Wake(t *testing.T) {
@@ -439,7 +390,8 @@ func TestProposer_Deterministic(t *testing.T) {
 				maxHold := time.Duration(random.Intn(3)) * time.Second
 				g.lease(node, time.Duration(1+random.Intn(4))*time.Second, maxHold)
 			case 4:
-				g.restart(node)
+				g.send(node, statemachine.CloseSession{})
+				g.open(node)
 			case 5:
 				g.proposer.Promote(g.now)
 			case 6:
@@ -470,7 +422,6 @@ func TestProposer_Leadership(t *testing.T) {
 	t.Run("follower proposes nothing", func(t *testing.T) {
 		g := newGroup(t)
 		g.lease(1, 2*time.Second, time.Second)
-		g.restart(1)
 		g.at(time.Minute)
 		require.Equal(t, Plan{}, g.proposer.Due(g.now, g.machine))
 		g.proposer.Promote(g.now)
@@ -602,7 +553,7 @@ func TestProposer_MaxHold(t *testing.T) {
 		require.Empty(t, g.run(5*time.Second))
 		g.send(1, statemachine.Release{Seq: first.Seq})
 		require.Empty(t, g.run(8*time.Second))
-		require.Equal(t, statemachine.ExpireMaxHold{Lease: statemachine.LeaseID{Node: 2, Incarnation: 1, Seq: 1}}, g.one(g.due()))
+		require.Equal(t, statemachine.ExpireMaxHold{Lease: statemachine.LeaseID{Session: 2, Seq: 1}}, g.one(g.due()))
 	})
 
 	t.Run("wakes the loop early", func(t *testing.T) {

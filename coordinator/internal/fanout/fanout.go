@@ -50,7 +50,7 @@ func New[S Subscriber]() *Table[S] {
 
 // Subscribe delivers the state of the owner's session in m to s, and makes s the
 // owner's only subscriber. m must include every entry published so far, and may
-// be ahead of them.
+// be ahead of them. A replaced subscriber is not notified.
 func (t *Table[S]) Subscribe(m *statemachine.Machine, owner statemachine.Owner, s S) {
 	if old := t.byOwner[owner]; old != nil {
 		t.setSession(old, 0)

@@ -30,8 +30,12 @@ func newFixture(t *testing.T) *fixture {
 	return &fixture{Candidate: New(self, election), t: t, now: clock.Instant(time.Hour), leader: other, settled: true, eligible: true}
 }
 
+func sessionOf(node statemachine.NodeID) statemachine.SessionID {
+	return statemachine.SessionID(10 + node)
+}
+
 func served(node statemachine.NodeID) []statemachine.Event {
-	return []statemachine.Event{statemachine.Granted{Lease: statemachine.LeaseID{Node: node}}}
+	return []statemachine.Event{statemachine.Granted{Lease: statemachine.LeaseID{Session: sessionOf(node)}}}
 }
 
 // load simulates windows with the given numbers of local and remote requests. It
@@ -44,7 +48,7 @@ func (f *fixture) load(windows, mine, others int) Step {
 			if n >= mine {
 				node = other
 			}
-			f.Observe(served(node), f.now)
+			f.Observe(sessionOf(self), served(node), f.now)
 			f.now = f.now.Add(election / time.Duration(mine+others))
 			if step := f.step(); step != StepNone {
 				return step
@@ -101,7 +105,7 @@ func TestCandidate_Threshold(t *testing.T) {
 		require.Equal(t, StepNone, f.load(20, 100, 0))
 		f.now = f.now.Add(2 * time.Hour)
 		for range Windows { // isolated requests must not be paused
-			f.Observe(served(self), f.now)
+			f.Observe(sessionOf(self), served(self), f.now)
 			require.Equal(t, StepNone, f.step())
 			f.now = f.now.Add(election)
 		}
@@ -118,7 +122,7 @@ func TestCandidate_Threshold(t *testing.T) {
 		step := StepNone
 		for step == StepNone {
 			require.Less(t, f.now, clock.Instant(2*time.Hour))
-			f.Observe([]statemachine.Event{statemachine.CommandRejected{Node: self}}, f.now)
+			f.Observe(sessionOf(self), []statemachine.Event{statemachine.CommandRejected{Session: sessionOf(self)}}, f.now)
 			f.now = f.now.Add(election / MinRequests / 2)
 			step = f.step()
 		}
@@ -148,7 +152,7 @@ func TestCandidate_WaitsForIdleGroup(t *testing.T) {
 		require.Equal(t, StepPause, f.load(20, 100, 0))
 		began := f.now
 		f.now = f.now.Add(election / 100)
-		f.Observe(served(self), f.now)
+		f.Observe(sessionOf(self), served(self), f.now)
 		f.settled = true
 		require.Equal(t, StepNone, f.step())
 		require.Equal(t, StepTransfer, f.wait())
@@ -172,7 +176,7 @@ func TestCandidate_WaitsForIdleGroup(t *testing.T) {
 		require.Equal(t, StepPause, f.load(20, 100, 0))
 		for {
 			f.now = f.now.Add(election / 60)
-			f.Observe(served(other), f.now)
+			f.Observe(sessionOf(self), served(other), f.now)
 			if step := f.step(); step != StepNone {
 				require.Equal(t, StepResume, step)
 				return

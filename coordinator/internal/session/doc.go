@@ -10,7 +10,9 @@
 //
 // A Session asks the group to open a session when it first has something to send.
 // If the group later deletes that session, the Session discards its batches,
-// opens another and resubmits the requests whose callers are still waiting.
+// opens another and resubmits the requests whose callers are still waiting. It
+// first waits for up to Config.Attempt if the deleted session was never used. If
+// the group has no room for a session, all requests are rejected.
 //
 // # Request lifecycle
 //

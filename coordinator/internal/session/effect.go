@@ -83,9 +83,9 @@ type Failing struct{}
 type Recovered struct{}
 
 // BarrierReached reports that a batch first sent after the Barrier call has been
-// applied. The session was therefore renewed after the call, and has seen
-// the outcome of all earlier batches. Commands that did not fit
-// into those batches may still be pending.
+// applied. The session was therefore renewed after the call, and has seen the
+// outcome of all earlier batches. Commands that did not fit into those batches
+// may still be pending.
 type BarrierReached struct{ Ref Ref }
 
 // Closed reports that the session is closed. It sends nothing afterwards.

@@ -40,7 +40,7 @@ func (s *Session) Applied(index statemachine.Index, events []statemachine.Event,
 				s.onEnded(r, lossReason(e.Reason))
 			}
 		case statemachine.SessionDeleted:
-			s.onDeleted()
+			s.onDeleted(now)
 		}
 	}
 	if local != nil {
@@ -62,13 +62,22 @@ func (s *Session) onOpenResult(e statemachine.Event) {
 		}
 	case statemachine.SessionRejected:
 		if e.Owner == s.cfg.Owner {
-			s.cfg.OpenAtStart = false
-			s.batcher.DropPending()
-			for _, r := range s.sorted() {
-				s.remove(r)
-				s.emit(Rejected{Ref: r.ref, Reason: statemachine.RejectedNoSession})
-			}
+			s.onOpenRejected()
 		}
+	}
+}
+
+// onOpenRejected rejects all requests. Barriers cannot be rejected, so they retry
+// when the attempt times out.
+func (s *Session) onOpenRejected() {
+	s.cfg.OpenAtStart = false
+	if len(s.barriers) == 0 {
+		s.open = nil
+	}
+	s.batcher.DropPending()
+	for _, r := range s.sorted() {
+		s.remove(r)
+		s.emit(Rejected{Ref: r.ref, Reason: statemachine.RejectedNoSession})
 	}
 }
 
@@ -79,7 +88,13 @@ func (s *Session) onOpened(id statemachine.SessionID) {
 
 // onDeleted handles the deletion of the session. The group has none of its
 // requests and ignores its batches from now on.
-func (s *Session) onDeleted() {
+func (s *Session) onDeleted(now clock.Instant) {
+	if !s.batcher.HasSettled() {
+		// Other processes may be competing for the last free sessions. If all reopened
+		// immediately, they would keep evicting each other before their first batch.
+		s.open = new(batcher.Inflight)
+		s.open.RetryAt = now.Add(s.jitter(s.open, s.cfg.Attempt))
+	}
 	s.batcher = batcher.New(s.cfg.Owner)
 	for i := range s.barriers {
 		s.barriers[i].number = s.batcher.Next()

@@ -15,8 +15,8 @@ import (
 // A state older than the last processed entry is ignored. It comes from a lagging
 // replica and may lack live leases or the session itself.
 //
-// Batches after state.LastBatch stay in flight. Every other batch either
-// took effect or never will, and the state shows which.
+// Batches after state.LastBatch stay in flight. Every other batch either took
+// effect or never will, and the state shows which.
 func (s *Session) Installed(state statemachine.SessionState, now clock.Instant) {
 	if state.Index < s.lastIndex {
 		return
@@ -29,7 +29,7 @@ func (s *Session) Installed(state statemachine.SessionState, now clock.Instant) 
 func (s *Session) resync(state statemachine.SessionState, now clock.Instant) {
 	if state.Session != s.ID() {
 		if s.ID() != 0 {
-			s.onDeleted()
+			s.onDeleted(now)
 		}
 		if state.Session != 0 {
 			s.onOpened(state.Session)
@@ -112,7 +112,8 @@ func (s *Session) reconcileRequest(r *request, index stateIndex, now clock.Insta
 	switch g, ok := index[r.seq]; {
 	case r.phase == queued && g.token != 0:
 		s.onGranted(r.seq, g, now)
-	case (r.phase == queued || r.phase == held) && !ok: // a held lease may still be queued after a handoff
+	case (r.phase == queued || r.phase == held) && !ok:
+		// The token is not checked, because a handoff recipient may still be queued.
 		s.onEnded(r, LostUnknown)
 	}
 }

@@ -9,25 +9,25 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
-	"github.com/palisade-go/palisade/coordinator/internal/session/batcher"
 	"github.com/palisade-go/palisade/internal/scenariotest"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// TestScenarios runs the files in testdata against node 1's Session and a state
-// machine. A sent batch reaches the log only through the deliver command. Output
-// lines start with "log" for log entries and "->" for effects.
+// TestScenarios runs the files in testdata against a Session and a state machine.
+// Initially the Session is open with ID 1, and other processes own sessions 2 and
+// 3. A sent batch reaches the log only through the deliver command. Batch 0 is the
+// OpenSession. Output lines start with "log" for log entries and "->" for effects.
 //
 // These commands call the Session:
 //
-//	start                         first Flush
+//	new [open-at-start]           start over with a group that has no sessions
 //	acquire NAME KEY... [ttl=10s] [max-hold=D] [max-waiters=N]
 //	try NAME KEY...               like acquire, but without waiting
 //	cancel|release|mark-lost NAME
 //	barrier|cancel-barrier NAME
 //	close
 //	pause D                       PauseUntil(now + D)
-//	leader-changed
+//	resend
 //	fail N [attempt=N]            AttemptFailed for batch N
 //	advance D                     advance the clock, flushing as Next requires
 //	jump D                        advance the clock without flushing
@@ -35,15 +35,16 @@ import (
 // These commands control the group:
 //
 //	deliver|drop N...             apply or discard batches
-//	other NODE acquire|try|cancel|release SEQ KEY...
-//	                              apply a command from another node
+//	other SESSION acquire|try|cancel|release SEQ KEY...
+//	                              apply a command from another session
 //	expire [last=N] [ttl=10s]     apply a leader command
 //	expire-max-hold NAME
-//	sweep
-//	upgrade                       upgrade from version 1 to CurrentVersion
-//	forge [incarnation=N] [directory=N] [number=N] [acquire=SEQ]
-//	                              apply a node 1 batch that the Session did not send
+//	reject                        apply an OpenSession that exceeds the limit
+//	evict                         evict the session, which must be empty
+//	forge [number=N] [acquire=SEQ]
+//	                              apply a batch that the Session did not send
 //	stall|resume                  withhold or deliver events
+//	replay                        deliver all events again, like a lagging replica
 //	save NAME                     save a snapshot
 //	install [NAME]                install the current or a saved snapshot
 //	state                         print the session and the state machine
@@ -51,18 +52,38 @@ func TestScenarios(t *testing.T) {
 	scenariotest.Run(t, func(t *testing.T) scenariotest.Handler { return newScenario(t).run })
 }
 
-const self = statemachine.NodeID(1)
+// self is the owner of the Session under test.
+var self = statemachine.Owner{1}
 
 // testConfig returns the Config for an election timeout of one second.
-func testConfig(identity batcher.Identity) Config {
-	seq := statemachine.Seq(0)
-	return Config{
-		Identity: identity,
-		NextSeq:  func() statemachine.Seq { seq++; return seq },
-		Wall:     func() int64 { return 0 },
-		Attempt:  time.Second,
-		Backoff:  50 * time.Millisecond,
+func testConfig(owner statemachine.Owner) Config {
+	return Config{Owner: owner, Wall: func() int64 { return 0 }, Attempt: time.Second, Backoff: 50 * time.Millisecond}
+}
+
+func control(c statemachine.Command) statemachine.Batch {
+	return statemachine.Batch{Commands: []statemachine.Command{c}}
+}
+
+func openClient(owner statemachine.Owner, maxSessions uint64) statemachine.Batch {
+	return control(statemachine.OpenSession{Owner: owner, Process: statemachine.Process{Client: "c"}, MaxSessions: maxSessions})
+}
+
+// apply applies b as the next log entry.
+func apply(m *statemachine.Machine, b statemachine.Batch) entry {
+	index := m.Meta().Applied + 1
+	return entry{index, m.Apply(index, b)}
+}
+
+// newOpen returns a client's open Session with ID 1, and a group that also has the
+// member sessions 2 and 3.
+func newOpen() (*Session, *statemachine.Machine) {
+	s, m := New(testConfig(self)), statemachine.New(statemachine.Bootstrap{Group: 1})
+	apply(m, openClient(self, 1))
+	for node := statemachine.NodeID(2); node <= 3; node++ {
+		apply(m, control(statemachine.OpenSession{Owner: statemachine.Owner{byte(node)}, Process: statemachine.Process{Node: node}, MaxSessions: 2}))
 	}
+	s.Installed(m.SessionState(self), 0)
+	return s, m
 }
 
 // scenario holds the state of one scenario file.
@@ -71,12 +92,11 @@ type scenario struct {
 	session *Session
 	now     clock.Instant
 	machine *statemachine.Machine
-	index   statemachine.Index
 	// sent holds the batches available for delivery.
 	sent     map[statemachine.BatchNumber][]byte
 	stalled  bool
 	withheld []entry // entries withheld while stalled
-	others   map[statemachine.NodeID]statemachine.BatchNumber
+	log      []entry
 	saved    map[string]statemachine.SessionState
 	refs     map[string]Ref
 	out      transcript
@@ -90,14 +110,12 @@ type entry struct {
 
 func newScenario(t *testing.T) *scenario {
 	s := &scenario{
-		t:       t,
-		session: New(testConfig(batcher.Identity{Node: self, Directory: statemachine.DirectoryID{1}, Incarnation: 1})),
-		machine: statemachine.New(statemachine.Bootstrap{Group: 1, Members: []statemachine.NodeID{1, 2, 3}}),
-		sent:    map[statemachine.BatchNumber][]byte{},
-		others:  map[statemachine.NodeID]statemachine.BatchNumber{},
-		saved:   map[string]statemachine.SessionState{},
-		refs:    map[string]Ref{},
+		t:     t,
+		sent:  map[statemachine.BatchNumber][]byte{},
+		saved: map[string]statemachine.SessionState{},
+		refs:  map[string]Ref{},
 	}
+	s.session, s.machine = newOpen()
 	s.out.names = map[Ref]string{}
 	return s
 }
@@ -134,8 +152,10 @@ func claims(keys []string) []statemachine.Claim {
 func (s *scenario) sessionCommand(c *scenariotest.Command) bool {
 	name := func() Ref { return s.ref(c.Arg(0)) }
 	switch c.Verb {
-	case "start":
-		s.session.Flush(s.now)
+	case "new":
+		cfg := testConfig(self)
+		cfg.OpenAtStart = c.Arg(0) == "open-at-start"
+		s.session, s.machine = New(cfg), statemachine.New(statemachine.Bootstrap{Group: 1})
 	case "acquire", "try":
 		words := c.Args()
 		s.session.Acquire(s.ref(words[0]), Request{
@@ -157,15 +177,13 @@ func (s *scenario) sessionCommand(c *scenariotest.Command) bool {
 		s.session.Close(s.now)
 	case "pause":
 		s.session.PauseUntil(s.now.Add(s.duration(c)))
-	case "leader-changed":
-		s.session.LeaderChanged(s.now)
+	case "resend":
+		s.session.Resend(s.now)
 	case "fail":
 		number := statemachine.BatchNumber(c.UintArg(0))
 		attempt := 0
-		for _, f := range s.session.batcher.Inflight() {
-			if f.Number == number {
-				attempt = f.Attempt
-			}
+		if f, ok := s.session.Inflight(number); ok {
+			attempt = f.Attempt
 		}
 		s.session.AttemptFailed(number, int(c.Uint("attempt", uint64(attempt))), s.now)
 	case "advance":
@@ -214,7 +232,7 @@ func (s *scenario) drainEffects() {
 	for _, e := range s.session.Effects() {
 		if send, ok := e.(Send); ok {
 			before, again := s.sent[send.Number]
-			require.True(s.t, !again || string(before) == string(send.Data), "retry differs from the first attempt")
+			require.True(s.t, !again || send.Attempt == 1 || string(before) == string(send.Data), "retry differs from the first attempt")
 			s.sent[send.Number] = send.Data
 		}
 		s.out.effect(s.now, e)
@@ -233,47 +251,42 @@ func (s *scenario) groupCommand(c *scenariotest.Command) bool {
 				delete(s.sent, number)
 				continue
 			}
-			batch, err := statemachine.DecodeBatch(data)
-			require.NoError(s.t, err)
-			s.commit(batch)
+			s.commit(decode(s.t, self, data))
 		}
 	case "other":
 		s.other(c)
 	case "expire":
-		current, _ := s.machine.Session(self)
-		s.leader(statemachine.Expire{
-			Node: self, Incarnation: current.Incarnation,
+		current := s.machine.SessionState(self)
+		s.commit(control(statemachine.Expire{
+			Session:   current.Session,
 			LastBatch: statemachine.BatchNumber(c.Uint("last", uint64(current.LastBatch))), TTL: c.Duration("ttl", 10*time.Second),
-		})
+		}))
 	case "expire-max-hold":
-		s.leader(statemachine.ExpireMaxHold{Lease: statemachine.LeaseID{
-			Node: self, Incarnation: 1, Seq: s.session.byRef[s.refs[c.Arg(0)]].seq,
-		}})
-	case "sweep":
-		s.leader(statemachine.Sweep{Node: self})
-	case "upgrade":
-		for node := statemachine.NodeID(2); node <= 3; node++ {
-			s.commitFrom(node)
-		}
-		s.leader(statemachine.Upgrade{Version: statemachine.CurrentVersion})
-		require.Equal(s.t, statemachine.CurrentVersion, s.machine.Meta().Version)
+		s.commit(control(statemachine.ExpireMaxHold{Lease: statemachine.LeaseID{
+			Session: s.session.ID(), Seq: s.session.byRef[s.refs[c.Arg(0)]].seq,
+		}}))
+	case "reject":
+		s.commit(openClient(self, 0))
+	case "evict":
+		other := statemachine.Owner{9}
+		s.commit(openClient(other, 1))
+		apply(s.machine, nextBatch(s.machine, other, statemachine.CloseSession{}))
 	case "forge":
 		s.forge(c)
 	case "stall":
 		s.stalled = true
 	case "resume":
 		s.stalled = false
-		for _, e := range s.withheld {
-			s.session.Applied(e.index, e.events, s.now)
-			s.session.Flush(s.now)
-		}
+		s.publish(s.withheld...)
 		s.withheld = nil
+	case "replay":
+		s.publish(s.log...)
 	case "save":
-		s.saved[c.Arg(0)] = s.snapshot()
+		s.saved[c.Arg(0)] = s.machine.SessionState(self)
 	case "install":
 		state, ok := s.saved[c.Arg(0)]
 		if !ok {
-			state = s.snapshot()
+			state = s.machine.SessionState(self)
 		}
 		s.session.Installed(state, s.now)
 		s.session.Flush(s.now)
@@ -287,31 +300,40 @@ func (s *scenario) groupCommand(c *scenariotest.Command) bool {
 
 // commit applies a batch and, unless stalled, passes its events to the session.
 func (s *scenario) commit(b statemachine.Batch) {
-	s.index++
-	events := s.machine.Apply(s.index, b)
-	s.out.log(s.index, events)
+	e := apply(s.machine, b)
+	s.log = append(s.log, e)
+	s.out.log(e.index, e.events)
 	switch {
-	case len(events) == 0:
+	case len(e.events) == 0:
 	case s.stalled:
-		s.withheld = append(s.withheld, entry{s.index, events})
+		s.withheld = append(s.withheld, e)
 	default:
-		s.session.Applied(s.index, events, s.now)
+		s.publish(e)
+	}
+}
+
+func (s *scenario) publish(entries ...entry) {
+	for _, e := range entries {
+		s.session.Applied(e.index, e.events, s.now)
 		s.session.Flush(s.now)
 		s.drainEffects()
 	}
 }
 
-func (s *scenario) leader(c statemachine.Command) {
-	s.commit(statemachine.Batch{Commands: []statemachine.Command{c}})
+// decode returns the batch to propose for Send.Data. The group admits one client.
+func decode(t *testing.T, owner statemachine.Owner, data []byte) statemachine.Batch {
+	if data == nil {
+		return openClient(owner, 1)
+	}
+	batch, err := statemachine.DecodeBatch(data)
+	require.NoError(t, err)
+	return batch
 }
 
-// commitFrom commits the next batch of another node.
-func (s *scenario) commitFrom(node statemachine.NodeID, commands ...statemachine.Command) {
-	s.others[node]++
-	s.commit(statemachine.Batch{
-		Node: node, Directory: statemachine.DirectoryID{byte(node)}, Incarnation: 1, Number: s.others[node],
-		MaxVersion: statemachine.CurrentVersion, Commands: commands,
-	})
+// nextBatch returns the next batch of the owner's session.
+func nextBatch(m *statemachine.Machine, owner statemachine.Owner, commands ...statemachine.Command) statemachine.Batch {
+	state := m.SessionState(owner)
+	return statemachine.Batch{Session: state.Session, Owner: owner, Number: state.LastBatch + 1, Commands: commands}
 }
 
 // other implements the "other" command.
@@ -330,29 +352,18 @@ func (s *scenario) other(c *scenariotest.Command) {
 	default:
 		require.Fail(s.t, "unknown command", verb)
 	}
-	s.commitFrom(statemachine.NodeID(c.UintArg(0)), command)
+	s.commit(nextBatch(s.machine, statemachine.Owner{byte(c.UintArg(0))}, command))
 }
 
-// forge commits a batch with the session's node ID that the session did not send.
+// forge commits a batch with the session's ID that the session did not send.
 func (s *scenario) forge(c *scenariotest.Command) {
-	b := statemachine.Batch{
-		Node: self, Directory: statemachine.DirectoryID{byte(c.Uint("directory", 1))},
-		Incarnation: statemachine.Incarnation(c.Uint("incarnation", 1)),
-		Number:      statemachine.BatchNumber(c.Uint("number", 1)), MaxVersion: statemachine.CurrentVersion,
-	}
+	b := statemachine.Batch{Session: s.session.ID(), Owner: self, Number: statemachine.BatchNumber(c.Uint("number", 1))}
 	if seq := c.Uint("acquire", 0); seq != 0 {
 		b.Commands = append(b.Commands, statemachine.Acquire{
 			Seq: statemachine.Seq(seq), Claims: claims([]string{"k"}), Wait: true, TTL: 10 * time.Second,
 		})
 	}
 	s.commit(b)
-}
-
-// snapshot returns the state machine's current view of the session.
-func (s *scenario) snapshot() statemachine.SessionState {
-	current, _ := s.machine.Session(self)
-	leases, waiters := s.machine.Owned(self, current.Incarnation)
-	return statemachine.SessionState{Index: s.machine.Meta().Applied, Session: current, Leases: leases, Waiters: waiters}
 }
 
 // state prints the session's counters and the state machine's requests and keys.
@@ -392,11 +403,18 @@ func (tr *transcript) effect(now clock.Instant, e Effect) {
 func (tr *transcript) effectText(e Effect) string {
 	switch e := e.(type) {
 	case Send:
-		b, err := statemachine.DecodeBatch(e.Data)
-		if err != nil {
-			return err.Error()
+		commands, retry := "open", ""
+		if e.Data != nil {
+			b, err := statemachine.DecodeBatch(e.Data)
+			if err != nil {
+				return err.Error()
+			}
+			commands = commandsText(b.Commands)
 		}
-		return fmt.Sprintf("send %d, attempt %d, timeout %v: %s", e.Number, e.Attempt, e.Timeout, commandsText(b.Commands))
+		if e.Retry {
+			retry = " (retry)"
+		}
+		return fmt.Sprintf("send %d, attempt %d%s, timeout %v: %s", e.Number, e.Attempt, retry, e.Timeout, commands)
 	case Granted:
 		maxHold := ""
 		if e.MaxHoldEnd != 0 {
@@ -404,17 +422,13 @@ func (tr *transcript) effectText(e Effect) string {
 		}
 		return fmt.Sprintf("granted %s as %v, token %d%s", tr.names[e.Ref], e.Lease, uint64(e.Token), maxHold)
 	case Queued:
-		return "queued " + tr.names[e.Ref]
+		return "queued " + tr.names[e.Ref] + holdersText(e.Holders)
 	case Rejected:
-		held := ""
-		for _, holder := range e.Holders {
-			held += fmt.Sprintf(", %q is held by %v", holder.Key, holder.Lease)
-		}
-		return fmt.Sprintf("rejected %s: %s%s", tr.names[e.Ref], e.Reason, held)
-	case Unavailable:
-		return "unavailable " + tr.names[e.Ref]
+		return fmt.Sprintf("rejected %s: %s%s", tr.names[e.Ref], e.Reason, holdersText(e.Holders))
+	case Requeued:
+		return "requeued " + tr.names[e.Ref]
 	case Lost:
-		return fmt.Sprintf("lost %s: %s", tr.names[e.Ref], [...]string{"?", "renewal timeout", "max hold", "expired", "swept", "unknown"}[e.Reason])
+		return fmt.Sprintf("lost %s: %s", tr.names[e.Ref], [...]string{"?", "renewal timeout", "max hold", "expired", "unknown"}[e.Reason])
 	case Finished:
 		return "finished " + tr.names[e.Ref]
 	case Failing:
@@ -429,6 +443,14 @@ func (tr *transcript) effectText(e Effect) string {
 		return "fatal: " + e.Err.Error()
 	}
 	return fmt.Sprintf("unknown effect %T", e)
+}
+
+func holdersText(holders []statemachine.Holder) string {
+	text := ""
+	for _, holder := range holders {
+		text += fmt.Sprintf(", %q is held by %v", holder.Key, holder.Lease)
+	}
+	return text
 }
 
 func commandsText(commands []statemachine.Command) string {
@@ -467,15 +489,19 @@ func (tr *transcript) log(index statemachine.Index, events []statemachine.Event)
 	for _, e := range events {
 		switch e := e.(type) {
 		case statemachine.Applied:
-			texts = append(texts, fmt.Sprintf("applied %d.%d#%d", e.Node, e.Incarnation, e.Number))
-		case statemachine.BatchRejected:
-			texts = append(texts, fmt.Sprintf("rejected batch %d.%d#%d", e.Node, e.Incarnation, e.Number))
+			texts = append(texts, fmt.Sprintf("applied %d#%d", e.Session, e.Number))
+		case statemachine.SessionOpened:
+			texts = append(texts, fmt.Sprintf("opened session %d", e.Session))
+		case statemachine.SessionRejected:
+			texts = append(texts, "rejected session")
+		case statemachine.SessionDeleted:
+			texts = append(texts, fmt.Sprintf("deleted session %d", e.Session))
 		case statemachine.Granted:
 			texts = append(texts, fmt.Sprintf("granted %v", e.Lease))
 		case statemachine.Queued:
 			texts = append(texts, fmt.Sprintf("queued %v", e.Lease))
 		case statemachine.CommandRejected:
-			texts = append(texts, fmt.Sprintf("rejected %d.%d.%d: %s", e.Node, e.Incarnation, e.Seq, e.Reason))
+			texts = append(texts, fmt.Sprintf("rejected %d.%d: %s", e.Session, e.Seq, e.Reason))
 		case statemachine.Ended:
 			texts = append(texts, fmt.Sprintf("ended %v: %s", e.Lease, e.Reason))
 		}

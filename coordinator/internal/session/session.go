@@ -26,12 +26,12 @@ type Config struct {
 	Backoff time.Duration
 }
 
-// Session tracks one process's requests in one group. It is not safe for concurrent
-// use.
+// Session tracks one process's requests in one group. It is not safe for
+// concurrent use.
 type Session struct {
 	cfg         Config
 	batcher     *batcher.Batcher
-	open        *batcher.Inflight // the OpenSession in flight, as batch 0
+	open        *batcher.Inflight // the OpenSession in flight or scheduled, as batch 0
 	keepalive   *keepalive.Tracker
 	byRef       map[Ref]*request
 	bySeq       map[statemachine.Seq]*request
@@ -138,8 +138,8 @@ func (s *Session) MarkLost(ref Ref, now clock.Instant) {
 }
 
 // Barrier emits BarrierReached once a batch first sent after this call is
-// applied. The session sends an empty batch if necessary. Barrier is a no-op
-// after Close.
+// applied. The session sends an empty batch if necessary. The barrier stays
+// pending while the group rejects OpenSession. Barrier is a no-op after Close.
 func (s *Session) Barrier(ref Ref, now clock.Instant) {
 	s.expire(now)
 	if s.closing {
@@ -243,7 +243,7 @@ func (s *Session) Flush(now clock.Instant) {
 	for _, f := range s.inflight() {
 		if now >= f.RetryAt {
 			s.recordFailure()
-			s.attempt(f, now, true)
+			s.attempt(f, now, f.Attempt > 0)
 		}
 	}
 	for s.ID() != 0 && s.batcher.HasRoom() && s.needsBatch(now) {

@@ -27,23 +27,17 @@ func only[E Effect](effects []Effect) []E {
 
 func at(d time.Duration) clock.Instant { return clock.Instant(d) }
 
-func identity() batcher.Identity {
-	return batcher.Identity{Node: self, Directory: statemachine.DirectoryID{1}, Incarnation: 1}
-}
-
 // fixture connects a Session directly to a state machine.
 type fixture struct {
 	t       *testing.T
 	session *Session
 	machine *statemachine.Machine
-	index   statemachine.Index
 	effects []Effect
 }
 
 func newFixture(t *testing.T) *fixture {
-	fx := &fixture{t: t, session: New(testConfig(identity()))}
-	fx.machine = statemachine.New(statemachine.Bootstrap{Group: 1, Members: []statemachine.NodeID{1, 2, 3}})
-	fx.settle(0)
+	fx := &fixture{t: t}
+	fx.session, fx.machine = newOpen()
 	return fx
 }
 
@@ -69,10 +63,12 @@ func (fx *fixture) settle(now clock.Instant) {
 }
 
 func (fx *fixture) deliver(send Send, now clock.Instant) {
-	batch, err := statemachine.DecodeBatch(send.Data)
-	require.NoError(fx.t, err)
-	fx.index++
-	fx.session.Applied(fx.index, fx.machine.Apply(fx.index, batch), now)
+	fx.commit(decode(fx.t, self, send.Data), now)
+}
+
+func (fx *fixture) commit(b statemachine.Batch, now clock.Instant) {
+	e := apply(fx.machine, b)
+	fx.session.Applied(e.index, e.events, now)
 }
 
 func waitFor(key string, ttl time.Duration) Request {
@@ -87,15 +83,13 @@ func TestSession_ReportsLossFirst(t *testing.T) {
 		"Acquire":       func(s *Session, now clock.Instant) { s.Acquire(9, waitFor("l", time.Minute), now) },
 		"Cancel":        func(s *Session, now clock.Instant) { s.Cancel(8, now) },
 		"Barrier":       func(s *Session, now clock.Instant) { s.Barrier(7, now) },
-		"LeaderChanged": func(s *Session, now clock.Instant) { s.LeaderChanged(now) },
+		"Resend":        func(s *Session, now clock.Instant) { s.Resend(now) },
 		"AttemptFailed": func(s *Session, now clock.Instant) { s.AttemptFailed(1, 1, now) },
 		"Applied": func(s *Session, now clock.Instant) {
-			s.Applied(99, []statemachine.Event{statemachine.Applied{Node: 2, Incarnation: 1, Number: 5}}, now)
+			s.Applied(99, []statemachine.Event{statemachine.Applied{Session: 2, Number: 5}}, now)
 		},
 		"Installed": func(s *Session, now clock.Instant) {
-			s.Installed(statemachine.SessionState{Index: 99, Session: statemachine.Session{
-				Node: self, Directory: identity().Directory, Incarnation: 1, LastBatch: 2,
-			}}, now)
+			s.Installed(statemachine.SessionState{Index: 99, Session: 1, LastBatch: 1}, now)
 		},
 	}
 	for name, input := range inputs {
@@ -144,14 +138,10 @@ func TestSession_AtMostOnce(t *testing.T) {
 // G10: canceling at any stage emits one Finished and leaves no state in the
 // session or the group.
 func TestCancel_LeavesNoState(t *testing.T) {
-	holder := statemachine.Batch{Node: 2, Directory: statemachine.DirectoryID{2}, Incarnation: 1, Number: 1, MaxVersion: statemachine.CurrentVersion,
+	holder := statemachine.Batch{Session: 2, Owner: statemachine.Owner{2}, Number: 1,
 		Commands: []statemachine.Command{statemachine.Acquire{Seq: 1, Claims: claims([]string{"k"}), TTL: time.Minute}}}
 	free := holder
 	free.Number, free.Commands = 2, []statemachine.Command{statemachine.Release{Seq: 1}}
-	apply := func(fx *fixture, b statemachine.Batch) {
-		fx.index++
-		fx.session.Applied(fx.index, fx.machine.Apply(fx.index, b), 0)
-	}
 	stages := map[string]func(fx *fixture){
 		"pending": func(fx *fixture) { fx.session.Acquire(1, waitFor("k", time.Minute), 0) },
 		"in flight": func(fx *fixture) {
@@ -163,18 +153,18 @@ func TestCancel_LeavesNoState(t *testing.T) {
 			fx.settle(0)
 		},
 		"queued": func(fx *fixture) {
-			apply(fx, holder)
+			fx.commit(holder, 0)
 			fx.session.Acquire(1, waitFor("k", time.Minute), 0)
 			fx.settle(0)
 		},
 		"granted from queue": func(fx *fixture) {
-			apply(fx, holder)
+			fx.commit(holder, 0)
 			fx.session.Acquire(1, waitFor("k", time.Minute), 0)
 			fx.settle(0)
-			apply(fx, free)
+			fx.commit(free, 0)
 		},
 		"rejected": func(fx *fixture) {
-			apply(fx, holder)
+			fx.commit(holder, 0)
 			try := waitFor("k", time.Minute)
 			try.Wait = false
 			fx.session.Acquire(1, try, 0)
@@ -187,13 +177,13 @@ func TestCancel_LeavesNoState(t *testing.T) {
 			stage(fx)
 			fx.session.Cancel(1, 0)
 			fx.settle(0)
-			apply(fx, free)
+			fx.commit(free, 0)
 			fx.settle(0)
 			require.Equal(t, []Finished{{1}}, only[Finished](fx.effects))
 			require.Zero(t, fx.session.Len())
 			require.Empty(t, fx.session.batcher.Inflight())
 			require.Zero(t, fx.session.keepalive.ShortestTimeout())
-			require.Zero(t, fx.machine.Stats())
+			require.Equal(t, statemachine.Stats{Sessions: 3}, fx.machine.Stats())
 			_, wake := fx.session.Next(0)
 			require.False(t, wake)
 		})
@@ -239,28 +229,34 @@ func TestSession_RenewalInterval(t *testing.T) {
 	}
 }
 
-func TestClose_CancelsOneBatchOfRequests(t *testing.T) {
-	const requests = batcher.MaxCommands + 500
-	fx := newFixture(t)
-	for ref := range Ref(requests) {
-		fx.session.Acquire(ref+1, waitFor("k"+time.Duration(ref).String(), time.Minute), 0)
+// A session with too many requests for one entry is not deleted immediately, but
+// Close still completes.
+func TestClose_ManyRequests(t *testing.T) {
+	for _, snapshot := range []bool{false, true} {
+		fx := newFixture(t)
+		for ref := range Ref(statemachine.MaxExpiriesPerEntry + 2) {
+			fx.session.Acquire(ref+1, waitFor("k", time.Minute), 0)
+		}
+		fx.settle(0)
+		fx.session.Close(0)
+		sends := only[Send](fx.flush(0))
+		require.Len(t, sends, 1)
+		e := apply(fx.machine, decode(t, self, sends[0].Data))
+		state := fx.machine.SessionState(self)
+		require.Len(t, state.Requests, 2, "the leader expires the rest")
+		if snapshot {
+			fx.session.Installed(state, 0)
+		} else {
+			fx.session.Applied(e.index, e.events, 0)
+		}
+		require.Equal(t, []Effect{Closed{}}, fx.flush(0), "snapshot=%v", snapshot)
+		require.Zero(t, fx.session.Len())
 	}
-	fx.settle(0)
-	require.Equal(t, requests, fx.machine.Stats().Leases)
-	fx.session.Close(0)
-	effects := fx.flush(0)
-	sends := only[Send](effects)
-	require.Len(t, sends, 1)
-	fx.deliver(sends[0], 0)
-	require.Len(t, only[Closed](fx.session.Effects()), 1)
-	require.Equal(t, requests-(batcher.MaxCommands-1), fx.machine.Orphans(self), "the rest is left to the sweep")
-	require.Zero(t, fx.session.Len())
 }
 
 func TestSession_FreesMemory(t *testing.T) {
 	const requests = 100_000
-	s := New(testConfig(identity()))
-	s.Flush(0)
+	s, _ := newOpen()
 	before := testutil.HeapBytes()
 	for ref := range Ref(requests) {
 		s.Acquire(ref+1, waitFor("k", time.Minute), 0)
@@ -274,8 +270,8 @@ func TestSession_FreesMemory(t *testing.T) {
 	require.Less(t, s.Len(), batcher.MaxInflight+1)
 	for len(s.batcher.Inflight()) > 0 {
 		f := s.batcher.Inflight()[0]
-		s.Applied(statemachine.Index(f.Number), []statemachine.Event{
-			statemachine.Applied{Node: self, Incarnation: 1, Number: f.Number},
+		s.Applied(s.Index()+1, []statemachine.Event{
+			statemachine.Applied{Session: 1, Number: f.Number},
 		}, 0)
 		s.Flush(0)
 	}
@@ -292,12 +288,12 @@ func TestFlush_EncodingErrorIsFatal(t *testing.T) {
 	require.Len(t, fatal, 1)
 	require.ErrorContains(t, fatal[0].Err, "encode batch")
 	fx.session.Acquire(2, waitFor("k", time.Minute), 0)
-	fx.session.LeaderChanged(0)
+	fx.session.Resend(0)
 	require.Empty(t, fx.flush(0), "sent after Fatal")
 }
 
 func TestJitter_DeterministicAndSpread(t *testing.T) {
-	s, again := New(testConfig(identity())), New(testConfig(identity()))
+	s, again := New(testConfig(self)), New(testConfig(self))
 	seen := map[time.Duration]bool{}
 	for attempt := range 100 {
 		f := batcher.Inflight{Number: 7, Attempt: attempt}
@@ -311,34 +307,49 @@ func TestJitter_DeterministicAndSpread(t *testing.T) {
 	require.Zero(t, s.jitter(&batcher.Inflight{}, 0))
 }
 
-// BatchRejected alone must be fatal. In the scenario files, the newer
-// incarnation's Applied event always triggers Fatal first.
-func TestSession_BatchRejected(t *testing.T) {
-	rejected := func(reason statemachine.BatchRejectReason, change func(*statemachine.BatchRejected)) []Fatal {
-		s := New(testConfig(identity()))
-		s.Flush(0)
-		id := identity()
-		e := statemachine.BatchRejected{
-			Node: id.Node, Directory: id.Directory, Incarnation: id.Incarnation, Number: 1, Reason: reason,
-			Known: statemachine.Session{Node: id.Node, Directory: statemachine.DirectoryID{7}, Incarnation: 2},
+// A new session is empty until its first batch is applied. Clients that compete for
+// the last free session must not evict each other forever.
+func TestOpen_NoEvictionLivelock(t *testing.T) {
+	const clients, roundTrip = 20, 5 * time.Millisecond
+	m := statemachine.New(statemachine.Bootstrap{Group: 1})
+	var sessions []*Session
+	for i := range byte(clients) {
+		s := New(testConfig(statemachine.Owner{i + 1}))
+		s.Acquire(1, waitFor("k", time.Minute), 0)
+		sessions = append(sessions, s)
+	}
+	var effects []Effect
+	for now := at(0); now < at(5*time.Second); now = now.Add(roundTrip) {
+		var log []entry
+		for _, s := range sessions {
+			s.Flush(now)
+			for _, e := range s.Effects() {
+				effects = append(effects, e)
+				if send, ok := e.(Send); ok {
+					log = append(log, apply(m, decode(t, s.cfg.Owner, send.Data)))
+				}
+			}
 		}
-		change(&e)
-		s.Applied(1, []statemachine.Event{e}, 0)
-		return only[Fatal](s.Effects())
+		for _, s := range sessions {
+			for _, e := range log {
+				s.Applied(e.index, e.events, now)
+			}
+		}
 	}
-	same := func(*statemachine.BatchRejected) {}
-	fatals := rejected(statemachine.RejectedSuperseded, same)
-	require.Len(t, fatals, 1)
-	require.ErrorIs(t, fatals[0].Err, ErrSuperseded)
-	fatals = rejected(statemachine.RejectedDirectory, same)
-	require.Len(t, fatals, 1)
-	require.ErrorIs(t, fatals[0].Err, ErrDirectory)
-	require.Empty(t, rejected(statemachine.RejectedClosed, same), "delayed batch after Close")
-	for _, reason := range []statemachine.BatchRejectReason{statemachine.RejectedSuperseded, statemachine.RejectedDirectory} {
-		require.Empty(t, rejected(reason, func(e *statemachine.BatchRejected) { e.Node = 2 }), "other node")
-		require.Empty(t, rejected(reason, func(e *statemachine.BatchRejected) { e.Directory[5]++ }), "other directory")
-		require.Empty(t, rejected(reason, func(e *statemachine.BatchRejected) { e.Incarnation++ }), "other incarnation")
-	}
+	require.Len(t, only[Granted](effects), 1)
+	require.Len(t, only[Rejected](effects), clients-1)
+}
+
+// A request that arrives between a rejection and the next Flush must not wait for
+// the rejected attempt to time out.
+func TestOpen_RequestAfterRejection(t *testing.T) {
+	fx := &fixture{t: t, session: New(testConfig(self)), machine: statemachine.New(statemachine.Bootstrap{Group: 1})}
+	fx.session.Acquire(1, waitFor("k", time.Minute), 0)
+	open := fx.flush(0)
+	fx.commit(openClient(self, 0), 0)
+	require.Len(t, only[Rejected](fx.session.Effects()), 1)
+	fx.session.Acquire(2, waitFor("k", time.Minute), 0)
+	require.Equal(t, open, fx.flush(0))
 }
 
 func TestFlush_CoalescesRequests(t *testing.T) {
@@ -379,17 +390,17 @@ func BenchmarkHeap(b *testing.B) {
 // false, per waiter. The request count gives the maps a high load factor.
 func requestBytes(t testing.TB, granted bool) int {
 	const requests = 100_000
-	s := New(testConfig(identity()))
+	s, _ := newOpen()
 	before := testutil.HeapBytes()
-	index, submitted, applied := statemachine.Index(0), 0, 0
+	index, submitted, applied := s.Index(), 0, 0
 	for applied < requests {
 		s.Flush(0)
 		for _, send := range only[Send](s.Effects()) {
 			batch, err := statemachine.DecodeBatch(send.Data)
 			require.NoError(t, err)
-			events := []statemachine.Event{statemachine.Applied{Node: self, Incarnation: 1, Number: batch.Number}}
+			events := []statemachine.Event{statemachine.Applied{Session: 1, Number: batch.Number}}
 			for _, c := range batch.Commands {
-				id := statemachine.LeaseID{Node: self, Incarnation: 1, Seq: c.(statemachine.Acquire).Seq}
+				id := statemachine.LeaseID{Session: 1, Seq: c.(statemachine.Acquire).Seq}
 				if granted {
 					events = append(events, statemachine.Granted{Lease: id, Token: 1, LastBatch: batch.Number})
 				} else {

@@ -130,6 +130,9 @@ func (b *Batcher) Inflight() []*Inflight { return b.inflight }
 // Next returns the number of the next batch.
 func (b *Batcher) Next() statemachine.BatchNumber { return b.next }
 
+// HasSettled reports whether any batch has been seen applied.
+func (b *Batcher) HasSettled() bool { return b.settled != 0 }
+
 // HasRoom reports whether fewer than MaxInflight batches are in flight.
 func (b *Batcher) HasRoom() bool { return len(b.inflight) < MaxInflight }
 

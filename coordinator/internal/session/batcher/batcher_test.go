@@ -19,7 +19,13 @@ import (
 
 var replay = flag.Int64("seed", 0, "seed for randomized tests; 0 picks a new one")
 
-var self = Identity{Node: 3, Directory: statemachine.DirectoryID{7}, Incarnation: 5}
+var self = statemachine.Owner{7}
+
+func newBatcher() *Batcher {
+	b := New(self)
+	b.SetSession(3)
+	return b
+}
 
 func acquire(seq statemachine.Seq, keys ...string) statemachine.Acquire {
 	if len(keys) == 0 {
@@ -51,7 +57,7 @@ func numbers(batches []*Inflight) []statemachine.BatchNumber {
 }
 
 func TestBuild_Header(t *testing.T) {
-	b := New(self)
+	b := newBatcher()
 	for i := 1; i <= 5; i++ {
 		require.EqualValues(t, i, b.Next())
 		f := build(t, b, time.Duration(i)*time.Second, statemachine.Release{Seq: statemachine.Seq(i)})
@@ -60,8 +66,7 @@ func TestBuild_Header(t *testing.T) {
 		sent, err := statemachine.DecodeBatch(f.Data)
 		require.NoError(t, err)
 		require.Equal(t, statemachine.Batch{
-			Node: self.Node, Directory: self.Directory, Incarnation: self.Incarnation,
-			Number: f.Number, MaxVersion: statemachine.CurrentVersion, WallTime: 1, Commands: f.Commands,
+			Session: 3, Owner: self, Number: f.Number, WallTime: 1, Commands: f.Commands,
 		}, sent)
 		if i > 2 {
 			_, _, err := b.Settle(f.Number)
@@ -71,7 +76,7 @@ func TestBuild_Header(t *testing.T) {
 }
 
 func TestBuild_Empty(t *testing.T) {
-	b := New(self)
+	b := newBatcher()
 	f := build(t, b, 0)
 	require.Empty(t, f.Commands)
 	sent, err := statemachine.DecodeBatch(f.Data)
@@ -80,14 +85,14 @@ func TestBuild_Empty(t *testing.T) {
 }
 
 func TestBuild_ReleasesFirst(t *testing.T) {
-	b := New(self)
+	b := newBatcher()
 	got := build(t, b, 0, acquire(1), statemachine.Release{Seq: 9}, acquire(2), statemachine.Cancel{Seq: 3}).Commands
 	require.Equal(t, []statemachine.Command{statemachine.Release{Seq: 9}, statemachine.Cancel{Seq: 3}, acquire(1), acquire(2)}, got)
 	require.Zero(t, b.Pending())
 }
 
 func TestBuild_ReleasesFirstAcrossBatches(t *testing.T) {
-	b := New(self)
+	b := newBatcher()
 	b.Add(acquire(1))
 	for seq := range statemachine.Seq(MaxCommands + 1) {
 		b.Add(statemachine.Release{Seq: seq + 2})
@@ -97,7 +102,7 @@ func TestBuild_ReleasesFirstAcrossBatches(t *testing.T) {
 }
 
 func TestHasRoom(t *testing.T) {
-	b := New(self)
+	b := newBatcher()
 	for range MaxInflight {
 		require.True(t, b.HasRoom())
 		build(t, b, 0)
@@ -109,7 +114,7 @@ func TestHasRoom(t *testing.T) {
 }
 
 func TestSettle_ReturnsOvertakenBatches(t *testing.T) {
-	b := New(self)
+	b := newBatcher()
 	for i := range 4 {
 		build(t, b, time.Duration(i)*time.Second, acquire(statemachine.Seq(i+1)))
 	}
@@ -138,7 +143,7 @@ func TestSettle_ReturnsOvertakenBatches(t *testing.T) {
 }
 
 func TestSettleThrough(t *testing.T) {
-	b := New(self)
+	b := newBatcher()
 	for range 4 {
 		build(t, b, 0)
 	}
@@ -157,7 +162,7 @@ func TestSettleThrough(t *testing.T) {
 }
 
 func TestSettle_UnsentNumber(t *testing.T) {
-	b := New(self)
+	b := newBatcher()
 	_, err := b.SettleThrough(1)
 	require.ErrorIs(t, err, ErrNotSent)
 	build(t, b, 0)
@@ -170,7 +175,7 @@ func TestSettle_UnsentNumber(t *testing.T) {
 }
 
 func TestFirstSend(t *testing.T) {
-	b := New(self)
+	b := newBatcher()
 	known := func(n statemachine.BatchNumber) bool {
 		send, ok := b.FirstSend(n)
 		if ok {
@@ -196,7 +201,7 @@ func TestFirstSend(t *testing.T) {
 }
 
 func TestBuild_ReleasesOnly(t *testing.T) {
-	b := New(self)
+	b := newBatcher()
 	require.False(t, b.HasRelease())
 	b.Add(acquire(1))
 	require.False(t, b.HasRelease())
@@ -214,7 +219,7 @@ func TestBuild_ReleasesOnly(t *testing.T) {
 }
 
 func TestWithdraw(t *testing.T) {
-	b := New(self)
+	b := newBatcher()
 	b.Add(acquire(1))
 	b.Add(statemachine.Release{Seq: 2})
 	b.Add(acquire(3))
@@ -234,7 +239,7 @@ func TestBatcher_MatchesModel(t *testing.T) {
 	t.Logf("replay with: go test ./coordinator/internal/session/batcher -run %s -seed %d", t.Name(), seed)
 	random := rand.New(rand.NewSource(seed))
 	for range 200 {
-		b := New(self)
+		b := newBatcher()
 		var model []statemachine.Command
 		seq := statemachine.Seq(0)
 		for range 100 {
@@ -281,7 +286,7 @@ func TestBatcher_MatchesModel(t *testing.T) {
 // Compaction must visit a linear number of elements in total.
 func TestWithdraw_AmortizedCost(t *testing.T) {
 	const burst = 200_000
-	b := New(self)
+	b := newBatcher()
 	for seq := range statemachine.Seq(burst) {
 		b.Add(acquire(seq + 1))
 	}
@@ -299,7 +304,7 @@ func TestWithdraw_AmortizedCost(t *testing.T) {
 }
 
 func TestBuild_MaxCommands(t *testing.T) {
-	b := New(self)
+	b := newBatcher()
 	for seq := range statemachine.Seq(2*MaxCommands + 1) {
 		b.Add(statemachine.Release{Seq: seq + 1})
 	}
@@ -331,7 +336,7 @@ func largestAcquire(seq statemachine.Seq) statemachine.Acquire {
 func TestBuild_MaxBytes(t *testing.T) {
 	one, err := statemachine.AppendBatch(nil, statemachine.Batch{Commands: []statemachine.Command{largestAcquire(1 << 63)}})
 	require.NoError(t, err)
-	b := New(self)
+	b := newBatcher()
 	const total = 20
 	for seq := range statemachine.Seq(total) {
 		b.Add(largestAcquire(1<<63 + seq))
@@ -365,7 +370,7 @@ func TestSizeOf_UpperBound(t *testing.T) {
 }
 
 func TestBuild_EncodingError(t *testing.T) {
-	b := New(self)
+	b := newBatcher()
 	b.Add(acquire(1, strings.Repeat("k", statemachine.MaxKeyBytes+1)))
 	_, err := b.Build(0, 1, false)
 	require.ErrorContains(t, err, "batch 1")
@@ -387,7 +392,7 @@ func TestBatcher_FreesMemory(t *testing.T) {
 	// Well below the size of a leak in each case, but above runtime noise.
 	const maxRetained = 1 << 18
 	t.Run("settled", func(t *testing.T) {
-		b := New(self)
+		b := newBatcher()
 		before := testutil.HeapBytes()
 		for seq := range statemachine.Seq(MaxInflight) {
 			build(t, b, 0, large(2*seq+1), large(2*seq+2))
@@ -400,7 +405,7 @@ func TestBatcher_FreesMemory(t *testing.T) {
 		runtime.KeepAlive(b)
 	})
 	t.Run("withdrawn", func(t *testing.T) {
-		b := New(self)
+		b := newBatcher()
 		b.Add(acquire(1))
 		before := testutil.HeapBytes()
 		for seq := range statemachine.Seq(100) {
@@ -413,7 +418,7 @@ func TestBatcher_FreesMemory(t *testing.T) {
 		runtime.KeepAlive(b)
 	})
 	t.Run("burst", func(t *testing.T) {
-		b := New(self)
+		b := newBatcher()
 		before := testutil.HeapBytes()
 		for seq := range statemachine.Seq(100_000) {
 			b.Add(statemachine.Release{Seq: seq})
@@ -426,7 +431,7 @@ func TestBatcher_FreesMemory(t *testing.T) {
 		runtime.KeepAlive(b)
 	})
 	t.Run("dropped", func(t *testing.T) {
-		b := New(self)
+		b := newBatcher()
 		b.Add(acquire(1))
 		b.DropPending()
 		require.Zero(t, b.Pending())

@@ -1,5 +1,5 @@
-// Package batcher groups a session's commands into numbered batches and retains each
-// batch until it is settled, that is, until the Raft log shows its outcome.
+// Package batcher groups a session's commands into numbered batches and retains
+// each batch until it is settled, that is, until the Raft log shows its outcome.
 //
 // Batch numbers increase by one and are never reused within a session. A
 // retry sends the same bytes under the same number, so a batch takes effect at

@@ -49,7 +49,8 @@ func holderAndWaiter(t *testing.T, sim *simulation) (holder, waiter *call) {
 }
 
 // A node whose replica stops applying, and that cannot switch to another member,
-// must stop renewing. Otherwise it would block the key forever with a lease that it considers lost.
+// must stop renewing. Otherwise it would block the key forever with a lease that
+// it considers lost.
 func TestStalledReplica_LeaseIsFreed(t *testing.T) {
 	for seed := range int64(20) {
 		sim := newScripted(seed + 1)

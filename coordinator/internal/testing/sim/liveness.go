@@ -29,7 +29,8 @@ func (sim *simulation) checkLiveness() {
 }
 
 // stable reports whether the effects of all faults have passed. From then on, no
-// waiter may lose its position, and a lease may be lost only by reaching its max hold.
+// waiter may lose its position, and a lease may be lost only by reaching its max
+// hold.
 func (sim *simulation) stable() bool { return sim.healed && sim.now > sim.healedAt+2*maxDuration }
 
 // waitBound returns the longest time that a waiter may need after healing.
