@@ -12,7 +12,10 @@
 //
 // Groups, leases and queues cover the whole cluster. They are read from the local
 // replicas, so they are available without a quorum but may be stale. Latencies,
-// losses and trends cover only the local node.
+// losses and trends cover only the local process.
+//
+// On a client, leases and queues are read from a member, so they need a connection
+// and each scan transfers every key. Totals and sessions appear only on members.
 //
 // Anyone who can reach the handler can see keys and request IDs. Use
 // [Options.Authorize] to restrict access.
@@ -63,8 +66,8 @@ type Options struct {
 	ShowMetadata bool
 }
 
-// Dashboard is a [coordinator.Observer] and an [http.Handler] for one node. It is
-// safe for concurrent use.
+// Dashboard is a [coordinator.Observer] and an [http.Handler] for one member or
+// client. It is safe for concurrent use.
 type Dashboard struct {
 	options   Options
 	attached  atomic.Pointer[attachment]
@@ -97,8 +100,8 @@ func New(o Options) *Dashboard {
 	return &Dashboard{options: o, searches: newSearchLimiter(), recent: newRecent()}
 }
 
-// Attach sets the coordinator to display. Call it once, after Open. The dashboard
-// keeps serving after c is closed.
+// Attach sets the coordinator to display. Call it once, after Open or Connect. The
+// dashboard keeps serving after c is closed.
 func (d *Dashboard) Attach(c *coordinator.Coordinator) {
 	d.attached.Store(&attachment{c, time.Now()})
 }

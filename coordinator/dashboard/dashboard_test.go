@@ -150,25 +150,25 @@ func TestDashboard_Overview(t *testing.T) {
 	require.Len(t, v.Groups, locktest.Groups)
 	group := v.Groups[s.Group("busy")-1]
 	require.NotZero(t, group.Leader)
-	require.Equal(t, 3, group.Waiters)
-	require.Equal(t, 3, group.LongestQueue)
-	require.Len(t, group.Sessions, 3)
-	require.Equal(t, totals{Leases: countGroups(s, "busy", "also busy"), Waiters: 3, Keys: 2}, v.Totals)
+	require.Equal(t, 3, group.Replica.Waiters)
+	require.Equal(t, 3, group.Replica.LongestQueue)
+	require.Len(t, group.Replica.Sessions, 3)
+	require.Equal(t, &totals{Leases: countGroups(s, "busy", "also busy"), Waiters: 3, Keys: 2}, v.Totals)
 
 	require.Len(t, v.Leases.Rows, 2)
 	row := v.Leases.Rows[0]
 	tok, _ := set.Token("busy")
 	require.Equal(t, "busy", row.Key)
-	require.EqualValues(t, 2, row.Holder)
+	require.Equal(t, "node 2", row.Holder)
 	require.Equal(t, tok.String(), row.Token)
 	require.Equal(t, "an id", row.Request)
 	require.Equal(t, 3600.0, row.TTL)
 	require.Less(t, 3000.0, row.Remaining)
 	require.Empty(t, row.Meta)
-	require.Equal(t, []uint64{3, 3, 1}, []uint64{row.Queue[0].Node, row.Queue[1].Node, row.Queue[2].Node})
+	require.Equal(t, []string{"node 3", "node 3", "node 1"}, []string{row.Queue[0].Process, row.Queue[1].Process, row.Queue[2].Process})
 	require.Equal(t, []waitEdge{
-		{Waiter: 3, Holder: 2, Requests: 2, Keys: []string{"busy"}},
-		{Waiter: 1, Holder: 2, Requests: 1, Keys: []string{"busy"}},
+		{Waiter: "node 3", Holder: "node 2", Requests: 2, Keys: []string{"busy"}},
+		{Waiter: "node 1", Holder: "node 2", Requests: 1, Keys: []string{"busy"}},
 	}, v.WaitsFor)
 	require.False(t, v.Cycle)
 	require.Equal(t, "also busy", s.view("?sort=key").Leases.Rows[0].Key)
@@ -189,11 +189,65 @@ func TestDashboard_WaitCycle(t *testing.T) {
 	s.enqueue(2, 2, "key2")
 	s.enqueue(2, 1, "key3")
 	v := s.awaitView("", func(v overview) bool { return len(v.WaitsFor) == 3 })
-	require.Equal(t, waitEdge{Waiter: 2, Holder: 2, Requests: 2, Keys: []string{"key2"}}, v.WaitsFor[0])
+	require.Equal(t, waitEdge{Waiter: "node 2", Holder: "node 2", Requests: 2, Keys: []string{"key2"}}, v.WaitsFor[0])
 	require.True(t, v.Cycle)
 	_, _, html := get(t, s.url)
 	require.Contains(t, html, "The graph has a cycle")
 	require.Contains(t, html, "itself")
+}
+
+func TestDashboard_Client(t *testing.T) {
+	s := &site{TB: t, Cluster: locktest.New(t, 1), dashboard: New(Options{})}
+	s.url = serve(t, s.dashboard)
+	s.Node(1).Close()
+	for range 2 {
+		s.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Name, cfg.TTL = "job", time.Hour })
+	}
+	s.dashboard.Attach(s.coordinator(2))
+	require.Equal(t, []string{"client is not connected to any member"}, s.view("").Node.Problems)
+	_, _, html := get(t, s.url)
+	require.Contains(t, section(html, "leases"), "Not available")
+
+	s.Node(1).Restart()
+	s.hold(2, nil, "busy")
+	s.enqueue(3, queuePreview+1, "busy")
+	v := s.awaitView("", func(v overview) bool { return len(v.Node.Problems) == 0 })
+	require.Equal(t, []waitEdge{{"client job/3", "client job/2", queuePreview + 1, []string{"busy"}}}, v.WaitsFor)
+	require.Nil(t, v.Totals)
+	require.Nil(t, v.Groups[0].Replica)
+	_, _, html = get(t, s.url)
+	require.Contains(t, html, "<title>Palisade locktest, client job/2</title>")
+	require.Contains(t, section(html, "waits"), "<b>B</b> client job/3")
+	require.NotContains(t, html, "disk free")
+	_, _, html = get(t, s.url+"key?key=busy&linearizable")
+	require.Contains(t, section(html, "state"), "client job/2")
+	require.Contains(t, section(html, "queue"), "client job/3")
+}
+
+func TestOverview_ManyClients(t *testing.T) {
+	const clients = 4000
+	client := func(i int) coordinator.Process {
+		return coordinator.Process{Client: "job", Instance: fmt.Sprint(i % clients)}
+	}
+	group := coordinator.GroupStatus{Group: 1, Leader: 2, Via: 3}
+	var queues []coordinator.KeyState
+	for i := range clients {
+		group.Sessions = append(group.Sessions, coordinator.SessionStatus{Process: client(i), SinceRenewal: time.Duration(i)})
+		queues = append(queues, coordinator.KeyState{
+			Key: fmt.Sprint(i), Holder: &coordinator.Holder{Process: client(i)}, Queue: []coordinator.Waiter{{Process: client(i + 1)}},
+		})
+	}
+	v := New(Options{}).view(t.Context(), time.Now(), listOptions{})
+	v.setStatus(coordinator.Status{NodeID: 1, Groups: []coordinator.GroupStatus{group}}, false)
+	v.waitGraph = newWaitGraph(queues)
+	resp := httptest.NewRecorder()
+	render(resp, http.StatusOK, "main", v)
+	html := resp.Body.String()
+	require.Less(t, len(html), 30_000)
+	require.Equal(t, nodesDrawn, strings.Count(html, "<circle"))
+	for _, shown := range []string{"Of 4000 edges, 50 are listed", "has a cycle", "<td>client job/3999: ", "using node 3"} {
+		require.Contains(t, html, shown)
+	}
 }
 
 func TestDashboard_KeyPage(t *testing.T) {
@@ -210,7 +264,8 @@ func TestDashboard_KeyPage(t *testing.T) {
 		require.Equal(t, http.StatusOK, status)
 		require.Equal(t, linearizable, v.Linearizable)
 		require.True(t, v.InUse)
-		require.EqualValues(t, 2, v.Holder)
+		require.Equal(t, "node 2", v.Holder)
+		require.Equal(t, 3600.0, v.TTL)
 		require.Equal(t, "shown", v.Meta)
 		require.Equal(t, s.Group("busy"), v.Group)
 		require.Len(t, v.Queue, 2)
@@ -249,9 +304,9 @@ func (l *hookContext) Done() <-chan struct{} {
 	return l.Context.Done()
 }
 
-// A linearizable read on a lagging replica must report the lease's TTL and
-// remaining time, which are only known locally after catching up.
-func TestDashboard_LinearizableReadCatchesUp(t *testing.T) {
+// A linearizable read must report the holder even if the local replica lags and
+// another member serves the read.
+func TestDashboard_LinearizableReadOnLaggingReplica(t *testing.T) {
 	s := newSite(t, 3, Options{})
 	for i := 0; ; i++ {
 		require.Less(t, i, 100, "every read timed out")
@@ -266,9 +321,8 @@ func TestDashboard_LinearizableReadCatchesUp(t *testing.T) {
 		if !v.Linearizable {
 			continue
 		}
-		require.EqualValues(t, 2, v.Holder)
-		require.Equal(t, 3600.0, v.TTL)
-		require.Positive(t, v.Remaining)
+		require.Equal(t, "node 2", v.Holder)
+		require.True(t, v.InUse)
 		return
 	}
 }

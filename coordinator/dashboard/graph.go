@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"strings"
 
 	"github.com/palisade-go/palisade/coordinator"
 )
@@ -17,20 +18,34 @@ const (
 	waitersSampled = 1000
 	// keysPerEdge is the number of example keys on each edge.
 	keysPerEdge = 3
+	// edgesShown is the number of edges listed.
+	edgesShown = 50
+	// nodesDrawn is the number of processes that fit in the drawing.
+	nodesDrawn = 8
 )
 
-type pair struct{ waiter, holder coordinator.NodeID }
+// readQueues reads the keys again, with up to waitersSampled waiters each.
+func readQueues(ctx context.Context, c *coordinator.Coordinator, keys []coordinator.KeyState) (queues []coordinator.KeyState, err error) {
+	for _, k := range keys {
+		if len(k.Queue) < k.Waiters {
+			if k, _, err = c.InspectLocal(ctx, k.Key, waitersSampled); err != nil {
+				break
+			}
+		}
+		queues = append(queues, k)
+	}
+	return queues, err
+}
 
-// waitsFor returns the edges of the wait-for graph, heaviest first.
-func waitsFor(ctx context.Context, c *coordinator.Coordinator, queues []coordinator.KeyState) []waitEdge {
+func newWaitGraph(queues []coordinator.KeyState) waitGraph {
+	type pair struct{ waiter, holder coordinator.Process }
 	counts := map[pair]map[string]int{}
-	for _, q := range queues {
-		k, inUse, err := c.InspectLocal(ctx, q.Key, waitersSampled)
-		if err != nil || !inUse || k.Holder == nil {
-			continue // best effort: the key may have been released since the scan
+	for _, k := range queues {
+		if k.Holder == nil {
+			continue
 		}
 		for _, w := range k.Queue {
-			p := pair{w.Node, k.Holder.Node}
+			p := pair{w.Process, k.Holder.Process}
 			if counts[p] == nil {
 				counts[p] = map[string]int{}
 			}
@@ -39,7 +54,7 @@ func waitsFor(ctx context.Context, c *coordinator.Coordinator, queues []coordina
 	}
 	edges := make([]waitEdge, 0, len(counts))
 	for p, keys := range counts {
-		e := waitEdge{Waiter: uint64(p.waiter), Holder: uint64(p.holder)}
+		e := waitEdge{Waiter: p.waiter.String(), Holder: p.holder.String()}
 		for key, n := range keys {
 			e.Requests += n
 			e.Keys = append(e.Keys, key)
@@ -51,13 +66,13 @@ func waitsFor(ctx context.Context, c *coordinator.Coordinator, queues []coordina
 	slices.SortFunc(edges, func(a, b waitEdge) int {
 		return cmp.Or(b.Requests-a.Requests, cmp.Compare(a.Waiter, b.Waiter), cmp.Compare(a.Holder, b.Holder))
 	})
-	return edges
+	return waitGraph{slices.Clone(edges[:min(edgesShown, len(edges))]), len(edges), hasCycle(edges)}
 }
 
-// hasCycle reports whether the graph has a cycle of two or more nodes. A node has
-// many independent callers, so a cycle does not imply a deadlock.
+// hasCycle reports whether the graph has a cycle of two or more processes. A process
+// has many independent callers, so a cycle does not imply a deadlock.
 func hasCycle(edges []waitEdge) bool {
-	next := map[uint64][]uint64{}
+	next := map[string][]string{}
 	for _, e := range edges {
 		if e.Waiter != e.Holder {
 			next[e.Waiter] = append(next[e.Waiter], e.Holder)
@@ -67,9 +82,9 @@ func hasCycle(edges []waitEdge) bool {
 		visiting = 1
 		done     = 2
 	)
-	state := map[uint64]int{}
-	var visit func(uint64) bool
-	visit = func(n uint64) bool {
+	state := map[string]int{}
+	var visit func(string) bool
+	visit = func(n string) bool {
 		state[n] = visiting
 		for _, to := range next[n] {
 			if state[to] == visiting || state[to] == 0 && visit(to) {
@@ -103,8 +118,9 @@ type graph struct {
 }
 
 type graphNode struct {
-	ID   uint64
-	X, Y string
+	Name  string
+	Label string // a member's ID, or a letter for a client
+	X, Y  string
 }
 
 type graphArrow struct {
@@ -115,34 +131,53 @@ type graphArrow struct {
 	Title string
 }
 
-func newGraph(v overview) graph {
-	ids := []uint64{v.Node.ID}
-	for _, p := range v.Peers {
-		ids = append(ids, p.ID)
+// Letter returns the label of a client in the drawing. It returns "" for members and
+// for clients that are not drawn.
+func (g graph) Letter(name string) string {
+	for _, n := range g.Nodes {
+		if n.Name == name && !strings.HasPrefix(name, memberPrefix) {
+			return n.Label
+		}
 	}
-	for _, e := range v.WaitsFor {
-		ids = append(ids, e.Waiter, e.Holder)
+	return ""
+}
+
+// memberPrefix precedes a member's ID in the result of Process.String.
+const memberPrefix = "node "
+
+// newGraph lays out the heaviest edges that connect at most nodesDrawn processes.
+func newGraph(all []waitEdge) graph {
+	var names []string
+	var edges []waitEdge
+	for _, e := range all {
+		extended := append([]string{e.Waiter, e.Holder}, names...)
+		slices.Sort(extended)
+		if extended = slices.Compact(extended); len(extended) <= nodesDrawn {
+			names, edges = extended, append(edges, e)
+		}
 	}
-	slices.Sort(ids)
-	ids = slices.Compact(ids)
 	g := graph{Width: graphWidth, Height: graphHeight}
-	at := map[uint64]point{}
-	for i, id := range ids {
-		angle := 2*math.Pi*float64(i)/float64(len(ids)) - math.Pi/2
-		at[id] = point{
+	at := map[string]point{}
+	for i, name := range names {
+		label, member := strings.CutPrefix(name, memberPrefix)
+		if !member {
+			label = string(rune('A' + i)) // clients sort first
+		}
+		angle := 2*math.Pi*float64(i)/float64(len(names)) - math.Pi/2
+		at[name] = point{
 			graphWidth/2 + (graphWidth/2-graphMargin-nodeRadius)*math.Cos(angle),
 			graphHeight/2 + (graphHeight/2-graphMargin)*math.Sin(angle),
 		}
-		g.Nodes = append(g.Nodes, graphNode{id, coord(at[id].x), coord(at[id].y)})
+		g.Nodes = append(g.Nodes, graphNode{name, label, coord(at[name].x), coord(at[name].y)})
 	}
 	peak := 1
-	for _, e := range v.WaitsFor {
+	for _, e := range edges {
 		peak = max(peak, e.Requests)
 	}
-	for _, e := range v.WaitsFor {
+	for _, e := range edges {
 		a := graphArrow{
 			Label: fmt.Sprint(e.Requests), Width: coord(1.5 + 3*math.Sqrt(float64(e.Requests)/float64(peak))),
-			Title: fmt.Sprintf("%d requests on node %d are waiting for node %d", e.Requests, e.Waiter, e.Holder),
+			Title: fmt.Sprintf("%d requests of %s are waiting for %s", e.Requests, e.Waiter, e.Holder),
 		}
 		if e.Waiter == e.Holder {
 			a.loop(at[e.Waiter])

@@ -17,6 +17,8 @@ import (
 const (
 	// scanCacheTTL is the minimum time between scans.
 	scanCacheTTL = 2 * time.Second
+	// scanTimeout limits a scan, which on a client depends on the network.
+	scanTimeout = 30 * time.Second
 	// maxListed is the number of leases kept for each sort order.
 	maxListed = 1000
 	// queuePreview is the number of waiters shown per key in lists.
@@ -47,8 +49,9 @@ type keySeq = iter.Seq2[coordinator.KeyState, error]
 
 // scanCache shares one scan of all keys between requests.
 type scanCache struct {
-	mu   sync.Mutex // held during a scan
-	scan *scanResult
+	mu      sync.Mutex // held during a scan
+	scan    *scanResult
+	expires time.Time
 }
 
 // scanResult is the immutable result of a scan.
@@ -57,20 +60,26 @@ type scanResult struct {
 	duration time.Duration
 	leases   map[string][]coordinator.KeyState // up to maxListed per sort order
 	queues   []coordinator.KeyState            // longest first, including keys with no holder
-	err      error                             // non-nil if the scan ended early
+	held     int                               // number of keys with a holder
+	graph    waitGraph
+	err      error // non-nil if the scan ended early
 }
 
-// get returns the cached result, or scans keys if the result is too old. Slow
-// scans are cached longer, so that scanning takes at most a tenth of the time.
-func (s *scanCache) get(keys keySeq) *scanResult {
+// get returns the cached result, or calls scan if the result is too old. Slow scans
+// are cached longer, so that scanning takes at most a tenth of the time. Failed
+// scans are not, so that a client's page recovers soon after its connection.
+func (s *scanCache) get(scan func() *scanResult) *scanResult {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if f := s.scan; f != nil {
-		if age := time.Since(f.at); age < max(scanCacheTTL, 10*f.duration) {
-			return f
-		}
+	if s.scan != nil && time.Now().Before(s.expires) {
+		return s.scan
 	}
-	s.scan = scanKeys(keys)
+	s.scan = scan()
+	ttl := scanCacheTTL
+	if s.scan.err == nil {
+		ttl = max(ttl, 9*s.scan.duration)
+	}
+	s.expires = time.Now().Add(ttl)
 	return s.scan
 }
 
@@ -92,6 +101,7 @@ func scanKeys(keys keySeq) *scanResult {
 			break
 		}
 		if k.Holder != nil {
+			f.held++
 			for i := range heaps {
 				heaps[i].offer(&k, maxListed)
 			}

@@ -83,11 +83,11 @@ func TestScan_ReportsIteratorError(t *testing.T) {
 func TestScanCache_ReusesRecentResult(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var cache scanCache
-		keys := func(func(coordinator.KeyState, error) bool) {}
-		result := cache.get(keys)
+		scan := func() *scanResult { return &scanResult{duration: time.Minute, err: coordinator.ErrUnavailable} }
+		result := cache.get(scan)
 		time.Sleep(scanCacheTTL - 1)
-		require.Same(t, result, cache.get(keys))
+		require.Same(t, result, cache.get(scan))
 		time.Sleep(time.Nanosecond)
-		require.NotSame(t, result, cache.get(keys))
+		require.NotSame(t, result, cache.get(scan))
 	})
 }

@@ -1,11 +1,13 @@
 package dashboard
 
 import (
+	"cmp"
 	"context"
 	"encoding/hex"
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"strings"
 	"time"
 
@@ -19,14 +21,13 @@ type overview struct {
 	Node  nodeView   `json:"node"`
 	Peers []peerView `json:"peers"`
 
-	// Cluster-wide state, read from the local replicas.
-	Groups   []groupView `json:"groups"`
-	Totals   totals      `json:"totals"`
-	Scan     scanInfo    `json:"scan"`
-	Leases   leaseList   `json:"leases"`
-	Queues   []keyRow    `json:"queues"` // longest first
-	WaitsFor []waitEdge  `json:"waits_for"`
-	Cycle    bool        `json:"waits_for_has_cycle"`
+	// Cluster-wide state, read from the local replicas or through a member.
+	Groups []groupView `json:"groups"`
+	Totals *totals     `json:"totals,omitempty"` // nil on a client
+	Scan   scanInfo    `json:"scan"`
+	Leases leaseList   `json:"leases"`
+	Queues []keyRow    `json:"queues"` // longest first
+	waitGraph
 
 	// Activity of the local node.
 	Hot            []hotKey          `json:"hot_keys"`
@@ -41,41 +42,49 @@ type overview struct {
 type nodeView struct {
 	Open        bool    `json:"open"` // accepting requests
 	Cluster     string  `json:"cluster"`
-	ID          uint64  `json:"id"`
-	Incarnation uint64  `json:"incarnation"`
+	Name        string  `json:"name"`         // such as "node 2" or "client billing/pod-7"
+	ID          uint64  `json:"id,omitempty"` // 0 on a client
+	Incarnation uint64  `json:"incarnation,omitempty"`
 	Uptime      float64 `json:"uptime_seconds"`
 	Requests    int     `json:"requests"`
-	DiskFree    uint64  `json:"disk_free_bytes"`
+	Clients     int     `json:"clients"` // connected to this member
+	DiskFree    uint64  `json:"disk_free_bytes,omitempty"`
 	// Problems is empty if the node is healthy.
 	Problems []string `json:"problems"`
 }
 
 type peerView struct {
-	ID        uint64 `json:"id"`
+	ID        uint64 `json:"id"` // 0 for a seed
 	Address   string `json:"address"`
 	Reachable bool   `json:"reachable"`
 	Problem   string `json:"problem"`
 }
 
-// groupView describes the local replica of a group.
+// groupView describes a Raft group.
 type groupView struct {
-	ID           int           `json:"id"`
-	Leader       uint64        `json:"leader"` // 0 if unknown
-	Term         uint64        `json:"term"`
-	Applied      uint64        `json:"applied_index"`
-	Applying     float64       `json:"applying_seconds"`
-	Leases       int           `json:"leases"`
-	Waiters      int           `json:"waiters"`
-	LongestQueue int           `json:"longest_queue"`
-	Sessions     []sessionView `json:"sessions"`
+	ID      int          `json:"id"`
+	Leader  uint64       `json:"leader"` // 0 if unknown
+	Term    uint64       `json:"term"`
+	Via     uint64       `json:"via"`               // the member that serves this process
+	Replica *replicaView `json:"replica,omitempty"` // nil on a client
 }
 
-// sessionView describes a node's session in a group.
+// replicaView describes the local replica of a group.
+type replicaView struct {
+	Applied        uint64        `json:"applied_index"`
+	Applying       float64       `json:"applying_seconds"`
+	Leases         int           `json:"leases"`
+	Waiters        int           `json:"waiters"`
+	LongestQueue   int           `json:"longest_queue"`
+	OpenSessions   int           `json:"open_sessions"`
+	ActiveSessions int           `json:"active_sessions"` // with leases or waiters
+	Sessions       []sessionView `json:"sessions"`        // the least recently renewed active sessions
+}
+
+// sessionView describes a process's session in a group.
 type sessionView struct {
-	ID           uint64  `json:"id"`
-	Known        bool    `json:"known"` // the node has opened a session
+	Process      string  `json:"process"`
 	SinceRenewal float64 `json:"since_renewal_seconds"`
-	Closed       bool    `json:"closed"`
 }
 
 // totals holds sums over all groups.
@@ -89,6 +98,8 @@ type totals struct {
 type scanInfo struct {
 	Age      float64 `json:"age_seconds"`
 	Duration float64 `json:"duration_seconds"`
+	Held     int     `json:"held_keys"`
+	Complete bool    `json:"complete"`
 }
 
 // leaseList is one page of the lease list.
@@ -108,7 +119,7 @@ type keyRow struct {
 	KeyHex    string      `json:"key_hex"`
 	Group     int         `json:"group"`
 	Held      bool        `json:"held"`
-	Holder    uint64      `json:"holder"`
+	Holder    string      `json:"holder"`
 	Token     string      `json:"token"`
 	Age       float64     `json:"age_seconds"` // subject to clock skew
 	TTL       float64     `json:"ttl_seconds"`
@@ -122,17 +133,24 @@ type keyRow struct {
 // waiterRow describes a queued request.
 type waiterRow struct {
 	Position int     `json:"position"` // 1-based
-	Node     uint64  `json:"node"`
+	Process  string  `json:"process"`
 	Waiting  float64 `json:"waiting_seconds"` // subject to clock skew
 	Request  string  `json:"request_id"`
 	Meta     string  `json:"metadata,omitempty"`
 }
 
-// waitEdge counts the requests on node Waiter that are queued for keys held by
-// node Holder. The two may be the same node.
+// waitGraph is the wait-for graph between processes.
+type waitGraph struct {
+	WaitsFor []waitEdge `json:"waits_for"`       // heaviest first
+	Edges    int        `json:"waits_for_edges"` // including those not listed
+	Cycle    bool       `json:"waits_for_has_cycle"`
+}
+
+// waitEdge counts the requests of process Waiter that are queued for keys held by
+// process Holder. The two may be the same.
 type waitEdge struct {
-	Waiter   uint64   `json:"waiter"`
-	Holder   uint64   `json:"holder"`
+	Waiter   string   `json:"waiter"`
+	Holder   string   `json:"holder"`
 	Requests int      `json:"requests"`
 	Keys     []string `json:"keys"` // keys with the most such requests
 }
@@ -201,9 +219,10 @@ type searchResult struct {
 func seconds(d time.Duration) float64 { return d.Seconds() }
 
 const (
-	rowsPerPage  = 100
-	hotShown     = 20
-	waitersShown = 200 // per page of a key's queue
+	rowsPerPage   = 100
+	sessionsShown = 3 // per group
+	hotShown      = 20
+	waitersShown  = 200 // per page of a key's queue
 )
 
 // listOptions selects the order and page of the lease list.
@@ -216,7 +235,7 @@ type listOptions struct {
 func (d *Dashboard) view(ctx context.Context, now time.Time, c listOptions) overview {
 	v := overview{
 		At: now.UTC(), Node: nodeView{Problems: []string{}}, Peers: []peerView{}, Groups: []groupView{}, Queues: []keyRow{},
-		WaitsFor: []waitEdge{}, Leases: leaseList{Sort: c.sort, Page: 1, Pages: 1, Rows: []keyRow{}},
+		waitGraph: waitGraph{WaitsFor: []waitEdge{}}, Leases: leaseList{Sort: c.sort, Page: 1, Pages: 1, Rows: []keyRow{}},
 	}
 	d.mu.Lock()
 	m := &d.recent
@@ -230,15 +249,25 @@ func (d *Dashboard) view(ctx context.Context, now time.Time, c listOptions) over
 	}
 	v.setStatus(a.node.Status(), a.done())
 	v.Node.Uptime = seconds(now.Sub(a.since))
-	// Other requests share the scan, so this client must not cancel it.
-	scan := d.scanCache.get(a.node.Keys(context.WithoutCancel(ctx), queuePreview))
+	if len(v.Groups) == 0 {
+		return v // a scan would wait for the client's first connection
+	}
+	scan := d.scanCache.get(func() *scanResult {
+		// Other requests share the scan, so this request must not cancel it.
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), scanTimeout)
+		defer cancel()
+		scan := scanKeys(a.node.Keys(ctx, queuePreview))
+		queues, err := readQueues(ctx, a.node, scan.queues)
+		scan.graph, scan.err = newWaitGraph(queues), cmp.Or(scan.err, err)
+		return scan
+	})
 	if scan.err != nil {
 		v.Node.Problems = append(v.Node.Problems, "key list is incomplete: "+scan.err.Error())
 	}
-	v.Scan = scanInfo{Age: seconds(max(0, now.Sub(scan.at))), Duration: seconds(scan.duration)}
+	v.Scan = scanInfo{Age: seconds(max(0, now.Sub(scan.at))), Duration: seconds(scan.duration), Held: scan.held, Complete: scan.err == nil}
 	all := scan.leases[c.sort]
 	v.Leases.Listed, v.Leases.Pages = len(all), max(1, (len(all)+rowsPerPage-1)/rowsPerPage)
-	v.Leases.More = len(all) == maxListed && v.Totals.Keys > maxListed
+	v.Leases.More = scan.held > len(all)
 	v.Leases.Page = min(max(1, c.page), v.Leases.Pages)
 	for _, k := range all[(v.Leases.Page-1)*rowsPerPage : min(v.Leases.Page*rowsPerPage, len(all))] {
 		v.Leases.Rows = append(v.Leases.Rows, d.key(k, scan.at))
@@ -246,8 +275,7 @@ func (d *Dashboard) view(ctx context.Context, now time.Time, c listOptions) over
 	for _, k := range scan.queues {
 		v.Queues = append(v.Queues, d.key(k, scan.at))
 	}
-	v.WaitsFor = waitsFor(ctx, a.node, scan.queues)
-	v.Cycle = hasCycle(v.WaitsFor)
+	v.waitGraph = scan.graph
 	return v
 }
 
@@ -256,7 +284,12 @@ func (d *Dashboard) view(ctx context.Context, now time.Time, c listOptions) over
 func (v *overview) setStatus(s coordinator.Status, done bool) {
 	n := &v.Node
 	n.Open, n.Cluster, n.ID, n.Incarnation = !done, s.Cluster, uint64(s.NodeID), s.Incarnation
-	n.Requests, n.DiskFree = s.Requests, s.DiskFreeBytes
+	n.Name = coordinator.Process{Node: s.NodeID, Client: s.Client, Instance: s.Instance}.String()
+	n.Requests, n.Clients, n.DiskFree = s.Requests, s.Clients, s.DiskFreeBytes
+	member := s.Client == ""
+	if member {
+		v.Totals = &totals{}
+	}
 	problem := func(format string, args ...any) { n.Problems = append(n.Problems, fmt.Sprintf(format, args...)) }
 	switch {
 	case s.Err != nil:
@@ -267,15 +300,19 @@ func (v *overview) setStatus(s coordinator.Status, done bool) {
 	if s.DiskErr != nil {
 		problem("%v", s.DiskErr)
 	}
-	if !s.Admitted {
+	connected := slices.ContainsFunc(s.Peers, func(p coordinator.PeerStatus) bool { return p.Reachable })
+	switch {
+	case member && !s.Admitted:
 		problem("node has not been admitted by all peers")
+	case !member && !connected && !done:
+		problem("client is not connected to any member")
 	}
 	for _, p := range s.Peers {
 		peer := peerView{ID: uint64(p.NodeID), Address: p.Address, Reachable: p.Reachable}
 		if p.Err != nil {
 			peer.Problem = p.Err.Error()
 		}
-		if !p.Reachable {
+		if member && !p.Reachable { // a client dials only the members that it needs
 			problem("node %d is unreachable", p.NodeID)
 		}
 		v.Peers = append(v.Peers, peer)
@@ -284,18 +321,30 @@ func (v *overview) setStatus(s coordinator.Status, done bool) {
 		if g.Leader == 0 && !done {
 			problem("group %d has no leader", g.Group)
 		}
-		group := groupView{
-			ID: g.Group, Leader: uint64(g.Leader), Term: g.Term, Applied: g.AppliedIndex, Applying: seconds(g.ApplyDuration),
-			Leases: g.Leases, Waiters: g.Waiters, LongestQueue: g.LongestQueue, Sessions: []sessionView{},
-		}
-		for _, h := range g.Sessions {
-			group.Sessions = append(group.Sessions, sessionView{uint64(h.NodeID), h.Incarnation != 0, seconds(h.SinceRenewal), h.Closed})
+		group := groupView{ID: g.Group, Leader: uint64(g.Leader), Term: g.Term, Via: uint64(g.Via)}
+		if member {
+			if g.Via != s.NodeID && !done {
+				problem("the local replica of group %d cannot serve requests; using node %d", g.Group, g.Via)
+			}
+			group.Replica = newReplicaView(g)
+			v.Totals.Leases += g.Leases
+			v.Totals.Waiters += g.Waiters
+			v.Totals.Keys += g.Keys
 		}
 		v.Groups = append(v.Groups, group)
-		v.Totals.Leases += g.Leases
-		v.Totals.Waiters += g.Waiters
-		v.Totals.Keys += g.Keys
 	}
+}
+
+func newReplicaView(g coordinator.GroupStatus) *replicaView {
+	r := &replicaView{
+		Applied: g.AppliedIndex, Applying: seconds(g.ApplyDuration), Leases: g.Leases, Waiters: g.Waiters, LongestQueue: g.LongestQueue,
+		OpenSessions: g.OpenSessions, ActiveSessions: len(g.Sessions), Sessions: []sessionView{},
+	}
+	slices.SortFunc(g.Sessions, func(a, b coordinator.SessionStatus) int { return cmp.Compare(b.SinceRenewal, a.SinceRenewal) })
+	for _, s := range g.Sessions[:min(sessionsShown, len(g.Sessions))] {
+		r.Sessions = append(r.Sessions, sessionView{s.Process.String(), seconds(s.SinceRenewal)})
+	}
+	return r
 }
 
 // key converts k to a table row, with ages relative to at.
@@ -305,7 +354,7 @@ func (d *Dashboard) key(k coordinator.KeyState, at time.Time) keyRow {
 		Queue: d.waiterRows(k.Queue, 1, at),
 	}
 	if h := k.Holder; h != nil {
-		row.Held, row.Holder, row.Token = true, uint64(h.Node), h.Token.String()
+		row.Held, row.Holder, row.Token = true, h.Process.String(), h.Token.String()
 		row.Age, row.TTL, row.Remaining = seconds(max(0, at.Sub(h.Since))), seconds(k.TTL), seconds(k.Remaining)
 		row.Request = h.RequestID
 		row.Meta = d.metadata(h.Metadata)
@@ -318,7 +367,7 @@ func (d *Dashboard) waiterRows(queue []coordinator.Waiter, position int, at time
 	rows := make([]waiterRow, len(queue))
 	for i, w := range queue {
 		rows[i] = waiterRow{
-			Position: position + i, Node: uint64(w.Node), Waiting: seconds(max(0, at.Sub(w.Since))), Request: w.RequestID,
+			Position: position + i, Process: w.Process.String(), Waiting: seconds(max(0, at.Sub(w.Since))), Request: w.RequestID,
 			Meta: d.metadata(w.Metadata),
 		}
 	}
@@ -335,8 +384,8 @@ func (d *Dashboard) metadata(s string) string {
 // readTimeout limits a linearizable read.
 const readTimeout = 5 * time.Second
 
-// inspect builds a key's page from the local replica. If linearizable is set, it
-// first tries to bring the replica up to date.
+// inspect builds a key's page. If a linearizable read is requested and fails, the
+// page shows a possibly stale state and the error.
 func (d *Dashboard) inspect(ctx context.Context, key string, page int, linearizable bool) (keyDetails, error) {
 	now := time.Now()
 	v := keyDetails{At: now.UTC()}
@@ -344,10 +393,12 @@ func (d *Dashboard) inspect(ctx context.Context, key string, page int, lineariza
 	if a == nil {
 		return v, errors.New("node is not open yet")
 	}
+	var latest coordinator.KeyInfo
 	if linearizable {
 		ctx, cancel := context.WithTimeout(ctx, readTimeout)
 		defer cancel()
-		if _, err := a.node.Inspect(ctx, key); err != nil {
+		var err error
+		if latest, err = a.node.Inspect(ctx, key); err != nil {
 			v.Problem = "linearizable read failed: " + err.Error()
 		} else {
 			v.Linearizable = true
@@ -355,10 +406,13 @@ func (d *Dashboard) inspect(ctx context.Context, key string, page int, lineariza
 		now = time.Now()
 		v.At = now.UTC()
 	}
-	// Read after Inspect, which waits for the replica to catch up.
 	state, inUse, err := a.node.InspectLocal(ctx, key, max(1, page)*waitersShown)
 	if err != nil {
 		return v, err
+	}
+	if v.Linearizable {
+		state = withLatest(state, latest)
+		inUse = state.Holder != nil || state.Waiters > 0
 	}
 	v.Pages = max(1, (state.Waiters+waitersShown-1)/waitersShown)
 	v.Page = min(max(1, page), v.Pages)
@@ -367,4 +421,15 @@ func (d *Dashboard) inspect(ctx context.Context, key string, page int, lineariza
 	v.InUse, v.keyRow = inUse, d.key(state, now)
 	v.Queue = d.waiterRows(state.Queue, from+1, now)
 	return v, nil
+}
+
+// withLatest replaces a replica's state with the result of Inspect, which another
+// member may have served. Inspect reports no TTL, so the replica's is kept if it
+// belongs to the same lease.
+func withLatest(state coordinator.KeyState, latest coordinator.KeyInfo) coordinator.KeyState {
+	if state.Holder == nil || latest.Holder == nil || state.Holder.Token != latest.Holder.Token {
+		state.TTL, state.Remaining = 0, 0
+	}
+	state.Holder, state.Queue, state.Waiters = latest.Holder, latest.Waiters, len(latest.Waiters)
+	return state
 }
