@@ -148,6 +148,8 @@ func TestSimulation_Cases(t *testing.T) {
 	limited.TTL, limited.MaxHold = ttlLong, maxHoldShort
 
 	oneSession := func(sim *simulation) { sim.cfg.maxSessions = 1 }
+	// Switching members delivers a new state, which would hide a gap in the events.
+	pinned := func(sim *simulation) { sim.cfg.pinned = true }
 	// Node 1's clock runs at the slowest rate that the guarantees allow, and the
 	// other clocks run at the fastest.
 	extremeDrift := func(sim *simulation) {
@@ -177,6 +179,7 @@ func TestSimulation_Cases(t *testing.T) {
 		{"max hold", callers{a}, callers{limited}, "", "max hold, expired", noSetup},
 		{"clock drift", callers{a}, callers{a}, "", "losses, expired", extremeDrift},
 		{"clients", callers{a, a}, callers{a}, "reroute, snapshot install, slow apply, crash", "stale states, handoffs, requeued", noSetup},
+		{"clients stay attached", callers{a, b}, callers{a}, "snapshot install", "resubmitted", pinned},
 		{
 			"clients evict each other", callers{a}, callers{a, try}, "delayed proposals, duplicated proposals, reroute, shutdown",
 			"sessions reopened, sessions rejected, batches of deleted sessions", oneSession,
