@@ -1,5 +1,5 @@
-// Package transport carries frames between Palisade nodes, over TCP with mutual
-// TLS or in memory. It is independent of Raft and of the lock protocol.
+// Package transport carries frames between Palisade nodes and clients, over TCP with
+// mutual TLS or in memory. It is independent of Raft and of the lock protocol.
 //
 // Most applications only use [TLS] or [Insecure], to configure a coordinator.
 // Tests can use [Memory] to run a cluster in one process and inject faults.
@@ -48,25 +48,44 @@
 // which must match the configured cluster name and the node ID in its hello. Host
 // names and addresses are not verified.
 //
-// Unauthenticated clients can consume only bounded resources. A listener allows
-// 128 pending handshakes, each limited to [TCPConfig.HandshakeTimeout], and
-// evicts the oldest one from the busiest source when more arrive. Frame buffers
-// grow as data arrives, regardless of the declared length.
+// # Streams
+//
+// A [Stream] is a duplex connection to the same listener. Clients and nodes open
+// streams with [NewDialer] or [Memory.Dialer], and [Endpoint.Serve] handles them.
+// The handshake takes one round trip after TLS: the dialer sends its [Identity],
+// and the listener answers with its own or with a rejection. Each side checks the
+// cluster name and that the certificate matches the identity. The dialer also
+// checks that the listener is a node, and disconnects if a check fails. A client
+// certificate (see [ClientURI]) is accepted only for dialing streams.
+//
+// # Resource limits
+//
+// Unauthenticated peers can consume only bounded resources. A listener allows one
+// pending handshake for every four descriptors in RLIMIT_NOFILE, at least 128 and
+// at most 4096, and evicts the oldest one from the busiest source when more arrive.
+// Each is limited to [TCPConfig.HandshakeTimeout] and to 32 KiB of TLS handshake
+// messages, including certificates. Frame buffers grow as data arrives, regardless
+// of the declared length.
+//
+// For streams, a listener runs at most GOMAXPROCS/2 (at least one) TLS key
+// exchanges at once, and a process runs at most 32 dials to one address at once.
+// A dial that queues for half of the handshake timeout fails with [ErrUnreachable]
+// and should be retried with backoff. Raft and snapshot connections do not queue.
 //
 // # Wire format
 //
 // Integers are big-endian. An incompatible change requires new ALPN protocol
 // names and a new preface.
 //
-// With TLS, ALPN selects the connection's [Kind]: palisade-messages/1 or
-// palisade-chunks/1. Without TLS, the dialer sends a preface:
+// With TLS, ALPN selects the connection type: palisade-messages/1, palisade-chunks/1
+// or, for a stream, palisade-client/1. Without TLS, the dialer sends a preface:
 //
 //	+----------------+----------+
-//	| "palisade"     | kind     |   kind: 1 Raft, 2 snapshot
+//	| "palisade"     | kind     |   kind: 1 Raft, 2 snapshot, 3 stream
 //	| 8 bytes        | 1 byte   |
 //	+----------------+----------+
 //
-// The rest of the stream consists of frames. The checksum is the CRC-32C of the
+// The rest of the connection consists of frames. The checksum is the CRC-32C of the
 // length and the payload. The payload is limited to 4096 bytes during the
 // handshake and to MaxFrameBytes afterwards:
 //
@@ -101,6 +120,13 @@
 //
 // Unknown tags below 0x8000 are ignored. Any other unknown tag causes a
 // rejection, so later versions can add both optional and mandatory fields.
+//
+// The payload of an identity has either a nonzero node or a client name:
+//
+//	+--------+---------+----------+--------------+-------------+
+//	| 0x03   | node    | length n | cluster name | client name |
+//	| 1 byte | 8 bytes | 2 bytes  | n bytes      |             |
+//	+--------+---------+----------+--------------+-------------+
 //
 // The payload of a reply is a [Code] and up to [MaxReasonBytes] bytes of
 // printable UTF-8. Code 0 accepts the handshake and has no reason:

@@ -22,7 +22,8 @@ type Endpoint struct {
 	// If Serve is nil, streams are rejected with CodeProtocol.
 	//
 	// Streams bypass Admit, OnReject and the per-node connection limit, so Serve
-	// should limit their number.
+	// should limit their number. OnReject still sees failures that occur before the
+	// dialer has asked for a stream, such as TLS on only one side.
 	Serve func(Stream)
 	// Admit decides whether to accept a peer that passed the transport's own checks.
 	// It is called first on the listener and then on the dialer. An error rejects

@@ -187,8 +187,18 @@ func FuzzHello(f *testing.F) {
 	f.Add(transport.AppendHello(nil, hello(1), "a:7400"))
 	f.Add(append(transport.AppendHello(nil, goldenHello(), ""), field(3, "later")+field(0x8001, "")...))
 	f.Add(transport.AppendReply(nil, transport.CodeAdmit, "no"))
+	f.Add(transport.AppendIdentity(nil, worker))
+	f.Add(transport.AppendIdentity(nil, member1))
+	f.Add(transport.AppendIdentity(nil, member1)[:12])
 	f.Fuzz(func(t *testing.T, wire []byte) {
 		before := bytes.Clone(wire)
+		if id, err := transport.ParseIdentity(wire); err == nil {
+			require.Equal(t, wire, transport.AppendIdentity(nil, id))
+			require.NotEqual(t, id.Node == 0, id.Client == "")
+		} else {
+			require.ErrorIs(t, err, transport.ErrHello)
+			require.Zero(t, id)
+		}
 		h, from, err := transport.ParseHello(wire)
 		require.Equal(t, before, wire)
 		if err != nil {

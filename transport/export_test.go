@@ -12,20 +12,24 @@ import (
 
 const (
 	MaxHelloBytes   = maxHelloBytes
-	MaxBacklog      = maxBacklog
+	MaxBacklog      = 128 // for Backlog and ShrinkBacklog
+	MaxStreamDials  = maxStreamDials
 	MaxConnsPerNode = maxConnsPerNode
 	LogInterval     = logInterval
 )
 
 var (
-	ErrHello      = errHello
-	ErrFrame      = errFrame
-	ErrReply      = errReply
-	AppendHello   = appendHello
-	ParseHello    = parseHello
-	AppendFrame   = appendFrame
-	Bind          = bind
-	CloseListener = closeListener
+	ErrHello       = errHello
+	ErrFrame       = errFrame
+	ErrReply       = errReply
+	AppendHello    = appendHello
+	ParseHello     = parseHello
+	AppendIdentity = appendIdentity
+	ParseIdentity  = parseIdentity
+	AppendFrame    = appendFrame
+	DialThrottle   = dialThrottle
+	Bind           = bind
+	CloseListener  = closeListener
 )
 
 func ReadFrame(wire io.Reader, maxBytes int) ([]byte, error) {
@@ -64,10 +68,28 @@ func (t *TCP) SetResolve(resolve func(ctx context.Context, host string) ([]netip
 	t.resolve = resolve
 }
 
+// ShrinkBacklog limits later listeners to MaxBacklog pending handshakes.
+func (t *TCP) ShrinkBacklog() *TCP {
+	t.maxBacklog = MaxBacklog
+	return t
+}
+
+func (t *throttle) Acquire(ctx context.Context) error { return t.acquire(ctx) }
+
+func ThrottleSlots(listener io.Closer) chan struct{} { return listener.(*tcpListener).throttle.slots }
+
+// Entries returns the number of paths and stream ends that m tracks.
+func (m *Memory) Entries() int {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return len(m.paths) + len(m.streams)
+}
+
 type Backlog struct{ inner backlog }
 
 // Add inserts conn and returns a function that removes it.
 func (l *Backlog) Add(conn net.Conn) (remove func() bool) {
+	l.inner.limit = MaxBacklog
 	v, _ := l.inner.add(conn)
 	return func() bool { return v != nil && l.inner.remove(v) }
 }

@@ -97,7 +97,7 @@ func (s *socket) setupServer(ctx context.Context, files *credentialsSource, thro
 			return nil
 		}
 	}
-	return s.sendRejection(reject(s.peer, CodeHandshake, "no ALPN protocol negotiated, want %s",
+	return s.sendRejection(reject(s.peer, CodeProtocol, "no ALPN protocol negotiated, want %s",
 		strings.Join(protocols(), " or ")))
 }
 

@@ -252,9 +252,9 @@ func TestHandshake_RejectsForeignTLSClient(t *testing.T) {
 		{"TLS 1.2", &tls.Config{Certificates: []tls.Certificate{pair}, MaxVersion: tls.VersionTLS12},
 			transport.CodeHandshake, "unsupported versions"},
 		{"wrong ALPN", &tls.Config{Certificates: []tls.Certificate{pair}, NextProtos: []string{"h2"}},
-			transport.CodeHandshake, "unsupported application protocols"},
+			transport.CodeProtocol, "unsupported application protocols"},
 		{"no ALPN", &tls.Config{Certificates: []tls.Certificate{pair}},
-			transport.CodeHandshake, "no ALPN protocol negotiated, want palisade-messages/1 or palisade-chunks/1"},
+			transport.CodeProtocol, "no ALPN protocol negotiated, want palisade-messages/1 or palisade-chunks/1"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			c.tlsConfig.InsecureSkipVerify = true
@@ -291,8 +291,8 @@ func TestHandshake_RejectsForeignTLSServer(t *testing.T) {
 	_, err = dialTCP(t, newTCP(t, secure(t, ca, 1)), listener.Addr().String())
 	var rejected *transport.RejectedError
 	require.ErrorAs(t, err, &rejected)
-	require.Equal(t, transport.CodeHandshake, rejected.Code)
-	require.Contains(t, rejected.Reason, "peer does not support palisade-messages/1")
+	require.Equal(t, transport.CodeProtocol, rejected.Code)
+	require.Contains(t, rejected.Reason, "listener does not support protocol version palisade-messages/1")
 }
 
 func TestHandshake_TLSToPlaintextListener(t *testing.T) {
@@ -308,6 +308,13 @@ func TestHandshake_TLSToPlaintextListener(t *testing.T) {
 	require.Contains(t, rejections.next(t).Reason, "TLS connection to a plaintext listener")
 }
 
+func TestHandshake_UnknownKind(t *testing.T) {
+	s := dialRaw(t, serve(t, newTCP(t, plain(1)), "127.0.0.1", make(inbox)))
+	s.send(preface(9))
+	requireRejected(t, s.readReply(), transport.CodeProtocol, "unknown connection kind 9")
+	s.awaitClose()
+}
+
 func TestHandshake_MalformedClient(t *testing.T) {
 	begin := func(wire ...[]byte) []byte {
 		return slices.Concat(append([][]byte{preface(transport.KindRaft)}, wire...)...)
@@ -319,7 +326,6 @@ func TestHandshake_MalformedClient(t *testing.T) {
 		reason string
 	}{
 		{"no preface", []byte("GET / HTTP/1.1\r\n\r\n"), false, "invalid preface"},
-		{"unknown kind", preface(9), false, "unknown connection kind 9"},
 		{"huge length", begin(bytes.Repeat([]byte{0xff}, 8)), false, "malformed frame: size 4294967295 exceeds limit 4096"},
 		{"oversized hello", begin(transport.AppendFrame(nil, make([]byte, 4097))), false, "size 4097"},
 		{"bad checksum", begin([]byte{0, 0, 0, 0, 1, 2, 3, 4}), false, "checksum mismatch: header has 01020304"},

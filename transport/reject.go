@@ -51,8 +51,8 @@ func (c Code) String() string {
 // [Endpoint.Admit] may return a RejectedError to set the Code (at least
 // CodeAdmit) and Reason sent to the peer. The transport does not modify it.
 type RejectedError struct {
-	// Peer is the remote node. Its Hello is always set for CodeCluster, CodeTooManyConns and higher
-	// codes, and may be zero otherwise. For a Stream, it has at most the node ID.
+	// Peer is the remote side. Its Hello is zero if the rejection preceded the hello.
+	// For a Stream, the Hello has at most the node ID.
 	Peer Peer
 	// ByPeer reports whether the remote node rejected the local one.
 	ByPeer bool

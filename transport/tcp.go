@@ -93,6 +93,7 @@ type TCP struct {
 	cfg         TCPConfig
 	self        Identity
 	files       *credentialsSource // nil when Insecure
+	maxBacklog  int                // pending handshakes per listener
 	logLimiters sync.Map           // category string to *logLimiter
 	// resolve looks up a host name. Tests replace it.
 	resolve func(ctx context.Context, host string) ([]netip.Addr, error)
@@ -134,10 +135,11 @@ func NewTCP(cfg TCPConfig) (*TCP, error) {
 // newTCP returns a network that authenticates as self.
 func newTCP(cfg TCPConfig, self Identity) (*TCP, error) {
 	t := &TCP{
-		self:      self,
-		cfg:       cfg,
-		listeners: make(map[string]*tcpListener),
-		conns:     make(map[*tcpConn]struct{}),
+		self:       self,
+		cfg:        cfg,
+		maxBacklog: backlogLimit(),
+		listeners:  make(map[string]*tcpListener),
+		conns:      make(map[*tcpConn]struct{}),
 		resolve: func(ctx context.Context, host string) ([]netip.Addr, error) {
 			return net.DefaultResolver.LookupNetIP(ctx, "ip", host)
 		},

@@ -157,7 +157,7 @@ func TestListener_IdleClientsCannotBlockPeers(t *testing.T) {
 			logger, log := newLogger()
 			cfg.Logger = logger
 			in := make(inbox, 1)
-			network := newTCP(t, cfg)
+			network := newTCP(t, cfg).ShrinkBacklog()
 			addr := serve(t, network, "127.0.0.1", in)
 			began := time.Now()
 			var clients []rawPeer

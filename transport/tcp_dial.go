@@ -160,6 +160,14 @@ func (d tcpDial) lookup(ctx context.Context, host, port string) ([]netip.AddrPor
 
 // attempt connects to one address and runs the handshake.
 func (d tcpDial) attempt(ctx context.Context, address netip.AddrPort) (*socket, error) {
+	if d.kind == kindStream {
+		throttle, done := dialThrottle(address)
+		defer done()
+		if err := throttle.acquire(ctx); err != nil {
+			return nil, fmt.Errorf("%s: %w", address, err)
+		}
+		defer throttle.release()
+	}
 	cfg := d.network.cfg
 	ctx, cancel := context.WithTimeout(ctx, cfg.HandshakeTimeout)
 	defer cancel()

@@ -141,7 +141,7 @@ func TestTCP_HostileClients(t *testing.T) {
 	newNode := func(id uint64) *transport.TCP {
 		cfg := secure(t, ca, id)
 		cfg.HandshakeTimeout = transport.DefaultHandshakeTimeout
-		return newTCP(t, cfg)
+		return newTCP(t, cfg).ShrinkBacklog()
 	}
 	a, b := newNode(1), newNode(2)
 	game := &pingPong{t: t, ended: make(chan struct{})}

@@ -7,7 +7,6 @@ import (
 	"io"
 	"net"
 	"net/netip"
-	"runtime"
 	"slices"
 	"sync"
 	"syscall"
@@ -104,7 +103,8 @@ func closeListener(inner net.Listener) error {
 // listenOn starts accepting connections from inner.
 func (t *TCP) listenOn(inner net.Listener, addr string, h Handler) (io.Closer, error) {
 	ln := &tcpListener{
-		network: t, addr: addr, inner: inner, handler: h, throttle: newThrottle(t.cfg.HandshakeTimeout),
+		network: t, addr: addr, inner: inner, handler: h,
+		backlog: backlog{limit: t.maxBacklog}, throttle: newThrottle(keyExchangeLimit(), t.cfg.HandshakeTimeout),
 		receivers: make(map[*receiver]struct{}), count: make(map[uint64]int),
 	}
 	ln.ctx, ln.cancel = context.WithCancel(t.ctx)
@@ -304,9 +304,17 @@ func (ln *tcpListener) release(node uint64) {
 	}
 }
 
-// maxBacklog is the maximum number of pending handshakes per listener. It
-// leaves room for all clients of a failed node to reconnect at once.
-const maxBacklog = 4096
+// backlogLimit returns the maximum number of pending handshakes per listener. It
+// leaves room for all clients of a failed node to reconnect at once, but keeps a
+// flood from exhausting the process's file descriptors.
+func backlogLimit() int {
+	const lowest, highest = 128, 4096
+	var files syscall.Rlimit
+	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files); err != nil {
+		return lowest
+	}
+	return int(min(max(files.Cur/4, lowest), highest))
+}
 
 // backlog tracks a listener's pending handshakes, oldest first. It is safe for
 // concurrent use.
@@ -314,10 +322,12 @@ const maxBacklog = 4096
 // When the backlog is full, a new connection evicts the oldest one from the
 // source with the most entries. A flood therefore evicts its own connections
 // before those of cluster members. If all connections share one source, a
-// handshake survives until maxBacklog newer ones arrive. Rejecting new
-// connections instead would let maxBacklog idle clients block the listener until
+// handshake survives until limit newer ones arrive. Rejecting new
+// connections instead would let that many idle clients block the listener until
 // they time out.
 type backlog struct {
+	limit int
+
 	mu      sync.Mutex
 	closed  bool
 	pending []*pendingConn
@@ -342,7 +352,7 @@ func (b *backlog) add(conn net.Conn) (added, evicted *pendingConn) {
 		conn.Close()
 		return nil, nil
 	}
-	if len(b.pending) >= maxBacklog {
+	if len(b.pending) >= b.limit {
 		evicted = b.evictLocked()
 	}
 	if b.counts == nil {
@@ -400,78 +410,6 @@ func (b *backlog) close() {
 		v.conn.Close()
 	}
 	b.pending = nil
-}
-
-// throttle limits concurrent TLS key exchanges for streams. Without it, a burst of
-// clients would fill the scheduler's run queues, delay Raft traffic and time out
-// together.
-type throttle struct {
-	slots   chan struct{}
-	maxWait time.Duration
-}
-
-// newThrottle allows half of the CPUs, and leaves each admitted handshake half of
-// its timeout so that the work is not wasted.
-func newThrottle(timeout time.Duration) *throttle {
-	return &throttle{slots: make(chan struct{}, max(runtime.GOMAXPROCS(0)/2, 1)), maxWait: timeout / 2}
-}
-
-// maxTLSHandshakeBytes limits the input of an inbound TLS handshake. By itself,
-// crypto/tls would buffer 256 KiB for each connection in the backlog.
-const maxTLSHandshakeBytes = 32 << 10
-
-// handshakeConn limits the memory and CPU used by an inbound TLS handshake.
-type handshakeConn struct {
-	net.Conn
-	read     int
-	finished bool
-	held     *throttle // non-nil while holding a slot
-}
-
-// acquire takes a slot until the next write, so a slow peer cannot hold it.
-func (c *handshakeConn) acquire(ctx context.Context, t *throttle) error {
-	ctx, cancel := context.WithTimeout(ctx, t.maxWait)
-	defer cancel()
-	select {
-	case t.slots <- struct{}{}:
-		c.held = t
-		return nil
-	case <-ctx.Done():
-		c.Close() // the dialer would report a TLS alert as a rejection
-		return ctx.Err()
-	}
-}
-
-func (c *handshakeConn) release() {
-	if c.held != nil {
-		<-c.held.slots
-		c.held = nil
-	}
-}
-
-// finish removes the limits.
-func (c *handshakeConn) finish() {
-	c.release()
-	c.finished = true
-}
-
-// Read implements io.Reader.
-func (c *handshakeConn) Read(p []byte) (int, error) {
-	if c.finished {
-		return c.Conn.Read(p)
-	}
-	if c.read == maxTLSHandshakeBytes {
-		return 0, fmt.Errorf("TLS handshake exceeds %d bytes", maxTLSHandshakeBytes)
-	}
-	n, err := c.Conn.Read(p[:min(len(p), maxTLSHandshakeBytes-c.read)])
-	c.read += n
-	return n, err
-}
-
-// Write implements io.Writer.
-func (c *handshakeConn) Write(p []byte) (int, error) {
-	c.release()
-	return c.Conn.Write(p)
 }
 
 // sourceOf returns the IPv4 address or IPv6 /64 prefix of addr. A single host

@@ -272,7 +272,6 @@ func countClosed(conns []*fakeConn) (n int) {
 }
 
 func TestBacklog(t *testing.T) {
-	require.Equal(t, 128, transport.MaxBacklog)
 	t.Run("evicts oldest", func(t *testing.T) {
 		var backlog transport.Backlog
 		first := &fakeConn{from: "10.0.0.1"}

@@ -49,6 +49,7 @@ func TestTLS_HandshakeConformance(t *testing.T) {
 	transporttest.RunEndpoints(t, func(t *testing.T) (func(transport.Endpoint) transport.Network, func() string) {
 		return func(endpoint transport.Endpoint) transport.Network {
 			cfg := secure(t, ca, endpoint.Self.Node)
+			endpoint.Cluster = cfg.Cluster
 			cfg.Endpoint, cfg.HandshakeTimeout = endpoint, maxWait
 			return newTCP(t, cfg)
 		}, func() string { return freeAddress(t) }
