@@ -208,15 +208,15 @@ func (c *Cluster) Clients() []*Node {
 	return slices.Clone(c.clients)
 }
 
-// WaitReady calls [coordinator.Coordinator.WaitReady] on all running members
-// concurrently and returns their joined errors.
+// WaitReady calls [Node.WaitReady] on all running members concurrently and returns
+// their joined errors.
 func (c *Cluster) WaitReady(ctx context.Context) error {
 	running := c.running()
 	errs := make([]error, len(running))
 	var waiting sync.WaitGroup
 	for i, r := range running {
 		waiting.Go(func() {
-			if err := r.coordinator.WaitReady(ctx); err != nil {
+			if err := c.nodes[r.id-1].WaitReady(ctx); err != nil {
 				errs[i] = fmt.Errorf("node %d: %w", r.id, err)
 			}
 		})

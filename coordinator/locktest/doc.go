@@ -11,10 +11,19 @@
 //
 // There is no fake Coordinator. For unit tests, use a cluster of one node.
 //
+// # Clients
+//
+// [New] starts the members. [Cluster.AddClient] adds a client, as created by
+// [coordinator.Connect]. A client is also a [Node]: it has an ID and a clock, and
+// can be stopped, restarted and partitioned. [Cluster.Nodes] and
+// [Cluster.WaitReady] cover only the members. See the example for
+// [Cluster.AddClient].
+//
 // # Faults
 //
 // [Node.Close] stops a node gracefully, [Node.Kill] simulates a process crash,
-// and [Node.Restart] reopens a node on the same data directory.
+// and [Node.Restart] reopens a node on the same data directory. The locks of a
+// killed node remain until their TTLs expire, even if it restarts.
 //
 // Each node measures lease validity and expiry with its own [Clock]. Raft
 // elections use real time. To simulate a paused lease holder, freeze its clock and
@@ -23,7 +32,8 @@
 // Network faults such as [Cluster.Partition] apply to one direction between two
 // nodes and last until [Cluster.Heal]. Faults of different kinds combine, and a
 // fault replaces an earlier one of the same kind. They persist across restarts
-// unless the node's address changes.
+// unless the node's address changes. A node that cannot reach a leader switches to
+// another member, so use [Cluster.Isolate] to make it lose a lease.
 //
 // # Avoiding flaky tests
 //

@@ -66,6 +66,32 @@ func ExampleCluster_Isolate() {
 	// token increased: true
 }
 
+// The lock of a crashed client is granted again when its TTL has expired.
+func ExampleCluster_AddClient() {
+	t := &exampleT{} // in a test, use the *testing.T
+	defer t.end()
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+
+	cluster := locktest.New(t, 1)
+	worker, standby := cluster.AddClient(), cluster.AddClient()
+	first, err := worker.Coordinator().Acquire(ctx, "export", coordinator.WithTTL(time.Hour))
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	worker.Kill()
+	cluster.Node(1).Clock().Advance(2 * time.Hour)
+	second, err := standby.Coordinator().Acquire(ctx, "export")
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	fmt.Println("token increased:", second.Token() > first.Token())
+	// Output:
+	// token increased: true
+}
+
 // Held reads the clock, so a lease detects a suspension immediately.
 func ExampleClock_Advance() {
 	t := &exampleT{} // in a test, use the *testing.T

@@ -74,6 +74,17 @@ func (n *Node) Coordinator() *coordinator.Coordinator {
 // until Restart.
 func (n *Node) Running() bool { return n.current() != nil }
 
+// WaitReady calls [coordinator.Coordinator.WaitReady]. A member can become ready
+// through another member, so WaitReady also blocks until its own replicas have
+// applied every entry that was committed before the call.
+func (n *Node) WaitReady(ctx context.Context) error {
+	r := n.current()
+	if err := n.Coordinator().WaitReady(ctx); err != nil || r == nil || n.IsClient() {
+		return err
+	}
+	return r.controls.CatchUp(ctx)
+}
+
 func (n *Node) current() *instance {
 	n.mu.Lock()
 	defer n.mu.Unlock()

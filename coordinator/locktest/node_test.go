@@ -99,6 +99,26 @@ func TestNode_Restart(t *testing.T) {
 	})
 }
 
+func TestNode_Client(t *testing.T) {
+	t.Parallel()
+	c, ctx := locktest.New(t, 1), testContext(t)
+	client := c.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Name = "worker" })
+	require.True(t, client.IsClient())
+	require.Same(t, client, c.Node(2))
+	require.Len(t, c.Nodes(), 1)
+	require.Len(t, c.Clients(), 1)
+
+	client.Kill()
+	require.ErrorIs(t, client.WaitReady(ctx), coordinator.ErrClosed)
+	client.Restart()
+	require.NoError(t, client.WaitReady(ctx))
+	require.Equal(t, "worker", client.Coordinator().Status().Client)
+
+	c.Isolate(client.ID())
+	_, err := client.Coordinator().Acquire(ctx, "key", coordinator.WithWaitTimeout(locktest.ElectionTimeout/2))
+	require.ErrorIs(t, err, coordinator.ErrUnavailable)
+}
+
 func TestNode_SetDiskFree(t *testing.T) {
 	t.Parallel()
 	c := locktest.New(t, 1)

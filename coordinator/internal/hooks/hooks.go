@@ -60,6 +60,9 @@ type Controls struct {
 	// Dump returns the local replica's state as text. Replicas at the same index
 	// return the same text.
 	Dump func(group int) (index uint64, dump string, err error)
+	// CatchUp waits until the local replicas have applied every entry that was
+	// committed before the call.
+	CatchUp func(context.Context) error
 	// TransferLeadership requests a leadership transfer without waiting for it.
 	TransferLeadership func(group int, to uint64) error
 	// Stats returns the local replica's counters.

@@ -111,6 +111,12 @@ func (h *Host) Controls(kill func() error) hooks.Controls {
 			})
 			return index, b.String(), cmp.Or(viewErr, err)
 		},
+		CatchUp: func(ctx context.Context) (err error) {
+			for group := 1; group <= h.cfg.Groups && err == nil; group++ {
+				_, err = h.Query(ctx, statemachine.GroupID(group), backend.Query{Linearizable: true})
+			}
+			return err
+		},
 		TransferLeadership: func(group int, to uint64) error {
 			return h.node.Transfer(statemachine.GroupID(group), statemachine.NodeID(to))
 		},

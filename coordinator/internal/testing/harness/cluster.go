@@ -110,7 +110,7 @@ func (c *Cluster) Advance(d time.Duration, nodes ...int) {
 func (c *Cluster) SyncAndAdvance(t testing.TB, d time.Duration, nodes ...int) {
 	t.Helper()
 	for _, n := range nodes {
-		require.NoError(t, c.Node(n).Coordinator().WaitReady(Context(t)))
+		require.NoError(t, c.Node(n).WaitReady(Context(t)))
 	}
 	c.Advance(d, nodes...)
 }
