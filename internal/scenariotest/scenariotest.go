@@ -15,7 +15,6 @@ package scenariotest
 
 import (
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -144,23 +143,4 @@ func (c *Command) Uint(name string, def uint64) uint64 {
 	n, err := strconv.ParseUint(value, 10, 64)
 	require.NoError(c.t, err)
 	return n
-}
-
-var (
-	dumpDirectory = regexp.MustCompile(` directory=[0-9a-f]{32}`)
-	dumpLabels    = strings.NewReplacer(
-		"presence ", "session ",
-		"wait ", "waiter ",
-		"speaks=", "max-version=",
-		"place=", "ticket=",
-		"limit=", "max-hold=",
-		" left", " closed",
-	)
-)
-
-// FormatDump adapts the output of Machine.Dump for scenario files. It omits
-// directory IDs and replaces the legacy labels, which stored fixtures depend on,
-// with the names used in the API.
-func FormatDump(dump string) string {
-	return dumpLabels.Replace(dumpDirectory.ReplaceAllString(dump, ""))
 }

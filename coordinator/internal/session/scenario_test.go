@@ -375,7 +375,7 @@ func (s *scenario) state() {
 	s.out.line("session: requests=%d inflight=%v pending=%d", s.session.Len(), inflight, s.session.batcher.Pending())
 	var dump strings.Builder
 	require.NoError(s.t, s.machine.Dump(&dump))
-	for line := range strings.SplitSeq(scenariotest.FormatDump(dump.String()), "\n") {
+	for line := range strings.SplitSeq(dump.String(), "\n") {
 		if kind, _, _ := strings.Cut(line, " "); kind == "lease" || kind == "waiter" || kind == "key" {
 			s.out.line("machine: %s", line)
 		}
