@@ -20,6 +20,8 @@
 //   - At most one lease holds a key at a time (G1).
 //   - A key's tokens increase with each grant (G2).
 //   - A lease holds its key at least until it last reported being held (G3).
+//   - A lease that is not released holds its key for as long as [Lease.Remaining]
+//     reported, even if its process is killed and restarted (G3).
 //   - The keys of a multi-key request are all held at the same instant (G8).
 //   - TryAcquire returns ErrLocked only if another request may have been holding
 //     or waiting for one of its keys.

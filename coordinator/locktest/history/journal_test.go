@@ -116,6 +116,27 @@ func TestJournal_EveryPrefixIsValid(t *testing.T) {
 	}
 }
 
+func TestLease_RemainingSurvivesCrash(t *testing.T) {
+	var written lines
+	client := history.NewJournal(&written, "").Client(locktest.New(t, 1).Node(1).Coordinator())
+	ctx := timeoutContext(t, time.Minute)
+	lease, err := client.Acquire(ctx, "k", coordinator.WithTTL(time.Hour))
+	require.NoError(t, err)
+	// regrant checks a crash after n lines, followed by a grant to another process.
+	regrant := func(n int, delay time.Duration) error {
+		at := history.Now() + history.Instant(delay)
+		return history.Check(append(written.upTo(t, n), granted(at, at, "next", lease.Token("k")+1, "k")), time.Minute)
+	}
+	remaining := lease.Remaining()
+	require.True(t, lease.Held())
+	n := len(written.all)
+	require.ErrorIs(t, regrant(n, remaining/2), history.ErrViolation)
+	require.NoError(t, regrant(n, remaining))
+
+	require.NoError(t, lease.Release(ctx))
+	require.NoError(t, regrant(len(written.all)-1, 0), "crash during Release")
+}
+
 func TestJournal_StopsAfterWriteError(t *testing.T) {
 	full := errors.New("full")
 	written := lines{broken: full}

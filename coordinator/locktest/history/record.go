@@ -54,7 +54,7 @@ type Record struct {
 	// Call is a time just before the operation started, and Return a time just after
 	// it returned. Return is Never if the outcome is Unknown.
 	//
-	// For an End, Call is the last time the lease is known to have been held. Return
+	// For an End, Call is the earliest time at which the lease may have ended. Return
 	// is Never unless the release was confirmed.
 	Call   Instant `json:"call"`
 	Return Instant `json:"return"`

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/token"
@@ -232,8 +233,8 @@ func (c call) failed(err error) {
 // granted records a successful acquire. Groups grant their keys one after
 // another, so the last grant is the linearization point.
 func (c call) granted(held handle, tokens []token.Token) *Lease {
-	l := &Lease{held: held, client: c.client, keys: c.Keys, tokens: tokens, lastHeld: Now()}
-	c.Outcome, c.Tokens, c.Return = OK, tokens, l.lastHeld
+	l := &Lease{held: held, client: c.client, keys: c.Keys, tokens: tokens, heldUntil: Now()}
+	c.Outcome, c.Tokens, c.Return = OK, tokens, l.heldUntil
 	r := c.client.recorder
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -256,6 +257,7 @@ type handle interface {
 	Context() context.Context
 	Done() <-chan struct{}
 	Err() error
+	Remaining() time.Duration
 	Release(context.Context) error
 }
 
@@ -267,12 +269,12 @@ var (
 // Lease wraps a lease or lease set and records its use. It is not safe for
 // concurrent use.
 type Lease struct {
-	held     handle
-	client   *Client
-	keys     []string
-	tokens   []token.Token
-	lastHeld Instant  // when the lease last reported being held; guarded by Recorder.mu
-	ends     []uint64 // journal entry number of each key's End
+	held      handle
+	client    *Client
+	keys      []string
+	tokens    []token.Token
+	heldUntil Instant  // the keys must stay locked until then; written under Recorder.mu
+	ends      []uint64 // journal entry number of each key's End
 }
 
 // Context returns the context of the underlying lease.
@@ -287,15 +289,40 @@ func (l *Lease) Err() error {
 	checkedAt := Now()
 	err := l.held.Err()
 	if err == nil {
-		r := l.client.recorder
-		r.mu.Lock()
-		defer r.mu.Unlock()
-		l.lastHeld = checkedAt
-		if _, open := r.open[l]; open && r.journal != nil {
-			r.journal.put(l.entries(Unknown))
-		}
+		l.extend(checkedAt)
 	}
 	return err
+}
+
+// Remaining returns the remaining validity of the underlying lease. It records that
+// the keys must stay locked for that long, even if the process crashes, unless
+// Release is called first.
+//
+// Do not call it in a test that advances clocks, or that closes the coordinator while
+// the lease is held. Both end a lease early, which Check would report.
+func (l *Lease) Remaining() time.Duration {
+	checkedAt := Now()
+	remaining := l.held.Remaining()
+	if remaining > 0 {
+		l.extend(checkedAt + Instant(remaining))
+	}
+	return remaining
+}
+
+func (l *Lease) extend(until Instant) {
+	if until > l.heldUntil {
+		l.setHeldUntil(until)
+	}
+}
+
+func (l *Lease) setHeldUntil(until Instant) {
+	r := l.client.recorder
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	l.heldUntil = until
+	if _, open := r.open[l]; open && r.journal != nil {
+		r.journal.put(l.entries(Unknown))
+	}
 }
 
 // entries returns the End records as a journal line.
@@ -325,6 +352,9 @@ func (l *Lease) Token(key string) token.Token {
 // key.
 func (l *Lease) Release(ctx context.Context) error {
 	call := Now()
+	if l.heldUntil > call {
+		l.setHeldUntil(call) // first, because the process may crash during the release
+	}
 	err := l.held.Release(ctx)
 	r := l.client.recorder
 	r.mu.Lock()
@@ -336,11 +366,11 @@ func (l *Lease) Release(ctx context.Context) error {
 	o := OK
 	switch {
 	case errors.Is(err, coordinator.ErrLeaseLost):
-		o = Unknown // the group may expire the lease at any time after lastHeld
+		o = Unknown // the group may expire the lease at any time after heldUntil
 	case err != nil:
-		o, l.lastHeld = Unknown, call
+		o, l.heldUntil = Unknown, call
 	default:
-		l.lastHeld = call
+		l.heldUntil = call
 	}
 	if r.journal != nil {
 		r.journal.put(l.entries(o))
@@ -358,7 +388,7 @@ func (l *Lease) endRecords(o Outcome) []Record {
 	for i, key := range l.keys {
 		ends = append(ends, Record{
 			Kind: End, Outcome: o, Client: l.client.name, Keys: []string{key}, Tokens: []token.Token{l.tokens[i]},
-			Call: l.lastHeld, Return: until,
+			Call: l.heldUntil, Return: until,
 		})
 	}
 	return ends

@@ -79,7 +79,7 @@ func TestRecorder_RealClusterPassesCheck(t *testing.T) {
 	}
 	lost, err := recorder.Client(c.Node(3).Coordinator()).Acquire(timeoutContext(t, time.Minute), "file")
 	require.NoError(t, err)
-	require.True(t, lost.Held())
+	require.Positive(t, lost.Remaining())
 	c.Node(3).Kill()
 	c.Node(3).Restart()
 	done.Wait()

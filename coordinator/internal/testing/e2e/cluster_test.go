@@ -27,11 +27,11 @@ import (
 
 type nodeID = coordinator.NodeID
 
-// workersPerNode is the number of client goroutines in each node.
+// workersPerNode is the number of goroutines that take locks in each node.
 const workersPerNode = 4
 
-// cluster is three nodes, each in its own process. Its methods fail the test on
-// error and must be called from the test goroutine.
+// cluster is three members and any number of clients, each in its own process. Its
+// methods fail the test on error and must be called from the test goroutine.
 type cluster struct {
 	// Settings. A change takes effect the next time a node starts.
 	config   NodeConfig // nodeConfig fills in the per-node fields
@@ -39,15 +39,17 @@ type cluster struct {
 	proxies  map[link]*proxy // links without a proxy connect directly
 	startCmd func(*exec.Cmd) error
 
-	t        *testing.T
-	rng      *rand.Rand
-	dir      string
-	ids      []nodeID
-	tls      map[nodeID]transport.TLS
-	running  map[nodeID]*process
-	samples  map[*process]Sample // the latest of each process, including exited ones
-	register *Register
-	round    int
+	t         *testing.T
+	rng       *rand.Rand
+	dir       string
+	ids       []nodeID // of the members
+	clients   []nodeID // these IDs exist only in the harness
+	clientTLS transport.TLS
+	tls       map[nodeID]transport.TLS
+	running   map[nodeID]*process
+	samples   map[*process]Sample // the latest of each process, including exited ones
+	register  *Register
+	round     int
 }
 
 // link identifies the connections that one node dials to another.
@@ -74,6 +76,7 @@ func newCluster(t *testing.T) *cluster {
 		}
 	})
 	ca := transporttest.NewCA(t)
+	c.clientTLS = ca.Issue(t, t.TempDir(), transporttest.CertSpec{Cluster: clusterName, Client: "worker"})
 	for i, addr := range testutil.ReserveAddrs(t, 3) {
 		id := nodeID(i + 1)
 		c.ids = append(c.ids, id)
@@ -85,11 +88,21 @@ func newCluster(t *testing.T) *cluster {
 	return c
 }
 
+// addClient adds a client without starting it.
+func (c *cluster) addClient() nodeID {
+	id := nodeID(len(c.all()) + 1)
+	c.clients, c.tls[id] = append(c.clients, id), c.clientTLS
+	return id
+}
+
+// all returns the IDs of the members and clients.
+func (c *cluster) all() []nodeID { return slices.Concat(c.ids, c.clients) }
+
 func (c *cluster) nodeDir(id nodeID) string { return filepath.Join(c.dir, fmt.Sprintf("node-%d", id)) }
 
 func (c *cluster) dataDir(id nodeID) string { return filepath.Join(c.nodeDir(id), "data") }
 
-// except returns the IDs of all nodes but one.
+// except returns the IDs of all members other than id.
 func (c *cluster) except(id nodeID) []nodeID {
 	return slices.DeleteFunc(slices.Clone(c.ids), func(other nodeID) bool { return other == id })
 }
@@ -97,7 +110,12 @@ func (c *cluster) except(id nodeID) []nodeID {
 func (c *cluster) nodeConfig(id nodeID) NodeConfig {
 	cfg := c.config
 	cfg.ID, cfg.Dir, cfg.TLS, cfg.Peers = id, c.dataDir(id), c.tls[id], maps.Clone(c.addrs)
+	cfg.Client, cfg.MemberAt = slices.Contains(c.clients, id), map[string]nodeID{}
+	for member, addr := range c.addrs {
+		cfg.MemberAt[addr] = member
+	}
 	for l, p := range c.proxies {
+		cfg.MemberAt[p.addr()] = l.to
 		if l.from == id {
 			cfg.Peers[l.to] = p.addr()
 		}
@@ -259,17 +277,24 @@ func (c *cluster) checkRound(round int) (records []history.Record) {
 }
 
 // finish stops the workers, checks that all replicas are equal and empty, checks
-// the last round and shuts down the nodes. It returns the final dump of each
-// group and the last round's history.
-func (c *cluster) finish() (dumps []string, records []history.Record) {
+// the last round and shuts down the nodes. It returns the last round's history.
+func (c *cluster) finish() []history.Record {
 	c.t.Helper()
-	for _, id := range c.ids {
+	for _, id := range c.all() {
 		c.running[id].call("Drain", nil, nil)
 	}
-	for _, id := range c.ids {
-		// Cancellations continue in the background after their callers return.
-		waitFor(c.t, "all requests to finish", func() bool { return c.sample(id).Requests == 0 })
-	}
+	// The requests of killed processes expire. The running processes keep renewing
+	// their sessions, so that a request that they leaked cannot expire too.
+	var dumps []string
+	waitFor(c.t, "all requests to end", func() bool {
+		requests := 0
+		for id, p := range c.running {
+			p.call("RenewSessions", nil, nil)
+			requests += c.sample(id).Requests
+		}
+		c.running[1].call("Dumps", nil, &dumps)
+		return requests == 0 && !slices.ContainsFunc(dumps, hasRequests)
+	})
 	// A retransmitted batch may still be in flight.
 	waitFor(c.t, "equal replicas", func() bool {
 		all := make([][]string, len(c.ids))
@@ -282,13 +307,14 @@ func (c *cluster) finish() (dumps []string, records []history.Record) {
 	for _, dump := range dumps {
 		require.False(c.t, hasRequests(dump), dump)
 	}
-	records = c.checkRound(c.round)
+	records := c.checkRound(c.round)
+	c.stop("Shutdown", c.clients...)
 	c.stop("Shutdown", c.ids...)
-	return dumps, records
+	return records
 }
 
 // hasRequests reports whether a state machine dump lists a lease, waiter or key.
-var hasRequests = regexp.MustCompile(`(?m)^(lease|wait|key) `).MatchString
+var hasRequests = regexp.MustCompile(`(?m)^(lease|waiter|key) `).MatchString
 
 // canaries tracks one long-lived lease per node. Tests use them to show that a
 // fault on one node does not affect the leases of the others.

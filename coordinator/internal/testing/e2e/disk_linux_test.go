@@ -29,7 +29,7 @@ func (n *Node) FailWrites(errno syscall.Errno, _ *Empty) error {
 	return syscallfault.FailWrites(n.config.Dir, errno)
 }
 
-// diskFixture is a cluster under load in which every node holds a canary lease.
+// diskFixture is a cluster under load in which nodes 2 and 3 hold canary leases.
 // Node 1 leads all groups and is the target of the disk faults.
 type diskFixture struct {
 	*cluster
@@ -47,7 +47,7 @@ func newDiskFixture(t *testing.T) diskFixture {
 		}
 		return c.sample(1).GroupsLed == c.config.Groups
 	})
-	leases := newCanaries(c, c.ids...)
+	leases := newCanaries(c, 2, 3)
 	c.startWorkers(c.ids...)
 	c.waitForWrites(c.ids...)
 	return diskFixture{c, leases}
@@ -87,22 +87,19 @@ func (f diskFixture) rejoin() {
 	f.waitForWrites(1)
 }
 
-// A node that is low on disk space transfers leadership and rejects new
-// requests, but keeps its leases. It recovers when space is freed.
+// A node that is low on disk space transfers leadership and takes locks
+// through another member. It returns to its own replicas when space is freed.
 func TestDisk_LowSpace(t *testing.T) {
 	integration(t)
 	f := newDiskFixture(t)
+	f.leases.acquire(1)
 	f.lowerDiskSpace()
-	err := f.running[1].try("Acquire", "new", nil)
-	require.ErrorContains(t, err, coordinator.ErrDiskSpace.Error())
-	require.ErrorContains(t, err, coordinator.OutcomeNotApplied.String())
-	for _, id := range f.ids {
-		f.running[id].call("Renew", canaryKey(id), nil)
-		f.leases.requireHeld(id, 2, 3) // node 1 rejects Inspect too
-	}
-	f.waitForWrites(2, 3)
+	f.token(1, "Acquire", "new")
+	f.leases.requireRenewable(f.ids...)
+	f.waitForWrites(f.ids...)
 
 	f.running[1].call("SetDiskFree", ampleDiskSpace, nil)
+	f.waitReady(1)
 	f.waitForWrites(1)
 	f.leases.requireHeld(1)
 	f.finish()

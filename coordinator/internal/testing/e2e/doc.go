@@ -3,9 +3,9 @@
 //
 // # Harness
 //
-// Each node is a child process that runs the test binary. The test controls it
-// over net/rpc. Nodes connect to each other over TCP with mutual TLS, optionally
-// through proxies that inject network faults.
+// Each node is a child process that runs the test binary, as either a member or a
+// client. The test controls it over net/rpc. Nodes connect over TCP with mutual
+// TLS, optionally through proxies that inject network faults.
 //
 // Workers inside each node acquire keys and write to a fenced register. The
 // register runs in the test process, so it outlives every writer. Workers
@@ -18,6 +18,7 @@
 //   - the register's log matches the journals, and accepted tokens never
 //     decrease;
 //   - no lease reports that it is held after the register saw a higher token;
+//   - no key is granted before its killed holder's validity has passed;
 //   - calls return only their documented errors;
 //   - no process exits unexpectedly, leaks goroutines or reports a data race;
 //   - at the end, all replicas are equal and have no leases or waiters.
@@ -27,9 +28,10 @@
 //
 // # Torture test
 //
-// TestTorture injects process, network and disk faults. After healing them, it
-// requires every worker to acquire a key in every group. By default it injects
-// each kind of fault once and checks that the fault had an effect:
+// TestTorture runs three members and two clients, and injects process, network and
+// disk faults. After healing them, it requires every worker to acquire a key in
+// every group, and every member to return to its own replicas. By default it
+// injects each kind of fault once and checks that the fault had an effect:
 //
 //	PALISADE_TEST=integration go test ./coordinator/internal/testing/e2e -run TestTorture
 //

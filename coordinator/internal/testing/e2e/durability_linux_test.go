@@ -36,7 +36,7 @@ import (
 // acquires tracedGrants leases each time.
 const tracedStarts, tracedGrants = 2, 6
 
-var tracedKeys = []string{"stock", "invoices", "mail"}
+var tracedKeys = []string{"{stock}", "{invoices}", "{mail}"}
 
 // Journal notes, which record what the workload has observed.
 const (
@@ -115,7 +115,8 @@ func withNodes(roots []string, fn func([]*coordinator.Coordinator) error) (err e
 	}
 	var nodes []*coordinator.Coordinator
 	defer func() {
-		for _, node := range nodes {
+		// The last node may hold a lease, and needs a quorum to release it.
+		for _, node := range slices.Backward(nodes) {
 			err = errors.Join(err, node.Close())
 		}
 	}()
@@ -236,7 +237,9 @@ func (r *replay) requireRecovery(rng *rand.Rand, desc string, byNode ...syscallf
 		}
 		ctx := testContext(t)
 		for i, key := range tracedKeys {
-			lease, err := nodes[i%len(nodes)].Acquire(ctx, key)
+			// The key itself may be locked until its TTL expires. Keys with the same hash
+			// tag share a token counter.
+			lease, err := nodes[i%len(nodes)].Acquire(ctx, key+"recovered")
 			require.NoError(t, err, desc)
 			require.Greater(t, lease.Token(), r.tokens[key], desc)
 			require.NoError(t, lease.Release(ctx), desc)

@@ -24,6 +24,7 @@ type faultKind struct {
 	inject       func(*nemesis) fault
 	needsHealthy bool // inject works only while no other fault is active
 	restarts     bool // the fault restarts a process
+	client       bool // the fault targets clients instead of members
 }
 
 // fault is an injected fault. Any field may be nil.
@@ -34,28 +35,44 @@ type fault struct {
 }
 
 var processFaults = []faultKind{
-	{name: "kill one node", inject: (*nemesis).killOne, restarts: true},
-	{name: "kill all nodes", inject: (*nemesis).killAll, restarts: true},
+	{name: "kill one member", inject: (*nemesis).killOne, restarts: true},
+	{name: "kill all members", inject: (*nemesis).killAll, restarts: true},
 	{name: "kill leader", inject: (*nemesis).killLeader, needsHealthy: true, restarts: true},
 	{name: "kill quiesced leader", inject: (*nemesis).killQuiescedLeader, needsHealthy: true, restarts: true},
 	{name: "kill during startup", inject: (*nemesis).killDuringStartup, restarts: true},
 	{name: "kill during shutdown", inject: (*nemesis).killDuringShutdown, restarts: true},
 	{name: "pause shorter than TTL", inject: (*nemesis).pauseShort},
 	{name: "pause longer than TTL", inject: (*nemesis).pauseLong, needsHealthy: true},
-	{name: "pause all nodes", inject: (*nemesis).pauseAll},
+	{name: "pause all members", inject: (*nemesis).pauseAll},
 	{name: "wipe data directory", inject: (*nemesis).wipe, needsHealthy: true, restarts: true},
 	{name: "rolling restart", inject: (*nemesis).rollingRestart, needsHealthy: true, restarts: true},
+	{name: "client: pause longer than TTL", inject: (*nemesis).pauseLong, needsHealthy: true, client: true},
+	{name: "client: clean restart", inject: (*nemesis).rollingRestart, needsHealthy: true, restarts: true, client: true},
 }
 
 var networkFaults = []faultKind{
 	{name: "one-way partition", inject: (*nemesis).partitionOneWay},
 	{name: "two-way partition", inject: (*nemesis).partitionTwoWay},
-	{name: "isolate node", inject: func(n *nemesis) fault { return disrupt(stall, n.randomNodeProxies()...) }},
-	{name: "blackhole node", inject: func(n *nemesis) fault { return disrupt(discard, n.randomNodeProxies()...) }},
-	{name: "reset connections", inject: func(n *nemesis) fault { return disrupt(reset, n.randomNodeProxies()...) }},
+	{name: "isolate member", inject: disruptNode(stall)},
+	{name: "blackhole member", inject: disruptNode(discard)},
+	{name: "reset connections", inject: disruptNode(reset)},
 	{name: "stall replies", inject: (*nemesis).stallReplies},
 	{name: "slow network", inject: (*nemesis).slowNetwork},
 	{name: "flapping network", inject: (*nemesis).flap},
+}
+
+// clientFaults can be injected on top of any other fault.
+var clientFaults = []faultKind{
+	{name: "client: kill", inject: (*nemesis).killOne, restarts: true, client: true},
+	{name: "client: kill during startup", inject: (*nemesis).killDuringStartup, restarts: true, client: true},
+	{name: "client: kill during shutdown", inject: (*nemesis).killDuringShutdown, restarts: true, client: true},
+	{name: "client: pause shorter than TTL", inject: (*nemesis).pauseShort, client: true},
+	{name: "client: partition from some members", inject: (*nemesis).partitionClient, client: true},
+	{name: "client: isolate", inject: disruptNode(stall), client: true},
+	{name: "client: blackhole", inject: disruptNode(discard), client: true},
+	{name: "client: reset connections", inject: disruptNode(reset), client: true},
+	{name: "client: stall replies", inject: (*nemesis).stallClientReplies, client: true},
+	{name: "client: flapping network", inject: (*nemesis).flap, client: true},
 }
 
 // victim picks a healthy node.
@@ -205,7 +222,7 @@ func (n *nemesis) wipe() fault {
 }
 
 func (n *nemesis) rollingRestart() fault {
-	for _, id := range shuffled(n.rng, n.ids) {
+	for _, id := range shuffled(n.rng, n.targets) {
 		n.stop("Shutdown", id)
 		n.start(id)
 		n.startWorkers(id)
@@ -240,13 +257,29 @@ func disrupt(a action, proxies ...*proxy) fault {
 	return setModes(mode{action: a}, mode{action: a}, proxies...)
 }
 
-// randomNodeProxies returns all proxies to and from a random node.
+func disruptNode(a action) func(*nemesis) fault {
+	return func(n *nemesis) fault { return disrupt(a, n.randomNodeProxies()...) }
+}
+
+// randomNodeProxies returns the proxies to and from a random target. Half of the
+// time it omits those from clients to a member, which then stays reachable but
+// cannot serve them.
 func (n *nemesis) randomNodeProxies() (proxies []*proxy) {
-	id := pick(n.rng, n.ids...)
-	for _, peer := range n.except(id) {
+	id := pick(n.rng, n.targets...)
+	for _, peer := range pick(n.rng, n.ids, n.all()) {
 		proxies = append(proxies, n.proxies[link{id, peer}], n.proxies[link{peer, id}])
 	}
-	return proxies
+	return slices.DeleteFunc(proxies, func(p *proxy) bool { return p == nil })
+}
+
+// partitionClient disconnects a client from one or two members.
+func (n *nemesis) partitionClient() fault {
+	return disrupt(pick(n.rng, stall, discard), shuffled(n.rng, n.randomNodeProxies())[:1+n.rng.IntN(2)]...)
+}
+
+// stallClientReplies lets a client's proposals commit but withholds the results.
+func (n *nemesis) stallClientReplies() fault {
+	return setModes(mode{}, mode{action: stall}, n.randomNodeProxies()...)
 }
 
 func (n *nemesis) partitionOneWay() fault {
@@ -259,8 +292,8 @@ func (n *nemesis) partitionTwoWay() fault {
 	return disrupt(stall, n.proxies[link{ids[0], ids[1]}], n.proxies[link{ids[1], ids[0]}])
 }
 
-// stallReplies withholds the replies on connections that one node dials. Only
-// handshakes have replies, so it first resets the existing connections.
+// stallReplies withholds the replies on connections that one member dials. Raft
+// connections have replies only in the handshake, so it first resets them.
 func (n *nemesis) stallReplies() fault {
 	ids := shuffled(n.rng, n.ids)
 	proxies := []*proxy{n.proxies[link{ids[0], ids[1]}], n.proxies[link{ids[0], ids[2]}]}

@@ -5,9 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net/rpc"
 	"os"
 	"runtime"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -15,7 +17,9 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/routing"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/crashfs"
+	"github.com/palisade-go/palisade/coordinator/locktest/history"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/transport"
@@ -53,6 +57,11 @@ type NodeConfig struct {
 	Groups               int
 	ElectionTimeout, TTL time.Duration
 	SnapshotEntries      uint64
+
+	// A client learns the addresses that the members use for each other. It looks them
+	// up in MemberAt and dials the address in Peers instead, which is its own proxy.
+	Client   bool
+	MemberAt map[string]nodeID
 
 	JournalDir     string
 	LongHolds      bool          // workers sometimes hold a lease for up to two TTLs
@@ -114,12 +123,34 @@ func (n *Node) Open(cfg NodeConfig, _ *Empty) (err error) {
 		observers = append(observers, nopObserver{})
 	}
 	n.config = cfg
+	logger := slog.New(slog.NewTextHandler(os.Stderr, nil))
+	if cfg.Client {
+		env.Dialer = func(self transport.Identity) transport.StreamDialer {
+			dialer, _ := transport.NewDialer(self, cfg.TLS, logger) // Connect returns the same error
+			return proxyDialer{dialer, cfg}
+		}
+		n.coord, err = coordinator.Connect(hooks.With(context.Background(), env), coordinator.ClientConfig{
+			Cluster: clusterName, Seeds: slices.Collect(maps.Values(cfg.Peers)), TLS: cfg.TLS,
+			Instance: fmt.Sprint(cfg.ID), TTL: cfg.TTL, Logger: logger, Observers: observers,
+		})
+		return err
+	}
 	n.coord, err = coordinator.Open(hooks.With(context.Background(), env), coordinator.Config{
 		Dir: cfg.Dir, Cluster: clusterName, NodeID: cfg.ID, Peers: cfg.Peers, TLS: cfg.TLS,
 		Groups: cfg.Groups, ElectionTimeout: cfg.ElectionTimeout, TTL: cfg.TTL,
-		Logger: slog.New(slog.NewTextHandler(os.Stderr, nil)), Observers: observers,
+		Logger: logger, Observers: observers,
 	})
 	return err
+}
+
+// proxyDialer redirects a client's connections; see NodeConfig.MemberAt.
+type proxyDialer struct {
+	dialer transport.StreamDialer
+	config NodeConfig
+}
+
+func (d proxyDialer) DialStream(ctx context.Context, to string) (transport.Stream, error) {
+	return d.dialer.DialStream(ctx, d.config.Peers[d.config.MemberAt[to]])
 }
 
 func (n *Node) Close(Empty, *Empty) error {
@@ -143,10 +174,18 @@ func (n *Node) Shutdown(Empty, *Empty) error {
 	return err
 }
 
+// WaitReady waits until the node can take locks. A member must use its own replicas,
+// because failover to another member would hide a broken one.
 func (n *Node) WaitReady(Empty, *Empty) error {
 	ctx, cancel := waitContext()
 	defer cancel()
-	return n.coord.WaitReady(ctx)
+	remote := func(g coordinator.GroupStatus) bool { return g.Via != n.config.ID }
+	for ; ; sleep(ctx, 20*time.Millisecond) {
+		err := n.coord.WaitReady(ctx)
+		if err != nil || n.config.Client || !slices.ContainsFunc(n.coord.Status().Groups, remote) {
+			return err
+		}
+	}
 }
 
 // WaitRejected waits until a peer permanently rejects this node.
@@ -170,6 +209,41 @@ func (n *Node) Acquire(key string, tok *token.Token) error {
 	}
 	n.leases[key], *tok = lease, lease.Token()
 	return nil
+}
+
+// StartJob acquires a key with the node's TTL and ensures that the lease is valid
+// for at least 8 seconds. It returns the end of the confirmed validity.
+func (n *Node) StartJob(key string, until *history.Instant) error {
+	ctx, cancel := waitContext()
+	defer cancel()
+	lease, err := n.coord.Acquire(ctx, key)
+	if err != nil {
+		return err
+	}
+	err = lease.EnsureRemaining(ctx, 8*time.Second)
+	n.leases[key], *until = lease, history.Now()+history.Instant(lease.Remaining())
+	return err
+}
+
+// keyPerGroup returns one key in each group. Each key is a hash tag.
+func (n *Node) keyPerGroup(prefix string) (keys []string) {
+	for i := 0; len(keys) < n.config.Groups; i++ {
+		if key := fmt.Sprintf("{%s.%d}", prefix, i); int(routing.Group(key, n.config.Groups)) == len(keys)+1 {
+			keys = append(keys, key)
+		}
+	}
+	return keys
+}
+
+// RenewSessions commits a batch in every group.
+func (n *Node) RenewSessions(Empty, *Empty) error {
+	ctx, cancel := waitContext()
+	defer cancel()
+	set, err := n.coord.AcquireAll(ctx, n.keyPerGroup("renew"), coordinator.WithTTL(longTTL))
+	if err != nil {
+		return err
+	}
+	return set.Release(ctx)
 }
 
 // Held returns the token of a lease from Acquire, or an error if it was lost.
@@ -239,7 +313,7 @@ type Sample struct {
 	Err        string // Status.Err
 	DiskLow    bool
 	GroupsLed  int
-	Terms      []uint64 // by group
+	Terms      []uint64 // by group; nil on a client
 	Requests   int
 	Goroutines int
 	Counters   map[string]uint64
@@ -258,11 +332,16 @@ func (n *Node) Sample(_ Empty, s *Sample) error {
 			"renewal failures":               st.RenewFailures,
 			"leases lost to renewal timeout": st.LostRenewalTimeout,
 			"leases lost to max hold":        st.LostMaxHold,
+			"waiters requeued":               st.Requeues,
+			"member switches":                st.MemberSwitches,
 			expiredWhileValid:                st.LostExpired,
 		},
 	}
 	if st.Err != nil {
 		s.Err = st.Err.Error()
+	}
+	if n.config.Client {
+		return nil
 	}
 	for _, g := range st.Groups {
 		s.Terms = append(s.Terms, g.Term)
@@ -271,7 +350,6 @@ func (n *Node) Sample(_ Empty, s *Sample) error {
 		}
 		stats := n.controls.Stats(g.Group)
 		s.Counters["expiries proposed"] += stats.ExpiriesProposed
-		s.Counters["sweeps proposed"] += stats.SweepsProposed
 		s.Counters["snapshots created"] += stats.SnapshotsCreated
 		s.Counters["snapshots installed"] += stats.SnapshotsInstalled
 	}
@@ -299,7 +377,7 @@ func (n *Node) LogState(Empty, *Empty) error {
 		return nil
 	}
 	fmt.Fprintf(os.Stderr, "%+v\n", n.coord.Status())
-	for group := 1; group <= n.config.Groups; group++ {
+	for group := 1; group <= n.config.Groups && !n.config.Client; group++ {
 		index, dump, err := n.controls.Dump(group)
 		fmt.Fprintf(os.Stderr, "group %d at index %d (error: %v):\n%s\n", group, index, err, dump)
 	}

@@ -20,6 +20,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/crashfs"
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/locktest/history"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 )
@@ -44,11 +45,31 @@ func TestRestart_KilledHolderIsReplaced(t *testing.T) {
 		c.waitForTakeover(held)
 	}
 	c.checkLiveness()
-	dumps, _ := c.finish()
-	for _, dump := range dumps {
-		for _, id := range c.ids {
-			require.Contains(t, dump, fmt.Sprintf(" %d incarnation=2 ", id))
-		}
+	c.finish()
+}
+
+// A holder confirms its validity, gets SIGKILL and is restarted at once. A job that it
+// started may still be running, so its key must stay locked for the confirmed time.
+func TestRestart_KeepsConfirmedValidity(t *testing.T) {
+	integration(t)
+	c := newCluster(t)
+	c.config.TTL, c.config.ElectionTimeout = coordinator.DefaultTTL, coordinator.DefaultElectionTimeout
+	holders := []nodeID{c.addClient(), 1}
+	c.start(c.all()...)
+	c.waitReady(c.all()...)
+	var standbys sync.WaitGroup
+	defer standbys.Wait()
+	for i, id := range holders {
+		key, standby := fmt.Sprint("job-", id), c.running[c.except(1)[i]]
+		var validUntil history.Instant
+		c.running[id].call("StartJob", key, &validUntil)
+		standbys.Go(func() {
+			assert.NoError(t, standby.try("Acquire", key, nil))
+			assert.Negative(t, time.Duration(validUntil-history.Now()), "validity of node %d at the next grant", id)
+		})
+		c.kill(id)
+		c.start(id)
+		c.running[id].call("RenewSessions", nil, nil)
 	}
 }
 
@@ -71,6 +92,8 @@ func newCrashCluster(t *testing.T) (c *cluster, finish func()) {
 func (c *cluster) crashAndRecover(id nodeID, crash crashfs.Crash) {
 	c.t.Logf("node %d: %+v", id, crash)
 	c.kill(id)
+	c.nextRound() // avoids waiting for the keys of the killed process
+	c.checkRound(c.round - 1)
 	cfg := c.nodeConfig(id)
 	cfg.Crash = crash
 	p := c.spawn(id)
@@ -128,7 +151,8 @@ func TestCrash_EntriesApplyExactlyOnce(t *testing.T) {
 // node gets a new address and hostname when it restarts.
 func newMovingCluster(t *testing.T) (c *cluster, oldAddrs map[nodeID]string) {
 	c = newCluster(t)
-	c.config.TTL = time.Minute
+	// Close has two election timeouts to release the leases.
+	c.config.TTL, c.config.ElectionTimeout = time.Minute, time.Second
 	var newPrefix string
 	if err := probeHostnames(t); err != nil {
 		t.Logf("changing only addresses, because a child cannot set its hostname: %v", err)
@@ -210,7 +234,8 @@ func TestRollingRestart_NewAddressesWithoutForwarding(t *testing.T) {
 	c.start(3)
 	c.waitReady(c.ids...)
 	leases.requireRenewable(1, 2)
-	leases.acquire(3)
+	require.Equal(t, leases.tokens[3], c.token(3, "Inspect", canaryKey(3)), "a disconnected node cannot release")
+	c.token(3, "Acquire", "new")
 	c.stop("Close", c.ids...)
 }
 

@@ -10,8 +10,10 @@ import (
 	"os/signal"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"time"
+	"unicode"
 
 	"github.com/stretchr/testify/require"
 
@@ -35,7 +37,9 @@ func TestTorture(t *testing.T) {
 	c := newCluster(t)
 	c.config.Groups, c.config.SnapshotEntries, c.config.LongHolds = 8, 150, true
 	c.config.TTL, c.config.ElectionTimeout = *tortureTTL, *tortureTTL/4
-	for _, from := range c.ids {
+	c.addClient()
+	c.addClient()
+	for _, from := range c.all() {
 		for _, to := range c.except(from) {
 			c.proxies[link{from, to}] = newProxy(t, "127.0.0.1:0", c.addrs[to])
 		}
@@ -47,8 +51,8 @@ func TestTorture(t *testing.T) {
 	defer n.report()
 	nodeFaults := slices.Concat(processFaults, n.diskFaults())
 
-	c.start(c.ids...)
-	c.startWorkers(c.ids...)
+	c.start(c.all()...)
+	c.startWorkers(c.all()...)
 	c.checkLiveness()
 	c.resumeWorkers()
 	n.logUsage()
@@ -58,8 +62,8 @@ func TestTorture(t *testing.T) {
 		n.runRandomFaults(nodeFaults)
 	}
 	n.logUsage()
-	_, records := c.finish()
-	n.count(records)
+	n.count(c.finish())
+	require.NotZero(t, n.operations["client acquire: done"])
 }
 
 // nemesis injects faults into a cluster and heals them.
@@ -67,19 +71,20 @@ type nemesis struct {
 	*cluster
 	ctx       context.Context // done when the run should end early
 	started   time.Time
+	targets   []nodeID // the members or the clients, depending on the fault being injected
 	restarted []nodeID // running, but without workers yet
 	paused    map[nodeID]bool
 
 	faults          map[string]uint64 // faults that had an effect, by name
-	operations      map[string]uint64 // checked operations, by kind and outcome
+	operations      map[string]uint64 // checked operations, by role, kind and outcome
 	slowestRecovery time.Duration
 }
 
-// runEachFault injects each fault once in random order, pairing node faults with
-// network faults.
+// runEachFault injects each fault once in random order, combining node, network
+// and client faults.
 func (n *nemesis) runEachFault(nodeFaults []faultKind) {
-	rounds := make([][]faultKind, max(len(nodeFaults), len(networkFaults)))
-	for _, kinds := range [][]faultKind{nodeFaults, networkFaults} {
+	rounds := make([][]faultKind, max(len(nodeFaults), len(networkFaults), len(clientFaults)))
+	for _, kinds := range [][]faultKind{nodeFaults, networkFaults, clientFaults} {
 		for i, k := range shuffled(n.rng, kinds) {
 			rounds[i] = append(rounds[i], k)
 		}
@@ -88,7 +93,7 @@ func (n *nemesis) runEachFault(nodeFaults []faultKind) {
 		n.runRound(n.randomTTLs(0.1, 0.4), kinds...)
 	}
 	// Retry the faults that had no effect, such as a partition of an idle link.
-	for _, k := range slices.Concat(nodeFaults, networkFaults) {
+	for _, k := range slices.Concat(nodeFaults, networkFaults, clientFaults) {
 		for retry := 0; n.faults[k.name] == 0; retry++ {
 			require.Less(n.t, retry, 3, "fault %q had no effect", k.name)
 			n.runRound(n.randomTTLs(0.1, 0.4), k)
@@ -101,13 +106,23 @@ func (n *nemesis) runEachFault(nodeFaults []faultKind) {
 // and show in the logged usage.
 func (n *nemesis) runRandomFaults(nodeFaults []faultKind) {
 	const phase, usageInterval = 10 * time.Minute, 5 * time.Minute
-	phases := [][]faultKind{nodeFaults, slices.DeleteFunc(slices.Clone(nodeFaults), func(k faultKind) bool { return k.restarts })}
 	for logged := time.Now(); n.ctx.Err() == nil && time.Since(n.started) < *tortureTime; {
 		outage := n.randomTTLs(0.2, 0.7)
 		if n.rng.IntN(10) == 0 {
 			outage = n.randomTTLs(0.7, 4)
 		}
-		n.runRound(outage, n.pickFaults(phases[time.Since(n.started)/phase%2])...)
+		allowed := func(kinds []faultKind) []faultKind {
+			restarts := time.Since(n.started)/phase%2 == 0
+			return slices.DeleteFunc(slices.Clone(kinds), func(k faultKind) bool { return k.restarts && !restarts })
+		}
+		var kinds []faultKind
+		if n.rng.IntN(5) > 0 {
+			kinds = n.pickFaults(allowed(nodeFaults))
+		}
+		if len(kinds) == 0 || n.rng.IntN(3) > 0 {
+			kinds = append(kinds, pick(n.rng, allowed(clientFaults)...))
+		}
+		n.runRound(outage, kinds...)
 		if time.Since(logged) > usageInterval {
 			logged = time.Now()
 			n.logUsage()
@@ -138,8 +153,13 @@ func (n *nemesis) pickFaults(nodeFaults []faultKind) (kinds []faultKind) {
 func (n *nemesis) runRound(outage time.Duration, kinds ...faultKind) {
 	var active []fault
 	for _, k := range kinds {
+		n.targets = n.ids
+		if k.client {
+			n.targets = n.clients
+		}
 		if len(n.healthy()) == 0 {
-			break
+			active = append(active, fault{hadEffect: func() bool { return false }})
+			continue
 		}
 		n.logf("inject: %s", k.name)
 		active = append(active, k.inject(n))
@@ -160,6 +180,7 @@ func (n *nemesis) runRound(outage time.Duration, kinds ...faultKind) {
 	n.slowestRecovery = max(n.slowestRecovery, recovery)
 	n.logf("recovered in %v", recovery)
 	n.resumeWorkers()
+	n.waitReady(n.ids...)
 
 	for i, f := range active {
 		if f.verify != nil {
@@ -167,15 +188,19 @@ func (n *nemesis) runRound(outage time.Duration, kinds ...faultKind) {
 		}
 		if f.hadEffect == nil || f.hadEffect() {
 			n.faults[kinds[i].name]++
+			n.faults["all"]++
+			if kinds[i].client {
+				n.faults["all on clients"]++
+			}
 		}
 	}
 	n.nextRound()
 	n.count(n.checkRound(n.round - 1))
 }
 
-// healthy returns the nodes whose workers are running.
+// healthy returns the targets whose workers are running.
 func (n *nemesis) healthy() []nodeID {
-	return slices.DeleteFunc(slices.Clone(n.ids), func(id nodeID) bool { return n.running[id] == nil || n.paused[id] })
+	return slices.DeleteFunc(slices.Clone(n.targets), func(id nodeID) bool { return n.running[id] == nil || n.paused[id] })
 }
 
 // randomTTLs returns a random duration between low and high times the TTL.
@@ -189,7 +214,9 @@ func (n *nemesis) termSum() (sum uint64) {
 	for group := range n.config.Groups {
 		var highest uint64
 		for _, s := range n.samples {
-			highest = max(highest, s.Terms[group])
+			if s.Terms != nil {
+				highest = max(highest, s.Terms[group])
+			}
 		}
 		sum += highest
 	}
@@ -205,7 +232,7 @@ func (n *nemesis) logf(format string, args ...any) {
 // logUsage logs the resource usage of each node. Memory and open files come from
 // /proc and are zero on systems without it.
 func (n *nemesis) logUsage() {
-	for _, id := range n.ids {
+	for _, id := range n.all() {
 		proc := fmt.Sprintf("/proc/%d/", n.running[id].cmd.Process.Pid)
 		var totalPages, residentPages int
 		statm, _ := os.ReadFile(proc + "statm")
@@ -229,7 +256,9 @@ func (n *nemesis) count(records []history.Record) {
 		if len(r.Keys) > 1 {
 			kind += " (multi-key)"
 		}
-		n.operations[fmt.Sprintf("%s: %s", kind, r.Outcome)]++
+		role := r.Client[:strings.IndexFunc(r.Client, unicode.IsDigit)]
+		n.operations[fmt.Sprintf("%s %s: %s", role, kind, r.Outcome)]++
+		n.operations["all on "+role+"s"]++
 		n.operations["all"]++
 	}
 }
@@ -238,6 +267,9 @@ func (n *nemesis) report() {
 	counters := map[string]uint64{"elections": n.termSum(), "node starts": uint64(len(n.samples))}
 	for _, s := range n.samples {
 		for name, value := range s.Counters {
+			if s.Terms == nil {
+				name = "client: " + name
+			}
 			counters[name] += value
 		}
 	}
@@ -247,8 +279,8 @@ func (n *nemesis) report() {
 		}
 		return text
 	}
-	n.t.Logf("%d nodes, %d groups, %d workers per node, TTL %v: %d rounds in %v, slowest recovery %v\n"+
+	n.t.Logf("%d members, %d clients, %d groups, %d workers per node, TTL %v: %d rounds in %v, slowest recovery %v\n"+
 		"checked operations:\n%sfaults:\n%scounters:\n%s",
-		len(n.ids), n.config.Groups, workersPerNode, n.config.TTL, n.round, time.Since(n.started).Round(time.Second),
+		len(n.ids), len(n.clients), n.config.Groups, workersPerNode, n.config.TTL, n.round, time.Since(n.started).Round(time.Second),
 		n.slowestRecovery, table(n.operations), table(n.faults), table(counters))
 }

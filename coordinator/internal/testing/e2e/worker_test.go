@@ -20,7 +20,7 @@ import (
 // workerPool runs the workers of one node, inside the child process.
 type workerPool struct {
 	node         *Node
-	name         string // unique to the node and incarnation
+	name         string // unique to the process; starts with its role
 	workers      []*worker
 	journal      *journal
 	resume       chan struct{} // closed by ResumeWorkers
@@ -52,11 +52,7 @@ func (p *workerPool) openJournal(round int) error {
 		return err
 	}
 	j := &journal{Recorder: history.NewJournal(file, p.name+" "), file: file, round: round}
-	for i := 0; len(j.keys) < p.node.config.Groups; i++ {
-		if key := fmt.Sprintf("{%d.%d}", round, i); p.node.controls.Group(key) == len(j.keys)+1 {
-			j.keys = append(j.keys, key)
-		}
-	}
+	j.keys = p.node.keyPerGroup(fmt.Sprint(round))
 	for set := range slices.Chunk(j.keys, 2) {
 		if len(j.keySets) < 2 {
 			set = append(set, set[0]+"b") // same hash tag, so same group
@@ -107,7 +103,11 @@ type Workload struct {
 
 // StartWorkers runs workers until Drain or Shutdown.
 func (n *Node) StartWorkers(load Workload, _ *Empty) error {
-	p := &workerPool{node: n, name: fmt.Sprintf("node%d.%d", n.config.ID, n.coord.Status().Incarnation)}
+	role := "member"
+	if n.config.Client {
+		role = "client"
+	}
+	p := &workerPool{node: n, name: fmt.Sprintf("%s%d.%d", role, n.config.ID, os.Getpid())}
 	if err := p.openJournal(load.Round); err != nil {
 		return err
 	}
@@ -190,8 +190,7 @@ func (n *Node) ResumeWorkers(Empty, *Empty) error {
 	return nil
 }
 
-// worker is a client goroutine. It takes random steps unless the pool gives it a
-// task.
+// worker is a goroutine that takes random steps unless the pool gives it a task.
 type worker struct {
 	pool        *workerPool
 	index       int
@@ -276,7 +275,7 @@ func (w *worker) step(ctx context.Context) (err error) {
 		lease, err = acquire(callCtx, keys[0], opts...)
 	}
 	if err != nil {
-		if !w.expectedError(callCtx, try, err) {
+		if !w.expectedError(callCtx, try, hasMaxHold, err) {
 			w.report("unexpected acquire error: %v", err)
 		}
 		return err
@@ -287,7 +286,7 @@ func (w *worker) step(ctx context.Context) (err error) {
 }
 
 // expectedError reports whether an acquire call is allowed to return err.
-func (w *worker) expectedError(ctx context.Context, try bool, err error) bool {
+func (w *worker) expectedError(ctx context.Context, try, hasMaxHold bool, err error) bool {
 	var e *coordinator.Error
 	switch {
 	case !errors.As(err, &e):
@@ -296,20 +295,21 @@ func (w *worker) expectedError(ctx context.Context, try bool, err error) bool {
 		return w.pool.shuttingDown.Load()
 	case errors.Is(err, coordinator.ErrLocked):
 		return try && e.Outcome != coordinator.OutcomeApplied
-	case errors.Is(err, coordinator.ErrUnavailable), errors.Is(err, coordinator.ErrDiskSpace):
+	case errors.Is(err, coordinator.ErrDiskSpace):
 		return e.Outcome != coordinator.OutcomeApplied
+	case errors.Is(err, coordinator.ErrUnavailable): // a blocking call waits through outages
+		return (try || ctx.Err() != nil) && e.Outcome != coordinator.OutcomeApplied
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled):
 		return ctx.Err() != nil
 	}
-	return errors.Is(err, coordinator.ErrLeaseLost)
+	return (try || hasMaxHold) && errors.Is(err, coordinator.ErrLeaseLost)
 }
 
-// acquireWithRetry retries transient errors until the pool stops.
+// acquireWithRetry retries while the members report low disk space.
 func (w *worker) acquireWithRetry(key string) (*history.Lease, error) {
 	for ctx := w.pool.ctx; ; sleep(ctx, 50*time.Millisecond) {
 		lease, err := w.client.Acquire(ctx, key)
-		transient := errors.Is(err, coordinator.ErrUnavailable) || errors.Is(err, coordinator.ErrLeaseLost)
-		if !transient || ctx.Err() != nil {
+		if !errors.Is(err, coordinator.ErrDiskSpace) || ctx.Err() != nil {
 			return lease, err
 		}
 	}
@@ -333,10 +333,10 @@ func (w *worker) use(ctx context.Context, lease *history.Lease, keys []string, h
 		sleep(ctx, w.upTo(2*w.ttl))
 		w.write(lease, keys...)
 	case long && (n < 10 || hasMaxHold && n < 20):
-		// Each call of Held extends the recorded period of ownership.
+		// Each call of Remaining extends the recorded period of ownership.
 		ctx, cancel := context.WithTimeout(ctx, 2*w.ttl)
 		defer cancel()
-		for ctx.Err() == nil && lease.Held() && !w.pool.shuttingDown.Load() {
+		for ctx.Err() == nil && lease.Remaining() > 0 && !w.pool.shuttingDown.Load() {
 			sleep(ctx, 100*time.Millisecond)
 		}
 		w.write(lease, keys...)
@@ -353,6 +353,7 @@ func (w *worker) use(ctx context.Context, lease *history.Lease, keys []string, h
 // write writes a unique value to each key. If the register rejects the token of
 // a lease that is still held, mutual exclusion was violated.
 func (w *worker) write(lease *history.Lease, keys ...string) {
+	lease.Remaining() // records how long the keys must stay locked after a crash
 	for _, key := range keys {
 		w.writes++
 		a := Access{
