@@ -107,9 +107,14 @@ func tracedWorkload(tracer *syscallfault.Tracer, nodes []*coordinator.Coordinato
 // withNodes opens an in-process cluster with one node under each root, calls fn
 // and closes the cluster.
 func withNodes(roots []string, fn func([]*coordinator.Coordinator) error) (err error) {
-	// Frequent snapshots exercise log compaction too.
-	ctx := hooks.With(context.Background(), hooks.Env{SnapshotEntries: 8, Network: transport.NewMemory(1).Join})
-	peers := map[nodeID]string{}
+	network, peers := transport.NewMemory(1), map[nodeID]string{}
+	ctx := hooks.With(context.Background(), hooks.Env{
+		SnapshotEntries: 8, // exercise log compaction too
+		Network:         network.Join,
+		Dialer: func(self transport.Identity) transport.StreamDialer {
+			return network.Dialer(self, peers[nodeID(self.Node)])
+		},
+	})
 	for i := range roots {
 		peers[nodeID(i+1)] = fmt.Sprintf("node-%d:7400", i+1)
 	}
