@@ -2,18 +2,16 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
 	"time"
 
-	"github.com/gofrs/flock"
-
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/examples/internal/certs"
+	"github.com/palisade-go/palisade/examples/internal/document"
 	"github.com/palisade-go/palisade/examples/internal/runner"
 	"github.com/palisade-go/palisade/token"
 )
@@ -31,7 +29,7 @@ func runNode(ctx context.Context, id coordinator.NodeID, dir string, addrs []str
 		peers[coordinator.NodeID(i+1)] = addr
 	}
 	certDir := filepath.Join(dir, "certs")
-	if err := ensureCerts(certDir, peers); err != nil {
+	if err := certs.Ensure(certDir, clusterName, len(peers)); err != nil {
 		return err
 	}
 	node, err := coordinator.Open(ctx, coordinator.Config{
@@ -39,7 +37,7 @@ func runNode(ctx context.Context, id coordinator.NodeID, dir string, addrs []str
 		Cluster: clusterName,
 		NodeID:  id,
 		Peers:   peers,
-		TLS:     tlsFiles(certDir, id),
+		TLS:     certs.Member(certDir, id),
 		// These are shorter than the defaults to speed up the demo.
 		ElectionTimeout: 500 * time.Millisecond,
 		TTL:             4 * time.Second,
@@ -86,86 +84,24 @@ func (w *worker) execute(ctx context.Context, command string) (reply string, err
 	}
 	switch verb {
 	case "acquire":
-		if err := w.acquire(ctx); err != nil {
+		if w.lease.Held() {
+			return "", errors.New("lock already held")
+		}
+		// Acquire keeps waiting while the cluster is unavailable.
+		if w.lease, err = w.node.Acquire(ctx, lockKey); err != nil {
 			return "", err
 		}
 		return "acquired with token " + w.lease.Token().String(), nil
 	case "write":
 		// Checking w.lease.Held here would not make the write safe, because the
 		// process can be paused right after the check. Only the token check does.
-		return "wrote", writeDocument(w.file, document{w.lease.Token(), text})
+		return "wrote", document.Write(w.file, document.Document{Token: w.lease.Token(), Text: text})
 	case "read":
-		doc, err := readDocument(w.file)
+		doc, err := document.Read(w.file)
 		return fmt.Sprintf("read %q", doc.Text), err
 	case "release":
 		return "released", w.lease.Release(ctx)
 	default:
 		return "", errors.New("usage: acquire | write TEXT | read | release")
 	}
-}
-
-// acquire waits for the lock, retrying while the cluster is unavailable.
-func (w *worker) acquire(ctx context.Context) error {
-	if w.lease != nil && w.lease.Held() {
-		return errors.New("lock already held")
-	}
-	for ctx.Err() == nil {
-		lease, err := w.node.Acquire(ctx, lockKey)
-		if err == nil {
-			w.lease = lease
-		}
-		if !errors.Is(err, coordinator.ErrUnavailable) {
-			return err
-		}
-		fmt.Println("retrying:", err)
-		time.Sleep(time.Second)
-	}
-	return ctx.Err()
-}
-
-// document is the protected resource. It stores the token of the last write next
-// to the data, so that both change atomically.
-type document struct {
-	Token token.Token
-	Text  string
-}
-
-func readDocument(file string) (doc document, err error) {
-	data, err := os.ReadFile(file)
-	if errors.Is(err, fs.ErrNotExist) {
-		return doc, nil
-	}
-	if err == nil {
-		err = json.Unmarshal(data, &doc)
-	}
-	return doc, err
-}
-
-// writeDocument replaces the file, or returns token.ErrStale if the file has a
-// higher token. To survive power loss, it would also need to sync the file and its
-// directory.
-func writeDocument(file string, doc document) error {
-	// The file lock makes the check and the write atomic across processes.
-	lock := flock.New(file + ".lock")
-	if err := lock.Lock(); err != nil {
-		return err
-	}
-	defer lock.Close()
-
-	current, err := readDocument(file)
-	if err != nil {
-		return err
-	}
-	write := token.Write{Resource: filepath.Base(file), Token: doc.Token}
-	if err := write.CheckFence(current.Token); err != nil {
-		return err
-	}
-	data, err := json.Marshal(doc)
-	if err != nil {
-		return err
-	}
-	if err := os.WriteFile(file+".tmp", data, 0o600); err != nil {
-		return err
-	}
-	return os.Rename(file+".tmp", file)
 }

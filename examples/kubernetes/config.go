@@ -18,6 +18,7 @@ import (
 
 type config struct {
 	node         coordinator.Config
+	seeds        []string // if set, the process is a client
 	key          string
 	httpAddr     string
 	step         time.Duration
@@ -26,6 +27,7 @@ type config struct {
 
 // parseConfig parses the command line. In a StatefulSet, the node ID and peers
 // follow from hostname, -service and -replicas. Elsewhere, -node and -peers set them.
+// A client needs only -seeds.
 func parseConfig(args []string, hostname string) (config, error) {
 	cfg := config{node: coordinator.Config{Logger: slog.Default()}}
 	flags := flag.NewFlagSet("kubernetes", flag.ContinueOnError)
@@ -37,13 +39,14 @@ func parseConfig(args []string, hostname string) (config, error) {
 	flags.StringVar(&cfg.httpAddr, "http", ":8080", "listen `address` for /livez and /readyz")
 	flags.DurationVar(&cfg.step, "step", time.Second, "duration of one simulated work step")
 	flags.DurationVar(&cfg.drainTimeout, "drain", 20*time.Second, "time allowed to finish the current step after SIGTERM")
-	tlsDir := flags.String("tls", "", "`directory` containing ca.pem, node-ID.pem and node-ID.key")
+	tlsDir := flags.String("tls", "", "`directory` containing ca.pem and either node-ID.{pem,key} or client.{pem,key}")
 	insecure := flags.Bool("insecure", false, "disable TLS, which lets any client impersonate a node")
 	service := flags.String("service", "", "`name` of the StatefulSet's headless Service")
 	replicas := flags.Int("replicas", 3, "number of pods in the StatefulSet")
-	port := flags.Uint("port", 7400, "Raft `port`")
+	port := flags.Uint("port", 7400, "`port` for Raft and clients")
 	id := flags.Uint64("node", 0, "node `ID`, used with -peers")
 	peers := flags.String("peers", "", "all nodes as `id=host:port,...`; replaces -service")
+	seeds := flags.String("seeds", "", "run as a client of the members at `host:port,...`")
 	err := flags.Parse(args)
 	if err != nil {
 		return config{}, err
@@ -54,8 +57,10 @@ func parseConfig(args []string, hostname string) (config, error) {
 		err = fmt.Errorf("unexpected argument %q", flags.Arg(0))
 	case (*tlsDir != "") == *insecure:
 		err = errors.New("exactly one of -tls and -insecure is required")
-	case (*service != "") == (*peers != ""):
-		err = errors.New("exactly one of -service and -peers is required")
+	case *seeds != "" && *service == "" && *peers == "":
+		cfg.seeds = strings.Split(*seeds, ",")
+	case *seeds != "", (*service != "") == (*peers != ""):
+		err = errors.New("exactly one of -service, -peers and -seeds is required")
 	case *port > math.MaxUint16:
 		err = fmt.Errorf("-port %d is out of range", *port)
 	case *service != "":
@@ -69,11 +74,15 @@ func parseConfig(args []string, hostname string) (config, error) {
 		return config{}, err
 	}
 
+	name := fmt.Sprintf("node-%d", cfg.node.NodeID)
+	if cfg.seeds != nil {
+		name = "client"
+	}
 	// The node reloads these files, so certificates can be rotated without a restart.
 	cfg.node.TLS = transport.TLS{
 		CAFile:   filepath.Join(*tlsDir, "ca.pem"),
-		CertFile: filepath.Join(*tlsDir, fmt.Sprintf("node-%d.pem", cfg.node.NodeID)),
-		KeyFile:  filepath.Join(*tlsDir, fmt.Sprintf("node-%d.key", cfg.node.NodeID)),
+		CertFile: filepath.Join(*tlsDir, name+".pem"),
+		KeyFile:  filepath.Join(*tlsDir, name+".key"),
 	}
 	if *insecure {
 		cfg.node.TLS = transport.Insecure

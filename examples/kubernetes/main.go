@@ -1,5 +1,6 @@
-// Command kubernetes is a worker for a StatefulSet in which one pod works at a
-// time. It demonstrates peer discovery, health probes and graceful shutdown.
+// Command kubernetes is a worker of which one pod works at a time. It runs as a member
+// in a StatefulSet or as a client in a Deployment, and demonstrates discovery, health
+// probes and graceful shutdown.
 package main
 
 import (
@@ -35,9 +36,22 @@ func main() {
 	}
 }
 
+// start starts a member or a client. The rest of the program is the same for both.
+func start(ctx context.Context, cfg config) (*coordinator.Coordinator, error) {
+	if cfg.seeds == nil {
+		return coordinator.Open(ctx, cfg.node)
+	}
+	return coordinator.Connect(ctx, coordinator.ClientConfig{
+		Cluster: cfg.node.Cluster,
+		Seeds:   cfg.seeds,
+		TLS:     cfg.node.TLS,
+		Logger:  cfg.node.Logger,
+	})
+}
+
 // run works until ctx is done or the node fails, and then shuts down.
 func run(ctx context.Context, cfg config) error {
-	node, err := coordinator.Open(ctx, cfg.node)
+	node, err := start(ctx, cfg)
 	if err != nil {
 		return err
 	}

@@ -23,17 +23,26 @@ func TestWorker_Shutdown(t *testing.T) {
 		name, step, drain  string
 		wantErr            error
 		wantLog, rejectLog string
+		client             bool
 	}{
-		{"step finishes", "200ms", "1m", nil, "lock released", "step aborted"},
-		{"drain times out", "1h", "1ms", context.DeadlineExceeded, "step aborted", "lock released"},
+		{"step finishes", "200ms", "1m", nil, "lock released", "step aborted", false},
+		{"client", "200ms", "1m", nil, "lock released", "step aborted", true},
+		{"drain times out", "1h", "1ms", context.DeadlineExceeded, "step aborted", "lock released", false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			addrs := testutil.ReserveAddrs(t, 2)
-			cfg, err := parseConfig([]string{
-				"-insecure", "-dir", t.TempDir(), "-node", "1", "-peers", "1=" + addrs[0],
-				"-http", addrs[1], "-step", tt.step, "-drain", tt.drain,
-			}, "")
-			require.NoError(t, err)
+			parse := func(args ...string) config {
+				cfg, err := parseConfig(append(args, "-insecure", "-http", addrs[1], "-step", tt.step, "-drain", tt.drain), "")
+				require.NoError(t, err)
+				return cfg
+			}
+			cfg := parse("-dir", t.TempDir(), "-node", "1", "-peers", "1="+addrs[0])
+			if tt.client {
+				member, err := start(t.Context(), cfg)
+				require.NoError(t, err)
+				defer member.Close()
+				cfg = parse("-seeds", addrs[0])
+			}
 			var logged testutil.Buffer
 			cfg.node.Logger = slog.New(slog.NewTextHandler(&logged, nil))
 			ctx, cancel := context.WithCancel(t.Context())
@@ -82,10 +91,10 @@ func loadSpec(t *testing.T, name string) func(string) any {
 	}
 }
 
-func TestManifests_MatchProgram(t *testing.T) {
-	set, service := loadSpec(t, "statefulset"), loadSpec(t, "service")
-	policy, budget := loadSpec(t, "networkpolicy"), loadSpec(t, "poddisruptionbudget")
-	container := func(fields string) any { return set("template.spec.containers.0." + fields) }
+// checkPod checks the settings that members and clients share, and returns the
+// configuration from the pod's arguments.
+func checkPod(t *testing.T, spec func(string) any, tlsMount, httpPort string) config {
+	container := func(fields string) any { return spec("template.spec.containers.0." + fields) }
 	var args []string
 	for _, arg := range container("args").([]any) {
 		args = append(args, arg.(string))
@@ -93,14 +102,33 @@ func TestManifests_MatchProgram(t *testing.T) {
 	cfg, err := parseConfig(args, "worker-0")
 	require.NoError(t, err)
 
-	grace := time.Duration(set("template.spec.terminationGracePeriodSeconds").(int)) * time.Second
+	grace := time.Duration(spec("template.spec.terminationGracePeriodSeconds").(int)) * time.Second
 	require.Greater(t, grace, cfg.drainTimeout+cfg.node.MaxCloseDuration())
-	require.Equal(t, set("replicas"), len(cfg.node.Peers))
-	require.Equal(t, container("volumeMounts.0.mountPath"), filepath.Dir(cfg.node.Dir))
-	require.Equal(t, container("volumeMounts.1.mountPath"), filepath.Dir(cfg.node.TLS.CAFile))
-	require.Equal(t, "/livez", container("startupProbe.httpGet.path"))
+	require.Equal(t, container(tlsMount+".mountPath"), filepath.Dir(cfg.node.TLS.CAFile))
+	require.Equal(t, fmt.Sprintf(":%v", container(httpPort+".containerPort")), cfg.httpAddr)
 	require.Equal(t, "/livez", container("livenessProbe.httpGet.path"))
 	require.Equal(t, "/readyz", container("readinessProbe.httpGet.path"))
+	require.Equal(t, spec("template.metadata.labels"), spec("selector.matchLabels"))
+	return cfg
+}
+
+func TestManifests_MatchProgram(t *testing.T) {
+	set, deployment, service := loadSpec(t, "statefulset"), loadSpec(t, "deployment"), loadSpec(t, "service")
+	policy, budget := loadSpec(t, "networkpolicy"), loadSpec(t, "poddisruptionbudget")
+	container := func(fields string) any { return set("template.spec.containers.0." + fields) }
+	cfg, client := checkPod(t, set, "volumeMounts.1", "ports.1"), checkPod(t, deployment, "volumeMounts.0", "ports.0")
+
+	require.Equal(t, cfg.node.Cluster, client.node.Cluster)
+	require.Equal(t, []string{fmt.Sprintf("%v:%v", set("serviceName"), service("ports.0.port"))}, client.seeds)
+	require.Equal(t, "/tls/client.pem", client.node.TLS.CertFile)
+	require.Equal(t, deployment("template.metadata.labels"), policy("ingress.0.from.1.podSelector.matchLabels"))
+	for _, field := range []string{"template.metadata.labels.app", "template.spec.volumes.0.secret.secretName"} {
+		require.NotEqual(t, set(field), deployment(field))
+	}
+
+	require.Equal(t, set("replicas"), len(cfg.node.Peers))
+	require.Equal(t, container("volumeMounts.0.mountPath"), filepath.Dir(cfg.node.Dir))
+	require.Equal(t, "/livez", container("startupProbe.httpGet.path"))
 	require.Equal(t, 1, budget("maxUnavailable"))
 
 	// Bootstrap requires the nodes to reach each other before any pod is ready.
@@ -114,11 +142,9 @@ func TestManifests_MatchProgram(t *testing.T) {
 	} {
 		require.Equal(t, fmt.Sprintf("worker-0.%v:%v", set("serviceName"), port), cfg.node.Peers[cfg.node.NodeID])
 	}
-	for _, port := range []any{container("ports.1.containerPort"), policy("ingress.1.ports.0.port")} {
-		require.Equal(t, fmt.Sprintf(":%v", port), cfg.httpAddr)
-	}
+	require.Equal(t, container("ports.1.containerPort"), policy("ingress.1.ports.0.port"))
 	for _, selector := range []any{
-		set("selector.matchLabels"), service("selector"), budget("selector.matchLabels"), policy("podSelector.matchLabels"),
+		service("selector"), budget("selector.matchLabels"), policy("podSelector.matchLabels"),
 		policy("ingress.0.from.0.podSelector.matchLabels"), policy("egress.0.to.0.podSelector.matchLabels"),
 	} {
 		require.Equal(t, set("template.metadata.labels"), selector)

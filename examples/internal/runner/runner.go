@@ -1,4 +1,4 @@
-// Package runner runs an example as three child processes and controls them
+// Package runner runs an example as child processes and controls them
 // through standard input, standard output and signals.
 package runner
 
@@ -24,9 +24,26 @@ const childEnv = "PALISADE_EXAMPLE_CHILD"
 // in TestMain and calls main instead of running the tests.
 func IsChild() bool { return os.Getenv(childEnv) != "" }
 
-// Cluster controls the processes of nodes 1, 2 and 3. After the first error its
-// methods do nothing, and Close returns that error. It is not safe for concurrent
-// use.
+// Members is the number of members. They are nodes 1, 2 and 3.
+const Members = 3
+
+// Clients returns the node numbers of n clients, which follow those of the members.
+func Clients(n int) (nodes []int) {
+	for i := range n {
+		nodes = append(nodes, Members+1+i)
+	}
+	return nodes
+}
+
+func label(node int) string {
+	if node > Members {
+		return fmt.Sprintf("client %d", node-Members)
+	}
+	return fmt.Sprintf("node %d", node)
+}
+
+// Cluster controls one process per node. After the first error its methods do
+// nothing, and Close returns that error. It is not safe for concurrent use.
 type Cluster struct {
 	// Dir is a temporary directory shared by the nodes. Close removes it.
 	Dir string
@@ -48,7 +65,7 @@ type process struct {
 // New returns a cluster with no running nodes that prints its progress to out.
 // All processes are killed when ctx is done, or after three minutes.
 func New(ctx context.Context, out io.Writer) (*Cluster, error) {
-	addrs, err := FreeAddrs(3)
+	addrs, err := FreeAddrs(Members)
 	if err != nil {
 		return nil, err
 	}
@@ -72,6 +89,20 @@ func (c *Cluster) Heading(text string) {
 	if c.err == nil {
 		fmt.Fprintf(c.out, "\n# %s\n", text)
 	}
+}
+
+// Summarize calls steps and prints summary instead of their output, unless they fail.
+func (c *Cluster) Summarize(summary string, steps func()) {
+	var details strings.Builder
+	out := c.out
+	c.out = &details
+	steps()
+	c.out = out
+	if c.err != nil {
+		fmt.Fprint(out, details.String())
+		return
+	}
+	fmt.Fprintln(out, summary)
 }
 
 // Start runs the current executable with the flags -node, -dir and -addrs for each
@@ -111,7 +142,7 @@ func (c *Cluster) start(node int) error {
 // Send writes a command to a node and waits for the reply, as Expect does.
 func (c *Cluster) Send(node int, command, reply string) {
 	c.Do(func() error {
-		fmt.Fprintf(c.out, "node %d> %s\n", node, command)
+		fmt.Fprintf(c.out, "%s> %s\n", label(node), command)
 		_, err := fmt.Fprintln(c.procs[node].stdin, command)
 		return err
 	})
@@ -123,7 +154,7 @@ func (c *Cluster) Send(node int, command, reply string) {
 func (c *Cluster) Expect(node int, prefix string) {
 	c.Do(func() error {
 		for lines := c.procs[node].stdout; lines.Scan(); {
-			fmt.Fprintf(c.out, "node %d: %s\n", node, lines.Text())
+			fmt.Fprintf(c.out, "%s: %s\n", label(node), lines.Text())
 			if strings.HasPrefix(lines.Text(), prefix) {
 				return nil
 			}
@@ -131,7 +162,7 @@ func (c *Cluster) Expect(node int, prefix string) {
 				break
 			}
 		}
-		return errors.Join(fmt.Errorf("node %d did not print %q", node, prefix), c.ctx.Err())
+		return errors.Join(fmt.Errorf("%s did not print %q", label(node), prefix), c.ctx.Err())
 	})
 }
 
@@ -158,7 +189,7 @@ func (c *Cluster) Terminate(node int) {
 
 func (c *Cluster) signal(node int, sig os.Signal, name string) {
 	c.Do(func() error {
-		fmt.Fprintf(c.out, "sending %s to node %d\n", name, node)
+		fmt.Fprintf(c.out, "sending %s to %s\n", name, label(node))
 		return c.procs[node].cmd.Process.Signal(sig)
 	})
 }

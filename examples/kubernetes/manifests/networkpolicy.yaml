@@ -1,5 +1,5 @@
-# Restricts the Raft port to the worker pods. Egress allows only peers and DNS; add
-# the destinations that your application needs.
+# Restricts the members' port to members and clients. The members' egress allows only
+# peers and DNS; add the destinations that your application needs.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -18,6 +18,9 @@ spec:
         - podSelector:
             matchLabels:
               app: worker
+        - podSelector:
+            matchLabels:
+              app: worker-client
       ports:
         - protocol: TCP
           port: 7400

@@ -1,5 +1,5 @@
 # Evict one pod at a time to preserve the quorum. Keep this at 1 with five or seven
-# replicas, so that each node catches up before the next one stops.
+# replicas, because a ready member may still be catching up.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

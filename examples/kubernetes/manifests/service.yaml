@@ -1,5 +1,5 @@
 # Headless Service that provides the DNS names worker-0.worker, worker-1.worker, and
-# so on.
+# so on. The name "worker" resolves to all members, and is the clients' seed.
 apiVersion: v1
 kind: Service
 metadata:

@@ -1,6 +1,6 @@
-# Membership is fixed, and each node needs a stable name and volume. Do not use a
-# Deployment or an autoscaler. See docs/operations.md for creating the Secret and
-# recovering from a lost volume.
+# Membership is fixed, and each member needs a stable name and volume. To add workers,
+# scale the clients in deployment.yaml. See docs/operations.md for creating the
+# Secrets and recovering from a lost volume.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -16,6 +16,8 @@ spec:
   # Update one pod at a time, waiting for each to become ready.
   updateStrategy:
     type: RollingUpdate
+  # A member can be ready before its replicas have caught up. Give them time.
+  minReadySeconds: 10
   selector:
     matchLabels:
       app: worker
@@ -81,6 +83,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 3
+          # Fails in every pod while there is no quorum.
           readinessProbe:
             httpGet:
               path: /readyz

@@ -1,4 +1,5 @@
-package main
+// Package certs creates the certificates for an example cluster.
+package certs
 
 import (
 	"crypto/ecdsa"
@@ -20,17 +21,26 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-func tlsFiles(dir string, id coordinator.NodeID) transport.TLS {
+// Member returns the paths of a member's files in dir.
+func Member(dir string, id coordinator.NodeID) transport.TLS {
+	return tlsFiles(dir, fmt.Sprintf("node-%d", id))
+}
+
+// Client returns the paths of the files in dir that all clients share.
+func Client(dir string) transport.TLS { return tlsFiles(dir, "client") }
+
+func tlsFiles(dir, name string) transport.TLS {
 	return transport.TLS{
 		CAFile:   filepath.Join(dir, "ca.pem"),
-		CertFile: filepath.Join(dir, fmt.Sprintf("node-%d.pem", id)),
-		KeyFile:  filepath.Join(dir, fmt.Sprintf("node-%d.key", id)),
+		CertFile: filepath.Join(dir, name+".pem"),
+		KeyFile:  filepath.Join(dir, name+".key"),
 	}
 }
 
-// ensureCerts creates a CA and a certificate for each peer, unless dir already has
-// them. Several processes may call it at once. The CA's key is discarded.
-func ensureCerts(dir string, peers map[coordinator.NodeID]string) error {
+// Ensure creates a CA, a certificate for each member and one for all clients, unless
+// dir already has them. Several processes may call it at once. The CA's key is
+// discarded.
+func Ensure(dir, cluster string, members int) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
@@ -54,22 +64,31 @@ func ensureCerts(dir string, peers map[coordinator.NodeID]string) error {
 	if err != nil {
 		return err
 	}
-	for id := range peers {
-		if err := issueCert(ca, key, id, tlsFiles(dir, id)); err != nil {
+	for id := 1; id <= members; id++ {
+		uri, err := transport.NodeURI(cluster, uint64(id))
+		if err != nil {
 			return err
 		}
+		// A member both dials and accepts connections.
+		err = issue(ca, key, uri, Member(dir, coordinator.NodeID(id)), x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth)
+		if err != nil {
+			return err
+		}
+	}
+	uri, err := transport.ClientURI(cluster, "worker")
+	if err != nil {
+		return err
+	}
+	if err := issue(ca, key, uri, Client(dir), x509.ExtKeyUsageClientAuth); err != nil {
+		return err
 	}
 	// The CA file is written last because it marks the directory as complete.
 	return writePEM(caFile, "CERTIFICATE", der)
 }
 
-// issueCert writes a node's key and certificate. Peers identify the node by its
-// URI SAN, not its host name. Each node is both a TLS client and a TLS server.
-func issueCert(ca *x509.Certificate, caKey *ecdsa.PrivateKey, id coordinator.NodeID, files transport.TLS) error {
-	name, err := transport.NodeURI(clusterName, uint64(id))
-	if err != nil {
-		return err
-	}
+// issue writes a key and a certificate with the URI SAN name. Palisade identifies a
+// process by that URI, not by its host name.
+func issue(ca *x509.Certificate, caKey *ecdsa.PrivateKey, name string, files transport.TLS, usages ...x509.ExtKeyUsage) error {
 	uri, err := url.Parse(name)
 	if err != nil {
 		return err
@@ -77,7 +96,7 @@ func issueCert(ca *x509.Certificate, caKey *ecdsa.PrivateKey, id coordinator.Nod
 	cert := certTemplate(name)
 	cert.URIs = []*url.URL{uri}
 	cert.KeyUsage = x509.KeyUsageDigitalSignature
-	cert.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth}
+	cert.ExtKeyUsage = usages
 
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {

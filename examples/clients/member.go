@@ -1,0 +1,38 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"path/filepath"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/examples/internal/certs"
+	"github.com/palisade-go/palisade/examples/internal/runner"
+)
+
+const clusterName = "example"
+
+// runMember runs a member until ctx is done or the input ends. Serving clients needs
+// no extra configuration.
+func runMember(ctx context.Context, id coordinator.NodeID, dir string, addrs []string) error {
+	ctx, _ = runner.Commands(ctx)
+	member, err := coordinator.Open(ctx, coordinator.Config{
+		Dir:             filepath.Join(dir, fmt.Sprintf("node-%d", id)),
+		Cluster:         clusterName,
+		NodeID:          id,
+		Peers:           map[coordinator.NodeID]string{1: addrs[0], 2: addrs[1], 3: addrs[2]},
+		TLS:             certs.Member(dir, id),
+		ElectionTimeout: 500 * time.Millisecond, // shorter than the default to speed up the demo
+	})
+	if err != nil {
+		return err
+	}
+	defer member.Close()
+	if err := member.WaitReady(ctx); err != nil {
+		return err
+	}
+	fmt.Println("ready")
+	<-ctx.Done()
+	return nil
+}
