@@ -190,7 +190,7 @@ func (d tcpDial) attempt(ctx context.Context, address netip.AddrPort) (*socket, 
 	switch {
 	case errors.As(err, &rejected):
 		return nil, rejected
-	case !inTime: // raw is closed, even if the handshake succeeded
+	case !inTime, errors.Is(err, context.DeadlineExceeded): // raw is closed, even if the handshake succeeded
 		return nil, fmt.Errorf("%s: handshake timed out", address)
 	case err != nil:
 		return nil, fmt.Errorf("%s: handshake failed: %w", address, err)
