@@ -58,12 +58,12 @@ func Dial(ctx context.Context, dialer transport.StreamDialer, address string, se
 	switch {
 	case !stop():
 		err = fmt.Errorf("handshake: %w", ctx.Err())
-	case err != nil:
-	case w.Version != version:
+	case otherVersion(w.Version, err):
 		err = &transport.RejectedError{
 			Peer: transport.Peer{Hello: transport.Hello{Node: stream.Peer().Node}, Address: address}, ByPeer: true,
 			Code: transport.CodeProtocol, Reason: fmt.Sprintf("client has protocol version %d, member has %d", version, w.Version),
 		}
+	case err != nil:
 	case w.Error != "":
 		err = errors.New(w.Error)
 	case !w.Cluster.Valid():

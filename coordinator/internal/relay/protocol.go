@@ -34,6 +34,10 @@ import (
 // version changes when the messages change incompatibly.
 const version = 1
 
+// otherVersion reports whether a hello or welcome has another version. Its other
+// fields may then have failed to decode, with the error err.
+func otherVersion(v uint16, err error) bool { return v != version && (err == nil || v != 0) }
+
 // Limits that both sides rely on.
 const (
 	maxHelloBytes = 1 << 10

@@ -56,6 +56,7 @@ type Server struct {
 	// evaluating limits the number of read results that are being built. Their size
 	// is not known, and so not counted in buffered, until they are encoded.
 	evaluating chan struct{}
+	attaching  []chan struct{} // locks, indexed by group - 1
 
 	mu       sync.Mutex
 	stopped  bool
@@ -67,7 +68,7 @@ type Server struct {
 
 // NewServer returns a Server. The logger must not block.
 func NewServer(replicas Replicas, cluster backend.Cluster, limits Limits, logger *slog.Logger) *Server {
-	return &Server{
+	s := &Server{
 		replicas:    replicas,
 		cluster:     cluster,
 		limits:      limits,
@@ -79,6 +80,10 @@ func NewServer(replicas Replicas, cluster backend.Cluster, limits Limits, logger
 		attached:    map[statemachine.Owner]*serverConn{},
 		byName:      map[string]int{},
 	}
+	for range cluster.Groups {
+		s.attaching = append(s.attaching, make(chan struct{}, 1))
+	}
+	return s
 }
 
 // Serve handles one connection and returns when it ends.
@@ -173,14 +178,19 @@ func (s *Server) remove(c *serverConn) {
 }
 
 // setAttached closes the owner's other connection, if it has subscriptions. c may
-// just have replaced one of them, and the process must not wait there for events.
-func (s *Server) setAttached(c *serverConn) {
+// replace one of them, and the process must not wait there for events. It returns
+// false if c itself is closed.
+func (s *Server) setAttached(c *serverConn) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if c.ctx.Err() != nil {
+		return false
+	}
 	if other := s.attached[c.owner]; other != nil && other != c {
 		other.close(errReplaced)
 	}
 	s.attached[c.owner] = c
+	return true
 }
 
 // enforceBufferLimit closes the largest connections until the total is within the
@@ -224,8 +234,9 @@ func (s *Server) checkBatch(owner statemachine.Owner, p statemachine.Process, gr
 	for _, c := range batch.Commands {
 		switch c := c.(type) {
 		case statemachine.Acquire:
-			// The leader polls more often for shorter durations.
-			shortest := backend.MinTTL(s.cluster.ElectionTimeout)
+			// The leader polls more often for shorter durations. The peer may have learned
+			// a shorter election timeout than this member's.
+			shortest := backend.MinTTL(backend.MinElectionTimeout)
 			if c.TTL < shortest || c.TTL > backend.MaxTTL || c.MaxHold != 0 && c.MaxHold < shortest {
 				return nil, fmt.Errorf("TTL %v or max hold %v is out of range", c.TTL, c.MaxHold)
 			}

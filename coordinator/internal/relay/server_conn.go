@@ -127,11 +127,13 @@ func (c *serverConn) charge(bytes int) {
 func (c *serverConn) handshake() error {
 	h, err := receiveHello(c.stream, helloTimeout)
 	switch {
-	case err != nil:
-		return err
-	case h.Version != version:
+	case otherVersion(h.Version, err):
 		_ = send(c.stream, welcome{Version: version})
 		return fmt.Errorf("%w: client has protocol version %d, member has %d", errProtocol, h.Version, version)
+	case err != nil:
+		return err
+	case len(c.process.Client) > statemachine.MaxNameBytes:
+		return fmt.Errorf("%w: client name is longer than %d bytes", errProtocol, statemachine.MaxNameBytes)
 	case !backend.ValidInstance(h.Instance):
 		return fmt.Errorf("%w: invalid instance name", errProtocol)
 	}
@@ -167,8 +169,7 @@ func (c *serverConn) handle(r request) error {
 	case opPing:
 		c.respond(outgoing{})
 	case opAttach:
-		c.unsubscribe[r.Group] = c.s.replicas.Subscribe(r.Group, c.owner, subscriber{c, r.Group})
-		c.s.setAttached(c)
+		c.attach(r.Group)
 	case opDetach:
 		if cancel := c.unsubscribe[r.Group]; cancel != nil {
 			cancel()
@@ -191,6 +192,20 @@ func (c *serverConn) handle(r request) error {
 		return fmt.Errorf("unknown request type %d", r.Op)
 	}
 	return nil
+}
+
+// attach subscribes to a group. Attaches to one group run one at a time, so that a
+// replaced connection cannot take the subscription from its successor, and so that
+// the apply loop does not wait for many states to be copied.
+func (c *serverConn) attach(group statemachine.GroupID) {
+	select {
+	case c.s.attaching[group-1] <- struct{}{}:
+		defer func() { <-c.s.attaching[group-1] }()
+		if c.s.setAttached(c) {
+			c.unsubscribe[group] = c.s.replicas.Subscribe(group, c.owner, subscriber{c, group})
+		}
+	case <-c.ctx.Done():
+	}
 }
 
 func (c *serverConn) propose(group statemachine.GroupID, attempt Attempt, batch []byte) error {
@@ -254,8 +269,13 @@ func (c *serverConn) startRead(r request, size int, run func(context.Context, re
 // writer.
 func (c *serverConn) query(ctx context.Context, r request, _ <-chan struct{}) error {
 	q := r.Query
-	if _, err := c.s.replicas.Query(ctx, r.Group, backend.Query{Linearizable: q.Linearizable, MinIndex: q.MinIndex}); err != nil {
+	barrier, err := c.s.replicas.Query(ctx, r.Group, backend.Query{Linearizable: q.Linearizable, MinIndex: q.MinIndex})
+	if err != nil {
 		return err
+	}
+	if q.Key == "" { // probes must not wait behind the reads of other connections
+		c.respond(outgoing{response: response{ID: r.ID, Result: &barrier}, size: itemBytes})
+		return nil
 	}
 	q.Linearizable, q.MinIndex = false, 0
 	c.respond(outgoing{response{ID: r.ID}, itemBytes + len(q.Key) + len(q.RequestID), func(resp *response) error {
@@ -270,13 +290,15 @@ func (c *serverConn) query(ctx context.Context, r request, _ <-chan struct{}) er
 func (c *serverConn) scan(ctx context.Context, r request, next <-chan struct{}) error {
 	respond := func(keys []string, more bool) {
 		c.respond(outgoing{response{ID: r.ID, More: more}, len(keys) * itemBytes, func(resp *response) error {
+			budget := maxWaiters + scanPageSize // the queues may have grown since they were counted
 			for _, key := range keys {
-				result, err := c.readKey(r.Group, backend.Query{Key: key, MaxWaiters: r.Query.MaxWaiters})
+				result, err := c.readKey(r.Group, backend.Query{Key: key, MaxWaiters: min(r.Query.MaxWaiters, budget)})
 				if err != nil {
 					return err
 				}
 				if result.Found {
 					resp.Keys = append(resp.Keys, result.Key)
+					budget -= len(result.Key.Queue)
 				}
 			}
 			return nil
@@ -317,13 +339,13 @@ func (c *serverConn) respond(o outgoing) {
 	c.charge(o.size)
 	c.unsent.Add(int64(o.size))
 	c.mu.Lock()
+	c.seq++ // also for a discarded response, so that the peer could detect the gap
+	o.Seq = c.seq
 	overflow := c.eventBytes > maxEventBytes
 	if !overflow && c.ctx.Err() == nil {
 		if o.Group != 0 && o.State == nil {
 			c.eventBytes += o.size
 		}
-		c.seq++
-		o.Seq = c.seq
 		c.queue = append(c.queue, o)
 	}
 	if overflow {

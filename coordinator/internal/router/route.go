@@ -255,7 +255,7 @@ func (rt *Route) search(grace time.Duration) {
 
 	var (
 		others  = time.After(min(grace, e/10))
-		unready = time.After(timeout)
+		unready = time.Tick(timeout) // repeats because Query can set ready meanwhile
 		seeds   = time.Tick(e / 2)
 		best    target
 		decide  <-chan time.Time

@@ -344,8 +344,8 @@ func (r *Router) register(conn *relay.Conn) (used bool, err error) {
 	return true, nil
 }
 
-// discover dials the seeds until one responds, and again whenever a route cannot
-// reach a majority. The members may have moved, or this client may be unable to use
+// discover dials the seeds until one responds, and again whenever a route needs
+// more connections. The members may have moved, or this client may be unable to use
 // the addresses that they use among themselves.
 func (r *Router) discover() {
 	delay := backoff{base: 50 * time.Millisecond, limit: 2 * time.Second}
@@ -358,16 +358,17 @@ func (r *Router) discover() {
 		case <-r.ctx.Done():
 			return
 		}
-		if !r.hasMajority() {
-			r.dialSeeds(r.hasMajority)
+		if !r.hasEnough() {
+			r.dialSeeds(r.hasEnough)
 			sleep(r.ctx, r.cluster.ElectionTimeout)
 		}
 	}
 }
 
-// hasMajority reports whether most members are connected. Every quorum then
-// includes one of them.
-func (r *Router) hasMajority() bool {
+// hasEnough reports whether enough members are connected. A majority is enough while
+// all routes are ready, because it overlaps every quorum. This avoids a burst of
+// handshakes during each election.
+func (r *Router) hasEnough() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	n := 0
@@ -376,7 +377,8 @@ func (r *Router) hasMajority() bool {
 			n++
 		}
 	}
-	return 2*n > len(r.members)
+	unready := slices.ContainsFunc(r.routes, func(rt *Route) bool { return !rt.ready.Load() })
+	return n == len(r.members) || 2*n > len(r.members) && !unready
 }
 
 // dialSeeds dials each address of each seed once, in random order, until done

@@ -1,0 +1,93 @@
+package relay
+
+import (
+	"flag"
+	"fmt"
+	"os"
+	"reflect"
+	"slices"
+	"testing"
+
+	"github.com/fxamacker/cbor/v2"
+
+	sm "github.com/palisade-go/palisade/statemachine"
+)
+
+var update = flag.Bool("update", false, "rewrite the golden file; an incompatible change needs a new protocol version")
+
+// filled returns a T in which every field is set, recursively.
+func filled[T any]() (value T) {
+	fill(reflect.ValueOf(&value).Elem())
+	return value
+}
+
+func fill(v reflect.Value) reflect.Value {
+	create := func(t reflect.Type) reflect.Value { return fill(reflect.New(t).Elem()) }
+	switch t := v.Type(); t.Kind() {
+	case reflect.Struct:
+		for i := range v.NumField() {
+			fill(v.Field(i))
+		}
+	case reflect.Pointer:
+		v.Set(create(t.Elem()).Addr())
+	case reflect.Slice:
+		v.Set(reflect.Append(v, create(t.Elem())))
+	case reflect.Array:
+		fill(v.Index(0))
+	case reflect.Map:
+		v.Set(reflect.MakeMap(t))
+		v.SetMapIndex(create(t.Key()), create(t.Elem()))
+	case reflect.String:
+		v.SetString("s")
+	case reflect.Bool:
+		v.SetBool(true)
+	default:
+		v.Set(reflect.ValueOf(1).Convert(t))
+	}
+	return v
+}
+
+// Messages contain types of other packages, where renaming a field or reordering
+// constants would silently change the protocol.
+func TestProtocol_Golden(t *testing.T) {
+	f := fixture{T: t}
+	got := fmt.Sprintf("version %d\nowner %x\nops %d\nend reasons %d\nreject reasons %d\n", version, Secret{1}.Owner(),
+		[]op{opPing, opAttach, opDetach, opPropose, opQuery, opScan, opNext, opCancel},
+		[]sm.EndReason{sm.EndReleased, sm.EndCanceled, sm.EndExpired, sm.EndMaxHold, sm.EndClosed},
+		[]sm.CommandRejectReason{sm.RejectedLocked, sm.RejectedQueueFull, sm.RejectedInvalid, sm.RejectedVersion, sm.RejectedExhausted, sm.RejectedQuota, sm.RejectedNoSession})
+	for _, message := range []any{filled[hello](), filled[welcome](), filled[request](), filled[response]()} {
+		text, err := cbor.Diagnose(marshal(message))
+		f.must(err)
+		got += fmt.Sprintf("%T %s\n", message, text)
+		decoded := reflect.New(reflect.TypeOf(message))
+		f.must(decoder.Unmarshal(marshal(message), decoded.Interface()))
+		f.equal("decoded message", decoded.Elem().Interface(), message)
+	}
+	const path = "testdata/protocol.golden"
+	if *update {
+		f.must(os.WriteFile(path, []byte(got), 0o644))
+	}
+	want, err := os.ReadFile(path)
+	f.must(err)
+	f.equal("protocol", got, string(want))
+}
+
+func TestWrapEvents_RoundTrip(t *testing.T) {
+	f := fixture{T: t}
+	var events []sm.Event
+	all := reflect.ValueOf(filled[event]())
+	for i := range all.NumField() {
+		events = append(events, all.Field(i).Elem().Interface().(sm.Event))
+	}
+	wrapped, _ := wrapEvents(events)
+	got, err := unwrapEvents(wrapped)
+	f.must(err)
+	f.equal("events", got, events)
+}
+
+func TestWrapEvents_LimitsHolders(t *testing.T) {
+	f := fixture{T: t}
+	holders := make([]sm.Holder, maxHolders/2)
+	w, _ := wrapEvents(slices.Repeat([]sm.Event{sm.Queued{Holders: holders}, sm.CommandRejected{Holders: holders}}, 2))
+	f.equal("holders", []int{len(w[1].CommandRejected.Holders), len(w[2].Queued.Holders), len(w[3].CommandRejected.Holders)}, []int{len(holders), 1, 1})
+}

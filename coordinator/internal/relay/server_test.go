@@ -1,0 +1,318 @@
+package relay
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/fxamacker/cbor/v2"
+
+	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/fakehost"
+	sm "github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/transport"
+)
+
+// The victim opens session 1, and the attacker session 2.
+var victim, attacker = Secret{1}, Secret{2}
+
+func proposal(session sm.SessionID, secret Secret, commands ...sm.Command) []byte {
+	return marshal(request{Op: opPropose, Group: 1, Batch: encodeBatch(sm.Batch{Session: session, Owner: secret.Owner(), Number: 9, Commands: commands})})
+}
+
+func timedAcquire(ttl, maxHold time.Duration) sm.Acquire {
+	a := acquire(1, key(1, 0))
+	a.TTL, a.MaxHold = ttl, maxHold
+	return a
+}
+
+var badRequests = map[string]struct {
+	frame []byte
+	log   string
+}{
+	"empty":           {nil, "protocol violation"},
+	"not_cbor":        {[]byte{0xff}, "protocol violation"},
+	"huge_length":     {[]byte("\xa1\x65Batch\x5b\x00\xff\xff\xff\xff\xff\xff\xff"), "protocol violation"},
+	"two_requests":    {marshal(request{Op: opPing}, request{Op: opPing}), "protocol violation"},
+	"oversized":       {marshal(request{Op: opPing, Batch: make([]byte, maxRequestBytes)}), ""},
+	"unknown_op":      {marshal(request{Op: 99, Group: 1}), "unknown request type 99"},
+	"group_zero":      {marshal(request{Op: opAttach}), "unknown group 0"},
+	"group_too_high":  {marshal(request{Op: opPropose, Group: 3}), "unknown group 3"},
+	"no_read_id":      {marshal(request{Op: opScan, Group: 1}), "invalid read ID"},
+	"long_key":        {marshal(request{Op: opQuery, Group: 1, ID: 1, Query: backend.Query{Key: strings.Repeat("k", sm.MaxKeyBytes+1)}}), "too large"},
+	"malformed_batch": {marshal(request{Op: opPropose, Group: 1, Batch: []byte{0}}), "malformed"},
+	"control_batch":   {proposal(0, attacker), "control batch"},
+	"other_owner":     {proposal(1, victim, sm.CloseSession{}), "another owner"},
+	"expire":          {proposal(2, attacker, sm.Expire{Session: 1, LastBatch: 1, TTL: time.Minute}), "not allowed"},
+	"expire_max_hold": {proposal(2, attacker, sm.ExpireMaxHold{}), "not allowed"},
+	"open_session":    {proposal(2, attacker, backend.MemberSession(sm.Owner{1}, 1)), "not allowed"},
+	"upgrade":         {proposal(2, attacker, sm.Release{Seq: 1}, sm.Upgrade{Version: 99}), "not allowed"},
+	"short_ttl":       {proposal(2, attacker, timedAcquire(backend.MinTTL(backend.MinElectionTimeout)-1, 0)), "out of range"},
+	"long_ttl":        {proposal(2, attacker, timedAcquire(backend.MaxTTL+1, 0)), "out of range"},
+	"short_max_hold":  {proposal(2, attacker, timedAcquire(time.Minute, 1)), "out of range"},
+	"other_group":     {proposal(2, attacker, acquire(1, key(1, 0), key(2, 1))), "does not belong to group 1"},
+}
+
+func TestServer_BadRequestClosesOnlyItsConnection(t *testing.T) {
+	for name, tc := range badRequests {
+		t.Run(name, func(t *testing.T) {
+			run(t, func(f *fixture) {
+				good, bad := f.connect(victim), f.connect(attacker)
+				f.must(bad.stream.Send(tc.frame))
+				f.contains(&f.log, tc.log)
+				f.equal("closed", bad.Err() != nil, true)
+				f.equal("proposals", f.host.Proposals.Load(), int64(2))
+				good.commit()
+			})
+		})
+	}
+}
+
+// FuzzServer checks that no sequence of requests affects another client's session or
+// leaks resources.
+func FuzzServer(f *testing.F) {
+	for _, tc := range badRequests {
+		f.Add(tc.frame[:min(len(tc.frame), 1024)])
+	}
+	for op := opPing; op <= opCancel; op++ {
+		r := request{Op: op, Group: 1, ID: 1, Query: backend.Query{Key: key(1, 0), MaxWaiters: -1, Linearizable: true}}
+		f.Add(append(proposal(2, attacker, acquire(1, key(1, 0))), marshal(r, r)...))
+	}
+	f.Add(proposal(1, attacker, sm.Release{Seq: 1})) // the victim's session
+	f.Fuzz(func(t *testing.T, data []byte) {
+		run(t, func(f *fixture) {
+			good, bad := f.connect(victim), f.connect(attacker)
+			good.commit(acquire(1, key(1, 0)))
+			for rest := data; len(data) > 0; data = rest {
+				rest, _ = decoder.UnmarshalFirst(data, new(cbor.RawMessage)) // nil if malformed
+				_ = bad.stream.Send(data[:len(data)-len(rest)])
+			}
+			f.equal("victim's events", good.take(), []any(nil))
+			f.equal("holder", good.query(key(1, 0)).Key.Holder.Lease, sm.LeaseID{Session: 1, Seq: 1})
+			good.commit()
+		})
+	})
+}
+
+// Members can have different election timeouts during a rolling restart. A client
+// validates TTLs against the one that it learned first.
+func TestServer_AcceptsTTLOfShorterElectionTimeout(t *testing.T) {
+	run(t, func(f *fixture) {
+		ttl := backend.MinTTL(backend.MinElectionTimeout)
+		f.connect(victim).commit(timedAcquire(ttl, ttl))
+	})
+}
+
+func TestServer_BadHello(t *testing.T) {
+	for name, tc := range map[string]struct {
+		client string
+		hello  any
+		log    string
+	}{
+		"version":            {"app", hello{Version: 2}, "client has protocol version 2, member has 1"},
+		"version_and_format": {"app", map[string]int{"Version": 2, "Secret": 1}, "client has protocol version 2, member has 1"},
+		"malformed":          {"app", "hello", "protocol violation"},
+		"instance":           {"app", hello{Version: version, Instance: "a\nb"}, "instance name"},
+		"long_name":          {strings.Repeat("a", sm.MaxNameBytes+1), hello{Version: version}, "client name"},
+		"silent":             {"app", nil, ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, func(f *fixture) {
+				s, err := f.dialer(tc.client).DialStream(f.Context(), fakehost.Address(1))
+				f.must(err)
+				if tc.hello != nil {
+					f.must(send(s, tc.hello))
+				}
+				time.Sleep(helloTimeout)
+				f.contains(&f.log, tc.log)
+				f.equal("clients", f.server.Clients(), 0)
+				var w welcome
+				_ = receive(s, maxHelloBytes, &w)
+				f.equal("reports its version", w.Version == version, strings.HasPrefix(name, "version"))
+			})
+		})
+	}
+}
+
+func TestServer_ConnectionLimits(t *testing.T) {
+	run(t, func(f *fixture) {
+		var last *Conn
+		for i, share := range []int{4, 2, 1, 1, 0} {
+			name := string(rune('a' + i))
+			var err error
+			for range share {
+				last, err = f.dial(name, 1, Secret{})
+				f.must(err)
+			}
+			_, err = f.dial(name, 1, Secret{})
+			f.contains(err, "raise ClientLimits.MaxConnections")
+		}
+		member := f.network.Dialer(transport.Identity{Cluster: fakehost.Name, Node: 2}, "member")
+		_, err := Dial(f.Context(), member, fakehost.Address(1), Secret{}, "")
+		f.must(err)
+		last.Close()
+		synctest.Wait()
+		f.connect(victim)
+		f.server.Stop()
+		_, err = f.dial("app", 1, Secret{})
+		f.contains(err, errStopped.Error())
+	})
+}
+
+func TestServer_OpensSessionWithClientLimits(t *testing.T) {
+	run(t, func(f *fixture) {
+		owner, client := victim.Owner(), sm.Process{Client: "app", Instance: "pod"}
+		for _, want := range []sm.OpenSession{
+			{Owner: owner, Process: client, MaxSessions: 4, MaxBytes: 1 << 29},
+			backend.MemberSession(owner, 2),
+		} {
+			entry, err := f.server.checkBatch(owner, want.Process, 1, nil)
+			f.must(err)
+			f.equal("entry", entry, backend.OpenBatch(want))
+		}
+	})
+}
+
+// The attacker sends requests without reading, to a member that completes no
+// proposal or linearizable read.
+func TestServer_FloodIsBounded(t *testing.T) {
+	for name, r := range map[string]request{
+		"ping":          {Op: opPing},
+		"attach":        {Op: opAttach},
+		"propose":       {Op: opPropose},
+		"query":         {Op: opQuery, Query: backend.Query{Key: key(1, 0)}},
+		"blocked_query": {Op: opQuery, Query: backend.Query{Linearizable: true}},
+		"scan":          {Op: opScan},
+		"detach":        {Op: opDetach},
+		"next":          {Op: opNext},
+		"cancel":        {Op: opCancel},
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, func(f *fixture) {
+				good, bad := f.connect(victim), f.raw(attacker)
+				good.commit(acquire(1, key(1, 0)))
+				f.host.SetLag(time.Second)
+				var stop, done atomic.Bool
+				go func() {
+					for r.Group, r.ID = 1, 1; r.ID < 40_000 && !stop.Load() && send(bad, r) == nil; r.ID++ {
+					}
+					done.Store(true)
+				}()
+				synctest.Wait()
+				unanswered := slices.Contains([]op{opDetach, opNext, opCancel}, r.Op)
+				f.equal("paused", !done.Load(), !unanswered)
+				if bytes, n := f.server.buffered.Load(), f.host.Proposals.Load()-2; bytes > 4<<20 || n > maxProposals {
+					f.Fatalf("server has %d bytes and %d proposals in progress", bytes, n)
+				}
+				f.host.SetLag(0)
+				good.commit()
+				good.query(key(1, 0))
+
+				stop.Store(true)
+				go drain(bad)
+				time.Sleep(time.Second)
+				f.wantIdle()
+				f.equal("resumed", done.Load(), true)
+				f.equal("clients", f.server.Clients(), 2)
+			})
+		})
+	}
+}
+
+func TestServer_DisconnectsClientThatStopsReading(t *testing.T) {
+	for cause, limit := range map[string]int64{"not reading its events": maxBufferedBytes, "buffers are full": 1 << 20} {
+		t.Run(cause, func(t *testing.T) {
+			run(t, func(f *fixture) {
+				f.server.maxBuffered = limit
+				good, slow := f.connect(victim), f.connect(attacker)
+				slow.commit(acquire(1, key(1, 0)))
+				f.must(send(f.raw(attacker), request{Op: opAttach, Group: 1}))
+				for i := range maxEventBytes / itemBytes {
+					if i%100 == 0 {
+						good.commit()
+					}
+					f.cluster.Apply(1, slow.next())
+				}
+				f.contains(&f.log, cause)
+				f.equal("clients", f.server.Clients(), 1)
+				f.equal("lease survives", good.query(key(1, 0)).Key.Held, true)
+				f.wantIdle()
+			})
+		})
+	}
+}
+
+// Otherwise one client's large reads would make all other clients fail over.
+func TestServer_ProbeDoesNotWaitForOtherReads(t *testing.T) {
+	run(t, func(f *fixture) {
+		for range cap(f.server.evaluating) {
+			f.server.evaluating <- struct{}{}
+		}
+		f.equal("index", f.connect(victim).query("").Index, sm.Index(1))
+	})
+}
+
+// hookedHost calls hook before Subscribe or Scan returns.
+type hookedHost struct {
+	*fakehost.Host
+	hook func()
+}
+
+func (h hookedHost) Subscribe(group sm.GroupID, owner sm.Owner, sink backend.Sink) func() {
+	defer h.hook()
+	return h.Host.Subscribe(group, owner, sink)
+}
+
+func (h hookedHost) Scan(ctx context.Context, group sm.GroupID, maxWaiters int, fn func(backend.Key) bool) error {
+	defer h.hook()
+	return h.Host.Scan(ctx, group, maxWaiters, fn)
+}
+
+// An attach can still be in transit on a connection that the process has abandoned.
+// The connection that stays open must be the one that has the subscription.
+func TestServer_ConcurrentAttachesOfOneOwner(t *testing.T) {
+	run(t, func(f *fixture) {
+		var calls atomic.Int32
+		f.server.replicas = hookedHost{f.host, func() {
+			if calls.Add(1) == 1 {
+				time.Sleep(time.Second)
+			}
+		}}
+		for range 2 {
+			f.must(send(f.raw(victim), request{Op: opAttach, Group: 1}))
+			synctest.Wait()
+		}
+		time.Sleep(2 * time.Second)
+		f.equal("clients", f.server.Clients(), 1)
+		f.equal("subscriptions", f.host.Subscribers(), 1)
+	})
+}
+
+// A client can delay a page by not reading, and lengthen the queues meanwhile.
+func TestServer_ScanPageIsBoundedIfQueuesGrow(t *testing.T) {
+	run(t, func(f *fixture) {
+		var keys []string
+		for i := range 32 {
+			keys = append(keys, key(1, i))
+		}
+		c := f.connect(attacker)
+		c.commit(acquire(1, keys...))
+		f.server.replicas = hookedHost{f.host, func() {
+			var waiters []sm.Command
+			for i := range 1000 {
+				waiters = append(waiters, acquire(2+i, keys...))
+			}
+			f.cluster.Apply(1, c.next(waiters...))
+		}}
+		listed := 0
+		f.must(c.Scan(f.Context(), 1, maxWaiters, func(k backend.Key) bool {
+			listed += len(k.Queue)
+			return true
+		}))
+		f.equal("waiters in the page", listed, maxWaiters+scanPageSize)
+	})
+}

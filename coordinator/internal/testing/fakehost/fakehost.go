@@ -1,0 +1,206 @@
+// Package fakehost provides members without Raft or disks, for the tests of packages
+// relay and router. The members of a cluster share one state machine per group, so
+// proposals commit at once.
+package fakehost
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/diskspace"
+	"github.com/palisade-go/palisade/coordinator/internal/fanout"
+	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/transport"
+)
+
+// Name is the name of every Cluster.
+const Name = "test"
+
+// Cluster has three members and two groups, which node 1 leads at first.
+type Cluster struct {
+	Config backend.Cluster // may be changed before use
+	Hosts  map[statemachine.NodeID]*Host
+
+	mu       sync.Mutex // held while a Sink runs, as in package raftnode
+	machines []*statemachine.Machine
+	leader   backend.LeaderInfo
+}
+
+// Address returns the address at which a member listens.
+func Address(id statemachine.NodeID) string { return fmt.Sprintf("n%d:1", id) }
+
+// New returns an empty cluster with an election timeout of one second.
+func New(epoch uint64) *Cluster {
+	c := &Cluster{
+		Config: backend.Cluster{ID: [32]byte{byte(epoch)}, Epoch: epoch, Groups: 2, ElectionTimeout: time.Second, Members: map[statemachine.NodeID]string{}},
+		Hosts:  map[statemachine.NodeID]*Host{},
+		leader: backend.LeaderInfo{Leader: 1, Term: 1},
+	}
+	for id := statemachine.NodeID(1); id <= 3; id++ {
+		c.Config.Members[id], c.Hosts[id] = Address(id), &Host{c: c, id: id}
+	}
+	for i := range c.Config.Groups {
+		c.machines = append(c.machines, statemachine.New(statemachine.Bootstrap{Group: statemachine.GroupID(i + 1), Epoch: epoch}))
+		for _, h := range c.Hosts {
+			h.tables = append(h.tables, fanout.New[backend.Sink]())
+		}
+	}
+	return c
+}
+
+// Apply commits a batch and returns its index.
+func (c *Cluster) Apply(group statemachine.GroupID, batch statemachine.Batch) statemachine.Index {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	m := c.machines[group-1]
+	index := m.Meta().Applied + 1
+	events := m.Apply(index, batch)
+	for _, h := range c.Hosts {
+		h.tables[group-1].Publish(index, events)
+	}
+	return index
+}
+
+// SetLeader starts a new term in all groups. The ID 0 means no leader.
+func (c *Cluster) SetLeader(id statemachine.NodeID) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.leader = backend.LeaderInfo{Leader: id, Term: c.leader.Term + 1}
+	for _, h := range c.Hosts {
+		for _, table := range h.tables {
+			for _, s := range table.Subscribers() {
+				s.Leader(c.leader)
+			}
+		}
+	}
+}
+
+// Host implements relay.Replicas, and the part of backend.Host that a router uses.
+type Host struct {
+	backend.Host
+
+	Owner   statemachine.Owner // the session whose events Start delivers
+	LowDisk atomic.Bool
+	// Linearizable reads and proposals so far.
+	Reads, Proposals atomic.Int64
+
+	c      *Cluster
+	id     statemachine.NodeID
+	lag    atomic.Int64
+	tables []*fanout.Table[backend.Sink]
+}
+
+// SetLag delays later linearizable reads by d. Unless d is 0, proposals time out.
+func (h *Host) SetLag(d time.Duration) { h.lag.Store(int64(d)) }
+
+// Listen passes the member's inbound streams to serve.
+func (h *Host) Listen(t testing.TB, memory *transport.Memory, serve func(transport.Stream)) io.Closer {
+	t.Helper()
+	network, err := memory.Join(transport.Endpoint{Cluster: Name, Serve: serve, Self: transport.Hello{
+		ClusterID: h.c.Config.ID, Node: uint64(h.id), Directory: [16]byte{1}, Incarnation: 1, BootID: [16]byte{1},
+		Protocol: transport.Versions{Lowest: 1, Highest: 1},
+	}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	listener, err := network.Listen(Address(h.id), struct{ transport.Handler }{}) // there is no Raft traffic
+	if err != nil {
+		t.Fatal(err)
+	}
+	return listener
+}
+
+// Subscribers returns the number of subscriptions in all groups.
+func (h *Host) Subscribers() (n int) {
+	h.c.mu.Lock()
+	defer h.c.mu.Unlock()
+	for _, table := range h.tables {
+		n += len(table.Subscribers())
+	}
+	return n
+}
+
+// Subscribe implements relay.Replicas.
+func (h *Host) Subscribe(group statemachine.GroupID, owner statemachine.Owner, sink backend.Sink) (cancel func()) {
+	h.c.mu.Lock()
+	defer h.c.mu.Unlock()
+	h.tables[group-1].Subscribe(h.c.machines[group-1], owner, sink)
+	sink.Leader(h.c.leader)
+	return func() {
+		h.c.mu.Lock()
+		defer h.c.mu.Unlock()
+		h.tables[group-1].Unsubscribe(owner, sink)
+	}
+}
+
+// Propose implements backend.Host.
+func (h *Host) Propose(group statemachine.GroupID, data []byte, timeout time.Duration, done func(error)) {
+	h.Proposals.Add(1)
+	if h.lag.Load() > 0 {
+		time.AfterFunc(timeout, func() { done(context.DeadlineExceeded) })
+		return
+	}
+	batch, err := statemachine.DecodeBatch(data)
+	if err == nil {
+		h.c.Apply(group, batch)
+	}
+	done(err)
+}
+
+// Query implements backend.Host.
+func (h *Host) Query(ctx context.Context, group statemachine.GroupID, q backend.Query) (backend.Result, error) {
+	if q.Linearizable {
+		h.Reads.Add(1)
+		select {
+		case <-time.After(time.Duration(h.lag.Load())):
+		case <-ctx.Done():
+			return backend.Result{}, ctx.Err()
+		}
+	}
+	h.c.mu.Lock()
+	defer h.c.mu.Unlock()
+	return q.Eval(h.c.machines[group-1]), nil
+}
+
+// Scan implements backend.Host.
+func (h *Host) Scan(ctx context.Context, group statemachine.GroupID, maxWaiters int, fn func(backend.Key) bool) error {
+	h.c.mu.Lock()
+	keys := slices.Collect(h.c.machines[group-1].Walk(maxWaiters))
+	h.c.mu.Unlock()
+	for _, k := range keys {
+		if !fn(backend.Key{KeySummary: k}) {
+			break
+		}
+	}
+	return ctx.Err()
+}
+
+// Accepting implements backend.Host.
+func (h *Host) Accepting() error {
+	if h.LowDisk.Load() {
+		return diskspace.ErrLow
+	}
+	return nil
+}
+
+// Cluster implements backend.Host.
+func (h *Host) Cluster() backend.Cluster { return h.c.Config }
+
+// Start implements backend.Host.
+func (h *Host) Start(sink func(statemachine.GroupID) backend.Sink, _ func(error)) error {
+	for i := range h.tables {
+		group := statemachine.GroupID(i + 1)
+		h.Subscribe(group, h.Owner, sink(group))
+	}
+	return nil
+}
+
+// Close implements backend.Host.
+func (h *Host) Close() error { return nil }
