@@ -129,20 +129,19 @@ func (c *Coordinator) acquire(ctx context.Context, op string, keys []string, try
 
 	ctx, cancel := c.waitContext(ctx, r)
 	defer cancel()
-	if err := c.route(ctx, r); err != nil {
-		return nil, err
-	}
-	if r.hasID {
+	switch err = c.route(ctx, r); {
+	case err != nil:
+	case r.hasID:
 		s, err = c.dedup.acquire(ctx, r)
-	} else {
+	default:
 		s, err = c.acquireWithoutID(ctx, r)
 	}
 	c.counters.results[resultOf(err)].Add(1)
 	return s, err
 }
 
-// route assigns the request's keys to groups, and checks that those accept requests.
-// On a client, it first waits for a connection.
+// route assigns the request's keys to groups, and checks that those accept
+// requests. On a client, it first waits for a connection.
 func (c *Coordinator) route(ctx context.Context, r *request) error {
 	if !r.validated {
 		if err := c.read(ctx, forever, func(context.Context) error { return nil }); err != nil {

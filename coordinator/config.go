@@ -64,9 +64,9 @@ type Config struct {
 	// member and set TLS.
 	Peers map[NodeID]string
 
-	// TLS configures mutual authentication with peers and clients. For local development,
-	// transport.Insecure disables it; any process that can reach the port can
-	// then impersonate a node.
+	// TLS configures mutual authentication with peers and clients. For local
+	// development, transport.Insecure disables it; any process that can reach the port
+	// can then impersonate a node.
 	TLS transport.TLS
 
 	// Listen is the host:port to listen on. The default is this node's port in
@@ -104,6 +104,7 @@ type Config struct {
 
 	// ClientLimits bounds the resources that clients can use on the members.
 	ClientLimits ClientLimits
+
 	// Logger receives log records from Raft, storage and the transport. If nil,
 	// logging is disabled.
 	//
@@ -123,12 +124,12 @@ type Limits struct {
 	// default is 64.
 	MaxKeys int
 
-	// MaxWaiters is the queue length at which this node's requests for a key fail
-	// with ErrQueueFull. Waiters from all nodes count. The default is 10,000.
+	// MaxWaiters is the queue length at which this process's requests for a key fail
+	// with ErrQueueFull. Waiters from all processes count. The default is 10,000.
 	MaxWaiters int
 
-	// MaxRequests is the maximum number of held leases and waiting requests on this
-	// node. Further requests fail with ErrQueueFull. The default is 1,000,000.
+	// MaxRequests is the maximum number of held leases and waiting requests in this
+	// process. Further requests fail with ErrQueueFull. The default is 1,000,000.
 	MaxRequests int
 }
 

@@ -222,12 +222,12 @@ func (c *Coordinator) fail(cause error) {
 	c.cancelRunning()
 }
 
-// Shutdown stops the node gracefully. It fails new and waiting calls with
+// Shutdown stops the coordinator gracefully. It fails new and waiting calls with
 // [ErrClosed], waits until every held lease is released or lost, and then calls
 // Close.
 //
-// If ctx is done first, Shutdown returns the context's error and the node keeps
-// renewing the remaining leases. Call Shutdown again, or call Close.
+// If ctx is done first, Shutdown returns the context's error and the coordinator
+// keeps renewing the remaining leases. Call Shutdown again, or call Close.
 func (c *Coordinator) Shutdown(ctx context.Context) error {
 	if ctx == nil {
 		return &Error{"Shutdown", "", OutcomeNotApplied, errNilContext}
@@ -240,26 +240,26 @@ func (c *Coordinator) Shutdown(ctx context.Context) error {
 	return c.Close()
 }
 
-// Close stops the node without waiting for lease holders. Held leases are lost
-// immediately, with [ErrClosed] as the cause, and other nodes may acquire their
-// keys. Use Shutdown to let holders finish.
+// Close stops the coordinator without waiting for lease holders. Held leases are
+// lost immediately, with [ErrClosed] as the cause, and other processes may acquire
+// their keys. Use Shutdown to let holders finish.
 //
-// Close waits up to 2 election timeouts for the groups to release the node's
+// Close waits up to 2 election timeouts for the groups to release this process's
 // keys; any that remain expire by TTL. A member then spends up to 1 election
-// timeout transferring its leaderships. Both steps are skipped after a fatal error. If
-// the replicas do not stop within another 30 seconds, Close returns an error and
-// the data directory stays locked until the process exits.
+// timeout transferring its leaderships. Both steps are skipped after a fatal
+// error. If its replicas do not stop within another 30 seconds, Close returns an
+// error and the data directory stays locked until the process exits.
 //
 // Repeated calls return the result of the first.
 func (c *Coordinator) Close() error { return c.close(true) }
 
-// close stops the node. Tests pass graceful=false to simulate a crash.
+// close stops the coordinator. Tests pass graceful=false to simulate a crash.
 func (c *Coordinator) close(graceful bool) error {
 	c.closeOnce.Do(func() {
 		for _, s := range c.stopAccepting(ErrClosed) {
 			s.terminate(ErrClosed, LossClosed)
 		}
-		// A node that has failed or was never admitted cannot reach the groups.
+		// A process that has failed or was never admitted cannot reach the groups.
 		if graceful && c.running.Err() == nil && c.health().Admitted {
 			c.closeSessions()
 			if c.host != nil {
@@ -279,8 +279,8 @@ func (c *Coordinator) close(graceful bool) error {
 	return c.closeErr
 }
 
-// closeSessions closes the node's session in every group, so that waiters on
-// other nodes need not wait for its leases to expire.
+// closeSessions closes this process's session in every group, so that waiters on
+// other processes need not wait for its leases to expire.
 func (c *Coordinator) closeSessions() {
 	ctx, cancel := context.WithTimeout(c.running, closeSessionTimeouts*c.electionTimeout())
 	defer cancel()

@@ -24,8 +24,8 @@ const (
 	logBacklog = 1024
 )
 
-// dispatcher isolates the node from the application's observers and log handler.
-// Each runs on its own goroutine behind a bounded queue.
+// dispatcher isolates the coordinator from the application's observers and log
+// handler. Each runs on its own goroutine behind a bounded queue.
 type dispatcher struct {
 	observers   []*subscriber
 	propagators []TracePropagator
@@ -311,7 +311,7 @@ func (g *group) emitRenewal() {
 	})
 }
 
-// emitCommits emits a CommitEvent for each of this node's in-flight batches that
+// emitCommits emits a CommitEvent for each of this process's in-flight batches that
 // has an Applied event in events.
 func (g *group) emitCommits(events []statemachine.Event, applyBegan time.Time, now clock.Instant) {
 	if !g.c.events.enabled() {

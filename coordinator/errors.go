@@ -60,7 +60,7 @@ var (
 
 var (
 	errNoResponse = errors.New("timed out waiting for the Raft group")
-	errNodeFull   = fmt.Errorf("%w: node has reached Limits.MaxRequests", ErrQueueFull)
+	errNodeFull   = fmt.Errorf("%w: process has reached Limits.MaxRequests", ErrQueueFull)
 	errNilContext = fmt.Errorf("%w: context is nil", ErrInvalid)
 	errNilFunc    = fmt.Errorf("%w: function is nil", ErrInvalid)
 	errNilLease   = fmt.Errorf("%w: lease is nil", ErrLeaseLost)
@@ -72,7 +72,7 @@ type Outcome uint8
 // The outcomes.
 const (
 	// OutcomeUnknown means that the operation may have taken effect. No cleanup is
-	// needed: the node withdraws a failed acquire and retries a failed release.
+	// needed: the Coordinator withdraws a failed acquire and retries a failed release.
 	OutcomeUnknown Outcome = iota
 
 	// OutcomeNotApplied means that the operation had no effect.
@@ -127,7 +127,7 @@ func (e *LockedError) Is(target error) bool { return target == ErrLocked }
 // RejectReason is the reason for a rejected handshake.
 type RejectReason string
 
-// These reasons are fatal to the rejected node. Its calls fail with [ErrClosed]
+// These reasons are fatal to the rejected member. Its calls fail with [ErrClosed]
 // and the [*PeerRejectedError].
 const (
 	RejectDirectory     RejectReason = "directory"      // the data directory was wiped or replaced
@@ -135,13 +135,13 @@ const (
 	RejectDuplicateNode RejectReason = "duplicate_node" // another process uses a copy of the directory
 )
 
-// After a rejection for one of these reasons, both nodes keep retrying.
+// After a rejection for one of these reasons, both sides keep retrying.
 const (
 	RejectAddress     RejectReason = "address"     // a different node listens at the peer's address
-	RejectCluster     RejectReason = "cluster"     // the bootstrap configs differ
+	RejectCluster     RejectReason = "cluster"     // the cluster names or bootstrap configs differ
 	RejectCertificate RejectReason = "certificate" // TLS verification failed
-	RejectIdentity    RejectReason = "identity"    // the certificate names another node or cluster
-	RejectProtocol    RejectReason = "protocol"    // the nodes share no protocol version
+	RejectIdentity    RejectReason = "identity"    // the certificate names another node, role or cluster
+	RejectProtocol    RejectReason = "protocol"    // the two sides share no protocol version
 	RejectHandshake   RejectReason = "handshake"   // not a Palisade node, or only one side uses TLS
 	RejectStorage     RejectReason = "storage"     // the peer record could not be saved
 	RejectPeerFailed  RejectReason = "peer_failed" // the peer has stopped after a fatal error
@@ -152,7 +152,7 @@ const (
 type PeerRejectedError struct {
 	Peer    NodeID // the ID that the peer reported, or 0
 	Address string // the address that was dialed, if any
-	ByPeer  bool   // true if the peer rejected this node, false for the reverse
+	ByPeer  bool   // true if the peer rejected this process, false for the reverse
 	Reason  RejectReason
 	Detail  string // description of the problem
 	Advice  string // suggested fix
@@ -167,9 +167,9 @@ func (e *PeerRejectedError) Error() string {
 		peer += " at " + e.Address
 	}
 	if e.ByPeer {
-		return fmt.Sprintf("%s rejected this node (%s): %s: %s", peer, e.Reason, e.Detail, e.Advice)
+		return fmt.Sprintf("%s rejected this process (%s): %s: %s", peer, e.Reason, e.Detail, e.Advice)
 	}
-	return fmt.Sprintf("this node rejected %s (%s): %s: %s", peer, e.Reason, e.Detail, e.Advice)
+	return fmt.Sprintf("this process rejected %s (%s): %s: %s", peer, e.Reason, e.Detail, e.Advice)
 }
 
 // Is reports whether target is [ErrPeerRejected].
@@ -212,7 +212,7 @@ func rejectionError(e session.Rejected) error {
 		return fmt.Errorf("%w: bootstrap a new cluster with a higher Config.Epoch", ErrTokensExhausted)
 	}
 	// The request passed local validation, so the group applies different rules.
-	return fmt.Errorf("%w: rejected by the group (code %d): check that all nodes run the same version", ErrInvalid, e.Reason)
+	return fmt.Errorf("%w: rejected by the group (code %d): check that all processes run the same version", ErrInvalid, e.Reason)
 }
 
 // problems collects validation errors so that they can be reported together.

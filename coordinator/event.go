@@ -9,13 +9,13 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// An Observer receives events about a node's requests, leases and groups.
+// An Observer receives events about a process's requests, leases and groups.
 type Observer interface {
 	// Observe is called for one event at a time, on a goroutine dedicated to this
 	// Observer. The events of a request arrive in order. Delivery is batched and
 	// may lag by 50 ms. Observers share events and must not modify them.
 	//
-	// A slow Observer does not delay the node. Once ObserverBacklog events are
+	// A slow Observer does not delay the Coordinator. Once ObserverBacklog events are
 	// waiting, further events are dropped and counted in a DroppedEvent. Close
 	// waits up to 1 second for pending events.
 	Observe(Event)
@@ -27,7 +27,7 @@ type TracePropagator interface {
 	Observer
 
 	// Trace encodes the trace context in ctx, or returns "". It runs on the
-	// goroutine that acquires the lock. The result is stored on every node, so it
+	// goroutine that acquires the lock. The result is stored on every member, so it
 	// must not contain secrets. If there are several propagators, the first
 	// non-empty result is used.
 	Trace(ctx context.Context) string
@@ -48,7 +48,7 @@ type Event interface{ event() }
 
 // RequestMeta identifies the request that an event describes.
 type RequestMeta struct {
-	Request   uint64   // sequence number, starting at 1 after Open
+	Request   uint64   // sequence number, starting at 1 after Open or Connect
 	Keys      []string // sorted
 	RequestID string   // set by WithRequestID
 	TTL       time.Duration
@@ -69,7 +69,8 @@ type RequestMeta struct {
 // failures are reported by [RenewalEvent], so StateAtRisk never appears here.
 //
 // Callers that share a request ID produce one sequence of events. A call that is
-// rejected before submission, for example with ErrInvalid, produces none.
+// rejected before submission produces none. Examples are an invalid call and one
+// that times out before a client's first connection.
 type StateEvent struct {
 	RequestMeta
 	At       time.Time
@@ -109,8 +110,8 @@ type LateReleaseEvent struct {
 	Loss  LossReason
 }
 
-// CommitEvent reports that a batch of this node's commands was committed and
-// applied. Every batch also renews the node's leases in the group.
+// CommitEvent reports that a batch of this process's commands was committed and
+// applied. Every batch also renews its leases in the group.
 type CommitEvent struct {
 	At            time.Time
 	Group         int
@@ -130,7 +131,7 @@ type RenewalEvent struct {
 	// Persistent reports that the failure lasted for a quarter of the shortest TTL
 	// among the affected leases. This normally precedes any loss.
 	Persistent bool
-	Leases     int // number of this node's leases in the group
+	Leases     int // number of this process's leases in the group
 }
 
 // ExpiryEvent reports that a group expired leases of this process because they
@@ -141,7 +142,8 @@ type ExpiryEvent struct {
 	Leases int
 }
 
-// LeaderEvent reports a change of a group's leader or term, as seen by this node.
+// LeaderEvent reports a change of a group's leader or term, as seen by this
+// process.
 type LeaderEvent struct {
 	At     time.Time
 	Group  int
@@ -215,7 +217,7 @@ const (
 	LossRenewalTimeout                   // no renewal succeeded within 0.9 × TTL
 	LossMaxHold                          // the WithMaxHold limit was reached
 	LossExpired                          // the group expired the lease
-	LossStopped                          // the node had a fatal error; see Status.Err
+	LossStopped                          // the Coordinator had a fatal error; see Status.Err
 	LossClosed                           // the Coordinator was closed
 )
 

@@ -289,7 +289,7 @@ func (g *group) granted(e session.Granted, now clock.Instant) {
 	g.leases[e.Ref] = p
 	cl.owner.addPart(cl, p)
 	g.handoff = g.handoff || e.Handoff
-	// A local handoff or another node's release can grant a key without renewing
+	// A local handoff or another process's release can grant a key without renewing
 	// this session.
 	if g.renewalFailing.Load() {
 		g.markAtRisk(cl.owner, now)

@@ -19,7 +19,7 @@ const StallThreshold = 2 * DefaultTTL
 // Live returns an error if a group's apply loop or renewal loop has been stalled
 // for [StallThreshold]. The process should then be restarted. Live does not block.
 //
-// Live does not fail because the node lacks a quorum, is installing a snapshot,
+// Live does not fail because the process lacks a quorum, is installing a snapshot,
 // is closed or has stopped after a fatal error.
 func (c *Coordinator) Live() error {
 	var stalls []error
@@ -52,8 +52,8 @@ var (
 // [ErrClosed]. Ready does not block.
 //
 // A failover does not affect Ready. It fails once a group has been unreachable for
-// 3 election timeouts (at least 1 second). An idle process can take about 20 seconds
-// longer to notice.
+// 3 election timeouts (at least 1 second). An idle process can take about 20
+// seconds longer to notice.
 //
 // Without a quorum, Ready fails in every process. Use it as a readiness probe only
 // if the process is useless without locks.
@@ -82,9 +82,9 @@ func (c *Coordinator) checkReady() error {
 	return nil
 }
 
-// WaitReady blocks until this process can take locks in every group. Unlike Ready, it
-// contacts a quorum on every call. A new cluster becomes ready only after all its
-// members have started; afterwards a majority is enough.
+// WaitReady blocks until this process can take locks in every group. Unlike Ready,
+// it contacts a quorum on every call. A new cluster becomes ready only after all
+// its members have started; afterwards a majority is enough.
 //
 // If ctx is done first, the error wraps [ErrUnavailable] and names any members that
 // are unreachable or rejected the handshake. WaitReady does not wait for these
@@ -94,8 +94,9 @@ func (c *Coordinator) WaitReady(ctx context.Context) error {
 	if err := checkContext(ctx, "WaitReady"); err != nil {
 		return err
 	}
+	var g *group
 	err := c.read(ctx, forever, func(ctx context.Context) error {
-		for _, g := range c.groups {
+		for _, g = range c.groups {
 			if err := g.route.Accepting(); err != nil {
 				return publicError(err)
 			}
@@ -105,10 +106,13 @@ func (c *Coordinator) WaitReady(ctx context.Context) error {
 		}
 		return nil
 	})
-	if err != nil {
-		return &Error{"WaitReady", "", OutcomeNotApplied, err}
+	if err == nil {
+		return nil
 	}
-	return nil
+	if g != nil {
+		err = fmt.Errorf("group %d: %w", g.id, err)
+	}
+	return &Error{"WaitReady", "", OutcomeNotApplied, err}
 }
 
 // LiveHandler returns a handler for a liveness probe. It responds to GET and HEAD

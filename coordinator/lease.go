@@ -160,8 +160,8 @@ func (l *Lease) Release(ctx context.Context) error {
 
 // ReleaseAsync is like Release but does not wait for the commit.
 //
-// Later requests from this node are ordered after the release. Other nodes may
-// briefly still see the key as locked, so use Release before signaling another
+// Later requests from this process are ordered after the release. Other processes
+// may briefly still see the key as locked, so use Release before signaling another
 // process that the key is free.
 func (l *Lease) ReleaseAsync() error {
 	defer l.stopLeakCheck()

@@ -164,6 +164,9 @@ func (s *leaseState) activate() error {
 		return err
 	}
 	s.emitResultLocked(ResultAcquired, OutcomeApplied, nil, now)
+	if !s.renewalFailingLocked() {
+		s.atRisk = signal{} // forget failures that ended during the wait
+	}
 	s.active, s.call, s.since = true, nil, now
 	s.delivered = !s.hasID // without an ID, this is the goroutine of the only caller
 	return nil
@@ -239,12 +242,9 @@ func (s *leaseState) currentState() State {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
+	case err == nil && s.renewalFailingLocked():
+		return StateAtRisk
 	case err == nil:
-		for _, p := range s.parts {
-			if p.group.renewalFailing.Load() {
-				return StateAtRisk
-			}
-		}
 		return StateActive
 	case err != ErrReleased:
 		return StateLost
@@ -252,6 +252,10 @@ func (s *leaseState) currentState() State {
 		return StateReleased
 	}
 	return StateReleasing
+}
+
+func (s *leaseState) renewalFailingLocked() bool {
+	return slices.ContainsFunc(s.parts, func(p *groupLease) bool { return p.group.renewalFailing.Load() })
 }
 
 func (s *leaseState) remaining() time.Duration {

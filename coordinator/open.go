@@ -200,13 +200,13 @@ var rejections = map[transport.Code]struct {
 	transport.CodeCertificate:   {RejectCertificate, "check that both certificates are signed by a trusted CA and have not expired"},
 	transport.CodeIdentity:      {RejectIdentity, "use a certificate whose URI matches the process's cluster, role and ID; see transport.NodeURI and transport.ClientURI"},
 	transport.CodeProtocol:      {RejectProtocol, "upgrade the older process"},
-	transport.CodeHandshake:     {RejectHandshake, "check the address, and that TLS is enabled on all nodes or on none"},
+	transport.CodeHandshake:     {RejectHandshake, "check the address, and that TLS is enabled on all members and clients or on none"},
 }
 
 func (c *Coordinator) peerRejectedError(r *transport.RejectedError) error {
 	e := &PeerRejectedError{
 		Peer: NodeID(r.Peer.Node), Address: r.Peer.Address, ByPeer: r.ByPeer,
-		Reason: RejectOther, Detail: r.Reason, Advice: "check the logs of both nodes",
+		Reason: RejectOther, Detail: r.Reason, Advice: "check the logs of both processes",
 	}
 	if known, ok := rejections[r.Code]; ok {
 		e.Reason, e.Advice = known.reason, known.advice

@@ -25,9 +25,10 @@ type acquireOptions struct {
 }
 
 // WithTTL sets how long the lease survives without a renewal, from
-// 4 × Config.ElectionTimeout to 24 hours. The default is Config.TTL.
+// 4 × Config.ElectionTimeout to 24 hours. The default is Config.TTL or
+// ClientConfig.TTL.
 //
-// The node renews the lease about every d/4. A short TTL frees a crashed
+// The Coordinator renews the lease about every d/4. A short TTL frees a crashed
 // holder's keys sooner; a long TTL tolerates longer pauses and outages.
 func WithTTL(d time.Duration) AcquireOption { return func(o *acquireOptions) { o.ttl = d } }
 
@@ -48,7 +49,7 @@ func WithMaxHold(d time.Duration) AcquireOption {
 }
 
 // WithMetadata attaches s to the request. Other callers see it in [Holder] and
-// [Waiter]. It is stored on every node, so it must not contain secrets. The limit
+// [Waiter]. It is stored on every member, so it must not contain secrets. The limit
 // is 1,024 bytes, or 1,022 if s starts with a zero byte.
 func WithMetadata(s string) AcquireOption { return func(o *acquireOptions) { o.metadata = s } }
 
@@ -132,7 +133,7 @@ func (c *Coordinator) validate(r *request, p problems) error {
 	return p.err(r.op, r.keys...)
 }
 
-// claimsByGroup partitions keys by group, in ascending group order. All nodes
+// claimsByGroup partitions keys by group, in ascending group order. All processes
 // acquire in this order, which prevents deadlock.
 func (c *Coordinator) claimsByGroup(keys []string) []groupClaims {
 	if len(keys) == 1 {

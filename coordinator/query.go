@@ -3,6 +3,7 @@ package coordinator
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"iter"
 	"math"
@@ -113,7 +114,7 @@ type KeyState struct {
 	Holder *Holder       // nil if the key is not held
 	TTL    time.Duration // the holder's TTL, or 0
 	// Remaining estimates how long the lease lasts without another renewal,
-	// ignoring any max hold. For this node's leases it is the remaining validity.
+	// ignoring any max hold. For this process's leases it is the remaining validity.
 	Remaining time.Duration
 	Waiters   int      // queue length
 	Queue     []Waiter // the first waiters, in queue order
@@ -325,8 +326,10 @@ func (c *Coordinator) read(ctx context.Context, timeout time.Duration, fn func(c
 		return nil
 	case c.closedErr() != nil:
 		return c.closedErr()
-	case bounded.Err() != nil:
+	case bounded.Err() == nil:
+		return c.unavailable(err)
+	case errors.Is(err, bounded.Err()) || errors.Is(err, context.Cause(bounded)):
 		return c.unavailable(waitError(bounded))
 	}
-	return c.unavailable(err)
+	return c.unavailable(fmt.Errorf("%w; last attempt: %v", waitError(bounded), err))
 }

@@ -22,14 +22,14 @@ type Status struct {
 	// Client and Instance are the Name and Instance of a client.
 	Client, Instance string
 
-	// Err is the fatal error that stopped the node, or nil.
+	// Err is the fatal error that stopped the Coordinator, or nil.
 	Err error
 
-	// DiskErr is a *DiskSpaceError while the node is low on disk space.
+	// DiskErr is a *DiskSpaceError while this member is low on disk space.
 	DiskErr error
 
 	// DiskFreeBytes is the free space for the data directory, sampled at least once
-	// a second. It is 0 if unknown.
+	// a second. It is 0 if unknown, and on a client.
 	DiskFreeBytes uint64
 
 	// Admitted reports whether every peer has accepted this node's data directory
@@ -40,7 +40,7 @@ type Status struct {
 	Peers   []PeerStatus  // the other members, sorted by ID
 	Groups  []GroupStatus // sorted by group; empty until a client has connected
 	Clients int           // clients connected to this member
-	// Requests is the number of this node's requests that are waiting, held or
+	// Requests is the number of this process's requests that are waiting, held or
 	// being released.
 	Requests int
 
@@ -67,8 +67,9 @@ type Status struct {
 // PeerStatus is the result of the last attempt to connect to a peer. Peers are
 // probed every 10 seconds, and more often while they are unreachable.
 //
-// A client dials only the members that it needs; for the others, Reachable is false
-// and Err is nil. Until its first connection it lists the failed seeds, with NodeID 0.
+// A client dials only the members that it needs; for the others, Reachable is
+// false and Err is nil. Until its first connection it lists the failed seeds, with
+// NodeID 0.
 type PeerStatus struct {
 	NodeID    NodeID
 	Address   string
@@ -77,7 +78,8 @@ type PeerStatus struct {
 }
 
 // GroupStatus describes a Raft group as seen by the local replica. A client sets
-// only Group, Via, Leader, Term and AppliedIndex, which is the last index it has seen.
+// only Group, Via, Leader, Term and AppliedIndex, which is the last index it has
+// seen.
 type GroupStatus struct {
 	Group int
 	// Via is the member through which this process reaches the group. On a member, it
@@ -134,8 +136,8 @@ func (c *counters) countRejection(reason statemachine.CommandRejectReason) {
 	}
 }
 
-// Status returns the node's current status. It performs no I/O and may be called
-// after Close.
+// Status returns this process's current status. It performs no I/O and may be
+// called after Close.
 func (c *Coordinator) Status() Status {
 	n, health := &c.counters, c.health()
 	cluster, _ := c.router.Cluster()
