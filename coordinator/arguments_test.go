@@ -19,101 +19,105 @@ import (
 )
 
 func TestArguments_BoundaryValues(t *testing.T) {
-	t.Parallel()
-	_, n := setup(t, 1)
-	co := n.Coordinator()
-	const minTTL = 4 * coordinator.DefaultSingleNodeElectionTimeout
-	n.Clock().Freeze() // keeps the minimum TTL from expiring
-	data := "\x00\xff\xc3(\n" + strings.Repeat("é", 600)
-	zeroFirst := data[:1022] // escaping a leading NUL takes two bytes
-	for name, opt := range map[string]coordinator.AcquireOption{
-		"min TTL":           coordinator.WithTTL(minTTL),
-		"max TTL":           coordinator.WithTTL(24 * time.Hour),
-		"shortest max hold": coordinator.WithMaxHold(minTTL),
-		"longest max hold":  coordinator.WithMaxHold(math.MaxInt64),
-		"max wait":          coordinator.WithWaitTimeout(math.MaxInt64),
-		"empty metadata":    coordinator.WithMetadata(""),
-		"max metadata":      coordinator.WithMetadata(data[1:1025]),
-		"leading NUL":       coordinator.WithMetadata(zeroFirst),
-		"min request ID":    coordinator.WithRequestID("\x00"),
-		"max request ID":    coordinator.WithRequestID(data[:128]),
-	} {
-		harness.Release(t, n.Acquire(t, name, opt))
-		lease, err := n.TryAcquire(t, name, opt)
-		require.NoError(t, err, name)
-		holder := n.Inspect(t, name).Holder
-		require.Equal(t, lease.Token(), holder.Token, name)
-		require.Contains(t, []string{"", data[1:1025], zeroFirst}, holder.Metadata)
-		require.Contains(t, []string{"", "\x00", data[:128]}, holder.RequestID)
-	}
-
-	n.Clock().Thaw()
-
-	t.Run("max hold does not overflow", func(t *testing.T) {
-		lease := n.Acquire(t, "forever", coordinator.WithMaxHold(math.MaxInt64))
-		require.NoError(t, lease.EnsureRemaining(harness.Context(t), harness.TTL*89/100))
-		harness.RequireHeld(t, lease)
-		require.Equal(t, lease.Token(), n.Inspect(t, "forever").Holder.Token)
-	})
-	t.Run("duplicates do not count toward MaxKeys", func(t *testing.T) {
-		keys := make([]string, 64*100)
-		for i := range keys {
-			keys[i] = strings.Repeat("k", i%64+1)
+	forEachRole(t, func(t *testing.T, r role) {
+		c, n := r.setup(t, 1)
+		co := n.Coordinator()
+		const minTTL = 4 * coordinator.DefaultSingleNodeElectionTimeout
+		// Keep the minimum TTL from expiring.
+		n.Clock().Freeze()
+		c.Node(1).Clock().Freeze()
+		data := "\x00\xff\xc3(\n" + strings.Repeat("é", 600)
+		zeroFirst := data[:1022] // escaping a leading NUL takes two bytes
+		for name, opt := range map[string]coordinator.AcquireOption{
+			"min TTL":           coordinator.WithTTL(minTTL),
+			"max TTL":           coordinator.WithTTL(24 * time.Hour),
+			"shortest max hold": coordinator.WithMaxHold(minTTL),
+			"longest max hold":  coordinator.WithMaxHold(math.MaxInt64),
+			"max wait":          coordinator.WithWaitTimeout(math.MaxInt64),
+			"empty metadata":    coordinator.WithMetadata(""),
+			"max metadata":      coordinator.WithMetadata(data[1:1025]),
+			"leading NUL":       coordinator.WithMetadata(zeroFirst),
+			"min request ID":    coordinator.WithRequestID("\x00"),
+			"max request ID":    coordinator.WithRequestID(data[:128]),
+		} {
+			harness.Release(t, n.Acquire(t, name, opt))
+			lease, err := n.TryAcquire(t, name, opt)
+			require.NoError(t, err, name)
+			holder := n.Inspect(t, name).Holder
+			require.Equal(t, lease.Token(), holder.Token, name)
+			require.Contains(t, []string{"", data[1:1025], zeroFirst}, holder.Metadata)
+			require.Contains(t, []string{"", "\x00", data[:128]}, holder.RequestID)
 		}
-		set, err := co.AcquireAll(harness.Context(t), keys)
-		require.NoError(t, err)
-		require.Len(t, set.Keys(), 64)
-		require.NoError(t, set.Release(harness.Context(t)))
-	})
-	t.Run("non-positive EnsureRemaining", func(t *testing.T) {
-		lease := n.Acquire(t, "held")
-		before := n.Status().Batches
-		for _, d := range []time.Duration{0, -1, math.MinInt64} {
-			require.NoError(t, lease.EnsureRemaining(harness.Context(t), d))
-		}
-		require.Equal(t, before, n.Status().Batches)
-	})
-	t.Run("Bind with nil parent", func(t *testing.T) {
-		lease := n.Acquire(t, "bound")
-		var nilCtx context.Context
-		bound, unbind := lease.Bind(nilCtx)
-		defer unbind()
-		require.NoError(t, bound.Err())
-		harness.Release(t, lease)
-		<-bound.Done()
+
+		n.Clock().Thaw()
+
+		t.Run("max hold does not overflow", func(t *testing.T) {
+			lease := n.Acquire(t, "forever", coordinator.WithMaxHold(math.MaxInt64))
+			require.NoError(t, lease.EnsureRemaining(harness.Context(t), harness.TTL*89/100))
+			harness.RequireHeld(t, lease)
+			require.Equal(t, lease.Token(), n.Inspect(t, "forever").Holder.Token)
+		})
+		t.Run("duplicates do not count toward MaxKeys", func(t *testing.T) {
+			keys := make([]string, 64*100)
+			for i := range keys {
+				keys[i] = strings.Repeat("k", i%64+1)
+			}
+			set, err := co.AcquireAll(harness.Context(t), keys)
+			require.NoError(t, err)
+			require.Len(t, set.Keys(), 64)
+			require.NoError(t, set.Release(harness.Context(t)))
+		})
+		t.Run("non-positive EnsureRemaining", func(t *testing.T) {
+			lease := n.Acquire(t, "held")
+			before := n.Status().Batches
+			for _, d := range []time.Duration{0, -1, math.MinInt64} {
+				require.NoError(t, lease.EnsureRemaining(harness.Context(t), d))
+			}
+			require.Equal(t, before, n.Status().Batches)
+		})
+		t.Run("Bind with nil parent", func(t *testing.T) {
+			lease := n.Acquire(t, "bound")
+			var nilCtx context.Context
+			bound, unbind := lease.Bind(nilCtx)
+			defer unbind()
+			require.NoError(t, bound.Err())
+			harness.Release(t, lease)
+			<-bound.Done()
+		})
 	})
 }
 
 // Invalid calls return a descriptive error and propose nothing.
 func TestArguments_Invalid(t *testing.T) {
-	t.Parallel()
-	c, n := setup(t, 1, harness.StableLeaders())
-	b := &invalidCalls{
-		t: t, co: n.Coordinator(), ctx: harness.Context(t),
-		lease: n.Acquire(t, "held"),
-		named: n.Acquire(t, "named", coordinator.WithRequestID("id")),
-	}
-	var err error
-	b.set, err = b.co.AcquireAll(b.ctx, []string{c.KeyIn(1, "set"), c.KeyIn(2, "set"), c.KeyIn(3, "set")})
-	require.NoError(t, err)
-	before := dumpGroups(t, c, n)
-	status := b.co.Status()
+	forEachRole(t, func(t *testing.T, r role) {
+		c, n := r.setup(t, 1, harness.StableLeaders())
+		b := &invalidCalls{
+			t: t, co: n.Coordinator(), ctx: harness.Context(t),
+			lease: n.Acquire(t, "held"),
+			named: n.Acquire(t, "named", coordinator.WithRequestID("id")),
+		}
+		var err error
+		b.set, err = b.co.AcquireAll(b.ctx, []string{c.KeyIn(1, "set"), c.KeyIn(2, "set"), c.KeyIn(3, "set")})
+		require.NoError(t, err)
+		before := dumpGroups(t, c, n)
+		status := b.co.Status()
 
-	t.Run("options", func(t *testing.T) { requireRejected(t, b.options(), 1) })
-	// Repeated, because a select between two ready channels is random.
-	t.Run("contexts", func(t *testing.T) { requireRejected(t, b.contexts(), 100) })
-	t.Run("keys", func(t *testing.T) { requireRejected(t, b.keys(), 1) })
-	t.Run("other", func(t *testing.T) { requireRejected(t, b.others(), 1) })
+		t.Run("options", func(t *testing.T) { requireRejected(t, b.options(), 1) })
+		// Repeated, because a select between two ready channels is random.
+		t.Run("contexts", func(t *testing.T) { requireRejected(t, b.contexts(), 100) })
+		t.Run("keys", func(t *testing.T) { requireRejected(t, b.keys(), 1) })
+		t.Run("other", func(t *testing.T) { requireRejected(t, b.others(), 1) })
 
-	require.Equal(t, before, dumpGroups(t, c, n))
-	now := b.co.Status()
-	require.Equal(t, status.Batches+locktest.Groups, now.Batches) // from dumpGroups
-	require.Equal(t, status.Requests, now.Requests)
-	for _, lease := range []harness.Handle{b.lease, b.named, b.set} {
-		require.True(t, lease.Held())
-		require.NoError(t, lease.Release(b.ctx))
-	}
-	c.WaitIdle(t)
+		require.Equal(t, before, dumpGroups(t, c, n))
+		now := b.co.Status()
+		require.Equal(t, status.Batches+locktest.Groups, now.Batches) // from dumpGroups
+		require.Equal(t, status.Requests, now.Requests)
+		for _, lease := range []harness.Handle{b.lease, b.named, b.set} {
+			require.True(t, lease.Held())
+			require.NoError(t, lease.Release(b.ctx))
+		}
+		c.WaitIdle(t)
+	})
 }
 
 // invalidCall is a call and the error it must return.
@@ -306,7 +310,7 @@ func requireRejected(t *testing.T, cases []invalidCall, times int) {
 }
 
 // batchFields matches the fields of a dump that change with every batch.
-var batchFields = regexp.MustCompile(` (applied|last|wall)=\d+`)
+var batchFields = regexp.MustCompile(` (applied|last|used|wall)=\d+`)
 
 // dumpGroups returns the state of every replica without batchFields. It first
 // commits one batch per group to flush anything n has proposed.

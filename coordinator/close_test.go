@@ -15,173 +15,179 @@ import (
 )
 
 func TestClose_UnblocksCallsWithoutQuorum(t *testing.T) {
-	t.Parallel()
-	c, n := setup(t, 3)
-	co := n.Coordinator()
-	ctx := harness.Context(t)
-	holder := c.Node(2).Acquire(t, "held")
-	lease := n.Acquire(t, "mine")
-	c.Isolate(n.ID())
-	n.Clock().Advance(time.Minute) // forces EnsureRemaining to renew
-	calls := []func() error{
-		func() error { _, err := co.Acquire(ctx, "held"); return err },
-		func() error { _, err := co.Acquire(ctx, "free"); return err },
-		func() error { _, err := co.Acquire(ctx, "free", coordinator.WithRequestID("id")); return err },
-		func() error { _, err := co.AcquireAll(ctx, []string{"a", "b", "c"}); return err },
-		func() error { return co.WaitReady(ctx) },
-		func() error { return lease.EnsureRemaining(ctx, harness.TTL*9/10-time.Second) },
-		func() error {
-			return co.Do(ctx, "held", func(context.Context, *coordinator.Lease) error { return nil })
-		},
-	}
-	const callers = 15
-	errs := make(chan error, callers*len(calls))
-	for range callers {
-		for _, call := range calls {
-			go func() { errs <- call() }()
+	forEachRole(t, func(t *testing.T, r role) {
+		c, n := r.setup(t, 3)
+		co := n.Coordinator()
+		ctx := harness.Context(t)
+		holder := c.Node(2).Acquire(t, "held")
+		lease := n.Acquire(t, "mine")
+		c.Isolate(n.ID())
+		n.Clock().Advance(time.Minute) // forces EnsureRemaining to renew
+		calls := []func() error{
+			func() error { _, err := co.Acquire(ctx, "held"); return err },
+			func() error { _, err := co.Acquire(ctx, "free"); return err },
+			func() error { _, err := co.Acquire(ctx, "free", coordinator.WithRequestID("id")); return err },
+			func() error { _, err := co.AcquireAll(ctx, []string{"a", "b", "c"}); return err },
+			func() error { return co.WaitReady(ctx) },
+			func() error { return lease.EnsureRemaining(ctx, harness.TTL*9/10-time.Second) },
+			func() error {
+				return co.Do(ctx, "held", func(context.Context, *coordinator.Lease) error { return nil })
+			},
 		}
-	}
-	c.WaitFor(t, func() bool {
-		return co.Status().Requests >= 3*callers+2
+		const callers = 15
+		errs := make(chan error, callers*len(calls))
+		for range callers {
+			for _, call := range calls {
+				go func() { errs <- call() }()
+			}
+		}
+		c.WaitFor(t, func() bool {
+			return co.Status().Requests >= 3*callers+2
+		})
+		closed := make(chan struct{})
+		go func() {
+			defer close(closed)
+			n.Close()
+		}()
+		for range cap(errs) {
+			err := harness.Receive(t, errs)
+			require.ErrorIs(t, err, coordinator.ErrClosed)
+		}
+		<-closed
+		harness.RequireClosed(t, co)
+		require.ErrorIs(t, lease.Err(), coordinator.ErrClosed)
+		harness.RequireHeld(t, holder)
 	})
-	closed := make(chan struct{})
-	go func() {
-		defer close(closed)
-		n.Close()
-	}()
-	for range cap(errs) {
-		err := harness.Receive(t, errs)
-		require.ErrorIs(t, err, coordinator.ErrClosed)
-	}
-	<-closed
-	harness.RequireClosed(t, co)
-	require.ErrorIs(t, lease.Err(), coordinator.ErrClosed)
-	harness.RequireHeld(t, holder)
 }
 
 func TestClose_ReleasesLeases(t *testing.T) {
-	t.Parallel()
-	c, n := setup(t, 3, harness.StableLeaders())
-	require.NoError(t, c.MoveLeader(harness.Context(t), "key", 1))
-	co := n.Coordinator()
-	lease := n.Acquire(t, "key")
-	set, err := co.AcquireAll(harness.Context(t), []string{"a", "b"})
-	require.NoError(t, err)
-	next := c.Node(2).StartAcquire(t, "key")
-	c.Node(2).WaitQueueLen(t, "key", 1)
-
-	results := make([]error, 8)
-	harness.Parallel(len(results), func(i int) { results[i] = co.Close() })
-	for _, err := range results {
+	forEachRole(t, func(t *testing.T, r role) {
+		c, n := r.setup(t, 3, harness.StableLeaders())
+		require.NoError(t, c.MoveLeader(harness.Context(t), "key", 1))
+		co := n.Coordinator()
+		lease := n.Acquire(t, "key")
+		set, err := co.AcquireAll(harness.Context(t), []string{"a", "b"})
 		require.NoError(t, err)
-	}
-	require.NoError(t, co.Close())
-	for _, l := range []harness.Handle{lease, set} {
-		require.False(t, l.Held())
-		<-l.Done()
-		require.ErrorIs(t, l.Err(), coordinator.ErrLeaseLost)
-		require.ErrorIs(t, l.Err(), coordinator.ErrClosed)
-		require.ErrorIs(t, context.Cause(l.Context()), coordinator.ErrClosed)
-		require.ErrorIs(t, l.Release(harness.Context(t)), coordinator.ErrLeaseLost)
-	}
-	// The next waiter is granted the key without an expiry.
-	require.Greater(t, next.Lease().Token(), lease.Token())
-	require.Zero(t, c.Node(2).Stats().ExpiriesProposed+c.Node(3).Stats().ExpiriesProposed)
-	c.WaitOtherLeader(t, "key", 1)
-	harness.RequireClosed(t, co)
-	require.NoError(t, co.Shutdown(harness.Context(t)))
-	require.NoError(t, co.Status().Err)
+		next := c.Node(2).StartAcquire(t, "key")
+		c.Node(2).WaitQueueLen(t, "key", 1)
+
+		results := make([]error, 8)
+		harness.Parallel(len(results), func(i int) { results[i] = co.Close() })
+		for _, err := range results {
+			require.NoError(t, err)
+		}
+		require.NoError(t, co.Close())
+		for _, l := range []harness.Handle{lease, set} {
+			require.False(t, l.Held())
+			<-l.Done()
+			require.ErrorIs(t, l.Err(), coordinator.ErrLeaseLost)
+			require.ErrorIs(t, l.Err(), coordinator.ErrClosed)
+			require.ErrorIs(t, context.Cause(l.Context()), coordinator.ErrClosed)
+			require.ErrorIs(t, l.Release(harness.Context(t)), coordinator.ErrLeaseLost)
+		}
+		// The next waiter is granted the key without an expiry.
+		require.Greater(t, next.Lease().Token(), lease.Token())
+		require.Zero(t, c.Node(2).Stats().ExpiriesProposed+c.Node(3).Stats().ExpiriesProposed)
+		c.WaitOtherLeader(t, "key", n.ID())
+		harness.RequireClosed(t, co)
+		require.NoError(t, co.Shutdown(harness.Context(t)))
+		require.NoError(t, co.Status().Err)
+	})
 }
 
 func TestClose_CompletesPendingReleases(t *testing.T) {
-	t.Parallel()
-	_, n := setup(t, 1)
-	for range testutil.ByTier(3, 10, 10) {
-		lease := n.Acquire(t, "key")
-		released := make(chan error, 1)
-		go func() { released <- lease.Release(harness.Context(t)) }()
-		harness.Receive(t, lease.Done())
-		start := time.Now()
-		n.Close()
-		// Close waits two election timeouts for the commit. The outcome may be unknown
-		// only if that was not enough.
-		inTime := time.Since(start) < 2*coordinator.DefaultSingleNodeElectionTimeout
-		switch err := <-released; {
-		case err == nil:
-		case !inTime && errors.Is(err, coordinator.ErrClosed):
-			require.Equal(t, coordinator.OutcomeUnknown, harness.Outcome(t, err))
-		default:
-			require.ErrorIs(t, err, coordinator.ErrLeaseLost) // Close won the race
+	forEachRole(t, func(t *testing.T, r role) {
+		_, n := r.setup(t, 1)
+		for range testutil.ByTier(3, 10, 10) {
+			lease := n.Acquire(t, "key")
+			released := make(chan error, 1)
+			go func() { released <- lease.Release(harness.Context(t)) }()
+			harness.Receive(t, lease.Done())
+			start := time.Now()
+			n.Close()
+			// Close waits two election timeouts for the commit. The outcome may be unknown
+			// only if that was not enough.
+			inTime := time.Since(start) < 2*coordinator.DefaultSingleNodeElectionTimeout
+			switch err := <-released; {
+			case err == nil:
+			case !inTime && errors.Is(err, coordinator.ErrClosed):
+				require.Equal(t, coordinator.OutcomeUnknown, harness.Outcome(t, err))
+			default:
+				require.ErrorIs(t, err, coordinator.ErrLeaseLost) // Close won the race
+			}
+			n.Restart()
 		}
-		n.Restart()
-	}
+	})
 }
 
 func TestShutdown_WaitsForHolders(t *testing.T) {
-	t.Parallel()
-	c, n := setup(t, 3)
-	ctx := harness.Context(t)
-	require.NoError(t, c.MoveLeader(ctx, "key", 1))
-	co := n.Coordinator()
-	lease := n.Acquire(t, "key")
-	lost := n.Acquire(t, "limited", coordinator.WithMaxHold(5*harness.TTL))
-	other := c.Node(2).Acquire(t, "other", coordinator.WithTTL(harness.LongTTL))
-	waiter := n.StartAcquire(t, "other", coordinator.WithTTL(harness.LongTTL))
-	c.Node(2).WaitQueueLen(t, "other", 1)
+	forEachRole(t, func(t *testing.T, r role) {
+		c, n := r.setup(t, 3)
+		ctx := harness.Context(t)
+		require.NoError(t, c.MoveLeader(ctx, "key", 1))
+		co := n.Coordinator()
+		lease := n.Acquire(t, "key")
+		lost := n.Acquire(t, "limited", coordinator.WithMaxHold(5*harness.TTL))
+		other := c.Node(2).Acquire(t, "other", coordinator.WithTTL(harness.LongTTL))
+		waiter := n.StartAcquire(t, "other", coordinator.WithTTL(harness.LongTTL))
+		c.Node(2).WaitQueueLen(t, "other", 1)
 
-	short, cancel := context.WithTimeout(ctx, locktest.ElectionTimeout)
-	defer cancel()
-	err := co.Shutdown(short)
-	require.ErrorIs(t, err, context.DeadlineExceeded)
-	require.ErrorContains(t, err, "held")
-	require.ErrorIs(t, waiter.Err(), coordinator.ErrClosed)
-	harness.RequireClosed(t, co)
-	harness.RequireHeld(t, lease)
-	// Held leases are still renewed.
-	for range 5 {
-		n.Clock().Advance(harness.TTL / 2)
-		require.NoError(t, lease.EnsureRemaining(ctx, harness.TTL*85/100))
-	}
-	// Shutdown does not wait for lost leases.
-	n.Clock().Advance(2 * harness.TTL)
-	require.False(t, lost.Held())
-	require.False(t, lease.Held())
+		short, cancel := context.WithTimeout(ctx, locktest.ElectionTimeout)
+		defer cancel()
+		err := co.Shutdown(short)
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		require.ErrorContains(t, err, "held")
+		require.ErrorIs(t, waiter.Err(), coordinator.ErrClosed)
+		harness.RequireClosed(t, co)
+		harness.RequireHeld(t, lease)
+		// Held leases are still renewed.
+		for range 5 {
+			n.Clock().Advance(harness.TTL / 2)
+			require.NoError(t, lease.EnsureRemaining(ctx, harness.TTL*85/100))
+		}
+		// Shutdown does not wait for lost leases.
+		n.Clock().Advance(2 * harness.TTL)
+		require.False(t, lost.Held())
+		require.False(t, lease.Held())
 
-	require.NoError(t, co.Shutdown(ctx))
-	n.Close()
-	require.True(t, other.Held())
-	c.WaitOtherLeader(t, "key", 1)
+		require.NoError(t, co.Shutdown(ctx))
+		n.Close()
+		require.True(t, other.Held())
+		c.WaitOtherLeader(t, "key", n.ID())
+	})
 }
 
 func TestShutdown_ReturnsAfterLastRelease(t *testing.T) {
-	t.Parallel()
-	c, n := setup(t, 1)
-	ctx := harness.Context(t)
-	co := n.Coordinator()
-	lease := n.Acquire(t, "key")
-	done := make(chan error, 1)
-	go func() { done <- co.Shutdown(ctx) }()
-	c.WaitFor(t, func() bool {
-		_, err := co.Inspect(ctx, "key")
-		return errors.Is(err, coordinator.ErrClosed)
+	forEachRole(t, func(t *testing.T, r role) {
+		c, n := r.setup(t, 1)
+		ctx := harness.Context(t)
+		co := n.Coordinator()
+		lease := n.Acquire(t, "key")
+		done := make(chan error, 1)
+		go func() { done <- co.Shutdown(ctx) }()
+		c.WaitFor(t, func() bool {
+			_, err := co.Inspect(ctx, "key")
+			return errors.Is(err, coordinator.ErrClosed)
+		})
+		select {
+		case err := <-done:
+			require.FailNow(t, "Shutdown did not wait", "%v", err)
+		default:
+		}
+		require.NoError(t, lease.Release(ctx))
+		require.NoError(t, <-done)
+		require.ErrorIs(t, lease.Err(), coordinator.ErrReleased)
 	})
-	select {
-	case err := <-done:
-		require.FailNow(t, "Shutdown did not wait", "%v", err)
-	default:
-	}
-	require.NoError(t, lease.Release(ctx))
-	require.NoError(t, <-done)
-	require.ErrorIs(t, lease.Err(), coordinator.ErrReleased)
 }
 
 func TestShutdown_WaitsForReleaseAsync(t *testing.T) {
-	t.Parallel()
-	c, n := setup(t, 3, harness.StableLeaders())
-	lease := n.Acquire(t, "key")
-	require.NoError(t, lease.ReleaseAsync())
-	require.NoError(t, n.Coordinator().Shutdown(harness.Context(t)))
-	require.Equal(t, coordinator.StateReleased, lease.State())
-	_, err := c.Node(2).TryAcquire(t, "key")
-	require.NoError(t, err)
+	forEachRole(t, func(t *testing.T, r role) {
+		c, n := r.setup(t, 3, harness.StableLeaders())
+		lease := n.Acquire(t, "key")
+		require.NoError(t, lease.ReleaseAsync())
+		require.NoError(t, n.Coordinator().Shutdown(harness.Context(t)))
+		require.Equal(t, coordinator.StateReleased, lease.State())
+		_, err := c.Node(2).TryAcquire(t, "key")
+		require.NoError(t, err)
+	})
 }

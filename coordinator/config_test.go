@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -30,6 +31,7 @@ func TestConfig_Defaults(t *testing.T) {
 	require.Equal(t, uint64(0), c.Epoch)
 	require.Equal(t, ":7400", c.Listen)
 	require.Equal(t, Limits{MaxKeys: 64, MaxWaiters: 10_000, MaxRequests: 1_000_000}, c.Limits)
+	require.Equal(t, ClientLimits{MaxConnections: 8192, MaxSessions: 4096, MaxBytes: 1 << 30}, c.ClientLimits)
 
 	loopback := Config{NodeID: 1, Peers: map[NodeID]string{1: "127.0.0.1:7400", 2: "b:7400", 3: "c:7400"}}.withDefaults()
 	require.Equal(t, "127.0.0.1:7400", loopback.Listen)
@@ -42,7 +44,7 @@ func TestConfig_ResponseTimeout(t *testing.T) {
 		500 * time.Millisecond: 1500 * time.Millisecond,
 		time.Minute:            3 * time.Minute,
 	} {
-		require.Equal(t, limit, Config{ElectionTimeout: election}.responseTimeout(), "E = %v", election)
+		require.Equal(t, limit, backend.ResponseTimeout(election), "E = %v", election)
 	}
 }
 

@@ -73,14 +73,16 @@ func TestClose_WaitsOnlyIfGroupsCanRespond(t *testing.T) {
 	}
 }
 
-func TestErrors_PermanentReadFailureIsNotUnavailable(t *testing.T) {
+func TestErrors_ReadTimeoutNamesLastFailure(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, b *fakeBackend) {
 		b.queryErr = errInjected
-		_, inspectErr := c.Inspect(t.Context(), key1)
-		_, lookupErr := c.LookupRequest(t.Context(), key1, "id")
-		for _, err := range []error{inspectErr, lookupErr, c.WaitReady(t.Context())} {
-			require.ErrorIs(t, err, errInjected)
-			require.NotErrorIs(t, err, ErrUnavailable)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		_, inspectErr := c.Inspect(ctx, key1)
+		_, lookupErr := c.LookupRequest(ctx, key1, "id")
+		for _, err := range []error{inspectErr, lookupErr, c.WaitReady(ctx)} {
+			require.ErrorIs(t, err, ErrUnavailable)
+			require.ErrorContains(t, err, errInjected.Error())
 		}
 	})
 }

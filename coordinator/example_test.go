@@ -49,6 +49,29 @@ func Example() {
 	}
 }
 
+// A client needs only the address of a member and a certificate.
+func ExampleConnect() {
+	ctx := context.Background()
+	c, err := coordinator.Connect(ctx, coordinator.ClientConfig{
+		Cluster: "billing",
+		Seeds:   []string{"billing-members.internal:7400"},
+		TLS:     transport.TLS{CAFile: "ca.pem", CertFile: "worker.pem", KeyFile: "worker.key"},
+		Logger:  slog.Default(),
+	})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer c.Close()
+
+	err = c.Do(ctx, "schema-migration", func(ctx context.Context, lease *coordinator.Lease) error {
+		slog.InfoContext(ctx, "migrating", "token", lease.Token())
+		return nil
+	}, coordinator.WithWaitTimeout(time.Minute))
+	if err != nil {
+		log.Print(err)
+	}
+}
+
 // The context passed to Acquire bounds only the wait. The lease is renewed in the
 // background until it is released or lost.
 func ExampleCoordinator_Acquire() {

@@ -20,8 +20,9 @@ import (
 // fakeBackend applies proposals directly to in-memory state machines. It has no
 // leader loop, so the groups never expire a lease.
 type fakeBackend struct {
-	backend.Backend // methods that the tests do not use
-	backend.Replica
+	backend.Host // methods that the tests do not use
+	cluster      backend.Cluster
+	owner        statemachine.Owner
 
 	mu       sync.Mutex
 	machines map[statemachine.GroupID]*statemachine.Machine
@@ -51,20 +52,20 @@ func (fakeClock) Now() clock.Instant { return clock.Instant(time.Now().UnixNano(
 // inside a synctest bubble.
 func openFake(t *testing.T, cfg Config) (*Coordinator, *fakeBackend) {
 	cfg.Groups = 2
+	cfg = cfg.withDefaults()
+	c := newCoordinator(cfg, statemachine.Process{Node: 1}, hooks.From(hooks.With(t.Context(), hooks.Env{Clock: fakeClock{}})))
 	b := &fakeBackend{
+		cluster:  backend.Cluster{Groups: cfg.Groups, ElectionTimeout: cfg.ElectionTimeout, Members: map[statemachine.NodeID]string{1: ""}},
+		owner:    c.secret.Owner(),
 		machines: map[statemachine.GroupID]*statemachine.Machine{},
 		faults:   map[statemachine.GroupID]proposalFault{},
 	}
 	for id := statemachine.GroupID(1); int(id) <= cfg.Groups; id++ {
-		b.machines[id] = statemachine.New(statemachine.Bootstrap{Group: id, Members: []statemachine.NodeID{1}})
+		b.machines[id] = statemachine.New(statemachine.Bootstrap{Group: id})
 	}
-	c := newCoordinator(cfg.withDefaults(), hooks.From(hooks.With(t.Context(), hooks.Env{Clock: fakeClock{}})))
-	require.NoError(t, c.start(b, b))
+	require.NoError(t, c.start(b, nil, nil))
 	t.Cleanup(func() { require.NoError(t, c.Close()) })
 	synctest.Wait()
-	for id := range b.machines {
-		b.apply(id, statemachine.Batch{Commands: []statemachine.Command{statemachine.Upgrade{Version: statemachine.CurrentVersion}}})
-	}
 	return c, b
 }
 
@@ -108,24 +109,25 @@ func (b *fakeBackend) apply(group statemachine.GroupID, batch statemachine.Batch
 	m := b.machines[group]
 	index := m.Meta().Applied + 1
 	if events := m.Apply(index, batch); len(events) > 0 {
-		b.sink(group).Applied(index, slices.Clone(events), time.Now())
+		b.sink(group).Applied(index, slices.Clone(events))
 	}
 }
 
 func (b *fakeBackend) Query(_ context.Context, group statemachine.GroupID, q backend.Query) (backend.Result, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return q.Eval(b.machines[group], b.Identity()), b.queryErr
+	return q.Eval(b.machines[group]), b.queryErr
 }
 
 func (b *fakeBackend) Start(sink func(statemachine.GroupID) backend.Sink, _ func(error)) error {
 	b.sink = sink
+	for id, m := range b.machines {
+		sink(id).Installed(m.SessionState(b.owner))
+	}
 	return nil
 }
 
-func (b *fakeBackend) Identity() backend.Identity {
-	return backend.Identity{Node: 1, Directory: statemachine.DirectoryID{1}, Incarnation: 1}
-}
+func (b *fakeBackend) Cluster() backend.Cluster { return b.cluster }
 
 func (b *fakeBackend) ApplyingSince(statemachine.GroupID) (time.Time, bool) {
 	return b.applyingSince, !b.applyingSince.IsZero()

@@ -115,12 +115,13 @@ func TestGroup_BacksOffAfterSlowYield(t *testing.T) {
 // No caller can release a set that was lost between activation and delivery.
 func TestLeaseState_UndeliveredSetIsReleasedOnLoss(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeBackend) {
-		r, err := c.newRequest("AcquireAll", []string{key1, key2}, false, nil)
+		r, err := c.newRequest("AcquireAll", []string{key1, key2}, false, []AcquireOption{WithRequestID("id")})
 		require.NoError(t, err)
+		require.NoError(t, c.route(t.Context(), r))
 		s := c.newLeaseState(r)
 		require.NoError(t, c.acquireGroups(t.Context(), r, s))
 
-		s.lose(LossExpired)
+		s.lose(s.parts[0], LossExpired)
 		require.ErrorIs(t, s.deliver(), ErrLeaseLost)
 		_, err = c.TryAcquireAll(t.Context(), r.keys)
 		require.NoError(t, err)
@@ -129,7 +130,7 @@ func TestLeaseState_UndeliveredSetIsReleasedOnLoss(t *testing.T) {
 
 // A goroutine woken by one of the lease's channels must see the final state.
 func TestLeaseState_SignalsFireLast(t *testing.T) {
-	c := newCoordinator(Config{}.withDefaults(), hooks.From(t.Context()))
+	c := newCoordinator(Config{}.withDefaults(), statemachine.Process{Node: 1}, hooks.From(t.Context()))
 	r := &request{values: t.Context()}
 	s := c.newLeaseState(r)
 	require.NoError(t, c.register(s))
@@ -144,4 +145,83 @@ func TestLeaseState_SignalsFireLast(t *testing.T) {
 	require.Never(t, func() bool { return isClosed(finished) }, 20*time.Millisecond, time.Millisecond)
 	c.mu.Unlock()
 	<-finished
+}
+
+func TestAcquire_WaitsThroughOutage(t *testing.T) {
+	for name, tt := range map[string]struct {
+		keys     []string
+		down     []statemachine.GroupID
+		outage   time.Duration
+		requeues uint64
+	}{
+		"one key":                {[]string{key2}, []statemachine.GroupID{2}, 20 * time.Second, 1},
+		"granted group":          {[]string{key1, key2}, []statemachine.GroupID{1}, 20 * time.Second, 0},
+		"granted group, briefly": {[]string{key1, key2}, []statemachine.GroupID{1}, 8 * time.Second, 0},
+		"queued group":           {[]string{key1, key2}, []statemachine.GroupID{2}, 20 * time.Second, 1},
+		"both groups":            {[]string{key1, key2}, []statemachine.GroupID{1, 2}, 20 * time.Second, 0},
+	} {
+		for variant, opts := range map[string][]AcquireOption{"no ID": nil, "ID": {WithRequestID("id")}} {
+			t.Run(name+"/"+variant, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					c, b := openFake(t, Config{ElectionTimeout: DefaultElectionTimeout})
+					holder := mustAcquire(t, c, key2, WithTTL(time.Hour))
+					var set *LeaseSet
+					result := spawn(func() (err error) {
+						set, err = c.AcquireAll(t.Context(), tt.keys, opts...)
+						return err
+					})
+					for _, fault := range []proposalFault{dropProposal, nil, rejectProposal, nil} {
+						for _, g := range tt.down {
+							b.setFault(g, fault)
+						}
+						time.Sleep(tt.outage)
+					}
+					require.Empty(t, result)
+					require.GreaterOrEqual(t, c.Status().Requeues, 2*tt.requeues)
+					require.Zero(t, c.Status().LostRenewalTimeout)
+
+					require.NoError(t, holder.Release(t.Context()))
+					require.NoError(t, <-result)
+					require.Equal(t, StateActive, set.State())
+					require.False(t, isClosed(set.AtRisk()), "the outage ended before the grant")
+					for _, key := range tt.keys {
+						info, err := c.Inspect(t.Context(), key)
+						require.NoError(t, err)
+						tok, _ := set.Token(key)
+						require.Equal(t, info.Holder.Token, tok)
+						require.Empty(t, info.Waiters)
+					}
+					require.NoError(t, set.Release(t.Context()))
+					require.Zero(t, c.Status().Requests)
+				})
+			})
+		}
+	}
+}
+
+func TestAcquireAll_DoesNotRestartAfterMaxHold(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeBackend) {
+		mustAcquire(t, c, key2)
+		_, err := c.AcquireAll(t.Context(), []string{key1, key2}, WithMaxHold(time.Second), WithWaitTimeout(time.Minute))
+		require.ErrorIs(t, err, ErrLeaseLost)
+	})
+}
+
+// The groups may report on an attempt after restart has abandoned it.
+func TestLeaseState_RestartIgnoresEarlierAttempt(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeBackend) {
+		first := newIdleCall(t, c, time.Hour)
+		s := first.owner
+		lost := &groupLease{group: first.group, owner: s}
+		s.addPart(first, lost)
+		second := c.groups[1].startCall(s, session.Request{})
+		s.lose(lost, LossRenewalTimeout)
+		require.True(t, s.restart())
+
+		s.addPart(second, &groupLease{group: second.group, owner: s})
+		s.lose(lost, LossExpired)
+		require.Empty(t, s.parts)
+		require.NoError(t, s.err())
+		require.False(t, s.restart())
+	})
 }

@@ -18,162 +18,165 @@ import (
 )
 
 func TestLease_Context(t *testing.T) {
-	t.Parallel()
-	_, n := setup(t, 1)
-	type valueKey struct{}
-	ctx := context.WithValue(harness.Context(t), valueKey{}, "from Acquire")
-	newLease := func(t *testing.T) *coordinator.Lease {
-		t.Helper()
-		lease, err := n.Coordinator().Acquire(ctx, "key")
-		require.NoError(t, err)
-		return lease
-	}
-	t.Run("inherits values but no deadline", func(t *testing.T) {
-		lease := newLease(t)
-		require.Equal(t, "from Acquire", lease.Context().Value(valueKey{}))
-		_, has := lease.Context().Deadline()
-		require.False(t, has)
-		harness.Release(t, lease)
-	})
-	t.Run("canceled by release", func(t *testing.T) {
-		lease := newLease(t)
-		require.NoError(t, context.Cause(lease.Context()))
-		harness.Release(t, lease)
-		<-lease.Context().Done()
-		require.ErrorIs(t, lease.Context().Err(), context.Canceled)
-		require.ErrorIs(t, context.Cause(lease.Context()), coordinator.ErrReleased)
-	})
-	t.Run("canceled by loss", func(t *testing.T) {
-		lease := newLease(t)
-		n.Clock().Advance(harness.TTL)
-		require.Error(t, lease.Context().Err())
-		require.ErrorIs(t, context.Cause(lease.Context()), coordinator.ErrLeaseLost)
-		require.ErrorContains(t, context.Cause(lease.Context()), "renewal timed out")
-	})
-	t.Run("Bind follows the parent", func(t *testing.T) {
-		lease := newLease(t)
-		reason := errors.New("custom cause")
-		parent, cancel := context.WithCancelCause(context.WithValue(harness.Context(t), valueKey{}, "from parent"))
-		bound, unbind := lease.Bind(parent)
-		defer unbind()
-		require.Equal(t, "from parent", bound.Value(valueKey{}))
-		require.NoError(t, bound.Err())
-		cancel(reason)
-		<-bound.Done()
-		require.ErrorIs(t, context.Cause(bound), reason)
-		harness.RequireHeld(t, lease)
-		harness.Release(t, lease)
-	})
-	t.Run("Bind follows the lease", func(t *testing.T) {
-		lease := newLease(t)
-		released, unbind := lease.Bind(harness.Context(t))
-		defer unbind()
-		harness.Release(t, lease)
-		<-released.Done()
-		require.ErrorIs(t, context.Cause(released), coordinator.ErrReleased)
+	forEachRole(t, func(t *testing.T, r role) {
+		_, n := r.setup(t, 1)
+		type valueKey struct{}
+		ctx := context.WithValue(harness.Context(t), valueKey{}, "from Acquire")
+		newLease := func(t *testing.T) *coordinator.Lease {
+			t.Helper()
+			lease, err := n.Coordinator().Acquire(ctx, "key")
+			require.NoError(t, err)
+			return lease
+		}
+		t.Run("inherits values but no deadline", func(t *testing.T) {
+			lease := newLease(t)
+			require.Equal(t, "from Acquire", lease.Context().Value(valueKey{}))
+			_, has := lease.Context().Deadline()
+			require.False(t, has)
+			harness.Release(t, lease)
+		})
+		t.Run("canceled by release", func(t *testing.T) {
+			lease := newLease(t)
+			require.NoError(t, context.Cause(lease.Context()))
+			harness.Release(t, lease)
+			<-lease.Context().Done()
+			require.ErrorIs(t, lease.Context().Err(), context.Canceled)
+			require.ErrorIs(t, context.Cause(lease.Context()), coordinator.ErrReleased)
+		})
+		t.Run("canceled by loss", func(t *testing.T) {
+			lease := newLease(t)
+			n.Clock().Advance(harness.TTL)
+			require.Error(t, lease.Context().Err())
+			require.ErrorIs(t, context.Cause(lease.Context()), coordinator.ErrLeaseLost)
+			require.ErrorContains(t, context.Cause(lease.Context()), "renewal timed out")
+		})
+		t.Run("Bind follows the parent", func(t *testing.T) {
+			lease := newLease(t)
+			reason := errors.New("custom cause")
+			parent, cancel := context.WithCancelCause(context.WithValue(harness.Context(t), valueKey{}, "from parent"))
+			bound, unbind := lease.Bind(parent)
+			defer unbind()
+			require.Equal(t, "from parent", bound.Value(valueKey{}))
+			require.NoError(t, bound.Err())
+			cancel(reason)
+			<-bound.Done()
+			require.ErrorIs(t, context.Cause(bound), reason)
+			harness.RequireHeld(t, lease)
+			harness.Release(t, lease)
+		})
+		t.Run("Bind follows the lease", func(t *testing.T) {
+			lease := newLease(t)
+			released, unbind := lease.Bind(harness.Context(t))
+			defer unbind()
+			harness.Release(t, lease)
+			<-released.Done()
+			require.ErrorIs(t, context.Cause(released), coordinator.ErrReleased)
 
-		lease = newLease(t)
-		lost, unbind := lease.Bind(harness.Context(t))
-		defer unbind()
-		n.Clock().Advance(harness.TTL)
-		require.Error(t, lost.Err())
-		require.ErrorIs(t, context.Cause(lost), coordinator.ErrLeaseLost)
-	})
-	t.Run("unbind keeps the lease", func(t *testing.T) {
-		lease := newLease(t)
-		bound, unbind := lease.Bind(harness.Context(t))
-		unbind()
-		<-bound.Done()
-		require.ErrorIs(t, context.Cause(bound), context.Canceled)
-		harness.RequireHeld(t, lease)
-		harness.Release(t, lease)
+			lease = newLease(t)
+			lost, unbind := lease.Bind(harness.Context(t))
+			defer unbind()
+			n.Clock().Advance(harness.TTL)
+			require.Error(t, lost.Err())
+			require.ErrorIs(t, context.Cause(lost), coordinator.ErrLeaseLost)
+		})
+		t.Run("unbind keeps the lease", func(t *testing.T) {
+			lease := newLease(t)
+			bound, unbind := lease.Bind(harness.Context(t))
+			unbind()
+			<-bound.Done()
+			require.ErrorIs(t, context.Cause(bound), context.Canceled)
+			harness.RequireHeld(t, lease)
+			harness.Release(t, lease)
+		})
 	})
 }
 
 func TestLease_EnsureRemaining(t *testing.T) {
-	t.Parallel()
-	c, n := setup(t, 3, harness.StableLeaders())
-	ctx := harness.Context(t)
-	lease := n.Acquire(t, "key")
-	const validity = harness.TTL * 9 / 10
-	t.Run("enough time left", func(t *testing.T) {
-		before := n.Status().Batches
-		require.NoError(t, lease.EnsureRemaining(ctx, validity/2))
-		require.NoError(t, lease.EnsureRemaining(ctx, -1))
-		require.Equal(t, before, n.Status().Batches)
-	})
-	t.Run("renews", func(t *testing.T) {
-		n.Clock().Advance(validity / 10)
-		require.Less(t, lease.Remaining(), validity*95/100)
-		before := n.Status().Batches
-		require.NoError(t, lease.EnsureRemaining(ctx, validity*95/100))
-		require.Greater(t, n.Status().Batches, before)
-		require.GreaterOrEqual(t, lease.Remaining(), validity*95/100-harness.Timeout)
-		require.LessOrEqual(t, lease.Remaining(), validity)
-	})
-	t.Run("exceeds the validity period", func(t *testing.T) {
-		require.NoError(t, lease.EnsureRemaining(ctx, validity-time.Minute))
-		err := lease.EnsureRemaining(ctx, validity)
-		require.ErrorIs(t, err, coordinator.ErrInvalid)
-		harness.RequireHeld(t, lease)
-	})
-	t.Run("exceeds max hold", func(t *testing.T) {
-		limited := n.Acquire(t, "limited", coordinator.WithMaxHold(harness.TTL/2))
-		require.LessOrEqual(t, limited.Remaining(), validity/2)
-		require.ErrorIs(t, limited.EnsureRemaining(ctx, validity*3/4), coordinator.ErrInvalid)
-		harness.Release(t, limited)
-	})
-	t.Run("no quorum", func(t *testing.T) {
-		c.Isolate(n.ID())
-		n.Clock().Advance(validity / 2)
-		short, cancel := context.WithTimeout(ctx, time.Millisecond)
-		defer cancel()
-		err := lease.EnsureRemaining(short, validity*95/100)
-		require.ErrorIs(t, err, coordinator.ErrUnavailable)
-		require.ErrorIs(t, err, context.DeadlineExceeded)
-		harness.RequireHeld(t, lease)
-	})
-	t.Run("lease ends", func(t *testing.T) {
-		waiting := make(chan error, 1)
-		go func() { waiting <- lease.EnsureRemaining(ctx, validity*95/100) }()
-		n.Clock().Advance(validity / 2)
-		require.False(t, lease.Held())
-		require.ErrorIs(t, <-waiting, coordinator.ErrLeaseLost)
-		c.Heal()
-		other := n.Acquire(t, "key")
-		harness.Release(t, other)
-		require.ErrorIs(t, other.EnsureRemaining(ctx, 1), coordinator.ErrReleased)
+	forEachRole(t, func(t *testing.T, r role) {
+		c, n := r.setup(t, 3, harness.StableLeaders())
+		ctx := harness.Context(t)
+		lease := n.Acquire(t, "key")
+		const validity = harness.TTL * 9 / 10
+		t.Run("enough time left", func(t *testing.T) {
+			before := n.Status().Batches
+			require.NoError(t, lease.EnsureRemaining(ctx, validity/2))
+			require.NoError(t, lease.EnsureRemaining(ctx, -1))
+			require.Equal(t, before, n.Status().Batches)
+		})
+		t.Run("renews", func(t *testing.T) {
+			n.Clock().Advance(validity / 10)
+			require.Less(t, lease.Remaining(), validity*95/100)
+			before := n.Status().Batches
+			require.NoError(t, lease.EnsureRemaining(ctx, validity*95/100))
+			require.Greater(t, n.Status().Batches, before)
+			require.GreaterOrEqual(t, lease.Remaining(), validity*95/100-harness.Timeout)
+			require.LessOrEqual(t, lease.Remaining(), validity)
+		})
+		t.Run("exceeds the validity period", func(t *testing.T) {
+			require.NoError(t, lease.EnsureRemaining(ctx, validity-time.Minute))
+			err := lease.EnsureRemaining(ctx, validity)
+			require.ErrorIs(t, err, coordinator.ErrInvalid)
+			harness.RequireHeld(t, lease)
+		})
+		t.Run("exceeds max hold", func(t *testing.T) {
+			limited := n.Acquire(t, "limited", coordinator.WithMaxHold(harness.TTL/2))
+			require.LessOrEqual(t, limited.Remaining(), validity/2)
+			require.ErrorIs(t, limited.EnsureRemaining(ctx, validity*3/4), coordinator.ErrInvalid)
+			harness.Release(t, limited)
+		})
+		t.Run("no quorum", func(t *testing.T) {
+			c.Isolate(n.ID())
+			n.Clock().Advance(validity / 2)
+			short, cancel := context.WithTimeout(ctx, time.Millisecond)
+			defer cancel()
+			err := lease.EnsureRemaining(short, validity*95/100)
+			require.ErrorIs(t, err, coordinator.ErrUnavailable)
+			require.ErrorIs(t, err, context.DeadlineExceeded)
+			harness.RequireHeld(t, lease)
+		})
+		t.Run("lease ends", func(t *testing.T) {
+			waiting := make(chan error, 1)
+			go func() { waiting <- lease.EnsureRemaining(ctx, validity*95/100) }()
+			n.Clock().Advance(validity / 2)
+			require.False(t, lease.Held())
+			require.ErrorIs(t, <-waiting, coordinator.ErrLeaseLost)
+			c.Heal()
+			other := n.Acquire(t, "key")
+			harness.Release(t, other)
+			require.ErrorIs(t, other.EnsureRemaining(ctx, 1), coordinator.ErrReleased)
+		})
 	})
 }
 
 func TestLease_MaxHold(t *testing.T) {
-	t.Parallel()
-	c, n := setup(t, 3, harness.StableLeaders())
-	ctx := harness.Context(t)
-	require.NoError(t, c.MoveLeader(ctx, "key", 2))
-	t.Run("enforced by the holder", func(t *testing.T) {
-		lease := n.Acquire(t, "key", coordinator.WithTTL(2*harness.TTL), coordinator.WithMaxHold(harness.TTL))
-		n.Clock().Advance(harness.TTL / 2)
-		require.NoError(t, lease.EnsureRemaining(ctx, harness.TTL/10))
-		require.True(t, lease.Held())
-		n.Clock().Advance(harness.TTL * 4 / 10)
-		require.False(t, lease.Held())
-		require.ErrorIs(t, lease.Err(), coordinator.ErrLeaseLost)
-		require.ErrorContains(t, lease.Err(), "max hold")
-		require.EqualValues(t, 1, n.Status().LostMaxHold)
-		c.WaitIdle(t)
-	})
-	t.Run("enforced by the leader", func(t *testing.T) {
-		lease := n.Acquire(t, "key", coordinator.WithTTL(2*harness.TTL), coordinator.WithMaxHold(harness.TTL))
-		next := c.Node(3).StartAcquire(t, "key", coordinator.WithTTL(10*harness.TTL))
-		c.Node(3).WaitQueueLen(t, "key", 1)
-		proposed := c.Stats().ExpiriesProposed
-		c.SyncAndAdvance(t, harness.TTL, 2)
-		c.KeepLeaderUntil(t, 2, "key", next.Done())
-		require.Greater(t, next.Lease().Token(), lease.Token())
-		require.Greater(t, c.Stats().ExpiriesProposed, proposed)
-		harness.Receive(t, lease.Done())
-		require.ErrorContains(t, lease.Err(), "max hold")
+	forEachRole(t, func(t *testing.T, r role) {
+		c, n := r.setup(t, 3, harness.StableLeaders())
+		ctx := harness.Context(t)
+		require.NoError(t, c.MoveLeader(ctx, "key", 2))
+		t.Run("enforced by the holder", func(t *testing.T) {
+			lease := n.Acquire(t, "key", coordinator.WithTTL(2*harness.TTL), coordinator.WithMaxHold(harness.TTL))
+			n.Clock().Advance(harness.TTL / 2)
+			require.NoError(t, lease.EnsureRemaining(ctx, harness.TTL/10))
+			require.True(t, lease.Held())
+			n.Clock().Advance(harness.TTL * 4 / 10)
+			require.False(t, lease.Held())
+			require.ErrorIs(t, lease.Err(), coordinator.ErrLeaseLost)
+			require.ErrorContains(t, lease.Err(), "max hold")
+			require.EqualValues(t, 1, n.Status().LostMaxHold)
+			c.WaitIdle(t)
+		})
+		t.Run("enforced by the leader", func(t *testing.T) {
+			lease := n.Acquire(t, "key", coordinator.WithTTL(2*harness.TTL), coordinator.WithMaxHold(harness.TTL))
+			next := c.Node(3).StartAcquire(t, "key", coordinator.WithTTL(10*harness.TTL))
+			c.Node(3).WaitQueueLen(t, "key", 1)
+			proposed := c.Stats().ExpiriesProposed
+			c.SyncAndAdvance(t, harness.TTL, 2)
+			c.KeepLeaderUntil(t, 2, "key", next.Done())
+			require.Greater(t, next.Lease().Token(), lease.Token())
+			require.Greater(t, c.Stats().ExpiriesProposed, proposed)
+			harness.Receive(t, lease.Done())
+			require.ErrorContains(t, lease.Err(), "max hold")
+		})
 	})
 }
 
@@ -215,135 +218,139 @@ func requireLost(t *testing.T, h harness.Handle) {
 }
 
 func TestLease_ConcurrentUse(t *testing.T) {
-	t.Parallel()
-	c, n := setup(t, 1)
-	co := n.Coordinator()
-	var shared atomic.Pointer[coordinator.Lease]
-	harness.Parallel(8, func(i int) {
-		for range testutil.ByTier(30, 150, 1500) {
-			lease, err := co.Acquire(harness.Context(t), "key")
-			if err != nil || lease == nil {
-				t.Errorf("acquire: %v, %v", lease, err)
-				return
+	forEachRole(t, func(t *testing.T, r role) {
+		c, n := r.setup(t, 1)
+		co := n.Coordinator()
+		var shared atomic.Pointer[coordinator.Lease]
+		harness.Parallel(8, func(i int) {
+			for range testutil.ByTier(15, 75, 1500) {
+				lease, err := co.Acquire(harness.Context(t), "key")
+				if err != nil || lease == nil {
+					t.Errorf("acquire: %v, %v", lease, err)
+					return
+				}
+				tok := lease.Token()
+				shared.Store(lease)
+				// This may be another goroutine's lease by now.
+				other := shared.Load()
+				_, _, _, _ = other.Held(), other.Token(), other.Remaining(), other.State()
+				if i%2 == 0 {
+					_ = other.Release(harness.Context(t))
+				}
+				if lease.Token() != tok {
+					t.Error("token changed")
+				}
+				if err := lease.Release(harness.Context(t)); err != nil {
+					t.Errorf("release: %v", err)
+				}
 			}
-			tok := lease.Token()
-			shared.Store(lease)
-			// This may be another goroutine's lease by now.
-			other := shared.Load()
-			_, _, _, _ = other.Held(), other.Token(), other.Remaining(), other.State()
-			if i%2 == 0 {
-				_ = other.Release(harness.Context(t))
-			}
-			if lease.Token() != tok {
-				t.Error("token changed")
-			}
-			if err := lease.Release(harness.Context(t)); err != nil {
-				t.Errorf("release: %v", err)
-			}
-		}
+		})
+		c.WaitIdle(t)
 	})
-	c.WaitIdle(t)
 }
 
 // One batch per group renews all leases every TTL/4, whether or not the
 // application reads their channels.
 func TestLease_RenewalsAreBatched(t *testing.T) {
-	t.Parallel()
-	c, n := setup(t, 1)
-	const count, ttl, quarters = 100, locktest.TTL, 12
-	n.Clock().Freeze()
-	type channels struct{ done, atRisk <-chan struct{} }
-	var unread []channels
-	var leases []*coordinator.Lease
-	for i := range count {
-		lease := n.Acquire(t, fmt.Sprintf("key-%d", i), coordinator.WithTTL(ttl))
-		leases = append(leases, lease)
-		unread = append(unread, channels{lease.Done(), lease.AtRisk()})
-	}
-	for _, g := range n.Status().Groups {
-		require.NotZero(t, g.Leases)
-	}
-	before := n.Status().Batches
-	for range quarters {
-		n.Clock().Advance(ttl / 4)
-		// The clock is frozen, so a renewed lease has its full validity period left.
-		c.WaitFor(t, func() bool {
-			return !slices.ContainsFunc(leases, func(l *coordinator.Lease) bool { return l.Remaining() < ttl*9/10 })
-		})
-	}
-	require.Equal(t, before+quarters*locktest.Groups, n.Status().Batches)
-	for _, lease := range leases {
-		harness.RequireHeld(t, lease)
-	}
-	n.Clock().Advance(ttl)
-	for _, u := range unread {
-		<-u.done
-		<-u.atRisk
-	}
-	for _, lease := range leases {
-		require.ErrorIs(t, lease.Err(), coordinator.ErrLeaseLost)
-	}
-	harness.Release(t, n.Acquire(t, "key-0"))
-	c.WaitIdle(t)
+	forEachRole(t, func(t *testing.T, r role) {
+		c, n := r.setup(t, 1)
+		const count, ttl, quarters = 100, locktest.TTL, 12
+		n.Clock().Freeze()
+		c.Node(1).Clock().Freeze()
+		type channels struct{ done, atRisk <-chan struct{} }
+		var unread []channels
+		var leases []*coordinator.Lease
+		for i := range count {
+			lease := n.Acquire(t, fmt.Sprintf("key-%d", i), coordinator.WithTTL(ttl))
+			leases = append(leases, lease)
+			unread = append(unread, channels{lease.Done(), lease.AtRisk()})
+		}
+		for _, g := range c.Node(1).Status().Groups {
+			require.NotZero(t, g.Leases)
+		}
+		before := n.Status().Batches
+		for range quarters {
+			n.Clock().Advance(ttl / 4)
+			// The clock is frozen, so a renewed lease has its full validity period left.
+			c.WaitFor(t, func() bool {
+				return !slices.ContainsFunc(leases, func(l *coordinator.Lease) bool { return l.Remaining() < ttl*9/10 })
+			})
+		}
+		require.Equal(t, before+quarters*locktest.Groups, n.Status().Batches)
+		for _, lease := range leases {
+			harness.RequireHeld(t, lease)
+		}
+		n.Clock().Advance(ttl)
+		for _, u := range unread {
+			<-u.done
+			<-u.atRisk
+		}
+		for _, lease := range leases {
+			require.ErrorIs(t, lease.Err(), coordinator.ErrLeaseLost)
+		}
+		harness.Release(t, n.Acquire(t, "key-0"))
+		c.WaitIdle(t)
+	})
 }
 
 func TestLease_RenewalStopsAfterRelease(t *testing.T) {
-	t.Parallel()
-	c, n := setup(t, 1)
-	ctx := harness.Context(t)
-	probe := n.Acquire(t, c.KeyIn(2, "probe"))
-	harness.Parallel(16, func(i int) {
-		for j := range 20 {
-			lease, err := n.Coordinator().Acquire(ctx, fmt.Sprintf("{%s}%d-%d", c.KeyIn(1, "tag"), i, j))
-			if err != nil {
-				t.Errorf("acquire: %v", err)
-				return
+	forEachRole(t, func(t *testing.T, r role) {
+		c, n := r.setup(t, 1)
+		ctx := harness.Context(t)
+		probe := n.Acquire(t, c.KeyIn(2, "probe"))
+		harness.Parallel(16, func(i int) {
+			for j := range 20 {
+				lease, err := n.Coordinator().Acquire(ctx, fmt.Sprintf("{%s}%d-%d", c.KeyIn(1, "tag"), i, j))
+				if err != nil {
+					t.Errorf("acquire: %v", err)
+					return
+				}
+				if err := lease.Release(ctx); err != nil {
+					t.Errorf("release: %v", err)
+				}
 			}
-			if err := lease.Release(ctx); err != nil {
-				t.Errorf("release: %v", err)
-			}
+		})
+		group := func(i int) coordinator.GroupStatus { return c.Node(1).Status().Groups[i-1] }
+		require.Zero(t, group(1).Leases)
+		require.Zero(t, group(1).Keys)
+		require.Equal(t, 1, n.Status().Requests)
+		idle, renewing := group(1).AppliedIndex, group(2).AppliedIndex
+		for range 8 { // two TTLs
+			n.Clock().Advance(harness.TTL / 4)
+			c.WaitFor(t, func() bool { return probe.Remaining() > harness.TTL*8/10 })
 		}
+		require.True(t, probe.Held())
+		require.GreaterOrEqual(t, group(2).AppliedIndex, renewing+8)
+		require.Equal(t, idle, group(1).AppliedIndex)
 	})
-	group := func(i int) coordinator.GroupStatus { return n.Status().Groups[i-1] }
-	require.Zero(t, group(1).Leases)
-	require.Zero(t, group(1).Keys)
-	require.Equal(t, 1, n.Status().Requests)
-	idle, renewing := group(1).AppliedIndex, group(2).AppliedIndex
-	for range 8 { // two TTLs
-		before := group(2).AppliedIndex
-		n.Clock().Advance(harness.TTL / 4)
-		c.WaitFor(t, func() bool { return group(2).AppliedIndex > before })
-	}
-	require.True(t, probe.Held())
-	require.GreaterOrEqual(t, group(2).AppliedIndex, renewing+8)
-	require.Equal(t, idle, group(1).AppliedIndex)
 }
 
 // When a set loses one key, it keeps the others until Release, so that the caller
 // can finish cleaning up before another holder starts.
 func TestLeaseSet_PartialLoss(t *testing.T) {
-	t.Parallel()
-	c, n := setup(t, 3, harness.StableLeaders())
-	ctx := harness.Context(t)
-	kept, lost := c.KeyIn(1, "kept"), c.KeyIn(2, "lost")
-	require.NoError(t, c.MoveLeader(ctx, kept, 2))
-	require.NoError(t, c.MoveLeader(ctx, lost, 3))
-	set, err := n.Coordinator().AcquireAll(ctx, []string{kept, lost})
-	require.NoError(t, err)
-	next := c.Node(2).StartAcquire(t, kept)
-	c.Node(2).WaitQueueLen(t, kept, 1)
+	forEachRole(t, func(t *testing.T, r role) {
+		c, n := r.setup(t, 3, harness.StableLeaders())
+		ctx := harness.Context(t)
+		kept, lost := c.KeyIn(1, "kept"), c.KeyIn(2, "lost")
+		require.NoError(t, c.MoveLeader(ctx, kept, 2))
+		require.NoError(t, c.MoveLeader(ctx, lost, 3))
+		set, err := n.Coordinator().AcquireAll(ctx, []string{kept, lost})
+		require.NoError(t, err)
+		next := c.Node(2).StartAcquire(t, kept)
+		c.Node(2).WaitQueueLen(t, kept, 1)
 
-	c.ForceExpiry(t, 3, lost, set.Done())
-	require.ErrorIs(t, set.Err(), coordinator.ErrLeaseLost)
-	require.False(t, set.Held())
-	require.Equal(t, coordinator.StateLost, set.State())
-	require.Zero(t, set.Remaining())
-	require.ErrorIs(t, context.Cause(set.Context()), coordinator.ErrLeaseLost)
-	harness.Release(t, c.Node(3).Acquire(t, lost))
-	require.Len(t, c.Node(2).Inspect(t, kept).Waiters, 1)
-	next.RequireBlocked()
+		c.ForceExpiry(t, 3, lost, set.Done())
+		require.ErrorIs(t, set.Err(), coordinator.ErrLeaseLost)
+		require.False(t, set.Held())
+		require.Equal(t, coordinator.StateLost, set.State())
+		require.Zero(t, set.Remaining())
+		require.ErrorIs(t, context.Cause(set.Context()), coordinator.ErrLeaseLost)
+		harness.Release(t, c.Node(3).Acquire(t, lost))
+		require.Len(t, c.Node(2).Inspect(t, kept).Waiters, 1)
+		next.RequireBlocked()
 
-	err = set.Release(ctx)
-	require.ErrorIs(t, err, coordinator.ErrLeaseLost)
-	require.NotNil(t, next.Lease())
+		err = set.Release(ctx)
+		require.ErrorIs(t, err, coordinator.ErrLeaseLost)
+		require.NotNil(t, next.Lease())
+	})
 }

@@ -95,261 +95,264 @@ func (r *recorder) states(request uint64) (states []coordinator.State) {
 	return states
 }
 
-// newObserved is like setup, but also records the node's events.
-func newObserved(t *testing.T, members int, opts ...locktest.Option) (*harness.Cluster, *harness.Node, *recorder) {
+// setupObserved is like setup, but also records the node's events.
+func (r role) setupObserved(t *testing.T, members int, opts ...locktest.Option) (*harness.Cluster, *harness.Node, *recorder) {
 	t.Helper()
-	r := &recorder{}
+	rec := &recorder{}
 	observe := locktest.WithConfig(func(node int, cfg *coordinator.Config) {
 		if node == 1 {
-			cfg.Observers = append(cfg.Observers, r)
+			cfg.Observers = append(cfg.Observers, rec)
 		}
 	})
-	c, n := setup(t, members, append(opts, harness.StableLeaders(), observe)...)
-	return c, n, r
+	c, n := r.setup(t, members, append(opts, harness.StableLeaders(), observe)...)
+	return c, n, rec
 }
 
 type contextKey struct{}
 
 func TestObserver_LeaseLifecycle(t *testing.T) {
-	t.Parallel()
-	c, n, rec := newObserved(t, 1)
-	ctx := context.WithValue(harness.Context(t), contextKey{}, "value")
-	before := time.Now()
-	lease, err := n.Coordinator().Acquire(ctx, "key", coordinator.WithRequestID("id"), coordinator.WithTTL(harness.LongTTL/2))
-	require.NoError(t, err)
-	c.SyncAndAdvance(t, time.Minute, 1)
-	tok := lease.Token()
-	require.NoError(t, lease.EnsureRemaining(ctx, harness.LongTTL/2*9/10-time.Minute/2))
-	harness.Release(t, lease)
+	forEachRole(t, func(t *testing.T, r role) {
+		c, n, rec := r.setupObserved(t, 1)
+		ctx := context.WithValue(harness.Context(t), contextKey{}, "value")
+		before := time.Now()
+		lease, err := n.Coordinator().Acquire(ctx, "key", coordinator.WithRequestID("id"), coordinator.WithTTL(harness.LongTTL/2))
+		require.NoError(t, err)
+		c.SyncAndAdvance(t, time.Minute, n.ID())
+		tok := lease.Token()
+		require.NoError(t, lease.EnsureRemaining(ctx, harness.LongTTL/2*9/10-time.Minute/2))
+		harness.Release(t, lease)
 
-	active := waitState(t, rec, "key", coordinator.StateActive)
-	require.Equal(t, coordinator.StateRequested, active.From)
-	require.Equal(t, coordinator.ResultAcquired, active.Result)
-	require.NoError(t, active.Err)
-	meta := active.RequestMeta
-	require.Equal(t, "value", meta.Context.Value(contextKey{}))
-	meta.Context = nil
-	require.Equal(t, coordinator.RequestMeta{
-		Request: 1, Keys: []string{"key"}, RequestID: "id", TTL: harness.LongTTL / 2, Group: c.Group("key"), Token: tok,
-	}, meta)
-	require.WithinRange(t, active.At, before, time.Now())
+		active := waitState(t, rec, "key", coordinator.StateActive)
+		require.Equal(t, coordinator.StateRequested, active.From)
+		require.Equal(t, coordinator.ResultAcquired, active.Result)
+		require.NoError(t, active.Err)
+		meta := active.RequestMeta
+		require.Equal(t, "value", meta.Context.Value(contextKey{}))
+		meta.Context = nil
+		require.Equal(t, coordinator.RequestMeta{
+			Request: 1, Keys: []string{"key"}, RequestID: "id", TTL: harness.LongTTL / 2, Group: c.Group("key"), Token: tok,
+		}, meta)
+		require.WithinRange(t, active.At, before, time.Now())
 
-	releasing := waitState(t, rec, "key", coordinator.StateReleasing)
-	require.Equal(t, coordinator.StateActive, releasing.From)
-	require.GreaterOrEqual(t, releasing.Duration, time.Minute)
-	require.Greater(t, releasing.Remaining, harness.TTL)
-	require.Equal(t, tok, releasing.Token)
-	released := waitState(t, rec, "key", coordinator.StateReleased)
-	require.Equal(t, coordinator.StateReleasing, released.From)
-	require.Less(t, released.Duration, time.Minute) // covers only the release
-	require.Equal(t, []coordinator.State{coordinator.StateActive, coordinator.StateReleasing, coordinator.StateReleased}, rec.states(active.Request))
+		releasing := waitState(t, rec, "key", coordinator.StateReleasing)
+		require.Equal(t, coordinator.StateActive, releasing.From)
+		require.GreaterOrEqual(t, releasing.Duration, time.Minute)
+		require.Greater(t, releasing.Remaining, harness.TTL)
+		require.Equal(t, tok, releasing.Token)
+		released := waitState(t, rec, "key", coordinator.StateReleased)
+		require.Equal(t, coordinator.StateReleasing, released.From)
+		require.Less(t, released.Duration, time.Minute) // covers only the release
+		require.Equal(t, []coordinator.State{coordinator.StateActive, coordinator.StateReleasing, coordinator.StateReleased}, rec.states(active.Request))
 
-	committed := waitEvent(t, rec, func(e *coordinator.CommitEvent) bool { return e.Group == c.Group("key") })
-	require.Positive(t, committed.Bytes)
-	require.Positive(t, committed.Attempts)
-	require.Positive(t, committed.ApplyDuration)
-	require.Less(t, committed.ApplyDuration, time.Minute)
-	renewed := waitEvent(t, rec, func(e *coordinator.CommitEvent) bool { return e.Leases > 0 })
-	require.Equal(t, 1, renewed.Leases)
-	require.Equal(t, c.Group("key"), renewed.Group)
-	waitEvent(t, rec, func(e *coordinator.LeaderEvent) bool { return e.Leader == 1 && e.Term > 0 })
+		committed := waitEvent(t, rec, func(e *coordinator.CommitEvent) bool { return e.Group == c.Group("key") })
+		require.Positive(t, committed.Bytes)
+		require.Positive(t, committed.Attempts)
+		require.Positive(t, committed.ApplyDuration)
+		require.Less(t, committed.ApplyDuration, time.Minute)
+		renewed := waitEvent(t, rec, func(e *coordinator.CommitEvent) bool { return e.Leases > 0 })
+		require.Equal(t, 1, renewed.Leases)
+		require.Equal(t, c.Group("key"), renewed.Group)
+		waitEvent(t, rec, func(e *coordinator.LeaderEvent) bool { return e.Leader == 1 && e.Term > 0 })
+	})
 }
 
 func TestObserver_AcquireResults(t *testing.T) {
-	t.Parallel()
-	limited := locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Limits.MaxWaiters = 1 })
-	c, n, rec := newObserved(t, 3, limited)
-	held := c.Node(2).Acquire(t, "key", coordinator.WithTTL(harness.LongTTL))
-	// Distinct TTLs identify the requests.
-	waitQueued := func(ttl time.Duration) *coordinator.StateEvent {
-		return waitEvent(t, rec, func(e *coordinator.StateEvent) bool { return e.To == coordinator.StateQueued && e.TTL == ttl })
-	}
-	requireFailed := func(result coordinator.AcquireResult, from coordinator.State, err error) {
-		t.Helper()
-		require.Error(t, err)
-		e := waitEvent(t, rec, func(e *coordinator.StateEvent) bool { return e.To == coordinator.StateFailed && e.Result == result })
-		require.Equal(t, from, e.From)
-		require.ErrorIs(t, err, e.Err)
-		require.Equal(t, harness.Outcome(t, err), e.Outcome)
-		require.Zero(t, e.Token)
-	}
+	forEachRole(t, func(t *testing.T, r role) {
+		limited := locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Limits.MaxWaiters = 1 })
+		c, n, rec := r.setupObserved(t, 3, limited)
+		held := c.Node(2).Acquire(t, "key", coordinator.WithTTL(harness.LongTTL))
+		// Distinct TTLs identify the requests.
+		waitQueued := func(ttl time.Duration) *coordinator.StateEvent {
+			return waitEvent(t, rec, func(e *coordinator.StateEvent) bool { return e.To == coordinator.StateQueued && e.TTL == ttl })
+		}
+		requireFailed := func(result coordinator.AcquireResult, from coordinator.State, err error) {
+			t.Helper()
+			require.Error(t, err)
+			e := waitEvent(t, rec, func(e *coordinator.StateEvent) bool { return e.To == coordinator.StateFailed && e.Result == result })
+			require.Equal(t, from, e.From)
+			require.ErrorIs(t, err, e.Err)
+			require.Equal(t, harness.Outcome(t, err), e.Outcome)
+			require.Zero(t, e.Token)
+		}
 
-	_, err := n.TryAcquire(t, "key")
-	requireFailed(coordinator.ResultLocked, coordinator.StateRequested, err)
+		_, err := n.TryAcquire(t, "key")
+		requireFailed(coordinator.ResultLocked, coordinator.StateRequested, err)
 
-	requireFailed(coordinator.ResultTimeout, coordinator.StateQueued, n.AcquireUntilTimeout(t, "key"))
+		requireFailed(coordinator.ResultTimeout, coordinator.StateQueued, n.AcquireUntilTimeout(t, "key"))
 
-	waiting := n.StartAcquire(t, "key", coordinator.WithTTL(harness.LongTTL))
-	queued := waitQueued(harness.LongTTL)
-	require.Equal(t, coordinator.StateRequested, queued.From)
-	_, err = n.Coordinator().Acquire(harness.Context(t), "key")
-	requireFailed(coordinator.ResultQueueFull, coordinator.StateRequested, err)
-	waiting.Cancel()
-	requireFailed(coordinator.ResultCanceled, coordinator.StateQueued, waiting.Err())
-	n.WaitQueueLen(t, "key", 0)
+		waiting := n.StartAcquire(t, "key", coordinator.WithTTL(harness.LongTTL))
+		queued := waitQueued(harness.LongTTL)
+		require.Equal(t, coordinator.StateRequested, queued.From)
+		_, err = n.Coordinator().Acquire(harness.Context(t), "key")
+		requireFailed(coordinator.ResultQueueFull, coordinator.StateRequested, err)
+		waiting.Cancel()
+		requireFailed(coordinator.ResultCanceled, coordinator.StateQueued, waiting.Err())
+		n.WaitQueueLen(t, "key", 0)
 
-	next := n.StartAcquire(t, "key", coordinator.WithTTL(harness.LongTTL/2))
-	waitQueued(harness.LongTTL / 2)
-	harness.Release(t, held)
-	lease := next.Lease()
-	active := waitEvent(t, rec, func(e *coordinator.StateEvent) bool {
-		return e.To == coordinator.StateActive && e.TTL == harness.LongTTL/2
+		next := n.StartAcquire(t, "key", coordinator.WithTTL(harness.LongTTL/2))
+		waitQueued(harness.LongTTL / 2)
+		harness.Release(t, held)
+		lease := next.Lease()
+		active := waitEvent(t, rec, func(e *coordinator.StateEvent) bool {
+			return e.To == coordinator.StateActive && e.TTL == harness.LongTTL/2
+		})
+		require.Equal(t, coordinator.StateQueued, active.From)
+		require.Equal(t, lease.Token(), active.Token)
+		require.Equal(t, []coordinator.State{coordinator.StateQueued, coordinator.StateActive}, rec.states(active.Request))
+
+		last := n.StartAcquire(t, "key", coordinator.WithTTL(harness.LongTTL/4))
+		waitQueued(harness.LongTTL / 4)
+		n.Close()
+		requireFailed(coordinator.ResultClosed, coordinator.StateQueued, last.Err())
 	})
-	require.Equal(t, coordinator.StateQueued, active.From)
-	require.Equal(t, lease.Token(), active.Token)
-	require.Equal(t, []coordinator.State{coordinator.StateQueued, coordinator.StateActive}, rec.states(active.Request))
-
-	last := n.StartAcquire(t, "key", coordinator.WithTTL(harness.LongTTL/4))
-	waitQueued(harness.LongTTL / 4)
-	n.Close()
-	requireFailed(coordinator.ResultClosed, coordinator.StateQueued, last.Err())
 }
 
 func TestObserver_Unavailable(t *testing.T) {
-	t.Parallel()
-	c, n, rec := newObserved(t, 3)
-	c.Isolate(n.ID())
-	_, err := n.Coordinator().Acquire(harness.Context(t), "key", coordinator.WithWaitTimeout(locktest.ElectionTimeout))
-	e := waitState(t, rec, "key", coordinator.StateFailed)
-	require.Equal(t, coordinator.ResultUnavailable, e.Result)
-	require.Equal(t, coordinator.StateRequested, e.From)
-	require.ErrorIs(t, err, e.Err)
-	require.Equal(t, harness.Outcome(t, err), e.Outcome)
+	forEachRole(t, func(t *testing.T, r role) {
+		c, n, rec := r.setupObserved(t, 3)
+		c.Isolate(n.ID())
+		_, err := n.Coordinator().Acquire(harness.Context(t), "key", coordinator.WithWaitTimeout(locktest.ElectionTimeout))
+		e := waitState(t, rec, "key", coordinator.StateFailed)
+		require.Equal(t, coordinator.ResultUnavailable, e.Result)
+		require.Equal(t, coordinator.StateRequested, e.From)
+		require.ErrorIs(t, err, e.Err)
+		require.Equal(t, harness.Outcome(t, err), e.Outcome)
+	})
 }
 
 func TestObserver_MaxRequests(t *testing.T) {
-	t.Parallel()
-	_, n, rec := newObserved(t, 1, locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Limits.MaxRequests = 1 }))
-	lease := n.Acquire(t, "key")
-	_, err := n.Coordinator().Acquire(harness.Context(t), "free")
-	require.ErrorIs(t, err, coordinator.ErrQueueFull)
-	e := waitState(t, rec, "free", coordinator.StateFailed)
-	require.Equal(t, coordinator.ResultNodeFull, e.Result)
-	harness.Release(t, lease)
+	forEachRole(t, func(t *testing.T, r role) {
+		_, n, rec := r.setupObserved(t, 1, locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Limits.MaxRequests = 1 }))
+		lease := n.Acquire(t, "key")
+		_, err := n.Coordinator().Acquire(harness.Context(t), "free")
+		require.ErrorIs(t, err, coordinator.ErrQueueFull)
+		e := waitState(t, rec, "free", coordinator.StateFailed)
+		require.Equal(t, coordinator.ResultNodeFull, e.Result)
+		harness.Release(t, lease)
+	})
 }
 
 func TestObserver_JoinedRequestFailsOnce(t *testing.T) {
-	t.Parallel()
-	_, n, rec := newObserved(t, 1)
-	held := n.Acquire(t, "key")
-	requireResult := func(id string, result coordinator.AcquireResult, err error) {
-		t.Helper()
-		require.Error(t, err)
-		e := waitEvent(t, rec, func(e *coordinator.StateEvent) bool {
-			// Skip attempts that AcquireUntilTimeout retried.
-			return e.To == coordinator.StateFailed && e.RequestID == id && e.Result != coordinator.ResultUnavailable
-		})
-		require.Equal(t, result, e.Result, "%v", e.Err)
-		n.WaitQueueLen(t, "key", 0)
-		// Events are ordered, so this flushes those of the failed request.
-		harness.Release(t, n.Acquire(t, "flush "+id))
-		waitState(t, rec, "flush "+id, coordinator.StateReleased)
-		require.Equal(t, []coordinator.State{coordinator.StateQueued, coordinator.StateFailed}, rec.states(e.Request))
-	}
-	requireResult("one", coordinator.ResultTimeout, n.AcquireUntilTimeout(t, "key", coordinator.WithRequestID("one")))
+	forEachRole(t, func(t *testing.T, r role) {
+		_, n, rec := r.setupObserved(t, 1)
+		held := n.Acquire(t, "key")
+		requireResult := func(id string, result coordinator.AcquireResult, err error) {
+			t.Helper()
+			require.Error(t, err)
+			e := waitEvent(t, rec, func(e *coordinator.StateEvent) bool {
+				// Skip attempts that AcquireUntilTimeout retried.
+				return e.To == coordinator.StateFailed && e.RequestID == id && e.Result != coordinator.ResultUnavailable
+			})
+			require.Equal(t, result, e.Result, "%v", e.Err)
+			n.WaitQueueLen(t, "key", 0)
+			// Events are ordered, so this flushes those of the failed request.
+			harness.Release(t, n.Acquire(t, "flush "+id))
+			waitState(t, rec, "flush "+id, coordinator.StateReleased)
+			require.Equal(t, []coordinator.State{coordinator.StateQueued, coordinator.StateFailed}, rec.states(e.Request))
+		}
+		requireResult("one", coordinator.ResultTimeout, n.AcquireUntilTimeout(t, "key", coordinator.WithRequestID("one")))
 
-	first, last := n.StartAcquire(t, "key", coordinator.WithRequestID("two")), n.StartAcquire(t, "key", coordinator.WithRequestID("two"))
-	waitEvent(t, rec, func(e *coordinator.StateEvent) bool { return e.To == coordinator.StateQueued && e.RequestID == "two" })
-	first.Cancel()
-	require.Error(t, first.Err())
-	last.Cancel()
-	requireResult("two", coordinator.ResultCanceled, last.Err())
-	harness.Release(t, held)
+		first, last := n.StartAcquire(t, "key", coordinator.WithRequestID("two")), n.StartAcquire(t, "key", coordinator.WithRequestID("two"))
+		waitEvent(t, rec, func(e *coordinator.StateEvent) bool { return e.To == coordinator.StateQueued && e.RequestID == "two" })
+		first.Cancel()
+		require.Error(t, first.Err())
+		last.Cancel()
+		requireResult("two", coordinator.ResultCanceled, last.Err())
+		harness.Release(t, held)
+	})
 }
 
 func TestObserver_LossReasons(t *testing.T) {
-	t.Parallel()
-	for _, tc := range []struct {
-		reason coordinator.LossReason
-		nodes  int
-		opts   []coordinator.AcquireOption
-		lose   func(*testing.T, *harness.Cluster, *harness.Node)
-	}{
-		{coordinator.LossRenewalTimeout, 1, nil, func(_ *testing.T, _ *harness.Cluster, n *harness.Node) {
-			n.Clock().Advance(harness.TTL * 95 / 100)
-		}},
-		{coordinator.LossMaxHold, 1, options{coordinator.WithMaxHold(harness.TTL / 2)}, func(_ *testing.T, _ *harness.Cluster, n *harness.Node) {
-			n.Clock().Advance(harness.TTL / 2)
-		}},
-		{coordinator.LossExpired, 3, nil, func(t *testing.T, c *harness.Cluster, n *harness.Node) {
-			n.Clock().Freeze() // prevents a local timeout
-			c.Isolate(n.ID())
-			next := c.Node(2).StartAcquire(t, "key", coordinator.WithTTL(harness.LongTTL))
-			c.SyncAndAdvance(t, 2*harness.TTL, 2, 3)
-			next.Lease()
-			c.Heal()
-		}},
-		{coordinator.LossUnknown, 3, nil, func(t *testing.T, c *harness.Cluster, n *harness.Node) {
-			n.Clock().Freeze()
-			c.Isolate(n.ID())
-			next := c.Node(2).StartAcquire(t, "key", coordinator.WithTTL(harness.LongTTL))
-			c.SyncAndAdvance(t, 2*harness.TTL, 2, 3)
-			next.Lease()
-			// The node catches up from a snapshot, which does not record why the lease ended.
-			churn := c.KeyIn(c.Group("key"), "churn")
-			for range 2 * harness.SnapshotEntries {
-				harness.Release(t, c.Node(2).Acquire(t, churn))
-			}
-			c.Heal()
-		}},
-		{coordinator.LossClosed, 1, nil, func(_ *testing.T, _ *harness.Cluster, n *harness.Node) { n.Close() }},
-	} {
-		t.Run(tc.reason.String(), func(t *testing.T) {
-			t.Parallel()
-			c, n, rec := newObserved(t, tc.nodes, locktest.WithSnapshotEntries(harness.SnapshotEntries))
-			lease := n.Acquire(t, "key", tc.opts...)
-			tc.lose(t, c, n)
-			harness.Receive(t, lease.Done())
+	forEachRole(t, func(t *testing.T, r role) {
+		for _, tc := range []struct {
+			reason coordinator.LossReason
+			nodes  int
+			opts   []coordinator.AcquireOption
+			lose   func(*testing.T, *harness.Cluster, *harness.Node)
+		}{
+			{coordinator.LossRenewalTimeout, 1, nil, func(_ *testing.T, _ *harness.Cluster, n *harness.Node) {
+				n.Clock().Advance(harness.TTL * 95 / 100)
+			}},
+			{coordinator.LossMaxHold, 1, options{coordinator.WithMaxHold(harness.TTL / 2)}, func(_ *testing.T, _ *harness.Cluster, n *harness.Node) {
+				n.Clock().Advance(harness.TTL / 2)
+			}},
+			{coordinator.LossExpired, 3, nil, func(t *testing.T, c *harness.Cluster, n *harness.Node) {
+				require.NoError(t, c.MoveLeader(harness.Context(t), "key", 2))
+				waitPreferredMember(t, c, n, "key") // a switch could skip the expiry event
+				next := c.Node(2).StartAcquire(t, "key", coordinator.WithTTL(harness.LongTTL))
+				c.ForceExpiry(t, 2, "key", next.Done())
+			}},
+			{coordinator.LossUnknown, 3, nil, func(t *testing.T, c *harness.Cluster, n *harness.Node) {
+				require.NoError(t, c.MoveLeader(harness.Context(t), "key", 2))
+				waitPreferredMember(t, c, n, "key")
+				next := c.Node(2).StartAcquire(t, "key", coordinator.WithTTL(harness.LongTTL))
+				c.Node(2).WaitQueueLen(t, "key", 1)
+				c.BlackHole(2, n.ID())
+				c.ForceExpiry(t, 2, "key", next.Done())
+				// The read causes a failover. The new member sends the session's state, which
+				// does not record why the lease ended.
+				n.Inspect(t, "key")
+			}},
+			{coordinator.LossClosed, 1, nil, func(_ *testing.T, _ *harness.Cluster, n *harness.Node) { n.Close() }},
+		} {
+			t.Run(tc.reason.String(), func(t *testing.T) {
+				t.Parallel()
+				c, n, rec := r.setupObserved(t, tc.nodes)
+				lease := n.Acquire(t, "key", tc.opts...)
+				tc.lose(t, c, n)
+				harness.Receive(t, lease.Done())
 
-			e := waitState(t, rec, "key", coordinator.StateLost)
-			require.Equal(t, coordinator.StateActive, e.From)
-			require.Equal(t, tc.reason, e.Loss)
-			require.Equal(t, lease.Err(), e.Err)
-			require.Equal(t, lease.Token(), e.Token)
-			require.Equal(t, []coordinator.State{coordinator.StateActive, coordinator.StateLost}, rec.states(e.Request))
-			if tc.reason == coordinator.LossExpired {
-				require.Equal(t, 1, waitEvent(t, rec, func(*coordinator.ExpiryEvent) bool { return true }).Leases)
-			}
-			if tc.reason == coordinator.LossClosed {
-				return // no events follow Close
-			}
+				e := waitState(t, rec, "key", coordinator.StateLost)
+				require.Equal(t, coordinator.StateActive, e.From)
+				require.Equal(t, tc.reason, e.Loss)
+				require.Equal(t, lease.Err(), e.Err)
+				require.Equal(t, lease.Token(), e.Token)
+				require.Equal(t, []coordinator.State{coordinator.StateActive, coordinator.StateLost}, rec.states(e.Request))
+				if tc.reason == coordinator.LossExpired {
+					require.Equal(t, 1, waitEvent(t, rec, func(*coordinator.ExpiryEvent) bool { return true }).Leases)
+				}
+				if tc.reason == coordinator.LossClosed {
+					return // no events follow Close
+				}
 
-			// Only the first late release is reported.
-			for range 2 {
-				require.ErrorIs(t, lease.Release(harness.Context(t)), coordinator.ErrLeaseLost)
-			}
-			harness.Release(t, n.Acquire(t, "another")) // flushes earlier events
-			waitState(t, rec, "another", coordinator.StateReleasing)
-			lateReleases, _ := rec.filter(func(e coordinator.Event) bool { _, ok := e.(*coordinator.LateReleaseEvent); return ok })
-			require.Len(t, lateReleases, 1)
-			late := lateReleases[0].(*coordinator.LateReleaseEvent)
-			require.Equal(t, e.RequestMeta, late.RequestMeta)
-			require.Equal(t, tc.reason, late.Loss)
-		})
-	}
+				// Only the first late release is reported.
+				for range 2 {
+					require.ErrorIs(t, lease.Release(harness.Context(t)), coordinator.ErrLeaseLost)
+				}
+				harness.Release(t, n.Acquire(t, "another")) // flushes earlier events
+				waitState(t, rec, "another", coordinator.StateReleasing)
+				lateReleases, _ := rec.filter(func(e coordinator.Event) bool { _, ok := e.(*coordinator.LateReleaseEvent); return ok })
+				require.Len(t, lateReleases, 1)
+				late := lateReleases[0].(*coordinator.LateReleaseEvent)
+				require.Equal(t, e.RequestMeta, late.RequestMeta)
+				require.Equal(t, tc.reason, late.Loss)
+			})
+		}
+	})
 }
 
 func TestObserver_RenewalFailures(t *testing.T) {
-	t.Parallel()
-	c, n, rec := newObserved(t, 3)
-	lease := n.Acquire(t, "key")
-	defer func() { _ = lease.Release(harness.Context(t)) }()
-	waitRenewal := func(failing, persistent bool) *coordinator.RenewalEvent {
-		return waitEvent(t, rec, func(e *coordinator.RenewalEvent) bool {
-			return e.Leases == 1 && e.Failing == failing && e.Persistent == persistent
-		})
-	}
-	c.Isolate(n.ID())
-	n.Clock().Advance(harness.TTL / 4) // a renewal is due
-	waitRenewal(true, false)
-	persistent, _ := rec.filter(func(e coordinator.Event) bool { r, ok := e.(*coordinator.RenewalEvent); return ok && r.Persistent })
-	require.Empty(t, persistent)
-	n.Clock().Advance(harness.TTL / 4)
-	waitRenewal(true, true)
-	require.True(t, lease.Held())
-	c.Heal()
-	waitRenewal(false, true)
-	require.True(t, lease.Held())
+	forEachRole(t, func(t *testing.T, r role) {
+		c, n, rec := r.setupObserved(t, 3)
+		lease := n.Acquire(t, "key")
+		defer func() { _ = lease.Release(harness.Context(t)) }()
+		waitRenewal := func(failing, persistent bool) *coordinator.RenewalEvent {
+			return waitEvent(t, rec, func(e *coordinator.RenewalEvent) bool {
+				return e.Leases == 1 && e.Failing == failing && e.Persistent == persistent
+			})
+		}
+		c.Isolate(n.ID())
+		n.Clock().Advance(harness.TTL / 4) // a renewal is due
+		waitRenewal(true, false)
+		persistent, _ := rec.filter(func(e coordinator.Event) bool { r, ok := e.(*coordinator.RenewalEvent); return ok && r.Persistent })
+		require.Empty(t, persistent)
+		n.Clock().Advance(harness.TTL / 4)
+		waitRenewal(true, true)
+		require.True(t, lease.Held())
+		c.Heal()
+		waitRenewal(false, true)
+		require.True(t, lease.Held())
+	})
 }
 
 // blockedObserver blocks until unblock is closed. Read its counters only after
@@ -371,31 +374,32 @@ func (o *blockedObserver) Observe(e coordinator.Event) {
 }
 
 func TestObserver_BlockedObserverDropsEvents(t *testing.T) {
-	t.Parallel()
-	blocked := newBlockedObserver()
-	_, n, rec := newObserved(t, 1, locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
-		cfg.Observers = append(cfg.Observers, blocked)
-	}))
-	const workers, pairs = 64, 2 + coordinator.ObserverBacklog/3/64 // three events per acquire/release pair
-	harness.Parallel(workers, func(i int) {
-		for range pairs {
-			harness.Release(t, n.Acquire(t, fmt.Sprintf("key %d", i)))
+	forEachRole(t, func(t *testing.T, r role) {
+		blocked := newBlockedObserver()
+		_, n, rec := r.setupObserved(t, 1, locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
+			cfg.Observers = append(cfg.Observers, blocked)
+		}))
+		const workers, pairs = 64, 2 + coordinator.ObserverBacklog/3/64 // three events per acquire/release pair
+		harness.Parallel(workers, func(i int) {
+			for range pairs {
+				harness.Release(t, n.Acquire(t, fmt.Sprintf("key %d", i)))
+			}
+		})
+		close(blocked.unblock)
+		n.Close()
+		require.Positive(t, blocked.dropped)
+		require.GreaterOrEqual(t, blocked.received, uint64(coordinator.ObserverBacklog))
+		received, dropped := uint64(0), uint64(0)
+		for _, e := range rec.events {
+			if d, ok := e.(*coordinator.DroppedEvent); ok {
+				dropped += d.Events
+			} else {
+				received++
+			}
 		}
+		// Each observer receives or counts every event.
+		require.Equal(t, received+dropped, blocked.received+blocked.dropped)
 	})
-	close(blocked.unblock)
-	n.Close()
-	require.Positive(t, blocked.dropped)
-	require.GreaterOrEqual(t, blocked.received, uint64(coordinator.ObserverBacklog))
-	received, dropped := uint64(0), uint64(0)
-	for _, e := range rec.events {
-		if d, ok := e.(*coordinator.DroppedEvent); ok {
-			dropped += d.Events
-		} else {
-			received++
-		}
-	}
-	// Each observer receives or counts every event.
-	require.Equal(t, received+dropped, blocked.received+blocked.dropped)
 }
 
 func TestObserver_BlockedObserverDoesNotBlockClose(t *testing.T) {
@@ -420,49 +424,50 @@ func (propagator) Trace(ctx context.Context) string {
 }
 
 func TestObserver_PropagatesHolderTrace(t *testing.T) {
-	t.Parallel()
-	c, n, rec := newObserved(t, 3, locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
-		cfg.Observers = append(cfg.Observers, propagator{}, propagator{})
-	}))
-	traced := context.WithValue(harness.Context(t), contextKey{}, "holder trace")
-	a, b, d := c.KeyIn(1, "a"), c.KeyIn(1, "b"), c.KeyIn(1, "d")
-	held, err := c.Node(2).Coordinator().AcquireAll(traced, []string{a, b}, coordinator.WithMetadata("metadata"))
-	require.NoError(t, err)
-	untraced := c.Node(2).Acquire(t, "c")
+	forEachRole(t, func(t *testing.T, r role) {
+		c, n, rec := r.setupObserved(t, 3, locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
+			cfg.Observers = append(cfg.Observers, propagator{}, propagator{})
+		}))
+		traced := context.WithValue(harness.Context(t), contextKey{}, "holder trace")
+		a, b, d := c.KeyIn(1, "a"), c.KeyIn(1, "b"), c.KeyIn(1, "d")
+		held, err := c.Node(2).Coordinator().AcquireAll(traced, []string{a, b}, coordinator.WithMetadata("metadata"))
+		require.NoError(t, err)
+		untraced := c.Node(2).Acquire(t, "c")
 
-	blockedBy := func(keys ...string) []coordinator.Holder {
-		ctx, cancel := context.WithCancel(harness.Context(t))
-		defer cancel()
-		done := make(chan struct{})
-		go func() {
-			defer close(done)
-			_, _ = n.Coordinator().AcquireAll(ctx, keys)
-		}()
-		e := waitState(t, rec, keys[0], coordinator.StateQueued)
-		cancel()
-		<-done
-		return e.BlockedBy
-	}
-	holders := blockedBy(a, b, d)
-	require.Len(t, holders, 2) // d is free
-	for i, h := range holders {
-		require.Equal(t, held.Keys()[i], h.Key)
-		require.Equal(t, "holder trace", h.Trace)
-		require.Equal(t, "metadata", h.Metadata)
-		tok, _ := held.Token(h.Key)
-		require.Equal(t, tok, h.Token)
-	}
-	without := blockedBy("c")
-	require.Len(t, without, 1)
-	require.Empty(t, without[0].Trace)
-	require.Equal(t, untraced.Token(), without[0].Token)
+		blockedBy := func(keys ...string) []coordinator.Holder {
+			ctx, cancel := context.WithCancel(harness.Context(t))
+			defer cancel()
+			done := make(chan struct{})
+			go func() {
+				defer close(done)
+				_, _ = n.Coordinator().AcquireAll(ctx, keys)
+			}()
+			e := waitState(t, rec, keys[0], coordinator.StateQueued)
+			cancel()
+			<-done
+			return e.BlockedBy
+		}
+		holders := blockedBy(a, b, d)
+		require.Len(t, holders, 2) // d is free
+		for i, h := range holders {
+			require.Equal(t, held.Keys()[i], h.Key)
+			require.Equal(t, "holder trace", h.Trace)
+			require.Equal(t, "metadata", h.Metadata)
+			tok, _ := held.Token(h.Key)
+			require.Equal(t, tok, h.Token)
+		}
+		without := blockedBy("c")
+		require.Len(t, without, 1)
+		require.Empty(t, without[0].Trace)
+		require.Equal(t, untraced.Token(), without[0].Token)
 
-	var locked *coordinator.LockedError
-	_, err = c.Node(3).Coordinator().TryAcquire(harness.Context(t), b)
-	require.ErrorAs(t, err, &locked)
-	require.Equal(t, "holder trace", locked.Holders[0].Trace)
-	require.Equal(t, "metadata", locked.Holders[0].Metadata)
-	require.Equal(t, "holder trace", c.Node(3).Inspect(t, a).Holder.Trace)
+		var locked *coordinator.LockedError
+		_, err = c.Node(3).Coordinator().TryAcquire(harness.Context(t), b)
+		require.ErrorAs(t, err, &locked)
+		require.Equal(t, "holder trace", locked.Holders[0].Trace)
+		require.Equal(t, "metadata", locked.Holders[0].Metadata)
+		require.Equal(t, "holder trace", c.Node(3).Inspect(t, a).Holder.Trace)
+	})
 }
 
 // Regression test: log replay starts before Open returns, and used to panic
@@ -497,36 +502,37 @@ func TestObserver_LogReplayDuringOpen(t *testing.T) {
 // The logs, metrics and tracing packages test their output in detail. This test
 // connects them to a real node.
 func TestObserver_BuiltInObservers(t *testing.T) {
-	t.Parallel()
-	var output testutil.Buffer
-	m, spans := metrics.New(), tracetest.NewSpanRecorder()
-	registry := prometheus.NewPedanticRegistry()
-	registry.MustRegister(m)
-	_, n := setup(t, 1, harness.StableLeaders(), locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
-		cfg.Observers = []coordinator.Observer{
-			m,
-			logs.New(slog.New(slog.NewTextHandler(&output, nil)), logs.Options{}),
-			tracing.New(sdktrace.NewTracerProvider(sdktrace.WithSpanProcessor(spans)), tracing.Options{}),
-		}
-	}))
-	lease := n.Acquire(t, "key")
-	n.Clock().Advance(harness.TTL)
-	require.False(t, lease.Held())
-	n.Close() // flushes the events
+	forEachRole(t, func(t *testing.T, r role) {
+		var output testutil.Buffer
+		m, spans := metrics.New(), tracetest.NewSpanRecorder()
+		registry := prometheus.NewPedanticRegistry()
+		registry.MustRegister(m)
+		_, n := r.setup(t, 1, harness.StableLeaders(), locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
+			cfg.Observers = []coordinator.Observer{
+				m,
+				logs.New(slog.New(slog.NewTextHandler(&output, nil)), logs.Options{}),
+				tracing.New(sdktrace.NewTracerProvider(sdktrace.WithSpanProcessor(spans)), tracing.Options{}),
+			}
+		}))
+		lease := n.Acquire(t, "key")
+		n.Clock().Advance(harness.TTL)
+		require.False(t, lease.Held())
+		n.Close() // flushes the events
 
-	require.Contains(t, output.String(), "to=lost")
-	var names []string
-	for _, span := range spans.Ended() {
-		names = append(names, span.Name())
-	}
-	require.Subset(t, names, []string{"palisade.acquire", "palisade.hold"})
-	families, err := registry.Gather()
-	require.NoError(t, err)
-	counters := make(map[string]float64)
-	for _, family := range families {
-		for _, metric := range family.GetMetric() {
-			counters[family.GetName()] += metric.GetCounter().GetValue()
+		require.Contains(t, output.String(), "to=lost")
+		var names []string
+		for _, span := range spans.Ended() {
+			names = append(names, span.Name())
 		}
-	}
-	require.EqualValues(t, 1, counters["palisade_leases_lost_total"])
+		require.Subset(t, names, []string{"palisade.acquire", "palisade.hold"})
+		families, err := registry.Gather()
+		require.NoError(t, err)
+		counters := make(map[string]float64)
+		for _, family := range families {
+			for _, metric := range family.GetMetric() {
+				counters[family.GetName()] += metric.GetCounter().GetValue()
+			}
+		}
+		require.EqualValues(t, 1, counters["palisade_leases_lost_total"])
+	})
 }

@@ -58,6 +58,17 @@ func singleNodeArgs(t *testing.T) openArgs {
 	return openArgs{context.Background(), root, coordinator.Config{Dir: filepath.Join(root, "parent", "node"), Groups: 2}}
 }
 
+// crashedNodeArgs configures a single node that has left a session in every group.
+func crashedNodeArgs(t *testing.T) openArgs {
+	args := singleNodeArgs(t)
+	var kill func() error
+	c, err := coordinator.Open(hooks.With(args.ctx, hooks.Env{OnOpen: func(c hooks.Controls) { kill = c.Kill }}), args.cfg)
+	require.NoError(t, err)
+	settle(t, c)
+	require.NoError(t, kill())
+	return args
+}
+
 // memberArgs configures one of three members. Its peers never run.
 func memberArgs(t *testing.T) openArgs {
 	args := singleNodeArgs(t)
@@ -175,7 +186,7 @@ func TestOpen_FailsWithoutSideEffects(t *testing.T) {
 		{"path", singleNodeArgs, invalidPaths},
 		{"mismatch", memberArgs, mismatchedConfigs},
 		{"files", singleNodeArgs, corruptFiles},
-		{"state machine", singleNodeArgs, corruptRecords},
+		{"state machine", crashedNodeArgs, corruptRecords},
 		{"environment", memberArgs, environmentConflicts},
 	} {
 		t.Run(suite.name, func(t *testing.T) {
@@ -317,6 +328,7 @@ var invalidMemberConfigs = []openCase{
 	invalidConfig("negative ElectionTimeout", func(c *coordinator.Config) { c.ElectionTimeout = -time.Second }, "ElectionTimeout is -1s"),
 	invalidConfig("overflowing ElectionTimeout", func(c *coordinator.Config) { c.ElectionTimeout = math.MaxInt64 }, "ElectionTimeout is 2562047h"),
 	invalidConfig("Epoch too high", func(c *coordinator.Config) { c.Epoch = 1024 }, "Epoch is 1024: must be at most 1023"),
+	invalidConfig("negative ClientLimits", func(c *coordinator.Config) { c.ClientLimits.MaxBytes = -1 }, "ClientLimits", "MaxBytes:-1"),
 	invalidConfig("negative Groups", func(c *coordinator.Config) { c.Groups = -1 }, "Groups is -1: must be 1 to 256"),
 	invalidConfig("too many Groups", func(c *coordinator.Config) { c.Groups = 257 }, "Groups is 257"),
 	invalidConfig("short TTL", func(c *coordinator.Config) { c.TTL = 400*time.Millisecond - 1 }, "TTL is 399.999999ms: must be 400ms (4 election timeouts) to 24h0m0s"),

@@ -14,54 +14,63 @@ import (
 )
 
 func TestLookupRequest(t *testing.T) {
-	t.Parallel()
-	c, n := setup(t, 3)
-	ctx := harness.Context(t)
-	lookup := func(id string) coordinator.RequestInfo { return n.LookupRequest(t, "key", id) }
-	before := n.Status().Batches
-	require.Equal(t, coordinator.RequestInfo{State: coordinator.RequestAbsent}, lookup("id"))
-	// The lookup commits a barrier, so no earlier request can be applied later.
-	require.Greater(t, n.Status().Batches, before)
+	forEachRole(t, func(t *testing.T, r role) {
+		c, n := r.setup(t, 3)
+		ctx := harness.Context(t)
+		lookup := func(id string) coordinator.RequestInfo { return n.LookupRequest(t, "key", id) }
+		before := n.Status().Batches
+		require.Equal(t, coordinator.RequestInfo{State: coordinator.RequestAbsent}, lookup("id"))
+		// The lookup commits a barrier, so no earlier request can be applied later.
+		require.Greater(t, n.Status().Batches, before)
 
-	lease := n.Acquire(t, "key", coordinator.WithRequestID("id"))
-	require.Equal(t, coordinator.RequestInfo{State: coordinator.RequestHeld, Token: lease.Token()}, lookup("id"))
-	waiter := n.StartAcquire(t, "key", coordinator.WithRequestID("next"))
-	n.WaitQueueLen(t, "key", 1)
-	require.Equal(t, coordinator.RequestQueued, lookup("next").State)
-	// Request IDs are scoped to a node.
-	require.Equal(t, coordinator.RequestAbsent, c.Node(2).LookupRequest(t, "key", "id").State)
+		lease := n.Acquire(t, "key", coordinator.WithRequestID("id"))
+		require.Equal(t, coordinator.RequestInfo{State: coordinator.RequestHeld, Token: lease.Token()}, lookup("id"))
+		waiter := n.StartAcquire(t, "key", coordinator.WithRequestID("next"))
+		n.WaitQueueLen(t, "key", 1)
+		require.Equal(t, coordinator.RequestQueued, lookup("next").State)
+		// Request IDs are scoped to a process.
+		require.Equal(t, coordinator.RequestAbsent, c.Node(2).LookupRequest(t, "key", "id").State)
 
-	t.Run("pending while being withdrawn", func(t *testing.T) {
-		c.Isolate(n.ID())
-		waiter.Cancel()
-		require.ErrorIs(t, waiter.Err(), context.Canceled)
-		require.Equal(t, coordinator.RequestPending, lookup("next").State)
-		_, err := n.Coordinator().LookupRequest(ctx, "key", "id")
-		require.ErrorIs(t, err, coordinator.ErrUnavailable)
-		c.WaitDropped(t, n.ID())
-		c.Heal()
-		c.WaitFor(t, func() bool { return lookup("next").State == coordinator.RequestAbsent })
-	})
-	t.Run("absent after restart", func(t *testing.T) {
-		n.Kill()
-		n.Restart()
-		require.NoError(t, c.WaitReady(ctx))
-		require.Equal(t, coordinator.RequestAbsent, lookup("id").State)
+		t.Run("pending while being withdrawn", func(t *testing.T) {
+			c.Isolate(n.ID())
+			waiter.Cancel()
+			require.ErrorIs(t, waiter.Err(), context.Canceled)
+			require.Equal(t, coordinator.RequestPending, lookup("next").State)
+			_, err := n.Coordinator().LookupRequest(ctx, "key", "id")
+			require.ErrorIs(t, err, coordinator.ErrUnavailable)
+			c.Heal()
+			c.WaitFor(t, func() bool { return lookup("next").State == coordinator.RequestAbsent })
+		})
+		t.Run("absent after restart", func(t *testing.T) {
+			n.Kill()
+			n.Restart()
+			require.NoError(t, c.WaitReady(ctx))
+			require.Equal(t, coordinator.RequestAbsent, lookup("id").State)
+		})
 	})
 }
 
 // The request must be absent as soon as Release returns, never still pending.
 func TestLookupRequest_AbsentAfterRelease(t *testing.T) {
-	t.Parallel()
-	_, n := setup(t, 1)
-	ctx := harness.Context(t)
-	co := n.Coordinator()
-	for range testutil.ByTier(100, 300, 300) {
-		lease, err := co.Acquire(ctx, "key", coordinator.WithRequestID("id"))
-		require.NoError(t, err)
-		require.NoError(t, lease.Release(ctx))
-		require.Equal(t, coordinator.RequestAbsent, n.LookupRequest(t, "key", "id").State)
+	forEachRole(t, func(t *testing.T, r role) {
+		_, n := r.setup(t, 1)
+		ctx := harness.Context(t)
+		co := n.Coordinator()
+		for range testutil.ByTier(50, 150, 300) {
+			lease, err := co.Acquire(ctx, "key", coordinator.WithRequestID("id"))
+			require.NoError(t, err)
+			require.NoError(t, lease.Release(ctx))
+			require.Equal(t, coordinator.RequestAbsent, n.LookupRequest(t, "key", "id").State)
+		}
+	})
+}
+
+// keysErr returns the error that Keys yields, if any.
+func keysErr(ctx context.Context, co *coordinator.Coordinator) (last error) {
+	for _, err := range co.Keys(ctx, 0) {
+		last = err
 	}
+	return last
 }
 
 // localKeys collects the results of Keys into a map.
@@ -75,88 +84,101 @@ func localKeys(t *testing.T, n *harness.Node, queue int) map[string]coordinator.
 	return all
 }
 
-func TestKeys_ReadsLocalReplica(t *testing.T) {
-	t.Parallel()
-	c, n := setup(t, 3)
-	held, other, own := c.KeyIn(1, "held"), c.KeyIn(2, "other"), c.KeyIn(2, "own")
-	lease := c.Node(2).Acquire(t, held, coordinator.WithMetadata("holder"), coordinator.WithRequestID("id"))
-	for i := range 3 {
-		c.Node(3).StartAcquire(t, held, coordinator.WithMetadata(fmt.Sprint("waiter ", i)))
-		c.Node(2).WaitQueueLen(t, held, i+1)
-	}
-	c.Node(3).Acquire(t, other)
-	n.Acquire(t, own)
-	co := n.Coordinator()
-	require.NoError(t, co.WaitReady(harness.Context(t)))
-	c.Isolate(n.ID())
+func TestKeys_ReadsOneReplica(t *testing.T) {
+	forEachRole(t, func(t *testing.T, r role) {
+		c, n := r.setup(t, 3)
+		held, other, own := c.KeyIn(1, "held"), c.KeyIn(2, "other"), c.KeyIn(2, "own")
+		lease := c.Node(2).Acquire(t, held, coordinator.WithMetadata("holder"), coordinator.WithRequestID("id"))
+		for i := range 3 {
+			c.Node(3).StartAcquire(t, held, coordinator.WithMetadata(fmt.Sprint("waiter ", i)))
+			c.Node(2).WaitQueueLen(t, held, i+1)
+		}
+		c.Node(3).Acquire(t, other)
+		n.Acquire(t, own)
+		co := n.Coordinator()
+		require.NoError(t, c.WaitEqualDumps(harness.Context(t)))
+		for _, link := range [][2]int{{1, 2}, {2, 3}, {3, 1}} { // no quorum is needed
+			c.Partition(link[0], link[1])
+		}
 
-	keys := localKeys(t, n, 2)
-	require.Len(t, keys, 3)
-	got := keys[held]
-	require.Equal(t, 1, got.Group)
-	require.Equal(t, harness.TTL, got.TTL)
-	require.Equal(t, coordinator.NodeID(2), got.Holder.Node)
-	require.Equal(t, lease.Token(), got.Holder.Token)
-	require.Equal(t, "holder", got.Holder.Metadata)
-	require.Equal(t, "id", got.Holder.RequestID)
-	require.Equal(t, 3, got.Waiters)
-	require.Len(t, got.Queue, 2)
-	require.Equal(t, "waiter 0", got.Queue[0].Metadata)
-	require.Equal(t, "waiter 1", got.Queue[1].Metadata)
-	require.Equal(t, coordinator.NodeID(3), keys[other].Holder.Node)
-	require.Empty(t, keys[other].Queue)
+		keys := localKeys(t, n, 2)
+		require.Len(t, keys, 3)
+		got := keys[held]
+		require.Equal(t, 1, got.Group)
+		require.Equal(t, harness.TTL, got.TTL)
+		require.Equal(t, coordinator.NodeID(2), got.Holder.Node)
+		require.Equal(t, lease.Token(), got.Holder.Token)
+		require.Equal(t, "holder", got.Holder.Metadata)
+		require.Equal(t, "id", got.Holder.RequestID)
+		require.Equal(t, 3, got.Waiters)
+		require.Len(t, got.Queue, 2)
+		require.Equal(t, "waiter 0", got.Queue[0].Metadata)
+		require.Equal(t, "waiter 1", got.Queue[1].Metadata)
+		require.Equal(t, coordinator.NodeID(3), keys[other].Holder.Node)
+		require.Empty(t, keys[other].Queue)
 
-	for key, want := range localKeys(t, n, 1) {
-		state, found, err := co.InspectLocal(t.Context(), key, 1)
+		for key, want := range localKeys(t, n, 1) {
+			state, found, err := co.InspectLocal(t.Context(), key, 1)
+			require.NoError(t, err)
+			require.True(t, found)
+			state.Remaining = want.Remaining // changes between the calls
+			require.Equal(t, want, state)
+		}
+		for range co.Keys(t.Context(), 0) {
+			break // panics if the iterator continues with the next group
+		}
+		_, found, err := co.InspectLocal(t.Context(), "free", 1)
 		require.NoError(t, err)
-		require.True(t, found)
-		state.Remaining = want.Remaining // changes between the calls
-		require.Equal(t, want, state)
-	}
-	for range co.Keys(t.Context(), 0) {
-		break // panics if the iterator continues with the next group
-	}
-	_, found, err := co.InspectLocal(t.Context(), "free", 1)
-	require.NoError(t, err)
-	require.False(t, found)
-	_, _, err = co.InspectLocal(t.Context(), "", 1)
-	require.ErrorIs(t, err, coordinator.ErrInvalid)
+		require.False(t, found)
+		_, _, err = co.InspectLocal(t.Context(), "", 1)
+		require.ErrorIs(t, err, coordinator.ErrInvalid)
 
-	n.Close()
-	require.Len(t, localKeys(t, n, 0), 3)
+		n.Close()
+		if r == member {
+			require.Len(t, localKeys(t, n, 0), 3)
+		} else {
+			require.ErrorIs(t, keysErr(t.Context(), co), coordinator.ErrClosed)
+		}
+	})
 }
 
 // Remaining counts down from the validity period (0.9 TTL) for the node's own
 // leases, and from the full TTL for those of other nodes.
 func TestKeys_Remaining(t *testing.T) {
-	t.Parallel()
-	c, n := setup(t, 3, harness.StableLeaders())
-	c.Node(2).Acquire(t, "other")
-	n.Acquire(t, "own")
-	require.NoError(t, n.Coordinator().WaitReady(harness.Context(t)))
-	remaining := func() (own, other time.Duration) {
-		keys := localKeys(t, n, 0)
-		return keys["own"].Remaining, keys["other"].Remaining
-	}
-	own, other := remaining()
-	require.LessOrEqual(t, own, harness.TTL*9/10)
-	require.Greater(t, own, harness.TTL*8/10)
-	require.LessOrEqual(t, other, harness.TTL)
-	require.Greater(t, other, harness.TTL*9/10)
+	forEachRole(t, func(t *testing.T, r role) {
+		c, n := r.setup(t, 3, harness.StableLeaders())
+		c.Node(2).Acquire(t, "other")
+		n.Acquire(t, "own")
+		require.NoError(t, n.Coordinator().WaitReady(harness.Context(t)))
+		remaining := func() (own, other time.Duration) {
+			keys := localKeys(t, n, 0)
+			return keys["own"].Remaining, keys["other"].Remaining
+		}
+		own, other := remaining()
+		require.LessOrEqual(t, own, harness.TTL*9/10)
+		require.Greater(t, own, harness.TTL*8/10)
+		require.LessOrEqual(t, other, harness.TTL)
+		require.Greater(t, other, harness.TTL*9/10)
 
-	c.Isolate(n.ID())
-	n.Clock().Advance(harness.TTL / 2)
-	laterOwn, laterOther := remaining()
-	require.LessOrEqual(t, laterOwn, own-harness.TTL/2)
-	require.LessOrEqual(t, laterOther, other-harness.TTL/2)
-	require.Positive(t, laterOwn)
-	require.Positive(t, laterOther)
+		if r == client {
+			return // an isolated client cannot read
+		}
+		c.Isolate(n.ID())
+		n.Clock().Advance(harness.TTL / 2)
+		laterOwn, laterOther := remaining()
+		require.LessOrEqual(t, laterOwn, own-harness.TTL/2)
+		require.LessOrEqual(t, laterOther, other-harness.TTL/2)
+		require.Positive(t, laterOwn)
+		require.Positive(t, laterOther)
 
-	n.Clock().Advance(harness.TTL)
-	laterOwn, laterOther = remaining()
-	require.Zero(t, laterOwn)
-	require.Zero(t, laterOther)
-	for _, s := range n.Status().Groups[0].Sessions {
-		require.GreaterOrEqual(t, s.SinceRenewal, harness.TTL)
-	}
+		n.Clock().Advance(harness.TTL)
+		laterOwn, laterOther = remaining()
+		require.Zero(t, laterOwn)
+		require.Zero(t, laterOther)
+		sessions := n.GroupStatus("own").Sessions
+		require.NotEmpty(t, sessions)
+		for _, s := range sessions {
+			require.GreaterOrEqual(t, s.SinceRenewal, harness.TTL)
+		}
+	})
 }

@@ -17,21 +17,24 @@ import (
 )
 
 func TestLease_SurvivesGarbageCollection(t *testing.T) {
-	var logs testutil.Buffer
-	c := locktest.New(t, 1, locktest.WithLogger(slog.New(slog.NewTextHandler(&logs, nil)))).Node(1).Coordinator()
-	lease, err := c.Acquire(t.Context(), "dropped", coordinator.WithTTL(time.Hour))
-	require.NoError(t, err)
-	tok := lease.Token()
+	forEachRole(t, func(t *testing.T, r role) {
+		var logs testutil.Buffer
+		_, n := r.setup(t, 1, locktest.WithLogger(slog.New(slog.NewTextHandler(&logs, nil))))
+		c := n.Coordinator()
+		lease, err := c.Acquire(t.Context(), "dropped", coordinator.WithTTL(time.Hour))
+		require.NoError(t, err)
+		tok := lease.Token()
 
-	require.Eventually(t, func() bool {
-		runtime.GC()
-		return strings.Contains(logs.String(), "key=dropped")
-	}, time.Minute, 10*time.Millisecond, "leak was not logged")
+		require.Eventually(t, func() bool {
+			runtime.GC()
+			return strings.Contains(logs.String(), "key=dropped")
+		}, time.Minute, 10*time.Millisecond, "leak was not logged")
 
-	_, err = c.TryAcquire(t.Context(), "dropped")
-	var locked *coordinator.LockedError
-	require.ErrorAs(t, err, &locked)
-	require.Equal(t, tok, locked.Holders[0].Token)
+		_, err = n.TryAcquire(t, "dropped")
+		var locked *coordinator.LockedError
+		require.ErrorAs(t, err, &locked)
+		require.Equal(t, tok, locked.Holders[0].Token)
+	})
 }
 
 // fullPipe blocks writes from the time full is set until drained is closed.

@@ -191,27 +191,28 @@ func (c *Cluster) WaitLinkDropped(t testing.TB, from, to int) {
 }
 
 // Counts holds the number of proposed expiries and the number of dropped frames
-// sent to or from node 1.
+// sent to or from the holder.
 type Counts struct{ Expiries, Dropped uint64 }
 
-// PartitionHolder acquires a key on node 1 with the minimum TTL, requests it on
+// PartitionHolder acquires a key on n with the minimum TTL, requests it on
 // node 2, acquires and releases another key rounds times, and calls partition. It
 // returns the lease, node 2's request and the counts before the partition.
 //
 // CPU load can expire such a short lease early, so PartitionHolder retries until
 // the lease is still held when the partition begins.
-func (c *Cluster) PartitionHolder(t testing.TB, rounds int, partition func()) (*coordinator.Lease, *Pending, Counts) {
+func (n *Node) PartitionHolder(t testing.TB, rounds int, partition func()) (*coordinator.Lease, *Pending, Counts) {
 	t.Helper()
 	const attempts = 20
+	c := n.cluster
 	for attempt := range attempts {
-		key := fmt.Sprintf("key-%d", c.Node(1).Coordinator().Status().Acquired)
+		key := fmt.Sprintf("key-%d", n.Status().Acquired)
 		require.NoError(t, c.MoveLeader(Context(t), key, 2+attempt%2))
-		lease := c.Node(1).Acquire(t, key, coordinator.WithTTL(locktest.MinTTL))
+		lease := n.Acquire(t, key, coordinator.WithTTL(locktest.MinTTL))
 		next := c.Node(2).StartAcquire(t, key)
 		for range rounds {
-			Release(t, c.Node(1).Acquire(t, key+"-other"))
+			Release(t, n.Acquire(t, key+"-other"))
 		}
-		before := Counts{c.Stats().ExpiriesProposed, c.Dropped(1)}
+		before := Counts{c.Stats().ExpiriesProposed, c.Dropped(n.ID())}
 		partition()
 		if lease.Held() {
 			return lease, next, before

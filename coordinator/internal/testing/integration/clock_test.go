@@ -112,7 +112,7 @@ func TestClock_MaximumDrift(t *testing.T) {
 			c.Node(2).Clock().SetRate(1.05)
 			c.Node(3).Clock().SetRate(1.05)
 			for round, phase := range phases[i] {
-				lease, next, before := c.PartitionHolder(t, phase, func() { cases[i].partition(c) })
+				lease, next, before := c.Node(1).PartitionHolder(t, phase, func() { cases[i].partition(c) })
 				c.WaitFor(t, func() bool {
 					return next.Returned() || c.Stats().ExpiriesProposed > before.Expiries
 				})

@@ -1,0 +1,257 @@
+package coordinator_test
+
+import (
+	"context"
+	"errors"
+	"os"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
+	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/transport"
+	"github.com/palisade-go/palisade/transport/transporttest"
+)
+
+func TestConnect_InvalidConfig(t *testing.T) {
+	t.Parallel()
+	type config = coordinator.ClientConfig
+	ca := transporttest.NewCA(t)
+	worker := ca.Issue(t, t.TempDir(), transporttest.CertSpec{Cluster: "billing", Client: "worker"})
+	node := ca.Issue(t, t.TempDir(), transporttest.CertSpec{Cluster: "billing", Node: 1})
+	for name, tt := range map[string]struct {
+		change   func(*config)
+		wantText []string
+	}{
+		"zero value":         {func(c *config) { *c = config{} }, []string{"Cluster is missing", "Seeds is empty", "TLS"}},
+		"bad seeds":          {func(c *config) { c.Seeds = []string{"a", ":1", "0.0.0.0:1"} }, []string{"Seeds[0]", "Seeds[1]", "Seeds[2]"}},
+		"bad Cluster":        {func(c *config) { c.TLS, c.Cluster = transport.Insecure, "a/b" }, []string{"Cluster", "a/b"}},
+		"bad Name":           {func(c *config) { c.TLS, c.Name = transport.Insecure, "a/b" }, []string{"Name", "a/b"}},
+		"Name not certified": {func(c *config) { c.Name = "admin" }, []string{`"admin"`, `"worker"`}},
+		"space in Instance":  {func(c *config) { c.Instance = "a b" }, []string{`Instance is "a b"`}},
+		"long Instance":      {func(c *config) { c.Instance = strings.Repeat("i", 129) }, []string{"Instance", "128"}},
+		"short TTL":          {func(c *config) { c.TTL = time.Millisecond }, []string{"TTL is 1ms"}},
+		"negative limit":     {func(c *config) { c.Limits.MaxKeys = -1 }, []string{"Limits.MaxKeys is -1"}},
+		"nil observer":       {func(c *config) { c.Observers = []coordinator.Observer{nil} }, []string{"Observers[0] is nil"}},
+		"missing key":        {func(c *config) { c.TLS.KeyFile = "missing.key" }, []string{"missing.key"}},
+		"member certificate": {func(c *config) { c.TLS = node }, []string{"palisade://billing/1", "palisade://billing/client/"}},
+		"other cluster":      {func(c *config) { c.Cluster = "reports" }, []string{"billing", "reports"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			cfg := config{Cluster: "billing", Seeds: []string{"a.example:7400"}, TLS: worker}
+			tt.change(&cfg)
+			_, err := coordinator.Connect(t.Context(), cfg)
+			require.ErrorIs(t, err, coordinator.ErrInvalid)
+			require.Equal(t, coordinator.OutcomeNotApplied, harness.Outcome(t, err))
+			for _, text := range tt.wantText {
+				require.ErrorContains(t, err, text)
+			}
+		})
+	}
+}
+
+func TestConnect_TLS(t *testing.T) {
+	t.Parallel()
+	ca, ctx, seeds := transporttest.NewCA(t), harness.Context(t), testutil.ReserveAddrs(t, 1)
+	worker := transporttest.CertSpec{Cluster: "billing", Client: "worker"}
+	cfg := coordinator.Config{
+		Dir: t.TempDir(), Cluster: "billing", NodeID: 1, Peers: map[coordinator.NodeID]string{1: seeds[0]},
+		TLS: ca.Issue(t, t.TempDir(), worker),
+	}
+	_, err := coordinator.Open(ctx, cfg)
+	require.ErrorIs(t, err, coordinator.ErrInvalid)
+	require.ErrorContains(t, err, "palisade://billing/client/worker")
+
+	cfg.TLS = ca.Issue(t, t.TempDir(), transporttest.CertSpec{Cluster: "billing", Node: 1})
+	node, err := coordinator.Open(ctx, cfg)
+	require.NoError(t, err)
+	defer func() { require.NoError(t, node.Close()) }()
+	connect := func(t *testing.T, cluster string, files transport.TLS) *coordinator.Coordinator {
+		co, err := coordinator.Connect(ctx, coordinator.ClientConfig{Cluster: cluster, Seeds: seeds, TLS: files, TTL: harness.TTL})
+		require.NoError(t, err)
+		t.Cleanup(func() { require.NoError(t, co.Close()) })
+		return co
+	}
+
+	t.Run("shared certificate", func(t *testing.T) {
+		files := ca.Issue(t, t.TempDir(), worker)
+		first, second := connect(t, "billing", files), connect(t, "billing", files)
+		_, err := first.Acquire(ctx, "key")
+		require.NoError(t, err)
+		_, err = harness.Retry(t, func(ctx context.Context) (*coordinator.Lease, error) { return second.TryAcquire(ctx, "key") })
+		var locked *coordinator.LockedError
+		require.ErrorAs(t, err, &locked)
+		host, _ := os.Hostname()
+		require.Equal(t, coordinator.Process{Client: "worker", Instance: host}, locked.Holders[0].Process)
+	})
+	for name, tt := range map[string]struct {
+		cluster  string
+		files    transport.TLS
+		want     coordinator.RejectReason
+		wantText string
+	}{
+		"wrong cluster":    {"reports", ca.Issue(t, t.TempDir(), transporttest.CertSpec{Cluster: "reports", Client: "worker"}), coordinator.RejectCluster, "billing"},
+		"untrusted client": {"billing", transporttest.NewCA(t).Issue(t, t.TempDir(), worker, ca), coordinator.RejectCertificate, "trusted CA"},
+		"untrusted member": {"billing", transporttest.NewCA(t).Issue(t, t.TempDir(), worker), coordinator.RejectCertificate, "trusted CA"},
+		"no TLS":           {"billing", transport.Insecure, coordinator.RejectHandshake, "TLS"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			co := connect(t, tt.cluster, tt.files)
+			_, err := co.Acquire(ctx, "key")
+			require.NoError(t, ctx.Err(), "Acquire kept waiting: %v", err)
+			for _, err := range []error{err, co.WaitReady(ctx), co.Ready(), co.Status().Peers[0].Err} {
+				var rejected *coordinator.PeerRejectedError
+				require.ErrorAs(t, err, &rejected)
+				require.Equal(t, tt.want, rejected.Reason, "%v", err)
+				require.ErrorContains(t, err, tt.wantText)
+			}
+		})
+	}
+}
+
+// startCalls starts every call that needs a connection.
+func startCalls(ctx context.Context, co *coordinator.Coordinator) map[string]<-chan error {
+	results := map[string]<-chan error{}
+	for name, call := range map[string]func() error{
+		"Acquire":       func() error { _, err := co.Acquire(ctx, "a"); return err },
+		"AcquireWithID": func() error { _, err := co.Acquire(ctx, "b", coordinator.WithRequestID("id")); return err },
+		"AcquireAll":    func() error { _, err := co.AcquireAll(ctx, []string{"c", "d"}); return err },
+		"TryAcquire":    func() error { _, err := co.TryAcquire(ctx, "e"); return err },
+		"TryAcquireAll": func() error { _, err := co.TryAcquireAll(ctx, []string{"f", "g"}); return err },
+		"Do":            func() error { return co.Do(ctx, "h", func(context.Context, *coordinator.Lease) error { return nil }) },
+		"Inspect":       func() error { _, err := co.Inspect(ctx, "a"); return err },
+		"InspectLocal":  func() error { _, _, err := co.InspectLocal(ctx, "a", 1); return err },
+		"LookupRequest": func() error { _, err := co.LookupRequest(ctx, "b", "id"); return err },
+		"Keys":          func() error { return keysErr(ctx, co) },
+		"WaitReady":     func() error { return co.WaitReady(ctx) },
+	} {
+		results[name] = harness.Go(call)
+	}
+	return results
+}
+
+func TestClient_NeverConnected(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		env := hooks.Env{LookupHost: func(context.Context, string) ([]string, error) { return nil, errors.New("no such host") }}
+		co, err := coordinator.Connect(hooks.With(t.Context(), env), coordinator.ClientConfig{
+			Cluster: "billing", Seeds: []string{"members:7400"}, TLS: transport.Insecure, Observers: []coordinator.Observer{propagator{}},
+		})
+		require.NoError(t, err)
+		defer co.Close()
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		for name, result := range startCalls(ctx, co) {
+			err := <-result
+			require.ErrorIs(t, err, coordinator.ErrUnavailable, name)
+			require.ErrorContains(t, err, "seed members:7400 unreachable: no such host", name)
+			require.Equal(t, coordinator.OutcomeNotApplied, harness.Outcome(t, err), name)
+			blocks := strings.HasPrefix(name, "Acquire") || name == "Do" || name == "WaitReady"
+			require.Equal(t, blocks, errors.Is(err, context.DeadlineExceeded), name)
+		}
+		require.ErrorIs(t, co.Ready(), coordinator.ErrUnavailable)
+		require.NoError(t, co.Live())
+		status := co.Status()
+		require.False(t, status.Admitted)
+		require.Empty(t, status.Groups)
+		require.EqualValues(t, 6, status.Unavailable)
+
+		results, start := startCalls(t.Context(), co), time.Now()
+		synctest.Wait()
+		require.NoError(t, co.Shutdown(t.Context()))
+		for name, result := range results {
+			require.ErrorIs(t, <-result, coordinator.ErrClosed, name)
+		}
+		require.Zero(t, time.Since(start))
+		harness.RequireClosed(t, co)
+	})
+}
+
+func TestClient_StartsBeforeMembers(t *testing.T) {
+	t.Parallel()
+	c := harness.New(t, 1)
+	c.Node(1).Close()
+	n := c.AddClient()
+	valid, tooShort := n.StartAcquire(t, "a"), n.StartAcquire(t, "b", coordinator.WithTTL(time.Second))
+	c.WaitFor(t, func() bool { return len(n.Status().Peers) > 0 })
+	tooShort.RequireBlocked() // the minimum TTL is not known yet
+
+	c.Node(1).Restart(func(cfg *coordinator.Config) { cfg.ElectionTimeout = 300 * time.Millisecond })
+	harness.RequireHeld(t, valid.Lease())
+	require.ErrorIs(t, tooShort.Err(), coordinator.ErrInvalid)
+	require.ErrorContains(t, tooShort.Err(), "must be 1.2s")
+}
+
+func TestClientLimits(t *testing.T) {
+	t.Parallel()
+	start := func(t *testing.T, limits coordinator.ClientLimits) (*harness.Cluster, *harness.Node) {
+		t.Parallel()
+		return client.setup(t, 1, locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Groups, cfg.ClientLimits = 1, limits }))
+	}
+	requireFull := func(t *testing.T, n *harness.Node, limit string) {
+		err := n.StartAcquire(t, "b").Err()
+		require.ErrorIs(t, err, coordinator.ErrQueueFull)
+		require.ErrorContains(t, err, limit)
+		require.Equal(t, coordinator.OutcomeNotApplied, harness.Outcome(t, err))
+		require.EqualValues(t, 1, n.Status().RejectedQueueFull)
+	}
+	t.Run("MaxSessions", func(t *testing.T) {
+		c, first := start(t, coordinator.ClientLimits{MaxSessions: 1})
+		lease, second := first.Acquire(t, "a"), c.AddClient()
+		requireFull(t, second, "ClientLimits.MaxSessions")
+		c.Node(1).Acquire(t, "member")
+		harness.Release(t, lease)
+		// Each client evicts the other's idle session.
+		harness.Release(t, second.Acquire(t, "b"))
+		first.Acquire(t, "b")
+	})
+	t.Run("MaxBytes", func(t *testing.T) {
+		c, n := start(t, coordinator.ClientLimits{MaxBytes: 2 * (256 + 128 + len("a"))})
+		lease := n.Acquire(t, "a")
+		requireFull(t, n, "ClientLimits.MaxBytes")
+		c.Node(1).Acquire(t, "member")
+		harness.Release(t, lease)
+		n.Acquire(t, "b")
+	})
+	t.Run("MaxConnections", func(t *testing.T) {
+		c, first := start(t, coordinator.ClientLimits{MaxConnections: 2})
+		second := c.AddClient()
+		waiting := second.StartAcquire(t, "a")
+		c.WaitFor(t, func() bool { return len(second.Status().Peers) > 0 })
+		require.ErrorContains(t, second.Coordinator().Ready(), "MaxConnections")
+		first.Close()
+		harness.RequireHeld(t, waiting.Lease())
+	})
+}
+
+func TestClient_ClusterChanged(t *testing.T) {
+	t.Parallel()
+	for name, epoch := range map[string]uint64{"same epoch": 0, "higher epoch": 1} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c, n := client.setup(t, 1)
+			for range 20 { // with the same epoch, only the shorter log reveals the change
+				harness.Release(t, n.Acquire(t, "key"))
+			}
+			lease, waiting := n.Acquire(t, "key"), n.StartAcquire(t, "key")
+			c.Node(1).Kill()
+			require.NoError(t, os.RemoveAll(c.Node(1).Dir()))
+			c.Node(1).Restart(func(cfg *coordinator.Config) { cfg.Epoch = epoch })
+
+			harness.Receive(t, lease.Done())
+			for _, err := range []error{lease.Err(), waiting.Err(), n.Status().Err, n.Coordinator().Ready()} {
+				require.ErrorIs(t, err, coordinator.ErrClusterChanged)
+			}
+			harness.RequireClosed(t, n.Coordinator())
+			n.Restart()
+			require.Equal(t, epoch, n.Acquire(t, "key").Token().Epoch())
+		})
+	}
+}
