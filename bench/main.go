@@ -37,7 +37,7 @@ import (
 
 // allDrivers returns the supported systems in run order.
 func allDrivers() []driver.Driver {
-	return []driver.Driver{palisade.Driver{}, etcd.Driver{}, zookeeper.Driver{}, redis.Driver{}, postgres.Driver{}}
+	return []driver.Driver{palisade.Driver{}, palisade.ClientDriver{}, etcd.Driver{}, zookeeper.Driver{}, redis.Driver{}, postgres.Driver{}}
 }
 
 // roles returns the services that this program can run as a child process.
@@ -48,7 +48,7 @@ func roles() map[string]func() process.Service {
 		etcd.Role:     etcd.NewServer,
 		holder.Role: func() process.Service {
 			return holder.NewClient(map[string]holder.Dialer{
-				"etcd": etcd.Dial, "zookeeper": zookeeper.Dial, "redis": redis.Dial, "postgres": postgres.Dial,
+				"clients": palisade.Dial, "etcd": etcd.Dial, "zookeeper": zookeeper.Dial, "redis": redis.Dial, "postgres": postgres.Dial,
 			})
 		},
 	}
@@ -81,14 +81,20 @@ type settings struct {
 	trial     workload.Trial
 	dir       string
 	out       string
+	profiles  string
 	command   string // command line without local paths
 }
 
-func bench(ctx context.Context, args []string) error {
+func bench(ctx context.Context, args []string) (err error) {
 	s, err := parse(args)
 	if err != nil {
 		return err
 	}
+	stopProfile, err := process.Profile(s.profiles, "bench")
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, stopProfile()) }()
 	r := newRun(s, os.Stdout)
 	r.results.Command = s.command
 	if err := r.runRounds(ctx); err != nil {
@@ -116,8 +122,10 @@ func parse(args []string) (settings, error) {
 	flags.DurationVar(&s.trial.Idle, "idle", 10*time.Second, "measurement time of idle workloads")
 	flags.IntVar(&s.trial.Leases, "leases", 1_000_000, "number of leases in the leases workload")
 	flags.IntVar(&s.trial.Waiters, "waiters", 100_000, "number of queued requests in the waiters workload")
+	flags.IntVar(&s.trial.Holders, "holders", 500, "number of clients in the idle-holders workload")
+	flags.StringVar(&s.profiles, "cpuprofile", "", "directory for a CPU profile of each Go process")
 	flags.StringVar(&s.dir, "dir", ".", "parent directory for cluster data; must be on disk")
-	flags.StringVar(&s.out, "out", "results", "output directory for results.json, tables.md and charts")
+	flags.StringVar(&s.out, "out", "results", "output directory for results.json, results.csv, tables.md and charts")
 	s.trial.KillAfter, s.trial.FailoverDuration = killAfter, failoverDuration
 	if err := flags.Parse(args); err != nil {
 		return s, err
@@ -125,8 +133,8 @@ func parse(args []string) (settings, error) {
 	if flags.NArg() > 0 {
 		return s, fmt.Errorf("unexpected argument %q", flags.Arg(0))
 	}
-	if s.rounds < 1 || s.trial.Duration <= 0 || s.trial.Warmup < 0 || s.trial.Settle < 0 || s.trial.Idle <= 0 || s.trial.Leases < 1 || s.trial.Waiters < 1 {
-		return s, errors.New("-rounds, -for, -idle, -leases and -waiters must be positive; -warm and -settle must not be negative")
+	if s.rounds < 1 || s.trial.Duration <= 0 || s.trial.Warmup < 0 || s.trial.Settle < 0 || s.trial.Idle <= 0 || min(s.trial.Leases, s.trial.Waiters, s.trial.Holders) < 1 {
+		return s, errors.New("-rounds, -for, -idle, -leases, -waiters and -holders must be positive; -warm and -settle must not be negative")
 	}
 	s.command = command(flags)
 	var err error
@@ -141,7 +149,7 @@ func parse(args []string) (settings, error) {
 func command(flags *flag.FlagSet) string {
 	words := []string{"go", "run", "."}
 	flags.Visit(func(f *flag.Flag) {
-		if f.Name != "dir" && f.Name != "out" {
+		if f.Name != "dir" && f.Name != "out" && f.Name != "cpuprofile" {
 			words = append(words, "-"+f.Name, f.Value.String())
 		}
 	})

@@ -28,8 +28,8 @@ func TestMain(m *testing.M) {
 func TestParse_Defaults(t *testing.T) {
 	s, err := parse(nil)
 	require.NoError(t, err)
-	require.Equal(t, []string{"palisade", "etcd", "zookeeper", "redis", "postgres"}, systemNames())
-	require.Len(t, s.systems, 5)
+	require.Equal(t, []string{"palisade", "clients", "etcd", "zookeeper", "redis", "postgres"}, systemNames())
+	require.Len(t, s.systems, 6)
 	require.NotEmpty(t, s.workloads)
 	require.Equal(t, 3, s.rounds)
 	require.Equal(t, 3*time.Second, s.trial.Duration)
@@ -140,4 +140,21 @@ func TestBench_Smoke(t *testing.T) {
 	left, err := os.ReadDir(dir)
 	require.NoError(t, err)
 	require.Empty(t, left)
+}
+
+func TestBench_Clients(t *testing.T) {
+	out := t.TempDir()
+	require.NoError(t, bench(t.Context(), []string{
+		"-peers", "clients", "-only", "on-leader,own-16,connect,idle-holders", "-rounds", "1",
+		"-for", "300ms", "-warm", "50ms", "-settle", "100ms", "-idle", "100ms", "-holders", "10",
+		"-dir", diskDir(t), "-out", out, "-cpuprofile", out,
+	}))
+	csv, err := os.ReadFile(filepath.Join(out, "results.csv"))
+	require.NoError(t, err)
+	for _, row := range []string{`on-leader,acquire p50 \(ms\)`, `own-16,pairs/s`, `connect,to first lease p50 \(ms\)`, `idle-holders,heap \(MiB\)`} {
+		require.Regexp(t, row+`,clients,[0.]*[1-9]`, string(csv))
+	}
+	profiles, err := filepath.Glob(filepath.Join(out, "palisade-*.pprof"))
+	require.NoError(t, err)
+	require.Len(t, profiles, 2*driver.Members, "two clusters")
 }

@@ -229,16 +229,16 @@ func (r *run) withCluster(ctx context.Context, p driver.Driver, groups int, do f
 
 // publish prints the tables and writes all output files.
 func (r *run) publish() error {
-	var tables, raw bytes.Buffer
+	var tables, raw, csv bytes.Buffer
 	r.results.WriteTables(&tables)
-	if err := r.results.WriteJSON(&raw); err != nil {
+	if err := errors.Join(r.results.WriteJSON(&raw), r.results.WriteCSV(&csv)); err != nil {
 		return err
 	}
 	r.logf("\n%s", tables.String())
 	if err := os.MkdirAll(r.out, 0o755); err != nil {
 		return err
 	}
-	for name, content := range map[string][]byte{"results.json": raw.Bytes(), "tables.md": tables.Bytes()} {
+	for name, content := range map[string][]byte{"results.json": raw.Bytes(), "results.csv": csv.Bytes(), "tables.md": tables.Bytes()} {
 		if err := os.WriteFile(filepath.Join(r.out, name), content, 0o644); err != nil {
 			return err
 		}

@@ -47,7 +47,7 @@ const TTL = 15 * time.Second
 // Cluster is a running instance of a system.
 type Cluster interface {
 	// Pools returns three worker pools. In a replicated system, pool i uses member
-	// i.
+	// i, unless its client selects a member itself.
 	Pools() []Pool
 	// PIDs returns the members' process IDs.
 	PIDs() []int
@@ -88,6 +88,15 @@ type Holder interface {
 	Kill() error
 	// Restore restarts the process if it was a cluster member.
 	Restore(ctx context.Context) error
+}
+
+// Connector is a Cluster that supports the workloads with many clients.
+type Connector interface {
+	// Connect returns a Locker with a dedicated client. It need not wait for a
+	// connection.
+	Connect(ctx context.Context) (loadgen.Locker, error)
+	// Stats returns the statistics of each member.
+	Stats(ctx context.Context) ([]Stats, error)
 }
 
 // LocalPools converts in-process pools to the Pool interface.

@@ -38,7 +38,11 @@ func Serve(roles map[string]func() Service) (status int, isChild bool) {
 		fmt.Fprintf(os.Stderr, "bench: unknown role %q\n", role)
 		return 2, true
 	}
-	if err := serve(newService()); err != nil {
+	stopProfile, err := Profile(os.Getenv(profileEnv), role)
+	if err == nil {
+		err = errors.Join(serve(newService()), stopProfile())
+	}
+	if err != nil {
 		fmt.Fprintln(os.Stderr, "bench:", err)
 		return 1, true
 	}

@@ -114,7 +114,7 @@ func (r *Results) plotPanel(spec panel) (*plot.Plot, error) {
 		}
 		bar.Horizontal, bar.XMin, bar.LineStyle.Width = true, y, 0
 		bar.Color = color.Gray{Y: 0xaa}
-		if system == palisade {
+		if system == palisade || system == clients {
 			bar.Color = color.RGBA{R: 0x2f, G: 0xbf, B: 0x8f, A: 0xff}
 		}
 		label.Offset = vg.Point{X: 4, Y: -3}

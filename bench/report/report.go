@@ -116,7 +116,8 @@ type target struct {
 	leases int
 }
 
-const palisade = "palisade"
+// The systems whose workers run on Palisade members and on Palisade clients.
+const palisade, clients = "palisade", "clients"
 
 func serial(system string, m workload.Metric) series { return series{"own-1", system, m} }
 func rate(name, system string) series                { return series{name, system, workload.PairsPerSecond} }
@@ -138,6 +139,9 @@ var targets = []target{
 	{text: "idle-8: % of a core", value: series{"idle-8", palisade, workload.CPU}, limit: 3},
 	{text: "idle-64: % of a core", value: series{"idle-64", palisade, workload.CPU}, limit: 12},
 	{text: "startup with 1,000,000 leases, ms", value: series{"leases", palisade, workload.Startup}, limit: 10_000, leases: fullLoad},
+	{text: "own-1: client acquire p50 / member", value: serial(clients, workload.AcquireP50), by: serial(palisade, workload.AcquireP50), limit: 1.4},
+	{text: "on-leader: client acquire p50 / member", value: series{"on-leader", clients, workload.AcquireP50}, by: series{"on-leader", palisade, workload.AcquireP50}, limit: 1.4},
+	{text: "own-256: client throughput / etcd", value: rate("own-256", clients), by: rate("own-256", "etcd"), limit: 4, atLeast: true},
 }
 
 // The outcomes of a Verdict.

@@ -2,6 +2,7 @@ package report
 
 import (
 	"cmp"
+	"encoding/csv"
 	"fmt"
 	"io"
 	"maps"
@@ -126,6 +127,26 @@ func (r *Results) WriteTables(w io.Writer) {
 			fmt.Fprintln(w, "- "+line)
 		}
 	}
+}
+
+// WriteCSV writes one row for each workload, metric and system.
+func (r *Results) WriteCSV(w io.Writer) error {
+	rows := [][]string{{"workload", "metric", "system", "median", "min", "max"}}
+	number := func(f float64) string { return strings.ReplaceAll(formatNumber(f), ",", "") }
+	for _, l := range append([]workload.Workload{{Name: baseline.Name}}, workload.All()...) {
+		for _, m := range workload.Metrics {
+			label := m.Name
+			if m.Unit != "" && m.Unit != "1/s" {
+				label += " (" + m.Unit + ")"
+			}
+			for _, system := range r.systems(l.Name) {
+				if s := r.Summary(l.Name, system, m.Name); s.Rounds > 0 {
+					rows = append(rows, []string{l.Name, label, system, number(s.Median), number(s.Min), number(s.Max)})
+				}
+			}
+		}
+	}
+	return csv.NewWriter(w).WriteAll(rows)
 }
 
 // skips returns one line for each system and skip reason.

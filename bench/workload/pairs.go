@@ -32,21 +32,47 @@ func pairs(k keyPattern, workers int) Workload {
 		Description: fmt.Sprintf("%s %s", plural(workers, "worker"), k.description),
 		Measure: func(ctx context.Context, t Trial) (Values, error) {
 			plan := loadgen.Plan{Workers: workers, Keys: k.keys, Prefix: t.key(name), Warmup: t.Warmup, Duration: t.Duration}
-			result, err := Run(ctx, t.Cluster.Pools(), plan)
-			if err == nil && result.Pairs == 0 {
-				plan.Duration *= slowFactor
-				result, err = Run(ctx, t.Cluster.Pools(), plan)
-			}
-			if err != nil {
-				return nil, err
-			}
-			return valuesOf(result, k.keys)
+			return measurePairs(ctx, t.Cluster.Pools(), plan)
 		},
 	}
 }
 
+func measurePairs(ctx context.Context, pools []driver.Pool, plan loadgen.Plan) (Values, error) {
+	result, err := Run(ctx, pools, plan)
+	if err == nil && result.Pairs == 0 {
+		plan.Duration *= slowFactor
+		result, err = Run(ctx, pools, plan)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return valuesOf(result, plan.Keys)
+}
+
 // Own returns the workload in which each worker uses its own keys.
 func Own(workers int) Workload { return pairs(ownKeys, workers) }
+
+// onLeader is like own-1, but uses only the leader's pool. This is the best case for
+// a member, and therefore the strictest comparison for a client.
+func onLeader() Workload {
+	const name = "on-leader"
+	return Workload{
+		Name:        name,
+		Description: "1 worker that runs on or connects to the leader",
+		Measure: func(ctx context.Context, t Trial) (Values, error) {
+			cluster, ok := t.Cluster.(driver.LeaderKiller)
+			if !ok {
+				return nil, &UnsupportedError{"not replicated"}
+			}
+			plan := loadgen.Plan{Workers: 1, Keys: loadgen.Own, Prefix: t.key(name), Warmup: t.Warmup, Duration: t.Duration}
+			leader, err := cluster.Leader(ctx, plan.Prefix) // by default, all keys are in one group
+			if err != nil {
+				return nil, err
+			}
+			return measurePairs(ctx, t.Cluster.Pools()[leader:leader+1], plan)
+		},
+	}
+}
 
 // grouped returns the own-256 workload with the given number of Raft groups.
 func grouped(groups int) Workload {

@@ -40,8 +40,8 @@ type Trial struct {
 	Settle time.Duration
 	// Idle is the measurement time for an idle cluster.
 	Idle time.Duration
-	// Leases and Waiters are the sizes of the capacity workloads.
-	Leases, Waiters int
+	// Leases, Waiters and Holders are the sizes of the capacity workloads.
+	Leases, Waiters, Holders int
 	// Round is the round number. Lock keys include it so that each round uses
 	// different keys.
 	Round int
@@ -59,13 +59,13 @@ func All() []Workload {
 	return []Workload{
 		// These run first, before client sessions generate keepalive traffic.
 		idle(0), idle(8), idle(64),
-		pairs(ownKeys, 1), pairs(ownKeys, 16), pairs(ownKeys, 256), pairs(ownKeys, 1024),
+		pairs(ownKeys, 1), onLeader(), pairs(ownKeys, 16), pairs(ownKeys, 256), pairs(ownKeys, 1024),
 		pairs(oneKey, 16), pairs(oneKey, 256),
 		pairs(manyKeys, 16),
 		grouped(1), grouped(8), grouped(64),
-		disk(),
+		disk(), connect(),
 		holderCrash(), leaderCrash(),
-		renewing(), leases(), waiters(),
+		renewing(), leases(), waiters(), idleHolders(),
 	}
 }
 
@@ -151,6 +151,14 @@ var (
 	HeapWaiterNode   = Metric{"extra heap/waiter on requester", "B", false}
 	StacksWaiterNode = Metric{"stack/waiter on requester", "B", false}
 
+	FirstLeaseP50   = Metric{"to first lease p50", "ms", false}
+	FirstLeaseP99   = Metric{"to first lease p99", "ms", false}
+	Holders         = Metric{"holders", "", true}
+	Heap            = Metric{"heap", "MiB", false}
+	HeapLargest     = Metric{"largest member heap", "MiB", false}
+	HeapPerClient   = Metric{"heap/client", "B", false}
+	StacksPerClient = Metric{"stack/client", "B", false}
+
 	SyncP50      = Metric{"fdatasync p50", "ms", false}
 	SyncP99      = Metric{"fdatasync p99", "ms", false}
 	RoundTripP50 = Metric{"round trip p50", "ms", false}
@@ -163,6 +171,7 @@ var Metrics = []Metric{
 	ToNextGrant, ToNextGrantByTTL, CPU, SyncsPerPair, BytesPerPair,
 	HeapPerLease, HeapReplica, HeapHolder, Renewals, FillPerSecond, Startup, StartupOpen, StartupCPU, LeasesRecovered,
 	HeapPerWaiter, HeapWaiterNode, StacksWaiterNode,
+	FirstLeaseP50, FirstLeaseP99, Holders, Heap, HeapLargest, HeapPerClient, StacksPerClient,
 	SyncP50, SyncP99, RoundTripP50, RoundTripP99,
 }
 

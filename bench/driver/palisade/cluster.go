@@ -1,6 +1,7 @@
-// Package palisade benchmarks a three-node Palisade cluster. Each node shares a
-// process with its workers, as it would in a service. Nodes use the default
-// settings and, like the other systems, no TLS.
+// Package palisade benchmarks a three-node Palisade cluster. With Driver, each
+// node shares a process with its workers, as it would in a service. With
+// ClientDriver, the workers use clients. Both use the default settings and, like the
+// other systems, no TLS.
 package palisade
 
 import (
@@ -135,20 +136,22 @@ func (c *Cluster) Hold(ctx context.Context, key string, ttl time.Duration) (driv
 	if err != nil {
 		return nil, err
 	}
-	h := &holder{cluster: c, member: (leader + 1) % driver.Members}
+	h := &memberHolder{cluster: c, member: (leader + 1) % driver.Members}
 	return h, c.nodes[h.member].Call(ctx, "Hold", HoldArgs{key, ttl}, &process.Empty{})
 }
 
-// holder is a node that holds a key.
-type holder struct {
+// memberHolder is a node that holds a key.
+type memberHolder struct {
 	cluster *Cluster
 	member  int
 }
 
-func (h *holder) Pool() driver.Pool { return h.cluster.nodes[(h.member+1)%driver.Members].Pool() }
-func (h *holder) Kill() error       { return h.cluster.Kill(h.member) }
+func (h *memberHolder) Pool() driver.Pool { return h.cluster.nodes[(h.member+1)%driver.Members].Pool() }
+func (h *memberHolder) Kill() error       { return h.cluster.Kill(h.member) }
 
-func (h *holder) Restore(ctx context.Context) error { return h.cluster.RestartMember(ctx, h.member) }
+func (h *memberHolder) Restore(ctx context.Context) error {
+	return h.cluster.RestartMember(ctx, h.member)
+}
 
 // Fill implements driver.Loader.
 func (c *Cluster) Fill(ctx context.Context, i int, l driver.Load) error {

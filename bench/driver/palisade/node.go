@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"os"
 	"runtime"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -21,7 +22,10 @@ import (
 // Role is the child process role of a node.
 const Role = "palisade"
 
-const callTimeout = 10 * time.Minute
+const (
+	clusterName = "bench"
+	callTimeout = 10 * time.Minute
+)
 
 // Node is the RPC service of a node process.
 type Node struct {
@@ -44,39 +48,42 @@ type OpenArgs struct {
 // Open opens the node.
 func (n *Node) Open(s OpenArgs, _ *process.Empty) error {
 	node, err := coordinator.Open(context.Background(), coordinator.Config{
-		Dir: s.Dir, Cluster: "bench", NodeID: s.NodeID, Peers: s.Peers, Groups: s.Groups, TLS: transport.Insecure,
+		Dir: s.Dir, Cluster: clusterName, NodeID: s.NodeID, Peers: s.Peers, Groups: s.Groups, TLS: transport.Insecure,
 		Logger: slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn})),
 	})
 	if err != nil {
 		return err
 	}
 	n.node = node
-	n.Workers = loadgen.NewPool(func(context.Context) (loadgen.Locker, error) { return &locker{node: node}, nil })
+	n.Workers = newPool(node)
 	return nil
+}
+
+func newPool(node *coordinator.Coordinator) *loadgen.Pool {
+	return loadgen.NewPool(func(context.Context) (loadgen.Locker, error) { return &locker{node: node}, nil })
 }
 
 // ReadyReply is the result of WaitReady.
 type ReadyReply struct {
-	// Leases is the highest lease count observed during recovery.
+	// Leases is the number of leases in the local replicas.
 	Leases int
 }
 
-// WaitReady waits until every group is ready.
+// WaitReady waits until the local replica of every group is ready.
+// Coordinator.WaitReady alone can succeed through another member.
 func (n *Node) WaitReady(_ process.Empty, reply *ReadyReply) error {
 	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
-	ready := make(chan error, 1)
-	go func() { ready <- n.node.WaitReady(ctx) }()
-	ticker := time.NewTicker(10 * time.Millisecond)
-	defer ticker.Stop()
 	for {
-		leases, _ := n.counts()
-		reply.Leases = max(reply.Leases, leases)
-		select {
-		case err := <-ready:
+		if err := n.node.WaitReady(ctx); err != nil {
 			return err
-		case <-ticker.C:
 		}
+		s := n.node.Status()
+		if !slices.ContainsFunc(s.Groups, func(g coordinator.GroupStatus) bool { return g.Via != s.NodeID }) {
+			reply.Leases, _ = n.counts()
+			return nil
+		}
+		time.Sleep(10 * time.Millisecond)
 	}
 }
 

@@ -1,0 +1,113 @@
+package workload
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/palisade-go/palisade/bench/driver"
+	"github.com/palisade-go/palisade/bench/loadgen"
+	"github.com/palisade-go/palisade/bench/measure"
+)
+
+var errNoConnector = &UnsupportedError{"measured only for Palisade clients"}
+
+// connect measures the time from creating a client to its first lease.
+func connect() Workload {
+	const name = "connect"
+	return Workload{
+		Name:        name,
+		Description: "time from Connect to the first lease, one new client at a time",
+		Measure: func(ctx context.Context, t Trial) (Values, error) {
+			c, ok := t.Cluster.(driver.Connector)
+			if !ok {
+				return nil, errNoConnector
+			}
+			var times measure.Histogram
+			for end := time.Now().Add(t.Duration); time.Now().Before(end); {
+				start := time.Now()
+				client, err := connectAndHold(ctx, c, t.key(name))
+				if err != nil {
+					return nil, err
+				}
+				times.Add(time.Since(start))
+				if err := errors.Join(client.Release(ctx), client.Close()); err != nil {
+					return nil, err
+				}
+			}
+			v := Values{}
+			v.setTime(FirstLeaseP50, times.Quantile(0.5))
+			v.setTime(FirstLeaseP99, times.Quantile(0.99))
+			return v, nil
+		},
+	}
+}
+
+func connectAndHold(ctx context.Context, c driver.Connector, key string) (loadgen.Locker, error) {
+	client, err := c.Connect(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if err := client.Acquire(ctx, []string{key}); err != nil {
+		return nil, errors.Join(err, client.Close())
+	}
+	return client, nil
+}
+
+// idleHolders measures the members' resource use while clients only renew leases.
+func idleHolders() Workload {
+	return Workload{
+		Name:        "idle-holders",
+		Description: "total CPU and memory use of the members while many clients hold one lease each",
+		Exclusive:   true,
+		Measure:     measureIdleHolders,
+	}
+}
+
+func measureIdleHolders(ctx context.Context, t Trial) (v Values, err error) {
+	c, ok := t.Cluster.(driver.Connector)
+	if !ok {
+		return nil, errNoConnector
+	}
+	empty, err := c.Stats(ctx)
+	if err != nil {
+		return nil, err
+	}
+	var clients []loadgen.Locker
+	defer func() {
+		for _, client := range clients {
+			err = errors.Join(err, client.Release(ctx), client.Close()) // Release reports a lost lease
+		}
+	}()
+	// Spread the clients over one renewal interval, as independent processes would be.
+	// Simultaneous renewals would share disk syncs and understate the cost.
+	start, interval := time.Now(), min(driver.TTL/4, t.Settle)/time.Duration(t.Holders)
+	for i := range t.Holders {
+		if err := sleep(ctx, time.Duration(i)*interval-time.Since(start)); err != nil {
+			return nil, err
+		}
+		client, err := connectAndHold(ctx, c, fmt.Sprint("holders/", i))
+		if err != nil {
+			return nil, err
+		}
+		clients = append(clients, client)
+	}
+	if v, err = idle(0).Measure(ctx, t); err != nil {
+		return nil, err
+	}
+	full, err := c.Stats(ctx)
+	if err != nil {
+		return nil, err
+	}
+	holders := float64(t.Holders)
+	v.set(Holders, holders)
+	for i, s := range full {
+		heap := float64(s.Heap) / (1 << 20)
+		v[Heap.Name] += heap
+		v.set(HeapLargest, max(v[HeapLargest.Name], heap))
+		v[HeapPerClient.Name] += heapGrowth(empty[i], s) / holders
+		v[StacksPerClient.Name] += (float64(s.Stacks) - float64(empty[i].Stacks)) / holders
+	}
+	return v, nil
+}
