@@ -106,7 +106,7 @@ func describeLoss(reason coordinator.LossReason) string {
 	case coordinator.LossClosed:
 		return "the node was closed"
 	}
-	return "the lease was missing after a snapshot restore"
+	return "the lease was missing from the group's state"
 }
 
 const (

@@ -23,8 +23,10 @@
 //
 // Records about a request include key, keys (the count, if more than one),
 // request, request_id, token, group and ttl. Depending on the event, they also
-// include from and to (states), duration, remaining, result, outcome, loss and
-// error. Lease metadata and context values are never logged.
+// include from and to (states), duration, remaining, result, outcome, loss,
+// error and blocked_by (the first holder that a request was queued behind, such as
+// "node 2" or "client billing/pod-7"). The group is 0 if a client has not connected
+// yet. Lease metadata and context values are never logged.
 package logs
 
 import (
@@ -157,6 +159,9 @@ func (o *observer) stateChanged(e *coordinator.StateEvent) {
 			attrs = append(attrs, slog.String("loss", e.Loss.String()))
 		case coordinator.StateFailed:
 			attrs = append(attrs, slog.String("result", e.Result.String()), slog.String("outcome", e.Outcome.String()))
+		}
+		if len(e.BlockedBy) > 0 {
+			attrs = append(attrs, slog.String("blocked_by", e.BlockedBy[0].Process.String()))
 		}
 		if text := o.errorText(e.Err); text != "" {
 			attrs = append(attrs, slog.String("error", text))

@@ -257,3 +257,26 @@ func TestObserver_RecordTimeAndSource(t *testing.T) {
 	o.Observe(&coordinator.ExpiryEvent{At: time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC), Group: 1, Leases: 1})
 	require.Regexp(t, `^time=2026-01-01T12:00:00.000Z level=WARN source=\S+/logs\.go:\d+ msg="leases expired" node=1 `, lines.String())
 }
+
+func TestObserver_Client(t *testing.T) {
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	lines, logger := newLog(slog.LevelDebug)
+	c := locktest.New(t, 1)
+	await := func(text string) {
+		require.NoError(t, c.Await(ctx, text, func() bool { return strings.Contains(lines.String(), text) }), lines)
+	}
+	c.Node(1).Close()
+	client := c.AddClient(func(cfg *coordinator.ClientConfig) {
+		cfg.Name, cfg.TTL, cfg.Observers = "job", time.Hour, []coordinator.Observer{logs.New(logger, logs.Options{})}
+	}).Coordinator()
+	_, err := client.Acquire(ctx, "key", coordinator.WithWaitTimeout(time.Millisecond))
+	require.ErrorIs(t, err, coordinator.ErrUnavailable)
+	await("result=unavailable")
+
+	c.Node(1).Restart()
+	for range 2 {
+		go func() { _, _ = client.Acquire(ctx, "key") }()
+	}
+	await(`blocked_by="client job/2"`)
+}

@@ -9,8 +9,9 @@
 //	m.Attach(c)
 //	prometheus.MustRegister(m)
 //
-// All metric names start with palisade_. Labels never contain keys or request
-// IDs, so the number of series depends only on the number of groups and peers.
+// All metric names start with palisade_. Labels never contain keys, request IDs or
+// client names, so the number of series depends only on the number of groups and
+// peers. A client omits the metrics of replicas, peers and the disk.
 //
 // The [observability guide] lists the metrics and links to alerting rules and a
 // Grafana dashboard.
@@ -222,7 +223,7 @@ const tick = time.Second
 
 // Attach adds metrics that are read from c.Status at each scrape. It also starts
 // a goroutine that measures scheduling delay until c.Done is closed. Call Attach
-// once, after Open.
+// once, after Open or Connect.
 func (m *Metrics) Attach(c *coordinator.Coordinator) {
 	m.attached.Store(&statusCollector{c})
 	go func() {
@@ -248,18 +249,27 @@ var (
 	groupIsLeader  = desc("group_is_leader", "Whether this node leads the group (1 or 0).", "group")
 	groupHasLeader = desc("group_has_leader", "Whether this node knows the group's leader (1 or 0).", "group")
 	groupApplied   = desc("group_applied_index", "Last log index applied by the local replica.", "group")
-	groupLeases    = desc("group_leases", "Leases held in the group by all nodes.", "group")
-	groupWaiters   = desc("group_waiters", "Requests queued in the group by all nodes.", "group")
+	groupLeases    = desc("group_leases", "Leases held in the group by all processes.", "group")
+	groupWaiters   = desc("group_waiters", "Requests queued in the group by all processes.", "group")
 	groupQueue     = desc("group_longest_queue", "Length of the group's longest queue.", "group")
 	peerReachable  = desc("peer_reachable", "Whether the last probe of the peer succeeded (1 or 0).", "peer")
 	diskFree       = desc("disk_free_bytes", "Free space on the data directory's file system.")
 	up             = desc("up", "Whether the node is running (1) or has closed or stopped (0).")
 	stopped        = desc("stopped", "Whether the node stopped after a fatal error (1 or 0).")
 	droppedLogs    = desc("log_records_dropped_total", "Log records dropped because Config.Logger was too slow.")
+	isClient       = desc("is_client", "Whether this process is a client (1) or a member (0).")
+	ready          = desc("ready", "Whether this process can take locks in every group (1 or 0).")
+	clients        = desc("connected_clients", "Clients connected to this member.")
+	groupOpen      = desc("group_open_sessions", "Open sessions in the group, including idle ones.", "group")
+	groupActive    = desc("group_active_sessions", "Sessions that have leases or waiters in the group.", "group")
+	groupRelayed   = desc("group_relayed", "Whether this member uses another member's replica of the group (1 or 0).", "group")
+	requeues       = desc("requeues_total", "Waiters that lost their queue position because renewal failed.")
+	switches       = desc("member_switches_total", "Times that a group switched to another member or connection.")
 
 	statusDescs = []*prometheus.Desc{
 		requests, groupIsLeader, groupHasLeader, groupApplied, groupLeases, groupWaiters, groupQueue,
 		peerReachable, diskFree, up, stopped, droppedLogs,
+		isClient, ready, clients, groupOpen, groupActive, groupRelayed, requeues, switches,
 	}
 )
 
@@ -271,8 +281,26 @@ func (s *statusCollector) collect(ch chan<- prometheus.Metric) {
 	gauge := func(d *prometheus.Desc, value float64, labels ...string) {
 		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, value, labels...)
 	}
+	total := func(d *prometheus.Desc, value uint64) {
+		ch <- prometheus.MustNewConstMetric(d, prometheus.CounterValue, float64(value))
+	}
 	status := s.node.Status()
 	gauge(requests, float64(status.Requests))
+	gauge(up, boolToFloat(!isDone(s.node)))
+	gauge(ready, boolToFloat(s.node.Ready() == nil))
+	gauge(stopped, boolToFloat(status.Err != nil))
+	gauge(isClient, boolToFloat(status.Client != ""))
+	total(requeues, status.Requeues)
+	total(switches, status.MemberSwitches)
+	total(droppedLogs, status.DroppedLogRecords)
+	if status.Client != "" {
+		// Even the leader is omitted: a disconnected client would keep reporting the last
+		// one that it saw, which would suppress the alert for a group without a leader.
+		return
+	}
+
+	gauge(clients, float64(status.Clients))
+	gauge(diskFree, float64(status.DiskFreeBytes))
 	for _, g := range status.Groups {
 		group := strconv.Itoa(g.Group)
 		gauge(groupIsLeader, boolToFloat(g.Leader == status.NodeID), group)
@@ -281,14 +309,13 @@ func (s *statusCollector) collect(ch chan<- prometheus.Metric) {
 		gauge(groupLeases, float64(g.Leases), group)
 		gauge(groupWaiters, float64(g.Waiters), group)
 		gauge(groupQueue, float64(g.LongestQueue), group)
+		gauge(groupOpen, float64(g.OpenSessions), group)
+		gauge(groupActive, float64(len(g.Sessions)), group)
+		gauge(groupRelayed, boolToFloat(g.Via != status.NodeID), group)
 	}
 	for _, p := range status.Peers {
 		gauge(peerReachable, boolToFloat(p.Reachable), strconv.FormatUint(uint64(p.NodeID), 10))
 	}
-	gauge(diskFree, float64(status.DiskFreeBytes))
-	gauge(up, boolToFloat(!isDone(s.node)))
-	gauge(stopped, boolToFloat(status.Err != nil))
-	ch <- prometheus.MustNewConstMetric(droppedLogs, prometheus.CounterValue, float64(status.DroppedLogRecords))
 }
 
 func isDone(c *coordinator.Coordinator) bool {

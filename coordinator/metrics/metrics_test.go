@@ -158,14 +158,14 @@ func TestMetrics_Attach(t *testing.T) {
 	defer cancel()
 	lease, err := node.Acquire(ctx, "key", coordinator.WithTTL(time.Hour))
 	require.NoError(t, err)
-	require.NoError(t, c.Await(ctx, "the peers", func() bool {
-		return scrape(t, m)["peer_reachable 2"] == 1 && scrape(t, m)["peer_reachable 3"] == 1
+	require.NoError(t, c.Await(ctx, "the peers and the lease", func() bool {
+		values := scrape(t, m)
+		return values["peer_reachable 2"] == 1 && values["peer_reachable 3"] == 1 && values[fmt.Sprint("group_leases ", c.Group("key"))] == 1
 	}))
 	values := scrape(t, m)
 	require.Equal(t, 1.0, values["up"])
 	require.Equal(t, 0.0, values["stopped"])
 	require.Equal(t, 1.0, values["requests_in_flight"])
-	require.Equal(t, 1.0, values[fmt.Sprintf("group_leases %d", c.Group("key"))])
 	require.Positive(t, values["disk_free_bytes"])
 	require.Contains(t, values, "log_records_dropped_total")
 	require.NoError(t, lease.Release(ctx))
@@ -173,11 +173,46 @@ func TestMetrics_Attach(t *testing.T) {
 		values := scrape(t, m)
 		return values["acquire_duration_seconds acquired"] == 1 && values["release_duration_seconds"] == 1 && values["commit_duration_seconds"] > 0
 	}))
+	c.Node(1).SetDiskFree(1)
+	require.NoError(t, c.Await(ctx, "a switch to another member", func() bool {
+		values := scrape(t, m)
+		return values["group_relayed 1"] == 1 && values["member_switches_total"] > 0 && values["ready"] == 1
+	}))
 	c.Node(1).Close()
 	values = scrape(t, m)
 	require.Equal(t, 1.0, values["hold_duration_seconds released"])
 	require.Equal(t, 0.0, values["up"])
 	require.Equal(t, 0.0, values["stopped"])
+}
+
+func TestMetrics_Client(t *testing.T) {
+	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
+	defer cancel()
+	m, member := metrics.New(), metrics.New()
+	c := locktest.New(t, 1)
+	c.Node(1).Close()
+	client := c.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Observers = []coordinator.Observer{m} }).Coordinator()
+	m.Attach(client)
+	before := scrape(t, m)
+	require.Subset(t, before, map[string]float64{"is_client": 1, "up": 1, "ready": 0, "requeues_total": 0})
+
+	c.Node(1).Restart()
+	member.Attach(c.Node(1).Coordinator())
+	_, err := client.Acquire(ctx, "key", coordinator.WithTTL(time.Hour))
+	require.NoError(t, err)
+	require.NoError(t, c.Await(ctx, "the counts", func() bool {
+		values := scrape(t, m)
+		return values["ready"] == 1 && values["acquire_duration_seconds acquired"] == 1 && values["commit_duration_seconds"] > 0
+	}))
+	require.Len(t, scrape(t, m), len(before))
+	for name := range before {
+		require.NotRegexp(t, "^(group|peer|disk|connected)_", name)
+	}
+	values, group := scrape(t, member), fmt.Sprint(c.Group("key"))
+	require.Subset(t, values, map[string]float64{
+		"is_client": 0, "connected_clients": 1, "group_active_sessions " + group: 1, "group_relayed " + group: 0,
+	})
+	require.Positive(t, values["group_open_sessions "+group])
 }
 
 const rulesFile = "../../docs/prometheus/palisade.rules.yml"
@@ -195,7 +230,9 @@ func TestAlertRules_UseExportedMetrics(t *testing.T) {
 	}
 	rules, err := os.ReadFile(rulesFile)
 	require.NoError(t, err)
-	used := regexp.MustCompile(`[ (](palisade_\w+?)(?:_bucket|_count|_sum)?\b`).FindAllSubmatch(rules, -1)
+	panels, err := os.ReadFile("../../docs/grafana/palisade.json")
+	require.NoError(t, err)
+	used := regexp.MustCompile(`[ ("](palisade_\w+?)(?:_bucket|_count|_sum)?\b`).FindAllSubmatch(append(rules, panels...), -1)
 	require.NotEmpty(t, used)
 	for _, match := range used {
 		require.Contains(t, exported, fmt.Sprintf("%q", match[1]))

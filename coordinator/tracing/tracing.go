@@ -20,7 +20,8 @@
 // of the holders that blocked it, even on other nodes. For this purpose a 55-byte
 // W3C traceparent is stored with each lease; see [coordinator.TracePropagator]. A
 // link exists only if the holder's node has tracing enabled and the holder's
-// context had a span.
+// context had a span. It has the holder's palisade.token, and either palisade.node
+// for a member or palisade.client and palisade.instance for a client.
 //
 // # Attributes and status
 //
@@ -152,12 +153,18 @@ func holderLinks(e *coordinator.StateEvent) (links []trace.Link) {
 	}
 	for _, h := range holders {
 		if c, ok := parseTraceparent(h.Trace); ok {
-			links = append(links, trace.Link{SpanContext: c, Attributes: []attribute.KeyValue{
-				attribute.Int64("palisade.node", int64(h.Node)), attribute.String("palisade.token", h.Token.String()),
-			}})
+			links = append(links, trace.Link{SpanContext: c, Attributes: holderAttrs(h)})
 		}
 	}
 	return links
+}
+
+func holderAttrs(h coordinator.Holder) []attribute.KeyValue {
+	token := attribute.String("palisade.token", h.Token.String())
+	if h.Client == "" {
+		return []attribute.KeyValue{token, attribute.Int64("palisade.node", int64(h.Node))}
+	}
+	return []attribute.KeyValue{token, attribute.String("palisade.client", h.Client), attribute.String("palisade.instance", h.Instance)}
 }
 
 // spanDetails holds the parts of a span that depend on the event type.

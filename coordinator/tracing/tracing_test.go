@@ -135,10 +135,23 @@ func TestNormalizeKey_HidesKeys(t *testing.T) {
 }
 
 func TestObserver_LinksToRemoteHolder(t *testing.T) {
+	t.Run("member", func(t *testing.T) { testLinks(t, 1, attribute.Int64("palisade.node", 1)) })
+	t.Run("client", func(t *testing.T) {
+		testLinks(t, 3, attribute.String("palisade.client", "job"), attribute.String("palisade.instance", "3"))
+	})
+}
+
+// testLinks uses one member (node 1) and two clients.
+func testLinks(t *testing.T, holderNode int, want ...attribute.KeyValue) {
 	spans, provider, o := newTracer(tracing.Options{})
-	c := locktest.New(t, 3, locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
+	c := locktest.New(t, 1, locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
 		cfg.TTL, cfg.Observers = time.Hour, []coordinator.Observer{o}
 	}))
+	for range 2 {
+		c.AddClient(func(cfg *coordinator.ClientConfig) {
+			cfg.Name, cfg.TTL, cfg.Observers = "job", time.Hour, []coordinator.Observer{o}
+		})
+	}
 	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
 	defer cancel()
 	startSpan := func(name string) (context.Context, trace.SpanContext) {
@@ -148,7 +161,7 @@ func TestObserver_LinksToRemoteHolder(t *testing.T) {
 	}
 
 	holding, holder := startSpan("holder")
-	lease, err := c.Node(1).Coordinator().Acquire(holding, "key", coordinator.WithMetadata("kept"))
+	lease, err := c.Node(holderNode).Coordinator().Acquire(holding, "key", coordinator.WithMetadata("kept"))
 	require.NoError(t, err)
 	waiting, waiter := startSpan("waiter")
 	granted := make(chan *coordinator.Lease, 1)
@@ -157,11 +170,11 @@ func TestObserver_LinksToRemoteHolder(t *testing.T) {
 		granted <- next
 	}()
 	require.NoError(t, c.Await(ctx, "the waiter", func() bool {
-		info, err := c.Node(3).Coordinator().Inspect(ctx, "key")
+		info, err := c.Node(1).Coordinator().Inspect(ctx, "key")
 		return err == nil && len(info.Waiters) == 1
 	}))
 	trying, tryer := startSpan("try")
-	_, err = c.Node(3).Coordinator().TryAcquire(trying, "key")
+	_, err = c.Node(1).Coordinator().TryAcquire(trying, "key")
 	var locked *coordinator.LockedError
 	require.ErrorAs(t, err, &locked)
 	require.Equal(t, "kept", locked.Holders[0].Metadata)
@@ -186,7 +199,6 @@ func TestObserver_LinksToRemoteHolder(t *testing.T) {
 		link := links[caller.SpanID()][0]
 		require.Equal(t, holder.TraceID(), link.SpanContext.TraceID())
 		require.Equal(t, holder.SpanID(), link.SpanContext.SpanID())
-		require.Contains(t, link.Attributes, attribute.String("palisade.token", lease.Token().String()))
-		require.Contains(t, link.Attributes, attribute.Int64("palisade.node", 1))
+		require.ElementsMatch(t, append(want, attribute.String("palisade.token", lease.Token().String())), link.Attributes)
 	}
 }

@@ -4,9 +4,12 @@
 #     promtool check rules palisade.rules.yml
 #     promtool test rules palisade.rules_test.yml
 #
-# Use one Prometheus job per cluster. Critical alerts should page; warnings can
-# wait for working hours. Thresholds that are not derived from the settings
-# below or from library limits are starting points; adjust them to your load.
+# Use one Prometheus job for the members of each cluster. Clients may share that
+# job or have their own.
+#
+# Critical alerts should page; warnings can wait for working hours. Thresholds
+# that are not derived from the settings below or from library limits are
+# starting points; adjust them to your load.
 
 groups:
   - name: palisade-settings
@@ -24,6 +27,9 @@ groups:
 
   - name: palisade-records
     rules:
+      # Clients may exit at any time, and must not hide a missing member.
+      - record: instance:palisade_up:member
+        expr: palisade_up unless palisade_is_client == 1
       # Quantile 1 is the maximum, rounded up to a bucket boundary.
       - record: instance:palisade_schedule_delay_seconds:max1h
         expr: histogram_quantile(1, rate(palisade_schedule_delay_seconds_bucket[1h]))
@@ -52,7 +58,7 @@ groups:
 
       # The cluster size is a node's number of peers plus one.
       - alert: PalisadeNodeMissing
-        expr: count by (job) (palisade_up) < max by (job) (count by (job, instance) (palisade_peer_reachable)) + 1
+        expr: count by (job) (instance:palisade_up:member) < max by (job) (count by (job, instance) (palisade_peer_reachable)) + 1
         for: 5m
         labels:
           severity: warning
@@ -62,7 +68,7 @@ groups:
 
       # Resolves after a day, so a decommissioned cluster does not alert forever.
       - alert: PalisadeClusterMissing
-        expr: count by (job) (last_over_time(palisade_up[1d])) unless count by (job) (palisade_up)
+        expr: count by (job) (last_over_time(instance:palisade_up:member[1d])) unless count by (job) (instance:palisade_up:member)
         for: 5m
         labels:
           severity: critical
@@ -79,6 +85,27 @@ groups:
           summary: No Palisade metrics are being scraped.
           runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenometrics
 
+      # Blocked acquires keep waiting, so they do not trigger PalisadeUnavailable.
+      # The offset ignores processes that have just started.
+      - alert: PalisadeNotReady
+        expr: count by (job) (palisade_ready == 0 and palisade_up == 1 and palisade_ready offset 2m == 0)
+        for: 3m
+        labels:
+          severity: critical
+        annotations:
+          summary: In {{ $labels.job }}, {{ $value }} processes cannot take locks.
+          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenotready
+
+      # The delay allows a restarted replica to catch up.
+      - alert: PalisadeMemberRelayed
+        expr: sum without (group) (palisade_group_relayed) > 0 and palisade_up == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Node {{ $labels.instance }} of {{ $labels.job }} serves {{ $value }} groups through another member.
+          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadememberrelayed
+
       # Peers are probed every 10 s.
       - alert: PalisadePeerUnreachable
         expr: palisade_peer_reachable == 0
@@ -89,14 +116,14 @@ groups:
           summary: Node {{ $labels.instance }} of {{ $labels.job }} cannot reach node {{ $labels.peer }}.
           runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadepeerunreachable
 
-      # A node rejects new requests below 256 MiB and resumes at 320 MiB. A value
-      # of 0 means unknown.
+      # A replica stops serving new requests below 256 MiB and resumes at 320 MiB.
+      # A value of 0 means unknown.
       - alert: PalisadeDiskLow
         expr: palisade_disk_free_bytes < 320 * 2 ^ 20 > 0
         labels:
           severity: critical
         annotations:
-          summary: Node {{ $labels.instance }} of {{ $labels.job }} has {{ $value | humanize1024 }}B of free disk space and rejects new requests below 256 MiB.
+          summary: Node {{ $labels.instance }} of {{ $labels.job }} has {{ $value | humanize1024 }}B of free disk space; its replicas stop serving new requests below 256 MiB.
           runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadedisklow
 
       - alert: PalisadeDiskFilling
@@ -259,7 +286,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: Acquires on node {{ $labels.instance }} of {{ $labels.job }} were rejected because a queue is full.
+          summary: Acquires on node {{ $labels.instance }} of {{ $labels.job }} were rejected because a queue is full or a client limit was reached.
           runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadequeuefull
 
       - alert: PalisadeAcquireTimeouts

@@ -51,6 +51,10 @@ tests:
   - name: PalisadeNodeMissing
     interval: 1m
     input_series: # c stops at 10m; the other job is a single-node cluster
+      - series: palisade_up{job="w", instance="client"}
+        values: 1x30
+      - series: palisade_is_client{job="w", instance="client"}
+        values: 1x30
       - series: palisade_up{job="w", instance="a"}
         values: 1x30
       - series: palisade_up{job="w", instance="b"}
@@ -80,7 +84,15 @@ tests:
 
   - name: PalisadeClusterMissing
     interval: 1m
-    input_series: # all nodes of w stop, but only one node of v
+    input_series: # all members of w stop, but only one of v; cron has only a client
+      - series: palisade_up{job="w", instance="client"}
+        values: 1x1500
+      - series: palisade_is_client{job="w", instance="client"}
+        values: 1x1500
+      - series: palisade_up{job="cron", instance="e"}
+        values: 1x9 stale
+      - series: palisade_is_client{job="cron", instance="e"}
+        values: 1x9 stale
       - series: palisade_up{job="w", instance="a"}
         values: 1x9 stale
       - series: palisade_up{job="w", instance="b"}
@@ -104,6 +116,52 @@ tests:
         exp_alerts: *missing
       - alertname: PalisadeClusterMissing
         eval_time: 24h10m
+
+  - name: PalisadeNotReady
+    interval: 1m
+    input_series: # b closes normally; c has just started
+      - series: palisade_ready{job="w", instance="a"}
+        values: 1x9 0x9
+      - series: palisade_up{job="w", instance="a"}
+        values: 1x19
+      - series: palisade_ready{job="w", instance="b"}
+        values: 1x9 0x9
+      - series: palisade_up{job="w", instance="b"}
+        values: 1x9 0x9
+      - series: palisade_ready{job="w", instance="c"}
+        values: _x15 0
+      - series: palisade_up{job="w", instance="c"}
+        values: _x15 1
+    alert_rule_test:
+      - alertname: PalisadeNotReady
+        eval_time: 14m
+      - alertname: PalisadeNotReady
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {job: w, severity: critical}
+            exp_annotations:
+              summary: In w, 1 processes cannot take locks.
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenotready
+
+  - name: PalisadeMemberRelayed
+    interval: 1m
+    input_series: # both groups switch at 10m
+      - series: palisade_up{job="w", instance="a"}
+        values: 1x19
+      - series: palisade_group_relayed{job="w", instance="a", group="1"}
+        values: 0x9 1x9
+      - series: palisade_group_relayed{job="w", instance="a", group="2"}
+        values: 0x9 1x9
+    alert_rule_test:
+      - alertname: PalisadeMemberRelayed
+        eval_time: 14m
+      - alertname: PalisadeMemberRelayed
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {job: w, instance: a, severity: warning}
+            exp_annotations:
+              summary: Node a of w serves 2 groups through another member.
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadememberrelayed
 
   - name: PalisadeNoMetrics
     interval: 1m
@@ -156,7 +214,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: w, instance: a, severity: critical}
             exp_annotations:
-              summary: Node a of w has 320MiB of free disk space and rejects new requests below 256 MiB.
+              summary: Node a of w has 320MiB of free disk space; its replicas stop serving new requests below 256 MiB.
               runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadedisklow
 
   - name: PalisadeDiskFilling
@@ -560,7 +618,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: w, instance: a, result: queue_full, severity: warning}
             exp_annotations:
-              summary: Acquires on node a of w were rejected because a queue is full.
+              summary: Acquires on node a of w were rejected because a queue is full or a client limit was reached.
               runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadequeuefull
 
   - name: PalisadeAcquireTimeouts
