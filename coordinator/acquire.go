@@ -145,7 +145,7 @@ func (c *Coordinator) acquire(ctx context.Context, op string, keys []string, try
 func (c *Coordinator) route(ctx context.Context, r *request) error {
 	if !r.validated {
 		if err := c.read(ctx, forever, func(context.Context) error { return nil }); err != nil {
-			return r.error(OutcomeNotApplied, err)
+			return c.newLeaseState(r).abort(r, OutcomeNotApplied, err)
 		}
 		if err := c.validate(r, nil); err != nil {
 			return err
@@ -154,7 +154,7 @@ func (c *Coordinator) route(ctx context.Context, r *request) error {
 	r.groups = c.claimsByGroup(r.keys)
 	for _, part := range r.groups {
 		if err := part.group.checkAccepting(); err != nil {
-			return r.error(OutcomeNotApplied, err)
+			return c.newLeaseState(r).abort(r, OutcomeNotApplied, err)
 		}
 	}
 	return nil

@@ -233,10 +233,11 @@ func (c *Coordinator) newEventState(r *request) *eventState {
 	if !c.events.enabled() {
 		return nil
 	}
-	return &eventState{meta: RequestMeta{
-		Request: c.nextRequest.Add(1), Keys: r.keys, RequestID: r.id, TTL: r.ttl,
-		Group: int(c.groupOf(r.keys[0]).id), Context: r.values,
-	}}
+	meta := RequestMeta{Request: c.nextRequest.Add(1), Keys: r.keys, RequestID: r.id, TTL: r.ttl, Context: r.values}
+	if c.router.Connected() {
+		meta.Group = int(c.groupOf(r.keys[0]).id)
+	}
+	return &eventState{meta: meta}
 }
 
 func (es *eventState) transition(from, to State, d time.Duration) *StateEvent {

@@ -52,7 +52,7 @@ type RequestMeta struct {
 	Keys      []string // sorted
 	RequestID string   // set by WithRequestID
 	TTL       time.Duration
-	Group     int         // the first key's group
+	Group     int         // the first key's group, or 0 if a client has not connected
 	Token     token.Token // the first key's token, or 0 before it is granted
 	// Context is the context of the acquire call. Use it only for its values.
 	Context context.Context
