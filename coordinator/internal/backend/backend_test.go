@@ -10,9 +10,9 @@ import (
 )
 
 func TestQuery_FindsOnlyCallersRequests(t *testing.T) {
-	m := statemachine.New(statemachine.Bootstrap{Group: 1, Members: []statemachine.NodeID{1}})
-	m.Apply(1, statemachine.Batch{Commands: []statemachine.Command{statemachine.Upgrade{Version: statemachine.CurrentVersion}}})
-	batch := statemachine.Batch{Node: 1, Directory: statemachine.DirectoryID{1}, Incarnation: 1, Number: 1, MaxVersion: statemachine.CurrentVersion}
+	m := statemachine.New(statemachine.Bootstrap{Group: 1})
+	m.Apply(1, statemachine.Batch{Commands: []statemachine.Command{MemberSession(statemachine.Owner{1}, 1)}})
+	batch := statemachine.Batch{Session: 1, Owner: statemachine.Owner{1}, Number: 1}
 	ids := []string{"holder", "first", "second"}
 	for i, id := range ids {
 		batch.Commands = append(batch.Commands, statemachine.Acquire{
@@ -22,13 +22,11 @@ func TestQuery_FindsOnlyCallersRequests(t *testing.T) {
 	}
 	m.Apply(2, batch)
 
-	caller := Identity{Node: 1, Incarnation: 1}
+	notFound := Result{Index: 2}
 	for position, id := range ids {
-		q := Query{Key: "key", RequestID: id}
-		require.Equal(t, Result{Found: true, Position: position}, q.Eval(m, caller))
-		require.Zero(t, q.Eval(m, Identity{Node: 1, Incarnation: 2}))
-		require.Zero(t, q.Eval(m, Identity{Node: 2, Incarnation: 1}))
-		require.Zero(t, Query{Key: "other", RequestID: id}.Eval(m, caller))
+		require.Equal(t, Result{Index: 2, Found: true, Position: position}, Query{Key: "key", RequestID: id, Session: 1}.Eval(m))
+		require.Equal(t, notFound, Query{Key: "key", RequestID: id, Session: 2}.Eval(m))
+		require.Equal(t, notFound, Query{Key: "other", RequestID: id, Session: 1}.Eval(m))
 	}
-	require.Zero(t, Query{Key: "key", RequestID: "unknown"}.Eval(m, caller))
+	require.Equal(t, notFound, Query{Key: "key", RequestID: "unknown", Session: 1}.Eval(m))
 }

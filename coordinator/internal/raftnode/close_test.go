@@ -145,7 +145,7 @@ type hangingSink struct {
 	hang    chan struct{}
 }
 
-func (s *hangingSink) Applied(index statemachine.Index, events []statemachine.Event, began time.Time) {
+func (s *hangingSink) Applied(index statemachine.Index, events []statemachine.Event) {
 	hung := false
 	s.once.Do(func() {
 		hung = true
@@ -153,7 +153,7 @@ func (s *hangingSink) Applied(index statemachine.Index, events []statemachine.Ev
 		<-s.hang
 	})
 	if !hung {
-		s.recorder.Applied(index, events, began)
+		s.recorder.Applied(index, events)
 	}
 }
 
@@ -211,14 +211,13 @@ func TestClose_DuringSnapshot(t *testing.T) {
 	t.Cleanup(func() { disk.unblock() })
 	p := c.peers[1]
 	require.NoError(t, p.start())
+	held := 0
 	for range testutil.ByTier(1, 5, 5) {
-		held := 0
 		for len(disk.begun) == 0 {
 			p.acquire(1, fmt.Sprintf("key %d of start %d", held, p.incarnation), time.Hour)
 			held++
 		}
-		leases := fmt.Sprintf("lease 1.%d.", p.incarnation) // leases of earlier incarnations may be swept at any time
-		require.Equal(t, held, strings.Count(p.read(1), leases))
+		require.Equal(t, held, strings.Count(p.read(1), "\nlease "))
 
 		node := p.node
 		closed := make(chan error, 1)
@@ -230,6 +229,6 @@ func TestClose_DuringSnapshot(t *testing.T) {
 		require.NoError(t, <-closed)
 		p.stop() // also closes the store
 		require.NoError(t, p.start())
-		require.Equal(t, held, strings.Count(p.read(1), leases))
+		require.Equal(t, held, strings.Count(p.read(1), "\nlease "))
 	}
 }

@@ -19,7 +19,7 @@ import (
 
 func validConfig() Config {
 	return Config{
-		Node: 1, Incarnation: 1, Members: []statemachine.NodeID{1, 2, 3}, Groups: 8, Dir: "d", DeploymentID: 1,
+		Node: 1, Members: []statemachine.NodeID{1, 2, 3}, Groups: 8, Dir: "d", DeploymentID: 1,
 		HostID:          hostID,
 		Resolve:         func(statemachine.NodeID) (string, error) { return "", nil },
 		Address:         "127.0.0.1:7400",
@@ -64,7 +64,7 @@ func TestConfig_Validate(t *testing.T) {
 	t.Run("reports every missing field", func(t *testing.T) {
 		err := Config{}.validate()
 		for _, name := range []string{
-			"Members has", "Incarnation", "Groups", "Dir", "DeploymentID", "ElectionTimeout", "HostID",
+			"Members has", "Groups", "Dir", "DeploymentID", "ElectionTimeout", "HostID",
 			"Address", "Listen", "Resolve", "Network", "Store", "Bootstrap", "Clock", "Sink",
 		} {
 			require.ErrorContains(t, err, name)

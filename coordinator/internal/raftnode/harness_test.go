@@ -58,6 +58,7 @@ type peer struct {
 	store       *pebblestore.Store
 	sinks       []*recorder // indexed by group - 1
 	incarnation statemachine.Incarnation
+	sessions    []statemachine.SessionID   // indexed by group - 1; 0 until opened
 	batches     []statemachine.BatchNumber // indexed by group - 1
 	seq         statemachine.Seq
 }
@@ -162,7 +163,7 @@ func (p *peer) config() Config {
 	c := p.cluster
 	cfg := Config{
 		Node:         p.id,
-		Incarnation:  p.incarnation,
+		Owner:        p.owner(),
 		Members:      c.members,
 		Groups:       c.groups,
 		Dir:          filepath.Join(p.dir(), "raft"),
@@ -176,7 +177,7 @@ func (p *peer) config() Config {
 		Network: p.join(),
 		Store:   p.store,
 		Bootstrap: func(group statemachine.GroupID) statemachine.Bootstrap {
-			return statemachine.Bootstrap{Group: group, Epoch: 1, Members: c.members}
+			return statemachine.Bootstrap{Group: group, Epoch: 1}
 		},
 		ElectionTimeout: c.electionTimeout(),
 		Clock:           runtimeClock{},
@@ -241,6 +242,7 @@ func (p *peer) start() error {
 	p.incarnation++
 	p.seq = 0
 	p.batches = make([]statemachine.BatchNumber, p.cluster.groups)
+	p.sessions = make([]statemachine.SessionID, p.cluster.groups)
 	p.sinks = nil
 	for range p.cluster.groups {
 		p.sinks = append(p.sinks, newRecorder())
@@ -276,14 +278,20 @@ func (p *peer) stop() {
 	}
 }
 
-// batch returns the node's next batch. MaxVersion 1 keeps the leader from
-// inserting an Upgrade entry.
-func (p *peer) batch(group statemachine.GroupID, commands ...statemachine.Command) statemachine.Batch {
-	p.batches[group-1]++
-	return statemachine.Batch{
-		Node: p.id, Directory: statemachine.DirectoryID{byte(p.id)}, Incarnation: p.incarnation,
-		Number: p.batches[group-1], MaxVersion: 1, Commands: commands,
+func (p *peer) owner() statemachine.Owner { return statemachine.Owner{byte(p.id), byte(p.incarnation)} }
+
+// open opens the node's session, unless it has one.
+func (p *peer) open(group statemachine.GroupID) {
+	if p.sessions[group-1] == 0 {
+		p.mustPropose(group, p.encode(group))
+		p.sessions[group-1] = p.session(group).Session
 	}
+}
+
+// session returns the state of the node's session in its own replica.
+func (p *peer) session(group statemachine.GroupID) (state statemachine.SessionState) {
+	require.NoError(p.cluster.t, p.node.View(group, func(m *statemachine.Machine) { state = m.SessionState(p.owner()) }))
+	return state
 }
 
 // propose proposes data once and returns the result.
@@ -306,9 +314,16 @@ func (p *peer) mustPropose(group statemachine.GroupID, data []byte) {
 	eventually(p.cluster.t, "proposal", func() bool { return p.propose(group, data, 2*election) == nil })
 }
 
-// encode returns the node's next batch in encoded form.
+// encode returns the node's next batch in encoded form, or an OpenSession if the
+// node has no session.
 func (p *peer) encode(group statemachine.GroupID, commands ...statemachine.Command) []byte {
-	data, err := statemachine.AppendBatch(nil, p.batch(group, commands...))
+	if p.sessions[group-1] == 0 {
+		return backend.OpenBatch(backend.MemberSession(p.owner(), p.id))
+	}
+	p.batches[group-1]++
+	data, err := statemachine.AppendBatch(nil, statemachine.Batch{
+		Session: p.sessions[group-1], Owner: p.owner(), Number: p.batches[group-1], Commands: commands,
+	})
 	require.NoError(p.cluster.t, err)
 	return data
 }
@@ -316,13 +331,13 @@ func (p *peer) encode(group statemachine.GroupID, commands ...statemachine.Comma
 // send proposes the node's next batch and waits until its Sink has seen it.
 func (p *peer) send(group statemachine.GroupID, commands ...statemachine.Command) {
 	p.cluster.t.Helper()
+	p.open(group)
 	p.mustPropose(group, p.encode(group, commands...))
-	want := statemachine.Applied{Node: p.id, Incarnation: p.incarnation, Number: p.batches[group-1]}
+	want := statemachine.Applied{Session: p.sessions[group-1], Number: p.batches[group-1]}
 	sink := p.sinks[group-1]
 	sink.await(p.cluster.t, fmt.Sprintf("%+v", want), func() bool {
 		if n := len(sink.installed); n > 0 { // it may be covered by a snapshot
-			known := sink.installed[n-1].Session
-			if known.Incarnation == want.Incarnation && known.LastBatch >= want.Number {
+			if sink.installed[n-1].LastBatch >= want.Number {
 				return true
 			}
 		}
@@ -345,7 +360,7 @@ func (p *peer) acquire(group statemachine.GroupID, key string, ttl time.Duration
 	p.send(group, statemachine.Acquire{
 		Seq: p.seq, Claims: []statemachine.Claim{{Key: key, Mode: statemachine.Exclusive}}, Wait: true, TTL: ttl,
 	})
-	return statemachine.LeaseID{Node: p.id, Incarnation: p.incarnation, Seq: p.seq}
+	return statemachine.LeaseID{Session: p.sessions[group-1], Seq: p.seq}
 }
 
 // read returns a linearizable dump of the group's state.
@@ -466,7 +481,6 @@ func (n *monitor) await(t testing.TB, what string, cond func() bool) {
 type recorder struct {
 	monitor
 	entries   []entry
-	began     []time.Time // parallel to entries
 	installed []statemachine.SessionState
 	leaders   []backend.LeaderInfo
 	inside    int // calls that are running
@@ -494,8 +508,8 @@ func (r *recorder) record(change func()) {
 	r.broadcastLocked()
 }
 
-func (r *recorder) Applied(index statemachine.Index, events []statemachine.Event, began time.Time) {
-	r.record(func() { r.entries, r.began = append(r.entries, entry{index, events}), append(r.began, began) })
+func (r *recorder) Applied(index statemachine.Index, events []statemachine.Event) {
+	r.record(func() { r.entries = append(r.entries, entry{index, events}) })
 }
 
 func (r *recorder) Installed(state statemachine.SessionState) {

@@ -51,15 +51,15 @@ func TestLeaderLoop(t *testing.T) {
 		require.NotZero(t, c.leader(1).node.Stats(1).Promotions)
 	})
 
-	simulate(t, "sweeps an earlier incarnation", func(t *testing.T) {
+	simulate(t, "a restart does not shorten a TTL", func(t *testing.T) {
 		c := start(t, 3)
 		p := c.other(c.leader(1))
-		id := p.acquire(1, "k", time.Hour)
+		id, granted := p.acquire(1, "k", ttl), time.Now()
 		p.stop()
 		require.NoError(t, p.start())
 		p.send(1)
-		p.awaitEnd(id, statemachine.EndSwept)
-		require.NotZero(t, c.leader(1).node.Stats(1).SweepsProposed)
+		p.awaitEnd(id, statemachine.EndExpired)
+		require.GreaterOrEqual(t, time.Since(granted), ttl)
 	})
 
 	simulate(t, "enforces max hold after a restart", func(t *testing.T) {
@@ -69,9 +69,10 @@ func TestLeaderLoop(t *testing.T) {
 		})
 		time.Sleep(ttl / 2)
 		p.stop()
+		id := statemachine.LeaseID{Session: p.sessions[0], Seq: 1}
 		restarted := time.Now()
 		require.NoError(t, p.start())
-		p.awaitEnd(statemachine.LeaseID{Node: 1, Incarnation: 1, Seq: 1}, statemachine.EndMaxHold)
+		p.awaitEnd(id, statemachine.EndMaxHold)
 		require.Equal(t, ttl, time.Since(restarted))
 	})
 

@@ -16,6 +16,7 @@ import (
 	sm "github.com/lni/dragonboat/v4/statemachine"
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/statemachine/pebblestore"
@@ -26,7 +27,7 @@ func TestOpen_DoesNotWaitForPeers(t *testing.T) {
 	require.NoError(t, c.peers[2].start())
 	sink := c.peers[2].sinks[0]
 	sink.await(t, "initial state", func() bool { return len(sink.installed) == 1 })
-	require.Equal(t, statemachine.SessionState{Session: statemachine.Session{Node: 2}}, sink.installed[0])
+	require.Zero(t, sink.installed[0].Session)
 }
 
 // onBothNetworks runs a test on the in-memory network and over TCP.
@@ -118,7 +119,7 @@ func TestNode_UnknownGroup(t *testing.T) {
 		require.Zero(t, p.node.Leader(group))
 		require.Zero(t, p.node.Stats(group))
 		require.ErrorIs(t, p.node.Walk(group, 0, nil), ErrUnknownGroup)
-		require.Nil(t, p.node.Sessions(group))
+		require.Zero(t, p.node.SinceRenewal(group, 1))
 		_, busy := p.node.ApplyingSince(group)
 		require.False(t, busy)
 	}
@@ -151,11 +152,11 @@ func TestWalk(t *testing.T) {
 		c := start(t, 1)
 		p := c.peers[1]
 		const keys = 2*walkStep + 5
-		p.mustPropose(1, manyLeases(t, 1, 1, keys).Cmd)
+		p.send(1, acquires(1, keys)...)
 		seen := map[string]bool{}
 		require.NoError(t, p.node.Walk(1, 0, func(g statemachine.KeySummary) bool {
 			if len(seen) == 0 {
-				p.mustPropose(1, manyLeases(t, 2, keys+1, 1).Cmd) // deadlocks if Walk holds the lock
+				p.send(1, acquires(keys+1, 1)...) // deadlocks if Walk holds the lock
 			}
 			seen[g.Holder.Key] = true
 			return true
@@ -177,9 +178,9 @@ func TestNode_InvalidEntries(t *testing.T) {
 		lease := p.acquire(1, "held", time.Hour)
 
 		p.send(1, statemachine.Acquire{Seq: 99}) // no keys and no TTL
-		nonMember, err := statemachine.AppendBatch(nil, statemachine.Batch{Node: 77, Incarnation: 1, Number: 1})
+		unknownSession, err := statemachine.AppendBatch(nil, statemachine.Batch{Session: 77, Owner: p.owner(), Number: 1})
 		require.NoError(t, err)
-		p.mustPropose(1, nonMember)
+		p.mustPropose(1, unknownSession)
 
 		valid := p.encode(1)
 		malformed := [][]byte{{0xff}, valid[:len(valid)/2], append(valid, 0), make([]byte, statemachine.MaxBatchBytes+1)}
@@ -223,11 +224,9 @@ func TestNode_SnapshotInstall(t *testing.T) {
 		sink.mu.Lock()
 		state := sink.installed[len(sink.installed)-1]
 		sink.mu.Unlock()
-		require.Equal(t, lagging.id, state.Session.Node)
-		require.Equal(t, statemachine.BatchNumber(2), state.Session.LastBatch)
-		require.Len(t, state.Leases, 1)
-		require.Equal(t, id, state.Leases[0].ID)
-		require.Len(t, state.Waiters, 1)
+		require.Equal(t, id.Session, state.Session)
+		require.Equal(t, statemachine.BatchNumber(2), state.LastBatch)
+		require.Len(t, state.Requests, 2)
 		// Later entries produce events again.
 		lagging.send(1)
 		last := sink.entries[len(sink.entries)-1]
@@ -243,7 +242,6 @@ func TestNode_SnapshotInstall(t *testing.T) {
 		leader.compactLog()
 		require.NoError(t, down.start())
 		down.send(1)
-		time.Sleep(election) // let the leader sweep the old incarnation
 		require.NotZero(t, down.node.Stats(1).SnapshotsInstalled)
 		require.Equal(t, leader.read(1), down.read(1))
 		// The installed state survives a restart.
@@ -264,6 +262,52 @@ func TestNode_SnapshotInstall(t *testing.T) {
 			return lagging.node.Stats(1).SnapshotsInstalled > 0
 		})
 		require.Equal(t, leader.read(1), lagging.read(1))
+	})
+}
+
+func TestSubscribe(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := start(t, 3, shortLog())
+		leader := c.leader(1)
+		holder := c.other(leader)
+		relay := c.other(leader, holder)
+		id := holder.acquire(1, "first", time.Hour)
+		relay.read(1)
+		synctest.Wait()
+
+		// The state and the leader are delivered before Subscribe returns.
+		replaced, sink := newRecorder(), newRecorder()
+		cancelReplaced := relay.node.Subscribe(1, holder.owner(), replaced)
+		cancel := relay.node.Subscribe(1, holder.owner(), sink)
+		cancelReplaced()
+		require.Equal(t, []statemachine.SessionState{holder.session(1)}, sink.installed)
+		require.Equal(t, []backend.LeaderInfo{leader.node.Leader(1)}, sink.leaders)
+
+		// Only the owner's events follow.
+		leader.acquire(1, "other", time.Hour)
+		holder.send(1)
+		sink.awaitEvent(t, statemachine.Applied{Session: id.Session, Number: 2})
+		require.Len(t, sink.entries, 1)
+
+		// A snapshot replaces the missed events with a new state.
+		c.network.Isolate(c.address(relay.id))
+		holder.acquire(1, "missed", time.Hour)
+		leader.compactLog()
+		c.network.HealAll()
+		sink.await(t, "snapshot install", func() bool { return len(sink.installed) > 1 })
+		relay.read(1)
+		require.Len(t, sink.installed[1].Requests, 2)
+		holder.send(1)
+		sink.awaitEvent(t, statemachine.Applied{Session: id.Session, Number: 4})
+
+		c.transfer(1, holder)
+		sink.await(t, "new leader", func() bool { return sink.leaders[len(sink.leaders)-1].Leader == holder.id })
+
+		cancel()
+		holder.send(1)
+		relay.read(1)
+		require.Len(t, sink.entries, 2)
+		require.Empty(t, replaced.entries)
 	})
 }
 
@@ -291,7 +335,7 @@ func TestNode_LogSizeIsBounded(t *testing.T) {
 	c := start(t, 1, withConfig(func(cfg *Config) { cfg.SnapshotEntries = 1000 }))
 	p := c.peers[1]
 	p.send(1)
-	duplicate := statemachine.Batch{Node: 1, Incarnation: 1, Number: 1} // duplicates grow only the log
+	duplicate := statemachine.Batch{Session: p.sessions[0], Owner: p.owner(), Number: 1} // duplicates grow only the log
 	for seq := statemachine.Seq(1); seq <= 4; seq++ {
 		duplicate.Commands = append(duplicate.Commands, statemachine.Acquire{
 			Seq: seq, Claims: []statemachine.Claim{{Key: "k", Mode: statemachine.Exclusive}}, TTL: 1,
@@ -382,7 +426,7 @@ func TestApplyingSince(t *testing.T) {
 		defer func() { require.NoError(t, store.Close()) }()
 		r, err := openReplica(testReplicaConfig(store, newRecorder()), 1, time.Second)
 		require.NoError(t, err)
-		_, err = r.Update([]sm.Entry{acquireEntry(t, 1, "a")})
+		_, err = r.Update([]sm.Entry{openEntry()})
 		require.NoError(t, err)
 		_, busy := r.applying.Since()
 		require.False(t, busy)

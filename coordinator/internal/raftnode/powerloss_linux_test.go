@@ -141,14 +141,18 @@ type workload struct {
 
 // Note prefixes. Each is followed by the group; stateNote also has a state dump.
 const (
-	sentNote      = "sent to"
-	announcedNote = "announced in"
-	stateNote     = "state of"
+	sentNote  = "sent to"
+	stateNote = "state of"
 )
 
 // do sends commands and records the resulting state. There are no other senders.
 func (w *workload) do(p *peer, group statemachine.GroupID, commands ...statemachine.Command) {
 	w.t.Helper()
+	if p.sessions[group-1] == 0 {
+		w.watch.Note("%s %d", sentNote, group)
+		p.open(group)
+		w.state(p, group)
+	}
 	w.watch.Note("%s %d", sentNote, group)
 	p.send(group, commands...)
 	w.state(p, group)
@@ -184,39 +188,23 @@ func (w *workload) run(p *peer, rounds int) {
 	}
 }
 
-// awaitSweep waits until the requests of the node's previous incarnation are
-// gone.
-func (w *workload) awaitSweep(p *peer) {
-	w.t.Helper()
-	for group := statemachine.GroupID(1); group <= powerGroups; group++ {
-		w.watch.Note("%s %d", announcedNote, group)
-		p.send(group)
-		before := fmt.Sprintf(" %d.%d.", p.id, p.incarnation-1)
-		eventually(w.t, "sweep", func() bool { return !strings.Contains(p.read(group), before) })
-		w.state(p, group)
-	}
-}
-
 // indexFields matches the dump fields that a new leader's first entry may shift.
-var indexFields = regexp.MustCompile(` (applied|place)=\d+`)
+var indexFields = regexp.MustCompile(` (applied|used)=\d+`)
 
 func normalizeDump(dump string) string { return indexFields.ReplaceAllString(dump, "") }
 
 // validStates returns the states that a group may have after a crash at the
 // current point: the last recorded state and, if a batch was in flight, the next
-// one. After a restart, the group may also have registered the new incarnation
-// without yet sweeping the requests of the old one.
+// one.
 func (r *recording) validStates(group statemachine.GroupID) (valid []string) {
 	r.t.Helper()
 	state, sent := fmt.Sprintf("%s %d\n", stateNote, group), fmt.Sprintf("%s %d", sentNote, group)
-	announced := fmt.Sprintf("%s %d", announcedNote, group)
-	last, inFlight, sweeps := "", false, false
+	last, inFlight := "", false
 	for _, note := range r.notes {
 		if dump, ok := strings.CutPrefix(note, state); ok {
-			last, inFlight, sweeps = dump, false, false
+			last, inFlight = dump, false
 		}
-		sweeps = sweeps || note == announced
-		inFlight = inFlight || note == sent || note == announced
+		inFlight = inFlight || note == sent
 	}
 	valid = append(valid, last)
 	if !inFlight {
@@ -230,17 +218,11 @@ func (r *recording) validStates(group statemachine.GroupID) (valid []string) {
 			continue
 		}
 		if dump, ok := strings.CutPrefix(r.journal[at].To, state); ok {
-			if sweeps {
-				valid = append(valid, sessionLine.ReplaceAllString(last, sessionLine.FindString(dump)))
-			}
 			return append(valid, dump)
 		}
 	}
 	return valid
 }
-
-// sessionLine matches the session in a single-node dump.
-var sessionLine = regexp.MustCompile(`(?m)^presence .*$`)
 
 // checkRecovery starts n nodes on a crash image. It verifies that every
 // acknowledged change was applied exactly once and that the cluster accepts
@@ -288,7 +270,6 @@ func TestPowerLoss_SingleNode(t *testing.T) {
 		e.run(p, 8)
 		p.stop()
 		require.NoError(t, p.start())
-		e.awaitSweep(p)
 		e.run(p, 6)
 		endRecording(t)
 		return

@@ -34,41 +34,52 @@ func newTestReplica(t *testing.T) (*replica, *recorder) {
 
 func testReplicaConfig(store *pebblestore.Store, sink backend.Sink) Config {
 	return Config{
-		Node: 1, Incarnation: 1, Store: store, Clock: clock.System{},
+		Node: 1, Owner: testOwner, Store: store, Clock: clock.System{},
 		Logger: slog.New(slog.DiscardHandler),
 		Sink:   func(statemachine.GroupID) backend.Sink { return sink },
 		Bootstrap: func(group statemachine.GroupID) statemachine.Bootstrap {
-			return statemachine.Bootstrap{Group: group, Members: []statemachine.NodeID{1, 2, 3}}
+			return statemachine.Bootstrap{Group: group}
 		},
 	}
 }
 
-// acquireEntry returns an entry in which node 1 acquires key.
+var testOwner = statemachine.Owner{1}
+
+// openEntry returns the entry that opens session 1.
+func openEntry() sm.Entry {
+	return sm.Entry{Index: 1, Cmd: backend.OpenBatch(backend.MemberSession(testOwner, 1))}
+}
+
+// acquireEntry returns an entry in which session 1 acquires key.
 func acquireEntry(t *testing.T, index uint64, key string) sm.Entry {
+	return batchEntry(t, index, acquireCommand(index, key))
+}
+
+func batchEntry(t *testing.T, index uint64, commands ...statemachine.Command) sm.Entry {
 	data, err := statemachine.AppendBatch(nil, statemachine.Batch{
-		Node: 1, Incarnation: 1, Number: statemachine.BatchNumber(index), MaxVersion: statemachine.CurrentVersion,
-		Commands: []statemachine.Command{statemachine.Acquire{
-			Seq: statemachine.Seq(index), TTL: time.Minute,
-			Claims: []statemachine.Claim{{Key: key, Mode: statemachine.Exclusive}},
-		}},
+		Session: 1, Owner: testOwner, Number: statemachine.BatchNumber(index), Commands: commands,
 	})
 	require.NoError(t, err)
 	return sm.Entry{Index: index, Cmd: data}
 }
 
-// manyLeases returns an entry in which node 1 acquires count leases, numbered
-// from seq.
-func manyLeases(t *testing.T, index, seq uint64, count int) sm.Entry {
-	batch := statemachine.Batch{Node: 1, Incarnation: 1, Number: statemachine.BatchNumber(index), MaxVersion: statemachine.CurrentVersion}
-	for i := range uint64(count) {
-		batch.Commands = append(batch.Commands, statemachine.Acquire{
-			Seq: statemachine.Seq(seq + i), TTL: time.Minute,
-			Claims: []statemachine.Claim{{Key: fmt.Sprint("key ", seq+i), Mode: statemachine.Exclusive}},
-		})
+func acquireCommand(seq uint64, key string) statemachine.Command {
+	return statemachine.Acquire{
+		Seq: statemachine.Seq(seq), TTL: time.Minute, Claims: []statemachine.Claim{{Key: key, Mode: statemachine.Exclusive}},
 	}
-	data, err := statemachine.AppendBatch(nil, batch)
+}
+
+// acquires returns requests for count distinct keys, numbered from seq.
+func acquires(seq, count uint64) (commands []statemachine.Command) {
+	for i := range count {
+		commands = append(commands, acquireCommand(seq+i, fmt.Sprint("key ", seq+i)))
+	}
+	return commands
+}
+
+func update(t *testing.T, r *replica, entries ...sm.Entry) {
+	_, err := r.Update(entries)
 	require.NoError(t, err)
-	return sm.Entry{Index: index, Cmd: data}
 }
 
 func dumpOf(t *testing.T, r *replica) string {
@@ -81,34 +92,23 @@ func TestReplica_Update(t *testing.T) {
 	t.Run("notifies the Sink in order", func(t *testing.T) {
 		r, sink := newTestReplica(t)
 		entries, err := r.Update([]sm.Entry{
-			acquireEntry(t, 3, "a"), {Index: 5, Cmd: []byte("garbage")}, acquireEntry(t, 9, "b"),
+			openEntry(), {Index: 5, Cmd: []byte("garbage")}, acquireEntry(t, 9, "b"),
 		})
 		require.NoError(t, err)
 		for _, e := range entries {
 			require.Equal(t, sm.Result{Value: 1}, e.Result)
 		}
 		require.Len(t, sink.entries, 2)
-		require.Equal(t, statemachine.Index(3), sink.entries[0].index)
+		require.Equal(t, statemachine.Index(1), sink.entries[0].index)
 		require.Equal(t, statemachine.Index(9), sink.entries[1].index)
 		require.EqualValues(t, 9, r.counters.applied.Load())
 		require.EqualValues(t, 1, r.counters.entriesSkipped.Load())
 	})
 
-	t.Run("reports the start time", func(t *testing.T) {
-		r, sink := newTestReplica(t)
-		before := time.Now()
-		_, err := r.Update([]sm.Entry{acquireEntry(t, 1, "a"), acquireEntry(t, 2, "b")})
-		require.NoError(t, err)
-		require.Len(t, sink.began, 2)
-		for _, began := range sink.began {
-			require.WithinRange(t, began, before, time.Now())
-		}
-	})
-
 	t.Run("store failure suppresses events", func(t *testing.T) {
 		r, sink := newTestReplica(t)
 		require.NoError(t, r.store.Close())
-		_, err := r.Update([]sm.Entry{manyLeases(t, 1, 1, maxUnsaved)})
+		_, err := r.Update([]sm.Entry{openEntry(), batchEntry(t, 2, acquires(1, maxUnsaved)...)})
 		require.ErrorIs(t, err, pebblestore.ErrClosed)
 		require.ErrorContains(t, err, "group 1")
 		require.Zero(t, len(sink.entries)) // not Empty, which would print them all
@@ -120,7 +120,8 @@ func TestReplica_Update(t *testing.T) {
 		require.NoError(t, err)
 		r, err := openReplica(testReplicaConfig(store, newRecorder()), 1, time.Second)
 		require.NoError(t, err)
-		for index := uint64(1); index <= 20; index++ {
+		update(t, r, openEntry())
+		for index := uint64(2); index <= 20; index++ {
 			_, err := r.Update([]sm.Entry{acquireEntry(t, index, "k")})
 			require.NoError(t, err)
 		}
@@ -141,7 +142,7 @@ func TestReplica_Update(t *testing.T) {
 		require.Equal(t, dump, dumpOf(t, r))
 		require.Len(t, sink.installed, 1)
 		require.Equal(t, statemachine.Index(20), sink.installed[0].Index)
-		require.Len(t, sink.installed[0].Leases, 1)
+		require.Len(t, sink.installed[0].Requests, 1)
 	})
 }
 
@@ -161,19 +162,15 @@ func TestReplica_Save(t *testing.T) {
 		require.NoError(t, err)
 		return stored.Meta().Applied
 	}
-	update := func(t *testing.T, r *replica, e sm.Entry) {
-		_, err := r.Update([]sm.Entry{e})
-		require.NoError(t, err)
-	}
 
 	t.Run("record limit", func(t *testing.T) {
 		r, _ := newTestReplica(t)
-		update(t, r, manyLeases(t, 1, 1, maxUnsaved-4)) // the three sessions also count
+		update(t, r, openEntry(), batchEntry(t, 2, acquires(1, maxUnsaved-2)...)) // the session also counts
 		require.Zero(t, saved(t, r))
-		update(t, r, manyLeases(t, 2, maxUnsaved, 1))
-		require.EqualValues(t, 2, saved(t, r))
-		update(t, r, manyLeases(t, 3, maxUnsaved+1, 1))
-		require.EqualValues(t, 2, saved(t, r))
+		update(t, r, batchEntry(t, 3, acquires(maxUnsaved, 1)...))
+		require.EqualValues(t, 3, saved(t, r))
+		update(t, r, batchEntry(t, 4, acquires(maxUnsaved+1, 1)...))
+		require.EqualValues(t, 3, saved(t, r))
 	})
 	t.Run("byte limit", func(t *testing.T) {
 		r, _ := newTestReplica(t)
@@ -192,7 +189,7 @@ func TestReplica_Save(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			r, _ := newTestReplica(t)
-			update(t, r, acquireEntry(t, 1, "k"))
+			update(t, r, openEntry())
 			require.Zero(t, saved(t, r))
 			require.NoError(t, save(r))
 			requireSaved(t, r)
@@ -200,20 +197,20 @@ func TestReplica_Save(t *testing.T) {
 	}
 	t.Run("snapshot install discards unsaved changes", func(t *testing.T) {
 		from, _ := newTestReplica(t)
-		update(t, from, acquireEntry(t, 1, "theirs"))
+		update(t, from, openEntry(), acquireEntry(t, 2, "theirs"))
 		prepared, err := from.PrepareSnapshot()
 		require.NoError(t, err)
 		var stream bytes.Buffer
 		require.NoError(t, from.SaveSnapshot(prepared, &stream, nil))
 		r, _ := newTestReplica(t)
-		update(t, r, acquireEntry(t, 1, "ours"))
+		update(t, r, openEntry(), acquireEntry(t, 2, "ours"))
 		require.NoError(t, r.RecoverFromSnapshot(&stream, nil))
 		require.NoError(t, r.Sync())
 		requireSaved(t, r)
 	})
 	t.Run("failure is permanent", func(t *testing.T) {
 		r, _ := newTestReplica(t)
-		update(t, r, acquireEntry(t, 1, "k"))
+		update(t, r, openEntry())
 		state := r.state
 		closed, err := pebblestore.Open("closed", pebblestore.Options{FS: vfs.NewMem()})
 		require.NoError(t, err)
@@ -241,7 +238,8 @@ func TestReplica_OpenWaitsForVerification(t *testing.T) {
 func TestReplica_Snapshot(t *testing.T) {
 	filled := func(t *testing.T) *replica {
 		r, _ := newTestReplica(t)
-		for index := uint64(1); index <= 50; index++ {
+		update(t, r, openEntry())
+		for index := uint64(2); index <= 50; index++ {
 			_, err := r.Update([]sm.Entry{acquireEntry(t, index, "k")})
 			require.NoError(t, err)
 		}
@@ -285,7 +283,7 @@ func TestReplica_Snapshot(t *testing.T) {
 		to, _ := newTestReplica(t)
 		require.NoError(t, to.RecoverFromSnapshot(bytes.NewReader(save(t, from)), nil))
 		require.Equal(t, dumpOf(t, from), dumpOf(t, to))
-		_, err := to.Update([]sm.Entry{acquireEntry(t, 1, "k")})
+		_, err := to.Update([]sm.Entry{openEntry()})
 		require.NoError(t, err)
 	})
 

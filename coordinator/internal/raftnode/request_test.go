@@ -10,22 +10,12 @@ import (
 	"time"
 
 	"github.com/lni/dragonboat/v4"
+	"github.com/lni/dragonboat/v4/raftpb"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
 )
-
-// lastBatch returns the last batch from node that p has applied.
-func (p *peer) lastBatch(node statemachine.NodeID) statemachine.BatchNumber {
-	var last statemachine.BatchNumber
-	require.NoError(p.cluster.t, p.node.View(1, func(m *statemachine.Machine) {
-		session, known := m.Session(node)
-		require.True(p.cluster.t, known)
-		last = session.LastBatch
-	}))
-	return last
-}
 
 func TestPropose_Outcome(t *testing.T) {
 	simulate(t, "no leader", func(t *testing.T) {
@@ -100,7 +90,7 @@ func TestPropose_Outcome(t *testing.T) {
 		// Proposing the same batch again resolves the outcome.
 		c.network.HealAll()
 		isolated.mustPropose(1, data)
-		require.EqualValues(t, 2, isolated.lastBatch(isolated.id))
+		require.EqualValues(t, 2, isolated.session(1).LastBatch)
 	})
 
 	simulate(t, "applied through a snapshot", func(t *testing.T) {
@@ -116,16 +106,16 @@ func TestPropose_Outcome(t *testing.T) {
 		}
 		outcome := make(chan error, 1)
 		follower.node.Propose(1, follower.encode(1), 4*election, func(err error) { outcome <- err })
-		applied := statemachine.Applied{Node: follower.id, Incarnation: 1, Number: 2}
+		applied := statemachine.Applied{Session: follower.sessions[0], Number: 2}
 		leader.sinks[0].awaitEvent(t, applied)
-		require.EqualValues(t, 1, follower.lastBatch(follower.id))
+		require.EqualValues(t, 1, follower.session(1).LastBatch)
 		leader.compactLog()
 		require.ErrorIs(t, <-outcome, ErrUnknownOutcome)
 		c.network.HealAll()
 		sink := follower.sinks[0]
 		sink.await(t, "snapshot install", func() bool { return len(sink.installed) > 1 })
 		require.NotZero(t, follower.node.Stats(1).SnapshotsInstalled)
-		require.EqualValues(t, 2, follower.lastBatch(follower.id))
+		require.EqualValues(t, 2, follower.session(1).LastBatch)
 		sink.mu.Lock()
 		defer sink.mu.Unlock()
 		require.False(t, sink.has(applied), "entries in a snapshot produce no events")
@@ -235,6 +225,21 @@ func TestRead(t *testing.T) {
 		c.other(dead).read(1)
 	})
 
+	simulate(t, "retries as soon as a new leader is known", func(t *testing.T) {
+		var drop atomic.Bool
+		c := start(t, 3, withTap(func(m raftpb.Message, _ func()) bool { return m.Type == raftpb.ReadIndex && drop.Swap(false) }))
+		leader := c.leader(1)
+		reader := c.other(leader)
+		reader.send(1)
+		drop.Store(true)
+		began, result := time.Now(), make(chan error, 1)
+		go func() { result <- reader.node.Read(t.Context(), 1, func(*statemachine.Machine) {}) }()
+		eventually(t, "dropped request", func() bool { return !drop.Load() })
+		c.transfer(1, c.other(leader, reader))
+		require.NoError(t, <-result)
+		require.Less(t, time.Since(began), election, "the first attempt times out after two election timeouts")
+	})
+
 	simulate(t, "canceled context", func(t *testing.T) {
 		p := start(t, 1).peers[1]
 		p.send(1)
@@ -276,10 +281,7 @@ func benchmarkPropose(b *testing.B, nodes, callers int) {
 	c := start(b, nodes)
 	leader := c.leader(1)
 	leader.send(1)
-	data, err := statemachine.AppendBatch(nil, statemachine.Batch{Node: leader.id, Incarnation: 1, Number: 1})
-	if err != nil {
-		b.Fatal(err)
-	}
+	data := leader.encode(1)
 	var left, failed atomic.Int64
 	left.Store(int64(b.N))
 	var group sync.WaitGroup

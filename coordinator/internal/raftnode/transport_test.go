@@ -14,6 +14,7 @@ import (
 	"github.com/lni/dragonboat/v4/raftpb"
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
@@ -137,7 +138,7 @@ type testInbound struct {
 func idleReplicas(groups int) []*replica {
 	var all []*replica
 	for group := 1; group <= groups; group++ {
-		bootstrap := statemachine.Bootstrap{Group: statemachine.GroupID(group), Members: []statemachine.NodeID{1, 2, 3}}
+		bootstrap := statemachine.Bootstrap{Group: statemachine.GroupID(group)}
 		all = append(all, &replica{machine: statemachine.New(bootstrap)})
 	}
 	return all
@@ -187,10 +188,10 @@ func TestInbound_Messages(t *testing.T) {
 			return c.batches[len(c.batches)-1].Requests
 		}
 		require.Equal(t, []raftpb.Message{heartbeat(), quiesce, heartbeat()}, receive())
-		acquire := statemachine.Acquire{
-			Seq: 1, Claims: []statemachine.Claim{{Key: "k", Mode: statemachine.Exclusive}}, TTL: time.Minute,
-		}
-		c.replicas[1].machine.Apply(1, statemachine.Batch{Node: 3, Incarnation: 1, Number: 1, MaxVersion: 1, Commands: []statemachine.Command{acquire}})
+		m := c.replicas[1].machine
+		m.Apply(1, statemachine.Batch{Commands: []statemachine.Command{backend.MemberSession(testOwner, 3)}})
+		require.Len(t, receive(), 3, "an idle session does not count")
+		m.Apply(2, statemachine.Batch{Session: 1, Owner: testOwner, Number: 1, Commands: acquires(1, 1)})
 		require.Equal(t, []raftpb.Message{heartbeat(), heartbeat()}, receive())
 	})
 

@@ -108,7 +108,8 @@ func TestAdmission_WipedNodeCannotVote(t *testing.T) {
 
 	// The grant survives on node 1.
 	node1.Restart()
-	require.NoError(t, node1.Coordinator().WaitReady(harness.Context(t)))
+	require.Equal(t, lease.Token(), node2.Inspect(t, key).Holder.Token)
+	c.SyncAndAdvance(t, 2*harness.TTL, 1, 2)
 	next, err := node2.Coordinator().Acquire(harness.Context(t), key)
 	require.NoError(t, err)
 	require.Greater(t, next.Token(), lease.Token())
@@ -375,13 +376,7 @@ func TestTLS_RejectsUntrustedNode(t *testing.T) {
 			require.Equal(t, tc.reason, rejected.Reason, "%v", rejected)
 			_, err = node3.Coordinator().TryAcquire(harness.Context(t), c.KeyIn(2, "other"))
 			require.ErrorIs(t, err, coordinator.ErrUnavailable)
-			for _, n := range c.Nodes() {
-				for _, s := range n.GroupStatus(key).Sessions {
-					if s.NodeID == 3 {
-						require.Less(t, s.Incarnation, node3.Status().Incarnation)
-					}
-				}
-			}
+			require.Equal(t, 3, c.Node(1).GroupStatus(key).OpenSessions, "node 3 opened another session")
 		})
 	}
 

@@ -161,7 +161,7 @@ func (m *stopModel) run(order []string) {
 	key, other := m.c.KeyIn(1, "mine"), m.c.KeyIn(2, "other")
 	m.node = m.n.Coordinator()
 	m.lease = m.n.Acquire(m.t, key)
-	remote := m.c.Node(2).Acquire(m.t, other)
+	remote := m.c.Node(2).Acquire(m.t, other, coordinator.WithTTL(harness.LongTTL))
 	m.waiter = m.n.StartAcquire(m.t, other)
 	m.c.Node(2).WaitQueueLen(m.t, other, 1)
 	m.held = true
@@ -184,9 +184,10 @@ func (m *stopModel) run(order []string) {
 		require.Greater(m.t, next.Token(), m.lease.Token())
 		harness.Release(m.t, next)
 	}
-	if m.graceful {
-		m.c.Node(3).WaitQueueLen(m.t, other, 0)
+	if !m.graceful {
+		m.c.SyncAndAdvance(m.t, 2*harness.TTL, 2, 3)
 	}
+	m.c.Node(3).WaitQueueLen(m.t, other, 0)
 	m.n.Restart()
 	again := m.n.Acquire(m.t, key)
 	require.Greater(m.t, again.Token(), m.lease.Token())
@@ -247,7 +248,6 @@ func TestClose_AllCallOrders(t *testing.T) {
 			require.Equal(t, done+1, c.Node(1).Status().Incarnation)
 			require.NoError(t, c.WaitReady(harness.Context(t)))
 			c.WaitIdle(t)
-			require.Zero(t, c.Stats().ExpiriesProposed)
 		})
 	}
 }
@@ -337,7 +337,7 @@ func TestClose_ConcurrentCalls(t *testing.T) {
 	t.Parallel()
 	c := harness.New(t, 3, harness.StableLeaders())
 	rng := harness.Rand(t)
-	remote := c.Node(2).Acquire(t, "taken")
+	remote := c.Node(2).Acquire(t, "taken", coordinator.WithTTL(harness.LongTTL))
 	var released, late int32
 	const rounds, maxRounds = 6, 60
 	// Continue until at least one release has lost the race.
@@ -366,21 +366,21 @@ func TestClose_ConcurrentCalls(t *testing.T) {
 		}
 		harness.RequireClosed(t, s.node)
 		require.NoError(t, s.node.Status().Err)
-		if round%2 == 0 { // graceful stop: the keys must be free
-			for _, lease := range s.leases {
-				next := c.Node(3).Acquire(t, lease.Key())
-				require.Greater(t, next.Token(), lease.Token())
-				harness.Release(t, next)
-			}
-			c.Node(3).WaitQueueLen(t, "taken", 0)
+		if round%2 == 1 { // the node may have been killed
+			c.SyncAndAdvance(t, 2*harness.TTL, 2, 3)
 		}
+		for _, lease := range s.leases {
+			next := c.Node(3).Acquire(t, lease.Key())
+			require.Greater(t, next.Token(), lease.Token())
+			harness.Release(t, next)
+		}
+		c.Node(3).WaitQueueLen(t, "taken", 0)
 		s.n.Restart()
 		released, late = released+s.released.Load(), late+s.late.Load()
 	}
 	t.Logf("%d releases won the race, %d lost", released, late)
 	harness.RequireHeld(t, remote)
 	harness.Release(t, remote)
-	require.NoError(t, c.WaitReady(harness.Context(t)))
+	c.WaitFor(t, func() bool { return countLeases(c.Node(2).Status().Groups) == 0 })
 	c.WaitIdle(t)
-	require.Zero(t, c.Stats().ExpiriesProposed)
 }

@@ -180,7 +180,7 @@ func TestClose_DuringElection(t *testing.T) {
 			c.Node(2).Restart()
 			c.Node(3).Restart()
 			c.Node(1).Restart()
-			require.NoError(t, c.WaitReady(harness.Context(t)))
+			c.SyncAndAdvance(t, 2*harness.TTL, 1, 2, 3) // Close may not have reached a leader
 			harness.Release(t, c.Node(1).Acquire(t, "key"))
 			c.WaitIdle(t)
 		})
@@ -235,7 +235,7 @@ func TestClose_TransfersLeadership(t *testing.T) {
 }
 
 // The node holds more leases than one batch can release, so the leader must
-// remove the rest with sweep commands.
+// expire the rest without waiting for their TTL.
 func TestClose_ManyLeases(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
@@ -256,8 +256,7 @@ func TestClose_ManyLeases(t *testing.T) {
 	lease, err := c.Node(2).TryAcquire(t, leases[count/2].Key())
 	require.NoError(t, err)
 	require.Greater(t, lease.Token(), leases[count/2].Token())
-	require.Zero(t, c.Stats().ExpiriesProposed)
-	require.NotZero(t, c.Stats().SweepsProposed)
+	require.NotZero(t, c.Stats().ExpiriesProposed)
 }
 
 func TestClose_WhileTakingSnapshot(t *testing.T) {
@@ -292,6 +291,7 @@ func TestClose_WhileTakingSnapshot(t *testing.T) {
 		n.Close()
 		<-stopped
 		n.Restart()
+		c.SyncAndAdvance(t, 2*harness.TTL, 1) // Close may have timed out
 		lease := n.Acquire(t, "key 0")
 		require.Greater(t, lease.Token(), last, "round %d", round)
 		last = lease.Token()
@@ -380,7 +380,7 @@ func TestClose_WhileSendingSnapshot(t *testing.T) {
 	}, harness.Timeout, 20*time.Millisecond)
 
 	require.NoError(t, harness.Call(t, node1.Close))
-	require.NoError(t, lagging.WaitReady(harness.Context(t)))
+	require.NoError(t, controls[3].CatchUp(harness.Context(t)))
 	installed := uint64(0)
 	for group := 1; group <= locktest.Groups; group++ {
 		installed += controls[3].Stats(group).SnapshotsInstalled

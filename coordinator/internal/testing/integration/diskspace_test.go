@@ -1,7 +1,7 @@
 package integration
 
 import (
-	"context"
+	"fmt"
 	"log/slog"
 	"os"
 	"strings"
@@ -44,6 +44,8 @@ func TestDiskSpace_OneNodeLow(t *testing.T) {
 	low, other := c.Node(1), c.Node(2)
 	node := low.Coordinator()
 	c.MoveAllLeaders(t, low.ID())
+	client := c.AddClient()
+	harness.Release(t, client.Acquire(t, "new"))
 	held := low.Acquire(t, c.KeyIn(1, "held"))
 	released := low.Acquire(t, c.KeyIn(2, "released"))
 	remote := other.Acquire(t, c.KeyIn(3, "theirs"))
@@ -56,30 +58,15 @@ func TestDiskSpace_OneNodeLow(t *testing.T) {
 	t.Run("transfers leadership", func(t *testing.T) {
 		c.WaitFor(t, func() bool { return groupsLed(c, low) == 0 })
 	})
-	t.Run("rejects new requests", func(t *testing.T) {
-		before := node.Status().Requests
-		for name, call := range map[string]func(context.Context) error{
-			"Acquire":       func(ctx context.Context) error { _, err := node.Acquire(ctx, "new"); return err },
-			"TryAcquire":    func(ctx context.Context) error { _, err := node.TryAcquire(ctx, "new"); return err },
-			"AcquireAll":    func(ctx context.Context) error { _, err := node.AcquireAll(ctx, []string{"new", "newer"}); return err },
-			"TryAcquireAll": func(ctx context.Context) error { _, err := node.TryAcquireAll(ctx, []string{"new"}); return err },
-			"Inspect":       func(ctx context.Context) error { _, err := node.Inspect(ctx, "new"); return err },
-			"LookupRequest": func(ctx context.Context) error { _, err := node.LookupRequest(ctx, "new", "id"); return err },
-			"WaitReady":     node.WaitReady,
-		} {
-			// No deadline: the call must fail immediately.
-			err := call(context.Background())
-			require.ErrorIs(t, err, coordinator.ErrUnavailable, name)
-			require.ErrorIs(t, err, coordinator.ErrDiskSpace, name)
-			require.Equal(t, coordinator.OutcomeNotApplied, harness.Outcome(t, err), name)
-			var space *coordinator.DiskSpaceError
-			require.ErrorAs(t, err, &space, name)
-			require.EqualValues(t, coordinator.MinFreeDiskBytes-1, space.FreeBytes, name)
-			require.EqualValues(t, coordinator.ResumeFreeDiskBytes, space.NeededBytes, name)
-			require.True(t, strings.HasPrefix(space.Dir, low.Dir()), name)
+	t.Run("serves through another member", func(t *testing.T) {
+		for _, n := range []*harness.Node{low, client} {
+			c.WaitFor(t, func() bool {
+				for group := 1; group <= locktest.Groups; group++ {
+					harness.Release(t, n.Acquire(t, c.KeyIn(group, "new")))
+				}
+				return servedBy(n, low) == 0
+			})
 		}
-		require.Equal(t, before, node.Status().Requests)
-		require.Nil(t, other.Inspect(t, "new").Holder)
 	})
 	t.Run("stays low below the resume threshold", func(t *testing.T) {
 		low.SetDiskFree(coordinator.ResumeFreeDiskBytes - 1)
@@ -87,7 +74,7 @@ func TestDiskSpace_OneNodeLow(t *testing.T) {
 			return node.Status().DiskFreeBytes == coordinator.ResumeFreeDiskBytes-1
 		})
 		require.ErrorIs(t, node.Status().DiskErr, coordinator.ErrDiskSpace)
-		require.ErrorIs(t, node.Ready(), coordinator.ErrDiskSpace)
+		require.NoError(t, node.WaitReady(harness.Context(t)))
 		require.NoError(t, node.Live())
 	})
 	t.Run("renews and releases", func(t *testing.T) {
@@ -125,7 +112,7 @@ func TestDiskSpace_OneNodeLow(t *testing.T) {
 	t.Run("recovers without a restart", func(t *testing.T) {
 		low.SetDiskFree(coordinator.ResumeFreeDiskBytes)
 		waitDiskLow(t, c, low, false)
-		require.NoError(t, node.WaitReady(harness.Context(t)))
+		c.WaitFor(t, func() bool { return servedBy(low, low) == locktest.Groups })
 		harness.Release(t, low.Acquire(t, "new"))
 		require.True(t, held.Held())
 		harness.Release(t, held)
@@ -145,9 +132,11 @@ func TestDiskSpace_AllNodesLow(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
 	c := harness.New(t, 3)
+	client := c.AddClient()
+	all := append(c.Nodes(), client)
 	var leases []*coordinator.Lease
-	for _, n := range c.Nodes() {
-		leases = append(leases, n.Acquire(t, c.KeyIn(n.ID(), "held")))
+	for i, n := range all {
+		leases = append(leases, n.Acquire(t, c.KeyIn(i%locktest.Groups+1, fmt.Sprint("held", i))))
 	}
 	for _, n := range c.Nodes() {
 		n.SetDiskFree(0)
@@ -155,20 +144,48 @@ func TestDiskSpace_AllNodesLow(t *testing.T) {
 	for _, n := range c.Nodes() {
 		waitDiskLow(t, c, n, true)
 	}
+	for _, n := range []*harness.Node{c.Node(1), client} {
+		node, ctx := n.Coordinator(), harness.Context(t)
+		// Requests succeed until the process has probed all members.
+		c.WaitFor(t, func() bool {
+			lease, err := node.Acquire(ctx, "new")
+			if err == nil {
+				harness.Release(t, lease)
+			}
+			return err != nil
+		})
+		errs := map[string]error{"WaitReady": node.WaitReady(ctx)}
+		_, errs["Acquire"] = node.Acquire(ctx, "new")
+		_, errs["TryAcquire"] = node.TryAcquire(ctx, "new")
+		_, errs["AcquireAll"] = node.AcquireAll(ctx, []string{"new", "{new}2"})
+		_, errs["TryAcquireAll"] = node.TryAcquireAll(ctx, []string{"new"})
+		for name, err := range errs {
+			require.ErrorIs(t, err, coordinator.ErrUnavailable, name)
+			require.ErrorIs(t, err, coordinator.ErrDiskSpace, name)
+			require.Equal(t, coordinator.OutcomeNotApplied, harness.Outcome(t, err), name)
+			var space *coordinator.DiskSpaceError
+			require.ErrorAs(t, err, &space, name)
+			require.EqualValues(t, coordinator.ResumeFreeDiskBytes, space.NeededBytes, name)
+		}
+		require.ErrorIs(t, node.Ready(), coordinator.ErrUnavailable)
+		require.Nil(t, n.Inspect(t, "new").Holder)
+	}
 	for range 5 {
-		c.Advance(harness.TTL/4, 1, 2, 3)
+		c.Advance(harness.TTL/4, 1, 2, 3, client.ID())
 		for _, lease := range leases {
 			require.NoError(t, lease.EnsureRemaining(harness.Context(t), harness.TTL*17/20))
 		}
 	}
-	for _, n := range c.Nodes() {
-		n.SetDiskFree(coordinator.ResumeFreeDiskBytes)
-		waitDiskLow(t, c, n, false)
+	// One member with free space can serve all processes.
+	c.Node(2).SetDiskFree(coordinator.ResumeFreeDiskBytes)
+	waitDiskLow(t, c, c.Node(2), false)
+	for _, n := range all {
+		c.WaitFor(t, func() bool { return n.Coordinator().Ready() == nil && n.GroupStatus("new").Via == 2 })
+		harness.Release(t, n.Acquire(t, "new"))
 	}
 	for _, lease := range leases {
 		harness.Release(t, lease)
 	}
-	require.NoError(t, c.WaitReady(harness.Context(t)))
 	c.WaitIdle(t)
 }
 

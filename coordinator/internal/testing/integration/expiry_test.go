@@ -175,7 +175,8 @@ func TestExpiry_MixedTTLs(t *testing.T) {
 	c.Isolate(1)
 	c.Advance(harness.TTL, 1)
 	require.ErrorIs(t, short.Err(), coordinator.ErrLeaseLost)
-	require.ErrorIs(t, inner.Err(), coordinator.ErrUnavailable)
+	c.WaitFor(t, func() bool { return c.Node(1).Status().Requeues > 0 })
+	inner.RequireBlocked()
 	harness.RequireHeld(t, outer)
 
 	// The group's view.
@@ -200,21 +201,26 @@ func TestExpiry_PartitionedWaiterIsRemoved(t *testing.T) {
 	c.Node(1).WaitQueueLen(t, "key", 1)
 	next := c.Node(3).StartAcquire(t, "key", coordinator.WithTTL(harness.LongTTL))
 	c.Node(1).WaitQueueLen(t, "key", 2)
-	// Node 2 must see its request queued. An unacknowledged request would keep waiting.
+	// Node 2 must see its request queued.
 	c.Node(2).WaitQueueLen(t, "key", 2)
 	c.Node(2).LookupRequest(t, "key", "nothing")
 
 	c.Isolate(2)
 	c.Advance(harness.TTL, 2)
-	err := partitioned.Err()
-	require.ErrorIs(t, err, coordinator.ErrUnavailable)
-	require.Equal(t, coordinator.OutcomeUnknown, harness.Outcome(t, err))
+	c.WaitFor(t, func() bool { return c.Node(2).Status().Requeues > 0 })
 	c.SyncAndAdvance(t, 2*harness.TTL, 1, 3)
 	c.Node(1).WaitQueueLen(t, "key", 1)
 	require.NotZero(t, c.Stats().ExpiriesProposed)
-	next.RequireBlocked()
-	harness.Release(t, lease)
-	require.Greater(t, next.Lease().Token(), lease.Token())
+
+	// The waiter rejoins at the end of the queue.
+	c.Heal()
+	c.Node(1).WaitQueueLen(t, "key", 2)
+	for _, waiter := range []*harness.Pending{next, partitioned} {
+		waiter.RequireBlocked()
+		harness.Release(t, lease)
+		require.Greater(t, waiter.Lease().Token(), lease.Token())
+		lease = waiter.Lease()
+	}
 }
 
 func TestExpiry_LiveWaitersKeepTheirPositions(t *testing.T) {

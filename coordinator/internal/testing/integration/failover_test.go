@@ -340,7 +340,7 @@ func TestFailover_ManyLeases(t *testing.T) {
 	term := c.Node(1).GroupStatus("key").Term
 
 	for _, node := range []int{1, 2} {
-		require.NoError(t, c.Node(node).Coordinator().WaitReady(ctx))
+		require.NoError(t, c.Node(node).WaitReady(ctx))
 	}
 	start, applied := time.Now(), c.Node(1).GroupStatus("key").AppliedIndex
 	c.Node(3).Kill()

@@ -49,7 +49,8 @@ func TestLeak_CloseAndShutdown(t *testing.T) {
 		}
 		var leases []*coordinator.Lease
 		for _, c := range nodes {
-			lease, err := c.Acquire(harness.Context(t), fmt.Sprintf("key of node %d", c.Status().NodeID))
+			// The last node to close has no quorum, so its key stays locked.
+			lease, err := c.Acquire(harness.Context(t), fmt.Sprintf("key %d of node %d", round, c.Status().NodeID))
 			require.NoError(t, err, "round %d", round)
 			leases = append(leases, lease)
 		}

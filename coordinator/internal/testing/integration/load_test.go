@@ -95,19 +95,13 @@ func TestLoad_NoThunderingHerd(t *testing.T) {
 		})
 	}()
 	c.Node(1).WaitQueueLen(t, "key", waiters)
-	frames := func() (sent uint64) {
-		for _, link := range [][2]int{{1, 2}, {1, 3}, {2, 1}, {2, 3}, {3, 1}, {3, 2}} {
-			sent += c.Traffic(link[0], link[1]).Sent
-		}
-		return sent
-	}
-	index, sent := c.Node(2).GroupStatus("key").AppliedIndex, frames()
+	index, sent := c.Node(2).GroupStatus("key").AppliedIndex, framesSent(c)
 	for range releases {
 		harness.Release(t, lease)
 		lease = <-granted
 		require.Empty(t, granted)
 	}
-	index, sent = c.Node(2).GroupStatus("key").AppliedIndex-index, frames()-sent
+	index, sent = c.Node(2).GroupStatus("key").AppliedIndex-index, framesSent(c)-sent
 	cancel()
 	<-done
 	t.Logf("%d releases with %d waiters: %d entries, %d frames", releases, waiters, index, sent)
@@ -181,12 +175,13 @@ func TestLoad_ReleasedKeysLeaveNoState(t *testing.T) {
 	require.Equal(t, base, stateLines(c))
 }
 
-// stateLines returns the total number of lines in all replicas' dumps.
+// stateLines returns the total number of lines in all replicas' dumps. It omits
+// sessions, because each crash leaves one behind.
 func stateLines(c *harness.Cluster) int {
 	lines := 0
 	for group := 1; group <= locktest.Groups; group++ {
 		for _, d := range c.Dumps(group) {
-			lines += strings.Count(d.Text, "\n")
+			lines += strings.Count(d.Text, "\n") - strings.Count(d.Text, "\nsession ")
 		}
 	}
 	return lines
@@ -217,6 +212,7 @@ func TestLoad_ReplicasMatchHeldLeases(t *testing.T) {
 	for step := range 500 {
 		r.step(step)
 	}
+	r.expireCrashed()
 	r.settle()
 	t.Logf("%+v", r.counts)
 	require.NotZero(t, r.counts.granted)
@@ -224,7 +220,6 @@ func TestLoad_ReplicasMatchHeldLeases(t *testing.T) {
 	require.NotZero(t, r.counts.canceled)
 	require.NotZero(t, r.counts.lost)
 	require.Equal(t, 8, r.counts.stopped)
-	require.NotZero(t, r.c.Stats().SweepsProposed)
 	r.compare()
 	r.expireAll()
 }
@@ -293,6 +288,17 @@ func (r *randomRun) release(i int) {
 		r.counts.released++
 	case !errors.Is(err, coordinator.ErrLeaseLost):
 		r.t.Errorf("release: %v", err)
+	}
+}
+
+// expireCrashed lets two TTLs pass while the running nodes renew their leases.
+func (r *randomRun) expireCrashed() {
+	for range 8 {
+		r.c.SyncAndAdvance(r.t, harness.TTL/4, 1, 2, 3)
+		r.collect()
+		for _, lease := range r.leases {
+			_ = lease.EnsureRemaining(harness.Context(r.t), harness.TTL*85/100) // fails for short leases
+		}
 	}
 }
 

@@ -47,6 +47,9 @@ func (m *manualCluster) open(id coordinator.NodeID, env hooks.Env) *coordinator.
 	if m.network != nil && env.Network == nil {
 		env.Network = m.network.Join
 	}
+	if m.network != nil {
+		env.Dialer = func(self transport.Identity) transport.StreamDialer { return m.network.Dialer(self, m.peers[id]) }
+	}
 	c, err := coordinator.Open(hooks.With(context.Background(), env), coordinator.Config{
 		Dir: filepath.Join(m.dir, fmt.Sprintf("node-%d", id)), Cluster: "manual", NodeID: id, Peers: m.peers,
 		Listen: m.peers[id], Groups: locktest.Groups, ElectionTimeout: locktest.ElectionTimeout, TTL: harness.TTL,
@@ -72,6 +75,24 @@ func waitElection(t *testing.T, c *harness.Cluster, node int, key string, term u
 	t.Helper()
 	c.WaitFor(t, func() bool { return c.Node(node).GroupStatus(key).Term > term })
 	return c.Node(node).GroupStatus(key).Term - term
+}
+
+// framesSent returns the number of frames that three members have sent each other.
+func framesSent(c *harness.Cluster) (sent uint64) {
+	for _, link := range [][2]int{{1, 2}, {1, 3}, {2, 1}, {2, 3}, {3, 1}, {3, 2}} {
+		sent += c.Traffic(link[0], link[1]).Sent
+	}
+	return sent
+}
+
+// servedBy returns the number of groups that n reaches through member.
+func servedBy(n, member *harness.Node) (groups int) {
+	for _, g := range n.Status().Groups {
+		if int(g.Via) == member.ID() {
+			groups++
+		}
+	}
+	return groups
 }
 
 // acquireMany acquires count keys in the group of the hash tag.

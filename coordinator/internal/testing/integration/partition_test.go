@@ -183,6 +183,7 @@ func TestPartition_RenewalIsRetried(t *testing.T) {
 	require.NoError(t, c.MoveLeader(ctx, "key", 2))
 	lease := c.Node(1).Acquire(t, "key")
 	c.BlackHole(1, 2)
+	c.BlackHole(1, 3)
 	c.Advance(harness.TTL/4, 1) // a renewal is due
 	harness.Receive(t, lease.AtRisk())
 	require.Equal(t, coordinator.StateAtRisk, lease.State())
@@ -206,7 +207,10 @@ func TestPartition_LeaseSetLosesOneGroup(t *testing.T) {
 	kept, lost := c.KeyIn(1, "kept"), c.KeyIn(2, "lost")
 	require.NoError(t, c.MoveLeader(ctx, kept, 2))
 	require.NoError(t, c.MoveLeader(ctx, lost, 3))
-	node := c.Node(1).Coordinator()
+	client := c.AddClient() // can reach only node 1
+	c.Partition(client.ID(), 2)
+	c.Partition(client.ID(), 3)
+	node := client.Coordinator()
 	set, err := node.AcquireAll(ctx, []string{kept, lost})
 	require.NoError(t, err)
 	next := c.Node(2).StartAcquire(t, kept, coordinator.WithTTL(harness.LongTTL))
@@ -218,7 +222,7 @@ func TestPartition_LeaseSetLosesOneGroup(t *testing.T) {
 	applied := func() uint64 { return node.Status().Groups[0].AppliedIndex }
 	for set.Held() {
 		before := applied()
-		c.Advance(harness.TTL/4, 1, 2, 3)
+		c.Advance(harness.TTL/4, 1, 2, 3, client.ID())
 		c.WaitFor(t, func() bool { return applied() > before })
 	}
 	harness.Receive(t, set.Done())
@@ -235,10 +239,10 @@ func TestPartition_LeaseSetLosesOneGroup(t *testing.T) {
 	c.Advance(harness.TTL, 3) // the leader that receives no renewals
 	c.KeepLeaderUntil(t, 3, lost, free.Done())
 	harness.Release(t, free.Lease())
-	if c.Node(3).GroupStatus(lost).Term == term { // after an election, node 1's release may commit before any expiry
+	if c.Node(3).GroupStatus(lost).Term == term { // after an election, the release may commit before any expiry
 		require.NotZero(t, c.Stats().ExpiriesProposed)
 	}
-	require.Equal(t, coordinator.NodeID(1), c.Node(2).Inspect(t, kept).Holder.Node)
+	require.Equal(t, node.Status().Instance, c.Node(2).Inspect(t, kept).Holder.Instance)
 	next.RequireBlocked()
 	require.ErrorIs(t, set.Release(ctx), coordinator.ErrLeaseLost)
 	harness.Release(t, next.Lease())
@@ -334,6 +338,7 @@ func TestPartition_GrantToCanceledWaiterIsReleased(t *testing.T) {
 	next := c.Node(3).StartAcquire(t, "key")
 	c.Node(1).WaitQueueLen(t, "key", 2)
 	c.BlackHole(1, 2) // node 2 misses the grant
+	c.BlackHole(3, 2)
 	harness.Release(t, lease)
 	require.Equal(t, lease.Token()+1, c.Node(1).Inspect(t, "key").Holder.Token)
 	canceled.RequireBlocked()

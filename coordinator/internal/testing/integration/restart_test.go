@@ -149,20 +149,19 @@ func (p *populatedCluster) crashAndRecover() {
 	for node := 1; node <= 3; node++ {
 		require.Equal(p.t, before, p.storedDumps(node), "node %d", node)
 	}
-	// Without a quorum, the restarted node cannot sweep its old requests yet.
+	// Without a quorum, the restarted node cannot open a new session yet.
 	p.cluster.Node(1).Restart()
 	require.Equal(p.t, before, p.dumps(1))
 	p.cluster.Node(2).Restart()
 	p.cluster.Node(3).Restart()
 	p.requireRecovered()
-	require.NotZero(p.t, p.cluster.Stats().SweepsProposed)
 }
 
-// requireRecovered checks that every node can acquire every key with a greater
-// token, and that no old request remains.
+// requireRecovered expires the old requests. It then checks that every node can
+// acquire every key with a greater token, and that no request remains.
 func (p *populatedCluster) requireRecovered() {
 	p.t.Helper()
-	require.NoError(p.t, p.cluster.WaitReady(harness.Context(p.t)))
+	p.cluster.SyncAndAdvance(p.t, 48*time.Hour, 1, 2, 3)
 	for _, key := range p.keys {
 		for _, n := range p.cluster.Nodes() {
 			lease := n.Acquire(p.t, key)
@@ -176,7 +175,7 @@ func (p *populatedCluster) requireRecovered() {
 }
 
 // renewalFields matches the parts of a dump that a renewal changes.
-var renewalFields = regexp.MustCompile(`(?m)^(meta .*) applied=\d+|^(presence .*) last=\d+(.*) wall=\d+$`)
+var renewalFields = regexp.MustCompile(`(?m)^(meta .*) applied=\d+|^(session .*) last=\d+ used=\d+(.*?)(?: wall=\d+)?$`)
 
 func withoutRenewals(dump string) string { return renewalFields.ReplaceAllString(dump, "$1$2$3") }
 
@@ -199,11 +198,10 @@ func TestRestart_AllNodes(t *testing.T) {
 		last := p.storedDumps(3)
 		for i, dump := range last {
 			// Nodes 1 and 2 closed their sessions. Node 3 no longer had a quorum.
-			require.Regexp(t, `(?m)^presence 1 .* left$`, dump, "group %d", i+1)
-			require.Regexp(t, `(?m)^presence 2 .* left$`, dump, "group %d", i+1)
-			require.NotRegexp(t, `(?m)^presence 3 .* left$`, dump, "group %d", i+1)
+			require.NotRegexp(t, `(?m)^session .* node=[12]`, dump, "group %d", i+1)
+			require.Regexp(t, `(?m)^session .* node=3$`, dump, "group %d", i+1)
 		}
-		lease := fmt.Sprintf(`(?m)^lease 3\.1\.\d+ token=%d .* %q `, uint64(p.leases[2].Token()), p.jobs[2])
+		lease := fmt.Sprintf(`(?m)^lease \d+\.\d+ token=%d .* %q `, uint64(p.leases[2].Token()), p.jobs[2])
 		require.Regexp(t, lease, last[2])
 		p.cluster.Node(3).Restart()
 		require.Equal(t, last, p.dumps(3))
@@ -220,47 +218,31 @@ func TestRestart_AllNodes(t *testing.T) {
 		second.Restart()
 		require.NoError(t, p.cluster.WaitReady(harness.Context(t)))
 		key, held := p.jobs[2], p.leases[2].Token()
-		// The old waiters of nodes 1 and 2 are swept. Node 3's requests remain.
-		first.WaitQueueLen(t, key, 2)
 		info := first.Inspect(t, key)
 		require.Equal(t, held, info.Holder.Token)
 		require.Equal(t, coordinator.NodeID(3), info.Holder.Node)
 		require.Equal(t, "job of node 3", info.Holder.Metadata)
-		for i, metadata := range []string{"second", "fourth"} {
-			require.Equal(t, coordinator.NodeID(3), info.Waiters[i].Node)
+		require.Len(t, info.Waiters, 4)
+		for i, metadata := range []string{"first", "second", "third", "fourth"} {
 			require.Equal(t, metadata, info.Waiters[i].Metadata)
 		}
 		_, err := second.TryAcquire(t, key)
 		var locked *coordinator.LockedError
 		require.ErrorAs(t, err, &locked)
 		require.Equal(t, held, locked.Holders[0].Token)
-
-		// New waiters are served in order once node 3 restarts.
-		ahead := second.StartAcquire(t, key)
-		first.WaitQueueLen(t, key, 3)
-		behind := first.StartAcquire(t, key)
-		first.WaitQueueLen(t, key, 4)
 		p.cluster.Node(3).Restart()
-		lease := ahead.Lease()
-		require.Greater(t, lease.Token(), held)
-		behind.RequireBlocked()
-		harness.Release(t, lease)
-		later := behind.Lease()
-		require.Greater(t, later.Token(), lease.Token())
-		harness.Release(t, later)
 		p.requireRecovered()
-		require.NotZero(t, p.cluster.Stats().SweepsProposed)
 	})
 }
 
-// Downtime of the whole cluster does not count toward a TTL. The lease of a node
-// that stays down gets a full TTL after the restart.
+// Downtime of the whole cluster does not count toward a TTL. A lease gets a full
+// TTL after the restart, whether its node restarts or stays down.
 func TestRestart_AfterOutageLongerThanTTL(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
 	c := harness.New(t, 3, harness.StableLeaders())
 	restarted, down, third := c.Node(1), c.Node(2), c.Node(3)
-	a := restarted.Acquire(t, c.KeyIn(1, "a"))
+	a := restarted.Acquire(t, c.KeyIn(2, "a"))
 	b := down.Acquire(t, c.KeyIn(2, "b"))
 	harness.Parallel(3, func(i int) { c.Node(i + 1).Kill() })
 	require.ErrorIs(t, a.Err(), coordinator.ErrLeaseLost)
@@ -270,29 +252,20 @@ func TestRestart_AfterOutageLongerThanTTL(t *testing.T) {
 	require.NoError(t, c.MoveLeader(harness.Context(t), b.Key(), third.ID()))
 	successor := third.StartAcquire(t, b.Key(), coordinator.WithTTL(harness.LongTTL))
 
-	// The restarted node's old lease is swept immediately.
-	again := restarted.Acquire(t, a.Key())
-	require.Greater(t, again.Token(), a.Token())
-	other := third.StartAcquire(t, a.Key())
-	third.WaitQueueLen(t, a.Key(), 1)
-	other.RequireBlocked()
-	harness.Release(t, again)
-	last := other.Lease()
-	require.Greater(t, last.Token(), again.Token())
-	harness.Release(t, last)
-
-	// The other lease expires between one and two TTLs after the restart.
+	// Both leases expire between one and two TTLs after the restart.
 	elapsed := time.Duration(0)
 	for _, d := range []time.Duration{harness.TTL / 5, harness.TTL / 5, harness.TTL / 5, harness.TTL / 5, harness.TTL * 3 / 20} {
 		c.AdvanceLeader(t, third.ID(), restarted.ID(), d, b.Key())
 		elapsed += d
 		require.Equal(t, b.Token(), restarted.Inspect(t, b.Key()).Holder.Token, "after %v", elapsed)
+		require.Equal(t, a.Token(), restarted.Inspect(t, a.Key()).Holder.Token, "after %v", elapsed)
 		successor.RequireBlocked()
 	}
 	c.Advance(2*harness.TTL-elapsed, third.ID())
 	c.KeepLeaderUntil(t, third.ID(), b.Key(), successor.Done())
 	lease := successor.Lease()
 	require.Greater(t, lease.Token(), b.Token())
+	require.Greater(t, restarted.Acquire(t, a.Key()).Token(), a.Token())
 	require.NotZero(t, c.Stats().ExpiriesProposed)
 	harness.Release(t, lease)
 }
@@ -351,7 +324,6 @@ func TestSnapshot_ContainsFullState(t *testing.T) {
 
 	node2.Restart()
 	require.NoError(t, c.WaitReady(harness.Context(t)))
-	harness.Release(t, lagging.Acquire(t, key("lasting"))) // swept after node 2 restarts
 	require.NoError(t, c.WaitEqualDumps(harness.Context(t)))
 }
 

@@ -1,15 +1,20 @@
 package integration
 
 import (
+	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"path/filepath"
+	"runtime/debug"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
@@ -27,6 +32,8 @@ type gatedCluster struct {
 	t       *testing.T
 	network *transport.Memory
 	nodes   []*gatedNode
+	// failover lets a stalled node use another member.
+	failover atomic.Bool
 }
 
 type gatedNode struct {
@@ -35,6 +42,27 @@ type gatedNode struct {
 	clock    *offsetClock
 	apply    *harness.Gate // when closed, stalls the node after it applies a log entry
 	batches  *harness.Gate // when closed, stalls the node while it builds a batch
+	disk     *harness.Gate // when closed, stalls access to the Raft log
+}
+
+// onChange stalls the local replica, but not the events from another member.
+func (n *gatedNode) onChange() {
+	if bytes.Contains(debug.Stack(), []byte("/raftnode.")) {
+		n.apply.Pass()
+	}
+}
+
+// optionalDialer fails unless it is enabled.
+type optionalDialer struct {
+	transport.StreamDialer
+	enabled *atomic.Bool
+}
+
+func (d optionalDialer) DialStream(ctx context.Context, to string) (transport.Stream, error) {
+	if !d.enabled.Load() {
+		return nil, errors.New("failover is disabled")
+	}
+	return d.StreamDialer.DialStream(ctx, to)
 }
 
 // offsetClock is the system clock plus an offset.
@@ -54,9 +82,13 @@ func newGatedCluster(t *testing.T) *gatedCluster {
 		peers[coordinator.NodeID(i)] = c.address(i)
 	}
 	for i := 1; i <= 3; i++ {
-		n := &gatedNode{clock: &offsetClock{}, apply: harness.NewGate(), batches: harness.NewGate()}
+		n := &gatedNode{clock: &offsetClock{}, apply: harness.NewGate(), batches: harness.NewGate(), disk: harness.NewGate()}
 		env := hooks.Env{
-			Network: c.network.Join, Clock: n.clock, OnChange: n.apply.Pass,
+			Network: c.network.Join, Clock: n.clock, OnChange: n.onChange,
+			Dialer: func(self transport.Identity) transport.StreamDialer {
+				return optionalDialer{c.network.Dialer(self, c.address(i)), &c.failover}
+			},
+			LogFS:  errorfs.Wrap(vfs.Default, errorfs.InjectorFunc(func(errorfs.Op) error { n.disk.Pass(); return nil })),
 			Wall:   func() time.Time { n.batches.Pass(); return time.Now() },
 			OnOpen: func(controls hooks.Controls) { n.controls = controls },
 		}
@@ -74,7 +106,7 @@ func newGatedCluster(t *testing.T) *gatedCluster {
 	// Wait until the startup batches are applied, so that a gate stalls only batches
 	// that the test causes.
 	c.eventually("session registration", func() bool {
-		return !slices.ContainsFunc(c.nodes, func(n *gatedNode) bool { return !harness.Registered(n.Status()) })
+		return !slices.ContainsFunc(c.nodes, func(n *gatedNode) bool { return n.Status().Groups[0].OpenSessions < 3 })
 	})
 	return c
 }
@@ -88,6 +120,7 @@ func (c *gatedCluster) stop() {
 	for _, n := range c.nodes {
 		n.apply.Open()
 		n.batches.Open()
+		n.disk.Open()
 	}
 	harness.Parallel(len(c.nodes), func(i int) {
 		if err := c.nodes[i].controls.Kill(); err != nil {
@@ -131,8 +164,56 @@ func (c *gatedCluster) eventually(desc string, cond func() bool) {
 	require.Eventually(c.t, cond, harness.Timeout, 20*time.Millisecond, desc)
 }
 
+// A member whose replica is stalled keeps its lease and acquires through another
+// member. It returns to its own replica afterwards.
+func TestStall_ServesThroughAnotherMember(t *testing.T) {
+	testutil.Integration(t)
+	t.Parallel()
+	for _, stalled := range []string{"apply loop", "disk"} {
+		for role, leader := range map[string]int{"leader": 1, "follower": 2} {
+			t.Run(stalled+" of a "+role, func(t *testing.T) {
+				t.Parallel()
+				c, ctx := newGatedCluster(t), harness.Context(t)
+				c.moveLeader(leader)
+				n := c.node(1)
+				held, err := n.Acquire(ctx, "held")
+				require.NoError(t, err)
+				gate := n.apply
+				if stalled == "disk" {
+					gate = n.disk
+				}
+				serve := func() {
+					c.advance(harness.TTL/4, 1, 2, 3)
+					require.NoError(t, held.EnsureRemaining(ctx, harness.TTL*85/100))
+					lease, err := n.Acquire(ctx, "key")
+					require.NoError(t, err)
+					info, err := harness.Retry(t, func(ctx context.Context) (coordinator.KeyInfo, error) { return n.Inspect(ctx, "key") })
+					require.NoError(t, err)
+					require.Equal(t, lease.Token(), info.Holder.Token)
+					harness.Release(t, lease)
+				}
+				local := func() bool { return n.Status().Groups[0].Via == 1 }
+
+				c.failover.Store(true)
+				gate.Close()
+				for range 5 { // longer than the TTL
+					serve()
+				}
+				require.False(t, local())
+				require.NoError(t, n.Ready())
+
+				gate.Open()
+				c.eventually("return to the local replica", local)
+				serve()
+				harness.Release(t, held)
+			})
+		}
+	}
+}
+
 // A leader with a stalled apply loop commits its renewals but never sees them
-// applied. It must give up the lease before another node gets the key.
+// applied. If it cannot use another member, it must give up the lease before
+// another node gets the key.
 func TestStall_UnappliedRenewalDoesNotExtendLease(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
