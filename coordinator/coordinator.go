@@ -56,6 +56,7 @@ type Coordinator struct {
 	requests map[*leaseState]struct{} // requests that may exist in a group
 	fatalErr error
 
+	killed    atomic.Bool // a test has simulated a crash
 	closeOnce sync.Once
 	closeErr  error
 }
@@ -256,6 +257,7 @@ func (c *Coordinator) Close() error { return c.close(true) }
 // close stops the coordinator. Tests pass graceful=false to simulate a crash.
 func (c *Coordinator) close(graceful bool) error {
 	c.closeOnce.Do(func() {
+		c.killed.Store(!graceful)
 		for _, s := range c.stopAccepting(ErrClosed) {
 			s.terminate(ErrClosed, LossClosed)
 		}

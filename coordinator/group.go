@@ -269,6 +269,9 @@ func (g *group) handleEffect(e session.Effect, now clock.Instant) {
 }
 
 func (g *group) propose(e session.Send) {
+	if g.c.killed.Load() {
+		return // a crashed process does not cancel its waiters
+	}
 	if e.Attempt == 1 {
 		g.c.counters.batches.Add(1)
 	} else {

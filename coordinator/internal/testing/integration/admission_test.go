@@ -251,9 +251,9 @@ func TestAdmission_SwappedAddresses(t *testing.T) {
 		cfg.Peers[2], cfg.Peers[3] = cfg.Peers[3], cfg.Peers[2]
 	})
 	waitRejection(t, node1.Coordinator())
-	_, err := node1.Coordinator().Acquire(shortContext(t), "job")
-	require.ErrorIs(t, err, coordinator.ErrUnavailable)
-	require.ErrorIs(t, err, coordinator.ErrPeerRejected)
+	// Its replicas cannot send messages, but any member can relay its requests.
+	harness.Release(t, node1.Acquire(t, "job"))
+	require.NotEqualValues(t, 1, node1.GroupStatus("job").Via)
 	for i, peer := range node1.Status().Peers {
 		var rejected *coordinator.PeerRejectedError
 		if peer.Err == nil {
@@ -269,7 +269,7 @@ func TestAdmission_SwappedAddresses(t *testing.T) {
 	require.NoError(t, lease.Release(harness.Context(t)))
 
 	node1.Restart(func(cfg *coordinator.Config) { cfg.Peers = correct })
-	require.NoError(t, node1.Coordinator().WaitReady(harness.Context(t)))
+	require.NoError(t, node1.WaitReady(harness.Context(t)))
 }
 
 func TestAdmission_CorruptNodeCannotBootstrap(t *testing.T) {

@@ -106,9 +106,10 @@ func TestClients_Churn(t *testing.T) {
 			}
 		})
 		require.False(t, t.Failed())
+		require.NoError(t, c.WaitReady(ctx))
 		left := c.Node(1).Status().Groups[0]
-		require.NotZero(t, left.Leases)
-		require.NotZero(t, left.Waiters)
+		require.GreaterOrEqual(t, left.Leases, perRound/6*2)
+		require.GreaterOrEqual(t, left.Waiters, perRound/6)
 		c.SyncAndAdvance(t, 2*harness.TTL, 1, 2, 3)
 		c.WaitFor(t, func() bool {
 			return !slices.ContainsFunc(c.Nodes(), func(n *harness.Node) bool {

@@ -163,9 +163,6 @@ func TestDiskSpace_AllNodesLow(t *testing.T) {
 			require.ErrorIs(t, err, coordinator.ErrUnavailable, name)
 			require.ErrorIs(t, err, coordinator.ErrDiskSpace, name)
 			require.Equal(t, coordinator.OutcomeNotApplied, harness.Outcome(t, err), name)
-			var space *coordinator.DiskSpaceError
-			require.ErrorAs(t, err, &space, name)
-			require.EqualValues(t, coordinator.ResumeFreeDiskBytes, space.NeededBytes, name)
 		}
 		require.ErrorIs(t, node.Ready(), coordinator.ErrUnavailable)
 		require.Nil(t, n.Inspect(t, "new").Holder)
@@ -221,6 +218,11 @@ func TestDiskSpace_CheckFails(t *testing.T) {
 	results <- os.ErrDeadlineExceeded
 	results <- os.ErrDeadlineExceeded
 	require.ErrorIs(t, c.Status().DiskErr, coordinator.ErrDiskSpace)
+	_, err = c.Acquire(ctx, "key")
+	var space *coordinator.DiskSpaceError
+	require.ErrorAs(t, err, &space)
+	require.EqualValues(t, coordinator.ResumeFreeDiskBytes, space.NeededBytes)
+	require.DirExists(t, space.Dir)
 	close(done)
 	require.NoError(t, c.Close())
 	warnings := func() int { return strings.Count(output.String(), "cannot determine free disk space") }
