@@ -79,12 +79,19 @@ func (m *Machine) availability(c Acquire) (free, full bool) {
 	return free, full
 }
 
+// maxHoldersPerEntry is the number of holders after which each further event of an
+// entry lists only one. A small batch could otherwise produce huge events.
+const maxHoldersPerEntry = 1024
+
 // holders returns the current holders of the keys, in claim order.
 func (m *Machine) holders(claims []Claim) []Holder {
 	var holders []Holder
 	for _, claim := range claims {
 		if front, inUse := m.keys.get(claim.Key); inUse && front.isHeld() {
 			holders = append(holders, front.holder())
+			if m.listed++; m.listed >= maxHoldersPerEntry {
+				break
+			}
 		}
 	}
 	return holders

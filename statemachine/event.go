@@ -54,7 +54,7 @@ type Queued struct {
 	// requests of the same session, and zero otherwise. No request can come
 	// between the two, which makes local handoff safe.
 	Predecessor Seq
-	// Holders lists the current leases on the keys, at most one per claim.
+	// Holders lists the current leases on the keys, as in CommandRejected.
 	Holders []Holder
 }
 
@@ -69,6 +69,7 @@ type CommandRejected struct {
 	Reason CommandRejectReason
 	// Holders lists the conflicting leases for RejectedLocked and RejectedQueueFull,
 	// at most one per claim. A key that is only reserved by a waiter has no entry.
+	// In a batch with very many conflicts, the list may be cut to one lease.
 	Holders []Holder
 }
 

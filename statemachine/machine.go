@@ -26,6 +26,7 @@ type Machine struct {
 	// ready is empty between commands, and events is empty between batches.
 	ready  []*request
 	events []Event
+	listed int // holders in events
 }
 
 // New returns the initial state of a group, which has no sessions. The first call
@@ -66,7 +67,7 @@ func (m *Machine) Apply(index Index, b Batch) []Event {
 		}
 	}
 	events := m.events
-	m.events = nil
+	m.events, m.listed = nil, 0
 	return events
 }
 

@@ -168,3 +168,18 @@ func TestAcquire_ComparesKeysBytewise(t *testing.T) {
 		require.NoError(t, g.m.Check())
 	}
 }
+
+// A small batch must not make every replica build megabytes of events.
+func TestApply_LimitsHoldersPerEntry(t *testing.T) {
+	g := newGroup(t)
+	g.send(1, acquire(1, "a", "b"))
+	var tries []Command
+	for i := range maxHoldersPerEntry/2 + 1 {
+		tries = append(tries, acquire(Seq(i+1), "a", "b"))
+	}
+	for range 2 {
+		rejected := only[CommandRejected](g.send(2, tries...))
+		require.Len(t, rejected[len(tries)-2].Holders, 2)
+		require.Len(t, rejected[len(tries)-1].Holders, 1)
+	}
+}

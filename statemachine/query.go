@@ -79,6 +79,17 @@ func (m *Machine) Waiter(id LeaseID) (Waiter, bool) {
 	return r.waiter(), true
 }
 
+// FindRequest returns the session's first request for the key that has the given
+// request ID, or false if there is none. It takes O(waiters) time.
+func (m *Machine) FindRequest(key string, session SessionID, requestID string) (LeaseID, bool) {
+	for e, _ := m.keys.get(key); e != nil; e = e.next {
+		if id := e.request.id(); id.Session == session && e.request.options().requestID == requestID {
+			return id, true
+		}
+	}
+	return LeaseID{}, false
+}
+
 // Position returns a waiter's queue position, where 1 is the first waiter, or
 // false if the request is not queued. For a multi-key request it returns the
 // largest position. It takes time linear in the number of requests ahead.

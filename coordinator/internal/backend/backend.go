@@ -196,17 +196,9 @@ func (q Query) Eval(m *statemachine.Machine) Result {
 		summary, found := m.KeySummary(q.Key, q.MaxWaiters)
 		return Result{Index: index, Found: found, Key: Key{KeySummary: summary}}
 	}
-	view, _ := m.Key(q.Key)
-	if h := view.Holder; h != nil && h.ID.Session == q.Session && h.RequestID == q.RequestID {
-		return Result{Index: index, Found: true}
-	}
-	for _, w := range view.Waiters {
-		if w.ID.Session == q.Session && w.RequestID == q.RequestID {
-			position, _ := m.Position(w.ID)
-			return Result{Index: index, Found: true, Position: position}
-		}
-	}
-	return Result{Index: index}
+	id, found := m.FindRequest(q.Key, q.Session, q.RequestID)
+	position, _ := m.Position(id)
+	return Result{Index: index, Found: found, Position: position}
 }
 
 // Health describes the node's disk and its connections to other members.

@@ -138,21 +138,12 @@ type event struct {
 	Ended           *statemachine.Ended           `cbor:",omitempty"`
 }
 
-// maxHolders is the number of holders after which each further event of an entry
-// lists only one. A small batch could otherwise cause a huge response.
-const maxHolders = 512
-
 // wrapEvents converts the events of one entry and estimates their size in bytes.
 func wrapEvents(events []statemachine.Event) (wrapped []event, size int) {
-	listed := 0
-	limit := func(holders []statemachine.Holder) []statemachine.Holder {
-		if listed += len(holders); listed > maxHolders && len(holders) > 1 {
-			holders = []statemachine.Holder{holders[0]}
-		}
+	measure := func(holders []statemachine.Holder) {
 		for _, h := range holders {
 			size += itemBytes + len(h.Key) + len(h.RequestID) + len(h.Metadata)
 		}
-		return holders
 	}
 	wrapped = make([]event, len(events))
 	for i, e := range events {
@@ -168,10 +159,10 @@ func wrapEvents(events []statemachine.Event) (wrapped []event, size int) {
 		case statemachine.Granted:
 			wrapped[i].Granted = &e
 		case statemachine.Queued:
-			e.Holders = limit(e.Holders)
+			measure(e.Holders)
 			wrapped[i].Queued = &e
 		case statemachine.CommandRejected:
-			e.Holders = limit(e.Holders)
+			measure(e.Holders)
 			wrapped[i].CommandRejected = &e
 		case statemachine.Ended:
 			wrapped[i].Ended = &e

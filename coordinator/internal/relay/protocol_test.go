@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"os"
 	"reflect"
-	"slices"
 	"testing"
 
 	"github.com/fxamacker/cbor/v2"
@@ -83,11 +82,4 @@ func TestWrapEvents_RoundTrip(t *testing.T) {
 	got, err := unwrapEvents(wrapped)
 	f.must(err)
 	f.equal("events", got, events)
-}
-
-func TestWrapEvents_LimitsHolders(t *testing.T) {
-	f := fixture{T: t}
-	holders := make([]sm.Holder, maxHolders/2)
-	w, _ := wrapEvents(slices.Repeat([]sm.Event{sm.Queued{Holders: holders}, sm.CommandRejected{Holders: holders}}, 2))
-	f.equal("holders", []int{len(w[1].CommandRejected.Holders), len(w[2].Queued.Holders), len(w[3].CommandRejected.Holders)}, []int{len(holders), 1, 1})
 }
