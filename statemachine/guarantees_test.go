@@ -1,6 +1,7 @@
 package statemachine
 
 import (
+	"math"
 	"slices"
 	"testing"
 	"time"
@@ -270,15 +271,15 @@ func TestMultiKey_Atomic(t *testing.T) {
 			for _, r := range m.SessionState(s.Owner).Requests {
 				l, _ := m.Lease(leaseID(s.ID, r.Seq))
 				for _, c := range l.Claims {
-					if v, inUse := m.Key(c.Key); !inUse || v.Holder == nil || v.Holder.ID != l.ID {
+					if h, _ := m.Holder(c.Key); h.Lease != l.ID {
 						t.Errorf("%v does not hold %q", l.ID, c.Key)
 					}
 				}
 				w, _ := m.Waiter(leaseID(s.ID, r.Seq))
 				for _, c := range w.Claims {
-					v, inUse := m.Key(c.Key)
-					if !inUse || v.Holder != nil && v.Holder.ID == w.ID ||
-						!slices.ContainsFunc(v.Waiters, func(o Waiter) bool { return o.ID == w.ID }) {
+					v, inUse := m.KeySummary(c.Key, math.MaxInt)
+					if !inUse || v.Holder.Lease == w.ID ||
+						!slices.ContainsFunc(v.Queue, func(o Waiter) bool { return o.ID == w.ID }) {
 						t.Errorf("%v is not queued for %q", w.ID, c.Key)
 					}
 				}

@@ -30,27 +30,6 @@ func (m *Machine) ActiveSessions() []Session {
 	return sessions
 }
 
-// Key returns a copy of the key's holder and waiters, or false if it has neither.
-// It takes O(waiters) time.
-func (m *Machine) Key(name string) (KeyView, bool) {
-	front, inUse := m.keys.get(name)
-	if !inUse {
-		return KeyView{}, false
-	}
-	v := KeyView{Key: front.name}
-	if front.isHeld() {
-		lease := front.request.lease()
-		v.Holder = &lease
-	}
-	if front.waiters > 0 {
-		v.Waiters = make([]Waiter, 0, front.waiters)
-	}
-	for s := front.firstWaiter(); s != nil; s = s.next {
-		v.Waiters = append(v.Waiters, s.request.waiter())
-	}
-	return v, true
-}
-
 // Holder returns the key's holder, or false if the key is not held. It takes
 // constant time.
 func (m *Machine) Holder(name string) (Holder, bool) {

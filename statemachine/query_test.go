@@ -54,26 +54,9 @@ func TestQueries(t *testing.T) {
 		}
 		require.Zero(t, testing.AllocsPerRun(100, func() { g.m.Holder("b") }))
 	})
-	t.Run("Key", func(t *testing.T) {
-		v, inUse := g.m.Key("b")
-		require.True(t, inUse)
-		require.Equal(t, lease, *v.Holder)
-		var queue []LeaseID
-		for _, w := range v.Waiters {
-			queue = append(queue, w.ID)
-		}
-		require.Equal(t, []LeaseID{leaseID(2, 1), leaseID(3, 9), leaseID(3, 2)}, queue)
-		v, inUse = g.m.Key("x")
-		require.True(t, inUse)
-		require.Nil(t, v.Holder, "reserved, not held")
-		require.Len(t, v.Waiters, 2)
-		_, inUse = g.m.Key("free")
-		require.False(t, inUse)
-	})
 	t.Run("results are copies", func(t *testing.T) {
-		v, _ := g.m.Key("b")
-		v.Holder.Claims[0].Key = "changed"
-		v.Waiters[0].Claims[0].Key = "changed"
+		v, _ := g.m.KeySummary("b", 1)
+		v.Queue[0].Claims[0].Key = "changed"
 		require.NoError(t, g.m.Check())
 	})
 	t.Run("Position", func(t *testing.T) {

@@ -137,13 +137,6 @@ type Waiter struct {
 	Metadata  string
 }
 
-// KeyView is a copy of one key's holder and queue.
-type KeyView struct {
-	Key     string
-	Holder  *Lease   // nil if the key is only reserved by the first waiter
-	Waiters []Waiter // in queue order
-}
-
 // Meta holds a group's version and counters.
 type Meta struct {
 	Applied Index
