@@ -179,8 +179,8 @@ func (n *nemesis) runRound(outage time.Duration, kinds ...faultKind) {
 	recovery := time.Since(healed).Round(time.Millisecond)
 	n.slowestRecovery = max(n.slowestRecovery, recovery)
 	n.logf("recovered in %v", recovery)
-	n.resumeWorkers()
 	n.waitReady(n.ids...)
+	n.resumeWorkers()
 
 	for i, f := range active {
 		if f.verify != nil {
