@@ -225,3 +225,18 @@ func TestLeaseState_RestartIgnoresEarlierAttempt(t *testing.T) {
 		require.False(t, s.restart())
 	})
 }
+
+func TestLeaseState_RestartReleasesOtherParts(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeBackend) {
+		r, err := c.newRequest("AcquireAll", []string{key1, key2}, false, nil)
+		require.NoError(t, err)
+		s := c.newLeaseState(r)
+		for _, part := range c.claimsByGroup(r.keys) {
+			require.NoError(t, part.group.startCall(s, session.Request{Claims: part.claims, TTL: r.ttl}).wait(t.Context()).err)
+		}
+		s.lose(s.parts[0], LossExpired)
+		require.True(t, s.restart())
+		_, err = c.TryAcquire(t.Context(), key2)
+		require.NoError(t, err)
+	})
+}
