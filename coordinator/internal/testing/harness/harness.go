@@ -49,11 +49,11 @@ const (
 )
 
 // Main runs a package's tests and checks for leaked goroutines. It raises the
-// default of -test.parallel to perCPU tests per CPU, or half that with -race,
+// default of -test.parallel to perCPU tests per CPU, or two with -race,
 // because the tests mostly wait for elections.
 func Main(m *testing.M, perCPU int) {
 	if testutil.Race {
-		perCPU /= 2
+		perCPU = 2 // more clusters starve each other of CPU
 	}
 	if err := flag.Set("test.parallel", strconv.Itoa(perCPU*runtime.GOMAXPROCS(0))); err != nil {
 		panic(err)
