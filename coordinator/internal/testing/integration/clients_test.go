@@ -52,16 +52,18 @@ func TestClients_RollingKill(t *testing.T) {
 		}
 		return all
 	}
-	before, start, lowest := queued(c.Node(1)), time.Now(), coordinator.DefaultTTL
+	before, start := queued(c.Node(1)), time.Now()
 
 	for _, member := range c.Nodes() {
 		require.NoError(t, c.MoveLeader(harness.Context(t), key(0), member.ID()))
 		member.Kill()
+		lowest := coordinator.DefaultTTL
 		for killed := time.Now(); time.Since(killed) < downtime; time.Sleep(50 * time.Millisecond) {
 			for _, lease := range leases {
 				lowest = min(lowest, lease.Remaining())
 			}
 		}
+		t.Logf("node %d down: lowest remaining validity %v", member.ID(), lowest)
 		member.Restart()
 		require.NoError(t, c.WaitReady(harness.Context(t)))
 		require.Equal(t, before, queued(member))
@@ -74,7 +76,7 @@ func TestClients_RollingKill(t *testing.T) {
 		switches += client.Status().MemberSwitches
 	}
 	require.Zero(t, c.Stats().ExpiriesProposed)
-	t.Logf("%d clients for %v: %d member switches, lowest remaining validity %v", count, time.Since(start), switches, lowest)
+	t.Logf("%d clients for %v: %d member switches", count, time.Since(start), switches)
 	for i, waiter := range waiters {
 		waiter.RequireBlocked()
 		harness.Release(t, leases[i%queues])
