@@ -174,10 +174,11 @@ func TestClients_IdleGroupsQuiesce(t *testing.T) {
 	for group := 1; group <= locktest.Groups; group++ {
 		harness.Release(t, client.Acquire(t, c.KeyIn(group, "key")))
 	}
-	// An active group sends several heartbeats per election timeout.
+	// In five election timeouts, an active group sends about 190 frames and a
+	// quiesced group at most 4.
 	sent, since := framesSent(c), time.Now()
 	c.WaitFor(t, func() bool {
-		if now := framesSent(c); now != sent {
+		if now := framesSent(c); now > sent+4*locktest.Groups {
 			sent, since = now, time.Now()
 		}
 		return time.Since(since) > 5*locktest.ElectionTimeout
