@@ -29,9 +29,9 @@ type ClientConfig struct {
 	// of clients may share one certificate. Use transport.Insecure if the members do.
 	TLS transport.TLS
 
-	// Name identifies the application in Holder, Waiter and the members' logs. It
-	// must match the name in the certificate, which is the default. Without TLS, the
-	// default is "anonymous".
+	// Name identifies the application in Holder, Waiter and the members' logs. With TLS,
+	// it defaults to the name in the certificate and cannot differ from it. With
+	// transport.Insecure, the default is "anonymous".
 	Name string
 
 	// Instance distinguishes processes that have the same Name. It is for display
@@ -39,8 +39,9 @@ type ClientConfig struct {
 	// spaces. The default is the host name.
 	Instance string
 
-	// TTL, Limits, Logger and Observers are the same as in Config. The minimum TTL
-	// depends on the members' ElectionTimeout, so each acquire checks it again.
+	// TTL, Limits, Logger and Observers are the same as in Config. TTL must be at least
+	// 4 × the members' ElectionTimeout. Connect does not know that value, so it may
+	// accept a TTL that makes acquires fail with ErrInvalid.
 	TTL       time.Duration
 	Limits    Limits
 	Logger    *slog.Logger
@@ -52,9 +53,10 @@ type ClientConfig struct {
 // guarantees as a member's. If a member fails, the client switches to another and
 // keeps its leases and queue positions.
 //
-// Connect does not wait for a connection. Calls on the Coordinator do, and
-// [Coordinator.WaitReady] does nothing else. If every seed rejects the client, for
-// example because of its certificate, those calls fail with [ErrPeerRejected].
+// Connect does not wait for a connection. Calls that need one, such as Acquire and
+// [Coordinator.WaitReady], wait for it. If every seed rejects the client, for example
+// because of its certificate, those calls fail at once with an error that matches
+// both [ErrPeerRejected] and [ErrUnavailable].
 //
 // Connect returns [ErrInvalid] if cfg is invalid; the error lists every problem.
 // ctx applies only to the call. The caller must eventually call Shutdown or Close.

@@ -137,8 +137,8 @@ type Limits struct {
 // members. Zero fields select the defaults.
 type ClientLimits struct {
 	// MaxConnections limits the client connections of this member. Each client makes
-	// at most one. Clients with the same name can use half of the connections that
-	// other clients have left. The default is 8,192.
+	// at most one. Clients with the same name can together use at most half of the
+	// capacity that other clients are not using. The default is 8,192.
 	MaxConnections int
 
 	// MaxSessions limits the number of clients that hold or wait for locks in one
@@ -147,8 +147,8 @@ type ClientLimits struct {
 	MaxSessions int
 
 	// MaxBytes limits the memory for the leases and waiters of all clients, and is
-	// divided equally among the groups. One client can use half of what the others
-	// have left. Further requests fail with ErrQueueFull.
+	// divided equally among the groups. One client can use at most half of the capacity
+	// that other clients are not using. Further requests fail with ErrQueueFull.
 	//
 	// A request counts as 256 bytes, plus 128 per key, plus the length of its keys,
 	// ID and metadata. The default is 1 GiB.

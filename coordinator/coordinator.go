@@ -214,7 +214,7 @@ func (c *Coordinator) fail(cause error) {
 	if !first {
 		return
 	}
-	c.logger.Error("node stopped after a fatal error", "cause", cause)
+	c.logger.Error("coordinator stopped after a fatal error", "cause", cause)
 	requests := c.stopAccepting(fmt.Errorf("%w: %w", ErrClosed, cause))
 	c.router.Disconnect()
 	for _, s := range requests {

@@ -59,7 +59,7 @@ var (
 )
 
 var (
-	errNoResponse = errors.New("timed out waiting for the Raft group")
+	errNoResponse = errors.New("timed out waiting for the cluster")
 	errNodeFull   = fmt.Errorf("%w: process has reached Limits.MaxRequests", ErrQueueFull)
 	errNilContext = fmt.Errorf("%w: context is nil", ErrInvalid)
 	errNilFunc    = fmt.Errorf("%w: function is nil", ErrInvalid)
@@ -180,12 +180,14 @@ func (e *PeerRejectedError) Is(target error) bool { return target == ErrPeerReje
 func (c *Coordinator) unavailable(cause error) error {
 	err := fmt.Errorf("%w: %w", ErrUnavailable, cause)
 	health := c.health()
-	for _, p := range health.Peers {
+	for i, p := range health.Peers {
 		switch {
+		case p.Node == 0 && i > 0 && sameRejection(health.Peers[i-1].Err, p.Err):
+			err = fmt.Errorf("%w; seed %s: same error", err, p.Address)
 		case errors.Is(p.Err, ErrPeerRejected):
 			err = fmt.Errorf("%w; %w", err, p.Err)
 		case p.Node == 0:
-			err = fmt.Errorf("%w; seed %s unreachable: %v", err, p.Address, p.Err)
+			err = fmt.Errorf("%w; seed %s: %v", err, p.Address, p.Err)
 		case p.Err != nil && health.Admitted:
 			err = fmt.Errorf("%w; node %d unreachable: %w", err, p.Node, p.Err)
 		case p.Err != nil:
@@ -194,7 +196,16 @@ func (c *Coordinator) unavailable(cause error) error {
 			err = fmt.Errorf("%w; node %d has not admitted this node: no response yet", err, p.Node)
 		}
 	}
+	if !c.router.Connected() && !errors.Is(err, ErrPeerRejected) {
+		err = fmt.Errorf("%w; check that the members are running and that ClientConfig.Seeds matches their Config.Peers", err)
+	}
 	return err
+}
+
+// sameRejection reports whether a and b are handshake rejections with the same cause.
+func sameRejection(a, b error) bool {
+	var x, y *PeerRejectedError
+	return errors.As(a, &x) && errors.As(b, &y) && x.ByPeer == y.ByPeer && x.Detail == y.Detail
 }
 
 // rejectionError converts the state machine's rejection of an acquire.

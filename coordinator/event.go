@@ -68,9 +68,8 @@ type RequestMeta struct {
 // queued when any group queues it, and active when all have granted it. Renewal
 // failures are reported by [RenewalEvent], so StateAtRisk never appears here.
 //
-// Callers that share a request ID produce one sequence of events. A call that is
-// rejected before submission produces none. Examples are an invalid call and one
-// that times out before a client's first connection.
+// Callers that share a request ID produce one sequence of events. A call that fails
+// validation produces none.
 type StateEvent struct {
 	RequestMeta
 	At       time.Time

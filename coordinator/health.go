@@ -51,9 +51,9 @@ var (
 // replica or through another member. Otherwise the error wraps [ErrUnavailable] or
 // [ErrClosed]. Ready does not block.
 //
-// A failover does not affect Ready. It fails once a group has been unreachable for
-// 3 election timeouts (at least 1 second). An idle process can take about 20
-// seconds longer to notice.
+// Ready fails until a client first connects. It tolerates a normal failover, and
+// fails once a group has been unreachable for 3 election timeouts (at least 1
+// second). An idle process can take about 20 seconds longer to notice.
 //
 // Without a quorum, Ready fails in every process. Use it as a readiness probe only
 // if the process is useless without locks.
@@ -87,9 +87,9 @@ func (c *Coordinator) checkReady() error {
 // its members have started; afterwards a majority is enough.
 //
 // If ctx is done first, the error wraps [ErrUnavailable] and names any members that
-// are unreachable or rejected the handshake. WaitReady does not wait for these
-// conditions to end: low disk space, a fatal error, or a client that every seed
-// has rejected.
+// are unreachable or rejected the handshake. WaitReady fails without waiting for ctx
+// if the members are low on disk space, after a fatal error, or if every seed has
+// rejected this client.
 func (c *Coordinator) WaitReady(ctx context.Context) error {
 	if err := checkContext(ctx, "WaitReady"); err != nil {
 		return err

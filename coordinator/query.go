@@ -94,8 +94,8 @@ type KeyInfo struct {
 // the previous holder.
 //
 // Inspect returns [ErrUnavailable] if the group does not respond within 3 election
-// timeouts (at least 1 second). A read through another process lists at most 30,000
-// waiters.
+// timeouts (at least 1 second). On a client, or on a member that is using another
+// member's replica, Inspect lists at most 30,000 waiters.
 func (c *Coordinator) Inspect(ctx context.Context, key string) (KeyInfo, error) {
 	if err := checkQuery(ctx, "Inspect", key, nil); err != nil {
 		return KeyInfo{}, err

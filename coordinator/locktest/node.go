@@ -115,7 +115,7 @@ func (n *Node) Kill() {
 // It does not wait until the node is ready. It fails the test if Open fails.
 //
 // The changes apply to this and all later restarts, after those from WithConfig
-// and from earlier calls. A client accepts none.
+// and from earlier calls. Passing changes for a client fails the test.
 func (n *Node) Restart(changes ...func(*coordinator.Config)) {
 	n.cluster.t.Helper()
 	if n.IsClient() && len(changes) > 0 {

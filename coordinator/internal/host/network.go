@@ -85,7 +85,7 @@ func (h *Host) openNetwork(onFatal func(error)) (transport.Network, error) {
 	return tcp, nil
 }
 
-var errNotAdmitted = errors.New("member is starting, or is waiting for the other members to admit it")
+var errNotAdmitted = errors.New("member is still starting (a new cluster waits for all its members)")
 
 // serve handles a connection from a client or from another member's router.
 func (h *Host) serve(stream transport.Stream) {

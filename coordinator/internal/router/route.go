@@ -156,7 +156,7 @@ func (rt *Route) query(ctx context.Context, t target, q backend.Query) (backend.
 	result, err := t.Query(ctx, rt.Group, q)
 	if err == nil && result.Index < q.MinIndex {
 		// The member has made a linearizable read, so committed entries are gone.
-		err = fmt.Errorf("%w: group %d went back from index %d to %d: restart this process", ErrClusterChanged, rt.Group, q.MinIndex, result.Index)
+		err = fmt.Errorf("%w: log index of group %d decreased from %d to %d: restart this process", ErrClusterChanged, rt.Group, q.MinIndex, result.Index)
 		rt.r.cfg.OnFatal(err)
 	}
 	return result, err

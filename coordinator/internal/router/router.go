@@ -36,7 +36,7 @@ import (
 
 // ErrClusterChanged means that the members no longer have the state that this
 // process has seen.
-var ErrClusterChanged = errors.New("cluster was replaced")
+var ErrClusterChanged = errors.New("cluster was rebuilt")
 
 // Config configures a Router. Its functions must not block.
 type Config struct {
