@@ -54,7 +54,7 @@ type ClientConfig struct {
 // keeps its leases and queue positions.
 //
 // Connect does not wait for a connection. Calls that need one, such as Acquire and
-// [Coordinator.WaitReady], wait for it. If every seed rejects the client, for example
+// [Coordinator.WaitReady], wait for it. If the seeds reject the client, for example
 // because of its certificate, those calls fail at once with an error that matches
 // both [ErrPeerRejected] and [ErrUnavailable].
 //

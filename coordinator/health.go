@@ -88,7 +88,7 @@ func (c *Coordinator) checkReady() error {
 //
 // If ctx is done first, the error wraps [ErrUnavailable] and names any members that
 // are unreachable or rejected the handshake. WaitReady fails without waiting for ctx
-// if the members are low on disk space, after a fatal error, or if every seed has
+// if the members are low on disk space, after a fatal error, or if the seeds have
 // rejected this client.
 func (c *Coordinator) WaitReady(ctx context.Context) error {
 	if err := checkContext(ctx, "WaitReady"); err != nil {

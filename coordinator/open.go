@@ -44,6 +44,9 @@ func Open(ctx context.Context, cfg Config) (*Coordinator, error) {
 		c.events.close()
 		return nil, &Error{"Open", "", OutcomeNotApplied, publicError(err)}
 	}
+	if !cfg.listens() && cfg.Peers[cfg.NodeID] != singleNodeAddress {
+		c.logger.Warn("not listening for clients because Config.TLS is not set")
+	}
 	if c.env.OnOpen != nil {
 		c.env.OnOpen(h.Controls(func() error { return c.close(false) }))
 	}

@@ -87,7 +87,7 @@ type Router struct {
 
 	mu       sync.Mutex
 	seeds    map[string]error // failed addresses, from the last round of dials
-	rejected error            // set if every seed rejected this client in that round
+	rejected error            // ErrRejected or nil, according to that round
 	changed  chan struct{}    // closed and replaced when a dial or a round ends
 }
 
@@ -195,7 +195,8 @@ func (r *Router) Connected() bool {
 	}
 }
 
-// ErrRejected means that every seed rejected the handshake. Peers has the details.
+// ErrRejected means that no seed address accepted the handshake and at least half
+// rejected it. Fewer rejections may just be stale DNS records. Peers has the details.
 var ErrRejected = errors.New("no seed accepted this client")
 
 // WaitConnected blocks until Connected is true. It returns ErrRejected or ctx.Err()
@@ -414,8 +415,13 @@ func (r *Router) dialSeeds(done func() bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.seeds, r.rejected = failed, nil
-	temporary := func(err error) bool { return !errors.Is(err, transport.ErrRejected) }
-	if !r.Connected() && len(failed) > 0 && !slices.ContainsFunc(slices.Collect(maps.Values(failed)), temporary) {
+	rejections := 0
+	for _, err := range failed {
+		if errors.Is(err, transport.ErrRejected) {
+			rejections++
+		}
+	}
+	if !r.Connected() && rejections > 0 && 2*rejections >= len(failed) {
 		r.rejected = ErrRejected
 	}
 	r.broadcastLocked()

@@ -236,16 +236,17 @@ func TestRouter_RetriesSeedsWithBackoff(t *testing.T) {
 	})
 }
 
-func TestRouter_RejectedOnlyIfAllSeedsReject(t *testing.T) {
+func TestRouter_RejectedIfHalfTheSeedsReject(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.self.Cluster = "other"
+		f.kill(2)
 		f.kill(3)
 		f.start("all:1")
 		f.is(f.router.WaitConnected(f.within(time.Minute)), context.DeadlineExceeded)
-		f.restart(3)
+		f.restart(2)
 		f.is(f.router.WaitConnected(f.within(time.Minute)), ErrRejected)
 		equal(f, "peers", len(f.router.Peers()), 3)
-		for _, p := range f.router.Peers() {
+		for _, p := range f.router.Peers()[:2] {
 			equal(f, "error names the cause", strings.Contains(p.Err.Error(), "cluster name mismatch"), true)
 		}
 	})

@@ -63,20 +63,21 @@ func TestClients_RollingKill(t *testing.T) {
 				lowest = min(lowest, lease.Remaining())
 			}
 		}
-		t.Logf("node %d down: lowest remaining validity %v", member.ID(), lowest)
+		t.Logf("node %d down: lowest remaining validity %v, term %d", member.ID(), lowest, clients[0].GroupStatus(key(0)).Term)
 		member.Restart()
 		require.NoError(t, c.WaitReady(harness.Context(t)))
 		require.Equal(t, before, queued(member))
 	}
 
-	switches := uint64(0)
+	var switches, retries uint64
 	for i, client := range clients {
 		harness.RequireHeld(t, leases[i])
 		require.Zero(t, client.Status().Requeues)
 		switches += client.Status().MemberSwitches
+		retries += client.Status().Retries
 	}
 	require.Zero(t, c.Stats().ExpiriesProposed)
-	t.Logf("%d clients for %v: %d member switches", count, time.Since(start), switches)
+	t.Logf("%d clients for %v: %d member switches, %d retries", count, time.Since(start), switches, retries)
 	for i, waiter := range waiters {
 		waiter.RequireBlocked()
 		harness.Release(t, leases[i%queues])
