@@ -216,7 +216,8 @@ func rejectionError(e session.Rejected) error {
 	case statemachine.RejectedQueueFull:
 		return ErrQueueFull
 	case statemachine.RejectedQuota:
-		return fmt.Errorf("%w: client has reached its share of the members' ClientLimits.MaxBytes", ErrQueueFull)
+		return fmt.Errorf("%w: client has reached its share of the members' ClientLimits.MaxBytes, or uses %d distinct TTLs",
+			ErrQueueFull, statemachine.MaxClientTTLs)
 	case statemachine.RejectedNoSession:
 		return fmt.Errorf("%w: group has reached the members' ClientLimits.MaxSessions", ErrQueueFull)
 	case statemachine.RejectedExhausted:

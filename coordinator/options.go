@@ -30,6 +30,9 @@ type acquireOptions struct {
 //
 // The Coordinator renews the lease about every d/4. A short TTL frees a crashed
 // holder's keys sooner; a long TTL tolerates longer pauses and outages.
+//
+// A client can use 4,096 distinct TTLs at a time in each group. Further ones fail
+// with [ErrQueueFull], so round computed values.
 func WithTTL(d time.Duration) AcquireOption { return func(o *acquireOptions) { o.ttl = d } }
 
 // WithWaitTimeout limits the wait for the lease to d, which must be positive.

@@ -120,6 +120,10 @@ type Unknown struct {
 // It bounds the time needed to apply an entry.
 const MaxExpiriesPerEntry = 1000
 
+// MaxClientTTLs is the most distinct TTLs among the requests of a client session.
+// Adding or removing a TTL takes time linear in their number.
+const MaxClientTTLs = 4096
+
 func (Acquire) command()       {}
 func (Cancel) command()        {}
 func (Release) command()       {}

@@ -27,6 +27,8 @@ func (m *Machine) acquire(s *session, c Acquire, info commandInfo) {
 		m.rejectCommand(info, RejectedQueueFull)
 	case m.exceedsQuota(s, c):
 		m.rejectCommand(info, RejectedQuota)
+	case s.exceedsTTLs(c.TTL):
+		m.rejectCommand(info, RejectedQuota)
 	case m.exhausted():
 		// Reject even a request that could wait, because it could never be granted.
 		m.rejectCommand(info, RejectedExhausted)

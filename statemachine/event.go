@@ -92,7 +92,8 @@ const (
 	// RejectedExhausted means that the group has run out of fencing tokens and
 	// accepts no new requests.
 	RejectedExhausted
-	// RejectedQuota means that the request would exceed OpenSession.MaxBytes.
+	// RejectedQuota means that the request would exceed OpenSession.MaxBytes or
+	// MaxClientTTLs.
 	RejectedQuota
 	// RejectedNoSession means that the request could not be sent because of a
 	// SessionRejected event. The machine itself never reports it.

@@ -117,6 +117,25 @@ func TestQueries(t *testing.T) {
 	})
 }
 
+func TestTTLs_LimitedForClients(t *testing.T) {
+	g := newGroup(t)
+	client := g.open(OpenSession{Owner: owner(99), Process: Process{Client: "app"}, MaxSessions: 1})
+	with := func(seq Seq, ttl time.Duration) Acquire {
+		a := waitFor(seq, "k")
+		a.TTL = ttl
+		return a
+	}
+	var fill []Command
+	for i := 1; i <= MaxClientTTLs; i++ {
+		fill = append(fill, with(Seq(i), time.Duration(i)))
+	}
+	require.Empty(t, only[CommandRejected](g.send(client, fill...)))
+	rejected := only[CommandRejected](g.send(client, with(9001, time.Hour), with(9002, 1), Cancel{Seq: 2}, with(9003, time.Hour)))
+	require.Len(t, rejected, 1)
+	require.Equal(t, Seq(9001), rejected[0].Seq)
+	require.Equal(t, RejectedQuota, rejected[0].Reason)
+}
+
 func TestTTLs_TracksRequests(t *testing.T) {
 	g := newGroup(t)
 	with := func(seq Seq, ttl time.Duration) Acquire {

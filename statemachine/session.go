@@ -109,6 +109,15 @@ func (s *session) bucket(ttl time.Duration) *bucket {
 	return s.buckets[i]
 }
 
+// exceedsTTLs reports whether a request with this TTL would exceed MaxClientTTLs.
+func (s *session) exceedsTTLs(ttl time.Duration) bool {
+	if !s.Process.IsClient() || len(s.buckets) < MaxClientTTLs {
+		return false
+	}
+	_, found := s.search(ttl)
+	return !found
+}
+
 // link appends r to its bucket and registers it with its session.
 func (m *Machine) link(r *request) {
 	b, s := r.bucket, r.bucket.session
