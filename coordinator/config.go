@@ -139,6 +139,8 @@ type ClientLimits struct {
 	// MaxConnections limits the client connections of this member. Each client makes
 	// at most one. Clients with the same name can together use at most half of the
 	// capacity that other clients are not using. The default is 8,192.
+	//
+	// The value is capped at a third of the process's open file limit (RLIMIT_NOFILE).
 	MaxConnections int
 
 	// MaxSessions limits the number of clients that hold or wait for locks in one

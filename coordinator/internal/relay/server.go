@@ -5,8 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -41,6 +43,8 @@ const (
 	maxBufferedBytes = 256 << 20
 
 	helloTimeout = 10 * time.Second
+	// maxRefusing limits the refused connections that wait for a hello.
+	maxRefusing = 32
 )
 
 // Server serves a member's replicas to other processes. It does not trust them.
@@ -68,6 +72,12 @@ type Server struct {
 
 // NewServer returns a Server. The logger must not block.
 func NewServer(replicas Replicas, cluster backend.Cluster, limits Limits, logger *slog.Logger) *Server {
+	// Storage panics if it cannot open a file, so clients get at most a third of the file
+	// descriptors. Pending handshakes in the transport can use a quarter.
+	var files syscall.Rlimit
+	if syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files) == nil {
+		limits.MaxConnections = min(limits.MaxConnections, int(min(files.Cur/3, math.MaxInt32)))
+	}
 	s := &Server{
 		replicas:    replicas,
 		cluster:     cluster,
@@ -99,12 +109,18 @@ func (s *Server) Serve(stream transport.Stream) {
 	s.log(c, context.Cause(c.ctx))
 }
 
+// refusing counts the calls to Refuse in progress. It is global because the open file
+// limit applies to the process.
+var refusing atomic.Int32
+
 // Refuse tells the peer why it cannot be served at the moment.
 func Refuse(stream transport.Stream, reason error) {
 	// Read the hello first. Closing a socket with unread input can discard the reply.
-	if _, err := receiveHello(stream, time.Second); err == nil {
-		_ = send(stream, welcome{Version: version, Error: reason.Error()})
+	if refusing.Add(1) <= maxRefusing {
+		_, _ = receiveHello(stream, time.Second)
 	}
+	refusing.Add(-1)
+	_ = send(stream, welcome{Version: version, Error: reason.Error()})
 }
 
 func receiveHello(stream transport.Stream, timeout time.Duration) (h hello, err error) {
@@ -152,7 +168,7 @@ func (s *Server) add(c *serverConn) error {
 	if name := c.process.Client; c.process.IsClient() {
 		// A name's own connections count twice, which leaves room for other names.
 		if s.clients+s.byName[name] >= s.limits.MaxConnections {
-			return fmt.Errorf("%w: member has %d client connections, %d of them from %q: raise ClientLimits.MaxConnections",
+			return fmt.Errorf("%w: member has %d client connections, %d of them from %q: raise ClientLimits.MaxConnections and the open file limit",
 				errLimit, s.clients, s.byName[name], name)
 		}
 		s.clients++
