@@ -61,6 +61,7 @@ type Server struct {
 	// is not known, and so not counted in buffered, until they are encoded.
 	evaluating chan struct{}
 	attaching  []chan struct{} // locks, indexed by group - 1
+	windows    []windows       // indexed by group - 1
 
 	mu       sync.Mutex
 	stopped  bool
@@ -91,6 +92,7 @@ func NewServer(replicas Replicas, cluster backend.Cluster, limits Limits, logger
 		byName:      map[string]int{},
 	}
 	for range cluster.Groups {
+		s.windows = append(s.windows, newWindows())
 		s.attaching = append(s.attaching, make(chan struct{}, 1))
 	}
 	return s

@@ -35,7 +35,8 @@ const (
 )
 
 // serverConn is the server's end of a connection. It has one goroutine that reads
-// requests, one that writes responses, and one for each read in progress.
+// requests, one that writes responses, and one for each read in progress or proposal
+// that waits for a slot.
 type serverConn struct {
 	s       *Server
 	stream  transport.Stream
@@ -46,10 +47,11 @@ type serverConn struct {
 	cancel context.CancelCauseFunc
 	wg     sync.WaitGroup
 
-	unsubscribe     map[statemachine.GroupID]func() // accessed only by the reader
-	proposals       []atomic.Int32                  // in progress, indexed by group - 1
-	buffered        atomic.Int64                    // share of Server.buffered; changed under mu
-	unsent          atomic.Int64                    // estimated size of the responses not yet written
+	unsubscribe     map[statemachine.GroupID]func()        // accessed only by the reader
+	submitted       map[statemachine.GroupID]chan struct{} // see submit; accessed only by the reader
+	proposals       []atomic.Int32                         // in progress, indexed by group - 1
+	buffered        atomic.Int64                           // share of Server.buffered; changed under mu
+	unsent          atomic.Int64                           // estimated size of the responses not yet written
 	queued, written chan struct{}
 
 	mu         sync.Mutex
@@ -81,6 +83,7 @@ func newServerConn(s *Server, stream transport.Stream) *serverConn {
 		stream:      stream,
 		process:     statemachine.Process{Node: statemachine.NodeID(peer.Node), Client: peer.Client},
 		unsubscribe: map[statemachine.GroupID]func(){},
+		submitted:   map[statemachine.GroupID]chan struct{}{},
 		proposals:   make([]atomic.Int32, s.cluster.Groups),
 		queued:      make(chan struct{}, 1),
 		written:     make(chan struct{}, 1),
@@ -225,9 +228,49 @@ func (c *serverConn) propose(group statemachine.GroupID, attempt Attempt, batch 
 	if inflight.Add(1) > maxProposals {
 		done(errLimit)
 	} else {
-		c.s.replicas.Propose(group, entry, c.s.cluster.ElectionTimeout, done)
+		c.submit(group, entry, done)
 	}
 	return nil
+}
+
+// submit proposes entry once its window has a slot. It does not block. Entries keep
+// their order, because a batch that is overtaken has no effect: c.submitted holds a
+// channel that is closed when the group's last waiting entry has been proposed.
+func (c *serverConn) submit(group statemachine.GroupID, entry []byte, done func(error)) {
+	w := c.s.windows[group-1].forSize(len(entry))
+	propose := func() {
+		c.s.replicas.Propose(group, entry, c.s.cluster.ElectionTimeout, func(err error) {
+			w.release(err)
+			done(err)
+		})
+	}
+	select {
+	case <-c.submitted[group]:
+		delete(c.submitted, group)
+	default:
+	}
+	previous := c.submitted[group]
+	if previous == nil && w.tryAcquire() {
+		propose()
+		return
+	}
+	submitted := make(chan struct{})
+	c.submitted[group] = submitted
+	c.wg.Go(func() {
+		defer close(submitted)
+		if previous != nil {
+			<-previous
+		}
+		err := w.acquire(c.ctx, func() error {
+			_, err := c.s.replicas.Query(c.ctx, group, backend.Query{Linearizable: true})
+			return err
+		})
+		if err != nil {
+			done(err)
+			return
+		}
+		propose()
+	})
 }
 
 // startRead runs a query or scan on its own goroutine.

@@ -248,6 +248,36 @@ func TestServer_FloodIsBounded(t *testing.T) {
 	}
 }
 
+// Neither timeouts nor new connections let a client lengthen the apply backlog.
+func TestServer_ProposalsWaitForLaggingReplica(t *testing.T) {
+	run(t, func(f *fixture) {
+		good, bulk := f.connect(victim), f.connect(attacker)
+		var large []sm.Command
+		for i := range 100 {
+			a := acquire(i+1, key(1, i))
+			a.Metadata = strings.Repeat("m", sm.MaxMetadataBytes)
+			large = append(large, a)
+		}
+		f.host.Proposals.Store(0)
+		f.host.SetLag(time.Minute)
+		for range 5 {
+			s := f.raw(Secret{3})
+			f.must(s.Send(proposal(3, Secret{3}, large...)))
+			time.Sleep(2 * time.Second)
+			f.must(s.Close())
+		}
+		bulk.Propose(1, Attempt{}, encodeBatch(bulk.next(large...)))
+		bulk.Propose(1, Attempt{}, encodeBatch(bulk.next()))
+		synctest.Wait()
+		f.equal("proposals", f.host.Proposals.Load(), int64(2))
+
+		f.host.SetLag(0)
+		good.commit() // does not wait for the large entry
+		time.Sleep(2 * time.Minute)
+		f.equal("batches applied in order", len(bulk.take()), 2)
+	})
+}
+
 func TestServer_DisconnectsClientThatStopsReading(t *testing.T) {
 	for cause, limit := range map[string]int64{"not reading its events": maxBufferedBytes, "buffers are full": 1 << 20} {
 		t.Run(cause, func(t *testing.T) {

@@ -1,0 +1,78 @@
+package relay
+
+import "context"
+
+// The size classes of log entries. Each is four times as large as the previous one,
+// and the last includes all larger entries.
+const (
+	sizeClasses   = 6
+	minClassBytes = 256
+	windowBytes   = 512 << 10 // per class
+)
+
+// windows provides flow control for one group. Raft can commit entries faster than a
+// replica applies them, and renewals would wait behind the backlog. Each size class
+// has its own window, so small entries do not wait for the slots of large ones.
+type windows [sizeClasses]window
+
+// window limits the entries that have been proposed but not yet applied. Each element
+// of its channels is a slot for one entry.
+type window struct {
+	free chan struct{}
+	// failed holds the slots of failed proposals. A proposal that timed out may still
+	// be in the backlog, so its slot is reused only after the replica has caught up.
+	failed chan struct{}
+}
+
+func newWindows() (ws windows) {
+	for i := range ws {
+		slots := windowBytes / (minClassBytes << (2 * i))
+		ws[i] = window{make(chan struct{}, slots), make(chan struct{}, slots)}
+		for range slots {
+			ws[i].release(nil)
+		}
+	}
+	return ws
+}
+
+func (ws *windows) forSize(bytes int) window {
+	i := 0
+	for i < sizeClasses-1 && bytes > minClassBytes<<(2*i) {
+		i++
+	}
+	return ws[i]
+}
+
+// tryAcquire takes a slot if one is free.
+func (w window) tryAcquire() bool {
+	select {
+	case <-w.free:
+		return true
+	default:
+		return false
+	}
+}
+
+// acquire waits for a slot, in FIFO order. catchUp must block until the replica has
+// applied all committed entries.
+func (w window) acquire(ctx context.Context, catchUp func() error) (err error) {
+	select {
+	case <-w.free:
+	case <-w.failed:
+		if err = catchUp(); err != nil {
+			w.release(err)
+		}
+	case <-ctx.Done():
+		err = ctx.Err()
+	}
+	return err
+}
+
+// release returns the slot of a proposal that ended with err. It does not block.
+func (w window) release(err error) {
+	if err == nil {
+		w.free <- struct{}{}
+	} else {
+		w.failed <- struct{}{}
+	}
+}
