@@ -12,7 +12,6 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/placement"
-	"github.com/palisade-go/palisade/coordinator/internal/relay"
 	"github.com/palisade-go/palisade/coordinator/internal/router"
 	"github.com/palisade-go/palisade/coordinator/internal/session"
 	"github.com/palisade-go/palisade/coordinator/internal/session/keepalive"
@@ -398,8 +397,8 @@ func (g *group) Leader(info backend.LeaderInfo) {
 }
 
 // Failed implements router.Sink.
-func (g *group) Failed(a relay.Attempt) {
-	g.inputs.put(func(s *session.Session, now clock.Instant) { s.AttemptFailed(a.Batch, a.Number, now) })
+func (g *group) Failed(batch statemachine.BatchNumber, attempt int) {
+	g.inputs.put(func(s *session.Session, now clock.Instant) { s.AttemptFailed(batch, attempt, now) })
 }
 
 // Resend implements router.Sink.

@@ -162,7 +162,11 @@ func (n *Node) Read(ctx context.Context, group statemachine.GroupID, fn func(*st
 		if ctx.Err() == nil {
 			last = err // an interrupted attempt must not hide the real cause
 		}
-		pause.Reset(n.cfg.ElectionTimeout / 10)
+		delay := n.cfg.ElectionTimeout / 10
+		if n.Leader(group).Leader == 0 {
+			delay = n.cfg.ElectionTimeout // thousands of clients may be waiting for the election
+		}
+		pause.Reset(delay)
 	}
 }
 

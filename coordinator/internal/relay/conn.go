@@ -15,14 +15,6 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-// Sink receives the responses that concern one group.
-type Sink interface {
-	backend.Sink
-
-	// Failed reports that a proposal returned an error. It may still take effect.
-	Failed(Attempt)
-}
-
 // Conn is a connection to a member's Server. It implements backend.Reader and is
 // safe for concurrent use. Only Run, Query and Scan block.
 type Conn struct {
@@ -90,7 +82,7 @@ func Dial(ctx context.Context, dialer transport.StreamDialer, address string, se
 
 // Run exchanges messages until the connection fails or is closed. It calls the
 // sinks on the caller's goroutine.
-func (c *Conn) Run(sink func(statemachine.GroupID) Sink) {
+func (c *Conn) Run(sink func(statemachine.GroupID) backend.Sink) {
 	var wg sync.WaitGroup
 	wg.Go(func() { c.fail(c.writeLoop()) })
 	wg.Go(func() { c.fail(c.pingLoop()) })
@@ -119,8 +111,8 @@ func (c *Conn) Attach(group statemachine.GroupID) { c.send(request{Op: opAttach,
 func (c *Conn) Detach(group statemachine.GroupID) { c.send(request{Op: opDetach, Group: group}) }
 
 // Propose submits an encoded batch, or opens a session if batch is nil.
-func (c *Conn) Propose(group statemachine.GroupID, attempt Attempt, batch []byte) {
-	c.send(request{Op: opPropose, Group: group, Attempt: attempt, Batch: batch})
+func (c *Conn) Propose(group statemachine.GroupID, batch []byte) {
+	c.send(request{Op: opPropose, Group: group, Batch: batch})
 }
 
 // Ping checks the connection in the background, and closes it if the member does
@@ -240,12 +232,13 @@ func (c *Conn) writeLoop() error {
 }
 
 // pingLoop detects a member that is frozen or a connection that drops packets.
-// Failover does not wait for it, so the timeout is generous.
+// Failover does not wait for it, and reconnecting would add load to a member that is
+// merely slow, so the timeout is generous.
 func (c *Conn) pingLoop() error {
-	timeout := 2 * max(c.Cluster.ElectionTimeout, time.Second)
+	timeout := 5 * max(c.Cluster.ElectionTimeout, time.Second)
 	for {
 		select {
-		case <-time.After(2 * timeout):
+		case <-time.After(timeout):
 		case <-c.pingNow:
 		case <-c.Done():
 			return nil
@@ -265,7 +258,7 @@ func (c *Conn) pingLoop() error {
 	}
 }
 
-func (c *Conn) readLoop(sink func(statemachine.GroupID) Sink) error {
+func (c *Conn) readLoop(sink func(statemachine.GroupID) backend.Sink) error {
 	var seq uint64
 	pages := map[statemachine.GroupID][]statemachine.RequestState{} // of incomplete states
 	for {
@@ -295,8 +288,6 @@ func (c *Conn) readLoop(sink func(statemachine.GroupID) Sink) error {
 				sink(r.Group).Installed(*r.State)
 			case r.Leader != nil:
 				sink(r.Group).Leader(*r.Leader)
-			case r.Failed != nil:
-				sink(r.Group).Failed(*r.Failed)
 			case len(r.Events) > 0:
 				events, err := unwrapEvents(r.Events)
 				if err != nil {

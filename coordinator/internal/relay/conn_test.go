@@ -37,9 +37,8 @@ func TestConn_MatchesLocalReplica(t *testing.T) {
 
 		f.host.SetLag(time.Hour)
 		c.Detach(1)
-		c.Propose(1, Attempt{7, 2}, nil)
+		c.Propose(1, nil)
 		time.Sleep(time.Minute)
-		f.equal("failures", c.take(), []any{Attempt{7, 2}})
 		f.equal("subscriptions", f.host.Subscribers(), 0)
 		f.must(c.Err())
 		f.wantIdle()
@@ -167,7 +166,7 @@ func FuzzConn(f *testing.F) {
 			go func() { _ = conn.Scan(context.Background(), 1, 0, func(backend.Key) bool { return true }) }()
 			time.Sleep(1)
 			sinks := make([]recorder, conn.Cluster.Groups)
-			conn.Run(func(g sm.GroupID) Sink { return &sinks[g-1] })
+			conn.Run(func(g sm.GroupID) backend.Sink { return &sinks[g-1] })
 		})
 	})
 }

@@ -122,8 +122,7 @@ type recorder struct {
 func (r *recorder) Applied(_ sm.Index, events []sm.Event) { r.add(events) }
 func (r *recorder) Installed(state sm.SessionState)       { r.add(state) }
 func (r *recorder) Leader(info backend.LeaderInfo)        { r.add(info) }
-func (r *recorder) Failed(attempt Attempt)                { r.add(attempt) }
-func (r *recorder) sink(sm.GroupID) Sink                  { return r }
+func (r *recorder) sink(sm.GroupID) backend.Sink          { return r }
 
 func (r *recorder) add(call any) {
 	r.mu.Lock()
@@ -154,7 +153,7 @@ func (f *fixture) connect(secret Secret) *client {
 	c := &client{Conn: conn, f: f}
 	go c.Run(c.sink)
 	c.Attach(1)
-	c.Propose(1, Attempt{}, nil)
+	c.Propose(1, nil)
 	calls := c.take()
 	f.equal("calls (state, leader, events)", len(calls), 3)
 	c.last = sm.Batch{Session: sm.SessionOf(calls[2].([]sm.Event)[0]), Owner: secret.Owner()}
@@ -171,7 +170,7 @@ func (c *client) next(commands ...sm.Command) sm.Batch {
 // so it fails if anything delays the client.
 func (c *client) commit(commands ...sm.Command) []sm.Event {
 	c.f.Helper()
-	c.Propose(1, Attempt{}, encodeBatch(c.next(commands...)))
+	c.Propose(1, encodeBatch(c.next(commands...)))
 	calls := c.take()
 	c.f.equal("calls", len(calls), 1)
 	return calls[0].([]sm.Event)

@@ -13,6 +13,10 @@
 // server answers with a welcome. From then on, each frame from the Conn holds one
 // request, and each frame from the server holds one or more responses.
 //
+// A failed proposal is not reported. The process resends when it learns of a new
+// leader, or after a timeout. Faster retries by thousands of clients would slow down
+// the election that they are waiting for.
+//
 // Responses are numbered and never dropped, because a session must see all its
 // events (see package fanout). A server that cannot buffer a response closes the
 // connection, and the process attaches again.
@@ -83,7 +87,7 @@ const (
 	opPing    op = 1 // answered by an empty response
 	opAttach  op = 2 // subscribes to the session's state and events, and to leader changes
 	opDetach  op = 3
-	opPropose op = 4 // answered only if the proposal fails; without a batch, opens a session
+	opPropose op = 4 // not answered; without a batch, opens a session
 	opQuery   op = 5
 	opScan    op = 6 // answered by the first page of keys
 	opNext    op = 7 // requests the next page of a scan
@@ -91,19 +95,11 @@ const (
 )
 
 type request struct {
-	Op      op
-	Group   statemachine.GroupID
-	ID      uint64        `cbor:",omitzero"` // identifies a query or scan
-	Query   backend.Query `cbor:",omitzero"`
-	Attempt Attempt       `cbor:",omitzero"`
-	Batch   []byte        `cbor:",omitzero"`
-}
-
-// Attempt identifies one attempt to propose a batch. The server does not interpret
-// it.
-type Attempt struct {
-	Batch  statemachine.BatchNumber
-	Number int
+	Op    op
+	Group statemachine.GroupID
+	ID    uint64        `cbor:",omitzero"` // identifies a query or scan
+	Query backend.Query `cbor:",omitzero"`
+	Batch []byte        `cbor:",omitzero"`
 }
 
 type response struct {
@@ -117,7 +113,6 @@ type response struct {
 	Events []event                    `cbor:",omitzero"`
 	State  *statemachine.SessionState `cbor:",omitzero"`
 	Leader *backend.LeaderInfo        `cbor:",omitzero"`
-	Failed *Attempt                   `cbor:",omitzero"`
 
 	// The result of a query or scan.
 	ID     uint64          `cbor:",omitzero"`

@@ -178,7 +178,7 @@ func (c *serverConn) handle(r request) error {
 			cancel()
 		}
 	case opPropose:
-		return c.propose(r.Group, r.Attempt, r.Batch)
+		return c.propose(r.Group, r.Batch)
 	case opQuery:
 		return c.startRead(r, goroutineBytes, c.query)
 	case opScan:
@@ -211,22 +211,19 @@ func (c *serverConn) attach(group statemachine.GroupID) {
 	}
 }
 
-func (c *serverConn) propose(group statemachine.GroupID, attempt Attempt, batch []byte) error {
+func (c *serverConn) propose(group statemachine.GroupID, batch []byte) error {
 	entry, err := c.s.checkBatch(c.owner, c.process, group, batch)
 	if err != nil {
 		return err
 	}
 	size, inflight := goroutineBytes+len(entry), &c.proposals[group-1]
-	done := func(err error) {
+	done := func() {
 		inflight.Add(-1)
 		c.charge(-size)
-		if err != nil {
-			c.respond(outgoing{response: response{Group: group, Failed: &attempt}})
-		}
 	}
 	c.charge(size)
 	if inflight.Add(1) > maxProposals {
-		done(errLimit)
+		done()
 	} else {
 		c.submit(group, entry, done)
 	}
@@ -236,12 +233,12 @@ func (c *serverConn) propose(group statemachine.GroupID, attempt Attempt, batch 
 // submit proposes entry once its window has a slot. It does not block. Entries keep
 // their order, because a batch that is overtaken has no effect: c.submitted holds a
 // channel that is closed when the group's last waiting entry has been proposed.
-func (c *serverConn) submit(group statemachine.GroupID, entry []byte, done func(error)) {
+func (c *serverConn) submit(group statemachine.GroupID, entry []byte, done func()) {
 	w := c.s.windows[group-1].forSize(len(entry))
 	propose := func() {
 		c.s.replicas.Propose(group, entry, c.s.cluster.ElectionTimeout, func(err error) {
 			w.release(err)
-			done(err)
+			done()
 		})
 	}
 	select {
@@ -266,7 +263,7 @@ func (c *serverConn) submit(group statemachine.GroupID, entry []byte, done func(
 			return err
 		})
 		if err != nil {
-			done(err)
+			done()
 			return
 		}
 		propose()

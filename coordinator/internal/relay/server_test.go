@@ -228,7 +228,7 @@ func TestServer_FloodIsBounded(t *testing.T) {
 					done.Store(true)
 				}()
 				synctest.Wait()
-				unanswered := slices.Contains([]op{opDetach, opNext, opCancel}, r.Op)
+				unanswered := slices.Contains([]op{opPropose, opDetach, opNext, opCancel}, r.Op)
 				f.equal("paused", !done.Load(), !unanswered)
 				if bytes, n := f.server.buffered.Load(), f.host.Proposals.Load()-2; bytes > 4<<20 || n > maxProposals {
 					f.Fatalf("server has %d bytes and %d proposals in progress", bytes, n)
@@ -266,8 +266,8 @@ func TestServer_ProposalsWaitForLaggingReplica(t *testing.T) {
 			time.Sleep(2 * time.Second)
 			f.must(s.Close())
 		}
-		bulk.Propose(1, Attempt{}, encodeBatch(bulk.next(large...)))
-		bulk.Propose(1, Attempt{}, encodeBatch(bulk.next()))
+		bulk.Propose(1, encodeBatch(bulk.next(large...)))
+		bulk.Propose(1, encodeBatch(bulk.next()))
 		synctest.Wait()
 		f.equal("proposals", f.host.Proposals.Load(), int64(2))
 

@@ -29,9 +29,10 @@ type Route struct {
 	allLowDisk atomic.Bool // no member with free disk space passed the last search
 	switches   atomic.Uint64
 
-	mu     sync.Mutex
-	index  statemachine.Index // highest index delivered to the sink
-	leader backend.LeaderInfo // as last delivered to the sink
+	mu       sync.Mutex
+	index    statemachine.Index // highest index delivered to the sink
+	leader   backend.LeaderInfo // as last delivered to the sink
+	reported bool               // a member has reported the leader
 }
 
 // target is a member and the means of reaching it.
@@ -103,9 +104,8 @@ func (rt *Route) Propose(s session.Send) {
 	if !rt.used.Swap(true) {
 		notify(rt.preferenceChanged)
 	}
-	attempt := relay.Attempt{Batch: s.Number, Number: s.Attempt}
 	if conn := rt.current.Load().conn; conn != nil {
-		conn.Propose(rt.Group, attempt, s.Data)
+		conn.Propose(rt.Group, s.Data)
 		return
 	}
 	cfg := &rt.r.cfg
@@ -114,7 +114,7 @@ func (rt *Route) Propose(s session.Send) {
 	}
 	cfg.Local.Propose(rt.Group, s.Data, s.Timeout, func(err error) {
 		if err != nil {
-			rt.sink.Failed(attempt)
+			rt.sink.Failed(s.Number, s.Attempt)
 		}
 	})
 }
@@ -353,8 +353,6 @@ func (s source) advance(index statemachine.Index) {
 	s.rt.index = max(s.rt.index, index)
 }
 
-func (s source) Failed(attempt relay.Attempt) { s.rt.sink.Failed(attempt) }
-
 func (s source) Leader(info backend.LeaderInfo) {
 	rt := s.rt
 	rt.mu.Lock()
@@ -363,7 +361,8 @@ func (s source) Leader(info backend.LeaderInfo) {
 	// in use.
 	changed := s.conn == nil || inUse && rt.r.cfg.Local == nil && info != rt.leader
 	// Nothing can have been lost before the first report on the first connection.
-	initial := s.conn != nil && rt.leader.Term == 0 && rt.switches.Load() == 0
+	initial := s.conn != nil && !rt.reported && rt.switches.Load() == 0
+	rt.reported = true
 	if changed {
 		rt.leader = info
 	}

@@ -64,7 +64,11 @@ type Config struct {
 // Sink receives one group's changes. It must not block. Several members may call it
 // concurrently, so it can receive an entry more than once.
 type Sink interface {
-	relay.Sink
+	backend.Sink
+
+	// Failed reports that a proposal to the local replica returned an error. It may
+	// still take effect.
+	Failed(batch statemachine.BatchNumber, attempt int)
 
 	// Resend reports that proposals in flight may have been lost, and that a new
 	// attempt is likely to succeed.
@@ -125,7 +129,7 @@ func (r *Router) init(cluster backend.Cluster, first target) {
 	r.cluster, r.members = cluster, map[statemachine.NodeID]*member{}
 	for id := range cluster.Members {
 		if id != r.cfg.Process.Node {
-			r.members[id] = &member{backoff: backoff{base: cluster.ElectionTimeout / 10, limit: cluster.ElectionTimeout}}
+			r.members[id] = &member{backoff: backoff{base: cluster.ElectionTimeout / 2, limit: cluster.ElectionTimeout}}
 		}
 	}
 	for i := range cluster.Groups {
@@ -335,7 +339,7 @@ func (r *Router) register(conn *relay.Conn) (used bool, err error) {
 	r.broadcastLocked()
 	r.wg.Go(func() {
 		defer context.AfterFunc(r.ctx, conn.Close)()
-		conn.Run(func(g statemachine.GroupID) relay.Sink { return source{r.routes[g-1], conn} })
+		conn.Run(func(g statemachine.GroupID) backend.Sink { return source{r.routes[g-1], conn} })
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		m.conn, m.err = nil, conn.Err()

@@ -40,7 +40,7 @@ type fixture struct {
 type sink struct{ applied, failed, resends atomic.Int64 }
 
 func (s *sink) Applied(sm.Index, []sm.Event) { s.applied.Add(1) }
-func (s *sink) Failed(relay.Attempt)         { s.failed.Add(1) }
+func (s *sink) Failed(sm.BatchNumber, int)   { s.failed.Add(1) }
 func (s *sink) Resend()                      { s.resends.Add(1) }
 func (s *sink) Installed(sm.SessionState)    {}
 func (s *sink) Leader(backend.LeaderInfo)    {}
@@ -339,7 +339,7 @@ func TestRoute_ClientFailsOver(t *testing.T) {
 	}{
 		"crash":       {func(f *fixture) { f.kill(1) }, 0},
 		"freeze":      {func(f *fixture) { f.freeze(1); f.retry() }, election / 5},
-		"freeze_idle": {func(f *fixture) { f.freeze(1) }, 6 * election},
+		"freeze_idle": {func(f *fixture) { f.freeze(1) }, 10 * election},
 	} {
 		t.Run(name, func(t *testing.T) {
 			run(t, func(f *fixture) {
@@ -358,7 +358,7 @@ func TestRoute_LeavesLaggingMemberAndReturns(t *testing.T) {
 		"proposal": func(f *fixture) {
 			f.retry()
 			wait(election)
-			equal(f, "failed proposals", f.sinks[0].failed.Load(), 1)
+			equal(f, "failure reported", f.sinks[0].failed.Load() == 1, f.self.Node != 0)
 		},
 		"query": func(f *fixture) {
 			_, err := f.route().Query(f.within(2*election), backend.Query{Linearizable: true})
