@@ -63,11 +63,23 @@ func ExampleConnect() {
 	}
 	defer c.Close()
 
-	err = c.Do(ctx, "schema-migration", func(ctx context.Context, lease *coordinator.Lease) error {
-		slog.InfoContext(ctx, "migrating", "token", lease.Token())
+	report := func(ctx context.Context, tok token.Token) error {
+		slog.InfoContext(ctx, "writing the report", "token", tok)
 		return nil
-	}, coordinator.WithWaitTimeout(time.Minute))
-	if err != nil {
+	}
+	// A cron job skips its run while another one is in progress.
+	job := func() error {
+		lease, err := c.TryAcquire(ctx, "nightly-report")
+		if errors.Is(err, coordinator.ErrLocked) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		defer lease.Release(ctx)
+		return report(lease.Context(), lease.Token())
+	}
+	if err := job(); err != nil {
 		log.Print(err)
 	}
 }

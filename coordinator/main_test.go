@@ -11,7 +11,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/locktest"
 )
 
-func TestMain(m *testing.M) { harness.Main(m, 8) }
+func TestMain(m *testing.M) { harness.Main(m) }
 
 // role is the kind of process under test.
 type role string

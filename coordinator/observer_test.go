@@ -284,20 +284,23 @@ func TestObserver_LossReasons(t *testing.T) {
 			}},
 			{coordinator.LossUnknown, 3, nil, func(t *testing.T, c *harness.Cluster, n *harness.Node) {
 				require.NoError(t, c.MoveLeader(harness.Context(t), "key", 2))
-				waitPreferredMember(t, c, n, "key")
+				for _, other := range c.Nodes() {
+					c.Partition(other.ID(), n.ID())
+				}
 				next := c.Node(2).StartAcquire(t, "key", coordinator.WithTTL(harness.LongTTL))
-				c.Node(2).WaitQueueLen(t, "key", 1)
-				c.BlackHole(2, n.ID())
 				c.ForceExpiry(t, 2, "key", next.Done())
-				// The read causes a failover. The new member sends the session's state, which
-				// does not record why the lease ended.
-				n.Inspect(t, "key")
+				// The client then receives only the session's state, which does not record
+				// why the lease ended.
+				c.Heal()
 			}},
 			{coordinator.LossClosed, 1, nil, func(_ *testing.T, _ *harness.Cluster, n *harness.Node) { n.Close() }},
 		} {
+			if tc.reason == coordinator.LossUnknown && r == member {
+				continue // its replica would replay the expiry
+			}
 			t.Run(tc.reason.String(), func(t *testing.T) {
 				t.Parallel()
-				c, n, rec := r.setupObserved(t, tc.nodes)
+				c, n, rec := r.setupObserved(t, tc.nodes, harness.StableLeaders())
 				lease := n.Acquire(t, "key", tc.opts...)
 				tc.lose(t, c, n)
 				harness.Receive(t, lease.Done())

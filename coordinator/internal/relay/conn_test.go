@@ -162,9 +162,9 @@ func FuzzConn(f *testing.F) {
 				return
 			}
 			go func() { _, _ = conn.Query(context.Background(), 1, backend.Query{}) }()
-			time.Sleep(1)
+			time.Sleep(time.Nanosecond)
 			go func() { _ = conn.Scan(context.Background(), 1, 0, func(backend.Key) bool { return true }) }()
-			time.Sleep(1)
+			time.Sleep(time.Nanosecond)
 			sinks := make([]recorder, conn.Cluster.Groups)
 			conn.Run(func(g sm.GroupID) backend.Sink { return &sinks[g-1] })
 		})

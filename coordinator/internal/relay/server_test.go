@@ -88,9 +88,10 @@ func FuzzServer(f *testing.F) {
 		run(t, func(f *fixture) {
 			good, bad := f.connect(victim), f.connect(attacker)
 			good.commit(acquire(1, key(1, 0)))
-			for rest := data; len(data) > 0; data = rest {
-				rest, _ = decoder.UnmarshalFirst(data, new(cbor.RawMessage)) // nil if malformed
+			for len(data) > 0 {
+				rest, _ := decoder.UnmarshalFirst(data, new(cbor.RawMessage)) // nil if malformed
 				_ = bad.stream.Send(data[:len(data)-len(rest)])
+				data = rest
 			}
 			f.equal("victim's events", good.take(), []any(nil))
 			f.equal("holder", good.query(key(1, 0)).Key.Holder.Lease, sm.LeaseID{Session: 1, Seq: 1})

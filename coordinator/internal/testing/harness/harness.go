@@ -49,9 +49,10 @@ const (
 )
 
 // Main runs a package's tests and checks for leaked goroutines. It raises the
-// default of -test.parallel to perCPU tests per CPU, or two with -race,
+// default of -test.parallel to four tests per CPU, or two with -race,
 // because the tests mostly wait for elections.
-func Main(m *testing.M, perCPU int) {
+func Main(m *testing.M) {
+	perCPU := 4
 	if testutil.Race {
 		perCPU = 2 // more clusters starve each other of CPU
 	}

@@ -18,7 +18,7 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-func TestMain(m *testing.M) { harness.Main(m, 4) }
+func TestMain(m *testing.M) { harness.Main(m) }
 
 // manualCluster is a three-node cluster whose nodes the test opens one at a time,
 // with hooks that locktest does not expose.
