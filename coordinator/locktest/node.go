@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -76,13 +77,20 @@ func (n *Node) Running() bool { return n.current() != nil }
 
 // WaitReady calls [coordinator.Coordinator.WaitReady]. A member can become ready
 // through another member, so WaitReady also blocks until its own replicas have
-// applied every entry that was committed before the call.
+// applied every entry that was committed before the call, and until it uses them
+// again unless it is low on disk space.
 func (n *Node) WaitReady(ctx context.Context) error {
 	r := n.current()
 	if err := n.Coordinator().WaitReady(ctx); err != nil || r == nil || n.IsClient() {
 		return err
 	}
-	return r.controls.CatchUp(ctx)
+	if err := r.controls.CatchUp(ctx); err != nil {
+		return err
+	}
+	return n.cluster.Await(ctx, "the member to use its own replicas", func() bool {
+		s := r.coordinator.Status()
+		return s.DiskErr != nil || !slices.ContainsFunc(s.Groups, func(g coordinator.GroupStatus) bool { return g.Via != s.NodeID })
+	})
 }
 
 func (n *Node) current() *instance {

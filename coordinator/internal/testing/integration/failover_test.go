@@ -193,6 +193,7 @@ func TestFailover_DuringAcquire(t *testing.T) {
 			harness.Release(t, first)
 			changes, lost := c.Stats().LeaderChanges, c.Traffic(2, 1).Dropped
 
+			c.BlackHole(3, 1) // otherwise node 1 could learn the outcome through node 3
 			for _, link := range phase.blackHoles {
 				c.BlackHole(link[0], link[1])
 			}
@@ -210,6 +211,7 @@ func TestFailover_DuringAcquire(t *testing.T) {
 			c.WaitFor(t, phase.reached)
 			pending.RequireBlocked()
 			c.Node(2).Kill()
+			c.Heal()
 
 			lease := pending.Lease()
 			require.Equal(t, first.Token()+1, lease.Token())
@@ -219,7 +221,6 @@ func TestFailover_DuringAcquire(t *testing.T) {
 			require.Equal(t, lease.Token()+1, other.Token())
 			require.Empty(t, c.Node(3).Inspect(t, "key").Waiters)
 
-			c.Heal()
 			c.Node(2).Restart()
 			require.NoError(t, c.WaitReady(ctx))
 			require.NoError(t, c.WaitEqualDumps(ctx))
