@@ -71,6 +71,7 @@ type replica struct {
 	leaderMu       sync.Mutex
 	leader         backend.LeaderInfo
 	elected        chan struct{} // closed and replaced when a leader becomes known
+	electedAt      time.Time
 	resigned       bool
 	timeoutNowTerm uint64 // term of the last accepted TimeoutNow
 	timeoutNowAt   time.Time
@@ -342,7 +343,7 @@ func (r *replica) setLeader(leader backend.LeaderInfo) {
 	r.leader = leader
 	if leader.Leader != 0 {
 		close(r.elected)
-		r.elected = make(chan struct{})
+		r.elected, r.electedAt = make(chan struct{}), time.Now()
 	}
 	r.leaderMu.Unlock()
 	r.counters.leaderChanges.Add(1)
@@ -354,6 +355,13 @@ func (r *replica) nextLeader() <-chan struct{} {
 	r.leaderMu.Lock()
 	defer r.leaderMu.Unlock()
 	return r.elected
+}
+
+// leaderAge returns the time since a leader last became known.
+func (r *replica) leaderAge() time.Duration {
+	r.leaderMu.Lock()
+	defer r.leaderMu.Unlock()
+	return time.Since(r.electedAt)
 }
 
 // leaderInfo returns the known leader and reports whether it is this node.

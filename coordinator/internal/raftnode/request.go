@@ -133,7 +133,6 @@ func (n *Node) Read(ctx context.Context, group statemachine.GroupID, fn func(*st
 	if r == nil {
 		return fmt.Errorf("%w: %d", ErrUnknownGroup, group)
 	}
-	attempt := 2 * n.cfg.ElectionTimeout
 	pause := time.NewTimer(0)
 	defer pause.Stop()
 	last := ErrNotReady
@@ -151,7 +150,14 @@ func (n *Node) Read(ctx context.Context, group statemachine.GroupID, fn func(*st
 			return fmt.Errorf("raftnode: read group %d: %w (last attempt: %w)", group, context.Cause(ctx), last)
 		}
 		elected = r.nextLeader()
-		err := n.barrier(ctx, group, attempt)
+		// A new leader silently drops reads until it has committed an entry. Give it time
+		// for that, and retry sooner while it is new.
+		age := r.leaderAge()
+		if settle := n.cfg.ElectionTimeout / 20; age < settle {
+			pause.Reset(settle - age)
+			continue
+		}
+		err := n.barrier(ctx, group, min(age, 2*n.cfg.ElectionTimeout))
 		if err == nil {
 			r.view(fn)
 			return nil

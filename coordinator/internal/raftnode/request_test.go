@@ -240,6 +240,18 @@ func TestRead(t *testing.T) {
 		require.Less(t, time.Since(began), election, "the first attempt times out after two election timeouts")
 	})
 
+	simulate(t, "retries early if a new leader drops the request", func(t *testing.T) {
+		var drop atomic.Bool
+		c := start(t, 3, withTap(func(m raftpb.Message, _ func()) bool { return m.Type == raftpb.ReadIndex && drop.Swap(false) }))
+		leader := c.leader(1)
+		c.transfer(1, c.other(leader))
+		drop.Store(true)
+		began := time.Now()
+		leader.read(1)
+		require.False(t, drop.Load())
+		require.Less(t, time.Since(began), election)
+	})
+
 	simulate(t, "canceled context", func(t *testing.T) {
 		p := start(t, 1).peers[1]
 		p.send(1)
