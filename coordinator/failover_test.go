@@ -80,11 +80,13 @@ func TestFailover_StandbySurvivesQuorumLoss(t *testing.T) {
 			harness.Go(func() error { return co.DoAll(ctx, []string{free, key}, work) }),
 		}
 		n.WaitQueueLen(t, key, len(standbys))
+		n.LookupRequest(t, key, "absent") // commits an entry, so the session has seen the queued events
 
 		c.Isolate(2)
 		c.Isolate(3)
 		n.Clock().Advance(2 * harness.TTL)
-		c.WaitFor(t, func() bool { return co.Status().Requeues >= 2 && co.Ready() != nil })
+		c.WaitFor(t, func() bool { return co.Status().Requeues >= 2 })
+		c.WaitFor(t, func() bool { return co.Ready() != nil })
 		require.NoError(t, co.Live())
 		for _, result := range standbys {
 			require.Empty(t, result)
