@@ -27,6 +27,9 @@ type ClientConfig struct {
 
 	// TLS holds a certificate with the URI returned by transport.ClientURI. Any number
 	// of clients may share one certificate. Use transport.Insecure if the members do.
+	//
+	// Membership changes require a certificate with the URI returned by
+	// transport.AdminURI. With transport.Insecure, every client is an administrator.
 	TLS transport.TLS
 
 	// Name identifies the application in Holder, Waiter and the members' logs. With TLS,
@@ -66,14 +69,14 @@ func Connect(ctx context.Context, cfg ClientConfig) (*Coordinator, error) {
 	}
 	common := Config{Cluster: cfg.Cluster, TTL: cfg.TTL, Limits: cfg.Limits, Logger: cfg.Logger, Observers: cfg.Observers}.withCommonDefaults()
 	var p problems
-	process := cfg.validate(&p)
+	process, admin := cfg.validate(&p)
 	common.validateCommon(&p, backend.MinElectionTimeout)
 	if err := p.err("Connect"); err != nil {
 		return nil, err
 	}
 
 	c := newCoordinator(common, process, hooks.From(ctx))
-	self := transport.Identity{Cluster: cfg.Cluster, Client: process.Client}
+	self := transport.Identity{Cluster: cfg.Cluster, Client: process.Client, Admin: admin}
 	dialer, err := transport.NewDialer(self, cfg.TLS, c.logger)
 	if c.env.Dialer != nil {
 		dialer = c.env.Dialer(self)
@@ -92,8 +95,8 @@ func Connect(ctx context.Context, cfg ClientConfig) (*Coordinator, error) {
 }
 
 // validate checks the fields that Config does not have, and returns the client's
-// names.
-func (c ClientConfig) validate(p *problems) statemachine.Process {
+// names and whether it is an administrator.
+func (c ClientConfig) validate(p *problems) (process statemachine.Process, admin bool) {
 	if len(c.Seeds) == 0 {
 		p.addf("Seeds is empty: list the host:port of at least one member")
 	}
@@ -102,15 +105,15 @@ func (c ClientConfig) validate(p *problems) statemachine.Process {
 			p.addf("Seeds[%d]: address %q: %w", i, truncate(seed), err)
 		}
 	}
-	certified, err := c.TLS.ClientName(c.Cluster)
+	certified, err := c.TLS.ClientIdentity(c.Cluster)
 	if err != nil {
 		*p = append(*p, err)
 	}
-	name := cmp.Or(c.Name, certified, "anonymous")
+	name := cmp.Or(c.Name, certified.Client, "anonymous")
 	if _, err := transport.ClientURI(singleNodeCluster, name); err != nil {
 		p.addf("Name: %w", err)
-	} else if certified != "" && name != certified {
-		p.addf("Name is %q, but the certificate names %q: use Instance to distinguish processes", name, certified)
+	} else if certified.Client != "" && name != certified.Client {
+		p.addf("Name is %q, but the certificate names %q: use Instance to distinguish processes", name, certified.Client)
 	}
 	if !backend.ValidInstance(c.Instance) {
 		p.addf("Instance is %q: must be at most %d printable ASCII characters, without spaces", truncate(c.Instance), statemachine.MaxNameBytes)
@@ -118,5 +121,5 @@ func (c ClientConfig) validate(p *problems) statemachine.Process {
 	if host, _ := os.Hostname(); c.Instance == "" && backend.ValidInstance(host) {
 		c.Instance = host
 	}
-	return statemachine.Process{Client: name, Instance: c.Instance}
+	return statemachine.Process{Client: name, Instance: c.Instance}, certified.Admin || c.TLS.IsInsecure()
 }

@@ -56,7 +56,8 @@
 // and the listener answers with its own or with a rejection. Each side checks the
 // cluster name and that the certificate matches the identity. The dialer also
 // checks that the listener is a node, and disconnects if a check fails. A client
-// certificate (see [ClientURI]) is accepted only for dialing streams.
+// or admin certificate (see [ClientURI] and [AdminURI]) is accepted only for
+// dialing streams.
 //
 // # Resource limits
 //
@@ -121,7 +122,8 @@
 // Unknown tags below 0x8000 are ignored. Any other unknown tag causes a
 // rejection, so later versions can add both optional and mandatory fields.
 //
-// The payload of an identity has either a nonzero node or a client name:
+// The payload of an identity has either a nonzero node or a client name. An
+// administrator's starts with 0x04 instead of 0x03:
 //
 //	+--------+---------+----------+--------------+-------------+
 //	| 0x03   | node    | length n | cluster name | client name |

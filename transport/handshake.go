@@ -176,7 +176,7 @@ func (s *socket) verify(local Endpoint) *RejectedError {
 // authenticate returns nil if the peer's certificate names claimed or TLS is off.
 func (s *socket) authenticate(claimed Identity) *RejectedError {
 	if s.leaf != nil {
-		want, err := claimed.uri()
+		want, err := claimed.URI()
 		if err == nil {
 			err = checkURI(s.leaf, want)
 		}

@@ -51,12 +51,13 @@ type Identity struct {
 	Cluster string // cluster name, at most 2048 bytes
 	Node    uint64 // node ID of a member
 	Client  string // name of a client, at most 512 bytes of printable UTF-8
+	Admin   bool   // the client is an administrator; see AdminURI
 }
 
 // String returns the role and the node ID or client name.
 func (id Identity) String() string {
 	if id.Client != "" {
-		return fmt.Sprintf("client %q", id.Client)
+		return fmt.Sprintf("%s %q", id.clientRole(), id.Client)
 	}
 	return fmt.Sprintf("node %d", id.Node)
 }
@@ -65,6 +66,8 @@ func (id Identity) check() error {
 	switch {
 	case (id.Node == 0) == (id.Client == ""):
 		return errors.New("identity must have exactly one of Node and Client")
+	case id.Admin && id.Client == "":
+		return errors.New("only a client can be an administrator")
 	case id.Client != printable(id.Client):
 		return fmt.Errorf("client name must be at most %d bytes of printable UTF-8", MaxReasonBytes)
 	case len(id.Cluster) > MaxBootstrapBytes:
@@ -73,10 +76,11 @@ func (id Identity) check() error {
 	return nil
 }
 
-// uri returns the URI SAN that authenticates id.
-func (id Identity) uri() (string, error) {
-	if id.Client != "" {
-		return ClientURI(id.Cluster, id.Client)
+// URI returns the URI SAN that authenticates id: its [NodeURI], [ClientURI] or
+// [AdminURI]. The error wraps [ErrInvalid].
+func (id Identity) URI() (string, error) {
+	if id.Client != "" || id.Admin {
+		return id.checkedClientURI()
 	}
 	return NodeURI(id.Cluster, id.Node)
 }
@@ -102,24 +106,29 @@ func (e Endpoint) verifyStream(peer Peer, remote Identity) *RejectedError {
 // Wire format of an identity; see the package documentation.
 const (
 	identityType     = 0x03 // first byte
+	adminType        = 0x04 // first byte if Admin is set
 	minIdentityBytes = 1 + 8 + 2
 )
 
 func appendIdentity(to []byte, id Identity) []byte {
-	to = binary.BigEndian.AppendUint64(append(to, identityType), id.Node)
+	first := byte(identityType)
+	if id.Admin {
+		first = adminType
+	}
+	to = binary.BigEndian.AppendUint64(append(to, first), id.Node)
 	to = binary.BigEndian.AppendUint16(to, uint16(len(id.Cluster)))
 	return append(append(to, id.Cluster...), id.Client...)
 }
 
 func parseIdentity(wire []byte) (Identity, error) {
-	if len(wire) < minIdentityBytes || wire[0] != identityType {
+	if len(wire) < minIdentityBytes || wire[0] != identityType && wire[0] != adminType {
 		return Identity{}, fmt.Errorf("%w: bad identity header", errHello)
 	}
 	length, names := int(binary.BigEndian.Uint16(wire[9:])), string(wire[minIdentityBytes:])
 	if length > len(names) {
 		return Identity{}, fmt.Errorf("%w: cluster name truncated", errHello)
 	}
-	id := Identity{Cluster: names[:length], Node: binary.BigEndian.Uint64(wire[1:]), Client: names[length:]}
+	id := Identity{Cluster: names[:length], Node: binary.BigEndian.Uint64(wire[1:]), Client: names[length:], Admin: wire[0] == adminType}
 	if err := id.check(); err != nil {
 		return Identity{}, fmt.Errorf("%w: %w", errHello, err)
 	}

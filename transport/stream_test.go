@@ -18,6 +18,7 @@ import (
 
 var (
 	worker  = transport.Identity{Cluster: "billing", Client: "worker"}
+	admin   = transport.Identity{Cluster: "billing", Client: "worker", Admin: true}
 	member1 = transport.Identity{Cluster: "billing", Node: 1}
 	member2 = transport.Identity{Cluster: "billing", Node: 2}
 )
@@ -133,7 +134,7 @@ func TestStream(t *testing.T) {
 	oversized := make([]byte, transport.MaxFrameBytes+1)
 	for name, test := range map[string]func(*testing.T, string){
 		"identities": func(t *testing.T, mode string) {
-			for _, self := range []transport.Identity{worker, member2} {
+			for _, self := range []transport.Identity{worker, admin, member2} {
 				p := newStreamPair(t, mode, self)
 				require.Equal(t, self, p.server.Peer())
 				require.Equal(t, member1, p.client.Peer())

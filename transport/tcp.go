@@ -145,7 +145,7 @@ func newTCP(cfg TCPConfig, self Identity) (*TCP, error) {
 		},
 	}
 	if !cfg.TLS.IsInsecure() {
-		uri, err := self.uri()
+		uri, err := self.URI()
 		if err != nil {
 			return nil, err
 		}

@@ -27,7 +27,7 @@ func issue(t *testing.T, ca *transporttest.CA, id transport.Identity) transport.
 	if ca == nil {
 		return transport.Insecure
 	}
-	return ca.Issue(t, t.TempDir(), transporttest.CertSpec{Cluster: id.Cluster, Node: id.Node, Client: id.Client})
+	return ca.Issue(t, t.TempDir(), transporttest.CertSpec{Cluster: id.Cluster, Node: id.Node, Client: id.Client, Admin: id.Admin})
 }
 
 func newDialer(t *testing.T, ca *transporttest.CA, self transport.Identity) transport.StreamDialer {
@@ -48,6 +48,7 @@ func identityFrame(id transport.Identity) []byte {
 
 func TestIdentity_WireFormat(t *testing.T) {
 	require.Equal(t, "\x03\x00\x00\x00\x00\x00\x00\x00\x00\x00\x07billingworker", string(transport.AppendIdentity(nil, worker)))
+	require.Equal(t, "\x04\x00\x00\x00\x00\x00\x00\x00\x00\x00\x07billingworker", string(transport.AppendIdentity(nil, admin)))
 	require.Equal(t, "\x03\x00\x00\x00\x00\x00\x00\x00\x02\x00\x07billing", string(transport.AppendIdentity(nil, member2)))
 }
 
@@ -67,12 +68,14 @@ func TestNewDialer_Invalid(t *testing.T) {
 	}
 }
 
-func TestTLS_ClientName(t *testing.T) {
+func TestTLS_ClientIdentity(t *testing.T) {
 	ca := transporttest.NewCA(t)
-	for want, files := range map[string]transport.TLS{"": transport.Insecure, "worker": issue(t, ca, worker)} {
-		name, err := files.ClientName("billing")
-		require.NoError(t, err)
-		require.Equal(t, want, name)
+	for want, files := range map[transport.Identity]transport.TLS{{}: transport.Insecure, worker: issue(t, ca, worker), admin: issue(t, ca, admin)} {
+		for _, cluster := range []string{"billing", ""} {
+			id, err := files.ClientIdentity(cluster)
+			require.NoError(t, err)
+			require.Equal(t, want, id)
+		}
 	}
 	for want, files := range map[string]transport.TLS{
 		"TLS is not set":         {},
@@ -80,7 +83,7 @@ func TestTLS_ClientName(t *testing.T) {
 		"wrong cluster name":     issue(t, ca, transport.Identity{Cluster: "search", Client: "worker"}),
 		"is not valid":           ca.Issue(t, t.TempDir(), transporttest.CertSpec{URIs: []string{"palisade://billing/client/a/b"}}),
 	} {
-		_, err := files.ClientName("billing")
+		_, err := files.ClientIdentity("billing")
 		require.ErrorIs(t, err, transport.ErrInvalid)
 		require.ErrorContains(t, err, want)
 	}
@@ -94,6 +97,8 @@ func TestStream_RejectsForgedIdentity(t *testing.T) {
 		reason               string
 	}{
 		{worker, member2, transport.CodeIdentity, "wrong certificate role"},
+		{worker, admin, transport.CodeIdentity, "want admin certificate palisade://billing/admin/worker"},
+		{member2, transport.Identity{Cluster: "billing", Node: 2, Admin: true}, transport.CodeHandshake, "only a client"},
 		{member2, worker, transport.CodeIdentity, "wrong certificate role"},
 		{member2, member1, transport.CodeIdentity, "want palisade://billing/1"},
 		{transport.Identity{Cluster: "billing", Client: "cron"}, worker, transport.CodeIdentity, "client/cron"},

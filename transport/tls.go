@@ -2,6 +2,7 @@ package transport
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
@@ -22,9 +23,9 @@ import (
 //
 // A node's certificate must have the URI SAN returned by [NodeURI] and allow both
 // server and client authentication. A client's must have the one returned by
-// [ClientURI] and allow client authentication. Host names and revocation lists are not
-// checked. A certificate is trusted until it expires or its CA is removed from
-// CAFile.
+// [ClientURI] or [AdminURI] and allow client authentication. Host names and revocation
+// lists are not checked. A certificate is trusted until it expires or its CA is removed
+// from CAFile.
 //
 // Changed files are reloaded at the next handshake. Established connections are
 // not affected.
@@ -87,33 +88,33 @@ func (t TLS) Check(cluster string, node uint64) error {
 	return err
 }
 
-// ClientName reads the files and returns the client name in the certificate, or ""
-// if t is [Insecure]. The error wraps [ErrInvalid] if a file is unusable or the
-// certificate is for a node or another cluster.
-func (t TLS) ClientName(cluster string) (string, error) {
+// ClientIdentity reads the files and returns the identity in a client or admin
+// certificate, or the zero Identity if t is [Insecure]. An empty cluster matches any
+// cluster name. The error wraps [ErrInvalid] if a file is unusable or the certificate
+// is for a node or another cluster.
+func (t TLS) ClientIdentity(cluster string) (Identity, error) {
 	if t.IsInsecure() {
-		return "", nil
+		return Identity{}, nil
 	}
 	if err := t.Validate(); err != nil {
-		return "", invalid(err)
+		return Identity{}, invalid(err)
 	}
 	loaded, err := t.read()
 	if err != nil {
-		return "", invalid(err)
+		return Identity{}, invalid(err)
 	}
-	name := "<name>"
+	var id Identity
 	for _, uri := range identityURIs(loaded.pair.Leaf) {
-		if _, client := splitURI(uri); client != "" {
-			name = client
-		}
+		id = splitURI(uri)
 	}
-	if err := checkURI(loaded.pair.Leaf, uriScheme+"://"+cluster+clientPath+name); err != nil {
-		return "", fmt.Errorf("%w: CertFile: %w", ErrInvalid, err)
+	id.Cluster, id.Client = cmp.Or(cluster, id.Cluster, "<cluster>"), cmp.Or(id.Client, "<name>")
+	if err := checkURI(loaded.pair.Leaf, id.clientURI()); err != nil {
+		return Identity{}, fmt.Errorf("%w: CertFile: %w", ErrInvalid, err)
 	}
-	if _, err := ClientURI(cluster, name); err != nil {
-		return "", err
+	if _, err := id.URI(); err != nil {
+		return Identity{}, err
 	}
-	return name, nil
+	return id, nil
 }
 
 // maxNameBytes is the maximum length of a cluster or client name in a certificate.
@@ -141,16 +142,35 @@ func NodeURI(cluster string, node uint64) (string, error) {
 // names must follow the rules for cluster names in [NodeURI]. Otherwise the error
 // wraps [ErrInvalid].
 func ClientURI(cluster, name string) (string, error) {
-	if err := errors.Join(checkName("cluster", cluster), checkName("client", name)); err != nil {
-		return "", err
-	}
-	return uriScheme + "://" + cluster + clientPath + name, nil
+	return Identity{Cluster: cluster, Client: name}.checkedClientURI()
 }
 
-const (
-	uriScheme  = "palisade"
-	clientPath = "/client/"
-)
+// AdminURI returns the URI SAN that identifies an administrator:
+// palisade://<cluster>/admin/<name>. An administrator is a client that may also change
+// the cluster's membership. Names and errors are the same as for [ClientURI].
+func AdminURI(cluster, name string) (string, error) {
+	return Identity{Cluster: cluster, Client: name, Admin: true}.checkedClientURI()
+}
+
+func (id Identity) checkedClientURI() (string, error) {
+	if err := errors.Join(checkName("cluster", id.Cluster), checkName(id.clientRole(), id.Client)); err != nil {
+		return "", err
+	}
+	return id.clientURI(), nil
+}
+
+func (id Identity) clientURI() string {
+	return uriScheme + "://" + id.Cluster + "/" + id.clientRole() + "/" + id.Client
+}
+
+func (id Identity) clientRole() string {
+	if id.Admin {
+		return "admin"
+	}
+	return "client"
+}
+
+const uriScheme = "palisade"
 
 func checkName(field, name string) error {
 	illegal := strings.ContainsFunc(name, func(r rune) bool {
@@ -164,18 +184,20 @@ func checkName(field, name string) error {
 	return nil
 }
 
-// splitURI returns the cluster name in uri and, for a client, the client name.
-func splitURI(uri string) (cluster, client string) {
+// splitURI returns the identity in uri, unvalidated and without the node ID.
+func splitURI(uri string) Identity {
 	_, rest, _ := strings.Cut(uri, "://")
-	cluster, _, _ = strings.Cut(rest, "/")
-	_, client, _ = strings.Cut(rest, clientPath)
-	return cluster, client
+	cluster, path, _ := strings.Cut(rest, "/")
+	if role, name, _ := strings.Cut(path, "/"); role == "client" || role == "admin" {
+		return Identity{Cluster: cluster, Client: name, Admin: role == "admin"}
+	}
+	return Identity{Cluster: cluster}
 }
 
-// roleOf returns "client" or "node".
+// roleOf returns "admin", "client" or "node".
 func roleOf(uri string) string {
-	if _, client := splitURI(uri); client != "" {
-		return "client"
+	if id := splitURI(uri); id.Client != "" {
+		return id.clientRole()
 	}
 	return "node"
 }
@@ -254,13 +276,9 @@ func checkURI(certificate *x509.Certificate, want string) error {
 		return fmt.Errorf("certificate has no %s URI SAN, want %s", roleOf(want), want)
 	case len(named) > 1:
 		return fmt.Errorf("certificate has %d %s URI SANs, want only %s", len(named), roleOf(want), want)
-	}
-	cluster, _ := splitURI(named[0])
-	wantCluster, _ := splitURI(want)
-	switch {
 	case roleOf(named[0]) != roleOf(want):
 		return fmt.Errorf("%w: got %s certificate %s, want %s certificate %s", errRole, roleOf(named[0]), named[0], roleOf(want), want)
-	case cluster != wantCluster:
+	case splitURI(named[0]).Cluster != splitURI(want).Cluster:
 		return fmt.Errorf("certificate is for %s, want %s: wrong cluster name", named[0], want)
 	case named[0] != want:
 		return fmt.Errorf("certificate is for %s, want %s", named[0], want)
@@ -308,8 +326,8 @@ func (c *credentials) client(kind Kind) *tls.Config {
 				return &tls.CertificateVerificationError{Err: errors.New("no peer certificate")}
 			}
 			// Verify would report a client certificate only as a key usage error.
-			if uris := identityURIs(chain[0]); len(uris) == 1 && roleOf(uris[0]) == "client" {
-				return fmt.Errorf("%w: listener has client certificate %.160s, want a node certificate", errRole, uris[0])
+			if uris := identityURIs(chain[0]); len(uris) == 1 && roleOf(uris[0]) != "node" {
+				return fmt.Errorf("%w: listener has %s certificate %.160s, want a node certificate", errRole, roleOf(uris[0]), uris[0])
 			}
 			intermediates := x509.NewCertPool()
 			for _, certificate := range chain[1:] {

@@ -31,11 +31,12 @@ type CA struct {
 }
 
 // CertSpec describes a certificate. Cluster and one of Node and Client are required;
-// the other fields are for producing invalid certificates.
+// the fields after Admin are for producing invalid certificates.
 type CertSpec struct {
 	Cluster string
 	Node    uint64
 	Client  string
+	Admin   bool // Client is an administrator
 
 	URIs     []string           // URI SANs; defaults to the node's or client's URI
 	NotAfter time.Time          // defaults to 30 days from now
@@ -100,10 +101,7 @@ func (a *CA) leafTemplate(t testing.TB, spec CertSpec) *x509.Certificate {
 		spec.NotAfter = time.Now().Add(lifetime)
 	}
 	if spec.URIs == nil {
-		uri, err := transport.NodeURI(spec.Cluster, spec.Node)
-		if spec.Client != "" {
-			uri, err = transport.ClientURI(spec.Cluster, spec.Client)
-		}
+		uri, err := transport.Identity{Cluster: spec.Cluster, Node: spec.Node, Client: spec.Client, Admin: spec.Admin}.URI()
 		require.NoError(t, err)
 		spec.URIs = []string{uri}
 	}
