@@ -99,7 +99,7 @@ func ExampleCoordinator_Acquire() {
 	defer c.Close()
 
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
-	lease, err := c.Acquire(ctx, "invoice-export", coordinator.WithTTL(5*time.Second))
+	lease, err := c.Acquire(ctx, "invoice-export", coordinator.WithTTL(time.Minute))
 	if err != nil {
 		log.Fatal(err)
 	}

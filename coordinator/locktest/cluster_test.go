@@ -158,7 +158,7 @@ func TestOptions(t *testing.T) {
 		ctx := testContext(t)
 		c.Node(3).Kill()
 		for range 100 {
-			lease, err := c.Node(1).Coordinator().Acquire(ctx, "key")
+			lease, err := c.Node(1).Coordinator().Acquire(ctx, "key", coordinator.WithTTL(longTTL))
 			require.NoError(t, err)
 			require.NoError(t, lease.Release(ctx))
 		}
@@ -239,7 +239,10 @@ func TestCleanup_StopsPartitionedNodes(t *testing.T) {
 	require.False(t, r.Failed(), r.text())
 }
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) {
+	testutil.UseMemoryTempDir()
+	goleak.VerifyTestMain(m)
+}
 
 // fakeT records failures and log output, for testing how locktest fails a test.
 // The embedded TB is nil, so calling any other method panics.

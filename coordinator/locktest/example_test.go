@@ -99,13 +99,13 @@ func ExampleClock_Advance() {
 
 	cluster := locktest.New(t, 1)
 	node := cluster.Node(1)
-	lease, err := node.Coordinator().Acquire(context.Background(), "export")
+	lease, err := node.Coordinator().Acquire(context.Background(), "export", coordinator.WithTTL(time.Hour))
 	if err != nil {
 		fmt.Println(err)
 		return
 	}
 	fmt.Println("held:", lease.Held())
-	node.Clock().Advance(locktest.TTL)
+	node.Clock().Advance(time.Hour)
 	fmt.Println("held:", lease.Held())
 	// Output:
 	// held: true
@@ -128,7 +128,7 @@ func ExampleClock_Freeze() {
 	}
 	cluster.Node(1).Clock().Freeze()
 	cluster.Isolate(1)
-	next, err := cluster.Node(2).Coordinator().Acquire(ctx, "export")
+	next, err := cluster.Node(2).Coordinator().Acquire(ctx, "export", coordinator.WithTTL(time.Hour))
 	if err != nil {
 		fmt.Println(err)
 		return

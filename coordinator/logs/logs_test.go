@@ -19,6 +19,11 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
+func TestMain(m *testing.M) {
+	testutil.UseMemoryTempDir()
+	m.Run()
+}
+
 var request = coordinator.RequestMeta{
 	Request: 7, Keys: []string{"order/4711", "stock/1"}, RequestID: "id", TTL: time.Minute, Group: 3, Token: token.Token(42),
 	Context: context.WithValue(context.Background(), secretKey{}, "secret"),

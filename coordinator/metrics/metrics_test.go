@@ -22,6 +22,11 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
+func TestMain(m *testing.M) {
+	testutil.UseMemoryTempDir()
+	m.Run()
+}
+
 // scrape returns all values keyed by "name label". Histograms yield their count.
 func scrape(t testing.TB, m *metrics.Metrics) map[string]float64 {
 	t.Helper()

@@ -17,8 +17,14 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/tracing"
+	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 )
+
+func TestMain(m *testing.M) {
+	testutil.UseMemoryTempDir()
+	m.Run()
+}
 
 func newTracer(o tracing.Options) (*tracetest.SpanRecorder, *sdktrace.TracerProvider, coordinator.TracePropagator) {
 	spans := tracetest.NewSpanRecorder()

@@ -18,6 +18,11 @@ import (
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
+func TestMain(m *testing.M) {
+	testutil.UseMemoryTempDir()
+	m.Run()
+}
+
 func TestWorker_Shutdown(t *testing.T) {
 	for _, tt := range []struct {
 		name, step, drain  string

@@ -15,6 +15,11 @@ import (
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
+func TestMain(m *testing.M) {
+	testutil.UseMemoryTempDir()
+	m.Run()
+}
+
 func TestObserved(t *testing.T) {
 	var logged testutil.Buffer
 	mux := http.NewServeMux()

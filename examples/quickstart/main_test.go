@@ -13,6 +13,11 @@ import (
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
+func TestMain(m *testing.M) {
+	testutil.UseMemoryTempDir()
+	m.Run()
+}
+
 func TestQuickstart(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()

@@ -6,6 +6,7 @@
 package testutil
 
 import (
+	"flag"
 	"fmt"
 	"os"
 	"runtime"
@@ -46,6 +47,27 @@ func Nightly(t testing.TB) {
 	t.Helper()
 	if ByTier(true, true, false) {
 		t.Skip("set PALISADE_TEST=nightly to run")
+	}
+}
+
+// UseMemoryTempDir points TMPDIR at /dev/shm, for this process and its children.
+// Packages that run Raft on real time call it from TestMain: on a disk shared with
+// other tests, an fsync can take as long as an election timeout.
+//
+// It does nothing in the nightly tier, when benchmarks run, or unless /dev/shm is
+// writable and has 1 GiB free.
+func UseMemoryTempDir() {
+	const dir = "/dev/shm"
+	flag.Parse()
+	if ByTier(false, false, true) || flag.Lookup("test.bench").Value.String() != "" {
+		return
+	}
+	var fs unix.Statfs_t
+	if unix.Access(dir, unix.W_OK) != nil || unix.Statfs(dir, &fs) != nil || fs.Bavail*uint64(fs.Bsize) < 1<<30 {
+		return
+	}
+	if err := os.Setenv("TMPDIR", dir); err != nil {
+		panic(err)
 	}
 }
 

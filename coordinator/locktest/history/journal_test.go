@@ -43,7 +43,7 @@ func (l *lines) upTo(t *testing.T, n int) []history.Record {
 func (l *lines) now(t *testing.T) []history.Record { return l.upTo(t, len(l.all)) }
 
 func TestJournal_EveryPrefixIsValid(t *testing.T) {
-	node := locktest.New(t, 1).Node(1).Coordinator()
+	node := locktest.New(t, 1, withLongTTL).Node(1).Coordinator()
 	var written lines
 	recorder := history.NewJournal(&written, "node 1, ")
 	client := recorder.Client(node)

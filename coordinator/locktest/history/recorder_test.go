@@ -21,7 +21,10 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) {
+	testutil.UseMemoryTempDir()
+	goleak.VerifyTestMain(m)
+}
 
 // file is a resource that checks tokens.
 type file struct {
@@ -150,8 +153,11 @@ func workerStep(ctx context.Context, t *testing.T, client *history.Client, f *fi
 	}
 }
 
+// withLongTTL prevents expiries on a busy machine.
+var withLongTTL = locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.TTL = time.Hour })
+
 func TestRecorder_RecordsOutcomes(t *testing.T) {
-	c := locktest.New(t, 1)
+	c := locktest.New(t, 1, withLongTTL)
 	node := c.Node(1).Coordinator()
 	recorder := history.NewRecorder()
 	client := recorder.Client(node)
@@ -204,14 +210,14 @@ func TestRecorder_RecordsOutcomes(t *testing.T) {
 
 	lost, err := client.Acquire(ctx, "key")
 	require.NoError(t, err)
-	c.Node(1).Clock().Advance(locktest.TTL)
+	c.Node(1).Clock().Advance(time.Hour)
 	require.ErrorIs(t, lost.Release(ctx), coordinator.ErrLeaseLost)
 	require.Equal(t, history.Unknown, last().Outcome)
 	require.Equal(t, history.Never, last().Return)
 }
 
 func TestRecorder_Add(t *testing.T) {
-	c := locktest.New(t, 1)
+	c := locktest.New(t, 1, withLongTTL)
 	var disk bytes.Buffer
 	journal, recorder := history.NewJournal(&disk, ""), history.NewRecorder()
 	var lease []history.Record

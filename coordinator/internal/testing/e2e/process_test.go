@@ -36,6 +36,9 @@ var seedFlag = flag.Uint64("seed", 0, "random seed; 0 picks one")
 
 func TestMain(m *testing.M) {
 	if os.Getenv(childEnv) == "" {
+		if flag.Parse(); *tortureTime == 0 {
+			testutil.UseMemoryTempDir()
+		}
 		goleak.VerifyTestMain(m)
 	} else if err := runNode(); err != nil {
 		fmt.Fprintln(os.Stderr, "node process:", err)

@@ -243,7 +243,7 @@ func TestRollingRestart_NewAddressesWithoutForwarding(t *testing.T) {
 // term more than twice. The nodes run in this process, because the test advances
 // their clocks to force renewals.
 func TestRollingRestart_UnderLoad(t *testing.T) {
-	integration(t)
+	testutil.Integration(t)                 // counts elections, so not parallel
 	const electionTimeout = 2 * time.Second // avoids spurious elections on a busy machine
 	c := locktest.New(t, 3, locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
 		cfg.ElectionTimeout, cfg.TTL = electionTimeout, longTTL

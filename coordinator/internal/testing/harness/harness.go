@@ -59,6 +59,7 @@ func Main(m *testing.M) {
 	if err := flag.Set("test.parallel", strconv.Itoa(perCPU*runtime.GOMAXPROCS(0))); err != nil {
 		panic(err)
 	}
+	testutil.UseMemoryTempDir()
 	goleak.VerifyTestMain(m)
 }
 

@@ -21,16 +21,44 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-// Each client holds one key and waits for another while each member in turn is
-// killed and restarted. The test uses real time and the default settings.
+// The clocks advance by more than a TTL in total, so the requests survive only if
+// the clients renew them while a member is down.
 func TestClients_RollingKill(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	count := testutil.ByTier(0, 30, 500)
-	downtime := testutil.ByTier(0, coordinator.DefaultTTL*2/5, coordinator.DefaultTTL)
+	testRollingKill(t, 30, harness.TTL, func(c *harness.Cluster, leases []*coordinator.Lease) {
+		for range 2 {
+			for _, n := range append(c.Clients(), c.Cluster.Nodes()...) {
+				n.Clock().Advance(harness.TTL / 5)
+			}
+			for _, lease := range leases {
+				require.NoError(t, lease.EnsureRemaining(harness.Context(t), harness.TTL*8/10))
+			}
+		}
+	})
+}
+
+// With the default settings, failover is fast enough to keep every lease. That
+// requires an otherwise idle machine, so the test does not run in parallel.
+func TestClients_RollingKillRealTime(t *testing.T) {
+	testutil.Nightly(t)
+	testRollingKill(t, 500, coordinator.DefaultTTL, func(_ *harness.Cluster, leases []*coordinator.Lease) {
+		lowest := coordinator.DefaultTTL
+		for killed := time.Now(); time.Since(killed) < coordinator.DefaultTTL; time.Sleep(50 * time.Millisecond) {
+			for _, lease := range leases {
+				lowest = min(lowest, lease.Remaining())
+			}
+		}
+		t.Logf("lowest remaining validity: %v", lowest)
+	})
+}
+
+// testRollingKill starts count clients that each hold one key and wait for another.
+// It kills each member in turn, calls whileDown and restarts the member.
+func testRollingKill(t *testing.T, count int, ttl time.Duration, whileDown func(*harness.Cluster, []*coordinator.Lease)) {
 	const queues = 10
 	c := harness.New(t, 3, locktest.WithTCP(), locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
-		cfg.ElectionTimeout, cfg.TTL, cfg.Groups = 0, 0, 0
+		cfg.ElectionTimeout, cfg.Groups = 0, 0
 	}))
 	key := func(i int) string { return fmt.Sprint("key-", i) }
 	var (
@@ -39,7 +67,7 @@ func TestClients_RollingKill(t *testing.T) {
 		waiters []*harness.Pending
 	)
 	for i := range count {
-		clients = append(clients, c.AddClient(func(cfg *coordinator.ClientConfig) { cfg.TTL = 0 }))
+		clients = append(clients, c.AddClient(func(cfg *coordinator.ClientConfig) { cfg.TTL = ttl }))
 		leases = append(leases, clients[i].Acquire(t, key(i)))
 	}
 	for i, client := range clients {
@@ -57,13 +85,7 @@ func TestClients_RollingKill(t *testing.T) {
 	for _, member := range c.Nodes() {
 		require.NoError(t, c.MoveLeader(harness.Context(t), key(0), member.ID()))
 		member.Kill()
-		lowest := coordinator.DefaultTTL
-		for killed := time.Now(); time.Since(killed) < downtime; time.Sleep(50 * time.Millisecond) {
-			for _, lease := range leases {
-				lowest = min(lowest, lease.Remaining())
-			}
-		}
-		t.Logf("node %d down: lowest remaining validity %v, term %d", member.ID(), lowest, clients[0].GroupStatus(key(0)).Term)
+		whileDown(c, leases)
 		member.Restart()
 		require.NoError(t, c.WaitReady(harness.Context(t)))
 		require.Equal(t, before, queued(member))

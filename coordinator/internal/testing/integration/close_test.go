@@ -237,8 +237,7 @@ func TestClose_TransfersLeadership(t *testing.T) {
 // The node holds more leases than one batch can release, so the leader must
 // expire the rest without waiting for their TTL.
 func TestClose_ManyLeases(t *testing.T) {
-	testutil.Integration(t)
-	t.Parallel()
+	testutil.Integration(t) // CPU-bound, so not parallel
 	c := harness.New(t, 3, harness.StableLeaders())
 	const count = 3000
 	leases := acquireMany(t, c.Node(1), "key", count, func(int) time.Duration { return harness.TTL })

@@ -260,8 +260,7 @@ func TestExpiry_LiveWaitersKeepTheirPositions(t *testing.T) {
 // A mass expiry is split into bounded log entries, and other requests continue
 // meanwhile.
 func TestExpiry_ManyLeasesAtOnce(t *testing.T) {
-	testutil.Integration(t)
-	t.Parallel()
+	testutil.Integration(t) // CPU-bound, so not parallel
 	c := harness.New(t, 3, harness.StableLeaders())
 	ctx := harness.Context(t)
 	const count, ttl = 10_000, harness.TTL

@@ -322,8 +322,7 @@ func TestFailover_PreservesQueueOrder(t *testing.T) {
 
 // The cost of a failover must not grow with the number of leases.
 func TestFailover_ManyLeases(t *testing.T) {
-	testutil.Integration(t)
-	t.Parallel()
+	testutil.Integration(t) // CPU-bound, so not parallel
 	c := harness.New(t, 3, harness.StableLeaders())
 	ctx := harness.Context(t)
 	count := testutil.ByTier(0, 40_000, 200_000)
@@ -344,6 +343,7 @@ func TestFailover_ManyLeases(t *testing.T) {
 		require.NoError(t, c.Node(node).WaitReady(ctx))
 	}
 	start, applied := time.Now(), c.Node(1).GroupStatus("key").AppliedIndex
+	cpu := testutil.CPUTime()
 	c.Node(3).Kill()
 	harness.Release(t, c.Node(1).Acquire(t, "{key}after"))
 	entries := c.Node(1).GroupStatus("key").AppliedIndex - applied
@@ -365,7 +365,7 @@ func TestFailover_ManyLeases(t *testing.T) {
 	require.Greater(t, next.Lease().Token(), limited.Token())
 	// This loose bound catches a leader that does quadratic work before it starts
 	// expiring leases.
-	require.Less(t, time.Since(start), 10*harness.StableElectionTimeout)
+	require.Less(t, testutil.CPUTime()-cpu, 15*time.Second)
 	require.Equal(t, elections, c.Node(1).GroupStatus("key").Term-term)
 }
 

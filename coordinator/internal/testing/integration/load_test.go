@@ -74,8 +74,7 @@ func TestLoad_KeyRecordChurn(t *testing.T) {
 
 // The cost of a release does not depend on the queue length.
 func TestLoad_NoThunderingHerd(t *testing.T) {
-	testutil.Integration(t)
-	t.Parallel()
+	testutil.Integration(t) // CPU-bound, so not parallel
 	c := harness.New(t, 3, harness.StableLeaders())
 	const waiters, releases = 1000, 200
 	ctx, cancel := context.WithCancel(harness.Context(t))
@@ -115,8 +114,7 @@ func TestLoad_NoThunderingHerd(t *testing.T) {
 
 // Replica state does not grow with the number of distinct keys ever used.
 func TestLoad_ReleasedKeysLeaveNoState(t *testing.T) {
-	testutil.Integration(t)
-	t.Parallel()
+	testutil.Integration(t) // CPU-bound, so not parallel
 	c := harness.New(t, 3, locktest.WithSnapshotEntries(20))
 	const workers, perWorker = 150, 8
 	keys := 0

@@ -376,8 +376,7 @@ func (p *populatedCluster) reverseFileTimes() {
 
 // Taking and sending large snapshots must not cause an election or a lost lease.
 func TestSnapshot_LargeStateKeepsLeadership(t *testing.T) {
-	testutil.Integration(t)
-	t.Parallel()
+	testutil.Integration(t) // CPU-bound, so not parallel
 	const (
 		keysPerSet = 64
 		sets       = 800
