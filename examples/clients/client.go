@@ -8,9 +8,10 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/examples/internal/certs"
 	"github.com/palisade-go/palisade/examples/internal/document"
 	"github.com/palisade-go/palisade/examples/internal/runner"
+	"github.com/palisade-go/palisade/transport"
+	"github.com/palisade-go/palisade/transport/certs"
 )
 
 // ttl is shorter than the default to speed up the demo.
@@ -24,7 +25,7 @@ func runClient(ctx context.Context, dir string, seeds []string) error {
 	client, err := coordinator.Connect(ctx, coordinator.ClientConfig{
 		Cluster: clusterName,
 		Seeds:   seeds,
-		TLS:     certs.Client(dir),
+		TLS:     certs.Files(dir, transport.Identity{Client: "worker"}),
 		TTL:     ttl,
 	})
 	if err != nil {

@@ -17,10 +17,10 @@ import (
 	"syscall"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/examples/internal/certs"
 	"github.com/palisade-go/palisade/examples/internal/document"
 	"github.com/palisade-go/palisade/examples/internal/runner"
 	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/transport/certs"
 )
 
 func main() {
@@ -54,7 +54,10 @@ func demo(ctx context.Context, out io.Writer) error {
 	victim, survivors := clients[0], clients[1:]
 
 	c.Heading("Three members and twenty clients start")
-	c.Do(func() error { return certs.Ensure(c.Dir, clusterName, runner.Members) })
+	c.Do(func() error {
+		_, err := certs.Ensure(c.Dir, certs.Request{Cluster: clusterName, Members: []uint64{1, 2, 3}, Clients: []string{"worker"}})
+		return err
+	})
 	c.Start(1, 2, 3)
 	c.Summarize("20 clients share one certificate, and each holds the lock on one shard", func() {
 		c.Start(clients...)

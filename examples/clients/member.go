@@ -7,8 +7,9 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/examples/internal/certs"
 	"github.com/palisade-go/palisade/examples/internal/runner"
+	"github.com/palisade-go/palisade/transport"
+	"github.com/palisade-go/palisade/transport/certs"
 )
 
 const clusterName = "example"
@@ -22,7 +23,7 @@ func runMember(ctx context.Context, id coordinator.NodeID, dir string, addrs []s
 		Cluster:         clusterName,
 		NodeID:          id,
 		Peers:           map[coordinator.NodeID]string{1: addrs[0], 2: addrs[1], 3: addrs[2]},
-		TLS:             certs.Member(dir, id),
+		TLS:             certs.Files(dir, transport.Identity{Node: uint64(id)}),
 		ElectionTimeout: 500 * time.Millisecond, // shorter than the default to speed up the demo
 	})
 	if err != nil {

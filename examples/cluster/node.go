@@ -10,10 +10,11 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/examples/internal/certs"
 	"github.com/palisade-go/palisade/examples/internal/document"
 	"github.com/palisade-go/palisade/examples/internal/runner"
 	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/transport"
+	"github.com/palisade-go/palisade/transport/certs"
 )
 
 const (
@@ -29,7 +30,7 @@ func runNode(ctx context.Context, id coordinator.NodeID, dir string, addrs []str
 		peers[coordinator.NodeID(i+1)] = addr
 	}
 	certDir := filepath.Join(dir, "certs")
-	if err := certs.Ensure(certDir, clusterName, len(peers)); err != nil {
+	if _, err := certs.Ensure(certDir, certs.Request{Cluster: clusterName, Members: []uint64{uint64(id)}}); err != nil {
 		return err
 	}
 	node, err := coordinator.Open(ctx, coordinator.Config{
@@ -37,7 +38,7 @@ func runNode(ctx context.Context, id coordinator.NodeID, dir string, addrs []str
 		Cluster: clusterName,
 		NodeID:  id,
 		Peers:   peers,
-		TLS:     certs.Member(certDir, id),
+		TLS:     certs.Files(certDir, transport.Identity{Node: uint64(id)}),
 		// These are shorter than the defaults to speed up the demo.
 		ElectionTimeout: 500 * time.Millisecond,
 		TTL:             4 * time.Second,

@@ -1,13 +1,7 @@
 package transporttest
 
 import (
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
 	"crypto/x509"
-	"crypto/x509/pkix"
-	"encoding/pem"
-	"math/big"
 	"net/url"
 	"os"
 	"path/filepath"
@@ -17,18 +11,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/transport"
+	"github.com/palisade-go/palisade/transport/certs"
 )
 
-// lifetime is the default validity of a certificate.
-const lifetime = 30 * 24 * time.Hour
-
-// CA is a certificate authority for tests. Each CA has its own key. It is not
-// safe for concurrent use.
-type CA struct {
-	certificate *x509.Certificate
-	key         *ecdsa.PrivateKey
-	serial      int64
-}
+// CA is a certificate authority for tests. Each CA has its own key.
+type CA struct{ ca certs.CA }
 
 // CertSpec describes a certificate. Cluster and one of Node and Client are required;
 // the fields after Admin are for producing invalid certificates.
@@ -39,22 +26,18 @@ type CertSpec struct {
 	Admin   bool // Client is an administrator
 
 	URIs     []string           // URI SANs; defaults to the node's or client's URI
-	NotAfter time.Time          // defaults to 30 days from now
+	NotAfter time.Time          // defaults to a year from now
 	Usages   []x509.ExtKeyUsage // defaults to client and, for a node, server authentication
 }
 
 // NewCA returns a CA with a new self-signed certificate.
 func NewCA(t testing.TB) *CA {
 	t.Helper()
-	a := &CA{key: newKey(t)}
-	template := a.template("test CA", time.Now().Add(lifetime))
-	template.IsCA, template.BasicConstraintsValid = true, true
-	template.KeyUsage = x509.KeyUsageCertSign
-	der, err := x509.CreateCertificate(rand.Reader, template, template, a.key.Public(), a.key)
+	key, _, err := certs.NewKey()
 	require.NoError(t, err)
-	a.certificate, err = x509.ParseCertificate(der)
+	ca, err := certs.NewCA("test", key)
 	require.NoError(t, err)
-	return a
+	return &CA{ca}
 }
 
 // Issue writes a new key, certificate and CA bundle to dir and returns their
@@ -66,13 +49,12 @@ func (a *CA) Issue(t testing.TB, dir string, spec CertSpec, trusted ...*CA) tran
 		trusted = []*CA{a}
 	}
 	var roots []byte
-	for _, ca := range trusted {
-		roots = append(roots, block("CERTIFICATE", ca.certificate.Raw)...)
+	for _, root := range trusted {
+		roots = append(roots, certs.EncodePEM(root.ca.Certificate)...)
 	}
-	key := newKey(t)
-	der, err := x509.CreateCertificate(rand.Reader, a.leafTemplate(t, spec), a.certificate, key.Public(), a.key)
+	key, keyPEM, err := certs.NewKey()
 	require.NoError(t, err)
-	secret, err := x509.MarshalPKCS8PrivateKey(key)
+	cert, err := a.ca.Sign(spec.template(t), key.Public())
 	require.NoError(t, err)
 	files := transport.TLS{
 		CAFile:   filepath.Join(dir, "ca.pem"),
@@ -80,57 +62,34 @@ func (a *CA) Issue(t testing.TB, dir string, spec CertSpec, trusted ...*CA) tran
 		KeyFile:  filepath.Join(dir, "key.pem"),
 	}
 	replace(t, files.CAFile, roots)
-	replace(t, files.CertFile, block("CERTIFICATE", der))
-	replace(t, files.KeyFile, block("PRIVATE KEY", secret))
+	replace(t, files.CertFile, certs.EncodePEM(cert))
+	replace(t, files.KeyFile, keyPEM)
 	return files
 }
 
-func (a *CA) template(name string, notAfter time.Time) *x509.Certificate {
-	a.serial++
-	return &x509.Certificate{
-		SerialNumber: big.NewInt(a.serial),
-		Subject:      pkix.Name{CommonName: name},
-		NotBefore:    time.Now().Add(-24 * time.Hour),
-		NotAfter:     notAfter,
-	}
-}
-
-func (a *CA) leafTemplate(t testing.TB, spec CertSpec) *x509.Certificate {
+func (spec CertSpec) template(t testing.TB) *x509.Certificate {
 	t.Helper()
-	if spec.NotAfter.IsZero() {
-		spec.NotAfter = time.Now().Add(lifetime)
+	id := transport.Identity{Cluster: spec.Cluster, Node: spec.Node, Client: spec.Client, Admin: spec.Admin}
+	if spec.URIs != nil {
+		id.Cluster, id.Node = "unused", 1
 	}
-	if spec.URIs == nil {
-		uri, err := transport.Identity{Cluster: spec.Cluster, Node: spec.Node, Client: spec.Client, Admin: spec.Admin}.URI()
-		require.NoError(t, err)
-		spec.URIs = []string{uri}
+	template, err := certs.Template(id, certs.DefaultValidity)
+	require.NoError(t, err)
+	if !spec.NotAfter.IsZero() {
+		template.NotAfter = spec.NotAfter
 	}
-	if spec.Usages == nil {
-		spec.Usages = []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}
-		if spec.Client == "" {
-			spec.Usages = append(spec.Usages, x509.ExtKeyUsageServerAuth)
-		}
+	if spec.Usages != nil {
+		template.ExtKeyUsage = spec.Usages
 	}
-	template := a.template("test node", spec.NotAfter)
-	template.KeyUsage = x509.KeyUsageDigitalSignature
-	template.ExtKeyUsage = spec.Usages
+	if spec.URIs != nil {
+		template.URIs = nil
+	}
 	for _, text := range spec.URIs {
 		uri, err := url.Parse(text)
 		require.NoError(t, err)
 		template.URIs = append(template.URIs, uri)
 	}
 	return template
-}
-
-func newKey(t testing.TB) *ecdsa.PrivateKey {
-	t.Helper()
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	require.NoError(t, err)
-	return key
-}
-
-func block(kind string, der []byte) []byte {
-	return pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der})
 }
 
 // replace atomically replaces the file at path.

@@ -1,0 +1,257 @@
+package certs
+
+import (
+	"cmp"
+	"crypto"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net/url"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/gofrs/flock"
+
+	"github.com/palisade-go/palisade/transport"
+)
+
+// Files returns the paths in dir that [Ensure] uses for id: ca.pem, and node-<ID>,
+// client-<name> or admin-<name> with the extensions .pem and .key. It ignores id.Cluster.
+func Files(dir string, id transport.Identity) transport.TLS {
+	switch {
+	case id.Admin:
+		return files(dir, "admin-"+id.Client)
+	case id.Client != "":
+		return files(dir, "client-"+id.Client)
+	}
+	return files(dir, fmt.Sprintf("node-%d", id.Node))
+}
+
+func files(dir, name string) transport.TLS {
+	base := filepath.Join(dir, name)
+	return transport.TLS{CAFile: filepath.Join(dir, "ca.pem"), CertFile: base + ".pem", KeyFile: base + ".key"}
+}
+
+// Request lists the certificates that a directory should contain.
+type Request struct {
+	// Cluster is the cluster's name. It may be empty if Ensure has already created the CA.
+	Cluster string
+
+	Members []uint64 // node IDs
+	Clients []string // names; see transport.ClientURI
+	Admins  []string // names; see transport.AdminURI
+
+	// Validity is the lifetime of new certificates, limited by the CA's. The default is
+	// DefaultValidity.
+	Validity time.Duration
+
+	// Renew reissues the listed certificates if they exist. Their keys do not change.
+	Renew bool
+}
+
+func (r Request) identities() (ids []transport.Identity) {
+	for _, node := range r.Members {
+		ids = append(ids, transport.Identity{Cluster: r.Cluster, Node: node})
+	}
+	for i, name := range slices.Concat(r.Clients, r.Admins) {
+		ids = append(ids, transport.Identity{Cluster: r.Cluster, Client: name, Admin: i >= len(r.Clients)})
+	}
+	return ids
+}
+
+// Result describes one certificate in a directory.
+type Result struct {
+	URI     string // empty for the CA
+	Files   transport.TLS
+	Expires time.Time
+	Issued  bool // false if an existing certificate was kept
+}
+
+// Ensure creates dir, a CA (ca.pem and ca.key) and the requested certificates, unless
+// they exist. It returns the CA, followed by the members, clients and administrators.
+//
+// Ensure never overwrites a key. It creates dir with mode 0700, keys with 0600 and
+// certificates with 0644. It blocks while another call uses dir, in any process, and
+// can be repeated after a failure.
+//
+// If r is invalid, the error wraps [transport.ErrInvalid] and nothing is written. Unless
+// r.Renew is set, Ensure also fails if a requested certificate exists but has expired
+// or has a different identity or issuer.
+func Ensure(dir string, r Request) ([]Result, error) {
+	caFiles := files(dir, "ca")
+	if ca, err := readCertificate(caFiles.CertFile); err == nil && slices.Contains(ca.Subject.Organization, caOrganization) {
+		name := ca.Subject.CommonName
+		if r.Cluster = cmp.Or(r.Cluster, name); r.Cluster != name {
+			return nil, fmt.Errorf("%w: %s is for cluster %q, not %q: use one directory per cluster", transport.ErrInvalid, caFiles.CertFile, name, r.Cluster)
+		}
+	}
+	ids := r.identities()
+	switch {
+	case r.Cluster == "":
+		return nil, fmt.Errorf("%w: cluster name is required", transport.ErrInvalid)
+	case len(ids) == 0:
+		return nil, fmt.Errorf("%w: list at least one member, client or admin", transport.ErrInvalid)
+	case slices.Contains(r.Clients, ""):
+		return nil, fmt.Errorf("%w: client name is empty", transport.ErrInvalid)
+	}
+	var templates []*x509.Certificate
+	for _, id := range ids {
+		template, err := Template(id, cmp.Or(r.Validity, DefaultValidity))
+		if err != nil {
+			return nil, err
+		}
+		templates = append(templates, template)
+	}
+
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return nil, err
+	}
+	lock := flock.New(filepath.Join(dir, ".lock"))
+	if err := lock.Lock(); err != nil {
+		return nil, err
+	}
+	defer lock.Close()
+
+	ca, err := readCertificate(caFiles.CertFile)
+	missing := errors.Is(err, fs.ErrNotExist)
+	if missing {
+		ca, err = createCA(caFiles, r.Cluster)
+	}
+	if err != nil {
+		return nil, err
+	}
+	if !ca.IsCA || time.Now().After(ca.NotAfter) {
+		return nil, fmt.Errorf("%s has expired or is not a CA certificate: use a new directory", caFiles.CertFile)
+	}
+	results := []Result{{Files: caFiles, Expires: ca.NotAfter, Issued: missing}}
+	for i, id := range ids {
+		result := Result{URI: templates[i].URIs[0].String(), Files: Files(dir, id)}
+		cert, err := readCertificate(result.Files.CertFile)
+		if result.Issued = r.Renew || errors.Is(err, fs.ErrNotExist); result.Issued {
+			cert, err = issue(caFiles, result.Files, templates[i], cert)
+		} else if err == nil {
+			err = verify(cert, ca, result.URI)
+		}
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", result.Files.CertFile, err)
+		}
+		result.Expires = cert.NotAfter
+		results = append(results, result)
+	}
+	return results, nil
+}
+
+func verify(cert, ca *x509.Certificate, uri string) error {
+	switch {
+	case !slices.ContainsFunc(cert.URIs, func(u *url.URL) bool { return u.String() == uri }):
+		return fmt.Errorf("existing certificate is for %v, not %s", cert.URIs, uri)
+	case cert.CheckSignatureFrom(ca) != nil:
+		return errors.New("existing certificate is from another CA: restore that CA or renew the certificate")
+	case time.Now().After(cert.NotAfter):
+		return errors.New("existing certificate has expired: renew it")
+	}
+	return nil
+}
+
+func createCA(to transport.TLS, cluster string) (*x509.Certificate, error) {
+	key, err := ensureKey(to.KeyFile)
+	if err != nil {
+		return nil, err
+	}
+	ca, err := NewCA(cluster, key)
+	if err != nil {
+		return nil, err
+	}
+	return ca.Certificate, writeFile(to.CertFile, EncodePEM(ca.Certificate), 0o644)
+}
+
+// issue writes a certificate. If old is not nil, it supplies the public key, because the
+// private key may have been moved to the machine that uses it.
+func issue(caFiles, to transport.TLS, template, old *x509.Certificate) (*x509.Certificate, error) {
+	pair, err := tls.LoadX509KeyPair(caFiles.CertFile, caFiles.KeyFile)
+	if err != nil {
+		return nil, fmt.Errorf("load CA: %w", err)
+	}
+	ca := CA{Key: pair.PrivateKey.(crypto.Signer)}
+	if ca.Certificate, err = x509.ParseCertificate(pair.Certificate[0]); err != nil {
+		return nil, err
+	}
+	if template.NotAfter.After(ca.Certificate.NotAfter) {
+		template.NotAfter = ca.Certificate.NotAfter
+	}
+	var public crypto.PublicKey
+	if old != nil {
+		public = old.PublicKey
+	} else {
+		key, err := ensureKey(to.KeyFile)
+		if err != nil {
+			return nil, err
+		}
+		public = key.Public()
+	}
+	cert, err := ca.Sign(template, public)
+	if err != nil {
+		return nil, err
+	}
+	return cert, writeFile(to.CertFile, EncodePEM(cert), 0o644)
+}
+
+// ensureKey reads the key at path, or creates it.
+func ensureKey(path string) (crypto.Signer, error) {
+	if _, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) {
+		key, text, err := NewKey()
+		if err != nil {
+			return nil, err
+		}
+		return key, writeFile(path, text, 0o600)
+	}
+	der, err := readPEM(path)
+	if err != nil {
+		return nil, err
+	}
+	key, err := x509.ParsePKCS8PrivateKey(der)
+	if signer, ok := key.(crypto.Signer); ok && err == nil {
+		return signer, nil
+	}
+	return nil, fmt.Errorf("%s is not a PKCS #8 signing key", path)
+}
+
+func readCertificate(path string) (*x509.Certificate, error) {
+	der, err := readPEM(path)
+	if err != nil {
+		return nil, err
+	}
+	return x509.ParseCertificate(der)
+}
+
+// readPEM returns the contents of the first PEM block in a file.
+func readPEM(path string) ([]byte, error) {
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return nil, err
+	}
+	block, _ := pem.Decode(text)
+	if block == nil {
+		return nil, fmt.Errorf("%s is not a PEM file", path)
+	}
+	return block.Bytes, nil
+}
+
+// writeFile writes a file atomically, because a running process may reload it.
+func writeFile(path string, data []byte, mode fs.FileMode) error {
+	f, err := os.CreateTemp(filepath.Dir(path), ".tmp-")
+	if err != nil {
+		return err
+	}
+	defer os.Remove(f.Name())
+	_, err = f.Write(data)
+	if err := errors.Join(err, f.Chmod(mode), f.Sync(), f.Close()); err != nil {
+		return err
+	}
+	return os.Rename(f.Name(), path)
+}
