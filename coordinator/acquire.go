@@ -141,7 +141,7 @@ func (c *Coordinator) acquire(ctx context.Context, op string, keys []string, try
 }
 
 // route assigns the request's keys to groups, and checks that those accept
-// requests. On a client, it first waits for a connection.
+// requests. It first waits until this process has reached the cluster.
 func (c *Coordinator) route(ctx context.Context, r *request) error {
 	if !r.validated {
 		if err := c.read(ctx, forever, func(context.Context) error { return nil }); err != nil {
@@ -150,6 +150,9 @@ func (c *Coordinator) route(ctx context.Context, r *request) error {
 		if err := c.validate(r, nil); err != nil {
 			return err
 		}
+	}
+	if r.try && c.recovering() {
+		return c.newLeaseState(r).abort(r, OutcomeNotApplied, c.unavailable(errNotGranting))
 	}
 	r.groups = c.claimsByGroup(r.keys)
 	for _, part := range r.groups {

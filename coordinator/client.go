@@ -10,6 +10,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/hostport"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -101,7 +102,7 @@ func (c ClientConfig) validate(p *problems) (process statemachine.Process, admin
 		p.addf("Seeds is empty: list the host:port of at least one member")
 	}
 	for i, seed := range c.Seeds {
-		if _, err := parsePeerAddress(seed); err != nil {
+		if _, err := hostport.ParsePeer(seed); err != nil {
 			p.addf("Seeds[%d]: address %q: %w", i, truncate(seed), err)
 		}
 	}

@@ -2,30 +2,28 @@ package coordinator
 
 import (
 	"cmp"
-	"errors"
-	"fmt"
 	"log/slog"
 	"maps"
 	"net"
-	"net/netip"
 	"slices"
-	"strconv"
-	"strings"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/hostport"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/transport"
 )
 
-// NodeID identifies a member of the cluster. IDs start at 1.
+// NodeID identifies a member of the cluster. IDs range from 1 to 2³²−1.
 type NodeID uint64
 
 // Defaults for [Config], [Limits] and [ClientLimits].
 const (
 	DefaultGroups                    = 1
 	DefaultTTL                       = 15 * time.Second
+	DefaultMaxTTL                    = 10 * time.Minute
 	DefaultElectionTimeout           = time.Second
 	DefaultSingleNodeElectionTimeout = 100 * time.Millisecond
 
@@ -42,8 +40,9 @@ const (
 // also needs Cluster, NodeID, Peers and TLS. For other fields, the zero value
 // selects the default.
 //
-// Cluster, Groups, Epoch and the IDs in Peers form the bootstrap config. They
-// must be the same on all nodes and cannot change after the first start.
+// Groups, Replicas, MaxTTL, Epoch, Recover and the IDs in Peers form the bootstrap
+// config, which must be the same on all members of a new cluster. Afterwards, members
+// use the values that the cluster has stored.
 type Config struct {
 	// Dir is the data directory, which must be on a persistent local disk. Open
 	// creates it if necessary and locks it. Never start a node from a copy or a
@@ -57,12 +56,21 @@ type Config struct {
 	// NodeID is this node's key in Peers. If Peers is empty, the default is 1.
 	NodeID NodeID
 
-	// Peers maps every member, including this node, to a distinct host:port. It
-	// must have 1, 3, 5 or 7 entries. Addresses may change between starts, and
-	// host names are resolved on every dial. If empty, the node runs alone and
-	// does not use the network. To serve clients from a single member, list that
-	// member and set TLS.
+	// Peers maps node IDs, including this node's, to distinct host:port addresses. Host
+	// names are resolved on every dial.
+	//
+	// For a new cluster, it lists all members: 1, or 3 to 64. A node that joins lists itself
+	// and at least one member. Peers need not be updated when the membership changes, but
+	// its addresses are tried first. To change this node's address, change its own entry.
+	//
+	// If Peers is empty, the node runs alone and does not use the network. To serve clients
+	// from a single member, or to add members to it, list that member and set TLS.
 	Peers map[NodeID]string
+
+	// Join prevents a node with an empty data directory from bootstrapping a cluster. Set it
+	// on all members once the cluster exists. Otherwise, if every node in Peers loses its
+	// disk, those nodes start a new cluster that repeats old fencing tokens.
+	Join bool
 
 	// TLS configures mutual authentication with peers and clients. For local
 	// development, transport.Insecure disables it; any process that can reach the port
@@ -80,15 +88,26 @@ type Config struct {
 	// machines. The default is 1.
 	Groups int
 
-	// Epoch sets the high bits of every fencing token, from 0 to 1023. When you
-	// replace a cluster, give the new one a higher Epoch so that its tokens exceed
-	// those that resources have already seen. Compare with Status.Epoch: migrating a
-	// data directory from format 1 raises the epoch by one, and Open then accepts
-	// either value.
+	// Replicas is the number of members that store each group: 3, 5 or 7. A group tolerates
+	// the failure of fewer than half of them. With more members than Replicas, each member
+	// carries only part of the load. The default, 0, uses every member, up to 7.
+	Replicas int
+
+	// MaxTTL is the longest TTL that any process may request, up to 24 hours. A recovery
+	// waits about this long before it grants locks. The default is 10 minutes.
+	MaxTTL time.Duration
+
+	// Epoch sets the high bits of every fencing token, from 0 to 1023. Raise it only
+	// together with Recover. A node never joins a cluster with a lower epoch, but accepts
+	// a higher one; Status.Epoch has the value in use.
 	Epoch uint64
 
+	// Recover replaces a cluster that has permanently lost a quorum. It cannot be combined
+	// with Join.
+	Recover *Recovery
+
 	// TTL is the time to live of leases acquired without WithTTL, from
-	// 4 × ElectionTimeout to 24 hours. The default is 15 seconds.
+	// 4 × ElectionTimeout to MaxTTL. The default is 15 seconds.
 	TTL time.Duration
 
 	// ElectionTimeout controls failover: followers start an election after 0.9 to
@@ -96,7 +115,7 @@ type Config struct {
 	// more CPU and can cause needless elections on slow disks.
 	//
 	// It must be a multiple of 50 ms from 100 ms to 1 minute, and the same on all
-	// nodes. The default is 1 second, or 100 ms for a single node.
+	// nodes. The default is 1 second, or 100 ms for a node without a network.
 	ElectionTimeout time.Duration
 
 	// Limits bounds the size and number of requests.
@@ -116,6 +135,32 @@ type Config struct {
 	// Observers receive events about requests, leases and groups. Packages logs,
 	// metrics, tracing and dashboard provide implementations.
 	Observers []Observer
+}
+
+// Recovery replaces a cluster with a new one whose fencing tokens are higher. Use it
+// after a permanent loss of quorum, or to change Groups, Replicas or MaxTTL. All leases
+// and queue positions are lost. See docs/operations.md for the procedure.
+//
+// Start every member of the new cluster with the same Recovery and with an Epoch above
+// any used before. Each survivor permanently leaves the old cluster in Open. Once the
+// new cluster exists, the setting has no further effect.
+type Recovery struct {
+	// From is the ID of the old cluster.
+	From ClusterID
+
+	// Lost lists the old members that do not bring their data directory to the new cluster.
+	// They must never run with it again. Palisade cannot check this: if a majority of the old
+	// cluster keeps running, a key can have two holders, and only fencing protects the resource.
+	Lost []NodeID
+
+	// Wait is how long the new cluster waits for old leases to expire before it grants locks.
+	// The default and minimum is 1.05 × the old cluster's MaxTTL, which allows for clock
+	// drift. If no member survives, Config.MaxTTL is assumed to be unchanged.
+	Wait time.Duration
+
+	// HoldersStopped declares that no process still relies on a lease from the old cluster.
+	// The default and minimum of Wait are then zero.
+	HoldersStopped bool
 }
 
 // Limits bounds the requests that a process makes. Zero fields select the defaults.
@@ -159,7 +204,6 @@ type ClientLimits struct {
 
 const (
 	electionTimeoutStep = 50 * time.Millisecond
-	maxHostBytes        = 254 // longest DNS name, including a trailing dot
 
 	// Placeholders for the cluster name and address when Peers is empty. They are
 	// stored in the data directory.
@@ -174,14 +218,13 @@ func (c Config) withDefaults() Config {
 		c.Cluster = cmp.Or(c.Cluster, singleNodeCluster)
 		c.Peers = map[NodeID]string{c.NodeID: singleNodeAddress}
 	}
-	if len(c.Peers) == 1 {
+	if !c.listens() {
 		c.ElectionTimeout = cmp.Or(c.ElectionTimeout, DefaultSingleNodeElectionTimeout)
 	} else {
 		c.ElectionTimeout = cmp.Or(c.ElectionTimeout, DefaultElectionTimeout)
-	}
-	if c.listens() {
 		c.Listen = cmp.Or(c.Listen, c.defaultListen())
 	}
+	c.MaxTTL = cmp.Or(c.MaxTTL, DefaultMaxTTL)
 	c.Groups = cmp.Or(c.Groups, DefaultGroups)
 	c.ClientLimits.MaxConnections = cmp.Or(c.ClientLimits.MaxConnections, DefaultMaxClientConnections)
 	c.ClientLimits.MaxSessions = cmp.Or(c.ClientLimits.MaxSessions, DefaultMaxClientSessions)
@@ -229,14 +272,9 @@ func (c Config) validate() error {
 		p.addf("Dir is missing")
 	}
 	c.validatePeers(&p)
+	c.validateBootstrap(&p)
 	if d := c.ElectionTimeout; d < backend.MinElectionTimeout || d > backend.MaxElectionTimeout || d%electionTimeoutStep != 0 {
 		p.addf("ElectionTimeout is %v: must be %v to %v in steps of %v", d, backend.MinElectionTimeout, backend.MaxElectionTimeout, electionTimeoutStep)
-	}
-	if c.Epoch > token.MaxEpoch {
-		p.addf("Epoch is %d: must be at most %d", c.Epoch, uint64(token.MaxEpoch))
-	}
-	if c.Groups < 1 || c.Groups > backend.MaxGroups {
-		p.addf("Groups is %d: must be 1 to %d", c.Groups, backend.MaxGroups)
 	}
 	if l := c.ClientLimits; min(l.MaxConnections, l.MaxSessions, l.MaxBytes) < 1 {
 		p.addf("ClientLimits is %+v: all limits must be positive", l)
@@ -250,6 +288,54 @@ func (c Config) validate() error {
 	return p.err("Open")
 }
 
+func (c Config) validateBootstrap(p *problems) {
+	if c.Epoch > token.MaxEpoch {
+		p.addf("Epoch is %d: must be at most %d", c.Epoch, uint64(token.MaxEpoch))
+	}
+	if c.Groups < 1 || c.Groups > backend.MaxGroups {
+		p.addf("Groups is %d: must be 1 to %d", c.Groups, backend.MaxGroups)
+	}
+	if !slices.Contains([]int{0, 3, 5, 7}, c.Replicas) {
+		p.addf("Replicas is %d: must be 3, 5 or 7, or 0 for every member", c.Replicas)
+	}
+	if c.MaxTTL < 0 || c.MaxTTL > backend.MaxTTL {
+		p.addf("MaxTTL is %v: must be positive and at most %v", c.MaxTTL, backend.MaxTTL)
+	}
+	r := c.Recover
+	if r == nil {
+		return
+	}
+	if c.Join {
+		p.addf("Join and Recover are both set: clear Join until the recovery has finished")
+	}
+	if r.From == 0 {
+		p.addf("Recover.From is missing: use the cluster ID from `palisadectl status` or from a member's log")
+	}
+	if r.Wait < 0 {
+		p.addf("Recover.Wait is %v: must not be negative", r.Wait)
+	}
+	if c.Epoch == 0 {
+		p.addf("Epoch is 0: a recovery needs a higher epoch than any used before")
+	}
+	if len(c.Peers) == 2 {
+		p.addf("Peers has 2 members: a recovered cluster needs 1 or at least 3")
+	}
+}
+
+// bootstrap returns the bootstrap config in canonical form.
+func (c Config) bootstrap() catalog.Bootstrap {
+	b := catalog.Bootstrap{
+		Settings: catalog.Settings{Epoch: c.Epoch, Replicas: c.Replicas, MaxTTL: c.MaxTTL},
+		Members:  convertIDs[catalog.NodeID](slices.Sorted(maps.Keys(c.Peers))),
+		Groups:   c.Groups,
+	}
+	if r := c.Recover; r != nil {
+		lost := convertIDs[catalog.NodeID](slices.Compact(slices.Sorted(slices.Values(r.Lost))))
+		b.Recover = catalog.Recovery{From: catalog.ClusterID(r.From), Lost: lost, Wait: r.Wait, HoldersStopped: r.HoldersStopped}
+	}
+	return b
+}
+
 // validateCommon checks the fields that ClientConfig also has.
 func (c Config) validateCommon(p *problems, electionTimeout time.Duration) {
 	if c.Cluster == "" {
@@ -257,7 +343,7 @@ func (c Config) validateCommon(p *problems, electionTimeout time.Duration) {
 	} else if _, err := transport.NodeURI(c.Cluster, 1); err != nil {
 		p.addf("Cluster: %w", err)
 	}
-	validateTTL(p, c.TTL, electionTimeout)
+	validateTTL(p, c.TTL, electionTimeout, cmp.Or(c.MaxTTL, backend.MaxTTL))
 	if c.Limits.MaxKeys < 1 || c.Limits.MaxKeys > statemachine.MaxClaims {
 		p.addf("Limits.MaxKeys is %d: must be 1 to %d", c.Limits.MaxKeys, statemachine.MaxClaims)
 	}
@@ -274,27 +360,27 @@ func (c Config) validateCommon(p *problems, electionTimeout time.Duration) {
 	}
 }
 
-func validateTTL(p *problems, ttl, electionTimeout time.Duration) {
-	if shortest := backend.MinTTL(electionTimeout); ttl < shortest || ttl > backend.MaxTTL {
-		p.addf("TTL is %v: must be %v (4 election timeouts) to %v", ttl, shortest, backend.MaxTTL)
+func validateTTL(p *problems, ttl, electionTimeout, maxTTL time.Duration) {
+	if shortest := backend.MinTTL(electionTimeout); ttl < shortest || ttl > maxTTL {
+		p.addf("TTL is %v: must be %v (4 election timeouts) to %v (Config.MaxTTL)", ttl, shortest, maxTTL)
 	}
 }
 
 func (c Config) validatePeers(p *problems) {
-	if !slices.Contains([]int{1, 3, 5, 7}, len(c.Peers)) {
-		p.addf("Peers has %d members: must be 1, 3, 5 or 7", len(c.Peers))
+	if len(c.Peers) > catalog.MaxMembers {
+		p.addf("Peers has %d members: must be at most %d", len(c.Peers), catalog.MaxMembers)
 	}
 	if c.NodeID == 0 {
 		p.addf("NodeID is missing: it is required with Peers")
 	} else if _, ok := c.Peers[c.NodeID]; !ok {
 		p.addf("NodeID %d is not in Peers", c.NodeID)
 	}
-	if _, ok := c.Peers[0]; ok {
-		p.addf("Peers has a node 0: IDs start at 1")
-	}
-	seen := map[address]NodeID{}
+	seen := map[hostport.Address]NodeID{}
 	for _, id := range slices.Sorted(maps.Keys(c.Peers)) {
-		addr, err := parsePeerAddress(c.Peers[id])
+		if id < 1 || id > catalog.MaxNodeID {
+			p.addf("Peers has a node %d: IDs must be 1 to %d", id, uint64(catalog.MaxNodeID))
+		}
+		addr, err := hostport.ParsePeer(c.Peers[id])
 		if err != nil {
 			p.addf("Peers[%d]: address %q: %w", id, truncate(c.Peers[id]), err)
 			continue
@@ -310,54 +396,7 @@ func (c Config) validatePeers(p *problems) {
 	if !c.listens() {
 		p.addf("Listen is %s, but a single node has no network unless Peers and TLS are set", c.Listen)
 	}
-	if _, err := parseAddress(c.Listen); err != nil {
+	if _, err := hostport.Parse(c.Listen); err != nil {
 		p.addf("Listen: address %q: %w", truncate(c.Listen), err)
 	}
-}
-
-// address is a host:port in canonical form, so that duplicates compare equal.
-type address struct {
-	host string // empty for all interfaces
-	port uint16
-}
-
-func (a address) String() string { return net.JoinHostPort(a.host, strconv.Itoa(int(a.port))) }
-
-// parseAddress parses host:port or :port. It does not resolve names.
-func parseAddress(s string) (address, error) {
-	host, portText, err := net.SplitHostPort(s)
-	if err != nil {
-		var addrErr *net.AddrError
-		if errors.As(err, &addrErr) {
-			err = errors.New(addrErr.Err + "; want host:port") // omit the address, which may be very long
-		}
-		return address{}, err
-	}
-	port, err := strconv.ParseUint(portText, 10, 16)
-	switch {
-	case err != nil || port == 0:
-		return address{}, errors.New("port must be 1 to 65535")
-	case len(host) > maxHostBytes:
-		return address{}, fmt.Errorf("host has %d bytes: must be at most %d", len(host), maxHostBytes)
-	case strings.ContainsFunc(host, func(r rune) bool { return r <= ' ' || r == 0x7f }):
-		return address{}, errors.New("host contains a space or a control character")
-	}
-	if ip, err := netip.ParseAddr(host); err == nil {
-		return address{ip.Unmap().String(), uint16(port)}, nil
-	}
-	return address{strings.TrimSuffix(strings.ToLower(host), "."), uint16(port)}, nil
-}
-
-// parsePeerAddress is like parseAddress but requires a host that can be dialed.
-func parsePeerAddress(s string) (address, error) {
-	a, err := parseAddress(s)
-	switch {
-	case err != nil:
-		return address{}, err
-	case a.host == "":
-		return address{}, errors.New("missing host")
-	case net.ParseIP(a.host).IsUnspecified():
-		return address{}, errors.New("wildcard address cannot be dialed; use Listen to bind all interfaces")
-	}
-	return a, nil
 }

@@ -119,7 +119,7 @@ func (c *Coordinator) stopGroups() {
 	}
 }
 
-// knownGroups returns all groups, or nil on a client that has not connected yet.
+// knownGroups returns all groups, or nil until this process has reached the cluster.
 func (c *Coordinator) knownGroups() []*group {
 	if !c.router.Connected() {
 		return nil
@@ -131,7 +131,7 @@ func (c *Coordinator) knownGroups() []*group {
 // that has not connected yet.
 func (c *Coordinator) electionTimeout() time.Duration {
 	cluster, _ := c.router.Cluster()
-	return cmp.Or(cluster.ElectionTimeout, DefaultElectionTimeout)
+	return cmp.Or(cluster.ElectionTimeout, c.cfg.ElectionTimeout, DefaultElectionTimeout)
 }
 
 // responseTimeout bounds calls that never queue.
@@ -261,8 +261,8 @@ func (c *Coordinator) close(graceful bool) error {
 		for _, s := range c.stopAccepting(ErrClosed) {
 			s.terminate(ErrClosed, LossClosed)
 		}
-		// A process that has failed or was never admitted cannot reach the groups.
-		if graceful && c.running.Err() == nil && c.health().Admitted {
+		// A process that has failed or has never connected cannot reach the groups.
+		if graceful && c.running.Err() == nil && c.router.Connected() {
 			c.closeSessions()
 			if c.host != nil {
 				ctx, cancel := context.WithTimeout(c.running, resignTimeouts*c.electionTimeout())

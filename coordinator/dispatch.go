@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -127,7 +128,7 @@ func (s *subscriber) put(e Event) {
 	default:
 		s.pending = append(s.pending, e)
 		if n := len(s.pending); n == 1 || n == s.backlog/4 {
-			notify(s.ready)
+			wait.Notify(s.ready)
 		}
 	}
 }

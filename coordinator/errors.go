@@ -6,7 +6,8 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/palisade-go/palisade/coordinator/internal/router"
+	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/session"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/token"
@@ -42,7 +43,7 @@ var (
 	ErrTokensExhausted = token.ErrExhausted
 
 	// ErrInvalid means that an argument is invalid. The call had no effect.
-	ErrInvalid = errors.New("invalid argument")
+	ErrInvalid error = catalog.ErrInvalid
 
 	// ErrClosed means that the Coordinator is closed, is shutting down or has
 	// stopped after a fatal error.
@@ -55,7 +56,7 @@ var (
 	// ErrClusterChanged means that the cluster was bootstrapped again while this client
 	// was running. The client stops, and the error also wraps ErrClosed. Call Close and
 	// connect again.
-	ErrClusterChanged = router.ErrClusterChanged
+	ErrClusterChanged = backend.ErrClusterChanged
 )
 
 var (
@@ -127,18 +128,18 @@ func (e *LockedError) Is(target error) bool { return target == ErrLocked }
 // RejectReason is the reason for a rejected handshake.
 type RejectReason string
 
-// These reasons are fatal to the rejected member. Its calls fail with [ErrClosed]
-// and the [*PeerRejectedError].
+// These reasons are fatal to the rejected member. Its calls fail with [ErrClosed],
+// [ErrRolledBack] and the [*PeerRejectedError].
 const (
-	RejectDirectory     RejectReason = "directory"      // the data directory was wiped or replaced
 	RejectStaleDataDir  RejectReason = "stale_data_dir" // the data directory is an old copy
 	RejectDuplicateNode RejectReason = "duplicate_node" // another process uses a copy of the directory
 )
 
 // After a rejection for one of these reasons, both sides keep retrying.
 const (
+	RejectDirectory   RejectReason = "directory"   // the data directory was wiped or replaced
 	RejectAddress     RejectReason = "address"     // a different node listens at the peer's address
-	RejectCluster     RejectReason = "cluster"     // the cluster names or bootstrap configs differ
+	RejectCluster     RejectReason = "cluster"     // the cluster names, IDs or bootstrap configs differ
 	RejectCertificate RejectReason = "certificate" // TLS verification failed
 	RejectIdentity    RejectReason = "identity"    // the certificate names another node, role or cluster
 	RejectProtocol    RejectReason = "protocol"    // the two sides share no protocol version
@@ -180,6 +181,12 @@ func (e *PeerRejectedError) Is(target error) bool { return target == ErrPeerReje
 func (c *Coordinator) unavailable(cause error) error {
 	err := fmt.Errorf("%w: %w", ErrUnavailable, cause)
 	health := c.health()
+	if health.MemberErr != nil {
+		err = fmt.Errorf("%w; this node: %v", err, health.MemberErr)
+	}
+	if c.recovering() {
+		err = fmt.Errorf("%w; after a recovery, the cluster waits for old leases to expire", err)
+	}
 	for i, p := range health.Peers {
 		switch {
 		case p.Node == 0 && i > 0 && sameRejection(health.Peers[i-1].Err, p.Err):
@@ -188,15 +195,11 @@ func (c *Coordinator) unavailable(cause error) error {
 			err = fmt.Errorf("%w; %w", err, p.Err)
 		case p.Node == 0:
 			err = fmt.Errorf("%w; seed %s: %v", err, p.Address, p.Err)
-		case p.Err != nil && health.Admitted:
-			err = fmt.Errorf("%w; node %d unreachable: %w", err, p.Node, p.Err)
 		case p.Err != nil:
-			err = fmt.Errorf("%w; node %d has not admitted this node: %w", err, p.Node, p.Err)
-		case !p.Reachable && !health.Admitted:
-			err = fmt.Errorf("%w; node %d has not admitted this node: no response yet", err, p.Node)
+			err = fmt.Errorf("%w; node %d unreachable: %w", err, p.Node, p.Err)
 		}
 	}
-	if !c.router.Connected() && !errors.Is(err, ErrPeerRejected) {
+	if c.host == nil && !c.router.Connected() && !errors.Is(err, ErrPeerRejected) {
 		err = fmt.Errorf("%w; check that the members are running and that ClientConfig.Seeds matches their Config.Peers", err)
 	}
 	return err
@@ -221,7 +224,7 @@ func rejectionError(e session.Rejected) error {
 	case statemachine.RejectedNoSession:
 		return fmt.Errorf("%w: group has reached the members' ClientLimits.MaxSessions", ErrQueueFull)
 	case statemachine.RejectedExhausted:
-		return fmt.Errorf("%w: bootstrap a new cluster with a higher Config.Epoch", ErrTokensExhausted)
+		return fmt.Errorf("%w: raise Config.Epoch with Config.Recover", ErrTokensExhausted)
 	}
 	// The request passed local validation, so the group applies different rules.
 	return fmt.Errorf("%w: rejected by the group (code %d): check that all processes run the same version", ErrInvalid, e.Reason)

@@ -15,6 +15,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/router"
 	"github.com/palisade-go/palisade/coordinator/internal/session"
 	"github.com/palisade-go/palisade/coordinator/internal/session/keepalive"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/internal/watchdog"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -85,12 +86,15 @@ func newGroup(c *Coordinator, cluster backend.Cluster, route *router.Route) *gro
 		persistentAt: never,
 		yield:        yieldPolicy{gosched: runtime.Gosched},
 	}
-	if len(c.cfg.Peers) > 1 && !c.env.DisablePlacement {
+	if c.cfg.listens() && !c.env.DisablePlacement {
 		g.placement = placement.New(c.process.Node, cluster.ElectionTimeout)
 	}
 	g.lastRenewal.Store(neverRenewed)
 	return g
 }
+
+// hosted reports whether this process has a voting replica of the group.
+func (g *group) hosted() bool { return g.route.Hosted() && g.c.host.HasReplica(g.id) }
 
 // checkAccepting returns an error if a new request must be rejected.
 func (g *group) checkAccepting() error {
@@ -327,7 +331,9 @@ func (g *group) stepPlacement(now clock.Instant) {
 	if g.placement == nil {
 		return
 	}
-	eligible := func() bool { return g.c.closedErr() == nil && g.route.Local() && g.c.host.Accepting() == nil }
+	eligible := func() bool {
+		return g.c.closedErr() == nil && g.route.Local() && g.hosted() && g.c.host.Accepting() == nil
+	}
 	switch g.placement.Step(now, statemachine.NodeID(g.leader.Load()), g.session.Settled(), eligible) {
 	case placement.StepPause:
 		g.session.PauseUntil(g.placement.Until())
@@ -468,7 +474,7 @@ func (m *mailbox) put(in input) {
 	m.mu.Lock()
 	m.pending = append(m.pending, in)
 	m.mu.Unlock()
-	notify(m.ready)
+	wait.Notify(m.ready)
 }
 
 // take removes all inputs. The result is valid until the next call.
@@ -477,12 +483,4 @@ func (m *mailbox) take() []input {
 	defer m.mu.Unlock()
 	m.pending, m.spare = m.spare[:0], m.pending
 	return m.spare
-}
-
-// notify sends on ch, which has a buffer of one, unless a value is already pending.
-func notify(ch chan<- struct{}) {
-	select {
-	case ch <- struct{}{}:
-	default:
-	}
 }

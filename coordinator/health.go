@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 )
 
 // StallThreshold is how long one iteration of an internal loop may run before
@@ -44,12 +45,13 @@ func (c *Coordinator) Live() error {
 
 var (
 	errNotConnected = errors.New("not connected to any member")
+	errNotGranting  = errors.New("the cluster is not granting locks yet")
 	errNoRoute      = errors.New("cannot reach a leader with a quorum")
 )
 
 // Ready returns nil if this process can take locks in every group, through its own
-// replica or through another member. Otherwise the error wraps [ErrUnavailable] or
-// [ErrClosed]. Ready does not block.
+// replica or through another member. Otherwise the error wraps [ErrUnavailable],
+// [ErrRemoved] or [ErrClosed]. Ready does not block.
 //
 // Ready fails until a client first connects. It tolerates a normal failover, and
 // fails once a group has been unreachable for 3 election timeouts (at least 1
@@ -71,6 +73,12 @@ func (c *Coordinator) checkReady() error {
 	if !c.router.Connected() {
 		return c.unavailable(errNotConnected)
 	}
+	if err := c.removedErr(); err != nil {
+		return err
+	}
+	if c.recovering() {
+		return c.unavailable(errNotGranting)
+	}
 	for _, g := range c.groups {
 		if err := g.checkAccepting(); err != nil {
 			return err
@@ -84,7 +92,9 @@ func (c *Coordinator) checkReady() error {
 
 // WaitReady blocks until this process can take locks in every group. Unlike Ready,
 // it contacts a quorum on every call. A new cluster becomes ready only after all
-// its members have started; afterwards a majority is enough.
+// its members have started; afterwards a majority of each group is enough. After a
+// recovery, WaitReady also blocks for the recovery wait. On a member that has been
+// removed, it returns [ErrRemoved].
 //
 // If ctx is done first, the error wraps [ErrUnavailable] and names any members that
 // are unreachable or rejected the handshake. WaitReady fails without waiting for ctx
@@ -96,6 +106,11 @@ func (c *Coordinator) WaitReady(ctx context.Context) error {
 	}
 	var g *group
 	err := c.read(ctx, forever, func(ctx context.Context) error {
+		for c.recovering() {
+			if !wait.Sleep(ctx, c.pollInterval()) {
+				return ctx.Err()
+			}
+		}
 		for _, g = range c.groups {
 			if err := g.route.Accepting(); err != nil {
 				return publicError(err)
@@ -106,10 +121,11 @@ func (c *Coordinator) WaitReady(ctx context.Context) error {
 		}
 		return nil
 	})
-	if err == nil {
+	if removed := c.removedErr(); removed != nil && c.closedErr() == nil {
+		err = removed
+	} else if err == nil {
 		return nil
-	}
-	if g != nil {
+	} else if g != nil {
 		err = fmt.Errorf("group %d: %w", g.id, err)
 	}
 	return &Error{"WaitReady", "", OutcomeNotApplied, err}

@@ -3,7 +3,6 @@ package coordinator
 import (
 	"context"
 	"errors"
-	"fmt"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/admission"
@@ -16,8 +15,9 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-// Open starts a member with a replica of every group. It does not wait for other
-// nodes; use [Coordinator.WaitReady] for that. ctx applies only to startup. The
+// Open starts a member. With an empty data directory, the member joins the cluster
+// that runs at Config.Peers, or else bootstraps a new one. Open does not wait for
+// other nodes; use [Coordinator.WaitReady] for that. ctx applies only to startup. The
 // caller must eventually call Shutdown or Close.
 //
 // If Open fails, it leaves nothing running and unlocks the data directory.
@@ -26,6 +26,8 @@ import (
 //   - [ErrDiskSpace]: less than [MinFreeDiskBytes] is free.
 //   - [ErrDirectoryInUse], [ErrDirectoryFormat], [ErrDirectoryCorrupt] or
 //     [*MismatchError]: the data directory cannot be used.
+//   - [ErrRemoved] or [ErrClusterChanged]: the data directory no longer belongs to
+//     the cluster.
 //   - [transport.ErrAddressInUse]: the listen address is taken.
 func Open(ctx context.Context, cfg Config) (*Coordinator, error) {
 	if err := checkContext(ctx, "Open"); err != nil {
@@ -67,8 +69,8 @@ func (c *Coordinator) hostConfig() host.Config {
 		ClientLimits:    relay.Limits(c.cfg.ClientLimits),
 		Listen:          c.cfg.Listen,
 		TLS:             c.cfg.TLS,
-		Groups:          c.cfg.Groups,
-		Epoch:           c.cfg.Epoch,
+		Bootstrap:       c.cfg.bootstrap(),
+		Join:            c.cfg.Join,
 		ElectionTimeout: c.cfg.ElectionTimeout,
 		Logger:          c.events.logger,
 		Env:             c.env,
@@ -125,8 +127,13 @@ var (
 
 	// ErrDirectoryCorrupt means that part of the directory is missing or
 	// unreadable. Open does not reinitialize it, because a node that has lost its
-	// Raft state could vote twice in one term.
+	// Raft state could vote twice in one term. Empty the directory and replace the member.
 	ErrDirectoryCorrupt = identity.ErrCorrupt
+
+	// ErrRolledBack means that the directory is an old copy, such as a restored backup or
+	// volume snapshot. The member stops. At its next start it archives the data and waits
+	// for [Coordinator.ReplaceMember].
+	ErrRolledBack = host.ErrRolledBack
 )
 
 // DiskSpaceError provides the details of [ErrDiskSpace].
@@ -141,7 +148,7 @@ func (e *DiskSpaceError) Error() string { return (*diskspace.Error)(e).Error() }
 // Is reports whether target is [ErrDiskSpace].
 func (e *DiskSpaceError) Is(target error) bool { return target == ErrDiskSpace }
 
-// MismatchError reports that an immutable setting, such as NodeID or Groups,
+// MismatchError reports that an immutable setting, such as NodeID or Cluster,
 // differs from the value stored in the data directory.
 type MismatchError struct {
 	Dir        string
@@ -151,10 +158,6 @@ type MismatchError struct {
 }
 
 func (e *MismatchError) Error() string { return (*identity.MismatchError)(e).Error() }
-
-// Is reports whether target is [ErrDirectoryFormat] and the mismatched setting is
-// built into the library rather than taken from Config.
-func (e *MismatchError) Is(target error) bool { return (*identity.MismatchError)(e).Is(target) }
 
 // publicError replaces internal error types with their public equivalents.
 func publicError(err error) error {
@@ -170,8 +173,6 @@ func publicError(err error) error {
 		return (*DiskSpaceError)(disk)
 	case errors.As(err, &mismatch):
 		return mismatchErrors{err, (*MismatchError)(mismatch)}
-	case errors.Is(err, host.ErrInvalid):
-		return fmt.Errorf("%w: %w", ErrInvalid, err)
 	}
 	return err
 }
@@ -190,16 +191,13 @@ var rejections = map[transport.Code]struct {
 	reason RejectReason
 	advice string
 }{
-	admission.CodeDirectory: {RejectDirectory, "start the node with its original data directory; a lost directory cannot be replaced. " +
-		"If the cluster never bootstrapped (Status.Admitted is false on every node), empty all directories and start again " +
-		"with Config.Epoch set to Status.Epoch"},
-	admission.CodeStaleDataDir:  {RejectStaleDataDir, "start the node with its latest data directory; a backup cannot be used"},
-	admission.CodeDuplicateNode: {RejectDuplicateNode, "stop one of the two processes and remove the copied directory"},
+	admission.CodeDirectory:     {RejectDirectory, "if the original directory still exists, restart the node with it instead"},
+	admission.CodeStaleDataDir:  {RejectStaleDataDir, "a backup cannot be used"},
+	admission.CodeDuplicateNode: {RejectDuplicateNode, "a copy of a data directory cannot be used"},
 	admission.CodeAddress:       {RejectAddress, "correct Peers, or wait until the name resolves to the right host"},
-	admission.CodeUnknownPeer:   {RejectCluster, "correct Peers and NodeID"},
-	admission.CodeFailed:        {RejectPeerFailed, "check the peer's log and restart it with its original data directory"},
+	admission.CodeFailed:        {RejectPeerFailed, "check the peer's log"},
 	admission.CodeStorage:       {RejectStorage, "check the rejecting node's log; its disk may be full or faulty"},
-	transport.CodeCluster:       {RejectCluster, "use the same Cluster, Groups, Epoch and peer IDs on all nodes; they are fixed when a data directory is created"},
+	transport.CodeCluster:       {RejectCluster, "check Peers, and use the same Cluster and bootstrap settings on all nodes"},
 	transport.CodeCertificate:   {RejectCertificate, "check that both certificates are signed by a trusted CA and have not expired"},
 	transport.CodeIdentity:      {RejectIdentity, "use a certificate whose URI matches the process's cluster, role and ID; see transport.NodeURI and transport.ClientURI"},
 	transport.CodeProtocol:      {RejectProtocol, "upgrade the older process"},

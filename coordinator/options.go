@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -109,9 +110,9 @@ func (c *Coordinator) newRequest(op string, keys []string, try bool, opts []Acqu
 
 // validate checks r. p holds any problems found earlier.
 func (c *Coordinator) validate(r *request, p problems) error {
-	e := backend.MinElectionTimeout
-	if r.validated = c.router.Connected(); r.validated {
-		e = c.electionTimeout()
+	e, maxTTL := cmp.Or(c.cfg.ElectionTimeout, backend.MinElectionTimeout), backend.MaxTTL
+	if cluster, ok := c.router.Cluster(); ok {
+		e, maxTTL, r.validated = cluster.ElectionTimeout, cluster.MaxTTL, true
 	}
 	if n := len(r.keys); n == 0 || n > c.cfg.Limits.MaxKeys {
 		p.addf("request has %d keys: must be 1 to %d", n, c.cfg.Limits.MaxKeys)
@@ -120,7 +121,7 @@ func (c *Coordinator) validate(r *request, p problems) error {
 			p.checkLen("key", key, statemachine.MaxKeyBytes)
 		}
 	}
-	validateTTL(&p, r.ttl, e)
+	validateTTL(&p, r.ttl, e, maxTTL)
 	if r.hasWaitTimeout && r.waitTimeout <= 0 {
 		p.addf("wait timeout is %v: must be positive", r.waitTimeout)
 	}

@@ -125,8 +125,8 @@ type KeyState struct {
 // or waiters. Unlike Inspect, it works without a quorum and after Close, but the
 // result may be stale.
 //
-// A client reads the replica of the member that it uses, and fails like Inspect if
-// it cannot reach that member.
+// A process without a replica of the key's group reads that of another member, and
+// fails like Inspect if it cannot reach that member.
 func (c *Coordinator) InspectLocal(ctx context.Context, key string, maxWaiters int) (KeyState, bool, error) {
 	if err := checkQuery(ctx, "InspectLocal", key, nil); err != nil {
 		return KeyState{}, false, err
@@ -143,7 +143,7 @@ func (c *Coordinator) InspectLocal(ctx context.Context, key string, maxWaiters i
 // most maxWaiters waiters for each key. The keys do not form a consistent
 // snapshot.
 //
-// If ctx is done, or if a client loses its connection, the iterator yields one
+// If ctx is done, or if a connection to another member breaks, the iterator yields one
 // error and stops.
 func (c *Coordinator) Keys(ctx context.Context, maxWaiters int) iter.Seq2[KeyState, error] {
 	return func(yield func(KeyState, error) bool) {
@@ -151,8 +151,7 @@ func (c *Coordinator) Keys(ctx context.Context, maxWaiters int) iter.Seq2[KeySta
 			yield(KeyState{}, err)
 			return
 		}
-		if c.host == nil {
-			// Wait for a working connection, because a scan is not retried.
+		if !c.router.Connected() {
 			if _, _, err := c.readKey(ctx, backend.Query{}); err != nil {
 				yield(KeyState{}, &Error{"Keys", "", OutcomeNotApplied, err})
 				return
@@ -176,10 +175,18 @@ func (c *Coordinator) Keys(ctx context.Context, maxWaiters int) iter.Seq2[KeySta
 }
 
 func (g *group) scan(ctx context.Context, maxWaiters int, fn func(backend.Key) bool) error {
-	if g.c.host != nil {
+	if g.hosted() {
 		return g.c.host.Scan(ctx, g.id, maxWaiters, fn)
 	}
-	err := g.route.Scan(ctx, maxWaiters, fn)
+	// Wait for a working connection, because a scan is not retried.
+	err := g.c.read(ctx, g.c.responseTimeout(), func(ctx context.Context) error {
+		_, err := g.route.Query(ctx, backend.Query{})
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	err = g.route.Scan(ctx, maxWaiters, fn)
 	if err != nil && ctx.Err() == nil {
 		return cmp.Or(g.c.closedErr(), g.c.unavailable(err))
 	}
@@ -189,7 +196,7 @@ func (g *group) scan(ctx context.Context, maxWaiters int, fn func(backend.Key) b
 // readKey runs a key query and reports whether the key is in use.
 func (c *Coordinator) readKey(ctx context.Context, q backend.Query) (_ KeyState, found bool, err error) {
 	var result backend.Result
-	if c.host != nil && !q.Linearizable {
+	if !q.Linearizable && c.router.Connected() && c.groupOf(q.Key).hosted() {
 		result, err = c.host.Query(ctx, c.groupOf(q.Key).id, q)
 	} else {
 		err = c.read(ctx, c.responseTimeout(), func(ctx context.Context) (err error) {

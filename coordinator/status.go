@@ -13,8 +13,9 @@ import (
 // Status is a process's local view of itself, the members and the groups. Counters
 // start at zero in Open or Connect.
 type Status struct {
-	Cluster string
-	Epoch   uint64 // of the cluster's fencing tokens
+	Cluster   string
+	ClusterID ClusterID // 0 until this process has reached the cluster
+	Epoch     uint64    // of the cluster's fencing tokens
 
 	NodeID      NodeID // 0 on a client
 	Incarnation uint64 // increases each time a member starts
@@ -32,13 +33,18 @@ type Status struct {
 	// a second. It is 0 if unknown, and on a client.
 	DiskFreeBytes uint64
 
-	// Admitted reports whether every peer has accepted this node's data directory
-	// at least once. Until then the node exchanges no Raft messages. On a client,
-	// it reports whether any member has accepted a connection.
+	// Admitted reports whether this node's data directory belongs to a member of a running
+	// cluster. On a client, it reports whether any member has accepted a connection.
 	Admitted bool
+	// MemberErr says why a node is not admitted, and what to do about it. It wraps
+	// ErrNotMember or ErrRemoved. The node can still take locks through other members.
+	MemberErr error
+	// Membership is a member's last known state of the cluster, and is always marked Stale.
+	// It is empty on a client; use Coordinator.Cluster.
+	Membership ClusterInfo
 
 	Peers   []PeerStatus  // the other members, sorted by ID
-	Groups  []GroupStatus // sorted by group; empty until a client has connected
+	Groups  []GroupStatus // sorted by group; empty until this process has reached the cluster
 	Clients int           // clients connected to this member
 	// Requests is the number of this process's requests that are waiting, held or
 	// being released.
@@ -77,12 +83,13 @@ type PeerStatus struct {
 	Err       error // why the attempt failed; may be a *PeerRejectedError
 }
 
-// GroupStatus describes a Raft group as seen by the local replica. A client sets
-// only Group, Via, Leader, Term and AppliedIndex, which is the last index it has
-// seen.
+// GroupStatus describes a Raft group as seen by the local replica. Unless Hosted is
+// true, only Group, Via, Leader, Term and AppliedIndex (the last index seen) are set.
 type GroupStatus struct {
 	Group int
-	// Via is the member through which this process reaches the group. On a member, it
+	// Hosted reports whether this process has a voting replica that is not being removed.
+	Hosted bool
+	// Via is the member through which this process reaches the group. If Hosted, it
 	// differs from Status.NodeID only while the local replica cannot serve requests.
 	Via NodeID
 	// Leader is the last known leader, or 0. An idle group sends no heartbeats and
@@ -143,6 +150,8 @@ func (c *Coordinator) Status() Status {
 	cluster, _ := c.router.Cluster()
 	s := Status{
 		Cluster:       c.cfg.Cluster,
+		ClusterID:     ClusterID(cluster.ID),
+		MemberErr:     health.MemberErr,
 		NodeID:        c.cfg.NodeID,
 		Incarnation:   health.Incarnation,
 		Epoch:         cluster.Epoch,
@@ -181,6 +190,7 @@ func (c *Coordinator) Status() Status {
 	c.mu.Unlock()
 	if c.host != nil {
 		s.DiskErr = publicError(c.host.Accepting())
+		s.Membership = clusterInfo(c.cfg.Cluster, c.host.Membership(), true)
 	}
 	for _, p := range health.Peers {
 		s.Peers = append(s.Peers, PeerStatus{NodeID: NodeID(p.Node), Address: p.Address, Reachable: p.Reachable, Err: p.Err})
@@ -211,14 +221,15 @@ func (g *group) status() GroupStatus {
 	route, host := g.route.Status(), g.c.host
 	r := backend.GroupStatus{LeaderInfo: route.LeaderInfo, Meta: statemachine.Meta{Applied: route.Index}}
 	var applying time.Duration
-	if host != nil {
+	hosted := g.hosted()
+	if hosted {
 		r = host.Status(g.id)
 		if since, busy := host.ApplyingSince(g.id); busy {
 			applying = max(0, time.Since(since))
 		}
 	}
 	status := GroupStatus{
-		Group: int(g.id), Via: NodeID(route.Via), Leader: NodeID(r.Leader), Term: r.Term,
+		Group: int(g.id), Hosted: hosted, Via: NodeID(route.Via), Leader: NodeID(r.Leader), Term: r.Term,
 		AppliedIndex: uint64(r.Meta.Applied), MachineVersion: uint64(r.Meta.Version),
 		Leases: r.Stats.Leases, Waiters: r.Stats.Waiters, Keys: r.Stats.Keys, LongestQueue: r.Stats.LongestQueue,
 		OpenSessions: r.Stats.Sessions, ApplyDuration: applying,

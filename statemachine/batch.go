@@ -23,8 +23,8 @@ type Batch struct {
 
 // Command is an operation in a [Batch]. Sessions send [Acquire], [Cancel],
 // [Release] and [CloseSession]. Control batches contain [OpenSession], [Expire],
-// [ExpireMaxHold] and [Upgrade], which are harmless if repeated or delayed. Any
-// other command decodes as [Unknown].
+// [ExpireMaxHold], [Upgrade] and [SetCatalog], which are harmless if repeated or
+// delayed. Any other command decodes as [Unknown].
 type Command interface{ command() }
 
 // Mode is the lock mode of a claim.
@@ -109,6 +109,14 @@ type ExpireMaxHold struct{ Lease LeaseID }
 // verify that all members support it.
 type Upgrade struct{ Version Version }
 
+// SetCatalog stores a description of the cluster, which is opaque to the machine. It
+// is a no-op unless Version exceeds the stored version. If proposers always add one
+// to a committed version, it therefore acts as a compare-and-swap.
+type SetCatalog struct {
+	Version uint64
+	Data    string // at most MaxCatalogBytes
+}
+
 // Unknown is a command that this binary cannot decode. Applying it yields
 // RejectedVersion.
 type Unknown struct {
@@ -132,6 +140,7 @@ func (Expire) command()        {}
 func (ExpireMaxHold) command() {}
 func (OpenSession) command()   {}
 func (Upgrade) command()       {}
+func (SetCatalog) command()    {}
 func (Unknown) command()       {}
 
 // Limits on a batch. They affect outcomes, so changing one requires a new machine
@@ -149,6 +158,8 @@ const (
 	MaxClaims = 128
 	// MaxCommands is the maximum number of commands in a batch.
 	MaxCommands = 4096
+	// MaxCatalogBytes is the maximum length of SetCatalog.Data.
+	MaxCatalogBytes = 2 << 20
 	// MaxBatchBytes is the maximum size of an encoded batch.
 	MaxBatchBytes = 4 << 20
 )

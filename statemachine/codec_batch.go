@@ -31,6 +31,7 @@ const batchFormat = 2
 //	6 ExpireMaxHold  session, seq
 //	7 OpenSession    owner (bin 16), process, max sessions, max bytes
 //	8 Upgrade        version
+//	9 SetCatalog     version, data (bin)
 
 // minCommandBytes is the encoded size of a command with an empty body.
 const minCommandBytes = 4
@@ -156,6 +157,7 @@ const (
 	codeExpireMaxHold = 6
 	codeOpenSession   = 7
 	codeUpgrade       = 8
+	codeSetCatalog    = 9
 )
 
 // commandHeader identifies a command's encoding by its code and the machine
@@ -185,6 +187,8 @@ func headerOf(c Command) (commandHeader, bool) {
 		return commandHeader{codeOpenSession, InitialVersion}, true
 	case Upgrade:
 		return commandHeader{codeUpgrade, InitialVersion}, true
+	case SetCatalog:
+		return commandHeader{codeSetCatalog, InitialVersion}, true
 	}
 	return commandHeader{}, false
 }
@@ -194,7 +198,7 @@ const maxCommandVersion = InitialVersion
 
 // decodable reports whether this binary can decode a command with header f.
 func decodable(f commandHeader) bool {
-	return f.code >= codeAcquire && f.code <= codeUpgrade && f.since <= maxCommandVersion
+	return f.code >= codeAcquire && f.code <= codeSetCatalog && f.since <= maxCommandVersion
 }
 
 // minClaimBytes is the encoded size of a claim with an empty key.
@@ -252,6 +256,9 @@ func (w *writer) body(c Command) {
 		w.uint(c.MaxBytes)
 	case Upgrade:
 		w.uint(uint64(c.Version))
+	case SetCatalog:
+		w.uint(c.Version)
+		w.bin("catalog", c.Data, MaxCatalogBytes)
 	}
 }
 
@@ -319,6 +326,8 @@ func (r *reader) body(f commandHeader) Command {
 		}}
 	case codeOpenSession:
 		return OpenSession{Owner: r.owner(), Process: r.process(), MaxSessions: r.uint("max sessions"), MaxBytes: r.uint("max bytes")}
+	case codeSetCatalog:
+		return r.catalog()
 	default: // codeUpgrade; decodable rejects other codes
 		return Upgrade{Version: Version(r.uint("version"))}
 	}
@@ -341,4 +350,8 @@ func (r *reader) claims() []Claim {
 		claims = append(claims, Claim{Mode: Mode(mode), Key: r.bin("key", MaxKeyBytes)})
 	}
 	return claims
+}
+
+func (r *reader) catalog() SetCatalog {
+	return SetCatalog{Version: r.uint("version"), Data: r.bin("catalog", MaxCatalogBytes)}
 }

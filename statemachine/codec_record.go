@@ -17,6 +17,7 @@ const (
 	recordSession recordKind = 2
 	recordLease   recordKind = 3
 	recordWaiter  recordKind = 4
+	recordCatalog recordKind = 5
 )
 
 // recordFormat is the first byte of a record value.
@@ -30,6 +31,7 @@ const recordFormat = 2
 //	session  0x02, session
 //	lease    0x03, session, seq
 //	waiter   0x04, session, seq
+//	catalog  0x05
 //
 // Values start with the format byte. The other fields are encoded as in a batch:
 //
@@ -38,6 +40,7 @@ const recordFormat = 2
 //	         closed (bool), wall time (int)
 //	lease    token, last batch, request
 //	waiter   request
+//	catalog  version, data (bin)
 //	request  TTL (int), max hold (int), ticket, since (int), request ID (bin),
 //	         metadata (bin), count, claims
 //
@@ -175,6 +178,7 @@ func (r *reader) request(id LeaseID) Lease {
 type record struct {
 	kind    recordKind
 	meta    metaValue
+	catalog SetCatalog
 	session Session
 	lease   Lease // also used for a waiter, without Token and LastBatch
 }
@@ -210,6 +214,8 @@ func (d *recordDecoder) decode(key, value []byte) (rec record, err error) {
 		switch kind {
 		case recordMeta:
 			rec.meta = r.meta()
+		case recordCatalog:
+			rec.catalog = r.catalog()
 		case recordSession:
 			rec.session = r.session(id.Session)
 		case recordLease:
@@ -245,7 +251,7 @@ func (rw *recordWriter) close() { _, _ = rw.w.finish() }
 func (rw *recordWriter) begin(kind recordKind, id LeaseID) *writer {
 	w := rw.w
 	buf := append(w.buf, byte(kind))
-	if kind != recordMeta {
+	if kind != recordMeta && kind != recordCatalog {
 		buf = binary.BigEndian.AppendUint64(buf, uint64(id.Session))
 	}
 	if kind == recordLease || kind == recordWaiter {
@@ -274,7 +280,7 @@ func splitKey(key []byte) (kind recordKind, id LeaseID, err error) {
 	kind = recordKind(key[0])
 	numbers := 0
 	switch kind {
-	case recordMeta:
+	case recordMeta, recordCatalog:
 	case recordSession:
 		numbers = 1
 	case recordLease, recordWaiter:

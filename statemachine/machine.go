@@ -8,8 +8,9 @@ import "fmt"
 // Apply, Skip and TakeChanges require exclusive access. The other methods are
 // read-only and may run concurrently with each other.
 type Machine struct {
-	group GroupID
-	meta  Meta
+	group   GroupID
+	meta    Meta
+	catalog SetCatalog
 
 	sessions    map[SessionID]*session
 	active      map[SessionID]*session // sessions that have requests
@@ -77,6 +78,9 @@ func (m *Machine) Skip(index Index) { m.advance(index) }
 
 // Meta returns the group's version and counters.
 func (m *Machine) Meta() Meta { return m.meta }
+
+// Catalog returns the last SetCatalog that took effect, or the zero value.
+func (m *Machine) Catalog() SetCatalog { return m.catalog }
 
 func (m *Machine) advance(index Index) {
 	if index <= m.meta.Applied {
@@ -154,6 +158,10 @@ func (m *Machine) applyControlCommand(c Command, info commandInfo) {
 		m.expireMaxHold(c)
 	case OpenSession:
 		m.openSession(c, info)
+	case SetCatalog:
+		if c.Version > m.catalog.Version && len(c.Data) <= MaxCatalogBytes {
+			m.catalog, m.changes.catalog = c, true
+		}
 	case Upgrade:
 		m.meta.Version = max(m.meta.Version, c.Version)
 	default:

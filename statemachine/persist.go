@@ -13,6 +13,7 @@ import (
 // so the set stays bounded even if TakeChanges is never called.
 type changes struct {
 	meta     bool
+	catalog  bool
 	sessions map[SessionID]*session
 	requests []*request // unordered; request.change is the index plus one
 }
@@ -57,6 +58,11 @@ func (m *Machine) TakeChanges() []Record {
 	if c.meta {
 		c.meta = false
 		records = append(records, rw.meta(metaValue{m.meta, m.group}))
+	}
+	if c.catalog {
+		c.catalog = false
+		rw.begin(recordCatalog, LeaseID{}).body(m.catalog)
+		records = append(records, rw.end())
 	}
 	for id, s := range c.sessions { // records are sorted below
 		if m.sessions[id] == nil {
@@ -183,6 +189,8 @@ func (l *loader) add(d *recordDecoder, key, value []byte) error {
 		switch rec.kind {
 		case recordMeta:
 			err = l.addMeta(rec.meta)
+		case recordCatalog:
+			l.m.catalog = rec.catalog
 		case recordSession:
 			err = l.addSession(rec.session)
 		case recordLease:

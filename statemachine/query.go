@@ -280,6 +280,9 @@ func (m *Machine) Dump(w io.Writer) error {
 	out := bufio.NewWriter(w)
 	fmt.Fprintf(out, "meta group=%d applied=%d epoch=%d counter=%d version=%d\n",
 		m.group, m.meta.Applied, m.meta.Epoch, m.meta.Counter, m.meta.Version)
+	if c := m.catalog; c.Version > 0 {
+		fmt.Fprintf(out, "catalog version=%d %q\n", c.Version, c.Data)
+	}
 	var l line
 	for _, s := range sortedSessions(m.sessions) {
 		l.session(s.Session)

@@ -1,7 +1,6 @@
 package statemachine
 
 import (
-	"encoding/hex"
 	"fmt"
 	"time"
 
@@ -33,9 +32,6 @@ type Process struct {
 // IsClient reports whether the process is a client rather than a member.
 func (p Process) IsClient() bool { return p.Node == 0 }
 
-// Incarnation counts the starts of a member from one data directory.
-type Incarnation uint64
-
 // BatchNumber numbers the batches of a session, starting at 1.
 type BatchNumber uint64
 
@@ -55,12 +51,6 @@ const CurrentVersion = InitialVersion
 // InitialVersion is the machine version of a new group. Earlier versions predate
 // the first release and are not supported.
 const InitialVersion Version = 3
-
-// DirectoryID is the random ID assigned to a data directory when it is created.
-type DirectoryID [16]byte
-
-// String returns the ID in hexadecimal.
-func (d DirectoryID) String() string { return hex.EncodeToString(d[:]) }
 
 // LeaseID identifies a request and the lease that results from it. It is never
 // reused within a group, so a delayed release or expiry cannot affect a later

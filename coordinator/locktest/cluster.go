@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -30,16 +31,16 @@ type Cluster struct {
 	t         testing.TB
 	opts      options
 	network   *transport.Memory // nil with WithTCP
-	nodes     []*Node           // members, indexed by ID-1
-	addresses map[coordinator.NodeID]string
+	root      string
+	addresses map[coordinator.NodeID]string // of the initial members
 	notifier  *notifier
 	leaks     *leakDetector
 
-	mu      sync.Mutex
-	clients []*Node
+	mu    sync.Mutex
+	nodes []*Node // members and clients, indexed by ID-1
 }
 
-// New starts a cluster of 1, 3, 5 or 7 members in temporary directories. It
+// New starts a cluster of 1, or 3 to 64, members in temporary directories. It
 // blocks until every member is ready, and fails the test
 // if that takes more than two minutes.
 //
@@ -47,14 +48,12 @@ type Cluster struct {
 // node does not stop or leaks goroutines.
 func New(t testing.TB, nodes int, opts ...Option) *Cluster {
 	t.Helper()
-	switch nodes {
-	case 1, 3, 5, 7:
-	default:
-		t.Fatalf("locktest: cluster must have 1, 3, 5 or 7 nodes, got %d", nodes)
+	if nodes < 1 || nodes == 2 || nodes > catalog.MaxMembers {
+		t.Fatalf("locktest: cluster must have 1, or 3 to %d, nodes, got %d", catalog.MaxMembers, nodes)
 	}
 	c := &Cluster{
 		t: t, opts: options{seed: time.Now().UnixNano()},
-		addresses: make(map[coordinator.NodeID]string), notifier: newNotifier(), leaks: newLeakDetector(),
+		notifier: newNotifier(), leaks: newLeakDetector(),
 	}
 	for i, opt := range opts {
 		if opt == nil {
@@ -69,23 +68,40 @@ func New(t testing.TB, nodes int, opts ...Option) *Cluster {
 	if c.opts.logger == nil {
 		c.opts.logger = logs.logger()
 	}
-	root := t.TempDir()
-	for i := 1; i <= nodes; i++ {
-		c.nodes = append(c.nodes, &Node{
-			cluster: c, id: i, dir: filepath.Join(root, fmt.Sprintf("node-%d", i)), clock: newClock(t),
-		})
+	c.root = t.TempDir()
+	for range nodes {
+		c.add(&Node{})
 	}
 	t.Cleanup(func() { c.cleanUp(logs) })
 	c.open()
 	return c
 }
 
-func (c *Cluster) assignAddresses() {
+// add gives n the next node ID.
+func (c *Cluster) add(n *Node) *Node {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	n.cluster, n.id, n.clock = c, len(c.nodes)+1, newClock(c.t)
+	if !n.client {
+		n.dir = filepath.Join(c.root, fmt.Sprintf("node-%d", n.id))
+	}
+	c.nodes = append(c.nodes, n)
+	return n
+}
+
+func (c *Cluster) all() []*Node {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.Clone(c.nodes)
+}
+
+func (c *Cluster) assignAddresses(nodes ...*Node) map[coordinator.NodeID]string {
 	c.t.Helper()
-	for _, n := range c.nodes {
+	addresses := map[coordinator.NodeID]string{}
+	for _, n := range nodes {
 		id := coordinator.NodeID(n.id)
 		if c.network != nil {
-			c.addresses[id] = fmt.Sprintf("node-%d:7400", n.id)
+			addresses[id] = fmt.Sprintf("node-%d:7400", n.id)
 			continue
 		}
 		// Keep all listeners open until the end, so that the ports are distinct.
@@ -94,8 +110,9 @@ func (c *Cluster) assignAddresses() {
 			c.t.Fatalf("locktest: allocate port for node %d: %v", n.id, err)
 		}
 		defer listener.Close()
-		c.addresses[id] = listener.Addr().String()
+		addresses[id] = listener.Addr().String()
 	}
+	return addresses
 }
 
 // maxListenAttempts bounds the retries when another process takes a TCP port
@@ -106,7 +123,7 @@ const maxListenAttempts = 5
 func (c *Cluster) open() {
 	c.t.Helper()
 	for try := 1; ; try++ {
-		c.assignAddresses()
+		c.addresses = c.assignAddresses(c.nodes...)
 		err := c.startAll()
 		if err == nil {
 			break
@@ -114,7 +131,7 @@ func (c *Cluster) open() {
 		if c.network != nil || !errors.Is(err, syscall.EADDRINUSE) || try == maxListenAttempts {
 			c.t.Fatalf("locktest: %v", err)
 		}
-		// Data directories do not store addresses, so the retry can reuse them.
+		// The cluster has not bootstrapped, so the retry can reuse the directories.
 		if err := c.stopNodes(); err != nil {
 			c.t.Fatalf("locktest: %v", err)
 		}
@@ -161,7 +178,7 @@ func (c *Cluster) stopAll() error {
 
 // stopNodes kills all running nodes concurrently.
 func (c *Cluster) stopNodes() error {
-	nodes := append(c.Clients(), c.nodes...)
+	nodes := c.all()
 	errs := make([]error, len(nodes))
 	var stopping sync.WaitGroup
 	for i, n := range nodes {
@@ -175,15 +192,32 @@ func (c *Cluster) stopNodes() error {
 // there is no such node.
 func (c *Cluster) Node(i int) *Node {
 	c.t.Helper()
-	nodes := append(c.Nodes(), c.Clients()...)
+	nodes := c.all()
 	if i < 1 || i > len(nodes) {
 		c.t.Fatalf("locktest: no node %d in a cluster of %d", i, len(nodes))
 	}
 	return nodes[i-1]
 }
 
-// Nodes returns all members, ordered by ID.
-func (c *Cluster) Nodes() []*Node { return append([]*Node(nil), c.nodes...) }
+// Nodes returns all nodes except for clients, ordered by ID. It includes members that
+// were removed.
+func (c *Cluster) Nodes() []*Node { return slices.DeleteFunc(c.all(), (*Node).IsClient) }
+
+// AddNode starts a node with the next unused ID, an empty data directory and Config.Join.
+// To make it a member, pass its ID and address to [coordinator.Coordinator.AddMember].
+// The changes are as in [Node.Restart].
+func (c *Cluster) AddNode(changes ...func(*coordinator.Config)) *Node {
+	c.t.Helper()
+	members := c.Nodes()
+	n := c.add(&Node{})
+	peers := c.assignAddresses(n)
+	for _, member := range members {
+		peers[coordinator.NodeID(member.id)] = member.Address()
+	}
+	n.joinPeers = peers
+	n.Restart(changes...)
+	return n
+}
 
 // AddClient starts a client and returns it without waiting for a connection. The
 // client receives the next unused node ID, which the network fault methods accept.
@@ -193,19 +227,14 @@ func (c *Cluster) Nodes() []*Node { return append([]*Node(nil), c.nodes...) }
 // this package's TTL. Cluster, Seeds, Instance, TLS and Logger are also set.
 func (c *Cluster) AddClient(changes ...func(*coordinator.ClientConfig)) *Node {
 	c.t.Helper()
-	c.mu.Lock()
-	n := &Node{cluster: c, id: len(c.nodes) + len(c.clients) + 1, clock: newClock(c.t), clientChanges: changes}
-	c.clients = append(c.clients, n)
-	c.mu.Unlock()
+	n := c.add(&Node{client: true, clientChanges: changes})
 	n.Restart()
 	return n
 }
 
 // Clients returns all clients, ordered by ID.
 func (c *Cluster) Clients() []*Node {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return slices.Clone(c.clients)
+	return slices.DeleteFunc(c.all(), func(n *Node) bool { return !n.client })
 }
 
 // WaitReady calls [Node.WaitReady] on all running members concurrently and returns
@@ -216,7 +245,7 @@ func (c *Cluster) WaitReady(ctx context.Context) error {
 	var waiting sync.WaitGroup
 	for i, r := range running {
 		waiting.Go(func() {
-			if err := c.nodes[r.id-1].WaitReady(ctx); err != nil {
+			if err := c.Node(r.id).WaitReady(ctx); err != nil {
 				errs[i] = fmt.Errorf("node %d: %w", r.id, err)
 			}
 		})
@@ -228,7 +257,7 @@ func (c *Cluster) WaitReady(ctx context.Context) error {
 // running returns the running members, ordered by ID.
 func (c *Cluster) running() []*instance {
 	var all []*instance
-	for _, n := range c.nodes {
+	for _, n := range c.Nodes() {
 		if r := n.current(); r != nil {
 			all = append(all, r)
 		}
@@ -238,8 +267,9 @@ func (c *Cluster) running() []*instance {
 
 // String lists each member as running or stopped.
 func (c *Cluster) String() string {
-	parts := make([]string, len(c.nodes))
-	for i, n := range c.nodes {
+	nodes := c.Nodes()
+	parts := make([]string, len(nodes))
+	for i, n := range nodes {
 		state := "stopped"
 		if n.current() != nil {
 			state = "running"
@@ -288,7 +318,7 @@ func WithSeed(seed int64) Option { return func(o *options) { o.seed = seed } }
 // options are applied in order.
 //
 // change receives a Config with this package's ElectionTimeout, TTL and Groups.
-// Dir, Cluster, NodeID, Peers, TLS and Logger are also set.
+// Dir, Cluster, NodeID, Peers, TLS and Logger are also set, and MaxTTL is 24 hours.
 func WithConfig(change func(node int, cfg *coordinator.Config)) Option {
 	return func(o *options) { o.configure = append(o.configure, change) }
 }
@@ -299,7 +329,8 @@ func WithConfig(change func(node int, cfg *coordinator.Config)) Option {
 func WithSnapshotEntries(n uint64) Option { return func(o *options) { o.snapshotEntries = n } }
 
 // WithPlacement enables leader placement, which moves a group's leadership to the
-// node that uses it most, as in production. By default, leadership changes only
+// node that uses it most and balances the others, as in production.
+// By default, leadership changes only
 // on MoveLeader or when the leader stops or becomes unreachable.
 func WithPlacement() Option { return func(o *options) { o.placement = true } }
 

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+
+	"github.com/palisade-go/palisade/coordinator/internal/raftnode"
 )
 
 // Group returns the group that owns key. Groups are numbered from 1. It fails the
@@ -57,7 +59,11 @@ func (c *Cluster) leaderOf(group int) int {
 			latest = at
 		}
 	}
-	if !selfReported[latest] || votes[latest] <= len(c.nodes)/2 {
+	if !selfReported[latest] {
+		return 0
+	}
+	groups := c.Node(int(latest.leader)).Coordinator().Status().Membership.Groups
+	if group > len(groups) || votes[latest] <= len(groups[group-1].Voters)/2 {
 		return 0
 	}
 	return int(latest.leader)
@@ -118,8 +124,8 @@ type Dump struct {
 	Text  string // human-readable; equal on all replicas at the same index
 }
 
-// Dumps returns the state of a group's replica on each running node, ordered by
-// node ID. It fails the test if a replica cannot be read.
+// Dumps returns the state of a group's replica on each running node that has one,
+// ordered by node ID. It fails the test if a replica cannot be read.
 func (c *Cluster) Dumps(group int) []Dump {
 	c.t.Helper()
 	dumps, err := c.dumps(group)
@@ -133,6 +139,9 @@ func (c *Cluster) dumps(group int) ([]Dump, error) {
 	var dumps []Dump
 	for _, r := range c.running() {
 		index, text, err := r.controls.Dump(group)
+		if errors.Is(err, raftnode.ErrUnknownGroup) && group >= 1 && group <= r.groups {
+			continue
+		}
 		if err != nil {
 			return nil, fmt.Errorf("dump group %d on node %d: %w", group, r.id, err)
 		}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"os"
 	"slices"
 	"strconv"
 	"sync"
@@ -13,6 +14,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/diskspace"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/transport"
@@ -27,6 +29,8 @@ type Node struct {
 	clock    *Clock
 	diskFree atomic.Pointer[uint64] // set by SetDiskFree
 
+	joinPeers     map[coordinator.NodeID]string // set by AddNode
+	client        bool
 	clientChanges []func(*coordinator.ClientConfig)
 	// lifecycleMu serializes start and stop.
 	lifecycleMu sync.Mutex
@@ -44,7 +48,7 @@ type instance struct {
 	id          int
 	coordinator *coordinator.Coordinator
 	controls    hooks.Controls
-	groups      int // number of replicas
+	groups      int // 0 on a client
 }
 
 func (r *instance) close() error { return r.coordinator.Close() }
@@ -55,10 +59,26 @@ func (r *instance) kill() error { return r.controls.Kill() }
 func (n *Node) ID() int { return n.id }
 
 // IsClient reports whether the node was created by AddClient.
-func (n *Node) IsClient() bool { return n.id > len(n.cluster.nodes) }
+func (n *Node) IsClient() bool { return n.client }
 
 // Dir returns a member's data directory, which exists until the test ends.
 func (n *Node) Dir() string { return n.dir }
+
+// Address returns the address with which the node last started.
+func (n *Node) Address() string {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.address
+}
+
+// Wipe simulates a lost disk: it kills the node and deletes its data directory.
+func (n *Node) Wipe() {
+	n.cluster.t.Helper()
+	n.Kill()
+	if err := os.RemoveAll(n.dir); err != nil {
+		n.cluster.t.Fatalf("locktest: %v", err)
+	}
+}
 
 // Clock returns the node's clock, which persists across restarts.
 func (n *Node) Clock() *Clock { return n.clock }
@@ -89,7 +109,7 @@ func (n *Node) WaitReady(ctx context.Context) error {
 	}
 	return n.cluster.Await(ctx, "the member to use its own replicas", func() bool {
 		s := r.coordinator.Status()
-		return s.DiskErr != nil || !slices.ContainsFunc(s.Groups, func(g coordinator.GroupStatus) bool { return g.Via != s.NodeID })
+		return s.DiskErr != nil || !slices.ContainsFunc(s.Groups, func(g coordinator.GroupStatus) bool { return g.Hosted && g.Via != s.NodeID })
 	})
 }
 
@@ -184,7 +204,7 @@ func (n *Node) clientConfig() coordinator.ClientConfig {
 	cfg := coordinator.ClientConfig{
 		Cluster: "locktest", Instance: strconv.Itoa(n.id), TTL: TTL, Logger: c.opts.logger, TLS: transport.Insecure,
 	}
-	for _, member := range c.nodes {
+	for _, member := range c.Nodes() {
 		cfg.Seeds = append(cfg.Seeds, c.address(member.id))
 	}
 	for _, change := range n.clientChanges {
@@ -198,10 +218,13 @@ func (n *Node) config() coordinator.Config {
 	c := n.cluster
 	cfg := coordinator.Config{
 		Dir: n.dir, Cluster: "locktest", NodeID: coordinator.NodeID(n.id), Peers: maps.Clone(c.addresses),
-		ElectionTimeout: ElectionTimeout, TTL: TTL, Groups: Groups, Logger: c.opts.logger, TLS: transport.Insecure,
+		ElectionTimeout: ElectionTimeout, TTL: TTL, MaxTTL: backend.MaxTTL, Groups: Groups, Logger: c.opts.logger, TLS: transport.Insecure,
+	}
+	if n.joinPeers != nil {
+		cfg.Peers, cfg.Join = maps.Clone(n.joinPeers), true
 	}
 	switch {
-	case len(c.nodes) == 1:
+	case len(c.addresses) == 1:
 		cfg.ElectionTimeout = coordinator.DefaultSingleNodeElectionTimeout
 	case c.network == nil:
 		cfg.Listen = cfg.Peers[cfg.NodeID]
@@ -278,7 +301,7 @@ type Stats struct {
 // Stats returns the totals for all nodes since New.
 func (c *Cluster) Stats() Stats {
 	var sum Stats
-	for _, n := range c.nodes {
+	for _, n := range c.Nodes() {
 		sum = sum.plus(n.Stats())
 	}
 	return sum

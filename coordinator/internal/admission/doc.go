@@ -1,35 +1,35 @@
-// Package admission decides which peers a node may exchange Raft messages with.
-// Package transport performs the handshake itself.
+// Package admission keeps a node in contact with the other members, and decides which
+// of them it may exchange Raft messages with.
 //
-// Raft is safe only if nodes remember their votes and logs. A member that
-// restarts with an empty data directory, or with an old copy, could help a
-// minority elect a leader that lacks committed entries. Each node therefore
-// records every peer's directory ID and latest incarnation in identity.Peers, and
-// rejects a different directory or an older incarnation.
+// # Reports
 //
-// A peer that never saw the lost directory cannot detect the loss. A node with a
-// new directory therefore neither sends nor receives Raft messages until every
-// peer has accepted it:
+// A node has a stream to every member. It exchanges a catalog.Report with the peer
+// when either side changes, on demand, and periodically. The side with the newer
+// catalog passes it on. Any node with a valid certificate can take part, so the
+// same exchange serves to bootstrap a cluster, to join one, and to catch up.
 //
-//	new ---- accepted by every peer ----> admitted
-//	 |                                       |
-//	 +--------- permanently rejected --------+----> stopped
+// # Admission
+//
+// Raft is safe only if nodes remember their votes and logs. A member that restarts
+// with an empty data directory, or with an old copy, could help a minority elect a
+// leader that lacks committed entries. A Raft connection is therefore accepted only if
+// the catalog admits the peer's directory and no later start of that directory is on
+// record.
 //
 // # Invariants
 //
-//  1. A node accepts a peer only after the peer's record is durable.
-//  2. Every peer has a record of an admitted directory, so every peer rejects a
-//     member that has lost it.
-//  3. An admitted node receives frames only from a peer's latest incarnation.
+//  1. A node accepts a peer only after the record of its start is durable.
+//  2. A node receives Raft frames only from a peer's latest start.
+//  3. Rejecting a directory that is not in the catalog never stops the peer, because
+//     the catalog may be outdated.
 //
 // # Limitations
 //
 // Admission cannot detect:
 //
 //   - a copy taken while the node was running, such as a volume snapshot, which
-//     looks like the next incarnation;
-//   - an old copy, if the peer never saw a later incarnation (nodes probe all
-//     peers at startup and periodically to make this unlikely);
+//     looks like the next incarnation (package raftnode detects most of these);
+//   - an old copy, if the peer never saw a later incarnation;
 //   - two copies of a directory that run on opposite sides of a partition;
 //   - a virtual machine that is rolled back without restarting the process.
 package admission

@@ -4,21 +4,20 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
-	"maps"
-	"slices"
 	"sync"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/identity"
-	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
 
 // Handshake rejection codes, in addition to those of package transport. They are
 // part of the wire format and must not be renumbered.
 const (
-	// CodeDirectory means that the node previously used a different data directory.
+	// CodeDirectory means that the catalog does not admit the node's data directory.
 	CodeDirectory transport.Code = 257
 	// CodeStaleDataDir means that the node runs from an outdated copy of its data
 	// directory.
@@ -28,8 +27,6 @@ const (
 	CodeDuplicateNode transport.Code = 259
 	// CodeAddress means that a member's address leads to a different node.
 	CodeAddress transport.Code = 260
-	// CodeUnknownPeer means that the node is not a member.
-	CodeUnknownPeer transport.Code = 261
 	// CodeStorage means that the rejecting node could not persist its peer record.
 	CodeStorage transport.Code = 262
 	// CodeFailed means that the rejecting node has stopped or is closing.
@@ -38,281 +35,182 @@ const (
 
 // isPermanent reports whether a rejection with this code stops the rejected node.
 func isPermanent(code transport.Code) bool {
-	return code == CodeDirectory || code == CodeStaleDataDir || code == CodeDuplicateNode
+	return code == CodeStaleDataDir || code == CodeDuplicateNode
 }
 
-// Config configures a Gate. All fields are required.
+// Config configures a Gate. All fields are required. Except for Dial, its functions
+// must not block for long.
 type Config struct {
-	// Self identifies this node in handshakes.
-	Self transport.Hello
-	// Addresses holds the distinct addresses of all members, including this node.
-	Addresses map[statemachine.NodeID]string
-	// Peers persists the peer records.
-	Peers *identity.Peers
-	// RetryInterval is the delay after a failed probe, and ProbeInterval the delay
+	Identity *identity.Identity
+	// Addresses override those in the catalog. They are also the seeds of a node that is
+	// not a member.
+	Addresses map[catalog.NodeID]string
+	// Dial opens a stream that the peer passes to Gate.Serve.
+	Dial func(ctx context.Context, address string) (transport.Stream, error)
+	// RetryInterval is the delay after a failed exchange, and ProbeInterval the delay
 	// after a successful one.
 	RetryInterval, ProbeInterval time.Duration
-	// Explain converts a rejection into an error for the log.
+
+	// OnCatalog receives a peer's catalog, which may be old or from another cluster.
+	OnCatalog func(*catalog.Catalog)
+	// OnChange is called when a peer's report or address changes.
+	OnChange func()
+	// OnRejected is called when a peer proves that this node's directory is a copy.
+	OnRejected func(*transport.RejectedError)
+	// Explain converts a rejection into the error that the Gate logs and reports.
 	Explain func(*transport.RejectedError) error
-	// Logger receives changes in peer connectivity. It must not block.
-	Logger *slog.Logger
-	// Fail is called at most once, when a peer rejects this node permanently.
-	Fail func(*transport.RejectedError)
+	Logger  *slog.Logger
 }
 
-// Gate enforces admission for one node. It is safe for concurrent use.
+// Gate exchanges reports and enforces admission for one node. It is safe for
+// concurrent use.
 type Gate struct {
 	cfg    Config
-	nodeAt map[string]statemachine.NodeID // by address
+	node   catalog.NodeID
+	ctx    context.Context // canceled by Stop
+	cancel context.CancelFunc
+	wg     sync.WaitGroup
 
-	admitted chan struct{} // closed once every peer has accepted this node
-	stopped  chan struct{} // closed by Stop
-	stop     sync.Once
+	mu    sync.RWMutex
+	self  catalog.Report
+	peers map[catalog.NodeID]*peer
 
-	mu    sync.Mutex
-	peers map[statemachine.NodeID]*peer // all but this node
+	receiving sync.RWMutex      // held while raft handles a frame
+	raft      transport.Handler // nil while Raft is not running
 }
 
-// peer is the connectivity state of another member.
-type peer struct {
-	accepted   bool      // the last dial succeeded
-	err        error     // error of the last dial
-	since      time.Time // when dials began to fail, or zero
-	logged     bool      // the failure has been logged
-	advertised string    // address that the peer last advertised
-	address    string    // configured address
-}
-
-// annotate adds the peer's advertised address to a dial error if it differs from
-// the configured one. The caller holds Gate.mu.
-func (p *peer) annotate(err error) error {
-	if err == nil || p.advertised == "" || p.advertised == p.address {
-		return err
-	}
-	return fmt.Errorf("%w (peer advertises address %s)", err, p.advertised)
-}
-
-// New returns a Gate. It allows Raft traffic immediately if the data directory
-// was admitted in an earlier run.
-func New(cfg Config) *Gate {
-	g := &Gate{
-		cfg: cfg, nodeAt: map[string]statemachine.NodeID{}, admitted: make(chan struct{}), stopped: make(chan struct{}),
-		peers: map[statemachine.NodeID]*peer{},
-	}
-	for node, address := range cfg.Addresses {
-		g.nodeAt[address] = node
-		if uint64(node) != cfg.Self.Node {
-			g.peers[node] = &peer{address: address}
-		}
-	}
-	if cfg.Peers.Admitted() {
-		close(g.admitted)
-	}
+// New returns a Gate for a node with the given report. It contacts no peer until
+// Publish is called.
+func New(cfg Config, self catalog.Report) *Gate {
+	g := &Gate{cfg: cfg, node: cfg.Identity.State().Node, self: self, peers: map[catalog.NodeID]*peer{}}
+	g.ctx, g.cancel = context.WithCancel(context.Background())
 	return g
 }
 
-// Endpoint returns this node's transport endpoint, which checks peers during the
-// handshake.
-func (g *Gate) Endpoint() transport.Endpoint {
-	return transport.Endpoint{Self: g.cfg.Self, Admit: g.admit}
+// Stop permanently ends all traffic to and from this node. It does not block. Open
+// Raft connections fail on their next frame.
+func (g *Gate) Stop() { g.cancel() }
+
+// Close stops the Gate and waits for its goroutines. It must not overlap Publish.
+func (g *Gate) Close() {
+	g.Stop()
+	g.wg.Wait()
 }
 
-// Admitted reports whether every peer has accepted this node's directory.
-func (g *Gate) Admitted() bool { return isClosed(g.admitted) }
-
-// isStopped reports whether Stop has been called.
-func (g *Gate) isStopped() bool { return isClosed(g.stopped) }
-
-func isClosed(c <-chan struct{}) bool {
-	select {
-	case <-c:
-		return true
-	default:
-		return false
+// Admit implements transport.Endpoint.Admit for Raft connections. Directory IDs are
+// random, so it also rejects the members of other clusters.
+func (g *Gate) Admit(p transport.Peer) error {
+	node, dir := catalog.NodeID(p.Node), identity.DirectoryID(p.Directory)
+	if node == g.node || !g.cfg.Identity.State().Catalog.Admits(node, dir) {
+		return reject(CodeDirectory, "data directory %s of node %d is not in the catalog", dir, node)
 	}
-}
-
-// admit checks a peer whose certificate and cluster ID the transport has
-// verified. It persists the peer's record before accepting it.
-func (g *Gate) admit(p transport.Peer) error {
-	node := statemachine.NodeID(p.Node)
-	if expected, known := g.nodeAt[p.Address]; !p.Accepted && known && expected != node {
-		return reject(CodeAddress, "address %s of node %d leads to node %d", p.Address, expected, node)
-	}
-	if g.peers[node] == nil {
-		if p.Node == g.cfg.Self.Node {
-			return g.rejectOwnID(p)
-		}
-		return reject(CodeUnknownPeer, "node %d is not a member", node)
-	}
-	if g.isStopped() {
-		return reject(CodeFailed, "node %d has stopped permanently", g.cfg.Self.Node)
-	}
-	if p.Accepted {
-		g.mu.Lock()
-		g.peers[node].advertised = p.Address
-		g.mu.Unlock()
-	}
-	record := peerRecord(p)
-	err := g.cfg.Peers.Record(node, record, func(before identity.PeerRecord, known bool) error {
-		if !known {
-			return nil
-		}
-		return checkRecord(node, before, record)
-	})
-	var rejected *transport.RejectedError
-	switch {
-	case errors.Is(err, identity.ErrClosed):
-		return reject(CodeFailed, "node %d is closing", g.cfg.Self.Node)
-	case err != nil && !errors.As(err, &rejected):
-		g.cfg.Logger.Error("cannot persist peer record", "peer", node, "err", err)
-		return reject(CodeStorage, "cannot persist peer record: %w", err)
-	}
-	return err
-}
-
-// rejectOwnID rejects a peer that has this node's ID. It may be this process,
-// reached through a peer's address.
-func (g *Gate) rejectOwnID(p transport.Peer) error {
-	self := g.cfg.Self
-	switch {
-	case p.BootID == self.BootID:
-		return reject(CodeAddress, "node %d connected to itself", self.Node)
-	case p.Directory != self.Directory:
-		return reject(CodeAddress, "node %d is already running here with a different data directory", self.Node)
-	}
-	return reject(CodeDuplicateNode, "node %d is already running here from a copy of the same data directory", self.Node)
-}
-
-// checkRecord verifies that a peer's current identity is consistent with its
-// stored record.
-func checkRecord(node statemachine.NodeID, before, now identity.PeerRecord) error {
-	switch {
-	case now.Directory != before.Directory:
-		return reject(CodeDirectory, "node %d changed its data directory from %s to %s", node, before.Directory, now.Directory)
-	case now.Incarnation < before.Incarnation:
-		return reject(CodeStaleDataDir, "node %d runs from an old copy of its data directory: incarnation %d is older than %d",
-			node, now.Incarnation, before.Incarnation)
-	case now.Incarnation == before.Incarnation && now.BootID != before.BootID:
-		return reject(CodeDuplicateNode, "incarnation %d of node %d was used by another process with a copy of the same data directory",
-			before.Incarnation, node)
+	if r := g.checkStart(node, dir, identity.Start{Incarnation: p.Incarnation, BootID: p.BootID}); r != nil {
+		return r
 	}
 	return nil
 }
 
-func reject(code transport.Code, format string, args ...any) error {
+// checkStart durably records a start of an admitted directory, or rejects it.
+func (g *Gate) checkStart(node catalog.NodeID, dir catalog.DirectoryID, start identity.Start) (rejected *transport.RejectedError) {
+	if g.ctx.Err() != nil {
+		return reject(CodeFailed, "node %d has stopped", g.node)
+	}
+	if s := g.cfg.Identity.State(); s.Peers[dir] == start || !s.Catalog.Admits(node, dir) {
+		return nil
+	}
+	err := g.cfg.Identity.Update(func(s *identity.State) bool {
+		switch before := s.Peers[dir]; {
+		case start == before:
+		case start.Incarnation < before.Incarnation:
+			rejected = reject(CodeStaleDataDir, "node %d runs from an old copy of its data directory: incarnation %d is older than %d",
+				node, start.Incarnation, before.Incarnation)
+		case start.Incarnation == before.Incarnation:
+			rejected = reject(CodeDuplicateNode, "incarnation %d of node %d was used by another process with a copy of the same data directory",
+				before.Incarnation, node)
+		default:
+			s.SetPeer(dir, start)
+			return true
+		}
+		return false
+	})
+	if err != nil {
+		g.cfg.Logger.Error("cannot persist peer record", "peer", node, "err", err)
+		return reject(CodeStorage, "cannot persist peer record: %w", err)
+	}
+	return rejected
+}
+
+func reject(code transport.Code, format string, args ...any) *transport.RejectedError {
 	err := fmt.Errorf(format, args...)
 	return &transport.RejectedError{Code: code, Reason: err.Error(), Err: err}
 }
 
-// checkCurrent returns an error unless from is the peer's latest incarnation.
-func (g *Gate) checkCurrent(from transport.Peer) error {
-	record, known := g.cfg.Peers.Lookup(statemachine.NodeID(from.Node))
-	if !known || record.BootID != from.BootID || record.Directory != from.Directory {
-		return fmt.Errorf("admission: %s superseded by a newer incarnation", from)
+var (
+	errStopped    = errors.New("admission: node stopped")
+	errNotStarted = errors.New("admission: Raft is not running")
+)
+
+// Receive implements transport.Handler for the node's listener.
+func (g *Gate) Receive(from transport.Peer, kind transport.Kind, frame []byte) error {
+	g.receiving.RLock()
+	defer g.receiving.RUnlock()
+	switch s := g.cfg.Identity.State(); {
+	case g.ctx.Err() != nil:
+		return errStopped
+	case s.Peers[identity.DirectoryID(from.Directory)].BootID != from.BootID:
+		return fmt.Errorf("admission: %s has restarted or was removed", from)
+	case g.raft == nil || s.Started == 0: // a replica must not vote before its start is on record
+		return errNotStarted
 	}
-	return nil
+	return g.raft.Receive(from, kind, frame)
 }
 
-// recordDial records the result of a dial and logs changes. It ignores a canceled
-// dial, which says nothing about the peer.
-func (g *Gate) recordDial(address string, err error) {
-	if errors.Is(err, context.Canceled) {
-		return
-	}
-	g.mu.Lock()
-	p := g.peers[g.nodeAt[address]]
-	if p == nil {
-		g.mu.Unlock()
-		return
-	}
-	before := *p
-	p.accepted, p.err = err == nil, err
-	switch {
-	case err == nil:
-		p.since, p.logged = time.Time{}, false
-	case before.err == nil:
-		p.since = time.Now()
-	}
-	var was, rejected *transport.RejectedError
-	wasRejected, isRejected := errors.As(before.err, &was), errors.As(err, &rejected)
-	unreachable := err != nil && !isRejected && !p.logged && time.Since(p.since) >= unreachableLogDelay
-	p.logged = p.logged || unreachable || isRejected
-	reason := p.annotate(err)
-	g.mu.Unlock()
+// Network returns the network for Raft. It dials through inner, and receives the frames
+// that pass g.Receive. The listener on inner is separate because it starts earlier.
+func (g *Gate) Network(inner transport.Network) transport.Network { return raftNetwork{g, inner} }
 
-	log := g.cfg.Logger.With("peer", g.nodeAt[address], "address", address)
-	switch {
-	case isRejected && (!wasRejected || was.Code != rejected.Code || was.ByPeer != rejected.ByPeer):
-		log.Warn("peer handshake rejected", "err", g.cfg.Explain(rejected))
-	case unreachable:
-		if !g.cfg.Peers.Admitted() {
-			reason = fmt.Errorf("%w; a new node must reach all peers before it can start", reason)
-		}
-		log.Warn("peer unreachable", "err", reason)
-	case err == nil && before.logged:
-		log.Info("peer connection restored")
-	}
-	if isRejected && rejected.ByPeer && isPermanent(rejected.Code) && g.trusts(rejected.Peer) && g.Stop() {
-		g.cfg.Fail(rejected)
-	}
+type raftNetwork struct {
+	gate  *Gate
+	inner transport.Network
 }
 
-// Stop permanently blocks all Raft traffic to and from this node. Open
-// connections fail on their next frame. Stop reports whether this was the first
-// call.
-func (g *Gate) Stop() (first bool) {
-	g.stop.Do(func() {
-		close(g.stopped)
-		first = true
-	})
-	return first
+// Listen implements transport.Network.
+func (n raftNetwork) Listen(_ string, h transport.Handler) (io.Closer, error) {
+	n.gate.receiving.Lock()
+	defer n.gate.receiving.Unlock()
+	n.gate.raft = h
+	return n, nil
 }
 
-// unreachableLogDelay keeps a normal restart of a peer from being logged.
-const unreachableLogDelay = 10 * time.Second
+// Close reverses Listen.
+func (n raftNetwork) Close() error {
+	_, err := n.Listen("", nil)
+	return err
+}
 
-// trusts reports whether a permanent rejection by p should stop this node. A peer
-// at the wrong address, or with a lost or outdated directory, has unreliable
-// records and must not stop a healthy node.
-func (g *Gate) trusts(p transport.Peer) bool {
-	node := statemachine.NodeID(p.Node)
-	if node != g.nodeAt[p.Address] {
-		return false
+// Dial implements transport.Network.
+func (n raftNetwork) Dial(ctx context.Context, from, to string, kind transport.Kind) (transport.Conn, error) {
+	if n.gate.ctx.Err() != nil {
+		return nil, errStopped
 	}
-	before, known := g.cfg.Peers.Lookup(node)
-	return !known || checkRecord(node, before, peerRecord(p)) == nil
-}
-
-func peerRecord(p transport.Peer) identity.PeerRecord {
-	return identity.PeerRecord{Directory: p.Directory, Incarnation: statemachine.Incarnation(p.Incarnation), BootID: p.BootID}
-}
-
-// Unreachable reports whether the last dial to a peer failed.
-func (g *Gate) Unreachable(node statemachine.NodeID) bool {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	p := g.peers[node]
-	return p != nil && p.err != nil
-}
-
-// PeerState is the result of the last dial to a peer.
-type PeerState struct {
-	Node statemachine.NodeID
-	// Accepted is true if the last dial succeeded.
-	Accepted bool
-	// Err is the error of the last dial. It is nil before the first dial.
-	Err error
-}
-
-// PeerStates returns the state of every peer, ordered by node ID.
-func (g *Gate) PeerStates() []PeerState {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	all := make([]PeerState, 0, len(g.peers))
-	for _, node := range slices.Sorted(maps.Keys(g.peers)) {
-		p := g.peers[node]
-		all = append(all, PeerState{node, p.accepted, p.annotate(p.err)})
+	conn, err := n.inner.Dial(ctx, from, to, kind)
+	n.gate.observeDial(to, err)
+	if err != nil {
+		return nil, err
 	}
-	return all
+	return raftConn{conn, n.gate}, nil
+}
+
+// raftConn fails sends after Gate.Stop.
+type raftConn struct {
+	transport.Conn
+	gate *Gate
+}
+
+// Send implements transport.Conn.
+func (c raftConn) Send(frame []byte) error {
+	if c.gate.ctx.Err() != nil {
+		return errStopped
+	}
+	return c.Conn.Send(frame)
 }

@@ -7,9 +7,12 @@ package backend
 
 import (
 	"context"
+	"errors"
+	"slices"
 	"strings"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -24,6 +27,10 @@ type Reader interface {
 	// while fn runs.
 	Scan(ctx context.Context, group statemachine.GroupID, maxWaiters int, fn func(Key) bool) error
 
+	// Admin describes the cluster or changes its membership. A refused change is not an
+	// error, so the caller may retry after any error.
+	Admin(ctx context.Context, r AdminRequest) (AdminResult, error)
+
 	// Accepting returns an error if the member is low on disk space. It is cheap
 	// enough to call for every request.
 	Accepting() error
@@ -37,19 +44,15 @@ type Proposer interface {
 	Propose(group statemachine.GroupID, batch []byte, timeout time.Duration, done func(error))
 }
 
-// Host is the part of a member that a client does not have: a replica of each
-// group. Its methods are safe for concurrent use once Start has returned.
+// Host is the part of a member that a client does not have: its replicas.
+// Its methods are safe for concurrent use once Start has returned.
 type Host interface {
 	Reader
 	Proposer
 
-	// Cluster describes the cluster. It may be called before Start.
-	Cluster() Cluster
-
-	// Start begins delivering each group's changes to its Sink, possibly before
-	// Start returns. It arranges for onFatal to be called if the cluster rejects
-	// this node permanently. Close must be called even if Start fails.
-	Start(sink func(statemachine.GroupID) Sink, onFatal func(error)) error
+	// Start begins to call l, possibly before Start returns. Close must be called even if
+	// Start fails.
+	Start(l Listener) error
 
 	// Health returns the last known state of the node without blocking.
 	Health() Health
@@ -60,6 +63,12 @@ type Host interface {
 	// Close releases all resources. No Sink is called after it returns.
 	Close() error
 
+	// Membership returns the last known state of the cluster without blocking. It is zero
+	// until the node has a catalog.
+	Membership() catalog.Status
+
+	// HasReplica reports whether the node has a replica of the group.
+	HasReplica(statemachine.GroupID) bool
 	// Status returns the state of the group's replica.
 	Status(statemachine.GroupID) GroupStatus
 
@@ -79,6 +88,22 @@ type Host interface {
 	Resign(ctx context.Context)
 }
 
+// Listener receives the changes of a Host. Its methods must not block.
+type Listener interface {
+	// SetCluster is called once the node has joined a cluster, and after each change.
+	SetCluster(Cluster)
+	// Sink returns the receiver of a group's changes. It is called after SetCluster.
+	Sink(statemachine.GroupID) Sink
+	// Fail reports that the node must stop.
+	Fail(error)
+}
+
+// Errors that package coordinator exports.
+var (
+	ErrClusterChanged = errors.New("cluster was rebuilt")
+	ErrRemoved        = errors.New("member was removed")
+)
+
 // Sink receives one group's changes. Its methods are called one at a time and
 // must not block, because they run on workers that all groups share.
 type Sink interface {
@@ -95,18 +120,33 @@ type Sink interface {
 	Leader(LeaderInfo)
 }
 
-// Cluster holds the settings that a process needs in order to take locks.
+// Cluster is the part of the catalog that a process needs in order to take locks.
 type Cluster struct {
-	ID              [32]byte // hash of the bootstrap config
+	ID              catalog.ClusterID
 	Epoch           uint64
 	Groups          int
 	ElectionTimeout time.Duration
-	Members         map[statemachine.NodeID]string // addresses
+	MaxTTL          time.Duration
+
+	// The remaining fields can change.
+	Version    uint64
+	Recovering bool                           // the recovery wait has not ended
+	Members    map[statemachine.NodeID]string // addresses
+	Placement  []Placement                    // indexed by group - 1
 }
+
+// Placement lists the members that have a replica of a group.
+type Placement struct {
+	Stable   []statemachine.NodeID
+	Changing []statemachine.NodeID // joining or leaving
+}
+
+// All returns both lists.
+func (p Placement) All() []statemachine.NodeID { return slices.Concat(p.Stable, p.Changing) }
 
 // Limits on the settings of a cluster and on its requests.
 const (
-	MaxGroups          = 256
+	MaxGroups          = catalog.MaxGroups
 	MinElectionTimeout = 100 * time.Millisecond
 	MaxElectionTimeout = time.Minute
 	MaxTTL             = 24 * time.Hour
@@ -115,7 +155,7 @@ const (
 // Valid reports whether the settings are within their limits.
 func (c Cluster) Valid() bool {
 	_, zero := c.Members[0]
-	return !zero && c.Groups >= 1 && c.Groups <= MaxGroups &&
+	return !zero && c.Groups >= 1 && c.Groups <= MaxGroups && len(c.Placement) == c.Groups &&
 		c.ElectionTimeout >= MinElectionTimeout && c.ElectionTimeout <= MaxElectionTimeout
 }
 
@@ -180,6 +220,21 @@ type Result struct {
 	Position int
 }
 
+// AdminRequest is the argument of Reader.Admin.
+type AdminRequest struct {
+	// Change is the change to commit. If it is zero, the cluster is only described.
+	Change catalog.Change
+	// Stale makes the member describe its own copy of the catalog. Otherwise it needs a
+	// replica and a quorum of catalog.StorageGroup.
+	Stale bool
+}
+
+// AdminResult is the result of Reader.Admin.
+type AdminResult struct {
+	Status  catalog.Status // set unless there was a change
+	Refused *catalog.Error
+}
+
 // Key is the state of a key that has a holder or waiters.
 type Key struct {
 	statemachine.KeySummary
@@ -207,6 +262,7 @@ type Health struct {
 	Clients       int    // connected clients
 	DiskFreeBytes uint64 // 0 if unknown
 	Admitted      bool   // the node may exchange Raft messages
+	MemberErr     error  // why it may not
 	Peers         []Peer // sorted by ID
 }
 

@@ -33,7 +33,7 @@ type Env struct {
 	// SnapshotEntries is the number of log entries between snapshots.
 	SnapshotEntries uint64
 	// DisablePlacement stops the node from requesting leadership of the groups that
-	// it uses most.
+	// it uses most, and from balancing leaders.
 	DisablePlacement bool
 	// Gauge reports free disk space.
 	Gauge diskspace.Gauge
@@ -44,6 +44,9 @@ type Env struct {
 	// OnChange is called after the process sees an entry, a snapshot or a leader
 	// change, and when a route changes. It must not block.
 	OnChange func()
+	// OnStep is called before each step of a membership change, with a catalog.Action or
+	// "update catalog". It may block, but Close waits for it.
+	OnStep func(step string)
 	// OnOpen receives the node's Controls before Open or Connect returns.
 	OnOpen func(Controls)
 }
@@ -95,6 +98,9 @@ func From(ctx context.Context) Env {
 	}
 	if env.Gauge == nil {
 		env.Gauge = diskspace.Free
+	}
+	if env.OnStep == nil {
+		env.OnStep = func(string) {}
 	}
 	if env.OnChange == nil {
 		env.OnChange = func() {}

@@ -1,6 +1,6 @@
-// Package host implements backend.Host with a local replica of every group.
-// It owns the data directory, the stores, the network, the Raft node and the
-// server for clients.
+// Package host implements backend.Host with local replicas. It owns the data
+// directory, the stores, the network, the Raft node and the server for clients. It
+// also carries out the membership changes that package catalog computes.
 package host
 
 import (
@@ -9,20 +9,21 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"maps"
 	"path/filepath"
-	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/admission"
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/diskspace"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/identity"
 	"github.com/palisade-go/palisade/coordinator/internal/raftnode"
 	"github.com/palisade-go/palisade/coordinator/internal/relay"
-	"github.com/palisade-go/palisade/coordinator/internal/routing"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/statemachine/pebblestore"
 	"github.com/palisade-go/palisade/transport"
@@ -31,8 +32,8 @@ import (
 // CloseTimeout is how long Close waits for Dragonboat to stop.
 const CloseTimeout = raftnode.CloseTimeout
 
-// ErrInvalid is returned when the Raft node rejects the configuration.
-var ErrInvalid = raftnode.ErrInvalid
+// ErrRolledBack means that the data directory is an old copy.
+var ErrRolledBack = raftnode.ErrRolledBack
 
 // Config configures a Host. It mirrors a validated coordinator.Config.
 type Config struct {
@@ -44,8 +45,8 @@ type Config struct {
 	Listen          string // empty if the node has no network
 	ClientLimits    relay.Limits
 	TLS             transport.TLS
-	Groups          int
-	Epoch           uint64
+	Bootstrap       catalog.Bootstrap
+	Join            bool
 	ElectionTimeout time.Duration
 	Logger          *slog.Logger // must not block
 	Env             hooks.Env
@@ -58,25 +59,49 @@ type Config struct {
 // Host runs the local replicas. It implements backend.Host.
 type Host struct {
 	cfg   Config
+	log   *slog.Logger
 	id    *identity.Identity
 	store *pebblestore.Store
-	relay *relay.Server
+
+	ctx      context.Context // canceled by Disconnect
+	cancel   context.CancelFunc
+	loops    sync.WaitGroup
+	changed  wait.Signal // wakes the loops
+	draining atomic.Bool
+
 	// Set by Start.
-	node        *raftnode.Node
-	startErr    error
-	gate        *admission.Gate // nil if the node has no network
-	network     io.Closer       // nil if a test supplied the network
-	stopProbing func()
-	dialer      transport.StreamDialer
-	started     atomic.Bool
+	listener backend.Listener
+	gate     *admission.Gate
+	network  transport.Network
+	dialer   transport.StreamDialer
+	closers  []io.Closer // the network listener, then the network
+
+	// Set by startRaft, once the node has the catalog of a running cluster.
+	raft     atomic.Pointer[raftnode.Node]
+	relay    atomic.Pointer[relay.Server]
+	raftErr  error
+	raftTime clock.Instant // valid once raft is set
+
+	mu       sync.Mutex
+	offered  *catalog.Catalog // the best catalog received so far
+	cluster  backend.Cluster  // as last published
+	progress map[statemachine.GroupID]catalog.ReplicaReport
 }
+
+// node returns the Raft node. It is nil, and so has no replicas, until startRaft.
+func (h *Host) node() *raftnode.Node { return h.raft.Load() }
 
 // Open locks the data directory and opens the state store, creating both if
 // necessary. It does not contact other nodes.
 func Open(ctx context.Context, cfg Config) (*Host, error) {
-	h := &Host{cfg: cfg, stopProbing: func() {}}
+	h := &Host{cfg: cfg, log: cfg.Logger.With("node", cfg.Node), progress: map[statemachine.GroupID]catalog.ReplicaReport{}}
 
 	// These checks come first so that a failure leaves the directory untouched.
+	if !identity.Exists(cfg.Dir) {
+		if err := h.checkState(identity.State{}); err != nil {
+			return nil, err
+		}
+	}
 	if err := raftnode.Preflight(); err != nil {
 		return nil, err
 	}
@@ -88,79 +113,118 @@ func Open(ctx context.Context, cfg Config) (*Host, error) {
 	}
 
 	var err error
-	h.id, err = identity.Open(cfg.Dir, cfg.Node, identity.Bootstrap{
-		Cluster: cfg.Cluster, Members: slices.Sorted(maps.Keys(cfg.Peers)), Groups: cfg.Groups,
-		Slots: routing.Slots, Hash: routing.Hash, Epoch: cfg.Epoch, Engine: raftnode.EngineConstants,
-	})
-	if err != nil {
+	if h.id, err = identity.Open(cfg.Dir, cfg.Cluster, cfg.Node, cfg.Bootstrap); err != nil {
 		return nil, err
 	}
-	if h.id.JustMigrated {
-		cfg.Logger.Warn("data directory migrated to a new epoch; a cluster that replaces this one needs a higher Config.Epoch",
-			"node", cfg.Node, "epoch", h.id.Bootstrap.Epoch, "archive", filepath.Join(cfg.Dir, identity.ArchiveDir))
+	if h.id.Archive != "" {
+		h.log.Warn("archived the previous data; continuing with an empty data directory", "archive", h.id.Archive)
+	}
+	if err := h.checkState(h.id.State()); err != nil {
+		return nil, errors.Join(err, h.id.Close())
 	}
 	h.store, err = pebblestore.Open(filepath.Join(cfg.Dir, identity.MachinesDir), pebblestore.Options{FS: cfg.Env.StoreFS, Logger: cfg.Logger})
 	if err != nil {
 		return nil, errors.Join(directoryError(cfg.Dir, err), h.id.Close())
 	}
-	h.relay = relay.NewServer(h, h.Cluster(), cfg.ClientLimits, cfg.Logger.With("node", cfg.Node))
+	h.ctx, h.cancel = context.WithCancel(context.Background())
 	return h, nil
 }
 
-// Cluster implements backend.Host.
-func (h *Host) Cluster() backend.Cluster {
-	b := h.id.Bootstrap
-	return backend.Cluster{ID: b.Sum(), Epoch: b.Epoch, Groups: b.Groups, ElectionTimeout: h.cfg.ElectionTimeout, Members: h.cfg.Peers}
+// checkState returns an error if the node cannot start with this state.
+func (h *Host) checkState(s identity.State) error {
+	switch peers := len(h.cfg.Peers); {
+	case s.Catalog == nil && h.cfg.Join && peers == 1:
+		return catalog.ErrInvalid.Errorf("Join is set and the data directory is empty, so Peers must list another member")
+	case s.Catalog == nil && !h.cfg.Join && peers == 2:
+		return catalog.ErrInvalid.Errorf("Peers has 2 members: a new cluster needs 1 or at least 3; to join an existing one, set Join")
+	case s.Catalog == nil:
+		return nil
+	case s.SupersededBy != 0:
+		return fmt.Errorf("%w: cluster %v was recovered as %v without this data directory: to rejoin, empty %s",
+			backend.ErrClusterChanged, s.Catalog.ID, s.SupersededBy, h.cfg.Dir)
+	case s.Bound && !s.Admitted():
+		return h.memberErr(s)
+	case h.cfg.Listen == "" && len(s.Catalog.Members) > 1:
+		return catalog.ErrInvalid.Errorf("the cluster has %d members, so Peers and TLS must be set", len(s.Catalog.Members))
+	}
+	return checkMachineVersion(s.Catalog)
 }
 
-// Start implements backend.Host.
-func (h *Host) Start(sink func(statemachine.GroupID) backend.Sink, onFatal func(error)) error {
-	network, err := h.openNetwork(onFatal)
-	if err != nil {
-		return err
+func checkMachineVersion(c *catalog.Catalog) error {
+	if c.MachineVersion > statemachine.CurrentVersion {
+		return fmt.Errorf("%w: the cluster needs machine version %d, this binary supports %d: upgrade it",
+			identity.ErrFormat, c.MachineVersion, statemachine.CurrentVersion)
 	}
-	if h.node, h.startErr = raftnode.Open(h.nodeConfig(network, sink)); h.startErr != nil {
-		return directoryError(h.cfg.Dir, h.startErr)
-	}
-	// Admission comes last, so an admitted directory always has Raft logs.
-	if h.gate == nil {
-		return h.id.Peers.Admit()
-	}
-	h.started.Store(true)
-	h.startProbing(network)
 	return nil
 }
 
-func (h *Host) nodeConfig(network transport.Network, sink func(statemachine.GroupID) backend.Sink) raftnode.Config {
-	cfg, bootstrap := h.cfg, h.id.Bootstrap
-	if h.gate != nil {
-		network = h.gate.Network(network)
+// Start implements backend.Host. If the node needs no peer to obtain a catalog, Start
+// also starts the replicas, so that it can return their errors.
+func (h *Host) Start(l backend.Listener) error {
+	h.listener = l
+	if err := h.openNetwork(); err != nil {
+		return err
 	}
-	listen := cfg.Listen
-	if !h.usesTCP() {
-		listen = cfg.Peers[cfg.Node]
+	if err := h.updateCatalog(); err != nil {
+		return err
 	}
+	if c := h.id.State().Catalog; c.Bootstrapped() {
+		if err := h.startRaft(c); err != nil {
+			return h.recordFailure(err)
+		}
+	}
+	h.loop(h.catalogLoop())
+	h.loop(h.replicaLoop())
+	h.loop(func() bool {
+		h.publish()
+		return false
+	})
+	return nil
+}
+
+// startRaft starts the replicas, the server for clients and the membership loops.
+func (h *Host) startRaft(c *catalog.Catalog) error {
+	h.log.Info("starting replicas", "cluster_id", c.ID.String(), "epoch", c.Epoch, "members", len(c.Members), "groups", len(c.Groups), "recovery_wait", c.Wait)
+	if b := h.cfg.Bootstrap; (!h.cfg.Join || b.Groups > 1) && (b.Groups != len(c.Groups) || b.Replicas != c.Replicas || b.MaxTTL != c.MaxTTL) {
+		h.log.Warn("Groups, Replicas and MaxTTL are fixed at bootstrap; using the cluster's values", "groups", len(c.Groups), "replicas", c.Replicas, "max_ttl", c.MaxTTL)
+	}
+	h.relay.Store(relay.NewServer(h, h.describe(c), h.cfg.ClientLimits, h.log))
+	h.publish()
+	node, err := raftnode.Open(h.nodeConfig(c))
+	if h.raftErr = err; err != nil {
+		return err
+	}
+	h.raftTime = h.cfg.Env.Clock.Now()
+	h.raft.Store(node)
+	h.loop(h.plan)
+	for i := range c.Groups {
+		h.loop((&reconciler{Host: h, group: statemachine.GroupID(i + 1)}).step)
+	}
+	if !h.cfg.Env.DisablePlacement {
+		h.loops.Go(h.balanceLeaders)
+	}
+	return h.recordStarted(c)
+}
+
+func (h *Host) nodeConfig(c *catalog.Catalog) raftnode.Config {
+	cfg, s := h.cfg, h.id.State()
 	return raftnode.Config{
-		Node:         cfg.Node,
-		Owner:        cfg.Owner,
-		Members:      bootstrap.Members,
-		Groups:       cfg.Groups,
-		Dir:          filepath.Join(h.id.Dir, identity.RaftDir),
-		DeploymentID: bootstrap.DeploymentID(),
-		HostID:       func(n statemachine.NodeID) string { return identity.HostID(cfg.Cluster, n) },
-		Resolve:      h.resolve,
-		Address:      cfg.Peers[cfg.Node],
-		Listen:       listen,
-		Unreachable:  func(n statemachine.NodeID) bool { return h.gate != nil && h.gate.Unreachable(n) },
-		Network:      network,
-		Store:        h.store,
-		Bootstrap: func(g statemachine.GroupID) statemachine.Bootstrap {
-			return statemachine.Bootstrap{Group: g, Epoch: bootstrap.Epoch}
-		},
-		Bootstrapped:    h.id.Peers.Admitted(),
+		Node:            cfg.Node,
+		Owner:           cfg.Owner,
+		Catalog:         c,
+		Directory:       s.Directory,
+		Started:         s.Started,
+		Dir:             filepath.Join(h.id.Dir, identity.RaftDir),
+		Resolve:         h.gate.Resolve,
+		Address:         cfg.Peers[cfg.Node],
+		Unreachable:     h.gate.Unreachable,
+		Network:         h.gate.Network(h.network),
+		Store:           h.store,
 		ElectionTimeout: cfg.ElectionTimeout,
 		Logger:          cfg.Logger,
-		Sink:            sink,
+		Sink:            h.listener.Sink,
+		OnChange:        h.changed.Broadcast,
+		OnRollback:      h.fail,
 		Clock:           cfg.Env.Clock,
 		SnapshotEntries: cfg.Env.SnapshotEntries,
 		Gauge:           cfg.Env.Gauge,
@@ -169,20 +233,61 @@ func (h *Host) nodeConfig(network transport.Network, sink func(statemachine.Grou
 	}
 }
 
+// fail stops the node after a fatal error.
+func (h *Host) fail(err error) {
+	if h.ctx.Err() == nil {
+		h.Disconnect()
+		h.listener.Fail(h.recordFailure(err))
+	}
+}
+
+// recordFailure returns a fatal error in its public form. It marks a directory that was
+// rolled back, because the proof may be unavailable after a restart.
+func (h *Host) recordFailure(err error) error {
+	if !errors.Is(err, ErrRolledBack) {
+		return directoryError(h.cfg.Dir, err)
+	}
+	err = fmt.Errorf("%w; restart this node, which discards the data, then %s", err, catalog.ReplaceAdvice(h.cfg.Node))
+	return errors.Join(err, h.id.Update(func(s *identity.State) bool {
+		s.RolledBack = s.Directory
+		return true
+	}))
+}
+
+// Disconnect implements backend.Host. The replicas stop voting.
+func (h *Host) Disconnect() {
+	h.cancel()
+	if server := h.relay.Load(); server != nil {
+		server.Stop()
+	}
+	if h.gate != nil {
+		h.gate.Stop()
+	}
+}
+
 // Close implements backend.Host. If Dragonboat does not stop in time, it may
 // still use the store, so the store stays open and the directory stays locked.
-func (h *Host) Close() error {
-	h.relay.Stop()
-	var err error
-	if h.node != nil {
-		err = h.node.Close()
+func (h *Host) Close() (err error) {
+	h.cancel()
+	if h.node() == nil {
+		h.loops.Wait() // one of them may be starting Raft
 	}
-	h.stopProbing()
-	if errors.Is(err, raftnode.ErrStillRunning) || errors.Is(h.startErr, raftnode.ErrStillRunning) {
+	if server := h.relay.Load(); server != nil {
+		server.Stop()
+	}
+	if node := h.node(); node != nil {
+		err = node.Close()
+	}
+	if errors.Is(err, raftnode.ErrStillRunning) || errors.Is(h.raftErr, raftnode.ErrStillRunning) {
+		h.Disconnect()
 		return err
 	}
-	if h.network != nil {
-		err = errors.Join(err, h.network.Close())
+	h.loops.Wait()
+	for _, c := range h.closers {
+		err = errors.Join(err, c.Close())
+	}
+	if h.gate != nil {
+		h.gate.Close()
 	}
 	return errors.Join(err, h.store.Close(), h.id.Close())
 }
@@ -199,6 +304,7 @@ var directoryErrors = []struct{ cause, class error }{
 	{statemachine.ErrMalformed, identity.ErrCorrupt},
 	{pebblestore.ErrCorrupt, identity.ErrCorrupt},
 	{raftnode.ErrCorrupt, identity.ErrCorrupt},
+	{pebblestore.ErrRemoved, identity.ErrCorrupt},
 	{raftnode.ErrTorn, identity.ErrCorrupt},
 	// The identity file matched, so the directory mixes files of different nodes.
 	{raftnode.ErrDeployment, identity.ErrCorrupt},

@@ -3,6 +3,7 @@ package host
 import (
 	"cmp"
 	"context"
+	"errors"
 	"strings"
 	"time"
 
@@ -12,24 +13,31 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// Propose implements backend.Host.
+var errRecovering = errors.New("the recovery wait has not ended")
+
+// Propose implements backend.Host. Every session's batches pass through it on some
+// member, so it enforces the recovery wait.
 func (h *Host) Propose(group statemachine.GroupID, batch []byte, timeout time.Duration, done func(error)) {
-	h.node.Propose(group, batch, timeout, done)
+	if c := h.id.State().Catalog; c == nil || c.Wait > 0 {
+		done(errRecovering)
+		return
+	}
+	h.node().Propose(group, batch, timeout, done)
 }
 
 // Accepting implements backend.Host. It fails while disk space is low.
 func (h *Host) Accepting() error {
-	_, err := h.node.DiskSpace()
+	_, err := h.node().DiskSpace()
 	return err
 }
 
 // Query implements backend.Host.
 func (h *Host) Query(ctx context.Context, group statemachine.GroupID, q backend.Query) (result backend.Result, err error) {
 	eval := func(m *statemachine.Machine) { result = q.Eval(m) }
-	if q.Linearizable || h.node.Stats(group).AppliedIndex < q.MinIndex {
-		err = h.node.Read(ctx, group, eval)
+	if q.Linearizable || h.node().Stats(group).AppliedIndex < q.MinIndex {
+		err = h.node().Read(ctx, group, eval)
 	} else {
-		err = h.node.View(group, eval)
+		err = h.node().View(group, eval)
 	}
 	if result.Key.Held {
 		result.Key.Remaining = h.remaining(group, result.Key.Holder)
@@ -39,43 +47,46 @@ func (h *Host) Query(ctx context.Context, group statemachine.GroupID, q backend.
 
 // Scan implements backend.Host.
 func (h *Host) Scan(ctx context.Context, group statemachine.GroupID, maxWaiters int, fn func(backend.Key) bool) error {
-	err := h.node.Walk(group, maxWaiters, func(k statemachine.KeySummary) bool {
+	err := h.node().Walk(group, maxWaiters, func(k statemachine.KeySummary) bool {
 		return ctx.Err() == nil && fn(backend.Key{KeySummary: k, Remaining: h.remaining(group, k.Holder)})
 	})
 	return cmp.Or(err, ctx.Err())
 }
 
 func (h *Host) remaining(group statemachine.GroupID, holder statemachine.Holder) time.Duration {
-	return holder.TTL - h.node.SinceRenewal(group, holder.Lease.Session)
+	return holder.TTL - h.node().SinceRenewal(group, holder.Lease.Session)
 }
 
 // Subscribe implements relay.Replicas.
 func (h *Host) Subscribe(group statemachine.GroupID, owner statemachine.Owner, sink backend.Sink) (cancel func()) {
-	return h.node.Subscribe(group, owner, sink)
+	return h.node().Subscribe(group, owner, sink)
 }
+
+// HasReplica implements backend.Host.
+func (h *Host) HasReplica(group statemachine.GroupID) bool { return h.node().HasReplica(group) }
 
 // Status implements backend.Host.
 func (h *Host) Status(group statemachine.GroupID) backend.GroupStatus {
-	status := backend.GroupStatus{LeaderInfo: h.node.Leader(group)}
+	status := backend.GroupStatus{LeaderInfo: h.node().Leader(group)}
 	var sessions []statemachine.Session
 	// View fails only for an unknown group.
-	_ = h.node.View(group, func(m *statemachine.Machine) {
+	_ = h.node().View(group, func(m *statemachine.Machine) {
 		status.Meta, status.Stats, sessions = m.Meta(), m.Stats(), m.ActiveSessions()
 	})
 	for _, s := range sessions {
-		status.Sessions = append(status.Sessions, backend.SessionStatus{Session: s, SinceRenewal: h.node.SinceRenewal(group, s.ID)})
+		status.Sessions = append(status.Sessions, backend.SessionStatus{Session: s, SinceRenewal: h.node().SinceRenewal(group, s.ID)})
 	}
 	return status
 }
 
 // ApplyingSince implements backend.Host.
 func (h *Host) ApplyingSince(group statemachine.GroupID) (time.Time, bool) {
-	return h.node.ApplyingSince(group)
+	return h.node().ApplyingSince(group)
 }
 
 // Holders implements backend.Host.
 func (h *Host) Holders(group statemachine.GroupID, claims []statemachine.Claim) (holders []statemachine.Holder) {
-	_ = h.node.View(group, func(m *statemachine.Machine) {
+	_ = h.node().View(group, func(m *statemachine.Machine) {
 		for _, claim := range claims {
 			// Machine.Key would copy the queue, which is too slow when thousands of
 			// waiters time out together.
@@ -89,39 +100,51 @@ func (h *Host) Holders(group statemachine.GroupID, claims []statemachine.Claim) 
 
 // RequestLeadership implements backend.Host.
 func (h *Host) RequestLeadership(group statemachine.GroupID) {
-	_ = h.node.Transfer(group, h.id.Node) // best effort
+	h.node().RequestLeadership(group)
 }
 
 // Resign implements backend.Host.
-func (h *Host) Resign(ctx context.Context) { h.node.Resign(ctx) }
+func (h *Host) Resign(ctx context.Context) {
+	h.draining.Store(true)
+	h.changed.Broadcast()
+	h.node().Resign(ctx)
+}
 
 // Controls returns the test controls for the node. kill becomes Controls.Kill.
 func (h *Host) Controls(kill func() error) hooks.Controls {
+	groups := func() int {
+		if c := h.id.State().Catalog; c != nil {
+			return len(c.Groups)
+		}
+		return h.cfg.Bootstrap.Groups
+	}
 	return hooks.Controls{
 		Kill:  kill,
-		Group: func(key string) int { return int(routing.Group(key, h.cfg.Groups)) },
+		Group: func(key string) int { return int(routing.Group(key, groups())) },
 		Leader: func(group int) (leader, term uint64) {
-			info := h.node.Leader(statemachine.GroupID(group))
+			info := h.node().Leader(statemachine.GroupID(group))
 			return uint64(info.Leader), info.Term
 		},
 		Dump: func(group int) (index uint64, dump string, err error) {
 			var b strings.Builder
-			viewErr := h.node.View(statemachine.GroupID(group), func(m *statemachine.Machine) {
+			viewErr := h.node().View(statemachine.GroupID(group), func(m *statemachine.Machine) {
 				index, err = uint64(m.Meta().Applied), m.Dump(&b)
 			})
 			return index, b.String(), cmp.Or(viewErr, err)
 		},
 		CatchUp: func(ctx context.Context) (err error) {
-			for group := 1; group <= h.cfg.Groups && err == nil; group++ {
-				_, err = h.Query(ctx, statemachine.GroupID(group), backend.Query{Linearizable: true})
+			for group := 1; group <= groups() && err == nil; group++ {
+				if id := statemachine.GroupID(group); h.HasReplica(id) {
+					_, err = h.Query(ctx, id, backend.Query{Linearizable: true})
+				}
 			}
 			return err
 		},
 		TransferLeadership: func(group int, to uint64) error {
-			return h.node.Transfer(statemachine.GroupID(group), statemachine.NodeID(to))
+			return h.node().Transfer(statemachine.GroupID(group), statemachine.NodeID(to))
 		},
 		Stats: func(group int) hooks.Stats {
-			s := h.node.Stats(statemachine.GroupID(group))
+			s := h.node().Stats(statemachine.GroupID(group))
 			return hooks.Stats{
 				LeaderChanges: s.LeaderChanges, ExpiriesProposed: s.ExpireProposed,
 				SnapshotsInstalled: s.SnapshotsInstalled, SnapshotsCreated: s.SnapshotsCreated,

@@ -1,13 +1,10 @@
 // Package identity manages the files that identify a node in its data directory:
 //
 //	LOCK           locked with flock while the directory is open
-//	identity.json  format version, node ID, directory ID and bootstrap config;
-//	               rewritten only by a migration
-//	incarnation    decimal start counter; incremented and synced before use
-//	peers.json     each peer's directory ID and latest incarnation, and whether
-//	               this directory has been admitted
-//	format1/       the previous contents of a migrated directory
+//	identity.json  the [State], which is replaced atomically
+//	archive-<id>/  the data that the directory held under an earlier ID
 //
-// All members must have the same bootstrap config. Its hash is the cluster ID, so
-// nodes with different configs cannot communicate.
+// A directory ID stands for the Raft state in the directory. When that state must no
+// longer be used, Open archives it and continues as an empty directory with a new ID.
+// This happens in a recovery, after a rollback, and for an old format.
 package identity

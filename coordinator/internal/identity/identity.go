@@ -1,25 +1,27 @@
 package identity
 
 import (
-	"crypto/rand"
+	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
-	"strconv"
+	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 
 	"github.com/gofrs/flock"
 	"github.com/google/uuid"
 
-	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 )
 
 // Format is the version of the data directory's layout.
-const Format = 2
+const Format = 3
 
 // Errors returned by Open, in addition to *MismatchError.
 var (
@@ -32,10 +34,12 @@ var (
 	ErrCorrupt = errors.New("data directory corrupt")
 )
 
+// ErrClosed is returned by Update after Close.
+var ErrClosed = errors.New("data directory closed")
+
 const (
-	identityFile    = "identity.json"
-	incarnationFile = "incarnation"
-	lockFile        = "LOCK"
+	identityFile = "identity.json"
+	lockFile     = "LOCK"
 )
 
 // Subdirectories for the state machines and the Raft log.
@@ -44,45 +48,111 @@ const (
 	RaftDir     = "raft"
 )
 
-// Identity is an open data directory. It stays locked until Close.
-type Identity struct {
-	Dir         string
-	Node        statemachine.NodeID
-	Directory   statemachine.DirectoryID
-	Incarnation statemachine.Incarnation
-	// Bootstrap is the stored config. In a migrated directory, its epoch can exceed
-	// the configured one.
-	Bootstrap Bootstrap
-	// JustMigrated reports whether this Open completed a migration from format 1.
-	JustMigrated bool
-	// BootID distinguishes processes that run from copies of the directory and so
-	// have the same incarnation.
-	BootID BootID
-	// Peers holds the records of the other members.
-	Peers *Peers
-	lock  *flock.Flock
+// MismatchError reports that a data directory was created with a different value
+// for an immutable setting.
+type MismatchError struct {
+	Dir        string
+	Field      string
+	Stored     string
+	Configured string
 }
 
-// BootID is a random ID that is generated at each start.
-type BootID [16]byte
+// Error implements error.
+func (e *MismatchError) Error() string {
+	return fmt.Sprintf("%s: %s: directory was created with %s, but the configuration has %s", e.Dir, e.Field, e.Stored, e.Configured)
+}
 
-// storedIdentity is the content of identity.json.
-type storedIdentity struct {
+// State is the content of identity.json. Its maps and pointers are read-only.
+type State struct {
 	Format    int                 `json:"format"`
-	Node      statemachine.NodeID `json:"node"`
-	Directory string              `json:"directory"`
-	Bootstrap Bootstrap           `json:"certificate"`
-	// Migrating is set during a migration from format 1, while Directory and
-	// Bootstrap still have their old values. Migrated is set afterwards.
-	Migrating bool `json:"migrating,omitempty"`
-	Migrated  bool `json:"migrated,omitempty"`
+	Cluster   string              `json:"cluster"`
+	Node      catalog.NodeID      `json:"node"`
+	Directory catalog.DirectoryID `json:"directory"`
+	// Incarnation counts the starts from this directory.
+	Incarnation uint64 `json:"incarnation"`
+
+	// Catalog is the latest that the node has seen. It is nil until the node joins or
+	// bootstraps a cluster.
+	Catalog *catalog.Catalog `json:"catalog,omitzero"`
+	// Bound is set once a catalog has admitted this directory.
+	Bound bool `json:"bound,omitzero"`
+	// Started is a catalog version. The replicas that were assigned before it have a log.
+	Started uint64 `json:"started,omitzero"`
+	// Peers holds the latest known start of each admitted directory.
+	Peers map[catalog.DirectoryID]Start `json:"peers,omitzero"`
+
+	// RolledBack is the ID that this directory had when it proved to be an old copy.
+	RolledBack catalog.DirectoryID `json:"rolled_back,omitzero"`
+	// SupersededBy is a cluster that was recovered from this one.
+	SupersededBy catalog.ClusterID `json:"superseded_by,omitzero"`
+	// MinEpoch exceeds the epochs of the clusters that the directory has left.
+	MinEpoch uint64           `json:"min_epoch,omitzero"`
+	Retired  *catalog.Retired `json:"retired,omitzero"`
+	// Archiving is the previous directory ID until its data has been moved.
+	Archiving catalog.DirectoryID `json:"archiving,omitzero"`
+
+	// Legacy is set in formats 1 and 2.
+	Legacy *legacyBootstrap `json:"certificate,omitzero"`
 }
 
-// Open locks the data directory, initializes it if it is missing or empty,
-// verifies it against the configuration, migrates it if it is of format 1, and
-// increments the incarnation. A directory that is in use or does not match the
-// configuration is left unchanged.
-func Open(dir string, node statemachine.NodeID, configured Bootstrap) (*Identity, error) {
+// Admitted reports whether the catalog admits this directory.
+func (s State) Admitted() bool { return s.Catalog.Admits(s.Node, s.Directory) }
+
+// SetCatalog replaces the catalog and drops the records of directories that it does
+// not admit.
+func (s *State) SetCatalog(c *catalog.Catalog) {
+	s.Catalog, s.Retired, s.Peers = c, nil, maps.Clone(s.Peers)
+	s.Bound = s.Bound || s.Admitted()
+	admitted := map[catalog.DirectoryID]bool{}
+	for _, m := range c.Members {
+		admitted[m.Directory] = true
+	}
+	for _, g := range c.Groups {
+		for _, r := range g.Replicas {
+			admitted[r.Directory] = true
+		}
+	}
+	maps.DeleteFunc(s.Peers, func(dir catalog.DirectoryID, _ Start) bool { return !admitted[dir] })
+}
+
+// SetPeer records the latest start of another directory.
+func (s *State) SetPeer(dir catalog.DirectoryID, start Start) {
+	peers := map[catalog.DirectoryID]Start{}
+	maps.Copy(peers, s.Peers)
+	peers[dir], s.Peers = start, peers
+}
+
+// Start identifies one run of a process. The random boot ID distinguishes processes
+// that run from copies of a directory and so have the same incarnation.
+type Start struct {
+	Incarnation uint64
+	BootID      uuid.UUID
+}
+
+// Identity is an open data directory. It stays locked until Close and is safe for
+// concurrent use.
+type Identity struct {
+	Dir string
+	Start
+	// Archive is the path to which this Open moved the previous data, if any.
+	Archive string
+
+	state atomic.Pointer[State] // readers never wait for the disk
+
+	mu   sync.Mutex
+	lock *flock.Flock // nil after Close
+}
+
+// Exists reports whether dir may hold an identity.
+func Exists(dir string) bool {
+	_, err := os.Lstat(filepath.Join(dir, identityFile))
+	return !errors.Is(err, fs.ErrNotExist)
+}
+
+// Open locks the data directory, initializes it if it is missing or empty, archives
+// data that must no longer be used, and increments the incarnation. A directory that
+// is in use or does not match the arguments is left unchanged.
+func Open(dir, cluster string, node catalog.NodeID, b catalog.Bootstrap) (*Identity, error) {
 	if err := makeDir(filepath.Clean(dir)); err != nil {
 		return nil, fmt.Errorf("data directory: %w", err)
 	}
@@ -90,235 +160,131 @@ func Open(dir string, node statemachine.NodeID, configured Bootstrap) (*Identity
 	if err != nil {
 		return nil, err
 	}
-	if err := checkAccess(dir); err != nil {
+	id := &Identity{Dir: dir, lock: lock}
+	if err := id.open(cluster, node, b); err != nil {
 		return nil, errors.Join(err, lock.Unlock())
 	}
-	id, err := open(dir, node, configured.normalized())
-	if err != nil {
-		return nil, errors.Join(err, lock.Unlock())
-	}
-	id.lock = lock
 	return id, nil
 }
 
-// makeDir is like os.MkdirAll but syncs each new directory entry. Otherwise a
-// crash could lose the directory along with its synced files.
-func makeDir(dir string) error {
-	parent := filepath.Dir(dir)
-	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) || parent == dir {
-		return os.MkdirAll(dir, 0o700) // a no-op unless there is an error to report
-	}
-	if err := makeDir(parent); err != nil {
+func (id *Identity) open(cluster string, node catalog.NodeID, b catalog.Bootstrap) error {
+	if err := checkAccess(id.Dir); err != nil {
 		return err
 	}
-	if err := os.Mkdir(dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
-		return err
-	}
-	return syncDir(parent)
-}
-
-// syncDir makes the entries of a directory durable.
-func syncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
-}
-
-// errNeverJoined accompanies a mismatch that probably comes from a misconfigured
-// first start. The advice holds only until a peer has recorded the directory.
-var errNeverJoined = errors.New("this data directory has never connected to a peer and can safely be deleted")
-
-func neverJoined(dir string, s storedIdentity) bool {
-	// A migration resets the peer records, but the directory still holds the epoch.
-	if s.needsMigration() || s.Migrated || len(s.Bootstrap.Members) <= 1 {
-		return false
-	}
-	peers, err := openPeers(dir)
-	if err != nil {
-		return false
-	}
-	admitted, records := peers.snapshot()
-	return !admitted && len(records) == 0
-}
-
-func open(dir string, node statemachine.NodeID, configured Bootstrap) (*Identity, error) {
-	s, err := read(dir)
+	s, err := read(id.Dir)
 	if errors.Is(err, fs.ErrNotExist) {
-		s, err = create(dir, node, configured)
+		s, err = newState(cluster, node), checkEmpty(id.Dir)
 	}
 	if err != nil {
-		return nil, err
+		return err
 	}
-	if s.isEpochAlias(configured.Epoch) {
-		configured.Epoch = s.Bootstrap.Epoch
+	if s.Catalog == nil && s.Legacy == nil && s.MinEpoch == 0 && (s.Cluster != cluster || s.Node != node) {
+		s = newState(cluster, node) // the first start was misconfigured
 	}
-	var problems []error
-	if s.Node != node {
-		problems = append(problems, &MismatchError{dir, "node", fmt.Sprint(s.Node), fmt.Sprint(node)})
+	if err := errors.Join(mismatch(id.Dir, "cluster", s.Cluster, cluster), mismatch(id.Dir, "node", s.Node, node)); err != nil {
+		return err
 	}
-	if problems = append(problems, s.Bootstrap.mismatches(dir, configured)...); len(problems) > 0 {
-		if neverJoined(dir, s) {
-			problems = append(problems, errNeverJoined)
-		}
-		return nil, errors.Join(problems...)
+	if s, err = s.successor(id.Dir, b); err != nil {
+		return err
 	}
-	migrating := s.needsMigration()
-	if migrating {
-		if s, err = migrate(dir, s); err != nil {
-			return nil, err
-		}
+	s.Incarnation++
+	id.Start = Start{s.Incarnation, uuid.New()}
+	if err := id.store(s); err != nil {
+		return err
 	}
-	id := &Identity{Dir: dir, Node: node, Bootstrap: s.Bootstrap, JustMigrated: migrating}
-	if err := parseID(s.Directory, id.Directory[:]); err != nil {
-		return nil, fmt.Errorf("%w: %s: directory: %w", ErrCorrupt, filepath.Join(dir, identityFile), err)
-	}
-	if _, err := rand.Read(id.BootID[:]); err != nil {
-		return nil, fmt.Errorf("generate boot ID: %w", err)
-	}
-	if id.Peers, err = openPeers(dir); err != nil {
-		return nil, err
-	}
-	id.Incarnation, err = nextIncarnation(dir)
-	return id, err
+	return id.finishArchiving()
 }
 
-func read(dir string) (storedIdentity, error) {
+func mismatch(dir, field string, stored, configured any) error {
+	if a, b := fmt.Sprint(stored), fmt.Sprint(configured); a != b {
+		return &MismatchError{dir, field, a, b}
+	}
+	return nil
+}
+
+func newState(cluster string, node catalog.NodeID) State {
+	return State{Format: Format, Cluster: cluster, Node: node, Directory: DirectoryID(uuid.New())}
+}
+
+// DirectoryID converts the binary form of a directory ID.
+func DirectoryID(raw [16]byte) catalog.DirectoryID {
+	return catalog.DirectoryID(hex.EncodeToString(raw[:]))
+}
+
+// RawDirectory returns the directory ID in binary form, or zero if it is malformed.
+func (s State) RawDirectory() [16]byte {
+	raw, _ := uuid.Parse(string(s.Directory))
+	return raw
+}
+
+func read(dir string) (s State, err error) {
 	path := filepath.Join(dir, identityFile)
 	data, err := readBounded(path)
 	if err != nil {
-		return storedIdentity{}, err
+		return s, err
 	}
-	var s storedIdentity
-	if err := json.Unmarshal(data, &s); err != nil {
-		return storedIdentity{}, fmt.Errorf("%w: %s: %w", ErrCorrupt, path, err)
+	switch err = json.Unmarshal(data, &s); {
+	case s.Format > Format:
+		return s, fmt.Errorf("%w: %s is of format %d, this version reads up to %d", ErrFormat, dir, s.Format, Format)
+	case err != nil:
+	case s.Format < 1 || (s.Format < Format) != (s.Legacy != nil):
+		err = fmt.Errorf("content does not match format %d", s.Format)
+	case DirectoryID(s.RawDirectory()) != s.Directory:
+		err = fmt.Errorf("invalid directory ID %.64q", s.Directory)
+	case s.Legacy != nil:
+		s.Cluster = s.Legacy.Cluster
+	case s.Catalog != nil:
+		err = s.Catalog.Check()
 	}
-	if s.Format > Format {
-		return storedIdentity{}, fmt.Errorf("%w: %s is of format %d, this version reads up to %d", ErrFormat, dir, s.Format, Format)
-	}
-	if s.Format < legacyFormat {
-		return storedIdentity{}, fmt.Errorf("%w: %s: format %d", ErrCorrupt, path, s.Format)
+	if err != nil {
+		return s, fmt.Errorf("%w: %s: %w", ErrCorrupt, path, err)
 	}
 	return s, nil
 }
 
-// maxFileBytes is far above the size of any valid file.
-const maxFileBytes = 64 << 10
-
-// readBounded reads a file of at most maxFileBytes.
-func readBounded(path string) ([]byte, error) {
-	f, err := os.Open(path)
-	if err != nil {
-		return nil, fmt.Errorf("data directory: %w", err)
+// checkEmpty rejects a directory that has data but has lost its identity file.
+func checkEmpty(dir string) error {
+	entries, err := os.ReadDir(dir)
+	for _, e := range entries {
+		if slices.Contains(dataFiles, e.Name()) || strings.HasPrefix(e.Name(), archivePrefix) {
+			return fmt.Errorf("%w: %s has %s but no %s", ErrCorrupt, dir, e.Name(), identityFile)
+		}
 	}
-	data, err := io.ReadAll(io.LimitReader(f, maxFileBytes+1))
-	if err = errors.Join(err, f.Close()); err != nil {
-		return nil, fmt.Errorf("data directory: %w", err)
-	}
-	if len(data) > maxFileBytes {
-		return nil, fmt.Errorf("%w: %s has more than %d bytes", ErrCorrupt, path, maxFileBytes)
-	}
-	return data, nil
+	return err
 }
 
-// checkNotLost returns ErrCorrupt if any file named in later exists. Those files
-// are created after the missing one, so their existence means that it was lost.
-func checkNotLost(dir, missing string, later ...string) error {
-	for _, name := range later {
-		switch _, err := os.Lstat(filepath.Join(dir, name)); {
-		case err == nil:
-			return fmt.Errorf("%w: %s has %s but no %s", ErrCorrupt, dir, name, missing)
-		case !errors.Is(err, fs.ErrNotExist):
-			return fmt.Errorf("data directory: %w", err)
-		}
+// State returns the durable state. It never blocks.
+func (id *Identity) State() State { return *id.state.Load() }
+
+// Update calls change with a copy of the state and, if it returns true, stores the
+// result. The new state becomes visible only after it is durable.
+func (id *Identity) Update(change func(*State) bool) error {
+	id.mu.Lock()
+	defer id.mu.Unlock()
+	if id.lock == nil {
+		return ErrClosed // another process may own the directory by now
+	}
+	if s := id.State(); change(&s) {
+		return id.store(s)
 	}
 	return nil
 }
 
-// create writes the identity of a new directory. It rejects a directory that has
-// lost its identity file, because a reinitialized node could vote twice.
-func create(dir string, node statemachine.NodeID, configured Bootstrap) (storedIdentity, error) {
-	if err := checkNotLost(dir, identityFile, incarnationFile, peersFile, MachinesDir, RaftDir, ArchiveDir); err != nil {
-		return storedIdentity{}, err
+func (id *Identity) store(s State) error {
+	data, _ := json.MarshalIndent(s, "", " ") // every field can be encoded
+	if err := writeSynced(id.Dir, identityFile, append(data, '\n')); err != nil {
+		return err
 	}
-	s := newIdentity(node, configured)
-	return s, s.write(dir)
-}
-
-// newIdentity returns an identity with a random directory ID.
-func newIdentity(node statemachine.NodeID, bootstrap Bootstrap) storedIdentity {
-	var raw statemachine.DirectoryID
-	_, _ = rand.Read(raw[:]) // never fails
-	return storedIdentity{Format: Format, Node: node, Directory: raw.String(), Bootstrap: bootstrap}
-}
-
-func (s storedIdentity) write(dir string) error {
-	data, err := json.MarshalIndent(s, "", "  ")
-	if err != nil {
-		return fmt.Errorf("encode identity: %w", err)
-	}
-	return writeSynced(dir, identityFile, append(data, '\n'))
-}
-
-// nextIncarnation durably increments the incarnation and returns it.
-func nextIncarnation(dir string) (statemachine.Incarnation, error) {
-	path := filepath.Join(dir, incarnationFile)
-	last := uint64(0)
-	data, err := readBounded(path)
-	switch {
-	case errors.Is(err, fs.ErrNotExist):
-		// If the file was lost, restarting from 1 would reuse lease IDs.
-		if err := checkNotLost(dir, incarnationFile, MachinesDir, RaftDir); err != nil {
-			return 0, err
-		}
-	case err != nil:
-		return 0, err
-	default:
-		if last, err = strconv.ParseUint(strings.TrimSpace(string(data)), 10, 63); err != nil {
-			return 0, fmt.Errorf("%w: %s: %w", ErrCorrupt, path, err)
-		}
-	}
-	next := last + 1
-	return statemachine.Incarnation(next), writeSynced(dir, incarnationFile, []byte(strconv.FormatUint(next, 10)+"\n"))
-}
-
-// writeSynced replaces a file atomically and durably.
-func writeSynced(dir, name string, data []byte) error {
-	path := filepath.Join(dir, name)
-	if err := replaceFile(path+".new", path, data); err != nil {
-		return fmt.Errorf("writing %s: %w", path, err)
-	}
-	if err := syncDir(dir); err != nil {
-		return fmt.Errorf("writing %s: %w", path, err)
-	}
+	id.state.Store(&s)
 	return nil
 }
 
-// replaceFile writes and syncs temp, then renames it to path.
-func replaceFile(temp, path string, data []byte) error {
-	f, err := os.OpenFile(temp, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
-		return err
+// Close waits for an Update in progress and unlocks the directory.
+func (id *Identity) Close() (err error) {
+	id.mu.Lock()
+	defer id.mu.Unlock()
+	if id.lock != nil {
+		err, id.lock = id.lock.Unlock(), nil
 	}
-	_, err = f.Write(data)
-	if err == nil {
-		err = f.Sync()
-	}
-	if err = errors.Join(err, f.Close()); err != nil {
-		return err
-	}
-	return os.Rename(temp, path)
-}
-
-// HostID returns a member's Dragonboat NodeHostID. It is a version 5 UUID derived
-// from the cluster name and node ID, so it does not depend on addresses.
-func HostID(cluster string, node statemachine.NodeID) string {
-	return uuid.NewSHA1(uuid.NameSpaceURL, fmt.Appendf(nil, "palisade:%s:%d", cluster, node)).String()
-}
-
-// Close unlocks the directory. Later writes through Peers fail with ErrClosed.
-func (id *Identity) Close() error {
-	id.Peers.close()
-	return id.lock.Unlock()
+	return err
 }

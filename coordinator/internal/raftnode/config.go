@@ -1,17 +1,17 @@
 package raftnode
 
 import (
-	"errors"
 	"fmt"
 	"log/slog"
-	"slices"
 	"strings"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/google/uuid"
 	"github.com/lni/dragonboat/v4/config"
 
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/diskspace"
 	"github.com/palisade-go/palisade/coordinator/internal/raftlog"
@@ -22,45 +22,35 @@ import (
 
 // Config configures a Node. Fields are required unless they document a default.
 type Config struct {
-	// Node is the ID of this node. It must be in Members.
+	// Node is the ID of this node.
 	Node statemachine.NodeID
 	// Owner selects the session that Sink.Installed reports.
 	Owner statemachine.Owner
-	// Members lists all nodes. Each has a replica of every group, and its replica ID
-	// equals its node ID.
-	Members []statemachine.NodeID
-	// Groups is the number of Raft groups. They are numbered from 1.
-	Groups int
+	// Catalog lists the groups and their replicas; see also Node.Update. Its ID is
+	// Dragonboat's deployment ID, so messages from other clusters are dropped.
+	Catalog *catalog.Catalog
+	// Directory selects the replicas in Catalog that this node runs.
+	Directory catalog.DirectoryID
+	// Started is a catalog version. Replicas that were assigned before it have run in
+	// this directory, so they must have a log.
+	Started uint64
+
 	// Dir is Dragonboat's directory. It is created if necessary. The caller must
 	// hold the data directory lock.
 	Dir string
-	// DeploymentID identifies the cluster in messages and in Dir. Messages with
-	// another ID are dropped.
-	DeploymentID uint64
-	// HostID returns a member's permanent Dragonboat NodeHostID, a lowercase RFC
-	// 9562 UUID.
-	HostID func(statemachine.NodeID) string
 	// Resolve returns a member's current address as host:port. It is called for
 	// every message and must not block.
 	Resolve func(statemachine.NodeID) (string, error)
 	// Address is the address at which peers reach this node.
 	Address string
-	// Listen is the address to listen on.
-	Listen string
 	// Network carries Raft messages and authenticates their sender.
 	Network transport.Network
 	// Unreachable reports whether the last attempt to dial a member failed. It is
 	// used to detect a dead leader in a quiesced group. If nil, all members are
 	// assumed to be reachable.
 	Unreachable func(statemachine.NodeID) bool
-	// Bootstrapped indicates that this directory has already been used in the
-	// cluster, so every group must have a log. By default, a group with no log and
-	// no applied entries is bootstrapped.
-	Bootstrapped bool
 	// Store persists the state machines of all groups. Close does not close it.
 	Store *pebblestore.Store
-	// Bootstrap returns the initial configuration of a group.
-	Bootstrap func(statemachine.GroupID) statemachine.Bootstrap
 	// ElectionTimeout is the Raft election timeout. A follower campaigns after about
 	// one to two timeouts without a heartbeat. It is rounded down to a multiple of
 	// 10 ms, with a minimum of 10 ms.
@@ -73,6 +63,13 @@ type Config struct {
 	Logger *slog.Logger
 	// Sink returns the receiver of a group's events. Open calls it once per group.
 	Sink func(statemachine.GroupID) backend.Sink
+	// OnChange is called when a leader changes, a replica stops, disk space becomes low
+	// or recovers, or a replica applies a new catalog. It must not block.
+	OnChange func()
+	// OnRollback is called once if a leader proves that the directory has lost
+	// acknowledged entries. The node then ignores all messages.
+	OnRollback func(error)
+
 	// SnapshotEntries is the number of entries between log compactions. Each replica
 	// adjusts it by up to 25%, and retains a quarter as many entries for lagging
 	// followers. The default is 20,000.
@@ -87,101 +84,16 @@ type Config struct {
 	FS FS
 }
 
-const maxMembers = 7
-
-// maxGroups bounds memory use: Dragonboat needs about 1 MiB per group.
-const maxGroups = 4096
-
-// validate reports every problem at once, in an error that wraps ErrInvalid.
-func (c Config) validate() error {
-	var problems []error
-	report := func(format string, args ...any) { problems = append(problems, fmt.Errorf(format, args...)) }
-	c.validateMembers(report)
-	if c.Groups < 1 || c.Groups > maxGroups {
-		report("Groups is %d; it must be 1 to %d", c.Groups, maxGroups)
-	}
-	if c.Dir == "" {
-		report("Dir is empty")
-	}
-	if c.DeploymentID == 0 {
-		report("DeploymentID is 0; it must be positive")
-	}
-	if c.ElectionTimeout <= 0 {
-		report("ElectionTimeout is %v; it must be positive", c.ElectionTimeout)
-	}
-	for _, field := range []struct{ name, address string }{{"Address", c.Address}, {"Listen", c.Listen}} {
-		if !validAddress(field.address) {
-			report("%s is %q, not an address", field.name, field.address)
-		}
-	}
-	for _, field := range []struct {
-		name    string
-		missing bool
-	}{
-		{"Resolve", c.Resolve == nil},
-		{"Network", c.Network == nil},
-		{"Store", c.Store == nil},
-		{"Bootstrap", c.Bootstrap == nil},
-		{"Clock", c.Clock == nil},
-		{"Sink", c.Sink == nil},
-	} {
-		if field.missing {
-			report("%s is missing", field.name)
-		}
-	}
-	if len(problems) == 0 {
-		return nil
-	}
-	return fmt.Errorf("%w: %w", ErrInvalid, errors.Join(problems...))
+// hostID returns a Dragonboat NodeHostID for a node or replica ID. Messages are routed
+// by replica ID, so it only has to be unique within a group.
+func hostID(id uint64) uuid.UUID {
+	return uuid.NewSHA1(uuid.NameSpaceURL, fmt.Appendf(nil, "palisade:%d", id))
 }
 
-func (c Config) validateMembers(report func(string, ...any)) {
-	if n := len(c.Members); n < 1 || n > maxMembers {
-		report("Members has %d nodes; it must have 1 to %d", n, maxMembers)
-	}
-	if !slices.Contains(c.Members, c.Node) {
-		report("Node %d is not one of Members %v", c.Node, c.Members)
-	}
-	if c.HostID == nil {
-		report("HostID is missing")
-	}
-	ids := make(map[string]statemachine.NodeID)
-	seen := make(map[statemachine.NodeID]bool)
-	for _, member := range c.Members {
-		if member == 0 || seen[member] {
-			report("Members %v has a zero or duplicate node ID: %d", c.Members, member)
-		}
-		seen[member] = true
-		if c.HostID == nil {
-			continue
-		}
-		id := c.HostID(member)
-		if !validHostID(id) {
-			report("HostID of node %d is %q, not a lowercase UUID", member, id)
-		}
-		if other, taken := ids[id]; taken && other != member {
-			report("HostID of nodes %d and %d is the same", other, member)
-		}
-		ids[id] = member
-	}
-}
+func (c Config) deploymentID() uint64 { return uint64(c.Catalog.ID) }
 
-// validHostID reports whether id is a lowercase, hyphenated UUID. Dragonboat
-// parses other forms but stores this one, so they would not match after a
-// restart.
-func validHostID(id string) bool {
-	if len(id) != 36 {
-		return false
-	}
-	for i, r := range []byte(id) {
-		switch hyphen := i == 8 || i == 13 || i == 18 || i == 23; {
-		case hyphen != (r == '-'):
-			return false
-		case !hyphen && !strings.ContainsRune("0123456789abcdef", rune(r)):
-			return false
-		}
-	}
-	return true
+func (c Config) bootstrap(group statemachine.GroupID) statemachine.Bootstrap {
+	return statemachine.Bootstrap{Group: group, Epoch: c.Catalog.Epoch}
 }
 
 const maxAddressBytes = 512
@@ -233,11 +145,6 @@ const (
 	snapshotEntries = 20_000
 )
 
-// EngineConstants lists the Dragonboat settings that are fixed for a directory.
-// It is part of the bootstrap config and must not change. The log format version
-// is excluded so that a later release can migrate it.
-const EngineConstants = "dragonboat/4 exec=2 logstore=palisade-raftlog logstores=1"
-
 // FS is Dragonboat's file system interface.
 type FS = config.IFS
 
@@ -246,10 +153,10 @@ func (c Config) tick() time.Duration {
 	return max((c.ElectionTimeout / electionTicks).Truncate(time.Millisecond), time.Millisecond)
 }
 
-func (c Config) hostConfig(replicas []*replica, events *listener, registry config.NodeRegistryFactory) config.NodeHostConfig {
+func (c Config) hostConfig(groups groupTable, events *listener) config.NodeHostConfig {
 	host := config.NodeHostConfig{
-		DeploymentID:        c.DeploymentID,
-		NodeHostID:          c.HostID(c.Node),
+		DeploymentID:        c.deploymentID(),
+		NodeHostID:          hostID(uint64(c.Node)).String(),
 		NodeHostDir:         c.Dir,
 		RTTMillisecond:      uint64(c.tick().Milliseconds()),
 		RaftAddress:         c.Address, // peers know this node by its NodeHostID
@@ -269,10 +176,10 @@ func (c Config) hostConfig(replicas []*replica, events *listener, registry confi
 				SnapshotShards: snapshotShards,
 				CloseShards:    closeShards,
 			},
-			NodeRegistryFactory: registry,
+			NodeRegistryFactory: &registry{c.Resolve},
 			TransportFactory: &transportFactory{
-				network: c.Network, listen: c.Listen, address: c.Address,
-				node: c.Node, members: c.Members, resolve: c.Resolve, replicas: replicas, election: c.ElectionTimeout,
+				network: c.Network, address: c.Address,
+				node: c.Node, resolve: c.Resolve, groups: groups, election: c.ElectionTimeout, onRollback: c.OnRollback,
 			},
 			FS: c.FS,
 		},
@@ -280,11 +187,12 @@ func (c Config) hostConfig(replicas []*replica, events *listener, registry confi
 	return host
 }
 
-func (c Config) replicaConfig(group statemachine.GroupID) config.Config {
+func (c Config) replicaConfig(group statemachine.GroupID, id catalog.ReplicaID) config.Config {
 	entries := c.snapshotEntries(group)
 	return config.Config{
 		ShardID:             uint64(group),
-		ReplicaID:           uint64(c.Node),
+		ReplicaID:           uint64(id),
+		IsNonVoting:         id.Version() > 0, // even after its promotion, or replaying the log would panic
 		CheckQuorum:         true,
 		PreVote:             true,
 		OrderedConfigChange: true,

@@ -3,7 +3,6 @@ package raftnode
 import (
 	"bytes"
 	"crypto/md5"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -131,14 +130,12 @@ const (
 // cluster or node before Dragonboat modifies the directory. Dragonboat checks the
 // remaining fields.
 func writeMetadata(cfg Config) error {
-	identity, err := hex.DecodeString(strings.ReplaceAll(cfg.HostID(cfg.Node), "-", ""))
-	if err != nil {
-		return fmt.Errorf("%w: HostID of node %d: %w", ErrInvalid, cfg.Node, err)
-	}
+	id := hostID(uint64(cfg.Node))
+	identity := id[:]
 	status := raftpb.RaftDataStatus{
 		BinVer:          raftlog.BinaryFormat,
 		LogdbType:       raftlog.Name,
-		DeploymentId:    cfg.DeploymentID,
+		DeploymentId:    cfg.deploymentID(),
 		StepWorkerCount: execShards,
 		LogdbShardCount: logStores,
 		MaxSessionCount: maxSessions,
@@ -168,9 +165,9 @@ func checkDeployment(cfg Config) error {
 	if err := status.Unmarshal(content); err != nil {
 		return fmt.Errorf("%w: %s: %w", ErrCorrupt, filepath.Join(cfg.Dir, deploymentFile), err)
 	}
-	if status.DeploymentId != cfg.DeploymentID {
+	if status.DeploymentId != cfg.deploymentID() {
 		return fmt.Errorf("%w: %s belongs to deployment %d, but %d is configured",
-			ErrDeployment, cfg.Dir, status.DeploymentId, cfg.DeploymentID)
+			ErrDeployment, cfg.Dir, status.DeploymentId, cfg.deploymentID())
 	}
 	if status.LogdbType != raftlog.Name || status.BinVer != raftlog.BinaryFormat {
 		return fmt.Errorf("%w: %s was written by log store %q of format %d, this version writes %q of format %d",
@@ -238,19 +235,13 @@ func checksum(content []byte) []byte {
 	return sum[md5.Size-checksumBytes:]
 }
 
-// checkLog rejects an empty Raft directory if the store has applied entries. It
-// must run before prepareDirectory creates the metadata files.
+// checkLog rejects an empty Raft directory if replicas have run in it. It must run
+// before prepareDirectory creates the metadata files.
 func (n *Node) checkLog() error {
-	_, err := os.Lstat(filepath.Join(n.cfg.Dir, deploymentFile))
-	if !errors.Is(err, fs.ErrNotExist) {
-		return nil // other errors surface when the file is read
+	if _, err := os.Lstat(filepath.Join(n.cfg.Dir, deploymentFile)); errors.Is(err, fs.ErrNotExist) && n.cfg.Started > 0 {
+		return fmt.Errorf("%w: %s has no log, but the node has run before", ErrTorn, n.cfg.Dir)
 	}
-	for _, r := range n.replicas {
-		if r.counters.applied.Load() > 0 {
-			return n.missingLogError(r)
-		}
-	}
-	return nil
+	return nil // other errors surface when the file is read
 }
 
 func (n *Node) missingLogError(r *replica) error {
@@ -263,11 +254,7 @@ func (n *Node) missingLogError(r *replica) error {
 //
 // It runs after Dragonboat has read the log and before replica.Open returns.
 func (n *Node) checkStore(r *replica) error {
-	reader, err := n.host.GetLogReader(uint64(r.group))
-	if err != nil {
-		return fmt.Errorf("%w: group %d: %w", ErrEngine, r.group, err)
-	}
-	snapshot := reader.Snapshot()
+	snapshot := r.raftLog.Snapshot()
 	applied := r.counters.applied.Load()
 	if snapshot.OnDiskIndex <= applied {
 		return nil

@@ -41,7 +41,7 @@ type diskMonitor struct {
 }
 
 func newDiskMonitor(n *Node) *diskMonitor {
-	d := &diskMonitor{node: n, backoffs: make([]transferBackoff, len(n.replicas))}
+	d := &diskMonitor{node: n, backoffs: make([]transferBackoff, len(n.groups))}
 	d.check()
 	return d
 }
@@ -77,6 +77,9 @@ func (d *diskMonitor) check() {
 	d.checkFailed = false
 	d.free.Store(free)
 	low, changed := d.level.Update(free)
+	if changed {
+		defer n.cfg.OnChange()
+	}
 	switch {
 	case low:
 		lowErr := &diskspace.Error{Dir: n.cfg.Dir, FreeBytes: free, NeededBytes: d.level.NeededBytes()}
@@ -94,8 +97,8 @@ func (d *diskMonitor) check() {
 
 func (d *diskMonitor) transferLeaderships(ctx context.Context, now time.Time) {
 	n := d.node
-	for i, r := range n.replicas {
-		if _, leads := r.leaderInfo(); d.backoffs[i].due(now, leads, transferRetryElections*n.cfg.ElectionTimeout) {
+	for r := range n.groups.replicas {
+		if _, leads := r.leaderInfo(); d.backoffs[r.group-1].due(now, leads, transferRetryElections*n.cfg.ElectionTimeout) {
 			n.startTransfer(ctx, r)
 		}
 	}
@@ -104,6 +107,9 @@ func (d *diskMonitor) transferLeaderships(ctx context.Context, now time.Time) {
 // DiskSpace returns the free bytes at the last check. While space is low, it also
 // returns an error that wraps diskspace.ErrLow. It never blocks.
 func (n *Node) DiskSpace() (free uint64, err error) {
+	if n == nil {
+		return 0, nil
+	}
 	if low := n.disk.low.Load(); low != nil {
 		err = low
 	}

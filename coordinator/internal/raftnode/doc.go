@@ -2,8 +2,8 @@
 // (github.com/lni/dragonboat/v4). Together with package raftlog, it hides
 // Dragonboat's types, errors and quirks from the rest of the program.
 //
-// A [Node] has one replica of every group. Each replica applies the log to a
-// state machine and reports the resulting events to a backend.Sink. On the
+// A [Node] runs the replicas that the catalog assigns to it. Each applies the log
+// to a state machine and reports the resulting events to a backend.Sink. On the
 // leader, a leader loop proposes the commands that package expiry schedules.
 //
 //	Propose -> Raft log -> replica.Update -> Sink.Applied

@@ -24,7 +24,7 @@ var (
 	// ErrClosed means that the Node is closed or closing.
 	ErrClosed = errors.New("raftnode: closed")
 	// ErrUnknownGroup means that the Node has no replica of the group.
-	ErrUnknownGroup = errors.New("raftnode: unknown group")
+	ErrUnknownGroup = errors.New("raftnode: no replica of group")
 	// ErrNotReady means that the replica is starting, is overloaded, or has no
 	// leader that can serve the request.
 	ErrNotReady = errors.New("raftnode: not ready")
@@ -33,10 +33,8 @@ var (
 	ErrStillRunning = errors.New("raftnode: Dragonboat still running")
 )
 
-// Errors returned by Open.
+// Errors returned by Open and Update.
 var (
-	// ErrInvalid means that the Config is invalid. The error lists every problem.
-	ErrInvalid = errors.New("raftnode: invalid configuration")
 	// ErrStraySettings means that a dragonboat-*-settings.json file in the working
 	// directory would override Dragonboat's settings.
 	ErrStraySettings = errors.New("raftnode: unexpected Dragonboat settings file")
@@ -61,6 +59,8 @@ var (
 	// ErrTorn means that the log and the store are inconsistent, because one of
 	// them was lost or restored from a backup.
 	ErrTorn = errors.New("raftnode: log and store are inconsistent")
+	// ErrRolledBack means that the directory lacks state that other members know it had.
+	ErrRolledBack = errors.New("data directory was rolled back")
 	// ErrRemoved means that the replica was removed from its group.
 	ErrRemoved = errors.New("raftnode: replica removed")
 	// ErrEngine means that Dragonboat failed for any other reason.

@@ -70,7 +70,7 @@ func (l *leaderLoop) demote() {
 // resulting proposals are either dropped or conditional on the state that this
 // replica saw.
 func (l *leaderLoop) promote(ctx context.Context, term uint64) bool {
-	if err := l.node.barrier(ctx, l.replica.group, l.node.cfg.ElectionTimeout); err != nil {
+	if err := l.node.barrier(ctx, l.replica, l.node.cfg.ElectionTimeout); err != nil {
 		l.transferIfStalled(ctx, true) // the barrier also waits for the apply loop
 		l.timer.Reset(l.node.cfg.ElectionTimeout / 10)
 		return false
@@ -116,7 +116,7 @@ func (l *leaderLoop) proposeDue(ctx context.Context) {
 // applying its own proposals.
 func (l *leaderLoop) transferIfStalled(ctx context.Context, proposed bool) {
 	r := l.replica
-	if l.stall.stalled(time.Now(), proposed, r.counters.applied.Load(), 2*l.node.retryInterval()) && len(l.node.cfg.Members) > 1 {
+	if l.stall.stalled(time.Now(), proposed, r.counters.applied.Load(), 2*l.node.retryInterval()) && len(r.otherVoters()) > 0 {
 		l.node.log.Warn("apply loop stalled; transferring leadership", "group", r.group)
 		l.node.startTransfer(ctx, r)
 	}

@@ -7,7 +7,9 @@ import (
 	"github.com/lni/dragonboat/v4/raftio"
 
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/fanout"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -16,47 +18,41 @@ import (
 // Dragonboat.
 type listener struct {
 	systemEvents
-	wakeup   chan struct{} // signals that pending is not empty
-	replicas []*replica    // indexed by group - 1; read-only
+	wakeup chan struct{} // signals that pending is not empty
+	groups groupTable
 
 	mu      sync.Mutex
 	pending []raftio.LeaderInfo
 }
 
-func newListener(replicas []*replica) *listener {
-	return &listener{wakeup: make(chan struct{}, 1), replicas: replicas}
+func newListener(groups groupTable) *listener {
+	return &listener{wakeup: make(chan struct{}, 1), groups: groups}
 }
 
 // LeaderUpdated implements raftio.IRaftEventListener. The queue is unbounded, but
 // an entry takes 32 bytes and only elections add one.
 func (l *listener) LeaderUpdated(info raftio.LeaderInfo) {
-	r := l.replica(info.ShardID)
+	r := l.groups.find(info.ShardID, info.ReplicaID)
 	if r == nil {
 		return
 	}
-	r.setLeader(backend.LeaderInfo{Leader: statemachine.NodeID(info.LeaderID), Term: info.Term})
+	r.setLeader(catalog.ReplicaID(info.LeaderID), info.Term)
+	l.enqueue(info)
+}
+
+func (l *listener) enqueue(info raftio.LeaderInfo) {
 	l.mu.Lock()
 	l.pending = append(l.pending, info)
 	l.mu.Unlock()
-	select {
-	case l.wakeup <- struct{}{}:
-	default:
-	}
+	wait.Notify(l.wakeup)
 }
 
 // SnapshotCreated implements raftio.ISystemEventListener. Dragonboat also reports
 // aborted snapshots, so the count is an upper bound.
 func (l *listener) SnapshotCreated(info raftio.SnapshotInfo) {
-	if r := l.replica(info.ShardID); r != nil {
+	if r := l.groups.find(info.ShardID, info.ReplicaID); r != nil {
 		r.counters.snapshotsCreated.Add(1)
 	}
-}
-
-func (l *listener) replica(group uint64) *replica {
-	if group < 1 || group > uint64(len(l.replicas)) {
-		return nil
-	}
-	return l.replicas[group-1]
 }
 
 // notifyLoop delivers leader changes to the Sinks in order until stop is closed.
@@ -73,8 +69,8 @@ func (l *listener) notifyLoop(stop <-chan struct{}) {
 		l.pending = nil
 		l.mu.Unlock()
 		for _, info := range pending {
-			leader := backend.LeaderInfo{Leader: statemachine.NodeID(info.LeaderID), Term: info.Term}
-			l.replica(info.ShardID).notifier.setLeader(leader)
+			leader := backend.LeaderInfo{Leader: catalog.ReplicaID(info.LeaderID).Node(), Term: info.Term}
+			l.groups[info.ShardID-1].notifier.setLeader(leader)
 		}
 	}
 }
@@ -100,17 +96,21 @@ func (systemEvents) LogDBCompacted(raftio.EntryInfo)             {}
 
 // Subscribe delivers the state and events of the owner's session, and the group's
 // leader, to sink until cancel is called. It replaces the owner's previous
-// subscription. The group must exist.
+// subscription. The group must exist. A subscription covers any replica of the group
+// that this node runs now or later.
 func (n *Node) Subscribe(group statemachine.GroupID, owner statemachine.Owner, sink backend.Sink) (cancel func()) {
-	r := n.replica(group)
-	r.notifier.do(func() {
-		r.view(func(m *statemachine.Machine) { r.notifier.subscribers.Subscribe(m, owner, sink) })
-		sink.Leader(r.notifier.leader)
+	notifier := &n.groups[group-1].notifier
+	notifier.do(func() {
+		subscribe := func(m *statemachine.Machine) { notifier.subscribers.Subscribe(m, owner, sink) }
+		if n.View(group, subscribe) != nil {
+			subscribe(statemachine.New(n.cfg.bootstrap(group)))
+		}
+		sink.Leader(notifier.leader)
 	})
-	return func() { r.notifier.do(func() { r.notifier.subscribers.Unsubscribe(owner, sink) }) }
+	return func() { notifier.do(func() { notifier.subscribers.Unsubscribe(owner, sink) }) }
 }
 
-// notifier serializes all calls to a replica's Sinks. A new subscriber's state is
+// notifier serializes all calls to a group's Sinks. A new subscriber's state is
 // read under the same lock, so no event can fall between the state and the
 // subscription.
 type notifier struct {

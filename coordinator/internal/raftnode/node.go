@@ -9,29 +9,28 @@ import (
 	"time"
 
 	"github.com/lni/dragonboat/v4"
-	"github.com/lni/dragonboat/v4/client"
-	sm "github.com/lni/dragonboat/v4/statemachine"
 
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/diskspace"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// Node is a Dragonboat NodeHost with one replica of every group. It is safe for
-// concurrent use.
+// Node is a Dragonboat NodeHost with at most one replica of each group. It is safe
+// for concurrent use. For requests and status, a nil Node acts as one without replicas.
 type Node struct {
-	cfg      Config
-	log      *slog.Logger
-	host     *dragonboat.NodeHost
-	guard    closeGuard
-	replicas []*replica        // indexed by group - 1
-	sessions []*client.Session // Dragonboat's no-op sessions, indexed by group - 1
+	cfg    Config
+	log    *slog.Logger
+	host   *dragonboat.NodeHost
+	guard  closeGuard
+	groups groupTable
+	events *listener
 
 	closing      chan struct{}  // closed when Close begins
 	stopped      chan struct{}  // closed when Dragonboat has stopped
 	waiters      sync.WaitGroup // goroutines that wait for proposal results
 	workers      sync.WaitGroup // all other goroutines
 	disk         *diskMonitor
+	ctx          context.Context // canceled by stopWorkers
 	stopWorkers  context.CancelFunc
 	removeLogger func()
 	closeTimeout time.Duration
@@ -39,15 +38,12 @@ type Node struct {
 	closeErr     error
 }
 
-// Open loads the state machines from the store and starts a replica of every
-// group. It does not wait for other nodes. If it fails, nothing is left running.
+// Open loads the state machines from the store and starts this node's
+// replicas. It does not wait for other nodes. If it fails, nothing is left running.
 //
 // The error wraps one of this package's errors, or an error from pebblestore or
 // statemachine if a state machine cannot be loaded.
 func Open(cfg Config) (*Node, error) {
-	if err := cfg.validate(); err != nil {
-		return nil, err
-	}
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
@@ -69,8 +65,8 @@ func Open(cfg Config) (*Node, error) {
 		removeLogger: addLogger(cfg.Logger),
 	}
 	if err := n.open(); err != nil {
-		for _, r := range n.replicas {
-			r.notifier.stop()
+		for _, g := range n.groups {
+			g.notifier.stop()
 		}
 		n.removeLogger()
 		return nil, err
@@ -79,43 +75,32 @@ func Open(cfg Config) (*Node, error) {
 }
 
 func (n *Node) open() error {
-	for group := statemachine.GroupID(1); group <= statemachine.GroupID(n.cfg.Groups); group++ {
-		r, err := openReplica(n.cfg, group, n.retryInterval())
-		if err != nil {
-			return err
-		}
-		n.replicas = append(n.replicas, r)
-	}
+	n.groups = newGroupTable(n.cfg)
+	n.events = newListener(n.groups)
 	if err := n.checkLog(); err != nil {
 		return err
 	}
 	if err := prepareDirectory(n.cfg); err != nil {
 		return err
 	}
-	events := newListener(n.replicas)
-	ctx, cancel := context.WithCancel(context.Background())
-	n.stopWorkers = cancel
-	if err := n.startHost(events); err != nil {
-		cancel()
+	if err := n.startHost(); err != nil {
 		return err
 	}
+	n.ctx, n.stopWorkers = context.WithCancel(context.Background())
 	n.disk = newDiskMonitor(n)
-	n.workers.Go(func() { events.notifyLoop(ctx.Done()) })
-	n.workers.Go(func() { n.disk.run(ctx) })
-	n.workers.Go(func() { n.watchGroups(ctx) })
-	for _, r := range n.replicas {
-		o := &leaderLoop{node: n, replica: r}
-		n.workers.Go(func() { o.run(ctx) })
+	if err := n.Update(n.cfg.Catalog); err != nil {
+		return errors.Join(err, n.Close())
 	}
-	n.discoverLeaders(ctx)
+	n.workers.Go(func() { n.events.notifyLoop(n.ctx.Done()) })
+	n.workers.Go(func() { n.disk.run(n.ctx) })
+	n.workers.Go(func() { n.watchGroups(n.ctx) })
+	n.discoverLeaders(n.ctx)
 	return nil
 }
 
-// startHost starts the NodeHost and all replicas. On failure it stops them again.
-func (n *Node) startHost(events *listener) error {
-	addresses := &registry{members: n.cfg.Members, resolve: n.cfg.Resolve}
+func (n *Node) startHost() error {
 	err := catchPanic(func() (err error) {
-		n.host, err = dragonboat.NewNodeHost(n.cfg.hostConfig(n.replicas, events, addresses))
+		n.host, err = dragonboat.NewNodeHost(n.cfg.hostConfig(n.groups, n.events))
 		return err
 	})
 	if err == nil && n.host == nil {
@@ -125,51 +110,6 @@ func (n *Node) startHost(events *listener) error {
 	if err != nil {
 		return startError(n.cfg.Dir, err)
 	}
-	for _, r := range n.replicas {
-		if err := n.startReplica(r); err != nil {
-			return errors.Join(err, runWithTimeout(n.closeTimeout, n.stopHost))
-		}
-		n.sessions = append(n.sessions, n.host.GetNoOPSession(uint64(r.group)))
-	}
-	return nil
-}
-
-// startReplica starts a replica, and lets Dragonboat open its state machine once
-// the log and the store are known to be consistent.
-func (n *Node) startReplica(r *replica) error {
-	settings := n.cfg.replicaConfig(r.group)
-	if err := settings.Validate(); err != nil {
-		return fmt.Errorf("%w: group %d: %w", ErrEngine, r.group, err)
-	}
-	var hasLog bool
-	err := catchPanic(func() error {
-		hasLog = n.host.HasNodeInfo(uint64(r.group), uint64(n.cfg.Node))
-		return nil
-	})
-	if err != nil {
-		return startError(n.cfg.Dir, err)
-	}
-	if !hasLog && (n.cfg.Bootstrapped || r.counters.applied.Load() > 0) {
-		return n.missingLogError(r)
-	}
-	// On a restart Dragonboat uses the stored membership.
-	members := make(map[uint64]string)
-	if !hasLog {
-		for _, member := range n.cfg.Members {
-			members[uint64(member)] = n.cfg.HostID(member)
-		}
-	}
-	err = catchPanic(func() error {
-		return n.host.StartOnDiskReplica(members, false,
-			func(uint64, uint64) sm.IOnDiskStateMachine { return r }, settings)
-	})
-	if err != nil {
-		return startError(n.cfg.Dir, fmt.Errorf("group %d: %w", r.group, err))
-	}
-	if err := n.checkStore(r); err != nil {
-		return err
-	}
-	close(r.verified)
 	return nil
 }
 
@@ -179,10 +119,10 @@ func (n *Node) retryInterval() time.Duration { return 2 * n.cfg.ElectionTimeout 
 
 // replica returns the replica of a group, or nil.
 func (n *Node) replica(group statemachine.GroupID) *replica {
-	if group < 1 || int(group) > n.cfg.Groups {
+	if n == nil {
 		return nil
 	}
-	return n.replicas[group-1]
+	return n.groups.get(uint64(group))
 }
 
 // Leader returns the group's leader as known to the local replica. The leader ID
@@ -223,12 +163,12 @@ func (n *Node) close() error {
 	})
 	close(n.stopped)
 	n.waiters.Wait()
-	for _, r := range n.replicas {
-		r.notifier.stop()
+	for _, g := range n.groups {
+		g.notifier.stop()
 	}
 	if !errors.Is(err, ErrStillRunning) {
-		for _, r := range n.replicas {
-			r.notifier.wait()
+		for _, g := range n.groups {
+			g.notifier.wait()
 		}
 	}
 	n.removeLogger()

@@ -9,7 +9,7 @@ import (
 	"github.com/lni/dragonboat/v4/raftio"
 	"github.com/lni/dragonboat/v4/raftpb"
 
-	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -169,10 +169,11 @@ type connection struct {
 // SendMessageBatch implements raftio.IConnection.
 func (c *connection) SendMessageBatch(batch raftpb.MessageBatch) error {
 	c.transport.inbound.tieBreaker.observeSend(batch)
-	replicas := c.transport.inbound.replicas
+	groups := c.transport.inbound.groups
 	for i := range batch.Requests {
 		m := &batch.Requests[i]
-		if t := transferFor(replicas, m); t != nil && t.observeSend(m) {
+		groups.clampCommit(m)
+		if t := groups.transferFor(m); t != nil && t.observeSend(m) {
 			batch.Requests = append(batch.Requests, raftpb.Message{
 				Type: raftpb.TimeoutNow, ShardID: m.ShardID, From: m.From, To: m.To, Term: m.Term,
 			})
@@ -182,8 +183,8 @@ func (c *connection) SendMessageBatch(batch raftpb.MessageBatch) error {
 	if c.out.conn == nil && c.dialing == nil { // the last dial failed
 		for i := range batch.Requests {
 			m := &batch.Requests[i]
-			if t := transferFor(replicas, m); t != nil {
-				t.setReachable(statemachine.NodeID(m.To), false)
+			if t := groups.transferFor(m); t != nil {
+				t.setReachable(catalog.ReplicaID(m.To), false)
 			}
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/lni/dragonboat/v4/raftio"
 	"github.com/lni/dragonboat/v4/raftpb"
 
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -65,7 +66,7 @@ func (b *tieBreaker) observeSend(batch raftpb.MessageBatch) {
 // delay reports whether m ties with this node's own request. If so, it delivers m
 // later, and the caller must remove m from the batch.
 func (b *tieBreaker) delay(batch raftpb.MessageBatch, m raftpb.Message) bool {
-	if m.Type != raftpb.RequestPreVote || statemachine.NodeID(m.From) < b.node {
+	if m.Type != raftpb.RequestPreVote || catalog.ReplicaID(m.From).Node() < b.node {
 		return false
 	}
 	b.mu.Lock()

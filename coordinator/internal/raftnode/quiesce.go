@@ -3,11 +3,13 @@ package raftnode
 import (
 	"context"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"github.com/lni/dragonboat/v4/raftio"
 	"github.com/lni/dragonboat/v4/raftpb"
 
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -25,6 +27,7 @@ import (
 // once per election timeout, and wakes a group that has applied nothing if:
 //   - it has leases or waiters, which cannot expire without a live leader;
 //   - this node has proposed an entry;
+//   - its membership is changing, since a learner cannot wake the voters;
 //   - the leader is unknown, is unreachable, or is this node and lacks a quorum;
 //     or
 //   - this node leads and a member has become reachable again, since that member
@@ -62,7 +65,7 @@ func (w *groupWatch) shouldWake(applied uint64, urgent, inUse bool) bool {
 func (n *Node) watchGroups(ctx context.Context) {
 	ticker := time.NewTicker(n.cfg.ElectionTimeout)
 	defer ticker.Stop()
-	watches := make([]groupWatch, len(n.replicas))
+	watches := make([]groupWatch, len(n.groups))
 	down := make(map[statemachine.NodeID]bool)
 	for {
 		select {
@@ -71,37 +74,35 @@ func (n *Node) watchGroups(ctx context.Context) {
 		case <-ticker.C:
 		}
 		returned := n.peerReturned(down)
-		for i, r := range n.replicas {
-			leader, leads := r.leaderInfo()
-			urgent := r.proposed.Swap(false) || !n.leaderAvailable(leader.Leader) || leads && returned
-			if watches[i].shouldWake(r.counters.applied.Load(), urgent, r.inUse()) {
+		for r := range n.groups.replicas {
+			_, leads := r.leaderInfo()
+			urgent := r.proposed.Swap(false) || !r.layout().Stable() || !n.leaderAvailable(r) || leads && returned
+			if watches[r.group-1].shouldWake(r.counters.applied.Load(), urgent, r.inUse()) {
 				n.wake(r)
 			}
 		}
 	}
 }
 
-// leaderAvailable reports whether leader is a reachable peer, or is this node and
-// can reach a quorum.
-func (n *Node) leaderAvailable(leader statemachine.NodeID) bool {
-	if leader != n.cfg.Node {
-		return leader != 0 && !n.cfg.Unreachable(leader)
+// leaderAvailable reports whether r's leader is a reachable peer, or is r itself
+// and can reach a quorum.
+func (n *Node) leaderAvailable(r *replica) bool {
+	if leader, leads := r.leaderInfo(); !leads {
+		return leader.Leader != 0 && !n.cfg.Unreachable(leader.Leader)
 	}
-	unreachable := 0
-	for _, member := range n.cfg.Members {
-		if member != n.cfg.Node && n.cfg.Unreachable(member) {
-			unreachable++
-		}
-	}
-	return 2*unreachable < len(n.cfg.Members)
+	others := r.otherVoters()
+	needed := (len(others) + 1) / 2
+	return len(slices.DeleteFunc(others, n.unreachable)) >= needed
 }
+
+func (n *Node) unreachable(id catalog.ReplicaID) bool { return n.cfg.Unreachable(id.Node()) }
 
 // peerReturned reports whether a peer in down has become reachable, and updates
 // down.
 func (n *Node) peerReturned(down map[statemachine.NodeID]bool) bool {
 	returned := false
-	for _, member := range n.cfg.Members {
-		unreachable := member != n.cfg.Node && n.cfg.Unreachable(member)
+	for member := range n.groups.peers() {
+		unreachable := n.cfg.Unreachable(member)
 		returned = returned || down[member] && !unreachable
 		down[member] = unreachable
 	}
@@ -133,14 +134,12 @@ func (n *Node) wake(r *replica) {
 // quiesced leader sends no heartbeats, so the node would otherwise campaign and
 // depose a healthy leader. It does not block.
 func (n *Node) discoverLeaders(ctx context.Context) {
-	for _, member := range n.cfg.Members {
-		if member != n.cfg.Node {
-			n.workers.Go(func() { n.requestHeartbeats(ctx, member) })
-		}
+	for member := range n.groups.peers() {
+		n.workers.Go(func() { n.requestHeartbeats(ctx, member) })
 	}
 }
 
-// requestHeartbeats sends member a ReadIndex request for every group. A leader
+// requestHeartbeats sends member a ReadIndex request for every shared group. A leader
 // reacts with heartbeats, and a follower forwards the request. The local replica
 // drops the responses, which match no pending read. Errors are ignored, because a
 // member that is down runs discoverLeaders itself when it starts.
@@ -157,10 +156,14 @@ func (n *Node) requestHeartbeats(ctx context.Context, member statemachine.NodeID
 	}
 	out := outbound{conn: closeWithContext(ctx, conn)}
 	defer out.Close()
-	batch := raftpb.MessageBatch{DeploymentId: n.cfg.DeploymentID, BinVer: raftio.TransportBinVersion}
-	for _, r := range n.replicas {
+	batch := raftpb.MessageBatch{DeploymentId: n.cfg.deploymentID(), BinVer: raftio.TransportBinVersion}
+	for r := range n.groups.replicas {
+		to, ok := r.voterOn(member)
+		if !ok {
+			continue
+		}
 		batch.Requests = append(batch.Requests, raftpb.Message{
-			Type: raftpb.ReadIndex, ShardID: uint64(r.group), From: uint64(n.cfg.Node), To: uint64(member),
+			Type: raftpb.ReadIndex, ShardID: uint64(r.group), From: uint64(r.id), To: uint64(to),
 			Hint: 1 + rand.Uint64N(1<<63), HintHigh: 1 + rand.Uint64N(1<<63),
 		})
 	}

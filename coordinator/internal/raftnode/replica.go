@@ -1,6 +1,7 @@
 package raftnode
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -10,12 +11,15 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/lni/dragonboat/v4"
+	"github.com/lni/dragonboat/v4/client"
 	sm "github.com/lni/dragonboat/v4/statemachine"
 
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/expiry"
-	"github.com/palisade-go/palisade/coordinator/internal/fanout"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/internal/watchdog"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/statemachine/pebblestore"
@@ -24,15 +28,23 @@ import (
 // replica is the local member of one group. It implements Dragonboat's on-disk
 // state machine with an in-memory state machine that it saves to the store.
 type replica struct {
-	group     statemachine.GroupID
-	node      statemachine.NodeID
+	*groupSlot
+	id        catalog.ReplicaID
 	owner     statemachine.Owner
 	bootstrap statemachine.Bootstrap
 	clock     clock.Clock
 	log       *slog.Logger
 	store     *pebblestore.Store
 	state     *pebblestore.ReplicaState
-	notifier  notifier
+	onChange  func()
+	session   *client.Session              // Dragonboat's no-op session
+	raftLog   dragonboat.ReadonlyLogReader // covers only durable entries; valid once running is set
+
+	running   atomic.Bool
+	receiving closeGuard // held while a snapshot chunk is being stored
+	// ctx ends when Dragonboat has closed the replica or the Node closes.
+	ctx    context.Context
+	cancel context.CancelFunc
 
 	counters counters
 
@@ -70,6 +82,8 @@ type replica struct {
 
 	leaderMu       sync.Mutex
 	leader         backend.LeaderInfo
+	leads          bool
+	pinnedTerm     uint64        // the term that RequestLeadership would start
 	elected        chan struct{} // closed and replaced when a leader becomes known
 	electedAt      time.Time
 	resigned       bool
@@ -78,21 +92,22 @@ type replica struct {
 }
 
 // openReplica loads a group's state machine from the store.
-func openReplica(cfg Config, group statemachine.GroupID, retry time.Duration) (*replica, error) {
-	state, err := cfg.Store.ReplicaState(uint64(group), uint64(cfg.Node))
+func openReplica(ctx context.Context, cfg Config, slot *groupSlot, id catalog.ReplicaID, retry time.Duration) (*replica, error) {
+	group := slot.group
+	state, err := cfg.Store.ReplicaState(uint64(group), uint64(id))
 	if err != nil {
 		return nil, fmt.Errorf("raftnode: open state of group %d: %w", group, err)
 	}
 	r := &replica{
-		group:     group,
-		node:      cfg.Node,
+		groupSlot: slot,
+		id:        id,
 		owner:     cfg.Owner,
-		bootstrap: cfg.Bootstrap(group),
+		bootstrap: cfg.bootstrap(group),
 		clock:     cfg.Clock,
 		log:       cfg.Logger,
 		store:     cfg.Store,
 		state:     state,
-		notifier:  notifier{local: cfg.Sink(group), subscribers: fanout.New[backend.Sink]()},
+		onChange:  cfg.OnChange,
 		elected:   make(chan struct{}),
 		verified:  make(chan struct{}),
 		wakeup:    make(chan struct{}, 1),
@@ -103,6 +118,7 @@ func openReplica(cfg Config, group statemachine.GroupID, retry time.Duration) (*
 		return nil, err
 	}
 	r.setMachine(machine)
+	r.ctx, r.cancel = context.WithCancel(ctx)
 	return r, nil
 }
 
@@ -229,7 +245,7 @@ func (r *replica) apply(entries []sm.Entry, batches []*statemachine.Batch) (appl
 	defer r.mu.Unlock()
 	r.proposerMu.Lock()
 	defer r.proposerMu.Unlock()
-	now := r.clock.Now()
+	now, version := r.clock.Now(), r.machine.Catalog().Version
 	for i, batch := range batches {
 		index := statemachine.Index(entries[i].Index)
 		r.unsaved += len(entries[i].Cmd)
@@ -242,6 +258,9 @@ func (r *replica) apply(entries []sm.Entry, batches []*statemachine.Batch) (appl
 		if len(events) > 0 {
 			applied = append(applied, entry{index, events})
 		}
+	}
+	if r.machine.Catalog().Version != version {
+		r.onChange()
 	}
 	return applied, r.machine.Changed() >= maxUnsaved || r.unsaved >= maxUnsavedBytes, sooner
 }
@@ -321,6 +340,7 @@ func (r *replica) RecoverFromSnapshot(from io.Reader, stop <-chan struct{}) erro
 	r.counters.snapshotsInstalled.Add(1)
 	r.notifyInstalled()
 	r.wakeLeaderLoop()
+	r.onChange()
 	return nil
 }
 
@@ -328,6 +348,9 @@ func (r *replica) RecoverFromSnapshot(from io.Reader, stop <-chan struct{}) erro
 // the next start, so an error is ignored. The store stays open.
 func (r *replica) Close() error {
 	_ = r.save()
+	r.running.Store(false)
+	r.cancel()
+	r.onChange()
 	return nil
 }
 
@@ -338,15 +361,16 @@ func (r *replica) view(fn func(*statemachine.Machine)) {
 	fn(r.machine)
 }
 
-func (r *replica) setLeader(leader backend.LeaderInfo) {
+func (r *replica) setLeader(leader catalog.ReplicaID, term uint64) {
 	r.leaderMu.Lock()
-	r.leader = leader
-	if leader.Leader != 0 {
+	r.leader, r.leads = backend.LeaderInfo{Leader: leader.Node(), Term: term}, leader == r.id
+	if leader != 0 {
 		close(r.elected)
 		r.elected, r.electedAt = make(chan struct{}), time.Now()
 	}
 	r.leaderMu.Unlock()
 	r.counters.leaderChanges.Add(1)
+	r.onChange()
 	r.wakeLeaderLoop()
 }
 
@@ -368,12 +392,7 @@ func (r *replica) leaderAge() time.Duration {
 func (r *replica) leaderInfo() (backend.LeaderInfo, bool) {
 	r.leaderMu.Lock()
 	defer r.leaderMu.Unlock()
-	return r.leader, r.leader.Leader == r.node
+	return r.leader, r.leads
 }
 
-func (r *replica) wakeLeaderLoop() {
-	select {
-	case r.wakeup <- struct{}{}:
-	default:
-	}
-}
+func (r *replica) wakeLeaderLoop() { wait.Notify(r.wakeup) }

@@ -35,7 +35,7 @@ func (n *Node) Propose(group statemachine.GroupID, data []byte, timeout time.Dur
 	}
 	r.proposed.Store(true)
 	timeout = max(timeout, 2*n.cfg.tick())
-	request, err := n.host.Propose(n.sessions[group-1], data, timeout)
+	request, err := n.host.Propose(r.session, data, timeout)
 	if err == nil {
 		n.waiters.Add(1) // under the guard, so it precedes the Wait in Close
 	}
@@ -139,7 +139,7 @@ func (n *Node) Read(ctx context.Context, group statemachine.GroupID, fn func(*st
 	var elected <-chan struct{}
 	for {
 		select {
-		case <-n.closing:
+		case <-r.ctx.Done():
 			return ErrClosed
 		case <-ctx.Done():
 		case <-pause.C:
@@ -157,7 +157,7 @@ func (n *Node) Read(ctx context.Context, group statemachine.GroupID, fn func(*st
 			pause.Reset(settle - age)
 			continue
 		}
-		err := n.barrier(ctx, group, min(age, 2*n.cfg.ElectionTimeout))
+		err := n.barrier(ctx, r, min(age, 2*n.cfg.ElectionTimeout))
 		if err == nil {
 			r.view(fn)
 			return nil
@@ -191,13 +191,13 @@ func (n *Node) View(group statemachine.GroupID, fn func(*statemachine.Machine)) 
 // barrier waits until this replica has applied every entry committed before the
 // call. It makes one attempt and fails with ErrClosed, ErrNotReady or the cause
 // of ctx.
-func (n *Node) barrier(ctx context.Context, group statemachine.GroupID, timeout time.Duration) error {
+func (n *Node) barrier(ctx context.Context, r *replica, timeout time.Duration) error {
 	timeout = max(timeout, 2*n.cfg.tick())
 	if !n.guard.enter() {
 		return ErrClosed
 	}
-	elected := n.replica(group).nextLeader()
-	request, err := n.host.ReadIndex(uint64(group), timeout)
+	elected := r.nextLeader()
+	request, err := n.host.ReadIndex(uint64(r.group), timeout)
 	n.guard.leave()
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrNotReady, err)
@@ -207,6 +207,9 @@ func (n *Node) barrier(ctx context.Context, group statemachine.GroupID, timeout 
 	select {
 	case result := <-request.ResultC():
 		request.Release()
+		if r.ctx.Err() != nil {
+			return ErrClosed // a newer replica of the group may have served the request
+		}
 		return barrierError(result)
 	case <-elected: // the request may have gone to the previous leader
 		return fmt.Errorf("%w: leader changed", ErrNotReady)

@@ -10,6 +10,7 @@ import (
 	"github.com/lni/dragonboat/v4"
 	"github.com/lni/dragonboat/v4/raftpb"
 
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -49,15 +50,39 @@ func (n *Node) Transfer(group statemachine.GroupID, to statemachine.NodeID) erro
 	if r == nil {
 		return fmt.Errorf("%w: %d", ErrUnknownGroup, group)
 	}
+	id, ok := r.voterOn(to)
+	if !ok {
+		return fmt.Errorf("%w: node %d is not a voter of group %d", ErrNotReady, to, group)
+	}
 	n.wake(r) // a transfer never times out while the group is quiesced
 	if !n.guard.enter() {
 		return ErrClosed
 	}
 	defer n.guard.leave()
-	if err := n.host.RequestLeaderTransfer(uint64(group), uint64(to)); err != nil {
+	if err := n.host.RequestLeaderTransfer(uint64(group), uint64(id)); err != nil {
 		return fmt.Errorf("%w: transfer group %d to node %d: %w", ErrNotReady, group, to, err)
 	}
 	return nil
+}
+
+// RequestLeadership is like Transfer to this node, but also exempts the resulting term
+// from leader balancing.
+func (n *Node) RequestLeadership(group statemachine.GroupID) {
+	if r := n.replica(group); r != nil {
+		r.leaderMu.Lock()
+		r.pinnedTerm = r.leader.Term + 1
+		r.leaderMu.Unlock()
+		_ = n.Transfer(group, n.cfg.Node) // best effort
+	}
+}
+
+// StepDown transfers this node's leadership of a group to the given member, or to any
+// voter if to is 0. It does nothing unless the target is reachable and caught up, and
+// blocks until the attempt ends.
+func (n *Node) StepDown(ctx context.Context, group statemachine.GroupID, to statemachine.NodeID) {
+	if r := n.replica(group); r != nil {
+		n.transferLeadership(ctx, r, int(group)+int(r.transferAttempts.Add(1)), to)
+	}
 }
 
 // Resign transfers every leadership of this node to a reachable, caught-up
@@ -69,9 +94,12 @@ func (n *Node) Transfer(group statemachine.GroupID, to statemachine.NodeID) erro
 // connections to form a quorum. It waits up to half an election timeout for
 // peers that are connected but do not respond.
 func (n *Node) Resign(ctx context.Context) {
+	if n == nil {
+		return
+	}
 	var wg sync.WaitGroup
 	led := 0
-	for _, r := range n.replicas {
+	for r := range n.groups.replicas {
 		r.resign()
 		campaigning := func() bool { return r.campaigning(campaignTicks * n.cfg.tick()) }
 		if !campaigning() {
@@ -83,7 +111,7 @@ func (n *Node) Resign(ctx context.Context) {
 		led++
 		wg.Go(func() {
 			n.poll(ctx, func() bool { return !campaigning() })
-			n.transferLeadership(ctx, r, rotation)
+			n.transferLeadership(ctx, r, rotation, 0)
 		})
 	}
 	wg.Wait()
@@ -93,13 +121,13 @@ func (n *Node) Resign(ctx context.Context) {
 // prefer different members, in case one of them passes the leadership back.
 func (n *Node) startTransfer(ctx context.Context, r *replica) {
 	rotation := int(r.group) + int(r.transferAttempts.Add(1))
-	n.workers.Go(func() { n.transferLeadership(ctx, r, rotation) })
+	n.workers.Go(func() { n.transferLeadership(ctx, r, rotation, 0) })
 }
 
 // transferLeadership moves the leadership of r's group to another member, if this
 // node has it. The first target is the candidate at index rotation, modulo the
-// number of candidates.
-func (n *Node) transferLeadership(ctx context.Context, r *replica, rotation int) {
+// number of candidates. If to is nonzero, only that member is a candidate.
+func (n *Node) transferLeadership(ctx context.Context, r *replica, rotation int, to statemachine.NodeID) {
 	t := n.beginTransfer(ctx, r)
 	if t == nil {
 		return
@@ -107,13 +135,14 @@ func (n *Node) transferLeadership(ctx context.Context, r *replica, rotation int)
 	defer r.transfer.Store(nil)
 
 	candidates, roundTrip := n.findCandidates(ctx, r, t)
+	candidates = slices.DeleteFunc(candidates, func(id catalog.ReplicaID) bool { return to != 0 && id.Node() != to })
 	if len(candidates) == 0 {
 		return
 	}
 	target := candidates[rotation%len(candidates)]
 	// An error other than ErrClosed means that another transfer is pending. That
 	// one also pauses proposals, and the loop below recovers if it fails.
-	_ = n.Transfer(r.group, target)
+	_ = n.Transfer(r.group, target.Node())
 
 	tick, start := n.cfg.tick(), time.Now()
 	chosen := start
@@ -140,24 +169,22 @@ func (n *Node) transferLeadership(ctx context.Context, r *replica, rotation int)
 // beginTransfer waits for any earlier transfer to end and attaches a new one to
 // r. It returns nil if there is nothing to transfer.
 func (n *Node) beginTransfer(ctx context.Context, r *replica) *transfer {
-	if len(n.cfg.Members) == 1 || !n.guard.enter() {
+	if !r.running.Load() {
 		return nil
 	}
-	log, err := n.host.GetLogReader(uint64(r.group))
-	n.guard.leave()
-	if err != nil {
-		return nil
-	}
-	t := &transfer{log: log, peers: make(map[statemachine.NodeID]peerProgress)}
-	for _, member := range n.cfg.Members {
-		if member != n.cfg.Node {
-			t.peers[member] = peerProgress{}
+	t := &transfer{log: r.raftLog, peers: make(map[catalog.ReplicaID]peerProgress)}
+	for _, peer := range r.layout().Replicas {
+		if peer.Voter && peer.ID != r.id {
+			t.peers[peer.ID] = peerProgress{leaving: peer.Leaving}
 		}
+	}
+	if t.voters = len(t.peers) + 1; t.voters == 1 {
+		return nil
 	}
 	n.poll(ctx, func() bool {
 		leader, leads := r.leaderInfo()
 		t.term = leader.Term
-		_, t.startIndex = log.GetRange()
+		_, t.startIndex = t.log.GetRange()
 		return !leads || r.transfer.CompareAndSwap(nil, t)
 	})
 	if r.transfer.Load() != t {
@@ -169,9 +196,9 @@ func (n *Node) beginTransfer(ctx context.Context, r *replica) *transfer {
 // findCandidates sends heartbeats until it knows which peers can take over. It
 // returns them, or none if no transfer can succeed, and the time that a quorum
 // took to respond. The group keeps serving requests meanwhile.
-func (n *Node) findCandidates(ctx context.Context, r *replica, t *transfer) (candidates []statemachine.NodeID, roundTrip time.Duration) {
+func (n *Node) findCandidates(ctx context.Context, r *replica, t *transfer) (candidates []catalog.ReplicaID, roundTrip time.Duration) {
 	tick, start := n.cfg.tick(), time.Now()
-	needed := len(n.cfg.Members) / 2 // peers that form a quorum with this node
+	needed := t.voters / 2 // peers that form a quorum with this node
 	n.poll(ctx, func() bool {
 		if leader, leads := r.leaderInfo(); !leads || leader.Term != t.term {
 			return true
@@ -182,7 +209,7 @@ func (n *Node) findCandidates(ctx context.Context, r *replica, t *transfer) (can
 		if late {
 			// Unreachable may be stale, so consult it only for peers that have not
 			// responded.
-			pending = slices.DeleteFunc(pending, n.cfg.Unreachable)
+			pending = slices.DeleteFunc(pending, n.unreachable)
 		}
 		if responded < needed {
 			roundTrip = elapsed
@@ -214,14 +241,16 @@ func (n *Node) poll(ctx context.Context, done func() bool) {
 type transfer struct {
 	log        dragonboat.ReadonlyLogReader
 	term       uint64
+	voters     int
 	startIndex uint64 // last log index when the transfer began
 
 	mu     sync.Mutex
-	peers  map[statemachine.NodeID]peerProgress
-	target statemachine.NodeID // recipient of repeated TimeoutNow messages, or 0
+	peers  map[catalog.ReplicaID]peerProgress
+	target catalog.ReplicaID // recipient of repeated TimeoutNow messages, or 0
 }
 
 type peerProgress struct {
+	leaving   bool
 	responded bool // answered a heartbeat
 	down      bool // the last dial failed
 	caughtUp  bool // has the log up to startIndex
@@ -229,7 +258,7 @@ type peerProgress struct {
 
 // tally returns the peers that can take over in ascending order, the number of
 // peers that have responded, and the peers that may still respond.
-func (t *transfer) tally() (ready []statemachine.NodeID, responded int, pending []statemachine.NodeID) {
+func (t *transfer) tally() (ready []catalog.ReplicaID, responded int, pending []catalog.ReplicaID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for id, p := range t.peers {
@@ -244,23 +273,28 @@ func (t *transfer) tally() (ready []statemachine.NodeID, responded int, pending 
 			}
 		}
 	}
+	leaving := func(id catalog.ReplicaID) bool { return t.peers[id].leaving }
+	if staying := slices.DeleteFunc(slices.Clone(ready), leaving); len(staying) > 0 {
+		ready = staying
+	}
 	slices.Sort(ready)
 	return ready, responded, pending
 }
 
-func (t *transfer) setTarget(target statemachine.NodeID) {
+func (t *transfer) setTarget(target catalog.ReplicaID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.target = target
 }
 
 // setReachable records a heartbeat response from a peer, or a failure to dial it.
-func (t *transfer) setReachable(peer statemachine.NodeID, reachable bool) {
+func (t *transfer) setReachable(peer catalog.ReplicaID, reachable bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	p := t.peers[peer]
-	p.responded, p.down = reachable, !reachable
-	t.peers[peer] = p
+	if p, voter := t.peers[peer]; voter {
+		p.responded, p.down = reachable, !reachable
+		t.peers[peer] = p
+	}
 }
 
 // observeSend inspects an outgoing message and reports whether a TimeoutNow
@@ -268,27 +302,30 @@ func (t *transfer) setReachable(peer statemachine.NodeID, reachable bool) {
 func (t *transfer) observeSend(m *raftpb.Message) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	to := statemachine.NodeID(m.To)
+	to := catalog.ReplicaID(m.To)
 	if m.Type == raftpb.TimeoutNow {
 		// Dragonboat's own TimeoutNow proves that it has paused proposals.
 		t.target = to
 		return false
 	}
 	// A heartbeat's commit index is capped at the peer's match index.
-	p := t.peers[to]
-	p.caughtUp = m.Commit >= t.startIndex
-	t.peers[to] = p
+	if p, voter := t.peers[to]; voter {
+		p.caughtUp = m.Commit >= t.startIndex
+		t.peers[to] = p
+	}
 	_, last := t.log.GetRange()
 	return to == t.target && m.Commit >= last
 }
 
 // transferFor returns the running transfer that m is relevant to, or nil.
-func transferFor(replicas []*replica, m *raftpb.Message) *transfer {
+func (gs groupTable) transferFor(m *raftpb.Message) *transfer {
 	if m.Type != raftpb.Heartbeat && m.Type != raftpb.HeartbeatResp && m.Type != raftpb.TimeoutNow {
 		return nil
 	}
-	if t := replicas[m.ShardID-1].transfer.Load(); t != nil && t.term == m.Term {
-		return t
+	if r := gs.get(m.ShardID); r != nil {
+		if t := r.transfer.Load(); t != nil && t.term == m.Term {
+			return t
+		}
 	}
 	return nil
 }

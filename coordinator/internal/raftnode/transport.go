@@ -5,13 +5,16 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/lni/dragonboat/v4/config"
 	"github.com/lni/dragonboat/v4/raftio"
 	"github.com/lni/dragonboat/v4/raftpb"
 
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -20,14 +23,13 @@ const dialTimeout = 5 * time.Second
 
 // transportFactory connects Dragonboat to a transport.Network.
 type transportFactory struct {
-	network  transport.Network
-	listen   string
-	address  string // advertised to peers
-	node     statemachine.NodeID
-	members  []statemachine.NodeID
-	resolve  func(statemachine.NodeID) (string, error) // see Config
-	replicas []*replica                                // indexed by group - 1
-	election time.Duration
+	network    transport.Network
+	address    string // advertised to peers
+	node       statemachine.NodeID
+	resolve    func(statemachine.NodeID) (string, error) // see Config
+	groups     groupTable
+	election   time.Duration
+	onRollback func(error)
 }
 
 var _ config.TransportFactory = (*transportFactory)(nil)
@@ -35,10 +37,9 @@ var _ config.TransportFactory = (*transportFactory)(nil)
 // Create implements config.TransportFactory.
 func (f *transportFactory) Create(host config.NodeHostConfig, messages raftio.MessageHandler, chunks raftio.ChunkHandler) raftio.ITransport {
 	return &raftTransport{
-		factory:    f,
-		deployment: host.GetDeploymentID(),
+		factory: f,
 		inbound: &inbound{
-			node: f.node, members: f.members, replicas: f.replicas,
+			node: f.node, deployment: host.GetDeploymentID(), groups: f.groups, onRollback: f.onRollback,
 			messages: messages, chunks: chunks,
 			tieBreaker: newTieBreaker(f.node, f.election/electionTicks, messages),
 		},
@@ -47,7 +48,7 @@ func (f *transportFactory) Create(host config.NodeHostConfig, messages raftio.Me
 }
 
 func (f *transportFactory) isMemberAddress(address string) bool {
-	return slices.ContainsFunc(f.members, func(member statemachine.NodeID) bool {
+	return slices.ContainsFunc(slices.Collect(maps.Keys(f.groups.peers())), func(member statemachine.NodeID) bool {
 		current, err := f.resolve(member)
 		return err == nil && current == address
 	})
@@ -58,11 +59,10 @@ func (f *transportFactory) Validate(address string) bool { return validAddress(a
 
 // raftTransport implements Dragonboat's transport on a transport.Network.
 type raftTransport struct {
-	factory    *transportFactory
-	deployment uint64
-	inbound    *inbound
-	pool       *streamPool
-	listener   io.Closer // nil before Start and after Close
+	factory  *transportFactory
+	inbound  *inbound
+	pool     *streamPool
+	listener io.Closer // nil before Start and after Close
 }
 
 var _ raftio.ITransport = (*raftTransport)(nil)
@@ -71,9 +71,9 @@ func (t *raftTransport) Name() string { return "palisade" }
 
 // Start begins listening. Dragonboat calls Close even if Start fails.
 func (t *raftTransport) Start() error {
-	listener, err := t.factory.network.Listen(t.factory.listen, t.inbound)
+	listener, err := t.factory.network.Listen(t.factory.address, t.inbound)
 	if err != nil {
-		return fmt.Errorf("raftnode: listen on %s: %w", t.factory.listen, err)
+		return fmt.Errorf("raftnode: listen on %s: %w", t.factory.address, err)
 	}
 	t.listener = listener
 	return nil
@@ -143,9 +143,13 @@ func (l contextConn) Close() error {
 
 // unreachable reports a failed send to Raft, as Dragonboat's own transport does.
 func (t *raftTransport) unreachable(group, replica uint64) {
+	r := t.inbound.groups.get(group)
+	if r == nil {
+		return
+	}
 	t.inbound.messages(raftpb.MessageBatch{
-		DeploymentId: t.deployment, BinVer: raftio.TransportBinVersion,
-		Requests: []raftpb.Message{{Type: raftpb.Unreachable, ShardID: group, From: replica, To: uint64(t.factory.node)}},
+		DeploymentId: t.inbound.deployment, BinVer: raftio.TransportBinVersion,
+		Requests: []raftpb.Message{{Type: raftpb.Unreachable, ShardID: group, From: replica, To: uint64(r.id)}},
 	})
 }
 
@@ -153,12 +157,14 @@ func (t *raftTransport) unreachable(group, replica uint64) {
 // inbound closes the connection instead.
 type inbound struct {
 	node     statemachine.NodeID
-	members  []statemachine.NodeID
-	replicas []*replica // indexed by group - 1
+	groups   groupTable
 	messages raftio.MessageHandler
 	chunks   raftio.ChunkHandler
 
 	tieBreaker *tieBreaker
+	deployment uint64
+	onRollback func(error)
+	rolledBack atomic.Bool
 }
 
 var _ transport.Handler = (*inbound)(nil)
@@ -205,6 +211,9 @@ func (i *inbound) receiveMessages(from transport.Peer, frame []byte) error {
 	if err := catchPanic(func() error { return batch.Unmarshal(frame) }); err != nil {
 		return fmt.Errorf("%w: from %s: %w", errInvalidMessage, from, err)
 	}
+	if batch.DeploymentId != i.deployment {
+		return fmt.Errorf("%w: from %s: belongs to another cluster", errInvalidMessage, from)
+	}
 	for _, m := range batch.Requests {
 		if !peerMessageTypes[m.Type] {
 			return fmt.Errorf("%w: from %s: unexpected message type %v", errInvalidMessage, from, m.Type)
@@ -212,26 +221,47 @@ func (i *inbound) receiveMessages(from transport.Peer, frame []byte) error {
 		if err := i.check(from, m.ShardID, m.From, m.To); err != nil {
 			return fmt.Errorf("%w: from %s: %w", errInvalidMessage, from, err)
 		}
-		if t := transferFor(i.replicas, &m); t != nil {
-			t.setReachable(statemachine.NodeID(m.From), true)
+		if t := i.groups.transferFor(&m); t != nil {
+			t.setReachable(catalog.ReplicaID(m.From), true)
 		}
 	}
 	batch.Requests = slices.DeleteFunc(batch.Requests, func(m raftpb.Message) bool {
 		return i.shouldDrop(m) || i.tieBreaker.delay(batch, m)
 	})
-	i.messages(batch)
+	if !i.rolledBack.Load() {
+		i.messages(batch)
+	}
 	return nil
 }
 
-// shouldDrop reports whether a valid message must be discarded: TimeoutNow after
-// Resign, or Quiesce for a group that has leases or waiters. Dragonboat obeys any
-// Quiesce message, and a follower may send one by mistake while it receives a
-// snapshot or after a long pause.
+// shouldDrop reports whether a valid message must be discarded.
 func (i *inbound) shouldDrop(m raftpb.Message) bool {
-	if m.Type == raftpb.TimeoutNow {
-		return !i.replicas[m.ShardID-1].acceptTimeoutNow(m.Term)
+	r := i.groups.find(m.ShardID, m.To)
+	switch {
+	case r == nil || !r.running.Load():
+		return true // other groups share the connection, so it stays open
+	case m.Type == raftpb.Heartbeat:
+		return i.provesRollback(r, m)
+	case m.Type == raftpb.TimeoutNow:
+		return !r.acceptTimeoutNow(m.Term)
 	}
-	return m.Type == raftpb.Quiesce && i.replicas[m.ShardID-1].inUse()
+	// Dragonboat obeys any Quiesce message, and a follower may send one by mistake while
+	// it receives a snapshot or after a long pause.
+	return m.Type == raftpb.Quiesce && (r.inUse() || !r.layout().Stable())
+}
+
+// provesRollback reports whether a heartbeat commits entries that r lacks, which would
+// make Dragonboat panic. A leader caps that index at what r has acknowledged. Lowering
+// it would not repair r, because the leader never resends acknowledged entries.
+func (i *inbound) provesRollback(r *replica, heartbeat raftpb.Message) bool {
+	_, last := r.raftLog.GetRange()
+	if heartbeat.Commit <= last {
+		return false
+	}
+	if !i.rolledBack.Swap(true) {
+		i.onRollback(fmt.Errorf("%w: the log of group %d ends at index %d, but this node has acknowledged %d", ErrRolledBack, r.group, last, heartbeat.Commit))
+	}
+	return true
 }
 
 func (i *inbound) receiveChunk(from transport.Peer, frame []byte) error {
@@ -242,6 +272,11 @@ func (i *inbound) receiveChunk(from transport.Peer, frame []byte) error {
 	if err := i.check(from, chunk.ShardID, chunk.From, chunk.ReplicaID); err != nil {
 		return fmt.Errorf("%w: from %s: %w", errInvalidMessage, from, err)
 	}
+	r := i.groups.find(chunk.ShardID, chunk.ReplicaID)
+	if r == nil || !r.running.Load() || i.rolledBack.Load() || !r.receiving.enter() {
+		return fmt.Errorf("%w %d for the snapshot from %s", ErrUnknownGroup, chunk.ShardID, from)
+	}
+	defer r.receiving.leave()
 	if !i.chunks(chunk) {
 		return fmt.Errorf("raftnode: from %s: snapshot chunk rejected", from)
 	}
@@ -251,14 +286,12 @@ func (i *inbound) receiveChunk(from transport.Peer, frame []byte) error {
 // check verifies a message's group, sender and recipient.
 func (i *inbound) check(peer transport.Peer, group, from, to uint64) error {
 	switch {
-	case from != peer.Node:
-		return fmt.Errorf("sender claims to be node %d", from)
-	case group < 1 || group > uint64(len(i.replicas)):
-		return fmt.Errorf("group %d is out of range 1 to %d", group, len(i.replicas))
-	case statemachine.NodeID(to) != i.node:
-		return fmt.Errorf("addressed to node %d, but this is node %d", to, i.node)
-	case !slices.Contains(i.members, statemachine.NodeID(from)):
-		return fmt.Errorf("node %d is not a member", from)
+	case uint64(catalog.ReplicaID(from).Node()) != peer.Node:
+		return fmt.Errorf("sender claims to be node %d", catalog.ReplicaID(from).Node())
+	case group < 1 || group > uint64(len(i.groups)):
+		return fmt.Errorf("group %d is out of range 1 to %d", group, len(i.groups))
+	case catalog.ReplicaID(to).Node() != i.node:
+		return fmt.Errorf("addressed to node %d, but this is node %d", catalog.ReplicaID(to).Node(), i.node)
 	}
 	return nil
 }
@@ -323,13 +356,12 @@ func (o *outbound) sendBatch(batch raftpb.MessageBatch) error {
 // SendChunk implements raftio.ISnapshotConnection.
 func (o *outbound) SendChunk(chunk raftpb.Chunk) error { return o.send(&chunk) }
 
-// registry maps replicas to addresses. Replica IDs are node IDs, so it ignores
+// registry maps replicas to addresses. Replica IDs contain node IDs, so it ignores
 // the addresses that Dragonboat learns from messages.
 //
 // Resolve runs on a Raft worker for every message. The address is also the
 // connection key, so a node that moves gets a new connection immediately.
 type registry struct {
-	members []statemachine.NodeID
 	resolve func(statemachine.NodeID) (string, error)
 }
 
@@ -339,11 +371,7 @@ func (r *registry) Create(string, uint64, config.TargetValidator) (raftio.INodeR
 }
 
 func (r *registry) Resolve(_, replica uint64) (address, key string, err error) {
-	node := statemachine.NodeID(replica)
-	if !slices.Contains(r.members, node) {
-		return "", "", fmt.Errorf("raftnode: node %d is not a member", node)
-	}
-	address, err = r.resolve(node)
+	address, err = r.resolve(catalog.ReplicaID(replica).Node())
 	return address, address, err
 }
 

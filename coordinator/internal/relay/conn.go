@@ -10,16 +10,18 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/diskspace"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
 
 // Conn is a connection to a member's Server. It implements backend.Reader and is
-// safe for concurrent use. Only Run, Query and Scan block.
+// safe for concurrent use. Only Run, Query, Scan and Admin block.
 type Conn struct {
 	Node    statemachine.NodeID // the member's authenticated ID
-	Cluster backend.Cluster
+	Cluster backend.Cluster     // as of the handshake
 
 	stream  transport.Stream
 	ctx     context.Context // canceled by Close
@@ -34,6 +36,8 @@ type Conn struct {
 	lastID uint64
 	reads  map[uint64]chan response
 }
+
+var errInvalidCluster = fmt.Errorf("%w: invalid cluster description", errProtocol)
 
 // Dial connects to the member at address. ctx applies only to the handshake. The
 // caller must call Run or Close.
@@ -59,7 +63,7 @@ func Dial(ctx context.Context, dialer transport.StreamDialer, address string, se
 	case w.Error != "":
 		err = errors.New(w.Error)
 	case !w.Cluster.Valid():
-		err = fmt.Errorf("%w: invalid cluster description", errProtocol)
+		err = errInvalidCluster
 	}
 	if err != nil {
 		_ = stream.Close()
@@ -81,12 +85,12 @@ func Dial(ctx context.Context, dialer transport.StreamDialer, address string, se
 }
 
 // Run exchanges messages until the connection fails or is closed. It calls the
-// sinks on the caller's goroutine.
-func (c *Conn) Run(sink func(statemachine.GroupID) backend.Sink) {
+// sinks and onCluster on the caller's goroutine.
+func (c *Conn) Run(sink func(statemachine.GroupID) backend.Sink, onCluster func(backend.Cluster)) {
 	var wg sync.WaitGroup
 	wg.Go(func() { c.fail(c.writeLoop()) })
 	wg.Go(func() { c.fail(c.pingLoop()) })
-	c.fail(c.readLoop(sink))
+	c.fail(c.readLoop(sink, onCluster))
 	wg.Wait()
 }
 
@@ -117,7 +121,7 @@ func (c *Conn) Propose(group statemachine.GroupID, batch []byte) {
 
 // Ping checks the connection in the background, and closes it if the member does
 // not respond.
-func (c *Conn) Ping() { notify(c.pingNow) }
+func (c *Conn) Ping() { wait.Notify(c.pingNow) }
 
 // Accepting implements backend.Reader. It reflects the member's last response.
 func (c *Conn) Accepting() error {
@@ -155,7 +159,20 @@ func (c *Conn) Scan(ctx context.Context, group statemachine.GroupID, maxWaiters 
 	return cmp.Or(err, ctx.Err())
 }
 
-// read sends a query or scan and passes each response to fn until it returns false.
+// Admin implements backend.Reader.
+func (c *Conn) Admin(ctx context.Context, r backend.AdminRequest) (backend.AdminResult, error) {
+	var result *backend.AdminResult
+	err := c.read(ctx, c.scans, request{Op: opAdmin, Group: catalog.StorageGroup, Admin: &r}, func(r response) bool {
+		result = r.Admin
+		return false
+	})
+	if result == nil {
+		return backend.AdminResult{}, cmp.Or(err, errProtocol)
+	}
+	return *result, nil
+}
+
+// read sends a request and passes each response to fn until it returns false.
 func (c *Conn) read(ctx context.Context, semaphore chan struct{}, r request, fn func(response) bool) error {
 	if semaphore != nil {
 		select {
@@ -208,7 +225,7 @@ func (c *Conn) send(r request) {
 	defer c.mu.Unlock()
 	if c.ctx.Err() == nil {
 		c.queue = append(c.queue, r)
-		notify(c.queued)
+		wait.Notify(c.queued)
 	}
 }
 
@@ -258,7 +275,7 @@ func (c *Conn) pingLoop() error {
 	}
 }
 
-func (c *Conn) readLoop(sink func(statemachine.GroupID) backend.Sink) error {
+func (c *Conn) readLoop(sink func(statemachine.GroupID) backend.Sink, onCluster func(backend.Cluster)) error {
 	var seq uint64
 	pages := map[statemachine.GroupID][]statemachine.RequestState{} // of incomplete states
 	for {
@@ -278,6 +295,11 @@ func (c *Conn) readLoop(sink func(statemachine.GroupID) backend.Sink) error {
 			switch {
 			case r.Group > statemachine.GroupID(c.Cluster.Groups):
 				return fmt.Errorf("%w: unknown group %d", errProtocol, r.Group)
+			case r.Cluster != nil:
+				if !r.Cluster.Valid() || r.Cluster.ID != c.Cluster.ID || r.Cluster.Groups != c.Cluster.Groups {
+					return errInvalidCluster
+				}
+				onCluster(*r.Cluster)
 			case r.Group == 0:
 				c.deliver(r)
 			case r.State != nil && r.More:
@@ -296,7 +318,7 @@ func (c *Conn) readLoop(sink func(statemachine.GroupID) backend.Sink) error {
 				sink(r.Group).Applied(r.Index, events)
 			}
 		}
-		notify(c.received)
+		wait.Notify(c.received)
 	}
 }
 

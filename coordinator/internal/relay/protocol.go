@@ -36,7 +36,7 @@ import (
 )
 
 // version changes when the messages change incompatibly.
-const version = 1
+const version = 2
 
 // otherVersion reports whether a hello or welcome has another version. Its other
 // fields may then have failed to decode, with the error err.
@@ -91,21 +91,25 @@ const (
 	opQuery   op = 5
 	opScan    op = 6 // answered by the first page of keys
 	opNext    op = 7 // requests the next page of a scan
-	opCancel  op = 8 // ends a query or scan
+	opCancel  op = 8 // ends a query, scan or admin request
+	opAdmin   op = 9
 )
 
 type request struct {
 	Op    op
 	Group statemachine.GroupID
-	ID    uint64        `cbor:",omitzero"` // identifies a query or scan
-	Query backend.Query `cbor:",omitzero"`
-	Batch []byte        `cbor:",omitzero"`
+	ID    uint64                `cbor:",omitzero"` // identifies a query or scan
+	Query backend.Query         `cbor:",omitzero"`
+	Batch []byte                `cbor:",omitzero"`
+	Admin *backend.AdminRequest `cbor:",omitzero"`
 }
 
 type response struct {
 	Seq     uint64 // starts at 1
 	LowDisk bool   `cbor:",omitzero"`
 	More    bool   `cbor:",omitzero"` // State or Keys continues in a later response
+
+	Cluster *backend.Cluster `cbor:",omitzero"` // a change in the cluster
 
 	// A change in a group.
 	Group  statemachine.GroupID       `cbor:",omitzero"`
@@ -114,11 +118,12 @@ type response struct {
 	State  *statemachine.SessionState `cbor:",omitzero"`
 	Leader *backend.LeaderInfo        `cbor:",omitzero"`
 
-	// The result of a query or scan.
-	ID     uint64          `cbor:",omitzero"`
-	Error  string          `cbor:",omitzero"`
-	Result *backend.Result `cbor:",omitzero"`
-	Keys   []backend.Key   `cbor:",omitzero"`
+	// The result of a query, scan or admin request.
+	ID     uint64               `cbor:",omitzero"`
+	Error  string               `cbor:",omitzero"`
+	Result *backend.Result      `cbor:",omitzero"`
+	Admin  *backend.AdminResult `cbor:",omitzero"`
+	Keys   []backend.Key        `cbor:",omitzero"`
 }
 
 // event encodes a statemachine.Event. Exactly one field is set.
@@ -226,12 +231,4 @@ func receive(s transport.Stream, limit int, message any) error {
 		return fmt.Errorf("%w: %w", errProtocol, err)
 	}
 	return nil
-}
-
-// notify sends on ch, which has a buffer of one, unless a value is already pending.
-func notify(ch chan<- struct{}) {
-	select {
-	case ch <- struct{}{}:
-	default:
-	}
 }

@@ -5,7 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"math"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -50,7 +52,8 @@ const (
 // Server serves a member's replicas to other processes. It does not trust them.
 type Server struct {
 	replicas Replicas
-	cluster  backend.Cluster
+	cluster  backend.Cluster // as of NewServer
+	latest   atomic.Pointer[backend.Cluster]
 	limits   Limits
 	logger   *slog.Logger
 	logLimit *rate.Limiter
@@ -91,11 +94,29 @@ func NewServer(replicas Replicas, cluster backend.Cluster, limits Limits, logger
 		attached:    map[statemachine.Owner]*serverConn{},
 		byName:      map[string]int{},
 	}
+	s.latest.Store(&cluster)
 	for range cluster.Groups {
 		s.windows = append(s.windows, newWindows())
 		s.attaching = append(s.attaching, make(chan struct{}, 1))
 	}
 	return s
+}
+
+// SetCluster sends a changed description of the cluster to all peers. It does not block.
+func (s *Server) SetCluster(cluster backend.Cluster) {
+	s.latest.Store(&cluster)
+	s.mu.Lock()
+	conns := slices.Collect(maps.Keys(s.conns))
+	s.mu.Unlock()
+	for _, c := range conns {
+		if !c.clusterQueued.Swap(true) {
+			c.respond(outgoing{evaluate: func(r *response) error {
+				c.clusterQueued.Store(false)
+				r.Cluster = s.latest.Load()
+				return nil
+			}})
+		}
+	}
 }
 
 // Serve handles one connection and returns when it ends.
@@ -255,7 +276,7 @@ func (s *Server) checkBatch(owner statemachine.Owner, p statemachine.Process, gr
 			// The leader polls more often for shorter durations. The peer may have learned
 			// a shorter election timeout than this member's.
 			shortest := backend.MinTTL(backend.MinElectionTimeout)
-			if c.TTL < shortest || c.TTL > backend.MaxTTL || c.MaxHold != 0 && c.MaxHold < shortest {
+			if c.TTL < shortest || c.TTL > s.cluster.MaxTTL || c.MaxHold != 0 && c.MaxHold < shortest {
 				return nil, fmt.Errorf("TTL %v or max hold %v is out of range", c.TTL, c.MaxHold)
 			}
 			// A key that is locked in the wrong group would have two holders.

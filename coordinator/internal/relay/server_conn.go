@@ -10,6 +10,8 @@ import (
 	"github.com/fxamacker/cbor/v2"
 
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -52,6 +54,7 @@ type serverConn struct {
 	proposals       []atomic.Int32                         // in progress, indexed by group - 1
 	buffered        atomic.Int64                           // share of Server.buffered; changed under mu
 	unsent          atomic.Int64                           // estimated size of the responses not yet written
+	clusterQueued   atomic.Bool                            // a description of the cluster is in queue
 	queued, written chan struct{}
 
 	mu         sync.Mutex
@@ -141,7 +144,7 @@ func (c *serverConn) handshake() error {
 		return fmt.Errorf("%w: invalid instance name", errProtocol)
 	}
 	c.owner, c.process.Instance = h.Secret.Owner(), h.Instance
-	return send(c.stream, welcome{Version: version, Cluster: c.s.cluster})
+	return send(c.stream, welcome{Version: version, Cluster: *c.s.latest.Load()})
 }
 
 func (c *serverConn) readLoop() error {
@@ -183,11 +186,13 @@ func (c *serverConn) handle(r request) error {
 		return c.startRead(r, goroutineBytes, c.query)
 	case opScan:
 		return c.startRead(r, scanBytes, c.scan)
+	case opAdmin:
+		return c.startRead(r, scanBytes, c.admin)
 	case opNext, opCancel:
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		if read, ok := c.reads[r.ID]; ok && r.Op == opNext {
-			notify(read.next)
+			wait.Notify(read.next)
 		} else if ok {
 			read.cancel()
 		}
@@ -279,8 +284,9 @@ func (c *serverConn) startRead(r request, size int, run func(context.Context, re
 	switch {
 	case r.ID == 0 || duplicate:
 		return fmt.Errorf("invalid read ID %d", r.ID)
-	case len(r.Query.Key) > statemachine.MaxKeyBytes || len(r.Query.RequestID) > statemachine.MaxRequestIDBytes || len(r.Batch) > 0:
-		return fmt.Errorf("read %d is too large", r.ID)
+	case len(r.Query.Key) > statemachine.MaxKeyBytes || len(r.Query.RequestID) > statemachine.MaxRequestIDBytes || len(r.Batch) > 0,
+		(r.Admin != nil) != (r.Op == opAdmin):
+		return fmt.Errorf("read %d is malformed or too large", r.ID)
 	case busy:
 		c.respond(outgoing{response: response{ID: r.ID, Error: "too many concurrent reads"}})
 		return nil
@@ -364,6 +370,25 @@ func (c *serverConn) scan(ctx context.Context, r request, next <-chan struct{}) 
 	return err
 }
 
+// admin describes the cluster to any peer, but lets only nodes and admins change it.
+func (c *serverConn) admin(ctx context.Context, r request, _ <-chan struct{}) (err error) {
+	peer, change := c.stream.Peer(), &r.Admin.Change
+	if *change != (catalog.Change{}) {
+		change.By = peer.String()
+	}
+	var result backend.AdminResult
+	if change.By != "" && peer.Node == 0 && !peer.Admin {
+		result.Refused = &catalog.Error{Reason: catalog.ErrPermissionDenied, Detail: change.By + " cannot change the membership: use an admin certificate"}
+		if c.s.logLimit.Allow() {
+			c.s.logger.Warn("membership change denied", "member", change.Node, "by", change.By)
+		}
+	} else if result, err = c.s.replicas.Admin(ctx, *r.Admin); err != nil {
+		return err
+	}
+	c.respond(outgoing{response: response{ID: r.ID, Admin: &result}, size: scanBytes})
+	return nil
+}
+
 // readKey runs a query that does not block.
 func (c *serverConn) readKey(group statemachine.GroupID, q backend.Query) (backend.Result, error) {
 	result, err := c.s.replicas.Query(c.ctx, group, q)
@@ -396,7 +421,7 @@ func (c *serverConn) respond(o outgoing) {
 	if overflow {
 		c.close(nil)
 	}
-	notify(c.queued)
+	wait.Notify(c.queued)
 }
 
 func (c *serverConn) writeLoop() error {
@@ -426,7 +451,7 @@ func (c *serverConn) writeLoop() error {
 			}
 			c.charge(-size - frame.Cap())
 			c.unsent.Add(int64(-size))
-			notify(c.written)
+			wait.Notify(c.written)
 		}
 	}
 }

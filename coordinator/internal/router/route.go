@@ -3,6 +3,8 @@ package router
 import (
 	"context"
 	"fmt"
+	"math/rand/v2"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -10,6 +12,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/relay"
 	"github.com/palisade-go/palisade/coordinator/internal/session"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -22,10 +25,12 @@ type Route struct {
 	sink              Sink
 	suspected         chan struct{} // the current member must be probed
 	preferenceChanged chan struct{}
+	moved             chan struct{} // the placement has changed
 
 	current    atomic.Pointer[selection]
 	used       atomic.Bool // the process has proposed a batch
 	ready      atomic.Bool
+	searching  atomic.Bool
 	allLowDisk atomic.Bool // no member with free disk space passed the last search
 	switches   atomic.Uint64
 
@@ -58,7 +63,10 @@ type selection struct {
 }
 
 func newRoute(r *Router, group statemachine.GroupID, first target) *Route {
-	rt := &Route{Group: group, r: r, suspected: make(chan struct{}, 1), preferenceChanged: make(chan struct{}, 1)}
+	rt := &Route{
+		Group: group, r: r,
+		suspected: make(chan struct{}, 1), preferenceChanged: make(chan struct{}, 1), moved: make(chan struct{}, 1),
+	}
 	rt.attach(first)
 	return rt
 }
@@ -81,6 +89,16 @@ func (rt *Route) Status() Status {
 	return Status{rt.leader, rt.current.Load().node, rt.index, rt.switches.Load(), rt.ready.Load()}
 }
 
+func (rt *Route) placement() backend.Placement { return rt.r.latest.Load().Placement[rt.Group-1] }
+
+// stable reports whether a member has a replica that is neither joining nor leaving.
+func (rt *Route) stable(id statemachine.NodeID) bool {
+	return slices.Contains(rt.placement().Stable, id)
+}
+
+// Hosted reports whether this process has a replica that is neither joining nor leaving.
+func (rt *Route) Hosted() bool { return rt.stable(rt.r.cfg.Process.Node) }
+
 // Local reports whether the route uses this process's own replica.
 func (rt *Route) Local() bool { return rt.current.Load().conn == nil }
 
@@ -89,8 +107,8 @@ func (rt *Route) Local() bool { return rt.current.Load().conn == nil }
 // request.
 func (rt *Route) Accepting() error {
 	err := rt.current.Load().Accepting()
-	if err != nil && len(rt.r.cluster.Members) > 1 && !rt.allLowDisk.Load() {
-		notify(rt.suspected)
+	if err != nil && len(rt.placement().All()) > 1 && !rt.allLowDisk.Load() {
+		wait.Notify(rt.suspected)
 		return nil
 	}
 	return err
@@ -98,11 +116,14 @@ func (rt *Route) Accepting() error {
 
 // Propose makes one attempt to commit a batch or to open the session.
 func (rt *Route) Propose(s session.Send) {
+	if rt.r.latest.Load().Recovering {
+		return // members would drop it; the Router asks for it again afterwards
+	}
 	if s.Retry {
-		notify(rt.suspected)
+		wait.Notify(rt.suspected)
 	}
 	if !rt.used.Swap(true) {
-		notify(rt.preferenceChanged)
+		wait.Notify(rt.preferenceChanged)
 	}
 	if conn := rt.current.Load().conn; conn != nil {
 		conn.Propose(rt.Group, s.Data)
@@ -122,25 +143,35 @@ func (rt *Route) Propose(s session.Send) {
 // Query reads the group's state. The result reflects at least the entries already
 // delivered to the Sink. Query retries until ctx is done or the Router is closed,
 // and then returns the error of the last attempt.
-func (rt *Route) Query(ctx context.Context, q backend.Query) (backend.Result, error) {
+func (rt *Route) Query(ctx context.Context, q backend.Query) (result backend.Result, err error) {
+	err = rt.retry(ctx, func(ctx context.Context, t target) (err error) {
+		result, err = rt.query(ctx, t, q)
+		return err
+	})
+	if err == nil && q.Linearizable {
+		rt.setReady(true)
+	}
+	return result, err
+}
+
+// retry calls fn with the current member until it succeeds.
+func (rt *Route) retry(ctx context.Context, fn func(context.Context, target) error) error {
 	e := rt.r.cluster.ElectionTimeout
 	for {
 		current := rt.current.Load()
 		attempt, cancel := context.WithCancel(ctx)
 		stop := context.AfterFunc(current.ctx, cancel)
-		slow := time.AfterFunc(e, func() { notify(rt.suspected) })
-		result, err := rt.query(attempt, current.target, q)
+		slow := time.AfterFunc(e, func() { wait.Notify(rt.suspected) })
+		err := fn(attempt, current.target)
 		slow.Stop()
 		if err != nil {
-			notify(rt.suspected)
-			sleep(attempt, e/10)
-		} else if q.Linearizable {
-			rt.setReady(true)
+			wait.Notify(rt.suspected)
+			wait.Sleep(attempt, e/10)
 		}
 		stop()
 		cancel()
 		if err == nil || ctx.Err() != nil || rt.r.ctx.Err() != nil {
-			return result, err
+			return err
 		}
 	}
 }
@@ -156,7 +187,7 @@ func (rt *Route) query(ctx context.Context, t target, q backend.Query) (backend.
 	result, err := t.Query(ctx, rt.Group, q)
 	if err == nil && result.Index < q.MinIndex {
 		// The member has made a linearizable read, so committed entries are gone.
-		err = fmt.Errorf("%w: log index of group %d decreased from %d to %d: restart this process", ErrClusterChanged, rt.Group, q.MinIndex, result.Index)
+		err = fmt.Errorf("%w: log index of group %d decreased from %d to %d: restart this process", backend.ErrClusterChanged, rt.Group, q.MinIndex, result.Index)
 		rt.r.cfg.OnFatal(err)
 	}
 	return result, err
@@ -182,7 +213,7 @@ func (rt *Route) probe(ctx context.Context, id statemachine.NodeID, timeout time
 // run is the route's goroutine.
 func (rt *Route) run() {
 	ctx, e := rt.r.ctx, rt.r.cluster.ElectionTimeout
-	if rt.Local() {
+	if rt.Hosted() {
 		rt.search(2 * e) // give the replica time to catch up
 	} else {
 		rt.search(e / 10)
@@ -202,14 +233,22 @@ func (rt *Route) run() {
 			rt.search(e / 10)
 		case <-current.broken():
 			rt.search(0)
+		case <-rt.moved:
+			delay.reset()
+			retry = time.After(0)
+			if !slices.Contains(rt.placement().All(), current.node) {
+				rt.search(0)
+			}
 		case <-rt.preferenceChanged:
 			delay.reset()
 			retry = nil
 		case <-retry:
 			retry = nil
-			if rt.allLowDisk.Load() {
+			if preferred := rt.preferred(); rt.allLowDisk.Load() {
 				rt.search(e / 10)
-			} else if t, err := rt.probe(ctx, rt.preferred(), e/2); err == nil && t.Accepting() == nil {
+			} else if preferred == current.node {
+				continue
+			} else if t, err := rt.probe(ctx, preferred, e/2); err == nil && t.Accepting() == nil {
 				rt.use(t)
 				delay.reset()
 			}
@@ -220,11 +259,13 @@ func (rt *Route) run() {
 // preferred returns the member that the route should use if it is healthy.
 func (rt *Route) preferred() statemachine.NodeID {
 	s := rt.Status()
-	switch {
-	case rt.r.cfg.Local != nil:
+	switch stable := rt.placement().Stable; {
+	case rt.Hosted():
 		return rt.r.cfg.Process.Node
-	case rt.used.Load() && rt.r.members[s.Leader] != nil:
+	case rt.used.Load() && rt.stable(s.Leader):
 		return s.Leader
+	case !rt.stable(s.Via) && len(stable) > 0:
+		return stable[rand.N(len(stable))]
 	}
 	return s.Via
 }
@@ -240,12 +281,24 @@ func (rt *Route) search(grace time.Duration) {
 
 	e, current := rt.r.cluster.ElectionTimeout, rt.current.Load().node
 	timeout := backend.ResponseTimeout(e)
-	passed := make(chan target, len(rt.r.cluster.Members))
+	rt.searching.Store(true)
+	defer rt.searching.Store(false)
+	if !rt.stable(current) {
+		grace = 0
+	}
+	passed, probing := make(chan target), map[statemachine.NodeID]bool{}
 	start := func(id statemachine.NodeID) {
+		if probing[id] {
+			return
+		}
+		probing[id] = true
 		wg.Go(func() {
-			for ; ctx.Err() == nil; sleep(ctx, e/10) {
+			for ; ctx.Err() == nil; wait.Sleep(ctx, e/10) {
 				if t, err := rt.probe(ctx, id, timeout); err == nil {
-					passed <- t
+					select {
+					case passed <- t:
+					case <-ctx.Done():
+					}
 					return
 				}
 			}
@@ -265,13 +318,13 @@ func (rt *Route) search(grace time.Duration) {
 		case <-ctx.Done():
 			return
 		case <-others:
-			for id := range rt.r.cluster.Members {
-				if id != current {
-					start(id)
-				}
+			for _, id := range rt.placement().All() {
+				start(id)
 			}
+		case <-rt.moved:
+			others = time.After(0)
 		case <-seeds:
-			notify(rt.r.needSeeds)
+			wait.Notify(rt.r.needSeeds)
 		case <-unready:
 			rt.setReady(false)
 		case t := <-passed:
@@ -304,9 +357,9 @@ func (rt *Route) use(t target) {
 		if t.conn == nil {
 			rt.sink.Resend() // a remote member causes this by reporting its leader
 		}
-		if log := rt.r.cfg.Logger; old.conn == nil {
+		if log := rt.r.cfg.Logger; old.conn == nil && rt.Hosted() {
 			log.Warn("local replica cannot serve requests; using another member", "group", rt.Group, "member", t.node)
-		} else {
+		} else if rt.ready.Load() || rt.used.Load() {
 			log.Info("switched member", "group", rt.Group, "member", t.node)
 		}
 		defer rt.r.cfg.OnChange()
@@ -357,9 +410,12 @@ func (s source) Leader(info backend.LeaderInfo) {
 	rt := s.rt
 	rt.mu.Lock()
 	inUse := rt.current.Load().conn == s.conn
-	// A member reports the view of its own replica, and a client that of the member
-	// in use.
-	changed := s.conn == nil || inUse && rt.r.cfg.Local == nil && info != rt.leader
+	// A process reports the view of its own replica if it has one, and otherwise that of
+	// the member in use. Terms order the two while a replica joins.
+	changed := s.conn == nil
+	if !rt.Hosted() {
+		changed = info != rt.leader && (inUse || s.conn == nil && info.Leader != 0 && info.Term >= rt.leader.Term)
+	}
 	// Nothing can have been lost before the first report on the first connection.
 	initial := s.conn != nil && !rt.reported && rt.switches.Load() == 0
 	rt.reported = true
@@ -370,12 +426,12 @@ func (s source) Leader(info backend.LeaderInfo) {
 
 	if changed {
 		rt.sink.Leader(info)
-		notify(rt.preferenceChanged)
+		wait.Notify(rt.preferenceChanged)
 	}
 	switch {
 	case !inUse:
 	case info.Leader == 0:
-		notify(rt.suspected)
+		wait.Notify(rt.suspected)
 	case !initial:
 		rt.sink.Resend()
 	}

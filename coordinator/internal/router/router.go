@@ -1,8 +1,9 @@
 // Package router chooses the member through which a process reaches each Raft
 // group, and fails over when that member cannot serve it.
 //
-// A member prefers its own replica. A client prefers the group's leader, which
-// saves a round trip. The choice affects only availability: sessions are replicated
+// A member prefers its own replica. Without one, a process prefers the group's leader,
+// which saves a round trip. Replicas that are joining or leaving are a last resort.
+// The choice affects only availability: sessions are replicated
 // state, and package session accepts events from any replica.
 //
 // # Failover
@@ -11,12 +12,13 @@
 // its member loses the leader or runs low on disk space. The check is a
 // linearizable read, called a probe. It succeeds only on a member that reaches a
 // leader with a quorum and that keeps up with the log. If the current member does
-// not pass promptly, all members are probed and the first to pass takes over.
+// not pass promptly, the group's members are probed and the first to pass takes over.
 //
 // A healthy route is not probed, so idle groups can quiesce.
 package router
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -24,19 +26,19 @@ import (
 	"maps"
 	"math/rand/v2"
 	"net"
+	"reflect"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/relay"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
-
-// ErrClusterChanged means that the members no longer have the state that this
-// process has seen.
-var ErrClusterChanged = errors.New("cluster was rebuilt")
 
 // Config configures a Router. Its functions must not block.
 type Config struct {
@@ -85,18 +87,20 @@ type Router struct {
 
 	// These fields are set before connected is closed.
 	connected chan struct{}
-	cluster   backend.Cluster
-	routes    []*Route                        // indexed by group - 1
-	members   map[statemachine.NodeID]*member // all but this process
+	cluster   backend.Cluster // the first description, for the settings that never change
+	latest    atomic.Pointer[backend.Cluster]
+	routes    []*Route // indexed by group - 1
 
 	mu       sync.Mutex
-	seeds    map[string]error // failed addresses, from the last round of dials
-	rejected error            // ErrRejected or nil, according to that round
-	changed  chan struct{}    // closed and replaced when a dial or a round ends
+	members  map[statemachine.NodeID]*member // all but this process
+	seeds    map[string]error                // failed addresses, from the last round of dials
+	rejected error                           // ErrRejected or nil, according to that round
+	changed  chan struct{}                   // closed and replaced when a dial or a round ends
 }
 
 // member is the connection state of another process. It is guarded by Router.mu.
 type member struct {
+	address string
 	conn    *relay.Conn // nil if not connected
 	err     error       // why the last dial or connection failed
 	dialing bool
@@ -115,29 +119,81 @@ const (
 func New(cfg Config) *Router {
 	r := &Router{
 		cfg: cfg, needSeeds: make(chan struct{}, 1), connected: make(chan struct{}),
-		seeds: map[string]error{}, changed: make(chan struct{}),
+		members: map[statemachine.NodeID]*member{}, seeds: map[string]error{}, changed: make(chan struct{}),
 	}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
-	if cfg.Local != nil {
-		r.init(cfg.Local.Cluster(), target{node: cfg.Process.Node, Reader: cfg.Local})
-	}
 	return r
 }
 
-// init creates the routes, all of which start at the same member.
-func (r *Router) init(cluster backend.Cluster, first target) {
-	r.cluster, r.members = cluster, map[statemachine.NodeID]*member{}
-	for id := range cluster.Members {
-		if id != r.cfg.Process.Node {
-			r.members[id] = &member{backoff: backoff{base: cluster.ElectionTimeout / 2, limit: cluster.ElectionTimeout}}
-		}
-	}
+// initLocked creates and starts the routes, all of which begin at the same member.
+func (r *Router) initLocked(cluster backend.Cluster, first target) {
+	r.cluster = cluster
+	r.updateLocked(cluster)
 	for i := range cluster.Groups {
 		rt := newRoute(r, statemachine.GroupID(i+1), first)
 		rt.sink = r.cfg.NewSink(cluster, rt)
 		r.routes = append(r.routes, rt)
 	}
 	close(r.connected)
+	for _, rt := range r.routes {
+		if r.ctx.Err() == nil {
+			r.wg.Go(rt.run)
+		}
+	}
+}
+
+// updateLocked applies a new description of the cluster.
+func (r *Router) updateLocked(cluster backend.Cluster) {
+	old := r.latest.Swap(&cluster)
+	for id, m := range r.members {
+		if _, ok := cluster.Members[id]; !ok {
+			if delete(r.members, id); m.conn != nil {
+				m.conn.Close()
+			}
+		}
+	}
+	for id, address := range cluster.Members {
+		if m := r.members[id]; m != nil {
+			m.address = address
+		} else if id != r.cfg.Process.Node {
+			r.members[id] = &member{address: address, backoff: backoff{base: cluster.ElectionTimeout / 2, limit: cluster.ElectionTimeout}}
+		}
+	}
+	for i, rt := range r.routes {
+		if !reflect.DeepEqual(old.Placement[i], cluster.Placement[i]) {
+			wait.Notify(rt.moved)
+		}
+		if old.Recovering && !cluster.Recovering {
+			rt.sink.Resend()
+		}
+	}
+	r.broadcastLocked()
+	r.cfg.OnChange()
+}
+
+// learnLocked applies another member's description of the cluster if it is newer. A
+// member uses only that of its own host.
+func (r *Router) learnLocked(c backend.Cluster) {
+	if r.cfg.Local == nil && r.Connected() && c.ID == r.cluster.ID && c.Groups == r.cluster.Groups && c.Version > r.latest.Load().Version {
+		r.updateLocked(c)
+	}
+}
+
+// hostListener implements backend.Listener.
+type hostListener struct{ r *Router }
+
+func (l hostListener) Sink(g statemachine.GroupID) backend.Sink { return source{l.r.routes[g-1], nil} }
+func (l hostListener) Fail(err error)                           { l.r.cfg.OnFatal(err) }
+
+func (l hostListener) SetCluster(cluster backend.Cluster) {
+	r := l.r
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.Connected() {
+		r.updateLocked(cluster)
+	} else {
+		r.initLocked(cluster, target{node: r.cfg.Process.Node, Reader: r.cfg.Local})
+	}
 }
 
 // Start starts the local host, or begins to dial the seeds. Close must be called
@@ -147,18 +203,7 @@ func (r *Router) Start() error {
 		r.wg.Go(r.discover)
 		return nil
 	}
-	sink := func(g statemachine.GroupID) backend.Sink { return source{r.routes[g-1], nil} }
-	if err := r.cfg.Local.Start(sink, r.cfg.OnFatal); err != nil {
-		return err
-	}
-	r.startRoutes()
-	return nil
-}
-
-func (r *Router) startRoutes() {
-	for _, rt := range r.routes {
-		r.wg.Go(rt.run)
-	}
+	return r.cfg.Local.Start(hostListener{r})
 }
 
 // Disconnect permanently stops all traffic with the cluster. It does not block.
@@ -172,7 +217,9 @@ func (r *Router) Disconnect() {
 // Close closes the connections and the local host. No Sink is called after it
 // returns.
 func (r *Router) Close() error {
+	r.mu.Lock() // SetCluster starts no goroutine after this
 	r.cancel()
+	r.mu.Unlock()
 	r.wg.Wait()
 	if r.cfg.Local != nil {
 		return r.cfg.Local.Close()
@@ -180,13 +227,13 @@ func (r *Router) Close() error {
 	return nil
 }
 
-// Cluster returns the cluster's description, or false on a client that has not yet
-// reached a member.
+// Cluster returns the cluster's description, or false if this process has not yet
+// reached the cluster.
 func (r *Router) Cluster() (backend.Cluster, bool) {
 	if !r.Connected() {
 		return backend.Cluster{}, false
 	}
-	return r.cluster, true
+	return *r.latest.Load(), true
 }
 
 // Connected reports whether the cluster and its routes are known.
@@ -223,6 +270,34 @@ func (r *Router) WaitConnected(ctx context.Context) error {
 	return nil
 }
 
+// Admin sends a request to a member that has the catalog, and retries like Route.Query.
+// A stale request goes to any member. Connected must be true.
+func (r *Router) Admin(ctx context.Context, req backend.AdminRequest) (result backend.AdminResult, err error) {
+	err = r.routes[catalog.StorageGroup-1].retry(ctx, func(ctx context.Context, t target) (err error) {
+		if req.Stale {
+			t.Reader = cmp.Or(r.anyMember(), t.Reader)
+		}
+		result, err = t.Admin(ctx, req)
+		return err
+	})
+	return result, err
+}
+
+// anyMember returns the local host, a connected member, or nil.
+func (r *Router) anyMember() backend.Reader {
+	if r.cfg.Local != nil {
+		return r.cfg.Local
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, m := range r.members {
+		if m.conn != nil {
+			return m.conn
+		}
+	}
+	return nil
+}
+
 // Peers returns the state of the connections to the members, sorted by ID. Before
 // the first connection, it returns the seed addresses that failed.
 func (r *Router) Peers() (peers []backend.Peer) {
@@ -230,7 +305,7 @@ func (r *Router) Peers() (peers []backend.Peer) {
 	defer r.mu.Unlock()
 	for _, id := range slices.Sorted(maps.Keys(r.members)) {
 		m := r.members[id]
-		peers = append(peers, backend.Peer{Node: id, Address: r.cluster.Members[id], Reachable: m.conn != nil, Err: m.err})
+		peers = append(peers, backend.Peer{Node: id, Address: m.address, Reachable: m.conn != nil, Err: m.err})
 	}
 	if !r.Connected() {
 		for _, address := range slices.Sorted(maps.Keys(r.seeds)) {
@@ -242,13 +317,18 @@ func (r *Router) Peers() (peers []backend.Peer) {
 
 // connect returns a connection to a member. It keeps dialing until ctx is done.
 func (r *Router) connect(ctx context.Context, id statemachine.NodeID) (*relay.Conn, error) {
-	for m := r.members[id]; ctx.Err() == nil; {
+	for ctx.Err() == nil {
 		r.mu.Lock()
+		m := r.members[id]
+		if m == nil {
+			r.mu.Unlock()
+			return nil, fmt.Errorf("node %d is not a member", id)
+		}
 		conn, changed := m.conn, r.changed
 		if conn == nil && !m.dialing {
 			m.dialing = true
-			delay := time.Until(m.dialAt)
-			r.wg.Go(func() { r.redial(id, delay) })
+			address, delay := m.address, time.Until(m.dialAt)
+			r.wg.Go(func() { r.redial(id, m, address, delay) })
 		}
 		r.mu.Unlock()
 		if conn != nil && conn.Err() == nil {
@@ -263,21 +343,20 @@ func (r *Router) connect(ctx context.Context, id statemachine.NodeID) (*relay.Co
 }
 
 // redial dials a member once, after a delay. All routes share the result.
-func (r *Router) redial(id statemachine.NodeID, delay time.Duration) {
-	if !sleep(r.ctx, delay) {
+func (r *Router) redial(id statemachine.NodeID, m *member, address string, delay time.Duration) {
+	if !wait.Sleep(r.ctx, delay) {
 		return
 	}
-	reached, err := r.dial(r.ctx, r.cluster.Members[id])
+	reached, err := r.dial(r.ctx, address)
 	if err == nil && reached != id {
 		err = fmt.Errorf("address belongs to node %d", reached)
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	m := r.members[id]
 	if err == nil {
 		m.backoff.reset()
 	} else if m.conn == nil {
-		r.logFailure(r.cluster.Members[id], m.err, err)
+		r.logFailure(address, m.err, err)
 		m.err = err
 	}
 	m.dialing, m.dialAt = false, time.Now().Add(m.backoff.next())
@@ -311,7 +390,7 @@ func (r *Router) dial(ctx context.Context, address string) (statemachine.NodeID,
 	if !used {
 		conn.Close()
 	}
-	if errors.Is(err, ErrClusterChanged) {
+	if errors.Is(err, backend.ErrClusterChanged) {
 		r.cfg.OnFatal(err)
 	}
 	return conn.Node, err
@@ -322,16 +401,16 @@ func (r *Router) register(conn *relay.Conn) (used bool, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if _, ok := conn.Cluster.Members[conn.Node]; ok && !r.Connected() {
-		r.init(conn.Cluster, target{conn, conn.Node, conn})
-		r.startRoutes()
+		r.initLocked(conn.Cluster, target{conn, conn.Node, conn})
 		r.cfg.Logger.Info("connected to cluster", "member", conn.Node, "epoch", r.cluster.Epoch)
 	}
+	r.learnLocked(conn.Cluster)
 	m := r.members[conn.Node]
 	switch {
 	case r.Connected() && conn.Cluster.Epoch > r.cluster.Epoch && r.cfg.Local == nil:
-		return false, fmt.Errorf("%w: node %d has epoch %d instead of %d: restart this process", ErrClusterChanged, conn.Node, conn.Cluster.Epoch, r.cluster.Epoch)
+		return false, fmt.Errorf("%w: node %d has epoch %d instead of %d: restart this process", backend.ErrClusterChanged, conn.Node, conn.Cluster.Epoch, r.cluster.Epoch)
 	case m == nil || conn.Cluster.ID != r.cluster.ID || conn.Cluster.Groups != r.cluster.Groups:
-		return false, fmt.Errorf("node %d belongs to another cluster with the same name", conn.Node)
+		return false, fmt.Errorf("node %d was removed or belongs to another cluster with the same name", conn.Node)
 	case m.conn != nil:
 		return false, nil
 	}
@@ -339,11 +418,17 @@ func (r *Router) register(conn *relay.Conn) (used bool, err error) {
 	r.broadcastLocked()
 	r.wg.Go(func() {
 		defer context.AfterFunc(r.ctx, conn.Close)()
-		conn.Run(func(g statemachine.GroupID) backend.Sink { return source{r.routes[g-1], conn} })
+		conn.Run(func(g statemachine.GroupID) backend.Sink { return source{r.routes[g-1], conn} }, func(c backend.Cluster) {
+			r.mu.Lock()
+			defer r.mu.Unlock()
+			r.learnLocked(c)
+		})
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		m.conn, m.err = nil, conn.Err()
-		r.logFailure(r.cluster.Members[conn.Node], nil, m.err)
+		if r.members[conn.Node] == m {
+			r.logFailure(m.address, nil, m.err)
+		}
 		r.broadcastLocked()
 	})
 	return true, nil
@@ -354,7 +439,7 @@ func (r *Router) register(conn *relay.Conn) (used bool, err error) {
 // the addresses that they use among themselves.
 func (r *Router) discover() {
 	delay := backoff{base: 50 * time.Millisecond, limit: 2 * time.Second}
-	for r.dialSeeds(r.Connected); sleep(r.ctx, delay.next()) && !r.Connected(); {
+	for r.dialSeeds(r.Connected); wait.Sleep(r.ctx, delay.next()) && !r.Connected(); {
 		r.dialSeeds(r.Connected)
 	}
 	for {
@@ -365,25 +450,27 @@ func (r *Router) discover() {
 		}
 		if !r.hasEnough() {
 			r.dialSeeds(r.hasEnough)
-			sleep(r.ctx, r.cluster.ElectionTimeout)
+			wait.Sleep(r.ctx, r.cluster.ElectionTimeout)
 		}
 	}
 }
 
-// hasEnough reports whether enough members are connected. A majority is enough while
-// all routes are ready, because it overlaps every quorum. This avoids a burst of
+// hasEnough reports whether enough members are connected. While all routes are ready,
+// a majority of each group is enough, because it overlaps every quorum. This avoids a burst of
 // handshakes during each election.
 func (r *Router) hasEnough() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	n := 0
-	for _, m := range r.members {
-		if m.conn != nil {
-			n++
+	for _, rt := range r.routes {
+		hosts := rt.placement().All()
+		missing := len(slices.DeleteFunc(slices.Clone(hosts), func(id statemachine.NodeID) bool {
+			return r.members[id] != nil && r.members[id].conn != nil
+		}))
+		if missing > 0 && (2*missing >= len(hosts) && rt.searching.Load() || !rt.ready.Load()) {
+			return false
 		}
 	}
-	unready := slices.ContainsFunc(r.routes, func(rt *Route) bool { return !rt.ready.Load() })
-	return n == len(r.members) || 2*n > len(r.members) && !unready
+	return true
 }
 
 // dialSeeds dials each address of each seed once, in random order, until done
@@ -445,7 +532,7 @@ func staggered(ctx context.Context, items []string, fn func(string)) {
 			defer cancel()
 			fn(items[i])
 		})
-		sleep(running, seedStagger)
+		wait.Sleep(running, seedStagger)
 	}
 }
 
@@ -459,20 +546,3 @@ func (b *backoff) next() time.Duration {
 }
 
 func (b *backoff) reset() { b.last = 0 }
-
-// sleep waits for d and reports whether ctx is still active.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
-	}
-	return ctx.Err() == nil
-}
-
-// notify sends on ch, which has a buffer of one, unless a value is already pending.
-func notify(ch chan<- struct{}) {
-	select {
-	case ch <- struct{}{}:
-	default:
-	}
-}

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/diskspace"
 	"github.com/palisade-go/palisade/coordinator/internal/fanout"
 	"github.com/palisade-go/palisade/statemachine"
@@ -39,7 +40,10 @@ func Address(id statemachine.NodeID) string { return fmt.Sprintf("n%d:1", id) }
 // New returns an empty cluster with an election timeout of one second.
 func New(epoch uint64) *Cluster {
 	c := &Cluster{
-		Config: backend.Cluster{ID: [32]byte{byte(epoch)}, Epoch: epoch, Groups: 2, ElectionTimeout: time.Second, Members: map[statemachine.NodeID]string{}},
+		Config: backend.Cluster{
+			ID: catalog.ClusterID(1 + epoch), Epoch: epoch, Groups: 2, ElectionTimeout: time.Second, MaxTTL: backend.MaxTTL,
+			Version: 1, Members: map[statemachine.NodeID]string{},
+		},
 		Hosts:  map[statemachine.NodeID]*Host{},
 		leader: backend.LeaderInfo{Leader: 1, Term: 1},
 	}
@@ -47,6 +51,7 @@ func New(epoch uint64) *Cluster {
 		c.Config.Members[id], c.Hosts[id] = Address(id), &Host{c: c, id: id}
 	}
 	for i := range c.Config.Groups {
+		c.Config.Placement = append(c.Config.Placement, backend.Placement{Stable: []statemachine.NodeID{1, 2, 3}})
 		c.machines = append(c.machines, statemachine.New(statemachine.Bootstrap{Group: statemachine.GroupID(i + 1), Epoch: epoch}))
 		for _, h := range c.Hosts {
 			h.tables = append(h.tables, fanout.New[backend.Sink]())
@@ -104,7 +109,7 @@ func (h *Host) SetLag(d time.Duration) { h.lag.Store(int64(d)) }
 func (h *Host) Listen(t testing.TB, memory *transport.Memory, serve func(transport.Stream)) io.Closer {
 	t.Helper()
 	network, err := memory.Join(transport.Endpoint{Cluster: Name, Serve: serve, Self: transport.Hello{
-		ClusterID: h.c.Config.ID, Node: uint64(h.id), Directory: [16]byte{1}, Incarnation: 1, BootID: [16]byte{1},
+		ClusterID: [32]byte{1}, Node: uint64(h.id), Directory: [16]byte{1}, Incarnation: 1, BootID: [16]byte{1},
 		Protocol: transport.Versions{Lowest: 1, Highest: 1},
 	}})
 	if err != nil {
@@ -190,14 +195,12 @@ func (h *Host) Accepting() error {
 	return nil
 }
 
-// Cluster implements backend.Host.
-func (h *Host) Cluster() backend.Cluster { return h.c.Config }
-
 // Start implements backend.Host.
-func (h *Host) Start(sink func(statemachine.GroupID) backend.Sink, _ func(error)) error {
+func (h *Host) Start(l backend.Listener) error {
+	l.SetCluster(h.c.Config)
 	for i := range h.tables {
 		group := statemachine.GroupID(i + 1)
-		h.Subscribe(group, h.Owner, sink(group))
+		h.Subscribe(group, h.Owner, l.Sink(group))
 	}
 	return nil
 }

@@ -1,0 +1,154 @@
+package catalog
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"encoding/binary"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+// Bootstrap is the configuration of a new cluster. All its members must agree on it.
+//
+// The member with the lowest ID calls [Bootstrap.Propose]. The cluster starts once
+// [Catalog.Confirm] finds that every member has stored the proposal. From then on,
+// any one of them prevents a second bootstrap, which would repeat fencing tokens.
+type Bootstrap struct {
+	Settings
+	Members []NodeID // sorted
+	Groups  int
+	Recover Recovery
+}
+
+// Recovery mirrors coordinator.Recovery. The zero value means no recovery.
+type Recovery struct {
+	From           ClusterID
+	Lost           []NodeID // sorted
+	Wait           time.Duration
+	HoldersStopped bool
+}
+
+// Retired proves that a directory has permanently left an earlier cluster.
+type Retired struct {
+	Directory DirectoryID
+	Catalog   Catalog // the last one stored, without groups
+}
+
+// Diff describes how two configurations differ. It returns "" if they are equal.
+func (b Bootstrap) Diff(other Bootstrap) string {
+	var diffs []string
+	compare := func(name string, ours, theirs any) {
+		if x, y := fmt.Sprintf("%+v", ours), fmt.Sprintf("%+v", theirs); x != y {
+			diffs = append(diffs, fmt.Sprintf("%s is %s here and %s there", name, x, y))
+		}
+	}
+	compare("Peers", b.Members, other.Members)
+	compare("Groups", b.Groups, other.Groups)
+	compare("Replicas", b.Replicas, other.Replicas)
+	compare("Epoch", b.Epoch, other.Epoch)
+	compare("MaxTTL", b.MaxTTL, other.MaxTTL)
+	compare("Recover", b.Recover, other.Recover)
+	return strings.Join(diffs, ", ")
+}
+
+// CheckRecovery returns an error unless b can safely replace the cluster of old.
+func (b Bootstrap) CheckRecovery(old *Catalog) error {
+	if b.Epoch <= old.Epoch {
+		return fmt.Errorf("cluster %v has epoch %d: set Config.Epoch to a higher value", old.ID, old.Epoch)
+	}
+	if r := b.Recover; r.Wait != 0 && r.Wait < old.safeWait() && !r.HoldersStopped {
+		return fmt.Errorf("leases of cluster %v can last %v, but Recover.Wait is %v: "+
+			"leave it unset, or stop every process that may hold a lock and set Recover.HoldersStopped", old.ID, old.safeWait(), r.Wait)
+	}
+	for _, m := range old.Members {
+		if m.Directory != "" && !slices.Contains(b.Members, m.ID) && !slices.Contains(b.Recover.Lost, m.ID) {
+			return fmt.Errorf("node %d is a member of cluster %v: list it in Peers, or stop it permanently and list it in Recover.Lost", m.ID, old.ID)
+		}
+	}
+	return nil
+}
+
+// safeWait returns how long a lease can remain valid after the cluster has stopped. It
+// allows for 5% clock drift, and for an earlier recovery whose wait has not ended.
+// The leases in a survivor's state give no bound, because that state may be stale.
+func (c *Catalog) safeWait() time.Duration { return max(c.MaxTTL+c.MaxTTL/20, c.Wait) }
+
+// Propose returns version 0 of a new cluster's catalog. The error says why the
+// cluster cannot be bootstrapped yet.
+func (b Bootstrap) Propose(reports Reports) (*Catalog, error) {
+	c := &Catalog{Settings: b.Settings, MachineVersion: statemachine.InitialVersion, Groups: make([]Group, b.Groups)}
+	for _, id := range b.Members {
+		r := reports[id]
+		if r.Bootstrap == nil || b.Diff(*r.Bootstrap) != "" {
+			return nil, fmt.Errorf("waiting for node %d to start with the same bootstrap config", id)
+		}
+		c.Members = append(c.Members, Member{ID: id, Address: r.Address, Directory: r.Directory})
+	}
+	if err := b.addRecovery(c, reports); err != nil {
+		return nil, err
+	}
+	c.repair(reports)
+	for i, g := range c.Groups {
+		c.Groups[i].Initial = g.wanted()
+	}
+	sum := sha256.Sum256([]byte(c.Encode()))
+	c.ID = ClusterID(max(1, binary.BigEndian.Uint64(sum[:])))
+	return c, nil
+}
+
+// addRecovery checks that the previous cluster, if any, has stopped, and sets c.Wait
+// and c.Replaces.
+func (b Bootstrap) addRecovery(c *Catalog, reports Reports) error {
+	var old *Catalog // the newest that a survivor has
+	for _, id := range b.Members {
+		r := reports[id].Retired
+		if r != nil && (old == nil || cmp.Or(cmp.Compare(r.Catalog.Epoch, old.Epoch), cmp.Compare(r.Catalog.Version, old.Version)) > 0) {
+			old = &r.Catalog
+		}
+	}
+	switch {
+	case old == nil && b.Recover.From == 0:
+		return nil
+	case old == nil:
+		// Without a survivor, assume that the configuration has not changed.
+		old = &Catalog{ID: b.Recover.From, Settings: Settings{MaxTTL: b.MaxTTL}, Members: c.Members}
+	}
+	if err := b.CheckRecovery(old); err != nil {
+		return err
+	}
+	for _, m := range old.Members {
+		// An empty directory proves nothing: the old one may still run behind a partition.
+		r := reports[m.ID].Retired
+		if m.Directory != "" && (r == nil || r.Directory != m.Directory) && !slices.Contains(b.Recover.Lost, m.ID) {
+			return fmt.Errorf("node %d does not have its data directory from cluster %v: start it with that directory, or list it in Recover.Lost", m.ID, old.ID)
+		}
+	}
+	c.Replaces = append(slices.Clone(old.Replaces), old.ID)
+	if c.Wait = b.Recover.Wait; !b.Recover.HoldersStopped {
+		c.Wait = max(c.Wait, old.safeWait())
+	}
+	return nil
+}
+
+// Confirm returns version 1 of c if every member has stored version 0.
+func (c *Catalog) Confirm(reports Reports) (*Catalog, error) {
+	for _, m := range c.Members {
+		if r, ok := reports[m.ID]; ok && !reports.Running(m) {
+			return nil, fmt.Errorf("node %d lost its data directory during the bootstrap of cluster %v: restart the members with Config.Recover", m.ID, c.ID)
+		} else if r.Cluster != c.ID {
+			return nil, fmt.Errorf("waiting for node %d to confirm the bootstrap", m.ID)
+		}
+	}
+	return c.next(), nil
+}
+
+// Supersedes reports whether c belongs to a running cluster that was recovered from
+// old. An incomplete bootstrap does not count, or one misconfigured node could stop
+// a healthy cluster.
+func (c *Catalog) Supersedes(old *Catalog) bool {
+	return old != nil && c.Bootstrapped() && c.Epoch > old.Epoch && slices.Contains(c.Replaces, old.ID)
+}

@@ -1,0 +1,320 @@
+// Package catalog describes a cluster's members and the placement of its replicas,
+// and computes the steps that change them.
+//
+// The [Catalog] is one versioned record. Group 1 commits each version with a
+// compare-and-swap, and members pass committed versions to each other along with a
+// [Report] of their own state. A change has three stages:
+//
+//  1. [Catalog.Apply] records an administrator's request.
+//  2. The leader of group 1 runs [Catalog.Plan], which assigns replicas to members
+//     and marks others as leaving.
+//  3. The leader of each group runs [Group.Next] until the group's Raft membership
+//     matches the catalog. Plan records the result.
+//
+// Each stage depends only on replicated state and current reports, so a new leader
+// resumes after a crash at any point.
+//
+// # Invariants
+//
+//  1. A replica ID belongs to one data directory and is never reused.
+//  2. Replica.Voter and Replica.Leaving are never cleared.
+//  3. Only a leaving replica is removed from Raft. It stays in the catalog until
+//     Raft has barred its ID, so a delayed request cannot add it again.
+//
+// These make it safe to act on an outdated catalog.
+//
+// The package is deterministic and uses no goroutines or clocks.
+package catalog
+
+import (
+	"encoding/json"
+	"fmt"
+	"iter"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/token"
+)
+
+// Limits on the size of a cluster.
+const (
+	MaxMembers  = 64
+	MaxGroups   = 256
+	MaxReplicas = 7 // per group
+	MaxNodeID   = math.MaxUint32
+
+	// minReplicas is the smallest replica count above one. Two voters would tolerate no
+	// failure and be twice as likely to have one.
+	minReplicas = 3
+)
+
+// StorageGroup is the group that stores the catalog.
+const StorageGroup statemachine.GroupID = 1
+
+// NodeID identifies a member.
+type NodeID = statemachine.NodeID
+
+// ClusterID identifies one bootstrap of a cluster. It is never zero.
+type ClusterID uint64
+
+func (id ClusterID) String() string { return fmt.Sprintf("%016x", uint64(id)) }
+
+// DirectoryID is the random ID of a data directory, in hexadecimal.
+type DirectoryID string
+
+// ReplicaID identifies a replica within its group. The low 32 bits are the node ID.
+// The high bits are the catalog version that assigned the replica.
+type ReplicaID uint64
+
+// Node returns the member that hosts the replica.
+func (id ReplicaID) Node() NodeID { return NodeID(id & MaxNodeID) }
+
+// Version returns the catalog version that assigned the replica. It is 0 for an
+// initial voter.
+func (id ReplicaID) Version() uint64 { return uint64(id >> 32) }
+
+// Catalog is the desired layout of a cluster. It is immutable: methods return a new
+// version. Field names are part of the storage and wire formats.
+type Catalog struct {
+	ID ClusterID
+	// Version is 0 until every initial member has stored the catalog.
+	Version uint64
+	Settings
+	// MachineVersion is supported by all members. Groups upgrade to it.
+	MachineVersion statemachine.Version
+	// Wait is the recovery wait. No lock is granted until Plan resets it to zero.
+	Wait time.Duration
+	// Replaces lists the clusters that this one was recovered from.
+	Replaces []ClusterID
+
+	Members []Member // sorted by ID
+	Groups  []Group  // indexed by group ID - 1
+	// Changes holds the latest requests of administrators, so that members can log
+	// them and recognize a retry.
+	Changes []Change
+}
+
+// Settings are fixed at bootstrap.
+type Settings struct {
+	Epoch    uint64
+	Replicas int // per group; 0 means MaxReplicas
+	MaxTTL   time.Duration
+}
+
+// Member is a node that may host replicas.
+type Member struct {
+	ID      NodeID
+	Address string
+	// Directory is the data directory that is bound to the member. It is empty until the
+	// member first starts.
+	Directory DirectoryID
+	Replacing bool `json:",omitzero"` // the next empty directory will be bound
+	Leaving   bool `json:",omitzero"`
+}
+
+// Group lists the replicas of a Raft group.
+type Group struct {
+	// Initial lists the voters at bootstrap. It never changes, because each of them
+	// derives the first log entries from it, however late it starts.
+	Initial  []ReplicaID
+	Replicas []Replica
+}
+
+// Replica is a copy of a group in one data directory.
+type Replica struct {
+	ID        ReplicaID
+	Directory DirectoryID
+	Voter     bool `json:",omitzero"` // known to have been promoted
+	Leaving   bool `json:",omitzero"`
+}
+
+// Stable reports whether the replica is neither joining nor leaving.
+func (r Replica) Stable() bool { return r.Voter && !r.Leaving }
+
+// Stable reports whether the group has no change in progress.
+func (g Group) Stable() bool { return count(g.Replicas, Replica.Stable) == len(g.Replicas) }
+
+// In returns the group's replica in a directory. There is at most one.
+func (g Group) In(dir DirectoryID) (Replica, bool) {
+	return find(g.Replicas, func(r Replica) bool { return r.Directory == dir })
+}
+
+// wanted returns the IDs of the replicas that are not leaving.
+func (g Group) wanted() (ids []ReplicaID) {
+	for _, r := range g.Replicas {
+		if !r.Leaving {
+			ids = append(ids, r.ID)
+		}
+	}
+	return ids
+}
+
+// Bootstrapped reports whether the cluster may run. It is false if c is nil.
+func (c *Catalog) Bootstrapped() bool { return c != nil && c.Version > 0 }
+
+// Member returns the member with the given ID. A nil Catalog has none.
+func (c *Catalog) Member(id NodeID) (Member, bool) {
+	if c == nil {
+		return Member{}, false
+	}
+	return find(c.Members, func(m Member) bool { return m.ID == id })
+}
+
+// Admits reports whether a node may take part in Raft with the given directory. A
+// replaced directory is admitted until its last replica is removed, because it may
+// still be needed for a quorum.
+func (c *Catalog) Admits(node NodeID, dir DirectoryID) bool {
+	m, ok := c.Member(node)
+	return ok && dir != "" && (m.Directory == dir || c.hasReplica(node, func(r Replica) bool { return r.Directory == dir }))
+}
+
+// replicasOn iterates over the replicas of a node.
+func (c *Catalog) replicasOn(node NodeID) iter.Seq2[*Group, *Replica] {
+	return func(yield func(*Group, *Replica) bool) {
+		for i := range c.Groups {
+			g := &c.Groups[i]
+			for j := range g.Replicas {
+				if g.Replicas[j].ID.Node() == node && !yield(g, &g.Replicas[j]) {
+					return
+				}
+			}
+		}
+	}
+}
+
+func (c *Catalog) hasReplica(node NodeID, match func(Replica) bool) bool {
+	for _, r := range c.replicasOn(node) {
+		if match(*r) {
+			return true
+		}
+	}
+	return false
+}
+
+// next returns a modifiable copy of c with the next version.
+func (c *Catalog) next() *Catalog {
+	next := *c
+	next.Version++
+	next.Members, next.Groups, next.Changes = slices.Clone(c.Members), slices.Clone(c.Groups), slices.Clone(c.Changes)
+	for i, g := range next.Groups {
+		next.Groups[i].Replicas = slices.Clone(g.Replicas)
+	}
+	return &next
+}
+
+// Encode returns the catalog as JSON.
+func (c *Catalog) Encode() string {
+	data, _ := json.Marshal(c) // every field can be encoded
+	return string(data)
+}
+
+// Decode parses and checks the output of Encode.
+func Decode(data string) (*Catalog, error) {
+	c := new(Catalog)
+	if err := json.Unmarshal([]byte(data), c); err != nil {
+		return nil, fmt.Errorf("decode catalog: %w", err)
+	}
+	return c, c.Check()
+}
+
+// Check returns an error if c is malformed.
+func (c *Catalog) Check() error {
+	ok := c.ID != 0 && c.MaxTTL > 0 && c.Epoch <= token.MaxEpoch &&
+		len(c.Members) <= MaxMembers && len(c.Groups) >= 1 && len(c.Groups) <= MaxGroups
+	var last NodeID
+	for _, m := range c.Members {
+		ok, last = ok && m.ID > last && m.ID <= MaxNodeID, m.ID
+	}
+	for _, g := range c.Groups {
+		ok = ok && len(g.Initial) > 0 && len(g.Replicas) > 0
+		for _, r := range g.Replicas {
+			_, member := c.Member(r.ID.Node())
+			first, _ := g.In(r.Directory)
+			ok = ok && member && first == r && r.ID.Version() <= c.Version
+		}
+	}
+	if !ok {
+		return fmt.Errorf("catalog version %d of cluster %v is malformed", c.Version, c.ID)
+	}
+	return nil
+}
+
+// Report is a node's description of itself.
+type Report struct {
+	Address   string
+	Directory DirectoryID
+	// Bound is set if the directory has ever been bound to a member.
+	Bound bool
+	// Cluster, Version and Epoch are those of the stored catalog. Without one, Epoch is the
+	// lowest that the node accepts, and the others are zero.
+	Cluster ClusterID
+	Version uint64
+	Epoch   uint64
+	// MachineVersion is the newest that the node supports.
+	MachineVersion statemachine.Version
+	// Draining is set if the node is closing or low on disk space.
+	Draining bool
+	Replicas map[statemachine.GroupID]ReplicaReport // those that are running
+
+	// These fields are set only while the node is prepared to bootstrap a cluster.
+	Bootstrap *Bootstrap
+	Retired   *Retired
+}
+
+// ReplicaReport describes a running replica.
+type ReplicaReport struct {
+	ID       ReplicaID
+	Term     uint64 `json:",omitzero"` // nonzero if the replica is the leader
+	Pinned   bool   `json:",omitzero"` // it leads because its node makes most of the requests
+	CaughtUp bool   `json:",omitzero"` // it is a learner that keeps up with the log
+	// Membership is the result of a recent read. The leader sets it during a change.
+	Membership Membership `json:",omitzero"`
+}
+
+// Reports holds the reports of the reachable nodes.
+type Reports map[NodeID]Report
+
+// Running reports whether m is reachable and uses its bound directory.
+func (rs Reports) Running(m Member) bool {
+	return m.Directory != "" && rs[m.ID].Directory == m.Directory
+}
+
+// replica returns the report of a replica, or false if it is not running.
+func (rs Reports) replica(group statemachine.GroupID, id ReplicaID) (ReplicaReport, bool) {
+	if r := rs[id.Node()].Replicas[group]; r.ID == id {
+		return r, true
+	}
+	return ReplicaReport{}, false
+}
+
+// leader returns the report of the group's leader, or the zero value.
+func (rs Reports) leader(group statemachine.GroupID, g Group) (leader ReplicaReport) {
+	for _, r := range g.Replicas {
+		if report, _ := rs.replica(group, r.ID); report.Term > leader.Term {
+			leader = report
+		}
+	}
+	return leader
+}
+
+func groupID(index int) statemachine.GroupID { return statemachine.GroupID(index + 1) }
+
+func find[T any](s []T, match func(T) bool) (v T, ok bool) {
+	if i := slices.IndexFunc(s, match); i >= 0 {
+		return s[i], true
+	}
+	return v, false
+}
+
+func count[T any](s []T, match func(T) bool) (n int) {
+	for _, v := range s {
+		if match(v) {
+			n++
+		}
+	}
+	return n
+}
+
+func majority[T any](s []T, match func(T) bool) bool { return 2*count(s, match) > len(s) }

@@ -1,0 +1,173 @@
+package catalog
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/palisade-go/palisade/coordinator/internal/hostport"
+)
+
+// Op is a kind of membership change.
+type Op string
+
+// The kinds of change.
+const (
+	OpAdd     Op = "add"
+	OpRemove  Op = "remove"
+	OpReplace Op = "replace"
+)
+
+// Change is an administrator's request.
+type Change struct {
+	ID      uint64 // random; the same in each retry
+	Op      Op
+	Node    NodeID
+	Address string `json:",omitzero"` // for OpAdd
+	By      string // the authenticated requester
+}
+
+// maxChanges is the length of Catalog.Changes.
+const maxChanges = 32
+
+// Reason classifies an Error. The values are part of the wire format.
+type Reason string
+
+func (r Reason) Error() string { return string(r) }
+
+// Reasons for refusing a change. Package coordinator documents them.
+const (
+	ErrInvalid          Reason = "invalid argument"
+	ErrConflict         Reason = "membership conflict"
+	ErrUnsafeChange     Reason = "unsafe membership change"
+	ErrNotMember        Reason = "not a member"
+	ErrPermissionDenied Reason = "permission denied"
+)
+
+// Error explains why a change was refused.
+type Error struct {
+	Reason Reason
+	Detail string
+}
+
+func (e *Error) Error() string { return string(e.Reason) + ": " + e.Detail }
+func (e *Error) Unwrap() error { return e.Reason }
+
+// Errorf returns an *Error with this reason.
+func (r Reason) Errorf(format string, args ...any) error {
+	return &Error{r, fmt.Sprintf(format, args...)}
+}
+
+// Check returns an *Error if the change is invalid in any cluster.
+func (ch Change) Check() error {
+	if ch.Node < 1 || ch.Node > MaxNodeID {
+		return ErrInvalid.Errorf("node ID is %d: must be 1 to %d", ch.Node, uint64(MaxNodeID))
+	}
+	if ch.Op == OpAdd {
+		if _, err := hostport.ParsePeer(ch.Address); err != nil {
+			return ErrInvalid.Errorf("address %.64q: %v", ch.Address, err)
+		}
+	} else if ch.Op != OpRemove && ch.Op != OpReplace || ch.Address != "" {
+		return ErrInvalid.Errorf("unsupported change %.16q", ch.Op)
+	}
+	return nil
+}
+
+// Apply returns the next version of c, or c itself if it already includes the change.
+// The result is valid only as the direct successor of c. Errors are of type *Error.
+func (c *Catalog) Apply(ch Change, reports Reports) (*Catalog, error) {
+	if slices.Contains(c.Changes, ch) {
+		return c, nil
+	}
+	next := c.next()
+	i, exists := slices.BinarySearchFunc(c.Members, ch.Node, func(m Member, id NodeID) int { return cmp.Compare(m.ID, id) })
+	err := ch.Check()
+	switch {
+	case err != nil:
+	case !exists && ch.Op == OpAdd:
+		err = next.add(i, ch)
+	case !exists:
+		err = ErrNotMember.Errorf("the cluster has no node %d", ch.Node)
+	case ch.Op == OpRemove:
+		err = next.remove(&next.Members[i], reports)
+	case c.Members[i].Leaving:
+		err = ErrConflict.Errorf("node %d is being removed: wait until it is gone, then add it again", ch.Node)
+	case ch.Op == OpReplace:
+		err = next.replace(&next.Members[i], reports)
+	default:
+		err = checkRepeatedAdd(c.Members[i], ch, reports)
+	}
+	if err != nil || slices.Equal(next.Members, c.Members) {
+		return c, err
+	}
+	next.Changes = append(next.Changes[max(0, len(next.Changes)+1-maxChanges):], ch)
+	return next, nil
+}
+
+func (c *Catalog) add(index int, ch Change) error {
+	if m, taken := c.memberAt(ch.Address); taken {
+		return ErrConflict.Errorf("node %d already has the address %s", m.ID, m.Address)
+	}
+	if len(c.Members) == MaxMembers {
+		return ErrInvalid.Errorf("the cluster has the maximum of %d members: remove one first", MaxMembers)
+	}
+	c.Members = slices.Insert(c.Members, index, Member{ID: ch.Node, Address: ch.Address})
+	return nil
+}
+
+func (c *Catalog) memberAt(address string) (Member, bool) {
+	return find(c.Members, func(m Member) bool { return hostport.Equal(m.Address, address) })
+}
+
+func checkRepeatedAdd(m Member, ch Change, reports Reports) error {
+	if !hostport.Equal(m.Address, ch.Address) {
+		return ErrConflict.Errorf("node %d is already a member with the address %s: choose another ID", m.ID, m.Address)
+	}
+	if _, ok := reports[m.ID]; ok && m.Directory != "" && !reports.Running(m) {
+		return ErrConflict.Errorf("node %d is already a member with another data directory: %s", m.ID, ReplaceAdvice(m.ID))
+	}
+	return nil
+}
+
+// ReplaceAdvice tells an operator how to replace a member's directory.
+func ReplaceAdvice(node NodeID) string {
+	return fmt.Sprintf("run `palisadectl member replace %d` or call ReplaceMember", node)
+}
+
+func (c *Catalog) remove(m *Member, reports Reports) error {
+	m.Leaving, m.Replacing = true, false
+	var affected []*Group
+	for g, r := range c.replicasOn(m.ID) {
+		if !r.Leaving {
+			r.Leaving, affected = true, append(affected, g)
+		}
+	}
+	if n, needed := len(c.candidates()), max(minReplicas, c.Replicas); n < needed && len(affected) > 0 {
+		return ErrUnsafeChange.Errorf("removing node %d would leave %d of the %d members that the cluster needs: "+
+			"add and start another member first, or replace node %[1]d if it has lost its disk", m.ID, n, needed)
+	}
+	c.repair(reports)
+	for _, g := range affected {
+		var down []NodeID
+		for _, id := range g.wanted() {
+			if other, _ := c.Member(id.Node()); !reports.Running(other) {
+				down = append(down, other.ID)
+			}
+		}
+		if 2*len(down) >= len(g.wanted()) {
+			return ErrUnsafeChange.Errorf("removing node %d would leave a group without a quorum, because nodes %v are down: "+
+				"start, replace or remove them first", m.ID, down)
+		}
+	}
+	return nil
+}
+
+func (c *Catalog) replace(m *Member, reports Reports) error {
+	switch {
+	case !reports.Running(*m):
+		m.Replacing = m.Directory != ""
+	case c.state(*m) != StateReplacing:
+		return ErrConflict.Errorf("node %d is running with a working data directory: to replace it, stop the node and empty the directory first", m.ID)
+	}
+	return nil
+}

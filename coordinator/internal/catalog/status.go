@@ -1,0 +1,171 @@
+package catalog
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+// State summarizes a member's part in the current changes.
+type State string
+
+// The states. Package coordinator documents them.
+const (
+	StateJoining   State = "joining"
+	StateActive    State = "active"
+	StateReplacing State = "replacing"
+	StateLeaving   State = "leaving"
+)
+
+func (c *Catalog) state(m Member) State {
+	switch {
+	case m.Leaving:
+		return StateLeaving
+	case m.Replacing || c.hasReplica(m.ID, func(r Replica) bool { return r.Directory != m.Directory }):
+		return StateReplacing
+	case m.Directory == "",
+		c.hasReplica(m.ID, func(r Replica) bool { return !r.Voter }) && !c.hasReplica(m.ID, Replica.Stable):
+		return StateJoining
+	}
+	return StateActive
+}
+
+// Status describes a cluster to an operator. It mirrors coordinator.ClusterInfo.
+type Status struct {
+	ID      ClusterID
+	Version uint64
+	Settings
+	MachineVersion statemachine.Version
+	Members        []MemberStatus
+	Groups         []GroupStatus
+	Pending        []Pending
+}
+
+// MemberStatus describes a member.
+type MemberStatus struct {
+	ID                NodeID
+	Address           string
+	State             State
+	Problem           string
+	Replicas, Leaders int
+	MachineVersion    statemachine.Version
+}
+
+// GroupStatus describes a group.
+type GroupStatus struct {
+	Leader           NodeID
+	Voters, Learners []NodeID
+	Running          int // voters
+}
+
+// Pending is an unfinished step of a change.
+type Pending struct {
+	Node    NodeID
+	Group   statemachine.GroupID
+	Action  string
+	Blocked string
+}
+
+// Status describes the cluster. The arguments are those of Plan.
+func (c *Catalog) Status(reports Reports, elapsed time.Duration) Status {
+	s := Status{ID: c.ID, Version: c.Version, Settings: c.Settings, MachineVersion: c.MachineVersion}
+	hosted, led := map[NodeID]int{}, map[NodeID]int{}
+	for i := range c.Groups {
+		g := c.groupStatus(groupID(i), reports)
+		for _, id := range g.Voters {
+			hosted[id]++
+		}
+		led[g.Leader]++
+		s.Groups = append(s.Groups, g)
+	}
+	for _, m := range c.Members {
+		s.Members = append(s.Members, MemberStatus{
+			m.ID, m.Address, c.state(m), c.problem(m, reports), hosted[m.ID], led[m.ID], reports[m.ID].MachineVersion,
+		})
+	}
+	if s.Pending = c.pending(reports, elapsed); len(s.Pending) == 0 {
+		s.Pending = c.Plan(reports, elapsed).pending(reports, elapsed) // moves that are about to start
+	}
+	return s
+}
+
+func (c *Catalog) groupStatus(group statemachine.GroupID, reports Reports) GroupStatus {
+	g := c.Groups[group-1]
+	s := GroupStatus{Leader: reports.leader(group, g).ID.Node()}
+	for _, r := range g.Replicas {
+		if !r.Voter {
+			s.Learners = append(s.Learners, r.ID.Node())
+			continue
+		}
+		s.Voters = append(s.Voters, r.ID.Node())
+		if _, ok := reports.replica(group, r.ID); ok {
+			s.Running++
+		}
+	}
+	slices.Sort(s.Voters)
+	slices.Sort(s.Learners)
+	return s
+}
+
+// problem explains why m cannot run its replicas, or returns "".
+func (c *Catalog) problem(m Member, reports Reports) string {
+	switch r, ok := reports[m.ID]; {
+	case reports.Running(m):
+		return ""
+	case m.awaitsDirectory():
+		return c.bindProblem(m, reports)
+	case !ok || m.Leaving:
+		return fmt.Sprintf("node %d is unreachable", m.ID)
+	case r.Bound:
+		return fmt.Sprintf("node %d has a data directory that was replaced: restart it with the new one, or empty it and %s", m.ID, ReplaceAdvice(m.ID))
+	}
+	return fmt.Sprintf("node %d has an empty data directory: %s", m.ID, ReplaceAdvice(m.ID))
+}
+
+func (c *Catalog) pending(reports Reports, elapsed time.Duration) (steps []Pending) {
+	if c.Wait > 0 {
+		left := max(0, c.Wait-elapsed).Round(time.Second)
+		steps = append(steps, Pending{Action: "finish recovery", Blocked: fmt.Sprintf("old leases may be valid for another %v", left)})
+	}
+	for _, m := range c.Members {
+		switch {
+		case m.Leaving:
+			steps = append(steps, Pending{Node: m.ID, Action: "remove member"})
+		case m.Replacing:
+			steps = append(steps, Pending{Node: m.ID, Action: "replace member", Blocked: c.problem(m, reports)})
+		case m.Directory == "":
+			steps = append(steps, Pending{Node: m.ID, Action: "add member", Blocked: c.problem(m, reports)})
+		}
+	}
+	for i, g := range c.Groups {
+		for _, r := range g.Replicas {
+			if r.Leaving {
+				steps = append(steps, Pending{r.ID.Node(), groupID(i), "remove replica", c.blocker(groupID(i), reports)})
+			} else if !r.Voter {
+				steps = append(steps, Pending{r.ID.Node(), groupID(i), "add replica", c.blocker(groupID(i), reports)})
+			}
+		}
+	}
+	return steps
+}
+
+// blocker explains why a group's change cannot finish, or returns "".
+func (c *Catalog) blocker(group statemachine.GroupID, reports Reports) string {
+	g := c.Groups[group-1]
+	if s := c.groupStatus(group, reports); s.Leader == 0 && 2*s.Running <= len(s.Voters) {
+		return fmt.Sprintf("group %d has no quorum: %d of its voters %v are running", group, s.Running, s.Voters)
+	}
+	problem := func(id ReplicaID) string {
+		m, _ := c.Member(id.Node())
+		return c.problem(m, reports)
+	}
+	quorum := majority(g.wanted(), func(id ReplicaID) bool { return problem(id) == "" })
+	for _, r := range g.Replicas {
+		if p := problem(r.ID); p != "" && !r.Leaving && (!r.Voter || !quorum) {
+			return p
+		}
+	}
+	return ""
+}

@@ -1,0 +1,56 @@
+// Package wait provides small primitives with which goroutines wait for each other.
+package wait
+
+import (
+	"context"
+	"sync"
+	"time"
+)
+
+// Signal wakes all goroutines that wait for a change. The zero value is ready to use.
+type Signal struct {
+	mu sync.Mutex
+	ch chan struct{}
+}
+
+// Next returns a channel that the next Broadcast closes. Call it before reading the
+// state, so that no change is missed.
+func (s *Signal) Next() <-chan struct{} {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.ch == nil {
+		s.ch = make(chan struct{})
+	}
+	return s.ch
+}
+
+// Broadcast wakes all waiters. It does not block.
+func (s *Signal) Broadcast() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.ch != nil {
+		close(s.ch)
+		s.ch = nil
+	}
+}
+
+// Notify sends on ch, which has a buffer of one, unless a value is already pending.
+func Notify(ch chan<- struct{}) {
+	select {
+	case ch <- struct{}{}:
+	default:
+	}
+}
+
+// Sleep waits for d and reports whether ctx is still active.
+func Sleep(ctx context.Context, d time.Duration) bool { return For(ctx, nil, d) }
+
+// For is like Sleep but returns early if it can receive from ch.
+func For(ctx context.Context, ch <-chan struct{}, d time.Duration) bool {
+	select {
+	case <-ch:
+	case <-time.After(d):
+	case <-ctx.Done():
+	}
+	return ctx.Err() == nil
+}
