@@ -3,7 +3,7 @@
 //
 // A few processes are members: they call [Open], store the locks on disk and vote
 // in Raft. A [Config] with only Dir set starts a single member; set Peers to form
-// a cluster of 3, 5 or 7. Any other process can call [Connect] to become a client,
+// a cluster of 3 to 64. Any other process can call [Connect] to become a client,
 // which needs no disk. Both return a [Coordinator], which the whole process should
 // share.
 //
@@ -38,6 +38,13 @@
 // key contains a hash tag in braces, only the tag is hashed, so "{42}/cart" and
 // "{42}/orders" belong to the same group. [Coordinator.AcquireAll] locks keys in
 // any number of groups.
+//
+// # Membership
+//
+// [Coordinator.AddMember], [Coordinator.ReplaceMember] and [Coordinator.RemoveMember]
+// change the cluster while it serves locks. With Config.Replicas, each group is stored
+// on only some members, so more members add capacity. [Recovery] replaces a cluster
+// that has permanently lost a quorum.
 //
 // # Errors
 //
