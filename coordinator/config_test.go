@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/hostport"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -91,7 +92,7 @@ func TestParseAddress_Canonicalizes(t *testing.T) {
 		"192.0.2.007:7400":            "192.0.2.007:7400", // a host name, not an IP address
 		"app-0.app.prod.svc.local:80": "app-0.app.prod.svc.local:80",
 	} {
-		a, err := parseAddress(text)
+		a, err := hostport.Parse(text)
 		require.NoError(t, err, text)
 		require.Equal(t, want, a.String(), text)
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/statemachine"
@@ -55,13 +56,17 @@ func openFake(t *testing.T, cfg Config) (*Coordinator, *fakeBackend) {
 	cfg = cfg.withDefaults()
 	c := newCoordinator(cfg, statemachine.Process{Node: 1}, hooks.From(hooks.With(t.Context(), hooks.Env{Clock: fakeClock{}})))
 	b := &fakeBackend{
-		cluster:  backend.Cluster{Groups: cfg.Groups, ElectionTimeout: cfg.ElectionTimeout, Members: map[statemachine.NodeID]string{1: ""}},
+		cluster: backend.Cluster{
+			ID: 1, Groups: cfg.Groups, ElectionTimeout: cfg.ElectionTimeout, MaxTTL: backend.MaxTTL,
+			Version: 1, Members: map[statemachine.NodeID]string{1: ""},
+		},
 		owner:    c.secret.Owner(),
 		machines: map[statemachine.GroupID]*statemachine.Machine{},
 		faults:   map[statemachine.GroupID]proposalFault{},
 	}
 	for id := statemachine.GroupID(1); int(id) <= cfg.Groups; id++ {
 		b.machines[id] = statemachine.New(statemachine.Bootstrap{Group: id})
+		b.cluster.Placement = append(b.cluster.Placement, backend.Placement{Stable: []statemachine.NodeID{1}})
 	}
 	require.NoError(t, c.start(b, nil, nil))
 	t.Cleanup(func() { require.NoError(t, c.Close()) })
@@ -119,15 +124,14 @@ func (b *fakeBackend) Query(_ context.Context, group statemachine.GroupID, q bac
 	return q.Eval(b.machines[group]), b.queryErr
 }
 
-func (b *fakeBackend) Start(sink func(statemachine.GroupID) backend.Sink, _ func(error)) error {
-	b.sink = sink
+func (b *fakeBackend) Start(l backend.Listener) error {
+	l.SetCluster(b.cluster)
+	b.sink = l.Sink
 	for id, m := range b.machines {
-		sink(id).Installed(m.SessionState(b.owner))
+		l.Sink(id).Installed(m.SessionState(b.owner))
 	}
 	return nil
 }
-
-func (b *fakeBackend) Cluster() backend.Cluster { return b.cluster }
 
 func (b *fakeBackend) ApplyingSince(statemachine.GroupID) (time.Time, bool) {
 	return b.applyingSince, !b.applyingSince.IsZero()
@@ -144,6 +148,8 @@ func (b *fakeBackend) Holders(group statemachine.GroupID, claims []statemachine.
 
 func (b *fakeBackend) Status(statemachine.GroupID) backend.GroupStatus { return backend.GroupStatus{} }
 func (b *fakeBackend) Health() backend.Health                          { return backend.Health{Admitted: !b.unadmitted} }
+func (b *fakeBackend) Membership() catalog.Status                      { return catalog.Status{} }
+func (b *fakeBackend) HasReplica(statemachine.GroupID) bool            { return true }
 func (b *fakeBackend) Accepting() error                                { return b.acceptErr }
 func (b *fakeBackend) Resign(context.Context)                          {}
 func (b *fakeBackend) Disconnect()                                     {}
