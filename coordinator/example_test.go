@@ -55,7 +55,7 @@ func ExampleConnect() {
 	c, err := coordinator.Connect(ctx, coordinator.ClientConfig{
 		Cluster: "billing",
 		Seeds:   []string{"billing-members.internal:7400"},
-		TLS:     transport.TLS{CAFile: "ca.pem", CertFile: "worker.pem", KeyFile: "worker.key"},
+		TLS:     transport.TLS{CAFile: "ca.pem", CertFile: "client-worker.pem", KeyFile: "client-worker.key"},
 		Logger:  slog.Default(),
 	})
 	if err != nil {

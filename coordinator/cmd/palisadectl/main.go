@@ -1,0 +1,286 @@
+// Palisadectl administers a Palisade cluster. It shows the cluster's status, changes its
+// membership, inspects locks, runs commands under a lock and creates certificates.
+//
+// Run "palisadectl help" for usage.
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/signal"
+	"runtime/debug"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/transport"
+)
+
+// Exit codes. Those of run follow timeout(1) and the shell, so that they rarely collide
+// with the command's own.
+const (
+	exitFailure     = 1
+	exitUsage       = 2
+	exitUnavailable = 3
+	exitDenied      = 4
+	exitRefused     = 5
+	exitDegraded    = 6
+	exitPending     = 7
+
+	exitLeaseLost   = 123
+	exitNotAcquired = 124
+	exitRunFailure  = 125
+	exitCannotExec  = 126
+	exitNotFound    = 127
+	exitSignalBase  = 128
+)
+
+// exitError selects the exit code. An empty message is not printed.
+type exitError struct {
+	code    int
+	message string
+}
+
+func (e *exitError) Error() string { return e.message }
+
+func exitf(code int, format string, args ...any) error {
+	return &exitError{code, fmt.Sprintf(format, args...)}
+}
+
+func exitCode(err error) int {
+	var exit *exitError
+	switch {
+	case errors.As(err, &exit):
+		return exit.code
+	case errors.Is(err, coordinator.ErrPeerRejected), errors.Is(err, coordinator.ErrPermissionDenied):
+		return exitDenied
+	case errors.Is(err, coordinator.ErrConflict), errors.Is(err, coordinator.ErrUnsafeChange), errors.Is(err, coordinator.ErrNotMember):
+		return exitRefused
+	case errors.Is(err, coordinator.ErrInvalid), errors.Is(err, transport.ErrInvalid):
+		return exitUsage
+	case errors.Is(err, coordinator.ErrUnavailable), errors.Is(err, context.DeadlineExceeded):
+		return exitUnavailable
+	}
+	return exitFailure
+}
+
+var interruptSignals = []os.Signal{syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP}
+
+// notify is like signal.Notify, but leaves ignored signals ignored, as nohup requires.
+func notify(c chan<- os.Signal, signals ...os.Signal) {
+	for _, s := range signals {
+		if !signal.Ignored(s) {
+			signal.Notify(c, s)
+		}
+	}
+}
+
+func main() {
+	ctx, cancel := context.WithCancelCause(context.Background())
+	signals := make(chan os.Signal, 1)
+	notify(signals, interruptSignals...)
+	go func() {
+		s := <-signals
+		signal.Stop(signals)
+		cancel(exitf(exitSignalBase+int(s.(syscall.Signal)), "interrupted"))
+	}()
+	os.Exit(execute(ctx, os.Args[1:], os.Stdout, os.Stderr))
+}
+
+// cli holds the global flags and the output streams.
+type cli struct {
+	endpoints []string
+	cluster   string
+	tls       transport.TLS
+	insecure  bool
+	timeout   time.Duration
+	output    string
+
+	stdout, stderr io.Writer
+	parsed         bool // the command line was accepted
+}
+
+// execute runs a command line and returns its exit code.
+func execute(ctx context.Context, args []string, stdout, stderr io.Writer) int {
+	c := &cli{stdout: stdout, stderr: stderr}
+	root := c.rootCommand()
+	root.SetArgs(args)
+	cmd, err := root.ExecuteContextC(ctx)
+	if err == nil {
+		return 0
+	}
+	code := exitCode(err)
+	if err.Error() == "" {
+		return code
+	}
+	if !c.parsed {
+		code = exitUsage
+	} else if ctx.Err() != nil && code != exitLeaseLost {
+		code = exitCode(context.Cause(ctx))
+	}
+	var failure *coordinator.Error
+	if errors.As(err, &failure) {
+		err = failure.Err // omit the name of the Go method
+	}
+	c.logf("palisadectl: %s", libraryTerms.Replace(err.Error()))
+	if code == exitUsage {
+		c.logf("Run '%s --help' for usage.", cmd.CommandPath())
+	}
+	if cmd.Name() == "run" && code < exitLeaseLost {
+		return exitRunFailure
+	}
+	return code
+}
+
+// libraryTerms replaces the Go names in the library's errors with flags.
+var libraryTerms = strings.NewReplacer(
+	"transport: ", "", "ClientConfig.Seeds", "--endpoints", "Seeds[", "--endpoints[",
+	"CAFile:", "--cacert:", "CertFile and KeyFile:", "--cert and --key:", "CertFile:", "--cert:",
+)
+
+func (c *cli) rootCommand() *cobra.Command {
+	root := parentCommand("palisadectl", "Administer a Palisade cluster", c.statusCommand(), c.memberCommand(), c.lockCommand(), c.runCommand(), c.certsCommand())
+	root.Long = `Administer a Palisade cluster.
+
+palisadectl connects as a client. Membership changes need an admin certificate.
+Each global flag defaults to an environment variable: PALISADECTL_ENDPOINTS for
+--endpoints, PALISADECTL_COMMAND_TIMEOUT for --command-timeout, and so on.
+
+Exit codes (run has its own):
+  0      success
+  1      other error
+  2      invalid usage
+  3      cluster unreachable or without a quorum
+  4      connection rejected, or admin certificate required
+  5      membership change refused
+  6      cluster degraded (status)
+  7      membership change committed, but not finished
+  128+N  interrupted by signal N`
+	root.Example = `  export PALISADECTL_ENDPOINTS=10.0.0.1:7400,10.0.0.2:7400
+  export PALISADECTL_CACERT=certs/ca.pem
+  export PALISADECTL_CERT=certs/admin-alice.pem PALISADECTL_KEY=certs/admin-alice.key
+  palisadectl status`
+	root.SilenceErrors, root.SilenceUsage = true, true
+	root.SetOut(c.stdout)
+	root.SetErr(c.stderr)
+	if info, ok := debug.ReadBuildInfo(); ok {
+		root.Version = info.Main.Version
+	}
+	f := root.PersistentFlags()
+	f.StringSliceVar(&c.endpoints, "endpoints", nil, "comma-separated `host:port` of one or more members")
+	f.StringVar(&c.cluster, "cluster", "", "cluster `name` (default: the name in the certificate)")
+	f.StringVar(&c.tls.CAFile, "cacert", "", "CA certificate `file`")
+	f.StringVar(&c.tls.CertFile, "cert", "", "client or admin certificate `file`")
+	f.StringVar(&c.tls.KeyFile, "key", "", "private key `file`")
+	f.BoolVar(&c.insecure, "insecure", false, "connect without TLS; requires --cluster")
+	f.DurationVar(&c.timeout, "command-timeout", 15*time.Second, "time limit for connecting and for each request")
+	f.StringVarP(&c.output, "output", "o", "table", "output `format`: table or json")
+	root.PersistentPreRunE = func(*cobra.Command, []string) (err error) {
+		f.VisitAll(func(flag *pflag.Flag) {
+			name := "PALISADECTL_" + strings.ToUpper(strings.ReplaceAll(flag.Name, "-", "_"))
+			if value := os.Getenv(name); value != "" && !flag.Changed {
+				if invalid := flag.Value.Set(value); invalid != nil {
+					err = fmt.Errorf("%s: %w", name, invalid)
+				}
+			}
+		})
+		switch {
+		case err != nil:
+			return err
+		case c.output != "table" && c.output != "json":
+			return fmt.Errorf("--output is %q: must be table or json", c.output)
+		case c.timeout <= 0:
+			return errors.New("--command-timeout must be positive")
+		}
+		c.parsed = true
+		return nil
+	}
+	return root
+}
+
+// parentCommand returns a command that only has subcommands. It is runnable because
+// cobra would otherwise exit with 0 after an unknown subcommand.
+func parentCommand(name, short string, children ...*cobra.Command) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: name, Short: short, Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
+	}
+	cmd.AddCommand(children...)
+	return cmd
+}
+
+// exactArgs is like cobra.ExactArgs, but its error names the arguments.
+func exactArgs(n int) cobra.PositionalArgs {
+	return func(cmd *cobra.Command, args []string) error {
+		if len(args) != n {
+			return fmt.Errorf("usage: %s", cmd.UseLine())
+		}
+		return nil
+	}
+}
+
+// withClient calls fn with a client that may not have connected yet.
+func (c *cli) withClient(ctx context.Context, fn func(*coordinator.Coordinator) error) error {
+	cfg := coordinator.ClientConfig{Cluster: c.cluster, Seeds: c.endpoints, TLS: c.tls}
+	switch {
+	case len(c.endpoints) == 0:
+		return exitf(exitUsage, "set --endpoints or PALISADECTL_ENDPOINTS to the host:port of a member")
+	case c.insecure && c.tls != transport.TLS{}:
+		return exitf(exitUsage, "--insecure cannot be combined with --cacert, --cert, --key or their environment variables")
+	case c.insecure && c.cluster == "":
+		return exitf(exitUsage, "--insecure requires --cluster")
+	case c.insecure:
+		cfg.TLS, cfg.Name = transport.Insecure, "palisadectl"
+	case c.tls.Validate() != nil:
+		return exitf(exitUsage, "set --cacert, --cert and --key, or --insecure if the members do not use TLS")
+	}
+	id, err := cfg.TLS.ClientIdentity(c.cluster)
+	if err != nil {
+		return err
+	}
+	cfg.Cluster = cmp.Or(c.cluster, id.Cluster)
+	client, err := coordinator.Connect(ctx, cfg)
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	return fn(client)
+}
+
+// retry calls fn until it succeeds, fails permanently or exceeds --command-timeout. The
+// library's reads have shorter timeouts of their own.
+func retry[T any](ctx context.Context, c *cli, fn func(context.Context) (T, error)) (T, error) {
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	for {
+		result, err := fn(ctx)
+		if err == nil || exitCode(err) != exitUnavailable || !pause(ctx) {
+			return result, err
+		}
+	}
+}
+
+// withOptionalTimeout is like context.WithTimeout, but zero means no limit.
+func withOptionalTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
+	if d == 0 {
+		return context.WithCancel(ctx)
+	}
+	return context.WithTimeout(ctx, d)
+}
+
+// pause waits between two polls. It returns false if ctx is done.
+func pause(ctx context.Context) bool {
+	select {
+	case <-ctx.Done():
+	case <-time.After(200 * time.Millisecond):
+	}
+	return ctx.Err() == nil
+}

@@ -1,0 +1,218 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"os"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/transport"
+	"github.com/palisade-go/palisade/transport/certs"
+)
+
+// mainEnv makes the test binary act as palisadectl.
+const mainEnv = "PALISADE_TEST_MAIN"
+
+func TestMain(m *testing.M) {
+	if os.Getenv(mainEnv) != "" {
+		main()
+	}
+	for _, entry := range os.Environ() {
+		if name, _, _ := strings.Cut(entry, "="); strings.HasPrefix(name, "PALISADECTL_") {
+			os.Unsetenv(name)
+		}
+	}
+	m.Run()
+}
+
+func invoke(t *testing.T, line string) (code int, output string) {
+	var out strings.Builder
+	code = execute(t.Context(), strings.Fields(line), &out, &out)
+	t.Logf("palisadectl %q: exit code %d\n%s", line, code, &out)
+	return code, out.String()
+}
+
+// expect runs a command line, and checks its exit code and that the output matches.
+func expect(t *testing.T, line string, want int, patterns ...string) string {
+	t.Helper()
+	code, output := invoke(t, line)
+	require.Equal(t, want, code)
+	for _, pattern := range patterns {
+		require.Regexp(t, pattern, output)
+	}
+	return output
+}
+
+func eventually(t *testing.T, condition func() bool) {
+	t.Helper()
+	require.Eventually(t, condition, time.Minute, 20*time.Millisecond)
+}
+
+// testCluster starts with member 1. The environment connects to it as the admin alice.
+type testCluster struct {
+	addrs []string
+	log   testutil.Buffer
+	first *coordinator.Coordinator
+}
+
+func newTestCluster(t *testing.T) *testCluster {
+	c := &testCluster{addrs: testutil.ReserveAddrs(t, 4)}
+	t.Chdir(t.TempDir())
+	expect(t, "certs --cluster billing --members 1 --clients worker --admins alice", 0, `billing/admin/alice .* issued`)
+	t.Setenv("PALISADECTL_ENDPOINTS", c.addrs[0])
+	t.Setenv("PALISADECTL_CACERT", "certs/ca.pem")
+	t.Setenv("PALISADECTL_CERT", "certs/admin-alice.pem")
+	t.Setenv("PALISADECTL_KEY", "certs/admin-alice.key")
+	t.Setenv("PALISADECTL_COMMAND_TIMEOUT", "1m")
+	c.first = c.open(t, 1)
+	require.NoError(t, c.first.WaitReady(t.Context()))
+	return c
+}
+
+// open starts a member with an empty directory.
+func (c *testCluster) open(t *testing.T, id coordinator.NodeID) *coordinator.Coordinator {
+	member, err := coordinator.Open(t.Context(), coordinator.Config{
+		Dir: t.TempDir(), Cluster: "billing", NodeID: id, Groups: 2, Join: id != 1,
+		Peers:           map[coordinator.NodeID]string{1: c.addrs[0], id: c.addrs[id-1]},
+		TLS:             certs.Files("certs", transport.Identity{Node: uint64(id)}),
+		ElectionTimeout: 200 * time.Millisecond, TTL: time.Minute,
+		Logger: slog.New(slog.NewTextHandler(&c.log, nil)),
+	})
+	require.NoError(t, err)
+	t.Cleanup(func() { member.Close() })
+	return member
+}
+
+func awaitStatus(t *testing.T, want int, text string) {
+	t.Helper()
+	eventually(t, func() bool {
+		code, output := invoke(t, "status")
+		return code == want && strings.Contains(output, text)
+	})
+}
+
+func TestMember_EndToEnd(t *testing.T) {
+	c := newTestCluster(t)
+	awaitStatus(t, 0, "healthy")
+	add := func(id int) string { return fmt.Sprintf("member add %d %s", id, c.addrs[id-1]) }
+	expect(t, add(4)+" --cert certs/client-worker.pem --key certs/client-worker.key", exitDenied, "admin certificate")
+	expect(t, "status --cert certs/node-1.pem --key certs/node-1.key", exitUsage, "--cert: wrong certificate role")
+	expect(t, "member remove 4", exitRefused, "no node 4")
+	expect(t, add(4)+" --wait-timeout 10ms", exitPending, "the change continues")
+	eventually(t, func() bool { return strings.Contains(c.log.String(), `by="admin \"alice\"`) })
+	awaitStatus(t, exitDegraded, "add member")
+
+	t.Run("grow, replace and lose quorum", func(t *testing.T) {
+		testutil.Integration(t)
+		// Member 4 never starts.
+		expect(t, "certs --members 2,3", 0, `CA .* kept`)
+		second, third := c.open(t, 2), c.open(t, 3)
+		expect(t, add(2)+" --no-wait -o json", 0, `"finished": false`)
+		expect(t, add(3), 0, "Finished: add member 3")
+		expect(t, "member list", 0, `\n3 +\S+ +active +2 `)
+		expect(t, "member remove 4", 0, "Finished")
+
+		require.NoError(t, third.Close())
+		third = c.open(t, 3)
+		awaitStatus(t, exitDegraded, "palisadectl member replace 3")
+		expect(t, "member replace 3", 0, "Finished")
+		awaitStatus(t, 0, "healthy")
+
+		info, err := c.first.Cluster(t.Context())
+		require.NoError(t, err)
+		require.NoError(t, second.Close())
+		require.NoError(t, third.Close())
+		expect(t, "status -o json", exitUnavailable, `"stale": true`, `"cluster_id": "`+info.ID.String())
+		expect(t, "member list", 0, "may be stale", info.ID.String(), fmt.Sprintf("Epoch: +%d\n", info.Epoch))
+		expect(t, add(4)+" --command-timeout 100ms", exitUnavailable)
+	})
+}
+
+func TestLock_ListAndInspect(t *testing.T) {
+	member := newTestCluster(t).first
+	const key = "a\x1b[2J\xff"
+	lease, err := member.Acquire(t.Context(), key, coordinator.WithMetadata("\u009b\t\U000e0001"))
+	require.NoError(t, err)
+	defer lease.ReleaseAsync()
+	go member.Acquire(t.Context(), key, coordinator.WithRequestID("second"))
+	eventually(t, func() bool { info, _ := member.Inspect(t.Context(), key); return len(info.Waiters) == 1 })
+
+	const printable = `^[ -~\n]*$`
+	expect(t, "lock list", 0, printable, `"a\\x1b\[2J\\xff" +\d +node 1 +`+lease.Token().String()+` .* 60s +1\n`)
+	expect(t, "lock list --prefix b -o json", 0, `^\[\]\n$`)
+	expect(t, "lock inspect free", 0, `Holder: +none`)
+	expect(t, "lock inspect "+key, 0, printable, `\n1 +node 1 .* second`)
+	var v lockView
+	require.NoError(t, json.Unmarshal([]byte(expect(t, "lock inspect -o json "+key, 0, printable)), &v))
+	require.Equal(t, key, string(v.KeyBase64))
+	require.Equal(t, lease.Token(), v.Holder.Token)
+	require.Equal(t, "\u009b\t\U000e0001", v.Holder.Metadata)
+}
+
+func TestExecute_Errors(t *testing.T) {
+	for line, want := range map[string]string{
+		"stats":                             "unknown command",
+		"member delete 1":                   "unknown command",
+		"member add 4":                      "add ID ADDRESS",
+		"member remove x":                   "must be a number",
+		"status":                            "PALISADECTL_ENDPOINTS",
+		"status -o yaml":                    "table or json",
+		"status --endpoints a:1":            "--cacert",
+		"status --endpoints a:1 --insecure": "requires --cluster",
+		"status --endpoints a:1 --insecure --cert c": "cannot be combined",
+		"certs --members 1":                          "cluster name is required",
+	} {
+		expect(t, line, exitUsage, want)
+	}
+	expect(t, "run k true", exitRunFailure, "KEY -- COMMAND")
+	expect(t, "run --grace-period 6s k -- true", exitRunFailure, "from 0 to 5s")
+	expect(t, "run -- -k -- no-such-command", exitNotFound, "no-such-command")
+	expect(t, "run k -- ./main.go", exitCannotExec)
+
+	down := "--insecure --cluster c --command-timeout 10ms --endpoints " + testutil.ReserveAddrs(t, 1)[0]
+	expect(t, down+" status", exitUnavailable, "--endpoints")
+	expect(t, down+" run k -- true", exitRunFailure, "unavailable")
+	t.Setenv("PALISADECTL_INSECURE", "maybe")
+	expect(t, "status", exitUsage, "PALISADECTL_INSECURE")
+}
+
+func TestFollow_WaitsOnlyForOwnChange(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		pending := func(steps ...coordinator.PendingStep) coordinator.ClusterInfo {
+			unrelated := coordinator.PendingStep{Node: 9, Action: "add member", Blocked: "node 9 is down"}
+			return coordinator.ClusterInfo{Members: []coordinator.MemberInfo{{ID: 4, Replicas: 1}}, Pending: append(steps, unrelated)}
+		}
+		blocked := coordinator.PendingStep{Node: 4, Blocked: "node 4 is down"}
+		infos := []coordinator.ClusterInfo{
+			{Stale: true}, pending(blocked, blocked), pending(blocked),
+			pending(coordinator.PendingStep{Node: 1, Group: 2, Action: "remove replica"}), pending(), {},
+		}
+		next := func(context.Context) (info coordinator.ClusterInfo, _ error) {
+			info, infos = infos[0], infos[1:]
+			return info, nil
+		}
+		var out strings.Builder
+		c, ch := &cli{stderr: &out}, change{Op: "add", Member: 4}
+		require.NoError(t, c.follow(t.Context(), next, ch))
+		require.Equal(t, "Blocked: group 1 is not responding\nBlocked: node 4 is down\nIn progress: remove replica of group 2 on node 1\n", out.String())
+		require.ErrorContains(t, c.follow(t.Context(), next, ch), "was removed")
+	})
+}
+
+func TestHealth_GroupsAndRecovery(t *testing.T) {
+	for running, want := range []int{exitUnavailable, exitUnavailable, exitUnavailable, exitDegraded, 0} {
+		code, _ := health(coordinator.ClusterInfo{Groups: []coordinator.GroupInfo{{Leader: 1, Voters: []coordinator.NodeID{1, 2, 3, 4}, Running: running}}})
+		require.Equal(t, want, code, "%d running", running)
+	}
+	code, _ := health(coordinator.ClusterInfo{Pending: []coordinator.PendingStep{{Action: "finish recovery"}}})
+	require.Equal(t, exitUnavailable, code)
+}

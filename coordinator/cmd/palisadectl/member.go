@@ -1,0 +1,178 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"strconv"
+
+	"github.com/spf13/cobra"
+
+	"github.com/palisade-go/palisade/coordinator"
+)
+
+func parseID(text string) (coordinator.NodeID, error) {
+	id, err := strconv.ParseUint(text, 10, 32)
+	if err != nil || id == 0 {
+		return 0, exitf(exitUsage, "member ID is %q: must be a number from 1 to %d", text, uint32(math.MaxUint32))
+	}
+	return coordinator.NodeID(id), nil
+}
+
+func (c *cli) memberCommand() *cobra.Command {
+	return parentCommand("member", "List, add, remove and replace members", &cobra.Command{
+		Use:     "list",
+		Short:   "List the members",
+		Long:    "List the members. Without a quorum, it shows one member's view, which may be stale.",
+		Example: "  palisadectl member list -o json | jq -r '.members[].address'",
+		Args:    exactArgs(0),
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			_, err := c.showCluster(cmd, memberTable)
+			return err
+		},
+	}, c.changeCommand(&cobra.Command{
+		Use:   "add ID ADDRESS",
+		Short: "Add a member",
+		Long: `Add a member that listens on ADDRESS (host:port). Start the new node, before or
+after this command, with an empty data directory and Config.Join.
+
+A single member keeps all replicas until two more members have started.`,
+		Example: "  palisadectl certs --members 4\n  palisadectl member add 4 10.0.0.4:7400",
+		Args:    exactArgs(2),
+	}), c.changeCommand(&cobra.Command{
+		Use:   "remove ID",
+		Short: "Move a member's replicas away and remove it",
+		Long: `Move a member's replicas away and remove it. The member may be down. If it is
+running, stop it only after the removal has finished. A removal cannot be canceled.`,
+		Example: "  palisadectl member remove 4",
+		Args:    exactArgs(1),
+	}), c.changeCommand(&cobra.Command{
+		Use:   "replace ID",
+		Short: "Rebuild a member whose data directory is lost or damaged",
+		Long: `Rebuild a member whose data directory is lost or damaged. Start the node, before
+or after this command, with the same ID and an empty data directory. If it returns
+with its old directory instead, the replacement is canceled.`,
+		Example: "  palisadectl member replace 2",
+		Args:    exactArgs(1),
+	}))
+}
+
+// change is a membership change and its result.
+type change struct {
+	Op       string             `json:"op"` // the name of the subcommand
+	Member   coordinator.NodeID `json:"member"`
+	Address  string             `json:"address,omitzero"`
+	Finished bool               `json:"finished"`
+}
+
+func (ch change) String() string { return fmt.Sprintf("%s member %d", ch.Op, ch.Member) }
+
+// changeCommand completes the definition of add, remove or replace.
+func (c *cli) changeCommand(cmd *cobra.Command) *cobra.Command {
+	cmd.Long += `
+
+The command needs an admin certificate. It prints progress to standard error until
+the change has finished. Interrupting it does not undo the change.`
+	noWait := cmd.Flags().Bool("no-wait", false, "return as soon as the change is committed")
+	timeout := cmd.Flags().Duration("wait-timeout", 0, "time limit for waiting for the change to finish (default: none)")
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if cmd.Flags().Changed("wait-timeout") && (*noWait || *timeout <= 0) {
+			return exitf(exitUsage, "use either --no-wait or a positive --wait-timeout")
+		}
+		id, err := parseID(args[0])
+		if err != nil {
+			return err
+		}
+		ctx, ch := cmd.Context(), change{Op: cmd.Name(), Member: id}
+		if len(args) > 1 {
+			ch.Address = args[1]
+		}
+		return c.withClient(ctx, func(client *coordinator.Coordinator) error {
+			if err := c.commit(ctx, client, ch); err != nil {
+				return err
+			}
+			if *noWait {
+				return c.print(ch, func(t table) { t.row(fmt.Sprintf("Committed: %v. Follow it with 'palisadectl status'.", ch)) })
+			}
+			c.logf("Committed: %v. Interrupting this command does not undo the change.", ch)
+			ctx, cancel := withOptionalTimeout(ctx, *timeout)
+			defer cancel()
+			if err := c.follow(ctx, client.Cluster, ch); err != nil {
+				return err
+			}
+			ch.Finished = true
+			return c.print(ch, func(t table) { t.row(fmt.Sprintf("Finished: %v.", ch)) })
+		})
+	}
+	return cmd
+}
+
+func (c *cli) commit(ctx context.Context, client *coordinator.Coordinator, ch change) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	switch ch.Op {
+	case "add":
+		err = client.AddMember(ctx, ch.Member, ch.Address)
+	case "remove":
+		err = client.RemoveMember(ctx, ch.Member)
+	case "replace":
+		err = client.ReplaceMember(ctx, ch.Member)
+	}
+	var failure *coordinator.Error
+	if errors.As(err, &failure) && failure.Outcome == coordinator.OutcomeUnknown && client.Status().Admitted {
+		return fmt.Errorf("%w; the change may still take effect: check 'palisadectl status' or repeat the command", failure.Err)
+	}
+	return err
+}
+
+// follow prints the progress of a committed change until it has finished.
+func (c *cli) follow(ctx context.Context, cluster func(context.Context) (coordinator.ClusterInfo, error), ch change) error {
+	var previous []string
+	for {
+		info, err := cluster(ctx)
+		i := slices.IndexFunc(info.Members, func(m coordinator.MemberInfo) bool { return m.ID == ch.Member })
+		var lines []string
+		switch {
+		case ctx.Err() != nil:
+			return exitf(exitPending, "stopped waiting, but the change continues: follow it with 'palisadectl status'")
+		case errors.Is(err, coordinator.ErrUnavailable):
+			lines = []string{"Blocked: no member is responding"}
+		case err != nil:
+			return err
+		case info.Stale: // may predate the change
+			lines = []string{"Blocked: group 1 is not responding"}
+		case ch.Op != "remove" && i < 0:
+			return fmt.Errorf("member %d was removed before the change finished", ch.Member)
+		default:
+			if lines = progress(info.Pending, ch.Member); len(lines) == 0 {
+				if ch.Op == "add" && info.Members[i].Replicas == 0 {
+					c.logf("Member %d has no replicas yet. Replicas move only while the cluster has at least three members and all are running.", ch.Member)
+				}
+				return nil
+			}
+		}
+		for j, line := range lines {
+			if !slices.Contains(previous, line) && !slices.Contains(lines[:j], line) {
+				c.logf("%s", line)
+			}
+		}
+		previous = lines
+		pause(ctx)
+	}
+}
+
+// progress describes the steps that a change to a member waits for. A step on another
+// member may be half of a replica move, so it counts too, unless it is blocked.
+func progress(steps []coordinator.PendingStep, id coordinator.NodeID) (lines []string) {
+	for _, p := range steps {
+		switch {
+		case p.Node == id && p.Blocked != "":
+			lines = append(lines, "Blocked: "+p.Blocked)
+		case p.Node == id, p.Group != 0 && p.Blocked == "":
+			lines = append(lines, "In progress: "+p.String())
+		}
+	}
+	return lines
+}

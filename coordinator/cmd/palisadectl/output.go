@@ -1,0 +1,83 @@
+package main
+
+import (
+	"bufio"
+	"encoding/json"
+	"fmt"
+	"io"
+	"strconv"
+	"strings"
+	"text/tabwriter"
+	"time"
+	"unicode/utf16"
+	"unicode/utf8"
+)
+
+// print writes value as JSON, or calls render to write a table.
+func (c *cli) print(value any, render func(table)) error {
+	out := bufio.NewWriter(c.stdout) // Flush reports any write error
+	if c.output == "json" {
+		text, err := json.MarshalIndent(value, "", "  ")
+		if err != nil {
+			return err
+		}
+		fmt.Fprintln(out, escape(string(text)))
+	} else {
+		w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
+		render(table{w})
+		w.Flush()
+	}
+	return out.Flush()
+}
+
+// logf writes a line to standard error.
+func (c *cli) logf(format string, args ...any) {
+	fmt.Fprintln(c.stderr, escape(fmt.Sprintf(format, args...)))
+}
+
+// escape replaces unprintable characters, except newlines, with JSON escapes. Package
+// json leaves DEL, C1 controls and bidirectional overrides in its output.
+func escape(s string) string {
+	var b strings.Builder
+	for _, r := range s {
+		if r == '\n' || strconv.IsPrint(r) {
+			b.WriteRune(r)
+			continue
+		}
+		for _, unit := range utf16.AppendRune(nil, r) {
+			fmt.Fprintf(&b, `\u%04x`, unit)
+		}
+	}
+	return b.String()
+}
+
+type table struct{ w io.Writer }
+
+// row writes one row. An empty row separates two tables. Cells can come from any client,
+// so those that are ambiguous or unsafe for a terminal are quoted as Go strings.
+func (t table) row(cells ...any) {
+	texts := make([]string, len(cells))
+	for i, cell := range cells {
+		s := fmt.Sprint(cell)
+		if at, ok := cell.(time.Time); ok {
+			s = at.UTC().Format(time.RFC3339)
+		}
+		switch {
+		case s == "":
+			s = "-"
+		case s == "-", s[0] == '"', s != strings.TrimSpace(s), !utf8.ValidString(s),
+			strings.ContainsFunc(s, func(r rune) bool { return !strconv.IsPrint(r) }):
+			s = strconv.Quote(s)
+		}
+		texts[i] = s
+	}
+	fmt.Fprintln(t.w, strings.Join(texts, "\t"))
+}
+
+// binary returns the bytes of s if a JSON string cannot represent them, and otherwise nil.
+func binary(s string) []byte {
+	if utf8.ValidString(s) {
+		return nil
+	}
+	return []byte(s)
+}

@@ -1,0 +1,8 @@
+//go:build !linux
+
+package main
+
+import "syscall"
+
+// configureParent does nothing: the parent-death signal and subreapers need Linux.
+func configureParent(*syscall.SysProcAttr) {}

@@ -1,0 +1,189 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"os"
+	"os/exec"
+	"os/signal"
+	"syscall"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/palisade-go/palisade/coordinator"
+)
+
+type runOptions struct {
+	ttl, wait, grace time.Duration
+	try              bool
+	metadata         string
+}
+
+func (c *cli) runCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "run [flags] KEY -- COMMAND [ARG...]",
+		Short: "Run a command while holding a lock",
+		Long: `Acquire the lock on KEY, run COMMAND, and release the lock when every process
+in the command's process group has exited.
+
+The command inherits standard input and output. PALISADE_KEY holds the key, and
+PALISADE_TOKEN the fencing token, which the protected resource should check.
+SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGUSR1 and SIGUSR2 are forwarded to the process
+group. Ctrl-Z has no effect, because a suspended process cannot renew its lease.
+
+If the lease cannot be renewed, the process group gets SIGTERM and, after
+--grace-period, SIGKILL. Both are sent before the lease ends. If palisadectl is
+killed, the process group is killed too, and the lock expires by TTL.
+
+The exit code is the command's, or:
+  123    the lease was lost or about to end, and the command was stopped
+  124    the lock was not acquired (--try or --wait-timeout)
+  125    other error, including invalid usage and an unavailable cluster
+  126    the command could not be executed
+  127    the command was not found
+  128+N  signal N ended the command or the wait for the lock`,
+		Example: `  palisadectl run schema -- ./migrate up
+
+  # Skip the job if it is running elsewhere.
+  palisadectl run --try report -- sh -c './report --token "$PALISADE_TOKEN"'`,
+		Args: func(cmd *cobra.Command, args []string) error {
+			// A key that starts with a dash needs another "--" before it.
+			if at := cmd.ArgsLenAtDash(); at == 1 && len(args) > 1 || at == 0 && len(args) > 2 && args[1] == "--" {
+				return nil
+			}
+			return errors.New("usage: " + cmd.UseLine())
+		},
+	}
+	var o runOptions
+	f := cmd.Flags()
+	f.DurationVar(&o.ttl, "ttl", coordinator.DefaultTTL, "how long the lock outlives its last renewal")
+	f.DurationVar(&o.wait, "wait-timeout", 0, "time limit for waiting if the key is locked (default: none)")
+	f.BoolVar(&o.try, "try", false, "do not wait if the key is locked")
+	f.DurationVar(&o.grace, "grace-period", 0, "time between SIGTERM and SIGKILL, at most TTL/3 (default: TTL/5)")
+	f.StringVar(&o.metadata, "metadata", "", "`text` to show in 'lock inspect'")
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if !f.Changed("grace-period") {
+			o.grace = o.ttl / 5
+		}
+		switch {
+		case o.ttl <= 0:
+			return exitf(exitUsage, "--ttl must be positive")
+		case o.grace < 0 || o.grace > o.ttl/3:
+			return exitf(exitUsage, "--grace-period must be from 0 to %v, a third of --ttl", o.ttl/3)
+		case f.Changed("wait-timeout") && (o.try || o.wait <= 0):
+			return exitf(exitUsage, "use either --try or a positive --wait-timeout")
+		}
+		key, argv := args[0], args[2-cmd.ArgsLenAtDash():]
+		if _, err := exec.LookPath(argv[0]); err != nil {
+			return startError(err)
+		}
+		return c.withClient(cmd.Context(), func(client *coordinator.Coordinator) error {
+			return c.run(cmd.Context(), client, key, argv, o)
+		})
+	}
+	return cmd
+}
+
+func startError(err error) error {
+	if errors.Is(err, exec.ErrNotFound) || errors.Is(err, fs.ErrNotExist) {
+		return exitf(exitNotFound, "%v", err)
+	}
+	return exitf(exitCannotExec, "%v", err)
+}
+
+func (c *cli) run(ctx context.Context, client *coordinator.Coordinator, key string, argv []string, o runOptions) error {
+	// Subscribe first, so that a signal either cancels the wait or reaches the command.
+	signals := make(chan os.Signal, 16)
+	notify(signals, interruptSignals...)
+	defer signal.Stop(signals)
+
+	lease, err := c.acquire(ctx, client, key, o)
+	if err != nil {
+		return err
+	}
+	defer func() {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), min(c.timeout, lease.Remaining()))
+		defer cancel()
+		if err := lease.Release(ctx); err != nil && !errors.Is(err, coordinator.ErrLeaseLost) {
+			c.logf("palisadectl: release was not confirmed; the lock will expire by TTL")
+		}
+	}()
+	// After an outage, a lease can be granted with less validity than the grace period.
+	if err := lease.EnsureRemaining(ctx, o.ttl/2); err != nil {
+		return err
+	}
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	notify(signals, syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGWINCH, syscall.SIGCHLD)
+	group, err := startProcessGroup(argv, "PALISADE_KEY="+key, "PALISADE_TOKEN="+lease.Token().String())
+	if err != nil {
+		return startError(err)
+	}
+	defer group.close()
+
+	if o.supervise(group, lease.Remaining, signals) {
+		return exitf(exitLeaseLost, "lease on %q could not be renewed; the command was stopped", key)
+	}
+	return &exitError{code: group.exitCode}
+}
+
+func (c *cli) acquire(ctx context.Context, client *coordinator.Coordinator, key string, o runOptions) (*coordinator.Lease, error) {
+	// Try first, because Acquire would wait indefinitely for a mistyped endpoint.
+	opts := []coordinator.AcquireOption{coordinator.WithTTL(o.ttl), coordinator.WithMetadata(o.metadata)}
+	lease, err := retry(ctx, c, func(ctx context.Context) (*coordinator.Lease, error) { return client.TryAcquire(ctx, key, opts...) })
+	var locked *coordinator.LockedError
+	if !errors.As(err, &locked) {
+		return lease, err
+	}
+	if o.try {
+		return nil, exitf(exitNotAcquired, "%v", locked)
+	}
+	c.logf("palisadectl: waiting: %v", locked)
+	ctx, cancel := withOptionalTimeout(ctx, o.wait)
+	defer cancel()
+	lease, err = client.Acquire(ctx, key, opts...)
+	if errors.Is(err, context.DeadlineExceeded) {
+		return nil, exitf(exitNotAcquired, "lock on %q was not acquired within %v", key, o.wait)
+	}
+	return lease, err
+}
+
+// supervised is implemented by processGroup.
+type supervised interface {
+	poll() (running bool)
+	signal(syscall.Signal)
+}
+
+// supervise forwards signals until the group has exited, and stops the group before the
+// lease's remaining validity reaches zero. It reports whether the lease ended too early.
+//
+// It polls because timers do not advance while the machine is suspended, and a process
+// group cannot be waited for. It prints nothing, because a write could block.
+func (o runOptions) supervise(group supervised, remaining func() time.Duration, signals <-chan os.Signal) (lost bool) {
+	margin := o.ttl / 20 // time for SIGKILL to take effect
+	ticker := time.NewTicker(min(margin/4, 100*time.Millisecond))
+	defer ticker.Stop()
+	var killAt time.Time
+	for group.poll() {
+		left := remaining() - margin
+		if !lost && left <= o.grace {
+			lost, killAt = true, time.Now().Add(left)
+			group.signal(syscall.SIGTERM)
+		}
+		if lost && (left <= 0 || !time.Now().Before(killAt)) {
+			group.signal(syscall.SIGKILL)
+		}
+		select {
+		case <-ticker.C:
+		case s := <-signals:
+			if s != syscall.SIGCHLD {
+				group.signal(s.(syscall.Signal))
+			}
+		}
+	}
+	// If this process was paused, the command may have outlived the lease.
+	return lost || remaining() == 0
+}

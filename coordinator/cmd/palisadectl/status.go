@@ -1,0 +1,190 @@
+package main
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/palisade-go/palisade/coordinator"
+)
+
+type clusterView struct {
+	Name           string                `json:"cluster"`
+	ID             coordinator.ClusterID `json:"cluster_id"`
+	Epoch          uint64                `json:"epoch"`
+	Health         string                `json:"health"`
+	Reason         string                `json:"reason,omitzero"`
+	Stale          bool                  `json:"stale"`
+	Version        uint64                `json:"version"`
+	Replicas       int                   `json:"replicas"`
+	MaxTTL         float64               `json:"max_ttl_seconds"`
+	MachineVersion uint64                `json:"machine_version"`
+	Members        []memberView          `json:"members"`
+	Groups         []groupView           `json:"groups"`
+	Pending        []stepView            `json:"pending"`
+}
+
+type memberView struct {
+	ID             coordinator.NodeID      `json:"id"`
+	Address        string                  `json:"address"`
+	State          coordinator.MemberState `json:"state"`
+	Problem        string                  `json:"problem,omitzero"`
+	Replicas       int                     `json:"replicas"`
+	Leaders        int                     `json:"leaders"`
+	MachineVersion uint64                  `json:"machine_version"`
+}
+
+type groupView struct {
+	Group    int                  `json:"group"`
+	Leader   coordinator.NodeID   `json:"leader"`
+	Voters   []coordinator.NodeID `json:"voters"`
+	Learners []coordinator.NodeID `json:"learners,omitempty"`
+	Running  int                  `json:"running"`
+}
+
+type stepView struct {
+	Node    coordinator.NodeID `json:"node,omitzero"`
+	Group   int                `json:"group,omitzero"`
+	Action  string             `json:"action"`
+	Blocked string             `json:"blocked,omitzero"`
+}
+
+func newClusterView(info coordinator.ClusterInfo) clusterView {
+	code, reason := health(info)
+	v := clusterView{
+		Name: info.Name, ID: info.ID, Epoch: info.Epoch, Health: healthNames[code], Reason: reason, Stale: info.Stale,
+		Version: info.Version, Replicas: info.Replicas, MaxTTL: info.MaxTTL.Seconds(), MachineVersion: info.MachineVersion,
+		Pending: []stepView{},
+	}
+	for _, m := range info.Members {
+		v.Members = append(v.Members, memberView(m))
+	}
+	for _, g := range info.Groups {
+		v.Groups = append(v.Groups, groupView(g))
+	}
+	for _, p := range info.Pending {
+		v.Pending = append(v.Pending, stepView(p))
+	}
+	return v
+}
+
+var healthNames = map[int]string{0: "healthy", exitDegraded: "degraded", exitUnavailable: "unavailable"}
+
+// health returns the exit code of status and the most serious problem.
+func health(info coordinator.ClusterInfo) (code int, reason string) {
+	for _, g := range info.Groups {
+		if 2*g.Running <= len(g.Voters) {
+			return exitUnavailable, fmt.Sprintf("group %d has no quorum", g.Group)
+		}
+	}
+	if info.Stale {
+		return exitUnavailable, "group 1 did not respond"
+	}
+	for _, p := range info.Pending {
+		if p.Node == 0 { // no locks are granted during a recovery
+			return exitUnavailable, "recovering: " + p.Blocked
+		}
+	}
+	for _, m := range info.Members {
+		if m.Problem != "" {
+			return exitDegraded, m.Problem
+		}
+	}
+	for _, g := range info.Groups {
+		if g.Running < len(g.Voters) {
+			return exitDegraded, fmt.Sprintf("group %d has %d of %d voters running", g.Group, g.Running, len(g.Voters))
+		}
+		if g.Leader == 0 {
+			return exitDegraded, fmt.Sprintf("group %d has no known leader", g.Group)
+		}
+	}
+	return 0, ""
+}
+
+func (c *cli) statusCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:   "status",
+		Short: "Show the cluster's health, members, groups and pending changes",
+		Long: `Show the cluster's ID, epoch, health, members, groups and pending changes.
+Without a quorum, it shows one member's view, which may be stale.
+
+Exit codes:
+  0  healthy
+  3  unavailable: no member responds, a group has no quorum, or a recovery is waiting
+  6  degraded: a member or replica is not running, or a group has no known leader`,
+		Example: "  palisadectl status -o json | jq -r .cluster_id",
+		Args:    exactArgs(0),
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			info, err := c.showCluster(cmd, statusTable)
+			if err != nil {
+				return err
+			}
+			code, _ := health(info)
+			return &exitError{code: code}
+		},
+	}
+}
+
+// showCluster reads and prints the cluster's description.
+func (c *cli) showCluster(cmd *cobra.Command, render func(table, coordinator.ClusterInfo)) (info coordinator.ClusterInfo, err error) {
+	err = c.withClient(cmd.Context(), func(client *coordinator.Coordinator) error {
+		if info, err = retry(cmd.Context(), c, client.Cluster); err != nil {
+			return err
+		}
+		if info.Stale {
+			c.logf("palisadectl: no quorum confirmed this information; it may be stale")
+		}
+		return c.print(newClusterView(info), func(t table) {
+			t.row("Cluster:", info.Name)
+			t.row("Cluster ID:", info.ID)
+			t.row("Epoch:", info.Epoch)
+			render(t, info)
+		})
+	})
+	return info, err
+}
+
+func statusTable(t table, info coordinator.ClusterInfo) {
+	if info.Replicas == 0 {
+		t.row("Replicas:", "automatic")
+	} else {
+		t.row("Replicas:", info.Replicas)
+	}
+	t.row("Max TTL:", info.MaxTTL)
+	t.row("Machine version:", info.MachineVersion)
+	code, reason := health(info)
+	t.row("Health:", strings.TrimSuffix(healthNames[code]+": "+reason, ": "))
+	memberTable(t, info)
+	t.row()
+	t.row("GROUP", "LEADER", "VOTERS", "LEARNERS", "RUNNING")
+	for _, g := range info.Groups {
+		t.row(g.Group, nonzero(g.Leader), nonzero(g.Voters...), nonzero(g.Learners...), fmt.Sprintf("%d/%d", g.Running, len(g.Voters)))
+	}
+	if len(info.Pending) > 0 {
+		t.row()
+		t.row("PENDING", "MEMBER", "GROUP", "BLOCKED")
+	}
+	for _, p := range info.Pending {
+		t.row(p.Action, nonzero(p.Node), nonzero(p.Group), p.Blocked)
+	}
+}
+
+func memberTable(t table, info coordinator.ClusterInfo) {
+	t.row()
+	t.row("MEMBER", "ADDRESS", "STATE", "REPLICAS", "LEADERS", "VERSION", "PROBLEM")
+	for _, m := range info.Members {
+		t.row(m.ID, m.Address, m.State, m.Replicas, m.Leaders, nonzero(m.MachineVersion), m.Problem)
+	}
+}
+
+// nonzero joins the nonzero values with commas.
+func nonzero[T ~int | ~uint64](values ...T) string {
+	var texts []string
+	for _, v := range values {
+		if v != 0 {
+			texts = append(texts, fmt.Sprint(v))
+		}
+	}
+	return strings.Join(texts, ",")
+}
