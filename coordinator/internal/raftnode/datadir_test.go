@@ -83,7 +83,7 @@ func readStatus(t testing.TB, dir string) raftpb.RaftDataStatus {
 func TestMetadata_MatchesDragonboat(t *testing.T) {
 	cfg := validConfig()
 	cfg.Dir = t.TempDir()
-	host, err := dragonboat.NewNodeHost(cfg.hostConfig(nil, newListener(nil), &registry{}))
+	host, err := dragonboat.NewNodeHost(cfg.hostConfig(nil, newListener(nil)))
 	require.NoError(t, err)
 	host.Close()
 	own := preparedConfig(t)
@@ -114,10 +114,10 @@ func TestMetadata(t *testing.T) {
 
 	t.Run("other deployment", func(t *testing.T) {
 		cfg := preparedConfig(t)
-		cfg.DeploymentID = 9
+		cfg.Catalog.ID = 9
 		err := prepareDirectory(cfg)
 		require.ErrorIs(t, err, ErrDeployment)
-		require.ErrorContains(t, err, "deployment 1")
+		require.ErrorContains(t, err, "deployment 77")
 		require.ErrorContains(t, err, "9 is configured")
 	})
 
@@ -126,8 +126,7 @@ func TestMetadata(t *testing.T) {
 		cfg.Node = 2
 		err := prepareDirectory(cfg)
 		require.ErrorIs(t, err, ErrIdentity)
-		require.ErrorContains(t, err, "8000000000000001")
-		require.ErrorContains(t, err, "node 2 has 00000000000050008000000000000002")
+		require.ErrorContains(t, err, "node 2 has")
 	})
 
 	t.Run("truncated", func(t *testing.T) {

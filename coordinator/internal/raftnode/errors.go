@@ -5,8 +5,6 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/lni/dragonboat/v4"
-
 	"github.com/palisade-go/palisade/coordinator/internal/raftlog"
 )
 
@@ -61,8 +59,6 @@ var (
 	ErrTorn = errors.New("raftnode: log and store are inconsistent")
 	// ErrRolledBack means that the directory lacks state that other members know it had.
 	ErrRolledBack = errors.New("data directory was rolled back")
-	// ErrRemoved means that the replica was removed from its group.
-	ErrRemoved = errors.New("raftnode: replica removed")
 	// ErrEngine means that Dragonboat failed for any other reason.
 	ErrEngine = errors.New("raftnode: Dragonboat error")
 )
@@ -88,8 +84,6 @@ var startErrors = []struct {
 func startError(dir string, err error) error {
 	var format *raftlog.FormatError
 	switch {
-	case errors.Is(err, dragonboat.ErrReplicaRemoved):
-		return fmt.Errorf("%w: %s: %w", ErrRemoved, dir, err)
 	case errors.As(err, &format):
 		return fmt.Errorf("%w: %w", ErrLogStore, err) // err already names the directory
 	case errors.Is(err, raftlog.ErrInUse):

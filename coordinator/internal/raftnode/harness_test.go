@@ -19,6 +19,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
@@ -38,6 +39,8 @@ type cluster struct {
 	network *transport.Memory // nil when using TCP
 	change  func(*Config)
 	groups  int
+	voters  int // number of initial voters
+	catalog *catalog.Catalog
 	members []statemachine.NodeID
 	peers   map[statemachine.NodeID]*peer
 
@@ -57,7 +60,7 @@ type peer struct {
 	tcp         *transport.TCP // nil on the in-memory network
 	store       *pebblestore.Store
 	sinks       []*recorder // indexed by group - 1
-	incarnation statemachine.Incarnation
+	incarnation uint64
 	sessions    []statemachine.SessionID   // indexed by group - 1; 0 until opened
 	batches     []statemachine.BatchNumber // indexed by group - 1
 	seq         statemachine.Seq
@@ -67,6 +70,9 @@ type peer struct {
 type option func(*cluster)
 
 func withGroups(n int) option { return func(c *cluster) { c.groups = n } }
+
+// withVoters leaves all but the first n nodes without replicas.
+func withVoters(n int) option { return func(c *cluster) { c.voters = n } }
 
 func withConfig(change func(*Config)) option {
 	return func(c *cluster) {
@@ -87,13 +93,14 @@ func overTCP() option { return func(c *cluster) { c.network = nil } }
 // newCluster creates a cluster of n stopped nodes.
 func newCluster(t testing.TB, n int, options ...option) *cluster {
 	c := &cluster{
-		t: t, dir: t.TempDir(), groups: 1, change: func(*Config) {},
+		t: t, dir: t.TempDir(), groups: 1, voters: n, change: func(*Config) {},
 		network: transport.NewMemory(1),
 		peers:   make(map[statemachine.NodeID]*peer), addresses: make(map[statemachine.NodeID]string),
 	}
 	for _, o := range options {
 		o(c)
 	}
+	c.catalog = newCatalog(c.voters, c.groups)
 	for id := statemachine.NodeID(1); id <= statemachine.NodeID(n); id++ {
 		c.members = append(c.members, id)
 		c.peers[id] = &peer{cluster: c, id: id, log: &testutil.Buffer{}}
@@ -154,31 +161,37 @@ func (c *cluster) electionTimeout() time.Duration {
 
 const deployment = 77
 
-func hostID(id statemachine.NodeID) string {
-	return fmt.Sprintf("00000000-0000-5000-8000-%012x", uint64(id))
+func directory(id statemachine.NodeID) catalog.DirectoryID {
+	return catalog.DirectoryID(fmt.Sprint(id))
+}
+
+// newCatalog returns a catalog in which nodes 1 to voters host every group.
+func newCatalog(voters, groups int) *catalog.Catalog {
+	var g catalog.Group
+	for id := catalog.ReplicaID(1); id <= catalog.ReplicaID(voters); id++ {
+		g.Initial = append(g.Initial, id)
+		g.Replicas = append(g.Replicas, catalog.Replica{ID: id, Directory: directory(id.Node()), Voter: true})
+	}
+	return &catalog.Catalog{ID: deployment, Version: 1, Settings: catalog.Settings{Epoch: 1}, Groups: slices.Repeat([]catalog.Group{g}, groups)}
 }
 
 // config returns the node's configuration. The store must be open.
 func (p *peer) config() Config {
 	c := p.cluster
 	cfg := Config{
-		Node:         p.id,
-		Owner:        p.owner(),
-		Members:      c.members,
-		Groups:       c.groups,
-		Dir:          filepath.Join(p.dir(), "raft"),
-		DeploymentID: deployment,
-		HostID:       hostID,
+		Node:       p.id,
+		Owner:      p.owner(),
+		Catalog:    c.catalog,
+		Directory:  directory(p.id),
+		Dir:        p.raftDir(),
+		OnChange:   func() {},
+		OnRollback: func(err error) { c.t.Errorf("node %d: %v", p.id, err) },
 		Resolve: func(id statemachine.NodeID) (string, error) {
 			return c.address(id), nil
 		},
-		Address: c.address(p.id),
-		Listen:  c.address(p.id),
-		Network: p.join(),
-		Store:   p.store,
-		Bootstrap: func(group statemachine.GroupID) statemachine.Bootstrap {
-			return statemachine.Bootstrap{Group: group, Epoch: 1}
-		},
+		Address:         c.address(p.id),
+		Network:         p.join(),
+		Store:           p.store,
 		ElectionTimeout: c.electionTimeout(),
 		Clock:           runtimeClock{},
 		Logger:          slog.New(slog.NewTextHandler(p.log, nil)),
@@ -210,10 +223,10 @@ func (p *peer) closeTCP() {
 	}
 }
 
-func hello(id statemachine.NodeID, incarnation statemachine.Incarnation) transport.Hello {
+func hello(id statemachine.NodeID, incarnation uint64) transport.Hello {
 	return transport.Hello{
 		ClusterID: [32]byte{77}, Node: uint64(id), Directory: [16]byte{byte(id)},
-		Incarnation: uint64(incarnation), BootID: [16]byte{byte(id), byte(incarnation)},
+		Incarnation: incarnation, BootID: [16]byte{byte(id), byte(incarnation)},
 		Protocol: transport.Versions{Lowest: 1, Highest: 1},
 	}
 }

@@ -10,7 +10,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
@@ -116,7 +115,7 @@ func TestLeaderLoop_RequiresBarrier(t *testing.T) {
 		p := newCluster(t, 3).peers[1]
 		require.NoError(t, p.start())
 		time.Sleep(election / 2)
-		p.node.replica(1).setLeader(backend.LeaderInfo{Leader: p.id, Term: 99})
+		p.node.replica(1).setLeader(1, 99)
 		time.Sleep(4 * election)
 		require.Zero(t, p.node.Stats(1).Promotions)
 	})

@@ -40,6 +40,12 @@ func (l *listener) LeaderUpdated(info raftio.LeaderInfo) {
 	l.enqueue(info)
 }
 
+// NodeDeleted implements raftio.ISystemEventListener. A replica stops when it applies
+// its own removal, so its subscribers must fail over.
+func (l *listener) NodeDeleted(info raftio.NodeInfo) {
+	l.LeaderUpdated(raftio.LeaderInfo{ShardID: info.ShardID, ReplicaID: info.ReplicaID})
+}
+
 func (l *listener) enqueue(info raftio.LeaderInfo) {
 	l.mu.Lock()
 	l.pending = append(l.pending, info)
@@ -80,7 +86,6 @@ type systemEvents struct{}
 
 func (systemEvents) NodeHostShuttingDown()                       {}
 func (systemEvents) NodeUnloaded(raftio.NodeInfo)                {}
-func (systemEvents) NodeDeleted(raftio.NodeInfo)                 {}
 func (systemEvents) NodeReady(raftio.NodeInfo)                   {}
 func (systemEvents) MembershipChanged(raftio.NodeInfo)           {}
 func (systemEvents) ConnectionEstablished(raftio.ConnectionInfo) {}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sort"
 	"sync/atomic"
 
 	"github.com/lni/dragonboat/v4"
@@ -112,7 +113,39 @@ func (gs groupTable) clampCommit(m *raftpb.Message) {
 	if r := gs.find(m.ShardID, m.From); r != nil && r.running.Load() {
 		_, durable = r.raftLog.GetRange()
 	}
-	m.Commit = min(m.Commit, durable)
+	if m.Commit <= durable {
+		return
+	}
+	m.Commit = durable
+	// A sole voter may not have written its new term either. After a crash it would
+	// reuse the term for other entries. A stopped replica sends no entries, because
+	// Dragonboat panics if a new leader has two uncommitted membership changes.
+	if m.LogTerm != m.Term || durable == 0 {
+		m.Entries = m.Entries[:sort.Search(len(m.Entries), func(i int) bool { return m.Entries[i].Index > durable })]
+	}
+}
+
+// observeHeartbeat records an outgoing heartbeat that confirms a read.
+func (gs groupTable) observeHeartbeat(m *raftpb.Message) {
+	if r := gs.find(m.ShardID, m.From); r != nil && m.Type == raftpb.Heartbeat && m.Hint != 0 {
+		r.readHeartbeatTerm.Store(m.Term)
+	}
+}
+
+// sendLearnerHeartbeats sends the heartbeats that Dragonboat omits while a read is
+// pending. Only a response makes a leader resend lost entries, so continuous reads
+// would keep a learner from catching up. It does not block.
+func (n *Node) sendLearnerHeartbeats(ctx context.Context) {
+	out := outbox{}
+	for r := range n.groups.replicas {
+		term := r.readHeartbeatTerm.Swap(0)
+		for _, peer := range r.layout().Replicas {
+			if term != 0 && !peer.Voter && !peer.Leaving && !n.unreachable(peer.ID) {
+				out.add(r, peer.ID, raftpb.Message{Type: raftpb.Heartbeat, Term: term})
+			}
+		}
+	}
+	n.send(ctx, out)
 }
 
 // Update starts the replicas that c assigns to this node, and deletes all others with

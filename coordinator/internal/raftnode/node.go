@@ -217,8 +217,8 @@ func catchPanic(call func() error) (err error) {
 }
 
 // closeGuard keeps calls into Dragonboat from racing with NodeHost.Close, which
-// frees resources without locking. Callers must not hold the guard while they
-// wait for a result.
+// frees resources without locking. A caller that holds the guard while it waits for
+// a result must stop waiting when Node.ctx ends.
 type closeGuard struct {
 	mu     sync.RWMutex
 	closed bool

@@ -424,7 +424,7 @@ func TestApplyingSince(t *testing.T) {
 		store, err := pebblestore.Open("store", pebblestore.Options{FS: disk})
 		require.NoError(t, err)
 		defer func() { require.NoError(t, store.Close()) }()
-		r, err := openReplica(testReplicaConfig(store, newRecorder()), 1, time.Second)
+		r, err := openTestReplica(store, newRecorder())
 		require.NoError(t, err)
 		_, err = r.Update([]sm.Entry{openEntry()})
 		require.NoError(t, err)

@@ -84,15 +84,13 @@ func TestOpen_Errors(t *testing.T) {
 
 	simulate(t, "other node", func(t *testing.T) {
 		p := stoppedNode(t)
-		p.cluster.change = func(cfg *Config) {
-			cfg.HostID = func(id statemachine.NodeID) string { return hostID(id + 1) }
-		}
+		p.cluster.change = func(cfg *Config) { cfg.Node = 2 }
 		require.ErrorIs(t, p.start(), ErrIdentity)
 	})
 
 	t.Run("directory of Dragonboat's default log store", func(t *testing.T) {
 		p := start(t, 1).peers[1]
-		hostConfig := p.node.cfg.hostConfig(nil, newListener(nil), &registry{})
+		hostConfig := p.node.cfg.hostConfig(nil, newListener(nil))
 		hostConfig.Expert.LogDBFactory, hostConfig.Expert.LogDB = nil, config.GetTinyMemLogDBConfig()
 		hostConfig.Expert.LogDB.Shards = logStores
 		p.stop()
@@ -144,19 +142,6 @@ func TestOpen_Errors(t *testing.T) {
 		err = p.start()
 		require.ErrorIs(t, err, ErrCorrupt)
 		require.ErrorContains(t, err, p.logDir())
-	})
-
-	simulate(t, "removed replica", func(t *testing.T) {
-		c := start(t, 1)
-		p := c.peers[1]
-		p.send(1)
-		require.NoError(t, p.node.host.StopReplica(1, 1))
-		ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
-		defer cancel()
-		require.NoError(t, p.node.host.SyncRemoveData(ctx, 1, 1))
-		p.stop()
-		require.NoError(t, os.RemoveAll(p.storeDir()))
-		require.ErrorIs(t, p.start(), ErrRemoved)
 	})
 
 	t.Run("panic swallowed by Dragonboat", func(t *testing.T) {
@@ -227,9 +212,9 @@ func TestOpen_LogAndStoreConsistency(t *testing.T) {
 	simulate(t, "Raft directory lost", func(t *testing.T) {
 		p := stoppedNode(t)
 		require.NoError(t, os.RemoveAll(p.raftDir()))
+		p.cluster.change = func(cfg *Config) { cfg.Started = 1 }
 		err := p.start()
 		require.ErrorIs(t, err, ErrTorn)
-		require.ErrorContains(t, err, "group 1")
 		require.ErrorContains(t, err, "has no log")
 		require.NoDirExists(t, p.raftDir())
 	})

@@ -173,6 +173,7 @@ func (c *connection) SendMessageBatch(batch raftpb.MessageBatch) error {
 	for i := range batch.Requests {
 		m := &batch.Requests[i]
 		groups.clampCommit(m)
+		groups.observeHeartbeat(m)
 		if t := groups.transferFor(m); t != nil && t.observeSend(m) {
 			batch.Requests = append(batch.Requests, raftpb.Message{
 				Type: raftpb.TimeoutNow, ShardID: m.ShardID, From: m.From, To: m.To, Term: m.Term,

@@ -188,14 +188,14 @@ func TestStreamPool(t *testing.T) {
 	network := &fakeNetwork{}
 	addresses := map[statemachine.NodeID]string{1: "a:1", 2: "b:1"}
 	factory := &transportFactory{
-		network: network, address: "a:1", node: 1, members: []statemachine.NodeID{1, 2, 3},
+		network: network, address: "a:1", node: 1,
 		resolve: func(node statemachine.NodeID) (string, error) {
 			if address, ok := addresses[node]; ok {
 				return address, nil
 			}
 			return "", errors.New("unknown node")
 		},
-		election: 10 * testTimeout, replicas: idleReplicas(1),
+		election: 10 * testTimeout, groups: idleGroups(1),
 	}
 	l := factory.Create(config.NodeHostConfig{}, func(raftpb.MessageBatch) {}, nil)
 	send := func(address string) {

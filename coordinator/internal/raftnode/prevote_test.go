@@ -69,7 +69,7 @@ func TestTieBreaker_PreventsSplitVote(t *testing.T) {
 		dead.stop()
 		before := s.preVotes.Load()
 		for _, p := range c.running() {
-			p.node.wake(p.node.replicas[0])
+			p.node.wake(p.node.replica(1))
 		}
 		require.Equal(t, term+1, c.leader(1).node.Leader(1).Term)
 		require.EqualValues(t, 2, s.preVotes.Load()-before, "both followers must have campaigned")

@@ -73,6 +73,7 @@ func (n *Node) watchGroups(ctx context.Context) {
 			return
 		case <-ticker.C:
 		}
+		n.sendLearnerHeartbeats(ctx)
 		returned := n.peerReturned(down)
 		for r := range n.groups.replicas {
 			_, leads := r.leaderInfo()
@@ -133,17 +134,38 @@ func (n *Node) wake(r *replica) {
 // discoverLeaders prompts all leaders to contact this node after it starts. A
 // quiesced leader sends no heartbeats, so the node would otherwise campaign and
 // depose a healthy leader. It does not block.
+//
+// A leader reacts to a ReadIndex request with heartbeats, and a follower forwards it.
+// The local replica drops the responses, which match no pending read. A member that
+// is down runs discoverLeaders itself when it starts.
 func (n *Node) discoverLeaders(ctx context.Context) {
-	for member := range n.groups.peers() {
-		n.workers.Go(func() { n.requestHeartbeats(ctx, member) })
+	out := outbox{}
+	for r := range n.groups.replicas {
+		for _, voter := range r.otherVoters() {
+			out.add(r, voter, raftpb.Message{Type: raftpb.ReadIndex, Hint: 1 + rand.Uint64N(1<<63), HintHigh: 1 + rand.Uint64N(1<<63)})
+		}
+	}
+	n.send(ctx, out)
+}
+
+// outbox holds messages to other nodes that bypass Dragonboat.
+type outbox map[statemachine.NodeID][]raftpb.Message
+
+func (o outbox) add(from *replica, to catalog.ReplicaID, m raftpb.Message) {
+	if node := to.Node(); node != from.id.Node() {
+		m.ShardID, m.From, m.To = uint64(from.group), uint64(from.id), uint64(to)
+		o[node] = append(o[node], m)
 	}
 }
 
-// requestHeartbeats sends member a ReadIndex request for every shared group. A leader
-// reacts with heartbeats, and a follower forwards the request. The local replica
-// drops the responses, which match no pending read. Errors are ignored, because a
-// member that is down runs discoverLeaders itself when it starts.
-func (n *Node) requestHeartbeats(ctx context.Context, member statemachine.NodeID) {
+// send sends messages in the background, on new connections. It ignores errors.
+func (n *Node) send(ctx context.Context, out outbox) {
+	for member, messages := range out {
+		n.workers.Go(func() { n.sendTo(ctx, member, messages) })
+	}
+}
+
+func (n *Node) sendTo(ctx context.Context, member statemachine.NodeID, messages []raftpb.Message) {
 	address, err := n.cfg.Resolve(member)
 	if err != nil {
 		return
@@ -156,16 +178,5 @@ func (n *Node) requestHeartbeats(ctx context.Context, member statemachine.NodeID
 	}
 	out := outbound{conn: closeWithContext(ctx, conn)}
 	defer out.Close()
-	batch := raftpb.MessageBatch{DeploymentId: n.cfg.deploymentID(), BinVer: raftio.TransportBinVersion}
-	for r := range n.groups.replicas {
-		to, ok := r.voterOn(member)
-		if !ok {
-			continue
-		}
-		batch.Requests = append(batch.Requests, raftpb.Message{
-			Type: raftpb.ReadIndex, ShardID: uint64(r.group), From: uint64(r.id), To: uint64(to),
-			Hint: 1 + rand.Uint64N(1<<63), HintHigh: 1 + rand.Uint64N(1<<63),
-		})
-	}
-	_ = out.sendBatch(batch)
+	_ = out.sendBatch(raftpb.MessageBatch{DeploymentId: n.cfg.deploymentID(), BinVer: raftio.TransportBinVersion, Requests: messages})
 }

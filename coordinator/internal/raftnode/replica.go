@@ -50,6 +50,8 @@ type replica struct {
 
 	// proposed is set by Propose and cleared by watchGroups.
 	proposed atomic.Bool
+	// readHeartbeatTerm is set by observeHeartbeat and cleared by sendLearnerHeartbeats.
+	readHeartbeatTerm atomic.Uint64
 
 	// applying detects a stalled apply loop. Update and Sync can share it because
 	// Dragonboat serializes them.

@@ -2,6 +2,7 @@ package raftnode
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -26,21 +27,20 @@ func newTestReplica(t *testing.T) (*replica, *recorder) {
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = store.Close() })
 	sink := newRecorder()
-	r, err := openReplica(testReplicaConfig(store, sink), 1, time.Second)
+	r, err := openTestReplica(store, sink)
 	require.NoError(t, err)
 	close(r.verified)
 	return r, sink
 }
 
-func testReplicaConfig(store *pebblestore.Store, sink backend.Sink) Config {
-	return Config{
-		Node: 1, Owner: testOwner, Store: store, Clock: clock.System{},
-		Logger: slog.New(slog.DiscardHandler),
-		Sink:   func(statemachine.GroupID) backend.Sink { return sink },
-		Bootstrap: func(group statemachine.GroupID) statemachine.Bootstrap {
-			return statemachine.Bootstrap{Group: group}
-		},
+func openTestReplica(store *pebblestore.Store, sink backend.Sink) (*replica, error) {
+	cfg := Config{
+		Node: 1, Owner: testOwner, Catalog: newCatalog(1, 1), Store: store, Clock: clock.System{},
+		Logger:   slog.New(slog.DiscardHandler),
+		Sink:     func(statemachine.GroupID) backend.Sink { return sink },
+		OnChange: func() {},
 	}
+	return openReplica(context.Background(), cfg, newGroupTable(cfg)[0], 1, time.Second)
 }
 
 var testOwner = statemachine.Owner{1}
@@ -118,7 +118,7 @@ func TestReplica_Update(t *testing.T) {
 		fs := vfs.NewMem()
 		store, err := pebblestore.Open("store", pebblestore.Options{FS: fs})
 		require.NoError(t, err)
-		r, err := openReplica(testReplicaConfig(store, newRecorder()), 1, time.Second)
+		r, err := openTestReplica(store, newRecorder())
 		require.NoError(t, err)
 		update(t, r, openEntry())
 		for index := uint64(2); index <= 20; index++ {
@@ -133,7 +133,7 @@ func TestReplica_Update(t *testing.T) {
 		require.NoError(t, err)
 		defer store.Close()
 		sink := newRecorder()
-		r, err = openReplica(testReplicaConfig(store, sink), 1, time.Second)
+		r, err = openTestReplica(store, sink)
 		require.NoError(t, err)
 		close(r.verified)
 		index, err := r.Open(nil)

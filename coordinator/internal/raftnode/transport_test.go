@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/lni/dragonboat/v4"
 	"github.com/lni/dragonboat/v4/config"
 	"github.com/lni/dragonboat/v4/raftio"
 	"github.com/lni/dragonboat/v4/raftpb"
@@ -31,10 +32,10 @@ func TestTransport(t *testing.T) {
 	received := make(chan raftpb.MessageBatch, 1)
 	chunks := make(chan raftpb.Chunk, 1)
 	resolve := func(node statemachine.NodeID) (string, error) { return string(rune('a'+node-1)) + ":1", nil }
-	create := func(node statemachine.NodeID, listen, address string) raftio.ITransport {
+	create := func(node statemachine.NodeID, address string) raftio.ITransport {
 		factory := &transportFactory{
-			network: join(node), listen: listen, address: address, node: node,
-			members: []statemachine.NodeID{1, 2, 3}, resolve: resolve, replicas: idleReplicas(2), election: testTimeout,
+			network: join(node), address: address, node: node,
+			resolve: resolve, groups: idleGroups(2), election: testTimeout,
 		}
 		return factory.Create(config.NodeHostConfig{RaftAddress: address},
 			func(b raftpb.MessageBatch) { received <- b },
@@ -46,7 +47,7 @@ func TestTransport(t *testing.T) {
 				return true
 			})
 	}
-	l, two := create(1, "a:1", "a:1"), create(2, "b:1", "b:1")
+	l, two := create(1, "a:1"), create(2, "b:1")
 	require.NotEmpty(t, l.Name())
 	require.NoError(t, l.Close(), "Dragonboat calls Close after a failed Start")
 	require.NoError(t, l.Start())
@@ -55,7 +56,7 @@ func TestTransport(t *testing.T) {
 		connection, err := two.GetConnection(context.Background(), "a:1")
 		require.NoError(t, err)
 		defer connection.Close()
-		require.NoError(t, connection.SendMessageBatch(raftpb.MessageBatch{Requests: []raftpb.Message{heartbeat()}}))
+		require.NoError(t, connection.SendMessageBatch(raftpb.MessageBatch{DeploymentId: 1, Requests: []raftpb.Message{heartbeat()}}))
 		require.Equal(t, []raftpb.Message{heartbeat()}, (<-received).Requests)
 		snapshot, err := two.GetSnapshotConnection(context.Background(), "a:1")
 		require.NoError(t, err)
@@ -100,7 +101,7 @@ func TestTransport(t *testing.T) {
 	})
 
 	t.Run("listen error names the address", func(t *testing.T) {
-		err := create(1, "a:1", "a:1").Start()
+		err := create(1, "a:1").Start()
 		require.ErrorIs(t, err, transport.ErrAddressInUse)
 		require.ErrorContains(t, err, "a:1")
 	})
@@ -111,7 +112,7 @@ func TestTransport(t *testing.T) {
 
 func TestRegistry(t *testing.T) {
 	gone := errors.New("gone")
-	r := &registry{members: []statemachine.NodeID{1, 2}, resolve: func(id statemachine.NodeID) (string, error) {
+	r := &registry{resolve: func(id statemachine.NodeID) (string, error) {
 		if id == 2 {
 			return "", gone
 		}
@@ -121,10 +122,8 @@ func TestRegistry(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, "a:1", address)
 	require.Equal(t, address, key)
-	_, _, err = r.Resolve(5, 2)
+	_, _, err = r.Resolve(5, 7<<32|2)
 	require.ErrorIs(t, err, gone)
-	_, _, err = r.Resolve(5, 3)
-	require.ErrorContains(t, err, "node 3 is not a member")
 }
 
 // testInbound records what node 1 of a three-node, two-group cluster accepts.
@@ -132,27 +131,36 @@ type testInbound struct {
 	inbound
 	batches   []raftpb.MessageBatch
 	snapshots []raftpb.Chunk
+	rollbacks []error
 }
 
-// idleReplicas returns replicas with no leases or waiters.
-func idleReplicas(groups int) []*replica {
-	var all []*replica
-	for group := 1; group <= groups; group++ {
-		bootstrap := statemachine.Bootstrap{Group: statemachine.GroupID(group)}
-		all = append(all, &replica{machine: statemachine.New(bootstrap)})
+// fakeLog is a log that is durable up to index 10.
+type fakeLog struct{ dragonboat.ReadonlyLogReader }
+
+func (fakeLog) GetRange() (first, last uint64) { return 1, 10 }
+
+// idleGroups returns groups in which replica 1 runs with no leases or waiters.
+func idleGroups(n int) groupTable {
+	cfg := Config{Catalog: newCatalog(3, n), Sink: func(statemachine.GroupID) backend.Sink { return nil }}
+	groups := newGroupTable(cfg)
+	for _, g := range groups {
+		r := &replica{groupSlot: g, id: 1, raftLog: fakeLog{}, machine: statemachine.New(cfg.bootstrap(g.group))}
+		r.running.Store(true)
+		g.replica.Store(r)
 	}
-	return all
+	return groups
 }
 
 func newTestInbound() *testInbound {
 	c := &testInbound{}
 	c.inbound = inbound{
-		node: 1, members: []statemachine.NodeID{1, 2, 3}, replicas: idleReplicas(2),
+		node: 1, deployment: 1, groups: idleGroups(2),
 		messages: func(b raftpb.MessageBatch) { c.batches = append(c.batches, b) },
 		chunks: func(chunk raftpb.Chunk) bool {
 			c.snapshots = append(c.snapshots, chunk)
 			return chunk.Index != 13
 		},
+		onRollback: func(err error) { c.rollbacks = append(c.rollbacks, err) },
 		tieBreaker: newTieBreaker(1, 0, nil),
 	}
 	return c
@@ -188,7 +196,7 @@ func TestInbound_Messages(t *testing.T) {
 			return c.batches[len(c.batches)-1].Requests
 		}
 		require.Equal(t, []raftpb.Message{heartbeat(), quiesce, heartbeat()}, receive())
-		m := c.replicas[1].machine
+		m := c.groups.get(2).machine
 		m.Apply(1, statemachine.Batch{Commands: []statemachine.Command{backend.MemberSession(testOwner, 3)}})
 		require.Len(t, receive(), 3, "an idle session does not count")
 		m.Apply(2, statemachine.Batch{Session: 1, Owner: testOwner, Number: 1, Commands: acquires(1, 1)})
@@ -235,11 +243,36 @@ func TestInbound_Messages(t *testing.T) {
 		})
 	}
 
-	t.Run("sender is not a member", func(t *testing.T) {
-		c, m, nonMember := newTestInbound(), heartbeat(), transport.Peer{Hello: hello(4, 1)}
-		m.From = 4
-		require.ErrorIs(t, c.Receive(nonMember, transport.KindRaft, frameOf(t, m)), errInvalidMessage)
+	t.Run("other cluster", func(t *testing.T) {
+		c := newTestInbound()
+		c.deployment++
+		require.ErrorIs(t, c.Receive(node2, transport.KindRaft, frameOf(t, heartbeat())), errInvalidMessage)
 		require.Empty(t, c.batches)
+	})
+
+	t.Run("drops messages for other replicas", func(t *testing.T) {
+		c, unhosted, other := newTestInbound(), heartbeat(), heartbeat()
+		c.groups[0].replica.Store(nil)
+		unhosted.ShardID, other.To, other.Commit = 1, 7<<32|1, 99
+		require.NoError(t, c.Receive(node2, transport.KindRaft, frameOf(t, unhosted, other, heartbeat())))
+		require.Empty(t, c.rollbacks)
+		require.Equal(t, []raftpb.Message{heartbeat()}, c.batches[0].Requests)
+	})
+
+	t.Run("drops all messages after a rollback", func(t *testing.T) {
+		c := newTestInbound()
+		delivered := func(kind raftpb.MessageType, commit uint64) bool {
+			m := heartbeat()
+			m.Type, m.Commit, c.batches = kind, commit, nil
+			require.NoError(t, c.Receive(node2, transport.KindRaft, frameOf(t, m)))
+			return len(c.batches) > 0
+		}
+		require.True(t, delivered(raftpb.Heartbeat, 10))
+		require.True(t, delivered(raftpb.Replicate, 11), "the replica may only be lagging")
+		require.False(t, delivered(raftpb.Heartbeat, 11))
+		require.False(t, delivered(raftpb.Heartbeat, 12))
+		require.False(t, delivered(raftpb.RequestVote, 0))
+		require.Len(t, c.rollbacks, 1)
 	})
 
 	t.Run("unknown frame kind", func(t *testing.T) {
@@ -310,6 +343,13 @@ func TestInbound_Chunks(t *testing.T) {
 		require.Empty(t, c.snapshots)
 	})
 
+	t.Run("other replica", func(t *testing.T) {
+		c, other := newTestInbound(), chunk
+		other.ReplicaID = 7<<32 | 1
+		require.ErrorIs(t, receive(c, other), ErrUnknownGroup)
+		require.Empty(t, c.snapshots)
+	})
+
 	t.Run("corrupt frame", func(t *testing.T) {
 		require.ErrorIs(t, newTestInbound().Receive(node2, transport.KindSnapshot, []byte{0xff, 0xff}), errInvalidMessage)
 	})
@@ -344,8 +384,8 @@ func TestOutbound(t *testing.T) {
 	t.Run("one frame per batch", func(t *testing.T) {
 		conn := &fakeConn{}
 		o := &outbound{conn: conn}
-		require.NoError(t, o.sendBatch(raftpb.MessageBatch{Requests: []raftpb.Message{heartbeat(), heartbeat()}}))
-		require.NoError(t, o.sendBatch(raftpb.MessageBatch{Requests: []raftpb.Message{heartbeat()}}))
+		require.NoError(t, o.sendBatch(raftpb.MessageBatch{DeploymentId: 1, Requests: []raftpb.Message{heartbeat(), heartbeat()}}))
+		require.NoError(t, o.sendBatch(raftpb.MessageBatch{DeploymentId: 1, Requests: []raftpb.Message{heartbeat()}}))
 		require.Len(t, conn.frames, 2)
 		c := newTestInbound()
 		require.NoError(t, c.Receive(node2, transport.KindRaft, conn.frames[0]))
@@ -361,7 +401,7 @@ func TestOutbound(t *testing.T) {
 		for i := range uint64(5) {
 			sent = append(sent, replicate(i, size))
 		}
-		require.NoError(t, o.sendBatch(raftpb.MessageBatch{Requests: sent}))
+		require.NoError(t, o.sendBatch(raftpb.MessageBatch{DeploymentId: 1, Requests: sent}))
 		require.Greater(t, len(conn.frames), 1)
 		c := newTestInbound()
 		var order []uint64
