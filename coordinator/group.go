@@ -134,10 +134,12 @@ func (g *group) barrier(ctx context.Context, abort <-chan struct{}) bool {
 // run is the group goroutine.
 func (g *group) run() {
 	defer close(g.stopped)
-	select {
-	case <-g.c.started:
-	case <-g.stop:
-		return
+	for _, ready := range []<-chan struct{}{g.c.started, g.c.router.Initialized()} {
+		select {
+		case <-ready:
+		case <-g.stop:
+			return
+		}
 	}
 	timer := time.NewTimer(forever)
 	defer timer.Stop()

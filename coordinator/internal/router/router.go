@@ -142,6 +142,10 @@ func (r *Router) initLocked(cluster backend.Cluster, first target) {
 	}
 }
 
+// Initialized returns a channel that is closed when Connected becomes true. A Sink must
+// not call Route.Propose before then, because the route may not have its Sink yet.
+func (r *Router) Initialized() <-chan struct{} { return r.connected }
+
 // updateLocked applies a new description of the cluster.
 func (r *Router) updateLocked(cluster backend.Cluster) {
 	old := r.latest.Swap(&cluster)
