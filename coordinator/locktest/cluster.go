@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net"
 	"path/filepath"
 	"slices"
@@ -16,6 +17,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -33,7 +35,7 @@ type Cluster struct {
 	network   *transport.Memory // nil with WithTCP
 	root      string
 	addresses map[coordinator.NodeID]string // of the initial members
-	notifier  *notifier
+	changed   wait.Signal                   // wakes Await
 	leaks     *leakDetector
 
 	mu    sync.Mutex
@@ -41,8 +43,8 @@ type Cluster struct {
 }
 
 // New starts a cluster of 1, or 3 to 64, members in temporary directories. It
-// blocks until every member is ready, and fails the test
-// if that takes more than two minutes.
+// blocks until every member is ready, and fails the test if that takes more than
+// two minutes.
 //
 // When the test ends, the cluster kills its remaining nodes. The test fails if a
 // node does not stop or leaks goroutines.
@@ -51,10 +53,7 @@ func New(t testing.TB, nodes int, opts ...Option) *Cluster {
 	if nodes < 1 || nodes == 2 || nodes > catalog.MaxMembers {
 		t.Fatalf("locktest: cluster must have 1, or 3 to %d, nodes, got %d", catalog.MaxMembers, nodes)
 	}
-	c := &Cluster{
-		t: t, opts: options{seed: time.Now().UnixNano()},
-		notifier: newNotifier(), leaks: newLeakDetector(),
-	}
+	c := &Cluster{t: t, opts: options{seed: time.Now().UnixNano()}, leaks: newLeakDetector()}
 	for i, opt := range opts {
 		if opt == nil {
 			t.Fatalf("locktest: option %d is nil", i)
@@ -199,24 +198,35 @@ func (c *Cluster) Node(i int) *Node {
 	return nodes[i-1]
 }
 
-// Nodes returns all nodes except for clients, ordered by ID. It includes members that
-// were removed.
+// Nodes returns all nodes except for clients, ordered by ID. It includes nodes that
+// have not been added to the cluster or were removed from it.
 func (c *Cluster) Nodes() []*Node { return slices.DeleteFunc(c.all(), (*Node).IsClient) }
 
 // AddNode starts a node with the next unused ID, an empty data directory and Config.Join.
 // To make it a member, pass its ID and address to [coordinator.Coordinator.AddMember].
-// The changes are as in [Node.Restart].
+// Like [Node.Restart], it applies the changes and does not wait until the node is ready.
 func (c *Cluster) AddNode(changes ...func(*coordinator.Config)) *Node {
 	c.t.Helper()
-	members := c.Nodes()
 	n := c.add(&Node{})
-	peers := c.assignAddresses(n)
-	for _, member := range members {
-		peers[coordinator.NodeID(member.id)] = member.Address()
-	}
+	peers := c.startedAddresses()
+	maps.Copy(peers, c.assignAddresses(n))
+	n.mu.Lock()
 	n.joinPeers = peers
+	n.mu.Unlock()
 	n.Restart(changes...)
 	return n
+}
+
+// startedAddresses returns the addresses of Nodes, except for any that a concurrent
+// AddNode has yet to start.
+func (c *Cluster) startedAddresses() map[coordinator.NodeID]string {
+	addresses := map[coordinator.NodeID]string{}
+	for _, n := range c.Nodes() {
+		if address := n.Address(); address != "" {
+			addresses[coordinator.NodeID(n.id)] = address
+		}
+	}
+	return addresses
 }
 
 // AddClient starts a client and returns it without waiting for a connection. The
@@ -238,14 +248,14 @@ func (c *Cluster) Clients() []*Node {
 }
 
 // WaitReady calls [Node.WaitReady] on all running members concurrently and returns
-// their joined errors.
+// their joined errors. It ignores members that were removed.
 func (c *Cluster) WaitReady(ctx context.Context) error {
 	running := c.running()
 	errs := make([]error, len(running))
 	var waiting sync.WaitGroup
 	for i, r := range running {
 		waiting.Go(func() {
-			if err := c.Node(r.id).WaitReady(ctx); err != nil {
+			if err := c.Node(r.id).WaitReady(ctx); err != nil && !errors.Is(err, coordinator.ErrRemoved) {
 				errs[i] = fmt.Errorf("node %d: %w", r.id, err)
 			}
 		})
@@ -280,8 +290,9 @@ func (c *Cluster) String() string {
 }
 
 // ElectionTimeout is the default Config.ElectionTimeout of a multi-node cluster.
-// It balances test speed against spurious elections on a busy machine. A single
-// node uses [coordinator.DefaultSingleNodeElectionTimeout].
+// It balances test speed against spurious elections on a busy machine. A cluster
+// that starts with one node uses [coordinator.DefaultSingleNodeElectionTimeout],
+// even after it grows.
 const ElectionTimeout = 400 * time.Millisecond
 
 // TTL is the default Config.TTL. MinTTL is the shortest TTL allowed with the
@@ -329,37 +340,14 @@ func WithConfig(change func(node int, cfg *coordinator.Config)) Option {
 func WithSnapshotEntries(n uint64) Option { return func(o *options) { o.snapshotEntries = n } }
 
 // WithPlacement enables leader placement, which moves a group's leadership to the
-// node that uses it most and balances the others, as in production.
-// By default, leadership changes only
-// on MoveLeader or when the leader stops or becomes unreachable.
+// node that uses it most and balances the others, as in production. By default,
+// leadership changes only on MoveLeader, or when the leader stops, becomes
+// unreachable or loses its replica in a membership change.
 func WithPlacement() Option { return func(o *options) { o.placement = true } }
 
 // WithLogger sets Config.Logger for all nodes. By default, the most recent
 // records at level Info and above are buffered and printed if the test fails.
 func WithLogger(l *slog.Logger) Option { return func(o *options) { o.logger = l } }
-
-// notifier wakes Await calls when a replica changes.
-type notifier struct {
-	mu      sync.Mutex
-	changed chan struct{} // closed and replaced on each change
-}
-
-func newNotifier() *notifier { return &notifier{changed: make(chan struct{})} }
-
-// notify wakes all waiters without blocking.
-func (n *notifier) notify() {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	close(n.changed)
-	n.changed = make(chan struct{})
-}
-
-// next returns a channel that is closed on the next change.
-func (n *notifier) next() <-chan struct{} {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return n.changed
-}
 
 // pollInterval is how often to recheck a condition that can become true without a
 // notification.
@@ -371,17 +359,12 @@ const pollInterval = 20 * time.Millisecond
 // Await calls cond immediately, every 20 ms, and whenever a replica applies an
 // entry, installs a snapshot or sees a leader change. cond should return quickly.
 func (c *Cluster) Await(ctx context.Context, description string, cond func() bool) error {
-	ticker := time.NewTicker(pollInterval)
-	defer ticker.Stop()
 	for {
-		changed := c.notifier.next()
+		changed := c.changed.Next()
 		if cond() {
 			return nil
 		}
-		select {
-		case <-changed:
-		case <-ticker.C:
-		case <-ctx.Done():
+		if !wait.For(ctx, changed, pollInterval) {
 			return fmt.Errorf("locktest: waiting for %s (%v): %w", description, c, ctx.Err())
 		}
 	}

@@ -55,7 +55,7 @@ func testContext(t *testing.T) context.Context {
 
 func TestNew(t *testing.T) {
 	t.Parallel()
-	for _, nodes := range []int{1, 3, 5, 7} {
+	for _, nodes := range []int{1, 3, 4, 7} {
 		t.Run(fmt.Sprintf("%d nodes", nodes), func(t *testing.T) {
 			if nodes > 1 {
 				testutil.Integration(t)
@@ -73,8 +73,8 @@ func TestNew(t *testing.T) {
 		})
 	}
 	t.Run("invalid size", func(t *testing.T) {
-		for _, nodes := range []int{-1, 0, 2, 4, 6, 8} {
-			require.Contains(t, runWithFakeT(t, func(t testing.TB) { locktest.New(t, nodes) }).text(), "1, 3, 5 or 7 nodes")
+		for _, nodes := range []int{-1, 0, 2, 65} {
+			require.Contains(t, runWithFakeT(t, func(t testing.TB) { locktest.New(t, nodes) }).text(), "1, or 3 to 64, nodes")
 		}
 	})
 	t.Run("nil option", func(t *testing.T) {
@@ -110,6 +110,31 @@ func TestCluster_NodeAndString(t *testing.T) {
 	require.Equal(t, "node 1 running", c.String())
 	c.Node(1).Kill()
 	require.Equal(t, "node 1 stopped", c.String())
+}
+
+func TestCluster_AddNode(t *testing.T) {
+	testutil.Integration(t)
+	t.Parallel()
+	c, ctx := locktest.New(t, 3), testContext(t)
+	admin, key := c.Node(2).Coordinator(), c.KeyIn(locktest.Groups, "key")
+	// The cluster's group count applies, whatever a joining node is configured with.
+	for _, groups := range []int{1, 2 * locktest.Groups} {
+		n := c.AddNode(func(cfg *coordinator.Config) { cfg.Groups = groups })
+		require.NoError(t, c.WaitEqualDumps(ctx))
+		require.NoError(t, admin.AddMember(ctx, coordinator.NodeID(n.ID()), n.Address()))
+	}
+	require.NoError(t, admin.RemoveMember(ctx, 5))
+	require.NoError(t, c.WaitReady(ctx))
+	require.NoError(t, admin.WaitReconciled(ctx))
+	require.NoError(t, admin.RemoveMember(ctx, 1))
+	require.NoError(t, c.Await(ctx, "the removal", func() bool {
+		require.NoError(t, c.WaitReady(ctx))
+		return !c.Node(1).Coordinator().Status().Admitted && len(c.Dumps(locktest.Groups)) == 3
+	}))
+	require.ErrorIs(t, c.Node(1).WaitReady(ctx), coordinator.ErrRemoved)
+	require.NoError(t, c.WaitReady(ctx))
+	require.NoError(t, c.MoveLeader(ctx, key, 4))
+	require.NoError(t, c.WaitEqualDumps(ctx))
 }
 
 func TestOptions(t *testing.T) {

@@ -19,6 +19,19 @@
 // [Cluster.WaitReady] cover only the members. See the example for
 // [Cluster.AddClient].
 //
+// # Membership
+//
+// [Cluster.AddNode] starts a node that can join, and [Node.Wipe] simulates a lost
+// disk. Change the membership through any coordinator, as in production:
+//
+//	admin, n := cluster.Node(1).Coordinator(), cluster.AddNode()
+//	err := admin.AddMember(ctx, coordinator.NodeID(n.ID()), n.Address())
+//	...
+//	err = admin.WaitReconciled(ctx)
+//
+// A removed member keeps running until the test stops it, and can restart only
+// after Wipe. To test a recovery, set Config.Recover through [Node.Restart].
+//
 // # Faults
 //
 // [Node.Close] stops a node gracefully, [Node.Kill] simulates a process crash,

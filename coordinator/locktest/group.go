@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
+	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/raftnode"
 )
 
@@ -17,7 +19,17 @@ func (c *Cluster) Group(key string) int {
 	if len(all) == 0 {
 		c.t.Fatalf("locktest: Group(%q): no node is running", key)
 	}
-	return all[0].controls.Group(key)
+	// Until a node has joined, it knows only its own Config.Groups.
+	joined := slices.IndexFunc(all, func(r *instance) bool { return r.controls.Groups() > 0 })
+	return all[max(0, joined)].controls.Group(key)
+}
+
+// groups returns the number of groups, or 0 if no running node has joined the cluster.
+func (c *Cluster) groups() (groups int) {
+	for _, r := range c.running() {
+		groups = max(groups, r.controls.Groups())
+	}
+	return groups
 }
 
 // KeyIn returns a key of the form "prefix-N" that belongs to group. The result is
@@ -35,8 +47,8 @@ func (c *Cluster) KeyIn(group int, prefix string) string {
 }
 
 // Leader returns the ID of the node that leads the key's group, or 0 if there is
-// none. A node counts as leader if a majority that includes the node itself
-// reports it as the leader of the latest term.
+// none. A node counts as leader if it and a majority of the group's voters
+// report it as the leader of the latest term.
 func (c *Cluster) Leader(key string) int {
 	c.t.Helper()
 	return c.leaderOf(c.Group(key))
@@ -44,26 +56,33 @@ func (c *Cluster) Leader(key string) int {
 
 func (c *Cluster) leaderOf(group int) int {
 	type claim struct{ leader, term uint64 }
-	votes := make(map[claim]int)
+	votes := make(map[coordinator.NodeID]claim)
 	var latest claim
-	selfReported := make(map[claim]bool)
 	for _, r := range c.running() {
 		var at claim
 		at.leader, at.term = r.controls.Leader(group)
 		if at.leader == 0 {
 			continue
 		}
-		votes[at]++
-		selfReported[at] = selfReported[at] || at.leader == uint64(r.id)
+		votes[coordinator.NodeID(r.id)] = at
 		if at.term > latest.term {
 			latest = at
 		}
 	}
-	if !selfReported[latest] {
+	if latest.leader == 0 || votes[coordinator.NodeID(latest.leader)] != latest {
 		return 0
 	}
 	groups := c.Node(int(latest.leader)).Coordinator().Status().Membership.Groups
-	if group > len(groups) || votes[latest] <= len(groups[group-1].Voters)/2 {
+	if group > len(groups) {
+		return 0
+	}
+	voters, agreed := groups[group-1].Voters, 0
+	for _, id := range voters {
+		if votes[id] == latest {
+			agreed++
+		}
+	}
+	if agreed <= len(voters)/2 {
 		return 0
 	}
 	return int(latest.leader)
@@ -87,9 +106,9 @@ func (c *Cluster) WaitLeader(ctx context.Context, key string) (int, error) {
 // requests for that long.
 const transferRetry = ElectionTimeout + ElectionTimeout/4
 
-// MoveLeader transfers leadership of the key's group to the given node. It
-// retries until that node is the leader, and returns an error if ctx is done
-// first.
+// MoveLeader transfers leadership of the key's group to the given node, which must
+// be one of its voters. It retries until that node is the leader, and returns an
+// error if ctx is done first.
 func (c *Cluster) MoveLeader(ctx context.Context, key string, to int) error {
 	c.t.Helper()
 	c.Node(to)
@@ -139,7 +158,7 @@ func (c *Cluster) dumps(group int) ([]Dump, error) {
 	var dumps []Dump
 	for _, r := range c.running() {
 		index, text, err := r.controls.Dump(group)
-		if errors.Is(err, raftnode.ErrUnknownGroup) && group >= 1 && group <= r.groups {
+		if errors.Is(err, raftnode.ErrUnknownGroup) && group >= 1 && group <= c.groups() {
 			continue
 		}
 		if err != nil {
@@ -154,12 +173,8 @@ func (c *Cluster) dumps(group int) ([]Dump, error) {
 // same log index, and compares their states. It returns an error if two states
 // differ or ctx is done first.
 func (c *Cluster) WaitEqualDumps(ctx context.Context) error {
-	groups := 0
-	for _, r := range c.running() {
-		groups = max(groups, r.groups)
-	}
 	var errs []error
-	for group := 1; group <= groups; group++ {
+	for group := 1; group <= c.groups(); group++ {
 		var failed error
 		err := c.Await(ctx, fmt.Sprintf("the replicas of group %d to reach the same index", group), func() bool {
 			dumps, err := c.dumps(group)

@@ -70,8 +70,5 @@ func (c *Cluster) memory(method string) *transport.Memory {
 // address returns a node's listen address.
 func (c *Cluster) address(node int) string {
 	c.t.Helper()
-	n := c.Node(node)
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return n.address
+	return c.Node(node).Address()
 }

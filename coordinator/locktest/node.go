@@ -1,7 +1,6 @@
 package locktest
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -29,7 +28,6 @@ type Node struct {
 	clock    *Clock
 	diskFree atomic.Pointer[uint64] // set by SetDiskFree
 
-	joinPeers     map[coordinator.NodeID]string // set by AddNode
 	client        bool
 	clientChanges []func(*coordinator.ClientConfig)
 	// lifecycleMu serializes start and stop.
@@ -38,9 +36,10 @@ type Node struct {
 	mu        sync.Mutex
 	instance  *instance // nil when stopped
 	last      *coordinator.Coordinator
-	address   string                      // of the latest instance
-	changes   []func(*coordinator.Config) // accumulated by Restart
-	pastStats Stats                       // totals of earlier instances
+	address   string                        // of the latest instance
+	changes   []func(*coordinator.Config)   // accumulated by Restart
+	joinPeers map[coordinator.NodeID]string // set by AddNode
+	pastStats Stats                         // totals of earlier instances
 }
 
 // instance is one incarnation of a node.
@@ -48,7 +47,6 @@ type instance struct {
 	id          int
 	coordinator *coordinator.Coordinator
 	controls    hooks.Controls
-	groups      int // 0 on a client
 }
 
 func (r *instance) close() error { return r.coordinator.Close() }
@@ -172,7 +170,7 @@ func (n *Node) start() error {
 		SnapshotEntries:  n.cluster.opts.snapshotEntries,
 		DisablePlacement: !n.cluster.opts.placement,
 		Gauge:            n.gauge,
-		OnChange:         n.cluster.notifier.notify,
+		OnChange:         n.cluster.changed.Broadcast,
 		OnOpen:           func(c hooks.Controls) { r.controls = c },
 	}
 	if memory := n.cluster.network; memory != nil {
@@ -187,7 +185,7 @@ func (n *Node) start() error {
 		n.cluster.leaks.track(func() { r.coordinator, err = coordinator.Connect(ctx, cfg) })
 	} else {
 		cfg := n.config()
-		address, r.groups = cfg.Peers[cfg.NodeID], cmp.Or(cfg.Groups, coordinator.DefaultGroups)
+		address = cfg.Peers[cfg.NodeID]
 		n.cluster.leaks.track(func() { r.coordinator, err = coordinator.Open(ctx, cfg) })
 	}
 	if err != nil {
@@ -204,8 +202,9 @@ func (n *Node) clientConfig() coordinator.ClientConfig {
 	cfg := coordinator.ClientConfig{
 		Cluster: "locktest", Instance: strconv.Itoa(n.id), TTL: TTL, Logger: c.opts.logger, TLS: transport.Insecure,
 	}
-	for _, member := range c.Nodes() {
-		cfg.Seeds = append(cfg.Seeds, c.address(member.id))
+	seeds := c.startedAddresses()
+	for _, id := range slices.Sorted(maps.Keys(seeds)) {
+		cfg.Seeds = append(cfg.Seeds, seeds[id])
 	}
 	for _, change := range n.clientChanges {
 		change(&cfg)
@@ -220,9 +219,12 @@ func (n *Node) config() coordinator.Config {
 		Dir: n.dir, Cluster: "locktest", NodeID: coordinator.NodeID(n.id), Peers: maps.Clone(c.addresses),
 		ElectionTimeout: ElectionTimeout, TTL: TTL, MaxTTL: backend.MaxTTL, Groups: Groups, Logger: c.opts.logger, TLS: transport.Insecure,
 	}
+	n.mu.Lock()
 	if n.joinPeers != nil {
 		cfg.Peers, cfg.Join = maps.Clone(n.joinPeers), true
 	}
+	changes := n.changes // called without the lock, because they may use n
+	n.mu.Unlock()
 	switch {
 	case len(c.addresses) == 1:
 		cfg.ElectionTimeout = coordinator.DefaultSingleNodeElectionTimeout
@@ -232,9 +234,7 @@ func (n *Node) config() coordinator.Config {
 	for _, change := range c.opts.configure {
 		change(n.id, &cfg)
 	}
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	for _, change := range n.changes {
+	for _, change := range changes {
 		change(&cfg)
 	}
 	return cfg
@@ -307,7 +307,8 @@ func (c *Cluster) Stats() Stats {
 	return sum
 }
 
-// Stats returns the totals for the node's groups, across restarts.
+// Stats returns the totals for the node's groups, across restarts. When a replica is
+// deleted, its counts since the last start are dropped.
 func (n *Node) Stats() Stats {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -319,7 +320,10 @@ func (n *Node) Stats() Stats {
 
 func (r *instance) stats() Stats {
 	var sum Stats
-	for group := 1; group <= r.groups; group++ {
+	if r.controls.Stats == nil {
+		return sum // a client
+	}
+	for group := 1; group <= r.controls.Groups(); group++ {
 		sum = sum.plus(Stats(r.controls.Stats(group)))
 	}
 	return sum

@@ -56,6 +56,8 @@ type Controls struct {
 	// Kill simulates a crash: the node stops without closing its sessions or
 	// transferring leadership.
 	Kill func() error
+	// Groups returns the number of groups, or 0 until the node has a catalog.
+	Groups func() int
 	// Group returns the key's group, starting at 1.
 	Group func(key string) int
 	// Leader returns the group's last known leader, or 0, and its term.

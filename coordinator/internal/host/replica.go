@@ -10,6 +10,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/routing"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -116,11 +117,12 @@ func (h *Host) Controls(kill func() error) hooks.Controls {
 		if c := h.id.State().Catalog; c != nil {
 			return len(c.Groups)
 		}
-		return h.cfg.Bootstrap.Groups
+		return 0
 	}
 	return hooks.Controls{
-		Kill:  kill,
-		Group: func(key string) int { return int(routing.Group(key, groups())) },
+		Kill:   kill,
+		Groups: groups,
+		Group:  func(key string) int { return int(routing.Group(key, cmp.Or(groups(), h.cfg.Bootstrap.Groups))) },
 		Leader: func(group int) (leader, term uint64) {
 			info := h.node().Leader(statemachine.GroupID(group))
 			return uint64(info.Leader), info.Term
@@ -132,13 +134,19 @@ func (h *Host) Controls(kill func() error) hooks.Controls {
 			})
 			return index, b.String(), cmp.Or(viewErr, err)
 		},
-		CatchUp: func(ctx context.Context) (err error) {
-			for group := 1; group <= groups() && err == nil; group++ {
-				if id := statemachine.GroupID(group); h.HasReplica(id) {
-					_, err = h.Query(ctx, id, backend.Query{Linearizable: true})
+		CatchUp: func(ctx context.Context) error {
+			for group := statemachine.GroupID(1); int(group) <= groups(); group++ {
+				for h.HasReplica(group) { // a membership change may delete it meanwhile
+					_, err := h.Query(ctx, group, backend.Query{Linearizable: true})
+					if err == nil {
+						break
+					}
+					if h.ctx.Err() != nil || !wait.Sleep(ctx, h.cfg.ElectionTimeout/10) {
+						return err
+					}
 				}
 			}
-			return err
+			return nil
 		},
 		TransferLeadership: func(group int, to uint64) error {
 			return h.node().Transfer(statemachine.GroupID(group), statemachine.NodeID(to))

@@ -30,6 +30,11 @@ func StableLeaders() locktest.Option {
 	return locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.ElectionTimeout = StableElectionTimeout })
 }
 
+// Layout sets Config.Groups and Config.Replicas.
+func Layout(groups, replicas int) locktest.Option {
+	return locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Groups, cfg.Replicas = groups, replicas })
+}
+
 // Node returns the node with the given ID, starting at 1.
 func (c *Cluster) Node(id int) *Node { return &Node{c.Cluster.Node(id), c} }
 
@@ -37,6 +42,14 @@ func (c *Cluster) Node(id int) *Node { return &Node{c.Cluster.Node(id), c} }
 func (c *Cluster) AddClient(changes ...func(*coordinator.ClientConfig)) *Node {
 	withTTL := func(cfg *coordinator.ClientConfig) { cfg.TTL = TTL }
 	return &Node{c.Cluster.AddClient(slices.Insert(changes, 0, withTTL)...), c}
+}
+
+// AddMember starts a node and adds it through admin. It does not wait for its replicas.
+func (c *Cluster) AddMember(t testing.TB, admin *coordinator.Coordinator) *Node {
+	t.Helper()
+	n := c.AddNode()
+	require.NoError(t, admin.AddMember(Context(t), coordinator.NodeID(n.ID()), n.Address()))
+	return &Node{n, c}
 }
 
 // Nodes returns all members in order of ID.
@@ -75,7 +88,8 @@ func (c *Cluster) WaitIdle(t testing.TB) {
 // shows that.
 func (c *Cluster) MoveAllLeaders(t testing.TB, node int) {
 	t.Helper()
-	for group := 1; group <= locktest.Groups; group++ {
+	c.WaitFor(t, func() bool { return len(c.Node(node).Status().Groups) > 0 })
+	for group := 1; group <= len(c.Node(node).Status().Groups); group++ {
 		require.NoError(t, c.MoveLeader(Context(t), c.KeyIn(group, "key"), node))
 	}
 	c.WaitFor(t, func() bool {

@@ -454,7 +454,7 @@ func runLoad(t *testing.T, c *harness.Cluster, key string, nodes ...int) {
 func TestPlacement_LeaderFollowsLoad(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	c := harness.New(t, 3, harness.StableLeaders(), locktest.WithPlacement())
+	c := harness.New(t, 3, harness.StableLeaders(), harness.Layout(1, 0), locktest.WithPlacement())
 	require.NoError(t, c.MoveLeader(harness.Context(t), "key", 2))
 	lease := c.Node(3).Acquire(t, c.KeyIn(c.Group("key"), "held"))
 	for n := 0; leaderOf(t, c, "key") != 1; n++ {
@@ -486,7 +486,7 @@ func TestPlacement_LeaderStays(t *testing.T) {
 		opts  []locktest.Option
 		nodes []int
 	}{
-		{"balanced load", []locktest.Option{harness.StableLeaders(), locktest.WithPlacement()}, []int{1, 3}},
+		{"balanced load", []locktest.Option{harness.StableLeaders(), harness.Layout(1, 0), locktest.WithPlacement()}, []int{1, 3}},
 		{"placement disabled", []locktest.Option{harness.StableLeaders()}, []int{1}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {

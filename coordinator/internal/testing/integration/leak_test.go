@@ -42,7 +42,7 @@ func TestLeak_CloseAndShutdown(t *testing.T) {
 		for id, address := range peers {
 			c, err := coordinator.Open(harness.Context(t), coordinator.Config{
 				Dir: filepath.Join(dir, fmt.Sprintf("node-%d", id)), Cluster: "leaving", NodeID: id, Peers: peers, TLS: transport.Insecure,
-				Listen: address, Groups: 2, ElectionTimeout: locktest.ElectionTimeout, TTL: harness.TTL,
+				Listen: address, Groups: 2, ElectionTimeout: locktest.ElectionTimeout, TTL: harness.TTL, MaxTTL: harness.LongTTL,
 			})
 			require.NoError(t, err, "round %d", round)
 			nodes = append(nodes, c)
@@ -79,11 +79,11 @@ func TestLeak_FailedAndCanceledCalls(t *testing.T) {
 	testutil.Integration(t)
 	dir, inUse := t.TempDir(), t.TempDir()
 	open := func() *coordinator.Coordinator {
-		c, err := coordinator.Open(harness.Context(t), coordinator.Config{Dir: dir, Groups: 2, TTL: harness.TTL})
+		c, err := coordinator.Open(harness.Context(t), coordinator.Config{Dir: dir, Groups: 2, TTL: harness.TTL, MaxTTL: harness.LongTTL})
 		require.NoError(t, err)
 		return c
 	}
-	other, err := coordinator.Open(harness.Context(t), coordinator.Config{Dir: inUse, Groups: 2, TTL: harness.TTL})
+	other, err := coordinator.Open(harness.Context(t), coordinator.Config{Dir: inUse, Groups: 2, TTL: harness.TTL, MaxTTL: harness.LongTTL})
 	require.NoError(t, err)
 	defer func() { require.NoError(t, other.Close()) }()
 	require.NoError(t, other.WaitReady(harness.Context(t)))

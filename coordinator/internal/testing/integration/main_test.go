@@ -3,6 +3,7 @@ package integration
 import (
 	"context"
 	"fmt"
+	"maps"
 	"path/filepath"
 	"sync/atomic"
 	"testing"
@@ -41,20 +42,27 @@ func newManualCluster(t *testing.T, tcp bool) *manualCluster {
 	return m
 }
 
+func (m *manualCluster) nodeDir(id coordinator.NodeID) string {
+	return filepath.Join(m.dir, fmt.Sprintf("node-%d", id))
+}
+
 // open starts a node and closes it during test cleanup.
-func (m *manualCluster) open(id coordinator.NodeID, env hooks.Env) *coordinator.Coordinator {
+func (m *manualCluster) open(id coordinator.NodeID, env hooks.Env, changes ...func(*coordinator.Config)) *coordinator.Coordinator {
 	m.t.Helper()
+	cfg := coordinator.Config{
+		Dir: m.nodeDir(id), Cluster: "manual", NodeID: id, Peers: maps.Clone(m.peers), TLS: transport.Insecure,
+		Groups: locktest.Groups, ElectionTimeout: locktest.ElectionTimeout, TTL: harness.TTL, MaxTTL: harness.LongTTL,
+	}
+	for _, change := range changes {
+		change(&cfg)
+	}
 	if m.network != nil && env.Network == nil {
 		env.Network = m.network.Join
 	}
 	if m.network != nil {
-		env.Dialer = func(self transport.Identity) transport.StreamDialer { return m.network.Dialer(self, m.peers[id]) }
+		env.Dialer = func(self transport.Identity) transport.StreamDialer { return m.network.Dialer(self, cfg.Peers[id]) }
 	}
-	c, err := coordinator.Open(hooks.With(context.Background(), env), coordinator.Config{
-		Dir: filepath.Join(m.dir, fmt.Sprintf("node-%d", id)), Cluster: "manual", NodeID: id, Peers: m.peers,
-		Listen: m.peers[id], Groups: locktest.Groups, ElectionTimeout: locktest.ElectionTimeout, TTL: harness.TTL,
-		TLS: transport.Insecure,
-	})
+	c, err := coordinator.Open(hooks.With(context.Background(), env), cfg)
 	require.NoError(m.t, err)
 	m.t.Cleanup(func() { require.NoError(m.t, c.Close()) })
 	return c

@@ -94,7 +94,7 @@ func newGatedCluster(t *testing.T) *gatedCluster {
 		}
 		opened, err := coordinator.Open(hooks.With(harness.Context(t), env), coordinator.Config{
 			Dir: filepath.Join(dir, fmt.Sprint("node-", i)), Cluster: "gated", NodeID: coordinator.NodeID(i), Peers: peers,
-			Groups: 1, TLS: transport.Insecure, ElectionTimeout: time.Second, TTL: harness.TTL,
+			Groups: 1, TLS: transport.Insecure, ElectionTimeout: time.Second, TTL: harness.TTL, MaxTTL: harness.LongTTL,
 		})
 		require.NoError(t, err)
 		n.Coordinator = opened
