@@ -1,0 +1,220 @@
+package integration
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
+	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/internal/testutil"
+)
+
+// recoveryWait is the default Recovery.Wait after newRecoveryCluster.
+const recoveryWait = harness.TTL * 105 / 100
+
+// newRecoveryCluster starts three members with one group, whose default TTL is MaxTTL.
+func newRecoveryCluster(t *testing.T) *harness.Cluster {
+	return harness.New(t, 3, locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Groups, cfg.MaxTTL = 1, harness.TTL }))
+}
+
+// recoverFrom returns the configuration that replaces the cluster that n is in.
+func recoverFrom(n *harness.Node, lost ...coordinator.NodeID) func(*coordinator.Config) {
+	s := n.Status()
+	return func(cfg *coordinator.Config) {
+		cfg.Epoch, cfg.Recover = s.Epoch+1, &coordinator.Recovery{From: s.ClusterID, Lost: lost}
+	}
+}
+
+func holdersStopped(cfg *coordinator.Config) { cfg.Recover.HoldersStopped = true }
+
+// crashAndRestart kills all members, starts them again and waits for their replicas.
+func crashAndRestart(t *testing.T, c *harness.Cluster, changes ...func(*coordinator.Config)) {
+	t.Helper()
+	for _, n := range c.Nodes() {
+		n.Kill()
+	}
+	for _, n := range c.Nodes() {
+		n.Restart(changes...)
+	}
+	c.WaitFor(t, func() bool {
+		return !slices.ContainsFunc(c.Nodes(), func(n *harness.Node) bool { return len(n.Status().Groups) == 0 }) && len(c.Dumps(1)) == 3
+	})
+}
+
+// requireRecovering asserts that the cluster has a leader but does not grant locks.
+func requireRecovering(t *testing.T, c *coordinator.Coordinator) {
+	t.Helper()
+	waitCluster(t, c, confirmed)
+	requireBlocks(t, func(ctx context.Context) error {
+		_, err := c.Acquire(ctx, "key")
+		return err
+	})
+	_, err := c.TryAcquire(harness.Context(t), "key")
+	require.ErrorIs(t, err, coordinator.ErrUnavailable)
+	require.ErrorIs(t, c.Ready(), coordinator.ErrUnavailable)
+	require.Contains(t, fmt.Sprint(waitCluster(t, c, confirmed).Pending), "finish recovery")
+}
+
+// The holder's clock runs 5% slow and the members' clocks 5% fast. The only survivor
+// has never seen the lease.
+func TestRecovery_OutlastsPartitionedHolder(t *testing.T) {
+	t.Parallel()
+	for name, lost := range map[string]nodeIDs{"one survivor": {2, 3}, "no survivor": {1, 2, 3}} {
+		t.Run(name, func(t *testing.T) {
+			if len(lost) == 3 {
+				testutil.Integration(t)
+			}
+			t.Parallel()
+			c := newRecoveryCluster(t)
+			n, holder := c.Node(1), c.AddClient()
+			n.Close()
+			lease := holder.Acquire(t, "key")
+			c.Isolate(holder.ID())
+			for _, id := range lost {
+				c.Node(int(id)).Wipe()
+			}
+			crashAndRestart(t, c, recoverFrom(n, lost...))
+			next := n.StartAcquire(t, "key")
+			advance := func(d time.Duration) {
+				c.Advance(d*95/100, holder.ID())
+				c.Advance(d*105/100, 1, 2, 3)
+			}
+
+			advance(harness.TTL * 90 / 100)
+			require.True(t, lease.Held())
+			advance(harness.TTL * 6 / 100) // past MaxTTL on the members' clocks
+			require.False(t, lease.Held())
+			requireRecovering(t, n.Coordinator())
+			next.RequireBlocked()
+
+			advance(harness.TTL * 4 / 100)
+			require.Greater(t, next.Lease().Token(), lease.Token())
+			require.NoError(t, c.WaitReady(harness.Context(t)))
+		})
+	}
+}
+
+func TestRecovery_WaitStartsAfterLastSurvivorRetires(t *testing.T) {
+	testutil.Integration(t)
+	t.Parallel()
+	c := newRecoveryCluster(t)
+	recovery := recoverFrom(c.Node(1))
+	c.Node(1).Restart(recovery)
+	c.Advance(2*recoveryWait, 1, 2, 3)
+	lease := c.Node(2).Acquire(t, "key") // the old cluster still has a quorum
+	c.Node(2).Kill()
+	c.Node(3).Kill()
+	c.Node(2).Restart(recovery)
+	c.Node(3).Restart(recovery)
+	c.MoveAllLeaders(t, 1)
+	requireRecovering(t, c.Node(1).Coordinator())
+	c.Advance(recoveryWait, 1, 2, 3)
+	require.Greater(t, nextToken(t, c.Node(1).Coordinator()), lease.Token())
+}
+
+// The new clusters have a short MaxTTL, but must wait for the leases of the first.
+func TestRecovery_InterruptedWait(t *testing.T) {
+	testutil.Integration(t)
+	t.Parallel()
+	c := newRecoveryCluster(t)
+	n := c.Node(1)
+	lease := n.Acquire(t, "key")
+	crashAndRestart(t, c, recoverFrom(n), func(cfg *coordinator.Config) { cfg.TTL, cfg.MaxTTL = harness.TTL/10, harness.TTL/10 })
+
+	crashAndRestart(t, c)
+	c.Advance(harness.TTL/3, 1, 2, 3)
+	requireRecovering(t, n.Coordinator())
+
+	c.Node(2).Wipe()
+	c.Node(3).Wipe()
+	crashAndRestart(t, c, recoverFrom(n, 2, 3))
+	c.Advance(harness.TTL/3, 1, 2, 3)
+	requireRecovering(t, n.Coordinator())
+
+	c.Advance(recoveryWait-harness.TTL/3, 1, 2, 3)
+	require.Greater(t, nextToken(t, n.Coordinator()), lease.Token())
+	require.EqualValues(t, 2, n.Status().Epoch)
+}
+
+func TestRecovery_ChangesGroups(t *testing.T) {
+	testutil.Integration(t)
+	t.Parallel()
+	c := newRecoveryCluster(t)
+	n := c.Node(1)
+	before := nextToken(t, n.Coordinator())
+	crashAndRestart(t, c, recoverFrom(n), holdersStopped, func(cfg *coordinator.Config) { cfg.Groups = 3 })
+	for group := 1; group <= 3; group++ {
+		require.Greater(t, n.Acquire(t, c.KeyIn(group, "key")).Token(), before)
+	}
+}
+
+func TestRecovery_SettingIsHarmlessAfterwards(t *testing.T) {
+	testutil.Integration(t)
+	t.Parallel()
+	c := newRecoveryCluster(t)
+	n := c.Node(1)
+	crashAndRestart(t, c, recoverFrom(n))
+	c.Advance(recoveryWait, 1, 2, 3)
+	lease, id := n.Acquire(t, "held"), n.Status().ClusterID
+
+	crashAndRestart(t, c)
+	c.Node(3).Wipe()
+	c.Node(3).Restart()
+	replaceNode3(t, c)
+	require.Equal(t, id, c.Node(3).Status().ClusterID)
+	require.Equal(t, lease.Token(), n.Inspect(t, "held").Holder.Token)
+}
+
+func TestRecovery_ReturningMemberStops(t *testing.T) {
+	testutil.Integration(t)
+	t.Parallel()
+	c := newRecoveryCluster(t)
+	n, old := c.Node(1), c.Node(2)
+	for _, n := range c.Nodes() {
+		n.Kill()
+	}
+	n.Restart(recoverFrom(n, 2, 3), holdersStopped, func(cfg *coordinator.Config) {
+		maps.DeleteFunc(cfg.Peers, func(id coordinator.NodeID, _ string) bool { return id != 1 })
+	})
+	lease := n.Acquire(t, "key")
+
+	old.Restart()
+	harness.Receive(t, old.Coordinator().Done())
+	require.ErrorIs(t, old.Status().Err, coordinator.ErrClusterChanged)
+	require.ErrorIs(t, reopenErr(t, old), coordinator.ErrClusterChanged)
+
+	// With empty directories and their old configuration, the lost members can join.
+	for _, old := range c.Nodes()[1:] {
+		old.Wipe()
+		old.Restart()
+		require.NoError(t, n.Coordinator().AddMember(harness.Context(t), coordinator.NodeID(old.ID()), old.Address()))
+	}
+	requireVoters(t, n.Coordinator(), 1, 2, 3)
+	harness.Release(t, lease)
+}
+
+func TestRecovery_OneNodeCannotStopHealthyCluster(t *testing.T) {
+	testutil.Integration(t)
+	t.Parallel()
+	c := newRecoveryCluster(t)
+	n, lease := c.Node(3), c.Node(1).Acquire(t, "held")
+	n.Restart(recoverFrom(n, 1, 2), holdersStopped)
+	for _, healthy := range c.Nodes()[:2] {
+		c.WaitFor(t, func() bool { return strings.Contains(fmt.Sprint(healthy.Status().Peers[1].Err), "Epoch") })
+		nextToken(t, healthy.Coordinator())
+	}
+	requireBlocks(t, n.WaitReady)
+
+	n.Wipe() // its directory has left the cluster permanently
+	n.Restart(func(cfg *coordinator.Config) { cfg.Epoch, cfg.Recover = 0, nil })
+	replaceNode3(t, c)
+	harness.Release(t, lease)
+}
