@@ -38,6 +38,7 @@ type group struct {
 	renewalFailing atomic.Bool
 	leader         atomic.Uint64
 	sessionID      atomic.Uint64
+	pinnedUntil    atomic.Int64 // copy of placement.PinnedUntil
 	watchdog       watchdog.Watchdog
 
 	// The remaining fields are accessed only by the group goroutine.
@@ -345,6 +346,13 @@ func (g *group) stepPlacement(now clock.Instant) {
 	case placement.StepResume:
 		g.session.PauseUntil(0)
 	}
+	g.pinnedUntil.Store(int64(g.placement.PinnedUntil()))
+}
+
+// pinned reports whether this process has recently made most of a group's requests.
+func (c *Coordinator) pinned(id statemachine.GroupID) bool {
+	groups := c.knownGroups()
+	return int(id) <= len(groups) && c.now() < clock.Instant(groups[id-1].pinnedUntil.Load())
 }
 
 // Applied implements router.Sink.

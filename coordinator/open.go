@@ -75,6 +75,7 @@ func (c *Coordinator) hostConfig() host.Config {
 		Logger:          c.events.logger,
 		Env:             c.env,
 		WrapRejection:   c.peerRejectedError,
+		Pinned:          c.pinned,
 	}
 }
 

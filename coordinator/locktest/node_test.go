@@ -92,7 +92,7 @@ func TestNode_Restart(t *testing.T) {
 	})
 	t.Run("invalid config", func(t *testing.T) {
 		r := runWithFakeT(t, func(t testing.TB) {
-			locktest.New(t, 1).Node(1).Restart(func(cfg *coordinator.Config) { cfg.Groups = 7 })
+			locktest.New(t, 1).Node(1).Restart(func(cfg *coordinator.Config) { cfg.Cluster = "other" })
 		})
 		require.True(t, r.Failed())
 		require.Contains(t, r.text(), "open node 1")

@@ -73,6 +73,8 @@ func (g *Gate) catalogFor(theirs catalog.Report) *catalog.Catalog {
 // Serve responds to a node's requests until the stream fails.
 func (g *Gate) Serve(stream transport.Stream) {
 	node := catalog.NodeID(stream.Peer().Node)
+	// A member that removes this node closes its stream without sending that catalog.
+	defer g.wake(node)
 	// When this node stops, closing the stream tells the peer at once.
 	if g.ctx.Err() == nil {
 		defer context.AfterFunc(g.ctx, func() { _ = stream.Close() })()
@@ -155,6 +157,15 @@ func (g *Gate) wantedPeers() map[catalog.NodeID]string {
 		}
 	}
 	return addresses
+}
+
+// wake schedules an exchange with a node if it is a reachable peer.
+func (g *Gate) wake(node catalog.NodeID) {
+	g.mu.RLock()
+	defer g.mu.RUnlock()
+	if p := g.peers[node]; p != nil && p.report != nil {
+		wait.Notify(p.wakeup)
+	}
 }
 
 // observeRequest schedules an exchange if a node's request shows that it has changed.

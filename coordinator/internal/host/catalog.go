@@ -281,6 +281,7 @@ func (h *Host) report() catalog.Report {
 			if p := h.progress[group]; p.ID == replica.ID {
 				replica.CaughtUp, replica.Membership = p.CaughtUp, p.Membership
 			}
+			replica.Pinned = replica.Term != 0 && h.cfg.Pinned != nil && h.cfg.Pinned(group)
 			r.Replicas[group] = replica
 		}
 	}

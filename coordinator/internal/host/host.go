@@ -54,6 +54,8 @@ type Config struct {
 	// WrapRejection converts a rejected handshake into the error that the Host
 	// logs and reports.
 	WrapRejection func(*transport.RejectedError) error
+	// Pinned, if set, reports whether leader balancing must skip a group. It must not block.
+	Pinned func(statemachine.GroupID) bool
 }
 
 // Host runs the local replicas. It implements backend.Host.

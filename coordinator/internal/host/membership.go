@@ -208,6 +208,7 @@ func (h *Host) balanceLeaders() {
 	confirmed, interval := false, balanceElections*h.cfg.ElectionTimeout
 	// Jitter keeps members from choosing the same target at the same time.
 	for wait.Sleep(h.ctx, interval+rand.N(interval/2)) {
+		h.publish() // Pinned changes without a notification
 		t := h.id.State().Catalog.BalanceLeaders(h.cfg.Node, h.gate.Reports())
 		if t.Group != 0 && confirmed {
 			h.node().StepDown(h.ctx, t.Group, t.To)

@@ -101,7 +101,7 @@ func (h *Host) Holders(group statemachine.GroupID, claims []statemachine.Claim) 
 
 // RequestLeadership implements backend.Host.
 func (h *Host) RequestLeadership(group statemachine.GroupID) {
-	h.node().RequestLeadership(group)
+	_ = h.node().Transfer(group, h.cfg.Node) // best effort
 }
 
 // Resign implements backend.Host.

@@ -25,6 +25,8 @@
 //  4. It waits [MinBackoff] after a success, even a late one. After each failure
 //     the delay doubles, up to [MaxBackoff]. This limits both flapping and the
 //     cost of failed attempts.
+//  5. For [MinBackoff] after each window that meets rule 1, the group is pinned:
+//     leader balancing skips it, however the node became the leader.
 //
 // The package is deterministic and uses no goroutines or clocks. A Candidate is
 // not safe for concurrent use.
@@ -76,6 +78,7 @@ type Candidate struct {
 	windowStart  clock.Instant
 	local, total int // requests served in the current window
 	streak       int // consecutive qualifying windows
+	pinnedUntil  clock.Instant
 
 	phase      phase
 	lastActive clock.Instant // time of the last applied entry or the start of the attempt
@@ -134,6 +137,9 @@ func (c *Candidate) Step(now clock.Instant, leader statemachine.NodeID, settled 
 // Until returns the end of the pause after StepPause or StepTransfer.
 func (c *Candidate) Until() clock.Instant { return c.until }
 
+// PinnedUntil returns the time until which this node counts as the group's main user.
+func (c *Candidate) PinnedUntil() clock.Instant { return c.pinnedUntil }
+
 // resetBackoff restores the minimum backoff. It is called whenever this node is
 // the leader, so a transfer that completed after its deadline still counts as a
 // success.
@@ -177,6 +183,7 @@ func (c *Candidate) advanceWindow(now clock.Instant) {
 	}
 	if age < 2*Window*c.election && c.total >= MinRequests && float64(c.local) >= Share*float64(c.total) {
 		c.streak++
+		c.pinnedUntil = now.Add(MinBackoff * c.election)
 	} else {
 		c.streak = 0
 	}

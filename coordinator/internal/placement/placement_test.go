@@ -76,6 +76,16 @@ func (f *fixture) wait() Step {
 	return f.step()
 }
 
+func TestCandidate_PinsWhileMainUser(t *testing.T) {
+	f := newFixture(t)
+	f.leader = self
+	f.load(2, MinRequests, 0)
+	f.load(MinBackoff-1, 50, 50)
+	require.Less(t, f.now, f.PinnedUntil())
+	f.load(2, 50, 50)
+	require.Greater(t, f.now, f.PinnedUntil())
+}
+
 func TestCandidate_Threshold(t *testing.T) {
 	for name, c := range map[string]struct {
 		mine, others int

@@ -287,7 +287,7 @@ func (n *Node) Report(group statemachine.GroupID) (catalog.ReplicaReport, bool) 
 	if !r.leads {
 		return catalog.ReplicaReport{ID: r.id}, true
 	}
-	return catalog.ReplicaReport{ID: r.id, Term: r.leader.Term, Pinned: r.pinnedTerm == r.leader.Term}, true
+	return catalog.ReplicaReport{ID: r.id, Term: r.leader.Term}, true
 }
 
 // HasReplica reports whether the node has state for a group. It may be called after Close.

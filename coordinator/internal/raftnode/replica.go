@@ -85,7 +85,6 @@ type replica struct {
 	leaderMu       sync.Mutex
 	leader         backend.LeaderInfo
 	leads          bool
-	pinnedTerm     uint64        // the term that RequestLeadership would start
 	elected        chan struct{} // closed and replaced when a leader becomes known
 	electedAt      time.Time
 	resigned       bool

@@ -65,17 +65,6 @@ func (n *Node) Transfer(group statemachine.GroupID, to statemachine.NodeID) erro
 	return nil
 }
 
-// RequestLeadership is like Transfer to this node, but also exempts the resulting term
-// from leader balancing.
-func (n *Node) RequestLeadership(group statemachine.GroupID) {
-	if r := n.replica(group); r != nil {
-		r.leaderMu.Lock()
-		r.pinnedTerm = r.leader.Term + 1
-		r.leaderMu.Unlock()
-		_ = n.Transfer(group, n.cfg.Node) // best effort
-	}
-}
-
 // StepDown transfers this node's leadership of a group to the given member, or to any
 // voter if to is 0. It does nothing unless the target is reachable and caught up, and
 // blocks until the attempt ends.

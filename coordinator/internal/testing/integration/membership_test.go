@@ -238,6 +238,10 @@ func TestMembership_FailedJoinCostsNoAvailability(t *testing.T) {
 	require.NoError(t, admin.AddMember(ctx, 5, "never-starts:7400"))
 	c.failLearner(4)
 	requireBlocks(t, admin.WaitReconciled)
+	waitCluster(t, admin, func(info coordinator.ClusterInfo) bool {
+		pending := fmt.Sprint(info.Pending)
+		return strings.Contains(pending, "node 4 is unreachable") && strings.Contains(pending, "node 5 is unreachable")
+	})
 
 	c.stop(3)
 	nextToken(t, admin)
@@ -245,7 +249,6 @@ func TestMembership_FailedJoinCostsNoAvailability(t *testing.T) {
 	require.Equal(t, nodeIDs{4}, info.Groups[0].Learners)
 	for _, m := range info.Members[3:] {
 		require.Equal(t, coordinator.MemberJoining, m.State)
-		require.Contains(t, fmt.Sprint(info.Pending), fmt.Sprintf("node %d is unreachable", m.ID))
 		require.NoError(t, admin.RemoveMember(ctx, m.ID))
 	}
 	requireVoters(t, admin, 1, 2, 3)
