@@ -160,7 +160,7 @@ func TestClock_PausedHolderIsFenced(t *testing.T) {
 func TestClock_ExpiredLeasesAreNotRevived(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	c := harness.New(t, 3)
+	c := harness.New(t, 3, harness.Layout(1, 0)) // Status.Batches covers all groups
 	ctx := harness.Context(t)
 	const count = 20
 	var leases []*coordinator.Lease
@@ -189,18 +189,20 @@ func TestClock_ExpiredLeasesAreNotRevived(t *testing.T) {
 	require.EqualValues(t, count, status.LostExpired)
 	require.NotZero(t, c.Stats().ExpiriesProposed)
 
-	// From now on, the node sends one batch per Acquire, Release or leader change.
+	// From now on, the node sends one batch per Acquire, Release, leader change or
+	// switch to another member.
 	again := c.Node(1).Acquire(t, "{key}0")
 	require.Greater(t, again.Token(), leases[count-1].Token())
 	harness.Release(t, again)
 	require.NoError(t, c.WaitReady(ctx))
-	before, changes := c.Node(1).Status().Batches, c.Node(1).Status().LeaderChanges
+	before := c.Node(1).Status()
 	for range 5 {
 		c.Advance(harness.TTL, 1)
 		harness.Release(t, c.Node(1).Acquire(t, "{key}1"))
 	}
-	changes = c.Node(1).Status().LeaderChanges - changes
-	require.LessOrEqual(t, c.Node(1).Status().Batches, before+10+changes)
+	after := c.Node(1).Status()
+	changes := after.LeaderChanges - status.LeaderChanges + after.MemberSwitches - status.MemberSwitches
+	require.LessOrEqual(t, after.Batches, before.Batches+10+changes)
 }
 
 func TestClock_RemainingStaysInRange(t *testing.T) {

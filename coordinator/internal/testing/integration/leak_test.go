@@ -124,7 +124,7 @@ func TestLeak_FailedAndCanceledCalls(t *testing.T) {
 			case 0:
 				cfg.Dir = inUse
 			case 1:
-				cfg.Groups = 3 // differs from the bootstrap config
+				cfg.NodeID = 2 // differs from the data directory
 			case 2:
 				cfg.Groups = -1
 			case 3:
