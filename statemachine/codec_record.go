@@ -82,6 +82,11 @@ func (r *reader) meta() metaValue {
 	}
 }
 
+func (rw *recordWriter) catalog(c SetCatalog) Record {
+	rw.begin(recordCatalog, LeaseID{}).body(c)
+	return rw.end()
+}
+
 func (rw *recordWriter) session(s Session) Record {
 	w := rw.begin(recordSession, LeaseID{Session: s.ID})
 	w.owner(s.Owner)

@@ -30,13 +30,14 @@ func sampleBatches() map[string]Batch {
 			Expire{Session: 300, LastBatch: 9, TTL: 15 * time.Second}, ExpireMaxHold{Lease: leaseID(300, 70000)}, Upgrade{Version: 4},
 			OpenSession{Owner: sampleOwner, Process: Process{Node: 2}, MaxSessions: 64},
 			OpenSession{Owner: sampleOwner, Process: Process{Client: "app", Instance: "app-0"}, MaxSessions: 4096, MaxBytes: 1 << 20},
+			SetCatalog{Version: 300, Data: "{}"},
 		}},
 		"session": {Session: 7, Owner: sampleOwner, Number: 256, WallTime: -1, Commands: []Command{
 			Acquire{Seq: 1, Claims: claims("invoice-export"), TTL: 15 * time.Second},
 			Acquire{Seq: 2, Claims: claims("a", "b{c}", "\x00\xff"), Wait: true, TTL: time.Minute, MaxHold: time.Hour,
 				RequestID: "r-1", Metadata: "host=app-0", MaxWaiters: 1000},
 			Cancel{Seq: 2}, Release{Seq: 1}, CloseSession{},
-			Unknown{Code: 9, Version: 3}, Unknown{Code: 1, Version: 4},
+			Unknown{Code: 99, Version: 3}, Unknown{Code: 1, Version: 4},
 		}},
 		"borders": {Session: 127, Number: 128, WallTime: math.MinInt64, Commands: []Command{
 			Cancel{Seq: 255}, Cancel{Seq: 65535}, Cancel{Seq: 65536}, Cancel{Seq: math.MaxUint32}, Cancel{Seq: math.MaxUint32 + 1}, Cancel{Seq: math.MaxUint64},
@@ -101,6 +102,7 @@ func TestAppendBatch_Errors(t *testing.T) {
 		"command 0: *statemachine.CloseSession is not a command":          one(&CloseSession{}),
 		"command 0: unknown command with the known code 1 and version 3":  one(Unknown{Code: 1, Version: 3}),
 		"command 0: unknown command with the known code 99 and version 0": one(Unknown{Code: 99}),
+		"catalog has 2097153 bytes, limit is 2097152":                     one(SetCatalog{Data: strings.Repeat("c", MaxCatalogBytes+1)}),
 		"limit is 4194304": many,
 	} {
 		dst := []byte("before")
@@ -196,7 +198,7 @@ func TestDecodeBatch_Errors(t *testing.T) {
 func TestBatch_AllCommandsHaveCodes(t *testing.T) {
 	seen := make(map[uint64]bool)
 	for _, c := range []Command{
-		Acquire{}, Cancel{}, Release{}, CloseSession{}, Expire{}, ExpireMaxHold{}, OpenSession{}, Upgrade{},
+		Acquire{}, Cancel{}, Release{}, CloseSession{}, Expire{}, ExpireMaxHold{}, OpenSession{}, Upgrade{}, SetCatalog{},
 	} {
 		f, ok := headerOf(c)
 		require.True(t, ok, "%T", c)
@@ -301,6 +303,7 @@ func sampleMachine(t testing.TB) *Machine {
 		{Session: 300, Owner: owner(4), Number: 70000, Commands: []Command{
 			Acquire{Seq: 1 << 40, Claims: claims("a", "z"), TTL: 15 * time.Second, Wait: true, MaxHold: 1},
 		}},
+		{Commands: []Command{SetCatalog{Version: 300, Data: "{}"}}},
 	} {
 		require.Empty(t, only[CommandRejected](m.Apply(Index(1000*(i+1)), b)))
 	}

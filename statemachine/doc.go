@@ -55,6 +55,12 @@
 // Because a waiter's token is known in advance, a process can hand a key to its
 // own next waiter before the release commits; see [Queued].
 //
+// # Catalog
+//
+// A machine also stores one opaque, versioned record, which the coordinator uses for
+// the cluster's membership. [SetCatalog] writes it and [Machine.Catalog] reads it. The
+// first write of each version wins. The record has no effect on sessions or requests.
+//
 // # Invariants
 //
 // The following hold between batches. [Machine.Check] verifies 1 to 11, and the

@@ -55,6 +55,8 @@ func FuzzDecodeRecord(f *testing.F) {
 		switch rec.kind {
 		case recordMeta:
 			again = metaRecord(rec.meta)
+		case recordCatalog:
+			again = newRecordWriter(0).catalog(rec.catalog)
 		case recordSession:
 			again = sessionRecord(rec.session)
 		case recordLease:
@@ -73,6 +75,8 @@ func FuzzCommands(f *testing.F) {
 	f.Add([]byte{0, 10, 2, 0, 1, 10, 2, 0, 0, 1, 1, 1, 1, 1, 1, 3, 0, 5, 1, 0})
 	// A client reaches its quota, expires and is evicted. Its last batch is repeated.
 	f.Add([]byte{4, 10, 1, 20, 4, 1, 1, 1, 4, 1, 2, 2, 5, 10, 1, 0, 4, 9, 2, 0, 5, 10, 1, 0, 0, 12, 2, 0, 5, 8, 0, 0})
+	// Two catalogs have the same version.
+	f.Add([]byte{0, 10, 2, 0, 0, 14, 2, 'a', 0, 14, 2, 'b'})
 	f.Fuzz(func(t *testing.T, data []byte) {
 		m := New(testBootstrap)
 		ref := newModel()
@@ -112,6 +116,8 @@ func fuzzBatch(data []byte, m *Machine, log []Batch) Batch {
 		return Batch{Commands: []Command{c}}
 	case op == 9:
 		return Batch{Commands: []Command{Expire{Session: s.Session, LastBatch: s.LastBatch, TTL: ttl}}}
+	case op == 14:
+		return Batch{Commands: []Command{SetCatalog{Version: uint64(data[2]), Data: string(data[3:])}}}
 	case op == 11:
 		return Batch{Commands: []Command{ExpireMaxHold{Lease: leaseID(s.Session, seq)}}}
 	}

@@ -14,6 +14,7 @@ import (
 // one slice and uses linear search. It shares only data types with Machine.
 type model struct {
 	meta     Meta
+	catalog  SetCatalog
 	sessions []*Session     // by ID
 	requests []modelRequest // by ticket
 	events   []Event
@@ -98,6 +99,10 @@ func (m *model) controlCommand(c Command, alone bool, reject rejectFunc) {
 		}
 	case ExpireMaxHold:
 		m.end(EndMaxHold, func(r modelRequest) bool { return r.id == c.Lease && r.token != 0 && r.MaxHold > 0 })
+	case SetCatalog:
+		if c.Version > m.catalog.Version {
+			m.catalog = c
+		}
 	case Upgrade: // a no-op while there is only one version
 	default:
 		reject(RejectedInvalid, nil)
@@ -280,6 +285,7 @@ func (m *model) grantReady() {
 func (m *model) dump() string {
 	var out strings.Builder
 	fmt.Fprintf(&out, "meta group=1 applied=%d epoch=%d counter=%d version=%d\n", m.meta.Applied, m.meta.Epoch, m.meta.Counter, m.meta.Version)
+	out.WriteString(textIf(fmt.Sprintf("catalog version=%d %q\n", m.catalog.Version, m.catalog.Data), m.catalog.Version > 0))
 	for _, s := range m.sessions {
 		fmt.Fprintf(&out, "session %d owner=%x last=%d used=%d", s.ID, bytes.TrimRight(s.Owner[:], "\x00"), s.LastBatch, s.LastUsed)
 		fmt.Fprintln(&out, field(" node=%d", s.Process.Node)+field(" client=%q", s.Process.Client)+field(" instance=%q", s.Process.Instance)+

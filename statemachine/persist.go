@@ -61,8 +61,7 @@ func (m *Machine) TakeChanges() []Record {
 	}
 	if c.catalog {
 		c.catalog = false
-		rw.begin(recordCatalog, LeaseID{}).body(m.catalog)
-		records = append(records, rw.end())
+		records = append(records, rw.catalog(m.catalog))
 	}
 	for id, s := range c.sessions { // records are sorted below
 		if m.sessions[id] == nil {

@@ -183,6 +183,9 @@ func (m *Machine) Records() iter.Seq2[[]byte, []byte] {
 				}
 			}
 		}
+		if m.catalog.Version > 0 {
+			emit(func(rw *recordWriter) Record { return rw.catalog(m.catalog) })
+		}
 	}
 }
 

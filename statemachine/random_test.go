@@ -281,6 +281,8 @@ func (g *generator) controlBatch(m *Machine) Batch {
 		commands[0] = Expire{Session: s.ID, LastBatch: s.LastBatch - 1, TTL: 5}
 	case 1:
 		commands = append(commands, Upgrade{Version: CurrentVersion - Version(g.rng.Intn(2))}, Cancel{Seq: 1}, Expire{Session: s.ID + 1})
+	case 2:
+		commands = append(commands, SetCatalog{Version: m.Catalog().Version + uint64(g.rng.Intn(2)), Data: fmt.Sprint(len(g.sent))})
 	}
 	if g.rng.Intn(4) > 0 {
 		commands = commands[g.rng.Intn(len(commands)):][:1]

@@ -36,6 +36,7 @@ import (
 //	expire-max-hold SESSION.SEQ
 //	open OWNER [node=N] [client=S] [instance=S] [max-sessions=100] [max-bytes=N]
 //	upgrade VERSION
+//	set-catalog VERSION DATA
 //	unknown CODE VERSION
 //	wall N          set Batch.WallTime
 //
@@ -147,6 +148,8 @@ func (s *scenario) addCommand(b *Batch, c *scenariotest.Command) {
 		})
 	case "upgrade":
 		add(Upgrade{Version: Version(c.UintArg(0))})
+	case "set-catalog":
+		add(SetCatalog{Version: c.UintArg(0), Data: c.Arg(1)})
 	case "unknown":
 		add(Unknown{Code: c.UintArg(0), Version: Version(c.UintArg(1))})
 	case "wall":
