@@ -20,6 +20,8 @@
 //  2. Replica.Voter and Replica.Leaving are never cleared.
 //  3. Only a leaving replica is removed from Raft. It stays in the catalog until
 //     Raft has barred its ID, so a delayed request cannot add it again.
+//  4. A replica is marked as leaving only if the others, learners included, make up the
+//     group's replica count.
 //
 // These make it safe to act on an outdated catalog.
 //
@@ -127,8 +129,13 @@ type Replica struct {
 	ID        ReplicaID
 	Directory DirectoryID
 	Voter     bool `json:",omitzero"` // known to have been promoted
-	Leaving   bool `json:",omitzero"`
+	// Outgoing marks a replica that Plan intends to move. Unlike Leaving, it can be cleared
+	// and does not allow a removal from Raft.
+	Outgoing bool `json:",omitzero"`
+	Leaving  bool `json:",omitzero"`
 }
+
+func (r Replica) wanted() bool { return !r.Outgoing && !r.Leaving }
 
 // Stable reports whether the replica is neither joining nor leaving.
 func (r Replica) Stable() bool { return r.Voter && !r.Leaving }
@@ -141,10 +148,10 @@ func (g Group) In(dir DirectoryID) (Replica, bool) {
 	return find(g.Replicas, func(r Replica) bool { return r.Directory == dir })
 }
 
-// wanted returns the IDs of the replicas that are not leaving.
+// wanted returns the IDs of the replicas that are neither outgoing nor leaving.
 func (g Group) wanted() (ids []ReplicaID) {
 	for _, r := range g.Replicas {
-		if !r.Leaving {
+		if r.wanted() {
 			ids = append(ids, r.ID)
 		}
 	}
@@ -193,6 +200,11 @@ func (c *Catalog) hasReplica(node NodeID, match func(Replica) bool) bool {
 	return false
 }
 
+// hasOldDirectory reports whether a replaced directory of m is still admitted.
+func (c *Catalog) hasOldDirectory(m Member) bool {
+	return c.hasReplica(m.ID, func(r Replica) bool { return r.Directory != m.Directory })
+}
+
 // next returns a modifiable copy of c with the next version.
 func (c *Catalog) next() *Catalog {
 	next := *c
@@ -230,9 +242,9 @@ func (c *Catalog) Check() error {
 	for _, g := range c.Groups {
 		ok = ok && len(g.Initial) > 0 && len(g.Replicas) > 0
 		for _, r := range g.Replicas {
-			_, member := c.Member(r.ID.Node())
+			m, _ := c.Member(r.ID.Node())
 			first, _ := g.In(r.Directory)
-			ok = ok && member && first == r && r.ID.Version() <= c.Version
+			ok = ok && m.Directory != "" && first == r && r.ID.Version() <= c.Version
 		}
 	}
 	if !ok {

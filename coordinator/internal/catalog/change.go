@@ -135,26 +135,35 @@ func ReplaceAdvice(node NodeID) string {
 }
 
 func (c *Catalog) remove(m *Member, reports Reports) error {
+	if m.Leaving {
+		return nil
+	}
 	m.Leaving, m.Replacing = true, false
 	var affected []*Group
 	for g, r := range c.replicasOn(m.ID) {
-		if !r.Leaving {
-			r.Leaving, affected = true, append(affected, g)
-		}
+		// A learner cannot wait for its replacement, because it blocks the removal of voters.
+		r.Outgoing, r.Leaving, affected = true, r.Leaving || !r.Voter, append(affected, g)
 	}
 	if n, needed := len(c.candidates()), max(minReplicas, c.Replicas); n < needed && len(affected) > 0 {
 		return ErrUnsafeChange.Errorf("removing node %d would leave %d of the %d members that the cluster needs: "+
 			"add and start another member first, or replace node %[1]d if it has lost its disk", m.ID, n, needed)
 	}
 	c.repair(reports)
+	target := c.replicaCount()
 	for _, g := range affected {
+		if count(g.Replicas, func(r Replica) bool { return !r.Leaving }) < target {
+			return ErrConflict.Errorf("no member can take the replicas of node %d until an earlier change has finished: "+
+				"try again later, or add and start another member first", m.ID)
+		}
 		var down []NodeID
 		for _, id := range g.wanted() {
 			if other, _ := c.Member(id.Node()); !reports.Running(other) {
 				down = append(down, other.ID)
 			}
 		}
-		if 2*len(down) >= len(g.wanted()) {
+		// Removing a member that is down costs nothing. If it were refused, members that are
+		// down could prevent each other's removal.
+		if reports.Running(*m) && 2*len(down) >= len(g.wanted()) {
 			return ErrUnsafeChange.Errorf("removing node %d would leave a group without a quorum, because nodes %v are down: "+
 				"start, replace or remove them first", m.ID, down)
 		}

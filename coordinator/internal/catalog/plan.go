@@ -58,8 +58,8 @@ func (c *Catalog) updateMember(m *Member, reports Reports) {
 	if m.awaitsDirectory() && !reports.Running(*m) && c.bindProblem(*m, reports) == "" {
 		m.Directory = report.Directory
 		for g, r := range c.replicasOn(m.ID) {
-			if !r.Leaving {
-				r.Leaving = true
+			wanted := r.wanted()
+			if r.Leaving = true; wanted {
 				c.assign(g, *m)
 			}
 		}
@@ -68,6 +68,9 @@ func (c *Catalog) updateMember(m *Member, reports Reports) {
 		return
 	}
 	m.Replacing = false // also if the old directory has returned first
+	if m.Address == report.Address {
+		return
+	}
 	if _, taken := c.memberAt(report.Address); !taken {
 		m.Address = report.Address
 	}
@@ -100,7 +103,7 @@ func (c *Catalog) candidates() []Member {
 	return slices.DeleteFunc(slices.Clone(c.Members), func(m Member) bool { return m.Leaving || m.Directory == "" })
 }
 
-// load returns the number of replicas of each member, without those that are leaving.
+// load returns the number of wanted replicas of each member.
 func (c *Catalog) load() map[NodeID]int {
 	load := map[NodeID]int{}
 	for _, g := range c.Groups {
@@ -111,13 +114,18 @@ func (c *Catalog) load() map[NodeID]int {
 	return load
 }
 
-// repair adds replicas to the groups that have too few.
-func (c *Catalog) repair(reports Reports) {
-	members, load := c.candidates(), c.load()
-	target := min(len(members), cmp.Or(c.Replicas, MaxReplicas))
-	if target < minReplicas {
-		target = 1
+// replicaCount returns the number of replicas that each group should have.
+func (c *Catalog) replicaCount() int {
+	if n := len(c.candidates()); n >= minReplicas {
+		return min(n, cmp.Or(c.Replicas, MaxReplicas))
 	}
+	return 1
+}
+
+// repair adds replicas to the groups that have too few, and lets outgoing replicas leave
+// the others.
+func (c *Catalog) repair(reports Reports) {
+	members, load, target := c.candidates(), c.load(), c.replicaCount()
 	cost := func(m Member) int {
 		if !reports.Running(m) || reports[m.ID].Draining {
 			return load[m.ID] + MaxGroups
@@ -126,17 +134,44 @@ func (c *Catalog) repair(reports Reports) {
 	}
 	for i := range c.Groups {
 		g := &c.Groups[i]
-		if len(g.wanted()) >= target {
-			continue
-		}
-		slices.SortStableFunc(members, func(a, b Member) int { return cost(a) - cost(b) })
-		for _, m := range members {
-			if _, has := g.In(m.Directory); !has && len(g.wanted()) < target {
-				c.assign(g, m)
-				load[m.ID]++
+		missing := target - count(g.Replicas, Replica.wanted)
+		for j, r := range g.Replicas {
+			if missing > 0 && r.Outgoing && !r.Leaving && !c.leaving(r.ID.Node()) {
+				g.Replicas[j].Outgoing = false // cancels a move
+				load[r.ID.Node()]++
+				missing--
 			}
 		}
+		if missing > 0 {
+			slices.SortStableFunc(members, func(a, b Member) int { return cost(a) - cost(b) })
+		}
+		for j := 0; j < len(members) && missing > 0; j++ {
+			if _, has := g.In(members[j].Directory); !has {
+				c.assign(g, members[j])
+				load[members[j].ID]++
+				missing--
+			}
+		}
+		if missing == 0 { // otherwise, the only candidate must first delete a leaving replica
+			c.markLeaving(g)
+		}
 	}
+}
+
+// markLeaving marks g's outgoing replicas as leaving. On a member that stays, it waits until
+// the new replica votes, so that the move can be canceled if the destination fails.
+func (c *Catalog) markLeaving(g *Group) {
+	promoted := !slices.ContainsFunc(g.Replicas, func(r Replica) bool { return r.wanted() && !r.Voter })
+	for i, r := range g.Replicas {
+		if r.Outgoing && (promoted || c.leaving(r.ID.Node())) {
+			g.Replicas[i].Leaving = true
+		}
+	}
+}
+
+func (c *Catalog) leaving(node NodeID) bool {
+	m, _ := c.Member(node)
+	return m.Leaving
 }
 
 // rebalance moves replicas until the members' counts differ by at most one. To limit
@@ -154,11 +189,11 @@ func (c *Catalog) rebalance(reports Reports) {
 		}
 		// A move to any but the emptiest members might have to be repeated later.
 		lowest = min(lowest, load[to.ID])
-		if load[to.ID] > lowest || c.hasReplica(to.ID, func(r Replica) bool { return !r.Voter }) {
+		if load[to.ID] > lowest {
 			continue
 		}
 		if g, from := c.chooseMove(to, load); g != nil {
-			from.Leaving = true
+			from.Outgoing = true
 			load[from.ID.Node()]--
 			load[to.ID]++
 			c.assign(g, to)
@@ -166,20 +201,25 @@ func (c *Catalog) rebalance(reports Reports) {
 	}
 }
 
-// chooseMove returns a replica to move from the fullest possible member, or nil.
-func (c *Catalog) chooseMove(to Member, load map[NodeID]int) (group *Group, from *Replica) {
-	highest := load[to.ID] + 1
+// chooseMove returns a replica to move from one of the fullest members, or nil. Any other
+// member might need a replica back later.
+func (c *Catalog) chooseMove(to Member, load map[NodeID]int) (*Group, *Replica) {
+	highest := 0
+	for _, n := range load {
+		highest = max(highest, n)
+	}
+	if highest < load[to.ID]+2 || c.hasReplica(to.ID, func(r Replica) bool { return !r.Voter }) {
+		return nil, nil
+	}
 	for i, g := range c.Groups {
 		if _, has := g.In(to.Directory); has || !g.Stable() {
 			continue
 		}
-		for j, r := range g.Replicas {
-			if n := load[r.ID.Node()]; n > highest {
-				highest, group, from = n, &c.Groups[i], &g.Replicas[j]
-			}
+		if j := slices.IndexFunc(g.Replicas, func(r Replica) bool { return load[r.ID.Node()] == highest }); j >= 0 {
+			return &c.Groups[i], &g.Replicas[j]
 		}
 	}
-	return group, from
+	return nil, nil
 }
 
 // upgrade raises the machine version once every admitted directory is known to
@@ -190,7 +230,7 @@ func (c *Catalog) upgrade(reports Reports) {
 		if m.Directory == "" {
 			continue // bindProblem checks it later
 		}
-		if !reports.Running(m) || c.state(m) == StateReplacing {
+		if !reports.Running(m) || c.hasOldDirectory(m) {
 			return
 		}
 		versions = append(versions, reports[m.ID].MachineVersion)
@@ -204,24 +244,43 @@ type Transfer struct {
 	To    NodeID
 }
 
-// BalanceLeaders returns a transfer from node to a member that leads at least two
+// BalanceLeaders returns a transfer from node towards a member that leads at least two
 // fewer groups, or the zero value if there is none.
+//
+// That member may share no group with node. The transfer is then the first on a shortest
+// path through members that lead exactly one group fewer. Each of them continues in turn.
 func (c *Catalog) BalanceLeaders(node NodeID, reports Reports) (best Transfer) {
-	led := map[NodeID]int{}
-	for i, g := range c.Groups {
-		led[reports.leader(groupID(i), g).ID.Node()]++
-	}
+	led, possible := c.possibleTransfers(reports)
+	first := map[NodeID]Transfer{} // on the path to each visited member
 	lowest := led[node] - 1
-	for i, g := range c.Groups {
-		if leader := reports.leader(groupID(i), g); leader.ID.Node() != node || leader.Pinned || !g.Stable() {
-			continue
-		}
-		for _, r := range g.Replicas {
-			to := r.ID.Node()
-			if _, running := reports.replica(groupID(i), r.ID); running && !reports[to].Draining && led[to] < lowest {
-				lowest, best = led[to], Transfer{groupID(i), to}
+	for queue := []NodeID{node}; len(queue) > 0 && best.Group == 0; queue = queue[1:] {
+		for _, t := range possible[queue[0]] {
+			if _, visited := first[t.To]; visited || led[t.To] >= led[node] {
+				continue
+			}
+			first[t.To], queue = cmp.Or(first[queue[0]], t), append(queue, t.To)
+			if led[t.To] < lowest {
+				lowest, best = led[t.To], first[t.To]
 			}
 		}
 	}
 	return best
+}
+
+// possibleTransfers returns how many groups each member leads and where it can move them.
+func (c *Catalog) possibleTransfers(reports Reports) (led map[NodeID]int, possible map[NodeID][]Transfer) {
+	led, possible = map[NodeID]int{}, map[NodeID][]Transfer{}
+	for i, g := range c.Groups {
+		leader := reports.leader(groupID(i), g)
+		from := leader.ID.Node()
+		if led[from]++; leader.Pinned || !g.Stable() {
+			continue
+		}
+		for _, r := range g.Replicas {
+			if _, running := reports.replica(groupID(i), r.ID); running && !reports[r.ID.Node()].Draining {
+				possible[from] = append(possible[from], Transfer{groupID(i), r.ID.Node()})
+			}
+		}
+	}
+	return led, possible
 }

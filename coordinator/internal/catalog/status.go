@@ -23,7 +23,7 @@ func (c *Catalog) state(m Member) State {
 	switch {
 	case m.Leaving:
 		return StateLeaving
-	case m.Replacing || c.hasReplica(m.ID, func(r Replica) bool { return r.Directory != m.Directory }):
+	case m.Replacing || c.hasOldDirectory(m):
 		return StateReplacing
 	case m.Directory == "",
 		c.hasReplica(m.ID, func(r Replica) bool { return !r.Voter }) && !c.hasReplica(m.ID, Replica.Stable):
@@ -114,6 +114,9 @@ func (c *Catalog) problem(m Member, reports Reports) string {
 	switch r, ok := reports[m.ID]; {
 	case reports.Running(m):
 		return ""
+	case !m.Leaving && c.Admits(m.ID, r.Directory):
+		return fmt.Sprintf("node %d has its previous data directory, which may be needed for a quorum: "+
+			"once the other members are healthy, restart it with the new one, or with an empty one and %s", m.ID, ReplaceAdvice(m.ID))
 	case m.awaitsDirectory():
 		return c.bindProblem(m, reports)
 	case !ok || m.Leaving:
@@ -141,7 +144,7 @@ func (c *Catalog) pending(reports Reports, elapsed time.Duration) (steps []Pendi
 	}
 	for i, g := range c.Groups {
 		for _, r := range g.Replicas {
-			if r.Leaving {
+			if !r.wanted() {
 				steps = append(steps, Pending{r.ID.Node(), groupID(i), "remove replica", c.blocker(groupID(i), reports)})
 			} else if !r.Voter {
 				steps = append(steps, Pending{r.ID.Node(), groupID(i), "add replica", c.blocker(groupID(i), reports)})

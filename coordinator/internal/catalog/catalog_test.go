@@ -1,0 +1,101 @@
+package catalog
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+func TestDecode(t *testing.T) {
+	const stored = `{"ID":9,"Version":2,"Epoch":1,"Replicas":3,"MaxTTL":60,"MachineVersion":3,"Wait":63,"Replaces":[8],` +
+		`"Members":[{"ID":1,"Address":"n1:1","Directory":"a","Leaving":true},{"ID":2,"Address":"n2:1","Directory":"b","Replacing":true}],` +
+		`"Groups":[{"Initial":[1],"Replicas":[{"ID":1,"Directory":"a","Voter":true,"Outgoing":true,"Leaving":true},{"ID":8589934594,"Directory":"b"}]}],` +
+		`"Changes":[{"ID":7,"Op":"add","Node":2,"Address":"n2:1","By":"admin"}]}`
+	c, err := Decode(stored)
+	require.NoError(t, err)
+	require.JSONEq(t, stored, c.Encode())
+
+	for name, edit := range map[string][2]string{
+		"syntax":                    {`{`, `[`},
+		"no cluster ID":             {`"ID":9`, `"ID":0`},
+		"no groups":                 {`Groups`, `Other`},
+		"no initial voters":         {`[1]`, `[]`},
+		"duplicate member":          {`"Members":[`, `"Members":[{"ID":1},`},
+		"replica of unknown member": {`8589934594`, `3`},
+		"replica of unbound member": {`:1","Directory":"b"`, `:1"`},
+		"replica of later version":  {`"Version":2`, `"Version":1`},
+		"shared directory":          {`"b"}`, `"a"}`},
+	} {
+		_, err := Decode(strings.ReplaceAll(stored, edit[0], edit[1]))
+		require.Error(t, err, name)
+	}
+}
+
+func TestNext(t *testing.T) {
+	// A replica is a node ID with flags. In Raft it is a Voter, a Learner, Removed or absent. It
+	// may be leaving (-), down (!) or caught up (+). Replica 1 is the leader.
+	for name, tc := range map[string]struct {
+		replicas string
+		want     Step
+	}{
+		"stable":                         {"1V 2V 3V!", Step{}},
+		"add":                            {"1V 2V 3V 4+", Step{AddLearner, 4}},
+		"add waits for start":            {"1V 2V 3V 4!", Step{}},
+		"canceled add is barred":         {"1V 2V 3V 4-", Step{Remove, 4}},
+		"running voter waits":            {"1V 2V 3V- 4L", Step{}},
+		"running voter goes last":        {"1V 2V 3V- 4L+", Step{Promote, 4}},
+		"failed voter waits":             {"1V 2V 3V-! 4L", Step{}},
+		"failed voter goes first":        {"1V 2V 3V-! 4L+", Step{Remove, 3}},
+		"failed voter waits for its own": {"1V 2V- 3V-! 3L 4V", Step{}},
+		"failed voters are independent":  {"1V 2V 3V 4V-! 4! 5V-! 5L+", Step{Remove, 5}},
+		"sole voter waits":               {"1V 2L+ 3L", Step{}},
+		"second promotion":               {"1V 2V 3L+", Step{Promote, 3}},
+		"promotion needs a majority":     {"1V 2V! 3V! 4L+", Step{}},
+		"removal needs a majority":       {"1V 2V 3V- 4V! 5V!", Step{}},
+		"removal leaves two voters":      {"1V 2V-", Step{}},
+		"leader steps down":              {"1V- 2V 3V 4V", Step{StepDown, 1}},
+		"outdated catalog":               {"1V 2V 3V- 4R", Step{}},
+	} {
+		var g Group
+		var m Membership
+		reports := Reports{}
+		for text := range strings.FieldsSeq(tc.replicas) {
+			id := ReplicaID(text[0] - '0')
+			if _, taken := lookup(g, id); taken {
+				id += 1 << 32
+			}
+			g.Replicas = append(g.Replicas, Replica{ID: id, Leaving: strings.Contains(text, "-")})
+			if ids := map[byte]*[]ReplicaID{'V': &m.Voters, 'L': &m.Learners, 'R': &m.Removed}[text[1]]; ids != nil {
+				*ids = append(*ids, id)
+			}
+			if !strings.Contains(text, "!") {
+				reports[id.Node()] = Report{Replicas: map[statemachine.GroupID]ReplicaReport{1: {ID: id, CaughtUp: strings.Contains(text, "+")}}}
+			}
+		}
+		require.Equal(t, tc.want, g.Next(1, 1, m, reports), name)
+	}
+}
+
+func TestBalanceLeaders(t *testing.T) {
+	for name, tc := range map[string]struct {
+		change func(*cluster)
+		want   Transfer
+	}{
+		"fewest leaders": {func(*cluster) {}, Transfer{1, 3}},
+		"down":           {func(c *cluster) { delete(c.up, 3) }, Transfer{1, 2}},
+		"draining":       {func(c *cluster) { c.up[3].Draining = true }, Transfer{1, 2}},
+		"pinned":         {func(c *cluster) { c.rafts[0].pinned = true }, Transfer{2, 3}},
+		"changing":       {func(c *cluster) { c.Groups[0].Replicas[1].Leaving = true }, Transfer{2, 3}},
+		"balanced":       {func(c *cluster) { c.rafts[0].leader = 3 }, Transfer{}},
+	} {
+		c := newCluster(t, 1, 3, 4, 3)
+		for i, leader := range []ReplicaID{1, 1, 1, 2} {
+			c.rafts[i].leader = leader
+		}
+		tc.change(c)
+		require.Equal(t, tc.want, c.BalanceLeaders(1, c.reports()), name)
+	}
+}

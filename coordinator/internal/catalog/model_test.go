@@ -1,0 +1,326 @@
+package catalog
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+// cluster models the nodes and Raft groups around the production catalog and state
+// machine. It checks the safety invariants whenever a catalog or a step commits.
+type cluster struct {
+	*Catalog // the last committed version
+
+	t       testing.TB
+	rng     *rand.Rand
+	machine *statemachine.Machine
+	disks   map[NodeID][]*disk // oldest first
+	up      map[NodeID]*disk
+	rafts   []*raftGroup
+	elapsed time.Duration
+	copies  int      // replicas assigned since the bootstrap
+	trace   []string // committed steps
+}
+
+// disk is a data directory together with the process that uses it.
+type disk struct {
+	Report
+	catalog *Catalog
+}
+
+// raftGroup models Dragonboat's ordered config changes.
+type raftGroup struct {
+	Membership
+	leader   ReplicaID // 0 without a quorum
+	term     uint64
+	pinned   bool
+	caughtUp map[ReplicaID]bool
+}
+
+func address(node NodeID) string { return fmt.Sprintf("n%d:1", node) }
+
+func newCluster(t testing.TB, seed uint64, members, groups, replicas int) *cluster {
+	c := &cluster{
+		t: t, rng: rand.New(rand.NewPCG(seed, 0)), disks: map[NodeID][]*disk{}, up: map[NodeID]*disk{},
+		machine: statemachine.New(statemachine.Bootstrap{Group: StorageGroup}),
+	}
+	b := &Bootstrap{Settings: Settings{Replicas: replicas, MaxTTL: time.Minute}, Groups: groups}
+	for i := range NodeID(members) {
+		b.Members = append(b.Members, i+1)
+		c.startEmpty(i + 1).Bootstrap = b
+	}
+	var err error
+	c.Catalog, err = b.Propose(c.reports())
+	require.NoError(t, err)
+	c.sync()
+	c.Catalog, err = c.Confirm(c.reports())
+	require.NoError(t, err)
+	for _, g := range c.Groups {
+		c.rafts = append(c.rafts, &raftGroup{Membership: Membership{Voters: g.Initial}, caughtUp: map[ReplicaID]bool{}})
+	}
+	c.sync()
+	return c
+}
+
+// check is a cheaper require.Truef for inner loops.
+func (c *cluster) check(ok bool, violation string) {
+	if !ok {
+		c.t.Fatalf("%s\nsteps: %q\n%s", violation, c.trace, c.status())
+	}
+}
+
+// startEmpty starts a node with a new directory. Node 2 gets "2a", then "2b", and so on.
+func (c *cluster) startEmpty(node NodeID) *disk {
+	dir := DirectoryID(fmt.Sprintf("%d%c", node, 'a'+len(c.disks[node])))
+	d := &disk{Report: Report{Address: address(node), Directory: dir, MachineVersion: statemachine.InitialVersion}}
+	c.up[node], c.disks[node] = d, append(c.disks[node], d)
+	return d
+}
+
+func (c *cluster) disk(node NodeID, dir DirectoryID) *disk {
+	d, _ := find(c.disks[node], func(d *disk) bool { return d.Directory == dir })
+	return d
+}
+
+// deliver makes a node store a catalog, and thus start and delete replicas.
+func (c *cluster) deliver(node NodeID, next *Catalog) {
+	if d := c.up[node]; d != nil && next.Version >= d.Version {
+		d.catalog, d.Cluster, d.Version, d.Bound = next, next.ID, next.Version, d.Bound || next.Admits(node, d.Directory)
+	}
+}
+
+func (c *cluster) running(group int, id ReplicaID) bool {
+	d := c.up[id.Node()]
+	if d == nil || d.catalog == nil {
+		return false
+	}
+	r, _ := d.catalog.Groups[group].In(d.Directory)
+	return r.ID == id
+}
+
+// elect replaces a group's leader if necessary, and reports whether it has one.
+func (c *cluster) elect(group int) bool {
+	g := c.rafts[group]
+	voters := slices.DeleteFunc(slices.Clone(g.Voters), func(id ReplicaID) bool { return !c.running(group, id) })
+	if 2*len(voters) <= len(g.Voters) {
+		g.leader = 0
+	} else if !slices.Contains(voters, g.leader) {
+		g.leader, g.term = pick(c.rng, voters), g.term+1
+	}
+	return g.leader != 0
+}
+
+func (c *cluster) replicate(group int) {
+	if g := c.rafts[group]; c.elect(group) {
+		for _, id := range g.Learners {
+			g.caughtUp[id] = g.caughtUp[id] || c.running(group, id)
+		}
+	}
+}
+
+// sync brings all running nodes and replicas up to date.
+func (c *cluster) sync() {
+	for node := range c.up {
+		c.deliver(node, c.Catalog)
+	}
+	for i := range c.rafts {
+		c.replicate(i)
+	}
+}
+
+func (c *cluster) reports() Reports {
+	reports := Reports{}
+	for node, d := range c.up {
+		report := d.Report
+		report.Replicas = map[statemachine.GroupID]ReplicaReport{}
+		reports[node] = report
+		if !d.catalog.Bootstrapped() {
+			continue
+		}
+		for i, g := range c.rafts {
+			if r, ok := d.catalog.Groups[i].In(d.Directory); ok && r.ID == g.leader {
+				report.Replicas[groupID(i)] = ReplicaReport{ID: r.ID, Term: g.term, Pinned: g.pinned, Membership: g.Membership}
+			} else if ok {
+				report.Replicas[groupID(i)] = ReplicaReport{ID: r.ID, CaughtUp: g.caughtUp[r.ID]}
+			}
+		}
+	}
+	return reports
+}
+
+// commit submits next, which was derived from base, and reports whether it took effect.
+func (c *cluster) commit(base, next *Catalog) bool {
+	if next == base || !c.elect(0) {
+		return false
+	}
+	index := c.machine.Meta().Applied + 1
+	set := statemachine.SetCatalog{Version: next.Version, Data: strconv.Itoa(int(index))}
+	if c.machine.Apply(index, statemachine.Batch{Commands: []statemachine.Command{set}}); c.machine.Catalog() != set {
+		return false
+	}
+	c.check(base == c.Catalog, "a catalog replaced a version that it was not derived from")
+	c.Catalog = next
+	c.check(c.Check() == nil, "malformed catalog")
+	c.check(c.ID == base.ID && c.Settings == base.Settings, "the bootstrap config changed")
+	c.check(c.MachineVersion >= base.MachineVersion, "the machine version decreased")
+	for node, disks := range c.disks {
+		for _, d := range disks {
+			c.check(d.MachineVersion >= c.MachineVersion || !c.Admits(node, d.Directory), "an admitted node lacks the machine version")
+		}
+	}
+	target := c.targetReplicas()
+	for i, g := range c.Groups {
+		c.check(count(g.Replicas, staying) >= target, "a replica is leaving without a replacement")
+		c.checkTransition(base.Groups[i], g, c.rafts[i])
+	}
+	c.check(target >= min(3, count(base.Groups[0].Replicas, staying)), "too few members remain")
+	return true
+}
+
+func (c *cluster) checkTransition(before, after Group, raft *raftGroup) {
+	c.check(slices.Equal(before.Initial, after.Initial), "the initial voters changed")
+	for _, old := range before.Replicas {
+		if r, ok := lookup(after, old.ID); ok {
+			c.check(r.Directory == old.Directory, "a replica ID moved to another directory")
+			c.check((r.Voter || !old.Voter) && (r.Leaving || !old.Leaving), "Voter or Leaving was cleared")
+		} else {
+			c.check(slices.Contains(raft.Removed, old.ID), "a replica was dropped before Raft barred it")
+		}
+	}
+	for _, r := range after.Replicas {
+		c.check(c.Admits(r.ID.Node(), r.Directory), "a replica's directory is not admitted")
+		c.check(!r.Stable() || slices.Contains(raft.Voters, r.ID), "a stable replica does not vote")
+		if !slices.ContainsFunc(before.Replicas, func(old Replica) bool { return old.ID == r.ID && old.Directory == r.Directory }) {
+			c.check(r.ID.Version() == c.Version, "a replica ID may have been used before")
+			c.copies++
+		}
+	}
+}
+
+func (c *cluster) targetReplicas() int {
+	if n := len(c.candidates()); n >= 3 {
+		return min(n, cmp.Or(c.Replicas, MaxReplicas))
+	}
+	return 1
+}
+
+// prepare computes a leader's next step. The result submits it, perhaps much later, and
+// reports whether it took effect.
+func (c *cluster) prepare(group int, cached *Catalog, leader ReplicaID, m Membership, reports Reports) func() bool {
+	step := cached.Groups[group].Next(groupID(group), leader, m, reports)
+	return func() bool {
+		g, id := c.rafts[group], step.Replica
+		if step.Action == "" || !c.elect(group) || g.Index != m.Index {
+			return false
+		}
+		r, listed := lookup(c.Groups[group], id)
+		c.trace = append(c.trace, fmt.Sprintf("group %d: %s %s", group+1, step.Action, r.Directory))
+		c.check(listed && !slices.Contains(g.Removed, id), "a step names a removed replica")
+		switch step.Action {
+		case StepDown:
+			g.leader, g.term = pick(c.rng, without(g.Voters, id)), g.term+1
+			return true
+		case AddLearner:
+			g.Learners = with(g.Learners, id)
+		case Promote: // Dragonboat accepts any ID
+			c.check(g.caughtUp[id] && slices.Contains(g.Learners, id), "promoted a replica that is not a caught-up learner")
+			g.Voters, g.Learners = with(g.Voters, id), without(g.Learners, id)
+		case Remove: // Dragonboat also bars an absent ID
+			c.check(r.Leaving, "removed a replica that is not leaving")
+			g.Voters, g.Learners, g.Removed = without(g.Voters, id), without(g.Learners, id), with(g.Removed, id)
+		}
+		g.Index++
+		if len(g.Voters) < len(m.Voters) {
+			complete := len(g.Voters) + count(g.Learners, func(id ReplicaID) bool { return g.caughtUp[id] })
+			c.check(len(g.Voters) >= 2 && complete >= count(cached.Groups[group].Replicas, staying), "removed a voter before its replacement caught up")
+		}
+		reported := count(g.Voters, func(id ReplicaID) bool { return reports[id.Node()].Replicas[groupID(group)].ID == id })
+		c.check(len(g.Voters) == len(m.Voters) || 2*reported > len(g.Voters), "a step left no reachable majority")
+		return true
+	}
+}
+
+// change applies and commits an administrator's request.
+func (c *cluster) change(ch Change) error {
+	if ch.Op == OpAdd {
+		ch.Address = cmp.Or(ch.Address, address(ch.Node))
+	}
+	ch.ID = cmp.Or(ch.ID, c.rng.Uint64())
+	c.sync()
+	next, err := c.Apply(ch, c.reports())
+	c.check(err == nil || next == c.Catalog, "a refused change had an effect")
+	c.commit(c.Catalog, next)
+	return err
+}
+
+// round takes one step in each group and then plans once. It reports any progress.
+func (c *cluster) round() (progress bool) {
+	c.sync()
+	reports := c.reports()
+	for i, g := range c.rafts {
+		if !c.Groups[i].Stable() && c.prepare(i, c.Catalog, g.leader, g.Membership, reports)() {
+			progress = true
+		}
+	}
+	return c.plan() || progress
+}
+
+func (c *cluster) plan() bool {
+	c.sync()
+	return c.commit(c.Catalog, c.Plan(c.reports(), c.elapsed))
+}
+
+// settle runs rounds until nothing changes.
+func (c *cluster) settle() {
+	for i := 0; ; i++ {
+		c.check(i < 5000, "the cluster does not settle")
+		c.sync()
+		done, copies, steps := len(c.Status(c.reports(), c.elapsed).Pending) == 0, c.copies, len(c.trace)
+		if !c.round() {
+			return
+		}
+		c.check(!done || c.copies == copies && len(c.trace) == steps, "replicas changed although nothing was pending")
+	}
+}
+
+// balanceLeaders lets the nodes transfer leaderships in turn until none wants to.
+func (c *cluster) balanceLeaders() {
+	c.sync()
+	reports := c.reports()
+	for before, n := -1, 0; n > before; {
+		before = n
+		for _, node := range slices.Sorted(maps.Keys(c.up)) {
+			if t := c.BalanceLeaders(node, reports); t.Group != 0 {
+				g := c.rafts[t.Group-1]
+				to := reports[t.To].Replicas[t.Group].ID
+				c.check(g.leader.Node() == node && slices.Contains(g.Voters, to), "invalid transfer")
+				c.check(n < 2*len(c.Groups), "too many transfers")
+				g.leader, g.term, n = to, g.term+1, n+1
+				reports[t.To].Replicas[t.Group] = ReplicaReport{ID: to, Term: g.term}
+			}
+		}
+	}
+}
+
+func staying(r Replica) bool { return !r.Leaving }
+
+func lookup(g Group, id ReplicaID) (Replica, bool) {
+	return find(g.Replicas, func(r Replica) bool { return r.ID == id })
+}
+
+func with(ids []ReplicaID, id ReplicaID) []ReplicaID { return append(slices.Clip(ids), id) }
+
+func without(ids []ReplicaID, id ReplicaID) []ReplicaID {
+	return slices.DeleteFunc(slices.Clone(ids), func(other ReplicaID) bool { return other == id })
+}
+
+func pick[T any](rng *rand.Rand, s []T) T { return s[rng.IntN(len(s))] }

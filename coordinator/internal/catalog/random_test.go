@@ -1,0 +1,222 @@
+package catalog
+
+import (
+	"cmp"
+	"flag"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+var seedFlag = flag.Uint64("seed", 0, "run TestRandom with only this seed")
+
+// TestRandom changes the membership under faults, and then requires convergence.
+func TestRandom(t *testing.T) {
+	first, n := testutil.ByTier(1, 1, rand.Uint64()), testutil.ByTier[uint64](100, 100, 3000)
+	if *seedFlag != 0 {
+		first, n = *seedFlag, 1
+	}
+	seed, converged := first, uint64(0)
+	defer func() { t.Logf("%d runs converged; replay the last run with -seed %d", converged, seed) }()
+	for i := range n {
+		seed = first + i
+		rng := rand.New(rand.NewPCG(seed, 1))
+		c := newCluster(t, seed, pick(rng, []int{1, 3, 3, 4, 5, 8}), 1+rng.IntN(5), pick(rng, []int{0, 3, 3, 5}))
+		c.runFaults(max(3, len(c.Members)) + 1 + rng.IntN(2))
+		if c.heal() {
+			c.checkConverged()
+			converged++
+		}
+	}
+	require.GreaterOrEqual(t, converged, n*3/4, "too many runs lost a quorum")
+}
+
+// recent returns the last element of s, or sometimes an older one.
+func recent[T any](rng *rand.Rand, s []T) T {
+	return pick(rng, s[max(0, len(s)-pick(rng, []int{1, 1, 1, 3, 30})):])
+}
+
+// runFaults interleaves faults with any number of administrators, planners and reconcilers.
+// Each acts on a catalog and reports of independent ages. Its request may be lost, delayed
+// or repeated.
+func (c *cluster) runFaults(nodes int) {
+	catalogs, views, encoded := []*Catalog{c.Catalog}, []Reports{c.reports()}, []string{c.Encode()}
+	var requests []func() bool
+	for range 800 {
+		cached, reports := recent(c.rng, catalogs), recent(c.rng, views)
+		node, group := NodeID(1+c.rng.IntN(nodes)), c.rng.IntN(len(c.rafts))
+		if c.rng.IntN(5) == 0 {
+			reports = maps.Clone(reports)
+			delete(reports, node)
+		}
+		next := cached
+		switch n := c.rng.IntN(100); {
+		case n < 12:
+			c.injectFault(node, group)
+		case n < 20:
+			ch := pick(c.rng, []Change{{Op: OpAdd, Address: address(node)}, {Op: OpRemove}, {Op: OpReplace}})
+			ch.ID, ch.Node = c.rng.Uint64(), node
+			next, _ = cached.Apply(ch, reports)
+		case n < 35:
+			next = cached.Plan(reports, 0)
+		case n < 55:
+			c.deliver(node, cached)
+			c.replicate(group)
+			views = append(views, c.reports())
+		case n < 58:
+			c.sync()
+		default:
+			g := c.rafts[group]
+			requests = append(requests, c.prepare(group, cached, pick(c.rng, g.Voters), g.Membership, reports))
+		}
+		if next != cached {
+			requests = append(requests, func() bool { return c.commit(cached, next) })
+		}
+		if len(requests) > 0 && recent(c.rng, requests)() && c.Catalog != catalogs[len(catalogs)-1] {
+			catalogs, encoded = append(catalogs, c.Catalog), append(encoded, c.Encode())
+		}
+	}
+	for i, old := range catalogs {
+		c.check(old.Encode() == encoded[i], "a committed catalog was modified")
+	}
+}
+
+func (c *cluster) injectFault(node NodeID, group int) {
+	m, _ := c.Member(node)
+	switch n, d := c.rng.IntN(12), c.up[node]; {
+	case m.Directory == "" || m.Replacing && n < 9 || n == 0:
+		c.startEmpty(node).MachineVersion = c.MachineVersion + 1 - statemachine.Version(c.rng.IntN(3))
+	case n == 1:
+		delete(c.up, node)
+	case n == 2:
+		c.up[node] = pick(c.rng, c.disks[node])
+	case n < 6 && d != nil:
+		d.MachineVersion++
+		d.Draining, c.rafts[group].leader = n == 3, 0
+	default:
+		c.up[node] = c.disk(node, m.Directory)
+	}
+}
+
+// heal acts as an operator for whom the failed members are lost, unless a quorum needs
+// their disks. It either replaces or removes all of them. It returns false if the
+// current directories have no quorum.
+func (c *cluster) heal() bool {
+	op, spare := pick(c.rng, []Op{OpReplace, OpRemove}), NodeID(100)
+	quorum := func() bool {
+		c.settle()
+		return !slices.ContainsFunc(c.rafts, func(g *raftGroup) bool { return g.leader == 0 })
+	}
+	for range 20 {
+		for _, m := range c.Members {
+			if m.Directory != "" && !c.reports().Running(m) && !quorum() {
+				c.up[m.ID] = c.disk(m.ID, m.Directory)
+			}
+		}
+		for _, d := range c.up {
+			d.Draining = false
+		}
+		if !quorum() {
+			return false
+		}
+		s := c.Status(c.reports(), 0)
+		c.check(len(s.Pending) == 0 || slices.ContainsFunc(s.Pending, func(p Pending) bool { return p.Blocked != "" }), "stuck without a reason")
+		m, failed := find(s.Members, func(m MemberStatus) bool { return m.Problem != "" && m.State != StateLeaving })
+		switch {
+		case !failed:
+			return true
+		case op == OpReplace:
+			c.startEmpty(m.ID).MachineVersion = c.MachineVersion
+			require.NoError(c.t, c.change(Change{Op: op, Node: m.ID}))
+		case c.change(Change{Op: op, Node: m.ID}) != nil:
+			spare++
+			c.join(spare)
+		}
+	}
+	c.check(false, "the operator cannot repair the cluster")
+	return false
+}
+
+func (c *cluster) join(node NodeID) {
+	c.startEmpty(node).MachineVersion = c.MachineVersion
+	require.NoError(c.t, c.change(Change{Op: OpAdd, Node: node}))
+}
+
+func (c *cluster) checkConverged() {
+	c.balanceLeaders()
+	s, target := c.Status(c.reports(), 0), c.targetReplicas()
+	c.check(len(s.Pending) == 0, "steps are pending")
+	for i, g := range c.rafts {
+		c.check(c.Groups[i].Stable() && len(c.Groups[i].Replicas) == target && len(g.Voters) == target && len(g.Learners) == 0, "wrong number of replicas")
+	}
+	for _, a := range s.Members {
+		c.check(a.State == StateActive, "a member is not active")
+		for _, b := range s.Members {
+			c.check(target == 1 || a.Replicas <= b.Replicas+1, "replicas are unbalanced")
+			c.check(target == 1 || a.Leaders <= b.Leaders+1, "leaders are unbalanced")
+		}
+	}
+	c.check(slices.ContainsFunc(s.Members, func(m MemberStatus) bool { return m.MachineVersion == c.MachineVersion }), "an upgrade is missing")
+}
+
+func TestPlan_GrowAndShrink(t *testing.T) {
+	for _, size := range []struct{ from, to, groups, replicas int }{
+		{1, 5, 4, 0}, {3, 4, 12, 3}, {4, 10, 8, 3}, {3, 12, 12, 3}, {6, 12, 12, 3}, {7, 20, 9, 5}, {10, 30, 31, 3},
+		{testutil.ByTier(56, 56, 7), MaxMembers, MaxGroups, testutil.ByTier(3, 3, 7)},
+	} {
+		t.Run(fmt.Sprint(size), func(t *testing.T) {
+			c := newCluster(t, 1, size.from, size.groups, size.replicas)
+			c.checkConverged()
+			for node := size.from + 1; node <= size.to; node++ {
+				c.join(NodeID(node))
+			}
+			c.settle()
+			c.checkConverged()
+			// At best, the old members keep the remainder of an even division.
+			total := size.groups * min(size.to, cmp.Or(size.replicas, MaxReplicas))
+			require.Equal(t, total/size.to*(size.to-size.from)+max(0, total%size.to-size.from), c.copies, "replicas copied")
+
+			require.NoError(t, c.change(Change{Op: OpRemove, Node: 1}))
+			c.settle()
+			c.checkConverged()
+		})
+	}
+}
+
+func TestCatalog_Limits(t *testing.T) {
+	c := newCluster(t, 1, MaxMembers, MaxGroups, MaxReplicas)
+	require.ErrorIs(t, c.change(Change{Op: OpAdd, Node: 100}), ErrInvalid)
+
+	// Every field has its longest value, and every replica is being replaced three times over.
+	long, dir := strings.Repeat("x", 260), DirectoryID(strings.Repeat("f", 32))
+	r := Replica{ID: 1<<64 - 1, Directory: dir, Voter: true, Outgoing: true, Leaving: true}
+	c.Members = slices.Repeat([]Member{{MaxNodeID, long, dir, true, true}}, MaxMembers)
+	c.Changes = slices.Repeat([]Change{{1<<64 - 1, OpReplace, MaxNodeID, long, long + long}}, maxChanges)
+	c.Groups = slices.Repeat([]Group{{slices.Repeat([]ReplicaID{MaxNodeID}, MaxReplicas), slices.Repeat([]Replica{r}, 4*MaxReplicas)}}, MaxGroups)
+	require.Less(t, len(c.Encode()), statemachine.MaxCatalogBytes)
+}
+
+func BenchmarkLargestCluster(b *testing.B) {
+	c := newCluster(b, 1, MaxMembers, MaxGroups, MaxReplicas)
+	c.balanceLeaders()
+	reports := c.reports()
+	for name, run := range map[string]func(){
+		"Plan":           func() { c.Plan(reports, 0) },
+		"Status":         func() { c.Status(reports, 0) },
+		"BalanceLeaders": func() { c.BalanceLeaders(1, reports) },
+	} {
+		b.Run(name, func(b *testing.B) {
+			for b.Loop() {
+				run()
+			}
+		})
+	}
+}

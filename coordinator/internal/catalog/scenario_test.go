@@ -1,0 +1,99 @@
+package catalog
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/palisade-go/palisade/internal/scenariotest"
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+// TestScenarios runs each file in testdata against the cluster model. The commands are:
+//
+//	bootstrap MEMBERS [groups=1] [replicas=0] [wait=D]
+//	start NODE [dir=2a] [version=3] [address=A] [draining]    default: an empty directory
+//	stop NODE...
+//	join NODE...                                              start and add
+//	add|remove|replace NODE [address=A] [id=N]                print any error
+//	plan [elapsed=D]
+//	round [n=1]                                               take and print Raft steps, then plan
+//	settle                                                    run rounds until nothing changes
+//	status
+func TestScenarios(t *testing.T) {
+	scenariotest.Run(t, func(t *testing.T) scenariotest.Handler {
+		var c *cluster
+		return func(line string) string {
+			cmd := scenariotest.Parse(t, line)
+			if cmd.Verb != "bootstrap" {
+				return c.run(cmd)
+			}
+			c = newCluster(t, 1, int(cmd.UintArg(0)), int(cmd.Uint("groups", 1)), int(cmd.Uint("replicas", 0)))
+			c.Wait = cmd.Duration("wait", 0)
+			return ""
+		}
+	})
+}
+
+func (c *cluster) run(cmd *scenariotest.Command) string {
+	c.trace = nil
+	node := func(i int) NodeID { return NodeID(cmd.UintArg(i)) }
+	switch cmd.Verb {
+	case "start":
+		d := c.disk(node(0), DirectoryID(cmd.Option("dir")))
+		if cmd.Option("dir") == "" {
+			d = c.startEmpty(node(0))
+		}
+		if a := cmd.Option("address"); a != "" {
+			d.Address = a
+		}
+		c.up[node(0)], d.Draining, d.MachineVersion = d, cmd.Flag("draining"), statemachine.Version(cmd.Uint("version", 3))
+	case "stop":
+		for i := range cmd.Args() {
+			delete(c.up, node(i))
+		}
+	case "join":
+		for i := range cmd.Args() {
+			c.join(node(i))
+		}
+	case "plan":
+		c.elapsed = cmd.Duration("elapsed", 0)
+		c.plan()
+	case "round":
+		for range cmd.Uint("n", 1) {
+			c.round()
+		}
+	case "settle":
+		c.settle()
+	case "status":
+		c.sync()
+		return c.status()
+	default:
+		if err := c.change(Change{ID: cmd.Uint("id", 0), Op: Op(cmd.Verb), Node: node(0), Address: cmd.Option("address")}); err != nil {
+			return err.Error() + "\n"
+		}
+	}
+	return strings.Join(append(c.trace, ""), "\n")
+}
+
+// status formats the Status without its healthy, active members.
+func (c *cluster) status() string {
+	var out strings.Builder
+	line := func(format string, args ...any) {
+		fmt.Fprintln(&out, strings.TrimRight(fmt.Sprintf(format, args...), ": "))
+	}
+	s := c.Status(c.reports(), c.elapsed)
+	line("%d members, machine version %d", len(s.Members), s.MachineVersion)
+	for _, m := range s.Members {
+		if m.State != StateActive || m.Problem != "" || m.Address != address(m.ID) {
+			line("  member %d at %s is %s: %s", m.ID, m.Address, m.State, m.Problem)
+		}
+	}
+	for i, g := range s.Groups {
+		line("  group %d: voters=%v learners=%v running=%d", i+1, g.Voters, g.Learners, g.Running)
+	}
+	for _, p := range s.Pending {
+		line("  pending %s node=%d group=%d: %s", p.Action, p.Node, p.Group, p.Blocked)
+	}
+	return out.String()
+}
