@@ -1,7 +1,6 @@
 package coordinator_test
 
 import (
-	"bytes"
 	"encoding/json"
 	"fmt"
 	"log/slog"
@@ -13,7 +12,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/identity"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
@@ -24,7 +22,7 @@ import (
 // Earlier versions wrote them, so they cannot be regenerated.
 func TestMigration_StoredDirectories(t *testing.T) {
 	t.Parallel()
-	for _, name := range []string{"first/whole", "first/cut", "second/whole", "second/cut"} {
+	for i, name := range []string{"first/whole", "first/cut", "second/whole", "second/cut"} {
 		t.Run(name, func(t *testing.T) {
 			fixture := filepath.Join("testdata", "kept", name)
 			text, err := os.ReadFile(filepath.Join(fixture, "tokens.json"))
@@ -34,7 +32,7 @@ func TestMigration_StoredDirectories(t *testing.T) {
 			require.NotEmpty(t, tokens)
 
 			var logs testutil.Buffer
-			cfg := coordinator.Config{Dir: t.TempDir(), Groups: 2, Epoch: 3, Logger: slog.New(slog.NewTextHandler(&logs, nil))}
+			cfg := coordinator.Config{Dir: t.TempDir(), Groups: 2, Epoch: 3, Join: i%2 == 1, Logger: slog.New(slog.NewTextHandler(&logs, nil))}
 			require.NoError(t, os.CopyFS(cfg.Dir, os.DirFS(filepath.Join(fixture, "node"))))
 			for range 2 {
 				c, err := coordinator.Open(harness.Context(t), cfg)
@@ -47,7 +45,7 @@ func TestMigration_StoredDirectories(t *testing.T) {
 					tokens[key] = lease.Token()
 				}
 				require.NoError(t, c.Close())
-				require.Equal(t, 1, strings.Count(logs.String(), "data directory migrated"))
+				require.Equal(t, 1, strings.Count(logs.String(), "archived the previous data"))
 			}
 		})
 	}
@@ -60,12 +58,9 @@ func TestMigration_ThreeMembers(t *testing.T) {
 	before := node1.Acquire(t, "job").Token()
 	for _, n := range c.Nodes() {
 		n.Kill()
-		// A migration reads only the identity file, so the format number is enough.
-		path := filepath.Join(n.Dir(), "identity.json")
-		text, err := os.ReadFile(path)
-		require.NoError(t, err)
-		text = bytes.Replace(text, fmt.Appendf(nil, `"format": %d`, identity.Format), []byte(`"format": 1`), 1)
-		require.NoError(t, os.WriteFile(path, text, 0o600))
+		// A migration reads only the identity file, so the stores can stay as they are.
+		text := fmt.Appendf(nil, `{"format":2,"node":%d,"directory":"%032d","certificate":{"cluster":"locktest","members":[1,2,3]}}`, n.ID(), n.ID())
+		require.NoError(t, os.WriteFile(filepath.Join(n.Dir(), "identity.json"), text, 0o600))
 	}
 	backup := t.TempDir()
 	require.NoError(t, os.CopyFS(backup, os.DirFS(node2.Dir())))
@@ -74,27 +69,23 @@ func TestMigration_ThreeMembers(t *testing.T) {
 	// majority waits for it.
 	require.NoError(t, os.RemoveAll(node3.Dir()))
 	for _, n := range c.Nodes() {
-		n.Restart()
+		n.Restart(func(cfg *coordinator.Config) { cfg.Join = n.ID() != 3 })
 	}
 	for _, n := range c.Nodes() {
 		c.WaitFor(t, func() bool { return strings.Contains(fmt.Sprint(n.Status().Peers[1].Err), "set Config.Epoch to 1") })
 		require.False(t, n.Status().Admitted)
 	}
-	node3.Close()
-	require.NoError(t, os.RemoveAll(node3.Dir()))
 	node3.Restart(func(cfg *coordinator.Config) { cfg.Epoch = 1 })
 	require.NoError(t, c.WaitReady(harness.Context(t)))
 	lease := node3.Acquire(t, "job")
 	require.Greater(t, lease.Token(), before)
 	harness.Release(t, lease)
 
-	// A restored format 1 backup is migrated again, but not admitted.
+	// A restored backup is migrated again, but not admitted.
 	node2.Kill()
 	require.NoError(t, os.RemoveAll(node2.Dir()))
 	require.NoError(t, os.CopyFS(node2.Dir(), os.DirFS(backup)))
 	node2.Restart()
-	var rejected *coordinator.PeerRejectedError
-	require.ErrorAs(t, node2.Coordinator().WaitReady(harness.Context(t)), &rejected)
-	require.Equal(t, coordinator.RejectDirectory, rejected.Reason)
+	c.WaitFor(t, func() bool { return strings.Contains(fmt.Sprint(node2.Status().MemberErr), "member replace 2") })
 	require.Greater(t, node1.Acquire(t, "job").Token(), lease.Token())
 }

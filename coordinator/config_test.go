@@ -9,7 +9,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
-	"github.com/palisade-go/palisade/coordinator/internal/hostport"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -28,6 +27,7 @@ func TestConfig_Defaults(t *testing.T) {
 	require.NoError(t, c.validate())
 	require.Equal(t, time.Second, c.ElectionTimeout)
 	require.Equal(t, 15*time.Second, c.TTL)
+	require.Equal(t, 10*time.Minute, c.MaxTTL)
 	require.Equal(t, 1, c.Groups)
 	require.Equal(t, uint64(0), c.Epoch)
 	require.Equal(t, ":7400", c.Listen)
@@ -52,8 +52,9 @@ func TestConfig_ResponseTimeout(t *testing.T) {
 func TestConfig_AcceptsBoundaryValues(t *testing.T) {
 	for _, c := range []Config{
 		{ElectionTimeout: 100 * time.Millisecond, TTL: 400 * time.Millisecond},
-		{ElectionTimeout: time.Minute, TTL: 24 * time.Hour},
-		{Epoch: 1023, Groups: 256},
+		{ElectionTimeout: time.Minute, TTL: 24 * time.Hour, MaxTTL: 24 * time.Hour},
+		{Epoch: 1023, Groups: 256, Replicas: 7},
+		{Epoch: 1, Recover: &Recovery{From: 1}},
 		{Groups: 1, Listen: "127.0.0.1:1"},
 		{Listen: ":1"},
 		{Limits: Limits{MaxKeys: 128, MaxWaiters: 1, MaxRequests: 1}},
@@ -77,40 +78,6 @@ func TestConfig_CopiesPeers(t *testing.T) {
 	c := Config{Dir: "d", Cluster: "x", NodeID: 1, Peers: peers}.withDefaults()
 	c.Peers[1] = "changed:1"
 	require.Equal(t, "a.example:7400", peers[1])
-}
-
-func TestParseAddress_Canonicalizes(t *testing.T) {
-	for text, want := range map[string]string{
-		"a.example:7400":              "a.example:7400",
-		"A.Example.:07400":            "a.example:7400",
-		"192.0.2.7:1":                 "192.0.2.7:1",
-		"[::FFFF:192.0.2.7]:1":        "192.0.2.7:1",
-		"[::ffff:c000:207]:1":         "192.0.2.7:1",
-		"[0:0:0:0:0:0:0:1]:65535":     "[::1]:65535",
-		"[fe80:0::1%eth0]:7400":       "[fe80::1%eth0]:7400",
-		":7400":                       ":7400",
-		"192.0.2.007:7400":            "192.0.2.007:7400", // a host name, not an IP address
-		"app-0.app.prod.svc.local:80": "app-0.app.prod.svc.local:80",
-	} {
-		a, err := hostport.Parse(text)
-		require.NoError(t, err, text)
-		require.Equal(t, want, a.String(), text)
-	}
-}
-
-func TestConfig_AcceptsDistinctAddresses(t *testing.T) {
-	for _, pair := range [][2]string{
-		{"a.example:7400", "a.example:7401"},
-		{"localhost:7400", "127.0.0.1:7400"}, // names are not looked up
-		{"[fe80::1%eth0]:7400", "[fe80::1%eth1]:7400"},
-		{"a.example:7400", "a.example.org:7400"},
-		{"a..:7400", "a:7400"},
-		{"[::1]:7400", "127.0.0.1:7400"},
-	} {
-		c := Config{Dir: "d", Cluster: "billing", NodeID: 1, Peers: threePeers(), TLS: transport.Insecure}.withDefaults()
-		c.Peers[1], c.Peers[2], c.Peers[3] = "x.example:7400", pair[0], pair[1]
-		require.NoError(t, c.validate(), "%q", pair)
-	}
 }
 
 // Deployments derive their grace periods from these values.

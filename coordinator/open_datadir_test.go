@@ -93,16 +93,15 @@ var mismatchedConfigs = []openCase{
 	}, "node", "1", "2"),
 	mismatchCase("Cluster", func(c *coordinator.Config) { c.Cluster = "reports" },
 		"cluster", "billing", "reports"),
-	mismatchCase("Peers", func(c *coordinator.Config) { c.Peers[4] = c.Peers[3]; delete(c.Peers, 3) },
-		"members", "[1 2 3]", "[1 2 4]"),
-	mismatchCase("no Peers", func(c *coordinator.Config) { c.Peers, c.Listen = nil, "" },
-		"members", "[1 2 3]", "[1]"),
-	mismatchCase("Groups", func(c *coordinator.Config) { c.Groups = 3 },
-		"groups", "2", "3"),
 	mismatchCase("Epoch", func(c *coordinator.Config) { c.Epoch = 7 },
-		"epoch", "0", "7"),
-	mismatchCase("multiple fields", func(c *coordinator.Config) { c.Cluster, c.Epoch, c.Groups = "reports", 7, 3 },
-		"billing", "reports", "epoch", "groups"),
+		"epoch", "0", "7", "Recover.From"),
+	mismatchCase("multiple fields", func(c *coordinator.Config) { c.Cluster, c.NodeID = "reports", 2 },
+		"cluster: ", "node: "),
+	{name: "no Peers", wantErr: coordinator.ErrInvalid, wantText: []string{"the cluster has 3 members"}, opensStores: true, prepare: func(_ *testing.T, args *openArgs) func() {
+		args.cfg.Peers, args.cfg.Listen = nil, ""
+		return func() {}
+	}},
+	replaceFile("corrupt member", "identity.json", "", coordinator.ErrDirectoryCorrupt, false, "empty the directory", "palisadectl member replace 1"),
 }
 
 // replaceFile overwrites a file in the data directory.
@@ -113,16 +112,6 @@ func replaceFile(name, file, content string, wantErr error, opensStores bool, wa
 		require.NoError(t, err)
 		require.NoError(t, os.WriteFile(path, []byte(content), 0o600))
 		return func() { require.NoError(t, os.WriteFile(path, original, 0o600)) }
-	}}
-}
-
-// editFile replaces the first occurrence of old in a file.
-func editFile(name, file, old, other string, wantErr error, opensStores bool, wantText ...string) openCase {
-	return openCase{name: name, wantErr: wantErr, wantText: append(wantText, "DIR"), opensStores: opensStores, prepare: func(t *testing.T, args *openArgs) func() {
-		original, err := os.ReadFile(filepath.Join(args.cfg.Dir, file))
-		require.NoError(t, err)
-		require.Contains(t, string(original), old)
-		return replaceFile("", file, strings.Replace(string(original), old, other, 1), nil, false).prepare(t, args)
 	}}
 }
 
@@ -168,13 +157,8 @@ func makeDir(path string) error  { return os.Mkdir(path, 0o700) }
 func makeFile(path string) error { return os.WriteFile(path, []byte("content"), 0o600) }
 
 var corruptFiles = []openCase{
-	replaceFile("newer format", "identity.json", `{"format":3}`, coordinator.ErrDirectoryFormat, false, "format 3"),
-	editFile("different log store setting", "identity.json", "logstore=palisade-raftlog", "logstore=sharded-pebble", coordinator.ErrDirectoryFormat, false,
-		"logstore=sharded-pebble", "logstore=palisade-raftlog"),
+	replaceFile("newer format", "identity.json", `{"format":4}`, coordinator.ErrDirectoryFormat, false, "format 4"),
 	replaceFile("empty identity", "identity.json", "", coordinator.ErrDirectoryCorrupt, false, "identity.json"),
-	replaceFile("identity without format", "identity.json", "{}", coordinator.ErrDirectoryCorrupt, false, "identity.json: format 0"),
-	replaceFile("incarnation overflow", "incarnation", "9223372036854775808\n", coordinator.ErrDirectoryCorrupt, false, "incarnation"),
-	replaceFile("invalid peer record", "peers.json", `{"met":{"1":{"directory":"00"}}}`, coordinator.ErrDirectoryCorrupt, false, "peers.json: node 1"),
 	replaceFile("corrupt Dragonboat marker", "raft/dragonboat.ds", "0123456789", coordinator.ErrDirectoryCorrupt, true, "dragonboat.ds: checksum"),
 	wrongFileType("LOCK is a directory", "LOCK", syscall.EISDIR, false, makeDir),
 	wrongFileType("identity is a directory", "identity.json", syscall.EISDIR, false, makeDir),
@@ -186,7 +170,7 @@ var corruptFiles = []openCase{
 		require.NoError(t, os.Mkdir(logDB, 0o700))
 		return func() { require.NoError(t, os.Remove(logDB)) }
 	}},
-	{name: "missing log", wantErr: coordinator.ErrDirectoryCorrupt, wantText: []string{"DIR", "group 1", "has no log"}, opensStores: true, prepare: func(t *testing.T, args *openArgs) func() {
+	{name: "missing log", wantErr: coordinator.ErrDirectoryCorrupt, wantText: []string{"DIR", "has no log"}, opensStores: true, prepare: func(t *testing.T, args *openArgs) func() {
 		path, backup := filepath.Join(args.cfg.Dir, "raft"), filepath.Join(t.TempDir(), "raft")
 		require.NoError(t, os.Rename(path, backup))
 		return func() { require.NoError(t, os.Rename(backup, path)) }

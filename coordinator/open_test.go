@@ -19,6 +19,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
+	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/transport"
 	"github.com/palisade-go/palisade/transport/transporttest"
@@ -77,6 +78,21 @@ func memberArgs(t *testing.T) openArgs {
 	args.cfg.Peers = map[coordinator.NodeID]string{1: peers[0], 2: peers[1], 3: peers[2]}
 	args.cfg.Listen = peers[0]
 	args.cfg.ElectionTimeout = coordinator.DefaultSingleNodeElectionTimeout
+	return args
+}
+
+// bootstrappedArgs is like memberArgs, but the cluster has run before.
+func bootstrappedArgs(t *testing.T) openArgs {
+	args := memberArgs(t)
+	c := harness.New(t, 3, locktest.WithConfig(func(node int, cfg *coordinator.Config) {
+		if cfg.Cluster = args.cfg.Cluster; node == 1 {
+			cfg.Dir = args.cfg.Dir
+		}
+		cfg.Peers = args.cfg.Peers
+	}))
+	for _, n := range c.Nodes() {
+		n.Kill()
+	}
 	return args
 }
 
@@ -146,7 +162,7 @@ func (tc openCase) run(t *testing.T, good openArgs, last uint64) uint64 {
 }
 
 // readTree returns the mode and content of every file under root. If opensStores
-// is set, it skips the stores and the incarnation file.
+// is set, it skips the stores and the identity file.
 func readTree(t *testing.T, root string, opensStores bool) map[string]string {
 	t.Helper()
 	all := make(map[string]string)
@@ -158,7 +174,7 @@ func readTree(t *testing.T, root string, opensStores bool) map[string]string {
 		switch base := filepath.Base(path); {
 		case opensStores && (base == "machines" || base == "raftlog") && info.IsDir():
 			return filepath.SkipDir
-		case opensStores && base == "incarnation":
+		case opensStores && base == "identity.json":
 		case info.Mode().IsRegular():
 			content, err := os.ReadFile(path)
 			all[name] = fmt.Sprint(info.Mode(), " ", string(content))
@@ -184,7 +200,7 @@ func TestOpen_FailsWithoutSideEffects(t *testing.T) {
 		{"single node config", singleNodeArgs, invalidSingleNodeConfigs},
 		{"member config", memberArgs, invalidMemberConfigs},
 		{"path", singleNodeArgs, invalidPaths},
-		{"mismatch", memberArgs, mismatchedConfigs},
+		{"mismatch", bootstrappedArgs, mismatchedConfigs},
 		{"files", singleNodeArgs, corruptFiles},
 		{"state machine", crashedNodeArgs, corruptRecords},
 		{"environment", memberArgs, environmentConflicts},
@@ -227,6 +243,7 @@ func TestOpen_SingleNodeWithMissingStores(t *testing.T) {
 	_, err = coordinator.Open(context.Background(), cfg)
 	require.ErrorIs(t, err, coordinator.ErrDirectoryCorrupt)
 	require.ErrorContains(t, err, dir)
+	require.NotContains(t, err.Error(), "empty the directory", "that would repeat tokens")
 }
 
 func TestOpen_LowDiskSpace(t *testing.T) {
@@ -289,24 +306,19 @@ var invalidMemberConfigs = []openCase{
 	invalidConfig("long Cluster", func(c *coordinator.Config) { c.Cluster = strings.Repeat("c", 65) }, "Cluster", "64"),
 	invalidConfig("newline in Cluster", func(c *coordinator.Config) { c.Cluster = "billing\n" }, "Cluster", `"billing\n"`),
 
-	invalidConfig("two peers", withPeers(func(p map[coordinator.NodeID]string) { delete(p, 3) }), "Peers has 2 members: must be 1, 3, 5 or 7"),
-	invalidConfig("four peers", withPeers(func(p map[coordinator.NodeID]string) { p[4] = "d.example:7400" }), "Peers has 4 members"),
-	invalidConfig("nine peers", withPeers(func(p map[coordinator.NodeID]string) {
-		for id := coordinator.NodeID(4); id <= 9; id++ {
+	invalidConfig("two peers", func(c *coordinator.Config) { c.Dir += "-new"; delete(c.Peers, 3) }, "Peers has 2 members", "set Join"),
+	invalidConfig("too many peers", withPeers(func(p map[coordinator.NodeID]string) {
+		for id := coordinator.NodeID(4); id <= 65; id++ {
 			p[id] = strings.Repeat("x", int(id)) + ":7400"
 		}
-	}), "Peers has 9 members"),
+	}), "Peers has 65 members"),
+	invalidConfig("peer ID too high", withPeers(func(p map[coordinator.NodeID]string) { p[1<<32] = "d:1" }), "IDs must be 1 to 4294967295"),
 	invalidConfig("NodeID not in Peers", func(c *coordinator.Config) { c.NodeID = 9 }, "NodeID 9 is not in Peers"),
 	invalidConfig("no NodeID", func(c *coordinator.Config) { c.NodeID = 0 }, "NodeID is missing: it is required with Peers"),
 	invalidConfig("peer ID zero", withPeers(func(p map[coordinator.NodeID]string) { p[0] = p[3]; delete(p, 3) }), "Peers has a node 0"),
 
 	invalidConfig("duplicate address", withPeers(func(p map[coordinator.NodeID]string) { p[3] = p[2] }), "Peers[2] and Peers[3] have the same address 127.0.0.1:"),
-	invalidConfig("duplicate with different case", peerAddrs("a.example:7400", "A.Example:7400"), "Peers[2] and Peers[3] have the same address a.example:7400"),
-	invalidConfig("duplicate with trailing dot", peerAddrs("a.example.:7400", "a.example:7400"), "Peers[2] and Peers[3] have the same address a.example:7400"),
-	invalidConfig("duplicate with padded port", peerAddrs("a.example:7400", "a.example:07400"), "Peers[2] and Peers[3] have the same address a.example:7400"),
-	invalidConfig("duplicate IPv6 address", peerAddrs("[::1]:7400", "[0:0:0:0:0:0:0:1]:7400"), "Peers[2] and Peers[3] have the same address [::1]:7400"),
-	invalidConfig("duplicate IPv6 with different case", peerAddrs("[fd00::ab]:7400", "[FD00:0::AB]:7400"), "Peers[2] and Peers[3] have the same address [fd00::ab]:7400"),
-	invalidConfig("duplicate IPv4-mapped address", peerAddrs("192.0.2.7:7400", "[::ffff:192.0.2.7]:7400"), "Peers[2] and Peers[3] have the same address 192.0.2.7:7400"),
+	invalidConfig("duplicate in another form", peerAddrs("a.example:7400", "A.Example.:07400"), "Peers[2] and Peers[3] have the same address a.example:7400"),
 
 	invalidConfig("empty address", peerAddrs("", "c:1"), `Peers[2]: address "": missing port in address`),
 	invalidConfig("no port", peerAddrs("b.example", "c:1"), `Peers[2]: address "b.example": missing port in address`),
@@ -331,9 +343,15 @@ var invalidMemberConfigs = []openCase{
 	invalidConfig("negative ClientLimits", func(c *coordinator.Config) { c.ClientLimits.MaxBytes = -1 }, "ClientLimits", "MaxBytes:-1"),
 	invalidConfig("negative Groups", func(c *coordinator.Config) { c.Groups = -1 }, "Groups is -1: must be 1 to 256"),
 	invalidConfig("too many Groups", func(c *coordinator.Config) { c.Groups = 257 }, "Groups is 257"),
-	invalidConfig("short TTL", func(c *coordinator.Config) { c.TTL = 400*time.Millisecond - 1 }, "TTL is 399.999999ms: must be 400ms (4 election timeouts) to 24h0m0s"),
+	invalidConfig("short TTL", func(c *coordinator.Config) { c.TTL = 400*time.Millisecond - 1 }, "TTL is 399.999999ms: must be 400ms (4 election timeouts) to 10m0s"),
 	invalidConfig("negative TTL", func(c *coordinator.Config) { c.TTL = -1 }, "TTL is -1ns"),
-	invalidConfig("long TTL", func(c *coordinator.Config) { c.TTL = 24*time.Hour + 1 }, "TTL is 24h0m0.000000001s"),
+	invalidConfig("long TTL", func(c *coordinator.Config) { c.TTL = coordinator.DefaultMaxTTL + 1 }, "TTL is 10m0.000000001s", "Config.MaxTTL"),
+	invalidConfig("long MaxTTL", func(c *coordinator.Config) { c.MaxTTL = 24*time.Hour + 1 }, "MaxTTL is 24h0m0.000000001s"),
+	invalidConfig("even Replicas", func(c *coordinator.Config) { c.Replicas = 4 }, "Replicas is 4"),
+	invalidConfig("invalid Recover", func(c *coordinator.Config) {
+		c.Join, c.Recover = true, &coordinator.Recovery{Wait: -1}
+		delete(c.Peers, 3)
+	}, "Join and Recover", "Recover.From is missing", "Recover.Wait is -1ns", "Epoch is 0", "Peers has 2 members"),
 	invalidConfig("MaxKeys too high", func(c *coordinator.Config) { c.Limits.MaxKeys = 129 }, "Limits.MaxKeys is 129: must be 1 to 128"),
 	invalidConfig("negative MaxWaiters", func(c *coordinator.Config) { c.Limits.MaxWaiters = -1 }, "Limits.MaxWaiters is -1"),
 	invalidConfig("negative MaxRequests", func(c *coordinator.Config) { c.Limits.MaxRequests = -1 }, "Limits.MaxRequests is -1"),
@@ -350,6 +368,7 @@ var invalidMemberConfigs = []openCase{
 }
 
 var invalidSingleNodeConfigs = []openCase{
+	invalidConfig("Join without seeds", func(c *coordinator.Config) { c.Dir, c.Join = c.Dir+"-new", true }, "Peers must list another member"),
 	invalidConfig("Listen without Peers", func(c *coordinator.Config) { c.Listen = ":7400" }, "Listen is :7400, but a single node has no network"),
 	invalidConfig("short TTL", func(c *coordinator.Config) { c.TTL = 399 * time.Millisecond }, "TTL is 399ms", "400ms"),
 	invalidConfig("incomplete TLS", func(c *coordinator.Config) { c.TLS = transport.TLS{CAFile: "ca.pem"} }, "CertFile and KeyFile"),

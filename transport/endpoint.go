@@ -11,8 +11,7 @@ import (
 
 // Endpoint holds a node's identity and admission policy.
 type Endpoint struct {
-	// Self identifies this node to its peers. All fields except Bootstrap are
-	// required.
+	// Self identifies this node to its peers. All fields are required.
 	Self Hello
 	// Cluster is the cluster name. Streams from other clusters are rejected. With TLS,
 	// it is required and must match the certificates; see [NodeURI].
@@ -32,7 +31,7 @@ type Endpoint struct {
 	//
 	// Admit is called concurrently, without locks held, and blocks only its own
 	// handshake. The transport does not limit the number of distinct nodes, so Admit
-	// should.
+	// should. Its rejections are logged only at debug level.
 	Admit func(Peer) error
 	// OnReject, if non-nil, is called when either side rejects an inbound
 	// connection, including for a malformed handshake. Dial reports rejections of
@@ -119,8 +118,8 @@ func (p Peer) LogValue() slog.Value { return slog.StringValue(p.String()) }
 // Incarnation and BootID to [Endpoint.Admit] and only requires them to be
 // nonzero.
 type Hello struct {
-	// ClusterID is the hash of the cluster's bootstrap config. Peers with a
-	// different ID are rejected.
+	// ClusterID is an opaque, nonzero value. Peers with a different one are rejected.
+	// A coordinator uses the hash of the cluster name.
 	ClusterID [32]byte
 	// Node is the nonzero node ID. With TLS, it must match the certificate.
 	Node uint64
@@ -134,14 +133,7 @@ type Hello struct {
 	// Protocol is the range of supported frame payload versions. Peers with no
 	// version in common are rejected.
 	Protocol Versions
-	// Bootstrap is the encoded bootstrap config. It is optional and opaque to the
-	// transport. It lets both sides of a CodeCluster rejection report which setting
-	// differs.
-	Bootstrap string
 }
-
-// MaxBootstrapBytes is the maximum length of [Hello.Bootstrap].
-const MaxBootstrapBytes = 2048
 
 // Versions is an inclusive range of protocol versions.
 type Versions struct{ Lowest, Highest uint16 }
@@ -173,22 +165,18 @@ func (h Hello) check() error {
 	if v := h.Protocol; v.Lowest == 0 || v.Lowest > v.Highest {
 		addf("Protocol range %d to %d is invalid", v.Lowest, v.Highest)
 	}
-	if len(h.Bootstrap) > MaxBootstrapBytes {
-		addf("Bootstrap size %d exceeds limit %d", len(h.Bootstrap), MaxBootstrapBytes)
-	}
 	return errors.Join(errs...)
 }
 
 // Wire format of a hello; see the package documentation.
 const (
-	helloType      = 0x01    // first byte
-	helloFormat    = 0x01    // second byte
-	minHelloBytes  = 2 + 84  // without fields
-	maxHelloBytes  = 4096    // with all fields
-	fieldFrom      = 0x0001  // dialer's address
-	fieldBootstrap = 0x0002  // bootstrap config
-	fieldCritical  = 1 << 15 // tag bit: reject the hello if the tag is unknown
-	maxFromBytes   = 512     // limit for fieldFrom
+	helloType     = 0x01    // first byte
+	helloFormat   = 0x01    // second byte
+	minHelloBytes = 2 + 84  // without fields
+	maxHelloBytes = 4096    // with all fields
+	fieldFrom     = 0x0001  // dialer's address
+	fieldCritical = 1 << 15 // tag bit: reject the hello if the tag is unknown
+	maxFromBytes  = 512     // limit for fieldFrom
 )
 
 var errHello = errors.New("malformed hello")
@@ -203,8 +191,7 @@ func appendHello(to []byte, h Hello, from string) []byte {
 	to = append(to, h.BootID[:]...)
 	to = binary.BigEndian.AppendUint16(to, h.Protocol.Lowest)
 	to = binary.BigEndian.AppendUint16(to, h.Protocol.Highest)
-	to = appendField(to, fieldFrom, from)
-	return appendField(to, fieldBootstrap, h.Bootstrap)
+	return appendField(to, fieldFrom, from)
 }
 
 // appendField appends a field, unless its value is empty.
@@ -238,7 +225,7 @@ func parseHello(wire []byte) (h Hello, from string, err error) {
 	wire = wire[copy(h.BootID[:], wire):]
 	h.Protocol.Lowest, wire = binary.BigEndian.Uint16(wire), wire[2:]
 	h.Protocol.Highest, wire = binary.BigEndian.Uint16(wire), wire[2:]
-	from, h.Bootstrap, err = parseFields(wire)
+	from, err = parseFields(wire)
 	if err == nil {
 		err = h.check()
 	}
@@ -249,31 +236,29 @@ func parseHello(wire []byte) (h Hello, from string, err error) {
 }
 
 // parseFields decodes the tagged fields that follow the fixed part of a hello.
-func parseFields(wire []byte) (from, bootstrap string, err error) {
+func parseFields(wire []byte) (from string, err error) {
 	for last := -1; len(wire) > 0; {
 		if len(wire) < 4 {
-			return "", "", fmt.Errorf("%d trailing bytes", len(wire))
+			return "", fmt.Errorf("%d trailing bytes", len(wire))
 		}
 		tag, length := binary.BigEndian.Uint16(wire), int(binary.BigEndian.Uint16(wire[2:]))
 		wire = wire[4:]
 		switch {
 		case int(tag) <= last:
-			return "", "", fmt.Errorf("field %#04x out of order after %#04x", tag, last)
+			return "", fmt.Errorf("field %#04x out of order after %#04x", tag, last)
 		case length > len(wire):
-			return "", "", fmt.Errorf("field %#04x truncated: want %d bytes, got %d", tag, length, len(wire))
-		case length == 0 && (tag == fieldFrom || tag == fieldBootstrap):
-			return "", "", fmt.Errorf("field %#04x is empty", tag)
+			return "", fmt.Errorf("field %#04x truncated: want %d bytes, got %d", tag, length, len(wire))
+		case length == 0 && tag == fieldFrom:
+			return "", fmt.Errorf("field %#04x is empty", tag)
 		case tag == fieldFrom:
 			from = string(wire[:length])
 			if length > maxFromBytes || !utf8.ValidString(from) {
-				return "", "", fmt.Errorf("invalid address of %d bytes: must be 1 to %d bytes of UTF-8", length, maxFromBytes)
+				return "", fmt.Errorf("invalid address of %d bytes: must be 1 to %d bytes of UTF-8", length, maxFromBytes)
 			}
-		case tag == fieldBootstrap:
-			bootstrap = string(wire[:length])
 		case tag&fieldCritical != 0:
-			return "", "", fmt.Errorf("unknown mandatory field %#04x", tag)
+			return "", fmt.Errorf("unknown mandatory field %#04x", tag)
 		}
 		last, wire = int(tag), wire[length:]
 	}
-	return from, bootstrap, nil
+	return from, nil
 }

@@ -19,7 +19,7 @@ import (
 func goldenHello() transport.Hello {
 	h := transport.Hello{
 		Node: 0xa1a2a3a4a5a6a7a8, Incarnation: 0xb1b2b3b4b5b6b7b8,
-		Protocol: transport.Versions{Lowest: 0xc1c2, Highest: 0xd1d2}, Bootstrap: "\x62\x6f\x72\x6e",
+		Protocol: transport.Versions{Lowest: 0xc1c2, Highest: 0xd1d2},
 	}
 	for i := range h.ClusterID {
 		h.ClusterID[i] = byte(0x10 + i)
@@ -41,8 +41,7 @@ const goldenHelloHex = "0101" + // hello, format 1
 	"b1b2b3b4b5b6b7b8" +
 	"707172737475767778797a7b7c7d7e7f" +
 	"c1c2" + "d1d2" +
-	"0001" + "0006" + "613a37343030" + // field 1, 6 bytes, a:7400
-	"0002" + "0004" + "626f726e" // field 2, 4 bytes, bootstrap config
+	"0001" + "0006" + "613a37343030" // field 1, 6 bytes, a:7400
 
 func TestHello_Encoding(t *testing.T) {
 	golden, err := hex.DecodeString(goldenHelloHex)
@@ -58,7 +57,6 @@ func TestHello_Encoding(t *testing.T) {
 	})
 	t.Run("maximum size", func(t *testing.T) {
 		want := goldenHello()
-		want.Bootstrap = strings.Repeat("\xff", transport.MaxBootstrapBytes)
 		long := strings.Repeat("x", 512)
 		h, from, err := transport.ParseHello(transport.AppendHello(nil, want, long))
 		require.NoError(t, err)
@@ -66,7 +64,7 @@ func TestHello_Encoding(t *testing.T) {
 		require.Equal(t, long, from)
 	})
 	t.Run("truncated", func(t *testing.T) {
-		whole := map[int]bool{86: true, 86 + 4 + 6: true} // field boundaries
+		whole := map[int]bool{86: true} // without fields
 		for length := range golden {
 			_, _, err := transport.ParseHello(golden[:length])
 			require.Equal(t, !whole[length], errors.Is(err, transport.ErrHello), "%d bytes: %v", length, err)
@@ -81,36 +79,30 @@ func field(tag uint16, value string) string {
 }
 
 func TestHello_Fields(t *testing.T) {
-	require.Equal(t, 2048, transport.MaxBootstrapBytes)
 	const maximum = transport.MaxHelloBytes - 86 - 4
-	long := strings.Repeat("x", 2048)
 	for _, c := range []struct {
-		name      string
-		fields    string
-		wantErr   string // empty if valid
-		from      string
-		bootstrap string
+		name    string
+		fields  string
+		wantErr string // empty if valid
+		from    string
 	}{
-		{"none", "", "", "", ""},
-		{"unknown", field(1, "a:1") + field(3, "later"), "", "a:1", ""},
-		{"several unknown", field(3, "") + field(0x7fff, "later"), "", "", ""},
-		{"largest unknown", field(3, strings.Repeat("x", maximum)), "", "", ""},
-		{"unknown mandatory", field(0x8000, ""), "unknown mandatory field 0x8000", "", ""},
-		{"out of order", field(2, "config") + field(1, "a:1"), "field 0x0001 out of order after 0x0002", "", ""},
-		{"duplicate", field(1, "a:1") + field(1, "a:1"), "field 0x0001 out of order", "", ""},
-		{"empty address", field(1, ""), "field 0x0001 is empty", "", ""},
-		{"address too long", field(1, strings.Repeat("x", 513)), "invalid address of 513 bytes", "", ""},
-		{"binary address", field(1, "\xff"), "UTF-8", "", ""},
-		{"binary bootstrap", field(2, "\xff\x00"), "", "", "\xff\x00"},
-		{"empty bootstrap", field(2, ""), "field 0x0002 is empty", "", ""},
-		{"bootstrap too long", field(2, long+"x"), "Bootstrap size 2049 exceeds limit 2048", "", ""},
-		{"truncated value", field(3, "later")[:8], "want 5 bytes, got 4", "", ""},
-		{"truncated header", field(3, "") + "\x00\x04\x00", "3 trailing bytes", "", ""},
-		{"hello too long", field(3, strings.Repeat("x", maximum+1)), "exceeds limit 4096", "", ""},
+		{"none", "", "", ""},
+		{"unknown", field(1, "a:1") + field(3, "later"), "", "a:1"},
+		{"several unknown", field(3, "") + field(0x7fff, "later"), "", ""},
+		{"largest unknown", field(3, strings.Repeat("x", maximum)), "", ""},
+		{"unknown mandatory", field(0x8000, ""), "unknown mandatory field 0x8000", ""},
+		{"out of order", field(2, "config") + field(1, "a:1"), "field 0x0001 out of order after 0x0002", ""},
+		{"duplicate", field(1, "a:1") + field(1, "a:1"), "field 0x0001 out of order", ""},
+		{"empty address", field(1, ""), "field 0x0001 is empty", ""},
+		{"address too long", field(1, strings.Repeat("x", 513)), "invalid address of 513 bytes", ""},
+		{"binary address", field(1, "\xff"), "UTF-8", ""},
+		{"reserved", field(2, "\xff\x00"), "", ""},
+		{"truncated value", field(3, "later")[:8], "want 5 bytes, got 4", ""},
+		{"truncated header", field(3, "") + "\x00\x04\x00", "3 trailing bytes", ""},
+		{"hello too long", field(3, strings.Repeat("x", maximum+1)), "exceeds limit 4096", ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			want := goldenHello()
-			want.Bootstrap = ""
 			wire := append(transport.AppendHello(nil, want, ""), c.fields...)
 			h, from, err := transport.ParseHello(wire)
 			if c.wantErr != "" {
@@ -120,7 +112,6 @@ func TestHello_Fields(t *testing.T) {
 				return
 			}
 			require.NoError(t, err)
-			want.Bootstrap = c.bootstrap
 			require.Equal(t, want, h)
 			require.Equal(t, c.from, from)
 		})

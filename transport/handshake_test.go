@@ -131,7 +131,6 @@ func TestHandshake_SetsRemoteAddr(t *testing.T) {
 func TestHandshake_ClientRejectsWrongCluster(t *testing.T) {
 	other := hello(2)
 	other.ClusterID[0]++
-	other.Bootstrap = "eight groups"
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer listener.Close()

@@ -3,7 +3,6 @@ package transport_test
 import (
 	"context"
 	"errors"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -29,13 +28,12 @@ func TestMemory_HandshakeConformance(t *testing.T) {
 }
 
 func TestJoin_InvalidEndpoint(t *testing.T) {
-	self := transport.Hello{Bootstrap: strings.Repeat("x", transport.MaxBootstrapBytes+1)}
-	view, err := newMemory(t, 1).Join(transport.Endpoint{Self: self})
+	view, err := newMemory(t, 1).Join(transport.Endpoint{})
 	require.Nil(t, view)
 	require.ErrorIs(t, err, transport.ErrInvalid)
 	for _, wantErr := range []string{
 		"Self: ClusterID is zero", "Node is zero", "Directory is zero", "Incarnation is zero", "BootID is zero",
-		"Protocol range 0 to 0", "Bootstrap size 2049 exceeds limit 2048",
+		"Protocol range 0 to 0",
 	} {
 		require.ErrorContains(t, err, wantErr)
 	}

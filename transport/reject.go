@@ -74,7 +74,7 @@ func (e *RejectedError) Error() string {
 	if e.ByPeer {
 		name = "rejected by " + e.Peer.String()
 	}
-	return fmt.Sprintf("transport: %s: %s (%s)", name, e.Reason, e.Code)
+	return fmt.Sprintf("transport: %s: %s (%s)", name, e.Reason, min(e.Code, CodeAdmit))
 }
 
 // Unwrap returns ErrRejected and the cause, if any.

@@ -70,6 +70,7 @@ func TestRejectedError(t *testing.T) {
 		Peer: transport.Peer{Hello: hello(2), Address: "b:7400"}, Code: transport.CodeAdmit, Reason: cause.Error(), Err: cause,
 	}
 	require.EqualError(t, ours, `transport: rejected node 2 at "b:7400": duplicate node (admit)`)
+	require.ErrorContains(t, &transport.RejectedError{Code: transport.CodeAdmit + 1}, "(admit)")
 	require.ErrorIs(t, ours, transport.ErrRejected)
 	require.ErrorIs(t, ours, cause)
 	require.NotErrorIs(t, ours, transport.ErrUnreachable)

@@ -62,6 +62,8 @@ func (id Identity) String() string {
 	return fmt.Sprintf("node %d", id.Node)
 }
 
+const maxIdentityClusterBytes = 2048
+
 func (id Identity) check() error {
 	switch {
 	case (id.Node == 0) == (id.Client == ""):
@@ -70,8 +72,8 @@ func (id Identity) check() error {
 		return errors.New("only a client can be an administrator")
 	case id.Client != printable(id.Client):
 		return fmt.Errorf("client name must be at most %d bytes of printable UTF-8", MaxReasonBytes)
-	case len(id.Cluster) > MaxBootstrapBytes:
-		return fmt.Errorf("cluster name size %d exceeds limit %d", len(id.Cluster), MaxBootstrapBytes)
+	case len(id.Cluster) > maxIdentityClusterBytes:
+		return fmt.Errorf("cluster name size %d exceeds limit %d", len(id.Cluster), maxIdentityClusterBytes)
 	}
 	return nil
 }

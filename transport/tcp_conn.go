@@ -230,7 +230,9 @@ func (r *receiver) run() {
 			return
 		}
 		if err := ln.handler.Receive(s.peer, s.kind, frame); err != nil {
-			ln.network.warn("receive", "closing connection after handler error", "listener", ln.addr, "peer", s.peer, "kind", s.kind, "err", err)
+			if !errors.Is(err, ErrClosed) {
+				ln.network.warn("receive", "closing connection after handler error", "listener", ln.addr, "peer", s.peer, "kind", s.kind, "err", err)
+			}
 			return
 		}
 	}

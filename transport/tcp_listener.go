@@ -274,8 +274,13 @@ func (ln *tcpListener) reportFailure(s *socket, v *pendingConn, err error) {
 	t := ln.network
 	var rejected *RejectedError
 	if errors.As(err, &rejected) {
-		t.warn(fmt.Sprint("rejected ", s.kind == kindStream, rejected.ByPeer, min(rejected.Code, CodeAdmit)), "connection rejected",
-			"listener", ln.addr, "peer", rejected.Peer, "byPeer", rejected.ByPeer, "code", rejected.Code, "reason", rejected.Reason)
+		args := []any{"listener", ln.addr, "peer", rejected.Peer, "byPeer", rejected.ByPeer, "reason", rejected.Reason}
+		if rejected.Code >= CodeAdmit {
+			// Only the application can tell whether its rejection is routine.
+			t.cfg.Logger.Debug("transport: peer not admitted", args...)
+		} else {
+			t.warn(fmt.Sprint("rejected ", s.kind == kindStream, rejected.ByPeer, rejected.Code), "connection rejected", append(args, "code", rejected.Code.String())...)
+		}
 		if s.kind != kindStream {
 			t.cfg.OnReject(rejected)
 		}

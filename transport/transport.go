@@ -43,7 +43,8 @@ type Handler interface {
 	// sender as of the handshake.
 	//
 	// Returning an error breaks the connection and discards its remaining frames.
-	// The sender sees ErrBroken, not the returned error.
+	// The sender sees ErrBroken, not the returned error. TCP logs the error unless
+	// it wraps ErrClosed.
 	Receive(from Peer, kind Kind, frame []byte) error
 }
 

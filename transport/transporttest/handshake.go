@@ -196,15 +196,11 @@ func requireServerRejects(t *testing.T, p *endpointPair, server, client *testEnd
 
 func testClusterMismatch(t *testing.T, f handshakeFixture) {
 	server, client := newEndpoint(1), newEndpoint(2)
-	server.Self.Bootstrap, client.Self.Bootstrap = "three groups", "eight groups\x00\xff"
 	client.Self.ClusterID[0]++
 	p := f.setup(t, server, client)
 	requireServerRejects(t, p, server, client, transport.CodeCluster,
 		"cluster ID mismatch: node 2 has 0202030000000000, node 1 has 0102030000000000")
 	require.Empty(t, server.admits)
-	clientErr, serverErr := p.rejected(t, server)
-	require.Equal(t, "three groups", clientErr.Peer.Bootstrap)
-	require.Equal(t, "eight groups\x00\xff", serverErr.Peer.Bootstrap)
 }
 
 func testVersionMismatch(t *testing.T, f handshakeFixture) {

@@ -101,7 +101,6 @@ func Hello(node uint64) transport.Hello {
 	return transport.Hello{
 		ClusterID: [32]byte{1, 2, 3}, Node: node,
 		Directory: [16]byte{1, byte(node)}, Incarnation: 1, BootID: [16]byte{2, byte(node)},
-		Protocol:  transport.Versions{Lowest: 1, Highest: 1},
-		Bootstrap: "under test",
+		Protocol: transport.Versions{Lowest: 1, Highest: 1},
 	}
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/hostport"
 	"github.com/palisade-go/palisade/coordinator/internal/identity"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
@@ -54,12 +55,27 @@ func (g *Gate) receive(stream transport.Stream) (m message, err error) {
 	if err == nil {
 		err = json.Unmarshal(frame, &m)
 	}
+	if err == nil {
+		err = m.check()
+	}
 	if err == nil && m.Catalog != nil {
-		if err = m.Catalog.Check(); err == nil {
-			g.cfg.OnCatalog(m.Catalog)
-		}
+		g.cfg.OnCatalog(m.Catalog)
 	}
 	return m, err
+}
+
+// check validates the fields that may end up in the catalog or the identity file.
+func (m message) check() error {
+	if _, err := hostport.ParsePeer(m.Report.Address); err != nil {
+		return fmt.Errorf("malformed report: address: %w", err)
+	}
+	if !identity.ValidDirectory(m.Report.Directory) || m.Start.Incarnation == 0 {
+		return errors.New("malformed report: invalid directory ID or incarnation")
+	}
+	if m.Catalog != nil {
+		return m.Catalog.Check()
+	}
+	return nil
 }
 
 // catalogFor returns this node's catalog unless the peer already has it.
@@ -110,7 +126,8 @@ type peer struct {
 	address    string          // where the peer last responded
 	advertised string          // address in the peer's last request
 	redial     bool            // the right directory is at the advertised address
-	report     *catalog.Report // nil if the last exchange failed
+	response   *catalog.Report // nil if the last exchange failed
+	report     *catalog.Report // like response, but nil if the peer is in another cluster
 	err        error           // why the peer cannot take part in Raft
 	failing    time.Time       // when err became non-nil
 	logged     string          // the failure that was last logged
@@ -133,7 +150,7 @@ func (g *Gate) Publish(self catalog.Report) {
 		}
 	}
 	for node, address := range addresses {
-		if node != g.node && g.peers[node] == nil {
+		if node != g.node && address != "" && g.peers[node] == nil {
 			ctx, cancel := context.WithCancel(g.ctx)
 			p := &peer{node: node, address: address, cancel: cancel, wakeup: make(chan struct{}, 1)}
 			g.peers[node] = p
@@ -148,13 +165,18 @@ func (g *Gate) Publish(self catalog.Report) {
 // wantedPeers returns the nodes to contact, with the first address to try.
 func (g *Gate) wantedPeers() map[catalog.NodeID]string {
 	s, addresses := g.cfg.Identity.State(), map[catalog.NodeID]string{}
-	if !s.Bound {
-		maps.Copy(addresses, g.cfg.Addresses)
-	}
+	failing := 0
 	if s.Catalog != nil {
 		for _, m := range s.Catalog.Members {
 			addresses[m.ID] = cmp.Or(g.cfg.Addresses[m.ID], m.Address)
+			if p := g.peers[m.ID]; p != nil && p.err != nil {
+				failing++
+			}
 		}
+	}
+	// If no member responds, all may have been removed while this node was down.
+	if !s.Bound || failing > 0 && failing >= len(addresses)-1 {
+		maps.Copy(addresses, g.cfg.Addresses)
 	}
 	return addresses
 }
@@ -173,11 +195,11 @@ func (g *Gate) observeRequest(node catalog.NodeID, theirs catalog.Report) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	p := g.peers[node]
-	if p == nil || reflect.DeepEqual(p.report, &theirs) {
+	if p == nil || reflect.DeepEqual(p.response, &theirs) {
 		return
 	}
-	if p.report == nil || g.rank(node, theirs) > g.rank(node, *p.report) {
-		p.advertised, p.redial = theirs.Address, p.report != nil
+	if p.response == nil || g.rank(node, theirs) > g.rank(node, *p.response) {
+		p.advertised, p.redial = theirs.Address, p.response != nil
 	}
 	wait.Notify(p.wakeup)
 }
@@ -345,7 +367,7 @@ func (g *Gate) handleResponse(p *peer, address string, m message) error {
 	if m.Code != 0 {
 		r := &transport.RejectedError{ByPeer: true, Code: m.Code, Reason: m.Reason}
 		err := about(node, address, r)
-		if isPermanent(r.Code) {
+		if isPermanent(r.Code) && g.cfg.Identity.State().Catalog.Admits(p.node, m.Report.Directory) {
 			g.Stop()
 			g.cfg.OnRejected(r)
 		}
@@ -355,7 +377,7 @@ func (g *Gate) handleResponse(p *peer, address string, m message) error {
 	self := g.self
 	g.mu.RUnlock()
 	if r := checkCluster(self, m.Report); r != nil {
-		g.record(p, "", nil, about(node, address, r))
+		g.record(p, "", &m.Report, about(node, address, r))
 	} else {
 		g.record(p, address, &m.Report, about(node, address, g.checkDirectory(p.node, m.Report)))
 	}
@@ -372,6 +394,9 @@ func checkCluster(ours, theirs catalog.Report) *transport.RejectedError {
 			ours.Epoch, theirs.Epoch, cmp.Or(ours.Cluster, theirs.Cluster))
 	case ours.Bootstrap != nil && theirs.Bootstrap != nil:
 		if diff := ours.Bootstrap.Diff(*theirs.Bootstrap); diff != "" {
+			if ours.Epoch != theirs.Epoch { // a migration raises it without a change to the configuration
+				diff += fmt.Sprintf("; set Config.Epoch to %d", max(ours.Epoch, theirs.Epoch))
+			}
 			return reject(transport.CodeCluster, "%s", diff)
 		}
 	}
@@ -388,21 +413,26 @@ func (g *Gate) checkDirectory(node catalog.NodeID, theirs catalog.Report) *trans
 	return reject(CodeDirectory, "node %d does not have its data directory: %s", node, catalog.ReplaceAdvice(node))
 }
 
-// record stores the result of an exchange. An empty address leaves it unchanged.
-func (g *Gate) record(p *peer, address string, report *catalog.Report, err error) {
+// record stores the result of an exchange. The address is empty unless the response came
+// from a node that can be in this cluster.
+func (g *Gate) record(p *peer, address string, response *catalog.Report, err error) {
+	report := response
+	if address == "" {
+		report = nil
+	}
 	var rejected *transport.RejectedError
 	if errors.As(err, &rejected) {
 		err = g.cfg.Explain(rejected)
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if address = cmp.Or(address, p.address); address != p.address || !reflect.DeepEqual(report, p.report) {
+	if address = cmp.Or(address, p.address); address != p.address || (err == nil) != (p.err == nil) || !reflect.DeepEqual(report, p.report) {
 		g.cfg.OnChange()
 	}
 	if p.err == nil {
 		p.failing = time.Now()
 	}
-	p.address, p.report, p.err, p.finished = address, report, err, p.started
+	p.address, p.response, p.report, p.err, p.finished = address, response, report, err, p.started
 	p.exchanged.Broadcast()
 
 	switch log := g.cfg.Logger; {

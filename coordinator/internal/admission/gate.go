@@ -2,7 +2,6 @@ package admission
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -43,7 +42,7 @@ func isPermanent(code transport.Code) bool {
 type Config struct {
 	Identity *identity.Identity
 	// Addresses override those in the catalog. They are also the seeds of a node that is
-	// not a member.
+	// not a member or cannot reach any.
 	Addresses map[catalog.NodeID]string
 	// Dial opens a stream that the peer passes to Gate.Serve.
 	Dial func(ctx context.Context, address string) (transport.Stream, error)
@@ -145,9 +144,11 @@ func reject(code transport.Code, format string, args ...any) *transport.Rejected
 	return &transport.RejectedError{Code: code, Reason: err.Error(), Err: err}
 }
 
+// These errors are routine. They wrap ErrClosed so that the transport does not log them.
 var (
-	errStopped    = errors.New("admission: node stopped")
-	errNotStarted = errors.New("admission: Raft is not running")
+	errStopped    = fmt.Errorf("%w: node stopped", transport.ErrClosed)
+	errNotStarted = fmt.Errorf("%w: Raft is not running", transport.ErrClosed)
+	errOldStart   = fmt.Errorf("%w: peer has restarted or was removed", transport.ErrClosed)
 )
 
 // Receive implements transport.Handler for the node's listener.
@@ -158,8 +159,11 @@ func (g *Gate) Receive(from transport.Peer, kind transport.Kind, frame []byte) e
 	case g.ctx.Err() != nil:
 		return errStopped
 	case s.Peers[identity.DirectoryID(from.Directory)].BootID != from.BootID:
-		return fmt.Errorf("admission: %s has restarted or was removed", from)
+		return errOldStart
 	case g.raft == nil || s.Started == 0: // a replica must not vote before its start is on record
+		if kind == transport.KindRaft {
+			return nil // Raft resends messages sooner than it redials
+		}
 		return errNotStarted
 	}
 	return g.raft.Receive(from, kind, frame)

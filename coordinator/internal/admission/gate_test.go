@@ -1,215 +1,300 @@
 package admission
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"path/filepath"
-	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
-	"github.com/stretchr/testify/assert"
+	"github.com/google/uuid"
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/identity"
+	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/transport"
 )
 
-// copyOf copies a directory that is not in use.
-func copyOf(t *testing.T, dir string) string {
-	t.Helper()
-	to := t.TempDir()
-	require.NoError(t, os.CopyFS(to, os.DirFS(dir)))
-	return to
+func TestMain(m *testing.M) {
+	testutil.UseMemoryTempDir()
+	m.Run()
+}
+
+const probeInterval = 10 * time.Second
+
+// cluster holds the directories of three members, which are not running.
+type cluster struct {
+	t       *testing.T
+	network *transport.Memory
+	catalog *catalog.Catalog
+	dirs    map[catalog.NodeID]string
+}
+
+func address(id catalog.NodeID) string { return fmt.Sprintf("node-%d:1", id) }
+
+// withCluster runs test with a fake clock.
+func withCluster(t *testing.T, test func(*testing.T, *cluster)) {
+	synctest.Test(t, func(t *testing.T) {
+		cl := &cluster{t: t, network: transport.NewMemory(1), dirs: map[catalog.NodeID]string{}}
+		t.Cleanup(func() { require.NoError(t, cl.network.Close()) })
+		b := catalog.Bootstrap{Members: []catalog.NodeID{1, 2, 3}, Groups: 1, Settings: catalog.Settings{MaxTTL: time.Minute}}
+		reports := catalog.Reports{}
+		for _, node := range b.Members {
+			id, err := identity.Open(t.TempDir(), "test", node, b)
+			require.NoError(t, err)
+			require.NoError(t, id.Close())
+			cl.dirs[node], reports[node] = id.Dir, catalog.Report{Address: address(node), Directory: id.State().Directory, Bootstrap: &b}
+		}
+		var err error
+		cl.catalog, err = b.Propose(reports)
+		require.NoError(t, err)
+		cl.catalog.Version = 1
+		test(t, cl)
+	})
+}
+
+// node is one start of a member.
+type node struct {
+	*Gate
+	t           *testing.T
+	id          *identity.Identity
+	raftNetwork transport.Network
+	frames      inbox
+	offered     atomic.Pointer[catalog.Catalog]
+	rejected    atomic.Pointer[transport.RejectedError]
+	requests    atomic.Int64
+	log         testutil.Buffer
+	stop        func()
+}
+
+type inbox chan string
+
+func (in inbox) Receive(_ transport.Peer, _ transport.Kind, frame []byte) error {
+	in <- string(frame)
+	return nil
+}
+
+type countingStream struct {
+	transport.Stream
+	sent *atomic.Int64
+}
+
+func (s countingStream) Send(frame []byte) error {
+	s.sent.Add(1)
+	return s.Stream.Send(frame)
+}
+
+func (cl *cluster) start(id catalog.NodeID) *node { return cl.startAt(id, cl.dirs[id], address(id)) }
+
+// startAt starts a node with cl.catalog and waits for its first exchanges.
+func (cl *cluster) startAt(id catalog.NodeID, dir, at string) *node {
+	t, c := cl.t, cl.catalog
+	n := &node{t: t, frames: make(inbox, 10)}
+	var err error
+	n.id, err = identity.Open(dir, "test", id, catalog.Bootstrap{})
+	require.NoError(t, err)
+	n.update(func(s *identity.State) {
+		s.SetCatalog(c)
+		s.Started = 1
+	})
+	s, dialer := n.id.State(), cl.network.Dialer(transport.Identity{Node: uint64(id)}, at)
+	report := catalog.Report{Address: at, Directory: s.Directory, Bound: s.Bound, Cluster: c.ID, Version: c.Version}
+	n.Gate = New(Config{
+		Identity:  n.id,
+		Addresses: map[catalog.NodeID]string{1: address(1), 2: address(2), 3: address(3)},
+		Dial: func(ctx context.Context, to string) (transport.Stream, error) {
+			stream, err := dialer.DialStream(ctx, to)
+			return countingStream{stream, &n.requests}, err
+		},
+		RetryInterval: time.Second / 4, ProbeInterval: probeInterval,
+		OnCatalog: n.offered.Store, OnChange: func() {}, OnRejected: n.rejected.Store,
+		Explain: func(r *transport.RejectedError) error { return r },
+		Logger:  slog.New(slog.NewTextHandler(&n.log, nil)),
+	}, report)
+	inner, err := cl.network.Join(transport.Endpoint{Self: n.hello(), Admit: n.Admit, Serve: n.Serve})
+	require.NoError(t, err)
+	listener, err := inner.Listen(at, n.Gate)
+	require.NoError(t, err)
+	n.raftNetwork = n.Network(inner)
+	_, err = n.raftNetwork.Listen(at, n.frames)
+	require.NoError(t, err)
+	n.stop = sync.OnceFunc(func() {
+		require.NoError(t, listener.Close())
+		n.Close()
+		require.NoError(t, n.id.Close())
+		settle()
+	})
+	t.Cleanup(n.stop)
+	n.Publish(report)
+	settle()
+	return n
+}
+
+// settle waits long enough for exchanges and retries, but not for a periodic probe.
+func settle() {
+	time.Sleep(time.Second)
+	synctest.Wait()
+}
+
+func (cl *cluster) copyDir(id catalog.NodeID) string {
+	dir := cl.t.TempDir()
+	require.NoError(cl.t, os.CopyFS(dir, os.DirFS(cl.dirs[id])))
+	return dir
+}
+
+// changeCatalog changes the catalog of the nodes that start later.
+func (cl *cluster) changeCatalog(change func(*catalog.Catalog)) {
+	c, err := catalog.Decode(cl.catalog.Encode())
+	require.NoError(cl.t, err)
+	change(c)
+	cl.catalog = c
+}
+
+func (n *node) update(change func(*identity.State)) {
+	require.NoError(n.t, n.id.Update(func(s *identity.State) bool {
+		change(s)
+		return true
+	}))
+}
+
+func (n *node) hello() transport.Hello {
+	return transport.Hello{
+		ClusterID: [32]byte{1}, Node: uint64(n.node), Directory: n.id.State().RawDirectory(),
+		Incarnation: n.id.Incarnation, BootID: n.id.BootID, Protocol: transport.Versions{Lowest: 1, Highest: 1},
+	}
+}
+
+func (n *node) dialRaft(to catalog.NodeID) (transport.Conn, error) {
+	return n.raftNetwork.Dial(n.t.Context(), address(n.node), address(to), transport.KindRaft)
+}
+
+// receives reports whether a frame that is sent on conn reaches n's Raft node.
+func (n *node) receives(conn transport.Conn) bool {
+	_ = conn.Send([]byte("vote"))
+	settle()
+	return len(n.frames) > 0 && <-n.frames == "vote"
+}
+
+// codeOf returns the code of a rejection, or 0.
+func codeOf(err error) transport.Code {
+	var rejected *transport.RejectedError
+	if errors.As(err, &rejected) && rejected != nil {
+		return rejected.Code
+	}
+	return 0
 }
 
 func TestGate_Admit(t *testing.T) {
-	cl := newCluster(t)
-	n := cl.open(1, t.TempDir())
-	defer n.closeIdentity()
-	peer := func(node uint64, change func(*transport.Peer)) transport.Peer {
-		p := transport.Peer{Accepted: true, Hello: transport.Hello{
-			Node: node, Directory: [16]byte{byte(node)}, Incarnation: 5, BootID: [16]byte{9},
-		}}
-		change(&p)
-		return p
-	}
-	same := func(*transport.Peer) {}
-	for _, c := range []struct {
-		name   string
-		peer   transport.Peer
-		code   transport.Code // 0 if accepted
-		reason string
-	}{
-		{"new peer", peer(2, same), 0, ""},
-		{"same incarnation", peer(2, same), 0, ""},
-		{"next incarnation", peer(2, func(p *transport.Peer) { p.Incarnation, p.BootID = 6, [16]byte{10} }), 0, ""},
-		{"older incarnation", peer(2, same), CodeStaleDataDir, "incarnation 5 is older than 6"},
-		{"other boot ID", peer(2, func(p *transport.Peer) { p.Incarnation = 6 }), CodeDuplicateNode, "used by another process"},
-		{"other directory", peer(2, func(p *transport.Peer) { p.Directory, p.Incarnation = [16]byte{77}, 1 }), CodeDirectory,
-			"from 02000000000000000000000000000000 to 4d000000000000000000000000000000"},
-		{"not a member", peer(9, same), CodeUnknownPeer, "node 9 is not a member"},
-		{"own node ID", peer(1, same), CodeAddress, "different data directory"},
-		{"own directory", peer(1, func(p *transport.Peer) { p.Directory = n.identity.Directory }), CodeDuplicateNode,
-			"copy of the same data directory"},
-		{"wrong node at address", peer(2, func(p *transport.Peer) {
-			p.Incarnation, p.BootID, p.Accepted, p.Address = 6, [16]byte{10}, false, address(3)
-		}), CodeAddress, "address node-3:1 of node 3 leads to node 2"},
-		{"own node ID at address", peer(1, func(p *transport.Peer) { p.Accepted, p.Address = false, address(3) }), CodeAddress,
-			"leads to node 1"},
-		{"expected node at address", peer(3, func(p *transport.Peer) { p.Accepted, p.Address = false, address(3) }), 0, ""},
-		{"inbound from a new address", peer(3, func(p *transport.Peer) { p.Address = "moved:1" }), 0, ""},
-	} {
-		err := n.gate.admit(c.peer)
-		if c.code == 0 {
-			require.NoError(t, err, c.name)
-			continue
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		one, two := cl.start(1), cl.start(2)
+		two.stop()
+		one.stop()
+		one = cl.start(1) // the record of node 2 must be durable
+		for _, tc := range []struct {
+			name   string
+			change func(*transport.Hello)
+			want   transport.Code
+		}{
+			{"older incarnation", func(h *transport.Hello) { h.Incarnation-- }, CodeStaleDataDir},
+			{"other boot ID", func(h *transport.Hello) { h.BootID = uuid.New() }, CodeDuplicateNode},
+			{"other directory", func(h *transport.Hello) { h.Directory = uuid.New() }, CodeDirectory},
+			{"directory of another member", func(h *transport.Hello) { h.Node = 3 }, CodeDirectory},
+			{"not a member", func(h *transport.Hello) { h.Node = 9 }, CodeDirectory},
+			{"itself", func(h *transport.Hello) { *h = one.hello() }, CodeDirectory},
+			{"recorded start", func(*transport.Hello) {}, 0},
+			{"next start", func(h *transport.Hello) { h.Incarnation++ }, 0},
+			{"previous start", func(*transport.Hello) {}, CodeStaleDataDir},
+			{"record cannot be written", func(h *transport.Hello) {
+				require.NoError(t, os.Mkdir(filepath.Join(one.id.Dir, "identity.json.new"), 0o700))
+				h.Incarnation += 2
+			}, CodeStorage},
+		} {
+			hello := two.hello()
+			tc.change(&hello)
+			require.Equal(t, tc.want, codeOf(one.Admit(transport.Peer{Hello: hello})), tc.name)
 		}
-		var rejected *transport.RejectedError
-		require.ErrorAs(t, err, &rejected, c.name)
-		require.Equal(t, c.code, rejected.Code, c.name)
-		require.Contains(t, rejected.Reason, c.reason, c.name)
-	}
-	record, _ := n.identity.Peers.Lookup(2)
-	require.Equal(t, statemachine.Incarnation(6), record.Incarnation, "rejected peers must not change the record")
-}
-
-// Without a durable record, the node could accept a different directory after a
-// restart.
-func TestGate_RejectsPeerIfRecordFails(t *testing.T) {
-	cl := newCluster(t)
-	dir := t.TempDir()
-	n := cl.open(1, dir)
-	defer n.closeIdentity()
-	require.NoError(t, os.Mkdir(filepath.Join(dir, "peers.json.new"), 0o700)) // every write fails
-	err := n.gate.admit(transport.Peer{Hello: transport.Hello{Node: 2, Incarnation: 1, BootID: [16]byte{1}}})
-	var rejected *transport.RejectedError
-	require.ErrorAs(t, err, &rejected)
-	require.Equal(t, CodeStorage, rejected.Code)
-	_, known := n.identity.Peers.Lookup(2)
-	require.False(t, known)
-	require.Contains(t, n.log.String(), "cannot persist peer record")
-}
-
-func TestGate_StopsOnlyOnPermanentRejection(t *testing.T) {
-	for code, permanent := range map[transport.Code]bool{
-		CodeDirectory: true, CodeStaleDataDir: true, CodeDuplicateNode: true,
-		CodeAddress: false, CodeUnknownPeer: false, CodeStorage: false, CodeFailed: false, transport.CodeCluster: false,
-		transport.CodeCertificate: false, transport.CodeIdentity: false, transport.CodeProtocol: false,
-		transport.CodeHandshake: false, transport.CodeTooManyConns: false, transport.CodeAdmit: false,
-	} {
-		for _, byPeer := range []bool{true, false} {
-			n := newCluster(t).open(1, t.TempDir())
-			for range 2 {
-				peer := transport.Peer{Hello: transport.Hello{Node: 2}, Address: address(2)}
-				n.gate.recordDial(address(2), &transport.RejectedError{Peer: peer, Code: code, ByPeer: byPeer})
-			}
-			n.closeIdentity()
-			require.Equal(t, permanent && byPeer, len(n.failed) == 1, "%v, by the peer: %v", code, byPeer)
-			require.LessOrEqual(t, len(n.failed), 1, "at most once")
-		}
-	}
-}
-
-func TestGate_IgnoresRejectionByUntrustedPeer(t *testing.T) {
-	n := newCluster(t).open(1, t.TempDir())
-	defer n.closeIdentity()
-	record := transport.Hello{Node: 2, Directory: [16]byte{2}, Incarnation: 5, BootID: [16]byte{5}}
-	require.NoError(t, n.gate.admit(transport.Peer{Hello: record, Accepted: true}))
-	rejectBy := func(change func(*transport.Peer)) {
-		peer := transport.Peer{Hello: record, Address: address(2)}
-		change(&peer)
-		n.gate.recordDial(address(2), &transport.RejectedError{Peer: peer, Code: CodeDirectory, ByPeer: true})
-	}
-	rejectBy(func(p *transport.Peer) { p.Node = 3 })
-	rejectBy(func(p *transport.Peer) { p.Hello = transport.Hello{} })
-	rejectBy(func(p *transport.Peer) { p.Directory = [16]byte{77} })
-	rejectBy(func(p *transport.Peer) { p.Incarnation = 4 })
-	rejectBy(func(p *transport.Peer) { p.BootID = [16]byte{77} })
-	require.Empty(t, n.failed)
-	rejectBy(func(*transport.Peer) {})
-	require.Len(t, n.failed, 1)
-}
-
-func TestGate_PeerStates(t *testing.T) {
-	n := newCluster(t).open(1, t.TempDir())
-	defer n.closeIdentity()
-	require.Equal(t, []PeerState{{Node: 2}, {Node: 3}}, n.gate.PeerStates())
-	require.False(t, n.gate.Unreachable(3), "not dialed yet")
-	errDial := errors.New("gone")
-	n.gate.recordDial(address(3), errDial)
-	n.gate.recordDial(address(2), nil)
-	n.gate.recordDial("elsewhere:1", errDial)
-	require.Equal(t, []PeerState{{Node: 2, Accepted: true}, {Node: 3, Err: errDial}}, n.gate.PeerStates())
-	require.True(t, n.gate.Unreachable(3))
-	require.False(t, n.gate.Unreachable(2))
-	rejected := &transport.RejectedError{Code: CodeAddress, Reason: "wrong address"}
-	n.gate.recordDial(address(2), rejected)
-	n.gate.recordDial(address(2), rejected)
-	require.Equal(t, PeerState{Node: 2, Err: rejected}, n.gate.PeerStates()[0])
-	n.gate.recordDial(address(2), nil)
-	require.Equal(t, PeerState{Node: 2, Accepted: true}, n.gate.PeerStates()[0])
-	log := n.log.String()
-	require.Equal(t, 1, strings.Count(log, "peer handshake rejected"), "%s", log)
-	require.Contains(t, log, "explained: wrong address")
-	require.Equal(t, 1, strings.Count(log, "peer connection restored"), "%s", log)
-}
-
-func TestGate_LogsUnreachablePeerOnce(t *testing.T) {
-	n := newCluster(t).open(1, t.TempDir())
-	defer n.closeIdentity()
-	require.NoError(t, n.gate.admit(transport.Peer{Accepted: true, Address: "elsewhere:7", Hello: transport.Hello{
-		Node: 2, Directory: [16]byte{2}, Incarnation: 1, BootID: [16]byte{2},
-	}}))
-	errDial := errors.New("connection refused")
-	n.gate.recordDial(address(2), errDial)
-	n.gate.recordDial(address(2), errDial)
-	require.NotContains(t, n.log.String(), "peer unreachable")
-	n.gate.peers[2].since = time.Now().Add(-unreachableLogDelay)
-	n.gate.recordDial(address(2), errDial)
-	n.gate.recordDial(address(2), errDial)
-	log := n.log.String()
-	require.Equal(t, 1, strings.Count(log, "peer unreachable"), "%s", log)
-	require.Contains(t, log, "connection refused (peer advertises address elsewhere:7)")
-	require.ErrorIs(t, n.gate.PeerStates()[0].Err, errDial)
-	require.ErrorContains(t, n.gate.PeerStates()[0].Err, "elsewhere:7")
-	n.gate.recordDial(address(2), nil)
-	require.Equal(t, 1, strings.Count(n.log.String(), "peer connection restored"))
-}
-
-// Regression test for a data race. It needs the race detector.
-func TestGate_HandshakeDuringFailedDial(t *testing.T) {
-	n := newCluster(t).open(1, t.TempDir())
-	defer n.closeIdentity()
-	errDial := errors.New("connection refused")
-	var wg sync.WaitGroup
-	wg.Go(func() {
-		for range 100 {
-			assert.NoError(t, n.gate.admit(transport.Peer{Accepted: true, Address: "elsewhere:7", Hello: transport.Hello{
-				Node: 2, Directory: [16]byte{2}, Incarnation: 1, BootID: [16]byte{2},
-			}}))
-		}
+		require.Contains(t, one.log.String(), "cannot persist peer record")
 	})
-	for range 100 {
-		n.gate.recordDial(address(2), errDial)
-		n.gate.mu.Lock()
-		n.gate.peers[2].since = time.Now().Add(-unreachableLogDelay)
-		n.gate.mu.Unlock()
-		n.gate.recordDial(address(2), errDial)
-		n.gate.recordDial(address(2), nil)
-	}
-	wg.Wait()
 }
 
-func TestGate_IgnoresCanceledDial(t *testing.T) {
-	n := newCluster(t).open(1, t.TempDir())
-	defer n.closeIdentity()
-	n.gate.recordDial(address(2), nil)
-	n.gate.recordDial(address(2), fmt.Errorf("dial: %w", context.Canceled))
-	require.Equal(t, PeerState{Node: 2, Accepted: true}, n.gate.PeerStates()[0])
-	n.gate.recordDial(address(2), context.DeadlineExceeded)
-	require.Equal(t, PeerState{Node: 2, Err: context.DeadlineExceeded}, n.gate.PeerStates()[0])
+func TestGate_DropsFrames(t *testing.T) {
+	for name, change := range map[string]func(*identity.State){
+		"before the start marker": func(s *identity.State) { s.Started = 0 },
+		"of an earlier start": func(s *identity.State) {
+			s.SetPeer(s.Catalog.Members[0].Directory, identity.Start{Incarnation: 9, BootID: uuid.New()})
+		},
+		"of a removed member": func(s *identity.State) { s.SetCatalog(&catalog.Catalog{Members: s.Catalog.Members[1:]}) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, func(t *testing.T, cl *cluster) {
+				one, two := cl.start(1), cl.start(2)
+				conn, err := one.dialRaft(2)
+				require.NoError(t, err)
+				require.True(t, two.receives(conn))
+				two.update(change)
+				require.False(t, two.receives(conn))
+				require.ErrorIs(t, two.Receive(transport.Peer{Hello: one.hello()}, transport.KindSnapshot, nil), transport.ErrClosed)
+			})
+		})
+	}
+}
+
+// Only node 2 can tell that node 1 runs from a copy. Once rejected, node 1 must also
+// stop communicating with node 3.
+func TestGate_RejectedCopyStopsAllTraffic(t *testing.T) {
+	for starts, want := range map[int]transport.Code{1: CodeDuplicateNode, 2: CodeStaleDataDir} {
+		withCluster(t, func(t *testing.T, cl *cluster) {
+			two, backup := cl.start(2), cl.copyDir(1)
+			for range starts {
+				cl.start(1).stop()
+			}
+			cl.network.Isolate(address(2))
+			one, three := cl.startAt(1, backup, address(1)), cl.start(3)
+			out, err := one.dialRaft(3)
+			require.NoError(t, err)
+			in, err := three.dialRaft(1)
+			require.NoError(t, err)
+			require.True(t, three.receives(out) && one.receives(in))
+
+			cl.network.HealAll()
+			time.Sleep(probeInterval)
+			require.Equal(t, want, codeOf(one.rejected.Load()))
+			require.False(t, three.receives(out) || one.receives(in))
+			_, err = one.dialRaft(3)
+			require.ErrorIs(t, err, errStopped)
+			_, err = three.dialRaft(1)
+			require.Equal(t, CodeFailed, codeOf(err))
+			require.Equal(t, CodeFailed, codeOf(three.Peers()[0].Err))
+			require.Nil(t, cmp.Or(two.rejected.Load(), three.rejected.Load()))
+		})
+	}
+}
+
+// A node archives its data after a permanent rejection, so only a member's current
+// directory may cause one.
+func TestGate_IgnoresRejectionByUntrustedPeer(t *testing.T) {
+	for _, wiped := range []bool{false, true} {
+		withCluster(t, func(t *testing.T, cl *cluster) {
+			one, dir := cl.start(1), cl.copyDir(2)
+			cl.start(2).stop()
+			one.stop()
+			if wiped {
+				dir = t.TempDir()
+			}
+			cl.startAt(2, dir, address(2)).update(func(s *identity.State) {
+				s.SetPeer(one.id.State().Directory, identity.Start{Incarnation: 9})
+			})
+			one = cl.start(1)
+			require.ErrorIs(t, one.Peers()[0].Err, transport.ErrRejected)
+			require.Nil(t, one.rejected.Load())
+		})
+	}
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"log/slog"
 	"math"
 	"reflect"
 	"slices"
@@ -37,10 +38,14 @@ func (h *Host) bootstrap(s identity.State) catalog.Bootstrap {
 	return b
 }
 
+// joinOnly reports whether the node must not bootstrap a cluster. Join does not apply to
+// a migration, which has not lost the epoch.
+func (h *Host) joinOnly(s identity.State) bool { return h.cfg.Join && s.Migrated == nil }
+
 // accepts reports whether c should replace the stored catalog, or supersedes it.
 func (h *Host) accepts(s identity.State, c *catalog.Catalog) bool {
 	if s.Catalog != nil {
-		return c.ID == s.Catalog.ID && c.Version > s.Catalog.Version || c.Supersedes(s.Catalog)
+		return c.ID == s.Catalog.ID && c.Version > s.Catalog.Version && len(c.Groups) == len(s.Catalog.Groups) || c.Supersedes(s.Catalog)
 	}
 	b := h.bootstrap(s)
 	return c.Epoch >= b.Epoch && c.ID != b.Recover.From && (c.Bootstrapped() || c.Admits(s.Node, s.Directory))
@@ -66,7 +71,7 @@ func (h *Host) advanceBootstrap(s identity.State) (*catalog.Catalog, error) {
 	if s.Catalog != nil {
 		return s.Catalog.Confirm(h.gate.Reports())
 	}
-	if h.cfg.Join {
+	if h.joinOnly(s) {
 		return nil, errors.New("waiting to reach a member of a running cluster")
 	}
 	b := h.bootstrap(s)
@@ -174,10 +179,23 @@ func (h *Host) catalogLoop() func() bool {
 			problem, since = err.Error(), time.Now()
 		case !since.IsZero() && time.Since(since) >= max(h.cfg.ElectionTimeout, time.Second):
 			since = time.Time{}
-			h.log.Warn("node is not an active member", "cause", err)
+			level := slog.LevelInfo // waiting is part of a normal bootstrap, join or removal
+			if failed != nil || h.needsRepair(h.id.State()) {
+				level = slog.LevelWarn
+			}
+			h.log.Log(h.ctx, level, "node is not an active member", "cause", err)
 		}
 		return failed != nil || !since.IsZero()
 	}
+}
+
+// needsRepair reports whether an inactive node waits for a recovery or for ReplaceMember.
+func (h *Host) needsRepair(s identity.State) bool {
+	if !s.Catalog.Bootstrapped() {
+		return h.cfg.Bootstrap.Recover.From != 0
+	}
+	m, _ := s.Catalog.Member(s.Node)
+	return m.Directory != "" && !m.Replacing
 }
 
 // memberErr explains why the node cannot run replicas, or returns nil.
@@ -267,7 +285,7 @@ func (h *Host) report() catalog.Report {
 	}
 	if s.Catalog == nil {
 		b := h.bootstrap(s)
-		if r.Epoch = b.Epoch; !h.cfg.Join {
+		if r.Epoch = b.Epoch; !h.joinOnly(s) {
 			r.Bootstrap, r.Retired = &b, s.Retired
 		}
 		return r

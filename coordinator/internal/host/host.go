@@ -116,7 +116,7 @@ func Open(ctx context.Context, cfg Config) (*Host, error) {
 
 	var err error
 	if h.id, err = identity.Open(cfg.Dir, cfg.Cluster, cfg.Node, cfg.Bootstrap); err != nil {
-		return nil, err
+		return nil, h.explain(err)
 	}
 	if h.id.Archive != "" {
 		h.log.Warn("archived the previous data; continuing with an empty data directory", "archive", h.id.Archive)
@@ -126,7 +126,7 @@ func Open(ctx context.Context, cfg Config) (*Host, error) {
 	}
 	h.store, err = pebblestore.Open(filepath.Join(cfg.Dir, identity.MachinesDir), pebblestore.Options{FS: cfg.Env.StoreFS, Logger: cfg.Logger})
 	if err != nil {
-		return nil, errors.Join(directoryError(cfg.Dir, err), h.id.Close())
+		return nil, errors.Join(h.explain(err), h.id.Close())
 	}
 	h.ctx, h.cancel = context.WithCancel(context.Background())
 	return h, nil
@@ -135,9 +135,9 @@ func Open(ctx context.Context, cfg Config) (*Host, error) {
 // checkState returns an error if the node cannot start with this state.
 func (h *Host) checkState(s identity.State) error {
 	switch peers := len(h.cfg.Peers); {
-	case s.Catalog == nil && h.cfg.Join && peers == 1:
+	case s.Catalog == nil && h.joinOnly(s) && peers == 1:
 		return catalog.ErrInvalid.Errorf("Join is set and the data directory is empty, so Peers must list another member")
-	case s.Catalog == nil && !h.cfg.Join && peers == 2:
+	case s.Catalog == nil && !h.joinOnly(s) && peers == 2:
 		return catalog.ErrInvalid.Errorf("Peers has 2 members: a new cluster needs 1 or at least 3; to join an existing one, set Join")
 	case s.Catalog == nil:
 		return nil
@@ -247,7 +247,7 @@ func (h *Host) fail(err error) {
 // rolled back, because the proof may be unavailable after a restart.
 func (h *Host) recordFailure(err error) error {
 	if !errors.Is(err, ErrRolledBack) {
-		return directoryError(h.cfg.Dir, err)
+		return h.explain(err)
 	}
 	err = fmt.Errorf("%w; restart this node, which discards the data, then %s", err, catalog.ReplaceAdvice(h.cfg.Node))
 	return errors.Join(err, h.id.Update(func(s *identity.State) bool {
@@ -311,6 +311,19 @@ var directoryErrors = []struct{ cause, class error }{
 	// The identity file matched, so the directory mixes files of different nodes.
 	{raftnode.ErrDeployment, identity.ErrCorrupt},
 	{raftnode.ErrIdentity, identity.ErrCorrupt},
+}
+
+// explain classifies a storage error and tells a cluster member how to repair corruption.
+// A single node gets no such advice, because it would start again with old tokens.
+func (h *Host) explain(err error) error {
+	members := len(h.cfg.Peers)
+	if h.id != nil && h.id.State().Catalog != nil {
+		members = len(h.id.State().Catalog.Members)
+	}
+	if err = directoryError(h.cfg.Dir, err); errors.Is(err, identity.ErrCorrupt) && members > 1 {
+		return fmt.Errorf("%w; empty the directory, start this node with Config.Join, then %s", err, catalog.ReplaceAdvice(h.cfg.Node))
+	}
+	return err
 }
 
 func directoryError(dir string, err error) error {

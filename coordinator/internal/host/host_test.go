@@ -1,10 +1,16 @@
 package host
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -12,28 +18,147 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/identity"
 	"github.com/palisade-go/palisade/coordinator/internal/raftnode"
+	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/statemachine/pebblestore"
 	"github.com/palisade-go/palisade/transport"
 )
 
-func TestRejectionError_ExplainsMigration(t *testing.T) {
-	h := &Host{
-		id:  &identity.Identity{Bootstrap: identity.Bootstrap{Epoch: 4}},
-		cfg: Config{WrapRejection: func(r *transport.RejectedError) error { return r }},
+func TestMain(m *testing.M) {
+	testutil.UseMemoryTempDir()
+	m.Run()
+}
+
+type nodeID = statemachine.NodeID
+
+const election = time.Second
+
+// cluster runs Hosts with one group.
+type cluster struct {
+	t       *testing.T
+	root    string
+	network *transport.Memory
+	nodes   map[nodeID]*testNode // those that are running
+	peers   []nodeID             // other nodes always set Join
+	join    bool
+}
+
+// withCluster runs test with a fake clock, which also detects leaked goroutines.
+func withCluster(t *testing.T, test func(*testing.T, *cluster)) {
+	synctest.Test(t, func(t *testing.T) {
+		cl := &cluster{t: t, root: t.TempDir(), network: transport.NewMemory(1), nodes: map[nodeID]*testNode{}, peers: []nodeID{1, 2, 3}}
+		defer cl.network.Close()
+		defer func() { cl.stop(slices.Collect(maps.Keys(cl.nodes))...) }()
+		test(t, cl)
+	})
+}
+
+// testNode is a Host and its backend.Listener.
+type testNode struct {
+	*Host
+	failed atomic.Pointer[error]
+}
+
+func (*testNode) SetCluster(backend.Cluster)             {}
+func (*testNode) Sink(statemachine.GroupID) backend.Sink { return discardSink{} }
+func (n *testNode) Fail(err error)                       { n.failed.Store(&err) }
+func (n *testNode) failure() error                       { return *cmp.Or(n.failed.Load(), new(error)) }
+
+func address(id nodeID) string { return fmt.Sprintf("node-%d:1", id) }
+
+func (cl *cluster) dir(id nodeID) string { return filepath.Join(cl.root, fmt.Sprint(id)) }
+
+func (cl *cluster) open(id nodeID) error {
+	peers := map[nodeID]string{id: address(id)}
+	for _, peer := range cl.peers {
+		peers[peer] = address(peer)
 	}
-	explain := func(epoch uint64, versions transport.Versions) (r *transport.RejectedError) {
-		hello := transport.Hello{Bootstrap: identity.Bootstrap{Epoch: epoch}.Encode(), Protocol: versions}
-		require.ErrorAs(t, h.rejectionError(&transport.RejectedError{Code: transport.CodeCluster, Peer: transport.Peer{Hello: hello}}), &r)
-		return r
+	env := hooks.From(cl.t.Context())
+	env.Network = cl.network.Join
+	env.Dialer = func(self transport.Identity) transport.StreamDialer { return cl.network.Dialer(self, address(id)) }
+	h, err := Open(cl.t.Context(), Config{
+		Dir: cl.dir(id), Cluster: "test", Node: id, Peers: peers, Listen: address(id), Join: cl.join || len(peers) > len(cl.peers),
+		Bootstrap:       catalog.Bootstrap{Members: cl.peers, Groups: 1, Settings: catalog.Settings{MaxTTL: time.Minute}},
+		ElectionTimeout: election, Logger: slog.New(slog.NewTextHandler(cl.t.Output(), nil)), Env: env,
+		WrapRejection: func(r *transport.RejectedError) error { return r },
+	})
+	if err != nil {
+		return err
 	}
-	require.Equal(t, transport.CodeProtocol, explain(3, transport.Versions{Lowest: 1, Highest: 1}).Code)
-	require.Contains(t, explain(3, protocol).Reason, "set Config.Epoch to 4")
-	require.Contains(t, explain(5, protocol).Reason, "set Config.Epoch to 5")
-	require.Equal(t, "epoch is 4 here and 6 there", explain(6, protocol).Reason)
+	n := &testNode{Host: h}
+	if err := h.Start(n); err != nil {
+		return errors.Join(err, h.Close())
+	}
+	cl.nodes[id] = n
+	return nil
+}
+
+func (cl *cluster) start(ids ...nodeID) {
+	for _, id := range ids {
+		require.NoError(cl.t, cl.open(id))
+	}
+}
+
+func (cl *cluster) stop(ids ...nodeID) {
+	for _, id := range ids {
+		require.NoError(cl.t, cl.nodes[id].Close())
+		delete(cl.nodes, id)
+	}
+}
+
+func (cl *cluster) wipe(ids ...nodeID) {
+	cl.stop(ids...)
+	for _, id := range ids {
+		require.NoError(cl.t, os.RemoveAll(cl.dir(id)))
+	}
+}
+
+func (cl *cluster) waitFor(cond func() bool) {
+	for start := time.Now(); !cond(); time.Sleep(election / 10) {
+		require.Less(cl.t, time.Since(start), 100*election)
+	}
+}
+
+// waitReady waits until the replica on each node completes a linearizable read.
+func (cl *cluster) waitReady(ids ...nodeID) {
+	for _, id := range ids {
+		cl.waitFor(func() bool {
+			require.NoError(cl.t, cl.nodes[id].failure())
+			ctx, cancel := context.WithTimeout(cl.t.Context(), election)
+			defer cancel()
+			return cl.nodes[id].syncCatalog(ctx) == nil
+		})
+	}
+}
+
+// change applies op to each node in turn and waits until it has taken effect.
+func (cl *cluster) change(via nodeID, op catalog.Op, ids ...nodeID) {
+	for _, id := range ids {
+		ch := catalog.Change{Op: op, Node: id}
+		if op == catalog.OpAdd {
+			ch.Address = address(id)
+		}
+		cl.waitReady(via)
+		require.NoError(cl.t, cl.nodes[via].change(cl.t.Context(), ch))
+		cl.waitFor(func() bool {
+			c := cl.nodes[via].latestCatalog()
+			m, listed := c.Member(id)
+			return c.Groups[0].Stable() && (!listed || m.Directory != "" && !m.Replacing && !m.Leaving)
+		})
+	}
+}
+
+// requireIdle asserts that periodic probes do not wake the node's loops.
+func (cl *cluster) requireIdle(n *testNode) {
+	select {
+	case <-n.changed.Next():
+		require.FailNow(cl.t, "an idle node woke its loops")
+	case <-time.After(probeInterval):
+	}
 }
 
 func TestDirectoryError_Classifies(t *testing.T) {
@@ -61,27 +186,13 @@ func (discardSink) Leader(backend.LeaderInfo)                        {}
 
 // A lagging replica must not return a state older than one that the caller has seen.
 func TestQuery_MinIndex(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		network := transport.NewMemory(1)
-		defer network.Close()
-		peers := map[statemachine.NodeID]string{1: "a:1", 2: "b:1", 3: "c:1"}
-		env := hooks.From(t.Context())
-		env.Network, env.Dialer = network.Join, func(transport.Identity) transport.StreamDialer { return nil }
-		hosts := map[statemachine.NodeID]*Host{}
-		for id, address := range peers {
-			h, err := Open(t.Context(), Config{
-				Dir: t.TempDir(), Cluster: "test", Node: id, Peers: peers, Listen: address, Groups: 1,
-				ElectionTimeout: time.Second, Logger: slog.New(slog.DiscardHandler), Env: env,
-			})
-			require.NoError(t, err)
-			defer h.Close()
-			require.NoError(t, h.Start(func(statemachine.GroupID) backend.Sink { return discardSink{} }, func(err error) { t.Error(err) }))
-			hosts[id] = h
-		}
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		cl.start(1, 2, 3)
+		cl.waitReady(1, 2, 3)
 		query := func(id statemachine.NodeID, q backend.Query) (backend.Result, error) {
 			ctx, cancel := context.WithTimeout(t.Context(), 15*time.Second)
 			defer cancel()
-			return hosts[id].Query(ctx, 1, q)
+			return cl.nodes[id].Query(ctx, 1, q)
 		}
 		index := func(id statemachine.NodeID, q backend.Query) statemachine.Index {
 			result, err := query(id, q)
@@ -90,18 +201,18 @@ func TestQuery_MinIndex(t *testing.T) {
 		}
 		stale := index(1, backend.Query{Linearizable: true})
 		synctest.Wait()
-		leader := hosts[1].Status(1).Leader
+		leader := cl.nodes[1].Status(1).Leader
 		lagging := leader%3 + 1
-		network.Isolate(peers[lagging])
+		cl.network.Isolate(address(lagging))
 		done := make(chan error, 1)
-		hosts[leader].Propose(1, backend.OpenBatch(backend.MemberSession(statemachine.Owner{1}, leader)), time.Minute, func(err error) { done <- err })
+		cl.nodes[leader].Propose(1, backend.OpenBatch(backend.MemberSession(statemachine.Owner{1}, leader)), time.Minute, func(err error) { done <- err })
 		require.NoError(t, <-done)
 		seen := index(leader, backend.Query{})
 
 		require.Equal(t, stale, index(lagging, backend.Query{MinIndex: stale}))
 		_, err := query(lagging, backend.Query{MinIndex: seen})
 		require.ErrorIs(t, err, context.DeadlineExceeded)
-		network.HealAll()
+		cl.network.HealAll()
 		require.Equal(t, seen, index(lagging, backend.Query{MinIndex: seen}))
 	})
 }

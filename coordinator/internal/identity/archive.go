@@ -39,9 +39,11 @@ func (s State) successor(dir string, b catalog.Bootstrap) (State, error) {
 		if _, err := os.Lstat(archivePath(dir, s.Directory)); err == nil {
 			return s, fmt.Errorf("%w: %s was migrated before; a restored backup cannot be used", ErrCorrupt, dir)
 		}
+		next.MinEpoch, next.Migrated = s.Legacy.Epoch+1, s.Legacy.Members
+		return next.successor(dir, b)
+	case s.Migrated != nil:
 		// A bootstrap with the same members proves that all old processes have stopped.
-		next.MinEpoch = s.Legacy.Epoch + 1
-		return next, mismatch(dir, "members", s.Legacy.Members, b.Members)
+		return s, mismatch(dir, "members", s.Migrated, b.Members)
 	case c == nil:
 		return s, nil
 	case c.ID == b.Recover.From:
@@ -74,8 +76,10 @@ func (id *Identity) finishArchiving() error {
 	id.Archive = archivePath(id.Dir, s.Archiving)
 	err := makeDir(id.Archive)
 	for _, name := range dataFiles {
-		if e := os.Rename(filepath.Join(id.Dir, name), filepath.Join(id.Archive, name)); !errors.Is(e, fs.ErrNotExist) {
-			err = errors.Join(err, e)
+		from, to := filepath.Join(id.Dir, name), filepath.Join(id.Archive, name)
+		if _, e := os.Lstat(from); !errors.Is(e, fs.ErrNotExist) {
+			// The target exists if the same backup was restored and archived before.
+			err = errors.Join(err, os.RemoveAll(to), os.Rename(from, to))
 		}
 	}
 	if err = errors.Join(err, syncDir(id.Archive), syncDir(id.Dir)); err != nil {

@@ -50,6 +50,8 @@ func checkAccess(dir string) error {
 		}
 		var needed uint32 = unix.R_OK
 		switch {
+		case entry.IsDir() && entry.Name() == "lost+found": // a new volume has one, owned by root
+			return fs.SkipDir
 		case entry.IsDir():
 			needed |= unix.W_OK | unix.X_OK
 		case entry.Name() == lockFile: // each store has its own

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
+	"math"
 	"os"
 	"path/filepath"
 	"slices"
@@ -88,6 +89,9 @@ type State struct {
 	// MinEpoch exceeds the epochs of the clusters that the directory has left.
 	MinEpoch uint64           `json:"min_epoch,omitzero"`
 	Retired  *catalog.Retired `json:"retired,omitzero"`
+	// Migrated lists the members of a cluster in an old format, until they have
+	// bootstrapped its successor.
+	Migrated []catalog.NodeID `json:"migrated,omitzero"`
 	// Archiving is the previous directory ID until its data has been moved.
 	Archiving catalog.DirectoryID `json:"archiving,omitzero"`
 
@@ -101,7 +105,7 @@ func (s State) Admitted() bool { return s.Catalog.Admits(s.Node, s.Directory) }
 // SetCatalog replaces the catalog and drops the records of directories that it does
 // not admit.
 func (s *State) SetCatalog(c *catalog.Catalog) {
-	s.Catalog, s.Retired, s.Peers = c, nil, maps.Clone(s.Peers)
+	s.Catalog, s.Retired, s.Migrated, s.Peers = c, nil, nil, maps.Clone(s.Peers)
 	s.Bound = s.Bound || s.Admitted()
 	admitted := map[catalog.DirectoryID]bool{}
 	for _, m := range c.Members {
@@ -211,6 +215,11 @@ func DirectoryID(raw [16]byte) catalog.DirectoryID {
 	return catalog.DirectoryID(hex.EncodeToString(raw[:]))
 }
 
+// ValidDirectory reports whether id is a possible result of DirectoryID.
+func ValidDirectory(id catalog.DirectoryID) bool {
+	return DirectoryID(State{Directory: id}.RawDirectory()) == id
+}
+
 // RawDirectory returns the directory ID in binary form, or zero if it is malformed.
 func (s State) RawDirectory() [16]byte {
 	raw, _ := uuid.Parse(string(s.Directory))
@@ -229,10 +238,14 @@ func read(dir string) (s State, err error) {
 	case err != nil:
 	case s.Format < 1 || (s.Format < Format) != (s.Legacy != nil):
 		err = fmt.Errorf("content does not match format %d", s.Format)
-	case DirectoryID(s.RawDirectory()) != s.Directory:
+	case !ValidDirectory(s.Directory):
 		err = fmt.Errorf("invalid directory ID %.64q", s.Directory)
+	case s.Archiving != "" && !ValidDirectory(s.Archiving):
+		err = fmt.Errorf("invalid directory ID %.64q", s.Archiving)
 	case s.Legacy != nil:
 		s.Cluster = s.Legacy.Cluster
+	case s.Incarnation == 0 || s.Incarnation > math.MaxInt64:
+		err = fmt.Errorf("invalid incarnation %d", s.Incarnation)
 	case s.Catalog != nil:
 		err = s.Catalog.Check()
 	}

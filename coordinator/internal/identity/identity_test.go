@@ -2,48 +2,96 @@ package identity
 
 import (
 	"errors"
+	"math"
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
+	"time"
 
+	"github.com/google/uuid"
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
-	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/internal/testutil"
 )
 
-func testBootstrap() Bootstrap {
-	return Bootstrap{
-		Cluster: "billing", Members: []statemachine.NodeID{1, 2, 3}, Groups: 8, Slots: 4096,
-		Hash: "fnv1a64-fold/4096", Epoch: 0, Engine: "engine",
+func TestMain(m *testing.M) {
+	testutil.UseMemoryTempDir()
+	m.Run()
+}
+
+func testBootstrap() catalog.Bootstrap {
+	return catalog.Bootstrap{Members: []catalog.NodeID{1, 2, 3}, Groups: 1, Settings: catalog.Settings{Epoch: 3, MaxTTL: time.Minute}}
+}
+
+// memberDir creates the directory of node 1 in a running cluster.
+func memberDir(t *testing.T, change func(*State)) (string, State) {
+	t.Helper()
+	id, b := mustOpen(t, t.TempDir()), testBootstrap()
+	c, err := b.Propose(catalog.Reports{
+		1: {Address: "a:1", Directory: id.State().Directory, Bootstrap: &b},
+		2: {Address: "b:1", Directory: DirectoryID([16]byte{2}), Bootstrap: &b},
+		3: {Address: "c:1", Directory: DirectoryID([16]byte{3}), Bootstrap: &b},
+	})
+	require.NoError(t, err)
+	c.Version = 1
+	require.NoError(t, id.Update(func(s *State) bool {
+		s.SetCatalog(c)
+		s.SetPeer(c.Members[1].Directory, Start{7, uuid.New()})
+		s.Started = 1
+		change(s)
+		return true
+	}))
+	require.NoError(t, id.Close())
+	writeData(t, id.Dir)
+	return id.Dir, id.State()
+}
+
+func unchanged(*State) {}
+
+func writeData(t *testing.T, dir string) {
+	for _, name := range []string{MachinesDir, RaftDir} {
+		require.NoError(t, os.Mkdir(filepath.Join(dir, name), 0o700))
+		write(filepath.Join(name, "data"), name)(t, dir)
 	}
+}
+
+// openErr returns the error of an Open that must not change the directory.
+func openErr(t *testing.T, dir, cluster string, node catalog.NodeID, b catalog.Bootstrap) error {
+	t.Helper()
+	before := list(t, dir)
+	_, err := Open(dir, cluster, node, b)
+	require.Equal(t, before, list(t, dir))
+	return err
 }
 
 func mustOpen(t *testing.T, dir string) *Identity {
 	t.Helper()
-	id, err := Open(dir, 1, testBootstrap())
+	id, err := Open(dir, "billing", 1, testBootstrap())
 	require.NoError(t, err)
 	return id
 }
 
 func TestOpen_IncrementsIncarnation(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "new", "dir")
-	var directory statemachine.DirectoryID
-	bootIDs := map[BootID]bool{{}: true}
+	var directory catalog.DirectoryID
+	bootIDs := map[uuid.UUID]bool{{}: true}
 	for start := 1; start <= 3; start++ {
 		id := mustOpen(t, dir)
-		require.Equal(t, statemachine.Incarnation(start), id.Incarnation)
+		require.Equal(t, uint64(start), id.Incarnation)
 		require.False(t, bootIDs[id.BootID])
 		bootIDs[id.BootID] = true
 		if start > 1 {
-			require.Equal(t, directory, id.Directory)
+			require.Equal(t, directory, id.State().Directory)
 		}
-		directory = id.Directory
+		directory = id.State().Directory
 		require.NoError(t, id.Close())
 	}
 	other := mustOpen(t, t.TempDir())
-	require.NotEqual(t, directory, other.Directory)
+	require.NotEqual(t, directory, other.State().Directory)
 	require.NoError(t, other.Close())
 }
 
@@ -51,12 +99,12 @@ func TestOpen_InUse(t *testing.T) {
 	dir := t.TempDir()
 	id := mustOpen(t, dir)
 	before := list(t, dir)
-	_, err := Open(dir, 1, testBootstrap())
+	_, err := Open(dir, "billing", 1, testBootstrap())
 	require.ErrorIs(t, err, ErrInUse)
 	require.ErrorContains(t, err, dir)
 	link := filepath.Join(t.TempDir(), "link")
 	require.NoError(t, os.Symlink(dir, link))
-	_, err = Open(link, 1, testBootstrap())
+	_, err = Open(link, "billing", 1, testBootstrap())
 	require.ErrorIs(t, err, ErrInUse)
 	require.ErrorIs(t, CheckFree(dir), ErrInUse)
 	require.ErrorContains(t, CheckFree(dir), dir)
@@ -91,126 +139,103 @@ func TestClose_UnlocksInheritedDescriptor(t *testing.T) {
 }
 
 func TestOpen_Mismatch(t *testing.T) {
-	dir := t.TempDir()
-	require.NoError(t, mustOpen(t, dir).Close())
-	for name, c := range map[string]struct {
-		change    func(*Bootstrap)
-		both      []string
-		ofVersion bool // fixed by the library version
-	}{
-		"cluster": {func(c *Bootstrap) { c.Cluster = "other" }, []string{"billing", "other"}, false},
-		"members": {func(c *Bootstrap) { c.Members = []statemachine.NodeID{1, 2, 3, 4, 5} }, []string{"[1 2 3]", "[1 2 3 4 5]"}, false},
-		"groups":  {func(c *Bootstrap) { c.Groups = 16 }, []string{"8", "16"}, false},
-		"slots":   {func(c *Bootstrap) { c.Slots = 1 }, []string{"4096", "1"}, true},
-		"hash":    {func(c *Bootstrap) { c.Hash = "crc" }, []string{"fnv1a64-fold/4096", "crc"}, true},
-		"epoch":   {func(c *Bootstrap) { c.Epoch = 7 }, []string{"0", "7"}, false},
-		"engine":  {func(c *Bootstrap) { c.Engine = "v9" }, []string{"engine", "v9"}, true},
+	dir, _ := memberDir(t, unchanged)
+	for want, err := range map[MismatchError]error{
+		{dir, "cluster", "billing", "other"}: openErr(t, dir, "other", 1, testBootstrap()),
+		{dir, "node", "1", "2"}:              openErr(t, dir, "billing", 2, testBootstrap()),
+		{dir, "epoch", "3", "4"}:             openErr(t, dir, "billing", 1, catalog.Bootstrap{Settings: catalog.Settings{Epoch: 4}}),
 	} {
-		t.Run(name, func(t *testing.T) {
-			before := list(t, dir)
-			changed := testBootstrap()
-			c.change(&changed)
-			_, err := Open(dir, 1, changed)
-			var mismatch *MismatchError
-			require.ErrorAs(t, err, &mismatch)
-			require.Equal(t, name, mismatch.Field)
-			require.Equal(t, c.both, []string{mismatch.Stored, mismatch.Configured})
-			require.ErrorContains(t, err, dir)
-			require.Equal(t, c.ofVersion, errors.Is(err, ErrFormat))
-			require.Equal(t, c.ofVersion, strings.Contains(err.Error(), "this version has "+c.both[1]), "%v", err)
-			require.Equal(t, !c.ofVersion, strings.Contains(err.Error(), "the configuration has "+c.both[1]), "%v", err)
-			require.NotEqual(t, testBootstrap().DeploymentID(), changed.DeploymentID())
-			require.Equal(t, before, list(t, dir))
-		})
-	}
-	_, err := Open(dir, 2, testBootstrap())
-	var mismatch *MismatchError
-	require.ErrorAs(t, err, &mismatch)
-	require.Equal(t, "node", mismatch.Field)
-	require.ErrorIs(t, err, errNeverJoined)
-
-	for name, known := range map[string]func(*Peers) error{
-		"admitted": (*Peers).Admit,
-		"has a peer record": func(p *Peers) error {
-			return p.Record(2, PeerRecord{Incarnation: 1}, func(PeerRecord, bool) error { return nil })
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			dir := t.TempDir()
-			id := mustOpen(t, dir)
-			require.NoError(t, known(id.Peers))
-			require.NoError(t, id.Close())
-			_, err := Open(dir, 2, testBootstrap())
-			require.ErrorAs(t, err, &mismatch)
-			require.NotErrorIs(t, err, errNeverJoined)
-		})
+		var got *MismatchError
+		require.ErrorAs(t, err, &got)
+		require.Equal(t, want, *got)
 	}
 }
 
-func TestOpen_IgnoresMemberOrder(t *testing.T) {
-	dir := t.TempDir()
-	require.NoError(t, mustOpen(t, dir).Close())
-	c := testBootstrap()
-	c.Members = []statemachine.NodeID{3, 1, 2}
-	id, err := Open(dir, 1, c)
+func TestOpen_UnusedDirectoryAcceptsNewSettings(t *testing.T) {
+	old := mustOpen(t, t.TempDir())
+	require.NoError(t, old.Close())
+	id, err := Open(old.Dir, "other", 2, testBootstrap())
 	require.NoError(t, err)
-	require.Equal(t, testBootstrap().DeploymentID(), id.Bootstrap.DeploymentID())
-	require.NoError(t, id.Close())
+	defer id.Close()
+	require.NotEqual(t, old.State().Directory, id.State().Directory, "a peer may have bound the old ID to node 1")
+}
+
+func TestOpen_KeepsState(t *testing.T) {
+	dir, want := memberDir(t, unchanged)
+	write(identityFile+".new", "left by a crash")(t, dir)
+	id, err := Open(dir, "billing", 1, catalog.Bootstrap{Groups: 9, Recover: catalog.Recovery{From: want.Catalog.ID + 1}})
+	require.NoError(t, err)
+	defer id.Close()
+	want.Incarnation++
+	require.Equal(t, want, id.State())
 }
 
 func TestOpen_CorruptDirectory(t *testing.T) {
-	for name, c := range map[string]struct {
-		corrupt func(t *testing.T, dir string)
-		want    error
-	}{
-		"identity not JSON":        {write(identityFile, "{"), ErrCorrupt},
-		"identity empty":           {write(identityFile, ""), ErrCorrupt},
-		"identity of format 0":     {write(identityFile, "{}"), ErrCorrupt},
-		"identity of format 3":     {write(identityFile, `{"format":3}`), ErrFormat},
-		"identity too large":       {write(identityFile, strings.Repeat(" ", maxFileBytes+1)), ErrCorrupt},
-		"identity missing":         {remove(identityFile), ErrCorrupt},
-		"incarnation not a number": {write(incarnationFile, "x"), ErrCorrupt},
-		"incarnation empty":        {write(incarnationFile, ""), ErrCorrupt},
-		"incarnation missing":      {remove(incarnationFile), ErrCorrupt},
-		"directory ID truncated": {func(t *testing.T, dir string) {
-			data, err := os.ReadFile(filepath.Join(dir, identityFile))
+	edit := func(change func(*State)) func(*testing.T, string) {
+		return func(t *testing.T, dir string) {
+			s, err := read(dir)
 			require.NoError(t, err)
-			id := mustOpen(t, dir)
-			require.NoError(t, id.Close())
-			cut := strings.Replace(string(data), id.Directory.String(), id.Directory.String()[:30], 1)
-			write(identityFile, cut)(t, dir)
-		}, ErrCorrupt},
+			change(&s)
+			require.NoError(t, (&Identity{Dir: dir}).store(s))
+		}
+	}
+	for name, corrupt := range map[string]func(*testing.T, string){
+		"truncated":            write(identityFile, "{"),
+		"empty":                write(identityFile, ""),
+		"zeros":                write(identityFile, "\x00\x00"),
+		"no format":            write(identityFile, "{}"),
+		"too large":            write(identityFile, strings.Repeat(" ", maxFileBytes+1)),
+		"missing":              remove(identityFile),
+		"old format number":    edit(func(s *State) { s.Format = 1 }),
+		"short directory ID":   edit(func(s *State) { s.Directory = s.Directory[:30] }),
+		"path as archive ID":   edit(func(s *State) { s.Archiving = "/../x" }),
+		"no incarnation":       edit(func(s *State) { s.Incarnation = 0 }),
+		"incarnation overflow": edit(func(s *State) { s.Incarnation = math.MaxUint64 }),
+		"malformed catalog":    edit(func(s *State) { s.Catalog.Groups = nil }),
 	} {
 		t.Run(name, func(t *testing.T) {
-			dir := t.TempDir()
-			require.NoError(t, mustOpen(t, dir).Close())
-			require.NoError(t, os.Mkdir(filepath.Join(dir, RaftDir), 0o700))
-			c.corrupt(t, dir)
-			before := list(t, dir)
-			_, err := Open(dir, 1, testBootstrap())
-			require.ErrorIs(t, err, c.want)
+			dir, _ := memberDir(t, unchanged)
+			corrupt(t, dir)
+			err := openErr(t, dir, "billing", 1, testBootstrap())
+			require.ErrorIs(t, err, ErrCorrupt)
 			require.ErrorContains(t, err, dir)
-			require.Equal(t, before, list(t, dir))
 		})
 	}
 }
 
-func TestOpen_IgnoresLeftoverTempFile(t *testing.T) {
-	dir := t.TempDir()
-	require.NoError(t, mustOpen(t, dir).Close())
-	write(incarnationFile+".new", "99")(t, dir)
-	id := mustOpen(t, dir)
-	require.Equal(t, statemachine.Incarnation(2), id.Incarnation)
-	require.NoError(t, id.Close())
+func TestOpen_IgnoresLostAndFound(t *testing.T) {
+	t.Chdir(t.TempDir())
+	require.NoError(t, os.Chmod(".", 0o777))
+	require.NoError(t, os.Mkdir("lost+found", 0))
+	// Permissions do not apply to root.
+	if os.Geteuid() == 0 {
+		if err := syscall.Seteuid(65534); err != nil {
+			t.Skip("cannot drop privileges:", err)
+		}
+		defer func() { require.NoError(t, syscall.Seteuid(0)) }()
+	}
+	require.NoError(t, mustOpen(t, ".").Close())
+	require.NoError(t, os.Mkdir(RaftDir, 0))
+	_, err := Open(".", "billing", 1, testBootstrap())
+	require.ErrorIs(t, err, os.ErrPermission)
 }
 
-func TestBootstrap_Golden(t *testing.T) {
-	// The values come from an independent implementation. Changing them would make
-	// existing data directories unusable.
-	require.Equal(t, uint64(0x9335cf770164df9e), testBootstrap().DeploymentID())
-	require.Equal(t, "13a13fcf-7e26-5210-bc72-5c2610fc1400", HostID("billing", 1))
-	require.NotEqual(t, HostID("billing", 1), HostID("billing", 2))
-	require.NotEqual(t, HostID("billing", 1), HostID("other", 1))
+func TestUpdate_FailureChangesNothing(t *testing.T) {
+	dir, s := memberDir(t, unchanged)
+	id := mustOpen(t, dir)
+	before := list(t, dir)
+	change := func(s *State) bool {
+		s.SetPeer("other", Start{})
+		return true
+	}
+	require.NoError(t, os.Mkdir(filepath.Join(dir, identityFile+".new"), 0o700)) // every write fails
+	require.ErrorContains(t, id.Update(change), identityFile)
+	require.NoError(t, id.Update(func(s *State) bool { return !change(s) }))
+	remove(identityFile+".new")(t, dir)
+	require.NoError(t, id.Close())
+	require.ErrorIs(t, id.Update(change), ErrClosed)
+	require.Equal(t, s.Peers, id.State().Peers)
+	require.Equal(t, before, list(t, dir))
 }
 
 func write(name, content string) func(*testing.T, string) {

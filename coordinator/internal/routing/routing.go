@@ -11,11 +11,8 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// Slots and Hash describe the mapping in the bootstrap config.
-const (
-	Slots = 4096
-	Hash  = "fnv1a64-fold/4096"
-)
+// Slots is the number of hash slots that are divided among the groups.
+const Slots = 4096
 
 // Group returns the group that owns key, from 1 to groups.
 func Group(key string, groups int) statemachine.GroupID {

@@ -25,7 +25,6 @@ func TestSlot_GoldenVectors(t *testing.T) {
 	} {
 		require.Equal(t, slot, slotOf(key), "slot of %q", key)
 	}
-	require.Equal(t, "fnv1a64-fold/4096", Hash)
 	require.Equal(t, 4096, Slots)
 }
 

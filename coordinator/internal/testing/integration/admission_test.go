@@ -6,12 +6,13 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"math/rand/v2"
 	"os"
-	"path/filepath"
 	"runtime"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -84,16 +85,16 @@ func TestAdmission_WipedNodeCannotVote(t *testing.T) {
 	require.NoError(t, os.RemoveAll(node3.Dir()))
 	c.Heal()
 	node3.Restart()
-	rejected := requireRejected(t, node3, coordinator.RejectDirectory)
-	require.True(t, rejected.ByPeer)
-	require.Equal(t, coordinator.NodeID(2), rejected.Peer)
-	require.ErrorIs(t, node3.Status().Err, coordinator.ErrPeerRejected)
-	<-node3.Coordinator().Done()
-	require.ErrorIs(t, node3.Coordinator().Ready(), coordinator.ErrPeerRejected)
-	require.NoError(t, node3.Coordinator().Live())
-	_, err = node3.Coordinator().Acquire(harness.Context(t), key)
-	require.ErrorIs(t, err, coordinator.ErrClosed)
-	require.ErrorIs(t, err, coordinator.ErrPeerRejected)
+	c.WaitFor(t, func() bool {
+		return strings.Contains(fmt.Sprint(node3.Status().MemberErr), "palisadectl member replace 3")
+	})
+	var rejected *coordinator.PeerRejectedError
+	c.WaitFor(t, func() bool {
+		return errors.As(node2.Status().Peers[1].Err, &rejected) && rejected.Reason == coordinator.RejectDirectory
+	})
+	_, err = node3.Coordinator().Acquire(shortContext(t), key)
+	require.ErrorIs(t, err, coordinator.ErrUnavailable)
+	require.ErrorContains(t, err, "palisadectl member replace 3")
 
 	// Node 2 keeps running, but has no quorum.
 	_, err = node2.Coordinator().Acquire(shortContext(t), key)
@@ -116,94 +117,23 @@ func TestAdmission_WipedNodeCannotVote(t *testing.T) {
 	require.NoError(t, next.Release(harness.Context(t)))
 }
 
-func TestAdmission_BootstrapRequiresAllMembers(t *testing.T) {
-	testutil.Integration(t)
-	t.Parallel()
-	c := harness.New(t, 3)
-	for _, n := range c.Nodes() {
-		n.Kill()
-		require.NoError(t, os.RemoveAll(n.Dir()))
+func TestAdmission_RoutineChangesLogNoWarnings(t *testing.T) {
+	testutil.Integration(t) // not parallel, because Dragonboat's logger is global
+	var logs testutil.Buffer
+	c := harness.New(t, 3, locktest.WithTCP(), harness.StableLeaders(), locktest.WithLogger(slog.New(slog.NewTextHandler(&logs, nil))))
+	ctx, admin := harness.Context(t), c.Node(2).Coordinator()
+	waitLogged := func(text string) { c.WaitFor(t, func() bool { return strings.Contains(logs.String(), text) }) }
+	n := c.AddNode()
+	waitLogged("palisadectl member add 4")
+	require.NoError(t, admin.AddMember(ctx, 4, n.Address()))
+	require.NoError(t, admin.WaitReconciled(ctx))
+	require.NoError(t, admin.RemoveMember(ctx, 1))
+	require.NoError(t, admin.WaitReconciled(ctx))
+	waitLogged("no longer belongs to node 1")
+	c.Node(1).Close()
+	for line := range strings.Lines(logs.String()) {
+		assert.Regexp(t, "level=INFO|insecure mode", line)
 	}
-	node1, node2, node3 := c.Node(1), c.Node(2), c.Node(3)
-	node1.Restart()
-	node2.Restart()
-	c.WaitFor(t, func() bool {
-		peers := node1.Status().Peers
-		return len(peers) == 2 && peers[0].Reachable && peers[1].Err != nil
-	})
-	err := node1.Coordinator().WaitReady(shortContext(t))
-	require.ErrorIs(t, err, coordinator.ErrUnavailable)
-	require.ErrorContains(t, err, "node 3 has not admitted this node")
-	status := node1.Status()
-	require.False(t, status.Admitted)
-	require.Len(t, status.Peers, 2)
-	require.True(t, status.Peers[0].Reachable)
-	require.NoError(t, status.Peers[0].Err)
-	require.False(t, status.Peers[1].Reachable)
-	require.Error(t, status.Peers[1].Err)
-	for _, n := range []*harness.Node{node1, node2} {
-		for _, g := range n.Status().Groups {
-			require.Zero(t, g.Leader)
-		}
-	}
-	node3.Restart()
-	require.NoError(t, c.WaitReady(harness.Context(t)))
-	require.True(t, node1.Status().Admitted)
-
-	// After bootstrap, a majority is enough to start.
-	for _, n := range c.Nodes() {
-		n.Kill()
-	}
-	node1.Restart()
-	node2.Restart()
-	require.NoError(t, c.WaitReady(harness.Context(t)))
-}
-
-func TestAdmission_WipedMajorityCannotBootstrap(t *testing.T) {
-	testutil.Integration(t)
-	t.Parallel()
-	c := harness.New(t, 3)
-	for _, n := range c.Nodes() {
-		n.Kill()
-	}
-	for _, n := range c.Nodes()[1:] {
-		require.NoError(t, os.RemoveAll(n.Dir()))
-	}
-	for _, n := range c.Nodes() {
-		n.Restart()
-	}
-	for _, n := range c.Nodes()[1:] {
-		rejected := requireRejected(t, n, coordinator.RejectDirectory)
-		require.Equal(t, coordinator.NodeID(1), rejected.Peer)
-	}
-	_, err := c.Node(1).Coordinator().Acquire(shortContext(t), "job")
-	require.ErrorIs(t, err, coordinator.ErrUnavailable)
-	require.ErrorIs(t, err, coordinator.ErrPeerRejected)
-}
-
-func TestAdmission_RestoredBackupIsRejected(t *testing.T) {
-	testutil.Integration(t)
-	t.Parallel()
-	c := harness.New(t, 3)
-	node3 := c.Node(3)
-	node3.Kill()
-	backup := t.TempDir()
-	copyTree(t, node3.Dir(), backup)
-	node3.Restart()
-	require.NoError(t, c.WaitReady(harness.Context(t)))
-	node3.Kill()
-	node3.Restart()
-	require.NoError(t, c.WaitReady(harness.Context(t)))
-	node3.Kill()
-
-	require.NoError(t, os.RemoveAll(node3.Dir()))
-	copyTree(t, backup, node3.Dir())
-	node3.Restart()
-	rejected := requireRejected(t, node3, coordinator.RejectStaleDataDir)
-	require.Contains(t, rejected.Detail, "incarnation")
-	lease, err := c.Node(1).Coordinator().Acquire(harness.Context(t), "job")
-	require.NoError(t, err)
-	require.NoError(t, lease.Release(harness.Context(t)))
 }
 
 // Only node 2 can detect that node 3 was restored from a backup. If the restored
@@ -228,7 +158,11 @@ func TestAdmission_RejectedNodeCannotVote(t *testing.T) {
 	c.Partition(1, 2)
 	c.Partition(2, 1)
 	node3.Restart()
-	requireRejected(t, node3, coordinator.RejectDuplicateNode)
+	harness.Receive(t, node3.Coordinator().Done())
+	require.True(t, requireRejected(t, node3, coordinator.RejectDuplicateNode).ByPeer)
+	require.ErrorIs(t, node3.Status().Err, coordinator.ErrRolledBack)
+	require.ErrorIs(t, node3.Coordinator().Ready(), coordinator.ErrClosed)
+	require.NoError(t, node3.Coordinator().Live())
 	node1.Restart()
 	_, err = node1.Coordinator().Acquire(shortContext(t), key)
 	require.ErrorIs(t, err, coordinator.ErrUnavailable)
@@ -239,89 +173,22 @@ func TestAdmission_RejectedNodeCannotVote(t *testing.T) {
 }
 
 // Addresses can be swapped by a mistake in Peers or by stale DNS records.
-func TestAdmission_SwappedAddresses(t *testing.T) {
+func TestAdmission_AddressChanges(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
 	c := harness.New(t, 3)
-	node1 := c.Node(1)
-	node1.Kill()
-	var correct map[coordinator.NodeID]string
-	node1.Restart(func(cfg *coordinator.Config) {
-		correct = map[coordinator.NodeID]string{1: cfg.Peers[1], 2: cfg.Peers[2], 3: cfg.Peers[3]}
-		cfg.Peers[2], cfg.Peers[3] = cfg.Peers[3], cfg.Peers[2]
+	c.Node(3).Kill() // the quorum needs node 1
+	c.Node(1).Restart(func(cfg *coordinator.Config) {
+		cfg.Peers[1], cfg.Peers[2], cfg.Peers[3] = "moved:7400", cfg.Peers[3], cfg.Peers[2]
 	})
-	waitRejection(t, node1.Coordinator())
-	// Its replicas cannot send messages, but any member can relay its requests.
-	harness.Release(t, node1.Acquire(t, "job"))
-	require.NotEqualValues(t, 1, node1.GroupStatus("job").Via)
-	for i, peer := range node1.Status().Peers {
-		var rejected *coordinator.PeerRejectedError
-		if peer.Err == nil {
-			continue // not dialed yet
-		}
-		require.ErrorAs(t, peer.Err, &rejected)
-		require.Equal(t, coordinator.RejectAddress, rejected.Reason)
-		require.Equal(t, coordinator.NodeID(3-i), rejected.Peer) // the node that actually responded
-		require.ErrorContains(t, rejected, fmt.Sprintf("node %d", 2+i))
-	}
-	lease, err := c.Node(2).Coordinator().Acquire(harness.Context(t), "job")
-	require.NoError(t, err)
-	require.NoError(t, lease.Release(harness.Context(t)))
-
-	node1.Restart(func(cfg *coordinator.Config) { cfg.Peers = correct })
-	require.NoError(t, node1.WaitReady(harness.Context(t)))
-}
-
-func TestAdmission_CorruptNodeCannotBootstrap(t *testing.T) {
-	testutil.Integration(t)
-	t.Parallel()
-	c := harness.New(t, 3)
-	node3 := c.Node(3)
-	cfg := coordinator.Config{}
-	node3.Restart(func(c *coordinator.Config) { cfg = *c })
-	for _, n := range c.Nodes() {
-		n.Kill()
-	}
-	for _, file := range []string{"identity.json", "incarnation", "peers.json"} {
-		original, err := os.ReadFile(filepath.Join(node3.Dir(), file))
-		require.NoError(t, err)
-		for name, corrupt := range map[string]func(path string) error{
-			"missing":   os.Remove,
-			"empty":     func(path string) error { return os.Truncate(path, 0) },
-			"truncated": func(path string) error { return os.Truncate(path, int64(len(original)/2)) },
-			"zeros":     func(path string) error { return os.WriteFile(path, make([]byte, len(original)), 0o600) },
-		} {
-			if file == "incarnation" && name == "truncated" {
-				continue // still a valid number; peers reject it as stale
-			}
-			require.NoError(t, corrupt(filepath.Join(node3.Dir(), file)))
-			_, err := coordinator.Open(context.Background(), cfg)
-			require.ErrorIs(t, err, coordinator.ErrDirectoryCorrupt, "%s %s", file, name)
-			require.ErrorContains(t, err, node3.Dir())
-			require.NoError(t, os.WriteFile(filepath.Join(node3.Dir(), file), original, 0o600))
-		}
-	}
-
-	// A node that kept its identity but lost its log could vote twice in a term.
-	for _, lost := range [][]string{{"raft"}, {"raft", "machines"}, {"raft", "machines", "peers.json"}} {
-		original := t.TempDir()
-		copyTree(t, node3.Dir(), original)
-		for _, name := range lost {
-			require.NoError(t, os.RemoveAll(filepath.Join(node3.Dir(), name)))
-		}
-		_, err := coordinator.Open(context.Background(), cfg)
-		require.ErrorIs(t, err, coordinator.ErrDirectoryCorrupt, "without %v", lost)
-		require.NoError(t, os.RemoveAll(node3.Dir()))
-		copyTree(t, original, node3.Dir())
-	}
-
-	// An empty node waits for its peers.
-	require.NoError(t, os.RemoveAll(node3.Dir()))
-	node3.Restart()
-	_, err := node3.Coordinator().Acquire(shortContext(t), "job")
-	require.ErrorIs(t, err, coordinator.ErrUnavailable)
-	require.ErrorContains(t, err, "has not admitted this node")
-	require.NoError(t, node3.Status().Err)
+	harness.Release(t, c.Node(1).Acquire(t, "job"))
+	c.WaitFor(t, func() bool { return c.Node(2).Status().Membership.Members[0].Address == "moved:7400" })
+	var rejected *coordinator.PeerRejectedError
+	c.WaitFor(t, func() bool { return errors.As(c.Node(1).Status().Peers[1].Err, &rejected) })
+	require.Equal(t, coordinator.RejectAddress, rejected.Reason)
+	require.EqualValues(t, 2, rejected.Peer) // the node that responded
+	c.Node(3).Restart()
+	require.NoError(t, c.WaitReady(harness.Context(t)))
 }
 
 // A node with an untrusted certificate, or without TLS, cannot join and reports
@@ -509,17 +376,16 @@ func TestAdmission_ConfigMismatchCannotSplitCluster(t *testing.T) {
 		field, value, otherValue string
 		change                   func(cfg *coordinator.Config, addrs []string)
 		changed                  ids // nodes with the other config
-		working                  ids // nodes that can bootstrap regardless
 		startOrders              []ids
 	}{
-		{"groups", "3", "6", func(cfg *coordinator.Config, _ []string) { cfg.Groups = 6 },
-			ids{3}, nil, []ids{{3, 1, 2}, {1, 2, 3}}},
-		{"epoch", "0", "7", func(cfg *coordinator.Config, _ []string) { cfg.Epoch = 7 },
-			ids{3}, nil, []ids{{1, 3, 2}}},
+		{"Groups", "3", "6", func(cfg *coordinator.Config, _ []string) { cfg.Groups = 6 },
+			ids{3}, []ids{{3, 1, 2}, {1, 2, 3}}},
+		{"Epoch", "0", "7", func(cfg *coordinator.Config, _ []string) { cfg.Epoch = 7 },
+			ids{3}, []ids{{1, 3, 2}}},
 		{"cluster", "billing", "reports", func(cfg *coordinator.Config, _ []string) { cfg.Cluster = "reports" },
-			ids{3}, nil, []ids{{3, 1, 2}}},
-		{"members", "[1 2 3]", "[1 2 3 4 5]", func(cfg *coordinator.Config, addrs []string) { cfg.Peers[4], cfg.Peers[5] = addrs[3], addrs[4] },
-			ids{4, 5}, ids{1, 2, 3}, []ids{{4, 5, 1, 2, 3}, {1, 4, 2, 5, 3}, {1, 2, 3, 4, 5}}},
+			ids{3}, []ids{{3, 1, 2}}},
+		{"Peers", "[1 2 3]", "[1 2 3 4 5]", func(cfg *coordinator.Config, addrs []string) { cfg.Peers[4], cfg.Peers[5] = addrs[3], addrs[4] },
+			ids{3, 4, 5}, []ids{{4, 5, 1, 2, 3}}},
 	} {
 		for _, order := range tc.startOrders {
 			t.Run(fmt.Sprint(tc.field, order), func(t *testing.T) {
@@ -541,13 +407,6 @@ func TestAdmission_ConfigMismatchCannotSplitCluster(t *testing.T) {
 					nodes[id] = c
 				}
 				keys := []string{"a", "b", "c"}
-				var leases []*coordinator.Lease
-				for i, id := range tc.working {
-					lease, err := nodes[id].Acquire(harness.Context(t), keys[i])
-					require.NoError(t, err)
-					leases = append(leases, lease)
-				}
-
 				check := func(_ *coordinator.Lease, err error) {
 					assert.ErrorIs(t, err, coordinator.ErrUnavailable)
 					var rejected *coordinator.PeerRejectedError
@@ -559,10 +418,7 @@ func TestAdmission_ConfigMismatchCannotSplitCluster(t *testing.T) {
 					}
 				}
 				var wg sync.WaitGroup
-				for id, c := range nodes {
-					if slices.Contains(tc.working, id) {
-						continue
-					}
+				for _, c := range nodes {
 					waitRejection(t, c)
 					ctx := shortContext(t)
 					for _, key := range keys {
@@ -572,9 +428,6 @@ func TestAdmission_ConfigMismatchCannotSplitCluster(t *testing.T) {
 					wg.Go(func() { check(nil, c.WaitReady(ctx)) })
 				}
 				wg.Wait()
-				for _, lease := range leases {
-					harness.Release(t, lease)
-				}
 			})
 		}
 	}

@@ -1,0 +1,38 @@
+package wait
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestFor(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		wakes := func(ch <-chan struct{}) bool {
+			start := time.Now()
+			require.True(t, For(t.Context(), ch, time.Hour))
+			return time.Since(start) < time.Hour
+		}
+		var s Signal
+		first, second := s.Next(), s.Next()
+		s.Broadcast()
+		s.Broadcast()
+		require.True(t, wakes(first) && wakes(second))
+		require.False(t, wakes(s.Next()))
+
+		ch := make(chan struct{}, 1)
+		Notify(ch)
+		Notify(ch)
+		require.True(t, wakes(ch))
+		require.False(t, wakes(ch), "notifications are combined")
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		start := time.Now()
+		require.False(t, Sleep(ctx, time.Hour))
+		require.Equal(t, time.Second, time.Since(start))
+	})
+}
