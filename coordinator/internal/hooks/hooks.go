@@ -47,6 +47,8 @@ type Env struct {
 	// OnStep is called before each step of a membership change, with a catalog.Action or
 	// "update catalog". It may block, but Close waits for it.
 	OnStep func(step string)
+	// AfterStep is like OnStep, but is called once the step has succeeded.
+	AfterStep func(step string)
 	// OnOpen receives the node's Controls before Open or Connect returns.
 	OnOpen func(Controls)
 }
@@ -103,6 +105,9 @@ func From(ctx context.Context) Env {
 	}
 	if env.OnStep == nil {
 		env.OnStep = func(string) {}
+	}
+	if env.AfterStep == nil {
+		env.AfterStep = func(string) {}
 	}
 	if env.OnChange == nil {
 		env.OnChange = func() {}

@@ -108,6 +108,8 @@ func (h *Host) plan() (retry bool) {
 		h.cfg.Env.OnStep("update catalog")
 		if err := h.commit(h.ctx, next); err != nil {
 			h.log.Debug("cannot update catalog", "version", next.Version, "cause", err)
+		} else {
+			h.cfg.Env.AfterStep("update catalog")
 		}
 	}
 	return true
@@ -188,6 +190,7 @@ func (r *reconciler) reconfigure(g catalog.Group, leader catalog.ReplicaID) {
 		}
 		return
 	}
+	r.cfg.Env.AfterStep(string(step.Action))
 	r.log.Info("reconfigured group", "group", r.group, "step", step.Action, "member", step.Replica.Node())
 	r.changed.Broadcast()
 }

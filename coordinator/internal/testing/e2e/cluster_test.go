@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -18,6 +19,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/locktest/history"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
@@ -27,16 +29,16 @@ import (
 
 type nodeID = coordinator.NodeID
 
-// workersPerNode is the number of goroutines that take locks in each node.
-const workersPerNode = 4
+// maxMembers is the highest member ID. The IDs of clients follow it.
+const maxMembers = 5
 
-// cluster is three members and any number of clients, each in its own process. Its
+// cluster is a set of members and clients, each in its own process. Its
 // methods fail the test on error and must be called from the test goroutine.
 type cluster struct {
 	// Settings. A change takes effect the next time a node starts.
-	config   NodeConfig // nodeConfig fills in the per-node fields
-	addrs    map[nodeID]string
-	proxies  map[link]*proxy // links without a proxy connect directly
+	config   NodeConfig        // nodeConfig fills in the per-node fields
+	addrs    map[nodeID]string // for every possible member
+	proxies  map[link]*proxy   // links without a proxy connect directly
 	startCmd func(*exec.Cmd) error
 
 	t         *testing.T
@@ -44,6 +46,9 @@ type cluster struct {
 	dir       string
 	ids       []nodeID // of the members
 	clients   []nodeID // these IDs exist only in the harness
+	leaving   nodeID   // the member in ids that is being removed, or 0
+	admin     *process // a client without workers or faults; see startAdmin
+	adminTLS  transport.TLS
 	clientTLS transport.TLS
 	tls       map[nodeID]transport.TLS
 	running   map[nodeID]*process
@@ -55,15 +60,15 @@ type cluster struct {
 // link identifies the connections that one node dials to another.
 type link struct{ from, to nodeID }
 
-// newCluster returns a cluster in which no node is running yet.
+// newCluster returns a cluster of three members, none of which is running yet.
 func newCluster(t *testing.T) *cluster {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "palisade-e2e-")
 	require.NoError(t, err)
 	c := &cluster{
-		config: NodeConfig{Groups: 3, ElectionTimeout: 400 * time.Millisecond, TTL: 4 * time.Second, JournalDir: dir},
+		config: NodeConfig{Groups: 3, Workers: 4, ElectionTimeout: 400 * time.Millisecond, TTL: 4 * time.Second, JournalDir: dir},
 		addrs:  map[nodeID]string{}, proxies: map[link]*proxy{}, startCmd: (*exec.Cmd).Start,
-		t: t, rng: newRand(t), dir: dir, tls: map[nodeID]transport.TLS{},
+		t: t, rng: newRand(t), dir: dir, ids: []nodeID{1, 2, 3}, tls: map[nodeID]transport.TLS{},
 		running: map[nodeID]*process{}, samples: map[*process]Sample{}, register: newRegister(),
 	}
 	t.Cleanup(func() {
@@ -77,9 +82,9 @@ func newCluster(t *testing.T) *cluster {
 	})
 	ca := transporttest.NewCA(t)
 	c.clientTLS = ca.Issue(t, t.TempDir(), transporttest.CertSpec{Cluster: clusterName, Client: "worker"})
-	for i, addr := range testutil.ReserveAddrs(t, 3) {
+	c.adminTLS = ca.Issue(t, t.TempDir(), transporttest.CertSpec{Cluster: clusterName, Client: "operator", Admin: true})
+	for i, addr := range testutil.ReserveAddrs(t, maxMembers) {
 		id := nodeID(i + 1)
-		c.ids = append(c.ids, id)
 		c.addrs[id] = addr
 		c.tls[id] = ca.Issue(t, t.TempDir(), transporttest.CertSpec{Cluster: clusterName, Node: uint64(id)})
 		require.NoError(t, os.Mkdir(c.nodeDir(id), 0o700))
@@ -88,11 +93,47 @@ func newCluster(t *testing.T) *cluster {
 	return c
 }
 
+// logf logs with a timestamp, for comparison with the node logs.
+func (c *cluster) logf(format string, args ...any) {
+	c.t.Helper()
+	c.t.Logf("%s round %d: %s", time.Now().Format("15:04:05.000"), c.round, fmt.Sprintf(format, args...))
+}
+
 // addClient adds a client without starting it.
 func (c *cluster) addClient() nodeID {
-	id := nodeID(len(c.all()) + 1)
+	id := nodeID(maxMembers + len(c.clients) + 1)
 	c.clients, c.tls[id] = append(c.clients, id), c.clientTLS
 	return id
+}
+
+// addProxies puts a proxy on every link, including those of future members.
+func (c *cluster) addProxies() {
+	for from := range c.tls {
+		for to, addr := range c.addrs {
+			if from != to {
+				c.proxies[link{from, to}] = newProxy(c.t, "127.0.0.1:0", addr)
+			}
+		}
+	}
+}
+
+// waitQuiesced waits until no proxy forwards anything for an election timeout, other than
+// for the ignored nodes.
+func (c *cluster) waitQuiesced(ignored ...nodeID) {
+	c.t.Helper()
+	traffic := func() (total int64) {
+		for l, p := range c.proxies {
+			if !slices.Contains(ignored, l.from) && !slices.Contains(ignored, l.to) {
+				total += p.forwarded.Load()
+			}
+		}
+		return total
+	}
+	waitFor(c.t, "all groups to quiesce", func() bool {
+		before := traffic()
+		time.Sleep(c.config.ElectionTimeout)
+		return traffic() == before
+	})
 }
 
 // all returns the IDs of the members and clients.
@@ -109,15 +150,14 @@ func (c *cluster) except(id nodeID) []nodeID {
 
 func (c *cluster) nodeConfig(id nodeID) NodeConfig {
 	cfg := c.config
-	cfg.ID, cfg.Dir, cfg.TLS, cfg.Peers = id, c.dataDir(id), c.tls[id], maps.Clone(c.addrs)
-	cfg.Client, cfg.MemberAt = slices.Contains(c.clients, id), map[string]nodeID{}
-	for member, addr := range c.addrs {
-		cfg.MemberAt[addr] = member
+	cfg.ID, cfg.Dir, cfg.TLS, cfg.Client = id, c.dataDir(id), c.tls[id], id > maxMembers
+	cfg.Peers, cfg.Proxies = map[nodeID]string{}, map[string]string{}
+	for _, member := range c.ids {
+		cfg.Peers[member] = c.addrs[member]
 	}
 	for l, p := range c.proxies {
-		cfg.MemberAt[p.addr()] = l.to
 		if l.from == id {
-			cfg.Peers[l.to] = p.addr()
+			cfg.Proxies[p.target] = p.addr()
 		}
 	}
 	return cfg
@@ -130,11 +170,18 @@ func (c *cluster) spawn(id nodeID) *process {
 	return c.running[id]
 }
 
-// start starts and opens nodes. It does not wait until they are ready.
+// start starts and opens nodes. It does not wait until they are ready. A member whose
+// removal has finished stays down.
 func (c *cluster) start(ids ...nodeID) {
 	c.t.Helper()
 	for _, id := range ids {
-		c.spawn(id).call("Open", c.nodeConfig(id), nil)
+		err := c.spawn(id).try("Open", c.nodeConfig(id), nil)
+		if id == c.leaving && err != nil {
+			require.ErrorContains(c.t, err, coordinator.ErrRemoved.Error())
+			c.remove(id).kill()
+		} else {
+			require.NoError(c.t, err, "node %d", id)
+		}
 	}
 }
 
@@ -182,6 +229,70 @@ func (c *cluster) stop(method string, ids ...nodeID) {
 		require.NotContains(c.t, p.output(), "panic")
 	}
 }
+
+// startAdmin prepares a running cluster for membership changes.
+func (c *cluster) startAdmin() {
+	c.t.Helper()
+	c.config.Join = true
+	c.admin = startProcess(c.t, filepath.Join(c.dir, "admin.log"), c.register, c.startCmd)
+	c.admin.call("Open", NodeConfig{Client: true, Peers: c.addrs, TLS: c.adminTLS}, nil)
+}
+
+// newMember adds an unused ID to c.ids, without starting the node or telling the cluster.
+func (c *cluster) newMember() nodeID {
+	id := nodeID(1)
+	for slices.Contains(c.ids, id) {
+		id++
+	}
+	c.ids = append(c.ids, id)
+	return id
+}
+
+// change starts a call that changes members and waits until the cluster has reconciled.
+func (c *cluster) change(op catalog.Op, ids ...nodeID) *rpc.Call {
+	if op == catalog.OpRemove {
+		c.leaving = ids[0]
+	}
+	return c.admin.send("Change", Change{op, ids}, nil)
+}
+
+// finishChange shuts down a removed member, and checks that the cluster consists of
+// c.ids and that every group is fully replicated.
+func (c *cluster) finishChange() {
+	c.t.Helper()
+	if id := c.leaving; id != 0 {
+		if p := c.running[id]; p != nil {
+			p.waitMemberErr(coordinator.ErrRemoved.Error())
+			p.call("Drain", nil, nil)
+			c.stop("Shutdown", id)
+		}
+		require.NoError(c.t, os.RemoveAll(c.dataDir(id)))
+		c.ids, c.leaving = c.except(id), 0
+	}
+	var ids []nodeID
+	info := c.info()
+	for _, m := range info.Members {
+		ids = append(ids, m.ID)
+	}
+	require.ElementsMatch(c.t, c.ids, ids)
+	for _, g := range info.Groups {
+		require.Len(c.t, g.Voters, c.replicas(), "%+v", info)
+	}
+}
+
+// info waits until all members are running and no change is pending.
+func (c *cluster) info() (info coordinator.ClusterInfo) {
+	c.t.Helper()
+	waitFor(c.t, "healthy members", func() bool {
+		info = coordinator.ClusterInfo{}
+		return c.admin.try("Cluster", nil, &info) == nil && !info.Stale && len(info.Pending) == 0 &&
+			!slices.ContainsFunc(info.Members, func(m coordinator.MemberInfo) bool { return m.Problem != "" })
+	})
+	return info
+}
+
+// replicas returns the number of replicas that each group should have.
+func (c *cluster) replicas() int { return cmp.Or(c.config.Replicas, len(c.ids)) }
 
 // sample returns a node's status. It fails the test if the node has failed or
 // any worker has reported a violation.
@@ -285,32 +396,38 @@ func (c *cluster) finish() []history.Record {
 	}
 	// The requests of killed processes expire. The running processes keep renewing
 	// their sessions, so that a request that they leaked cannot expire too.
-	var dumps []string
 	waitFor(c.t, "all requests to end", func() bool {
 		requests := 0
 		for id, p := range c.running {
 			p.call("RenewSessions", nil, nil)
 			requests += c.sample(id).Requests
 		}
-		c.running[1].call("Dumps", nil, &dumps)
-		return requests == 0 && !slices.ContainsFunc(dumps, hasRequests)
+		return requests == 0 && !slices.ContainsFunc(slices.Concat(c.dumps()...), hasRequests)
 	})
 	// A retransmitted batch may still be in flight.
-	waitFor(c.t, "equal replicas", func() bool {
-		all := make([][]string, len(c.ids))
-		for i, id := range c.ids {
-			c.running[id].call("Dumps", nil, &all[i])
-		}
-		dumps = all[0]
-		return len(slices.CompactFunc(all, slices.Equal)) == 1
+	waitFor(c.t, "equal and empty replicas", func() bool {
+		return !slices.ContainsFunc(c.dumps(), func(group []string) bool {
+			return len(group) != c.replicas() || len(slices.Compact(group)) != 1 || hasRequests(group[0])
+		})
 	})
-	for _, dump := range dumps {
-		require.False(c.t, hasRequests(dump), dump)
-	}
 	records := c.checkRound(c.round)
 	c.stop("Shutdown", c.clients...)
 	c.stop("Shutdown", c.ids...)
 	return records
+}
+
+// dumps returns the states of the replicas of each group.
+func (c *cluster) dumps() [][]string {
+	c.t.Helper()
+	groups := make([][]string, c.config.Groups)
+	for _, id := range c.ids {
+		var dumps map[int]string
+		c.running[id].call("Dumps", nil, &dumps)
+		for group, dump := range dumps {
+			groups[group-1] = append(groups[group-1], dump)
+		}
+	}
+	return groups
 }
 
 // hasRequests reports whether a state machine dump lists a lease, waiter or key.

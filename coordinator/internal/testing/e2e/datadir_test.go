@@ -69,13 +69,13 @@ func TestOpen_LocksDataDirectory(t *testing.T) {
 	require.NoError(t, c.Close())
 }
 
-// The last write of a single node's Open records its admission. If that write
-// fails, Open must stop Dragonboat, which would otherwise panic on the closed
+// The last write of a single node's Open records that its replicas have started. If
+// it fails, Open must stop Dragonboat, which would otherwise panic on the closed
 // store.
 func TestOpen_LateFailureStopsRaft(t *testing.T) {
 	integration(t)
 	cfg := coordinator.Config{Dir: t.TempDir(), Groups: 2}
-	obstacle := filepath.Join(cfg.Dir, "peers.json.new")
+	obstacle := filepath.Join(cfg.Dir, "identity.json.new")
 	var checks atomic.Int32
 	var once sync.Once
 	ctx := testContext(t)

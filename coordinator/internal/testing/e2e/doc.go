@@ -26,10 +26,19 @@
 // When a cluster test fails, it keeps the node logs, goroutine dumps, journals
 // and data directories, and prints their location.
 //
+// # Membership test
+//
+// TestMembership grows a cluster, replaces its members and shrinks it, and logs the
+// longest pause in grants during each change. The nightly tier repeats this with
+// crashes, quiesced groups, snapshots and old disks:
+//
+//	PALISADE_TEST=nightly go test ./coordinator/internal/testing/e2e -v -run TestMembership
+//
 // # Torture test
 //
-// TestTorture runs three members and two clients, and injects process, network and
-// disk faults. After healing them, it requires every worker to acquire a key in
+// TestTorture runs three to five members and two clients. It injects process, network
+// and disk faults while it adds, removes and replaces members. After healing the faults,
+// it requires the change to finish, every worker to acquire a key in
 // every group, and every member to return to its own replicas. By default it
 // injects each kind of fault once and checks that the fault had an effect:
 //

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/diskspace"
 )
 
@@ -30,9 +31,13 @@ type faultKind struct {
 // fault is an injected fault. Any field may be nil.
 type fault struct {
 	heal      func()
+	settle    func()      // called once all faults are healed
 	verify    func()      // called after the cluster has recovered
 	hadEffect func() bool // nil means true
 }
+
+// noFault is returned if a fault cannot be injected in the current state.
+var noFault = fault{hadEffect: func() bool { return false }}
 
 var processFaults = []faultKind{
 	{name: "kill one member", inject: (*nemesis).killOne, restarts: true},
@@ -73,6 +78,51 @@ var clientFaults = []faultKind{
 	{name: "client: reset connections", inject: disruptNode(reset), client: true},
 	{name: "client: stall replies", inject: (*nemesis).stallClientReplies, client: true},
 	{name: "client: flapping network", inject: (*nemesis).flap, client: true},
+}
+
+// membershipChanges run in the background, on top of other faults. A round has at most one.
+var membershipChanges = []faultKind{
+	{name: "membership: add", inject: (*nemesis).addMember},
+	{name: "membership: remove", inject: (*nemesis).removeMember},
+	{name: "membership: wipe and replace", inject: (*nemesis).replaceMember, restarts: true},
+}
+
+func (n *nemesis) addMember() fault {
+	if len(n.ids) == maxMembers {
+		return noFault
+	}
+	id := n.newMember()
+	n.restart(id)
+	return n.startChange(catalog.OpAdd, id)
+}
+
+func (n *nemesis) removeMember() fault {
+	if len(n.ids) == n.replicas() {
+		return noFault
+	}
+	return n.startChange(catalog.OpRemove, pick(n.rng, n.except(tmpfsNode)...))
+}
+
+func (n *nemesis) replaceMember() fault {
+	ids := slices.DeleteFunc(n.healthy(), func(id nodeID) bool { return id == tmpfsNode }) // its disk may be full
+	if len(ids) == 0 {
+		return noFault
+	}
+	id := pick(n.rng, ids...)
+	n.kill(id)
+	require.NoError(n.t, os.RemoveAll(n.dataDir(id)))
+	n.restart(id)
+	return n.startChange(catalog.OpReplace, id)
+}
+
+func (n *nemesis) startChange(op catalog.Op, id nodeID) fault {
+	n.logf("%s member %d", op, id)
+	call := n.change(op, id)
+	sleep(n.ctx, n.randomTTLs(0, 0.1)) // varies the step that the next fault interrupts
+	return fault{settle: func() {
+		require.NoError(n.t, awaitCall(call, waitTimeout))
+		n.finishChange()
+	}}
 }
 
 // victim picks a healthy node.
@@ -123,17 +173,7 @@ func (n *nemesis) killLeader() fault {
 // must hold elections even though no request wakes them.
 func (n *nemesis) killQuiescedLeader() fault {
 	n.checkLiveness() // leaves the workers idle
-	traffic := func() (total int64) {
-		for _, p := range n.proxies {
-			total += p.forwarded.Load()
-		}
-		return total
-	}
-	waitFor(n.t, "all groups to quiesce", func() bool {
-		before := traffic()
-		time.Sleep(n.config.ElectionTimeout)
-		return traffic() == before
-	})
+	n.waitQuiesced()
 	f := n.killLeader()
 	f.verify()
 	n.resumeWorkers()
@@ -201,8 +241,8 @@ func (n *nemesis) pauseLong() fault {
 	}
 }
 
-// wipe restarts a node with an empty data directory, which its peers must
-// reject. Healing restores the original directory.
+// wipe restarts a node with an empty data directory, which must ask for a
+// replacement. Healing restores the original directory.
 func (n *nemesis) wipe() fault {
 	id := n.victim()
 	n.kill(id)
@@ -210,9 +250,7 @@ func (n *nemesis) wipe() fault {
 	require.NoError(n.t, os.Rename(dir, backup))
 	n.start(id)
 	p := n.remove(id)
-	var reason coordinator.RejectReason
-	p.call("WaitRejected", nil, &reason)
-	require.Equal(n.t, coordinator.RejectDirectory, reason)
+	p.waitMemberErr(catalog.ReplaceAdvice(catalog.NodeID(id)))
 	return fault{heal: func() {
 		p.kill()
 		require.NoError(n.t, os.RemoveAll(dir))

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"maps"
 	"net/rpc"
@@ -16,6 +17,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/routing"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/crashfs"
@@ -45,6 +47,7 @@ type Node struct {
 	controls hooks.Controls
 	pool     *workerPool                   // nil unless workers are running
 	leases   map[string]*coordinator.Lease // from Acquire
+	probes   *probes                       // from StartProbes
 	diskFree atomic.Uint64
 }
 
@@ -54,17 +57,20 @@ type NodeConfig struct {
 	Dir                  string
 	Peers                map[nodeID]string
 	TLS                  transport.TLS
-	Groups               int
+	Client, Join         bool
+	Groups, Replicas     int
 	ElectionTimeout, TTL time.Duration
 	SnapshotEntries      uint64
 
-	// A client learns the addresses that the members use for each other. It looks them
-	// up in MemberAt and dials the address in Peers instead, which is its own proxy.
-	Client   bool
-	MemberAt map[string]nodeID
+	// Proxies maps a member's address to the proxy to dial instead. Listing proxies in Peers
+	// would not do, because a node falls back to the addresses that it learns.
+	Proxies map[string]string
 
 	JournalDir     string
+	Workers        int           // goroutines that take locks
 	LongHolds      bool          // workers sometimes hold a lease for up to two TTLs
+	FixedTTL       bool          // workers never choose another TTL
+	ReportSteps    bool          // the node calls Register.Step around each membership step
 	HostnamePrefix string        // if set, the hostname becomes this prefix plus the node ID
 	DiskFree       uint64        // if set, overrides the free disk space, in bytes
 	Crash          crashfs.Crash // if set, the process crashes at this disk operation
@@ -124,11 +130,20 @@ func (n *Node) Open(cfg NodeConfig, _ *Empty) (err error) {
 	}
 	n.config = cfg
 	logger := slog.New(slog.NewTextHandler(os.Stderr, nil))
-	if cfg.Client {
+	if cfg.ReportSteps {
+		env.OnStep, env.AfterStep = n.stepHook(false), n.stepHook(true)
+	}
+	if len(cfg.Proxies) > 0 {
 		env.Dialer = func(self transport.Identity) transport.StreamDialer {
-			dialer, _ := transport.NewDialer(self, cfg.TLS, logger) // Connect returns the same error
-			return proxyDialer{dialer, cfg}
+			dialer, _ := transport.NewDialer(self, cfg.TLS, logger) // Open and Connect return the same error
+			return proxyDialer{dialer, cfg.Proxies}
 		}
+		env.Network = func(e transport.Endpoint) (transport.Network, error) {
+			tcp, err := transport.NewTCP(transport.TCPConfig{Endpoint: e, TLS: cfg.TLS, Logger: logger})
+			return proxyNetwork{tcp, cfg.Proxies}, err
+		}
+	}
+	if cfg.Client {
 		n.coord, err = coordinator.Connect(hooks.With(context.Background(), env), coordinator.ClientConfig{
 			Cluster: clusterName, Seeds: slices.Collect(maps.Values(cfg.Peers)), TLS: cfg.TLS,
 			Instance: fmt.Sprint(cfg.ID), TTL: cfg.TTL, Logger: logger, Observers: observers,
@@ -136,21 +151,46 @@ func (n *Node) Open(cfg NodeConfig, _ *Empty) (err error) {
 		return err
 	}
 	n.coord, err = coordinator.Open(hooks.With(context.Background(), env), coordinator.Config{
-		Dir: cfg.Dir, Cluster: clusterName, NodeID: cfg.ID, Peers: cfg.Peers, TLS: cfg.TLS,
-		Groups: cfg.Groups, ElectionTimeout: cfg.ElectionTimeout, TTL: cfg.TTL,
+		Dir: cfg.Dir, Cluster: clusterName, NodeID: cfg.ID, Peers: cfg.Peers, TLS: cfg.TLS, Join: cfg.Join,
+		Groups: cfg.Groups, Replicas: cfg.Replicas, ElectionTimeout: cfg.ElectionTimeout, TTL: cfg.TTL, MaxTTL: longTTL,
 		Logger: logger, Observers: observers,
 	})
 	return err
 }
 
-// proxyDialer redirects a client's connections; see NodeConfig.MemberAt.
+func (n *Node) stepHook(after bool) func(string) {
+	return func(name string) {
+		step, retry := Step{Node: n.config.ID, Name: name, After: after}, false
+		for n.register.Call("Register.Step", step, &retry) == nil && retry {
+			time.Sleep(20 * time.Millisecond)
+		}
+	}
+}
+
+// proxyDialer redirects streams; see NodeConfig.Proxies.
 type proxyDialer struct {
-	dialer transport.StreamDialer
-	config NodeConfig
+	dialer  transport.StreamDialer
+	proxies map[string]string
 }
 
 func (d proxyDialer) DialStream(ctx context.Context, to string) (transport.Stream, error) {
-	return d.dialer.DialStream(ctx, d.config.Peers[d.config.MemberAt[to]])
+	return d.dialer.DialStream(ctx, d.proxies[to])
+}
+
+// proxyNetwork redirects Raft connections.
+type proxyNetwork struct {
+	tcp     *transport.TCP
+	proxies map[string]string
+}
+
+func (n proxyNetwork) Dial(ctx context.Context, from, to string, kind transport.Kind) (transport.Conn, error) {
+	return n.tcp.Dial(ctx, from, n.proxies[to], kind)
+}
+
+// Listen returns a closer for the whole network, because a node closes only the listener.
+func (n proxyNetwork) Listen(address string, h transport.Handler) (io.Closer, error) {
+	_, err := n.tcp.Listen(address, h)
+	return n.tcp, err
 }
 
 func (n *Node) Close(Empty, *Empty) error {
@@ -179,24 +219,50 @@ func (n *Node) Shutdown(Empty, *Empty) error {
 func (n *Node) WaitReady(Empty, *Empty) error {
 	ctx, cancel := waitContext()
 	defer cancel()
-	remote := func(g coordinator.GroupStatus) bool { return g.Via != n.config.ID }
+	remote := func(g coordinator.GroupStatus) bool { return g.Hosted && g.Via != n.config.ID }
 	for ; ; sleep(ctx, 20*time.Millisecond) {
 		err := n.coord.WaitReady(ctx)
-		if err != nil || n.config.Client || !slices.ContainsFunc(n.coord.Status().Groups, remote) {
+		if errors.Is(err, coordinator.ErrRemoved) {
+			return ctx.Err() // the node continues as a client
+		}
+		if err != nil || !slices.ContainsFunc(n.coord.Status().Groups, remote) {
 			return err
 		}
 	}
 }
 
-// WaitRejected waits until a peer permanently rejects this node.
-func (n *Node) WaitRejected(_ Empty, reason *coordinator.RejectReason) error {
-	err := n.WaitReady(Empty{}, nil)
-	var rejected *coordinator.PeerRejectedError
-	if !errors.As(err, &rejected) || !rejected.ByPeer || !errors.Is(err, coordinator.ErrClosed) {
-		return fmt.Errorf("WaitReady returned %v, want a rejection", err)
+// Change is the argument of Node.Change.
+type Change struct {
+	Op  catalog.Op
+	IDs []nodeID
+}
+
+// Change changes each member and waits until the cluster has reconciled.
+func (n *Node) Change(ch Change, _ *Empty) (err error) {
+	ctx, cancel := waitContext()
+	defer cancel()
+	for _, id := range ch.IDs {
+		switch ch.Op {
+		case catalog.OpAdd:
+			err = n.coord.AddMember(ctx, id, n.config.Peers[id])
+		case catalog.OpReplace:
+			err = n.coord.ReplaceMember(ctx, id)
+		case catalog.OpRemove:
+			// A fault can make the removal unsafe until it is healed.
+			for err = coordinator.ErrUnsafeChange; errors.Is(err, coordinator.ErrUnsafeChange); sleep(ctx, 100*time.Millisecond) {
+				err = n.coord.RemoveMember(ctx, id)
+			}
+		}
+		if err != nil {
+			return err
+		}
 	}
-	*reason = rejected.Reason
-	return nil
+	return n.coord.WaitReconciled(ctx)
+}
+
+func (n *Node) Cluster(_ Empty, info *coordinator.ClusterInfo) (err error) {
+	*info, err = n.coord.Cluster(context.Background())
+	return err
 }
 
 // Acquire acquires key with longTTL and holds it until Drain.
@@ -286,11 +352,12 @@ func (n *Node) Inspect(key string, tok *token.Token) error {
 }
 
 // Drain stops the workers and releases the leases from Acquire.
-func (n *Node) Drain(Empty, *Empty) error {
+func (n *Node) Drain(Empty, *Empty) (err error) {
 	ctx, cancel := waitContext()
 	defer cancel()
-	err := n.pool.stop()
-	n.pool = nil
+	if n.pool != nil {
+		err, n.pool = n.pool.stop(), nil
+	}
 	for _, lease := range n.leases {
 		err = errors.Join(err, lease.Release(ctx))
 	}
@@ -311,62 +378,74 @@ func (n *Node) TransferLeadership(to nodeID, _ *Empty) error {
 // Sample is a summary of a node's status.
 type Sample struct {
 	Err        string // Status.Err
+	MemberErr  string
+	Client     bool
 	DiskLow    bool
 	GroupsLed  int
-	Terms      []uint64 // by group; nil on a client
+	Terms      []uint64 // by group; nil on a client, and until a member has reached the cluster
 	Requests   int
 	Goroutines int
 	Counters   map[string]uint64
 }
 
-// expiredWhileValid names a counter that must stay zero (G3).
-const expiredWhileValid = "leases expired while still valid"
+// Counters that tests check.
+const (
+	expiredWhileValid  = "leases expired while still valid" // must stay zero (G3)
+	lostToTimeout      = "leases lost to renewal timeout"
+	snapshotsInstalled = "snapshots installed"
+)
 
 func (n *Node) Sample(_ Empty, s *Sample) error {
 	st := n.coord.Status()
 	*s = Sample{
-		DiskLow: st.DiskErr != nil, Requests: st.Requests, Goroutines: runtime.NumGoroutine(),
+		Client: n.config.Client, DiskLow: st.DiskErr != nil, Requests: st.Requests, Goroutines: runtime.NumGoroutine(),
 		Counters: map[string]uint64{
-			"batches":                        st.Batches,
-			"batch retries":                  st.Retries,
-			"renewal failures":               st.RenewFailures,
-			"leases lost to renewal timeout": st.LostRenewalTimeout,
-			"leases lost to max hold":        st.LostMaxHold,
-			"waiters requeued":               st.Requeues,
-			"member switches":                st.MemberSwitches,
-			expiredWhileValid:                st.LostExpired,
+			"batches":                 st.Batches,
+			"batch retries":           st.Retries,
+			"renewal failures":        st.RenewFailures,
+			lostToTimeout:             st.LostRenewalTimeout,
+			"leases lost to max hold": st.LostMaxHold,
+			"waiters requeued":        st.Requeues,
+			"member switches":         st.MemberSwitches,
+			expiredWhileValid:         st.LostExpired,
 		},
 	}
 	if st.Err != nil {
 		s.Err = st.Err.Error()
+	}
+	if st.MemberErr != nil {
+		s.MemberErr = st.MemberErr.Error()
 	}
 	if n.config.Client {
 		return nil
 	}
 	for _, g := range st.Groups {
 		s.Terms = append(s.Terms, g.Term)
-		if g.Leader == st.NodeID {
+		if g.Hosted && g.Leader == st.NodeID {
 			s.GroupsLed++
 		}
 		stats := n.controls.Stats(g.Group)
 		s.Counters["expiries proposed"] += stats.ExpiriesProposed
 		s.Counters["snapshots created"] += stats.SnapshotsCreated
-		s.Counters["snapshots installed"] += stats.SnapshotsInstalled
+		s.Counters[snapshotsInstalled] += stats.SnapshotsInstalled
 	}
 	return nil
 }
 
-// Dumps waits for the local replicas to catch up and returns their states.
-func (n *Node) Dumps(_ Empty, dumps *[]string) error {
+// Dumps waits for the local replicas to catch up and returns their states by group.
+func (n *Node) Dumps(_ Empty, dumps *map[int]string) error {
 	if err := n.WaitReady(Empty{}, nil); err != nil {
 		return err
 	}
-	for group := 1; group <= n.config.Groups; group++ {
-		_, dump, err := n.controls.Dump(group)
+	for _, g := range n.coord.Status().Groups {
+		if !g.Hosted {
+			continue
+		}
+		_, dump, err := n.controls.Dump(g.Group)
 		if err != nil {
 			return err
 		}
-		*dumps = append(*dumps, dump)
+		(*dumps)[g.Group] = dump
 	}
 	return nil
 }

@@ -182,6 +182,17 @@ func (p *process) call(method string, args, reply any) {
 	require.NoError(p.t, p.try(method, args, reply), "%s; see %s", method, p.logPath)
 }
 
+// waitMemberErr waits until the node's Status.MemberErr contains text.
+func (p *process) waitMemberErr(text string) {
+	p.t.Helper()
+	waitFor(p.t, fmt.Sprintf("the error %q; see %s", text, p.logPath), func() bool {
+		var s Sample
+		p.call("Sample", nil, &s)
+		require.Empty(p.t, s.Err)
+		return strings.Contains(s.MemberErr, text)
+	})
+}
+
 func (p *process) signal(sig syscall.Signal) {
 	p.t.Helper()
 	require.NoError(p.t, p.cmd.Process.Signal(sig))

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"net/rpc"
 	"os/exec"
 	"slices"
@@ -149,8 +148,8 @@ func TestCrash_EntriesApplyExactlyOnce(t *testing.T) {
 
 // newMovingCluster starts a cluster and then changes its settings, so that each
 // node gets a new address and hostname when it restarts.
-func newMovingCluster(t *testing.T) (c *cluster, oldAddrs map[nodeID]string) {
-	c = newCluster(t)
+func newMovingCluster(t *testing.T) *cluster {
+	c := newCluster(t)
 	// Close has two election timeouts to release the leases.
 	c.config.TTL, c.config.ElectionTimeout = time.Minute, time.Second
 	var newPrefix string
@@ -163,11 +162,10 @@ func newMovingCluster(t *testing.T) (c *cluster, oldAddrs map[nodeID]string) {
 	c.waitReady(c.ids...)
 
 	c.config.HostnamePrefix = newPrefix
-	oldAddrs = maps.Clone(c.addrs)
 	for i, addr := range testutil.ReserveAddrs(t, len(c.ids)) {
 		c.addrs[c.ids[i]] = strings.Replace(addr, "127.0.0.1", "localhost", 1)
 	}
-	return c, oldAddrs
+	return c
 }
 
 // probeHostnames checks that a child can have its own hostname. Containers often
@@ -182,60 +180,19 @@ func probeHostnames(t *testing.T) error {
 	return startStandalone(t, startInUTSNamespace).try("SetHostname", "probe", nil)
 }
 
-// A node reads Config.Peers only in Open, so its peers keep dialing its old
-// address after it moves. If both addresses work during the move, as they would
-// behind a load balancer, no node is ever disconnected.
-func TestRollingRestart_NewAddressesWithForwarding(t *testing.T) {
+// Config.Peers is outdated on the nodes that have yet to restart, and premature on the
+// others. They stay connected through the addresses that their peers advertise.
+func TestRollingRestart_NewAddresses(t *testing.T) {
 	integration(t)
-	c, oldAddrs := newMovingCluster(t)
+	c := newMovingCluster(t)
 	leases := newCanaries(c, c.ids...)
-	proxies := map[nodeID]*proxy{}
-	for _, id := range c.ids {
-		proxies[id] = newProxy(t, c.addrs[id], oldAddrs[id])
-	}
 	for _, id := range c.ids {
 		c.stop("Close", id)
-		proxies[id].close()
-		proxies[id] = newProxy(t, oldAddrs[id], c.addrs[id])
 		c.start(id)
 		c.waitReady(c.ids...)
 		leases.requireRenewable(c.except(id)...)
 		leases.acquire(id)
 	}
-	for id, p := range proxies {
-		if id != 3 { // when node 3 moved, its peers already had its new address
-			require.NotZero(t, p.forwarded.Load(), "node %d", id)
-		}
-		p.close()
-	}
-	c.waitReady(c.ids...)
-	leases.requireRenewable(c.ids...)
-	c.stop("Close", c.ids...)
-}
-
-// Without forwarding, node 1 is unreachable until node 2 has moved. Node 3 is
-// then disconnected until its own restart. Leases with a long TTL survive this.
-func TestRollingRestart_NewAddressesWithoutForwarding(t *testing.T) {
-	integration(t)
-	c, _ := newMovingCluster(t)
-	leases := newCanaries(c, c.ids...)
-	c.stop("Close", 1)
-	c.start(1)
-	leases.requireHeld(2)
-	leases.requireHeld(3)
-
-	c.stop("Close", 2)
-	c.start(2)
-	c.waitReady(1, 2)
-	leases.acquire(1, 2)
-	leases.requireHeld(3, 1, 2)
-
-	c.stop("Close", 3)
-	c.start(3)
-	c.waitReady(c.ids...)
-	leases.requireRenewable(1, 2)
-	require.Equal(t, leases.tokens[3], c.token(3, "Inspect", canaryKey(3)), "a disconnected node cannot release")
-	c.token(3, "Acquire", "new")
 	c.stop("Close", c.ids...)
 }
 
@@ -246,7 +203,7 @@ func TestRollingRestart_UnderLoad(t *testing.T) {
 	testutil.Integration(t)                 // counts elections, so not parallel
 	const electionTimeout = 2 * time.Second // avoids spurious elections on a busy machine
 	c := locktest.New(t, 3, locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
-		cfg.ElectionTimeout, cfg.TTL = electionTimeout, longTTL
+		cfg.ElectionTimeout, cfg.TTL, cfg.MaxTTL = electionTimeout, longTTL, longTTL
 	}))
 	held, tokens := map[int][]*coordinator.Lease{}, map[string]token.Token{}
 	var load [4]sync.WaitGroup // by node ID

@@ -39,11 +39,9 @@ func TestTorture(t *testing.T) {
 	c.config.TTL, c.config.ElectionTimeout = *tortureTTL, *tortureTTL/4
 	c.addClient()
 	c.addClient()
-	for _, from := range c.all() {
-		for _, to := range c.except(from) {
-			c.proxies[link{from, to}] = newProxy(t, "127.0.0.1:0", c.addrs[to])
-		}
-	}
+	c.config.Replicas, c.config.Workers = 3, 3
+	c.newMember()
+	c.addProxies()
 	n := &nemesis{
 		cluster: c, ctx: ctx, started: time.Now(), paused: map[nodeID]bool{},
 		faults: map[string]uint64{}, operations: map[string]uint64{},
@@ -53,6 +51,7 @@ func TestTorture(t *testing.T) {
 
 	c.start(c.all()...)
 	c.startWorkers(c.all()...)
+	c.startAdmin()
 	c.checkLiveness()
 	c.resumeWorkers()
 	n.logUsage()
@@ -81,10 +80,10 @@ type nemesis struct {
 }
 
 // runEachFault injects each fault once in random order, combining node, network
-// and client faults.
+// and client faults with membership changes.
 func (n *nemesis) runEachFault(nodeFaults []faultKind) {
 	rounds := make([][]faultKind, max(len(nodeFaults), len(networkFaults), len(clientFaults)))
-	for _, kinds := range [][]faultKind{nodeFaults, networkFaults, clientFaults} {
+	for _, kinds := range [][]faultKind{nodeFaults, membershipChanges, networkFaults, clientFaults} {
 		for i, k := range shuffled(n.rng, kinds) {
 			rounds[i] = append(rounds[i], k)
 		}
@@ -93,7 +92,7 @@ func (n *nemesis) runEachFault(nodeFaults []faultKind) {
 		n.runRound(n.randomTTLs(0.1, 0.4), kinds...)
 	}
 	// Retry the faults that had no effect, such as a partition of an idle link.
-	for _, k := range slices.Concat(nodeFaults, networkFaults, clientFaults) {
+	for _, k := range slices.Concat(nodeFaults, membershipChanges, networkFaults, clientFaults) {
 		for retry := 0; n.faults[k.name] == 0; retry++ {
 			require.Less(n.t, retry, 3, "fault %q had no effect", k.name)
 			n.runRound(n.randomTTLs(0.1, 0.4), k)
@@ -121,6 +120,13 @@ func (n *nemesis) runRandomFaults(nodeFaults []faultKind) {
 		}
 		if len(kinds) == 0 || n.rng.IntN(3) > 0 {
 			kinds = append(kinds, pick(n.rng, allowed(clientFaults)...))
+		}
+		if n.rng.IntN(2) == 0 {
+			at := n.rng.IntN(len(kinds) + 1)
+			if kinds[0].needsHealthy {
+				at = max(at, 1)
+			}
+			kinds = slices.Insert(kinds, at, pick(n.rng, allowed(membershipChanges)...))
 		}
 		n.runRound(outage, kinds...)
 		if time.Since(logged) > usageInterval {
@@ -158,7 +164,7 @@ func (n *nemesis) runRound(outage time.Duration, kinds ...faultKind) {
 			n.targets = n.clients
 		}
 		if len(n.healthy()) == 0 {
-			active = append(active, fault{hadEffect: func() bool { return false }})
+			active = append(active, noFault)
 			continue
 		}
 		n.logf("inject: %s", k.name)
@@ -173,7 +179,12 @@ func (n *nemesis) runRound(outage time.Duration, kinds ...faultKind) {
 			active[i].heal()
 		}
 	}
-	n.startWorkers(n.restarted...)
+	for _, f := range active {
+		if f.settle != nil {
+			f.settle()
+		}
+	}
+	n.startWorkers(slices.DeleteFunc(n.all(), func(id nodeID) bool { return !slices.Contains(n.restarted, id) })...)
 	n.restarted = nil
 	n.checkLiveness()
 	recovery := time.Since(healed).Round(time.Millisecond)
@@ -198,7 +209,7 @@ func (n *nemesis) runRound(outage time.Duration, kinds ...faultKind) {
 	n.count(n.checkRound(n.round - 1))
 }
 
-// healthy returns the targets whose workers are running.
+// healthy returns the targets that are running and not paused.
 func (n *nemesis) healthy() []nodeID {
 	return slices.DeleteFunc(slices.Clone(n.targets), func(id nodeID) bool { return n.running[id] == nil || n.paused[id] })
 }
@@ -221,12 +232,6 @@ func (n *nemesis) termSum() (sum uint64) {
 		sum += highest
 	}
 	return sum
-}
-
-// logf logs with a timestamp, for comparison with the node logs.
-func (n *nemesis) logf(format string, args ...any) {
-	n.t.Helper()
-	n.t.Logf("%s round %d: %s", time.Now().Format("15:04:05.000"), n.round, fmt.Sprintf(format, args...))
 }
 
 // logUsage logs the resource usage of each node. Memory and open files come from
@@ -267,7 +272,7 @@ func (n *nemesis) report() {
 	counters := map[string]uint64{"elections": n.termSum(), "node starts": uint64(len(n.samples))}
 	for _, s := range n.samples {
 		for name, value := range s.Counters {
-			if s.Terms == nil {
+			if s.Client {
 				name = "client: " + name
 			}
 			counters[name] += value
@@ -279,8 +284,8 @@ func (n *nemesis) report() {
 		}
 		return text
 	}
-	n.t.Logf("%d members, %d clients, %d groups, %d workers per node, TTL %v: %d rounds in %v, slowest recovery %v\n"+
+	n.t.Logf("%d members at the end, %d clients, %d groups of %d replicas, %d workers per node, TTL %v: %d rounds in %v, slowest recovery %v\n"+
 		"checked operations:\n%sfaults:\n%scounters:\n%s",
-		len(n.ids), len(n.clients), n.config.Groups, workersPerNode, n.config.TTL, n.round, time.Since(n.started).Round(time.Second),
+		len(n.ids), len(n.clients), n.config.Groups, n.replicas(), n.config.Workers, n.config.TTL, n.round, time.Since(n.started).Round(time.Second),
 		n.slowestRecovery, table(n.operations), table(n.faults), table(counters))
 }

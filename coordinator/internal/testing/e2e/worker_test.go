@@ -112,7 +112,7 @@ func (n *Node) StartWorkers(load Workload, _ *Empty) error {
 		return err
 	}
 	p.ctx, p.cancel = context.WithCancel(context.Background())
-	for i := range workersPerNode {
+	for i := range n.config.Workers {
 		w := &worker{
 			pool: p, index: i, ttl: n.config.TTL, minTTL: 4 * n.config.ElectionTimeout,
 			rng: rand.New(rand.NewPCG(load.Seed, uint64(i))), tasks: make(chan func(), 1),
@@ -251,7 +251,7 @@ func (w *worker) step(ctx context.Context) (err error) {
 	defer cancel()
 
 	var opts []coordinator.AcquireOption
-	if w.chance(25) {
+	if w.chance(25) && !w.pool.node.config.FixedTTL {
 		opts = append(opts, coordinator.WithTTL(w.minTTL+w.upTo(w.ttl)))
 	}
 	hasMaxHold := w.chance(5)

@@ -1,0 +1,390 @@
+package e2e
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/token"
+)
+
+// A long election timeout separates the pauses that timeouts cause from those of a busy machine.
+var electionFlag = flag.Duration("election", coordinator.DefaultElectionTimeout, "election timeout in TestMembership, except with kills or quiesced groups")
+
+// A cluster grows from 1 to 3 members, replaces each of them, grows to 5 and shrinks to 3.
+// Every process runs workers and holds a lease in every group for as long as it lives,
+// including before it is added and after it is removed.
+func TestMembership(t *testing.T) {
+	integration(t)
+	for i, v := range []variant{
+		{name: "planned"},
+		{name: "quiesced", quiesced: true},
+		{name: "snapshot", snapshot: true},
+		{name: "old disk", oldDisk: true},
+		{name: "kill leader before", crash: true},
+		{name: "kill leader after", crash: true, after: true},
+		{name: "kill member before", crash: true, member: true},
+		{name: "kill member after", crash: true, member: true, after: true},
+	} {
+		for _, replicas := range []int{0, 3} {
+			t.Run(fmt.Sprintf("%s/replicas=%d", v.name, replicas), func(t *testing.T) {
+				if i > 0 || replicas == 0 {
+					testutil.Nightly(t)
+				}
+				t.Parallel()
+				newScenario(t, v, replicas).run()
+			})
+		}
+	}
+}
+
+// variant selects the conditions of TestMembership.
+type variant struct {
+	name     string
+	quiesced bool // changes start in quiesced groups, so locks are taken only between them
+	snapshot bool // new replicas need a snapshot
+	oldDisk  bool // a second process starts with each replaced directory
+
+	crash  bool // send SIGKILL at each kind of step
+	member bool // to the member being changed instead of the leader
+	after  bool // after the step instead of before it
+}
+
+const updateCatalog = "update catalog"
+
+type scenario struct {
+	*cluster
+	variant
+	onStep   func(step Step, resume func()) // needs NodeConfig.ReportSteps
+	subjects []nodeID                       // the members being changed
+	pending  map[string]int                 // how many more steps of each kind until the next kill
+	kills    map[string]int                 // by kind of step
+}
+
+func newScenario(t *testing.T, v variant, replicas int) *scenario {
+	c := newCluster(t)
+	s := &scenario{cluster: c, variant: v, kills: map[string]int{}}
+	c.ids = c.ids[:1]
+	c.addClient()
+	c.config.Workers = 2
+	c.config.Replicas, c.config.FixedTTL, c.config.ReportSteps = replicas, true, v.crash || v.oldDisk
+	c.config.TTL, c.config.ElectionTimeout = max(coordinator.DefaultTTL, 4*(*electionFlag)), *electionFlag
+	switch {
+	case v.oldDisk:
+		s.onStep = func(Step, func()) {} // see replace
+	case v.quiesced:
+		c.config.ElectionTimeout = 250 * time.Millisecond
+		c.addProxies()
+	case v.snapshot:
+		c.config.SnapshotEntries = 32
+	case v.crash:
+		c.config.ElectionTimeout, s.onStep = 400*time.Millisecond, s.killAtStep
+	}
+	return s
+}
+
+func (s *scenario) run() {
+	s.launch(s.all()...)
+	s.startAdmin()
+	for range 2 * s.config.SnapshotEntries { // compacts every log
+		s.running[1].call("RenewSessions", nil, nil)
+	}
+	s.armKills()
+	s.grow(2)
+	s.armKills()
+	s.replace(1, catalog.AddLearner)
+	s.replace(2, catalog.Remove)
+	s.replace(3, "")
+	s.armKills()
+	s.grow(2)
+	s.armKills()
+	s.shrink()
+	s.shrink()
+	// An earlier kill can make a leadership transfer unnecessary.
+	for retry := 0; s.crash && len(s.kills) < len(s.pending); retry++ {
+		require.Less(s.t, retry, 5, "only these steps were interrupted: %v", s.kills)
+		s.grow(1)
+		s.shrink()
+	}
+	s.finish()
+	for _, sample := range s.samples {
+		require.Zero(s.t, sample.Counters[lostToTimeout])
+	}
+}
+
+// launch starts nodes and their load.
+func (s *scenario) launch(ids ...nodeID) {
+	for _, id := range ids {
+		if s.start(id); s.running[id] == nil {
+			continue
+		}
+		if s.startWorkers(id); !s.quiesced {
+			s.running[id].call("HoldInEveryGroup", nil, nil)
+		}
+	}
+}
+
+func (s *scenario) grow(count int) {
+	name := fmt.Sprintf("%d -> %d", len(s.ids), len(s.ids)+count)
+	s.phase(name, catalog.OpAdd, func() (ids []nodeID) {
+		for range count {
+			ids = append(ids, s.newMember())
+		}
+		return ids
+	})
+}
+
+// shrink removes the member that leads the most groups.
+func (s *scenario) shrink() {
+	busiest := slices.MaxFunc(s.info().Members, func(a, b coordinator.MemberInfo) int { return a.Leaders - b.Leaders })
+	s.phase(fmt.Sprintf("%d -> %d", len(s.ids), len(s.ids)-1), catalog.OpRemove, func() []nodeID { return []nodeID{busiest.ID} })
+}
+
+// replace gives a member an empty directory. With oldDisk, the previous one returns at
+// another address: before the given step, or else after the replacement.
+func (s *scenario) replace(id nodeID, returnAt catalog.Action) {
+	cfg := s.nodeConfig(id)
+	cfg.Dir += "-old"
+	startOld := sync.OnceValue(func() *process {
+		cfg.Peers[id] = testutil.ReserveAddrs(s.t, 1)[0]
+		p := startProcess(s.t, s.nodeDir(id)+"-old.log", s.register, s.startCmd)
+		p.call("Open", cfg, nil)
+		time.Sleep(2 * cfg.ElectionTimeout) // long enough to campaign
+		return p
+	})
+	if s.oldDisk {
+		s.onStep = func(step Step, _ func()) {
+			if step.Name == string(returnAt) {
+				startOld()
+			}
+		}
+	}
+	s.phase(fmt.Sprint("replace ", id), catalog.OpReplace, func() []nodeID {
+		s.running[id].call("Drain", nil, nil)
+		s.stop("Shutdown", id)
+		require.NoError(s.t, os.Rename(s.dataDir(id), cfg.Dir))
+		return []nodeID{id}
+	})
+	if s.oldDisk {
+		p := startOld()
+		p.waitMemberErr(coordinator.ErrRemoved.Error())
+		s.checkLeases()
+		p.call("Close", nil, nil)
+		require.ErrorContains(s.t, p.try("Open", cfg, nil), coordinator.ErrRemoved.Error())
+		p.kill()
+	}
+}
+
+// phase changes the members that prepare returns, and then checks the leases and the history.
+func (s *scenario) phase(name string, op catalog.Op, prepare func() []nodeID) {
+	probing, single := maps.Clone(s.running), len(s.ids) == 1
+	if s.quiesced {
+		clear(probing)
+	}
+	for _, p := range probing {
+		p.call("StartProbes", nil, nil)
+	}
+	if s.subjects = prepare(); op != catalog.OpRemove {
+		s.launch(s.subjects...)
+	}
+	s.waitForWrites(s.subjects...)
+	if s.quiesced {
+		s.quiesce(op, single)
+	}
+
+	start := time.Now()
+	s.reconcile(op)
+	took := time.Since(start).Round(time.Millisecond)
+	if s.quiesced {
+		s.resumeWorkers()
+	}
+	s.waitForWrites(slices.Collect(maps.Keys(s.running))...)
+	s.checkLeases()
+	for _, id := range s.subjects {
+		if s.snapshot && op != catalog.OpRemove {
+			require.NotZero(s.t, s.sample(id).Counters[snapshotsInstalled], "node %d", id)
+		}
+	}
+	longest := make([]time.Duration, s.config.Groups)
+	for id, p := range probing {
+		var pauses []time.Duration
+		if s.running[id] == p {
+			p.call("StopProbes", nil, &pauses)
+		}
+		for i, d := range pauses {
+			longest[i] = max(longest[i], d.Round(time.Millisecond))
+		}
+	}
+	if s.logf("%s took %v", name, took); !s.quiesced {
+		s.logf("%s: longest pause in grants by group %v, election timeout %v", name, longest, s.config.ElectionTimeout)
+	}
+	s.finishChange()
+	s.nextRound()
+	s.checkRound(s.round - 1)
+}
+
+// quiesce pauses the workers and waits until the groups have quiesced.
+func (s *scenario) quiesce(op catalog.Op, single bool) {
+	s.checkLiveness()
+	if single { // sends no heartbeats in either state
+		time.Sleep(25 * s.config.ElectionTimeout)
+	}
+	if op == catalog.OpRemove {
+		s.waitQuiesced()
+	} else {
+		s.waitQuiesced(s.subjects...) // they poll the members until they are admitted
+	}
+}
+
+func (s *scenario) checkLeases() {
+	for _, p := range s.running {
+		p.call("CheckLeases", nil, nil)
+	}
+}
+
+// reconcile makes a change and waits for it. Each step waits for its turn in s.onStep.
+func (s *scenario) reconcile(op catalog.Op) {
+	s.register.holdSteps.Store(true)
+	defer s.register.holdSteps.Store(false)
+	for call := s.change(op, s.subjects...); ; {
+		select {
+		case step := <-s.register.steps:
+			resume := sync.OnceFunc(func() { close(step.resume) })
+			func() {
+				defer resume() // even if the test fails
+				s.onStep(step, resume)
+			}()
+		case <-call.Done:
+			require.NoError(s.t, call.Error)
+			return
+		case <-time.After(2 * waitTimeout):
+			s.t.Fatal("the admin client does not respond")
+		}
+	}
+}
+
+// armKills schedules one kill for each kind of step. The first catalog update of a change
+// binds a directory and later ones record progress, so it picks either.
+func (s *scenario) armKills() {
+	s.pending = map[string]int{updateCatalog: 1 + s.rng.IntN(2)}
+	for _, action := range []catalog.Action{catalog.AddLearner, catalog.Promote, catalog.Remove, catalog.StepDown} {
+		s.pending[string(action)] = 1
+	}
+}
+
+func (s *scenario) killAtStep(step Step, resume func()) {
+	victim := step.Node
+	if s.member {
+		victim = pick(s.rng, s.subjects...)
+	}
+	if step.After != s.after || s.running[victim] == nil {
+		return
+	}
+	if s.pending[step.Name]--; s.pending[step.Name] != 0 {
+		return
+	}
+	s.logf("kill node %d at step %q of node %d", victim, step.Name, step.Node)
+	s.kills[step.Name]++
+	s.sample(victim)
+	p := s.remove(victim)
+	p.signal(syscall.SIGKILL)
+	resume() // p.wait also waits for the call that reported the step
+	require.True(s.t, wasKilled(p.wait()), p.output())
+	time.Sleep(pick(s.rng, 0, 2*s.config.ElectionTimeout)) // restart before or after an election
+	s.launch(victim)
+	s.nextRound() // avoids waiting for the keys of the killed process
+	s.checkRound(s.round - 1)
+	for _, p := range s.running { // keeps successive outages from adding up to a TTL
+		p.call("RenewSessions", nil, nil)
+	}
+}
+
+// HoldInEveryGroup acquires a key in every group with the node's TTL, and holds it until Drain.
+func (n *Node) HoldInEveryGroup(Empty, *Empty) (err error) {
+	ctx, cancel := waitContext()
+	defer cancel()
+	for _, key := range n.keyPerGroup(fmt.Sprint("held", os.Getpid())) {
+		if n.leases[key], err = n.coord.Acquire(ctx, key); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// CheckLeases checks that both this process and the groups consider its leases held.
+func (n *Node) CheckLeases(Empty, *Empty) error {
+	for key, lease := range n.leases {
+		var tok token.Token
+		if err := cmp.Or(n.Inspect(key, &tok), lease.Err()); err != nil {
+			return err
+		}
+		if tok != lease.Token() {
+			return fmt.Errorf("key %s has token %v, want %v", key, tok, lease.Token())
+		}
+	}
+	return nil
+}
+
+// probeInterval is the delay between a probe's grants. It is part of each measured pause.
+const probeInterval = 20 * time.Millisecond
+
+// probes acquire and release an uncontended key in each group, to measure pauses in grants.
+type probes struct {
+	stopping atomic.Bool
+	wg       sync.WaitGroup
+	longest  []time.Duration
+	errs     []error
+}
+
+func (p *probes) run(coord *coordinator.Coordinator, i int, key string) error {
+	var previous token.Token
+	for last := time.Now(); !p.stopping.Load(); time.Sleep(probeInterval) {
+		lease, err := coord.Acquire(context.Background(), key)
+		if err != nil {
+			return err
+		}
+		p.longest[i], last = max(p.longest[i], time.Since(last)), time.Now()
+		if lease.Token() <= previous {
+			return fmt.Errorf("key %s: token %v follows %v", key, lease.Token(), previous)
+		}
+		previous = lease.Token()
+		if err := lease.Release(context.Background()); err != nil {
+			return err
+		}
+		p.longest[i] = max(p.longest[i], time.Since(last))
+	}
+	return nil
+}
+
+// StartProbes runs probes until StopProbes or Shutdown.
+func (n *Node) StartProbes(Empty, *Empty) error {
+	p, coord := &probes{longest: make([]time.Duration, n.config.Groups), errs: make([]error, n.config.Groups)}, n.coord
+	for i, key := range n.keyPerGroup(fmt.Sprint("probe", os.Getpid())) {
+		p.wg.Go(func() { p.errs[i] = p.run(coord, i, key) })
+	}
+	n.probes = p
+	return nil
+}
+
+// StopProbes returns the longest time between two grants in each group.
+func (n *Node) StopProbes(_ Empty, longest *[]time.Duration) error {
+	n.probes.stopping.Store(true)
+	n.probes.wg.Wait()
+	*longest = n.probes.longest
+	return errors.Join(n.probes.errs...)
+}
