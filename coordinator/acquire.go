@@ -16,7 +16,8 @@ import (
 // the returned lease.
 //
 // Acquire keeps waiting through outages. If its request cannot be renewed for
-// 0.9 × TTL, it loses its position and joins the end of the queue again.
+// 0.9 × TTL, it loses its position and joins the end of the queue again. On a client,
+// it also continues in a recovered cluster; see [ErrClusterChanged].
 //
 // Locks are not reentrant. A second Acquire of a held key waits like any other,
 // even on the same goroutine.
@@ -129,22 +130,30 @@ func (c *Coordinator) acquire(ctx context.Context, op string, keys []string, try
 
 	ctx, cancel := c.waitContext(ctx, r)
 	defer cancel()
-	switch err = c.route(ctx, r); {
-	case err != nil:
-	case r.hasID:
-		s, err = c.dedup.acquire(ctx, r)
-	default:
-		s, err = c.acquireWithoutID(ctx, r)
+	for {
+		switch err = c.route(ctx, r); {
+		case err != nil:
+		case r.hasID:
+			s, err = c.dedup.acquire(ctx, r)
+		default:
+			s, err = c.acquireWithoutID(ctx, r)
+		}
+		if err == nil || !r.view.superseded.Load() || ctx.Err() != nil {
+			c.counters.results[resultOf(err)].Add(1)
+			return s, err
+		}
+		// The new cluster may have other groups and limits. The dedup table may still use r.
+		again := *r
+		again.view, again.validated = c.view(), false
+		r = &again
 	}
-	c.counters.results[resultOf(err)].Add(1)
-	return s, err
 }
 
 // route assigns the request's keys to groups, and checks that those accept
 // requests. It first waits until this process has reached the cluster.
 func (c *Coordinator) route(ctx context.Context, r *request) error {
 	if !r.validated {
-		if err := c.read(ctx, forever, func(context.Context) error { return nil }); err != nil {
+		if err := r.view.read(ctx, forever, func(context.Context) error { return nil }); err != nil {
 			return c.newLeaseState(r).abort(r, OutcomeNotApplied, err)
 		}
 		if err := c.validate(r, nil); err != nil {
@@ -154,7 +163,7 @@ func (c *Coordinator) route(ctx context.Context, r *request) error {
 	if r.try && c.recovering() {
 		return c.newLeaseState(r).abort(r, OutcomeNotApplied, c.unavailable(errNotGranting))
 	}
-	r.groups = c.claimsByGroup(r.keys)
+	r.groups = r.view.claimsByGroup(r.keys)
 	for _, part := range r.groups {
 		if err := part.group.checkAccepting(); err != nil {
 			return c.newLeaseState(r).abort(r, OutcomeNotApplied, err)
@@ -265,7 +274,7 @@ func (cl *call) complete(result callResult) {
 }
 
 // wait returns the call's result. It cancels the call if ctx is done, the
-// coordinator closes, or the request loses its lease in another group.
+// view stops accepting requests, or the request loses its lease in another group.
 func (cl *call) wait(ctx context.Context) callResult {
 	var cause func() error
 	select {
@@ -273,8 +282,8 @@ func (cl *call) wait(ctx context.Context) callResult {
 		return result
 	case <-ctx.Done():
 		cause = func() error { return cl.canceledError(ctx) }
-	case <-cl.group.c.Done():
-		cause = cl.group.c.closedErr
+	case <-cl.group.view.accepting.Done():
+		cause = cl.group.view.err
 	case <-cl.owner.lossChan():
 		cause = cl.owner.err
 	}

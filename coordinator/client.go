@@ -55,7 +55,8 @@ type ClientConfig struct {
 // Connect starts a client: a process that takes locks through the members of a
 // cluster, and needs neither a disk nor a listening port. Its locks have the same
 // guarantees as a member's. If a member fails, the client switches to another and
-// keeps its leases and queue positions.
+// keeps its leases and queue positions. After a [Recovery] it loses both, and continues
+// in the new cluster; see [ErrClusterChanged].
 //
 // Connect does not wait for a connection. Calls that need one, such as Acquire and
 // [Coordinator.WaitReady], wait for it. If the seeds reject the client, for example

@@ -233,25 +233,45 @@ func TestClientLimits(t *testing.T) {
 
 func TestClient_ClusterChanged(t *testing.T) {
 	t.Parallel()
-	for name, epoch := range map[string]uint64{"same epoch": 0, "higher epoch": 1} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			c, n := client.setup(t, 1)
-			for range 20 { // with the same epoch, only the shorter log reveals the change
-				harness.Release(t, n.Acquire(t, "key"))
-			}
-			lease, waiting := n.Acquire(t, "key"), n.StartAcquire(t, "key")
-			c.Node(1).Kill()
-			require.NoError(t, os.RemoveAll(c.Node(1).Dir()))
-			c.Node(1).Restart(func(cfg *coordinator.Config) { cfg.Epoch = epoch })
-
-			harness.Receive(t, lease.Done())
-			for _, err := range []error{lease.Err(), waiting.Err(), n.Status().Err, n.Coordinator().Ready()} {
-				require.ErrorIs(t, err, coordinator.ErrClusterChanged)
-			}
-			harness.RequireClosed(t, n.Coordinator())
-			n.Restart()
-			require.Equal(t, epoch, n.Acquire(t, "key").Token().Epoch())
-		})
+	c, n := client.setup(t, 1)
+	co, ctx := n.Coordinator(), harness.Context(t)
+	rebuild := func(epoch uint64, groups int) {
+		c.Node(1).Kill()
+		c.Node(1).Wipe()
+		c.Node(1).Restart(func(cfg *coordinator.Config) { cfg.Epoch, cfg.Groups, cfg.MaxTTL = epoch, groups, harness.TTL })
 	}
+	set, err := co.AcquireAll(ctx, []string{"a", "b", "c"}, coordinator.WithRequestID("set"))
+	require.NoError(t, err)
+	released := n.Acquire(t, "d")
+	waiting := []*harness.Pending{n.StartAcquire(t, "a"), n.StartAcquire(t, "b", coordinator.WithRequestID("id"))}
+	tooLong := n.StartAcquire(t, "c", coordinator.WithTTL(harness.TTL+1))
+	for _, key := range []string{"a", "b", "c"} {
+		n.WaitQueueLen(t, key, 1)
+	}
+
+	rebuild(0, 1)
+	c.WaitFor(t, func() bool { return errors.Is(co.Ready(), coordinator.ErrClusterChanged) })
+	require.ErrorIs(t, co.Ready(), coordinator.ErrUnavailable)
+	require.ErrorContains(t, co.Ready(), "fencing tokens could repeat")
+	waiting[0].RequireBlocked()
+	release := harness.Go(func() error { return released.Release(ctx) })
+	ready := harness.Go(func() error { return co.WaitReady(ctx) })
+	harness.Receive(t, released.Done())
+
+	rebuild(1, 3)
+	for _, w := range waiting {
+		require.EqualValues(t, 1, w.Lease().Token().Epoch())
+		require.ErrorIs(t, set.Err(), coordinator.ErrClusterChanged)
+		harness.Release(t, w.Lease())
+	}
+	require.ErrorIs(t, set.Err(), coordinator.ErrLeaseLost)
+	require.ErrorIs(t, tooLong.Err(), coordinator.ErrInvalid)
+	require.NoError(t, harness.Receive(t, release))
+	require.NoError(t, harness.Receive(t, ready))
+	require.Zero(t, n.Status().Requests)
+	require.Len(t, n.Status().Groups, 3)
+
+	lease := n.Acquire(t, "a", coordinator.WithRequestID("set"))
+	require.ErrorIs(t, set.Release(ctx), coordinator.ErrClusterChanged)
+	require.Equal(t, lease.Token(), n.Inspect(t, "a").Holder.Token)
 }

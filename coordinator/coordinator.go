@@ -18,7 +18,6 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/relay"
 	"github.com/palisade-go/palisade/coordinator/internal/router"
-	"github.com/palisade-go/palisade/coordinator/internal/routing"
 	"github.com/palisade-go/palisade/coordinator/internal/session"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
@@ -33,10 +32,8 @@ type Coordinator struct {
 	process  statemachine.Process
 	secret   relay.Secret
 	logger   *slog.Logger // identifies the process; never blocks
-	router   *router.Router
-	host     backend.Host  // nil on a client
-	groups   []*group      // indexed by group ID - 1; valid once router.Connected is true
-	started  chan struct{} // closed when the groups may use the router
+	host     backend.Host // nil on a client
+	current  atomic.Pointer[clusterView]
 	counters counters
 	events   *dispatcher
 	dedup    dedupTable
@@ -66,7 +63,6 @@ func newCoordinator(cfg Config, process statemachine.Process, env hooks.Env) *Co
 		cfg:      cfg,
 		env:      env,
 		process:  process,
-		started:  make(chan struct{}),
 		events:   newDispatcher(cfg.Observers, cfg.Logger),
 		requests: map[*leaseState]struct{}{},
 	}
@@ -85,7 +81,8 @@ func newCoordinator(cfg Config, process statemachine.Process, env hooks.Env) *Co
 // start fails, it closes host.
 func (c *Coordinator) start(host backend.Host, dialer transport.StreamDialer, seeds []string) error {
 	c.host = host
-	c.router = router.New(router.Config{
+	v := c.newView()
+	v.router = router.New(router.Config{
 		Process:    c.process,
 		Secret:     c.secret,
 		Dialer:     dialer,
@@ -93,54 +90,31 @@ func (c *Coordinator) start(host backend.Host, dialer transport.StreamDialer, se
 		Local:      host,
 		Seeds:      seeds,
 		LookupHost: c.env.LookupHost,
-		NewSink:    c.addGroup,
+		NewSink:    v.addGroup,
 		OnChange:   c.env.OnChange,
 		OnFatal:    c.fail,
 	})
-	if err := c.router.Start(); err != nil {
-		defer c.stopGroups()
-		return errors.Join(err, c.router.Close())
+	c.current.Store(v)
+	if err := v.router.Start(); err != nil {
+		return errors.Join(err, v.close())
 	}
-	close(c.started)
+	close(v.started)
+	if host == nil {
+		c.background.Go(c.followRecoveries)
+	}
 	return nil
-}
-
-func (c *Coordinator) addGroup(cluster backend.Cluster, route *router.Route) router.Sink {
-	g := newGroup(c, cluster, route)
-	c.groups = append(c.groups, g)
-	go g.run()
-	return g
-}
-
-func (c *Coordinator) stopGroups() {
-	for _, g := range c.groups {
-		close(g.stop)
-		<-g.stopped
-	}
-}
-
-// knownGroups returns all groups, or nil until this process has reached the cluster.
-func (c *Coordinator) knownGroups() []*group {
-	if !c.router.Connected() {
-		return nil
-	}
-	return c.groups
 }
 
 // electionTimeout returns the members' election timeout, or the default on a client
 // that has not connected yet.
 func (c *Coordinator) electionTimeout() time.Duration {
-	cluster, _ := c.router.Cluster()
+	cluster, _ := c.view().router.Cluster()
 	return cmp.Or(cluster.ElectionTimeout, c.cfg.ElectionTimeout, DefaultElectionTimeout)
 }
 
 // responseTimeout bounds calls that never queue.
 func (c *Coordinator) responseTimeout() time.Duration {
 	return backend.ResponseTimeout(c.electionTimeout())
-}
-
-func (c *Coordinator) groupOf(key string) *group {
-	return c.groups[routing.Group(key, len(c.groups))-1]
 }
 
 func (c *Coordinator) newRef() session.Ref { return session.Ref(c.nextRef.Add(1)) }
@@ -216,7 +190,7 @@ func (c *Coordinator) fail(cause error) {
 	}
 	c.logger.Error("coordinator stopped after a fatal error", "cause", cause)
 	requests := c.stopAccepting(fmt.Errorf("%w: %w", ErrClosed, cause))
-	c.router.Disconnect()
+	c.view().router.Disconnect()
 	for _, s := range requests {
 		s.terminate(cause, LossStopped)
 	}
@@ -262,7 +236,7 @@ func (c *Coordinator) close(graceful bool) error {
 			s.terminate(ErrClosed, LossClosed)
 		}
 		// A process that has failed or has never connected cannot reach the groups.
-		if graceful && c.running.Err() == nil && c.router.Connected() {
+		if graceful && c.running.Err() == nil && c.view().router.Connected() {
 			c.closeSessions()
 			if c.host != nil {
 				ctx, cancel := context.WithTimeout(c.running, resignTimeouts*c.electionTimeout())
@@ -272,10 +246,9 @@ func (c *Coordinator) close(graceful bool) error {
 		}
 		c.cancelRunning()
 		c.background.Wait()
-		if err := c.router.Close(); err != nil {
+		if err := c.view().close(); err != nil {
 			c.closeErr = &Error{"Close", "", OutcomeApplied, err}
 		}
-		c.stopGroups()
 		c.events.close()
 	})
 	return c.closeErr
@@ -286,12 +259,14 @@ func (c *Coordinator) close(graceful bool) error {
 func (c *Coordinator) closeSessions() {
 	ctx, cancel := context.WithTimeout(c.running, closeSessionTimeouts*c.electionTimeout())
 	defer cancel()
-	for _, g := range c.groups {
+	groups := c.view().groups
+	for _, g := range groups {
 		g.inputs.put((*session.Session).Close)
 	}
-	for _, g := range c.groups {
+	for _, g := range groups {
 		select {
 		case <-g.sessionClosed:
+		case <-g.stopped:
 		case <-ctx.Done():
 		}
 	}

@@ -54,9 +54,8 @@ func TestClose_WaitsOnlyIfGroupsCanRespond(t *testing.T) {
 		setup func(*Coordinator, *fakeBackend)
 		want  time.Duration
 	}{
-		"no quorum":      {func(*Coordinator, *fakeBackend) {}, 2 * DefaultSingleNodeElectionTimeout},
-		"never admitted": {func(_ *Coordinator, b *fakeBackend) { b.unadmitted = true }, 0},
-		"fatal error":    {func(c *Coordinator, _ *fakeBackend) { c.fail(errInjected) }, 0},
+		"no quorum":   {func(*Coordinator, *fakeBackend) {}, 2 * DefaultSingleNodeElectionTimeout},
+		"fatal error": {func(c *Coordinator, _ *fakeBackend) { c.fail(errInjected) }, 0},
 		"fatal error during Close": {func(c *Coordinator, _ *fakeBackend) {
 			time.AfterFunc(time.Millisecond, func() { c.fail(errInjected) })
 		}, time.Millisecond},
@@ -156,7 +155,7 @@ func TestLookupRequest_HeldAfterLocalHandoff(t *testing.T) {
 			info, err = c.LookupRequest(t.Context(), key1, "next")
 			return err
 		})
-		g := c.groupOf(key1)
+		g := c.view().groupOf(key1)
 		g.inputs.put(func(s *session.Session, now clock.Instant) {
 			for ref := range g.barriers {
 				s.CancelBarrier(ref)
@@ -171,7 +170,7 @@ func TestLookupRequest_HeldAfterLocalHandoff(t *testing.T) {
 func TestLive_ReportsStalledLoops(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, b *fakeBackend) {
 		resume := make(chan struct{})
-		c.groups[1].inputs.put(func(*session.Session, clock.Instant) { <-resume })
+		c.view().groups[1].inputs.put(func(*session.Session, clock.Instant) { <-resume })
 		b.applyingSince = time.Now()
 
 		time.Sleep(30*time.Second - time.Millisecond)
@@ -287,5 +286,15 @@ func TestDedup_LostSetMustBeReleased(t *testing.T) {
 		require.ErrorIs(t, set.ReleaseAsync(), ErrLeaseLost)
 		_, err = acquire()
 		require.NoError(t, err)
+	})
+}
+
+// The recovery wait relies on the cluster's MaxTTL, whatever this member's Config says.
+func TestAcquire_EnforcesClusterMaxTTL(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, _ := openFake(t, Config{TTL: fakeMaxTTL + 1, MaxTTL: 2 * fakeMaxTTL})
+		_, err := c.Acquire(t.Context(), key1)
+		require.ErrorIs(t, err, ErrInvalid)
+		mustAcquire(t, c, key1, WithTTL(fakeMaxTTL))
 	})
 }

@@ -76,6 +76,8 @@ func (t *dedupTable) join(r *request, deadlock error) (e *dedupEntry, retry <-ch
 		if e, err = t.startLocked(r); err != nil {
 			return nil, nil, err
 		}
+	case e.request.view != r.view && e.request.view != t.c.view():
+		return nil, e.lease.finishedChan(), nil // e belongs to the previous cluster and is about to end
 	case e.canceled || done && !e.held():
 		if e.lease.needsRelease() {
 			return nil, nil, r.error(OutcomeNotApplied, fmt.Errorf("request %q must be released before its ID is reused: %w", r.id, e.lease.err()))

@@ -235,8 +235,8 @@ func (c *Coordinator) newEventState(r *request) *eventState {
 		return nil
 	}
 	meta := RequestMeta{Request: c.nextRequest.Add(1), Keys: r.keys, RequestID: r.id, TTL: r.ttl, Context: r.values}
-	if c.router.Connected() {
-		meta.Group = int(c.groupOf(r.keys[0]).id)
+	if r.view.router.Connected() {
+		meta.Group = int(r.view.groupOf(r.keys[0]).id)
 	}
 	return &eventState{meta: meta}
 }

@@ -53,9 +53,15 @@ var (
 	// rejected. The error is also a *PeerRejectedError.
 	ErrPeerRejected = errors.New("peer rejected")
 
-	// ErrClusterChanged means that the cluster was bootstrapped again while this client
-	// was running. The client stops, and the error also wraps ErrClosed. Call Close and
-	// connect again.
+	// ErrClusterChanged means that the cluster was recovered or bootstrapped again.
+	//
+	// A client moves to a new cluster that has a higher epoch. Its leases are lost with
+	// this cause, and waiting acquires start again there. It never moves to the same or a
+	// lower epoch, where fencing tokens could repeat; calls then time out with this error
+	// and ErrUnavailable.
+	//
+	// The error is fatal to a member that was left out of a recovery, and to any process
+	// that finds committed log entries missing.
 	ErrClusterChanged = backend.ErrClusterChanged
 )
 
@@ -191,7 +197,8 @@ func (c *Coordinator) unavailable(cause error) error {
 		switch {
 		case p.Node == 0 && i > 0 && sameRejection(health.Peers[i-1].Err, p.Err):
 			err = fmt.Errorf("%w; seed %s: same error", err, p.Address)
-		case errors.Is(p.Err, ErrPeerRejected):
+		case errors.Is(p.Err, ErrClusterChanged) && errors.Is(err, ErrClusterChanged): // one example is enough
+		case errors.Is(p.Err, ErrPeerRejected), errors.Is(p.Err, ErrClusterChanged):
 			err = fmt.Errorf("%w; %w", err, p.Err)
 		case p.Node == 0:
 			err = fmt.Errorf("%w; seed %s: %v", err, p.Address, p.Err)
@@ -199,7 +206,7 @@ func (c *Coordinator) unavailable(cause error) error {
 			err = fmt.Errorf("%w; node %d unreachable: %w", err, p.Node, p.Err)
 		}
 	}
-	if c.host == nil && !c.router.Connected() && !errors.Is(err, ErrPeerRejected) {
+	if c.host == nil && !c.view().router.Connected() && !errors.Is(err, ErrPeerRejected) {
 		err = fmt.Errorf("%w; check that the members are running and that ClientConfig.Seeds matches their Config.Peers", err)
 	}
 	return err

@@ -216,12 +216,13 @@ const (
 	LossRenewalTimeout                   // no renewal succeeded within 0.9 × TTL
 	LossMaxHold                          // the WithMaxHold limit was reached
 	LossExpired                          // the group expired the lease
+	LossClusterChanged                   // the client moved to a recovered cluster
 	LossStopped                          // the Coordinator had a fatal error; see Status.Err
 	LossClosed                           // the Coordinator was closed
 )
 
 func (r LossReason) String() string {
-	return enumName(r, "unknown", "renewal_timeout", "max_hold", "expired", "stopped", "closed")
+	return enumName(r, "unknown", "renewal_timeout", "max_hold", "expired", "cluster_changed", "stopped", "closed")
 }
 
 // description returns the error text for a loss detected by the session.

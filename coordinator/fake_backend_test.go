@@ -33,11 +33,12 @@ type fakeBackend struct {
 	// The test goroutine may set these between calls.
 	queryErr, acceptErr error
 	applyingSince       time.Time
-	unadmitted          bool
 }
 
 // proposalFault replaces the handling of a proposal.
 type proposalFault func(apply func(), done func(error))
+
+const fakeMaxTTL = 2 * time.Hour
 
 var errInjected = errors.New("injected failure")
 
@@ -57,7 +58,7 @@ func openFake(t *testing.T, cfg Config) (*Coordinator, *fakeBackend) {
 	c := newCoordinator(cfg, statemachine.Process{Node: 1}, hooks.From(hooks.With(t.Context(), hooks.Env{Clock: fakeClock{}})))
 	b := &fakeBackend{
 		cluster: backend.Cluster{
-			ID: 1, Groups: cfg.Groups, ElectionTimeout: cfg.ElectionTimeout, MaxTTL: backend.MaxTTL,
+			ID: 1, Groups: cfg.Groups, ElectionTimeout: cfg.ElectionTimeout, MaxTTL: fakeMaxTTL,
 			Version: 1, Members: map[statemachine.NodeID]string{1: ""},
 		},
 		owner:    c.secret.Owner(),
@@ -147,7 +148,7 @@ func (b *fakeBackend) Holders(group statemachine.GroupID, claims []statemachine.
 }
 
 func (b *fakeBackend) Status(statemachine.GroupID) backend.GroupStatus { return backend.GroupStatus{} }
-func (b *fakeBackend) Health() backend.Health                          { return backend.Health{Admitted: !b.unadmitted} }
+func (b *fakeBackend) Health() backend.Health                          { return backend.Health{Admitted: true} }
 func (b *fakeBackend) Membership() catalog.Status                      { return catalog.Status{} }
 func (b *fakeBackend) HasReplica(statemachine.GroupID) bool            { return true }
 func (b *fakeBackend) Accepting() error                                { return b.acceptErr }

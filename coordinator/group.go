@@ -25,10 +25,11 @@ import (
 // returns.
 type group struct {
 	c             *Coordinator
+	view          *clusterView
 	id            statemachine.GroupID
 	route         *router.Route
 	inputs        mailbox
-	stop          chan struct{} // closed by Coordinator.close
+	stop          chan struct{} // closed by clusterView.close
 	stopped       chan struct{} // closed when run returns
 	sessionClosed chan struct{} // closed when the group has closed the session
 
@@ -65,9 +66,11 @@ const (
 	forever time.Duration = math.MaxInt64
 )
 
-func newGroup(c *Coordinator, cluster backend.Cluster, route *router.Route) *group {
+func newGroup(v *clusterView, cluster backend.Cluster, route *router.Route) *group {
+	c := v.c
 	g := &group{
 		c:             c,
+		view:          v,
 		id:            route.Group,
 		route:         route,
 		inputs:        mailbox{ready: make(chan struct{}, 1)},
@@ -135,12 +138,11 @@ func (g *group) barrier(ctx context.Context, abort <-chan struct{}) bool {
 // run is the group goroutine.
 func (g *group) run() {
 	defer close(g.stopped)
-	for _, ready := range []<-chan struct{}{g.c.started, g.c.router.Initialized()} {
-		select {
-		case <-ready:
-		case <-g.stop:
-			return
-		}
+	select {
+	case <-g.view.started:
+		<-g.view.router.Initialized() // the router may still be creating the groups
+	case <-g.stop:
+		return
 	}
 	timer := time.NewTimer(forever)
 	defer timer.Stop()
@@ -351,7 +353,7 @@ func (g *group) stepPlacement(now clock.Instant) {
 
 // pinned reports whether this process has recently made most of a group's requests.
 func (c *Coordinator) pinned(id statemachine.GroupID) bool {
-	groups := c.knownGroups()
+	groups := c.view().knownGroups()
 	return int(id) <= len(groups) && c.now() < clock.Instant(groups[id-1].pinnedUntil.Load())
 }
 
@@ -377,7 +379,7 @@ func (g *group) Applied(index statemachine.Index, events []statemachine.Event) {
 
 // applyBegan returns when this process began to handle the entry being delivered.
 func (g *group) applyBegan() time.Time {
-	if g.route.Local() && isClosed(g.c.started) {
+	if g.route.Local() && isClosed(g.view.started) {
 		if since, busy := g.c.host.ApplyingSince(g.id); busy {
 			return since
 		}

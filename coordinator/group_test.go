@@ -56,8 +56,8 @@ func TestRenewal_OutageAffectsOnlyItsGroup(t *testing.T) {
 // newIdleCall returns a call in a group whose goroutine has stopped.
 func newIdleCall(t *testing.T, c *Coordinator, ttl time.Duration) *call {
 	require.NoError(t, c.Close())
-	g := c.groups[0]
-	cl := g.startCall(c.newLeaseState(&request{acquireOptions: acquireOptions{ttl: ttl}}), session.Request{})
+	g := c.view().groups[0]
+	cl := g.startCall(c.newLeaseState(&request{view: c.view(), acquireOptions: acquireOptions{ttl: ttl}}), session.Request{})
 	g.calls[cl.ref], g.woken = cl, 0
 	return cl
 }
@@ -93,7 +93,7 @@ func TestGroup_FinishesRejectedRequestBeforeResponding(t *testing.T) {
 func TestGroup_BacksOffAfterSlowYield(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeBackend) {
 		require.NoError(t, c.Close())
-		g := c.groups[0]
+		g := c.view().groups[0]
 		g.yield.gosched = func() { time.Sleep(30 * time.Millisecond) }
 		yields := func(woken int, handoff bool) bool {
 			start := time.Now()
@@ -214,7 +214,7 @@ func TestLeaseState_RestartIgnoresEarlierAttempt(t *testing.T) {
 		s := first.owner
 		lost := &groupLease{group: first.group, owner: s}
 		s.addPart(first, lost)
-		second := c.groups[1].startCall(s, session.Request{})
+		second := c.view().groups[1].startCall(s, session.Request{})
 		s.lose(lost, LossRenewalTimeout)
 		require.True(t, s.restart())
 
@@ -231,7 +231,7 @@ func TestLeaseState_RestartReleasesOtherParts(t *testing.T) {
 		r, err := c.newRequest("AcquireAll", []string{key1, key2}, false, nil)
 		require.NoError(t, err)
 		s := c.newLeaseState(r)
-		for _, part := range c.claimsByGroup(r.keys) {
+		for _, part := range c.view().claimsByGroup(r.keys) {
 			require.NoError(t, part.group.startCall(s, session.Request{Claims: part.claims, TTL: r.ttl}).wait(t.Context()).err)
 		}
 		s.lose(s.parts[0], LossExpired)

@@ -29,7 +29,7 @@ func (c *Coordinator) Live() error {
 			stalls = append(stalls, fmt.Errorf("group %d: %s loop stalled for %v", g.id, loop, d.Round(time.Second)))
 		}
 	}
-	for _, g := range c.knownGroups() {
+	for _, g := range c.view().knownGroups() {
 		if c.host != nil {
 			since, busy := c.host.ApplyingSince(g.id)
 			check("apply", g, since, busy)
@@ -55,7 +55,8 @@ var (
 //
 // Ready fails until a client first connects. It tolerates a normal failover, and
 // fails once a group has been unreachable for 3 election timeouts (at least 1
-// second). An idle process can take about 20 seconds longer to notice.
+// second). An idle process can take about 20 seconds longer to notice. A client skips
+// groups that it has never needed and that would require more connections.
 //
 // Without a quorum, Ready fails in every process. Use it as a readiness probe only
 // if the process is useless without locks.
@@ -70,7 +71,7 @@ func (c *Coordinator) checkReady() error {
 	if err := c.closedErr(); err != nil {
 		return err
 	}
-	if !c.router.Connected() {
+	if !c.view().router.Connected() {
 		return c.unavailable(errNotConnected)
 	}
 	if err := c.removedErr(); err != nil {
@@ -79,7 +80,10 @@ func (c *Coordinator) checkReady() error {
 	if c.recovering() {
 		return c.unavailable(errNotGranting)
 	}
-	for _, g := range c.groups {
+	for _, g := range c.view().groups {
+		if !g.route.Active() {
+			continue
+		}
 		if err := g.checkAccepting(); err != nil {
 			return err
 		}
@@ -105,13 +109,13 @@ func (c *Coordinator) WaitReady(ctx context.Context) error {
 		return err
 	}
 	var g *group
-	err := c.read(ctx, forever, func(ctx context.Context) error {
+	err := c.read(ctx, forever, func(ctx context.Context, v *clusterView) error {
 		for c.recovering() {
 			if !wait.Sleep(ctx, c.pollInterval()) {
 				return ctx.Err()
 			}
 		}
-		for _, g = range c.groups {
+		for _, g = range v.groups {
 			if err := g.route.Accepting(); err != nil {
 				return publicError(err)
 			}

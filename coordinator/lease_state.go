@@ -23,6 +23,7 @@ import (
 // expired lease therefore never appears held, even if no timer has fired.
 type leaseState struct {
 	c      *Coordinator
+	view   *clusterView
 	keys   []string // sorted
 	ttl    time.Duration
 	values context.Context // the caller's context, used only for its values
@@ -65,7 +66,7 @@ func (p *groupLease) deadline() (clock.Instant, LossReason) {
 }
 
 func (c *Coordinator) newLeaseState(r *request) *leaseState {
-	return &leaseState{c: c, keys: r.keys, ttl: r.ttl, values: r.values, hasID: r.hasID, since: r.began, events: c.newEventState(r)}
+	return &leaseState{c: c, view: r.view, keys: r.keys, ttl: r.ttl, values: r.values, hasID: r.hasID, since: r.began, events: c.newEventState(r)}
 }
 
 func (s *leaseState) error(op string, outcome Outcome, err error) error {
@@ -81,7 +82,7 @@ func (s *leaseState) token(key string) (token.Token, bool) {
 	if !s.hasKey(key) {
 		return 0, false
 	}
-	g := s.c.groupOf(key)
+	g := s.view.groupOf(key)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, p := range s.parts {
@@ -154,13 +155,13 @@ func (s *leaseState) addPart(cl *call, p *groupLease) {
 }
 
 // activate marks the request as fully granted. It fails if a part is already lost
-// or the coordinator is closing, because Shutdown waits only for leases that were
-// active when it began.
+// or the view has stopped accepting requests, because Shutdown and abandon handle only
+// leases that are already active.
 func (s *leaseState) activate() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := s.c.now()
-	if err := cmp.Or(s.errLocked(now), s.c.closedErr()); err != nil {
+	if err := cmp.Or(s.errLocked(now), s.view.err()); err != nil {
 		return err
 	}
 	s.emitResultLocked(ResultAcquired, OutcomeApplied, nil, now)
@@ -352,6 +353,18 @@ func (s *leaseState) terminate(cause error, reason LossReason) {
 	s.endLocked(fmt.Errorf("%w: %w", ErrLeaseLost, cause), reason, s.c.now())
 }
 
+// abandon ends the lease because its view was superseded. A request that is still
+// waiting is aborted by its caller.
+func (s *leaseState) abandon(cause error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.active {
+		s.endLocked(fmt.Errorf("%w: %w", ErrLeaseLost, cause), LossClusterChanged, s.c.now())
+		s.releasing = true
+	}
+	s.maybeFinishLocked()
+}
+
 // endLocked ends the lease unless it has already ended. reason is ignored if err
 // is ErrReleased.
 func (s *leaseState) endLocked(err error, reason LossReason, now clock.Instant) {
@@ -429,7 +442,7 @@ func (s *leaseState) groupFinished() {
 }
 
 func (s *leaseState) maybeFinishLocked() {
-	if s.releasing && s.unfinished == 0 {
+	if s.releasing && (s.unfinished == 0 || s.view.superseded.Load()) && !s.finished.fired() {
 		s.emitReleasedLocked()
 		s.c.unregister(s) // first, so that the caller's next request fits in MaxRequests
 		s.finished.fire()

@@ -86,7 +86,14 @@ func (c *Coordinator) changeMembership(ctx context.Context, op string, ch catalo
 		return &Error{op, "", OutcomeNotApplied, err}
 	}
 	ch.ID, ch.By = rand.Uint64(), processOf(c.process).String()
-	switch result, err := c.admin(ctx, forever, backend.AdminRequest{Change: ch}); {
+	// A change that was meant for one cluster is not repeated in its successor.
+	v := c.view()
+	var result backend.AdminResult
+	err := v.read(ctx, forever, func(ctx context.Context) (err error) {
+		result, err = v.router.Admin(ctx, backend.AdminRequest{Change: ch})
+		return err
+	})
+	switch {
 	case err != nil:
 		return &Error{op, "", OutcomeUnknown, err}
 	case result.Refused != nil:
@@ -95,9 +102,9 @@ func (c *Coordinator) changeMembership(ctx context.Context, op string, ch catalo
 	return nil
 }
 
-func (c *Coordinator) admin(ctx context.Context, timeout time.Duration, r backend.AdminRequest) (result backend.AdminResult, err error) {
-	err = c.read(ctx, timeout, func(ctx context.Context) (err error) {
-		result, err = c.router.Admin(ctx, r)
+func (c *Coordinator) describe(ctx context.Context, stale bool) (result backend.AdminResult, err error) {
+	err = c.read(ctx, c.responseTimeout(), func(ctx context.Context, v *clusterView) (err error) {
+		result, err = v.router.Admin(ctx, backend.AdminRequest{Stale: stale})
 		return err
 	})
 	return result, err
@@ -113,10 +120,10 @@ func (c *Coordinator) Cluster(ctx context.Context) (ClusterInfo, error) {
 	if err := checkContext(ctx, "Cluster"); err != nil {
 		return ClusterInfo{}, err
 	}
-	result, err := c.admin(ctx, c.responseTimeout(), backend.AdminRequest{})
+	result, err := c.describe(ctx, false)
 	stale := err != nil
 	if stale {
-		if result, err = c.admin(ctx, c.responseTimeout(), backend.AdminRequest{Stale: true}); err != nil {
+		if result, err = c.describe(ctx, true); err != nil {
 			return ClusterInfo{}, &Error{"Cluster", "", OutcomeNotApplied, err}
 		}
 	}
@@ -134,9 +141,9 @@ func (c *Coordinator) WaitReconciled(ctx context.Context) error {
 		return err
 	}
 	var pending []PendingStep
-	err := c.read(ctx, forever, func(ctx context.Context) error {
+	err := c.read(ctx, forever, func(ctx context.Context, v *clusterView) error {
 		for {
-			result, err := c.router.Admin(ctx, backend.AdminRequest{})
+			result, err := v.router.Admin(ctx, backend.AdminRequest{})
 			if err != nil || len(result.Status.Pending) == 0 {
 				return err
 			}
@@ -160,7 +167,7 @@ func (c *Coordinator) pollInterval() time.Duration { return c.electionTimeout() 
 
 // recovering reports whether the cluster is in its recovery wait.
 func (c *Coordinator) recovering() bool {
-	cluster, _ := c.router.Cluster()
+	cluster, _ := c.view().router.Cluster()
 	return cluster.Recovering
 }
 

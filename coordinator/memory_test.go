@@ -22,7 +22,7 @@ func openForMeasurement(t *testing.T) *Coordinator {
 	if testutil.Race {
 		t.Skip("too slow under the race detector")
 	}
-	c, err := Open(t.Context(), Config{Dir: t.TempDir(), TTL: time.Hour})
+	c, err := Open(t.Context(), Config{Dir: t.TempDir(), TTL: time.Hour, MaxTTL: time.Hour})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, c.Close()) })
 	require.NoError(t, c.WaitReady(t.Context()))

@@ -75,10 +75,11 @@ type request struct {
 	acquireOptions
 	op     string
 	keys   []string // sorted and distinct
+	view   *clusterView
 	groups []groupClaims
 	try    bool
-	// validated is set once the durations have been checked against the election
-	// timeout, which a client learns only when it connects.
+	// validated is set once the durations have been checked against the cluster's
+	// settings, which a client learns only when it connects.
 	validated bool
 	trace     string
 	values    context.Context // the caller's context, used only for its values
@@ -95,7 +96,7 @@ type groupClaims struct {
 func (c *Coordinator) newRequest(op string, keys []string, try bool, opts []AcquireOption) (*request, error) {
 	keys = slices.Clone(keys)
 	slices.Sort(keys)
-	r := &request{acquireOptions: acquireOptions{ttl: c.cfg.TTL}, op: op, keys: slices.Compact(keys), try: try}
+	r := &request{acquireOptions: acquireOptions{ttl: c.cfg.TTL}, op: op, keys: slices.Compact(keys), try: try, view: c.view()}
 
 	var p problems
 	for i, opt := range opts {
@@ -111,7 +112,7 @@ func (c *Coordinator) newRequest(op string, keys []string, try bool, opts []Acqu
 // validate checks r. p holds any problems found earlier.
 func (c *Coordinator) validate(r *request, p problems) error {
 	e, maxTTL := cmp.Or(c.cfg.ElectionTimeout, backend.MinElectionTimeout), backend.MaxTTL
-	if cluster, ok := c.router.Cluster(); ok {
+	if cluster, ok := r.view.router.Cluster(); ok {
 		e, maxTTL, r.validated = cluster.ElectionTimeout, cluster.MaxTTL, true
 	}
 	if n := len(r.keys); n == 0 || n > c.cfg.Limits.MaxKeys {
@@ -139,19 +140,19 @@ func (c *Coordinator) validate(r *request, p problems) error {
 
 // claimsByGroup partitions keys by group, in ascending group order. All processes
 // acquire in this order, which prevents deadlock.
-func (c *Coordinator) claimsByGroup(keys []string) []groupClaims {
+func (v *clusterView) claimsByGroup(keys []string) []groupClaims {
 	if len(keys) == 1 {
-		return []groupClaims{{c.groupOf(keys[0]), []statemachine.Claim{{Key: keys[0], Mode: statemachine.Exclusive}}}}
+		return []groupClaims{{v.groupOf(keys[0]), []statemachine.Claim{{Key: keys[0], Mode: statemachine.Exclusive}}}}
 	}
-	buckets := make([][]statemachine.Claim, len(c.groups))
+	buckets := make([][]statemachine.Claim, len(v.groups))
 	for _, key := range keys {
-		i := c.groupOf(key).id - 1
+		i := v.groupOf(key).id - 1
 		buckets[i] = append(buckets[i], statemachine.Claim{Key: key, Mode: statemachine.Exclusive})
 	}
 	var parts []groupClaims
 	for i, claims := range buckets {
 		if len(claims) > 0 {
-			parts = append(parts, groupClaims{c.groups[i], claims})
+			parts = append(parts, groupClaims{v.groups[i], claims})
 		}
 	}
 	return parts

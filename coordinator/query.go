@@ -3,7 +3,6 @@ package coordinator
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"iter"
 	"math"
@@ -151,13 +150,13 @@ func (c *Coordinator) Keys(ctx context.Context, maxWaiters int) iter.Seq2[KeySta
 			yield(KeyState{}, err)
 			return
 		}
-		if !c.router.Connected() {
+		if !c.view().router.Connected() {
 			if _, _, err := c.readKey(ctx, backend.Query{}); err != nil {
 				yield(KeyState{}, &Error{"Keys", "", OutcomeNotApplied, err})
 				return
 			}
 		}
-		for _, g := range c.groups {
+		for _, g := range c.view().groups {
 			more := true
 			err := g.scan(ctx, maxWaiters, func(k backend.Key) bool {
 				more = yield(g.keyState(k.Holder.Key, k), nil)
@@ -179,7 +178,7 @@ func (g *group) scan(ctx context.Context, maxWaiters int, fn func(backend.Key) b
 		return g.c.host.Scan(ctx, g.id, maxWaiters, fn)
 	}
 	// Wait for a working connection, because a scan is not retried.
-	err := g.c.read(ctx, g.c.responseTimeout(), func(ctx context.Context) error {
+	err := g.view.read(ctx, g.c.responseTimeout(), func(ctx context.Context) error {
 		_, err := g.route.Query(ctx, backend.Query{})
 		return err
 	})
@@ -188,7 +187,7 @@ func (g *group) scan(ctx context.Context, maxWaiters int, fn func(backend.Key) b
 	}
 	err = g.route.Scan(ctx, maxWaiters, fn)
 	if err != nil && ctx.Err() == nil {
-		return cmp.Or(g.c.closedErr(), g.c.unavailable(err))
+		return cmp.Or(g.view.err(), g.c.unavailable(err))
 	}
 	return err
 }
@@ -196,18 +195,21 @@ func (g *group) scan(ctx context.Context, maxWaiters int, fn func(backend.Key) b
 // readKey runs a key query and reports whether the key is in use.
 func (c *Coordinator) readKey(ctx context.Context, q backend.Query) (_ KeyState, found bool, err error) {
 	var result backend.Result
-	if !q.Linearizable && c.router.Connected() && c.groupOf(q.Key).hosted() {
-		result, err = c.host.Query(ctx, c.groupOf(q.Key).id, q)
+	var g *group
+	if v := c.view(); !q.Linearizable && v.router.Connected() && v.groupOf(q.Key).hosted() {
+		g = v.groupOf(q.Key)
+		result, err = c.host.Query(ctx, g.id, q)
 	} else {
-		err = c.read(ctx, c.responseTimeout(), func(ctx context.Context) (err error) {
-			result, err = c.groupOf(q.Key).route.Query(ctx, q)
+		err = c.read(ctx, c.responseTimeout(), func(ctx context.Context, v *clusterView) (err error) {
+			g = v.groupOf(q.Key)
+			result, err = g.route.Query(ctx, q)
 			return err
 		})
 	}
 	if err != nil {
 		return KeyState{}, false, err
 	}
-	return c.groupOf(q.Key).keyState(q.Key, result.Key), result.Found, nil
+	return g.keyState(q.Key, result.Key), result.Found, nil
 }
 
 func (g *group) keyState(key string, k backend.Key) KeyState {
@@ -267,8 +269,8 @@ func (c *Coordinator) LookupRequest(ctx context.Context, key, requestID string) 
 		return RequestInfo{}, err
 	}
 	var info RequestInfo
-	err := c.read(ctx, c.responseTimeout(), func(ctx context.Context) (err error) {
-		info, err = c.lookupRequest(ctx, key, requestID)
+	err := c.read(ctx, c.responseTimeout(), func(ctx context.Context, v *clusterView) (err error) {
+		info, err = c.lookupRequest(ctx, v, key, requestID)
 		return err
 	})
 	if err != nil {
@@ -277,10 +279,10 @@ func (c *Coordinator) LookupRequest(ctx context.Context, key, requestID string) 
 	return info, nil
 }
 
-func (c *Coordinator) lookupRequest(ctx context.Context, key, id string) (RequestInfo, error) {
+func (c *Coordinator) lookupRequest(ctx context.Context, v *clusterView, key, id string) (RequestInfo, error) {
 	local, waiting := c.dedup.lookup(key, id)
 	if local.State != RequestPending {
-		if !c.groupOf(key).barrier(ctx, nil) {
+		if !v.groupOf(key).barrier(ctx, nil) {
 			return RequestInfo{}, context.Cause(ctx)
 		}
 		local, waiting = c.dedup.lookup(key, id)
@@ -293,7 +295,7 @@ func (c *Coordinator) lookupRequest(ctx context.Context, key, id string) (Reques
 		// the new holder as a waiter.
 		return local, nil
 	}
-	g := c.groupOf(key)
+	g := v.groupOf(key)
 	result, err := g.route.Query(ctx, backend.Query{Key: key, RequestID: id, Session: statemachine.SessionID(g.sessionID.Load())})
 	switch {
 	case err != nil || !result.Found:
@@ -312,31 +314,4 @@ func checkQuery(ctx context.Context, op, key string, p problems) error {
 		return err
 	}
 	return checkContext(ctx, op, key)
-}
-
-// read waits until the groups are known and then calls fn. Both steps end when ctx
-// is done, after timeout, or when the coordinator closes.
-func (c *Coordinator) read(ctx context.Context, timeout time.Duration, fn func(context.Context) error) error {
-	if err := c.closedErr(); err != nil {
-		return err
-	}
-	bounded, cancel := context.WithTimeoutCause(ctx, timeout, errNoResponse)
-	defer cancel()
-	defer context.AfterFunc(c.accepting, cancel)()
-
-	err := c.router.WaitConnected(bounded)
-	if err == nil {
-		err = fn(bounded)
-	}
-	switch {
-	case err == nil:
-		return nil
-	case c.closedErr() != nil:
-		return c.closedErr()
-	case bounded.Err() == nil:
-		return c.unavailable(err)
-	case errors.Is(err, bounded.Err()) || errors.Is(err, context.Cause(bounded)):
-		return c.unavailable(waitError(bounded))
-	}
-	return c.unavailable(fmt.Errorf("%w; last attempt: %v", waitError(bounded), err))
 }

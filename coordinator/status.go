@@ -74,8 +74,8 @@ type Status struct {
 // probed every 10 seconds, and more often while they are unreachable.
 //
 // A client dials only the members that it needs; for the others, Reachable is
-// false and Err is nil. Until its first connection it lists the failed seeds, with
-// NodeID 0.
+// false and Err is nil. It also lists seeds, with NodeID 0: those that failed before its
+// first connection, and those that belong to another cluster.
 type PeerStatus struct {
 	NodeID    NodeID
 	Address   string
@@ -91,6 +91,7 @@ type GroupStatus struct {
 	Hosted bool
 	// Via is the member through which this process reaches the group. If Hosted, it
 	// differs from Status.NodeID only while the local replica cannot serve requests.
+	// It is 0 if a client has not needed the group yet.
 	Via NodeID
 	// Leader is the last known leader, or 0. An idle group sends no heartbeats and
 	// may take about 10 seconds to detect that its leader has failed.
@@ -147,7 +148,8 @@ func (c *counters) countRejection(reason statemachine.CommandRejectReason) {
 // called after Close.
 func (c *Coordinator) Status() Status {
 	n, health := &c.counters, c.health()
-	cluster, _ := c.router.Cluster()
+	v := c.view()
+	cluster, _ := v.router.Cluster()
 	s := Status{
 		Cluster:       c.cfg.Cluster,
 		ClusterID:     ClusterID(cluster.ID),
@@ -182,6 +184,7 @@ func (c *Coordinator) Status() Status {
 		RenewFailures:     n.renewFailures.Load(),
 		Expiries:          n.expiries.Load(),
 		Requeues:          n.requeues.Load(),
+		MemberSwitches:    v.switches(),
 		LeaderChanges:     n.leaderChanges.Load(),
 		DroppedLogRecords: c.events.droppedLogRecords(),
 	}
@@ -195,9 +198,8 @@ func (c *Coordinator) Status() Status {
 	for _, p := range health.Peers {
 		s.Peers = append(s.Peers, PeerStatus{NodeID: NodeID(p.Node), Address: p.Address, Reachable: p.Reachable, Err: p.Err})
 	}
-	for _, g := range c.knownGroups() {
+	for _, g := range v.knownGroups() {
 		s.Groups = append(s.Groups, g.status())
-		s.MemberSwitches += g.route.Status().Switches
 	}
 	return s
 }
@@ -207,7 +209,7 @@ func (c *Coordinator) health() backend.Health {
 	if c.host != nil {
 		return c.host.Health()
 	}
-	health := backend.Health{Peers: c.router.Peers(), Admitted: c.router.Connected()}
+	health := backend.Health{Peers: c.view().router.Peers(), Admitted: c.view().router.Connected()}
 	for i, p := range health.Peers {
 		var rejected *transport.RejectedError
 		if errors.As(p.Err, &rejected) {

@@ -101,6 +101,8 @@ func describeLoss(reason coordinator.LossReason) string {
 		return "the maximum hold time was reached"
 	case coordinator.LossExpired:
 		return "the leader saw no renewal within the TTL"
+	case coordinator.LossClusterChanged:
+		return "the cluster was recovered with a higher epoch"
 	case coordinator.LossStopped:
 		return "the node stopped after a fatal error"
 	case coordinator.LossClosed:

@@ -129,10 +129,11 @@ type Cluster struct {
 	MaxTTL          time.Duration
 
 	// The remaining fields can change.
-	Version    uint64
-	Recovering bool                           // the recovery wait has not ended
-	Members    map[statemachine.NodeID]string // addresses
-	Placement  []Placement                    // indexed by group - 1
+	Version     uint64
+	Recovering  bool                           // the recovery wait has not ended
+	Members     map[statemachine.NodeID]string // addresses
+	Directories map[statemachine.NodeID]string // directory IDs; one changes when its member is replaced
+	Placement   []Placement                    // indexed by group - 1
 }
 
 // Placement lists the members that have a replica of a group.
@@ -155,6 +156,7 @@ const (
 // Valid reports whether the settings are within their limits.
 func (c Cluster) Valid() bool {
 	_, zero := c.Members[0]
+	zero = zero || slices.ContainsFunc(c.Placement, func(p Placement) bool { return slices.Contains(p.All(), 0) })
 	return !zero && c.Groups >= 1 && c.Groups <= MaxGroups && len(c.Placement) == c.Groups &&
 		c.ElectionTimeout >= MinElectionTimeout && c.ElectionTimeout <= MaxElectionTimeout
 }

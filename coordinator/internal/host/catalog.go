@@ -273,6 +273,9 @@ func (h *Host) publish() {
 			h.listener.SetCluster(cluster)
 			server.SetCluster(cluster)
 		}
+		if s := h.id.State(); s.Bound && !s.Admitted() {
+			server.Stop() // peers keep one connection per node ID, which another process may now have
+		}
 	}
 }
 
@@ -310,10 +313,11 @@ func (h *Host) report() catalog.Report {
 func (h *Host) describe(c *catalog.Catalog) backend.Cluster {
 	cluster := backend.Cluster{
 		ID: c.ID, Epoch: c.Epoch, Groups: len(c.Groups), ElectionTimeout: h.cfg.ElectionTimeout, MaxTTL: c.MaxTTL,
-		Version: c.Version, Recovering: c.Wait > 0, Members: map[statemachine.NodeID]string{},
+		Version: c.Version, Recovering: c.Wait > 0, Members: map[statemachine.NodeID]string{}, Directories: map[statemachine.NodeID]string{},
 	}
 	for _, m := range c.Members {
 		if address, _ := h.gate.Resolve(m.ID); m.Directory != "" {
+			cluster.Directories[m.ID] = string(m.Directory)
 			cluster.Members[m.ID] = cmp.Or(address, h.cfg.Peers[m.ID], m.Address)
 		}
 	}

@@ -103,8 +103,8 @@ func TestDial_BadWelcome(t *testing.T) {
 		err      string
 		rejected bool
 	}{
-		"version":            {welcome{Version: 2}, "client has protocol version 1, member has 2", true},
-		"version_and_format": {map[string]int{"Version": 2, "Cluster": 1}, "client has protocol version 1, member has 2", true},
+		"version":            {welcome{Version: 9}, "client has protocol version 2, member has 9", true},
+		"version_and_format": {map[string]int{"Version": 9, "Cluster": 1}, "client has protocol version 2, member has 9", true},
 		"refused":            {welcome{Version: version, Error: "busy"}, "busy", false},
 		"cluster":            {welcome{Version: version}, "invalid cluster", false},
 		"malformed":          {"welcome", "protocol violation", false},
@@ -128,19 +128,21 @@ func TestConn_BadResponseIsNotDelivered(t *testing.T) {
 		frame []byte
 		err   string
 	}{
-		"gap":           {marshal(applied(3, 1)), "got response 3, want 2"},
-		"duplicate":     {marshal(applied(1, 1)), "got response 1, want 2"},
-		"group":         {marshal(applied(2, 3)), "unknown group 3"},
-		"event":         {marshal(response{Seq: 2, Group: 1, Events: []event{{}}}), "unknown event"},
-		"malformed":     {[]byte{0xff}, "protocol violation"},
-		"partial_state": {marshal(response{Seq: 2, Group: 1, State: &sm.SessionState{}, More: true}), "no response"},
+		"gap":               {marshal(applied(3, 1)), "got response 3, want 2"},
+		"duplicate":         {marshal(applied(1, 1)), "got response 1, want 2"},
+		"group":             {marshal(applied(2, 3)), "unknown group 3"},
+		"event":             {marshal(response{Seq: 2, Group: 1, Events: []event{{}}}), "unknown event"},
+		"malformed":         {[]byte{0xff}, "protocol violation"},
+		"other_cluster":     {marshal(response{Seq: 2, Cluster: &fakehost.New(2).Config}), "invalid cluster"},
+		"other_group_count": {marshal(response{Seq: 2, Cluster: &fakehost.NewSized(1, 3, 3).Config}), "invalid cluster"},
+		"partial_state":     {marshal(response{Seq: 2, Group: 1, State: &sm.SessionState{}, More: true}), "no response"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			run(t, func(f *fixture) {
 				conn, err := f.script(validWelcome, marshal(applied(1, 1)), tc.frame)
 				f.must(err)
 				var r recorder
-				go conn.Run(r.sink)
+				go conn.Run(r.sink, r.setCluster)
 				_, err = conn.Query(f.Context(), 1, backend.Query{})
 				f.contains(err, tc.err)
 				f.equal("calls", len(r.take()), 1)
@@ -152,6 +154,8 @@ func TestConn_BadResponseIsNotDelivered(t *testing.T) {
 // FuzzConn checks that no response causes a panic or blocks a call forever.
 func FuzzConn(f *testing.F) {
 	full := filled[response]()
+	full.Cluster = nil // would end the connection
+	f.Add(validWelcome, marshal(response{Seq: 1, Cluster: &fakehost.New(1).Config}, response{Seq: 2, ID: 3, Admin: full.Admin}))
 	f.Add(validWelcome, marshal(full, response{Seq: 2, Group: 1, State: full.State}))
 	f.Add(validWelcome, marshal(response{Seq: 1, Group: 1, Events: full.Events}, response{Seq: 2, Group: 2, Leader: full.Leader}))
 	f.Add(validWelcome, marshal(response{Seq: 1, ID: 1, Result: full.Result}, response{Seq: 2, ID: 2, Keys: full.Keys, More: true}))
@@ -165,8 +169,10 @@ func FuzzConn(f *testing.F) {
 			time.Sleep(time.Nanosecond)
 			go func() { _ = conn.Scan(context.Background(), 1, 0, func(backend.Key) bool { return true }) }()
 			time.Sleep(time.Nanosecond)
+			go func() { _, _ = conn.Admin(context.Background(), backend.AdminRequest{}) }()
+			time.Sleep(time.Nanosecond)
 			sinks := make([]recorder, conn.Cluster.Groups)
-			conn.Run(func(g sm.GroupID) backend.Sink { return &sinks[g-1] })
+			conn.Run(func(g sm.GroupID) backend.Sink { return &sinks[g-1] }, sinks[0].setCluster)
 		})
 	})
 }

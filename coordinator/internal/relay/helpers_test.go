@@ -122,6 +122,7 @@ type recorder struct {
 func (r *recorder) Applied(_ sm.Index, events []sm.Event) { r.add(events) }
 func (r *recorder) Installed(state sm.SessionState)       { r.add(state) }
 func (r *recorder) Leader(info backend.LeaderInfo)        { r.add(info) }
+func (r *recorder) setCluster(c backend.Cluster)          { r.add(c) }
 func (r *recorder) sink(sm.GroupID) backend.Sink          { return r }
 
 func (r *recorder) add(call any) {
@@ -151,7 +152,7 @@ func (f *fixture) connect(secret Secret) *client {
 	conn, err := f.dial("app", 1, secret)
 	f.must(err)
 	c := &client{Conn: conn, f: f}
-	go c.Run(c.sink)
+	go c.Run(c.sink, c.setCluster)
 	c.Attach(1)
 	c.Propose(1, nil)
 	calls := c.take()

@@ -51,7 +51,7 @@ func fill(v reflect.Value) reflect.Value {
 func TestProtocol_Golden(t *testing.T) {
 	f := fixture{T: t}
 	got := fmt.Sprintf("version %d\nowner %x\nops %d\nend reasons %d\nreject reasons %d\n", version, Secret{1}.Owner(),
-		[]op{opPing, opAttach, opDetach, opPropose, opQuery, opScan, opNext, opCancel},
+		[]op{opPing, opAttach, opDetach, opPropose, opQuery, opScan, opNext, opCancel, opAdmin},
 		[]sm.EndReason{sm.EndReleased, sm.EndCanceled, sm.EndExpired, sm.EndMaxHold, sm.EndClosed},
 		[]sm.CommandRejectReason{sm.RejectedLocked, sm.RejectedQueueFull, sm.RejectedInvalid, sm.RejectedVersion, sm.RejectedExhausted, sm.RejectedQuota, sm.RejectedNoSession})
 	for _, message := range []any{filled[hello](), filled[welcome](), filled[request](), filled[response]()} {

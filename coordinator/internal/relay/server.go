@@ -58,6 +58,10 @@ type Server struct {
 	logger   *slog.Logger
 	logLimit *rate.Limiter
 
+	ctx        context.Context // canceled by Stop, under mu
+	cancel     context.CancelFunc
+	describers map[bool]*describer // by AdminRequest.Stale
+
 	buffered    atomic.Int64
 	maxBuffered int64
 	// evaluating limits the number of read results that are being built. Their size
@@ -67,7 +71,6 @@ type Server struct {
 	windows    []windows       // indexed by group - 1
 
 	mu       sync.Mutex
-	stopped  bool
 	conns    map[*serverConn]struct{}
 	attached map[statemachine.Owner]*serverConn
 	byName   map[string]int // client connections, by certificate name
@@ -88,12 +91,14 @@ func NewServer(replicas Replicas, cluster backend.Cluster, limits Limits, logger
 		limits:      limits,
 		logger:      logger,
 		logLimit:    rate.NewLimiter(1, 10),
+		describers:  map[bool]*describer{false: {}, true: {}},
 		maxBuffered: maxBufferedBytes,
 		evaluating:  make(chan struct{}, 4),
 		conns:       map[*serverConn]struct{}{},
 		attached:    map[statemachine.Owner]*serverConn{},
 		byName:      map[string]int{},
 	}
+	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.latest.Store(&cluster)
 	for range cluster.Groups {
 		s.windows = append(s.windows, newWindows())
@@ -156,7 +161,7 @@ func receiveHello(stream transport.Stream, timeout time.Duration) (h hello, err 
 func (s *Server) Stop() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.stopped = true
+	s.cancel()
 	for c := range s.conns {
 		c.close(errStopped)
 	}
@@ -185,7 +190,7 @@ func (s *Server) log(c *serverConn, cause error) {
 func (s *Server) add(c *serverConn) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.stopped {
+	if s.ctx.Err() != nil {
 		return errStopped
 	}
 	if name := c.process.Client; c.process.IsClient() {

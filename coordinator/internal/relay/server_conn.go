@@ -10,7 +10,6 @@ import (
 	"github.com/fxamacker/cbor/v2"
 
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
-	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
@@ -34,6 +33,7 @@ const (
 	stateBytes     = 24        // a request in a session's state
 	goroutineBytes = 8 << 10   // a proposal or query in progress
 	scanBytes      = 128 << 10 // a scan in progress
+	statusBytes    = 64 << 10  // a description of the cluster
 )
 
 // serverConn is the server's end of a connection. It has one goroutine that reads
@@ -187,7 +187,7 @@ func (c *serverConn) handle(r request) error {
 	case opScan:
 		return c.startRead(r, scanBytes, c.scan)
 	case opAdmin:
-		return c.startRead(r, scanBytes, c.admin)
+		return c.startRead(r, goroutineBytes, c.admin)
 	case opNext, opCancel:
 		c.mu.Lock()
 		defer c.mu.Unlock()
@@ -368,25 +368,6 @@ func (c *serverConn) scan(ctx context.Context, r request, next <-chan struct{}) 
 		respond(keys, false)
 	}
 	return err
-}
-
-// admin describes the cluster to any peer, but lets only nodes and admins change it.
-func (c *serverConn) admin(ctx context.Context, r request, _ <-chan struct{}) (err error) {
-	peer, change := c.stream.Peer(), &r.Admin.Change
-	if *change != (catalog.Change{}) {
-		change.By = peer.String()
-	}
-	var result backend.AdminResult
-	if change.By != "" && peer.Node == 0 && !peer.Admin {
-		result.Refused = &catalog.Error{Reason: catalog.ErrPermissionDenied, Detail: change.By + " cannot change the membership: use an admin certificate"}
-		if c.s.logLimit.Allow() {
-			c.s.logger.Warn("membership change denied", "member", change.Node, "by", change.By)
-		}
-	} else if result, err = c.s.replicas.Admin(ctx, *r.Admin); err != nil {
-		return err
-	}
-	c.respond(outgoing{response: response{ID: r.ID, Admin: &result}, size: scanBytes})
-	return nil
 }
 
 // readKey runs a query that does not block.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -13,6 +14,7 @@ import (
 	"github.com/fxamacker/cbor/v2"
 
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/fakehost"
 	sm "github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
@@ -52,8 +54,10 @@ var badRequests = map[string]struct {
 	"expire_max_hold": {proposal(2, attacker, sm.ExpireMaxHold{}), "not allowed"},
 	"open_session":    {proposal(2, attacker, backend.MemberSession(sm.Owner{1}, 1)), "not allowed"},
 	"upgrade":         {proposal(2, attacker, sm.Release{Seq: 1}, sm.Upgrade{Version: 99}), "not allowed"},
+	"set_catalog":     {proposal(2, attacker, sm.SetCatalog{Version: 2}), "not allowed"},
+	"empty_admin":     {marshal(request{Op: opAdmin, Group: 1, ID: 1}), "malformed"},
 	"short_ttl":       {proposal(2, attacker, timedAcquire(backend.MinTTL(backend.MinElectionTimeout)-1, 0)), "out of range"},
-	"long_ttl":        {proposal(2, attacker, timedAcquire(backend.MaxTTL+1, 0)), "out of range"},
+	"long_ttl":        {proposal(2, attacker, timedAcquire(fakehost.MaxTTL+1, 0)), "out of range"},
 	"short_max_hold":  {proposal(2, attacker, timedAcquire(time.Minute, 1)), "out of range"},
 	"other_group":     {proposal(2, attacker, acquire(1, key(1, 0), key(2, 1))), "does not belong to group 1"},
 }
@@ -83,6 +87,9 @@ func FuzzServer(f *testing.F) {
 		r := request{Op: op, Group: 1, ID: 1, Query: backend.Query{Key: key(1, 0), MaxWaiters: -1, Linearizable: true}}
 		f.Add(append(proposal(2, attacker, acquire(1, key(1, 0))), marshal(r, r)...))
 	}
+	for _, r := range []backend.AdminRequest{{}, {Stale: true}, filled[backend.AdminRequest]()} {
+		f.Add(marshal(request{Op: opAdmin, Group: 1, ID: 1, Admin: &r}, request{Op: opCancel, Group: 1, ID: 1}))
+	}
 	f.Add(proposal(1, attacker, sm.Release{Seq: 1})) // the victim's session
 	f.Fuzz(func(t *testing.T, data []byte) {
 		run(t, func(f *fixture) {
@@ -94,6 +101,7 @@ func FuzzServer(f *testing.F) {
 				data = rest
 			}
 			f.equal("victim's events", good.take(), []any(nil))
+			f.equal("membership changed", f.host.LastChange.Load() != nil, false)
 			f.equal("holder", good.query(key(1, 0)).Key.Holder.Lease, sm.LeaseID{Session: 1, Seq: 1})
 			good.commit()
 		})
@@ -115,8 +123,8 @@ func TestServer_BadHello(t *testing.T) {
 		hello  any
 		log    string
 	}{
-		"version":            {"app", hello{Version: 2}, "client has protocol version 2, member has 1"},
-		"version_and_format": {"app", map[string]int{"Version": 2, "Secret": 1}, "client has protocol version 2, member has 1"},
+		"version":            {"app", hello{Version: 9}, "client has protocol version 9, member has 2"},
+		"version_and_format": {"app", map[string]int{"Version": 9, "Secret": 1}, "client has protocol version 9, member has 2"},
 		"malformed":          {"app", "hello", "protocol violation"},
 		"instance":           {"app", hello{Version: version, Instance: "a\nb"}, "instance name"},
 		"long_name":          {strings.Repeat("a", sm.MaxNameBytes+1), hello{Version: version}, "client name"},
@@ -213,6 +221,7 @@ func TestServer_FloodIsBounded(t *testing.T) {
 		"query":         {Op: opQuery, Query: backend.Query{Key: key(1, 0)}},
 		"blocked_query": {Op: opQuery, Query: backend.Query{Linearizable: true}},
 		"scan":          {Op: opScan},
+		"admin":         {Op: opAdmin, Admin: &backend.AdminRequest{}},
 		"detach":        {Op: opDetach},
 		"next":          {Op: opNext},
 		"cancel":        {Op: opCancel},
@@ -240,7 +249,7 @@ func TestServer_FloodIsBounded(t *testing.T) {
 
 				stop.Store(true)
 				go drain(bad)
-				time.Sleep(time.Second)
+				time.Sleep(2 * time.Second)
 				f.wantIdle()
 				f.equal("resumed", done.Load(), true)
 				f.equal("clients", f.server.Clients(), 2)
@@ -370,5 +379,64 @@ func TestServer_ScanPageIsBoundedIfQueuesGrow(t *testing.T) {
 			return true
 		}))
 		f.equal("waiters in the page", listed, maxWaiters+scanPageSize)
+	})
+}
+
+func TestServer_OnlyNodesAndAdminsChangeMembership(t *testing.T) {
+	run(t, func(f *fixture) {
+		for by, peer := range map[string]transport.Identity{"": {Client: "app"}, `admin "ops"`: {Client: "ops", Admin: true}, "node 2": {Node: 2}} {
+			peer.Cluster = fakehost.Name
+			conn, err := Dial(f.Context(), f.network.Dialer(peer, "peer"), fakehost.Address(1), Secret{}, "")
+			f.must(err)
+			go conn.Run(nil, nil)
+			result, err := conn.Admin(f.Context(), backend.AdminRequest{Change: catalog.Change{Op: catalog.OpRemove, Node: 3, By: "forged"}})
+			f.must(err)
+			change := f.host.LastChange.Swap(nil)
+			f.equal("refused", change == nil, by == "")
+			if change == nil {
+				f.equal("reason", result.Refused.Reason, catalog.ErrPermissionDenied)
+				f.contains(&f.log, "membership change denied")
+			} else {
+				f.equal("change", *change, catalog.Change{Op: catalog.OpRemove, Node: 3, By: by})
+			}
+		}
+	})
+}
+
+func TestServer_DescriptionsAreBatchedButNotStale(t *testing.T) {
+	run(t, func(f *fixture) {
+		c := f.connect(victim)
+		f.host.SetLag(time.Second)
+		var wg sync.WaitGroup
+		for range 50 {
+			index := f.cluster.Apply(1, c.next())
+			wg.Go(func() {
+				if result, err := c.Admin(f.Context(), backend.AdminRequest{}); err != nil || result.Status.Version < uint64(index) {
+					f.Errorf("Admin = version %d, %v; want at least version %d", result.Status.Version, err, index)
+				}
+			})
+			time.Sleep(describeInterval / 25)
+		}
+		wg.Wait()
+		f.equal("descriptions", f.host.Reads.Load(), int64(3))
+	})
+}
+
+func TestServer_PushesLatestCluster(t *testing.T) {
+	run(t, func(f *fixture) {
+		c, cluster := f.connect(victim), f.cluster.Config
+		for range cap(f.server.evaluating) { // stalls the writer
+			f.server.evaluating <- struct{}{}
+		}
+		for range 100 {
+			cluster.Version++
+			f.server.SetCluster(cluster)
+		}
+		<-f.server.evaluating
+		f.equal("pushes", c.take(), []any{cluster})
+		cluster.Version++
+		f.server.SetCluster(cluster)
+		f.equal("next push", c.take(), []any{cluster})
+		f.equal("welcome", f.connect(attacker).Cluster, cluster)
 	})
 }

@@ -3,13 +3,13 @@ package router
 import (
 	"context"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/relay"
 	"github.com/palisade-go/palisade/coordinator/internal/session"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
@@ -26,18 +26,21 @@ type Route struct {
 	suspected         chan struct{} // the current member must be probed
 	preferenceChanged chan struct{}
 	moved             chan struct{} // the placement has changed
+	activated         chan struct{}
 
 	current    atomic.Pointer[selection]
+	active     atomic.Bool
 	used       atomic.Bool // the process has proposed a batch
 	ready      atomic.Bool
 	searching  atomic.Bool
 	allLowDisk atomic.Bool // no member with free disk space passed the last search
 	switches   atomic.Uint64
 
-	mu       sync.Mutex
-	index    statemachine.Index // highest index delivered to the sink
-	leader   backend.LeaderInfo // as last delivered to the sink
-	reported bool               // a member has reported the leader
+	mu            sync.Mutex
+	index         statemachine.Index // highest index delivered to the sink
+	leader        backend.LeaderInfo // as last delivered to the sink
+	local, remote backend.LeaderInfo // according to the local replica and the connection in use
+	reported      bool               // a member has reported the leader
 }
 
 // target is a member and the means of reaching it.
@@ -64,11 +67,25 @@ type selection struct {
 
 func newRoute(r *Router, group statemachine.GroupID, first target) *Route {
 	rt := &Route{
-		Group: group, r: r,
+		Group: group, r: r, activated: make(chan struct{}),
 		suspected: make(chan struct{}, 1), preferenceChanged: make(chan struct{}, 1), moved: make(chan struct{}, 1),
 	}
 	rt.attach(first)
+	if r.cfg.Local != nil || group == catalog.StorageGroup || rt.stable(first.node) {
+		rt.activate()
+	}
 	return rt
+}
+
+// Active reports whether the route maintains a path to its group. On a client, a route
+// that needs another connection becomes active on first use. The route of the catalog's
+// group is always active, so that an idle client keeps learning about the cluster.
+func (rt *Route) Active() bool { return rt.active.Load() }
+
+func (rt *Route) activate() {
+	if !rt.Active() && !rt.active.Swap(true) {
+		close(rt.activated)
+	}
 }
 
 // Status describes a route.
@@ -82,8 +99,11 @@ type Status struct {
 	Ready bool
 }
 
-// Status returns the state of the route.
+// Status returns the state of the route. It is zero until the route is active.
 func (rt *Route) Status() Status {
+	if !rt.Active() {
+		return Status{}
+	}
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
 	return Status{rt.leader, rt.current.Load().node, rt.index, rt.switches.Load(), rt.ready.Load()}
@@ -116,6 +136,7 @@ func (rt *Route) Accepting() error {
 
 // Propose makes one attempt to commit a batch or to open the session.
 func (rt *Route) Propose(s session.Send) {
+	rt.activate()
 	if rt.r.latest.Load().Recovering {
 		return // members would drop it; the Router asks for it again afterwards
 	}
@@ -156,6 +177,7 @@ func (rt *Route) Query(ctx context.Context, q backend.Query) (result backend.Res
 
 // retry calls fn with the current member until it succeeds.
 func (rt *Route) retry(ctx context.Context, fn func(context.Context, target) error) error {
+	rt.activate()
 	e := rt.r.cluster.ElectionTimeout
 	for {
 		current := rt.current.Load()
@@ -213,6 +235,11 @@ func (rt *Route) probe(ctx context.Context, id statemachine.NodeID, timeout time
 // run is the route's goroutine.
 func (rt *Route) run() {
 	ctx, e := rt.r.ctx, rt.r.cluster.ElectionTimeout
+	select {
+	case <-rt.activated:
+	case <-ctx.Done():
+		return
+	}
 	if rt.Hosted() {
 		rt.search(2 * e) // give the replica time to catch up
 	} else {
@@ -222,7 +249,7 @@ func (rt *Route) run() {
 	var retry <-chan time.Time
 	for ctx.Err() == nil {
 		current := rt.current.Load()
-		if rt.preferred() == current.node && !rt.allLowDisk.Load() {
+		if rt.preferred() == current.node && !rt.lastResort() {
 			retry = nil
 		} else if retry == nil {
 			retry = time.After(delay.next())
@@ -235,16 +262,16 @@ func (rt *Route) run() {
 			rt.search(0)
 		case <-rt.moved:
 			delay.reset()
-			retry = time.After(0)
-			if !slices.Contains(rt.placement().All(), current.node) {
-				rt.search(0)
+			retry = nil
+			if !rt.stable(current.node) {
+				rt.search(e / 10)
 			}
 		case <-rt.preferenceChanged:
 			delay.reset()
 			retry = nil
 		case <-retry:
 			retry = nil
-			if preferred := rt.preferred(); rt.allLowDisk.Load() {
+			if preferred := rt.preferred(); rt.lastResort() {
 				rt.search(e / 10)
 			} else if preferred == current.node {
 				continue
@@ -256,6 +283,9 @@ func (rt *Route) run() {
 	}
 }
 
+// lastResort reports whether the current member is in use only for lack of a better one.
+func (rt *Route) lastResort() bool { return rt.allLowDisk.Load() || !rt.stable(rt.current.Load().node) }
+
 // preferred returns the member that the route should use if it is healthy.
 func (rt *Route) preferred() statemachine.NodeID {
 	s := rt.Status()
@@ -265,7 +295,7 @@ func (rt *Route) preferred() statemachine.NodeID {
 	case rt.used.Load() && rt.stable(s.Leader):
 		return s.Leader
 	case !rt.stable(s.Via) && len(stable) > 0:
-		return stable[rand.N(len(stable))]
+		return rt.r.pick(stable)
 	}
 	return s.Via
 }
@@ -283,8 +313,9 @@ func (rt *Route) search(grace time.Duration) {
 	timeout := backend.ResponseTimeout(e)
 	rt.searching.Store(true)
 	defer rt.searching.Store(false)
+	others := time.After(min(grace, e/10))
 	if !rt.stable(current) {
-		grace = 0
+		current, grace = rt.preferred(), 0 // try one member before dialing all of them
 	}
 	passed, probing := make(chan target), map[statemachine.NodeID]bool{}
 	start := func(id statemachine.NodeID) {
@@ -307,11 +338,11 @@ func (rt *Route) search(grace time.Duration) {
 	start(current)
 
 	var (
-		others  = time.After(min(grace, e/10))
-		unready = time.Tick(timeout) // repeats because Query can set ready meanwhile
-		seeds   = time.Tick(e / 2)
-		best    target
-		decide  <-chan time.Time
+		unready  = time.Tick(timeout) // repeats because Query can set ready meanwhile
+		seeds    = time.Tick(e / 2)
+		best     target
+		bestRank int
+		decide   <-chan time.Time
 	)
 	for {
 		select {
@@ -328,15 +359,18 @@ func (rt *Route) search(grace time.Duration) {
 		case <-unready:
 			rt.setReady(false)
 		case t := <-passed:
-			switch hasSpace := t.Accepting() == nil; {
-			case hasSpace && t.node == current:
+			rank, patience := 3, grace
+			switch {
+			case t.Accepting() != nil: // it can still renew and release leases
+				rank, patience = 1, e
+			case !rt.stable(t.node):
+				rank, patience = 2, e/10
+			case t.node == current:
 				rt.use(t)
 				return
-			case hasSpace && (decide == nil || best.Accepting() != nil):
-				best, decide = t, time.After(grace)
-			case decide == nil:
-				// A member that is low on disk space can still renew and release leases.
-				best, decide = t, time.After(e)
+			}
+			if rank > bestRank {
+				best, bestRank, decide = t, rank, time.After(patience)
 			}
 		case <-decide:
 			rt.use(best)
@@ -350,6 +384,7 @@ func (rt *Route) use(t target) {
 	if old := rt.current.Load(); old.conn != t.conn {
 		rt.switches.Add(1)
 		rt.attach(t)
+		rt.reportLeader()
 		old.cancel()
 		if old.conn != nil {
 			old.conn.Detach(rt.Group)
@@ -372,7 +407,10 @@ func (rt *Route) use(t target) {
 // it always delivers its events.
 func (rt *Route) attach(t target) {
 	ctx, cancel := context.WithCancel(rt.r.ctx)
+	rt.mu.Lock()
+	rt.remote = rt.leader // until t reports
 	rt.current.Store(&selection{t, ctx, cancel})
+	rt.mu.Unlock()
 	if t.conn != nil {
 		t.conn.Attach(rt.Group)
 	}
@@ -381,6 +419,22 @@ func (rt *Route) attach(t target) {
 func (rt *Route) setReady(ready bool) {
 	if rt.ready.Swap(ready) != ready {
 		rt.r.cfg.OnChange()
+	}
+}
+
+// reportLeader tells the sink if the leader has changed. A process reports the view of its
+// own replica if that is stable, and otherwise that of the member in use.
+func (rt *Route) reportLeader() {
+	rt.mu.Lock()
+	defer rt.mu.Unlock()
+	info := rt.remote
+	if rt.Hosted() || rt.Local() {
+		info = rt.local
+	}
+	if info != rt.leader {
+		rt.leader = info
+		rt.sink.Leader(info)
+		wait.Notify(rt.preferenceChanged)
 	}
 }
 
@@ -410,24 +464,17 @@ func (s source) Leader(info backend.LeaderInfo) {
 	rt := s.rt
 	rt.mu.Lock()
 	inUse := rt.current.Load().conn == s.conn
-	// A process reports the view of its own replica if it has one, and otherwise that of
-	// the member in use. Terms order the two while a replica joins.
-	changed := s.conn == nil
-	if !rt.Hosted() {
-		changed = info != rt.leader && (inUse || s.conn == nil && info.Leader != 0 && info.Term >= rt.leader.Term)
+	if s.conn == nil {
+		rt.local = info
+	} else if inUse {
+		rt.remote = info
 	}
 	// Nothing can have been lost before the first report on the first connection.
 	initial := s.conn != nil && !rt.reported && rt.switches.Load() == 0
 	rt.reported = true
-	if changed {
-		rt.leader = info
-	}
 	rt.mu.Unlock()
 
-	if changed {
-		rt.sink.Leader(info)
-		wait.Notify(rt.preferenceChanged)
-	}
+	rt.reportLeader()
 	switch {
 	case !inUse:
 	case info.Leader == 0:

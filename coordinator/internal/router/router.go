@@ -14,11 +14,14 @@
 // leader with a quorum and that keeps up with the log. If the current member does
 // not pass promptly, the group's members are probed and the first to pass takes over.
 //
-// A healthy route is not probed, so idle groups can quiesce.
+// A healthy route is not probed, so idle groups can quiesce. A client does not dial the
+// members of a group until it needs that group; see [Route.Active].
+//
+// A Router serves one cluster. After a recovery, a client continues with its
+// [Router.Successor].
 package router
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -58,8 +61,7 @@ type Config struct {
 	NewSink func(backend.Cluster, *Route) Sink
 	// OnChange is called when a route switches members or changes its readiness.
 	OnChange func()
-	// OnFatal is called if the cluster was replaced or has rejected this member
-	// permanently.
+	// OnFatal is called if the local host fails or the cluster has lost committed entries.
 	OnFatal func(error)
 }
 
@@ -84,6 +86,7 @@ type Router struct {
 	cancel    context.CancelFunc
 	wg        sync.WaitGroup
 	needSeeds chan struct{}
+	recovered chan *relay.Conn // passes a connection with a higher epoch to Successor
 
 	// These fields are set before connected is closed.
 	connected chan struct{}
@@ -118,7 +121,7 @@ const (
 // New returns a Router. It does nothing until Start is called.
 func New(cfg Config) *Router {
 	r := &Router{
-		cfg: cfg, needSeeds: make(chan struct{}, 1), connected: make(chan struct{}),
+		cfg: cfg, needSeeds: make(chan struct{}, 1), recovered: make(chan *relay.Conn), connected: make(chan struct{}),
 		members: map[statemachine.NodeID]*member{}, seeds: map[string]error{}, changed: make(chan struct{}),
 	}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
@@ -150,7 +153,8 @@ func (r *Router) Initialized() <-chan struct{} { return r.connected }
 func (r *Router) updateLocked(cluster backend.Cluster) {
 	old := r.latest.Swap(&cluster)
 	for id, m := range r.members {
-		if _, ok := cluster.Members[id]; !ok {
+		// A replaced process may still answer pings, without knowing about its replacement.
+		if _, ok := cluster.Members[id]; !ok || cluster.Directories[id] != old.Directories[id] {
 			if delete(r.members, id); m.conn != nil {
 				m.conn.Close()
 			}
@@ -165,6 +169,7 @@ func (r *Router) updateLocked(cluster backend.Cluster) {
 	}
 	for i, rt := range r.routes {
 		if !reflect.DeepEqual(old.Placement[i], cluster.Placement[i]) {
+			rt.reportLeader()
 			wait.Notify(rt.moved)
 		}
 		if old.Recovering && !cluster.Recovering {
@@ -175,10 +180,10 @@ func (r *Router) updateLocked(cluster backend.Cluster) {
 	r.cfg.OnChange()
 }
 
-// learnLocked applies another member's description of the cluster if it is newer. A
-// member uses only that of its own host.
+// learnLocked applies another member's description of the cluster unless it is older.
+// Addresses can change within a version. A member uses only the description of its own host.
 func (r *Router) learnLocked(c backend.Cluster) {
-	if r.cfg.Local == nil && r.Connected() && c.ID == r.cluster.ID && c.Groups == r.cluster.Groups && c.Version > r.latest.Load().Version {
+	if r.cfg.Local == nil && c.Version >= r.latest.Load().Version {
 		r.updateLocked(c)
 	}
 }
@@ -208,6 +213,22 @@ func (r *Router) Start() error {
 		return nil
 	}
 	return r.cfg.Local.Start(hostListener{r})
+}
+
+// Successor blocks until a client reaches a cluster with a higher epoch. It returns a
+// started Router that is connected to that cluster, or nil if ctx is done first. The two
+// Routers share no state, and the caller must close both.
+func (r *Router) Successor(ctx context.Context, newSink func(backend.Cluster, *Route) Sink) *Router {
+	select {
+	case conn := <-r.recovered:
+		next := New(r.cfg)
+		next.cfg.NewSink = newSink
+		_, _ = next.register(conn) // the first connection is always used
+		next.wg.Go(next.discover)
+		return next
+	case <-ctx.Done():
+		return nil
+	}
 }
 
 // Disconnect permanently stops all traffic with the cluster. It does not block.
@@ -279,31 +300,62 @@ func (r *Router) WaitConnected(ctx context.Context) error {
 func (r *Router) Admin(ctx context.Context, req backend.AdminRequest) (result backend.AdminResult, err error) {
 	err = r.routes[catalog.StorageGroup-1].retry(ctx, func(ctx context.Context, t target) (err error) {
 		if req.Stale {
-			t.Reader = cmp.Or(r.anyMember(), t.Reader)
+			result, err = r.askAny(ctx, req)
+		} else {
+			result, err = t.Admin(ctx, req)
 		}
-		result, err = t.Admin(ctx, req)
 		return err
 	})
 	return result, err
 }
 
-// anyMember returns the local host, a connected member, or nil.
-func (r *Router) anyMember() backend.Reader {
+// askAny returns the response of the local host, or else the first response of a
+// connected member. Without a quorum, probes cannot tell which members work.
+func (r *Router) askAny(ctx context.Context, req backend.AdminRequest) (result backend.AdminResult, err error) {
 	if r.cfg.Local != nil {
-		return r.cfg.Local
+		return r.cfg.Local.Admin(ctx, req)
 	}
+	var conns []*relay.Conn
 	r.mu.Lock()
-	defer r.mu.Unlock()
 	for _, m := range r.members {
 		if m.conn != nil {
-			return m.conn
+			conns = append(conns, m.conn)
 		}
 	}
-	return nil
+	r.mu.Unlock()
+
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var first sync.Once
+	err = errors.New("no member responded")
+	staggered(ctx, conns, func(conn *relay.Conn) {
+		if response, failed := conn.Admin(ctx, req); failed == nil {
+			first.Do(func() { result, err = response, nil })
+			cancel()
+		}
+	})
+	return result, err
 }
 
-// Peers returns the state of the connections to the members, sorted by ID. Before
-// the first connection, it returns the seed addresses that failed.
+// pick returns one of ids, which must not be empty. It prefers a connected member.
+func (r *Router) pick(ids []statemachine.NodeID) (id statemachine.NodeID) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, i := range rand.Perm(len(ids)) {
+		if id = ids[i]; r.hasConnLocked(id) {
+			break
+		}
+	}
+	return id
+}
+
+func (r *Router) hasConnLocked(id statemachine.NodeID) bool {
+	return r.members[id] != nil && r.members[id].conn != nil
+}
+
+// Peers returns the state of the connections to the members, sorted by ID, followed by
+// the seed addresses that failed. After the first connection, it lists only seeds that
+// belong to another cluster.
 func (r *Router) Peers() (peers []backend.Peer) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -311,12 +363,16 @@ func (r *Router) Peers() (peers []backend.Peer) {
 		m := r.members[id]
 		peers = append(peers, backend.Peer{Node: id, Address: m.address, Reachable: m.conn != nil, Err: m.err})
 	}
-	if !r.Connected() {
-		for _, address := range slices.Sorted(maps.Keys(r.seeds)) {
-			peers = append(peers, backend.Peer{Address: address, Err: r.seeds[address]})
+	for _, address := range slices.Sorted(maps.Keys(r.seeds)) {
+		if err := r.seeds[address]; r.reportsSeed(err) {
+			peers = append(peers, backend.Peer{Address: address, Err: err})
 		}
 	}
 	return peers
+}
+
+func (r *Router) reportsSeed(err error) bool {
+	return err != nil && !r.Connected() || errors.Is(err, backend.ErrClusterChanged)
 }
 
 // connect returns a connection to a member. It keeps dialing until ctx is done.
@@ -370,7 +426,8 @@ func (r *Router) redial(id statemachine.NodeID, m *member, address string, delay
 // logFailure logs the first failure in a series, and the first rejection. A member's
 // host already logs the state of its peers.
 func (r *Router) logFailure(address string, previous, err error) {
-	first := previous == nil || errors.Is(err, transport.ErrRejected) && !errors.Is(previous, transport.ErrRejected)
+	became := func(target error) bool { return errors.Is(err, target) && !errors.Is(previous, target) }
+	first := previous == nil || became(transport.ErrRejected) || became(backend.ErrClusterChanged)
 	if first && r.cfg.Local == nil && r.ctx.Err() == nil {
 		r.cfg.Logger.Warn("cannot reach member", "address", address, "cause", err)
 	}
@@ -391,11 +448,16 @@ func (r *Router) dial(ctx context.Context, address string) (statemachine.NodeID,
 		return 0, err
 	}
 	used, err := r.register(conn)
+	// With the same or a lower epoch, fencing tokens could repeat.
+	if errors.Is(err, backend.ErrClusterChanged) && r.cfg.Local == nil && conn.Cluster.Epoch > r.cluster.Epoch {
+		select {
+		case r.recovered <- conn:
+			used, err = true, nil
+		case <-ctx.Done():
+		}
+	}
 	if !used {
 		conn.Close()
-	}
-	if errors.Is(err, backend.ErrClusterChanged) {
-		r.cfg.OnFatal(err)
 	}
 	return conn.Node, err
 }
@@ -404,17 +466,22 @@ func (r *Router) dial(ctx context.Context, address string) (statemachine.NodeID,
 func (r *Router) register(conn *relay.Conn) (used bool, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if _, ok := conn.Cluster.Members[conn.Node]; ok && !r.Connected() {
-		r.initLocked(conn.Cluster, target{conn, conn.Node, conn})
-		r.cfg.Logger.Info("connected to cluster", "member", conn.Node, "epoch", r.cluster.Epoch)
+	c := conn.Cluster
+	switch _, listed := c.Members[conn.Node]; {
+	case !listed:
+		return false, fmt.Errorf("node %d was removed", conn.Node)
+	case !r.Connected():
+		r.initLocked(c, target{conn, conn.Node, conn})
+		r.cfg.Logger.Info("connected to cluster", "member", conn.Node, "cluster_id", c.ID.String(), "epoch", c.Epoch)
+	case c.ID != r.cluster.ID || c.Groups != r.cluster.Groups:
+		return false, r.otherClusterError(conn)
+	case c.Version > r.latest.Load().Version:
+		r.learnLocked(c)
 	}
-	r.learnLocked(conn.Cluster)
 	m := r.members[conn.Node]
 	switch {
-	case r.Connected() && conn.Cluster.Epoch > r.cluster.Epoch && r.cfg.Local == nil:
-		return false, fmt.Errorf("%w: node %d has epoch %d instead of %d: restart this process", backend.ErrClusterChanged, conn.Node, conn.Cluster.Epoch, r.cluster.Epoch)
-	case m == nil || conn.Cluster.ID != r.cluster.ID || conn.Cluster.Groups != r.cluster.Groups:
-		return false, fmt.Errorf("node %d was removed or belongs to another cluster with the same name", conn.Node)
+	case m == nil || c.Directories[conn.Node] != r.latest.Load().Directories[conn.Node]:
+		return false, fmt.Errorf("node %d was removed or replaced", conn.Node)
 	case m.conn != nil:
 		return false, nil
 	}
@@ -438,13 +505,23 @@ func (r *Router) register(conn *relay.Conn) (used bool, err error) {
 	return true, nil
 }
 
+func (r *Router) otherClusterError(conn *relay.Conn) error {
+	err := fmt.Errorf("%w: node %d is in cluster %v with epoch %d, but this process uses cluster %v with epoch %d",
+		backend.ErrClusterChanged, conn.Node, conn.Cluster.ID, conn.Cluster.Epoch, r.cluster.ID, r.cluster.Epoch)
+	if conn.Cluster.Epoch > r.cluster.Epoch {
+		return err
+	}
+	return fmt.Errorf("%w; fencing tokens could repeat there: stop that node, or recover its cluster with a higher Config.Epoch", err)
+}
+
 // discover dials the seeds until one responds, and again whenever a route needs
 // more connections. The members may have moved, or this client may be unable to use
 // the addresses that they use among themselves.
 func (r *Router) discover() {
 	delay := backoff{base: 50 * time.Millisecond, limit: 2 * time.Second}
-	for r.dialSeeds(r.Connected); wait.Sleep(r.ctx, delay.next()) && !r.Connected(); {
+	for r.ctx.Err() == nil && !r.Connected() {
 		r.dialSeeds(r.Connected)
+		wait.Sleep(r.ctx, delay.next())
 	}
 	for {
 		select {
@@ -467,10 +544,8 @@ func (r *Router) hasEnough() bool {
 	defer r.mu.Unlock()
 	for _, rt := range r.routes {
 		hosts := rt.placement().All()
-		missing := len(slices.DeleteFunc(slices.Clone(hosts), func(id statemachine.NodeID) bool {
-			return r.members[id] != nil && r.members[id].conn != nil
-		}))
-		if missing > 0 && (2*missing >= len(hosts) && rt.searching.Load() || !rt.ready.Load()) {
+		missing := len(slices.DeleteFunc(slices.Clone(hosts), r.hasConnLocked))
+		if rt.Active() && missing > 0 && (2*missing >= len(hosts) && rt.searching.Load() || !rt.ready.Load()) {
 			return false
 		}
 	}
@@ -489,7 +564,7 @@ func (r *Router) dialSeeds(done func() bool) {
 		}
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		if err != nil && !r.Connected() {
+		if r.reportsSeed(err) {
 			r.logFailure(address, r.seeds[address], err)
 			failed[address], r.seeds[address] = err, err
 		}
@@ -524,7 +599,7 @@ func (r *Router) dialSeeds(done func() bool) {
 
 // staggered calls fn for each item in random order, until ctx is done. A call starts
 // when the previous one returns or has run for seedStagger. It waits for all calls.
-func staggered(ctx context.Context, items []string, fn func(string)) {
+func staggered[T any](ctx context.Context, items []T, fn func(T)) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	for _, i := range rand.Perm(len(items)) {

@@ -28,9 +28,10 @@ type fixture struct {
 	*fakehost.Cluster
 	network   *transport.Memory
 	listeners map[sm.NodeID]io.Closer
+	servers   map[sm.NodeID]*relay.Server
 	self      transport.Identity
 	router    *Router
-	sinks     [2]sink
+	sinks     [64]sink
 	batch     sm.BatchNumber
 
 	dials, streams, changes atomic.Int64
@@ -51,7 +52,7 @@ func run(t *testing.T, test func(*fixture)) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &fixture{
 			T: t, Cluster: fakehost.New(1), network: transport.NewMemory(1), listeners: map[sm.NodeID]io.Closer{},
-			self: transport.Identity{Cluster: fakehost.Name, Client: "app"},
+			servers: map[sm.NodeID]*relay.Server{}, self: transport.Identity{Cluster: fakehost.Name, Client: "app"},
 		}
 		defer f.network.Close()
 		f.restart(1, 2, 3)
@@ -60,7 +61,7 @@ func run(t *testing.T, test func(*fixture)) {
 		f.is(f.router.Close(), nil)
 		equal(f, "duration of Close", time.Since(start), 0)
 		f.network.HealAll()
-		wait(0)
+		sleep(0)
 		equal(f, "open streams", f.streams.Load(), 0)
 		equal(f, "cluster replaced", f.replaced.Load(), false)
 	})
@@ -94,7 +95,7 @@ func (f *fixture) is(err, want error) {
 	}
 }
 
-func wait(d time.Duration) {
+func sleep(d time.Duration) {
 	time.Sleep(d)
 	synctest.Wait()
 }
@@ -119,6 +120,7 @@ func (f *fixture) restart(ids ...sm.NodeID) {
 	f.kill(ids...)
 	for _, id := range ids {
 		server := relay.NewServer(f.Hosts[id], f.Config, relay.Limits{MaxConnections: 100, MaxSessions: 1}, slog.New(slog.DiscardHandler))
+		f.servers[id] = server
 		f.listeners[id] = f.Hosts[id].Listen(f, f.network, func(s transport.Stream) {
 			f.streams.Add(1)
 			defer f.streams.Add(-1)
@@ -145,13 +147,15 @@ func lookupHost(ctx context.Context, host string) ([]string, error) {
 	return []string{host}, nil
 }
 
+func (f *fixture) newSink(_ backend.Cluster, rt *Route) Sink { return &f.sinks[rt.Group-1] }
+
 func (f *fixture) start(seeds ...string) {
 	cfg := Config{
 		Process: sm.Process{Node: sm.NodeID(f.self.Node), Client: f.self.Client},
 		Dialer:  f, Seeds: seeds, LookupHost: lookupHost, Logger: slog.New(slog.NewTextHandler(f.Output(), nil)),
-		NewSink:  func(_ backend.Cluster, rt *Route) Sink { return &f.sinks[rt.Group-1] },
+		NewSink:  f.newSink,
 		OnChange: func() { f.changes.Add(1) },
-		OnFatal:  func(err error) { f.replaced.Store(errors.Is(err, ErrClusterChanged)) },
+		OnFatal:  func(err error) { f.replaced.Store(errors.Is(err, backend.ErrClusterChanged)) },
 	}
 	if h := f.Hosts[cfg.Process.Node]; h != nil {
 		cfg.Local, h.Owner = h, cfg.Secret.Owner()
@@ -159,7 +163,7 @@ func (f *fixture) start(seeds ...string) {
 	f.router = New(cfg)
 	f.Cleanup(func() { _ = f.router.Close() })
 	f.is(f.router.Start(), nil)
-	wait(0)
+	sleep(0)
 }
 
 func (f *fixture) within(d time.Duration) context.Context {
@@ -181,17 +185,17 @@ func (f *fixture) retry() { f.route().Propose(session.Send{Timeout: election, Re
 // It returns the member in use.
 func (f *fixture) serving() sm.NodeID {
 	f.Helper()
-	wait(0)
+	sleep(0)
 	s := f.route().Status()
 	equal(f, "ready", s.Ready, true)
 	f.route().Propose(session.Send{Timeout: election}) // the first call opens session 1
-	wait(0)
+	sleep(0)
 	f.batch++
 	data, err := sm.AppendBatch(nil, sm.Batch{Session: 1, Owner: f.router.cfg.Secret.Owner(), Number: f.batch})
 	f.is(err, nil)
 	applied, proposals := f.sinks[0].applied.Load(), f.Hosts[s.Via].Proposals.Load()
 	f.route().Propose(session.Send{Data: data, Timeout: election})
-	wait(0)
+	sleep(0)
 	equal(f, "proposals", f.Hosts[s.Via].Proposals.Load(), proposals+1)
 	equal(f, "events delivered", f.sinks[0].applied.Load() > applied, true)
 	return s.Via
@@ -204,7 +208,7 @@ func (f *fixture) wantQuiet() {
 		return f.dials.Load() + f.Hosts[1].Reads.Load() + f.Hosts[2].Reads.Load() + f.Hosts[3].Reads.Load()
 	}
 	before := count()
-	wait(time.Minute)
+	sleep(time.Minute)
 	f.serving()
 	equal(f, "probes and dials", count()-before, 0)
 }
@@ -261,7 +265,7 @@ func TestRouter_UsesSeedsIfAdvertisedAddressesFail(t *testing.T) {
 		for range 5 {
 			id := f.serving()
 			f.kill(id)
-			wait(2 * election)
+			sleep(2 * election)
 			f.serving()
 			f.restart(id)
 		}
@@ -278,25 +282,20 @@ func TestRouter_UsesSeedsIfConnectedMajorityLags(t *testing.T) {
 		f.Hosts[1].SetLag(time.Hour)
 		f.Hosts[2].SetLag(time.Hour)
 		f.retry()
-		wait(backend.ResponseTimeout(election) + election)
+		sleep(backend.ResponseTimeout(election) + election)
 		equal(f, "member", f.serving(), 3)
 	})
 }
 
-func TestRouter_DetectsReplacedCluster(t *testing.T) {
-	for name, epoch := range map[string]uint64{"same_epoch": 1, "higher_epoch": 2} {
-		t.Run(name, func(t *testing.T) {
-			run(t, func(f *fixture) {
-				f.start("all:1")
-				f.serving()
-				f.Cluster = fakehost.New(epoch)
-				f.restart(1, 2, 3)
-				wait(election)
-				f.is(f.router.Close(), nil)
-				equal(f, "cluster replaced", f.replaced.Swap(false), true)
-			})
-		})
-	}
+func TestRouter_DetectsLostEntries(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.start("all:1")
+		f.serving()
+		f.rebuild(fakehost.New(1))
+		sleep(election)
+		f.is(f.router.Close(), nil)
+		equal(f, "cluster replaced", f.replaced.Swap(false), true)
+	})
 }
 
 func TestRouter_IgnoresMemberOfOlderCluster(t *testing.T) {
@@ -305,9 +304,9 @@ func TestRouter_IgnoresMemberOfOlderCluster(t *testing.T) {
 		f.restart(2, 3)
 		f.start("n2:1")
 		f.serving()
-		wait(time.Minute)
+		sleep(time.Minute)
 		equal(f, "member", f.serving(), 2)
-		equal(f, "error names the cause", strings.Contains(f.router.Peers()[0].Err.Error(), "another cluster"), true)
+		equal(f, "error names the cause", strings.Contains(f.router.Peers()[0].Err.Error(), "with epoch 1, but"), true)
 	})
 }
 
@@ -322,7 +321,7 @@ func TestRoute_ClientFollowsLeaderOfUsedGroups(t *testing.T) {
 		equal(f, "resends", f.sinks[0].resends.Load(), 0)
 		for _, leader := range []sm.NodeID{1, 3} {
 			f.SetLeader(leader)
-			wait(election / 10)
+			sleep(election / 10)
 			equal(f, "member", f.serving(), leader)
 			equal(f, "leader", f.route().Status().Leader, leader)
 		}
@@ -345,7 +344,7 @@ func TestRoute_ClientFailsOver(t *testing.T) {
 			run(t, func(f *fixture) {
 				f.start("n1:1")
 				tc.fault(f)
-				wait(tc.limit)
+				sleep(tc.limit)
 				equal(f, "switched", f.serving() != 1, true)
 				equal(f, "resends", f.sinks[0].resends.Load(), 1)
 			})
@@ -357,7 +356,7 @@ func TestRoute_LeavesLaggingMemberAndReturns(t *testing.T) {
 	for name, trigger := range map[string]func(*fixture){
 		"proposal": func(f *fixture) {
 			f.retry()
-			wait(election)
+			sleep(election)
 			equal(f, "failure reported", f.sinks[0].failed.Load() == 1, f.self.Node != 0)
 		},
 		"query": func(f *fixture) {
@@ -371,9 +370,9 @@ func TestRoute_LeavesLaggingMemberAndReturns(t *testing.T) {
 				f.Hosts[1].SetLag(2 * election)
 				trigger(f)
 				equal(f, "switched", f.serving() != 1, true)
-				wait(time.Minute)
+				sleep(time.Minute)
 				f.Hosts[1].SetLag(0)
-				wait(9 * election)
+				sleep(9 * election)
 				equal(f, "member", f.serving(), 1)
 				equal(f, "local", f.route().Local(), f.self.Node == 1)
 				equal(f, "switches", f.route().Status().Switches, 2)
@@ -392,7 +391,7 @@ func TestRoute_LowDisk(t *testing.T) {
 			}
 			f.serving()
 			_ = f.route().Accepting()
-			wait(10 * election)
+			sleep(10 * election)
 		}
 		setLow(true, true, false)
 		equal(f, "member", f.serving(), 3)
@@ -414,21 +413,21 @@ func TestRoute_Readiness(t *testing.T) {
 		timeout, changes := backend.ResponseTimeout(election), f.changes.Load()
 		f.lagAll(timeout + election)
 		f.SetLeader(0)
-		wait(timeout - 1)
+		sleep(timeout - 1)
 		equal(f, "ready during an election", f.route().Status().Ready, true)
-		wait(1)
+		sleep(1)
 		equal(f, "ready", f.route().Status().Ready, false)
 		equal(f, "changes", f.changes.Load(), changes+int64(f.Config.Groups))
 
 		_, err := f.route().Query(f.Context(), backend.Query{Linearizable: true})
 		f.is(err, nil)
 		equal(f, "ready after a slow read", f.route().Status().Ready, true)
-		wait(timeout)
+		sleep(timeout)
 		equal(f, "ready while probes still fail", f.route().Status().Ready, false)
 
 		f.lagAll(0)
 		f.SetLeader(1)
-		wait(timeout + election)
+		sleep(timeout + election)
 		equal(f, "member", f.serving(), 1)
 		equal(f, "switches", f.route().Status().Switches, 0)
 	})

@@ -24,7 +24,10 @@ import (
 // Name is the name of every Cluster.
 const Name = "test"
 
-// Cluster has three members and two groups, which node 1 leads at first.
+// MaxTTL is the longest TTL in every Cluster.
+const MaxTTL = time.Hour
+
+// Cluster is a set of members. Node 1 leads all groups at first.
 type Cluster struct {
 	Config backend.Cluster // may be changed before use
 	Hosts  map[statemachine.NodeID]*Host
@@ -37,21 +40,26 @@ type Cluster struct {
 // Address returns the address at which a member listens.
 func Address(id statemachine.NodeID) string { return fmt.Sprintf("n%d:1", id) }
 
-// New returns an empty cluster with an election timeout of one second.
-func New(epoch uint64) *Cluster {
+// New returns an empty cluster with three members, two groups and an election timeout of
+// one second.
+func New(epoch uint64) *Cluster { return NewSized(epoch, 3, 2) }
+
+// NewSized is like New. It places group g on members g, g+1 and g+2, wrapping around.
+func NewSized(epoch uint64, members, groups int) *Cluster {
 	c := &Cluster{
 		Config: backend.Cluster{
-			ID: catalog.ClusterID(1 + epoch), Epoch: epoch, Groups: 2, ElectionTimeout: time.Second, MaxTTL: backend.MaxTTL,
+			ID: catalog.ClusterID(1 + epoch), Epoch: epoch, Groups: groups, ElectionTimeout: time.Second, MaxTTL: MaxTTL,
 			Version: 1, Members: map[statemachine.NodeID]string{},
 		},
 		Hosts:  map[statemachine.NodeID]*Host{},
 		leader: backend.LeaderInfo{Leader: 1, Term: 1},
 	}
-	for id := statemachine.NodeID(1); id <= 3; id++ {
+	for id := statemachine.NodeID(1); int(id) <= members; id++ {
 		c.Config.Members[id], c.Hosts[id] = Address(id), &Host{c: c, id: id}
 	}
 	for i := range c.Config.Groups {
-		c.Config.Placement = append(c.Config.Placement, backend.Placement{Stable: []statemachine.NodeID{1, 2, 3}})
+		node := func(offset int) statemachine.NodeID { return statemachine.NodeID((i+offset)%members + 1) }
+		c.Config.Placement = append(c.Config.Placement, backend.Placement{Stable: []statemachine.NodeID{node(0), node(1), node(2)}})
 		c.machines = append(c.machines, statemachine.New(statemachine.Bootstrap{Group: statemachine.GroupID(i + 1), Epoch: epoch}))
 		for _, h := range c.Hosts {
 			h.tables = append(h.tables, fanout.New[backend.Sink]())
@@ -79,10 +87,21 @@ func (c *Cluster) SetLeader(id statemachine.NodeID) {
 	defer c.mu.Unlock()
 	c.leader = backend.LeaderInfo{Leader: id, Term: c.leader.Term + 1}
 	for _, h := range c.Hosts {
-		for _, table := range h.tables {
-			for _, s := range table.Subscribers() {
-				s.Leader(c.leader)
-			}
+		h.reportLocked(c.leader)
+	}
+}
+
+// ReportLeader changes only this member's view of the leader.
+func (h *Host) ReportLeader(info backend.LeaderInfo) {
+	h.c.mu.Lock()
+	defer h.c.mu.Unlock()
+	h.reportLocked(info)
+}
+
+func (h *Host) reportLocked(info backend.LeaderInfo) {
+	for _, table := range h.tables {
+		for _, s := range table.Subscribers() {
+			s.Leader(info)
 		}
 	}
 }
@@ -95,6 +114,7 @@ type Host struct {
 	LowDisk atomic.Bool
 	// Linearizable reads and proposals so far.
 	Reads, Proposals atomic.Int64
+	LastChange       atomic.Pointer[catalog.Change]
 
 	c      *Cluster
 	id     statemachine.NodeID
@@ -185,6 +205,17 @@ func (h *Host) Scan(ctx context.Context, group statemachine.GroupID, maxWaiters 
 		}
 	}
 	return ctx.Err()
+}
+
+// Admin implements backend.Host. The version in the status is the last log index of group 1
+// when the call began.
+func (h *Host) Admin(ctx context.Context, r backend.AdminRequest) (backend.AdminResult, error) {
+	if r.Change != (catalog.Change{}) {
+		h.LastChange.Store(&r.Change)
+	}
+	before, _ := h.Query(ctx, 1, backend.Query{})
+	_, err := h.Query(ctx, 1, backend.Query{Linearizable: !r.Stale})
+	return backend.AdminResult{Status: catalog.Status{Version: uint64(before.Index)}}, err
 }
 
 // Accepting implements backend.Host.

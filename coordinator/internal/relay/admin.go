@@ -1,0 +1,79 @@
+package relay
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
+)
+
+// admin describes the cluster to any peer, but lets only nodes and admins change it.
+func (c *serverConn) admin(ctx context.Context, r request, _ <-chan struct{}) (err error) {
+	var result backend.AdminResult
+	switch peer, change := c.stream.Peer(), r.Admin.Change; {
+	case change == catalog.Change{}:
+		result, err = c.s.describe(ctx, r.Admin.Stale)
+	case peer.Node != 0 || peer.Admin:
+		change.By = peer.String()
+		result, err = c.s.replicas.Admin(ctx, backend.AdminRequest{Change: change})
+	default:
+		result.Refused = &catalog.Error{Reason: catalog.ErrPermissionDenied, Detail: peer.String() + " cannot change the membership: use an admin certificate"}
+		if c.s.logLimit.Allow() {
+			c.s.logger.Warn("membership change denied", "member", change.Node, "by", peer.String())
+		}
+	}
+	if err == nil {
+		c.respond(outgoing{response: response{ID: r.ID, Admin: &result}, size: statusBytes})
+	}
+	return err
+}
+
+// describeInterval is the shortest time between two descriptions of the same kind.
+const describeInterval = 50 * time.Millisecond
+
+// describer batches requests to describe the cluster. Each description probes every
+// member, so clients could otherwise multiply their load by the size of the cluster.
+type describer struct {
+	mu      sync.Mutex
+	next    *description // has not started, so it is recent enough for a new request
+	started time.Time    // of the previous description
+}
+
+type description struct {
+	done   chan struct{}
+	result backend.AdminResult
+	err    error
+}
+
+// describe returns a description that started after the call. The first caller of each
+// batch does the work, and ignores ctx because the others depend on it.
+func (s *Server) describe(ctx context.Context, stale bool) (backend.AdminResult, error) {
+	b := s.describers[stale]
+	b.mu.Lock()
+	first := b.next == nil
+	if first {
+		b.next = &description{done: make(chan struct{})}
+	}
+	d, delay := b.next, describeInterval-time.Since(b.started)
+	b.mu.Unlock()
+
+	if first {
+		wait.Sleep(s.ctx, delay)
+		b.mu.Lock()
+		b.next, b.started = nil, time.Now()
+		b.mu.Unlock()
+		bounded, cancel := context.WithTimeout(s.ctx, backend.ResponseTimeout(s.cluster.ElectionTimeout))
+		defer cancel()
+		d.result, d.err = s.replicas.Admin(bounded, backend.AdminRequest{Stale: stale})
+		close(d.done)
+	}
+	select {
+	case <-d.done:
+		return d.result, d.err
+	case <-ctx.Done():
+		return backend.AdminResult{}, ctx.Err()
+	}
+}

@@ -1,0 +1,159 @@
+package coordinator
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/router"
+	"github.com/palisade-go/palisade/coordinator/internal/routing"
+)
+
+// clusterView holds the state that is valid in only one cluster: connections, routes
+// and sessions. A client replaces its view after a recovery. Each request and each read
+// belongs to one view, so it never mixes the groups of two clusters.
+type clusterView struct {
+	c       *Coordinator
+	router  *router.Router
+	groups  []*group      // indexed by group ID - 1; valid once router.Connected is true
+	started chan struct{} // closed when the groups may use the router
+
+	// accepting is canceled with Coordinator.accepting, or after superseded is set.
+	accepting  context.Context
+	cancel     context.CancelCauseFunc
+	superseded atomic.Bool
+
+	earlierSwitches uint64 // of previous views
+}
+
+func (c *Coordinator) view() *clusterView { return c.current.Load() }
+
+func (c *Coordinator) newView() *clusterView {
+	v := &clusterView{c: c, started: make(chan struct{})}
+	v.accepting, v.cancel = context.WithCancelCause(c.accepting)
+	return v
+}
+
+// followRecoveries moves a client to each cluster that has a higher epoch.
+func (c *Coordinator) followRecoveries() {
+	for {
+		old, next := c.view(), c.newView()
+		if next.router = old.router.Successor(c.running, next.addGroup); next.router == nil {
+			return
+		}
+		from, _ := old.router.Cluster()
+		to, _ := next.router.Cluster()
+		cause := fmt.Errorf("%w: epoch rose from %d to %d", ErrClusterChanged, from.Epoch, to.Epoch)
+		c.logger.Warn("cluster was recovered; all leases and queue positions are lost", "cluster_id", to.ID.String(), "epoch", to.Epoch)
+
+		next.earlierSwitches = old.switches()
+		c.current.Store(next)
+		old.superseded.Store(true)
+		old.cancel(fmt.Errorf("%w: %w", ErrUnavailable, cause))
+		c.mu.Lock()
+		requests := slices.Collect(maps.Keys(c.requests))
+		c.mu.Unlock()
+		for _, s := range requests {
+			if s.view == old {
+				s.abandon(cause)
+			}
+		}
+		_ = old.close() // only a host can fail to close
+		for _, g := range old.groups {
+			if g.renewalFailing.Swap(false) {
+				g.emitRenewal() // observers would otherwise consider the group failing forever
+			}
+		}
+		close(next.started) // last, so that no new lease overlaps an old one
+		c.env.OnChange()
+	}
+}
+
+func (v *clusterView) addGroup(cluster backend.Cluster, route *router.Route) router.Sink {
+	g := newGroup(v, cluster, route)
+	v.groups = append(v.groups, g)
+	go g.run()
+	return g
+}
+
+// close stops the router, the host and the groups.
+func (v *clusterView) close() error {
+	err := v.router.Close()
+	for _, g := range v.groups {
+		close(g.stop)
+		<-g.stopped
+	}
+	return err
+}
+
+// err returns nil while the view accepts requests.
+func (v *clusterView) err() error {
+	if v.accepting.Err() == nil {
+		return nil
+	}
+	return context.Cause(v.accepting)
+}
+
+// knownGroups returns all groups, or nil until this process has reached the cluster.
+func (v *clusterView) knownGroups() []*group {
+	if !v.router.Connected() {
+		return nil
+	}
+	return v.groups
+}
+
+func (v *clusterView) groupOf(key string) *group {
+	return v.groups[routing.Group(key, len(v.groups))-1]
+}
+
+// switches returns Status.MemberSwitches.
+func (v *clusterView) switches() uint64 {
+	n := v.earlierSwitches
+	for _, g := range v.knownGroups() {
+		n += g.route.Status().Switches
+	}
+	return n
+}
+
+// read is like clusterView.read, but starts again if the view is superseded.
+func (c *Coordinator) read(ctx context.Context, timeout time.Duration, fn func(context.Context, *clusterView) error) error {
+	for {
+		v := c.view()
+		err := v.read(ctx, timeout, func(ctx context.Context) error { return fn(ctx, v) })
+		if err == nil || !v.superseded.Load() {
+			return err
+		}
+	}
+}
+
+// read waits until the groups are known and then calls fn. Both steps end when ctx
+// is done, after timeout, or when the view stops accepting requests.
+func (v *clusterView) read(ctx context.Context, timeout time.Duration, fn func(context.Context) error) error {
+	if err := v.c.closedErr(); err != nil {
+		return err
+	}
+	bounded, cancel := context.WithTimeoutCause(ctx, timeout, errNoResponse)
+	defer cancel()
+	defer context.AfterFunc(v.accepting, cancel)()
+
+	err := v.router.WaitConnected(bounded)
+	if err == nil {
+		err = fn(bounded)
+	}
+	switch {
+	case err == nil:
+		return nil
+	case v.err() != nil:
+		return v.err()
+	case bounded.Err() == nil:
+		return v.c.unavailable(err)
+	case errors.Is(err, bounded.Err()) || errors.Is(err, context.Cause(bounded)):
+		return v.c.unavailable(waitError(bounded))
+	}
+	return v.c.unavailable(fmt.Errorf("%w; last attempt: %v", waitError(bounded), err))
+}
