@@ -63,7 +63,7 @@ func TestConnect_TLS(t *testing.T) {
 	worker := transporttest.CertSpec{Cluster: "billing", Client: "worker"}
 	cfg := coordinator.Config{
 		Dir: t.TempDir(), Cluster: "billing", NodeID: 1, Peers: map[coordinator.NodeID]string{1: seeds[0]},
-		TLS: ca.Issue(t, t.TempDir(), worker),
+		TLS: ca.Issue(t, t.TempDir(), worker), MaxTTL: harness.TTL,
 	}
 	_, err := coordinator.Open(ctx, cfg)
 	require.ErrorIs(t, err, coordinator.ErrInvalid)
