@@ -39,12 +39,15 @@ const election = time.Second
 
 // cluster runs Hosts with one group.
 type cluster struct {
-	t       *testing.T
-	root    string
-	network *transport.Memory
-	nodes   map[nodeID]*testNode // those that are running
-	peers   []nodeID             // other nodes always set Join
-	join    bool
+	t        *testing.T
+	root     string
+	network  *transport.Memory
+	nodes    map[nodeID]*testNode // those that are running
+	peers    []nodeID             // other nodes always set Join
+	join     bool
+	epoch    uint64
+	recovery catalog.Recovery
+	delay    time.Duration // before each membership step
 }
 
 // withCluster runs test with a fake clock, which also detects leaked goroutines.
@@ -79,10 +82,11 @@ func (cl *cluster) open(id nodeID) error {
 	}
 	env := hooks.From(cl.t.Context())
 	env.Network = cl.network.Join
+	env.OnStep = func(string) { time.Sleep(cl.delay) }
 	env.Dialer = func(self transport.Identity) transport.StreamDialer { return cl.network.Dialer(self, address(id)) }
 	h, err := Open(cl.t.Context(), Config{
 		Dir: cl.dir(id), Cluster: "test", Node: id, Peers: peers, Listen: address(id), Join: cl.join || len(peers) > len(cl.peers),
-		Bootstrap:       catalog.Bootstrap{Members: cl.peers, Groups: 1, Settings: catalog.Settings{MaxTTL: time.Minute}},
+		Bootstrap:       catalog.Bootstrap{Members: cl.peers, Groups: 1, Recover: cl.recovery, Settings: catalog.Settings{Epoch: cl.epoch, MaxTTL: time.Minute}},
 		ElectionTimeout: election, Logger: slog.New(slog.NewTextHandler(cl.t.Output(), nil)), Env: env,
 		WrapRejection: func(r *transport.RejectedError) error { return r },
 	})
@@ -183,6 +187,30 @@ type discardSink struct{}
 func (discardSink) Applied(statemachine.Index, []statemachine.Event) {}
 func (discardSink) Installed(statemachine.SessionState)              {}
 func (discardSink) Leader(backend.LeaderInfo)                        {}
+
+// Routers send nothing during the wait, but members must not rely on that.
+func TestPropose_FailsDuringRecoveryWait(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		cl.peers, cl.epoch, cl.recovery = []nodeID{1}, 1, catalog.Recovery{From: 9, Lost: []nodeID{1}}
+		cl.start(1)
+		cl.waitReady(1)
+		done := make(chan error, 1)
+		cl.nodes[1].Propose(1, backend.OpenBatch(backend.MemberSession(statemachine.Owner{1}, 1)), time.Minute, func(err error) { done <- err })
+		require.ErrorIs(t, <-done, errRecovering)
+	})
+}
+
+func TestRemove_NodeNoticesBeforeNextProbe(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		// Without the delay, an exchange in progress would fetch the last catalog.
+		cl.peers, cl.delay = []nodeID{1, 2, 3, 4}, election/2
+		cl.start(cl.peers...)
+		cl.waitReady(cl.peers...)
+		cl.change(1, catalog.OpRemove, 4)
+		time.Sleep(probeInterval / 4)
+		require.ErrorIs(t, cl.nodes[4].Health().MemberErr, backend.ErrRemoved)
+	})
+}
 
 // A lagging replica must not return a state older than one that the caller has seen.
 func TestQuery_MinIndex(t *testing.T) {
