@@ -88,7 +88,7 @@ func newScenario(t *testing.T, v variant, replicas int) *scenario {
 	case v.oldDisk:
 		s.onStep = func(Step, func()) {} // see replace
 	case v.quiesced:
-		c.config.ElectionTimeout = 250 * time.Millisecond
+		c.config.ElectionTimeout = 400 * time.Millisecond
 		c.addProxies()
 	case v.snapshot:
 		c.config.SnapshotEntries = 32
