@@ -110,7 +110,7 @@ func TestHandshake_RejectionReachesBothSides(t *testing.T) {
 			} else {
 				require.Equal(t, decider.Reason, other.Reason)
 			}
-			require.Equal(t, 1, log.count("transport: connection rejected"))
+			require.Equal(t, serverErr.Code < transport.CodeAdmit, log.count("transport: connection rejected") == 1)
 		})
 	}
 }

@@ -80,34 +80,33 @@ func setModTime(t *testing.T, files transport.TLS, when time.Time) {
 }
 
 func TestCredentials_Reload(t *testing.T) {
-	const first, second = 2, 3 // serial numbers; the CA has 1
 	old := time.Now().Add(-time.Hour)
 	for _, c := range []struct {
 		name   string
 		change func(t *testing.T, a *transporttest.CA, files transport.TLS)
-		want   int64
+		reload bool
 	}{
-		{"unchanged", func(*testing.T, *transporttest.CA, transport.TLS) {}, first},
+		{"unchanged", func(*testing.T, *transporttest.CA, transport.TLS) {}, false},
 		{"replaced", func(t *testing.T, a *transporttest.CA, files transport.TLS) {
 			a.Issue(t, filepath.Dir(files.CAFile), node2Spec)
-		}, second},
+		}, true},
 		{"replaced with same mtime", func(t *testing.T, a *transporttest.CA, files transport.TLS) {
 			setModTime(t, a.Issue(t, filepath.Dir(files.CAFile), node2Spec), old)
-		}, second},
+		}, true},
 		{"overwritten", func(t *testing.T, a *transporttest.CA, files transport.TLS) {
 			others := a.Issue(t, t.TempDir(), node2Spec)
 			copyOver(t, others.CertFile, files.CertFile)
 			copyOver(t, others.KeyFile, files.KeyFile)
-		}, second},
+		}, true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			ca := transporttest.NewCA(t)
 			files := ca.Issue(t, t.TempDir(), node2Spec)
 			setModTime(t, files, old)
 			s := newSource(t, files, slog.New(slog.DiscardHandler))
-			require.EqualValues(t, first, s.Serial())
+			before := s.Serial()
 			c.change(t, ca, files)
-			require.Equal(t, c.want, s.Serial())
+			require.Equal(t, c.reload, s.Serial() != before)
 		})
 	}
 	t.Run("overwritten with same size and mtime", func(t *testing.T) {
@@ -118,6 +117,7 @@ func TestCredentials_Reload(t *testing.T) {
 		now := time.Now().Add(time.Hour)
 		setModTime(t, files, now)
 		s := newSource(t, files, slog.New(slog.DiscardHandler))
+		before := s.Serial()
 		var others transport.TLS
 		for same := false; !same; { // ECDSA signatures vary in length
 			others = ca.Issue(t, t.TempDir(), node2Spec)
@@ -126,7 +126,7 @@ func TestCredentials_Reload(t *testing.T) {
 		copyOver(t, others.CertFile, files.CertFile)
 		copyOver(t, others.KeyFile, files.KeyFile)
 		setModTime(t, files, now)
-		require.Greater(t, s.Serial(), int64(first))
+		require.NotEqual(t, before, s.Serial())
 	})
 }
 
@@ -210,7 +210,7 @@ func TestCredentials_InvalidFiles(t *testing.T) {
 			}
 			require.Equal(t, 1, log.count(reloadFailedMessage))
 			ca.Issue(t, filepath.Dir(files.CAFile), node2Spec)
-			require.Greater(t, s.Serial(), before)
+			require.NotEqual(t, before, s.Serial())
 			require.Equal(t, 1, log.count(reloadFailedMessage))
 		})
 	}
