@@ -397,7 +397,7 @@ func TestAdmission_ConfigMismatchCannotSplitCluster(t *testing.T) {
 					cfg := coordinator.Config{
 						Dir: t.TempDir(), Cluster: "billing", NodeID: id, Groups: 3,
 						Peers: map[coordinator.NodeID]string{1: addrs[0], 2: addrs[1], 3: addrs[2]},
-						TLS:   transport.Insecure, ElectionTimeout: locktest.ElectionTimeout, TTL: harness.TTL,
+						TLS:   transport.Insecure, ElectionTimeout: locktest.ElectionTimeout,
 					}
 					if slices.Contains(tc.changed, id) {
 						tc.change(&cfg, addrs)
