@@ -12,6 +12,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/identity"
+	"github.com/palisade-go/palisade/coordinator/internal/relay"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -249,5 +250,18 @@ func TestRollback_MarkerSurvivesRestart(t *testing.T) {
 		cl.change(1, catalog.OpReplace, 3)
 		cl.stop(2)
 		cl.waitReady(1, 3)
+	})
+}
+
+func TestRemove_ClosesRelayConnections(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		cl.peers = []nodeID{1, 2, 3, 4}
+		cl.start(cl.peers...)
+		cl.waitReady(cl.peers...)
+		conn, err := relay.Dial(t.Context(), cl.nodes[1], address(4), relay.Secret{}, "")
+		require.NoError(t, err)
+		go conn.Run(nil, func(backend.Cluster) {})
+		cl.change(1, catalog.OpRemove, 4)
+		cl.waitFor(func() bool { return conn.Err() != nil })
 	})
 }
