@@ -51,7 +51,7 @@ func TestRecent_Losses(t *testing.T) {
 		}, l)
 		details[l.Detail] = true
 	}
-	require.Len(t, details, 6)
+	require.Len(t, details, int(coordinator.LossClosed)+1)
 	d.Observe(&coordinator.LateReleaseEvent{RequestMeta: requestMeta(int(coordinator.LossMaxHold)), At: noon, After: 3 * time.Second})
 	for _, l := range d.view(t.Context(), noon, listOptions{}).Losses {
 		if l.Request == uint64(coordinator.LossMaxHold) {
@@ -60,7 +60,7 @@ func TestRecent_Losses(t *testing.T) {
 			require.Nil(t, l.ReleasedAfter)
 		}
 	}
-	require.Equal(t, 6, d.view(t.Context(), noon, listOptions{}).Trend[59].Losses)
+	require.Equal(t, len(details), d.view(t.Context(), noon, listOptions{}).Trend[59].Losses)
 }
 
 func TestRecent_Events(t *testing.T) {
