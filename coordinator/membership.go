@@ -63,6 +63,7 @@ func (c *Coordinator) AddMember(ctx context.Context, id NodeID, address string) 
 //   - [ErrNotMember]: there is no such member, perhaps because of an earlier call.
 //   - [ErrUnsafeChange]: fewer than max(3, Config.Replicas) members would remain, or a group
 //     would lack a running majority. A member without replicas can always be removed.
+//   - [ErrConflict]: no member can take its replicas until an earlier change has finished.
 func (c *Coordinator) RemoveMember(ctx context.Context, id NodeID) error {
 	return c.changeMembership(ctx, "RemoveMember", catalog.Change{Op: catalog.OpRemove, Node: catalog.NodeID(id)})
 }
