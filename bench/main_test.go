@@ -16,6 +16,7 @@ import (
 	"github.com/palisade-go/palisade/bench/report"
 	"github.com/palisade-go/palisade/bench/workload"
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/internal/testutil"
 )
 
 func TestMain(m *testing.M) {
@@ -157,4 +158,20 @@ func TestBench_Clients(t *testing.T) {
 	profiles, err := filepath.Glob(filepath.Join(out, "palisade-*.pprof"))
 	require.NoError(t, err)
 	require.Len(t, profiles, 2*driver.Members, "two clusters")
+}
+
+func TestBench_Scale(t *testing.T) {
+	testutil.Integration(t)
+	out := t.TempDir()
+	require.NoError(t, bench(t.Context(), []string{
+		"-peers", "clients", "-only", "scale-6", "-rounds", "1",
+		"-for", "300ms", "-warm", "50ms", "-settle", "0", "-idle", "500ms", "-leases", "240", "-dir", diskDir(t), "-out", out,
+	}))
+	csv, err := os.ReadFile(filepath.Join(out, "results.csv"))
+	require.NoError(t, err)
+	require.Contains(t, string(csv), "scale-6,replicas,clients,6,")
+	require.Regexp(t, `leases stored,clients,1\d\d,`, string(csv), "about half")
+	for _, metric := range []string{"commands applied/s", "log bytes/s", "client connections"} {
+		require.Regexp(t, metric+`,clients,[1-9]`, string(csv))
+	}
 }

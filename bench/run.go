@@ -180,7 +180,7 @@ func (r *run) planClusters(p driver.Driver, round int) []clusterPlan {
 func (r *run) runCluster(ctx context.Context, p driver.Driver, plan clusterPlan, t workload.Trial) {
 	for len(plan.workloads) > 0 && ctx.Err() == nil {
 		done := 0
-		err := r.withCluster(ctx, p, plan.groups, func(c driver.Cluster) error {
+		err := r.withCluster(ctx, p, plan, func(c driver.Cluster) error {
 			t.Cluster = c
 			for _, w := range plan.workloads {
 				done++
@@ -212,7 +212,7 @@ func (r *run) runCluster(ctx context.Context, p driver.Driver, plan clusterPlan,
 }
 
 // withCluster opens a cluster, calls do and closes the cluster.
-func (r *run) withCluster(ctx context.Context, p driver.Driver, groups int, do func(driver.Cluster) error) error {
+func (r *run) withCluster(ctx context.Context, p driver.Driver, plan clusterPlan, do func(driver.Cluster) error) error {
 	dir, err := r.newClusterDir()
 	if err != nil {
 		return err
@@ -220,7 +220,8 @@ func (r *run) withCluster(ctx context.Context, p driver.Driver, groups int, do f
 	defer os.RemoveAll(dir)
 	openCtx, cancel := context.WithTimeout(ctx, openTimeout)
 	defer cancel()
-	c, err := p.Open(openCtx, driver.Config{Dir: dir, Groups: groups})
+	w := plan.workloads[0]
+	c, err := p.Open(openCtx, driver.Config{Dir: dir, Groups: plan.groups, Members: w.Members, Clients: w.Clients})
 	if err != nil {
 		return fmt.Errorf("open: %w", err)
 	}

@@ -30,6 +30,9 @@ type Config struct {
 	// Groups is the number of Raft groups of a Sharded driver. Zero selects its
 	// default.
 	Groups int
+	// Members is the cluster size of a Sharded driver, and Clients is the number of
+	// pools of a Connector. Zero selects three.
+	Members, Clients int
 }
 
 // Sharded is a Driver whose system shards keys over Raft groups.
@@ -38,16 +41,19 @@ type Sharded interface {
 	DefaultGroups() int
 }
 
-// Members is the cluster size of replicated systems.
+// Members is the default cluster size of replicated systems.
 const Members = 3
+
+// Replicas is the number of members that store each Raft group.
+const Replicas = 3
 
 // TTL is the default time to live of sessions and leases.
 const TTL = 15 * time.Second
 
 // Cluster is a running instance of a system.
 type Cluster interface {
-	// Pools returns three worker pools. In a replicated system, pool i uses member
-	// i, unless its client selects a member itself.
+	// Pools returns the worker pools, by default three. In a replicated system, pool i
+	// uses member i, unless its client selects a member itself.
 	Pools() []Pool
 	// PIDs returns the members' process IDs.
 	PIDs() []int
@@ -95,6 +101,8 @@ type Connector interface {
 	// Connect returns a Locker with a dedicated client. It need not wait for a
 	// connection.
 	Connect(ctx context.Context) (loadgen.Locker, error)
+	// Fill acquires and holds keys on a pool's client.
+	Fill(ctx context.Context, pool int, l Load) error
 	// Stats returns the statistics of each member.
 	Stats(ctx context.Context) ([]Stats, error)
 }
@@ -111,10 +119,18 @@ func LocalPools(list []*loadgen.Pool) []Pool {
 // Stats describes a member's memory use and lock state.
 type Stats struct {
 	Heap, Stacks uint64 // bytes in use after a garbage collection
-	Leases       int    // cluster-wide, as seen by this member
+	Leases       int    // in this member's replicas
 	Waiters      int
 	// Batches counts the log entries this member has proposed since it started.
 	Batches uint64
+
+	Groups  []int  // groups with a replica on this member
+	Leaders int    // groups that it leads
+	Clients int    // connected clients
+	Applied uint64 // log entries applied by its replicas
+	// LogBytes is the payload of the entries that a Connector's pools have committed to Groups.
+	// It is counted only if Config.Clients is set.
+	LogBytes uint64
 }
 
 // Load describes the leases for Loader.Fill to hold, or the requests for

@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"math/rand/v2"
 	"sync"
 	"time"
 
@@ -30,6 +31,8 @@ const (
 	One
 	// Many makes each worker acquire its 16 private keys at once.
 	Many
+	// Unique uses a new key for each pair, which spreads the load evenly over the groups.
+	Unique
 )
 
 const keysPerWorker = 16
@@ -48,6 +51,9 @@ type Plan struct {
 	Iterations int
 	// Pause is the delay after each pair.
 	Pause time.Duration
+	// Interval, if set, starts each worker's pairs on a fixed schedule with a random
+	// phase. A worker that falls behind catches up.
+	Interval time.Duration
 	// IgnoreErrors counts errors instead of aborting the run.
 	IgnoreErrors bool
 	// RecordGrants fills in Result.Grants.
@@ -59,6 +65,9 @@ func (p Plan) keys(worker int) func(iteration int) []string {
 	if p.Keys == One {
 		one := []string{p.Prefix}
 		return func(int) []string { return one }
+	}
+	if p.Keys == Unique {
+		return func(iteration int) []string { return []string{fmt.Sprintf("%s/%d/%d", p.Prefix, worker, iteration)} }
 	}
 	own := make([]string, keysPerWorker)
 	for i := range own {
@@ -230,7 +239,12 @@ const errorBackoff = 5 * time.Millisecond
 func (w worker) work(ctx context.Context, locker Locker, index int) (Result, error) {
 	r := Result{WorkerPairs: make([]uint64, 1)}
 	keys := w.plan.keys(index)
+	due := w.from.Add(rand.N(w.plan.Interval+1) - w.plan.Warmup)
 	for iteration := 0; w.plan.Iterations == 0 || iteration < w.plan.Iterations; iteration++ {
+		if w.plan.Interval > 0 {
+			sleep(ctx, min(due, w.to).Sub(w.now()))
+			due = due.Add(w.plan.Interval)
+		}
 		start := w.now()
 		if start >= w.to {
 			return r, nil

@@ -142,6 +142,9 @@ var targets = []target{
 	{text: "own-1: client acquire p50 / member", value: serial(clients, workload.AcquireP50), by: serial(palisade, workload.AcquireP50), limit: 1.4},
 	{text: "on-leader: client acquire p50 / member", value: series{"on-leader", clients, workload.AcquireP50}, by: series{"on-leader", palisade, workload.AcquireP50}, limit: 1.4},
 	{text: "own-256: client throughput / etcd", value: rate("own-256", clients), by: rate("own-256", "etcd"), limit: 4, atLeast: true},
+	{text: "commands on busiest member: scale-12 / scale-3", value: series{"scale-12", clients, workload.CommandsApplied}, by: series{"scale-3", clients, workload.CommandsApplied}, limit: 0.35},
+	{text: "leases on busiest member: scale-12 / scale-3", value: series{"scale-12", clients, workload.LeasesStored}, by: series{"scale-3", clients, workload.LeasesStored}, limit: 0.35},
+	{text: "total load: scale-12 / scale-3", value: rate("scale-12", clients), by: rate("scale-3", clients), limit: 0.98, atLeast: true},
 }
 
 // The outcomes of a Verdict.

@@ -57,6 +57,9 @@ func sampleResults() *Results {
 	}
 	add("leases", "palisade", 1, map[string]float64{"startup": 12_345.6, "heap/lease and replica": 512, "renewal entries/s": 6})
 	add("renewing", "palisade", 1, map[string]float64{"renewal entries/s": 6})
+	r.Samples = append(r.Samples,
+		Sample{"scale-3", clients, 1, workload.Values{workload.LeasesStored.Name: 48_000}},
+		Sample{"scale-12", clients, 1, workload.Values{workload.LeasesStored.Name: 12_000}})
 	r.Skips = []Skip{
 		{System: "zookeeper", Reason: "not installed (apt-get install zookeeper)"},
 		{System: "etcd", Workload: "groups-1", Reason: "not sharded"},

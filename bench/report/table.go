@@ -116,11 +116,12 @@ func (r *Results) WriteTables(w io.Writer) {
 	r.writeVerdicts(w)
 	r.writeBaseline(w)
 	for _, l := range workload.All() {
-		if systems := r.systems(l.Name); len(systems) > 0 {
+		if systems := r.systems(l.Name); len(systems) > 0 && l.Members == 0 {
 			fmt.Fprintf(w, "\n**%s**: %s\n\n", l.Name, l.Description)
 			r.writeWorkload(w, l.Name, systems)
 		}
 	}
+	r.writeScale(w)
 	if len(r.Skips) > 0 {
 		fmt.Fprintf(w, "\nNot measured:\n\n")
 		for _, line := range r.skips() {
@@ -189,45 +190,70 @@ func (r *Results) writeVerdicts(w io.Writer) {
 	t.write(w)
 }
 
-// writeWorkload writes one row per metric, including the per-round ratio of
-// Palisade to each other system.
+// column selects the samples of one workload and system.
+type column struct{ title, workload, system string }
+
+// writeWorkload compares Palisade with each other system.
 func (r *Results) writeWorkload(w io.Writer, name string, systems []string) {
+	var columns []column
+	var ratios [][2]column
+	for _, p := range systems {
+		columns = append(columns, column{p, name, p})
+		if p != palisade && slices.Contains(systems, palisade) {
+			ratios = append(ratios, [2]column{{palisade, name, palisade}, {p, name, p}})
+		}
+	}
+	r.writeMetrics(w, columns, ratios)
+}
+
+// writeScale compares each cluster size with the smallest.
+func (r *Results) writeScale(w io.Writer) {
+	var columns []column
+	for _, l := range workload.Scale() {
+		if len(r.systems(l.Name)) > 0 {
+			columns = append(columns, column{l.Name, l.Name, clients})
+		}
+	}
+	if len(columns) == 0 {
+		return
+	}
+	var ratios [][2]column
+	for _, c := range columns[1:] {
+		ratios = append(ratios, [2]column{c, columns[0]})
+	}
+	fmt.Fprintf(w, "\n**scale**: %s\n\n", workload.Scale()[0].Description)
+	r.writeMetrics(w, columns, ratios)
+}
+
+// writeMetrics writes one row per measured metric. Ratios are computed within each round.
+func (r *Results) writeMetrics(w io.Writer, columns []column, ratios [][2]column) {
 	var t table
 	header := []string{""}
-	header = append(header, systems...)
-	for _, p := range systems {
-		if hasRatio(p, systems) {
-			header = append(header, palisade+" / "+p)
-		}
+	for _, c := range columns {
+		header = append(header, c.title)
+	}
+	for _, pair := range ratios {
+		header = append(header, pair[0].title+" / "+pair[1].title)
 	}
 	t.row(header...)
 	for _, m := range workload.Metrics {
+		rounds := func(c column) map[int]float64 { return r.Rounds(c.workload, c.system, m.Name) }
+		if !slices.ContainsFunc(columns, func(c column) bool { return len(rounds(c)) > 0 }) {
+			continue
+		}
 		line := []string{m.Name}
 		if m.Unit != "" && !strings.Contains(m.Name, "/s") {
 			line[0] += ", " + m.Unit
 		}
-		measured := false
-		for _, p := range systems {
-			s := r.Summary(name, p, m.Name)
-			measured = measured || s.Rounds > 0
-			line = append(line, formatSummary(s))
+		for _, c := range columns {
+			line = append(line, formatSummary(r.Summary(c.workload, c.system, m.Name)))
 		}
-		if !measured {
-			continue
-		}
-		for _, p := range systems {
-			if hasRatio(p, systems) {
-				line = append(line, formatSummary(measure.Ratio(r.Rounds(name, palisade, m.Name), r.Rounds(name, p, m.Name))))
-			}
+		for _, pair := range ratios {
+			line = append(line, formatSummary(measure.Ratio(rounds(pair[0]), rounds(pair[1]))))
 		}
 		t.row(line...)
 	}
 	t.write(w)
-}
-
-// hasRatio reports whether system gets a ratio column.
-func hasRatio(system string, systems []string) bool {
-	return system != palisade && slices.Contains(systems, palisade)
 }
 
 // Line formats values on one line, in table order.

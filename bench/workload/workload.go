@@ -19,6 +19,8 @@ type Workload struct {
 	Description string
 	// Groups is the number of Raft groups. Zero selects the system's default.
 	Groups int
+	// Members and Clients size the cluster of an exclusive workload; see driver.Config.
+	Members, Clients int
 	// Exclusive workloads need a dedicated cluster and run only in the first round.
 	Exclusive bool
 	// Measure runs the workload. It returns an *UnsupportedError if the cluster
@@ -36,9 +38,9 @@ type Trial struct {
 	// KillAfter is how long the crash workloads run before killing a process.
 	// FailoverDuration is the total duration of the leader workload.
 	KillAfter, FailoverDuration time.Duration
-	// Settle is the delay before measuring an idle cluster.
+	// Settle is the delay before measuring an idle cluster or a fixed load.
 	Settle time.Duration
-	// Idle is the measurement time for an idle cluster.
+	// Idle is the measurement time for an idle cluster or a fixed load.
 	Idle time.Duration
 	// Leases, Waiters and Holders are the sizes of the capacity workloads.
 	Leases, Waiters, Holders int
@@ -56,7 +58,7 @@ func (e *UnsupportedError) Error() string { return e.Reason }
 
 // All returns the workloads in run order.
 func All() []Workload {
-	return []Workload{
+	return append([]Workload{
 		// These run first, before client sessions generate keepalive traffic.
 		idle(0), idle(8), idle(64),
 		pairs(ownKeys, 1), onLeader(), pairs(ownKeys, 16), pairs(ownKeys, 256), pairs(ownKeys, 1024),
@@ -66,7 +68,7 @@ func All() []Workload {
 		disk(), connect(),
 		holderCrash(), leaderCrash(),
 		renewing(), leases(), waiters(), idleHolders(),
-	}
+	}, Scale()...)
 }
 
 // Select returns the workloads in a comma-separated list, or all workloads if the
@@ -159,6 +161,13 @@ var (
 	HeapPerClient   = Metric{"heap/client", "B", false}
 	StacksPerClient = Metric{"stack/client", "B", false}
 
+	CommandsApplied = Metric{"commands applied/s", "1/s", false}
+	LeasesStored    = Metric{"leases stored", "", false}
+	LogBytes        = Metric{"log bytes/s", "1/s", false}
+	Connections     = Metric{"client connections", "", false}
+	Replicas        = Metric{"replicas", "", false}
+	Leaders         = Metric{"leaders", "", false}
+
 	SyncP50      = Metric{"fdatasync p50", "ms", false}
 	SyncP99      = Metric{"fdatasync p99", "ms", false}
 	RoundTripP50 = Metric{"round trip p50", "ms", false}
@@ -172,6 +181,7 @@ var Metrics = []Metric{
 	HeapPerLease, HeapReplica, HeapHolder, Renewals, FillPerSecond, Startup, StartupOpen, StartupCPU, LeasesRecovered,
 	HeapPerWaiter, HeapWaiterNode, StacksWaiterNode,
 	FirstLeaseP50, FirstLeaseP99, Holders, Heap, HeapLargest, HeapPerClient, StacksPerClient,
+	CommandsApplied, LeasesStored, LogBytes, Connections, Replicas, Leaders,
 	SyncP50, SyncP99, RoundTripP50, RoundTripP99,
 }
 

@@ -1,10 +1,12 @@
 package palisade
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/palisade-go/palisade/bench/driver"
@@ -14,7 +16,7 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-// ClientDriver starts the same members as Driver, but runs the workers on three
+// ClientDriver starts the same members as Driver, but runs the workers on
 // clients. As with etcd, the clients share the benchmark process.
 type ClientDriver struct{ Driver }
 
@@ -27,9 +29,13 @@ func (ClientDriver) Open(ctx context.Context, s driver.Config) (driver.Cluster, 
 	if err != nil {
 		return nil, err
 	}
-	c := &clientCluster{LeaderKiller: members, members: members}
-	for range driver.Members {
-		client, err := connect(ctx, c.seeds(), driver.TTL)
+	c := &clientCluster{LeaderKiller: members, members: members, logBytes: make([]atomic.Uint64, cmp.Or(s.Groups, coordinator.DefaultGroups))}
+	var observers []coordinator.Observer
+	if s.Clients > 0 { // an observer would slow down the throughput workloads
+		observers = append(observers, c)
+	}
+	for range cmp.Or(s.Clients, driver.Members) {
+		client, err := connect(ctx, c.seeds(), driver.TTL, observers...)
 		if err == nil {
 			c.clients = append(c.clients, client)
 			c.pools = append(c.pools, newPool(client))
@@ -48,11 +54,21 @@ type clientCluster struct {
 	members *Cluster
 	clients []*coordinator.Coordinator
 	pools   []*loadgen.Pool
+	load    load
+
+	logBytes []atomic.Uint64 // by group, from 0
+}
+
+// Observe implements coordinator.Observer.
+func (c *clientCluster) Observe(e coordinator.Event) {
+	if e, ok := e.(*coordinator.CommitEvent); ok {
+		c.logBytes[e.Group-1].Add(uint64(e.Bytes))
+	}
 }
 
 func (c *clientCluster) seeds() string {
 	var seeds []string
-	for i := range driver.Members {
+	for i := range c.members.nodes {
 		seeds = append(seeds, c.members.ports.Address(i))
 	}
 	return strings.Join(seeds, ",")
@@ -80,7 +96,18 @@ func (c *clientCluster) Connect(ctx context.Context) (loadgen.Locker, error) {
 
 // Stats implements driver.Connector.
 func (c *clientCluster) Stats(ctx context.Context) ([]driver.Stats, error) {
-	return c.members.Stats(ctx)
+	stats, err := c.members.Stats(ctx)
+	for i, s := range stats {
+		for _, group := range s.Groups {
+			stats[i].LogBytes += c.logBytes[group-1].Load()
+		}
+	}
+	return stats, err
+}
+
+// Fill implements driver.Connector.
+func (c *clientCluster) Fill(ctx context.Context, pool int, l driver.Load) error {
+	return c.load.fill(ctx, c.clients[pool], l)
 }
 
 // Hold implements driver.HolderStarter.
@@ -98,9 +125,10 @@ func Dial(ctx context.Context, seeds string, ttl time.Duration) (loadgen.Locker,
 	return &clientLocker{locker{node: client}}, nil
 }
 
-func connect(ctx context.Context, seeds string, ttl time.Duration) (*coordinator.Coordinator, error) {
+func connect(ctx context.Context, seeds string, ttl time.Duration, observers ...coordinator.Observer) (*coordinator.Coordinator, error) {
 	return coordinator.Connect(ctx, coordinator.ClientConfig{
 		Cluster: clusterName, Seeds: strings.Split(seeds, ","), TLS: transport.Insecure, TTL: ttl, Logger: slog.New(slog.DiscardHandler),
+		Observers: observers,
 	})
 }
 

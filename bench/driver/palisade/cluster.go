@@ -1,10 +1,11 @@
-// Package palisade benchmarks a three-node Palisade cluster. With Driver, each
+// Package palisade benchmarks a Palisade cluster. With Driver, each
 // node shares a process with its workers, as it would in a service. With
 // ClientDriver, the workers use clients. Both use the default settings and, like the
 // other systems, no TLS.
 package palisade
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -18,12 +19,12 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 )
 
-// Cluster is a running three-node cluster.
+// Cluster is a running cluster.
 type Cluster struct {
 	dir    string
 	groups int
 	ports  *process.Ports
-	nodes  [driver.Members]*process.Process
+	nodes  []*process.Process
 }
 
 // Driver starts Palisade clusters.
@@ -44,13 +45,14 @@ func (Driver) DefaultGroups() int { return coordinator.DefaultGroups }
 // Open implements driver.Driver.
 func (Driver) Open(ctx context.Context, s driver.Config) (driver.Cluster, error) { return Open(ctx, s) }
 
-// Open starts three nodes and waits until they are ready.
+// Open starts the nodes and waits until they are ready.
 func Open(ctx context.Context, s driver.Config) (*Cluster, error) {
-	ports, err := process.ReservePorts(driver.Members)
+	members := cmp.Or(s.Members, driver.Members)
+	ports, err := process.ReservePorts(members)
 	if err != nil {
 		return nil, err
 	}
-	c := &Cluster{dir: s.Dir, groups: s.Groups, ports: ports}
+	c := &Cluster{dir: s.Dir, groups: s.Groups, ports: ports, nodes: make([]*process.Process, members)}
 	for i := range c.nodes {
 		if err := c.start(ctx, i); err != nil {
 			return nil, errors.Join(err, c.Close())
@@ -99,12 +101,12 @@ func (c *Cluster) Pools() []driver.Pool {
 }
 
 // PIDs implements driver.Cluster.
-func (c *Cluster) PIDs() []int { return process.PIDs(c.nodes[:]) }
+func (c *Cluster) PIDs() []int { return process.PIDs(c.nodes) }
 
 // Close implements driver.Cluster.
 func (c *Cluster) Close() error {
 	defer c.ports.Free()
-	return process.StopAll(c.nodes[:], syscall.SIGTERM)
+	return process.StopAll(c.nodes, syscall.SIGTERM)
 }
 
 // Leader implements driver.LeaderKiller.

@@ -48,7 +48,7 @@ type OpenArgs struct {
 // Open opens the node.
 func (n *Node) Open(s OpenArgs, _ *process.Empty) error {
 	node, err := coordinator.Open(context.Background(), coordinator.Config{
-		Dir: s.Dir, Cluster: clusterName, NodeID: s.NodeID, Peers: s.Peers, Groups: s.Groups, TLS: transport.Insecure,
+		Dir: s.Dir, Cluster: clusterName, NodeID: s.NodeID, Peers: s.Peers, Groups: s.Groups, Replicas: driver.Replicas, TLS: transport.Insecure,
 		Logger: slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn})),
 	})
 	if err != nil {
@@ -69,7 +69,7 @@ type ReadyReply struct {
 	Leases int
 }
 
-// WaitReady waits until the local replica of every group is ready.
+// WaitReady waits until every local replica is ready.
 // Coordinator.WaitReady alone can succeed through another member.
 func (n *Node) WaitReady(_ process.Empty, reply *ReadyReply) error {
 	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
@@ -79,7 +79,10 @@ func (n *Node) WaitReady(_ process.Empty, reply *ReadyReply) error {
 			return err
 		}
 		s := n.node.Status()
-		if !slices.ContainsFunc(s.Groups, func(g coordinator.GroupStatus) bool { return g.Via != s.NodeID }) {
+		starting := func(g coordinator.GroupStatus) bool {
+			return slices.Contains(s.Membership.Groups[g.Group-1].Voters, s.NodeID) && g.Via != s.NodeID
+		}
+		if s.Admitted && !slices.ContainsFunc(s.Groups, starting) {
 			reply.Leases, _ = n.counts()
 			return nil
 		}
@@ -181,19 +184,23 @@ func (l *load) cancelWaiters() {
 
 // Fill acquires and holds l.Count keys.
 func (n *Node) Fill(l driver.Load, _ *process.Empty) error {
-	ctx, cancel := context.WithCancelCause(context.Background())
+	return n.load.fill(context.Background(), n.node, l)
+}
+
+func (l *load) fill(ctx context.Context, node *coordinator.Coordinator, spec driver.Load) error {
+	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	leases := make([]*coordinator.Lease, l.Count)
+	leases := make([]*coordinator.Lease, spec.Count)
 	var next atomic.Int64
 	var wg sync.WaitGroup
 	for range fillers {
 		wg.Go(func() {
 			for ctx.Err() == nil {
 				i := int(next.Add(1)) - 1
-				if i >= l.Count {
+				if i >= spec.Count {
 					return
 				}
-				lease, err := n.node.Acquire(ctx, fmt.Sprintf("%s/%d", l.Prefix, i), coordinator.WithTTL(l.TTL))
+				lease, err := node.Acquire(ctx, fmt.Sprintf("%s/%d", spec.Prefix, i), coordinator.WithTTL(spec.TTL))
 				if err != nil {
 					cancel(err)
 				}
@@ -202,7 +209,7 @@ func (n *Node) Fill(l driver.Load, _ *process.Empty) error {
 		})
 	}
 	wg.Wait()
-	n.load.leases = append(n.load.leases, leases...)
+	l.leases = append(l.leases, leases...)
 	return context.Cause(ctx)
 }
 
@@ -253,7 +260,17 @@ func (n *Node) Stats(_ process.Empty, w *driver.Stats) error {
 	runtime.ReadMemStats(&stats)
 	w.Heap, w.Stacks = stats.HeapAlloc, stats.StackInuse
 	w.Leases, w.Waiters = n.counts()
-	w.Batches = n.node.Status().Batches
+	s := n.node.Status()
+	w.Batches, w.Clients = s.Batches, s.Clients
+	for _, g := range s.Groups {
+		if g.Hosted {
+			w.Groups = append(w.Groups, g.Group)
+			w.Applied += g.AppliedIndex
+		}
+		if g.Leader == s.NodeID {
+			w.Leaders++
+		}
+	}
 	return nil
 }
 
