@@ -1,5 +1,5 @@
 // Package kube derives a coordinator's cluster configuration from a Kubernetes
-// StatefulSet.
+// StatefulSet and its environment.
 package kube
 
 import (
@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 )
 
 // HeadlessService is the DNS name of a StatefulSet's headless Service, such as
@@ -26,11 +27,16 @@ type HeadlessService string
 //	// 1, {1: "app-0.app.prod:7400", 2: "app-1.app.prod:7400", 3: "app-2.app.prod:7400"}
 //
 // hostname is the pod name without a domain, which os.Hostname returns unless the
-// pod sets setHostnameAsFQDN. Ordinals must start at 0. replicas must be 1, 3, 5
-// or 7 and cannot change after bootstrap.
+// pod sets setHostnameAsFQDN. Ordinals must start at 0.
+//
+// initial is the number of pods that bootstrap or recover the cluster: 1, or 3 to 64.
+// It need not follow the size of the StatefulSet, except that it should not stay at 1:
+// pod 0 needs a peer to rejoin after losing its volume. The peers of a later pod are
+// itself and all pods before it. Start it with Config.Join, and add it with
+// [coordinator.Coordinator.AddMember].
 //
 // The error wraps [coordinator.ErrInvalid] and lists every invalid argument.
-func PeersFromStatefulSet(hostname string, service HeadlessService, replicas int, port uint16) (coordinator.NodeID, map[coordinator.NodeID]string, error) {
+func PeersFromStatefulSet(hostname string, service HeadlessService, initial int, port uint16) (coordinator.NodeID, map[coordinator.NodeID]string, error) {
 	var problems []error
 	addf := func(format string, args ...any) { problems = append(problems, fmt.Errorf(format, args...)) }
 	set, ordinal, err := splitHostname(hostname)
@@ -40,27 +46,27 @@ func PeersFromStatefulSet(hostname string, service HeadlessService, replicas int
 	if err := checkService(service); err != nil {
 		addf("service %q: %w", service, err)
 	}
-	known := false
-	switch replicas {
-	case 1, 3, 5, 7:
-		known = true
-	default:
-		addf("replicas is %d: must be 1, 3, 5 or 7", replicas)
+	if initial < 1 || initial == 2 || initial > catalog.MaxMembers {
+		addf("initial size is %d: must be 1, or 3 to %d", initial, catalog.MaxMembers)
 	}
-	if known && err == nil && ordinal >= replicas {
-		addf("hostname %q: ordinal %d is out of range for %d replicas (0 to %d)", hostname, ordinal, replicas, replicas-1)
+	if err == nil && ordinal >= catalog.MaxMembers {
+		addf("hostname %q: ordinal %d is out of range: a cluster has at most %d members", hostname, ordinal, catalog.MaxMembers)
 	}
 	if port == 0 {
 		addf("port is 0: must be 1 to 65535")
 	}
 	if len(problems) > 0 {
-		return 0, nil, &coordinator.Error{Op: "PeersFromStatefulSet", Outcome: coordinator.OutcomeNotApplied, Err: fmt.Errorf("%w: %w", coordinator.ErrInvalid, errors.Join(problems...))}
+		return 0, nil, invalid("PeersFromStatefulSet", errors.Join(problems...))
 	}
-	peers := make(map[coordinator.NodeID]string, replicas)
-	for i := range replicas {
+	peers := map[coordinator.NodeID]string{}
+	for i := range max(initial, ordinal+1) {
 		peers[coordinator.NodeID(i+1)] = net.JoinHostPort(fmt.Sprintf("%s-%d.%s", set, i, service), strconv.Itoa(int(port)))
 	}
 	return coordinator.NodeID(ordinal + 1), peers, nil
+}
+
+func invalid(op string, err error) error {
+	return &coordinator.Error{Op: op, Outcome: coordinator.OutcomeNotApplied, Err: fmt.Errorf("%w: %w", coordinator.ErrInvalid, err)}
 }
 
 // splitHostname splits a pod name into the StatefulSet name and the ordinal.

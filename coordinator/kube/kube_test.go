@@ -3,6 +3,7 @@ package kube
 import (
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -13,7 +14,7 @@ func TestPeersFromStatefulSet(t *testing.T) {
 	for _, c := range []struct {
 		hostname string
 		service  HeadlessService
-		replicas int
+		initial  int
 		port     uint16
 		id       coordinator.NodeID
 		peers    map[coordinator.NodeID]string
@@ -29,12 +30,12 @@ func TestPeersFromStatefulSet(t *testing.T) {
 			1: "0-0.7:65535", 2: "0-1.7:65535", 3: "0-2.7:65535", 4: "0-3.7:65535", 5: "0-4.7:65535",
 		}},
 	} {
-		id, peers, err := PeersFromStatefulSet(c.hostname, c.service, c.replicas, c.port)
+		id, peers, err := PeersFromStatefulSet(c.hostname, c.service, c.initial, c.port)
 		require.NoError(t, err, c.hostname)
 		require.Equal(t, c.id, id)
 		require.Equal(t, c.peers, peers)
 	}
-	id, peers, err := PeersFromStatefulSet("app-6", "app", 7, 7400)
+	id, peers, err := PeersFromStatefulSet("app-6", "app", 4, 7400) // added after bootstrap
 	require.NoError(t, err)
 	require.Equal(t, coordinator.NodeID(7), id)
 	require.Len(t, peers, 7)
@@ -46,7 +47,7 @@ func TestPeersFromStatefulSet_InvalidArguments(t *testing.T) {
 		name     string
 		hostname string
 		service  HeadlessService
-		replicas int
+		initial  int
 		port     uint16
 		want     []string
 	}{
@@ -59,7 +60,7 @@ func TestPeersFromStatefulSet_InvalidArguments(t *testing.T) {
 		{"PodOfADeployment", "app-5d9c7b-x2x4z", "app", 3, 7400, []string{`"x2x4z" is not the ordinal of a pod`}},
 		{"LeadingZero", "app-01", "app", 3, 7400, []string{`"01" is not the ordinal of a pod`}},
 		{"HugeOrdinal", "app-99999999999999999999", "app", 3, 7400, []string{`"99999999999999999999" is not the ordinal`}},
-		{"OrdinalOutOfRange", "app-3", "app", 3, 7400, []string{`hostname "app-3": ordinal 3 is out of range for 3 replicas`}},
+		{"OrdinalOutOfRange", "app-64", "app", 3, 7400, []string{`hostname "app-64": ordinal 64 is out of range`}},
 		{"UpperCase", "App-0", "app", 3, 7400, []string{`hostname "App-0": label "App-0" must have lower-case letters`}},
 		{"OtherLetters", "äpp-0", "app", 3, 7400, []string{`must have lower-case letters, digits and hyphens only`}},
 		{"FullName", "app-0.app.prod", "app", 3, 7400, []string{`hostname "app-0.app.prod": must be a pod name without a domain`}},
@@ -70,15 +71,14 @@ func TestPeersFromStatefulSet_InvalidArguments(t *testing.T) {
 		{"ServiceEndsInADot", "app-0", "app.", 3, 7400, []string{`service "app.": has an empty label`}},
 		{"LongLabel", "app-0", HeadlessService("app." + long), 3, 7400, []string{"has 64 bytes: must be at most 63"}},
 		{"LongService", "app-0", HeadlessService(strings.Repeat("a.", 94) + "ab"), 3, 7400, []string{"has 190 bytes: must be at most 189"}},
-		{"NoReplicas", "app-0", "app", 0, 7400, []string{"replicas is 0: must be 1, 3, 5 or 7"}},
-		{"NegativeReplicas", "app-0", "app", -3, 7400, []string{"replicas is -3"}},
-		{"EvenReplicas", "app-0", "app", 4, 7400, []string{"replicas is 4: must be 1, 3, 5 or 7"}},
-		{"TooManyReplicas", "app-0", "app", 9, 7400, []string{"replicas is 9"}},
+		{"NoPods", "app-0", "app", 0, 7400, []string{"initial size is 0: must be 1, or 3 to 64"}},
+		{"TwoPods", "app-0", "app", 2, 7400, []string{"initial size is 2"}},
+		{"TooManyPods", "app-0", "app", 65, 7400, []string{"initial size is 65"}},
 		{"NoPort", "app-0", "app", 3, 0, []string{"port is 0: must be 1 to 65535"}},
-		{"EverythingAtOnce", "app", "", 2, 0, []string{"hostname", "service", "replicas", "port"}},
+		{"EverythingAtOnce", "app", "", 2, 0, []string{"hostname", "service", "initial", "port"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			id, peers, err := PeersFromStatefulSet(c.hostname, c.service, c.replicas, c.port)
+			id, peers, err := PeersFromStatefulSet(c.hostname, c.service, c.initial, c.port)
 			require.ErrorIs(t, err, coordinator.ErrInvalid)
 			for _, want := range c.want {
 				require.ErrorContains(t, err, want)
@@ -92,4 +92,29 @@ func TestPeersFromStatefulSet_InvalidArguments(t *testing.T) {
 	require.NoError(t, err, "189 bytes")
 	_, _, err = PeersFromStatefulSet(strings.Repeat("x", 61)+"-0", "app", 3, 7400)
 	require.NoError(t, err, "63 bytes")
+}
+
+func TestApplyEnv(t *testing.T) {
+	cfg := coordinator.Config{Groups: 4}
+	apply := func(vars ...string) error {
+		for _, v := range vars {
+			name, value, _ := strings.Cut(v, "=")
+			t.Setenv("PALISADE_"+name, value)
+		}
+		return ApplyEnv(&cfg)
+	}
+	require.NoError(t, apply("JOIN=true", "GROUPS=", "RECOVER_FROM="))
+	require.ErrorContains(t, apply("JOIN=false", "RECOVER_LOST=2, 3"), "PALISADE_RECOVER_FROM is missing")
+	require.Equal(t, coordinator.Config{Groups: 4, Join: true}, cfg)
+
+	require.NoError(t, apply("GROUPS=12", "REPLICAS=3", "MAX_TTL=1m", "EPOCH=2",
+		"RECOVER_FROM=00000000000000ab", "RECOVER_WAIT=1s", "RECOVER_HOLDERS_STOPPED=true"))
+	require.Equal(t, coordinator.Config{
+		Groups: 12, Replicas: 3, MaxTTL: time.Minute, Epoch: 2,
+		Recover: &coordinator.Recovery{From: 0xab, Lost: []coordinator.NodeID{2, 3}, Wait: time.Second, HoldersStopped: true},
+	}, cfg)
+
+	err := apply("JOIN=yes", "RECOVER_FROM=ab", "RECOVER_LOST=0,1")
+	require.ErrorIs(t, err, coordinator.ErrInvalid)
+	require.Regexp(t, `PALISADE_JOIN.*\nPALISADE_RECOVER_FROM.*\nPALISADE_RECOVER_LOST`, err.Error())
 }

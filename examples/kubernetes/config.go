@@ -26,15 +26,14 @@ type config struct {
 }
 
 // parseConfig parses the command line. In a StatefulSet, the node ID and peers
-// follow from hostname, -service and -replicas. Elsewhere, -node and -peers set them.
-// A client needs only -seeds.
+// follow from hostname, -service and -initial. Elsewhere, -node and -peers set them.
+// A client needs only -seeds. The settings that change during the life of a cluster come
+// from the environment; see manifests/configmap.yaml.
 func parseConfig(args []string, hostname string) (config, error) {
 	cfg := config{node: coordinator.Config{Logger: slog.Default()}}
 	flags := flag.NewFlagSet("kubernetes", flag.ContinueOnError)
 	flags.StringVar(&cfg.node.Dir, "dir", "", "data `directory` on the node's persistent volume")
 	flags.StringVar(&cfg.node.Cluster, "cluster", "billing", "cluster `name`; must match the certificates")
-	flags.Uint64Var(&cfg.node.Epoch, "epoch", 0, "token epoch; increase it when recreating the cluster")
-	flags.IntVar(&cfg.node.Groups, "groups", coordinator.DefaultGroups, "number of Raft groups; fixed at bootstrap")
 	flags.StringVar(&cfg.key, "key", "report", "lock `key` to hold while working")
 	flags.StringVar(&cfg.httpAddr, "http", ":8080", "listen `address` for /livez and /readyz")
 	flags.DurationVar(&cfg.step, "step", time.Second, "duration of one simulated work step")
@@ -42,10 +41,10 @@ func parseConfig(args []string, hostname string) (config, error) {
 	tlsDir := flags.String("tls", "", "`directory` containing ca.pem and either node-ID.{pem,key} or client.{pem,key}")
 	insecure := flags.Bool("insecure", false, "disable TLS, which lets any client impersonate a node")
 	service := flags.String("service", "", "`name` of the StatefulSet's headless Service")
-	replicas := flags.Int("replicas", 3, "number of pods in the StatefulSet")
+	initial := flags.Int("initial", 3, "`number` of pods that bootstrap or recover the cluster")
 	port := flags.Uint("port", 7400, "`port` for Raft and clients")
 	id := flags.Uint64("node", 0, "node `ID`, used with -peers")
-	peers := flags.String("peers", "", "all nodes as `id=host:port,...`; replaces -service")
+	peers := flags.String("peers", "", "this node and its peers as `id=host:port,...`; replaces -service")
 	seeds := flags.String("seeds", "", "run as a client of the members at `host:port,...`")
 	err := flags.Parse(args)
 	if err != nil {
@@ -65,7 +64,7 @@ func parseConfig(args []string, hostname string) (config, error) {
 		err = fmt.Errorf("-port %d is out of range", *port)
 	case *service != "":
 		cfg.node.NodeID, cfg.node.Peers, err = kube.PeersFromStatefulSet(
-			hostname, kube.HeadlessService(*service), *replicas, uint16(*port))
+			hostname, kube.HeadlessService(*service), *initial, uint16(*port))
 	default:
 		cfg.node.NodeID = coordinator.NodeID(*id)
 		cfg.node.Peers, err = parsePeers(*peers)
@@ -87,7 +86,8 @@ func parseConfig(args []string, hostname string) (config, error) {
 	if *insecure {
 		cfg.node.TLS = transport.Insecure
 	}
-	return cfg, nil
+	err = kube.ApplyEnv(&cfg.node)
+	return cfg, err
 }
 
 func parsePeers(list string) (map[coordinator.NodeID]string, error) {

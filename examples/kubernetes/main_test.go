@@ -76,7 +76,7 @@ func TestWorker_Shutdown(t *testing.T) {
 }
 
 // loadSpec parses a manifest and returns a function that looks up a dotted path
-// in its spec.
+// in its spec, or in a ConfigMap's data.
 func loadSpec(t *testing.T, name string) func(string) any {
 	data, err := os.ReadFile(filepath.Join("manifests", name+".yaml"))
 	require.NoError(t, err)
@@ -84,6 +84,9 @@ func loadSpec(t *testing.T, name string) func(string) any {
 	require.NoError(t, yaml.Unmarshal(data, &manifest))
 	return func(fields string) any {
 		value := manifest["spec"]
+		if value == nil {
+			value = manifest["data"]
+		}
 		for field := range strings.SplitSeq(fields, ".") {
 			if i, err := strconv.Atoi(field); err == nil {
 				value = value.([]any)[i]
@@ -121,6 +124,10 @@ func TestManifests_MatchProgram(t *testing.T) {
 	set, deployment, service := loadSpec(t, "statefulset"), loadSpec(t, "deployment"), loadSpec(t, "service")
 	policy, budget := loadSpec(t, "networkpolicy"), loadSpec(t, "poddisruptionbudget")
 	container := func(fields string) any { return set("template.spec.containers.0." + fields) }
+	require.Equal(t, "worker", container("envFrom.0.configMapRef.name"))
+	for _, name := range []string{"JOIN", "GROUPS", "REPLICAS", "MAX_TTL", "EPOCH", "RECOVER_FROM", "RECOVER_LOST"} {
+		t.Setenv("PALISADE_"+name, loadSpec(t, "configmap")("PALISADE_"+name).(string))
+	}
 	cfg, client := checkPod(t, set, "volumeMounts.1", "ports.1"), checkPod(t, deployment, "volumeMounts.0", "ports.0")
 
 	require.Equal(t, cfg.node.Cluster, client.node.Cluster)
@@ -131,6 +138,9 @@ func TestManifests_MatchProgram(t *testing.T) {
 		require.NotEqual(t, set(field), deployment(field))
 	}
 
+	require.Equal(t, time.Minute, cfg.node.MaxTTL)
+	require.False(t, cfg.node.Join, "the first deployment must bootstrap")
+	require.Nil(t, cfg.node.Recover)
 	require.Equal(t, set("replicas"), len(cfg.node.Peers))
 	require.Equal(t, container("volumeMounts.0.mountPath"), filepath.Dir(cfg.node.Dir))
 	require.Equal(t, "/livez", container("startupProbe.httpGet.path"))

@@ -21,6 +21,9 @@ spec:
         - podSelector:
             matchLabels:
               app: worker-client
+        - podSelector:
+            matchLabels:
+              app: palisadectl
       ports:
         - protocol: TCP
           port: 7400

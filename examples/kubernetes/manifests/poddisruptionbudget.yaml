@@ -1,5 +1,5 @@
-# Evict one pod at a time to preserve the quorum. Keep this at 1 with five or seven
-# replicas, because a ready member may still be catching up.
+# Evict one pod at a time to preserve the quorum. Keep this at 1 with more
+# members, because a ready member may still be catching up.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

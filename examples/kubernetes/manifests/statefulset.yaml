@@ -1,6 +1,5 @@
-# Membership is fixed, and each member needs a stable name and volume. To add workers,
-# scale the clients in deployment.yaml. See docs/operations.md for creating the
-# Secrets and recovering from a lost volume.
+# Each member needs a stable name and volume. To add workers, scale the clients in
+# deployment.yaml. To add, remove or replace members, see ../README.md.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -9,7 +8,8 @@ metadata:
     app: worker
 spec:
   serviceName: worker
-  # 1, 3, 5 or 7. Fixed at bootstrap, and must match -replicas below.
+  # Must match -initial at bootstrap. Run `palisadectl member add` after raising it,
+  # and `palisadectl member remove` before lowering it. Never autoscale it.
   replicas: 3
   # OrderedReady would deadlock: a new cluster is not ready until all nodes run.
   podManagementPolicy: Parallel
@@ -54,14 +54,15 @@ spec:
           args:
             - -dir=/data/node
             - -cluster=billing
-            # Increase only when recreating the cluster.
-            - -epoch=0
             - -service=worker
-            - -replicas=3
+            - -initial=3
             - -port=7400
             - -http=:8080
             - -drain=20s
             - -tls=/tls
+          envFrom:
+            - configMapRef:
+                name: worker
           ports:
             - name: raft
               containerPort: 7400
@@ -121,7 +122,7 @@ spec:
             # Readable only by the owner and fsGroup.
             defaultMode: 0440
   # Each node needs its own persistent volume. With an emptyDir, a replacement pod
-  # would lose its state and its peers would reject it permanently. If the volume
+  # would lose its state and need `palisadectl member replace`. If the volume
   # can be reattached while the old host still runs, wait twice the longest TTL in
   # use before forcing the pod onto another host.
   volumeClaimTemplates:
