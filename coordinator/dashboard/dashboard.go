@@ -1,5 +1,5 @@
 // Package dashboard serves a read-only web UI that shows lock holders, wait
-// queues, lost leases and the state of the Raft groups.
+// queues, lost leases, the membership and the state of the Raft groups.
 //
 //	d := dashboard.New(dashboard.Options{})
 //	cfg.Observers = append(cfg.Observers, d)
@@ -14,8 +14,9 @@
 // replicas, so they are available without a quorum but may be stale. Latencies,
 // losses and trends cover only the local process.
 //
-// On a client, leases and queues are read from a member, so they need a connection
-// and each scan transfers every key. Totals and sessions appear only on members.
+// The leases and queues of a group without a local replica are read from another
+// member, so they need a connection and each scan transfers every key. Totals and
+// sessions cover only the local replicas. A client does not show the membership.
 //
 // Anyone who can reach the handler can see keys and request IDs. Use
 // [Options.Authorize] to restrict access.

@@ -158,7 +158,7 @@ func TestDashboard_Overview(t *testing.T) {
 	require.Equal(t, 3, group.Replica.Waiters)
 	require.Equal(t, 3, group.Replica.LongestQueue)
 	require.Len(t, group.Replica.Sessions, 3)
-	require.Equal(t, &totals{Leases: countGroups(s, "busy", "also busy"), Waiters: 3, Keys: 2}, v.Totals)
+	require.Equal(t, &totals{Groups: locktest.Groups, Leases: countGroups(s, "busy", "also busy"), Waiters: 3, Keys: 2}, v.Totals)
 
 	require.Len(t, v.Leases.Rows, 2)
 	row := v.Leases.Rows[0]
@@ -229,12 +229,50 @@ func TestDashboard_Client(t *testing.T) {
 	require.Contains(t, section(html, "queue"), "client job/3")
 }
 
+func TestDashboard_Membership(t *testing.T) {
+	s := newSite(t, 6, Options{}, locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Replicas = 3 }))
+	s.hold(1, nil, s.KeyIn(1, "k"), s.KeyIn(2, "k"), s.KeyIn(3, "k"))
+	require.NoError(t, s.coordinator(1).AddMember(testContext(t), 7, "never-started:1"))
+	v := s.awaitView("", func(v overview) bool {
+		return len(v.Leases.Rows) == 3 && v.Membership.Steps == 1 && len(v.Node.Problems) == 1
+	})
+	require.Contains(t, v.Node.Problems[0], "node 7 is unreachable")
+	require.Equal(t, &totals{Groups: 1, Leases: 1, Keys: 1}, v.Totals)
+	require.Equal(t, []coordinator.NodeID{4, 5, 6}, v.Groups[1].Voters)
+	_, _, html := get(t, s.url)
+	require.Contains(t, section(html, "state"), "leases (hosted)")
+	require.Contains(t, section(html, "groups"), "not hosted")
+	for _, shown := range []string{s.coordinator(1).Status().ClusterID.String(), "joining", "add member", "blocked:"} {
+		require.Contains(t, section(html, "members"), shown)
+	}
+
+	t.Run("remote group down", func(t *testing.T) {
+		testutil.Integration(t) // waits for the scan to time out
+		s.dashboard.Attach(s.coordinator(4))
+		for node := 1; node <= 3; node++ {
+			s.Node(node).Kill()
+		}
+		v := s.awaitView("", func(v overview) bool { return v.Groups[0].Leader == 0 })
+		require.False(t, v.Scan.Complete)
+		require.Len(t, v.Leases.Rows, 2, "hosted groups must still be listed")
+	})
+}
+
+func TestOverview_MembershipProblems(t *testing.T) {
+	var v overview
+	v.setStatus(coordinator.Status{NodeID: 1, MemberErr: errors.New("replace node 1"), Membership: coordinator.ClusterInfo{
+		Members: []coordinator.MemberInfo{{ID: 1, Problem: "empty directory"}},
+		Pending: []coordinator.PendingStep{{Action: "finish recovery", Blocked: "1m left"}},
+	}}, false)
+	require.Equal(t, []string{"replace node 1", "no locks are granted during the recovery wait: 1m left"}, v.Node.Problems)
+}
+
 func TestOverview_ManyClients(t *testing.T) {
 	const clients = 4000
 	client := func(i int) coordinator.Process {
 		return coordinator.Process{Client: "job", Instance: fmt.Sprint(i % clients)}
 	}
-	group := coordinator.GroupStatus{Group: 1, Leader: 2, Via: 3}
+	group := coordinator.GroupStatus{Group: 1, Hosted: true, Leader: 2, Via: 3}
 	var queues []coordinator.KeyState
 	for i := range clients {
 		group.Sessions = append(group.Sessions, coordinator.SessionStatus{Process: client(i), SinceRenewal: time.Duration(i)})

@@ -17,7 +17,7 @@ import (
 const (
 	// scanCacheTTL is the minimum time between scans.
 	scanCacheTTL = 2 * time.Second
-	// scanTimeout limits a scan, which on a client depends on the network.
+	// scanTimeout limits a scan, which for remote groups depends on the network.
 	scanTimeout = 30 * time.Second
 	// maxListed is the number of leases kept for each sort order.
 	maxListed = 1000

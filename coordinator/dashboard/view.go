@@ -21,9 +21,11 @@ type overview struct {
 	Node  nodeView   `json:"node"`
 	Peers []peerView `json:"peers"`
 
+	Membership *membershipView `json:"membership,omitempty"` // nil on a client and before bootstrap
+
 	// Cluster-wide state, read from the local replicas or through a member.
 	Groups []groupView `json:"groups"`
-	Totals *totals     `json:"totals,omitempty"` // nil on a client
+	Totals *totals     `json:"totals,omitempty"` // nil without local replicas
 	Scan   scanInfo    `json:"scan"`
 	Leases leaseList   `json:"leases"`
 	Queues []keyRow    `json:"queues"` // longest first
@@ -60,13 +62,43 @@ type peerView struct {
 	Problem   string `json:"problem"`
 }
 
+// membershipView is the local member's view of the cluster.
+type membershipView struct {
+	ClusterID coordinator.ClusterID `json:"cluster_id"`
+	Epoch     uint64                `json:"epoch"`
+	Members   []memberView          `json:"members"`
+	Steps     int                   `json:"pending_steps"` // including those not listed
+	Pending   []stepView            `json:"pending"`       // blocked steps first
+}
+
+type memberView struct {
+	ID       uint64 `json:"id"`
+	Address  string `json:"address"`
+	State    string `json:"state"`
+	Replicas int    `json:"replicas"`
+	Leaders  int    `json:"leaders"`
+	Problem  string `json:"problem"`
+}
+
+// stepView mirrors coordinator.PendingStep.
+type stepView struct {
+	Node    coordinator.NodeID `json:"node,omitempty"`
+	Group   int                `json:"group,omitempty"`
+	Action  string             `json:"action"`
+	Blocked string             `json:"blocked"`
+}
+
 // groupView describes a Raft group.
 type groupView struct {
 	ID      int          `json:"id"`
 	Leader  uint64       `json:"leader"` // 0 if unknown
 	Term    uint64       `json:"term"`
 	Via     uint64       `json:"via"`               // the member that serves this process
-	Replica *replicaView `json:"replica,omitempty"` // nil on a client
+	Replica *replicaView `json:"replica,omitempty"` // nil unless the group is hosted
+
+	// From the membership, if it is known.
+	Voters   []coordinator.NodeID `json:"voters,omitempty"`
+	Learners []coordinator.NodeID `json:"learners,omitempty"`
 }
 
 // replicaView describes the local replica of a group.
@@ -87,8 +119,9 @@ type sessionView struct {
 	SinceRenewal float64 `json:"since_renewal_seconds"`
 }
 
-// totals holds sums over all groups.
+// totals holds sums over the hosted groups.
 type totals struct {
+	Groups  int `json:"groups"`
 	Leases  int `json:"leases"`
 	Waiters int `json:"waiters"`
 	Keys    int `json:"keys"`
@@ -221,6 +254,7 @@ func seconds(d time.Duration) float64 { return d.Seconds() }
 const (
 	rowsPerPage   = 100
 	sessionsShown = 3 // per group
+	stepsShown    = 20
 	hotShown      = 20
 	waitersShown  = 200 // per page of a key's queue
 )
@@ -250,7 +284,7 @@ func (d *Dashboard) view(ctx context.Context, now time.Time, c listOptions) over
 	v.setStatus(a.node.Status(), a.done())
 	v.Node.Uptime = seconds(now.Sub(a.since))
 	if len(v.Groups) == 0 {
-		return v // a scan would wait for the client's first connection
+		return v // a scan would wait until the process has reached the cluster
 	}
 	scan := d.scanCache.get(func() *scanResult {
 		// Other requests share the scan, so this request must not cancel it.
@@ -279,7 +313,7 @@ func (d *Dashboard) view(ctx context.Context, now time.Time, c listOptions) over
 	return v
 }
 
-// setStatus fills in the node, peers and groups. The done argument reports
+// setStatus fills in the node, peers, members and groups. The done argument reports
 // whether the node has closed or stopped.
 func (v *overview) setStatus(s coordinator.Status, done bool) {
 	n := &v.Node
@@ -287,46 +321,85 @@ func (v *overview) setStatus(s coordinator.Status, done bool) {
 	n.Name = coordinator.Process{Node: s.NodeID, Client: s.Client, Instance: s.Instance}.String()
 	n.Requests, n.Clients, n.DiskFree = s.Requests, s.Clients, s.DiskFreeBytes
 	member := s.Client == ""
-	if member {
-		v.Totals = &totals{}
-	}
-	problem := func(format string, args ...any) { n.Problems = append(n.Problems, fmt.Sprintf(format, args...)) }
 	switch {
 	case s.Err != nil:
-		problem("node stopped after a fatal error: %v", s.Err)
+		v.problemf("node stopped after a fatal error: %v", s.Err)
 	case done:
-		problem("node is closed; showing its last known state")
+		v.problemf("node is closed; showing its last known state")
 	}
 	if s.DiskErr != nil {
-		problem("%v", s.DiskErr)
+		v.problemf("%v", s.DiskErr)
 	}
 	connected := slices.ContainsFunc(s.Peers, func(p coordinator.PeerStatus) bool { return p.Reachable })
 	switch {
-	case member && !s.Admitted:
-		problem("node has not been admitted by all peers")
+	case s.MemberErr != nil:
+		v.problemf("%v", s.MemberErr)
 	case !member && !connected && !done:
-		problem("client is not connected to any member")
+		v.problemf("client is not connected to any member")
 	}
 	for _, p := range s.Peers {
 		peer := peerView{ID: uint64(p.NodeID), Address: p.Address, Reachable: p.Reachable}
 		if p.Err != nil {
 			peer.Problem = p.Err.Error()
 		}
-		if member && !p.Reachable { // a client dials only the members that it needs
-			problem("node %d is unreachable", p.NodeID)
-		}
 		v.Peers = append(v.Peers, peer)
 	}
-	for _, g := range s.Groups {
-		if g.Leader == 0 && !done {
-			problem("group %d has no leader", g.Group)
+	v.setMembership(s, done)
+	v.setGroups(s, done)
+}
+
+func (v *overview) problemf(format string, args ...any) {
+	v.Node.Problems = append(v.Node.Problems, fmt.Sprintf(format, args...))
+}
+
+func (v *overview) setMembership(s coordinator.Status, done bool) {
+	info := s.Membership
+	if len(info.Members) == 0 {
+		return
+	}
+	view := &membershipView{ClusterID: info.ID, Epoch: info.Epoch, Steps: len(info.Pending), Pending: []stepView{}}
+	for _, m := range info.Members {
+		if m.Problem != "" && m.ID != s.NodeID && !done { // MemberErr covers this node
+			v.problemf("%s", m.Problem)
 		}
-		group := groupView{ID: g.Group, Leader: uint64(g.Leader), Term: g.Term, Via: uint64(g.Via)}
-		if member {
+		for _, p := range s.Peers {
+			if p.NodeID == m.ID && p.Err != nil && m.Problem != "" {
+				m.Problem += fmt.Sprintf(" (%v)", p.Err)
+			}
+		}
+		view.Members = append(view.Members, memberView{uint64(m.ID), m.Address, string(m.State), m.Replicas, m.Leaders, m.Problem})
+	}
+	for _, p := range info.Pending {
+		if p.Node == 0 && !done {
+			v.problemf("no locks are granted during the recovery wait: %s", p.Blocked)
+		}
+		view.Pending = append(view.Pending, stepView(p))
+	}
+	slices.SortStableFunc(view.Pending, func(a, b stepView) int { return cmp.Compare(b.Blocked, a.Blocked) })
+	view.Pending = view.Pending[:min(stepsShown, view.Steps)]
+	v.Membership = view
+}
+
+func (v *overview) setGroups(s coordinator.Status, done bool) {
+	for i, g := range s.Groups {
+		var info coordinator.GroupInfo
+		if i < len(s.Membership.Groups) {
+			info = s.Membership.Groups[i]
+			if !g.Hosted && s.Admitted && 2*info.Running <= len(info.Voters) {
+				g.Leader = 0 // there may be no replica left to report the loss of the leader
+			}
+		}
+		if g.Leader == 0 && !done {
+			v.problemf("group %d has no leader", g.Group)
+		}
+		group := groupView{ID: g.Group, Leader: uint64(g.Leader), Term: g.Term, Via: uint64(g.Via), Voters: info.Voters, Learners: info.Learners}
+		if g.Hosted {
 			if g.Via != s.NodeID && !done {
-				problem("the local replica of group %d cannot serve requests; using node %d", g.Group, g.Via)
+				v.problemf("the local replica of group %d cannot serve requests; using node %d", g.Group, g.Via)
 			}
 			group.Replica = newReplicaView(g)
+			v.Totals = cmp.Or(v.Totals, &totals{})
+			v.Totals.Groups++
 			v.Totals.Leases += g.Leases
 			v.Totals.Waiters += g.Waiters
 			v.Totals.Keys += g.Keys

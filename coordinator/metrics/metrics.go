@@ -11,7 +11,8 @@
 //
 // All metric names start with palisade_. Labels never contain keys, request IDs or
 // client names, so the number of series depends only on the number of groups and
-// peers. A client omits the metrics of replicas, peers and the disk.
+// peers. A client omits the metrics of membership, replicas, peers and the disk, and a
+// member reports only the replicas that it hosts.
 //
 // The [observability guide] lists the metrics and links to alerting rules and a
 // Grafana dashboard.
@@ -21,6 +22,7 @@ package metrics
 
 import (
 	"errors"
+	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -266,10 +268,20 @@ var (
 	requeues       = desc("requeues_total", "Waiters that lost their queue position because renewal failed.")
 	switches       = desc("member_switches_total", "Times that a group switched to another member or connection.")
 
+	admitted      = desc("admitted", "Whether this node's data directory belongs to a member of the cluster (1 or 0).")
+	replaceNeeded = desc("needs_replacement", "Whether this member's data directory was lost or rolled back, and ReplaceMember is needed (1 or 0).")
+	clusterInfo   = desc("cluster_info", "Always 1. A recovery needs the values of the labels.", "cluster_id", "epoch")
+	members       = desc("members", "Members of the cluster, by state.", "state")
+	pendingSteps  = desc("membership_pending_steps", "Unfinished steps of membership changes and recovery.")
+	blockedSteps  = desc("membership_blocked_steps", "Pending steps that are waiting for a member or a quorum.")
+	groupVoters   = desc("group_voters", "Voting replicas of the group.", "group")
+	groupSpare    = desc("group_spare_voters", "Running voters beyond the group's quorum; negative without a quorum.", "group")
+
 	statusDescs = []*prometheus.Desc{
 		requests, groupIsLeader, groupHasLeader, groupApplied, groupLeases, groupWaiters, groupQueue,
 		peerReachable, diskFree, up, stopped, droppedLogs,
 		isClient, ready, clients, groupOpen, groupActive, groupRelayed, requeues, switches,
+		admitted, replaceNeeded, clusterInfo, members, pendingSteps, blockedSteps, groupVoters, groupSpare,
 	}
 )
 
@@ -301,7 +313,15 @@ func (s *statusCollector) collect(ch chan<- prometheus.Metric) {
 
 	gauge(clients, float64(status.Clients))
 	gauge(diskFree, float64(status.DiskFreeBytes))
+	gauge(admitted, boolToFloat(status.Admitted))
+	gauge(replaceNeeded, boolToFloat(needsReplacement(status)))
+	if status.Admitted && !isDone(s.node) { // an outdated view would suppress alerts
+		collectMembership(status.Membership, gauge)
+	}
 	for _, g := range status.Groups {
+		if !g.Hosted {
+			continue
+		}
 		group := strconv.Itoa(g.Group)
 		gauge(groupIsLeader, boolToFloat(g.Leader == status.NodeID), group)
 		gauge(groupHasLeader, boolToFloat(g.Leader != 0), group)
@@ -316,6 +336,39 @@ func (s *statusCollector) collect(ch chan<- prometheus.Metric) {
 	for _, p := range status.Peers {
 		gauge(peerReachable, boolToFloat(p.Reachable), strconv.FormatUint(uint64(p.NodeID), 10))
 	}
+}
+
+func collectMembership(info coordinator.ClusterInfo, gauge func(*prometheus.Desc, float64, ...string)) {
+	gauge(clusterInfo, 1, info.ID.String(), strconv.FormatUint(info.Epoch, 10))
+	states := map[coordinator.MemberState]float64{
+		coordinator.MemberJoining: 0, coordinator.MemberActive: 0, coordinator.MemberReplacing: 0, coordinator.MemberLeaving: 0,
+	}
+	for _, m := range info.Members {
+		states[m.State]++
+	}
+	for state, n := range states {
+		gauge(members, n, string(state))
+	}
+	blocked := 0.0
+	for _, p := range info.Pending {
+		blocked += boolToFloat(p.Blocked != "" && p.Node != 0) // the recovery wait ends by itself
+	}
+	gauge(pendingSteps, float64(len(info.Pending)))
+	gauge(blockedSteps, blocked)
+	// Report unhosted groups too, so that the loss of all of a group's replicas is visible.
+	for _, g := range info.Groups {
+		group, quorum := strconv.Itoa(g.Group), len(g.Voters)/2+1
+		gauge(groupVoters, float64(len(g.Voters)), group)
+		gauge(groupSpare, float64(g.Running-quorum), group)
+	}
+}
+
+// needsReplacement reports whether the cluster expects this node to have data that it lacks.
+func needsReplacement(s coordinator.Status) bool {
+	active := s.Membership.Version > 0 && slices.ContainsFunc(s.Membership.Members, func(m coordinator.MemberInfo) bool {
+		return m.ID == s.NodeID && m.State == coordinator.MemberActive
+	})
+	return active && errors.Is(s.MemberErr, coordinator.ErrNotMember) || errors.Is(s.Err, coordinator.ErrRolledBack)
 }
 
 func isDone(c *coordinator.Coordinator) bool {

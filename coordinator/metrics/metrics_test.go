@@ -13,6 +13,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	dto "github.com/prometheus/client_model/go"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
@@ -218,6 +219,41 @@ func TestMetrics_Client(t *testing.T) {
 		"is_client": 0, "connected_clients": 1, "group_active_sessions " + group: 1, "group_relayed " + group: 0,
 	})
 	require.Positive(t, values["group_open_sessions "+group])
+}
+
+func TestMetrics_Membership(t *testing.T) {
+	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
+	defer cancel()
+	c := locktest.New(t, 3)
+	await := func(node int, want map[string]float64) (values map[string]float64) {
+		t.Helper()
+		m := metrics.New()
+		m.Attach(c.Node(node).Coordinator())
+		require.EventuallyWithT(t, func(collect *assert.CollectT) {
+			values = scrape(t, m)
+			assert.Subset(collect, values, want)
+		}, time.Minute, 20*time.Millisecond)
+		return values
+	}
+	admin := c.Node(1).Coordinator()
+	c.Node(3).Close()
+	c.Node(3).Wipe()
+	c.Node(3).Restart()
+	_, err := c.Node(3).Coordinator().Acquire(ctx, "key")
+	require.NoError(t, err)
+	for name := range await(3, map[string]float64{"admitted": 0, "needs_replacement": 1}) {
+		require.NotRegexp(t, "^group_", name, "the node hosts no group")
+	}
+	await(1, map[string]float64{"group_voters 1": 3, "group_spare_voters 1": 0, "membership_pending_steps": 0})
+
+	require.NoError(t, admin.ReplaceMember(ctx, 3))
+	require.NoError(t, admin.WaitReconciled(ctx))
+	require.NoError(t, admin.AddMember(ctx, 4, "never-started:1"))
+	await(3, map[string]float64{
+		"admitted": 1, "needs_replacement": 0, "group_spare_voters 1": 1, "group_has_leader 1": 1,
+		"members active": 3, "members joining": 1, "members leaving": 0, "membership_pending_steps": 1, "membership_blocked_steps": 1,
+		fmt.Sprintf("cluster_info %v 0", admin.Status().ClusterID): 1,
+	})
 }
 
 const rulesFile = "../../docs/prometheus/palisade.rules.yml"

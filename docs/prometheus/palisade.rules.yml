@@ -162,8 +162,9 @@ groups:
 
   - name: palisade-groups
     rules:
+      # The second term covers a group whose replicas are all down.
       - alert: PalisadeNoLeader
-        expr: max by (job, group) (palisade_group_has_leader) == 0
+        expr: max by (job, group) (palisade_group_has_leader) == 0 or max by (job, group) (palisade_group_spare_voters) < 0
         for: 1m
         labels:
           severity: critical
@@ -182,7 +183,7 @@ groups:
 
       # The threshold allows for a rolling restart of three nodes.
       - alert: PalisadeFrequentElections
-        expr: max by (job) (increase(palisade_elections_total[1h]) / on (job, instance) count by (job, instance) (palisade_group_has_leader)) > 10
+        expr: max by (job) (increase(palisade_elections_total[1h]) / on (job, instance) count by (job, instance) (palisade_group_voters)) > 10
         labels:
           severity: warning
         annotations:
@@ -207,6 +208,36 @@ groups:
         annotations:
           summary: Renewals keep failing on node {{ $labels.instance }} of {{ $labels.job }}.
           runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisaderenewalsfailing
+
+  - name: palisade-membership
+    rules:
+      - alert: PalisadeMemberNeedsReplacement
+        expr: palisade_needs_replacement == 1
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: Node {{ $labels.instance }} of {{ $labels.job }} has lost its data and must be replaced.
+          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadememberneedsreplacement
+
+      # Uses the view of the best-connected member, and ignores single-member clusters.
+      - alert: PalisadeNoSpareVoters
+        expr: count by (job) (max by (job, group) (palisade_group_spare_voters and palisade_group_voters > 1) == 0)
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: In {{ $labels.job }}, {{ $value }} groups will lose their quorum if another voter fails.
+          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenosparevoters
+
+      - alert: PalisadeMembershipChangeBlocked
+        expr: min by (job) (palisade_membership_blocked_steps) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: A membership change in {{ $labels.job }} has {{ $value }} blocked steps.
+          runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisademembershipchangeblocked
 
   - name: palisade-leases
     rules:

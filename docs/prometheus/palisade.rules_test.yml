@@ -13,6 +13,7 @@ group_eval_order:
   - palisade-records
   - palisade-nodes
   - palisade-groups
+  - palisade-membership
   - palisade-leases
   - palisade-acquires
 
@@ -354,16 +355,16 @@ tests:
     input_series: # two groups each; w has 20 elections in an hour, busy has 24
       - series: palisade_elections_total{job="w", instance="a"}
         values: 0x9 20x60
-      - series: palisade_group_has_leader{job="w", instance="a", group="1"}
-        values: 1x70
-      - series: palisade_group_has_leader{job="w", instance="a", group="2"}
-        values: 1x70
+      - series: palisade_group_voters{job="w", instance="a", group="1"}
+        values: 3x70
+      - series: palisade_group_voters{job="w", instance="a", group="2"}
+        values: 3x70
       - series: palisade_elections_total{job="busy", instance="a"}
         values: 0x9 20x20 24x40
-      - series: palisade_group_has_leader{job="busy", instance="a", group="1"}
-        values: 1x70
-      - series: palisade_group_has_leader{job="busy", instance="a", group="2"}
-        values: 1x70
+      - series: palisade_group_voters{job="busy", instance="a", group="1"}
+        values: 3x70
+      - series: palisade_group_voters{job="busy", instance="a", group="2"}
+        values: 3x70
     alert_rule_test:
       - alertname: PalisadeFrequentElections
         eval_time: 30m
@@ -374,6 +375,78 @@ tests:
             exp_annotations:
               summary: Cluster busy had 12 elections per group in the last hour.
               runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadefrequentelections
+
+  - name: PalisadeNoLeader with all replicas down
+    interval: 1m
+    input_series:
+      - series: palisade_group_spare_voters{job="w", instance="a", group="1"}
+        values: 0x9 -2x9
+    alert_rule_test:
+      - alertname: PalisadeNoLeader
+        eval_time: 10m
+      - alertname: PalisadeNoLeader
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {job: w, group: "1", severity: critical}
+            exp_annotations:
+              summary: Group 1 of w has no leader.
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenoleader
+
+  - name: PalisadeMemberNeedsReplacement
+    interval: 1m
+    input_series:
+      - series: palisade_needs_replacement{job="w", instance="a"}
+        values: 0x9 1x9
+    alert_rule_test:
+      - alertname: PalisadeMemberNeedsReplacement
+        eval_time: 11m
+      - alertname: PalisadeMemberNeedsReplacement
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {job: w, instance: a, severity: warning}
+            exp_annotations:
+              summary: Node a of w has lost its data and must be replaced.
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadememberneedsreplacement
+
+  - name: PalisadeNoSpareVoters
+    interval: 1m
+    input_series:
+      - series: palisade_group_spare_voters{job="w", instance="a", group="1"}
+        values: 1x9 0x20
+      - series: palisade_group_voters{job="w", instance="a", group="1"}
+        values: 3x30
+      - series: palisade_group_spare_voters{job="single", instance="a", group="1"}
+        values: 0x30
+      - series: palisade_group_voters{job="single", instance="a", group="1"}
+        values: 1x30
+    alert_rule_test:
+      - alertname: PalisadeNoSpareVoters
+        eval_time: 19m
+      - alertname: PalisadeNoSpareVoters
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {job: w, severity: warning}
+            exp_annotations:
+              summary: In w, 1 groups will lose their quorum if another voter fails.
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadenosparevoters
+
+  - name: PalisadeMembershipChangeBlocked
+    interval: 1m
+    input_series: # b is partitioned
+      - series: palisade_membership_blocked_steps{job="w", instance="a"}
+        values: 0x9 2x20
+      - series: palisade_membership_blocked_steps{job="w", instance="b"}
+        values: 5x30
+    alert_rule_test:
+      - alertname: PalisadeMembershipChangeBlocked
+        eval_time: 24m
+      - alertname: PalisadeMembershipChangeBlocked
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {job: w, severity: warning}
+            exp_annotations:
+              summary: A membership change in w has 2 blocked steps.
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisademembershipchangeblocked
 
   - name: PalisadeCommitsSlow
     interval: 1m
