@@ -156,7 +156,16 @@ func (c *Coordinator) Keys(ctx context.Context, maxWaiters int) iter.Seq2[KeySta
 				return
 			}
 		}
+		// Hosted groups come first, so that an unreachable group does not hide their keys.
+		var hosted, remote []*group
 		for _, g := range c.view().groups {
+			if g.hosted() {
+				hosted = append(hosted, g)
+			} else {
+				remote = append(remote, g)
+			}
+		}
+		for _, g := range append(hosted, remote...) {
 			more := true
 			err := g.scan(ctx, maxWaiters, func(k backend.Key) bool {
 				more = yield(g.keyState(k.Holder.Key, k), nil)
