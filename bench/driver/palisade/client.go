@@ -94,8 +94,13 @@ func (c *clientCluster) Connect(ctx context.Context) (loadgen.Locker, error) {
 	return Dial(ctx, c.seeds(), driver.TTL)
 }
 
-// Stats implements driver.Connector.
+// Stats implements driver.Connector. It fails if a lease from Fill was lost.
 func (c *clientCluster) Stats(ctx context.Context) ([]driver.Stats, error) {
+	for _, lease := range c.load.leases {
+		if err := lease.Err(); err != nil {
+			return nil, err
+		}
+	}
 	stats, err := c.members.Stats(ctx)
 	for i, s := range stats {
 		for _, group := range s.Groups {
