@@ -234,7 +234,7 @@ func TestDashboard_Membership(t *testing.T) {
 	s.hold(1, nil, s.KeyIn(1, "k"), s.KeyIn(2, "k"), s.KeyIn(3, "k"))
 	require.NoError(t, s.coordinator(1).AddMember(testContext(t), 7, "never-started:1"))
 	v := s.awaitView("", func(v overview) bool {
-		return len(v.Leases.Rows) == 3 && v.Membership.Steps == 1 && len(v.Node.Problems) == 1
+		return len(v.Leases.Rows) == 3 && v.Totals.Keys > 0 && v.Membership.Steps == 1 && len(v.Node.Problems) == 1
 	})
 	require.Contains(t, v.Node.Problems[0], "node 7 is unreachable")
 	require.Equal(t, &totals{Groups: 1, Leases: 1, Keys: 1}, v.Totals)
@@ -249,6 +249,7 @@ func TestDashboard_Membership(t *testing.T) {
 	t.Run("remote group down", func(t *testing.T) {
 		testutil.Integration(t) // waits for the scan to time out
 		s.dashboard.Attach(s.coordinator(4))
+		s.awaitView("", func(v overview) bool { return len(v.Leases.Rows) == 3 })
 		for node := 1; node <= 3; node++ {
 			s.Node(node).Kill()
 		}

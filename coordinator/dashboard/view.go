@@ -363,7 +363,7 @@ func (v *overview) setMembership(s coordinator.Status, done bool) {
 			v.problemf("%s", m.Problem)
 		}
 		for _, p := range s.Peers {
-			if p.NodeID == m.ID && p.Err != nil && m.Problem != "" {
+			if p.NodeID == m.ID && p.Err != nil && m.MachineVersion == 0 { // say why it is unreachable
 				m.Problem += fmt.Sprintf(" (%v)", p.Err)
 			}
 		}
