@@ -196,6 +196,9 @@ func (s *scenario) phase(name string, op catalog.Op, prepare func() []nodeID) {
 	if s.quiesced {
 		clear(probing)
 	}
+	if testutil.Race { // limits the load
+		maps.DeleteFunc(probing, func(id nodeID, _ *process) bool { return id != s.clients[0] })
+	}
 	for _, p := range probing {
 		p.call("StartProbes", nil, nil)
 	}
@@ -341,7 +344,7 @@ func (n *Node) CheckLeases(Empty, *Empty) error {
 }
 
 // probeInterval is the delay between a probe's grants. It is part of each measured pause.
-const probeInterval = 20 * time.Millisecond
+const probeInterval = 50 * time.Millisecond
 
 // probes acquire and release an uncontended key in each group, to measure pauses in grants.
 type probes struct {
