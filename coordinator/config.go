@@ -98,8 +98,8 @@ type Config struct {
 	MaxTTL time.Duration
 
 	// Epoch sets the high bits of every fencing token, from 0 to 1023. Raise it only
-	// together with Recover. A node never joins a cluster with a lower epoch, but accepts
-	// a higher one; Status.Epoch has the value in use.
+	// together with Recover. A node joins only a cluster whose epoch is at least this
+	// value; Status.Epoch has the value in use.
 	Epoch uint64
 
 	// Recover replaces a cluster that has permanently lost a quorum. It cannot be combined
@@ -148,14 +148,16 @@ type Recovery struct {
 	// From is the ID of the old cluster.
 	From ClusterID
 
-	// Lost lists the old members that do not bring their data directory to the new cluster.
-	// They must never run with it again. Palisade cannot check this: if a majority of the old
+	// Lost lists the old members whose data directories are lost or unused, including
+	// those that restart with the same ID and an empty directory. They must never run with
+	// the old directories again. Palisade cannot check this: if a majority of the old
 	// cluster keeps running, a key can have two holders, and only fencing protects the resource.
 	Lost []NodeID
 
 	// Wait is how long the new cluster waits for old leases to expire before it grants locks.
 	// The default and minimum is 1.05 × the old cluster's MaxTTL, which allows for clock
-	// drift. If no member survives, Config.MaxTTL is assumed to be unchanged.
+	// drift. If no member survives, Config.MaxTTL is used instead; set Wait if the old
+	// value was higher.
 	Wait time.Duration
 
 	// HoldersStopped declares that no process still relies on a lease from the old cluster.

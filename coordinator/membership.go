@@ -39,8 +39,8 @@ var (
 
 // AddMember adds a member with the given ID and host:port. Start the new node, before or
 // after the call, with an empty data directory and Config.Join. It receives replicas
-// only once it runs, and each replica votes only after it has caught up. A single member
-// keeps all its groups to itself until two more have started.
+// only once it runs, and each replica votes only after it has caught up. A one-member
+// cluster starts replicating only when three members are running.
 //
 // AddMember blocks until the cluster has recorded the request, which needs a quorum in
 // group 1. The change then continues in the background, even across restarts; use
@@ -69,8 +69,9 @@ func (c *Coordinator) RemoveMember(ctx context.Context, id NodeID) error {
 }
 
 // ReplaceMember rebuilds a member whose data directory is lost or damaged. Start the node,
-// before or after the call, with the same ID and an empty directory. It may have a new
-// address. If the node returns with its old directory instead, the request is canceled.
+// before or after the call, with the same ID, an empty directory and Config.Join. It may
+// have a new address. If the node returns with its old directory instead, the request is
+// canceled.
 //
 // ReplaceMember blocks and fails like [Coordinator.AddMember]. It also returns:
 //   - [ErrNotMember]: there is no such member.
@@ -115,8 +116,8 @@ func (c *Coordinator) describe(ctx context.Context, stale bool) (result backend.
 // client may call it. The result reflects every change that was recorded before the call.
 //
 // If group 1 does not respond within 3 election timeouts (at least 1 second), Cluster
-// returns one member's view and sets Stale. If that takes as long again, it returns
-// [ErrUnavailable].
+// returns one member's view and sets Stale. If no member responds within a second timeout
+// of the same length, it returns [ErrUnavailable].
 func (c *Coordinator) Cluster(ctx context.Context) (ClusterInfo, error) {
 	if err := checkContext(ctx, "Cluster"); err != nil {
 		return ClusterInfo{}, err

@@ -38,7 +38,7 @@ func (c *cli) memberCommand() *cobra.Command {
 		Long: `Add a member that listens on ADDRESS (host:port). Start the new node, before or
 after this command, with an empty data directory and Config.Join.
 
-A single member keeps all replicas until two more members have started.`,
+A one-member cluster starts replicating only when three members are running.`,
 		Example: "  palisadectl certs --members 4\n  palisadectl member add 4 10.0.0.4:7400",
 		Args:    exactArgs(2),
 	}), c.changeCommand(&cobra.Command{
@@ -52,8 +52,9 @@ running, stop it only after the removal has finished. A removal cannot be cancel
 		Use:   "replace ID",
 		Short: "Rebuild a member whose data directory is lost or damaged",
 		Long: `Rebuild a member whose data directory is lost or damaged. Start the node, before
-or after this command, with the same ID and an empty data directory. If it returns
-with its old directory instead, the replacement is canceled.`,
+or after this command, with the same ID, an empty data directory and Config.Join.
+If it returns with its old directory instead, the replacement is canceled.
+Without a quorum, follow "Lost quorum" in docs/operations.md instead.`,
 		Example: "  palisadectl member replace 2",
 		Args:    exactArgs(1),
 	}))
