@@ -50,8 +50,11 @@ var (
 )
 
 // Ready returns nil if this process can take locks in every group, through its own
-// replica or through another member. Otherwise the error wraps [ErrUnavailable],
-// [ErrRemoved] or [ErrClosed]. Ready does not block.
+// replica or through another member. Otherwise the error wraps [ErrUnavailable] or
+// [ErrClosed]. Ready does not block.
+//
+// Ready also fails with Status.MemberErr. Otherwise a rollout would count a wiped member
+// as healthy, and could lose the quorum by restarting another.
 //
 // Ready fails until a client first connects. It tolerates a normal failover, and
 // fails once a group has been unreachable for 3 election timeouts (at least 1
@@ -74,7 +77,7 @@ func (c *Coordinator) checkReady() error {
 	if !c.view().router.Connected() {
 		return c.unavailable(errNotConnected)
 	}
-	if err := c.removedErr(); err != nil {
+	if err := c.health().MemberErr; err != nil {
 		return err
 	}
 	if c.recovering() {
@@ -125,7 +128,7 @@ func (c *Coordinator) WaitReady(ctx context.Context) error {
 		}
 		return nil
 	})
-	if removed := c.removedErr(); removed != nil && c.closedErr() == nil {
+	if removed := c.health().MemberErr; errors.Is(removed, ErrRemoved) && c.closedErr() == nil {
 		err = removed
 	} else if err == nil {
 		return nil

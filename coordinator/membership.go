@@ -3,7 +3,6 @@ package coordinator
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -171,14 +170,6 @@ func (c *Coordinator) pollInterval() time.Duration { return c.electionTimeout() 
 func (c *Coordinator) recovering() bool {
 	cluster, _ := c.view().router.Cluster()
 	return cluster.Recovering
-}
-
-// removedErr returns an ErrRemoved if this member was removed, and otherwise nil.
-func (c *Coordinator) removedErr() error {
-	if err := c.health().MemberErr; errors.Is(err, ErrRemoved) {
-		return err
-	}
-	return nil
 }
 
 // ClusterID identifies a cluster. Each bootstrap or recovery generates a new ID. Its text

@@ -107,6 +107,7 @@ func TestMembership_ReplaceWipedMember(t *testing.T) {
 	lease := c.Node(3).Acquire(t, "held")
 	c.Node(3).Wipe()
 	c.Node(3).Restart()
+	c.WaitFor(t, func() bool { return errors.Is(c.Node(3).Coordinator().Ready(), coordinator.ErrNotMember) })
 	replaceNode3(t, c)
 	require.Equal(t, lease.Token(), c.Node(3).Inspect(t, "held").Holder.Token, "a replacement must not end a lease")
 }
