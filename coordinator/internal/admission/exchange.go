@@ -123,14 +123,15 @@ type peer struct {
 
 	finished   uint64 // value of started when the last exchange ended
 	exchanged  wait.Signal
-	address    string          // where the peer last responded
-	advertised string          // address in the peer's last request
-	redial     bool            // the right directory is at the advertised address
-	response   *catalog.Report // nil if the last exchange failed
-	report     *catalog.Report // like response, but nil if the peer is in another cluster
-	err        error           // why the peer cannot take part in Raft
-	failing    time.Time       // when err became non-nil
-	logged     string          // the failure that was last logged
+	address    string                   // where the peer last responded
+	advertised string                   // address in the peer's last request
+	redial     bool                     // the right directory is at the advertised address
+	response   *catalog.Report          // nil if the last exchange failed
+	report     *catalog.Report          // like response, but nil if the peer is in another cluster
+	err        error                    // why the peer cannot take part in Raft
+	rejected   *transport.RejectedError // the cause of err, if it is a rejection
+	failing    time.Time                // when err became non-nil
+	logged     string                   // the failure that was last logged
 }
 
 // Publish updates this node's report and sends it to all peers if it has changed. It
@@ -199,7 +200,7 @@ func (g *Gate) observeRequest(node catalog.NodeID, theirs catalog.Report) {
 		return
 	}
 	if p.response == nil || g.rank(node, theirs) > g.rank(node, *p.response) {
-		p.advertised, p.redial = theirs.Address, p.response != nil
+		p.advertised, p.redial = theirs.Address, p.response != nil || p.rejected != nil
 	}
 	wait.Notify(p.wakeup)
 }
@@ -433,6 +434,7 @@ func (g *Gate) record(p *peer, address string, response *catalog.Report, err err
 		p.failing = time.Now()
 	}
 	p.address, p.response, p.report, p.err, p.finished = address, response, report, err, p.started
+	p.rejected = rejected
 	p.exchanged.Broadcast()
 
 	switch log := g.cfg.Logger; {
@@ -507,6 +509,16 @@ func (g *Gate) Unreachable(node catalog.NodeID) bool {
 	defer g.mu.RUnlock()
 	p := g.peers[node]
 	return p == nil || p.err != nil
+}
+
+// Rejection returns the rejection that ended the last exchange with a node, or nil.
+func (g *Gate) Rejection(node catalog.NodeID) *transport.RejectedError {
+	g.mu.RLock()
+	defer g.mu.RUnlock()
+	if p := g.peers[node]; p != nil {
+		return p.rejected
+	}
+	return nil
 }
 
 // Peers returns the result of the last exchange with each peer, sorted by node ID.

@@ -111,6 +111,7 @@ func TestExchange_FindsMovedPeer(t *testing.T) {
 		"other node":   {func(cl *cluster) { cl.startAt(3, cl.dirs[3], address(2)) }, CodeAddress},
 		"own node ID":  {func(cl *cluster) { cl.startAt(1, cl.copyDir(1), address(2)).Stop() }, CodeAddress},
 		"same node ID": {func(cl *cluster) { cl.startAt(2, cl.t.TempDir(), address(2)) }, CodeDirectory},
+		"stopped node": {func(cl *cluster) { cl.startAt(2, cl.t.TempDir(), address(2)).Stop() }, CodeFailed},
 		"other cluster": {func(cl *cluster) {
 			other := *cl
 			other.changeCatalog(func(c *catalog.Catalog) { c.ID++ })

@@ -266,6 +266,8 @@ type Report struct {
 	Epoch   uint64
 	// MachineVersion is the newest that the node supports.
 	MachineVersion statemachine.Version
+	// ElectionTimeout is the node's own setting.
+	ElectionTimeout time.Duration `json:",omitzero"`
 	// Draining is set if the node is closing or low on disk space.
 	Draining bool
 	Replicas map[statemachine.GroupID]ReplicaReport // those that are running

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator/internal/hostport"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -89,6 +90,14 @@ func (c *Catalog) bindProblem(m Member, reports Reports) string {
 		return fmt.Sprintf("node %d has an old data directory: restart it with an empty one", m.ID)
 	case r.Cluster != c.ID:
 		return fmt.Sprintf("node %d has not joined yet: check its log", m.ID)
+	case m.Directory == "" && !hostport.Equal(r.Address, m.Address):
+		return fmt.Sprintf("node %d was added with the address %s, but its own entry in Peers is %s: correct that entry, or remove the member and add it again",
+			m.ID, m.Address, r.Address)
+	// One match is enough, so that a rolling restart can change the setting.
+	case !slices.ContainsFunc(c.Members, func(other Member) bool {
+		return reports.Running(other) && reports[other.ID].ElectionTimeout == r.ElectionTimeout
+	}):
+		return fmt.Sprintf("node %d has ElectionTimeout %v, which no running member has: use the same value on all nodes", m.ID, r.ElectionTimeout)
 	}
 	return ""
 }

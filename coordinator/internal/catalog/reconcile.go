@@ -86,3 +86,19 @@ func (g Group) Next(group statemachine.GroupID, leader ReplicaID, m Membership, 
 	}
 	return Step{Remove, id}
 }
+
+// ProvesRollback reports whether c shows that dir, which stores old, is an outdated copy
+// of a sole voter. Such a copy elects itself and ignores the other voters. The real
+// directory must have stored a catalog with their replicas before it added them.
+func (c *Catalog) ProvesRollback(old *Catalog, dir DirectoryID) bool {
+	if old == nil || old.ID != c.ID {
+		return false
+	}
+	for i, g := range old.Groups {
+		if _, hosted := g.In(dir); hosted && len(g.Replicas) == 1 &&
+			slices.ContainsFunc(c.Groups[i].Replicas, func(r Replica) bool { return r.Voter && r.Directory != dir }) {
+			return true
+		}
+	}
+	return false
+}

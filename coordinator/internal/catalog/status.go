@@ -124,7 +124,22 @@ func (c *Catalog) problem(m Member, reports Reports) string {
 	case r.Bound:
 		return fmt.Sprintf("node %d has a data directory that was replaced: restart it with the new one, or empty it and %s", m.ID, ReplaceAdvice(m.ID))
 	}
-	return fmt.Sprintf("node %d has an empty data directory: %s", m.ID, ReplaceAdvice(m.ID))
+	return fmt.Sprintf("node %d has an empty data directory: %s", m.ID, c.RepairAdvice(m.ID, reports))
+}
+
+// RepairAdvice is like ReplaceAdvice, unless so many directories are missing that no
+// replacement can finish.
+func (c *Catalog) RepairAdvice(node NodeID, reports Reports) string {
+	for i, g := range c.Groups {
+		lost := count(g.Replicas, func(r Replica) bool {
+			report, ok := reports[r.ID.Node()]
+			return r.Voter && ok && report.Directory != r.Directory
+		})
+		if voters := count(g.Replicas, func(r Replica) bool { return r.Voter }); 2*lost >= voters {
+			return fmt.Sprintf(`follow "Lost quorum" in docs/operations.md, because %d of the %d voters of group %d do not have their data`, lost, voters, groupID(i))
+		}
+	}
+	return ReplaceAdvice(node)
 }
 
 func (c *Catalog) pending(reports Reports, elapsed time.Duration) (steps []Pending) {

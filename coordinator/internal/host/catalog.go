@@ -126,6 +126,10 @@ func (h *Host) updateCatalog() error {
 		if c == nil {
 			return nil
 		}
+		if c.ProvesRollback(old.Catalog, old.Directory) {
+			h.fail(fmt.Errorf("%w: it predates the growth of the cluster from a single member", ErrRolledBack))
+			return nil
+		}
 		superseded := c.Supersedes(old.Catalog)
 		err := h.id.Update(func(s *identity.State) bool {
 			if superseded {
@@ -202,6 +206,9 @@ func (h *Host) needsRepair(s identity.State) bool {
 func (h *Host) memberErr(s identity.State) error {
 	const notMember = catalog.ErrNotMember
 	switch m, listed := s.Catalog.Member(s.Node); {
+	case s.Retired != nil && h.cfg.Bootstrap.Recover.From == 0:
+		return notMember.Errorf("this data directory has left cluster %v for a recovery: set Config.Recover to finish it; "+
+			"to rejoin that cluster instead, empty the directory and %s", s.Retired.Catalog.ID, catalog.ReplaceAdvice(s.Node))
 	case !s.Catalog.Bootstrapped():
 		_, err := h.advanceBootstrap(s)
 		return notMember.Errorf("%v", cmp.Or(err, errors.New("bootstrapping")))
@@ -212,11 +219,11 @@ func (h *Host) memberErr(s identity.State) error {
 	case !listed || m.Leaving:
 		return notMember.Errorf("run `palisadectl member add %d %s` or call AddMember", s.Node, h.cfg.Peers[s.Node])
 	case m.Directory == "" || m.Replacing:
-		return notMember.Errorf("waiting for the cluster to accept this data directory")
+		return notMember.Errorf("waiting for the cluster to accept this data directory; see `palisadectl status`")
 	case m.Directory == s.RolledBack:
-		return fmt.Errorf("%w: %w: %s", notMember, ErrRolledBack, catalog.ReplaceAdvice(s.Node))
+		return fmt.Errorf("%w: %w: %s", notMember, ErrRolledBack, s.Catalog.RepairAdvice(s.Node, h.gate.Reports()))
 	}
-	return notMember.Errorf("node %d has an empty data directory: if the previous one is lost, %s", s.Node, catalog.ReplaceAdvice(s.Node))
+	return notMember.Errorf("node %d has an empty data directory: if the previous one is lost, %s", s.Node, s.Catalog.RepairAdvice(s.Node, h.gate.Reports()))
 }
 
 // replicaLoop starts and deletes replicas as the catalog changes.
@@ -283,7 +290,7 @@ func (h *Host) publish() {
 func (h *Host) report() catalog.Report {
 	s := h.id.State()
 	r := catalog.Report{
-		Address: h.cfg.Peers[s.Node], Directory: s.Directory, Bound: s.Bound,
+		Address: h.cfg.Peers[s.Node], Directory: s.Directory, Bound: s.Bound, ElectionTimeout: h.cfg.ElectionTimeout,
 		MachineVersion: statemachine.CurrentVersion, Draining: h.draining.Load() || h.Accepting() != nil,
 	}
 	if s.Catalog == nil {

@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -64,7 +65,8 @@ func TestBootstrap_NeedsAllMembers(t *testing.T) {
 		cl.start(1, 2, 3)
 		time.Sleep(5 * election)
 		for _, id := range []nodeID{1, 2} {
-			require.ErrorContains(t, cl.nodes[id].Health().MemberErr, catalog.ReplaceAdvice(id))
+			require.ErrorContains(t, cl.nodes[id].Health().MemberErr, "Lost quorum")
+			require.Contains(t, cl.nodes[3].Membership().Members[id-1].Problem, "Lost quorum")
 			require.False(t, cl.nodes[id].HasReplica(1))
 		}
 		require.Zero(t, cl.nodes[3].Status(1).Leader)
@@ -250,6 +252,69 @@ func TestRollback_MarkerSurvivesRestart(t *testing.T) {
 		cl.change(1, catalog.OpReplace, 3)
 		cl.stop(2)
 		cl.waitReady(1, 3)
+	})
+}
+
+// The copy elects itself, so no leader's heartbeat can expose it.
+func TestRollback_FormerSoleVoter(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		cl.peers = []nodeID{1}
+		cl.start(1, 2, 3)
+		cl.waitReady(1)
+		synctest.Wait()
+		backup := t.TempDir()
+		require.NoError(t, os.CopyFS(backup, os.DirFS(cl.dir(1))))
+		cl.change(1, catalog.OpAdd, 2, 3)
+		time.Sleep(election)
+		cl.stop(2, 3)
+		cl.wipe(1)
+		require.NoError(t, os.CopyFS(cl.dir(1), os.DirFS(backup)))
+		cl.start(1)
+		cl.waitReady(1)
+		cl.start(2, 3)
+		cl.waitReady(2, 3)
+		require.ErrorIs(t, cl.nodes[1].failure(), ErrRolledBack)
+
+		cl.stop(1)
+		cl.start(1)
+		cl.change(2, catalog.OpReplace, 1)
+		cl.waitReady(1)
+	})
+}
+
+func TestAdd_ReportsMisconfiguredNode(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		cl.peers = []nodeID{1}
+		cl.start(1)
+		cl.waitReady(1)
+		require.NoError(t, cl.nodes[1].change(t.Context(), catalog.Change{Op: catalog.OpAdd, Node: 2, Address: address(2)}))
+		for want, configure := range map[string]func(*Config){
+			"ElectionTimeout 2s":          func(c *Config) { c.ElectionTimeout *= 2 },
+			"typo:1":                      func(c *Config) { c.Peers[2] = "typo:1" },
+			"Epoch is 0 here and 3 there": func(c *Config) { c.Bootstrap.Epoch = 3 },
+		} {
+			cl.configure = configure
+			cl.start(2)
+			time.Sleep(3 * election)
+			s := cl.nodes[1].Membership()
+			require.Contains(t, s.Members[1].Problem, want)
+			require.Contains(t, s.Pending[0].Blocked, want)
+			cl.wipe(2)
+		}
+	})
+}
+
+func TestRecover_ExplainsAbandonedAttempt(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		cl.start(1, 2, 3)
+		cl.waitReady(1)
+		cl.epoch, cl.recovery.From = 1, cl.nodes[1].Membership().ID
+		cl.stop(1)
+		cl.start(1)
+		cl.stop(1)
+		cl.epoch, cl.recovery.From = 0, 0
+		cl.start(1)
+		require.ErrorContains(t, cl.nodes[1].Health().MemberErr, "empty the directory")
 	})
 }
 

@@ -39,15 +39,16 @@ const election = time.Second
 
 // cluster runs Hosts with one group.
 type cluster struct {
-	t        *testing.T
-	root     string
-	network  *transport.Memory
-	nodes    map[nodeID]*testNode // those that are running
-	peers    []nodeID             // other nodes always set Join
-	join     bool
-	epoch    uint64
-	recovery catalog.Recovery
-	delay    time.Duration // before each membership step
+	t         *testing.T
+	root      string
+	network   *transport.Memory
+	nodes     map[nodeID]*testNode // those that are running
+	peers     []nodeID             // other nodes always set Join
+	join      bool
+	epoch     uint64
+	recovery  catalog.Recovery
+	delay     time.Duration // before each membership step
+	configure func(*Config)
 }
 
 // withCluster runs test with a fake clock, which also detects leaked goroutines.
@@ -84,12 +85,16 @@ func (cl *cluster) open(id nodeID) error {
 	env.Network = cl.network.Join
 	env.OnStep = func(string) { time.Sleep(cl.delay) }
 	env.Dialer = func(self transport.Identity) transport.StreamDialer { return cl.network.Dialer(self, address(id)) }
-	h, err := Open(cl.t.Context(), Config{
+	cfg := Config{
 		Dir: cl.dir(id), Cluster: "test", Node: id, Peers: peers, Listen: address(id), Join: cl.join || len(peers) > len(cl.peers),
 		Bootstrap:       catalog.Bootstrap{Members: cl.peers, Groups: 1, Recover: cl.recovery, Settings: catalog.Settings{Epoch: cl.epoch, MaxTTL: time.Minute}},
 		ElectionTimeout: election, Logger: slog.New(slog.NewTextHandler(cl.t.Output(), nil)), Env: env,
 		WrapRejection: func(r *transport.RejectedError) error { return r },
-	})
+	}
+	if cl.configure != nil {
+		cl.configure(&cfg)
+	}
+	h, err := Open(cl.t.Context(), cfg)
 	if err != nil {
 		return err
 	}

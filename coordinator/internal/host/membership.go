@@ -3,12 +3,14 @@ package host
 import (
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"math/rand/v2"
 	"reflect"
 	"slices"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator/internal/admission"
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
@@ -21,7 +23,25 @@ func (h *Host) Membership() catalog.Status {
 	if c == nil {
 		return catalog.Status{}
 	}
-	return c.Status(h.gate.Reports(), h.sinceBootstrap())
+	return h.status(c, h.gate.Reports())
+}
+
+// status is like c.Status, but explains why a running member has no report.
+func (h *Host) status(c *catalog.Catalog, reports catalog.Reports) catalog.Status {
+	s := c.Status(reports, h.sinceBootstrap())
+	for i, m := range s.Members {
+		r := h.gate.Rejection(m.ID)
+		if _, reported := reports[m.ID]; reported || r == nil || r.Code == admission.CodeFailed {
+			continue
+		}
+		s.Members[i].Problem = fmt.Sprintf("node %d is unreachable from node %d: %s; check its configuration and log", m.ID, h.cfg.Node, r.Reason)
+		for j, p := range s.Pending {
+			if p.Blocked == m.Problem {
+				s.Pending[j].Blocked = s.Members[i].Problem
+			}
+		}
+	}
+	return s
 }
 
 // sinceBootstrap returns a lower bound on the time since every survivor of the previous
@@ -56,7 +76,7 @@ func (h *Host) Admin(ctx context.Context, r backend.AdminRequest) (result backen
 		}
 	}
 	reports := h.refresh(ctx, h.gate.Reports())
-	result.Status = h.latestCatalog().Status(reports, h.sinceBootstrap())
+	result.Status = h.status(h.latestCatalog(), reports)
 	return result, ctx.Err()
 }
 
