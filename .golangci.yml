@@ -45,7 +45,7 @@ linters:
           files: ["**/coordinator/*.go", "!**/coordinator/open.go", "!$test"]
           deny:
             - {pkg: github.com/palisade-go/palisade/coordinator/internal/admission, desc: use the backend interfaces}
-            - {pkg: github.com/palisade-go/palisade/coordinator/internal/host, desc: use the backend interfaces}
+            - {pkg: github.com/palisade-go/palisade/coordinator/internal/host$, desc: use the backend interfaces}
             - {pkg: github.com/palisade-go/palisade/coordinator/internal/identity, desc: use the backend interfaces}
             - {pkg: github.com/palisade-go/palisade/coordinator/internal/raft, desc: use the backend interfaces}
             - {pkg: github.com/palisade-go/palisade/statemachine/pebblestore, desc: use the backend interfaces}

@@ -94,7 +94,8 @@ type Config struct {
 	Replicas int
 
 	// MaxTTL is the longest TTL that any process may request, up to 24 hours. A recovery
-	// waits about this long before it grants locks. The default is 10 minutes.
+	// waits about this long before it grants locks. The default is 10 minutes. If it is
+	// below DefaultTTL, also set TTL on all members and clients.
 	MaxTTL time.Duration
 
 	// Epoch sets the high bits of every fencing token, from 0 to 1023. Raise it only

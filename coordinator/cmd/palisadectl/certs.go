@@ -2,6 +2,7 @@ package main
 
 import (
 	"cmp"
+	"os"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -67,6 +68,9 @@ it can issue a certificate for any role.`,
 			views[i] = certView{cmp.Or(result.URI, "CA"), result.Files.CertFile, result.Files.KeyFile, result.Expires, "kept"}
 			if result.Issued {
 				views[i].Status = "issued"
+			} else if _, err := os.Stat(result.Files.KeyFile); err != nil && result.URI != "" {
+				// The key may have been moved to the machine that uses it.
+				c.logf("palisadectl: %s is missing; if the key is lost, delete %s and run this command again", result.Files.KeyFile, result.Files.CertFile)
 			}
 		}
 		return c.print(views, func(t table) {

@@ -115,6 +115,8 @@ func TestMember_EndToEnd(t *testing.T) {
 		testutil.Integration(t)
 		// Member 4 never starts.
 		expect(t, "certs --members 2,3", 0, `CA .* kept`)
+		require.NoError(t, os.Remove("certs/client-worker.key"))
+		expect(t, "certs --clients worker", 0, `client-worker.key is missing`)
 		second, third := c.open(t, 2), c.open(t, 3)
 		expect(t, add(2)+" --no-wait -o json", 0, `"finished": false`)
 		expect(t, add(3), 0, "Finished: add member 3")

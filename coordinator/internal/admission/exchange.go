@@ -411,7 +411,9 @@ func (g *Gate) checkDirectory(node catalog.NodeID, theirs catalog.Report) *trans
 	if m, _ := c.Member(node); m.Directory == "" || theirs.Version > c.Version || c.Admits(node, theirs.Directory) {
 		return nil
 	}
-	return reject(CodeDirectory, "node %d does not have its data directory: %s", node, catalog.ReplaceAdvice(node))
+	reports := g.Reports()
+	reports[node] = theirs
+	return reject(CodeDirectory, "node %d does not have its data directory: %s", node, c.RepairAdvice(node, reports))
 }
 
 // record stores the result of an exchange. The address is empty unless the response came

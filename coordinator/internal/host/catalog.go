@@ -211,7 +211,7 @@ func (h *Host) memberErr(s identity.State) error {
 			"to rejoin that cluster instead, empty the directory and %s", s.Retired.Catalog.ID, catalog.ReplaceAdvice(s.Node))
 	case !s.Catalog.Bootstrapped():
 		_, err := h.advanceBootstrap(s)
-		return notMember.Errorf("%v", cmp.Or(err, errors.New("bootstrapping")))
+		return notMember.Errorf("no running cluster yet: %v", cmp.Or(err, errors.New("bootstrapping")))
 	case s.Admitted():
 		return nil
 	case s.Bound:

@@ -214,5 +214,6 @@ func TestRouter_StaleAdminSkipsFrozenMembers(t *testing.T) {
 			_, err = f.router.Admin(f.within(election), backend.AdminRequest{Stale: true})
 			f.is(err, nil)
 		}
+		sleep(backend.ResponseTimeout(election)) // the server finishes the first request for other callers
 	})
 }
