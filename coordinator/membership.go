@@ -41,6 +41,9 @@ var (
 // only once it runs, and each replica votes only after it has caught up. A one-member
 // cluster starts replicating only when three members are running.
 //
+// The change stays pending unless the node has the members' ElectionTimeout, and address
+// as its own entry in Config.Peers.
+//
 // AddMember blocks until the cluster has recorded the request, which needs a quorum in
 // group 1. The change then continues in the background, even across restarts; use
 // [Coordinator.WaitReconciled] to wait for it. Repeating a call is harmless.

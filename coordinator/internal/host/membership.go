@@ -154,10 +154,26 @@ func (r *reconciler) step() (retry bool) {
 		retry = r.upgrade(s.Catalog.MachineVersion)
 	case !assigned.Voter && !assigned.Leaving:
 		r.setProgress(catalog.ReplicaReport{ID: local.ID, CaughtUp: r.caughtUp()})
+		r.throttle()
 		return true
 	}
 	r.setProgress(catalog.ReplicaReport{})
 	return retry
+}
+
+// maxPolls is how many times per election timeout the waiting groups together may poll.
+const maxPolls = 200
+
+// throttle delays the next poll. Progress in any group wakes every reconciler, so hundreds
+// of changing groups would otherwise flood the members with linearizable reads.
+func (r *reconciler) throttle() {
+	var delay time.Duration
+	for _, g := range r.id.State().Catalog.Groups {
+		if !g.Stable() {
+			delay += r.cfg.ElectionTimeout / maxPolls
+		}
+	}
+	wait.Sleep(r.ctx, delay)
 }
 
 func (r *reconciler) setProgress(p catalog.ReplicaReport) {
@@ -195,6 +211,7 @@ func (r *reconciler) reconfigure(g catalog.Group, leader catalog.ReplicaID) {
 
 	reports := r.gate.Reports()
 	if g.Next(r.group, leader, m, reports).Action == "" {
+		r.throttle()
 		return
 	}
 	maps.DeleteFunc(reports, func(_ catalog.NodeID, report catalog.Report) bool { return report.Replicas[r.group].ID == 0 })
