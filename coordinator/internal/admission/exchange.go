@@ -22,8 +22,10 @@ import (
 
 const (
 	exchangeTimeout = 5 * time.Second
-	// exchangeSpacing combines the changes that occur in a burst.
-	exchangeSpacing = 5 * time.Millisecond
+	// exchangeSpacing combines the changes that occur in a burst. It grows with the size of
+	// the reports, which would otherwise saturate a CPU while hundreds of groups change.
+	exchangeSpacing   = 5 * time.Millisecond
+	spacingPerReplica = 500 * time.Microsecond
 	// unreachableLogDelay keeps a normal restart of a peer from being logged.
 	unreachableLogDelay = 10 * time.Second
 	maxMessageBytes     = 2 * statemachine.MaxCatalogBytes
@@ -319,7 +321,8 @@ func (g *Gate) exchangeLoop(ctx context.Context, p *peer, stream transport.Strea
 			continue
 		}
 		request.Catalog = nil
-		if !wait.Sleep(ctx, exchangeSpacing) || !wait.For(ctx, p.wakeup, g.interval()) {
+		spacing := exchangeSpacing + time.Duration(len(response.Report.Replicas))*spacingPerReplica
+		if !wait.Sleep(ctx, spacing) || !wait.For(ctx, p.wakeup, g.interval()) {
 			return context.Cause(ctx)
 		}
 	}

@@ -17,6 +17,10 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
+// loopSpacing is the minimum time between the steps of a loop, per group. A change in one
+// group wakes the loops of all, so their total cost would otherwise be quadratic.
+const loopSpacing = 250 * time.Microsecond
+
 // loop calls step on a new goroutine: at first, after each change in the state of this
 // node or a peer, and periodically while step returns true.
 func (h *Host) loop(step func() (retry bool)) {
@@ -25,6 +29,9 @@ func (h *Host) loop(step func() (retry bool)) {
 			changed, delay := h.changed.Next(), time.Duration(math.MaxInt64)
 			if step() {
 				delay = h.cfg.ElectionTimeout / 10
+			}
+			if c := h.id.State().Catalog; c != nil {
+				wait.Sleep(h.ctx, time.Duration(len(c.Groups))*loopSpacing)
 			}
 			wait.For(h.ctx, changed, delay)
 		}

@@ -45,9 +45,9 @@ type gatedNode struct {
 	disk     *harness.Gate // when closed, stalls access to the Raft log
 }
 
-// onChange stalls the local replica, but not the events from another member.
+// onChange stalls the local apply loop, but not leader changes or events from another member.
 func (n *gatedNode) onChange() {
-	if bytes.Contains(debug.Stack(), []byte("/raftnode.")) {
+	if bytes.Contains(debug.Stack(), []byte("/raftnode.(*replica).")) {
 		n.apply.Pass()
 	}
 }
