@@ -167,6 +167,7 @@ func TestLease_MaxHold(t *testing.T) {
 		})
 		t.Run("enforced by the leader", func(t *testing.T) {
 			lease := n.Acquire(t, "key", coordinator.WithTTL(2*harness.TTL), coordinator.WithMaxHold(harness.TTL))
+			waitPreferredMember(t, c, n, "key") // a switch could replace the event that has the reason
 			next := c.Node(3).StartAcquire(t, "key", coordinator.WithTTL(10*harness.TTL))
 			c.Node(3).WaitQueueLen(t, "key", 1)
 			proposed := c.Stats().ExpiriesProposed

@@ -116,6 +116,7 @@ func TestStatus(t *testing.T) {
 			requireDelta(t, 1, func(s coordinator.Status) uint64 { return s.LostExpired }, func() {
 				requireDelta(t, 1, func(s coordinator.Status) uint64 { return s.Expiries }, func() {
 					lease := n.Acquire(t, "key")
+					waitPreferredMember(t, c, n, "key") // a switch could skip the expiry event
 					c.ForceExpiry(t, 2, "key", lease.Done())
 				})
 			})
