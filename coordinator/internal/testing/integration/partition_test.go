@@ -354,9 +354,10 @@ func TestPartition_GrantToCanceledWaiterIsReleased(t *testing.T) {
 func TestHandoff_PreservesQueueOrder(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	c := harness.New(t, 3)
+	c := harness.New(t, 3, harness.StableLeaders())
 	ctx := harness.Context(t)
 	require.NoError(t, c.MoveLeader(ctx, "key", 2))
+	require.NoError(t, c.WaitReady(ctx)) // a switch of members can skip the events that allow a handoff
 	first := c.Node(1).Acquire(t, "key")
 	var waiters []*harness.Pending
 	for i, node := range []int{1, 1, 2, 1} {
@@ -391,7 +392,7 @@ func TestHandoff_PreservesQueueOrder(t *testing.T) {
 func TestHandoff_DoesNotExtendValidity(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	c := harness.New(t, 3)
+	c := harness.New(t, 3, harness.StableLeaders())
 	first := c.Node(1).Acquire(t, "key")
 	second := c.Node(1).StartAcquire(t, "key")
 	c.Node(1).WaitQueueLen(t, "key", 1)
