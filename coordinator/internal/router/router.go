@@ -98,7 +98,7 @@ type Router struct {
 	members  map[statemachine.NodeID]*member // all but this process
 	seeds    map[string]error                // failed addresses, from the last round of dials
 	rejected error                           // ErrRejected or nil, according to that round
-	changed  chan struct{}                   // closed and replaced when a dial or a round ends
+	changed  wait.Signal                     // broadcast when the members change, or a dial or a round ends
 }
 
 // member is the connection state of another process. It is guarded by Router.mu.
@@ -122,7 +122,7 @@ const (
 func New(cfg Config) *Router {
 	r := &Router{
 		cfg: cfg, needSeeds: make(chan struct{}, 1), recovered: make(chan *relay.Conn), connected: make(chan struct{}),
-		members: map[statemachine.NodeID]*member{}, seeds: map[string]error{}, changed: make(chan struct{}),
+		members: map[statemachine.NodeID]*member{}, seeds: map[string]error{},
 	}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
 	return r
@@ -176,7 +176,7 @@ func (r *Router) updateLocked(cluster backend.Cluster) {
 			rt.sink.Resend()
 		}
 	}
-	r.broadcastLocked()
+	r.changed.Broadcast()
 	r.cfg.OnChange()
 }
 
@@ -280,7 +280,7 @@ var ErrRejected = errors.New("no seed accepted this client")
 func (r *Router) WaitConnected(ctx context.Context) error {
 	for !r.Connected() {
 		r.mu.Lock()
-		changed, err := r.changed, r.rejected
+		changed, err := r.changed.Next(), r.rejected
 		r.mu.Unlock()
 		if err != nil {
 			return err
@@ -384,7 +384,7 @@ func (r *Router) connect(ctx context.Context, id statemachine.NodeID) (*relay.Co
 			r.mu.Unlock()
 			return nil, fmt.Errorf("node %d is not a member", id)
 		}
-		conn, changed := m.conn, r.changed
+		conn, changed := m.conn, r.changed.Next()
 		if conn == nil && !m.dialing {
 			m.dialing = true
 			address, delay := m.address, time.Until(m.dialAt)
@@ -420,7 +420,7 @@ func (r *Router) redial(id statemachine.NodeID, m *member, address string, delay
 		m.err = err
 	}
 	m.dialing, m.dialAt = false, time.Now().Add(m.backoff.next())
-	r.broadcastLocked()
+	r.changed.Broadcast()
 }
 
 // logFailure logs the first failure in a series, and the first rejection. A member's
@@ -431,11 +431,6 @@ func (r *Router) logFailure(address string, previous, err error) {
 	if first && r.cfg.Local == nil && r.ctx.Err() == nil {
 		r.cfg.Logger.Warn("cannot reach member", "address", address, "cause", err)
 	}
-}
-
-func (r *Router) broadcastLocked() {
-	close(r.changed)
-	r.changed = make(chan struct{})
 }
 
 // dial connects to address and registers the connection under the ID of the member
@@ -486,7 +481,7 @@ func (r *Router) register(conn *relay.Conn) (used bool, err error) {
 		return false, nil
 	}
 	m.conn, m.err = conn, nil
-	r.broadcastLocked()
+	r.changed.Broadcast()
 	r.wg.Go(func() {
 		defer context.AfterFunc(r.ctx, conn.Close)()
 		conn.Run(func(g statemachine.GroupID) backend.Sink { return source{r.routes[g-1], conn} }, func(c backend.Cluster) {
@@ -500,7 +495,7 @@ func (r *Router) register(conn *relay.Conn) (used bool, err error) {
 		if r.members[conn.Node] == m {
 			r.logFailure(m.address, nil, m.err)
 		}
-		r.broadcastLocked()
+		r.changed.Broadcast()
 	})
 	return true, nil
 }
@@ -594,7 +589,7 @@ func (r *Router) dialSeeds(done func() bool) {
 	if !r.Connected() && rejections > 0 && 2*rejections >= len(failed) {
 		r.rejected = ErrRejected
 	}
-	r.broadcastLocked()
+	r.changed.Broadcast()
 }
 
 // staggered calls fn for each item in random order, until ctx is done. A call starts
