@@ -54,4 +54,8 @@
 //  9. A holder that reads before it writes must raise the fence before reading.
 //     Otherwise the previous holder can still write after the read.
 //  10. Counters and epochs never wrap. Overflow returns [ErrExhausted].
+//  11. A read under a shared lease is checked against the fence, atomically with
+//     the read, and does not raise it. Concurrent readers have different tokens
+//     and would otherwise reject each other. For the same reason, the tokens of
+//     shared leases and semaphores must not be used to write.
 package token

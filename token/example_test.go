@@ -27,6 +27,35 @@ func ExampleGuard_Do() {
 	// new holder's text
 }
 
+// Two readers hold shared leases with tokens 34 and 35. Both can read, in any
+// order, until a newer exclusive holder writes.
+func ExampleGuard_Read() {
+	var guard token.Guard
+	document := "first draft"
+	show := func(fence token.Token) {
+		err := guard.Read("document", fence, func() error {
+			fmt.Println(fence, "reads", document)
+			return nil
+		})
+		if err != nil {
+			fmt.Println(err)
+		}
+	}
+
+	show(35)
+	show(34)
+	fmt.Println(guard.Do("document", 36, func() error {
+		document = "second draft"
+		return nil
+	}))
+	show(35)
+	// Output:
+	// 35 reads first draft
+	// 34 reads first draft
+	// <nil>
+	// token: stale: resource "document" rejected token 35: highest accepted is 36
+}
+
 func ExampleParse() {
 	fence, err := token.Parse("9007199254740993")
 	fmt.Println(fence.Epoch(), fence.Counter(), err)

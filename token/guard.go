@@ -22,8 +22,8 @@ type Guard struct {
 
 // fence is the state of one resource.
 type fence struct {
-	// mu makes the check and the write atomic.
-	mu sync.Mutex
+	// mu makes the check and the read or write atomic.
+	mu sync.RWMutex
 	// highest never decreases. It is written under mu but read without it, so that
 	// Highest does not wait for a write.
 	highest atomic.Uint64
@@ -32,8 +32,8 @@ type fence struct {
 // NewGuard returns an empty Guard.
 func NewGuard() *Guard { return new(Guard) }
 
-// Accept raises the fence of resource to t. It blocks while a write to the
-// resource is running.
+// Accept raises the fence of resource to t. It blocks while a read or write of
+// the resource is running.
 //
 // It returns a [*StaleError] if t is below the fence, and [ErrInvalid] if t is
 // invalid or resource is empty. On error the fence is unchanged.
@@ -69,6 +69,27 @@ func (g *Guard) DoStrict(resource string, t Token, write func() error) error {
 	return g.run(resource, t, greater, write)
 }
 
+// Read atomically checks t against the fence of resource and calls read,
+// returning its error. It is for holders of a shared lease and does not raise the
+// fence, so a stale writer can still write between two calls. It rejects the same
+// arguments as [Guard.Do].
+//
+// Reads of a resource run concurrently with each other, but wait for and block
+// writes. The read function must not modify the resource, and may deadlock if it
+// calls any method other than Highest for it.
+func (g *Guard) Read(resource string, t Token, read func() error) error {
+	if err := checkArgs(resource, t, read); err != nil {
+		return err
+	}
+	f := g.fence(resource)
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	if err := (Write{Resource: resource, Token: t}).CheckFence(Token(f.highest.Load())); err != nil {
+		return err
+	}
+	return read()
+}
+
 // Highest returns the highest token accepted for resource, or zero if there is
 // none. It does not wait for a running write.
 func (g *Guard) Highest(resource string) Token {
@@ -86,15 +107,22 @@ type rule func(given, highest Token) bool
 func atLeast(given, highest Token) bool { return given >= highest }
 func greater(given, highest Token) bool { return given > highest }
 
-func (g *Guard) run(resource string, t Token, allowed rule, write func() error) error {
+func checkArgs(resource string, t Token, fn func() error) error {
 	if resource == "" {
 		return fmt.Errorf("%w: empty resource name", ErrInvalid)
 	}
 	if err := t.check(); err != nil {
 		return fmt.Errorf("%w (for resource %s)", err, clip(resource))
 	}
-	if write == nil {
-		return fmt.Errorf("%w: nil write for resource %s", ErrInvalid, clip(resource))
+	if fn == nil {
+		return fmt.Errorf("%w: nil function for resource %s", ErrInvalid, clip(resource))
+	}
+	return nil
+}
+
+func (g *Guard) run(resource string, t Token, allowed rule, write func() error) error {
+	if err := checkArgs(resource, t, write); err != nil {
+		return err
 	}
 	f := g.fence(resource)
 	f.mu.Lock()

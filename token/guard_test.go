@@ -57,8 +57,9 @@ func TestGuard_InvalidArguments(t *testing.T) {
 			require.NoError(t, guard.Accept("disk", 1))
 		})
 	}
-	t.Run("nil write", func(t *testing.T) {
+	t.Run("nil function", func(t *testing.T) {
 		guard := token.NewGuard()
+		require.ErrorIs(t, guard.Read("disk", 5, nil), token.ErrInvalid)
 		require.ErrorIs(t, guard.Do("disk", 5, nil), token.ErrInvalid)
 		require.ErrorIs(t, guard.DoStrict("disk", 5, nil), token.ErrInvalid)
 		require.Zero(t, guard.Highest("disk"))
