@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/palisade-go/palisade/token"
 )
@@ -71,6 +72,34 @@ func testConcurrentSameKey(t *fixture) {
 	t.contend(func(i int) call {
 		return call{method: []method{appendAny, appendStrict}[i%2], write: on("", token.Token(1+i%3), "bill")}
 	})
+}
+
+// A reader must not see a write that starts after its token was checked. The
+// guard may either delay the write or read from a snapshot.
+func testSharedReadIsAtomic(t *fixture) {
+	t.append(on("list", 1, ""), written)
+	want := t.entries("list")
+	write := call{method: appendAny, write: on("list", 3, ""), entry: t.newEntry()}
+	done := make(chan struct{})
+	start := sync.OnceFunc(func() {
+		go func() {
+			defer close(done)
+			write = write.run(t.Context(), t.guard)
+		}()
+	})
+	got, err := t.guard.ReadEntries(t.Context(), "list", 2, func() {
+		start()
+		select {
+		case <-done:
+		case <-time.After(100 * time.Millisecond): // the write is probably waiting for the read
+		}
+	})
+	start() // in case the read failed early
+	<-done
+	if err != nil || write.err != nil || !slices.Equal(got, want) {
+		t.failf("list", "ReadEntries with token 2 = %q, %v, want %q\nconcurrent call: %v", got, err, want, write)
+	}
+	t.model.apply(write, write.observed(), false)
 }
 
 // contend repeatedly races one call per writer against a fresh resource and checks

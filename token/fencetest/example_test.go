@@ -56,6 +56,18 @@ func (m *memory) Accept(ctx context.Context, w token.Write) error {
 	return m.guard.Accept(w.Resource, w.Token)
 }
 
+func (m *memory) ReadEntries(ctx context.Context, resource string, t token.Token, checked func()) (list []string, err error) {
+	if err := errors.Join(ctx.Err(), token.Write{Resource: resource, Token: t}.Validate()); err != nil {
+		return nil, err
+	}
+	err = m.guard.Read(resource, t, func() error {
+		checked()
+		list, err = m.Entries(ctx, resource)
+		return err
+	})
+	return list, err
+}
+
 func (m *memory) Highest(_ context.Context, resource string) (token.Token, error) {
 	return m.guard.Highest(resource), nil
 }

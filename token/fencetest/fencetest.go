@@ -8,9 +8,9 @@
 //	}
 //
 // The suite compares the guard with a sequential model of the rules in package
-// token. It covers token comparison, input validation, idempotency keys, failed
-// writes and restarts, using scripted and random calls. Concurrent histories are
-// checked for linearizability with Porcupine.
+// token. It covers token comparison, input validation, idempotency keys, shared
+// reads, failed writes and restarts, using scripted and random calls. Concurrent
+// histories are checked for linearizability with Porcupine.
 //
 // A failure prints the recent calls and the seed. The seed reproduces the calls,
 // but not the scheduling of concurrent ones.
@@ -44,6 +44,11 @@ type Guard interface {
 	AppendStrict(ctx context.Context, w token.Write, entry string) (token.Receipt, error)
 	// Accept raises the fence without writing.
 	Accept(ctx context.Context, w token.Write) error
+	// ReadEntries reads the list under a shared lease with token t. If the guard
+	// admits the read, ReadEntries calls checked at the start of the read function,
+	// or before returning if the guard takes no such function. The suite makes one
+	// ReadEntries call at a time.
+	ReadEntries(ctx context.Context, resource string, t token.Token, checked func()) ([]string, error)
 	// Highest returns the fence, or zero if there is none. It may return
 	// token.ErrInvalid for an invalid resource name.
 	Highest(ctx context.Context, resource string) (token.Token, error)
@@ -102,6 +107,8 @@ func testCases(opts Options) []testCase {
 		{"IndependentResources", testIndependentResources, true},
 		{"Accept", testAccept, true},
 		{"AcceptProtectsReads", testAcceptProtectsReads, true},
+		{"SharedRead", testSharedRead, true},
+		{"SharedReadIsAtomic", testSharedReadIsAtomic, true},
 		{"RejectedWrite", testRejectedWrite, true},
 		{"InvalidInput", testInvalidInput, true},
 		{"AcceptRejectsKey", testAcceptRejectsKey, keys},

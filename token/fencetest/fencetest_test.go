@@ -86,6 +86,20 @@ func (g *fakeGuard) Accept(ctx context.Context, w token.Write) error {
 	return err
 }
 
+func (g *fakeGuard) ReadEntries(ctx context.Context, resource string, t token.Token, checked func()) ([]string, error) {
+	w := on(resource, t, "")
+	if err := errors.Join(ctx.Err(), w.Validate()); err != nil {
+		return nil, err
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if err := g.check(sharedRead, w); err != nil {
+		return nil, err
+	}
+	checked()
+	return slices.Clone(g.lists[resource]), nil
+}
+
 func (g *fakeGuard) Highest(_ context.Context, resource string) (token.Token, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -55,6 +55,11 @@ func (t *fixture) accept(w token.Write, want effect) {
 	t.step(call{method: accept, write: w}, want)
 }
 
+func (t *fixture) read(w token.Write, want effect) {
+	t.Helper()
+	t.step(call{method: sharedRead, write: w}, want)
+}
+
 func (t *fixture) newEntry() string { return fmt.Sprintf("entry %d", len(t.calls)+1) }
 
 // newEntryFor returns a new entry if the method takes one.

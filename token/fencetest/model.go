@@ -16,27 +16,30 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// method names a Guard method that takes a token.Write.
+// method names a Guard method that takes a token.
 type method string
 
 const (
 	appendAny    method = "Append"
 	appendStrict method = "AppendStrict"
 	accept       method = "Accept"
+	sharedRead   method = "ReadEntries"
 )
 
+// methods lists the methods that take a token.Write.
 var methods = []method{appendAny, appendStrict, accept}
 
 // call holds the arguments and results of one Guard call.
 type call struct {
 	method method
 	write  token.Write
-	entry  string // empty for Accept
+	entry  string // empty for Accept and ReadEntries
 
 	// ctxErr, if set, makes the call use a context that is already done.
 	ctxErr error
 
 	receipt token.Receipt
+	entries []string // from ReadEntries
 	err     error
 
 	start, end int64 // logical time
@@ -50,6 +53,8 @@ func (c call) run(ctx context.Context, g Guard) call {
 		c.receipt, c.err = g.AppendStrict(ctx, c.write, c.entry)
 	case accept:
 		c.err = g.Accept(ctx, c.write)
+	case sharedRead:
+		c.entries, c.err = g.ReadEntries(ctx, c.write.Resource, c.write.Token, func() {})
 	}
 	return c
 }
@@ -93,6 +98,7 @@ const (
 	written      effect = "written"
 	replayed     effect = "replayed"
 	accepted     effect = "accepted" // by Accept
+	read         effect = "read"     // by ReadEntries
 	stale        effect = "stale"    // with a *token.StaleError
 	staleUntyped effect = "stale without a *token.StaleError"
 	invalid      effect = "invalid"
@@ -106,10 +112,11 @@ type outcome struct {
 	effect   effect
 	receipt  token.Receipt    // if written or replayed
 	staleErr token.StaleError // if stale
+	entries  []string         // if read
 }
 
 func (o outcome) equal(other outcome) bool {
-	return o.effect == other.effect && o.staleErr == other.staleErr &&
+	return o.effect == other.effect && o.staleErr == other.staleErr && slices.Equal(o.entries, other.entries) &&
 		o.receipt.Token == other.receipt.Token && bytes.Equal(o.receipt.Value, other.receipt.Value)
 }
 
@@ -117,6 +124,8 @@ func (o outcome) String() string {
 	switch o.effect {
 	case written, replayed:
 		return fmt.Sprintf("%s (token %s, value %q)", o.effect, o.receipt.Token, o.receipt.Value)
+	case read:
+		return fmt.Sprintf("%s %q", o.effect, o.entries)
 	case stale:
 		return fmt.Sprintf("%s (resource %q, given %s, highest %s)",
 			o.effect, o.staleErr.Resource, o.staleErr.Given, o.staleErr.Highest)
@@ -132,6 +141,8 @@ func (c call) observed() outcome {
 	switch {
 	case c.err == nil && c.method == accept:
 		return outcome{effect: accepted}
+	case c.err == nil && c.method == sharedRead:
+		return outcome{effect: read, entries: c.entries}
 	case c.err == nil && c.receipt.Replayed:
 		return outcome{effect: replayed, receipt: c.receipt}
 	case c.err == nil:
@@ -174,6 +185,8 @@ func (s state) expect(c call) outcome {
 		return outcome{effect: stale, staleErr: token.StaleError{Resource: w.Resource, Given: w.Token, Highest: s.highest}}
 	case c.method == accept:
 		return outcome{effect: accepted}
+	case c.method == sharedRead:
+		return outcome{effect: read, entries: s.entries}
 	case c.fails():
 		return outcome{effect: failed}
 	}

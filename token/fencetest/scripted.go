@@ -93,6 +93,24 @@ func testAcceptProtectsReads(t *fixture) {
 	t.append(on("list", 2, ""), written)
 }
 
+// Readers are checked against the fence and do not raise it.
+func testSharedRead(t *fixture) {
+	t.read(on("list", 2, ""), read) // before any write
+	t.append(on("list", 3, ""), written)
+	t.read(on("list", 2, ""), stale)
+	for _, reader := range []token.Token{5, 4, 3} {
+		t.read(on("list", reader, ""), read)
+	}
+	t.append(on("list", 3, ""), written) // readers do not fence off the previous writer
+	t.read(on("list", 4, ""), read)
+	t.accept(on("list", 6, ""), accepted)
+	t.read(on("list", 5, ""), stale)
+	for _, w := range badWrites {
+		t.read(w, invalid)
+	}
+	t.step(call{method: sharedRead, write: on("list", 7, ""), ctxErr: context.Canceled}, canceled)
+}
+
 // A rejected write must not change the list, the fence or the idempotency
 // records.
 func testRejectedWrite(t *fixture) {

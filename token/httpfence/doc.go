@@ -47,6 +47,11 @@
 // stale and otherwise raises the fence. Once a holder has read through its
 // Transport, earlier holders can therefore no longer write.
 //
+// A read with "Fencing-Shared: true" (see [Transport.Shared]) is checked but does
+// not raise the fence. Its handler runs with the resource locked, so shared reads
+// of one resource run one at a time and have the same limits as writes. A write
+// with this header is rejected (400).
+//
 // # Handlers
 //
 // The context of a write is canceled after [Config.HandlerTimeout], but not when

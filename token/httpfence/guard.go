@@ -80,8 +80,9 @@ type Config struct {
 	// WaitTimeout limits the wait for a resource, after which the request gets
 	// status 503. The default is 30 seconds.
 	WaitTimeout time.Duration
-	// HandlerTimeout is the timeout of the handler's context for a write. A handler
-	// that ignores it keeps the resource locked. The default is 1 minute.
+	// HandlerTimeout is the timeout of the handler's context for a write or a shared
+	// read. A handler that ignores it keeps the resource locked. The default is 1
+	// minute.
 	HandlerTimeout time.Duration
 }
 
@@ -186,8 +187,8 @@ func New(store Store, cfg Config) (*Guard, error) {
 func (g *Guard) Wrap(next http.Handler) http.Handler { return g.wrap(next, token.Write.CheckFence) }
 
 // WrapStrict is like [Guard.Wrap] but also rejects a write whose token equals the
-// fence, which allows one write per lease. A read with a token also raises the
-// fence, so a later write with that token is rejected.
+// fence, which allows one write per lease. A read under an exclusive lease also
+// raises the fence, so a later write with that token is rejected.
 func (g *Guard) WrapStrict(next http.Handler) http.Handler {
 	return g.wrap(next, token.Write.CheckFenceStrict)
 }
@@ -201,7 +202,9 @@ func (g *Guard) wrap(next http.Handler, check fenceCheck) http.Handler {
 			}
 		}()
 		serve := x.serveWrite
-		if g.cfg.Safe(r) {
+		if len(r.Header.Values(SharedHeader)) > 0 {
+			serve = x.serveShared
+		} else if g.cfg.Safe(r) {
 			if len(r.Header.Values(TokenHeader)) == 0 {
 				next.ServeHTTP(w, r)
 				return

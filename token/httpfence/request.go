@@ -18,6 +18,8 @@ const (
 	// TokenHeader carries the lease's token in a request. In a response, it carries
 	// the token with which the request was applied.
 	TokenHeader = "Fencing-Token"
+	// SharedHeader is "true" in a request whose token belongs to a shared lease.
+	SharedHeader = "Fencing-Shared"
 	// IdempotencyKeyHeader carries a request's idempotency key.
 	IdempotencyKeyHeader = "Idempotency-Key"
 	// ReplayedHeader is "true" in a replayed response.

@@ -7,6 +7,7 @@ import (
 	"io"
 	"net/http"
 	"os"
+	"slices"
 	"time"
 
 	"github.com/palisade-go/palisade/token"
@@ -77,6 +78,40 @@ func (x *exchange) serveRead(w http.ResponseWriter, r *http.Request, next http.H
 	}
 	w.Header().Set(TokenHeader, write.Token.String())
 	return next
+}
+
+// serveShared checks and runs a read under a shared lease. The resource stays
+// locked while the handler runs, so that it cannot see a newer holder's write.
+func (x *exchange) serveShared(w http.ResponseWriter, r *http.Request, next http.Handler, _ fenceCheck) http.Handler {
+	read, problem := x.parseRequest(r)
+	switch {
+	case problem != nil:
+		return problem
+	case !slices.Equal(r.Header.Values(SharedHeader), []string{"true"}):
+		return kindInvalid.problem(`%s must be "true" or absent`, SharedHeader)
+	case !x.cfg.Safe(r):
+		return kindInvalid.problem("a shared lease cannot write; acquire an exclusive lease")
+	case read.IdempotencyKey != "":
+		return kindInvalid.problem("%s is not allowed with %s", IdempotencyKeyHeader, SharedHeader)
+	}
+	body, problem := readBody(w, r, x.cfg.MaxRequestBytes, x.cfg.BodyTimeout)
+	if problem != nil {
+		return problem
+	}
+	unlock, problem := x.lock(r, read.Resource)
+	if problem != nil {
+		return problem
+	}
+	defer unlock()
+	state, err := x.store.Load(r.Context(), read.Resource, "")
+	if err != nil {
+		return x.storeProblem(read, err)
+	}
+	var stale *token.StaleError
+	if errors.As(read.CheckFence(state.Highest), &stale) {
+		return x.rejectStale(stale)
+	}
+	return x.run(w, r, next, attempt{write: read, readOnly: true}, body)
 }
 
 // serveWrite checks and runs a write. It returns a handler that sends the
@@ -151,10 +186,12 @@ func replayResponse(write token.Write, record *Record) http.Handler {
 // run calls the handler with the resource locked. If the handler panics, the
 // record stays pending and retries report an unknown outcome.
 func (x *exchange) run(w http.ResponseWriter, r *http.Request, next http.Handler, a attempt, body []byte) http.Handler {
-	// Ignore client disconnects. Canceling could leave the resource half written
-	// with no response to replay, and upstream work could outlive the lock.
-	override := &outcomeOverride{}
-	ctx := context.WithValue(context.WithoutCancel(r.Context()), outcomeKey{}, override)
+	ctx, override := r.Context(), &outcomeOverride{}
+	if !a.readOnly {
+		// Ignore client disconnects. Canceling could leave the resource half written
+		// with no response to replay, and upstream work could outlive the lock.
+		ctx = context.WithValue(context.WithoutCancel(ctx), outcomeKey{}, override)
+	}
 	ctx, cancel := context.WithTimeout(ctx, x.cfg.HandlerTimeout)
 	defer cancel()
 	deadline, _ := ctx.Deadline()
@@ -244,6 +281,7 @@ type attempt struct {
 	fingerprint Fingerprint
 	check       fenceCheck
 	idempotent  bool // result of Config.Idempotent
+	readOnly    bool // a read under a shared lease
 }
 
 // decide chooses the action for a write. It checks the idempotency record before

@@ -454,3 +454,20 @@ func TestStoreFailure_ReturnedByMethods(t *testing.T) {
 	s.store.failNth(0, false)
 	require.Zero(t, s.highest("a"))
 }
+
+func TestSharedRead_Rejections(t *testing.T) {
+	s := serve(t, httpfence.Config{}, func(http.ResponseWriter, *http.Request) { t.Error("handler was called") })
+	shared := func(values ...string) http.Header { return http.Header{httpfence.SharedHeader: values} }
+	for _, c := range []call{
+		{method: "POST", token: 5, header: shared("true")},
+		{method: "GET", token: 5, header: shared("true"), key: "a"},
+		{method: "GET", token: 5, header: shared("false")},
+		{method: "GET", token: 5, header: shared("true", "true")},
+	} {
+		s.do(c).requireProblem(t, 400, "invalid-request")
+	}
+	s.do(call{method: "GET", header: shared("true")}).requireProblem(t, 428, "missing-token")
+	s.store.failNth(1, false)
+	s.do(call{method: "GET", token: 5, header: shared("true")}).requireProblem(t, 503, "store-unavailable")
+	require.Zero(t, s.highest("/documents/7"))
+}

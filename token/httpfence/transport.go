@@ -38,6 +38,10 @@ type Transport struct {
 	Base http.RoundTripper
 	// Lease supplies the token. Required.
 	Lease Lease
+	// Shared must be set if Lease holds the resource's key in shared mode. The guard
+	// then checks reads without raising the fence, and rejects writes. Without it, a
+	// read makes the tokens of earlier concurrent readers stale.
+	Shared bool
 }
 
 type idempotencyContextKey struct{}
@@ -115,6 +119,9 @@ func (t *Transport) prepare(req *http.Request) (*http.Request, error) {
 		out.Header = make(http.Header)
 	}
 	out.Header.Set(TokenHeader, w.Token.String())
+	if t.Shared {
+		out.Header.Set(SharedHeader, "true")
+	}
 	if hasKey {
 		if key == "" {
 			return nil, fmt.Errorf("%w: empty idempotency key", token.ErrInvalid)

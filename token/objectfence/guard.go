@@ -144,6 +144,24 @@ func (g *Guard) Current(ctx context.Context, resource string) (Content, error) {
 	return Content{}, err
 }
 
+// Read is like [Guard.Current] but returns a [*token.StaleError] if t is below
+// the fence stored with the content. It is for holders of a shared lease and does
+// not raise the fence, so a stale writer can still write between two calls.
+func (g *Guard) Read(ctx context.Context, resource string, t token.Token) (Content, error) {
+	w := token.Write{Resource: resource, Token: t}
+	if err := w.Validate(); err != nil {
+		return Content{}, err
+	}
+	content, err := g.Current(ctx, resource)
+	if err != nil {
+		return Content{}, err
+	}
+	if err := w.CheckFence(content.Token); err != nil {
+		return Content{}, err
+	}
+	return content, nil
+}
+
 // raise returns the pointer with its fence raised to w.Token, or nil if it would
 // not change.
 func raise(cur state, w token.Write) *pointer {

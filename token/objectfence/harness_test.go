@@ -84,6 +84,14 @@ func (g listGuard) Entries(ctx context.Context, resource string) ([]string, erro
 	return lines(content.Body), err
 }
 
+func (g listGuard) ReadEntries(ctx context.Context, resource string, t token.Token, checked func()) ([]string, error) {
+	content, err := g.Read(ctx, resource, t)
+	if err == nil {
+		checked()
+	}
+	return lines(content.Body), err
+}
+
 func lines(body []byte) []string {
 	if len(body) == 0 {
 		return nil

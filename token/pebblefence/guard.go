@@ -177,6 +177,39 @@ func (g *Guard) Accept(ctx context.Context, w token.Write) error {
 	})
 }
 
+// Read checks t against the resource's fence and calls read with a snapshot taken
+// atomically with the check. It is for holders of a shared lease and does not
+// raise the fence, so a stale writer can still write between two calls.
+//
+// The read function does not block other calls. It must not close or retain the
+// snapshot.
+//
+// Read returns *token.StaleError if t is below the fence, token.ErrInvalid for
+// invalid arguments, or the error from read. Otherwise it blocks and fails like
+// [Guard.Highest].
+func (g *Guard) Read(ctx context.Context, resource string, t token.Token, read func(pebble.Reader) error) error {
+	w := token.Write{Resource: resource, Token: t}
+	if err := w.Validate(); err != nil {
+		return err
+	}
+	if read == nil {
+		return fmt.Errorf("%w: nil function for resource %.64q", token.ErrInvalid, resource)
+	}
+	var snapshot *pebble.Snapshot
+	err := g.withFence(ctx, resource, func(f fence) error {
+		if err := w.CheckFence(f.highest); err != nil {
+			return err
+		}
+		snapshot = g.store.db.NewSnapshot()
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	defer func() { _ = snapshot.Close() }()
+	return read(snapshot)
+}
+
 // Highest returns the highest token accepted for resource, or zero if there is
 // none. To return only a durable token, it waits for running calls on the
 // resource, so it must not be called from a write function for that resource.

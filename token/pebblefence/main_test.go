@@ -127,6 +127,15 @@ func (g listGuard) Entries(_ context.Context, resource string) ([]string, error)
 	return entries(g.store.db, resource)
 }
 
+func (g listGuard) ReadEntries(ctx context.Context, resource string, t token.Token, checked func()) (list []string, err error) {
+	err = g.Read(ctx, resource, t, func(r pebble.Reader) error {
+		checked()
+		list, err = entries(r, resource)
+		return err
+	})
+	return list, err
+}
+
 func entryKey(resource string, at int) []byte {
 	return []byte(fmt.Sprintf("entry/%x/%06d", resource, at))
 }

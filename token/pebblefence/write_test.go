@@ -35,6 +35,7 @@ func TestDo_WriteFunction(t *testing.T) {
 		require.Equal(t, "8", read(t, g.store.db, "balance"))
 	})
 	t.Run("nil", func(t *testing.T) {
+		require.ErrorIs(t, memGuard(t).Read(ctx, w.Resource, w.Token, nil), token.ErrInvalid)
 		_, err := memGuard(t).Do(ctx, w, nil)
 		require.ErrorIs(t, err, token.ErrInvalid)
 		require.ErrorContains(t, err, "nil write")

@@ -42,6 +42,9 @@ type database interface {
 	// raise writes w.Token to the fence row, even if the value is unchanged. It
 	// returns ErrTxDone if the transaction that locked the row has ended.
 	raise(ctx context.Context, tx *sql.Tx, w token.Write, held fence) error
+	// snapshotLevel returns an isolation level at which all statements of a
+	// transaction see the same snapshot.
+	snapshotLevel() sql.IsolationLevel
 	// retryable reports whether err is a conflict with another transaction.
 	retryable(err error) bool
 	// notCommitted reports whether a COMMIT error proves that nothing was committed.
@@ -170,6 +173,8 @@ func (postgres) raise(ctx context.Context, tx *sql.Tx, w token.Write, held fence
 	return checkRaised(result)
 }
 
+func (postgres) snapshotLevel() sql.IsolationLevel { return sql.LevelRepeatableRead }
+
 // sqlStater is implemented by the errors of pgx and lib/pq.
 type sqlStater interface{ SQLState() string }
 
@@ -269,6 +274,8 @@ func (sqlite) raise(ctx context.Context, tx *sql.Tx, w token.Write, _ fence) err
 	}
 	return checkRaised(result)
 }
+
+func (sqlite) snapshotLevel() sql.IsolationLevel { return sql.LevelDefault }
 
 // coder is implemented by the errors of modernc.org/sqlite.
 type coder interface{ Code() int }

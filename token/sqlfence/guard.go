@@ -162,6 +162,44 @@ func (g *Guard) Accept(ctx context.Context, w token.Write) error {
 	})
 }
 
+// Read checks t against the fence of resource and calls fn in the same read-only
+// transaction. It is for holders of a shared lease and does not raise the fence,
+// so a stale writer can still write between two calls.
+//
+// The check and fn see one snapshot. Read does not lock the fence, and ignores
+// [Config.Isolation] and [Config.IdleTimeout]. It blocks writers only on SQLite
+// without a write-ahead log. The function fn must not write, commit or roll back,
+// and runs again after a conflict.
+//
+// Read returns a [*token.StaleError] if t is below the fence, the error from fn,
+// or one of the errors of [Guard.Highest].
+func (g *Guard) Read(
+	ctx context.Context, resource string, t token.Token, fn func(ctx context.Context, tx *sql.Tx) error,
+) error {
+	w := token.Write{Resource: resource, Token: t}
+	if err := w.Validate(); err != nil {
+		return err
+	}
+	if fn == nil {
+		return fmt.Errorf("%w: nil function for resource %.64q", token.ErrInvalid, resource)
+	}
+	return withContextError(ctx, g.retry(ctx, func() error {
+		tx, err := g.db.BeginTx(ctx, &sql.TxOptions{Isolation: g.database.snapshotLevel(), ReadOnly: true})
+		if err != nil {
+			return fmt.Errorf("sqlfence: begin: %w", err)
+		}
+		defer func() { _ = tx.Rollback() }()
+		highest, err := g.loadFence(ctx, tx, resource)
+		if err != nil {
+			return err
+		}
+		if err := w.CheckFence(highest); err != nil {
+			return err
+		}
+		return fn(ctx, tx)
+	}))
+}
+
 // Highest returns the highest committed token for resource, or zero if there is
 // none. It runs one query and does not lock the fence. Errors wrap
 // [token.ErrInvalid], [ErrCorrupt], [ErrContended] or a database error.
@@ -170,19 +208,24 @@ func (g *Guard) Highest(ctx context.Context, resource string) (token.Token, erro
 		return 0, err
 	}
 	var highest token.Token
-	err := g.retry(ctx, func() error {
-		var column any
-		err := g.db.QueryRowContext(ctx, g.queries.highest, resource).Scan(&column)
-		if errors.Is(err, sql.ErrNoRows) {
-			return nil
-		}
-		if err != nil {
-			return fmt.Errorf("sqlfence: read fence: %w", err)
-		}
-		highest, err = readToken("fence", resource, column)
+	err := g.retry(ctx, func() (err error) {
+		highest, err = g.loadFence(ctx, g.db, resource)
 		return err
 	})
 	return highest, withContextError(ctx, err)
+}
+
+// loadFence reads the fence without locking it. It returns zero if there is none.
+func (g *Guard) loadFence(ctx context.Context, q querier, resource string) (token.Token, error) {
+	var column any
+	err := q.QueryRowContext(ctx, g.queries.highest, resource).Scan(&column)
+	if errors.Is(err, sql.ErrNoRows) {
+		return 0, nil
+	}
+	if err != nil {
+		return 0, fmt.Errorf("sqlfence: read fence: %w", err)
+	}
+	return readToken("fence", resource, column)
 }
 
 // Receipt returns the stored receipt for key, with Replayed set, and reports

@@ -309,3 +309,16 @@ func TestRequireRowsAffected(t *testing.T) {
 	require.Equal(t, broken, RequireRowsAffected(nil, broken))
 	require.Equal(t, broken, RequireRowsAffected(driver.RowsAffected(1), broken))
 }
+
+func TestRead_Errors(t *testing.T) {
+	f, g := fakeGuard(t, Config{})
+	f.committed.fences["document"] = int64(5)
+	broken := errors.New("broken")
+	fail := func(context.Context, *sql.Tx) error { return broken }
+	require.ErrorIs(t, g.Read(t.Context(), "document", 6, nil), token.ErrInvalid)
+	require.ErrorIs(t, g.Read(t.Context(), "document", 4, fail), token.ErrStale)
+	require.ErrorIs(t, g.Read(t.Context(), "document", 6, fail), broken)
+	f.committed.fences["document"] = int64(-1)
+	require.ErrorIs(t, g.Read(t.Context(), "document", 6, fail), ErrCorrupt)
+	require.Equal(t, 3, f.rollbacks)
+}

@@ -57,7 +57,22 @@ func (l lists) Highest(ctx context.Context, fixture string) (token.Token, error)
 }
 
 func (l lists) Entries(ctx context.Context, list string) ([]string, error) {
-	rows, err := l.db.QueryContext(ctx, l.sql(`SELECT text FROM entry WHERE list = $1 ORDER BY seq`), list)
+	return l.entries(ctx, l.db.QueryContext, list)
+}
+
+func (l lists) ReadEntries(ctx context.Context, resource string, t token.Token, checked func()) (list []string, err error) {
+	err = l.guard.Read(ctx, resource, t, func(ctx context.Context, tx *sql.Tx) error {
+		checked()
+		list, err = l.entries(ctx, tx.QueryContext, resource)
+		return err
+	})
+	return list, err
+}
+
+func (l lists) entries(
+	ctx context.Context, query func(context.Context, string, ...any) (*sql.Rows, error), list string,
+) ([]string, error) {
+	rows, err := query(ctx, l.sql(`SELECT text FROM entry WHERE list = $1 ORDER BY seq`), list)
 	if err != nil {
 		return nil, err
 	}

@@ -3,6 +3,7 @@ package storetest
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"fmt"
 	"io"
 	"net/http"
@@ -12,6 +13,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -26,6 +28,8 @@ import (
 type Lists struct {
 	mu    sync.Mutex
 	lists map[string][]string
+	// checked is the callback of the current ReadEntries call.
+	checked atomic.Pointer[func()]
 }
 
 const (
@@ -35,12 +39,17 @@ const (
 
 func resourceOf(r *http.Request) (string, error) { return r.URL.Query().Get("list"), nil }
 
-// ServeHTTP appends the entry, then fails if the entry starts with "fail".
+// ServeHTTP appends the entry, then fails if the entry starts with "fail". A GET
+// request returns the list instead.
 func (l *Lists) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	resource, _ := resourceOf(r)
+	if r.Header.Get(httpfence.SharedHeader) != "" {
+		(*l.checked.Load())()
+	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if r.Method == http.MethodGet {
+		_ = json.NewEncoder(w).Encode(l.lists[resource])
 		return
 	}
 	entry, err := url.QueryUnescape(r.Header.Get(entryHeader))
@@ -123,11 +132,11 @@ func (g *GuardedLists) append(ctx context.Context, w token.Write, entry string, 
 		req.Header[name] = values
 	}
 	req.Header.Set(entryHeader, url.QueryEscape(entry))
-	return g.send(req, w)
+	return g.send(req, w, false)
 }
 
-func (g *GuardedLists) send(req *http.Request, w token.Write) (token.Receipt, error) {
-	client := http.Client{Transport: &httpfence.Transport{Base: g.client, Lease: staticLease(w.Token)}}
+func (g *GuardedLists) send(req *http.Request, w token.Write, shared bool) (token.Receipt, error) {
+	client := http.Client{Transport: &httpfence.Transport{Base: g.client, Lease: staticLease(w.Token), Shared: shared}}
 	resp, err := client.Do(req)
 	if err != nil {
 		return token.Receipt{}, err
@@ -158,8 +167,24 @@ func (g *GuardedLists) Accept(ctx context.Context, w token.Write) error {
 	if w.IdempotencyKey != "" {
 		req.Header.Set(httpfence.IdempotencyKeyHeader, strconv.Quote(string(w.IdempotencyKey)))
 	}
-	_, err = g.send(req, w)
+	_, err = g.send(req, w, false)
 	return err
+}
+
+// ReadEntries implements fencetest.Guard.
+func (g *GuardedLists) ReadEntries(ctx context.Context, resource string, t token.Token, checked func()) (list []string, err error) {
+	w := token.Write{Resource: resource, Token: t}
+	req, err := g.request(ctx, http.MethodGet, w)
+	if err != nil {
+		return nil, err
+	}
+	g.lists.checked.Store(&checked)
+	receipt, err := g.send(req, w, true)
+	if err != nil {
+		return nil, err
+	}
+	err = json.Unmarshal(receipt.Value, &list)
+	return list, err
 }
 
 // Highest implements fencetest.Guard.
