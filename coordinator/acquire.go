@@ -20,7 +20,8 @@ import (
 // it also continues in a recovered cluster; see [ErrClusterChanged].
 //
 // Locks are not reentrant. A second Acquire of a held key waits like any other,
-// even on the same goroutine.
+// even on the same goroutine. To acquire a key while holding another, pass a context
+// derived from the held lease. Acquire then detects deadlocks; see [ErrWouldDeadlock].
 //
 // If Acquire fails, the request is withdrawn in the background and needs no
 // cleanup. The error wraps the context's error or one of the following:
@@ -28,15 +29,16 @@ import (
 //   - [ErrUnavailable]: the group did not respond before ctx was done, the members
 //     are low on disk space, or they rejected this client.
 //   - [ErrLeaseLost]: the max hold ended before Acquire could return the lease.
-//   - [ErrQueueFull], [ErrWouldDeadlock], [ErrTokensExhausted] or [ErrClosed].
+//   - [ErrQueueFull], [ErrWouldDeadlock], [ErrModeMismatch], [ErrRevoked],
+//     [ErrUpgradeRequired], [ErrTokensExhausted] or [ErrClosed].
 //
 // Acquire costs one Raft commit, which concurrent requests to the group share.
 func (c *Coordinator) Acquire(ctx context.Context, key string, opts ...AcquireOption) (*Lease, error) {
 	return newLease(c.acquire(ctx, "Acquire", []string{key}, false, opts))
 }
 
-// TryAcquire is like Acquire but does not queue. If the key has a holder or an
-// earlier waiter, it returns [ErrLocked].
+// TryAcquire is like Acquire but does not queue. If the key has a conflicting holder
+// or an earlier waiter, it returns [ErrLocked].
 //
 // TryAcquire blocks until the group responds. It returns [ErrUnavailable] if
 // there is no response within 3 election timeouts (at least 1 second).
@@ -59,8 +61,8 @@ func (c *Coordinator) AcquireAll(ctx context.Context, keys []string, opts ...Acq
 	return newLeaseSet(c.acquire(ctx, "AcquireAll", keys, false, opts))
 }
 
-// TryAcquireAll is like AcquireAll but does not queue. If any key has a holder or
-// an earlier waiter, it returns [ErrLocked]. It times out like TryAcquire.
+// TryAcquireAll is like AcquireAll but does not queue. If any key has a conflicting
+// holder or an earlier waiter, it returns [ErrLocked]. It times out like TryAcquire.
 func (c *Coordinator) TryAcquireAll(ctx context.Context, keys []string, opts ...AcquireOption) (*LeaseSet, error) {
 	return newLeaseSet(c.acquire(ctx, "TryAcquireAll", keys, true, opts))
 }
@@ -100,8 +102,12 @@ func (c *Coordinator) DoAll(ctx context.Context, keys []string, fn func(context.
 // run calls fn and then releases the lease, even after a panic or Goexit.
 func (s *leaseState) run(ctx context.Context, op string, fn func(context.Context) error) (err error) {
 	bound, cancel := s.bind(ctx)
+	returned := false
 	finish := func() {
 		cancel()
+		if !returned {
+			s.markInterrupted()
+		}
 		end := s.err()
 		// An unconfirmed release continues in the background.
 		_ = s.release(ctx)
@@ -110,7 +116,9 @@ func (s *leaseState) run(ctx context.Context, op string, fn func(context.Context
 		}
 	}
 	defer finish()
-	return fn(bound)
+	err = fn(bound)
+	returned = true
+	return err
 }
 
 // acquire implements all the acquire methods.
@@ -163,7 +171,7 @@ func (c *Coordinator) route(ctx context.Context, r *request) error {
 	if r.try && c.recovering() {
 		return c.newLeaseState(r).abort(r, OutcomeNotApplied, c.unavailable(errNotGranting))
 	}
-	r.groups = r.view.claimsByGroup(r.keys)
+	r.groups = r.claimsByGroup()
 	for _, part := range r.groups {
 		if err := part.group.checkAccepting(); err != nil {
 			return c.newLeaseState(r).abort(r, OutcomeNotApplied, err)
@@ -184,7 +192,7 @@ func (c *Coordinator) waitContext(ctx context.Context, r *request) (context.Cont
 }
 
 func (c *Coordinator) acquireWithoutID(ctx context.Context, r *request) (*leaseState, error) {
-	if err := c.checkDeadlock(ctx, r); err != nil {
+	if err := r.checkSelfDeadlock(); err != nil {
 		return nil, err
 	}
 	s := c.newLeaseState(r)
@@ -216,11 +224,25 @@ func (c *Coordinator) acquireGroups(ctx context.Context, r *request, s *leaseSta
 
 func (c *Coordinator) acquireOnce(ctx context.Context, r *request, s *leaseState) callResult {
 	metadata := packMetadata(r.trace, r.metadata)
+	holding := r.enclosingLeases()
+	options := statemachine.Options{
+		Permits: uint32(r.permits), Capacity: uint32(r.capacity), MinHold: r.minHold, LockDelay: r.lockDelay, Nested: len(holding) > 0,
+	}
 	for i, part := range r.groups {
-		result := part.group.startCall(s, session.Request{
+		if i == 1 && !r.try {
+			holding = append(holding, s) // its earlier groups can be part of another caller's cycle
+		}
+		options.Holding = leaseRefs(holding)
+		cl := part.group.startCall(s, session.Request{
 			Claims: part.claims, Wait: !r.try, TTL: r.ttl, MaxHold: r.maxHold,
-			RequestID: r.id, Metadata: metadata, MaxWaiters: uint64(c.cfg.Limits.MaxWaiters),
-		}).wait(ctx)
+			RequestID: r.id, Metadata: metadata, MaxWaiters: uint64(c.cfg.Limits.MaxWaiters), Options: options,
+		})
+		var result callResult
+		if options.Nested {
+			result = cl.waitNested(ctx, holding)
+		} else {
+			result = cl.wait(ctx, nil)
+		}
 		if result.err != nil {
 			if i > 0 {
 				result.outcome = OutcomeUnknown // earlier groups are not released yet
@@ -240,9 +262,8 @@ type call struct {
 	group  *group
 	owner  *leaseState
 	claims []statemachine.Claim
-	// queued is nil unless the request is queued. It points to the holders at the
-	// time of queuing.
-	queued    atomic.Pointer[[]statemachine.Holder]
+	// queued is nil unless the request is queued.
+	queued    atomic.Pointer[session.Queued]
 	result    chan callResult // buffered, so the group goroutine never blocks
 	completed bool            // accessed only by the group goroutine
 }
@@ -273,9 +294,9 @@ func (cl *call) complete(result callResult) {
 	}
 }
 
-// wait returns the call's result. It cancels the call if ctx is done, the
-// view stops accepting requests, or the request loses its lease in another group.
-func (cl *call) wait(ctx context.Context) callResult {
+// wait returns the call's result. It cancels the call if ctx is done, abort delivers an error,
+// the view stops accepting requests, or the request loses its lease in another group.
+func (cl *call) wait(ctx context.Context, abort <-chan error) callResult {
 	var cause func() error
 	select {
 	case result := <-cl.result:
@@ -284,6 +305,8 @@ func (cl *call) wait(ctx context.Context) callResult {
 		cause = func() error { return cl.canceledError(ctx) }
 	case <-cl.group.view.accepting.Done():
 		cause = cl.group.view.err
+	case err := <-abort:
+		cause = func() error { return err }
 	case <-cl.owner.lossChan():
 		cause = cl.owner.err
 	}
@@ -321,8 +344,8 @@ func (cl *call) holders() []Holder {
 	if g := cl.group; g.route.Local() {
 		return holdersOf(g.c.host.Holders(g.id, cl.claims))
 	}
-	if holders := cl.queued.Load(); holders != nil {
-		return holdersOf(*holders)
+	if queued := cl.queued.Load(); queued != nil {
+		return holdersOf(queued.Holders)
 	}
 	return nil
 }

@@ -94,8 +94,8 @@ type Config struct {
 	Replicas int
 
 	// MaxTTL is the longest TTL that any process may request, up to 24 hours. A recovery
-	// waits about this long before it grants locks. The default is 10 minutes. If it is
-	// below DefaultTTL, also set TTL on all members and clients.
+	// waits about this long, plus up to a minute, before it grants locks. The default is
+	// 10 minutes. If it is below DefaultTTL, also set TTL on all members and clients.
 	MaxTTL time.Duration
 
 	// Epoch sets the high bits of every fencing token, from 0 to 1023. Raise it only
@@ -156,8 +156,9 @@ type Recovery struct {
 	Lost []NodeID
 
 	// Wait is how long the new cluster waits for old leases to expire before it grants locks.
-	// The default and minimum is 1.05 × the old cluster's MaxTTL, which allows for clock
-	// drift. If no member survives, Config.MaxTTL is used instead; set Wait if the old
+	// The default and minimum is 1.05 × (MaxTTL + min(MaxTTL, 1 minute)) of the old cluster,
+	// which allows for lock-delays and clock drift.
+	// If no member survives, Config.MaxTTL is used instead; set Wait if the old
 	// value was higher.
 	Wait time.Duration
 

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 )
 
 // leaseContext is a context that is canceled when its lease ends or its parent is
@@ -92,22 +91,6 @@ func (s *leaseState) detach(ctx context.Context) (context.Context, context.Cance
 		return context.WithDeadline(parent, deadline)
 	}
 	return parent, func() {}
-}
-
-// checkDeadlock fails if r would wait for a lease that ctx derives from.
-func (c *Coordinator) checkDeadlock(ctx context.Context, r *request) error {
-	if r.try {
-		return nil
-	}
-	for lc := enclosingLease(ctx); lc != nil; lc = enclosingLease(lc.parent) {
-		if lc.lease.c != c || lc.lease.err() != nil {
-			continue
-		}
-		if i := slices.IndexFunc(r.keys, lc.lease.hasKey); i >= 0 {
-			return r.error(OutcomeNotApplied, fmt.Errorf("%w: %q", ErrWouldDeadlock, truncate(r.keys[i])))
-		}
-	}
-	return nil
 }
 
 // checkContext fails if ctx is nil or already done.

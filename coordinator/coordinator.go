@@ -48,6 +48,7 @@ type Coordinator struct {
 	background    sync.WaitGroup
 
 	nextRef, nextRequest atomic.Uint64
+	watches              atomic.Int64
 
 	mu       sync.Mutex
 	requests map[*leaseState]struct{} // requests that may exist in a group

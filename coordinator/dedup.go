@@ -36,7 +36,7 @@ func (e *dedupEntry) held() bool { return isClosed(e.done) && e.err == nil && e.
 // acquire joins the request with r's ID, or starts one. If an earlier request
 // with that ID is being canceled or released, it waits for that to finish.
 func (t *dedupTable) acquire(ctx context.Context, r *request) (*leaseState, error) {
-	deadlock := t.c.checkDeadlock(ctx, r)
+	deadlock := r.checkSelfDeadlock()
 	for {
 		e, retry, err := t.join(r, deadlock)
 		if err != nil {
@@ -84,7 +84,7 @@ func (t *dedupTable) join(r *request, deadlock error) (e *dedupEntry, retry <-ch
 		}
 		return nil, e.lease.finishedChan(), nil
 	case !e.request.matches(r):
-		return nil, nil, r.error(OutcomeNotApplied, fmt.Errorf("%w: request ID %q is in use with different keys, TTL or max hold", ErrInvalid, r.id))
+		return nil, nil, r.error(OutcomeNotApplied, fmt.Errorf("%w: request ID %q is in use with different keys or options", ErrInvalid, r.id))
 	case done || r.try == e.request.try:
 	case r.try:
 		locked := &LockedError{}

@@ -15,8 +15,8 @@ import (
 
 // Causes of failed operations. Test for them with [errors.Is].
 var (
-	// ErrLocked is returned by TryAcquire and TryAcquireAll when a key has a holder
-	// or an earlier waiter. The error is also a *LockedError.
+	// ErrLocked is returned by TryAcquire and TryAcquireAll when a key has a conflicting
+	// holder or an earlier waiter. The error is also a *LockedError.
 	ErrLocked = errors.New("key is locked")
 
 	// ErrQueueFull means that Limits.MaxWaiters, Limits.MaxRequests or one of the
@@ -34,9 +34,30 @@ var (
 	// also wraps the cause. The call may be retried.
 	ErrUnavailable = errors.New("unavailable")
 
-	// ErrWouldDeadlock means that the call's context derives from a held lease on
-	// one of the requested keys, so the caller would wait for itself.
-	ErrWouldDeadlock = errors.New("deadlock: key already held by caller")
+	// ErrWouldDeadlock means that the call would wait forever for a lease that its own
+	// context derives from, directly or through other callers. The error is also a
+	// *DeadlockError. The caller still holds that lease, and must release it before retrying.
+	//
+	// A direct conflict, such as upgrading a shared lease, fails immediately. A cycle is
+	// detected about one second after it forms, and only one of its calls fails. Detection
+	// requires every nested acquire in the cycle to use a context from Do, Lease.Context or
+	// Lease.Bind.
+	ErrWouldDeadlock = errors.New("deadlock")
+
+	// ErrModeMismatch means that a semaphore request met a lock on the same key or the reverse,
+	// or that two requests have different capacities. The message names both.
+	ErrModeMismatch = errors.New("mode mismatch")
+
+	// ErrRevoked means that Coordinator.Revoke ended the lease or the waiting request. The
+	// error is also a *RevokedError.
+	ErrRevoked = errors.New("revoked")
+
+	// ErrNotFound is returned by Revoke if no lease or waiter has the given key and token.
+	ErrNotFound = errors.New("not found")
+
+	// ErrUpgradeRequired means that a feature is unavailable until all members have been
+	// upgraded; see ClusterInfo.MachineVersion.
+	ErrUpgradeRequired error = catalog.ErrUpgradeRequired
 
 	// ErrTokensExhausted means that the key's group has issued the last fencing
 	// token of its epoch. The condition is permanent; see Config.Epoch.
@@ -119,8 +140,8 @@ func (e *Error) Unwrap() error { return e.Err }
 
 // LockedError provides the details of [ErrLocked].
 type LockedError struct {
-	// Holders lists the conflicting leases. It is empty if the keys are free but
-	// reserved by an earlier waiter.
+	// Holders lists the oldest lease on each key, which may have ended; see Holder.Delay. It
+	// is empty if the keys are free but reserved by an earlier waiter.
 	Holders []Holder
 }
 
@@ -230,6 +251,13 @@ func rejectionError(e session.Rejected) error {
 			ErrQueueFull, statemachine.MaxClientTTLs)
 	case statemachine.RejectedNoSession:
 		return fmt.Errorf("%w: group has reached the members' ClientLimits.MaxSessions", ErrQueueFull)
+	case statemachine.RejectedMismatch:
+		if m := e.Mismatch; m != nil {
+			return fmt.Errorf("%w: key %q is in use as %v, but was requested as %v: use the same mode and capacity, or another key",
+				ErrModeMismatch, truncate(m.Key), accessOf(m.InUse), accessOf(m.Requested))
+		}
+	case statemachine.RejectedVersion:
+		return backend.ErrOldGroup
 	case statemachine.RejectedExhausted:
 		return fmt.Errorf("%w: raise Config.Epoch with Config.Recover", ErrTokensExhausted)
 	}

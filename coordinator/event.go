@@ -174,12 +174,13 @@ const (
 	ResultTimeout                          // the deadline or wait timeout passed while queued
 	ResultCanceled                         // the context was canceled while queued
 	ResultUnavailable                      // ErrUnavailable
-	ResultLost                             // ErrLeaseLost
+	ResultLost                             // ErrLeaseLost or ErrRevoked
+	ResultDeadlock                         // ErrWouldDeadlock
 	ResultClosed                           // ErrClosed
 )
 
 func (r AcquireResult) String() string {
-	return enumName(r, "other", "acquired", "locked", "queue_full", "node_full", "timeout", "canceled", "unavailable", "lost", "closed")
+	return enumName(r, "other", "acquired", "locked", "queue_full", "node_full", "timeout", "canceled", "unavailable", "lost", "deadlock", "closed")
 }
 
 // resultOf classifies err by its most specific cause.
@@ -195,7 +196,9 @@ func resultOf(err error) AcquireResult {
 		return ResultQueueFull
 	case errors.Is(err, ErrClosed):
 		return ResultClosed
-	case errors.Is(err, ErrLeaseLost):
+	case errors.Is(err, ErrWouldDeadlock):
+		return ResultDeadlock
+	case errors.Is(err, ErrLeaseLost), errors.Is(err, ErrRevoked):
 		return ResultLost
 	case errors.Is(err, ErrUnavailable):
 		return ResultUnavailable
@@ -216,13 +219,14 @@ const (
 	LossRenewalTimeout                   // no renewal succeeded within 0.9 × TTL
 	LossMaxHold                          // the WithMaxHold limit was reached
 	LossExpired                          // the group expired the lease
+	LossRevoked                          // Coordinator.Revoke was called
 	LossClusterChanged                   // the client moved to a recovered cluster
 	LossStopped                          // the Coordinator had a fatal error; see Status.Err
 	LossClosed                           // the Coordinator was closed
 )
 
 func (r LossReason) String() string {
-	return enumName(r, "unknown", "renewal_timeout", "max_hold", "expired", "cluster_changed", "stopped", "closed")
+	return enumName(r, "unknown", "renewal_timeout", "max_hold", "expired", "revoked", "cluster_changed", "stopped", "closed")
 }
 
 // description returns the error text for a loss detected by the session.

@@ -203,8 +203,18 @@ func (g *group) step(in input, now clock.Instant) {
 	in(g.session, now)
 	effects := g.session.Effects()
 	for _, e := range effects {
-		if e, ok := e.(session.Lost); ok && g.leases[e.Ref] != nil {
-			g.leases[e.Ref].owner.lose(g.leases[e.Ref], lossReasonOf(e.Reason))
+		switch e := e.(type) {
+		case session.Lost:
+			if p := g.leases[e.Ref]; p != nil {
+				p.owner.lose(p, lossReasonOf(e.Reason), nil)
+			}
+		case session.Revoked:
+			cause := &RevokedError{e.By, e.Reason}
+			if p := g.leases[e.Ref]; p != nil {
+				p.owner.lose(p, LossRevoked, cause)
+			} else if cl := g.calls[e.Ref]; cl != nil {
+				cl.complete(callResult{OutcomeNotApplied, cause})
+			}
 		}
 	}
 	if id := uint64(g.session.ID()); id != g.sessionID.Load() {
@@ -230,13 +240,17 @@ func (g *group) handleEffect(e session.Effect, now clock.Instant) {
 			if g.c.events.enabled() {
 				cl.owner.emitQueued(holdersOf(e.Holders), now)
 			}
-			cl.queued.Store(&e.Holders)
+			cl.queued.Store(&e)
 		}
 	case session.Rejected:
 		if cl := g.calls[e.Ref]; cl != nil {
 			g.c.counters.countRejection(e.Reason)
 			g.finished(e.Ref) // first, so that the caller's next request fits in MaxRequests
 			cl.complete(callResult{OutcomeNotApplied, rejectionError(e)})
+		}
+	case session.Contended:
+		if p := g.leases[e.Ref]; p != nil {
+			p.owner.markContended(p)
 		}
 	case session.Requeued:
 		g.c.counters.requeues.Add(1)
@@ -295,7 +309,7 @@ func (g *group) granted(e session.Granted, now clock.Instant) {
 	if cl == nil {
 		return
 	}
-	p := &groupLease{group: g, owner: cl.owner, ref: e.Ref, token: e.Token, maxHoldEnd: e.MaxHoldEnd}
+	p := &groupLease{group: g, owner: cl.owner, ref: e.Ref, id: e.Lease, token: e.Token, maxHoldEnd: e.MaxHoldEnd}
 	delete(g.calls, e.Ref)
 	g.leases[e.Ref] = p
 	cl.owner.addPart(cl, p)

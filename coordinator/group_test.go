@@ -121,7 +121,7 @@ func TestLeaseState_UndeliveredSetIsReleasedOnLoss(t *testing.T) {
 		s := c.newLeaseState(r)
 		require.NoError(t, c.acquireGroups(t.Context(), r, s))
 
-		s.lose(s.parts[0], LossExpired)
+		s.lose(s.parts[0], LossExpired, nil)
 		require.ErrorIs(t, s.deliver(), ErrLeaseLost)
 		_, err = c.TryAcquireAll(t.Context(), r.keys)
 		require.NoError(t, err)
@@ -215,11 +215,11 @@ func TestLeaseState_RestartIgnoresEarlierAttempt(t *testing.T) {
 		lost := &groupLease{group: first.group, owner: s}
 		s.addPart(first, lost)
 		second := c.view().groups[1].startCall(s, session.Request{})
-		s.lose(lost, LossRenewalTimeout)
+		s.lose(lost, LossRenewalTimeout, nil)
 		require.True(t, s.restart())
 
 		s.addPart(second, &groupLease{group: second.group, owner: s})
-		s.lose(lost, LossExpired)
+		s.lose(lost, LossExpired, nil)
 		require.Empty(t, s.parts)
 		require.NoError(t, s.err())
 		require.False(t, s.restart())
@@ -231,10 +231,10 @@ func TestLeaseState_RestartReleasesOtherParts(t *testing.T) {
 		r, err := c.newRequest("AcquireAll", []string{key1, key2}, false, nil)
 		require.NoError(t, err)
 		s := c.newLeaseState(r)
-		for _, part := range c.view().claimsByGroup(r.keys) {
+		for _, part := range r.claimsByGroup() {
 			require.NoError(t, part.group.startCall(s, session.Request{Claims: part.claims, TTL: r.ttl}).wait(t.Context()).err)
 		}
-		s.lose(s.parts[0], LossExpired)
+		s.lose(s.parts[0], LossExpired, nil)
 		require.True(t, s.restart())
 		_, err = c.TryAcquire(t.Context(), key2)
 		require.NoError(t, err)

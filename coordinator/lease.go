@@ -31,7 +31,7 @@ func (s State) String() string {
 	return enumName(s, "lost", "active", "at_risk", "releasing", "released", "requested", "queued", "failed")
 }
 
-// A Lease is an exclusive lock on one key. The Coordinator renews it in the
+// A Lease is a lock on one key. The Coordinator renews it in the
 // background until it is released or lost.
 //
 // A process can pause between checking a lease and acting on it, so a lease alone
@@ -91,6 +91,7 @@ func (l *Lease) Key() string {
 
 // Token returns the fencing token, which is greater than the token of every
 // earlier lease on the key. It does not change when the lease is renewed or ends.
+// Only the token of an exclusive lease can fence writes.
 func (l *Lease) Token() token.Token {
 	tok, _ := l.state().token(l.Key())
 	return tok
@@ -116,6 +117,12 @@ func (l *Lease) Done() <-chan struct{} { return l.state().doneChan() }
 // AtRisk returns a channel that is closed when a renewal first fails or the lease
 // ends. It stays closed if renewal recovers; State reports the current condition.
 func (l *Lease) AtRisk() <-chan struct{} { return l.state().atRiskChan() }
+
+// Contended returns a channel that is closed once another request is waiting for the key,
+// including one that was already waiting at the grant. The holder can use it to release the
+// lease early. The channel stays closed if that request is canceled. TryAcquire does not
+// close it, and neither does the end of the lease.
+func (l *Lease) Contended() <-chan struct{} { return l.state().contendedChan() }
 
 // Err returns nil while the lease is held. Afterwards it returns [ErrReleased] or
 // an error that wraps [ErrLeaseLost].
@@ -175,7 +182,7 @@ func (l *Lease) stopLeakCheck() {
 	}
 }
 
-// A LeaseSet is an exclusive lock on several keys. Its methods behave like those
+// A LeaseSet is a lock on several keys. Its methods behave like those
 // of [Lease].
 //
 // If any key is lost, the whole set is lost. Keys in other groups stay locked so
@@ -222,6 +229,10 @@ func (s *LeaseSet) Done() <-chan struct{} { return s.lease().Done() }
 // AtRisk returns a channel that is closed when a renewal first fails in any group,
 // or when Done is closed.
 func (s *LeaseSet) AtRisk() <-chan struct{} { return s.lease().AtRisk() }
+
+// Contended returns a channel that is closed once another request is waiting for any of the
+// keys. See [Lease.Contended].
+func (s *LeaseSet) Contended() <-chan struct{} { return s.lease().Contended() }
 
 // Err returns nil while all keys are held. See [Lease.Err].
 func (s *LeaseSet) Err() error { return s.lease().Err() }

@@ -12,6 +12,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/session"
 	"github.com/palisade-go/palisade/coordinator/internal/session/keepalive"
+	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -26,25 +27,28 @@ type leaseState struct {
 	view   *clusterView
 	keys   []string // sorted
 	ttl    time.Duration
+	modes  *acquireOptions // nil if all keys are exclusive, to save memory
 	values context.Context // the caller's context, used only for its values
 
-	mu       sync.Mutex
-	done     signal        // the lease has ended
-	atRisk   signal        // a renewal has failed, or the lease has ended
-	finished signal        // every group has removed the request
-	ctx      *leaseContext // created on first use
-	call     *call         // the latest call, until the lease is active
-	parts    []*groupLease
-	endErr   error         // nil until the lease ends
-	events   *eventState   // nil if there are no observers
-	since    clock.Instant // time of the latest step: request, activation or end
+	mu        sync.Mutex
+	done      signal        // the lease has ended
+	atRisk    signal        // a renewal has failed, or the lease has ended
+	contended signal        // a key has had a waiter
+	finished  signal        // every group has removed the request
+	ctx       *leaseContext // created on first use
+	call      *call         // the latest call, until the lease is active
+	parts     []*groupLease
+	endErr    error         // nil until the lease ends
+	events    *eventState   // nil if there are no observers
+	since     clock.Instant // time of the latest step: request, activation or end
 
-	unfinished int32 // number of groups that may still have the request
-	active     bool  // all groups have granted the request
-	delivered  bool  // a caller has the lease and is responsible for releasing it
-	releasing  bool  // a release has been submitted for every part
-	retryable  bool  // a part was lost before activation, and not to its max hold
-	hasID      bool  // immutable
+	unfinished  int32 // number of groups that may still have the request
+	active      bool  // all groups have granted the request
+	delivered   bool  // a caller has the lease and is responsible for releasing it
+	releasing   bool  // a release has been submitted for every part
+	retryable   bool  // a part was lost before activation, and not by max hold or revocation
+	interrupted bool  // the function passed to Do did not return
+	hasID       bool  // immutable
 }
 
 // groupLease is the part of a lease that one group granted. It is immutable.
@@ -52,6 +56,7 @@ type groupLease struct {
 	group      *group
 	owner      *leaseState
 	ref        session.Ref
+	id         statemachine.LeaseID
 	token      token.Token
 	maxHoldEnd clock.Instant // 0 if unlimited
 }
@@ -66,7 +71,11 @@ func (p *groupLease) deadline() (clock.Instant, LossReason) {
 }
 
 func (c *Coordinator) newLeaseState(r *request) *leaseState {
-	return &leaseState{c: c, view: r.view, keys: r.keys, ttl: r.ttl, values: r.values, hasID: r.hasID, since: r.began, events: c.newEventState(r)}
+	s := &leaseState{c: c, view: r.view, keys: r.keys, ttl: r.ttl, values: r.values, hasID: r.hasID, since: r.began, events: c.newEventState(r)}
+	if r.shared || r.hasPermits || len(r.sharedKeys) > 0 {
+		s.modes = &r.acquireOptions
+	}
+	return s
 }
 
 func (s *leaseState) error(op string, outcome Outcome, err error) error {
@@ -93,9 +102,10 @@ func (s *leaseState) token(key string) (token.Token, bool) {
 	return 0, false
 }
 
-func (s *leaseState) doneChan() <-chan struct{}     { return s.channel(&s.done) }
-func (s *leaseState) atRiskChan() <-chan struct{}   { return s.channel(&s.atRisk) }
-func (s *leaseState) finishedChan() <-chan struct{} { return s.channel(&s.finished) }
+func (s *leaseState) doneChan() <-chan struct{}      { return s.channel(&s.done) }
+func (s *leaseState) atRiskChan() <-chan struct{}    { return s.channel(&s.atRisk) }
+func (s *leaseState) contendedChan() <-chan struct{} { return s.channel(&s.contended) }
+func (s *leaseState) finishedChan() <-chan struct{}  { return s.channel(&s.finished) }
 
 func (s *leaseState) channel(sig *signal) <-chan struct{} {
 	s.mu.Lock()
@@ -183,7 +193,7 @@ func (s *leaseState) restart() bool {
 	}
 	s.releasePartsLocked()
 	s.parts, s.call, s.endErr, s.retryable = nil, nil, nil, false
-	s.done, s.atRisk = signal{}, signal{}
+	s.done, s.atRisk, s.contended = signal{}, signal{}, signal{}
 	return true
 }
 
@@ -232,7 +242,7 @@ func (s *leaseState) errLocked(now clock.Instant) error {
 		if deadline, reason := p.deadline(); now >= deadline {
 			// A late renewal must not revive the part in the session.
 			p.group.inputs.put(func(sess *session.Session, now clock.Instant) { sess.MarkLost(p.ref, now) })
-			s.loseLocked(reason, now)
+			s.loseLocked(reason, nil, now)
 		}
 	}
 	return s.endErr
@@ -323,25 +333,43 @@ func (s *leaseState) markAtRisk() {
 	s.atRisk.fire()
 }
 
-// lose ends the lease because one of its parts was lost.
-func (s *leaseState) lose(p *groupLease, reason LossReason) {
+func (s *leaseState) markContended(p *groupLease) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if slices.Contains(s.parts, p) { // restart may have dropped it
-		s.loseLocked(reason, s.c.now())
+		s.contended.fire()
 	}
 }
 
-func (s *leaseState) loseLocked(reason LossReason, now clock.Instant) {
+func (s *leaseState) markInterrupted() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.interrupted = true
+}
+
+// lose ends the lease because one of its parts was lost. cause may be nil.
+func (s *leaseState) lose(p *groupLease, reason LossReason, cause error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if slices.Contains(s.parts, p) { // restart may have dropped it
+		s.loseLocked(reason, cause, s.c.now())
+	}
+}
+
+func (s *leaseState) loseLocked(reason LossReason, cause error, now clock.Instant) {
 	if s.endErr == nil {
-		if s.retryable = !s.active && reason != LossMaxHold; !s.retryable {
+		if s.retryable = !s.active && reason != LossMaxHold && reason != LossRevoked; !s.retryable {
 			s.c.counters.losses[reason].Add(1)
 		}
-		s.endLocked(fmt.Errorf("%w: %s", ErrLeaseLost, reason.description()), reason, now)
+		if cause == nil {
+			cause = errors.New(reason.description())
+		}
+		s.endLocked(fmt.Errorf("%w: %w", ErrLeaseLost, cause), reason, now)
 	}
 	// The other parts of a delivered set stay locked until the holder releases
-	// them. A request that is not active yet is released by restart or abort.
-	if s.active && (len(s.parts) == 1 || !s.delivered) {
+	// them. So does a revoked part, because the holder may rely on an earlier result of
+	// Remaining. A request that is not active yet is released by restart or abort.
+	if s.active && (len(s.parts) == 1 && reason != LossRevoked || !s.delivered) {
 		s.releaseLocked(now)
 	}
 }
@@ -428,8 +456,14 @@ func (s *leaseState) releaseLocked(now clock.Instant) {
 }
 
 func (s *leaseState) releasePartsLocked() {
+	end := (*session.Session).Release
+	if !s.delivered {
+		end = (*session.Session).Cancel
+	} else if s.endErr != ErrReleased || s.interrupted {
+		end = (*session.Session).Abandon
+	}
 	for _, p := range s.parts {
-		p.group.inputs.put(func(sess *session.Session, now clock.Instant) { sess.Release(p.ref, now) })
+		p.group.inputs.put(func(sess *session.Session, now clock.Instant) { end(sess, p.ref, now) })
 	}
 }
 
@@ -438,6 +472,9 @@ func (s *leaseState) groupFinished() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.unfinished--
+	if s.unfinished == 0 && s.active && len(s.parts) == 1 && s.endErr != nil {
+		s.releasing = true // the group has ended a revoked lease, so Release is not needed
+	}
 	s.maybeFinishLocked()
 }
 

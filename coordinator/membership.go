@@ -28,7 +28,8 @@ var (
 	// Status.MemberErr, it means that this node has not been added or must be replaced.
 	ErrNotMember error = catalog.ErrNotMember
 
-	// ErrPermissionDenied means that a client without an admin certificate requested a change.
+	// ErrPermissionDenied means that a client without an admin certificate requested a change
+	// or a revocation.
 	ErrPermissionDenied error = catalog.ErrPermissionDenied
 
 	// ErrRemoved means that this member was removed or replaced. A running process keeps its
@@ -90,18 +91,22 @@ func (c *Coordinator) changeMembership(ctx context.Context, op string, ch catalo
 		return &Error{op, "", OutcomeNotApplied, err}
 	}
 	ch.ID, ch.By = rand.Uint64(), processOf(c.process).String()
-	// A change that was meant for one cluster is not repeated in its successor.
-	v := c.view()
+	return c.view().admin(ctx, op, "", forever, backend.AdminRequest{Change: ch})
+}
+
+// admin commits a change. A change that was meant for one cluster is not repeated in its
+// successor.
+func (v *clusterView) admin(ctx context.Context, op, key string, timeout time.Duration, r backend.AdminRequest) error {
 	var result backend.AdminResult
-	err := v.read(ctx, forever, func(ctx context.Context) (err error) {
-		result, err = v.router.Admin(ctx, backend.AdminRequest{Change: ch})
+	err := v.read(ctx, timeout, func(ctx context.Context) (err error) {
+		result, err = v.router.Admin(ctx, r)
 		return err
 	})
 	switch {
 	case err != nil:
-		return &Error{op, "", OutcomeUnknown, err}
+		return &Error{op, key, OutcomeUnknown, err}
 	case result.Refused != nil:
-		return &Error{op, "", OutcomeNotApplied, result.Refused}
+		return &Error{op, key, OutcomeNotApplied, result.Refused}
 	}
 	return nil
 }

@@ -3,11 +3,14 @@ package coordinator
 import (
 	"cmp"
 	"context"
+	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -22,11 +25,101 @@ type acquireOptions struct {
 	metadata    string
 	id          string
 
-	hasWaitTimeout, hasMaxHold, hasID bool
+	minHold, lockDelay time.Duration
+	permits, capacity  int
+	sharedKeys         []string
+
+	shared, hasPermits, hasMinHold, hasLockDelay bool
+	hasWaitTimeout, hasMaxHold, hasID            bool
+}
+
+// Mode determines which leases can hold a key at the same time.
+type Mode uint8
+
+// The lock modes.
+const (
+	ModeExclusive Mode = iota // one holder; the default
+	ModeShared                // see WithShared
+	ModeSemaphore             // see WithPermits
+)
+
+func (m Mode) String() string { return enumName(m, "exclusive", "shared", "semaphore") }
+
+// Access describes how a request uses a key.
+type Access struct {
+	Mode              Mode
+	Permits, Capacity int // 0 unless Mode is ModeSemaphore
+}
+
+// String returns a description such as "shared" or "semaphore (2 of 5 permits)".
+func (a Access) String() string {
+	if a.Mode == ModeSemaphore {
+		return fmt.Sprintf("%v (%d of %d permits)", a.Mode, a.Permits, a.Capacity)
+	}
+	return a.Mode.String()
+}
+
+func accessOf(a statemachine.Access) Access {
+	return Access{Mode(a.Mode - statemachine.Exclusive), int(a.Permits), int(a.Capacity)}
+}
+
+// WithShared requests a read lock on every key. A key can have many shared holders or one
+// exclusive holder. Requests are granted in FIFO order, so a reader waits behind an earlier
+// writer, and writers do not starve.
+//
+// Each reader has its own token. Use it with a guard's Read method, and never for a write.
+// A shared lease cannot be upgraded: release it, then acquire the key exclusively.
+func WithShared() AcquireOption { return func(o *acquireOptions) { o.shared = true } }
+
+// WithSharedKeys is like [WithShared] for some keys of a multi-key request. The other keys
+// are locked exclusively. Each of keys must be part of the request.
+func WithSharedKeys(keys ...string) AcquireOption {
+	keys = slices.Clone(keys)
+	return func(o *acquireOptions) { o.sharedKeys = append(o.sharedKeys, keys...) }
+}
+
+// WithPermits treats each key as a semaphore with the given capacity, and requests n of its
+// permits, where 1 ≤ n ≤ capacity < 2³¹. Requests are granted in FIFO order, so small
+// requests cannot starve a large one. It cannot be combined with [WithShared].
+//
+// While a key is in use, all requests for it must have the same capacity. Other requests,
+// including exclusive and shared ones, fail with [ErrModeMismatch].
+//
+// A semaphore's tokens are not write fences. Its holders have different tokens, so a guard
+// would reject all but the newest.
+func WithPermits(n, capacity int) AcquireOption {
+	return func(o *acquireOptions) { o.permits, o.capacity, o.hasPermits = n, capacity, true }
+}
+
+// WithMinHold keeps the key locked until at least d after the grant, even if the lease is
+// released or its process stops. Release does not wait for that. Use it with TryAcquire so
+// that only one of several schedulers runs a short job.
+//
+// d must be positive, at most 24 hours, and no longer than any max hold. The group waits
+// 1.05 × d to allow for clock drift. Each restart of the members can add their downtime, plus
+// 1.05 × d or about one minute, whichever is less. [Config.Recover] discards minimum holds.
+//
+// A shared lease keeps out only writers, and a semaphore lease keeps only its own permits.
+// If the keys are in several groups, each group measures d from its own grant.
+func WithMinHold(d time.Duration) AcquireOption {
+	return func(o *acquireOptions) { o.minHold, o.hasMinHold = d, true }
+}
+
+// WithLockDelay keeps the key locked for at least d after the lease ends uncleanly, like the
+// lock-delay of Chubby and Consul. It gives the holder's pending requests time to finish at a
+// resource that cannot check fencing tokens.
+//
+// An end is unclean if the lease is lost for any reason, including revocation and Close, or
+// if the function passed to Do panics. Releasing a held lease causes no delay.
+//
+// d must be positive, and at most 1 minute or Config.MaxTTL, whichever is less. Clock drift,
+// restarts and lock modes affect it as they do [WithMinHold].
+func WithLockDelay(d time.Duration) AcquireOption {
+	return func(o *acquireOptions) { o.lockDelay, o.hasLockDelay = d, true }
 }
 
 // WithTTL sets how long the lease survives without a renewal, from
-// 4 × Config.ElectionTimeout to 24 hours. The default is Config.TTL or
+// 4 × Config.ElectionTimeout to Config.MaxTTL. The default is Config.TTL or
 // ClientConfig.TTL.
 //
 // The Coordinator renews the lease about every d/4. A short TTL frees a crashed
@@ -62,7 +155,8 @@ func WithMetadata(s string) AcquireOption { return func(o *acquireOptions) { o.m
 //
 // If a request with the same ID is waiting or held, the call joins it: all
 // callers receive the same lease, and one Release ends it for all of them. The
-// keys, TTL and max hold must match, or the call fails with [ErrInvalid].
+// keys and all options except metadata and the wait timeout must match, or the call
+// fails with [ErrInvalid].
 //
 // Release a lost [LeaseSet] before reusing its ID; until then the call may fail
 // with [ErrLeaseLost].
@@ -135,19 +229,68 @@ func (c *Coordinator) validate(r *request, p problems) error {
 	if r.hasID {
 		p.checkLen("request ID", r.id, statemachine.MaxRequestIDBytes)
 	}
+	r.validateMode(&p)
+	switch {
+	case r.hasMinHold && (r.minHold <= 0 || r.minHold > statemachine.MaxMinHold):
+		p.addf("minimum hold is %v: must be positive and at most %v", r.minHold, statemachine.MaxMinHold)
+	case r.hasMinHold && r.hasMaxHold && r.minHold > r.maxHold:
+		p.addf("minimum hold is %v: must not exceed the max hold of %v", r.minHold, r.maxHold)
+	}
+	if limit := catalog.MaxLockDelay(maxTTL); r.hasLockDelay && (r.lockDelay <= 0 || r.lockDelay > limit) {
+		p.addf("lock-delay is %v: must be positive and at most %v (the lesser of 1m and Config.MaxTTL)", r.lockDelay, limit)
+	}
 	return p.err(r.op, r.keys...)
 }
 
-// claimsByGroup partitions keys by group, in ascending group order. All processes
+func (r *request) validateMode(p *problems) {
+	switch {
+	case r.hasPermits && (r.shared || len(r.sharedKeys) > 0):
+		p.addf("WithPermits cannot be combined with WithShared or WithSharedKeys")
+	case r.shared && len(r.sharedKeys) > 0:
+		p.addf("WithShared cannot be combined with WithSharedKeys")
+	}
+	switch {
+	case !r.hasPermits:
+	case r.capacity < 1 || r.capacity > math.MaxInt32:
+		p.addf("capacity is %d: must be 1 to %d", r.capacity, math.MaxInt32)
+	case r.permits < 1 || r.permits > r.capacity:
+		p.addf("request has %d permits: must be 1 to the capacity of %d", r.permits, r.capacity)
+	}
+	for _, key := range r.sharedKeys {
+		if _, found := slices.BinarySearch(r.keys, key); !found {
+			p.addf("shared key %q is not part of the request: add it to the keys", truncate(key))
+			return
+		}
+	}
+}
+
+// access returns how the request uses one of its keys.
+func (o *acquireOptions) access(key string) Access {
+	switch {
+	case o == nil:
+	case o.hasPermits:
+		return Access{ModeSemaphore, o.permits, o.capacity}
+	case o.shared || slices.Contains(o.sharedKeys, key):
+		return Access{Mode: ModeShared}
+	}
+	return Access{}
+}
+
+func (r *request) claim(key string) statemachine.Claim {
+	return statemachine.Claim{Key: key, Mode: statemachine.Exclusive + statemachine.Mode(r.access(key).Mode)}
+}
+
+// claimsByGroup partitions the keys by group, in ascending group order. All processes
 // acquire in this order, which prevents deadlock.
-func (v *clusterView) claimsByGroup(keys []string) []groupClaims {
+func (r *request) claimsByGroup() []groupClaims {
+	v, keys := r.view, r.keys
 	if len(keys) == 1 {
-		return []groupClaims{{v.groupOf(keys[0]), []statemachine.Claim{{Key: keys[0], Mode: statemachine.Exclusive}}}}
+		return []groupClaims{{v.groupOf(keys[0]), []statemachine.Claim{r.claim(keys[0])}}}
 	}
 	buckets := make([][]statemachine.Claim, len(v.groups))
 	for _, key := range keys {
 		i := v.groupOf(key).id - 1
-		buckets[i] = append(buckets[i], statemachine.Claim{Key: key, Mode: statemachine.Exclusive})
+		buckets[i] = append(buckets[i], r.claim(key))
 	}
 	var parts []groupClaims
 	for i, claims := range buckets {
@@ -160,7 +303,9 @@ func (v *clusterView) claimsByGroup(keys []string) []groupClaims {
 
 // matches reports whether two requests with the same ID may share a lease.
 func (r *request) matches(other *request) bool {
-	return slices.Equal(r.keys, other.keys) && r.ttl == other.ttl && r.maxHold == other.maxHold
+	return slices.Equal(r.keys, other.keys) && r.ttl == other.ttl && r.maxHold == other.maxHold &&
+		r.minHold == other.minHold && r.lockDelay == other.lockDelay &&
+		!slices.ContainsFunc(r.keys, func(key string) bool { return r.access(key) != other.access(key) })
 }
 
 func (r *request) error(outcome Outcome, err error) error {

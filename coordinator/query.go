@@ -6,7 +6,10 @@ import (
 	"fmt"
 	"iter"
 	"math"
+	"slices"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/statemachine"
@@ -22,18 +25,12 @@ type Process struct {
 
 // String returns a description such as "node 2" or "client billing/pod-7".
 func (p Process) String() string {
-	switch {
-	case p.Client == "":
-		return fmt.Sprintf("node %d", p.Node)
-	case p.Instance == "":
-		return "client " + p.Client
-	}
-	return "client " + p.Client + "/" + p.Instance
+	return statemachine.Process{Node: statemachine.NodeID(p.Node), Client: p.Client, Instance: p.Instance}.String()
 }
 
 func processOf(p statemachine.Process) Process { return Process{NodeID(p.Node), p.Client, p.Instance} }
 
-// Holder describes the lease on a key.
+// Holder describes a lease on a key.
 type Holder struct {
 	Key string
 	Process
@@ -44,20 +41,51 @@ type Holder struct {
 	RequestID string
 	Metadata  string
 	// Trace is the value returned by the holder's TracePropagator, if any.
-	Trace string
+	Trace  string
+	Access Access
+	// Revoked reports that the lease was revoked but has not ended yet.
+	Revoked bool
+	// Delay is nonzero if the lease has ended but still keeps the key locked.
+	Delay Delay
 }
+
+// Delay is the reason that a key stays locked after its lease has ended.
+type Delay uint8
+
+// The delays.
+const (
+	DelayNone      Delay = iota
+	DelayMinHold         // see WithMinHold
+	DelayLockDelay       // see WithLockDelay
+)
+
+func (d Delay) String() string { return enumName(d, "none", "minimum hold", "lock-delay") }
 
 // String describes the holder in one line. It omits Metadata, which may be
 // private.
 func (h Holder) String() string {
-	return fmt.Sprintf("%q is held by %v with token %s since about %s", h.Key, h.Process, h.Token, h.Since.UTC().Format(time.RFC3339))
+	if h.Delay != DelayNone {
+		return fmt.Sprintf("%q is in the %v of an ended lease of %v with token %s", h.Key, h.Delay, h.Process, h.Token)
+	}
+	mode := ""
+	if h.Access.Mode != ModeExclusive {
+		mode = fmt.Sprintf(" as %v", h.Access)
+	}
+	return fmt.Sprintf("%q is held%s by %v with token %s since about %s", h.Key, mode, h.Process, h.Token, h.Since.UTC().Format(time.RFC3339))
 }
 
 func holderOf(h statemachine.Holder) Holder {
 	trace, metadata := unpackMetadata(h.Metadata)
+	delay := DelayNone
+	switch h.Delay {
+	case statemachine.TimerMinHold:
+		delay = DelayMinHold
+	case statemachine.TimerLockDelay:
+		delay = DelayLockDelay
+	}
 	return Holder{
 		Key: h.Key, Process: processOf(h.Process), Token: h.Token, Since: time.Unix(0, h.Since),
-		RequestID: h.RequestID, Metadata: metadata, Trace: trace,
+		RequestID: h.RequestID, Metadata: metadata, Trace: trace, Access: accessOf(h.Access), Revoked: h.Revoked, Delay: delay,
 	}
 }
 
@@ -74,17 +102,44 @@ type Waiter struct {
 	Since     time.Time // on the waiter's wall clock; for display only
 	RequestID string
 	Metadata  string
+	Token     token.Token // the token that the request will have when granted
+	Access    Access
+}
+
+// HolderSet describes the leases that keep a key locked. It lists the oldest 4,096.
+type HolderSet struct {
+	// Holder is the first element of Holders, or nil if there is none.
+	Holder *Holder
+	// Holders lists the current leases in token order. An exclusive lock has at most one.
+	Holders []Holder
+	// Delayed lists the ended leases whose minimum hold or lock-delay has not elapsed.
+	Delayed []Holder
+	// Unlisted is the number of leases omitted from the two lists.
+	Unlisted int
+}
+
+func holderSetOf(k backend.Key) HolderSet {
+	set := HolderSet{Unlisted: k.Unlisted}
+	for _, h := range k.Holders {
+		if h.Delay == 0 {
+			set.Holders = append(set.Holders, holderOf(h))
+			set.Holder = &set.Holders[0]
+		} else {
+			set.Delayed = append(set.Delayed, holderOf(h))
+		}
+	}
+	return set
 }
 
 // KeyInfo is the result of [Coordinator.Inspect].
 type KeyInfo struct {
-	Key     string
-	Group   int      // from 1 to Config.Groups
-	Holder  *Holder  // nil if the key is not held
+	Key   string
+	Group int // from 1 to Config.Groups
+	HolderSet
 	Waiters []Waiter // in queue order
 }
 
-// Inspect returns a key's holder and waiters. The read is linearizable: it
+// Inspect returns a key's holders and waiters. The read is linearizable: it
 // reflects everything that the key's group committed before the call. It takes
 // one round trip to a quorum and writes nothing.
 //
@@ -103,16 +158,16 @@ func (c *Coordinator) Inspect(ctx context.Context, key string) (KeyInfo, error) 
 	if err != nil {
 		return KeyInfo{}, &Error{"Inspect", truncate(key), OutcomeNotApplied, err}
 	}
-	return KeyInfo{Key: key, Group: state.Group, Holder: state.Holder, Waiters: state.Queue}, nil
+	return KeyInfo{Key: key, Group: state.Group, HolderSet: state.HolderSet, Waiters: state.Queue}, nil
 }
 
 // KeyState describes a key as seen by one replica. It may be stale.
 type KeyState struct {
-	Key    string
-	Group  int           // from 1 to Config.Groups
-	Holder *Holder       // nil if the key is not held
-	TTL    time.Duration // the holder's TTL, or 0
-	// Remaining estimates how long the lease lasts without another renewal,
+	Key   string
+	Group int // from 1 to Config.Groups
+	HolderSet
+	TTL time.Duration // the TTL of Holder, or 0
+	// Remaining estimates how long that lease lasts without another renewal,
 	// ignoring any max hold. For this process's leases it is the remaining validity.
 	Remaining time.Duration
 	Waiters   int      // queue length
@@ -168,7 +223,7 @@ func (c *Coordinator) Keys(ctx context.Context, maxWaiters int) iter.Seq2[KeySta
 		for _, g := range append(hosted, remote...) {
 			more := true
 			err := g.scan(ctx, maxWaiters, func(k backend.Key) bool {
-				more = yield(g.keyState(k.Holder.Key, k), nil)
+				more = yield(g.keyState(k.Key, k), nil)
 				return more
 			})
 			if !more {
@@ -201,6 +256,154 @@ func (g *group) scan(ctx context.Context, maxWaiters int, fn func(backend.Key) b
 	return err
 }
 
+// Watch iterates over the holders of key. It yields the current state, read as by Inspect, and
+// then blocks until the holders change. Changes to the waiters are not reported.
+//
+// Each state is newer than the previous one, but Watch may skip states. It buffers nothing, so a
+// slow loop receives only the latest. Watch waits through outages and resumes on another member
+// or in a recovered cluster. Meanwhile the last state may be stale, so use a lease, and not
+// Watch, to decide whether this process may act.
+//
+// Unless the loop breaks, Watch ends by yielding one error. It wraps the context's error,
+// [ErrClosed], [ErrInvalid], or [ErrQueueFull] if the Coordinator already has 4,096 watches.
+func (c *Coordinator) Watch(ctx context.Context, key string) iter.Seq2[HolderSet, error] {
+	return func(yield func(HolderSet, error) bool) {
+		if err := checkQuery(ctx, "Watch", key, nil); err != nil {
+			yield(HolderSet{}, err)
+		} else if err := c.watch(ctx, key, yield); err != nil {
+			yield(HolderSet{}, &Error{"Watch", truncate(key), OutcomeNotApplied, err})
+		}
+	}
+}
+
+// watch repeats a blocking query, so members keep no state for it between changes.
+func (c *Coordinator) watch(ctx context.Context, key string, yield func(HolderSet, error) bool) error {
+	defer c.watches.Add(-1)
+	if c.watches.Add(1) > backend.MaxWatches {
+		return fmt.Errorf("%w: process has %d watches: stop some, or use List", ErrQueueFull, backend.MaxWatches)
+	}
+	var (
+		view   *clusterView // of last
+		last   backend.Result
+		digest uint64 // of the last state yielded
+	)
+	for {
+		err := c.read(ctx, forever, func(ctx context.Context, v *clusterView) error {
+			q := backend.Query{Key: key, MinIndex: last.Index, Unchanged: digest}
+			if v != view {
+				q = backend.Query{Key: key, Linearizable: true}
+			}
+			result, err := v.groupOf(key).route.Query(ctx, q)
+			if err == nil {
+				view, last = v, result
+			}
+			return err
+		})
+		switch {
+		case ctx.Err() != nil && (err == nil || view != nil): // the cluster may be healthy
+			return contextError(ctx)
+		case err != nil:
+			return err
+		}
+		previous := digest
+		if digest = last.Key.Digest(); digest != previous && !yield(holderSetOf(last.Key), nil) {
+			return nil
+		}
+	}
+}
+
+// ListOptions selects a page of keys for [Coordinator.List].
+type ListOptions struct {
+	Prefix string // empty for all keys
+	After  string // list only greater keys; use ListPage.Next from the previous page
+	Limit  int    // most keys in the page, up to 1,000; the default is 100
+}
+
+// ListPage is the result of [Coordinator.List].
+type ListPage struct {
+	// Keys is sorted by key. Waiters are counted but not listed.
+	Keys []KeyState
+	// Next is the value of ListOptions.After for the next page, or empty on the last page.
+	// Any page can be short or empty, because keys may be freed during the call.
+	Next string
+}
+
+const (
+	defaultListLimit = 100
+	listConcurrency  = 16
+)
+
+// List returns a page of the keys in use, from all groups, in bytewise order. A key is in use if
+// it has a lease, a waiter, or an unfinished minimum hold or lock-delay.
+//
+// A page reflects everything committed before the call, but is not a snapshot. A key that is in
+// use from the first page to the last appears exactly once. Each call scans all keys of each
+// group, so prefer [Coordinator.Keys] for visiting very many keys.
+//
+// List returns [ErrInvalid] if an option is out of range. It returns [ErrUnavailable] if ctx is
+// done first, or if any group does not respond in time, as for Inspect.
+func (c *Coordinator) List(ctx context.Context, opts ListOptions) (page ListPage, err error) {
+	var p problems
+	if opts.Limit < 0 || opts.Limit > backend.MaxListKeys {
+		p.addf("Limit is %d: must be 0 to %d", opts.Limit, backend.MaxListKeys)
+	}
+	if max(len(opts.Prefix), len(opts.After)) > statemachine.MaxKeyBytes {
+		p.addf("Prefix and After must have at most %d bytes", statemachine.MaxKeyBytes)
+	}
+	if err := cmp.Or(p.err("List"), checkContext(ctx, "List")); err != nil {
+		return ListPage{}, err
+	}
+	err = c.read(ctx, c.responseTimeout(), func(ctx context.Context, v *clusterView) (err error) {
+		page, err = v.list(ctx, opts)
+		return err
+	})
+	if err != nil {
+		return ListPage{}, &Error{"List", truncate(opts.Prefix), OutcomeNotApplied, err}
+	}
+	return page, nil
+}
+
+// list merges the first keys of each group, and then reads only those that are on the page.
+func (v *clusterView) list(ctx context.Context, opts ListOptions) (page ListPage, err error) {
+	var reads errgroup.Group
+	reads.SetLimit(listConcurrency)
+	limit := cmp.Or(opts.Limit, defaultListLimit)
+	selection := backend.Range{Prefix: opts.Prefix, After: opts.After, Limit: limit + 1}
+	results := make([]backend.Result, len(v.groups))
+	for i, g := range v.groups {
+		reads.Go(func() (err error) {
+			results[i], err = g.route.Query(ctx, backend.Query{Linearizable: true, List: &selection})
+			return err
+		})
+	}
+	if err := reads.Wait(); err != nil {
+		return page, err
+	}
+	var keys []string
+	for _, result := range results {
+		for _, key := range result.List {
+			keys = selection.Insert(keys, key)
+		}
+	}
+	if len(keys) > limit {
+		keys, page.Next = keys[:limit], keys[limit-1]
+	}
+	page.Keys = make([]KeyState, len(keys))
+	for i, key := range keys {
+		reads.Go(func() error {
+			g := v.groupOf(key)
+			result, err := g.route.Query(ctx, backend.Query{Key: key, MinIndex: results[g.id-1].Index})
+			if result.Found {
+				page.Keys[i] = g.keyState(key, result.Key)
+			}
+			return err
+		})
+	}
+	err = reads.Wait()
+	page.Keys = slices.DeleteFunc(page.Keys, func(k KeyState) bool { return k.Key == "" })
+	return page, err
+}
+
 // readKey runs a key query and reports whether the key is in use.
 func (c *Coordinator) readKey(ctx context.Context, q backend.Query) (_ KeyState, found bool, err error) {
 	var result backend.Result
@@ -209,11 +412,7 @@ func (c *Coordinator) readKey(ctx context.Context, q backend.Query) (_ KeyState,
 		g = v.groupOf(q.Key)
 		result, err = c.host.Query(ctx, g.id, q)
 	} else {
-		err = c.read(ctx, c.responseTimeout(), func(ctx context.Context, v *clusterView) (err error) {
-			g = v.groupOf(q.Key)
-			result, err = g.route.Query(ctx, q)
-			return err
-		})
+		g, result, err = c.query(ctx, q)
 	}
 	if err != nil {
 		return KeyState{}, false, err
@@ -221,16 +420,25 @@ func (c *Coordinator) readKey(ctx context.Context, q backend.Query) (_ KeyState,
 	return g.keyState(q.Key, result.Key), result.Found, nil
 }
 
+// query sends q to the group of its key.
+func (c *Coordinator) query(ctx context.Context, q backend.Query) (g *group, result backend.Result, err error) {
+	err = c.read(ctx, c.responseTimeout(), func(ctx context.Context, v *clusterView) (err error) {
+		g = v.groupOf(q.Key)
+		result, err = g.route.Query(ctx, q)
+		return err
+	})
+	return g, result, err
+}
+
 func (g *group) keyState(key string, k backend.Key) KeyState {
-	state := KeyState{Key: key, Group: int(g.id), Waiters: k.Waiters}
+	state := KeyState{Key: key, Group: int(g.id), HolderSet: holderSetOf(k), Waiters: k.Waiters}
 	for _, w := range k.Queue {
 		_, metadata := unpackMetadata(w.Metadata)
-		state.Queue = append(state.Queue, Waiter{processOf(w.Process), time.Unix(0, w.Since), w.RequestID, metadata})
+		state.Queue = append(state.Queue, Waiter{processOf(w.Process), time.Unix(0, w.Since), w.RequestID, metadata, w.Token, accessOf(w.Access)})
 	}
-	if k.Held {
-		holder := holderOf(k.Holder)
-		state.Holder, state.TTL = &holder, k.Holder.TTL
-		if uint64(k.Holder.Lease.Session) == g.sessionID.Load() {
+	if holder, ok := k.FirstLease(); ok {
+		state.TTL = holder.TTL
+		if uint64(holder.Lease.Session) == g.sessionID.Load() {
 			k.Remaining = g.validUntil(state.TTL).Sub(g.c.now())
 		}
 		state.Remaining = min(max(0, k.Remaining), state.TTL)

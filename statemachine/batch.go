@@ -2,7 +2,10 @@ package statemachine
 
 import (
 	"errors"
+	"math"
 	"time"
+
+	"github.com/palisade-go/palisade/token"
 )
 
 // Batch is the payload of one Raft log entry: a list of commands, applied in
@@ -23,15 +26,38 @@ type Batch struct {
 
 // Command is an operation in a [Batch]. Sessions send [Acquire], [Cancel],
 // [Release] and [CloseSession]. Control batches contain [OpenSession], [Expire],
-// [ExpireMaxHold], [Upgrade] and [SetCatalog], which are harmless if repeated or
-// delayed. Any other command decodes as [Unknown].
+// [ExpireMaxHold], [AdvanceTimer], [Revoke], [Upgrade] and [SetCatalog], which are
+// harmless if repeated or delayed. Any other command decodes as [Unknown].
 type Command interface{ command() }
 
 // Mode is the lock mode of a claim.
 type Mode uint8
 
-// Exclusive allows one holder per key. It is the only mode.
-const Exclusive Mode = 1
+// The lock modes.
+const (
+	Exclusive Mode = 1 // one holder
+	Shared    Mode = 2 // any number of holders
+	Semaphore Mode = 3 // holders whose permits fit within the capacity
+)
+
+// Access describes how a request uses a key. Permits and Capacity are zero unless
+// Mode is Semaphore.
+type Access struct {
+	Mode              Mode
+	Permits, Capacity uint32
+}
+
+// weight expresses every mode as a semaphore. The holders of a key may use up to limit
+// in total: a writer uses all of it, and a reader a negligible part.
+func (a Access) weight() (weight, limit uint64) {
+	switch a.Mode {
+	case Semaphore:
+		return uint64(a.Permits), uint64(a.Capacity)
+	case Shared:
+		return 1, math.MaxUint32
+	}
+	return math.MaxUint32, math.MaxUint32
+}
 
 // Claim is one key of a request.
 type Claim struct {
@@ -55,15 +81,47 @@ type Acquire struct {
 	// already has that many waiters. Zero means no limit. It is part of the command
 	// because every input to an outcome must be in the log.
 	MaxWaiters uint64
+	Options
+}
+
+// Options holds the uncommon fields of a request. A nonzero value requires
+// [OptionsVersion].
+type Options struct {
+	// Permits and Capacity are set if and only if all claims have the mode Semaphore.
+	// All requests for a key must have the same Capacity.
+	Permits, Capacity uint32
+	// MinHold keeps the claims in place until this long after the grant, unless the
+	// lease ends by Cancel.
+	MinHold time.Duration
+	// LockDelay keeps the claims in place for this long after the lease expires, is
+	// revoked or abandoned, or its session closes.
+	LockDelay time.Duration
+	// Holding lists leases that the caller will not release while this request waits.
+	// Nested is set if the caller detects deadlocks. The machine only stores these
+	// fields; see [Machine.WaitQueues].
+	Holding []LeaseRef
+	Nested  bool
+}
+
+// HasDelay reports whether the claims can outlast the lease.
+func (o Options) HasDelay() bool { return o.MinHold != 0 || o.LockDelay != 0 }
+
+func (o Options) isZero() bool {
+	return o.Permits == 0 && o.Capacity == 0 && !o.HasDelay() && len(o.Holding) == 0 && !o.Nested
 }
 
 // Cancel dequeues the sender's request, or releases it if it has been granted. It
-// is a no-op if the request does not exist.
+// is a no-op if the request does not exist. It skips any minimum hold or lock-delay,
+// so a lease with those may be canceled only if the application never received it.
 type Cancel struct{ Seq Seq }
 
 // Release ends the sender's lease. It is a no-op if the request is still queued
 // or does not exist.
-type Release struct{ Seq Seq }
+type Release struct {
+	Seq Seq
+	// Abandoned means that the holder may not have finished, so the lock-delay applies.
+	Abandoned bool
+}
 
 // CloseSession ends the session's requests and deletes the session. If there are
 // more than [MaxExpiriesPerEntry] requests, the session remains until the leader
@@ -101,6 +159,28 @@ type Expire struct {
 // ExpireMaxHold ends a lease that has reached its max hold. It is a no-op for a
 // lease without one.
 type ExpireMaxHold struct{ Lease LeaseID }
+
+// AdvanceTimer reports the progress of a [Timer]. If Remaining is zero, the timer has
+// elapsed. Otherwise the command records that a minimum hold has at most that long
+// left, which limits the time that a restart adds. It is a no-op unless the timer is
+// running.
+type AdvanceTimer struct {
+	Timer
+	Remaining time.Duration
+}
+
+// Revoke marks the lease or waiter that has the given key and token, and results in a
+// [Revoked] event. The request remains until its session ends it or one TTL has passed,
+// because its holder may not have seen the mark. Revoke is a no-op if the request does
+// not exist or is already marked. It takes time linear in the length of the queue.
+type Revoke struct {
+	Key   string
+	Token token.Token
+	Revocation
+}
+
+// Revocation describes the origin of a Revoke. Each field has at most MaxReasonBytes.
+type Revocation struct{ By, Reason string }
 
 // Upgrade raises the group's machine version, and is a no-op if Version is not
 // newer. If it takes effect, the remaining commands in its batch are rejected.
@@ -141,6 +221,8 @@ func (ExpireMaxHold) command() {}
 func (OpenSession) command()   {}
 func (Upgrade) command()       {}
 func (SetCatalog) command()    {}
+func (AdvanceTimer) command()  {}
+func (Revoke) command()        {}
 func (Unknown) command()       {}
 
 // Limits on a batch. They affect outcomes, so changing one requires a new machine
@@ -156,6 +238,14 @@ const (
 	MaxNameBytes = 128
 	// MaxClaims is the maximum number of keys in a request.
 	MaxClaims = 128
+	// MaxHolding is the maximum length of Options.Holding.
+	MaxHolding = 128
+	// MaxReasonBytes is the maximum length of each field of a Revocation.
+	MaxReasonBytes = 512
+	// MaxMinHold is the longest minimum hold.
+	MaxMinHold = 24 * time.Hour
+	// MaxLockDelay is the longest lock-delay, as in Chubby and Consul.
+	MaxLockDelay = time.Minute
 	// MaxCommands is the maximum number of commands in a batch.
 	MaxCommands = 4096
 	// MaxCatalogBytes is the maximum length of SetCatalog.Data.
@@ -177,15 +267,19 @@ func (c Acquire) wellFormed() bool {
 		c.TTL > 0 && c.MaxHold >= 0 &&
 		len(c.RequestID) <= MaxRequestIDBytes &&
 		len(c.Metadata) <= MaxMetadataBytes &&
-		wellFormedClaims(c.Claims)
+		c.Permits <= c.Capacity && (c.Permits > 0) == (c.Capacity > 0) &&
+		c.MinHold >= 0 && c.MinHold <= MaxMinHold &&
+		c.LockDelay >= 0 && c.LockDelay <= MaxLockDelay &&
+		len(c.Holding) <= MaxHolding &&
+		wellFormedClaims(c.Claims, c.Capacity > 0)
 }
 
-func wellFormedClaims(claims []Claim) bool {
+func wellFormedClaims(claims []Claim, semaphore bool) bool {
 	if len(claims) == 0 || len(claims) > MaxClaims {
 		return false
 	}
 	for i, c := range claims {
-		if len(c.Key) == 0 || len(c.Key) > MaxKeyBytes || c.Mode != Exclusive {
+		if len(c.Key) == 0 || len(c.Key) > MaxKeyBytes || c.Mode < Exclusive || c.Mode > Semaphore || (c.Mode == Semaphore) != semaphore {
 			return false
 		}
 		if i > 0 && claims[i-1].Key >= c.Key {

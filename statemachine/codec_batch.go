@@ -2,7 +2,11 @@ package statemachine
 
 import (
 	"fmt"
+	"math"
+	"slices"
 	"time"
+
+	"github.com/palisade-go/palisade/token"
 )
 
 // batchFormat is the first byte of an encoded batch. It may change only with the
@@ -32,6 +36,17 @@ const batchFormat = 2
 //	7 OpenSession    owner (bin 16), process, max sessions, max bytes
 //	8 Upgrade        version
 //	9 SetCatalog     version, data (bin)
+//
+// Version 4 adds these. A command always uses the oldest encoding that can express it.
+//
+//	 1 Acquire       as above, options
+//	 3 Release       seq; the version implies Abandoned
+//	10 AdvanceTimer  session, seq, token, kind, remaining (int)
+//	11 Revoke        key (bin), token, revocation
+//
+//	options     permits, capacity, minimum hold (int), lock-delay (int),
+//	            nested (bool), count, (group, session, seq)...
+//	revocation  by (bin), reason (bin)
 
 // minCommandBytes is the encoded size of a command with an empty body.
 const minCommandBytes = 4
@@ -158,6 +173,8 @@ const (
 	codeOpenSession   = 7
 	codeUpgrade       = 8
 	codeSetCatalog    = 9
+	codeAdvanceTimer  = 10
+	codeRevoke        = 11
 )
 
 // commandHeader identifies a command's encoding by its code and the machine
@@ -170,12 +187,18 @@ type commandHeader struct {
 // headerOf returns the header of c. It returns false for Unknown, nil and
 // pointers.
 func headerOf(c Command) (commandHeader, bool) {
-	switch c.(type) {
+	switch c := c.(type) {
 	case Acquire:
+		if !c.isZero() || slices.ContainsFunc(c.Claims, func(c Claim) bool { return c.Mode == Shared || c.Mode == Semaphore }) {
+			return commandHeader{codeAcquire, OptionsVersion}, true
+		}
 		return commandHeader{codeAcquire, InitialVersion}, true
 	case Cancel:
 		return commandHeader{codeCancel, InitialVersion}, true
 	case Release:
+		if c.Abandoned {
+			return commandHeader{codeRelease, OptionsVersion}, true
+		}
 		return commandHeader{codeRelease, InitialVersion}, true
 	case CloseSession:
 		return commandHeader{codeCloseSession, InitialVersion}, true
@@ -189,16 +212,20 @@ func headerOf(c Command) (commandHeader, bool) {
 		return commandHeader{codeUpgrade, InitialVersion}, true
 	case SetCatalog:
 		return commandHeader{codeSetCatalog, InitialVersion}, true
+	case AdvanceTimer:
+		return commandHeader{codeAdvanceTimer, OptionsVersion}, true
+	case Revoke:
+		return commandHeader{codeRevoke, OptionsVersion}, true
 	}
 	return commandHeader{}, false
 }
 
-// maxCommandVersion is the latest machine version that added a command encoding.
-const maxCommandVersion = InitialVersion
-
 // decodable reports whether this binary can decode a command with header f.
 func decodable(f commandHeader) bool {
-	return f.code >= codeAcquire && f.code <= codeSetCatalog && f.since <= maxCommandVersion
+	if f.since == OptionsVersion {
+		return f.code == codeAcquire || f.code == codeRelease || f.code == codeAdvanceTimer || f.code == codeRevoke
+	}
+	return f.since == InitialVersion && f.code >= codeAcquire && f.code <= codeSetCatalog
 }
 
 // minClaimBytes is the encoded size of a claim with an empty key.
@@ -221,6 +248,9 @@ func (w *writer) command(c Command) {
 	w.uint(uint64(f.since))
 	body := newWriter(nil)
 	body.body(c)
+	if f == (commandHeader{codeAcquire, OptionsVersion}) && w.err == nil {
+		body.options(c.(Acquire).Options)
+	}
 	data, err := body.finish()
 	w.setErr(err)
 	w.bin("body", string(data), MaxBatchBytes)
@@ -247,8 +277,16 @@ func (w *writer) body(c Command) {
 		w.uint(uint64(c.LastBatch))
 		w.int(int64(c.TTL))
 	case ExpireMaxHold:
-		w.uint(uint64(c.Lease.Session))
-		w.uint(uint64(c.Lease.Seq))
+		w.leaseID(c.Lease)
+	case AdvanceTimer:
+		w.leaseID(c.Lease)
+		w.uint(uint64(c.Token))
+		w.uint(uint64(c.Kind))
+		w.int(int64(c.Remaining))
+	case Revoke:
+		w.bin("key", c.Key, MaxKeyBytes)
+		w.uint(uint64(c.Token))
+		w.revocation(c.Revocation)
 	case OpenSession:
 		w.owner(c.Owner)
 		w.process(c.Process)
@@ -290,6 +328,9 @@ func (r *reader) command() Command {
 	c := r.body(f)
 	r.end("command body")
 	r.limit = limit
+	if canonical, _ := headerOf(c); canonical != f {
+		r.fail("command version %d, expected %d", f.since, canonical.since)
+	}
 	return c
 }
 
@@ -297,7 +338,7 @@ func (r *reader) command() Command {
 func (r *reader) body(f commandHeader) Command {
 	switch f.code {
 	case codeAcquire:
-		return Acquire{
+		c := Acquire{
 			Seq:        Seq(r.uint("seq")),
 			Wait:       r.bool("wait"),
 			TTL:        time.Duration(r.int("TTL")),
@@ -307,10 +348,14 @@ func (r *reader) body(f commandHeader) Command {
 			MaxWaiters: r.uint("max waiters"),
 			Claims:     r.claims(),
 		}
+		if f.since == OptionsVersion {
+			c.Options = r.options()
+		}
+		return c
 	case codeCancel:
 		return Cancel{Seq: Seq(r.uint("seq"))}
 	case codeRelease:
-		return Release{Seq: Seq(r.uint("seq"))}
+		return Release{Seq: Seq(r.uint("seq")), Abandoned: f.since == OptionsVersion}
 	case codeCloseSession:
 		return CloseSession{}
 	case codeExpire:
@@ -320,10 +365,12 @@ func (r *reader) body(f commandHeader) Command {
 			TTL:       time.Duration(r.int("TTL")),
 		}
 	case codeExpireMaxHold:
-		return ExpireMaxHold{Lease: LeaseID{
-			Session: SessionID(r.uint("session")),
-			Seq:     Seq(r.uint("seq")),
-		}}
+		return ExpireMaxHold{Lease: r.leaseID()}
+	case codeAdvanceTimer:
+		timer := Timer{r.leaseID(), token.Token(r.uint("token")), TimerKind(r.uintUpTo("kind", math.MaxUint8))}
+		return AdvanceTimer{timer, time.Duration(r.int("remaining"))}
+	case codeRevoke:
+		return Revoke{r.bin("key", MaxKeyBytes), token.Token(r.uint("token")), r.revocation()}
 	case codeOpenSession:
 		return OpenSession{Owner: r.owner(), Process: r.process(), MaxSessions: r.uint("max sessions"), MaxBytes: r.uint("max bytes")}
 	case codeSetCatalog:
@@ -343,10 +390,7 @@ func (r *reader) claims() []Claim {
 		claims = make([]Claim, 0, n)
 	}
 	for range n {
-		mode := r.uint("mode")
-		if mode > 255 {
-			r.fail("mode: %d, limit is 255", mode)
-		}
+		mode := r.uintUpTo("mode", math.MaxUint8)
 		claims = append(claims, Claim{Mode: Mode(mode), Key: r.bin("key", MaxKeyBytes)})
 	}
 	return claims
@@ -354,4 +398,47 @@ func (r *reader) claims() []Claim {
 
 func (r *reader) catalog() SetCatalog {
 	return SetCatalog{Version: r.uint("version"), Data: r.bin("catalog", MaxCatalogBytes)}
+}
+
+func (w *writer) leaseID(id LeaseID) {
+	w.uint(uint64(id.Session))
+	w.uint(uint64(id.Seq))
+}
+
+func (r *reader) leaseID() LeaseID { return LeaseID{SessionID(r.uint("session")), Seq(r.uint("seq"))} }
+
+func (w *writer) options(o Options) {
+	w.uint(uint64(o.Permits))
+	w.uint(uint64(o.Capacity))
+	w.int(int64(o.MinHold))
+	w.int(int64(o.LockDelay))
+	w.bool(o.Nested)
+	w.count("held leases", len(o.Holding), MaxHolding)
+	for _, ref := range o.Holding {
+		w.uint(uint64(ref.Group))
+		w.leaseID(ref.Lease)
+	}
+}
+
+func (r *reader) options() Options {
+	o := Options{
+		Permits:   uint32(r.uintUpTo("permits", math.MaxUint32)),
+		Capacity:  uint32(r.uintUpTo("capacity", math.MaxUint32)),
+		MinHold:   time.Duration(r.int("minimum hold")),
+		LockDelay: time.Duration(r.int("lock-delay")),
+		Nested:    r.bool("nested"),
+	}
+	for range r.count("held leases", MaxHolding, 3) {
+		o.Holding = append(o.Holding, LeaseRef{GroupID(r.uint("group")), r.leaseID()})
+	}
+	return o
+}
+
+func (w *writer) revocation(v Revocation) {
+	w.bin("by", v.By, MaxReasonBytes)
+	w.bin("reason", v.Reason, MaxReasonBytes)
+}
+
+func (r *reader) revocation() Revocation {
+	return Revocation{r.bin("by", MaxReasonBytes), r.bin("reason", MaxReasonBytes)}
 }

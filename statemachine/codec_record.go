@@ -18,6 +18,7 @@ const (
 	recordLease   recordKind = 3
 	recordWaiter  recordKind = 4
 	recordCatalog recordKind = 5
+	recordDelay   recordKind = 6
 )
 
 // recordFormat is the first byte of a record value.
@@ -32,6 +33,7 @@ const recordFormat = 2
 //	lease    0x03, session, seq
 //	waiter   0x04, session, seq
 //	catalog  0x05
+//	delay    0x06, session, ticket
 //
 // Values start with the format byte. The other fields are encoded as in a batch:
 //
@@ -41,8 +43,12 @@ const recordFormat = 2
 //	lease    token, last batch, request
 //	waiter   request
 //	catalog  version, data (bin)
+//	delay    seq, process, lease
 //	request  TTL (int), max hold (int), ticket, since (int), request ID (bin),
-//	         metadata (bin), count, claims
+//	         metadata (bin), count, claims, [extension]
+//
+// The extension is omitted if it is zero. It consists of options, contended (bool),
+// revoked (bool) and, if revoked, a revocation.
 //
 // The format and version must stay first in the meta record, so that any binary
 // can detect state written by a newer one.
@@ -112,12 +118,10 @@ func (r *reader) session(id SessionID) Session {
 	}
 }
 
-func (rw *recordWriter) lease(l Lease) Record {
-	w := rw.begin(recordLease, l.ID)
+func (w *writer) lease(l Lease) {
 	w.uint(uint64(l.Token))
 	w.uint(uint64(l.LastBatch))
-	w.request(l.waiter())
-	return rw.end()
+	w.request(l)
 }
 
 func (r *reader) lease(id LeaseID) Lease {
@@ -127,35 +131,39 @@ func (r *reader) lease(id LeaseID) Lease {
 	return l
 }
 
-// waiter returns the fields that l shares with a Waiter.
-func (l Lease) waiter() Waiter {
-	return Waiter{
-		ID: l.ID, Claims: l.Claims, TTL: l.TTL, MaxHold: l.MaxHold,
-		Ticket: l.Ticket, Since: l.Since, RequestID: l.RequestID, Metadata: l.Metadata,
-	}
-}
-
-func (rw *recordWriter) waiter(w Waiter) Record {
-	rw.begin(recordWaiter, w.ID).request(w)
-	return rw.end()
-}
-
-// deletion returns a record that deletes a session, lease or waiter.
+// deletion returns a record that deletes a session or request.
 func (rw *recordWriter) deletion(kind recordKind, id LeaseID) Record {
 	rw.begin(kind, id)
 	return Record{Key: rw.end().Key}
 }
 
-// request returns the record of a held or queued request.
+// request returns the record of a lease, waiter or delay.
 func (rw *recordWriter) request(r *request) Record {
 	rw.claims = r.appendClaims(rw.claims[:0])
-	if r.phase == held {
-		return rw.lease(r.leaseWithClaims(rw.claims))
+	w, l := rw.begin(r.kind(), r.recordID(r.kind())), r.leaseWithClaims(rw.claims)
+	switch r.phase {
+	case waiting:
+		w.request(l)
+	case held:
+		w.lease(l)
+	default:
+		w.uint(uint64(r.seq))
+		w.process(r.bucket.session.Process)
+		w.lease(l)
 	}
-	return rw.waiter(r.leaseWithClaims(rw.claims).waiter())
+	return rw.end()
 }
 
-func (w *writer) request(r Waiter) {
+// recordID returns the numbers in the key of r's record. A delay uses its ticket,
+// because a faulty session could reuse the seq.
+func (r *request) recordID(kind recordKind) LeaseID {
+	if kind == recordDelay {
+		return LeaseID{r.bucket.session.ID, Seq(r.ticket)}
+	}
+	return r.id()
+}
+
+func (w *writer) request(r Lease) {
 	w.int(int64(r.TTL))
 	w.int(int64(r.MaxHold))
 	w.uint(r.Ticket)
@@ -163,11 +171,21 @@ func (w *writer) request(r Waiter) {
 	w.bin("request id", r.RequestID, MaxRequestIDBytes)
 	w.bin("metadata", r.Metadata, MaxMetadataBytes)
 	w.claims(r.Claims)
+	if r.extended() {
+		w.options(r.Options)
+		w.bool(r.Contended)
+		w.bool(r.Revoked != nil)
+		if r.Revoked != nil {
+			w.revocation(*r.Revoked)
+		}
+	}
 }
+
+func (l Lease) extended() bool { return !l.isZero() || l.Contended || l.Revoked != nil }
 
 // request reads the fields common to leases and waiters.
 func (r *reader) request(id LeaseID) Lease {
-	return Lease{
+	l := Lease{
 		ID:        id,
 		TTL:       time.Duration(r.int("TTL")),
 		MaxHold:   time.Duration(r.int("max hold")),
@@ -177,6 +195,17 @@ func (r *reader) request(id LeaseID) Lease {
 		Metadata:  r.bin("metadata", MaxMetadataBytes),
 		Claims:    r.claims(),
 	}
+	if r.rest() > 0 {
+		l.Options, l.Contended = r.options(), r.bool("contended")
+		if r.bool("revoked") {
+			revoked := r.revocation()
+			l.Revoked = &revoked
+		}
+		if !l.extended() {
+			r.fail("empty extension")
+		}
+	}
+	return l
 }
 
 // record is a decoded record. kind selects the valid field.
@@ -184,8 +213,8 @@ type record struct {
 	kind    recordKind
 	meta    metaValue
 	catalog SetCatalog
-	session Session
-	lease   Lease // also used for a waiter, without Token and LastBatch
+	session Session // for a delay, only ID and Process are set
+	lease   Lease   // also used for a waiter, without Token and LastBatch
 }
 
 // recordDecoder decodes records, reusing its buffers between calls.
@@ -225,6 +254,12 @@ func (d *recordDecoder) decode(key, value []byte) (rec record, err error) {
 			rec.session = r.session(id.Session)
 		case recordLease:
 			rec.lease = r.lease(id)
+		case recordDelay:
+			seq := Seq(r.uint("seq"))
+			rec.session = Session{ID: id.Session, Process: r.process()}
+			if rec.lease = r.lease(LeaseID{id.Session, seq}); rec.lease.Ticket != uint64(id.Seq) {
+				r.fail("ticket %d does not match the key", rec.lease.Ticket)
+			}
 		default: // recordWaiter; splitKey rejects other kinds
 			rec.lease = r.request(id)
 		}
@@ -259,7 +294,7 @@ func (rw *recordWriter) begin(kind recordKind, id LeaseID) *writer {
 	if kind != recordMeta && kind != recordCatalog {
 		buf = binary.BigEndian.AppendUint64(buf, uint64(id.Session))
 	}
-	if kind == recordLease || kind == recordWaiter {
+	if kind == recordLease || kind == recordWaiter || kind == recordDelay {
 		buf = binary.BigEndian.AppendUint64(buf, uint64(id.Seq))
 	}
 	rw.start, rw.body = len(w.buf), len(buf)
@@ -288,7 +323,7 @@ func splitKey(key []byte) (kind recordKind, id LeaseID, err error) {
 	case recordMeta, recordCatalog:
 	case recordSession:
 		numbers = 1
-	case recordLease, recordWaiter:
+	case recordLease, recordWaiter, recordDelay:
 		numbers = 2
 	default:
 		return 0, LeaseID{}, fmt.Errorf("%w: unknown kind %d", ErrMalformed, kind)

@@ -1,7 +1,7 @@
 package statemachine
 
 import (
-	"slices"
+	"container/heap"
 
 	"github.com/palisade-go/palisade/token"
 )
@@ -17,8 +17,11 @@ func (m *Machine) acquire(s *session, c Acquire, info commandInfo) {
 		m.rejectCommand(info, RejectedInvalid)
 		return
 	}
-	free, full := m.availability(c)
+	free, full, mismatch := m.availability(c)
 	switch {
+	case mismatch != nil:
+		info.holders, info.mismatch = m.holders(c.Claims), mismatch
+		m.rejectCommand(info, RejectedMismatch)
 	case !free && !c.Wait:
 		info.holders = m.holders(c.Claims)
 		m.rejectCommand(info, RejectedLocked)
@@ -47,45 +50,60 @@ func (m *Machine) acquire(s *session, c Acquire, info commandInfo) {
 		m.waiters++
 		m.changes.request(r)
 		m.emit(m.queuedEvent(r, m.holders(c.Claims)))
+		m.notifyHolders(r)
 	}
 }
 
 // queuedEvent returns the Queued event for r.
 func (m *Machine) queuedEvent(r *request, holders []Holder) Queued {
 	e := Queued{Lease: r.id(), Token: m.token(r.ticket), Holders: holders}
-	if len(r.claims()) > 1 {
+	if !r.allowsHandoff() {
 		return e
 	}
 	// r has one key and was not granted, so another request is ahead of it.
 	ahead := r.claims()[0].prev.request
-	if ahead.bucket.session == r.bucket.session && len(ahead.claims()) == 1 {
+	if ahead.bucket.session == r.bucket.session && ahead.allowsHandoff() {
 		e.Predecessor = ahead.seq
 	}
 	return e
 }
 
-// availability reports whether all keys of c are free of holders and waiters, and
-// whether any of their queues has reached c.MaxWaiters.
-func (m *Machine) availability(c Acquire) (free, full bool) {
+// allowsHandoff reports whether r may give or receive a key by local handoff. In other
+// modes, the release of one holder does not imply that the key is available. A delay
+// would be skipped, either by the recipient or if the recipient expired as a waiter.
+func (r *request) allowsHandoff() bool {
+	return len(r.claims()) == 1 && r.claims()[0].mode == Exclusive && !r.ext().HasDelay()
+}
+
+// availability reports whether c can be granted now, and whether any of its queues has
+// reached c.MaxWaiters. A request never passes a waiter, even a compatible one, because
+// a key's tokens must increase.
+func (m *Machine) availability(c Acquire) (free, full bool, mismatch *Mismatch) {
 	free = true
 	for _, claim := range c.Claims {
 		front, inUse := m.keys.get(claim.Key)
 		if !inUse {
 			continue
 		}
-		free = false
+		access := Access{claim.Mode, c.Permits, c.Capacity}
+		if front.access().Capacity != c.Capacity {
+			return false, false, &Mismatch{claim.Key, front.access(), access}
+		}
+		if front.waiters > 0 || !m.holderSet(front).admits(access) {
+			free = false
+		}
 		if c.MaxWaiters > 0 && uint64(front.waiters) >= c.MaxWaiters {
 			full = true
 		}
 	}
-	return free, full
+	return free, full, nil
 }
 
 // maxHoldersPerEntry is the number of holders after which each further event of an
 // entry lists only one. A small batch could otherwise produce huge events.
 const maxHoldersPerEntry = 1024
 
-// holders returns the current holders of the keys, in claim order.
+// holders returns the first holder of each key, in claim order.
 func (m *Machine) holders(claims []Claim) []Holder {
 	var holders []Holder
 	for _, claim := range claims {
@@ -103,22 +121,20 @@ func (m *Machine) holders(claims []Claim) []Holder {
 // session.
 func (m *Machine) addRequest(s *session, c Acquire) *request {
 	m.meta.Counter++
-	r := newRequest(len(c.Claims), requestOptions{c.MaxHold, c.RequestID, c.Metadata})
+	r := newRequest(c.Claims, requestOptions{c.MaxHold, c.RequestID, c.Metadata}, c.Options)
 	r.seq = c.Seq
 	r.ticket = m.meta.Counter
 	r.since = s.WallTime
-	for i, claim := range c.Claims {
-		r.claims()[i] = queueEntry{request: r, name: claim.Key, mode: claim.Mode}
-	}
 	r.bucket = s.bucket(c.TTL)
 	m.link(r)
 	return r
 }
 
 // exceedsQuota reports whether c would leave a client with more than half of the
-// bytes that other clients are not using. m.clientBytes includes s.bytes.
+// bytes that other clients are not using. m.clientBytes includes its own.
 func (m *Machine) exceedsQuota(s *session, c Acquire) bool {
-	return s.Process.IsClient() && s.MaxBytes > 0 && m.clientBytes+s.bytes+2*c.size() > s.MaxBytes
+	delays, _ := m.delayBytes.get(s.ID)
+	return s.Process.IsClient() && s.MaxBytes > 0 && m.clientBytes+s.bytes+delays+2*c.size() > s.MaxBytes
 }
 
 // exhausted reports whether the group has run out of tokens. The counter never
@@ -140,20 +156,21 @@ func (m *Machine) token(counter uint64) token.Token {
 func (m *Machine) grant(r *request) {
 	s := r.bucket.session
 	r.phase, r.token, r.lastBatch, r.since = held, m.token(r.ticket), s.LastBatch, s.WallTime
+	r.eligibleKeys = 0
 	m.leases++
-	m.changes.request(r)
+	m.changed(r)
 	m.emit(Granted{Lease: r.id(), Token: r.token, LastBatch: r.lastBatch})
+	m.startTimers(r, TimerMaxHold, TimerMinHold)
 }
 
-// grantReady grants, in ticket order, the requests that reached the front of all
-// their queues during the current command. No other request can be grantable,
-// because every change of a queue's front goes through updateEligible.
+// grantReady grants, in ticket order, the requests that became eligible for all their
+// keys during the current command. A grant can make the next waiter eligible in turn.
+// No other request can be grantable, because every change of a queue goes through
+// updateEligible.
 func (m *Machine) grantReady() {
-	if len(m.ready) == 0 {
-		return
-	}
-	slices.SortFunc(m.ready, byTicket)
-	for _, r := range m.ready {
+	granted := make([]*request, 0, 8)
+	for len(m.ready) > 0 {
+		r := heap.Pop(&m.ready).(*request)
 		// The same command may have ended r after it became ready.
 		if r.phase != waiting {
 			continue
@@ -164,30 +181,49 @@ func (m *Machine) grantReady() {
 		for i := range claims {
 			m.promote(&claims[i])
 		}
+		granted = append(granted, r)
 	}
-	clear(m.ready)
-	m.ready = m.ready[:0]
+	// Readers that are granted together do not contend with each other.
+	for _, r := range granted {
+		m.notifyHolders(r)
+	}
 }
 
-// end removes r from its queues and its session. The caller must call grantReady
-// after the command has ended all of its requests.
+// end removes r from its session, and from its queues unless it becomes a delay. The
+// caller must call grantReady after the command has ended all of its requests.
 func (m *Machine) end(r *request, reason EndReason) {
-	wasQueued := r.phase == waiting
+	m.emit(Ended{Lease: r.id(), Reason: reason, Waiting: r.phase == waiting})
+	m.stopTimers(r, TimerMaxHold, TimerRevoke)
+	m.unlink(r)
+	if r.phase == waiting {
+		m.waiters--
+		m.remove(r)
+		return
+	}
+	m.leases--
+	if reason == EndReleased && r.ext().LockDelay > 0 {
+		r.mutableExt().LockDelay = 0
+	}
+	if !r.ext().HasDelay() {
+		m.remove(r)
+		return
+	}
+	r.phase, r.bucket = delayed, detachedBucket(r.bucket.session.Session, r.ttl())
+	m.linkDelay(r)
+	m.changed(r)
+	m.startTimers(r, TimerLockDelay)
+}
+
+// remove removes r from its queues.
+func (m *Machine) remove(r *request) {
 	claims := r.claims()
 	for i := range claims {
 		m.dequeue(&claims[i])
 	}
-	if wasQueued {
-		m.waiters--
-	} else {
-		m.leases--
-	}
-	m.unlink(r)
 	r.phase = ended
+	m.changed(r)
 	// Deleting the stored record needs only the ID, so free the rest.
 	r.extra, r.inline[0] = nil, queueEntry{}
-	m.changes.request(r)
-	m.emit(Ended{Lease: r.id(), Reason: reason, Waiting: wasQueued})
 }
 
 // cancel ends the request whether it is queued or held, because the Cancel may
@@ -200,6 +236,10 @@ func (m *Machine) cancel(s *session, c Cancel) {
 	reason := EndCanceled
 	if r.phase == held {
 		reason = EndReleased
+		if r.ext().HasDelay() {
+			m.stopTimers(r, TimerMinHold)
+			r.mutableExt().MinHold, r.mutableExt().LockDelay = 0, 0
+		}
 	}
 	m.end(r, reason)
 	m.grantReady()
@@ -211,7 +251,11 @@ func (m *Machine) release(s *session, c Release) {
 	if !ok || r.phase != held {
 		return
 	}
-	m.end(r, EndReleased)
+	reason := EndReleased
+	if c.Abandoned {
+		reason = EndAbandoned
+	}
+	m.end(r, reason)
 	m.grantReady()
 }
 
@@ -228,13 +272,30 @@ func (m *Machine) expire(c Expire) {
 }
 
 func (m *Machine) expireMaxHold(c ExpireMaxHold) {
-	r := m.find(c.Lease)
-	if r == nil || r.phase != held || r.options().maxHold == 0 {
+	if r := m.find(c.Lease); r != nil {
+		m.advanceTimer(AdvanceTimer{Timer: m.timerOf(r, TimerMaxHold)})
+	}
+}
+
+func (m *Machine) revoke(c Revoke) {
+	r := m.findToken(c.Key, c.Token)
+	if r == nil || r.ext().revoked != nil || max(len(c.By), len(c.Reason)) > MaxReasonBytes {
 		return
 	}
-	m.end(r, EndMaxHold)
-	m.grantReady()
-	m.deleteIfDone(r.bucket.session)
+	r.mutableExt().revoked = &c.Revocation
+	m.changed(r)
+	m.emit(Revoked{r.id(), c.Revocation})
+	m.startTimers(r, TimerRevoke)
+}
+
+// findToken returns the key's lease or waiter that has the given token, or nil.
+func (m *Machine) findToken(key string, t token.Token) *request {
+	for e, _ := m.keys.get(key); e != nil; e = e.next {
+		if r := e.request; m.token(r.ticket) == t && r.phase != delayed {
+			return r
+		}
+	}
+	return nil
 }
 
 // endOldest ends the oldest requests in buckets. It grants the freed keys only

@@ -36,15 +36,21 @@
 //	           |      |
 //	           |      v
 //	           +--> held -----> ended by Release, Cancel, Expire,
-//	                            ExpireMaxHold or CloseSession
+//	                            CloseSession or a Timer
 //
-// A request is granted when none of its keys is held and it is first in all of
-// their queues. A waiter therefore reserves its keys, even those that have no
-// holder. A command that ends a request also grants the waiters it unblocks, in
-// arrival order.
+// A request is granted when it is the first waiter for all of its keys and is
+// compatible with their holders; see [Mode]. A waiter therefore reserves its keys,
+// even those that have no holder. A command that ends a request also grants the
+// waiters it unblocks, in arrival order.
 //
 // A request joins all of its queues in one command. Any two requests thus have
 // the same order in every queue they share, and waiters cannot form a cycle.
+//
+// # Delays
+//
+// A lease that ends before its minimum hold has elapsed, or that ends uncleanly and
+// has a lock-delay, becomes a delay. A delay keeps the lease's claims and token but
+// belongs to no session. It ends when its last [Timer] elapses.
 //
 // # Tickets and fencing tokens
 //
@@ -66,13 +72,13 @@
 // The following hold between batches. [Machine.Check] verifies 1 to 11, and the
 // "invariants" build tag runs it after every batch. Tests verify 12 and 13.
 //
-//  1. A key has at most one lease, and a lease holds all of its keys.
-//  2. Each queue is in ticket order, with the holder first.
+//  1. The holders of a key are compatible, and a lease holds all of its keys.
+//  2. Each queue is in ticket order, with the holders first.
 //  3. No grantable request remains queued.
 //  4. A request is in the queue of each of its keys.
 //  5. Free keys, ended requests and closed sessions without requests occupy no
 //     state.
-//  6. Every request belongs to a session, and an owner has at most one session.
+//  6. Every lease and waiter belongs to a session, and an owner has at most one.
 //     No two sessions were last used at the same index.
 //  7. A lease's token consists of the group's epoch and the lease's ticket.
 //  8. Every cached count is accurate.

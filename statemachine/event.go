@@ -8,7 +8,9 @@ import (
 )
 
 // Event is a result of applying a batch: [SessionOpened], [SessionRejected],
-// [SessionDeleted], [Applied], [Granted], [Queued], [CommandRejected] or [Ended].
+// [SessionDeleted], [Applied], [Granted], [Queued], [CommandRejected], [Contended],
+// [Revoked], [Ended], [TimerStarted] or [TimerStopped].
+//
 // Every replica computes the same events, so a process can learn the outcome of
 // its requests from any of them.
 type Event interface{ session() SessionID }
@@ -50,9 +52,10 @@ type Queued struct {
 	Lease LeaseID
 	// Token is the fencing token that the request will have when granted.
 	Token token.Token
-	// Predecessor is the request directly ahead in the queue, if both are single-key
-	// requests of the same session, and zero otherwise. No request can come
-	// between the two, which makes local handoff safe.
+	// Predecessor is the request directly ahead in the queue, if both are exclusive
+	// single-key requests of the same session without a minimum hold or lock-delay.
+	// Otherwise it is zero. No request can come between the two, which makes local
+	// handoff safe.
 	Predecessor Seq
 	// Holders lists the current leases on the keys, as in CommandRejected.
 	Holders []Holder
@@ -67,10 +70,18 @@ type CommandRejected struct {
 	// RejectedVersion because some replicas may be unable to decode the command.
 	Seq    Seq
 	Reason CommandRejectReason
-	// Holders lists the conflicting leases for RejectedLocked and RejectedQueueFull,
-	// at most one per claim. A key that is only reserved by a waiter has no entry.
+	// Holders lists the conflicting leases for RejectedLocked, RejectedQueueFull and
+	// RejectedMismatch, at most one per claim.
+	// A key that is only reserved by a waiter has no entry.
 	// In a batch with very many conflicts, the list may be cut to one lease.
-	Holders []Holder
+	Holders  []Holder
+	Mismatch *Mismatch // set for RejectedMismatch
+}
+
+// Mismatch describes a request whose capacity differs from that of a key in use.
+type Mismatch struct {
+	Key              string
+	InUse, Requested Access
 }
 
 // CommandRejectReason is the reason for a CommandRejected event.
@@ -98,9 +109,30 @@ const (
 	// RejectedNoSession means that the request could not be sent because of a
 	// SessionRejected event. The machine itself never reports it.
 	RejectedNoSession
+	// RejectedMismatch means that a key is in use with another Options.Capacity.
+	RejectedMismatch
 )
 
-// Ended reports that a lease or waiter was removed.
+// Contended reports, once per lease, that one of its keys has a waiter.
+type Contended struct{ Lease LeaseID }
+
+// Revoked reports that a lease or waiter was marked by [Revoke].
+type Revoked struct {
+	Lease LeaseID
+	Revocation
+}
+
+// TimerStarted reports that a timer has started, or that at most Duration is left.
+type TimerStarted struct {
+	Timer
+	Duration time.Duration
+}
+
+// TimerStopped reports that a timer has elapsed or is no longer needed.
+type TimerStopped struct{ Timer }
+
+// Ended reports that a lease or waiter was removed from its session. The claims of a
+// lease may remain as a delay.
 type Ended struct {
 	Lease   LeaseID
 	Reason  EndReason
@@ -112,14 +144,16 @@ type EndReason uint8
 
 // Reasons for ending a request. The values are not persisted.
 const (
-	EndReleased EndReason = iota + 1 // Release, or Cancel after the grant
-	EndCanceled                      // Cancel while queued
-	EndExpired                       // the session was not renewed within the TTL
-	EndMaxHold                       // the lease reached its max hold
-	EndClosed                        // the session was closed
+	EndReleased  EndReason = iota + 1 // Release, or Cancel after the grant
+	EndCanceled                       // Cancel while queued
+	EndExpired                        // the session was not renewed within the TTL
+	EndMaxHold                        // the lease reached its max hold
+	EndClosed                         // the session was closed
+	EndAbandoned                      // Release with Abandoned set
+	EndRevoked                        // one TTL passed after Revoke
 )
 
-// Holder describes the lease on one key.
+// Holder describes a lease or delay on one key.
 type Holder struct {
 	Lease   LeaseID
 	Process Process
@@ -131,6 +165,11 @@ type Holder struct {
 	RequestID string
 	Metadata  string
 	TTL       time.Duration
+	Access
+	Revoked bool
+	// Delay is zero for a lease. After the lease has ended, it is TimerLockDelay until
+	// that timer elapses, and otherwise TimerMinHold.
+	Delay TimerKind
 }
 
 func (SessionRejected) session() SessionID   { return 0 }
@@ -140,6 +179,10 @@ func (e Applied) session() SessionID         { return e.Session }
 func (e CommandRejected) session() SessionID { return e.Session }
 func (e Granted) session() SessionID         { return e.Lease.Session }
 func (e Queued) session() SessionID          { return e.Lease.Session }
+func (e Contended) session() SessionID       { return e.Lease.Session }
+func (e Revoked) session() SessionID         { return e.Lease.Session }
+func (TimerStarted) session() SessionID      { return 0 }
+func (TimerStopped) session() SessionID      { return 0 }
 func (e Ended) session() SessionID           { return e.Lease.Session }
 
 // String returns a short description of the reason.
@@ -159,6 +202,8 @@ func (r CommandRejectReason) String() string {
 		return "quota"
 	case RejectedNoSession:
 		return "no session"
+	case RejectedMismatch:
+		return "mismatch"
 	}
 	return fmt.Sprintf("CommandRejectReason(%d)", uint8(r))
 }
@@ -176,6 +221,10 @@ func (r EndReason) String() string {
 		return "max hold"
 	case EndClosed:
 		return "closed"
+	case EndAbandoned:
+		return "abandoned"
+	case EndRevoked:
+		return "revoked"
 	}
 	return fmt.Sprintf("EndReason(%d)", uint8(r))
 }

@@ -2,6 +2,7 @@ package statemachine
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/palisade-go/palisade/token"
@@ -16,7 +17,7 @@ func (m *Machine) Check() error { return m.check(false) }
 // expensive and cannot fail for maps that it has just built.
 func (m *Machine) check(fresh bool) error {
 	c := checker{m: m, fresh: fresh, lengths: make(map[int]int)}
-	for _, check := range []func() error{c.sessions, c.tickets, c.keys, c.counts, c.tracking} {
+	for _, check := range []func() error{c.delays, c.sessions, c.tickets, c.keys, c.counts, c.tracking} {
 		if err := check(); err != nil {
 			return err
 		}
@@ -32,6 +33,8 @@ type checker struct {
 	fronts          []*queueEntry // queue fronts reachable from requests
 	scratch         Acquire       // scratch space for wellFormed
 	leases, waiters int
+	delayBytes      uint64
+	holderSets      int
 	leaseClaims     int
 	waiterClaims    int
 	lengths         map[int]int // queue length to number of keys
@@ -51,6 +54,27 @@ func (m *Machine) indexed(front *queueEntry) bool {
 
 func violated(invariant int, format string, args ...any) error {
 	return fmt.Errorf("statemachine: invariant %d: %s", invariant, fmt.Sprintf(format, args...))
+}
+
+func (c *checker) delays() error {
+	bytes := map[SessionID]uint64{}
+	for _, r := range c.m.sortedDelays() {
+		s := r.bucket.session
+		if r.phase != delayed || !r.ext().HasDelay() || !s.Process.wellFormed() {
+			return violated(5, "delay %v is invalid", r.id())
+		}
+		if err := c.request(s, r); err != nil {
+			return err
+		}
+		if s.Process.IsClient() {
+			bytes[s.ID] += r.size()
+			c.delayBytes += r.size()
+		}
+	}
+	if !maps.Equal(bytes, c.m.delayBytes.entries) {
+		return violated(8, "delay totals differ from the delays")
+	}
+	return nil
 }
 
 // sessions checks each session and its requests.
@@ -88,7 +112,7 @@ func (c *checker) sessions() error {
 			clientBytes += s.bytes
 		}
 	}
-	if len(m.owners) != len(m.sessions) || len(m.active) != active || m.clients != clients || m.clientBytes != clientBytes {
+	if len(m.owners) != len(m.sessions) || len(m.active) != active || m.clients != clients || m.clientBytes != clientBytes+c.delayBytes {
 		return violated(8, "session totals differ from the sessions")
 	}
 	return nil
@@ -130,13 +154,15 @@ func (c *checker) request(s *session, r *request) error {
 		return violated(10, "request %v is invalid", r.id())
 	}
 	switch r.phase {
-	case held:
-		c.leases++
+	case held, delayed:
+		if r.phase == held {
+			c.leases++
+		}
 		c.leaseClaims += len(r.claims())
 		if want, err := token.New(c.m.meta.Epoch, r.ticket); err != nil || r.token != want {
 			return violated(7, "lease %v has token %d, which does not match its ticket", r.id(), uint64(r.token))
 		}
-		if r.lastBatch > s.LastBatch {
+		if r.phase == held && r.lastBatch > s.LastBatch {
 			return violated(6, "lease %v records batch %d, after the session's last batch %d", r.id(), r.lastBatch, s.LastBatch)
 		}
 	case waiting:
@@ -160,6 +186,7 @@ func (c *checker) wellFormed(r *request) bool {
 	}
 	c.scratch = Acquire{
 		Seq: r.seq, Claims: claims, TTL: r.ttl(), MaxHold: t.maxHold, RequestID: t.requestID, Metadata: t.metadata,
+		Options: r.ext().Options,
 	}
 	return c.scratch.wellFormed()
 }
@@ -174,14 +201,14 @@ func (c *checker) claims(r *request) error {
 		if s.request != r || s.prev == nil {
 			return violated(4, "request %v: entry for key %q has inconsistent links", r.id(), s.name)
 		}
-		switch front := s.isFront(); {
-		case r.phase == held && !front:
-			return violated(1, "lease %v is not the holder of key %q", r.id(), s.name)
-		case front:
+		if s.isHeld() == (r.phase == waiting) || s.isHeld() && !s.isFront() && !s.prev.isHeld() {
+			return violated(1, "lease %v is not a holder of key %q", r.id(), s.name)
+		}
+		if s.isFront() {
 			c.fronts = append(c.fronts, s)
-			if r.phase == waiting {
-				eligible++
-			}
+		}
+		if s.state == entryEligible {
+			eligible++
 		}
 	}
 	if eligible != int(r.eligibleKeys) {
@@ -225,7 +252,7 @@ func (c *checker) keys() error {
 			if s == front {
 				continue // already checked by claims
 			}
-			if s.name != front.name || s.prev != last || r.phase != waiting || c.m.find(r.id()) != r {
+			if s.name != front.name || s.prev != last || c.m.find(r.id()) != r && c.m.delays.entries[r.token] != r {
 				return violated(4, "queue of key %q contains %v, which is not waiting for it", front.name, r.id())
 			}
 			if last.request.ticket >= r.ticket {
@@ -238,6 +265,9 @@ func (c *checker) keys() error {
 		if waiters != front.waiters {
 			return violated(8, "key %q has %d waiters, counted %d", front.name, front.waiters, waiters)
 		}
+		if err := c.holders(front); err != nil {
+			return err
+		}
 		entries += n
 		c.lengths[int(waiters)]++
 	}
@@ -249,8 +279,34 @@ func (c *checker) keys() error {
 	return nil
 }
 
+// holders checks that a key's requests are compatible, and which waiter is eligible.
+func (c *checker) holders(front *queueEntry) error {
+	var h holderSet
+	for e := front; e != nil; e = e.next {
+		admitted := h.admits(e.access()) && (e == front || e.prev == h.last)
+		switch {
+		case e.access().Capacity != front.access().Capacity || e.isHeld() && !admitted:
+			return violated(1, "key %q: %v conflicts with earlier requests", e.name, e.request.id())
+		case e.isHeld():
+			h = holderSet{e, h.count + 1, h.weight + e.weight()}
+		case admitted != (e.state == entryEligible):
+			return violated(3, "key %q: eligibility of %v is wrong", e.name, e.request.id())
+		}
+	}
+	if h != c.m.holderSet(front) {
+		return violated(8, "key %q: holder totals differ from the holders", front.name)
+	}
+	if front.isHeld() && front.mode != Exclusive {
+		c.holderSets++
+	}
+	return nil
+}
+
 func (c *checker) counts() error {
 	m := c.m
+	if m.holderSets.size() != c.holderSets {
+		return violated(5, "%d holder sets, counted %d", m.holderSets.size(), c.holderSets)
+	}
 	if m.leases != c.leases || m.waiters != c.waiters {
 		return violated(8, "%d leases and %d waiters, counted %d and %d", m.leases, m.waiters, c.leases, c.waiters)
 	}

@@ -1,6 +1,11 @@
 package statemachine
 
-import "fmt"
+import (
+	"cmp"
+	"fmt"
+
+	"github.com/palisade-go/palisade/token"
+)
 
 // Machine holds the sessions, leases and waiters of one group in memory. Its
 // methods never block.
@@ -16,16 +21,21 @@ type Machine struct {
 	active      map[SessionID]*session // sessions that have requests
 	owners      map[Owner]*session
 	clients     int    // number of client sessions
-	clientBytes uint64 // total size of their requests
+	clientBytes uint64 // total size of their requests and delays
 
-	keys    table[string, *queueEntry] // front of each key's queue
-	lengths queueLengths
-	leases  int
-	waiters int
-	changes changes
+	keys       table[string, *queueEntry] // front of each key's queue
+	holderSets table[string, holderSet]   // of the keys that are held, but not exclusively
+	lengths    queueLengths
+	leases     int
+	waiters    int
+	delays     table[token.Token, *request]
+	delayBytes table[SessionID, uint64] // size of the delays that each client session left
+
+	changes  changes
+	onChange func(key string)
 
 	// ready is empty between commands, and events is empty between batches.
-	ready  []*request
+	ready  requestHeap
 	events []Event
 	listed int // holders in events
 }
@@ -35,7 +45,7 @@ type Machine struct {
 func New(g Bootstrap) *Machine {
 	return &Machine{
 		group:    g.Group,
-		meta:     Meta{Epoch: g.Epoch, Version: InitialVersion},
+		meta:     Meta{Epoch: g.Epoch, Version: cmp.Or(g.Version, CurrentVersion)},
 		sessions: map[SessionID]*session{},
 		active:   map[SessionID]*session{},
 		owners:   map[Owner]*session{},
@@ -81,6 +91,20 @@ func (m *Machine) Meta() Meta { return m.meta }
 
 // Catalog returns the last SetCatalog that took effect, or the zero value.
 func (m *Machine) Catalog() SetCatalog { return m.catalog }
+
+// OnHoldersChange makes Apply call fn whenever a key's KeySummary.Holders changes. fn
+// must not use the machine.
+func (m *Machine) OnHoldersChange(fn func(key string)) { m.onChange = fn }
+
+// changed records a change to r, which must still have its claims.
+func (m *Machine) changed(r *request) {
+	m.changes.request(r)
+	if m.onChange != nil && r.token != 0 {
+		for _, e := range r.claims() {
+			m.onChange(e.name)
+		}
+	}
+}
 
 func (m *Machine) advance(index Index) {
 	if index <= m.meta.Applied {
@@ -156,6 +180,10 @@ func (m *Machine) applyControlCommand(c Command, info commandInfo) {
 		m.expire(c)
 	case ExpireMaxHold:
 		m.expireMaxHold(c)
+	case AdvanceTimer:
+		m.advanceTimer(c)
+	case Revoke:
+		m.revoke(c)
 	case OpenSession:
 		m.openSession(c, info)
 	case SetCatalog:
@@ -192,11 +220,12 @@ func (m *Machine) checkCommand(c Command, info commandInfo) bool {
 
 // commandInfo holds the details of a possible CommandRejected event.
 type commandInfo struct {
-	session SessionID
-	number  BatchNumber
-	ordinal int
-	seq     Seq
-	holders []Holder
+	session  SessionID
+	number   BatchNumber
+	ordinal  int
+	seq      Seq
+	holders  []Holder
+	mismatch *Mismatch
 }
 
 // seqOf returns the seq of an Acquire, or 0 for any other command.
@@ -210,7 +239,7 @@ func seqOf(c Command) Seq {
 func (m *Machine) rejectCommand(info commandInfo, reason CommandRejectReason) {
 	m.emit(CommandRejected{
 		Session: info.session, Number: info.number, Ordinal: info.ordinal,
-		Seq: info.seq, Reason: reason, Holders: info.holders,
+		Seq: info.seq, Reason: reason, Holders: info.holders, Mismatch: info.mismatch,
 	})
 }
 

@@ -166,6 +166,14 @@ func (r *reader) uint(field string) uint64 {
 	return n
 }
 
+func (r *reader) uintUpTo(field string, limit uint64) uint64 {
+	n := r.uint(field)
+	if n > limit {
+		r.fail("%s: %d, limit is %d", field, n, limit)
+	}
+	return n
+}
+
 func (r *reader) int(field string) int64 {
 	code, ok := r.peek(field)
 	if !ok {

@@ -107,7 +107,7 @@ func (c *changes) bytes() int {
 func (r *request) appendChange(records []Record, rw *recordWriter) []Record {
 	kind := r.kind()
 	if r.stored != 0 && r.stored != kind {
-		records = append(records, rw.deletion(r.stored, r.id()))
+		records = append(records, rw.deletion(r.stored, r.recordID(r.stored)))
 	}
 	r.stored = kind
 	if kind != 0 {
@@ -123,6 +123,8 @@ func (r *request) kind() recordKind {
 		return recordWaiter
 	case held:
 		return recordLease
+	case delayed:
+		return recordDelay
 	}
 	return 0
 }
@@ -193,9 +195,11 @@ func (l *loader) add(d *recordDecoder, key, value []byte) error {
 		case recordSession:
 			err = l.addSession(rec.session)
 		case recordLease:
-			err = l.addRequest(&rec.lease, held, recordLease)
+			err = l.addRequest(&rec, held)
+		case recordDelay:
+			err = l.addRequest(&rec, delayed)
 		default: // recordWaiter; the decoder rejects other kinds
-			err = l.addRequest(&rec.lease, waiting, recordWaiter)
+			err = l.addRequest(&rec, waiting)
 		}
 	}
 	if err != nil {
@@ -233,22 +237,27 @@ func (l *loader) session(id SessionID) *session {
 	return l.sessions[id]
 }
 
-// addRequest collects a lease or a waiter.
-func (l *loader) addRequest(lease *Lease, ph phase, stored recordKind) error {
+// addRequest collects a lease, waiter or delay.
+func (l *loader) addRequest(rec *record, ph phase) error {
+	lease := &rec.lease
 	if len(lease.Claims) == 0 {
 		return fmt.Errorf("%w: %w", ErrMalformed, violated(10, "request %v has no claim", lease.ID))
 	}
-	r := newRequest(len(lease.Claims), requestOptions{lease.MaxHold, lease.RequestID, lease.Metadata})
-	r.bucket = l.session(lease.ID.Session).bucket(lease.TTL)
-	r.phase, r.stored = ph, stored
+	r := newRequest(lease.Claims, requestOptions{lease.MaxHold, lease.RequestID, lease.Metadata}, lease.Options)
+	if ph == delayed {
+		r.bucket = detachedBucket(rec.session, lease.TTL)
+	} else {
+		r.bucket = l.session(lease.ID.Session).bucket(lease.TTL)
+		l.counts[lease.ID.Session]++
+	}
+	r.phase, r.stored, r.contended = ph, rec.kind, lease.Contended
 	r.seq = lease.ID.Seq
 	r.token, r.lastBatch = lease.Token, lease.LastBatch
 	r.ticket = lease.Ticket
 	r.since = lease.Since
-	for i, c := range lease.Claims {
-		r.claims()[i] = queueEntry{request: r, name: c.Key, mode: c.Mode}
+	if lease.Revoked != nil {
+		r.mutableExt().revoked = lease.Revoked
 	}
-	l.counts[lease.ID.Session]++
 	if ph == held {
 		l.leased += len(lease.Claims)
 	}
@@ -267,10 +276,14 @@ func (l *loader) link() error {
 	slices.SortFunc(l.requests, byTicket)
 	l.m.keys.reserve(l.leased)
 	for _, r := range l.requests {
-		if l.m.find(r.id()) != nil {
+		switch {
+		case r.phase == delayed:
+			l.m.linkDelay(r)
+		case l.m.find(r.id()) != nil:
 			return fmt.Errorf("%w: duplicate request %v", ErrMalformed, r.id())
+		default:
+			l.m.link(r)
 		}
-		l.m.link(r)
 		if err := l.linkClaims(r); err != nil {
 			return err
 		}
@@ -283,17 +296,21 @@ func (l *loader) linkClaims(r *request) error {
 	for i := range claims {
 		s := &claims[i]
 		switch front, inUse := l.m.keys.get(s.name); {
-		case inUse && s.isHeld() && front.isHeld():
+		case r.phase == waiting:
+		case !(holderSet{}).admits(s.access()):
+			return fmt.Errorf("%w: %w", ErrMalformed, violated(10, "request %v is invalid", r.id()))
+		case inUse && (front.isHeld() && front.mode != s.mode || !l.m.holderSet(front).admits(s.access())):
 			return fmt.Errorf("%w: key %q is held by both %v and %v", ErrMalformed, s.name, front.request.id(), r.id())
-		case inUse && s.isHeld():
+		case inUse && front.waiters > 0:
 			return fmt.Errorf("%w: %w", ErrMalformed,
-				violated(2, "key %q: lease %v is queued behind waiter %v", s.name, r.id(), front.request.id()))
+				violated(2, "key %q: lease %v is queued behind waiter %v", s.name, r.id(), front.prev.request.id()))
 		}
 		l.m.enqueue(s)
 	}
-	if r.phase == waiting {
+	switch r.phase {
+	case waiting:
 		l.m.waiters++
-	} else {
+	case held:
 		l.m.leases++
 	}
 	return nil

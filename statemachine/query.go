@@ -8,8 +8,11 @@ import (
 	"io"
 	"iter"
 	"maps"
+	"math"
 	"slices"
 	"time"
+
+	"github.com/palisade-go/palisade/token"
 )
 
 // Session returns the session with the given ID, or false if there is none.
@@ -30,7 +33,7 @@ func (m *Machine) ActiveSessions() []Session {
 	return sessions
 }
 
-// Holder returns the key's holder, or false if the key is not held. It takes
+// Holder returns the key's first lease or delay, or false if it has none. It takes
 // constant time.
 func (m *Machine) Holder(name string) (Holder, bool) {
 	front, inUse := m.keys.get(name)
@@ -55,19 +58,23 @@ func (m *Machine) Waiter(id LeaseID) (Waiter, bool) {
 	if r == nil || r.phase != waiting {
 		return Waiter{}, false
 	}
-	return r.waiter(), true
+	return m.waiter(r), true
 }
 
 // FindRequest returns the session's first request for the key that has the given
 // request ID, or false if there is none. It takes O(waiters) time.
 func (m *Machine) FindRequest(key string, session SessionID, requestID string) (LeaseID, bool) {
 	for e, _ := m.keys.get(key); e != nil; e = e.next {
-		if id := e.request.id(); id.Session == session && e.request.options().requestID == requestID {
+		if id := e.request.id(); id.Session == session && e.request.phase != delayed && e.request.options().requestID == requestID {
 			return id, true
 		}
 	}
 	return LeaseID{}, false
 }
+
+// HasToken reports whether a lease or waiter of the key has the given token. It takes
+// time linear in the length of the queue.
+func (m *Machine) HasToken(key string, t token.Token) bool { return m.findToken(key, t) != nil }
 
 // Position returns a waiter's queue position, where 1 is the first waiter, or
 // false if the request is not queued. For a multi-key request it returns the
@@ -81,11 +88,8 @@ func (m *Machine) Position(id LeaseID) (int, bool) {
 	claims := r.claims()
 	for i := range claims {
 		s, n := &claims[i], 1
-		for ; !s.isFront(); s = s.prev {
+		for ; !s.isFront() && !s.prev.isHeld(); s = s.prev {
 			n++
-		}
-		if s.isHeld() {
-			n--
 		}
 		longest = max(longest, n)
 	}
@@ -100,31 +104,18 @@ func (m *Machine) SessionState(owner Owner) SessionState {
 		state.Session, state.LastBatch, state.Closed = s.ID, s.LastBatch, s.Closed
 		state.Requests = slices.Grow(state.Requests, s.requests.size())
 		for r := range s.all() {
-			state.Requests = append(state.Requests, RequestState{r.seq, r.token, r.lastBatch})
+			state.Requests = append(state.Requests, RequestState{r.seq, r.token, r.lastBatch, r.contended, r.ext().revoked})
 		}
 	}
 	return state
 }
 
-// MaxHoldLeases iterates over the leases that have a max hold, in ticket order.
-// It scans all requests. The machine must not change during the iteration.
-func (m *Machine) MaxHoldLeases() iter.Seq[Lease] {
-	return func(yield func(Lease) bool) {
-		var limited []*request
-		for _, s := range sortedSessions(m.active) {
-			for r := range s.all() {
-				if r.phase == held && r.options().maxHold > 0 {
-					limited = append(limited, r)
-				}
-			}
-		}
-		slices.SortFunc(limited, byTicket)
-		for _, r := range limited {
-			if !yield(r.lease()) {
-				return
-			}
-		}
+// TTL returns the TTL of a lease or waiter, or 0 if there is none.
+func (m *Machine) TTL(id LeaseID) time.Duration {
+	if r := m.find(id); r != nil {
+		return r.ttl()
 	}
+	return 0
 }
 
 // TTLs returns the distinct TTLs of the session's requests, in increasing order.
@@ -145,13 +136,14 @@ func (m *Machine) TTLs(id SessionID) []time.Duration {
 type Stats struct {
 	Sessions        int
 	Leases, Waiters int
-	Keys            int // keys with a holder or waiter
+	Delays          int
+	Keys            int // keys with a lease, waiter or delay
 	LongestQueue    int // most waiters on any key
 }
 
 // Stats returns the current counts in constant time.
 func (m *Machine) Stats() Stats {
-	return Stats{Sessions: len(m.sessions), Leases: m.leases, Waiters: m.waiters, Keys: m.keys.size(), LongestQueue: m.lengths.longest}
+	return Stats{Sessions: len(m.sessions), Leases: m.leases, Waiters: m.waiters, Delays: m.delays.size(), Keys: m.keys.size(), LongestQueue: m.lengths.longest}
 }
 
 // Records iterates over the entire state as records, in key order. The caller
@@ -183,8 +175,13 @@ func (m *Machine) Records() iter.Seq2[[]byte, []byte] {
 				}
 			}
 		}
-		if m.catalog.Version > 0 {
-			emit(func(rw *recordWriter) Record { return rw.catalog(m.catalog) })
+		if m.catalog.Version > 0 && !emit(func(rw *recordWriter) Record { return rw.catalog(m.catalog) }) {
+			return
+		}
+		for _, r := range m.sortedDelays() {
+			if !emit(func(rw *recordWriter) Record { return rw.request(r) }) {
+				return
+			}
 		}
 	}
 }
@@ -225,55 +222,122 @@ func (m *Machine) sortedKeys() []*queueEntry {
 	return fronts
 }
 
-// KeySummary describes a key's holder and the start of its queue.
+// MaxListedHolders is the maximum length of KeySummary.Holders.
+const MaxListedHolders = 4096
+
+// KeySummary describes a key's holders and the start of its queue.
 type KeySummary struct {
-	// Holder describes the lease. If Held is false, the key is reserved by its first
-	// waiter and only Holder.Key is set.
-	Holder  Holder
-	Held    bool
-	Waiters int
-	Queue   []Waiter // the first waiters, in queue order
+	Key string
+	// Holders lists the leases and delays in token order. It is empty if the key is
+	// reserved by its first waiter.
+	Holders  []Holder
+	Unlisted int // holders beyond MaxListedHolders
+	Waiters  int
+	Queue    []Waiter // the first waiters, in queue order
 }
 
 // KeySummary returns a summary of the key, or false if the key is free. The queue
-// argument limits the number of waiters listed. It takes O(queue) time.
+// argument limits the number of waiters listed. It takes time linear in the size of the
+// result.
 func (m *Machine) KeySummary(name string, queue int) (KeySummary, bool) {
 	front, inUse := m.keys.get(name)
 	if !inUse {
 		return KeySummary{}, false
 	}
-	return front.summary(queue), true
+	holders := m.holderSet(front).count
+	k := KeySummary{Key: name, Unlisted: max(0, holders-MaxListedHolders), Waiters: int(front.waiters)}
+	for e := front; len(k.Holders)+k.Unlisted < holders; e = e.next {
+		k.Holders = append(k.Holders, e.holder())
+	}
+	for e := m.firstWaiter(front); e != nil && len(k.Queue) < queue; e = e.next {
+		w := m.waiter(e.request)
+		w.Access = e.access()
+		k.Queue = append(k.Queue, w)
+	}
+	return k, true
 }
 
-// Walk iterates over the keys that have a holder or waiter, in no particular
-// order. The queue argument limits the number of waiters listed in each summary.
+// Keys iterates over the keys in use, in no particular order.
 //
-// Unlike the other iterators, Walk allows the machine to change while the loop
-// body runs. A key that is in use throughout is visited exactly once, and a free
-// key is never visited. A key that is freed and reacquired during the walk may be
-// visited twice or not at all.
-func (m *Machine) Walk(queue int) iter.Seq[KeySummary] {
-	return func(yield func(KeySummary) bool) {
-		// If the table is rebuilt, the loop continues over the old map. That map
-		// contains every key that has stayed in use, but its values may be stale.
-		for name := range m.keys.entries {
-			if g, inUse := m.KeySummary(name, queue); inUse && !yield(g) {
-				return
+// Unlike the other iterators, Keys allows the machine to change while the loop
+// body runs. A key that is in use throughout is visited exactly once. A key that is
+// freed during the iteration may be visited up to once for each time that it was in use.
+func (m *Machine) Keys() iter.Seq[string] {
+	// If the table is rebuilt, the loop continues over the old map. That map contains
+	// every key that has stayed in use.
+	return func(yield func(string) bool) { maps.Keys(m.keys.entries)(yield) }
+}
+
+// WaitQueue is the part of a key's queue that matters for deadlock detection.
+type WaitQueue struct {
+	Key     string
+	Holders []WaitHolder // only those named in the call
+	// Waiters lists, in queue order, the waiters that hold leases or have several keys.
+	// Other waiters affect only this key, which Wait.Room accounts for.
+	Waiters []Wait
+}
+
+// WaitHolder is a lease in a WaitQueue.
+type WaitHolder struct {
+	Lease  LeaseID
+	Weight uint64
+}
+
+// Wait is a waiter in a WaitQueue.
+type Wait struct {
+	ID      LeaseID
+	Process Process
+	// Room is the total weight of holders that can remain without blocking this waiter
+	// or one ahead of it.
+	Room     uint64
+	MultiKey bool
+	Holding  []LeaseRef // must not be modified
+	Nested   bool
+}
+
+// Limits on the work and on the result of one WaitQueues call.
+const (
+	maxWaitVisits = 1 << 18
+	maxWaitItems  = 1 << 13
+)
+
+// WaitQueues returns the queues of all keys of the given requests. It ignores unknown
+// requests and keys without waiters, and truncates a very large result.
+func (m *Machine) WaitQueues(ids []LeaseID) (queues []WaitQueue) {
+	index := map[string]int{}
+	visits, items := 0, 0
+	for _, id := range ids {
+		r := m.find(id)
+		if r == nil {
+			continue
+		}
+		for _, claim := range r.claims() {
+			front, _ := m.keys.get(claim.name)
+			if front.waiters == 0 {
+				continue
+			}
+			if items++; items > maxWaitItems {
+				return queues
+			}
+			if _, seen := index[claim.name]; !seen {
+				q, room := WaitQueue{Key: claim.name}, uint64(math.MaxUint64)
+				for e := m.firstWaiter(front); e != nil && visits < maxWaitVisits && items < maxWaitItems; e = e.next {
+					visits++
+					weight, limit := e.access().weight()
+					room = min(room, limit-weight)
+					if w, o := e.request, e.request.ext(); len(w.claims()) > 1 || len(o.Holding) > 0 {
+						q.Waiters = append(q.Waiters, Wait{w.id(), w.bucket.session.Process, room, len(w.claims()) > 1, o.Holding, o.Nested})
+						items += 1 + len(o.Holding)
+					}
+				}
+				index[q.Key], queues = len(queues), append(queues, q)
+			}
+			if q := &queues[index[claim.name]]; claim.isHeld() {
+				q.Holders = append(q.Holders, WaitHolder{id, claim.weight()})
 			}
 		}
 	}
-}
-
-// summary describes the queue that starts at e.
-func (e *queueEntry) summary(queue int) KeySummary {
-	g := KeySummary{Holder: Holder{Key: e.name}, Held: e.isHeld(), Waiters: int(e.waiters)}
-	if g.Held {
-		g.Holder = e.holder()
-	}
-	for w := e.firstWaiter(); w != nil && len(g.Queue) < queue; w = w.next {
-		g.Queue = append(g.Queue, w.request.waiter())
-	}
-	return g
+	return queues
 }
 
 // Dump writes the entire state to w as sorted text, with one line per session,
@@ -296,6 +360,10 @@ func (m *Machine) Dump(w io.Writer) error {
 			l.request(r)
 			l.flush(out)
 		}
+	}
+	for _, r := range m.sortedDelays() {
+		l.request(r)
+		l.flush(out)
 	}
 	for _, front := range m.sortedKeys() {
 		l.key(front)
@@ -333,31 +401,45 @@ func (l *line) session(s Session) {
 }
 
 func (l *line) request(r *request) {
-	if r.phase == held {
+	switch r.phase {
+	case delayed:
+		l.add("delay %v token=%d", r.id(), uint64(r.token))
+	case held:
 		l.add("lease %v token=%d last=%d", r.id(), uint64(r.token), r.lastBatch)
-	} else {
+	default:
 		l.add("waiter %v", r.id())
 	}
 	l.add(" ticket=%d ttl=%v", r.ticket, r.ttl())
 	for _, s := range r.claims() {
 		l.add(" %q", s.name)
+		l.opt(s.mode == Shared, "(shared)")
 	}
 	t := r.options()
 	l.opt(t.maxHold != 0, " max-hold=%v", t.maxHold)
 	l.opt(r.since != 0, " since=%d", r.since)
 	l.opt(t.requestID != "", " request=%q", t.requestID)
 	l.opt(t.metadata != "", " metadata=%q", t.metadata)
+	o := r.ext()
+	l.opt(o.Capacity != 0, " permits=%d/%d", o.Permits, o.Capacity)
+	l.opt(o.MinHold != 0, " min-hold=%v", o.MinHold)
+	l.opt(o.LockDelay != 0, " lock-delay=%v", o.LockDelay)
+	l.opt(len(o.Holding) > 0, " holding=%v", o.Holding)
+	l.opt(o.Nested, " nested")
+	l.opt(r.contended, " contended")
+	if o.revoked != nil {
+		l.add(" revoked=%q", *o.revoked)
+	}
 }
 
 func (l *line) key(front *queueEntry) {
 	l.add("key %q", front.name)
-	if front.isHeld() {
-		l.add(" holder=%v", front.request.id())
-	} else {
-		l.add(" not held")
+	l.opt(!front.isHeld(), " not held")
+	s := front
+	for ; s != nil && s.isHeld(); s = s.next {
+		l.add(" holder=%v", s.request.id())
 	}
 	l.opt(front.waiters > 0, " waiters")
-	for s := front.firstWaiter(); s != nil; s = s.next {
+	for ; s != nil; s = s.next {
 		l.add(" %v", s.request.id())
 	}
 }

@@ -1,7 +1,12 @@
 package statemachine
 
+import (
+	"cmp"
+	"container/heap"
+)
+
 // queueEntry links one claim of a request into its key's queue. A queue consists
-// of the holder, if any, followed by the waiters in FIFO order.
+// of the holders, if any, followed by the waiters in FIFO order.
 //
 // Most keys have no waiters, so there is no separate object per key. Machine.keys
 // points to the front entry, which stores the tail pointer and the waiter count.
@@ -12,105 +17,174 @@ type queueEntry struct {
 	prev    *queueEntry // at the front, points to the tail
 	waiters int32       // valid only at the front
 	mode    Mode
+	state   entryState
+}
+
+// entryState is the progress of a queueEntry. It never decreases.
+type entryState uint8
+
+const (
+	entryBlocked  entryState = iota
+	entryEligible            // the first waiter, and compatible with the holders
+	entryHeld                // belongs to a lease or delay
+	entryNotified            // held, and visited by notifyHolders
+)
+
+// holderSet summarizes the holders of a key, including delays.
+type holderSet struct {
+	last   *queueEntry // nil if there are none
+	count  int
+	weight uint64
+}
+
+// admits reports whether a request is compatible with the holders.
+func (h holderSet) admits(a Access) bool {
+	weight, limit := a.weight()
+	return h.weight+weight <= limit
+}
+
+func (e *queueEntry) access() Access {
+	o := e.request.ext()
+	return Access{e.mode, o.Permits, o.Capacity}
+}
+
+func (e *queueEntry) weight() uint64 {
+	weight, _ := e.access().weight()
+	return weight
 }
 
 // isFront reports whether e is first in its queue.
 func (e *queueEntry) isFront() bool { return e.prev.next == nil }
 
-// isHeld reports whether e belongs to a lease.
-func (e *queueEntry) isHeld() bool { return e.request.phase == held }
+// isHeld reports whether e belongs to a lease or delay.
+func (e *queueEntry) isHeld() bool { return e.state >= entryHeld }
 
-// firstWaiter returns the first waiter in the queue that starts at e, or nil.
-func (e *queueEntry) firstWaiter() *queueEntry {
-	if e.isHeld() {
-		return e.next
+// holderSet returns the holders in the queue that starts at front.
+func (m *Machine) holderSet(front *queueEntry) holderSet {
+	switch {
+	case !front.isHeld():
+		return holderSet{}
+	case front.mode == Exclusive:
+		return holderSet{front, 1, front.weight()}
 	}
-	return e
+	h, _ := m.holderSets.get(front.name)
+	return h
 }
 
-// eligible returns the only request that may be granted the key, or nil if the
-// key is held or free. e must be the front of its queue, or nil.
-func (e *queueEntry) eligible() *request {
-	if e == nil || e.isHeld() {
-		return nil
+// firstWaiter returns the first waiter in the queue that starts at front, or nil.
+func (m *Machine) firstWaiter(front *queueEntry) *queueEntry {
+	if !front.isHeld() {
+		return front
 	}
-	return e.request
+	return m.holderSet(front).last.next
 }
 
-// updateEligible records a change of a key's eligible request. A request that
-// becomes eligible for all of its keys is added to m.ready. Keeping a count
-// avoids rechecking every key of a waiter on each release.
-func (m *Machine) updateEligible(before, after *request) {
-	if before == after {
+// updateEligible checks the first waiter after its queue has changed. A request that
+// becomes eligible for all of its keys is added to m.ready. Keeping a count avoids
+// rechecking every key of a waiter on each release.
+//
+// An entry stays eligible, because no request can pass it.
+func (m *Machine) updateEligible(front *queueEntry) {
+	e := m.firstWaiter(front)
+	if e == nil || e.state == entryEligible || !m.holderSet(front).admits(e.access()) {
 		return
 	}
-	if before != nil {
-		before.eligibleKeys--
-	}
-	if after != nil {
-		after.eligibleKeys++
-		if int(after.eligibleKeys) == len(after.claims()) {
-			m.ready = append(m.ready, after)
-		}
+	e.state = entryEligible
+	r := e.request
+	if r.eligibleKeys++; int(r.eligibleKeys) == len(r.claims()) {
+		heap.Push(&m.ready, r)
 	}
 }
 
-// enqueue appends s to its key's queue. If s belongs to a lease, the queue must
-// be empty.
-func (m *Machine) enqueue(s *queueEntry) {
-	front, inUse := m.keys.get(s.name)
-	switch {
-	case !inUse:
-		front, s.prev = s, s
-		m.keys.put(s.name, s)
-	case s.isHeld():
-		panicf("key %q is held by %v and cannot be granted to %v", s.name, front.request.id(), s.request.id())
-	default:
-		s.name = front.name // share one copy of the string
+// enqueue appends e to its key's queue. Unless e is waiting, the queue must have no
+// waiters and must admit it.
+func (m *Machine) enqueue(e *queueEntry) {
+	front, inUse := m.keys.get(e.name)
+	if inUse {
+		e.name = front.name // share one copy of the string
 		last := front.prev
-		last.next, s.prev, front.prev = s, last, s
+		last.next, e.prev, front.prev = e, last, e
+	} else {
+		front, e.prev = e, e
+		m.keys.put(e.name, e)
 	}
-	if s.isHeld() {
+	if e.request.phase != waiting {
+		m.addHolder(front, e)
 		return
 	}
 	m.addWaiters(front, 1)
-	if s == front {
-		m.updateEligible(nil, s.request)
+	m.updateEligible(front)
+}
+
+// promote updates the queue after the request of e has been granted.
+func (m *Machine) promote(e *queueEntry) {
+	front, _ := m.keys.get(e.name)
+	m.addWaiters(front, -1)
+	m.addHolder(front, e)
+	m.updateEligible(front)
+}
+
+func (m *Machine) addHolder(front, e *queueEntry) {
+	h := m.holderSet(front)
+	if m.firstWaiter(front) != e || !h.admits(e.access()) {
+		panicf("key %q cannot be granted to %v", e.name, e.request.id())
+	}
+	e.state = entryHeld
+	if e.mode != Exclusive {
+		m.holderSets.put(e.name, holderSet{e, h.count + 1, h.weight + e.weight()})
 	}
 }
 
-// promote updates the queue after the request of s has been granted.
-func (m *Machine) promote(s *queueEntry) {
-	if !s.isFront() {
-		panicf("key %q cannot be granted to %v, which is not first in the queue", s.name, s.request.id())
-	}
-	m.addWaiters(s, -1)
-	m.updateEligible(s.request, nil)
-}
-
-// dequeue removes s from its key's queue.
-func (m *Machine) dequeue(s *queueEntry) {
-	front, _ := m.keys.get(s.name)
-	if !s.isHeld() {
+// dequeue removes e from its key's queue.
+func (m *Machine) dequeue(e *queueEntry) {
+	front, _ := m.keys.get(e.name)
+	switch h := m.holderSet(front); {
+	case !e.isHeld():
 		m.addWaiters(front, -1)
-	}
-	switch next := s.next; {
-	case s != front:
-		s.prev.next = next
-		if next == nil {
-			front.prev = s.prev
-		} else {
-			next.prev = s.prev
+	case h.count > 1:
+		if h.last == e {
+			h.last = e.prev
 		}
-	case next == nil:
-		m.keys.remove(s.name)
-		m.updateEligible(s.eligible(), nil)
-	default:
-		next.prev, next.waiters = s.prev, s.waiters
-		m.keys.put(next.name, next)
-		m.updateEligible(s.eligible(), next.eligible())
+		m.holderSets.put(e.name, holderSet{h.last, h.count - 1, h.weight - e.weight()})
+	case e.mode != Exclusive:
+		m.holderSets.remove(e.name)
 	}
-	s.prev, s.next, s.waiters = nil, nil, 0
+	switch next := e.next; {
+	case e != front:
+		e.prev.next = next
+		cmp.Or(next, front).prev = e.prev
+		m.updateEligible(front)
+	case next == nil:
+		m.keys.remove(e.name)
+	default:
+		next.prev, next.waiters = e.prev, e.waiters
+		m.keys.put(next.name, next)
+		m.updateEligible(next)
+	}
+	e.prev, e.next, e.waiters = nil, nil, 0
+}
+
+// notifyHolders emits Contended for the leases on those of r's keys that have waiters.
+// It visits each holder only once, so it takes amortized constant time per key.
+func (m *Machine) notifyHolders(r *request) {
+	if m.meta.Version < OptionsVersion {
+		return
+	}
+	for _, claim := range r.claims() {
+		front, _ := m.keys.get(claim.name)
+		if front.waiters == 0 {
+			continue
+		}
+		// The front links back to the tail, which is a waiter and so ends the loop.
+		for e := m.holderSet(front).last; e != nil && e.state == entryHeld; e = e.prev {
+			e.state = entryNotified
+			if holder := e.request; holder.phase == held && !holder.contended {
+				holder.contended = true
+				m.changes.request(holder)
+				m.emit(Contended{holder.id()})
+			}
+		}
+	}
 }
 
 // addWaiters adjusts the waiter count of the queue that starts at front.

@@ -14,10 +14,11 @@ type phase uint8
 const (
 	waiting phase = iota // queued
 	held                 // granted
+	delayed              // ended, but its claims remain for a minimum hold or lock-delay
 	ended                // retained only until its record is deleted
 )
 
-// request is a lease or a waiter. There can be millions, so the layout is
+// request is a lease, waiter or delay. There can be millions, so the layout is
 // compact: the session and TTL are stored in the bucket, and uncommon fields are
 // behind a pointer. A plain single-key request is one 128-byte allocation.
 type request struct {
@@ -33,9 +34,10 @@ type request struct {
 	change int32 // index in changes.requests plus one, or 0 if unchanged
 	phase  phase
 	stored recordKind // kind of the stored record, or 0 if none
-	// eligibleKeys counts the queues in which this waiter is at the front. Once that
-	// is all of them, the current command grants the request.
+	// eligibleKeys counts this waiter's eligible entries. Once that is all of them, the
+	// current command grants the request.
 	eligibleKeys uint8
+	contended    bool // a Contended event was emitted
 
 	inline [1]queueEntry // storage for a single claim
 }
@@ -43,7 +45,35 @@ type request struct {
 // requestExtra holds the fields that most requests do not need.
 type requestExtra struct {
 	requestOptions
-	claims []queueEntry // set for a multi-key request
+	claims    []queueEntry // set for a multi-key request
+	extension *extension
+}
+
+// extension holds the fields that even fewer requests need.
+type extension struct {
+	Options
+	revoked *Revocation
+}
+
+var noExtension extension
+
+// ext returns r's extension for reading.
+func (r *request) ext() *extension {
+	if r.extra == nil || r.extra.extension == nil {
+		return &noExtension
+	}
+	return r.extra.extension
+}
+
+// mutableExt returns r's extension for writing.
+func (r *request) mutableExt() *extension {
+	if r.extra == nil {
+		r.extra = new(requestExtra)
+	}
+	if r.extra.extension == nil {
+		r.extra.extension = new(extension)
+	}
+	return r.extra.extension
 }
 
 // requestOptions holds the optional fields of an Acquire.
@@ -53,14 +83,21 @@ type requestOptions struct {
 	metadata  string
 }
 
-// newRequest allocates a request with the given number of claims.
-func newRequest(claims int, t requestOptions) *request {
+// newRequest allocates a request. It retains none of its arguments' slices.
+func newRequest(claims []Claim, t requestOptions, o Options) *request {
 	r := new(request)
-	if claims > 1 || t != (requestOptions{}) {
+	if len(claims) > 1 || t != (requestOptions{}) {
 		r.extra = &requestExtra{requestOptions: t}
 	}
-	if claims > 1 {
-		r.extra.claims = make([]queueEntry, claims)
+	if len(claims) > 1 {
+		r.extra.claims = make([]queueEntry, len(claims))
+	}
+	if !o.isZero() {
+		o.Holding = slices.Clone(o.Holding)
+		r.mutableExt().Options = o
+	}
+	for i, c := range claims {
+		r.claims()[i] = queueEntry{request: r, name: c.Key, mode: c.Mode}
 	}
 	return r
 }
@@ -88,12 +125,13 @@ func (r *request) id() LeaseID { return LeaseID{Session: r.bucket.session.ID, Se
 const (
 	requestBytes = 256
 	claimBytes   = 128
+	holdingBytes = 24
 )
 
 // size estimates the memory that r occupies.
 func (r *request) size() uint64 {
 	t := r.options()
-	n := requestBytes + len(t.requestID) + len(t.metadata)
+	n := requestBytes + len(t.requestID) + len(t.metadata) + holdingBytes*len(r.ext().Holding)
 	for _, c := range r.claims() {
 		n += claimBytes + len(c.name)
 	}
@@ -102,7 +140,7 @@ func (r *request) size() uint64 {
 
 // size returns the size of the request that c would create.
 func (c Acquire) size() uint64 {
-	n := requestBytes + len(c.RequestID) + len(c.Metadata)
+	n := requestBytes + len(c.RequestID) + len(c.Metadata) + holdingBytes*len(c.Holding)
 	for _, claim := range c.Claims {
 		n += claimBytes + len(claim.Key)
 	}
@@ -130,24 +168,33 @@ func (r *request) leaseWithClaims(claims []Claim) Lease {
 	return Lease{
 		ID: r.id(), Claims: claims, Token: r.token, TTL: r.ttl(), MaxHold: t.maxHold, LastBatch: r.lastBatch,
 		Ticket: r.ticket, Since: r.since, RequestID: t.requestID, Metadata: t.metadata,
+		Options: r.ext().Options, Contended: r.contended, Revoked: r.ext().revoked,
 	}
 }
 
 // waiter returns a copy of r as a Waiter.
-func (r *request) waiter() Waiter {
-	w := r.lease().waiter()
-	w.Process = r.bucket.session.Process
-	return w
+func (m *Machine) waiter(r *request) Waiter {
+	t := r.options()
+	return Waiter{
+		ID: r.id(), Process: r.bucket.session.Process, Claims: r.appendClaims(nil), TTL: r.ttl(), MaxHold: t.maxHold,
+		Ticket: r.ticket, Since: r.since, RequestID: t.requestID, Metadata: t.metadata, Token: m.token(r.ticket),
+	}
 }
 
-// holder describes the lease that e belongs to.
+// holder describes the lease or delay that e belongs to.
 func (e *queueEntry) holder() Holder {
 	r := e.request
 	t := r.options()
-	return Holder{
+	h := Holder{
 		Lease: r.id(), Process: r.bucket.session.Process, Key: e.name, Token: r.token, Since: r.since,
-		RequestID: t.requestID, Metadata: t.metadata, TTL: r.ttl(),
+		RequestID: t.requestID, Metadata: t.metadata, TTL: r.ttl(), Access: e.access(), Revoked: r.ext().revoked != nil,
 	}
+	if r.timer(TimerLockDelay) > 0 {
+		h.Delay = TimerLockDelay
+	} else if r.phase == delayed {
+		h.Delay = TimerMinHold
+	}
+	return h
 }
 
 func byTicket(a, b *request) int { return cmp.Compare(a.ticket, b.ticket) }

@@ -217,6 +217,7 @@ func (h requestHeap) Swap(i, j int)      { h[i], h[j] = h[j], h[i] }
 func (h *requestHeap) Push(r any)        { *h = append(*h, r.(*request)) }
 func (h *requestHeap) Pop() any {
 	last := (*h)[len(*h)-1]
+	(*h)[len(*h)-1] = nil
 	*h = (*h)[:len(*h)-1]
 	return last
 }

@@ -32,6 +32,17 @@ type Process struct {
 // IsClient reports whether the process is a client rather than a member.
 func (p Process) IsClient() bool { return p.Node == 0 }
 
+// String returns a description such as "node 2" or "client billing/pod-7".
+func (p Process) String() string {
+	switch {
+	case p.Client == "":
+		return fmt.Sprintf("node %d", p.Node)
+	case p.Instance == "":
+		return "client " + p.Client
+	}
+	return "client " + p.Client + "/" + p.Instance
+}
+
 // BatchNumber numbers the batches of a session, starting at 1.
 type BatchNumber uint64
 
@@ -42,15 +53,18 @@ type Seq uint64
 type Index uint64
 
 // Version is a version of the state machine's behavior. A group starts at
-// [InitialVersion] and advances by [Upgrade].
+// Bootstrap.Version and advances by [Upgrade].
 type Version uint64
 
-// CurrentVersion is the newest machine version that this package supports.
-const CurrentVersion = InitialVersion
-
-// InitialVersion is the machine version of a new group. Earlier versions predate
-// the first release and are not supported.
-const InitialVersion Version = 3
+// The machine versions. Earlier ones predate the first release and are not supported.
+const (
+	// InitialVersion has only exclusive locks.
+	InitialVersion Version = 3
+	// OptionsVersion adds the other modes, [Options], [Revoke] and [Contended].
+	OptionsVersion Version = 4
+	// CurrentVersion is the newest version that this package supports.
+	CurrentVersion = OptionsVersion
+)
 
 // LeaseID identifies a request and the lease that results from it. It is never
 // reused within a group, so a delayed release or expiry cannot affect a later
@@ -63,11 +77,18 @@ type LeaseID struct {
 // String formats the ID as "session.seq".
 func (id LeaseID) String() string { return fmt.Sprintf("%d.%d", id.Session, id.Seq) }
 
+// LeaseRef identifies a request in any group.
+type LeaseRef struct {
+	Group GroupID
+	Lease LeaseID
+}
+
 // Bootstrap is the initial configuration of a group. It must be identical on all
 // replicas.
 type Bootstrap struct {
-	Group GroupID
-	Epoch uint64 // high bits of every fencing token; see token.New
+	Group   GroupID
+	Epoch   uint64  // high bits of every fencing token; see token.New
+	Version Version // 0 means CurrentVersion
 }
 
 // Session is a group's liveness and deduplication record for one process.
@@ -97,6 +118,8 @@ type RequestState struct {
 	Seq       Seq
 	Token     token.Token
 	LastBatch BatchNumber
+	Contended bool
+	Revoked   *Revocation // nil unless the request was revoked
 }
 
 // Lease is a granted request.
@@ -112,6 +135,9 @@ type Lease struct {
 	Since     int64  // see Holder.Since
 	RequestID string
 	Metadata  string
+	Options   // MinHold is the part that has not elapsed; see AdvanceTimer
+	Contended bool
+	Revoked   *Revocation
 }
 
 // Waiter is a queued request.
@@ -125,6 +151,8 @@ type Waiter struct {
 	Since     int64 // WallTime of the request's batch; for display only
 	RequestID string
 	Metadata  string
+	Token     token.Token // the token that the request will have when granted
+	Access    Access      // to the key of a KeySummary; otherwise zero
 }
 
 // Meta holds a group's version and counters.

@@ -7,13 +7,17 @@ package backend
 
 import (
 	"context"
+	"crypto/sha256"
+	"encoding/binary"
 	"errors"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/token"
 )
 
 // Reader reads the replicas of one member, which may be remote. It is safe for
@@ -27,8 +31,8 @@ type Reader interface {
 	// while fn runs.
 	Scan(ctx context.Context, group statemachine.GroupID, maxWaiters int, fn func(Key) bool) error
 
-	// Admin describes the cluster or changes its membership. A refused change is not an
-	// error, so the caller may retry after any error.
+	// Admin describes the cluster, changes its membership or revokes a request. A refusal is
+	// not an error, so the caller may retry after any error.
 	Admin(ctx context.Context, r AdminRequest) (AdminResult, error)
 
 	// Accepting returns an error if the member is low on disk space. It is cheap
@@ -103,6 +107,9 @@ var (
 	ErrClusterChanged = errors.New("cluster was rebuilt")
 	ErrRemoved        = errors.New("member was removed")
 )
+
+// ErrOldGroup means that a feature needs a newer machine version than the group has.
+var ErrOldGroup = catalog.ErrUpgradeRequired.Errorf("this feature is available once all members run a version that supports it")
 
 // Sink receives one group's changes. Its methods are called one at a time and
 // must not block, because they run on workers that all groups share.
@@ -200,13 +207,58 @@ type Query struct {
 	Linearizable bool
 	// MinIndex makes the read linearizable if the replica is behind this index.
 	MinIndex statemachine.Index
-	// Key is the key to read. If empty, the query is only a read barrier.
+	// Key is the key to read.
 	Key string
 	// MaxWaiters limits the length of Result.Key.Queue.
 	MaxWaiters int
 	// RequestID, if set, selects Session's request for Key instead of the key itself.
 	RequestID string
 	Session   statemachine.SessionID
+	// Token, if set, selects the request for Key that has this token.
+	Token token.Token `cbor:",omitzero"`
+	// Unchanged, if set, makes the read wait for as long as the key has this Key.Digest. A
+	// remote read may still return that digest, if the change was undone meanwhile.
+	Unchanged uint64 `cbor:",omitzero"`
+
+	// List, if set, selects a range of keys instead of Key.
+	List *Range `cbor:",omitzero"`
+	// WaitQueues, if set, selects the queues of these requests instead of Key.
+	WaitQueues []statemachine.LeaseID `cbor:",omitzero"`
+}
+
+// Limits on queries.
+const (
+	MaxWatches    = 4096 // concurrent queries of one process with Unchanged set
+	MaxListKeys   = 1000 // keys in a page; Range.Limit may be one more, to detect the end
+	MaxWaitQueues = 4096 // length of Query.WaitQueues
+)
+
+// IsBarrier reports whether q reads only the applied index.
+func (q Query) IsBarrier() bool { return q.Key == "" && q.List == nil && len(q.WaitQueues) == 0 }
+
+// Valid reports whether q is within the limits.
+func (q Query) Valid() bool {
+	if l := q.List; l != nil && (l.Limit < 1 || l.Limit > MaxListKeys+1 || max(len(l.Prefix), len(l.After)) > statemachine.MaxKeyBytes) {
+		return false
+	}
+	return len(q.Key) <= statemachine.MaxKeyBytes && len(q.RequestID) <= statemachine.MaxRequestIDBytes && len(q.WaitQueues) <= MaxWaitQueues
+}
+
+// Range selects the first Limit keys that have the prefix and are greater than After.
+type Range struct {
+	Prefix, After string
+	Limit         int
+}
+
+// Insert adds key to a sorted selection if it belongs there, and returns the result.
+func (r Range) Insert(keys []string, key string) []string {
+	if !strings.HasPrefix(key, r.Prefix) || key <= r.After || len(keys) == r.Limit && key > keys[r.Limit-1] {
+		return keys
+	}
+	if i, found := slices.BinarySearch(keys, key); !found {
+		keys = slices.Insert(keys, i, key)
+	}
+	return keys[:min(len(keys), r.Limit)]
 }
 
 // Result is the result of a Query.
@@ -220,12 +272,17 @@ type Result struct {
 	// Position is the request's queue position, starting at 1, or 0 if the request
 	// is not queued.
 	Position int
+
+	List       []string                 `cbor:",omitzero"` // sorted
+	WaitQueues []statemachine.WaitQueue `cbor:",omitzero"`
 }
 
 // AdminRequest is the argument of Reader.Admin.
 type AdminRequest struct {
-	// Change is the change to commit. If it is zero, the cluster is only described.
+	// Change is the change to commit. If it and Revoke are zero, the cluster is only described.
 	Change catalog.Change
+	// Revoke is committed instead of Change. It needs a replica of the key's group.
+	Revoke *statemachine.Revoke `cbor:",omitzero"`
 	// Stale makes the member describe its own copy of the catalog. Otherwise it needs a
 	// replica and a quorum of catalog.StorageGroup.
 	Stale bool
@@ -240,22 +297,48 @@ type AdminResult struct {
 // Key is the state of a key that has a holder or waiters.
 type Key struct {
 	statemachine.KeySummary
-	// Remaining estimates the time until the holder's lease expires if it is not
+	// Remaining estimates the time until the first lease expires if it is not
 	// renewed. It may be negative.
 	Remaining time.Duration
 }
 
-// Eval runs q against m. It leaves Key.Remaining unset, because the
-// state machine has no clock.
-func (q Query) Eval(m *statemachine.Machine) Result {
-	index := m.Meta().Applied
-	if q.RequestID == "" {
-		summary, found := m.KeySummary(q.Key, q.MaxWaiters)
-		return Result{Index: index, Found: found, Key: Key{KeySummary: summary}}
+// FirstLease returns the first holder that is not a delay, or false if there is none.
+func (k Key) FirstLease() (statemachine.Holder, bool) {
+	for _, h := range k.Holders {
+		if h.Delay == 0 {
+			return h, true
+		}
 	}
-	id, found := m.FindRequest(q.Key, q.Session, q.RequestID)
-	position, _ := m.Position(id)
-	return Result{Index: index, Found: found, Position: position}
+	return statemachine.Holder{}, false
+}
+
+// Digest returns a nonzero hash of the holders, which is the same on all replicas.
+func (k Key) Digest() uint64 {
+	data := binary.AppendUvarint(nil, uint64(k.Unlisted))
+	for _, h := range k.Holders {
+		data = strconv.AppendBool(append(binary.AppendUvarint(data, uint64(h.Token)), byte(h.Delay)), h.Revoked)
+	}
+	sum := sha256.Sum256(data)
+	return binary.BigEndian.Uint64(sum[:]) | 1
+}
+
+// Eval runs q against m. It leaves Key.Remaining unset, because the state machine has no
+// clock. It also ignores Unchanged and List, which would block the apply loop.
+func (q Query) Eval(m *statemachine.Machine) Result {
+	r := Result{Index: m.Meta().Applied}
+	switch {
+	case len(q.WaitQueues) > 0:
+		r.WaitQueues = m.WaitQueues(q.WaitQueues)
+	case q.Token != 0:
+		r.Found = m.HasToken(q.Key, q.Token)
+	case q.RequestID != "":
+		var id statemachine.LeaseID
+		id, r.Found = m.FindRequest(q.Key, q.Session, q.RequestID)
+		r.Position, _ = m.Position(id)
+	default:
+		r.Key.KeySummary, r.Found = m.KeySummary(q.Key, q.MaxWaiters)
+	}
+	return r
 }
 
 // Health describes the node's disk and its connections to other members.

@@ -72,21 +72,32 @@ func (b Bootstrap) CheckRecovery(old *Catalog) error {
 	return nil
 }
 
-// safeWait returns how long a lease can remain valid after the cluster has stopped. It
-// allows for 5% clock drift, and for an earlier recovery whose wait has not ended.
-// The leases in a survivor's state give no bound, because that state may be stale.
-func (c *Catalog) safeWait() time.Duration { return max(c.MaxTTL+c.MaxTTL/20, c.Wait) }
+// MaxLockDelay returns the longest lock-delay in a cluster. It depends on maxTTL so that
+// one setting bounds the recovery wait.
+func MaxLockDelay(maxTTL time.Duration) time.Duration { return min(maxTTL, statemachine.MaxLockDelay) }
+
+// safeWait returns how long a lease and its lock-delay can last after the cluster has
+// stopped. It allows for 5% clock drift, and for an earlier recovery whose wait has not
+// ended. The leases in a survivor's state give no bound, because that state may be stale.
+func (c *Catalog) safeWait() time.Duration {
+	d := c.MaxTTL + MaxLockDelay(c.MaxTTL)
+	return max(d+d/20, c.Wait)
+}
 
 // Propose returns version 0 of a new cluster's catalog. The error says why the
 // cluster cannot be bootstrapped yet.
 func (b Bootstrap) Propose(reports Reports) (*Catalog, error) {
-	c := &Catalog{Settings: b.Settings, MachineVersion: statemachine.InitialVersion, Groups: make([]Group, b.Groups)}
+	c := &Catalog{Settings: b.Settings, MachineVersion: statemachine.CurrentVersion, Groups: make([]Group, b.Groups)}
 	for _, id := range b.Members {
 		r := reports[id]
 		if r.Bootstrap == nil || b.Diff(*r.Bootstrap) != "" {
 			return nil, fmt.Errorf("waiting for node %d to start with the same bootstrap config", id)
 		}
 		c.Members = append(c.Members, Member{ID: id, Address: r.Address, Directory: r.Directory})
+		c.MachineVersion = min(c.MachineVersion, r.MachineVersion)
+	}
+	if c.MachineVersion > statemachine.InitialVersion { // older members do not know the field
+		c.BootstrapVersion = c.MachineVersion
 	}
 	if err := b.addRecovery(c, reports); err != nil {
 		return nil, err

@@ -1,6 +1,7 @@
 package expiry
 
 import (
+	"cmp"
 	"container/heap"
 	"math"
 	"time"
@@ -31,83 +32,88 @@ func deadline(renewed, promoted clock.Instant, ttl time.Duration) clock.Instant 
 	return min(max(renewed.Add(ttl), promoted.Add(ttl/2)), renewed.Add(2*ttl))
 }
 
-// maxHoldQueue is a priority queue of the active leases that have a max hold,
-// ordered by deadline.
-type maxHoldQueue struct {
-	entries []*maxHoldEntry // min-heap
-	byLease map[statemachine.LeaseID]*maxHoldEntry
+// checkpointInterval is how often the leader records the progress of a minimum hold.
+// Without checkpoints, daily restarts could keep a long one from ever ending.
+const checkpointInterval = time.Minute
+
+// timerQueue is a priority queue of the running timers.
+type timerQueue struct {
+	entries []*timerEntry // min-heap, ordered by due
+	byTimer map[statemachine.Timer]*timerEntry
 }
 
-type maxHoldEntry struct {
-	lease    statemachine.LeaseID
-	due      clock.Instant // end of the max hold, or time of the next retry
+type timerEntry struct {
+	statemachine.Timer
+	end      clock.Instant
+	due      clock.Instant // end, or the time of the next checkpoint or retry
 	position int           // in entries
 }
 
-// add inserts a lease or updates its deadline.
-func (q *maxHoldQueue) add(lease statemachine.LeaseID, due clock.Instant) {
-	if e, ok := q.byLease[lease]; ok {
-		e.due = due
-		heap.Fix(q, e.position)
-		return
+// start adds a timer or brings its end forward. It returns when the timer is next due.
+func (q *timerQueue) start(now clock.Instant, t statemachine.TimerStarted) clock.Instant {
+	d := min(t.Duration, maxDuration)
+	if t.Kind == statemachine.TimerMinHold || t.Kind == statemachine.TimerLockDelay {
+		// This clock may run 5% fast. For the other kinds, the holder allows for that.
+		d += d / 20
 	}
-	if q.byLease == nil {
-		q.byLease = make(map[statemachine.LeaseID]*maxHoldEntry)
+	e := q.byTimer[t.Timer]
+	if e == nil {
+		if q.byTimer == nil {
+			q.byTimer = make(map[statemachine.Timer]*timerEntry)
+		}
+		e = &timerEntry{Timer: t.Timer, end: math.MaxInt64}
+		q.byTimer[t.Timer] = e
+		heap.Push(q, e)
 	}
-	e := &maxHoldEntry{lease: lease, due: due}
-	q.byLease[lease] = e
-	heap.Push(q, e)
+	e.end = min(e.end, now.Add(d))
+	q.schedule(e, e.next(now))
+	return e.due
 }
 
-// remove deletes a lease if it is present.
-func (q *maxHoldQueue) remove(lease statemachine.LeaseID) {
-	if e, ok := q.byLease[lease]; ok {
+// next returns the time of the next checkpoint, or else the end.
+func (e *timerEntry) next(now clock.Instant) clock.Instant {
+	if e.Kind == statemachine.TimerMinHold {
+		return min(e.end, now.Add(checkpointInterval))
+	}
+	return e.end
+}
+
+func (q *timerQueue) schedule(e *timerEntry, due clock.Instant) {
+	e.due = due
+	heap.Fix(q, e.position)
+}
+
+// stop deletes a timer if it is present.
+func (q *timerQueue) stop(t statemachine.Timer) {
+	if e, ok := q.byTimer[t]; ok {
 		heap.Remove(q, e.position)
-		delete(q.byLease, lease)
+		delete(q.byTimer, t)
 	}
 }
-
-// first returns the lease with the earliest deadline, or false if the queue is
-// empty.
-func (q *maxHoldQueue) first() (statemachine.LeaseID, clock.Instant, bool) {
-	if len(q.entries) == 0 {
-		return statemachine.LeaseID{}, 0, false
-	}
-	return q.entries[0].lease, q.entries[0].due, true
-}
-
-// clear empties the queue and releases its memory.
-func (q *maxHoldQueue) clear() { *q = maxHoldQueue{} }
 
 // Len, Less, Swap, Push and Pop implement heap.Interface.
 
-func (q *maxHoldQueue) Len() int { return len(q.entries) }
+func (q *timerQueue) Len() int { return len(q.entries) }
 
-// Less breaks ties by lease ID to keep plans deterministic.
-func (q *maxHoldQueue) Less(i, j int) bool {
+// Less breaks ties to keep plans deterministic.
+func (q *timerQueue) Less(i, j int) bool {
 	a, b := q.entries[i], q.entries[j]
-	switch {
-	case a.due != b.due:
-		return a.due < b.due
-	case a.lease.Session != b.lease.Session:
-		return a.lease.Session < b.lease.Session
-	}
-	return a.lease.Seq < b.lease.Seq
+	return cmp.Or(cmp.Compare(a.due, b.due), cmp.Compare(a.Token, b.Token), cmp.Compare(a.Kind, b.Kind)) < 0
 }
 
-func (q *maxHoldQueue) Swap(i, j int) {
+func (q *timerQueue) Swap(i, j int) {
 	q.entries[i], q.entries[j] = q.entries[j], q.entries[i]
 	q.entries[i].position = i
 	q.entries[j].position = j
 }
 
-func (q *maxHoldQueue) Push(x any) {
-	e := x.(*maxHoldEntry)
+func (q *timerQueue) Push(x any) {
+	e := x.(*timerEntry)
 	e.position = len(q.entries)
 	q.entries = append(q.entries, e)
 }
 
-func (q *maxHoldQueue) Pop() any {
+func (q *timerQueue) Pop() any {
 	last := len(q.entries) - 1
 	e := q.entries[last]
 	q.entries[last] = nil

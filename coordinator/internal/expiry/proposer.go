@@ -1,6 +1,7 @@
 package expiry
 
 import (
+	"slices"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
@@ -18,7 +19,7 @@ const minPollTTL = 16 * time.Millisecond
 type Proposer struct {
 	retry    time.Duration
 	sessions map[statemachine.SessionID]*session
-	maxHolds maxHoldQueue
+	timers   timerQueue
 
 	leader   bool
 	promoted clock.Instant
@@ -63,9 +64,9 @@ func (p *Proposer) Reset(now clock.Instant, m *statemachine.Machine) {
 	for _, state := range m.ActiveSessions() {
 		p.renew(now, state.ID, state.LastBatch)
 	}
-	p.maxHolds.clear()
-	for lease := range m.MaxHoldLeases() {
-		p.maxHolds.add(lease.ID, now.Add(min(lease.MaxHold, maxDuration)))
+	p.timers = timerQueue{}
+	for _, t := range m.Timers() {
+		p.timers.start(now, t)
 	}
 }
 
@@ -73,21 +74,20 @@ func (p *Proposer) Reset(now clock.Instant, m *statemachine.Machine) {
 // followers must call it after every batch. It reports whether Due should be
 // called before the last Plan.Wake.
 //
-// It takes O(log n) time per event, for n leases with a max hold.
+// It takes O(log n) time per event, for n running timers.
 func (p *Proposer) Observe(now clock.Instant, m *statemachine.Machine, events []statemachine.Event) (sooner bool) {
 	for _, event := range events {
 		switch e := event.(type) {
 		case statemachine.Applied:
 			sooner = p.applied(now, m, e) || sooner
 		case statemachine.Granted:
-			sooner = p.granted(now, m, e.Lease) || sooner
+			sooner = p.needsEarlierPoll(now, m, e.Lease) || sooner
 		case statemachine.Queued:
-			if !p.leader {
-				continue
-			}
-			if w, ok := m.Waiter(e.Lease); ok {
-				sooner = p.needsEarlierPoll(now, w.TTL) || sooner
-			}
+			sooner = p.needsEarlierPoll(now, m, e.Lease) || sooner
+		case statemachine.TimerStarted:
+			sooner = p.timers.start(now, e) < p.wake || sooner
+		case statemachine.TimerStopped:
+			p.timers.stop(e.Timer)
 		case statemachine.Ended:
 			sooner = p.ended(e) || sooner
 		case statemachine.SessionDeleted:
@@ -104,27 +104,11 @@ func (p *Proposer) applied(now clock.Instant, m *statemachine.Machine, e statema
 	return state.Closed
 }
 
-// granted starts the lease's max hold, if it has one. It reports whether Due must
-// be called earlier than planned.
-func (p *Proposer) granted(now clock.Instant, m *statemachine.Machine, id statemachine.LeaseID) bool {
-	lease, ok := m.Lease(id)
-	if !ok {
-		return false // it ended in the same batch
-	}
-	if lease.MaxHold <= 0 {
-		return p.needsEarlierPoll(now, lease.TTL)
-	}
-	due := now.Add(min(lease.MaxHold, maxDuration))
-	p.maxHolds.add(id, due)
-	return due < p.wake || p.needsEarlierPoll(now, lease.TTL)
-}
-
-// ended stops tracking a lease and reports whether the Expire in flight ended it.
+// ended reports whether the Expire in flight ended a request.
 // That command may have hit the per-entry limit, so it can be repeated
 // immediately. The repetition terminates because each round ends at least one
 // request.
 func (p *Proposer) ended(e statemachine.Ended) bool {
-	p.maxHolds.remove(e.Lease)
 	if e.Reason != statemachine.EndExpired && e.Reason != statemachine.EndClosed {
 		return false
 	}
@@ -136,10 +120,10 @@ func (p *Proposer) ended(e statemachine.Ended) bool {
 	return true
 }
 
-// needsEarlierPoll reports whether a request with this TTL requires Due to be
-// called earlier than planned.
-func (p *Proposer) needsEarlierPoll(now clock.Instant, ttl time.Duration) bool {
-	return now.Add(pollInterval(ttl)) < p.wake
+// needsEarlierPoll reports whether a request's TTL requires Due to be called earlier
+// than planned.
+func (p *Proposer) needsEarlierPoll(now clock.Instant, m *statemachine.Machine, id statemachine.LeaseID) bool {
+	return p.leader && now.Add(pollInterval(m.TTL(id))) < p.wake
 }
 
 // Promote records that this replica leads and has passed a read barrier. It
@@ -160,8 +144,7 @@ func (p *Proposer) IsLeader() bool { return p.leader }
 // Due returns the commands to propose now and marks them as pending. It returns
 // the zero Plan unless the Proposer is promoted.
 //
-// It takes O(active sessions × distinct TTLs) time, plus O(log n) per expired max
-// hold.
+// It takes O(active sessions × distinct TTLs) time, plus O(log n) per due timer.
 func (p *Proposer) Due(now clock.Instant, m *statemachine.Machine) Plan {
 	if !p.leader {
 		return Plan{}
@@ -187,7 +170,7 @@ func (p *Proposer) Due(now clock.Instant, m *statemachine.Machine) Plan {
 	for i, state := range states {
 		p.planSession(now, state, ttls[i], &plan)
 	}
-	p.planMaxHolds(now, m, &plan)
+	p.planTimers(now, &plan)
 	p.wake = plan.Wake
 	return plan
 }
@@ -221,33 +204,26 @@ func (p *Proposer) planSession(now clock.Instant, state statemachine.Session, tt
 	plan.wakeBy(s.retryAt)
 }
 
-// planMaxHolds adds the leases that have reached their max hold, at most
-// MaxExpiriesPerEntry per batch.
-func (p *Proposer) planMaxHolds(now clock.Instant, m *statemachine.Machine, plan *Plan) {
+// planTimers adds the commands for the timers that are due, at most MaxExpiriesPerEntry
+// per batch.
+func (p *Proposer) planTimers(now clock.Instant, plan *Plan) {
 	var commands []statemachine.Command
-	for {
-		id, due, ok := p.maxHolds.first()
-		if !ok {
+	for p.timers.Len() > 0 {
+		e := p.timers.entries[0]
+		if e.due > now {
+			plan.wakeBy(e.due)
 			break
 		}
-		if due > now {
-			plan.wakeBy(due)
-			break
-		}
-		if _, held := m.Lease(id); !held {
-			p.maxHolds.remove(id)
-			continue
-		}
-		p.maxHolds.add(id, now.Add(p.retry))
-		commands = append(commands, statemachine.ExpireMaxHold{Lease: id})
-		if len(commands) == statemachine.MaxExpiriesPerEntry {
-			plan.Batches = append(plan.Batches, commands)
-			commands = nil
+		if left := e.end.Sub(now); left > 0 {
+			// Remove the allowance for clock drift, which each replica adds again.
+			commands = append(commands, statemachine.AdvanceTimer{Timer: e.Timer, Remaining: left - left/21})
+			p.timers.schedule(e, e.next(now))
+		} else {
+			commands = append(commands, e.Command())
+			p.timers.schedule(e, now.Add(p.retry))
 		}
 	}
-	if len(commands) > 0 {
-		plan.Batches = append(plan.Batches, commands)
-	}
+	plan.Batches = slices.AppendSeq(plan.Batches, slices.Chunk(commands, statemachine.MaxExpiriesPerEntry))
 }
 
 // renew records that a session's batch was applied at now.

@@ -64,8 +64,13 @@ func (h *Host) refresh(ctx context.Context, reports catalog.Reports) catalog.Rep
 
 // Admin implements backend.Host.
 func (h *Host) Admin(ctx context.Context, r backend.AdminRequest) (result backend.AdminResult, err error) {
-	if r.Change != (catalog.Change{}) {
-		if err = h.change(ctx, r.Change); errors.As(err, &result.Refused) {
+	if r.Revoke != nil || r.Change != (catalog.Change{}) {
+		if r.Revoke != nil {
+			err = h.revoke(ctx, *r.Revoke)
+		} else {
+			err = h.change(ctx, r.Change)
+		}
+		if errors.As(err, &result.Refused) {
 			err = nil
 		}
 		return result, err

@@ -40,22 +40,57 @@ func (h *Host) Query(ctx context.Context, group statemachine.GroupID, q backend.
 	} else {
 		err = h.node().View(group, eval)
 	}
-	if result.Key.Held {
-		result.Key.Remaining = h.remaining(group, result.Key.Holder)
+	switch {
+	case err != nil:
+	case q.List != nil:
+		err = h.walk(ctx, group, func(key string) bool {
+			result.List = q.List.Insert(result.List, key)
+			return true
+		})
+	case q.Unchanged != 0 && result.Key.Digest() == q.Unchanged:
+		index := result.Index // the replica may be replaced by one that is catching up
+		err = h.node().WaitKey(ctx, group, q.Key, func(m *statemachine.Machine) bool {
+			eval(m)
+			return result.Index >= index && result.Key.Digest() != q.Unchanged
+		})
+	}
+	if holder, ok := result.Key.FirstLease(); ok {
+		result.Key.Remaining = holder.TTL - h.node().SinceRenewal(group, holder.Lease.Session)
 	}
 	return result, err
 }
 
 // Scan implements backend.Host.
 func (h *Host) Scan(ctx context.Context, group statemachine.GroupID, maxWaiters int, fn func(backend.Key) bool) error {
-	err := h.node().Walk(group, maxWaiters, func(k statemachine.KeySummary) bool {
-		return ctx.Err() == nil && fn(backend.Key{KeySummary: k, Remaining: h.remaining(group, k.Holder)})
+	var failed error
+	err := h.walk(ctx, group, func(key string) bool {
+		var result backend.Result
+		result, failed = h.Query(ctx, group, backend.Query{Key: key, MaxWaiters: maxWaiters})
+		return failed == nil && (!result.Found || fn(result.Key))
 	})
+	return cmp.Or(err, failed)
+}
+
+func (h *Host) walk(ctx context.Context, group statemachine.GroupID, fn func(key string) bool) error {
+	err := h.node().Walk(group, func(key string) bool { return ctx.Err() == nil && fn(key) })
 	return cmp.Or(err, ctx.Err())
 }
 
-func (h *Host) remaining(group statemachine.GroupID, holder statemachine.Holder) time.Duration {
-	return holder.TTL - h.node().SinceRenewal(group, holder.Lease.Session)
+// revoke commits c in the group of its key.
+func (h *Host) revoke(ctx context.Context, c statemachine.Revoke) error {
+	group := routing.Group(c.Key, len(h.id.State().Catalog.Groups))
+	var version statemachine.Version
+	if err := h.node().Read(ctx, group, func(m *statemachine.Machine) { version = m.Meta().Version }); err != nil {
+		return err
+	}
+	if version < statemachine.OptionsVersion {
+		return backend.ErrOldGroup
+	}
+	if err := h.node().Commit(ctx, group, c); err != nil {
+		return err
+	}
+	h.log.Warn("lock revoked", "key", c.Key, "token", c.Token, "by", c.By, "reason", c.Reason)
+	return nil
 }
 
 // Subscribe implements relay.Replicas.

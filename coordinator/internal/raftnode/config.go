@@ -1,6 +1,7 @@
 package raftnode
 
 import (
+	"cmp"
 	"fmt"
 	"log/slog"
 	"strings"
@@ -93,7 +94,7 @@ func hostID(id uint64) uuid.UUID {
 func (c Config) deploymentID() uint64 { return uint64(c.Catalog.ID) }
 
 func (c Config) bootstrap(group statemachine.GroupID) statemachine.Bootstrap {
-	return statemachine.Bootstrap{Group: group, Epoch: c.Catalog.Epoch}
+	return statemachine.Bootstrap{Group: group, Epoch: c.Catalog.Epoch, Version: cmp.Or(c.Catalog.BootstrapVersion, statemachine.InitialVersion)}
 }
 
 const maxAddressBytes = 512

@@ -25,7 +25,7 @@ import (
 // proposal does not wake the local replica, so a leader that died while the group
 // was quiesced would never be replaced. Each node therefore checks its groups
 // once per election timeout, and wakes a group that has applied nothing if:
-//   - it has leases or waiters, which cannot expire without a live leader;
+//   - it has keys in use, which cannot expire without a live leader;
 //   - this node has proposed an entry;
 //   - its membership is changing, since a learner cannot wake the voters;
 //   - the leader is unknown, is unreachable, or is this node and lacks a quorum;
@@ -34,7 +34,7 @@ import (
 //     may be a former leader that does not know it was replaced.
 
 // wakeAfter is the number of consecutive checks without an applied entry after
-// which a group with leases or waiters is woken. It leaves time for several
+// which a group with keys in use is woken. It leaves time for several
 // attempts before the group quiesces.
 const wakeAfter = 3
 
@@ -110,14 +110,13 @@ func (n *Node) peerReturned(down map[statemachine.NodeID]bool) bool {
 	return returned
 }
 
-// inUse reports whether the group has leases or waiters, or is applying entries.
+// inUse reports whether the group has keys in use, or is applying entries.
 func (r *replica) inUse() bool {
 	if !r.mu.TryRLock() {
 		return true
 	}
 	defer r.mu.RUnlock()
-	stats := r.machine.Stats()
-	return stats.Leases > 0 || stats.Waiters > 0
+	return r.machine.Stats().Keys > 0
 }
 
 // wake unquiesces the group with a ReadIndex request, which makes the leader send

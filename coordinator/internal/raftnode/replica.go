@@ -47,6 +47,7 @@ type replica struct {
 	cancel context.CancelFunc
 
 	counters counters
+	watchers wait.Keyed // notified when the holders of a key change
 
 	// proposed is set by Propose and cleared by watchGroups.
 	proposed atomic.Bool
@@ -160,6 +161,8 @@ func (r *replica) setMachine(machine *statemachine.Machine) {
 	r.proposerMu.Lock()
 	defer r.proposerMu.Unlock()
 	r.machine = machine
+	machine.OnHoldersChange(r.watchers.Broadcast)
+	r.watchers.BroadcastAll()
 	r.proposer.Reset(r.clock.Now(), machine)
 	r.counters.applied.Store(uint64(machine.Meta().Applied))
 }

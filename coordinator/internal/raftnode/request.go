@@ -188,6 +188,30 @@ func (n *Node) View(group statemachine.GroupID, fn func(*statemachine.Machine)) 
 	return nil
 }
 
+// WaitKey calls done like View, at first and after the holders of key change, until it
+// returns true. The error is ErrClosed, ErrUnknownGroup or the cause of ctx.
+func (n *Node) WaitKey(ctx context.Context, group statemachine.GroupID, key string, done func(*statemachine.Machine) bool) error {
+	r := n.replica(group)
+	if r == nil {
+		return fmt.Errorf("%w: %d", ErrUnknownGroup, group)
+	}
+	signal, cancel := r.watchers.Subscribe(key)
+	defer cancel()
+	for {
+		changed, ok := signal.Next(), false
+		if r.view(func(m *statemachine.Machine) { ok = done(m) }); ok {
+			return nil
+		}
+		select {
+		case <-changed:
+		case <-r.ctx.Done():
+			return ErrClosed
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
+}
+
 // barrier waits until this replica has applied every entry committed before the
 // call. It makes one attempt and fails with ErrClosed, ErrNotReady or the cause
 // of ctx.

@@ -13,7 +13,7 @@ import (
 type Stats struct {
 	LeaderChanges      uint64 // changes of leader or term, including loss of the leader
 	Promotions         uint64 // activations of the leader loop
-	ExpireProposed     uint64 // Expire and ExpireMaxHold commands
+	ExpireProposed     uint64 // Expire and timer commands
 	SnapshotsInstalled uint64 // snapshots received from a peer
 	SnapshotsCreated   uint64 // includes aborted snapshots
 	EntriesSkipped     uint64 // malformed entries
@@ -63,13 +63,12 @@ func (n *Node) ApplyingSince(group statemachine.GroupID) (time.Time, bool) {
 // lock.
 const walkStep = 256
 
-// Walk calls fn for each key of the local replica that has a holder or waiters,
-// in no particular order, until fn returns false. See statemachine.Machine.Walk
-// for the queue argument.
+// Walk calls fn for each key of the local replica until fn returns false. See
+// statemachine.Machine.Keys for the keys that it visits.
 //
 // Unlike View, it locks the replica for only a few keys at a time and calls fn
 // without the lock. The only error is ErrUnknownGroup.
-func (n *Node) Walk(group statemachine.GroupID, queue int, fn func(statemachine.KeySummary) bool) error {
+func (n *Node) Walk(group statemachine.GroupID, fn func(string) bool) error {
 	r := n.replica(group)
 	if r == nil {
 		return fmt.Errorf("%w: %d", ErrUnknownGroup, group)
@@ -78,20 +77,20 @@ func (n *Node) Walk(group statemachine.GroupID, queue int, fn func(statemachine.
 	r.view(func(m *statemachine.Machine) { machine = m })
 	// If a snapshot is installed meanwhile, the walk continues on the old state
 	// machine, which no longer changes.
-	next, stop := iter.Pull(machine.Walk(queue))
+	next, stop := iter.Pull(machine.Keys())
 	defer stop()
-	step := make([]statemachine.KeySummary, 0, walkStep)
+	step := make([]string, 0, walkStep)
 	for {
 		step = step[:0]
 		r.view(func(*statemachine.Machine) {
-			for summary, ok := next(); ok; summary, ok = next() {
-				if step = append(step, summary); len(step) == walkStep {
+			for key, ok := next(); ok; key, ok = next() {
+				if step = append(step, key); len(step) == walkStep {
 					return
 				}
 			}
 		})
-		for _, summary := range step {
-			if !fn(summary) {
+		for _, key := range step {
+			if !fn(key) {
 				return nil
 			}
 		}

@@ -8,12 +8,16 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/statemachine"
 )
 
-// admin describes the cluster to any peer, but lets only nodes and admins change it.
+// admin describes the cluster to any peer, but lets only nodes and admins change it or
+// revoke locks.
 func (c *serverConn) admin(ctx context.Context, r request, _ <-chan struct{}) (err error) {
 	var result backend.AdminResult
 	switch peer, change := c.stream.Peer(), r.Admin.Change; {
+	case r.Admin.Revoke != nil:
+		result, err = c.revoke(ctx, *r.Admin.Revoke)
 	case change == catalog.Change{}:
 		result, err = c.s.describe(ctx, r.Admin.Stale)
 	case peer.Node != 0 || peer.Admin:
@@ -29,6 +33,17 @@ func (c *serverConn) admin(ctx context.Context, r request, _ <-chan struct{}) (e
 		c.respond(outgoing{response: response{ID: r.ID, Admin: &result}, size: statusBytes})
 	}
 	return err
+}
+
+func (c *serverConn) revoke(ctx context.Context, r statemachine.Revoke) (backend.AdminResult, error) {
+	r.By = c.process.String()
+	if peer := c.stream.Peer(); peer.Node != 0 || peer.Admin {
+		return c.s.replicas.Admin(ctx, backend.AdminRequest{Revoke: &r})
+	}
+	if c.s.logLimit.Allow() {
+		c.s.logger.Warn("revocation denied", "token", r.Token, "by", r.By)
+	}
+	return backend.AdminResult{Refused: &catalog.Error{Reason: catalog.ErrPermissionDenied, Detail: r.By + " cannot revoke locks: use an admin certificate"}}, nil
 }
 
 // describeInterval is the shortest time between two descriptions of the same kind.

@@ -134,8 +134,8 @@ func (c *Conn) Accepting() error {
 // Query implements backend.Reader.
 func (c *Conn) Query(ctx context.Context, group statemachine.GroupID, q backend.Query) (result backend.Result, err error) {
 	semaphore := c.queries
-	if q.Key == "" {
-		semaphore = nil // probes must not wait behind the application's reads
+	if q.IsBarrier() || q.Unchanged != 0 {
+		semaphore = nil // probes must not wait behind reads, nor reads behind watches
 	}
 	err = c.read(ctx, semaphore, request{Op: opQuery, Group: group, Query: q}, func(r response) bool {
 		if r.Result != nil {

@@ -36,7 +36,7 @@ import (
 )
 
 // version changes when the messages change incompatibly.
-const version = 2
+const version = 3
 
 // otherVersion reports whether a hello or welcome has another version. Its other
 // fields may then have failed to decode, with the error err.
@@ -135,6 +135,8 @@ type event struct {
 	Granted         *statemachine.Granted         `cbor:",omitempty"`
 	Queued          *statemachine.Queued          `cbor:",omitempty"`
 	CommandRejected *statemachine.CommandRejected `cbor:",omitempty"`
+	Contended       *statemachine.Contended       `cbor:",omitempty"`
+	Revoked         *statemachine.Revoked         `cbor:",omitempty"`
 	Ended           *statemachine.Ended           `cbor:",omitempty"`
 }
 
@@ -163,7 +165,14 @@ func wrapEvents(events []statemachine.Event) (wrapped []event, size int) {
 			wrapped[i].Queued = &e
 		case statemachine.CommandRejected:
 			measure(e.Holders)
+			if e.Mismatch != nil {
+				size += len(e.Mismatch.Key)
+			}
 			wrapped[i].CommandRejected = &e
+		case statemachine.Contended:
+			wrapped[i].Contended = &e
+		case statemachine.Revoked:
+			wrapped[i].Revoked = &e
 		case statemachine.Ended:
 			wrapped[i].Ended = &e
 		}
@@ -191,6 +200,10 @@ func unwrapEvents(wrapped []event) ([]statemachine.Event, error) {
 			events[i] = *e.Queued
 		case e.CommandRejected != nil:
 			events[i] = *e.CommandRejected
+		case e.Contended != nil:
+			events[i] = *e.Contended
+		case e.Revoked != nil:
+			events[i] = *e.Revoked
 		case e.Ended != nil:
 			events[i] = *e.Ended
 		default:

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/routing"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
@@ -67,6 +68,7 @@ type Server struct {
 	// evaluating limits the number of read results that are being built. Their size
 	// is not known, and so not counted in buffered, until they are encoded.
 	evaluating chan struct{}
+	listing    chan struct{}   // a lock, because listing visits every key of a group
 	attaching  []chan struct{} // locks, indexed by group - 1
 	windows    []windows       // indexed by group - 1
 
@@ -94,6 +96,7 @@ func NewServer(replicas Replicas, cluster backend.Cluster, limits Limits, logger
 		describers:  map[bool]*describer{false: {}, true: {}},
 		maxBuffered: maxBufferedBytes,
 		evaluating:  make(chan struct{}, 4),
+		listing:     make(chan struct{}, 1),
 		conns:       map[*serverConn]struct{}{},
 		attached:    map[statemachine.Owner]*serverConn{},
 		byName:      map[string]int{},
@@ -283,6 +286,9 @@ func (s *Server) checkBatch(owner statemachine.Owner, p statemachine.Process, gr
 			shortest := backend.MinTTL(backend.MinElectionTimeout)
 			if c.TTL < shortest || c.TTL > s.cluster.MaxTTL || c.MaxHold != 0 && c.MaxHold < shortest {
 				return nil, fmt.Errorf("TTL %v or max hold %v is out of range", c.TTL, c.MaxHold)
+			}
+			if c.LockDelay > catalog.MaxLockDelay(s.cluster.MaxTTL) { // it would outlast the recovery wait
+				return nil, fmt.Errorf("lock-delay %v is out of range", c.LockDelay)
 			}
 			// A key that is locked in the wrong group would have two holders.
 			for _, claim := range c.Claims {

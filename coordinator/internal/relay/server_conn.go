@@ -26,7 +26,7 @@ const (
 	frameBytes = 64 << 10
 
 	statePageSize = 4096 // requests
-	scanPageSize  = 256  // keys plus waiters
+	scanPageSize  = 256  // holders plus waiters
 
 	// Estimates of memory use.
 	itemBytes      = 192       // a response, event or holder
@@ -183,7 +183,7 @@ func (c *serverConn) handle(r request) error {
 	case opPropose:
 		return c.propose(r.Group, r.Batch)
 	case opQuery:
-		return c.startRead(r, goroutineBytes, c.query)
+		return c.startRead(r, goroutineBytes+stateBytes*len(r.Query.WaitQueues), c.query)
 	case opScan:
 		return c.startRead(r, scanBytes, c.scan)
 	case opAdmin:
@@ -279,12 +279,12 @@ func (c *serverConn) submit(group statemachine.GroupID, entry []byte, done func(
 func (c *serverConn) startRead(r request, size int, run func(context.Context, request, <-chan struct{}) error) error {
 	c.mu.Lock()
 	_, duplicate := c.reads[r.ID]
-	busy := len(c.reads) >= maxQueries+maxScans+2*c.s.cluster.Groups // each group may be probed as well
+	busy := len(c.reads) >= maxQueries+maxScans+backend.MaxWatches+2*c.s.cluster.Groups // each group may be probed as well
 	c.mu.Unlock()
 	switch {
 	case r.ID == 0 || duplicate:
 		return fmt.Errorf("invalid read ID %d", r.ID)
-	case len(r.Query.Key) > statemachine.MaxKeyBytes || len(r.Query.RequestID) > statemachine.MaxRequestIDBytes || len(r.Batch) > 0,
+	case !r.Query.Valid() || len(r.Batch) > 0,
 		(r.Admin != nil) != (r.Op == opAdmin):
 		return fmt.Errorf("read %d is malformed or too large", r.ID)
 	case busy:
@@ -319,17 +319,40 @@ func (c *serverConn) query(ctx context.Context, r request, _ <-chan struct{}) er
 	if err != nil {
 		return err
 	}
-	if q.Key == "" { // probes must not wait behind the reads of other connections
+	if q.IsBarrier() { // probes must not wait behind the reads of other connections
 		c.respond(outgoing{response: response{ID: r.ID, Result: &barrier}, size: itemBytes})
 		return nil
 	}
 	q.Linearizable, q.MinIndex = false, 0
-	c.respond(outgoing{response{ID: r.ID}, itemBytes + len(q.Key) + len(q.RequestID), func(resp *response) error {
+	if q.List != nil {
+		return c.list(ctx, r.ID, r.Group, q.List)
+	}
+	if q.Unchanged != 0 {
+		if _, err := c.s.replicas.Query(ctx, r.Group, backend.Query{Key: q.Key, Unchanged: q.Unchanged}); err != nil {
+			return err
+		}
+		q.Unchanged = 0
+	}
+	c.respond(outgoing{response{ID: r.ID}, itemBytes + len(q.Key) + len(q.RequestID) + stateBytes*len(q.WaitQueues), func(resp *response) error {
 		result, err := c.readKey(r.Group, q)
 		resp.Result = &result
 		return err
 	}})
 	return nil
+}
+
+func (c *serverConn) list(ctx context.Context, id uint64, group statemachine.GroupID, keys *backend.Range) error {
+	select {
+	case c.s.listing <- struct{}{}:
+		defer func() { <-c.s.listing }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	result, err := c.s.replicas.Query(ctx, group, backend.Query{List: keys})
+	if err == nil {
+		c.respond(outgoing{response: response{ID: id, Result: &result}, size: len(result.List) * itemBytes})
+	}
+	return err
 }
 
 // scan sends the group's keys one page at a time, as the peer asks for them.
@@ -353,8 +376,8 @@ func (c *serverConn) scan(ctx context.Context, r request, next <-chan struct{}) 
 	var keys []string
 	items := 0
 	err := c.s.replicas.Scan(ctx, r.Group, 0, func(k backend.Key) bool {
-		keys = append(keys, k.Holder.Key)
-		if items += 1 + min(k.Waiters, r.Query.MaxWaiters); items >= scanPageSize {
+		keys = append(keys, k.Key)
+		if items += max(1, len(k.Holders)) + min(k.Waiters, r.Query.MaxWaiters); items >= scanPageSize {
 			respond(keys, true)
 			keys, items = nil, 0
 			select {

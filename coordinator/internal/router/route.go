@@ -27,6 +27,7 @@ type Route struct {
 	preferenceChanged chan struct{}
 	moved             chan struct{} // the placement has changed
 	activated         chan struct{}
+	watched           chan struct{} // a watch has started
 
 	current    atomic.Pointer[selection]
 	active     atomic.Bool
@@ -35,6 +36,7 @@ type Route struct {
 	searching  atomic.Bool
 	allLowDisk atomic.Bool // no member with free disk space passed the last search
 	switches   atomic.Uint64
+	watches    atomic.Int64 // queries that wait for a change
 
 	mu            sync.Mutex
 	index         statemachine.Index // highest index delivered to the sink
@@ -67,7 +69,7 @@ type selection struct {
 
 func newRoute(r *Router, group statemachine.GroupID, first target) *Route {
 	rt := &Route{
-		Group: group, r: r, activated: make(chan struct{}),
+		Group: group, r: r, activated: make(chan struct{}), watched: make(chan struct{}, 1),
 		suspected: make(chan struct{}, 1), preferenceChanged: make(chan struct{}, 1), moved: make(chan struct{}, 1),
 	}
 	rt.attach(first)
@@ -165,7 +167,12 @@ func (rt *Route) Propose(s session.Send) {
 // delivered to the Sink. Query retries until ctx is done or the Router is closed,
 // and then returns the error of the last attempt.
 func (rt *Route) Query(ctx context.Context, q backend.Query) (result backend.Result, err error) {
-	err = rt.retry(ctx, func(ctx context.Context, t target) (err error) {
+	if q.Unchanged != 0 {
+		rt.watches.Add(1)
+		defer rt.watches.Add(-1)
+		wait.Notify(rt.watched)
+	}
+	err = rt.retry(ctx, q.Unchanged != 0, func(ctx context.Context, t target) (err error) {
 		result, err = rt.query(ctx, t, q)
 		return err
 	})
@@ -175,8 +182,9 @@ func (rt *Route) Query(ctx context.Context, q backend.Query) (result backend.Res
 	return result, err
 }
 
-// retry calls fn with the current member until it succeeds.
-func (rt *Route) retry(ctx context.Context, fn func(context.Context, target) error) error {
+// retry calls fn with the current member until it succeeds. A slow call makes the member
+// suspect, unless mayBlock is set.
+func (rt *Route) retry(ctx context.Context, mayBlock bool, fn func(context.Context, target) error) error {
 	rt.activate()
 	e := rt.r.cluster.ElectionTimeout
 	for {
@@ -184,6 +192,9 @@ func (rt *Route) retry(ctx context.Context, fn func(context.Context, target) err
 		attempt, cancel := context.WithCancel(ctx)
 		stop := context.AfterFunc(current.ctx, cancel)
 		slow := time.AfterFunc(e, func() { wait.Notify(rt.suspected) })
+		if mayBlock {
+			slow.Stop()
+		}
 		err := fn(attempt, current.target)
 		slow.Stop()
 		if err != nil {
@@ -205,7 +216,7 @@ func (rt *Route) Scan(ctx context.Context, maxWaiters int, fn func(backend.Key) 
 }
 
 func (rt *Route) query(ctx context.Context, t target, q backend.Query) (backend.Result, error) {
-	q.MinIndex = rt.Status().Index
+	q.MinIndex = max(q.MinIndex, rt.Status().Index)
 	result, err := t.Query(ctx, rt.Group, q)
 	if err == nil && result.Index < q.MinIndex {
 		// The member has made a linearizable read, so committed entries are gone.
@@ -246,7 +257,7 @@ func (rt *Route) run() {
 		rt.search(e / 10)
 	}
 	delay := backoff{base: e / 10, limit: 8 * e}
-	var retry <-chan time.Time
+	var retry, check <-chan time.Time
 	for ctx.Err() == nil {
 		current := rt.current.Load()
 		if rt.preferred() == current.node && !rt.lastResort() {
@@ -254,8 +265,16 @@ func (rt *Route) run() {
 		} else if retry == nil {
 			retry = time.After(delay.next())
 		}
+		// A watch cannot distinguish an unchanged key from a member that has been cut off.
+		if check == nil && rt.watches.Load() > 0 {
+			check = time.After(2 * e)
+		}
 		select {
 		case <-ctx.Done():
+		case <-rt.watched:
+		case <-check:
+			check = nil
+			rt.search(e)
 		case <-rt.suspected:
 			rt.search(e / 10)
 		case <-current.broken():

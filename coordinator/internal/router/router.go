@@ -14,7 +14,8 @@
 // leader with a quorum and that keeps up with the log. If the current member does
 // not pass promptly, the group's members are probed and the first to pass takes over.
 //
-// A healthy route is not probed, so idle groups can quiesce. A client does not dial the
+// A healthy route is probed only while a key is watched, so idle groups can quiesce.
+// A client does not dial the
 // members of a group until it needs that group; see [Route.Active].
 //
 // A Router serves one cluster. After a recovery, a client continues with its
@@ -38,6 +39,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/relay"
+	"github.com/palisade-go/palisade/coordinator/internal/routing"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
@@ -295,10 +297,14 @@ func (r *Router) WaitConnected(ctx context.Context) error {
 	return nil
 }
 
-// Admin sends a request to a member that has the catalog, and retries like Route.Query.
-// A stale request goes to any member. Connected must be true.
+// Admin sends a request to a member that has the catalog or the revoked key, and retries
+// like Route.Query. A stale request goes to any member. Connected must be true.
 func (r *Router) Admin(ctx context.Context, req backend.AdminRequest) (result backend.AdminResult, err error) {
-	err = r.routes[catalog.StorageGroup-1].retry(ctx, func(ctx context.Context, t target) (err error) {
+	group := catalog.StorageGroup
+	if req.Revoke != nil {
+		group = routing.Group(req.Revoke.Key, len(r.routes))
+	}
+	err = r.routes[group-1].retry(ctx, false, func(ctx context.Context, t target) (err error) {
 		if req.Stale {
 			result, err = r.askAny(ctx, req)
 		} else {

@@ -22,7 +22,8 @@
 //	     canceled, released or lost
 //
 // A request for a free key goes directly from requested to held. A rejected
-// request is removed immediately.
+// request is removed immediately. A revoked lease stays between held and releasing
+// until its holder has stopped.
 //
 // The outcome of a request comes from the log, either as an event
 // ([Session.Applied]) or as a snapshot ([Session.Installed]). The result of a
@@ -57,8 +58,9 @@
 //
 // # Local handoff
 //
-// When a lease is released and the next waiter belongs to the same session and
-// has no max hold, the waiter is granted the key before the release commits. This
+// When a lease is released and the next waiter has it as its Predecessor (see
+// [statemachine.Queued]), the waiter is granted the key before the release commits,
+// unless it has a max hold or was revoked. This
 // is safe because no request can come between the two, the waiter's token was
 // fixed when it was queued, and any command that ends a waiter would equally end
 // it as a lease. The new lease keeps the validity it had as a waiter.

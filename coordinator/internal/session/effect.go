@@ -40,14 +40,29 @@ type Granted struct {
 // Queued reports that the request joined the wait queue.
 type Queued struct {
 	Ref     Ref
+	Lease   statemachine.LeaseID
 	Holders []statemachine.Holder // nil if the outcome came from a snapshot
 }
 
 // Rejected reports that the group rejected the request. No Finished follows.
 type Rejected struct {
-	Ref     Ref
-	Reason  statemachine.CommandRejectReason
-	Holders []statemachine.Holder
+	Ref      Ref
+	Reason   statemachine.CommandRejectReason
+	Holders  []statemachine.Holder
+	Mismatch *statemachine.Mismatch
+}
+
+// Contended reports that a key of a held lease has had a waiter. It may be repeated.
+type Contended struct{ Ref Ref }
+
+// Revoked reports that a request was revoked. The driver must invalidate a lease before it
+// publishes Session.LastRenewal.
+//
+// The session cancels a waiter. It leaves a lease in the group until Abandon is called or
+// the group ends it. Finished follows in both cases.
+type Revoked struct {
+	Ref Ref
+	statemachine.Revocation
 }
 
 // Requeued reports that a queued request lost its position because it was not
@@ -100,6 +115,8 @@ func (Granted) effect()        {}
 func (Queued) effect()         {}
 func (Rejected) effect()       {}
 func (Requeued) effect()       {}
+func (Contended) effect()      {}
+func (Revoked) effect()        {}
 func (Lost) effect()           {}
 func (Finished) effect()       {}
 func (Failing) effect()        {}

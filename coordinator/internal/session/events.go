@@ -34,7 +34,11 @@ func (s *Session) Applied(index statemachine.Index, events []statemachine.Event,
 			s.onQueued(e.Lease.Seq, e.Holders, now)
 			s.trackNextWaiter(e)
 		case statemachine.CommandRejected:
-			s.onCommandRejected(e)
+			s.onCommandRejected(e, local)
+		case statemachine.Contended:
+			s.onContended(e.Lease.Seq)
+		case statemachine.Revoked:
+			s.onRevoked(e.Lease.Seq, e.Revocation)
 		case statemachine.Ended:
 			if r := s.bySeq[e.Lease.Seq]; r != nil {
 				s.onEnded(r, lossReason(e.Reason))
@@ -221,13 +225,13 @@ func (s *Session) onGranted(seq statemachine.Seq, g grant, now clock.Instant) {
 			s.releaseOrphan(seq, release)
 		}
 		return
-	case r.phase == releasing || r.phase == held:
+	case r.phase != requested && r.phase != queued:
 		return
 	}
 	ttl, maxHold := r.ttl, r.args.MaxHold
 	sendKnown := g.known || maxHold == 0 // only max hold depends on the send time
 	if !sendKnown || !s.keepalive.Usable(now, ttl, maxHold, g.send) {
-		s.releaseAndRetry(r, release)
+		s.releaseAndRetry(r, r.leaseEnd(cancel))
 		return
 	}
 	r.phase, r.args = held, nil
@@ -250,21 +254,52 @@ func (s *Session) onQueued(seq statemachine.Seq, holders []statemachine.Holder, 
 	case r.phase == requested:
 		r.phase = queued
 		s.keepalive.Wait(seq, r.ttl, r.args.MaxHold)
-		s.emit(Queued{r.ref, holders})
+		s.emit(Queued{r.ref, statemachine.LeaseID{Session: s.ID(), Seq: seq}, holders})
 	}
 }
 
-func (s *Session) onCommandRejected(e statemachine.CommandRejected) {
+func (s *Session) onContended(seq statemachine.Seq) {
+	if r := s.bySeq[seq]; r != nil && r.phase == held {
+		s.emit(Contended{r.ref})
+	}
+}
+
+// onRevoked ends the validity of a request. The group ends the request one TTL after
+// the mark, whatever the session renews meanwhile.
+func (s *Session) onRevoked(seq statemachine.Seq, v statemachine.Revocation) {
+	switch r := s.bySeq[seq]; {
+	case r == nil:
+	case r.phase == held:
+		s.emit(Revoked{r.ref, v})
+		s.untrack(r)
+		r.phase = revoked
+	case r.phase == requested, r.phase == queued:
+		s.emit(Revoked{r.ref, v})
+		s.startRelease(r, cancel)
+	}
+}
+
+// onCommandRejected handles the rejection of a command in batch, which may be nil.
+func (s *Session) onCommandRejected(e statemachine.CommandRejected, batch *batcher.Inflight) {
+	if e.Reason == statemachine.RejectedVersion && batch != nil && e.Ordinal < len(batch.Commands) {
+		a, _ := batch.Commands[e.Ordinal].(statemachine.Acquire)
+		e.Seq = a.Seq
+	}
+	conflict := e.Reason == statemachine.RejectedLocked || e.Reason == statemachine.RejectedMismatch
 	r := s.bySeq[e.Seq]
 	switch {
 	case e.Seq == 0 || r == nil:
 	case r.phase == releasing:
 		s.finish(r)
-	case r.phase == requested && e.Reason == statemachine.RejectedLocked && s.releasedBefore(e.Holders, r):
+	case r.phase == requested && conflict && s.releasedBefore(e.Holders, r):
+		s.submit(r)
+	case r.phase == requested && e.Reason == statemachine.RejectedVersion && len(r.args.Holding) > 0:
+		// During a rolling upgrade, the request works without deadlock detection.
+		r.args.Holding, r.args.Nested = nil, false
 		s.submit(r)
 	case r.phase == requested:
 		s.remove(r)
-		s.emit(Rejected{r.ref, e.Reason, e.Holders})
+		s.emit(Rejected{r.ref, e.Reason, e.Holders, e.Mismatch})
 	}
 }
 

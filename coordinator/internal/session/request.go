@@ -13,6 +13,7 @@ const (
 	requested phase = iota + 1
 	queued
 	held
+	revoked // lost, but not released until the holder has stopped
 	releasing
 )
 
@@ -22,6 +23,7 @@ type endKind uint8
 const (
 	cancel endKind = iota + 1
 	release
+	abandon // a release that does not skip the lock-delay
 )
 
 // request tracks one Acquire call until the group has removed its lease. There
@@ -37,6 +39,8 @@ type request struct {
 	args  *Request
 	phase phase
 	endBy endKind // valid while releasing
+	// hasDelay is set if the request has a minimum hold or lock-delay.
+	hasDelay bool
 	// retry is set if the request must be resubmitted once it is released.
 	retry bool
 	// handoff is set if the request was granted by local handoff, so the group may
@@ -49,10 +53,19 @@ type request struct {
 	awaitsPredecessor, finishDeferred bool
 }
 
+// leaseEnd returns the kind that ends r's lease. The kinds differ only for a lease with a
+// delay, and a plain release is valid in every machine version.
+func (r *request) leaseEnd(by endKind) endKind {
+	if r.hasDelay {
+		return by
+	}
+	return release
+}
+
 // endCommand returns the Release or Cancel for a releasing request.
 func (r *request) endCommand() statemachine.Command {
-	if r.endBy == release {
-		return statemachine.Release{Seq: r.seq}
+	if r.endBy != cancel {
+		return statemachine.Release{Seq: r.seq, Abandoned: r.endBy == abandon}
 	}
 	return statemachine.Cancel{Seq: r.seq}
 }
@@ -67,11 +80,12 @@ type Request struct {
 	RequestID  string
 	Metadata   string
 	MaxWaiters uint64
+	statemachine.Options
 }
 
 func (a Request) command(seq statemachine.Seq) statemachine.Acquire {
 	return statemachine.Acquire{
 		Seq: seq, Claims: a.Claims, Wait: a.Wait, TTL: a.TTL, MaxHold: a.MaxHold,
-		RequestID: a.RequestID, Metadata: a.Metadata, MaxWaiters: a.MaxWaiters,
+		RequestID: a.RequestID, Metadata: a.Metadata, MaxWaiters: a.MaxWaiters, Options: a.Options,
 	}
 }

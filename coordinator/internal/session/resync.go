@@ -41,6 +41,12 @@ func (s *Session) resync(state statemachine.SessionState, now clock.Instant) {
 		s.stop(Fatal{err})
 		return
 	}
+	// The last batch may have been applied after a mark, and does not renew that request.
+	for _, r := range state.Requests {
+		if r.Revoked != nil {
+			s.onRevoked(r.Seq, *r.Revoked)
+		}
+	}
 	if send, ok := s.batcher.FirstSend(state.LastBatch); ok && len(covered) > 0 {
 		s.settledAt = now
 		s.renewed(send)
@@ -52,6 +58,11 @@ func (s *Session) resync(state statemachine.SessionState, now clock.Instant) {
 	}
 	for _, r := range s.sorted() {
 		s.reconcileRequest(r, index, now)
+	}
+	for _, r := range state.Requests {
+		if r.Contended {
+			s.onContended(r.Seq)
+		}
 	}
 	s.releaseOrphans(state)
 	s.completeBarriers(state.LastBatch)
@@ -112,7 +123,7 @@ func (s *Session) reconcileRequest(r *request, index stateIndex, now clock.Insta
 	switch g, ok := index[r.seq]; {
 	case r.phase == queued && g.token != 0:
 		s.onGranted(r.seq, g, now)
-	case (r.phase == queued || r.phase == held) && !ok:
+	case (r.phase == queued || r.phase == held || r.phase == revoked) && !ok:
 		// The token is not checked, because a handoff recipient may still be queued.
 		s.onEnded(r, LostUnknown)
 	}

@@ -100,14 +100,23 @@ func (s *Session) Acquire(ref Ref, args Request, now clock.Instant) {
 		s.emit(Finished{ref})
 		return
 	}
-	r := &request{ref: ref, after: s.lastSeq, phase: requested, ttl: args.TTL, args: &args}
+	r := &request{ref: ref, after: s.lastSeq, phase: requested, ttl: args.TTL, args: &args, hasDelay: args.HasDelay()}
 	s.byRef[ref] = r
 	s.submit(r)
 }
 
-// Cancel withdraws a request, or releases it if it has been granted. Finished
-// follows.
-func (s *Session) Cancel(ref Ref, now clock.Instant) {
+// Cancel withdraws a request whose lease, if any, the application never received. No
+// minimum hold or lock-delay applies. Finished follows.
+func (s *Session) Cancel(ref Ref, now clock.Instant) { s.end(ref, cancel, now) }
+
+// Release releases a lease and hands the key to the next local waiter if
+// possible. Finished follows once the group has applied the release.
+func (s *Session) Release(ref Ref, now clock.Instant) { s.end(ref, release, now) }
+
+// Abandon is like Release, but the lock-delay applies.
+func (s *Session) Abandon(ref Ref, now clock.Instant) { s.end(ref, abandon, now) }
+
+func (s *Session) end(ref Ref, by endKind, now clock.Instant) {
 	s.expire(now)
 	switch r := s.byRef[ref]; {
 	case r == nil:
@@ -116,17 +125,13 @@ func (s *Session) Cancel(ref Ref, now clock.Instant) {
 		s.finish(r)
 	case r.phase == requested, r.phase == queued:
 		s.startRelease(r, cancel)
-	case r.phase == held:
-		s.startRelease(r, release)
+	case r.phase == held, r.phase == revoked:
+		s.startRelease(r, r.leaseEnd(by))
 		s.handOff(r.seq)
 	case r.phase == releasing:
 		r.retry = false
 	}
 }
-
-// Release releases a lease and hands the key to the next local waiter if
-// possible. Finished follows once the group has applied the release.
-func (s *Session) Release(ref Ref, now clock.Instant) { s.Cancel(ref, now) }
 
 // MarkLost ends a lease whose holder noticed the end of its validity before the
 // session did. If the lease was still held, Lost and Finished follow.
@@ -166,6 +171,16 @@ func (s *Session) Close(now clock.Instant) {
 	if !s.closing {
 		s.closing, s.pausedUntil = true, 0
 		s.batcher.DropPending()
+		// CloseSession abandons every lease, so first end those that are not held.
+		for _, r := range s.sorted() {
+			switch {
+			case !r.hasDelay, r.phase == held, r.phase == revoked:
+			case r.phase == releasing:
+				s.batcher.Add(r.endCommand())
+			default:
+				s.batcher.Add(statemachine.Cancel{Seq: r.seq})
+			}
+		}
 		s.batcher.Add(statemachine.CloseSession{})
 		clear(s.byRef)
 		clear(s.bySeq)
@@ -373,7 +388,7 @@ func (s *Session) submit(r *request) {
 // lose reports a lease as lost and releases it, in case the group still has it.
 func (s *Session) lose(r *request, reason LossReason) {
 	s.emit(Lost{r.ref, reason})
-	s.startRelease(r, release)
+	s.startRelease(r, r.leaseEnd(abandon))
 }
 
 // startRelease queues the Release or Cancel that ends r.

@@ -34,6 +34,57 @@ func (s *Signal) Broadcast() {
 	}
 }
 
+// Keyed wakes the goroutines that wait for changes to a key. The zero value is ready to use.
+type Keyed struct {
+	mu   sync.Mutex
+	keys map[string]*subscribers
+}
+
+type subscribers struct {
+	Signal
+	count int
+}
+
+// Subscribe returns a Signal that is broadcast for key until cancel is called.
+func (k *Keyed) Subscribe(key string) (changed *Signal, cancel func()) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.keys == nil {
+		k.keys = map[string]*subscribers{}
+	}
+	s := k.keys[key]
+	if s == nil {
+		s = new(subscribers)
+		k.keys[key] = s
+	}
+	s.count++
+	return &s.Signal, func() {
+		k.mu.Lock()
+		defer k.mu.Unlock()
+		if s.count--; s.count == 0 {
+			delete(k.keys, key)
+		}
+	}
+}
+
+// Broadcast wakes the subscribers of key. It does not block.
+func (k *Keyed) Broadcast(key string) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if s := k.keys[key]; s != nil {
+		s.Broadcast()
+	}
+}
+
+// BroadcastAll wakes all subscribers. It does not block.
+func (k *Keyed) BroadcastAll() {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	for _, s := range k.keys {
+		s.Broadcast()
+	}
+}
+
 // Notify sends on ch, which has a buffer of one, unless a value is already pending.
 func Notify(ch chan<- struct{}) {
 	select {

@@ -7,7 +7,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -197,7 +196,11 @@ func (h *Host) Query(ctx context.Context, group statemachine.GroupID, q backend.
 // Scan implements backend.Host.
 func (h *Host) Scan(ctx context.Context, group statemachine.GroupID, maxWaiters int, fn func(backend.Key) bool) error {
 	h.c.mu.Lock()
-	keys := slices.Collect(h.c.machines[group-1].Walk(maxWaiters))
+	var keys []statemachine.KeySummary
+	for key := range h.c.machines[group-1].Keys() {
+		k, _ := h.c.machines[group-1].KeySummary(key, maxWaiters)
+		keys = append(keys, k)
+	}
 	h.c.mu.Unlock()
 	for _, k := range keys {
 		if !fn(backend.Key{KeySummary: k}) {

@@ -1,0 +1,65 @@
+package coordinator
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+
+	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/token"
+)
+
+// Revoke ends the lease or waiting request that has the given key and token. Use Inspect to
+// find the token. reason is 1 to 512 bytes of printable text. Only members and clients with an
+// admin certificate may call Revoke.
+//
+// Revoke returns once the group has recorded the revocation, before the key is free. The holder
+// loses the lease as soon as it learns of the revocation, and its error wraps [ErrLeaseLost] and
+// a [*RevokedError]. The key stays locked until the holder calls Release, or for at most one TTL,
+// so the next holder never overlaps it. Any minimum hold or lock-delay then still applies. A
+// revoked waiter's call fails with a [*RevokedError].
+//
+// Revoke never affects another lease on the key, so it is safe to repeat. The error wraps one of
+// the following:
+//   - [ErrNotFound]: the request does not exist, or has already ended.
+//   - [ErrUnavailable]: ctx was done, or the group did not respond in time, as for Inspect.
+//   - [ErrPermissionDenied], [ErrInvalid], [ErrUpgradeRequired] or [ErrClosed].
+func (c *Coordinator) Revoke(ctx context.Context, key string, t token.Token, reason string) error {
+	const op = "Revoke"
+	var p problems
+	p.checkLen("reason", reason, statemachine.MaxReasonBytes)
+	if !utf8.ValidString(reason) || strings.ContainsFunc(reason, unicode.IsControl) {
+		p.addf("reason must be UTF-8 without control characters")
+	}
+	if t == 0 {
+		p.addf("token is zero: use Inspect to find the token")
+	}
+	if err := checkQuery(ctx, op, key, p); err != nil {
+		return err
+	}
+	// Check first, because a retried command could not tell whether it had ended the request.
+	g, result, err := c.query(ctx, backend.Query{Linearizable: true, Key: key, Token: t})
+	if err == nil && !result.Found {
+		err = fmt.Errorf("%w: no lease or waiter has token %v; it may have ended", ErrNotFound, t)
+	}
+	if err != nil {
+		return &Error{op, truncate(key), OutcomeNotApplied, err}
+	}
+	return g.view.admin(ctx, op, truncate(key), c.responseTimeout(), backend.AdminRequest{Revoke: &statemachine.Revoke{
+		Key: key, Token: t, Revocation: statemachine.Revocation{By: c.process.String(), Reason: reason},
+	}})
+}
+
+// RevokedError provides the details of [ErrRevoked].
+type RevokedError struct {
+	By     string // the process that called Revoke, formatted by Process.String
+	Reason string
+}
+
+func (e *RevokedError) Error() string { return fmt.Sprintf("%v by %s: %s", ErrRevoked, e.By, e.Reason) }
+
+// Is reports whether target is [ErrRevoked].
+func (e *RevokedError) Is(target error) bool { return target == ErrRevoked }

@@ -1,0 +1,188 @@
+package statemachine
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/palisade-go/palisade/token"
+)
+
+// Timer identifies a duration that does not depend on renewals. The machine has no
+// clock, so it reports each timer with [TimerStarted] and [TimerStopped], and the leader
+// proposes [Timer.Command] when one elapses.
+type Timer struct {
+	Lease LeaseID
+	Token token.Token
+	Kind  TimerKind
+}
+
+// TimerKind is the purpose of a Timer.
+type TimerKind uint8
+
+// The timer kinds. The values are part of the log format.
+const (
+	TimerMaxHold   TimerKind = 1 // starts at the grant and ends the lease
+	TimerRevoke    TimerKind = 2 // starts at Revoke and ends the request
+	TimerMinHold   TimerKind = 3 // starts at the grant and may outlast the lease
+	TimerLockDelay TimerKind = 4 // starts when the lease ends uncleanly
+)
+
+// String returns a short description of the kind.
+func (k TimerKind) String() string {
+	if k < TimerMaxHold || k > TimerLockDelay {
+		return fmt.Sprintf("TimerKind(%d)", uint8(k))
+	}
+	return [...]string{"max hold", "revocation", "minimum hold", "lock-delay"}[k-1]
+}
+
+// Command returns the command which reports that t has elapsed.
+func (t Timer) Command() Command {
+	if t.Kind == TimerMaxHold {
+		return ExpireMaxHold{t.Lease} // valid in every machine version
+	}
+	return AdvanceTimer{Timer: t}
+}
+
+// Timers returns the running timers, ordered by token and kind. It scans all requests.
+func (m *Machine) Timers() (timers []TimerStarted) {
+	add := func(r *request) {
+		for kind := TimerMaxHold; kind <= TimerLockDelay; kind++ {
+			if d := r.timer(kind); d > 0 {
+				timers = append(timers, TimerStarted{m.timerOf(r, kind), d})
+			}
+		}
+	}
+	for _, s := range sortedSessions(m.active) {
+		for r := range s.all() {
+			add(r)
+		}
+	}
+	for _, r := range m.sortedDelays() {
+		add(r)
+	}
+	slices.SortStableFunc(timers, func(a, b TimerStarted) int { return cmp.Compare(a.Token, b.Token) })
+	return timers
+}
+
+// timer returns the duration of one of r's timers, or 0 if it is not running.
+func (r *request) timer(kind TimerKind) time.Duration {
+	switch {
+	case r.extra == nil:
+	case kind == TimerMaxHold && r.phase == held:
+		return r.extra.maxHold
+	case kind == TimerRevoke && r.phase != delayed && r.ext().revoked != nil:
+		return r.ttl()
+	case kind == TimerMinHold && r.phase != waiting:
+		return r.ext().MinHold
+	case kind == TimerLockDelay && r.phase == delayed:
+		return r.ext().LockDelay
+	}
+	return 0
+}
+
+func (m *Machine) timerOf(r *request, kind TimerKind) Timer {
+	return Timer{r.id(), m.token(r.ticket), kind}
+}
+
+func (m *Machine) startTimers(r *request, kinds ...TimerKind) {
+	for _, kind := range kinds {
+		if d := r.timer(kind); d > 0 {
+			m.emit(TimerStarted{m.timerOf(r, kind), d})
+		}
+	}
+}
+
+func (m *Machine) stopTimers(r *request, kinds ...TimerKind) {
+	for _, kind := range kinds {
+		if r.timer(kind) > 0 {
+			m.emit(TimerStopped{m.timerOf(r, kind)})
+		}
+	}
+}
+
+func (m *Machine) advanceTimer(c AdvanceTimer) {
+	r, ok := m.delays.get(c.Token)
+	if !ok {
+		r = m.find(c.Lease)
+	}
+	if r == nil || m.timerOf(r, c.Kind) != c.Timer || c.Remaining < 0 || c.Remaining >= r.timer(c.Kind) {
+		return
+	}
+	switch {
+	case c.Remaining > 0:
+		if c.Kind == TimerMinHold {
+			r.mutableExt().MinHold = c.Remaining
+			m.changes.request(r)
+			m.startTimers(r, TimerMinHold)
+		}
+	case c.Kind == TimerMaxHold:
+		m.endByTimer(r, EndMaxHold)
+	case c.Kind == TimerRevoke:
+		m.endByTimer(r, EndRevoked)
+	default:
+		m.endDelay(r, c.Kind)
+	}
+}
+
+func (m *Machine) endByTimer(r *request, reason EndReason) {
+	s := r.bucket.session // end detaches a delay from its session
+	m.end(r, reason)
+	m.grantReady()
+	m.deleteIfDone(s)
+}
+
+// endDelay ends r's minimum hold or lock-delay. It removes r if nothing else keeps its
+// claims in place.
+func (m *Machine) endDelay(r *request, kind TimerKind) {
+	m.stopTimers(r, kind)
+	if kind == TimerMinHold {
+		r.mutableExt().MinHold = 0
+	} else {
+		r.mutableExt().LockDelay = 0
+	}
+	m.changed(r)
+	if r.phase == delayed && !r.ext().HasDelay() {
+		m.unlinkDelay(r)
+		m.remove(r)
+		m.grantReady()
+	}
+}
+
+// detachedBucket returns the bucket of a delay. It describes the former session, but is
+// not part of it.
+func detachedBucket(s Session, ttl time.Duration) *bucket {
+	return &bucket{session: &session{Session: Session{ID: s.ID, Process: s.Process}}, ttl: ttl}
+}
+
+// linkDelay registers a delay. It still counts toward a client's quota, or the client
+// could exhaust the members' memory by acquiring and releasing keys.
+func (m *Machine) linkDelay(r *request) {
+	m.delays.put(r.token, r)
+	if s := r.bucket.session; s.Process.IsClient() {
+		bytes, _ := m.delayBytes.get(s.ID)
+		m.delayBytes.put(s.ID, bytes+r.size())
+		m.clientBytes += r.size()
+	}
+}
+
+func (m *Machine) unlinkDelay(r *request) {
+	m.delays.remove(r.token)
+	if s := r.bucket.session; s.Process.IsClient() {
+		if bytes, _ := m.delayBytes.get(s.ID); bytes > r.size() {
+			m.delayBytes.put(s.ID, bytes-r.size())
+		} else {
+			m.delayBytes.remove(s.ID)
+		}
+		m.clientBytes -= r.size()
+	}
+}
+
+// sortedDelays returns the delays in the order of their records.
+func (m *Machine) sortedDelays() []*request {
+	return slices.SortedFunc(maps.Values(m.delays.entries), func(a, b *request) int {
+		return cmp.Or(cmp.Compare(a.id().Session, b.id().Session), byTicket(a, b))
+	})
+}
