@@ -118,7 +118,7 @@ func TestNode_UnknownGroup(t *testing.T) {
 		require.ErrorIs(t, err, ErrNotApplied)
 		require.Zero(t, p.node.Leader(group))
 		require.Zero(t, p.node.Stats(group))
-		require.ErrorIs(t, p.node.Walk(group, 0, nil), ErrUnknownGroup)
+		require.ErrorIs(t, p.node.Walk(group, nil), ErrUnknownGroup)
 		require.Zero(t, p.node.SinceRenewal(group, 1))
 		_, busy := p.node.ApplyingSince(group)
 		require.False(t, busy)
@@ -154,17 +154,17 @@ func TestWalk(t *testing.T) {
 		const keys = 2*walkStep + 5
 		p.send(1, acquires(1, keys)...)
 		seen := map[string]bool{}
-		require.NoError(t, p.node.Walk(1, 0, func(g statemachine.KeySummary) bool {
+		require.NoError(t, p.node.Walk(1, func(key string) bool {
 			if len(seen) == 0 {
 				p.send(1, acquires(keys+1, 1)...) // deadlocks if Walk holds the lock
 			}
-			seen[g.Holder.Key] = true
+			seen[key] = true
 			return true
 		}))
 		delete(seen, fmt.Sprint("key ", keys+1))
 		require.Len(t, seen, keys)
 		calls := 0
-		require.NoError(t, p.node.Walk(1, 0, func(statemachine.KeySummary) bool { calls++; return false }))
+		require.NoError(t, p.node.Walk(1, func(string) bool { calls++; return false }))
 		require.Equal(t, 1, calls)
 	})
 }

@@ -66,8 +66,8 @@ func TestConn_PagedStateAndScan(t *testing.T) {
 				if len(seen) == 0 {
 					c.commit() // the callback does not block the connection
 				}
-				f.equal("repeated", seen[k.Holder.Key], false)
-				seen[k.Holder.Key] = true
+				f.equal("repeated", seen[k.Key], false)
+				seen[k.Key] = true
 				return len(seen) < limit
 			}))
 			f.equal("keys", len(seen), min(limit, len(commands)))
@@ -103,8 +103,8 @@ func TestDial_BadWelcome(t *testing.T) {
 		err      string
 		rejected bool
 	}{
-		"version":            {welcome{Version: 9}, "client has protocol version 2, member has 9", true},
-		"version_and_format": {map[string]int{"Version": 9, "Cluster": 1}, "client has protocol version 2, member has 9", true},
+		"version":            {welcome{Version: 9}, "client has protocol version 3, member has 9", true},
+		"version_and_format": {map[string]int{"Version": 9, "Cluster": 1}, "client has protocol version 3, member has 9", true},
 		"refused":            {welcome{Version: version, Error: "busy"}, "busy", false},
 		"cluster":            {welcome{Version: version}, "invalid cluster", false},
 		"malformed":          {"welcome", "protocol violation", false},

@@ -52,8 +52,8 @@ func TestProtocol_Golden(t *testing.T) {
 	f := fixture{T: t}
 	got := fmt.Sprintf("version %d\nowner %x\nops %d\nend reasons %d\nreject reasons %d\n", version, Secret{1}.Owner(),
 		[]op{opPing, opAttach, opDetach, opPropose, opQuery, opScan, opNext, opCancel, opAdmin},
-		[]sm.EndReason{sm.EndReleased, sm.EndCanceled, sm.EndExpired, sm.EndMaxHold, sm.EndClosed},
-		[]sm.CommandRejectReason{sm.RejectedLocked, sm.RejectedQueueFull, sm.RejectedInvalid, sm.RejectedVersion, sm.RejectedExhausted, sm.RejectedQuota, sm.RejectedNoSession})
+		[]sm.EndReason{sm.EndReleased, sm.EndCanceled, sm.EndExpired, sm.EndMaxHold, sm.EndClosed, sm.EndAbandoned, sm.EndRevoked},
+		[]sm.CommandRejectReason{sm.RejectedLocked, sm.RejectedQueueFull, sm.RejectedInvalid, sm.RejectedVersion, sm.RejectedExhausted, sm.RejectedQuota, sm.RejectedNoSession, sm.RejectedMismatch})
 	for _, message := range []any{filled[hello](), filled[welcome](), filled[request](), filled[response]()} {
 		text, err := cbor.Diagnose(marshal(message))
 		f.must(err)

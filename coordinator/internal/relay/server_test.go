@@ -102,7 +102,7 @@ func FuzzServer(f *testing.F) {
 			}
 			f.equal("victim's events", good.take(), []any(nil))
 			f.equal("membership changed", f.host.LastChange.Load() != nil, false)
-			f.equal("holder", good.query(key(1, 0)).Key.Holder.Lease, sm.LeaseID{Session: 1, Seq: 1})
+			f.equal("holder", good.query(key(1, 0)).Key.Holders[0].Lease, sm.LeaseID{Session: 1, Seq: 1})
 			good.commit()
 		})
 	})
@@ -123,8 +123,8 @@ func TestServer_BadHello(t *testing.T) {
 		hello  any
 		log    string
 	}{
-		"version":            {"app", hello{Version: 9}, "client has protocol version 9, member has 2"},
-		"version_and_format": {"app", map[string]int{"Version": 9, "Secret": 1}, "client has protocol version 9, member has 2"},
+		"version":            {"app", hello{Version: 9}, "client has protocol version 9, member has 3"},
+		"version_and_format": {"app", map[string]int{"Version": 9, "Secret": 1}, "client has protocol version 9, member has 3"},
 		"malformed":          {"app", "hello", "protocol violation"},
 		"instance":           {"app", hello{Version: version, Instance: "a\nb"}, "instance name"},
 		"long_name":          {strings.Repeat("a", sm.MaxNameBytes+1), hello{Version: version}, "client name"},
@@ -304,7 +304,7 @@ func TestServer_DisconnectsClientThatStopsReading(t *testing.T) {
 				}
 				f.contains(&f.log, cause)
 				f.equal("clients", f.server.Clients(), 1)
-				f.equal("lease survives", good.query(key(1, 0)).Key.Held, true)
+				f.equal("lease survives", good.query(key(1, 0)).Found, true)
 				f.wantIdle()
 			})
 		})
