@@ -192,10 +192,10 @@ func (c *Coordinator) waitContext(ctx context.Context, r *request) (context.Cont
 }
 
 func (c *Coordinator) acquireWithoutID(ctx context.Context, r *request) (*leaseState, error) {
-	if err := r.checkSelfDeadlock(); err != nil {
-		return nil, err
-	}
 	s := c.newLeaseState(r)
+	if err := r.checkSelfDeadlock(); err != nil {
+		return nil, s.abort(r, OutcomeNotApplied, err)
+	}
 	if err := c.acquireGroups(ctx, r, s); err != nil {
 		return nil, err
 	}

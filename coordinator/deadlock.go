@@ -70,7 +70,7 @@ func (r *request) checkSelfDeadlock() error {
 				continue
 			}
 			if spare -= have.Permits; spare < 0 || have.Mode == ModeExclusive || want.Mode == ModeExclusive {
-				return r.error(OutcomeNotApplied, &DeadlockError{[]DeadlockWait{{processOf(s.c.process), key, true}}})
+				return &DeadlockError{[]DeadlockWait{{processOf(s.c.process), key, true}}}
 			}
 		}
 	}

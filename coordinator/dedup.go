@@ -71,7 +71,7 @@ func (t *dedupTable) join(r *request, deadlock error) (e *dedupEntry, retry <-ch
 	done := e != nil && isClosed(e.done)
 	switch {
 	case deadlock != nil && !done:
-		return nil, nil, deadlock
+		return nil, nil, t.c.newLeaseState(r).abort(r, OutcomeNotApplied, deadlock)
 	case e == nil:
 		if e, err = t.startLocked(r); err != nil {
 			return nil, nil, err

@@ -234,7 +234,7 @@ func (c *Coordinator) newEventState(r *request) *eventState {
 	if !c.events.enabled() {
 		return nil
 	}
-	meta := RequestMeta{Request: c.nextRequest.Add(1), Keys: r.keys, RequestID: r.id, TTL: r.ttl, Context: r.values}
+	meta := RequestMeta{Request: c.nextRequest.Add(1), Keys: r.keys, RequestID: r.id, TTL: r.ttl, Access: r.access(r.keys[0]), Context: r.values}
 	if r.view.router.Connected() {
 		meta.Group = int(r.view.groupOf(r.keys[0]).id)
 	}

@@ -54,6 +54,7 @@ type RequestMeta struct {
 	TTL       time.Duration
 	Group     int         // the first key's group, or 0 if a client has not connected
 	Token     token.Token // the first key's token, or 0 before it is granted
+	Access    Access      // of the first key
 	// Context is the context of the acquire call. Use it only for its values.
 	Context context.Context
 }
@@ -81,8 +82,8 @@ type StateEvent struct {
 	//   - StateReleased: the time taken to confirm the release
 	Duration time.Duration
 
-	// BlockedBy lists the holders that the request was first queued behind. It is
-	// set if From or To is StateQueued.
+	// BlockedBy lists the oldest lease on each key at the time that the request was first
+	// queued. That lease may have ended; see Holder.Delay. It is set if From or To is StateQueued.
 	BlockedBy []Holder
 
 	// Remaining is the lease's remaining validity if To is StateReleasing.
@@ -101,7 +102,8 @@ type StateEvent struct {
 
 // LateReleaseEvent reports the first Release of a lease that was already lost. The
 // holder may have worked without the lock in the meantime. It is expected during
-// Close, where Loss is LossClosed.
+// Close, where Loss is LossClosed. If Loss is LossRevoked, the key stayed locked until this
+// release, or for up to one TTL.
 type LateReleaseEvent struct {
 	RequestMeta
 	At    time.Time

@@ -30,7 +30,7 @@ type acquireOptions struct {
 	sharedKeys         []string
 
 	shared, hasPermits, hasMinHold, hasLockDelay bool
-	hasWaitTimeout, hasMaxHold, hasID            bool
+	exclusive, hasWaitTimeout, hasMaxHold, hasID bool
 }
 
 // Mode determines which leases can hold a key at the same time.
@@ -62,6 +62,11 @@ func (a Access) String() string {
 func accessOf(a statemachine.Access) Access {
 	return Access{Mode(a.Mode - statemachine.Exclusive), int(a.Permits), int(a.Capacity)}
 }
+
+// WithExclusive requires that the caller is the only holder. Locks are exclusive by default, so
+// it is needed only by code that forwards options from its own callers, such as package election.
+// Combining it with WithShared, WithSharedKeys, WithPermits or WithRequestID is [ErrInvalid].
+func WithExclusive() AcquireOption { return func(o *acquireOptions) { o.exclusive = true } }
 
 // WithShared requests a read lock on every key. A key can have many shared holders or one
 // exclusive holder. Requests are granted in FIFO order, so a reader waits behind an earlier
@@ -244,6 +249,8 @@ func (c *Coordinator) validate(r *request, p problems) error {
 
 func (r *request) validateMode(p *problems) {
 	switch {
+	case r.exclusive && (r.shared || len(r.sharedKeys) > 0 || r.hasPermits || r.hasID):
+		p.addf("request must be exclusive: remove WithShared, WithSharedKeys, WithPermits and WithRequestID, which allow several holders")
 	case r.hasPermits && (r.shared || len(r.sharedKeys) > 0):
 		p.addf("WithPermits cannot be combined with WithShared or WithSharedKeys")
 	case r.shared && len(r.sharedKeys) > 0:

@@ -51,14 +51,14 @@ type Status struct {
 	Requests int
 
 	// Acquire calls, by result. See AcquireResult.
-	Acquired, Locked, QueueFull, Timeouts, Canceled, Unavailable, OtherFailures uint64
+	Acquired, Locked, QueueFull, Timeouts, Canceled, Unavailable, Deadlocks, OtherFailures uint64
 
 	// Requests rejected by a group, by reason.
 	RejectedLocked, RejectedQueueFull, RejectedOther uint64
 
 	// Lost leases, by reason. LostExpired counts leases that the group removed
 	// before the holder detected the loss.
-	LostRenewalTimeout, LostMaxHold, LostExpired uint64
+	LostRenewalTimeout, LostMaxHold, LostExpired, LostRevoked uint64
 
 	Batches           uint64 // log entries proposed, including renewals
 	Retries           uint64 // repeated proposals
@@ -104,7 +104,8 @@ type GroupStatus struct {
 
 	Leases       int // leases held by all processes
 	Waiters      int // queued requests from all processes
-	Keys         int // keys that have a holder or waiters
+	Delays       int // ended leases whose minimum hold or lock-delay has not elapsed
+	Keys         int // keys that have a lease, waiter or delay
 	LongestQueue int
 	OpenSessions int // includes idle sessions, which remain until their slot is needed
 	// ApplyDuration is how long the replica has been applying its current entries,
@@ -169,6 +170,7 @@ func (c *Coordinator) Status() Status {
 		Timeouts:      n.results[ResultTimeout].Load(),
 		Canceled:      n.results[ResultCanceled].Load(),
 		Unavailable:   n.results[ResultUnavailable].Load(),
+		Deadlocks:     n.results[ResultDeadlock].Load(),
 		OtherFailures: n.results[ResultOther].Load() + n.results[ResultLost].Load() + n.results[ResultClosed].Load(),
 
 		RejectedLocked:    n.rejectedLocked.Load(),
@@ -177,6 +179,7 @@ func (c *Coordinator) Status() Status {
 
 		LostRenewalTimeout: n.losses[LossRenewalTimeout].Load(),
 		LostMaxHold:        n.losses[LossMaxHold].Load(),
+		LostRevoked:        n.losses[LossRevoked].Load(),
 		LostExpired:        n.losses[LossExpired].Load() + n.losses[LossUnknown].Load(),
 
 		Batches:           n.batches.Load(),
@@ -233,7 +236,7 @@ func (g *group) status() GroupStatus {
 	status := GroupStatus{
 		Group: int(g.id), Hosted: hosted, Via: NodeID(route.Via), Leader: NodeID(r.Leader), Term: r.Term,
 		AppliedIndex: uint64(r.Meta.Applied), MachineVersion: uint64(r.Meta.Version),
-		Leases: r.Stats.Leases, Waiters: r.Stats.Waiters, Keys: r.Stats.Keys, LongestQueue: r.Stats.LongestQueue,
+		Leases: r.Stats.Leases, Waiters: r.Stats.Waiters, Delays: r.Stats.Delays, Keys: r.Stats.Keys, LongestQueue: r.Stats.LongestQueue,
 		OpenSessions: r.Stats.Sessions, ApplyDuration: applying,
 	}
 	for _, s := range r.Sessions {
