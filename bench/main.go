@@ -18,6 +18,7 @@ import (
 	"fmt"
 	"os"
 	"os/signal"
+	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
@@ -111,10 +112,11 @@ func bench(ctx context.Context, args []string) (err error) {
 
 func parse(args []string) (settings, error) {
 	var s settings
-	var systems, only string
+	var systems, only, previous string
 	flags := flag.NewFlagSet("bench", flag.ContinueOnError)
 	flags.StringVar(&systems, "peers", "all", "comma-separated systems to compare: "+strings.Join(systemNames(), ", "))
 	flags.StringVar(&only, "only", "", "comma-separated workloads or families, such as own-256 or own (default all)")
+	flags.StringVar(&previous, "previous", "", "an earlier build of this program, to compare with on the own, one and many workloads")
 	flags.IntVar(&s.rounds, "rounds", 3, "number of rounds")
 	flags.DurationVar(&s.trial.Duration, "for", 3*time.Second, "measurement time of throughput workloads")
 	flags.DurationVar(&s.trial.Warmup, "warm", 500*time.Millisecond, "warm-up time of throughput workloads")
@@ -142,14 +144,18 @@ func parse(args []string) (settings, error) {
 		return s, err
 	}
 	s.systems, err = selectSystems(systems)
+	if err == nil && previous != "" {
+		previous, err = filepath.Abs(previous)
+		s.systems = slices.Insert(s.systems, 1, driver.Driver(palisade.PreviousDriver{Program: previous}))
+	}
 	return s, err
 }
 
-// command returns the command line without the directory flags.
+// command returns the command line without the flags that hold paths.
 func command(flags *flag.FlagSet) string {
 	words := []string{"go", "run", "."}
 	flags.Visit(func(f *flag.Flag) {
-		if f.Name != "dir" && f.Name != "out" && f.Name != "cpuprofile" {
+		if f.Name != "dir" && f.Name != "out" && f.Name != "previous" && f.Name != "cpuprofile" {
 			words = append(words, "-"+f.Name, f.Value.String())
 		}
 	})

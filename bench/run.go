@@ -153,6 +153,8 @@ func (r *run) planClusters(p driver.Driver, round int) []clusterPlan {
 	for _, w := range r.workloads {
 		groups := w.Groups
 		switch {
+		case p.Name() == "previous" && !slices.Contains([]string{"own", "one", "many"}, w.Family()):
+			continue // an earlier build may misread the plans of other workloads
 		case groups != 0 && !hasGroups:
 			r.skip(report.Skip{System: p.Name(), Workload: w.Name, Reason: "not sharded"})
 			continue

@@ -25,6 +25,8 @@ type Driver interface {
 
 // Config configures a cluster.
 type Config struct {
+	// Program is the build of this benchmark that runs Palisade's members. The default is this one.
+	Program string
 	// Dir is an empty directory for the cluster's files.
 	Dir string
 	// Groups is the number of Raft groups of a Sharded driver. Zero selects its

@@ -33,6 +33,8 @@ const (
 	Many
 	// Unique uses a new key for each pair, which spreads the load evenly over the groups.
 	Unique
+	// ReadWrite is like One, but a random 90% of the acquires are shared. It needs an RWLocker.
+	ReadWrite
 )
 
 const keysPerWorker = 16
@@ -62,7 +64,7 @@ type Plan struct {
 
 // keys returns a function that selects a worker's keys for each iteration.
 func (p Plan) keys(worker int) func(iteration int) []string {
-	if p.Keys == One {
+	if p.Keys == One || p.Keys == ReadWrite {
 		one := []string{p.Prefix}
 		return func(int) []string { return one }
 	}
@@ -149,6 +151,12 @@ type Locker interface {
 	// is also called after a failed Acquire.
 	Release(ctx context.Context) error
 	Close() error
+}
+
+// RWLocker is a Locker that supports read-write locks.
+type RWLocker interface {
+	// AcquireRW is like Acquire for one read-write lock.
+	AcquireRW(ctx context.Context, key string, shared bool) error
 }
 
 // Pool runs workers. It keeps their Lockers open between plans.
@@ -249,7 +257,7 @@ func (w worker) work(ctx context.Context, locker Locker, index int) (Result, err
 		if start >= w.to {
 			return r, nil
 		}
-		err := locker.Acquire(ctx, keys(iteration))
+		err := w.acquire(ctx, locker, keys(iteration))
 		granted := w.now()
 		if err == nil && w.plan.RecordGrants {
 			r.Grants = append(r.Grants, Grant{start, granted})
@@ -275,6 +283,16 @@ func (w worker) work(ctx context.Context, locker Locker, index int) (Result, err
 		}
 	}
 	return r, nil
+}
+
+func (w worker) acquire(ctx context.Context, locker Locker, keys []string) error {
+	if w.plan.Keys != ReadWrite {
+		return locker.Acquire(ctx, keys)
+	}
+	if rw, ok := locker.(RWLocker); ok {
+		return rw.AcquireRW(ctx, keys[0], rand.N(10) > 0)
+	}
+	return errors.ErrUnsupported
 }
 
 func sleep(ctx context.Context, d time.Duration) {

@@ -57,6 +57,11 @@ func StartRole(dir, name, role string) (*Process, error) {
 	if err != nil {
 		return nil, err
 	}
+	return StartRoleOf(program, dir, name, role)
+}
+
+// StartRoleOf is like StartRole for another build of this program.
+func StartRoleOf(program, dir, name, role string) (*Process, error) {
 	parent, child, err := socketPair()
 	if err != nil {
 		return nil, err

@@ -21,6 +21,7 @@ var (
 	ownKeys  = keyPattern{"own", "on uncontended keys", loadgen.Own}
 	oneKey   = keyPattern{"one", "on one key", loadgen.One}
 	manyKeys = keyPattern{"many", "acquiring 16 uncontended keys at once", loadgen.Many}
+	rwKey    = keyPattern{"rw", "on one read-write lock, 90% reads", loadgen.ReadWrite}
 )
 
 // pairs measures the throughput and latency of acquire/release pairs, with
@@ -39,6 +40,9 @@ func pairs(k keyPattern, workers int) Workload {
 
 func measurePairs(ctx context.Context, pools []driver.Pool, plan loadgen.Plan) (Values, error) {
 	result, err := Run(ctx, pools, plan)
+	if errors.Is(err, errors.ErrUnsupported) {
+		return nil, &UnsupportedError{"the driver has no read-write lock"}
+	}
 	if err == nil && result.Pairs == 0 {
 		plan.Duration *= slowFactor
 		result, err = Run(ctx, pools, plan)

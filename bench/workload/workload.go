@@ -63,6 +63,7 @@ func All() []Workload {
 		idle(0), idle(8), idle(64),
 		pairs(ownKeys, 1), onLeader(), pairs(ownKeys, 16), pairs(ownKeys, 256), pairs(ownKeys, 1024),
 		pairs(oneKey, 16), pairs(oneKey, 256),
+		pairs(rwKey, 16), pairs(rwKey, 256), queue(10), queue(100_000),
 		pairs(manyKeys, 16),
 		grouped(1), grouped(8), grouped(64),
 		disk(), connect(),
@@ -83,7 +84,7 @@ func Select(list string) ([]Workload, error) {
 	for _, name := range strings.Split(list, ",") {
 		found := filter(all, func(w Workload) bool { return w.Name == name })
 		if len(found) == 0 {
-			found = filter(all, func(w Workload) bool { return w.family() == name })
+			found = filter(all, func(w Workload) bool { return w.Family() == name })
 		}
 		if len(found) == 0 {
 			return nil, fmt.Errorf("unknown workload %q (available: %s)", name, names(all))
@@ -95,7 +96,8 @@ func Select(list string) ([]Workload, error) {
 	return filter(all, func(w Workload) bool { return wanted[w.Name] }), nil
 }
 
-func (w Workload) family() string {
+// Family returns the name up to the first hyphen.
+func (w Workload) Family() string {
 	family, _, _ := strings.Cut(w.Name, "-")
 	return family
 }
@@ -168,6 +170,10 @@ var (
 	Replicas        = Metric{"replicas", "", false}
 	Leaders         = Metric{"leaders", "", false}
 
+	EnqueueTime = Metric{"enqueue", "ns", false}
+	CancelTime  = Metric{"cancel", "ns", false}
+	GrantTime   = Metric{"release and grant", "ns", false}
+
 	SyncP50      = Metric{"fdatasync p50", "ms", false}
 	SyncP99      = Metric{"fdatasync p99", "ms", false}
 	RoundTripP50 = Metric{"round trip p50", "ms", false}
@@ -182,6 +188,7 @@ var Metrics = []Metric{
 	HeapPerWaiter, HeapWaiterNode, StacksWaiterNode,
 	FirstLeaseP50, FirstLeaseP99, Holders, Heap, HeapLargest, HeapPerClient, StacksPerClient,
 	CommandsApplied, LeasesStored, LogBytes, Connections, Replicas, Leaders,
+	EnqueueTime, CancelTime, GrantTime,
 	SyncP50, SyncP99, RoundTripP50, RoundTripP99,
 }
 

@@ -20,6 +20,7 @@ import (
 	"go.etcd.io/etcd/api/v3/version"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
+	recipe "go.etcd.io/etcd/client/v3/experimental/recipes"
 	"go.etcd.io/etcd/server/v3/embed"
 	"go.uber.org/zap"
 
@@ -233,7 +234,7 @@ func (s *Server) Close() error {
 // locker implements loadgen.Locker with a dedicated session.
 type locker struct {
 	session *concurrency.Session
-	held    []*concurrency.Mutex
+	held    []func(context.Context) error // unlock functions
 }
 
 // newClient connects to one member, with logging disabled.
@@ -265,15 +266,29 @@ func (l *locker) Acquire(ctx context.Context, keys []string) error {
 		if err := mutex.Lock(ctx); err != nil {
 			return err
 		}
-		l.held = append(l.held, mutex)
+		l.held = append(l.held, mutex.Unlock)
 	}
+	return nil
+}
+
+// AcquireRW uses etcd's RWMutex recipe, which takes no context.
+func (l *locker) AcquireRW(_ context.Context, key string, shared bool) error {
+	mutex := recipe.NewRWMutex(l.session, "/"+key)
+	lock, unlock := mutex.Lock, mutex.Unlock
+	if shared {
+		lock, unlock = mutex.RLock, mutex.RUnlock
+	}
+	if err := lock(); err != nil {
+		return err
+	}
+	l.held = append(l.held, func(context.Context) error { return unlock() })
 	return nil
 }
 
 func (l *locker) Release(ctx context.Context) error {
 	var errs []error
-	for _, mutex := range slices.Backward(l.held) {
-		errs = append(errs, mutex.Unlock(ctx))
+	for _, unlock := range slices.Backward(l.held) {
+		errs = append(errs, unlock(ctx))
 	}
 	l.held = l.held[:0]
 	return errors.Join(errs...)

@@ -21,6 +21,7 @@ import (
 
 // Cluster is a running cluster.
 type Cluster struct {
+	spawn  func(dir, name, role string) (*process.Process, error)
 	dir    string
 	groups int
 	ports  *process.Ports
@@ -45,6 +46,33 @@ func (Driver) DefaultGroups() int { return coordinator.DefaultGroups }
 // Open implements driver.Driver.
 func (Driver) Open(ctx context.Context, s driver.Config) (driver.Cluster, error) { return Open(ctx, s) }
 
+// PreviousDriver is like Driver, but uses an earlier build of this benchmark for the nodes.
+type PreviousDriver struct{ Program string }
+
+// Name implements driver.Driver.
+func (PreviousDriver) Name() string { return "previous" }
+
+// Version implements driver.Driver.
+func (d PreviousDriver) Version() string { return filepath.Base(d.Program) }
+
+// Missing implements driver.Driver.
+func (PreviousDriver) Missing() string { return "" }
+
+// Open implements driver.Driver.
+func (d PreviousDriver) Open(ctx context.Context, s driver.Config) (driver.Cluster, error) {
+	s.Program = d.Program
+	return Open(ctx, s)
+}
+
+func spawner(program string) func(dir, name, role string) (*process.Process, error) {
+	if program == "" {
+		return process.StartRole
+	}
+	return func(dir, name, role string) (*process.Process, error) {
+		return process.StartRoleOf(program, dir, name, role)
+	}
+}
+
 // Open starts the nodes and waits until they are ready.
 func Open(ctx context.Context, s driver.Config) (*Cluster, error) {
 	members := cmp.Or(s.Members, driver.Members)
@@ -52,7 +80,7 @@ func Open(ctx context.Context, s driver.Config) (*Cluster, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &Cluster{dir: s.Dir, groups: s.Groups, ports: ports, nodes: make([]*process.Process, members)}
+	c := &Cluster{spawn: spawner(s.Program), dir: s.Dir, groups: s.Groups, ports: ports, nodes: make([]*process.Process, members)}
 	for i := range c.nodes {
 		if err := c.start(ctx, i); err != nil {
 			return nil, errors.Join(err, c.Close())
@@ -73,7 +101,7 @@ func (c *Cluster) start(ctx context.Context, i int) error {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return err
 	}
-	proc, err := process.StartRole(c.dir, name, Role)
+	proc, err := c.spawn(c.dir, name, Role)
 	if err != nil {
 		return err
 	}

@@ -137,12 +137,7 @@ type locker struct {
 
 func (l *locker) Acquire(ctx context.Context, keys []string) error {
 	if len(keys) == 1 {
-		lease, err := l.node.Acquire(ctx, keys[0])
-		if err != nil {
-			return err
-		}
-		l.lease = lease
-		return nil
+		return l.AcquireRW(ctx, keys[0], false)
 	}
 	leases, err := l.node.AcquireAll(ctx, keys)
 	if err != nil {
@@ -150,6 +145,18 @@ func (l *locker) Acquire(ctx context.Context, keys []string) error {
 	}
 	l.lease = leases
 	return nil
+}
+
+func (l *locker) AcquireRW(ctx context.Context, key string, shared bool) error {
+	var opts []coordinator.AcquireOption
+	if shared {
+		opts = append(opts, coordinator.WithShared())
+	}
+	lease, err := l.node.Acquire(ctx, key, opts...)
+	if err == nil {
+		l.lease = lease
+	}
+	return err
 }
 
 func (l *locker) Release(ctx context.Context) error {
