@@ -92,7 +92,7 @@ func TestStatus(t *testing.T) {
 				waiter.Cancel()
 				require.ErrorIs(t, waiter.Err(), context.Canceled)
 			})
-			requireDelta(t, 1, func(s coordinator.Status) uint64 { return s.OtherFailures }, func() {
+			requireDelta(t, 1, func(s coordinator.Status) uint64 { return s.Deadlocks }, func() {
 				lease := n.Acquire(t, "mine")
 				_, err := co.Acquire(lease.Context(), "mine")
 				require.ErrorIs(t, err, coordinator.ErrWouldDeadlock)

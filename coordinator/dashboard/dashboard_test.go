@@ -201,6 +201,33 @@ func TestDashboard_WaitCycle(t *testing.T) {
 	require.Contains(t, html, "itself")
 }
 
+func TestDashboard_SharedRevokedAndDelayed(t *testing.T) {
+	s, ctx := newSite(t, 1, Options{}), testContext(t)
+	s.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Name, cfg.TTL = "job", time.Hour })
+	opts := []coordinator.AcquireOption{coordinator.WithShared(), coordinator.WithMinHold(time.Hour)}
+	s.hold(2, opts, "read")
+	s.hold(2, opts, "read")
+	tok, _ := s.hold(1, opts, "read").Token("read")
+	require.NoError(t, s.hold(1, opts, "delayed").Release(ctx))
+	s.enqueue(1, 1, "read")
+	require.NoError(t, s.Await(ctx, "the revocation", func() bool { return s.coordinator(1).Revoke(ctx, "read", tok, "hung") == nil }))
+
+	v := s.awaitView("", func(v overview) bool { return len(v.Losses) == 1 })
+	require.Contains(t, v.Losses[0].Detail, "revoked by node 1: hung")
+	require.EqualValues(t, 1, s.coordinator(1).Status().LostRevoked)
+	require.Equal(t, &totals{Groups: locktest.Groups, Leases: 3, Waiters: 1, Delays: 1, Keys: 2}, v.Totals)
+	require.Equal(t, []waitEdge{{"node 1", "client job/2", 1, []string{"read"}}, {"node 1", "node 1", 1, []string{"read"}}}, v.WaitsFor)
+	for path, want := range map[string]string{
+		"":                             "shared</span> and 2 more",
+		"key?key=read":                 ">revoked<",
+		"key?key=delayed&linearizable": "minimum hold after",
+		"find?prefix=delayed":          "minimum hold after",
+	} {
+		_, _, html := get(t, s.url+path)
+		require.Contains(t, html, want, path)
+	}
+}
+
 func TestDashboard_Client(t *testing.T) {
 	s := &site{TB: t, Cluster: locktest.New(t, 1), dashboard: New(Options{})}
 	s.url = serve(t, s.dashboard)
@@ -278,7 +305,8 @@ func TestOverview_ManyClients(t *testing.T) {
 	for i := range clients {
 		group.Sessions = append(group.Sessions, coordinator.SessionStatus{Process: client(i), SinceRenewal: time.Duration(i)})
 		queues = append(queues, coordinator.KeyState{
-			Key: fmt.Sprint(i), Holder: &coordinator.Holder{Process: client(i)}, Queue: []coordinator.Waiter{{Process: client(i + 1)}},
+			Key: fmt.Sprint(i), HolderSet: coordinator.HolderSet{Holders: []coordinator.Holder{{Process: client(i)}}},
+			Queue: []coordinator.Waiter{{Process: client(i + 1)}},
 		})
 	}
 	v := New(Options{}).view(t.Context(), time.Now(), listOptions{})

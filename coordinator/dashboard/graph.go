@@ -16,6 +16,8 @@ const (
 	queuesShown = 30
 	// waitersSampled is the number of waiters per queue used for the graph.
 	waitersSampled = 1000
+	// holdersSampled is the number of holding processes per key used for the graph.
+	holdersSampled = 8
 	// keysPerEdge is the number of example keys on each edge.
 	keysPerEdge = 3
 	// edgesShown is the number of edges listed.
@@ -41,15 +43,21 @@ func newWaitGraph(queues []coordinator.KeyState) waitGraph {
 	type pair struct{ waiter, holder coordinator.Process }
 	counts := map[pair]map[string]int{}
 	for _, k := range queues {
-		if k.Holder == nil {
-			continue
-		}
-		for _, w := range k.Queue {
-			p := pair{w.Process, k.Holder.Process}
-			if counts[p] == nil {
-				counts[p] = map[string]int{}
+		// A delay has no edge, because no process can end it.
+		var holders []coordinator.Process
+		for _, h := range k.Holders {
+			if len(holders) < holdersSampled && !slices.Contains(holders, h.Process) {
+				holders = append(holders, h.Process)
 			}
-			counts[p][k.Key]++
+		}
+		for _, holder := range holders {
+			for _, w := range k.Queue {
+				p := pair{w.Process, holder}
+				if counts[p] == nil {
+					counts[p] = map[string]int{}
+				}
+				counts[p][k.Key]++
+			}
 		}
 	}
 	edges := make([]waitEdge, 0, len(counts))

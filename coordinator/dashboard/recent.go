@@ -88,13 +88,15 @@ func (r *recent) stateChanged(e *coordinator.StateEvent) {
 		minute.losses++
 		r.losses.add(lossRow{
 			At: e.At.UTC(), Request: e.Request, Key: e.Keys[0], Keys: len(e.Keys), Token: e.Token.String(), Group: e.Group,
-			Reason: e.Loss.String(), Detail: describeLoss(e.Loss), Held: seconds(e.Duration), TTL: seconds(e.TTL),
+			Reason: e.Loss.String(), Detail: describeLoss(e), Held: seconds(e.Duration), TTL: seconds(e.TTL),
 		})
 	}
 }
 
-func describeLoss(reason coordinator.LossReason) string {
-	switch reason {
+func describeLoss(e *coordinator.StateEvent) string {
+	switch e.Loss {
+	case coordinator.LossRevoked:
+		return fmt.Sprint(e.Err) // names the revoking process and its reason
 	case coordinator.LossRenewalTimeout:
 		return "no renewal was confirmed in time"
 	case coordinator.LossMaxHold:

@@ -124,6 +124,7 @@ type totals struct {
 	Groups  int `json:"groups"`
 	Leases  int `json:"leases"`
 	Waiters int `json:"waiters"`
+	Delays  int `json:"delays"`
 	Keys    int `json:"keys"`
 }
 
@@ -145,28 +146,39 @@ type leaseList struct {
 	Rows   []keyRow `json:"rows"`
 }
 
-// keyRow describes a key that has a holder or waiters.
+// keyRow describes a key in use.
 type keyRow struct {
 	// Key has invalid UTF-8 replaced. KeyHex has the exact bytes.
 	Key       string      `json:"key"`
 	KeyHex    string      `json:"key_hex"`
 	Group     int         `json:"group"`
 	Held      bool        `json:"held"`
-	Holder    string      `json:"holder"`
-	Token     string      `json:"token"`
-	Age       float64     `json:"age_seconds"` // subject to clock skew
+	leaseRow              // the oldest lease or, unless Held, the oldest delay
+	Others    int         `json:"other_leases"` // including delays
 	TTL       float64     `json:"ttl_seconds"`
 	Remaining float64     `json:"remaining_seconds"`
-	Request   string      `json:"request_id"`
-	Meta      string      `json:"metadata,omitempty"`
 	Waiters   int         `json:"waiters"`
 	Queue     []waiterRow `json:"queue"` // may be truncated
+}
+
+// leaseRow describes a lease, or the delay that follows it.
+type leaseRow struct {
+	Holder  string  `json:"holder"`
+	Token   string  `json:"token"`
+	Mode    string  `json:"mode"`
+	Revoked bool    `json:"revoked,omitempty"`
+	Delay   string  `json:"delay,omitempty"`
+	Age     float64 `json:"age_seconds"` // subject to clock skew
+	Request string  `json:"request_id"`
+	Meta    string  `json:"metadata,omitempty"`
 }
 
 // waiterRow describes a queued request.
 type waiterRow struct {
 	Position int     `json:"position"` // 1-based
 	Process  string  `json:"process"`
+	Token    string  `json:"token"`
+	Mode     string  `json:"mode"`
 	Waiting  float64 `json:"waiting_seconds"` // subject to clock skew
 	Request  string  `json:"request_id"`
 	Meta     string  `json:"metadata,omitempty"`
@@ -235,11 +247,12 @@ type trendPoint struct {
 type keyDetails struct {
 	At time.Time `json:"at"`
 	keyRow
-	InUse        bool   `json:"in_use"`
-	Page         int    `json:"page"` // of the queue, 1-based
-	Pages        int    `json:"pages"`
-	Linearizable bool   `json:"linearizable"`
-	Problem      string `json:"problem"` // error from a linearizable read
+	Leases       []leaseRow `json:"leases"` // including delays; may be truncated
+	InUse        bool       `json:"in_use"`
+	Page         int        `json:"page"` // of the queue, 1-based
+	Pages        int        `json:"pages"`
+	Linearizable bool       `json:"linearizable"`
+	Problem      string     `json:"problem"` // error from a linearizable read
 }
 
 // searchResult is the data of the search page.
@@ -402,6 +415,7 @@ func (v *overview) setGroups(s coordinator.Status, done bool) {
 			v.Totals.Groups++
 			v.Totals.Leases += g.Leases
 			v.Totals.Waiters += g.Waiters
+			v.Totals.Delays += g.Delays
 			v.Totals.Keys += g.Keys
 		}
 		v.Groups = append(v.Groups, group)
@@ -426,11 +440,23 @@ func (d *Dashboard) key(k coordinator.KeyState, at time.Time) keyRow {
 		Key: strings.ToValidUTF8(k.Key, "\uFFFD"), KeyHex: hex.EncodeToString([]byte(k.Key)), Group: k.Group, Waiters: k.Waiters,
 		Queue: d.waiterRows(k.Queue, 1, at),
 	}
-	if h := k.Holder; h != nil {
-		row.Held, row.Holder, row.Token = true, h.Process.String(), h.Token.String()
-		row.Age, row.TTL, row.Remaining = seconds(max(0, at.Sub(h.Since))), seconds(k.TTL), seconds(k.Remaining)
-		row.Request = h.RequestID
-		row.Meta = d.metadata(h.Metadata)
+	switch {
+	case k.Holder != nil:
+		row.Held, row.leaseRow, row.TTL, row.Remaining = true, d.lease(*k.Holder, at), seconds(k.TTL), seconds(k.Remaining)
+	case len(k.Delayed) > 0:
+		row.leaseRow = d.lease(k.Delayed[0], at)
+	}
+	row.Others = max(0, len(k.Holders)+len(k.Delayed)+k.Unlisted-1)
+	return row
+}
+
+func (d *Dashboard) lease(h coordinator.Holder, at time.Time) leaseRow {
+	row := leaseRow{
+		Holder: h.Process.String(), Token: h.Token.String(), Mode: h.Access.String(), Revoked: h.Revoked,
+		Age: seconds(max(0, at.Sub(h.Since))), Request: h.RequestID, Meta: d.metadata(h.Metadata),
+	}
+	if h.Delay != coordinator.DelayNone {
+		row.Delay = h.Delay.String()
 	}
 	return row
 }
@@ -441,7 +467,7 @@ func (d *Dashboard) waiterRows(queue []coordinator.Waiter, position int, at time
 	for i, w := range queue {
 		rows[i] = waiterRow{
 			Position: position + i, Process: w.Process.String(), Waiting: seconds(max(0, at.Sub(w.Since))), Request: w.RequestID,
-			Meta: d.metadata(w.Metadata),
+			Token: w.Token.String(), Mode: w.Access.String(), Meta: d.metadata(w.Metadata),
 		}
 	}
 	return rows
@@ -461,7 +487,7 @@ const readTimeout = 5 * time.Second
 // page shows a possibly stale state and the error.
 func (d *Dashboard) inspect(ctx context.Context, key string, page int, linearizable bool) (keyDetails, error) {
 	now := time.Now()
-	v := keyDetails{At: now.UTC()}
+	v := keyDetails{At: now.UTC(), Leases: []leaseRow{}}
 	a := d.attached.Load()
 	if a == nil {
 		return v, errors.New("node is not open yet")
@@ -485,7 +511,7 @@ func (d *Dashboard) inspect(ctx context.Context, key string, page int, lineariza
 	}
 	if v.Linearizable {
 		state = withLatest(state, latest)
-		inUse = state.Holder != nil || state.Waiters > 0
+		inUse = state.Holder != nil || len(state.Delayed) > 0 || state.Waiters > 0
 	}
 	v.Pages = max(1, (state.Waiters+waitersShown-1)/waitersShown)
 	v.Page = min(max(1, page), v.Pages)
@@ -493,6 +519,10 @@ func (d *Dashboard) inspect(ctx context.Context, key string, page int, lineariza
 	state.Queue = state.Queue[from:min(from+waitersShown, len(state.Queue))]
 	v.InUse, v.keyRow = inUse, d.key(state, now)
 	v.Queue = d.waiterRows(state.Queue, from+1, now)
+	leases := slices.Concat(state.Holders, state.Delayed)
+	for _, h := range leases[:min(rowsPerPage, len(leases))] {
+		v.Leases = append(v.Leases, d.lease(h, now))
+	}
 	return v, nil
 }
 
@@ -503,6 +533,6 @@ func withLatest(state coordinator.KeyState, latest coordinator.KeyInfo) coordina
 	if state.Holder == nil || latest.Holder == nil || state.Holder.Token != latest.Holder.Token {
 		state.TTL, state.Remaining = 0, 0
 	}
-	state.Holder, state.Queue, state.Waiters = latest.Holder, latest.Waiters, len(latest.Waiters)
+	state.HolderSet, state.Queue, state.Waiters = latest.HolderSet, latest.Waiters, len(latest.Waiters)
 	return state
 }

@@ -7,8 +7,9 @@
 //   - Debug: routine acquires and releases, including timeouts and cancellations.
 //   - Info: leader changes, renewal recovery, and leases or requests ended by
 //     Close.
-//   - Warn: lost or expired leases, late releases, renewals failing for a quarter
-//     of the shortest TTL, unavailable groups, full queues and dropped events.
+//   - Warn: lost, revoked or expired leases, late releases, renewals failing for a
+//     quarter of the shortest TTL, deadlocks, unavailable groups, full queues and
+//     dropped events.
 //
 // Records are written asynchronously but carry the time of the event, so they may
 // appear out of order relative to other output.
@@ -22,6 +23,7 @@
 // # Attributes
 //
 // Records about a request include key, keys (the count, if more than one),
+// mode (of the first key, unless exclusive), permits and capacity (of a semaphore),
 // request, request_id, token, group and ttl. Depending on the event, they also
 // include from and to (states), duration, remaining, result, outcome, loss,
 // error and blocked_by (the first holder that a request was queued behind, such as
@@ -216,6 +218,12 @@ func (o *observer) requestAttrs(s *coordinator.RequestMeta) []slog.Attr {
 	if len(s.Keys) > 1 {
 		attrs = append(attrs, slog.Int("keys", len(s.Keys)))
 	}
+	if s.Access.Mode != coordinator.ModeExclusive {
+		attrs = append(attrs, slog.String("mode", s.Access.Mode.String()))
+	}
+	if s.Access.Mode == coordinator.ModeSemaphore {
+		attrs = append(attrs, slog.Int("permits", s.Access.Permits), slog.Int("capacity", s.Access.Capacity))
+	}
 	attrs = append(attrs, slog.Uint64("request", s.Request))
 	if s.RequestID != "" {
 		attrs = append(attrs, slog.String("request_id", s.RequestID))
@@ -256,6 +264,7 @@ func (o *observer) reportSuppressed(at time.Time) {
 // sentinels are errors whose text never contains a key.
 var sentinels = []error{
 	coordinator.ErrUnavailable, coordinator.ErrQueueFull, coordinator.ErrLocked, coordinator.ErrLeaseLost, coordinator.ErrClosed,
+	coordinator.ErrRevoked, coordinator.ErrWouldDeadlock, coordinator.ErrModeMismatch, coordinator.ErrUpgradeRequired,
 	context.DeadlineExceeded, context.Canceled,
 }
 

@@ -26,6 +26,7 @@ func TestMain(m *testing.M) {
 
 var request = coordinator.RequestMeta{
 	Request: 7, Keys: []string{"order/4711", "stock/1"}, RequestID: "id", TTL: time.Minute, Group: 3, Token: token.Token(42),
+	Access:  coordinator.Access{Mode: coordinator.ModeSemaphore, Permits: 2, Capacity: 5},
 	Context: context.WithValue(context.Background(), secretKey{}, "secret"),
 }
 
@@ -44,7 +45,7 @@ func newLog(level slog.Level) (*testutil.Buffer, *slog.Logger) {
 }
 
 func TestObserver_Records(t *testing.T) {
-	const attrs = `key=order/4711 keys=2 request=7 request_id=id token=42 group=3 ttl=1m0s`
+	const attrs = `key=order/4711 keys=2 mode=semaphore permits=2 capacity=5 request=7 request_id=id token=42 group=3 ttl=1m0s`
 	cause := errors.New("cause")
 	for _, test := range []struct {
 		event coordinator.Event
@@ -122,6 +123,7 @@ func TestObserver_FailedAcquire(t *testing.T) {
 		coordinator.ResultQueueFull:   `level=WARN msg="acquire failed"`,
 		coordinator.ResultNodeFull:    `level=WARN msg="acquire failed"`,
 		coordinator.ResultUnavailable: `level=WARN msg="acquire failed"`,
+		coordinator.ResultDeadlock:    `level=WARN msg="acquire failed"`,
 		coordinator.ResultLost:        `level=WARN msg="acquire failed"`,
 		coordinator.ResultOther:       `level=WARN msg="acquire failed"`,
 	} {

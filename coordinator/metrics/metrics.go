@@ -253,6 +253,7 @@ var (
 	groupApplied   = desc("group_applied_index", "Last log index applied by the local replica.", "group")
 	groupLeases    = desc("group_leases", "Leases held in the group by all processes.", "group")
 	groupWaiters   = desc("group_waiters", "Requests queued in the group by all processes.", "group")
+	groupDelays    = desc("group_delays", "Ended leases whose minimum hold or lock-delay still keeps keys locked.", "group")
 	groupQueue     = desc("group_longest_queue", "Length of the group's longest queue.", "group")
 	peerReachable  = desc("peer_reachable", "Whether the last probe of the peer succeeded (1 or 0).", "peer")
 	diskFree       = desc("disk_free_bytes", "Free space on the data directory's file system.")
@@ -278,7 +279,7 @@ var (
 	groupSpare    = desc("group_spare_voters", "Running voters beyond the group's quorum; negative without a quorum.", "group")
 
 	statusDescs = []*prometheus.Desc{
-		requests, groupIsLeader, groupHasLeader, groupApplied, groupLeases, groupWaiters, groupQueue,
+		requests, groupIsLeader, groupHasLeader, groupApplied, groupLeases, groupWaiters, groupDelays, groupQueue,
 		peerReachable, diskFree, up, stopped, droppedLogs,
 		isClient, ready, clients, groupOpen, groupActive, groupRelayed, requeues, switches,
 		admitted, replaceNeeded, clusterInfo, members, pendingSteps, blockedSteps, groupVoters, groupSpare,
@@ -328,6 +329,7 @@ func (s *statusCollector) collect(ch chan<- prometheus.Metric) {
 		gauge(groupApplied, float64(g.AppliedIndex), group)
 		gauge(groupLeases, float64(g.Leases), group)
 		gauge(groupWaiters, float64(g.Waiters), group)
+		gauge(groupDelays, float64(g.Delays), group)
 		gauge(groupQueue, float64(g.LongestQueue), group)
 		gauge(groupOpen, float64(g.OpenSessions), group)
 		gauge(groupActive, float64(len(g.Sessions)), group)

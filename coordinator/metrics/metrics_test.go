@@ -162,7 +162,7 @@ func TestMetrics_Attach(t *testing.T) {
 	m.Attach(node)
 	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
 	defer cancel()
-	lease, err := node.Acquire(ctx, "key", coordinator.WithTTL(time.Hour))
+	lease, err := node.Acquire(ctx, "key", coordinator.WithTTL(time.Hour), coordinator.WithMinHold(time.Hour))
 	require.NoError(t, err)
 	require.NoError(t, c.Await(ctx, "the peers and the lease", func() bool {
 		values := scrape(t, m)
@@ -174,10 +174,15 @@ func TestMetrics_Attach(t *testing.T) {
 	require.Equal(t, 1.0, values["requests_in_flight"])
 	require.Positive(t, values["disk_free_bytes"])
 	require.Contains(t, values, "log_records_dropped_total")
+	for _, opts := range [][]coordinator.AcquireOption{nil, {coordinator.WithRequestID("id")}} {
+		_, err = node.Acquire(lease.Context(), "key", opts...)
+		require.ErrorIs(t, err, coordinator.ErrWouldDeadlock)
+	}
 	require.NoError(t, lease.Release(ctx))
 	require.NoError(t, c.Await(ctx, "the counts", func() bool {
 		values := scrape(t, m)
-		return values["acquire_duration_seconds acquired"] == 1 && values["release_duration_seconds"] == 1 && values["commit_duration_seconds"] > 0
+		return values["acquire_duration_seconds acquired"] == 1 && values["release_duration_seconds"] == 1 && values["commit_duration_seconds"] > 0 &&
+			values["acquire_duration_seconds deadlock"] == 2 && values[fmt.Sprint("group_delays ", c.Group("key"))] == 1
 	}))
 	c.Node(1).SetDiskFree(1)
 	require.NoError(t, c.Await(ctx, "a switch to another member", func() bool {

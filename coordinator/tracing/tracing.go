@@ -16,8 +16,8 @@
 //
 // # Links
 //
-// The acquire span of a queued request or a failed TryAcquire links to the spans
-// of the holders that blocked it, even on other nodes. For this purpose a 55-byte
+// The acquire span of a queued request or a failed TryAcquire links to the span
+// of the oldest holder of each key, even on other nodes. For this purpose a 55-byte
 // W3C traceparent is stored with each lease; see [coordinator.TracePropagator]. A
 // link exists only if the holder's node has tracing enabled and the holder's
 // context had a span. It has the holder's palisade.token, and either palisade.node
@@ -27,6 +27,9 @@
 //
 //	palisade.key         first key
 //	palisade.keys        number of keys, if more than one
+//	palisade.mode        mode of the first key, unless exclusive
+//	palisade.permits     permits requested from a semaphore
+//	palisade.capacity    capacity of that semaphore
 //	palisade.request     node-local request number
 //	palisade.request_id  caller's request ID, if set
 //	palisade.token       fencing token, as a decimal string
@@ -204,6 +207,12 @@ func (o *observer) requestAttrs(s *coordinator.RequestMeta) []attribute.KeyValue
 	}
 	if len(s.Keys) > 1 {
 		attributes = append(attributes, attribute.Int("palisade.keys", len(s.Keys)))
+	}
+	if s.Access.Mode != coordinator.ModeExclusive {
+		attributes = append(attributes, attribute.String("palisade.mode", s.Access.Mode.String()))
+	}
+	if s.Access.Mode == coordinator.ModeSemaphore {
+		attributes = append(attributes, attribute.Int("palisade.permits", s.Access.Permits), attribute.Int("palisade.capacity", s.Access.Capacity))
 	}
 	if s.RequestID != "" {
 		attributes = append(attributes, attribute.String("palisade.request_id", validUTF8(s.RequestID)))

@@ -46,12 +46,13 @@ func describe(s sdktrace.ReadOnlySpan) string {
 
 var request = coordinator.RequestMeta{
 	Request: 7, Keys: []string{"order/4711", "stock/1"}, RequestID: "id", TTL: time.Minute, Group: 3, Token: token.Token(42),
+	Access:  coordinator.Access{Mode: coordinator.ModeSemaphore, Permits: 2, Capacity: 5},
 	Context: context.Background(),
 }
 
 func TestObserver_Spans(t *testing.T) {
 	const attrs = " palisade.key=order/4711 palisade.request=7 palisade.group=3 palisade.ttl=60 palisade.keys=2" +
-		" palisade.request_id=id palisade.token=42"
+		" palisade.mode=semaphore palisade.permits=2 palisade.capacity=5 palisade.request_id=id palisade.token=42"
 	cause := errors.New("cause")
 	for _, test := range []struct {
 		event coordinator.Event

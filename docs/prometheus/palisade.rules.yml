@@ -35,7 +35,7 @@ groups:
         expr: histogram_quantile(1, rate(palisade_schedule_delay_seconds_bucket[1h]))
       # Excludes max_hold losses, whose safety margin does not depend on the TTL.
       - record: instance:palisade_late_release_seconds:max15m
-        expr: histogram_quantile(1, sum without (reason) (rate(palisade_late_release_seconds_bucket{reason!="max_hold"}[15m])))
+        expr: histogram_quantile(1, sum without (reason) (rate(palisade_late_release_seconds_bucket{reason!~"max_hold|revoked"}[15m])))
       - record: instance:palisade_commit_duration_seconds:p99_10m
         expr: histogram_quantile(0.99, rate(palisade_commit_duration_seconds_bucket[10m]))
       - record: instance:palisade_remaining_ratio:p1_1h

@@ -2,9 +2,10 @@ package main
 
 import (
 	"context"
+	"encoding/json"
+	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -14,21 +15,33 @@ import (
 )
 
 type lockView struct {
-	Key       string         `json:"key"`
-	KeyBase64 []byte         `json:"key_base64,omitempty"`
-	Group     int            `json:"group"`
-	Holder    *requestView   `json:"holder"`
-	TTL       float64        `json:"ttl_seconds,omitzero"` // list only
-	Waiters   int            `json:"waiters"`
-	Queue     []*requestView `json:"queue,omitzero"` // inspect only
+	holderSetView
+	Group   int            `json:"group"`
+	TTL     float64        `json:"ttl_seconds,omitzero"` // of Holder; list only
+	Waiters int            `json:"waiters"`
+	Queue   []*requestView `json:"queue,omitzero"` // inspect only
 }
 
-// requestView describes a holder or a waiter.
+// holderSetView mirrors coordinator.HolderSet.
+type holderSetView struct {
+	Key       string         `json:"key"`
+	KeyBase64 []byte         `json:"key_base64,omitempty"`
+	Holder    *requestView   `json:"holder"`
+	Holders   []*requestView `json:"holders"`
+	Delayed   []*requestView `json:"delayed"`
+	Unlisted  int            `json:"unlisted,omitzero"`
+}
+
+// requestView describes a lease, a delay or a waiter.
 type requestView struct {
+	State           string             `json:"state"`
 	Node            coordinator.NodeID `json:"node,omitzero"`
 	Client          string             `json:"client,omitzero"`
 	Instance        string             `json:"instance,omitzero"`
-	Token           token.Token        `json:"token,omitzero"`
+	Token           token.Token        `json:"token"`
+	Mode            string             `json:"mode"`
+	Permits         int                `json:"permits,omitzero"`
+	Capacity        int                `json:"capacity,omitzero"`
 	Since           time.Time          `json:"since"`
 	RequestID       string             `json:"request_id,omitzero"`
 	RequestIDBase64 []byte             `json:"request_id_base64,omitempty"`
@@ -36,112 +49,229 @@ type requestView struct {
 	MetadataBase64  []byte             `json:"metadata_base64,omitempty"`
 
 	process coordinator.Process
+	access  coordinator.Access
 }
 
-func newRequestView(p coordinator.Process, tok token.Token, since time.Time, id, metadata string) *requestView {
-	return &requestView{p.Node, p.Client, p.Instance, tok, since.UTC(), id, binary(id), metadata, binary(metadata), p}
+func newRequestView(state string, p coordinator.Process, tok token.Token, a coordinator.Access, since time.Time, id, metadata string) *requestView {
+	return &requestView{
+		state, p.Node, p.Client, p.Instance, tok, a.Mode.String(), a.Permits, a.Capacity, since.UTC(),
+		id, binary(id), metadata, binary(metadata), p, a,
+	}
 }
 
-func newLockView(key string, group int, h *coordinator.Holder, waiters int) lockView {
-	v := lockView{Key: key, KeyBase64: binary(key), Group: group, Waiters: waiters}
-	if h != nil {
-		v.Holder = newRequestView(h.Process, h.Token, h.Since, h.RequestID, h.Metadata)
+func holderViews(holders []coordinator.Holder) []*requestView {
+	views := make([]*requestView, len(holders))
+	for i, h := range holders {
+		state := "held"
+		switch {
+		case h.Delay == coordinator.DelayMinHold:
+			state = "min-hold"
+		case h.Delay == coordinator.DelayLockDelay:
+			state = "lock-delay"
+		case h.Revoked:
+			state = "revoked"
+		}
+		views[i] = newRequestView(state, h.Process, h.Token, h.Access, h.Since, h.RequestID, h.Metadata)
+	}
+	return views
+}
+
+func newHolderSetView(key string, set coordinator.HolderSet) holderSetView {
+	v := holderSetView{Key: key, KeyBase64: binary(key), Holders: holderViews(set.Holders), Delayed: holderViews(set.Delayed), Unlisted: set.Unlisted}
+	if len(v.Holders) > 0 {
+		v.Holder = v.Holders[0]
 	}
 	return v
+}
+
+// render writes the number of holders, and a table of the leases, the delays and queue.
+func (v holderSetView) render(t table, queue []*requestView) {
+	t.row("Holders:", len(v.Holders))
+	if v.Unlisted > 0 {
+		t.row("Not listed:", v.Unlisted)
+	}
+	for i, r := range slices.Concat(v.Holders, v.Delayed, queue) {
+		if i == 0 {
+			t.row()
+			t.row("STATE", "PROCESS", "TOKEN", "MODE", "SINCE", "REQUEST ID", "METADATA")
+		}
+		t.row(r.State, r.process, r.Token, r.access, r.Since, r.RequestID, r.Metadata)
+	}
 }
 
 func (c *cli) lockCommand() *cobra.Command {
 	list := &cobra.Command{
 		Use:   "list",
-		Short: "List the keys that have a holder or waiters",
-		Long: `List the keys that have a holder or waiters, sorted by key.
+		Short: "List the keys in use",
+		Long: `List the keys that have a lease, a waiter, a minimum hold or a lock-delay, sorted
+by key. The table has one row for each lease or delay.
 
-The list may be stale and is not a consistent snapshot.`,
+The list needs a quorum in every group. It is not a consistent snapshot.`,
 		Example: "  palisadectl lock list --prefix invoice/",
 		Args:    exactArgs(0),
 	}
 	prefix := list.Flags().String("prefix", "", "list only the keys with this prefix")
 	list.RunE = func(cmd *cobra.Command, _ []string) error {
 		return c.withClient(cmd.Context(), func(client *coordinator.Coordinator) error {
-			return c.listLocks(cmd.Context(), client, *prefix)
+			return c.listLocks(cmd.Context(), client, coordinator.ListOptions{Prefix: *prefix, Limit: 1000})
 		})
 	}
-	return parentCommand("lock", "List and inspect locks", list, &cobra.Command{
+	withKey := func(fn func(context.Context, *coordinator.Coordinator, string) error) func(*cobra.Command, []string) error {
+		return func(cmd *cobra.Command, args []string) error {
+			return c.withClient(cmd.Context(), func(client *coordinator.Coordinator) error { return fn(cmd.Context(), client, args[0]) })
+		}
+	}
+	return parentCommand("lock", "List, inspect, watch and revoke locks", list, c.revokeCommand(), &cobra.Command{
 		Use:   "inspect KEY",
-		Short: "Show a key's holder and waiters",
-		Long: `Show a key's holder and its waiters in queue order.
+		Short: "Show a key's holders and waiters",
+		Long: `Show a key's holders, its minimum holds and lock-delays, and its waiters in queue
+order.
 
 The read is linearizable and needs a quorum. A free key is not an error.`,
-		Example: "  palisadectl lock inspect invoice/42 -o json | jq -r .holder.token",
+		Example: "  palisadectl lock inspect invoice/42 -o json | jq -r '.holders[].token'",
 		Args:    exactArgs(1),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return c.withClient(cmd.Context(), func(client *coordinator.Coordinator) error {
-				return c.inspectLock(cmd.Context(), client, args[0])
-			})
-		},
+		RunE:    withKey(c.inspectLock),
+	}, &cobra.Command{
+		Use:   "watch KEY",
+		Short: "Print a key's holders whenever they change",
+		Long: `Print a key's holders, and print them again whenever they change, until
+interrupted. JSON output has one object per line.
+
+Short-lived states may be skipped. After the first read, watch waits silently
+through outages.`,
+		Example: "  palisadectl lock watch leader -o json | jq -r .holder.metadata",
+		Args:    exactArgs(1),
+		RunE:    withKey(c.watchLock),
 	})
 }
 
-func (c *cli) listLocks(ctx context.Context, client *coordinator.Coordinator, prefix string) error {
-	views, err := retry(ctx, c, func(ctx context.Context) ([]lockView, error) {
-		views := []lockView{}
-		for k, err := range client.Keys(ctx, 0) {
-			if err != nil {
-				return nil, err
-			}
-			if strings.HasPrefix(k.Key, prefix) {
-				v := newLockView(k.Key, k.Group, k.Holder, k.Waiters)
-				v.TTL = k.TTL.Seconds()
-				views = append(views, v)
-			}
+func (c *cli) listLocks(ctx context.Context, client *coordinator.Coordinator, opts coordinator.ListOptions) error {
+	views := []lockView{}
+	for {
+		page, err := retry(ctx, c, func(ctx context.Context) (coordinator.ListPage, error) { return client.List(ctx, opts) })
+		if err != nil {
+			return err
 		}
-		return views, nil
-	})
-	if err != nil {
-		return err
+		for _, k := range page.Keys {
+			views = append(views, lockView{newHolderSetView(k.Key, k.HolderSet), k.Group, k.TTL.Seconds(), k.Waiters, nil})
+		}
+		if opts.After = page.Next; page.Next == "" {
+			break
+		}
 	}
-	slices.SortFunc(views, func(a, b lockView) int { return strings.Compare(a.Key, b.Key) })
 	return c.print(views, func(t table) {
-		t.row("KEY", "GROUP", "HOLDER", "TOKEN", "SINCE", "TTL", "WAITERS")
+		t.row("KEY", "GROUP", "STATE", "PROCESS", "TOKEN", "MODE", "SINCE", "TTL", "WAITERS")
 		for _, v := range views {
-			if h := v.Holder; h != nil {
-				t.row(v.Key, v.Group, h.process, h.Token, h.Since, fmt.Sprintf("%gs", v.TTL), v.Waiters)
-			} else {
-				t.row(v.Key, v.Group, "", "", "", "", v.Waiters)
+			holders := slices.Concat(v.Holders, v.Delayed)
+			for _, h := range holders {
+				ttl := ""
+				if h == v.Holder {
+					ttl = fmt.Sprintf("%gs", v.TTL)
+				}
+				t.row(v.Key, v.Group, h.State, h.process, h.Token, h.access, h.Since, ttl, v.Waiters)
+			}
+			if len(holders) == 0 {
+				t.row(v.Key, v.Group, "reserved", "", "", "", "", "", v.Waiters)
+			} else if v.Unlisted > 0 {
+				t.row(v.Key, v.Group, "", fmt.Sprintf("(%d more)", v.Unlisted), "", "", "", "", v.Waiters)
 			}
 		}
 	})
+}
+
+func (c *cli) inspect(ctx context.Context, client *coordinator.Coordinator, key string) (coordinator.KeyInfo, error) {
+	return retry(ctx, c, func(ctx context.Context) (coordinator.KeyInfo, error) { return client.Inspect(ctx, key) })
 }
 
 func (c *cli) inspectLock(ctx context.Context, client *coordinator.Coordinator, key string) error {
-	info, err := retry(ctx, c, func(ctx context.Context) (coordinator.KeyInfo, error) { return client.Inspect(ctx, key) })
+	info, err := c.inspect(ctx, client, key)
 	if err != nil {
 		return err
 	}
-	v := newLockView(key, info.Group, info.Holder, len(info.Waiters))
-	v.Queue = []*requestView{}
+	v := lockView{newHolderSetView(key, info.HolderSet), info.Group, 0, len(info.Waiters), []*requestView{}}
 	for _, w := range info.Waiters {
-		v.Queue = append(v.Queue, newRequestView(w.Process, 0, w.Since, w.RequestID, w.Metadata))
+		v.Queue = append(v.Queue, newRequestView("waiting", w.Process, w.Token, w.Access, w.Since, w.RequestID, w.Metadata))
 	}
 	return c.print(v, func(t table) {
 		t.row("Key:", v.Key)
 		t.row("Group:", v.Group)
-		if h := v.Holder; h == nil {
-			t.row("Holder:", "none")
-		} else {
-			t.row("Holder:", h.process)
-			t.row("Token:", h.Token)
-			t.row("Since:", h.Since)
-			t.row("Request ID:", h.RequestID)
-			t.row("Metadata:", h.Metadata)
-		}
 		t.row("Waiters:", v.Waiters)
-		if v.Waiters > 0 {
-			t.row()
-			t.row("POSITION", "WAITER", "SINCE", "REQUEST ID", "METADATA")
+		v.render(t, v.Queue)
+	})
+}
+
+func (c *cli) watchLock(ctx context.Context, client *coordinator.Coordinator, key string) error {
+	// Read first, because Watch would wait indefinitely for a mistyped endpoint.
+	if _, err := c.inspect(ctx, client, key); err != nil {
+		return err
+	}
+	for set, err := range client.Watch(ctx, key) {
+		if err == nil {
+			err = c.printChange(newHolderSetView(key, set))
 		}
-		for i, w := range v.Queue {
-			t.row(i+1, w.process, w.Since, w.RequestID, w.Metadata)
+		if err != nil && ctx.Err() == nil {
+			return err
 		}
+	}
+	return &exitError{code: exitCode(context.Cause(ctx))} // an interrupt is the normal end, so print nothing
+}
+
+func (c *cli) printChange(v holderSetView) error {
+	if c.output == "json" {
+		line, err := json.Marshal(v)
+		if err == nil {
+			_, err = fmt.Fprintln(c.stdout, escape(string(line)))
+		}
+		return err
+	}
+	return c.print(nil, func(t table) {
+		t.row("Time:", time.Now())
+		v.render(t, nil)
+		t.row()
+	})
+}
+
+func (c *cli) revokeCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "revoke KEY TOKEN --reason TEXT",
+		Short: "End a lease or cancel a waiter",
+		Long: `Revoke the lease or waiter that has TOKEN, which 'lock inspect' shows. Its error
+names this client and the reason. The command needs an admin certificate.
+
+The key stays locked until the holder releases it, or for at most one TTL. Any
+minimum hold or lock-delay then still applies, and cannot be revoked.`,
+		Example: `  palisadectl lock revoke invoice/42 1057 --reason "worker is hung"`,
+		Args:    exactArgs(2),
+	}
+	reason := cmd.Flags().String("reason", "", "`text` for the holder's error (required)")
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		tok, err := token.Parse(args[1])
+		switch {
+		case err != nil:
+			return exitf(exitUsage, "TOKEN is %q: must be a token from 'lock inspect'", args[1])
+		case *reason == "":
+			return exitf(exitUsage, "--reason is required")
+		}
+		return c.withClient(cmd.Context(), func(client *coordinator.Coordinator) error {
+			return c.revokeLock(cmd.Context(), client, args[0], tok, *reason)
+		})
+	}
+	return cmd
+}
+
+func (c *cli) revokeLock(ctx context.Context, client *coordinator.Coordinator, key string, tok token.Token, reason string) error {
+	proposed := false
+	_, err := retry(ctx, c, func(ctx context.Context) (struct{}, error) {
+		err := client.Revoke(ctx, key, tok, reason)
+		var failure *coordinator.Error
+		proposed = proposed || errors.As(err, &failure) && failure.Outcome == coordinator.OutcomeUnknown
+		return struct{}{}, err
+	})
+	// An attempt that timed out may have ended the request.
+	if ended := proposed && errors.Is(err, coordinator.ErrNotFound); err != nil && !ended {
+		return err
+	}
+	return c.print(map[string]token.Token{"revoked": tok}, func(t table) {
+		t.row(fmt.Sprintf("Revoked token %v of %q. The request ends within one TTL.", tok, key))
 	})
 }

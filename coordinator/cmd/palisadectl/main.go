@@ -1,5 +1,5 @@
 // Palisadectl administers a Palisade cluster. It shows the cluster's status, changes its
-// membership, inspects locks, runs commands under a lock and creates certificates.
+// membership, inspects and revokes locks, runs commands under a lock and creates certificates.
 //
 // Run "palisadectl help" for usage.
 package main
@@ -62,7 +62,8 @@ func exitCode(err error) int {
 		return exit.code
 	case errors.Is(err, coordinator.ErrPeerRejected), errors.Is(err, coordinator.ErrPermissionDenied):
 		return exitDenied
-	case errors.Is(err, coordinator.ErrConflict), errors.Is(err, coordinator.ErrUnsafeChange), errors.Is(err, coordinator.ErrNotMember):
+	case errors.Is(err, coordinator.ErrConflict), errors.Is(err, coordinator.ErrUnsafeChange), errors.Is(err, coordinator.ErrNotMember),
+		errors.Is(err, coordinator.ErrNotFound), errors.Is(err, coordinator.ErrUpgradeRequired):
 		return exitRefused
 	case errors.Is(err, coordinator.ErrInvalid), errors.Is(err, transport.ErrInvalid):
 		return exitUsage
@@ -150,7 +151,9 @@ func (c *cli) rootCommand() *cobra.Command {
 	root := parentCommand("palisadectl", "Administer a Palisade cluster", c.statusCommand(), c.memberCommand(), c.lockCommand(), c.runCommand(), c.certsCommand())
 	root.Long = `Administer a Palisade cluster.
 
-palisadectl connects as a client. Membership changes need an admin certificate.
+palisadectl connects as a client. Membership changes and revocations need an admin
+certificate.
+
 Each global flag defaults to an environment variable: PALISADECTL_ENDPOINTS for
 --endpoints, PALISADECTL_COMMAND_TIMEOUT for --command-timeout, and so on.
 
@@ -160,7 +163,7 @@ Exit codes (run has its own):
   2      invalid usage
   3      cluster unreachable or without a quorum
   4      connection rejected, or admin certificate required
-  5      membership change refused
+  5      membership change or revocation refused
   6      cluster degraded (status)
   7      membership change committed, but not finished
   128+N  interrupted by signal N`

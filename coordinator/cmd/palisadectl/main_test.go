@@ -149,19 +149,58 @@ func TestLock_ListAndInspect(t *testing.T) {
 	eventually(t, func() bool { info, _ := member.Inspect(t.Context(), key); return len(info.Waiters) == 1 })
 
 	const printable = `^[ -~\n]*$`
-	expect(t, "lock list", 0, printable, `"a\\x1b\[2J\\xff" +\d +node 1 +`+lease.Token().String()+` .* 60s +1\n`)
+	expect(t, "lock list", 0, printable, `"a\\x1b\[2J\\xff" +\d +held +node 1 +`+lease.Token().String()+` .* 60s +1\n`)
 	expect(t, "lock list --prefix b -o json", 0, `^\[\]\n$`)
-	expect(t, "lock inspect free", 0, `Holder: +none`)
-	expect(t, "lock inspect "+key, 0, printable, `\n1 +node 1 .* second`)
+	expect(t, "lock inspect free", 0, `Holders: +0`)
+	expect(t, "lock inspect "+key, 0, printable, `\nwaiting +node 1 +\d+ +exclusive .* second`)
 	var v lockView
 	require.NoError(t, json.Unmarshal([]byte(expect(t, "lock inspect -o json "+key, 0, printable)), &v))
 	require.Equal(t, key, string(v.KeyBase64))
 	require.Equal(t, lease.Token(), v.Holder.Token)
 	require.Equal(t, "\u009b\t\U000e0001", v.Holder.Metadata)
+
+	last, err := member.Acquire(t.Context(), "z")
+	require.NoError(t, err)
+	defer last.ReleaseAsync()
+	var out strings.Builder
+	require.NoError(t, (&cli{stdout: &out, timeout: time.Minute}).listLocks(t.Context(), member, coordinator.ListOptions{Limit: 1}))
+	require.Regexp(t, `^KEY.*\n"a.*\nz .*\n$`, out.String(), "one key from each page")
+}
+
+func TestLock_WatchAndRevoke(t *testing.T) {
+	member := newTestCluster(t).first
+	var lease *coordinator.Lease
+	for range 2 {
+		var err error
+		lease, err = member.Acquire(t.Context(), "k", coordinator.WithShared())
+		require.NoError(t, err)
+	}
+	ctx, cancel := context.WithCancelCause(t.Context())
+	defer cancel(nil)
+	var text, lines testutil.Buffer
+	codes := make(chan int, 2)
+	go func() { codes <- execute(ctx, strings.Fields("lock watch k"), &text, &text) }()
+	go func() { codes <- execute(ctx, strings.Fields("lock watch k -o json"), &lines, &lines) }()
+	await := func(state string) {
+		eventually(t, func() bool { return strings.Contains(text.String(), state) && strings.Contains(lines.String(), state) })
+	}
+	await("held")
+
+	revoke := "lock revoke --reason hung k " + lease.Token().String()
+	expect(t, revoke+" --cert certs/client-worker.pem --key certs/client-worker.key", exitDenied, "admin certificate")
+	expect(t, revoke+"0", exitRefused, "no lease or waiter")
+	expect(t, revoke, 0, "Revoked token")
+	expect(t, "lock list", 0, `held .* shared .*\n.* revoked .* shared `)
+	await("revoked")
+	cancel(exitf(130, "interrupted"))
+	require.Equal(t, []int{130, 130}, []int{<-codes, <-codes})
+	require.Regexp(t, `^(\{.*\}\n){2}$`, lines.String())
 }
 
 func TestExecute_Errors(t *testing.T) {
 	for line, want := range map[string]string{
+		"lock revoke k 1":                   "--reason is required",
+		"lock revoke k x":                   "must be a token",
 		"stats":                             "unknown command",
 		"member delete 1":                   "unknown command",
 		"member add 4":                      "add ID ADDRESS",
@@ -177,11 +216,14 @@ func TestExecute_Errors(t *testing.T) {
 	}
 	expect(t, "run k true", exitRunFailure, "KEY -- COMMAND")
 	expect(t, "run --grace-period 6s k -- true", exitRunFailure, "from 0 to 5s")
+	expect(t, "run --permits 2 k -- true", exitRunFailure, "--capacity must be")
+	expect(t, "run --shared --capacity 2 k -- true", exitRunFailure, "either --shared")
 	expect(t, "run -- -k -- no-such-command", exitNotFound, "no-such-command")
 	expect(t, "run k -- ./main.go", exitCannotExec)
 
 	down := "--insecure --cluster c --command-timeout 10ms --endpoints " + testutil.ReserveAddrs(t, 1)[0]
 	expect(t, down+" status", exitUnavailable, "--endpoints")
+	expect(t, down+" lock watch k", exitUnavailable)
 	expect(t, down+" run k -- true", exitRunFailure, "unavailable")
 	t.Setenv("PALISADECTL_INSECURE", "maybe")
 	expect(t, "status", exitUsage, "PALISADECTL_INSECURE")

@@ -16,9 +16,11 @@ import (
 )
 
 type runOptions struct {
-	ttl, wait, grace time.Duration
-	try              bool
-	metadata         string
+	ttl, wait, grace   time.Duration
+	minHold, lockDelay time.Duration
+	permits, capacity  int
+	try, shared        bool
+	metadata           string
 }
 
 func (c *cli) runCommand() *cobra.Command {
@@ -34,11 +36,13 @@ SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGUSR1 and SIGUSR2 are forwarded to the proce
 group. Ctrl-Z has no effect, because a suspended process cannot renew its lease.
 
 If the lease cannot be renewed, the process group gets SIGTERM and, after
---grace-period, SIGKILL. Both are sent before the lease ends. If palisadectl is
-killed, the process group is killed too, and the lock expires by TTL.
+--grace-period, SIGKILL. Both are sent before the lease ends. A revocation
+stops the command in the same way. If palisadectl is killed, the process group is
+killed too, and the lock expires by TTL. --lock-delay applies in all these cases,
+and if the command is killed by a signal or exits with a code above 128.
 
 The exit code is the command's, or:
-  123    the lease was lost or about to end, and the command was stopped
+  123    the lease was lost, revoked or about to end, and the command was stopped
   124    the lock was not acquired (--try or --wait-timeout)
   125    other error, including invalid usage and an unavailable cluster
   126    the command could not be executed
@@ -47,7 +51,13 @@ The exit code is the command's, or:
 		Example: `  palisadectl run schema -- ./migrate up
 
   # Skip the job if it is running elsewhere.
-  palisadectl run --try report -- sh -c './report --token "$PALISADE_TOKEN"'`,
+  palisadectl run --try report -- sh -c './report --token "$PALISADE_TOKEN"'
+
+  # Run an hourly cron job on only one of several hosts.
+  palisadectl run --try --min-hold 10m cleanup -- ./cleanup
+
+  # Run at most three backups at a time.
+  palisadectl run --capacity 3 backups -- ./backup`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			// A key that starts with a dash needs another "--" before it.
 			if at := cmd.ArgsLenAtDash(); at == 1 && len(args) > 1 || at == 0 && len(args) > 2 && args[1] == "--" {
@@ -63,6 +73,11 @@ The exit code is the command's, or:
 	f.BoolVar(&o.try, "try", false, "do not wait if the key is locked")
 	f.DurationVar(&o.grace, "grace-period", 0, "time between SIGTERM and SIGKILL, at most TTL/3 (default: TTL/5)")
 	f.StringVar(&o.metadata, "metadata", "", "`text` to show in 'lock inspect'")
+	f.BoolVar(&o.shared, "shared", false, "take a read lock")
+	f.IntVar(&o.capacity, "capacity", 0, "use the key as a semaphore with this many permits")
+	f.IntVar(&o.permits, "permits", 1, "number of permits to take; requires --capacity")
+	f.DurationVar(&o.minHold, "min-hold", 0, "keep the key locked for at least this long after the grant")
+	f.DurationVar(&o.lockDelay, "lock-delay", 0, "keep the key locked for this long if the command is killed")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if !f.Changed("grace-period") {
 			o.grace = o.ttl / 5
@@ -74,6 +89,10 @@ The exit code is the command's, or:
 			return exitf(exitUsage, "--grace-period must be from 0 to %v, a third of --ttl", o.ttl/3)
 		case f.Changed("wait-timeout") && (o.try || o.wait <= 0):
 			return exitf(exitUsage, "use either --try or a positive --wait-timeout")
+		case (f.Changed("capacity") || f.Changed("permits")) && (o.permits < 1 || o.permits > o.capacity):
+			return exitf(exitUsage, "--capacity must be positive, and --permits must be from 1 to --capacity")
+		case o.shared && o.capacity != 0:
+			return exitf(exitUsage, "use either --shared or --capacity")
 		}
 		key, argv := args[0], args[2-cmd.ArgsLenAtDash():]
 		if _, err := exec.LookPath(argv[0]); err != nil {
@@ -103,7 +122,11 @@ func (c *cli) run(ctx context.Context, client *coordinator.Coordinator, key stri
 	if err != nil {
 		return err
 	}
+	killed := false
 	defer func() {
+		if killed && o.lockDelay > 0 {
+			return // Release would skip the lock-delay; closing the client starts it
+		}
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), min(c.timeout, lease.Remaining()))
 		defer cancel()
 		if err := lease.Release(ctx); err != nil && !errors.Is(err, coordinator.ErrLeaseLost) {
@@ -117,6 +140,7 @@ func (c *cli) run(ctx context.Context, client *coordinator.Coordinator, key stri
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
+	limit := o.timeLimit(lease.Remaining, lease.Err)
 	notify(signals, syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGWINCH, syscall.SIGCHLD)
 	group, err := startProcessGroup(argv, "PALISADE_KEY="+key, "PALISADE_TOKEN="+lease.Token().String())
 	if err != nil {
@@ -124,15 +148,38 @@ func (c *cli) run(ctx context.Context, client *coordinator.Coordinator, key stri
 	}
 	defer group.close()
 
-	if o.supervise(group, lease.Remaining, signals) {
+	lost := o.supervise(group, limit, signals)
+	killed = lost || group.exitCode > exitSignalBase
+	var revoked *coordinator.RevokedError
+	switch {
+	case lost && errors.As(lease.Err(), &revoked):
+		return exitf(exitLeaseLost, "lease on %q was %v; the command was stopped", key, revoked)
+	case lost:
 		return exitf(exitLeaseLost, "lease on %q could not be renewed; the command was stopped", key)
 	}
 	return &exitError{code: group.exitCode}
 }
 
+func (o runOptions) acquireOptions() []coordinator.AcquireOption {
+	opts := []coordinator.AcquireOption{coordinator.WithTTL(o.ttl), coordinator.WithMetadata(o.metadata)}
+	if o.shared {
+		opts = append(opts, coordinator.WithShared())
+	}
+	if o.capacity != 0 {
+		opts = append(opts, coordinator.WithPermits(o.permits, o.capacity))
+	}
+	if o.minHold != 0 {
+		opts = append(opts, coordinator.WithMinHold(o.minHold))
+	}
+	if o.lockDelay != 0 {
+		opts = append(opts, coordinator.WithLockDelay(o.lockDelay))
+	}
+	return opts
+}
+
 func (c *cli) acquire(ctx context.Context, client *coordinator.Coordinator, key string, o runOptions) (*coordinator.Lease, error) {
 	// Try first, because Acquire would wait indefinitely for a mistyped endpoint.
-	opts := []coordinator.AcquireOption{coordinator.WithTTL(o.ttl), coordinator.WithMetadata(o.metadata)}
+	opts := o.acquireOptions()
 	lease, err := retry(ctx, c, func(ctx context.Context) (*coordinator.Lease, error) { return client.TryAcquire(ctx, key, opts...) })
 	var locked *coordinator.LockedError
 	if !errors.As(err, &locked) {
@@ -151,6 +198,25 @@ func (c *cli) acquire(ctx context.Context, client *coordinator.Coordinator, key 
 	return lease, err
 }
 
+// killMargin is the time allowed for SIGKILL to take effect.
+func (o runOptions) killMargin() time.Duration { return o.ttl / 20 }
+
+// timeLimit returns a function that reports how much longer the command may run, given a
+// lease's Remaining and Err methods. A revoked lease has no remaining validity, but its key
+// stays locked for the validity that it last reported, which allows a grace period.
+func (o runOptions) timeLimit(remaining func() time.Duration, leaseErr func() error) func() time.Duration {
+	end := time.Now().Add(remaining())
+	return func() time.Duration {
+		now := time.Now()
+		if left := remaining(); left > 0 || !errors.Is(leaseErr(), coordinator.ErrRevoked) {
+			end = now.Add(left)
+			return left
+		}
+		// The wall clock, unlike the monotonic clock, advances while the machine is suspended.
+		return max(0, min(o.grace+o.killMargin(), time.Until(end), time.Until(end.Round(0))))
+	}
+}
+
 // supervised is implemented by processGroup.
 type supervised interface {
 	poll() (running bool)
@@ -163,7 +229,7 @@ type supervised interface {
 // It polls because timers do not advance while the machine is suspended, and a process
 // group cannot be waited for. It prints nothing, because a write could block.
 func (o runOptions) supervise(group supervised, remaining func() time.Duration, signals <-chan os.Signal) (lost bool) {
-	margin := o.ttl / 20 // time for SIGKILL to take effect
+	margin := o.killMargin()
 	ticker := time.NewTicker(min(margin/4, 100*time.Millisecond))
 	defer ticker.Stop()
 	var killAt time.Time

@@ -13,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
@@ -35,21 +36,38 @@ func TestSupervise_StopsGroupBeforeLeaseEnds(t *testing.T) {
 		"not renewed":           {0, 18 * s, 13 * s, 17 * s},
 		"renewed after SIGTERM": {14 * s, time.Hour, 13 * s, 17 * s},
 		"lost early":            {2 * s, 0, 2 * s, 2 * s},
+		"revoked":               {2 * s, 0, 2 * s, 6 * s},
+		"revoked after SIGTERM": {14 * s, 0, 13 * s, 17 * s},
 		"lost after SIGTERM":    {14 * s, 0, 13 * s, 14 * s},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			g := fakeGroup{time.Now(), map[syscall.Signal]time.Duration{}}
-			lost := runOptions{ttl: 20 * s, grace: 4 * s}.supervise(g, func() time.Duration {
+			o, cause := runOptions{ttl: 20 * s, grace: 4 * s}, coordinator.ErrLeaseLost
+			if strings.HasPrefix(name, "revoked") {
+				cause = coordinator.ErrRevoked
+			}
+			lost := o.supervise(g, o.timeLimit(func() time.Duration {
 				if now := time.Since(g.start); now < c.at {
 					return 18*s - now
 				}
 				return max(0, c.end-time.Since(g.start))
-			}, nil)
+			}, func() error { return cause }), nil)
 			require.Equal(t, c.term != 0, lost, name)
 			require.Equal(t, c.term, g.got[syscall.SIGTERM], name)
 			require.Equal(t, c.kill, g.got[syscall.SIGKILL], name)
 		})
 	}
+}
+
+func TestTimeLimit_RevokedDuringPause(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		left := 18 * time.Second
+		o := runOptions{ttl: 20 * time.Second, grace: 4 * time.Second}
+		limit := o.timeLimit(func() time.Duration { return left }, func() error { return coordinator.ErrRevoked })
+		time.Sleep(17 * time.Second)
+		left = 0
+		require.Equal(t, time.Second, limit())
+	})
 }
 
 // runProcess is "palisadectl run" in a child process. The key is the test's name.
@@ -124,6 +142,30 @@ func TestRun(t *testing.T) {
 	t.Run("palisadectl is killed", func(t *testing.T) {
 		// palisadectl resumes the shell only after it has set up the watchdog.
 		startRun(t, "", `kill -s TSTP $$; sleep 100 & kill -s KILL $PPID; wait`).exits(-1)
+	})
+	t.Run("modes and minimum hold", func(t *testing.T) {
+		startRun(t, "--capacity 3 --permits 2 --min-hold 1h", "true").exits(0)
+		expect(t, "lock inspect "+t.Name(), 0, `min-hold .* semaphore \(2 of 3 permits\)`)
+		expect(t, "run --shared "+t.Name()+" -- true", exitRunFailure, "requested as shared")
+	})
+	t.Run("lock-delay", func(t *testing.T) {
+		startRun(t, "--lock-delay 1m", "exit 1").exits(1)
+		startRun(t, "--lock-delay 1m --try", "kill -s KILL $$").exits(137)
+		startRun(t, "--try", "true").exits(exitNotAcquired)
+		eventually(t, func() bool {
+			_, out := invoke(t, "lock inspect "+t.Name())
+			return strings.Contains(out, "\nlock-delay ")
+		})
+	})
+	t.Run("revoked", func(t *testing.T) {
+		p := startRun(t, "", `trap 'echo got TERM; read line; exit' TERM; sh -c 'echo $PALISADE_TOKEN ready; exec sleep 100'`)
+		p.await("ready")
+		expect(t, fmt.Sprintln("lock revoke --reason hung", t.Name(), strings.Fields(p.out.String())[0]), 0)
+		p.await("got TERM")
+		startRun(t, "--try", "true").exits(exitNotAcquired)
+		fmt.Fprintln(p.in)
+		p.exits(exitLeaseLost)
+		require.Regexp(t, "revoked by .*alice.*: hung", p.out.String())
 	})
 	t.Run("lease is lost", func(t *testing.T) {
 		testutil.Integration(t)

@@ -1,0 +1,80 @@
+package election_test
+
+import (
+	"context"
+	"fmt"
+	"log"
+	"os"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/election"
+)
+
+// open starts a cluster of one member in a temporary directory.
+func open() (c *coordinator.Coordinator, cleanup func()) {
+	dir, err := os.MkdirTemp("", "palisade")
+	if err != nil {
+		log.Fatal(err)
+	}
+	c, err = coordinator.Open(context.Background(), coordinator.Config{Dir: dir, TTL: time.Minute})
+	if err != nil {
+		log.Fatal(err)
+	}
+	return c, func() {
+		c.Close()
+		os.RemoveAll(dir)
+	}
+}
+
+// Every replica of a service calls Run, and one at a time does the work.
+func ExampleElection_Run() {
+	c, cleanup := open()
+	defer cleanup()
+	ctx, stop := context.WithCancel(context.Background())
+	defer stop()
+
+	e := election.New(c, "scheduler")
+	err := e.Run(ctx, "10.0.0.1:8080", func(ctx context.Context, lease *coordinator.Lease) error {
+		fmt.Println("leading in term", lease.Token())
+		stop() // simulates SIGTERM
+
+		// Work until ctx is done, and send lease.Token() with every write.
+		<-ctx.Done()
+		return nil
+	})
+	fmt.Println(err)
+	// Output:
+	// leading in term 1
+	// context canceled
+}
+
+// This example uses Campaign and Resign, and observes their effects.
+func Example() {
+	c, cleanup := open()
+	defer cleanup()
+	ctx := context.Background()
+
+	e := election.New(c, "scheduler")
+	if _, err := e.Campaign(ctx, "10.0.0.1:8080"); err != nil {
+		log.Print(err)
+		return
+	}
+	for leader, err := range e.Observe(ctx) {
+		if err != nil {
+			log.Print(err)
+			return
+		}
+		if leader.Term == 0 {
+			fmt.Println("no leader")
+			break
+		}
+		fmt.Println("leader:", leader.Value)
+		if err := e.Resign(ctx); err != nil {
+			log.Print(err)
+		}
+	}
+	// Output:
+	// leader: 10.0.0.1:8080
+	// no leader
+}
