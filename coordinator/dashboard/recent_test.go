@@ -107,7 +107,7 @@ func TestRecent_BoundedMemory(t *testing.T) {
 	require.Equal(t, maxLosses, cap(m.losses.newest()))
 	require.Len(t, m.losses.values, maxLosses)
 	require.Len(t, m.events.values, maxEvents)
-	require.Len(t, m.results, 10)
+	require.Len(t, m.results, 11)
 	require.Equal(t, "key 9990", m.losses.newest()[0].Key)
 	require.Equal(t, "key 8000", m.losses.newest()[maxLosses-1].Key)
 	require.Contains(t, m.events.newest()[0].Message, "9990")

@@ -33,7 +33,7 @@ groups:
       # Quantile 1 is the maximum, rounded up to a bucket boundary.
       - record: instance:palisade_schedule_delay_seconds:max1h
         expr: histogram_quantile(1, rate(palisade_schedule_delay_seconds_bucket[1h]))
-      # Excludes max_hold losses, whose safety margin does not depend on the TTL.
+      # Excludes max_hold and revoked losses, whose safety margin is not TTL/10.
       - record: instance:palisade_late_release_seconds:max15m
         expr: histogram_quantile(1, sum without (reason) (rate(palisade_late_release_seconds_bucket{reason!~"max_hold|revoked"}[15m])))
       - record: instance:palisade_commit_duration_seconds:p99_10m

@@ -590,10 +590,14 @@ tests:
 
   - name: PalisadeLateRelease
     interval: 1m
-    input_series: # a releases within 1.1 s and b later; the max_hold loss on c is ignored
+    input_series: # a releases within 1.1 s and b later; the max_hold and revoked losses on c are ignored
       - series: palisade_late_release_seconds_bucket{job="w", instance="c", reason="max_hold", le="88.57350000000001"}
         values: 0x30
       - series: palisade_late_release_seconds_bucket{job="w", instance="c", reason="max_hold", le="+Inf"}
+        values: 0x9 1x20
+      - series: palisade_late_release_seconds_bucket{job="w", instance="c", reason="revoked", le="88.57350000000001"}
+        values: 0x30
+      - series: palisade_late_release_seconds_bucket{job="w", instance="c", reason="revoked", le="+Inf"}
         values: 0x9 1x20
       - series: palisade_late_release_seconds_bucket{job="w", instance="a", reason="renewal_timeout", le="0.36450000000000005"}
         values: 0x30
