@@ -3,9 +3,6 @@ package coordinator
 import (
 	"context"
 	"fmt"
-	"strings"
-	"unicode"
-	"unicode/utf8"
 
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/statemachine"
@@ -31,7 +28,7 @@ func (c *Coordinator) Revoke(ctx context.Context, key string, t token.Token, rea
 	const op = "Revoke"
 	var p problems
 	p.checkLen("reason", reason, statemachine.MaxReasonBytes)
-	if !utf8.ValidString(reason) || strings.ContainsFunc(reason, unicode.IsControl) {
+	if !backend.Printable(reason) {
 		p.addf("reason must be UTF-8 without control characters")
 	}
 	if t == 0 {

@@ -14,6 +14,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+	"unicode"
+	"unicode/utf8"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/statemachine"
@@ -216,8 +218,8 @@ type Query struct {
 	Session   statemachine.SessionID
 	// Token, if set, selects the request for Key that has this token.
 	Token token.Token `cbor:",omitzero"`
-	// Unchanged, if set, makes the read wait for as long as the key has this Key.Digest. A
-	// remote read may still return that digest, if the change was undone meanwhile.
+	// Unchanged, if set, makes the read wait for as long as the key has this Key.Digest. The
+	// result may still have that digest, for example if the change was undone meanwhile.
 	Unchanged uint64 `cbor:",omitzero"`
 
 	// List, if set, selects a range of keys instead of Key.
@@ -286,6 +288,12 @@ type AdminRequest struct {
 	// Stale makes the member describe its own copy of the catalog. Otherwise it needs a
 	// replica and a quorum of catalog.StorageGroup.
 	Stale bool
+}
+
+// Printable reports whether s is UTF-8 without control characters, as the reason for a
+// revocation must be. It appears in the logs and errors of other processes.
+func Printable(s string) bool {
+	return utf8.ValidString(s) && !strings.ContainsFunc(s, unicode.IsControl)
 }
 
 // AdminResult is the result of Reader.Admin.

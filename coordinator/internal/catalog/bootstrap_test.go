@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/statemachine"
 )
 
 // emptyNodes returns the reports of nodes 1 to 3 as they wait to bootstrap with b.
@@ -60,18 +62,18 @@ func TestBootstrap_Recovery(t *testing.T) {
 		wait   time.Duration
 		err    string
 	}{
-		"default wait":         {func() {}, 63 * s, ""},
-		"longer wait":          {func() { b.Recover.Wait = 70 * s }, 70 * s, ""},
-		"shorter wait":         {func() { b.Recover.Wait = 62 * s }, 0, "can last 1m3s"},
+		"default wait":         {func() {}, 126 * s, ""},
+		"longer wait":          {func() { b.Recover.Wait = 130 * s }, 130 * s, ""},
+		"shorter wait":         {func() { b.Recover.Wait = 125 * s }, 0, "can last 2m6s"},
 		"holders stopped":      {func() { b.Recover.Wait, b.Recover.HoldersStopped = s, true }, s, ""},
-		"unfinished wait":      {func() { retired[2].Catalog.Wait = 90 * s }, 90 * s, ""},
+		"unfinished wait":      {func() { retired[2].Catalog.Wait = 190 * s }, 190 * s, ""},
 		"same epoch":           {func() { b.Epoch = 0 }, 0, "set Config.Epoch"},
 		"failed attempt":       {func() { retired[1].Catalog.Epoch = 1 }, 0, "has epoch 1"},
 		"empty directory":      {func() { b.Recover.Lost = nil }, 0, "node 3 does not have its data directory"},
 		"replaced directory":   {func() { retired[1].Directory = "old" }, 0, "node 1 does not have its data directory"},
 		"unlisted member":      {func() { addMember(Member{ID: 4, Directory: "4a"}) }, 0, "node 4 is a member"},
-		"member never started": {func() { addMember(Member{ID: 4}) }, 63 * s, ""},
-		"no survivor":          {func() { retired, b.Recover.Lost = nil, b.Members }, 21 * s, ""},
+		"member never started": {func() { addMember(Member{ID: 4}) }, 126 * s, ""},
+		"no survivor":          {func() { retired, b.Recover.Lost = nil, b.Members }, 42 * s, ""},
 		"survivors missing":    {func() { retired = nil }, 0, "node 1 does not have its data directory"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -95,5 +97,20 @@ func TestBootstrap_Recovery(t *testing.T) {
 			require.True(t, c.next().Supersedes(old))
 			require.False(t, c.next().Supersedes(&Catalog{ID: old.ID + 1}))
 		})
+	}
+}
+
+func TestBootstrap_StartsAtOldestMachineVersion(t *testing.T) {
+	for oldest, want := range map[statemachine.Version]statemachine.Version{statemachine.InitialVersion: 0, statemachine.CurrentVersion: statemachine.CurrentVersion} {
+		var b Bootstrap
+		reports := emptyNodes(&b)
+		for id, r := range reports {
+			r.MachineVersion = oldest + statemachine.Version(id%2)
+			reports[id] = r
+		}
+		c, err := b.Propose(reports)
+		require.NoError(t, err)
+		require.Equal(t, oldest, c.MachineVersion)
+		require.Equal(t, want, c.BootstrapVersion)
 	}
 }

@@ -34,30 +34,38 @@ func (h *Host) Accepting() error {
 
 // Query implements backend.Host.
 func (h *Host) Query(ctx context.Context, group statemachine.GroupID, q backend.Query) (result backend.Result, err error) {
+	if q.Unchanged != 0 {
+		if result, err = h.Query(ctx, group, backend.Query{Linearizable: q.Linearizable, MinIndex: q.MinIndex}); err == nil {
+			err = h.WaitKey(ctx, group, q.Key, q.Unchanged)
+		}
+		if err != nil {
+			return backend.Result{}, err
+		}
+		q.Linearizable, q.MinIndex = false, result.Index
+	}
+	// Check the index of the result itself, because a new replica can replace this one at any time.
 	eval := func(m *statemachine.Machine) { result = q.Eval(m) }
-	if q.Linearizable || h.node().Stats(group).AppliedIndex < q.MinIndex {
-		err = h.node().Read(ctx, group, eval)
-	} else {
+	if !q.Linearizable {
 		err = h.node().View(group, eval)
 	}
-	switch {
-	case err != nil:
-	case q.List != nil:
+	if q.Linearizable || result.Index < q.MinIndex {
+		err = h.node().Read(ctx, group, eval)
+	}
+	if err == nil && q.List != nil {
 		err = h.walk(ctx, group, func(key string) bool {
 			result.List = q.List.Insert(result.List, key)
 			return true
-		})
-	case q.Unchanged != 0 && result.Key.Digest() == q.Unchanged:
-		index := result.Index // the replica may be replaced by one that is catching up
-		err = h.node().WaitKey(ctx, group, q.Key, func(m *statemachine.Machine) bool {
-			eval(m)
-			return result.Index >= index && result.Key.Digest() != q.Unchanged
 		})
 	}
 	if holder, ok := result.Key.FirstLease(); ok {
 		result.Key.Remaining = holder.TTL - h.node().SinceRenewal(group, holder.Lease.Session)
 	}
 	return result, err
+}
+
+// WaitKey implements relay.Replicas.
+func (h *Host) WaitKey(ctx context.Context, group statemachine.GroupID, key string, digest uint64) error {
+	return h.node().WaitKey(ctx, group, key, digest)
 }
 
 // Scan implements backend.Host.

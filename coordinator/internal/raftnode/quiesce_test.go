@@ -159,16 +159,26 @@ func TestQuiesce_DeposedLeaderCatchesUp(t *testing.T) {
 	})
 }
 
-// Leases cannot expire without a leader, so a dead one must be replaced even if
+// Leases and delays cannot end without a leader, so a dead one must be replaced even if
 // there are no requests (G6).
 func TestQuiesce_LeaseKeepsGroupAwake(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := start(t, 3)
-		c.other(c.leader(1)).acquire(1, "held", time.Hour)
-		time.Sleep(25 * election)
-		c.leader(1).stop()
-		c.leader(1)
-	})
+	acquire := statemachine.Acquire{
+		Seq: 1, Claims: []statemachine.Claim{{Key: "key", Mode: statemachine.Exclusive}}, TTL: time.Hour,
+		Options: statemachine.Options{LockDelay: time.Minute},
+	}
+	for name, commands := range map[string][]statemachine.Command{
+		"held":    {acquire},
+		"delayed": {acquire, statemachine.Release{Seq: 1, Abandoned: true}},
+	} {
+		simulate(t, name, func(t *testing.T) {
+			c := start(t, 3)
+			require.NoError(t, c.leader(1).node.Commit(t.Context(), 1, statemachine.Upgrade{Version: statemachine.OptionsVersion}))
+			c.other(c.leader(1)).send(1, commands...)
+			time.Sleep(25 * election)
+			c.leader(1).stop()
+			c.leader(1)
+		})
+	}
 }
 
 func TestQuiesce_RestartKeepsLeader(t *testing.T) {

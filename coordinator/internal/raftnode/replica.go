@@ -48,6 +48,9 @@ type replica struct {
 
 	counters counters
 	watchers wait.Keyed // notified when the holders of a key change
+	// digestMu serializes the checks of WaitKey. Each can copy thousands of holders, and the
+	// apply loop would otherwise wait for thousands of checks at once.
+	digestMu sync.Mutex
 
 	// proposed is set by Propose and cleared by watchGroups.
 	proposed atomic.Bool

@@ -8,6 +8,7 @@ import (
 
 	"github.com/lni/dragonboat/v4"
 
+	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -188,27 +189,31 @@ func (n *Node) View(group statemachine.GroupID, fn func(*statemachine.Machine)) 
 	return nil
 }
 
-// WaitKey calls done like View, at first and after the holders of key change, until it
-// returns true. The error is ErrClosed, ErrUnknownGroup or the cause of ctx.
-func (n *Node) WaitKey(ctx context.Context, group statemachine.GroupID, key string, done func(*statemachine.Machine) bool) error {
+// WaitKey blocks until the holders of key may differ from those with the given
+// backend.Key.Digest. The error is ErrClosed, ErrUnknownGroup or the cause of ctx.
+func (n *Node) WaitKey(ctx context.Context, group statemachine.GroupID, key string, digest uint64) error {
 	r := n.replica(group)
 	if r == nil {
 		return fmt.Errorf("%w: %d", ErrUnknownGroup, group)
 	}
 	signal, cancel := r.watchers.Subscribe(key)
 	defer cancel()
-	for {
-		changed, ok := signal.Next(), false
-		if r.view(func(m *statemachine.Machine) { ok = done(m) }); ok {
-			return nil
-		}
-		select {
-		case <-changed:
-		case <-r.ctx.Done():
-			return ErrClosed
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		}
+	changed, same := signal.Next(), true
+	r.digestMu.Lock()
+	if ctx.Err() == nil {
+		r.view(func(m *statemachine.Machine) { same = backend.Query{Key: key}.Eval(m).Key.Digest() == digest })
+	}
+	r.digestMu.Unlock()
+	if !same {
+		return nil
+	}
+	select {
+	case <-changed:
+		return nil
+	case <-r.ctx.Done():
+		return ErrClosed
+	case <-ctx.Done():
+		return context.Cause(ctx)
 	}
 }
 

@@ -7,12 +7,14 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/lni/dragonboat/v4"
 	"github.com/lni/dragonboat/v4/raftpb"
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -314,4 +316,41 @@ func benchmarkPropose(b *testing.B, nodes, callers int) {
 	if failed.Load() > 0 {
 		b.Fatalf("%d proposals failed", failed.Load())
 	}
+}
+
+func TestWaitKey(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := start(t, 3, shortLog())
+		leader := c.leader(1)
+		p := c.other(leader)
+		watchFree := func(key string) <-chan error {
+			node, done := p.node, make(chan error, 1)
+			go func() { done <- node.WaitKey(t.Context(), 1, key, backend.Key{}.Digest()) }()
+			synctest.Wait()
+			return done
+		}
+		result := func(done <-chan error) error {
+			eventually(t, "WaitKey to return", func() bool { return len(done) > 0 })
+			return <-done
+		}
+		a, b := watchFree("a"), watchFree("b")
+		leader.acquire(1, "a", time.Hour)
+		require.NoError(t, result(a))
+		require.NoError(t, result(watchFree("a")), "changed before the call")
+		require.Empty(t, b)
+
+		c.network.Isolate(c.address(p.id))
+		leader.acquire(1, "b", time.Hour)
+		leader.compactLog()
+		c.network.Rejoin(c.address(p.id))
+		require.NoError(t, result(b))
+		p.read(1)
+		require.NotZero(t, p.node.Stats(1).SnapshotsInstalled)
+
+		later, never := watchFree("later"), watchFree("never")
+		leader.acquire(1, "later", time.Hour)
+		require.NoError(t, result(later))
+		p.stop()
+		require.ErrorIs(t, result(never), ErrClosed)
+	})
 }

@@ -104,6 +104,16 @@ type request struct {
 	Admin *backend.AdminRequest `cbor:",omitzero"`
 }
 
+// validRead reports whether a query, scan or admin request is well formed.
+func (r request) validRead() bool {
+	if r.Admin != nil && r.Admin.Revoke != nil {
+		if v := r.Admin.Revoke; len(v.Key) > statemachine.MaxKeyBytes || len(v.Reason) > statemachine.MaxReasonBytes || !backend.Printable(v.Reason) {
+			return false
+		}
+	}
+	return r.Query.Valid() && len(r.Batch) == 0 && (r.Admin != nil) == (r.Op == opAdmin)
+}
+
 type response struct {
 	Seq     uint64 // starts at 1
 	LowDisk bool   `cbor:",omitzero"`
@@ -172,6 +182,7 @@ func wrapEvents(events []statemachine.Event) (wrapped []event, size int) {
 		case statemachine.Contended:
 			wrapped[i].Contended = &e
 		case statemachine.Revoked:
+			size += len(e.By) + len(e.Reason)
 			wrapped[i].Revoked = &e
 		case statemachine.Ended:
 			wrapped[i].Ended = &e

@@ -10,6 +10,7 @@ import (
 	"github.com/fxamacker/cbor/v2"
 
 	sm "github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/transport"
 )
 
 var update = flag.Bool("update", false, "rewrite the golden file; an incompatible change needs a new protocol version")
@@ -82,4 +83,17 @@ func TestWrapEvents_RoundTrip(t *testing.T) {
 	got, err := unwrapEvents(wrapped)
 	f.must(err)
 	f.equal("events", got, events)
+}
+
+// A page of a scan is the largest response.
+func TestProtocol_LargestResponseFitsInFrame(t *testing.T) {
+	const integers = 10 * 8 // each of at most ten can grow by 8 bytes
+	const text = 2*sm.MaxNameBytes + sm.MaxRequestIDBytes + sm.MaxMetadataBytes + 8
+	waiter := len(marshal(filled[sm.Waiter]())) + integers + text
+	holder := len(marshal(filled[sm.Holder]())) + integers + text + sm.MaxKeyBytes
+	// A key without its holders and waiters is smaller than a holder.
+	size := frameBytes + (maxWaiters+scanPageSize)*waiter + (sm.MaxListedHolders+3*scanPageSize)*holder
+	if size > transport.MaxFrameBytes {
+		t.Fatalf("a frame can have %d bytes, want at most %d", size, transport.MaxFrameBytes)
+	}
 }

@@ -31,6 +31,9 @@ type Replicas interface {
 	// group's leader, to sink until cancel is called. It replaces the owner's
 	// previous subscription.
 	Subscribe(group statemachine.GroupID, owner statemachine.Owner, sink backend.Sink) (cancel func())
+
+	// WaitKey blocks like a query with Unchanged set to digest, but builds no result.
+	WaitKey(ctx context.Context, group statemachine.GroupID, key string, digest uint64) error
 }
 
 // Limits bounds the resources that clients can use. See coordinator.ClientLimits.
@@ -180,6 +183,7 @@ func (s *Server) Clients() int {
 var (
 	errStopped  = errors.New("member is stopping")
 	errReplaced = errors.New("replaced by another connection")
+	errBehind   = errors.New("replica was replaced and is catching up")
 	errLimit    = errors.New("limit exceeded")
 )
 

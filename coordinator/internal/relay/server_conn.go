@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -30,7 +31,7 @@ const (
 
 	// Estimates of memory use.
 	itemBytes      = 192       // a response, event or holder
-	stateBytes     = 24        // a request in a session's state
+	stateBytes     = 40        // a request in a session's state
 	goroutineBytes = 8 << 10   // a proposal or query in progress
 	scanBytes      = 128 << 10 // a scan in progress
 	statusBytes    = 64 << 10  // a description of the cluster
@@ -62,6 +63,7 @@ type serverConn struct {
 	seq        uint64
 	eventBytes int // size of the changes in queue, except for states
 	reads      map[uint64]read
+	watches    int // reads that wait for a key to change
 }
 
 // outgoing is a queued response.
@@ -183,7 +185,7 @@ func (c *serverConn) handle(r request) error {
 	case opPropose:
 		return c.propose(r.Group, r.Batch)
 	case opQuery:
-		return c.startRead(r, goroutineBytes+stateBytes*len(r.Query.WaitQueues), c.query)
+		return c.startRead(r, goroutineBytes, c.query)
 	case opScan:
 		return c.startRead(r, scanBytes, c.scan)
 	case opAdmin:
@@ -277,15 +279,20 @@ func (c *serverConn) submit(group statemachine.GroupID, entry []byte, done func(
 
 // startRead runs a query or scan on its own goroutine.
 func (c *serverConn) startRead(r request, size int, run func(context.Context, request, <-chan struct{}) error) error {
+	size += stateBytes * len(r.Query.WaitQueues)
+	watch := 0
+	if r.Op == opQuery && r.Query.Unchanged != 0 && r.Query.List == nil {
+		watch = 1
+	}
 	c.mu.Lock()
 	_, duplicate := c.reads[r.ID]
-	busy := len(c.reads) >= maxQueries+maxScans+backend.MaxWatches+2*c.s.cluster.Groups // each group may be probed as well
+	others := len(c.reads) - min(c.watches+watch, backend.MaxWatches)
+	busy := others >= maxQueries+maxScans+2*c.s.cluster.Groups // each group may be probed as well
 	c.mu.Unlock()
 	switch {
 	case r.ID == 0 || duplicate:
 		return fmt.Errorf("invalid read ID %d", r.ID)
-	case !r.Query.Valid() || len(r.Batch) > 0,
-		(r.Admin != nil) != (r.Op == opAdmin):
+	case !r.validRead():
 		return fmt.Errorf("read %d is malformed or too large", r.ID)
 	case busy:
 		c.respond(outgoing{response: response{ID: r.ID, Error: "too many concurrent reads"}})
@@ -296,6 +303,7 @@ func (c *serverConn) startRead(r request, size int, run func(context.Context, re
 	next := make(chan struct{}, 1)
 	c.mu.Lock()
 	c.reads[r.ID] = read{cancel, next}
+	c.watches += watch
 	c.mu.Unlock()
 	c.charge(size)
 	c.wg.Go(func() {
@@ -307,6 +315,7 @@ func (c *serverConn) startRead(r request, size int, run func(context.Context, re
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		delete(c.reads, r.ID)
+		c.watches -= watch
 	})
 	return nil
 }
@@ -325,32 +334,35 @@ func (c *serverConn) query(ctx context.Context, r request, _ <-chan struct{}) er
 	}
 	q.Linearizable, q.MinIndex = false, 0
 	if q.List != nil {
-		return c.list(ctx, r.ID, r.Group, q.List)
+		return c.list(ctx, r.ID, r.Group, backend.Query{List: q.List, MinIndex: barrier.Index})
 	}
 	if q.Unchanged != 0 {
-		if _, err := c.s.replicas.Query(ctx, r.Group, backend.Query{Key: q.Key, Unchanged: q.Unchanged}); err != nil {
+		if err := c.s.replicas.WaitKey(ctx, r.Group, q.Key, q.Unchanged); err != nil {
 			return err
 		}
 		q.Unchanged = 0
 	}
 	c.respond(outgoing{response{ID: r.ID}, itemBytes + len(q.Key) + len(q.RequestID) + stateBytes*len(q.WaitQueues), func(resp *response) error {
 		result, err := c.readKey(r.Group, q)
+		if err == nil && result.Index < barrier.Index {
+			return errBehind // the peer would conclude that committed entries were lost
+		}
 		resp.Result = &result
 		return err
 	}})
 	return nil
 }
 
-func (c *serverConn) list(ctx context.Context, id uint64, group statemachine.GroupID, keys *backend.Range) error {
+func (c *serverConn) list(ctx context.Context, id uint64, group statemachine.GroupID, q backend.Query) error {
 	select {
 	case c.s.listing <- struct{}{}:
 		defer func() { <-c.s.listing }()
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	result, err := c.s.replicas.Query(ctx, group, backend.Query{List: keys})
+	result, err := c.s.replicas.Query(ctx, group, q)
 	if err == nil {
-		c.respond(outgoing{response: response{ID: id, Result: &result}, size: len(result.List) * itemBytes})
+		c.respond(outgoing{response: response{ID: id, Result: &result}, size: len(result.List) * statemachine.MaxKeyBytes})
 	}
 	return err
 }
@@ -360,14 +372,21 @@ func (c *serverConn) scan(ctx context.Context, r request, next <-chan struct{}) 
 	respond := func(keys []string, more bool) {
 		c.respond(outgoing{response{ID: r.ID, More: more}, len(keys) * itemBytes, func(resp *response) error {
 			budget := maxWaiters + scanPageSize // the queues may have grown since they were counted
+			holders := statemachine.MaxListedHolders + scanPageSize
 			for _, key := range keys {
 				result, err := c.readKey(r.Group, backend.Query{Key: key, MaxWaiters: min(r.Query.MaxWaiters, budget)})
 				if err != nil {
 					return err
 				}
+				k := result.Key
+				if n := max(1, holders); n < len(k.Holders) {
+					k.Unlisted += len(k.Holders) - n
+					k.Holders = slices.Clone(k.Holders[:n])
+				}
 				if result.Found {
-					resp.Keys = append(resp.Keys, result.Key)
-					budget -= len(result.Key.Queue)
+					resp.Keys = append(resp.Keys, k)
+					budget -= len(k.Queue)
+					holders -= len(k.Holders)
 				}
 			}
 			return nil

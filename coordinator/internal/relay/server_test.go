@@ -33,6 +33,22 @@ func timedAcquire(ttl, maxHold time.Duration) sm.Acquire {
 	return a
 }
 
+func optionsProposal(o sm.Options) []byte {
+	a := acquire(1, key(1, 0))
+	a.Options = o
+	return proposal(2, attacker, a)
+}
+
+func queryFrame(q backend.Query) []byte {
+	return marshal(request{Op: opQuery, Group: 1, ID: 1, Query: q})
+}
+
+func revokeFrame(key, reason string) []byte {
+	return marshal(request{Op: opAdmin, Group: 1, ID: 1, Admin: &backend.AdminRequest{Revoke: &sm.Revoke{Key: key, Token: 1, Revocation: sm.Revocation{Reason: reason}}}})
+}
+
+var longKey = strings.Repeat("k", sm.MaxKeyBytes+1)
+
 var badRequests = map[string]struct {
 	frame []byte
 	log   string
@@ -46,7 +62,17 @@ var badRequests = map[string]struct {
 	"group_zero":      {marshal(request{Op: opAttach}), "unknown group 0"},
 	"group_too_high":  {marshal(request{Op: opPropose, Group: 3}), "unknown group 3"},
 	"no_read_id":      {marshal(request{Op: opScan, Group: 1}), "invalid read ID"},
-	"long_key":        {marshal(request{Op: opQuery, Group: 1, ID: 1, Query: backend.Query{Key: strings.Repeat("k", sm.MaxKeyBytes+1)}}), "too large"},
+	"long_key":        {queryFrame(backend.Query{Key: longKey}), "too large"},
+	"long_prefix":     {queryFrame(backend.Query{List: &backend.Range{Prefix: longKey, Limit: 1}}), "too large"},
+	"no_list_limit":   {queryFrame(backend.Query{List: &backend.Range{Prefix: "k"}}), "malformed"},
+	"long_list":       {queryFrame(backend.Query{List: &backend.Range{Limit: backend.MaxListKeys + 2}}), "too large"},
+	"many_queues":     {queryFrame(backend.Query{WaitQueues: make([]sm.LeaseID, backend.MaxWaitQueues+1)}), "too large"},
+	"long_revoke_key": {revokeFrame(longKey, "r"), "too large"},
+	"long_reason":     {revokeFrame("k", strings.Repeat("r", sm.MaxReasonBytes+1)), "too large"},
+	"control_reason":  {revokeFrame("k", "\x1b[2J"), "malformed"},
+	"revoke":          {proposal(2, attacker, sm.Revoke{Key: "k", Token: 1}), "not allowed"},
+	"advance_timer":   {proposal(2, attacker, sm.AdvanceTimer{}), "not allowed"},
+	"long_lock_delay": {optionsProposal(sm.Options{LockDelay: sm.MaxLockDelay + 1}), "out of range"},
 	"malformed_batch": {marshal(request{Op: opPropose, Group: 1, Batch: []byte{0}}), "malformed"},
 	"control_batch":   {proposal(0, attacker), "control batch"},
 	"other_owner":     {proposal(1, victim, sm.CloseSession{}), "another owner"},
@@ -100,8 +126,10 @@ func FuzzServer(f *testing.F) {
 				_ = bad.stream.Send(data[:len(data)-len(rest)])
 				data = rest
 			}
-			f.equal("victim's events", good.take(), []any(nil))
-			f.equal("membership changed", f.host.LastChange.Load() != nil, false)
+			for _, events := range good.take() {
+				f.equal("victim's events", events, []sm.Event{sm.Contended{Lease: sm.LeaseID{Session: 1, Seq: 1}}})
+			}
+			f.equal("admin request accepted", f.host.LastChange.Load() != nil, false)
 			f.equal("holder", good.query(key(1, 0)).Key.Holders[0].Lease, sm.LeaseID{Session: 1, Seq: 1})
 			good.commit()
 		})
@@ -365,20 +393,33 @@ func TestServer_ScanPageIsBoundedIfQueuesGrow(t *testing.T) {
 			keys = append(keys, key(1, i))
 		}
 		c := f.connect(attacker)
-		c.commit(acquire(1, keys...))
-		f.server.replicas = hookedHost{f.host, func() {
-			var waiters []sm.Command
-			for i := range 1000 {
-				waiters = append(waiters, acquire(2+i, keys...))
+		shared := func(seq int) sm.Acquire {
+			a := acquire(seq, keys...)
+			for i := range a.Claims {
+				a.Claims[i].Mode = sm.Shared
 			}
-			f.cluster.Apply(1, c.next(waiters...))
+			return a
+		}
+		c.commit(shared(1))
+		f.server.replicas = hookedHost{f.host, func() {
+			var commands []sm.Command
+			for i := range 255 {
+				commands = append(commands, shared(2+i))
+			}
+			for i := range 1000 {
+				commands = append(commands, acquire(1000+i, keys...))
+			}
+			f.cluster.Apply(1, c.next(commands...))
 		}}
-		listed := 0
+		listed, holders := 0, 0
 		f.must(c.Scan(f.Context(), 1, maxWaiters, func(k backend.Key) bool {
 			listed += len(k.Queue)
+			holders += len(k.Holders)
+			f.equal("holders of a key", len(k.Holders)+k.Unlisted, 256)
 			return true
 		}))
 		f.equal("waiters in the page", listed, maxWaiters+scanPageSize)
+		f.equal("holders in the page", holders, 17*256+15) // every key lists at least one
 	})
 }
 
@@ -397,9 +438,76 @@ func TestServer_OnlyNodesAndAdminsChangeMembership(t *testing.T) {
 				f.equal("reason", result.Refused.Reason, catalog.ErrPermissionDenied)
 				f.contains(&f.log, "membership change denied")
 			} else {
-				f.equal("change", *change, catalog.Change{Op: catalog.OpRemove, Node: 3, By: by})
+				f.equal("change", change.Change, catalog.Change{Op: catalog.OpRemove, Node: 3, By: by})
 			}
 		}
+	})
+}
+
+func TestServer_OnlyNodesAndAdminsRevoke(t *testing.T) {
+	run(t, func(f *fixture) {
+		for by, peer := range map[string]transport.Identity{"": {Client: "app"}, "client ops/pod": {Client: "ops", Admin: true}, "node 2": {Node: 2}} {
+			peer.Cluster = fakehost.Name
+			conn, err := Dial(f.Context(), f.network.Dialer(peer, "peer"), fakehost.Address(1), Secret{}, "pod")
+			f.must(err)
+			go conn.Run(nil, nil)
+			result, err := conn.Admin(f.Context(), filled[backend.AdminRequest]())
+			f.must(err)
+			got := f.host.LastChange.Swap(nil)
+			f.equal("refused", got == nil, by == "")
+			if got == nil {
+				f.equal("reason", result.Refused.Reason, catalog.ErrPermissionDenied)
+				f.contains(&f.log, "revocation denied")
+			} else {
+				f.equal("request", *got, backend.AdminRequest{Revoke: &sm.Revoke{Key: "s", Token: 1, Revocation: sm.Revocation{By: by, Reason: "s"}}})
+			}
+		}
+	})
+}
+
+// watchFree waits for the first holder of a key.
+var watchFree = backend.Query{Key: key(1, 0), Unchanged: backend.Key{}.Digest()}
+
+func TestServer_WatchesAreBoundedSeparately(t *testing.T) {
+	run(t, func(f *fixture) {
+		c := f.connect(victim)
+		var changed, refused atomic.Int32
+		watch := func(n int) {
+			for range n {
+				go func() {
+					if result, err := c.Query(f.Context(), 1, watchFree); err != nil {
+						refused.Add(1)
+					} else if result.Found {
+						changed.Add(1)
+					}
+				}()
+			}
+			synctest.Wait()
+		}
+		watch(backend.MaxWatches)
+		c.query(key(1, 0))
+		const otherReads = maxQueries + maxScans + 4
+		watch(otherReads + 1)
+		f.equal("refused", refused.Load(), int32(1))
+		c.commit(acquire(1, key(1, 0)))
+		f.equal("changed", changed.Load(), int32(backend.MaxWatches+otherReads))
+		f.wantIdle()
+	})
+}
+
+// replacedHost switches to an empty replica during WaitKey.
+type replacedHost struct{ *fakehost.Host }
+
+func (h *replacedHost) WaitKey(context.Context, sm.GroupID, string, uint64) error {
+	h.Host = fakehost.New(1).Hosts[1]
+	return nil
+}
+
+func TestServer_ReplacedReplicaDoesNotAnswerWithOlderState(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.server.replicas = &replacedHost{f.host}
+		_, err := f.connect(victim).Query(f.Context(), 1, watchFree)
+		f.contains(err, errBehind.Error())
 	})
 }
 

@@ -444,3 +444,21 @@ func TestRoute_CloseEndsQuery(t *testing.T) {
 		equal(f, "duration", time.Since(start), time.Minute)
 	})
 }
+
+func TestRoute_ProbesOnlyWhileWatching(t *testing.T) {
+	runBoth(t, func(f *fixture) {
+		ctx := f.within(20 * election)
+		go func() { _, _ = f.route().Query(ctx, backend.Query{Key: "key", Unchanged: backend.Key{}.Digest()}) }()
+		sleep(10 * election)
+		equal(f, "switches", f.route().Status().Switches, 0)
+		f.Hosts[1].SetLag(time.Hour)
+		sleep(4 * election)
+		equal(f, "uses the lagging member", f.route().Status().Via == 1, false)
+
+		f.Hosts[1].SetLag(0)
+		sleep(30 * election)
+		reads := f.Hosts[1].Reads.Load()
+		sleep(30 * election)
+		equal(f, "probes after the watch", f.Hosts[1].Reads.Load(), reads)
+	})
+}

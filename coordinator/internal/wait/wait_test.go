@@ -36,3 +36,20 @@ func TestFor(t *testing.T) {
 		require.Equal(t, time.Second, time.Since(start))
 	})
 }
+
+func TestKeyed(t *testing.T) {
+	var k Keyed
+	a, cancelA := k.Subscribe("a")
+	b, cancelB := k.Subscribe("b")
+	_, cancel := k.Subscribe("a")
+	cancel()
+	nextA, nextB := a.Next(), b.Next()
+	k.Broadcast("a")
+	<-nextA
+	require.Equal(t, nextB, b.Next(), "woken by another key")
+	k.BroadcastAll()
+	<-nextB
+	cancelA()
+	cancelB()
+	require.Empty(t, k.keys)
+}

@@ -16,6 +16,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/diskspace"
 	"github.com/palisade-go/palisade/coordinator/internal/fanout"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -34,6 +35,7 @@ type Cluster struct {
 	mu       sync.Mutex // held while a Sink runs, as in package raftnode
 	machines []*statemachine.Machine
 	leader   backend.LeaderInfo
+	applied  wait.Signal
 }
 
 // Address returns the address at which a member listens.
@@ -77,6 +79,7 @@ func (c *Cluster) Apply(group statemachine.GroupID, batch statemachine.Batch) st
 	for _, h := range c.Hosts {
 		h.tables[group-1].Publish(index, events)
 	}
+	c.applied.Broadcast()
 	return index
 }
 
@@ -113,7 +116,7 @@ type Host struct {
 	LowDisk atomic.Bool
 	// Linearizable reads and proposals so far.
 	Reads, Proposals atomic.Int64
-	LastChange       atomic.Pointer[catalog.Change]
+	LastChange       atomic.Pointer[backend.AdminRequest] // a membership change or revocation
 
 	c      *Cluster
 	id     statemachine.NodeID
@@ -188,9 +191,29 @@ func (h *Host) Query(ctx context.Context, group statemachine.GroupID, q backend.
 			return backend.Result{}, ctx.Err()
 		}
 	}
+	if q.Unchanged != 0 {
+		if err := h.WaitKey(ctx, group, q.Key, q.Unchanged); err != nil {
+			return backend.Result{}, err
+		}
+	}
 	h.c.mu.Lock()
 	defer h.c.mu.Unlock()
 	return q.Eval(h.c.machines[group-1]), nil
+}
+
+// WaitKey implements relay.Replicas.
+func (h *Host) WaitKey(ctx context.Context, group statemachine.GroupID, key string, digest uint64) error {
+	for {
+		applied := h.c.applied.Next()
+		if result, _ := h.Query(ctx, group, backend.Query{Key: key}); result.Key.Digest() != digest {
+			return nil
+		}
+		select {
+		case <-applied:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
 }
 
 // Scan implements backend.Host.
@@ -213,8 +236,8 @@ func (h *Host) Scan(ctx context.Context, group statemachine.GroupID, maxWaiters 
 // Admin implements backend.Host. The version in the status is the last log index of group 1
 // when the call began.
 func (h *Host) Admin(ctx context.Context, r backend.AdminRequest) (backend.AdminResult, error) {
-	if r.Change != (catalog.Change{}) {
-		h.LastChange.Store(&r.Change)
+	if r.Change != (catalog.Change{}) || r.Revoke != nil {
+		h.LastChange.Store(&r)
 	}
 	before, _ := h.Query(ctx, 1, backend.Query{})
 	_, err := h.Query(ctx, 1, backend.Query{Linearizable: !r.Stale})

@@ -18,7 +18,7 @@ import (
 )
 
 // recoveryWait is the default Recovery.Wait after newRecoveryCluster.
-const recoveryWait = harness.TTL * 105 / 100
+const recoveryWait = (harness.TTL + time.Minute) * 105 / 100
 
 // newRecoveryCluster starts three members with one group, whose default TTL is MaxTTL.
 func newRecoveryCluster(t *testing.T) *harness.Cluster {
@@ -95,7 +95,7 @@ func TestRecovery_OutlastsPartitionedHolder(t *testing.T) {
 			requireRecovering(t, n.Coordinator())
 			next.RequireBlocked()
 
-			advance(harness.TTL * 4 / 100)
+			advance(harness.TTL*4/100 + time.Minute)
 			require.Greater(t, next.Lease().Token(), lease.Token())
 			require.NoError(t, c.WaitReady(harness.Context(t)))
 		})
