@@ -78,12 +78,12 @@ func TestPublish_RoutesByOwner(t *testing.T) {
 		r.send(ownerA, acquire),
 		r.open(ownerB, 1), // rejected
 		r.open(ownerB, 2),
-		r.send(ownerB, acquire),
+		r.send(ownerB, acquire),                      // makes the lease of A contended
 		r.send(ownerA, statemachine.Release{Seq: 1}), // grants the key to B
 		r.open(statemachine.Owner{3}, 3),
 	)
-	require.Equal(t, []any{empty, log[1].part(1, 2), log[2], log[6].part(0, 2)}, a.got)
-	require.Equal(t, []any{empty, log[0], log[1].part(0, 1), log[3], log[4], log[5], log[6].part(2, 3)}, b.got)
+	require.Equal(t, []any{empty, log[1].part(1, 2), log[2], log[5].part(2, 3), log[6].part(0, 2)}, a.got)
+	require.Equal(t, []any{empty, log[0], log[1].part(0, 1), log[3], log[4], log[5].part(0, 2), log[6].part(2, 3)}, b.got)
 	require.Equal(t, []*recorder{a, b}, r.Subscribers())
 	require.Len(t, r.bySession, 2, "the evicted session is forgotten")
 }

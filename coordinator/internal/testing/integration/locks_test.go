@@ -12,6 +12,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/transport/transporttest"
 )
 
 // Node 1 leads while the state is created. Node 3 leads afterwards and must run the timers.
@@ -61,11 +62,7 @@ func TestLockState_SurvivesFaults(t *testing.T) {
 				writer = client.StartAcquire(t, "shared")
 				harness.Receive(t, reader1.Contended())
 				permits = client.Acquire(t, "permits", coordinator.WithPermits(2, 3))
-				revoked := client.Acquire(t, "revoked", coordinator.WithTTL(harness.TTL))
-				_, err := harness.Retry(t, func(ctx context.Context) (any, error) {
-					return nil, c.Node(2).Coordinator().Revoke(ctx, "revoked", revoked.Token(), "stuck")
-				})
-				require.NoError(t, err)
+				require.NoError(t, revoke(t, c.Node(2), client.Acquire(t, "revoked", coordinator.WithTTL(harness.TTL))))
 				harness.Release(t, client.Acquire(t, "min hold", coordinator.WithMinHold(harness.TTL/2)))
 				require.Panics(t, func() {
 					_ = client.Coordinator().Do(harness.Context(t), "lock-delay", func(context.Context, *coordinator.Lease) error {
@@ -202,4 +199,26 @@ func TestSemaphore_NoPermitLeaks(t *testing.T) {
 		return all.Returned()
 	})
 	all.Lease()
+}
+
+func TestRevoke_ClientNeedsAdminCertificate(t *testing.T) {
+	testutil.Integration(t)
+	t.Parallel()
+	c := newRecoveryCluster(t)
+	certificate := transporttest.NewCA(t).Issue(t, t.TempDir(), transporttest.CertSpec{Cluster: "locktest", Client: "app"})
+	app := c.AddClient(func(cfg *coordinator.ClientConfig) { cfg.TLS = certificate })
+	admin := c.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Name, cfg.Instance = "ops", "pod" })
+	lease := c.Node(1).Acquire(t, "key")
+	require.ErrorIs(t, revoke(t, app, lease), coordinator.ErrPermissionDenied)
+	require.False(t, app.Inspect(t, "key").Holder.Revoked)
+	require.NoError(t, revoke(t, admin, lease))
+	harness.Receive(t, lease.Done())
+	require.ErrorContains(t, lease.Err(), "by client ops/pod: stuck")
+}
+
+func revoke(t *testing.T, n *harness.Node, lease *coordinator.Lease) error {
+	_, err := harness.Retry(t, func(ctx context.Context) (any, error) {
+		return nil, n.Coordinator().Revoke(ctx, lease.Key(), lease.Token(), "stuck")
+	})
+	return err
 }
