@@ -60,10 +60,10 @@
 //
 // When a lease is released and the next waiter has it as its Predecessor (see
 // [statemachine.Queued]), the waiter is granted the key before the release commits,
-// unless it has a max hold or was revoked. This
-// is safe because no request can come between the two, the waiter's token was
-// fixed when it was queued, and any command that ends a waiter would equally end
-// it as a lease. The new lease keeps the validity it had as a waiter.
+// unless it has a max hold or was revoked. This is safe because no request can come
+// between the two, the waiter's token was fixed when it was queued, and any command
+// that ends a waiter would equally end it as a lease. The new lease keeps the
+// validity it had as a waiter.
 //
 // The end of such a lease is confirmed only after the end of its predecessor,
 // regardless of the order in which their batches are applied.

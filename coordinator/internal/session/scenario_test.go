@@ -11,6 +11,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/internal/scenariotest"
 	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/token"
 )
 
 // TestScenarios runs the files in testdata against a Session and a state machine.
@@ -20,10 +21,13 @@ import (
 //
 // These commands call the Session:
 //
-//	new [open-at-start]           start over with a group that has no sessions
+//	new [open-at-start] [version=N]
+//	                              start over with a group that has no sessions
 //	acquire NAME KEY... [ttl=10s] [max-hold=D] [max-waiters=N]
+//	    [min-hold=D] [lock-delay=D] [capacity=N] [holding=SEQ]
+//	                              with a capacity, request one permit
 //	try NAME KEY...               like acquire, but without waiting
-//	cancel|release|mark-lost NAME
+//	cancel|release|abandon|mark-lost NAME
 //	barrier|cancel-barrier NAME
 //	close
 //	pause D                       PauseUntil(now + D)
@@ -39,6 +43,8 @@ import (
 //	                              apply a command from another session
 //	expire [last=N] [ttl=10s]     apply a leader command
 //	expire-max-hold NAME
+//	elapse                        report that all running timers have elapsed
+//	revoke KEY TOKEN
 //	reject                        apply an OpenSession that exceeds the limit
 //	evict                         evict the session, which must be empty
 //	forge [number=N] [acquire=SEQ]
@@ -148,6 +154,21 @@ func claims(keys []string) []statemachine.Claim {
 	return all
 }
 
+func parseRequest(c *scenariotest.Command) Request {
+	r := Request{
+		Claims: claims(c.Args()[1:]), Wait: c.Verb == "acquire",
+		TTL: c.Duration("ttl", 10*time.Second), MaxHold: c.Duration("max-hold", 0), MaxWaiters: c.Uint("max-waiters", 0),
+		Options: statemachine.Options{MinHold: c.Duration("min-hold", 0), LockDelay: c.Duration("lock-delay", 0)},
+	}
+	if r.Capacity = uint32(c.Uint("capacity", 0)); r.Capacity > 0 {
+		r.Claims[0].Mode, r.Permits = statemachine.Semaphore, 1
+	}
+	if seq := statemachine.Seq(c.Uint("holding", 0)); seq > 0 {
+		r.Nested, r.Holding = true, []statemachine.LeaseRef{{Group: 1, Lease: statemachine.LeaseID{Session: 1, Seq: seq}}}
+	}
+	return r
+}
+
 // sessionCommand executes c and returns true if it is a call to the Session.
 func (s *scenario) sessionCommand(c *scenariotest.Command) bool {
 	name := func() Ref { return s.ref(c.Arg(0)) }
@@ -155,17 +176,15 @@ func (s *scenario) sessionCommand(c *scenariotest.Command) bool {
 	case "new":
 		cfg := testConfig(self)
 		cfg.OpenAtStart = c.Arg(0) == "open-at-start"
-		s.session, s.machine = New(cfg), statemachine.New(statemachine.Bootstrap{Group: 1})
+		s.session, s.machine = New(cfg), statemachine.New(statemachine.Bootstrap{Group: 1, Version: statemachine.Version(c.Uint("version", 0))})
 	case "acquire", "try":
-		words := c.Args()
-		s.session.Acquire(s.ref(words[0]), Request{
-			Claims: claims(words[1:]), Wait: c.Verb == "acquire",
-			TTL: c.Duration("ttl", 10*time.Second), MaxHold: c.Duration("max-hold", 0), MaxWaiters: c.Uint("max-waiters", 0),
-		}, s.now)
+		s.session.Acquire(name(), parseRequest(c), s.now)
 	case "cancel":
 		s.session.Cancel(name(), s.now)
 	case "release":
 		s.session.Release(name(), s.now)
+	case "abandon":
+		s.session.Abandon(name(), s.now)
 	case "mark-lost":
 		s.session.MarkLost(name(), s.now)
 	case "barrier":
@@ -265,6 +284,14 @@ func (s *scenario) groupCommand(c *scenariotest.Command) bool {
 		s.commit(control(statemachine.ExpireMaxHold{Lease: statemachine.LeaseID{
 			Session: s.session.ID(), Seq: s.session.byRef[s.refs[c.Arg(0)]].seq,
 		}}))
+	case "elapse":
+		for _, timer := range s.machine.Timers() {
+			s.commit(control(timer.Command()))
+		}
+	case "revoke":
+		s.commit(control(statemachine.Revoke{
+			Key: c.Arg(0), Token: token.Token(c.UintArg(1)), Revocation: statemachine.Revocation{By: "admin", Reason: "stuck"},
+		}))
 	case "reject":
 		s.commit(openClient(self, 0))
 	case "evict":
@@ -376,7 +403,7 @@ func (s *scenario) state() {
 	var dump strings.Builder
 	require.NoError(s.t, s.machine.Dump(&dump))
 	for line := range strings.SplitSeq(dump.String(), "\n") {
-		if kind, _, _ := strings.Cut(line, " "); kind == "lease" || kind == "waiter" || kind == "key" {
+		if kind, _, _ := strings.Cut(line, " "); kind == "lease" || kind == "waiter" || kind == "delay" || kind == "key" {
 			s.out.line("machine: %s", line)
 		}
 	}
@@ -424,7 +451,15 @@ func (tr *transcript) effectText(e Effect) string {
 	case Queued:
 		return "queued " + tr.names[e.Ref] + holdersText(e.Holders)
 	case Rejected:
-		return fmt.Sprintf("rejected %s: %s%s", tr.names[e.Ref], e.Reason, holdersText(e.Holders))
+		text := fmt.Sprintf("rejected %s: %s%s", tr.names[e.Ref], e.Reason, holdersText(e.Holders))
+		if m := e.Mismatch; m != nil {
+			text += fmt.Sprintf(", capacity is %d, not %d", m.InUse.Capacity, m.Requested.Capacity)
+		}
+		return text
+	case Contended:
+		return "contended " + tr.names[e.Ref]
+	case Revoked:
+		return fmt.Sprintf("revoked %s by %s: %s", tr.names[e.Ref], e.By, e.Reason)
 	case Requeued:
 		return "requeued " + tr.names[e.Ref]
 	case Lost:
@@ -473,7 +508,11 @@ func commandsText(commands []statemachine.Command) string {
 		case statemachine.Cancel:
 			texts = append(texts, fmt.Sprintf("cancel %d", c.Seq))
 		case statemachine.Release:
-			texts = append(texts, fmt.Sprintf("release %d", c.Seq))
+			verb := "release"
+			if c.Abandoned {
+				verb = "abandon"
+			}
+			texts = append(texts, fmt.Sprintf("%s %d", verb, c.Seq))
 		case statemachine.CloseSession:
 			texts = append(texts, "close")
 		default:
@@ -502,6 +541,12 @@ func (tr *transcript) log(index statemachine.Index, events []statemachine.Event)
 			texts = append(texts, fmt.Sprintf("queued %v", e.Lease))
 		case statemachine.CommandRejected:
 			texts = append(texts, fmt.Sprintf("rejected %d.%d: %s", e.Session, e.Seq, e.Reason))
+		case statemachine.Revoked:
+			texts = append(texts, fmt.Sprintf("revoked %v", e.Lease))
+		case statemachine.TimerStopped:
+			if e.Kind == statemachine.TimerMinHold || e.Kind == statemachine.TimerLockDelay {
+				texts = append(texts, fmt.Sprintf("stopped %v of %v", e.Kind, e.Lease))
+			}
 		case statemachine.Ended:
 			texts = append(texts, fmt.Sprintf("ended %v: %s", e.Lease, e.Reason))
 		}
