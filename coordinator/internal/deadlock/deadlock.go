@@ -23,8 +23,8 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// maxRequests bounds the size of a graph. Omitting requests can hide a deadlock, but cannot
-// create one.
+// maxRequests bounds the number of requests whose queues are read. Omitting requests can
+// hide a deadlock, but cannot create one.
 const maxRequests = 4096
 
 // Read returns the result of statemachine.Machine.WaitQueues from a linearizable read. It is
@@ -58,7 +58,9 @@ func detectOnce(self statemachine.LeaseRef, holding []statemachine.LeaseRef, rea
 	if err != nil || g.waiters[self] == nil {
 		return nil
 	}
-	for g.reduce() {
+	g.reduce()
+	for _, q := range g.queues {
+		g.addEdges(q)
 	}
 	cycle, holders := g.waiters[self].findCycle()
 	if cycle == nil {
@@ -83,22 +85,37 @@ func compare(a, b statemachine.LeaseRef) int {
 // graph is a wait-for graph.
 type graph struct {
 	waiters map[statemachine.LeaseRef]*waiter
-	owners  map[statemachine.LeaseRef][]*waiter // by lease: the waiters that prevent its release
+	leases  map[statemachine.LeaseRef]*lease
 	queues  []*queue
 }
 
 type waiter struct {
-	ref     statemachine.LeaseRef
-	process statemachine.Process
-	nested  bool
-	reduced bool // the request can eventually be granted
-	edges   []edge
+	ref           statemachine.LeaseRef
+	process       statemachine.Process
+	nested        bool
+	holding       []*lease
+	reserved      []*queue // the queues that no longer block it
+	blockedQueues int      // the number of other queues
+	edges         []edge   // empty if the request can eventually be granted
+}
+
+type lease struct {
+	owners        []*waiter // the waiters that prevent its release
+	blockedOwners int       // the number of owners not yet removed
+	claims        []claim
+}
+
+type claim struct {
+	queue  *queue
+	weight uint64
 }
 
 type queue struct {
 	statemachine.WaitQueue
-	group  statemachine.GroupID
-	owners []*waiter // of the holders; excludes reduced waiters
+	group    statemachine.GroupID
+	weight   uint64    // of the holders that have a blocked owner
+	reserved bool      // the first waiter is blocked only on other keys
+	owners   []*waiter // of the holders
 }
 
 func (q *queue) ref(id statemachine.LeaseID) statemachine.LeaseRef {
@@ -113,7 +130,7 @@ type edge struct {
 
 // collect reads the waiters that depend on the given leases, directly or indirectly.
 func collect(leases []statemachine.LeaseRef, read Read) (*graph, error) {
-	g := &graph{waiters: map[statemachine.LeaseRef]*waiter{}, owners: map[statemachine.LeaseRef][]*waiter{}}
+	g := &graph{waiters: map[statemachine.LeaseRef]*waiter{}, leases: map[statemachine.LeaseRef]*lease{}}
 	byKey := map[string]*queue{}
 	seen := map[statemachine.LeaseRef]bool{}
 	pending := map[statemachine.GroupID][]statemachine.LeaseID{}
@@ -150,53 +167,82 @@ func collect(leases []statemachine.LeaseRef, read Read) (*graph, error) {
 	return g, nil
 }
 
-func (g *graph) addWaiter(ref statemachine.LeaseRef, w statemachine.Wait) {
-	if g.waiters[ref] == nil {
-		g.waiters[ref] = &waiter{ref: ref, process: w.Process, nested: w.Nested}
-		for _, lease := range w.Holding {
-			g.owners[lease] = append(g.owners[lease], g.waiters[ref])
+// addWaiter records that a request waits in one more queue.
+func (g *graph) addWaiter(ref statemachine.LeaseRef, wait statemachine.Wait) {
+	w := g.waiters[ref]
+	if w == nil {
+		w = &waiter{ref: ref, process: wait.Process, nested: wait.Nested}
+		g.waiters[ref] = w
+		for _, held := range wait.Holding {
+			l := g.lease(held)
+			l.owners, w.holding = append(l.owners, w), append(w.holding, l)
+			l.blockedOwners++
+		}
+	}
+	w.blockedQueues++
+}
+
+func (g *graph) lease(ref statemachine.LeaseRef) *lease {
+	if g.leases[ref] == nil {
+		g.leases[ref] = new(lease)
+	}
+	return g.leases[ref]
+}
+
+// reduce removes the waiters that can eventually be granted, and the leases that only they
+// keep. It takes time linear in the size of the graph.
+func (g *graph) reduce() {
+	for _, q := range g.queues {
+		for _, h := range q.Holders {
+			if l := g.lease(q.ref(h.Lease)); l.blockedOwners > 0 {
+				q.weight, l.claims = q.weight+h.Weight, append(l.claims, claim{q, h.Weight})
+			}
+		}
+	}
+	for work := slices.Clone(g.queues); len(work) > 0; work = work[1:] {
+		q := work[0]
+		if len(q.Waiters) == 0 || q.reserved || q.weight > q.Waiters[0].Room {
+			continue
+		}
+		w := g.waiters[q.ref(q.Waiters[0].ID)]
+		q.reserved, w.reserved = true, append(w.reserved, q)
+		if w.blockedQueues--; w.blockedQueues == 0 {
+			work = append(work, w.remove()...)
 		}
 	}
 }
 
-// reduce recomputes the edges, marks the waiters that have none, and reports whether it
-// marked any.
-func (g *graph) reduce() (changed bool) {
-	for _, w := range g.waiters {
-		w.edges = w.edges[:0]
+// remove removes a waiter that has reserved all its keys. It returns the affected queues.
+func (w *waiter) remove() (changed []*queue) {
+	for _, q := range w.reserved {
+		q.Waiters, q.reserved, changed = q.Waiters[1:], false, append(changed, q)
 	}
-	for _, q := range g.queues {
-		g.addEdges(q)
-	}
-	for _, w := range g.waiters {
-		if !w.reduced && len(w.edges) == 0 {
-			w.reduced, changed = true, true
+	for _, l := range w.holding {
+		if l.blockedOwners--; l.blockedOwners == 0 {
+			for _, c := range l.claims {
+				c.queue.weight, changed = c.queue.weight-c.weight, append(changed, c.queue)
+			}
 		}
 	}
 	return changed
 }
 
+// addEdges links the waiters that remain in q after the reduction.
 func (g *graph) addEdges(q *queue) {
-	var weight uint64
-	q.owners = q.owners[:0]
 	for _, h := range q.Holders {
-		lease := q.ref(h.Lease)
-		g.owners[lease] = slices.DeleteFunc(g.owners[lease], func(w *waiter) bool { return w.reduced })
-		if owners := g.owners[lease]; len(owners) > 0 {
-			weight, q.owners = weight+h.Weight, append(q.owners, owners...)
-		}
+		q.owners = append(q.owners, g.lease(q.ref(h.Lease)).owners...)
 	}
 	// Wait.Room covers the waiters ahead, unless they are blocked on another key.
 	var ahead *waiter
 	for _, entry := range q.Waiters {
 		w := g.waiters[q.ref(entry.ID)]
-		if weight > entry.Room {
+		if q.weight > entry.Room {
 			w.edges = append(w.edges, edge{q, nil})
 		}
 		if ahead != nil {
 			w.edges = append(w.edges, edge{q, ahead})
 		}
-		if entry.MultiKey && !w.reduced {
+		if entry.MultiKey {
 			ahead = w
 		}
 	}

@@ -1,6 +1,7 @@
 package expiry
 
 import (
+	"cmp"
 	"math"
 	"math/rand"
 	"testing"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/token"
 )
 
 func TestDeadline(t *testing.T) {
@@ -54,50 +56,29 @@ func TestDeadline_MatchesIterativeRule(t *testing.T) {
 	}
 }
 
-func TestMaxHoldQueue_MatchesModel(t *testing.T) {
+func TestTimerQueue_MatchesModel(t *testing.T) {
 	seed := time.Now().UnixNano()
 	t.Logf("seed %d", seed)
 	random := rand.New(rand.NewSource(seed))
-	var l maxHoldQueue
-	model := make(map[statemachine.LeaseID]clock.Instant)
+	var q timerQueue
+	model := make(map[statemachine.Timer]time.Duration)
 	for range 5_000 {
-		id := statemachine.LeaseID{Session: 1, Seq: statemachine.Seq(random.Intn(50))}
-		if random.Intn(2) == 0 {
-			model[id] = clock.Instant(random.Intn(1000))
-			l.add(id, model[id])
+		timer := statemachine.Timer{Token: token.Token(random.Intn(25)), Kind: statemachine.TimerKind(1 + random.Intn(2))}
+		if d := time.Duration(1 + random.Intn(20)); random.Intn(2) == 0 {
+			model[timer] = min(d, cmp.Or(model[timer], d))
+			q.start(0, statemachine.TimerStarted{Timer: timer, Duration: d})
 		} else {
-			delete(model, id)
-			l.remove(id)
+			delete(model, timer)
+			q.stop(timer)
 		}
-		require.Len(t, l.entries, len(model))
-		require.Len(t, l.byLease, len(model))
-		first, due, ok := l.first()
-		require.Equal(t, len(model) > 0, ok)
+		require.Len(t, q.entries, len(model))
+		require.Len(t, q.byTimer, len(model))
 		for other, end := range model {
-			require.True(t, due < end || due == end && first.Seq <= other.Seq,
-				"first is %v at %v, but %v is due at %v", first, due, other, end)
-		}
-		if ok {
-			require.Equal(t, model[first], due)
+			first := q.entries[0]
+			order := cmp.Or(cmp.Compare(first.due, clock.Instant(end)), cmp.Compare(first.Token, other.Token), cmp.Compare(first.Kind, other.Kind))
+			if order > 0 || q.byTimer[other].due != clock.Instant(end) {
+				t.Fatalf("first is %+v, but %+v should be due at %v", first, q.byTimer[other], end)
+			}
 		}
 	}
-}
-
-func TestMaxHoldQueue_BreaksTiesByLeaseID(t *testing.T) {
-	var l maxHoldQueue
-	for _, id := range []statemachine.LeaseID{
-		{Session: 2, Seq: 1}, {Session: 1, Seq: 2}, {Session: 1, Seq: 1},
-	} {
-		l.add(id, 7)
-	}
-	var order []string
-	for {
-		id, _, ok := l.first()
-		if !ok {
-			break
-		}
-		order = append(order, id.String())
-		l.remove(id)
-	}
-	require.Equal(t, []string{"1.1", "1.2", "2.1"}, order)
 }

@@ -269,8 +269,8 @@ func TestProposer_ResetDropsOldState(t *testing.T) {
 	g := newLeader(t)
 	g.lease(1, time.Hour, time.Second)
 	g.proposer.Reset(g.now, newGroup(t).machine)
-	require.Empty(t, g.proposer.maxHolds.entries)
-	require.Empty(t, g.proposer.maxHolds.byLease)
+	require.Empty(t, g.proposer.timers.entries)
+	require.Empty(t, g.proposer.timers.byTimer)
 	require.Empty(t, g.proposer.sessions)
 }
 
@@ -308,7 +308,7 @@ func TestProposer_ForgetsDeletedSessions(t *testing.T) {
 	g.open(4) // evicts session 1
 	g.send(2, statemachine.CloseSession{})
 	require.Len(t, g.proposer.sessions, 1)
-	require.Empty(t, g.proposer.maxHolds.entries)
+	require.Empty(t, g.proposer.timers.entries)
 	_, ok := g.proposer.LastRenewal(1)
 	require.False(t, ok)
 	renewed, _ := g.proposer.LastRenewal(3)
@@ -594,8 +594,8 @@ func TestProposer_MaxHold(t *testing.T) {
 			id := g.lease(1, time.Hour, time.Hour)
 			g.send(1, statemachine.Release{Seq: id.Seq})
 		}
-		require.Empty(t, g.proposer.maxHolds.entries)
-		require.Empty(t, g.proposer.maxHolds.byLease)
+		require.Empty(t, g.proposer.timers.entries)
+		require.Empty(t, g.proposer.timers.byTimer)
 	})
 
 	t.Run("granted and released in one batch", func(t *testing.T) {
@@ -603,6 +603,130 @@ func TestProposer_MaxHold(t *testing.T) {
 		g.send(1,
 			statemachine.Acquire{Seq: 1, Claims: []statemachine.Claim{{Key: "k", Mode: statemachine.Exclusive}}, TTL: time.Second, MaxHold: time.Second},
 			statemachine.Release{Seq: 1})
-		require.Empty(t, g.proposer.maxHolds.entries)
+		require.Empty(t, g.proposer.timers.entries)
+	})
+}
+
+// hold acquires the key "k" for node 1 and returns the lease's timer of the given kind.
+func (g *group) hold(kind statemachine.TimerKind, ttl time.Duration, o statemachine.Options) statemachine.Timer {
+	g.send(1, statemachine.Acquire{Seq: 1, Claims: []statemachine.Claim{{Key: "k", Mode: statemachine.Exclusive}}, TTL: ttl, Options: o})
+	h, held := g.machine.Holder("k")
+	require.True(g.t, held)
+	return statemachine.Timer{Lease: h.Lease, Token: h.Token, Kind: kind}
+}
+
+// runUntilFree is like run, but applies the proposals and stops once no key is in use.
+// It returns the time at which it stopped.
+func (g *group) runUntilFree(limit time.Duration) time.Duration {
+	for {
+		plan := g.due()
+		g.commit(plan.Batches)
+		if g.machine.Stats().Keys == 0 || g.now == clock.Instant(limit) {
+			return time.Duration(g.now)
+		}
+		if len(plan.Batches) == 0 || !g.sooner {
+			g.now = min(plan.Wake, clock.Instant(limit))
+		}
+	}
+}
+
+func (g *group) restart() {
+	g.proposer.Reset(g.now, g.machine)
+	g.proposer.Promote(g.now)
+}
+
+// The lease is granted at 0 s and is closed or revoked at 5 s. Each interruption is at 10 s.
+func TestProposer_Timers(t *testing.T) {
+	const d = 20 * time.Second
+	for _, tt := range []struct {
+		kind            statemachine.TimerKind
+		options         statemachine.Options
+		end, afterReset time.Duration
+	}{
+		{statemachine.TimerRevoke, statemachine.Options{}, 25 * time.Second, 30 * time.Second},
+		{statemachine.TimerMinHold, statemachine.Options{MinHold: d}, 21 * time.Second, 31 * time.Second},
+		{statemachine.TimerLockDelay, statemachine.Options{LockDelay: d}, 26 * time.Second, 31 * time.Second},
+	} {
+		for _, interruption := range []string{"none", "leader change", "reset"} {
+			t.Run(tt.kind.String()+"/"+interruption, func(t *testing.T) {
+				g := newGroup(t)
+				timer := g.hold(tt.kind, d, tt.options)
+				g.at(5 * time.Second)
+				if tt.kind == statemachine.TimerRevoke {
+					g.commit([][]statemachine.Command{{statemachine.Revoke{Key: "k", Token: timer.Token}}})
+				} else {
+					g.send(1, statemachine.CloseSession{})
+				}
+				g.proposer.Promote(g.now)
+				require.Empty(t, g.run(10*time.Second))
+				end := tt.end
+				switch interruption {
+				case "leader change":
+					g.proposer.Demote()
+					g.proposer.Promote(g.now)
+				case "reset":
+					g.restart()
+					end = tt.afterReset
+				}
+				if tt.kind == statemachine.TimerRevoke {
+					require.Empty(t, g.run(15*time.Second))
+					g.send(1) // a renewal does not extend the timer
+				}
+				require.Empty(t, g.run(end))
+				require.Equal(t, timer.Command(), g.one(g.due())) // this proposal is lost
+				require.Equal(t, end+retry, g.runUntilFree(time.Minute))
+				require.Empty(t, g.proposer.timers.byTimer)
+			})
+		}
+	}
+}
+
+func TestProposer_LockDelayFollowsExpiry(t *testing.T) {
+	g := newLeader(t)
+	g.hold(statemachine.TimerLockDelay, time.Minute, statemachine.Options{LockDelay: 100 * time.Millisecond})
+	require.Equal(t, time.Minute+105*time.Millisecond, g.runUntilFree(time.Hour))
+}
+
+func TestProposer_Checkpoints(t *testing.T) {
+	const minHold, end = 20 * time.Minute, 21 * time.Minute
+	start := func(t *testing.T) *group {
+		g := newLeader(t)
+		g.hold(statemachine.TimerMinHold, time.Minute, statemachine.Options{MinHold: minHold})
+		g.send(1, statemachine.Release{Seq: 1})
+		return g
+	}
+
+	t.Run("one entry per interval", func(t *testing.T) {
+		g := start(t)
+		before := g.index
+		require.Equal(t, end, g.runUntilFree(time.Hour))
+		require.EqualValues(t, end/checkpointInterval, g.index-before)
+	})
+
+	t.Run("late checkpoints do not move the end", func(t *testing.T) {
+		g := start(t)
+		late := g.run(10 * time.Minute)
+		g.commit([][]statemachine.Command{late[3], late[1], late[3]})
+		require.Equal(t, end, g.runUntilFree(time.Hour))
+	})
+
+	t.Run("restart loses only the time since the last one", func(t *testing.T) {
+		g := start(t)
+		for i := range time.Duration(4) {
+			g.runUntilFree((i + 1) * (3*time.Minute + 30*time.Second))
+			g.restart()
+		}
+		require.Equal(t, end+4*30*time.Second, g.runUntilFree(time.Hour).Truncate(time.Microsecond))
+	})
+
+	t.Run("restarted follower catches up", func(t *testing.T) {
+		g := start(t)
+		g.run(10 * time.Minute)
+		checkpoint := g.due().Batches
+		g.proposer.Reset(g.now, g.machine)
+		g.commit(checkpoint)
+		g.at(15 * time.Minute)
+		g.proposer.Promote(g.now)
+		require.Equal(t, end, g.runUntilFree(time.Hour).Truncate(time.Microsecond))
 	})
 }
