@@ -189,7 +189,7 @@ type commandHeader struct {
 func headerOf(c Command) (commandHeader, bool) {
 	switch c := c.(type) {
 	case Acquire:
-		if !c.isZero() || slices.ContainsFunc(c.Claims, func(c Claim) bool { return c.Mode == Shared || c.Mode == Semaphore }) {
+		if !c.isZero() || slices.ContainsFunc(c.Claims, Claim.needsOptionsVersion) {
 			return commandHeader{codeAcquire, OptionsVersion}, true
 		}
 		return commandHeader{codeAcquire, InitialVersion}, true
@@ -220,6 +220,8 @@ func headerOf(c Command) (commandHeader, bool) {
 	return commandHeader{}, false
 }
 
+func (c Claim) needsOptionsVersion() bool { return c.Mode == Shared || c.Mode == Semaphore }
+
 // decodable reports whether this binary can decode a command with header f.
 func decodable(f commandHeader) bool {
 	if f.since == OptionsVersion {
@@ -236,7 +238,7 @@ func (w *writer) command(c Command) {
 	f, ok := headerOf(c)
 	if u, unknown := c.(Unknown); unknown {
 		f, ok = commandHeader{u.Code, u.Version}, true
-		if decodable(f) || f.since < InitialVersion {
+		if decodable(f) && f.since == InitialVersion || f.since < InitialVersion {
 			w.setErr(fmt.Errorf("unknown command with the known code %d and version %d", u.Code, u.Version))
 		}
 	}
@@ -248,8 +250,8 @@ func (w *writer) command(c Command) {
 	w.uint(uint64(f.since))
 	body := newWriter(nil)
 	body.body(c)
-	if f == (commandHeader{codeAcquire, OptionsVersion}) && w.err == nil {
-		body.options(c.(Acquire).Options)
+	if a, ok := c.(Acquire); ok && f.since == OptionsVersion {
+		body.options(a.Options)
 	}
 	data, err := body.finish()
 	w.setErr(err)
@@ -309,6 +311,9 @@ func (w *writer) claims(claims []Claim) {
 }
 
 // command reads one command, skipping the body if the header is unrecognized.
+//
+// All binaries must agree on whether a batch is malformed. An older one skips the body of
+// a newer command, so an invalid body of such a command also yields Unknown.
 func (r *reader) command() Command {
 	f := commandHeader{code: r.uint("command code"), since: Version(r.uint("command version"))}
 	n := r.binLen("command body", MaxBatchBytes)
@@ -323,13 +328,15 @@ func (r *reader) command() Command {
 		r.take(n)
 		return Unknown{Code: f.code, Version: f.since}
 	}
-	limit := r.limit
-	r.limit = r.at() + n
+	limit, end := r.limit, r.at()+n
+	r.limit = end
 	c := r.body(f)
 	r.end("command body")
 	r.limit = limit
-	if canonical, _ := headerOf(c); canonical != f {
-		r.fail("command version %d, expected %d", f.since, canonical.since)
+	if canonical, _ := headerOf(c); f.since > InitialVersion && (r.err != nil || canonical != f) {
+		r.err = nil
+		r.src.Reset(r.data[end:])
+		return Unknown{Code: f.code, Version: f.since}
 	}
 	return c
 }
@@ -350,6 +357,12 @@ func (r *reader) body(f commandHeader) Command {
 		}
 		if f.since == OptionsVersion {
 			c.Options = r.options()
+			return c
+		}
+		for i, claim := range c.Claims {
+			if claim.needsOptionsVersion() {
+				c.Claims[i].Mode = 0 // invalid in this encoding, as it is for an older binary
+			}
 		}
 		return c
 	case codeCancel:

@@ -20,6 +20,11 @@ import (
 
 var sampleOwner = Owner{0: 0xab, 15: 0xcd}
 
+var sampleOptions = Options{
+	Permits: 2, Capacity: math.MaxUint32, MinHold: MaxMinHold, LockDelay: MaxLockDelay,
+	Holding: []LeaseRef{{1, leaseID(2, 3)}, {4, leaseID(300, 70000)}}, Nested: true,
+}
+
 // sampleBatches covers every command and the boundaries of the integer encodings.
 // The map keys are part of the golden file names.
 func sampleBatches() map[string]Batch {
@@ -38,6 +43,15 @@ func sampleBatches() map[string]Batch {
 				RequestID: "r-1", Metadata: "host=app-0", MaxWaiters: 1000},
 			Cancel{Seq: 2}, Release{Seq: 1}, CloseSession{},
 			Unknown{Code: 99, Version: 3}, Unknown{Code: 1, Version: 4},
+		}},
+		"session_version4": {Session: 7, Owner: sampleOwner, Number: 1, Commands: []Command{
+			Acquire{Seq: 1, Claims: []Claim{{"a", Shared}, {"b", Exclusive}}, TTL: time.Second},
+			inMode(waitFor(2, "s"), Semaphore, sampleOptions), Release{Seq: 1, Abandoned: true},
+		}},
+		"control_version4": {Commands: []Command{
+			AdvanceTimer{Timer{leaseID(300, 70000), 1 << 53, TimerMinHold}, time.Hour},
+			AdvanceTimer{Timer: Timer{Kind: TimerRevoke}}, AdvanceTimer{Timer: Timer{Kind: TimerLockDelay}},
+			Revoke{"a", 1 << 53, Revocation{"node 1", "stuck"}},
 		}},
 		"borders": {Session: 127, Number: 128, WallTime: math.MinInt64, Commands: []Command{
 			Cancel{Seq: 255}, Cancel{Seq: 65535}, Cancel{Seq: 65536}, Cancel{Seq: math.MaxUint32}, Cancel{Seq: math.MaxUint32 + 1}, Cancel{Seq: math.MaxUint64},
@@ -184,33 +198,58 @@ func TestDecodeBatch_Errors(t *testing.T) {
 		t.Run(name, func(t *testing.T) { requireMalformed(t, c.data, c.text) })
 	}
 
+	// A version 3 binary applies these batches and rejects only the one command.
+	t.Run("invalid version 4 body is skipped", func(t *testing.T) {
+		plain := []byte{1, 0xc2, 1, 0, 0xc4, 0, 0xc4, 0, 0, 0}
+		for _, body := range [][]byte{
+			nil, {0xc1}, {0xcf},
+			slices.Concat(plain, []byte{0, 0, 0, 0, 0xc2, 0}),                            // needs only version 3
+			slices.Concat(plain, []byte{0xcf, 0, 0, 0, 1, 0, 0, 0, 1, 1, 0, 0, 0xc2, 0}), // permits overflow
+		} {
+			for _, code := range []byte{codeAcquire, codeRelease, codeAdvanceTimer, codeRevoke} {
+				data := append(command(code, 4, body...), codeCancel, 3, 0xc4, 1, 5)
+				data[len(head)]++
+				require.Equal(t, []Command{Unknown{uint64(code), 4}, Cancel{Seq: 5}}, decode(t, data).Commands)
+			}
+		}
+	})
+	t.Run("new mode stays invalid in version 3", func(t *testing.T) {
+		for _, mode := range []Mode{Shared, Semaphore} {
+			b := decode(t, command(codeAcquire, 3, 1, 0xc2, 1, 0, 0xc4, 0, 0xc4, 0, 0, 1, byte(mode), 0xc4, 1, 'k'))
+			require.Equal(t, []Event{CommandRejected{Session: 1, Number: 1, Seq: 1, Reason: RejectedInvalid}}, newGroup(t).send(1, b.Commands...))
+		}
+	})
 	t.Run("unknown body is skipped", func(t *testing.T) {
 		got, err := DecodeBatch(command(99, 3, 0xff, 0xfe, 0xc1))
 		require.NoError(t, err)
 		require.Equal(t, []Command{Unknown{Code: 99, Version: 3}}, got.Commands)
-		got, err = DecodeBatch(command(codeRelease, byte(maxCommandVersion)+1, 0xc1, 0xc1))
+		got, err = DecodeBatch(command(codeRelease, byte(CurrentVersion)+1, 0xc1, 0xc1))
 		require.NoError(t, err)
-		require.Equal(t, []Command{Unknown{Code: codeRelease, Version: maxCommandVersion + 1}}, got.Commands)
+		require.Equal(t, []Command{Unknown{Code: codeRelease, Version: CurrentVersion + 1}}, got.Commands)
 	})
 }
 
 // A new command must be added to headerOf, the encoder and the decoder.
 func TestBatch_AllCommandsHaveCodes(t *testing.T) {
-	seen := make(map[uint64]bool)
+	seen := make(map[commandHeader]bool)
 	for _, c := range []Command{
 		Acquire{}, Cancel{}, Release{}, CloseSession{}, Expire{}, ExpireMaxHold{}, OpenSession{}, Upgrade{}, SetCatalog{},
+		Acquire{Options: Options{Nested: true}}, Release{Abandoned: true}, AdvanceTimer{}, Revoke{},
 	} {
 		f, ok := headerOf(c)
 		require.True(t, ok, "%T", c)
 		require.True(t, decodable(f), "%T", c)
-		require.False(t, seen[f.code], "%T has the code of another command", c)
-		seen[f.code] = true
+		require.False(t, seen[f], "%T has the code of another command", c)
+		seen[f] = true
 		got, err := DecodeBatch(encoded(t, Batch{Commands: []Command{c}}))
 		require.NoError(t, err)
 		require.Equal(t, []Command{c}, got.Commands)
 	}
 	for code := range uint64(20) {
-		require.Equal(t, seen[code], decodable(commandHeader{code, InitialVersion}), fmt.Sprintf("code %d", code))
+		for version := range CurrentVersion + 2 {
+			f := commandHeader{code, version}
+			require.Equal(t, seen[f], decodable(f), "%+v", f)
+		}
 	}
 }
 
@@ -255,19 +294,21 @@ func TestGolden_Batches(t *testing.T) {
 }
 
 func TestGolden_Records(t *testing.T) {
-	m := sampleMachine(t)
-	var records strings.Builder
-	for key, value := range m.Records() {
-		fmt.Fprintf(&records, "%x %x\n", key, value)
-	}
-	requireGolden(t, "image.hex", records.String())
-	requireGolden(t, "image.txt", dump(t, m))
+	for name, m := range map[string]*Machine{"image": sampleMachineV3(t), "image_version4": sampleMachine(t)} {
+		var records strings.Builder
+		for key, value := range m.Records() {
+			fmt.Fprintf(&records, "%x %x\n", key, value)
+		}
+		requireGolden(t, name+".hex", records.String())
+		requireGolden(t, name+".txt", dump(t, m))
 
-	loaded, err := Load(Bootstrap{Group: 7}, readRecords(t, golden("image.hex")))
-	require.NoError(t, err)
-	want, err := os.ReadFile(golden("image.txt"))
-	require.NoError(t, err)
-	require.Equal(t, string(want), dump(t, loaded))
+		loaded, err := Load(Bootstrap{Group: 7}, readRecords(t, golden(name+".hex")))
+		require.NoError(t, err)
+		want, err := os.ReadFile(golden(name + ".txt"))
+		require.NoError(t, err)
+		require.Equal(t, string(want), dump(t, loaded))
+		require.Equal(t, recordMap(m), recordMap(loaded))
+	}
 }
 
 // Format 1 predates the first release. It must be refused rather than misread.
@@ -283,7 +324,18 @@ func TestGolden_RefusesFormat1(t *testing.T) {
 
 // sampleMachine returns a machine that uses every record kind and field.
 func sampleMachine(t testing.TB) *Machine {
-	m := New(Bootstrap{Group: 7, Epoch: 3})
+	g := &group{t, sampleMachineV3(t)}
+	g.control(Upgrade{Version: OptionsVersion})
+	g.send(2, inMode(acquire(3, "s"), Semaphore, sampleOptions), Release{Seq: 3, Abandoned: true})
+	g.send(3, inMode(acquire(1, "s"), Semaphore, sampleOptions),
+		inMode(acquire(2, "r"), Shared, Options{}), inMode(acquire(3, "r"), Shared, Options{}), waitFor(4, "r"))
+	g.control(Revoke{"r", g.m.token(7), Revocation{"node 1", "stuck"}}, Revoke{Key: "r", Token: g.m.token(9)})
+	return g.m
+}
+
+// sampleMachineV3 is like sampleMachine for machine version 3.
+func sampleMachineV3(t testing.TB) *Machine {
+	m := New(Bootstrap{Group: 7, Epoch: 3, Version: InitialVersion})
 	open := func(index Index, c OpenSession) {
 		c.MaxSessions = 3
 		m.Apply(index, Batch{Commands: []Command{c}})

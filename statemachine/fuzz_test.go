@@ -1,14 +1,18 @@
 package statemachine
 
 import (
+	"slices"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/token"
 )
 
 // FuzzDecodeBatch checks that the decoder never panics and that accepted input
-// re-encodes to the same bytes, except for the bodies of unknown commands.
+// re-encodes to the same bytes, except for the bodies of unknown commands and for
+// invalid modes.
 func FuzzDecodeBatch(f *testing.F) {
 	for _, b := range sampleBatches() {
 		f.Add(encoded(f, b))
@@ -24,7 +28,8 @@ func FuzzDecodeBatch(f *testing.F) {
 		require.NoError(t, err)
 		known := true
 		for _, c := range b.Commands {
-			if _, unknown := c.(Unknown); unknown {
+			a, _ := c.(Acquire)
+			if _, unknown := c.(Unknown); unknown || slices.ContainsFunc(a.Claims, func(c Claim) bool { return c.Mode == 0 }) {
 				known = false
 			}
 		}
@@ -62,7 +67,9 @@ func FuzzDecodeRecord(f *testing.F) {
 		case recordLease:
 			again = leaseRecord(rec.lease)
 		case recordWaiter:
-			again = waiterRecord(rec.lease.waiter())
+			again = waiterRecord(rec.lease)
+		case recordDelay:
+			again = requestRecord(delayed, rec.lease, rec.session.Process)
 		}
 		require.Equal(t, Record{Key: key, Value: value}, again)
 	})
@@ -77,9 +84,13 @@ func FuzzCommands(f *testing.F) {
 	f.Add([]byte{4, 10, 1, 20, 4, 1, 1, 1, 4, 1, 2, 2, 5, 10, 1, 0, 4, 9, 2, 0, 5, 10, 1, 0, 0, 12, 2, 0, 5, 8, 0, 0})
 	// Two catalogs have the same version.
 	f.Add([]byte{0, 10, 2, 0, 0, 14, 2, 'a', 0, 14, 2, 'b'})
+	// Two readers hold a key and a writer waits. One reader is revoked and times out.
+	f.Add([]byte{0, 10, 2, 0, 0, 3, 1, 1, 0, 3, 2, 1, 0, 1, 3, 1, 0, 15, 1, 0, 8, 11, 0, 0, 0, 5, 2, 0})
+	// A permit holder with both delays abandons its lease, and the delays elapse.
+	f.Add([]byte{0, 10, 2, 0, 0x60, 4, 2, 1, 0, 4, 1, 1, 0, 6, 2, 0, 8, 11, 0, 1, 8, 11, 0, 0, 8, 11, 0, 0})
 	f.Fuzz(func(t *testing.T, data []byte) {
 		m := New(testBootstrap)
-		ref := newModel()
+		ref := newModel(CurrentVersion)
 		stored := make(map[string]string)
 		applyChanges(stored, m.TakeChanges())
 		var log []Batch
@@ -98,7 +109,7 @@ func FuzzCommands(f *testing.F) {
 	})
 }
 
-// fuzzBatch builds a batch from four bytes: the owner, the command and two
+// fuzzBatch builds a batch from four bytes: the owner and flags, the command and two
 // arguments, usually a seq and a key set.
 func fuzzBatch(data []byte, m *Machine, log []Batch) Batch {
 	n := uint64(1 + data[0]%8)
@@ -118,21 +129,31 @@ func fuzzBatch(data []byte, m *Machine, log []Batch) Batch {
 		return Batch{Commands: []Command{Expire{Session: s.Session, LastBatch: s.LastBatch, TTL: ttl}}}
 	case op == 14:
 		return Batch{Commands: []Command{SetCatalog{Version: uint64(data[2]), Data: string(data[3:])}}}
+	case op == 15:
+		return Batch{Commands: []Command{Revoke{Key: string(rune('a' + data[3]%8)), Token: token.Token(data[2])}}}
+	case op == 11 && data[0]&8 != 0 && len(m.Timers()) > 0:
+		timers := m.Timers()
+		return Batch{Commands: []Command{AdvanceTimer{timers[int(data[2])%len(timers)].Timer, time.Duration(data[3] % 4)}}}
 	case op == 11:
 		return Batch{Commands: []Command{ExpireMaxHold{Lease: leaseID(s.Session, seq)}}}
 	}
 	b := Batch{Session: s.Session, Owner: owner(n), Number: s.LastBatch + 1, WallTime: int64(data[0])}
-	switch data[1] & 0x0f {
+	switch op := data[1] & 0x0f; op {
 	case 0, 1, 2, 3, 4:
 		a := Acquire{Seq: seq, Wait: data[1]&0x80 == 0, TTL: ttl, MaxHold: time.Duration(data[1] >> 6), MaxWaiters: uint64(data[1] >> 4 & 0x03)}
+		a.MinHold, a.LockDelay = time.Duration(data[0]>>4&3), time.Duration(data[0]>>6)
+		if op == 4 {
+			a.Permits, a.Capacity = uint32(data[2]%4), uint32(2+data[2]>>7)
+		}
 		for i := range 8 {
+			mode := []Mode{Exclusive, Exclusive, Exclusive + Mode(i%2), Shared, Semaphore}[op]
 			if data[3]&(1<<i) != 0 {
-				a.Claims = append(a.Claims, Claim{Key: string(rune('a' + i)), Mode: Exclusive})
+				a.Claims = append(a.Claims, Claim{Key: string(rune('a' + i)), Mode: mode})
 			}
 		}
 		b.Commands = []Command{a}
 	case 5, 6:
-		b.Commands = []Command{Release{Seq: seq}}
+		b.Commands = []Command{Release{Seq: seq, Abandoned: op == 6}}
 	case 7:
 		b.Commands = []Command{Cancel{Seq: seq}}
 	case 8:

@@ -81,9 +81,9 @@ func (h history) observe(requests arrivals, e Event) Acquire {
 	return h[id]
 }
 
-// G1: a key has at most one holder.
+// G1: a key has one writer, only readers, or permits within its capacity.
 func TestMachine_MutualExclusion(t *testing.T) {
-	holder := make(map[string]LeaseID)
+	holder := make(map[string][]LeaseID)
 	live := make(history)
 	grants := 0
 	runRandomLog(t, 3000, func(_ *Machine, b Batch, events []Event) {
@@ -93,17 +93,19 @@ func TestMachine_MutualExclusion(t *testing.T) {
 			switch e := e.(type) {
 			case Granted:
 				for _, c := range a.Claims {
-					if other, inUse := holder[c.Key]; inUse {
-						t.Errorf("%v is granted %q, which %v holds", e.Lease, c.Key, other)
+					permits := a.Permits
+					for _, other := range holder[c.Key] {
+						permits += live[other].Permits
+						if c.Mode == Exclusive || !slices.Contains(live[other].Claims, c) || permits > live[other].Capacity {
+							t.Errorf("%v is granted %q, which %v holds", e.Lease, c.Key, other)
+						}
 					}
-					holder[c.Key] = e.Lease
+					holder[c.Key] = append(holder[c.Key], e.Lease)
 					grants++
 				}
 			case Ended:
 				for _, c := range a.Claims {
-					if holder[c.Key] == e.Lease {
-						delete(holder, c.Key)
-					}
+					holder[c.Key] = slices.DeleteFunc(holder[c.Key], func(id LeaseID) bool { return id == e.Lease })
 				}
 			}
 		}
@@ -192,7 +194,7 @@ func TestMachine_FIFO(t *testing.T) {
 						break
 					}
 					for _, c := range a.Claims {
-						if slices.Contains(live[ahead].Claims, c) {
+						if slices.ContainsFunc(live[ahead].Claims, func(o Claim) bool { return o.Key == c.Key }) {
 							t.Errorf("%v overtakes %v on %q", e.Lease, ahead, c.Key)
 						}
 					}
@@ -213,7 +215,7 @@ func TestMachine_GrantsNextWaiterInSameEntry(t *testing.T) {
 		"cancel":   func(g *group) []Event { return g.send(1, Cancel{Seq: 1}) },
 		"expire":   func(g *group) []Event { return g.control(g.expire(1, time.Hour)) },
 		"max hold": func(g *group) []Event { return g.control(ExpireMaxHold{Lease: leaseID(1, 1)}) },
-		"close":    func(g *group) []Event { return g.send(1, CloseSession{})[:2] }, // omit SessionDeleted
+		"close":    func(g *group) []Event { return g.send(1, CloseSession{}) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			g := newGroup(t)
@@ -223,9 +225,8 @@ func TestMachine_GrantsNextWaiterInSameEntry(t *testing.T) {
 			g.send(2, waitFor(1, "k"))
 			g.send(3, waitFor(1, "k"))
 			events := end(g)
-			require.Len(t, events, 2)
 			require.Equal(t, leaseID(1, 1), events[0].(Ended).Lease)
-			require.Equal(t, leaseID(2, 1), events[1].(Granted).Lease)
+			require.Equal(t, []Granted{{leaseID(2, 1), 2, 1}}, only[Granted](events))
 		})
 	}
 }
@@ -251,7 +252,9 @@ func TestMultiKey_NoDeadlock(t *testing.T) {
 			rng.Shuffle(len(picked), func(i, j int) { picked[i], picked[j] = picked[j], picked[i] })
 			picked = picked[:1+rng.Intn(4)]
 			slices.Sort(picked)
-			take(g.send(SessionID(1+rng.Intn(3)), waitFor(seq, picked...)))
+			a := waitFor(seq, picked...)
+			a.Claims[rng.Intn(len(picked))].Mode += Mode(rng.Intn(2)) // Exclusive or Shared
+			take(g.send(SessionID(1+rng.Intn(3)), a))
 		}
 		for len(held) > 0 {
 			n := rng.Intn(len(held))
@@ -271,14 +274,14 @@ func TestMultiKey_Atomic(t *testing.T) {
 			for _, r := range m.SessionState(s.Owner).Requests {
 				l, _ := m.Lease(leaseID(s.ID, r.Seq))
 				for _, c := range l.Claims {
-					if h, _ := m.Holder(c.Key); h.Lease != l.ID {
+					if v, _ := m.KeySummary(c.Key, 0); !slices.ContainsFunc(v.Holders, func(h Holder) bool { return h.Token == l.Token }) {
 						t.Errorf("%v does not hold %q", l.ID, c.Key)
 					}
 				}
 				w, _ := m.Waiter(leaseID(s.ID, r.Seq))
 				for _, c := range w.Claims {
 					v, inUse := m.KeySummary(c.Key, math.MaxInt)
-					if !inUse || v.Holder.Lease == w.ID ||
+					if !inUse || slices.ContainsFunc(v.Holders, func(h Holder) bool { return h.Token == w.Token }) ||
 						!slices.ContainsFunc(v.Queue, func(o Waiter) bool { return o.ID == w.ID }) {
 						t.Errorf("%v is not queued for %q", w.ID, c.Key)
 					}
@@ -397,7 +400,7 @@ func TestExpireMaxHold_DeletesClosedSession(t *testing.T) {
 	}
 	g.send(1, append(commands, CloseSession{})...)
 	id := leaseID(1, last)
-	require.Equal(t, []Event{Ended{Lease: id, Reason: EndMaxHold}, SessionDeleted{Session: 1}}, g.control(ExpireMaxHold{Lease: id}))
+	require.Equal(t, []Event{Ended{Lease: id, Reason: EndMaxHold}, TimerStopped{Timer{id, last, TimerMaxHold}}, SessionDeleted{Session: 1}}, g.control(ExpireMaxHold{Lease: id}))
 }
 
 // If an expiry takes several entries, one of the session's remaining waiters can

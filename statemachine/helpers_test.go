@@ -3,6 +3,7 @@ package statemachine
 import (
 	"encoding/binary"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -88,6 +89,15 @@ func waitFor(seq Seq, keys ...string) Acquire {
 	return a
 }
 
+// inMode returns a with the given options, and with all claims in the given mode.
+func inMode(a Acquire, mode Mode, o Options) Acquire {
+	a.Claims, a.Options = slices.Clone(a.Claims), o
+	for i := range a.Claims {
+		a.Claims[i].Mode = mode
+	}
+	return a
+}
+
 func claims(keys ...string) []Claim {
 	var claims []Claim
 	for _, key := range keys {
@@ -135,8 +145,21 @@ func dump(t testing.TB, m *Machine) string {
 
 func metaRecord(v metaValue) Record  { return newRecordWriter(0).meta(v) }
 func sessionRecord(s Session) Record { return newRecordWriter(0).session(s) }
-func leaseRecord(l Lease) Record     { return newRecordWriter(0).lease(l) }
-func waiterRecord(w Waiter) Record   { return newRecordWriter(0).waiter(w) }
+func leaseRecord(l Lease) Record     { return requestRecord(held, l, Process{}) }
+func waiterRecord(l Lease) Record    { return requestRecord(waiting, l, Process{}) }
+
+// requestRecord encodes l, which need not be valid. Only a delay stores p.
+func requestRecord(ph phase, l Lease, p Process) Record {
+	r := newRequest(l.Claims, requestOptions{l.MaxHold, l.RequestID, l.Metadata}, l.Options)
+	r.bucket = detachedBucket(Session{ID: l.ID.Session, Process: p}, l.TTL)
+	r.phase, r.seq, r.token, r.lastBatch, r.ticket, r.since = ph, l.ID.Seq, l.Token, l.LastBatch, l.Ticket, l.Since
+	r.contended, r.mutableExt().revoked = l.Contended, l.Revoked
+	if len(l.Claims) == 0 {
+		r.extra.claims = []queueEntry{}
+	}
+	return newRecordWriter(0).request(r)
+}
+
 func requestKey(kind recordKind, id LeaseID) []byte {
 	return newRecordWriter(0).deletion(kind, id).Key
 }
@@ -167,8 +190,12 @@ func eventText(events []Event) string {
 				fmt.Fprintf(&l, " seq=%d", e.Seq)
 			}
 			fmt.Fprintf(&l, " %s", e.Reason)
+			if e.Mismatch != nil {
+				fmt.Fprintf(&l, " %+v", *e.Mismatch)
+			}
 			for _, h := range e.Holders {
 				fmt.Fprintf(&l, ", %q is held by %v token=%d ttl=%v", h.Key, h.Lease, uint64(h.Token), h.TTL)
+				l.WriteString(field(" (%v)", h.Delay) + textIf(" revoked", h.Revoked))
 				if h.Since != 0 {
 					fmt.Fprintf(&l, " since=%d", h.Since)
 				}
@@ -176,6 +203,14 @@ func eventText(events []Event) string {
 					fmt.Fprintf(&l, " request=%q metadata=%q", h.RequestID, h.Metadata)
 				}
 			}
+		case Contended:
+			fmt.Fprintf(&l, "contended %v", e.Lease)
+		case Revoked:
+			fmt.Fprintf(&l, "revoked %v%s%s", e.Lease, field(" by=%s", e.By), field(" reason=%s", e.Reason))
+		case TimerStarted:
+			fmt.Fprintf(&l, "started %v of %v for %v", e.Kind, e.Lease, e.Duration)
+		case TimerStopped:
+			fmt.Fprintf(&l, "stopped %v of %v", e.Kind, e.Lease)
 		case Ended:
 			fmt.Fprintf(&l, "ended %v %s", e.Lease, e.Reason)
 			if e.Waiting {

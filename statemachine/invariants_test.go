@@ -16,6 +16,11 @@ func TestCheck_DetectsCorruption(t *testing.T) {
 		"two holders":             {"invariant 1", func(m *Machine, lease, first, _ *request) { first.phase, first.token = held, m.token(first.ticket) }},
 		"holder not indexed":      {"invariant 1", func(m *Machine, lease, first, _ *request) { m.keys.put("a", &first.claims()[0]) }},
 		"holder behind waiter":    {"invariant 1", func(m *Machine, lease, _, _ *request) { moveToTail(m, &lease.claims()[0]) }},
+		"incompatible holders":    {"invariant 1", func(m *Machine, _, _, _ *request) { m.keys.entries["r"].next.mode = Exclusive }},
+		"delay without timer":     {"invariant 5", func(m *Machine, _, _, _ *request) { m.sortedDelays()[0].mutableExt().MinHold = 0 }},
+		"holder set retained":     {"invariant 5", func(m *Machine, _, _, _ *request) { m.holderSets.put("free", holderSet{}) }},
+		"holder totals":           {"invariant 8", func(m *Machine, _, _, _ *request) { m.holderSets.put("r", holderSet{}) }},
+		"delay bytes":             {"invariant 8", func(m *Machine, _, _, _ *request) { m.delayBytes.put(7, 1) }},
 		"queue order":             {"invariant 2", func(m *Machine, _, first, second *request) { swapTickets(first, second) }},
 		"grantable waiter":        {"invariant 3", func(m *Machine, lease, _, second *request) { queueOnFreeKey(m, second) }},
 		"leftover ready":          {"invariant 3", func(m *Machine, lease, first, _ *request) { m.ready = append(m.ready, first) }},
@@ -57,7 +62,8 @@ func TestCheck_DetectsCorruption(t *testing.T) {
 			g := newGroup(t)
 			g.send(1, acquire(1, "a"))
 			g.send(2, waitFor(1, "a", "b"))
-			g.send(3, waitFor(1, "a"))
+			reader := func(seq Seq) Acquire { return inMode(acquire(seq, "r"), Shared, Options{MinHold: 1}) }
+			g.send(3, waitFor(1, "a"), reader(2), reader(3), Release{Seq: 2}, Release{Seq: 3})
 			g.open(OpenSession{Owner: owner(7), Process: Process{Client: "app"}, MaxSessions: 1}) // session 7
 			require.NoError(t, g.m.Check())
 			c.fault(g.m, g.m.find(leaseID(1, 1)), g.m.find(leaseID(2, 1)), g.m.find(leaseID(3, 1)))

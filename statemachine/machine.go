@@ -63,8 +63,9 @@ func New(g Bootstrap) *Machine {
 // [ErrUnsupportedVersion]. Any other panic is a bug that leaves the machine
 // inconsistent, and must not be recovered.
 //
-// The cost of a command depends on the requests it adds, ends and grants, but not
-// on queue length. An OpenSession that must evict a session visits all sessions.
+// The cost of a command depends on the requests it adds, ends, grants and marks as
+// contended, but not on queue length. The exceptions are Revoke, which searches a queue,
+// and an OpenSession that must evict a session, which visits all sessions.
 func (m *Machine) Apply(index Index, b Batch) []Event {
 	m.advance(index)
 	if b.Session == 0 {
@@ -92,8 +93,8 @@ func (m *Machine) Meta() Meta { return m.meta }
 // Catalog returns the last SetCatalog that took effect, or the zero value.
 func (m *Machine) Catalog() SetCatalog { return m.catalog }
 
-// OnHoldersChange makes Apply call fn whenever a key's KeySummary.Holders changes. fn
-// must not use the machine.
+// OnHoldersChange makes Apply call fn whenever a key's KeySummary.Holders changes, and
+// occasionally when it does not. fn must not use the machine.
 func (m *Machine) OnHoldersChange(fn func(key string)) { m.onChange = fn }
 
 // changed records a change to r, which must still have its claims.

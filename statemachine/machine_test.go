@@ -73,7 +73,19 @@ func TestOpenSession_NameLength(t *testing.T) {
 	g.restart()
 }
 
+// A longer revocation could not be stored.
+func TestRevoke_ReasonLength(t *testing.T) {
+	g := newGroup(t)
+	g.send(1, acquire(1, "k"))
+	long := strings.Repeat("r", MaxReasonBytes)
+	require.Empty(t, g.control(Revoke{"k", 1, Revocation{By: long + "r"}}, Revoke{"k", 1, Revocation{Reason: long + "r"}}))
+	g.control(Revoke{"k", 1, Revocation{long, long}})
+	g.restart()
+	require.Equal(t, &Revocation{long, long}, g.m.SessionState(owner(1)).Requests[0].Revoked)
+}
+
 func TestReasons_String(t *testing.T) {
+	require.Equal(t, "TimerKind(0)", TimerKind(0).String())
 	require.Equal(t, "no session", RejectedNoSession.String())
 	require.Equal(t, "queue full", RejectedQueueFull.String())
 	require.Equal(t, "CommandRejectReason(99)", CommandRejectReason(99).String())
@@ -90,7 +102,11 @@ func TestLimits_Unchanged(t *testing.T) {
 	require.Equal(t, 4096, MaxCommands)
 	require.Equal(t, 4<<20, MaxBatchBytes)
 	require.Equal(t, 1000, MaxExpiriesPerEntry)
-	require.Equal(t, Version(3), CurrentVersion)
+	require.Equal(t, 128, MaxHolding)
+	require.Equal(t, 512, MaxReasonBytes)
+	require.Equal(t, 24*time.Hour, MaxMinHold)
+	require.Equal(t, time.Minute, MaxLockDelay)
+	require.Equal(t, Version(4), CurrentVersion)
 }
 
 func manyKeys(n int) []string {
@@ -129,8 +145,14 @@ func TestAcquire_Validation(t *testing.T) {
 		"zero TTL":            {with(func(a *Acquire) { a.TTL = 0 }), false},
 		"negative TTL":        {with(func(a *Acquire) { a.TTL = -time.Second }), false},
 		"negative max hold":   {with(func(a *Acquire) { a.MaxHold = -1 }), false},
+		"negative min hold":   {with(func(a *Acquire) { a.MinHold = -1 }), false},
+		"min hold too long":   {with(func(a *Acquire) { a.MinHold = MaxMinHold + 1 }), false},
+		"negative lock-delay": {with(func(a *Acquire) { a.LockDelay = -1 }), false},
+		"lock-delay too long": {with(func(a *Acquire) { a.LockDelay = MaxLockDelay + 1 }), false},
+		"most held leases":    {with(func(a *Acquire) { a.Holding = make([]LeaseRef, MaxHolding) }), true},
+		"holding too long":    {with(func(a *Acquire) { a.Holding = make([]LeaseRef, MaxHolding+1) }), false},
 		"zero mode":           {with(func(a *Acquire) { a.Claims[0].Mode = 0 }), false},
-		"unknown mode":        {with(func(a *Acquire) { a.Claims[0].Mode = Exclusive + 1 }), false},
+		"unknown mode":        {with(func(a *Acquire) { a.Claims[0].Mode = Semaphore + 1 }), false},
 		"not in byte order":   {acquire(1, "\x00", "\xff\xfe", "é"), false},
 		"binary keys":         {acquire(1, "\x00", "é", "\xff\xfe"), true},
 	} {

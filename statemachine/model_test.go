@@ -4,8 +4,10 @@ import (
 	"bytes"
 	"cmp"
 	"fmt"
+	"reflect"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/palisade-go/palisade/token"
 )
@@ -17,20 +19,23 @@ type model struct {
 	catalog  SetCatalog
 	sessions []*Session     // by ID
 	requests []modelRequest // by ticket
+	timers   []TimerStarted
 	events   []Event
 }
 
 type modelRequest struct {
 	Acquire
-	id     LeaseID
-	token  token.Token // zero while queued
-	last   BatchNumber
-	ticket uint64
-	since  int64
+	id               LeaseID
+	token            token.Token // zero while queued
+	last             BatchNumber
+	ticket           uint64
+	since            int64
+	process          Process
+	delay, contended bool
+	revoked          *Revocation
 }
 
-// newModel returns the equivalent of New(testBootstrap).
-func newModel() *model { return &model{meta: Meta{Version: InitialVersion}} }
+func newModel(v Version) *model { return &model{meta: Meta{Version: v}} }
 
 func (m *model) apply(index Index, b Batch) []Event {
 	m.meta.Applied, m.events = index, nil
@@ -42,13 +47,23 @@ func (m *model) apply(index Index, b Batch) []Event {
 		s.LastBatch, s.LastUsed, s.WallTime = b.Number, index, b.WallTime
 		m.emit(Applied{b.Session, b.Number})
 	}
+	version := m.meta.Version
 	for i, c := range b.Commands {
 		reject := func(reason CommandRejectReason, holders []Holder) {
 			a, _ := c.(Acquire)
-			m.emit(CommandRejected{b.Session, b.Number, i, a.Seq, reason, holders})
+			e := CommandRejected{b.Session, b.Number, i, a.Seq, reason, holders, nil}
+			switch reason {
+			case RejectedVersion:
+				e.Seq = 0
+			case RejectedMismatch:
+				e.Mismatch = m.mismatch(a)
+			}
+			m.emit(e)
 		}
-		switch _, unknown := c.(Unknown); {
-		case unknown:
+		switch {
+		case m.meta.Version != version:
+			reject(RejectedInvalid, nil)
+		case !m.supports(c):
 			reject(RejectedVersion, nil)
 		case s == nil:
 			m.controlCommand(c, len(b.Commands) == 1, reject)
@@ -57,9 +72,24 @@ func (m *model) apply(index Index, b Batch) []Event {
 		default:
 			m.sessionCommand(s, c, reject)
 		}
-		m.deleteSessions(func(s *Session) bool { return s.Closed && m.bytes(s) == 0 })
+		m.deleteSessions(func(s *Session) bool { return s.Closed && m.empty(s) })
 	}
 	return m.events
+}
+
+func (m *model) supports(c Command) bool {
+	upgraded := m.meta.Version >= OptionsVersion
+	switch c := c.(type) {
+	case Acquire:
+		return upgraded || reflect.ValueOf(c.Options).IsZero() && !slices.ContainsFunc(c.Claims, func(c Claim) bool { return c.Mode > Exclusive })
+	case Release:
+		return upgraded || !c.Abandoned
+	case AdvanceTimer, Revoke:
+		return upgraded
+	case Unknown:
+		return false
+	}
+	return true
 }
 
 type rejectFunc func(CommandRejectReason, []Holder)
@@ -69,10 +99,18 @@ func (m *model) sessionCommand(s *Session, c Command, reject rejectFunc) {
 	case Acquire:
 		m.acquire(s, c, reject)
 	case Cancel:
+		if r := m.find(func(r modelRequest) bool { return r.id == leaseID(s.ID, c.Seq) && !r.delay }); r != nil {
+			m.stop(r, TimerMinHold)
+			r.MinHold = 0
+		}
 		m.end(EndReleased, func(r modelRequest) bool { return r.id == leaseID(s.ID, c.Seq) && r.token != 0 })
 		m.end(EndCanceled, func(r modelRequest) bool { return r.id == leaseID(s.ID, c.Seq) })
 	case Release:
-		m.end(EndReleased, func(r modelRequest) bool { return r.id == leaseID(s.ID, c.Seq) && r.token != 0 })
+		reason := EndReleased
+		if c.Abandoned {
+			reason = EndAbandoned
+		}
+		m.end(reason, func(r modelRequest) bool { return r.id == leaseID(s.ID, c.Seq) && r.token != 0 })
 	case CloseSession:
 		s.Closed = true
 		m.end(EndClosed, func(r modelRequest) bool { return r.id.Session == s.ID })
@@ -103,10 +141,74 @@ func (m *model) controlCommand(c Command, alone bool, reject rejectFunc) {
 		if c.Version > m.catalog.Version {
 			m.catalog = c
 		}
-	case Upgrade: // a no-op while there is only one version
+	case AdvanceTimer:
+		m.advance(c)
+	case Revoke:
+		r := m.find(func(r modelRequest) bool { return m.token(&r) == c.Token && r.claims(c.Key) })
+		if r != nil && !r.delay && r.revoked == nil {
+			r.revoked = &c.Revocation
+			m.emit(Revoked{r.id, c.Revocation})
+			m.start(r, TimerRevoke, r.TTL)
+		}
+	case Upgrade:
+		m.meta.Version = max(m.meta.Version, c.Version)
 	default:
 		reject(RejectedInvalid, nil)
 	}
+}
+
+func (m *model) advance(c AdvanceTimer) {
+	i := slices.IndexFunc(m.timers, func(t TimerStarted) bool { return t.Timer == c.Timer })
+	match := func(r modelRequest) bool { return m.token(&r) == c.Token }
+	switch r := m.find(match); {
+	case i < 0:
+	case c.Remaining != 0:
+		if c.Kind == TimerMinHold && c.Remaining > 0 && c.Remaining < r.MinHold {
+			r.MinHold, m.timers[i].Duration = c.Remaining, c.Remaining
+			m.emit(m.timers[i])
+		}
+	case c.Kind == TimerMaxHold:
+		m.end(EndMaxHold, match)
+	case c.Kind == TimerRevoke:
+		m.end(EndRevoked, match)
+	default:
+		m.stop(r, c.Kind)
+		if c.Kind == TimerMinHold {
+			r.MinHold = 0
+		} else {
+			r.LockDelay = 0
+		}
+		m.grantReady()
+	}
+}
+
+func (m *model) start(r *modelRequest, kind TimerKind, d time.Duration) {
+	if d > 0 {
+		e := TimerStarted{Timer{r.id, m.token(r), kind}, d}
+		m.timers = append(m.timers, e)
+		slices.SortFunc(m.timers, func(a, b TimerStarted) int { return cmp.Or(cmp.Compare(a.Token, b.Token), cmp.Compare(a.Kind, b.Kind)) })
+		m.emit(e)
+	}
+}
+
+func (m *model) stop(r *modelRequest, kind TimerKind) {
+	timer := Timer{r.id, m.token(r), kind}
+	if i := slices.IndexFunc(m.timers, func(t TimerStarted) bool { return t.Timer == timer }); i >= 0 {
+		m.timers = slices.Delete(m.timers, i, i+1)
+		m.emit(TimerStopped{timer})
+	}
+}
+
+func (m *model) token(r *modelRequest) token.Token {
+	t, _ := token.New(m.meta.Epoch, r.ticket)
+	return t
+}
+
+func (m *model) find(match func(modelRequest) bool) *modelRequest {
+	if i := slices.IndexFunc(m.requests, match); i >= 0 {
+		return &m.requests[i]
+	}
+	return nil
 }
 
 func (m *model) emit(e Event) { m.events = append(m.events, e) }
@@ -131,7 +233,7 @@ func (m *model) open(c OpenSession) {
 	}
 	if len(sameKind) >= int(c.MaxSessions) {
 		slices.SortFunc(sameKind, func(a, b *Session) int { return cmp.Compare(a.LastUsed, b.LastUsed) })
-		i := slices.IndexFunc(sameKind, func(s *Session) bool { return m.bytes(s) == 0 })
+		i := slices.IndexFunc(sameKind, func(s *Session) bool { return m.empty(s) })
 		if i < 0 {
 			m.emit(SessionRejected{c.Owner})
 			return
@@ -152,90 +254,142 @@ func (m *model) deleteSessions(match func(*Session) bool) {
 	m.sessions = slices.DeleteFunc(m.sessions, match)
 }
 
-// bytes returns the total size of the session's requests.
-func (m *model) bytes(s *Session) (n int) {
-	for _, r := range m.requests {
-		if r.id.Session == s.ID {
-			n += modelSize(r.Acquire)
-		}
-	}
-	return n
+func (m *model) empty(s *Session) bool {
+	return m.find(func(r modelRequest) bool { return r.id.Session == s.ID && !r.delay }) == nil
 }
 
 func modelSize(c Acquire) int {
-	n := 256 + len(c.RequestID+c.Metadata)
+	n := 256 + len(c.RequestID+c.Metadata) + 24*len(c.Holding)
 	for _, claim := range c.Claims {
 		n += 128 + len(claim.Key)
 	}
 	return n
 }
 
-// quota returns half of the bytes that the other clients have left for s.
+// quota returns the bytes that s may add. Its share is half of what the other clients
+// have left.
 func (m *model) quota(s *Session) int {
-	left := int(s.MaxBytes)
-	for _, other := range m.sessions {
-		if other != s && other.Process.Node == 0 {
-			left -= m.bytes(other)
+	left, used := int(s.MaxBytes), 0
+	for _, r := range m.requests {
+		if r.id.Session == s.ID {
+			used += modelSize(r.Acquire)
+		} else if r.process.Node == 0 {
+			left -= modelSize(r.Acquire)
 		}
 	}
-	return left / 2
+	return left/2 - used
+}
+
+// queue returns the key's holders and waiters, each in ticket order.
+func (m *model) queue(key string) (holders, waiters []*modelRequest) {
+	for i := range m.requests {
+		switch r := &m.requests[i]; {
+		case !r.claims(key):
+		case r.token != 0:
+			holders = append(holders, r)
+		default:
+			waiters = append(waiters, r)
+		}
+	}
+	return holders, waiters
+}
+
+// holders returns the equivalent of KeySummary.Holders.
+func (m *model) holders(key string) (list []Holder) {
+	holders, _ := m.queue(key)
+	for _, r := range holders {
+		h := Holder{r.id, r.process, key, r.token, r.since, r.RequestID, r.Metadata, r.TTL, r.access(key), r.revoked != nil, 0}
+		if r.delay && r.LockDelay > 0 {
+			h.Delay = TimerLockDelay
+		} else if r.delay {
+			h.Delay = TimerMinHold
+		}
+		list = append(list, h)
+	}
+	return list
+}
+
+func (m *model) mismatch(c Acquire) *Mismatch {
+	for _, claim := range c.Claims {
+		if r := m.find(func(r modelRequest) bool { return r.Capacity != c.Capacity && r.claims(claim.Key) }); r != nil {
+			return &Mismatch{claim.Key, r.access(claim.Key), Access{claim.Mode, c.Permits, c.Capacity}}
+		}
+	}
+	return nil
+}
+
+// grantable reports whether r conflicts with no holder and has no waiter ahead of it.
+func (m *model) grantable(r *modelRequest) bool {
+	for _, c := range r.Claims {
+		holders, waiters := m.queue(c.Key)
+		if len(waiters) > 0 && waiters[0] != r {
+			return false
+		}
+		permits := r.Permits
+		for _, h := range holders {
+			if permits += h.Permits; permits > r.Capacity || c.Mode == Exclusive || h.access(c.Key).Mode == Exclusive {
+				return false
+			}
+		}
+	}
+	return true
 }
 
 func (m *model) acquire(s *Session, c Acquire, reject rejectFunc) {
 	id := LeaseID{s.ID, c.Seq}
 	sorted := slices.IsSortedFunc(c.Claims, func(a, b Claim) int { return cmp.Compare(a.Key, b.Key) })
 	distinct := len(slices.Compact(slices.Clone(c.Claims))) == len(c.Claims)
-	if slices.ContainsFunc(m.requests, func(r modelRequest) bool { return r.id == id }) ||
+	if slices.ContainsFunc(m.requests, func(r modelRequest) bool { return r.id == id && !r.delay }) ||
 		len(c.Claims) == 0 || !sorted || !distinct || c.TTL <= 0 || c.MaxHold < 0 || c.Seq == 0 ||
-		slices.ContainsFunc(c.Claims, func(c Claim) bool { return c.Key == "" || c.Mode != Exclusive }) {
+		c.Permits > c.Capacity || c.Permits == 0 && c.Capacity > 0 ||
+		slices.ContainsFunc(c.Claims, func(k Claim) bool { return k.Key == "" || k.Mode == 0 || (k.Mode == Semaphore) != (c.Permits > 0) }) {
 		reject(RejectedInvalid, nil)
 		return
 	}
 	var holders []Holder
-	free, full := true, false
+	r := modelRequest{Acquire: c, id: id, ticket: m.meta.Counter + 1, since: s.WallTime, process: s.Process}
+	free, full := m.grantable(&r), false
 	for _, claim := range c.Claims {
-		waiters := 0
-		for _, r := range m.requests {
-			if !r.claims(claim.Key) {
-				continue
-			}
-			free = false
-			if r.token == 0 {
-				waiters++
-			} else {
-				holders = append(holders, Holder{r.id, m.session(r.id.Session).Process, claim.Key, r.token, r.since, r.RequestID, r.Metadata, r.TTL})
-			}
+		if all := m.holders(claim.Key); len(all) > 0 {
+			holders = append(holders, all[0])
 		}
-		full = full || c.MaxWaiters > 0 && waiters >= int(c.MaxWaiters)
+		_, waiters := m.queue(claim.Key)
+		full = full || c.MaxWaiters > 0 && len(waiters) >= int(c.MaxWaiters)
 	}
 	switch {
+	case m.mismatch(c) != nil:
+		reject(RejectedMismatch, holders)
 	case !free && !c.Wait:
 		reject(RejectedLocked, holders)
 	case !free && full:
 		reject(RejectedQueueFull, holders)
-	case s.Process.Node == 0 && s.MaxBytes > 0 && m.bytes(s)+modelSize(c) > m.quota(s):
+	case s.Process.Node == 0 && s.MaxBytes > 0 && modelSize(c) > m.quota(s):
 		reject(RejectedQuota, nil)
 	case m.meta.Counter == token.MaxCounter:
 		reject(RejectedExhausted, nil)
 	default:
 		m.meta.Counter++
-		r := modelRequest{Acquire: c, id: id, ticket: m.meta.Counter, since: s.WallTime}
 		if !free {
 			m.emit(m.queued(r, holders))
 		}
 		m.requests = append(m.requests, r)
-		m.grantReady()
+		if free {
+			m.grant(&m.requests[len(m.requests)-1])
+		}
+		m.notify(&r)
 	}
 }
 
 // queued returns the event for appending r to its queues.
 func (m *model) queued(r modelRequest, holders []Holder) Queued {
-	q := Queued{Lease: r.id, Holders: holders}
-	q.Token, _ = token.New(m.meta.Epoch, r.ticket)
+	q := Queued{Lease: r.id, Token: m.token(&r), Holders: holders}
+	plain := func(r *modelRequest) bool {
+		return len(r.Claims) == 1 && r.Claims[0].Mode == Exclusive && r.MinHold+r.LockDelay == 0
+	}
 	for _, ahead := range m.requests {
-		if len(r.Claims) == 1 && ahead.claims(r.Claims[0].Key) {
+		if plain(&r) && ahead.claims(r.Claims[0].Key) {
 			q.Predecessor = 0
-			if len(ahead.Claims) == 1 && ahead.id.Session == r.id.Session {
+			if plain(&ahead) && ahead.id.Session == r.id.Session {
 				q.Predecessor = ahead.id.Seq
 			}
 		}
@@ -243,41 +397,74 @@ func (m *model) queued(r modelRequest, holders []Holder) Queued {
 	return q
 }
 
-func (r modelRequest) claims(key string) bool {
-	return slices.ContainsFunc(r.Claims, func(c Claim) bool { return c.Key == key })
+func (r *modelRequest) claims(key string) bool { return r.access(key).Mode != 0 }
+
+func (r *modelRequest) access(key string) Access {
+	for _, c := range r.Claims {
+		if c.Key == key {
+			return Access{c.Mode, r.Permits, r.Capacity}
+		}
+	}
+	return Access{}
 }
 
-// end ends the oldest matching requests and then grants the freed keys.
+// end turns the oldest matching requests into delays, which may have zero length, and
+// then grants the freed keys.
 func (m *model) end(reason EndReason, match func(modelRequest) bool) {
 	ended := 0
-	m.requests = slices.DeleteFunc(m.requests, func(r modelRequest) bool {
-		if !match(r) || ended == MaxExpiriesPerEntry {
-			return false
+	for i := range m.requests {
+		r := &m.requests[i]
+		if r.delay || !match(*r) || ended == MaxExpiriesPerEntry {
+			continue
 		}
 		ended++
+		r.delay = true
 		m.emit(Ended{r.id, reason, r.token == 0})
-		return true
-	})
+		m.stop(r, TimerMaxHold)
+		m.stop(r, TimerRevoke)
+		if r.token == 0 {
+			r.MinHold, r.LockDelay = 0, 0
+		} else if reason == EndReleased {
+			r.LockDelay = 0
+		}
+		m.start(r, TimerLockDelay, r.LockDelay)
+	}
 	m.grantReady()
 }
 
-// grantReady grants every waiter that conflicts with no holder or earlier waiter.
+// grantReady removes the elapsed delays and grants every grantable waiter.
 func (m *model) grantReady() {
+	m.requests = slices.DeleteFunc(m.requests, func(r modelRequest) bool { return r.delay && r.MinHold+r.LockDelay == 0 })
+	var granted []*modelRequest
 	for i := range m.requests {
-		r := &m.requests[i]
-		if r.token != 0 {
-			continue
+		if r := &m.requests[i]; r.token == 0 && m.grantable(r) {
+			m.grant(r)
+			granted = append(granted, r)
 		}
-		if slices.ContainsFunc(m.requests, func(o modelRequest) bool {
-			return (o.token != 0 || o.ticket < r.ticket) &&
-				slices.ContainsFunc(r.Claims, func(c Claim) bool { return o.claims(c.Key) })
-		}) {
-			continue
+	}
+	for _, r := range granted {
+		m.notify(r)
+	}
+}
+
+func (m *model) grant(r *modelRequest) {
+	s := m.session(r.id.Session)
+	r.token, r.last, r.since = m.token(r), s.LastBatch, s.WallTime
+	m.emit(Granted{r.id, r.token, r.last})
+	m.start(r, TimerMaxHold, r.MaxHold)
+	m.start(r, TimerMinHold, r.MinHold)
+}
+
+// notify marks the leases on r's keys as contended if the key has a waiter.
+func (m *model) notify(r *modelRequest) {
+	for _, c := range r.Claims {
+		holders, waiters := m.queue(c.Key)
+		for _, h := range slices.Backward(holders) {
+			if m.meta.Version >= OptionsVersion && len(waiters) > 0 && !h.delay && !h.contended {
+				h.contended = true
+				m.emit(Contended{h.id})
+			}
 		}
-		s := m.session(r.id.Session)
-		r.token, _ = token.New(m.meta.Epoch, r.ticket)
-		r.last, r.since = s.LastBatch, s.WallTime
-		m.emit(Granted{r.id, r.token, r.last})
 	}
 }
 
@@ -293,20 +480,32 @@ func (m *model) dump() string {
 	}
 	type line struct{ holder, waiters string }
 	keys := make(map[string]line)
-	byID := slices.SortedFunc(slices.Values(m.requests), func(a, b modelRequest) int {
-		return cmp.Or(cmp.Compare(a.id.Session, b.id.Session), cmp.Compare(a.id.Seq, b.id.Seq))
-	})
-	for _, r := range byID {
-		if r.token == 0 {
+	order := func(r modelRequest) []uint64 {
+		if r.delay {
+			return []uint64{1, uint64(r.id.Session), r.ticket}
+		}
+		return []uint64{0, uint64(r.id.Session), uint64(r.id.Seq)}
+	}
+	for _, r := range slices.SortedFunc(slices.Values(m.requests), func(a, b modelRequest) int { return slices.Compare(order(a), order(b)) }) {
+		switch {
+		case r.delay:
+			fmt.Fprintf(&out, "delay %v token=%d", r.id, r.token)
+		case r.token == 0:
 			fmt.Fprintf(&out, "waiter %v", r.id)
-		} else {
+		default:
 			fmt.Fprintf(&out, "lease %v token=%d last=%d", r.id, r.token, r.last)
 		}
 		fmt.Fprintf(&out, " ticket=%d ttl=%v", r.ticket, r.TTL)
 		for _, c := range r.Claims {
-			fmt.Fprintf(&out, " %q", c.Key)
+			fmt.Fprintf(&out, " %q%s", c.Key, textIf("(shared)", c.Mode == Shared))
 		}
-		fmt.Fprintln(&out, field(" max-hold=%v", r.MaxHold)+field(" since=%d", r.since)+field(" request=%q", r.RequestID)+field(" metadata=%q", r.Metadata))
+		out.WriteString(field(" max-hold=%v", r.MaxHold) + field(" since=%d", r.since) + field(" request=%q", r.RequestID) + field(" metadata=%q", r.Metadata) +
+			field(" permits=%d", r.Permits) + field("/%d", r.Capacity) + field(" min-hold=%v", r.MinHold) + field(" lock-delay=%v", r.LockDelay) +
+			textIf(fmt.Sprint(" holding=", r.Holding), r.Holding != nil) + textIf(" nested", r.Nested) + textIf(" contended", r.contended))
+		if r.revoked != nil {
+			fmt.Fprintf(&out, " revoked=%q", *r.revoked)
+		}
+		out.WriteString("\n")
 	}
 	var names []string
 	for _, r := range m.requests {
@@ -316,7 +515,7 @@ func (m *model) dump() string {
 				names = append(names, c.Key)
 			}
 			if r.token != 0 {
-				k.holder = fmt.Sprintf(" holder=%v", r.id)
+				k.holder += fmt.Sprintf(" holder=%v", r.id)
 			} else {
 				k.waiters += fmt.Sprintf(" %v", r.id)
 			}
@@ -334,7 +533,10 @@ func (m *model) dump() string {
 // field formats v, or returns "" if it is zero.
 func field[T comparable](format string, v T) string {
 	var zero T
-	return textIf(fmt.Sprintf(format, v), v != zero)
+	if v == zero {
+		return ""
+	}
+	return fmt.Sprintf(format, v)
 }
 
 func textIf(text string, present bool) string {

@@ -166,11 +166,11 @@ func TestLoad(t *testing.T) {
 
 func TestLoad_Errors(t *testing.T) {
 	bootstrap := Bootstrap{Group: 7}
-	sample := sampleMachine(t)
+	sample := sampleMachineV3(t)
 	id := leaseID(1, 1)
 	lease, ok := sample.Lease(id)
 	require.True(t, ok)
-	wait := Waiter{ID: leaseID(1, 9), Claims: claims("free"), TTL: 1, Ticket: 5}
+	wait := Lease{ID: leaseID(1, 9), Claims: claims("free"), TTL: 1, Ticket: 5}
 	with := func(change func(*Lease)) Record {
 		l := lease
 		l.ID.Seq, l.Claims, l.Ticket = 77, claims("other"), 5
@@ -196,7 +196,7 @@ func TestLoad_Errors(t *testing.T) {
 		"duplicate session": {sessionRecord(Session{ID: 1}), "duplicate session 1"},
 		"session zero":      {sessionRecord(Session{}), "invariant 6"},
 		"two holders":       {with(func(l *Lease) { l.Claims = claims("a") }), "held by both 1.1 and 1.77"},
-		"duplicate request": {waiterRecord(Waiter{ID: id, Claims: claims("x"), TTL: 1, Ticket: 5}), "duplicate request 1.1"},
+		"duplicate request": {waiterRecord(Lease{ID: id, Claims: claims("x"), TTL: 1, Ticket: 5}), "duplicate request 1.1"},
 		"unknown session":   {with(func(l *Lease) { l.ID.Session = 5 }), "session 5 has requests but no record"},
 		"duplicate owner":   {sessionRecord(Session{ID: 9, LastUsed: 9, Owner: sampleOwner, Process: Process{Node: 1}}), "only session of its owner"},
 		"future batch":      {with(func(l *Lease) { l.LastBatch = 2 }), "invariant 6"},
@@ -210,6 +210,10 @@ func TestLoad_Errors(t *testing.T) {
 		"zero TTL":          {with(func(l *Lease) { l.TTL = 0 }), "invariant 10"},
 		"no claims":         {with(func(l *Lease) { l.Claims = nil }), "invariant 10"},
 		"unsorted claims":   {with(func(l *Lease) { l.Claims = claims("y", "x") }), "invariant 10"},
+		"excess permits":    {with(func(l *Lease) { l.Claims[0].Mode, l.Permits, l.Capacity = Semaphore, 2, 1 }), "invariant 10"},
+		"reader and writer": {with(func(l *Lease) { l.Claims = []Claim{{"{c}", Shared}} }), "held by both 2.2 and 1.77"},
+		"endless delay":     {requestRecord(delayed, wait, Process{Node: 1}), "invariant 5"},
+		"empty extension":   {Record{Key: waiterRecord(wait).Key, Value: append(waiterRecord(wait).Value, 0, 0, 0, 0, 0xc2, 0, 0xc2, 0xc2)}, "empty extension"},
 		"zero seq":          {with(func(l *Lease) { l.ID.Seq = 0 }), "invariant 10"},
 		"truncated value":   {Record{Key: with(func(*Lease) {}).Key, Value: with(func(*Lease) {}).Value[:9]}, "record 03"},
 	} {
@@ -244,7 +248,7 @@ func TestLoad_Errors(t *testing.T) {
 		records := append([]Record{{Key: []byte{9}, Value: []byte{7}}}, recordsOf(sample)[1:]...)
 		_, err := Load(bootstrap, sequence(append(records, metaRecord(newer))))
 		require.ErrorIs(t, err, ErrUnsupportedVersion)
-		require.ErrorContains(t, err, "machine version 4, this binary supports 3")
+		require.ErrorContains(t, err, "machine version 5, this binary supports 4")
 	})
 	t.Run("older version", func(t *testing.T) {
 		older := meta

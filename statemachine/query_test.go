@@ -21,8 +21,8 @@ func TestQueries(t *testing.T) {
 	g.send(3, waitFor(9, "b"), waitFor(2, "a", "b", "c"), waitFor(1, "x"))
 	idle := g.open(OpenSession{Owner: owner(7), Process: Process{Client: "app"}, MaxSessions: 1})
 	lease := Lease{ID: leaseID(1, 5), Claims: claims("a", "b"), Token: 1, TTL: 10 * time.Second, MaxHold: time.Hour,
-		LastBatch: 1, Ticket: 1, RequestID: "r", Metadata: "m"}
-	wait := Waiter{ID: leaseID(2, 1), Process: Process{Node: 2}, Claims: claims("b", "x"), TTL: time.Second, MaxHold: time.Minute, Ticket: 3}
+		LastBatch: 1, Ticket: 1, RequestID: "r", Metadata: "m", Contended: true}
+	wait := Waiter{ID: leaseID(2, 1), Process: Process{Node: 2}, Claims: claims("b", "x"), TTL: time.Second, MaxHold: time.Minute, Ticket: 3, Token: 3}
 
 	t.Run("Lease and Waiter", func(t *testing.T) {
 		got, ok := g.m.Lease(leaseID(1, 5))
@@ -47,7 +47,7 @@ func TestQueries(t *testing.T) {
 	t.Run("Holder", func(t *testing.T) {
 		h, held := g.m.Holder("b")
 		require.True(t, held)
-		require.Equal(t, Holder{Lease: lease.ID, Process: Process{Node: 1}, Key: "b", Token: 1, RequestID: "r", Metadata: "m", TTL: lease.TTL}, h)
+		require.Equal(t, Holder{Lease: lease.ID, Process: Process{Node: 1}, Key: "b", Token: 1, RequestID: "r", Metadata: "m", TTL: lease.TTL, Access: Access{Mode: Exclusive}}, h)
 		for _, key := range []string{"x", "free"} {
 			_, held = g.m.Holder(key)
 			require.False(t, held, "%q is reserved or free", key)
@@ -70,7 +70,7 @@ func TestQueries(t *testing.T) {
 	})
 	t.Run("SessionState", func(t *testing.T) {
 		for n, want := range map[uint64]SessionState{
-			1: {Index: 7, Session: 1, LastBatch: 1, Requests: []RequestState{{5, 1, 1}, {3, 2, 1}}},
+			1: {Index: 7, Session: 1, LastBatch: 1, Requests: []RequestState{{5, 1, 1, true, nil}, {3, 2, 1, true, nil}}},
 			3: {Index: 7, Session: 3, LastBatch: 1, Requests: []RequestState{{Seq: 9}, {Seq: 2}, {Seq: 1}}},
 			7: {Index: 7, Session: idle},
 			9: {Index: 7},
@@ -84,12 +84,6 @@ func TestQueries(t *testing.T) {
 			ids = append(ids, s.ID)
 		}
 		require.Equal(t, []SessionID{1, 2, 3}, ids)
-	})
-	t.Run("MaxHoldLeases", func(t *testing.T) {
-		require.Equal(t, []Lease{lease}, slices.Collect(g.m.MaxHoldLeases()))
-		for range g.m.MaxHoldLeases() {
-			break
-		}
 	})
 	t.Run("TTLs", func(t *testing.T) {
 		require.Equal(t, []time.Duration{10 * time.Second}, g.m.TTLs(1))
@@ -170,40 +164,80 @@ func TestStats_LongestQueue(t *testing.T) {
 	require.Equal(t, Stats{Sessions: members, Leases: 2, Keys: 2}, g.m.Stats())
 }
 
-func TestWalk_Summaries(t *testing.T) {
+func TestKeySummary(t *testing.T) {
 	g := newGroup(t)
 	a := acquire(5, "a", "b")
 	a.RequestID, a.Metadata = "r", "m"
 	g.send(1, a)
 	g.send(2, waitFor(1, "b", "x"))
 	g.send(3, waitFor(9, "b"), waitFor(2, "b"))
-	holder := func(key string) Holder {
-		return Holder{Lease: leaseID(1, 5), Process: Process{Node: 1}, Key: key, Token: 1, RequestID: "r", Metadata: "m", TTL: 10 * time.Second}
+	holders := func(key string) []Holder {
+		h, _ := g.m.Holder(key)
+		return []Holder{h}
 	}
 	first, _ := g.m.Waiter(leaseID(2, 1))
 	second, _ := g.m.Waiter(leaseID(3, 9))
-	want := map[string]KeySummary{
-		"a": {Holder: holder("a"), Held: true},
-		"b": {Holder: holder("b"), Held: true, Waiters: 3, Queue: []Waiter{first, second}},
-		"x": {Holder: Holder{Key: "x"}, Waiters: 1, Queue: []Waiter{first}},
+	first.Access.Mode, second.Access.Mode = Exclusive, Exclusive
+	for key, want := range map[string]KeySummary{
+		"a":    {Key: "a", Holders: holders("a")},
+		"b":    {Key: "b", Holders: holders("b"), Waiters: 3, Queue: []Waiter{first, second}},
+		"x":    {Key: "x", Waiters: 1, Queue: []Waiter{first}},
+		"free": {},
+	} {
+		got, inUse := g.m.KeySummary(key, 2)
+		require.Equal(t, want, got)
+		require.Equal(t, key != "free", inUse)
 	}
-	seen := map[string]KeySummary{}
-	for summary := range g.m.Walk(2) {
-		require.NotContains(t, seen, summary.Holder.Key)
-		seen[summary.Holder.Key] = summary
-		one, inUse := g.m.KeySummary(summary.Holder.Key, 2)
-		require.True(t, inUse)
-		require.Equal(t, summary, one)
-	}
-	require.Equal(t, want, seen)
-	_, inUse := g.m.KeySummary("free", 2)
-	require.False(t, inUse)
-	for summary := range g.m.Walk(0) {
-		require.Empty(t, summary.Queue)
-	}
+	require.Equal(t, []string{"a", "b", "x"}, slices.Sorted(g.m.Keys()))
 }
 
-func TestWalk_MachineChangesDuringIteration(t *testing.T) {
+func TestQueries_LimitResults(t *testing.T) {
+	skipIfCheckingInvariants(t)
+	g := newGroup(t)
+	for seq := range Seq(MaxListedHolders + 2) {
+		g.send(1, inMode(acquire(seq+1, "k"), Shared, Options{}))
+	}
+	for seq := range Seq(100) {
+		g.send(2, inMode(waitFor(seq+1, "k"), Exclusive, Options{Holding: make([]LeaseRef, MaxHolding)}))
+	}
+	summary, _ := g.m.KeySummary("k", 1)
+	require.Len(t, summary.Holders, MaxListedHolders)
+	require.Equal(t, 2, summary.Unlisted)
+	require.Equal(t, leaseID(2, 1), summary.Queue[0].ID)
+	require.Len(t, g.m.WaitQueues([]LeaseID{{1, 1}})[0].Waiters, maxWaitItems/MaxHolding)
+}
+
+func TestQueries_DelayIsNotARequest(t *testing.T) {
+	g := newGroup(t)
+	g.send(1, inMode(acquire(1, "k"), Exclusive, Options{MinHold: 1}), Release{Seq: 1}, waitFor(2, "k"))
+	id, _ := g.m.FindRequest("k", 1, "")
+	require.Equal(t, leaseID(1, 2), id)
+	require.False(t, g.m.HasToken("k", 1))
+	require.True(t, g.m.HasToken("k", 2))
+	require.Equal(t, Stats{Sessions: members, Waiters: 1, Delays: 1, Keys: 1, LongestQueue: 1}, g.m.Stats())
+}
+
+func TestWaitQueues(t *testing.T) {
+	g := newGroup(t)
+	permits := func(seq Seq, n uint32, keys ...string) Acquire {
+		return inMode(waitFor(seq, keys...), Semaphore, Options{Permits: n, Capacity: 5})
+	}
+	nested := permits(3, 1, "s")
+	nested.Holding, nested.Nested = []LeaseRef{{7, leaseID(8, 9)}}, true
+	g.send(1, permits(1, 2, "idle", "s"), permits(2, 2, "s"), permits(3, 1, "s"))
+	g.send(2, permits(1, 2, "s", "t"), permits(2, 4, "s"), nested)
+	multiKey := Wait{ID: leaseID(2, 1), Process: Process{Node: 2}, Room: 3, MultiKey: true}
+	require.Equal(t, []WaitQueue{
+		{Key: "s", Holders: []WaitHolder{{leaseID(1, 1), 2}, {leaseID(1, 3), 1}}, Waiters: []Wait{
+			multiKey,
+			// The unlisted request for four permits is ahead and limits the room.
+			{ID: leaseID(2, 3), Process: Process{Node: 2}, Room: 1, Holding: nested.Holding, Nested: true},
+		}},
+		{Key: "t", Waiters: []Wait{multiKey}},
+	}, g.m.WaitQueues([]LeaseID{{1, 1}, {9, 9}, {1, 3}, {2, 1}}))
+}
+
+func TestKeys_MachineChangesDuringIteration(t *testing.T) {
 	skipIfCheckingInvariants(t)
 	const kept, released, added = 100, 4 * minTableShrink, 100
 	g := newGroup(t)
@@ -219,13 +253,13 @@ func TestWalk_MachineChangesDuringIteration(t *testing.T) {
 	for i := range released {
 		take("released", i)
 	}
-	next, stop := iter.Pull(g.m.Walk(0))
+	next, stop := iter.Pull(g.m.Keys())
 	defer stop()
 	seen := map[string]bool{}
 	for range 10 {
-		summary, ok := next()
+		key, ok := next()
 		require.True(t, ok)
-		seen[summary.Holder.Key] = true
+		seen[key] = true
 	}
 	for i := range added {
 		take("added", i)
@@ -235,10 +269,9 @@ func TestWalk_MachineChangesDuringIteration(t *testing.T) {
 		g.send(1, Release{Seq: s})
 	}
 	require.Less(t, g.m.keys.peak, peak, "table was not rebuilt")
-	for summary, ok := next(); ok; summary, ok = next() {
-		require.NotContains(t, seen, summary.Holder.Key, "visited twice")
-		require.NotContains(t, summary.Holder.Key, "released")
-		seen[summary.Holder.Key] = true
+	for key, ok := next(); ok; key, ok = next() {
+		require.NotContains(t, seen, key, "visited twice")
+		seen[key] = true
 	}
 	for i := range kept {
 		require.Contains(t, seen, fmt.Sprintf("kept %d", i))

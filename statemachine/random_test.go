@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -36,7 +37,9 @@ func TestMachine_MatchesModel(t *testing.T) {
 		"rejected locked", "rejected queue full", "rejected invalid", "rejected version", "rejected exhausted",
 		"ended released", "ended canceled waiting", "ended expired", "ended expired waiting",
 		"ended max hold", "ended closed", "ended closed waiting",
-		"queued with predecessor", "rejected quota",
+		"queued with predecessor", "rejected quota", "rejected mismatch", "contended", "revoked",
+		"ended abandoned", "ended revoked", "ended revoked waiting", "stopped minimum hold", "stopped lock-delay",
+		"several readers", "several permit holders", "upgraded",
 	} {
 		require.NotZero(t, seen[kind], "event %q never occurred", kind)
 	}
@@ -54,9 +57,13 @@ func TestMachine_MatchesModel(t *testing.T) {
 func runAgainstModel(t *testing.T, seed int64, seen eventCounts) {
 	const replay = "go test ./statemachine -run TestMachine_MatchesModel -seed"
 	c := newGenerator(seed)
-	m := New(testBootstrap)
-	ref := newModel()
-	if seed%8 == 1 { // run out of tokens partway through
+	version := CurrentVersion
+	if seed%4 == 2 { // the generator may upgrade the group later
+		version = InitialVersion
+	}
+	m, ref := New(Bootstrap{Group: 1, Version: version}), newModel(version)
+	holders := make(map[string][]Holder) // as a watcher sees them
+	if seed%8 == 1 {                     // run out of tokens partway through
 		m.meta.Counter = token.MaxCounter - 10
 		ref.meta.Counter = m.meta.Counter
 	}
@@ -68,7 +75,15 @@ func runAgainstModel(t *testing.T, seed int64, seen eventCounts) {
 		if _, exists := m.Session(b.Session); b.Session != 0 && !exists {
 			seen["batch of deleted session"]++
 		}
+		var changed []string
+		m.OnHoldersChange(func(key string) { changed = append(changed, key) })
 		events := m.Apply(index, b)
+		for _, key := range changed {
+			summary, _ := m.KeySummary(key, 0)
+			if holders[key] = summary.Holders; len(summary.Holders) > 1 {
+				seen[map[Mode]string{Shared: "several readers", Semaphore: "several permit holders"}[summary.Holders[0].Mode]]++
+			}
+		}
 		seen.add(events)
 		if s, _ := m.Session(b.Session); s.Closed {
 			seen["closed with requests left"]++
@@ -77,11 +92,21 @@ func runAgainstModel(t *testing.T, seed int64, seen eventCounts) {
 		require.Equal(t, ref.events, events, "%s %d: events at index %d", replay, seed, index)
 		require.Equal(t, ref.dump(), dump(t, m), "%s %d: state at index %d", replay, seed, index)
 		require.NoError(t, m.Check(), "%s %d: index %d", replay, seed, index)
+		require.Equal(t, append([]TimerStarted(nil), ref.timers...), m.Timers(), "%s %d: timers at index %d", replay, seed, index)
+		for key := range strings.SplitSeq(lockKeys+semaphoreKeys, "") {
+			require.Equal(t, ref.holders(key), holders[key], "%s %d: holders of %q at index %d", replay, seed, key, index)
+		}
 		if c.rng.Intn(4) == 0 {
 			applyChanges(stored, m.TakeChanges())
 			require.Equal(t, recordMap(m), stored, "%s %d: records at index %d", replay, seed, index)
+			if c.rng.Intn(4) == 0 {
+				var err error
+				m, err = Load(testBootstrap, m.Records())
+				require.NoError(t, err, "%s %d: load at index %d", replay, seed, index)
+			}
 		}
 	}
+	seen["upgraded"] += int(m.Meta().Version - version)
 }
 
 // eventCounts counts events by kind.
@@ -112,6 +137,12 @@ func (s eventCounts) add(events []Event) {
 			}
 		case CommandRejected:
 			s["rejected "+e.Reason.String()]++
+		case Contended:
+			s["contended"]++
+		case Revoked:
+			s["revoked"]++
+		case TimerStopped:
+			s["stopped "+e.Kind.String()]++
 		case Ended:
 			ended++
 			s["ended "+e.Reason.String()+textIf(" waiting", e.Waiting)]++
@@ -131,6 +162,9 @@ type generator struct {
 	// largeClose is set, that batch also closes the session.
 	largeBatch, largeClose bool
 }
+
+// The generator uses each letter as a key.
+const lockKeys, semaphoreKeys = "abcdefgh", "st"
 
 // sender is one run of a process.
 type sender struct {
@@ -157,6 +191,8 @@ func (g *generator) generate(m *Machine) Batch {
 		return g.sent[len(g.sent)-1-g.rng.Intn(min(20, len(g.sent)))]
 	case n < 25 && len(m.ActiveSessions()) > 0:
 		return g.controlBatch(m)
+	case n < 35 && len(m.Timers()) > 0:
+		return Batch{Commands: []Command{g.advanceTimer(m.Timers()), g.advanceTimer(m.Timers())}}
 	}
 	i := g.rng.Intn(len(g.senders))
 	s, member := &g.senders[i], i < 2
@@ -216,7 +252,7 @@ func (g *generator) command(s *sender) Command {
 	case n < 70:
 		return Cancel{Seq: known}
 	case n < 93:
-		return Release{Seq: known}
+		return Release{Seq: known, Abandoned: n < 77}
 	case n < 94:
 		return CloseSession{}
 	case n < 95:
@@ -234,18 +270,29 @@ func (g *generator) acquire(s *sender, many bool) Acquire {
 		Seq: s.seq, Wait: g.rng.Intn(4) > 0, TTL: time.Duration(1 + g.rng.Intn(3)),
 		MaxHold: time.Duration(max(0, g.rng.Intn(4)-2)), MaxWaiters: uint64(max(0, g.rng.Intn(10)-6)),
 	}
-	letters := "abcdefgh"
+	a.MinHold, a.LockDelay = time.Duration(max(0, g.rng.Intn(16)-12)), time.Duration(max(0, g.rng.Intn(10)-7))
+	letters, modes := lockKeys, []Mode{Exclusive}
+	switch g.rng.Intn(5) {
+	case 0:
+		letters, modes = semaphoreKeys, []Mode{Semaphore}
+		a.Permits, a.Capacity = uint32(1+g.rng.Intn(3)), uint32(4+g.rng.Intn(10)/9)
+	case 1, 2:
+		modes = []Mode{Exclusive, Shared, Shared, Shared}
+	}
 	for i := g.rng.Intn(len(letters)); i < len(letters) && len(a.Claims) < 4; i += 1 + g.rng.Intn(6) {
-		a.Claims = append(a.Claims, Claim{Key: letters[i : i+1], Mode: Exclusive})
+		a.Claims = append(a.Claims, Claim{Key: letters[i : i+1], Mode: modes[g.rng.Intn(len(modes))]})
 	}
 	if many {
 		a.MaxWaiters = 0
 		if g.rng.Intn(10) > 0 {
-			a.Claims = []Claim{{Key: fmt.Sprintf("k%d", a.Seq%1250), Mode: Exclusive}}
+			a.Claims = []Claim{{Key: fmt.Sprintf("k%d", a.Seq%1250), Mode: modes[0]}}
 		}
 	}
 	if g.rng.Intn(10) == 0 {
 		a.RequestID, a.Metadata = "r", "m"
+	}
+	if g.rng.Intn(10) == 0 {
+		a.Holding, a.Nested = []LeaseRef{{2, leaseID(s.session, 1)}}, a.Wait
 	}
 	switch g.rng.Intn(100) {
 	case 0:
@@ -264,8 +311,29 @@ func (g *generator) acquire(s *sender, many bool) Acquire {
 		a.Claims[0].Mode = 0
 	case 7:
 		a.Claims[0].Key = ""
+	case 8:
+		a.Permits = uint32(g.rng.Intn(2) * 6)
+	case 9:
+		a.Claims[0].Key = "a" // may mix a semaphore with locks
 	}
 	return a
+}
+
+func (g *generator) advanceTimer(timers []TimerStarted) Command {
+	c := AdvanceTimer{Timer: timers[g.rng.Intn(len(timers))].Timer}
+	switch g.rng.Intn(12) {
+	case 0:
+		c.Token--
+	case 1:
+		c.Lease.Seq++
+	case 2:
+		c.Kind = TimerKind(g.rng.Intn(6))
+	case 3, 4, 5:
+		c.Remaining = time.Duration(g.rng.Intn(5) - 1)
+	default:
+		return c.Command()
+	}
+	return c
 }
 
 func (g *generator) controlBatch(m *Machine) Batch {
@@ -283,6 +351,9 @@ func (g *generator) controlBatch(m *Machine) Batch {
 		commands = append(commands, Upgrade{Version: CurrentVersion - Version(g.rng.Intn(2))}, Cancel{Seq: 1}, Expire{Session: s.ID + 1})
 	case 2:
 		commands = append(commands, SetCatalog{Version: m.Catalog().Version + uint64(g.rng.Intn(2)), Data: fmt.Sprint(len(g.sent))})
+	case 3, 4:
+		r := m.find(commands[1].(ExpireMaxHold).Lease)
+		commands[1] = Revoke{r.claims()[0].name, m.token(r.ticket) - token.Token(g.rng.Intn(4)/3), Revocation{"admin", fmt.Sprint(len(g.sent))}}
 	}
 	if g.rng.Intn(4) > 0 {
 		commands = commands[g.rng.Intn(len(commands)):][:1]

@@ -2,6 +2,7 @@ package statemachine
 
 import (
 	"fmt"
+	"reflect"
 	"runtime"
 	"testing"
 	"time"
@@ -103,6 +104,7 @@ const leaseBytes = 202
 
 func TestMachine_MemoryPerLease(t *testing.T) {
 	skipIfCheckingInvariants(t)
+	require.LessOrEqual(t, reflect.TypeFor[request]().Size(), uintptr(128))
 	const leases, batch = 200_000, 1000
 	g := newGroup(t)
 	before := int(testutil.HeapBytes())
@@ -120,49 +122,48 @@ func TestMachine_MemoryPerLease(t *testing.T) {
 	runtime.KeepAlive(g)
 }
 
-// Canceling from the middle of a queue takes constant time. A linear search would
-// make the long queue slower by orders of magnitude.
-func TestCancel_CostIndependentOfQueueLength(t *testing.T) {
+// A linear search would make the long queue slower by orders of magnitude.
+func TestApply_CostIndependentOfQueueLength(t *testing.T) {
 	testutil.Nightly(t)
 	skipIfCheckingInvariants(t)
-	const waiters, tries = 100_000, 3 // retry to tolerate a loaded machine
-	for try := 1; ; try++ {
-		short := timeCancels(t, waiters/10, 10)
-		long := timeCancels(t, 1, waiters)
-		t.Logf("in queues of 10: %v, in one queue of %d: %v", short, waiters, long)
-		if long < 20*short+time.Second {
-			return
-		}
-		require.Less(t, try, tries, "long queue took %v", long)
+	for name, c := range map[string]struct{ holders, waiters Mode }{
+		"writers":                {Exclusive, Exclusive},
+		"readers":                {Shared, Shared},
+		"writers behind readers": {Shared, Exclusive},
+		"semaphore":              {Semaphore, Semaphore},
+	} {
+		const n = 100_000
+		short, long := queueCost(t, c.holders, c.waiters, n/10, 10), queueCost(t, c.holders, c.waiters, 1, n)
+		t.Logf("%s: %v in queues of 10, %v in one queue of %d", name, short, long, n)
+		require.Less(t, long, 10*short+time.Second, name)
 	}
 }
 
-// timeCancels builds queues of equal length and returns the time needed to cancel
-// all waiters, starting in the middle.
-func timeCancels(t *testing.T, keys, length int) time.Duration {
+// queueCost returns the CPU time needed to add n requests in each of two modes to every
+// key, cancel half of the second set from the middle of the queue, and release the rest.
+func queueCost(t *testing.T, first, second Mode, keys int, n Seq) time.Duration {
 	g := newGroup(t)
-	seq := Seq(0)
-	for k := range keys {
-		name := fmt.Sprintf("key-%d", k)
-		g.send(1, acquire(Seq(k+1), name))
-		for first := 0; first < length; first += MaxCommands {
-			var commands []Command
-			for range min(MaxCommands, length-first) {
-				seq++
-				commands = append(commands, waitFor(seq, name))
+	var o Options
+	if first == Semaphore {
+		o = Options{Permits: 1, Capacity: uint32(n)}
+	}
+	start := testutil.CPUTime()
+	each := func(id SessionID, count Seq, command func(Seq, string) Command) {
+		for k, key := range manyKeys(keys) {
+			for i := range count {
+				g.apply(g.batch(id, command(Seq(k)*n+i+1, key)))
 			}
-			g.send(2, commands...)
 		}
 	}
-	require.Equal(t, Stats{Sessions: members, Leases: keys, Waiters: keys * length, Keys: keys, LongestQueue: length}, g.m.Stats())
-	start := time.Now()
-	for i := range seq {
-		g.send(2, Cancel{Seq: (seq/2+i)%seq + 1})
-	}
-	took := time.Since(start)
-	require.Equal(t, Stats{Sessions: members, Leases: keys, Keys: keys}, g.m.Stats())
-	require.NoError(t, g.m.Check())
-	return took
+	release := func(seq Seq, _ string) Command { return Release{Seq: seq} }
+	each(1, n, func(seq Seq, key string) Command { return inMode(waitFor(seq, key), first, o) })
+	each(2, n, func(seq Seq, key string) Command { return inMode(waitFor(seq, key), second, o) })
+	require.Equal(t, 2*keys*int(n), g.m.Stats().Leases+g.m.Stats().Waiters)
+	each(2, n/2, func(seq Seq, _ string) Command { return Cancel{Seq: seq + n/4} })
+	each(1, n, release)
+	each(2, n, release)
+	require.Equal(t, Stats{Sessions: members}, g.m.Stats())
+	return testutil.CPUTime() - start
 }
 
 func TestMultiKey_LongQueueWithMaxClaims(t *testing.T) {
@@ -181,7 +182,7 @@ func TestMultiKey_LongQueueWithMaxClaims(t *testing.T) {
 			events = g.send(2, Release{Seq: seq - 1})
 		}
 		require.Equal(t, leaseID(2, seq), events[1].(Granted).Lease)
-		require.Len(t, events, 2)
+		require.Len(t, only[Granted](events), 1)
 	}
 	require.NoError(t, g.m.Check())
 }

@@ -3,6 +3,7 @@ package statemachine
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -11,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/internal/scenariotest"
+	"github.com/palisade-go/palisade/token"
 )
 
 // TestScenarios runs each file in testdata against the result of newGroup. Each
@@ -21,6 +23,7 @@ import (
 //	control: CMD    apply a control batch
 //	repeat          apply the previous batch again
 //	state           print the state
+//	timers          print the running timers
 //	restart         reload the machine from its records
 //	counter N       set the token counter
 //	version N       set the machine version (default InitialVersion)
@@ -28,12 +31,15 @@ import (
 // CMD is one of:
 //
 //	acquire SEQ KEY,... [wait] [ttl=10s] [max-hold=D] [max-waiters=N]
-//	        [request=ID] [metadata=S] [mode=N] [no-claims]
+//	        [request=ID] [metadata=S] [mode=N] [no-claims] [shared=KEY,...]
+//	        [permits=N capacity=N] [min-hold=D] [lock-delay=D] [holding=SESSION.SEQ]
 //	cancel SEQ
-//	release SEQ
+//	release SEQ [abandoned]
 //	close
 //	expire SESSION#BATCH [ttl=10s]
 //	expire-max-hold SESSION.SEQ
+//	advance max-hold|revoke|min-hold|lock-delay SESSION.SEQ TOKEN [remaining=D]
+//	revoke KEY TOKEN [by=S] [reason=S]
 //	open OWNER [node=N] [client=S] [instance=S] [max-sessions=100] [max-bytes=N]
 //	upgrade VERSION
 //	set-catalog VERSION DATA
@@ -47,6 +53,7 @@ func TestScenarios(t *testing.T) {
 			group: newGroup(t), stored: make(map[string]string), number: make(map[SessionID]BatchNumber),
 			owners: map[SessionID]Owner{1: owner(1), 2: owner(2), 3: owner(3)},
 		}
+		s.m.meta.Version = InitialVersion
 		return func(line string) string {
 			out := s.run(line)
 			require.NoError(t, s.m.Check(), line)
@@ -79,6 +86,12 @@ func (s *scenario) run(line string) string {
 		return s.apply(s.last)
 	case "state":
 		return dump(s.t, s.m)
+	case "timers":
+		var events []Event
+		for _, timer := range s.m.Timers() {
+			events = append(events, timer)
+		}
+		return cmp.Or(eventText(events), "(no timers)\n")
 	case "restart":
 		s.restart()
 	case "counter":
@@ -120,7 +133,19 @@ func (s *scenario) addCommand(b *Batch, c *scenariotest.Command) {
 			TTL: c.Duration("ttl", defaultTTL), MaxHold: c.Duration("max-hold", 0), MaxWaiters: c.Uint("max-waiters", 0),
 			RequestID: c.Option("request"), Metadata: c.Option("metadata"),
 		}
-		a.Claims[0].Mode = Mode(c.Uint("mode", uint64(Exclusive)))
+		a.MinHold, a.LockDelay = c.Duration("min-hold", 0), c.Duration("lock-delay", 0)
+		a.Permits, a.Capacity = uint32(c.Uint("permits", 0)), uint32(c.Uint("capacity", 0))
+		if id := c.Option("holding"); id != "" {
+			a.Holding = []LeaseRef{{testBootstrap.Group, s.parseID(id)}}
+		}
+		for i, claim := range a.Claims {
+			if claim.Key != "" && slices.Contains(strings.Split(c.Option("shared"), ","), claim.Key) {
+				a.Claims[i].Mode = Shared
+			} else if a.Permits > 0 || a.Capacity > 0 {
+				a.Claims[i].Mode = Semaphore
+			}
+		}
+		a.Claims[0].Mode = Mode(c.Uint("mode", uint64(a.Claims[0].Mode)))
 		if c.Flag("no-claims") {
 			a.Claims = nil
 		}
@@ -128,7 +153,7 @@ func (s *scenario) addCommand(b *Batch, c *scenariotest.Command) {
 	case "cancel":
 		add(Cancel{Seq: Seq(c.UintArg(0))})
 	case "release":
-		add(Release{Seq: Seq(c.UintArg(0))})
+		add(Release{Seq: Seq(c.UintArg(0)), Abandoned: c.Flag("abandoned")})
 	case "close":
 		add(CloseSession{})
 	case "expire":
@@ -137,10 +162,13 @@ func (s *scenario) addCommand(b *Batch, c *scenariotest.Command) {
 		require.NoError(s.t, err)
 		add(e)
 	case "expire-max-hold":
-		var id LeaseID
-		_, err := fmt.Sscanf(c.Arg(0), "%d.%d", &id.Session, &id.Seq)
-		require.NoError(s.t, err)
-		add(ExpireMaxHold{Lease: id})
+		add(ExpireMaxHold{Lease: s.parseID(c.Arg(0))})
+	case "advance":
+		kind := 1 + slices.Index([]string{"max-hold", "revoke", "min-hold", "lock-delay"}, c.Arg(0))
+		require.NotZero(s.t, kind, "unknown timer kind")
+		add(AdvanceTimer{Timer{s.parseID(c.Arg(1)), token.Token(c.UintArg(2)), TimerKind(kind)}, c.Duration("remaining", 0)})
+	case "revoke":
+		add(Revoke{c.Arg(0), token.Token(c.UintArg(1)), Revocation{c.Option("by"), c.Option("reason")}})
 	case "open":
 		add(OpenSession{
 			Owner: owner(c.UintArg(0)), MaxSessions: c.Uint("max-sessions", 100), MaxBytes: c.Uint("max-bytes", 0),
@@ -175,4 +203,9 @@ func (s *scenario) parseUint(text string) uint64 {
 	n, err := strconv.ParseUint(text, 10, 64)
 	require.NoError(s.t, err)
 	return n
+}
+
+func (s *scenario) parseID(text string) LeaseID {
+	session, seq, _ := strings.Cut(text, ".")
+	return leaseID(SessionID(s.parseUint(session)), Seq(s.parseUint(seq)))
 }

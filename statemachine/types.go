@@ -122,7 +122,8 @@ type RequestState struct {
 	Revoked   *Revocation // nil unless the request was revoked
 }
 
-// Lease is a granted request.
+// Lease is a granted request. Holding and Revoked are shared with the machine and must
+// not be modified.
 type Lease struct {
 	ID      LeaseID
 	Claims  []Claim
