@@ -1,6 +1,8 @@
 package sim
 
 import (
+	"cmp"
+	"fmt"
 	"strconv"
 	"time"
 
@@ -32,10 +34,24 @@ type call struct {
 	ids     []statemachine.LeaseID // one per submission
 	phase   phase
 	granted session.Granted
-	// canceled is set, at canceledAt, when the session processes the Cancel.
+	state   *requestState // the oracle's view of the granted request
+	// canceled is set, at canceledAt, when the session processes the Cancel, Release or Abandon.
 	canceled   bool
 	canceledAt time.Duration
+
+	delivered bool // the application received the lease
+	clean     bool // the application released the lease while it was held
+	contended bool
+	lost      bool // the session reported Lost or Revoked
+	marked    bool // the group applied a Revoke
+	leaked    bool // the application never releases the revoked lease
+	// revokedUntil is the end of the lease's validity when Revoked arrived, or zero.
+	revokedUntil clock.Instant
 }
+
+func (c *call) String() string { return fmt.Sprintf("call %d of node %d", c.ref, c.driver.n.id) }
+
+func (c *call) access(key string) statemachine.Access { return c.state.access(key) }
 
 // newCall submits a request. It stores the call's Ref in the metadata, so that
 // the driver can match sent commands to calls.
@@ -46,6 +62,9 @@ func newCall(c *caller, d *driver, req session.Request) *call {
 	ca.req.Metadata = strconv.FormatUint(uint64(ca.ref), 10)
 	d.calls[ca.ref] = ca
 	d.input(func(s *session.Session, now clock.Instant) { s.Acquire(ca.ref, ca.req, now) })
+	if req.Nested {
+		ca.scheduleDeadlockCheck()
+	}
 	return ca
 }
 
@@ -61,16 +80,25 @@ func (c *call) pending() bool { return c.phase == requested || c.phase == queued
 // done reports whether the request no longer exists in the group.
 func (c *call) done() bool { return c.phase == finished || c.phase == rejected }
 
-// valid reports whether the caller considers its lease valid. It mirrors
-// coordinator.Lease.Held.
+// valid reports whether the caller may rely on its lease. It mirrors
+// coordinator.Lease.Held, except that a revoked holder may still rely on an earlier
+// result of Lease.Remaining.
 func (c *call) valid() bool {
-	d := c.driver
-	if c.phase != held {
-		return false
-	}
-	now := d.n.now()
-	return d.hasRenewed && now < d.renewedAt.Add(keepalive.Validity(c.req.TTL)) &&
-		(c.granted.MaxHoldEnd == 0 || now < c.granted.MaxHoldEnd)
+	return c.phase == held && c.driver.hasRenewed && c.driver.n.now() < cmp.Or(c.revokedUntil, c.deadline())
+}
+
+func (c *call) deadline() clock.Instant {
+	end := c.driver.renewedAt.Add(keepalive.Validity(c.req.TTL))
+	return min(end, cmp.Or(c.granted.MaxHoldEnd, end))
+}
+
+// delayed reports whether a minimum hold or lock-delay must keep c's keys locked. It uses
+// simulated time and the application's actions, not a node's clock or the session's commands.
+func (c *call) delayed() bool {
+	now, s := c.driver.n.sim.now, c.state
+	minHold := now < s.grantedAt+c.req.MinHold
+	lockDelay := c.req.LockDelay > 0 && !c.clean && now < cmp.Or(s.endedAt, now)+c.req.LockDelay
+	return c.delivered && (minHold || lockDelay)
 }
 
 // setPhase changes the phase and keeps the holder checker up to date.
@@ -88,18 +116,32 @@ func (c *call) setPhase(to phase) {
 // release cancels or releases the request. Like the coordinator, it marks a lease
 // as lost instead if its validity has ended.
 func (c *call) release() {
-	switch {
-	case c.pending(), c.phase == held && c.valid():
-		c.setPhase(releasing)
-		c.driver.n.sim.count["withdrawn"]++
-		c.driver.input(func(s *session.Session, now clock.Instant) {
-			c.canceled, c.canceledAt = true, c.driver.n.sim.now
-			s.Cancel(c.ref, now)
-		})
-	case c.phase == held:
-		c.setPhase(lost)
-		c.driver.input(func(s *session.Session, now clock.Instant) { s.MarkLost(c.ref, now) })
+	if !c.pending() && c.phase != held || c.leaked {
+		return
 	}
+	d := c.driver
+	if c.phase == held && !c.lost && !c.contended && c.state.contendedAt != 0 && c.state.contendedAt <= d.session.Index() {
+		d.n.sim.fail("contended", "%v was not notified of a waiter", c)
+	}
+	end := (*session.Session).Cancel
+	if c.delivered {
+		end = (*session.Session).Abandon
+		panicked := c.caller.random.chance(5) // in the function passed to Do
+		if c.clean = c.valid() && !c.lost && !panicked; c.clean {
+			end = (*session.Session).Release
+		}
+	}
+	if c.pending() || c.valid() {
+		c.setPhase(releasing)
+		d.n.sim.count["withdrawn"]++
+	} else {
+		c.setPhase(lost)
+		d.input(func(s *session.Session, now clock.Instant) { s.MarkLost(c.ref, now) })
+	}
+	d.input(func(s *session.Session, now clock.Instant) {
+		c.canceled, c.canceledAt = true, d.n.sim.now
+		end(s, c.ref, now)
+	})
 }
 
 // close abandons the call when its node shuts down or crashes. Work that a crashed
@@ -123,6 +165,10 @@ func (c *call) unexpected(e session.Effect) {
 // handle validates and applies an effect.
 func (c *call) handle(e session.Effect) {
 	n, sim, oracle := c.driver.n, c.driver.n.sim, c.driver.g.oracle
+	switch e.(type) {
+	case session.Lost, session.Revoked:
+		c.lost = true
+	}
 	if n.closing && c.done() {
 		return // abandoned by close
 	}
@@ -174,13 +220,34 @@ func (c *call) handle(e session.Effect) {
 		oracle.checkLost(c, e.Reason)
 		c.setPhase(lost)
 		c.caller.onLost()
+	case session.Revoked:
+		if !c.marked {
+			c.unexpected(e)
+		}
+		c.onRevoked()
+	case session.Contended:
+		if c.state == nil && !cancelPending || c.state != nil && c.state.contendedAt == 0 {
+			c.unexpected(e)
+		}
+		sim.count["contended"]++
+		c.contended = true
 	case session.Finished:
-		if c.phase != lost && (c.phase != releasing || !c.canceled) {
+		if !c.lost && (c.phase != releasing || !c.canceled) {
 			c.unexpected(e)
 		}
 		oracle.checkFinished(c)
 		c.end(finished)
 	}
+}
+
+// onRevoked fails a waiter, or stops extending the validity of a lease.
+func (c *call) onRevoked() {
+	if c.phase == held {
+		c.revokedUntil, c.leaked = c.deadline(), c.delivered && c.caller.random.chance(30)
+	} else {
+		c.setPhase(lost)
+	}
+	c.caller.onLost()
 }
 
 // onGranted makes the caller a holder.
@@ -195,7 +262,12 @@ func (c *call) onGranted(e session.Granted, cancelPending bool) {
 	n.sim.count["held"]++
 	c.granted = e
 	oracle := c.driver.g.oracle
-	if state := oracle.requests[e.Lease]; state != nil && state.queued {
+	if c.state = oracle.requests[e.Lease]; c.state == nil {
+		oracle.fail("G3", "%v received %v, which has ended", c, e.Lease)
+		return
+	}
+	if c.state.queued {
+		c.state.grantedAt = n.sim.now
 		oracle.checkHandoff(c)
 	}
 	c.setPhase(held)

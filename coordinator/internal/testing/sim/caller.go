@@ -11,7 +11,8 @@ import (
 
 // caller simulates an application goroutine. In each round it acquires keys from
 // one or more groups in increasing group order, holds them and releases them. It
-// releases early if a request fails or a lease is lost.
+// releases early if a request fails or a lease is lost. While it holds keys, it may
+// make nested acquires in any order.
 type caller struct {
 	n      *node
 	number int
@@ -30,6 +31,7 @@ type caller struct {
 type groupRequest struct {
 	driver *driver
 	req    session.Request
+	depth  int // number of enclosing acquires
 }
 
 func newCaller(n *node, number int) *caller {
@@ -81,14 +83,26 @@ func (c *caller) after(d time.Duration, do func()) {
 	})
 }
 
-// nextRequests chooses the requests for a round: usually one key, and sometimes
-// two keys in one group or one key in each of several groups.
-func (c *caller) nextRequests() []groupRequest {
-	if workload := c.n.sim.cfg.workload; workload != nil {
+// nextRequests chooses the requests for a round.
+func (c *caller) nextRequests() (all []groupRequest) {
+	cfg := &c.n.sim.cfg
+	if cfg.workload != nil {
 		// The plan numbers the callers from 1, in node order.
-		return []groupRequest{{c.n.drivers[0], slices.Concat(workload...)[c.number-1]}}
+		for depth, req := range splitCallers(slices.Concat(cfg.workload...))[c.number-1] {
+			all = append(all, groupRequest{c.n.drivers[0], req, depth})
+		}
+		return all
 	}
-	r := c.random
+	for depth := 0; depth == 0 || depth < 3 && c.random.chance(cfg.nested); depth++ {
+		all = append(all, c.randomAcquire(depth)...)
+	}
+	return all
+}
+
+// randomAcquire chooses the requests for one acquire: usually one key, and sometimes
+// two keys in one group or one key in each of several groups.
+func (c *caller) randomAcquire(depth int) []groupRequest {
+	r, cfg := c.random, &c.n.sim.cfg
 	req := session.Request{Wait: r.chance(80), TTL: ttlShort}
 	if r.chance(50) {
 		req.TTL = ttlLong
@@ -102,23 +116,37 @@ func (c *caller) nextRequests() []groupRequest {
 	if r.chance(20) {
 		req.MaxWaiters = 2
 	}
+	req.Nested = depth > 0 && req.Wait
+	if r.chance(cfg.delays) {
+		req.MinHold = r.within(cfg.hold)
+	}
+	if r.chance(cfg.delays) {
+		req.LockDelay = r.within(cfg.hold)
+	}
+	semaphore := r.chance(cfg.semaphores)
+	if semaphore {
+		req.Permits, req.Capacity = 1+r.Uint32N(3), 4
+		if r.chance(5) {
+			req.Capacity++
+		}
+	}
 	if len(c.n.drivers) == 1 || r.chance(70) {
 		driver := c.n.drivers[r.IntN(len(c.n.drivers))]
-		req.Claims = driver.g.claims(r, 1+r.IntN(10)/7)
-		return []groupRequest{{driver, req}}
+		req.Claims = driver.g.claims(r, 1+r.IntN(10)/7, semaphore)
+		return []groupRequest{{driver, req, depth}}
 	}
 	var all []groupRequest
 	for _, driver := range c.n.drivers { // in group order
 		if len(all) == 0 || r.chance(60) {
-			req.Claims = driver.g.claims(r, 1)
-			all = append(all, groupRequest{driver, req})
+			req.Claims = driver.g.claims(r, 1, semaphore)
+			all = append(all, groupRequest{driver, req, depth})
 		}
 	}
 	return all
 }
 
 // claims returns n random keys of the group. n must be 1 or 2.
-func (g *group) claims(r stream, n int) []statemachine.Claim {
+func (g *group) claims(r stream, n int, semaphore bool) []statemachine.Claim {
 	first := r.IntN(len(g.keys))
 	indexes := []int{first}
 	if n > 1 {
@@ -127,28 +155,52 @@ func (g *group) claims(r stream, n int) []statemachine.Claim {
 	slices.Sort(indexes)
 	var claims []statemachine.Claim
 	for _, p := range indexes {
-		claims = append(claims, statemachine.Claim{Key: g.keys[p], Mode: statemachine.Exclusive})
+		mode := statemachine.Exclusive
+		if semaphore {
+			mode = statemachine.Semaphore
+		} else if r.chance(g.sim.cfg.shared) {
+			mode = statemachine.Shared
+		}
+		claims = append(claims, statemachine.Claim{Key: g.keys[p], Mode: mode})
 	}
 	return claims
 }
 
 func (c *caller) acquireNext() {
+	if c.releasing {
+		return
+	}
 	next := c.requests[len(c.calls)]
+	if next.req.Wait {
+		for _, ca := range c.calls {
+			next.req.Holding = append(next.req.Holding, statemachine.LeaseRef{Group: ca.driver.g.id, Lease: ca.granted.Lease})
+		}
+	}
 	c.calls = append(c.calls, newCall(c, next.driver, next.req))
 }
 
-// onGranted requests the next group's keys or starts the hold time.
+// onGranted requests the next group's keys, or else delivers the lease to the application.
 func (c *caller) onGranted() {
 	c.granted++
-	switch {
-	case c.releasing:
-	case c.granted < len(c.requests):
+	sim, more := c.n.sim, c.granted < len(c.requests)
+	if more && c.requests[c.granted].depth == c.requests[c.granted-1].depth {
 		c.acquireNext()
-	default:
-		sim := c.n.sim
-		if len(c.requests) > 1 {
-			sim.count["multi-group holds"]++
-		}
+		return
+	}
+	parts := filter(c.calls, func(ca *call) bool { return !ca.delivered })
+	if slices.ContainsFunc(parts, func(ca *call) bool { return ca.lost || !ca.valid() }) {
+		c.after(0, c.onFailed)
+		return
+	}
+	for _, ca := range parts {
+		ca.delivered = true
+	}
+	if len(parts) > 1 {
+		sim.count["multi-group holds"]++
+	}
+	if more {
+		c.after(c.random.within(sim.cfg.hold)/2, c.acquireNext)
+	} else {
 		c.after(c.holdTime, c.releaseAll)
 	}
 }

@@ -2,7 +2,7 @@
 // cluster on one goroutine in simulated time, with a workload and faults derived
 // from a seed.
 //
-// The simulator runs the production statemachine, session, fanout and expiry
+// The simulator runs the production statemachine, session, fanout, expiry and deadlock
 // packages, and supplies their clocks, disks, network and callers. It must not reimplement
 // their logic, or it would test its own copy.
 //
@@ -22,13 +22,14 @@
 //
 // Raft is not simulated. Each group has a single log, and proposals can be
 // dropped, duplicated, delayed or reordered on their way to it. ReadIndex
-// succeeds only on the current leader.
+// succeeds only on the current leader. Groups never quiesce.
 //
 // A process that gets no response switches to a random member, whether or not that
 // member is healthy. Safety must not depend on the choices of package router.
 //
-// Two parts of package coordinator are modeled instead of run: Lease.Held and the
-// order in which a multi-key acquire visits groups.
+// Package coordinator is modeled instead of run: the validity of a lease, the choice of
+// Cancel, Release or Abandon, the order in which a multi-key acquire visits groups, and
+// the schedule of deadlock checks.
 //
 // Clocks keep running during a suspend. A holder cannot detect a stopped clock,
 // so only fencing at the resource protects against one.

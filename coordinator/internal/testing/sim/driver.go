@@ -65,14 +65,17 @@ func (d *driver) input(do func(*session.Session, clock.Instant)) {
 }
 
 // step passes one input to the session and handles the effects. It delivers
-// losses before publishing the renewal time, so that a renewal cannot revive a
-// lost lease.
+// losses and revocations before publishing the renewal time, so that a renewal
+// cannot extend those leases.
 func (d *driver) step(in func(*session.Session, clock.Instant)) {
 	in(d.session, d.n.now())
 	effects := d.session.Effects()
 	for _, e := range effects {
-		if lost, ok := e.(session.Lost); ok {
-			d.calls[lost.Ref].handle(lost)
+		switch e := e.(type) {
+		case session.Lost:
+			d.calls[e.Ref].handle(e)
+		case session.Revoked:
+			d.calls[e.Ref].handle(e)
 		}
 	}
 	d.renewedAt, d.hasRenewed = d.session.LastRenewal()
@@ -134,6 +137,10 @@ func (d *driver) handle(e session.Effect) {
 		}
 	case session.Lost:
 		n.sim.record("%d/%d lost %d for %d\n", n.id, d.g.id, e.Ref, e.Reason)
+	case session.Revoked:
+		n.sim.record("%d/%d revoked %d\n", n.id, d.g.id, e.Ref)
+	case session.Contended:
+		d.calls[e.Ref].handle(e)
 	case session.BarrierReached:
 		d.onBarrierReached(e.Ref)
 	case session.Failing:
@@ -233,11 +240,7 @@ func (d *driver) openSession() []byte {
 	if !d.n.member() {
 		open.Process, open.MaxSessions = statemachine.Process{Client: "client"}, uint64(d.n.sim.cfg.maxSessions)
 	}
-	data, err := statemachine.AppendBatch(nil, statemachine.Batch{Commands: []statemachine.Command{open}})
-	if err != nil {
-		panic(err)
-	}
-	return data
+	return controlBatch(open)
 }
 
 // propose sends data to the log through the member in use.
@@ -314,8 +317,9 @@ func (d *driver) recordCommands(b statemachine.Batch) {
 		switch c := c.(type) {
 		case statemachine.Acquire:
 			if ca := d.calls[refOf(c.Metadata)]; ca != nil {
-				d.bySeq[c.Seq] = ca
-				if ca.ids = append(ca.ids, statemachine.LeaseID{Session: b.Session, Seq: c.Seq}); len(ca.ids) > 1 {
+				id := statemachine.LeaseID{Session: b.Session, Seq: c.Seq}
+				d.bySeq[c.Seq], d.g.oracle.calls[id] = ca, ca
+				if ca.ids = append(ca.ids, id); len(ca.ids) > 1 {
 					d.n.sim.count["resubmitted"]++
 				}
 			}

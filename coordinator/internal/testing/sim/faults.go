@@ -5,6 +5,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/session"
+	"github.com/palisade-go/palisade/statemachine"
 )
 
 // fault is a kind of failure that the simulator can inject.
@@ -43,6 +44,7 @@ var allFaults = []fault{
 	{"clock drift", 3, driftClock},
 	{"wall clock jump", 3, jumpWallClock},
 	{"reroute", 4, reroute},
+	{"revoke", 6, revoke},
 }
 
 // during calls begin now, and end after the given duration or when the simulation
@@ -239,6 +241,22 @@ func reroute(sim *simulation, inj *injection) {
 	}
 }
 
+// revoke makes a member revoke several requests, each a holder or one of the first
+// waiters of a random key. It is counted when the group marks a request.
+func revoke(sim *simulation, inj *injection) {
+	n, g, r := inj.replica(sim).n, sim.groups[inj.group], newStream(sim.seed, "injection", inj.number)
+	for i := range time.Duration(5) {
+		n.timer(i*inj.duration, func() {
+			key := g.keys[r.IntN(len(g.keys))]
+			targets := g.oracle.queue(key)
+			targets = targets[:min(len(targets), len(g.oracle.holders[key])+2)]
+			if len(targets) > 0 && !sim.healed {
+				g.propose(n, controlBatch(statemachine.Revoke{Key: key, Token: targets[r.IntN(len(targets))].token}), func() {})
+			}
+		})
+	}
+}
+
 // replica returns the replica that inj affects. An injection for a client affects
 // a member instead.
 func (inj *injection) replica(sim *simulation) *replica {
@@ -320,7 +338,7 @@ func shutDown(sim *simulation, inj *injection) {
 		d.input(func(s *session.Session, now clock.Instant) { s.Close(now) })
 		if random.chance(50) {
 			late := newCaller(n, inj.number)
-			newCall(late, d, session.Request{Claims: d.g.claims(late.random, 1), Wait: true, TTL: ttlShort}).close()
+			newCall(late, d, session.Request{Claims: d.g.claims(late.random, 1, false), Wait: true, TTL: ttlShort}).close()
 		}
 	}
 	n.timer(random.between(0, 2*time.Second), func() { n.stop(inj.duration) })

@@ -101,6 +101,15 @@ func (g *group) propose(n *node, data []byte, onError func()) {
 	}
 }
 
+// controlBatch encodes commands that belong to no session.
+func controlBatch(commands ...statemachine.Command) []byte {
+	data, err := statemachine.AppendBatch(nil, statemachine.Batch{Commands: commands})
+	if err != nil {
+		panic(err)
+	}
+	return data
+}
+
 // commit appends an entry to the log. Replicas apply it asynchronously.
 func (g *group) commit(data []byte) {
 	batch, err := statemachine.DecodeBatch(data)

@@ -32,7 +32,7 @@ func (n *node) acquire(key int, ttl time.Duration) *call {
 	n.callers = append(n.callers, c)
 	c.acquire([]groupRequest{{d, session.Request{
 		Claims: []statemachine.Claim{{Key: d.g.keys[key], Mode: statemachine.Exclusive}}, Wait: true, TTL: ttl,
-	}}}, time.Hour)
+	}, 0}}, time.Hour)
 	return c.calls[0]
 }
 
@@ -149,7 +149,7 @@ func TestOracle_DetectsViolations(t *testing.T) {
 	}
 	addRequest := func(o *oracle, seq statemachine.Seq) {
 		o.recordClaims(statemachine.Batch{Session: 1, Commands: []statemachine.Command{
-			statemachine.Acquire{Seq: seq, Claims: []statemachine.Claim{{Key: "k"}}},
+			statemachine.Acquire{Seq: seq, Claims: []statemachine.Claim{{Key: "k", Mode: statemachine.Exclusive}}},
 		}})
 	}
 	for _, c := range []struct {

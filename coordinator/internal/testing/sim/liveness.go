@@ -3,6 +3,8 @@ package sim
 import (
 	"slices"
 	"time"
+
+	"github.com/palisade-go/palisade/statemachine"
 )
 
 // checkLiveness runs a healed simulation and verifies that every waiter
@@ -40,18 +42,32 @@ func (sim *simulation) stable() bool { return sim.healed && sim.now > sim.healed
 // session can add one TTL, and its delayed proposals another. After that, each
 // request ahead in the queue takes its hold time plus at most two seconds for the
 // release and the next grant. In the worst case, every outstanding request is
-// ahead.
+// ahead. Minimum holds, lock-delays and deadlock checks add to that.
 func (sim *simulation) waitBound() time.Duration {
-	requests := 0
+	bound := 4*ttlLong + 2*ttlLong + 2*electionTimeout
+	var delays time.Duration
 	for _, n := range sim.nodes {
 		for _, c := range n.callers {
-			if c.busy() {
-				requests += len(c.requests)
+			if !c.busy() {
+				continue
+			}
+			for _, r := range c.requests {
+				bound += sim.cfg.hold.hi + 2*time.Second
+				delays += max(r.req.MinHold, r.req.LockDelay)
+				if r.req.Nested {
+					bound += 2 * deadlockTimeout
+				}
 			}
 		}
 	}
-	const recovery = 4*ttlLong + 2*ttlLong + 2*electionTimeout
-	return recovery + time.Duration(requests)*(sim.cfg.hold.hi+2*time.Second)
+	for _, g := range sim.groups { // delays can outlast their callers
+		for _, t := range g.oracle.machine.Timers() {
+			if t.Kind == statemachine.TimerMinHold || t.Kind == statemachine.TimerLockDelay {
+				delays += t.Duration
+			}
+		}
+	}
+	return bound + delays*105/95 // the leader adds 5%, and its clock may be 5% slow
 }
 
 // waiting returns the number of callers waiting for a grant.

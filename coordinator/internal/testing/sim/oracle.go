@@ -2,7 +2,9 @@ package sim
 
 import (
 	"hash/fnv"
+	"math"
 	"slices"
+	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/session"
 	"github.com/palisade-go/palisade/statemachine"
@@ -24,15 +26,30 @@ type oracle struct {
 	requests map[statemachine.LeaseID]*requestState // live requests
 	ended    map[statemachine.LeaseID]struct{}
 	queues   map[string][]statemachine.LeaseID // waiters in log order, by key
-	holders  map[string]statemachine.LeaseID
+	holders  map[string][]*requestState        // in token order
+	calls    map[statemachine.LeaseID]*call
+	waits    map[statemachine.LeaseID]span // time spent queued; includes ended requests
 	tokens   map[string]token.Token
+
+	lastCleanEnd statemachine.LeaseID
 }
 
 // requestState is the oracle's view of a request.
 type requestState struct {
-	claims []statemachine.Claim
-	queued bool
-	held   bool
+	id                    statemachine.LeaseID
+	claims                []statemachine.Claim
+	options               statemachine.Options
+	token                 token.Token
+	queued, held, revoked bool
+	grantedAt, endedAt    time.Duration
+	contendedAt           statemachine.Index
+}
+
+func (s *requestState) String() string { return s.id.String() }
+
+func (s *requestState) access(key string) statemachine.Access {
+	i := slices.IndexFunc(s.claims, func(c statemachine.Claim) bool { return c.Key == key })
+	return statemachine.Access{Mode: s.claims[i].Mode, Permits: s.options.Permits, Capacity: s.options.Capacity}
 }
 
 func newOracle(g *group) *oracle {
@@ -45,7 +62,9 @@ func newOracle(g *group) *oracle {
 		requests: map[statemachine.LeaseID]*requestState{},
 		ended:    map[statemachine.LeaseID]struct{}{},
 		queues:   map[string][]statemachine.LeaseID{},
-		holders:  map[string]statemachine.LeaseID{},
+		holders:  map[string][]*requestState{},
+		calls:    map[statemachine.LeaseID]*call{},
+		waits:    map[statemachine.LeaseID]span{},
 		tokens:   map[string]token.Token{},
 	}
 	m.TakeChanges()
@@ -68,6 +87,11 @@ func (o *oracle) committed(b statemachine.Batch) {
 		o.g.sim.count["batches of deleted sessions"]++
 	}
 	o.recordClaims(b)
+	for _, c := range b.Commands {
+		if c, ok := c.(statemachine.Revoke); ok {
+			o.checkRevoke(c, events)
+		}
+	}
 	for _, e := range events {
 		o.event(e)
 	}
@@ -78,6 +102,62 @@ func (o *oracle) committed(b statemachine.Batch) {
 	if o.sampled(index) {
 		o.dumps[index] = hashState(o.machine)
 		o.checkInvariants(o.machine)
+		o.checkContended()
+	}
+}
+
+// checkContended verifies that every holder of a key with waiters has been notified.
+func (o *oracle) checkContended() {
+	for _, key := range o.g.keys {
+		for _, s := range o.holders[key] {
+			if len(o.queues[key]) > 0 && s.contendedAt == 0 {
+				o.fail("contended", "%v has waiters for %s, but no Contended event", s, key)
+			}
+		}
+	}
+}
+
+// contended verifies that a lease is notified at most once, and only if it has a waiter.
+func (o *oracle) contended(e statemachine.Contended) {
+	s := o.lookup(e.Lease, "contended")
+	if !s.held || s.contendedAt != 0 || !slices.ContainsFunc(s.claims, func(c statemachine.Claim) bool { return len(o.queues[c.Key]) > 0 }) {
+		o.fail("contended", "unexpected event in state %+v", *s)
+	}
+	s.contendedAt = o.g.lastIndex()
+}
+
+// queue returns the holders of key, followed by its waiters.
+func (o *oracle) queue(key string) []*requestState {
+	all := slices.Clone(o.holders[key])
+	for _, id := range o.queues[key] {
+		all = append(all, o.requests[id])
+	}
+	return all
+}
+
+// checkRevoke verifies that c, the only command of its entry, marks exactly the request
+// that it names.
+func (o *oracle) checkRevoke(c statemachine.Revoke, events []statemachine.Event) {
+	var got, want statemachine.LeaseID
+	for _, e := range events {
+		if e, ok := e.(statemachine.Revoked); ok {
+			got = e.Lease
+		}
+	}
+	for _, s := range o.queue(c.Key) {
+		if s.token != c.Token || s.revoked {
+			continue
+		}
+		want, s.revoked, o.calls[s.id].marked = s.id, true, true
+		o.g.sim.count["revoke"]++
+		if s.queued && o.calls[s.id].valid() {
+			o.g.sim.count["revoked handoff recipients"]++
+		} else if s.queued {
+			o.g.sim.count["revoked waiters"]++
+		}
+	}
+	if got != want {
+		o.fail("revoke", "%+v marked %v, want %v", c, got, want)
 	}
 }
 
@@ -96,11 +176,11 @@ func (o *oracle) checkFinished(c *call) {
 }
 
 // checkReleased verifies that, when c's release is confirmed, no earlier lease
-// still holds one of its keys. After a local handoff, the group lists the
+// still holds one of its exclusive keys. After a local handoff, the group lists the
 // previous holder until that holder's release commits.
 func (o *oracle) checkReleased(c *call) {
 	for _, claim := range c.req.Claims {
-		if holder, isHeld := o.holders[claim.Key]; isHeld && o.tokens[claim.Key] < c.granted.Token {
+		if holder := o.holders[claim.Key]; len(holder) > 0 && claim.Mode == statemachine.Exclusive && o.tokens[claim.Key] < c.granted.Token {
 			o.fail("G10", "call %d of node %d released %q, but earlier lease %v still holds it", c.ref, c.driver.n.id, claim.Key, holder)
 		}
 	}
@@ -122,7 +202,7 @@ func (o *oracle) recordClaims(b statemachine.Batch) {
 		if a, ok := c.(statemachine.Acquire); ok {
 			id := statemachine.LeaseID{Session: b.Session, Seq: a.Seq}
 			if o.requests[id] == nil {
-				o.requests[id] = &requestState{claims: a.Claims}
+				o.requests[id] = &requestState{id: id, claims: a.Claims, options: a.Options}
 			}
 		}
 	}
@@ -147,7 +227,12 @@ func (o *oracle) event(e statemachine.Event) {
 		o.queued(e)
 	case statemachine.Granted:
 		o.granted(e)
+	case statemachine.Contended:
+		o.contended(e)
+	case statemachine.TimerStarted:
+		o.timerStarted(e)
 	case statemachine.CommandRejected:
+		o.g.sim.count[e.Reason.String()]++
 		o.forget(statemachine.LeaseID{Session: e.Session, Seq: e.Seq})
 	case statemachine.Ended:
 		o.onEnded(e)
@@ -178,7 +263,8 @@ func (o *oracle) queued(e statemachine.Queued) {
 	if s.queued || s.held {
 		o.fail("G9", "%v was queued in state %+v", e.Lease, *s)
 	}
-	s.queued = true
+	s.queued, s.token = true, e.Token
+	o.waits[e.Lease] = span{o.g.sim.now, math.MaxInt64}
 	for _, c := range s.claims {
 		o.queues[c.Key] = append(o.queues[c.Key], e.Lease)
 	}
@@ -201,11 +287,7 @@ func (o *oracle) canHandOff(first, last statemachine.LeaseID, key string) bool {
 func (o *oracle) checkHandoff(c *call) {
 	o.g.sim.count["handoffs"]++
 	for _, claim := range c.req.Claims {
-		holder, isHeld := o.holders[claim.Key]
-		if queue := o.queues[claim.Key]; !isHeld && len(queue) > 0 {
-			holder = queue[0]
-		}
-		if !o.canHandOff(holder, c.granted.Lease, claim.Key) {
+		if holder := o.queue(claim.Key)[0].id; !o.canHandOff(holder, c.granted.Lease, claim.Key) {
 			o.fail("G7", "call %d of node %d received %s by handoff out of order; first in the queue is %v", c.ref, c.driver.n.id, claim.Key, holder)
 		}
 	}
@@ -220,8 +302,17 @@ func (o *oracle) granted(e statemachine.Granted) {
 		o.fail("G9", "%v is granted twice", e.Lease)
 	}
 	for _, c := range s.claims {
-		if other, isHeld := o.holders[c.Key]; isHeld {
-			o.fail("G1", "%v was granted %s, which %v holds", e.Lease, c.Key, other)
+		holders := append(o.holders[c.Key], s)
+		if !compatible(c.Key, holders) {
+			o.fail("G1", "%v was granted %s, which %v holds", e.Lease, c.Key, o.holders[c.Key])
+		}
+		if len(holders) > 1 && c.Mode == statemachine.Shared {
+			o.g.sim.count["concurrent readers"]++
+		} else if len(holders) > 1 {
+			o.g.sim.count["concurrent permits"]++
+		}
+		if c.Mode != s.claims[0].Mode {
+			o.g.sim.count["mixed modes"]++
 		}
 		if e.Token <= o.tokens[c.Key] {
 			o.fail("G2", "token %d for key %s, after %d", e.Token, c.Key, o.tokens[c.Key])
@@ -229,16 +320,18 @@ func (o *oracle) granted(e statemachine.Granted) {
 		if queue := o.queues[c.Key]; len(queue) > 0 && queue[0] != e.Lease {
 			o.fail("G7", "%v was granted %s ahead of %v", e.Lease, c.Key, queue[0])
 		}
-		if other := o.g.sim.holders.validHolder(c.Key); other != nil && !o.canHandOff(e.Lease, other.granted.Lease, c.Key) {
-			o.fail("G3", "%v was granted %s while the lease of call %d of node %d is valid", e.Lease, c.Key, other.ref, other.driver.n.id)
+		for _, other := range o.g.sim.holders.valid(c.Key) {
+			if !other.state.held && !o.canHandOff(e.Lease, other.granted.Lease, c.Key) {
+				o.fail("G3", "%v was granted %s while the lease of %v is valid", e.Lease, c.Key, other)
+			}
 		}
-		o.holders[c.Key], o.tokens[c.Key] = e.Lease, e.Token
+		o.holders[c.Key], o.tokens[c.Key] = holders, e.Token
 	}
 	if s.queued {
 		o.g.sim.count["grants from queue"]++
 	}
 	o.dequeue(e.Lease, s)
-	s.held = true
+	s.held, s.token, s.grantedAt = true, e.Token, o.g.sim.now
 }
 
 // onEnded verifies that no lease ends while its holder considers it valid (G3).
@@ -249,15 +342,35 @@ func (o *oracle) onEnded(e statemachine.Ended) {
 	}
 	o.g.sim.count[e.Reason.String()]++
 	for _, c := range s.claims {
-		if s.held && o.holders[c.Key] == e.Lease {
+		o.holders[c.Key] = slices.DeleteFunc(o.holders[c.Key], func(h *requestState) bool { return h == s })
+		if len(o.holders[c.Key]) == 0 {
 			delete(o.holders, c.Key)
 		}
-		if holder := o.g.sim.holders.validHolder(c.Key); holder != nil && holder.granted.Lease == e.Lease {
+	}
+	if c := o.calls[e.Lease]; c != nil {
+		if c.state == s && c.valid() {
 			o.fail("G3", "%v ended (%v) while its holder considers it valid", e.Lease, e.Reason)
 		}
+		bySession := e.Reason == statemachine.EndReleased || e.Reason == statemachine.EndAbandoned || e.Reason == statemachine.EndClosed
+		if bySession && c.canceled && !c.lost && (c.clean || !c.delivered) {
+			o.lastCleanEnd = e.Lease
+		}
 	}
+	s.held, s.endedAt = false, o.g.sim.now
 	o.dequeue(e.Lease, s)
 	o.forget(e.Lease)
+}
+
+// timerStarted verifies that no lock-delay follows a clean release or a cancellation, even
+// if the session was closed before that could commit.
+func (o *oracle) timerStarted(e statemachine.TimerStarted) {
+	o.g.sim.count[e.Kind.String()+" timers"]++
+	if e.Kind == statemachine.TimerLockDelay && e.Lease == o.lastCleanEnd {
+		o.fail("delay", "%v ended cleanly, but has a lock-delay", e.Lease)
+	}
+	if e.Kind == statemachine.TimerMinHold && o.requests[e.Lease] == nil {
+		o.g.sim.count["checkpoints"]++
+	}
 }
 
 // dequeue removes a waiter from all of its queues.
@@ -266,6 +379,7 @@ func (o *oracle) dequeue(id statemachine.LeaseID, s *requestState) {
 		return
 	}
 	s.queued = false
+	o.waits[id] = span{o.waits[id].lo, o.g.sim.now}
 	for _, c := range s.claims {
 		queue := o.queues[c.Key]
 		if i := slices.Index(queue, id); i >= 0 {
@@ -280,6 +394,7 @@ func (o *oracle) dequeue(id statemachine.LeaseID, s *requestState) {
 // forget marks a request as ended.
 func (o *oracle) forget(id statemachine.LeaseID) {
 	delete(o.requests, id)
+	delete(o.calls, id)
 	o.ended[id] = struct{}{}
 }
 
@@ -314,76 +429,5 @@ func (o *oracle) checkReplica(r *replica) {
 func (o *oracle) checkInvariants(m *statemachine.Machine) {
 	if err := m.Check(); err != nil {
 		o.fail("invariant", "%v", err)
-	}
-}
-
-// holderChecker verifies mutual exclusion (G1) from the callers' point of view:
-// at most one caller at a time considers its lease on a key valid.
-type holderChecker struct {
-	sim   *simulation
-	byKey map[string][]*call
-	// contested lists the keys with several holders, of which at most one may have a
-	// valid lease. A renewal could make a second lease valid again, so these keys
-	// are checked after every step.
-	contested []string
-	// tokens holds the highest token delivered for each key.
-	tokens map[string]token.Token
-}
-
-func newHolderChecker() *holderChecker {
-	return &holderChecker{byKey: map[string][]*call{}, tokens: map[string]token.Token{}}
-}
-
-// add registers a holder and verifies that its token is the highest so far (G2).
-func (hc *holderChecker) add(c *call) {
-	for _, claim := range c.req.Claims {
-		if c.granted.Token <= hc.tokens[claim.Key] {
-			hc.sim.fail("G2", "call %d of node %d received token %d for %s after %d",
-				c.ref, c.driver.n.id, c.granted.Token, claim.Key, hc.tokens[claim.Key])
-		}
-		hc.tokens[claim.Key] = c.granted.Token
-		hc.byKey[claim.Key] = append(hc.byKey[claim.Key], c)
-		if len(hc.byKey[claim.Key]) == 2 {
-			hc.contested = append(hc.contested, claim.Key)
-		}
-	}
-}
-
-func (hc *holderChecker) remove(c *call) {
-	for _, claim := range c.req.Claims {
-		rest := slices.DeleteFunc(hc.byKey[claim.Key], func(ca *call) bool { return ca == c })
-		if hc.byKey[claim.Key] = rest; len(rest) == 0 {
-			delete(hc.byKey, claim.Key)
-		}
-		if len(rest) == 1 {
-			hc.contested = slices.DeleteFunc(hc.contested, func(key string) bool { return key == claim.Key })
-		}
-	}
-}
-
-// validHolder returns a call with a valid lease on key, or nil.
-func (hc *holderChecker) validHolder(key string) *call {
-	for _, c := range hc.byKey[key] {
-		if c.valid() {
-			return c
-		}
-	}
-	return nil
-}
-
-// check fails the simulation if a key has two valid leases.
-func (hc *holderChecker) check() {
-	for _, key := range hc.contested {
-		var first *call
-		for _, c := range hc.byKey[key] {
-			switch {
-			case !c.valid():
-			case first == nil:
-				first = c
-			default:
-				hc.sim.fail("G1", "call %d of node %d and call %d of node %d both hold %s",
-					first.ref, first.driver.n.id, c.ref, c.driver.n.id, key)
-			}
-		}
 	}
 }

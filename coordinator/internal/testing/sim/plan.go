@@ -36,19 +36,37 @@ type config struct {
 	// dumpEvery is the number of entries between checks of the entire state.
 	dumpEvery int
 
+	// The percentages of random requests that use each lock feature.
+	shared, semaphores, delays, nested int
+
+	// deadlockFree makes any reported deadlock a failure.
+	deadlockFree bool
 	// pinned keeps processes from switching members after a failed proposal.
 	pinned bool
 	// faults, if set, names the faults to inject instead of a random subset.
 	faults []string
 	// workload, if set, replaces the random callers. Node i has one caller for each
-	// request in workload[i], which it sends repeatedly to the first group.
+	// request in workload[i], which it sends repeatedly to the first group. A Nested
+	// request instead belongs to the caller of the request before it.
 	workload [][]session.Request
 }
 
-// randomConfig returns one of three kinds of config: small, with few callers and
+// randomConfig returns a config of random size that uses a random subset of the lock
+// features. Like faults, features can mask each other: most prevent local handoff.
+func randomConfig(seed int64) config {
+	cfg, r := randomSize(seed), newStream(seed, "features")
+	oneOf := func(percents ...int) int { return percents[r.IntN(len(percents))] }
+	cfg.shared, cfg.semaphores, cfg.delays, cfg.nested = oneOf(0, 30, 80), oneOf(0, 0, 0, 30, 100), oneOf(0, 30), oneOf(0, 40)
+	if cfg.large() {
+		cfg.nested /= 20 // or all callers would be deadlocked most of the time
+	}
+	return cfg
+}
+
+// randomSize returns one of three kinds of config: small, with few callers and
 // keys; hot, with long queues for two keys; or large, with many commands per
 // batch.
-func randomConfig(seed int64) config {
+func randomSize(seed int64) config {
 	r := newStream(seed, "config")
 	if r.chance(largePercent) {
 		return config{
@@ -96,8 +114,20 @@ func (cfg config) large() bool { return cfg.callers >= 100 }
 func (cfg config) nodes() int { return cfg.members + cfg.clients }
 
 func (cfg config) String() string {
-	return fmt.Sprintf("%d members, %d clients, %d groups, %d callers per node, %d keys per group, %d injections",
-		cfg.members, cfg.clients, cfg.groups, cfg.callers, cfg.keys, cfg.injections)
+	return fmt.Sprintf("%d members, %d clients, %d groups, %d callers per node, %d keys per group, %d injections; "+
+		"%d%% shared, %d%% semaphores, %d%% delays, %d%% nested",
+		cfg.members, cfg.clients, cfg.groups, cfg.callers, cfg.keys, cfg.injections, cfg.shared, cfg.semaphores, cfg.delays, cfg.nested)
+}
+
+// splitCallers groups the requests of a workload by caller.
+func splitCallers(requests []session.Request) (callers [][]session.Request) {
+	for _, req := range requests {
+		if !req.Nested {
+			callers = append(callers, nil)
+		}
+		callers[len(callers)-1] = append(callers[len(callers)-1], req)
+	}
+	return callers
 }
 
 // planItem is a caller or a fault injection. Shrinking removes items by number.
@@ -130,7 +160,7 @@ func randomPlan(seed int64, cfg config) plan {
 	for node := range cfg.nodes() {
 		callers := cfg.callers
 		if cfg.workload != nil {
-			callers = len(cfg.workload[node])
+			callers = len(splitCallers(cfg.workload[node]))
 		}
 		for range callers {
 			p = append(p, planItem{number: len(p) + 1, node: node})

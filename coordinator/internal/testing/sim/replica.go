@@ -243,13 +243,8 @@ func (r *replica) scheduleLeaderLoop(in time.Duration) {
 			return
 		}
 		for _, commands := range plan.Batches {
-			data, err := statemachine.AppendBatch(nil, statemachine.Batch{Commands: commands})
-			if err != nil {
-				r.n.sim.fail("encoding", "%v", err)
-				return
-			}
 			r.n.sim.trace("node %d, group %d proposes %+v", r.n.id, r.g.id, commands)
-			r.g.propose(r.n, data, func() {})
+			r.g.propose(r.n, controlBatch(commands...), func() {})
 		}
 		r.scheduleLeaderLoop(r.n.clock.simDuration(plan.Wake.Sub(now)))
 	})

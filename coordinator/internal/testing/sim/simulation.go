@@ -26,8 +26,9 @@ type simulation struct {
 	nodes     []*node // members, then clients
 	groups    []*group
 	holders   *holderChecker
-	healFuncs []func() // each ends an active fault
-	healed    bool     // no further faults or rounds start
+	cycles    map[string]bool // deadlocks that have had a victim
+	healFuncs []func()        // each ends an active fault
+	healed    bool            // no further faults or rounds start
 	healedAt  time.Duration
 
 	count    counts
@@ -44,7 +45,7 @@ type simulation struct {
 func newSimulation(seed int64, cfg config, without []int) *simulation {
 	sim := &simulation{
 		seed: seed, cfg: cfg, plan: randomPlan(seed, cfg).without(without), skipped: without,
-		holders: newHolderChecker(), count: counts{}, history: fnv.New128a(), driftPercent: 5,
+		holders: newHolderChecker(), cycles: map[string]bool{}, count: counts{}, history: fnv.New128a(), driftPercent: 5,
 	}
 	sim.holders.sim = sim
 	for i := range cfg.groups {

@@ -72,6 +72,8 @@ var outcomes = []string{
 	"requeued", "released", "canceled", "expired", "max hold", "closed", "resubmitted", "late grants", "retries",
 	"barriers reached", "multi-group holds", "rolled back", "sessions closed", "handoffs",
 	"sessions reopened", "sessions rejected", "stale states", "crashed holders",
+	"concurrent readers", "concurrent permits", "mixed modes", "mismatch", "contended", "revoked", "revoked waiters",
+	"abandoned", "minimum hold timers", "lock-delay timers", "deadlocks", "multi-group deadlocks",
 }
 
 // Random plans must be able to produce every fault and outcome. Fixed seeds keep
@@ -147,7 +149,21 @@ func TestSimulation_Cases(t *testing.T) {
 	try, limited := a, a
 	try.Wait = false
 	limited.TTL, limited.MaxHold = ttlLong, maxHoldShort
+	// with returns req with the given options, and the given mode for its first key.
+	with := func(req session.Request, mode statemachine.Mode, o statemachine.Options) session.Request {
+		req.Claims, req.Options = slices.Clone(req.Claims), o
+		req.Claims[0].Mode = mode
+		return req
+	}
+	read := func(req session.Request) session.Request { return with(req, statemachine.Shared, req.Options) }
+	permits := func(n uint32) session.Request {
+		return with(a, statemachine.Semaphore, statemachine.Options{Permits: n, Capacity: 3})
+	}
+	nested := func(req session.Request) session.Request { req.Nested = true; return req }
+	minHold, longHold, lockDelay := a, try, a
+	minHold.MinHold, longHold.MinHold, lockDelay.LockDelay = 3*time.Second, 70*time.Second, 3*time.Second
 
+	deadlockFree := func(sim *simulation) { sim.cfg.deadlockFree = true }
 	oneSession := func(sim *simulation) { sim.cfg.maxSessions = 1 }
 	// Switching members delivers a new state, which would hide a gap in the events.
 	pinned := func(sim *simulation) { sim.cfg.pinned = true }
@@ -157,6 +173,10 @@ func TestSimulation_Cases(t *testing.T) {
 		for i, rate := range []float64{0.95, 1.05, 1.05} {
 			sim.nodes[i].clock.setRate(0, rate)
 		}
+	}
+	longRun := func(sim *simulation) {
+		extremeDrift(sim)
+		sim.cfg.faultPhase = 80 * time.Second
 	}
 	const commonFaults = "lost proposals, lost responses, outbound partition, stalled replica"
 
@@ -179,6 +199,16 @@ func TestSimulation_Cases(t *testing.T) {
 		{"pause", callers{a}, callers{a}, "pause, slow driver", "losses, requeued, late grants", noSetup},
 		{"max hold", callers{a}, callers{limited}, "", "max hold, expired", noSetup},
 		{"clock drift", callers{a}, callers{a}, "", "losses, expired", extremeDrift},
+		{"shared", callers{read(a), a}, callers{read(a), read(ab), b}, "snapshot install", "concurrent readers, mixed modes, contended", noSetup},
+		{"semaphore", callers{permits(1), permits(3)}, callers{permits(1), permits(2)}, "crash", "concurrent permits", noSetup},
+		{"revoke", callers{a, a, a}, callers{a}, "revoke, delayed proposals", "revoked, revoked waiters, revoked handoff recipients", extremeDrift},
+		{"minimum hold", callers{minHold, a}, callers{a}, "crash, shutdown, election, snapshot install", "minimum hold timers, closed", extremeDrift},
+		{"checkpoint", callers{longHold}, callers{a}, "replica reopened", "checkpoints", longRun},
+		{"lock-delay", callers{lockDelay, a}, callers{lockDelay}, "crash, shutdown, revoke", "abandoned, expired, closed", extremeDrift},
+		{"deadlock", callers{a, nested(b), ab}, callers{b, nested(a)}, "slow apply", "deadlocks, reserved key deadlocks", noSetup},
+		{"consistent nesting", callers{a, nested(b), b}, callers{read(a), nested(b)}, "", "contended", deadlockFree},
+		{"cycle with spare permits", callers{permits(1), nested(b), permits(2)}, callers{b, nested(permits(1))}, "", "contended", deadlockFree},
+		{"clients miss revocations", callers{a, a}, callers{b, b}, "revoke, reroute, snapshot install, inbound partition", "revoked", noSetup},
 		{"clients", callers{a, a}, callers{a}, "reroute, snapshot install, slow apply, crash", "stale states, handoffs, requeued", noSetup},
 		{"clients stay attached", callers{a, b}, callers{a}, "snapshot install", "resubmitted", pinned},
 		{
