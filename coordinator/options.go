@@ -12,6 +12,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -206,6 +207,16 @@ func (c *Coordinator) newRequest(op string, keys []string, try bool, opts []Acqu
 		opt(&r.acquireOptions)
 	}
 	return r, c.validate(r, p)
+}
+
+func init() {
+	hooks.ResolveOptions = func(c *Coordinator, keys []string, opts []AcquireOption) (access []Access, ttl, minHold, lockDelay time.Duration) {
+		r, _ := c.newRequest("", keys, false, opts) // the acquire call returns the same error
+		for _, key := range keys {
+			access = append(access, r.access(key))
+		}
+		return access, r.ttl, r.minHold, r.lockDelay
+	}
 }
 
 // validate checks r. p holds any problems found earlier.

@@ -81,6 +81,12 @@ type Stats struct {
 	LeaderChanges, ExpiriesProposed, SnapshotsInstalled, SnapshotsCreated uint64
 }
 
+// ResolveOptions lets package history read acquire options, which are opaque. Package
+// coordinator sets it. To avoid an import cycle, its type is not declared:
+//
+//	func(c *Coordinator, keys []string, opts []AcquireOption) (access []Access, ttl, minHold, lockDelay time.Duration)
+var ResolveOptions any
+
 type envKey struct{}
 
 // With returns a context that carries env to Open.

@@ -23,7 +23,7 @@ var (
 // Check returns nil if the records satisfy the properties listed in the package
 // documentation. The records need not be sorted.
 //
-// The timeout applies separately to each resource and each connected set of keys.
+// The timeout applies separately to each resource. Keys need no search.
 // A search that fails runs a second time to build the error message.
 //
 // Check returns [ErrInvalid] for a malformed record or a timeout that is not
@@ -34,26 +34,53 @@ func Check(records []Record, timeout time.Duration) error {
 	if timeout <= 0 {
 		return fmt.Errorf("%w: timeout %v is not positive", ErrInvalid, timeout)
 	}
-	for _, r := range records {
-		if err := r.validate(); err != nil {
-			return err
-		}
+	records, err := prepare(records)
+	if err != nil {
+		return err
 	}
-	errs := checkLocked(records)
-	for _, p := range split(records) {
+	leases := indexLeases(records)
+	errs := append(leases.checkLocked(), leases.checkRevoked()...)
+	resources, keys := split(records)
+	for _, p := range resources {
 		if result, _ := p.search(timeout, false); result != porcupine.Ok {
 			errs = append(errs, p.explain(result, timeout))
+		}
+	}
+	for _, p := range keys {
+		if len(p.order) < len(p.records) {
+			errs = append(errs, p.error(ErrViolation, p.order))
 		}
 	}
 	return errors.Join(errs...)
 }
 
+// prepare validates the records and returns a copy that is sorted by Call.
+func prepare(records []Record) ([]Record, error) {
+	pointers := make([]*Record, len(records)) // records are too large to sort in place
+	for n, r := range records {
+		if err := r.validate(); err != nil {
+			return nil, err
+		}
+		pointers[n] = &records[n]
+	}
+	slices.SortStableFunc(pointers, func(a, b *Record) int { return cmp.Compare(a.Call, b.Call) })
+	sorted := make([]Record, len(records))
+	for n, r := range pointers {
+		sorted[n] = *r
+	}
+	return sorted, nil
+}
+
 // Visualize writes an HTML page that shows the operations on the named key or
 // resource and their partial linearizations. It searches for at most timeout. It
-// returns [ErrInvalid] if the records have no such key or resource.
+// returns [ErrInvalid] if the records are malformed or have no such key or resource.
 func Visualize(w io.Writer, records []Record, name string, timeout time.Duration) error {
-	for _, p := range split(records) {
-		if slices.Contains(p.names, name) {
+	records, err := prepare(records)
+	if err != nil {
+		return err
+	}
+	for _, p := range slices.Concat(split(records)) {
+		if p.name == name {
 			_, info := p.search(timeout, true)
 			return porcupine.Visualize(p.model, info, w)
 		}
@@ -64,10 +91,11 @@ func Visualize(w io.Writer, records []Record, name string, timeout time.Duration
 // partition is a subset of a history that can be checked independently.
 type partition struct {
 	kind    string // "key" or "resource"
-	names   []string
+	name    string
 	model   porcupine.Model
-	records []Record // sorted by Call
-	start   Instant  // origin for displayed times
+	records []Record
+	start   Instant // origin for displayed times
+	order   []int   // for a key, the result of linearizeKey
 }
 
 func (p partition) search(timeout time.Duration, verbose bool) (porcupine.CheckResult, porcupine.LinearizationInfo) {
@@ -87,75 +115,35 @@ func (p partition) search(timeout time.Duration, verbose bool) (porcupine.CheckR
 	return porcupine.CheckOperationsTimeout(p.model, operations, timeout), porcupine.LinearizationInfo{}
 }
 
-// split returns one partition per resource and one per connected set of keys. It
-// omits failed acquires, which change no state and so fit anywhere in an order.
-func split(records []Record) []partition {
-	var parts []partition
-	resources, keys, start := map[string][]Record{}, unionFind{}, firstCall(records)
+// split returns one partition per resource and one per key. It omits failed acquires,
+// which change no state and so fit anywhere in an order.
+//
+// A multi-key request becomes one grant per key, because groups grant their keys at different
+// times. Its Ends follow its Return, so it must still hold all keys at that instant.
+func split(records []Record) (resources, keys []partition) {
+	byResource, byKey, start := map[string][]Record{}, map[string][]Record{}, firstCall(records)
 	for _, r := range records {
 		switch {
 		case r.Kind == Write || r.Kind == Read:
-			resources[r.Resource] = append(resources[r.Resource], r)
-		case r.Outcome == OK || r.Kind == End:
-			keys.union(r.Keys)
+			byResource[r.Resource] = append(byResource[r.Resource], r)
+		case r.isRequest() && r.Outcome == OK || r.Kind == End:
+			for i, key := range r.Keys {
+				part := r
+				part.Keys, part.Tokens = r.Keys[i:i+1], r.Tokens[i:i+1]
+				if len(r.Access) > 0 {
+					part.Access = r.Access[i : i+1]
+				}
+				byKey[key] = append(byKey[key], part)
+			}
 		}
 	}
-	for _, name := range sortedKeys(resources) {
-		parts = append(parts, partition{"resource", []string{name}, registerModel.ToModel(), sortByCall(resources[name]), start})
+	for _, name := range sortedKeys(byResource) {
+		resources = append(resources, partition{"resource", name, registerModel.ToModel(), byResource[name], start, nil})
 	}
-	sets := map[string][]Record{}
-	for _, r := range records {
-		if r.Kind != Write && r.Kind != Read && (r.Outcome == OK || r.Kind == End) {
-			root := keys.root(r.Keys[0])
-			sets[root] = append(sets[root], r)
-		}
+	for _, key := range sortedKeys(byKey) {
+		keys = append(keys, partition{"key", key, lockModel(key), byKey[key], start, linearizeKey(byKey[key])})
 	}
-	for _, root := range sortedKeys(sets) {
-		parts = append(parts, partition{"key", keys.members(root), lockModel, sortByCall(sets[root]), start})
-	}
-	return parts
-}
-
-func sortByCall(records []Record) []Record {
-	slices.SortStableFunc(records, func(a, b Record) int { return cmp.Compare(a.Call, b.Call) })
-	return records
-}
-
-// unionFind groups the keys that multi-key requests connect. It maps each key to
-// its parent.
-type unionFind map[string]string
-
-func (u unionFind) union(keys []string) {
-	first := u.root(keys[0])
-	for _, key := range keys[1:] {
-		u[u.root(key)] = first
-	}
-}
-
-// root returns the representative of the key's set, adding the key if needed.
-func (u unionFind) root(key string) string {
-	parent, known := u[key]
-	switch {
-	case !known:
-		u[key] = key
-		return key
-	case parent == key:
-		return key
-	}
-	root := u.root(parent)
-	u[key] = root
-	return root
-}
-
-// members returns the sorted keys of a set.
-func (u unionFind) members(root string) []string {
-	var members []string
-	for _, key := range sortedKeys(u) {
-		if u.root(key) == root {
-			members = append(members, key)
-		}
-	}
-	return members
+	return resources, keys
 }
 
 func sortedKeys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }
@@ -176,14 +164,18 @@ func (p partition) explain(result porcupine.CheckResult, timeout time.Duration) 
 	_, info := p.search(timeout, true)
 	order := p.furthest(info.PartialLinearizations()[0])
 	if order == nil && result == porcupine.Unknown {
-		return fmt.Errorf("%w: %s %q: %d operations", kind, p.kind, p.names, len(p.records))
+		return fmt.Errorf("%w: %s %q: %d operations", kind, p.kind, p.name, len(p.records))
 	}
-	return fmt.Errorf("%w: %s %q: %s\nuse Visualize to see the full history", kind, p.kind, p.names, p.counterexample(order))
+	return p.error(kind, order)
+}
+
+func (p partition) error(kind error, order []int) error {
+	return fmt.Errorf("%w: %s %q: %s\nuse Visualize to see the full history", kind, p.kind, p.name, p.counterexample(order))
 }
 
 // furthest returns the partial linearization with the latest frontier. Ties go to
 // the longer one and then to the lexicographically first. Length alone is a poor
-// measure: granting a long-queued request too early adds an operation, but the
+// measure: placing a slow write too early adds an operation, but the
 // search then fails before it reaches the real violation.
 func (p partition) furthest(orders [][]int) []int {
 	return slices.MaxFunc(append(orders, nil), func(a, b []int) int {
@@ -222,15 +214,18 @@ func (p partition) counterexample(order []int) string {
 	frontier := p.frontier(order)
 	var next, late []Record
 	for _, r := range remaining {
-		ends, _ := p.model.Step(state, r, nil)
+		valid, _ := p.model.Step(state, r, nil)
 		switch {
 		case r.Call <= frontier:
 			next = append(next, r)
-		case r.Kind == End && ends:
+		case r.Kind == End && valid:
 			late = append(late, r)
 		}
 	}
 	slices.SortStableFunc(next, func(a, b Record) int { return cmp.Compare(a.Return, b.Return) })
+	lower := slices.DeleteFunc(remaining, func(r Record) bool {
+		return !r.isRequest() || r.Call <= frontier || r.Tokens[0] > next[0].Tokens[0]
+	})
 
 	var b strings.Builder
 	fmt.Fprintf(&b, "linearized %d of %d operations", len(order), len(p.records))
@@ -247,6 +242,10 @@ func (p partition) counterexample(order []int) string {
 	p.list(&b, next[:min(len(next), shownAfter)])
 	if hidden := len(next) - shownAfter; hidden > 0 {
 		fmt.Fprintf(&b, "\n  and %d more", hidden)
+	}
+	if len(lower) > 0 {
+		b.WriteString("\na lower token was requested later:")
+		p.list(&b, lower[:min(len(lower), shownAfter)])
 	}
 	if len(late) > 0 {
 		b.WriteString("\nthe current lease ended later:")

@@ -8,7 +8,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/locktest/history"
+	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -128,6 +130,106 @@ func TestCheck_DetectsViolations(t *testing.T) {
 	}
 }
 
+var exclusive, shared = coordinator.Access{}, coordinator.Access{Mode: coordinator.ModeShared}
+
+func permits(n, capacity int) coordinator.Access {
+	return coordinator.Access{Mode: coordinator.ModeSemaphore, Permits: n, Capacity: capacity}
+}
+
+// held returns the grant and the Ends of a lease on "k", and on "l" if there is a second access.
+func held(from, to history.Instant, t token.Token, access ...coordinator.Access) []history.Record {
+	records := []history.Record{granted(from, from, "c", t, []string{"k", "l"}[:len(access)]...)}
+	records[0].Access = access
+	for _, key := range records[0].Keys {
+		records = append(records, ended(to, to, "c", t, key))
+	}
+	return records
+}
+
+// Each row has a valid history and a change that makes it invalid.
+func TestCheck_LockFeatures(t *testing.T) {
+	type records = []history.Record
+	join := slices.Concat[records]
+	with := func(h records, change func(records)) records { change(h); return h }
+	sequential := func() records { return join(held(10, 11, 1, exclusive), held(20, 21, 2, exclusive)) }
+	revoked := func() records {
+		revoke := history.Record{Kind: history.Revoke, Outcome: history.OK, Keys: []string{"l"}, Tokens: []token.Token{1}, Call: 2, Return: 3}
+		return with(append(held(1, 13, 1, exclusive, exclusive), revoke), func(h records) { h[0].TTL, h[1].Revoked = 10, true })
+	}
+	fenced := func() records {
+		h := records{wrote(1, 2, history.OK, 5, "x"), read(3, 4, "x"), read(5, 6, "x"), read(7, 8, "x")}
+		h[1].Token, h[2].Token, h[3].Token, h[3].Outcome = 7, 6, 4, history.Stale
+		return h
+	}
+	readers := func() records { return join(held(1, 9, 1, shared), held(2, 3, 2, shared), held(10, 11, 3, exclusive)) }
+	semaphore := func() records {
+		return join(held(1, 9, 1, permits(1, 3)), held(2, 3, 2, permits(2, 3)), held(4, 5, 3, permits(2, 3)), held(10, 11, 4, permits(5, 5)))
+	}
+	for name, row := range map[string]struct {
+		valid   records
+		corrupt func(records)
+		want    string
+	}{
+		"writer during a read":       {readers(), func(h records) { h[4].Call, h[4].Return = 7, 8 }, "held by 1,"},
+		"reader during a write":      {readers(), func(h records) { h[0].Access = nil }, "held by 1,"},
+		"readers out of token order": {readers(), func(h records) { h[0].Call, h[0].Return = 3, 3 }, "lower token"},
+		"too many permits":           {semaphore(), func(h records) { h[3].Call, h[3].Return = 6, 6 }, "held by 1 and 2,"},
+		"different capacity":         {semaphore(), func(h records) { h[2].Access[0].Capacity = 4 }, "2 of 4 permits"},
+		"reader on a semaphore":      {semaphore(), func(h records) { h[2].Access[0] = shared }, "shared"},
+		"mixed request": { // gets "k" before the other reader, but returns after it
+			with(join(held(5, 9, 1, shared, exclusive), held(2, 3, 2, shared)), func(h records) { h[0].Call = 1 }),
+			func(h records) { slices.Reverse(h[0].Access) }, `key "k"`,
+		},
+		"short minimum hold": {
+			with(sequential(), func(h records) { h[0].MinHold = 10 }), func(h records) { h[0].MinHold++ }, "minimum hold 11ns",
+		},
+		"minimum hold counted from the call": {
+			with(join(sequential(), held(30, 31, 3, exclusive)), func(h records) { h[2].Call, h[2].MinHold = 0, 19 }),
+			func(h records) { h[2].MinHold++ }, "minimum hold 20ns",
+		},
+		"short lock-delay": {
+			with(sequential(), func(h records) { h[0].LockDelay, h[1].Unclean = 9, true }), func(h records) { h[0].LockDelay++ }, "lock-delay 10ns",
+		},
+		"lock-delay of a reader": {
+			with(readers(), func(h records) { h[2].LockDelay = 8 }), func(h records) { h[3].Unclean = true }, "held by 2,",
+		},
+		"locked without a minimum hold": {
+			with(append(sequential(), locked(15, 16, "k")), func(h records) { h[0].MinHold = 1 }), func(h records) { h[0].MinHold = 0 }, "ErrLocked",
+		},
+		"clean release delayed": {
+			with(append(sequential(), locked(15, 16, "k")), func(h records) { h[0].LockDelay, h[1].Unclean = 9, true }),
+			func(h records) { h[1].Unclean = false }, "ErrLocked",
+		},
+		"reader locked out by a reader": {
+			append(readers(), locked(4, 5, "k")), func(h records) { h[6].Access = h[0].Access }, "ErrLocked",
+		},
+		"renewed after Revoke":     {revoked(), func(h records) { h[0].TTL-- }, "after Revoke"},
+		"wrong lease revoked":      {revoked(), func(h records) { h[3].Tokens[0]++ }, "without a Revoke"},
+		"revoked by a failed call": {revoked(), func(h records) { h[3].Outcome = history.Failed }, "without a Revoke"},
+		"stale read accepted":      {fenced(), func(h records) { h[3].Outcome = history.OK }, `resource "r"`},
+		"read raises the fence":    {fenced(), func(h records) { h[2].Outcome = history.Stale }, `resource "r"`},
+	} {
+		t.Run(name, func(t *testing.T) {
+			require.NoError(t, history.Check(row.valid, time.Minute))
+			err := history.Check(with(row.valid, row.corrupt), time.Minute)
+			require.ErrorIs(t, err, history.ErrViolation)
+			require.ErrorContains(t, err, row.want)
+		})
+	}
+}
+
+// A search would try all subsets of the concurrent readers before it found the violation.
+func TestCheck_LongHistoryNeedsNoSearch(t *testing.T) {
+	var records []history.Record
+	n := history.Instant(testutil.ByTier(2000, 2000, 200_000))
+	for i := range n {
+		records = append(append(records, held(i, i+50, token.Token(i+1), shared)...), locked(i, i, "k"))
+		records[3*i+1].Return += 50
+	}
+	require.NoError(t, history.Check(records, time.Nanosecond))
+	require.ErrorIs(t, history.Check(append(records, held(n, n, token.Token(n+1), exclusive)...), time.Nanosecond), history.ErrViolation)
+}
+
 func TestCheck_RejectsInvalidRecords(t *testing.T) {
 	for want, r := range map[string]history.Record{
 		"Return precedes Call":  granted(5, 4, "a", 1, "k"),
@@ -139,6 +241,7 @@ func TestCheck_RejectsInvalidRecords(t *testing.T) {
 		"invalid resource":      {Kind: history.Write, Outcome: history.OK, Token: 1},
 		"token or outcome":      {Kind: history.Write, Outcome: history.OK, Resource: "r"},
 		"resource or outcome":   {Kind: history.Read, Resource: "r", Outcome: history.Unknown, Return: never},
+		"one Access per key":    {Kind: history.Try, Keys: []string{"k"}, Access: make([]coordinator.Access, 2)},
 		"unknown kind":          {Kind: "guess"},
 	} {
 		err := history.Check([]history.Record{r}, time.Minute)
@@ -156,7 +259,7 @@ func TestCheck_UndecidedOnTimeout(t *testing.T) {
 	err := history.Check(append(records, read(1001, 1002, "never written")), time.Millisecond)
 	require.ErrorIs(t, err, history.ErrUndecided)
 	require.NotErrorIs(t, err, history.ErrViolation)
-	require.ErrorContains(t, err, `resource ["r"]`)
+	require.ErrorContains(t, err, `resource "r"`)
 	require.ErrorContains(t, err, "401 operations")
 }
 
@@ -200,7 +303,7 @@ func TestCheck_ErrorShowsOnlyNearbyOperations(t *testing.T) {
 	}
 	err := history.Check(records, time.Minute)
 	require.ErrorIs(t, err, history.ErrViolation)
-	require.Equal(t, `history: guarantee violated: resource ["r"]: linearized 301 of 600 operations, ending with
+	require.Equal(t, `history: guarantee violated: resource "r": linearized 301 of 600 operations, ending with
   [1.452000, 1.453000] r: read "r" "x": done
   [1.460000, 1.461000] w: write "r" 147 "x": done
   [1.462000, 1.463000] r: read "r" "x": done
@@ -215,7 +318,7 @@ state: {value "x", highest token 151}
 cannot continue with:
   [1.502000, 1.503000] r: read "r" "y": done
 use Visualize to see the full history
-history: guarantee violated: key ["k"]: linearized 299 of 614 operations, ending with
+history: guarantee violated: key "k": linearized 299 of 614 operations, ending with
   [1.442000, 1.443000] a: end ["k"] [145]: done
   [1.450000, 1.451000] a: acquire ["k"] [146]: done
   [1.452000, 1.453000] a: end ["k"] [146]: done
@@ -240,9 +343,9 @@ use Visualize to see the full history`, err.Error())
 }
 
 func TestCheck_ErrorIsDeterministic(t *testing.T) {
-	var records []history.Record
-	for i := range 6 { // any grant can come first, but no other can follow it
-		records = append(records, granted(at(0), at(1), "a", token.Token(i+1), "k"))
+	records := []history.Record{read(at(2), at(3), "never written")}
+	for i := range 4 { // the writes can come in any order
+		records = append(records, wrote(at(0), at(1), history.OK, 1, strings.Repeat("x", i)))
 	}
 	first := history.Check(records, time.Minute)
 	require.ErrorIs(t, first, history.ErrViolation)
@@ -256,7 +359,7 @@ func TestCheck_ErrorAtFirstOperation(t *testing.T) {
 	require.ErrorIs(t, err, history.ErrViolation)
 	require.Equal(t, `history: guarantee violated: ErrLocked without a conflicting request:
   [9.000000, 9.001000] t: try ["k"] []: busy
-history: guarantee violated: resource ["r"]: linearized 0 of 2 operations
+history: guarantee violated: resource "r": linearized 0 of 2 operations
 cannot start with:
   [0.000000, 0.001000] r: read "r" "z": done
 use Visualize to see the full history`, err.Error())

@@ -17,16 +17,22 @@
 //
 // The labels G1, G2 and so on refer to docs/guarantees.md.
 //
-//   - At most one lease holds a key at a time (G1).
-//   - A key's tokens increase with each grant (G2).
+//   - A key has one exclusive holder, or only shared holders, or semaphore holders
+//     whose permits fit in their common capacity (G1).
+//   - A key's tokens increase with each grant, in every mode (G2).
 //   - A lease holds its key at least until it last reported being held (G3).
 //   - A lease that is not released holds its key for as long as [Lease.Remaining]
 //     reported, even if its process is killed and restarted (G3).
-//   - The keys of a multi-key request are all held at the same instant (G8).
+//   - The keys of a multi-key request are all held when the call returns (G8).
+//   - A key stays locked for a lease's minimum hold after the grant, and for its
+//     lock-delay after an unclean end.
+//   - A revoked lease is valid for at most one more TTL, and the rules above still
+//     apply to it. Only a revoked lease reports ErrRevoked.
 //   - TryAcquire returns ErrLocked only if another request may have been holding
-//     or waiting for one of its keys.
-//   - A resource rejects a write as stale exactly when it has accepted a higher
-//     token. A read returns the last accepted write.
+//     or waiting for one of its keys. Single-key shared requests do not block each
+//     other. Permits are not counted for this rule.
+//   - A resource rejects a write or a fenced read as stale exactly when it has accepted
+//     a write with a higher token. A read returns the last accepted write.
 //
 // An operation with an unknown outcome may take effect at any time after it
 // started, or never.
@@ -37,10 +43,12 @@
 //
 // # Search time
 //
-// Check uses Porcupine. It searches each resource separately, and likewise each
-// set of keys that multi-key requests connect. A search can take exponential
-// time. If it times out, Check returns [ErrUndecided], which tests should treat as
-// a failure. A long test should periodically switch to new keys and check each
+// Keys need no search, because tokens fix the order of their grants. The time to check
+// them grows with the number of operations times the number of concurrent holders.
+//
+// Check searches each resource separately with Porcupine, which can take exponential
+// time. If a search times out, Check returns [ErrUndecided], which tests should treat as
+// a failure. A long test should periodically switch to new resources and check each
 // period on its own.
 //
 // # Clock drift
@@ -53,6 +61,9 @@
 //   - Check only the [Write] and [Read] records. Fencing does not depend on clocks.
 //   - Advance the holder's clock by twice the TTL before it calls Held, Err or
 //     Release.
+//
+// Check measures minimum holds and lock-delays in real time, so do not advance a clock
+// to end them.
 //
 // # Multiple processes
 //

@@ -25,7 +25,7 @@ func ExampleCheck() {
 	fmt.Println(strings.ReplaceAll(err.Error(), "…", "..."))
 	// Output:
 	// true
-	// history: guarantee violated: key ["export"]: linearized 1 of 4 operations
+	// history: guarantee violated: key "export": linearized 1 of 4 operations
 	//   [0.000000, 0.001000] A: acquire ["export"] [33]: done
 	// state: "export" held by 33, last token 33
 	// cannot continue with:

@@ -13,7 +13,7 @@ import (
 // names start with prefix, which should identify the process. Read the journal
 // with [ReadJournal], and check [Recorder.Err] for write errors.
 //
-// Each acquire or write is journaled before it starts, so one that a crash
+// Each acquire, revocation or write is journaled before it starts, so one that a crash
 // interrupts has an Unknown outcome. So does the End of a lease held at the
 // crash. This requires an unbuffered w, such as an *os.File. Writes to w are
 // serialized.

@@ -137,6 +137,39 @@ func TestLease_RemainingSurvivesCrash(t *testing.T) {
 	require.NoError(t, regrant(len(written.all)-1, 0), "crash during Release")
 }
 
+func TestJournal_RecordsLockFeatures(t *testing.T) {
+	var written lines
+	client := history.NewJournal(&written, "").Client(locktest.New(t, 1, withLongTTL).Node(1).Coordinator())
+	ctx := timeoutContext(t, time.Minute)
+	set, err := client.AcquireAll(ctx, []string{"l", "k"},
+		coordinator.WithSharedKeys("l"), coordinator.WithMinHold(time.Second), coordinator.WithLockDelay(time.Minute))
+	require.NoError(t, err)
+	require.Equal(t, shared, set.Access("l"))
+	r := written.now(t)[0]
+	require.Equal(t, []coordinator.Access{exclusive, shared}, r.Access)
+	require.Equal(t, []time.Duration{time.Hour, time.Second, time.Minute}, []time.Duration{r.TTL, r.MinHold, r.LockDelay})
+	require.True(t, written.now(t)[1].Unclean, "crash before Release")
+	require.NoError(t, set.Release(ctx))
+	require.False(t, written.upTo(t, len(written.all)-1)[1].Unclean, "crash during Release")
+	require.False(t, written.now(t)[1].Unclean)
+
+	written.all = nil
+	lease, err := client.Acquire(ctx, "s", coordinator.WithPermits(2, 3))
+	require.NoError(t, err)
+	require.Equal(t, permits(2, 3), lease.Access("s"))
+	require.NoError(t, client.Revoke(ctx, "s", lease.Token("s"), "test"))
+	<-lease.Done()
+	require.ErrorIs(t, lease.Release(ctx), coordinator.ErrRevoked)
+	records := written.now(t)
+	require.True(t, records[1].Unclean)
+	require.NoError(t, history.Check(records, time.Minute))
+	require.ErrorContains(t, history.Check(records[:2], time.Minute), "without a Revoke")
+
+	_, err = client.FencedRead("r", 1, func() (string, error) { return "", token.ErrStale })
+	require.ErrorIs(t, err, token.ErrStale)
+	require.ErrorContains(t, history.Check(written.now(t), time.Minute), `read "r" 1 "": stale`)
+}
+
 func TestJournal_StopsAfterWriteError(t *testing.T) {
 	full := errors.New("full")
 	written := lines{broken: full}

@@ -1,54 +1,137 @@
 package history
 
 import (
+	"cmp"
 	"fmt"
-	"maps"
 	"slices"
+	"sort"
 	"strings"
 
 	"github.com/anishathalye/porcupine"
 
+	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/token"
 )
 
+// keyState is the state of lockModel. Porcupine requires states to be immutable.
 type keyState struct {
-	holder token.Token // zero if the key is free
-	last   token.Token // token of the latest grant
+	holders []holder    // in token order
+	last    token.Token // token of the latest grant
 }
 
-// owners is the state of lockModel. Porcupine requires states to be immutable.
-type owners map[string]keyState
+type holder struct {
+	token token.Token
+	coordinator.Access
+}
 
-// lockModel specifies locks. A grant requires a free key and a token higher than
-// all earlier ones. An End must carry the holder's token.
-var lockModel = porcupine.Model{
-	Init: func() any { return owners{} },
-	Step: func(state, input, _ any) (bool, any) {
-		before, r := state.(owners), input.(Record)
-		after := maps.Clone(before)
-		for i, key := range r.Keys {
-			k, t := before[key], r.Tokens[i]
-			switch {
-			case r.Kind == End && k.holder == t:
-				after[key] = keyState{last: k.last}
-			case r.Kind != End && k.holder.IsZero() && t > k.last:
-				after[key] = keyState{holder: t, last: t}
-			default:
-				return false, state
+// admits reports whether a request is compatible with all holders.
+func (k keyState) admits(a coordinator.Access) bool {
+	free := a.Capacity
+	for _, h := range k.holders {
+		if a.Mode == coordinator.ModeExclusive || h.Mode != a.Mode || h.Capacity != a.Capacity {
+			return false
+		}
+		free -= h.Permits
+	}
+	return a.Permits <= free
+}
+
+// step applies a single-key record. A grant must be compatible with the holders and have a
+// token higher than all earlier ones. An End must carry a holder's token.
+func (k keyState) step(r Record) (bool, keyState) {
+	t := r.Tokens[0]
+	if r.Kind == End {
+		rest := slices.DeleteFunc(slices.Clone(k.holders), func(h holder) bool { return h.token == t })
+		return len(rest) < len(k.holders), keyState{rest, k.last}
+	}
+	return t > k.last && k.admits(r.access(0)), keyState{append(slices.Clip(k.holders), holder{t, r.access(0)}), t}
+}
+
+// lockModel specifies one key.
+func lockModel(key string) porcupine.Model {
+	return porcupine.Model{
+		Init: func() any { return keyState{} },
+		Step: func(state, input, _ any) (bool, any) { return state.(keyState).step(input.(Record)) },
+		Equal: func(a, b any) bool {
+			return a.(keyState).last == b.(keyState).last && slices.Equal(a.(keyState).holders, b.(keyState).holders)
+		},
+		DescribeOperation: func(input, _ any) string { return input.(Record).describe() },
+		DescribeState: func(state any) string {
+			var tokens []string
+			for _, h := range state.(keyState).holders {
+				tokens = append(tokens, h.token.String())
 			}
+			return fmt.Sprintf("%q held by %s, last token %v", key, cmp.Or(strings.Join(tokens, " and "), "no lease"), state.(keyState).last)
+		},
+	}
+}
+
+// linearizeKey orders the grants and Ends of one key and returns their indexes. The order
+// is incomplete if the history is invalid. It modifies each End to include the minimum
+// hold and lock-delay of its lease.
+//
+// No search is needed: tokens fix the order of the grants, and placing every operation as
+// early as possible never prevents a later one.
+func linearizeKey(records []Record) (order []int) {
+	var grants, pending []int // pending has the Ends of the holders, sorted by Call
+	ends := map[token.Token]int{}
+	for n, r := range records {
+		if r.Kind == End {
+			ends[r.Tokens[0]] = n
+		} else {
+			grants = append(grants, n)
 		}
-		return true, after
-	},
-	Equal:             func(a, b any) bool { return maps.Equal(a.(owners), b.(owners)) },
-	DescribeOperation: func(input, _ any) string { return input.(Record).describe() },
-	DescribeState: func(state any) string {
-		var parts []string
-		for _, key := range slices.Sorted(maps.Keys(state.(owners))) {
-			k := state.(owners)[key]
-			parts = append(parts, fmt.Sprintf("%q held by %v, last token %v", key, k.holder, k.last))
+	}
+	slices.SortStableFunc(grants, func(a, b int) int { return cmp.Compare(records[a].Tokens[0], records[b].Tokens[0]) })
+
+	// deadlines[i] is the time by which grants[i] must happen for all later grants to be in time.
+	deadlines := append(make([]Instant, len(grants)), Never)
+	for i, n := range slices.Backward(grants) {
+		deadlines[i] = min(deadlines[i+1], records[n].Return)
+		if end, ok := ends[records[n].Tokens[0]]; ok {
+			deadlines[i] = min(deadlines[i], records[end].Return)
 		}
-		return strings.Join(parts, "; ")
-	},
+	}
+
+	state, now := keyState{}, firstCall(records)
+	place := func(n int, deadline Instant) bool {
+		ok, next := state.step(records[n])
+		if !ok || records[n].Call > deadline {
+			return false
+		}
+		state, now, order = next, max(now, records[n].Call), append(order, n)
+		return true
+	}
+	for i, n := range grants {
+		g := records[n]
+		for len(pending) > 0 && (records[pending[0]].Call <= max(now, g.Call) || !state.admits(g.access(0))) {
+			if !place(pending[0], deadlines[i]) {
+				return order
+			}
+			pending = pending[1:]
+		}
+		if !place(n, deadlines[i]) {
+			return order
+		}
+		if end, ok := ends[g.Tokens[0]]; ok {
+			records[end] = withDelays(records[end], g, now)
+			at := sort.Search(len(pending), func(j int) bool { return records[pending[j]].Call > records[end].Call })
+			pending = slices.Insert(pending, at, end)
+		}
+	}
+	return append(order, pending...)
+}
+
+// withDelays returns end with the period in which the key becomes available, for a request
+// that was granted no earlier than grantedAt. Outages can prolong a delay without bound.
+func withDelays(end, request Record, grantedAt Instant) Record {
+	if request.LockDelay > 0 && end.Unclean {
+		end.Call, end.Return, end.LockDelay = end.Call+Instant(request.LockDelay), Never, request.LockDelay
+	}
+	if request.MinHold > 0 {
+		end.Call, end.Return, end.MinHold = max(end.Call, grantedAt+Instant(request.MinHold)), Never, request.MinHold
+	}
+	return end
 }
 
 type registerState struct {
@@ -63,7 +146,7 @@ var registerModel = porcupine.NondeterministicModel{
 		s, r := state.(registerState), input.(Record)
 		written := registerState{r.Token, r.Value}
 		switch {
-		case r.Kind == Read && s.value == r.Value,
+		case r.Kind == Read && r.Outcome == OK && s.value == r.Value && (r.Token.IsZero() || r.Token >= s.fence),
 			r.Outcome == Stale && r.Token < s.fence:
 			return []any{s}
 		case r.Kind == Write && r.Outcome == OK && r.Token >= s.fence:
@@ -82,54 +165,119 @@ var registerModel = porcupine.NondeterministicModel{
 	},
 }
 
-// span is the period during which a request may have blocked a key. It lasts from
-// the call until the lease ends. For a failed request it never ends, because
-// cancellation completes in the background at an unknown time.
-type span struct {
-	request  int // index into the records
-	from, to Instant
+// leaseIndex finds the records that refer to a lease.
+type leaseIndex struct {
+	records []Record
+	start   Instant
+	ends    map[grant]*Record
+	revokes map[grant][]Record // excludes those that had no effect
 }
 
-// checkLocked finds TryAcquire calls that returned ErrLocked although no other
-// request could have blocked any of their keys.
-func checkLocked(records []Record) (errs []error) {
-	spans, start := map[string][]span{}, firstCall(records)
-	ends := map[grant]Instant{}
+func indexLeases(records []Record) leaseIndex {
+	x := leaseIndex{records, firstCall(records), map[grant]*Record{}, map[grant][]Record{}}
+	for n, r := range records {
+		switch {
+		case r.Kind == End:
+			x.ends[r.grant(0)] = &records[n]
+		case r.Kind == Revoke && r.Outcome != Failed:
+			x.revokes[r.grant(0)] = append(x.revokes[r.grant(0)], r)
+		}
+	}
+	return x
+}
+
+// revokesOf returns the Revoke calls that name any key of a granted request.
+func (x leaseIndex) revokesOf(r Record) (revokes []Record) {
+	for i := range r.Keys {
+		revokes = append(revokes, x.revokes[r.grant(i)]...)
+	}
+	return revokes
+}
+
+func (x leaseIndex) violation(text string, records ...Record) error {
 	for _, r := range records {
-		if r.Kind == End {
-			ends[grant{r.Keys[0], r.Tokens[0]}] = r.Return
-		}
+		text += "\n  " + r.format(x.start)
 	}
-	for n, r := range records {
-		// A single-key Try that returned ErrLocked never held anything. A multi-key Try
-		// may have held keys in other groups before it reached the locked one.
-		if r.Kind != Acquire && (r.Kind != Try || r.Outcome == Locked && len(r.Keys) == 1) {
+	return fmt.Errorf("%w: %s", ErrViolation, text)
+}
+
+// checkRevoked finds leases that reported a revocation that did not happen, or that stayed
+// valid for more than one TTL after a revocation.
+func (x leaseIndex) checkRevoked() (errs []error) {
+	for _, r := range x.records {
+		if !r.isRequest() || r.Outcome != OK || x.ends[r.grant(0)] == nil {
 			continue
 		}
-		for i, key := range r.Keys {
-			s := span{n, r.Call, Never}
-			if r.Outcome == OK {
-				if end, ended := ends[grant{key, r.Tokens[i]}]; ended {
-					s.to = end
-				}
+		end, revokes := *x.ends[r.grant(0)], x.revokesOf(r)
+		if end.Revoked && len(revokes) == 0 {
+			errs = append(errs, x.violation("ErrRevoked without a Revoke of the lease:", r, end))
+		}
+		for _, revoke := range revokes {
+			if r.TTL > 0 && end.Call-Instant(r.TTL) > revoke.Return {
+				errs = append(errs, x.violation(fmt.Sprintf("lease valid for more than its TTL of %v after Revoke:", r.TTL), r, revoke, end))
 			}
-			spans[key] = append(spans[key], s)
-		}
-	}
-	for n, r := range records {
-		if r.Outcome != Locked {
-			continue
-		}
-		conflicts := func(s span) bool { return s.request != n && s.from <= r.Return && s.to >= r.Call }
-		if !slices.ContainsFunc(r.Keys, func(key string) bool { return slices.ContainsFunc(spans[key], conflicts) }) {
-			errs = append(errs, fmt.Errorf("%w: ErrLocked without a conflicting request:\n  %s", ErrViolation, r.format(start)))
 		}
 	}
 	return errs
 }
 
-// grant identifies one key of one lease.
-type grant struct {
-	key   string
-	token token.Token
+// span is the period during which a request may have blocked a key.
+type span struct {
+	request  int // index into the records
+	from, to Instant
+}
+
+// blocksUntil returns the latest time at which request r may have blocked Keys[i].
+func (x leaseIndex) blocksUntil(r Record, i int) Instant {
+	// A failed request is canceled in the background, at an unknown time.
+	if r.Outcome != OK || x.ends[r.grant(i)] == nil {
+		return Never
+	}
+	end := *x.ends[r.grant(i)]
+	end.Unclean = end.Unclean || len(x.revokesOf(r)) > 0 // a Revoke can race with the release
+	return withDelays(end, r, r.Call).Return
+}
+
+// checkLocked finds TryAcquire calls that returned ErrLocked although no other
+// request could have blocked any of their keys. The records must be sorted by Call.
+func (x leaseIndex) checkLocked() (errs []error) {
+	type target struct {
+		key    string
+		shared bool // the mode of the blocked request
+	}
+	spans := map[target][]span{}
+	for n, r := range x.records {
+		// A single-key Try that returned ErrLocked never held anything. A multi-key Try
+		// may have held keys in other groups before it reached the locked one.
+		if !r.isRequest() || r.Outcome == Locked && len(r.Keys) == 1 {
+			continue
+		}
+		for i, key := range r.Keys {
+			s := span{n, r.Call, x.blocksUntil(r, i)}
+			spans[target{key, false}] = append(spans[target{key, false}], s)
+			// A reader blocks other readers only while it waits for another key.
+			if r.access(i).Mode != coordinator.ModeShared || len(r.Keys) > 1 {
+				spans[target{key, true}] = append(spans[target{key, true}], s)
+			}
+		}
+	}
+	for n, r := range x.records {
+		if r.Outcome != Locked {
+			continue
+		}
+		conflicts := func(s span) bool { return s.request != n && s.to >= r.Call }
+		blocked := false
+		for i, key := range r.Keys {
+			t := target{key, r.access(i).Mode == coordinator.ModeShared}
+			for len(spans[t]) > 0 && spans[t][0].to < r.Call { // keeps the check linear
+				spans[t] = spans[t][1:]
+			}
+			first := slices.IndexFunc(spans[t], conflicts)
+			blocked = blocked || first >= 0 && spans[t][first].from <= r.Return
+		}
+		if !blocked {
+			errs = append(errs, x.violation("ErrLocked without a conflicting request:", r))
+		}
+	}
+	return errs
 }

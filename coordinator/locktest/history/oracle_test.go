@@ -3,6 +3,7 @@ package history_test
 import (
 	"errors"
 	"flag"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"testing"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/locktest/history"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
@@ -20,9 +22,28 @@ var seedFlag = flag.Uint64("history.seed", 0, "seed for the random histories; 0 
 // oracle is a brute-force checker. It keeps all keys and resources in one state
 // and tries every order.
 type oracle struct {
-	holder, last map[string]token.Token
-	fence        map[string]token.Token
-	value        map[string]string
+	holders map[claim]coordinator.Access
+	last    map[string]token.Token
+	fence   map[string]token.Token
+	value   map[string]string
+}
+
+type claim struct {
+	key   string
+	token token.Token
+}
+
+// compatible reports whether the holders of key may coexist.
+func (o oracle) compatible(key string) bool {
+	count, permits, last := 0, 0, coordinator.Access{}
+	kinds := map[coordinator.Access]bool{}
+	for c, a := range o.holders {
+		if c.key == key {
+			count, permits, last = count+1, permits+a.Permits, a
+			kinds[coordinator.Access{Mode: a.Mode, Capacity: a.Capacity}] = true
+		}
+	}
+	return count == 1 || len(kinds) == 1 && last != exclusive && permits <= last.Capacity
 }
 
 // linearizable reports whether some order of the remaining records is valid.
@@ -46,25 +67,22 @@ func (o oracle) linearizable(remaining []history.Record) bool {
 }
 
 func (o oracle) step(r history.Record) []oracle {
-	next := oracle{clone(o.holder), clone(o.last), clone(o.fence), map[string]string{}}
-	for k, v := range o.value {
-		next.value[k] = v
-	}
+	next := oracle{clone(o.holders), clone(o.last), clone(o.fence), clone(o.value)}
 	switch r.Kind {
 	case history.End:
-		if o.holder[r.Keys[0]] != r.Tokens[0] {
+		if _, held := o.holders[claim{r.Keys[0], r.Tokens[0]}]; !held {
 			return nil
 		}
-		next.holder[r.Keys[0]] = 0
+		delete(next.holders, claim{r.Keys[0], r.Tokens[0]})
 	case history.Acquire:
 		if r.Outcome != history.OK {
 			return []oracle{o}
 		}
 		for i, key := range r.Keys {
-			if o.holder[key] != 0 || r.Tokens[i] <= o.last[key] {
+			next.holders[claim{key, r.Tokens[i]}], next.last[key] = r.Access[i], r.Tokens[i]
+			if !next.compatible(key) || r.Tokens[i] <= o.last[key] {
 				return nil
 			}
-			next.holder[key], next.last[key] = r.Tokens[i], r.Tokens[i]
 		}
 	case history.Read:
 		if o.value[r.Resource] != r.Value {
@@ -85,11 +103,9 @@ func (o oracle) step(r history.Record) []oracle {
 	return []oracle{next}
 }
 
-func clone(m map[string]token.Token) map[string]token.Token {
-	c := map[string]token.Token{}
-	for k, v := range m {
-		c[k] = v
-	}
+func clone[K comparable, V any](m map[K]V) map[K]V {
+	c := map[K]V{}
+	maps.Copy(c, m)
 	return c
 }
 
@@ -100,11 +116,17 @@ func randomHistory(random *rand.Rand) []history.Record {
 		call := history.Instant(random.IntN(12))
 		return call, call + history.Instant(random.IntN(6))
 	}
+	modes := [][]coordinator.Access{{exclusive}, {exclusive, shared, shared}, {permits(1, 2), permits(1, 2), permits(2, 2), permits(1, 3)}}[random.IntN(3)]
 	for t := token.Token(1); len(records) < 6; t++ {
 		call, ret := interval()
-		if random.IntN(2) == 0 {
+		if len(modes) > 1 || random.IntN(2) == 0 {
+			access := modes[random.IntN(len(modes))]
 			keys := []string{"k", "l"}[random.IntN(2):]
-			r := granted(call, ret, "c", max(1, t-token.Token(random.IntN(2))), keys...)
+			if access != exclusive {
+				keys = []string{"l"} // the oracle grants all keys at once, which is exact only for exclusive keys
+			}
+			r := granted(call, ret, "c", max(1, t-token.Token(random.IntN(4)/3)), keys...)
+			r.Access = slices.Repeat([]coordinator.Access{access}, len(keys))
 			records = append(records, r)
 			for i, key := range keys {
 				call := ret + history.Instant(random.IntN(4))
@@ -141,7 +163,7 @@ func TestCheck_MatchesBruteForce(t *testing.T) {
 	runs := testutil.ByTier(1000, 2000, 40_000)
 	for n := range runs {
 		records := randomHistory(random)
-		ok := oracle{value: map[string]string{}}.linearizable(records)
+		ok := oracle{}.linearizable(records)
 		err := history.Check(records, time.Minute)
 		if ok {
 			valid++

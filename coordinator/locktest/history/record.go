@@ -6,6 +6,7 @@ import (
 	"math"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/token"
 )
@@ -19,7 +20,8 @@ const (
 	Try     Kind = "try"     // TryAcquire or TryAcquireAll
 	End     Kind = "end"     // release or expiry of one key of a lease
 	Write   Kind = "write"   // fenced write; the outcome is OK, Stale or Unknown
-	Read    Kind = "read"    // read of a resource; the outcome is OK
+	Read    Kind = "read"    // read of a resource; the outcome is OK, or Stale if it is fenced
+	Revoke  Kind = "revoke"  // Coordinator.Revoke
 )
 
 // Outcome is the result of an operation.
@@ -30,7 +32,7 @@ const (
 	OK      Outcome = "done"
 	Failed  Outcome = "nothing" // had no effect, or was rolled back
 	Locked  Outcome = "busy"    // a Try found a key locked
-	Stale   Outcome = "stale"   // a Write was rejected
+	Stale   Outcome = "stale"   // a Write or fenced Read was rejected
 	Unknown Outcome = "unknown"
 )
 
@@ -42,11 +44,26 @@ type Record struct {
 	Client string `json:"client"`
 
 	// Keys lists the keys of an Acquire or Try. If the outcome is OK, Tokens has the
-	// token of each key. An End has one key and one token.
+	// token of each key. An End or Revoke has one key and one token.
 	Keys   []string      `json:"keys,omitempty"`
 	Tokens []token.Token `json:"tokens,omitempty"`
 
-	// Resource and Value are set for a Write or Read, and Token for a Write.
+	// Access has the lock mode of each key of an Acquire or Try. If it is empty, all keys
+	// are exclusive.
+	Access []coordinator.Access `json:"access,omitempty"`
+	// TTL, MinHold and LockDelay are the options of an Acquire or Try. A zero value
+	// disables the corresponding check.
+	TTL       time.Duration `json:"ttl,omitempty"`
+	MinHold   time.Duration `json:"minHold,omitempty"`
+	LockDelay time.Duration `json:"lockDelay,omitempty"`
+
+	// Unclean is set for an End if the lease was lost or never released, so that its
+	// lock-delay applies. Revoked is set if the lease reported ErrRevoked.
+	Unclean bool `json:"unclean,omitempty"`
+	Revoked bool `json:"revoked,omitempty"`
+
+	// Resource and Value are set for a Write or Read. Token is set for a Write and for a
+	// fenced Read.
 	Resource string      `json:"resource,omitempty"`
 	Token    token.Token `json:"token,omitempty"`
 	Value    string      `json:"value,omitempty"`
@@ -55,10 +72,28 @@ type Record struct {
 	// it returned. Return is Never if the outcome is Unknown.
 	//
 	// For an End, Call is the earliest time at which the lease may have ended. Return
-	// is Never unless the release was confirmed.
+	// is Never unless the release was confirmed. Neither includes a minimum hold or lock-delay.
 	Call   Instant `json:"call"`
 	Return Instant `json:"return"`
 }
+
+func (r Record) isRequest() bool { return r.Kind == Acquire || r.Kind == Try }
+
+// access returns the lock mode of Keys[i].
+func (r Record) access(i int) coordinator.Access {
+	if len(r.Access) == 0 {
+		return coordinator.Access{}
+	}
+	return r.Access[i]
+}
+
+// grant identifies one key of one lease.
+type grant struct {
+	key   string
+	token token.Token
+}
+
+func (r Record) grant(i int) grant { return grant{r.Keys[i], r.Tokens[i]} }
 
 // ErrInvalid reports a malformed record or argument.
 var ErrInvalid = errors.New("history: invalid record")
@@ -78,10 +113,12 @@ func (r Record) validate() error {
 			return invalid("no key")
 		case r.Outcome == OK && len(r.Tokens) != len(r.Keys):
 			return invalid("need one token per key")
+		case len(r.Access) != 0 && len(r.Access) != len(r.Keys):
+			return invalid("need one Access per key, or none")
 		case r.Outcome == Locked && r.Kind != Try, r.Outcome == Stale:
 			return invalid("invalid outcome")
 		}
-	case End:
+	case End, Revoke:
 		if len(r.Keys) != 1 || len(r.Tokens) != 1 {
 			return invalid("need exactly one key and one token")
 		}
@@ -90,7 +127,7 @@ func (r Record) validate() error {
 			return invalid("invalid resource, token or outcome")
 		}
 	case Read:
-		if r.Resource == "" || r.Outcome != OK {
+		if r.Resource == "" || r.Outcome != OK && (r.Outcome != Stale || r.Token.IsZero()) {
 			return invalid("invalid resource or outcome")
 		}
 	default:
@@ -121,11 +158,19 @@ func (r Record) format(start Instant) string {
 // describe formats the record without its times.
 func (r Record) describe() string {
 	what := fmt.Sprintf("%s %q %v", r.Kind, r.Keys, r.Tokens)
-	switch r.Kind {
-	case Write:
+	switch {
+	case !r.Token.IsZero():
 		what = fmt.Sprintf("%s %q %v %q", r.Kind, r.Resource, r.Token, r.Value)
-	case Read:
+	case r.Kind == Read:
 		what = fmt.Sprintf("%s %q %q", r.Kind, r.Resource, r.Value)
+	case len(r.Access) > 0:
+		what += fmt.Sprint(" ", r.Access)
+	}
+	if r.MinHold > 0 {
+		what += fmt.Sprint(", minimum hold ", r.MinHold)
+	}
+	if r.LockDelay > 0 {
+		what += fmt.Sprint(", lock-delay ", r.LockDelay)
 	}
 	return fmt.Sprintf("%s: %s: %s", r.Client, what, r.Outcome)
 }

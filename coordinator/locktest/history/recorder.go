@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -99,7 +100,7 @@ func (r *Recorder) Client(c *coordinator.Coordinator) *Client {
 	return &Client{recorder: r, coordinator: c, name: fmt.Sprint(r.prefix, "client ", r.clients)}
 }
 
-// outcome classifies the error of an acquire call.
+// outcome classifies the error of an acquire or Revoke call.
 func outcome(err error) Outcome {
 	var e *coordinator.Error
 	switch {
@@ -145,14 +146,31 @@ func (c *Client) Write(resource string, t token.Token, value string, write func(
 // Read calls read and returns its result. If read succeeds, it is recorded as a
 // read of resource.
 func (c *Client) Read(resource string, read func() (string, error)) (string, error) {
+	return c.FencedRead(resource, 0, read)
+}
+
+// FencedRead is like Read for a resource that checks the reader's token t, as
+// [token.Guard.Read] does. It also records a read that fails with [token.ErrStale].
+func (c *Client) FencedRead(resource string, t token.Token, read func() (string, error)) (string, error) {
 	call := Now()
 	value, err := read()
-	if err == nil {
-		c.recorder.Add(Record{
-			Kind: Read, Outcome: OK, Client: c.name, Resource: resource, Value: value, Call: call, Return: Now(),
-		})
+	r := Record{Kind: Read, Outcome: OK, Client: c.name, Resource: resource, Token: t, Value: value, Call: call, Return: Now()}
+	if errors.Is(err, token.ErrStale) && !t.IsZero() {
+		r.Outcome = Stale
+	} else if err != nil {
+		return value, err
 	}
+	c.recorder.Add(r)
 	return value, err
+}
+
+// Revoke calls and records [coordinator.Coordinator.Revoke]. Every revocation of a recorded
+// lease must be recorded, or Check reports the holder's ErrRevoked as a violation.
+func (c *Client) Revoke(ctx context.Context, key string, t token.Token, reason string) error {
+	call := c.begin(Record{Kind: Revoke, Keys: []string{key}, Tokens: []token.Token{t}})
+	err := c.coordinator.Revoke(ctx, key, t, reason)
+	call.finish(err)
+	return err
 }
 
 // Client wraps a coordinator and records the calls made through it. Create one
@@ -165,41 +183,41 @@ type Client struct {
 
 // Acquire calls and records [coordinator.Coordinator.Acquire].
 func (c *Client) Acquire(ctx context.Context, key string, opts ...coordinator.AcquireOption) (*Lease, error) {
-	return c.one(Acquire, key, func() (*coordinator.Lease, error) { return c.coordinator.Acquire(ctx, key, opts...) })
+	return c.one(Acquire, key, opts, func() (*coordinator.Lease, error) { return c.coordinator.Acquire(ctx, key, opts...) })
 }
 
 // TryAcquire calls and records [coordinator.Coordinator.TryAcquire].
 func (c *Client) TryAcquire(ctx context.Context, key string, opts ...coordinator.AcquireOption) (*Lease, error) {
-	return c.one(Try, key, func() (*coordinator.Lease, error) { return c.coordinator.TryAcquire(ctx, key, opts...) })
+	return c.one(Try, key, opts, func() (*coordinator.Lease, error) { return c.coordinator.TryAcquire(ctx, key, opts...) })
 }
 
 // AcquireAll calls and records [coordinator.Coordinator.AcquireAll].
 func (c *Client) AcquireAll(ctx context.Context, keys []string, opts ...coordinator.AcquireOption) (*Lease, error) {
-	return c.all(Acquire, keys, func() (*coordinator.LeaseSet, error) { return c.coordinator.AcquireAll(ctx, keys, opts...) })
+	return c.all(Acquire, keys, opts, func() (*coordinator.LeaseSet, error) { return c.coordinator.AcquireAll(ctx, keys, opts...) })
 }
 
 // TryAcquireAll calls and records [coordinator.Coordinator.TryAcquireAll].
 func (c *Client) TryAcquireAll(ctx context.Context, keys []string, opts ...coordinator.AcquireOption) (*Lease, error) {
-	return c.all(Try, keys, func() (*coordinator.LeaseSet, error) { return c.coordinator.TryAcquireAll(ctx, keys, opts...) })
+	return c.all(Try, keys, opts, func() (*coordinator.LeaseSet, error) { return c.coordinator.TryAcquireAll(ctx, keys, opts...) })
 }
 
-func (c *Client) one(kind Kind, key string, acquire func() (*coordinator.Lease, error)) (*Lease, error) {
-	call := c.begin(kind, []string{key})
+func (c *Client) one(kind Kind, key string, opts []coordinator.AcquireOption, acquire func() (*coordinator.Lease, error)) (*Lease, error) {
+	call := c.begin(c.request(kind, []string{key}, opts))
 	lease, err := acquire()
 	if err != nil {
-		call.failed(err)
+		call.finish(err)
 		return nil, err
 	}
 	return call.granted(lease, []token.Token{lease.Token()}), nil
 }
 
-func (c *Client) all(kind Kind, keys []string, acquire func() (*coordinator.LeaseSet, error)) (*Lease, error) {
+func (c *Client) all(kind Kind, keys []string, opts []coordinator.AcquireOption, acquire func() (*coordinator.LeaseSet, error)) (*Lease, error) {
 	keys = slices.Clone(keys)
 	slices.Sort(keys)
-	call := c.begin(kind, slices.Compact(keys))
+	call := c.begin(c.request(kind, slices.Compact(keys), opts))
 	set, err := acquire()
 	if err != nil {
-		call.failed(err)
+		call.finish(err)
 		return nil, err
 	}
 	tokens := make([]token.Token, len(call.Keys))
@@ -209,32 +227,46 @@ func (c *Client) all(kind Kind, keys []string, acquire func() (*coordinator.Leas
 	return call.granted(set, tokens), nil
 }
 
-// call is an acquire in progress.
+// call is an acquire or Revoke in progress.
 type call struct {
 	Record
 	client *Client
 	number uint64
 }
 
-// begin records the start of an acquire. The keys must be sorted and distinct.
-func (c *Client) begin(kind Kind, keys []string) call {
-	r := Record{Kind: kind, Client: c.name, Keys: keys}
+var resolveOptions = hooks.ResolveOptions.(func(*coordinator.Coordinator, []string, []coordinator.AcquireOption) (
+	access []coordinator.Access, ttl, minHold, lockDelay time.Duration))
+
+// request describes an acquire. The keys must be sorted and distinct.
+func (c *Client) request(kind Kind, keys []string, opts []coordinator.AcquireOption) Record {
+	r := Record{Kind: kind, Keys: keys}
+	r.Access, r.TTL, r.MinHold, r.LockDelay = resolveOptions(c.coordinator, keys, opts)
+	if !slices.ContainsFunc(r.Access, func(a coordinator.Access) bool { return a.Mode != coordinator.ModeExclusive }) {
+		r.Access = nil
+	}
+	return r
+}
+
+// begin records the start of a call.
+func (c *Client) begin(r Record) call {
+	r.Client = c.name
 	number := c.recorder.begin(r)
 	r.Call = Now()
 	return call{r, c, number}
 }
 
-func (c call) failed(err error) {
+// finish records a call that returned no lease.
+func (c call) finish(err error) {
 	c.Outcome = outcome(err)
 	c.Return = returnTime(c.Outcome)
 	c.client.recorder.finish(c.number, c.Record)
 }
 
-// granted records a successful acquire. Groups grant their keys one after
-// another, so the last grant is the linearization point.
+// granted records a successful acquire.
 func (c call) granted(held handle, tokens []token.Token) *Lease {
-	l := &Lease{held: held, client: c.client, keys: c.Keys, tokens: tokens, heldUntil: Now()}
+	l := &Lease{held: held, client: c.client, heldUntil: Now()}
 	c.Outcome, c.Tokens, c.Return = OK, tokens, l.heldUntil
+	l.request = c.Record
 	r := c.client.recorder
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -243,7 +275,7 @@ func (c call) granted(held handle, tokens []token.Token) *Lease {
 		r.records = append(r.records, c.Record)
 		return l
 	}
-	for range l.keys {
+	for range l.request.Keys {
 		l.ends = append(l.ends, r.journal.next())
 	}
 	// Write the grant and its End records atomically. A grant without an End would
@@ -269,12 +301,15 @@ var (
 // Lease wraps a lease or lease set and records its use. It is not safe for
 // concurrent use.
 type Lease struct {
-	held      handle
-	client    *Client
-	keys      []string
-	tokens    []token.Token
-	heldUntil Instant  // the keys must stay locked until then; written under Recorder.mu
-	ends      []uint64 // journal entry number of each key's End
+	held    handle
+	client  *Client
+	request Record
+	ends    []uint64 // journal entry number of each key's End
+
+	// These fields are written under Recorder.mu.
+	heldUntil Instant // the keys must stay locked until then
+	released  bool    // Release may have ended the lease cleanly
+	revoked   bool
 }
 
 // Context returns the context of the underlying lease.
@@ -311,15 +346,16 @@ func (l *Lease) Remaining() time.Duration {
 
 func (l *Lease) extend(until Instant) {
 	if until > l.heldUntil {
-		l.setHeldUntil(until)
+		l.update(func() { l.heldUntil = until })
 	}
 }
 
-func (l *Lease) setHeldUntil(until Instant) {
+// update applies change and journals the resulting End records.
+func (l *Lease) update(change func()) {
 	r := l.client.recorder
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	l.heldUntil = until
+	change()
 	if _, open := r.open[l]; open && r.journal != nil {
 		r.journal.put(l.entries(Unknown))
 	}
@@ -340,21 +376,29 @@ func (l *Lease) Held() bool { return l.Err() == nil }
 // Token returns the fencing token for key, or zero if the lease does not cover
 // key.
 func (l *Lease) Token(key string) token.Token {
-	for i, k := range l.keys {
+	for i, k := range l.request.Keys {
 		if k == key {
-			return l.tokens[i]
+			return l.request.Tokens[i]
 		}
 	}
 	return 0
+}
+
+// Access returns the lock mode of key, or the zero Access if the lease does not cover key.
+func (l *Lease) Access(key string) coordinator.Access {
+	if i := slices.Index(l.request.Keys, key); i >= 0 {
+		return l.request.access(i)
+	}
+	return coordinator.Access{}
 }
 
 // Release releases the underlying lease. The first call records an End for each
 // key.
 func (l *Lease) Release(ctx context.Context) error {
 	call := Now()
-	if l.heldUntil > call {
-		l.setHeldUntil(call) // first, because the process may crash during the release
-	}
+	validUntil := call + Instant(l.held.Remaining())
+	// Update first, because the process may crash during the release.
+	l.update(func() { l.heldUntil, l.released = min(l.heldUntil, call), true })
 	err := l.held.Release(ctx)
 	r := l.client.recorder
 	r.mu.Lock()
@@ -367,7 +411,8 @@ func (l *Lease) Release(ctx context.Context) error {
 	switch {
 	case errors.Is(err, coordinator.ErrLeaseLost):
 		o = Unknown // the group may expire the lease at any time after heldUntil
-	case err != nil:
+		l.released, l.revoked = false, errors.Is(err, coordinator.ErrRevoked)
+	case err != nil, l.request.LockDelay > 0 && Now() > validUntil: // it may have expired before the release committed
 		o, l.heldUntil = Unknown, call
 	default:
 		l.heldUntil = call
@@ -385,10 +430,10 @@ func (l *Lease) Release(ctx context.Context) error {
 func (l *Lease) endRecords(o Outcome) []Record {
 	var ends []Record
 	until := returnTime(o)
-	for i, key := range l.keys {
+	for i, key := range l.request.Keys {
 		ends = append(ends, Record{
-			Kind: End, Outcome: o, Client: l.client.name, Keys: []string{key}, Tokens: []token.Token{l.tokens[i]},
-			Call: l.heldUntil, Return: until,
+			Kind: End, Outcome: o, Client: l.client.name, Keys: []string{key}, Tokens: []token.Token{l.request.Tokens[i]},
+			Unclean: !l.released, Revoked: l.revoked, Call: l.heldUntil, Return: until,
 		})
 	}
 	return ends

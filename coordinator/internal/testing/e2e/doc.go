@@ -49,6 +49,11 @@
 //
 //	go test ./coordinator/internal/testing/e2e -v -run TestTorture -time 2h -timeout 0
 //
+// Its workers also use shared locks, semaphores, mixed multi-key requests, minimum holds,
+// lock-delays, Revoke, and nested acquires that can deadlock. Each node watches two keys
+// and checks that their states never go backwards. The report counts each feature, and
+// a run of more than five minutes fails if a count is zero.
+//
 // The full-disk fault needs permission to mount a tmpfs and is skipped
 // otherwise. Clock faults are covered by package sim.
 //

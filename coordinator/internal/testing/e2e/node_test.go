@@ -49,6 +49,8 @@ type Node struct {
 	leases   map[string]*coordinator.Lease // from Acquire
 	probes   *probes                       // from StartProbes
 	diskFree atomic.Uint64
+	watched  atomic.Uint64 // states yielded by Watch
+	nested   atomic.Uint64 // nested acquires that succeeded
 }
 
 // NodeConfig is the argument of Node.Open.
@@ -69,6 +71,7 @@ type NodeConfig struct {
 	JournalDir     string
 	Workers        int           // goroutines that take locks
 	LongHolds      bool          // workers sometimes hold a lease for up to two TTLs
+	AllFeatures    bool          // workers also use lock modes, delays, Revoke, Watch and nested acquires
 	FixedTTL       bool          // workers never choose another TTL
 	ReportSteps    bool          // the node calls Register.Step around each membership step
 	HostnamePrefix string        // if set, the hostname becomes this prefix plus the node ID
@@ -393,6 +396,9 @@ const (
 	expiredWhileValid  = "leases expired while still valid" // must stay zero (G3)
 	lostToTimeout      = "leases lost to renewal timeout"
 	snapshotsInstalled = "snapshots installed"
+	watchStates        = "watch states checked"
+	nestedGranted      = "nested acquires granted"
+	deadlocksDetected  = "deadlocks detected"
 )
 
 func (n *Node) Sample(_ Empty, s *Sample) error {
@@ -408,6 +414,9 @@ func (n *Node) Sample(_ Empty, s *Sample) error {
 			"waiters requeued":        st.Requeues,
 			"member switches":         st.MemberSwitches,
 			expiredWhileValid:         st.LostExpired,
+			watchStates:               n.watched.Load(),
+			nestedGranted:             n.nested.Load(),
+			deadlocksDetected:         st.Deadlocks,
 		},
 	}
 	if st.Err != nil {

@@ -36,7 +36,7 @@ type registerRound struct {
 	Log    []loggedWrite
 }
 
-// Access is the argument of Register.Write. Register.Read uses only Round and Key.
+// Access is the argument of Register.Write. Register.Read uses only Round, Key and Token.
 type Access struct {
 	Node  nodeID
 	Round int
@@ -78,15 +78,28 @@ func (r *Register) Write(a Access, stale *bool) error {
 	return nil
 }
 
-func (r *Register) Read(a Access, value *string) error {
+// ReadResult is the reply of Register.Read.
+type ReadResult struct {
+	Value string
+	Stale bool
+}
+
+// Read returns a key's value, unless the reader's token is stale.
+func (r *Register) Read(a Access, result *ReadResult) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	round := r.rounds[a.Round]
 	if round == nil {
 		return errRoundClosed
 	}
-	*value = round.Values[a.Key]
-	return nil
+	err := round.guard.Read(a.Key, a.Token, func() error {
+		result.Value = round.Values[a.Key]
+		return nil
+	})
+	if result.Stale = errors.Is(err, token.ErrStale); result.Stale {
+		return nil
+	}
+	return err
 }
 
 // Report records a violation that a worker detected.

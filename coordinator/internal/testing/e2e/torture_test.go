@@ -17,6 +17,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/locktest/history"
 )
 
@@ -35,7 +36,7 @@ func TestTorture(t *testing.T) {
 		defer stop()
 	}
 	c := newCluster(t)
-	c.config.Groups, c.config.SnapshotEntries, c.config.LongHolds = 8, 150, true
+	c.config.Groups, c.config.SnapshotEntries, c.config.LongHolds, c.config.AllFeatures = 8, 150, true, true
 	c.config.TTL, c.config.ElectionTimeout = *tortureTTL, *tortureTTL/4
 	c.addClient()
 	c.addClient()
@@ -44,7 +45,7 @@ func TestTorture(t *testing.T) {
 	c.addProxies()
 	n := &nemesis{
 		cluster: c, ctx: ctx, started: time.Now(), paused: map[nodeID]bool{},
-		faults: map[string]uint64{}, operations: map[string]uint64{},
+		faults: map[string]uint64{}, operations: map[string]uint64{}, features: map[string]uint64{},
 	}
 	defer n.report()
 	nodeFaults := slices.Concat(processFaults, n.diskFaults())
@@ -63,6 +64,15 @@ func TestTorture(t *testing.T) {
 	n.logUsage()
 	n.count(c.finish())
 	require.NotZero(t, n.operations["client acquire: done"])
+	require.NotZero(t, n.counters()[watchStates])
+	// A short run may miss a rare event by chance.
+	if *tortureTime > 0 && time.Since(n.started) > 5*time.Minute {
+		for name, count := range n.features {
+			require.NotZero(t, count, name)
+		}
+		require.NotZero(t, n.counters()[nestedGranted])
+		require.NotZero(t, n.counters()[deadlocksDetected])
+	}
 }
 
 // nemesis injects faults into a cluster and heals them.
@@ -76,6 +86,7 @@ type nemesis struct {
 
 	faults          map[string]uint64 // faults that had an effect, by name
 	operations      map[string]uint64 // checked operations, by role, kind and outcome
+	features        map[string]uint64 // checked operations, by the lock feature that they use
 	slowestRecovery time.Duration
 }
 
@@ -255,7 +266,38 @@ func (n *nemesis) logUsage() {
 	}
 }
 
+func (n *nemesis) countFeatures(records []history.Record) {
+	add := func(name string, matches bool) {
+		count := n.features[name] // a count of zero is listed too
+		if matches {
+			count++
+		}
+		n.features[name] = count
+	}
+	hasLockDelay := map[HeldKey]bool{} // a journal lists each grant before its Ends
+	for _, r := range records {
+		granted := (r.Kind == history.Acquire || r.Kind == history.Try) && r.Outcome == history.OK
+		has := func(mode coordinator.Mode) bool {
+			return granted && slices.ContainsFunc(r.Access, func(a coordinator.Access) bool { return a.Mode == mode })
+		}
+		if granted && r.LockDelay > 0 {
+			hasLockDelay[HeldKey{r.Keys[0], r.Tokens[0]}] = true
+		}
+		add("grants: exclusive", granted && r.Access == nil)
+		add("grants: shared", has(coordinator.ModeShared) && !has(coordinator.ModeExclusive))
+		add("grants: mixed", has(coordinator.ModeShared) && has(coordinator.ModeExclusive))
+		add("grants: semaphore", has(coordinator.ModeSemaphore))
+		add("grants with a minimum hold", granted && r.MinHold > 0)
+		add("grants with a lock-delay", granted && r.LockDelay > 0)
+		add("unclean ends with a lock-delay", r.Unclean && hasLockDelay[HeldKey{r.Keys[0], r.Tokens[0]}])
+		add("revocations", r.Kind == history.Revoke && r.Outcome == history.OK)
+		add("keys lost to revocation", r.Revoked)
+		add("fenced reads", r.Kind == history.Read)
+	}
+}
+
 func (n *nemesis) count(records []history.Record) {
+	n.countFeatures(records)
 	for _, r := range records {
 		kind := string(r.Kind)
 		if len(r.Keys) > 1 {
@@ -268,7 +310,7 @@ func (n *nemesis) count(records []history.Record) {
 	}
 }
 
-func (n *nemesis) report() {
+func (n *nemesis) counters() map[string]uint64 {
 	counters := map[string]uint64{"elections": n.termSum(), "node starts": uint64(len(n.samples))}
 	for _, s := range n.samples {
 		for name, value := range s.Counters {
@@ -278,6 +320,10 @@ func (n *nemesis) report() {
 			counters[name] += value
 		}
 	}
+	return counters
+}
+
+func (n *nemesis) report() {
 	table := func(m map[string]uint64) (text string) {
 		for _, name := range slices.Sorted(maps.Keys(m)) {
 			text += fmt.Sprintf("%10d %s\n", m[name], name)
@@ -285,7 +331,7 @@ func (n *nemesis) report() {
 		return text
 	}
 	n.t.Logf("%d members at the end, %d clients, %d groups of %d replicas, %d workers per node, TTL %v: %d rounds in %v, slowest recovery %v\n"+
-		"checked operations:\n%sfaults:\n%scounters:\n%s",
+		"checked operations:\n%sfeatures:\n%sfaults:\n%scounters:\n%s",
 		len(n.ids), len(n.clients), n.config.Groups, n.replicas(), n.config.Workers, n.config.TTL, n.round, time.Since(n.started).Round(time.Second),
-		n.slowestRecovery, table(n.operations), table(n.faults), table(counters))
+		n.slowestRecovery, table(n.operations), table(n.features), table(n.faults), table(n.counters()))
 }

@@ -37,12 +37,19 @@ type journal struct {
 	file  *os.File
 	round int
 	keys  []string // one in each group
-	// A multi-key request stays within one key set, so history.Check can search
-	// each set separately.
-	keySets [][]string
+	// A multi-key request stays within one key set, so that a long hold does not
+	// block all workers.
+	keySets    [][]string
+	semaphores []string
+	nested     []string // two keys that workers lock in either order
+
+	stopWatches context.CancelFunc
 }
 
-func (j *journal) close() error { return errors.Join(j.Err(), j.file.Close()) }
+func (j *journal) close() error {
+	j.stopWatches()
+	return errors.Join(j.Err(), j.file.Close())
+}
 
 // openJournal starts the journal of a round. All nodes derive the same keys.
 func (p *workerPool) openJournal(round int) error {
@@ -58,6 +65,14 @@ func (p *workerPool) openJournal(round int) error {
 			set = append(set, set[0]+"b") // same hash tag, so same group
 		}
 		j.keySets = append(j.keySets, set)
+	}
+	first, second := j.keys[round%len(j.keys)], j.keys[(round+1)%len(j.keys)]
+	j.semaphores, j.nested = []string{first + "sem", second + "sem"}, []string{first + "nested1", second + "nested2"}
+	var ctx context.Context
+	ctx, j.stopWatches = context.WithCancel(p.ctx)
+	if p.node.config.AllFeatures {
+		p.wg.Go(func() { p.watch(ctx, first) })
+		p.wg.Go(func() { p.watch(ctx, j.semaphores[1]) })
 	}
 	p.journal = j
 	return nil
@@ -108,10 +123,10 @@ func (n *Node) StartWorkers(load Workload, _ *Empty) error {
 		role = "client"
 	}
 	p := &workerPool{node: n, name: fmt.Sprintf("%s%d.%d", role, n.config.ID, os.Getpid())}
+	p.ctx, p.cancel = context.WithCancel(context.Background())
 	if err := p.openJournal(load.Round); err != nil {
 		return err
 	}
-	p.ctx, p.cancel = context.WithCancel(context.Background())
 	for i := range n.config.Workers {
 		w := &worker{
 			pool: p, index: i, ttl: n.config.TTL, minTTL: 4 * n.config.ElectionTimeout,
@@ -149,7 +164,7 @@ func (n *Node) AcquireInEveryGroup(Empty, *Empty) error {
 				reply(err)
 				return
 			}
-			w.write(lease, key)
+			w.access(lease, key)
 			w.release(lease)
 		}
 		reply(nil)
@@ -175,11 +190,11 @@ func (n *Node) HoldKeys(count int, held *[]HeldKey) error {
 			reply(err)
 			return
 		}
-		w.write(lease, key)
+		w.access(lease, key)
 		(*held)[w.index] = HeldKey{key, lease.Token(key)}
 		reply(nil)
 		pause()
-		w.write(lease, key)
+		w.access(lease, key)
 		w.release(lease)
 	})
 }
@@ -235,13 +250,35 @@ func (w *worker) upTo(d time.Duration) time.Duration { return time.Duration(w.rn
 
 func (w *worker) chance(percent int) bool { return w.rng.IntN(100) < percent }
 
-// step makes one random acquire call, then uses and releases the lease. It
-// returns the error of the acquire call.
-func (w *worker) step(ctx context.Context) (err error) {
-	sleep(ctx, w.upTo(10*time.Millisecond))
-	keys := shuffled(w.rng, pick(w.rng, w.journal.keySets...))
-	keys = keys[:1+w.rng.IntN(len(keys))]
+// request describes an acquire call, and thereby the errors that it may return.
+type request struct{ try, hasMaxHold, revocable, nested bool }
 
+// step takes one random action. It returns the error of the first call.
+func (w *worker) step(ctx context.Context) error {
+	sleep(ctx, w.upTo(10*time.Millisecond))
+	keys := pick(w.rng, w.journal.keySets...)
+	switch config := w.pool.node.config; {
+	case !config.AllFeatures:
+		return w.lock(ctx, w.subset(keys))
+	case w.chance(3):
+		return w.lockNested(ctx)
+	case w.chance(10) && !config.Client:
+		return w.revoke(ctx, pick(w.rng, slices.Concat(keys, w.journal.semaphores)...))
+	}
+	keys, opts := w.randomFeatures(keys)
+	return w.lock(ctx, keys, opts...)
+}
+
+// subset returns some of the keys, usually one.
+func (w *worker) subset(keys []string) []string {
+	if w.chance(70) {
+		return []string{pick(w.rng, keys...)}
+	}
+	return shuffled(w.rng, keys)[:1+w.rng.IntN(len(keys))]
+}
+
+// lock makes one random acquire call, then uses and releases the lease.
+func (w *worker) lock(ctx context.Context, keys []string, opts ...coordinator.AcquireOption) (err error) {
 	// Short timeouts make cancellation race with the grant.
 	timeout := 4 * w.ttl
 	if w.chance(30) {
@@ -250,43 +287,45 @@ func (w *worker) step(ctx context.Context) (err error) {
 	callCtx, cancel := context.WithTimeout(ctx, w.upTo(timeout))
 	defer cancel()
 
-	var opts []coordinator.AcquireOption
+	r := request{try: w.chance(30), hasMaxHold: w.chance(5), revocable: w.chance(50)}
 	if w.chance(25) && !w.pool.node.config.FixedTTL {
 		opts = append(opts, coordinator.WithTTL(w.minTTL+w.upTo(w.ttl)))
 	}
-	hasMaxHold := w.chance(5)
-	if hasMaxHold {
+	if r.hasMaxHold {
 		opts = append(opts, coordinator.WithMaxHold(w.minTTL+w.upTo(w.ttl)))
 	}
-	if w.chance(20) {
-		opts = append(opts, coordinator.WithMetadata(fmt.Sprintf("worker %d", w.index)))
+	if r.revocable {
+		opts = append(opts, coordinator.WithMetadata(revocable))
 	}
 
 	var lease *history.Lease
-	try := w.chance(30)
 	acquire, acquireAll := w.client.Acquire, w.client.AcquireAll
-	if try {
+	if r.try {
 		acquire, acquireAll = w.client.TryAcquire, w.client.TryAcquireAll
 	}
-	if w.chance(30) {
+	if len(keys) > 1 || w.chance(15) {
 		lease, err = acquireAll(callCtx, keys, opts...)
 	} else {
-		keys = keys[:1]
 		lease, err = acquire(callCtx, keys[0], opts...)
 	}
 	if err != nil {
-		if !w.expectedError(callCtx, try, hasMaxHold, err) {
-			w.report("unexpected acquire error: %v", err)
-		}
-		return err
+		return w.checkError(callCtx, r, err)
 	}
-	w.use(ctx, lease, keys, hasMaxHold)
+	w.use(ctx, lease, keys, r.hasMaxHold)
 	w.release(lease)
 	return nil
 }
 
+// checkError reports an unexpected error of an acquire call. It returns err.
+func (w *worker) checkError(ctx context.Context, r request, err error) error {
+	if !w.expectedError(ctx, r, err) {
+		w.report("unexpected error for request %+v: %v", r, err)
+	}
+	return err
+}
+
 // expectedError reports whether an acquire call is allowed to return err.
-func (w *worker) expectedError(ctx context.Context, try, hasMaxHold bool, err error) bool {
+func (w *worker) expectedError(ctx context.Context, r request, err error) bool {
 	var e *coordinator.Error
 	switch {
 	case !errors.As(err, &e):
@@ -294,15 +333,19 @@ func (w *worker) expectedError(ctx context.Context, try, hasMaxHold bool, err er
 	case errors.Is(err, coordinator.ErrClosed):
 		return w.pool.shuttingDown.Load()
 	case errors.Is(err, coordinator.ErrLocked):
-		return try && e.Outcome != coordinator.OutcomeApplied
+		return r.try && e.Outcome != coordinator.OutcomeApplied
+	case errors.Is(err, coordinator.ErrRevoked):
+		return r.revocable
+	case errors.Is(err, coordinator.ErrWouldDeadlock):
+		return r.nested
 	case errors.Is(err, coordinator.ErrDiskSpace):
 		return e.Outcome != coordinator.OutcomeApplied
 	case errors.Is(err, coordinator.ErrUnavailable): // a blocking call waits through outages
-		return (try || ctx.Err() != nil) && e.Outcome != coordinator.OutcomeApplied
+		return (r.try || ctx.Err() != nil) && e.Outcome != coordinator.OutcomeApplied
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled):
 		return ctx.Err() != nil
 	}
-	return (try || hasMaxHold) && errors.Is(err, coordinator.ErrLeaseLost)
+	return (r.try || r.hasMaxHold) && errors.Is(err, coordinator.ErrLeaseLost)
 }
 
 // acquireWithRetry retries while the members report low disk space.
@@ -320,7 +363,7 @@ func (w *worker) acquireWithRetry(key string) (*history.Lease, error) {
 func (w *worker) use(ctx context.Context, lease *history.Lease, keys []string, hasMaxHold bool) {
 	for range 1 + w.rng.IntN(3) {
 		if lease.Held() {
-			w.write(lease, keys...)
+			w.access(lease, keys...)
 		}
 		sleep(ctx, w.upTo(5*time.Millisecond))
 	}
@@ -328,10 +371,10 @@ func (w *worker) use(ctx context.Context, lease *history.Lease, keys []string, h
 	switch n := w.rng.IntN(100); {
 	case long && n < 8:
 		sleep(ctx, w.upTo(w.ttl/20))
-		w.write(lease, keys...)
+		w.access(lease, keys...)
 	case long && n < 9:
 		sleep(ctx, w.upTo(2*w.ttl))
-		w.write(lease, keys...)
+		w.access(lease, keys...)
 	case long && (n < 10 || hasMaxHold && n < 20):
 		// Each call of Remaining extends the recorded period of ownership.
 		ctx, cancel := context.WithTimeout(ctx, 2*w.ttl)
@@ -339,42 +382,66 @@ func (w *worker) use(ctx context.Context, lease *history.Lease, keys []string, h
 		for ctx.Err() == nil && lease.Remaining() > 0 && !w.pool.shuttingDown.Load() {
 			sleep(ctx, 100*time.Millisecond)
 		}
-		w.write(lease, keys...)
+		w.access(lease, keys...)
 	case n < 30:
 		for _, key := range keys {
-			_, _ = w.client.Read(key, func() (value string, err error) {
-				err = w.pool.node.register.Call("Register.Read", Access{Round: w.journal.round, Key: key}, &value)
-				return value, err
-			})
+			w.checkFenced(lease, key, w.read(key, lease.Token(key)))
 		}
 	}
 }
 
-// write writes a unique value to each key. If the register rejects the token of
-// a lease that is still held, mutual exclusion was violated.
-func (w *worker) write(lease *history.Lease, keys ...string) {
+// access writes to each exclusive key and reads each shared key. A semaphore's tokens are
+// not fences, so it only records the validity of such a lease.
+func (w *worker) access(lease *history.Lease, keys ...string) {
 	lease.Remaining() // records how long the keys must stay locked after a crash
 	for _, key := range keys {
-		w.writes++
-		a := Access{
-			Node: w.pool.node.config.ID, Round: w.journal.round, Key: key, Token: lease.Token(key),
-			Value: fmt.Sprintf("%s.%d.%d", w.pool.name, w.index, w.writes),
-		}
-		stale := false
-		err := w.client.Write(key, a.Token, a.Value, func() error {
-			err := w.pool.node.register.Call("Register.Write", a, &stale)
-			if stale {
-				return token.ErrStale
-			}
-			return err
-		})
-		switch {
-		case stale && lease.Held():
-			w.report("token %v of %q is stale but its lease is still held", a.Token, key)
-		case err != nil && !stale:
-			w.report("write: %v", err)
+		switch lease.Access(key).Mode {
+		case coordinator.ModeExclusive:
+			w.checkFenced(lease, key, w.write(key, lease.Token(key)))
+		case coordinator.ModeShared:
+			w.checkFenced(lease, key, w.read(key, lease.Token(key)))
 		}
 	}
+}
+
+// checkFenced checks the error of a read or write. If the register rejects the token of
+// a lease that is still held, mutual exclusion was violated.
+func (w *worker) checkFenced(lease *history.Lease, key string, err error) {
+	switch stale := errors.Is(err, token.ErrStale); {
+	case stale && lease.Held():
+		w.report("token %v of %q is stale but its lease is still held", lease.Token(key), key)
+	case err != nil && !stale:
+		w.report("register: %v", err)
+	}
+}
+
+func (w *worker) read(key string, t token.Token) error {
+	_, err := w.client.FencedRead(key, t, func() (string, error) {
+		var result ReadResult
+		err := w.pool.node.register.Call("Register.Read", Access{Round: w.journal.round, Key: key, Token: t}, &result)
+		if result.Stale {
+			err = token.ErrStale
+		}
+		return result.Value, err
+	})
+	return err
+}
+
+// write writes a unique value.
+func (w *worker) write(key string, t token.Token) error {
+	w.writes++
+	a := Access{
+		Node: w.pool.node.config.ID, Round: w.journal.round, Key: key, Token: t,
+		Value: fmt.Sprintf("%s.%d.%d", w.pool.name, w.index, w.writes),
+	}
+	return w.client.Write(key, t, a.Value, func() error {
+		stale := false
+		err := w.pool.node.register.Call("Register.Write", a, &stale)
+		if stale {
+			return token.ErrStale
+		}
+		return err
+	})
 }
 
 // release releases the lease, sometimes with a timeout too short for a commit.
@@ -401,10 +468,14 @@ func (w *worker) release(lease *history.Lease) {
 	}
 }
 
-// report sends a violation to the parent, which fails the test.
 func (w *worker) report(format string, args ...any) {
-	msg := fmt.Sprintf("%s worker %d: ", w.pool.name, w.index) + fmt.Sprintf(format, args...)
-	if err := w.pool.node.register.Call("Register.Report", msg, nil); err != nil {
+	w.pool.report("worker %d: %s", w.index, fmt.Sprintf(format, args...))
+}
+
+// report sends a violation to the parent, which fails the test.
+func (p *workerPool) report(format string, args ...any) {
+	msg := p.name + " " + fmt.Sprintf(format, args...)
+	if err := p.node.register.Call("Register.Report", msg, nil); err != nil {
 		fmt.Fprintf(os.Stderr, "report %q: %v\n", msg, err)
 	}
 }
