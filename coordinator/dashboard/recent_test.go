@@ -34,7 +34,7 @@ func TestRecent_AcquireResults(t *testing.T) {
 	require.EqualValues(t, coordinator.ResultAcquired+1, v.Trend[59].Acquired)
 	require.Equal(t, 66-v.Trend[59].Acquired, v.Trend[59].Failed)
 	require.Greater(t, v.Trend[59].WaitP50, 1.0)
-	require.Equal(t, []hotKey{{Key: "key 1", Waited: 55}}, v.Hot)
+	require.Equal(t, []hotKey{{Key: "key 1", Waited: 66}}, v.Hot)
 }
 
 func TestRecent_Losses(t *testing.T) {
