@@ -16,6 +16,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/token"
 )
 
 func TestArguments_BoundaryValues(t *testing.T) {
@@ -33,6 +34,8 @@ func TestArguments_BoundaryValues(t *testing.T) {
 			"max TTL":           coordinator.WithTTL(24 * time.Hour),
 			"shortest max hold": coordinator.WithMaxHold(minTTL),
 			"longest max hold":  coordinator.WithMaxHold(math.MaxInt64),
+			"max permits":       coordinator.WithPermits(math.MaxInt32, math.MaxInt32),
+			"max lock-delay":    coordinator.WithLockDelay(time.Minute),
 			"max wait":          coordinator.WithWaitTimeout(math.MaxInt64),
 			"empty metadata":    coordinator.WithMetadata(""),
 			"max metadata":      coordinator.WithMetadata(data[1:1025]),
@@ -185,6 +188,8 @@ func (b *invalidCalls) keys() (cases []invalidCall) {
 		cases = append(cases, expect(b.single(b.ctx, bad.key, nil), coordinator.ErrInvalid, bad.wantText)...)
 		cases = append(cases, expect(b.multi(b.ctx, []string{"good", bad.key}, nil), coordinator.ErrInvalid, bad.wantText)...)
 		cases = append(cases,
+			invalidCall{"Watch", func() error { return watchErr(b.ctx, b.co, bad.key) }, coordinator.ErrInvalid, []string{bad.wantText}},
+			invalidCall{"Revoke", func() error { return b.co.Revoke(b.ctx, bad.key, 1, "reason") }, coordinator.ErrInvalid, []string{bad.wantText}},
 			invalidCall{"Inspect", func() error { _, err := b.co.Inspect(b.ctx, bad.key); return err }, coordinator.ErrInvalid, []string{bad.wantText}},
 			invalidCall{"LookupRequest", func() error { _, err := b.co.LookupRequest(b.ctx, bad.key, "id"); return err }, coordinator.ErrInvalid, []string{bad.wantText}})
 	}
@@ -225,11 +230,27 @@ func (b *invalidCalls) options() (cases []invalidCall) {
 		{options{coordinator.WithRequestID("")}, []string{"request ID is empty"}},
 		{options{coordinator.WithRequestID(text[:129])}, []string{"request ID", "129 bytes", "128"}},
 		{options{coordinator.WithRequestID("id")}, []string{`request ID "id"`, "in use"}},
+		{options{coordinator.WithPermits(0, 3)}, []string{"0 permits"}},
+		{options{coordinator.WithPermits(-1, 3)}, []string{"-1 permits"}},
+		{options{coordinator.WithPermits(4, 3)}, []string{"4 permits", "capacity of 3"}},
+		{options{coordinator.WithPermits(1, 0)}, []string{"capacity is 0"}},
+		{options{coordinator.WithPermits(1, 3), coordinator.WithShared()}, []string{"cannot be combined"}},
+		{options{coordinator.WithPermits(1, 3), coordinator.WithSharedKeys("key")}, []string{"cannot be combined"}},
+		{options{coordinator.WithShared(), coordinator.WithSharedKeys("key")}, []string{"cannot be combined"}},
+		{options{coordinator.WithSharedKeys("missing")}, []string{"missing", "not part of the request"}},
+		{options{coordinator.WithMinHold(0)}, []string{"minimum hold is 0s"}},
+		{options{coordinator.WithMinHold(24*time.Hour + 1)}, []string{"minimum hold is 24h0m0.000000001s"}},
+		{options{coordinator.WithMinHold(time.Hour), coordinator.WithMaxHold(time.Minute)}, []string{"max hold of 1m0s"}},
+		{options{coordinator.WithLockDelay(0)}, []string{"lock-delay is 0s"}},
+		{options{coordinator.WithLockDelay(time.Minute + 1)}, []string{"lock-delay is 1m0.000000001s"}},
 		{options{nil}, []string{"option 0 is nil"}},
 		{options{coordinator.WithTTL(-1), nil, coordinator.WithWaitTimeout(0)}, []string{"option 1 is nil", "TTL is -1ns", "wait timeout is 0s"}},
 	} {
 		cases = append(cases, expect(b.single(b.ctx, "key", bad.opts), coordinator.ErrInvalid, bad.wantText...)...)
 		cases = append(cases, expect(b.multi(b.ctx, []string{"key", "other"}, bad.opts), coordinator.ErrInvalid, bad.wantText...)...)
+	}
+	for _, opt := range (options{coordinator.WithShared(), coordinator.WithPermits(1, 1), coordinator.WithMinHold(1), coordinator.WithLockDelay(1)}) {
+		cases = append(cases, expect(b.single(b.ctx, "named", options{coordinator.WithRequestID("id"), opt}), coordinator.ErrInvalid, "different keys or options")...)
 	}
 	return append(cases, expect(b.multi(b.ctx, nil, options{coordinator.WithTTL(-1)}), coordinator.ErrInvalid, "0 keys", "TTL is -1ns")...)
 }
@@ -258,6 +279,9 @@ func (b *invalidCalls) contexts() (cases []invalidCall) {
 		cases = append(cases,
 			invalidCall{"Inspect", func() error { _, err := b.co.Inspect(bad.ctx, "key"); return err }, bad.wantErr, bad.wantText},
 			invalidCall{"LookupRequest", func() error { _, err := b.co.LookupRequest(bad.ctx, "key", "id"); return err }, bad.wantErr, bad.wantText},
+			invalidCall{"Watch", func() error { return watchErr(bad.ctx, b.co, "key") }, bad.wantErr, bad.wantText},
+			invalidCall{"List", func() error { _, err := b.co.List(bad.ctx, coordinator.ListOptions{}); return err }, bad.wantErr, bad.wantText},
+			invalidCall{"Revoke", func() error { return b.co.Revoke(bad.ctx, "held", b.lease.Token(), "reason") }, bad.wantErr, bad.wantText},
 			invalidCall{"WaitReady", func() error { return b.co.WaitReady(bad.ctx) }, bad.wantErr, bad.wantText},
 			invalidCall{"EnsureRemaining", func() error { return b.lease.EnsureRemaining(bad.ctx, harness.TTL*85/100) }, bad.wantErr, bad.wantText},
 			invalidCall{"EnsureRemaining", func() error { return b.set.EnsureRemaining(bad.ctx, 0) }, bad.wantErr, bad.wantText})
@@ -276,7 +300,19 @@ func (b *invalidCalls) others() []invalidCall {
 		tooLong  = []string{"54m0s"}
 		nilLease = []string{"nil"}
 	)
+	list := func(opts coordinator.ListOptions, wantText ...string) invalidCall {
+		return invalidCall{"List", func() error { _, err := b.co.List(b.ctx, opts); return err }, coordinator.ErrInvalid, wantText}
+	}
+	revoke := func(tok token.Token, reason string, wantText ...string) invalidCall {
+		return invalidCall{"Revoke", func() error { return b.co.Revoke(b.ctx, "held", tok, reason) }, coordinator.ErrInvalid, wantText}
+	}
 	return []invalidCall{
+		list(coordinator.ListOptions{Limit: -1}, "Limit is -1"),
+		list(coordinator.ListOptions{Limit: 1001}, "Limit is 1001"),
+		list(coordinator.ListOptions{Prefix: strings.Repeat("k", 513)}, "Prefix", "512"),
+		revoke(0, "", "token is zero", "reason is empty"),
+		revoke(b.lease.Token(), strings.Repeat("r", 513), "513 bytes"),
+		revoke(b.lease.Token(), "a\nb", "control characters"),
 		{"Do", func() error { return b.co.Do(b.ctx, "key", nil) }, coordinator.ErrInvalid, []string{"function is nil"}},
 		{"DoAll", func() error { return b.co.DoAll(b.ctx, []string{"key"}, nil) }, coordinator.ErrInvalid, []string{"function is nil"}},
 		{"LookupRequest", func() error { _, err := b.co.LookupRequest(b.ctx, "key", ""); return err }, coordinator.ErrInvalid, []string{"request ID is empty"}},

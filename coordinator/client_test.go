@@ -83,8 +83,10 @@ func TestConnect_TLS(t *testing.T) {
 	t.Run("shared certificate", func(t *testing.T) {
 		files := ca.Issue(t, t.TempDir(), worker)
 		first, second := connect(t, "billing", files), connect(t, "billing", files)
-		_, err := first.Acquire(ctx, "key")
+		lease, err := first.Acquire(ctx, "key")
 		require.NoError(t, err)
+		_, err = harness.Retry(t, func(ctx context.Context) (any, error) { return nil, second.Revoke(ctx, "key", lease.Token(), "reason") })
+		require.ErrorIs(t, err, coordinator.ErrPermissionDenied)
 		_, err = harness.Retry(t, func(ctx context.Context) (*coordinator.Lease, error) { return second.TryAcquire(ctx, "key") })
 		var locked *coordinator.LockedError
 		require.ErrorAs(t, err, &locked)
@@ -130,6 +132,9 @@ func startCalls(ctx context.Context, co *coordinator.Coordinator) map[string]<-c
 		"InspectLocal":  func() error { _, _, err := co.InspectLocal(ctx, "a", 1); return err },
 		"LookupRequest": func() error { _, err := co.LookupRequest(ctx, "b", "id"); return err },
 		"Keys":          func() error { return keysErr(ctx, co) },
+		"Watch":         func() error { return watchErr(ctx, co, "a") },
+		"List":          func() error { _, err := co.List(ctx, coordinator.ListOptions{}); return err },
+		"Revoke":        func() error { return co.Revoke(ctx, "a", 1, "reason") },
 		"WaitReady":     func() error { return co.WaitReady(ctx) },
 	} {
 		results[name] = harness.Go(call)
@@ -153,7 +158,7 @@ func TestClient_NeverConnected(t *testing.T) {
 			require.ErrorIs(t, err, coordinator.ErrUnavailable, name)
 			require.ErrorContains(t, err, "seed members:7400: no such host; check that the members are running", name)
 			require.Equal(t, coordinator.OutcomeNotApplied, harness.Outcome(t, err), name)
-			blocks := strings.HasPrefix(name, "Acquire") || name == "Do" || name == "WaitReady"
+			blocks := strings.HasPrefix(name, "Acquire") || name == "Do" || name == "WaitReady" || name == "Watch"
 			require.Equal(t, blocks, errors.Is(err, context.DeadlineExceeded), name)
 		}
 		require.ErrorIs(t, co.Ready(), coordinator.ErrUnavailable)

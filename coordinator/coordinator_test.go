@@ -3,6 +3,8 @@ package coordinator
 import (
 	"context"
 	"errors"
+	"fmt"
+	"iter"
 	"log/slog"
 	"strings"
 	"testing"
@@ -11,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/diskspace"
 	"github.com/palisade-go/palisade/coordinator/internal/session"
@@ -297,4 +300,103 @@ func TestAcquire_EnforcesClusterMaxTTL(t *testing.T) {
 		require.ErrorIs(t, err, ErrInvalid)
 		mustAcquire(t, c, key1, WithTTL(fakeMaxTTL))
 	})
+}
+
+// The response timeout applies to each read, and not to the whole page.
+func TestList_LargePageOverSlowLink(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, b *fakeBackend) {
+		for i := range 1000 {
+			mustAcquire(t, c, fmt.Sprint(i))
+		}
+		b.queryDelay = c.responseTimeout() / 20
+		page, err := c.List(t.Context(), ListOptions{Limit: 1000})
+		require.NoError(t, err)
+		require.Len(t, page.Keys, 1000)
+	})
+}
+
+func TestWatch_Limit(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeBackend) {
+		watch := func() (stop func(), err error) {
+			next, stop := iter.Pull2(c.Watch(t.Context(), key1))
+			t.Cleanup(stop)
+			_, err, _ = next()
+			return stop, err
+		}
+		c.watches.Store(backend.MaxWatches - 1)
+		for range 2 {
+			stop, err := watch()
+			require.NoError(t, err)
+			_, err = watch()
+			require.ErrorIs(t, err, ErrQueueFull)
+			stop()
+		}
+	})
+}
+
+// Close may close the sessions before the caller's goroutine withdraws its request.
+func TestClose_UndeliveredLeaseCausesNoDelay(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, b *fakeBackend) {
+		r, err := c.newRequest("AcquireAll", []string{key1, key2}, false, []AcquireOption{WithRequestID("id"), WithMinHold(time.Hour)})
+		require.NoError(t, err)
+		require.NoError(t, c.route(t.Context(), r))
+		require.NoError(t, c.acquireGroups(t.Context(), r, c.newLeaseState(r)))
+		require.NoError(t, c.Close())
+		for _, m := range b.machines {
+			require.Empty(t, m.Timers())
+		}
+	})
+}
+
+func TestDeadlock_ConsistentNestingIsNotRefused(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeBackend) {
+		inner := mustAcquire(t, c, key2)
+		nest := func() error {
+			return c.Do(t.Context(), key1, func(ctx context.Context, _ *Lease) error {
+				return c.Do(ctx, key2, func(context.Context, *Lease) error { return nil })
+			})
+		}
+		first, second := spawn(nest), spawn(nest)
+		time.Sleep(time.Minute)
+		require.NoError(t, inner.Release(t.Context()))
+		require.NoError(t, errors.Join(<-first, <-second))
+	})
+}
+
+// The caller holds key2 and makes a nested request, after another caller has started to wait.
+func TestDeadlock_NestedRequest(t *testing.T) {
+	exclusive, shared := WithMetadata(""), WithShared()
+	for name, tt := range map[string]struct {
+		held, nested AcquireOption
+		key          string
+		other        []string
+		want         error
+		after        time.Duration
+	}{
+		"second read":             {shared, shared, key2, nil, nil, 0},
+		"second read with writer": {shared, shared, key2, []string{key2}, ErrWouldDeadlock, time.Second},
+		"downgrade":               {exclusive, shared, key2, nil, ErrWouldDeadlock, 0},
+		"remaining permits":       {WithPermits(2, 3), WithPermits(1, 3), key2, nil, nil, 0},
+		"excess permits":          {WithPermits(2, 3), WithPermits(2, 3), key2, nil, ErrWouldDeadlock, 0},
+		"other capacity":          {WithPermits(2, 3), WithPermits(2, 2), key2, nil, ErrModeMismatch, 0},
+		"held by AcquireAll":      {exclusive, exclusive, key1, []string{key1, key2}, ErrWouldDeadlock, time.Second},
+		"reserved by AcquireAll":  {exclusive, exclusive, "{" + key2 + "}", []string{"{" + key2 + "}", key2}, ErrWouldDeadlock, time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runFake(t, func(t *testing.T, c *Coordinator, _ *fakeBackend) {
+				lease, start := mustAcquire(t, c, key2, tt.held), time.Now()
+				var other <-chan error
+				if tt.other != nil {
+					other = spawnAcquire(t.Context(), c, tt.other)
+				}
+				_, err := c.Acquire(lease.Context(), tt.key, tt.nested, WithWaitTimeout(time.Minute))
+				require.ErrorIs(t, err, tt.want)
+				require.Equal(t, tt.after, time.Since(start))
+				require.NoError(t, lease.Release(t.Context()))
+				if other != nil {
+					require.NoError(t, <-other)
+				}
+			})
+		})
+	}
 }

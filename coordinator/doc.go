@@ -31,6 +31,32 @@
 // Package [github.com/palisade-go/palisade/token] and its subpackages implement
 // this check for SQL databases, HTTP services and object stores.
 //
+// # Lock modes
+//
+// A lock is exclusive by default. [WithShared] requests a read lock, and
+// [WithPermits] requests permits of a weighted semaphore. All modes grant requests
+// in FIFO order. Only the token of an exclusive lease can fence writes. Package
+// [github.com/palisade-go/palisade/coordinator/election] provides leader election.
+//
+// # Delays
+//
+// Two options keep a key locked after its lease has ended. [WithMinHold] sets a
+// minimum time from the grant, so that a short scheduled job runs only once.
+// [WithLockDelay] sets a wait after an unclean end, for resources that cannot
+// check fencing tokens.
+//
+// # Nested locks
+//
+// To acquire a key while holding another, pass a context that derives from the
+// held lease, such as the one that [Coordinator.Do] provides. If such calls form
+// a cycle, even across processes, one of them fails with [ErrWouldDeadlock].
+//
+// # Observing and revoking locks
+//
+// [Coordinator.Inspect] reads a key, [Coordinator.Watch] follows its holders, and
+// [Coordinator.List] finds keys by prefix. [Lease.Contended] notifies a holder of
+// waiters. [Coordinator.Revoke] ends the lease of any process.
+//
 // # Keys and groups
 //
 // A key is any string of 1 to 512 bytes. Keys are sharded by hash over

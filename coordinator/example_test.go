@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"os"
 	"os/signal"
+	"sync"
 	"syscall"
 	"time"
 
@@ -485,4 +486,296 @@ func ExampleObserver() {
 
 	defer c.Close()
 	log.Print(http.ListenAndServe("localhost:8080", mux))
+}
+
+// openTemp starts a single member in a temporary directory.
+func openTemp(ctx context.Context) (c *coordinator.Coordinator, cleanup func()) {
+	dir, err := os.MkdirTemp("", "palisade")
+	if err != nil {
+		log.Fatal(err)
+	}
+	c, err = coordinator.Open(ctx, coordinator.Config{Dir: dir})
+	if err != nil {
+		log.Fatal(err)
+	}
+	return c, func() {
+		if err := errors.Join(c.Close(), os.RemoveAll(dir)); err != nil {
+			log.Fatal(err)
+		}
+	}
+}
+
+// Readers share a key and exclude writers.
+func ExampleWithShared() {
+	ctx := context.Background()
+	c, cleanup := openTemp(ctx)
+	defer cleanup()
+
+	first, err := c.Acquire(ctx, "catalog", coordinator.WithShared())
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer first.Release(ctx)
+	second, err := c.Acquire(ctx, "catalog", coordinator.WithShared())
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer second.Release(ctx)
+	fmt.Println("both readers hold the key:", first.Held() && second.Held())
+
+	_, err = c.TryAcquire(ctx, "catalog")
+	fmt.Println("writer must wait:", errors.Is(err, coordinator.ErrLocked))
+	// Output:
+	// both readers hold the key: true
+	// writer must wait: true
+}
+
+// A copy needs a read lock on its source and a write lock on its target.
+func ExampleWithSharedKeys() {
+	ctx := context.Background()
+	c, cleanup := openTemp(ctx)
+	defer cleanup()
+
+	set, err := c.AcquireAll(ctx, []string{"source", "target"}, coordinator.WithSharedKeys("source"))
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer set.Release(ctx)
+
+	for _, key := range set.Keys() {
+		info, err := c.Inspect(ctx, key)
+		if err != nil {
+			log.Fatal(err)
+		}
+		fmt.Println(key, info.Holder.Access)
+	}
+	// Output:
+	// source shared
+	// target exclusive
+}
+
+// Jobs share a pool of 8 GPUs.
+func ExampleWithPermits() {
+	ctx := context.Background()
+	c, cleanup := openTemp(ctx)
+	defer cleanup()
+
+	training, err := c.Acquire(ctx, "gpus", coordinator.WithPermits(6, 8))
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer training.Release(ctx)
+
+	_, err = c.TryAcquire(ctx, "gpus", coordinator.WithPermits(3, 8))
+	fmt.Println("3 more must wait:", errors.Is(err, coordinator.ErrLocked))
+
+	inference, err := c.Acquire(ctx, "gpus", coordinator.WithPermits(2, 8))
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer inference.Release(ctx)
+	fmt.Println("2 more are held:", inference.Held())
+	// Output:
+	// 3 more must wait: true
+	// 2 more are held: true
+}
+
+// Every replica schedules the same hourly job. Choose a minimum hold that is longer than
+// the skew between the schedulers and well below the interval.
+func ExampleWithMinHold() {
+	ctx := context.Background()
+	c, cleanup := openTemp(ctx)
+	defer cleanup()
+
+	for replica := 1; replica <= 3; replica++ {
+		lease, err := c.TryAcquire(ctx, "hourly-report", coordinator.WithMinHold(5*time.Minute))
+		if errors.Is(err, coordinator.ErrLocked) {
+			fmt.Println("replica", replica, "skips the job")
+			continue
+		}
+		if err != nil {
+			log.Fatal(err)
+		}
+		fmt.Println("replica", replica, "runs the job")
+		if err := lease.Release(ctx); err != nil {
+			log.Fatal(err)
+		}
+	}
+	// Output:
+	// replica 1 runs the job
+	// replica 2 skips the job
+	// replica 3 skips the job
+}
+
+// A printer cannot check fencing tokens. After a failure, the lock-delay gives it time to
+// finish the previous holder's job.
+func ExampleWithLockDelay() {
+	ctx := context.Background()
+	c, cleanup := openTemp(ctx)
+	defer cleanup()
+
+	func() {
+		defer func() { fmt.Println("panic:", recover()) }()
+		_ = c.Do(ctx, "printer", func(context.Context, *coordinator.Lease) error {
+			panic("driver failed")
+		}, coordinator.WithLockDelay(30*time.Second))
+	}()
+
+	info, err := c.Inspect(ctx, "printer")
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println("still locked by:", info.Delayed[0].Delay)
+	// Output:
+	// panic: driver failed
+	// still locked by: lock-delay
+}
+
+// Watch yields the current holders, and then their changes.
+func ExampleCoordinator_Watch() {
+	ctx := context.Background()
+	c, cleanup := openTemp(ctx)
+	defer cleanup()
+
+	lease, err := c.Acquire(ctx, "primary", coordinator.WithMetadata("10.0.0.7:5432"))
+	if err != nil {
+		log.Fatal(err)
+	}
+	for state, err := range c.Watch(ctx, "primary") {
+		if err != nil {
+			log.Fatal(err)
+		}
+		if state.Holder == nil {
+			fmt.Println("no primary")
+			break
+		}
+		fmt.Println("primary:", state.Holder.Metadata)
+		if err := lease.Release(ctx); err != nil {
+			log.Fatal(err)
+		}
+	}
+	// Output:
+	// primary: 10.0.0.7:5432
+	// no primary
+}
+
+// List returns the keys in use, one page at a time.
+func ExampleCoordinator_List() {
+	ctx := context.Background()
+	c, cleanup := openTemp(ctx)
+	defer cleanup()
+
+	set, err := c.AcquireAll(ctx, []string{"jobs/c", "jobs/a", "users/7", "jobs/b"})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer set.Release(ctx)
+
+	opts := coordinator.ListOptions{Prefix: "jobs/", Limit: 2}
+	for {
+		page, err := c.List(ctx, opts)
+		if err != nil {
+			log.Fatal(err)
+		}
+		for _, k := range page.Keys {
+			fmt.Println(k.Key)
+		}
+		if page.Next == "" {
+			break
+		}
+		opts.After = page.Next
+	}
+	// Output:
+	// jobs/a
+	// jobs/b
+	// jobs/c
+}
+
+// An operator revokes the lease of a stuck job. The holder learns the reason.
+func ExampleCoordinator_Revoke() {
+	ctx := context.Background()
+	c, cleanup := openTemp(ctx)
+	defer cleanup()
+
+	lease, err := c.Acquire(ctx, "export")
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer lease.Release(ctx)
+
+	info, err := c.Inspect(ctx, "export")
+	if err != nil {
+		log.Fatal(err)
+	}
+	if err := c.Revoke(ctx, "export", info.Holder.Token, "no progress for an hour"); err != nil {
+		log.Fatal(err)
+	}
+
+	<-lease.Done()
+	fmt.Println(lease.Err())
+	// Output:
+	// lease lost: revoked by node 1: no progress for an hour
+}
+
+// A background task keeps a key until another request needs it.
+func ExampleLease_Contended() {
+	ctx := context.Background()
+	c, cleanup := openTemp(ctx)
+	defer cleanup()
+
+	background, err := c.Acquire(ctx, "index")
+	if err != nil {
+		log.Fatal(err)
+	}
+	go func() {
+		defer background.Release(ctx)
+		select {
+		case <-background.Contended():
+			fmt.Println("background task yields")
+		case <-background.Done():
+		}
+	}()
+
+	urgent, err := c.Acquire(ctx, "index")
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer urgent.Release(ctx)
+	fmt.Println("urgent task runs")
+	// Output:
+	// background task yields
+	// urgent task runs
+}
+
+// Two callers lock the same keys in opposite orders. One fails, and the other completes.
+func ExampleDeadlockError() {
+	ctx := context.Background()
+	c, cleanup := openTemp(ctx)
+	defer cleanup()
+
+	var holding, done sync.WaitGroup
+	holding.Add(2)
+	transfer := func(from, to string) {
+		err := c.Do(ctx, from, func(ctx context.Context, _ *coordinator.Lease) error {
+			holding.Done()
+			holding.Wait() // forces the deadlock
+			// Detection requires the context that Do provides.
+			return c.Do(ctx, to, func(context.Context, *coordinator.Lease) error { return nil })
+		})
+		var deadlock *coordinator.DeadlockError
+		switch {
+		case errors.As(err, &deadlock):
+			fmt.Println("deadlock between", len(deadlock.Cycle), "callers")
+		case err != nil:
+			log.Fatal(err)
+		default:
+			fmt.Println("transferred")
+		}
+	}
+	done.Go(func() { transfer("alice", "bob") })
+	done.Go(func() { transfer("bob", "alice") })
+	done.Wait()
+	// Unordered output:
+	// deadlock between 2 callers
+	// transferred
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -32,6 +33,8 @@ type fakeBackend struct {
 
 	// The test goroutine may set these between calls.
 	queryErr, acceptErr error
+	queryDelay          time.Duration
+	disconnected        bool // events are dropped
 	applyingSince       time.Time
 }
 
@@ -114,12 +117,15 @@ func (b *fakeBackend) apply(group statemachine.GroupID, batch statemachine.Batch
 	defer b.mu.Unlock()
 	m := b.machines[group]
 	index := m.Meta().Applied + 1
-	if events := m.Apply(index, batch); len(events) > 0 {
+	if events := m.Apply(index, batch); len(events) > 0 && !b.disconnected {
 		b.sink(group).Applied(index, slices.Clone(events))
 	}
 }
 
-func (b *fakeBackend) Query(_ context.Context, group statemachine.GroupID, q backend.Query) (backend.Result, error) {
+func (b *fakeBackend) Query(ctx context.Context, group statemachine.GroupID, q backend.Query) (backend.Result, error) {
+	if b.queryDelay > 0 && !wait.Sleep(ctx, b.queryDelay) {
+		return backend.Result{}, ctx.Err()
+	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return q.Eval(b.machines[group]), b.queryErr

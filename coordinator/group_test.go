@@ -232,11 +232,40 @@ func TestLeaseState_RestartReleasesOtherParts(t *testing.T) {
 		require.NoError(t, err)
 		s := c.newLeaseState(r)
 		for _, part := range r.claimsByGroup() {
-			require.NoError(t, part.group.startCall(s, session.Request{Claims: part.claims, TTL: r.ttl}).wait(t.Context()).err)
+			require.NoError(t, part.group.startCall(s, session.Request{Claims: part.claims, TTL: r.ttl}).wait(t.Context(), nil).err)
 		}
 		s.lose(s.parts[0], LossExpired, nil)
 		require.True(t, s.restart())
 		_, err = c.TryAcquire(t.Context(), key2)
 		require.NoError(t, err)
+	})
+}
+
+// A batch that is applied after a revocation does not renew the revoked lease. After a
+// reconnect, both arrive in one input.
+func TestGroup_RevokesBeforePublishingRenewal(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, b *fakeBackend) {
+		lease, g := mustAcquire(t, c, key1), c.view().groups[0]
+		proposed := make(chan func(), 1)
+		b.setFault(1, func(apply func(), _ func(error)) { proposed <- apply })
+		renew := <-proposed
+		b.setFault(1, nil)
+
+		before, atLoss := g.lastRenewal.Load(), int64(0)
+		ctx := lease.Context().(*leaseContext)
+		cancel := ctx.cancel
+		ctx.cancel = func(err error) { atLoss = g.lastRenewal.Load(); cancel(err) }
+
+		b.disconnected = true
+		b.apply(1, statemachine.Batch{Commands: []statemachine.Command{
+			statemachine.Revoke{Key: key1, Token: lease.Token(), Revocation: statemachine.Revocation{By: "node 2", Reason: "test"}},
+		}})
+		renew()
+		b.disconnected = false
+		g.Installed(b.machines[1].SessionState(b.owner))
+		synctest.Wait()
+		require.ErrorIs(t, lease.Err(), ErrRevoked)
+		require.Equal(t, before, atLoss)
+		require.Greater(t, g.lastRenewal.Load(), before)
 	})
 }

@@ -164,8 +164,10 @@ func WithMetadata(s string) AcquireOption { return func(o *acquireOptions) { o.m
 // keys and all options except metadata and the wait timeout must match, or the call
 // fails with [ErrInvalid].
 //
-// Release a lost [LeaseSet] before reusing its ID; until then the call may fail
-// with [ErrLeaseLost].
+// Release a lost [LeaseSet] or a revoked [Lease] before reusing its ID; until then the
+// call may fail with [ErrLeaseLost].
+//
+// Detection of deadlock cycles considers only the leases of the request's first caller.
 func WithRequestID(id string) AcquireOption {
 	return func(o *acquireOptions) { o.id, o.hasID = id, true }
 }

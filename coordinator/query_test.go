@@ -3,9 +3,12 @@ package coordinator_test
 import (
 	"context"
 	"fmt"
+	"iter"
+	"slices"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
@@ -180,5 +183,106 @@ func TestKeys_Remaining(t *testing.T) {
 		for _, s := range sessions {
 			require.GreaterOrEqual(t, s.SinceRenewal, harness.TTL)
 		}
+	})
+}
+
+// watchErr returns the error that ends a watch.
+func watchErr(ctx context.Context, co *coordinator.Coordinator, key string) (last error) {
+	for _, err := range co.Watch(ctx, key) {
+		last = err
+	}
+	return last
+}
+
+func TestWatch(t *testing.T) {
+	forEachRole(t, func(t *testing.T, r role) {
+		c, n := r.setup(t, 1)
+		peer := c.AddClient()
+		next, stop := iter.Pull2(n.Coordinator().Watch(harness.Context(t), "key"))
+		// expect reads the next state in the background and compares its holders with want.
+		expect := func(want ...string) <-chan error {
+			return harness.Go(func() error {
+				set, err, _ := next()
+				var got []string
+				for _, h := range set.Holders {
+					got = append(got, h.Metadata)
+				}
+				assert.Equal(t, want, got)
+				return err
+			})
+		}
+		read := func(name string) *coordinator.Lease {
+			return peer.Acquire(t, "key", coordinator.WithShared(), coordinator.WithMetadata(name))
+		}
+		require.NoError(t, <-expect())
+		pending := expect("a")
+		a := read("a")
+		require.NoError(t, <-pending)
+
+		// A slow reader receives only the latest state.
+		b := read("b")
+		harness.Release(t, a)
+		read("c")
+		require.NoError(t, <-expect("b", "c"))
+
+		// Neither a waiter nor a reconnect is a change.
+		pending = expect("c")
+		enqueue(t, peer, "key")
+		if r == client {
+			c.Node(1).Restart()
+		}
+		harness.Release(t, b)
+		require.NoError(t, <-pending)
+
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		var errs []error
+		for _, err := range n.Coordinator().Watch(ctx, "key") {
+			errs = append(errs, err)
+			cancel()
+		}
+		require.Len(t, errs, 2)
+		require.ErrorIs(t, errs[1], context.Canceled)
+		require.NotErrorIs(t, errs[1], coordinator.ErrUnavailable)
+
+		pending = expect()
+		n.Close()
+		require.ErrorIs(t, <-pending, coordinator.ErrClosed)
+		stop()
+	})
+}
+
+func TestList(t *testing.T) {
+	forEachRole(t, func(t *testing.T, r role) {
+		c, n := r.setup(t, 1)
+		var keys []string
+		for i := range 6 {
+			keys = append(keys, c.KeyIn(3-i%3, fmt.Sprint("jobs/", i)))
+		}
+		for _, key := range append([]string{"jobs", "jobs0"}, keys[1:]...) {
+			n.Acquire(t, key)
+		}
+		harness.Release(t, n.Acquire(t, keys[0], coordinator.WithMinHold(time.Hour)))
+		harness.Release(t, n.Acquire(t, "jobs/released"))
+
+		pages := func(opts coordinator.ListOptions) (pages [][]string) {
+			for {
+				page, err := harness.Retry(t, func(ctx context.Context) (coordinator.ListPage, error) { return n.Coordinator().List(ctx, opts) })
+				require.NoError(t, err)
+				var names []string
+				for _, k := range page.Keys {
+					require.Equal(t, n.Inspect(t, k.Key).HolderSet, k.HolderSet)
+					names = append(names, k.Key)
+				}
+				if pages, opts.After = append(pages, names), page.Next; page.Next == "" {
+					return pages
+				}
+			}
+		}
+		for _, limit := range []int{1, 4, 6, 1000} {
+			require.Equal(t, slices.Collect(slices.Chunk(keys, limit)), pages(coordinator.ListOptions{Prefix: "jobs/", Limit: limit}))
+		}
+		require.Len(t, pages(coordinator.ListOptions{})[0], 8)
+		require.Equal(t, [][]string{nil}, pages(coordinator.ListOptions{Prefix: "none"}))
 	})
 }

@@ -15,6 +15,10 @@ import (
 //
 // Lease methods such as Held see a change immediately. Background work sees it on
 // its next wakeup, within 1/16 of the shortest TTL in use and at most one second.
+//
+// The clock of a group's leader also measures minimum holds and lock-delays. To end
+// one of length d, advance every member's clock by 1.05 × d. Deadlock detection uses
+// real time.
 type Clock struct {
 	t testing.TB
 
