@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"iter"
 	"log/slog"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -334,17 +335,21 @@ func TestWatch_Limit(t *testing.T) {
 	})
 }
 
-// Close may close the sessions before the caller's goroutine withdraws its request.
-func TestClose_UndeliveredLeaseCausesNoDelay(t *testing.T) {
+func TestClose_DelaysOnlyHeldLeases(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, b *fakeBackend) {
-		r, err := c.newRequest("AcquireAll", []string{key1, key2}, false, []AcquireOption{WithRequestID("id"), WithMinHold(time.Hour)})
+		delay := WithLockDelay(time.Minute)
+		mustAcquire(t, c, "held", delay)
+
+		// The caller's goroutine may not run before Close has closed the sessions.
+		r, err := c.newRequest("AcquireAll", []string{key1, key2}, false, []AcquireOption{delay, WithMinHold(time.Hour), WithRequestID("id")})
 		require.NoError(t, err)
+		r.values = t.Context()
 		require.NoError(t, c.route(t.Context(), r))
 		require.NoError(t, c.acquireGroups(t.Context(), r, c.newLeaseState(r)))
+
+		require.NoError(t, mustAcquire(t, c, "released", delay).ReleaseAsync())
 		require.NoError(t, c.Close())
-		for _, m := range b.machines {
-			require.Empty(t, m.Timers())
-		}
+		require.Equal(t, []string{"held"}, slices.AppendSeq(slices.Collect(b.machines[1].Keys()), b.machines[2].Keys()))
 	})
 }
 

@@ -37,7 +37,7 @@ func TestRejectionError(t *testing.T) {
 		statemachine.RejectedQueueFull: ErrQueueFull,
 		statemachine.RejectedExhausted: ErrTokensExhausted,
 		statemachine.RejectedInvalid:   ErrInvalid,
-		statemachine.RejectedVersion:   ErrInvalid,
+		statemachine.RejectedVersion:   ErrUpgradeRequired,
 	} {
 		err := rejectionError(session.Rejected{Reason: reason})
 		require.ErrorIs(t, err, want)

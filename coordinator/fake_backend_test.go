@@ -128,7 +128,13 @@ func (b *fakeBackend) Query(ctx context.Context, group statemachine.GroupID, q b
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return q.Eval(b.machines[group]), b.queryErr
+	result := q.Eval(b.machines[group])
+	if q.List != nil {
+		for key := range b.machines[group].Keys() {
+			result.List = q.List.Insert(result.List, key)
+		}
+	}
+	return result, b.queryErr
 }
 
 func (b *fakeBackend) Start(l backend.Listener) error {

@@ -117,6 +117,7 @@ func TestLeaseState_UndeliveredSetIsReleasedOnLoss(t *testing.T) {
 	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeBackend) {
 		r, err := c.newRequest("AcquireAll", []string{key1, key2}, false, []AcquireOption{WithRequestID("id")})
 		require.NoError(t, err)
+		r.values = t.Context()
 		require.NoError(t, c.route(t.Context(), r))
 		s := c.newLeaseState(r)
 		require.NoError(t, c.acquireGroups(t.Context(), r, s))

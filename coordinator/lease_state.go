@@ -379,6 +379,14 @@ func (s *leaseState) terminate(cause error, reason LossReason) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.endLocked(fmt.Errorf("%w: %w", ErrLeaseLost, cause), reason, s.c.now())
+	// Closing a session starts the delays of its leases, so first withdraw a request that no
+	// caller has received. Its own goroutine might do that too late.
+	if !s.delivered {
+		s.releasePartsLocked()
+		if cl := s.call; cl != nil {
+			cl.group.inputs.put(func(sess *session.Session, now clock.Instant) { sess.Cancel(cl.ref, now) })
+		}
+	}
 }
 
 // abandon ends the lease because its view was superseded. A request that is still

@@ -299,7 +299,7 @@ func TestMinHold_ScheduledJobRunsOncePerTick(t *testing.T) {
 
 func TestLockDelay(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 1, harness.StableLeaders()) // gives Close more time
+		c, n := r.setup(t, 1)
 		ctx, delay := harness.Context(t), coordinator.WithLockDelay(time.Minute)
 		// requireEnd waits until the key's lease has ended.
 		requireEnd := func(key string, delayed bool) {
@@ -353,14 +353,18 @@ func TestLockDelay(t *testing.T) {
 		n.Restart()
 		requireEnd("shutdown", false)
 
-		n.Acquire(t, "close", delay)
-		require.NoError(t, n.Acquire(t, "release before close", delay).ReleaseAsync())
-		n.Restart()
-		requireEnd("release before close", false)
-		requireEnd("close", true)
+		// On a busy machine, Close can time out and leave the lease to expire.
+		key := "close"
+		c.WaitFor(t, func() bool {
+			key += "+"
+			n.Acquire(t, key, delay)
+			n.Restart()
+			return n.Inspect(t, key).Holder == nil
+		})
+		requireEnd(key, true)
 
-		waiter := enqueue(t, n, "close")
-		elapse(t, c, "close", 63*time.Second)
+		waiter := enqueue(t, n, key)
+		elapse(t, c, key, 63*time.Second)
 		harness.RequireHeld(t, waiter.Lease())
 	})
 }

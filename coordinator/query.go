@@ -353,30 +353,30 @@ func (c *Coordinator) List(ctx context.Context, opts ListOptions) (page ListPage
 	if err := cmp.Or(p.err("List"), checkContext(ctx, "List")); err != nil {
 		return ListPage{}, err
 	}
-	err = c.read(ctx, c.responseTimeout(), func(ctx context.Context, v *clusterView) (err error) {
-		page, err = v.list(ctx, opts)
-		return err
-	})
-	if err != nil {
-		return ListPage{}, &Error{"List", truncate(opts.Prefix), OutcomeNotApplied, err}
+	for {
+		v := c.view()
+		if page, err = v.list(ctx, opts); err == nil {
+			return page, nil
+		}
+		if !v.superseded.Load() {
+			return ListPage{}, &Error{"List", truncate(opts.Prefix), OutcomeNotApplied, err}
+		}
 	}
-	return page, nil
 }
 
 // list merges the first keys of each group, and then reads only those that are on the page.
 func (v *clusterView) list(ctx context.Context, opts ListOptions) (page ListPage, err error) {
-	var reads errgroup.Group
-	reads.SetLimit(listConcurrency)
+	if err := v.read(ctx, v.c.responseTimeout(), func(context.Context) error { return nil }); err != nil {
+		return page, err
+	}
 	limit := cmp.Or(opts.Limit, defaultListLimit)
 	selection := backend.Range{Prefix: opts.Prefix, After: opts.After, Limit: limit + 1}
 	results := make([]backend.Result, len(v.groups))
-	for i, g := range v.groups {
-		reads.Go(func() (err error) {
-			results[i], err = g.route.Query(ctx, backend.Query{Linearizable: true, List: &selection})
-			return err
-		})
-	}
-	if err := reads.Wait(); err != nil {
+	err = v.readEach(ctx, len(v.groups), func(ctx context.Context, i int) (err error) {
+		results[i], err = v.groups[i].route.Query(ctx, backend.Query{Linearizable: true, List: &selection})
+		return err
+	})
+	if err != nil {
 		return page, err
 	}
 	var keys []string
@@ -389,19 +389,29 @@ func (v *clusterView) list(ctx context.Context, opts ListOptions) (page ListPage
 		keys, page.Next = keys[:limit], keys[limit-1]
 	}
 	page.Keys = make([]KeyState, len(keys))
-	for i, key := range keys {
-		reads.Go(func() error {
-			g := v.groupOf(key)
-			result, err := g.route.Query(ctx, backend.Query{Key: key, MinIndex: results[g.id-1].Index})
-			if result.Found {
-				page.Keys[i] = g.keyState(key, result.Key)
-			}
-			return err
-		})
-	}
-	err = reads.Wait()
+	err = v.readEach(ctx, len(keys), func(ctx context.Context, i int) error {
+		g := v.groupOf(keys[i])
+		result, err := g.route.Query(ctx, backend.Query{Key: keys[i], MinIndex: results[g.id-1].Index})
+		if result.Found {
+			page.Keys[i] = g.keyState(keys[i], result.Key)
+		}
+		return err
+	})
 	page.Keys = slices.DeleteFunc(page.Keys, func(k KeyState) bool { return k.Key == "" })
 	return page, err
+}
+
+// readEach runs n reads concurrently, each with its own response timeout, and returns the
+// first error.
+func (v *clusterView) readEach(ctx context.Context, n int, fn func(ctx context.Context, i int) error) error {
+	reads, ctx := errgroup.WithContext(ctx)
+	reads.SetLimit(listConcurrency)
+	for i := range n {
+		reads.Go(func() error {
+			return v.read(ctx, v.c.responseTimeout(), func(ctx context.Context) error { return fn(ctx, i) })
+		})
+	}
+	return reads.Wait()
 }
 
 // readKey runs a key query and reports whether the key is in use.
