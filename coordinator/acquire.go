@@ -1,14 +1,17 @@
 package coordinator
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"sync/atomic"
 
+	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/session"
 	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/token"
 )
 
 // Acquire locks key, blocking until the lock is granted or ctx is done. Waiters
@@ -134,7 +137,10 @@ func (c *Coordinator) acquire(ctx context.Context, op string, keys []string, try
 		return nil, r.error(OutcomeNotApplied, err)
 	}
 	// A TracePropagator is application code, so it runs on the caller's goroutine.
-	r.trace, r.values, r.began = c.events.trace(ctx), ctx, c.now()
+	if !r.hasCache { // a cached lease outlasts its caller's trace
+		r.trace = c.events.trace(ctx)
+	}
+	r.values, r.began = ctx, c.now()
 
 	ctx, cancel := c.waitContext(ctx, r)
 	defer cancel()
@@ -233,16 +239,10 @@ func (c *Coordinator) acquireOnce(ctx context.Context, r *request, s *leaseState
 			holding = append(holding, s) // its earlier groups can be part of another caller's cycle
 		}
 		options.Holding = leaseRefs(holding)
-		cl := part.group.startCall(s, session.Request{
-			Claims: part.claims, Wait: !r.try, TTL: r.ttl, MaxHold: r.maxHold,
+		result := part.group.acquire(ctx, s, holding, session.Request{
+			Claims: part.claims, Wait: !r.try, TTL: r.ttl, MaxHold: r.maxHold, Cache: r.cache,
 			RequestID: r.id, Metadata: metadata, MaxWaiters: uint64(c.cfg.Limits.MaxWaiters), Options: options,
 		})
-		var result callResult
-		if options.Nested {
-			result = cl.waitNested(ctx, holding)
-		} else {
-			result = cl.wait(ctx, nil)
-		}
 		if result.err != nil {
 			if i > 0 {
 				result.outcome = OutcomeUnknown // earlier groups are not released yet
@@ -256,6 +256,51 @@ func (c *Coordinator) acquireOnce(ctx context.Context, r *request, s *leaseState
 	return callResult{}
 }
 
+// acquire sends a request to the group and waits for the result. holding lists the leases of
+// the caller.
+//
+// If the group rejects the request because of cached leases, acquire waits for their recall and
+// tries again. It waits for only one lease per key. A later lease was in use during the call,
+// which justifies the rejection.
+func (g *group) acquire(ctx context.Context, s *leaseState, holding []*leaseState, req session.Request) (result callResult) {
+	recalled := map[string]token.Token{}
+	for again := true; again; {
+		var cl *call
+		g.inline(req.Cache > 0, func() { cl = g.startCall(s, req) })
+		if req.Nested {
+			result = cl.waitNested(ctx, holding)
+		} else {
+			result = cl.wait(ctx, nil)
+		}
+		if again = false; result.outcome != OutcomeNotApplied {
+			break
+		}
+		for _, h := range cl.conflicts {
+			if h.Cache != statemachine.CacheRecalled || cmp.Or(recalled[h.Key], h.Token) != h.Token {
+				continue
+			}
+			recalled[h.Key], again = h.Token, true
+			if err := g.waitRecalled(ctx, h); err != nil {
+				return callResult{OutcomeNotApplied, err}
+			}
+		}
+	}
+	return result
+}
+
+// waitRecalled waits until h no longer describes the holder of its key.
+func (g *group) waitRecalled(ctx context.Context, h statemachine.Holder) error {
+	key := backend.Key{KeySummary: statemachine.KeySummary{Holders: []statemachine.Holder{h}}}
+	err := g.view.read(ctx, forever, func(ctx context.Context) error {
+		_, err := g.route.Query(ctx, backend.Query{Key: h.Key, Unchanged: key.Digest()})
+		return err
+	})
+	if err != nil {
+		return fmt.Errorf("%v has cached the key and has not answered the recall: %w", h.Process, err)
+	}
+	return nil
+}
+
 // call is a request to one group that has not been granted yet.
 type call struct {
 	ref    session.Ref
@@ -264,8 +309,9 @@ type call struct {
 	claims []statemachine.Claim
 	// queued is nil unless the request is queued.
 	queued    atomic.Pointer[session.Queued]
-	result    chan callResult // buffered, so the group goroutine never blocks
-	completed bool            // accessed only by the group goroutine
+	result    chan callResult       // buffered, so the group goroutine never blocks
+	conflicts []statemachine.Holder // set before a rejection is sent to result
+	completed bool                  // accessed only by the group goroutine
 }
 
 // callResult is the result of a call. The zero value means granted.
@@ -297,6 +343,9 @@ func (cl *call) complete(result callResult) {
 // wait returns the call's result. It cancels the call if ctx is done, abort delivers an error,
 // the view stops accepting requests, or the request loses its lease in another group.
 func (cl *call) wait(ctx context.Context, abort <-chan error) callResult {
+	if len(cl.result) > 0 { // a grant from the cache; avoid the cost of the select
+		return <-cl.result
+	}
 	var cause func() error
 	select {
 	case result := <-cl.result:

@@ -27,9 +27,10 @@ const (
 	DefaultElectionTimeout           = time.Second
 	DefaultSingleNodeElectionTimeout = 100 * time.Millisecond
 
-	DefaultMaxKeys     = 64
-	DefaultMaxWaiters  = 10_000
-	DefaultMaxRequests = 1_000_000
+	DefaultMaxKeys       = 64
+	DefaultMaxWaiters    = 10_000
+	DefaultMaxRequests   = 1_000_000
+	DefaultMaxCachedKeys = 4096
 
 	DefaultMaxClientConnections = 8192
 	DefaultMaxClientSessions    = 4096
@@ -180,6 +181,10 @@ type Limits struct {
 	// MaxRequests is the maximum number of held leases and waiting requests in this
 	// process. Further requests fail with ErrQueueFull. The default is 1,000,000.
 	MaxRequests int
+
+	// MaxCachedKeys is the maximum number of idle leases that WithCache keeps in each group. At
+	// the limit, the lease closest to its timeout is released. The default is 4,096.
+	MaxCachedKeys int
 }
 
 // ClientLimits protects members from their clients. Use the same values on all
@@ -243,6 +248,7 @@ func (c Config) withCommonDefaults() Config {
 	c.Limits.MaxKeys = cmp.Or(c.Limits.MaxKeys, DefaultMaxKeys)
 	c.Limits.MaxWaiters = cmp.Or(c.Limits.MaxWaiters, DefaultMaxWaiters)
 	c.Limits.MaxRequests = cmp.Or(c.Limits.MaxRequests, DefaultMaxRequests)
+	c.Limits.MaxCachedKeys = cmp.Or(c.Limits.MaxCachedKeys, DefaultMaxCachedKeys)
 	return c
 }
 
@@ -353,6 +359,9 @@ func (c Config) validateCommon(p *problems, electionTimeout time.Duration) {
 	}
 	if c.Limits.MaxWaiters < 1 {
 		p.addf("Limits.MaxWaiters is %d: must be positive", c.Limits.MaxWaiters)
+	}
+	if c.Limits.MaxCachedKeys < 1 {
+		p.addf("Limits.MaxCachedKeys is %d: must be positive", c.Limits.MaxCachedKeys)
 	}
 	if c.Limits.MaxRequests < 1 {
 		p.addf("Limits.MaxRequests is %d: must be positive", c.Limits.MaxRequests)

@@ -199,8 +199,8 @@ func (c *Coordinator) fail(cause error) {
 }
 
 // Shutdown stops the coordinator gracefully. It fails new and waiting calls with
-// [ErrClosed], waits until every held lease is released or lost, and then calls
-// Close.
+// [ErrClosed], releases cached keys, waits until every held lease is released or lost,
+// and then calls Close.
 //
 // If ctx is done first, Shutdown returns the context's error and the coordinator
 // keeps renewing the remaining leases. Call Shutdown again, or call Close.
@@ -208,7 +208,11 @@ func (c *Coordinator) Shutdown(ctx context.Context) error {
 	if ctx == nil {
 		return &Error{"Shutdown", "", OutcomeNotApplied, errNilContext}
 	}
-	for _, s := range c.stopAccepting(ErrClosed) {
+	requests := c.stopAccepting(ErrClosed)
+	for _, g := range c.view().knownGroups() {
+		g.inputs.put((*session.Session).DisableCache)
+	}
+	for _, s := range requests {
 		if err := s.drain(ctx); err != nil {
 			return s.error("Shutdown", OutcomeUnknown, err)
 		}

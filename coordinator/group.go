@@ -42,7 +42,9 @@ type group struct {
 	pinnedUntil    atomic.Int64 // copy of placement.PinnedUntil
 	watchdog       watchdog.Watchdog
 
-	// The remaining fields are accessed only by the group goroutine.
+	// mu guards the remaining fields. The group goroutine holds it except while it waits.
+	mu     sync.Mutex
+	wakeAt clock.Instant // when that wait ends at the latest; 0 before the first one
 
 	session   *session.Session
 	placement *placement.Candidate // nil if leader placement is disabled
@@ -83,6 +85,7 @@ func newGroup(v *clusterView, cluster backend.Cluster, route *router.Route) *gro
 			Wall:        func() int64 { return c.env.Wall().UnixNano() },
 			Attempt:     cluster.ElectionTimeout,
 			Backoff:     cluster.ElectionTimeout / 20,
+			MaxCached:   c.cfg.Limits.MaxCachedKeys,
 		}),
 		calls:        map[session.Ref]*call{},
 		leases:       map[session.Ref]*groupLease{},
@@ -147,6 +150,7 @@ func (g *group) run() {
 	timer := time.NewTimer(forever)
 	defer timer.Stop()
 	g.watchdog.Begin()
+	g.mu.Lock()
 	for {
 		now := g.c.now()
 		g.stepPlacement(now)
@@ -155,7 +159,10 @@ func (g *group) run() {
 			g.persistentAt, g.persistent = never, true
 			g.emitRenewal()
 		}
-		timer.Reset(g.nextWakeup(now))
+		sleep := min(g.nextWakeup(now), backend.MaxTTL) // so that wakeAt cannot overflow
+		timer.Reset(sleep)
+		g.wakeAt = now.Add(sleep)
+		g.mu.Unlock()
 		g.watchdog.End()
 
 		select {
@@ -163,11 +170,35 @@ func (g *group) run() {
 			return
 		case <-timer.C:
 			g.watchdog.Begin()
+			g.mu.Lock()
 		case <-g.inputs.ready:
 			g.watchdog.Begin()
+			g.mu.Lock()
 			g.drain()
 			g.yieldToCallers()
 		}
+	}
+}
+
+// inline calls put, which adds inputs. If enabled is set and the group goroutine is waiting,
+// inline handles them on the calling goroutine. Waking the group goroutine would take longer
+// than the rest of a cached acquire or release.
+func (g *group) inline(enabled bool, put func()) {
+	if !enabled || !g.mu.TryLock() {
+		put()
+		return
+	}
+	defer g.mu.Unlock()
+	if g.wakeAt == 0 {
+		put()
+		return
+	}
+	g.inputs.muted.Store(true)
+	put()
+	g.inputs.muted.Store(false)
+	now := g.drain()
+	if g.session.NeedsFlush(now) || g.nextWakeup(now) < g.wakeAt.Sub(now) {
+		wait.Notify(g.inputs.ready)
 	}
 }
 
@@ -186,8 +217,8 @@ func (g *group) nextWakeup(now clock.Instant) time.Duration {
 
 // drain handles all pending inputs. One clock reading, taken after the inputs
 // arrived, serves for all of them; the protocol must tolerate a pause after any
-// reading anyway.
-func (g *group) drain() {
+// reading anyway. drain returns that reading.
+func (g *group) drain() clock.Instant {
 	g.woken, g.handoff = 0, false
 	inputs := g.inputs.take()
 	now := g.c.now()
@@ -195,6 +226,7 @@ func (g *group) drain() {
 		g.step(in, now)
 	}
 	clear(inputs)
+	return now
 }
 
 // step handles one input and its effects. It records losses before it advances
@@ -244,6 +276,7 @@ func (g *group) handleEffect(e session.Effect, now clock.Instant) {
 		}
 	case session.Rejected:
 		if cl := g.calls[e.Ref]; cl != nil {
+			cl.conflicts = e.Holders
 			g.c.counters.countRejection(e.Reason)
 			g.finished(e.Ref) // first, so that the caller's next request fits in MaxRequests
 			cl.complete(callResult{OutcomeNotApplied, rejectionError(e)})
@@ -491,6 +524,7 @@ type input func(s *session.Session, now clock.Instant)
 // calls and the unprocessed log entries.
 type mailbox struct {
 	ready chan struct{} // receives a value when pending may be non-empty
+	muted atomic.Bool   // take is about to be called, so put need not signal ready
 
 	mu             sync.Mutex
 	pending, spare []input
@@ -500,7 +534,9 @@ func (m *mailbox) put(in input) {
 	m.mu.Lock()
 	m.pending = append(m.pending, in)
 	m.mu.Unlock()
-	wait.Notify(m.ready)
+	if !m.muted.Load() {
+		wait.Notify(m.ready)
+	}
 }
 
 // take removes all inputs. The result is valid until the next call.

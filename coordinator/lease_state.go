@@ -48,6 +48,7 @@ type leaseState struct {
 	releasing   bool  // a release has been submitted for every part
 	retryable   bool  // a part was lost before activation, and not by max hold or revocation
 	interrupted bool  // the function passed to Do did not return
+	cached      bool  // immutable; the request uses WithCache
 	hasID       bool  // immutable
 }
 
@@ -71,7 +72,7 @@ func (p *groupLease) deadline() (clock.Instant, LossReason) {
 }
 
 func (c *Coordinator) newLeaseState(r *request) *leaseState {
-	s := &leaseState{c: c, view: r.view, keys: r.keys, ttl: r.ttl, values: r.values, hasID: r.hasID, since: r.began, events: c.newEventState(r)}
+	s := &leaseState{c: c, view: r.view, keys: r.keys, ttl: r.ttl, values: r.values, hasID: r.hasID, cached: r.hasCache, since: r.began, events: c.newEventState(r)}
 	if r.shared || r.hasPermits || len(r.sharedKeys) > 0 {
 		s.modes = &r.acquireOptions
 	}
@@ -441,6 +442,12 @@ func (s *leaseState) releaseAsync(op string) (err error) {
 	if s == nilLease {
 		return s.error(op, OutcomeNotApplied, errNilLease)
 	}
+	// parts no longer changes once a caller has the lease.
+	s.parts[0].group.inline(s.cached, func() { err = s.startRelease(op) })
+	return err
+}
+
+func (s *leaseState) startRelease(op string) (err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := s.c.now()
@@ -497,6 +504,9 @@ func (s *leaseState) maybeFinishLocked() {
 // waitFinished waits until every group has confirmed the release.
 func (s *leaseState) waitFinished(ctx context.Context, timeout time.Duration) error {
 	finished := s.finishedChan()
+	if isClosed(finished) {
+		return nil
+	}
 	timer := time.NewTimer(timeout)
 	defer timer.Stop()
 	select {

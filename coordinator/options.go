@@ -27,11 +27,12 @@ type acquireOptions struct {
 	id          string
 
 	minHold, lockDelay time.Duration
+	cache              time.Duration
 	permits, capacity  int
 	sharedKeys         []string
 
-	shared, hasPermits, hasMinHold, hasLockDelay bool
-	exclusive, hasWaitTimeout, hasMaxHold, hasID bool
+	shared, hasPermits, hasMinHold, hasLockDelay           bool
+	exclusive, hasWaitTimeout, hasMaxHold, hasID, hasCache bool
 }
 
 // Mode determines which leases can hold a key at the same time.
@@ -66,7 +67,8 @@ func accessOf(a statemachine.Access) Access {
 
 // WithExclusive requires that the caller is the only holder. Locks are exclusive by default, so
 // it is needed only by code that forwards options from its own callers, such as package election.
-// Combining it with WithShared, WithSharedKeys, WithPermits or WithRequestID is [ErrInvalid].
+// Combining it with WithShared, WithSharedKeys, WithPermits, WithRequestID or WithCache is
+// [ErrInvalid].
 func WithExclusive() AcquireOption { return func(o *acquireOptions) { o.exclusive = true } }
 
 // WithShared requests a read lock on every key. A key can have many shared holders or one
@@ -122,6 +124,24 @@ func WithMinHold(d time.Duration) AcquireOption {
 // restarts and lock modes affect it as they do [WithMinHold].
 func WithLockDelay(d time.Duration) AcquireOption {
 	return func(o *acquireOptions) { o.lockDelay, o.hasLockDelay = d, true }
+}
+
+// WithCache makes the process keep the lease for up to d after Release. Meanwhile, a request for
+// the key that also uses WithCache, with the same TTL and metadata, is granted from memory with a
+// greater token. d must be positive and at most 24 hours.
+//
+// Any other request recalls the key, which costs it one more commit. Until the recall arrives,
+// this process can still grant the key from memory. TryAcquire waits for the recall's result.
+// If this process crashes or is partitioned, even an idle key stays locked until its TTL passes,
+// and TryAcquire returns [ErrUnavailable].
+//
+// The group sees consecutive grants from memory as one lease. Inspect and Watch report its first
+// token, with Holder.Cached set, and Revoke ends whichever grant is current.
+//
+// WithCache applies only to one exclusive key. It cannot be combined with WithMaxHold,
+// WithMinHold, WithLockDelay or WithRequestID. See also Limits.MaxCachedKeys.
+func WithCache(d time.Duration) AcquireOption {
+	return func(o *acquireOptions) { o.cache, o.hasCache = d, true }
 }
 
 // WithTTL sets how long the lease survives without a renewal, from
@@ -248,6 +268,17 @@ func (c *Coordinator) validate(r *request, p problems) error {
 		p.checkLen("request ID", r.id, statemachine.MaxRequestIDBytes)
 	}
 	r.validateMode(&p)
+	switch {
+	case !r.hasCache:
+	case r.exclusive:
+		p.addf("WithCache cannot be used here, because other processes must see each change of holder")
+	case r.cache <= 0 || r.cache > backend.MaxTTL:
+		p.addf("cache time is %v: must be positive and at most %v", r.cache, backend.MaxTTL)
+	case len(r.keys) != 1 || r.access(r.keys[0]).Mode != ModeExclusive:
+		p.addf("WithCache requires one exclusive key")
+	case r.hasMaxHold || r.hasMinHold || r.hasLockDelay || r.hasID:
+		p.addf("WithCache cannot be combined with WithMaxHold, WithMinHold, WithLockDelay or WithRequestID")
+	}
 	switch {
 	case r.hasMinHold && (r.minHold <= 0 || r.minHold > statemachine.MaxMinHold):
 		p.addf("minimum hold is %v: must be positive and at most %v", r.minHold, statemachine.MaxMinHold)

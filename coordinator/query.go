@@ -45,6 +45,8 @@ type Holder struct {
 	Access Access
 	// Revoked reports that the lease was revoked but has not ended yet.
 	Revoked bool
+	// Cached reports that the lease uses WithCache, so it may be idle.
+	Cached bool
 	// Delay is nonzero if the lease has ended but still keeps the key locked.
 	Delay Delay
 }
@@ -70,6 +72,8 @@ func (h Holder) String() string {
 	mode := ""
 	if h.Access.Mode != ModeExclusive {
 		mode = fmt.Sprintf(" as %v", h.Access)
+	} else if h.Cached {
+		mode = " or cached"
 	}
 	return fmt.Sprintf("%q is held%s by %v with token %s since about %s", h.Key, mode, h.Process, h.Token, h.Since.UTC().Format(time.RFC3339))
 }
@@ -86,6 +90,7 @@ func holderOf(h statemachine.Holder) Holder {
 	return Holder{
 		Key: h.Key, Process: processOf(h.Process), Token: h.Token, Since: time.Unix(0, h.Since),
 		RequestID: h.RequestID, Metadata: metadata, Trace: trace, Access: accessOf(h.Access), Revoked: h.Revoked, Delay: delay,
+		Cached: h.Cache != statemachine.CacheNone,
 	}
 }
 

@@ -25,7 +25,8 @@ type Batch struct {
 }
 
 // Command is an operation in a [Batch]. Sessions send [Acquire], [Cancel],
-// [Release] and [CloseSession]. Control batches contain [OpenSession], [Expire],
+// [Release], [Uncache] and [CloseSession].
+// Control batches contain [OpenSession], [Expire],
 // [ExpireMaxHold], [AdvanceTimer], [Revoke], [Upgrade] and [SetCatalog], which are
 // harmless if repeated or delayed. Any other command decodes as [Unknown].
 type Command interface{ command() }
@@ -96,6 +97,11 @@ type Options struct {
 	// LockDelay keeps the claims in place for this long after the lease expires, is
 	// revoked or abandoned, or its session closes.
 	LockDelay time.Duration
+	// Tokens, if nonzero, lets the session cache the lease: it may grant the key repeatedly
+	// from memory, using this many consecutive tokens. They are reserved when the request is
+	// accepted, so they precede the tokens of all later waiters. The request must have one
+	// exclusive claim, and no max hold, minimum hold or lock-delay.
+	Tokens uint32
 	// Holding lists leases that the caller will not release while this request waits.
 	// Nested is set if the caller detects deadlocks. The machine only stores these
 	// fields; see [Machine.WaitQueues].
@@ -106,8 +112,11 @@ type Options struct {
 // HasDelay reports whether the claims can outlast the lease.
 func (o Options) HasDelay() bool { return o.MinHold != 0 || o.LockDelay != 0 }
 
+// tokens returns the number of tokens that the request reserves.
+func (o Options) tokens() uint64 { return max(1, uint64(o.Tokens)) }
+
 func (o Options) isZero() bool {
-	return o.Permits == 0 && o.Capacity == 0 && !o.HasDelay() && len(o.Holding) == 0 && !o.Nested
+	return o.Permits == 0 && o.Capacity == 0 && o.Tokens == 0 && !o.HasDelay() && len(o.Holding) == 0 && !o.Nested
 }
 
 // Cancel dequeues the sender's request, or releases it if it has been granted. It
@@ -122,6 +131,20 @@ type Release struct {
 	// Abandoned means that the holder may not have finished, so the lock-delay applies.
 	Abandoned bool
 }
+
+// Uncache answers [Recalled] for a lease that is in use. The sender promises to release the
+// lease after this use. It is a no-op unless the lease was recalled.
+type Uncache struct{ Seq Seq }
+
+// CacheState is the state of a lease that has Options.Tokens.
+type CacheState uint8
+
+// The cache states. The values are stored on disk.
+const (
+	CacheNone     CacheState = 0 // the lease is in use
+	CacheActive   CacheState = 1 // only the session knows whether the lease is in use
+	CacheRecalled CacheState = 2 // the session must send Release or Uncache
+)
 
 // CloseSession ends the session's requests and deletes the session. If there are
 // more than [MaxExpiriesPerEntry] requests, the session remains until the leader
@@ -223,6 +246,7 @@ func (Upgrade) command()       {}
 func (SetCatalog) command()    {}
 func (AdvanceTimer) command()  {}
 func (Revoke) command()        {}
+func (Uncache) command()       {}
 func (Unknown) command()       {}
 
 // Limits on a batch. They affect outcomes, so changing one requires a new machine
@@ -240,6 +264,8 @@ const (
 	MaxClaims = 128
 	// MaxHolding is the maximum length of Options.Holding.
 	MaxHolding = 128
+	// MaxTokens is the maximum of Options.Tokens.
+	MaxTokens = 4096
 	// MaxReasonBytes is the maximum length of each field of a Revocation.
 	MaxReasonBytes = 512
 	// MaxMinHold is the longest minimum hold.
@@ -271,7 +297,12 @@ func (c Acquire) wellFormed() bool {
 		c.MinHold >= 0 && c.MinHold <= MaxMinHold &&
 		c.LockDelay >= 0 && c.LockDelay <= MaxLockDelay &&
 		len(c.Holding) <= MaxHolding &&
-		wellFormedClaims(c.Claims, c.Capacity > 0)
+		wellFormedClaims(c.Claims, c.Capacity > 0) &&
+		c.Tokens <= MaxTokens && (c.Tokens == 0 || c.cacheable())
+}
+
+func (c Acquire) cacheable() bool {
+	return len(c.Claims) == 1 && c.Claims[0].Mode == Exclusive && c.MaxHold == 0 && !c.HasDelay()
 }
 
 func wellFormedClaims(claims []Claim, semaphore bool) bool {

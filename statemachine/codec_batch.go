@@ -43,8 +43,9 @@ const batchFormat = 2
 //	 3 Release       seq; the version implies Abandoned
 //	10 AdvanceTimer  session, seq, token, kind, remaining (int)
 //	11 Revoke        key (bin), token, revocation
+//	12 Uncache       seq
 //
-//	options     permits, capacity, minimum hold (int), lock-delay (int),
+//	options     permits, capacity, minimum hold (int), lock-delay (int), tokens,
 //	            nested (bool), count, (group, session, seq)...
 //	revocation  by (bin), reason (bin)
 
@@ -175,6 +176,7 @@ const (
 	codeSetCatalog    = 9
 	codeAdvanceTimer  = 10
 	codeRevoke        = 11
+	codeUncache       = 12
 )
 
 // commandHeader identifies a command's encoding by its code and the machine
@@ -216,6 +218,8 @@ func headerOf(c Command) (commandHeader, bool) {
 		return commandHeader{codeAdvanceTimer, OptionsVersion}, true
 	case Revoke:
 		return commandHeader{codeRevoke, OptionsVersion}, true
+	case Uncache:
+		return commandHeader{codeUncache, OptionsVersion}, true
 	}
 	return commandHeader{}, false
 }
@@ -225,7 +229,7 @@ func (c Claim) needsOptionsVersion() bool { return c.Mode == Shared || c.Mode ==
 // decodable reports whether this binary can decode a command with header f.
 func decodable(f commandHeader) bool {
 	if f.since == OptionsVersion {
-		return f.code == codeAcquire || f.code == codeRelease || f.code == codeAdvanceTimer || f.code == codeRevoke
+		return f.code == codeAcquire || f.code == codeRelease || f.code >= codeAdvanceTimer && f.code <= codeUncache
 	}
 	return f.since == InitialVersion && f.code >= codeAcquire && f.code <= codeSetCatalog
 }
@@ -289,6 +293,8 @@ func (w *writer) body(c Command) {
 		w.bin("key", c.Key, MaxKeyBytes)
 		w.uint(uint64(c.Token))
 		w.revocation(c.Revocation)
+	case Uncache:
+		w.uint(uint64(c.Seq))
 	case OpenSession:
 		w.owner(c.Owner)
 		w.process(c.Process)
@@ -382,6 +388,8 @@ func (r *reader) body(f commandHeader) Command {
 	case codeAdvanceTimer:
 		timer := Timer{r.leaseID(), token.Token(r.uint("token")), TimerKind(r.uintUpTo("kind", math.MaxUint8))}
 		return AdvanceTimer{timer, time.Duration(r.int("remaining"))}
+	case codeUncache:
+		return Uncache{Seq: Seq(r.uint("seq"))}
 	case codeRevoke:
 		return Revoke{r.bin("key", MaxKeyBytes), token.Token(r.uint("token")), r.revocation()}
 	case codeOpenSession:
@@ -425,6 +433,7 @@ func (w *writer) options(o Options) {
 	w.uint(uint64(o.Capacity))
 	w.int(int64(o.MinHold))
 	w.int(int64(o.LockDelay))
+	w.uint(uint64(o.Tokens))
 	w.bool(o.Nested)
 	w.count("held leases", len(o.Holding), MaxHolding)
 	for _, ref := range o.Holding {
@@ -439,6 +448,7 @@ func (r *reader) options() Options {
 		Capacity:  uint32(r.uintUpTo("capacity", math.MaxUint32)),
 		MinHold:   time.Duration(r.int("minimum hold")),
 		LockDelay: time.Duration(r.int("lock-delay")),
+		Tokens:    uint32(r.uintUpTo("tokens", math.MaxUint32)),
 		Nested:    r.bool("nested"),
 	}
 	for range r.count("held leases", MaxHolding, 3) {

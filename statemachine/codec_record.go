@@ -48,7 +48,7 @@ const recordFormat = 2
 //	         metadata (bin), count, claims, [extension]
 //
 // The extension is omitted if it is zero. It consists of options, contended (bool),
-// revoked (bool) and, if revoked, a revocation.
+// cache state, revoked (bool) and, if revoked, a revocation.
 //
 // The format and version must stay first in the meta record, so that any binary
 // can detect state written by a newer one.
@@ -174,6 +174,7 @@ func (w *writer) request(r Lease) {
 	if r.extended() {
 		w.options(r.Options)
 		w.bool(r.Contended)
+		w.uint(uint64(r.Cache))
 		w.bool(r.Revoked != nil)
 		if r.Revoked != nil {
 			w.revocation(*r.Revoked)
@@ -197,6 +198,10 @@ func (r *reader) request(id LeaseID) Lease {
 	}
 	if r.rest() > 0 {
 		l.Options, l.Contended = r.options(), r.bool("contended")
+		l.Cache = CacheState(r.uintUpTo("cache state", uint64(CacheRecalled)))
+		if l.Cache != CacheNone && l.Tokens == 0 {
+			r.fail("cached request has no tokens")
+		}
 		if r.bool("revoked") {
 			revoked := r.revocation()
 			l.Revoked = &revoked

@@ -20,9 +20,11 @@ func (m *Machine) acquire(s *session, c Acquire, info commandInfo) {
 	free, full, mismatch := m.availability(c)
 	switch {
 	case mismatch != nil:
+		m.recall(c.Claims)
 		info.holders, info.mismatch = m.holders(c.Claims), mismatch
 		m.rejectCommand(info, RejectedMismatch)
 	case !free && !c.Wait:
+		m.recall(c.Claims)
 		info.holders = m.holders(c.Claims)
 		m.rejectCommand(info, RejectedLocked)
 	case full:
@@ -32,7 +34,7 @@ func (m *Machine) acquire(s *session, c Acquire, info commandInfo) {
 		m.rejectCommand(info, RejectedQuota)
 	case s.exceedsTTLs(c.TTL):
 		m.rejectCommand(info, RejectedQuota)
-	case m.exhausted():
+	case m.exhausted(c.tokens()):
 		// Reject even a request that could wait, because it could never be granted.
 		m.rejectCommand(info, RejectedExhausted)
 	default:
@@ -51,6 +53,25 @@ func (m *Machine) acquire(s *session, c Acquire, info commandInfo) {
 		m.changes.request(r)
 		m.emit(m.queuedEvent(r, m.holders(c.Claims)))
 		m.notifyHolders(r)
+	}
+}
+
+// recall asks the sessions that cache the claimed keys whether those are in use. A key with
+// waiters is unavailable in either case.
+func (m *Machine) recall(claims []Claim) {
+	for _, claim := range claims {
+		if front, inUse := m.keys.get(claim.Key); inUse && front.waiters == 0 && front.request.ext().cache == CacheActive {
+			front.request.mutableExt().cache = CacheRecalled
+			m.changed(front.request)
+			m.emit(Recalled{front.request.id()})
+		}
+	}
+}
+
+func (m *Machine) uncache(s *session, c Uncache) {
+	if r, ok := s.requests.get(c.Seq); ok && r.ext().cache == CacheRecalled {
+		r.mutableExt().cache = CacheNone
+		m.changed(r)
 	}
 }
 
@@ -120,10 +141,13 @@ func (m *Machine) holders(claims []Claim) []Holder {
 // addRequest creates a request with the next ticket and registers it with its
 // session.
 func (m *Machine) addRequest(s *session, c Acquire) *request {
-	m.meta.Counter++
 	r := newRequest(c.Claims, requestOptions{c.MaxHold, c.RequestID, c.Metadata}, c.Options)
 	r.seq = c.Seq
-	r.ticket = m.meta.Counter
+	r.ticket = m.meta.Counter + 1
+	m.meta.Counter += c.tokens()
+	if c.Tokens > 0 {
+		r.mutableExt().cache = CacheActive
+	}
 	r.since = s.WallTime
 	r.bucket = s.bucket(c.TTL)
 	m.link(r)
@@ -137,10 +161,10 @@ func (m *Machine) exceedsQuota(s *session, c Acquire) bool {
 	return s.Process.IsClient() && s.MaxBytes > 0 && m.clientBytes+s.bytes+delays+2*c.size() > s.MaxBytes
 }
 
-// exhausted reports whether the group has run out of tokens. The counter never
+// exhausted reports whether the group has fewer than n tokens left. The counter never
 // wraps, so the condition is permanent within an epoch.
-func (m *Machine) exhausted() bool {
-	return m.meta.Counter >= token.MaxCounter || m.meta.Epoch > token.MaxEpoch
+func (m *Machine) exhausted(n uint64) bool {
+	return m.meta.Counter > token.MaxCounter-n || m.meta.Epoch > token.MaxEpoch
 }
 
 // token returns the token for an already allocated counter in the group's epoch.
@@ -288,10 +312,10 @@ func (m *Machine) revoke(c Revoke) {
 	m.startTimers(r, TimerRevoke)
 }
 
-// findToken returns the key's lease or waiter that has the given token, or nil.
+// findToken returns the key's lease or waiter that has reserved the given token, or nil.
 func (m *Machine) findToken(key string, t token.Token) *request {
 	for e, _ := m.keys.get(key); e != nil; e = e.next {
-		if r := e.request; m.token(r.ticket) == t && r.phase != delayed {
+		if r := e.request; uint64(t-m.token(r.ticket)) < r.ext().tokens() && r.phase != delayed {
 			return r
 		}
 	}

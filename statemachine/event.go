@@ -9,7 +9,7 @@ import (
 
 // Event is a result of applying a batch: [SessionOpened], [SessionRejected],
 // [SessionDeleted], [Applied], [Granted], [Queued], [CommandRejected], [Contended],
-// [Revoked], [Ended], [TimerStarted] or [TimerStopped].
+// [Recalled], [Revoked], [Ended], [TimerStarted] or [TimerStopped].
 //
 // Every replica computes the same events, so a process can learn the outcome of
 // its requests from any of them.
@@ -116,6 +116,11 @@ const (
 // Contended reports, once per lease, that one of its keys has a waiter.
 type Contended struct{ Lease LeaseID }
 
+// Recalled reports that a request was rejected only because of a cached lease, which may be
+// idle. The sender of that request can retry once the lease has left [CacheRecalled]. A waiter
+// needs no answer, so it recalls a lease with [Contended] instead.
+type Recalled struct{ Lease LeaseID }
+
 // Revoked reports that a lease or waiter was marked by [Revoke].
 type Revoked struct {
 	Lease LeaseID
@@ -167,6 +172,7 @@ type Holder struct {
 	TTL       time.Duration
 	Access
 	Revoked bool
+	Cache   CacheState
 	// Delay is zero for a lease. After the lease has ended, it is TimerLockDelay until
 	// that timer elapses, and otherwise TimerMinHold.
 	Delay TimerKind
@@ -180,6 +186,7 @@ func (e CommandRejected) session() SessionID { return e.Session }
 func (e Granted) session() SessionID         { return e.Lease.Session }
 func (e Queued) session() SessionID          { return e.Lease.Session }
 func (e Contended) session() SessionID       { return e.Lease.Session }
+func (e Recalled) session() SessionID        { return e.Lease.Session }
 func (e Revoked) session() SessionID         { return e.Lease.Session }
 func (TimerStarted) session() SessionID      { return 0 }
 func (TimerStopped) session() SessionID      { return 0 }

@@ -255,8 +255,8 @@ func (l *loader) addRequest(rec *record, ph phase) error {
 	r.token, r.lastBatch = lease.Token, lease.LastBatch
 	r.ticket = lease.Ticket
 	r.since = lease.Since
-	if lease.Revoked != nil {
-		r.mutableExt().revoked = lease.Revoked
+	if lease.Revoked != nil || lease.Cache != CacheNone {
+		r.mutableExt().revoked, r.mutableExt().cache = lease.Revoked, lease.Cache
 	}
 	if ph == held {
 		l.leased += len(lease.Claims)

@@ -104,7 +104,7 @@ func (m *Machine) SessionState(owner Owner) SessionState {
 		state.Session, state.LastBatch, state.Closed = s.ID, s.LastBatch, s.Closed
 		state.Requests = slices.Grow(state.Requests, s.requests.size())
 		for r := range s.all() {
-			state.Requests = append(state.Requests, RequestState{r.seq, r.token, r.lastBatch, r.contended, r.ext().revoked})
+			state.Requests = append(state.Requests, RequestState{r.seq, r.token, r.lastBatch, r.contended, r.ext().revoked, r.ext().cache == CacheRecalled})
 		}
 	}
 	return state
@@ -424,6 +424,9 @@ func (l *line) request(r *request) {
 	l.opt(o.MinHold != 0, " min-hold=%v", o.MinHold)
 	l.opt(o.LockDelay != 0, " lock-delay=%v", o.LockDelay)
 	l.opt(len(o.Holding) > 0, " holding=%v", o.Holding)
+	l.opt(o.Tokens != 0, " tokens=%d", o.Tokens)
+	l.opt(o.cache == CacheActive, " cached")
+	l.opt(o.cache == CacheRecalled, " recalled")
 	l.opt(o.Nested, " nested")
 	l.opt(r.contended, " contended")
 	if o.revoked != nil {

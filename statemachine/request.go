@@ -53,6 +53,7 @@ type requestExtra struct {
 type extension struct {
 	Options
 	revoked *Revocation
+	cache   CacheState
 }
 
 var noExtension extension
@@ -168,7 +169,7 @@ func (r *request) leaseWithClaims(claims []Claim) Lease {
 	return Lease{
 		ID: r.id(), Claims: claims, Token: r.token, TTL: r.ttl(), MaxHold: t.maxHold, LastBatch: r.lastBatch,
 		Ticket: r.ticket, Since: r.since, RequestID: t.requestID, Metadata: t.metadata,
-		Options: r.ext().Options, Contended: r.contended, Revoked: r.ext().revoked,
+		Options: r.ext().Options, Contended: r.contended, Revoked: r.ext().revoked, Cache: r.ext().cache,
 	}
 }
 
@@ -188,6 +189,7 @@ func (e *queueEntry) holder() Holder {
 	h := Holder{
 		Lease: r.id(), Process: r.bucket.session.Process, Key: e.name, Token: r.token, Since: r.since,
 		RequestID: t.requestID, Metadata: t.metadata, TTL: r.ttl(), Access: e.access(), Revoked: r.ext().revoked != nil,
+		Cache: r.ext().cache,
 	}
 	if r.timer(TimerLockDelay) > 0 {
 		h.Delay = TimerLockDelay

@@ -120,6 +120,7 @@ type RequestState struct {
 	LastBatch BatchNumber
 	Contended bool
 	Revoked   *Revocation // nil unless the request was revoked
+	Recalled  bool
 }
 
 // Lease is a granted request. Holding and Revoked are shared with the machine and must
@@ -139,6 +140,7 @@ type Lease struct {
 	Options   // MinHold is the part that has not elapsed; see AdvanceTimer
 	Contended bool
 	Revoked   *Revocation
+	Cache     CacheState
 }
 
 // Waiter is a queued request.

@@ -147,6 +147,7 @@ type event struct {
 	CommandRejected *statemachine.CommandRejected `cbor:",omitempty"`
 	Contended       *statemachine.Contended       `cbor:",omitempty"`
 	Revoked         *statemachine.Revoked         `cbor:",omitempty"`
+	Recalled        *statemachine.Recalled        `cbor:",omitempty"`
 	Ended           *statemachine.Ended           `cbor:",omitempty"`
 }
 
@@ -184,6 +185,8 @@ func wrapEvents(events []statemachine.Event) (wrapped []event, size int) {
 		case statemachine.Revoked:
 			size += len(e.By) + len(e.Reason)
 			wrapped[i].Revoked = &e
+		case statemachine.Recalled:
+			wrapped[i].Recalled = &e
 		case statemachine.Ended:
 			wrapped[i].Ended = &e
 		}
@@ -215,6 +218,8 @@ func unwrapEvents(wrapped []event) ([]statemachine.Event, error) {
 			events[i] = *e.Contended
 		case e.Revoked != nil:
 			events[i] = *e.Revoked
+		case e.Recalled != nil:
+			events[i] = *e.Recalled
 		case e.Ended != nil:
 			events[i] = *e.Ended
 		default:

@@ -300,7 +300,7 @@ func (s *Server) checkBatch(owner statemachine.Owner, p statemachine.Process, gr
 					return nil, fmt.Errorf("key does not belong to group %d", group)
 				}
 			}
-		case statemachine.Cancel, statemachine.Release, statemachine.CloseSession:
+		case statemachine.Cancel, statemachine.Release, statemachine.Uncache, statemachine.CloseSession:
 		default:
 			return nil, fmt.Errorf("command %T is not allowed", c)
 		}

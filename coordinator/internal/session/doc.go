@@ -67,4 +67,12 @@
 //
 // The end of such a lease is confirmed only after the end of its predecessor,
 // regardless of the order in which their batches are applied.
+//
+// # Caching
+//
+// A request with Request.Cache reserves a block of tokens. When its caller releases it, the
+// session keeps the lease idle and grants it to the next matching request, with the next
+// token. The session releases an idle lease when it times out or another request needs the
+// key. A lease that came by local handoff is not cached, because its release must also
+// confirm that of its predecessor.
 package session

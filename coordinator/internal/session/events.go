@@ -37,6 +37,8 @@ func (s *Session) Applied(index statemachine.Index, events []statemachine.Event,
 			s.onCommandRejected(e, local)
 		case statemachine.Contended:
 			s.onContended(e.Lease.Seq)
+		case statemachine.Recalled:
+			s.onRecalled(e.Lease.Seq)
 		case statemachine.Revoked:
 			s.onRevoked(e.Lease.Seq, e.Revocation)
 		case statemachine.Ended:
@@ -174,6 +176,8 @@ func (s *Session) commandDropped(c statemachine.Command) {
 		s.resendRelease(c.Seq)
 	case statemachine.Release:
 		s.resendRelease(c.Seq)
+	case statemachine.Uncache:
+		s.onRecalled(c.Seq)
 	case statemachine.CloseSession:
 		s.batcher.Add(c)
 	}
@@ -234,6 +238,9 @@ func (s *Session) onGranted(seq statemachine.Seq, g grant, now clock.Instant) {
 		s.releaseAndRetry(r, r.leaseEnd(cancel))
 		return
 	}
+	if n := r.args.Tokens; n > 0 {
+		r.cache = &cacheEntry{request: r, args: r.args, next: g.token + 1, end: g.token + token.Token(n)}
+	}
 	r.phase, r.args = held, nil
 	s.leases++
 	end := s.keepalive.Hold(r.seq, ttl, maxHold, g.send)
@@ -259,7 +266,7 @@ func (s *Session) onQueued(seq statemachine.Seq, holders []statemachine.Holder, 
 }
 
 func (s *Session) onContended(seq statemachine.Seq) {
-	if r := s.bySeq[seq]; r != nil && r.phase == held {
+	if r := s.bySeq[seq]; s.recall(r) && r.phase == held {
 		s.emit(Contended{r.ref})
 	}
 }
@@ -269,6 +276,8 @@ func (s *Session) onContended(seq statemachine.Seq) {
 func (s *Session) onRevoked(seq statemachine.Seq, v statemachine.Revocation) {
 	switch r := s.bySeq[seq]; {
 	case r == nil:
+	case r.phase == idle:
+		s.startRelease(r, release)
 	case r.phase == held:
 		s.emit(Revoked{r.ref, v})
 		s.untrack(r)
@@ -293,9 +302,9 @@ func (s *Session) onCommandRejected(e statemachine.CommandRejected, batch *batch
 		s.finish(r)
 	case r.phase == requested && conflict && s.releasedBefore(e.Holders, r):
 		s.submit(r)
-	case r.phase == requested && e.Reason == statemachine.RejectedVersion && len(r.args.Holding) > 0:
-		// During a rolling upgrade, the request works without deadlock detection.
-		r.args.Holding, r.args.Nested = nil, false
+	case r.phase == requested && e.Reason == statemachine.RejectedVersion && (len(r.args.Holding) > 0 || r.args.Tokens > 0):
+		// During a rolling upgrade, the request works without deadlock detection or caching.
+		r.args.Holding, r.args.Nested, r.args.Tokens = nil, false, 0
 		s.submit(r)
 	case r.phase == requested:
 		s.remove(r)

@@ -13,6 +13,7 @@ const (
 	requested phase = iota + 1
 	queued
 	held
+	idle    // released by its caller, but cached
 	revoked // lost, but not released until the holder has stopped
 	releasing
 )
@@ -29,7 +30,7 @@ const (
 // request tracks one Acquire call until the group has removed its lease. There
 // can be millions, so the struct is kept small.
 type request struct {
-	ref Ref // zero for an orphan, which has no caller
+	ref Ref // zero for an orphan or an idle lease, which have no caller
 	seq statemachine.Seq
 	// after is the value of Session.lastSeq when the request was made, or when its
 	// release began. It orders acquires and releases for releasedBefore.
@@ -37,6 +38,7 @@ type request struct {
 	ttl   time.Duration
 	// args is retained for resubmission until the request is granted.
 	args  *Request
+	cache *cacheEntry // nil unless the lease may be cached
 	phase phase
 	endBy endKind // valid while releasing
 	// hasDelay is set if the request has a minimum hold or lock-delay.
@@ -81,6 +83,8 @@ type Request struct {
 	Metadata   string
 	MaxWaiters uint64
 	statemachine.Options
+	// Cache is how long to keep the lease after its release. The Session sets Options.Tokens.
+	Cache time.Duration
 }
 
 func (a Request) command(seq statemachine.Seq) statemachine.Acquire {

@@ -60,6 +60,9 @@ func (s *Session) resync(state statemachine.SessionState, now clock.Instant) {
 		s.reconcileRequest(r, index, now)
 	}
 	for _, r := range state.Requests {
+		if r.Recalled {
+			s.onRecalled(r.Seq)
+		}
 		if r.Contended {
 			s.onContended(r.Seq)
 		}
@@ -123,7 +126,7 @@ func (s *Session) reconcileRequest(r *request, index stateIndex, now clock.Insta
 	switch g, ok := index[r.seq]; {
 	case r.phase == queued && g.token != 0:
 		s.onGranted(r.seq, g, now)
-	case (r.phase == queued || r.phase == held || r.phase == revoked) && !ok:
+	case r.phase != requested && r.phase != releasing && !ok:
 		// The token is not checked, because a handoff recipient may still be queued.
 		s.onEnded(r, LostUnknown)
 	}

@@ -1,6 +1,7 @@
 package session
 
 import (
+	"container/heap"
 	"encoding/binary"
 	"fmt"
 	"math"
@@ -24,6 +25,8 @@ type Config struct {
 	Attempt time.Duration
 	// Backoff is the delay, before jitter, between AttemptFailed and the retry.
 	Backoff time.Duration
+	// MaxCached is the maximum number of idle cached leases.
+	MaxCached int
 }
 
 // Session tracks one process's requests in one group. It is not safe for
@@ -37,6 +40,7 @@ type Session struct {
 	bySeq       map[statemachine.Seq]*request
 	nextWaiters map[statemachine.Seq]*nextWaiter // handoff candidates, by predecessor
 	handoffs    map[statemachine.Seq][]*request  // handoff recipients, by predecessor
+	idle        idleLeases
 	barriers    []barrier
 	effects     []Effect
 
@@ -100,6 +104,9 @@ func (s *Session) Acquire(ref Ref, args Request, now clock.Instant) {
 		s.emit(Finished{ref})
 		return
 	}
+	if s.grantCached(ref, &args) {
+		return
+	}
 	r := &request{ref: ref, after: s.lastSeq, phase: requested, ttl: args.TTL, args: &args, hasDelay: args.HasDelay()}
 	s.byRef[ref] = r
 	s.submit(r)
@@ -110,7 +117,8 @@ func (s *Session) Acquire(ref Ref, args Request, now clock.Instant) {
 func (s *Session) Cancel(ref Ref, now clock.Instant) { s.end(ref, cancel, now) }
 
 // Release releases a lease and hands the key to the next local waiter if
-// possible. Finished follows once the group has applied the release.
+// possible. Finished follows once the group has applied the release, or immediately if
+// the lease is cached.
 func (s *Session) Release(ref Ref, now clock.Instant) { s.end(ref, release, now) }
 
 // Abandon is like Release, but the lock-delay applies.
@@ -125,6 +133,8 @@ func (s *Session) end(ref Ref, by endKind, now clock.Instant) {
 		s.finish(r)
 	case r.phase == requested, r.phase == queued:
 		s.startRelease(r, cancel)
+	case r.phase == held && by == release && r.cache != nil && s.cfg.MaxCached > 0:
+		s.keepCached(r, now)
 	case r.phase == held, r.phase == revoked:
 		s.startRelease(r, r.leaseEnd(by))
 		s.handOff(r.seq)
@@ -186,7 +196,7 @@ func (s *Session) Close(now clock.Instant) {
 		clear(s.bySeq)
 		clear(s.nextWaiters)
 		clear(s.handoffs)
-		s.leases = 0
+		s.leases, s.idle = 0, idleLeases{}
 		s.barriers = nil
 		s.keepalive = keepalive.New()
 	}
@@ -202,6 +212,9 @@ func (s *Session) PauseUntil(until clock.Instant) { s.pausedUntil = until }
 
 // Settled reports whether no batch is in flight.
 func (s *Session) Settled() bool { return len(s.batcher.Inflight()) == 0 }
+
+// NeedsFlush reports whether Flush may have work that Next does not account for.
+func (s *Session) NeedsFlush(now clock.Instant) bool { return s.ID() == 0 || s.needsBatch(now) }
 
 // inflight returns the proposals whose outcome is unknown.
 func (s *Session) inflight() []*batcher.Inflight {
@@ -279,6 +292,9 @@ func (s *Session) Next(now clock.Instant) (clock.Instant, bool) {
 		return 0, false
 	}
 	next, ok := s.keepalive.Next(now)
+	if s.idle.Len() > 0 {
+		next = min(next, s.idle.heap[0].until)
+	}
 	// Ignore a due renewal that cannot be sent, or the driver would spin.
 	if due, active := s.keepalive.RenewAt(); active && s.batcher.HasRoom() && !s.stalled(now) {
 		next = min(next, max(now, due))
@@ -303,12 +319,15 @@ func (s *Session) expire(now clock.Instant) {
 		case r.phase == queued:
 			s.emit(Requeued{r.ref})
 			s.releaseAndRetry(r, cancel)
+		case r.phase == idle:
+			s.startRelease(r, release)
 		case o.Reason == keepalive.MaxHoldPassed:
 			s.lose(r, LostMaxHold)
 		default:
 			s.lose(r, LostRenewalTimeout)
 		}
 	}
+	s.trimCache(now)
 }
 
 // needsBatch reports whether a new batch should be sent now.
@@ -436,7 +455,10 @@ func (s *Session) untrack(r *request) {
 	s.keepalive.Drop(r.seq, r.ttl)
 	if r.phase == held {
 		s.leases--
+	} else if r.phase == idle && r.cache != nil {
+		heap.Remove(&s.idle, r.cache.position)
 	}
+	r.cache = nil
 }
 
 func (s *Session) remove(r *request) {
