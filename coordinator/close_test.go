@@ -157,6 +157,22 @@ func TestShutdown_WaitsForHolders(t *testing.T) {
 	})
 }
 
+func TestShutdown_WaitsForRevokedHolder(t *testing.T) {
+	forEachRole(t, func(t *testing.T, r role) {
+		c, n := r.setup(t, 1)
+		ctx := harness.Context(t)
+		lease := n.Acquire(t, "key")
+		c.WaitFor(t, func() bool { return c.Node(1).Coordinator().Revoke(ctx, "key", lease.Token(), "test") == nil })
+		harness.Receive(t, lease.Done())
+
+		short, cancel := context.WithTimeout(ctx, time.Millisecond)
+		defer cancel()
+		require.ErrorIs(t, n.Coordinator().Shutdown(short), context.DeadlineExceeded)
+		require.ErrorIs(t, lease.Release(ctx), coordinator.ErrRevoked)
+		require.NoError(t, n.Coordinator().Shutdown(ctx))
+	})
+}
+
 func TestShutdown_ReturnsAfterLastRelease(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
 		c, n := r.setup(t, 1)

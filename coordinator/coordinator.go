@@ -200,7 +200,7 @@ func (c *Coordinator) fail(cause error) {
 
 // Shutdown stops the coordinator gracefully. It fails new and waiting calls with
 // [ErrClosed], releases cached keys, waits until every held lease is released or lost,
-// and then calls Close.
+// and then calls Close. It waits up to one TTL for a revoked lease to be released.
 //
 // If ctx is done first, Shutdown returns the context's error and the coordinator
 // keeps renewing the remaining leases. Call Shutdown again, or call Close.

@@ -542,10 +542,15 @@ func (s *leaseState) drain(ctx context.Context) error {
 	s.mu.Lock()
 	end, deadline := s.endErr, s.since.Add(s.ttl)
 	s.mu.Unlock()
-	switch end {
-	case nil:
+	switch {
+	case end == nil:
 		return fmt.Errorf("still held: %w", contextError(ctx))
-	case ErrReleased:
+	case errors.Is(end, ErrRevoked):
+		// Close would free the key while the holder may rely on an earlier result of Remaining.
+		if s.waitFinished(ctx, deadline.Sub(s.c.now())) != nil && ctx.Err() != nil {
+			return fmt.Errorf("revoked but not released yet: %w", contextError(ctx))
+		}
+	case end == ErrReleased:
 		if err := s.waitFinished(ctx, deadline.Sub(s.c.now())); !errors.Is(err, ErrUnavailable) && !errors.Is(err, ErrClosed) {
 			return err
 		}
