@@ -163,6 +163,8 @@ func TestSimulation_Cases(t *testing.T) {
 	minHold, longHold, lockDelay := a, try, a
 	minHold.MinHold, longHold.MinHold, lockDelay.LockDelay = 3*time.Second, 70*time.Second, 3*time.Second
 
+	// A lease must outlast its TTL to be lost.
+	longHolds := func(sim *simulation) { sim.cfg.hold.hi = 3 * ttlShort }
 	deadlockFree := func(sim *simulation) { sim.cfg.deadlockFree = true }
 	oneSession := func(sim *simulation) { sim.cfg.maxSessions = 1 }
 	// Switching members delivers a new state, which would hide a gap in the events.
@@ -205,10 +207,11 @@ func TestSimulation_Cases(t *testing.T) {
 		{"minimum hold", callers{minHold, a}, callers{a}, "crash, shutdown, election, snapshot install", "minimum hold timers, closed", extremeDrift},
 		{"checkpoint", callers{longHold}, callers{a}, "replica reopened", "checkpoints", longRun},
 		{"lock-delay", callers{lockDelay, a}, callers{lockDelay}, "crash, shutdown, revoke", "abandoned, expired, closed", extremeDrift},
+		{"lock-delay after loss", callers{lockDelay}, callers{lockDelay}, "inbound partition", "losses, abandoned", longHolds},
 		{"deadlock", callers{a, nested(b), ab}, callers{b, nested(a)}, "slow apply", "deadlocks, reserved key deadlocks", noSetup},
 		{"consistent nesting", callers{a, nested(b), b}, callers{read(a), nested(b)}, "", "contended", deadlockFree},
 		{"cycle with spare permits", callers{permits(1), nested(b), permits(2)}, callers{b, nested(permits(1))}, "", "contended", deadlockFree},
-		{"clients miss revocations", callers{a, a}, callers{b, b}, "revoke, reroute, snapshot install, inbound partition", "revoked", noSetup},
+		{"clients miss revocations", callers{a, a}, callers{b, b}, "revoke, reroute, snapshot install, inbound partition", "revoked", longHolds},
 		{"clients", callers{a, a}, callers{a}, "reroute, snapshot install, slow apply, crash", "stale states, handoffs, requeued", noSetup},
 		{"clients stay attached", callers{a, b}, callers{a}, "snapshot install", "resubmitted", pinned},
 		{
