@@ -114,7 +114,8 @@ type Config struct {
 
 	// ElectionTimeout controls failover: followers start an election after 0.9 to
 	// 1.9 times this duration without contact with the leader. Shorter values use
-	// more CPU and can cause needless elections on slow disks.
+	// more CPU and can cause needless elections on slow disks. If the leader's process
+	// exits and its host refuses connections, the election starts at once.
 	//
 	// It must be a multiple of 50 ms from 100 ms to 1 minute, and the same on all
 	// nodes. The default is 1 second, or 100 ms for a node without a network.

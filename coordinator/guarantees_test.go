@@ -194,8 +194,10 @@ func TestGuarantee_LeaseSurvivesFailover(t *testing.T) {
 			require.NoError(t, c.MoveLeader(ctx, "key", leader))
 			require.NoError(t, lease.EnsureRemaining(ctx, ttl*85/100))
 			changes := c.Stats().LeaderChanges
+			c.Isolate(leader) // hides the crash, so that the clocks advance before the election
 			c.Node(leader).Kill()
 			c.Advance(ttl/2-harness.Timeout, n.ID(), 5-leader) // simulates a slow election
+			c.Heal()
 			_, err := c.WaitLeader(ctx, "key")
 			require.NoError(t, err)
 			require.Greater(t, c.Stats().LeaderChanges, changes)

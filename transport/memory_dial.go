@@ -168,7 +168,7 @@ func (d *memoryDial) try(ready <-chan struct{}, arrive func()) (changed, pending
 		return nil, nil, fmt.Errorf("%w: dial from %q to %q", ErrClosed, d.dir.from, d.dir.to)
 	case forward.isPartitioned(), d.kind == kindStream && reverse.isPartitioned():
 		forward.count(Stats{DialsRefused: 1})
-		return nil, nil, fmt.Errorf("%w: from %q to %q: partitioned", ErrUnreachable, d.dir.from, d.dir.to)
+		return nil, nil, fmt.Errorf("%w: from %q to %q: partitioned", ErrRefused, d.dir.from, d.dir.to)
 	case m.blackHoledLocked(d.dir) || m.blackHoledLocked(d.dir.opposite()):
 		if !d.held {
 			d.held = true
@@ -179,7 +179,7 @@ func (d *memoryDial) try(ready <-chan struct{}, arrive func()) (changed, pending
 	ln := m.listeners[d.dir.to]
 	switch {
 	case ln == nil || ln.closing:
-		return nil, nil, fmt.Errorf("%w: from %q to %q: no listener", ErrUnreachable, d.dir.from, d.dir.to)
+		return nil, nil, fmt.Errorf("%w: from %q to %q: no listener", ErrRefused, d.dir.from, d.dir.to)
 	case d.listener != nil && d.listener != ln:
 		return nil, nil, fmt.Errorf("%w: from %q to %q: listener closed", ErrUnreachable, d.dir.from, d.dir.to)
 	}

@@ -9,7 +9,7 @@ import (
 )
 
 // Partition breaks all connections in one direction and discards their queued
-// frames. Dials in that direction fail with [ErrUnreachable] until it is healed.
+// frames. Dials in that direction fail with [ErrRefused] until it is healed.
 func (m *Memory) Partition(from, to string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

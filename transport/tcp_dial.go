@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 )
 
@@ -215,7 +216,7 @@ func (d tcpDial) handshake(ctx context.Context, s *socket) error {
 }
 
 // failure selects the error for a failed dial. In order of precedence, it is
-// ErrClosed, the context's error, a rejection or ErrUnreachable.
+// ErrClosed, the context's error, a rejection, ErrRefused or ErrUnreachable.
 func (d tcpDial) failure(ctx context.Context, failures []error) error {
 	switch {
 	case d.network.ctx.Err() != nil:
@@ -224,12 +225,16 @@ func (d tcpDial) failure(ctx context.Context, failures []error) error {
 		return fmt.Errorf("transport: dial from %q to %q: %w", d.dir.from, d.dir.to, ctx.Err())
 	}
 	var texts []string
+	class := ErrUnreachable
 	for _, err := range failures {
 		var rejected *RejectedError
 		if errors.As(err, &rejected) {
 			return rejected
 		}
+		if errors.Is(err, syscall.ECONNREFUSED) {
+			class = ErrRefused
+		}
 		texts = append(texts, err.Error())
 	}
-	return fmt.Errorf("%w: from %q to %q: %s", ErrUnreachable, d.dir.from, d.dir.to, strings.Join(texts, "; "))
+	return fmt.Errorf("%w: from %q to %q: %s", class, d.dir.from, d.dir.to, strings.Join(texts, "; "))
 }

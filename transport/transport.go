@@ -32,7 +32,8 @@ type Network interface {
 	// connection, which the caller must close. The from argument is the caller's
 	// advertised address and need not have a listener.
 	//
-	// Errors wrap ErrUnreachable, ErrRejected, ErrInvalid, ErrClosed or ctx.Err().
+	// Errors wrap ErrUnreachable, ErrRejected, ErrInvalid, ErrClosed or ctx.Err(). If the
+	// address has no listener, the error also wraps ErrRefused.
 	Dial(ctx context.Context, from, to string, kind Kind) (Conn, error)
 }
 
@@ -109,6 +110,9 @@ var (
 	ErrAddressInUse = errors.New("transport: address in use")
 	// ErrUnreachable indicates that Dial could not reach a listener.
 	ErrUnreachable = errors.New("transport: unreachable")
+	// ErrRefused indicates that the destination actively refused a dial: nothing listens
+	// on the address, or a firewall rejects it. It wraps ErrUnreachable.
+	ErrRefused = fmt.Errorf("%w (refused)", ErrUnreachable)
 	// ErrRejected indicates that either side rejected the handshake. See
 	// [RejectedError].
 	ErrRejected = errors.New("transport: connection rejected")

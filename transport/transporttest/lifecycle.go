@@ -20,6 +20,7 @@ func testNoListener(t *testing.T, f fixture) {
 		defer cancel()
 		conn, err := f.Dial(ctx, from, to, transport.KindRaft)
 		require.ErrorIs(t, err, transport.ErrUnreachable, when)
+		require.ErrorIs(t, err, transport.ErrRefused, when)
 		require.ErrorContains(t, err, to)
 		require.Nil(t, conn, when)
 	}

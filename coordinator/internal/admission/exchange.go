@@ -22,6 +22,8 @@ import (
 
 const (
 	exchangeTimeout = 5 * time.Second
+	// firstRedialDelay follows the loss of a stream. It doubles up to Config.RetryInterval.
+	firstRedialDelay = 500 * time.Microsecond
 	// exchangeSpacing combines the changes that occur in a burst. It grows with the size of
 	// the reports, which would otherwise saturate a CPU while hundreds of groups change.
 	exchangeSpacing   = 5 * time.Millisecond
@@ -121,6 +123,8 @@ type peer struct {
 	node    catalog.NodeID
 	cancel  context.CancelFunc
 	wakeup  chan struct{} // requests an exchange
+	closed  time.Time     // when the last working stream closed; used only by Gate.run
+	down    bool          // as last passed to OnDown; used only by Gate.run
 	started uint64        // exchanges begun; this and the later fields are guarded by Gate.mu
 
 	finished   uint64 // value of started when the last exchange ended
@@ -232,6 +236,7 @@ func (g *Gate) observeDial(address string, err error) {
 
 // run keeps a stream to p open until ctx ends.
 func (g *Gate) run(ctx context.Context, p *peer) {
+	delay := g.cfg.RetryInterval
 	for {
 		stream, address, err := g.dial(ctx, p)
 		if err == nil {
@@ -240,16 +245,39 @@ func (g *Gate) run(ctx context.Context, p *peer) {
 		if ctx.Err() != nil {
 			return
 		}
-		if err != nil {
-			g.record(p, "", nil, err)
-			wait.For(ctx, p.wakeup, g.cfg.RetryInterval)
+		if err == nil {
+			wait.Sleep(ctx, exchangeSpacing)
+			continue
 		}
+		if p.report != nil { // only this goroutine writes it
+			if time.Since(p.closed) >= g.cfg.RetryInterval { // a flapping peer must not cause a busy loop
+				delay = firstRedialDelay
+			}
+			p.closed = time.Now()
+		}
+		g.record(p, "", nil, err)
+		// An exiting process can close its listener after its connections, so the first
+		// redials may fail in other ways.
+		if !p.down && delay < g.cfg.RetryInterval {
+			wait.Sleep(ctx, delay)
+			delay *= 2
+			continue
+		}
+		delay = g.cfg.RetryInterval
+		wait.For(ctx, p.wakeup, delay)
 		wait.Sleep(ctx, exchangeSpacing)
 	}
 }
 
-// dial tries each known address of p. If all fail, it returns the first error.
-func (g *Gate) dial(ctx context.Context, p *peer) (_ transport.Stream, address string, first error) {
+// isDown reports whether err shows that a peer has exited or has stopped permanently.
+func isDown(err error) bool {
+	var r *transport.RejectedError
+	return errors.Is(err, transport.ErrRefused) || errors.As(err, &r) && r.ByPeer && r.Code == CodeFailed
+}
+
+// dial tries each known address of p. If all fail, it returns the first rejection, or else
+// the error from the address at which p last responded.
+func (g *Gate) dial(ctx context.Context, p *peer) (_ transport.Stream, address string, failure error) {
 	member, _ := g.cfg.Identity.State().Catalog.Member(p.node)
 	g.mu.Lock()
 	addresses := []string{g.cfg.Addresses[p.node], p.advertised, member.Address, p.address}
@@ -274,9 +302,11 @@ func (g *Gate) dial(ctx context.Context, p *peer) (_ transport.Stream, address s
 			_ = stream.Close()
 			err = about(reached, address, reject(CodeAddress, "address %s of node %d leads to node %d", address, p.node, reached))
 		}
-		first = cmp.Or(first, err)
+		if !errors.Is(failure, transport.ErrRejected) && (address == p.address || errors.Is(err, transport.ErrRejected)) {
+			failure = err
+		}
 	}
-	return nil, "", first
+	return nil, "", failure
 }
 
 // about sets the peer of a rejection, which may be nil.
@@ -422,6 +452,13 @@ func (g *Gate) checkDirectory(node catalog.NodeID, theirs catalog.Report) *trans
 // record stores the result of an exchange. The address is empty unless the response came
 // from a node that can be in this cluster.
 func (g *Gate) record(p *peer, address string, response *catalog.Report, err error) {
+	if down := isDown(err); down != p.down {
+		var closed time.Time
+		if p.down = down; down {
+			closed = p.closed
+		}
+		g.cfg.OnDown(p.node, closed)
+	}
 	report := response
 	if address == "" {
 		report = nil

@@ -169,3 +169,32 @@ func TestServe_RejectsMalformedRequests(t *testing.T) {
 		require.NoError(t, request(`{"Unknown":1,`+valid[1:]))
 	})
 }
+
+func TestExchange_ReportsDownPeer(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		one := cl.start(1)
+		require.Zero(t, one.closedAt(2), "never connected")
+		two := cl.start(2)
+		requireDown := func(fault func()) {
+			t.Helper()
+			settle()
+			require.Zero(t, one.closedAt(2))
+			start := time.Now()
+			fault()
+			time.Sleep(time.Millisecond)
+			require.Equal(t, start, one.closedAt(2))
+		}
+		requireDown(func() { cl.network.Partition(address(1), address(2)) })
+		cl.network.HealAll()
+		requireDown(two.Stop)
+		two.stop()
+		two = cl.start(2)
+		requireDown(two.stop)
+
+		cl.start(2)
+		cl.network.Isolate(address(2))
+		time.Sleep(3 * probeInterval)
+		require.True(t, one.Unreachable(2))
+		require.Zero(t, one.closedAt(2), "a timeout is not a refusal")
+	})
+}

@@ -54,6 +54,9 @@ type Config struct {
 	OnCatalog func(*catalog.Catalog)
 	// OnChange is called when a peer's report or address changes.
 	OnChange func()
+	// OnDown is called with the time at which a peer's stream closed, once the peer refuses
+	// a new one. It is called with the zero time when an attempt has any other result.
+	OnDown func(node catalog.NodeID, closed time.Time)
 	// OnRejected is called when a peer proves that this node's directory is a copy.
 	OnRejected func(*transport.RejectedError)
 	// Explain converts a rejection into the error that the Gate logs and reports.

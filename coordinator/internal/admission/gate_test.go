@@ -73,6 +73,12 @@ type node struct {
 	requests    atomic.Int64
 	log         testutil.Buffer
 	stop        func()
+	down        sync.Map // arguments of OnDown
+}
+
+func (n *node) closedAt(peer catalog.NodeID) time.Time {
+	closed, _ := n.down.LoadOrStore(peer, time.Time{})
+	return closed.(time.Time)
 }
 
 type inbox chan string
@@ -116,6 +122,7 @@ func (cl *cluster) startAt(id catalog.NodeID, dir, at string) *node {
 		},
 		RetryInterval: time.Second / 4, ProbeInterval: probeInterval,
 		OnCatalog: n.offered.Store, OnChange: func() {}, OnRejected: n.rejected.Store,
+		OnDown:  func(peer catalog.NodeID, closed time.Time) { n.down.Store(peer, closed) },
 		Explain: func(r *transport.RejectedError) error { return r },
 		Logger:  slog.New(slog.NewTextHandler(&n.log, nil)),
 	}, report)

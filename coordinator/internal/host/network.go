@@ -13,6 +13,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/identity"
 	"github.com/palisade-go/palisade/coordinator/internal/relay"
+	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -55,6 +56,7 @@ func (h *Host) openNetwork() (err error) {
 		ProbeInterval: probeInterval,
 		OnCatalog:     h.offer,
 		OnChange:      h.changed.Broadcast,
+		OnDown:        func(node statemachine.NodeID, closed time.Time) { h.node().SetPeerDown(node, closed) },
 		OnRejected:    func(r *transport.RejectedError) { h.fail(fmt.Errorf("%w: %w", ErrRolledBack, h.cfg.WrapRejection(r))) },
 		Explain:       h.cfg.WrapRejection,
 		Logger:        h.log,

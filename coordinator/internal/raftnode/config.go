@@ -154,7 +154,7 @@ func (c Config) tick() time.Duration {
 	return max((c.ElectionTimeout / electionTicks).Truncate(time.Millisecond), time.Millisecond)
 }
 
-func (c Config) hostConfig(groups groupTable, events *listener) config.NodeHostConfig {
+func (c Config) hostConfig(groups groupTable, events *listener, failover *failoverLoop) config.NodeHostConfig {
 	host := config.NodeHostConfig{
 		DeploymentID:        c.deploymentID(),
 		NodeHostID:          hostID(uint64(c.Node)).String(),
@@ -179,7 +179,7 @@ func (c Config) hostConfig(groups groupTable, events *listener) config.NodeHostC
 			},
 			NodeRegistryFactory: &registry{c.Resolve},
 			TransportFactory: &transportFactory{
-				network: c.Network, address: c.Address,
+				network: c.Network, address: c.Address, failover: failover,
 				node: c.Node, resolve: c.Resolve, groups: groups, election: c.ElectionTimeout, onRollback: c.OnRollback,
 			},
 			FS: c.FS,

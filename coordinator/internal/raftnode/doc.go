@@ -12,7 +12,7 @@
 //
 // The Node also wakes quiesced groups that need to make progress. It transfers
 // leadership before closing, when disk space is low, and when an apply loop
-// stalls.
+// stalls. It starts an election early if package failover finds the leader dead.
 //
 // # Invariants
 //

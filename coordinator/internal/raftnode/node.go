@@ -25,6 +25,8 @@ type Node struct {
 	groups groupTable
 	events *listener
 
+	failover *failoverLoop
+
 	closing      chan struct{}  // closed when Close begins
 	stopped      chan struct{}  // closed when Dragonboat has stopped
 	waiters      sync.WaitGroup // goroutines that wait for proposal results
@@ -77,6 +79,7 @@ func Open(cfg Config) (*Node, error) {
 func (n *Node) open() error {
 	n.groups = newGroupTable(n.cfg)
 	n.events = newListener(n.groups)
+	n.failover = &failoverLoop{node: n, wakeup: make(chan struct{}, 1)}
 	if err := n.checkLog(); err != nil {
 		return err
 	}
@@ -94,13 +97,14 @@ func (n *Node) open() error {
 	n.workers.Go(func() { n.events.notifyLoop(n.ctx.Done()) })
 	n.workers.Go(func() { n.disk.run(n.ctx) })
 	n.workers.Go(func() { n.watchGroups(n.ctx) })
+	n.workers.Go(func() { n.failover.run(n.ctx) })
 	n.discoverLeaders(n.ctx)
 	return nil
 }
 
 func (n *Node) startHost() error {
 	err := catchPanic(func() (err error) {
-		n.host, err = dragonboat.NewNodeHost(n.cfg.hostConfig(n.groups, n.events))
+		n.host, err = dragonboat.NewNodeHost(n.cfg.hostConfig(n.groups, n.events, n.failover))
 		return err
 	})
 	if err == nil && n.host == nil {

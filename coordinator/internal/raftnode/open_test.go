@@ -90,7 +90,7 @@ func TestOpen_Errors(t *testing.T) {
 
 	t.Run("directory of Dragonboat's default log store", func(t *testing.T) {
 		p := start(t, 1).peers[1]
-		hostConfig := p.node.cfg.hostConfig(nil, newListener(nil))
+		hostConfig := p.node.cfg.hostConfig(nil, newListener(nil), &failoverLoop{})
 		hostConfig.Expert.LogDBFactory, hostConfig.Expert.LogDB = nil, config.GetTinyMemLogDBConfig()
 		hostConfig.Expert.LogDB.Shards = logStores
 		p.stop()

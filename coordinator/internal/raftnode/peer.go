@@ -158,11 +158,9 @@ func (s *stream) Close() {
 	}
 }
 
-// connection is Dragonboat's handle on a stream. The stream outlives it; see
-// streamPool.
+// connection is a handle on a stream. The stream outlives it; see streamPool.
 type connection struct {
-	*stream
-	target    string
+	*sharedStream
 	transport *raftTransport
 }
 
@@ -174,12 +172,17 @@ func (c *connection) SendMessageBatch(batch raftpb.MessageBatch) error {
 		m := &batch.Requests[i]
 		groups.clampCommit(m)
 		groups.observeHeartbeat(m)
+		if r := groups.find(m.ShardID, m.From); r != nil {
+			r.firstCommit.observe(m)
+		}
 		if t := groups.transferFor(m); t != nil && t.observeSend(m) {
 			batch.Requests = append(batch.Requests, raftpb.Message{
 				Type: raftpb.TimeoutNow, ShardID: m.ShardID, From: m.From, To: m.To, Term: m.Term,
 			})
 		}
 	}
+	c.sending <- struct{}{}
+	defer func() { <-c.sending }()
 	err := c.stream.SendMessageBatch(batch)
 	if c.out.conn == nil && c.dialing == nil { // the last dial failed
 		for i := range batch.Requests {
@@ -192,14 +195,14 @@ func (c *connection) SendMessageBatch(batch raftpb.MessageBatch) error {
 	return err
 }
 
-// Close implements raftio.IConnection. A disconnected stream is not pooled,
-// because its backoff would be stale when it is reused.
-func (c *connection) Close() {
-	if c.stream.out.conn == nil {
-		c.stream.Close()
-		return
-	}
-	c.transport.pool.put(c.target, c.stream)
+// Close implements raftio.IConnection.
+func (c *connection) Close() { c.transport.pool.release(c.sharedStream) }
+
+// sharedStream is a stream that Dragonboat and the failover loop use together.
+type sharedStream struct {
+	*stream
+	sending chan struct{} // semaphore; waiting for a mutex would stop a synctest clock
+	users   int           // guarded by streamPool.mu
 }
 
 // streamPool keeps streams open after Dragonboat closes them, which it does after
@@ -210,35 +213,39 @@ type streamPool struct {
 	inUse func(address string) bool // reports whether a member still has the address
 
 	mu      sync.Mutex
-	streams map[string]*stream // by address
+	streams map[string]*sharedStream // by address
 }
 
 func newStreamPool(inUse func(address string) bool) *streamPool {
-	return &streamPool{inUse: inUse, streams: make(map[string]*stream)}
+	return &streamPool{inUse: inUse, streams: make(map[string]*sharedStream)}
 }
 
-// take removes and returns the stream to address, or nil.
-func (p *streamPool) take(address string) *stream {
+// acquire returns the stream to address, creating it if necessary.
+func (p *streamPool) acquire(address string, create func() *stream) *sharedStream {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.pruneLocked()
 	s := p.streams[address]
-	delete(p.streams, address)
+	if s == nil {
+		s = &sharedStream{stream: create(), sending: make(chan struct{}, 1)}
+		p.streams[address] = s
+	}
+	s.users++
 	return s
 }
 
-// put stores the stream to address. Dragonboat uses one per address at a time.
-func (p *streamPool) put(address string, s *stream) {
+func (p *streamPool) release(s *sharedStream) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.streams[address] = s
+	s.users--
 	p.pruneLocked()
 }
 
-// pruneLocked closes streams to addresses that members no longer use.
+// pruneLocked closes unused streams to addresses that members no longer have. It also
+// closes disconnected ones, whose backoff would be stale when they are reused.
 func (p *streamPool) pruneLocked() {
 	for address, s := range p.streams {
-		if !p.inUse(address) {
+		if s.users == 0 && (s.out.conn == nil || !p.inUse(address)) {
 			s.Close()
 			delete(p.streams, address)
 		}

@@ -188,7 +188,8 @@ func TestStreamPool(t *testing.T) {
 	network := &fakeNetwork{}
 	addresses := map[statemachine.NodeID]string{1: "a:1", 2: "b:1"}
 	factory := &transportFactory{
-		network: network, address: "a:1", node: 1,
+		failover: &failoverLoop{},
+		network:  network, address: "a:1", node: 1,
 		resolve: func(node statemachine.NodeID) (string, error) {
 			if address, ok := addresses[node]; ok {
 				return address, nil

@@ -19,6 +19,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/expiry"
+	"github.com/palisade-go/palisade/coordinator/internal/failover"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/internal/watchdog"
 	"github.com/palisade-go/palisade/statemachine"
@@ -86,11 +87,14 @@ type replica struct {
 	transfer         atomic.Pointer[transfer] // nil unless a leadership transfer is running
 	transferAttempts atomic.Uint32
 
+	firstCommit firstCommit
+
 	leaderMu       sync.Mutex
 	leader         backend.LeaderInfo
 	leads          bool
 	elected        chan struct{} // closed and replaced when a leader becomes known
-	electedAt      time.Time
+	lastLeader     failover.Leader
+	detector       *failover.Detector
 	resigned       bool
 	timeoutNowTerm uint64 // term of the last accepted TimeoutNow
 	timeoutNowAt   time.Time
@@ -114,6 +118,7 @@ func openReplica(ctx context.Context, cfg Config, slot *groupSlot, id catalog.Re
 		state:     state,
 		onChange:  cfg.OnChange,
 		elected:   make(chan struct{}),
+		detector:  failover.New(id, cfg.ElectionTimeout),
 		verified:  make(chan struct{}),
 		wakeup:    make(chan struct{}, 1),
 		proposer:  expiry.New(retry),
@@ -373,7 +378,7 @@ func (r *replica) setLeader(leader catalog.ReplicaID, term uint64) {
 	r.leader, r.leads = backend.LeaderInfo{Leader: leader.Node(), Term: term}, leader == r.id
 	if leader != 0 {
 		close(r.elected)
-		r.elected, r.electedAt = make(chan struct{}), time.Now()
+		r.elected, r.lastLeader = make(chan struct{}), failover.Leader{ID: leader, Term: term, Since: time.Now()}
 	}
 	r.leaderMu.Unlock()
 	r.counters.leaderChanges.Add(1)
@@ -392,7 +397,7 @@ func (r *replica) nextLeader() <-chan struct{} {
 func (r *replica) leaderAge() time.Duration {
 	r.leaderMu.Lock()
 	defer r.leaderMu.Unlock()
-	return time.Since(r.electedAt)
+	return time.Since(r.lastLeader.Since)
 }
 
 // leaderInfo returns the known leader and reports whether it is this node.

@@ -21,7 +21,8 @@ import (
 //
 //   - ErrNotApplied, if the entry will never be applied. The error also wraps the
 //     cause, such as ErrClosed, ErrUnknownGroup or ErrNotReady.
-//   - ErrUnknownOutcome, if the timeout passed or the Node was closed meanwhile.
+//   - ErrUnknownOutcome, if the timeout passed, the leader changed or the Node was
+//     closed meanwhile.
 //
 // The result is only a hint. The events delivered to the Sink are authoritative.
 func (n *Node) Propose(group statemachine.GroupID, data []byte, timeout time.Duration, done func(error)) {
@@ -36,6 +37,7 @@ func (n *Node) Propose(group statemachine.GroupID, data []byte, timeout time.Dur
 	}
 	r.proposed.Store(true)
 	timeout = max(timeout, 2*n.cfg.tick())
+	elected := r.nextLeader()
 	request, err := n.host.Propose(r.session, data, timeout)
 	if err == nil {
 		n.waiters.Add(1) // under the guard, so it precedes the Wait in Close
@@ -47,7 +49,7 @@ func (n *Node) Propose(group statemachine.GroupID, data []byte, timeout time.Dur
 	}
 	go func() {
 		defer n.waiters.Done()
-		done(n.outcome(request, timeout))
+		done(n.outcome(request, timeout, elected))
 	}()
 }
 
@@ -56,7 +58,7 @@ func (n *Node) Propose(group statemachine.GroupID, data []byte, timeout time.Dur
 func (c Config) outcomeGrace() time.Duration { return max(time.Second, 4*c.tick()) }
 
 // outcome waits for the result of a proposal.
-func (n *Node) outcome(request *dragonboat.RequestState, timeout time.Duration) error {
+func (n *Node) outcome(request *dragonboat.RequestState, timeout time.Duration, elected <-chan struct{}) error {
 	timer := time.NewTimer(timeout + n.cfg.outcomeGrace())
 	defer timer.Stop()
 	select {
@@ -65,6 +67,8 @@ func (n *Node) outcome(request *dragonboat.RequestState, timeout time.Duration) 
 		return proposalError(result)
 	case <-timer.C:
 		return fmt.Errorf("%w: no result after %v", ErrUnknownOutcome, timeout+n.cfg.outcomeGrace())
+	case <-elected: // a lost proposal must not occupy a flow control window until it times out
+		return fmt.Errorf("%w: leader changed", ErrUnknownOutcome)
 	case <-n.stopped:
 	}
 	// Dragonboat completes pending requests on shutdown. Prefer that result.
@@ -137,7 +141,7 @@ func (n *Node) Read(ctx context.Context, group statemachine.GroupID, fn func(*st
 	pause := time.NewTimer(0)
 	defer pause.Stop()
 	last := ErrNotReady
-	var elected <-chan struct{}
+	var elected, committed <-chan struct{}
 	for {
 		select {
 		case <-r.ctx.Done():
@@ -145,16 +149,17 @@ func (n *Node) Read(ctx context.Context, group statemachine.GroupID, fn func(*st
 		case <-ctx.Done():
 		case <-pause.C:
 		case <-elected:
+		case <-committed:
 		}
 		// The select may choose the timer even though ctx has ended.
 		if ctx.Err() != nil {
 			return fmt.Errorf("raftnode: read group %d: %w (last attempt: %w)", group, context.Cause(ctx), last)
 		}
-		elected = r.nextLeader()
+		elected, committed = r.nextLeader(), r.firstCommit.changed.Next()
 		// A new leader silently drops reads until it has committed an entry. Give it time
 		// for that, and retry sooner while it is new.
 		age := r.leaderAge()
-		if settle := n.cfg.ElectionTimeout / 20; age < settle {
+		if settle := n.cfg.ElectionTimeout / 20; age < settle && !r.firstCommit.seen(n.Leader(group).Term) {
 			pause.Reset(settle - age)
 			continue
 		}

@@ -29,6 +29,7 @@ type transportFactory struct {
 	resolve    func(statemachine.NodeID) (string, error) // see Config
 	groups     groupTable
 	election   time.Duration
+	failover   *failoverLoop
 	onRollback func(error)
 }
 
@@ -36,15 +37,17 @@ var _ config.TransportFactory = (*transportFactory)(nil)
 
 // Create implements config.TransportFactory.
 func (f *transportFactory) Create(host config.NodeHostConfig, messages raftio.MessageHandler, chunks raftio.ChunkHandler) raftio.ITransport {
-	return &raftTransport{
+	t := &raftTransport{
 		factory: f,
 		inbound: &inbound{
 			node: f.node, deployment: host.GetDeploymentID(), groups: f.groups, onRollback: f.onRollback,
-			messages: messages, chunks: chunks,
+			messages: messages, chunks: chunks, failover: f.failover,
 			tieBreaker: newTieBreaker(f.node, f.election/electionTicks, messages),
 		},
 		pool: newStreamPool(f.isMemberAddress),
 	}
+	f.failover.transport = t
+	return t
 }
 
 func (f *transportFactory) isMemberAddress(address string) bool {
@@ -103,15 +106,14 @@ func (t *raftTransport) dial(ctx context.Context, target string, kind transport.
 }
 
 // GetConnection implements raftio.ITransport. The connection dials lazily.
-// Dragonboat always passes the same ctx and cancels it on shutdown.
+// Connections to one target share a stream, so ctx must last until shutdown.
 func (t *raftTransport) GetConnection(ctx context.Context, target string) (raftio.IConnection, error) {
-	s := t.pool.take(target)
-	if s == nil {
-		s = newStream(ctx, t.factory.election, func(ctx context.Context) (transport.Conn, error) {
+	s := t.pool.acquire(target, func() *stream {
+		return newStream(ctx, t.factory.election, func(ctx context.Context) (transport.Conn, error) {
 			return t.dial(ctx, target, transport.KindRaft)
 		}, t.unreachable)
-	}
-	return &connection{stream: s, target: target, transport: t}, nil
+	})
+	return &connection{sharedStream: s, transport: t}, nil
 }
 
 // GetSnapshotConnection implements raftio.ITransport. On shutdown Dragonboat
@@ -147,10 +149,11 @@ func (t *raftTransport) unreachable(group, replica uint64) {
 	if r == nil {
 		return
 	}
-	t.inbound.messages(raftpb.MessageBatch{
-		DeploymentId: t.inbound.deployment, BinVer: raftio.TransportBinVersion,
-		Requests: []raftpb.Message{{Type: raftpb.Unreachable, ShardID: group, From: replica, To: uint64(r.id)}},
-	})
+	t.inbound.messages(t.batch(raftpb.Message{Type: raftpb.Unreachable, ShardID: group, From: replica, To: uint64(r.id)}))
+}
+
+func (t *raftTransport) batch(messages ...raftpb.Message) raftpb.MessageBatch {
+	return raftpb.MessageBatch{DeploymentId: t.inbound.deployment, BinVer: raftio.TransportBinVersion, Requests: messages}
 }
 
 // inbound validates messages from peers. Dragonboat panics on an invalid message;
@@ -162,6 +165,7 @@ type inbound struct {
 	chunks   raftio.ChunkHandler
 
 	tieBreaker *tieBreaker
+	failover   *failoverLoop
 	deployment uint64
 	onRollback func(error)
 	rolledBack atomic.Bool
@@ -234,12 +238,17 @@ func (i *inbound) receiveMessages(from transport.Peer, frame []byte) error {
 	return nil
 }
 
-// shouldDrop reports whether a valid message must be discarded.
+// shouldDrop reports whether a valid message must be withheld from Dragonboat.
 func (i *inbound) shouldDrop(m raftpb.Message) bool {
 	r := i.groups.find(m.ShardID, m.To)
 	switch {
 	case r == nil || !r.running.Load():
 		return true // other groups share the connection, so it stays open
+	case m.Type == reportMessage:
+		i.failover.receive(r, m)
+		return true
+	case m.Type == raftpb.Replicate:
+		r.firstCommit.observe(&m)
 	case m.Type == raftpb.Heartbeat:
 		return i.provesRollback(r, m)
 	case m.Type == raftpb.TimeoutNow:

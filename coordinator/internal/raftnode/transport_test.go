@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/failover"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
@@ -34,7 +35,8 @@ func TestTransport(t *testing.T) {
 	resolve := func(node statemachine.NodeID) (string, error) { return string(rune('a'+node-1)) + ":1", nil }
 	create := func(node statemachine.NodeID, address string) raftio.ITransport {
 		factory := &transportFactory{
-			network: join(node), address: address, node: node,
+			failover: &failoverLoop{},
+			network:  join(node), address: address, node: node,
 			resolve: resolve, groups: idleGroups(2), election: testTimeout,
 		}
 		return factory.Create(config.NodeHostConfig{RaftAddress: address},
@@ -146,6 +148,7 @@ func idleGroups(n int) groupTable {
 	for _, g := range groups {
 		r := &replica{groupSlot: g, id: 1, raftLog: fakeLog{}, machine: statemachine.New(cfg.bootstrap(g.group))}
 		r.running.Store(true)
+		r.detector = failover.New(r.id, election)
 		g.replica.Store(r)
 	}
 	return groups
@@ -154,7 +157,7 @@ func idleGroups(n int) groupTable {
 func newTestInbound() *testInbound {
 	c := &testInbound{}
 	c.inbound = inbound{
-		node: 1, deployment: 1, groups: idleGroups(2),
+		node: 1, deployment: 1, groups: idleGroups(2), failover: &failoverLoop{},
 		messages: func(b raftpb.MessageBatch) { c.batches = append(c.batches, b) },
 		chunks: func(chunk raftpb.Chunk) bool {
 			c.snapshots = append(c.snapshots, chunk)

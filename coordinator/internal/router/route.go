@@ -243,6 +243,18 @@ func (rt *Route) probe(ctx context.Context, id statemachine.NodeID, timeout time
 	return t, err
 }
 
+// probeWhileConnected is like probe, but gives up if the connection in use breaks, so that
+// an unavailable member does not delay the search for another.
+func (rt *Route) probeWhileConnected(current target, id statemachine.NodeID, timeout time.Duration) (target, error) {
+	ctx, cancel := context.WithCancel(rt.r.ctx)
+	defer cancel()
+	rt.r.wg.Go(func() {
+		wait.For(ctx, current.broken(), timeout)
+		cancel()
+	})
+	return rt.probe(ctx, id, timeout)
+}
+
 // run is the route's goroutine.
 func (rt *Route) run() {
 	ctx, e := rt.r.ctx, rt.r.cluster.ElectionTimeout
@@ -294,7 +306,7 @@ func (rt *Route) run() {
 				rt.search(e / 10)
 			} else if preferred == current.node {
 				continue
-			} else if t, err := rt.probe(ctx, preferred, e/2); err == nil && t.Accepting() == nil {
+			} else if t, err := rt.probeWhileConnected(current.target, preferred, e/2); err == nil && t.Accepting() == nil {
 				rt.use(t)
 				delay.reset()
 			}
@@ -359,6 +371,7 @@ func (rt *Route) search(grace time.Duration) {
 	var (
 		unready  = time.Tick(timeout) // repeats because Query can set ready meanwhile
 		seeds    = time.Tick(e / 2)
+		broken   = rt.current.Load().broken()
 		best     target
 		bestRank int
 		decide   <-chan time.Time
@@ -373,6 +386,11 @@ func (rt *Route) search(grace time.Duration) {
 			}
 		case <-rt.moved:
 			others = time.After(0)
+		case <-broken:
+			broken, grace, others = nil, 0, time.After(0)
+			if bestRank == 3 {
+				decide = time.After(0)
+			}
 		case <-seeds:
 			wait.Notify(rt.r.needSeeds)
 		case <-unready:

@@ -462,3 +462,15 @@ func TestRoute_ProbesOnlyWhileWatching(t *testing.T) {
 		equal(f, "probes after the watch", f.Hosts[1].Reads.Load(), reads)
 	})
 }
+
+func TestRoute_BrokenConnectionEndsGracePeriod(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.start("n1:1")
+		equal(f, "member", f.serving(), 1)
+		f.Hosts[1].SetLag(election)
+		f.retry()
+		sleep(time.Millisecond)
+		f.kill(1)
+		equal(f, "switched", f.serving() != 1, true)
+	})
+}

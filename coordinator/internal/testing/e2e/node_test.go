@@ -11,7 +11,9 @@ import (
 	"os"
 	"runtime"
 	"slices"
+	"strings"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"go.uber.org/goleak"
@@ -177,7 +179,13 @@ type proxyDialer struct {
 }
 
 func (d proxyDialer) DialStream(ctx context.Context, to string) (transport.Stream, error) {
-	return d.dialer.DialStream(ctx, d.proxies[to])
+	stream, err := d.dialer.DialStream(ctx, d.proxies[to])
+	// A proxy accepts and then resets a connection that its target refuses. Without this
+	// translation, proxies would disable fast failover.
+	if err != nil && strings.Contains(err.Error(), syscall.ECONNRESET.Error()) {
+		err = fmt.Errorf("%w: %w", transport.ErrRefused, err)
+	}
+	return stream, err
 }
 
 // proxyNetwork redirects Raft connections.

@@ -1,0 +1,208 @@
+package failover
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/internal/testutil"
+)
+
+const (
+	electionMillis = 1000
+	firstTerm      = 5
+)
+
+// model runs Detectors on a model of Raft's election that has no election timeout. Time
+// advances in milliseconds.
+type model struct {
+	*rand.Rand
+	now       int
+	events    map[int][]func()
+	replicas  map[catalog.ReplicaID]*replica
+	followers []*replica // voters, in random order
+	learner   *replica
+	quorum    int
+	reports   int
+	campaigns map[uint64]int // by term
+	elected   bool
+}
+
+type replica struct {
+	State
+	*Detector
+	dead      bool
+	busyUntil int // has unapplied entries until then
+	vote      catalog.ReplicaID
+}
+
+// simulate runs scenario for many seeds, with 3 to 7 voters and a learner. The scenario
+// returns a description of its failure, or "".
+func simulate(t *testing.T, scenario func(*model) string) {
+	for seed := range uint64(testutil.ByTier(300, 300, 20_000)) {
+		m := &model{Rand: rand.New(rand.NewPCG(seed, 0)), events: map[int][]func(){}, replicas: map[catalog.ReplicaID]*replica{}, campaigns: map[uint64]int{}}
+		var ids []catalog.ReplicaID
+		for _, i := range m.Perm(4 + m.IntN(5)) {
+			ids = append(ids, catalog.ReplicaID(i+1))
+		}
+		voters := ids[:len(ids)-1]
+		for _, id := range ids[1:] {
+			m.replicas[id] = &replica{Detector: New(id, electionMillis*time.Millisecond), State: State{
+				Leader: Leader{ids[0], firstTerm, m.time()}, Term: firstTerm, Voters: voters,
+				Log: Position{firstTerm - m.Uint64N(4)/3, 10 + m.Uint64N(2)},
+			}}
+			if m.learner = m.replicas[id]; len(m.followers) < len(voters)-1 {
+				m.followers = append(m.followers, m.replicas[id])
+			}
+		}
+		m.quorum = len(voters)/2 + 1
+		require.Empty(t, scenario(m), "seed %d, %d voters", seed, len(voters))
+	}
+}
+
+func (m *model) time() time.Time { return time.UnixMilli(int64(m.now)) }
+
+// soon calls fn within 4 ms, unless r is nil or dead.
+func (m *model) soon(r *replica, fn func()) {
+	if at := m.now + 1 + m.IntN(4); r != nil && !r.dead {
+		m.events[at] = append(m.events[at], fn)
+	}
+}
+
+func (m *model) disconnect(replicas ...*replica) {
+	for _, r := range replicas {
+		m.soon(r, func() { r.Closed = m.time() })
+	}
+}
+
+func (m *model) run(millis int) {
+	for range millis {
+		m.now++
+		for _, fn := range m.events[m.now] {
+			fn()
+		}
+		for _, r := range m.followers {
+			m.step(r)
+		}
+		m.step(m.learner)
+	}
+}
+
+func (m *model) step(r *replica) {
+	a := r.Step(m.time(), r.State)
+	for _, id := range a.SendTo {
+		m.reports++
+		report := a.Report
+		m.soon(m.replicas[id], func() { m.replicas[id].Receive(m.time(), r.self, report) })
+	}
+	if term := a.Report.Term; a.Campaign {
+		m.soon(r, func() {
+			if term == r.Term && r.vote != r.self && m.now >= r.busyUntil {
+				m.campaign(r)
+			}
+		})
+	}
+}
+
+func (m *model) campaign(c *replica) {
+	c.Term, c.vote = c.Term+1, c.self
+	term, log, votes := c.Term, c.Log, 1
+	m.campaigns[term]++
+	for _, r := range m.followers {
+		m.soon(r, func() {
+			if term > r.Term {
+				r.Term, r.vote = term, 0
+			}
+			if term < r.Term || r.vote != 0 || log.Term < r.Log.Term || log.Term == r.Log.Term && log.Index < r.Log.Index {
+				return
+			}
+			r.vote = c.self
+			if votes++; votes == m.quorum {
+				m.elected = true
+				for _, r := range m.followers {
+					m.soon(r, func() { r.Leader, r.Term, r.Closed = Leader{c.self, term, m.time()}, term, time.Time{} })
+				}
+			}
+		})
+	}
+}
+
+func TestModel_DeadLeaderIsReplaced(t *testing.T) {
+	simulate(t, func(m *model) string {
+		deadline, lateEntries := 35, m.IntN(2) == 0
+		var unreachable []catalog.ReplicaID
+		for _, r := range m.followers[m.quorum:] {
+			if r.dead = m.IntN(3) == 0; r.dead && m.IntN(2) == 0 {
+				unreachable = append(unreachable, r.self)
+			} else if r.dead {
+				deadline = 75
+			}
+		}
+		for _, r := range m.followers {
+			r.Unreachable, r.busyUntil = unreachable, m.IntN(20)
+			if lateEntries {
+				deadline = 200
+				m.soon(r, func() { r.Log.Index += m.Uint64N(3) })
+			}
+		}
+		m.disconnect(m.learner)
+		m.disconnect(m.followers...)
+		if m.run(deadline); !m.elected {
+			return fmt.Sprintf("no leader after %d ms; campaigns: %v", deadline, m.campaigns)
+		}
+		m.run(100)
+		// A second election is allowed only if the first ranking was outdated.
+		if c := m.campaigns; c[firstTerm+1] > 1 || c[firstTerm+2] > 1 || len(c) > 2 || len(c) > 1 && !lateEntries {
+			return fmt.Sprint("too many campaigns: ", c)
+		}
+		return ""
+	})
+}
+
+// In each case, one voter less than a majority finds the leader down. The evidence of
+// another voter must not count.
+func TestModel_HealthyLeaderIsKept(t *testing.T) {
+	for name, prepare := range map[string]func(m *model, other *replica){
+		"minority": func(*model, *replica) {},
+		"learner":  func(m *model, _ *replica) { m.disconnect(m.learner) },
+		"leader not listed as a voter": func(m *model, _ *replica) {
+			for _, r := range m.followers {
+				r.Voters = r.Voters[1:]
+			}
+		},
+		"reconnected": func(m *model, other *replica) {
+			m.disconnect(other)
+			m.run(10)
+			other.Closed = time.Time{}
+			m.run(electionMillis/10 + 5)
+		},
+		"closed long ago": func(m *model, other *replica) {
+			other.Closed = m.time()
+			m.now += electionMillis
+		},
+		"closed before the election": func(m *model, other *replica) { other.Closed = m.time().Add(-time.Millisecond) },
+		"other term": func(m *model, other *replica) {
+			other.Term, other.Leader.Term = firstTerm-1, firstTerm-1
+			m.disconnect(other)
+		},
+		"other leader": func(m *model, other *replica) {
+			other.Leader.ID, other.Leader.Term = 99, firstTerm-1
+			m.disconnect(other)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(m *model) string {
+				prepare(m, m.followers[0])
+				m.disconnect(m.followers[1:m.quorum]...)
+				if m.run(100); len(m.campaigns) > 0 || m.reports == 0 {
+					return fmt.Sprintf("%d reports; campaigns: %v", m.reports, m.campaigns)
+				}
+				return ""
+			})
+		})
+	}
+}
