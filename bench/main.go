@@ -122,6 +122,7 @@ func parse(args []string) (settings, error) {
 	flags.DurationVar(&s.trial.Warmup, "warm", 500*time.Millisecond, "warm-up time of throughput workloads")
 	flags.DurationVar(&s.trial.Settle, "settle", 25*time.Second, "delay before measuring the idle and scale workloads")
 	flags.DurationVar(&s.trial.Idle, "idle", 10*time.Second, "measurement time of the idle and scale workloads")
+	flags.DurationVar(&s.trial.Reject, "reject", time.Minute, "duration of the fault in the rejected workload")
 	flags.IntVar(&s.trial.Leases, "leases", 1_000_000, "number of leases in the leases workload, and their upper limit in scale")
 	flags.IntVar(&s.trial.Waiters, "waiters", 100_000, "number of queued requests in the waiters workload")
 	flags.IntVar(&s.trial.Holders, "holders", 500, "number of clients in the idle-holders workload")
@@ -135,8 +136,8 @@ func parse(args []string) (settings, error) {
 	if flags.NArg() > 0 {
 		return s, fmt.Errorf("unexpected argument %q", flags.Arg(0))
 	}
-	if s.rounds < 1 || s.trial.Duration <= 0 || s.trial.Warmup < 0 || s.trial.Settle < 0 || s.trial.Idle <= 0 || min(s.trial.Leases, s.trial.Waiters, s.trial.Holders) < 1 {
-		return s, errors.New("-rounds, -for, -idle, -leases, -waiters and -holders must be positive; -warm and -settle must not be negative")
+	if s.rounds < 1 || s.trial.Duration <= 0 || s.trial.Warmup < 0 || s.trial.Settle < 0 || min(s.trial.Idle, s.trial.Reject) <= 0 || min(s.trial.Leases, s.trial.Waiters, s.trial.Holders) < 1 {
+		return s, errors.New("-rounds, -for, -reject, -idle, -leases, -waiters and -holders must be positive; -warm and -settle must not be negative")
 	}
 	s.command = command(flags)
 	var err error

@@ -223,7 +223,7 @@ func (r *run) withCluster(ctx context.Context, p driver.Driver, plan clusterPlan
 	openCtx, cancel := context.WithTimeout(ctx, openTimeout)
 	defer cancel()
 	w := plan.workloads[0]
-	c, err := p.Open(openCtx, driver.Config{Dir: dir, Groups: plan.groups, Members: w.Members, Clients: w.Clients})
+	c, err := p.Open(openCtx, driver.Config{Dir: dir, Groups: plan.groups, Members: w.Members, Clients: w.Clients, Proxied: w.Proxied})
 	if err != nil {
 		return fmt.Errorf("open: %w", err)
 	}

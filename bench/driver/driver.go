@@ -35,6 +35,8 @@ type Config struct {
 	// Members is the cluster size of a Sharded driver, and Clients is the number of
 	// pools of a Connector. Zero selects three.
 	Members, Clients int
+	// Proxied connects the members of a Rejecter through proxies.
+	Proxied bool
 }
 
 // Sharded is a Driver whose system shards keys over Raft groups.
@@ -79,6 +81,24 @@ type LeaderKiller interface {
 	Kill(member int) error
 	// RestartMember starts a killed member and waits until it is ready.
 	RestartMember(ctx context.Context, member int) error
+}
+
+// Stopper is a Cluster that supports the rolling restart workload.
+type Stopper interface {
+	LeaderKiller
+	// Stop shuts a member down gracefully and waits for it to exit.
+	Stop(member int) error
+}
+
+// Rejecter is a Cluster that can imitate a rejecting firewall, given Config.Proxied.
+type Rejecter interface {
+	LeaderKiller
+	// Reject closes the connections between two members and refuses new ones.
+	Reject(a, b int)
+	// Heal reverses Reject.
+	Heal() error
+	// Stats returns the statistics of each member.
+	Stats(ctx context.Context) ([]Stats, error)
 }
 
 // HolderStarter is a Cluster that supports the holder crash workload.
@@ -128,6 +148,7 @@ type Stats struct {
 
 	Groups  []int  // groups with a replica on this member
 	Leaders int    // groups that it leads
+	Terms   uint64 // sum of the Raft terms of its replicas
 	Clients int    // connected clients
 	Applied uint64 // log entries applied by its replicas
 	// LogBytes is the payload of the entries that a Connector's pools have committed to Groups.

@@ -112,6 +112,8 @@ type Result struct {
 	WorkerPairs []uint64
 	// Failures counts the errors ignored because of Plan.IgnoreErrors.
 	Failures uint64
+	// LongestPause is the longest time in which a worker completed no pair.
+	LongestPause time.Duration
 	// Grants lists all grants, including those outside the interval, if
 	// Plan.RecordGrants is set.
 	Grants []Grant
@@ -124,6 +126,7 @@ func (r *Result) Merge(other Result) {
 	r.Acquire.Merge(other.Acquire)
 	r.Release.Merge(other.Release)
 	r.WorkerPairs = append(r.WorkerPairs, other.WorkerPairs...)
+	r.LongestPause = max(r.LongestPause, other.LongestPause)
 	r.Failures += other.Failures
 	r.Grants = append(r.Grants, other.Grants...)
 }
@@ -248,6 +251,7 @@ func (w worker) work(ctx context.Context, locker Locker, index int) (Result, err
 	r := Result{WorkerPairs: make([]uint64, 1)}
 	keys := w.plan.keys(index)
 	due := w.from.Add(rand.N(w.plan.Interval+1) - w.plan.Warmup)
+	completed := w.from
 	for iteration := 0; w.plan.Iterations == 0 || iteration < w.plan.Iterations; iteration++ {
 		if w.plan.Interval > 0 {
 			sleep(ctx, min(due, w.to).Sub(w.now()))
@@ -264,6 +268,10 @@ func (w worker) work(ctx context.Context, locker Locker, index int) (Result, err
 		}
 		err = errors.Join(err, locker.Release(ctx))
 		end := w.now()
+		r.LongestPause = max(r.LongestPause, end.Sub(completed))
+		if err == nil {
+			completed = end
+		}
 		switch {
 		case ctx.Err() != nil:
 			return r, nil // Run reports the cause

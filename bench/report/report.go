@@ -110,6 +110,8 @@ type target struct {
 	value series
 	by    series // denominator; zero for an absolute limit
 	limit float64
+	// byMin divides by the lowest value of any round, instead of round by round.
+	byMin bool
 	// atLeast makes limit a lower bound instead of an upper bound.
 	atLeast bool
 	// leases is the smallest -leases value for which the target applies.
@@ -121,6 +123,7 @@ const palisade, clients = "palisade", "clients"
 
 func serial(system string, m workload.Metric) series { return series{"own-1", system, m} }
 func rate(name, system string) series                { return series{name, system, workload.PairsPerSecond} }
+func failover(name, system string) series            { return series{name, system, workload.ToNextGrant} }
 
 // fullLoad is the number of leases that the capacity targets require.
 const fullLoad = 1_000_000
@@ -153,6 +156,15 @@ var targets = []target{
 	{text: "commands on busiest member: scale-12 / scale-3", value: series{"scale-12", clients, workload.CommandsApplied}, by: series{"scale-3", clients, workload.CommandsApplied}, limit: 0.35},
 	{text: "leases on busiest member: scale-12 / scale-3", value: series{"scale-12", clients, workload.LeasesStored}, by: series{"scale-3", clients, workload.LeasesStored}, limit: 0.35},
 	{text: "total load: scale-12 / scale-3", value: rate("scale-12", clients), by: rate("scale-3", clients), limit: 0.98, atLeast: true},
+	{text: "leader: member failover / etcd's best round", value: failover("leader", palisade), by: failover("leader", "etcd"), byMin: true, limit: 0.1},
+	{text: "leader: client failover / etcd's best round", value: failover("leader", clients), by: failover("leader", "etcd"), byMin: true, limit: 0.1},
+	{text: "leader-8: member failover / etcd's best round", value: failover("leader-8", palisade), by: failover("leader", "etcd"), byMin: true, limit: 0.1},
+	{text: "leader-8: client failover / etcd's best round", value: failover("leader-8", clients), by: failover("leader", "etcd"), byMin: true, limit: 0.1},
+	{text: "rolling: longest member pause, ms", value: series{"rolling", palisade, workload.LongestPause}, limit: 250},
+	{text: "rolling: longest client pause, ms", value: series{"rolling", clients, workload.LongestPause}, limit: 250},
+	{text: "rolling-8: longest member pause, ms", value: series{"rolling-8", palisade, workload.LongestPause}, limit: 250},
+	{text: "rolling-8: longest client pause, ms", value: series{"rolling-8", clients, workload.LongestPause}, limit: 250},
+	{text: "rejected: elections", value: series{"rejected", palisade, workload.Elections}, limit: 0},
 }
 
 // The outcomes of a Verdict.
@@ -190,7 +202,13 @@ func (r *Results) evaluate(t target) measure.Summary {
 	if t.by == (series{}) {
 		return r.Summary(t.value.workload, t.value.system, t.value.metric.Name)
 	}
-	return measure.Ratio(value, r.Rounds(t.by.workload, t.by.system, t.by.metric.Name))
+	by := r.Rounds(t.by.workload, t.by.system, t.by.metric.Name)
+	if t.byMin && len(by) > 0 {
+		for round := range value {
+			by[round] = r.Summary(t.by.workload, t.by.system, t.by.metric.Name).Min
+		}
+	}
+	return measure.Ratio(value, by)
 }
 
 // outcome returns Met or Missed only if all rounds agree.

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"syscall"
 	"time"
 
 	"github.com/palisade-go/palisade/bench/driver"
@@ -14,13 +16,21 @@ import (
 // resolution of the measurement.
 const probeInterval = 2 * time.Millisecond
 
-// leaderCrash measures how long a free key is unavailable to the surviving
-// members after the leader is killed.
-func leaderCrash() Workload {
-	const name = "leader"
+func withGroups(w Workload, groups int) Workload {
+	w.Name, w.Description, w.Groups = fmt.Sprint(w.Name, "-", groups), fmt.Sprintf("%s, %d groups", w.Description, groups), groups
+	return w
+}
+
+func leaderCrash() Workload { return leaderFailure("leader", "a leader crash", false) }
+
+func leaderFreeze() Workload { return leaderFailure("frozen", "SIGSTOP of the leader", true) }
+
+// leaderFailure measures how long a free key is unavailable to the surviving
+// members after the leader is killed or frozen.
+func leaderFailure(name, event string, freeze bool) Workload {
 	return Workload{
 		Name:        name,
-		Description: "time from a leader crash to the next grant of a free key",
+		Description: "time from " + event + " to the next grant of a free key",
 		Measure: func(ctx context.Context, t Trial) (Values, error) {
 			cluster, ok := t.Cluster.(driver.LeaderKiller)
 			if !ok {
@@ -31,17 +41,20 @@ func leaderCrash() Workload {
 			if err != nil {
 				return nil, err
 			}
-			var survivors []driver.Pool
-			for i, pool := range t.Cluster.Pools() {
-				if i != leader {
-					survivors = append(survivors, pool)
-				}
-			}
+			survivors := poolsExcept(t.Cluster, leader)
 			plan := loadgen.Plan{
 				Workers: len(survivors), Keys: loadgen.One, Prefix: key,
 				Duration: t.FailoverDuration, Pause: probeInterval, IgnoreErrors: true, RecordGrants: true,
 			}
-			killedAt, result, err := runAndKill(ctx, t.KillAfter, survivors, plan, func() error { return cluster.Kill(leader) })
+			killedAt, result, err := runAndKill(ctx, t.KillAfter, survivors, plan, func() error {
+				if freeze {
+					return syscall.Kill(t.Cluster.PIDs()[leader], syscall.SIGSTOP)
+				}
+				return cluster.Kill(leader)
+			})
+			if freeze {
+				err = errors.Join(err, cluster.Kill(leader))
+			}
 			if restartErr := cluster.RestartMember(ctx, leader); err != nil || restartErr != nil {
 				return nil, errors.Join(err, restartErr)
 			}
@@ -51,7 +64,88 @@ func leaderCrash() Workload {
 			}
 			v := Values{}
 			v.setTime(ToNextGrant, elapsed)
+			v.setTime(LongestPause, result.LongestPause)
 			return v, nil
+		},
+	}
+}
+
+func poolsExcept(c driver.Cluster, member int) []driver.Pool {
+	return slices.Delete(slices.Clone(c.Pools()), member, member+1)
+}
+
+const restartWorkers = 16
+
+// rollingRestart restarts each member gracefully while the other pools are under load.
+func rollingRestart() Workload {
+	const name = "rolling"
+	return Workload{
+		Name:        name,
+		Description: fmt.Sprintf("longest pause of any of %d workers during a rolling restart", restartWorkers),
+		Measure: func(ctx context.Context, t Trial) (Values, error) {
+			cluster, ok := t.Cluster.(driver.Stopper)
+			if !ok {
+				return nil, &UnsupportedError{"measured only for Palisade"}
+			}
+			plan := loadgen.Plan{Workers: restartWorkers, Keys: loadgen.Own, Prefix: t.key(name), Duration: t.FailoverDuration / 2}
+			var longest time.Duration
+			for member := range t.Cluster.PIDs() {
+				start := time.Now()
+				_, result, err := runAndKill(ctx, t.KillAfter, poolsExcept(t.Cluster, member), plan, func() error {
+					err := errors.Join(cluster.Stop(member), cluster.RestartMember(ctx, member))
+					if err == nil && time.Since(start) > plan.Duration {
+						err = errors.New("the load ended before the restart")
+					}
+					return err
+				})
+				if err != nil {
+					return nil, err
+				}
+				longest = max(longest, result.LongestPause)
+			}
+			return Values{LongestPause.Name: Milliseconds(longest)}, nil
+		},
+	}
+}
+
+// rejectedFollower counts elections while one follower sees a healthy leader as dead, and
+// while it reconnects. The group is idle, so the follower's log stays recent enough to win.
+func rejectedFollower() Workload {
+	const name = "rejected"
+	return Workload{
+		Name:        name,
+		Description: "elections while one follower's connections to the leader are rejected",
+		Exclusive:   true,
+		Proxied:     true,
+		Measure: func(ctx context.Context, t Trial) (Values, error) {
+			cluster, ok := t.Cluster.(driver.Rejecter)
+			if !ok {
+				return nil, &UnsupportedError{"measured only for Palisade members"}
+			}
+			if err := sleep(ctx, t.KillAfter); err != nil {
+				return nil, err
+			}
+			leader, err := cluster.Leader(ctx, t.key(name))
+			if err != nil {
+				return nil, err
+			}
+			before, err := cluster.Stats(ctx)
+			if err != nil {
+				return nil, err
+			}
+			follower := 0 // the lowest ID is the preferred candidate
+			if leader == 0 {
+				follower = 1
+			}
+			cluster.Reject(follower, leader)
+			if err := errors.Join(sleep(ctx, t.Reject), cluster.Heal(), sleep(ctx, t.FailoverDuration/2)); err != nil {
+				return nil, err
+			}
+			after, err := cluster.Stats(ctx)
+			if err != nil {
+				return nil, err
+			}
+			return Values{Elections.Name: float64(after[leader].Terms - before[leader].Terms)}, nil
 		},
 	}
 }

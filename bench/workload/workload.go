@@ -21,6 +21,8 @@ type Workload struct {
 	Groups int
 	// Members and Clients size the cluster of an exclusive workload; see driver.Config.
 	Members, Clients int
+	// Proxied requests driver.Config.Proxied for an exclusive workload.
+	Proxied bool
 	// Exclusive workloads need a dedicated cluster and run only in the first round.
 	Exclusive bool
 	// Measure runs the workload. It returns an *UnsupportedError if the cluster
@@ -38,6 +40,8 @@ type Trial struct {
 	// KillAfter is how long the crash workloads run before killing a process.
 	// FailoverDuration is the total duration of the leader workload.
 	KillAfter, FailoverDuration time.Duration
+	// Reject is the duration of the fault in the rejected workload.
+	Reject time.Duration
 	// Settle is the delay before measuring an idle cluster or a fixed load.
 	Settle time.Duration
 	// Idle is the measurement time for an idle cluster or a fixed load.
@@ -67,7 +71,8 @@ func All() []Workload {
 		pairs(manyKeys, 16),
 		grouped(1), grouped(8), grouped(64),
 		disk(), connect(),
-		holderCrash(), leaderCrash(),
+		holderCrash(), leaderCrash(), withGroups(leaderCrash(), 8), leaderFreeze(),
+		rollingRestart(), withGroups(rollingRestart(), 8), rejectedFollower(),
 		renewing(), leases(), waiters(), idleHolders(),
 	}, Scale()...)
 }
@@ -136,6 +141,8 @@ var (
 
 	ToNextGrant      = Metric{"to next grant", "ms", false}
 	ToNextGrantByTTL = Metric{"to next grant / TTL", "", false}
+	LongestPause     = Metric{"longest pause", "ms", false}
+	Elections        = Metric{"elections", "", false}
 
 	CPU = Metric{"CPU", "% of a core", false}
 
@@ -183,7 +190,7 @@ var (
 // Metrics lists all metrics in table order.
 var Metrics = []Metric{
 	PairsPerSecond, ProposalsPerSecond, AcquireP50, AcquireP99, AcquireP999, ReleaseP50, ReleaseP99, ReleaseP999, MaxWorkerPairs, MinWorkerPairs,
-	ToNextGrant, ToNextGrantByTTL, CPU, SyncsPerPair, BytesPerPair,
+	ToNextGrant, ToNextGrantByTTL, LongestPause, Elections, CPU, SyncsPerPair, BytesPerPair,
 	HeapPerLease, HeapReplica, HeapHolder, Renewals, FillPerSecond, Startup, StartupOpen, StartupCPU, LeasesRecovered,
 	HeapPerWaiter, HeapWaiterNode, StacksWaiterNode,
 	FirstLeaseP50, FirstLeaseP99, Holders, Heap, HeapLargest, HeapPerClient, StacksPerClient,

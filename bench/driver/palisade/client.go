@@ -25,11 +25,12 @@ func (ClientDriver) Name() string { return "clients" }
 
 // Open implements driver.Driver.
 func (ClientDriver) Open(ctx context.Context, s driver.Config) (driver.Cluster, error) {
+	s.Proxied = false // clients need the advertised addresses
 	members, err := Open(ctx, s)
 	if err != nil {
 		return nil, err
 	}
-	c := &clientCluster{LeaderKiller: members, members: members, logBytes: make([]atomic.Uint64, cmp.Or(s.Groups, coordinator.DefaultGroups))}
+	c := &clientCluster{Stopper: members, members: members, logBytes: make([]atomic.Uint64, cmp.Or(s.Groups, coordinator.DefaultGroups))}
 	var observers []coordinator.Observer
 	if s.Clients > 0 { // an observer would slow down the throughput workloads
 		observers = append(observers, c)
@@ -50,7 +51,7 @@ func (ClientDriver) Open(ctx context.Context, s driver.Config) (driver.Cluster, 
 
 // clientCluster does not embed Cluster, whose capacity workloads run on members.
 type clientCluster struct {
-	driver.LeaderKiller
+	driver.Stopper
 	members *Cluster
 	clients []*coordinator.Coordinator
 	pools   []*loadgen.Pool

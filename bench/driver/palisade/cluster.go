@@ -26,6 +26,8 @@ type Cluster struct {
 	groups int
 	ports  *process.Ports
 	nodes  []*process.Process
+
+	proxies map[link]func() // stop functions; nil unless Config.Proxied is set
 }
 
 // Driver starts Palisade clusters.
@@ -76,11 +78,21 @@ func spawner(program string) func(dir, name, role string) (*process.Process, err
 // Open starts the nodes and waits until they are ready.
 func Open(ctx context.Context, s driver.Config) (*Cluster, error) {
 	members := cmp.Or(s.Members, driver.Members)
-	ports, err := process.ReservePorts(members)
+	count := members
+	if s.Proxied {
+		count += members * members
+	}
+	ports, err := process.ReservePorts(count)
 	if err != nil {
 		return nil, err
 	}
 	c := &Cluster{spawn: spawner(s.Program), dir: s.Dir, groups: s.Groups, ports: ports, nodes: make([]*process.Process, members)}
+	if s.Proxied {
+		c.proxies = map[link]func(){}
+		if err := c.Heal(); err != nil {
+			return nil, errors.Join(err, c.Close())
+		}
+	}
 	for i := range c.nodes {
 		if err := c.start(ctx, i); err != nil {
 			return nil, errors.Join(err, c.Close())
@@ -106,9 +118,12 @@ func (c *Cluster) start(ctx context.Context, i int) error {
 		return err
 	}
 	c.nodes[i] = proc
-	args := OpenArgs{Dir: dir, NodeID: nodeID(i), Peers: map[coordinator.NodeID]string{}, Groups: c.groups}
+	args := OpenArgs{Dir: dir, NodeID: nodeID(i), Peers: map[coordinator.NodeID]string{}, Listen: c.ports.Address(i), Groups: c.groups}
 	for j := range c.nodes {
 		args.Peers[nodeID(j)] = c.ports.Address(j)
+		if c.proxies != nil {
+			args.Peers[nodeID(j)] = c.proxyAddress(link{i, j})
+		}
 	}
 	return proc.Call(ctx, "Open", args, &process.Empty{})
 }
@@ -134,6 +149,9 @@ func (c *Cluster) PIDs() []int { return process.PIDs(c.nodes) }
 // Close implements driver.Cluster.
 func (c *Cluster) Close() error {
 	defer c.ports.Free()
+	for _, stop := range c.proxies {
+		defer stop()
+	}
 	return process.StopAll(c.nodes, syscall.SIGTERM)
 }
 
@@ -151,6 +169,9 @@ func (c *Cluster) Leader(ctx context.Context, key string) (int, error) {
 
 // Kill implements driver.LeaderKiller.
 func (c *Cluster) Kill(i int) error { return c.nodes[i].Kill() }
+
+// Stop implements driver.Stopper.
+func (c *Cluster) Stop(i int) error { return c.nodes[i].Stop(syscall.SIGTERM) }
 
 // RestartMember implements driver.LeaderKiller.
 func (c *Cluster) RestartMember(ctx context.Context, i int) error {

@@ -42,6 +42,7 @@ type OpenArgs struct {
 	Dir    string
 	NodeID coordinator.NodeID
 	Peers  map[coordinator.NodeID]string
+	Listen string
 	Groups int // 0 selects the default
 }
 
@@ -49,7 +50,7 @@ type OpenArgs struct {
 func (n *Node) Open(s OpenArgs, _ *process.Empty) error {
 	node, err := coordinator.Open(context.Background(), coordinator.Config{
 		Dir: s.Dir, Cluster: clusterName, NodeID: s.NodeID, Peers: s.Peers, Groups: s.Groups, Replicas: driver.Replicas, TLS: transport.Insecure,
-		Logger: slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn})),
+		Listen: s.Listen, Logger: slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn})),
 	})
 	if err != nil {
 		return err
@@ -272,6 +273,7 @@ func (n *Node) Stats(_ process.Empty, w *driver.Stats) error {
 	for _, g := range s.Groups {
 		if g.Hosted {
 			w.Groups = append(w.Groups, g.Group)
+			w.Terms += g.Term
 			w.Applied += g.AppliedIndex
 		}
 		if g.Leader == s.NodeID {
