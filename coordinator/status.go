@@ -33,6 +33,11 @@ type Status struct {
 	// a second. It is 0 if unknown, and on a client.
 	DiskFreeBytes uint64
 
+	// Slow reports whether this member avoids leadership because its disk, CPU or network has
+	// been much slower than its peers' for about five election timeouts. It still votes and
+	// serves requests. Slow is false on a client.
+	Slow bool
+
 	// Admitted reports whether this node's data directory belongs to a member of a running
 	// cluster. On a client, it reports whether any member has accepted a connection.
 	Admitted bool
@@ -162,6 +167,7 @@ func (c *Coordinator) Status() Status {
 		Instance:      c.process.Instance,
 		Clients:       health.Clients,
 		DiskFreeBytes: health.DiskFreeBytes,
+		Slow:          health.Slow,
 		Admitted:      health.Admitted,
 
 		Acquired:      n.results[ResultAcquired].Load(),

@@ -340,7 +340,7 @@ func WithConfig(change func(node int, cfg *coordinator.Config)) Option {
 func WithSnapshotEntries(n uint64) Option { return func(o *options) { o.snapshotEntries = n } }
 
 // WithPlacement enables leader placement, which moves a group's leadership to the
-// node that uses it most and balances the others, as in production. By default,
+// node that uses it most, balances the others and avoids slow nodes, as in production. By default,
 // leadership changes only on MoveLeader, or when the leader stops, becomes
 // unreachable or loses its replica in a membership change.
 func WithPlacement() Option { return func(o *options) { o.placement = true } }

@@ -257,6 +257,7 @@ var (
 	groupQueue     = desc("group_longest_queue", "Length of the group's longest queue.", "group")
 	peerReachable  = desc("peer_reachable", "Whether the last probe of the peer succeeded (1 or 0).", "peer")
 	diskFree       = desc("disk_free_bytes", "Free space on the data directory's file system.")
+	slow           = desc("member_slow", "Whether this member avoids leadership because it is much slower than its peers (1 or 0).")
 	up             = desc("up", "Whether the node is running (1) or has closed or stopped (0).")
 	stopped        = desc("stopped", "Whether the node stopped after a fatal error (1 or 0).")
 	droppedLogs    = desc("log_records_dropped_total", "Log records dropped because Config.Logger was too slow.")
@@ -280,7 +281,7 @@ var (
 
 	statusDescs = []*prometheus.Desc{
 		requests, groupIsLeader, groupHasLeader, groupApplied, groupLeases, groupWaiters, groupDelays, groupQueue,
-		peerReachable, diskFree, up, stopped, droppedLogs,
+		peerReachable, diskFree, slow, up, stopped, droppedLogs,
 		isClient, ready, clients, groupOpen, groupActive, groupRelayed, requeues, switches,
 		admitted, replaceNeeded, clusterInfo, members, pendingSteps, blockedSteps, groupVoters, groupSpare,
 	}
@@ -314,6 +315,7 @@ func (s *statusCollector) collect(ch chan<- prometheus.Metric) {
 
 	gauge(clients, float64(status.Clients))
 	gauge(diskFree, float64(status.DiskFreeBytes))
+	gauge(slow, boolToFloat(status.Slow))
 	gauge(admitted, boolToFloat(status.Admitted))
 	gauge(replaceNeeded, boolToFloat(needsReplacement(status)))
 	if status.Admitted && !isDone(s.node) { // an outdated view would suppress alerts

@@ -44,7 +44,7 @@ func submatches(pattern, text string) (found []string) {
 
 // Replicas and the simulator rely on these packages being deterministic.
 func TestProtocolPackages_ArePure(t *testing.T) {
-	pure := regexp.MustCompile(`^(statemachine|coordinator/internal/(session(/\w+)?|catalog|deadlock|expiry|failover|fanout|placement))$`)
+	pure := regexp.MustCompile(`^(statemachine|coordinator/internal/(session(/\w+)?|catalog|deadlock|expiry|failover|fanout|outlier|placement))$`)
 	impure := regexp.MustCompile(`^((atomic|context|log|net|os|rand|runtime|slog|sync|syscall|unsafe)\.[A-Z]|` +
 		`time\.(After|NewTi|Now|Since|Sleep|Tick|Until)|clock\.System)`)
 	fset := token.NewFileSet()

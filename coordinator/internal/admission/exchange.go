@@ -553,6 +553,14 @@ func (g *Gate) Unreachable(node catalog.NodeID) bool {
 	return p == nil || p.err != nil
 }
 
+// Slow reports whether a reachable peer has reported that it is slow.
+func (g *Gate) Slow(node catalog.NodeID) bool {
+	g.mu.RLock()
+	defer g.mu.RUnlock()
+	p := g.peers[node]
+	return p != nil && p.report != nil && p.report.Slow
+}
+
 // Rejection returns the rejection that ended the last exchange with a node, or nil.
 func (g *Gate) Rejection(node catalog.NodeID) *transport.RejectedError {
 	g.mu.RLock()

@@ -354,6 +354,7 @@ type Health struct {
 	Incarnation   uint64
 	Clients       int    // connected clients
 	DiskFreeBytes uint64 // 0 if unknown
+	Slow          bool   // the node is much slower than its peers
 	Admitted      bool   // the node may exchange Raft messages
 	MemberErr     error  // why it may not
 	Peers         []Peer // sorted by ID

@@ -271,8 +271,10 @@ type Report struct {
 	MachineVersion statemachine.Version
 	// ElectionTimeout is the node's own setting.
 	ElectionTimeout time.Duration `json:",omitzero"`
-	// Draining is set if the node is closing or low on disk space.
+	// Draining is set if the node is closing, low on disk space or slow.
 	Draining bool
+	// Slow is set if the node is persistently much slower than its peers.
+	Slow     bool                                   `json:",omitzero"`
 	Replicas map[statemachine.GroupID]ReplicaReport // those that are running
 
 	// These fields are set only while the node is prepared to bootstrap a cluster.

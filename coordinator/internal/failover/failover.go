@@ -10,7 +10,8 @@
 //  2. A campaign needs recent reports for the same leader and term from a majority of
 //     the voters.
 //  3. The campaign is valid only in that term.
-//  4. Only the voter with the most up-to-date log campaigns. The lowest ID breaks ties.
+//  4. Only the voter with the most up-to-date log campaigns. Ties go to a voter that is
+//     not slow, and then to the lowest ID.
 //  5. The campaign is repeated, because Raft ignores it while committed entries are
 //     unapplied. If the election fails, the voters report again in the next term.
 //
@@ -39,6 +40,14 @@ type Report struct {
 	Leader catalog.ReplicaID
 	Term   uint64
 	Log    Position
+	Slow   bool
+}
+
+func (r Report) priority() int {
+	if r.Slow {
+		return 0
+	}
+	return 1
 }
 
 // Leader describes the last leader that a replica has known.
@@ -57,6 +66,8 @@ type State struct {
 	// Term exceeds Leader.Term during an election.
 	Term uint64
 	Log  Position
+	// Slow is set if the node is much slower than its peers.
+	Slow bool
 	// Voters excludes learners. Unreachable lists voters whose reports are not expected.
 	Voters, Unreachable []catalog.ReplicaID
 }
@@ -134,6 +145,7 @@ func (d *Detector) Step(now time.Time, s State) (a Action) {
 	// The leader's last entries may still be arriving. A fixed position gives all voters
 	// the same ranking; otherwise two could each rank first and split the vote.
 	if r.sent.IsZero() {
+		r.report.Slow = s.Slow
 		r.report.Log = s.Log
 	}
 	peers := slices.DeleteFunc(slices.Clone(s.Voters), func(id catalog.ReplicaID) bool { return id == d.self || id == s.Leader.ID })
@@ -151,7 +163,7 @@ func (d *Detector) shouldCampaign(now time.Time, peers, unreachable []catalog.Re
 		switch r := d.received[id]; {
 		case r.Leader != own.Leader || r.Term != own.Term || now.Sub(r.at) >= d.election/expiryDivisor:
 			complete = complete && slices.Contains(unreachable, id)
-		case cmp.Or(r.Log.Compare(own.Log), cmp.Compare(d.self, id)) > 0:
+		case cmp.Or(r.Log.Compare(own.Log), cmp.Compare(r.priority(), own.priority()), cmp.Compare(d.self, id)) > 0:
 			return false
 		default:
 			reports++

@@ -33,7 +33,7 @@ type Env struct {
 	// SnapshotEntries is the number of log entries between snapshots.
 	SnapshotEntries uint64
 	// DisablePlacement stops the node from requesting leadership of the groups that
-	// it uses most, and from balancing leaders.
+	// it uses most, from balancing leaders, and from stepping down when it is slow.
 	DisablePlacement bool
 	// Gauge reports free disk space.
 	Gauge diskspace.Gauge

@@ -295,10 +295,10 @@ func (h *Host) publish() {
 
 // report describes this node. The caller holds h.mu once the loops have started.
 func (h *Host) report() catalog.Report {
-	s := h.id.State()
+	s, slow := h.id.State(), h.node().Slow()
 	r := catalog.Report{
 		Address: h.cfg.Peers[s.Node], Directory: s.Directory, Bound: s.Bound, ElectionTimeout: h.cfg.ElectionTimeout,
-		MachineVersion: statemachine.CurrentVersion, Draining: h.draining.Load() || h.Accepting() != nil,
+		MachineVersion: statemachine.CurrentVersion, Draining: h.draining.Load() || h.Accepting() != nil || slow, Slow: slow,
 	}
 	if s.Catalog == nil {
 		b := h.bootstrap(s)

@@ -220,6 +220,8 @@ func (h *Host) nodeConfig(c *catalog.Catalog) raftnode.Config {
 		Resolve:         h.gate.Resolve,
 		Address:         cfg.Peers[cfg.Node],
 		Unreachable:     h.gate.Unreachable,
+		DetectSlow:      !cfg.Env.DisablePlacement,
+		PeerSlow:        h.gate.Slow,
 		Network:         h.gate.Network(h.network),
 		Store:           h.store,
 		ElectionTimeout: cfg.ElectionTimeout,

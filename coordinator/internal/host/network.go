@@ -147,7 +147,7 @@ func (h *Host) serve(stream transport.Stream) {
 func (h *Host) Health() backend.Health {
 	free, _ := h.node().DiskSpace() // Accepting reports the error
 	err := h.memberErr(h.id.State())
-	health := backend.Health{Incarnation: h.id.Incarnation, DiskFreeBytes: free, Admitted: err == nil, MemberErr: err, Peers: h.gate.Peers()}
+	health := backend.Health{Incarnation: h.id.Incarnation, DiskFreeBytes: free, Slow: h.node().Slow(), Admitted: err == nil, MemberErr: err, Peers: h.gate.Peers()}
 	if server := h.relay.Load(); server != nil {
 		health.Clients = server.Clients()
 	}

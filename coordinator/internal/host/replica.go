@@ -144,7 +144,9 @@ func (h *Host) Holders(group statemachine.GroupID, claims []statemachine.Claim) 
 
 // RequestLeadership implements backend.Host.
 func (h *Host) RequestLeadership(group statemachine.GroupID) {
-	_ = h.node().Transfer(group, h.cfg.Node) // best effort
+	if !h.node().Slow() {
+		_ = h.node().Transfer(group, h.cfg.Node) // best effort
+	}
 }
 
 // Resign implements backend.Host.

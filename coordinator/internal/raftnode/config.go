@@ -50,6 +50,10 @@ type Config struct {
 	// used to detect a dead leader in a quiesced group. If nil, all members are
 	// assumed to be reachable.
 	Unreachable func(statemachine.NodeID) bool
+	// DetectSlow makes the node compare its latency with that of its peers; see Node.Slow.
+	DetectSlow bool
+	// PeerSlow returns a member's last known Node.Slow. If nil, no peer is slow.
+	PeerSlow func(statemachine.NodeID) bool
 	// Store persists the state machines of all groups. Close does not close it.
 	Store *pebblestore.Store
 	// ElectionTimeout is the Raft election timeout. A follower campaigns after about
@@ -65,7 +69,7 @@ type Config struct {
 	// Sink returns the receiver of a group's events. Open calls it once per group.
 	Sink func(statemachine.GroupID) backend.Sink
 	// OnChange is called when a leader changes, a replica stops, disk space becomes low
-	// or recovers, or a replica applies a new catalog. It must not block.
+	// or recovers, Slow changes, or a replica applies a new catalog. It must not block.
 	OnChange func()
 	// OnRollback is called once if a leader proves that the directory has lost
 	// acknowledged entries. The node then ignores all messages.

@@ -34,14 +34,14 @@ type diskMonitor struct {
 	// checkFailed is set if the last check failed. The previous result still
 	// applies.
 	checkFailed bool
-	backoffs    []transferBackoff // indexed by group - 1
+	backoffs    transferBackoffs
 
 	free atomic.Uint64
 	low  atomic.Pointer[diskspace.Error] // nil if there is enough space
 }
 
 func newDiskMonitor(n *Node) *diskMonitor {
-	d := &diskMonitor{node: n, backoffs: make([]transferBackoff, len(n.groups))}
+	d := &diskMonitor{node: n, backoffs: make(transferBackoffs, len(n.groups))}
 	d.check()
 	return d
 }
@@ -52,7 +52,7 @@ func (d *diskMonitor) run(ctx context.Context) {
 	for {
 		now := time.Now()
 		if d.low.Load() != nil {
-			d.transferLeaderships(ctx, now)
+			d.backoffs.transfer(ctx, d.node, func(*replica) bool { return true })
 		}
 		timer.Reset(alignWait(now, diskCheckInterval(d.free.Load())))
 		select {
@@ -95,15 +95,6 @@ func (d *diskMonitor) check() {
 	}
 }
 
-func (d *diskMonitor) transferLeaderships(ctx context.Context, now time.Time) {
-	n := d.node
-	for r := range n.groups.replicas {
-		if _, leads := r.leaderInfo(); d.backoffs[r.group-1].due(now, leads, transferRetryElections*n.cfg.ElectionTimeout) {
-			n.startTransfer(ctx, r)
-		}
-	}
-}
-
 // DiskSpace returns the free bytes at the last check. While space is low, it also
 // returns an error that wraps diskspace.ErrLow. It never blocks.
 func (n *Node) DiskSpace() (free uint64, err error) {
@@ -126,8 +117,24 @@ const (
 	maxTransferBackoff = time.Minute
 )
 
+// transferBackoffs is indexed by group - 1.
+type transferBackoffs []transferBackoff
+
+// transfer starts the transfers that are due among the selected replicas.
+func (bs transferBackoffs) transfer(ctx context.Context, n *Node, selected func(*replica) bool) {
+	interval := transferRetryElections*n.cfg.ElectionTimeout + n.latency.transferSlack()
+	for r := range n.groups.replicas {
+		if r.transfer.Load() != nil || !selected(r) {
+			continue
+		}
+		if _, leads := r.leaderInfo(); bs[r.group-1].due(time.Now(), leads, interval) {
+			n.startTransfer(ctx, r)
+		}
+	}
+}
+
 // transferBackoff schedules one group's leadership transfers while disk space is
-// low.
+// low or the node is slow.
 type transferBackoff struct {
 	at          time.Time // time of the last attempt, or zero
 	interval    time.Duration

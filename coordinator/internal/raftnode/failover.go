@@ -39,7 +39,7 @@ type failoverLoop struct {
 const reportMessage = raftpb.Pong
 
 func encodeReport(r failover.Report) raftpb.Message {
-	return raftpb.Message{Type: reportMessage, Hint: uint64(r.Leader), HintHigh: r.Term, LogTerm: r.Log.Term, LogIndex: r.Log.Index}
+	return raftpb.Message{Type: reportMessage, Hint: uint64(r.Leader), HintHigh: r.Term, LogTerm: r.Log.Term, LogIndex: r.Log.Index, Reject: r.Slow}
 }
 
 // receive handles a reportMessage for r.
@@ -48,7 +48,7 @@ func (l *failoverLoop) receive(r *replica, m raftpb.Message) {
 		r.leaderMu.Lock()
 		defer r.leaderMu.Unlock()
 		r.detector.Receive(time.Now(), from, failover.Report{
-			Leader: catalog.ReplicaID(m.Hint), Term: m.HintHigh, Log: failover.Position{Term: m.LogTerm, Index: m.LogIndex},
+			Leader: catalog.ReplicaID(m.Hint), Term: m.HintHigh, Log: failover.Position{Term: m.LogTerm, Index: m.LogIndex}, Slow: m.Reject,
 		})
 		wait.Notify(l.wakeup)
 	}
@@ -144,6 +144,7 @@ func (l *failoverLoop) state(r *replica) (s failover.State, suspects bool) {
 	if !suspects {
 		return s, false
 	}
+	s.Slow = l.node.Slow()
 	for _, peer := range r.layout().Replicas {
 		if peer.Voter {
 			s.Voters = append(s.Voters, peer.ID)

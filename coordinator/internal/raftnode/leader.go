@@ -21,7 +21,6 @@ type leaderLoop struct {
 	replica *replica
 	term    uint64 // term of the last promotion
 	timer   *time.Timer
-	stall   stallDetector
 }
 
 func (l *leaderLoop) run(ctx context.Context) {
@@ -46,7 +45,7 @@ func (l *leaderLoop) run(ctx context.Context) {
 		if !l.active() && !l.promote(ctx, leader.Term) {
 			continue
 		}
-		l.proposeDue(ctx)
+		l.proposeDue()
 	}
 }
 
@@ -71,7 +70,6 @@ func (l *leaderLoop) demote() {
 // replica saw.
 func (l *leaderLoop) promote(ctx context.Context, term uint64) bool {
 	if err := l.node.barrier(ctx, l.replica, l.node.cfg.ElectionTimeout); err != nil {
-		l.transferIfStalled(ctx, true) // the barrier also waits for the apply loop
 		l.timer.Reset(l.node.cfg.ElectionTimeout / 10)
 		return false
 	}
@@ -83,14 +81,13 @@ func (l *leaderLoop) promote(ctx context.Context, term uint64) bool {
 	l.replica.proposerMu.Lock()
 	defer l.replica.proposerMu.Unlock()
 	l.replica.proposer.Promote(l.replica.clock.Now())
-	l.stall.watching = false // the barrier shows that the apply loop runs
 	l.term = term
 	l.replica.counters.promotions.Add(1)
 	return true
 }
 
 // proposeDue proposes the commands that are due and schedules the next check.
-func (l *leaderLoop) proposeDue(ctx context.Context) {
+func (l *leaderLoop) proposeDue() {
 	r := l.replica
 	plan, wait := l.due()
 	if plan.Barrier {
@@ -98,7 +95,6 @@ func (l *leaderLoop) proposeDue(ctx context.Context) {
 		l.timer.Reset(0)
 		return
 	}
-	l.transferIfStalled(ctx, len(plan.Batches) > 0)
 	for _, commands := range plan.Batches {
 		data, err := statemachine.AppendBatch(nil, statemachine.Batch{Commands: commands})
 		if err != nil {
@@ -112,16 +108,6 @@ func (l *leaderLoop) proposeDue(ctx context.Context) {
 	l.timer.Reset(wait)
 }
 
-// transferIfStalled starts a leadership transfer if this leader has stopped
-// applying its own proposals.
-func (l *leaderLoop) transferIfStalled(ctx context.Context, proposed bool) {
-	r := l.replica
-	if l.stall.stalled(time.Now(), proposed, r.counters.applied.Load(), 2*l.node.retryInterval()) && len(r.otherVoters()) > 0 {
-		l.node.log.Warn("apply loop stalled; transferring leadership", "group", r.group)
-		l.node.startTransfer(ctx, r)
-	}
-}
-
 // due returns the proposer's plan and the time until the next check.
 func (l *leaderLoop) due() (expiry.Plan, time.Duration) {
 	r := l.replica
@@ -132,35 +118,6 @@ func (l *leaderLoop) due() (expiry.Plan, time.Duration) {
 	now := r.clock.Now()
 	plan := r.proposer.Due(now, r.machine)
 	return plan, alignWait(time.Now(), max(plan.Wake.Sub(now), 0))
-}
-
-// stallDetector detects a leader whose apply loop is stuck, for example on a slow
-// disk. Replication does not need the apply loop, so the node stays leader. But
-// its Expire commands carry outdated batch numbers and have no effect, so another
-// member must take over.
-//
-// It uses the runtime's monotonic clock, so a system suspend does not count as a
-// stall.
-type stallDetector struct {
-	watching bool
-	applied  uint64    // applied index when watching began
-	since    time.Time // when watching began
-}
-
-// stalled reports whether nothing has been applied for timeout after a proposal.
-func (s *stallDetector) stalled(now time.Time, proposed bool, applied uint64, timeout time.Duration) bool {
-	if !proposed && !s.watching {
-		return false
-	}
-	if !s.watching || applied != s.applied {
-		s.watching, s.applied, s.since = proposed, applied, now
-		return false
-	}
-	if now.Sub(s.since) < timeout {
-		return false
-	}
-	s.since = now // report again after another timeout
-	return true
 }
 
 // wakeIntervals are the intervals to which periodic checks are aligned, longest

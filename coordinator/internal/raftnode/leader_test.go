@@ -138,30 +138,11 @@ func TestLeaderLoop_RequiresBarrier(t *testing.T) {
 	})
 }
 
-func TestStallDetector(t *testing.T) {
-	const bound = 10 * time.Second
-	start := time.Now()
-	at := func(seconds int) time.Time { return start.Add(time.Duration(seconds) * time.Second) }
-	var s stallDetector
-	require.False(t, s.stalled(at(0), false, 7, bound), "nothing proposed")
-	require.False(t, s.stalled(at(100), true, 7, bound), "first proposal")
-	require.False(t, s.stalled(at(109), false, 7, bound))
-	require.True(t, s.stalled(at(110), false, 7, bound))
-	require.False(t, s.stalled(at(119), false, 7, bound), "already reported")
-	require.True(t, s.stalled(at(120), false, 7, bound))
-	require.False(t, s.stalled(at(121), false, 8, bound), "entry applied")
-	require.False(t, s.stalled(at(500), false, 8, bound), "nothing proposed since")
-	require.False(t, s.stalled(at(501), true, 8, bound))
-	require.False(t, s.stalled(at(509), true, 9, bound), "entry applied")
-	require.False(t, s.stalled(at(518), true, 9, bound))
-	require.True(t, s.stalled(at(519), true, 9, bound))
-}
-
 // Replication does not need the leader's apply loop, so a stall causes no
 // election. A dead holder's lease must expire anyway (G6).
 func TestLeaderLoop_TransfersWhenStalled(t *testing.T) {
 	testutil.Integration(t) // blocks on a mutex, which needs the real clock
-	c := start(t, 3)
+	c := start(t, 3, detectSlow())
 	leader := c.leader(1)
 	dead := c.other(leader)
 	id := dead.acquire(1, "k", 4*election)

@@ -26,6 +26,7 @@ type Node struct {
 	events *listener
 
 	failover *failoverLoop
+	latency  *latencyMonitor
 
 	closing      chan struct{}  // closed when Close begins
 	stopped      chan struct{}  // closed when Dragonboat has stopped
@@ -55,6 +56,9 @@ func Open(cfg Config) (*Node, error) {
 	if cfg.Unreachable == nil {
 		cfg.Unreachable = func(statemachine.NodeID) bool { return false }
 	}
+	if cfg.PeerSlow == nil {
+		cfg.PeerSlow = func(statemachine.NodeID) bool { return false }
+	}
 	if err := Preflight(); err != nil {
 		return nil, err
 	}
@@ -80,6 +84,7 @@ func (n *Node) open() error {
 	n.groups = newGroupTable(n.cfg)
 	n.events = newListener(n.groups)
 	n.failover = &failoverLoop{node: n, wakeup: make(chan struct{}, 1)}
+	n.latency = newLatencyMonitor(n)
 	if err := n.checkLog(); err != nil {
 		return err
 	}
@@ -98,13 +103,18 @@ func (n *Node) open() error {
 	n.workers.Go(func() { n.disk.run(n.ctx) })
 	n.workers.Go(func() { n.watchGroups(n.ctx) })
 	n.workers.Go(func() { n.failover.run(n.ctx) })
+	if n.cfg.DetectSlow {
+		n.workers.Go(func() { n.latency.run(n.ctx) })
+	}
 	n.discoverLeaders(n.ctx)
 	return nil
 }
 
 func (n *Node) startHost() error {
+	cfg := n.cfg.hostConfig(n.groups, n.events, n.failover)
+	cfg.Expert.LogDBFactory = timedLogFactory{cfg.Expert.LogDBFactory, n.latency}
 	err := catchPanic(func() (err error) {
-		n.host, err = dragonboat.NewNodeHost(n.cfg.hostConfig(n.groups, n.events, n.failover))
+		n.host, err = dragonboat.NewNodeHost(cfg)
 		return err
 	})
 	if err == nil && n.host == nil {

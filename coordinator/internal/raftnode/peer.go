@@ -3,6 +3,7 @@ package raftnode
 import (
 	"context"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"time"
 
@@ -166,6 +167,9 @@ type connection struct {
 
 // SendMessageBatch implements raftio.IConnection.
 func (c *connection) SendMessageBatch(batch raftpb.MessageBatch) error {
+	if n := c.transport.inbound.failover.node; n.Slow() {
+		batch.Requests = slices.DeleteFunc(batch.Requests, n.withholdsPreVote)
+	}
 	c.transport.inbound.tieBreaker.observeSend(batch)
 	groups := c.transport.inbound.groups
 	for i := range batch.Requests {

@@ -86,6 +86,7 @@ type replica struct {
 
 	transfer         atomic.Pointer[transfer] // nil unless a leadership transfer is running
 	transferAttempts atomic.Uint32
+	proposalsPaused  atomic.Bool // set while a slow leader transfers
 
 	firstCommit firstCommit
 
@@ -98,6 +99,7 @@ type replica struct {
 	resigned       bool
 	timeoutNowTerm uint64 // term of the last accepted TimeoutNow
 	timeoutNowAt   time.Time
+	firstPreVote   time.Time // see withholdsPreVote
 }
 
 // openReplica loads a group's state machine from the store.
@@ -374,6 +376,7 @@ func (r *replica) view(fn func(*statemachine.Machine)) {
 }
 
 func (r *replica) setLeader(leader catalog.ReplicaID, term uint64) {
+	r.proposalsPaused.Store(false)
 	r.leaderMu.Lock()
 	r.leader, r.leads = backend.LeaderInfo{Leader: leader.Node(), Term: term}, leader == r.id
 	if leader != 0 {

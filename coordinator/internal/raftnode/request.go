@@ -31,6 +31,10 @@ func (n *Node) Propose(group statemachine.GroupID, data []byte, timeout time.Dur
 		done(fmt.Errorf("%w: %w: %d", ErrNotApplied, ErrUnknownGroup, group))
 		return
 	}
+	if r.proposalsPaused.Load() {
+		done(fmt.Errorf("%w: %w: transferring leadership", ErrNotApplied, ErrNotReady))
+		return
+	}
 	if !n.guard.enter() {
 		done(fmt.Errorf("%w: %w", ErrNotApplied, ErrClosed))
 		return

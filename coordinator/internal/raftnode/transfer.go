@@ -129,6 +129,9 @@ func (n *Node) transferLeadership(ctx context.Context, r *replica, rotation int,
 		return
 	}
 	target := candidates[rotation%len(candidates)]
+	// Dragonboat's own pause can end before a slow node has sent TimeoutNow.
+	r.proposalsPaused.Store(t.slack > 0)
+	defer r.proposalsPaused.Store(false)
 	// An error other than ErrClosed means that another transfer is pending. That
 	// one also pauses proposals, and the loop below recovers if it fails.
 	_ = n.Transfer(r.group, target.Node())
@@ -140,9 +143,10 @@ func (n *Node) transferLeadership(ctx context.Context, r *replica, rotation int,
 		switch {
 		case leader.Leader != 0 && leader.Term > t.term:
 			return true
-		case !leads || time.Since(start) >= resendTicks*tick:
+		case !leads || time.Since(start) >= resendTicks*tick+t.slack:
+			r.proposalsPaused.Store(false)
 			t.setTarget(0) // keep waiting: the election may need this node's vote
-		case time.Since(chosen) >= campaignTicks*tick+2*roundTrip:
+		case time.Since(chosen) >= campaignTicks*tick+2*roundTrip+t.slack:
 			if candidates, _, _ = t.tally(); len(candidates) > 0 {
 				target = candidates[(slices.Index(candidates, target)+1)%len(candidates)]
 			}
@@ -151,7 +155,7 @@ func (n *Node) transferLeadership(ctx context.Context, r *replica, rotation int,
 		default:
 			n.wake(r) // sends the heartbeat that carries TimeoutNow
 		}
-		return time.Since(start) >= n.cfg.ElectionTimeout
+		return time.Since(start) >= n.cfg.ElectionTimeout+t.slack
 	})
 }
 
@@ -161,10 +165,10 @@ func (n *Node) beginTransfer(ctx context.Context, r *replica) *transfer {
 	if !r.running.Load() {
 		return nil
 	}
-	t := &transfer{log: r.raftLog, peers: make(map[catalog.ReplicaID]peerProgress)}
+	t := &transfer{log: r.raftLog, slack: n.latency.transferSlack(), peers: make(map[catalog.ReplicaID]peerProgress)}
 	for _, peer := range r.layout().Replicas {
 		if peer.Voter && peer.ID != r.id {
-			t.peers[peer.ID] = peerProgress{leaving: peer.Leaving}
+			t.peers[peer.ID] = peerProgress{lastResort: peer.Leaving || n.cfg.PeerSlow(peer.ID.Node())}
 		}
 	}
 	if t.voters = len(t.peers) + 1; t.voters == 1 {
@@ -194,7 +198,7 @@ func (n *Node) findCandidates(ctx context.Context, r *replica, t *transfer) (can
 		}
 		ready, responded, pending := t.tally()
 		elapsed := time.Since(start)
-		late := elapsed >= stragglerTicks*tick
+		late := elapsed >= stragglerTicks*tick+t.slack/3
 		if late {
 			// Unreachable may be stale, so consult it only for peers that have not
 			// responded.
@@ -207,7 +211,7 @@ func (n *Node) findCandidates(ctx context.Context, r *replica, t *transfer) (can
 			return true
 		}
 		n.wake(r) // sends heartbeats now, even if the group is quiesced
-		return responded+len(pending) < needed || elapsed >= quorumTicks*tick
+		return responded+len(pending) < needed || elapsed >= quorumTicks*tick+t.slack
 	})
 	return candidates, roundTrip
 }
@@ -231,7 +235,8 @@ type transfer struct {
 	log        dragonboat.ReadonlyLogReader
 	term       uint64
 	voters     int
-	startIndex uint64 // last log index when the transfer began
+	startIndex uint64        // last log index when the transfer began
+	slack      time.Duration // extends the time limits on a slow node
 
 	mu     sync.Mutex
 	peers  map[catalog.ReplicaID]peerProgress
@@ -239,10 +244,10 @@ type transfer struct {
 }
 
 type peerProgress struct {
-	leaving   bool
-	responded bool // answered a heartbeat
-	down      bool // the last dial failed
-	caughtUp  bool // has the log up to startIndex
+	lastResort bool // leaving or slow
+	responded  bool // answered a heartbeat
+	down       bool // the last dial failed
+	caughtUp   bool // has the log up to startIndex
 }
 
 // tally returns the peers that can take over in ascending order, the number of
@@ -262,9 +267,9 @@ func (t *transfer) tally() (ready []catalog.ReplicaID, responded int, pending []
 			}
 		}
 	}
-	leaving := func(id catalog.ReplicaID) bool { return t.peers[id].leaving }
-	if staying := slices.DeleteFunc(slices.Clone(ready), leaving); len(staying) > 0 {
-		ready = staying
+	lastResort := func(id catalog.ReplicaID) bool { return t.peers[id].lastResort }
+	if preferred := slices.DeleteFunc(slices.Clone(ready), lastResort); len(preferred) > 0 {
+		ready = preferred
 	}
 	slices.Sort(ready)
 	return ready, responded, pending

@@ -242,11 +242,16 @@ func (i *inbound) receiveMessages(from transport.Peer, frame []byte) error {
 func (i *inbound) shouldDrop(m raftpb.Message) bool {
 	r := i.groups.find(m.ShardID, m.To)
 	switch {
+	case m.Type == raftpb.Ping && r == nil:
+		i.failover.node.latency.receive(m)
+		return true
 	case r == nil || !r.running.Load():
 		return true // other groups share the connection, so it stays open
 	case m.Type == reportMessage:
 		i.failover.receive(r, m)
 		return true
+	case m.Type == raftpb.Propose:
+		return r.proposalsPaused.Load()
 	case m.Type == raftpb.Replicate:
 		r.firstCommit.observe(&m)
 	case m.Type == raftpb.Heartbeat:

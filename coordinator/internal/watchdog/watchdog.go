@@ -16,18 +16,36 @@ import (
 var start = time.Now()
 
 // Watchdog monitors one loop. The zero value is idle. Calls to Begin and End must
-// not overlap; Since is safe for concurrent use and never blocks.
+// not overlap; the other methods are safe for concurrent use and never block.
 type Watchdog struct {
 	// since is the beginning of the current iteration in nanoseconds after start, or
 	// 0 if the loop is idle.
 	since atomic.Int64
+	// longest is the longest duration of an iteration that ended after the last TakeLongest.
+	longest atomic.Int64
 }
 
 // Begin marks the beginning of an iteration.
 func (w *Watchdog) Begin() { w.since.Store(cmp.Or(int64(time.Since(start)), 1)) }
 
 // End marks the end of an iteration.
-func (w *Watchdog) End() { w.since.Store(0) }
+func (w *Watchdog) End() {
+	if since := w.since.Swap(0); since != 0 {
+		if d := int64(time.Since(start)) - since; d > w.longest.Load() {
+			w.longest.Store(d)
+		}
+	}
+}
+
+// TakeLongest returns the duration of the longest iteration since the last call, including
+// the current one, and whether an iteration is running.
+func (w *Watchdog) TakeLongest() (longest time.Duration, running bool) {
+	since, running := w.Since()
+	if running {
+		longest = time.Since(since)
+	}
+	return max(longest, time.Duration(w.longest.Swap(0))), running
+}
 
 // Since returns when the current iteration began, or false if the loop is idle.
 func (w *Watchdog) Since() (time.Time, bool) {

@@ -73,7 +73,7 @@ func (c *offsetClock) Now() clock.Instant {
 }
 
 // newGatedCluster starts the nodes and waits until they are ready.
-func newGatedCluster(t *testing.T) *gatedCluster {
+func newGatedCluster(t *testing.T, changes ...func(*hooks.Env, *coordinator.Config)) *gatedCluster {
 	c := &gatedCluster{t: t, network: transport.NewMemory(0)}
 	dir := t.TempDir() // removed after c.stop runs
 	t.Cleanup(c.stop)
@@ -84,7 +84,7 @@ func newGatedCluster(t *testing.T) *gatedCluster {
 	for i := 1; i <= 3; i++ {
 		n := &gatedNode{clock: &offsetClock{}, apply: harness.NewGate(), batches: harness.NewGate(), disk: harness.NewGate()}
 		env := hooks.Env{
-			Network: c.network.Join, Clock: n.clock, OnChange: n.onChange,
+			Network: c.network.Join, Clock: n.clock, OnChange: n.onChange, DisablePlacement: true,
 			Dialer: func(self transport.Identity) transport.StreamDialer {
 				return optionalDialer{c.network.Dialer(self, c.address(i)), &c.failover}
 			},
@@ -92,10 +92,14 @@ func newGatedCluster(t *testing.T) *gatedCluster {
 			Wall:   func() time.Time { n.batches.Pass(); return time.Now() },
 			OnOpen: func(controls hooks.Controls) { n.controls = controls },
 		}
-		opened, err := coordinator.Open(hooks.With(harness.Context(t), env), coordinator.Config{
+		cfg := coordinator.Config{
 			Dir: filepath.Join(dir, fmt.Sprint("node-", i)), Cluster: "gated", NodeID: coordinator.NodeID(i), Peers: peers,
 			Groups: 1, TLS: transport.Insecure, ElectionTimeout: time.Second, TTL: harness.TTL, MaxTTL: harness.LongTTL,
-		})
+		}
+		for _, change := range changes {
+			change(&env, &cfg)
+		}
+		opened, err := coordinator.Open(hooks.With(harness.Context(t), env), cfg)
 		require.NoError(t, err)
 		n.Coordinator = opened
 		c.nodes = append(c.nodes, n)

@@ -1,0 +1,147 @@
+package integration
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/clock"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/transport"
+)
+
+// runtimeClock follows package time, so it advances with a synctest bubble.
+type runtimeClock struct{}
+
+func (runtimeClock) Now() clock.Instant { return clock.Instant(time.Now().UnixNano()) }
+
+// The clock is fake, so only the injected delays take time.
+func TestSlowLeader_StepsDownUntilRecovered(t *testing.T) {
+	testutil.Integration(t)
+	// With several groups, a writer could wait for a mutex during a sync, which stops the clock.
+	for fault, counts := range map[string][]int{"fsync": {1}, "network": {1, 3}} {
+		for _, groups := range counts {
+			t.Run(fmt.Sprint(fault, "/", groups), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) { testSlowLeader(t, fault, groups) })
+			})
+		}
+	}
+}
+
+func testSlowLeader(t *testing.T, fault string, groups int) {
+	var fsync atomic.Int64
+	c := newGatedCluster(t, func(env *hooks.Env, cfg *coordinator.Config) {
+		cfg.Groups, env.DisablePlacement, env.Clock, env.OnChange = groups, false, runtimeClock{}, nil
+		env.LogFS = errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
+			if cfg.NodeID == 1 && (op.Kind == errorfs.OpFileSync || op.Kind == errorfs.OpFileSyncData) {
+				time.Sleep(time.Duration(fsync.Load()))
+			}
+			return nil
+		}))
+	})
+	c.failover.Store(true)
+	inject := func(d time.Duration) {
+		if fault == "fsync" {
+			fsync.Store(int64(d))
+			return
+		}
+		for other := 2; other <= 4; other++ {
+			c.network.Delay(c.address(1), c.address(other), d/2, d/2)
+			c.network.Delay(c.address(other), c.address(1), d/2, d/2)
+		}
+	}
+	defer inject(0)
+	client, err := coordinator.Connect(hooks.With(t.Context(), hooks.Env{
+		Clock:      runtimeClock{},
+		Dialer:     func(self transport.Identity) transport.StreamDialer { return c.network.Dialer(self, c.address(4)) },
+		LookupHost: func(_ context.Context, host string) ([]string, error) { return []string{host}, nil },
+	}), coordinator.ClientConfig{Cluster: "gated", Name: "client", Seeds: []string{c.address(1)}, TLS: transport.Insecure})
+	require.NoError(t, err)
+	defer client.Close()
+
+	// pairs returns the duration of concurrent pairs on a healthy member and on a client.
+	pairs := func() time.Duration {
+		time.Sleep(200 * time.Millisecond)
+		start := time.Now()
+		var wg sync.WaitGroup
+		for i := range 2 * groups {
+			key := fmt.Sprint(i)
+			for c.node(2).controls.Group(key) != i/2+1 {
+				key += "x"
+			}
+			wg.Go(func() {
+				lease, err := []*coordinator.Coordinator{c.node(2).Coordinator, client}[i%2].Acquire(harness.Context(t), key)
+				require.NoError(t, err)
+				harness.Release(t, lease)
+			})
+		}
+		wg.Wait()
+		return time.Since(start)
+	}
+	leads := func() bool {
+		return slices.ContainsFunc(c.node(2).Status().Groups, func(g coordinator.GroupStatus) bool { return g.Leader == 1 })
+	}
+	var elected atomic.Bool
+	go func() {
+		for wait.Sleep(t.Context(), 100*time.Millisecond) {
+			elected.CompareAndSwap(false, leads())
+		}
+	}()
+	c.moveLeader(1)
+	time.Sleep(10 * time.Second) // for leader balancing
+	pairs()
+
+	inject(700 * time.Millisecond)
+	start, took := time.Now(), make(chan time.Duration, 1)
+	go func() {
+		// A late heartbeat can cause an election before the node counts as slow.
+		for (leads() || !c.node(1).Status().Slow) && time.Since(start) < 25*time.Second {
+			time.Sleep(100 * time.Millisecond)
+		}
+		took <- time.Since(start)
+	}()
+	before := pairs()
+	for len(took) == 0 {
+		pairs()
+	}
+	elapsed := <-took
+	t.Logf("pairs took %v; leadership was held for %v", before, elapsed)
+	require.GreaterOrEqual(t, before, 700*time.Millisecond)
+	require.Less(t, elapsed, 10*time.Second)
+	time.Sleep(time.Second)
+	elected.Store(false)
+	for range 20 {
+		require.Less(t, pairs(), 10*time.Millisecond)
+		time.Sleep(time.Second)
+	}
+	harness.Parallel(200, func(i int) { // enough requests for leader placement
+		time.Sleep(time.Duration(i) * 30 * time.Millisecond)
+		lease, err := c.node(1).Acquire(harness.Context(t), fmt.Sprint("local-", i))
+		require.NoError(t, err)
+		harness.Release(t, lease)
+	})
+	require.False(t, elected.Load())
+	for i, n := range c.nodes {
+		require.Equal(t, i == 0, n.Status().Slow)
+	}
+
+	inject(0)
+	for start = time.Now(); c.node(1).Status().Slow || groups > 1 && !leads(); pairs() {
+		require.Less(t, time.Since(start), 30*time.Second)
+		time.Sleep(time.Second)
+	}
+	t.Logf("recovered after %v", time.Since(start))
+}
