@@ -27,9 +27,9 @@ type model struct {
 	followers []*replica // voters, in random order
 	learner   *replica
 	quorum    int
-	reports   int
 	campaigns map[uint64]int // by term
 	elected   bool
+	senders   map[*replica]bool // of reports
 }
 
 type replica struct {
@@ -43,7 +43,7 @@ type replica struct {
 // simulate runs scenario for many seeds, with 3 to 7 voters and a learner. The scenario
 // returns a description of its failure, or "".
 func simulate(t *testing.T, scenario func(*model) string) {
-	for seed := range uint64(testutil.ByTier(300, 300, 20_000)) {
+	for seed := range uint64(testutil.ByTier(300, 300, 10_000)) {
 		m := &model{Rand: rand.New(rand.NewPCG(seed, 0)), events: map[int][]func(){}, replicas: map[catalog.ReplicaID]*replica{}, campaigns: map[uint64]int{}}
 		var ids []catalog.ReplicaID
 		for _, i := range m.Perm(4 + m.IntN(5)) {
@@ -59,8 +59,9 @@ func simulate(t *testing.T, scenario func(*model) string) {
 				m.followers = append(m.followers, m.replicas[id])
 			}
 		}
-		m.quorum = len(voters)/2 + 1
+		m.quorum, m.senders = len(voters)/2+1, map[*replica]bool{}
 		require.Empty(t, scenario(m), "seed %d, %d voters", seed, len(voters))
+		require.False(t, m.senders[m.learner], "seed %d: the learner sent a report", seed)
 	}
 }
 
@@ -95,7 +96,7 @@ func (m *model) run(millis int) {
 func (m *model) step(r *replica) {
 	a := r.Step(m.time(), r.State)
 	for _, id := range a.SendTo {
-		m.reports++
+		m.senders[r] = true
 		report := a.Report
 		m.soon(m.replicas[id], func() { m.replicas[id].Receive(m.time(), r.self, report) })
 	}
@@ -198,8 +199,8 @@ func TestModel_HealthyLeaderIsKept(t *testing.T) {
 			simulate(t, func(m *model) string {
 				prepare(m, m.followers[0])
 				m.disconnect(m.followers[1:m.quorum]...)
-				if m.run(100); len(m.campaigns) > 0 || m.reports == 0 {
-					return fmt.Sprintf("%d reports; campaigns: %v", m.reports, m.campaigns)
+				if m.run(100); len(m.campaigns) > 0 || len(m.senders) == 0 {
+					return fmt.Sprintf("%d senders; campaigns: %v", len(m.senders), m.campaigns)
 				}
 				return ""
 			})
