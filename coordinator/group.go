@@ -9,6 +9,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator/internal/pacer"
+
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/placement"
@@ -47,6 +49,7 @@ type group struct {
 	wakeAt clock.Instant // when that wait ends at the latest; 0 before the first one
 
 	session   *session.Session
+	pacer     *pacer.Group
 	placement *placement.Candidate // nil if leader placement is disabled
 	calls     map[session.Ref]*call
 	leases    map[session.Ref]*groupLease
@@ -96,6 +99,7 @@ func newGroup(v *clusterView, cluster backend.Cluster, route *router.Route) *gro
 	if c.cfg.listens() && !c.env.DisablePlacement {
 		g.placement = placement.New(c.process.Node, cluster.ElectionTimeout)
 	}
+	g.pacer = v.pacer.Add(func() { wait.Notify(g.inputs.ready) })
 	g.lastRenewal.Store(neverRenewed)
 	return g
 }
@@ -154,7 +158,10 @@ func (g *group) run() {
 	for {
 		now := g.c.now()
 		g.stepPlacement(now)
-		g.step((*session.Session).Flush, now)
+		g.step((*session.Session).FlushUrgent, now)
+		if g.pacer.Step(g.session.Settled(), g.session.HasBatch(now)) {
+			g.step((*session.Session).Flush, now)
+		}
 		if now >= g.persistentAt {
 			g.persistentAt, g.persistent = never, true
 			g.emitRenewal()
@@ -197,7 +204,7 @@ func (g *group) inline(enabled bool, put func()) {
 	put()
 	g.inputs.muted.Store(false)
 	now := g.drain()
-	if g.session.NeedsFlush(now) || g.nextWakeup(now) < g.wakeAt.Sub(now) {
+	if g.session.ID() == 0 || g.session.HasBatch(now) || g.nextWakeup(now) < g.wakeAt.Sub(now) {
 		wait.Notify(g.inputs.ready)
 	}
 }

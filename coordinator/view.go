@@ -9,6 +9,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator/internal/pacer"
+
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/router"
 	"github.com/palisade-go/palisade/coordinator/internal/routing"
@@ -20,7 +22,8 @@ import (
 type clusterView struct {
 	c       *Coordinator
 	router  *router.Router
-	groups  []*group      // indexed by group ID - 1; valid once router.Connected is true
+	groups  []*group // indexed by group ID - 1; valid once router.Connected is true
+	pacer   *pacer.Pacer
 	started chan struct{} // closed when the groups may use the router
 
 	// accepting is canceled with Coordinator.accepting, or after superseded is set.
@@ -34,7 +37,7 @@ type clusterView struct {
 func (c *Coordinator) view() *clusterView { return c.current.Load() }
 
 func (c *Coordinator) newView() *clusterView {
-	v := &clusterView{c: c, started: make(chan struct{})}
+	v := &clusterView{c: c, pacer: pacer.New(max(3, runtime.GOMAXPROCS(0))), started: make(chan struct{})}
 	v.accepting, v.cancel = context.WithCancelCause(c.accepting)
 	return v
 }

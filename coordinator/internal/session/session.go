@@ -213,8 +213,10 @@ func (s *Session) PauseUntil(until clock.Instant) { s.pausedUntil = until }
 // Settled reports whether no batch is in flight.
 func (s *Session) Settled() bool { return len(s.batcher.Inflight()) == 0 }
 
-// NeedsFlush reports whether Flush may have work that Next does not account for.
-func (s *Session) NeedsFlush(now clock.Instant) bool { return s.ID() == 0 || s.needsBatch(now) }
+// HasBatch reports whether Flush would send a new batch.
+func (s *Session) HasBatch(now clock.Instant) bool {
+	return !s.stopped && s.ID() != 0 && s.batcher.HasRoom() && s.needsBatch(now)
+}
 
 // inflight returns the proposals whose outcome is unknown.
 func (s *Session) inflight() []*batcher.Inflight {
@@ -257,7 +259,12 @@ func (s *Session) AttemptFailed(number statemachine.BatchNumber, attempt int, no
 // Flush expires leases and sends due retries, pending commands and a renewal if
 // needed. The driver must call it before waiting for more input. Calling it once
 // after several inputs lets them share a batch.
-func (s *Session) Flush(now clock.Instant) {
+func (s *Session) Flush(now clock.Instant) { s.flush(now, false) }
+
+// FlushUrgent is like Flush, but sends a new batch only if a renewal is due.
+func (s *Session) FlushUrgent(now clock.Instant) { s.flush(now, true) }
+
+func (s *Session) flush(now clock.Instant, urgentOnly bool) {
 	s.expire(now)
 	if s.stopped {
 		return
@@ -274,7 +281,7 @@ func (s *Session) Flush(now clock.Instant) {
 			s.attempt(f, now, f.Attempt > 0)
 		}
 	}
-	for s.ID() != 0 && s.batcher.HasRoom() && s.needsBatch(now) {
+	for s.HasBatch(now) && (!urgentOnly || s.renewalDue(now)) {
 		f, err := s.batcher.Build(now, s.cfg.Wall(), s.stalled(now))
 		if err != nil {
 			s.stop(Fatal{fmt.Errorf("encode batch: %w", err)})
@@ -335,11 +342,16 @@ func (s *Session) needsBatch(now clock.Instant) bool {
 	if s.stalled(now) {
 		return s.batcher.HasRelease()
 	}
-	if due, active := s.keepalive.RenewAt(); active && now >= due {
+	if s.renewalDue(now) {
 		return true
 	}
 	return now >= s.pausedUntil && (s.batcher.Pending() > 0 ||
 		len(s.barriers) > 0 && s.barriers[len(s.barriers)-1].number == s.batcher.Next())
+}
+
+func (s *Session) renewalDue(now clock.Instant) bool {
+	due, active := s.keepalive.RenewAt()
+	return active && now >= due
 }
 
 // stalled reports whether inflight batches have gone unconfirmed for the shortest

@@ -1,0 +1,107 @@
+// Package pacer batches the proposals of one process across Raft groups.
+//
+// Each commit costs a frame per peer and a sync per replica, and entries that are proposed
+// together share both. Independent groups would instead propose many small entries at different
+// times. Once enough groups have batches in flight, a Pacer therefore holds back new batches
+// until those have committed, and then lets all groups send at once.
+//
+// Pacing affects only latency. Renewals and retries ignore it.
+package pacer
+
+import (
+	"sync"
+	"time"
+)
+
+// MaxDelay bounds the time for which a slow or unavailable group can delay the others.
+const MaxDelay = 20 * time.Millisecond
+
+// A Pacer decides when groups may send. It is safe for concurrent use and never blocks.
+type Pacer struct {
+	limit int
+
+	mu      sync.Mutex
+	round   uint64 // incremented when the waiting groups are admitted
+	pending int    // groups of this round that have not settled
+	waiting []*Group
+	timer   *time.Timer // runs while groups are waiting
+}
+
+// New returns a Pacer that starts pacing when limit groups have batches in flight.
+func New(limit int) *Pacer { return &Pacer{limit: limit} }
+
+// Group is the state of one group in a Pacer.
+type Group struct {
+	p    *Pacer
+	wake func()
+
+	// Guarded by p.mu.
+	round    uint64 // valid if inflight is set
+	inflight bool
+	waiting  bool
+	admitted bool // the next Step may send
+}
+
+// Add adds a group. The Pacer calls wake, which must not block, when the group must call Step.
+func (p *Pacer) Add(wake func()) *Group { return &Group{p: p, wake: wake} }
+
+// Step reports whether the group may send a new batch now. settled means that it has no batch in
+// flight, and ready that it has commands to send. The group must call Step when either changes.
+func (g *Group) Step(settled, ready bool) bool {
+	p := g.p
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if g.inflight && settled && !(g.admitted && ready) {
+		g.inflight = false
+		if g.round == p.round {
+			p.pending--
+		}
+	}
+	switch {
+	case !ready, g.admitted, g.waiting:
+	case len(p.waiting) == 0 && p.pending < p.limit:
+		g.admitLocked()
+	default:
+		g.waitLocked()
+	}
+	if p.pending == 0 && len(p.waiting) > 0 {
+		p.nextRoundLocked()
+	}
+	admitted := g.admitted
+	g.admitted = false
+	return admitted
+}
+
+// admitLocked lets g send. If g has been in flight since an earlier round, it may be unavailable,
+// so later rounds do not wait for it.
+func (g *Group) admitLocked() {
+	g.admitted, g.waiting = true, false
+	if !g.inflight {
+		g.inflight, g.round = true, g.p.round
+		g.p.pending++
+	}
+}
+
+func (g *Group) waitLocked() {
+	p := g.p
+	if round := p.round; len(p.waiting) == 0 {
+		p.timer = time.AfterFunc(MaxDelay, func() {
+			p.mu.Lock()
+			defer p.mu.Unlock()
+			if p.round == round {
+				p.nextRoundLocked()
+			}
+		})
+	}
+	g.waiting, p.waiting = true, append(p.waiting, g)
+}
+
+func (p *Pacer) nextRoundLocked() {
+	p.timer.Stop()
+	p.round, p.pending = p.round+1, 0
+	for _, g := range p.waiting {
+		g.admitLocked()
+		g.wake()
+	}
+	p.waiting = p.waiting[:0]
+}
