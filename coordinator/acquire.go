@@ -311,7 +311,7 @@ type call struct {
 	queued    atomic.Pointer[session.Queued]
 	result    chan callResult       // buffered, so the group goroutine never blocks
 	conflicts []statemachine.Holder // set before a rejection is sent to result
-	completed bool                  // accessed only by the group goroutine
+	completed bool                  // guarded by group.mu
 }
 
 // callResult is the result of a call. The zero value means granted.
@@ -330,8 +330,7 @@ func (g *group) startCall(owner *leaseState, req session.Request) *call {
 	return cl
 }
 
-// complete delivers the first result and ignores later ones. It runs on the group
-// goroutine.
+// complete delivers the first result and ignores later ones. group.mu must be held.
 func (cl *call) complete(result callResult) {
 	if !cl.completed {
 		cl.completed = true

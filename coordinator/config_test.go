@@ -31,7 +31,7 @@ func TestConfig_Defaults(t *testing.T) {
 	require.Equal(t, 1, c.Groups)
 	require.Equal(t, uint64(0), c.Epoch)
 	require.Equal(t, ":7400", c.Listen)
-	require.Equal(t, Limits{MaxKeys: 64, MaxWaiters: 10_000, MaxRequests: 1_000_000}, c.Limits)
+	require.Equal(t, Limits{MaxKeys: 64, MaxWaiters: 10_000, MaxRequests: 1_000_000, MaxCachedKeys: 4096}, c.Limits)
 	require.Equal(t, ClientLimits{MaxConnections: 8192, MaxSessions: 4096, MaxBytes: 1 << 30}, c.ClientLimits)
 
 	loopback := Config{NodeID: 1, Peers: map[NodeID]string{1: "127.0.0.1:7400", 2: "b:7400", 3: "c:7400"}}.withDefaults()

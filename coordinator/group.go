@@ -24,7 +24,7 @@ import (
 
 // group drives this process's session with one Raft group. The session does no I/O:
 // a single goroutine passes inputs to it and performs the effects that it
-// returns.
+// returns. The only exception is inline.
 type group struct {
 	c             *Coordinator
 	view          *clusterView

@@ -442,8 +442,11 @@ func (s *leaseState) releaseAsync(op string) (err error) {
 	if s == nilLease {
 		return s.error(op, OutcomeNotApplied, errNilLease)
 	}
+	if !s.cached {
+		return s.startRelease(op)
+	}
 	// parts no longer changes once a caller has the lease.
-	s.parts[0].group.inline(s.cached, func() { err = s.startRelease(op) })
+	s.parts[0].group.inline(true, func() { err = s.startRelease(op) })
 	return err
 }
 

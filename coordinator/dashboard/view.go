@@ -167,6 +167,7 @@ type leaseRow struct {
 	Token   string  `json:"token"`
 	Mode    string  `json:"mode"`
 	Revoked bool    `json:"revoked,omitempty"`
+	Cached  bool    `json:"cached,omitempty"`
 	Delay   string  `json:"delay,omitempty"`
 	Age     float64 `json:"age_seconds"` // subject to clock skew
 	Request string  `json:"request_id"`
@@ -452,7 +453,7 @@ func (d *Dashboard) key(k coordinator.KeyState, at time.Time) keyRow {
 
 func (d *Dashboard) lease(h coordinator.Holder, at time.Time) leaseRow {
 	row := leaseRow{
-		Holder: h.Process.String(), Token: h.Token.String(), Mode: h.Access.String(), Revoked: h.Revoked,
+		Holder: h.Process.String(), Token: h.Token.String(), Mode: h.Access.String(), Revoked: h.Revoked, Cached: h.Cached,
 		Age: seconds(max(0, at.Sub(h.Since))), Request: h.RequestID, Meta: d.metadata(h.Metadata),
 	}
 	if h.Delay != coordinator.DelayNone {

@@ -70,6 +70,8 @@ func holderViews(holders []coordinator.Holder) []*requestView {
 			state = "lock-delay"
 		case h.Revoked:
 			state = "revoked"
+		case h.Cached:
+			state = "cached"
 		}
 		views[i] = newRequestView(state, h.Process, h.Token, h.Access, h.Since, h.RequestID, h.Metadata)
 	}

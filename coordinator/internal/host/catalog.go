@@ -258,7 +258,7 @@ func (h *Host) updateReplicas(c *catalog.Catalog) error {
 	if err := h.node().Update(c); err != nil {
 		return err
 	}
-	return h.recordStarted(c)
+	return h.shortage.Do(func() error { return h.recordStarted(c) }) // each attempt writes a new file
 }
 
 // recordStarted notes that the local replicas in c have a log, so that its loss can be

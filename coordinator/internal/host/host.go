@@ -4,6 +4,7 @@
 package host
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -23,6 +24,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/identity"
 	"github.com/palisade-go/palisade/coordinator/internal/raftnode"
 	"github.com/palisade-go/palisade/coordinator/internal/relay"
+	"github.com/palisade-go/palisade/coordinator/internal/shortage"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/statemachine/pebblestore"
@@ -60,10 +62,11 @@ type Config struct {
 
 // Host runs the local replicas. It implements backend.Host.
 type Host struct {
-	cfg   Config
-	log   *slog.Logger
-	id    *identity.Identity
-	store *pebblestore.Store
+	cfg      Config
+	log      *slog.Logger
+	id       *identity.Identity
+	store    *pebblestore.Store
+	shortage *shortage.Waiter
 
 	ctx      context.Context // canceled by Disconnect
 	cancel   context.CancelFunc
@@ -98,6 +101,8 @@ func (h *Host) node() *raftnode.Node { return h.raft.Load() }
 func Open(ctx context.Context, cfg Config) (*Host, error) {
 	h := &Host{cfg: cfg, log: cfg.Logger.With("node", cfg.Node), progress: map[statemachine.GroupID]catalog.ReplicaReport{}}
 
+	h.shortage = shortage.New(h.log)
+
 	// These checks come first so that a failure leaves the directory untouched.
 	if !identity.Exists(cfg.Dir) {
 		if err := h.checkState(identity.State{}); err != nil {
@@ -124,7 +129,7 @@ func Open(ctx context.Context, cfg Config) (*Host, error) {
 	if err := h.checkState(h.id.State()); err != nil {
 		return nil, errors.Join(err, h.id.Close())
 	}
-	h.store, err = pebblestore.Open(filepath.Join(cfg.Dir, identity.MachinesDir), pebblestore.Options{FS: cfg.Env.StoreFS, Logger: cfg.Logger})
+	h.store, err = pebblestore.Open(filepath.Join(cfg.Dir, identity.MachinesDir), pebblestore.Options{FS: cmp.Or(cfg.Env.StoreFS, h.shortage.PebbleFS()), Logger: cfg.Logger})
 	if err != nil {
 		return nil, errors.Join(h.explain(err), h.id.Close())
 	}
@@ -205,6 +210,7 @@ func (h *Host) startRaft(c *catalog.Catalog) error {
 	if !h.cfg.Env.DisablePlacement {
 		h.loops.Go(h.balanceLeaders)
 	}
+	defer h.shortage.Enable()
 	return h.recordStarted(c)
 }
 
@@ -232,8 +238,8 @@ func (h *Host) nodeConfig(c *catalog.Catalog) raftnode.Config {
 		Clock:           cfg.Env.Clock,
 		SnapshotEntries: cfg.Env.SnapshotEntries,
 		Gauge:           cfg.Env.Gauge,
-		LogFS:           cfg.Env.LogFS,
-		FS:              cfg.Env.EngineFS,
+		LogFS:           cmp.Or(cfg.Env.LogFS, h.shortage.PebbleFS()),
+		FS:              cmp.Or(cfg.Env.EngineFS, h.shortage.EngineFS()),
 	}
 }
 

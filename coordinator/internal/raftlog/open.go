@@ -15,6 +15,7 @@ import (
 	"github.com/lni/dragonboat/v4/config"
 	"github.com/lni/dragonboat/v4/raftio"
 
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/internal/pebbleutil"
 )
 
@@ -97,12 +98,17 @@ func open(dir string, opts Options, memTable uint64) (s *Store, err error) {
 		return nil, err
 	}
 	failure, stall := newFailure(path, opts.Logger), newStallNotifier()
-	db, err := openPebble(path, pebbleOptions(fsys, failure, listener(failure, stall), memTable))
+	flushed := make(chan struct{}, 1)
+	events := listener(failure, stall)
+	events.FlushEnd = func(pebble.FlushInfo) { wait.Notify(flushed) }
+	db, err := openPebble(path, pebbleOptions(fsys, failure, events, memTable))
 	if err != nil {
 		return nil, err
 	}
 	failure.open.Store(true)
 	s = newStore(path, db, failure, stall)
+	s.flushed = flushed
+	s.removed.Store(true) // possibly before the restart
 	if err := s.checkFormat(); err != nil {
 		return nil, errors.Join(err, s.Close())
 	}

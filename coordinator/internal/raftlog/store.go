@@ -1,9 +1,12 @@
 package raftlog
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"math"
 	"sync"
+	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/lni/dragonboat/v4/raftio"
@@ -45,6 +48,8 @@ type Store struct {
 	db      *pebble.DB
 	failure *failure
 	stall   *stallNotifier
+	flushed chan struct{}
+	removed atomic.Bool // entries were removed since the last Reclaim
 
 	// order is held from reading a replica's metadata until its batch is queued in
 	// the WAL, but never during a sync. SaveRaftState takes a read lock, because
@@ -92,6 +97,36 @@ func (s *Store) Close() error {
 	s.stall.close()
 	s.closeErr = errors.Join(s.closeErr, s.failure.Err())
 	return s.closeErr
+}
+
+// Flushed returns a channel that receives a value after a memtable was written to disk. Only
+// that increases DiskUsage.
+func (s *Store) Flushed() <-chan struct{} { return s.flushed }
+
+// DiskUsage estimates the bytes on disk of the replica's entries from index on, excluding the
+// WAL. It returns 0 after an error.
+func (s *Store) DiskUsage(group, replica, index uint64) uint64 {
+	if s.enter() != nil {
+		return 0
+	}
+	defer s.leave()
+	id := replicaID{group, replica}
+	bytes, _ := s.db.EstimateDiskUsage(entryKey(id, index), entryKey(id, math.MaxUint64))
+	return bytes
+}
+
+// Reclaim frees the space of removed entries, which otherwise waits for further writes. It does
+// nothing if the store is small. It blocks until the whole store is compacted.
+func (s *Store) Reclaim() error {
+	if err := s.enterWrite(); err != nil {
+		return err
+	}
+	defer s.leave()
+	if s.db.Metrics().Total().TablesSize < memTableBytes || !s.removed.Swap(false) {
+		return nil
+	}
+	// Pebble v2.1.7 panics if the context of a queued compaction is canceled.
+	return s.db.Compact(context.Background(), []byte{0}, []byte{0xff}, false)
 }
 
 // enter keeps the store open until leave is called, or returns ErrClosed.

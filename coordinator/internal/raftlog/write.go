@@ -201,8 +201,7 @@ func (s *Store) RemoveEntriesTo(group, replica, index uint64) error {
 
 // CompactEntriesTo does nothing and returns a closed channel. Removed entries
 // occupy only a few memtables' worth of space until Pebble compacts them, so a
-// manual compaction per snapshot is not worthwhile. Close also could not cancel
-// one: Pebble v2.1.7 panics if the context of a queued DB.Compact is canceled.
+// manual compaction per snapshot is not worthwhile. See Reclaim for an idle store.
 func (s *Store) CompactEntriesTo(uint64, uint64, uint64) (<-chan struct{}, error) {
 	if err := s.enter(); err != nil {
 		return nil, err

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"log/slog"
+	"runtime"
 	"strings"
 	"time"
 
@@ -115,11 +116,9 @@ func validAddress(text string) bool {
 // Dragonboat settings. The first four are stored in the directory when it is
 // created and can never change.
 const (
-	// execShards is the number of workers that write the log. They share one
-	// write-ahead log and its syncs. Dragonboat requires one of execShards and
-	// logStores to divide the other.
-	execShards = 2
-	logStores  = 1
+	// storedStepWorkers is the step worker count of earlier versions; see setStepWorkers.
+	storedStepWorkers = 2
+	logStores         = 1
 	// maxSessions and entryBatch mirror constants compiled into Dragonboat.
 	maxSessions = 4096
 	entryBatch  = 48
@@ -134,7 +133,6 @@ const (
 	heartbeatTicks = 1
 
 	commitShards   = 1 // unused while NotifyCommit is off
-	applyShards    = 4
 	snapshotShards = 4
 	// closeShards is the number of replicas that close concurrently. Dragonboat
 	// allows 5 s for all of them.
@@ -150,6 +148,11 @@ const (
 	snapshotEntries = 20_000
 )
 
+// engineWorkers returns the number of step workers, and of apply workers. A step worker
+// syncs the log once for all of its groups, so more workers than CPUs can run would only
+// split batches.
+func engineWorkers(cpus, groups int) uint64 { return uint64(max(1, min(cpus/2, groups))) }
+
 // FS is Dragonboat's file system interface.
 type FS = config.IFS
 
@@ -159,6 +162,7 @@ func (c Config) tick() time.Duration {
 }
 
 func (c Config) hostConfig(groups groupTable, events *listener, failover *failoverLoop) config.NodeHostConfig {
+	workers := engineWorkers(runtime.GOMAXPROCS(0), len(groups))
 	host := config.NodeHostConfig{
 		DeploymentID:        c.deploymentID(),
 		NodeHostID:          hostID(uint64(c.Node)).String(),
@@ -175,9 +179,9 @@ func (c Config) hostConfig(groups groupTable, events *listener, failover *failov
 			LogDBFactory: raftlog.NewFactory(raftlog.Options{FS: c.LogFS, Logger: c.Logger}),
 			LogDB:        config.LogDBConfig{Shards: logStores},
 			Engine: config.EngineConfig{
-				ExecShards:     execShards,
+				ExecShards:     workers,
 				CommitShards:   commitShards,
-				ApplyShards:    applyShards,
+				ApplyShards:    workers,
 				SnapshotShards: snapshotShards,
 				CloseShards:    closeShards,
 			},

@@ -2,6 +2,7 @@ package raftnode
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/md5"
 	"errors"
 	"fmt"
@@ -136,7 +137,7 @@ func writeMetadata(cfg Config) error {
 		BinVer:          raftlog.BinaryFormat,
 		LogdbType:       raftlog.Name,
 		DeploymentId:    cfg.deploymentID(),
-		StepWorkerCount: execShards,
+		StepWorkerCount: storedStepWorkers,
 		LogdbShardCount: logStores,
 		MaxSessionCount: maxSessions,
 		EntryBatchSize:  entryBatch,
@@ -176,6 +177,18 @@ func checkDeployment(cfg Config) error {
 	return nil
 }
 
+// setStepWorkers changes the stored number of step workers. Dragonboat refuses to start with
+// another number, because its own log stores are partitioned by worker. Package raftlog is not.
+func setStepWorkers(dir string, workers uint64) error {
+	var status raftpb.RaftDataStatus
+	content, err := readMetadataFile(dir, deploymentFile)
+	if err = cmp.Or(err, status.Unmarshal(content)); err != nil || status.StepWorkerCount == workers {
+		return err
+	}
+	status.StepWorkerCount = workers
+	return replaceMetadataFile(dir, deploymentFile, raftpb.MustMarshal(&status))
+}
+
 func checkIdentity(cfg Config, identity []byte) error {
 	content, err := readMetadataFile(cfg.Dir, hostIDFile)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -206,11 +219,15 @@ func readMetadataFile(dir, name string) ([]byte, error) {
 }
 
 // writeMetadataFile atomically creates a metadata file unless it exists.
-func writeMetadataFile(dir, name string, content []byte) (err error) {
-	path := filepath.Join(dir, name)
-	if _, err := os.Lstat(path); !errors.Is(err, fs.ErrNotExist) {
+func writeMetadataFile(dir, name string, content []byte) error {
+	if _, err := os.Lstat(filepath.Join(dir, name)); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
+	return replaceMetadataFile(dir, name, content)
+}
+
+func replaceMetadataFile(dir, name string, content []byte) (err error) {
+	path := filepath.Join(dir, name)
 	defer func() {
 		if err != nil {
 			err = fmt.Errorf("raftnode: write %s: %w", path, err)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/outlier"
+	"github.com/palisade-go/palisade/coordinator/internal/raftlog"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/internal/watchdog"
 	"github.com/palisade-go/palisade/statemachine"
@@ -249,10 +250,10 @@ func (l *latencyMonitor) closeQueues(keep map[string]bool) {
 	}
 }
 
-// timedLogFactory creates a log whose writes a latencyMonitor measures.
+// timedLogFactory creates the node's log, whose writes its latencyMonitor measures.
 type timedLogFactory struct {
 	config.LogDBFactory
-	monitor *latencyMonitor
+	node *Node
 }
 
 // Create implements config.LogDBFactory.
@@ -261,7 +262,8 @@ func (f timedLogFactory) Create(cfg config.NodeHostConfig, busy config.LogDBCall
 	if err != nil {
 		return nil, err
 	}
-	return timedLog{log, f.monitor}, nil
+	f.node.logStore = log.(*raftlog.Store)
+	return timedLog{log, f.node.latency}, nil
 }
 
 type timedLog struct {

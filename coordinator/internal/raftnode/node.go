@@ -12,18 +12,20 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/diskspace"
+	"github.com/palisade-go/palisade/coordinator/internal/raftlog"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
 // Node is a Dragonboat NodeHost with at most one replica of each group. It is safe
 // for concurrent use. For requests and status, a nil Node acts as one without replicas.
 type Node struct {
-	cfg    Config
-	log    *slog.Logger
-	host   *dragonboat.NodeHost
-	guard  closeGuard
-	groups groupTable
-	events *listener
+	cfg      Config
+	log      *slog.Logger
+	host     *dragonboat.NodeHost
+	guard    closeGuard
+	groups   groupTable
+	events   *listener
+	logStore *raftlog.Store
 
 	failover *failoverLoop
 	latency  *latencyMonitor
@@ -96,6 +98,10 @@ func (n *Node) open() error {
 	}
 	n.ctx, n.stopWorkers = context.WithCancel(context.Background())
 	n.disk = newDiskMonitor(n)
+	// Dragonboat has checked the number. Restoring it lets an earlier version open the directory.
+	if err := setStepWorkers(n.cfg.Dir, storedStepWorkers); err != nil {
+		return errors.Join(err, n.Close())
+	}
 	if err := n.Update(n.cfg.Catalog); err != nil {
 		return errors.Join(err, n.Close())
 	}
@@ -103,6 +109,7 @@ func (n *Node) open() error {
 	n.workers.Go(func() { n.disk.run(n.ctx) })
 	n.workers.Go(func() { n.watchGroups(n.ctx) })
 	n.workers.Go(func() { n.failover.run(n.ctx) })
+	n.workers.Go(func() { n.limitLog(n.ctx) })
 	if n.cfg.DetectSlow {
 		n.workers.Go(func() { n.latency.run(n.ctx) })
 	}
@@ -112,7 +119,10 @@ func (n *Node) open() error {
 
 func (n *Node) startHost() error {
 	cfg := n.cfg.hostConfig(n.groups, n.events, n.failover)
-	cfg.Expert.LogDBFactory = timedLogFactory{cfg.Expert.LogDBFactory, n.latency}
+	cfg.Expert.LogDBFactory = timedLogFactory{cfg.Expert.LogDBFactory, n}
+	if err := setStepWorkers(n.cfg.Dir, cfg.Expert.Engine.ExecShards); err != nil {
+		return err
+	}
 	err := catchPanic(func() (err error) {
 		n.host, err = dragonboat.NewNodeHost(cfg)
 		return err

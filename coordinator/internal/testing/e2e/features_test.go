@@ -41,6 +41,25 @@ func (w *worker) randomFeatures(set []string) (keys []string, opts []coordinator
 	return keys, opts
 }
 
+// lockCached locks a key repeatedly, sometimes often enough to use up a block of tokens.
+func (w *worker) lockCached(ctx context.Context, key string) error {
+	ctx, cancel := context.WithTimeout(ctx, w.ttl)
+	defer cancel()
+	for range pick(w.rng, 2, 4, 20) {
+		r, acquire := request{try: w.chance(20)}, w.client.Acquire
+		if r.try {
+			acquire = w.client.TryAcquire
+		}
+		lease, err := acquire(ctx, key, coordinator.WithCache(1+w.upTo(time.Second)))
+		if err != nil {
+			return w.checkError(ctx, r, err)
+		}
+		w.access(lease, key)
+		w.release(lease)
+	}
+	return nil
+}
+
 // lockNested locks two keys, one after the other and in random order, so that workers
 // deadlock. The outer call does not queue, or most workers would end up behind a deadlock.
 func (w *worker) lockNested(ctx context.Context) error {

@@ -156,6 +156,7 @@ func (n *Node) SwitchRound(round int, _ *Empty) error {
 // AcquireInEveryGroup makes each worker acquire and release a key in every
 // group. Workers then wait for ResumeWorkers, so as not to delay slower ones.
 func (n *Node) AcquireInEveryGroup(Empty, *Empty) error {
+	defer n.pool.journal.stopWatches() // a watched group does not quiesce
 	pause := n.pool.newPause()
 	return n.pool.run(n.pool.workers, func(w *worker, reply func(error)) {
 		for _, key := range shuffled(w.rng, w.journal.keys) {
@@ -262,6 +263,8 @@ func (w *worker) step(ctx context.Context) error {
 		return w.lock(ctx, w.subset(keys))
 	case w.chance(3):
 		return w.lockNested(ctx)
+	case w.chance(10):
+		return w.lockCached(ctx, pick(w.rng, keys[0], keys[0]+"cached"))
 	case w.chance(10) && !config.Client:
 		return w.revoke(ctx, pick(w.rng, slices.Concat(keys, w.journal.semaphores)...))
 	}

@@ -1,0 +1,82 @@
+package raftnode
+
+import (
+	"context"
+	"slices"
+	"sort"
+	"sync"
+	"time"
+
+	"github.com/lni/dragonboat/v4"
+)
+
+// Dragonboat truncates a log after a fixed number of entries, but their sizes differ by a factor
+// of thousands. These limits apply to the logs of all groups together.
+const (
+	busyLogBytes = 32 << 20
+	// idleLogBytes applies once no memtable has filled for logIdleTime.
+	idleLogBytes = 4 << 20
+	logIdleTime  = 5 * time.Second
+)
+
+// limitLog bounds the size of the log store until ctx ends. It uses no timer while the store
+// does not grow.
+func (n *Node) limitLog(ctx context.Context) {
+	timer := time.NewTimer(logIdleTime)
+	defer timer.Stop()
+	for truncated := false; ; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-n.logStore.Flushed():
+			n.truncateLogs(ctx, busyLogBytes)
+			truncated = false
+			timer.Reset(logIdleTime)
+		case <-timer.C:
+			if !truncated {
+				n.truncateLogs(ctx, idleLogBytes)
+				truncated = true
+				timer.Reset(n.cfg.ElectionTimeout) // Dragonboat removes the entries at its next tick
+			} else if err := n.logStore.Reclaim(); err != nil {
+				n.log.Warn("cannot reclaim log space", "cause", err)
+			}
+		}
+	}
+}
+
+// truncateLogs shrinks the logs to about half of limit if they exceed it. Each log keeps the
+// same fraction of its bytes, so that followers which are slightly behind need no snapshot.
+func (n *Node) truncateLogs(ctx context.Context, limit uint64) {
+	replicas := slices.Collect(n.groups.replicas)
+	sizeFrom := func(r *replica, index uint64) uint64 {
+		return n.logStore.DiskUsage(uint64(r.group), uint64(r.id), index)
+	}
+	var total uint64
+	for _, r := range replicas {
+		first, _ := r.raftLog.GetRange()
+		total += sizeFrom(r, first)
+	}
+	if total <= limit {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, n.retryInterval()) // a stalled group must not hold up the others
+	defer cancel()
+	var wg sync.WaitGroup // concurrent snapshots share a flush of the state store
+	defer wg.Wait()
+	for _, r := range replicas {
+		first, _ := r.raftLog.GetRange()
+		size, applied := sizeFrom(r, first), r.counters.applied.Load()
+		if applied <= first || size < limit/4/uint64(len(replicas)) {
+			continue
+		}
+		keep := size * (limit / 2) / total
+		index := first + uint64(sort.Search(int(applied-first-1), func(i int) bool { return sizeFrom(r, first+uint64(i)+1) <= keep }))
+		wg.Go(func() {
+			// A failed request is repeated after the next flush.
+			_ = n.call(func() error {
+				_, err := n.host.SyncRequestSnapshot(ctx, uint64(r.group), dragonboat.SnapshotOption{OverrideCompactionOverhead: true, CompactionIndex: index})
+				return err
+			})
+		})
+	}
+}

@@ -1,0 +1,183 @@
+// Package shortage makes storage wait while the process lacks file descriptors, kernel memory or
+// disk space. The application can cause such a shortage, and Pebble and Dragonboat would panic.
+//
+// Only operations with a known outcome are repeated. A failed sync may have discarded data, so it
+// stays fatal.
+package shortage
+
+import (
+	"errors"
+	"io"
+	"log/slog"
+	"os"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	pebblevfs "github.com/cockroachdb/pebble/v2/vfs"
+	enginevfs "github.com/lni/vfs"
+	"golang.org/x/time/rate"
+)
+
+const retryInterval = 20 * time.Millisecond
+
+// A Waiter repeats operations that fail because of a shortage. It is safe for concurrent use.
+type Waiter struct {
+	log     *slog.Logger
+	warn    rate.Sometimes
+	enabled atomic.Bool
+}
+
+// New returns a Waiter that passes on all errors until Enable is called, so that a node which
+// cannot start reports the cause. The logger must not block.
+func New(log *slog.Logger) *Waiter {
+	return &Waiter{log: log, warn: rate.Sometimes{Interval: 10 * time.Second}}
+}
+
+// Enable makes later operations wait.
+func (w *Waiter) Enable() { w.enabled.Store(true) }
+
+func (w *Waiter) waitsFor(err error) bool {
+	var errno syscall.Errno
+	if err == nil || !w.enabled.Load() || !errors.As(err, &errno) {
+		return false
+	}
+	return errno == syscall.EMFILE || errno == syscall.ENFILE || errno == syscall.ENOMEM || errno == syscall.ENOSPC || errno == syscall.EDQUOT
+}
+
+// Do calls fn until it does not fail because of a shortage.
+func (w *Waiter) Do(fn func() error) error {
+	for {
+		err := fn()
+		if !w.waitsFor(err) {
+			return err
+		}
+		w.warn.Do(func() { w.log.Warn("storage is waiting for an operating system resource", "cause", err) })
+		time.Sleep(retryInterval)
+	}
+}
+
+func retry[T any](w *Waiter, fn func() (T, error)) (result T, err error) {
+	err = w.Do(func() (err error) {
+		result, err = fn()
+		return err
+	})
+	return result, err
+}
+
+// write continues after a partial write.
+func (w *Waiter) write(to io.Writer, p []byte) (written int, err error) {
+	return retry(w, func() (int, error) {
+		n, err := to.Write(p[written:])
+		written += n
+		return written, err
+	})
+}
+
+// PebbleFS returns the default file system for Pebble, made to wait.
+func (w *Waiter) PebbleFS() pebblevfs.FS { return pebbleFS{pebblevfs.Default, w} }
+
+// EngineFS returns the default file system for Dragonboat, made to wait.
+func (w *Waiter) EngineFS() enginevfs.FS { return engineFS{enginevfs.Default, w} }
+
+type pebbleFS struct {
+	pebblevfs.FS
+	w *Waiter
+}
+
+type pebbleFile struct {
+	pebblevfs.File
+	w *Waiter
+}
+
+func (f pebbleFile) Write(p []byte) (int, error) { return f.w.write(f.File, p) }
+
+func (f pebbleFS) Create(name string, category pebblevfs.DiskWriteCategory) (pebblevfs.File, error) {
+	file, err := retry(f.w, func() (pebblevfs.File, error) { return f.FS.Create(name, category) })
+	if err != nil {
+		return nil, err
+	}
+	return pebbleFile{file, f.w}, nil
+}
+
+func (f pebbleFS) Open(name string, opts ...pebblevfs.OpenOption) (pebblevfs.File, error) {
+	return retry(f.w, func() (pebblevfs.File, error) { return f.FS.Open(name, opts...) })
+}
+
+func (f pebbleFS) OpenDir(name string) (pebblevfs.File, error) {
+	return retry(f.w, func() (pebblevfs.File, error) { return f.FS.OpenDir(name) })
+}
+
+func (f pebbleFS) List(name string) ([]string, error) {
+	return retry(f.w, func() ([]string, error) { return f.FS.List(name) })
+}
+
+func (f pebbleFS) Rename(from, to string) error {
+	return f.w.Do(func() error { return f.FS.Rename(from, to) })
+}
+
+// ReuseForWrite repeats its two steps separately, because the rename can succeed only once.
+func (f pebbleFS) ReuseForWrite(from, to string, category pebblevfs.DiskWriteCategory) (pebblevfs.File, error) {
+	if err := f.Rename(from, to); err != nil {
+		return nil, err
+	}
+	file, err := retry(f.w, func() (pebblevfs.File, error) { return f.OpenReadWrite(to, category) })
+	if err != nil {
+		return nil, err
+	}
+	return pebbleFile{file, f.w}, nil
+}
+
+func (f pebbleFS) Unwrap() pebblevfs.FS { return f.FS }
+
+type engineFS struct {
+	enginevfs.FS
+	w *Waiter
+}
+
+type engineFile struct {
+	enginevfs.File
+	w *Waiter
+}
+
+func (f engineFile) Write(p []byte) (int, error) { return f.w.write(f.File, p) }
+
+func (f engineFS) Create(name string) (enginevfs.File, error) {
+	file, err := retry(f.w, func() (enginevfs.File, error) { return f.FS.Create(name) })
+	if err != nil {
+		return nil, err
+	}
+	return engineFile{file, f.w}, nil
+}
+
+func (f engineFS) Open(name string, opts ...enginevfs.OpenOption) (enginevfs.File, error) {
+	return retry(f.w, func() (enginevfs.File, error) { return f.FS.Open(name, opts...) })
+}
+
+func (f engineFS) OpenDir(name string) (enginevfs.File, error) {
+	return retry(f.w, func() (enginevfs.File, error) { return f.FS.OpenDir(name) })
+}
+
+func (f engineFS) List(name string) ([]string, error) {
+	return retry(f.w, func() ([]string, error) { return f.FS.List(name) })
+}
+
+func (f engineFS) Rename(from, to string) error {
+	return f.w.Do(func() error { return f.FS.Rename(from, to) })
+}
+
+func (f engineFS) MkdirAll(name string, mode os.FileMode) error {
+	return f.w.Do(func() error { return f.FS.MkdirAll(name, mode) })
+}
+
+func (f engineFS) RemoveAll(name string) error {
+	return f.w.Do(func() error { return f.FS.RemoveAll(name) })
+}
+
+func (f engineFS) OpenForAppend(name string) (enginevfs.File, error) {
+	file, err := retry(f.w, func() (enginevfs.File, error) { return f.FS.OpenForAppend(name) })
+	if err != nil {
+		return nil, err
+	}
+	return engineFile{file, f.w}, nil
+}
