@@ -59,8 +59,8 @@ func testSlowLeader(t *testing.T, fault string, groups int) {
 			return
 		}
 		for other := 2; other <= 4; other++ {
-			c.network.Delay(c.address(1), c.address(other), d/2, d/2)
-			c.network.Delay(c.address(other), c.address(1), d/2, d/2)
+			c.network.Delay(c.address(1), c.address(other), d/4, d/4)
+			c.network.Delay(c.address(other), c.address(1), d/4, d/4)
 		}
 	}
 	defer inject(0)
@@ -123,6 +123,7 @@ func testSlowLeader(t *testing.T, fault string, groups int) {
 	require.Less(t, elapsed, 10*time.Second)
 	time.Sleep(time.Second)
 	elected.Store(false)
+	inject(120 * time.Millisecond) // still slow, but a transfer to the node would succeed
 	for range 20 {
 		require.Less(t, pairs(), 10*time.Millisecond)
 		time.Sleep(time.Second)
