@@ -155,6 +155,9 @@ func (r *run) planClusters(p driver.Driver, round int) []clusterPlan {
 		switch {
 		case p.Name() == "previous" && !slices.Contains([]string{"own", "one", "many"}, w.Family()):
 			continue // an earlier build may misread the plans of other workloads
+		case w.TLS && p.Name() != "palisade" && p.Name() != "etcd":
+			r.skip(report.Skip{System: p.Name(), Workload: w.Name, Reason: "the driver has no TLS"})
+			continue
 		case groups != 0 && !hasGroups:
 			r.skip(report.Skip{System: p.Name(), Workload: w.Name, Reason: "not sharded"})
 			continue
@@ -223,7 +226,7 @@ func (r *run) withCluster(ctx context.Context, p driver.Driver, plan clusterPlan
 	openCtx, cancel := context.WithTimeout(ctx, openTimeout)
 	defer cancel()
 	w := plan.workloads[0]
-	c, err := p.Open(openCtx, driver.Config{Dir: dir, Groups: plan.groups, Members: w.Members, Clients: w.Clients, Proxied: w.Proxied})
+	c, err := p.Open(openCtx, driver.Config{Dir: dir, Groups: plan.groups, Members: w.Members, Clients: w.Clients, Proxied: w.Proxied, TLS: w.TLS})
 	if err != nil {
 		return fmt.Errorf("open: %w", err)
 	}

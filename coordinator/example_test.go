@@ -779,3 +779,25 @@ func ExampleDeadlockError() {
 	// deadlock between 2 callers
 	// transferred
 }
+
+// Only the first acquire needs a commit.
+func ExampleWithCache() {
+	ctx := context.Background()
+	c, cleanup := openTemp(ctx)
+	defer cleanup()
+
+	for range 3 {
+		lease, err := c.Acquire(ctx, "account/7", coordinator.WithCache(time.Minute))
+		if err != nil {
+			log.Fatal(err)
+		}
+		fmt.Println("token", lease.Token())
+		if err := lease.Release(ctx); err != nil {
+			log.Fatal(err)
+		}
+	}
+	// Output:
+	// token 1
+	// token 2
+	// token 3
+}

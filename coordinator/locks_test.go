@@ -431,3 +431,58 @@ func TestDeadlock_OneCallerInCycleFails(t *testing.T) {
 		c.WaitIdle(t)
 	})
 }
+
+func TestCache(t *testing.T) {
+	forEachRole(t, func(t *testing.T, r role) {
+		c, n := r.setup(t, 1)
+		other, cache := c.AddClient(), coordinator.WithCache(time.Hour)
+		var last token.Token
+		use := func(lease *coordinator.Lease) {
+			t.Helper()
+			require.Greater(t, lease.Token(), last)
+			last = lease.Token()
+			harness.Release(t, lease)
+		}
+		use(n.Acquire(t, "key", cache))
+		first := last
+		use(n.Acquire(t, "key", cache))
+		holder := other.Inspect(t, "key").Holder
+		require.True(t, holder.Cached)
+		require.Equal(t, first, holder.Token, "the second grant came from memory")
+		use(other.Acquire(t, "key"))
+
+		use(n.Acquire(t, "key", cache))
+		use(other.Acquire(t, "key", coordinator.WithPermits(1, 2)))
+
+		use(n.Acquire(t, "key", cache))
+		lease, err := other.TryAcquire(t, "key")
+		require.NoError(t, err, "the key was idle")
+		use(lease)
+
+		lease = n.Acquire(t, "key", cache)
+		requireLocked(t, other, "key")
+		use(lease)
+
+		// Shutdown releases idle keys while it waits for holders.
+		use(n.Acquire(t, "key", cache))
+		lease = n.Acquire(t, "held")
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel()
+		require.ErrorIs(t, n.Coordinator().Shutdown(ctx), context.Canceled)
+		for set, err := range other.Coordinator().Watch(harness.Context(t), "key") {
+			if require.NoError(t, err); set.Holder == nil {
+				break
+			}
+		}
+		harness.Release(t, lease)
+	})
+}
+
+func TestCache_UnansweredRecall(t *testing.T) {
+	t.Parallel()
+	c, n := client.setup(t, 1)
+	harness.Release(t, n.Acquire(t, "key", coordinator.WithCache(time.Hour)))
+	n.Kill()
+	_, err := c.Node(1).Coordinator().TryAcquire(harness.Context(t), "key")
+	require.ErrorIs(t, err, coordinator.ErrUnavailable)
+}

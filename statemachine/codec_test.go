@@ -47,6 +47,7 @@ func sampleBatches() map[string]Batch {
 		"session_version4": {Session: 7, Owner: sampleOwner, Number: 1, Commands: []Command{
 			Acquire{Seq: 1, Claims: []Claim{{"a", Shared}, {"b", Exclusive}}, TTL: time.Second},
 			inMode(waitFor(2, "s"), Semaphore, sampleOptions), Release{Seq: 1, Abandoned: true},
+			inMode(waitFor(3, "c"), Exclusive, Options{Tokens: 16}), Uncache{Seq: 3},
 		}},
 		"control_version4": {Commands: []Command{
 			AdvanceTimer{Timer{leaseID(300, 70000), 1 << 53, TimerMinHold}, time.Hour},
@@ -234,7 +235,7 @@ func TestBatch_AllCommandsHaveCodes(t *testing.T) {
 	seen := make(map[commandHeader]bool)
 	for _, c := range []Command{
 		Acquire{}, Cancel{}, Release{}, CloseSession{}, Expire{}, ExpireMaxHold{}, OpenSession{}, Upgrade{}, SetCatalog{},
-		Acquire{Options: Options{Nested: true}}, Release{Abandoned: true}, AdvanceTimer{}, Revoke{},
+		Acquire{Options: Options{Nested: true}}, Release{Abandoned: true}, AdvanceTimer{}, Revoke{}, Uncache{},
 	} {
 		f, ok := headerOf(c)
 		require.True(t, ok, "%T", c)

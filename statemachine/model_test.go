@@ -298,7 +298,7 @@ func (m *model) queue(key string) (holders, waiters []*modelRequest) {
 func (m *model) holders(key string) (list []Holder) {
 	holders, _ := m.queue(key)
 	for _, r := range holders {
-		h := Holder{r.id, r.process, key, r.token, r.since, r.RequestID, r.Metadata, r.TTL, r.access(key), r.revoked != nil, 0}
+		h := Holder{r.id, r.process, key, r.token, r.since, r.RequestID, r.Metadata, r.TTL, r.access(key), r.revoked != nil, CacheNone, 0}
 		if r.delay && r.LockDelay > 0 {
 			h.Delay = TimerLockDelay
 		} else if r.delay {

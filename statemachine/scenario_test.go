@@ -33,7 +33,8 @@ import (
 //	acquire SEQ KEY,... [wait] [ttl=10s] [max-hold=D] [max-waiters=N]
 //	        [request=ID] [metadata=S] [mode=N] [no-claims] [shared=KEY,...]
 //	        [permits=N capacity=N] [min-hold=D] [lock-delay=D] [holding=SESSION.SEQ]
-//	cancel SEQ
+//	        [tokens=N]
+//	cancel|uncache SEQ
 //	release SEQ [abandoned]
 //	close
 //	expire SESSION#BATCH [ttl=10s]
@@ -135,6 +136,7 @@ func (s *scenario) addCommand(b *Batch, c *scenariotest.Command) {
 		}
 		a.MinHold, a.LockDelay = c.Duration("min-hold", 0), c.Duration("lock-delay", 0)
 		a.Permits, a.Capacity = uint32(c.Uint("permits", 0)), uint32(c.Uint("capacity", 0))
+		a.Tokens = uint32(c.Uint("tokens", 0))
 		if id := c.Option("holding"); id != "" {
 			a.Holding = []LeaseRef{{testBootstrap.Group, s.parseID(id)}}
 		}
@@ -154,6 +156,8 @@ func (s *scenario) addCommand(b *Batch, c *scenariotest.Command) {
 		add(Cancel{Seq: Seq(c.UintArg(0))})
 	case "release":
 		add(Release{Seq: Seq(c.UintArg(0)), Abandoned: c.Flag("abandoned")})
+	case "uncache":
+		add(Uncache{Seq: Seq(c.UintArg(0))})
 	case "close":
 		add(CloseSession{})
 	case "expire":

@@ -37,6 +37,8 @@ type Config struct {
 	Members, Clients int
 	// Proxied connects the members of a Rejecter through proxies.
 	Proxied bool
+	// TLS enables mutual TLS on all connections. Only the palisade and etcd drivers support it.
+	TLS bool
 }
 
 // Sharded is a Driver whose system shards keys over Raft groups.

@@ -35,6 +35,8 @@ const (
 	Unique
 	// ReadWrite is like One, but a random 90% of the acquires are shared. It needs an RWLocker.
 	ReadWrite
+	// Zipf picks from 1,000 common keys, with a Zipf distribution of exponent 1.1.
+	Zipf
 )
 
 const keysPerWorker = 16
@@ -51,10 +53,14 @@ type Plan struct {
 	Warmup, Duration time.Duration
 	// Iterations limits the attempts per worker. Zero means no limit.
 	Iterations int
+	// Hold is the delay between each acquire and its release.
+	Hold time.Duration
+	// Cache enables lock caching. It needs a CachingLocker.
+	Cache bool
 	// Pause is the delay after each pair.
 	Pause time.Duration
 	// Interval, if set, starts each worker's pairs on a fixed schedule with a random
-	// phase. A worker that falls behind catches up.
+	// phase. A worker that falls behind catches up, and the delay counts as acquire latency.
 	Interval time.Duration
 	// IgnoreErrors counts errors instead of aborting the run.
 	IgnoreErrors bool
@@ -67,6 +73,10 @@ func (p Plan) keys(worker int) func(iteration int) []string {
 	if p.Keys == One || p.Keys == ReadWrite {
 		one := []string{p.Prefix}
 		return func(int) []string { return one }
+	}
+	if p.Keys == Zipf {
+		zipf := rand.NewZipf(rand.New(rand.NewPCG(uint64(worker), 0)), 1.1, 1, 999)
+		return func(int) []string { return []string{fmt.Sprintf("%s/%d", p.Prefix, zipf.Uint64())} }
 	}
 	if p.Keys == Unique {
 		return func(iteration int) []string { return []string{fmt.Sprintf("%s/%d/%d", p.Prefix, worker, iteration)} }
@@ -162,6 +172,11 @@ type RWLocker interface {
 	AcquireRW(ctx context.Context, key string, shared bool) error
 }
 
+// CachingLocker is a Locker that can keep a released key for its next acquire.
+type CachingLocker interface {
+	AcquireCached(ctx context.Context, key string) error
+}
+
 // Pool runs workers. It keeps their Lockers open between plans.
 type Pool struct {
 	open func(ctx context.Context) (Locker, error)
@@ -253,7 +268,9 @@ func (w worker) work(ctx context.Context, locker Locker, index int) (Result, err
 	due := w.from.Add(rand.N(w.plan.Interval+1) - w.plan.Warmup)
 	completed := w.from
 	for iteration := 0; w.plan.Iterations == 0 || iteration < w.plan.Iterations; iteration++ {
+		var late time.Duration
 		if w.plan.Interval > 0 {
+			late = max(0, w.now().Sub(due))
 			sleep(ctx, min(due, w.to).Sub(w.now()))
 			due = due.Add(w.plan.Interval)
 		}
@@ -265,6 +282,9 @@ func (w worker) work(ctx context.Context, locker Locker, index int) (Result, err
 		granted := w.now()
 		if err == nil && w.plan.RecordGrants {
 			r.Grants = append(r.Grants, Grant{start, granted})
+		}
+		if w.plan.Hold > 0 {
+			sleep(ctx, w.plan.Hold)
 		}
 		err = errors.Join(err, locker.Release(ctx))
 		end := w.now()
@@ -283,8 +303,8 @@ func (w worker) work(ctx context.Context, locker Locker, index int) (Result, err
 		case end >= w.from && end < w.to:
 			r.Pairs++
 			r.WorkerPairs[0]++
-			r.Acquire.Add(granted.Sub(start))
-			r.Release.Add(end.Sub(granted))
+			r.Acquire.Add(late + granted.Sub(start))
+			r.Release.Add(end.Sub(granted) - w.plan.Hold)
 		}
 		if w.plan.Pause > 0 {
 			sleep(ctx, w.plan.Pause)
@@ -294,10 +314,13 @@ func (w worker) work(ctx context.Context, locker Locker, index int) (Result, err
 }
 
 func (w worker) acquire(ctx context.Context, locker Locker, keys []string) error {
-	if w.plan.Keys != ReadWrite {
+	if caching, ok := locker.(CachingLocker); ok && w.plan.Cache {
+		return caching.AcquireCached(ctx, keys[0])
+	}
+	if w.plan.Keys != ReadWrite && !w.plan.Cache {
 		return locker.Acquire(ctx, keys)
 	}
-	if rw, ok := locker.(RWLocker); ok {
+	if rw, ok := locker.(RWLocker); ok && !w.plan.Cache {
 		return rw.AcquireRW(ctx, keys[0], rand.N(10) > 0)
 	}
 	return errors.ErrUnsupported

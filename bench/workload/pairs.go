@@ -41,7 +41,7 @@ func pairs(k keyPattern, workers int) Workload {
 func measurePairs(ctx context.Context, pools []driver.Pool, plan loadgen.Plan) (Values, error) {
 	result, err := Run(ctx, pools, plan)
 	if errors.Is(err, errors.ErrUnsupported) {
-		return nil, &UnsupportedError{"the driver has no read-write lock"}
+		return nil, &UnsupportedError{"the driver does not have this kind of lock"}
 	}
 	if err == nil && result.Pairs == 0 {
 		plan.Duration *= slowFactor

@@ -21,8 +21,8 @@ type Workload struct {
 	Groups int
 	// Members and Clients size the cluster of an exclusive workload; see driver.Config.
 	Members, Clients int
-	// Proxied requests driver.Config.Proxied for an exclusive workload.
-	Proxied bool
+	// Proxied and TLS set those fields of driver.Config for an exclusive workload.
+	Proxied, TLS bool
 	// Exclusive workloads need a dedicated cluster and run only in the first round.
 	Exclusive bool
 	// Measure runs the workload. It returns an *UnsupportedError if the cluster
@@ -71,6 +71,7 @@ func All() []Workload {
 		pairs(manyKeys, 16),
 		grouped(1), grouped(8), grouped(64),
 		disk(), connect(),
+		cached(), recall(), zipf("uncached"), zipf("cached"),
 		holderCrash(), leaderCrash(), withGroups(leaderCrash(), 8), leaderFreeze(),
 		rollingRestart(), withGroups(rollingRestart(), 8), rejectedFollower(),
 		renewing(), leases(), waiters(), idleHolders(),

@@ -7,8 +7,10 @@ package etcd
 
 import (
 	"context"
+	"crypto/x509"
 	"errors"
 	"fmt"
+	"net"
 	"net/url"
 	"os"
 	"path/filepath"
@@ -18,6 +20,7 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/api/v3/version"
+	"go.etcd.io/etcd/client/pkg/v3/transport"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
 	recipe "go.etcd.io/etcd/client/v3/experimental/recipes"
@@ -28,6 +31,7 @@ import (
 	"github.com/palisade-go/palisade/bench/driver/holder"
 	"github.com/palisade-go/palisade/bench/loadgen"
 	"github.com/palisade-go/palisade/bench/process"
+	"github.com/palisade-go/palisade/transport/certs"
 )
 
 // Driver starts etcd clusters.
@@ -45,6 +49,7 @@ func (Driver) Missing() string { return "" }
 // cluster has three members and one client per member.
 type cluster struct {
 	dir     string
+	pem     string         // certificate file, or empty for no TLS
 	ports   *process.Ports // client ports, then peer ports
 	servers [driver.Members]*process.Process
 	clients [driver.Members]*clientv3.Client
@@ -58,6 +63,12 @@ func (Driver) Open(ctx context.Context, s driver.Config) (driver.Cluster, error)
 		return nil, err
 	}
 	c := &cluster{dir: s.Dir, ports: ports}
+	if s.TLS {
+		c.pem = filepath.Join(s.Dir, "etcd.pem")
+		if err := writeCertificate(c.pem); err != nil {
+			return nil, errors.Join(err, c.Close())
+		}
+	}
 	if err := c.open(ctx); err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
@@ -81,7 +92,7 @@ func (c *cluster) open(ctx context.Context) error {
 		return err
 	}
 	for i := range c.clients {
-		client, err := newClient(c.ports.Address(i))
+		client, err := newClient(c.url(i), c.pem)
 		if err != nil {
 			return err
 		}
@@ -100,7 +111,7 @@ func (c *cluster) start(i int) (err error) {
 func (c *cluster) join(ctx context.Context, i int, existing bool) error {
 	args := OpenArgs{
 		Name: memberName(i), Dir: filepath.Join(c.dir, memberName(i)), Existing: existing,
-		ClientURL: "http://" + c.ports.Address(i), PeerURL: c.peerURL(i),
+		ClientURL: c.url(i), PEM: c.pem, PeerURL: c.peerURL(i),
 	}
 	if err := os.MkdirAll(args.Dir, 0o700); err != nil {
 		return err
@@ -111,7 +122,32 @@ func (c *cluster) join(ctx context.Context, i int, existing bool) error {
 	return c.servers[i].Call(ctx, "Open", args, &process.Empty{})
 }
 
-func (c *cluster) peerURL(i int) string { return "http://" + c.ports.Address(driver.Members+i) }
+func (c *cluster) peerURL(i int) string { return c.url(driver.Members + i) }
+
+func (c *cluster) url(port int) string {
+	if c.pem != "" {
+		return "https://" + c.ports.Address(port)
+	}
+	return "http://" + c.ports.Address(port)
+}
+
+// writeCertificate writes a self-signed certificate and its key, for all members and clients.
+func writeCertificate(path string) error {
+	key, keyPEM, err := certs.NewKey()
+	if err != nil {
+		return err
+	}
+	template := &x509.Certificate{NotAfter: time.Now().Add(time.Hour), IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}}
+	cert, err := certs.CA{Certificate: template, Key: key}.Sign(template, key.Public())
+	if err != nil {
+		return err
+	}
+	return errors.Join(os.WriteFile(path, certs.EncodePEM(cert), 0o600), os.WriteFile(path+".key", keyPEM, 0o600))
+}
+
+func tlsInfo(pem string) transport.TLSInfo {
+	return transport.TLSInfo{CertFile: pem, KeyFile: pem + ".key", TrustedCAFile: pem, ClientCertAuth: true}
+}
 
 func memberName(i int) string { return fmt.Sprintf("member%d", i+1) }
 
@@ -183,6 +219,7 @@ func NewServer() process.Service { return &Server{} }
 type OpenArgs struct {
 	Name, Dir          string
 	ClientURL, PeerURL string
+	PEM                string
 	Cluster            []string // name=url of all members
 	Existing           bool     // restart from existing data
 }
@@ -204,6 +241,9 @@ func (s *Server) Open(args OpenArgs, _ *process.Empty) error {
 	cfg.InitialCluster = strings.Join(args.Cluster, ",")
 	if args.Existing {
 		cfg.ClusterState = embed.ClusterStateFlagExisting
+	}
+	if args.PEM != "" {
+		cfg.ClientTLSInfo, cfg.PeerTLSInfo = tlsInfo(args.PEM), tlsInfo(args.PEM)
 	}
 	cfg.LogLevel = "error"
 	etcd, err := embed.StartEtcd(cfg)
@@ -238,13 +278,19 @@ type locker struct {
 }
 
 // newClient connects to one member, with logging disabled.
-func newClient(address string) (*clientv3.Client, error) {
-	return clientv3.New(clientv3.Config{Endpoints: []string{address}, DialTimeout: startTimeout, Logger: zap.NewNop()})
+func newClient(address, pem string) (_ *clientv3.Client, err error) {
+	cfg := clientv3.Config{Endpoints: []string{address}, DialTimeout: startTimeout, Logger: zap.NewNop()}
+	if pem != "" {
+		if cfg.TLS, err = tlsInfo(pem).ClientConfig(); err != nil {
+			return nil, err
+		}
+	}
+	return clientv3.New(cfg)
 }
 
 // Dial returns a locker with a dedicated client for the member at address.
 func Dial(_ context.Context, address string, ttl time.Duration) (loadgen.Locker, error) {
-	client, err := newClient(address)
+	client, err := newClient(address, "")
 	if err != nil {
 		return nil, err
 	}

@@ -1,7 +1,7 @@
 // Package palisade benchmarks a Palisade cluster. With Driver, each
 // node shares a process with its workers, as it would in a service. With
 // ClientDriver, the workers use clients. Both use the default settings and, like the
-// other systems, no TLS.
+// other systems, no TLS unless the workload asks for it.
 package palisade
 
 import (
@@ -17,6 +17,7 @@ import (
 	"github.com/palisade-go/palisade/bench/driver"
 	"github.com/palisade-go/palisade/bench/process"
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/transport/certs"
 )
 
 // Cluster is a running cluster.
@@ -24,6 +25,7 @@ type Cluster struct {
 	spawn  func(dir, name, role string) (*process.Process, error)
 	dir    string
 	groups int
+	certs  string
 	ports  *process.Ports
 	nodes  []*process.Process
 
@@ -87,6 +89,12 @@ func Open(ctx context.Context, s driver.Config) (*Cluster, error) {
 		return nil, err
 	}
 	c := &Cluster{spawn: spawner(s.Program), dir: s.Dir, groups: s.Groups, ports: ports, nodes: make([]*process.Process, members)}
+	if s.TLS {
+		c.certs = filepath.Join(s.Dir, "certs")
+		if _, err := certs.Ensure(c.certs, certs.Request{Cluster: clusterName, Members: []uint64{1, 2, 3}}); err != nil {
+			return nil, errors.Join(err, c.Close())
+		}
+	}
 	if s.Proxied {
 		c.proxies = map[link]func(){}
 		if err := c.Heal(); err != nil {
@@ -118,7 +126,7 @@ func (c *Cluster) start(ctx context.Context, i int) error {
 		return err
 	}
 	c.nodes[i] = proc
-	args := OpenArgs{Dir: dir, NodeID: nodeID(i), Peers: map[coordinator.NodeID]string{}, Listen: c.ports.Address(i), Groups: c.groups}
+	args := OpenArgs{Dir: dir, NodeID: nodeID(i), Peers: map[coordinator.NodeID]string{}, Listen: c.ports.Address(i), Groups: c.groups, Certs: c.certs}
 	for j := range c.nodes {
 		args.Peers[nodeID(j)] = c.ports.Address(j)
 		if c.proxies != nil {

@@ -17,6 +17,7 @@ import (
 	"github.com/palisade-go/palisade/bench/process"
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/transport"
+	"github.com/palisade-go/palisade/transport/certs"
 )
 
 // Role is the child process role of a node.
@@ -43,13 +44,21 @@ type OpenArgs struct {
 	NodeID coordinator.NodeID
 	Peers  map[coordinator.NodeID]string
 	Listen string
-	Groups int // 0 selects the default
+	Groups int    // 0 selects the default
+	Certs  string // directory of the certificates, or empty for no TLS
+}
+
+func tlsFiles(dir string, id transport.Identity) transport.TLS {
+	if dir == "" {
+		return transport.Insecure
+	}
+	return certs.Files(dir, id)
 }
 
 // Open opens the node.
 func (n *Node) Open(s OpenArgs, _ *process.Empty) error {
 	node, err := coordinator.Open(context.Background(), coordinator.Config{
-		Dir: s.Dir, Cluster: clusterName, NodeID: s.NodeID, Peers: s.Peers, Groups: s.Groups, Replicas: driver.Replicas, TLS: transport.Insecure,
+		Dir: s.Dir, Cluster: clusterName, NodeID: s.NodeID, Peers: s.Peers, Groups: s.Groups, Replicas: driver.Replicas, TLS: tlsFiles(s.Certs, transport.Identity{Node: uint64(s.NodeID)}),
 		Listen: s.Listen, Logger: slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn})),
 	})
 	if err != nil {
@@ -138,7 +147,7 @@ type locker struct {
 
 func (l *locker) Acquire(ctx context.Context, keys []string) error {
 	if len(keys) == 1 {
-		return l.AcquireRW(ctx, keys[0], false)
+		return l.acquire(ctx, keys[0])
 	}
 	leases, err := l.node.AcquireAll(ctx, keys)
 	if err != nil {
@@ -149,10 +158,17 @@ func (l *locker) Acquire(ctx context.Context, keys []string) error {
 }
 
 func (l *locker) AcquireRW(ctx context.Context, key string, shared bool) error {
-	var opts []coordinator.AcquireOption
 	if shared {
-		opts = append(opts, coordinator.WithShared())
+		return l.acquire(ctx, key, coordinator.WithShared())
 	}
+	return l.acquire(ctx, key)
+}
+
+func (l *locker) AcquireCached(ctx context.Context, key string) error {
+	return l.acquire(ctx, key, coordinator.WithCache(5*time.Second))
+}
+
+func (l *locker) acquire(ctx context.Context, key string, opts ...coordinator.AcquireOption) error {
 	lease, err := l.node.Acquire(ctx, key, opts...)
 	if err == nil {
 		l.lease = lease

@@ -29,9 +29,8 @@ func TestValidAddress(t *testing.T) {
 // These values are stored in data directories. A node with other values rejects
 // its directory or panics under load.
 func TestConfig_FrozenSettings(t *testing.T) {
-	require.EqualValues(t, 2, execShards)
+	require.EqualValues(t, 2, storedStepWorkers)
 	require.EqualValues(t, 1, logStores)
-	require.Zero(t, execShards%logStores, "one must divide the other")
 	require.EqualValues(t, "palisade-raftlog", raftlog.Name)
 	require.EqualValues(t, 0x50520001, raftlog.BinaryFormat)
 	require.EqualValues(t, 4096, maxSessions)

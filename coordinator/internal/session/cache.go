@@ -32,9 +32,6 @@ type idleLeases struct {
 	heap  []*cacheEntry // ordered by until
 }
 
-// Cached returns the number of idle cached leases.
-func (s *Session) Cached() int { return s.idle.Len() }
-
 // DisableCache releases the idle leases and stops caching.
 func (s *Session) DisableCache(now clock.Instant) {
 	s.cfg.MaxCached = 0

@@ -24,7 +24,7 @@ import (
 //	new [open-at-start] [version=N]
 //	                              start over with a group that has no sessions
 //	acquire NAME KEY... [ttl=10s] [max-hold=D] [max-waiters=N]
-//	    [min-hold=D] [lock-delay=D] [capacity=N] [holding=SEQ]
+//	    [min-hold=D] [lock-delay=D] [capacity=N] [holding=SEQ] [cache=D]
 //	                              with a capacity, request one permit
 //	try NAME KEY...               like acquire, but without waiting
 //	cancel|release|abandon|mark-lost NAME
@@ -63,7 +63,7 @@ var self = statemachine.Owner{1}
 
 // testConfig returns the Config for an election timeout of one second.
 func testConfig(owner statemachine.Owner) Config {
-	return Config{Owner: owner, Wall: func() int64 { return 0 }, Attempt: time.Second, Backoff: 50 * time.Millisecond}
+	return Config{Owner: owner, Wall: func() int64 { return 0 }, Attempt: time.Second, Backoff: 50 * time.Millisecond, MaxCached: 2}
 }
 
 func control(c statemachine.Command) statemachine.Batch {
@@ -158,6 +158,7 @@ func parseRequest(c *scenariotest.Command) Request {
 	r := Request{
 		Claims: claims(c.Args()[1:]), Wait: c.Verb == "acquire",
 		TTL: c.Duration("ttl", 10*time.Second), MaxHold: c.Duration("max-hold", 0), MaxWaiters: c.Uint("max-waiters", 0),
+		Cache:   c.Duration("cache", 0),
 		Options: statemachine.Options{MinHold: c.Duration("min-hold", 0), LockDelay: c.Duration("lock-delay", 0)},
 	}
 	if r.Capacity = uint32(c.Uint("capacity", 0)); r.Capacity > 0 {
@@ -507,6 +508,8 @@ func commandsText(commands []statemachine.Command) string {
 			texts = append(texts, fmt.Sprintf("%s %d%s", verb, c.Seq, keys))
 		case statemachine.Cancel:
 			texts = append(texts, fmt.Sprintf("cancel %d", c.Seq))
+		case statemachine.Uncache:
+			texts = append(texts, fmt.Sprintf("uncache %d", c.Seq))
 		case statemachine.Release:
 			verb := "release"
 			if c.Abandoned {

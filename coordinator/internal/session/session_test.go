@@ -422,3 +422,24 @@ func requestBytes(t testing.TB, granted bool) int {
 	runtime.KeepAlive(s)
 	return int(each)
 }
+
+func TestCache_BlockDoublesWhenUsedUp(t *testing.T) {
+	s, m := newOpen()
+	var blocks []uint32
+	for ref := Ref(1); ref <= 3*statemachine.MaxTokens; ref++ {
+		s.Acquire(ref, Request{Claims: claims([]string{"k"}), TTL: time.Minute, Cache: time.Minute}, 0)
+		s.Flush(0)
+		effects := s.Effects()
+		if send, ok := effects[0].(Send); ok {
+			batch := decode(t, self, send.Data)
+			blocks = append(blocks, batch.Commands[len(batch.Commands)-1].(statemachine.Acquire).Tokens)
+			e := apply(m, batch)
+			s.Applied(e.index, e.events, 0)
+			effects = s.Effects()
+		}
+		require.EqualValues(t, ref, effects[0].(Granted).Token)
+		s.Release(ref, 0)
+		require.Equal(t, []Effect{Finished{ref}}, s.Effects())
+	}
+	require.Equal(t, []uint32{16, 32, 64, 128, 256, 512, 1024, 2048, 4096, 4096, 4096}, blocks)
+}

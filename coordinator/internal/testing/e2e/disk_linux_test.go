@@ -1,20 +1,28 @@
 package e2e
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
+	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/syscallfault"
+	"github.com/palisade-go/palisade/internal/testutil"
 )
 
 // SetDiskFree changes the simulated free disk space, in bytes. The node must have
@@ -63,15 +71,22 @@ func (f diskFixture) lowerDiskSpace() {
 	})
 }
 
-// failWrites breaks the disk of node 1. The node must exit and print the cause,
-// and the other nodes must continue without losing a lease.
+// failWrites breaks the disk of node 1. The node must wait if the disk is full, and otherwise
+// exit and print the cause. The other nodes must continue without losing a lease.
 func (f diskFixture) failWrites(errno syscall.Errno) {
 	p := f.remove(1)
 	if err := p.try("FailWrites", errno, nil); err != nil {
 		require.ErrorIs(f.t, err, io.ErrUnexpectedEOF) // exited before replying
 	}
-	require.Positive(f.t, p.wait().ExitCode())
-	require.Contains(f.t, p.output(), errno.Error())
+	if errno == syscall.ENOSPC {
+		defer func() {
+			require.NoError(f.t, p.try("SetDiskFree", ampleDiskSpace, nil), "the process must still be running")
+			p.kill()
+		}()
+	} else {
+		require.Positive(f.t, p.wait().ExitCode())
+		require.Contains(f.t, p.output(), errno.Error())
+	}
 	f.waitReady(2, 3)
 	f.leases.requireRenewable(2, 3)
 	f.waitForWrites(2, 3)
@@ -105,7 +120,7 @@ func TestDisk_LowSpace(t *testing.T) {
 	f.finish()
 }
 
-func TestDisk_FullFollowerExitsAndRejoins(t *testing.T) {
+func TestDisk_FullFollowerWaitsAndRejoins(t *testing.T) {
 	integration(t)
 	f := newDiskFixture(t)
 	f.lowerDiskSpace()
@@ -119,9 +134,9 @@ func TestDisk_FullFollowerExitsAndRejoins(t *testing.T) {
 	f.finish()
 }
 
-// A leader that cannot write must exit. Otherwise its heartbeats would keep it
+// A leader that cannot write must stop sending heartbeats. They would keep it
 // the leader of groups that cannot commit.
-func TestDisk_FailingLeaderExitsAndRejoins(t *testing.T) {
+func TestDisk_FailingLeaderIsReplaced(t *testing.T) {
 	integration(t)
 	for _, errno := range []syscall.Errno{syscall.ENOSPC, syscall.EROFS, syscall.EIO} {
 		t.Run(unix.ErrnoName(errno), func(t *testing.T) {
@@ -131,6 +146,80 @@ func TestDisk_FailingLeaderExitsAndRejoins(t *testing.T) {
 			f.finish()
 		})
 	}
+}
+
+// churn acquires and releases keys until about the given number of bytes has been logged.
+func churn(c *coordinator.Coordinator, bytes int) error {
+	const workers, keys, keyBytes = 32, 16, 500
+	var g errgroup.Group
+	for w := range workers {
+		var set []string
+		for k := range keys {
+			set = append(set, fmt.Sprintf("{%d}%0*d", w, keyBytes, k))
+		}
+		g.Go(func() (err error) {
+			for i := 0; err == nil && i < bytes/(workers*keys*keyBytes); i++ {
+				err = c.DoAll(context.Background(), set, func(context.Context, *coordinator.LeaseSet) error { return nil })
+			}
+			return err
+		})
+	}
+	return g.Wait()
+}
+
+// ChurnWithoutDescriptors runs a single node that repeatedly cannot open any file.
+func (*Node) ChurnWithoutDescriptors(dir string, _ *Empty) error {
+	ctx := hooks.With(context.Background(), hooks.Env{SnapshotEntries: 50})
+	c, err := coordinator.Open(ctx, coordinator.Config{Dir: dir, Groups: 2, TTL: time.Minute})
+	var limit syscall.Rlimit
+	if err := cmp.Or(err, syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit)); err != nil {
+		return err
+	}
+	done := make(chan error, 1)
+	go func() { done <- churn(c, 32<<20) }()
+	for len(done) == 0 {
+		for _, files := range []uint64{0, limit.Cur} {
+			if err := syscall.Setrlimit(syscall.RLIMIT_NOFILE, &syscall.Rlimit{Cur: files, Max: limit.Max}); err != nil {
+				return err
+			}
+			time.Sleep(50 * time.Millisecond)
+		}
+	}
+	return errors.Join(<-done, c.Close())
+}
+
+func TestDisk_DescriptorShortage(t *testing.T) {
+	integration(t)
+	p := startStandalone(t, (*exec.Cmd).Start)
+	p.call("ChurnWithoutDescriptors", t.TempDir(), nil)
+	p.kill()
+}
+
+func TestDisk_LogIsBounded(t *testing.T) {
+	integration(t)
+	dir := t.TempDir()
+	// Only the size may trigger a truncation.
+	c, err := coordinator.Open(hooks.With(t.Context(), hooks.Env{SnapshotEntries: 1 << 30}), coordinator.Config{Dir: dir, Groups: 2, TTL: time.Minute})
+	require.NoError(t, err)
+	defer c.Close()
+	mebibytes := func(suffix string) (total int64) {
+		// Files can disappear during the walk.
+		_ = filepath.Walk(dir, func(path string, info fs.FileInfo, err error) error {
+			if err == nil && strings.HasSuffix(path, suffix) {
+				total += info.Size()
+			}
+			return nil
+		})
+		return total >> 20
+	}
+	var peak int64
+	for range testutil.ByTier(0, 8, 256) {
+		require.NoError(t, churn(c, 8<<20))
+		peak = max(peak, mebibytes(""))
+	}
+	require.Less(t, peak, int64(256))
+	waitFor(t, "the space to be reclaimed", func() bool { return mebibytes(".sst") < 32 })
+	t.Logf("peak %d MiB, idle %d MiB", peak, mebibytes(""))
 }
 
 // OpenAndClose opens and closes a single node. It stores the text of a

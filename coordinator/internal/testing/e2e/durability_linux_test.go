@@ -339,7 +339,9 @@ func sweepFaults(t *testing.T, samples int, fault syscallfault.Fault) (result sw
 	}
 	stride := testutil.ByTier(0, max(1, calls/samples), 1)
 	for fault.At = 1 + rng.IntN(stride); ; fault.At += stride {
-		fault.Errno = pick(rng, syscall.EIO, syscall.ENOSPC)
+		if fault.Errno = syscall.EIO; fault.Only == syscallfault.Sync { // other operations wait for space
+			fault.Errno = pick(rng, syscall.EIO, syscall.ENOSPC)
+		}
 		tr := runTraced(t, 1, fault)
 		if len(tr.failed) == 0 {
 			break

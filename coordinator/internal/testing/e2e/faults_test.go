@@ -386,26 +386,17 @@ func (n *nemesis) diskFaults() []faultKind {
 }
 
 // fillDisk fills a node's disk until the node reports low space, and then
-// completely. The node may exit, in which case healing restarts it.
+// completely. The node must wait until healing frees the space.
 func (n *nemesis) fillDisk() fault {
 	p := n.running[tmpfsNode]
 	n.growBallast(coordinator.MinFreeDiskBytes / 2)
 	waitFor(n.t, "low disk space", func() bool { return n.sample(tmpfsNode).DiskLow })
 	sleep(n.ctx, n.randomTTLs(0.2, 0.5))
 	n.growBallast(0)
-	p.exitsWithin(n.randomTTLs(0.5, 1.5))
+	require.False(n.t, p.exitsWithin(n.randomTTLs(0.5, 1.5)), "node %d exited on a full disk", tmpfsNode)
 	return fault{heal: func() {
 		require.NoError(n.t, os.Remove(n.ballastPath()))
-		var err error
-		waitFor(n.t, "the node to recover or exit", func() bool {
-			var s Sample
-			err = p.try("Sample", nil, &s)
-			return err != nil || !s.DiskLow
-		})
-		if err != nil {
-			n.logf("node %d exited on a full disk: %v", tmpfsNode, n.remove(tmpfsNode).wait())
-			n.restart(tmpfsNode)
-		}
+		waitFor(n.t, "the node to recover", func() bool { return !n.sample(tmpfsNode).DiskLow })
 	}}
 }
 

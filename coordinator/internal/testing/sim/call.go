@@ -53,13 +53,13 @@ func (c *call) String() string { return fmt.Sprintf("call %d of node %d", c.ref,
 
 func (c *call) access(key string) statemachine.Access { return c.state.access(key) }
 
-// newCall submits a request. It stores the call's Ref in the metadata, so that
+// newCall submits a request. It stores the call's Ref in the request ID, so that
 // the driver can match sent commands to calls.
 func newCall(c *caller, d *driver, req session.Request) *call {
 	n := d.n
 	n.refs++
 	ca := &call{caller: c, driver: d, ref: n.refs, req: req}
-	ca.req.Metadata = strconv.FormatUint(uint64(ca.ref), 10)
+	ca.req.RequestID = strconv.FormatUint(uint64(ca.ref), 10)
 	d.calls[ca.ref] = ca
 	d.input(func(s *session.Session, now clock.Instant) { s.Acquire(ca.ref, ca.req, now) })
 	if req.Nested {
@@ -68,9 +68,9 @@ func newCall(c *caller, d *driver, req session.Request) *call {
 	return ca
 }
 
-// refOf parses the Ref that newCall stored in a request's metadata.
-func refOf(metadata string) session.Ref {
-	ref, _ := strconv.ParseUint(metadata, 10, 64)
+// refOf parses the Ref that newCall stored in a request ID.
+func refOf(id string) session.Ref {
+	ref, _ := strconv.ParseUint(id, 10, 64)
 	return session.Ref(ref)
 }
 
@@ -265,6 +265,13 @@ func (c *call) onGranted(e session.Granted, cancelPending bool) {
 	if c.state = oracle.requests[e.Lease]; c.state == nil {
 		oracle.fail("G3", "%v received %v, which has ended", c, e.Lease)
 		return
+	}
+	if len(c.ids) == 0 {
+		n.sim.count["cached grants"]++
+		oracle.calls[e.Lease], c.marked = c, c.state.revoked
+		if at := c.state.contendedAt; at != 0 && at <= c.driver.session.Index() {
+			oracle.fail("G7", "%v received %v after its recall", c, e.Lease)
+		}
 	}
 	if c.state.queued {
 		c.state.grantedAt = n.sim.now

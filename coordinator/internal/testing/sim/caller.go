@@ -133,6 +133,10 @@ func (c *caller) randomAcquire(depth int) []groupRequest {
 	if len(c.n.drivers) == 1 || r.chance(70) {
 		driver := c.n.drivers[r.IntN(len(c.n.drivers))]
 		req.Claims = driver.g.claims(r, 1+r.IntN(10)/7, semaphore)
+		if cfg.cached > 0 && r.chance(cfg.cached) {
+			req = session.Request{Claims: req.Claims[:1], Wait: req.Wait, TTL: ttlShort, Cache: r.between(1, 2*ttlShort), Options: statemachine.Options{Nested: req.Nested}}
+			req.Claims[0].Mode = statemachine.Exclusive
+		}
 		return []groupRequest{{driver, req, depth}}
 	}
 	var all []groupRequest

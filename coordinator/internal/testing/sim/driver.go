@@ -43,6 +43,7 @@ func newDriver(n *node, g *group) *driver {
 		Wall:        n.wall,
 		Attempt:     electionTimeout,
 		Backoff:     electionTimeout / 20,
+		MaxCached:   2,
 	})
 	return d
 }
@@ -316,7 +317,7 @@ func (d *driver) recordCommands(b statemachine.Batch) {
 	for _, c := range b.Commands {
 		switch c := c.(type) {
 		case statemachine.Acquire:
-			if ca := d.calls[refOf(c.Metadata)]; ca != nil {
+			if ca := d.calls[refOf(c.RequestID)]; ca != nil {
 				id := statemachine.LeaseID{Session: b.Session, Seq: c.Seq}
 				d.bySeq[c.Seq], d.g.oracle.calls[id] = ca, ca
 				if ca.ids = append(ca.ids, id); len(ca.ids) > 1 {

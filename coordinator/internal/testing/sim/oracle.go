@@ -145,7 +145,7 @@ func (o *oracle) checkRevoke(c statemachine.Revoke, events []statemachine.Event)
 		}
 	}
 	for _, s := range o.queue(c.Key) {
-		if s.token != c.Token || s.revoked {
+		if c.Token-s.token >= token.Token(max(1, s.options.Tokens)) || s.revoked {
 			continue
 		}
 		want, s.revoked, o.calls[s.id].marked = s.id, true, true
@@ -164,6 +164,9 @@ func (o *oracle) checkRevoke(c statemachine.Revoke, events []statemachine.Event)
 // checkFinished verifies that a finished call has no request in the group (G10).
 // Any later event for the request fails in lookup.
 func (o *oracle) checkFinished(c *call) {
+	if c.req.Cache > 0 && c.clean && !c.granted.Handoff {
+		return // the lease may be cached
+	}
 	if c.phase == releasing {
 		o.checkReleased(c)
 	}

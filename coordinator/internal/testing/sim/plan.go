@@ -37,7 +37,7 @@ type config struct {
 	dumpEvery int
 
 	// The percentages of random requests that use each lock feature.
-	shared, semaphores, delays, nested int
+	shared, semaphores, delays, nested, cached int
 
 	// deadlockFree makes any reported deadlock a failure.
 	deadlockFree bool
@@ -57,6 +57,7 @@ func randomConfig(seed int64) config {
 	cfg, r := randomSize(seed), newStream(seed, "features")
 	oneOf := func(percents ...int) int { return percents[r.IntN(len(percents))] }
 	cfg.shared, cfg.semaphores, cfg.delays, cfg.nested = oneOf(0, 30, 80), oneOf(0, 0, 0, 30, 100), oneOf(0, 30), oneOf(0, 40)
+	cfg.cached = oneOf(0, 0, 0, 80)
 	if cfg.large() {
 		cfg.nested /= 20 // or all callers would be deadlocked most of the time
 	}
@@ -115,8 +116,8 @@ func (cfg config) nodes() int { return cfg.members + cfg.clients }
 
 func (cfg config) String() string {
 	return fmt.Sprintf("%d members, %d clients, %d groups, %d callers per node, %d keys per group, %d injections; "+
-		"%d%% shared, %d%% semaphores, %d%% delays, %d%% nested",
-		cfg.members, cfg.clients, cfg.groups, cfg.callers, cfg.keys, cfg.injections, cfg.shared, cfg.semaphores, cfg.delays, cfg.nested)
+		"%d%% shared, %d%% semaphores, %d%% delays, %d%% nested, %d%% cached",
+		cfg.members, cfg.clients, cfg.groups, cfg.callers, cfg.keys, cfg.injections, cfg.shared, cfg.semaphores, cfg.delays, cfg.nested, cfg.cached)
 }
 
 // splitCallers groups the requests of a workload by caller.
