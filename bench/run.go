@@ -45,7 +45,10 @@ func (r *run) runRounds(ctx context.Context) error {
 		return err
 	}
 	defer os.RemoveAll(base)
-	r.base = base
+	// Child processes have other working directories.
+	if r.base, err = filepath.Abs(base); err != nil {
+		return err
+	}
 	r.recordEnvironment(start)
 	installed := r.installed()
 	for round := 1; round <= r.rounds; round++ {

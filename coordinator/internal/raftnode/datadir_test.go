@@ -87,6 +87,7 @@ func TestMetadata_MatchesDragonboat(t *testing.T) {
 	require.NoError(t, err)
 	host.Close()
 	own := preparedConfig(t)
+	require.NoError(t, setStepWorkers(own.Dir, 1))
 
 	theirs, ours := readStatus(t, cfg.Dir), readStatus(t, own.Dir)
 	require.NotEmpty(t, theirs.Hostname)

@@ -98,10 +98,6 @@ func (n *Node) open() error {
 	}
 	n.ctx, n.stopWorkers = context.WithCancel(context.Background())
 	n.disk = newDiskMonitor(n)
-	// Dragonboat has checked the number. Restoring it lets an earlier version open the directory.
-	if err := setStepWorkers(n.cfg.Dir, storedStepWorkers); err != nil {
-		return errors.Join(err, n.Close())
-	}
 	if err := n.Update(n.cfg.Catalog); err != nil {
 		return errors.Join(err, n.Close())
 	}
@@ -131,8 +127,13 @@ func (n *Node) startHost() error {
 		// NewNodeHost swallows a panic whose value is not an error.
 		err = errors.New("NewNodeHost failed without an error")
 	}
+	// Dragonboat has checked the number. Restoring it lets an earlier version open the directory.
+	restoreErr := setStepWorkers(n.cfg.Dir, storedStepWorkers)
 	if err != nil {
 		return startError(n.cfg.Dir, err)
+	}
+	if restoreErr != nil {
+		return errors.Join(restoreErr, n.stopHost())
 	}
 	return nil
 }

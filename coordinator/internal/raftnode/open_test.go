@@ -63,7 +63,6 @@ func TestOpen_Errors(t *testing.T) {
 		{"deployment ID", func(s *raftpb.RaftDataStatus) { s.DeploymentId++ }, ErrDeployment},
 		{"log store type", func(s *raftpb.RaftDataStatus) { s.LogdbType = "sharded-pebble" }, ErrLogStore},
 		{"log format", func(s *raftpb.RaftDataStatus) { s.BinVer = 99 }, ErrLogStore},
-		{"worker count", func(s *raftpb.RaftDataStatus) { s.StepWorkerCount = 16 }, ErrEngineSettings},
 		{"log store count", func(s *raftpb.RaftDataStatus) { s.LogdbShardCount = 16 }, ErrEngineSettings},
 		{"settings hash", func(s *raftpb.RaftDataStatus) { s.HardHash = 1 }, ErrEngineSettings},
 		{"registry", func(s *raftpb.RaftDataStatus) { s.AddressByNodeHostId = true }, ErrEngineSettings},

@@ -43,6 +43,7 @@ func TestSimulation_FindsAndShrinksViolation(t *testing.T) {
 	excessDrift := func(sim *simulation) { sim.driftPercent = 25 }
 	for seed := int64(1); seed <= 60; seed++ {
 		cfg := randomConfig(seed)
+		cfg.delays = 0 // the drift would also shorten those
 		if cfg.large() {
 			continue // too slow to shrink
 		}
