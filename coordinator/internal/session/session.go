@@ -107,7 +107,8 @@ func (s *Session) Acquire(ref Ref, args Request, now clock.Instant) {
 	if s.grantCached(ref, &args) {
 		return
 	}
-	r := &request{ref: ref, after: s.lastSeq, phase: requested, ttl: args.TTL, args: &args, hasDelay: args.HasDelay()}
+	retained := args // a copy, so that a grant from the cache does not allocate
+	r := &request{ref: ref, after: s.lastSeq, phase: requested, ttl: args.TTL, args: &retained, hasDelay: args.HasDelay()}
 	s.byRef[ref] = r
 	s.submit(r)
 }
