@@ -1,4 +1,4 @@
-// Package diskspace detects low disk space. Dragonboat panics on the first failed
+// Package diskspace detects low disk space. A member stalls on the first failed
 // write, so a node must react before the disk is full.
 //
 // [Check] tests the free space at startup, and [Level] tracks it with hysteresis

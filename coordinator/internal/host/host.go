@@ -239,7 +239,7 @@ func (h *Host) nodeConfig(c *catalog.Catalog) raftnode.Config {
 		SnapshotEntries: cfg.Env.SnapshotEntries,
 		Gauge:           cfg.Env.Gauge,
 		LogFS:           cmp.Or(cfg.Env.LogFS, h.shortage.PebbleFS()),
-		FS:              cmp.Or(cfg.Env.EngineFS, h.shortage.EngineFS()),
+		FS:              cmp.Or(cfg.Env.EngineFS, raftnode.WaitingFS(h.shortage)),
 	}
 }
 

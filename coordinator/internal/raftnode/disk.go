@@ -24,7 +24,7 @@ func diskCheckInterval(free uint64) time.Duration {
 }
 
 // diskMonitor transfers this node's leaderships while disk space is low.
-// Dragonboat panics on the first failed write, which would force an election.
+// The node stalls on the first failed write, which would force an election.
 //
 // The node remains a follower and keeps appending entries. If it is elected
 // again, it transfers the leadership again.

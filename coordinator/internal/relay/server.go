@@ -84,7 +84,7 @@ type Server struct {
 
 // NewServer returns a Server. The logger must not block.
 func NewServer(replicas Replicas, cluster backend.Cluster, limits Limits, logger *slog.Logger) *Server {
-	// Storage panics if it cannot open a file, so clients get at most a third of the file
+	// Storage stalls if it cannot open a file, so clients get at most a third of the file
 	// descriptors. Pending handshakes in the transport can use a quarter.
 	var files syscall.Rlimit
 	if syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files) == nil {

@@ -9,13 +9,11 @@ import (
 	"errors"
 	"io"
 	"log/slog"
-	"os"
 	"sync/atomic"
 	"syscall"
 	"time"
 
-	pebblevfs "github.com/cockroachdb/pebble/v2/vfs"
-	enginevfs "github.com/lni/vfs"
+	"github.com/cockroachdb/pebble/v2/vfs"
 	"golang.org/x/time/rate"
 )
 
@@ -57,7 +55,8 @@ func (w *Waiter) Do(fn func() error) error {
 	}
 }
 
-func retry[T any](w *Waiter, fn func() (T, error)) (result T, err error) {
+// Retry is like Waiter.Do for a function with a result.
+func Retry[T any](w *Waiter, fn func() (T, error)) (result T, err error) {
 	err = w.Do(func() (err error) {
 		result, err = fn()
 		return err
@@ -65,9 +64,9 @@ func retry[T any](w *Waiter, fn func() (T, error)) (result T, err error) {
 	return result, err
 }
 
-// write continues after a partial write.
-func (w *Waiter) write(to io.Writer, p []byte) (written int, err error) {
-	return retry(w, func() (int, error) {
+// Write writes all of p. It continues after a partial write.
+func (w *Waiter) Write(to io.Writer, p []byte) (written int, err error) {
+	return Retry(w, func() (int, error) {
 		n, err := to.Write(p[written:])
 		written += n
 		return written, err
@@ -75,41 +74,38 @@ func (w *Waiter) write(to io.Writer, p []byte) (written int, err error) {
 }
 
 // PebbleFS returns the default file system for Pebble, made to wait.
-func (w *Waiter) PebbleFS() pebblevfs.FS { return pebbleFS{pebblevfs.Default, w} }
-
-// EngineFS returns the default file system for Dragonboat, made to wait.
-func (w *Waiter) EngineFS() enginevfs.FS { return engineFS{enginevfs.Default, w} }
+func (w *Waiter) PebbleFS() vfs.FS { return pebbleFS{vfs.Default, w} }
 
 type pebbleFS struct {
-	pebblevfs.FS
+	vfs.FS
 	w *Waiter
 }
 
 type pebbleFile struct {
-	pebblevfs.File
+	vfs.File
 	w *Waiter
 }
 
-func (f pebbleFile) Write(p []byte) (int, error) { return f.w.write(f.File, p) }
+func (f pebbleFile) Write(p []byte) (int, error) { return f.w.Write(f.File, p) }
 
-func (f pebbleFS) Create(name string, category pebblevfs.DiskWriteCategory) (pebblevfs.File, error) {
-	file, err := retry(f.w, func() (pebblevfs.File, error) { return f.FS.Create(name, category) })
+func (f pebbleFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	file, err := Retry(f.w, func() (vfs.File, error) { return f.FS.Create(name, category) })
 	if err != nil {
 		return nil, err
 	}
 	return pebbleFile{file, f.w}, nil
 }
 
-func (f pebbleFS) Open(name string, opts ...pebblevfs.OpenOption) (pebblevfs.File, error) {
-	return retry(f.w, func() (pebblevfs.File, error) { return f.FS.Open(name, opts...) })
+func (f pebbleFS) Open(name string, opts ...vfs.OpenOption) (vfs.File, error) {
+	return Retry(f.w, func() (vfs.File, error) { return f.FS.Open(name, opts...) })
 }
 
-func (f pebbleFS) OpenDir(name string) (pebblevfs.File, error) {
-	return retry(f.w, func() (pebblevfs.File, error) { return f.FS.OpenDir(name) })
+func (f pebbleFS) OpenDir(name string) (vfs.File, error) {
+	return Retry(f.w, func() (vfs.File, error) { return f.FS.OpenDir(name) })
 }
 
 func (f pebbleFS) List(name string) ([]string, error) {
-	return retry(f.w, func() ([]string, error) { return f.FS.List(name) })
+	return Retry(f.w, func() ([]string, error) { return f.FS.List(name) })
 }
 
 func (f pebbleFS) Rename(from, to string) error {
@@ -117,67 +113,15 @@ func (f pebbleFS) Rename(from, to string) error {
 }
 
 // ReuseForWrite repeats its two steps separately, because the rename can succeed only once.
-func (f pebbleFS) ReuseForWrite(from, to string, category pebblevfs.DiskWriteCategory) (pebblevfs.File, error) {
+func (f pebbleFS) ReuseForWrite(from, to string, category vfs.DiskWriteCategory) (vfs.File, error) {
 	if err := f.Rename(from, to); err != nil {
 		return nil, err
 	}
-	file, err := retry(f.w, func() (pebblevfs.File, error) { return f.OpenReadWrite(to, category) })
+	file, err := Retry(f.w, func() (vfs.File, error) { return f.OpenReadWrite(to, category) })
 	if err != nil {
 		return nil, err
 	}
 	return pebbleFile{file, f.w}, nil
 }
 
-func (f pebbleFS) Unwrap() pebblevfs.FS { return f.FS }
-
-type engineFS struct {
-	enginevfs.FS
-	w *Waiter
-}
-
-type engineFile struct {
-	enginevfs.File
-	w *Waiter
-}
-
-func (f engineFile) Write(p []byte) (int, error) { return f.w.write(f.File, p) }
-
-func (f engineFS) Create(name string) (enginevfs.File, error) {
-	file, err := retry(f.w, func() (enginevfs.File, error) { return f.FS.Create(name) })
-	if err != nil {
-		return nil, err
-	}
-	return engineFile{file, f.w}, nil
-}
-
-func (f engineFS) Open(name string, opts ...enginevfs.OpenOption) (enginevfs.File, error) {
-	return retry(f.w, func() (enginevfs.File, error) { return f.FS.Open(name, opts...) })
-}
-
-func (f engineFS) OpenDir(name string) (enginevfs.File, error) {
-	return retry(f.w, func() (enginevfs.File, error) { return f.FS.OpenDir(name) })
-}
-
-func (f engineFS) List(name string) ([]string, error) {
-	return retry(f.w, func() ([]string, error) { return f.FS.List(name) })
-}
-
-func (f engineFS) Rename(from, to string) error {
-	return f.w.Do(func() error { return f.FS.Rename(from, to) })
-}
-
-func (f engineFS) MkdirAll(name string, mode os.FileMode) error {
-	return f.w.Do(func() error { return f.FS.MkdirAll(name, mode) })
-}
-
-func (f engineFS) RemoveAll(name string) error {
-	return f.w.Do(func() error { return f.FS.RemoveAll(name) })
-}
-
-func (f engineFS) OpenForAppend(name string) (enginevfs.File, error) {
-	file, err := retry(f.w, func() (enginevfs.File, error) { return f.FS.OpenForAppend(name) })
-	if err != nil {
-		return nil, err
-	}
-	return engineFile{file, f.w}, nil
-}
+func (f pebbleFS) Unwrap() vfs.FS { return f.FS }

@@ -29,7 +29,7 @@ func TestWaiter_Write(t *testing.T) {
 		check := func(cause, wantErr error, want string) {
 			t.Helper()
 			to := &failingWriter{err: cause}
-			n, err := w.write(to, []byte("abc"))
+			n, err := w.Write(to, []byte("abc"))
 			require.ErrorIs(t, err, wantErr)
 			require.Equal(t, want, string(to.data))
 			require.Len(t, want, n)
