@@ -207,7 +207,7 @@ func TestSimulation_Cases(t *testing.T) {
 		{"minimum hold", callers{minHold, a}, callers{a}, "crash, shutdown, election, snapshot install", "minimum hold timers, closed", extremeDrift},
 		{"checkpoint", callers{longHold}, callers{a}, "replica reopened", "checkpoints", longRun},
 		{"lock-delay", callers{lockDelay, a}, callers{lockDelay}, "crash, shutdown, revoke", "abandoned, expired, closed", extremeDrift},
-		{"lock-delay after loss", callers{lockDelay}, callers{lockDelay}, "inbound partition", "losses, abandoned", longHolds},
+		{"lock-delay after loss", callers{with(limited, statemachine.Exclusive, lockDelay.Options)}, callers{lockDelay}, "inbound partition", "losses, abandoned", longHolds},
 		{"deadlock", callers{a, nested(b), ab}, callers{b, nested(a)}, "slow apply", "deadlocks, reserved key deadlocks", noSetup},
 		{"consistent nesting", callers{a, nested(b), b}, callers{read(a), nested(b)}, "", "contended", deadlockFree},
 		{"cycle with spare permits", callers{permits(1), nested(b), permits(2)}, callers{b, nested(permits(1))}, "", "contended", deadlockFree},
