@@ -147,7 +147,11 @@ func TestModel_DeadLeaderIsReplaced(t *testing.T) {
 			r.Unreachable, r.busyUntil = unreachable, m.IntN(20)
 			if lateEntries {
 				deadline = 200
-				m.soon(r, func() { r.Log.Index += m.Uint64N(3) })
+				m.soon(r, func() {
+					if entries := m.Uint64N(3); r.Term == firstTerm { // Raft rejects them in a later term
+						r.Log.Index += entries
+					}
+				})
 			}
 		}
 		m.disconnect(m.learner)
