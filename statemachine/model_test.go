@@ -33,6 +33,7 @@ type modelRequest struct {
 	process          Process
 	delay, contended bool
 	revoked          *Revocation
+	cache            CacheState
 }
 
 func newModel(v Version) *model { return &model{meta: Meta{Version: v}} }
@@ -84,7 +85,7 @@ func (m *model) supports(c Command) bool {
 		return upgraded || reflect.ValueOf(c.Options).IsZero() && !slices.ContainsFunc(c.Claims, func(c Claim) bool { return c.Mode > Exclusive })
 	case Release:
 		return upgraded || !c.Abandoned
-	case AdvanceTimer, Revoke:
+	case AdvanceTimer, Revoke, Uncache:
 		return upgraded
 	case Unknown:
 		return false
@@ -111,6 +112,10 @@ func (m *model) sessionCommand(s *Session, c Command, reject rejectFunc) {
 			reason = EndAbandoned
 		}
 		m.end(reason, func(r modelRequest) bool { return r.id == leaseID(s.ID, c.Seq) && r.token != 0 })
+	case Uncache:
+		if r := m.find(func(r modelRequest) bool { return r.id == leaseID(s.ID, c.Seq) && r.cache == CacheRecalled }); r != nil {
+			r.cache = CacheNone
+		}
 	case CloseSession:
 		s.Closed = true
 		m.end(EndClosed, func(r modelRequest) bool { return r.id.Session == s.ID })
@@ -144,7 +149,9 @@ func (m *model) controlCommand(c Command, alone bool, reject rejectFunc) {
 	case AdvanceTimer:
 		m.advance(c)
 	case Revoke:
-		r := m.find(func(r modelRequest) bool { return m.token(&r) == c.Token && r.claims(c.Key) })
+		r := m.find(func(r modelRequest) bool {
+			return m.token(&r) <= c.Token && c.Token < m.token(&r)+token.Token(max(1, r.Tokens)) && r.claims(c.Key)
+		})
 		if r != nil && !r.delay && r.revoked == nil {
 			r.revoked = &c.Revocation
 			m.emit(Revoked{r.id, c.Revocation})
@@ -298,7 +305,7 @@ func (m *model) queue(key string) (holders, waiters []*modelRequest) {
 func (m *model) holders(key string) (list []Holder) {
 	holders, _ := m.queue(key)
 	for _, r := range holders {
-		h := Holder{r.id, r.process, key, r.token, r.since, r.RequestID, r.Metadata, r.TTL, r.access(key), r.revoked != nil, CacheNone, 0}
+		h := Holder{r.id, r.process, key, r.token, r.since, r.RequestID, r.Metadata, r.TTL, r.access(key), r.revoked != nil, r.cache, 0}
 		if r.delay && r.LockDelay > 0 {
 			h.Delay = TimerLockDelay
 		} else if r.delay {
@@ -342,6 +349,7 @@ func (m *model) acquire(s *Session, c Acquire, reject rejectFunc) {
 	if slices.ContainsFunc(m.requests, func(r modelRequest) bool { return r.id == id && !r.delay }) ||
 		len(c.Claims) == 0 || !sorted || !distinct || c.TTL <= 0 || c.MaxHold < 0 || c.Seq == 0 ||
 		c.Permits > c.Capacity || c.Permits == 0 && c.Capacity > 0 ||
+		c.Tokens > MaxTokens || c.Tokens > 0 && (len(c.Claims) > 1 || c.Claims[0].Mode != Exclusive || c.MaxHold+c.MinHold+c.LockDelay > 0) ||
 		slices.ContainsFunc(c.Claims, func(k Claim) bool { return k.Key == "" || k.Mode == 0 || (k.Mode == Semaphore) != (c.Permits > 0) }) {
 		reject(RejectedInvalid, nil)
 		return
@@ -350,10 +358,14 @@ func (m *model) acquire(s *Session, c Acquire, reject rejectFunc) {
 	r := modelRequest{Acquire: c, id: id, ticket: m.meta.Counter + 1, since: s.WallTime, process: s.Process}
 	free, full := m.grantable(&r), false
 	for _, claim := range c.Claims {
+		held, waiters := m.queue(claim.Key)
+		if (!c.Wait || m.mismatch(c) != nil) && len(held) > 0 && len(waiters) == 0 && held[0].cache == CacheActive {
+			held[0].cache = CacheRecalled
+			m.emit(Recalled{held[0].id})
+		}
 		if all := m.holders(claim.Key); len(all) > 0 {
 			holders = append(holders, all[0])
 		}
-		_, waiters := m.queue(claim.Key)
 		full = full || c.MaxWaiters > 0 && len(waiters) >= int(c.MaxWaiters)
 	}
 	switch {
@@ -365,10 +377,13 @@ func (m *model) acquire(s *Session, c Acquire, reject rejectFunc) {
 		reject(RejectedQueueFull, holders)
 	case s.Process.Node == 0 && s.MaxBytes > 0 && modelSize(c) > m.quota(s):
 		reject(RejectedQuota, nil)
-	case m.meta.Counter == token.MaxCounter:
+	case m.meta.Counter+uint64(max(1, c.Tokens)) > token.MaxCounter:
 		reject(RejectedExhausted, nil)
 	default:
-		m.meta.Counter++
+		m.meta.Counter += uint64(max(1, c.Tokens))
+		if c.Tokens > 0 {
+			r.cache = CacheActive
+		}
 		if !free {
 			m.emit(m.queued(r, holders))
 		}
@@ -501,7 +516,8 @@ func (m *model) dump() string {
 		}
 		out.WriteString(field(" max-hold=%v", r.MaxHold) + field(" since=%d", r.since) + field(" request=%q", r.RequestID) + field(" metadata=%q", r.Metadata) +
 			field(" permits=%d", r.Permits) + field("/%d", r.Capacity) + field(" min-hold=%v", r.MinHold) + field(" lock-delay=%v", r.LockDelay) +
-			textIf(fmt.Sprint(" holding=", r.Holding), r.Holding != nil) + textIf(" nested", r.Nested) + textIf(" contended", r.contended))
+			textIf(fmt.Sprint(" holding=", r.Holding), r.Holding != nil) + field(" tokens=%d", r.Tokens) +
+			textIf(" cached", r.cache == CacheActive) + textIf(" recalled", r.cache == CacheRecalled) + textIf(" nested", r.Nested) + textIf(" contended", r.contended))
 		if r.revoked != nil {
 			fmt.Fprintf(&out, " revoked=%q", *r.revoked)
 		}

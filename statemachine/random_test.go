@@ -39,7 +39,7 @@ func TestMachine_MatchesModel(t *testing.T) {
 		"ended max hold", "ended closed", "ended closed waiting",
 		"queued with predecessor", "rejected quota", "rejected mismatch", "contended", "revoked",
 		"ended abandoned", "ended revoked", "ended revoked waiting", "stopped minimum hold", "stopped lock-delay",
-		"several readers", "several permit holders", "upgraded",
+		"several readers", "several permit holders", "upgraded", "recalled", "uncached",
 	} {
 		require.NotZero(t, seen[kind], "event %q never occurred", kind)
 	}
@@ -85,6 +85,9 @@ func runAgainstModel(t *testing.T, seed int64, seen eventCounts) {
 			}
 		}
 		seen.add(events)
+		if ref.find(func(r modelRequest) bool { return r.Tokens > 0 && r.cache == CacheNone }) != nil {
+			seen["uncached"]++
+		}
 		if s, _ := m.Session(b.Session); s.Closed {
 			seen["closed with requests left"]++
 		}
@@ -139,6 +142,8 @@ func (s eventCounts) add(events []Event) {
 			s["rejected "+e.Reason.String()]++
 		case Contended:
 			s["contended"]++
+		case Recalled:
+			s["recalled"]++
 		case Revoked:
 			s["revoked"]++
 		case TimerStopped:
@@ -227,6 +232,11 @@ func (g *generator) generate(m *Machine) Batch {
 	case 1:
 		b.Number = BatchNumber(g.rng.Intn(int(b.Number) + 1))
 	}
+	for _, r := range m.SessionState(s.owner).Requests {
+		if r.Recalled && g.rng.Intn(2) == 0 {
+			b.Commands = append(b.Commands, Uncache{Seq: r.Seq})
+		}
+	}
 	for range g.rng.Intn(5) {
 		b.Commands = append(b.Commands, g.command(s))
 	}
@@ -259,6 +269,8 @@ func (g *generator) command(s *sender) Command {
 		return Expire{Session: s.session, LastBatch: s.number, TTL: 5}
 	case n < 96:
 		return Unknown{Code: uint64(g.rng.Intn(3) * 40), Version: 1 + CurrentVersion}
+	case n < 98:
+		return Uncache{Seq: known}
 	}
 	s.seq++
 	return Release{Seq: s.seq}
@@ -281,6 +293,9 @@ func (g *generator) acquire(s *sender, many bool) Acquire {
 	}
 	for i := g.rng.Intn(len(letters)); i < len(letters) && len(a.Claims) < 4; i += 1 + g.rng.Intn(6) {
 		a.Claims = append(a.Claims, Claim{Key: letters[i : i+1], Mode: modes[g.rng.Intn(len(modes))]})
+	}
+	if len(modes) == 1 && a.Permits == 0 && g.rng.Intn(3) == 0 {
+		a.Claims, a.MaxHold, a.Options = a.Claims[:1], 0, Options{Tokens: uint32(1 + g.rng.Intn(8))}
 	}
 	if many {
 		a.MaxWaiters = 0
@@ -315,6 +330,8 @@ func (g *generator) acquire(s *sender, many bool) Acquire {
 		a.Permits = uint32(g.rng.Intn(2) * 6)
 	case 9:
 		a.Claims[0].Key = "a" // may mix a semaphore with locks
+	case 10, 11:
+		a.Tokens = uint32(MaxTokens + g.rng.Intn(2))
 	}
 	return a
 }
@@ -353,7 +370,7 @@ func (g *generator) controlBatch(m *Machine) Batch {
 		commands = append(commands, SetCatalog{Version: m.Catalog().Version + uint64(g.rng.Intn(2)), Data: fmt.Sprint(len(g.sent))})
 	case 3, 4:
 		r := m.find(commands[1].(ExpireMaxHold).Lease)
-		commands[1] = Revoke{r.claims()[0].name, m.token(r.ticket) - token.Token(g.rng.Intn(4)/3), Revocation{"admin", fmt.Sprint(len(g.sent))}}
+		commands[1] = Revoke{r.claims()[0].name, m.token(r.ticket) + token.Token(g.rng.Intn(int(r.ext().Tokens)+1)) - token.Token(g.rng.Intn(4)/3), Revocation{"admin", fmt.Sprint(len(g.sent))}}
 	}
 	if g.rng.Intn(4) > 0 {
 		commands = commands[g.rng.Intn(len(commands)):][:1]

@@ -256,22 +256,24 @@ func (c *call) onGranted(e session.Granted, cancelPending bool) {
 	if !c.pending() && !cancelPending || c.driver.g.oracle.owners[e.Lease.Session] != c.driver.owner {
 		c.unexpected(e)
 	}
+	oracle := c.driver.g.oracle
+	if s := oracle.requests[e.Lease]; s != nil && len(c.ids) == 0 {
+		n.sim.count["cached grants"]++
+		oracle.calls[e.Lease], c.marked, s.idleAtRecall = c, s.revoked, false
+		for _, at := range []statemachine.Index{s.contendedAt, s.recalledAt} {
+			if at != 0 && at <= c.driver.session.Index() {
+				oracle.fail("G7", "%v received %v after its recall", c, e.Lease)
+			}
+		}
+	}
 	if !c.pending() {
 		return // a Cancel is pending
 	}
 	n.sim.count["held"]++
 	c.granted = e
-	oracle := c.driver.g.oracle
 	if c.state = oracle.requests[e.Lease]; c.state == nil {
 		oracle.fail("G3", "%v received %v, which has ended", c, e.Lease)
 		return
-	}
-	if len(c.ids) == 0 {
-		n.sim.count["cached grants"]++
-		oracle.calls[e.Lease], c.marked = c, c.state.revoked
-		if at := c.state.contendedAt; at != 0 && at <= c.driver.session.Index() {
-			oracle.fail("G7", "%v received %v after its recall", c, e.Lease)
-		}
 	}
 	if c.state.queued {
 		c.state.grantedAt = n.sim.now

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator/internal/session"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -22,6 +23,15 @@ func (sim *simulation) checkLiveness() {
 	if !sim.until(bound, func() bool { return sim.waiting() == 0 }) {
 		sim.fail("progress", "%d callers still waiting %v after the last fault: %v", sim.waiting(), bound, sim)
 		return
+	}
+	for _, g := range sim.groups {
+		if !sim.until(bound, func() bool { return !g.oracle.recallPending() }) {
+			g.oracle.fail("progress", "a recall is unanswered after %v", bound)
+			return
+		}
+		for _, n := range sim.nodes {
+			n.driver(g).input((*session.Session).DisableCache)
+		}
 	}
 	if !sim.until(bound, sim.idle) {
 		sim.fail("leak", "not idle %v after the last grant: %v", bound, sim)

@@ -36,13 +36,14 @@ type oracle struct {
 
 // requestState is the oracle's view of a request.
 type requestState struct {
-	id                    statemachine.LeaseID
-	claims                []statemachine.Claim
-	options               statemachine.Options
-	token                 token.Token
-	queued, held, revoked bool
-	grantedAt, endedAt    time.Duration
-	contendedAt           statemachine.Index
+	id                      statemachine.LeaseID
+	claims                  []statemachine.Claim
+	options                 statemachine.Options
+	token                   token.Token
+	queued, held, revoked   bool
+	grantedAt, endedAt      time.Duration
+	contendedAt, recalledAt statemachine.Index
+	idleAtRecall            bool // and not granted since
 }
 
 func (s *requestState) String() string { return s.id.String() }
@@ -88,8 +89,14 @@ func (o *oracle) committed(b statemachine.Batch) {
 	}
 	o.recordClaims(b)
 	for _, c := range b.Commands {
-		if c, ok := c.(statemachine.Revoke); ok {
+		switch c := c.(type) {
+		case statemachine.Revoke:
 			o.checkRevoke(c, events)
+		case statemachine.Uncache:
+			o.g.sim.count["recalls in use"]++
+			if s := o.requests[statemachine.LeaseID{Session: b.Session, Seq: c.Seq}]; s != nil && s.idleAtRecall {
+				o.fail("recall", "%v is idle, but was reported as in use", s)
+			}
 		}
 	}
 	for _, e := range events {
@@ -124,6 +131,14 @@ func (o *oracle) contended(e statemachine.Contended) {
 		o.fail("contended", "unexpected event in state %+v", *s)
 	}
 	s.contendedAt = o.g.lastIndex()
+}
+
+// recallPending reports whether a session has yet to answer a recall.
+func (o *oracle) recallPending() bool {
+	return slices.ContainsFunc(o.g.keys, func(key string) bool {
+		k, _ := o.machine.KeySummary(key, 0)
+		return len(k.Holders) > 0 && k.Holders[0].Cache == statemachine.CacheRecalled
+	})
 }
 
 // queue returns the holders of key, followed by its waiters.
@@ -232,6 +247,12 @@ func (o *oracle) event(e statemachine.Event) {
 		o.granted(e)
 	case statemachine.Contended:
 		o.contended(e)
+	case statemachine.Recalled:
+		s, c := o.lookup(e.Lease, "recalled"), o.calls[e.Lease]
+		if s.recalledAt = o.g.lastIndex(); c != nil && c.canceled {
+			s.idleAtRecall = true
+			o.g.sim.count["idle recalls"]++
+		}
 	case statemachine.TimerStarted:
 		o.timerStarted(e)
 	case statemachine.CommandRejected:

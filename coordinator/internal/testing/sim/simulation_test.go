@@ -160,6 +160,8 @@ func TestSimulation_Cases(t *testing.T) {
 		return with(a, statemachine.Semaphore, statemachine.Options{Permits: n, Capacity: 3})
 	}
 	nested := func(req session.Request) session.Request { req.Nested = true; return req }
+	// The cache time exceeds the run, so progress depends on recalls.
+	cached := func(req session.Request) session.Request { req.Cache = time.Hour; return req }
 	minHold, longHold, lockDelay := a, try, a
 	minHold.MinHold, longHold.MinHold, lockDelay.LockDelay = 3*time.Second, 70*time.Second, 3*time.Second
 
@@ -211,6 +213,8 @@ func TestSimulation_Cases(t *testing.T) {
 		{"deadlock", callers{a, nested(b), ab}, callers{b, nested(a)}, "slow apply", "deadlocks, reserved key deadlocks", noSetup},
 		{"consistent nesting", callers{a, nested(b), b}, callers{read(a), nested(b)}, "", "contended", deadlockFree},
 		{"cycle with spare permits", callers{permits(1), nested(b), permits(2)}, callers{b, nested(permits(1))}, "", "contended", deadlockFree},
+		{"cache", callers{cached(a), cached(b)}, callers{cached(a)}, "revoke, snapshot install, inbound partition", "cached grants, contended, expired", extremeDrift},
+		{"clients recall by try", callers{cached(a)}, callers{cached(try)}, "reroute, snapshot install, reordered proposals", "cached grants, idle recalls, recalls in use", noSetup},
 		{"clients miss revocations", callers{a, a}, callers{b, b}, "revoke, reroute, snapshot install, inbound partition", "revoked", longHolds},
 		{"clients", callers{a, a}, callers{a}, "reroute, snapshot install, slow apply, crash", "stale states, handoffs, requeued", noSetup},
 		{"clients stay attached", callers{a, b}, callers{a}, "snapshot install", "resubmitted", pinned},
