@@ -120,9 +120,7 @@ func (c *call) release() {
 		return
 	}
 	d := c.driver
-	if c.phase == held && !c.lost && !c.contended && c.state.contendedAt != 0 && c.state.contendedAt <= d.session.Index() {
-		d.n.sim.fail("contended", "%v was not notified of a waiter", c)
-	}
+	contended := c.phase == held && !c.lost && c.state.contendedAt != 0 && c.state.contendedAt <= d.session.Index()
 	end := (*session.Session).Cancel
 	if c.delivered {
 		end = (*session.Session).Abandon
@@ -139,6 +137,10 @@ func (c *call) release() {
 		d.input(func(s *session.Session, now clock.Instant) { s.MarkLost(c.ref, now) })
 	}
 	d.input(func(s *session.Session, now clock.Instant) {
+		// A rollback calls release before the remaining effects of the entry are delivered.
+		if contended && !c.contended {
+			d.n.sim.fail("contended", "%v was not notified of a waiter", c)
+		}
 		c.canceled, c.canceledAt = true, d.n.sim.now
 		end(s, c.ref, now)
 	})
