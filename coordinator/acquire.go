@@ -296,7 +296,7 @@ func (g *group) waitRecalled(ctx context.Context, h statemachine.Holder) error {
 		return err
 	})
 	if err != nil {
-		return fmt.Errorf("%v has cached the key and has not answered the recall: %w", h.Process, err)
+		return fmt.Errorf("%v has cached the key and has not answered the request to release it: %w", h.Process, err)
 	}
 	return nil
 }

@@ -28,6 +28,7 @@ func TestError_Format(t *testing.T) {
 	require.EqualError(t, locked, `key is locked: "a" is held by node 2 with token 7 since about 2026-11-29T12:00:00Z; "b" is held by client worker/pod-7 with token 7 since about 2026-11-29T12:00:00Z`)
 	require.ErrorIs(t, locked, ErrLocked)
 	require.NotErrorIs(t, locked, ErrQueueFull)
+	require.ErrorContains(t, &LockedError{[]Holder{{Revoked: true}}}, "(revoked)")
 	require.EqualError(t, &LockedError{}, "key is locked: reserved by an earlier waiter")
 }
 

@@ -75,7 +75,11 @@ func (h Holder) String() string {
 	} else if h.Cached {
 		mode = " or cached"
 	}
-	return fmt.Sprintf("%q is held%s by %v with token %s since about %s", h.Key, mode, h.Process, h.Token, h.Since.UTC().Format(time.RFC3339))
+	s := fmt.Sprintf("%q is held%s by %v with token %s since about %s", h.Key, mode, h.Process, h.Token, h.Since.UTC().Format(time.RFC3339))
+	if h.Revoked {
+		s += " (revoked)"
+	}
+	return s
 }
 
 func holderOf(h statemachine.Holder) Holder {
@@ -261,8 +265,9 @@ func (g *group) scan(ctx context.Context, maxWaiters int, fn func(backend.Key) b
 	return err
 }
 
-// Watch iterates over the holders of key. It yields the current state, read as by Inspect, and
-// then blocks until the holders change. Changes to the waiters are not reported.
+// Watch iterates over the holders of key. It yields the current state, read as by Inspect,
+// and again after each change, including a revocation or the end of a delay. Changes to the
+// waiters are not reported.
 //
 // Each state is newer than the previous one, but Watch may skip states. It buffers nothing, so a
 // slow loop receives only the latest. Watch waits through outages and resumes on another member

@@ -274,6 +274,6 @@ func (c *cli) revokeLock(ctx context.Context, client *coordinator.Coordinator, k
 		return err
 	}
 	return c.print(map[string]token.Token{"revoked": tok}, func(t table) {
-		t.row(fmt.Sprintf("Revoked token %v of %q. The request ends within one TTL.", tok, key))
+		t.row(fmt.Sprintf("Revoked token %v of %q. It is removed when its process releases it, or within one TTL.", tok, key))
 	})
 }
