@@ -38,14 +38,14 @@ var (
 	// context derives from, directly or through other callers. The error is also a
 	// *DeadlockError. The caller still holds that lease, and must release it before retrying.
 	//
-	// A direct conflict, such as upgrading a shared lease, fails immediately. A cycle is
-	// detected about one second after it forms, and only one of its calls fails. Detection
-	// requires every nested acquire in the cycle to use a context from Do, Lease.Context or
-	// Lease.Bind.
+	// A direct conflict, such as upgrading a shared lease, fails immediately; TryAcquire
+	// reports it as ErrLocked. A cycle is detected about one second after it forms, and only
+	// one of its calls fails. Detection requires every nested acquire in the cycle to use a
+	// context from Do, Lease.Context or Lease.Bind.
 	ErrWouldDeadlock = errors.New("deadlock")
 
-	// ErrModeMismatch means that a semaphore request met a lock on the same key or the reverse,
-	// or that two requests have different capacities. The message names both.
+	// ErrModeMismatch means that a key was used both as a semaphore and as a lock, or with two
+	// different capacities. The message names both uses.
 	ErrModeMismatch = errors.New("mode mismatch")
 
 	// ErrRevoked means that Coordinator.Revoke ended the lease or the waiting request. The

@@ -151,7 +151,8 @@ func (l *Lease) EnsureRemaining(ctx context.Context, d time.Duration) error {
 
 // Release ends the lease immediately and then waits for the group to commit the
 // release. It may be called more than once and never affects a later lease on the
-// key. If the lease was already lost, Release returns [ErrLeaseLost].
+// key. If the lease was already lost, Release returns [ErrLeaseLost] without waiting. Call
+// it anyway, because it frees the key of a revoked lease.
 //
 // Release returns the context's error if ctx is done before the commit, and
 // [ErrUnavailable] if one TTL passes first. In both cases the release continues

@@ -102,8 +102,8 @@ const (
 	// through another member. If no reachable member has enough space, new requests
 	// fail with ErrDiskSpace. Existing leases and queued requests are not affected.
 	//
-	// The node keeps replicating the log. If the disk fills completely, the
-	// process panics; committed data is not lost.
+	// The node keeps replicating the log. If the disk fills completely, its writes block until
+	// space is freed. The process panics only if a sync fails; committed data is not lost.
 	MinFreeDiskBytes = diskspace.MinFreeBytes
 
 	// ResumeFreeDiskBytes is the free space at which a node that was low on space

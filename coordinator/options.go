@@ -104,11 +104,12 @@ func WithPermits(n, capacity int) AcquireOption {
 // that only one of several schedulers runs a short job.
 //
 // d must be positive, at most 24 hours, and no longer than any max hold. The group waits
-// 1.05 × d to allow for clock drift. Each restart of the members can add their downtime, plus
-// 1.05 × d or about one minute, whichever is less. [Config.Recover] discards minimum holds.
+// 1.05 × d to allow for clock drift. Restarting the members adds their downtime, and can
+// repeat up to about one minute of the hold. [Config.Recover] discards minimum holds.
 //
-// A shared lease keeps out only writers, and a semaphore lease keeps only its own permits.
-// If the keys are in several groups, each group measures d from its own grant.
+// During the hold, a shared lease blocks only writers, and a semaphore lease occupies only
+// its own permits. If the keys are in several groups, each group measures d from its own
+// grant.
 func WithMinHold(d time.Duration) AcquireOption {
 	return func(o *acquireOptions) { o.minHold, o.hasMinHold = d, true }
 }
@@ -130,9 +131,10 @@ func WithLockDelay(d time.Duration) AcquireOption {
 // the key that also uses WithCache, with the same TTL and metadata, is granted from memory with a
 // greater token. d must be positive and at most 24 hours.
 //
-// Any other request recalls the key, which costs it one more commit. Until the recall arrives,
-// this process can still grant the key from memory. TryAcquire waits for the recall's result.
-// If this process crashes or is partitioned, even an idle key stays locked until its TTL passes,
+// Any other request recalls the key: it asks this process to release the lease, which adds
+// one commit to Acquire and two to TryAcquire. Until the recall arrives, this process can
+// still grant the key from memory. TryAcquire waits for the recall's result. If this
+// process crashes or is partitioned, even an idle key stays locked until its TTL passes,
 // and TryAcquire returns [ErrUnavailable].
 //
 // The group sees consecutive grants from memory as one lease. Inspect and Watch report its first
