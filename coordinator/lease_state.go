@@ -456,7 +456,11 @@ func (s *leaseState) startRelease(op string) (err error) {
 	now := s.c.now()
 	if end := s.errLocked(now); end != nil && end != ErrReleased {
 		s.emitLateReleaseLocked(now)
-		err = s.error(op, OutcomeNotApplied, end)
+		outcome := OutcomeNotApplied
+		if !s.releasing && s.c.running.Err() == nil {
+			outcome = OutcomeUnknown // a revoked lease or a partly lost set is released only now
+		}
+		err = s.error(op, outcome, end)
 	}
 	s.releaseLocked(now)
 	return err

@@ -230,7 +230,9 @@ func TestRevoke(t *testing.T) {
 		requireLocked(t, n, "key") // ordered after any release that the loss caused
 		require.True(t, n.Inspect(t, "key").Holder.Revoked)
 		next.RequireBlocked()
-		requireRevoked(lease.Release(harness.Context(t)))
+		err := lease.Release(harness.Context(t))
+		requireRevoked(err)
+		require.ErrorContains(t, err, "outcome unknown")
 		successor := next.Lease()
 		n.WaitQueueLen(t, "key", 0)
 		require.ErrorIs(t, revoke(t, n, "key", lease.Token()), coordinator.ErrNotFound)
