@@ -324,7 +324,8 @@ func (k Key) FirstLease() (statemachine.Holder, bool) {
 func (k Key) Digest() uint64 {
 	data := binary.AppendUvarint(nil, uint64(k.Unlisted))
 	for _, h := range k.Holders {
-		data = strconv.AppendBool(append(binary.AppendUvarint(data, uint64(h.Token)), byte(h.Delay), byte(h.Cache)), h.Revoked)
+		cache := min(h.Cache, statemachine.CacheActive) // a recall is not visible to watchers
+		data = strconv.AppendBool(append(binary.AppendUvarint(data, uint64(h.Token)), byte(h.Delay), byte(cache)), h.Revoked)
 	}
 	sum := sha256.Sum256(data)
 	return binary.BigEndian.Uint64(sum[:]) | 1
