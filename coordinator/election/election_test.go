@@ -206,6 +206,35 @@ func TestRun_Shutdown(t *testing.T) {
 	require.NoError(t, receive(f, stopped))
 }
 
+// client-go's loop ignored cancellation in some phases; see kubernetes/kubernetes#118790.
+func TestRun_CanceledWithoutQuorum(t *testing.T) {
+	f := newFixture(t, 1)
+	client := f.cluster.AddClient().Coordinator()
+	leading := f.run(newElection(client), "")
+	term := receive(f, leading.terms)
+	releasing := f.run(election.New(client, "other", coordinator.WithTTL(time.Hour)), "")
+	released := receive(f, releasing.terms)
+	queued := f.run(newElection(client), "")
+	f.awaitWaiters(1)
+	f.cluster.Node(1).Kill()
+
+	for _, c := range []candidate{queued, f.run(newElection(client), "never queued")} {
+		c.cancel()
+		require.Equal(t, context.Canceled, receive(f, c.done))
+		require.Empty(t, c.terms)
+	}
+
+	leading.cancel()
+	receive(f, term.ctx.Done())
+	leading.result <- nil
+	require.Equal(t, context.Canceled, receive(f, leading.done))
+
+	releasing.result <- nil
+	receive(f, released.Done())
+	releasing.cancel()
+	require.Equal(t, context.Canceled, receive(f, releasing.done))
+}
+
 func TestRun_CampaignsAgain(t *testing.T) {
 	f := newFixture(t, 1, locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Limits.MaxRequests = 1 }))
 	blocker, err := f.admin.Acquire(f.ctx, "other", coordinator.WithTTL(time.Hour))

@@ -76,6 +76,15 @@ func TestLockState_SurvivesFaults(t *testing.T) {
 			c.MoveAllLeaders(t, 3)
 			require.NoError(t, c.WaitEqualDumps(harness.Context(t))) // includes the Contended flags
 			require.Equal(t, want, inspect(c.Node(3)))
+			for _, n := range append(c.Nodes(), client) { // a late watch needs no log entries
+				for _, info := range want {
+					for set, err := range n.Coordinator().Watch(harness.Context(t), info.Key) {
+						require.NoError(t, err)
+						require.Equal(t, info.HolderSet, set)
+						break
+					}
+				}
+			}
 
 			harness.Release(t, reader1)
 			require.Len(t, client.Inspect(t, "shared").Waiters, 1)
