@@ -405,3 +405,31 @@ func TestDeadlock_NestedRequest(t *testing.T) {
 		})
 	}
 }
+
+// Each reader blocks all readers of the other key, so one key's readers must all fail.
+func TestDeadlock_OverlappingCycles(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeBackend) {
+		const readers = 20
+		keys, start := []string{key1, key2}, time.Now()
+		var leases []*Lease
+		for i := range 2 * readers {
+			leases = append(leases, mustAcquire(t, c, keys[i%2], WithShared()))
+		}
+		var results []<-chan error
+		for i, lease := range leases {
+			results = append(results, spawn(func() error {
+				defer lease.ReleaseAsync()
+				return c.Do(lease.Context(), keys[1-i%2], func(context.Context, *Lease) error { return nil })
+			}))
+		}
+		victims := 0
+		for _, result := range results {
+			if err := <-result; err != nil {
+				require.ErrorIs(t, err, ErrWouldDeadlock)
+				victims++
+			}
+		}
+		require.Equal(t, readers, victims)
+		require.Less(t, time.Since(start), 3*time.Second)
+	})
+}

@@ -89,10 +89,6 @@ func leaseRefs(leases []*leaseState) (refs []statemachine.LeaseRef) {
 	return refs[:min(len(refs), statemachine.MaxHolding)]
 }
 
-// deadlockTimeout is how long a nested acquire waits before each check. The value is the
-// default of PostgreSQL's deadlock_timeout.
-const deadlockTimeout = time.Second
-
 // waitNested is like wait, but also cancels the call if it is the victim of a deadlock.
 // leases are those that the caller holds.
 func (cl *call) waitNested(ctx context.Context, leases []*leaseState) callResult {
@@ -101,8 +97,9 @@ func (cl *call) waitNested(ctx context.Context, leases []*leaseState) callResult
 	found := make(chan error, 1)
 	// If the coordinator is closing, wait reports that.
 	_ = cl.group.c.goBackground(func() {
-		for wait.Sleep(detecting, deadlockTimeout) {
-			if err := cl.detectDeadlock(detecting, leases); err != nil {
+		for next := deadlock.Timeout; wait.Sleep(detecting, next); {
+			var err error
+			if next, err = cl.detectDeadlock(detecting, leases); err != nil {
 				found <- err
 				return
 			}
@@ -111,14 +108,15 @@ func (cl *call) waitNested(ctx context.Context, leases []*leaseState) callResult
 	return cl.wait(ctx, found)
 }
 
-func (cl *call) detectDeadlock(ctx context.Context, leases []*leaseState) error {
+// detectDeadlock returns an error if the call is a victim, or else the time until the next check.
+func (cl *call) detectDeadlock(ctx context.Context, leases []*leaseState) (time.Duration, error) {
 	queued, groups := cl.queued.Load(), cl.group.view.groups
 	// There is no cycle unless some request waits for the caller.
 	if queued == nil || !slices.ContainsFunc(leases, func(s *leaseState) bool { return isClosed(s.contendedChan()) }) {
-		return nil
+		return deadlock.Timeout, nil
 	}
 	self := statemachine.LeaseRef{Group: cl.group.id, Lease: queued.Lease}
-	cycle := deadlock.Detect(self, leaseRefs(leases), func(id statemachine.GroupID, requests []statemachine.LeaseID) ([]statemachine.WaitQueue, error) {
+	cycle, next := deadlock.Detect(self, leaseRefs(leases), func(id statemachine.GroupID, requests []statemachine.LeaseID) ([]statemachine.WaitQueue, error) {
 		if id < 1 || id > statemachine.GroupID(len(groups)) {
 			return nil, nil // from a faulty client
 		}
@@ -126,11 +124,11 @@ func (cl *call) detectDeadlock(ctx context.Context, leases []*leaseState) error 
 		return result.WaitQueues, err
 	})
 	if cycle == nil {
-		return nil
+		return next, nil
 	}
 	err := new(DeadlockError)
 	for _, step := range cycle {
 		err.Cycle = append(err.Cycle, DeadlockWait{processOf(step.Process), step.Key, step.Held})
 	}
-	return err
+	return 0, err
 }

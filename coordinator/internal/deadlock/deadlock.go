@@ -19,9 +19,18 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/palisade-go/palisade/statemachine"
 )
+
+// Timeout is how long a nested request waits before its first check, and at most between
+// checks. The value is the default of PostgreSQL's deadlock_timeout.
+const Timeout = time.Second
+
+// victimInterval is the time allowed for one victim to cancel its request. Overlapping cycles
+// can need many victims, which would otherwise take one Timeout each.
+const victimInterval = 50 * time.Millisecond
 
 // maxRequests bounds the number of requests whose queues are read. Omitting requests can
 // hide a deadlock, but cannot create one.
@@ -41,22 +50,25 @@ type Step struct {
 }
 
 // Detect returns a cycle that starts at self if self must be canceled to end a deadlock.
-// Otherwise, or if a read fails, it returns nil. holding lists the leases of self's caller.
+// Otherwise, or if a read fails, it returns nil and the time until the next check. holding
+// lists the leases of self's caller.
 //
 // The reads do not form a snapshot, so Detect reads a cycle twice. IDs are never reused, and
 // a request that waits during both reads has therefore waited in between.
-func Detect(self statemachine.LeaseRef, holding []statemachine.LeaseRef, read Read) []Step {
-	cycle := detectOnce(self, holding, read)
-	if cycle == nil || !slices.Equal(cycle, detectOnce(self, holding, read)) {
-		return nil
+func Detect(self statemachine.LeaseRef, holding []statemachine.LeaseRef, read Read) (cycle []Step, next time.Duration) {
+	if cycle, next = detectOnce(self, holding, read); cycle == nil {
+		return nil, next
 	}
-	return cycle
+	if again, next := detectOnce(self, holding, read); !slices.Equal(cycle, again) {
+		return nil, next
+	}
+	return cycle, next
 }
 
-func detectOnce(self statemachine.LeaseRef, holding []statemachine.LeaseRef, read Read) []Step {
+func detectOnce(self statemachine.LeaseRef, holding []statemachine.LeaseRef, read Read) ([]Step, time.Duration) {
 	g, err := collect(holding, read)
 	if err != nil || g.waiters[self] == nil {
-		return nil
+		return nil, Timeout
 	}
 	g.reduce()
 	for _, q := range g.queues {
@@ -64,18 +76,23 @@ func detectOnce(self statemachine.LeaseRef, holding []statemachine.LeaseRef, rea
 	}
 	cycle, holders := g.waiters[self].findCycle()
 	if cycle == nil {
-		return nil
+		return nil, Timeout
 	}
 	// The victim is the nested request with the highest ID among those whose caller holds a
 	// key in a cycle. Canceling a request that is merely queued in a cycle would not end it.
+	var candidates []*waiter
 	for _, w := range holders {
 		if w.nested && compare(w.ref, self) > 0 {
-			if other, _ := w.findCycle(); other != nil {
-				return nil
-			}
+			candidates = append(candidates, w)
 		}
 	}
-	return cycle
+	for _, w := range candidates {
+		if other, _ := w.findCycle(); other != nil {
+			// Only the next few victims check early, which bounds the additional reads.
+			return nil, min(Timeout, time.Duration(len(candidates))*victimInterval)
+		}
+	}
+	return cycle, Timeout
 }
 
 func compare(a, b statemachine.LeaseRef) int {

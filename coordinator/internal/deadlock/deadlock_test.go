@@ -128,7 +128,8 @@ func (c *cluster) request(ref statemachine.LeaseRef) *request { return c.request
 // detect checks the caller's last request.
 func (c *cluster) detect(caller string, read Read) []Step {
 	r := c.byCaller[caller][len(c.byCaller[caller])-1]
-	return Detect(r.ref, r.Holding, read)
+	cycle, _ := Detect(r.ref, r.Holding, read)
+	return cycle
 }
 
 // verdicts checks all nested requests and returns the cycles of the victims.
@@ -137,7 +138,7 @@ func (c *cluster) verdicts() (cycles [][]Step) {
 		if !r.Nested {
 			continue
 		}
-		if cycle := Detect(r.ref, r.Holding, c.read); cycle != nil {
+		if cycle, _ := Detect(r.ref, r.Holding, c.read); cycle != nil {
 			require.Equal(c.t, r.ref, cycle[0].Request)
 			cycles = append(cycles, cycle)
 		}
@@ -295,7 +296,8 @@ func TestDetect_PhantomCycle(t *testing.T) {
 	}
 	c, read := start()
 	p := c.byCaller["P"][1]
-	require.Len(t, detectOnce(p.ref, p.Holding, read), 3)
+	cycle, _ := detectOnce(p.ref, p.Holding, read)
+	require.Len(t, cycle, 3)
 	c, read = start()
 	require.Nil(t, c.detect("P", read))
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
+	"github.com/palisade-go/palisade/coordinator/internal/deadlock"
 	"github.com/palisade-go/palisade/coordinator/internal/session"
 	"github.com/palisade-go/palisade/coordinator/internal/session/keepalive"
 	"github.com/palisade-go/palisade/statemachine"
@@ -63,7 +64,7 @@ func newCall(c *caller, d *driver, req session.Request) *call {
 	d.calls[ca.ref] = ca
 	d.input(func(s *session.Session, now clock.Instant) { s.Acquire(ca.ref, ca.req, now) })
 	if req.Nested {
-		ca.scheduleDeadlockCheck()
+		ca.scheduleDeadlockCheck(deadlock.Timeout)
 	}
 	return ca
 }

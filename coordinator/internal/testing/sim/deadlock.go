@@ -10,18 +10,15 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// deadlockTimeout is how long a nested request waits before each check.
-const deadlockTimeout = time.Second
-
 var errReadPending = errors.New("read pending")
 
 // scheduleDeadlockCheck mirrors waitNested in package coordinator.
-func (c *call) scheduleDeadlockCheck() {
-	c.driver.n.timer(deadlockTimeout, func() {
+func (c *call) scheduleDeadlockCheck(after time.Duration) {
+	c.driver.n.timer(after, func() {
 		if c.phase == queued && slices.ContainsFunc(c.caller.calls, func(outer *call) bool { return outer.contended }) {
 			c.detectDeadlock(statemachine.LeaseRef{Group: c.driver.g.id, Lease: c.ids[len(c.ids)-1]}, nil)
 		} else if c.pending() {
-			c.scheduleDeadlockCheck()
+			c.scheduleDeadlockCheck(deadlock.Timeout)
 		}
 	})
 }
@@ -30,7 +27,7 @@ func (c *call) scheduleDeadlockCheck() {
 // deterministic, so it is restarted after each read with the results so far.
 func (c *call) detectDeadlock(self statemachine.LeaseRef, results [][]statemachine.WaitQueue) {
 	n, sim, reads := c.driver.n, c.driver.n.sim, 0
-	cycle := deadlock.Detect(self, c.req.Holding, func(id statemachine.GroupID, requests []statemachine.LeaseID) ([]statemachine.WaitQueue, error) {
+	cycle, next := deadlock.Detect(self, c.req.Holding, func(id statemachine.GroupID, requests []statemachine.LeaseID) ([]statemachine.WaitQueue, error) {
 		if reads++; reads <= len(results) {
 			return results[reads-1], nil
 		}
@@ -38,7 +35,7 @@ func (c *call) detectDeadlock(self statemachine.LeaseRef, results [][]statemachi
 			if g := sim.groups[id-1]; c.pending() && n.reachable() && g.leader != nil {
 				c.detectDeadlock(self, append(results, g.oracle.machine.WaitQueues(requests)))
 			} else {
-				c.scheduleDeadlockCheck()
+				c.scheduleDeadlockCheck(deadlock.Timeout)
 			}
 		})
 		return nil, errReadPending
@@ -47,7 +44,7 @@ func (c *call) detectDeadlock(self statemachine.LeaseRef, results [][]statemachi
 		sim.checkCycle(cycle)
 		c.caller.onFailed()
 	} else if reads <= len(results) {
-		c.scheduleDeadlockCheck()
+		c.scheduleDeadlockCheck(next)
 	}
 }
 

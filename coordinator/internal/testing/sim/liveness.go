@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator/internal/deadlock"
 	"github.com/palisade-go/palisade/coordinator/internal/session"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -65,7 +66,7 @@ func (sim *simulation) waitBound() time.Duration {
 				bound += sim.cfg.hold.hi + 2*time.Second
 				delays += max(r.req.MinHold, r.req.LockDelay)
 				if r.req.Nested {
-					bound += 2 * deadlockTimeout
+					bound += 2 * deadlock.Timeout
 				}
 			}
 		}
