@@ -19,6 +19,9 @@ import (
 // so the next holder never overlaps it. Any minimum hold or lock-delay then still applies. A
 // revoked waiter's call fails with a [*RevokedError].
 //
+// Revoking one key of a [LeaseSet] ends the whole set, but its keys in other groups stay locked
+// until the holder calls Release. If the holder is stuck, revoke each key.
+//
 // Revoke never affects another lease on the key, so it is safe to repeat. The error wraps one of
 // the following:
 //   - [ErrNotFound]: the request does not exist, or has already ended.
