@@ -89,6 +89,16 @@ func (s *Session) trimCache(now clock.Instant) {
 	}
 }
 
+// freeQuota releases the idle leases, which count against a client's quota. It reports whether it
+// has released any since r was submitted, possibly for another request of the same batch.
+func (s *Session) freeQuota(r *request) bool {
+	for s.idle.Len() > 0 {
+		s.startRelease(s.idle.heap[0].request, release)
+		s.evictedSeq = s.lastSeq
+	}
+	return r.seq <= s.evictedSeq
+}
+
 // recall releases r if it is idle, and otherwise prevents it from being cached. It reports
 // whether r is in use. r may be nil.
 func (s *Session) recall(r *request) bool {

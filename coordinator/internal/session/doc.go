@@ -48,6 +48,8 @@
 //   - Its session was deleted.
 //   - It was a non-waiting request, rejected only because of leases that this
 //     session had released before the call.
+//   - It exceeded the client's quota while the session had idle cached leases. The
+//     session releases those and resubmits the request once.
 //
 // # Stalled sessions
 //

@@ -302,6 +302,9 @@ func (s *Session) onCommandRejected(e statemachine.CommandRejected, batch *batch
 		s.finish(r)
 	case r.phase == requested && conflict && s.releasedBefore(e.Holders, r):
 		s.submit(r)
+	case r.phase == requested && e.Reason == statemachine.RejectedQuota && !r.quotaRetried && s.freeQuota(r):
+		r.quotaRetried = true
+		s.submit(r)
 	case r.phase == requested && e.Reason == statemachine.RejectedVersion && (len(r.args.Holding) > 0 || r.args.Tokens > 0):
 		// During a rolling upgrade, the request works without deadlock detection or caching.
 		r.args.Holding, r.args.Nested, r.args.Tokens = nil, false, 0

@@ -45,6 +45,8 @@ type request struct {
 	hasDelay bool
 	// retry is set if the request must be resubmitted once it is released.
 	retry bool
+	// quotaRetried is set if the request was resubmitted after RejectedQuota.
+	quotaRetried bool
 	// handoff is set if the request was granted by local handoff, so the group may
 	// still have it queued.
 	handoff bool

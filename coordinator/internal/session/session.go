@@ -45,6 +45,7 @@ type Session struct {
 	effects     []Effect
 
 	lastSeq     statemachine.Seq   // last seq assigned
+	evictedSeq  statemachine.Seq   // lastSeq when freeQuota last released idle leases
 	leases      int                // number of held requests
 	lastIndex   statemachine.Index // index of the last entry or snapshot
 	settledAt   clock.Instant      // when a local batch was last seen applied

@@ -443,3 +443,39 @@ func TestCache_BlockDoublesWhenUsedUp(t *testing.T) {
 	}
 	require.Equal(t, []uint32{16, 32, 64, 128, 256, 512, 1024, 2048, 4096, 4096, 4096}, blocks)
 }
+
+func TestCache_IdleLeasesYieldToQuota(t *testing.T) {
+	s, m := New(testConfig(self)), statemachine.New(statemachine.Bootstrap{Group: 1})
+	// Half of MaxBytes has room for two requests.
+	apply(m, control(statemachine.OpenSession{Owner: self, Process: statemachine.Process{Client: "c"}, MaxSessions: 1, MaxBytes: 1600}))
+	s.Installed(m.SessionState(self), 0)
+	acquire := func(refs ...Ref) (granted, rejected []Ref) {
+		for _, ref := range refs {
+			s.Acquire(ref, Request{Claims: claims([]string{fmt.Sprint(ref)}), TTL: time.Minute, Cache: time.Minute}, 0)
+		}
+		for s.HasBatch(0) {
+			s.Flush(0)
+			for _, e := range s.Effects() {
+				if send, ok := e.(Send); ok {
+					e := apply(m, decode(t, self, send.Data))
+					s.Applied(e.index, e.events, 0)
+				}
+			}
+			for _, e := range s.Effects() {
+				switch e := e.(type) {
+				case Granted:
+					granted = append(granted, e.Ref)
+				case Rejected:
+					rejected = append(rejected, e.Ref)
+				}
+			}
+		}
+		return granted, rejected
+	}
+	acquire(1, 2)
+	s.Release(1, 0)
+	s.Release(2, 0)
+	granted, rejected := acquire(3, 4, 5)
+	require.Equal(t, []Ref{3, 4}, granted)
+	require.Equal(t, []Ref{5}, rejected)
+}
