@@ -203,8 +203,9 @@ func (g *group) inline(enabled bool, put func()) {
 	g.inputs.muted.Store(true)
 	put()
 	g.inputs.muted.Store(false)
-	now := g.drain()
-	if g.session.ID() == 0 || g.session.HasBatch(now) || g.nextWakeup(now) < g.wakeAt.Sub(now) {
+	settled := g.session.Settled()
+	now := g.drain() // includes the inputs of other goroutines, which may settle a batch
+	if g.session.ID() == 0 || g.session.Settled() != settled || g.session.HasBatch(now) || g.nextWakeup(now) < g.wakeAt.Sub(now) {
 		wait.Notify(g.inputs.ready)
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/pacer"
 	"github.com/palisade-go/palisade/coordinator/internal/session"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -268,5 +269,24 @@ func TestGroup_RevokesBeforePublishingRenewal(t *testing.T) {
 		require.ErrorIs(t, lease.Err(), ErrRevoked)
 		require.Equal(t, before, atLoss)
 		require.Greater(t, g.lastRenewal.Load(), before)
+	})
+}
+
+// A caller that runs inline can consume an entry without waking the group goroutine.
+func TestGroup_InlineReportsSettledBatchToPacer(t *testing.T) {
+	runFake(t, func(t *testing.T, c *Coordinator, b *fakeBackend) {
+		g, p := c.view().groups[0], pacer.New(1)
+		g.mu.Lock()
+		g.pacer = p.Add(func() {})
+		g.mu.Unlock()
+		proposed := make(chan func(), 1)
+		b.setFault(1, func(apply func(), _ func(error)) { proposed <- apply })
+		result := spawnAcquire(t.Context(), c, []string{key1})
+		b.setFault(1, nil)
+
+		g.inline(true, <-proposed)
+		require.NoError(t, <-result)
+		synctest.Wait()
+		require.True(t, p.Add(func() {}).Step(true, true), "another group must wait")
 	})
 }
