@@ -234,12 +234,12 @@ func (c *Coordinator) newRequest(op string, keys []string, try bool, opts []Acqu
 }
 
 func init() {
-	hooks.ResolveOptions = func(c *Coordinator, keys []string, opts []AcquireOption) (access []Access, ttl, minHold, lockDelay time.Duration) {
+	hooks.ResolveOptions = func(c *Coordinator, keys []string, opts []AcquireOption) (access []Access, ttl, minHold, lockDelay time.Duration, cached bool) {
 		r, _ := c.newRequest("", keys, false, opts) // the acquire call returns the same error
 		for _, key := range keys {
 			access = append(access, r.access(key))
 		}
-		return access, r.ttl, r.minHold, r.lockDelay
+		return access, r.ttl, r.minHold, r.lockDelay, r.hasCache
 	}
 }
 

@@ -84,7 +84,7 @@ type Stats struct {
 // ResolveOptions lets package history read acquire options, which are opaque. Package
 // coordinator sets it. To avoid an import cycle, its type is not declared:
 //
-//	func(c *Coordinator, keys []string, opts []AcquireOption) (access []Access, ttl, minHold, lockDelay time.Duration)
+//	func(c *Coordinator, keys []string, opts []AcquireOption) (access []Access, ttl, minHold, lockDelay time.Duration, cached bool)
 var ResolveOptions any
 
 type envKey struct{}

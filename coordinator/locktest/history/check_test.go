@@ -206,8 +206,11 @@ func TestCheck_LockFeatures(t *testing.T) {
 		"renewed after Revoke":     {revoked(), func(h records) { h[0].TTL-- }, "after Revoke"},
 		"wrong lease revoked":      {revoked(), func(h records) { h[3].Tokens[0]++ }, "without a Revoke"},
 		"revoked by a failed call": {revoked(), func(h records) { h[3].Outcome = history.Failed }, "without a Revoke"},
-		"stale read accepted":      {fenced(), func(h records) { h[3].Outcome = history.OK }, `resource "r"`},
-		"read raises the fence":    {fenced(), func(h records) { h[2].Outcome = history.Stale }, `resource "r"`},
+		"cached lease revoked by another token": {
+			with(revoked(), func(h records) { h[0].Cached, h[3].Keys[0], h[3].Tokens[0] = true, "k", 2 }), func(h records) { h[3].Keys[0] = "m" }, "without a Revoke",
+		},
+		"stale read accepted":   {fenced(), func(h records) { h[3].Outcome = history.OK }, `resource "r"`},
+		"read raises the fence": {fenced(), func(h records) { h[2].Outcome = history.Stale }, `resource "r"`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			require.NoError(t, history.Check(row.valid, time.Minute))

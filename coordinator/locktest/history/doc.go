@@ -27,7 +27,8 @@
 //   - A key stays locked for a lease's minimum hold after the grant, and for its
 //     lock-delay after an unclean end.
 //   - A revoked lease is valid for at most one more TTL, and the rules above still
-//     apply to it. Only a revoked lease reports ErrRevoked.
+//     apply to it. Only a revoked lease reports ErrRevoked. For a lease that uses
+//     WithCache, any Revoke of its key satisfies this rule.
 //   - TryAcquire returns ErrLocked only if another request may have been holding
 //     or waiting for one of its keys. Single-key shared requests do not block each
 //     other. Permits are not counted for this rule.

@@ -204,12 +204,17 @@ func (x leaseIndex) violation(text string, records ...Record) error {
 // checkRevoked finds leases that reported a revocation that did not happen, or that stayed
 // valid for more than one TTL after a revocation.
 func (x leaseIndex) checkRevoked() (errs []error) {
+	// The grants from one cached lease share a block of tokens, and a Revoke can name any of them.
+	revokedKeys := map[string]bool{}
+	for g := range x.revokes {
+		revokedKeys[g.key] = true
+	}
 	for _, r := range x.records {
 		if !r.isRequest() || r.Outcome != OK || x.ends[r.grant(0)] == nil {
 			continue
 		}
 		end, revokes := *x.ends[r.grant(0)], x.revokesOf(r)
-		if end.Revoked && len(revokes) == 0 {
+		if end.Revoked && len(revokes) == 0 && !(r.Cached && revokedKeys[r.Keys[0]]) {
 			errs = append(errs, x.violation("ErrRevoked without a Revoke of the lease:", r, end))
 		}
 		for _, revoke := range revokes {

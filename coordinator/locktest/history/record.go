@@ -56,6 +56,8 @@ type Record struct {
 	TTL       time.Duration `json:"ttl,omitempty"`
 	MinHold   time.Duration `json:"minHold,omitempty"`
 	LockDelay time.Duration `json:"lockDelay,omitempty"`
+	// Cached is set for an Acquire or Try that uses WithCache.
+	Cached bool `json:"cached,omitempty"`
 
 	// Unclean is set for an End if the lease was lost or never released, so that its
 	// lock-delay applies. Revoked is set if the lease reported ErrRevoked.

@@ -235,12 +235,12 @@ type call struct {
 }
 
 var resolveOptions = hooks.ResolveOptions.(func(*coordinator.Coordinator, []string, []coordinator.AcquireOption) (
-	access []coordinator.Access, ttl, minHold, lockDelay time.Duration))
+	access []coordinator.Access, ttl, minHold, lockDelay time.Duration, cached bool))
 
 // request describes an acquire. The keys must be sorted and distinct.
 func (c *Client) request(kind Kind, keys []string, opts []coordinator.AcquireOption) Record {
 	r := Record{Kind: kind, Keys: keys}
-	r.Access, r.TTL, r.MinHold, r.LockDelay = resolveOptions(c.coordinator, keys, opts)
+	r.Access, r.TTL, r.MinHold, r.LockDelay, r.Cached = resolveOptions(c.coordinator, keys, opts)
 	if !slices.ContainsFunc(r.Access, func(a coordinator.Access) bool { return a.Mode != coordinator.ModeExclusive }) {
 		r.Access = nil
 	}
