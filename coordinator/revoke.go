@@ -22,8 +22,8 @@ import (
 // Revoking one key of a [LeaseSet] ends the whole set, but its keys in other groups stay locked
 // until the holder calls Release. If the holder is stuck, revoke each key.
 //
-// Revoke never affects another lease on the key, so it is safe to repeat. The error wraps one of
-// the following:
+// Revoke never affects another lease on the key, so it is safe to repeat. However, consecutive
+// grants from memory count as one lease; see [WithCache]. The error wraps one of the following:
 //   - [ErrNotFound]: the request does not exist, or has already ended.
 //   - [ErrUnavailable]: ctx was done, or the group did not respond in time, as for Inspect.
 //   - [ErrPermissionDenied], [ErrInvalid], [ErrUpgradeRequired] or [ErrClosed].
