@@ -288,6 +288,9 @@ type Stats struct {
 	// LeaderChanges counts the changes of leader or term that replicas observed,
 	// including the loss of a leader. One election counts several times per node.
 	LeaderChanges uint64
+	// EarlyCampaigns counts the attempts to start an election before the election timeout,
+	// because the leader's process had exited.
+	EarlyCampaigns uint64
 	// ExpiriesProposed counts the expiry commands that leaders proposed after a
 	// missed renewal or an exceeded max hold. It includes commands that had no
 	// effect because a renewal was applied first.
@@ -331,6 +334,7 @@ func (r *instance) stats() Stats {
 
 func (s Stats) plus(more Stats) Stats {
 	s.LeaderChanges += more.LeaderChanges
+	s.EarlyCampaigns += more.EarlyCampaigns
 	s.ExpiriesProposed += more.ExpiriesProposed
 	s.SnapshotsInstalled += more.SnapshotsInstalled
 	s.SnapshotsCreated += more.SnapshotsCreated

@@ -78,7 +78,7 @@ type Controls struct {
 
 // Stats lets a test verify that an injected fault had the intended effect.
 type Stats struct {
-	LeaderChanges, ExpiriesProposed, SnapshotsInstalled, SnapshotsCreated uint64
+	LeaderChanges, EarlyCampaigns, ExpiriesProposed, SnapshotsInstalled, SnapshotsCreated uint64
 }
 
 // ResolveOptions lets package history read acquire options, which are opaque. Package

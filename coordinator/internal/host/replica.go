@@ -199,7 +199,7 @@ func (h *Host) Controls(kill func() error) hooks.Controls {
 		Stats: func(group int) hooks.Stats {
 			s := h.node().Stats(statemachine.GroupID(group))
 			return hooks.Stats{
-				LeaderChanges: s.LeaderChanges, ExpiriesProposed: s.ExpireProposed,
+				LeaderChanges: s.LeaderChanges, EarlyCampaigns: s.EarlyCampaigns, ExpiriesProposed: s.ExpireProposed,
 				SnapshotsInstalled: s.SnapshotsInstalled, SnapshotsCreated: s.SnapshotsCreated,
 			}
 		},

@@ -160,6 +160,7 @@ func (l *failoverLoop) state(r *replica) (s failover.State, suspects bool) {
 // replica. Without a term, Dragonboat would obey it even after another replica has won.
 func (l *failoverLoop) campaign(r *replica, report failover.Report) {
 	if r.acceptTimeoutNow(report.Term) {
+		r.counters.earlyCampaigns.Add(1)
 		l.transport.inbound.messages(l.transport.batch(raftpb.Message{
 			Type: raftpb.TimeoutNow, ShardID: uint64(r.group), From: uint64(report.Leader), To: uint64(r.id), Term: report.Term,
 		}))

@@ -13,6 +13,7 @@ import (
 type Stats struct {
 	LeaderChanges      uint64 // changes of leader or term, including loss of the leader
 	Promotions         uint64 // activations of the leader loop
+	EarlyCampaigns     uint64 // attempts to campaign because the leader's process has exited
 	ExpireProposed     uint64 // Expire and timer commands
 	SnapshotsInstalled uint64 // snapshots received from a peer
 	SnapshotsCreated   uint64 // includes aborted snapshots
@@ -22,7 +23,7 @@ type Stats struct {
 
 type counters struct {
 	leaderChanges, promotions            atomic.Uint64
-	expireProposed                       atomic.Uint64
+	earlyCampaigns, expireProposed       atomic.Uint64
 	snapshotsInstalled, snapshotsCreated atomic.Uint64
 	entriesSkipped, applied              atomic.Uint64
 }
@@ -38,6 +39,7 @@ func (n *Node) Stats(group statemachine.GroupID) Stats {
 	return Stats{
 		LeaderChanges:      c.leaderChanges.Load(),
 		Promotions:         c.promotions.Load(),
+		EarlyCampaigns:     c.earlyCampaigns.Load(),
 		ExpireProposed:     c.expireProposed.Load(),
 		SnapshotsInstalled: c.snapshotsInstalled.Load(),
 		SnapshotsCreated:   c.snapshotsCreated.Load(),

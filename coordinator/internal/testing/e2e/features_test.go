@@ -45,15 +45,21 @@ func (w *worker) randomFeatures(set []string) (keys []string, opts []coordinator
 func (w *worker) lockCached(ctx context.Context, key string) error {
 	ctx, cancel := context.WithTimeout(ctx, w.ttl)
 	defer cancel()
+	var last token.Token
 	for range pick(w.rng, 2, 4, 20) {
-		r, acquire := request{try: w.chance(20)}, w.client.Acquire
+		r, acquire := request{try: w.chance(20), revocable: true}, w.client.Acquire
 		if r.try {
 			acquire = w.client.TryAcquire
 		}
-		lease, err := acquire(ctx, key, coordinator.WithCache(1+w.upTo(time.Second)))
+		lease, err := acquire(ctx, key, coordinator.WithCache(1+w.upTo(time.Second)), coordinator.WithMetadata(revocable))
 		if err != nil {
 			return w.checkError(ctx, r, err)
 		}
+		// A new lease has the next token only if grants from memory have used up a block.
+		if lease.Token(key) == last+1 {
+			w.pool.node.cached.Add(1)
+		}
+		last = lease.Token(key)
 		w.access(lease, key)
 		w.release(lease)
 	}

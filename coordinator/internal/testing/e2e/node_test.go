@@ -53,6 +53,7 @@ type Node struct {
 	diskFree atomic.Uint64
 	watched  atomic.Uint64 // states yielded by Watch
 	nested   atomic.Uint64 // nested acquires that succeeded
+	cached   atomic.Uint64 // grants from memory
 }
 
 // NodeConfig is the argument of Node.Open.
@@ -406,6 +407,8 @@ const (
 	snapshotsInstalled = "snapshots installed"
 	watchStates        = "watch states checked"
 	nestedGranted      = "nested acquires granted"
+	cachedGrants       = "grants from memory"
+	earlyCampaigns     = "fast failover campaigns"
 	deadlocksDetected  = "deadlocks detected"
 )
 
@@ -424,6 +427,7 @@ func (n *Node) Sample(_ Empty, s *Sample) error {
 			expiredWhileValid:         st.LostExpired,
 			watchStates:               n.watched.Load(),
 			nestedGranted:             n.nested.Load(),
+			cachedGrants:              n.cached.Load(),
 			deadlocksDetected:         st.Deadlocks,
 		},
 	}
@@ -442,6 +446,7 @@ func (n *Node) Sample(_ Empty, s *Sample) error {
 			s.GroupsLed++
 		}
 		stats := n.controls.Stats(g.Group)
+		s.Counters[earlyCampaigns] += stats.EarlyCampaigns
 		s.Counters["expiries proposed"] += stats.ExpiriesProposed
 		s.Counters["snapshots created"] += stats.SnapshotsCreated
 		s.Counters[snapshotsInstalled] += stats.SnapshotsInstalled

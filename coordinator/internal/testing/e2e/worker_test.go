@@ -266,7 +266,7 @@ func (w *worker) step(ctx context.Context) error {
 	case w.chance(10):
 		return w.lockCached(ctx, pick(w.rng, keys[0], keys[0]+"cached"))
 	case w.chance(10) && !config.Client:
-		return w.revoke(ctx, pick(w.rng, slices.Concat(keys, w.journal.semaphores)...))
+		return w.revoke(ctx, pick(w.rng, slices.Concat(keys, w.journal.semaphores, []string{keys[0] + "cached"})...))
 	}
 	keys, opts := w.randomFeatures(keys)
 	return w.lock(ctx, keys, opts...)
