@@ -390,9 +390,9 @@ func (s *credentialsSource) get() *credentials {
 	var next *credentials
 	if err == nil {
 		next, err = s.files.load(s.self)
-		s.recordLocked(infos)
 	}
 	if err != nil {
+		s.settled = false // the cause, such as a lack of file descriptors, may be temporary
 		if text := err.Error(); text != s.lastErr {
 			s.lastErr = text
 			s.logger.Warn("transport: failed to reload TLS files; keeping previous credentials", "err", err)
@@ -400,6 +400,7 @@ func (s *credentialsSource) get() *credentials {
 		return s.current
 	}
 	s.lastErr = ""
+	s.recordLocked(infos)
 	if changed := !next.equal(s.current); changed {
 		s.current = next
 		s.logger.Info("transport: reloaded TLS files", "expires", next.pair.Leaf.NotAfter)

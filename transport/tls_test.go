@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 
@@ -109,6 +110,23 @@ func TestCredentials_Reload(t *testing.T) {
 			require.Equal(t, c.reload, s.Serial() != before)
 		})
 	}
+	t.Run("after a temporary error", func(t *testing.T) {
+		// A failed load can succeed later with the same metadata, as after EMFILE or a chmod.
+		ca := transporttest.NewCA(t)
+		files := ca.Issue(t, t.TempDir(), node2Spec)
+		s := newSource(t, files, slog.New(slog.DiscardHandler))
+		before := s.Serial()
+		ca.Issue(t, filepath.Dir(files.CAFile), node2Spec)
+		reverse := editFile("KeyFile", func(text []byte) []byte {
+			slices.Reverse(text)
+			return text
+		})
+		for _, valid := range []bool{false, true} {
+			reverse(t, ca, files)
+			setModTime(t, files, old)
+			require.Equal(t, valid, s.Serial() != before)
+		}
+	})
 	t.Run("overwritten with same size and mtime", func(t *testing.T) {
 		// Two writes within the timestamp granularity look identical, so recent files
 		// must always be reloaded. A future mtime stays recent on a slow machine.
