@@ -258,14 +258,14 @@ func (h *Host) updateReplicas(c *catalog.Catalog) error {
 	if err := h.node().Update(c); err != nil {
 		return err
 	}
-	return h.shortage.Do(func() error { return h.recordStarted(c) }) // each attempt writes a new file
+	return h.recordStarted(c)
 }
 
 // recordStarted notes that the local replicas in c have a log, so that its loss can be
 // detected.
 func (h *Host) recordStarted(c *catalog.Catalog) error {
 	defer h.changed.Broadcast()
-	return h.id.Update(func(s *identity.State) bool {
+	change := func(s *identity.State) bool {
 		before := s.Started
 		for _, g := range c.Groups {
 			if r, ok := g.In(s.Directory); ok {
@@ -273,7 +273,8 @@ func (h *Host) recordStarted(c *catalog.Catalog) error {
 			}
 		}
 		return s.Started > before
-	})
+	}
+	return h.shortage.Do(func() error { return h.id.Update(change) }) // each attempt writes a new file
 }
 
 // publish passes the node's state to its peers, its router and its clients.

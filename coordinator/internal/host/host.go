@@ -180,6 +180,7 @@ func (h *Host) Start(l backend.Listener) error {
 			return h.recordFailure(err)
 		}
 	}
+	h.shortage.Enable()
 	h.loop(h.catalogLoop())
 	h.loop(h.replicaLoop())
 	h.loop(func() bool {
@@ -197,7 +198,8 @@ func (h *Host) startRaft(c *catalog.Catalog) error {
 	}
 	h.relay.Store(relay.NewServer(h, h.describe(c), h.cfg.ClientLimits, h.log))
 	h.publish()
-	node, err := raftnode.Open(h.nodeConfig(c))
+	// Open also uses files outside the waiting file systems.
+	node, err := shortage.Retry(h.shortage, func() (*raftnode.Node, error) { return raftnode.Open(h.nodeConfig(c)) })
 	if h.raftErr = err; err != nil {
 		return err
 	}
@@ -210,7 +212,6 @@ func (h *Host) startRaft(c *catalog.Catalog) error {
 	if !h.cfg.Env.DisablePlacement {
 		h.loops.Go(h.balanceLeaders)
 	}
-	defer h.shortage.Enable()
 	return h.recordStarted(c)
 }
 

@@ -1,6 +1,7 @@
 package raftnode
 
 import (
+	"io"
 	"os"
 
 	"github.com/lni/vfs"
@@ -41,6 +42,11 @@ func (f waitingFS) OpenDir(name string) (vfs.File, error) {
 
 func (f waitingFS) List(name string) ([]string, error) {
 	return shortage.Retry(f.w, func() ([]string, error) { return f.FS.List(name) })
+}
+
+// Lock must wait here, because Dragonboat reports any failure as a locked directory.
+func (f waitingFS) Lock(name string) (io.Closer, error) {
+	return shortage.Retry(f.w, func() (io.Closer, error) { return f.FS.Lock(name) })
 }
 
 func (f waitingFS) Rename(from, to string) error {

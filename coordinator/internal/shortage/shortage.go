@@ -50,7 +50,8 @@ func (w *Waiter) Do(fn func() error) error {
 		if !w.waitsFor(err) {
 			return err
 		}
-		w.warn.Do(func() { w.log.Warn("storage is waiting for an operating system resource", "cause", err) })
+		// Formatting Pebble's error itself would add a stack trace.
+		w.warn.Do(func() { w.log.Warn("storage is waiting for an operating system resource", "cause", err.Error()) })
 		time.Sleep(retryInterval)
 	}
 }

@@ -195,6 +195,34 @@ func TestDisk_DescriptorShortage(t *testing.T) {
 	p.kill()
 }
 
+// LimitDescriptors sets the number of files that the process can have open.
+func (*Node) LimitDescriptors(files uint64, _ *Empty) error {
+	var limit syscall.Rlimit
+	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {
+		return err
+	}
+	limit.Cur = files
+	return syscall.Setrlimit(syscall.RLIMIT_NOFILE, &limit)
+}
+
+// A new member starts Raft after Open has returned. The limit rises in steps of one, so that
+// the start fails at several points.
+func TestDisk_DescriptorShortageDuringBootstrap(t *testing.T) {
+	integration(t)
+	c := newCluster(t)
+	c.start(3)
+	c.running[3].call("LimitDescriptors", uint64(0), nil)
+	c.start(1, 2)
+	ready, files := c.running[3].send("WaitReady", nil, nil), uint64(0)
+	waitFor(t, "node 3 to be ready", func() bool {
+		files++
+		c.running[3].call("LimitDescriptors", files, nil)
+		time.Sleep(c.config.ElectionTimeout / 4)
+		return len(ready.Done) > 0
+	})
+	require.NoError(t, ready.Error)
+}
+
 func TestDisk_LogIsBounded(t *testing.T) {
 	integration(t)
 	dir := t.TempDir()
