@@ -52,6 +52,7 @@ func (n *Node) withholdsPreVote(m raftpb.Message) bool {
 type latencyMonitor struct {
 	node    *Node
 	written chan struct{} // a write to the log has begun
+	delayed chan struct{} // a slow write has ended
 	writers sync.Map      // Dragonboat's worker ID to *watchdog.Watchdog
 	pings   chan raftpb.Message
 	slow    atomic.Pointer[outlier.Report] // nil unless the node is slow
@@ -74,7 +75,7 @@ const (
 
 func newLatencyMonitor(n *Node) *latencyMonitor {
 	return &latencyMonitor{
-		node: n, written: make(chan struct{}, 1), pings: make(chan raftpb.Message, pingQueue),
+		node: n, written: make(chan struct{}, 1), delayed: make(chan struct{}, 1), pings: make(chan raftpb.Message, pingQueue),
 		detector: outlier.New(n.cfg.ElectionTimeout), start: time.Now(),
 		queues: map[string]chan []raftpb.Message{}, backoffs: make(transferBackoffs, len(n.groups)),
 	}
@@ -117,6 +118,8 @@ func (l *latencyMonitor) serve(ctx context.Context, timeout <-chan time.Time, st
 		select {
 		case m := <-l.pings:
 			l.handlePing(ctx, m)
+		case <-l.delayed:
+			l.sendKeepalives(ctx)
 		case <-timeout:
 			return true
 		case <-stop:
@@ -219,8 +222,41 @@ func (l *latencyMonitor) pingPeers(ctx context.Context) {
 	l.closeQueues(used)
 }
 
-// send queues a ping on Raft's own connection, and returns the address, if any.
+// slowWriteTicks is the duration above which a log write is followed by keepalives.
+const slowWriteTicks = electionTicks / 3
+
+// sendKeepalives sends a heartbeat or a heartbeat response for every replica. Dragonboat's own
+// can be two writes apart: a step waits for the previous write, and sends after the next. If
+// most members are slow, groups would lose their leaders and then fail to elect new ones.
+//
+// Keepalives confirm neither an entry nor a read, and a stalled disk sends none. Reject, which
+// Dragonboat ignores in these messages, marks them.
+func (l *latencyMonitor) sendKeepalives(ctx context.Context) {
+	out := outbox{}
+	for r := range l.node.groups.replicas {
+		leader, leads := r.leaderInfo()
+		for _, id := range r.otherVoters() {
+			if leads {
+				out.add(r, id, raftpb.Message{Type: raftpb.Heartbeat, Term: leader.Term, Reject: true})
+			} else if id.Node() == leader.Leader || leader.Leader == 0 && leader.Term > 0 { // any voter may have just won
+				out.add(r, id, raftpb.Message{Type: raftpb.HeartbeatResp, Term: leader.Term, Reject: true})
+			}
+		}
+	}
+	for member, messages := range out {
+		l.enqueue(ctx, member, messages...)
+	}
+}
+
+// send queues a ping and returns the address, if any.
 func (l *latencyMonitor) send(ctx context.Context, to statemachine.NodeID, m raftpb.Message) string {
+	// The recipient replica does not exist, so older versions drop the ping without waking a group.
+	m.Type, m.ShardID, m.From, m.To = raftpb.Ping, 1, uint64(l.node.cfg.Node), uint64(to)|noSuchVersion
+	return l.enqueue(ctx, to, m)
+}
+
+// enqueue queues messages on Raft's own connection, and returns the address, if any.
+func (l *latencyMonitor) enqueue(ctx context.Context, to statemachine.NodeID, messages ...raftpb.Message) string {
 	n := l.node
 	address, err := n.cfg.Resolve(to)
 	if err != nil || n.cfg.Unreachable(to) {
@@ -232,10 +268,8 @@ func (l *latencyMonitor) send(ctx context.Context, to statemachine.NodeID, m raf
 		l.queues[address] = queue
 		n.workers.Go(func() { n.failover.sendReports(ctx, to, queue) })
 	}
-	// The recipient replica does not exist, so older versions drop the ping without waking a group.
-	m.Type, m.ShardID, m.From, m.To = raftpb.Ping, 1, uint64(n.cfg.Node), uint64(to)|noSuchVersion
 	select {
-	case queue <- []raftpb.Message{m}:
+	case queue <- messages:
 	default:
 	}
 	return address
@@ -273,6 +307,11 @@ type timedLog struct {
 
 // SaveRaftState implements raftio.ILogDB. Dragonboat also calls it on every tick.
 func (t timedLog) SaveRaftState(updates []raftpb.Update, worker uint64) error {
+	defer func(start time.Time) {
+		if time.Since(start) > slowWriteTicks*t.monitor.node.cfg.tick() {
+			wait.Notify(t.monitor.delayed)
+		}
+	}(time.Now())
 	if slices.ContainsFunc(updates, func(u raftpb.Update) bool { return len(u.EntriesToSave) > 0 }) {
 		stored, ok := t.monitor.writers.Load(worker)
 		if !ok {

@@ -5,9 +5,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/lni/dragonboat/v4/raftpb"
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/outlier"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -41,6 +44,36 @@ func TestLatencyMonitor(t *testing.T) {
 		time.Sleep((idleProbeElections + 1) * election)
 		require.Zero(t, pings.Load())
 		require.Zero(t, slow.node.Stats(1).EntriesSkipped)
+	})
+	simulate(t, "all disks slow", func(t *testing.T) {
+		const groups = 8
+		var slow atomic.Bool
+		c := start(t, 3, withGroups(groups), detectSlow(), withConfig(func(cfg *Config) {
+			cfg.LogFS = errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
+				if slow.Load() && op.Kind == errorfs.OpFileSyncData {
+					time.Sleep(election * 7 / 10)
+				}
+				return nil
+			}))
+		}))
+		leaders := func() (all []backend.LeaderInfo) {
+			for group := statemachine.GroupID(1); group <= groups; group++ {
+				all = append(all, c.leader(group).node.Leader(group))
+			}
+			return all
+		}
+		time.Sleep(3 * election)
+		before, leader := leaders(), c.leader(1)
+		slow.Store(true)
+		for range 10 {
+			leader.node.Propose(1, leader.encode(1), testTimeout, func(error) {})
+			time.Sleep(election / 2)
+			leader.node.Propose(1, leader.encode(1), testTimeout, func(error) {})
+			time.Sleep(election * 3 / 2)
+		}
+		slow.Store(false)
+		time.Sleep(3 * election)
+		require.Equal(t, before, leaders())
 	})
 }
 

@@ -316,6 +316,9 @@ func (gs groupTable) transferFor(m *raftpb.Message) *transfer {
 	if m.Type != raftpb.Heartbeat && m.Type != raftpb.HeartbeatResp && m.Type != raftpb.TimeoutNow {
 		return nil
 	}
+	if m.Reject {
+		return nil // a keepalive says nothing about the replica's progress
+	}
 	if r := gs.get(m.ShardID); r != nil {
 		if t := r.transfer.Load(); t != nil && t.term == m.Term {
 			return t
