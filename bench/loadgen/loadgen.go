@@ -279,6 +279,9 @@ func (w worker) work(ctx context.Context, locker Locker, index int) (Result, err
 			return r, nil
 		}
 		err := w.acquire(ctx, locker, keys(iteration))
+		if errors.Is(err, errors.ErrUnsupported) {
+			return r, err // Run cancels ctx, and pgx would close its connection during Release
+		}
 		granted := w.now()
 		if err == nil && w.plan.RecordGrants {
 			r.Grants = append(r.Grants, Grant{start, granted})

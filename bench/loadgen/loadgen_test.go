@@ -21,6 +21,7 @@ type fakeLocks struct {
 	mu          sync.Mutex
 	now         Instant
 	iterations  int
+	releases    int
 	acquired    []string // in acquisition order
 	held        map[string]bool
 	doubleGrant bool // a held key was granted again
@@ -72,6 +73,7 @@ func (m *fakeLocker) Release(context.Context) error {
 	b := m.fakeLocks
 	b.mu.Lock()
 	defer b.mu.Unlock()
+	b.releases++
 	if m.keys == nil {
 		return nil
 	}
@@ -186,6 +188,13 @@ func TestPool_ErrorAbortsRun(t *testing.T) {
 	_, err := b.pool().Run(t.Context(), Plan{Workers: 2, Prefix: "k", Duration: time.Hour})
 	require.ErrorIs(t, err, errBroken)
 	require.ErrorContains(t, err, "worker ")
+}
+
+func TestPool_UnsupportedPlanLeavesLockersUnused(t *testing.T) {
+	b := &fakeLocks{}
+	_, err := b.pool().Run(t.Context(), Plan{Workers: 2, Keys: ReadWrite, Prefix: "k", Duration: time.Hour})
+	require.ErrorIs(t, err, errors.ErrUnsupported)
+	require.Zero(t, b.releases)
 }
 
 func TestPool_IgnoreErrors(t *testing.T) {

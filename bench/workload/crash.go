@@ -46,6 +46,9 @@ func leaderFailure(name, event string, freeze bool) Workload {
 				Workers: len(survivors), Keys: loadgen.One, Prefix: key,
 				Duration: t.FailoverDuration, Pause: probeInterval, IgnoreErrors: true, RecordGrants: true,
 			}
+			if freeze {
+				plan.Duration *= 2 // ZooKeeper's followers wait 10 s for a silent leader
+			}
 			killedAt, result, err := runAndKill(ctx, t.KillAfter, survivors, plan, func() error {
 				if freeze {
 					return syscall.Kill(t.Cluster.PIDs()[leader], syscall.SIGSTOP)
