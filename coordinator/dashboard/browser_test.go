@@ -106,6 +106,19 @@ func TestBrowser_PreservesSelection(t *testing.T) {
 	require.Equal(t, 1, strings.Count(dom, "data-held="))
 }
 
+// Long keys and wide tables must scroll inside their sections, not widen the page.
+func TestBrowser_FitsWindow(t *testing.T) {
+	address, _ := changingSite(t, "", `
+		for (const key of document.querySelectorAll(".key")) key.append("x".repeat(1024));
+		const root = document.documentElement;
+		root.dataset.overflow = root.scrollWidth - root.clientWidth;`)
+	for _, size := range []string{"500,800", "1280,800"} {
+		dom, console := browse(t, "--window-size="+size, "--dump-dom", address)
+		require.Empty(t, console)
+		require.Contains(t, dom, `data-overflow="0"`, size)
+	}
+}
+
 func TestBrowser_WithoutJavaScript(t *testing.T) {
 	address, loads := changingSite(t, "sandbox", "") // blocks scripts
 	picture, console := screenshot(t, "--virtual-time-budget=9000", "--window-size=1000,800", address)

@@ -1,5 +1,5 @@
 // Package dashboard serves a read-only web UI that shows lock holders, wait
-// queues, lost leases, the membership and the state of the Raft groups.
+// queues, deadlocks, lost leases, the membership and the Raft groups.
 //
 //	d := dashboard.New(dashboard.Options{})
 //	cfg.Observers = append(cfg.Observers, d)
@@ -12,7 +12,7 @@
 //
 // Groups, leases and queues cover the whole cluster. They are read from the local
 // replicas, so they are available without a quorum but may be stale. Latencies,
-// losses and trends cover only the local process.
+// deadlocks, losses and charts cover only the local process.
 //
 // The leases and queues of a group without a local replica are read from another
 // member, so they need a connection and each scan transfers every key. Totals and
@@ -23,7 +23,7 @@
 //
 // # Endpoints
 //
-//	/      /json       overview; accepts sort (waiters, remaining, age, key) and page
+//	/      /json       overview; accepts sort (age, waiters, remaining, key), page and range (1m, 10m, 1h)
 //	/key   /json/key   one key, named by ?key= or ?hex=; accepts page and linearizable
 //	/find  /json/find  up to 100 keys that start with prefix
 //
@@ -202,6 +202,7 @@ func (d *Dashboard) serveSearch(w http.ResponseWriter, r *http.Request, query ur
 	}
 	render(w, http.StatusOK, "find", h)
 }
+
 func serveUnavailable(w http.ResponseWriter, err error) {
 	w.Header().Set("Retry-After", "1")
 	http.Error(w, err.Error(), http.StatusServiceUnavailable)
@@ -221,7 +222,7 @@ func parseKey(query url.Values) (string, error) {
 
 // parseListOptions uses the defaults for missing or invalid parameters.
 func parseListOptions(query url.Values) listOptions {
-	c := listOptions{sort: orders[0].name, page: intParam(query, "page")}
+	c := listOptions{sort: orders[0].name, page: intParam(query, "page"), span: query.Get("range")}
 	for _, o := range orders {
 		if o.name == query.Get("sort") {
 			c.sort = o.name

@@ -75,16 +75,17 @@ func (s *site) hold(node int, opts []coordinator.AcquireOption, keys ...string) 
 	return set
 }
 
-// enqueue queues requests for key on node until the test ends.
-func (s *site) enqueue(node, requests int, key string) {
+// enqueue queues requests for keys on node until the test ends.
+func (s *site) enqueue(node, requests int, keys ...string) {
 	s.Helper()
+	key := keys[0]
 	info, err := s.coordinator(1).Inspect(testContext(s), key)
 	require.NoError(s, err)
 	ctx, cancel := context.WithCancel(testContext(s))
 	done := make(chan struct{}, requests)
 	for range requests {
 		go func() {
-			_, _ = s.coordinator(node).Acquire(ctx, key)
+			_, _ = s.coordinator(node).AcquireAll(ctx, keys)
 			done <- struct{}{}
 		}()
 	}
@@ -143,7 +144,7 @@ func TestDashboard_Overview(t *testing.T) {
 	set := s.hold(2, []coordinator.AcquireOption{coordinator.WithRequestID("an id"), coordinator.WithMetadata("private")}, "busy", "also busy")
 	s.enqueue(3, 2, "busy")
 	s.enqueue(1, 1, "busy")
-	v := s.awaitView("", func(v overview) bool {
+	v := s.awaitView("?sort=waiters", func(v overview) bool {
 		return len(v.Queues) == 1 && v.Queues[0].Waiters == 3 && v.Totals.Keys == 2 && len(v.Node.Problems) == 0
 	})
 
@@ -157,7 +158,7 @@ func TestDashboard_Overview(t *testing.T) {
 	require.NotZero(t, group.Leader)
 	require.Equal(t, 3, group.Replica.Waiters)
 	require.Equal(t, 3, group.Replica.LongestQueue)
-	require.Len(t, group.Replica.Sessions, 3)
+	require.Equal(t, 3, group.Replica.ActiveSessions)
 	require.Equal(t, &totals{Groups: locktest.Groups, Leases: countGroups(s, "busy", "also busy"), Waiters: 3, Keys: 2}, v.Totals)
 
 	require.Len(t, v.Leases.Rows, 2)
@@ -171,37 +172,87 @@ func TestDashboard_Overview(t *testing.T) {
 	require.Less(t, 3000.0, row.Remaining)
 	require.Empty(t, row.Meta)
 	require.Equal(t, []string{"node 3", "node 3", "node 1"}, []string{row.Queue[0].Process, row.Queue[1].Process, row.Queue[2].Process})
-	require.Equal(t, []waitEdge{
-		{Waiter: "node 3", Holder: "node 2", Requests: 2, Keys: []string{"busy"}},
-		{Waiter: "node 1", Holder: "node 2", Requests: 1, Keys: []string{"busy"}},
-	}, v.WaitsFor)
-	require.False(t, v.Cycle)
 	require.Equal(t, "also busy", s.view("?sort=key").Leases.Rows[0].Key)
 
 	_, header, html := get(t, s.url)
 	require.Equal(t, "text/html; charset=utf-8", header.Get("Content-Type"))
-	for _, shown := range []string{"<title>Palisade locktest, node 1</title>", ">busy</a>", ">also busy</a>", tok.String(), "an id", `class="arrow"`} {
+	for _, shown := range []string{"<title>Palisade locktest, node 1</title>", ">busy</a>", ">also busy</a>", tok.String(), "an id"} {
 		require.Contains(t, html, shown)
 	}
 	require.NotContains(t, html, "private")
+	require.Regexp(t, `(?s)id="queues".*id="leases".*id="trend".*id="members".*id="groups"`, html)
 }
 
-func TestDashboard_WaitCycle(t *testing.T) {
+func TestDashboard_ShowsOnlyRealDeadlocks(t *testing.T) {
 	s := newSite(t, 3, Options{})
+	// The nodes wait for each other, but their callers are independent.
+	s.hold(1, nil, "key1")
 	s.hold(2, nil, "key2")
-	s.hold(3, nil, "key3")
-	s.enqueue(3, 1, "key2")
-	s.enqueue(2, 2, "key2")
-	s.enqueue(2, 1, "key3")
-	v := s.awaitView("", func(v overview) bool { return len(v.WaitsFor) == 3 })
-	require.Equal(t, waitEdge{Waiter: "node 2", Holder: "node 2", Requests: 2, Keys: []string{"key2"}}, v.WaitsFor[0])
-	require.True(t, v.Cycle)
+	s.enqueue(1, 1, "key2")
+	s.enqueue(2, 1, "key1")
+	s.awaitView("", func(v overview) bool { return len(v.Queues) == 2 && len(v.Node.Problems) == 0 })
 	_, _, html := get(t, s.url)
-	require.Contains(t, html, "The graph has a cycle")
-	require.Contains(t, html, "itself")
+	require.NotContains(t, html, `class="problem"`)
+	require.NotContains(t, html, "Deadlock")
+
+	sets := map[string]*coordinator.LeaseSet{"b": s.hold(1, nil, "a"), "a": s.hold(1, nil, "b")}
+	var wg sync.WaitGroup
+	for key, outer := range sets {
+		wg.Go(func() {
+			_, _ = s.coordinator(1).Acquire(outer.Context(), key)
+			_ = outer.Release(testContext(t))
+		})
+	}
+	wg.Wait()
+	v := s.awaitView("", func(v overview) bool { return len(v.Deadlocks) > 0 })
+	require.ElementsMatch(t, []deadlockStep{{"node 1", "a", true, "node 1"}, {"node 1", "b", true, "node 1"}}, v.Deadlocks[0].Cycle)
+	_, _, html = get(t, s.url)
+	require.Contains(t, section(html, "state"), "Deadlock:")
+	require.Contains(t, section(html, "deadlocks"), ">b</a>")
+	v.At = v.At.Add(deadlockAlert)
+	require.False(t, v.RecentDeadlock())
 }
 
-func TestDashboard_SharedRevokedAndDelayed(t *testing.T) {
+func TestKeyRow_State(t *testing.T) {
+	type holders = []coordinator.Holder
+	var exclusive coordinator.Access
+	shared := coordinator.Access{Mode: coordinator.ModeShared}
+	permits := func(n int) coordinator.Access {
+		return coordinator.Access{Mode: coordinator.ModeSemaphore, Permits: n, Capacity: 5}
+	}
+	minHold := func(a coordinator.Access) holders { return holders{{Access: a, Delay: coordinator.DelayMinHold}} }
+	for i, tt := range []struct {
+		holders, delayed   holders
+		waiter             coordinator.Access
+		state, explanation string
+		permits            int
+	}{
+		{holders: holders{{}}, state: "held"},
+		{holders: holders{{Cached: true}}, state: "cached"},
+		{holders: holders{{Access: shared}, {Access: shared, Revoked: true}}, state: "revoked"},
+		{holders: holders{{Access: permits(2)}}, delayed: minHold(permits(1)), waiter: permits(3), state: "held", permits: 3},
+		{state: "reserved", explanation: "multi-key request of node 2"},
+		{delayed: holders{{Delay: coordinator.DelayLockDelay, Revoked: true}}, state: "lock-delay", explanation: "lock-delay"},
+		{delayed: minHold(exclusive), waiter: shared, state: "minimum hold", explanation: "minimum hold"},
+		{delayed: minHold(shared), state: "minimum hold", explanation: "minimum hold"},
+		{delayed: minHold(permits(3)), waiter: permits(3), state: "minimum hold", explanation: "minimum hold", permits: 3},
+		// These delays do not conflict with the waiter.
+		{delayed: minHold(shared), waiter: shared, state: "reserved", explanation: "multi-key"},
+		{delayed: minHold(permits(3)), waiter: permits(2), state: "reserved", explanation: "multi-key", permits: 3},
+	} {
+		k := coordinator.KeyState{Waiters: 1, Queue: []coordinator.Waiter{{Process: coordinator.Process{Node: 2}, Access: tt.waiter}}}
+		if k.Holders, k.Delayed = tt.holders, tt.delayed; len(k.Holders) > 0 {
+			k.Holder = &k.Holders[0]
+		}
+		row := New(Options{}).key(k, noon)
+		require.Equal(t, tt.state, row.State, i)
+		require.Contains(t, row.Explanation, tt.explanation, i)
+		require.Equal(t, row.Held, row.Explanation == "", i)
+		require.Equal(t, tt.permits, row.PermitsUsed, i)
+	}
+}
+
+func TestDashboard_ModesAndStates(t *testing.T) {
 	s, ctx := newSite(t, 1, Options{}), testContext(t)
 	s.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Name, cfg.TTL = "job", time.Hour })
 	opts := []coordinator.AcquireOption{coordinator.WithShared(), coordinator.WithMinHold(time.Hour)}
@@ -209,22 +260,24 @@ func TestDashboard_SharedRevokedAndDelayed(t *testing.T) {
 	s.hold(2, opts, "read")
 	tok, _ := s.hold(1, opts, "read").Token("read")
 	require.NoError(t, s.hold(1, opts, "delayed").Release(ctx))
-	s.enqueue(1, 1, "read")
+	s.hold(2, []coordinator.AcquireOption{coordinator.WithPermits(2, 5)}, "pool")
+	s.enqueue(1, 1, "read", s.KeyIn(s.Group("read"), "reserved"))
 	require.NoError(t, s.Await(ctx, "the revocation", func() bool { return s.coordinator(1).Revoke(ctx, "read", tok, "hung") == nil }))
 
 	v := s.awaitView("", func(v overview) bool { return len(v.Losses) == 1 })
 	require.Contains(t, v.Losses[0].Detail, "revoked by node 1: hung")
 	require.EqualValues(t, 1, s.coordinator(1).Status().LostRevoked)
-	require.Equal(t, &totals{Groups: locktest.Groups, Leases: 3, Waiters: 1, Delays: 1, Keys: 2}, v.Totals)
-	require.Equal(t, []waitEdge{{"node 1", "client job/2", 1, []string{"read"}}, {"node 1", "node 1", 1, []string{"read"}}}, v.WaitsFor)
-	for path, want := range map[string]string{
-		"":                             "shared</span> and 2 more",
-		"key?key=read":                 ">revoked<",
-		"key?key=delayed&linearizable": "minimum hold after",
-		"find?prefix=delayed":          "minimum hold after",
+	require.Equal(t, &totals{Groups: locktest.Groups, Leases: 4, Waiters: 1, Delays: 1, Keys: 4}, v.Totals)
+	for path, want := range map[string][]string{
+		"":                             {">shared<", ">revoked<", ">2 of 5<", ">client job/2<", ">minimum hold<", "multi-key request of node 1"},
+		"key?key=read":                 {">held<", ">revoked<"},
+		"key?key=delayed&linearizable": {"before its minimum hold"},
+		"find?prefix=delayed":          {">minimum hold<"},
 	} {
 		_, _, html := get(t, s.url+path)
-		require.Contains(t, html, want, path)
+		for _, text := range want {
+			require.Contains(t, html, text, path)
+		}
 	}
 }
 
@@ -242,17 +295,16 @@ func TestDashboard_Client(t *testing.T) {
 
 	s.Node(1).Restart()
 	s.hold(2, nil, "busy")
-	s.enqueue(3, queuePreview+1, "busy")
+	s.enqueue(3, 1, "busy")
 	v := s.awaitView("", func(v overview) bool { return len(v.Node.Problems) == 0 })
-	require.Equal(t, []waitEdge{{"client job/3", "client job/2", queuePreview + 1, []string{"busy"}}}, v.WaitsFor)
 	require.Nil(t, v.Totals)
 	require.Nil(t, v.Groups[0].Replica)
 	_, _, html = get(t, s.url)
 	require.Contains(t, html, "<title>Palisade locktest, client job/2</title>")
-	require.Contains(t, section(html, "waits"), "<b>B</b> client job/3")
+	require.Contains(t, section(html, "queues"), "client job/3")
 	require.NotContains(t, html, "disk free")
 	_, _, html = get(t, s.url+"key?key=busy&linearizable")
-	require.Contains(t, section(html, "state"), "client job/2")
+	require.Contains(t, section(html, "leases"), "client job/2")
 	require.Contains(t, section(html, "queue"), "client job/3")
 }
 
@@ -267,7 +319,7 @@ func TestDashboard_Membership(t *testing.T) {
 	require.Equal(t, &totals{Groups: 1, Leases: 1, Keys: 1}, v.Totals)
 	require.Equal(t, []coordinator.NodeID{4, 5, 6}, v.Groups[1].Voters)
 	_, _, html := get(t, s.url)
-	require.Contains(t, section(html, "state"), "leases (hosted)")
+	require.Contains(t, section(html, "state"), "Leases (hosted)")
 	require.Contains(t, section(html, "groups"), "not hosted")
 	for _, shown := range []string{s.coordinator(1).Status().ClusterID.String(), "joining", "add member", "blocked:"} {
 		require.Contains(t, section(html, "members"), shown)
@@ -298,26 +350,19 @@ func TestOverview_MembershipProblems(t *testing.T) {
 func TestOverview_ManyClients(t *testing.T) {
 	const clients = 4000
 	client := func(i int) coordinator.Process {
-		return coordinator.Process{Client: "job", Instance: fmt.Sprint(i % clients)}
+		return coordinator.Process{Client: "job", Instance: fmt.Sprint(i)}
 	}
 	group := coordinator.GroupStatus{Group: 1, Hosted: true, Leader: 2, Via: 3}
-	var queues []coordinator.KeyState
 	for i := range clients {
 		group.Sessions = append(group.Sessions, coordinator.SessionStatus{Process: client(i), SinceRenewal: time.Duration(i)})
-		queues = append(queues, coordinator.KeyState{
-			Key: fmt.Sprint(i), HolderSet: coordinator.HolderSet{Holders: []coordinator.Holder{{Process: client(i)}}},
-			Queue: []coordinator.Waiter{{Process: client(i + 1)}},
-		})
 	}
 	v := New(Options{}).view(t.Context(), time.Now(), listOptions{})
 	v.setStatus(coordinator.Status{NodeID: 1, Groups: []coordinator.GroupStatus{group}}, false)
-	v.waitGraph = newWaitGraph(queues)
 	resp := httptest.NewRecorder()
 	render(resp, http.StatusOK, "main", v)
 	html := resp.Body.String()
 	require.Less(t, len(html), 30_000)
-	require.Equal(t, nodesDrawn, strings.Count(html, "<circle"))
-	for _, shown := range []string{"Of 4000 edges, 50 are listed", "has a cycle", "<td>client job/3999: ", "using node 3"} {
+	for _, shown := range []string{"<td>client job/3999</td>", "using node 3"} {
 		require.Contains(t, html, shown)
 	}
 }
@@ -450,6 +495,9 @@ func TestDashboard_EscapesKeys(t *testing.T) {
 	unusual := []string{string(every), script, "javascript:alert(1)", "\xff", "\u202eright to left", "&lt;", "a b+c%2F"}
 	s.hold(1, []coordinator.AcquireOption{coordinator.WithRequestID(script)}, unusual...)
 	s.enqueue(1, 1, script)
+	s.dashboard.Observe(&coordinator.StateEvent{To: coordinator.StateFailed, Err: &coordinator.DeadlockError{
+		Cycle: []coordinator.DeadlockWait{{Key: script}, {Key: "\u202e"}},
+	}})
 	v := s.awaitView("?sort=key", func(v overview) bool { return len(v.Leases.Rows) == len(unusual) && len(v.Queues) == 1 })
 	var keys []string
 	for _, row := range v.Leases.Rows {
@@ -483,7 +531,7 @@ func TestDashboard_LostLease(t *testing.T) {
 	v := s.awaitView("", func(v overview) bool { return len(v.Losses) == 1 && v.Losses[0].ReleasedAfter != nil })
 	require.Equal(t, "renewal_timeout", v.Losses[0].Reason)
 	_, _, html := get(t, s.url)
-	require.Contains(t, html, "<b>renewal_timeout</b>: no renewal was confirmed in time")
+	require.Contains(t, html, "no renewal was confirmed in time")
 	for _, id := range []string{"losses", "hot"} {
 		require.Contains(t, section(html, id), `<a class="key" href="key?hex=`+hex.EncodeToString([]byte("lost"))+`">lost</a>`, id)
 	}
@@ -616,7 +664,7 @@ func TestDashboard_BoundedResponseSize(t *testing.T) {
 	s.hold(1, nil, "hot")
 	s.fill(leases)
 	s.enqueue(1, waiters, "hot")
-	v := s.awaitView("", func(v overview) bool { return len(v.Queues) == 1 && v.Queues[0].Waiters == waiters })
+	v := s.awaitView("?sort=waiters", func(v overview) bool { return len(v.Queues) == 1 && v.Queues[0].Waiters == waiters })
 	require.Equal(t, leases+1, v.Totals.Keys)
 	require.Equal(t, "hot", v.Leases.Rows[0].Key)
 	require.Len(t, v.Leases.Rows, 100)

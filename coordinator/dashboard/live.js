@@ -40,10 +40,13 @@ async function refresh() {
           held = true;
           continue;
         }
-        const lists = old.querySelectorAll(".wide, .events");
+        const lists = old.querySelectorAll(".scroll");
         const at = Array.from(lists, (list) => [list.scrollLeft, list.scrollTop]);
+        if (old.matches("#queues, #leases")) {
+          old.style.minHeight = old.offsetHeight + "px"; // keeps the sections below from jumping
+        }
         old.innerHTML = next.innerHTML;
-        old.querySelectorAll(".wide, .events").forEach((list, i) => {
+        old.querySelectorAll(".scroll").forEach((list, i) => {
           [list.scrollLeft, list.scrollTop] = at[i] || [0, 0];
         });
       }

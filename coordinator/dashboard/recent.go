@@ -1,30 +1,36 @@
 package dashboard
 
 import (
+	"errors"
 	"fmt"
-	"math/bits"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
 )
 
 const (
-	maxLosses = 200
-	maxEvents = 100
+	maxLosses    = 200
+	maxEvents    = 100
+	maxDeadlocks = 20
+	maxCycle     = 8 // steps kept per deadlock
 )
 
 // recent is a bounded summary of the local node's events.
 type recent struct {
-	hotKeys hotKeys
-	trend   trend
-	losses  ring[lossRow]
-	events  ring[eventRow]
-	results map[string]uint64
-	dropped uint64
+	hotKeys   hotKeys
+	trends    trends
+	deadlocks ring[deadlockRow]
+	losses    ring[lossRow]
+	events    ring[eventRow]
+	results   map[string]uint64
+	dropped   uint64
 }
 
 func newRecent() recent {
-	r := recent{hotKeys: newHotKeys(), losses: newRing[lossRow](maxLosses), events: newRing[eventRow](maxEvents), results: map[string]uint64{}}
+	r := recent{
+		hotKeys: newHotKeys(), trends: newTrends(), results: map[string]uint64{},
+		deadlocks: newRing[deadlockRow](maxDeadlocks), losses: newRing[lossRow](maxLosses), events: newRing[eventRow](maxEvents),
+	}
 	for result := coordinator.ResultOther; result <= coordinator.ResultClosed; result++ {
 		r.results[result.String()] = 0
 	}
@@ -55,7 +61,7 @@ func (r *recent) record(e coordinator.Event) {
 	case *coordinator.ExpiryEvent:
 		r.addEvent(e.At, true, "group %d: %d local leases expired", e.Group, e.Leases)
 	case *coordinator.LeaderEvent:
-		r.trend.get(e.At).leader++
+		r.trends.update(e.At, func(s *interval) { s.leaderChanges++ })
 		if e.Leader == 0 {
 			r.addEvent(e.At, true, "group %d: no leader in term %d", e.Group, e.Term)
 		} else {
@@ -71,26 +77,31 @@ func (r *recent) addEvent(at time.Time, bad bool, format string, args ...any) {
 }
 
 func (r *recent) stateChanged(e *coordinator.StateEvent) {
-	minute := r.trend.get(e.At)
 	switch e.To {
 	case coordinator.StateActive, coordinator.StateFailed:
 		r.results[e.Result.String()]++
-		minute.wait(e.Duration)
+		r.trends.update(e.At, func(s *interval) { s.addAcquire(e.Duration, e.To == coordinator.StateActive) })
 		for _, key := range e.Keys {
 			r.hotKeys.add(e.At, key, e.Duration)
 		}
-		if e.To == coordinator.StateActive {
-			minute.acquired++
-		} else {
-			minute.failed++
+		if deadlock := (*coordinator.DeadlockError)(nil); errors.As(e.Err, &deadlock) {
+			r.deadlocks.add(newDeadlockRow(e.At, deadlock.Cycle))
 		}
 	case coordinator.StateLost:
-		minute.losses++
+		r.trends.update(e.At, func(s *interval) { s.losses++ })
 		r.losses.add(lossRow{
 			At: e.At.UTC(), Request: e.Request, Key: e.Keys[0], Keys: len(e.Keys), Token: e.Token.String(), Group: e.Group,
 			Reason: e.Loss.String(), Detail: describeLoss(e), Held: seconds(e.Duration), TTL: seconds(e.TTL),
 		})
 	}
+}
+
+func newDeadlockRow(at time.Time, cycle []coordinator.DeadlockWait) deadlockRow {
+	row := deadlockRow{At: at.UTC(), Length: len(cycle)}
+	for i, w := range cycle[:min(maxCycle, len(cycle))] {
+		row.Cycle = append(row.Cycle, deadlockStep{w.Process.String(), w.Key, w.Held, cycle[(i+1)%len(cycle)].Process.String()})
+	}
+	return row
 }
 
 func describeLoss(e *coordinator.StateEvent) string {
@@ -111,72 +122,6 @@ func describeLoss(e *coordinator.StateEvent) string {
 		return "the node was closed"
 	}
 	return "the lease was missing from the group's state"
-}
-
-const (
-	// trendMinutes is the number of minutes of history that a trend keeps.
-	trendMinutes = 60
-	// Histogram bucket i counts waits of up to waitUnit<<i. The last bucket (about
-	// 37 hours) also counts longer waits.
-	waitBuckets = 32
-	waitUnit    = time.Millisecond / 16
-)
-
-// minute holds the counters for one minute.
-type minute struct {
-	at                               int64 // minutes since the Unix epoch
-	acquired, failed, losses, leader int
-	waits                            [waitBuckets]int
-}
-
-// trend is a ring buffer of per-minute counters.
-type trend struct{ minutes [trendMinutes]minute }
-
-// get returns the counters for the minute containing at.
-func (t *trend) get(at time.Time) *minute {
-	n := at.Unix() / 60
-	m := &t.minutes[((n%trendMinutes)+trendMinutes)%trendMinutes]
-	if m.at != n {
-		*m = minute{at: n}
-	}
-	return m
-}
-
-func (m *minute) wait(d time.Duration) {
-	m.waits[min(bits.Len64(uint64(max(0, d-1)/waitUnit)), waitBuckets-1)]++
-}
-
-// quantile returns the upper bound of the bucket containing quantile q, or 0 if
-// there are no samples.
-func (m *minute) quantile(q float64) time.Duration {
-	total := 0
-	for _, n := range m.waits {
-		total += n
-	}
-	sum := 0
-	for i, n := range m.waits {
-		if sum += n; n > 0 && float64(sum) >= q*float64(total) {
-			return waitUnit << i
-		}
-	}
-	return 0
-}
-
-// view returns the last hour, oldest minute first.
-func (t *trend) view(now time.Time) []trendPoint {
-	points := make([]trendPoint, trendMinutes)
-	for i := range points {
-		at := now.Add(time.Duration(i-trendMinutes+1) * time.Minute)
-		m := minute{at: at.Unix() / 60}
-		if counted := t.minutes[((m.at%trendMinutes)+trendMinutes)%trendMinutes]; counted.at == m.at {
-			m = counted
-		}
-		points[i] = trendPoint{
-			At: time.Unix(m.at*60, 0).UTC(), Acquired: m.acquired, Failed: m.failed, Losses: m.losses, LeaderChanges: m.leader,
-			WaitP50: seconds(m.quantile(0.5)), WaitP99: seconds(m.quantile(0.99)),
-		}
-	}
-	return points
 }
 
 // ring is a ring buffer of the most recent values.

@@ -31,9 +31,9 @@ func TestRecent_AcquireResults(t *testing.T) {
 	for result := coordinator.ResultOther; result <= coordinator.ResultClosed; result++ {
 		require.EqualValues(t, result+1, v.AcquireResults[result.String()])
 	}
-	require.EqualValues(t, coordinator.ResultAcquired+1, v.Trend[59].Acquired)
-	require.Equal(t, 66-v.Trend[59].Acquired, v.Trend[59].Failed)
-	require.Greater(t, v.Trend[59].WaitP50, 1.0)
+	require.EqualValues(t, coordinator.ResultAcquired+1, v.Trend.Points[59].Acquired)
+	require.Equal(t, 66-v.Trend.Points[59].Acquired, v.Trend.Points[59].Failed)
+	require.Greater(t, v.Trend.Points[59].WaitP50, 1.0)
 	require.Equal(t, []hotKey{{Key: "key 1", Waited: 66}}, v.Hot)
 }
 
@@ -60,7 +60,7 @@ func TestRecent_Losses(t *testing.T) {
 			require.Nil(t, l.ReleasedAfter)
 		}
 	}
-	require.Equal(t, len(details), d.view(t.Context(), noon, listOptions{}).Trend[59].Losses)
+	require.Equal(t, len(details), d.view(t.Context(), noon, listOptions{}).Trend.Points[59].Losses)
 }
 
 func TestRecent_Events(t *testing.T) {
@@ -88,7 +88,7 @@ func TestRecent_Events(t *testing.T) {
 		{noon, false, "group 3: node 2 is leader in term 5"},
 		{noon, true, "group 3: no leader in term 5"},
 	}, v.Events)
-	require.Equal(t, 2, v.Trend[59].LeaderChanges)
+	require.Equal(t, 2, v.Trend.Points[59].LeaderChanges)
 	require.EqualValues(t, 11, v.Dropped)
 }
 
@@ -115,40 +115,60 @@ func TestRecent_BoundedMemory(t *testing.T) {
 
 func TestTrend_Quantiles(t *testing.T) {
 	for _, d := range []time.Duration{0, 1, waitUnit, waitUnit + 1, time.Millisecond, time.Second, time.Hour, 36 * time.Hour} {
-		m := &minute{}
-		m.wait(d)
+		m := &interval{}
+		m.addAcquire(d, true)
 		got := m.quantile(0.5)
 		require.GreaterOrEqual(t, got, d)
 		require.Less(t, got, max(2*d, waitUnit+1))
 	}
-	m := &minute{}
+	m := &interval{}
 	require.Zero(t, m.quantile(0.5))
 	for range 99 {
-		m.wait(waitUnit)
+		m.addAcquire(waitUnit, true)
 	}
-	m.wait(time.Second)
+	m.addAcquire(time.Second, true)
 	require.Equal(t, waitUnit, m.quantile(0.5))
 	require.Equal(t, waitUnit, m.quantile(0.99))
-	m.wait(time.Second)
+	m.addAcquire(time.Second, true)
 	require.Greater(t, m.quantile(0.99), time.Second)
-	m.wait(1 << 62)
+	m.addAcquire(1<<62, true)
 	require.Equal(t, 1, m.waits[waitBuckets-1])
 }
 
-func TestTrend_KeepsOneHour(t *testing.T) {
-	now := time.Date(2026, 1, 1, 12, 30, 30, 0, time.UTC)
-	tr := &trend{}
-	tr.get(now).losses = 1
-	tr.get(now.Add(-59 * time.Minute)).losses = 2
-	tr.get(now.Add(-60 * time.Minute)).losses = 3 // overwrites the slot of the current minute
-	view := tr.view(now)
-	require.Len(t, view, trendMinutes)
-	require.Equal(t, 2, view[0].Losses)
-	require.Zero(t, view[59].Losses)
-	require.Equal(t, now.Truncate(time.Minute), view[59].At)
-	tr.get(now).losses = 1
-	require.Equal(t, 1, tr.view(now)[59].Losses)
-	for _, m := range tr.view(now.Add(2 * time.Hour)) {
-		require.Zero(t, m.Losses)
+func TestTrend_Ranges(t *testing.T) {
+	tr := newTrends()
+	for _, age := range []time.Duration{time.Hour, 59 * time.Minute, 5 * time.Minute, 59 * time.Second, 0} {
+		tr.update(noon.Add(-age), func(s *interval) { s.losses++ })
 	}
+	for _, tt := range []struct {
+		name          string
+		uptime, later time.Duration
+		want          map[int]int // losses by point
+	}{
+		{uptime: time.Minute, want: map[int]int{0: 1, 59: 1}},
+		{uptime: 5 * time.Minute, want: map[int]int{29: 1, 53: 1, 59: 1}},
+		{uptime: time.Hour, want: map[int]int{0: 1, 54: 1, 58: 1, 59: 1}},
+		{name: "1m", uptime: time.Hour, later: time.Second, want: map[int]int{58: 1}},
+		{name: "1h", later: 2 * time.Hour, want: map[int]int{}},
+	} {
+		got := map[int]int{}
+		for i, p := range tr.view(noon.Add(tt.later), tt.name, tt.uptime).Points {
+			if p.Losses > 0 {
+				got[i] = p.Losses
+			}
+		}
+		require.Equal(t, tt.want, got, "%+v", tt)
+	}
+}
+
+func TestChart_Axes(t *testing.T) {
+	require.Equal(t, []string{"2", "1", "0"}, linearAxis([]float64{0}).ticks)
+	counts := []float64{0, 30, 45}
+	require.Equal(t, []string{"60", "30", "0"}, linearAxis(counts).ticks)
+	require.Equal(t, "M1.5 100v-50.0M2.5 100v-75.0", linearAxis(counts).bars(counts))
+
+	require.Equal(t, []string{"10 s", "100 ms", "1 ms"}, logAxis([]float64{0, 0.002, 4}).ticks)
+	wide := logAxis([]float64{0.002, 16})
+	require.Equal(t, []string{"100 s", "100 ms", "0.1 ms"}, wide.ticks)
+	require.Equal(t, "M0.5 100v-50.0", wide.bars([]float64{0.1}))
 }

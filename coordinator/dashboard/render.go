@@ -6,30 +6,55 @@ import (
 	"fmt"
 	"html/template"
 	"net/http"
+	"net/url"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 )
 
 // templates defines the pages "main", "key" and "find".
 var templates = template.Must(template.New("page.html").Funcs(template.FuncMap{
-	"text": quoteIfNeeded, "duration": formatSeconds, "clock": formatTime, "bytes": formatBytes, "graph": newGraph, "sparklines": sparklines,
+	"text": quoteIfNeeded, "duration": formatSeconds, "clock": formatTime, "bytes": formatBytes, "charts": charts,
+	"hex": func(s string) string { return hex.EncodeToString([]byte(s)) },
 	"orders": func() (names []string) {
 		for _, o := range orders {
 			names = append(names, o.name)
 		}
 		return names
 	},
-	"hex":   func(s string) string { return hex.EncodeToString([]byte(s)) },
-	"pages": nearbyPages, "percent": percent, "dec": func(i int) int { return i - 1 }, "inc": func(i int) int { return i + 1 },
+	"pages": nearbyPages, "percent": percent, "ranges": func() []timeRange { return ranges },
 }).ParseFS(files, "page.html"))
 
 // Leaderless reports whether any of the keys is in a group with no known leader.
-func (v overview) Leaderless(keys []keyRow) bool {
+func (v overview) Leaderless(keys keyRows) bool {
 	return slices.ContainsFunc(v.Groups, func(g groupView) bool {
 		return g.Leader == 0 && slices.ContainsFunc(keys, func(k keyRow) bool { return k.Group == g.ID })
 	})
+}
+
+// Link returns the overview's URL with one parameter changed.
+func (v overview) Link(name string, value any) string {
+	query := url.Values{"sort": {v.Leases.Sort}, "range": {v.Trend.Range}}
+	query.Set(name, fmt.Sprint(value))
+	return "?" + query.Encode()
+}
+
+// deadlockAlert is how long a deadlock is highlighted.
+const deadlockAlert = 5 * time.Minute
+
+// RecentDeadlock reports whether the latest deadlock should be highlighted.
+func (v overview) RecentDeadlock() bool {
+	return len(v.Deadlocks) > 0 && v.At.Sub(v.Deadlocks[0].At) < deadlockAlert
+}
+
+// HasRequestIDs reports whether the table needs a request ID column.
+func (rows keyRows) HasRequestIDs() bool {
+	return slices.ContainsFunc(rows, func(k keyRow) bool { return k.Request != "" })
+}
+
+// HasMetadata reports whether the table needs a metadata column.
+func (rows keyRows) HasMetadata() bool {
+	return slices.ContainsFunc(rows, func(k keyRow) bool { return k.Meta != "" })
 }
 
 // render buffers its output so that a template error cannot produce a partial
@@ -103,48 +128,4 @@ func nearbyPages(at, all int) (near []int) {
 		near = append(near, i)
 	}
 	return near
-}
-
-// Dimensions of a sparkline, in SVG units.
-const (
-	sparkWidth, sparkHeight = 240, 40
-	sparkStep               = sparkWidth / trendMinutes
-)
-
-// sparkline is a small chart with one bar per minute.
-type sparkline struct {
-	Name, Now, Peak string
-	Bad             bool // highlight as a problem
-	Path            string
-	Width, Height   int
-}
-
-func sparklines(minutes []trendPoint) []sparkline {
-	count := func(f float64) string { return fmt.Sprintf("%.0f", f) }
-	return []sparkline{
-		newSparkline("leases acquired per minute", minutes, false, count, func(m trendPoint) float64 { return float64(m.Acquired) }),
-		newSparkline("acquire latency, p50", minutes, false, formatSeconds, func(m trendPoint) float64 { return m.WaitP50 }),
-		newSparkline("acquire latency, p99", minutes, false, formatSeconds, func(m trendPoint) float64 { return m.WaitP99 }),
-		newSparkline("failed acquires per minute", minutes, false, count, func(m trendPoint) float64 { return float64(m.Failed) }),
-		newSparkline("leases lost per minute", minutes, true, count, func(m trendPoint) float64 { return float64(m.Losses) }),
-		newSparkline("leader or term changes per minute", minutes, false, count, func(m trendPoint) float64 { return float64(m.LeaderChanges) }),
-	}
-}
-
-func newSparkline(name string, minutes []trendPoint, bad bool, show func(float64) string, value func(trendPoint) float64) sparkline {
-	peak := 0.0
-	for _, m := range minutes {
-		peak = max(peak, value(m))
-	}
-	var path strings.Builder
-	for i, m := range minutes {
-		if v := value(m); v > 0 {
-			height := max(1, v/peak*sparkHeight)
-			fmt.Fprintf(&path, "M%d %dv%.1f", i*sparkStep+sparkStep/2, sparkHeight, -height)
-		}
-	}
-	return sparkline{
-		Name: name, Now: show(value(minutes[len(minutes)-1])), Peak: show(peak), Bad: bad && peak > 0, Path: path.String(),
-		Width: sparkWidth, Height: sparkHeight,
-	}
 }

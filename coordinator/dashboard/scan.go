@@ -21,7 +21,9 @@ const (
 	scanTimeout = 30 * time.Second
 	// maxListed is the number of leases kept for each sort order.
 	maxListed = 1000
-	// queuePreview is the number of waiters shown per key in lists.
+	// queuesShown is the number of queues listed.
+	queuesShown = 30
+	// queuePreview is the number of waiters per key in JSON lists.
 	queuePreview = 5
 )
 
@@ -33,15 +35,24 @@ type order struct {
 
 // orders lists the sort orders. The first is the default.
 var orders = []order{
-	{"waiters", func(a, b *coordinator.KeyState) bool {
-		if a.Waiters != b.Waiters {
-			return a.Waiters > b.Waiters
-		}
-		return a.Remaining < b.Remaining
+	{"age", func(a, b *coordinator.KeyState) bool { return oldestLease(a).Since.Before(oldestLease(b).Since) }},
+	{"waiters", moreWaiters},
+	{"remaining", func(a, b *coordinator.KeyState) bool {
+		return a.Holder != nil && (b.Holder == nil || a.Remaining < b.Remaining)
 	}},
-	{"remaining", func(a, b *coordinator.KeyState) bool { return a.Remaining < b.Remaining }},
-	{"age", func(a, b *coordinator.KeyState) bool { return a.Holder.Since.Before(b.Holder.Since) }},
 	{"key", func(a, b *coordinator.KeyState) bool { return a.Key < b.Key }},
+}
+
+func moreWaiters(a, b *coordinator.KeyState) bool {
+	return a.Waiters > b.Waiters || a.Waiters == b.Waiters && a.Key < b.Key
+}
+
+// oldestLease returns the oldest lease on k, or else its oldest delay, or else nil.
+func oldestLease(k *coordinator.KeyState) *coordinator.Holder {
+	if k.Holder == nil && len(k.Delayed) > 0 {
+		return &k.Delayed[0]
+	}
+	return k.Holder
 }
 
 // keySeq is the result of Coordinator.Keys.
@@ -60,9 +71,8 @@ type scanResult struct {
 	duration time.Duration
 	leases   map[string][]coordinator.KeyState // up to maxListed per sort order
 	queues   []coordinator.KeyState            // longest first, including keys with no holder
-	held     int                               // number of keys with a holder
-	graph    waitGraph
-	err      error // non-nil if the scan ended early
+	held     int                               // number of keys with a lease or delay
+	err      error                             // non-nil if the scan ended early
 }
 
 // get returns the cached result, or calls scan if the result is too old. Slow scans
@@ -89,18 +99,13 @@ func scanKeys(keys keySeq) *scanResult {
 	for i, o := range orders {
 		heaps[i].less = o.less
 	}
-	queues := boundedHeap{less: func(a, b *coordinator.KeyState) bool {
-		if a.Waiters != b.Waiters {
-			return a.Waiters > b.Waiters
-		}
-		return a.Key < b.Key
-	}}
+	queues := boundedHeap{less: moreWaiters}
 	for k, err := range keys {
 		if err != nil {
 			f.err = err
 			break
 		}
-		if k.Holder != nil {
+		if oldestLease(&k) != nil {
 			f.held++
 			for i := range heaps {
 				heaps[i].offer(&k, maxListed)

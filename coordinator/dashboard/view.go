@@ -29,15 +29,15 @@ type overview struct {
 	Scan   scanInfo    `json:"scan"`
 	Leases leaseList   `json:"leases"`
 	Queues []keyRow    `json:"queues"` // longest first
-	waitGraph
 
 	// Activity of the local node.
 	Hot            []hotKey          `json:"hot_keys"`
-	Losses         []lossRow         `json:"losses"` // newest first
-	Events         []eventRow        `json:"events"` // newest first
+	Deadlocks      []deadlockRow     `json:"deadlocks"` // newest first
+	Losses         []lossRow         `json:"losses"`    // newest first
+	Events         []eventRow        `json:"events"`    // newest first
 	AcquireResults map[string]uint64 `json:"acquire_results"`
 	Dropped        uint64            `json:"dropped_events"`
-	Trend          []trendPoint      `json:"trend"` // oldest first
+	Trend          trendView         `json:"trend"`
 }
 
 // nodeView describes the local node.
@@ -103,20 +103,16 @@ type groupView struct {
 
 // replicaView describes the local replica of a group.
 type replicaView struct {
-	Applied        uint64        `json:"applied_index"`
-	Applying       float64       `json:"applying_seconds"`
-	Leases         int           `json:"leases"`
-	Waiters        int           `json:"waiters"`
-	LongestQueue   int           `json:"longest_queue"`
-	OpenSessions   int           `json:"open_sessions"`
-	ActiveSessions int           `json:"active_sessions"` // with leases or waiters
-	Sessions       []sessionView `json:"sessions"`        // the least recently renewed active sessions
-}
-
-// sessionView describes a process's session in a group.
-type sessionView struct {
-	Process      string  `json:"process"`
-	SinceRenewal float64 `json:"since_renewal_seconds"`
+	Applied        uint64  `json:"applied_index"`
+	Applying       float64 `json:"applying_seconds"`
+	Leases         int     `json:"leases"`
+	Waiters        int     `json:"waiters"`
+	LongestQueue   int     `json:"longest_queue"`
+	OpenSessions   int     `json:"open_sessions"`
+	ActiveSessions int     `json:"active_sessions"` // with leases or waiters
+	// The least recently renewed active session, if any.
+	StalestSession string  `json:"stalest_session"`
+	SinceRenewal   float64 `json:"since_renewal_seconds"`
 }
 
 // totals holds sums over the hosted groups.
@@ -132,73 +128,86 @@ type totals struct {
 type scanInfo struct {
 	Age      float64 `json:"age_seconds"`
 	Duration float64 `json:"duration_seconds"`
-	Held     int     `json:"held_keys"`
+	Held     int     `json:"held_keys"` // including keys that have only a delay
 	Complete bool    `json:"complete"`
 }
 
 // leaseList is one page of the lease list.
 type leaseList struct {
-	Sort   string   `json:"sort"`
-	Page   int      `json:"page"` // 1-based
-	Pages  int      `json:"pages"`
-	Listed int      `json:"listed"` // total across all pages
-	More   bool     `json:"more"`   // the list is truncated
-	Rows   []keyRow `json:"rows"`
+	Sort   string  `json:"sort"`
+	Page   int     `json:"page"` // 1-based
+	Pages  int     `json:"pages"`
+	Listed int     `json:"listed"` // total across all pages
+	More   bool    `json:"more"`   // the list is truncated
+	Rows   keyRows `json:"rows"`
 }
+
+type keyRows []keyRow
 
 // keyRow describes a key in use.
 type keyRow struct {
 	// Key has invalid UTF-8 replaced. KeyHex has the exact bytes.
-	Key       string      `json:"key"`
-	KeyHex    string      `json:"key_hex"`
-	Group     int         `json:"group"`
-	Held      bool        `json:"held"`
-	leaseRow              // the oldest lease or, unless Held, the oldest delay
-	Others    int         `json:"other_leases"` // including delays
-	TTL       float64     `json:"ttl_seconds"`
-	Remaining float64     `json:"remaining_seconds"`
-	Waiters   int         `json:"waiters"`
-	Queue     []waiterRow `json:"queue"` // may be truncated
+	Key    string `json:"key"`
+	KeyHex string `json:"key_hex"`
+	Group  int    `json:"group"`
+	Held   bool   `json:"held"`
+	// State is that of the oldest lease, except that it is "revoked" if any lease is
+	// revoked, and "reserved" if only a multi-key request blocks the key.
+	State       string      `json:"key_state"`
+	Explanation string      `json:"explanation,omitempty"` // why a key without a holder is unavailable
+	leaseRow                // the oldest lease or, unless Held, the oldest delay
+	LeaseCount  int         `json:"lease_count"`            // including delays
+	PermitsUsed int         `json:"permits_used,omitempty"` // by all listed leases and delays
+	TTL         float64     `json:"ttl_seconds"`
+	Remaining   float64     `json:"remaining_seconds"`
+	Waiters     int         `json:"waiters"`
+	Queue       []waiterRow `json:"queue"` // may be truncated
 }
 
 // leaseRow describes a lease, or the delay that follows it.
 type leaseRow struct {
-	Holder  string  `json:"holder"`
-	Token   string  `json:"token"`
-	Mode    string  `json:"mode"`
-	Revoked bool    `json:"revoked,omitempty"`
-	Cached  bool    `json:"cached,omitempty"`
-	Delay   string  `json:"delay,omitempty"`
-	Age     float64 `json:"age_seconds"` // subject to clock skew
+	Holder string `json:"holder"`
+	Token  string `json:"token"`
+	access
+	LeaseState string  `json:"state"`       // held, cached, revoked, minimum hold or lock-delay
+	Age        float64 `json:"age_seconds"` // subject to clock skew
+	Request    string  `json:"request_id"`
+	Meta       string  `json:"metadata,omitempty"`
+}
+
+// access is the mode of a lease or waiter.
+type access struct {
+	Mode     string `json:"mode"`
+	Permits  int    `json:"permits,omitempty"`
+	Capacity int    `json:"capacity,omitempty"`
+}
+
+func accessOf(a coordinator.Access) access { return access{a.Mode.String(), a.Permits, a.Capacity} }
+
+// waiterRow describes a queued request.
+type waiterRow struct {
+	Position int    `json:"position"` // 1-based
+	Process  string `json:"process"`
+	Token    string `json:"token"`
+	access
+	Waiting float64 `json:"waiting_seconds"` // subject to clock skew
 	Request string  `json:"request_id"`
 	Meta    string  `json:"metadata,omitempty"`
 }
 
-// waiterRow describes a queued request.
-type waiterRow struct {
-	Position int     `json:"position"` // 1-based
-	Process  string  `json:"process"`
-	Token    string  `json:"token"`
-	Mode     string  `json:"mode"`
-	Waiting  float64 `json:"waiting_seconds"` // subject to clock skew
-	Request  string  `json:"request_id"`
-	Meta     string  `json:"metadata,omitempty"`
+// deadlockRow describes a local request that failed with ErrWouldDeadlock.
+type deadlockRow struct {
+	At     time.Time      `json:"at"`
+	Length int            `json:"length"`
+	Cycle  []deadlockStep `json:"cycle"` // starts with the failed request; may be truncated
 }
 
-// waitGraph is the wait-for graph between processes.
-type waitGraph struct {
-	WaitsFor []waitEdge `json:"waits_for"`       // heaviest first
-	Edges    int        `json:"waits_for_edges"` // including those not listed
-	Cycle    bool       `json:"waits_for_has_cycle"`
-}
-
-// waitEdge counts the requests of process Waiter that are queued for keys held by
-// process Holder. The two may be the same.
-type waitEdge struct {
-	Waiter   string   `json:"waiter"`
-	Holder   string   `json:"holder"`
-	Requests int      `json:"requests"`
-	Keys     []string `json:"keys"` // keys with the most such requests
+// deadlockStep is a request that waited for a key held or reserved by Blocker.
+type deadlockStep struct {
+	Process string `json:"process"`
+	Key     string `json:"key"`
+	Held    bool   `json:"held"`
+	Blocker string `json:"blocker"`
 }
 
 // hotKey is the estimated local wait time for a key over the last 10 to 20
@@ -233,17 +242,6 @@ type eventRow struct {
 	Message string    `json:"message"`
 }
 
-// trendPoint summarizes one minute of local activity.
-type trendPoint struct {
-	At            time.Time `json:"at"`
-	Acquired      int       `json:"acquired"`
-	Failed        int       `json:"failed"`
-	Losses        int       `json:"losses"`
-	LeaderChanges int       `json:"leader_changes"`
-	WaitP50       float64   `json:"wait_p50_seconds"` // rounded up to a bucket boundary
-	WaitP99       float64   `json:"wait_p99_seconds"`
-}
-
 // keyDetails is the data of a key's page.
 type keyDetails struct {
 	At time.Time `json:"at"`
@@ -258,23 +256,23 @@ type keyDetails struct {
 
 // searchResult is the data of the search page.
 type searchResult struct {
-	Prefix string   `json:"prefix"`
-	More   bool     `json:"more"` // the list is truncated
-	Keys   []keyRow `json:"keys"`
+	Prefix string  `json:"prefix"`
+	More   bool    `json:"more"` // the list is truncated
+	Keys   keyRows `json:"keys"`
 }
 
 func seconds(d time.Duration) float64 { return d.Seconds() }
 
 const (
-	rowsPerPage   = 100
-	sessionsShown = 3 // per group
-	stepsShown    = 20
-	hotShown      = 20
-	waitersShown  = 200 // per page of a key's queue
+	rowsPerPage  = 100
+	stepsShown   = 20
+	hotShown     = 20
+	waitersShown = 200 // per page of a key's queue
 )
 
-// listOptions selects the order and page of the lease list.
+// listOptions selects the order and page of the lease list, and the range of the charts.
 type listOptions struct {
+	span string // name of a timeRange
 	sort string
 	page int // 1-based
 }
@@ -283,20 +281,25 @@ type listOptions struct {
 func (d *Dashboard) view(ctx context.Context, now time.Time, c listOptions) overview {
 	v := overview{
 		At: now.UTC(), Node: nodeView{Problems: []string{}}, Peers: []peerView{}, Groups: []groupView{}, Queues: []keyRow{},
-		waitGraph: waitGraph{WaitsFor: []waitEdge{}}, Leases: leaseList{Sort: c.sort, Page: 1, Pages: 1, Rows: []keyRow{}},
+		Leases: leaseList{Sort: c.sort, Page: 1, Pages: 1, Rows: []keyRow{}},
+	}
+	a := d.attached.Load()
+	var uptime time.Duration
+	if a != nil {
+		uptime = now.Sub(a.since)
 	}
 	d.mu.Lock()
 	m := &d.recent
-	v.Hot, v.Losses, v.Events, v.Trend = m.hotKeys.hottest(now, hotShown), m.losses.newest(), m.events.newest(), m.trend.view(now)
+	v.Hot, v.Trend = m.hotKeys.hottest(now, hotShown), m.trends.view(now, c.span, uptime)
+	v.Deadlocks, v.Losses, v.Events = m.deadlocks.newest(), m.losses.newest(), m.events.newest()
 	v.AcquireResults, v.Dropped = maps.Clone(m.results), m.dropped
 	d.mu.Unlock()
-	a := d.attached.Load()
 	if a == nil {
 		v.Node.Problems = append(v.Node.Problems, "node is not open yet")
 		return v
 	}
 	v.setStatus(a.node.Status(), a.done())
-	v.Node.Uptime = seconds(now.Sub(a.since))
+	v.Node.Uptime = seconds(uptime)
 	if len(v.Groups) == 0 {
 		return v // a scan would wait until the process has reached the cluster
 	}
@@ -304,10 +307,7 @@ func (d *Dashboard) view(ctx context.Context, now time.Time, c listOptions) over
 		// Other requests share the scan, so this request must not cancel it.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), scanTimeout)
 		defer cancel()
-		scan := scanKeys(a.node.Keys(ctx, queuePreview))
-		queues, err := readQueues(ctx, a.node, scan.queues)
-		scan.graph, scan.err = newWaitGraph(queues), cmp.Or(scan.err, err)
-		return scan
+		return scanKeys(a.node.Keys(ctx, queuePreview))
 	})
 	if scan.err != nil {
 		v.Node.Problems = append(v.Node.Problems, "key list is incomplete: "+scan.err.Error())
@@ -323,7 +323,6 @@ func (d *Dashboard) view(ctx context.Context, now time.Time, c listOptions) over
 	for _, k := range scan.queues {
 		v.Queues = append(v.Queues, d.key(k, scan.at))
 	}
-	v.waitGraph = scan.graph
 	return v
 }
 
@@ -426,11 +425,11 @@ func (v *overview) setGroups(s coordinator.Status, done bool) {
 func newReplicaView(g coordinator.GroupStatus) *replicaView {
 	r := &replicaView{
 		Applied: g.AppliedIndex, Applying: seconds(g.ApplyDuration), Leases: g.Leases, Waiters: g.Waiters, LongestQueue: g.LongestQueue,
-		OpenSessions: g.OpenSessions, ActiveSessions: len(g.Sessions), Sessions: []sessionView{},
+		OpenSessions: g.OpenSessions, ActiveSessions: len(g.Sessions),
 	}
-	slices.SortFunc(g.Sessions, func(a, b coordinator.SessionStatus) int { return cmp.Compare(b.SinceRenewal, a.SinceRenewal) })
-	for _, s := range g.Sessions[:min(sessionsShown, len(g.Sessions))] {
-		r.Sessions = append(r.Sessions, sessionView{s.Process.String(), seconds(s.SinceRenewal)})
+	if len(g.Sessions) > 0 {
+		s := slices.MaxFunc(g.Sessions, func(a, b coordinator.SessionStatus) int { return cmp.Compare(a.SinceRenewal, b.SinceRenewal) })
+		r.StalestSession, r.SinceRenewal = s.Process.String(), seconds(s.SinceRenewal)
 	}
 	return r
 }
@@ -439,25 +438,54 @@ func newReplicaView(g coordinator.GroupStatus) *replicaView {
 func (d *Dashboard) key(k coordinator.KeyState, at time.Time) keyRow {
 	row := keyRow{
 		Key: strings.ToValidUTF8(k.Key, "\uFFFD"), KeyHex: hex.EncodeToString([]byte(k.Key)), Group: k.Group, Waiters: k.Waiters,
-		Queue: d.waiterRows(k.Queue, 1, at),
+		Held: k.Holder != nil, TTL: seconds(k.TTL), Remaining: seconds(k.Remaining),
+		LeaseCount: len(k.Holders) + len(k.Delayed) + k.Unlisted, Queue: d.waiterRows(k.Queue, 1, at),
+	}
+	if h := oldestLease(&k); h != nil {
+		row.leaseRow = d.lease(*h, at)
+		row.State = row.LeaseState
+	}
+	for _, h := range slices.Concat(k.Holders, k.Delayed) {
+		row.PermitsUsed += h.Access.Permits
+		if h.Revoked && h.Delay == coordinator.DelayNone {
+			row.State = "revoked"
+		}
 	}
 	switch {
-	case k.Holder != nil:
-		row.Held, row.leaseRow, row.TTL, row.Remaining = true, d.lease(*k.Holder, at), seconds(k.TTL), seconds(k.Remaining)
-	case len(k.Delayed) > 0:
-		row.leaseRow = d.lease(k.Delayed[0], at)
+	case row.Held:
+	case len(k.Queue) > 0 && compatible(k.Queue[0].Access, k.Delayed, row.PermitsUsed):
+		// The group would have granted this request unless it also needed another key.
+		row.State = "reserved"
+		row.Explanation = fmt.Sprintf("Reserved for a multi-key request of %v that needs another key.", k.Queue[0].Process)
+	case len(k.Delayed) == 0:
+	case k.Delayed[0].Delay == coordinator.DelayMinHold:
+		row.Explanation = fmt.Sprintf("The lease of %s ended before its minimum hold elapsed.", row.Holder)
+	default:
+		row.Explanation = fmt.Sprintf("The lease of %s ended uncleanly, and its lock-delay has not elapsed.", row.Holder)
 	}
-	row.Others = max(0, len(k.Holders)+len(k.Delayed)+k.Unlisted-1)
 	return row
+}
+
+// compatible reports whether a request can share a key with leases that use the given
+// number of permits.
+func compatible(want coordinator.Access, leases []coordinator.Holder, permits int) bool {
+	return permits+want.Permits <= want.Capacity && !slices.ContainsFunc(leases, func(h coordinator.Holder) bool {
+		return want.Mode == coordinator.ModeExclusive || h.Access.Mode != want.Mode
+	})
 }
 
 func (d *Dashboard) lease(h coordinator.Holder, at time.Time) leaseRow {
 	row := leaseRow{
-		Holder: h.Process.String(), Token: h.Token.String(), Mode: h.Access.String(), Revoked: h.Revoked, Cached: h.Cached,
+		Holder: h.Process.String(), Token: h.Token.String(), access: accessOf(h.Access), LeaseState: "held",
 		Age: seconds(max(0, at.Sub(h.Since))), Request: h.RequestID, Meta: d.metadata(h.Metadata),
 	}
-	if h.Delay != coordinator.DelayNone {
-		row.Delay = h.Delay.String()
+	switch {
+	case h.Delay != coordinator.DelayNone:
+		row.LeaseState = h.Delay.String()
+	case h.Revoked:
+		row.LeaseState = "revoked"
+	case h.Cached:
+		row.LeaseState = "cached"
 	}
 	return row
 }
@@ -468,7 +496,7 @@ func (d *Dashboard) waiterRows(queue []coordinator.Waiter, position int, at time
 	for i, w := range queue {
 		rows[i] = waiterRow{
 			Position: position + i, Process: w.Process.String(), Waiting: seconds(max(0, at.Sub(w.Since))), Request: w.RequestID,
-			Token: w.Token.String(), Mode: w.Access.String(), Meta: d.metadata(w.Metadata),
+			Token: w.Token.String(), access: accessOf(w.Access), Meta: d.metadata(w.Metadata),
 		}
 	}
 	return rows
@@ -517,9 +545,10 @@ func (d *Dashboard) inspect(ctx context.Context, key string, page int, lineariza
 	v.Pages = max(1, (state.Waiters+waitersShown-1)/waitersShown)
 	v.Page = min(max(1, page), v.Pages)
 	from := min((v.Page-1)*waitersShown, len(state.Queue))
-	state.Queue = state.Queue[from:min(from+waitersShown, len(state.Queue))]
+	queue := state.Queue[from:min(from+waitersShown, len(state.Queue))]
+	state.Queue = state.Queue[:min(1, len(state.Queue))] // the first waiter determines the key's state
 	v.InUse, v.keyRow = inUse, d.key(state, now)
-	v.Queue = d.waiterRows(state.Queue, from+1, now)
+	v.Queue = d.waiterRows(queue, from+1, now)
 	leases := slices.Concat(state.Holders, state.Delayed)
 	for _, h := range leases[:min(rowsPerPage, len(leases))] {
 		v.Leases = append(v.Leases, d.lease(h, now))
