@@ -11,8 +11,8 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// generateLoad runs a mix of tasks on every node until ctx is done.
-func generateLoad(ctx context.Context, nodes []*node) {
+// generateLoad runs a mix of tasks on the nodes and clients until ctx is done.
+func generateLoad(ctx context.Context, nodes []*node, billing, search *node) {
 	var wg sync.WaitGroup
 	repeat := func(workers int, task func() error) {
 		for range workers {
@@ -28,29 +28,35 @@ func generateLoad(ctx context.Context, nodes []*node) {
 	}
 	guard := token.NewGuard()
 	for _, n := range nodes {
-		repeat(8, func() error { return n.hold(ctx, randomKey("order", 40), 30*time.Millisecond) })
+		repeat(2, func() error { return n.hold(ctx, randomKey("order", 40), 100*time.Millisecond) })
 		repeat(4, func() error { return n.hold(ctx, "report/daily", 400*time.Millisecond) })
 		repeat(1, func() error { return n.hold(ctx, fmt.Sprintf("shift/%d", n.Status().NodeID), 24*time.Hour) })
-		repeat(2, func() error { return n.transfer(ctx) })
+		repeat(1, func() error { return n.transfer(ctx) })
 		repeat(1, func() error { return n.tryReport(ctx) })
 		repeat(1, func() error { return n.writeLate(ctx, guard) })
+		repeat(1, func() error { return n.hold(ctx, "cron/cleanup", time.Second, coordinator.WithMinHold(8*time.Second)) })
 	}
+	repeat(4, func() error { return search.hold(ctx, "catalog", 2*time.Second, coordinator.WithShared()) })
+	repeat(1, func() error {
+		return search.hold(ctx, "index/shard-1", time.Second, coordinator.WithCache(time.Minute))
+	})
+	repeat(5, func() error { return billing.hold(ctx, "api/payments", time.Second, coordinator.WithPermits(2, 6)) })
 	wg.Wait()
 }
 
 // hold holds key for a random time with the given mean.
-func (n *node) hold(ctx context.Context, key string, mean time.Duration) error {
+func (n *node) hold(ctx context.Context, key string, mean time.Duration, opts ...coordinator.AcquireOption) error {
 	return n.Do(ctx, key, func(ctx context.Context, _ *coordinator.Lease) error {
 		sleep(ctx, mean/2+rand.N(mean))
 		return nil
-	}, coordinator.WithWaitTimeout(10*time.Second))
+	}, append(opts, coordinator.WithWaitTimeout(10*time.Second))...)
 }
 
 // transfer holds two keys at once.
 func (n *node) transfer(ctx context.Context) error {
-	keys := []string{randomKey("account", 8), randomKey("account", 8)}
+	keys := []string{randomKey("account", 6), randomKey("account", 6)}
 	return n.DoAll(ctx, keys, func(ctx context.Context, _ *coordinator.LeaseSet) error {
-		sleep(ctx, 50*time.Millisecond)
+		sleep(ctx, 200*time.Millisecond)
 		return nil
 	})
 }

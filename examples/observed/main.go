@@ -1,5 +1,5 @@
-// Command observed runs three nodes under a synthetic load and serves their
-// dashboards and Prometheus metrics until it is interrupted.
+// Command observed runs three nodes and two clients under a synthetic load, and serves
+// the nodes' dashboards and Prometheus metrics until it is interrupted.
 package main
 
 import (
@@ -99,7 +99,18 @@ func run(ctx context.Context, mux *http.ServeMux, logger *slog.Logger, breakAfte
 			return err
 		}
 	}
-	generateLoad(ctx, nodes)
+	var clients []*node
+	for _, name := range []string{"billing", "search"} {
+		c, err := coordinator.Connect(ctx, coordinator.ClientConfig{
+			Cluster: "observed", Seeds: addrs, TLS: transport.Insecure, Name: name, Instance: "pod-1", Logger: logger.With("client", name),
+		})
+		if err != nil {
+			return err
+		}
+		defer c.Close()
+		clients = append(clients, &node{Coordinator: c})
+	}
+	generateLoad(ctx, nodes, clients[0], clients[1])
 	return nil
 }
 
