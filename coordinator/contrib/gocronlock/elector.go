@@ -1,0 +1,168 @@
+package gocronlock
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"sync"
+
+	"github.com/go-co-op/gocron/v2"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/election"
+)
+
+// ErrNotLeader means that an [Elector] does not admit jobs, because it is not the leader or is
+// shutting down.
+var ErrNotLeader = errors.New("gocronlock: not the leader")
+
+var errElected = errors.New("elected")
+
+// An Elector is a [gocron.Elector] that admits jobs while it leads an election. It campaigns in
+// the background, and again after each loss, until Shutdown. It is safe for concurrent use.
+//
+// gocron does not tell an elector when a job ends, so the Elector waits only for jobs that are
+// wrapped with [Elector.Task]. Any other job can overlap with the next leader's jobs if it is
+// still running at [Elector.Shutdown], or when the lease is revoked. If the lease expires, every
+// running job can overlap; fence its writes with the lease's token.
+//
+// Ticks are skipped while there is no leader. A change of leader can also repeat one tick, if the
+// new leader's clock is behind. Use a [Locker] if that matters.
+type Elector struct {
+	stop    context.CancelFunc
+	stopped func() error  // returns an error once stop was called
+	done    chan struct{} // closed when the campaign has ended
+	err     error         // the reason; set before done is closed
+
+	mu    sync.Mutex
+	lease *coordinator.Lease // nil unless jobs are admitted
+	tasks sync.WaitGroup
+}
+
+var _ gocron.Elector = (*Elector)(nil)
+
+// NewElector starts campaigning for key. It blocks until the election has a leader, so that a job
+// that starts immediately is not skipped by every scheduler. ctx limits only that wait. The caller
+// must eventually call Shutdown.
+//
+// The options and errors are those of [election.New] and [election.Election.Run].
+func NewElector(ctx context.Context, c *coordinator.Coordinator, key string, opts ...coordinator.AcquireOption) (*Elector, error) {
+	if ctx == nil || c == nil {
+		return nil, fmt.Errorf("gocronlock: %w: context or coordinator is nil", coordinator.ErrInvalid)
+	}
+	running, stop := context.WithCancel(context.Background())
+	waiting, endWait := context.WithCancelCause(ctx)
+	defer endWait(nil)
+	e := &Elector{stop: stop, stopped: running.Err, done: make(chan struct{})}
+	candidate, id := election.New(c, key, opts...), rand.Text()
+
+	go func() {
+		defer close(e.done)
+		e.err = candidate.Run(running, id, func(term context.Context, lease *coordinator.Lease) error {
+			e.setLease(lease)
+			endWait(errElected)
+			<-term.Done()
+			e.setLease(nil)
+			// The Coordinator's shutdown also cancels term, but the scheduler may still run jobs.
+			select {
+			case <-running.Done():
+			case <-lease.Done():
+			}
+			e.tasks.Wait()
+			return nil
+		})
+		endWait(e.err)
+	}()
+
+	for leader, err := range candidate.Observe(waiting) {
+		cause := context.Cause(waiting)
+		if errors.Is(cause, errElected) || leader.Term != 0 && leader.Value != id {
+			break
+		}
+		if err != nil {
+			stop()
+			if cause != nil && ctx.Err() == nil {
+				err = cause // from Run
+			}
+			return nil, err
+		}
+	}
+	return e, nil
+}
+
+func (e *Elector) setLease(lease *coordinator.Lease) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.lease = lease
+}
+
+// IsLeader returns nil if this Elector is the leader, and [ErrNotLeader] otherwise. If the
+// campaign has ended, the error also wraps the reason. gocron calls IsLeader before each run. It
+// checks the lease against the local clock and does not block.
+func (e *Elector) IsLeader(context.Context) error {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return e.check()
+}
+
+func (e *Elector) check() error {
+	if e.lease.Held() && e.stopped() == nil {
+		return nil
+	}
+	select {
+	case <-e.done:
+		return fmt.Errorf("%w: campaign ended: %w", ErrNotLeader, e.err)
+	default:
+		return ErrNotLeader
+	}
+}
+
+// Task returns a gocron task that calls fn with the leader's lease. fn's context is canceled when
+// the job's context is, or when the lease is lost. Until fn returns, the Elector neither releases
+// the lease nor campaigns again.
+//
+// The task fails with [ErrNotLeader], without calling fn, if leadership ended after gocron checked
+// it. If the lease is lost while fn runs, the task's error wraps [coordinator.ErrLeaseLost].
+func (e *Elector) Task(fn func(context.Context, *coordinator.Lease) error) gocron.Task {
+	if fn == nil {
+		return nil // NewJob reports it
+	}
+	return gocron.NewTask(func(ctx context.Context) error {
+		lease, err := e.admit()
+		if err != nil {
+			return err
+		}
+		defer e.tasks.Done()
+		ctx, cancel := lease.Bind(ctx)
+		defer cancel()
+		err = fn(ctx, lease)
+		return errors.Join(err, lease.Err())
+	})
+}
+
+func (e *Elector) admit() (*coordinator.Lease, error) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if err := e.check(); err != nil {
+		return nil, err
+	}
+	e.tasks.Add(1)
+	return e.lease, nil
+}
+
+// Shutdown stops admitting jobs, waits for those wrapped with Task, and then resigns. If ctx is
+// done first, it returns the context's error, and the remaining steps continue in the background.
+//
+// Call it after the scheduler's Shutdown, and before the Coordinator's, which would wait for it.
+// If the scheduler's Shutdown timed out, jobs that are not wrapped with Task may still be running,
+// and the Elector resigns regardless.
+func (e *Elector) Shutdown(ctx context.Context) error {
+	e.stop()
+	select {
+	case <-e.done:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}

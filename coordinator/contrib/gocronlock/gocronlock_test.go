@@ -1,0 +1,179 @@
+package gocronlock_test
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/go-co-op/gocron/v2"
+	"github.com/google/uuid"
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/contrib/gocronlock"
+	"github.com/palisade-go/palisade/coordinator/locktest"
+)
+
+var longTTL = coordinator.WithTTL(10 * time.Minute)
+
+func newLocker(t *testing.T, c *coordinator.Coordinator, interval time.Duration) *gocronlock.Locker {
+	l, err := gocronlock.NewLocker(c, "cron/", interval, longTTL)
+	require.NoError(t, err)
+	return l
+}
+
+func await(t *testing.T, description string, cond func() bool) {
+	t.Helper()
+	require.Eventually(t, cond, 20*time.Second, 5*time.Millisecond, description)
+}
+
+func TestNew_RejectsInvalidArguments(t *testing.T) {
+	c := locktest.New(t, 1).Node(1).Coordinator()
+	_, err := gocronlock.NewLocker(c, "", time.Minute)
+	require.ErrorIs(t, err, coordinator.ErrInvalid)
+	_, err = gocronlock.NewLocker(c, "cron/", 60)
+	require.ErrorIs(t, err, coordinator.ErrInvalid)
+	_, err = gocronlock.NewElector(t.Context(), c, "leader", coordinator.WithShared())
+	require.ErrorIs(t, err, coordinator.ErrInvalid)
+}
+
+func TestLocker_HoldsKeyForPartOfInterval(t *testing.T) {
+	for interval, hold := range map[time.Duration]time.Duration{4 * time.Minute: 2 * time.Minute, 100 * time.Hour: 5 * time.Minute} {
+		ctx, node := t.Context(), locktest.New(t, 1).Node(1)
+		early, late := newLocker(t, node.Coordinator(), interval), newLocker(t, node.Coordinator(), interval)
+		lock, err := early.Lock(ctx, "job")
+		require.NoError(t, err)
+		require.Equal(t, "cron/job", early.Lease("job").Key())
+		require.NoError(t, lock.Unlock(ctx))
+		require.Nil(t, early.Lease("job"))
+
+		node.Clock().Advance(hold * 3 / 4)
+		_, err = late.Lock(ctx, "job")
+		require.ErrorIs(t, err, coordinator.ErrLocked)
+		_, err = late.Lock(ctx, "other job")
+		require.NoError(t, err)
+
+		node.Clock().Advance(hold / 2)
+		await(t, "next tick", func() bool { _, err := late.Lock(ctx, "job"); return err == nil })
+	}
+}
+
+func TestLocker_LostRunNeverSeesNewerLease(t *testing.T) {
+	ctx, node := t.Context(), locktest.New(t, 1).Node(1)
+	c := node.Coordinator()
+	l := newLocker(t, c, time.Minute)
+	lock, err := l.Lock(ctx, "job")
+	require.NoError(t, err)
+	node.Clock().Advance(time.Hour)
+	free, err := c.Acquire(ctx, "cron/job", longTTL)
+	require.NoError(t, err)
+	require.NoError(t, free.Release(ctx))
+
+	_, err = l.Lock(ctx, "job")
+	require.ErrorIs(t, err, coordinator.ErrLocked)
+	require.ErrorIs(t, l.Lease("job").Err(), coordinator.ErrLeaseLost)
+	require.ErrorIs(t, lock.Unlock(ctx), coordinator.ErrLeaseLost)
+
+	_, err = l.Lock(ctx, "job")
+	require.NoError(t, err)
+	require.ErrorIs(t, lock.Unlock(ctx), coordinator.ErrLeaseLost)
+	require.True(t, l.Lease("job").Held())
+}
+
+func TestLocker_RetriesOnlyWithinTick(t *testing.T) {
+	ctx, cluster := t.Context(), locktest.New(t, 3)
+	c := cluster.Node(1).Coordinator()
+	cluster.Isolate(1)
+	hourly, result := newLocker(t, c, time.Hour), make(chan error, 1)
+	go func() {
+		_, err := hourly.Lock(ctx, "hourly")
+		result <- err
+	}()
+
+	// This call gives up after 1.5 s, which is longer than one TryAcquire.
+	_, err := newLocker(t, c, 4*time.Second).Lock(ctx, "frequent")
+	require.ErrorIs(t, err, coordinator.ErrUnavailable)
+	cluster.Heal()
+	require.NoError(t, <-result)
+}
+
+func newElector(t *testing.T, c *coordinator.Coordinator) *gocronlock.Elector {
+	e, err := gocronlock.NewElector(t.Context(), c, "leader", longTTL)
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, e.Shutdown(context.Background())) })
+	return e
+}
+
+// startTask runs a task on a real scheduler. The task ignores its context, and returns
+// when finish is called. finish returns the error that gocron received.
+func startTask(t *testing.T, e *gocronlock.Elector) (lease *coordinator.Lease, canceled <-chan struct{}, finish func() error) {
+	s, err := gocron.NewScheduler(gocron.WithDistributedElector(e))
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, s.Shutdown()) })
+	started, result := make(chan struct{}), make(chan error, 1)
+	running, stop := context.WithCancel(t.Context())
+	task := e.Task(func(ctx context.Context, l *coordinator.Lease) error {
+		lease, canceled = l, ctx.Done()
+		close(started)
+		<-running.Done()
+		return nil
+	})
+	_, err = s.NewJob(gocron.OneTimeJob(gocron.OneTimeJobStartImmediately()), task, gocron.WithEventListeners(
+		gocron.AfterJobRuns(func(uuid.UUID, string) { result <- nil }),
+		gocron.AfterJobRunsWithError(func(_ uuid.UUID, _ string, err error) { result <- err })))
+	require.NoError(t, err)
+	s.Start()
+	<-started
+	return lease, canceled, func() error { stop(); return <-result }
+}
+
+func briefly(t *testing.T) context.Context {
+	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+	t.Cleanup(cancel)
+	return ctx
+}
+
+func TestElector_ShutdownWaitsForTasks(t *testing.T) {
+	ctx, c := t.Context(), locktest.New(t, 1).Node(1).Coordinator()
+	leader, standby := newElector(t, c), newElector(t, c)
+	lease, _, finish := startTask(t, leader)
+
+	require.ErrorIs(t, leader.Shutdown(briefly(t)), context.DeadlineExceeded)
+	require.ErrorIs(t, leader.IsLeader(ctx), gocronlock.ErrNotLeader)
+	require.ErrorIs(t, standby.IsLeader(ctx), gocronlock.ErrNotLeader)
+	require.True(t, lease.Held())
+
+	require.NoError(t, finish())
+	await(t, "standby leads", func() bool { return standby.IsLeader(ctx) == nil })
+}
+
+func TestElector_CampaignsAgainAfterRevokedTaskReturns(t *testing.T) {
+	ctx, c := t.Context(), locktest.New(t, 1).Node(1).Coordinator()
+	e := newElector(t, c)
+	lease, canceled, finish := startTask(t, e)
+
+	require.NoError(t, c.Revoke(ctx, "leader", lease.Token(), "test"))
+	<-canceled
+	require.ErrorIs(t, e.IsLeader(ctx), gocronlock.ErrNotLeader)
+	_, err := c.Acquire(briefly(t), "leader")
+	require.ErrorIs(t, err, context.DeadlineExceeded)
+
+	require.ErrorIs(t, finish(), coordinator.ErrLeaseLost)
+	await(t, "second term", func() bool { return e.IsLeader(ctx) == nil })
+}
+
+func TestElector_KeepsLeaseWhileCoordinatorShutsDown(t *testing.T) {
+	ctx, c := t.Context(), locktest.New(t, 1).Node(1).Coordinator()
+	e := newElector(t, c)
+	lease, _, finish := startTask(t, e)
+	require.NoError(t, finish())
+
+	result := make(chan error, 1)
+	go func() { result <- c.Shutdown(ctx) }()
+	await(t, "no jobs admitted", func() bool { return e.IsLeader(ctx) != nil })
+	<-briefly(t).Done()
+	require.True(t, lease.Held())
+
+	require.NoError(t, e.Shutdown(ctx))
+	require.NoError(t, <-result)
+}

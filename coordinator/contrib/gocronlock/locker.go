@@ -1,0 +1,158 @@
+// Package gocronlock runs the jobs of several gocron v2 schedulers on one scheduler at a time.
+//
+// With a [Locker], the schedulers compete for each tick of each job. With an [Elector], one
+// scheduler runs all jobs until it stops. Use only one of them: gocron ignores lockers if it has
+// an elector. Neither repeats a run that failed, or whose process crashed.
+package gocronlock
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/go-co-op/gocron/v2"
+
+	"github.com/palisade-go/palisade/coordinator"
+)
+
+const (
+	// longestHold limits how long a run blocks Job.RunNow, since a hold cannot be ended early.
+	longestHold = 5 * time.Minute
+	retryDelay  = 100 * time.Millisecond
+)
+
+// A Locker is a [gocron.Locker] that runs each tick of a job on one scheduler. A tick is skipped
+// if the previous run has not finished. A Locker is safe for concurrent use.
+//
+// The job's name identifies its lock, so set it with [gocron.WithName]. gocron's default is the
+// name of the task's function, which different jobs can share and a new release can change.
+//
+// All schedulers must have the same ticks. Cron and calendar jobs do. A [gocron.DurationJob]
+// counts from the start of its process, so align it with [gocron.WithStartAt].
+type Locker struct {
+	c       *coordinator.Coordinator
+	prefix  string
+	opts    []coordinator.AcquireOption
+	timeout time.Duration
+
+	mu   sync.Mutex
+	runs map[string]*coordinator.Lease // by job name; the lease is nil during Lock
+}
+
+var _ gocron.Locker = (*Locker)(nil)
+
+// NewLocker returns a Locker that locks the key prefix + job name. It does no I/O. The prefix,
+// such as "billing/cron/", keeps the jobs of different applications apart.
+//
+// interval is the shortest time between two ticks of any job that uses the Locker. It has no
+// default, because gocron does not tell a locker the schedule. Each run keeps its key locked for
+// half the interval, up to 5 minutes, so that a late scheduler cannot repeat a short job. Jobs
+// with different intervals can have their own Lockers; see [gocron.WithDistributedJobLocker].
+//
+// A tick runs at most once if all schedulers reach it within a quarter of that hold: 125 ms for
+// an interval of one second, or 7.5 s for one minute. This budget covers clock skew, process
+// pauses and waiting in gocron's queues.
+//
+// The options apply to every run. For example, [coordinator.WithTTL] determines how long ticks
+// are skipped after a process crashes during a run. WithMinHold is overridden, and options that
+// conflict with [coordinator.WithExclusive] make Lock fail.
+//
+// NewLocker returns [coordinator.ErrInvalid] if prefix is empty or interval is below 10 ms.
+func NewLocker(c *coordinator.Coordinator, prefix string, interval time.Duration, opts ...coordinator.AcquireOption) (*Locker, error) {
+	switch {
+	case c == nil || prefix == "":
+		return nil, fmt.Errorf("gocronlock: %w: a coordinator and a key prefix are required", coordinator.ErrInvalid)
+	case interval < 10*time.Millisecond:
+		return nil, fmt.Errorf("gocronlock: %w: interval is %v: must be at least 10ms", coordinator.ErrInvalid, interval)
+	}
+	hold := min(interval/2, longestHold)
+	return &Locker{
+		c:      c,
+		prefix: prefix,
+		opts:   append(slices.Clone(opts), coordinator.WithExclusive(), coordinator.WithMinHold(hold)),
+		// A later grant could follow the end of another scheduler's hold for the same tick.
+		timeout: hold * 3 / 4,
+		runs:    map[string]*coordinator.Lease{},
+	}, nil
+}
+
+// Lock locks the named job for one run. gocron calls it at each tick, and skips the tick if it
+// fails. It returns [coordinator.ErrLocked] if the job is running or has already run for this tick.
+//
+// During an outage, Lock retries for three quarters of the hold described in [NewLocker]. It
+// otherwise fails like [coordinator.Coordinator.TryAcquire]. gocron does not log these errors,
+// so report all but ErrLocked from a [gocron.AfterLockError] listener.
+func (l *Locker) Lock(ctx context.Context, name string) (gocron.Lock, error) {
+	// A run that has lost its lease also excludes the next, or Lease would give it the new token.
+	l.mu.Lock()
+	_, running := l.runs[name]
+	if !running {
+		l.runs[name] = nil
+	}
+	l.mu.Unlock()
+	if running {
+		return nil, fmt.Errorf("gocronlock: job %q is still running: %w", name, coordinator.ErrLocked)
+	}
+
+	lease, err := l.acquire(ctx, l.prefix+name)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err != nil {
+		delete(l.runs, name)
+		return nil, err
+	}
+	l.runs[name] = lease
+	return &run{l, name, lease}, nil
+}
+
+func (l *Locker) acquire(ctx context.Context, key string) (*coordinator.Lease, error) {
+	deadline := time.Now().Add(l.timeout)
+	ctx, cancel := context.WithDeadline(ctx, deadline)
+	defer cancel()
+	for {
+		lease, err := l.c.TryAcquire(ctx, key, l.opts...)
+		if err == nil && time.Now().After(deadline) { // after a pause, the grant can precede the timer
+			_ = lease.ReleaseAsync()
+			return nil, fmt.Errorf("gocronlock: key %q was granted too late for this tick: %w", key, context.DeadlineExceeded)
+		}
+		if !errors.Is(err, coordinator.ErrUnavailable) {
+			return lease, err
+		}
+		select {
+		case <-time.After(retryDelay):
+		case <-ctx.Done():
+			return nil, err
+		}
+	}
+}
+
+// Lease returns the lease of the named job's current run. Call it from that job, to fence writes
+// with the lease's Token and to stop on a loss with its Bind. gocron does not cancel the job's own
+// context if the lease is lost.
+//
+// If the job is not running, the result is nil, which behaves like a lost lease.
+func (l *Locker) Lease(name string) *coordinator.Lease {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.runs[name]
+}
+
+// run is the lock of one run of a job.
+type run struct {
+	locker *Locker
+	name   string
+	lease  *coordinator.Lease
+}
+
+// Unlock is called by gocron after the job has returned, even if the scheduler stopped earlier.
+func (r *run) Unlock(ctx context.Context) error {
+	r.locker.mu.Lock()
+	if r.locker.runs[r.name] == r.lease {
+		delete(r.locker.runs, r.name)
+	}
+	r.locker.mu.Unlock()
+	return r.lease.Release(ctx)
+}
