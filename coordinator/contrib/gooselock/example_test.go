@@ -1,0 +1,53 @@
+package gooselock_test
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+	"log"
+	"os"
+	"path/filepath"
+	"testing/fstest"
+	"time"
+
+	"github.com/pressly/goose/v3"
+	_ "modernc.org/sqlite"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/contrib/gooselock"
+)
+
+var migrations = fstest.MapFS{
+	"1_users.sql":  {Data: []byte("-- +goose Up\nCREATE TABLE users (id INTEGER);")},
+	"2_orders.sql": {Data: []byte("-- +goose Up\nCREATE TABLE orders (id INTEGER);")},
+}
+
+func check(err error) {
+	if err != nil {
+		log.Fatal(err)
+	}
+}
+
+// Every replica of a service runs this code when it starts, and one applies the migrations.
+func Example() {
+	ctx := context.Background()
+	dir, err := os.MkdirTemp("", "palisade")
+	check(err)
+	defer os.RemoveAll(dir)
+	c, err := coordinator.Open(ctx, coordinator.Config{Dir: filepath.Join(dir, "locks"), TTL: time.Minute})
+	check(err)
+	defer c.Close()
+	db, err := sql.Open("sqlite", filepath.Join(dir, "shop.db"))
+	check(err)
+	defer db.Close()
+
+	locker := gooselock.New(c, "migrations/shop")
+	provider, err := goose.NewProvider(goose.DialectSQLite3, db, migrations, goose.WithLocker(locker))
+	check(err)
+
+	ctx, cancel := gooselock.CancelOnLoss(ctx)
+	defer cancel()
+	results, err := provider.Up(ctx)
+	fmt.Println(len(results), "migrations applied; error:", err)
+	// Output: 2 migrations applied; error: <nil>
+}

@@ -1,0 +1,106 @@
+package gooselock_test
+
+import (
+	"context"
+	"database/sql"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/pressly/goose/v3"
+	"github.com/pressly/goose/v3/lock"
+	"github.com/pressly/goose/v3/lock/locktesting"
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/contrib/gooselock"
+	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/internal/testutil"
+)
+
+func TestMain(m *testing.M) {
+	testutil.UseMemoryTempDir()
+	m.Run()
+}
+
+func newLocker(n *locktest.Node) *gooselock.Locker {
+	return gooselock.New(n.Coordinator(), "migrations", coordinator.WithTTL(10*time.Minute))
+}
+
+func openDB(t *testing.T) *sql.DB {
+	db, err := sql.Open("sqlite", filepath.Join(t.TempDir(), "db")+"?_pragma=busy_timeout(30000)&_txlock=immediate")
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, db.Close()) })
+	return db
+}
+
+func newProvider(t *testing.T, db *sql.DB, l lock.Locker, opts ...goose.ProviderOption) *goose.Provider {
+	p, err := goose.NewProvider(goose.DialectSQLite3, db, migrations, append(opts, goose.WithLocker(l))...)
+	require.NoError(t, err)
+	return p
+}
+
+func TestLocker_PassesGooseSuite(t *testing.T) {
+	cluster, db := locktest.New(t, 3), openDB(t)
+	created := 0
+	next := func(*testing.T) lock.Locker {
+		created++
+		return newLocker(cluster.Node(created%3 + 1))
+	}
+	locktesting.TestProviderLocking(t, func(t *testing.T) *goose.Provider { return newProvider(t, db, next(t)) })
+	locktesting.TestConcurrentLocking(t, db, next, time.Second)
+
+	// The suite unlocks with an expired context.
+	info, err := cluster.Node(1).Coordinator().Inspect(t.Context(), "migrations")
+	require.NoError(t, err)
+	require.Nil(t, info.Holder)
+}
+
+func TestLocker_ReportsLossDuringMigration(t *testing.T) {
+	for name, cancelOnLoss := range map[string]bool{"plain context": false, "CancelOnLoss": true} {
+		t.Run(name, func(t *testing.T) {
+			ctx, node, version := t.Context(), locktest.New(t, 1).Node(1), int64(3)
+			if cancelOnLoss {
+				var cancel context.CancelFunc
+				ctx, cancel = gooselock.CancelOnLoss(ctx)
+				defer cancel()
+				version = 2
+			}
+			l := newLocker(node)
+			lose := goose.NewGoMigration(3, &goose.GoFunc{RunTx: func(ctx context.Context, _ *sql.Tx) error {
+				require.True(t, l.Lease().Held())
+				node.Clock().Advance(time.Hour)
+				if cancelOnLoss {
+					<-ctx.Done()
+					require.ErrorIs(t, context.Cause(ctx), coordinator.ErrLeaseLost)
+				}
+				return nil
+			}}, nil)
+			p := newProvider(t, openDB(t), l, goose.WithGoMigrations(lose))
+
+			// A normal release does not cancel ctx.
+			_, err := p.UpTo(ctx, 2)
+			require.NoError(t, err)
+			_, err = p.Up(ctx)
+			require.ErrorIs(t, err, coordinator.ErrLeaseLost)
+			got, err := p.GetDBVersion(t.Context())
+			require.NoError(t, err)
+			require.Equal(t, version, got)
+		})
+	}
+}
+
+func TestLocker_LostLeaseBlocksLockUntilUnlock(t *testing.T) {
+	ctx, node := t.Context(), locktest.New(t, 1).Node(1)
+	l := newLocker(node)
+	require.ErrorIs(t, l.Unlock(ctx, nil), coordinator.ErrInvalid)
+	require.NoError(t, l.Lock(ctx, nil))
+	node.Clock().Advance(time.Hour)
+
+	short, cancel := context.WithTimeout(ctx, 200*time.Millisecond)
+	defer cancel()
+	require.ErrorIs(t, l.Lock(short, nil), context.DeadlineExceeded)
+	require.ErrorIs(t, l.Unlock(ctx, nil), coordinator.ErrLeaseLost)
+	require.NoError(t, l.Lock(ctx, nil))
+	require.NoError(t, l.Unlock(ctx, nil))
+}
