@@ -44,9 +44,9 @@
 // A side that rejects the handshake sends nothing after its reply. A listener
 // that rejects before reading a valid hello omits its own hello.
 //
-// A node is authenticated by the URI SAN of its certificate (see [NodeURI]),
-// which must match the configured cluster name and the node ID in its hello. Host
-// names and addresses are not verified.
+// A node is authenticated by its certificate (see [NodeURI] and [Mapper]),
+// which must match the configured cluster name and the node ID in its hello.
+// Addresses are not verified.
 //
 // # Streams
 //

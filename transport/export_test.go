@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"io"
-	"log/slog"
 	"net"
 	"net/netip"
 	"time"
@@ -101,15 +100,8 @@ func (t *TCP) Warn(category, msg string) { t.warn(category, msg) }
 // RawConn returns the socket underlying conn.
 func RawConn(conn Conn) net.Conn { return conn.(*tcpConn).socket.raw }
 
-type CredentialsSource struct{ inner *credentialsSource }
-
-func NewCredentialsSource(files TLS, self string, logger *slog.Logger) (*CredentialsSource, error) {
-	s, err := newCredentialsSource(files, self, logger)
-	return &CredentialsSource{s}, err
-}
-
-// Serial returns the serial number of the certificate in use.
-func (s *CredentialsSource) Serial() int64 { return s.inner.get().pair.Leaf.SerialNumber.Int64() }
+// Serial checks for new credentials and returns the serial number of the certificate in use.
+func (r *Reloader) Serial() int64 { return r.get(context.Background()).pair.Leaf.SerialNumber.Int64() }
 
 func NewDeadlineWriter(conn net.Conn, timeout time.Duration) io.Writer {
 	return &deadlineWriter{conn: conn, timeout: timeout}

@@ -21,7 +21,9 @@ type socket struct {
 	frames *frameReader // reads conn; set by setupClient or setupServer
 	kind   Kind
 	peer   Peer
-	leaf   *x509.Certificate // peer's certificate; nil without TLS
+
+	// certifies checks an identity against the peer's certificate. It is nil without TLS.
+	certifies func(claimed Identity) error
 
 	identity Identity // of the peer; set only for kindStream
 }
@@ -40,38 +42,44 @@ func (s *socket) startTLS(ctx context.Context, conn *tls.Conn) error {
 		return err
 	}
 	s.conn, s.frames = conn, newFrameReader(conn)
-	s.leaf = conn.ConnectionState().PeerCertificates[0]
 	return nil
 }
 
-// setupClient starts TLS, or sends the plaintext preface if files is nil.
-func (s *socket) setupClient(ctx context.Context, files *credentialsSource) error {
-	if files == nil {
+// identifyPeer sets s.certifies from the peer's verified chains.
+func (s *socket) identifyPeer(ctx context.Context, creds *Reloader, chains [][]*x509.Certificate) error {
+	s.certifies = creds.identify(ctx, chains)
+	return ctx.Err() // an interrupted Mapper is not a rejection
+}
+
+// setupClient starts TLS, or sends the plaintext preface if creds is nil.
+func (s *socket) setupClient(ctx context.Context, creds *Reloader) error {
+	if creds == nil {
 		s.frames = newFrameReader(s.raw)
 		_, err := s.conn.Write(append([]byte(prefaceMagic), byte(s.kind)))
 		return err
 	}
-	conn := tls.Client(s.raw, files.get().client(s.kind))
+	var chains [][]*x509.Certificate
+	conn := tls.Client(s.raw, creds.client(ctx, s.kind, &chains))
 	if err := s.startTLS(ctx, conn); err != nil {
 		return s.classify(err)
 	}
 	if got := conn.ConnectionState().NegotiatedProtocol; got != s.kind.protocol() {
 		return s.sendRejection(reject(s.peer, CodeProtocol, "%s", s.kind.unsupported()))
 	}
-	return nil
+	return s.identifyPeer(ctx, creds, chains)
 }
 
-// setupServer starts TLS, or reads the plaintext preface if files is nil. It sets
+// setupServer starts TLS, or reads the plaintext preface if creds is nil. It sets
 // s.kind. The key exchanges of streams are limited by throttle.
-func (s *socket) setupServer(ctx context.Context, files *credentialsSource, throttle *throttle) error {
-	if files == nil {
+func (s *socket) setupServer(ctx context.Context, creds *Reloader, throttle *throttle) error {
+	if creds == nil {
 		s.frames = newFrameReader(s.raw)
 		return s.readPreface()
 	}
 	limited := &handshakeConn{Conn: s.raw}
 	defer limited.finish()
 	conn := tls.Server(limited, &tls.Config{
-		// Check the TLS files for changes only after a valid ClientHello, so that
+		// Check for new credentials only after a valid ClientHello, so that
 		// garbage input causes no disk access.
 		GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 			if slices.ContainsFunc(hello.SupportedProtos, isStreamProtocol) {
@@ -80,7 +88,7 @@ func (s *socket) setupServer(ctx context.Context, files *credentialsSource, thro
 					return nil, err
 				}
 			}
-			return files.get().server(), nil
+			return creds.server(ctx, creds.get(ctx)), nil
 		},
 	})
 	if err := s.startTLS(ctx, conn); err != nil {
@@ -94,7 +102,7 @@ func (s *socket) setupServer(ctx context.Context, files *credentialsSource, thro
 	for _, kind := range kinds {
 		if conn.ConnectionState().NegotiatedProtocol == kind.protocol() {
 			s.kind = kind
-			return nil
+			return s.identifyPeer(ctx, creds, conn.ConnectionState().VerifiedChains)
 		}
 	}
 	return s.sendRejection(reject(s.peer, CodeProtocol, "no ALPN protocol negotiated, want %s",
@@ -175,12 +183,8 @@ func (s *socket) verify(local Endpoint) *RejectedError {
 
 // authenticate returns nil if the peer's certificate names claimed or TLS is off.
 func (s *socket) authenticate(claimed Identity) *RejectedError {
-	if s.leaf != nil {
-		want, err := claimed.URI()
-		if err == nil {
-			err = checkURI(s.leaf, want)
-		}
-		if err != nil {
+	if s.certifies != nil {
+		if err := s.certifies(claimed); err != nil {
 			return reject(s.peer, CodeIdentity, "%w", err)
 		}
 	}

@@ -92,9 +92,9 @@ func (c TCPConfig) validate() error {
 type TCP struct {
 	cfg         TCPConfig
 	self        Identity
-	files       *credentialsSource // nil when Insecure
-	maxBacklog  int                // pending handshakes per listener
-	logLimiters sync.Map           // category string to *logLimiter
+	creds       *Reloader // nil when Insecure
+	maxBacklog  int       // pending handshakes per listener
+	logLimiters sync.Map  // category string to *logLimiter
 	// resolve looks up a host name. Tests replace it.
 	resolve func(ctx context.Context, host string) ([]netip.Addr, error)
 	// ctx is canceled by Close.
@@ -117,7 +117,7 @@ var (
 	_ io.Closer = (*TCP)(nil)
 )
 
-// NewTCP validates cfg, loads its TLS files and returns a network, which the
+// NewTCP validates cfg, loads its TLS credentials and returns a network, which the
 // caller must close. Configuration errors wrap [ErrInvalid] and list every
 // invalid field.
 func NewTCP(cfg TCPConfig) (*TCP, error) {
@@ -144,16 +144,17 @@ func newTCP(cfg TCPConfig, self Identity) (*TCP, error) {
 			return net.DefaultResolver.LookupNetIP(ctx, "ip", host)
 		},
 	}
-	if !cfg.TLS.IsInsecure() {
-		uri, err := self.URI()
-		if err != nil {
-			return nil, err
-		}
-		if t.files, err = newCredentialsSource(cfg.TLS, uri, cfg.Logger); err != nil {
-			return nil, err
-		}
-	}
 	t.ctx, t.cancel = context.WithCancel(context.Background())
+	if shared := cfg.TLS.shared; shared != nil && shared.self == self {
+		t.creds = shared
+	} else if !cfg.TLS.IsInsecure() {
+		var err error
+		if t.creds, err = NewReloader(t.ctx, cfg.TLS, self, cfg.Logger); err != nil {
+			t.cancel()
+			return nil, err
+		}
+		context.AfterFunc(t.ctx, t.creds.cancel)
+	}
 	return t, nil
 }
 

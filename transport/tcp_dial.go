@@ -204,7 +204,7 @@ func (d tcpDial) handshake(ctx context.Context, s *socket) error {
 	if err := configureSocket(s.raw, t.cfg.IOTimeout); err != nil {
 		return err
 	}
-	if err := s.setupClient(ctx, t.files); err != nil {
+	if err := s.setupClient(ctx, t.creds); err != nil {
 		return err
 	}
 	if d.kind == kindStream {

@@ -245,7 +245,7 @@ func (ln *tcpListener) handshake(s *socket, deadline time.Time) (reserved bool, 
 	if err := configureSocket(s.raw, t.cfg.IOTimeout); err != nil {
 		return false, err
 	}
-	if err := s.setupServer(ln.ctx, t.files, ln.throttle); err != nil {
+	if err := s.setupServer(ln.ctx, t.creds, ln.throttle); err != nil {
 		return false, err
 	}
 	if s.kind == kindStream {

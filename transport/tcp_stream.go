@@ -10,11 +10,11 @@ import (
 )
 
 // NewDialer returns a dialer that opens TCP streams as self. It needs no closing.
-// It resolves addresses like [TCP.Dial], reloads changed TLS files, and uses
+// It resolves addresses like [TCP.Dial], reloads changed credentials, and uses
 // [DefaultHandshakeTimeout] and [DefaultIOTimeout]. The logger receives the results
 // of reloads and may be nil.
 //
-// The error wraps [ErrInvalid] if self or the TLS files are invalid, or if the
+// The error wraps [ErrInvalid] if self or the credentials are invalid, or if the
 // certificate has a different cluster, role or name.
 func NewDialer(self Identity, tls TLS, logger *slog.Logger) (StreamDialer, error) {
 	if err := errors.Join(self.check(), tls.Validate()); err != nil {

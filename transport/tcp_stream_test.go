@@ -72,7 +72,7 @@ func TestTLS_ClientIdentity(t *testing.T) {
 	ca := transporttest.NewCA(t)
 	for want, files := range map[transport.Identity]transport.TLS{{}: transport.Insecure, worker: issue(t, ca, worker), admin: issue(t, ca, admin)} {
 		for _, cluster := range []string{"billing", ""} {
-			id, err := files.ClientIdentity(cluster)
+			id, err := files.ClientIdentity(t.Context(), cluster)
 			require.NoError(t, err)
 			require.Equal(t, want, id)
 		}
@@ -83,7 +83,7 @@ func TestTLS_ClientIdentity(t *testing.T) {
 		"wrong cluster name":     issue(t, ca, transport.Identity{Cluster: "search", Client: "worker"}),
 		"is not valid":           ca.Issue(t, t.TempDir(), transporttest.CertSpec{URIs: []string{"palisade://billing/client/a/b"}}),
 	} {
-		_, err := files.ClientIdentity("billing")
+		_, err := files.ClientIdentity(t.Context(), "billing")
 		require.ErrorIs(t, err, transport.ErrInvalid)
 		require.ErrorContains(t, err, want)
 	}

@@ -17,7 +17,8 @@ import (
 
 func TestTLS_Validate(t *testing.T) {
 	files := transport.TLS{CAFile: "ca", CertFile: "cert", KeyFile: "key"}
-	insecureWithFile := transport.Insecure
+	insecureWithFile, insecureWithSource, insecureWithMapper := transport.Insecure, transport.Insecure, transport.Insecure
+	insecureWithSource.Source, insecureWithMapper.Mapper = transport.SourceFunc(nil), transport.MapperFunc(nil)
 	insecureWithFile.CAFile = "ca"
 	for _, c := range []struct {
 		name     string
@@ -25,11 +26,15 @@ func TestTLS_Validate(t *testing.T) {
 		insecure bool
 		wantErr  string
 	}{
-		{"zero value", transport.TLS{}, false, "TLS is not set: specify CAFile, CertFile and KeyFile, or use transport.Insecure"},
+		{"zero value", transport.TLS{}, false, "TLS is not set: specify CAFile, CertFile and KeyFile, or Source, or use transport.Insecure"},
 		{"insecure", transport.Insecure, true, ""},
 		{"all files", files, false, ""},
 		{"missing files", transport.TLS{CertFile: "cert"}, false, "TLS is missing CAFile and KeyFile"},
-		{"insecure with files", insecureWithFile, false, "TLS files cannot be combined with Insecure"},
+		{"insecure with files", insecureWithFile, false, "cannot be combined with Insecure"},
+		{"insecure with Source", insecureWithSource, false, "cannot be combined with Insecure"},
+		{"insecure with Mapper", insecureWithMapper, false, "cannot be combined with Insecure"},
+		{"only Mapper", transport.TLS{Mapper: insecureWithMapper.Mapper}, false, "TLS is not set"},
+		{"files and Source", transport.TLS{CAFile: "ca", Source: transport.Credentials{}}, false, "cannot be combined with Source"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			require.Equal(t, c.insecure, c.tls.IsInsecure())
@@ -59,16 +64,16 @@ func TestNodeURI(t *testing.T) {
 }
 
 const (
-	reloadFailedMessage = "transport: failed to reload TLS files; keeping previous credentials"
+	reloadFailedMessage = "transport: failed to reload TLS credentials; keeping the previous ones"
 	expiredMessage      = "transport: certificate is expired or not yet valid; peers will reject it"
 )
 
 var node2Spec = transporttest.CertSpec{Cluster: "billing", Node: 2}
 
 // newSource loads the credentials of node 2.
-func newSource(t *testing.T, files transport.TLS, logger *slog.Logger) *transport.CredentialsSource {
+func newSource(t *testing.T, files transport.TLS, logger *slog.Logger) *transport.Reloader {
 	t.Helper()
-	s, err := transport.NewCredentialsSource(files, "palisade://billing/2", logger)
+	s, err := transport.NewReloader(t.Context(), files, member2, logger)
 	require.NoError(t, err)
 	return s
 }
@@ -179,7 +184,13 @@ var invalidFiles = []struct {
 	}, "CertFile: certificate is for palisade://billing/3, want palisade://billing/2"},
 	{"empty CA", editFile("CAFile", func([]byte) []byte { return nil }), "CAFile: no PEM certificates"},
 	{"truncated CA", editFile("CAFile", func(text []byte) []byte { return append(text, text[:len(text)/2]...) }),
-		"CAFile: last certificate is truncated or corrupt"},
+		"CAFile: a PEM block is truncated or corrupt"},
+	{"corrupt first CA", editFile("CAFile", func(text []byte) []byte { return append(bytes.Replace(text, []byte("MI"), []byte("!!"), 1), text...) }),
+		"CAFile: a PEM block is truncated or corrupt"},
+	{"CA without header", editFile("CAFile", func(text []byte) []byte { return slices.Concat(text[8:], text) }),
+		"CAFile: a PEM block is truncated or corrupt"},
+	{"truncated intermediate", editFile("CertFile", func(text []byte) []byte { return append(text, text[:len(text)/2]...) }),
+		"CertFile: a PEM block is truncated or corrupt"},
 	{"key in CA file", editFile("CAFile", func(text []byte) []byte {
 		return append(text, "-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n"...)
 	}), "CAFile: unexpected PEM block of type PRIVATE KEY"},

@@ -17,8 +17,8 @@ import (
 // CA is a certificate authority for tests. Each CA has its own key.
 type CA struct{ ca certs.CA }
 
-// CertSpec describes a certificate. Cluster and one of Node and Client are required;
-// the fields after Admin are for producing invalid certificates.
+// CertSpec describes a certificate. Unless URIs or DNSNames is set, Cluster and one of
+// Node and Client are required.
 type CertSpec struct {
 	Cluster string
 	Node    uint64
@@ -26,6 +26,7 @@ type CertSpec struct {
 	Admin   bool // Client is an administrator
 
 	URIs     []string           // URI SANs; defaults to the node's or client's URI
+	DNSNames []string           // DNS SANs; if set, there is no default URI
 	NotAfter time.Time          // defaults to a year from now
 	Usages   []x509.ExtKeyUsage // defaults to client and, for a node, server authentication
 }
@@ -70,7 +71,7 @@ func (a *CA) Issue(t testing.TB, dir string, spec CertSpec, trusted ...*CA) tran
 func (spec CertSpec) template(t testing.TB) *x509.Certificate {
 	t.Helper()
 	id := transport.Identity{Cluster: spec.Cluster, Node: spec.Node, Client: spec.Client, Admin: spec.Admin}
-	if spec.URIs != nil {
+	if spec.URIs != nil || spec.DNSNames != nil {
 		id.Cluster, id.Node = "unused", 1
 	}
 	template, err := certs.Template(id, certs.DefaultValidity)
@@ -81,8 +82,8 @@ func (spec CertSpec) template(t testing.TB) *x509.Certificate {
 	if spec.Usages != nil {
 		template.ExtKeyUsage = spec.Usages
 	}
-	if spec.URIs != nil {
-		template.URIs = nil
+	if spec.URIs != nil || spec.DNSNames != nil {
+		template.URIs, template.DNSNames = nil, spec.DNSNames
 	}
 	for _, text := range spec.URIs {
 		uri, err := url.Parse(text)

@@ -1,0 +1,247 @@
+package transport
+
+import (
+	"bytes"
+	"context"
+	"crypto"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+)
+
+// Credentials holds a process's certificate and the CAs that it trusts. It is also a
+// [Source] that never changes.
+type Credentials struct {
+	// Certificate is the certificate, any intermediates, and the private key, which
+	// may be any crypto.Signer.
+	Certificate tls.Certificate
+	// Roots lists the trusted CAs. It must not be empty; system roots are never used.
+	Roots []*x509.Certificate
+}
+
+// Credentials returns c.
+func (c Credentials) Credentials(context.Context) (Credentials, error) { return c, nil }
+
+// A Source supplies credentials that may change, for example from the SPIFFE Workload
+// API or a secret store. Use [Credentials] or [SourceFunc].
+type Source interface {
+	// Credentials returns the current credentials, which must not be modified later.
+	//
+	// Startup waits for it and fails if it does. Afterwards it is called in the background,
+	// at least once a minute and when connections are made, but at most once a second, so
+	// it should not issue a new certificate each time. If it fails, panics, blocks, or returns
+	// another identity's certificate, the previous credentials stay in use.
+	//
+	// ctx is canceled after 30 seconds, or by Close, which does not wait for the call.
+	Credentials(ctx context.Context) (Credentials, error)
+}
+
+// SourceFunc adapts a function to [Source].
+type SourceFunc func(ctx context.Context) (Credentials, error)
+
+// Credentials calls f.
+func (f SourceFunc) Credentials(ctx context.Context) (Credentials, error) { return f(ctx) }
+
+// ParseCredentials parses the PEM contents of the CAFile, CertFile and KeyFile of [TLS].
+// It fails if a block is corrupt or the key does not match the certificate.
+func ParseCredentials(ca, cert, key []byte) (Credentials, error) {
+	roots, err := parseRoots(ca)
+	if err != nil {
+		return Credentials{}, fmt.Errorf("CAFile: %w", err)
+	}
+	pair, err := tls.X509KeyPair(cert, key)
+	if err != nil {
+		return Credentials{}, fmt.Errorf("CertFile and KeyFile: %w", err)
+	}
+	if _, err := decodePEM(cert); err != nil {
+		return Credentials{}, fmt.Errorf("CertFile: %w", err)
+	}
+	return Credentials{Certificate: pair, Roots: roots}, nil
+}
+
+// decodePEM returns all blocks in text. It fails on a corrupt block, which pem.Decode
+// would skip.
+func decodePEM(text []byte) (blocks []*pem.Block, err error) {
+	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+		blocks = append(blocks, block)
+	}
+	if max(bytes.Count(text, []byte("-----BEGIN")), bytes.Count(text, []byte("-----END"))) > len(blocks) {
+		return nil, errors.New("a PEM block is truncated or corrupt")
+	}
+	return blocks, nil
+}
+
+func parseRoots(text []byte) (roots []*x509.Certificate, err error) {
+	blocks, err := decodePEM(text)
+	if err != nil {
+		return nil, err
+	}
+	for _, block := range blocks {
+		if block.Type != "CERTIFICATE" {
+			return nil, fmt.Errorf("unexpected PEM block of type %s", block.Type)
+		}
+		root, err := x509.ParseCertificate(block.Bytes)
+		if err != nil {
+			return nil, err
+		}
+		roots = append(roots, root)
+	}
+	if len(roots) == 0 {
+		return nil, errors.New("no PEM certificates found")
+	}
+	return roots, nil
+}
+
+// credentials is an immutable, validated form of Credentials.
+type credentials struct {
+	pair   tls.Certificate
+	chain  []*x509.Certificate // pair.Certificate, parsed
+	roots  *x509.CertPool      // never nil, which would select the system roots
+	expiry Expiry
+}
+
+func newCredentials(from Credentials) (*credentials, error) {
+	switch {
+	case len(from.Roots) == 0 || slices.Contains(from.Roots, nil):
+		return nil, errors.New("no trusted CAs: Roots is empty or contains nil")
+	case len(from.Certificate.Certificate) == 0:
+		return nil, errors.New("no certificate")
+	}
+	c := &credentials{pair: from.Certificate, roots: newPool(from.Roots)}
+	c.pair.Certificate = nil
+	for _, der := range from.Certificate.Certificate {
+		cert, err := x509.ParseCertificate(bytes.Clone(der))
+		if err != nil {
+			return nil, err
+		}
+		c.chain, c.pair.Certificate = append(c.chain, cert), append(c.pair.Certificate, cert.Raw)
+	}
+	c.pair.Leaf, c.expiry = c.chain[0], newExpiry(c.chain, from.Roots)
+	key, isSigner := c.pair.PrivateKey.(crypto.Signer)
+	public, ok := c.pair.Leaf.PublicKey.(interface{ Equal(crypto.PublicKey) bool })
+	if !isSigner || !ok || !public.Equal(key.Public()) {
+		return nil, errors.New("private key is missing or does not match the certificate")
+	}
+	return c, nil
+}
+
+func newPool(certs []*x509.Certificate) *x509.CertPool {
+	pool := x509.NewCertPool()
+	for _, cert := range certs {
+		pool.AddCert(cert)
+	}
+	return pool
+}
+
+// equal reports whether c and other are equivalent. Equal certificates imply
+// equal keys.
+func (c *credentials) equal(other *credentials) bool {
+	return slices.EqualFunc(c.pair.Certificate, other.pair.Certificate, bytes.Equal) && c.roots.Equal(other.roots)
+}
+
+// verify returns the chains from presented[0] to the roots.
+func (c *credentials) verify(presented []*x509.Certificate, usage x509.ExtKeyUsage) ([][]*x509.Certificate, error) {
+	return presented[0].Verify(x509.VerifyOptions{Roots: c.roots, Intermediates: newPool(presented[1:]), KeyUsages: []x509.ExtKeyUsage{usage}})
+}
+
+// Expiry says when a process's credentials expire. It is zero without TLS.
+type Expiry struct {
+	// Certificate is the earliest expiry in the chain in use: the certificate, its
+	// intermediates and, if it is among the roots, the CA that issued them.
+	Certificate time.Time
+	// Roots is the earliest expiry of a trusted CA, which may be one that is no longer used.
+	Roots time.Time
+	// RenewBy is when warnings start: the time at which the certificate has a quarter of its
+	// lifetime left, or a CA in its chain or the last root to expire has a tenth. The
+	// notice is at most 30 days.
+	RenewBy time.Time
+}
+
+// The notice periods begin after cert-manager (at 2/3 of the lifetime) and SPIRE (at 1/2, and
+// at 5/6 for a CA) would have renewed a certificate.
+const (
+	leafNoticeDivisor = 4
+	caNoticeDivisor   = 10
+	maxNotice         = 30 * 24 * time.Hour
+)
+
+func newExpiry(chain, roots []*x509.Certificate) Expiry {
+	byExpiry := func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) }
+	for i, cert := range chain {
+		issuers := slices.DeleteFunc(slices.Clone(roots), func(root *x509.Certificate) bool {
+			return !bytes.Equal(cert.RawIssuer, root.RawSubject) || cert.CheckSignatureFrom(root) != nil
+		})
+		if len(issuers) > 0 { // later certificates, such as a cross-signed root, are not needed
+			chain = append(chain[:i+1:i+1], slices.MaxFunc(issuers, byExpiry))
+			break
+		}
+	}
+	renewBy := func(cert *x509.Certificate, divisor time.Duration) time.Time {
+		return cert.NotAfter.Add(-min(cert.NotAfter.Sub(cert.NotBefore)/divisor, maxNotice))
+	}
+	due := []time.Time{renewBy(chain[0], leafNoticeDivisor), renewBy(slices.MaxFunc(roots, byExpiry), caNoticeDivisor)}
+	for _, ca := range chain[1:] {
+		due = append(due, renewBy(ca, caNoticeDivisor))
+	}
+	return Expiry{
+		Certificate: slices.MinFunc(chain, byExpiry).NotAfter,
+		Roots:       slices.MinFunc(roots, byExpiry).NotAfter,
+		RenewBy:     slices.MinFunc(due, time.Time.Compare),
+	}
+}
+
+// A guard runs application code. Its capacity limits the goroutines that blocked calls can hold.
+type guard chan struct{}
+
+// call runs fn in a new goroutine and converts a panic to an error. It returns when fn
+// does, ctx is done or timeout has passed.
+func call[T any](ctx context.Context, g guard, timeout time.Duration, fn func(context.Context) (T, error)) (zero T, _ error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	select {
+	case g <- struct{}{}:
+	case <-ctx.Done():
+		return zero, fmt.Errorf("earlier calls have not returned: %w", ctx.Err())
+	}
+	var value T
+	done := make(chan error, 1)
+	go func() {
+		err := errors.New("call exited its goroutine")
+		defer func() {
+			if p := recover(); p != nil {
+				err = fmt.Errorf("panic: %v", p)
+			}
+			<-g
+			done <- err
+		}()
+		value, err = fn(ctx)
+	}()
+	select {
+	case err := <-done:
+		return value, err
+	case <-ctx.Done():
+		return zero, fmt.Errorf("call did not return: %w", ctx.Err())
+	}
+}
+
+// guardedSigner keeps a private key, which may be in a remote key store, from blocking
+// a handshake after ctx is done.
+type guardedSigner struct {
+	ctx    context.Context
+	guard  guard
+	key    crypto.Signer
+	public crypto.PublicKey
+}
+
+// Public implements crypto.Signer.
+func (s guardedSigner) Public() crypto.PublicKey { return s.public }
+
+// Sign implements crypto.Signer.
+func (s guardedSigner) Sign(rand io.Reader, digest []byte, opts crypto.SignerOpts) ([]byte, error) {
+	return call(s.ctx, s.guard, handshakeCallTimeout, func(context.Context) ([]byte, error) { return s.key.Sign(rand, digest, opts) })
+}

@@ -1,0 +1,374 @@
+package transport
+
+import (
+	"cmp"
+	"context"
+	"crypto"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"log/slog"
+	"os"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	sourceTimeout  = 30 * time.Second       // limit for a call of a Source
+	sourceInterval = time.Second            // minimum time between calls of a Source
+	sourceWait     = 100 * time.Millisecond // how long handshakes wait for such a call
+
+	// Limits for calls of a Mapper or a private key.
+	handshakeCallTimeout = 2 * time.Second
+	maxHandshakeCalls    = 256
+
+	// mtimeGranularity is the coarsest expected resolution of file timestamps. A file
+	// modified less than this long ago may change again without a new timestamp.
+	mtimeGranularity = 2 * time.Second
+)
+
+// A Reloader keeps a process's credentials current and tracks their expiry. If new
+// credentials are invalid, for example midway through a rotation, it keeps the previous
+// ones. It is safe for concurrent use.
+//
+// A coordinator creates its own Reloader, so most applications do not need this type.
+type Reloader struct {
+	cfg                         TLS
+	self                        Identity
+	logger                      *slog.Logger
+	sourceCalls, handshakeCalls guard
+	ctx                         context.Context // for reloads
+	cancel                      context.CancelFunc
+	current                     atomic.Pointer[credentials]
+
+	mu          sync.Mutex
+	loaded      []fs.FileInfo
+	settled     bool          // all mtimes in loaded were at least mtimeGranularity old
+	fetched     time.Time     // start of the last call of the Source
+	fetching    chan struct{} // non-nil during that call, and then closed
+	lastErr     string        // last load error, to avoid logging it repeatedly
+	nextWarning time.Time
+}
+
+// NewReloader loads the credentials of cfg, which must not be [Insecure], and checks that they
+// identify self. It blocks until cfg.Source returns, ctx is done or 30 seconds have passed.
+// The logger receives reload results and expiry warnings, and may be nil.
+func NewReloader(ctx context.Context, cfg TLS, self Identity, logger *slog.Logger) (*Reloader, error) {
+	if _, err := self.URI(); err != nil {
+		return nil, err
+	}
+	r := newReloader(cfg, self, logger)
+	first, err := r.read(ctx)
+	if err == nil {
+		err = r.checkSelf(ctx, first)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("transport: TLS: %w", err)
+	}
+	r.ctx, r.cancel = context.WithCancel(context.Background())
+	r.fetched = time.Now()
+	r.useLocked(first)
+	return r, nil
+}
+
+func newReloader(cfg TLS, self Identity, logger *slog.Logger) *Reloader {
+	return &Reloader{
+		cfg: cfg, self: self, logger: cmp.Or(logger, slog.New(slog.DiscardHandler)),
+		sourceCalls: make(guard, 1), handshakeCalls: make(guard, maxHandshakeCalls),
+	}
+}
+
+// TLS returns a configuration with which [NewTCP] and [NewDialer] share r instead of
+// loading their own credentials. The result must not be modified.
+func (r *Reloader) TLS() TLS {
+	cfg := r.cfg
+	cfg.shared = r
+	return cfg
+}
+
+// Expiry returns the expiry of the credentials in use. It does not block.
+func (r *Reloader) Expiry() Expiry { return r.current.Load().expiry }
+
+// Run checks for new credentials and logs expiry warnings until ctx is done, which also
+// ends reloading from a Source. It checks once a minute, and up to once a second for
+// short-lived certificates. Without Run, only handshakes trigger reloads.
+func (r *Reloader) Run(ctx context.Context) {
+	context.AfterFunc(ctx, r.cancel)
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(min(max(r.Expiry().notice()/10, sourceInterval), time.Minute)):
+		}
+		r.get(ctx)
+		r.mu.Lock()
+		r.warnLocked()
+		r.mu.Unlock()
+	}
+}
+
+func (e Expiry) notice() time.Duration { return e.Certificate.Sub(e.RenewBy) }
+
+// get checks for new credentials and returns the most recent valid ones.
+func (r *Reloader) get(ctx context.Context) *credentials {
+	if r.cfg.Source == nil {
+		r.reloadFiles()
+	} else if done, started := r.fetch(); done != nil {
+		select {
+		case <-done:
+		case <-ctx.Done():
+		case <-time.After(time.Until(started.Add(sourceWait))):
+		}
+	}
+	return r.current.Load()
+}
+
+// fetch calls the Source in the background if a call is due. If a call is in progress,
+// it returns a channel that is closed when the call ends.
+func (r *Reloader) fetch() (done <-chan struct{}, started time.Time) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.fetching == nil && time.Since(r.fetched) >= sourceInterval && r.ctx.Err() == nil {
+		r.fetching, r.fetched = make(chan struct{}), time.Now()
+		go func() {
+			next, err := r.readChanged()
+			r.mu.Lock()
+			defer r.mu.Unlock()
+			r.updateLocked(next, err)
+			close(r.fetching)
+			r.fetching = nil
+		}()
+	}
+	return r.fetching, r.fetched
+}
+
+// reloadFiles stats all three files and reads them if they may have changed.
+func (r *Reloader) reloadFiles() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	// Stat before reading, so the next call detects a change between the two.
+	var infos []fs.FileInfo
+	for _, path := range r.cfg.paths() {
+		if info, err := os.Stat(path); err == nil { // readChanged reports a missing file
+			infos = append(infos, info)
+		}
+	}
+	if r.settled && slices.EqualFunc(r.loaded, infos, sameFile) {
+		return
+	}
+	next, err := r.readChanged()
+	r.updateLocked(next, err)
+	// The cause of an error, such as a lack of file descriptors, may be temporary.
+	r.loaded, r.settled = infos, err == nil && !slices.ContainsFunc(infos, func(file fs.FileInfo) bool {
+		return time.Since(file.ModTime()) < mtimeGranularity
+	})
+}
+
+func sameFile(a, b fs.FileInfo) bool {
+	return os.SameFile(a, b) && a.Size() == b.Size() && a.ModTime().Equal(b.ModTime())
+}
+
+// readChanged returns new credentials, or nil if they have not changed.
+func (r *Reloader) readChanged() (*credentials, error) {
+	next, err := r.read(r.ctx)
+	if err != nil || next.equal(r.current.Load()) {
+		return nil, err
+	}
+	return next, r.checkSelf(r.ctx, next)
+}
+
+// updateLocked applies the result of readChanged.
+func (r *Reloader) updateLocked(next *credentials, err error) {
+	if err != nil {
+		if text := err.Error(); text != r.lastErr && r.ctx.Err() == nil {
+			r.lastErr = text
+			r.logger.Warn("transport: failed to reload TLS credentials; keeping the previous ones", "err", err)
+		}
+		return
+	}
+	if r.lastErr = ""; next != nil {
+		r.logger.Info("transport: reloaded TLS credentials", "expires", next.expiry.Certificate)
+		r.useLocked(next)
+	}
+}
+
+// useLocked installs c. It only warns about problems that peers will detect, because
+// the local clock may be wrong.
+func (r *Reloader) useLocked(c *credentials) {
+	r.current.Store(c)
+	r.nextWarning = time.Time{}
+	r.warnLocked()
+	allows := func(usage x509.ExtKeyUsage) bool {
+		usages := c.pair.Leaf.ExtKeyUsage
+		return len(usages) == 0 || slices.Contains(usages, usage) || slices.Contains(usages, x509.ExtKeyUsageAny)
+	}
+	if !allows(x509.ExtKeyUsageClientAuth) || r.self.Node != 0 && !allows(x509.ExtKeyUsageServerAuth) {
+		r.logger.Warn("transport: certificate lacks an extended key usage; every process needs clientAuth, and members also need serverAuth")
+	}
+}
+
+// warnLocked logs a warning if renewal is overdue, and repeats it at least daily.
+func (r *Reloader) warnLocked() {
+	now, c := time.Now(), r.current.Load()
+	message := "transport: certificate or CA expires soon; renew it"
+	switch {
+	case now.Before(r.nextWarning):
+		return
+	case now.Before(c.pair.Leaf.NotBefore) || now.After(c.expiry.Certificate):
+		message = "transport: certificate is expired or not yet valid; peers will reject it"
+	case now.Before(c.expiry.RenewBy):
+		return
+	}
+	r.nextWarning = now.Add(min(max(c.expiry.notice()/4, time.Minute), 24*time.Hour))
+	r.logger.Warn(message, "notBefore", c.pair.Leaf.NotBefore, "expires", c.expiry.Certificate, "rootsExpire", c.expiry.Roots)
+}
+
+// read returns the credentials in the files or the Source.
+func (r *Reloader) read(ctx context.Context) (*credentials, error) {
+	if err := r.cfg.Validate(); err != nil {
+		return nil, err
+	}
+	if r.cfg.Source != nil {
+		c, err := call(ctx, r.sourceCalls, sourceTimeout, func(ctx context.Context) (*credentials, error) {
+			c, err := r.cfg.Source.Credentials(ctx)
+			if err != nil {
+				return nil, err
+			}
+			return newCredentials(c)
+		})
+		if err != nil {
+			return nil, fmt.Errorf("cannot use Source: %w", err)
+		}
+		return c, nil
+	}
+	var texts [][]byte
+	for _, path := range r.cfg.paths() {
+		text, err := readLimited(path)
+		if err != nil {
+			return nil, err
+		}
+		texts = append(texts, text)
+	}
+	c, err := ParseCredentials(texts[0], texts[1], texts[2])
+	if err != nil {
+		return nil, err
+	}
+	return newCredentials(c)
+}
+
+// maxCredentialsBytes is the maximum size of each TLS file.
+const maxCredentialsBytes = 1 << 20
+
+// readLimited reads a file of at most maxCredentialsBytes.
+func readLimited(path string) ([]byte, error) {
+	file, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer file.Close()
+	text, err := io.ReadAll(io.LimitReader(file, maxCredentialsBytes+1))
+	if err == nil && len(text) > maxCredentialsBytes {
+		err = fmt.Errorf("%s is longer than %d bytes", path, maxCredentialsBytes)
+	}
+	return text, err
+}
+
+// checkSelf checks that c identifies the local process.
+func (r *Reloader) checkSelf(ctx context.Context, c *credentials) error {
+	chains, err := r.localChains(c)
+	if err == nil {
+		err = r.identify(ctx, chains)(r.self)
+	}
+	return r.cfg.certificateError(err)
+}
+
+// localChains returns the argument of the Mapper for the local certificate. The
+// application's Mapper only sees verified chains. The built-in mappings only read names,
+// so they allow a process not to trust its own issuer.
+func (r *Reloader) localChains(c *credentials) ([][]*x509.Certificate, error) {
+	if _, builtin := r.cfg.Mapper.(*nameMapper); builtin || r.cfg.Mapper == nil {
+		return [][]*x509.Certificate{c.chain}, nil
+	}
+	return c.verify(c.chain, x509.ExtKeyUsageAny)
+}
+
+// identify maps a certificate, and returns a function that checks a claimed identity against it.
+func (r *Reloader) identify(ctx context.Context, chains [][]*x509.Certificate) func(claimed Identity) error {
+	if r.cfg.Mapper == nil {
+		leaf := chains[0][0]
+		return func(claimed Identity) error {
+			want, err := claimed.URI()
+			if err != nil {
+				return err
+			}
+			return checkURI(leaf, want)
+		}
+	}
+	id, err := r.callMapper(ctx, chains)
+	return func(claimed Identity) error {
+		if err != nil {
+			return err
+		}
+		return checkMapped(id, claimed)
+	}
+}
+
+func (r *Reloader) callMapper(ctx context.Context, chains [][]*x509.Certificate) (Identity, error) {
+	id, err := call(ctx, r.handshakeCalls, handshakeCallTimeout, func(context.Context) (Identity, error) { return r.cfg.Mapper.Identify(chains) })
+	if err == nil {
+		err = id.check()
+	}
+	if err == nil && id.Client != "" {
+		err = checkName(id.clientRole(), id.Client)
+	}
+	if err != nil {
+		return Identity{}, fmt.Errorf("identity mapping: %w", err)
+	}
+	return id, nil
+}
+
+// config returns the settings that listeners and dialers share, for one handshake.
+func (r *Reloader) config(ctx context.Context, c *credentials) *tls.Config {
+	pair := c.pair
+	if key, ok := pair.PrivateKey.(crypto.Signer); ok && r.cfg.Source != nil {
+		pair.PrivateKey = guardedSigner{ctx, r.handshakeCalls, key, pair.Leaf.PublicKey}
+	}
+	// A resumed session would bypass a CA rotation.
+	return &tls.Config{Certificates: []tls.Certificate{pair}, MinVersion: tls.VersionTLS13, SessionTicketsDisabled: true}
+}
+
+// server returns the listener's configuration for one handshake.
+func (r *Reloader) server(ctx context.Context, c *credentials) *tls.Config {
+	config := r.config(ctx, c)
+	config.ClientAuth, config.ClientCAs, config.NextProtos = tls.RequireAndVerifyClientCert, c.roots, protocols()
+	return config
+}
+
+// client returns the dialer's configuration for one handshake, which stores the listener's
+// verified chains in chains. Default verification requires a host name, but nodes are
+// identified by their certificates, so VerifyConnection checks the chain instead.
+func (r *Reloader) client(ctx context.Context, kind Kind, chains *[][]*x509.Certificate) *tls.Config {
+	c := r.get(ctx)
+	config := r.config(ctx, c)
+	config.NextProtos, config.InsecureSkipVerify = []string{kind.protocol()}, true
+	config.VerifyConnection = func(state tls.ConnectionState) (err error) {
+		presented := state.PeerCertificates
+		if len(presented) == 0 {
+			return &tls.CertificateVerificationError{Err: errors.New("no peer certificate")}
+		}
+		// Verify would report a client certificate only as a key usage error.
+		if uris := identityURIs(presented[0]); r.cfg.Mapper == nil && len(uris) == 1 && roleOf(uris[0]) != "node" {
+			return fmt.Errorf("%w: listener has %s certificate %.160s, want a node certificate", errRole, roleOf(uris[0]), uris[0])
+		}
+		if *chains, err = c.verify(presented, x509.ExtKeyUsageServerAuth); err != nil {
+			return &tls.CertificateVerificationError{UnverifiedCertificates: presented, Err: err}
+		}
+		return nil
+	}
+	return config
+}
