@@ -26,11 +26,11 @@ type ClientConfig struct {
 	// others. The client returns to the seeds if it cannot reach those addresses.
 	Seeds []string
 
-	// TLS holds a certificate with the URI returned by transport.ClientURI. Any number
-	// of clients may share one certificate. Use transport.Insecure if the members do.
+	// TLS holds a client certificate; see transport.TLS. Any number of clients may share
+	// one certificate. Use transport.Insecure if the members do.
 	//
-	// Membership changes require a certificate with the URI returned by
-	// transport.AdminURI. With transport.Insecure, every client is an administrator.
+	// Membership changes require an admin certificate. With transport.Insecure, every
+	// client is an administrator.
 	TLS transport.TLS
 
 	// Name identifies the application in Holder, Waiter and the members' logs. With TLS,
@@ -71,7 +71,7 @@ func Connect(ctx context.Context, cfg ClientConfig) (*Coordinator, error) {
 	}
 	common := Config{Cluster: cfg.Cluster, TTL: cfg.TTL, Limits: cfg.Limits, Logger: cfg.Logger, Observers: cfg.Observers}.withCommonDefaults()
 	var p problems
-	process, admin := cfg.validate(&p)
+	process, admin := cfg.validate(ctx, &p)
 	common.validateCommon(&p, backend.MinElectionTimeout)
 	if err := p.err("Connect"); err != nil {
 		return nil, err
@@ -79,7 +79,11 @@ func Connect(ctx context.Context, cfg ClientConfig) (*Coordinator, error) {
 
 	c := newCoordinator(common, process, hooks.From(ctx))
 	self := transport.Identity{Cluster: cfg.Cluster, Client: process.Client, Admin: admin}
-	dialer, err := transport.NewDialer(self, cfg.TLS, c.logger)
+	var dialer transport.StreamDialer
+	tls, err := c.loadTLS(ctx, cfg.TLS, self)
+	if err == nil {
+		dialer, err = transport.NewDialer(self, tls, c.logger)
+	}
 	if c.env.Dialer != nil {
 		dialer = c.env.Dialer(self)
 	}
@@ -98,7 +102,7 @@ func Connect(ctx context.Context, cfg ClientConfig) (*Coordinator, error) {
 
 // validate checks the fields that Config does not have, and returns the client's
 // names and whether it is an administrator.
-func (c ClientConfig) validate(p *problems) (process statemachine.Process, admin bool) {
+func (c ClientConfig) validate(ctx context.Context, p *problems) (process statemachine.Process, admin bool) {
 	if len(c.Seeds) == 0 {
 		p.addf("Seeds is empty: list the host:port of at least one member")
 	}
@@ -107,7 +111,7 @@ func (c ClientConfig) validate(p *problems) (process statemachine.Process, admin
 			p.addf("Seeds[%d]: address %q: %w", i, truncate(seed), err)
 		}
 	}
-	certified, err := c.TLS.ClientIdentity(c.Cluster)
+	certified, err := c.TLS.ClientIdentity(ctx, c.Cluster)
 	if err != nil {
 		*p = append(*p, err)
 	}

@@ -42,6 +42,7 @@ func TestConnect_InvalidConfig(t *testing.T) {
 		"nil observer":       {func(c *config) { c.Observers = []coordinator.Observer{nil} }, []string{"Observers[0] is nil"}},
 		"missing key":        {func(c *config) { c.TLS.KeyFile = "missing.key" }, []string{"missing.key"}},
 		"member certificate": {func(c *config) { c.TLS = node }, []string{"palisade://billing/1", "palisade://billing/client/"}},
+		"empty Source":       {func(c *config) { c.TLS = transport.TLS{Source: transport.Credentials{}} }, []string{"Source", "Roots is empty"}},
 		"other cluster":      {func(c *config) { c.Cluster = "reports" }, []string{"billing", "reports"}},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -31,8 +31,9 @@ type Coordinator struct {
 	env      hooks.Env
 	process  statemachine.Process
 	secret   relay.Secret
-	logger   *slog.Logger // identifies the process; never blocks
-	host     backend.Host // nil on a client
+	logger   *slog.Logger        // identifies the process; never blocks
+	host     backend.Host        // nil on a client
+	reloader *transport.Reloader // nil without TLS
 	current  atomic.Pointer[clusterView]
 	counters counters
 	events   *dispatcher
@@ -78,6 +79,18 @@ func newCoordinator(cfg Config, process statemachine.Process, env hooks.Env) *Co
 	return c
 }
 
+// loadTLS loads the credentials of self, if cfg has any. It returns the configuration
+// with which the process's listener and dialers share them.
+func (c *Coordinator) loadTLS(ctx context.Context, cfg transport.TLS, self transport.Identity) (_ transport.TLS, err error) {
+	if cfg.IsInsecure() || cfg == (transport.TLS{}) {
+		return cfg, nil
+	}
+	if c.reloader, err = transport.NewReloader(ctx, cfg, self, c.logger); err != nil {
+		return cfg, err
+	}
+	return c.reloader.TLS(), nil
+}
+
 // start starts the router, which creates the groups once it knows the cluster. If
 // start fails, it closes host.
 func (c *Coordinator) start(host backend.Host, dialer transport.StreamDialer, seeds []string) error {
@@ -102,6 +115,9 @@ func (c *Coordinator) start(host backend.Host, dialer transport.StreamDialer, se
 	close(v.started)
 	if host == nil {
 		c.background.Go(c.followRecoveries)
+	}
+	if c.reloader != nil {
+		c.background.Go(func() { c.reloader.Run(c.running) })
 	}
 	return nil
 }

@@ -801,3 +801,39 @@ func ExampleWithCache() {
 	// token 2
 	// token 3
 }
+
+// A member can use certificates that have only DNS names.
+func ExampleConfig_dnsCertificates() {
+	var cfg coordinator.Config
+	cfg.TLS = transport.TLS{
+		CAFile: "ca.crt", CertFile: "tls.crt", KeyFile: "tls.key", // tls.crt includes any intermediates
+		Mapper: transport.DNSMapper(transport.NameRules{
+			Members: []string{"billing-{ordinal}.billing.prod.svc"},
+			Clients: []string{"{name}.apps.example.com"},
+			Admins:  []string{"alice=laptop-12.example.com"},
+		}),
+	}
+	fmt.Println(cfg.TLS.Validate())
+	// Output: <nil>
+}
+
+// A callback can supply SPIFFE certificates and rotate them.
+func ExampleConfig_spiffe() {
+	var cfg coordinator.Config
+	var fetchPEM func(context.Context) (ca, cert, key []byte, err error) // for example, from the Workload API
+	cfg.TLS = transport.TLS{
+		Mapper: transport.SPIFFEMapper(transport.NameRules{
+			Members: []string{"spiffe://example.org/billing/node/{id}"},
+			Clients: []string{"spiffe://example.org/ns/prod/sa/{name}"},
+		}),
+		Source: transport.SourceFunc(func(ctx context.Context) (transport.Credentials, error) {
+			ca, cert, key, err := fetchPEM(ctx)
+			if err != nil {
+				return transport.Credentials{}, err
+			}
+			return transport.ParseCredentials(ca, cert, key)
+		}),
+	}
+	fmt.Println(cfg.TLS.Validate())
+	// Output: <nil>
+}

@@ -38,7 +38,12 @@ func Open(ctx context.Context, cfg Config) (*Coordinator, error) {
 		return nil, err
 	}
 	c := newCoordinator(cfg, statemachine.Process{Node: statemachine.NodeID(cfg.NodeID)}, hooks.From(ctx))
-	h, err := host.Open(ctx, c.hostConfig())
+	tls, err := c.loadTLS(ctx, cfg.TLS, transport.Identity{Cluster: cfg.Cluster, Node: uint64(cfg.NodeID)})
+	if err != nil {
+		c.events.close()
+		return nil, problems{err}.err("Open")
+	}
+	h, err := host.Open(ctx, c.hostConfig(tls))
 	if err == nil {
 		err = c.start(h, h, nil)
 	}
@@ -55,7 +60,7 @@ func Open(ctx context.Context, cfg Config) (*Coordinator, error) {
 	return c, nil
 }
 
-func (c *Coordinator) hostConfig() host.Config {
+func (c *Coordinator) hostConfig(tls transport.TLS) host.Config {
 	peers := make(map[statemachine.NodeID]string, len(c.cfg.Peers))
 	for id, address := range c.cfg.Peers {
 		peers[statemachine.NodeID(id)] = address
@@ -68,7 +73,7 @@ func (c *Coordinator) hostConfig() host.Config {
 		Owner:           c.secret.Owner(),
 		ClientLimits:    relay.Limits(c.cfg.ClientLimits),
 		Listen:          c.cfg.Listen,
-		TLS:             c.cfg.TLS,
+		TLS:             tls,
 		Bootstrap:       c.cfg.bootstrap(),
 		Join:            c.cfg.Join,
 		ElectionTimeout: c.cfg.ElectionTimeout,
@@ -200,7 +205,7 @@ var rejections = map[transport.Code]struct {
 	admission.CodeStorage:       {RejectStorage, "check the rejecting node's log; its disk may be full or faulty"},
 	transport.CodeCluster:       {RejectCluster, "check Peers, and use the same Cluster and bootstrap settings on all nodes"},
 	transport.CodeCertificate:   {RejectCertificate, "check that both certificates are signed by a trusted CA and have not expired"},
-	transport.CodeIdentity:      {RejectIdentity, "use a certificate whose URI matches the process's cluster, role and ID; see transport.NodeURI and transport.ClientURI"},
+	transport.CodeIdentity:      {RejectIdentity, "use a certificate that names the process's cluster, role and ID, and the same identity mapping on both sides; see transport.TLS"},
 	transport.CodeProtocol:      {RejectProtocol, "upgrade the older process"},
 	transport.CodeHandshake:     {RejectHandshake, "check the address, and that TLS is enabled on all members and clients or on none"},
 }

@@ -33,6 +33,10 @@ type Status struct {
 	// a second. It is 0 if unknown, and on a client.
 	DiskFreeBytes uint64
 
+	// TLSExpiry says when this process's certificate and trusted CAs expire. It reflects a
+	// renewal within a minute, and is zero without TLS.
+	TLSExpiry transport.Expiry
+
 	// Slow reports whether this member avoids leadership because its disk, CPU or network has
 	// been much slower than its peers' for about five election timeouts. It still votes and
 	// serves requests. Slow is false on a client.
@@ -200,6 +204,9 @@ func (c *Coordinator) Status() Status {
 	c.mu.Lock()
 	s.Requests, s.Err = len(c.requests), c.fatalErr
 	c.mu.Unlock()
+	if c.reloader != nil {
+		s.TLSExpiry = c.reloader.Expiry()
+	}
 	if c.host != nil {
 		s.DiskErr = publicError(c.host.Accepting())
 		s.Membership = clusterInfo(c.cfg.Cluster, c.host.Membership(), true)

@@ -279,11 +279,16 @@ var (
 	groupVoters   = desc("group_voters", "Voting replicas of the group.", "group")
 	groupSpare    = desc("group_spare_voters", "Running voters beyond the group's quorum; negative without a quorum.", "group")
 
+	certExpiry  = desc("certificate_expiry_timestamp_seconds", "Earliest expiry in this process's certificate chain, in Unix time.")
+	certRenewBy = desc("certificate_renew_by_timestamp_seconds", "Unix time after which renewal of the certificate or a CA is overdue.")
+	rootsExpiry = desc("roots_expiry_timestamp_seconds", "Earliest expiry of a trusted CA, in Unix time.")
+
 	statusDescs = []*prometheus.Desc{
 		requests, groupIsLeader, groupHasLeader, groupApplied, groupLeases, groupWaiters, groupDelays, groupQueue,
 		peerReachable, diskFree, slow, up, stopped, droppedLogs,
 		isClient, ready, clients, groupOpen, groupActive, groupRelayed, requeues, switches,
 		admitted, replaceNeeded, clusterInfo, members, pendingSteps, blockedSteps, groupVoters, groupSpare,
+		certExpiry, certRenewBy, rootsExpiry,
 	}
 )
 
@@ -307,6 +312,11 @@ func (s *statusCollector) collect(ch chan<- prometheus.Metric) {
 	total(requeues, status.Requeues)
 	total(switches, status.MemberSwitches)
 	total(droppedLogs, status.DroppedLogRecords)
+	if e := status.TLSExpiry; !e.Certificate.IsZero() {
+		gauge(certExpiry, float64(e.Certificate.Unix()))
+		gauge(certRenewBy, float64(e.RenewBy.Unix()))
+		gauge(rootsExpiry, float64(e.Roots.Unix()))
+	}
 	if status.Client != "" {
 		// Even the leader is omitted: a disconnected client would keep reporting the last
 		// one that it saw, which would suppress the alert for a group without a leader.

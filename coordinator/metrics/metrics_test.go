@@ -21,6 +21,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/metrics"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/transport/transporttest"
 )
 
 func TestMain(m *testing.M) {
@@ -218,13 +219,26 @@ func TestMetrics_Client(t *testing.T) {
 	}))
 	require.Len(t, scrape(t, m), len(before))
 	for name := range before {
-		require.NotRegexp(t, "^(group|peer|disk|connected)_", name)
+		require.NotRegexp(t, "^(group|peer|disk|connected|certificate|roots)_", name)
 	}
 	values, group := scrape(t, member), fmt.Sprint(c.Group("key"))
 	require.Subset(t, values, map[string]float64{
 		"is_client": 0, "connected_clients": 1, "group_active_sessions " + group: 1, "group_relayed " + group: 0,
 	})
 	require.Positive(t, values["group_open_sessions "+group])
+}
+
+func TestMetrics_CertificateExpiry(t *testing.T) {
+	m, expires := metrics.New(), time.Now().Add(1000*time.Hour*24)
+	files := transporttest.NewCA(t).Issue(t, t.TempDir(), transporttest.CertSpec{Cluster: "billing", Client: "worker", NotAfter: expires})
+	client, err := coordinator.Connect(t.Context(), coordinator.ClientConfig{Cluster: "billing", Seeds: testutil.ReserveAddrs(t, 1), TLS: files})
+	require.NoError(t, err)
+	defer client.Close()
+	m.Attach(client)
+	values := scrape(t, m)
+	require.EqualValues(t, expires.Unix(), values["certificate_expiry_timestamp_seconds"])
+	require.EqualValues(t, expires.Unix()-30*24*3600, values["certificate_renew_by_timestamp_seconds"])
+	require.Greater(t, values["roots_expiry_timestamp_seconds"], values["certificate_expiry_timestamp_seconds"])
 }
 
 func TestMetrics_Membership(t *testing.T) {

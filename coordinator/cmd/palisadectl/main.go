@@ -13,6 +13,7 @@ import (
 	"os"
 	"os/signal"
 	"runtime/debug"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -101,6 +102,7 @@ type cli struct {
 	endpoints []string
 	cluster   string
 	tls       transport.TLS
+	names     transport.NameRules
 	insecure  bool
 	timeout   time.Duration
 	output    string
@@ -143,7 +145,7 @@ func execute(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 
 // libraryTerms replaces the Go names in the library's errors with flags.
 var libraryTerms = strings.NewReplacer(
-	"transport: ", "", "ClientConfig.Seeds", "--endpoints", "Seeds[", "--endpoints[",
+	"transport: ", "", "TLS.Mapper", "--member-names and --client-names or --admin-names", "ClientConfig.Seeds", "--endpoints", "Seeds[", "--endpoints[",
 	"CAFile:", "--cacert:", "CertFile and KeyFile:", "--cert and --key:", "CertFile:", "--cert:",
 )
 
@@ -183,6 +185,9 @@ Exit codes (run has its own):
 	f.StringVar(&c.tls.CAFile, "cacert", "", "CA certificate `file`")
 	f.StringVar(&c.tls.CertFile, "cert", "", "client or admin certificate `file`")
 	f.StringVar(&c.tls.KeyFile, "key", "", "private key `file`")
+	f.StringSliceVar(&c.names.Members, "member-names", nil, "`rules` for the DNS names or SPIFFE IDs of members, such as node-{id}.example.com; requires --cluster")
+	f.StringSliceVar(&c.names.Clients, "client-names", nil, "`rules` that identify --cert as a client, such as {name}.apps.example.com")
+	f.StringSliceVar(&c.names.Admins, "admin-names", nil, "`rules` that identify --cert as an administrator, such as {name}.ops.example.com")
 	f.BoolVar(&c.insecure, "insecure", false, "connect without TLS; requires --cluster")
 	f.DurationVar(&c.timeout, "command-timeout", 15*time.Second, "time limit for connecting and for each request")
 	f.StringVarP(&c.output, "output", "o", "table", "output `format`: table or json")
@@ -233,19 +238,27 @@ func exactArgs(n int) cobra.PositionalArgs {
 // withClient calls fn with a client that may not have connected yet.
 func (c *cli) withClient(ctx context.Context, fn func(*coordinator.Coordinator) error) error {
 	cfg := coordinator.ClientConfig{Cluster: c.cluster, Seeds: c.endpoints, TLS: c.tls}
+	rules := strings.Join(slices.Concat(c.names.Members, c.names.Clients, c.names.Admins), ",")
+	if strings.Contains(rules, "spiffe://") {
+		cfg.TLS.Mapper = transport.SPIFFEMapper(c.names)
+	} else if rules != "" {
+		cfg.TLS.Mapper = transport.DNSMapper(c.names)
+	}
 	switch {
 	case len(c.endpoints) == 0:
 		return exitf(exitUsage, "set --endpoints or PALISADECTL_ENDPOINTS to the host:port of a member")
-	case c.insecure && c.tls != transport.TLS{}:
-		return exitf(exitUsage, "--insecure cannot be combined with --cacert, --cert, --key or their environment variables")
+	case c.insecure && cfg.TLS != transport.TLS{}:
+		return exitf(exitUsage, "--insecure cannot be combined with --cacert, --cert, --key, name rules or their environment variables")
 	case c.insecure && c.cluster == "":
 		return exitf(exitUsage, "--insecure requires --cluster")
 	case c.insecure:
 		cfg.TLS, cfg.Name = transport.Insecure, "palisadectl"
 	case c.tls.Validate() != nil:
 		return exitf(exitUsage, "set --cacert, --cert and --key, or --insecure if the members do not use TLS")
+	case rules != "" && (c.cluster == "" || len(c.names.Members) == 0):
+		return exitf(exitUsage, "name rules require --cluster and --member-names")
 	}
-	id, err := cfg.TLS.ClientIdentity(c.cluster)
+	id, err := cfg.TLS.ClientIdentity(ctx, c.cluster)
 	if err != nil {
 		return err
 	}

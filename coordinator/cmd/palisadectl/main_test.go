@@ -17,6 +17,7 @@ import (
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/transport"
 	"github.com/palisade-go/palisade/transport/certs"
+	"github.com/palisade-go/palisade/transport/transporttest"
 )
 
 // mainEnv makes the test binary act as palisadectl.
@@ -98,6 +99,27 @@ func awaitStatus(t *testing.T, want int, text string) {
 		code, output := invoke(t, "status")
 		return code == want && strings.Contains(output, text)
 	})
+}
+
+func TestNameRules(t *testing.T) {
+	ca, addr := transporttest.NewCA(t), testutil.ReserveAddrs(t, 1)[0]
+	issue := func(name string) transport.TLS {
+		return ca.Issue(t, t.TempDir(), transporttest.CertSpec{DNSNames: []string{name + ".test"}, URIs: []string{"spiffe://test/" + name}})
+	}
+	node, alice := issue("node-1"), issue("ops-alice")
+	node.Mapper = transport.DNSMapper(transport.NameRules{Members: []string{"node-{id}.test"}, Admins: []string{"ops-{name}.test"}})
+	member, err := coordinator.Open(t.Context(), coordinator.Config{
+		Dir: t.TempDir(), Cluster: "billing", NodeID: 1, Peers: map[coordinator.NodeID]string{1: addr}, TLS: node,
+	})
+	require.NoError(t, err)
+	defer member.Close()
+	require.NoError(t, member.WaitReady(t.Context()))
+	remove := fmt.Sprintf("member remove 4 --endpoints %s --cacert %s --cert %s --key %s ", addr, alice.CAFile, alice.CertFile, alice.KeyFile)
+	expect(t, remove+"--member-names node-{id}.test", exitUsage, "require --cluster")
+	remove += "--cluster billing "
+	expect(t, remove, exitUsage, "set --member-names")
+	expect(t, remove+"--member-names node-{id}.test --admin-names ops-{name}.test", exitRefused, "no node 4")
+	expect(t, remove+"--member-names spiffe://test/node-{id} --admin-names spiffe://test/ops-{name}", exitRefused, "no node 4")
 }
 
 func TestMember_EndToEnd(t *testing.T) {

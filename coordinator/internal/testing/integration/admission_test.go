@@ -191,6 +191,58 @@ func TestAdmission_AddressChanges(t *testing.T) {
 	require.NoError(t, c.WaitReady(harness.Context(t)))
 }
 
+func TestTLS_DNSNames(t *testing.T) {
+	testutil.Integration(t)
+	t.Parallel()
+	ca, ctx, expires := transporttest.NewCA(t), harness.Context(t), time.Now().Add(time.Hour).Truncate(time.Second)
+	// An impostor adds a rule of its own, to pass the check of its local certificate.
+	issue := func(name string, extra transport.NameRules) transport.TLS {
+		files := ca.Issue(t, t.TempDir(), transporttest.CertSpec{DNSNames: []string{"locks.test", name}, NotAfter: expires})
+		files.Mapper = transport.DNSMapper(transport.NameRules{
+			Members: append(extra.Members, "node-{id}.locks.test"),
+			Clients: []string{"{name}.apps.test"},
+			Admins:  append(extra.Admins, "{name}.ops.test"),
+		})
+		return files
+	}
+	c := harness.New(t, 3, locktest.WithTCP(), locktest.WithConfig(func(node int, cfg *coordinator.Config) {
+		cfg.TLS = issue(fmt.Sprintf("node-%d.locks.test", node), transport.NameRules{})
+	}))
+	connect := func(name string, extra transport.NameRules) *coordinator.Coordinator {
+		return c.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Name, cfg.TLS = "", issue(name, extra) }).Coordinator()
+	}
+	worker, admin := connect("worker.apps.test", transport.NameRules{}), connect("alice.ops.test", transport.NameRules{})
+	for _, co := range []*coordinator.Coordinator{c.Node(1).Coordinator(), c.Node(2).Coordinator(), c.Node(3).Coordinator(), worker} {
+		lease, err := co.Acquire(ctx, "key")
+		require.NoError(t, err)
+		require.NoError(t, lease.Release(ctx))
+		require.WithinDuration(t, expires, co.Status().TLSExpiry.Certificate, 0)
+	}
+	lease, err := worker.Acquire(ctx, "key")
+	require.NoError(t, err)
+	for co, want := range map[*coordinator.Coordinator]error{worker: coordinator.ErrPermissionDenied, admin: nil} {
+		_, err = harness.Retry(t, func(ctx context.Context) (any, error) { return nil, co.Revoke(ctx, "key", lease.Token(), "test") })
+		require.ErrorIs(t, err, want)
+	}
+
+	var rejected *coordinator.PeerRejectedError
+	impostor := connect("worker.apps.test", transport.NameRules{Admins: []string{"worker=worker.apps.test"}})
+	require.ErrorAs(t, impostor.WaitReady(ctx), &rejected)
+	require.Equal(t, coordinator.RejectIdentity, rejected.Reason)
+	require.Contains(t, rejected.Detail, `certificate is for client "worker", want admin "worker"`)
+
+	for name, owner := range map[string]string{"node-2.locks.test": "node 2", "worker.apps.test": `client "worker"`} {
+		c.Node(3).Kill()
+		c.Node(3).Restart(func(cfg *coordinator.Config) {
+			cfg.TLS = issue(name, transport.NameRules{Members: []string{"3=" + name}})
+		})
+		c.WaitFor(t, func() bool { return errors.As(c.Node(3).Status().Peers[0].Err, &rejected) })
+		require.Equal(t, coordinator.RejectIdentity, rejected.Reason)
+		require.True(t, rejected.ByPeer)
+		require.Contains(t, rejected.Detail, "certificate is for "+owner+", want node 3")
+	}
+}
+
 // A node with an untrusted certificate, or without TLS, cannot join and reports
 // the reason.
 func TestTLS_RejectsUntrustedNode(t *testing.T) {
