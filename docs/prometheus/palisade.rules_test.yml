@@ -218,6 +218,37 @@ tests:
               summary: Node a of w has 320MiB of free disk space; its replicas stop serving new requests below 256 MiB.
               runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadedisklow
 
+  - name: PalisadeCertificateExpiring and PalisadeCertificateNearlyExpired
+    interval: 1m
+    input_series: # one-hour certificates; b is renewed after 30 minutes
+      - series: palisade_certificate_expiry_timestamp_seconds{job="w", instance="a"}
+        values: 3600x60
+      - series: palisade_certificate_renew_by_timestamp_seconds{job="w", instance="a"}
+        values: 2700x60
+      - series: palisade_certificate_expiry_timestamp_seconds{job="w", instance="b"}
+        values: 3600x29 5400x30
+      - series: palisade_certificate_renew_by_timestamp_seconds{job="w", instance="b"}
+        values: 2700x29 4500x30
+    alert_rule_test:
+      - alertname: PalisadeCertificateExpiring
+        eval_time: 45m
+      - alertname: PalisadeCertificateExpiring
+        eval_time: 46m
+        exp_alerts:
+          - exp_labels: {job: w, instance: a, severity: warning}
+            exp_annotations:
+              summary: A certificate or CA of a of w is overdue for renewal.
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadecertificateexpiring
+      - alertname: PalisadeCertificateNearlyExpired
+        eval_time: 56m
+      - alertname: PalisadeCertificateNearlyExpired
+        eval_time: 57m
+        exp_alerts:
+          - exp_labels: {job: w, instance: a, severity: critical}
+            exp_annotations:
+              summary: The certificate chain of a of w has 3m 0s left.
+              runbook_url: https://github.com/palisade-go/palisade/blob/main/docs/observability.md#palisadecertificatenearlyexpired
+
   - name: PalisadeDiskFilling
     interval: 1m
     input_series: # 32 GiB free; a uses 22.5 GiB per day, b uses 45 GiB
