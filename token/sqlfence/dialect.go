@@ -7,10 +7,10 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strconv"
 	"time"
 
 	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/token/sqlfence/internal/fencerow"
 )
 
 // Dialect selects the type of database. The zero value is invalid.
@@ -21,6 +21,8 @@ const (
 	PostgreSQL Dialect = 1 + iota
 	// SQLite is SQLite 3.24 or later.
 	SQLite
+	// MySQL is MySQL 8.0 or MariaDB 10.5 or later, with InnoDB tables.
+	MySQL
 )
 
 // String returns the database's name.
@@ -30,14 +32,25 @@ func (d Dialect) String() string {
 		return "PostgreSQL"
 	case SQLite:
 		return "SQLite"
+	case MySQL:
+		return "MySQL"
 	}
 	return fmt.Sprintf("Dialect(%d)", uint8(d))
+}
+
+// Retryable reports whether err is a conflict with another transaction: a
+// serialization failure, a deadlock, a MySQL lock wait timeout, an SQLite busy
+// error or [ErrContended]. The error may come from [Fence], another statement or
+// the commit. Roll back, and run the whole transaction again after a short delay.
+func (d Dialect) Retryable(err error) bool {
+	database := d.database(0)
+	return errors.Is(err, ErrContended) || database != nil && database.retryable(err)
 }
 
 // database holds the behavior that differs between dialects.
 type database interface {
 	// lockFence locks the resource's fence row until tx ends, creating it if
-	// necessary. It must run first in tx.
+	// necessary.
 	lockFence(ctx context.Context, tx *sql.Tx, w token.Write) (fence, error)
 	// raise writes w.Token to the fence row, even if the value is unchanged. It
 	// returns ErrTxDone if the transaction that locked the row has ended.
@@ -56,6 +69,8 @@ type fence struct {
 	highest token.Token // zero if the row is new
 	// transaction is the ID of the locking transaction (PostgreSQL only).
 	transaction int64
+	// savepoint exists until the locking transaction ends (MySQL only).
+	savepoint string
 }
 
 // queries holds the statements that differ only in syntax between dialects.
@@ -73,9 +88,11 @@ type queries struct {
 func (d Dialect) database(idleTimeout time.Duration) database {
 	switch d {
 	case PostgreSQL:
-		return postgres{idleTimeout: strconv.FormatInt(idleTimeout.Milliseconds(), 10)}
+		return postgres{idleTimeout: idleTimeout}
 	case SQLite:
 		return sqlite{}
+	case MySQL:
+		return mysql{}
 	}
 	return nil
 }
@@ -86,13 +103,15 @@ func (d Dialect) queries() queries {
 		return postgresQueries
 	case SQLite:
 		return sqliteQueries
+	case MySQL:
+		return mysqlQueries
 	}
 	return queries{}
 }
 
 // levels returns the isolation levels that d supports.
 func (d Dialect) levels() []sql.IsolationLevel {
-	if d == PostgreSQL {
+	if d != SQLite {
 		return []sql.IsolationLevel{
 			sql.LevelDefault, sql.LevelReadCommitted, sql.LevelRepeatableRead, sql.LevelSerializable,
 		}
@@ -101,28 +120,11 @@ func (d Dialect) levels() []sql.IsolationLevel {
 }
 
 type postgres struct {
-	idleTimeout string // milliseconds
+	idleTimeout time.Duration
 }
 
 //go:embed schema/postgresql.sql
 var postgresSchema string
-
-// If FOR UPDATE has to wait for a writer, it then returns the new row at read
-// committed and fails with a serialization failure (SQLSTATE 40001) at higher
-// isolation levels. It never returns an old fence.
-//
-// The locking statements also return the transaction ID for raise to check, and
-// set a transaction-local idle timeout unless one is already set.
-const (
-	postgresLock = `SELECT token, txid_current(), ` + postgresSetTimeout + `
-FROM palisade_fence WHERE resource = $2 FOR UPDATE`
-	postgresCreate = `INSERT INTO palisade_fence (resource, token) VALUES ($2, $3)
-ON CONFLICT (resource) DO NOTHING RETURNING txid_current(), ` + postgresSetTimeout
-	postgresSetTimeout = `CASE WHEN current_setting('idle_in_transaction_session_timeout') = '0'
-THEN set_config('idle_in_transaction_session_timeout', $1, true) END`
-	postgresRaise = `UPDATE palisade_fence SET token = $2
-WHERE resource = $1 AND txid_current_if_assigned() = $3`
-)
 
 // The advisory lock key is the ASCII string "palisade" read as an integer.
 var postgresQueries = queries{
@@ -138,35 +140,16 @@ WHERE at < clock_timestamp() - $1::bigint * interval '1 millisecond' ORDER BY at
 	highest: `SELECT token FROM palisade_fence WHERE resource = $1`,
 }
 
-// lockFence loops only if another transaction creates or deletes the row between
-// the two statements.
-func (p postgres) lockFence(ctx context.Context, tx *sql.Tx, w token.Write) (fence, error) {
-	for {
-		var found fence
-		var column, limit any
-		err := tx.QueryRowContext(ctx, postgresLock, p.idleTimeout, w.Resource).Scan(&column, &found.transaction, &limit)
-		if err == nil {
-			found.highest, err = readToken("fence", w.Resource, column)
-			return found, err
-		}
-		if !errors.Is(err, sql.ErrNoRows) {
-			return fence{}, fmt.Errorf("sqlfence: lock fence: %w", err)
-		}
-		err = tx.QueryRowContext(ctx, postgresCreate, p.idleTimeout, w.Resource, int64(w.Token)).Scan(&found.transaction, &limit)
-		if err == nil {
-			return found, nil
-		}
-		if !errors.Is(err, sql.ErrNoRows) {
-			return fence{}, fmt.Errorf("sqlfence: create fence: %w", err)
-		}
-	}
+func (p postgres) lockFence(ctx context.Context, tx *sql.Tx, w token.Write) (found fence, err error) {
+	found.highest, found.transaction, err = fencerow.LockPostgres(ctx, tx.QueryRowContext, w, p.idleTimeout)
+	return found, err
 }
 
 // raise updates the row even if the token is unchanged. At repeatable read, this
 // makes a waiting transaction fail with 40001 and retry with a new snapshot. A
 // row lock alone would let it continue with a snapshot that predates this write.
 func (postgres) raise(ctx context.Context, tx *sql.Tx, w token.Write, held fence) error {
-	result, err := tx.ExecContext(ctx, postgresRaise, w.Resource, int64(w.Token), held.transaction)
+	result, err := tx.ExecContext(ctx, fencerow.PostgresRaise, w.Resource, int64(w.Token), held.transaction)
 	if err != nil {
 		return fmt.Errorf("sqlfence: raise fence: %w", wrapTxDone(err))
 	}
@@ -214,7 +197,7 @@ const (
 	sqliteRead      = `SELECT token FROM palisade_fence WHERE resource = ?1`
 	sqliteSavepoint = `SAVEPOINT palisade`
 	sqliteRelease   = `RELEASE palisade`
-	sqliteRaise     = `UPDATE palisade_fence SET token = ?2 WHERE resource = ?1`
+	sqliteRaise     = `UPDATE palisade_fence SET token = max(token, ?2) WHERE resource = ?1`
 )
 
 // sqliteNow is the Unix time in milliseconds. Unlike unixepoch, julianday exists
@@ -250,7 +233,7 @@ func (sqlite) lockFence(ctx context.Context, tx *sql.Tx, w token.Write) (fence, 
 		if err := tx.QueryRowContext(ctx, sqliteRead, w.Resource).Scan(&column); err != nil {
 			return found, fmt.Errorf("sqlfence: read fence: %w", err)
 		}
-		if found.highest, err = readToken("fence", w.Resource, column); err != nil {
+		if found.highest, err = fencerow.ReadToken("fence", w.Resource, column); err != nil {
 			return found, err
 		}
 	}
@@ -262,8 +245,7 @@ func (sqlite) lockFence(ctx context.Context, tx *sql.Tx, w token.Write) (fence, 
 
 func (sqlite) raise(ctx context.Context, tx *sql.Tx, w token.Write, _ fence) error {
 	if _, err := tx.ExecContext(ctx, sqliteRelease); err != nil {
-		const generic = 1 // SQLITE_ERROR, here for "no such savepoint"
-		if sqliteCode(err) == generic {
+		if sqliteCode(err) == codeGeneric { // no such savepoint
 			return fmt.Errorf("%w: %w", ErrTxDone, err)
 		}
 		return fmt.Errorf("sqlfence: release savepoint: %w", wrapTxDone(err))
@@ -273,6 +255,16 @@ func (sqlite) raise(ctx context.Context, tx *sql.Tx, w token.Write, _ fence) err
 		return fmt.Errorf("sqlfence: raise fence: %w", wrapTxDone(err))
 	}
 	return checkRaised(result)
+}
+
+// checkActive returns ErrTxDone if SQLite has already rolled back tx. A savepoint
+// cannot show this, because it would start a new transaction. BEGIN fails inside a
+// transaction and leaves it intact.
+func (sqlite) checkActive(ctx context.Context, tx *sql.Tx) error {
+	if _, err := tx.ExecContext(ctx, `BEGIN`); err == nil {
+		return ErrTxDone
+	}
+	return nil // any other failure also affects the next statement
 }
 
 func (sqlite) snapshotLevel() sql.IsolationLevel { return sql.LevelDefault }
@@ -286,10 +278,11 @@ func sqliteCode(err error) int {
 	if errors.As(err, &c) {
 		return c.Code() & 0xff
 	}
-	return 0
+	return driverCode(err, "Code", "ExtendedCode") // mattn/go-sqlite3
 }
 
 const (
+	codeGeneric    = 1  // SQLITE_ERROR
 	codeBusy       = 5  // SQLITE_BUSY
 	codeLocked     = 6  // SQLITE_LOCKED, in shared-cache mode
 	codeConstraint = 19 // SQLITE_CONSTRAINT

@@ -1,10 +1,21 @@
-// Package sqlfence checks fencing tokens inside PostgreSQL and SQLite
-// transactions.
+// Package sqlfence checks fencing tokens inside PostgreSQL, MySQL, MariaDB and
+// SQLite transactions.
+//
+// Call [Migrate] at startup, and [Fence] at the start of each transaction:
+//
+//	if err := sqlfence.Fence(ctx, tx, sqlfence.PostgreSQL, "account/ada", lease.Token()); err != nil {
+//		return err // tx has been rolled back
+//	}
 //
 // A resource is an application-chosen name for the rows that one lock key
-// protects. A [Guard] stores each resource's fence in a table created by
-// [Migrate] or [Schema]. To protect a single row without extra tables, see
-// [RequireRowsAffected].
+// protects. For a native pgx transaction, use the nested module pgxfence. To
+// protect a single row without extra tables, see [RequireRowsAffected] and
+// [UpdateMySQL].
+//
+// # Guard
+//
+// A [Guard] manages the transaction itself, and adds retries and idempotency keys.
+// It uses the same fences as Fence.
 //
 // [Guard.Do] runs these steps in one transaction:
 //
@@ -21,17 +32,22 @@
 //
 // The guard cannot detect writes that bypass it.
 //
-// A holder that pauses inside its write function blocks the next holder until
-// PostgreSQL ends the session; see [Config.IdleTimeout]. SQLite has a single
-// write lock per file and no such timeout.
+// A holder that pauses inside its transaction blocks the next holder until
+// PostgreSQL ends the session; see [Config.IdleTimeout]. MySQL has no
+// per-transaction timeout, so set idle_transaction_timeout (MariaDB) or
+// wait_timeout (MySQL) for the session. SQLite has a single write lock per file
+// and no such timeout.
+//
+// On MySQL, a deadlock or DDL ends the transaction, and later statements commit
+// one by one without a fence. Stop at the first error, and do not run DDL.
 //
 // Reads from a replica may be older than the fence. Restoring a backup also
 // restores old fences and loses recent receipts. Stop all writers during a
 // restore, and have each holder call [Guard.Accept] afterward.
 //
-// Errors are classified by their SQLState method (pgx, lib/pq) or Code method
-// (modernc.org/sqlite). With other drivers nothing is retried, and every failed
-// commit returns [token.ErrUnknownOutcome].
+// The package recognizes the errors of pgx, lib/pq, go-sql-driver/mysql,
+// modernc.org/sqlite and mattn/go-sqlite3. With other drivers nothing is retried,
+// and every failed commit returns [token.ErrUnknownOutcome].
 //
 // See docs/fencing/sql.md for a guide. Runnable examples are in the nested module
 // drivertest, which keeps database drivers out of this module.

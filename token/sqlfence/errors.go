@@ -4,8 +4,9 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"reflect"
 
-	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/token/sqlfence/internal/fencerow"
 )
 
 var (
@@ -14,29 +15,18 @@ var (
 	ErrContended = errors.New("sqlfence: contended")
 	// ErrCorrupt reports an invalid token in the guard's tables. Nothing was
 	// written.
-	ErrCorrupt = errors.New("sqlfence: corrupt row")
+	ErrCorrupt = fencerow.ErrCorrupt
 	// ErrTxDone reports that the write function ended the guard's transaction, or
 	// ignored an error that ended it. The guard did not raise the fence or record a
-	// receipt, but anything the function committed remains.
-	ErrTxDone = errors.New("sqlfence: transaction ended by write function")
-	// ErrNotWritten is returned by [RequireRowsAffected] if no row changed.
+	// receipt, but anything the function committed remains. From [Fence], it reports
+	// that the transaction had ended before the call.
+	ErrTxDone = errors.New("sqlfence: transaction ended early")
+	// ErrNotWritten is returned by [RequireRowsAffected] and [UpdateMySQL] if no
+	// row was written.
 	ErrNotWritten = errors.New("sqlfence: not written")
 	// ErrSchema reports that the tables are newer than [SchemaVersion].
 	ErrSchema = errors.New("sqlfence: unsupported schema")
 )
-
-// readToken decodes a stored token. Its error does not wrap token.ErrInvalid,
-// which would blame the caller's arguments.
-func readToken(source, resource string, column any) (token.Token, error) {
-	var t token.Token
-	if err := t.Scan(column); err != nil {
-		return 0, fmt.Errorf("%w: %s of resource %q: %v", ErrCorrupt, source, resource, err)
-	}
-	if t.IsZero() {
-		return 0, fmt.Errorf("%w: %s of resource %q: zero token", ErrCorrupt, source, resource)
-	}
-	return t, nil
-}
 
 // checkRaised verifies that the update of the fence changed exactly one row.
 func checkRaised(result sql.Result) error {
@@ -58,34 +48,31 @@ func wrapTxDone(err error) error {
 	return err
 }
 
-// RequireRowsAffected returns err if it is non-nil, and [ErrNotWritten] if the
-// statement changed no rows. It supports fencing a single row without a [Guard],
-// by storing the fence in that row:
-//
-//	UPDATE t SET v = $2, last_fence = $3 WHERE id = $1 AND last_fence <= $3
-//
-// ErrNotWritten then means that the token is stale or the row does not exist.
-// If the driver reports no row count, the error is [token.ErrUnknownOutcome].
-//
-// This is safe at read committed and above, provided that every statement that
-// writes the row has the condition. A separate SELECT is not enough. A statement
-// that targets several rows may update only some and still succeed.
-//
-// The caller must retry serialization failures. After a connection error the
-// outcome is unknown, so retry only if the statement is idempotent.
-func RequireRowsAffected(result sql.Result, err error) error {
-	if err != nil {
-		return err
+// driverCode returns the integer field named code of the first error in err's tree
+// that also has a field named marker, or zero. It uses reflection because some
+// drivers expose codes only as fields, and this module imports no driver.
+func driverCode(err error, code, marker string) int {
+	if v := reflect.Indirect(reflect.ValueOf(err)); v.Kind() == reflect.Struct {
+		field, hasCode := v.Type().FieldByName(code)
+		_, hasMarker := v.Type().FieldByName(marker)
+		if hasCode && hasMarker && len(field.Index) == 1 {
+			switch n := v.Field(field.Index[0]); {
+			case n.CanInt():
+				return int(n.Int())
+			case n.CanUint():
+				return int(n.Uint())
+			}
+		}
 	}
-	if result == nil {
-		return fmt.Errorf("%w: nil result", ErrNotWritten)
+	switch err := err.(type) {
+	case interface{ Unwrap() error }:
+		return driverCode(err.Unwrap(), code, marker)
+	case interface{ Unwrap() []error }:
+		for _, err := range err.Unwrap() {
+			if n := driverCode(err, code, marker); n != 0 {
+				return n
+			}
+		}
 	}
-	rows, err := result.RowsAffected()
-	if err != nil {
-		return fmt.Errorf("%w: row count unavailable: %w", token.ErrUnknownOutcome, err)
-	}
-	if rows < 1 {
-		return fmt.Errorf("%w: stale token or missing row", ErrNotWritten)
-	}
-	return nil
+	return 0
 }

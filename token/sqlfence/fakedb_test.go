@@ -8,6 +8,8 @@ import (
 	"io"
 	"maps"
 	"testing"
+
+	"github.com/palisade-go/palisade/token/sqlfence/internal/fencerow"
 )
 
 // fakeDB is a driver that simulates the guard's PostgreSQL statements for one
@@ -127,18 +129,18 @@ func (c fakeConn) run(statement string, args []driver.NamedValue) (result rows, 
 			s = c.f.open
 		}
 		switch statement {
-		case postgresLock:
+		case fencerow.PostgresLock:
 			if found, ok := s.fences[arg(1).(string)]; ok {
 				c.f.limit = arg(0)
 				result.values = []driver.Value{found, c.f.txID, c.f.limit}
 			}
-		case postgresCreate:
+		case fencerow.PostgresCreate:
 			if _, ok := s.fences[arg(1).(string)]; !ok {
 				s.fences[arg(1).(string)] = arg(2)
 				c.f.limit = arg(0)
 				result.values = []driver.Value{c.f.txID, c.f.limit}
 			}
-		case postgresRaise:
+		case fencerow.PostgresRaise:
 			if c.f.open != nil && arg(2) == c.f.txID {
 				s.fences[arg(0).(string)] = arg(1)
 				result.changed = 1

@@ -11,6 +11,7 @@ import (
 
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/token/internal/validate"
+	"github.com/palisade-go/palisade/token/sqlfence/internal/fencerow"
 )
 
 // DefaultMaxAttempts is the default for Config.MaxAttempts.
@@ -25,8 +26,8 @@ const maxIdleTimeout = math.MaxInt32 * time.Millisecond
 
 // Config configures a [Guard]. The zero value is valid.
 type Config struct {
-	// Isolation is the isolation level of guarded transactions. PostgreSQL supports
-	// read committed, repeatable read and serializable; SQLite supports only
+	// Isolation is the isolation level of guarded transactions. PostgreSQL and MySQL
+	// support read committed, repeatable read and serializable; SQLite supports only
 	// serializable. Fencing is correct at each level. Higher levels cause more
 	// retries, but also isolate the write function from unguarded transactions. The
 	// default is the database's own setting.
@@ -41,7 +42,8 @@ type Config struct {
 	// it expires, PostgreSQL ends the session and rolls back, so that a paused
 	// holder cannot block the next one indefinitely. An existing nonzero
 	// idle_in_transaction_session_timeout takes precedence. The resolution is one
-	// millisecond, and zero means DefaultIdleTimeout. It must be zero for SQLite.
+	// millisecond, and zero means DefaultIdleTimeout. It must be zero for other
+	// dialects; see the package documentation for MySQL.
 	IdleTimeout time.Duration
 }
 
@@ -49,7 +51,7 @@ type Config struct {
 func (c Config) check(d Dialect) error {
 	var errs []error
 	if d.database(0) == nil {
-		errs = append(errs, fmt.Errorf("%w: dialect: %v is neither PostgreSQL nor SQLite", token.ErrInvalid, d))
+		errs = append(errs, fmt.Errorf("%w: dialect: %v is not PostgreSQL, MySQL or SQLite", token.ErrInvalid, d))
 	} else if !slices.Contains(d.levels(), c.Isolation) {
 		errs = append(errs, fmt.Errorf("%w: Isolation: %v does not support %v", token.ErrInvalid, d, c.Isolation))
 	}
@@ -59,7 +61,7 @@ func (c Config) check(d Dialect) error {
 	switch {
 	case c.IdleTimeout < 0, c.IdleTimeout > 0 && c.IdleTimeout < time.Millisecond, c.IdleTimeout > maxIdleTimeout:
 		errs = append(errs, fmt.Errorf("%w: IdleTimeout: %v is not between 1ms and %v", token.ErrInvalid, c.IdleTimeout, maxIdleTimeout))
-	case c.IdleTimeout > 0 && d == SQLite:
+	case c.IdleTimeout > 0 && d != PostgreSQL:
 		errs = append(errs, fmt.Errorf("%w: IdleTimeout: %v does not support it", token.ErrInvalid, d))
 	}
 	return errors.Join(errs...)
@@ -110,8 +112,9 @@ func New(db *sql.DB, d Dialect, c Config) (*Guard, error) {
 // blocks while another transaction holds the fence, until ctx is done.
 //
 // The function fn must write only through tx, return every error from it, and
-// neither commit nor roll back. It runs again after a conflict, so it must have
-// no other side effects. If it fails or panics, the transaction is rolled back.
+// neither commit nor roll back. On MySQL it must not run DDL, which commits. It
+// runs again after a conflict, so it must have no other side effects. If it fails
+// or panics, the transaction is rolled back.
 //
 // Besides errors from fn, the database and ctx (including its cause), Do returns:
 //   - a [*token.StaleError] if w.Token is below the fence;
@@ -124,7 +127,7 @@ func New(db *sql.DB, d Dialect, c Config) (*Guard, error) {
 //
 // On PostgreSQL, Do adds two statements to the transaction, two more with an
 // idempotency key, and up to two more for a new resource. On SQLite it adds up to
-// seven.
+// seven, and on MySQL up to eight.
 func (g *Guard) Do(
 	ctx context.Context, w token.Write, fn func(ctx context.Context, tx *sql.Tx) ([]byte, error),
 ) (token.Receipt, error) {
@@ -183,7 +186,7 @@ func (g *Guard) Read(
 	if fn == nil {
 		return fmt.Errorf("%w: nil function for resource %.64q", token.ErrInvalid, resource)
 	}
-	return withContextError(ctx, g.retry(ctx, func() error {
+	return fencerow.WithContextError(ctx, g.retry(ctx, func() error {
 		tx, err := g.db.BeginTx(ctx, &sql.TxOptions{Isolation: g.database.snapshotLevel(), ReadOnly: true})
 		if err != nil {
 			return fmt.Errorf("sqlfence: begin: %w", err)
@@ -212,7 +215,7 @@ func (g *Guard) Highest(ctx context.Context, resource string) (token.Token, erro
 		highest, err = g.loadFence(ctx, g.db, resource)
 		return err
 	})
-	return highest, withContextError(ctx, err)
+	return highest, fencerow.WithContextError(ctx, err)
 }
 
 // loadFence reads the fence without locking it. It returns zero if there is none.
@@ -225,7 +228,7 @@ func (g *Guard) loadFence(ctx context.Context, q querier, resource string) (toke
 	if err != nil {
 		return 0, fmt.Errorf("sqlfence: read fence: %w", err)
 	}
-	return readToken("fence", resource, column)
+	return fencerow.ReadToken("fence", resource, column)
 }
 
 // Receipt returns the stored receipt for key, with Replayed set, and reports
@@ -244,7 +247,7 @@ func (g *Guard) Receipt(
 		receipt, found, err = g.loadReceipt(ctx, g.db, w)
 		return err
 	})
-	return receipt, found, withContextError(ctx, err)
+	return receipt, found, fencerow.WithContextError(ctx, err)
 }
 
 func (g *Guard) do(
@@ -306,7 +309,7 @@ func (g *Guard) raiseIfHigher(ctx context.Context, tx *sql.Tx, w token.Write, he
 
 // runTx runs work in a transaction and retries on conflicts.
 func (g *Guard) runTx(ctx context.Context, work func(*sql.Tx) (commit bool, err error)) error {
-	return withContextError(ctx, g.retry(ctx, func() error { return g.transaction(ctx, work) }))
+	return fencerow.WithContextError(ctx, g.retry(ctx, func() error { return g.transaction(ctx, work) }))
 }
 
 // MaxValueBytes is the maximum length of the value returned by a write function.
@@ -327,7 +330,7 @@ func (g *Guard) loadReceipt(ctx context.Context, q querier, w token.Write) (rece
 	if err != nil {
 		return token.Receipt{}, false, fmt.Errorf("sqlfence: read receipt: %w", err)
 	}
-	t, err := readToken(fmt.Sprintf("operation %q", w.IdempotencyKey), w.Resource, column)
+	t, err := fencerow.ReadToken(fmt.Sprintf("operation %q", w.IdempotencyKey), w.Resource, column)
 	if err != nil {
 		return token.Receipt{}, false, err
 	}
@@ -392,7 +395,7 @@ func (g *Guard) Prune(ctx context.Context, age time.Duration) (int64, error) {
 			return nil
 		})
 		if err != nil {
-			return deleted, withContextError(ctx, err)
+			return deleted, fencerow.WithContextError(ctx, err)
 		}
 		deleted += rows
 		if rows < MaxPruneRows {

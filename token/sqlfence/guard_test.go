@@ -15,6 +15,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/token/sqlfence/internal/fencerow"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -50,8 +51,8 @@ func TestNew_ValidatesConfig(t *testing.T) {
 		wantErr []string
 	}{
 		"no database":     {nil, SQLite, Config{}, []string{"db is nil"}},
-		"no dialect":      {db, 0, Config{}, []string{"dialect: Dialect(0) is neither PostgreSQL nor SQLite"}},
-		"unknown dialect": {db, 3, Config{}, []string{"dialect: Dialect(3)"}},
+		"no dialect":      {db, 0, Config{}, []string{"dialect: Dialect(0) is not PostgreSQL, MySQL or SQLite"}},
+		"unknown dialect": {db, 9, Config{}, []string{"dialect: Dialect(9)"}},
 		"dirty reads": {db, PostgreSQL, Config{Isolation: sql.LevelReadUncommitted},
 			[]string{"Isolation: PostgreSQL does not support Read Uncommitted"}},
 		"snapshot":     {db, PostgreSQL, Config{Isolation: sql.LevelSnapshot}, []string{"Isolation"}},
@@ -227,7 +228,7 @@ func TestGuard_NoOpDoesNotCommit(t *testing.T) {
 	_, err := g.Do(ctx, write(5, "export"), writes("text", ""))
 	require.NoError(t, err)
 	f.before = func(statement string) error {
-		if statement == postgresRaise || statement == commit {
+		if statement == fencerow.PostgresRaise || statement == commit {
 			return errors.New("unexpected statement: " + statement)
 		}
 		return nil

@@ -5,6 +5,8 @@ import (
 	"database/sql"
 	"fmt"
 	"strings"
+
+	"github.com/palisade-go/palisade/token/sqlfence/internal/fencerow"
 )
 
 // SchemaVersion is the schema version that this package uses.
@@ -12,7 +14,8 @@ const SchemaVersion = 1
 
 // Schema returns idempotent SQL that creates the guard's tables, for use with
 // your own migration tool. It returns "" if d is invalid. Table names are
-// unqualified, so PostgreSQL resolves them through search_path.
+// unqualified, so PostgreSQL resolves them through search_path. The MySQL driver
+// needs multiStatements=true to run the script in one call.
 func Schema(d Dialect) string { return d.queries().schema }
 
 // Migrate creates the guard's tables if necessary. It is safe to call at every
@@ -36,7 +39,7 @@ func Migrate(ctx context.Context, db *sql.DB, d Dialect) error {
 		return err
 	})
 	if err != nil || found == SchemaVersion {
-		return withContextError(ctx, err)
+		return fencerow.WithContextError(ctx, err)
 	}
 	return g.runTx(ctx, func(tx *sql.Tx) (commit bool, err error) {
 		if lock := g.queries.lockMigrations; lock != "" {

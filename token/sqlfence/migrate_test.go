@@ -15,7 +15,7 @@ import (
 func TestSchema_Golden(t *testing.T) {
 	require.Equal(t, 1, SchemaVersion)
 	comments := regexp.MustCompile(`(?m)^--.*\n`)
-	for d, name := range map[Dialect]string{PostgreSQL: "postgresql", SQLite: "sqlite"} {
+	for d, name := range map[Dialect]string{PostgreSQL: "postgresql", SQLite: "sqlite", MySQL: "mysql"} {
 		golden := filepath.Join("testdata", "golden", name+"-1.sql")
 		want, err := os.ReadFile(golden)
 		require.NoError(t, err)
@@ -25,9 +25,9 @@ func TestSchema_Golden(t *testing.T) {
 }
 
 func TestSchema_Statements(t *testing.T) {
-	for _, d := range []Dialect{PostgreSQL, SQLite} {
+	for d, count := range map[Dialect]int{PostgreSQL: 5, SQLite: 5, MySQL: 4} {
 		list := statements(Schema(d))
-		require.Len(t, list, 5, "%v", d)
+		require.Len(t, list, count, "%v", d)
 		for _, statement := range list {
 			require.NotContains(t, statement, ";", "%v: a semicolon in a comment would split it", d)
 			require.Equal(t, 1, strings.Count(statement, "CREATE ")+strings.Count(statement, "INSERT "), statement)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/token/sqlfence/internal/fencerow"
 )
 
 // transaction runs work once and commits if work requests it. Otherwise it rolls
@@ -45,22 +46,6 @@ func (g *Guard) transaction(ctx context.Context, work func(*sql.Tx) (commit bool
 	return fmt.Errorf("sqlfence: commit: %w: %w", token.ErrUnknownOutcome, err)
 }
 
-// withContextError adds ctx.Err() and its cause to err if ctx is done, because
-// drivers report cancellation inconsistently.
-func withContextError(ctx context.Context, err error) error {
-	ctxErr := ctx.Err()
-	if err == nil || ctxErr == nil || errors.Is(err, token.ErrStale) {
-		return err
-	}
-	if cause := context.Cause(ctx); !errors.Is(err, cause) {
-		err = fmt.Errorf("%w: %w", cause, err)
-	}
-	if !errors.Is(err, ctxErr) {
-		err = fmt.Errorf("%w: %w", ctxErr, err)
-	}
-	return err
-}
-
 const (
 	minBackoff = 2 * time.Millisecond
 	maxBackoff = 250 * time.Millisecond
@@ -91,7 +76,7 @@ func (g *Guard) retry(ctx context.Context, attempt func() error) error {
 		err := attempt()
 		switch {
 		case err == nil || !g.database.retryable(err):
-			return err
+			return fencerow.WithMigrateHint(err)
 		case n >= g.maxAttempts:
 			return fmt.Errorf("%w after %d attempts: %w", ErrContended, n, err)
 		}

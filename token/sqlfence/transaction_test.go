@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/token/sqlfence/internal/fencerow"
 )
 
 // stateError imitates a PostgreSQL driver error.
@@ -227,7 +228,7 @@ func TestDialect_NotCommitted(t *testing.T) {
 
 func TestRetry(t *testing.T) {
 	t.Run("conflict at any statement", func(t *testing.T) {
-		for _, statement := range []string{begin, postgresLock, postgresQueries.loadReceipt, userWrites, postgresRaise, commit} {
+		for _, statement := range []string{begin, fencerow.PostgresLock, postgresQueries.loadReceipt, userWrites, fencerow.PostgresRaise, commit} {
 			f, g := fakeGuard(t, Config{})
 			conflicts, pauses := 0, []int(nil)
 			f.before = func(s string) error {
@@ -280,7 +281,7 @@ func TestRetry(t *testing.T) {
 		require.NoError(t, g.Accept(context.Background(), write(5, "")))
 		locks := 0
 		f.before = func(s string) error {
-			if s == postgresLock {
+			if s == fencerow.PostgresLock {
 				locks++
 			}
 			return nil

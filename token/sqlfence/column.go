@@ -1,0 +1,76 @@
+package sqlfence
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+	"regexp"
+
+	"github.com/palisade-go/palisade/token"
+)
+
+// RequireRowsAffected returns err if it is non-nil, and [ErrNotWritten] if the
+// statement changed no rows. It supports fencing a single row without a [Guard],
+// by storing the fence in that row:
+//
+//	UPDATE t SET v = $2, last_fence = $3 WHERE id = $1 AND last_fence <= $3
+//
+// ErrNotWritten then means that the token is stale or the row does not exist.
+// On MySQL use [UpdateMySQL], because an update to the same values counts no rows.
+// If the driver reports no row count, the error is [token.ErrUnknownOutcome].
+//
+// This is safe at read committed and above, provided that every statement that
+// writes the row has the condition. A separate SELECT is not enough. A statement
+// that targets several rows may update only some and still succeed.
+//
+// The caller must retry serialization failures. After a connection error the
+// outcome is unknown, so retry only if the statement is idempotent.
+func RequireRowsAffected(result sql.Result, err error) error {
+	if err != nil {
+		return err
+	}
+	if result == nil {
+		return fmt.Errorf("%w: nil result", ErrNotWritten)
+	}
+	rows, err := result.RowsAffected()
+	if err != nil {
+		return fmt.Errorf("%w: row count unavailable: %w", token.ErrUnknownOutcome, err)
+	}
+	if rows < 1 {
+		return fmt.Errorf("%w: stale token or missing row", ErrNotWritten)
+	}
+	return nil
+}
+
+// Execer runs a statement. It is implemented by [*sql.DB], [*sql.Conn] and
+// [*sql.Tx].
+type Execer interface {
+	ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error)
+}
+
+var mysqlFencedUpdate = regexp.MustCompile(`(?is)\bUPDATE\b.*\bSET\b.*=\s*LAST_INSERT_ID\(\s*[^\s)].*\bWHERE\b`)
+
+// UpdateMySQL runs an UPDATE that checks a fence column on MySQL or MariaDB, and
+// returns [ErrNotWritten] if it matched no row. The statement must assign the
+// token through LAST_INSERT_ID, or the error is [token.ErrInvalid]:
+//
+//	UPDATE t SET v = ?, last_fence = LAST_INSERT_ID(?) WHERE id = ? AND last_fence <= ?
+//
+// By default MySQL counts changed rows, so the count is zero both for a stale
+// token and for a valid write that repeats the stored values. The server evaluates
+// LAST_INSERT_ID only for a matching row and returns its argument to the client,
+// which distinguishes the two. It also sets the session's LAST_INSERT_ID().
+//
+// The conditions and other errors are those of [RequireRowsAffected].
+func UpdateMySQL(ctx context.Context, db Execer, query string, args ...any) error {
+	if !mysqlFencedUpdate.MatchString(query) {
+		return fmt.Errorf("%w: statement must have the form UPDATE ... SET last_fence = LAST_INSERT_ID(?) WHERE", token.ErrInvalid)
+	}
+	result, err := db.ExecContext(ctx, query, args...)
+	if err == nil {
+		if id, err := result.LastInsertId(); err == nil && id != 0 {
+			return nil
+		}
+	}
+	return RequireRowsAffected(result, err)
+}
