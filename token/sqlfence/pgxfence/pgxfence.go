@@ -1,0 +1,89 @@
+// Package pgxfence checks fencing tokens inside native pgx transactions. It uses
+// the tables of [sqlfence], so both packages can protect the same resource.
+package pgxfence
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/token/sqlfence"
+	"github.com/palisade-go/palisade/token/sqlfence/internal/fencerow"
+)
+
+// Fence checks t against the fence of resource and raises the fence inside tx. It
+// blocks and fails like [sqlfence.Fence]; use sqlfence.PostgreSQL.Retryable to
+// recognize conflicts. Create the tables with [sqlfence.Migrate] or
+// [sqlfence.Schema].
+//
+// On any error, Fence rolls back tx and aborts every transaction that encloses it,
+// so none of them can commit. The caller must still end an enclosing transaction.
+// The rollback can take up to five seconds after ctx is done. If it fails, Fence
+// closes the connection.
+//
+// Rolling back a nested transaction undoes a successful Fence in it, so prefer to
+// fence the outermost transaction.
+func Fence(ctx context.Context, tx pgx.Tx, resource string, t token.Token) error {
+	if tx == nil {
+		return fmt.Errorf("%w: tx is nil", token.ErrInvalid)
+	}
+	err := checkAndRaise(ctx, tx, token.Write{Resource: resource, Token: t})
+	if err != nil {
+		abort(ctx, tx)
+	}
+	if errors.Is(err, pgx.ErrTxClosed) {
+		err = fmt.Errorf("%w: %w", sqlfence.ErrTxDone, err)
+	}
+	return fencerow.WithContextError(ctx, fencerow.WithMigrateHint(err))
+}
+
+func checkAndRaise(ctx context.Context, tx pgx.Tx, w token.Write) error {
+	if err := w.Validate(); err != nil {
+		return err
+	}
+	highest, transaction, err := fencerow.LockPostgres(ctx, tx.QueryRow, w, sqlfence.DefaultIdleTimeout)
+	if err != nil {
+		return err
+	}
+	if err := w.CheckFence(highest); err != nil {
+		return err
+	}
+	tag, err := tx.Exec(ctx, fencerow.PostgresRaise, w.Resource, int64(w.Token), transaction)
+	if err != nil {
+		return fmt.Errorf("sqlfence: raise fence: %w", err)
+	}
+	if tag.RowsAffected() != 1 {
+		return fmt.Errorf("%w: fence row not updated", sqlfence.ErrTxDone)
+	}
+	return nil
+}
+
+const (
+	abortTimeout = 5 * time.Second
+	// abortStatement replaces the transaction with a failed one that has no
+	// savepoints. ROLLBACK alone would let the later statements of an enclosing
+	// pgx.Tx run in autocommit mode.
+	abortStatement = `ROLLBACK; BEGIN; SELECT 'pgxfence: transaction aborted'::integer`
+	abortState     = "22P02" // invalid_text_representation
+)
+
+// abort prevents the outermost transaction from committing. Rollback alone is not
+// enough, because for a nested tx it only returns to a savepoint.
+func abort(ctx context.Context, tx pgx.Tx) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abortTimeout)
+	defer cancel()
+	_, err := tx.Exec(ctx, abortStatement)
+	if errors.Is(err, pgx.ErrTxClosed) {
+		return // the connection may be back in its pool
+	}
+	var pgErr *pgconn.PgError
+	if !errors.As(err, &pgErr) || pgErr.Code != abortState {
+		_ = tx.Conn().Close(ctx)
+	}
+	_ = tx.Rollback(ctx)
+}
