@@ -6,9 +6,11 @@ import (
 	"errors"
 	"flag"
 	"math/rand/v2"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -26,13 +28,14 @@ SET writes = document.writes + 1, writer = excluded.writer, last_fence = exclude
 WHERE document.last_fence <= excluded.last_fence`
 )
 
-// retryTransaction runs work in a transaction and retries serialization failures.
+// retryTransaction runs work in a transaction and retries conflicts.
 func (f fixture) retryTransaction(ctx context.Context, work func(*sql.Tx) error) error {
 	for {
 		err := f.inTransaction(ctx, work)
-		if !isSerializationFailure(err) {
+		if !f.dialect.Retryable(err) {
 			return err
 		}
+		time.Sleep(rand.N(10 * time.Millisecond))
 	}
 }
 
@@ -53,8 +56,36 @@ func isSerializationFailure(err error) bool {
 	return errors.As(err, &state) && state.SQLState() == "40001"
 }
 
+// updateColumn runs fencedUpdate, or its MySQL equivalent, with the given increment.
+func (f fixture) updateColumn(ctx context.Context, db sqlfence.Execer, id string, n token.Token, increment int) error {
+	if f.dialect == sqlfence.MySQL {
+		return sqlfence.UpdateMySQL(ctx, db,
+			`UPDATE document SET writes = writes + ?, writer = ?, last_fence = LAST_INSERT_ID(?) WHERE id = ? AND last_fence <= ?`,
+			increment, n, n, id, n)
+	}
+	update := strings.Replace(fencedUpdate, "+ 1", "+ $3", 1)
+	return sqlfence.RequireRowsAffected(db.ExecContext(ctx, f.sql(update), id, int64(n), increment))
+}
+
+func TestFenceColumn_AcceptsRepeatedValues(t *testing.T) {
+	onEach(t, func(t *testing.T, tgt target) {
+		f := newFixture(t, tgt, sqlfence.Config{})
+		f.db.SetMaxOpenConns(1) // a result must not depend on the session's earlier statements
+		for range 2 {
+			require.NoError(t, f.updateColumn(t.Context(), f.db, "document", 5, 0))
+			require.NoError(t, f.updateColumn(t.Context(), f.db, "document", 5, 0))
+			require.ErrorIs(t, f.updateColumn(t.Context(), f.db, "document", 4, 0), sqlfence.ErrNotWritten)
+			require.ErrorIs(t, f.updateColumn(t.Context(), f.db, "no such", 5, 0), sqlfence.ErrNotWritten)
+		}
+		require.ErrorIs(t, sqlfence.UpdateMySQL(t.Context(), f.db, fencedUpdate), token.ErrInvalid)
+	})
+}
+
 func TestFenceColumn_RejectsStaleToken(t *testing.T) {
 	onEach(t, func(t *testing.T, tgt target) {
+		if tgt.dialect == sqlfence.MySQL {
+			t.Skip("MySQL has no conditional upsert")
+		}
 		f := newFixture(t, tgt, sqlfence.Config{})
 		run := func(statement, id string, fence int64) error {
 			return sqlfence.RequireRowsAffected(f.db.ExecContext(context.Background(), f.sql(statement), id, fence))
@@ -114,7 +145,7 @@ func TestFenceColumn_ConcurrentUpdates(t *testing.T) {
 		f := newFixture(t, tgt, sqlfence.Config{})
 		written := shuffled(t, sqlfence.ErrNotWritten, func(ctx context.Context, n token.Token) error {
 			return f.retryTransaction(ctx, func(tx *sql.Tx) error {
-				return sqlfence.RequireRowsAffected(tx.ExecContext(ctx, f.sql(fencedUpdate), "document", int64(n)))
+				return f.updateColumn(ctx, tx, "document", n, 1)
 			})
 		})
 		require.GreaterOrEqual(t, written, int64(writesPerWriter))
@@ -126,6 +157,9 @@ func TestFenceColumn_ConcurrentUpdates(t *testing.T) {
 
 func TestFenceColumn_ConcurrentUpserts(t *testing.T) {
 	onEach(t, func(t *testing.T, tgt target) {
+		if tgt.dialect == sqlfence.MySQL {
+			t.Skip("MySQL has no conditional upsert")
+		}
 		f := newFixture(t, tgt, sqlfence.Config{})
 		written := shuffled(t, sqlfence.ErrNotWritten, func(ctx context.Context, n token.Token) error {
 			return f.retryTransaction(ctx, func(tx *sql.Tx) error {

@@ -9,6 +9,8 @@ import (
 	"os"
 	"path/filepath"
 
+	"gorm.io/driver/sqlite"
+	"gorm.io/gorm"
 	_ "modernc.org/sqlite"
 
 	"github.com/palisade-go/palisade/token"
@@ -34,6 +36,74 @@ func openExample(ctx context.Context) (db *sql.DB, closeAll func()) {
 		_ = db.Close()
 		_ = os.RemoveAll(dir)
 	}
+}
+
+// Fence protects a transaction that the application manages.
+func Example_fence() {
+	ctx := context.Background() // use lease.Context() in a real program
+	db, closeAll := openExample(ctx)
+	defer closeAll()
+	if err := sqlfence.Migrate(ctx, db, sqlfence.SQLite); err != nil {
+		log.Fatal(err)
+	}
+
+	withdraw := func(fence token.Token) error {
+		tx, err := db.BeginTx(ctx, nil)
+		if err != nil {
+			return err
+		}
+		defer tx.Rollback()
+		if err := sqlfence.Fence(ctx, tx, sqlfence.SQLite, "account/ada", fence); err != nil {
+			return err
+		}
+		if _, err := tx.ExecContext(ctx, `UPDATE account SET cents = cents - 100 WHERE id = 'ada'`); err != nil {
+			return err
+		}
+		return tx.Commit()
+	}
+	fmt.Println(withdraw(34))
+	fmt.Println(errors.Is(withdraw(33), token.ErrStale))
+	// Output:
+	// <nil>
+	// true
+}
+
+// sqlTx returns the transaction behind a GORM transaction. For any other handle it
+// returns nil, which Fence rejects.
+func sqlTx(db *gorm.DB) *sql.Tx {
+	conn := db.Statement.ConnPool
+	if prepared, ok := conn.(*gorm.PreparedStmtTX); ok {
+		conn = prepared.Tx
+	}
+	tx, _ := conn.(*sql.Tx)
+	return tx
+}
+
+func Example_gorm() {
+	ctx := context.Background() // use lease.Context() in a real program
+	conn, closeAll := openExample(ctx)
+	defer closeAll()
+	if err := sqlfence.Migrate(ctx, conn, sqlfence.SQLite); err != nil {
+		log.Fatal(err)
+	}
+	db, err := gorm.Open(sqlite.New(sqlite.Config{Conn: conn}))
+	if err != nil {
+		log.Fatal(err)
+	}
+
+	set := func(cents int, fence token.Token) error {
+		return db.WithContext(ctx).Transaction(func(tx *gorm.DB) error {
+			if err := sqlfence.Fence(ctx, sqlTx(tx), sqlfence.SQLite, "account/ada", fence); err != nil {
+				return err
+			}
+			return tx.Table("account").Where("id = ?", "ada").Update("cents", cents).Error
+		})
+	}
+	fmt.Println(set(900, 34))
+	fmt.Println(errors.Is(set(950, 33), token.ErrStale))
+	// Output:
+	// <nil>
+	// true
 }
 
 // The guard deduplicates a repeated fee and rejects a stale holder.
@@ -115,6 +185,22 @@ func Example_scheduledJob() {
 	// <nil>
 	// token 35 runs the job for 2026-12-22
 	// <nil>
+}
+
+// On MySQL, a fence column needs UpdateMySQL.
+func Example_fenceColumnMySQL() {
+	ctx := context.Background()
+	db, err := sql.Open("mysql", "app@tcp(localhost)/shop")
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer db.Close()
+
+	set := func(id string, cents int64, fence token.Token) error {
+		return sqlfence.UpdateMySQL(ctx, db,
+			`UPDATE account SET cents = ?, last_fence = LAST_INSERT_ID(?) WHERE id = ? AND last_fence <= ?`, cents, fence, id, fence)
+	}
+	fmt.Println(set("ada", 900, 34))
 }
 
 // A fence column protects a single row without the guard's tables.

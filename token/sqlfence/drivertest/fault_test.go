@@ -10,6 +10,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/go-sql-driver/mysql"
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/require"
 	"modernc.org/sqlite"
@@ -22,12 +23,16 @@ import (
 func openFaulty(t *testing.T, tgt target) (fixture, *faultyConnector) {
 	t.Helper()
 	var base driver.Connector
-	if tgt.dialect == sqlfence.SQLite {
+	switch tgt.dialect {
+	case sqlfence.MySQL:
+		// Otherwise the driver would use prepared statements, which bypass faultyConn.
+		base = mysqlConnector(t, func(c *mysql.Config) { c.InterpolateParams = true })
+	case sqlfence.SQLite:
 		dsn := sqliteDSN(filepath.Join(t.TempDir(), "test.db"), "wal", 60_000)
 		connector, err := sqlite.NewConnector(dsn)
 		require.NoError(t, err)
 		base = connector
-	} else {
+	default:
 		base = stdlib.GetConnector(*inOwnSchema(t, postgresConfig(t)))
 	}
 	tgt.open = func(*testing.T) func(*testing.T) *sql.DB {
@@ -49,7 +54,7 @@ var writeMethods = map[string]func(f fixture, g *sqlfence.Guard, w token.Write) 
 // losing the connection. Data, fence and receipt must commit atomically, and a
 // retry must leave exactly one write.
 func TestDo_FailsAtEveryCall(t *testing.T) {
-	for _, tgt := range []target{{name: "SQLite", dialect: sqlfence.SQLite}, postgresAt(sql.LevelSerializable)} {
+	for _, tgt := range []target{{name: "SQLite", dialect: sqlfence.SQLite}, {name: "MySQL", dialect: sqlfence.MySQL}, postgresAt(sql.LevelSerializable)} {
 		for _, fault := range []struct{ after, breaks bool }{{}, {after: true}, {breaks: true}, {true, true}} {
 			for method, write := range writeMethods {
 				t.Run(fmt.Sprintf("%s/%s/After=%v/Breaks=%v", tgt.name, method, fault.after, fault.breaks), func(t *testing.T) {
@@ -94,7 +99,7 @@ func TestDo_FailsAtEveryCall(t *testing.T) {
 }
 
 func TestAccept_FailsAtEveryCall(t *testing.T) {
-	for _, tgt := range []target{{name: "SQLite", dialect: sqlfence.SQLite}, postgresAt(sql.LevelReadCommitted)} {
+	for _, tgt := range []target{{name: "SQLite", dialect: sqlfence.SQLite}, {name: "MySQL", dialect: sqlfence.MySQL}, postgresAt(sql.LevelReadCommitted)} {
 		for _, after := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%s/After=%v", tgt.name, after), func(t *testing.T) {
 				f, fc := openFaulty(t, tgt)

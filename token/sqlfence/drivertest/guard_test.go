@@ -141,11 +141,14 @@ var badEnds = map[string]struct {
 	commits bool
 	only    sqlfence.Dialect
 }{
-	"Commit":           {func(_ context.Context, tx *sql.Tx) error { return tx.Commit() }, true, 0},
-	"Rollback":         {func(_ context.Context, tx *sql.Tx) error { return tx.Rollback() }, false, 0},
-	"COMMIT":           {statement(`COMMIT`), true, 0},
-	"ROLLBACK":         {statement(`ROLLBACK`), false, 0},
-	"COMMIT and BEGIN": {statement(`COMMIT; BEGIN`), true, 0},
+	"Commit":   {func(_ context.Context, tx *sql.Tx) error { return tx.Commit() }, true, 0},
+	"Rollback": {func(_ context.Context, tx *sql.Tx) error { return tx.Rollback() }, false, 0},
+	"COMMIT":   {statement(`COMMIT`), true, 0},
+	"ROLLBACK": {statement(`ROLLBACK`), false, 0},
+	"COMMIT and BEGIN": {func(ctx context.Context, tx *sql.Tx) error {
+		return errors.Join(statement(`COMMIT`)(ctx, tx), statement(`BEGIN`)(ctx, tx))
+	}, true, 0},
+	"DDL": {statement(`CREATE TABLE other (id BIGINT)`), true, sqlfence.MySQL},
 	"ignored error": {func(ctx context.Context, tx *sql.Tx) error {
 		if statement(`SELECT 1/0`)(ctx, tx) == nil {
 			return errors.New("no error")
@@ -219,6 +222,9 @@ func TestDo_AllowsSavepoints(t *testing.T) {
 
 func TestDo_DeferredConstraintRollsBack(t *testing.T) {
 	onEach(t, func(t *testing.T, tgt target) {
+		if tgt.dialect == sqlfence.MySQL {
+			t.Skip("MySQL has no deferred constraints")
+		}
 		f := newFixture(t, tgt, sqlfence.Config{})
 		ctx := context.Background()
 		w := token.Write{Resource: "document", Token: 5, IdempotencyKey: "export"}
@@ -245,9 +251,13 @@ func TestGuard_CorruptFence(t *testing.T) {
 			"above 63 bits": "9223372036854775808", "a fraction": "5.5",
 		} {
 			f := newFixture(t, tgt, sqlfence.Config{})
+			column := "NUMERIC"
+			if tgt.dialect == sqlfence.MySQL {
+				column = "TEXT" // NUMERIC would round
+			}
 			f.exec(t, `DROP TABLE palisade_fence`)
-			f.exec(t, `CREATE TABLE palisade_fence (resource TEXT PRIMARY KEY, token NUMERIC)`)
-			f.exec(t, `INSERT INTO palisade_fence VALUES ('document', `+value+`)`)
+			f.exec(t, `CREATE TABLE palisade_fence (resource VARCHAR(64) PRIMARY KEY, token `+column+`, revision BIGINT)`)
+			f.exec(t, `INSERT INTO palisade_fence VALUES ('document', `+value+`, 1)`)
 			ctx := context.Background()
 			_, err := f.guard.Do(ctx, token.Write{Resource: "document", Token: 5, IdempotencyKey: "export"}, f.increment(5))
 			require.ErrorIs(t, err, sqlfence.ErrCorrupt, name)
@@ -267,7 +277,7 @@ func TestSchema_RejectsInvalidTokens(t *testing.T) {
 			values = append(values, "'ten'", "5.5") // PostgreSQL would round 5.5 to 6
 		}
 		for _, value := range values {
-			_, err := f.db.ExecContext(context.Background(), `INSERT INTO palisade_fence VALUES ('document', `+value+`)`)
+			_, err := f.db.ExecContext(context.Background(), `INSERT INTO palisade_fence (resource, token) VALUES ('document', `+value+`)`)
 			require.Error(t, err, value)
 		}
 	})
@@ -280,6 +290,10 @@ func (f fixture) backdate(t *testing.T, key string, by time.Duration) {
 	t.Helper()
 	if f.dialect == sqlfence.SQLite {
 		f.exec(t, `UPDATE palisade_operation SET at = at - $1 WHERE operation = $2`, by.Milliseconds(), key)
+		return
+	}
+	if f.dialect == sqlfence.MySQL {
+		f.exec(t, `UPDATE palisade_operation SET at = at - INTERVAL $1 MICROSECOND WHERE operation = $2`, by.Microseconds(), key)
 		return
 	}
 	f.exec(t, `UPDATE palisade_operation SET at = at - $1::bigint * interval '1 millisecond' WHERE operation = $2`,
@@ -319,12 +333,16 @@ func TestPrune_MultipleBatches(t *testing.T) {
 	onEach(t, func(t *testing.T, tgt target) {
 		f := newFixture(t, tgt, sqlfence.Config{})
 		const many = 2*sqlfence.MaxPruneRows + 1
-		blob, at := "bytea", "now() - interval '2 hours'"
-		if tgt.dialect == sqlfence.SQLite {
-			blob, at = "BLOB", "(strftime('%s', 'now') - 7200) * 1000"
+		at := map[sqlfence.Dialect]string{
+			sqlfence.PostgreSQL: "now() - interval '2 hours'",
+			sqlfence.SQLite:     "(strftime('%s', 'now') - 7200) * 1000",
+			sqlfence.MySQL:      "utc_timestamp() - INTERVAL 2 HOUR",
+		}[tgt.dialect]
+		rows := make([]string, many)
+		for i := range rows {
+			rows[i] = fmt.Sprintf("('document', '%d', 5, '', %s)", i, at)
 		}
-		f.exec(t, fmt.Sprintf(`WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < %d)
-			INSERT INTO palisade_operation SELECT 'document', CAST(i AS TEXT), 5, CAST('' AS %s), %s FROM n`, many, blob, at))
+		f.exec(t, `INSERT INTO palisade_operation VALUES `+strings.Join(rows, ", "))
 		ctx := context.Background()
 		_, err := f.guard.Do(ctx, token.Write{Resource: "document", Token: 5, IdempotencyKey: "recent"}, f.increment(5))
 		require.NoError(t, err)

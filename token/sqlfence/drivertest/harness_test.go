@@ -5,17 +5,22 @@ import (
 	"context"
 	"crypto/rand"
 	"database/sql"
+	"database/sql/driver"
+	"errors"
 	"fmt"
 	"io"
 	"os"
 	"os/exec"
 	"os/user"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
 	"testing"
 
+	"github.com/go-sql-driver/mysql"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/require"
@@ -38,7 +43,8 @@ func TestMain(m *testing.M) {
 		}
 		os.Exit(0)
 	}
-	goleak.VerifyTestMain(m)
+	// GORM never stops the goroutine of its statement cache.
+	goleak.VerifyTestMain(m, goleak.IgnoreTopFunction("gorm.io/gorm/internal/lru.NewLRU[...].func1"))
 }
 
 // maxConnections exceeds the number of concurrent calls in any test.
@@ -60,22 +66,31 @@ func targets() []target {
 		{"SQLite/WAL", sqlfence.SQLite, sql.LevelDefault, openSQLite("wal", 60_000)},
 		{"SQLite/RollbackJournal", sqlfence.SQLite, sql.LevelSerializable, openSQLite("delete", 60_000)},
 		{"PostgreSQL/SimpleProtocol", sqlfence.PostgreSQL, sql.LevelDefault, openPostgresSimple},
+		{"MySQL/SnapshotIsolation", sqlfence.MySQL, sql.LevelRepeatableRead, openMySQL(setVariable("innodb_snapshot_isolation", "ON"))},
+		{"MySQL/FoundRowsInterpolated", sqlfence.MySQL, sql.LevelDefault, openMySQL(func(c *mysql.Config) {
+			c.ClientFoundRows, c.InterpolateParams = true, true
+		})},
 	}
 	for _, level := range levels {
 		name := "PostgreSQL/" + strings.ReplaceAll(level.String(), " ", "")
 		list = append(list, target{name, sqlfence.PostgreSQL, level, openPostgres})
+		name = strings.Replace(name, "PostgreSQL", "MySQL", 1)
+		list = append(list, target{name, sqlfence.MySQL, level, openMySQL(nil)})
 	}
-	return list
+	return append(list, cgoTargets...)
 }
 
-// onEach runs test on every target in parallel. At most two use PostgreSQL at a
-// time, to stay within its default limit of 100 connections.
+// cgoTargets use mattn/go-sqlite3. The list is empty without cgo.
+var cgoTargets []target
+
+// onEach runs test on every target in parallel. At most two use a server at a
+// time, to stay within PostgreSQL's default limit of 100 connections.
 func onEach(t *testing.T, test func(t *testing.T, tgt target)) {
 	onServer := make(chan struct{}, 2)
 	for _, tgt := range targets() {
 		t.Run(tgt.name, func(t *testing.T) {
 			t.Parallel()
-			if tgt.dialect == sqlfence.PostgreSQL {
+			if tgt.dialect != sqlfence.SQLite {
 				onServer <- struct{}{}
 				t.Cleanup(func() { <-onServer }) // runs after the pools are closed
 			}
@@ -113,10 +128,16 @@ func pool(t *testing.T, db *sql.DB) *sql.DB {
 	return db
 }
 
-// sql converts $n placeholders to the target's syntax.
+var placeholder = regexp.MustCompile(`\$\d`)
+
+// sql converts $n placeholders to the target's syntax. For MySQL, each must occur
+// once and in order.
 func (tgt target) sql(statement string) string {
-	if tgt.dialect == sqlfence.SQLite {
+	switch tgt.dialect {
+	case sqlfence.SQLite:
 		return strings.ReplaceAll(statement, "$", "?")
+	case sqlfence.MySQL:
+		return placeholder.ReplaceAllString(statement, "?")
 	}
 	return statement
 }
@@ -144,7 +165,11 @@ func newFixture(t *testing.T, tgt target, c sqlfence.Config) fixture {
 	f := fixture{target: tgt, connect: tgt.open(t)}
 	f.db = f.connect(t)
 	require.NoError(t, sqlfence.Migrate(context.Background(), f.db, tgt.dialect))
-	f.exec(t, appTables)
+	tables := appTables
+	if tgt.dialect == sqlfence.MySQL {
+		tables = strings.NewReplacer("TEXT", "VARBINARY(512)", " DEFERRABLE INITIALLY DEFERRED", "").Replace(tables)
+	}
+	f.execScript(t, tables)
 	f.guard = newGuard(t, tgt, f.db, c)
 	return f
 }
@@ -164,6 +189,14 @@ func (f fixture) exec(t *testing.T, statement string, args ...any) {
 	t.Helper()
 	_, err := f.db.ExecContext(context.Background(), f.sql(statement), args...)
 	require.NoError(t, err)
+}
+
+// execScript runs one statement at a time, as the MySQL driver requires by default.
+func (f fixture) execScript(t *testing.T, script string) {
+	t.Helper()
+	for statement := range strings.SplitSeq(strings.TrimSpace(script), ";\n") {
+		f.exec(t, statement)
+	}
 }
 
 func (f fixture) queryInt(t *testing.T, query string, args ...any) int64 {
@@ -198,21 +231,62 @@ func (f fixture) increment(writer any) func(context.Context, *sql.Tx) ([]byte, e
 	}
 }
 
-const postgresEnv = "PALISADE_POSTGRES"
+// serverDSN returns the connection string in the variable env, or skips the test.
+func serverDSN(t *testing.T, env string) string {
+	t.Helper()
+	testutil.Integration(t)
+	dsn := os.Getenv(env)
+	if dsn == "" {
+		if os.Getenv("CI") != "" {
+			t.Fatal(env, "is not set")
+		}
+		t.Skip(env, "is not set")
+	}
+	return dsn
+}
+
+// mysqlConnector creates a database that is dropped when the test ends. The
+// function configure, if not nil, changes the driver's default settings.
+func mysqlConnector(t *testing.T, configure func(*mysql.Config)) driver.Connector {
+	t.Helper()
+	dsn := serverDSN(t, "PALISADE_MYSQL")
+	c, err := mysql.ParseDSN(dsn)
+	require.NoError(t, err)
+	db, err := sql.Open("mysql", dsn)
+	require.NoError(t, err)
+	admin := fixture{db: pool(t, db)}
+	if configure != nil {
+		configure(c)
+	}
+	for name := range c.Params {
+		var unknown *mysql.MySQLError
+		if _, err := db.ExecContext(t.Context(), `DO @@`+name); errors.As(err, &unknown) {
+			t.Skip(unknown) // the variable is specific to MariaDB
+		}
+	}
+	c.DBName = "palisade_test_" + strings.ToLower(rand.Text())
+	admin.exec(t, `CREATE DATABASE `+c.DBName)
+	t.Cleanup(func() { admin.exec(t, `DROP DATABASE `+c.DBName) })
+	connector, err := mysql.NewConnector(c)
+	require.NoError(t, err)
+	return connector
+}
+
+func setVariable(name, value string) func(*mysql.Config) {
+	return func(c *mysql.Config) { c.Params = map[string]string{name: value} }
+}
+
+func openMySQL(configure func(*mysql.Config)) func(*testing.T) func(*testing.T) *sql.DB {
+	return func(t *testing.T) func(*testing.T) *sql.DB {
+		connector := mysqlConnector(t, configure)
+		return func(t *testing.T) *sql.DB { return pool(t, sql.OpenDB(connector)) }
+	}
+}
 
 // postgresConfig returns the connection settings or skips the test.
 func postgresConfig(t *testing.T) *pgx.ConnConfig {
 	t.Helper()
-	testutil.Integration(t)
-	dsn := os.Getenv(postgresEnv)
-	if dsn == "" {
-		const msg = postgresEnv + " is not set"
-		if os.Getenv("CI") != "" {
-			t.Fatal(msg)
-		}
-		t.Skip(msg)
-	}
-	c, err := pgx.ParseConfig(dsn)
+	c, err := pgx.ParseConfig(serverDSN(t, "PALISADE_POSTGRES"))
 	require.NoError(t, err)
 	return c
 }
@@ -255,7 +329,7 @@ func inOwnSchema(t *testing.T, c *pgx.ConnConfig) *pgx.ConnConfig {
 // on a Unix socket.
 type server struct {
 	bin, dir string
-	runsAs   *syscall.Credential // nil for the current user
+	runsAs   []string // command prefix that changes the user, if necessary
 	running  *exec.Cmd
 	drained  chan struct{} // closed when stderr reaches EOF
 }
@@ -293,14 +367,14 @@ func (s *server) runAs(t *testing.T, name string) {
 	require.NoError(t, err)
 	gid, err := strconv.ParseUint(account.Gid, 10, 32)
 	require.NoError(t, err)
-	s.runsAs = &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}
+	s.runsAs = []string{"setpriv", "--reuid=" + account.Uid, "--regid=" + account.Gid, "--clear-groups"}
 	require.NoError(t, os.Chown(s.dir, int(uid), int(gid)))
 }
 
 func (s *server) command(program string, args ...string) *exec.Cmd {
-	c := exec.Command(filepath.Join(s.bin, program), args...)
+	args = slices.Concat(s.runsAs, []string{filepath.Join(s.bin, program)}, args)
+	c := exec.Command(args[0], args[1:]...)
 	c.Dir = s.dir
-	c.SysProcAttr = &syscall.SysProcAttr{Credential: s.runsAs}
 	return c
 }
 

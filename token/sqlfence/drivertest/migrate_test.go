@@ -49,7 +49,7 @@ func TestSchema_Idempotent(t *testing.T) {
 	onEach(t, func(t *testing.T, tgt target) {
 		f := fixture{target: tgt, db: tgt.open(t)(t)}
 		for range 2 {
-			f.exec(t, sqlfence.Schema(tgt.dialect))
+			f.execScript(t, sqlfence.Schema(tgt.dialect))
 		}
 		require.NoError(t, sqlfence.Migrate(context.Background(), f.db, tgt.dialect))
 		require.NoError(t, newGuard(t, tgt, f.db, sqlfence.Config{}).Accept(context.Background(),

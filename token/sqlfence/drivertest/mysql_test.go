@@ -1,0 +1,62 @@
+package drivertest
+
+import (
+	"context"
+	"database/sql"
+	"strings"
+	"testing"
+
+	"github.com/go-sql-driver/mysql"
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/token/sqlfence"
+)
+
+func mysqlFixture(t *testing.T, configure func(*mysql.Config)) fixture {
+	return newFixture(t, target{"MySQL", sqlfence.MySQL, sql.LevelDefault, openMySQL(configure)}, sqlfence.Config{})
+}
+
+func TestMySQL_NamesAndValuesAreBinary(t *testing.T) {
+	f := mysqlFixture(t, nil)
+	value := []byte(strings.Repeat("\x00\xff", sqlfence.MaxValueBytes/2))
+	long := strings.Repeat("x", token.MaxResourceBytes-1)
+	names := []string{"a", "A", "a ", "á", "🔒", "🔑", `a\'`, long + "1", long + "2"}
+	for i, name := range names {
+		key := token.IdempotencyKey(name[max(0, len(name)-token.MaxIdempotencyKeyBytes):])
+		// Tokens decrease, so a collision would be stale or replayed.
+		for _, w := range []token.Write{
+			{Resource: name, Token: token.Token(100 - i), IdempotencyKey: key},
+			{Resource: "shared", Token: 1, IdempotencyKey: key},
+		} {
+			for _, replayed := range []bool{false, true} {
+				receipt, err := f.guard.Do(t.Context(), w, func(context.Context, *sql.Tx) ([]byte, error) { return value, nil })
+				require.NoError(t, err, name)
+				require.Equal(t, token.Receipt{Token: w.Token, Value: value, Replayed: replayed}, receipt, name)
+			}
+		}
+	}
+}
+
+func TestMySQL_FenceCommittedByDDLRejectsStaleToken(t *testing.T) {
+	f := mysqlFixture(t, nil)
+	got := <-f.goDo(t.Context(), 5, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
+		return nil, statement(`CREATE TABLE other (id BIGINT)`)(ctx, tx)
+	})
+	require.ErrorIs(t, got.err, sqlfence.ErrTxDone)
+	require.ErrorIs(t, (<-f.goDo(t.Context(), 4, f.increment(4))).err, token.ErrStale)
+}
+
+// The successor also has to retry lock wait timeouts.
+func TestMySQL_IdleTimeoutEndsPausedHolder(t *testing.T) {
+	f := mysqlFixture(t, func(c *mysql.Config) {
+		c.Params = map[string]string{"idle_transaction_timeout": "2", "innodb_lock_wait_timeout": "1"}
+		c.Logger = &mysql.NopLogger{}
+	})
+	paused := beginSQL(t, f)
+	require.NoError(t, paused.fence(t.Context(), "document", 5))
+	require.NoError(t, paused.exec(incrementWrites))
+	require.NoError(t, f.guard.Accept(t.Context(), token.Write{Resource: "document", Token: 6}))
+	require.Error(t, paused.commit())
+	require.Equal(t, dbState{fence: 6}, f.dbState(t))
+}
