@@ -30,8 +30,8 @@ import (
 
 var db *sql.DB
 
-// This example updates a row under a lock. The WHERE clause rejects the write if a
-// later holder has already written.
+// This example updates a row under a lock. Fence rejects the write if a later
+// holder has already written. Its tables come from sqlfence.Migrate.
 func Example() {
 	ctx := context.Background()
 	c, err := coordinator.Open(ctx, coordinator.Config{Dir: "locks"})
@@ -41,9 +41,18 @@ func Example() {
 	defer c.Close()
 
 	err = c.Do(ctx, "report/42", func(ctx context.Context, lease *coordinator.Lease) error {
-		return sqlfence.RequireRowsAffected(db.ExecContext(ctx,
-			`UPDATE reports SET body = $1, last_fence = $2 WHERE id = 42 AND last_fence <= $2`,
-			"done", lease.Token()))
+		tx, err := db.BeginTx(ctx, nil)
+		if err != nil {
+			return err
+		}
+		defer tx.Rollback()
+		if err := sqlfence.Fence(ctx, tx, sqlfence.PostgreSQL, "report/42", lease.Token()); err != nil {
+			return err
+		}
+		if _, err := tx.ExecContext(ctx, `UPDATE reports SET body = 'done' WHERE id = 42`); err != nil {
+			return err
+		}
+		return tx.Commit()
 	}, coordinator.WithWaitTimeout(time.Minute))
 	if err != nil {
 		log.Print(err)
