@@ -1,18 +1,20 @@
-// Readme is the program shown in the repository's README. Run three copies in one
-// directory, with -id 1, -id 2 and -id 3.
+// Readme is the program shown in the repository's README. Create the certificates as
+// shown there, and run three copies in one directory, with -id 1, -id 2 and -id 3.
 package main
 
 import (
 	"context"
+	"database/sql"
 	"flag"
 	"fmt"
 	"log"
 	"os"
 	"os/signal"
 
+	_ "modernc.org/sqlite" // stands in for your database
+
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/token"
-	"github.com/palisade-go/palisade/token/objectfence"
+	"github.com/palisade-go/palisade/token/sqlfence"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -22,36 +24,39 @@ func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
 
+	node := fmt.Sprint("node-", *id)
 	c, err := coordinator.Open(ctx, coordinator.Config{
-		Dir:     fmt.Sprint("data/node", *id),
+		Dir:     "data/" + node,
 		Cluster: "demo",
 		NodeID:  coordinator.NodeID(*id),
 		Peers:   map[coordinator.NodeID]string{1: "127.0.0.1:7401", 2: "127.0.0.1:7402", 3: "127.0.0.1:7403"},
-		Groups:  4,                  // shard keys over four Raft groups
-		TLS:     transport.Insecure, // use certificates in production
+		TLS:     transport.TLS{CAFile: "certs/ca.pem", CertFile: "certs/" + node + ".pem", KeyFile: "certs/" + node + ".key"},
 	})
 	check(err)
 	defer c.Close()
 
-	// The protected resource is a directory. Its guard rejects stale tokens.
-	check(os.MkdirAll("data/accounts", 0o700))
-	store, err := objectfence.OpenFileStore("data/accounts")
+	db, err := sql.Open("sqlite", "data/app.db?_pragma=busy_timeout(10000)")
 	check(err)
-	guard, err := objectfence.New(objectfence.Config{Store: store})
+	check(sqlfence.Migrate(ctx, db, sqlfence.SQLite)) // creates the fence tables
+	_, err = db.ExecContext(ctx, `CREATE TABLE IF NOT EXISTS report (author TEXT)`)
 	check(err)
 
-	leases, err := c.AcquireAll(ctx, []string{"alice", "bob"})
-	check(err)
-	for _, key := range leases.Keys() {
-		tok, _ := leases.Token(key) // issued by the key's group
-		_, err := guard.Do(leases.Context(), token.Write{Resource: key, Token: tok},
-			func(_ context.Context, old []byte) (objectfence.Update, error) {
-				return objectfence.Update{Body: fmt.Appendln(old, "updated by node", *id)}, nil
-			})
-		check(err) // token.ErrStale if a newer holder has written
-		fmt.Println("wrote", key, "with token", tok)
-	}
-	check(leases.Release(ctx))
+	check(c.Do(ctx, "report", func(ctx context.Context, lease *coordinator.Lease) error {
+		tx, err := db.BeginTx(ctx, nil)
+		if err != nil {
+			return err
+		}
+		defer tx.Rollback()
+		// Fence returns token.ErrStale if a later holder has already written.
+		if err := sqlfence.Fence(ctx, tx, sqlfence.SQLite, "report", lease.Token()); err != nil {
+			return err
+		}
+		if _, err := tx.ExecContext(ctx, `INSERT INTO report VALUES (?)`, node); err != nil {
+			return err
+		}
+		fmt.Println(node, "writes with token", lease.Token())
+		return tx.Commit()
+	}))
 
 	<-ctx.Done() // keep serving the cluster until Ctrl-C
 }

@@ -1,8 +1,10 @@
 package main
 
 import (
+	"database/sql"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -11,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/transport/certs"
 )
 
 func TestMain(m *testing.M) {
@@ -37,6 +40,8 @@ func TestReadme_ThreeNodesWrite(t *testing.T) {
 	self, err := os.Executable()
 	require.NoError(t, err)
 	dir := t.TempDir()
+	_, err = certs.Ensure(filepath.Join(dir, "certs"), certs.Request{Cluster: "demo", Members: []uint64{1, 2, 3}})
+	require.NoError(t, err)
 	var out testutil.Buffer
 	for _, id := range []string{"1", "2", "3"} {
 		cmd := exec.CommandContext(t.Context(), self, "-id", id)
@@ -44,7 +49,12 @@ func TestReadme_ThreeNodesWrite(t *testing.T) {
 		require.NoError(t, cmd.Start())
 		t.Cleanup(func() { _ = cmd.Wait() })
 	}
+	db, err := sql.Open("sqlite", filepath.Join(dir, "data", "app.db"))
+	require.NoError(t, err)
+	defer db.Close()
 	require.EventuallyWithT(t, func(t *assert.CollectT) {
-		assert.Equal(t, 3, strings.Count(out.String(), "wrote bob with token"), out.String())
+		var authors int
+		require.NoError(t, db.QueryRow(`SELECT count(DISTINCT author) FROM report`).Scan(&authors), out.String())
+		assert.Equal(t, 3, authors, out.String())
 	}, time.Minute, 50*time.Millisecond)
 }
