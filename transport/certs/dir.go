@@ -17,6 +17,7 @@ import (
 
 	"github.com/gofrs/flock"
 
+	"github.com/palisade-go/palisade/internal/osutil"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -253,5 +254,5 @@ func writeFile(path string, data []byte, mode fs.FileMode) error {
 	if err := errors.Join(err, f.Chmod(mode), f.Sync(), f.Close()); err != nil {
 		return err
 	}
-	return os.Rename(f.Name(), path)
+	return osutil.Rename(f.Name(), path)
 }
