@@ -8,8 +8,9 @@ import (
 	"net/netip"
 	"strconv"
 	"strings"
-	"syscall"
 	"time"
+
+	"github.com/palisade-go/palisade/internal/osutil"
 )
 
 // dialStagger is the delay between parallel attempts on a host's addresses, as in
@@ -231,7 +232,7 @@ func (d tcpDial) failure(ctx context.Context, failures []error) error {
 		if errors.As(err, &rejected) {
 			return rejected
 		}
-		if errors.Is(err, syscall.ECONNREFUSED) {
+		if errors.Is(err, osutil.ErrConnRefused) {
 			class = ErrRefused
 		}
 		texts = append(texts, err.Error())

@@ -11,6 +11,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"github.com/palisade-go/palisade/internal/osutil"
 )
 
 const (
@@ -78,7 +80,7 @@ func bind(ctx context.Context, addr string) (net.Listener, error) {
 	var config net.ListenConfig
 	config.SetMultipathTCP(false)
 	inner, err := config.Listen(ctx, "tcp", addr)
-	if errors.Is(err, syscall.EADDRINUSE) {
+	if errors.Is(err, osutil.ErrAddrInUse) {
 		return nil, fmt.Errorf("%w: %q: %w", ErrAddressInUse, addr, err)
 	}
 	if err != nil {
@@ -94,7 +96,7 @@ func bind(ctx context.Context, addr string) (net.Listener, error) {
 func closeListener(inner net.Listener) error {
 	if socket, ok := inner.(syscall.Conn); ok {
 		if raw, err := socket.SyscallConn(); err == nil {
-			_ = raw.Control(func(fd uintptr) { _ = syscall.Shutdown(int(fd), syscall.SHUT_RDWR) })
+			_ = raw.Control(osutil.StopListening)
 		}
 	}
 	return inner.Close()
@@ -314,11 +316,11 @@ func (ln *tcpListener) release(node uint64) {
 // flood from exhausting the process's file descriptors.
 func backlogLimit() int {
 	const lowest, highest = 128, 4096
-	var files syscall.Rlimit
-	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files); err != nil {
+	files, err := osutil.FileLimit()
+	if err != nil {
 		return lowest
 	}
-	return int(min(max(files.Cur/4, lowest), highest))
+	return int(min(max(files/4, lowest), highest))
 }
 
 // backlog tracks a listener's pending handshakes, oldest first. It is safe for
