@@ -10,9 +10,10 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"runtime"
 
 	"github.com/gofrs/flock"
+
+	"github.com/palisade-go/palisade/internal/osutil"
 )
 
 // These names cannot collide with objects, which never start with a dot.
@@ -33,12 +34,8 @@ type FileStore struct {
 }
 
 // OpenFileStore opens a store in an existing directory and creates its lock file.
-// It returns [errors.ErrUnsupported] on Windows and on systems without file
-// locks.
+// It returns [errors.ErrUnsupported] on systems without file locks.
 func OpenFileStore(dir string) (*FileStore, error) {
-	if runtime.GOOS == "windows" { // cannot sync a directory
-		return nil, fmt.Errorf("objectfence: %w", errors.ErrUnsupported)
-	}
 	info, err := os.Stat(dir)
 	if err != nil {
 		return nil, fmt.Errorf("objectfence: %w", err)
@@ -224,7 +221,11 @@ func (d osDisk) lock() (unlock func() error, locked bool, err error) {
 }
 
 func (d osDisk) read(name string) (body []byte, err error) {
-	file, err := os.Open(d.path(name))
+	var file *os.File
+	err = osutil.RetryIfBusy(func() (err error) {
+		file, err = os.Open(d.path(name))
+		return err
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -264,18 +265,12 @@ func (d osDisk) open(name string, do func(*os.File) error) error {
 	return errors.Join(do(file), file.Close())
 }
 
-func (d osDisk) rename(from, to string) error { return os.Rename(d.path(from), d.path(to)) }
+func (d osDisk) rename(from, to string) error { return osutil.Rename(d.path(from), d.path(to)) }
 
-func (d osDisk) syncDir() error {
-	dir, err := os.Open(d.dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(dir.Sync(), dir.Close())
-}
+func (d osDisk) syncDir() error { return osutil.SyncDir(d.dir) }
 
 func (d osDisk) remove(name string) error {
-	if err := os.Remove(d.path(name)); !errors.Is(err, fs.ErrNotExist) {
+	if err := osutil.RetryIfBusy(func() error { return os.Remove(d.path(name)) }); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	return nil
