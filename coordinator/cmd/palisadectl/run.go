@@ -141,7 +141,7 @@ func (c *cli) run(ctx context.Context, client *coordinator.Coordinator, key stri
 		return context.Cause(ctx)
 	}
 	limit := o.timeLimit(lease.Remaining, lease.Err)
-	notify(signals, syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGWINCH, syscall.SIGCHLD)
+	notify(signals, commandSignals...)
 	group, err := startProcessGroup(argv, "PALISADE_KEY="+key, "PALISADE_TOKEN="+lease.Token().String())
 	if err != nil {
 		return startError(err)
@@ -245,9 +245,7 @@ func (o runOptions) supervise(group supervised, remaining func() time.Duration, 
 		select {
 		case <-ticker.C:
 		case s := <-signals:
-			if s != syscall.SIGCHLD {
-				group.signal(s.(syscall.Signal))
-			}
+			group.signal(s.(syscall.Signal))
 		}
 	}
 	// If this process was paused, the command may have outlived the lease.

@@ -1,3 +1,5 @@
+//go:build unix
+
 package main
 
 import (
@@ -13,6 +15,9 @@ import (
 
 	"golang.org/x/sys/unix"
 )
+
+// commandSignals are handled in addition to interruptSignals while a command runs.
+var commandSignals = []os.Signal{syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGWINCH, syscall.SIGCHLD}
 
 // processGroup is a command that runs in its own process group. It reaps all children
 // of this process and changes signal dispositions, so a process can have only one.
@@ -97,6 +102,9 @@ func (g *processGroup) poll() bool {
 // signal sends s to the group. If that is not permitted, poll keeps reporting the group
 // as running.
 func (g *processGroup) signal(s syscall.Signal) {
+	if s == syscall.SIGCHLD {
+		return // only triggers a poll
+	}
 	_ = syscall.Kill(-g.pid, s)
 	if s == syscall.SIGTERM || s == syscall.SIGINT || s == syscall.SIGHUP {
 		_ = syscall.Kill(-g.pid, syscall.SIGCONT) // a stopped process cannot handle s

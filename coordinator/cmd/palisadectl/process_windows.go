@@ -1,0 +1,141 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"runtime"
+	"syscall"
+	"unsafe"
+
+	"golang.org/x/sys/windows"
+)
+
+// commandSignals is empty, because Windows delivers only interruptSignals.
+var commandSignals []os.Signal
+
+// processGroup is a command that runs in a job object, along with all its descendants.
+// Windows terminates the job if this process dies.
+type processGroup struct {
+	pid      int // of the command; also the ID of its console process group
+	exited   bool
+	exitCode int
+
+	job  windows.Handle
+	exit chan int // receives the command's exit code
+}
+
+// startProcessGroup starts argv with additional environment variables.
+func startProcessGroup(argv []string, env ...string) (*processGroup, error) {
+	job, err := windows.CreateJobObject(nil, nil)
+	if err != nil {
+		return nil, fmt.Errorf("create job object: %w", err)
+	}
+	g := &processGroup{job: job, exit: make(chan int, 1)}
+
+	cmd := exec.Command(argv[0], argv[1:]...)
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
+	cmd.Env = append(os.Environ(), env...)
+	// The command starts suspended, so that it cannot create processes outside the job.
+	cmd.SysProcAttr = &syscall.SysProcAttr{CreationFlags: windows.CREATE_SUSPENDED | windows.CREATE_NEW_PROCESS_GROUP}
+	if err := cmd.Start(); err != nil {
+		g.close()
+		return nil, err
+	}
+	g.pid = cmd.Process.Pid
+	if err = g.assign(); err == nil {
+		err = g.resume()
+	}
+	if err != nil {
+		err = errors.Join(err, cmd.Process.Kill())
+		g.close()
+		return nil, fmt.Errorf("start command in job object: %w", err)
+	}
+	go func() {
+		_ = cmd.Wait() // reports a nonzero exit code
+		g.exit <- cmd.ProcessState.ExitCode()
+	}()
+	return g, nil
+}
+
+// assign adds the command to the job, and makes closing the job terminate it.
+func (g *processGroup) assign() error {
+	limits := new(windows.JOBOBJECT_EXTENDED_LIMIT_INFORMATION)
+	limits.BasicLimitInformation.LimitFlags = windows.JOB_OBJECT_LIMIT_KILL_ON_JOB_CLOSE
+	var pin runtime.Pinner // the call takes a uintptr, so limits must not move
+	pin.Pin(limits)
+	defer pin.Unpin()
+	if _, err := windows.SetInformationJobObject(g.job, windows.JobObjectExtendedLimitInformation,
+		uintptr(unsafe.Pointer(limits)), uint32(unsafe.Sizeof(*limits))); err != nil {
+		return err
+	}
+	process, err := windows.OpenProcess(windows.PROCESS_SET_QUOTA|windows.PROCESS_TERMINATE, false, uint32(g.pid))
+	if err != nil {
+		return err
+	}
+	defer windows.CloseHandle(process)
+	return windows.AssignProcessToJobObject(g.job, process)
+}
+
+// resume starts the command's initial thread, whose handle os/exec does not expose.
+func (g *processGroup) resume() error {
+	threads, err := windows.CreateToolhelp32Snapshot(windows.TH32CS_SNAPTHREAD, 0)
+	if err != nil {
+		return err
+	}
+	defer windows.CloseHandle(threads)
+	entry := windows.ThreadEntry32{Size: uint32(unsafe.Sizeof(windows.ThreadEntry32{}))}
+	err = windows.Thread32First(threads, &entry)
+	for err == nil && entry.OwnerProcessID != uint32(g.pid) {
+		err = windows.Thread32Next(threads, &entry)
+	}
+	if err != nil {
+		return err
+	}
+	thread, err := windows.OpenThread(windows.THREAD_SUSPEND_RESUME, false, entry.ThreadID)
+	if err != nil {
+		return err
+	}
+	defer windows.CloseHandle(thread)
+	_, err = windows.ResumeThread(thread)
+	return err
+}
+
+// jobAccounting is JOBOBJECT_BASIC_ACCOUNTING_INFORMATION.
+type jobAccounting struct {
+	_               [4]int64
+	_               [2]uint32
+	activeProcesses uint32
+	_               uint32
+}
+
+// poll reports whether the command or any process in its job may still exist. It does
+// not block.
+func (g *processGroup) poll() bool {
+	select {
+	case g.exitCode = <-g.exit:
+		g.exited = true
+	default:
+	}
+	info := new(jobAccounting)
+	var pin runtime.Pinner // the call takes a uintptr, so info must not move
+	pin.Pin(info)
+	defer pin.Unpin()
+	err := windows.QueryInformationJobObject(g.job, windows.JobObjectBasicAccountingInformation,
+		uintptr(unsafe.Pointer(info)), uint32(unsafe.Sizeof(*info)), nil)
+	return !g.exited || err != nil || info.activeProcesses > 0
+}
+
+// signal terminates the job for SIGKILL. It sends any other signal as Ctrl-Break, the
+// only console event that can be directed at one process group.
+func (g *processGroup) signal(s syscall.Signal) {
+	if s == syscall.SIGKILL {
+		_ = windows.TerminateJobObject(g.job, exitSignalBase+uint32(s))
+		return
+	}
+	_ = windows.GenerateConsoleCtrlEvent(windows.CTRL_BREAK_EVENT, uint32(g.pid))
+}
+
+// close releases the job after its processes have exited.
+func (g *processGroup) close() { _ = windows.CloseHandle(g.job) }
