@@ -407,7 +407,11 @@ func exportOne(ctx context.Context) {
 }
 
 func terminate() {
-	if err := syscall.Kill(os.Getpid(), syscall.SIGTERM); err != nil {
+	self, err := os.FindProcess(os.Getpid())
+	if err == nil {
+		err = self.Signal(syscall.SIGTERM)
+	}
+	if err != nil {
 		log.Fatal(err)
 	}
 }

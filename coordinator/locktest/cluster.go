@@ -11,13 +11,13 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"syscall"
 	"testing"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/internal/osutil"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -127,7 +127,7 @@ func (c *Cluster) open() {
 		if err == nil {
 			break
 		}
-		if c.network != nil || !errors.Is(err, syscall.EADDRINUSE) || try == maxListenAttempts {
+		if c.network != nil || !errors.Is(err, osutil.ErrAddrInUse) || try == maxListenAttempts {
 			c.t.Fatalf("locktest: %v", err)
 		}
 		// The cluster has not bootstrapped, so the retry can reuse the directories.

@@ -13,11 +13,12 @@ import (
 	"runtime"
 	"strings"
 	"sync/atomic"
-	"syscall"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/atomicfs"
+
+	"github.com/palisade-go/palisade/internal/osutil"
 )
 
 // Settings used by [Options] and [HighChurnOptions]. Only DBFormat is part of the
@@ -216,8 +217,7 @@ func IsLocked(err error) bool {
 	if err == nil {
 		return false
 	}
-	// fcntl returns a bare EACCES. A permission error is wrapped in a PathError.
-	return errors.Is(err, syscall.EAGAIN) || err == syscall.EACCES || strings.Contains(err.Error(), lockedInProcess)
+	return osutil.IsLockConflict(err) || strings.Contains(err.Error(), lockedInProcess)
 }
 
 // FormatMarker is the name of the marker file in which Pebble stores its format

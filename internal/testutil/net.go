@@ -1,12 +1,9 @@
 package testutil
 
 import (
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"net"
-	"os"
-	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -61,32 +58,3 @@ func free(first, count int) (addresses []string, err error) {
 }
 
 func loopback(port int) string { return fmt.Sprintf("127.0.0.1:%d", port) }
-
-// SocketPair returns a connection and its other end as a file for a child process
-// to inherit. Close the file after starting the child.
-func SocketPair() (net.Conn, *os.File, error) {
-	syscall.ForkLock.RLock()
-	fds, err := syscall.Socketpair(syscall.AF_UNIX, syscall.SOCK_STREAM, 0)
-	if err == nil {
-		syscall.CloseOnExec(fds[0])
-		syscall.CloseOnExec(fds[1])
-	}
-	syscall.ForkLock.RUnlock()
-	if err != nil {
-		return nil, nil, err
-	}
-	child := os.NewFile(uintptr(fds[1]), "socket pair")
-	conn, err := InheritedConn(uintptr(fds[0]))
-	if err != nil {
-		return nil, nil, errors.Join(err, child.Close())
-	}
-	return conn, child, nil
-}
-
-// InheritedConn converts an inherited file descriptor to a connection and closes
-// the descriptor.
-func InheritedConn(fd uintptr) (net.Conn, error) {
-	f := os.NewFile(fd, "inherited")
-	conn, err := net.FileConn(f)
-	return conn, errors.Join(err, f.Close())
-}

@@ -13,9 +13,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
-
-	"golang.org/x/sys/unix"
 )
 
 // ByTier returns the value for the current tier. Tests use it to size random
@@ -62,8 +59,7 @@ func UseMemoryTempDir() {
 	if ByTier(false, false, true) || flag.Lookup("test.bench").Value.String() != "" {
 		return
 	}
-	var fs unix.Statfs_t
-	if unix.Access(dir, unix.W_OK) != nil || unix.Statfs(dir, &fs) != nil || fs.Bavail*uint64(fs.Bsize) < 1<<30 {
+	if writableBytes(dir) < 1<<30 {
 		return
 	}
 	if err := os.Setenv("TMPDIR", dir); err != nil {
@@ -100,14 +96,4 @@ func HeapBytes() int64 {
 	var stats runtime.MemStats
 	runtime.ReadMemStats(&stats)
 	return int64(stats.HeapAlloc)
-}
-
-// CPUTime returns the CPU time used by this process. It depends less on machine
-// load than elapsed time does.
-func CPUTime() time.Duration {
-	var usage unix.Rusage
-	if err := unix.Getrusage(unix.RUSAGE_SELF, &usage); err != nil {
-		panic(err)
-	}
-	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
 }

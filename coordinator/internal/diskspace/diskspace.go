@@ -12,8 +12,9 @@ import (
 	"io/fs"
 	"math"
 	"path/filepath"
+	"syscall"
 
-	"golang.org/x/sys/unix"
+	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
 const (
@@ -67,17 +68,16 @@ func (l *Level) NeededBytes() uint64 {
 // that holds dir.
 type Gauge func(dir string) (uint64, error)
 
-// Free is a Gauge that uses statfs. If dir does not exist, it measures the
-// nearest existing parent.
+// Free is a Gauge that asks the operating system. If dir does not exist, it
+// measures the nearest existing parent.
 func Free(dir string) (uint64, error) {
 	for {
-		var stat unix.Statfs_t
-		err := unix.Statfs(dir, &stat)
+		usage, err := vfs.Default.GetDiskUsage(dir)
 		parent := filepath.Dir(dir)
 		switch {
 		case err == nil:
-			return available(stat.Blocks, stat.Bavail, fragmentBytes(&stat)), nil
-		case errors.Is(err, unix.EINTR):
+			return available(usage), nil
+		case errors.Is(err, syscall.EINTR):
 			// Interrupted by one of the Go runtime's signals; retry.
 		case errors.Is(err, fs.ErrNotExist) && parent != dir:
 			dir = parent
@@ -87,13 +87,13 @@ func Free(dir string) (uint64, error) {
 	}
 }
 
-// available converts free blocks to bytes. Some FUSE file systems report a size
-// of zero blocks; they are treated as unlimited.
-func available(blocks, free, blockBytes uint64) uint64 {
-	if blocks == 0 || free > math.MaxUint64/max(blockBytes, 1) {
+// available returns the free bytes. Some FUSE file systems report a size of zero;
+// they are treated as unlimited.
+func available(usage vfs.DiskUsage) uint64 {
+	if usage.TotalBytes == 0 {
 		return math.MaxUint64
 	}
-	return free * blockBytes
+	return usage.AvailBytes
 }
 
 // Check returns an *Error if less than MinFreeBytes is available for dir, which

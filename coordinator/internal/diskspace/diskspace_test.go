@@ -10,8 +10,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/stretchr/testify/require"
-	"golang.org/x/sys/unix"
 )
 
 func TestLevel(t *testing.T) {
@@ -51,12 +51,12 @@ func TestFree(t *testing.T) {
 	dir := t.TempDir()
 
 	t.Run("plausible value", func(t *testing.T) {
-		var stat unix.Statfs_t
-		require.NoError(t, unix.Statfs(dir, &stat))
+		usage, err := vfs.Default.GetDiskUsage(dir)
+		require.NoError(t, err)
 		free, err := Free(dir)
 		require.NoError(t, err)
 		require.NotZero(t, free)
-		require.LessOrEqual(t, free, stat.Blocks*fragmentBytes(&stat))
+		require.LessOrEqual(t, free, usage.TotalBytes)
 	})
 	t.Run("missing directory", func(t *testing.T) {
 		_, err := Free(filepath.Join(dir, "not", "there", "yet"))
@@ -77,10 +77,9 @@ func TestFree(t *testing.T) {
 }
 
 func TestAvailable(t *testing.T) {
-	require.EqualValues(t, 12, available(5, 3, 4))
-	require.EqualValues(t, 0, available(5, 0, 4), "full")
-	require.EqualValues(t, uint64(math.MaxUint64), available(0, 0, 4096), "unknown size")
-	require.EqualValues(t, uint64(math.MaxUint64), available(math.MaxUint64, math.MaxUint64, 4096), "no overflow")
+	require.EqualValues(t, 12, available(vfs.DiskUsage{TotalBytes: 20, AvailBytes: 12}))
+	require.EqualValues(t, 0, available(vfs.DiskUsage{TotalBytes: 20}), "full")
+	require.EqualValues(t, uint64(math.MaxUint64), available(vfs.DiskUsage{}), "unknown size")
 }
 
 func TestCheck(t *testing.T) {

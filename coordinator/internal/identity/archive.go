@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/internal/osutil"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -79,10 +80,10 @@ func (id *Identity) finishArchiving() error {
 		from, to := filepath.Join(id.Dir, name), filepath.Join(id.Archive, name)
 		if _, e := os.Lstat(from); !errors.Is(e, fs.ErrNotExist) {
 			// The target exists if the same backup was restored and archived before.
-			err = errors.Join(err, os.RemoveAll(to), os.Rename(from, to))
+			err = errors.Join(err, os.RemoveAll(to), osutil.Rename(from, to))
 		}
 	}
-	if err = errors.Join(err, syncDir(id.Archive), syncDir(id.Dir)); err != nil {
+	if err = errors.Join(err, osutil.SyncDir(id.Archive), osutil.SyncDir(id.Dir)); err != nil {
 		return fmt.Errorf("archive data directory %s: %w", id.Dir, err)
 	}
 	s.Archiving = ""

@@ -9,7 +9,8 @@ import (
 	"path/filepath"
 
 	"github.com/gofrs/flock"
-	"golang.org/x/sys/unix"
+
+	"github.com/palisade-go/palisade/internal/osutil"
 )
 
 // CheckFree returns ErrInUse if another node has the directory open. It creates
@@ -48,19 +49,15 @@ func checkAccess(dir string) error {
 		if err != nil {
 			return fmt.Errorf("data directory: %w", err)
 		}
-		var needed uint32 = unix.R_OK
 		switch {
 		case entry.IsDir() && entry.Name() == "lost+found": // a new volume has one, owned by root
 			return fs.SkipDir
-		case entry.IsDir():
-			needed |= unix.W_OK | unix.X_OK
-		case entry.Name() == lockFile: // each store has its own
-			needed |= unix.W_OK
-		case !entry.Type().IsRegular():
+		case !entry.IsDir() && !entry.Type().IsRegular() && entry.Name() != lockFile:
 			return nil
 		}
-		if err := unix.Faccessat(unix.AT_FDCWD, path, needed, unix.AT_EACCESS); err != nil {
-			return fmt.Errorf("data directory: %w", &fs.PathError{Op: "access", Path: path, Err: err})
+		// Each store has its own lock file.
+		if err := osutil.CheckAccess(path, entry.IsDir(), entry.IsDir() || entry.Name() == lockFile); err != nil {
+			return fmt.Errorf("data directory: %w", err)
 		}
 		return nil
 	})
@@ -82,16 +79,7 @@ func makeDir(dir string) error {
 	if err := os.Mkdir(dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
-	return syncDir(parent)
-}
-
-// syncDir makes the entries of a directory durable.
-func syncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
+	return osutil.SyncDir(parent)
 }
 
 // readBounded reads a file of at most maxFileBytes.
@@ -116,7 +104,7 @@ func writeSynced(dir, name string, data []byte) error {
 	if err := replaceFile(path+".new", path, data); err != nil {
 		return fmt.Errorf("writing %s: %w", path, err)
 	}
-	if err := syncDir(dir); err != nil {
+	if err := osutil.SyncDir(dir); err != nil {
 		return fmt.Errorf("writing %s: %w", path, err)
 	}
 	return nil
@@ -135,5 +123,5 @@ func replaceFile(temp, path string, data []byte) error {
 	if err = errors.Join(err, f.Close()); err != nil {
 		return err
 	}
-	return os.Rename(temp, path)
+	return osutil.Rename(temp, path)
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/lni/dragonboat/v4/raftpb"
 
 	"github.com/palisade-go/palisade/coordinator/internal/raftlog"
+	"github.com/palisade-go/palisade/internal/osutil"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -104,12 +105,7 @@ func linkHost(dir, host string) error {
 
 // syncDir makes the entries of a directory durable.
 func syncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return fmt.Errorf("raftnode: sync directory: %w", err)
-	}
-	defer d.Close()
-	if err := d.Sync(); err != nil {
+	if err := osutil.SyncDir(dir); err != nil {
 		return fmt.Errorf("raftnode: sync directory: %w", err)
 	}
 	return nil
@@ -241,7 +237,7 @@ func replaceMetadataFile(dir, name string, content []byte) (err error) {
 	if err = errors.Join(err, temp.Sync(), temp.Close()); err != nil {
 		return err
 	}
-	if err := os.Rename(temp.Name(), path); err != nil {
+	if err := osutil.Rename(temp.Name(), path); err != nil {
 		return err
 	}
 	return syncDir(dir)

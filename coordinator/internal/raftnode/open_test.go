@@ -16,8 +16,8 @@ import (
 	"github.com/lni/dragonboat/v4"
 	"github.com/lni/dragonboat/v4/config"
 	"github.com/lni/dragonboat/v4/raftpb"
+	"github.com/lni/vfs"
 	"github.com/stretchr/testify/require"
-	"golang.org/x/sys/unix"
 
 	"github.com/palisade-go/palisade/coordinator/internal/raftlog"
 	"github.com/palisade-go/palisade/statemachine"
@@ -300,9 +300,8 @@ func TestOpen_LogAndStoreConsistency(t *testing.T) {
 func TestOpen_DirectoryLocked(t *testing.T) {
 	const variable = "RAFTNODE_TEST_LOCK"
 	if path := os.Getenv(variable); path != "" {
-		file, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
+		file, err := vfs.Default.Lock(path)
 		require.NoError(t, err)
-		require.NoError(t, unix.FcntlFlock(file.Fd(), unix.F_SETLK, &unix.Flock_t{Type: unix.F_WRLCK}))
 		fmt.Println("locked")
 		_, _ = io.Copy(io.Discard, os.Stdin) // hold the lock until stdin closes
 		require.NoError(t, file.Close())

@@ -10,7 +10,6 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -18,6 +17,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/routing"
+	"github.com/palisade-go/palisade/internal/osutil"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -86,9 +86,8 @@ type Server struct {
 func NewServer(replicas Replicas, cluster backend.Cluster, limits Limits, logger *slog.Logger) *Server {
 	// Storage stalls if it cannot open a file, so clients get at most a third of the file
 	// descriptors. Pending handshakes in the transport can use a quarter.
-	var files syscall.Rlimit
-	if syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files) == nil {
-		limits.MaxConnections = min(limits.MaxConnections, int(min(files.Cur/3, math.MaxInt32)))
+	if files, err := osutil.FileLimit(); err == nil {
+		limits.MaxConnections = min(limits.MaxConnections, int(min(files/3, math.MaxInt32)))
 	}
 	s := &Server{
 		replicas:    replicas,

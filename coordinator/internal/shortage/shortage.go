@@ -6,15 +6,15 @@
 package shortage
 
 import (
-	"errors"
 	"io"
 	"log/slog"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"golang.org/x/time/rate"
+
+	"github.com/palisade-go/palisade/internal/osutil"
 )
 
 const retryInterval = 20 * time.Millisecond
@@ -36,11 +36,7 @@ func New(log *slog.Logger) *Waiter {
 func (w *Waiter) Enable() { w.enabled.Store(true) }
 
 func (w *Waiter) waitsFor(err error) bool {
-	var errno syscall.Errno
-	if err == nil || !w.enabled.Load() || !errors.As(err, &errno) {
-		return false
-	}
-	return errno == syscall.EMFILE || errno == syscall.ENFILE || errno == syscall.ENOMEM || errno == syscall.ENOSPC || errno == syscall.EDQUOT
+	return err != nil && w.enabled.Load() && osutil.IsShortage(err)
 }
 
 // Do calls fn until it does not fail because of a shortage.

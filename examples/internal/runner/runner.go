@@ -166,12 +166,6 @@ func (c *Cluster) Expect(node int, prefix string) {
 	})
 }
 
-// Pause suspends a node with SIGSTOP.
-func (c *Cluster) Pause(node int) { c.signal(node, syscall.SIGSTOP, "SIGSTOP") }
-
-// Resume continues a paused node with SIGCONT.
-func (c *Cluster) Resume(node int) { c.signal(node, syscall.SIGCONT, "SIGCONT") }
-
 // Kill sends SIGKILL to a node and waits for it to exit.
 func (c *Cluster) Kill(node int) {
 	c.signal(node, syscall.SIGKILL, "SIGKILL")
@@ -230,10 +224,10 @@ func Commands(ctx context.Context) (context.Context, <-chan string) {
 // ephemeral range, so an outgoing connection cannot take one while its node is down.
 func FreeAddrs(n int) ([]string, error) {
 	var addrs []string
-	for len(addrs) < n {
+	for try := 0; len(addrs) < n; try++ {
 		l, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", 30_100+rand.IntN(2_500)))
-		if errors.Is(err, syscall.EADDRINUSE) {
-			continue
+		if err != nil && try < n+100 {
+			continue // the port is probably in use
 		}
 		if err != nil {
 			return nil, err

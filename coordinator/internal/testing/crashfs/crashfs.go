@@ -12,9 +12,9 @@ package crashfs
 
 import (
 	"bytes"
+	"os"
 	"strings"
 	"sync"
-	"syscall"
 )
 
 // Disk counts the operations that modify it and can crash the process at one of
@@ -109,6 +109,8 @@ func (c Crash) torn(p []byte) []byte {
 
 // killSelf exits without running deferred calls or flushing buffers.
 func killSelf() {
-	_ = syscall.Kill(syscall.Getpid(), syscall.SIGKILL)
+	if self, err := os.FindProcess(os.Getpid()); err == nil {
+		_ = self.Kill()
+	}
 	select {}
 }
