@@ -1,6 +1,7 @@
 package identity
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -44,23 +45,33 @@ func lockDir(dir string, flag int) (*flock.Flock, error) {
 // checkAccess verifies the permissions that the stores need under dir: all files
 // readable, and directories and lock files writable. The stores would hit a
 // permission error only later, in the background, and then panic or misreport it.
+//
+// Other entries are ignored. The root of a volume often has some that belong to root.
 func checkAccess(dir string) error {
-	return filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
-		if err != nil {
-			return fmt.Errorf("data directory: %w", err)
-		}
-		switch {
-		case entry.IsDir() && entry.Name() == "lost+found": // a new volume has one, owned by root
-			return fs.SkipDir
-		case !entry.IsDir() && !entry.Type().IsRegular() && entry.Name() != lockFile:
-			return nil
-		}
-		// Each store has its own lock file.
-		if err := osutil.CheckAccess(path, entry.IsDir(), entry.IsDir() || entry.Name() == lockFile); err != nil {
-			return fmt.Errorf("data directory: %w", err)
-		}
+	err := osutil.CheckAccess(dir, true, true)
+	for _, name := range dataFiles {
+		err = cmp.Or(err, filepath.WalkDir(filepath.Join(dir, name), checkEntry))
+	}
+	if err != nil {
+		return fmt.Errorf("data directory: %w", err)
+	}
+	return nil
+}
+
+func checkEntry(path string, entry fs.DirEntry, err error) error {
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
 		return nil
-	})
+	case err != nil:
+		return err
+	case entry.IsDir() && entry.Name() == "lost+found": // a store can be on its own volume
+		return fs.SkipDir
+	case entry.IsDir(), entry.Name() == lockFile: // each store has its own lock file
+		return osutil.CheckAccess(path, entry.IsDir(), true)
+	case entry.Type().IsRegular():
+		return osutil.CheckAccess(path, false, false)
+	}
+	return nil
 }
 
 // maxFileBytes is far above the size of any valid file.

@@ -32,10 +32,12 @@ func TestClose_UnlocksInheritedDescriptor(t *testing.T) {
 	require.NoError(t, mustOpen(t, dir).Close())
 }
 
-func TestOpen_IgnoresLostAndFound(t *testing.T) {
+func TestOpen_IgnoresInaccessibleUnrelatedEntries(t *testing.T) {
 	t.Chdir(t.TempDir())
 	require.NoError(t, os.Chmod(".", 0o777))
 	require.NoError(t, os.Mkdir("lost+found", 0))
+	require.NoError(t, os.Mkdir(".snapshot", 0))
+	require.NoError(t, os.WriteFile("aquota.user", nil, 0))
 	// Permissions do not apply to root.
 	if os.Geteuid() == 0 {
 		if err := syscall.Seteuid(65534); err != nil {
