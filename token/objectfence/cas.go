@@ -1,11 +1,11 @@
 package objectfence
 
 import (
+	"cmp"
 	"context"
-	"crypto/sha256"
-	"encoding/hex"
 	"errors"
 	"fmt"
+	"io"
 	"math/rand/v2"
 	"time"
 
@@ -58,28 +58,32 @@ func (g *Guard) fetch(ctx context.Context, cur state) ([]byte, error) {
 	if v == nil {
 		return nil, nil
 	}
-	object, err := g.store.Get(ctx, v.Name)
+	if v.Bytes > MaxObjectBytes {
+		return nil, fmt.Errorf("%w: content of %.64q has %d bytes, which exceeds the limit of %d; use Guard.Open",
+			ErrTooLarge, cur.Resource, v.Bytes, MaxObjectBytes)
+	}
+	r, err := g.openVersion(ctx, cur.Resource, *v)
 	if err != nil {
-		return nil, fmt.Errorf("read version %s of %.64q: %w", v.Name, cur.Resource, err)
+		return nil, err
 	}
-	if len(object.Body) != v.Bytes || sumOf(object.Body) != v.SHA256 {
-		return nil, fmt.Errorf("%w: version %s of %.64q: checksum mismatch", ErrCorrupt, v.Name, cur.Resource)
-	}
-	if object.Body == nil {
-		return []byte{}, nil
-	}
-	return object.Body, nil
-}
-
-func sumOf(body []byte) string {
-	sum := sha256.Sum256(body)
-	return hex.EncodeToString(sum[:])
+	defer r.Close()
+	return io.ReadAll(r)
 }
 
 // updatePointer is the compare-and-swap loop. It replaces the pointer with the
 // result of decide, and retries on conflict until ctx is done. A nil result
 // leaves the pointer unchanged.
 func (g *Guard) updatePointer(ctx context.Context, resource string, decide func(cur state) (*pointer, error)) error {
+	id, err := newID()
+	if err != nil {
+		return err
+	}
+	return g.updatePointerWithID(ctx, resource, id, decide)
+}
+
+// updatePointerWithID is updatePointer with a given swap ID. All attempts share
+// the ID, since at most one of them takes effect.
+func (g *Guard) updatePointerWithID(ctx context.Context, resource, id string, decide func(cur state) (*pointer, error)) error {
 	unlock, err := g.locks.Lock(ctx, resource)
 	if err != nil {
 		return contextError(ctx)
@@ -99,7 +103,7 @@ func (g *Guard) updatePointer(ctx context.Context, resource string, decide func(
 		case next == nil:
 			return nil
 		default:
-			if done, err := g.swap(ctx, cur, *next); done || err != nil {
+			if done, err := g.swap(ctx, cur, *next, id); done || err != nil {
 				return err
 			}
 		}
@@ -115,11 +119,10 @@ func (g *Guard) updatePointer(ctx context.Context, resource string, decide func(
 // After a lost response the request may still be in flight, so an unchanged
 // pointer does not prove that it failed. In that case swap sends the same request
 // again. Both copies have the same precondition, so at most one succeeds.
-func (g *Guard) swap(ctx context.Context, cur state, next pointer) (done bool, err error) {
-	id, err := newID()
-	if err != nil {
-		return false, err
-	}
+//
+// A failed precondition does not prove that the write failed either: a proxy or
+// HTTP client may have repeated a request that succeeded. Only the swap IDs do.
+func (g *Guard) swap(ctx context.Context, cur state, next pointer, id string) (done bool, err error) {
 	body, err := next.withSwap(id).encode()
 	if err != nil {
 		return false, err
@@ -139,21 +142,14 @@ func (g *Guard) swap(ctx context.Context, cur state, next pointer) (done bool, e
 		}
 		latest, readErr := g.read(ctx, cur.Resource)
 		switch {
-		case readErr != nil && lost == nil:
-			lost = err // a proxy may have retried a PUT that succeeded
-			fallthrough
 		case readErr != nil:
-			return false, unknownOutcome(cur.Resource, lost, readErr)
+			return false, unknownOutcome(cur.Resource, cmp.Or(lost, err), readErr)
 		case latest.hasSwap(id):
 			return true, nil
-		case lost == nil:
+		case !latest.hasSwapsSince(cur.lastSwap()):
+			return false, unknownOutcome(cur.Resource, cmp.Or(lost, err), errors.New("too many later swaps"))
+		case lost == nil || latest.lastSwap() != cur.lastSwap():
 			return false, nil // an ordinary conflict
-		case latest.lastSwap() == cur.lastSwap():
-			continue
-		case latest.hasSwapsSince(cur.lastSwap()):
-			return false, nil
-		default:
-			return false, unknownOutcome(cur.Resource, lost, errors.New("too many later swaps"))
 		}
 	}
 	return false, unknownOutcome(cur.Resource, lost, fmt.Errorf("tried %d times", maxPuts))

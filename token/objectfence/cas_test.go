@@ -4,9 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"net/http"
-	"net/http/httptest"
 	"strings"
 	"testing"
 
@@ -231,52 +228,25 @@ func TestSwap_DefiniteErrors(t *testing.T) {
 	})
 }
 
-// versionStore intercepts the first PutIf of a version.
-type versionStore struct {
-	*memStore
-	intercept func(put func() (ETag, error)) (ETag, error)
-}
-
-func (s *versionStore) PutIf(ctx context.Context, name Name, body []byte, match ETag) (ETag, error) {
-	if intercept := s.intercept; intercept != nil && name != PointerName("r") {
-		s.intercept = nil
-		return intercept(func() (ETag, error) { return s.memStore.PutIf(ctx, name, body, match) })
-	}
-	return s.memStore.PutIf(ctx, name, body, match)
-}
-
-func TestWriteVersion_Errors(t *testing.T) {
-	ctx := context.Background()
-	w := token.Write{Resource: "r", Token: 5, IdempotencyKey: "o"}
-	t.Run("lost response", func(t *testing.T) {
-		store := &versionStore{newMemStore(), func(put func() (ETag, error)) (ETag, error) {
+// A repeated PUT fails its precondition although the first copy succeeded.
+func TestSwap_RepeatedPutIsNotAppliedTwice(t *testing.T) {
+	for swaps, want := range map[int]error{maxSwaps - 1: nil, maxSwaps: token.ErrUnknownOutcome} {
+		store := newMemStore()
+		store.setFault(func(put func() (ETag, error)) (ETag, error) {
+			store.setFault(nil)
 			_, err := put()
 			require.NoError(t, err)
-			return Absent, errLost
-		}}
-		g := newGuard(t, store)
-		_, err := g.Do(ctx, w, put("new"))
-		require.ErrorIs(t, err, errLost)
-		require.NotErrorIs(t, err, token.ErrUnknownOutcome)
-		require.Empty(t, contentOf(t, g, "r"))
-		receipt, err := g.Do(ctx, w, put("new"))
-		require.NoError(t, err)
-		require.False(t, receipt.Replayed)
-	})
-	t.Run("conflict caused by a proxy retry", func(t *testing.T) {
-		store := &versionStore{newMemStore(), func(put func() (ETag, error)) (ETag, error) {
-			_, err := put()
-			require.NoError(t, err)
+			for range swaps {
+				_, err := newGuard(t, store).Do(t.Context(), token.Write{Resource: "r", Token: 5}, add("other"))
+				require.NoError(t, err)
+			}
 			return put()
-		}}
-		_, err := newGuard(t, store).Do(ctx, w, put("new"))
-		require.NoError(t, err)
-	})
-	t.Run("spurious conflict", func(t *testing.T) {
-		store := &versionStore{newMemStore(), func(func() (ETag, error)) (ETag, error) { return Absent, ErrPreconditionFailed }}
-		_, err := newGuard(t, store).Do(ctx, w, put("new"))
-		require.ErrorIs(t, err, ErrPreconditionFailed)
-	})
+		})
+		g := newGuard(t, store)
+		_, err := g.Do(t.Context(), token.Write{Resource: "r", Token: 5}, add("mine"))
+		require.Equal(t, 1, strings.Count(contentOf(t, g, "r"), "mine"))
+		require.ErrorIs(t, err, want)
+	}
 }
 
 func TestBackoff_Limit(t *testing.T) {
@@ -285,70 +255,4 @@ func TestBackoff_Limit(t *testing.T) {
 	for _, try := range []int{7, 8, 63, 64, 1 << 30} {
 		require.Equal(t, maxBackoff, backoffLimit(try), try)
 	}
-}
-
-// Each fault hits the PUT of the pointer. The write must be applied exactly once.
-func TestSwap_HTTPFaults(t *testing.T) {
-	ctx := context.Background()
-	w := token.Write{Resource: "r", Token: 5, IdempotencyKey: "o"}
-	for name, fault := range map[string]func(w http.ResponseWriter, r *http.Request, serve http.HandlerFunc){
-		"response lost": func(w http.ResponseWriter, r *http.Request, serve http.HandlerFunc) {
-			require.Equal(t, 200, serveAndDiscard(serve, r))
-			closeAfter(w, "")
-		},
-		"request lost": func(w http.ResponseWriter, _ *http.Request, _ http.HandlerFunc) { closeAfter(w, "") },
-		"500 after the write": func(w http.ResponseWriter, r *http.Request, serve http.HandlerFunc) {
-			require.Equal(t, 200, serveAndDiscard(serve, r))
-			w.WriteHeader(500)
-		},
-		"500 before the write": status(500),
-		"proxy retry": func(w http.ResponseWriter, r *http.Request, serve http.HandlerFunc) {
-			body, err := io.ReadAll(r.Body)
-			require.NoError(t, err)
-			for _, want := range []int{200, 412} {
-				again := httptest.NewRequest(r.Method, r.URL.String(), strings.NewReader(string(body)))
-				again.Header = r.Header
-				require.Equal(t, want, serveAndDiscard(serve, again))
-			}
-			w.WriteHeader(412)
-		},
-		"409": status(409),
-	} {
-		t.Run(name, func(t *testing.T) {
-			server, store := newServer(t)
-			g := newGuard(t, store)
-			for n, add := range []string{"first", "second"} {
-				server.once(fault)
-				w := w
-				w.IdempotencyKey += token.IdempotencyKey(add)
-				receipt, err := g.Do(ctx, w, func(_ context.Context, old []byte) (Update, error) {
-					return Update{Body: append(old, add...), Value: []byte(add)}, nil
-				})
-				require.NoError(t, err, n)
-				require.Equal(t, token.Receipt{Token: 5, Value: []byte(add)}, receipt)
-			}
-			require.Equal(t, "firstsecond", contentOf(t, g, "r"))
-		})
-	}
-	t.Run("server goes down", func(t *testing.T) {
-		server, store := newServer(t)
-		server.once(func(w http.ResponseWriter, r *http.Request, serve http.HandlerFunc) {
-			require.Equal(t, 200, serveAndDiscard(serve, r))
-			server.setFault(status(503))
-			closeAfter(w, "")
-		})
-		_, err := newGuard(t, store).Do(ctx, w, put("new"))
-		require.ErrorIs(t, err, token.ErrUnknownOutcome)
-		server.setFault(nil)
-		receipt, err := newGuard(t, store).Do(ctx, w, mustNotRun(t))
-		require.NoError(t, err)
-		require.True(t, receipt.Replayed)
-	})
-	t.Run("403", func(t *testing.T) {
-		server, store := newServer(t)
-		server.once(status(403))
-		_, err := newGuard(t, store).Do(ctx, w, put("new"))
-		require.ErrorIs(t, err, ErrRejected)
-		require.NotErrorIs(t, err, token.ErrUnknownOutcome)
-	})
 }

@@ -20,7 +20,4 @@ func TestStore_Conformance(t *testing.T) {
 	t.Run("memory", func(t *testing.T) {
 		storetest.Run(t, func(*testing.T) objectfence.Store { return objectfence.NewMemStore() })
 	})
-	t.Run("HTTP", func(t *testing.T) {
-		storetest.Run(t, func(t *testing.T) objectfence.Store { return objectfence.NewServedStore(t) })
-	})
 }

@@ -7,8 +7,12 @@
 // compare-and-swap on its ETag. That swap commits the content, the fence and the
 // receipt atomically. A writer that loses the race starts over.
 //
-// [FileStore] keeps objects in a local directory, and [HTTPStore] uses HTTP
-// conditional requests. Other backends implement [Store].
+// [Guard.Do] and [Guard.Current] hold the content in memory. [Guard.Put] and
+// [Guard.Open] stream content of any size.
+//
+// [FileStore] keeps objects in a local directory, and the module
+// [github.com/palisade-go/palisade/token/objectfence/s3store] keeps them in S3.
+// Other backends implement [Store].
 //
 // Reads verify the size and SHA-256 hash of each version. If the response to a
 // swap is lost, the guard looks for the swap's ID in the pointer. It returns
@@ -16,8 +20,7 @@
 //
 // # Limitations
 //
-// The guard never deletes objects; see [Guard.Unreferenced]. Objects are held in
-// memory in full.
+// Old versions accumulate until [Guard.DeleteUnreferenced] is called.
 //
 // A server or proxy that ignores If-Match or If-None-Match defeats the guard, so
 // call [Probe] at startup. Reads must not be served from a stale cache.
@@ -30,9 +33,11 @@
 // Objects are named as follows, where H is the hex SHA-256 hash of the resource
 // name:
 //
-//	H.pointer           the pointer
-//	H.version.TOKEN.ID  a version; TOKEN is 16 hex digits, ID is 32 random hex digits
-//	probe               written by Probe
+//	H.pointer                the pointer
+//	H.version.TOKEN.ID       a version; TOKEN is 16 hex digits, ID is 32 random hex digits
+//	H.version.TOKEN.ID.BASE  a version written by Put; ID is also the ID of its swap, and
+//	                         BASE is the last swap before the upload, or "none"
+//	probe                    written by Probe
 //
 // The pointer is JSON as written by encoding/json with two-space indentation, no
 // HTML escaping and a final newline. The guard rejects any other encoding.

@@ -3,8 +3,10 @@ package objectfence_test
 import (
 	"context"
 	"fmt"
+	"io"
 	"log"
 	"os"
+	"strings"
 
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/token/objectfence"
@@ -49,8 +51,8 @@ func Example() {
 	// "one\ntwo\n", token 34, error <nil>
 }
 
-// List the objects, ask which are unreferenced, and then delete those.
-func ExampleGuard_Unreferenced() {
+// Stream three versions, delete the old ones and read the last.
+func ExampleGuard_Put() {
 	ctx := context.Background()
 	dir, err := os.MkdirTemp("", "objects")
 	if err != nil {
@@ -67,27 +69,25 @@ func ExampleGuard_Unreferenced() {
 	}
 	for _, text := range []string{"first", "second", "third"} {
 		w := token.Write{Resource: "report", Token: 5}
-		if _, err := guard.Do(ctx, w, func(context.Context, []byte) (objectfence.Update, error) {
-			return objectfence.Update{Body: []byte(text)}, nil
-		}); err != nil {
+		if _, err := guard.Put(ctx, w, strings.NewReader(text)); err != nil {
 			log.Fatal(err)
 		}
 	}
+	deleted, err := guard.DeleteUnreferenced(ctx, "report")
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println(deleted, "deleted")
 
-	listed, err := store.List(ctx)
+	r, err := guard.Open(ctx, "report")
 	if err != nil {
 		log.Fatal(err)
 	}
-	garbage, err := guard.Unreferenced(ctx, "report", listed)
-	if err != nil {
+	defer r.Close()
+	if _, err := io.Copy(os.Stdout, r); err != nil {
 		log.Fatal(err)
 	}
-	for _, name := range garbage {
-		if err := store.Remove(ctx, name); err != nil {
-			log.Fatal(err)
-		}
-	}
-	content, err := guard.Current(ctx, "report")
-	fmt.Println(len(listed), "objects,", len(garbage), "deleted:", string(content.Body), err)
-	// Output: 4 objects, 2 deleted: third <nil>
+	// Output:
+	// 2 deleted
+	// third
 }

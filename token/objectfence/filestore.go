@@ -1,6 +1,7 @@
 package objectfence
 
 import (
+	"bytes"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -10,6 +11,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"github.com/gofrs/flock"
 
@@ -25,9 +27,9 @@ const (
 // FileStore is a [Store] that keeps one file per object in a local directory.
 // Multiple processes may share the directory. ETags are content hashes.
 //
-// Writers take an flock, write a temporary file and rename it. Readers take no
-// lock. Do not use a network file system unless it provides a shared flock and
-// atomic renames.
+// PutIf takes an flock, writes a temporary file and renames it. Reads and uploads
+// take no lock. Do not use a network file system unless it provides a shared flock
+// and atomic renames.
 type FileStore struct {
 	dir  string
 	disk disk
@@ -67,7 +69,7 @@ func (s *FileStore) Get(ctx context.Context, name Name) (Object, error) {
 	}
 	body, err := s.disk.read(string(name))
 	if errors.Is(err, fs.ErrNotExist) {
-		return Object{}, fmt.Errorf("%w: %s in %s", ErrNotFound, name, s.dir)
+		return Object{}, s.notFound(name)
 	}
 	if err != nil {
 		return Object{}, s.wrapError("read", err)
@@ -76,6 +78,60 @@ func (s *FileStore) Get(ctx context.Context, name Name) (Object, error) {
 		return Object{}, s.wrapError("sync", err)
 	}
 	return Object{Body: body, ETag: fileETag(body)}, nil
+}
+
+// notFound returns ErrNotFound, unless the directory itself is missing.
+func (s *FileStore) notFound(name Name) error {
+	if err := s.disk.statDir(); err != nil {
+		return s.wrapError("read", err)
+	}
+	return fmt.Errorf("%w: %s in %s", ErrNotFound, name, s.dir)
+}
+
+// Open implements [Store].
+func (s *FileStore) Open(ctx context.Context, name Name) (io.ReadCloser, error) {
+	if err := name.Validate(); err != nil {
+		return nil, err
+	}
+	if ctx.Err() != nil {
+		return nil, contextError(ctx)
+	}
+	file, err := os.Open(filepath.Join(s.dir, string(name)))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, s.notFound(name)
+	}
+	if err != nil {
+		return nil, s.wrapError("open", err)
+	}
+	return struct {
+		io.Reader
+		io.Closer
+	}{contextReader{ctx, file}, file}, nil
+}
+
+// Upload implements [Store]. It syncs the file and the directory. It writes the
+// file in place, so that List finds any partial file left by a crash.
+func (s *FileStore) Upload(ctx context.Context, name Name, body io.Reader) error {
+	if err := name.Validate(); err != nil {
+		return err
+	}
+	if err := s.writeFile(string(name), contextReader{ctx, body}); err != nil {
+		return errors.Join(err, s.wrapError("remove", s.disk.remove(string(name))))
+	}
+	return s.wrapError("sync", s.disk.syncDir())
+}
+
+// contextReader fails once its context is done.
+type contextReader struct {
+	ctx context.Context
+	r   io.Reader
+}
+
+func (r contextReader) Read(p []byte) (int, error) {
+	if r.ctx.Err() != nil {
+		return 0, contextError(r.ctx)
+	}
+	return r.r.Read(p)
 }
 
 // PutIf implements [Store]. It syncs the file and the directory. The context
@@ -109,14 +165,8 @@ func (s *FileStore) replace(name string, body []byte, match ETag) error {
 	}
 	// The lock admits one writer, so one temporary name suffices. This also
 	// overwrites anything left by a crashed writer.
-	if err := s.disk.create(tempFile); err != nil {
-		return s.wrapError("create", err)
-	}
-	if err := s.disk.write(tempFile, body); err != nil {
-		return s.wrapError("write", err)
-	}
-	if err := s.disk.sync(tempFile); err != nil {
-		return s.wrapError("sync", err)
+	if err := s.writeFile(tempFile, bytes.NewReader(body)); err != nil {
+		return err
 	}
 	if err := s.disk.rename(tempFile, name); err != nil {
 		return s.wrapError("rename", err)
@@ -124,8 +174,18 @@ func (s *FileStore) replace(name string, body []byte, match ETag) error {
 	return s.wrapError("sync", s.disk.syncDir())
 }
 
-// Remove deletes an object if it exists, waiting for the directory lock like
-// PutIf. Use [Guard.Unreferenced] to find objects that are safe to delete.
+// writeFile creates or truncates a file, writes body and syncs the file.
+func (s *FileStore) writeFile(name string, body io.Reader) error {
+	if err := s.disk.create(name); err != nil {
+		return s.wrapError("create", err)
+	}
+	if err := s.disk.write(name, body); err != nil {
+		return s.wrapError("write", err)
+	}
+	return s.wrapError("sync", s.disk.sync(name))
+}
+
+// Remove implements [Store]. It waits for the directory lock like PutIf.
 func (s *FileStore) Remove(ctx context.Context, name Name) error {
 	if err := name.Validate(); err != nil {
 		return err
@@ -138,8 +198,8 @@ func (s *FileStore) Remove(ctx context.Context, name Name) error {
 	})
 }
 
-// List returns the names of all objects, in no particular order.
-func (s *FileStore) List(ctx context.Context) ([]Name, error) {
+// List implements [Store].
+func (s *FileStore) List(ctx context.Context, prefix Name) ([]Name, error) {
 	if ctx.Err() != nil {
 		return nil, contextError(ctx)
 	}
@@ -149,7 +209,7 @@ func (s *FileStore) List(ctx context.Context) ([]Name, error) {
 	}
 	var names []Name
 	for _, file := range files {
-		if name := Name(file); name.Validate() == nil {
+		if name := Name(file); strings.HasPrefix(file, string(prefix)) && name.Validate() == nil {
 			names = append(names, name)
 		}
 	}
@@ -199,11 +259,13 @@ type disk interface {
 	read(name string) ([]byte, error)
 	// create creates or truncates a file.
 	create(name string) error
-	write(name string, body []byte) error
+	write(name string, body io.Reader) error
 	sync(name string) error
 	rename(from, to string) error
 	// syncDir makes renames and removals durable.
 	syncDir() error
+	// statDir returns an error if the directory does not exist.
+	statDir() error
 	remove(name string) error
 	list() ([]string, error)
 }
@@ -248,9 +310,9 @@ func (d osDisk) create(name string) error {
 	return file.Close()
 }
 
-func (d osDisk) write(name string, body []byte) error {
+func (d osDisk) write(name string, body io.Reader) error {
 	return d.open(name, func(file *os.File) error {
-		_, err := file.Write(body)
+		_, err := io.Copy(file, body)
 		return err
 	})
 }
@@ -268,6 +330,11 @@ func (d osDisk) open(name string, do func(*os.File) error) error {
 func (d osDisk) rename(from, to string) error { return osutil.Rename(d.path(from), d.path(to)) }
 
 func (d osDisk) syncDir() error { return osutil.SyncDir(d.dir) }
+
+func (d osDisk) statDir() error {
+	_, err := os.Stat(d.dir)
+	return err
+}
 
 func (d osDisk) remove(name string) error {
 	if err := osutil.RetryIfBusy(func() error { return os.Remove(d.path(name)) }); !errors.Is(err, fs.ErrNotExist) {

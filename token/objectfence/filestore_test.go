@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"maps"
 	"os"
@@ -12,6 +13,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"testing"
 
@@ -37,6 +39,19 @@ func TestOpenFileStore_RequiresDirectory(t *testing.T) {
 	require.ErrorContains(t, err, "is not a directory")
 }
 
+func TestFileStore_RemovedDirectoryIsAnError(t *testing.T) {
+	dir := t.TempDir()
+	g := newGuard(t, openFiles(t, dir))
+	require.NoError(t, os.RemoveAll(dir))
+	_, currentErr := g.Current(t.Context(), "r")
+	_, openErr := g.store.Open(t.Context(), "a")
+	_, deleteErr := g.DeleteUnreferenced(t.Context(), "r")
+	for _, err := range []error{currentErr, openErr, deleteErr, Probe(t.Context(), g.store)} {
+		require.ErrorIs(t, err, os.ErrNotExist)
+		require.NotErrorIs(t, err, ErrNotFound)
+	}
+}
+
 func TestFileStore_SyncOrder(t *testing.T) {
 	ctx := context.Background()
 	disk := &faultDisk{disk: newPowerDisk()}
@@ -60,6 +75,9 @@ func TestFileStore_SyncOrder(t *testing.T) {
 		_, err := store.Get(ctx, "a")
 		require.NoError(t, err)
 	}), "Get must return only durable data")
+	require.Equal(t, []string{"create b", "write b", "sync b", "sync dir"}, steps(func() {
+		require.NoError(t, store.Upload(ctx, "b", strings.NewReader("body")))
+	}))
 	require.Equal(t, []string{"lock", "remove a", "sync dir", "unlock"}, steps(func() {
 		require.NoError(t, store.Remove(ctx, "a"))
 	}))
@@ -194,13 +212,13 @@ func TestFileStore_ListAndRemove(t *testing.T) {
 	require.NoError(t, store.Remove(ctx, "b"))
 	require.NoError(t, store.Remove(ctx, "b"), "Remove is idempotent")
 	require.ErrorIs(t, store.Remove(ctx, "../b"), token.ErrInvalid)
-	names, err := store.List(ctx)
+	names, err := store.List(ctx, "")
 	require.NoError(t, err)
 	slices.Sort(names)
 	require.Equal(t, []Name{"a", "c"}, names)
 	done, cancel := context.WithCancel(ctx)
 	cancel()
-	_, err = store.List(done)
+	_, err = store.List(done, "")
 	require.ErrorIs(t, err, context.Canceled)
 	require.ErrorIs(t, store.Remove(done, "a"), context.Canceled)
 }
@@ -428,7 +446,7 @@ func (d *faultDisk) create(name string) error {
 	return d.step("create "+name, func() error { return d.disk.create(name) })
 }
 
-func (d *faultDisk) write(name string, body []byte) error {
+func (d *faultDisk) write(name string, body io.Reader) error {
 	return d.step("write "+name, func() error { return d.disk.write(name, body) })
 }
 
@@ -496,10 +514,13 @@ func (d *powerDisk) create(name string) error {
 	return nil
 }
 
-func (d *powerDisk) write(name string, body []byte) error {
-	d.visible[name].body, d.visible[name].synced = bytes.Clone(body), false
-	return nil
+func (d *powerDisk) write(name string, body io.Reader) error {
+	data, err := io.ReadAll(body)
+	d.visible[name].body, d.visible[name].synced = data, false
+	return err
 }
+
+func (d *powerDisk) statDir() error { return nil }
 
 func (d *powerDisk) sync(name string) error {
 	d.visible[name].synced = true

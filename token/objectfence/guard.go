@@ -2,11 +2,11 @@ package objectfence
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/token/internal/keymutex"
@@ -122,26 +122,35 @@ func (g *Guard) Receipt(
 	return receipt, found, nil
 }
 
-// Current returns the verified content of resource. It costs two Gets, and
+// Current returns the verified content of resource. It costs two reads, and
 // retries if the version is replaced and deleted between them. Its errors are
-// those of [Guard.Highest].
-func (g *Guard) Current(ctx context.Context, resource string) (Content, error) {
+// those of [Guard.Highest], and [ErrTooLarge] if the content is longer than
+// [MaxObjectBytes]; use [Guard.Open] for such content.
+func (g *Guard) Current(ctx context.Context, resource string) (content Content, err error) {
+	err = g.withCurrent(ctx, resource, func(cur state) error {
+		body, err := g.fetch(ctx, cur)
+		if err == nil {
+			content = Content{Body: body, Token: cur.Token}
+		}
+		return err
+	})
+	return content, err
+}
+
+// withCurrent calls load with the current pointer, and again with a newer pointer
+// whenever load returns ErrNotFound.
+func (g *Guard) withCurrent(ctx context.Context, resource string, load func(cur state) error) error {
 	if err := validate.Resource(resource); err != nil {
-		return Content{}, err
+		return err
 	}
 	cur, err := g.read(ctx, resource)
 	for err == nil {
-		var body []byte
-		body, err = g.fetch(ctx, cur)
-		if err == nil {
-			return Content{Body: body, Token: cur.Token}, nil
-		}
-		if !errors.Is(err, ErrNotFound) {
+		if err = load(cur); !errors.Is(err, ErrNotFound) {
 			break
 		}
 		cur, err = g.reread(ctx, cur)
 	}
-	return Content{}, err
+	return err
 }
 
 // Read is like [Guard.Current] but returns a [*token.StaleError] if t is below
@@ -181,9 +190,8 @@ type Update struct {
 	Value []byte
 }
 
-// errSuperseded reports that a version was replaced and deleted after the pointer
-// was read.
-var errSuperseded = errors.New("version superseded")
+// errSuperseded reports that the pointer changed after it was read.
+var errSuperseded = errors.New("pointer superseded")
 
 // Do atomically replaces the content of w.Resource with the result of change,
 // raises the fence to w.Token, and records w.IdempotencyKey if it is set. If the
@@ -193,13 +201,13 @@ var errSuperseded = errors.New("version superseded")
 // The change function receives a copy of the current content, or nil before the
 // first write. Do calls it again after each conflict until ctx is done, so it
 // must have no side effects. It deadlocks if it writes to the same resource
-// through g. Each attempt costs two Gets and two PutIf calls.
+// through g. Each attempt costs three reads and two writes.
 //
 // Do returns a [*token.StaleError] for a stale token and [token.ErrInvalid] for
 // invalid arguments. It may also return [ErrTooLarge], [ErrCorrupt], [ErrFormat],
 // or an error from change, ctx or the store. After an error or panic the resource
 // is unchanged, unless the error is [token.ErrUnknownOutcome]. An unused version
-// may remain; see [Guard.Unreferenced].
+// may remain; see [Guard.DeleteUnreferenced].
 func (g *Guard) Do(
 	ctx context.Context, w token.Write, change func(ctx context.Context, old []byte) (Update, error),
 ) (token.Receipt, error) {
@@ -276,74 +284,75 @@ func (g *Guard) prepare(
 	if err != nil {
 		return nil, nil, err
 	}
-	next := cur.pointer
-	next.Token = w.Token
-	next.Version = &version{Name: versionName(w, id), Bytes: len(update.Body), SHA256: sumOf(update.Body)}
-	value := cloneValue(update.Value)
-	if w.IdempotencyKey != "" {
-		next.Operations = append(slices.Clone(next.Operations), operation{w.IdempotencyKey, w.Token, value})
-		next.Operations = next.Operations[max(0, len(next.Operations)-g.maxKeys):]
+	v, uploadErr := g.upload(ctx, versionName(w, id), bytes.NewReader(update.Body))
+	// Detect a conflict before the swap if possible. After a failed swap, the outcome
+	// is unknown if many other swaps have happened since cur was read.
+	latest, err := g.read(ctx, w.Resource)
+	if err == nil && latest.lastSwap() != cur.lastSwap() {
+		return nil, nil, errSuperseded
 	}
-	if err := g.writeVersion(ctx, next.Version.Name, update.Body); err != nil {
+	if err := cmp.Or(uploadErr, err); err != nil {
 		return nil, nil, fmt.Errorf("write version of %.64q: %w", w.Resource, err)
 	}
-	return &next, cloneValue(value), nil
+	return g.withVersion(cur, w, v, update.Value), cloneValue(update.Value), nil
 }
 
-// writeVersion uploads a version. No pointer refers to it yet, so a failure
-// cannot affect the resource.
-func (g *Guard) writeVersion(ctx context.Context, name Name, body []byte) error {
-	_, err := g.store.PutIf(ctx, name, body, Absent)
-	if !errors.Is(err, ErrPreconditionFailed) {
-		return err
+// withVersion returns the pointer that commits w with content v.
+func (g *Guard) withVersion(cur state, w token.Write, v version, value []byte) *pointer {
+	next := cur.pointer
+	next.Token = w.Token
+	next.Version = &v
+	if w.IdempotencyKey != "" {
+		next.Operations = append(slices.Clone(next.Operations), operation{w.IdempotencyKey, w.Token, cloneValue(value)})
+		next.Operations = next.Operations[max(0, len(next.Operations)-g.maxKeys):]
 	}
-	// The name is unique, so a conflict suggests that a proxy retried this request.
-	object, getErr := g.store.Get(ctx, name)
-	if getErr != nil || !bytes.Equal(object.Body, body) {
-		return errors.Join(err, getErr)
-	}
-	return nil
+	return &next
 }
 
 // cloneValue copies value and normalizes empty to nil, so that original and
 // replayed receipts are equal.
 func cloneValue(value []byte) []byte { return append([]byte(nil), value...) }
 
-// Unreferenced returns the objects in listed that are safe to delete: versions of
-// resource that are not current and never will be. First list the objects under
-// [VersionPrefix], then call Unreferenced, then delete the results at any time.
+// DeleteUnreferenced deletes the versions of resource that are not current and
+// never will be. It returns the number deleted, also with an error. It needs no
+// lease and may run at any time in any process.
 //
-// A listed version may belong to a write in progress. Unreferenced therefore
-// swaps the pointer, keeping its fence and version, which forces that writer to
-// start over. A reader whose version is deleted also retries.
+// A listed version may belong to a write in progress. DeleteUnreferenced therefore
+// first swaps the pointer, keeping its fence and version, which makes [Guard.Do]
+// start over. It keeps an uncommitted upload of [Guard.Put] until the fence exceeds
+// its token or the pointer has changed 32 times. It deletes nothing if the resource
+// has no pointer. A [Reader] of a replaced version may fail once that is deleted.
 //
-// It ignores names that are not versions of resource, and returns nothing if the
-// resource has no pointer. It blocks and fails like [Guard.Accept], but checks no
-// token. It costs one Get and one PutIf.
-func (g *Guard) Unreferenced(ctx context.Context, resource string, listed []Name) (garbage []Name, err error) {
+// It blocks and fails like [Guard.Accept], but checks no token. It costs one List
+// and one Get. If there is anything to delete, it adds one PutIf, and one Remove
+// per version.
+func (g *Guard) DeleteUnreferenced(ctx context.Context, resource string) (deleted int, err error) {
 	if err := validate.Resource(resource); err != nil {
-		return nil, err
+		return 0, err
 	}
-	var current Name
-	missing := false
+	// List first, so that the pointer is at least as new as every listed version.
+	listed, err := g.store.List(ctx, VersionPrefix(resource))
+	if err != nil {
+		return 0, fmt.Errorf("list versions of %.64q: %w", resource, err)
+	}
+	var garbage []Name
 	err = g.updatePointer(ctx, resource, func(cur state) (*pointer, error) {
-		current = ""
-		if cur.Version != nil {
-			current = cur.Version.Name
-		}
-		if missing = cur.etag == Absent; missing {
-			// Creating a pointer would require a token.
+		garbage = slices.DeleteFunc(slices.Clone(listed), func(name Name) bool {
+			// Without a pointer there is no swap: creating one would require a token.
+			return cur.etag == Absent || cur.Version != nil && cur.Version.Name == name || cur.isPending(name)
+		})
+		if len(garbage) == 0 {
 			return nil, nil
 		}
 		return &cur.pointer, nil
 	})
-	if err != nil || missing {
-		return nil, err
+	if err != nil {
+		return 0, err
 	}
-	for _, name := range listed {
-		if name != current && strings.HasPrefix(string(name), string(VersionPrefix(resource))) {
-			garbage = append(garbage, name)
+	for i, name := range garbage {
+		if err := g.store.Remove(ctx, name); err != nil {
+			return i, fmt.Errorf("delete version of %.64q: %w", resource, err)
 		}
 	}
-	return garbage, nil
+	return len(garbage), nil
 }

@@ -5,8 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"runtime"
-	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -31,13 +31,6 @@ func TestGuard_Conformance(t *testing.T) {
 	t.Run("memory", func(t *testing.T) {
 		run(t, fencetest.MinSteps, func(*testing.T) func() Store {
 			store := newMemStore()
-			return func() Store { return store }
-		})
-	})
-	t.Run("HTTP", func(t *testing.T) {
-		testutil.Nightly(t)
-		run(t, fencetest.MinSteps, func(t *testing.T) func() Store {
-			_, store := newServer(t)
 			return func() Store { return store }
 		})
 	})
@@ -247,7 +240,7 @@ func TestGuard_EmptyOrInvalidResource(t *testing.T) {
 		require.ErrorIs(t, err, token.ErrInvalid)
 		_, err = g.Highest(ctx, bad)
 		require.ErrorIs(t, err, token.ErrInvalid)
-		_, err = g.Unreferenced(ctx, bad, nil)
+		_, err = g.DeleteUnreferenced(ctx, bad)
 		require.ErrorIs(t, err, token.ErrInvalid)
 	}
 }
@@ -266,7 +259,10 @@ func TestGuard_CorruptObjectBlocksWrites(t *testing.T) {
 		"truncated version": func(s *memStore) {
 			s.objects[s.names(VersionPrefix("r"))[0]] = Object{Body: []byte("firs"), ETag: "x"}
 		},
-		"missing version": func(s *memStore) { s.remove(s.names(VersionPrefix("r"))[0]) },
+		"extended version": func(s *memStore) {
+			s.objects[s.names(VersionPrefix("r"))[0]] = Object{Body: []byte("first!"), ETag: "x"}
+		},
+		"missing version": func(s *memStore) { delete(s.objects, s.names(VersionPrefix("r"))[0]) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			store := newMemStore()
@@ -282,6 +278,15 @@ func TestGuard_CorruptObjectBlocksWrites(t *testing.T) {
 			_, err := g.Do(ctx, token.Write{Resource: "r", Token: 9}, mustNotRun(t))
 			require.ErrorIs(t, err, ErrCorrupt)
 			_, err = g.Current(ctx, "r")
+			require.ErrorIs(t, err, ErrCorrupt)
+			r, err := g.Open(ctx, "r")
+			if err == nil {
+				_, err = io.ReadFull(r, make([]byte, r.Size))
+			}
+			if err == nil {
+				require.Equal(t, "extended version", name)
+				_, err = io.ReadAll(r)
+			}
 			require.ErrorIs(t, err, ErrCorrupt)
 			require.Equal(t, puts, store.puts)
 			require.Equal(t, "first", contentOf(t, g, "s"), "other resources are unaffected")
@@ -312,101 +317,72 @@ func TestGuard_Receipt(t *testing.T) {
 	require.ErrorIs(t, err, token.ErrInvalid)
 }
 
-func TestGuard_Unreferenced(t *testing.T) {
+func TestDo_AfterUpload(t *testing.T) {
+	w := token.Write{Resource: "r", Token: 5}
+	t.Run("lost response", func(t *testing.T) {
+		g := newGuard(t, &hookStore{Store: newMemStore(), afterUpload: func() error { return errLost }})
+		_, err := g.Do(t.Context(), w, put("new"))
+		require.ErrorIs(t, err, errLost)
+		require.NotErrorIs(t, err, token.ErrUnknownOutcome)
+		require.Empty(t, contentOf(t, g, "r"))
+	})
+	t.Run("stale after a long pause", func(t *testing.T) {
+		store := newMemStore()
+		g := newGuard(t, &hookStore{Store: store, afterUpload: func() error {
+			overwrite(t, store, 6, 2*maxSwaps)
+			return nil
+		}})
+		_, err := g.Do(t.Context(), w, put("new"))
+		require.ErrorIs(t, err, token.ErrStale)
+	})
+}
+
+func TestGuard_DeleteUnreferenced(t *testing.T) {
 	ctx := context.Background()
+	w := token.Write{Resource: "r", Token: 5}
 	store := newMemStore()
 	g := newGuard(t, store)
-	garbage, err := g.Unreferenced(ctx, "r", []Name{VersionPrefix("r") + "x"})
-	require.NoError(t, err)
-	require.Empty(t, garbage)
-	for _, body := range []string{"one", "two", "three"} {
-		for _, resource := range []string{"r", "s"} {
+	require.NoError(t, store.Upload(ctx, VersionPrefix("r")+"x", bytes.NewReader(nil)))
+	require.Zero(t, collect(t, store), "there is no pointer")
+	for _, resource := range []string{"r", "s"} {
+		for _, body := range []string{"one", "two", "three"} {
 			_, err := g.Do(ctx, token.Write{Resource: resource, Token: 5}, put(body))
 			require.NoError(t, err)
 		}
 	}
+	replaceBeforeOpen := func(t *testing.T) *Guard {
+		return newGuard(t, &hookStore{Store: store, beforeOpen: func() {
+			overwrite(t, store, 5, 1)
+			require.Positive(t, collect(t, store))
+		}})
+	}
 
-	t.Run("returns old versions", func(t *testing.T) {
-		before := store.objects[PointerName("r")]
-		garbage, err := g.Unreferenced(ctx, "r", store.names(""))
-		require.NoError(t, err)
-		require.Len(t, garbage, 2)
-		for _, name := range garbage {
-			require.Contains(t, string(name), string(VersionPrefix("r")))
-			require.NotEqual(t, "three", string(store.objects[name].Body))
-			store.remove(name)
-		}
-		require.NotEqual(t, before.ETag, store.objects[PointerName("r")].ETag)
+	t.Run("deletes old versions", func(t *testing.T) {
+		require.Equal(t, 3, collect(t, store))
 		require.Equal(t, "three", contentOf(t, g, "r"))
+		require.Len(t, store.names(VersionPrefix("r")), 1)
 		require.Len(t, store.names(VersionPrefix("s")), 3)
+		puts := store.puts
+		require.Zero(t, collect(t, store))
+		require.Equal(t, puts, store.puts)
 	})
-	t.Run("concurrent writer starts over", func(t *testing.T) {
+	t.Run("concurrent Do starts over", func(t *testing.T) {
 		// Delete a writer's version between its upload and its swap.
-		collected := 0
 		store.setFault(func(put func() (ETag, error)) (ETag, error) {
 			store.setFault(nil)
-			garbage, err := newGuard(t, store).Unreferenced(ctx, "r", store.names(VersionPrefix("r")))
-			require.NoError(t, err)
-			for _, name := range garbage {
-				store.remove(name)
-				collected++
-			}
+			require.Equal(t, 1, collect(t, store))
 			return put()
 		})
-		calls := 0
-		receipt, err := g.Do(ctx, token.Write{Resource: "r", Token: 5}, func(ctx context.Context, old []byte) (Update, error) {
-			calls++
-			return put("four")(ctx, old)
-		})
+		_, err := g.Do(ctx, w, put("four"))
 		require.NoError(t, err)
-		require.Equal(t, "wrote four", string(receipt.Value))
-		require.Equal(t, 1, collected)
-		require.Equal(t, 2, calls)
 		require.Equal(t, "four", contentOf(t, g, "r"))
 	})
 	t.Run("Current retries a deleted version", func(t *testing.T) {
-		late := &lateStore{memStore: store, before: func() {
-			_, err := newGuard(t, store).Do(ctx, token.Write{Resource: "r", Token: 5}, put("five"))
-			require.NoError(t, err)
-			garbage, err := newGuard(t, store).Unreferenced(ctx, "r", store.names(VersionPrefix("r")))
-			require.NoError(t, err)
-			for _, name := range garbage {
-				store.remove(name)
-			}
-		}}
-		require.Equal(t, "five", contentOf(t, newGuard(t, late), "r"))
+		require.Equal(t, "other", contentOf(t, replaceBeforeOpen(t), "r"))
 	})
 	t.Run("Do retries a deleted version", func(t *testing.T) {
-		late := &lateStore{memStore: store, before: func() {
-			_, err := newGuard(t, store).Do(ctx, token.Write{Resource: "r", Token: 5}, put("six"))
-			require.NoError(t, err)
-			garbage, err := newGuard(t, store).Unreferenced(ctx, "r", store.names(VersionPrefix("r")))
-			require.NoError(t, err)
-			for _, name := range garbage {
-				store.remove(name)
-			}
-		}}
-		var given []string
-		_, err := newGuard(t, late).Do(ctx, token.Write{Resource: "r", Token: 5}, func(ctx context.Context, old []byte) (Update, error) {
-			given = append(given, string(old))
-			return put("seven")(ctx, old)
-		})
+		_, err := replaceBeforeOpen(t).Do(ctx, w, add("five"))
 		require.NoError(t, err)
-		require.Equal(t, []string{"six"}, given)
+		require.Equal(t, "other\nfive", contentOf(t, g, "r"))
 	})
-}
-
-// lateStore runs its before hook once, just before the first Get of a version.
-type lateStore struct {
-	*memStore
-	before func()
-}
-
-func (s *lateStore) Get(ctx context.Context, name Name) (Object, error) {
-	if s.before != nil && slices.Contains(s.memStore.names(VersionPrefix("r")), name) {
-		before := s.before
-		s.before = nil
-		before()
-	}
-	return s.memStore.Get(ctx, name)
 }

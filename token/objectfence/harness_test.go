@@ -3,11 +3,10 @@ package objectfence
 import (
 	"bytes"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
-	"net/http"
-	"net/http/httptest"
 	"os"
 	"strconv"
 	"strings"
@@ -173,135 +172,77 @@ func (s *memStore) names(prefix Name) (names []Name) {
 	return names
 }
 
-func (s *memStore) remove(name Name) {
+func (s *memStore) List(ctx context.Context, prefix Name) ([]Name, error) {
+	return s.names(prefix), ctx.Err()
+}
+
+func (s *memStore) Remove(ctx context.Context, name Name) error {
+	if err := errors.Join(name.Validate(), ctx.Err()); err != nil {
+		return err
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.objects, name)
+	return nil
 }
 
-// server is an HTTP object store with fault injection.
-type server struct {
-	mu      sync.Mutex
-	objects map[string]storedObject
-	puts    int
-	// fault, if set, handles each request and may delegate to serve.
-	fault func(w http.ResponseWriter, r *http.Request, serve http.HandlerFunc)
-	// ignores lists the precondition headers to ignore.
-	ignores []string
+func (s *memStore) Open(ctx context.Context, name Name) (io.ReadCloser, error) {
+	object, err := s.Get(ctx, name)
+	return io.NopCloser(bytes.NewReader(object.Body)), err
 }
 
-type storedObject struct{ body, etag string }
+func (s *memStore) Upload(ctx context.Context, name Name, body io.Reader) error {
+	data, err := io.ReadAll(body)
+	if err == nil {
+		_, err = s.PutIf(ctx, name, data, Absent)
+	}
+	return err
+}
 
-func newServer(t *testing.T) (*server, *HTTPStore) {
-	s := &server{objects: make(map[string]storedObject)}
-	listener := httptest.NewServer(s)
-	client := &http.Client{Transport: &http.Transport{}}
-	t.Cleanup(func() {
-		client.CloseIdleConnections()
-		listener.Close()
-	})
-	store, err := NewHTTPStore(client, listener.URL+"/bucket/")
+// hookStore calls each hook once: beforeOpen before the first Open, and
+// afterUpload after the first Upload, whose result it replaces.
+type hookStore struct {
+	Store
+	beforeOpen  func()
+	afterUpload func() error
+}
+
+func (s *hookStore) Open(ctx context.Context, name Name) (io.ReadCloser, error) {
+	if hook := s.beforeOpen; hook != nil {
+		s.beforeOpen = nil
+		hook()
+	}
+	return s.Store.Open(ctx, name)
+}
+
+func (s *hookStore) Upload(ctx context.Context, name Name, body io.Reader) error {
+	err := s.Store.Upload(ctx, name, body)
+	if hook := s.afterUpload; hook != nil && err == nil {
+		s.afterUpload = nil
+		return hook()
+	}
+	return err
+}
+
+// overwrite writes "other" to resource "r" n times through a new guard.
+func overwrite(t *testing.T, store Store, fence token.Token, n int) {
+	t.Helper()
+	for range n {
+		_, err := newGuard(t, store).Do(t.Context(), token.Write{Resource: "r", Token: fence}, put("other"))
+		require.NoError(t, err)
+	}
+}
+
+// collect deletes the unreferenced versions of resource "r" through a new guard.
+func collect(t *testing.T, store Store) (deleted int) {
+	t.Helper()
+	deleted, err := newGuard(t, store).DeleteUnreferenced(t.Context(), "r")
 	require.NoError(t, err)
-	return s, store
+	return deleted
 }
 
-func (s *server) setFault(fault func(w http.ResponseWriter, r *http.Request, serve http.HandlerFunc)) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.fault = fault
-}
+func sumOf(body []byte) string { return fmt.Sprintf("%x", sha256.Sum256(body)) }
 
-// once injects fault into the next PUT of a pointer.
-func (s *server) once(fault func(w http.ResponseWriter, r *http.Request, serve http.HandlerFunc)) {
-	s.setFault(func(w http.ResponseWriter, r *http.Request, serve http.HandlerFunc) {
-		if r.Method == http.MethodPut && strings.HasSuffix(r.URL.Path, ".pointer") {
-			s.setFault(nil)
-			fault(w, r, serve)
-			return
-		}
-		serve(w, r)
-	})
-}
-
-func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	s.mu.Lock()
-	fault := s.fault
-	s.mu.Unlock()
-	if fault != nil {
-		fault(w, r, s.serve)
-		return
-	}
-	s.serve(w, r)
-}
-
-func (s *server) serve(w http.ResponseWriter, r *http.Request) {
-	body, err := io.ReadAll(r.Body)
-	if err != nil {
-		w.WriteHeader(http.StatusBadRequest)
-		return
-	}
-	name, found := strings.CutPrefix(r.URL.Path, "/bucket/")
-	if !found {
-		w.WriteHeader(http.StatusForbidden)
-		return
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	now, found := s.objects[name]
-	switch r.Method {
-	case http.MethodGet:
-		if !found {
-			w.WriteHeader(http.StatusNotFound)
-			return
-		}
-		w.Header().Set("ETag", now.etag)
-		_, _ = io.WriteString(w, now.body)
-	case http.MethodPut:
-		ifMatch, ifNone := r.Header.Get("If-Match"), r.Header.Get("If-None-Match")
-		for _, ignored := range s.ignores {
-			if ignored == "If-Match" {
-				ifMatch = ""
-			} else {
-				ifNone = ""
-			}
-		}
-		if ifMatch != "" && ifMatch != now.etag || ifNone == "*" && found {
-			w.WriteHeader(http.StatusPreconditionFailed)
-			return
-		}
-		s.puts++
-		etag := fmt.Sprintf(`"put-%d"`, s.puts)
-		s.objects[name] = storedObject{string(body), etag}
-		w.Header().Set("ETag", etag)
-		w.WriteHeader(http.StatusOK)
-	default:
-		w.WriteHeader(http.StatusMethodNotAllowed)
-	}
-}
-
-// closeAfter writes raw text and closes the connection.
-func closeAfter(w http.ResponseWriter, text string) {
-	conn, buffered, err := w.(http.Hijacker).Hijack()
-	if err != nil {
-		panic(err)
-	}
-	_, _ = buffered.WriteString(text)
-	_ = buffered.Flush()
-	_ = conn.Close()
-}
-
-// serveAndDiscard handles r without responding and returns the status.
-func serveAndDiscard(serve http.HandlerFunc, r *http.Request) int {
-	recorder := httptest.NewRecorder()
-	serve(recorder, r)
-	return recorder.Code
-}
-
-// NewMemStore and NewServedStore are exported for conformance_test.go, which must
-// be an external test because storetest imports this package.
+// NewMemStore is exported for conformance_test.go, which must be an external test
+// because storetest imports this package.
 func NewMemStore() Store { return newMemStore() }
-
-func NewServedStore(t *testing.T) Store {
-	_, store := newServer(t)
-	return store
-}

@@ -44,7 +44,7 @@ type pointer struct {
 // version identifies an immutable content object.
 type version struct {
 	Name   Name   `json:"name"`
-	Bytes  int    `json:"bytes"`
+	Bytes  int64  `json:"bytes"`
 	SHA256 string `json:"sha256"`
 }
 
@@ -155,7 +155,7 @@ func (p pointer) check() error {
 		return fmt.Errorf("invalid token %s", p.Token)
 	}
 	if v := p.Version; v != nil {
-		if v.Name.Validate() != nil || !isHex(v.SHA256, sha256.Size) || v.Bytes < 0 || v.Bytes > MaxObjectBytes {
+		if v.Name.Validate() != nil || !isHex(v.SHA256, sha256.Size) || v.Bytes < 0 {
 			return fmt.Errorf("invalid version %.80q of %d bytes", string(v.Name), v.Bytes)
 		}
 	}

@@ -159,18 +159,3 @@ func FuzzPointer(f *testing.F) {
 		require.Equal(t, data, again)
 	})
 }
-
-func FuzzETag(f *testing.F) {
-	for _, etag := range []string{``, `"x"`, `W/"x"`, `"x`, `"a"b"`, `"a b"`, `x`, `""`} {
-		f.Add(etag)
-	}
-	f.Fuzz(func(t *testing.T, etag string) {
-		if err := checkETag(ETag(etag)); err != nil {
-			require.ErrorIs(t, err, ErrETag)
-			return
-		}
-		require.NotContains(t, etag, "\n")
-		require.NotContains(t, etag, " ")
-		require.Equal(t, 2, strings.Count(etag, `"`))
-	})
-}

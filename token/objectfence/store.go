@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"strings"
 
 	"github.com/palisade-go/palisade/token"
@@ -12,7 +13,8 @@ import (
 const (
 	// MaxNameBytes is the maximum length of a Name.
 	MaxNameBytes = 200
-	// MaxObjectBytes is the maximum size of an object.
+	// MaxObjectBytes is the maximum size of an object that is held in memory. It
+	// does not apply to Guard.Put and Guard.Open.
 	MaxObjectBytes = 64 << 20
 )
 
@@ -53,6 +55,9 @@ type Object struct {
 // Store is an object store with conditional writes. It must be safe for
 // concurrent use by multiple goroutines and processes. Package storetest tests an
 // implementation.
+//
+// The guard accesses pointers with Get and PutIf, and versions with Open and
+// Upload. A missing bucket or directory is an error other than [ErrNotFound].
 type Store interface {
 	// Get returns a complete, durable object that is at least as new as the last
 	// successful PutIf. Its errors include ErrNotFound, ErrTooLarge, and
@@ -67,6 +72,22 @@ type Store interface {
 	// that the call had no effect. After any other error, the write may have taken
 	// effect or may still do so.
 	PutIf(ctx context.Context, name Name, body []byte, match ETag) (ETag, error)
+
+	// Open streams an object of any size until ctx is done. Its errors include
+	// ErrNotFound, and token.ErrInvalid for an invalid name.
+	Open(ctx context.Context, name Name) (io.ReadCloser, error)
+
+	// Upload writes body, which may have any length, under a name that was never
+	// used. It reads body to the end with bounded memory. On success the object is
+	// durable. It need not be atomic: a partial object may be visible until Upload
+	// returns, and may remain after an error.
+	Upload(ctx context.Context, name Name, body io.Reader) error
+
+	// List returns all object names that start with prefix, in any order.
+	List(ctx context.Context, prefix Name) ([]Name, error)
+
+	// Remove deletes an object. It succeeds if the object does not exist.
+	Remove(ctx context.Context, name Name) error
 }
 
 // Errors returned by a [Store].
@@ -90,6 +111,9 @@ var (
 	// ErrNoConditionalWrites is returned by [Probe] if the store ignores
 	// preconditions, which makes it unsafe for fencing.
 	ErrNoConditionalWrites = errors.New("objectfence: store ignores preconditions")
+	// ErrUploadDeleted is returned by [Guard.Put] if [Guard.DeleteUnreferenced]
+	// deleted its upload as abandoned. The resource is unchanged.
+	ErrUploadDeleted = errors.New("objectfence: upload deleted before it was committed")
 	// ErrFormat reports an unsupported pointer format version.
 	ErrFormat = errors.New("objectfence: unknown format")
 	// ErrCorrupt reports an invalid pointer, or a missing or altered version. Writes
@@ -105,8 +129,8 @@ const ProbeName Name = "probe"
 // [ErrNoConditionalWrites] if it does not. Call it at startup: a server or proxy
 // that ignores If-Match reports success while accepting stale writes.
 //
-// It costs one Get and five PutIf calls. If it conflicts with a concurrent Probe,
-// it retries until ctx is done.
+// It costs one Get and five PutIf calls, and one more of each on first use. If it
+// conflicts with a concurrent Probe, it retries until ctx is done.
 func Probe(ctx context.Context, store Store) error {
 	for try := 0; ; try++ {
 		err := probe(ctx, store)
@@ -122,22 +146,29 @@ func Probe(ctx context.Context, store Store) error {
 var errConcurrentProbe = errors.New("concurrent probe")
 
 func probe(ctx context.Context, store Store) error {
-	put := func(match ETag) (ETag, error) {
+	put := func(name Name, match ETag) (ETag, error) {
 		id, err := newID() // a unique body yields a new ETag
 		if err != nil {
 			return Absent, err
 		}
-		return store.PutIf(ctx, ProbeName, []byte(id+"\n"), match)
+		return store.PutIf(ctx, name, []byte(id+"\n"), match)
 	}
-	if _, err := put(Absent); err != nil && !errors.Is(err, ErrPreconditionFailed) {
-		return fmt.Errorf("probe: create: %w", err)
-	}
+	// Read first, because some servers create a mistyped bucket on the first write.
 	first, err := store.Get(ctx, ProbeName)
+	if errors.Is(err, ErrNotFound) {
+		switch _, err := put(ProbeName, Absent); {
+		case errors.Is(err, ErrPreconditionFailed):
+			return errConcurrentProbe
+		case err != nil:
+			return fmt.Errorf("probe: create: %w", err)
+		}
+		first, err = store.Get(ctx, ProbeName)
+	}
 	if err != nil {
 		return fmt.Errorf("probe: %w", err)
 	}
-	mustFail := func(desc string, match ETag) error {
-		switch _, err := put(match); {
+	mustFail := func(desc string, name Name, match ETag) error {
+		switch _, err := put(name, match); {
 		case err == nil:
 			return fmt.Errorf("%w: %s succeeded", ErrNoConditionalWrites, desc)
 		case !errors.Is(err, ErrPreconditionFailed):
@@ -145,21 +176,28 @@ func probe(ctx context.Context, store Store) error {
 		}
 		return nil
 	}
-	if err := mustFail("duplicate create", Absent); err != nil {
+	if err := mustFail("duplicate create", ProbeName, Absent); err != nil {
 		return err
 	}
 	id, err := newID()
 	if err != nil {
 		return err
 	}
-	if err := mustFail("replace with wrong ETag", ETag(`"`+id+`"`)); err != nil {
+	if err := mustFail("replace with wrong ETag", ProbeName, ETag(`"`+id+`"`)); err != nil {
 		return err
 	}
-	switch _, err := put(first.ETag); {
+	missing := ProbeName + Name("."+id)
+	if err := mustFail("replace of a missing object", missing, first.ETag); err != nil {
+		if errors.Is(err, ErrNoConditionalWrites) {
+			err = errors.Join(err, store.Remove(ctx, missing))
+		}
+		return err
+	}
+	switch _, err := put(ProbeName, first.ETag); {
 	case errors.Is(err, ErrPreconditionFailed):
 		return errConcurrentProbe
 	case err != nil:
 		return fmt.Errorf("probe: replace: %w", err)
 	}
-	return mustFail("replace with outdated ETag", first.ETag)
+	return mustFail("replace with outdated ETag", ProbeName, first.ETag)
 }

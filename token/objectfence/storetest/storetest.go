@@ -7,10 +7,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
 	"testing"
+	"testing/iotest"
 
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/token/objectfence"
@@ -53,6 +56,10 @@ var testCases = []testCase{
 	{"ConcurrentPuts", testConcurrentPuts},
 	{"NoLostUpdates", testNoLostUpdates},
 	{"NoTornReads", testNoTornReads},
+	{"Stream", testStream},
+	{"FailedUpload", testFailedUpload},
+	{"ListAndRemove", testListAndRemove},
+	{"Probe", testProbe},
 }
 
 const unknownETag objectfence.ETag = `"storetest-was-never-issued"`
@@ -183,6 +190,14 @@ func testInvalidNames(ctx context.Context, t reporter, store objectfence.Store) 
 		if _, err := store.Get(ctx, name); !errors.Is(err, token.ErrInvalid) {
 			t.Fatalf("Get of %.40q returned %v, want token.ErrInvalid", string(name), err)
 		}
+		_, openErr := store.Open(ctx, name)
+		for method, err := range map[string]error{
+			"Open": openErr, "Upload": store.Upload(ctx, name, strings.NewReader("x")), "Remove": store.Remove(ctx, name),
+		} {
+			if !errors.Is(err, token.ErrInvalid) {
+				t.Fatalf("%s of %.40q returned %v, want token.ErrInvalid", method, string(name), err)
+			}
+		}
 		for _, match := range []objectfence.ETag{objectfence.Absent, unknownETag} {
 			if _, err := store.PutIf(ctx, name, []byte("x"), match); !errors.Is(err, token.ErrInvalid) {
 				t.Fatalf("PutIf of %.40q returned %v, want token.ErrInvalid", string(name), err)
@@ -202,6 +217,62 @@ func testCanceledContext(ctx context.Context, t reporter, store objectfence.Stor
 	}
 	if _, err := store.Get(ctx, "a"); !errors.Is(err, objectfence.ErrNotFound) {
 		t.Fatalf("Get after a canceled PutIf returned %v, want ErrNotFound", err)
+	}
+}
+
+func testStream(ctx context.Context, t reporter, store objectfence.Store) {
+	if _, err := store.Open(ctx, "nothing"); !errors.Is(err, objectfence.ErrNotFound) {
+		t.Fatalf("Open of a missing object returned %v, want ErrNotFound", err)
+	}
+	for name, body := range map[objectfence.Name]string{"empty": "", "long": strings.Repeat("0123456789", 1<<17)} {
+		// HalfReader hides the length and the Seek method.
+		if err := store.Upload(ctx, name, iotest.HalfReader(strings.NewReader(body))); err != nil {
+			t.Fatalf("Upload of %s: %v", name, err)
+		}
+		r, err := store.Open(ctx, name)
+		if err != nil {
+			t.Fatalf("Open of %s: %v", name, err)
+		}
+		got, err := io.ReadAll(r)
+		if err := errors.Join(err, r.Close()); err != nil || string(got) != body {
+			t.Fatalf("reading %s returned %d bytes and %v, want the %d bytes uploaded", name, len(got), err, len(body))
+		}
+	}
+}
+
+func testFailedUpload(ctx context.Context, t reporter, store objectfence.Store) {
+	body := io.MultiReader(strings.NewReader("start"), iotest.ErrReader(io.ErrUnexpectedEOF))
+	if err := store.Upload(ctx, "a", body); !errors.Is(err, io.ErrUnexpectedEOF) {
+		t.Fatalf("Upload of a truncated body returned %v, want io.ErrUnexpectedEOF", err)
+	}
+	done, cancel := context.WithCancel(ctx)
+	cancel()
+	if err := store.Upload(done, "b", strings.NewReader("x")); !errors.Is(err, context.Canceled) {
+		t.Fatalf("Upload with a canceled context returned %v, want context.Canceled", err)
+	}
+}
+
+func testListAndRemove(ctx context.Context, t reporter, store objectfence.Store) {
+	for _, name := range []objectfence.Name{"a.1", "a.2", "a.3", "ab", "b"} {
+		mustPut(ctx, t, store, name, "body", objectfence.Absent)
+	}
+	for range 2 {
+		if err := store.Remove(ctx, "a.2"); err != nil {
+			t.Fatalf("Remove: %v", err)
+		}
+	}
+	for prefix, want := range map[objectfence.Name][]objectfence.Name{"": {"a.1", "a.3", "ab", "b"}, "a.": {"a.1", "a.3"}, "c": nil} {
+		got, err := store.List(ctx, prefix)
+		slices.Sort(got)
+		if err != nil || !slices.Equal(got, want) {
+			t.Fatalf("List of %q returned %q, %v, want %q", prefix, got, err, want)
+		}
+	}
+}
+
+func testProbe(ctx context.Context, t reporter, store objectfence.Store) {
+	if err := concurrently(4, func(int) error { return objectfence.Probe(ctx, store) }); err != nil {
+		t.Fatalf("Probe: %v", err)
 	}
 }
 

@@ -15,8 +15,9 @@ import (
 	"github.com/palisade-go/palisade/token/objectfence"
 )
 
-// fakeStore is an in-memory store with an optional bug.
+// fakeStore implements Get, PutIf and Remove in memory, with an optional bug.
 type fakeStore struct {
+	objectfence.Store
 	bug string
 
 	mu      sync.Mutex
@@ -56,6 +57,7 @@ func (s *fakeStore) PutIf(
 	switch {
 	case s.bug == "ignores If-None-Match" && match == objectfence.Absent:
 	case s.bug == "ignores If-Match" && match != objectfence.Absent:
+	case s.bug == "ignores If-Match if missing" && s.objects[name].ETag == objectfence.Absent:
 	case s.objects[name].ETag != match:
 		return objectfence.Absent, objectfence.ErrPreconditionFailed
 	}
@@ -72,20 +74,33 @@ func (s *fakeStore) PutIf(
 	return etag, nil
 }
 
+func (s *fakeStore) Remove(_ context.Context, name objectfence.Name) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.objects, name)
+	return nil
+}
+
 type panicReporter struct{}
 
 func (panicReporter) Helper()               {}
 func (panicReporter) Fatalf(string, ...any) { panic("test failed") }
 
-func TestRun_PassesCorrectStore(t *testing.T) {
-	Run(t, func(*testing.T) objectfence.Store { return newFakeStore("") })
+func TestProbe_DetectsBrokenStores(t *testing.T) {
+	for _, bug := range []string{"ignores If-None-Match", "ignores If-Match", "ignores If-Match if missing", "constant ETag"} {
+		store := newFakeStore(bug)
+		for range 2 {
+			require.ErrorIs(t, objectfence.Probe(t.Context(), store), objectfence.ErrNoConditionalWrites, bug)
+		}
+		require.Len(t, store.objects, 1, "only the probe object remains")
+	}
 }
 
 func TestRun_DetectsBrokenStores(t *testing.T) {
 	for _, tc := range []testCase{
 		{"ignores If-None-Match", testCreate},
 		{"ignores If-Match", testWrongETag},
-		{"ignores If-Match", testReplaceMissing},
+		{"ignores If-Match if missing", testReplaceMissing},
 		{"constant ETag", testReplace},
 		{"racy check", testConcurrentPuts},
 		{"racy check", testNoLostUpdates},
@@ -93,6 +108,7 @@ func TestRun_DetectsBrokenStores(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
+				tc.check(t.Context(), t, newFakeStore(""))
 				require.PanicsWithValue(t, "test failed", func() {
 					tc.check(t.Context(), panicReporter{}, newFakeStore(tc.name))
 				})

@@ -1,0 +1,212 @@
+package objectfence
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"hash"
+	"io"
+	"strconv"
+	"strings"
+
+	"github.com/palisade-go/palisade/token"
+)
+
+// Put atomically replaces the content of w.Resource with body, raises the fence to
+// w.Token, and records w.IdempotencyKey if it is set. The receipt's Value is the
+// hex SHA-256 hash of the content. If the key is already recorded, Put raises the
+// fence if necessary and returns the original receipt, even for a stale token.
+//
+// Put streams body, which may have any length, and reads it at most once. It checks
+// the token and the key both before the upload and when it commits. The upload
+// does not block other writers. Canceling ctx cannot interrupt a blocked body.Read.
+//
+// Put normally costs two reads and two writes. If the pointer changes 32 times
+// during the upload, [Guard.DeleteUnreferenced] may consider the upload abandoned.
+// Put then copies it to a new version, or returns [ErrUploadDeleted] if it is gone.
+// Its other errors are those of [Guard.Do] and of body.
+func (g *Guard) Put(ctx context.Context, w token.Write, body io.Reader) (token.Receipt, error) {
+	return g.put(ctx, w, w.CheckFence, body)
+}
+
+// PutStrict is like [Guard.Put] but also rejects a token equal to the fence, like
+// [Guard.DoStrict].
+func (g *Guard) PutStrict(ctx context.Context, w token.Write, body io.Reader) (token.Receipt, error) {
+	return g.put(ctx, w, w.CheckFenceStrict, body)
+}
+
+// errNeedsUpload reports that a Put is admitted but has no pending version.
+var errNeedsUpload = errors.New("no pending version")
+
+func (g *Guard) put(
+	ctx context.Context, w token.Write, check func(highest token.Token) error, body io.Reader,
+) (receipt token.Receipt, err error) {
+	if err := w.Validate(); err != nil {
+		return token.Receipt{}, err
+	}
+	if body == nil {
+		return token.Receipt{}, fmt.Errorf("%w: nil body for resource %.64q", token.ErrInvalid, w.Resource)
+	}
+	id, err := newID()
+	if err != nil {
+		return token.Receipt{}, err
+	}
+	var v version // zero until the first upload
+	for {
+		var name Name
+		err := g.updatePointerWithID(ctx, w.Resource, id, func(cur state) (*pointer, error) {
+			var found bool
+			if receipt, found = cur.receipt(w.IdempotencyKey); found {
+				return raise(cur, w), nil
+			}
+			if err := check(cur.Token); err != nil {
+				return nil, err
+			}
+			if !cur.isPending(v.Name) {
+				name = versionName(w, id+"."+cmp.Or(cur.lastSwap(), noBase))
+				return nil, errNeedsUpload
+			}
+			receipt = token.Receipt{Token: w.Token, Value: []byte(v.SHA256)}
+			return g.withVersion(cur, w, v, receipt.Value), nil
+		})
+		switch {
+		case err == nil:
+			return receipt, nil
+		case !errors.Is(err, errNeedsUpload):
+			return token.Receipt{}, err
+		case v.Name == "":
+			v, err = g.upload(ctx, name, body)
+		default:
+			v, err = g.copyVersion(ctx, w.Resource, v, name)
+		}
+		if err != nil {
+			// A store may fail an upload that was deleted because its token is stale.
+			if cur, readErr := g.read(ctx, w.Resource); readErr == nil {
+				err = errors.Join(err, check(cur.Token))
+			}
+			return token.Receipt{}, fmt.Errorf("write version of %.64q: %w", w.Resource, err)
+		}
+	}
+}
+
+// noBase is the base of a version that Put uploads before the first swap.
+const noBase = "none"
+
+// isPending reports whether name is a version that Put may still commit: its token
+// is not stale, and p lists every swap since its base but not its own.
+//
+// Put commits only pending versions and DeleteUnreferenced deletes only others.
+// That is safe because a version that stops being pending never becomes so again.
+func (p pointer) isPending(name Name) bool {
+	fields := strings.Split(strings.TrimPrefix(string(name), string(VersionPrefix(p.Resource))), ".")
+	if len(fields) != 3 {
+		return false
+	}
+	t, err := strconv.ParseUint(fields[0], 16, 64)
+	id, base := fields[1], strings.TrimPrefix(fields[2], noBase)
+	return err == nil && token.Token(t) >= p.Token && p.hasSwapsSince(base) && !p.hasSwap(id)
+}
+
+// upload writes a version. No pointer refers to it yet, so a failure cannot affect
+// the resource.
+func (g *Guard) upload(ctx context.Context, name Name, body io.Reader) (version, error) {
+	d := digest{hash: sha256.New()}
+	if err := g.store.Upload(ctx, name, io.TeeReader(body, &d)); err != nil {
+		return version{}, err
+	}
+	return version{Name: name, Bytes: d.bytes, SHA256: d.sum()}, nil
+}
+
+func (g *Guard) copyVersion(ctx context.Context, resource string, from version, to Name) (version, error) {
+	r, err := g.openVersion(ctx, resource, from)
+	if errors.Is(err, ErrNotFound) {
+		return version{}, fmt.Errorf("%w: the resource changed too often during the upload; call Put again", ErrUploadDeleted)
+	}
+	if err != nil {
+		return version{}, err
+	}
+	defer r.Close()
+	return g.upload(ctx, to, r)
+}
+
+// digest computes the length and hash of the bytes written to it.
+type digest struct {
+	hash  hash.Hash
+	bytes int64
+}
+
+func (d *digest) Write(p []byte) (int, error) {
+	d.bytes += int64(len(p))
+	return d.hash.Write(p)
+}
+
+func (d *digest) sum() string { return hex.EncodeToString(d.hash.Sum(nil)) }
+
+// Open streams the current content of resource, which may have any length. The
+// caller must close the reader, and ctx applies until then. Later writes do not
+// change what it returns. For a fenced read as with [Guard.Read], pass Reader.Token
+// to [token.Write.CheckFence].
+//
+// Open returns [ErrNotFound] if nothing was written yet. Its other errors are those
+// of [Guard.Highest]. It costs two reads.
+func (g *Guard) Open(ctx context.Context, resource string) (*Reader, error) {
+	var r *Reader
+	err := g.withCurrent(ctx, resource, func(cur state) (err error) {
+		if cur.Version == nil {
+			return nil
+		}
+		if r, err = g.openVersion(ctx, resource, *cur.Version); err == nil {
+			r.Token = cur.Token
+		}
+		return err
+	})
+	if err == nil && r == nil {
+		return nil, fmt.Errorf("%w: resource %.64q has no content", ErrNotFound, resource)
+	}
+	return r, err
+}
+
+func (g *Guard) openVersion(ctx context.Context, resource string, v version) (*Reader, error) {
+	body, err := g.store.Open(ctx, v.Name)
+	if err != nil {
+		return nil, fmt.Errorf("read version %s of %.64q: %w", v.Name, resource, err)
+	}
+	return &Reader{Size: v.Bytes, resource: resource, want: v, body: body, got: digest{hash: sha256.New()}}, nil
+}
+
+// Reader streams the content of a resource and verifies its length and hash. It is
+// not safe for concurrent use.
+type Reader struct {
+	// Token is the highest token accepted when the reader was opened.
+	Token token.Token
+	// Size is the length of the content in bytes.
+	Size int64
+
+	resource string
+	want     version
+	body     io.ReadCloser
+	got      digest
+	err      error
+}
+
+// Read implements [io.Reader]. If the content was altered, it returns [ErrCorrupt]
+// instead of the last bytes. Earlier bytes are unverified until then.
+func (r *Reader) Read(p []byte) (int, error) {
+	if r.err != nil {
+		return 0, r.err
+	}
+	n, err := r.body.Read(p)
+	_, _ = r.got.Write(p[:n]) // a hash never fails
+	// Verify with the last byte, because a caller that knows Size may not read to EOF.
+	if (err == io.EOF || r.got.bytes >= r.want.Bytes) && (r.got.bytes != r.want.Bytes || r.got.sum() != r.want.SHA256) {
+		n, err = 0, fmt.Errorf("%w: version %s of %.64q: checksum mismatch", ErrCorrupt, r.want.Name, r.resource)
+	}
+	r.err = err
+	return n, err
+}
+
+// Close releases the underlying file or connection.
+func (r *Reader) Close() error { return r.body.Close() }

@@ -1,0 +1,112 @@
+package objectfence
+
+import (
+	"io"
+	"math/rand/v2"
+	"runtime"
+	"strings"
+	"testing"
+	"testing/iotest"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/token"
+)
+
+func TestPut_TokensAndKeys(t *testing.T) {
+	ctx := t.Context()
+	g := newGuard(t, newMemStore())
+	w := token.Write{Resource: "r", Token: 5, IdempotencyKey: "o"}
+	failing := iotest.ErrReader(errLost)
+	_, err := g.Put(ctx, w, nil)
+	require.ErrorIs(t, err, token.ErrInvalid)
+	_, err = g.Put(ctx, w, failing)
+	require.ErrorIs(t, err, errLost)
+	_, err = g.Open(ctx, "r")
+	require.ErrorIs(t, err, ErrNotFound)
+
+	receipt, err := g.PutStrict(ctx, w, strings.NewReader("new"))
+	require.NoError(t, err)
+	require.Equal(t, token.Receipt{Token: 5, Value: []byte(sumOf([]byte("new")))}, receipt)
+
+	// None of these calls reads its body.
+	w.Token = 6
+	replayed, err := g.Put(ctx, w, failing)
+	require.NoError(t, err)
+	receipt.Replayed = true
+	require.Equal(t, receipt, replayed)
+	_, err = g.Put(ctx, token.Write{Resource: "r", Token: 5}, failing)
+	require.ErrorAs(t, err, new(*token.StaleError))
+	require.NotErrorIs(t, err, errLost)
+	_, err = g.PutStrict(ctx, token.Write{Resource: "r", Token: 6}, failing)
+	require.ErrorIs(t, err, token.ErrStale)
+
+	r, err := g.Open(ctx, "r")
+	require.NoError(t, err)
+	defer r.Close()
+	require.Equal(t, token.Token(6), r.Token)
+	require.NoError(t, iotest.TestReader(r, []byte("new")))
+}
+
+// Each case runs other operations between the upload and the commit.
+func TestPut_ConcurrentOperations(t *testing.T) {
+	for name, tc := range map[string]struct {
+		token   token.Token // of the other writes
+		writes  int
+		collect bool
+		want    error
+	}{
+		"collection":                  {collect: true},
+		"writes and collection":       {token: 4, writes: maxSwaps - 2, collect: true},
+		"many writes":                 {token: 5, writes: maxSwaps},
+		"many writes and collection":  {token: 5, writes: maxSwaps, collect: true, want: ErrUploadDeleted},
+		"higher token":                {token: 6, writes: 1, want: token.ErrStale},
+		"higher token and collection": {token: 6, writes: 1, collect: true, want: token.ErrStale},
+	} {
+		t.Run(name, func(t *testing.T) {
+			for earlierWrites := range 3 {
+				store := newMemStore()
+				overwrite(t, store, 4, earlierWrites)
+				g := newGuard(t, &hookStore{Store: store, afterUpload: func() error {
+					overwrite(t, store, tc.token, tc.writes)
+					if tc.collect {
+						collect(t, store)
+					}
+					return nil
+				}})
+				_, err := g.Put(t.Context(), token.Write{Resource: "r", Token: 5}, strings.NewReader("new"))
+				require.ErrorIs(t, err, tc.want)
+				collect(t, store)
+				require.Len(t, store.names(VersionPrefix("r")), 1)
+				if tc.want == nil {
+					require.Equal(t, "new", contentOf(t, g, "r"))
+				} else {
+					require.Equal(t, "other", contentOf(t, g, "r"))
+				}
+			}
+		})
+	}
+}
+
+func TestPut_LargeContent(t *testing.T) {
+	testutil.Integration(t)
+	const size = 2*MaxObjectBytes + 1
+	ctx := t.Context()
+	g := newGuard(t, openFiles(t, t.TempDir()))
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	_, err := g.Put(ctx, token.Write{Resource: "r", Token: 5}, io.LimitReader(rand.NewChaCha8([32]byte{}), size))
+	require.NoError(t, err)
+	r, err := g.Open(ctx, "r")
+	require.NoError(t, err)
+	defer r.Close()
+	n, err := io.Copy(io.Discard, r)
+	require.NoError(t, err)
+	require.EqualValues(t, size, n)
+	runtime.ReadMemStats(&after)
+	require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(size/16))
+
+	_, err = g.Current(ctx, "r")
+	require.ErrorIs(t, err, ErrTooLarge)
+}
