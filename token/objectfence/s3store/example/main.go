@@ -1,0 +1,65 @@
+// Example streams standard input to S3 in a fenced write, deletes the old versions
+// and copies the content to standard output. It reads the region, credentials and
+// endpoint from the standard AWS configuration.
+package main
+
+import (
+	"context"
+	"flag"
+	"io"
+	"log"
+	"os"
+
+	"github.com/aws/aws-sdk-go-v2/config"
+	"github.com/aws/aws-sdk-go-v2/service/s3"
+
+	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/token/objectfence"
+	"github.com/palisade-go/palisade/token/objectfence/s3store"
+)
+
+func main() {
+	bucket := flag.String("bucket", "", "name of an existing bucket")
+	fence := flag.Uint64("token", 1, "fencing token; a real program uses lease.Token()")
+	flag.Parse()
+	if err := run(context.Background(), *bucket, token.Token(*fence)); err != nil {
+		log.Fatal(err)
+	}
+}
+
+func run(ctx context.Context, bucket string, fence token.Token) error {
+	cfg, err := config.LoadDefaultConfig(ctx)
+	if err != nil {
+		return err
+	}
+	client := s3.NewFromConfig(cfg, func(o *s3.Options) { o.UsePathStyle = cfg.BaseEndpoint != nil })
+	store, err := s3store.New(client, bucket, "reports")
+	if err != nil {
+		return err
+	}
+	if err := objectfence.Probe(ctx, store); err != nil {
+		return err
+	}
+	guard, err := objectfence.New(objectfence.Config{Store: store})
+	if err != nil {
+		return err
+	}
+
+	receipt, err := guard.Put(ctx, token.Write{Resource: "report", Token: fence}, os.Stdin)
+	if err != nil {
+		return err
+	}
+	deleted, err := guard.DeleteUnreferenced(ctx, "report")
+	if err != nil {
+		return err
+	}
+	log.Printf("wrote content with SHA-256 %s; deleted %d old versions", receipt.Value, deleted)
+
+	r, err := guard.Open(ctx, "report")
+	if err != nil {
+		return err
+	}
+	defer r.Close()
+	_, err = io.Copy(os.Stdout, r)
+	return err
+}

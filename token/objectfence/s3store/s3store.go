@@ -1,0 +1,223 @@
+// Package s3store implements [objectfence.Store] for Amazon S3 and compatible
+// servers that support conditional writes. Call [objectfence.Probe] at startup to
+// check the server.
+//
+// The client needs s3:GetObject, s3:PutObject and s3:ListBucket. Without
+// s3:ListBucket, S3 reports a missing object as AccessDenied, so a new resource can
+// be neither read nor written. Deleting versions needs s3:DeleteObject, and cleaning
+// up after a failed upload needs s3:AbortMultipartUpload.
+//
+// Errors from the server wrap a [smithy.APIError], which holds the error code.
+package s3store
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/aws/aws-sdk-go-v2/aws"
+	"github.com/aws/aws-sdk-go-v2/feature/s3/transfermanager"
+	"github.com/aws/aws-sdk-go-v2/service/s3"
+	"github.com/aws/smithy-go"
+	smithyhttp "github.com/aws/smithy-go/transport/http"
+
+	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/token/objectfence"
+)
+
+// abortTimeout limits the request that aborts a failed multipart upload.
+const abortTimeout = 5 * time.Second
+
+// Store keeps objects under a prefix of an S3 bucket. It is safe for concurrent
+// use.
+type Store struct {
+	client   *s3.Client
+	uploader *transfermanager.Client
+	bucket   string
+	prefix   string // empty, or ends with a slash
+}
+
+var _ objectfence.Store = (*Store)(nil)
+
+// New returns a store whose objects have the keys prefix/name in an existing
+// bucket. The prefix may be empty, and slashes at either end are ignored. New does
+// not contact the server or modify client. It returns [token.ErrInvalid] if client
+// is nil or bucket is empty.
+//
+// The options configure uploads. By default, an upload has at most 10,000 parts of
+// 8 MiB, which is 78 GiB. Raise PartSizeBytes for larger content.
+func New(client *s3.Client, bucket, prefix string, options ...func(*transfermanager.Options)) (*Store, error) {
+	if client == nil {
+		return nil, fmt.Errorf("%w: S3 client is nil", token.ErrInvalid)
+	}
+	if bucket == "" {
+		return nil, fmt.Errorf("%w: bucket name is empty", token.ErrInvalid)
+	}
+	if prefix = strings.Trim(prefix, "/"); prefix != "" {
+		prefix += "/"
+	}
+	uploader := transfermanager.New(client, func(o *transfermanager.Options) {
+		o.FailTimeout = abortTimeout
+		o.RequestChecksumCalculation = client.Options().RequestChecksumCalculation
+		for _, option := range options {
+			option(o)
+		}
+	})
+	return &Store{client: client, uploader: uploader, bucket: bucket, prefix: prefix}, nil
+}
+
+// Get implements [objectfence.Store]. It returns [objectfence.ErrETag] if the
+// response has no strong ETag.
+func (s *Store) Get(ctx context.Context, name objectfence.Name) (objectfence.Object, error) {
+	out, err := s.getObject(ctx, name)
+	if err != nil {
+		return objectfence.Object{}, err
+	}
+	defer out.Body.Close()
+	body, err := io.ReadAll(io.LimitReader(out.Body, objectfence.MaxObjectBytes+1))
+	etag := aws.ToString(out.ETag)
+	switch {
+	case err != nil:
+		return objectfence.Object{}, s.wrapError(name, err)
+	case len(body) > objectfence.MaxObjectBytes:
+		return objectfence.Object{}, s.wrapError(name, objectfence.ErrTooLarge)
+	case etag == "" || strings.HasPrefix(etag, "W/"):
+		return objectfence.Object{}, s.wrapError(name, fmt.Errorf("%w: got %.64q", objectfence.ErrETag, etag))
+	}
+	return objectfence.Object{Body: body, ETag: objectfence.ETag(etag)}, nil
+}
+
+// Open implements [objectfence.Store] with one request. It does not resume an
+// interrupted download.
+func (s *Store) Open(ctx context.Context, name objectfence.Name) (io.ReadCloser, error) {
+	out, err := s.getObject(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	return out.Body, nil
+}
+
+func (s *Store) getObject(ctx context.Context, name objectfence.Name) (*s3.GetObjectOutput, error) {
+	if err := name.Validate(); err != nil {
+		return nil, err
+	}
+	out, err := s.client.GetObject(ctx, &s3.GetObjectInput{Bucket: &s.bucket, Key: s.key(name)},
+		func(o *s3.Options) { o.DisableLogOutputChecksumValidationSkipped = true }) // the guard verifies versions
+	// Status 404 is not enough: a wrong bucket or endpoint causes it too.
+	switch errorCode(err) {
+	case "NoSuchKey":
+		err = fmt.Errorf("%w: %w", objectfence.ErrNotFound, err)
+	case "AccessDenied":
+		err = fmt.Errorf("%w (reading requires s3:GetObject and s3:ListBucket)", err)
+	}
+	return out, s.wrapError(name, err)
+}
+
+// PutIf implements [objectfence.Store] with one request. It disables the client's
+// retries, because the response to a retry would hide whether an earlier attempt
+// succeeded. The guard resolves the outcome and retries instead.
+func (s *Store) PutIf(ctx context.Context, name objectfence.Name, body []byte, match objectfence.ETag) (objectfence.ETag, error) {
+	if err := name.Validate(); err != nil {
+		return objectfence.Absent, err
+	}
+	if len(body) > objectfence.MaxObjectBytes {
+		return objectfence.Absent, s.wrapError(name, objectfence.ErrTooLarge)
+	}
+	in := &s3.PutObjectInput{Bucket: &s.bucket, Key: s.key(name), Body: bytes.NewReader(body)}
+	if match == objectfence.Absent {
+		in.IfNoneMatch = aws.String("*")
+	} else {
+		in.IfMatch = aws.String(string(match))
+	}
+	out, err := s.client.PutObject(ctx, in, func(o *s3.Options) { o.Retryer = aws.NopRetryer{} })
+	if err == nil {
+		return objectfence.ETag(aws.ToString(out.ETag)), nil
+	}
+	switch status, code := httpStatus(err), errorCode(err); {
+	case status == http.StatusPreconditionFailed,
+		code == "ConditionalRequestConflict", code == "OperationAborted", // 409: a concurrent request won
+		code == "NoSuchKey" && match != objectfence.Absent:
+		err = fmt.Errorf("%w: %w", objectfence.ErrPreconditionFailed, err)
+	case status == http.StatusRequestTimeout, status == http.StatusTooManyRequests, code == "RequestTimeout":
+		// Transient. The guard retries errors that it cannot classify.
+	case status >= http.StatusMultipleChoices && status < http.StatusInternalServerError, status == http.StatusNotImplemented:
+		err = fmt.Errorf("%w: %w", objectfence.ErrRejected, err)
+	}
+	return objectfence.Absent, s.wrapError(name, err)
+}
+
+// Upload implements [objectfence.Store]. Large bodies use a multipart upload, which
+// buffers about 64 MiB by default. If that fails, Upload spends up to 5 seconds
+// aborting it, even after ctx is done.
+func (s *Store) Upload(ctx context.Context, name objectfence.Name, body io.Reader) error {
+	if err := name.Validate(); err != nil {
+		return err
+	}
+	_, err := s.uploader.UploadObject(ctx, &transfermanager.UploadObjectInput{Bucket: &s.bucket, Key: s.key(name), Body: body})
+	return s.wrapError(name, err)
+}
+
+// List implements [objectfence.Store] with one request per 1,000 objects. It skips
+// keys that are not valid names, such as those of a store with a longer prefix.
+func (s *Store) List(ctx context.Context, prefix objectfence.Name) ([]objectfence.Name, error) {
+	var names []objectfence.Name
+	pages := s3.NewListObjectsV2Paginator(s.client, &s3.ListObjectsV2Input{Bucket: &s.bucket, Prefix: s.key(prefix)})
+	for pages.HasMorePages() {
+		page, err := pages.NextPage(ctx)
+		if err != nil {
+			return nil, s.wrapError(prefix, err)
+		}
+		for _, object := range page.Contents {
+			if name := objectfence.Name(strings.TrimPrefix(aws.ToString(object.Key), s.prefix)); name.Validate() == nil {
+				names = append(names, name)
+			}
+		}
+	}
+	return names, nil
+}
+
+// Remove implements [objectfence.Store]. In a bucket with versioning, it only adds
+// a delete marker.
+func (s *Store) Remove(ctx context.Context, name objectfence.Name) error {
+	if err := name.Validate(); err != nil {
+		return err
+	}
+	_, err := s.client.DeleteObject(ctx, &s3.DeleteObjectInput{Bucket: &s.bucket, Key: s.key(name)})
+	if errorCode(err) == "NoSuchKey" {
+		return nil
+	}
+	return s.wrapError(name, err)
+}
+
+func (s *Store) key(name objectfence.Name) *string { return aws.String(s.prefix + string(name)) }
+
+func (s *Store) wrapError(name objectfence.Name, err error) error {
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("s3store: s3://%s/%s%s: %w", s.bucket, s.prefix, name, err)
+}
+
+// errorCode returns the server's error code, or "" if err has none.
+func errorCode(err error) string {
+	var apiErr smithy.APIError
+	if !errors.As(err, &apiErr) {
+		return ""
+	}
+	return apiErr.ErrorCode()
+}
+
+// httpStatus returns the status of the response that caused err, or 0 if there was
+// none.
+func httpStatus(err error) int {
+	var responseErr *smithyhttp.ResponseError
+	if !errors.As(err, &responseErr) {
+		return 0
+	}
+	return responseErr.HTTPStatusCode()
+}

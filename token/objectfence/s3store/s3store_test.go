@@ -1,0 +1,103 @@
+package s3store
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"sync/atomic"
+	"testing"
+
+	"github.com/aws/aws-sdk-go-v2/service/s3"
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/token/objectfence"
+)
+
+// respondWith returns a store whose server answers every request with the given
+// status and error code, and a count of the requests. Status 0 drops the connection.
+func respondWith(t *testing.T, status int, code string) (*Store, *atomic.Int32) {
+	requests := new(atomic.Int32)
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		requests.Add(1)
+		_, _ = io.Copy(io.Discard, r.Body)
+		if status == 0 {
+			panic(http.ErrAbortHandler)
+		}
+		w.WriteHeader(status)
+		if code != "" {
+			_, _ = fmt.Fprintf(w, "<Error><Code>%s</Code></Error>", code)
+		}
+	}))
+	t.Cleanup(server.Close)
+	client := s3.New(s3.Options{BaseEndpoint: &server.URL, Region: "us-east-1", UsePathStyle: true, RetryMaxAttempts: 5})
+	return newStore(t, client, "bucket", ""), requests
+}
+
+func newStore(t *testing.T, client *s3.Client, bucket, prefix string) *Store {
+	store, err := New(client, bucket, prefix)
+	require.NoError(t, err)
+	return store
+}
+
+func TestNew(t *testing.T) {
+	_, err := New(nil, "bucket", "")
+	require.ErrorIs(t, err, token.ErrInvalid)
+	_, err = New(s3.New(s3.Options{}), "", "")
+	require.ErrorIs(t, err, token.ErrInvalid)
+	for prefix, want := range map[string]string{"": "n", "/": "n", "a/b": "a/b/n", "/a/": "a/n"} {
+		require.Equal(t, want, *newStore(t, s3.New(s3.Options{}), "bucket", prefix).key("n"))
+	}
+}
+
+func TestPutIf_Errors(t *testing.T) {
+	for _, tc := range []struct {
+		status int
+		code   string
+		want   error // nil if the outcome is unknown
+	}{
+		{412, "PreconditionFailed", objectfence.ErrPreconditionFailed},
+		{409, "ConditionalRequestConflict", objectfence.ErrPreconditionFailed},
+		{404, "NoSuchKey", objectfence.ErrPreconditionFailed},
+		{404, "NoSuchBucket", objectfence.ErrRejected},
+		{403, "AccessDenied", objectfence.ErrRejected},
+		{301, "PermanentRedirect", objectfence.ErrRejected},
+		{501, "NotImplemented", objectfence.ErrRejected},
+		{400, "RequestTimeout", nil},
+		{500, "InternalError", nil},
+		{503, "SlowDown", nil},
+		{0, "", nil},
+	} {
+		t.Run(fmt.Sprint(tc.status, tc.code), func(t *testing.T) {
+			store, requests := respondWith(t, tc.status, tc.code)
+			_, err := store.PutIf(t.Context(), "a", []byte("x"), `"etag"`)
+			require.Error(t, err)
+			require.Equal(t, tc.code, errorCode(err))
+			require.EqualValues(t, 1, requests.Load(), "the SDK must not retry")
+			if tc.want != nil {
+				require.ErrorIs(t, err, tc.want)
+			} else {
+				require.NotErrorIs(t, err, objectfence.ErrPreconditionFailed)
+				require.NotErrorIs(t, err, objectfence.ErrRejected)
+			}
+		})
+	}
+}
+
+func TestGet_Errors(t *testing.T) {
+	for _, tc := range []struct {
+		status     int
+		code, want string
+	}{
+		{404, "NoSuchBucket", "NoSuchBucket"},
+		{404, "", "404"},
+		{403, "AccessDenied", "s3:ListBucket"},
+		{200, "", "no strong ETag"},
+	} {
+		store, _ := respondWith(t, tc.status, tc.code)
+		_, err := store.Get(t.Context(), "a")
+		require.ErrorContains(t, err, tc.want)
+		require.NotErrorIs(t, err, objectfence.ErrNotFound)
+	}
+}
