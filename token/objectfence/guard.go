@@ -314,7 +314,7 @@ func (g *Guard) withVersion(cur state, w token.Write, v version, value []byte) *
 func cloneValue(value []byte) []byte { return append([]byte(nil), value...) }
 
 // DeleteUnreferenced deletes the versions of resource that are not current and
-// never will be. It returns the number deleted, also with an error. It needs no
+// never will be. It returns the number deleted, even if it fails. It needs no
 // lease and may run at any time in any process.
 //
 // A listed version may belong to a write in progress. DeleteUnreferenced therefore

@@ -154,9 +154,9 @@ func (e *Elector) admit() (*coordinator.Lease, error) {
 // Shutdown stops admitting jobs, waits for those wrapped with Task, and then resigns. If ctx is
 // done first, it returns the context's error, and the remaining steps continue in the background.
 //
-// Call it after the scheduler's Shutdown, and before the Coordinator's, which would wait for it.
-// If the scheduler's Shutdown timed out, jobs that are not wrapped with Task may still be running,
-// and the Elector resigns regardless.
+// Shut down the scheduler first, then the Elector, and then the Coordinator, whose Shutdown
+// would otherwise wait for the Elector's lease. If the scheduler's Shutdown timed out, jobs that
+// are not wrapped with Task may still be running, and the Elector resigns regardless.
 func (e *Elector) Shutdown(ctx context.Context) error {
 	e.stop()
 	select {

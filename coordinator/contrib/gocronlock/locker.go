@@ -129,9 +129,9 @@ func (l *Locker) acquire(ctx context.Context, key string) (*coordinator.Lease, e
 	}
 }
 
-// Lease returns the lease of the named job's current run. Call it from that job, to fence writes
-// with the lease's Token and to stop on a loss with its Bind. gocron does not cancel the job's own
-// context if the lease is lost.
+// Lease returns the lease of the named job's current run. Call it from that job, and fence writes
+// with the lease's Token. gocron does not cancel the job's context if the lease is lost; use
+// [coordinator.Lease.Bind] for that.
 //
 // If the job is not running, the result is nil, which behaves like a lost lease.
 func (l *Locker) Lease(name string) *coordinator.Lease {
