@@ -259,9 +259,10 @@ func (sqlite) raise(ctx context.Context, tx *sql.Tx, w token.Write, _ fence) err
 
 // checkActive returns ErrTxDone if SQLite has already rolled back tx. A savepoint
 // cannot show this, because it would start a new transaction. BEGIN fails inside a
-// transaction and leaves it intact.
+// transaction and leaves it intact. DEFERRED makes it a syntax error if the dialect
+// is wrong; on MySQL, a plain BEGIN would commit tx.
 func (sqlite) checkActive(ctx context.Context, tx *sql.Tx) error {
-	if _, err := tx.ExecContext(ctx, `BEGIN`); err == nil {
+	if _, err := tx.ExecContext(ctx, `BEGIN DEFERRED`); err == nil {
 		return ErrTxDone
 	}
 	return nil // any other failure also affects the next statement

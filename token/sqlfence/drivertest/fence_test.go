@@ -322,6 +322,24 @@ func TestFence_DetectsEndedTransaction(t *testing.T) {
 	})
 }
 
+func TestFence_WrongDialectCommitsNothing(t *testing.T) {
+	onEach(t, func(t *testing.T, tgt target) {
+		f := newFixture(t, tgt, sqlfence.Config{})
+		for _, d := range []sqlfence.Dialect{sqlfence.PostgreSQL, sqlfence.SQLite, sqlfence.MySQL} {
+			if d == tgt.dialect {
+				continue
+			}
+			err := f.inTransaction(t.Context(), func(tx *sql.Tx) error {
+				require.NoError(t, statement(incrementWrites)(t.Context(), tx))
+				return sqlfence.Fence(t.Context(), tx, d, "document", 5)
+			})
+			require.Error(t, err, d)
+			require.Equal(t, dbState{}, f.dbState(t), d)
+			require.NotErrorIs(t, err, sqlfence.ErrTxDone, d)
+		}
+	})
+}
+
 func TestFence_MissingTable(t *testing.T) {
 	onEachTx(t, func(t *testing.T, f fixture, begin beginFunc) {
 		f.exec(t, `DROP TABLE palisade_fence`)
