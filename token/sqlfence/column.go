@@ -3,8 +3,12 @@ package sqlfence
 import (
 	"context"
 	"database/sql"
+	"database/sql/driver"
+	"errors"
 	"fmt"
+	"reflect"
 	"regexp"
+	"strings"
 
 	"github.com/palisade-go/palisade/token"
 )
@@ -42,35 +46,64 @@ func RequireRowsAffected(result sql.Result, err error) error {
 	return nil
 }
 
-// Execer runs a statement. It is implemented by [*sql.DB], [*sql.Conn] and
+// Execer runs statements. It is implemented by [*sql.DB], [*sql.Conn] and
 // [*sql.Tx].
 type Execer interface {
 	ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error)
+	QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row
 }
 
-var mysqlFencedUpdate = regexp.MustCompile(`(?is)\bUPDATE\b.*\bSET\b.*=\s*LAST_INSERT_ID\(\s*[^\s)].*\bWHERE\b`)
+var mysqlFencedUpdate = regexp.MustCompile(`(?is)\bUPDATE\b.*\bSET\b.*=\s*LAST_INSERT_ID\s*\(\s*[^\s)].*\bWHERE\b`)
 
 // UpdateMySQL runs an UPDATE that checks a fence column on MySQL or MariaDB, and
 // returns [ErrNotWritten] if it matched no row. The statement must assign the
-// token through LAST_INSERT_ID, or the error is [token.ErrInvalid]:
+// token through its only call to LAST_INSERT_ID, or the error is [token.ErrInvalid]:
 //
 //	UPDATE t SET v = ?, last_fence = LAST_INSERT_ID(?) WHERE id = ? AND last_fence <= ?
 //
 // By default MySQL counts changed rows, so the count is zero both for a stale
 // token and for a valid write that repeats the stored values. The server evaluates
-// LAST_INSERT_ID only for a matching row and returns its argument to the client,
-// which distinguishes the two. It also sets the session's LAST_INSERT_ID().
+// LAST_INSERT_ID only for a matching row. UpdateMySQL therefore clears the session's
+// LAST_INSERT_ID() first, and reads it if no row changed. These statements need one
+// session, so pass a transaction if a proxy multiplexes connections.
 //
 // The conditions and other errors are those of [RequireRowsAffected].
 func UpdateMySQL(ctx context.Context, db Execer, query string, args ...any) error {
-	if !mysqlFencedUpdate.MatchString(query) {
-		return fmt.Errorf("%w: statement must have the form UPDATE ... SET last_fence = LAST_INSERT_ID(?) WHERE", token.ErrInvalid)
+	if !mysqlFencedUpdate.MatchString(query) || strings.Count(strings.ToUpper(query), "LAST_INSERT_ID") != 1 {
+		return fmt.Errorf("%w: statement must call LAST_INSERT_ID once, as in UPDATE ... SET last_fence = LAST_INSERT_ID(?) WHERE",
+			token.ErrInvalid)
 	}
-	result, err := db.ExecContext(ctx, query, args...)
-	if err == nil {
-		if id, err := result.LastInsertId(); err == nil && id != 0 {
-			return nil
+	if v := reflect.ValueOf(db); v.Kind() == reflect.Pointer && v.IsNil() {
+		return fmt.Errorf("%w: db is nil", token.ErrInvalid)
+	}
+	switch pool := db.(type) {
+	case *sql.Conn, driver.Tx: // already one session
+	case interface {
+		Conn(context.Context) (*sql.Conn, error)
+	}:
+		conn, err := pool.Conn(ctx)
+		if err != nil {
+			return fmt.Errorf("sqlfence: get connection: %w", err)
 		}
+		defer conn.Close()
+		db = conn
+	default:
+		return fmt.Errorf("%w: db is %T, want *sql.DB, *sql.Conn or *sql.Tx", token.ErrInvalid, db)
 	}
-	return RequireRowsAffected(result, err)
+	if _, err := db.ExecContext(ctx, `DO LAST_INSERT_ID(0)`); err != nil {
+		return fmt.Errorf("sqlfence: clear LAST_INSERT_ID: %w", err)
+	}
+	err := RequireRowsAffected(db.ExecContext(ctx, query, args...))
+	if !errors.Is(err, ErrNotWritten) {
+		return err
+	}
+	// Result.LastInsertId would save two statements, but a trigger resets it.
+	var matched bool
+	if err := db.QueryRowContext(ctx, `SELECT LAST_INSERT_ID() <> 0`).Scan(&matched); err != nil {
+		return fmt.Errorf("sqlfence: read LAST_INSERT_ID: %w", err)
+	}
+	if matched {
+		return nil
+	}
+	return err
 }

@@ -38,6 +38,41 @@ func TestMySQL_NamesAndValuesAreBinary(t *testing.T) {
 	}
 }
 
+const mysqlSetWriter = `UPDATE document SET writer = 1, last_fence = LAST_INSERT_ID(?) WHERE last_fence <= ?`
+
+func TestUpdateMySQL_TableWithTrigger(t *testing.T) {
+	for _, trigger := range []string{
+		`BEFORE UPDATE ON document FOR EACH ROW SET NEW.writes = abs(NEW.writes)`,
+		`AFTER UPDATE ON document FOR EACH ROW INSERT INTO audit VALUES ()`,
+	} {
+		f := mysqlFixture(t, nil)
+		f.exec(t, `CREATE TABLE audit (id SERIAL)`)
+		f.exec(t, `CREATE TRIGGER on_update `+trigger)
+		check := func(db sqlfence.Execer) {
+			update := func(n token.Token) error { return sqlfence.UpdateMySQL(t.Context(), db, mysqlSetWriter, n, n) }
+			require.NoError(t, update(5), trigger)
+			require.NoError(t, update(5), trigger)
+			require.ErrorIs(t, update(4), sqlfence.ErrNotWritten, trigger)
+		}
+		f.db.SetMaxIdleConns(0) // every use of the pool gets a new session
+		check(f.db)
+		require.NoError(t, f.inTransaction(t.Context(), func(tx *sql.Tx) error {
+			check(tx)
+			return nil
+		}))
+	}
+}
+
+func TestUpdateMySQL_InvalidArguments(t *testing.T) {
+	f := mysqlFixture(t, nil)
+	// The server would evaluate the second call even for a stale token.
+	query := strings.Replace(mysqlSetWriter, "<= ?", "<= last_insert_id(?)", 1)
+	require.ErrorIs(t, sqlfence.UpdateMySQL(t.Context(), f.db, query, 5, 5), token.ErrInvalid)
+	for _, db := range []sqlfence.Execer{nil, (*sql.Tx)(nil), struct{ sqlfence.Execer }{f.db}} {
+		require.ErrorIs(t, sqlfence.UpdateMySQL(t.Context(), db, mysqlSetWriter, 5, 5), token.ErrInvalid)
+	}
+}
+
 func TestMySQL_FenceCommittedByDDLRejectsStaleToken(t *testing.T) {
 	f := mysqlFixture(t, nil)
 	got := <-f.goDo(t.Context(), 5, func(ctx context.Context, tx *sql.Tx) ([]byte, error) {
