@@ -16,9 +16,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"net/http"
+	"regexp"
 	"strings"
 	"time"
+	"unicode"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
 	"github.com/aws/aws-sdk-go-v2/feature/s3/transfermanager"
@@ -32,6 +35,9 @@ import (
 
 // abortTimeout limits the request that aborts a failed multipart upload.
 const abortTimeout = 5 * time.Second
+
+// bucketPattern is looser than Amazon's naming rules, which other servers do not share.
+var bucketPattern = regexp.MustCompile(`^(arn:.+|\w[\w.:-]*)$`)
 
 // Store keeps objects under a prefix of an S3 bucket. It is safe for concurrent
 // use.
@@ -47,7 +53,8 @@ var _ objectfence.Store = (*Store)(nil)
 // New returns a store whose objects have the keys prefix/name in an existing
 // bucket. The prefix may be empty, and slashes at either end are ignored. New does
 // not contact the server or modify client. It returns [token.ErrInvalid] if client
-// is nil or bucket is empty.
+// is nil, bucket is not a name or ARN, or prefix contains a backslash, a control
+// character, or a segment that is empty, "." or "..".
 //
 // The options configure uploads. By default, an upload has at most 10,000 parts of
 // 8 MiB, which is 78 GiB. Raise PartSizeBytes for larger content.
@@ -55,10 +62,15 @@ func New(client *s3.Client, bucket, prefix string, options ...func(*transfermana
 	if client == nil {
 		return nil, fmt.Errorf("%w: S3 client is nil", token.ErrInvalid)
 	}
-	if bucket == "" {
-		return nil, fmt.Errorf("%w: bucket name is empty", token.ErrInvalid)
+	// Some servers normalize paths. They would then look in another bucket, or list
+	// keys that differ from the ones written.
+	if !bucketPattern.MatchString(bucket) {
+		return nil, fmt.Errorf("%w: %q is not a bucket name or ARN", token.ErrInvalid, bucket)
 	}
 	if prefix = strings.Trim(prefix, "/"); prefix != "" {
+		if prefix == "." || !fs.ValidPath(prefix) || strings.Contains(prefix, `\`) || strings.ContainsFunc(prefix, unicode.IsControl) {
+			return nil, fmt.Errorf("%w: prefix %q is not a clean path such as a/b", token.ErrInvalid, prefix)
+		}
 		prefix += "/"
 	}
 	uploader := transfermanager.New(client, func(o *transfermanager.Options) {

@@ -44,8 +44,15 @@ func newStore(t *testing.T, client *s3.Client, bucket, prefix string) *Store {
 func TestNew(t *testing.T) {
 	_, err := New(nil, "bucket", "")
 	require.ErrorIs(t, err, token.ErrInvalid)
-	_, err = New(s3.New(s3.Options{}), "", "")
-	require.ErrorIs(t, err, token.ErrInvalid)
+	for _, bucket := range []string{"", ".", "..", "bucket/", "s3://bucket"} {
+		_, err = New(s3.New(s3.Options{}), bucket, "")
+		require.ErrorIs(t, err, token.ErrInvalid, bucket)
+	}
+	for _, prefix := range []string{".", "a//b", "a/./b", "../a", `a\b`, "a\x01", "\xff"} {
+		_, err = New(s3.New(s3.Options{}), "bucket", prefix)
+		require.ErrorIs(t, err, token.ErrInvalid, prefix)
+	}
+	newStore(t, s3.New(s3.Options{}), "arn:aws:s3:us-east-1:123456789012:accesspoint/a", "é +%")
 	for prefix, want := range map[string]string{"": "n", "/": "n", "a/b": "a/b/n", "/a/": "a/n"} {
 		require.Equal(t, want, *newStore(t, s3.New(s3.Options{}), "bucket", prefix).key("n"))
 	}
