@@ -132,6 +132,9 @@ const ProbeName Name = "probe"
 // It costs one Get and five PutIf calls, and one more of each on first use. If it
 // conflicts with a concurrent Probe, it retries until ctx is done.
 func Probe(ctx context.Context, store Store) error {
+	if store == nil {
+		return fmt.Errorf("%w: store is nil", token.ErrInvalid)
+	}
 	for try := 0; ; try++ {
 		err := probe(ctx, store)
 		if !errors.Is(err, errConcurrentProbe) {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/token/objectfence"
 )
 
@@ -87,6 +88,7 @@ func (panicReporter) Helper()               {}
 func (panicReporter) Fatalf(string, ...any) { panic("test failed") }
 
 func TestProbe_DetectsBrokenStores(t *testing.T) {
+	require.ErrorIs(t, objectfence.Probe(t.Context(), nil), token.ErrInvalid)
 	for _, bug := range []string{"ignores If-None-Match", "ignores If-Match", "ignores If-Match if missing", "constant ETag"} {
 		store := newFakeStore(bug)
 		for range 2 {
