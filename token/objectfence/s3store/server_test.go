@@ -14,6 +14,7 @@ import (
 	"testing"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
+	v4 "github.com/aws/aws-sdk-go-v2/aws/signer/v4"
 	"github.com/aws/aws-sdk-go-v2/config"
 	"github.com/aws/aws-sdk-go-v2/credentials"
 	"github.com/aws/aws-sdk-go-v2/service/s3"
@@ -136,7 +137,8 @@ func TestServer_MisconfigurationIsAnError(t *testing.T) {
 	valid, err := good.client.Options().Credentials.Retrieve(ctx)
 	require.NoError(t, err)
 	as := func(provider aws.CredentialsProvider) *Store {
-		return withOptions(t, good, func(o *s3.Options) { o.Credentials = provider })
+		// A shared signer caches keys by access key ID, and would sign with the valid secret.
+		return withOptions(t, good, func(o *s3.Options) { o.Credentials, o.HTTPSignerV4, o.AuthSchemes = provider, v4.NewSigner(), nil })
 	}
 	for code, store := range map[string]*Store{
 		"NoSuchBucket":          newStore(t, good.client, "palisade-mistyped", ""),

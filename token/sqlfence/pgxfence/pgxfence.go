@@ -21,10 +21,10 @@ import (
 // recognize conflicts. Create the tables with [sqlfence.Migrate] or
 // [sqlfence.Schema].
 //
-// On any error, Fence rolls back tx and aborts every transaction that encloses it,
-// so none of them can commit. The caller must still end an enclosing transaction.
-// The rollback can take up to five seconds after ctx is done. If it fails, Fence
-// closes the connection.
+// On any error, Fence rolls back tx. Unless tx had already ended, it also aborts
+// every enclosing transaction, so none of them can commit. The caller must still end
+// an enclosing transaction. The rollback can take up to five seconds after ctx is
+// done. If it fails, Fence closes the connection.
 //
 // Rolling back a nested transaction undoes a successful Fence in it, so prefer to
 // fence the outermost transaction.
