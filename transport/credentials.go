@@ -19,13 +19,21 @@ import (
 type Credentials struct {
 	// Certificate is the certificate, any intermediates, and the private key, which
 	// may be any crypto.Signer.
-	Certificate tls.Certificate
+	Certificate tls.Certificate `json:"-"`
 	// Roots lists the trusted CAs. It must not be empty; system roots are never used.
 	Roots []*x509.Certificate
 }
 
 // Credentials returns c.
 func (c Credentials) Credentials(context.Context) (Credentials, error) { return c, nil }
+
+// String describes c without its private key, so that a configuration can be logged.
+func (c Credentials) String() string {
+	return fmt.Sprintf("credentials (%d certificates, %d roots)", len(c.Certificate.Certificate), len(c.Roots))
+}
+
+// GoString is like String.
+func (c Credentials) GoString() string { return c.String() }
 
 // A Source supplies credentials that may change, for example from the SPIFFE Workload
 // API or a secret store. Use [Credentials] or [SourceFunc].
@@ -138,8 +146,7 @@ func newPool(certs []*x509.Certificate) *x509.CertPool {
 	return pool
 }
 
-// equal reports whether c and other are equivalent. Equal certificates imply
-// equal keys.
+// equal reports whether c and other have the same certificates and roots.
 func (c *credentials) equal(other *credentials) bool {
 	return slices.EqualFunc(c.pair.Certificate, other.pair.Certificate, bytes.Equal) && c.roots.Equal(other.roots)
 }
@@ -220,6 +227,7 @@ func call[T any](ctx context.Context, g guard, timeout time.Duration, fn func(co
 			done <- err
 		}()
 		value, err = fn(ctx)
+		_ = errors.Is(err, context.Canceled) // if err holds a nil pointer, panic here instead of in a caller
 	}()
 	select {
 	case err := <-done:

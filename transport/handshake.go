@@ -2,10 +2,12 @@ package transport
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"slices"
@@ -31,6 +33,10 @@ type socket struct {
 // prefaceMagic starts a plaintext connection. It is part of the wire format.
 const prefaceMagic = "palisade"
 
+// errAuthUnavailable means that a private key failed or a Mapper timed out. It is not a
+// rejection, because the next attempt may succeed.
+var errAuthUnavailable = errors.New("authentication is unavailable")
+
 func newSocket(raw net.Conn, peer Peer) *socket {
 	peer.Remote = raw.RemoteAddr()
 	return &socket{raw: raw, conn: raw, peer: peer}
@@ -46,9 +52,11 @@ func (s *socket) startTLS(ctx context.Context, conn *tls.Conn) error {
 }
 
 // identifyPeer sets s.certifies from the peer's verified chains.
-func (s *socket) identifyPeer(ctx context.Context, creds *Reloader, chains [][]*x509.Certificate) error {
-	s.certifies = creds.identify(ctx, chains)
-	return ctx.Err() // an interrupted Mapper is not a rejection
+func (s *socket) identifyPeer(ctx context.Context, creds *Reloader, chains [][]*x509.Certificate) (err error) {
+	if s.certifies, err = creds.identify(ctx, chains); err != nil {
+		err = fmt.Errorf("%w: %s", errAuthUnavailable, err.Error())
+	}
+	return cmp.Or(ctx.Err(), err) // an interrupted Mapper is not a rejection
 }
 
 // setupClient starts TLS, or sends the plaintext preface if creds is nil.
@@ -138,11 +146,13 @@ func (s *socket) readPreface() error {
 const tlsHandshakeRecord = 0x16
 
 // classify converts TLS failures on either side to a *RejectedError. It returns
-// disconnects and timeouts unchanged.
+// disconnects and timeouts unchanged, and errAuthUnavailable if either side could not sign.
 func (s *socket) classify(err error) error {
 	code := CodeHandshake
 	// crypto/tls does not export types for ALPN errors or most certificate errors.
 	switch {
+	case strings.HasPrefix(err.Error(), "tls: failed to sign handshake"), err.Error() == "remote error: tls: internal error":
+		return fmt.Errorf("%w: %w", errAuthUnavailable, err)
 	case errors.Is(err, errRole):
 		code = CodeIdentity
 	case strings.Contains(err.Error(), "application protocol"):

@@ -22,8 +22,9 @@ type Mapper interface {
 	// certificates or set Cluster.
 	//
 	// Identify is called concurrently, once per handshake. It is also called for the
-	// local certificate, which must therefore chain to the local roots. A call that
-	// panics or takes more than 2 seconds rejects the certificate.
+	// local certificate, which must therefore chain to the local roots. A panic rejects
+	// the certificate. If a call takes more than 2 seconds or returns
+	// context.DeadlineExceeded, the connection fails as if the peer were unreachable.
 	Identify(chains [][]*x509.Certificate) (Identity, error)
 }
 

@@ -1,9 +1,11 @@
 package transport_test
 
 import (
+	"context"
 	"crypto/x509"
 	"errors"
 	"net/url"
+	"os"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -201,12 +203,17 @@ func TestMapper_Failures(t *testing.T) {
 		"wrong cluster name": func() (transport.Identity, error) {
 			return transport.Identity{Cluster: "search", Client: "worker"}, nil
 		},
-		"revoked":    func() (transport.Identity, error) { return worker, errors.New("revoked") },
-		"panic: bug": func() (transport.Identity, error) { panic("bug") },
+		"revoked":     func() (transport.Identity, error) { return worker, errors.New("revoked") },
+		"panic: bug":  func() (transport.Identity, error) { panic("bug") },
+		"nil pointer": func() (transport.Identity, error) { return worker, (*os.PathError)(nil) },
 	} {
 		_, addr := listen(mapPeer)
 		requireRejected(t, dialAs(t, worker, client, addr), transport.CodeIdentity, want)
 	}
+
+	// A timeout says nothing about the certificate, and a rejection would fail the client's requests.
+	_, addr := listen(func() (transport.Identity, error) { return worker, context.DeadlineExceeded })
+	require.ErrorIs(t, dialAs(t, worker, client, addr), transport.ErrUnreachable)
 
 	entered := make(chan struct{})
 	network, addr := listen(func() (transport.Identity, error) {

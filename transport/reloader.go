@@ -173,11 +173,11 @@ func sameFile(a, b fs.FileInfo) bool {
 	return os.SameFile(a, b) && a.Size() == b.Size() && a.ModTime().Equal(b.ModTime())
 }
 
-// readChanged returns new credentials, or nil if they have not changed.
+// readChanged reads the credentials and, if they have changed, checks their identity.
 func (r *Reloader) readChanged() (*credentials, error) {
 	next, err := r.read(r.ctx)
 	if err != nil || next.equal(r.current.Load()) {
-		return nil, err
+		return next, err
 	}
 	return next, r.checkSelf(r.ctx, next)
 }
@@ -191,10 +191,12 @@ func (r *Reloader) updateLocked(next *credentials, err error) {
 		}
 		return
 	}
-	if r.lastErr = ""; next != nil {
-		r.logger.Info("transport: reloaded TLS credentials", "expires", next.expiry.Certificate)
-		r.useLocked(next)
+	if r.lastErr = ""; next.equal(r.current.Load()) {
+		r.current.Store(next) // a Source may have a new crypto.Signer for the same key
+		return
 	}
+	r.logger.Info("transport: reloaded TLS credentials", "expires", next.expiry.Certificate)
+	r.useLocked(next)
 }
 
 // useLocked installs c. It only warns about problems that peers will detect, because
@@ -281,8 +283,12 @@ func readLimited(path string) ([]byte, error) {
 // checkSelf checks that c identifies the local process.
 func (r *Reloader) checkSelf(ctx context.Context, c *credentials) error {
 	chains, err := r.localChains(c)
+	var certifies func(Identity) error
 	if err == nil {
-		err = r.identify(ctx, chains)(r.self)
+		certifies, err = r.identify(ctx, chains)
+	}
+	if err == nil {
+		err = certifies(r.self)
 	}
 	return r.cfg.certificateError(err)
 }
@@ -298,7 +304,8 @@ func (r *Reloader) localChains(c *credentials) ([][]*x509.Certificate, error) {
 }
 
 // identify maps a certificate, and returns a function that checks a claimed identity against it.
-func (r *Reloader) identify(ctx context.Context, chains [][]*x509.Certificate) func(claimed Identity) error {
+// It fails only if the Mapper timed out, which is not a reason to reject the certificate.
+func (r *Reloader) identify(ctx context.Context, chains [][]*x509.Certificate) (func(claimed Identity) error, error) {
 	if r.cfg.Mapper == nil {
 		leaf := chains[0][0]
 		return func(claimed Identity) error {
@@ -307,15 +314,18 @@ func (r *Reloader) identify(ctx context.Context, chains [][]*x509.Certificate) f
 				return err
 			}
 			return checkURI(leaf, want)
-		}
+		}, nil
 	}
 	id, err := r.callMapper(ctx, chains)
+	if errors.Is(err, context.DeadlineExceeded) {
+		return nil, err
+	}
 	return func(claimed Identity) error {
 		if err != nil {
 			return err
 		}
 		return checkMapped(id, claimed)
-	}
+	}, nil
 }
 
 func (r *Reloader) callMapper(ctx context.Context, chains [][]*x509.Certificate) (Identity, error) {

@@ -5,7 +5,9 @@ import (
 	"crypto"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"os"
 	"sync/atomic"
@@ -180,4 +182,45 @@ func TestReloader_WarnsUntilRenewed(t *testing.T) {
 		after(30 * time.Minute)
 		require.Positive(t, log.count(expiredMessage))
 	})
+}
+
+func TestSource_KeyFailureIsNotRejection(t *testing.T) {
+	ca := transporttest.NewCA(t)
+	for _, failing := range []transport.Identity{member1, worker} {
+		config := func(id transport.Identity) transport.TLS {
+			c := readCredentials(t, issue(t, ca, id))
+			if id == failing {
+				c.Certificate.PrivateKey = blockedKey{c.Certificate.PrivateKey.(crypto.Signer), func() {}}
+			}
+			return transport.TLS{Source: c}
+		}
+		_, addr := listenWith(t, config(member1), nil)
+		require.ErrorIs(t, dialAs(t, worker, config(worker), addr), transport.ErrUnreachable)
+	}
+}
+
+// A key store may replace the handle of a key without changing the certificate.
+func TestSource_ReplacesSigner(t *testing.T) {
+	ca := transporttest.NewCA(t)
+	working := readCredentials(t, issue(t, ca, member1))
+	closed := working
+	closed.Certificate.PrivateKey = blockedKey{working.Certificate.PrivateKey.(crypto.Signer), func() {}}
+	var started atomic.Bool
+	_, addr := listenWith(t, transport.TLS{Source: transport.SourceFunc(func(context.Context) (transport.Credentials, error) {
+		if started.Swap(true) {
+			return working, nil
+		}
+		return closed, nil
+	})}, nil)
+	client := issue(t, ca, worker)
+	require.Eventually(t, func() bool { return dialAs(t, worker, client, addr) == nil }, 10*time.Second, 100*time.Millisecond)
+}
+
+func TestCredentials_PrintingOmitsKey(t *testing.T) {
+	c := transport.Credentials{Certificate: tls.Certificate{PrivateKey: struct{ D string }{"secret"}}}
+	for _, cfg := range []transport.TLS{{Source: c}, {Source: &c}} {
+		text, err := json.Marshal(cfg)
+		require.NoError(t, err)
+		require.NotContains(t, fmt.Sprintf("%s %v %+[2]v %#[2]v", text, cfg), "secret")
+	}
 }

@@ -288,6 +288,10 @@ func (ln *tcpListener) reportFailure(s *socket, v *pendingConn, err error) {
 		}
 		return
 	}
+	if errors.Is(err, errAuthUnavailable) {
+		t.warn("authentication", "handshake failed", "listener", ln.addr, "remote", v.conn.RemoteAddr(), "err", err)
+		return
+	}
 	// Other failures are routine: canceled dials, port probes and evictions.
 	t.cfg.Logger.Debug("transport: connection closed during handshake", "listener", ln.addr, "remote", v.conn.RemoteAddr(), "err", err)
 }
