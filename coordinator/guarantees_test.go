@@ -389,6 +389,7 @@ func TestGuarantee_AccurateOutcomes(t *testing.T) {
 		_, err = n.TryAcquire(t, "taken")
 		require.Equal(t, coordinator.OutcomeNotApplied, harness.Outcome(t, err))
 
+		harness.Release(t, n.Acquire(t, "free")) // without a session, a client would not send the request
 		c.Isolate(n.ID())
 		_, err = node.Acquire(ctx, "free", coordinator.WithWaitTimeout(locktest.ElectionTimeout))
 		require.ErrorIs(t, err, coordinator.ErrUnavailable)

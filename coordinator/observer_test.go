@@ -361,13 +361,18 @@ func TestObserver_RenewalFailures(t *testing.T) {
 // blockedObserver blocks until unblock is closed. Read its counters only after
 // the node is closed.
 type blockedObserver struct {
-	unblock           chan struct{}
+	called, unblock   chan struct{}
 	received, dropped uint64
 }
 
-func newBlockedObserver() *blockedObserver { return &blockedObserver{unblock: make(chan struct{})} }
+func newBlockedObserver() *blockedObserver {
+	return &blockedObserver{called: make(chan struct{}), unblock: make(chan struct{})}
+}
 
 func (o *blockedObserver) Observe(e coordinator.Event) {
+	if o.received+o.dropped == 0 {
+		close(o.called)
+	}
 	<-o.unblock
 	if d, ok := e.(*coordinator.DroppedEvent); ok {
 		o.dropped += d.Events
@@ -382,6 +387,9 @@ func TestObserver_BlockedObserverDropsEvents(t *testing.T) {
 		_, n, rec := r.setupObserved(t, 1, locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
 			cfg.Observers = append(cfg.Observers, blocked)
 		}))
+		// Events in the observer's first batch do not count against the backlog.
+		harness.Release(t, n.Acquire(t, "key"))
+		harness.Receive(t, blocked.called)
 		const workers, pairs = 64, 2 + coordinator.ObserverBacklog/3/64 // three events per acquire/release pair
 		harness.Parallel(workers, func(i int) {
 			for range pairs {

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"path/filepath"
 	"reflect"
+	"runtime"
 	"slices"
 	"sync"
 	"testing"
@@ -27,7 +28,14 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) {
+	if testutil.Race {
+		// In Go 1.26, the timers of a synctest bubble share one race detector context. The
+		// runtime can crash if two threads run them at once.
+		runtime.GOMAXPROCS(1)
+	}
+	goleak.VerifyTestMain(m)
+}
 
 // testTimeout bounds every wait. It is far above what a test needs under load.
 const testTimeout = time.Minute
