@@ -90,7 +90,7 @@ func TestRecovery_OutlastsPartitionedHolder(t *testing.T) {
 
 			advance(harness.TTL * 90 / 100)
 			require.True(t, lease.Held())
-			advance(harness.TTL * 6 / 100) // past MaxTTL on the members' clocks
+			advance(harness.TTL*6/100 + time.Minute) // past MaxTTL and the longest lock-delay on the members' clocks
 			require.False(t, lease.Held())
 			requireRecovering(t, n.Coordinator())
 			next.RequireBlocked()
