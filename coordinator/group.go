@@ -539,12 +539,17 @@ type mailbox struct {
 }
 
 func (m *mailbox) put(in input) {
-	m.mu.Lock()
-	m.pending = append(m.pending, in)
-	m.mu.Unlock()
+	m.add(in)
 	if !m.muted.Load() {
 		wait.Notify(m.ready)
 	}
+}
+
+// add is like put but does not wake the consumer.
+func (m *mailbox) add(in input) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.pending = append(m.pending, in)
 }
 
 // take removes all inputs. The result is valid until the next call.

@@ -62,7 +62,7 @@ func (l *Lease) init(s *leaseState) {
 	// With a request ID, another Lease may share s, so an unreachable Lease does not
 	// imply a leak.
 	if s.c.cfg.Logger != nil && !s.hasID {
-		l.leakCheck = runtime.AddCleanup(l, (*leaseState).logLeak, s)
+		l.leakCheck = runtime.AddCleanup(l, (*leaseState).reportLeak, s)
 	}
 }
 

@@ -572,13 +572,22 @@ func (s *leaseState) needsRelease() bool {
 	return s.delivered && !s.releasing
 }
 
-// logLeak runs when a Lease becomes unreachable. It must not release the lease:
+// reportLeak runs when a Lease becomes unreachable. It must not release the lease:
 // the application may have kept only the token and still be using the resource.
-func (s *leaseState) logLeak() {
-	if s.needsRelease() && s.c.running.Err() == nil {
+//
+// It must not touch a channel either. The runtime calls it outside any testing/synctest
+// bubble, and aborts the process if it uses a channel that was made in one. Logging does
+// use channels, so the warning is left to the group goroutine, which handles it when the
+// lease is next renewed.
+func (s *leaseState) reportLeak() {
+	if !s.needsRelease() {
+		return
+	}
+	// parts no longer changes once a caller has the lease.
+	s.parts[0].group.inputs.add(func(*session.Session, clock.Instant) {
 		tok, _ := s.token(s.keys[0])
 		s.c.logger.Warn("lease was garbage collected without Release; its keys stay locked", "key", formatKeys(s.keys), "token", tok)
-	}
+	})
 }
 
 // signal is a channel that is closed once. It is allocated on first use, because

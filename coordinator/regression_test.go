@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -17,20 +18,21 @@ import (
 )
 
 func TestLease_SurvivesGarbageCollection(t *testing.T) {
-	forEachRole(t, func(t *testing.T, r role) {
+	synctest.Test(t, func(t *testing.T) {
 		var logs testutil.Buffer
-		_, n := r.setup(t, 1, locktest.WithLogger(slog.New(slog.NewTextHandler(&logs, nil))))
-		c := n.Coordinator()
-		lease, err := c.Acquire(t.Context(), "dropped", coordinator.WithTTL(time.Hour))
+		c := locktest.New(t, 1, locktest.WithLogger(slog.New(slog.NewTextHandler(&logs, nil)))).Node(1).Coordinator()
+		lease, err := c.Acquire(t.Context(), "dropped")
 		require.NoError(t, err)
 		tok := lease.Token()
 
-		require.Eventually(t, func() bool {
+		// The runtime runs the cleanup outside the bubble, some time after a collection.
+		for deadline := time.Now().Add(time.Hour); !strings.Contains(logs.String(), "key=dropped"); {
+			require.True(t, time.Now().Before(deadline), "leak was not logged")
 			runtime.GC()
-			return strings.Contains(logs.String(), "key=dropped")
-		}, time.Minute, 10*time.Millisecond, "leak was not logged")
+			time.Sleep(locktest.TTL)
+		}
 
-		_, err = n.TryAcquire(t, "dropped")
+		_, err = c.TryAcquire(t.Context(), "dropped")
 		var locked *coordinator.LockedError
 		require.ErrorAs(t, err, &locked)
 		require.Equal(t, tok, locked.Holders[0].Token)

@@ -8,7 +8,8 @@ import (
 )
 
 // System is the system clock. On Linux it is CLOCK_BOOTTIME, which keeps running
-// during a suspend, unlike the runtime's monotonic clock.
+// during a suspend, unlike the runtime's monotonic clock. In a testing/synctest bubble
+// it is the bubble's clock.
 type System struct{}
 
 // Now implements Clock.
@@ -28,22 +29,28 @@ func readKernel() time.Duration {
 }
 
 // reading holds the values of the runtime's clocks, which need no system call.
-// The monotonic value is not positive if that clock is unavailable.
-type reading struct{ monotonic, wall time.Duration }
+type reading struct {
+	monotonic time.Duration // not positive if that clock is unavailable
+	wall      time.Duration
+	virtual   bool // taken in a testing/synctest bubble; the other fields are zero
+}
 
 // shift is how far the wall clock is ahead of the monotonic one.
 func (r reading) shift() time.Duration { return r.wall - r.monotonic }
 
 // runtimeSince returns a function that reads the runtime's clocks, with monotonic
 // time measured from start. There is no monotonic reading if the wall clock is
-// outside the years 1885 to 2157, or inside a testing/synctest bubble.
+// outside the years 1885 to 2157 at start.
 func runtimeSince(start time.Time) func() reading {
 	if start == start.Round(0) {
-		return func() reading { return reading{} }
+		return func() reading { return reading{virtual: InBubble()} }
 	}
 	return func() reading {
-		wall := time.Duration(time.Now().UnixNano())
-		return reading{time.Since(start), wall}
+		now := time.Now()
+		if isVirtual(now) {
+			return reading{virtual: true}
+		}
+		return reading{monotonic: time.Since(start), wall: time.Duration(now.UnixNano())}
 	}
 }
 
@@ -87,6 +94,8 @@ func (b *boottime) now() Instant {
 	l := b.last.Load()
 	now := b.read()
 	switch {
+	case now.virtual:
+		return virtualNow()
 	case now.monotonic <= 0:
 		return Instant(b.syscall())
 	case l != nil && now.monotonic-l.monotonic < maxSampleAge && (now.shift()-l.shift()).Abs() < jitter:

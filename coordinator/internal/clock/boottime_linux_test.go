@@ -32,7 +32,7 @@ func (k *kernel) read() reading {
 	wall := k.boot() + k.set
 	k.between()
 	k.advance(50 * time.Nanosecond)
-	now := reading{k.monotonic, wall}
+	now := reading{monotonic: k.monotonic, wall: wall}
 	k.between()
 	return now
 }
@@ -129,25 +129,6 @@ func TestBoottime_MatchesKernel(t *testing.T) {
 				require.Greater(t, now, before-maxSampleAge)
 			}
 		})
-	}
-}
-
-// In a testing/synctest bubble the runtime's clocks start in the year 2000. Reads
-// from a bubble must not corrupt the cached offset.
-func TestBoottime_SynctestBubble(t *testing.T) {
-	k, b := newKernel()
-	b.now()
-	bubble := false
-	b.read = func() reading {
-		if bubble {
-			return reading{monotonic: -26 * 365 * 24 * time.Hour, wall: k.read().wall}
-		}
-		return k.read()
-	}
-	for range 10 {
-		before := time.Duration(b.now())
-		bubble = !bubble
-		require.InDelta(t, before, time.Duration(b.now()), float64(time.Millisecond))
 	}
 }
 

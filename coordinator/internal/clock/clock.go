@@ -18,3 +18,28 @@ func (i Instant) Sub(j Instant) time.Duration { return time.Duration(i - j) }
 type Clock interface {
 	Now() Instant
 }
+
+// The fake clock of a testing/synctest bubble starts in the year 2000. Package time
+// keeps monotonic readings until the year 2157.
+var (
+	bubbleStart  = time.Date(2000, time.January, 1, 0, 0, 0, 0, time.UTC)
+	monotonicEnd = time.Date(2157, time.January, 1, 0, 0, 0, 0, time.UTC)
+)
+
+// InBubble reports whether the calling goroutine runs in a testing/synctest bubble.
+func InBubble() bool { return isVirtual(time.Now()) }
+
+// isVirtual reports whether now, a result of time.Now, was read in a bubble.
+//
+// time.Now omits the monotonic reading in two cases: in a bubble, and when the wall
+// clock is outside the years 1885 to 2157. The second must not be taken for the first.
+// Otherwise an operator who sets the wall clock to 2200 would make leases follow that
+// clock, and setting it back would extend them.
+func isVirtual(now time.Time) bool {
+	hasMonotonic := now != now.Round(0)
+	return !hasMonotonic && !now.Before(bubbleStart) && now.Before(monotonicEnd)
+}
+
+// virtualNow returns the time of the caller's bubble. It is positive, because callers
+// use the zero Instant for "not set".
+func virtualNow() Instant { return Instant(time.Now().UnixNano()) }

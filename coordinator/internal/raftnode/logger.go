@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/lni/dragonboat/v4/logger"
+
+	"github.com/palisade-go/palisade/coordinator/internal/clock"
 )
 
 // dragonboatLog forwards Dragonboat's log output to the loggers of all open
@@ -38,12 +40,19 @@ type logLimit struct {
 const logInterval = 5 * time.Second
 
 // addLogger forwards Dragonboat's output to log until remove is called.
+//
+// A Node in a testing/synctest bubble receives nothing. Suppose two tests run in parallel,
+// each with a cluster in its own bubble. Dragonboat logs on a goroutine of the first, which
+// then wakes the log handler of the second, and the runtime aborts the process.
 func addLogger(log *slog.Logger) (remove func()) {
 	dragonboatLog.once.Do(func() {
 		// SetLoggerFactory panics if the program has already set a factory.
 		defer func() { _ = recover() }()
 		logger.SetLoggerFactory(func(name string) logger.ILogger { return dragonboatLogger(name) })
 	})
+	if clock.InBubble() {
+		return func() {}
+	}
 	dragonboatLog.mu.Lock()
 	defer dragonboatLog.mu.Unlock()
 	dragonboatLog.sinks = append(dragonboatLog.sinks, log)
