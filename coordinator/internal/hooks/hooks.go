@@ -41,6 +41,11 @@ type Env struct {
 	// Dragonboat's other files.
 	LogFS, StoreFS vfs.FS
 	EngineFS       raftnode.FS
+	// OnLogWrite is called before each step of Raft saves its state, with whether that
+	// includes new entries. It may block, which stalls the replicas as a slow disk does.
+	// Unlike a file system, it is called with no mutex held, so blocking does not stop
+	// the clock of a synctest bubble.
+	OnLogWrite func(entries bool)
 	// OnChange is called after the process sees an entry, a snapshot or a leader
 	// change, and when a route changes. It must not block.
 	OnChange func()

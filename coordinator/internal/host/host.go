@@ -239,6 +239,7 @@ func (h *Host) nodeConfig(c *catalog.Catalog) raftnode.Config {
 		Clock:           cfg.Env.Clock,
 		SnapshotEntries: cfg.Env.SnapshotEntries,
 		Gauge:           cfg.Env.Gauge,
+		OnLogWrite:      cfg.Env.OnLogWrite,
 		LogFS:           cmp.Or(cfg.Env.LogFS, h.shortage.PebbleFS()),
 		FS:              cmp.Or(cfg.Env.EngineFS, raftnode.WaitingFS(h.shortage)),
 	}

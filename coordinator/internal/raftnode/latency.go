@@ -312,7 +312,8 @@ func (t timedLog) SaveRaftState(updates []raftpb.Update, worker uint64) error {
 			wait.Notify(t.monitor.delayed)
 		}
 	}(time.Now())
-	if slices.ContainsFunc(updates, func(u raftpb.Update) bool { return len(u.EntriesToSave) > 0 }) {
+	hasEntries := slices.ContainsFunc(updates, func(u raftpb.Update) bool { return len(u.EntriesToSave) > 0 })
+	if hasEntries {
 		stored, ok := t.monitor.writers.Load(worker)
 		if !ok {
 			stored, _ = t.monitor.writers.LoadOrStore(worker, new(watchdog.Watchdog))
@@ -321,6 +322,9 @@ func (t timedLog) SaveRaftState(updates []raftpb.Update, worker uint64) error {
 		w.Begin()
 		defer w.End()
 		wait.Notify(t.monitor.written)
+	}
+	if onLogWrite := t.monitor.node.cfg.OnLogWrite; onLogWrite != nil {
+		onLogWrite(hasEntries)
 	}
 	return t.ILogDB.SaveRaftState(updates, worker)
 }

@@ -22,6 +22,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/syscallfault"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/transport"
@@ -278,7 +279,7 @@ func TestPowerLoss_KeepsAcknowledgedState(t *testing.T) {
 				}
 				next, syncs = i+stride, r.image.Syncs()
 				survivals := []syscallfault.Survival{syscallfault.Synced, syscallfault.Prefix, syscallfault.Scattered}
-				for _, survival := range shuffled(rng, survivals)[:testutil.ByTier(0, 1, len(survivals))] {
+				for _, survival := range workload.Shuffled(rng, survivals)[:testutil.ByTier(0, 1, len(survivals))] {
 					byNode := slices.Repeat([]syscallfault.Survival{syscallfault.All}, tc.nodes)
 					for _, id := range tc.victims {
 						byNode[id-1] = survival
@@ -340,7 +341,7 @@ func sweepFaults(t *testing.T, samples int, fault syscallfault.Fault) (result sw
 	stride := testutil.ByTier(0, max(1, calls/samples), 1)
 	for fault.At = 1 + rng.IntN(stride); ; fault.At += stride {
 		if fault.Errno = syscall.EIO; fault.Only == syscallfault.Sync { // other operations wait for space
-			fault.Errno = pick(rng, syscall.EIO, syscall.ENOSPC)
+			fault.Errno = workload.Pick(rng, syscall.EIO, syscall.ENOSPC)
 		}
 		tr := runTraced(t, 1, fault)
 		if len(tr.failed) == 0 {
@@ -370,7 +371,7 @@ func sweepFaults(t *testing.T, samples int, fault syscallfault.Fault) (result sw
 				result.unsafe = append(result.unsafe, desc)
 			}
 		}
-		tr.final.requireRecovery(nil, desc, pick(rng, syscallfault.Synced, syscallfault.Synced, syscallfault.All))
+		tr.final.requireRecovery(nil, desc, workload.Pick(rng, syscallfault.Synced, syscallfault.Synced, syscallfault.All))
 	}
 	t.Logf("%d errors, %d panics, %d faults ignored", result.errors, result.panics, result.ignored)
 	require.Greater(t, result.errors+result.panics+result.ignored, samples/2)

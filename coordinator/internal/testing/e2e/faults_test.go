@@ -19,6 +19,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/diskspace"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 )
 
 // faultKind is a fault that the torture test can inject.
@@ -102,7 +103,7 @@ func (n *nemesis) removeMember() fault {
 	if len(n.ids) == n.replicas() {
 		return noFault
 	}
-	return n.startChange(catalog.OpRemove, pick(n.rng, n.except(tmpfsNode)...))
+	return n.startChange(catalog.OpRemove, workload.Pick(n.rng, n.except(tmpfsNode)...))
 }
 
 func (n *nemesis) replaceMember() fault {
@@ -110,7 +111,7 @@ func (n *nemesis) replaceMember() fault {
 	if len(ids) == 0 {
 		return noFault
 	}
-	id := pick(n.rng, ids...)
+	id := workload.Pick(n.rng, ids...)
 	n.kill(id)
 	require.NoError(n.t, os.RemoveAll(n.dataDir(id)))
 	n.restart(id)
@@ -128,11 +129,11 @@ func (n *nemesis) startChange(op catalog.Op, id nodeID) fault {
 }
 
 // victim picks a healthy node.
-func (n *nemesis) victim() nodeID { return pick(n.rng, n.healthy()...) }
+func (n *nemesis) victim() nodeID { return workload.Pick(n.rng, n.healthy()...) }
 
 // restart starts nodes. Their workers start once all faults are healed.
 func (n *nemesis) restart(ids ...nodeID) {
-	n.start(shuffled(n.rng, ids)...)
+	n.start(workload.Shuffled(n.rng, ids)...)
 	n.restarted = append(n.restarted, ids...)
 }
 
@@ -210,7 +211,7 @@ func (n *nemesis) pauseNodes(d time.Duration, ids ...nodeID) fault {
 	}
 	sleep(n.ctx, d)
 	return fault{heal: func() {
-		for i, id := range shuffled(n.rng, ids) {
+		for i, id := range workload.Shuffled(n.rng, ids) {
 			if i > 0 {
 				sleep(n.ctx, n.randomTTLs(0, 0.1))
 			}
@@ -262,7 +263,7 @@ func (n *nemesis) wipe() fault {
 }
 
 func (n *nemesis) rollingRestart() fault {
-	for _, id := range shuffled(n.rng, n.targets) {
+	for _, id := range workload.Shuffled(n.rng, n.targets) {
 		n.stop("Shutdown", id)
 		n.start(id)
 		n.startWorkers(id)
@@ -305,8 +306,8 @@ func disruptNode(a action) func(*nemesis) fault {
 // time it omits those from clients to a member, which then stays reachable but
 // cannot serve them.
 func (n *nemesis) randomNodeProxies() (proxies []*proxy) {
-	id := pick(n.rng, n.targets...)
-	for _, peer := range pick(n.rng, n.ids, n.all()) {
+	id := workload.Pick(n.rng, n.targets...)
+	for _, peer := range workload.Pick(n.rng, n.ids, n.all()) {
 		proxies = append(proxies, n.proxies[link{id, peer}], n.proxies[link{peer, id}])
 	}
 	return slices.DeleteFunc(proxies, func(p *proxy) bool { return p == nil })
@@ -314,7 +315,7 @@ func (n *nemesis) randomNodeProxies() (proxies []*proxy) {
 
 // partitionClient disconnects a client from one or two members.
 func (n *nemesis) partitionClient() fault {
-	return disrupt(pick(n.rng, stall, discard), shuffled(n.rng, n.randomNodeProxies())[:1+n.rng.IntN(2)]...)
+	return disrupt(workload.Pick(n.rng, stall, discard), workload.Shuffled(n.rng, n.randomNodeProxies())[:1+n.rng.IntN(2)]...)
 }
 
 // stallClientReplies lets a client's proposals commit but withholds the results.
@@ -323,19 +324,19 @@ func (n *nemesis) stallClientReplies() fault {
 }
 
 func (n *nemesis) partitionOneWay() fault {
-	ids := shuffled(n.rng, n.ids)
+	ids := workload.Shuffled(n.rng, n.ids)
 	return disrupt(stall, n.proxies[link{ids[0], ids[1]}])
 }
 
 func (n *nemesis) partitionTwoWay() fault {
-	ids := shuffled(n.rng, n.ids)
+	ids := workload.Shuffled(n.rng, n.ids)
 	return disrupt(stall, n.proxies[link{ids[0], ids[1]}], n.proxies[link{ids[1], ids[0]}])
 }
 
 // stallReplies withholds the replies on connections that one member dials. Raft
 // connections have replies only in the handshake, so it first resets them.
 func (n *nemesis) stallReplies() fault {
-	ids := shuffled(n.rng, n.ids)
+	ids := workload.Shuffled(n.rng, n.ids)
 	proxies := []*proxy{n.proxies[link{ids[0], ids[1]}], n.proxies[link{ids[0], ids[2]}]}
 	disrupt(reset, proxies...)
 	return setModes(mode{}, mode{action: stall}, proxies...)
@@ -354,7 +355,7 @@ func (n *nemesis) flap() fault {
 	proxies := n.randomNodeProxies()
 	hadEffect := false
 	for range 3 + n.rng.IntN(5) {
-		f := disrupt(pick(n.rng, stall, reset), proxies...)
+		f := disrupt(workload.Pick(n.rng, stall, reset), proxies...)
 		sleep(n.ctx, n.randomTTLs(0.01, 0.1))
 		f.heal()
 		sleep(n.ctx, n.randomTTLs(0.01, 0.1))

@@ -21,6 +21,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 )
@@ -295,7 +296,7 @@ func (s *scenario) armKills() {
 func (s *scenario) killAtStep(step Step, resume func()) {
 	victim := step.Node
 	if s.member {
-		victim = pick(s.rng, s.subjects...)
+		victim = workload.Pick(s.rng, s.subjects...)
 	}
 	if step.After != s.after || s.running[victim] == nil {
 		return
@@ -310,7 +311,7 @@ func (s *scenario) killAtStep(step Step, resume func()) {
 	p.signal(syscall.SIGKILL)
 	resume() // p.wait also waits for the call that reported the step
 	require.True(s.t, wasKilled(p.wait()), p.output())
-	time.Sleep(pick(s.rng, 0, 2*s.config.ElectionTimeout)) // restart before or after an election
+	time.Sleep(workload.Pick(s.rng, 0, 2*s.config.ElectionTimeout)) // restart before or after an election
 	s.launch(victim)
 	s.nextRound() // avoids waiting for the keys of the killed process
 	s.checkRound(s.round - 1)
@@ -323,7 +324,7 @@ func (s *scenario) killAtStep(step Step, resume func()) {
 func (n *Node) HoldInEveryGroup(Empty, *Empty) (err error) {
 	ctx, cancel := waitContext()
 	defer cancel()
-	for _, key := range n.keyPerGroup(fmt.Sprint("held", os.Getpid())) {
+	for _, key := range workload.KeyPerGroup(fmt.Sprint("held", os.Getpid()), n.config.Groups) {
 		if n.leases[key], err = n.coord.Acquire(ctx, key); err != nil {
 			return err
 		}
@@ -379,7 +380,7 @@ func (p *probes) run(coord *coordinator.Coordinator, i int, key string) error {
 // StartProbes runs probes until StopProbes or Shutdown.
 func (n *Node) StartProbes(Empty, *Empty) error {
 	p, coord := &probes{longest: make([]time.Duration, n.config.Groups), errs: make([]error, n.config.Groups)}, n.coord
-	for i, key := range n.keyPerGroup(fmt.Sprint("probe", os.Getpid())) {
+	for i, key := range workload.KeyPerGroup(fmt.Sprint("probe", os.Getpid()), n.config.Groups) {
 		p.wg.Go(func() { p.errs[i] = p.run(coord, i, key) })
 	}
 	n.probes = p

@@ -23,8 +23,8 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
-	"github.com/palisade-go/palisade/coordinator/internal/routing"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/crashfs"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/locktest/history"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
@@ -53,9 +53,7 @@ type Node struct {
 	leases   map[string]*coordinator.Lease // from Acquire
 	probes   *probes                       // from StartProbes
 	diskFree atomic.Uint64
-	watched  atomic.Uint64 // states yielded by Watch
-	nested   atomic.Uint64 // nested acquires that succeeded
-	cached   atomic.Uint64 // grants from memory
+	counters workload.Counters
 }
 
 // NodeConfig is the argument of Node.Open.
@@ -216,7 +214,7 @@ func (n *Node) Close(Empty, *Empty) error {
 // Shutdown shuts down the coordinator while the workers are still using it.
 func (n *Node) Shutdown(Empty, *Empty) error {
 	if n.pool != nil {
-		n.pool.shuttingDown.Store(true)
+		n.pool.Stopping.Store(true)
 	}
 	ctx, cancel := waitContext()
 	defer cancel()
@@ -305,21 +303,11 @@ func (n *Node) StartJob(key string, until *history.Instant) error {
 	return err
 }
 
-// keyPerGroup returns one key in each group. Each key is a hash tag.
-func (n *Node) keyPerGroup(prefix string) (keys []string) {
-	for i := 0; len(keys) < n.config.Groups; i++ {
-		if key := fmt.Sprintf("{%s.%d}", prefix, i); int(routing.Group(key, n.config.Groups)) == len(keys)+1 {
-			keys = append(keys, key)
-		}
-	}
-	return keys
-}
-
 // RenewSessions commits a batch in every group.
 func (n *Node) RenewSessions(Empty, *Empty) error {
 	ctx, cancel := waitContext()
 	defer cancel()
-	set, err := n.coord.AcquireAll(ctx, n.keyPerGroup("renew"), coordinator.WithTTL(longTTL))
+	set, err := n.coord.AcquireAll(ctx, workload.KeyPerGroup("renew", n.config.Groups), coordinator.WithTTL(longTTL))
 	if err != nil {
 		return err
 	}
@@ -427,9 +415,9 @@ func (n *Node) Sample(_ Empty, s *Sample) error {
 			"waiters requeued":        st.Requeues,
 			"member switches":         st.MemberSwitches,
 			expiredWhileValid:         st.LostExpired,
-			watchStates:               n.watched.Load(),
-			nestedGranted:             n.nested.Load(),
-			cachedGrants:              n.cached.Load(),
+			watchStates:               n.counters.Watched.Load(),
+			nestedGranted:             n.counters.Nested.Load(),
+			cachedGrants:              n.counters.Cached.Load(),
 			deadlocksDetected:         st.Deadlocks,
 		},
 	}

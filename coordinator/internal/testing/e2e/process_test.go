@@ -12,7 +12,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -63,14 +62,6 @@ func newRand(t *testing.T) *rand.Rand {
 	}
 	t.Logf("replay with -run '^%s$' -seed %d", t.Name(), seed)
 	return rand.New(rand.NewPCG(seed, 0))
-}
-
-func pick[T any](rng *rand.Rand, from ...T) T { return from[rng.IntN(len(from))] }
-
-func shuffled[T any](rng *rand.Rand, s []T) []T {
-	s = slices.Clone(s)
-	rng.Shuffle(len(s), func(i, j int) { s[i], s[j] = s[j], s[i] })
-	return s
 }
 
 func waitContext() (context.Context, context.CancelFunc) {

@@ -20,6 +20,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/crashfs"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/locktest/history"
 	"github.com/palisade-go/palisade/internal/testutil"
@@ -121,7 +122,7 @@ func TestCrash_TornLogRecord(t *testing.T) {
 	// few hundred bytes.
 	parts := []int{0, 6, 7, 1 + c.rng.IntN(64), 1 + c.rng.IntN(512), 1 + c.rng.IntN(32<<10)}
 	for _, tail := range []crashfs.Tail{crashfs.Truncated, crashfs.Zeros, crashfs.Garbage} {
-		for _, part := range shuffled(c.rng, parts)[:testutil.ByTier(0, 2, len(parts))] {
+		for _, part := range workload.Shuffled(c.rng, parts)[:testutil.ByTier(0, 2, len(parts))] {
 			c.crashAndRecover(3, crashfs.Crash{At: 1 + c.rng.IntN(60), LogOnly: true, Part: part, Tail: tail})
 		}
 	}
@@ -143,7 +144,7 @@ func TestCrash_EntriesApplyExactlyOnce(t *testing.T) {
 		from = to
 	}
 	for similar := range slices.Chunk(crashes, testutil.ByTier(3, 3, 1)) {
-		c.crashAndRecover(pick(c.rng, c.except(1)...), pick(c.rng, similar...))
+		c.crashAndRecover(workload.Pick(c.rng, c.except(1)...), workload.Pick(c.rng, similar...))
 	}
 	finish()
 }

@@ -19,7 +19,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/locktest/history"
 )
 
@@ -99,7 +99,7 @@ type nemesis struct {
 func (n *nemesis) runEachFault(nodeFaults []faultKind) {
 	rounds := make([][]faultKind, max(len(nodeFaults), len(networkFaults), len(clientFaults)))
 	for _, kinds := range [][]faultKind{nodeFaults, membershipChanges, networkFaults, clientFaults} {
-		for i, k := range shuffled(n.rng, kinds) {
+		for i, k := range workload.Shuffled(n.rng, kinds) {
 			rounds[i] = append(rounds[i], k)
 		}
 	}
@@ -134,14 +134,14 @@ func (n *nemesis) runRandomFaults(nodeFaults []faultKind) {
 			kinds = n.pickFaults(allowed(nodeFaults))
 		}
 		if len(kinds) == 0 || n.rng.IntN(3) > 0 {
-			kinds = append(kinds, pick(n.rng, allowed(clientFaults)...))
+			kinds = append(kinds, workload.Pick(n.rng, allowed(clientFaults)...))
 		}
 		if n.rng.IntN(2) == 0 {
 			at := n.rng.IntN(len(kinds) + 1)
 			if kinds[0].needsHealthy {
 				at = max(at, 1)
 			}
-			kinds = slices.Insert(kinds, at, pick(n.rng, allowed(membershipChanges)...))
+			kinds = slices.Insert(kinds, at, workload.Pick(n.rng, allowed(membershipChanges)...))
 		}
 		n.runRound(outage, kinds...)
 		if time.Since(logged) > usageInterval {
@@ -154,19 +154,19 @@ func (n *nemesis) runRandomFaults(nodeFaults []faultKind) {
 // pickFaults picks up to two network faults and up to two node faults.
 func (n *nemesis) pickFaults(nodeFaults []faultKind) (kinds []faultKind) {
 	for range n.rng.IntN(3) {
-		kinds = append(kinds, pick(n.rng, networkFaults...))
+		kinds = append(kinds, workload.Pick(n.rng, networkFaults...))
 	}
 	if len(kinds) > 0 && n.rng.IntN(3) == 0 {
 		return kinds
 	}
-	first, second := pick(n.rng, nodeFaults...), pick(n.rng, nodeFaults...)
+	first, second := workload.Pick(n.rng, nodeFaults...), workload.Pick(n.rng, nodeFaults...)
 	if first.needsHealthy {
 		return slices.Insert(kinds, 0, first)
 	}
 	if !second.needsHealthy && n.rng.IntN(2) == 0 {
 		kinds = append(kinds, second)
 	}
-	return shuffled(n.rng, append(kinds, first))
+	return workload.Shuffled(n.rng, append(kinds, first))
 }
 
 // runRound injects faults in order, waits for the outage to pass and heals them
@@ -270,38 +270,8 @@ func (n *nemesis) logUsage() {
 	}
 }
 
-func (n *nemesis) countFeatures(records []history.Record) {
-	add := func(name string, matches bool) {
-		count := n.features[name] // a count of zero is listed too
-		if matches {
-			count++
-		}
-		n.features[name] = count
-	}
-	hasLockDelay := map[HeldKey]bool{} // a journal lists each grant before its Ends
-	for _, r := range records {
-		granted := (r.Kind == history.Acquire || r.Kind == history.Try) && r.Outcome == history.OK
-		has := func(mode coordinator.Mode) bool {
-			return granted && slices.ContainsFunc(r.Access, func(a coordinator.Access) bool { return a.Mode == mode })
-		}
-		if granted && r.LockDelay > 0 {
-			hasLockDelay[HeldKey{r.Keys[0], r.Tokens[0]}] = true
-		}
-		add("grants: exclusive", granted && r.Access == nil)
-		add("grants: shared", has(coordinator.ModeShared) && !has(coordinator.ModeExclusive))
-		add("grants: mixed", has(coordinator.ModeShared) && has(coordinator.ModeExclusive))
-		add("grants: semaphore", has(coordinator.ModeSemaphore))
-		add("grants with a minimum hold", granted && r.MinHold > 0)
-		add("grants with a lock-delay", granted && r.LockDelay > 0)
-		add("unclean ends with a lock-delay", r.Unclean && hasLockDelay[HeldKey{r.Keys[0], r.Tokens[0]}])
-		add("revocations", r.Kind == history.Revoke && r.Outcome == history.OK)
-		add("keys lost to revocation", r.Revoked)
-		add("fenced reads", r.Kind == history.Read)
-	}
-}
-
 func (n *nemesis) count(records []history.Record) {
-	n.countFeatures(records)
+	workload.CountFeatures(n.features, records)
 	for _, r := range records {
 		kind := string(r.Kind)
 		if len(r.Keys) > 1 {

@@ -1,0 +1,243 @@
+package clustersim
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/raftnode"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
+	"github.com/palisade-go/palisade/coordinator/locktest/history"
+	"github.com/palisade-go/palisade/token"
+)
+
+// eventually fails the run unless check succeeds within the progress timeout.
+func (r *run) eventually(what string, check func(context.Context) error) {
+	ctx, cancel := context.WithTimeout(r.ctx, r.progressTimeout())
+	defer cancel()
+	for {
+		err := check(ctx)
+		if err == nil {
+			return
+		}
+		require.NoError(r.t, ctx.Err(), "%s: %v", what, err)
+		r.sleep(r.ElectionTimeout / 2)
+	}
+}
+
+// checkProgress checks that the cluster works again after the faults have healed.
+func (r *run) checkProgress() {
+	r.eventually("finish membership changes", func(ctx context.Context) error {
+		if r.pendingChanges.Load() > 0 {
+			return errors.New("the cluster has not accepted a request")
+		}
+		return r.admin.process.Coordinator.WaitReconciled(ctx)
+	})
+	for _, n := range r.nodes() {
+		r.eventually(fmt.Sprint("get a free key on ", n), func(ctx context.Context) error {
+			// A member notices freed disk space only at its next check, and fails calls until then.
+			set, err := n.process.Coordinator.AcquireAll(ctx, r.pickFreeKeys(n))
+			if err != nil {
+				return err
+			}
+			return set.Release(ctx)
+		})
+	}
+	for _, n := range r.members {
+		r.eventually(fmt.Sprint("catch up on ", n), func(ctx context.Context) error {
+			status := n.process.Coordinator.Status()
+			if err := errors.Join(status.Err, status.MemberErr, status.DiskErr); err != nil {
+				return err
+			}
+			return n.process.controls.CatchUp(ctx)
+		})
+	}
+	r.bootstrapped = true
+	r.recovery = nil
+	r.logf("progress")
+}
+
+// pickFreeKeys returns keys in a few groups that only the present process of n uses.
+func (r *run) pickFreeKeys(n *node) (keys []string) {
+	tags := workload.Shuffled(r.rng, r.freeKeys)
+	for _, tag := range tags[:min(len(tags), maxWorkloadGroups)] {
+		keys = append(keys, tag+n.process.Name)
+	}
+	return keys
+}
+
+// holdLeases acquires a lease in every process.
+func (r *run) holdLeases() map[*node]*coordinator.Lease {
+	ctx, cancel := context.WithTimeout(r.ctx, r.progressTimeout())
+	defer cancel()
+	leases := map[*node]*coordinator.Lease{}
+	for _, n := range r.nodes() {
+		lease, err := n.process.Coordinator.Acquire(ctx, r.pickFreeKeys(n)[0]+"/held")
+		require.NoError(r.t, err, "acquire on %v in a healthy cluster", n)
+		leases[n] = lease
+	}
+	return leases
+}
+
+// checkSettled stops the workers. All keys must then become free, and the replicas equal.
+func (r *run) checkSettled() {
+	r.logf("stop workers")
+	for _, n := range r.nodes() {
+		n.process.stopWorkers()
+	}
+	r.eventually("free all keys", func(context.Context) error {
+		for _, n := range r.nodes() {
+			status := n.process.Coordinator.Status()
+			if status.Requests > 0 {
+				return fmt.Errorf("%v has %d open requests", n, status.Requests)
+			}
+			for _, g := range status.Groups {
+				if g.Hosted && g.Keys > 0 {
+					_, dump, _ := n.process.controls.Dump(g.Group)
+					return fmt.Errorf("group %d on %v has keys in use:\n%s", g.Group, n, dump)
+				}
+			}
+		}
+		return nil
+	})
+	for group := 1; group <= r.Groups; group++ {
+		r.eventually(fmt.Sprint("apply the same entries in group ", group), func(context.Context) error { return r.compareReplicas(group) })
+	}
+}
+
+// compareReplicas fails the run if two replicas differ at the same index. It returns an error
+// if they are at different indexes.
+func (r *run) compareReplicas(group int) error {
+	dumps := map[uint64]string{}
+	for _, n := range r.members {
+		index, dump, err := n.process.controls.Dump(group)
+		if errors.Is(err, raftnode.ErrUnknownGroup) {
+			continue
+		}
+		require.NoError(r.t, err)
+		if other, ok := dumps[index]; ok {
+			require.Equal(r.t, other, dump, "group %d at index %d on %v", group, index, n)
+		}
+		dumps[index] = dump
+	}
+	if len(dumps) != 1 {
+		return fmt.Errorf("replicas are at %d different indexes", len(dumps))
+	}
+	return nil
+}
+
+// observeDelays notes the minimum holds and lock-delays in the leaders' replicas.
+func (r *run) observeDelays() {
+	// InspectLocal blocks only if the member has just lost its replica.
+	ctx, cancel := context.WithTimeout(r.ctx, time.Millisecond)
+	defer cancel()
+	for _, n := range r.members {
+		if n.process == nil {
+			continue
+		}
+		for _, key := range r.keys.Plain {
+			controls := n.process.controls
+			if leader, _ := controls.Leader(controls.Group(key)); leader == uint64(n.id) {
+				state, _, _ := n.process.Coordinator.InspectLocal(ctx, key, 0)
+				r.ledger.addDelays(state.Delayed)
+			}
+		}
+	}
+}
+
+func (r *run) checkHistory() {
+	records := r.recorder.Records()
+	r.reached.addHistory(records, &r.counters)
+	require.NoError(r.t, history.Check(records, time.Minute))
+	require.NoError(r.t, r.ledger.check())
+}
+
+// ledger relates requests in the groups to the calls that made them, through their metadata.
+// A history has only the tokens that calls returned.
+type ledger struct {
+	mu      sync.Mutex
+	granted map[callKey]token.Token
+	revoked []workload.Revocation
+	delays  map[callKey]coordinator.Holder
+}
+
+// callKey is one key of one acquire call.
+type callKey struct{ call, key string }
+
+func newLedger() *ledger {
+	return &ledger{granted: map[callKey]token.Token{}, delays: map[callKey]coordinator.Holder{}}
+}
+
+// Granted implements workload.Observer.
+func (l *ledger) Granted(call string, keys []string, lease *history.Lease) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, key := range keys {
+		l.granted[callKey{call, key}] = lease.Token(key)
+	}
+}
+
+// Revoked implements workload.Observer.
+func (l *ledger) Revoked(r workload.Revocation) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.revoked = append(l.revoked, r)
+}
+
+func (l *ledger) addDelays(delayed []coordinator.Holder) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, h := range delayed {
+		l.delays[callKey{h.Metadata, h.Key}] = h
+	}
+}
+
+func (l *ledger) check() error {
+	var errs []error
+	for _, r := range l.revoked {
+		if t, ok := l.granted[callKey{r.Call, r.Key}]; ok && t != r.Token {
+			errs = append(errs, fmt.Errorf("call %q was revoked with token %v, but got %q with token %v", r.Call, r.Token, r.Key, t))
+		}
+	}
+	for id, h := range l.delays {
+		if l.granted[id] != h.Token {
+			errs = append(errs, fmt.Errorf("%q had a %v for token %v, which call %q never returned", h.Key, h.Delay, h.Token, id.call))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// register implements workload.Register.
+type register struct {
+	mu     sync.Mutex
+	guard  token.Guard
+	values map[string]string
+}
+
+func (r *register) Read(key string, t token.Token) (value string, err error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	err = r.guard.Read(key, t, func() error {
+		value = r.values[key]
+		return nil
+	})
+	return value, err
+}
+
+func (r *register) Write(key string, t token.Token, value string) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if err := r.guard.Accept(key, t); err != nil {
+		return err
+	}
+	if r.values == nil {
+		r.values = map[string]string{}
+	}
+	r.values[key] = value
+	return nil
+}

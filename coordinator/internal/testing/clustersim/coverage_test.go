@@ -1,0 +1,99 @@
+package clustersim
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
+	"github.com/palisade-go/palisade/coordinator/locktest/history"
+)
+
+// coverage counts how often the runs reached each rare path. It is safe for concurrent use.
+type coverage struct {
+	mu     sync.Mutex
+	counts map[string]uint64 // has an entry for every path, even if it is zero
+}
+
+// loggedPaths are rare paths that show only in the log.
+var loggedPaths = []string{
+	"leader loop was paused",
+	"node is much slower than its peers",
+	"low disk space; transferring leadership",
+	"recovery wait ended",
+}
+
+func newCoverage() *coverage {
+	c := &coverage{counts: map[string]uint64{}}
+	for _, k := range faultKinds {
+		c.add("fault: "+k.name, 0)
+	}
+	for _, step := range []catalog.Action{catalog.AddLearner, catalog.Promote, catalog.StepDown} {
+		c.add("membership: "+string(step), 0)
+	}
+	c.add("all groups quiesced", 0)
+	c.add("Close gave up on a full disk", 0)
+	return c
+}
+
+func (c *coverage) add(path string, n uint64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.counts[path] += n
+}
+
+// addProcess adds the counters of a stopped process.
+func (c *coverage) addProcess(p *process) {
+	s := p.Coordinator.Status()
+	c.add("leases lost to a renewal timeout", s.LostRenewalTimeout)
+	c.add("leases lost to their max hold", s.LostMaxHold)
+	c.add("waiters requeued", s.Requeues)
+	c.add("member switches", s.MemberSwitches)
+	c.add("proposals repeated", s.Retries)
+	c.add("deadlocks detected", s.Deadlocks)
+	for group := 1; p.controls.Stats != nil && group <= p.controls.Groups(); group++ {
+		stats := p.controls.Stats(group)
+		c.add("early campaigns", stats.EarlyCampaigns)
+		c.add("expiries proposed", stats.ExpiriesProposed)
+		c.add("snapshots installed", stats.SnapshotsInstalled)
+	}
+}
+
+func (c *coverage) addLog(log string) {
+	for _, message := range loggedPaths {
+		c.add("log: "+message, uint64(strings.Count(log, message)))
+	}
+}
+
+func (c *coverage) addHistory(records []history.Record, counters *workload.Counters) {
+	c.add("operations checked", uint64(len(records)))
+	c.add("watch states checked", counters.Watched.Load())
+	c.add("nested acquires granted", counters.Nested.Load())
+	c.add("grants from memory", counters.Cached.Load())
+	var stale uint64
+	for _, r := range records {
+		if r.Kind == history.Write && r.Outcome == history.Stale {
+			stale++
+		}
+	}
+	c.add("stale writes rejected", stale)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	workload.CountFeatures(c.counts, records)
+}
+
+// missed returns the paths that no run reached.
+func (c *coverage) missed() []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(c.counts)), func(path string) bool { return c.counts[path] > 0 })
+}
+
+func (c *coverage) String() string {
+	var b strings.Builder
+	for _, path := range slices.Sorted(maps.Keys(c.counts)) {
+		fmt.Fprintf(&b, "%10d %s\n", c.counts[path], path)
+	}
+	return b.String()
+}

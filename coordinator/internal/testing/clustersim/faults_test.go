@@ -1,0 +1,265 @@
+package clustersim
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
+)
+
+// faultKind is a kind of fault. It lasts until run.heal, which also restarts the nodes
+// that are down.
+type faultKind struct {
+	name   string
+	target target
+	// inject applies the fault to a running node. It returns the nodes that may lose leases
+	// because of it.
+	inject func(r *run, n *node) (affected []*node)
+}
+
+func (k faultKind) String() string { return k.name }
+
+// target says to what a fault applies.
+type target int
+
+const (
+	anyNode target = iota
+	anyMember
+	// A fault of the membership comes first in its round, and there is at most one. Two
+	// could destroy a quorum for good.
+	membership
+	// A fault of the whole cluster is alone in its round.
+	wholeCluster
+)
+
+var faultKinds = []faultKind{
+	{"kill", anyNode, func(r *run, n *node) []*node {
+		r.crash(n, afterKill)
+		return []*node{n}
+	}},
+	{"close", anyNode, func(r *run, n *node) []*node {
+		r.close(n)
+		return []*node{n}
+	}},
+	{"kill and restart at once", anyNode, func(r *run, n *node) []*node {
+		r.crash(n, afterKill)
+		r.healMachine(n)
+		r.start(n)
+		r.startWorkers(n.process)
+		return []*node{n}
+	}},
+	{"power loss", anyMember, func(r *run, n *node) []*node {
+		r.network.Isolate(n.address) // a host without power refuses no connections
+		r.crash(n, afterPowerLoss)
+		return []*node{n}
+	}},
+	{"power loss everywhere", wholeCluster, func(r *run, _ *node) []*node {
+		for _, n := range r.members {
+			r.crash(n, afterPowerLoss)
+		}
+		return r.nodes()
+	}},
+	{"pause", anyNode, func(r *run, n *node) []*node {
+		r.network.Isolate(n.address)
+		n.set(func(f *machineFaults) { f.paused = true })
+		return []*node{n}
+	}},
+	{"clock drift", anyNode, func(r *run, n *node) []*node {
+		n.set(func(f *machineFaults) { f.clockRate = slowestClockRate })
+		return nil
+	}},
+	{"isolation", anyNode, func(r *run, n *node) []*node {
+		r.network.Isolate(n.address)
+		return []*node{n}
+	}},
+	{"one-way black hole", anyNode, onLink(func(r *run, l link) { r.network.BlackHole(l.from, l.to) })},
+	{"one-way refusal", anyNode, onLink(func(r *run, l link) { r.network.Partition(l.from, l.to) })},
+	{"lossy link", anyNode, onLink(func(r *run, l link) {
+		r.network.Drop(l.from, l.to, 0.3*r.rng.Float64())
+		r.network.Duplicate(l.from, l.to, 0.3*r.rng.Float64())
+	})},
+	{"slow link", anyNode, onLink(func(r *run, l link) { r.network.Delay(l.from, l.to, 0, r.upTo(2*r.ElectionTimeout)) })},
+	{"limited bandwidth", anyNode, onLink(func(r *run, l link) { r.network.limit(l, workload.Pick(r.rng, 1<<10, 16<<10)) })},
+	{"stalled connections", anyNode, func(r *run, n *node) []*node {
+		r.network.stall(n.address)
+		return []*node{n}
+	}},
+	{"slow disk", anyMember, func(r *run, n *node) []*node {
+		delay := r.ElectionTimeout/10 + r.upTo(r.ElectionTimeout)
+		n.set(func(f *machineFaults) { f.writeDelay = delay })
+		return []*node{n}
+	}},
+	{"full disk", anyMember, func(r *run, n *node) []*node {
+		n.set(func(f *machineFaults) { f.diskFull = true })
+		if r.rng.IntN(4) == 0 {
+			time.Sleep(r.upTo(r.TTL))
+			r.close(n)
+		}
+		return []*node{n}
+	}},
+	{"add member", membership, (*run).addMember},
+	{"remove member", membership, (*run).removeMember},
+	{"wiped disk", membership, (*run).replaceMember},
+	{"recovery", wholeCluster, (*run).recoverCluster},
+}
+
+// onLink returns a fault that applies to one direction between a node and a member.
+func onLink(apply func(*run, link)) func(*run, *node) []*node {
+	return func(r *run, n *node) []*node {
+		peers := without(r.members, n)
+		if len(peers) == 0 {
+			peers = r.clients
+		}
+		peer := workload.Pick(r.rng, peers...)
+		l := workload.Pick(r.rng, link{n.address, peer.address}, link{peer.address, n.address})
+		r.logf("  from %s to %s", l.from, l.to)
+		apply(r, l)
+		return []*node{n, peer}
+	}
+}
+
+// change requests a membership change in the background, and repeats the request until the
+// cluster has recorded it. Other faults may make the cluster refuse it meanwhile.
+func (r *run) change(request func(context.Context, *coordinator.Coordinator) error) {
+	admin := r.admin.process.Coordinator
+	r.changes.Go(func() {
+		for request(r.ctx, admin) != nil && wait.Sleep(r.ctx, r.ElectionTimeout) {
+			r.reached.add("membership: request repeated", 1)
+		}
+		r.pendingChanges.Add(-1)
+	})
+	r.pendingChanges.Add(1)
+}
+
+func (r *run) addMember(*node) []*node {
+	count := 1
+	if len(r.members) == 1 {
+		count = 2 // a cluster never has two members
+	}
+	for range min(count, maxMembers-len(r.members)) {
+		n := r.newNode(false)
+		r.logf("  adding %v", n)
+		r.members = append(r.members, n)
+		r.start(n)
+		r.change(func(ctx context.Context, c *coordinator.Coordinator) error { return c.AddMember(ctx, n.id, n.address) })
+	}
+	return nil
+}
+
+func (r *run) removeMember(n *node) []*node {
+	if len(r.members) <= max(3, r.Replicas) {
+		return nil
+	}
+	r.members = without(r.members, n)
+	r.leaving = append(r.leaving, n)
+	r.change(func(ctx context.Context, c *coordinator.Coordinator) error {
+		err := c.RemoveMember(ctx, n.id)
+		if errors.Is(err, coordinator.ErrNotMember) {
+			return nil // an earlier attempt succeeded
+		}
+		return err
+	})
+	return nil
+}
+
+func (r *run) replaceMember(n *node) []*node {
+	if len(r.members) == 1 {
+		return nil
+	}
+	r.crash(n, afterPowerLoss)
+	r.wipe(n)
+	r.start(n)
+	r.change(func(ctx context.Context, c *coordinator.Coordinator) error { return c.ReplaceMember(ctx, n.id) })
+	return []*node{n}
+}
+
+// recoverCluster stops all members and wipes some of them. They restart as a new cluster.
+func (r *run) recoverCluster(survivor *node) []*node {
+	r.epoch++
+	r.bootstrapped = false
+	r.recovery = &coordinator.Recovery{From: survivor.process.Coordinator.Status().ClusterID}
+	require.NotZero(r.t, r.recovery.From)
+	for _, n := range r.members {
+		r.crash(n, afterPowerLoss)
+		// Open archives a survivor's stores by renaming their directories, which it cannot
+		// do in memory.
+		n.stores = vfs.NewCrashableMem()
+		if n != survivor && r.rng.IntN(2) == 0 {
+			r.wipe(n)
+			r.recovery.Lost = append(r.recovery.Lost, n.id)
+		}
+	}
+	r.logf("  lost %v", r.recovery.Lost)
+	return r.nodes()
+}
+
+// pickFaults returns the faults of a round. Half of the rounds have only one.
+func (r *run) pickFaults() []faultKind {
+	faults := []faultKind{workload.Pick(r.rng, r.Faults...)}
+	if faults[0].target == wholeCluster || r.rng.IntN(2) == 0 {
+		return faults
+	}
+	for range 1 + r.rng.IntN(3) {
+		if k := workload.Pick(r.rng, r.Faults...); k.target == anyNode || k.target == anyMember {
+			faults = append(faults, k)
+		}
+	}
+	return faults
+}
+
+// inject applies a fault to a random node, if one is running.
+func (r *run) inject(k faultKind) (affected []*node) {
+	candidates := slices.Clone(r.members)
+	if k.target == anyNode {
+		candidates = append(candidates, r.clients...)
+	}
+	candidates = slices.DeleteFunc(candidates, func(n *node) bool { return n.process == nil || n.get().paused })
+	if len(candidates) == 0 {
+		return nil
+	}
+	n := workload.Pick(r.rng, candidates...)
+	r.logf("%v: %v", k, n)
+	r.reached.add("fault: "+k.name, 1)
+	return k.inject(r, n)
+}
+
+// outage returns how long the faults of a round last. It is often just long enough for a
+// process to give up its requests, which the group still has.
+func (r *run) outage() time.Duration {
+	short := r.upTo(r.TTL / 2)
+	nearTTL := r.TTL*2/3 + r.upTo(r.TTL/3)
+	long := r.upTo(3 * r.TTL)
+	return workload.Pick(r.rng, short, nearTTL, nearTTL, long)
+}
+
+// heal ends all faults and restarts the nodes that are down.
+func (r *run) heal() {
+	r.network.heal()
+	for _, n := range r.allNodes {
+		r.resetLinks(n)
+		r.healMachine(n)
+	}
+	for _, n := range r.nodes() {
+		if n.process == nil {
+			r.start(n)
+		}
+	}
+}
+
+func (r *run) healMachine(n *node) {
+	n.set(func(f *machineFaults) { *f = machineFaults{clockRate: 1, writeDelay: r.WriteDelay} })
+}
+
+func (r *run) resetLinks(n *node) {
+	for _, peer := range r.allNodes {
+		r.network.Delay(n.address, peer.address, r.LinkDelay/2, r.LinkDelay)
+		r.network.Delay(peer.address, n.address, r.LinkDelay/2, r.LinkDelay)
+	}
+}

@@ -1,0 +1,89 @@
+package clustersim
+
+import (
+	"math/rand/v2"
+	"sync"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator/internal/clock"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
+)
+
+// machine is the clock and the disk of a node, with their faults. It outlives processes.
+type machine struct {
+	changed wait.Signal
+
+	mu       sync.Mutex
+	faults   machineFaults
+	since    time.Time     // when the faults last changed
+	reading  clock.Instant // of the clock at that time
+	pausedAt clock.Instant
+}
+
+type machineFaults struct {
+	// clockRate is at most 1, because the history measures Lease.Remaining in true time. Only
+	// the ratio of two clocks matters to a lease.
+	clockRate  float64
+	paused     bool
+	writeDelay time.Duration // the longest
+	diskFull   bool
+}
+
+// slowestClockRate makes two clocks differ as much as rates of 0.95 and 1.05 do.
+const slowestClockRate = 0.95 / 1.05
+
+func newMachine() *machine {
+	return &machine{since: time.Now(), reading: clock.Instant(time.Hour + rand.N(time.Hour))}
+}
+
+func (m *machine) set(change func(*machineFaults)) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.reading = m.readingLocked()
+	m.since = time.Now()
+	if !m.faults.paused {
+		m.pausedAt = m.reading
+	}
+	change(&m.faults)
+	m.changed.Broadcast()
+}
+
+func (m *machine) get() machineFaults {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.faults
+}
+
+func (m *machine) readingLocked() clock.Instant {
+	return m.reading.Add(time.Duration(float64(time.Since(m.since)) * m.faults.clockRate))
+}
+
+// Now implements clock.Clock. Goroutines cannot be stopped, so a pause stops the clock
+// instead. None of the process's deadlines arrives until the clock jumps ahead at the end.
+func (m *machine) Now() clock.Instant {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.faults.paused {
+		return m.pausedAt
+	}
+	return m.readingLocked()
+}
+
+// waitWhile blocks while blocked reports true.
+func (m *machine) waitWhile(blocked func(machineFaults) bool) {
+	for {
+		changed := m.changed.Next()
+		if !blocked(m.get()) {
+			return
+		}
+		<-changed
+	}
+}
+
+// freeBytes implements diskspace.Gauge.
+func (m *machine) freeBytes(string) (uint64, error) {
+	if m.get().diskFull {
+		return 0, nil
+	}
+	return 1 << 40, nil
+}

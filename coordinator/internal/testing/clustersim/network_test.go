@@ -1,0 +1,158 @@
+package clustersim
+
+import (
+	"context"
+	"io"
+	"sync"
+	"time"
+
+	"github.com/palisade-go/palisade/transport"
+)
+
+// network adds the faults that transport.Memory lacks: connections that stay open but
+// carry nothing, and limited bandwidth.
+type network struct {
+	*transport.Memory
+
+	mu    sync.Mutex
+	conns map[*conn]struct{}
+	links map[link]*bottleneck
+}
+
+// link is one direction between two addresses.
+type link struct{ from, to string }
+
+// bottleneck is the state of a link with limited bandwidth.
+type bottleneck struct {
+	bytesPerSecond int
+	busyUntil      time.Time
+}
+
+// conn is the sending end of a connection or stream.
+type conn struct {
+	link
+	owner   *process
+	closer  io.Closer
+	stalled bool // guarded by network.mu
+}
+
+func newNetwork(seed uint64) *network {
+	return &network{Memory: transport.NewMemory(int64(seed)), conns: map[*conn]struct{}{}, links: map[link]*bottleneck{}}
+}
+
+// stall makes the open connections to and from an address discard all frames, as a broken
+// proxy does. New connections work.
+func (n *network) stall(address string) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for c := range n.conns {
+		c.stalled = c.stalled || c.from == address || c.to == address
+	}
+}
+
+func (n *network) limit(l link, bytesPerSecond int) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.links[l] = &bottleneck{bytesPerSecond: bytesPerSecond}
+}
+
+// heal removes all faults. It closes the stalled connections, which have lost frames.
+func (n *network) heal() {
+	n.HealAll()
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	clear(n.links)
+	for c := range n.conns {
+		if c.stalled {
+			_ = c.closer.Close()
+			delete(n.conns, c)
+		}
+	}
+}
+
+func (n *network) open(owner *process, to string, closer io.Closer) *conn {
+	c := &conn{link: link{owner.address, to}, owner: owner, closer: closer}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.conns[c] = struct{}{}
+	return c
+}
+
+func (n *network) close(c *conn) error {
+	n.mu.Lock()
+	delete(n.conns, c)
+	n.mu.Unlock()
+	return c.closer.Close()
+}
+
+// send passes frame to deliver once the link has had time to carry it.
+func (n *network) send(c *conn, frame []byte, deliver func([]byte) error) error {
+	n.mu.Lock()
+	_, open := n.conns[c]
+	discard := c.stalled && open || c.owner.Crashed.Load()
+	var delay time.Duration
+	if b := n.links[c.link]; b != nil {
+		delay = max(time.Until(b.busyUntil), 0) + time.Duration(len(frame))*time.Second/time.Duration(b.bytesPerSecond)
+		b.busyUntil = time.Now().Add(delay)
+	}
+	n.mu.Unlock()
+	if discard {
+		return nil
+	}
+	time.Sleep(delay)
+	return deliver(frame)
+}
+
+// endpoint is the network as one process sees it.
+type endpoint struct {
+	transport.Network
+	dialer  transport.StreamDialer
+	network *network
+	owner   *process
+}
+
+// join implements hooks.Env.Network. addressOf returns the address of a stream's peer, if known.
+func (n *network) join(owner *process, e transport.Endpoint, addressOf func(transport.Identity) string) (transport.Network, error) {
+	serve := e.Serve
+	e.Serve = func(s transport.Stream) {
+		wrapped := stream{s, n, n.open(owner, addressOf(s.Peer()), s)}
+		defer wrapped.Close()
+		serve(wrapped)
+	}
+	joined, err := n.Join(e)
+	return endpoint{Network: joined, network: n, owner: owner}, err
+}
+
+func (e endpoint) Dial(ctx context.Context, from, to string, kind transport.Kind) (transport.Conn, error) {
+	c, err := e.Network.Dial(ctx, from, to, kind)
+	if err != nil {
+		return nil, err
+	}
+	return raftConn{c, e.network, e.network.open(e.owner, to, c)}, nil
+}
+
+func (e endpoint) DialStream(ctx context.Context, to string) (transport.Stream, error) {
+	s, err := e.dialer.DialStream(ctx, to)
+	if err != nil {
+		return nil, err
+	}
+	return stream{s, e.network, e.network.open(e.owner, to, s)}, nil
+}
+
+type raftConn struct {
+	transport.Conn
+	network *network
+	conn    *conn
+}
+
+func (c raftConn) Send(frame []byte) error { return c.network.send(c.conn, frame, c.Conn.Send) }
+func (c raftConn) Close() error            { return c.network.close(c.conn) }
+
+type stream struct {
+	transport.Stream
+	network *network
+	conn    *conn
+}
+
+func (s stream) Send(frame []byte) error { return s.network.send(s.conn, frame, s.Stream.Send) }
+func (s stream) Close() error            { return s.network.close(s.conn) }

@@ -1,0 +1,240 @@
+package clustersim
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"sync"
+	"testing/synctest"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
+	"github.com/palisade-go/palisade/transport"
+)
+
+const clusterName = "clustersim"
+
+// node is a member or a client. Only the run's main goroutine uses it.
+type node struct {
+	*machine
+	id      coordinator.NodeID
+	client  bool
+	address string
+	dir     string     // has the identity and Dragonboat's snapshots
+	stores  *vfs.MemFS // has the Raft log and the replicas' states
+	process *process   // nil while the node is down
+}
+
+func (n *node) String() string { return n.address }
+
+// process is one start of a node. It implements workload.Observer.
+type process struct {
+	*workload.Process
+	*ledger
+	machine          *machine
+	address          string
+	controls         hooks.Controls
+	maxCloseDuration time.Duration
+	closeFailed      bool
+
+	cancelWorkers context.CancelFunc // nil unless workers are running
+	workers       sync.WaitGroup
+}
+
+func (p *process) WaitRunning() {
+	p.machine.waitWhile(func(f machineFaults) bool { return f.paused && !p.Crashed.Load() })
+}
+
+// onLogWrite implements hooks.Env.OnLogWrite. A write to a full disk blocks, as it does in
+// package shortage.
+func (p *process) onLogWrite(entries bool) {
+	if entries {
+		longest := p.machine.get().writeDelay
+		time.Sleep(longest/2 + rand.N(longest/2))
+	}
+	p.machine.waitWhile(func(f machineFaults) bool {
+		return (f.paused || f.diskFull && entries) && !p.Crashed.Load()
+	})
+}
+
+func (r *run) newNode(client bool) *node {
+	n := &node{machine: newMachine(), id: coordinator.NodeID(len(r.allNodes) + 1), client: client}
+	n.address = memberAddress(uint64(n.id))
+	if client {
+		n.address = fmt.Sprint("client", n.id)
+	} else {
+		n.dir = filepath.Join(r.dir, fmt.Sprint(n.id))
+		n.stores = vfs.NewCrashableMem()
+	}
+	r.allNodes = append(r.allNodes, n)
+	r.healMachine(n)
+	r.resetLinks(n)
+	return n
+}
+
+func memberAddress(id uint64) string { return fmt.Sprintf("member%d:7400", id) }
+
+// addressOf relies on each client's name being its address.
+func addressOf(id transport.Identity) string {
+	if id.Client != "" {
+		return id.Client
+	}
+	return memberAddress(id.Node)
+}
+
+// start starts a process on n. It does not wait for the cluster.
+func (r *run) start(n *node) {
+	r.starts++
+	p := &process{ledger: r.ledger, machine: n.machine, address: n.address}
+	p.Process = &workload.Process{
+		Name: fmt.Sprintf("%v/%d", n, r.starts), Counters: &r.counters, Observer: p, Report: r.report,
+		TTL: r.TTL, MinTTL: backend.MinTTL(r.ElectionTimeout), Pace: r.Pace, AllFeatures: true, LongHolds: true, Admin: true,
+	}
+	env := hooks.Env{
+		Clock:           n.machine,
+		Gauge:           n.freeBytes,
+		OnLogWrite:      p.onLogWrite,
+		SnapshotEntries: r.SnapshotEntries,
+		Network:         func(e transport.Endpoint) (transport.Network, error) { return r.network.join(p, e, addressOf) },
+		Dialer: func(self transport.Identity) transport.StreamDialer {
+			return endpoint{dialer: r.network.Dialer(self, n.address), network: r.network, owner: p}
+		},
+		LookupHost: func(_ context.Context, host string) ([]string, error) { return []string{host}, nil },
+		AfterStep:  func(step string) { r.reached.add("membership: "+step, 1) },
+		OnOpen:     func(c hooks.Controls) { p.controls = c },
+	}
+	logger := slog.New(slog.NewTextHandler(&r.log, nil))
+	peers := map[coordinator.NodeID]string{}
+	var seeds []string
+	for _, m := range r.members {
+		peers[m.id] = m.address
+		seeds = append(seeds, m.address)
+	}
+	var err error
+	if n.client {
+		cfg := coordinator.ClientConfig{Cluster: clusterName, Name: n.address, Seeds: seeds, TLS: transport.Insecure, TTL: r.TTL, Logger: logger}
+		p.Coordinator, err = coordinator.Connect(hooks.With(context.Background(), env), cfg)
+	} else {
+		env.LogFS = n.stores
+		env.StoreFS = n.stores
+		cfg := coordinator.Config{
+			Dir: n.dir, Cluster: clusterName, NodeID: n.id, Peers: peers, Join: r.bootstrapped, TLS: transport.Insecure,
+			Groups: r.Groups, Replicas: r.Replicas, MaxTTL: r.maxTTL(), Epoch: r.epoch, Recover: r.recovery,
+			TTL: r.TTL, ElectionTimeout: r.ElectionTimeout, Logger: logger,
+		}
+		p.maxCloseDuration = cfg.MaxCloseDuration()
+		p.Coordinator, err = coordinator.Open(hooks.With(context.Background(), env), cfg)
+	}
+	require.NoError(r.t, err, "start %v", n)
+	n.process = p
+}
+
+// startWorkers starts the workload in p, unless it is running.
+func (r *run) startWorkers(p *process) {
+	if p.cancelWorkers != nil {
+		return
+	}
+	var ctx context.Context
+	ctx, p.cancelWorkers = context.WithCancel(context.Background())
+	for range r.Workers {
+		w := &workload.Worker{
+			Process: p.Process, Rand: rand.New(rand.NewPCG(r.rng.Uint64(), 0)),
+			Keys: r.keys, Client: r.recorder.Client(p.Coordinator), Register: &r.register,
+		}
+		p.workers.Go(func() {
+			for ctx.Err() == nil && !p.Stopping.Load() {
+				_ = w.Step(ctx) // it reports unexpected errors itself
+			}
+		})
+	}
+	watched := workload.Pick(r.rng, r.keys.Watched...)
+	p.workers.Go(func() { p.Watch(ctx, watched) })
+}
+
+func (p *process) stopWorkers() {
+	if p.cancelWorkers != nil {
+		p.cancelWorkers()
+		p.workers.Wait()
+		p.cancelWorkers = nil
+	}
+}
+
+// Percentages of the unsynced data that survive a crash.
+const (
+	afterKill      = 100
+	afterPowerLoss = 0
+)
+
+// crash ends the process on n at once.
+//
+// The process can only be asked to stop, and writes more while it does. So crash copies
+// the disk while no goroutine runs, discards what the process sends from then on, and
+// restores the copy afterwards.
+func (r *run) crash(n *node, unsyncedPercent int) {
+	p := n.process
+	synctest.Wait()
+	p.Stopping.Store(true)
+	p.Crashed.Store(true)
+	copied := n.dir + ".copy"
+	if !n.client {
+		n.stores = n.stores.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: unsyncedPercent, RNG: rand.New(rand.NewPCG(0, 0))})
+		require.NoError(r.t, os.CopyFS(copied, os.DirFS(n.dir)))
+	}
+	go func() {
+		<-p.Coordinator.Done()
+		n.changed.Broadcast() // blocked writes may now finish
+	}()
+	if p.closeFailed {
+		time.Sleep(r.ElectionTimeout) // the stop continues in the background
+	} else {
+		require.NoError(r.t, p.controls.Kill(), "kill %v", n)
+	}
+	r.stopped(n)
+	if !n.client {
+		require.NoError(r.t, os.RemoveAll(n.dir))
+		require.NoError(r.t, os.Rename(copied, n.dir))
+	}
+}
+
+// close stops the process on n gracefully.
+func (r *run) close(n *node) {
+	p := n.process
+	p.Stopping.Store(true)
+	p.stopWorkers()
+	start := time.Now()
+	err := p.Coordinator.Close()
+	if !n.get().diskFull {
+		require.NoError(r.t, err, "close %v", n)
+	}
+	if !n.client {
+		require.LessOrEqual(r.t, time.Since(start), p.maxCloseDuration, "duration of Close on %v", n)
+	}
+	if err != nil {
+		r.reached.add("Close gave up on a full disk", 1)
+		p.closeFailed = true
+		r.crash(n, afterKill) // the process exits
+		return
+	}
+	r.stopped(n)
+}
+
+func (r *run) stopped(n *node) {
+	n.process.stopWorkers()
+	r.reached.addProcess(n.process)
+	n.process = nil
+}
+
+// wipe erases the disk of a stopped member.
+func (r *run) wipe(n *node) {
+	require.NoError(r.t, os.RemoveAll(n.dir))
+	n.stores = vfs.NewCrashableMem()
+}

@@ -1,0 +1,67 @@
+package clustersim
+
+import (
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
+)
+
+// plan is the part of a run that is chosen before it starts.
+type plan struct {
+	Members, Clients, Groups, Replicas int
+	Workers                            int // per process
+	ElectionTimeout, TTL               time.Duration
+	Pace                               time.Duration // see workload.Process
+	LinkDelay                          time.Duration // the longest on a healthy link
+	WriteDelay                         time.Duration // the longest on a healthy disk
+	SnapshotEntries                    uint64
+	Rounds                             int
+	Faults                             []faultKind
+}
+
+const maxMembers = 7
+
+// newPlan favors small layouts, which reach the same paths in less real time.
+func newPlan(rng *rand.Rand) plan {
+	const defaultTTLElections = coordinator.DefaultTTL / coordinator.DefaultElectionTimeout
+	p := plan{
+		Members:         workload.Pick(rng, 1, 3, 3, 3, 3, 3, 3, 4, 4, 5, 6, maxMembers),
+		Clients:         1 + rng.IntN(3),
+		Groups:          workload.Pick(rng, 1, 1, 2, 2, 2, 2, 3, 4),
+		Workers:         1 + rng.IntN(2),
+		ElectionTimeout: workload.Pick(rng, time.Second, time.Second, 2*time.Second, 5*time.Second),
+		LinkDelay:       workload.Pick(rng, time.Millisecond, time.Millisecond, 20*time.Millisecond),
+		WriteDelay:      workload.Pick(rng, 100*time.Microsecond, 5*time.Millisecond),
+		SnapshotEntries: workload.Pick[uint64](rng, 30, 200, 0),
+		Rounds:          12,
+	}
+	if rng.IntN(20) == 0 {
+		p.Groups = workload.Pick(rng, 8, 16, 64)
+		p.Rounds = 4
+	}
+	p.Replicas = workload.Pick(rng, 0, 3, 3, 5)
+	if p.Replicas > p.Members {
+		p.Replicas = 0
+	}
+	p.TTL = defaultTTLElections * p.ElectionTimeout
+	p.Pace = p.TTL / workload.Pick[time.Duration](rng, 3, 10, 30)
+
+	// A run with few kinds of fault repeats and combines them more often.
+	p.Faults = workload.Shuffled(rng, faultKinds)[:2+rng.IntN(len(faultKinds)-1)]
+	return p
+}
+
+// maxTTL allows the longest TTL that the workload requests.
+func (p plan) maxTTL() time.Duration { return 2 * p.TTL }
+
+// progressTimeout bounds every wait after the faults have healed. It allows for a
+// recovery wait, or for the expiry of a lease and its delays.
+func (p plan) progressTimeout() time.Duration { return 8 * p.TTL }
+
+// without returns the elements of all that differ from one.
+func without[T comparable](all []T, one T) []T {
+	return slices.DeleteFunc(slices.Clone(all), func(other T) bool { return other == one })
+}

@@ -1,0 +1,78 @@
+package clustersim
+
+import (
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"runtime"
+	"runtime/debug"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/internal/testutil"
+)
+
+var (
+	firstSeed = flag.Uint64("seed", 0, "the first seed; 0 chooses one at random")
+	realTime  = flag.Duration("time", 0, "run consecutive seeds for this much real time; 0 runs one seed")
+	logBytes  = flag.Int("log", 16<<10, "how many bytes of the logs a failure prints")
+)
+
+const (
+	// longRun is the simulated time after which every rare path must have been reached.
+	longRun = 10 * time.Hour
+	// runTimeout is the real time after which a run is taken to be deadlocked or spinning.
+	// Virtual time stands still in both cases, so no check inside the bubble can fail.
+	runTimeout = 5 * time.Minute
+)
+
+func TestMain(m *testing.M) {
+	// Few goroutines can run at any instant of virtual time, so waking more threads costs more
+	// than it gains. Run several processes to use more CPUs.
+	runtime.GOMAXPROCS(1)
+	debug.SetGCPercent(400)
+	testutil.UseMemoryTempDir()
+	m.Run()
+}
+
+func TestSimulation(t *testing.T) {
+	seed := *firstSeed
+	if seed == 0 {
+		seed = 1 + rand.Uint64N(1<<40)
+	}
+	reached := newCoverage()
+	start := time.Now()
+	cpuBefore := testutil.CPUTime()
+	var simulated time.Duration
+	runs := 0
+	for ; runs == 0 || time.Since(start) < *realTime; runs++ {
+		simulated += runSeed(t, seed+uint64(runs), reached)
+	}
+	cpu := testutil.CPUTime() - cpuBefore
+	t.Logf("%d seeds simulated %.2f hours in %v of CPU time, %.0f times real time:\n%v",
+		runs, simulated.Hours(), cpu.Round(time.Second), simulated.Seconds()/cpu.Seconds(), reached)
+	if simulated >= longRun {
+		require.Empty(t, reached.missed(), "rare paths that were not reached")
+	}
+}
+
+// runSeed simulates one seed in a subtest and returns the simulated time.
+func runSeed(t *testing.T, seed uint64, reached *coverage) (simulated time.Duration) {
+	fmt.Println("seed", seed) // not t.Log, whose output a panic on another goroutine would lose
+	timeout := time.AfterFunc(runTimeout, func() {
+		debug.SetTraceback("all")
+		panic(fmt.Sprintf("seed %d did not finish in %v of real time", seed, runTimeout))
+	})
+	defer timeout.Stop()
+	t.Run(fmt.Sprint(seed), func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
+			start := time.Now()
+			simulate(t, seed, reached)
+			simulated = time.Since(start)
+		})
+	})
+	return simulated
+}

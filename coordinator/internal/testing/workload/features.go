@@ -1,0 +1,193 @@
+package workload
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/locktest/history"
+	"github.com/palisade-go/palisade/token"
+)
+
+// This file has the part of the workload that Process.AllFeatures enables.
+
+// revocable is the prefix of the metadata of the requests that workers may revoke.
+const revocable = "revocable "
+
+// randomFeatures picks the keys, lock modes and delays of a request.
+func (w *Worker) randomFeatures(set []string) (keys []string, opts []coordinator.AcquireOption) {
+	const capacity = 4
+	keys = w.subset(set)
+	switch n := w.Rand.IntN(100); {
+	case n < 20:
+		keys = w.subset(w.Keys.semaphores)
+		opts = append(opts, coordinator.WithPermits(Pick(w.Rand, 1, 1, 2, 3, capacity), capacity))
+	case n < 45:
+		opts = append(opts, coordinator.WithShared())
+	case n < 55:
+		keys = set
+		opts = append(opts, coordinator.WithSharedKeys(Pick(w.Rand, set...)))
+	}
+	if w.chance(5) {
+		opts = append(opts, coordinator.WithMinHold(1+w.upTo(w.MinTTL/10)))
+	}
+	if w.chance(25) {
+		opts = append(opts, coordinator.WithLockDelay(1+w.upTo(w.TTL/4)))
+	}
+	return keys, opts
+}
+
+// lockCached locks a key repeatedly, sometimes often enough to use up a block of tokens.
+func (w *Worker) lockCached(ctx context.Context, key string) error {
+	ctx, cancel := context.WithTimeout(ctx, w.TTL)
+	defer cancel()
+	var last token.Token
+	for range Pick(w.Rand, 2, 4, 20) {
+		r, acquire := request{try: w.chance(20), revocable: true}, w.Client.Acquire
+		if r.try {
+			acquire = w.Client.TryAcquire
+		}
+		lease, err := acquire(ctx, key, coordinator.WithCache(1+w.upTo(time.Second)), coordinator.WithMetadata(revocable))
+		if err != nil {
+			return w.checkError(ctx, r, err)
+		}
+		// A new lease has the next token only if grants from memory have used up a block.
+		if lease.Token(key) == last+1 {
+			w.Counters.Cached.Add(1)
+		}
+		last = lease.Token(key)
+		w.Access(lease, key)
+		w.Release(lease)
+	}
+	return nil
+}
+
+// lockNested locks two keys, one after the other and in random order, so that workers
+// deadlock. The outer call does not queue, or most workers would end up behind a deadlock.
+func (w *Worker) lockNested(ctx context.Context) error {
+	keys := Shuffled(w.Rand, w.Keys.nested)
+	outer, err := w.Client.TryAcquire(ctx, keys[0])
+	if err != nil {
+		return w.checkError(ctx, request{try: true}, err)
+	}
+	defer w.Release(outer)
+	w.sleep(ctx, w.upTo(w.TTL/8))
+
+	nested, cancel := context.WithCancel(outer.Context())
+	defer cancel()
+	defer context.AfterFunc(ctx, cancel)()
+	inner, err := w.Client.Acquire(nested, keys[1])
+	w.Access(outer, keys[0]) // a deadlock victim keeps its outer lease
+	if err != nil {
+		return w.checkError(nested, request{nested: true}, err)
+	}
+	w.Counters.Nested.Add(1)
+	w.Access(inner, keys[1])
+	w.Release(inner)
+	return nil
+}
+
+// revoke revokes a random holder or waiter of key.
+func (w *Worker) revoke(ctx context.Context, key string) error {
+	info, err := w.Coordinator.Inspect(ctx, key)
+	var requests []Revocation
+	for _, h := range info.Holders {
+		requests = append(requests, Revocation{Call: h.Metadata, Key: key, Token: h.Token})
+	}
+	for _, waiter := range info.Waiters {
+		requests = append(requests, Revocation{Call: waiter.Metadata, Key: key, Token: waiter.Token})
+	}
+	requests = slices.DeleteFunc(requests, func(r Revocation) bool { return !strings.HasPrefix(r.Call, revocable) })
+	if len(requests) > 0 {
+		// Favor the head of the queue, where a revocation races with releases and grants.
+		r := Pick(w.Rand, requests[0], Pick(w.Rand, requests...))
+		err = w.Client.Revoke(ctx, key, r.Token, "workload")
+		if err == nil {
+			w.Observer.Revoked(r)
+		}
+	}
+	// A removed member may not revoke, and can be refused before it learns of the removal.
+	if err == nil || errors.Is(err, coordinator.ErrNotFound) || errors.Is(err, coordinator.ErrPermissionDenied) {
+		return nil
+	}
+	return w.checkError(ctx, request{try: true}, err) // both calls time out like TryAcquire
+}
+
+// Watch checks that a Watch of key never goes backwards, and that it survives all faults.
+// It returns when ctx is done.
+func (p *Process) Watch(ctx context.Context, key string) {
+	var order watchOrder
+	for set, err := range p.Coordinator.Watch(ctx, key) {
+		switch before := order; {
+		case err == nil && order.advance(set):
+			p.Counters.Watched.Add(1)
+		case err == nil:
+			p.report("Watch of %q went from %+v to %+v", key, before, set)
+		case ctx.Err() == nil && !p.Stopping.Load():
+			p.report("unexpected Watch error: %v", err)
+		}
+	}
+}
+
+// watchOrder summarizes the states that a Watch has yielded.
+type watchOrder struct {
+	stages  map[token.Token]int // of the leases in the last state: held, revoked, then delayed
+	highest token.Token
+}
+
+// advance reports whether set can follow the earlier states. A lease must either be new,
+// with a token higher than all earlier ones, or be in the last state at no later stage.
+func (o *watchOrder) advance(set coordinator.HolderSet) bool {
+	ok, next := true, watchOrder{map[token.Token]int{}, o.highest}
+	for _, h := range slices.Concat(set.Holders, set.Delayed) {
+		stage := 0
+		if h.Delay != coordinator.DelayNone {
+			stage = 2
+		} else if h.Revoked {
+			stage = 1
+		}
+		before, present := o.stages[h.Token]
+		ok = ok && (h.Token > o.highest || present && before <= stage)
+		next.stages[h.Token], next.highest = stage, max(next.highest, h.Token)
+	}
+	*o = next
+	return ok
+}
+
+// CountFeatures adds to counts the number of records that use each lock feature.
+func CountFeatures(counts map[string]uint64, records []history.Record) {
+	add := func(name string, matches bool) {
+		count := counts[name] // a count of zero is listed too
+		if matches {
+			count++
+		}
+		counts[name] = count
+	}
+	type grant struct {
+		key   string
+		token token.Token
+	}
+	hasLockDelay := map[grant]bool{} // a journal lists each grant before its Ends
+	for _, r := range records {
+		granted := (r.Kind == history.Acquire || r.Kind == history.Try) && r.Outcome == history.OK
+		has := func(mode coordinator.Mode) bool {
+			return granted && slices.ContainsFunc(r.Access, func(a coordinator.Access) bool { return a.Mode == mode })
+		}
+		if granted && r.LockDelay > 0 {
+			hasLockDelay[grant{r.Keys[0], r.Tokens[0]}] = true
+		}
+		add("grants: exclusive", granted && r.Access == nil)
+		add("grants: shared", has(coordinator.ModeShared) && !has(coordinator.ModeExclusive))
+		add("grants: mixed", has(coordinator.ModeShared) && has(coordinator.ModeExclusive))
+		add("grants: semaphore", has(coordinator.ModeSemaphore))
+		add("grants with a minimum hold", granted && r.MinHold > 0)
+		add("grants with a lock-delay", granted && r.LockDelay > 0)
+		add("unclean ends with a lock-delay", r.Unclean && hasLockDelay[grant{r.Keys[0], r.Tokens[0]}])
+		add("revocations", r.Kind == history.Revoke && r.Outcome == history.OK)
+		add("keys lost to revocation", r.Revoked)
+		add("fenced reads", r.Kind == history.Read)
+	}
+}

@@ -1,0 +1,241 @@
+package workload
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/coordinator/locktest/history"
+	"github.com/palisade-go/palisade/token"
+)
+
+// A Worker makes random calls on one goroutine. Keys, Client and Register may be
+// replaced between calls.
+type Worker struct {
+	*Process
+	Rand     *rand.Rand
+	Keys     Keys
+	Client   *history.Client
+	Register Register
+}
+
+// uniqueName returns a string that no other call returns, in any process.
+func (w *Worker) uniqueName() string { return fmt.Sprint(w.Name, ".", w.names.Add(1)) }
+
+func (w *Worker) sleep(ctx context.Context, d time.Duration) {
+	wait.Sleep(ctx, d)
+	w.Observer.WaitRunning()
+}
+
+// upTo returns a random duration in [0, d).
+func (w *Worker) upTo(d time.Duration) time.Duration { return time.Duration(w.Rand.Int64N(int64(d))) }
+
+func (w *Worker) chance(percent int) bool { return w.Rand.IntN(100) < percent }
+
+// request describes an acquire call, and thereby the errors that it may return.
+type request struct{ try, hasMaxHold, revocable, nested bool }
+
+// Step takes one random action. It returns the error of the first call.
+func (w *Worker) Step(ctx context.Context) error {
+	w.sleep(ctx, w.upTo(w.Pace))
+	keys := Pick(w.Rand, w.Keys.sets...)
+	cachedKey := keys[0] + "cached"
+	switch {
+	case !w.AllFeatures:
+		return w.lock(ctx, w.subset(keys))
+	case w.chance(3):
+		return w.lockNested(ctx)
+	case w.chance(10):
+		return w.lockCached(ctx, Pick(w.Rand, keys[0], cachedKey))
+	case w.chance(10) && w.Admin:
+		return w.revoke(ctx, Pick(w.Rand, slices.Concat(keys, w.Keys.semaphores, []string{cachedKey})...))
+	}
+	keys, opts := w.randomFeatures(keys)
+	return w.lock(ctx, keys, opts...)
+}
+
+// subset returns some of the keys, usually one.
+func (w *Worker) subset(keys []string) []string {
+	if w.chance(70) {
+		return []string{Pick(w.Rand, keys...)}
+	}
+	return Shuffled(w.Rand, keys)[:1+w.Rand.IntN(len(keys))]
+}
+
+// lock makes one random acquire call, then uses and releases the lease.
+func (w *Worker) lock(ctx context.Context, keys []string, opts ...coordinator.AcquireOption) (err error) {
+	// Short timeouts make cancellation race with the grant.
+	timeout := 4 * w.TTL
+	if w.chance(30) {
+		timeout = Pick(w.Rand, 10*time.Millisecond, 300*time.Millisecond)
+	}
+	callCtx, cancel := context.WithTimeout(ctx, w.upTo(timeout))
+	defer cancel()
+
+	r := request{try: w.chance(30), hasMaxHold: w.chance(5), revocable: w.chance(50)}
+	if w.chance(25) && !w.FixedTTL {
+		opts = append(opts, coordinator.WithTTL(w.MinTTL+w.upTo(w.TTL)))
+	}
+	if r.hasMaxHold {
+		opts = append(opts, coordinator.WithMaxHold(w.MinTTL+w.upTo(w.TTL)))
+	}
+	call := w.uniqueName()
+	if r.revocable {
+		call = revocable + call
+	}
+	opts = append(opts, coordinator.WithMetadata(call))
+
+	var lease *history.Lease
+	acquire, acquireAll := w.Client.Acquire, w.Client.AcquireAll
+	if r.try {
+		acquire, acquireAll = w.Client.TryAcquire, w.Client.TryAcquireAll
+	}
+	if len(keys) > 1 || w.chance(15) {
+		lease, err = acquireAll(callCtx, keys, opts...)
+	} else {
+		lease, err = acquire(callCtx, keys[0], opts...)
+	}
+	if err != nil {
+		return w.checkError(callCtx, r, err)
+	}
+	w.Observer.Granted(call, keys, lease)
+	w.use(ctx, lease, keys, r.hasMaxHold)
+	w.Release(lease)
+	return nil
+}
+
+// checkError reports an unexpected error of an acquire call. It returns err.
+func (w *Worker) checkError(ctx context.Context, r request, err error) error {
+	if !w.expectedError(ctx, r, err) {
+		w.report("unexpected error for request %+v: %v", r, err)
+	}
+	return err
+}
+
+// expectedError reports whether an acquire call is allowed to return err.
+func (w *Worker) expectedError(ctx context.Context, r request, err error) bool {
+	var e *coordinator.Error
+	switch {
+	case !errors.As(err, &e):
+		return false
+	case errors.Is(err, coordinator.ErrClosed):
+		return w.Stopping.Load()
+	case errors.Is(err, coordinator.ErrLocked):
+		return r.try && e.Outcome != coordinator.OutcomeApplied
+	case errors.Is(err, coordinator.ErrRevoked):
+		return r.revocable
+	case errors.Is(err, coordinator.ErrWouldDeadlock):
+		return r.nested
+	case errors.Is(err, coordinator.ErrDiskSpace):
+		return e.Outcome != coordinator.OutcomeApplied
+	case errors.Is(err, coordinator.ErrUnavailable): // a blocking call waits through outages
+		return (r.try || ctx.Err() != nil) && e.Outcome != coordinator.OutcomeApplied
+	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled):
+		return ctx.Err() != nil
+	}
+	return (r.try || r.hasMaxHold) && errors.Is(err, coordinator.ErrLeaseLost)
+}
+
+// use is the critical section. Some of its writes deliberately skip the lease
+// check, so that only the fencing token protects the register.
+func (w *Worker) use(ctx context.Context, lease *history.Lease, keys []string, hasMaxHold bool) {
+	w.Observer.WaitRunning()
+	for range 1 + w.Rand.IntN(3) {
+		if lease.Held() {
+			w.Access(lease, keys...)
+		}
+		w.sleep(ctx, w.upTo(w.Pace/2))
+	}
+	long := w.LongHolds
+	switch n := w.Rand.IntN(100); {
+	case long && n < 8:
+		w.sleep(ctx, w.upTo(w.TTL/20))
+		w.Access(lease, keys...)
+	case long && n < 9:
+		w.sleep(ctx, w.upTo(2*w.TTL))
+		w.Access(lease, keys...)
+	case long && (n < 10 || hasMaxHold && n < 20):
+		// Each call of Remaining extends the recorded period of ownership.
+		ctx, cancel := context.WithTimeout(ctx, 2*w.TTL)
+		defer cancel()
+		for ctx.Err() == nil && lease.Remaining() > 0 && !w.Stopping.Load() {
+			w.sleep(ctx, w.TTL/40)
+		}
+		w.Access(lease, keys...)
+	case n < 30:
+		for _, key := range keys {
+			w.checkFenced(lease, key, w.read(key, lease.Token(key)))
+		}
+	}
+}
+
+// Access writes to each exclusive key and reads each shared key. A semaphore's tokens are
+// not fences, so it only records the validity of such a lease.
+func (w *Worker) Access(lease *history.Lease, keys ...string) {
+	w.Observer.WaitRunning()
+	lease.Remaining() // records how long the keys must stay locked after a crash
+	for _, key := range keys {
+		switch lease.Access(key).Mode {
+		case coordinator.ModeExclusive:
+			w.checkFenced(lease, key, w.write(key, lease.Token(key)))
+		case coordinator.ModeShared:
+			w.checkFenced(lease, key, w.read(key, lease.Token(key)))
+		}
+	}
+}
+
+// checkFenced checks the error of a read or write. If the register rejects the token of
+// a lease that is still held, mutual exclusion was violated.
+func (w *Worker) checkFenced(lease *history.Lease, key string, err error) {
+	switch stale := errors.Is(err, token.ErrStale); {
+	case stale && lease.Held():
+		w.report("token %v of %q is stale but its lease is still held", lease.Token(key), key)
+	case err != nil && !stale:
+		w.report("register: %v", err)
+	}
+}
+
+func (w *Worker) read(key string, t token.Token) error {
+	_, err := w.Client.FencedRead(key, t, func() (string, error) { return w.Register.Read(key, t) })
+	return err
+}
+
+// write writes a unique value.
+func (w *Worker) write(key string, t token.Token) error {
+	value := w.uniqueName()
+	return w.Client.Write(key, t, value, func() error { return w.Register.Write(key, t, value) })
+}
+
+// Release releases the lease, sometimes with a timeout too short for a commit.
+func (w *Worker) Release(lease *history.Lease) {
+	w.Observer.WaitRunning()
+	if w.Crashed.Load() {
+		return // the history must keep the validity that the lease had at the crash
+	}
+	timeout := 2 * w.TTL
+	if w.chance(10) {
+		timeout = 1 + w.upTo(5*time.Millisecond)
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	start := time.Now()
+	err := lease.Release(ctx)
+	var e *coordinator.Error
+	unknown := errors.As(err, &e) && e.Outcome == coordinator.OutcomeUnknown
+	switch {
+	case err == nil, errors.Is(err, coordinator.ErrLeaseLost):
+	case errors.Is(err, coordinator.ErrClosed) && w.Crashed.Load():
+	case unknown && errors.Is(err, context.DeadlineExceeded) && ctx.Err() != nil:
+	case unknown && errors.Is(err, coordinator.ErrUnavailable) && time.Since(start) >= w.MinTTL:
+	default:
+		w.report("unexpected Release error: %v", err)
+	}
+	if lease.Held() {
+		w.report("lease still held after Release returned %v", err)
+	}
+}

@@ -1,0 +1,141 @@
+// Package workload makes random lock calls and checks their results. The cluster
+// simulation and the torture test share it.
+//
+// Each [Worker] acquires keys, uses them to access a fenced [Register], and records its
+// calls for history.Check. It reports what a history cannot show: an error that a call
+// does not document, a lease that is held although its token is stale, and a Watch that
+// goes backwards.
+package workload
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/routing"
+	"github.com/palisade-go/palisade/coordinator/locktest/history"
+	"github.com/palisade-go/palisade/token"
+)
+
+// Process is the state that the workers of one process share.
+type Process struct {
+	Name        string // unique, even across restarts
+	Coordinator *coordinator.Coordinator
+	Counters    *Counters
+	Observer    Observer
+	// Report receives each violation. Workers call it concurrently.
+	Report func(violation string)
+
+	TTL, MinTTL time.Duration // the default TTL, and the shortest that the cluster allows
+	Pace        time.Duration // the longest sleep between two steps of a worker
+
+	AllFeatures bool // use all lock modes and options, not only exclusive locks
+	LongHolds   bool // hold some leases for up to two TTLs
+	FixedTTL    bool // never use WithTTL
+	Admin       bool // the process may revoke
+
+	Stopping atomic.Bool // calls may fail with ErrClosed
+	Crashed  atomic.Bool // the process is dead, so its leases must not be released
+
+	names atomic.Uint64
+}
+
+func (p *Process) report(format string, args ...any) {
+	p.Report(p.Name + ": " + fmt.Sprintf(format, args...))
+}
+
+// Counters counts events that the history does not show.
+type Counters struct {
+	Watched atomic.Uint64 // states yielded by Watch
+	Nested  atomic.Uint64 // nested acquires that succeeded
+	Cached  atomic.Uint64 // grants from memory
+}
+
+// Register is the resource that the locks protect: one fenced value per key. Its methods
+// return token.ErrStale for a stale token.
+type Register interface {
+	Read(key string, t token.Token) (string, error)
+	Write(key string, t token.Token, value string) error
+}
+
+// An Observer follows the workers of a process. They call it concurrently.
+type Observer interface {
+	// WaitRunning blocks while the process is paused. Workers call it before they use a lease.
+	WaitRunning()
+	// Granted reports that an acquire returned a lease. call is the request's metadata.
+	Granted(call string, keys []string, lease *history.Lease)
+	// Revoked reports that Revoke succeeded.
+	Revoked(Revocation)
+}
+
+// Revocation names a revoked request.
+type Revocation struct {
+	Call  string // the request's metadata
+	Key   string
+	Token token.Token
+}
+
+// NoObserver is an Observer that does nothing.
+type NoObserver struct{}
+
+// WaitRunning implements Observer.
+func (NoObserver) WaitRunning() {}
+
+// Granted implements Observer.
+func (NoObserver) Granted(string, []string, *history.Lease) {}
+
+// Revoked implements Observer.
+func (NoObserver) Revoked(Revocation) {}
+
+// Keys are the keys for which workers compete.
+type Keys struct {
+	Plain   []string // the keys that workers lock in exclusive or shared mode
+	Watched []string // one key of Plain and one semaphore
+
+	// A multi-key request stays within one set, so that a long hold does not block all
+	// workers.
+	sets       [][]string
+	semaphores []string
+	nested     []string // two keys that workers lock in either order
+}
+
+// NewKeys derives the keys of a round from tags, which are results of KeyPerGroup.
+func NewKeys(tags []string, round int) Keys {
+	var k Keys
+	for set := range slices.Chunk(tags, 2) {
+		if len(k.sets) < 2 {
+			set = append(set, set[0]+"b") // same hash tag, so same group
+		}
+		k.sets = append(k.sets, set)
+	}
+	first := tags[round%len(tags)]
+	second := tags[(round+1)%len(tags)]
+	k.Plain = slices.Concat(k.sets...)
+	k.semaphores = []string{first + "sem1", second + "sem2"}
+	k.nested = []string{first + "nested1", second + "nested2"}
+	k.Watched = []string{first, k.semaphores[1]}
+	return k
+}
+
+// KeyPerGroup returns one key in each group, in order. Each key is a hash tag.
+func KeyPerGroup(prefix string, groups int) (keys []string) {
+	for i := 0; len(keys) < groups; i++ {
+		if key := fmt.Sprintf("{%s.%d}", prefix, i); int(routing.Group(key, groups)) == len(keys)+1 {
+			keys = append(keys, key)
+		}
+	}
+	return keys
+}
+
+// Pick returns a random element of from.
+func Pick[T any](rng *rand.Rand, from ...T) T { return from[rng.IntN(len(from))] }
+
+// Shuffled returns the elements of s in random order.
+func Shuffled[T any](rng *rand.Rand, s []T) []T {
+	s = slices.Clone(s)
+	rng.Shuffle(len(s), func(i, j int) { s[i], s[j] = s[j], s[i] })
+	return s
+}
