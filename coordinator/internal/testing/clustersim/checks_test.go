@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"sync"
 	"time"
 
@@ -219,7 +220,12 @@ type register struct {
 	values map[string]string
 }
 
+// delay makes an access take time. Accesses at one instant of virtual time would all count
+// as concurrent, and the search for their order would take exponential time.
+func (*register) delay() { time.Sleep(time.Microsecond + rand.N(100*time.Microsecond)) }
+
 func (r *register) Read(key string, t token.Token) (value string, err error) {
+	r.delay()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	err = r.guard.Read(key, t, func() error {
@@ -230,6 +236,7 @@ func (r *register) Read(key string, t token.Token) (value string, err error) {
 }
 
 func (r *register) Write(key string, t token.Token, value string) error {
+	r.delay()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if err := r.guard.Accept(key, t); err != nil {
