@@ -38,7 +38,8 @@ type Env struct {
 	// Gauge reports free disk space.
 	Gauge diskspace.Gauge
 	// LogFS holds the Raft log, StoreFS the replica states, and EngineFS
-	// Dragonboat's other files.
+	// Dragonboat's other files. As in production, an operation that fails for lack of
+	// disk space or file descriptors is repeated; see package shortage.
 	LogFS, StoreFS vfs.FS
 	EngineFS       raftnode.FS
 	// OnChange is called after the process sees an entry, a snapshot or a leader

@@ -4,7 +4,6 @@
 package host
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -129,7 +128,7 @@ func Open(ctx context.Context, cfg Config) (*Host, error) {
 	if err := h.checkState(h.id.State()); err != nil {
 		return nil, errors.Join(err, h.id.Close())
 	}
-	h.store, err = pebblestore.Open(filepath.Join(cfg.Dir, identity.MachinesDir), pebblestore.Options{FS: cmp.Or(cfg.Env.StoreFS, h.shortage.PebbleFS()), Logger: cfg.Logger})
+	h.store, err = pebblestore.Open(filepath.Join(cfg.Dir, identity.MachinesDir), pebblestore.Options{FS: h.shortage.PebbleFS(cfg.Env.StoreFS), Logger: cfg.Logger})
 	if err != nil {
 		return nil, errors.Join(h.explain(err), h.id.Close())
 	}
@@ -239,8 +238,8 @@ func (h *Host) nodeConfig(c *catalog.Catalog) raftnode.Config {
 		Clock:           cfg.Env.Clock,
 		SnapshotEntries: cfg.Env.SnapshotEntries,
 		Gauge:           cfg.Env.Gauge,
-		LogFS:           cmp.Or(cfg.Env.LogFS, h.shortage.PebbleFS()),
-		FS:              cmp.Or(cfg.Env.EngineFS, raftnode.WaitingFS(h.shortage)),
+		LogFS:           h.shortage.PebbleFS(cfg.Env.LogFS),
+		FS:              raftnode.WaitingFS(cfg.Env.EngineFS, h.shortage),
 	}
 }
 

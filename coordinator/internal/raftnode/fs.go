@@ -1,6 +1,7 @@
 package raftnode
 
 import (
+	"cmp"
 	"io"
 	"os"
 
@@ -9,8 +10,9 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/shortage"
 )
 
-// WaitingFS returns a file system for Dragonboat that waits through shortages.
-func WaitingFS(w *shortage.Waiter) FS { return waitingFS{vfs.Default, w} }
+// WaitingFS returns fs, made to wait through shortages. A nil fs means the operating system's
+// file system.
+func WaitingFS(fs FS, w *shortage.Waiter) FS { return waitingFS{cmp.Or(fs, vfs.Default), w} }
 
 type waitingFS struct {
 	vfs.FS

@@ -6,6 +6,7 @@
 package shortage
 
 import (
+	"cmp"
 	"io"
 	"log/slog"
 	"sync/atomic"
@@ -70,8 +71,8 @@ func (w *Waiter) Write(to io.Writer, p []byte) (written int, err error) {
 	})
 }
 
-// PebbleFS returns the default file system for Pebble, made to wait.
-func (w *Waiter) PebbleFS() vfs.FS { return pebbleFS{vfs.Default, w} }
+// PebbleFS returns fs, made to wait. A nil fs means the operating system's file system.
+func (w *Waiter) PebbleFS(fs vfs.FS) vfs.FS { return pebbleFS{cmp.Or(fs, vfs.Default), w} }
 
 type pebbleFS struct {
 	vfs.FS
