@@ -265,6 +265,19 @@ const (
 	resignTimeouts       = 1
 )
 
+const (
+	// storageStopTimeout is the time that Close allows for stopping the replicas and
+	// closing their storage.
+	storageStopTimeout = 29 * time.Second
+	// closeMargin is the time that Close has to return after its timeout has expired.
+	closeMargin = time.Second
+)
+
+// stopTimeout returns how long Close waits for all of its steps together.
+func stopTimeout(election time.Duration) time.Duration {
+	return (closeSessionTimeouts+resignTimeouts)*election + storageStopTimeout
+}
+
 // defaultListen returns "" if the node's entry in Peers is missing or malformed.
 func (c Config) defaultListen() string {
 	host, port, err := net.SplitHostPort(c.Peers[c.NodeID])

@@ -243,8 +243,12 @@ func (c *Coordinator) Shutdown(ctx context.Context) error {
 // Close waits up to 2 election timeouts for the groups to release this process's
 // keys; any that remain expire by TTL. A member then spends up to 1 election
 // timeout transferring its leaderships. Both steps are skipped after a fatal
-// error. If its replicas do not stop within another 30 seconds, Close returns an
-// error and the data directory stays locked until the process exits.
+// error.
+//
+// Close returns within [Config.MaxCloseDuration]. If a member has not stopped by then,
+// for example because its disk is full, Close cuts it off from the cluster and returns
+// an error. The stop continues in the background, and the data directory stays locked
+// until it completes.
 //
 // Repeated calls return the result of the first.
 func (c *Coordinator) Close() error { return c.close(true) }
@@ -256,23 +260,46 @@ func (c *Coordinator) close(graceful bool) error {
 		for _, s := range c.stopAccepting(ErrClosed) {
 			s.terminate(ErrClosed, LossClosed)
 		}
-		// A process that has failed or has never connected cannot reach the groups.
-		if graceful && c.running.Err() == nil && c.view().router.Connected() {
-			c.closeSessions()
-			if c.host != nil {
-				ctx, cancel := context.WithTimeout(c.running, resignTimeouts*c.electionTimeout())
-				c.host.Resign(ctx)
-				cancel()
-			}
-		}
-		c.cancelRunning()
-		c.background.Wait()
-		if err := c.view().close(); err != nil {
+		if err := c.stopWithTimeout(graceful); err != nil {
 			c.closeErr = &Error{"Close", "", OutcomeApplied, err}
 		}
 		c.events.close()
 	})
 	return c.closeErr
+}
+
+// stopWithTimeout runs stop, and leaves it running if it exceeds stopTimeout.
+//
+// Any step of stop may wait for storage, and storage waits for as long as the disk is
+// full. A write cannot be canceled, because Pebble and Dragonboat panic if it fails.
+func (c *Coordinator) stopWithTimeout(graceful bool) error {
+	timeout := stopTimeout(c.electionTimeout())
+	stopped := make(chan error, 1)
+	go func() { stopped <- c.stop(graceful) }()
+	select {
+	case err := <-stopped:
+		return err
+	case <-time.After(timeout):
+		c.cancelRunning()
+		c.view().router.Disconnect()
+		return fmt.Errorf("still stopping after %v; the disk may be full or stalled", timeout)
+	}
+}
+
+// stop leaves the groups and releases all resources. It has no time limit.
+func (c *Coordinator) stop(graceful bool) error {
+	// A process that has failed or has never connected cannot reach the groups.
+	if graceful && c.running.Err() == nil && c.view().router.Connected() {
+		c.closeSessions()
+		if c.host != nil {
+			ctx, cancel := context.WithTimeout(c.running, resignTimeouts*c.electionTimeout())
+			c.host.Resign(ctx)
+			cancel()
+		}
+	}
+	c.cancelRunning()
+	c.background.Wait()
+	return c.view().close()
 }
 
 // closeSessions closes this process's session in every group, so that waiters on

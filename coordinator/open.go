@@ -85,15 +85,15 @@ func (c *Coordinator) hostConfig(tls transport.TLS) host.Config {
 }
 
 // MaxCloseDuration returns an upper bound on the duration of Close: 3 election
-// timeouts plus 30 seconds, plus 1 second if Logger or Observers is set. Close
-// normally takes well under a second.
+// timeouts plus 30 seconds, plus 1 second if Logger or Observers is set. The bound
+// holds even if the disk is full or stalled. Close normally takes well under a second.
 //
 // Use it to choose a supervisor's kill timeout. In Kubernetes:
 //
 //	terminationGracePeriodSeconds > preStop + longest lock hold + MaxCloseDuration
 func (c Config) MaxCloseDuration() time.Duration {
 	c = c.withDefaults()
-	d := (closeSessionTimeouts+resignTimeouts)*c.ElectionTimeout + host.CloseTimeout
+	d := stopTimeout(c.ElectionTimeout) + closeMargin
 	if c.Logger != nil || len(c.Observers) > 0 {
 		d += flushTimeout
 	}

@@ -30,9 +30,6 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-// CloseTimeout is how long Close waits for Dragonboat to stop.
-const CloseTimeout = raftnode.CloseTimeout
-
 // ErrRolledBack means that the data directory is an old copy.
 var ErrRolledBack = raftnode.ErrRolledBack
 
@@ -83,7 +80,6 @@ type Host struct {
 	// Set by startRaft, once the node has the catalog of a running cluster.
 	raft     atomic.Pointer[raftnode.Node]
 	relay    atomic.Pointer[relay.Server]
-	raftErr  error
 	raftTime clock.Instant // valid once raft is set
 
 	mu       sync.Mutex
@@ -199,7 +195,7 @@ func (h *Host) startRaft(c *catalog.Catalog) error {
 	h.publish()
 	// Open also uses files outside the waiting file systems.
 	node, err := shortage.Retry(h.shortage, func() (*raftnode.Node, error) { return raftnode.Open(h.nodeConfig(c)) })
-	if h.raftErr = err; err != nil {
+	if err != nil {
 		return err
 	}
 	h.raftTime = h.cfg.Env.Clock.Now()
@@ -275,8 +271,8 @@ func (h *Host) Disconnect() {
 	}
 }
 
-// Close implements backend.Host. If Dragonboat does not stop in time, it may
-// still use the store, so the store stays open and the directory stays locked.
+// Close implements backend.Host. It has no time limit, and blocks for as long as the
+// disk is full or stalled. The directory is unlocked last, when nothing uses it.
 func (h *Host) Close() (err error) {
 	h.cancel()
 	if h.node() == nil {
@@ -287,10 +283,6 @@ func (h *Host) Close() (err error) {
 	}
 	if node := h.node(); node != nil {
 		err = node.Close()
-	}
-	if errors.Is(err, raftnode.ErrStillRunning) || errors.Is(h.raftErr, raftnode.ErrStillRunning) {
-		h.Disconnect()
-		return err
 	}
 	h.loops.Wait()
 	for _, c := range h.closers {

@@ -14,7 +14,6 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
-	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -99,62 +98,6 @@ func TestClose(t *testing.T) {
 		lagging.send(1)
 		require.Equal(t, leader.read(1), lagging.read(1))
 	})
-
-	t.Run("times out on a blocked Sink", func(t *testing.T) {
-		hang := make(chan struct{})
-		entered := make(chan struct{})
-		sink := &hangingSink{recorder: newRecorder(), entered: entered, hang: hang}
-		var before goleak.Option
-		c := newCluster(t, 1, withConfig(func(cfg *Config) {
-			before = goleak.IgnoreCurrent() // the store is open, the node is not
-			cfg.Sink = func(statemachine.GroupID) backend.Sink { return sink }
-		}))
-		p := c.peers[1]
-		require.NoError(t, p.start())
-		node := p.node
-		p.node = nil // skip the harness's cleanup
-		for deadline := time.Now().Add(testTimeout); ; {
-			node.Propose(1, p.encode(1), election, func(error) {})
-			select {
-			case <-entered:
-			case <-time.After(election / 5):
-				require.Less(t, time.Now(), deadline)
-				continue
-			}
-			break
-		}
-		node.closeTimeout = election / 10
-		err := node.Close()
-		require.ErrorIs(t, err, ErrStillRunning)
-		require.Equal(t, err, node.Close())
-		close(hang)
-		// Dragonboat stops once the Sink returns, and must not call it again.
-		eventually(t, "shutdown", func() bool { return goleak.Find(before) == nil })
-		sink.mu.Lock()
-		require.Empty(t, sink.entries)
-		sink.mu.Unlock()
-		require.NoError(t, p.store.Close())
-	})
-}
-
-// hangingSink hangs in the first call of Applied.
-type hangingSink struct {
-	*recorder
-	once    sync.Once
-	entered chan struct{}
-	hang    chan struct{}
-}
-
-func (s *hangingSink) Applied(index statemachine.Index, events []statemachine.Event) {
-	hung := false
-	s.once.Do(func() {
-		hung = true
-		close(s.entered)
-		<-s.hang
-	})
-	if !hung {
-		s.recorder.Applied(index, events)
-	}
 }
 
 func TestClose_LeaksNoGoroutines(t *testing.T) {

@@ -26,9 +26,6 @@ var (
 	// ErrNotReady means that the replica is starting, is overloaded, or has no
 	// leader that can serve the request.
 	ErrNotReady = errors.New("raftnode: not ready")
-	// ErrStillRunning means that Dragonboat did not stop within CloseTimeout and
-	// still uses its directory and the store.
-	ErrStillRunning = errors.New("raftnode: Dragonboat still running")
 )
 
 // Errors returned by Open and Update.

@@ -38,7 +38,6 @@ type Node struct {
 	ctx          context.Context // canceled by stopWorkers
 	stopWorkers  context.CancelFunc
 	removeLogger func()
-	closeTimeout time.Duration
 	closeOnce    sync.Once
 	closeErr     error
 }
@@ -69,7 +68,6 @@ func Open(cfg Config) (*Node, error) {
 		log:          cfg.Logger,
 		closing:      make(chan struct{}),
 		stopped:      make(chan struct{}),
-		closeTimeout: CloseTimeout,
 		removeLogger: addLogger(cfg.Logger),
 	}
 	if err := n.open(); err != nil {
@@ -161,18 +159,13 @@ func (n *Node) Leader(group statemachine.GroupID) backend.LeaderInfo {
 	return leader
 }
 
-// CloseTimeout limits how long Close waits for Dragonboat, which in turn waits
-// for snapshots and log syncs in progress.
-const CloseTimeout = 30 * time.Second
-
 // Close stops the Node without transferring leadership; see Resign. Pending calls
 // fail with ErrClosed or ErrUnknownOutcome. When Close returns, every Propose
 // callback has run and no further Sink call starts. Later calls to Close wait for
 // the first and return its result.
 //
-// Close returns ErrStillRunning if Dragonboat does not stop within CloseTimeout,
-// for example because a Sink blocks. The directory and store then remain in use.
-// It returns ErrEngine if Dragonboat stopped but failed to close a file.
+// Close has no time limit: it waits for snapshots, log writes and Sink calls in
+// progress. It returns ErrEngine if Dragonboat stopped but failed to close a file.
 func (n *Node) Close() error {
 	n.closeOnce.Do(func() { n.closeErr = n.close() })
 	return n.closeErr
@@ -181,20 +174,16 @@ func (n *Node) Close() error {
 func (n *Node) close() error {
 	close(n.closing)
 	n.stopWorkers()
-	err := runWithTimeout(n.closeTimeout, func() error {
-		n.guard.close()
-		n.workers.Wait()
-		return n.stopHost()
-	})
+	n.guard.close()
+	n.workers.Wait()
+	err := n.stopHost()
 	close(n.stopped)
 	n.waiters.Wait()
 	for _, g := range n.groups {
 		g.notifier.stop()
 	}
-	if !errors.Is(err, ErrStillRunning) {
-		for _, g := range n.groups {
-			g.notifier.wait()
-		}
+	for _, g := range n.groups {
+		g.notifier.wait()
 	}
 	n.removeLogger()
 	return err
@@ -210,21 +199,6 @@ func (n *Node) stopHost() error {
 		return fmt.Errorf("%w: close log in %s: %w", ErrEngine, n.cfg.Dir, err)
 	}
 	return nil
-}
-
-// runWithTimeout runs call. After the timeout it returns ErrStillRunning and
-// leaves call running.
-func runWithTimeout(timeout time.Duration, call func() error) error {
-	done := make(chan error, 1)
-	go func() { done <- call() }()
-	timer := time.NewTimer(timeout)
-	defer timer.Stop()
-	select {
-	case err := <-done:
-		return err
-	case <-timer.C:
-		return fmt.Errorf("%w after %v", ErrStillRunning, timeout)
-	}
 }
 
 // catchPanic runs call and converts a panic into an error.

@@ -1,0 +1,93 @@
+//go:build unix
+
+package coordinator_test
+
+import (
+	"context"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/transport"
+)
+
+// fillableDisk is a file system on which writes fail with ENOSPC while full is set.
+type fillableDisk struct{ full atomic.Bool }
+
+func (d *fillableDisk) wrap(fs vfs.FS) vfs.FS {
+	return errorfs.Wrap(fs, errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if d.full.Load() && (op.Kind == errorfs.OpCreate || op.Kind == errorfs.OpFileWrite) {
+			return syscall.ENOSPC
+		}
+		return nil
+	}))
+}
+
+// Close keeps its bound on a full disk, and the stop completes when space returns. The
+// bubble fails the test if any goroutine remains.
+func TestClose_FullDisk(t *testing.T) {
+	for name, joining := range map[string]bool{"idle member": false, "joining member": true} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) { testCloseOnFullDisk(t, joining) })
+		})
+	}
+}
+
+func testCloseOnFullDisk(t *testing.T, joining bool) {
+	network := transport.NewMemory(1)
+	defer func() { require.NoError(t, network.Close()) }()
+	peers := map[coordinator.NodeID]string{1: "node-1:7400", 2: "node-2:7400", 3: "node-3:7400"}
+	config := func(id coordinator.NodeID) coordinator.Config {
+		return coordinator.Config{Dir: t.TempDir(), Cluster: "test", NodeID: id, Peers: peers, TLS: transport.Insecure, Groups: 1}
+	}
+	open := func(cfg coordinator.Config, env hooks.Env) *coordinator.Coordinator {
+		env.Network = network.Join
+		env.Dialer = func(self transport.Identity) transport.StreamDialer { return network.Dialer(self, peers[cfg.NodeID]) }
+		env.LookupHost = func(_ context.Context, host string) ([]string, error) { return []string{host}, nil }
+		c, err := coordinator.Open(hooks.With(t.Context(), env), cfg)
+		require.NoError(t, err)
+		return c
+	}
+
+	var disk fillableDisk
+	cfg := config(1)
+	env := hooks.Env{StoreFS: disk.wrap(vfs.Default)}
+	if joining {
+		env = hooks.Env{LogFS: disk.wrap(vfs.Default)}
+	}
+	c := open(cfg, env)
+	disk.full.Store(joining) // the node creates its log only after the others have started
+	for _, id := range []coordinator.NodeID{2, 3} {
+		other := open(config(id), hooks.Env{})
+		defer func() { require.NoError(t, other.Close()) }()
+	}
+	time.Sleep(10 * coordinator.DefaultElectionTimeout)
+	disk.full.Store(true)
+	defer disk.full.Store(false)
+
+	closed := make(chan error, 1)
+	go func() { closed <- c.Close() }()
+	select {
+	case err := <-closed:
+		require.ErrorContains(t, err, "still stopping")
+		require.Equal(t, err, c.Close())
+	case <-time.After(cfg.MaxCloseDuration()):
+		require.FailNow(t, "Close exceeded MaxCloseDuration")
+	}
+	_, err := coordinator.Open(hooks.With(t.Context(), hooks.Env{Network: transport.NewMemory(1).Join}), cfg)
+	require.ErrorIs(t, err, coordinator.ErrDirectoryInUse)
+
+	disk.full.Store(false)
+	time.Sleep(coordinator.DefaultElectionTimeout)
+	c = open(cfg, env)
+	defer func() { require.NoError(t, c.Close()) }()
+	require.NoError(t, c.WaitReady(t.Context()))
+}
