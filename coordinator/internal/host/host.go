@@ -4,7 +4,6 @@
 package host
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -30,9 +29,6 @@ import (
 	"github.com/palisade-go/palisade/statemachine/pebblestore"
 	"github.com/palisade-go/palisade/transport"
 )
-
-// CloseTimeout is how long Close waits for Dragonboat to stop.
-const CloseTimeout = raftnode.CloseTimeout
 
 // ErrRolledBack means that the data directory is an old copy.
 var ErrRolledBack = raftnode.ErrRolledBack
@@ -84,7 +80,6 @@ type Host struct {
 	// Set by startRaft, once the node has the catalog of a running cluster.
 	raft     atomic.Pointer[raftnode.Node]
 	relay    atomic.Pointer[relay.Server]
-	raftErr  error
 	raftTime clock.Instant // valid once raft is set
 
 	mu       sync.Mutex
@@ -129,7 +124,7 @@ func Open(ctx context.Context, cfg Config) (*Host, error) {
 	if err := h.checkState(h.id.State()); err != nil {
 		return nil, errors.Join(err, h.id.Close())
 	}
-	h.store, err = pebblestore.Open(filepath.Join(cfg.Dir, identity.MachinesDir), pebblestore.Options{FS: cmp.Or(cfg.Env.StoreFS, h.shortage.PebbleFS()), Logger: cfg.Logger})
+	h.store, err = pebblestore.Open(filepath.Join(cfg.Dir, identity.MachinesDir), pebblestore.Options{FS: h.shortage.PebbleFS(cfg.Env.StoreFS), Logger: cfg.Logger})
 	if err != nil {
 		return nil, errors.Join(h.explain(err), h.id.Close())
 	}
@@ -200,7 +195,7 @@ func (h *Host) startRaft(c *catalog.Catalog) error {
 	h.publish()
 	// Open also uses files outside the waiting file systems.
 	node, err := shortage.Retry(h.shortage, func() (*raftnode.Node, error) { return raftnode.Open(h.nodeConfig(c)) })
-	if h.raftErr = err; err != nil {
+	if err != nil {
 		return err
 	}
 	h.raftTime = h.cfg.Env.Clock.Now()
@@ -240,8 +235,8 @@ func (h *Host) nodeConfig(c *catalog.Catalog) raftnode.Config {
 		SnapshotEntries: cfg.Env.SnapshotEntries,
 		Gauge:           cfg.Env.Gauge,
 		OnLogWrite:      cfg.Env.OnLogWrite,
-		LogFS:           cmp.Or(cfg.Env.LogFS, h.shortage.PebbleFS()),
-		FS:              cmp.Or(cfg.Env.EngineFS, raftnode.WaitingFS(h.shortage)),
+		LogFS:           h.shortage.PebbleFS(cfg.Env.LogFS),
+		FS:              raftnode.WaitingFS(cfg.Env.EngineFS, h.shortage),
 	}
 }
 
@@ -277,8 +272,8 @@ func (h *Host) Disconnect() {
 	}
 }
 
-// Close implements backend.Host. If Dragonboat does not stop in time, it may
-// still use the store, so the store stays open and the directory stays locked.
+// Close implements backend.Host. It has no time limit, and blocks for as long as the
+// disk is full or stalled. The directory is unlocked last, when nothing uses it.
 func (h *Host) Close() (err error) {
 	h.cancel()
 	if h.node() == nil {
@@ -289,10 +284,6 @@ func (h *Host) Close() (err error) {
 	}
 	if node := h.node(); node != nil {
 		err = node.Close()
-	}
-	if errors.Is(err, raftnode.ErrStillRunning) || errors.Is(h.raftErr, raftnode.ErrStillRunning) {
-		h.Disconnect()
-		return err
 	}
 	h.loops.Wait()
 	for _, c := range h.closers {
