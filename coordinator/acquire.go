@@ -59,7 +59,7 @@ func (c *Coordinator) TryAcquire(ctx context.Context, key string, opts ...Acquir
 //
 // If the keys of one group are lost during the wait for another, AcquireAll
 // releases everything and starts again. If they reach their max hold, it returns
-// [ErrLeaseLost].
+// [ErrLeaseLost]. If any of its requests was revoked, it returns [ErrRevoked].
 func (c *Coordinator) AcquireAll(ctx context.Context, keys []string, opts ...AcquireOption) (*LeaseSet, error) {
 	return newLeaseSet(c.acquire(ctx, "AcquireAll", keys, false, opts))
 }
@@ -152,7 +152,7 @@ func (c *Coordinator) acquire(ctx context.Context, op string, keys []string, try
 		default:
 			s, err = c.acquireWithoutID(ctx, r)
 		}
-		if err == nil || !r.view.superseded.Load() || ctx.Err() != nil {
+		if err == nil || !r.view.superseded.Load() || ctx.Err() != nil || errors.Is(err, ErrRevoked) {
 			c.counters.results[resultOf(err)].Add(1)
 			return s, err
 		}
@@ -214,16 +214,16 @@ func (c *Coordinator) acquireGroups(ctx context.Context, r *request, s *leaseSta
 	if err := c.register(s); err != nil {
 		return s.abort(r, OutcomeNotApplied, err)
 	}
-	for restarted := false; ; restarted = true {
+	for {
 		result := c.acquireOnce(ctx, r, s)
-		switch {
-		case result.err == nil:
+		if result.err == nil {
 			return nil
-		case restarted:
-			result.outcome = OutcomeUnknown // the previous attempt may not be released yet
 		}
 		if r.try || !s.restart() {
 			return s.abort(r, result.outcome, result.err)
+		}
+		if err := s.waitWithdrawn(ctx); err != nil {
+			return s.abort(r, OutcomeUnknown, err)
 		}
 	}
 }

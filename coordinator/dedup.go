@@ -49,7 +49,11 @@ func (t *dedupTable) acquire(ctx context.Context, r *request) (*leaseState, erro
 			if e.lease.deliver() == nil {
 				return e.lease, nil
 			}
-			continue // the lease was lost, or another caller released it
+			// The lease was lost, or another caller released it.
+			if err := e.lease.waitWithdrawn(ctx); err != nil {
+				return nil, r.error(OutcomeUnknown, err)
+			}
+			continue
 		}
 		select {
 		case <-retry:

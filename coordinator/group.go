@@ -251,8 +251,10 @@ func (g *group) step(in input, now clock.Instant) {
 		case session.Revoked:
 			cause := &RevokedError{e.By, e.Reason}
 			if p := g.leases[e.Ref]; p != nil {
+				p.owner.markRevoked(cause)
 				p.owner.lose(p, LossRevoked, cause)
 			} else if cl := g.calls[e.Ref]; cl != nil {
+				cl.owner.markRevoked(cause)
 				cl.complete(callResult{OutcomeNotApplied, cause})
 			}
 		}

@@ -35,6 +35,8 @@ type leaseState struct {
 	atRisk    signal        // a renewal has failed, or the lease has ended
 	contended signal        // a key has had a waiter
 	finished  signal        // every group has removed the request
+	withdrawn signal        // the groups have removed every call so far, or one was revoked
+	revoked   *RevokedError // set if any call was revoked, even after it was lost or canceled
 	ctx       *leaseContext // created on first use
 	call      *call         // the latest call, until the lease is active
 	parts     []*groupLease
@@ -130,6 +132,7 @@ func (s *leaseState) callStarted(cl *call) {
 	defer s.mu.Unlock()
 	s.call = cl
 	s.unfinished++
+	s.withdrawn = signal{}
 }
 
 func (s *leaseState) currentCall() *call {
@@ -196,6 +199,35 @@ func (s *leaseState) restart() bool {
 	s.parts, s.call, s.endErr, s.retryable = nil, nil, nil, false
 	s.done, s.atRisk, s.contended = signal{}, signal{}, signal{}
 	return true
+}
+
+// waitWithdrawn waits until the groups have removed an attempt that ended before any caller
+// received it. It returns nil if the caller may make another attempt.
+//
+// Suppose AcquireAll has key a and waits for b when its process is isolated. An operator
+// revokes either request. The process loses a by timeout, and cannot know of the revocation.
+// If it started again at once, the new requests would have no mark and receive both keys. A
+// group reports a revocation before it confirms the removal, so waiting is sufficient.
+func (s *leaseState) waitWithdrawn(ctx context.Context) error {
+	s.mu.Lock()
+	delivered, withdrawn := s.delivered, s.withdrawn.channel()
+	s.mu.Unlock()
+	if delivered {
+		return nil // to another caller with the same request ID
+	}
+	select {
+	case <-withdrawn:
+	case <-s.view.accepting.Done():
+		return s.view.err()
+	case <-ctx.Done():
+		return s.c.unavailable(waitError(ctx))
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.revoked != nil {
+		return s.revoked
+	}
+	return nil
 }
 
 // deliver records that a caller is about to receive a lease with a request ID. It
@@ -340,6 +372,13 @@ func (s *leaseState) markContended(p *groupLease) {
 	if slices.Contains(s.parts, p) { // restart may have dropped it
 		s.contended.fire()
 	}
+}
+
+func (s *leaseState) markRevoked(cause *RevokedError) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.revoked = cause
+	s.withdrawn.fire()
 }
 
 func (s *leaseState) markInterrupted() {
@@ -494,6 +533,9 @@ func (s *leaseState) groupFinished() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.unfinished--
+	if s.unfinished == 0 {
+		s.withdrawn.fire()
+	}
 	if s.unfinished == 0 && s.active && len(s.parts) == 1 && s.endErr != nil {
 		s.releasing = true // the group has ended a revoked lease, so Release is not needed
 	}

@@ -16,11 +16,19 @@ import (
 // Revoke returns once the group has recorded the revocation, before the key is free. The holder
 // loses the lease as soon as it learns of the revocation, and its error wraps [ErrLeaseLost] and
 // a [*RevokedError]. The key stays locked until the holder calls Release, or for at most one TTL,
-// so the next holder never overlaps it. Any minimum hold or lock-delay then still applies. A
-// revoked waiter's call fails with a [*RevokedError].
+// so the next holder never overlaps it. Any minimum hold or lock-delay then still applies.
+//
+// A revoked waiter's call fails with a [*RevokedError]. If its process is unreachable, the call
+// fails when the process reconnects, and does not join the queue again. For this purpose the
+// group remembers the last 64 revoked requests of each process. It forgets them in a recovery,
+// or if it evicts the process's session to stay within ClientLimits.MaxSessions. A waiter that
+// is granted the key before its process learns of the revocation is treated as a holder.
 //
 // Revoking one key of a [LeaseSet] ends the whole set, but its keys in other groups stay locked
 // until the holder calls Release. If the holder is stuck, revoke each key.
+//
+// Revoke has no effect, but still returns nil, if the request ends during the call. A waiter that
+// expires at that moment joins the queue again with a new token.
 //
 // Revoke never affects another lease on the key, so it is safe to repeat. However, consecutive
 // grants from memory count as one lease; see [WithCache]. The error wraps one of the following:

@@ -268,6 +268,8 @@ const (
 	MaxTokens = 4096
 	// MaxReasonBytes is the maximum length of each field of a Revocation.
 	MaxReasonBytes = 512
+	// MaxRevoked is the maximum length of Session.Revoked.
+	MaxRevoked = 64
 	// MaxMinHold is the longest minimum hold.
 	MaxMinHold = 24 * time.Hour
 	// MaxLockDelay is the longest lock-delay, as in Chubby and Consul.

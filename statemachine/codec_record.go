@@ -39,7 +39,7 @@ const recordFormat = 2
 //
 //	meta     version, group, applied index, epoch, counter
 //	session  owner (bin 16), process, max bytes, last batch, last used,
-//	         closed (bool), wall time (int)
+//	         closed (bool), wall time (int), [count, revoked requests]
 //	lease    token, last batch, request
 //	waiter   request
 //	catalog  version, data (bin)
@@ -48,7 +48,8 @@ const recordFormat = 2
 //	         metadata (bin), count, claims, [extension]
 //
 // The extension is omitted if it is zero. It consists of options, contended (bool),
-// cache state, revoked (bool) and, if revoked, a revocation.
+// cache state, revoked (bool) and, if revoked, a revocation. A session's revoked requests
+// are omitted if there are none. Each consists of a seq and a revocation.
 //
 // The format and version must stay first in the meta record, so that any binary
 // can detect state written by a newer one.
@@ -102,11 +103,18 @@ func (rw *recordWriter) session(s Session) Record {
 	w.uint(uint64(s.LastUsed))
 	w.bool(s.Closed)
 	w.int(s.WallTime)
+	if len(s.Revoked) > 0 {
+		w.count("revoked requests", len(s.Revoked), MaxRevoked)
+		for _, r := range s.Revoked {
+			w.uint(uint64(r.Seq))
+			w.revocation(r.Revocation)
+		}
+	}
 	return rw.end()
 }
 
 func (r *reader) session(id SessionID) Session {
-	return Session{
+	s := Session{
 		ID:        id,
 		Owner:     r.owner(),
 		Process:   r.process(),
@@ -116,6 +124,16 @@ func (r *reader) session(id SessionID) Session {
 		Closed:    r.bool("closed"),
 		WallTime:  r.int("wall time"),
 	}
+	if r.rest() > 0 {
+		const minBytes = 5 // a seq and two empty strings
+		for range r.count("revoked requests", MaxRevoked, minBytes) {
+			s.Revoked = append(s.Revoked, RevokedRequest{Seq(r.uint("seq")), r.revocation()})
+		}
+		if len(s.Revoked) == 0 {
+			r.fail("empty list of revoked requests")
+		}
+	}
+	return s
 }
 
 func (w *writer) lease(l Lease) {

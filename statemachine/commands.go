@@ -219,6 +219,9 @@ func (m *Machine) end(r *request, reason EndReason) {
 	m.emit(Ended{Lease: r.id(), Reason: reason, Waiting: r.phase == waiting})
 	m.stopTimers(r, TimerMaxHold, TimerRevoke)
 	m.unlink(r)
+	if v := r.ext().revoked; v != nil {
+		m.recordRevoked(r.bucket.session, RevokedRequest{r.seq, *v})
+	}
 	if r.phase == waiting {
 		m.waiters--
 		m.remove(r)

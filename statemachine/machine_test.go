@@ -205,3 +205,19 @@ func TestApply_LimitsHoldersPerEntry(t *testing.T) {
 		require.Len(t, rejected[len(tries)-1].Holders, 1)
 	}
 }
+
+func TestSessionState_KeepsLatestRevocations(t *testing.T) {
+	g := newGroup(t)
+	apply := func(b Batch) { g.m.Apply(g.m.Meta().Applied+1, b) }
+	var want []RevokedRequest
+	for seq := Seq(1); seq <= MaxRevoked+1; seq++ {
+		send := func(c Command) {
+			apply(Batch{Session: 1, Owner: owner(1), Number: g.m.SessionState(owner(1)).LastBatch + 1, Commands: []Command{c}})
+		}
+		send(Acquire{Seq: seq, Claims: claims("k"), TTL: time.Second})
+		apply(Batch{Commands: []Command{Revoke{Key: "k", Token: g.m.SessionState(owner(1)).Requests[0].Token}}})
+		send(Cancel{seq})
+		want = append(want, RevokedRequest{Seq: seq})
+	}
+	require.Equal(t, want[1:], g.m.SessionState(owner(1)).Revoked)
+}

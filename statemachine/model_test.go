@@ -437,6 +437,10 @@ func (m *model) end(reason EndReason, match func(modelRequest) bool) {
 		m.emit(Ended{r.id, reason, r.token == 0})
 		m.stop(r, TimerMaxHold)
 		m.stop(r, TimerRevoke)
+		if s := m.session(r.id.Session); r.revoked != nil {
+			s.Revoked = append(s.Revoked, RevokedRequest{r.id.Seq, *r.revoked})
+			s.Revoked = s.Revoked[max(0, len(s.Revoked)-MaxRevoked):]
+		}
 		if r.token == 0 {
 			r.MinHold, r.LockDelay = 0, 0
 		} else if reason == EndReleased {
@@ -490,8 +494,12 @@ func (m *model) dump() string {
 	out.WriteString(textIf(fmt.Sprintf("catalog version=%d %q\n", m.catalog.Version, m.catalog.Data), m.catalog.Version > 0))
 	for _, s := range m.sessions {
 		fmt.Fprintf(&out, "session %d owner=%x last=%d used=%d", s.ID, bytes.TrimRight(s.Owner[:], "\x00"), s.LastBatch, s.LastUsed)
-		fmt.Fprintln(&out, field(" node=%d", s.Process.Node)+field(" client=%q", s.Process.Client)+field(" instance=%q", s.Process.Instance)+
+		fmt.Fprint(&out, field(" node=%d", s.Process.Node)+field(" client=%q", s.Process.Client)+field(" instance=%q", s.Process.Instance)+
 			field(" max-bytes=%d", s.MaxBytes)+textIf(" closed", s.Closed)+field(" wall=%d", s.WallTime))
+		for _, r := range s.Revoked {
+			fmt.Fprintf(&out, " revoked=%d:%q", r.Seq, r.Revocation)
+		}
+		out.WriteString("\n")
 	}
 	type line struct{ holder, waiters string }
 	keys := make(map[string]line)

@@ -191,7 +191,7 @@ func TestLoad_Errors(t *testing.T) {
 		"short key":         {Record{Key: []byte{2, 0}, Value: []byte{1}}, "1 bytes after the kind, expected 8"},
 		"empty value":       {Record{Key: requestKey(recordWaiter, id)}, "record format"},
 		"format zero":       {Record{Key: requestKey(recordWaiter, id), Value: []byte{0}}, "record format 0, expected 2"},
-		"trailing bytes":    {Record{Key: sessionRecord(Session{ID: 9}).Key, Value: append(sessionRecord(Session{ID: 9}).Value, 0)}, "1 trailing bytes"},
+		"trailing bytes":    {Record{Key: metaRecord(meta).Key, Value: append(metaRecord(meta).Value, 0)}, "1 trailing bytes"},
 		"duplicate meta":    {metaRecord(meta), "duplicate meta"},
 		"duplicate session": {sessionRecord(Session{ID: 1}), "duplicate session 1"},
 		"session zero":      {sessionRecord(Session{}), "invariant 6"},

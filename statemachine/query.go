@@ -102,6 +102,7 @@ func (m *Machine) SessionState(owner Owner) SessionState {
 	state := SessionState{Index: m.meta.Applied}
 	if s := m.owners[owner]; s != nil {
 		state.Session, state.LastBatch, state.Closed = s.ID, s.LastBatch, s.Closed
+		state.Revoked = s.Revoked
 		state.Requests = slices.Grow(state.Requests, s.requests.size())
 		for r := range s.all() {
 			state.Requests = append(state.Requests, RequestState{r.seq, r.token, r.lastBatch, r.contended, r.ext().revoked, r.ext().cache == CacheRecalled})
@@ -398,6 +399,9 @@ func (l *line) session(s Session) {
 	l.opt(s.MaxBytes != 0, " max-bytes=%d", s.MaxBytes)
 	l.opt(s.Closed, " closed")
 	l.opt(s.WallTime != 0, " wall=%d", s.WallTime)
+	for _, r := range s.Revoked {
+		l.add(" revoked=%d:%q", r.Seq, r.Revocation)
+	}
 }
 
 func (l *line) request(r *request) {

@@ -64,6 +64,14 @@ func (m *Machine) addSession(s *session) {
 	}
 }
 
+// recordRevoked adds r to s.Revoked. It copies the list, which earlier results of
+// SessionState share.
+func (m *Machine) recordRevoked(s *session, r RevokedRequest) {
+	excess := max(0, len(s.Revoked)+1-MaxRevoked)
+	s.Revoked = append(slices.Clone(s.Revoked[excess:]), r)
+	m.changes.sessions[s.ID] = s
+}
+
 func (m *Machine) closeSession(s *session) {
 	s.Closed = true
 	m.endOldest(s, s.buckets)

@@ -101,6 +101,19 @@ type Session struct {
 	LastUsed  Index       // index of that batch, or of the OpenSession
 	Closed    bool
 	WallTime  int64 // from the last batch; for display only
+	// Revoked lists the last MaxRevoked requests that ended after a Revoke, oldest first.
+	// It is shared with the machine and must not be modified.
+	//
+	// Suppose a waiter is revoked while its process is isolated, and then expires. The
+	// process reconnects and receives a SessionState without the waiter. Without this list
+	// it could not tell the revocation from a plain expiry, and would queue the request again.
+	Revoked []RevokedRequest
+}
+
+// RevokedRequest identifies a request that was revoked and has ended.
+type RevokedRequest struct {
+	Seq Seq
+	Revocation
 }
 
 // SessionState is the state of one owner's session at a log index.
@@ -110,6 +123,7 @@ type SessionState struct {
 	LastBatch BatchNumber
 	Closed    bool
 	Requests  []RequestState
+	Revoked   []RevokedRequest // see Session.Revoked
 }
 
 // RequestState is the state of a lease or waiter. Token and LastBatch are as in

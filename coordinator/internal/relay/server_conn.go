@@ -515,7 +515,11 @@ func (s subscriber) Installed(state statemachine.SessionState) {
 		page, n := state, min(len(state.Requests), statePageSize)
 		page.Requests, state.Requests = state.Requests[:n], state.Requests[n:]
 		more = len(state.Requests) > 0
-		s.c.respond(outgoing{response: response{Group: s.group, State: &page, More: more}, size: n * stateBytes})
+		if more {
+			page.Revoked = nil // the client reads it from the last page
+		}
+		size := (n + len(page.Revoked)) * stateBytes
+		s.c.respond(outgoing{response: response{Group: s.group, State: &page, More: more}, size: size})
 	}
 }
 

@@ -51,6 +51,10 @@
 //   - It exceeded the client's quota while the session had idle cached leases. The
 //     session releases those and resubmits the request once.
 //
+// A revoked request is never resubmitted. The session resubmits a request only once
+// it has seen the request end, and both events and snapshots report a revocation no
+// later than that; see [statemachine.Session.Revoked].
+//
 // # Stalled sessions
 //
 // A session is stalled if it has batches in flight but has seen none applied for

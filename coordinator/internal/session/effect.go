@@ -59,7 +59,8 @@ type Contended struct{ Ref Ref }
 // publishes Session.LastRenewal.
 //
 // The session cancels a waiter. It leaves a lease in the group until Abandon is called or
-// the group ends it. Finished follows in both cases.
+// the group ends it. Finished follows in both cases. Revoked is also reported for a request
+// that was already lost, canceled or released, at any time before Finished.
 type Revoked struct {
 	Ref Ref
 	statemachine.Revocation

@@ -273,9 +273,18 @@ func (s *Session) onContended(seq statemachine.Seq) {
 
 // onRevoked ends the validity of a request. The group ends the request one TTL after
 // the mark, whatever the session renews meanwhile.
+//
+// The mark also matters for a request that is already releasing. Suppose a waiter is revoked
+// while its process is isolated. The waiter times out, so the session cancels it in order to
+// resubmit it. The mark arrives only afterwards. If the session ignored it, the request would
+// join the queue again under a new seq, which has no mark, and receive the key.
 func (s *Session) onRevoked(seq statemachine.Seq, v statemachine.Revocation) {
-	switch r := s.bySeq[seq]; {
-	case r == nil:
+	r := s.bySeq[seq]
+	if r == nil || r.revokeSeen {
+		return
+	}
+	r.revokeSeen = true
+	switch {
 	case r.phase == idle:
 		s.startRelease(r, release)
 	case r.phase == held:
@@ -285,6 +294,9 @@ func (s *Session) onRevoked(seq statemachine.Seq, v statemachine.Revocation) {
 	case r.phase == requested, r.phase == queued:
 		s.emit(Revoked{r.ref, v})
 		s.startRelease(r, cancel)
+	case r.phase == releasing && r.ref != 0:
+		s.emit(Revoked{r.ref, v})
+		r.retry = false
 	}
 }
 

@@ -45,6 +45,8 @@ type request struct {
 	hasDelay bool
 	// retry is set if the request must be resubmitted once it is released.
 	retry bool
+	// revokeSeen is set once the session has handled the request's revocation.
+	revokeSeen bool
 	// quotaRetried is set if the request was resubmitted after RejectedQuota.
 	quotaRetried bool
 	// handoff is set if the request was granted by local handoff, so the group may

@@ -47,6 +47,9 @@ func (s *Session) resync(state statemachine.SessionState, now clock.Instant) {
 			s.onRevoked(r.Seq, *r.Revoked)
 		}
 	}
+	for _, r := range state.Revoked {
+		s.onRevoked(r.Seq, r.Revocation)
+	}
 	if send, ok := s.batcher.FirstSend(state.LastBatch); ok && len(covered) > 0 {
 		s.settledAt = now
 		s.renewed(send)

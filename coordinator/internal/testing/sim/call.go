@@ -245,6 +245,9 @@ func (c *call) handle(e session.Effect) {
 
 // onRevoked fails a waiter, or stops extending the validity of a lease.
 func (c *call) onRevoked() {
+	if c.phase == lost || c.canceled {
+		return
+	}
 	if c.phase == held {
 		c.revokedUntil, c.leaked = c.deadline(), c.delivered && c.caller.random.chance(30)
 	} else {
