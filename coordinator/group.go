@@ -301,6 +301,9 @@ func (g *group) handleEffect(e session.Effect, now clock.Instant) {
 			cl.queued.Store(nil)
 		}
 	case session.Finished:
+		if p := g.leases[e.Ref]; p != nil && e.Delayed && p.owner.neverDelivered(p) {
+			g.session.CancelDelay(p.id)
+		}
 		g.finished(e.Ref)
 	case session.Failing:
 		g.c.counters.renewFailures.Add(1)

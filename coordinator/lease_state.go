@@ -242,6 +242,16 @@ func (s *leaseState) deliver() error {
 	return nil
 }
 
+// neverDelivered reports whether no caller has received p, and none can receive it later.
+func (s *leaseState) neverDelivered(p *groupLease) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !slices.Contains(s.parts, p) {
+		return true // restart has dropped it
+	}
+	return !s.delivered && s.errLocked(s.c.now()) != nil
+}
+
 // abort releases a request that no caller will receive, and returns the caller's
 // error.
 func (s *leaseState) abort(r *request, outcome Outcome, err error) error {

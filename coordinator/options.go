@@ -110,6 +110,11 @@ func WithPermits(n, capacity int) AcquireOption {
 // During the hold, a shared lease blocks only writers, and a semaphore lease occupies only
 // its own permits. If the keys are in several groups, each group measures d from its own
 // grant.
+//
+// The hold does not apply to keys that the acquire call never returned. The group cannot tell
+// the difference, so if such a key expires during an outage, it stays locked until the process
+// reconnects. The whole hold applies if the process stops first, or if the group has evicted
+// its session to stay within ClientLimits.MaxSessions.
 func WithMinHold(d time.Duration) AcquireOption {
 	return func(o *acquireOptions) { o.minHold, o.hasMinHold = d, true }
 }
@@ -122,7 +127,8 @@ func WithMinHold(d time.Duration) AcquireOption {
 // if the function passed to Do panics. Releasing a held lease causes no delay.
 //
 // d must be positive, and at most 1 minute or Config.MaxTTL, whichever is less. Clock drift,
-// restarts and lock modes affect it as they do [WithMinHold].
+// restarts and lock modes affect it as they do [WithMinHold]. Like a minimum hold, it does not
+// apply to keys that the acquire call never returned.
 func WithLockDelay(d time.Duration) AcquireOption {
 	return func(o *acquireOptions) { o.lockDelay, o.hasLockDelay = d, true }
 }

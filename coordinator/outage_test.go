@@ -119,3 +119,65 @@ func TestOutage_RevokedSetDoesNotRestart(t *testing.T) {
 		})
 	}
 }
+
+var delays = []coordinator.AcquireOption{coordinator.WithMinHold(12 * time.Hour), coordinator.WithLockDelay(outageTTL)}
+
+// AcquireAll has a and waits for b when the outage begins. No caller received a.
+func TestOutage_RestartedSetLeavesNoDelay(t *testing.T) {
+	forEachOutage(t, func(t *testing.T, o *outage) {
+		blocker := o.block(t, o.b)
+		result := o.wait(t.Context(), t, []string{o.a, o.b}, delays...)
+		o.run(func() {})
+		healed := time.Now()
+		require.NoError(t, blocker.Release(t.Context()))
+		require.NoError(t, <-result)
+		require.Less(t, time.Since(healed), outageTTL/2)
+	})
+}
+
+// The group grants the key to a waiter that cannot learn of it.
+func TestOutage_UnseenGrantLeavesNoDelay(t *testing.T) {
+	forEachOutage(t, func(t *testing.T, o *outage) {
+		blocker := o.block(t, o.b)
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		result := o.wait(ctx, t, []string{o.b}, delays...)
+		o.run(func() {
+			require.NoError(t, blocker.Release(t.Context()))
+			cancel()
+		})
+		require.ErrorIs(t, <-result, context.Canceled)
+		time.Sleep(outageTTL / 2)
+		info := o.inspect(t, o.b)
+		require.Nil(t, info.Holder)
+		require.Empty(t, info.Delayed)
+	})
+}
+
+// The process's clock is slow, so it learns of the expiry before its own
+// validity ends. It has no request left to cancel.
+func TestOutage_EarlyExpiryLeavesNoDelay(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := locktest.New(t, 3)
+		o := &outage{cluster: c, subject: c.AddClient(), peer: c.Node(2).Coordinator(), length: 2 * outageTTL}
+		require.NoError(t, o.subject.WaitReady(t.Context()))
+		a, b := c.KeyIn(1, "a"), c.KeyIn(2, "b")
+		blocker := o.block(t, b)
+		result := o.wait(t.Context(), t, []string{a, b}, delays...)
+		o.subject.Clock().SetRate(0.25)
+		o.run(func() {})
+		require.NoError(t, blocker.Release(t.Context()))
+		require.NoError(t, <-result)
+	})
+}
+
+func TestOutage_ReturnedLeaseKeepsDelay(t *testing.T) {
+	forEachOutage(t, func(t *testing.T, o *outage) {
+		lease, err := o.subject.Coordinator().Acquire(t.Context(), o.a, append(delays, coordinator.WithTTL(outageTTL))...)
+		require.NoError(t, err)
+		o.run(func() {})
+		require.ErrorIs(t, lease.Release(t.Context()), coordinator.ErrLeaseLost)
+		time.Sleep(outageTTL / 2)
+		require.Len(t, o.inspect(t, o.a).Delayed, 1)
+	})
+}

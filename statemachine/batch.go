@@ -120,8 +120,9 @@ func (o Options) isZero() bool {
 }
 
 // Cancel dequeues the sender's request, or releases it if it has been granted. It
-// is a no-op if the request does not exist. It skips any minimum hold or lock-delay,
-// so a lease with those may be canceled only if the application never received it.
+// skips any minimum hold or lock-delay, and removes the delay of a lease that has already
+// ended. A lease with those options may therefore be canceled only if the application
+// never received it. Cancel is a no-op if there is neither a request nor a delay.
 type Cancel struct{ Seq Seq }
 
 // Release ends the sender's lease. It is a no-op if the request is still queued

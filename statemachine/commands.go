@@ -254,10 +254,11 @@ func (m *Machine) remove(r *request) {
 }
 
 // cancel ends the request whether it is queued or held, because the Cancel may
-// have raced with the grant.
+// have raced with the grant. If it also raced with the expiry, cancel removes the delay.
 func (m *Machine) cancel(s *session, c Cancel) {
 	r, ok := s.requests.get(c.Seq)
 	if !ok {
+		m.cancelDelay(LeaseID{s.ID, c.Seq})
 		return
 	}
 	reason := EndCanceled

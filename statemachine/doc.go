@@ -50,7 +50,8 @@
 //
 // A lease that ends before its minimum hold has elapsed, or that ends uncleanly and
 // has a lock-delay, becomes a delay. A delay keeps the lease's claims and token but
-// belongs to no session. It ends when its last [Timer] elapses.
+// belongs to no session. It ends when its last [Timer] elapses, or when its former
+// session sends [Cancel] because the application never received the lease.
 //
 // # Tickets and fencing tokens
 //

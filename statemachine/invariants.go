@@ -63,6 +63,9 @@ func (c *checker) delays() error {
 		if r.phase != delayed || !r.ext().HasDelay() || !s.Process.wellFormed() {
 			return violated(5, "delay %v is invalid", r.id())
 		}
+		if sameID, _ := c.m.delaysByID.get(r.id()); !slices.Contains(sameID, r) {
+			return violated(8, "delay %v is not indexed", r.id())
+		}
 		if err := c.request(s, r); err != nil {
 			return err
 		}

@@ -29,7 +29,8 @@ type Machine struct {
 	leases     int
 	waiters    int
 	delays     table[token.Token, *request]
-	delayBytes table[SessionID, uint64] // size of the delays that each client session left
+	delaysByID table[LeaseID, []*request] // in ticket order; several only if a session reused a seq
+	delayBytes table[SessionID, uint64]   // size of the delays that each client session left
 
 	changes  changes
 	onChange func(key string)

@@ -103,6 +103,8 @@ func (m *model) sessionCommand(s *Session, c Command, reject rejectFunc) {
 		if r := m.find(func(r modelRequest) bool { return r.id == leaseID(s.ID, c.Seq) && !r.delay }); r != nil {
 			m.stop(r, TimerMinHold)
 			r.MinHold = 0
+		} else {
+			m.cancelDelay(leaseID(s.ID, c.Seq))
 		}
 		m.end(EndReleased, func(r modelRequest) bool { return r.id == leaseID(s.ID, c.Seq) && r.token != 0 })
 		m.end(EndCanceled, func(r modelRequest) bool { return r.id == leaseID(s.ID, c.Seq) })
@@ -121,6 +123,17 @@ func (m *model) sessionCommand(s *Session, c Command, reject rejectFunc) {
 		m.end(EndClosed, func(r modelRequest) bool { return r.id.Session == s.ID })
 	default:
 		reject(RejectedInvalid, nil)
+	}
+}
+
+func (m *model) cancelDelay(id LeaseID) {
+	for i := range slices.Backward(m.requests) {
+		if r := &m.requests[i]; r.id == id {
+			m.stop(r, TimerMinHold)
+			m.stop(r, TimerLockDelay)
+			r.MinHold, r.LockDelay = 0, 0
+			return
+		}
 	}
 }
 

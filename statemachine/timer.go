@@ -151,6 +151,19 @@ func (m *Machine) endDelay(r *request, kind TimerKind) {
 	}
 }
 
+// cancelDelay removes the latest delay with the given ID, if there is one.
+func (m *Machine) cancelDelay(id LeaseID) {
+	sameID, ok := m.delaysByID.get(id)
+	if !ok {
+		return
+	}
+	r := sameID[len(sameID)-1]
+	m.stopTimers(r, TimerMinHold, TimerLockDelay)
+	m.unlinkDelay(r)
+	m.remove(r)
+	m.grantReady()
+}
+
 // detachedBucket returns the bucket of a delay. It describes the former session, but is
 // not part of it.
 func detachedBucket(s Session, ttl time.Duration) *bucket {
@@ -161,6 +174,8 @@ func detachedBucket(s Session, ttl time.Duration) *bucket {
 // could exhaust the members' memory by acquiring and releasing keys.
 func (m *Machine) linkDelay(r *request) {
 	m.delays.put(r.token, r)
+	sameID, _ := m.delaysByID.get(r.id())
+	m.delaysByID.put(r.id(), append(sameID, r))
 	if s := r.bucket.session; s.Process.IsClient() {
 		bytes, _ := m.delayBytes.get(s.ID)
 		m.delayBytes.put(s.ID, bytes+r.size())
@@ -170,6 +185,12 @@ func (m *Machine) linkDelay(r *request) {
 
 func (m *Machine) unlinkDelay(r *request) {
 	m.delays.remove(r.token)
+	if sameID, _ := m.delaysByID.get(r.id()); len(sameID) > 1 {
+		i := slices.Index(sameID, r)
+		m.delaysByID.put(r.id(), slices.Delete(sameID, i, i+1))
+	} else {
+		m.delaysByID.remove(r.id())
+	}
 	if s := r.bucket.session; s.Process.IsClient() {
 		if bytes, _ := m.delayBytes.get(s.ID); bytes > r.size() {
 			m.delayBytes.put(s.ID, bytes-r.size())

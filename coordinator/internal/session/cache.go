@@ -74,7 +74,7 @@ func (s *Session) grantCached(ref Ref, args *Request) bool {
 
 // keepCached finishes the current use of r, but keeps its lease.
 func (s *Session) keepCached(r *request, now clock.Instant) {
-	s.emit(Finished{r.ref})
+	s.emit(Finished{Ref: r.ref})
 	delete(s.byRef, r.ref)
 	s.leases--
 	r.ref, r.phase, r.cache.until = 0, idle, now.Add(r.cache.args.Cache)

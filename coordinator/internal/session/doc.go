@@ -55,6 +55,19 @@
 // it has seen the request end, and both events and snapshots report a revocation no
 // later than that; see [statemachine.Session.Revoked].
 //
+// # Delays
+//
+// A minimum hold or lock-delay must not apply to a lease that the application never
+// received. Suppose AcquireAll has key a and waits for b when its process pauses. The
+// session loses a and abandons it, or the group expires it. Either way a becomes a
+// delay, which can last for hours and blocks even the next attempt of the same call.
+//
+// Only the driver knows whether the application received a lease. If it did not, the
+// driver calls [Session.Cancel], or [Session.CancelDelay] if the request has finished
+// already. The session then sends Cancel until it sees that command applied, even if
+// the request has ended meanwhile. It does the same before it resubmits a request that
+// may have been granted without its knowledge.
+//
 // # Stalled sessions
 //
 // A session is stalled if it has batches in flight but has seen none applied for

@@ -90,7 +90,12 @@ const (
 
 // Finished reports that a canceled, released or lost request no longer exists
 // in the group.
-type Finished struct{ Ref Ref }
+type Finished struct {
+	Ref Ref
+	// Delayed is set if the request was granted and may have left a minimum hold or
+	// lock-delay. See Session.CancelDelay.
+	Delayed bool
+}
 
 // Failing reports the first failed attempt since the last confirmed renewal.
 type Failing struct{}

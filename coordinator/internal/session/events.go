@@ -42,7 +42,7 @@ func (s *Session) Applied(index statemachine.Index, events []statemachine.Event,
 		case statemachine.Revoked:
 			s.onRevoked(e.Lease.Seq, e.Revocation)
 		case statemachine.Ended:
-			if r := s.bySeq[e.Lease.Seq]; r != nil {
+			if r := s.bySeq[e.Lease.Seq]; r != nil && !r.cancelsDelay() {
 				s.onEnded(r, lossReason(e.Reason))
 			}
 		case statemachine.SessionDeleted:
@@ -198,6 +198,9 @@ func (s *Session) commandApplied(c statemachine.Command) {
 	case statemachine.Cancel:
 		seq = c.Seq
 	case statemachine.Release:
+		if r := s.bySeq[c.Seq]; r != nil && r.cancelsDelay() {
+			return // a Cancel follows
+		}
 		seq = c.Seq
 	case statemachine.CloseSession:
 		s.stop(Closed{})

@@ -68,6 +68,12 @@ func (r *request) leaseEnd(by endKind) endKind {
 	return release
 }
 
+// cancelsDelay reports whether r must remain until the group has applied its Cancel. It
+// is not enough that r has ended, because it may have expired and left a delay.
+func (r *request) cancelsDelay() bool {
+	return r.hasDelay && r.phase == releasing && r.endBy == cancel
+}
+
 // endCommand returns the Release or Cancel for a releasing request.
 func (r *request) endCommand() statemachine.Command {
 	if r.endBy != cancel {

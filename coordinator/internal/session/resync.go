@@ -97,6 +97,9 @@ func (p stateIndex) contains(seq statemachine.Seq) bool {
 // reconcileCommand infers the outcome of a command in a batch that the snapshot
 // covers. A command without a visible effect was either overtaken or later
 // undone, and both cases are handled alike.
+//
+// A snapshot does not list delays. A missing request with a minimum hold or lock-delay
+// may have been granted and then expired, so it is canceled, perhaps for the second time.
 func (s *Session) reconcileCommand(c statemachine.Command, index stateIndex, closed bool, now clock.Instant) {
 	applied := false
 	switch c := c.(type) {
@@ -109,8 +112,15 @@ func (s *Session) reconcileCommand(c statemachine.Command, index stateIndex, clo
 			s.onQueued(c.Seq, nil, now)
 			return
 		}
+		if r := s.bySeq[c.Seq]; r != nil && r.hasDelay {
+			if r.phase == requested {
+				s.releaseAndRetry(r, cancel)
+			}
+			return
+		}
 	case statemachine.Cancel:
-		applied = !index.contains(c.Seq)
+		r := s.bySeq[c.Seq]
+		applied = !index.contains(c.Seq) && (r == nil || !r.hasDelay)
 	case statemachine.Release:
 		applied = !index.contains(c.Seq)
 	case statemachine.CloseSession:
@@ -129,6 +139,9 @@ func (s *Session) reconcileRequest(r *request, index stateIndex, now clock.Insta
 	switch g, ok := index[r.seq]; {
 	case r.phase == queued && g.token != 0:
 		s.onGranted(r.seq, g, now)
+	case r.phase == queued && r.hasDelay && !ok:
+		s.emit(Requeued{r.ref})
+		s.releaseAndRetry(r, cancel) // see reconcileCommand
 	case r.phase != requested && r.phase != releasing && !ok:
 		// The token is not checked, because a handoff recipient may still be queued.
 		s.onEnded(r, LostUnknown)

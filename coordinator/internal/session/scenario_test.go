@@ -28,6 +28,7 @@ import (
 //	                              with a capacity, request one permit
 //	try NAME KEY...               like acquire, but without waiting
 //	cancel|release|abandon|mark-lost NAME
+//	cancel-delay SEQ
 //	barrier|cancel-barrier NAME
 //	close
 //	pause D                       PauseUntil(now + D)
@@ -182,6 +183,8 @@ func (s *scenario) sessionCommand(c *scenariotest.Command) bool {
 		s.session.Acquire(name(), parseRequest(c), s.now)
 	case "cancel":
 		s.session.Cancel(name(), s.now)
+	case "cancel-delay":
+		s.session.CancelDelay(statemachine.LeaseID{Session: s.session.ID(), Seq: statemachine.Seq(c.UintArg(0))})
 	case "release":
 		s.session.Release(name(), s.now)
 	case "abandon":
@@ -466,6 +469,9 @@ func (tr *transcript) effectText(e Effect) string {
 	case Lost:
 		return fmt.Sprintf("lost %s: %s", tr.names[e.Ref], [...]string{"?", "renewal timeout", "max hold", "expired", "unknown"}[e.Reason])
 	case Finished:
+		if e.Delayed {
+			return "finished " + tr.names[e.Ref] + ", delayed"
+		}
 		return "finished " + tr.names[e.Ref]
 	case Failing:
 		return "failing"

@@ -102,7 +102,7 @@ func (s *Session) Len() int { return len(s.bySeq) }
 func (s *Session) Acquire(ref Ref, args Request, now clock.Instant) {
 	s.expire(now)
 	if s.closing {
-		s.emit(Finished{ref})
+		s.emit(Finished{Ref: ref})
 		return
 	}
 	if s.grantCached(ref, &args) {
@@ -130,7 +130,7 @@ func (s *Session) end(ref Ref, by endKind, now clock.Instant) {
 	s.expire(now)
 	switch r := s.byRef[ref]; {
 	case r == nil:
-		s.emit(Finished{ref})
+		s.emit(Finished{Ref: ref})
 	case r.phase == requested && s.batcher.Withdraw(r.seq):
 		s.finish(r)
 	case r.phase == requested, r.phase == queued:
@@ -142,7 +142,22 @@ func (s *Session) end(ref Ref, by endKind, now clock.Instant) {
 		s.handOff(r.seq)
 	case r.phase == releasing:
 		r.retry = false
+		if by == cancel && r.hasDelay && !r.cancelsDelay() {
+			s.startRelease(r, cancel) // the lease was lost, and so abandoned
+		}
 	}
+}
+
+// CancelDelay removes the delay of a lease that the application never received, but that
+// finished before the driver could call Cancel. It has no effect if the lease's session
+// has been deleted.
+func (s *Session) CancelDelay(id statemachine.LeaseID) {
+	if s.closing || id.Session != s.ID() || s.bySeq[id.Seq] != nil {
+		return
+	}
+	r := &request{seq: id.Seq, hasDelay: true}
+	s.bySeq[r.seq] = r
+	s.startRelease(r, cancel)
 }
 
 // MarkLost ends a lease whose holder noticed the end of its validity before the
@@ -458,7 +473,8 @@ func (s *Session) finish(r *request) {
 	} else {
 		s.remove(r)
 		if r.ref != 0 {
-			s.emit(Finished{r.ref})
+			granted := r.args == nil
+			s.emit(Finished{Ref: r.ref, Delayed: granted && r.hasDelay && !r.cancelsDelay()})
 		}
 	}
 	s.predecessorFinished(recipients)

@@ -179,7 +179,7 @@ func TestCancel_LeavesNoState(t *testing.T) {
 			fx.settle(0)
 			fx.commit(free, 0)
 			fx.settle(0)
-			require.Equal(t, []Finished{{1}}, only[Finished](fx.effects))
+			require.Equal(t, []Finished{{Ref: 1}}, only[Finished](fx.effects))
 			require.Zero(t, fx.session.Len())
 			require.Empty(t, fx.session.batcher.Inflight())
 			require.Zero(t, fx.session.keepalive.ShortestTimeout())
@@ -359,7 +359,7 @@ func TestFlush_CoalescesRequests(t *testing.T) {
 		require.Empty(t, fx.session.Effects())
 	}
 	fx.session.Cancel(2, 0)
-	require.Equal(t, []Effect{Finished{2}}, fx.session.Effects())
+	require.Equal(t, []Effect{Finished{Ref: 2}}, fx.session.Effects())
 	sends := only[Send](fx.flush(0))
 	require.Len(t, sends, 1)
 	batch, err := statemachine.DecodeBatch(sends[0].Data)
@@ -439,7 +439,7 @@ func TestCache_BlockDoublesWhenUsedUp(t *testing.T) {
 		}
 		require.EqualValues(t, ref, effects[0].(Granted).Token)
 		s.Release(ref, 0)
-		require.Equal(t, []Effect{Finished{ref}}, s.Effects())
+		require.Equal(t, []Effect{Finished{Ref: ref}}, s.Effects())
 	}
 	require.Equal(t, []uint32{16, 32, 64, 128, 256, 512, 1024, 2048, 4096, 4096, 4096}, blocks)
 }
