@@ -121,25 +121,34 @@ func (g *group) validUntil(ttl time.Duration) clock.Instant {
 	return clock.Instant(g.lastRenewal.Load()).Add(keepalive.Validity(ttl))
 }
 
-// barrier waits until a batch sent after the call has been applied, which also
-// renews the session. It returns false if ctx is done or abort is closed first.
-func (g *group) barrier(ctx context.Context, abort <-chan struct{}) bool {
-	ref, reached := g.c.newRef(), make(chan struct{})
-	g.inputs.put(func(s *session.Session, now clock.Instant) {
-		g.barriers[ref] = reached
-		s.Barrier(ref, now)
-	})
-	select {
-	case <-reached:
-		return true
-	case <-ctx.Done():
-	case <-abort:
+// barrier waits until each group has applied a batch sent after the call, which also
+// renews its session. It returns false if ctx is done or abort is closed first.
+func barrier(ctx context.Context, abort <-chan struct{}, groups ...*group) bool {
+	refs := make([]session.Ref, len(groups))
+	reached := make([]chan struct{}, len(groups))
+	for i, g := range groups {
+		refs[i] = g.c.newRef()
+		reached[i] = make(chan struct{})
+		g.inputs.put(func(s *session.Session, now clock.Instant) {
+			g.barriers[refs[i]] = reached[i]
+			s.Barrier(refs[i], now)
+		})
 	}
-	g.inputs.put(func(s *session.Session, _ clock.Instant) {
-		s.CancelBarrier(ref)
-		delete(g.barriers, ref)
-	})
-	return false
+	all := true
+	for i, g := range groups {
+		select {
+		case <-reached[i]:
+			continue
+		case <-ctx.Done():
+		case <-abort:
+		}
+		all = false
+		g.inputs.put(func(s *session.Session, _ clock.Instant) {
+			s.CancelBarrier(refs[i])
+			delete(g.barriers, refs[i])
+		})
+	}
+	return all
 }
 
 // run is the group goroutine.

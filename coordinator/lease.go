@@ -139,8 +139,13 @@ func (l *Lease) State() State { return l.state().currentState() }
 // 0 to 0.9 × TTL.
 func (l *Lease) Remaining() time.Duration { return l.state().remaining() }
 
-// EnsureRemaining blocks until the lease is valid for at least d, renewing it if
-// necessary. Call it before a step that cannot be interrupted.
+// EnsureRemaining returns nil if the lease is valid for at least d. If necessary, it
+// first renews the lease once and blocks until that renewal commits. Call it before a
+// step that cannot be interrupted.
+//
+// A renewal provides 0.9 × TTL minus the time that it took, so d must leave room for one
+// commit. If the renewal is not enough, EnsureRemaining returns [ErrUnavailable] and the
+// lease stays held. Calling it again can help if the delay was temporary, as in an election.
 //
 // It returns [ErrInvalid] if d is at least 0.9 × TTL or extends past the max hold.
 // It returns [ErrLeaseLost] or [ErrReleased] if the lease has ended, and
@@ -247,7 +252,7 @@ func (s *LeaseSet) State() State { return s.lease().State() }
 // Remaining returns the shortest remaining validity of any key.
 func (s *LeaseSet) Remaining() time.Duration { return s.lease().Remaining() }
 
-// EnsureRemaining blocks until every key is valid for at least d. See
+// EnsureRemaining returns nil if every key is valid for at least d. See
 // [Lease.EnsureRemaining].
 func (s *LeaseSet) EnsureRemaining(ctx context.Context, d time.Duration) error {
 	return s.lease().EnsureRemaining(ctx, d)

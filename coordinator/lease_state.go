@@ -346,7 +346,7 @@ func (s *leaseState) ensureRemaining(ctx context.Context, d time.Duration) error
 	if limit := keepalive.Validity(s.ttl); d >= limit {
 		return s.error(op, OutcomeNotApplied, fmt.Errorf("%w: duration is %v: must be less than %v (90%% of the TTL)", ErrInvalid, d, limit))
 	}
-	for {
+	for renewed := false; ; {
 		s.mu.Lock()
 		now := s.c.now()
 		err, remaining, parts := s.errLocked(now), s.remainingLocked(now), s.parts
@@ -359,14 +359,20 @@ func (s *leaseState) ensureRemaining(ctx context.Context, d time.Duration) error
 		case ctx.Err() != nil:
 			return s.error(op, OutcomeUnknown, s.c.unavailable(contextError(ctx)))
 		}
+		var groups []*group
 		for _, p := range parts {
 			if p.maxHoldEnd != 0 && p.maxHoldEnd.Sub(now) < d {
 				return s.error(op, OutcomeNotApplied, fmt.Errorf("%w: max hold ends in less than %v", ErrInvalid, d))
 			}
-			if !p.group.barrier(ctx, s.doneChan()) {
-				break
-			}
+			groups = append(groups, p.group)
 		}
+		// Validity is measured from the time a renewal was sent. If d is within one round
+		// trip of the limit, every further renewal would fall short as well.
+		if renewed {
+			cause := fmt.Errorf("renewal took too long: lease is valid for %v, less than %v", remaining, d)
+			return s.error(op, OutcomeApplied, s.c.unavailable(cause))
+		}
+		renewed = barrier(ctx, s.doneChan(), groups...)
 	}
 }
 

@@ -181,3 +181,30 @@ func TestOutage_ReturnedLeaseKeepsDelay(t *testing.T) {
 		require.Len(t, o.inspect(t, o.a).Delayed, 1)
 	})
 }
+
+// Validity is measured from the time a renewal was sent, so on a slow network no renewal
+// can provide almost 0.9 × TTL.
+func TestEnsureRemaining_RenewsOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const latency = 20 * time.Millisecond
+		c := locktest.New(t, 1)
+		n := c.AddClient()
+		keys := []string{c.KeyIn(1, "a"), c.KeyIn(2, "b"), c.KeyIn(3, "c")}
+		set, err := n.Coordinator().AcquireAll(t.Context(), keys, coordinator.WithTTL(outageTTL))
+		require.NoError(t, err)
+		c.Delay(1, n.ID(), latency, latency)
+		time.Sleep(time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+
+		const validity = outageTTL * 9 / 10
+		start := time.Now()
+		require.ErrorIs(t, set.EnsureRemaining(ctx, validity-latency/2), coordinator.ErrUnavailable)
+		require.Less(t, time.Since(start), 2*latency)
+
+		// The groups are renewed concurrently, so a set loses only one round trip.
+		time.Sleep(10 * latency)
+		require.NoError(t, set.EnsureRemaining(ctx, validity-2*latency))
+		require.NoError(t, set.Release(ctx))
+	})
+}
