@@ -121,25 +121,34 @@ func (g *group) validUntil(ttl time.Duration) clock.Instant {
 	return clock.Instant(g.lastRenewal.Load()).Add(keepalive.Validity(ttl))
 }
 
-// barrier waits until a batch sent after the call has been applied, which also
-// renews the session. It returns false if ctx is done or abort is closed first.
-func (g *group) barrier(ctx context.Context, abort <-chan struct{}) bool {
-	ref, reached := g.c.newRef(), make(chan struct{})
-	g.inputs.put(func(s *session.Session, now clock.Instant) {
-		g.barriers[ref] = reached
-		s.Barrier(ref, now)
-	})
-	select {
-	case <-reached:
-		return true
-	case <-ctx.Done():
-	case <-abort:
+// barrier waits until each group has applied a batch sent after the call, which also
+// renews its session. It returns false if ctx is done or abort is closed first.
+func barrier(ctx context.Context, abort <-chan struct{}, groups ...*group) bool {
+	refs := make([]session.Ref, len(groups))
+	reached := make([]chan struct{}, len(groups))
+	for i, g := range groups {
+		refs[i] = g.c.newRef()
+		reached[i] = make(chan struct{})
+		g.inputs.put(func(s *session.Session, now clock.Instant) {
+			g.barriers[refs[i]] = reached[i]
+			s.Barrier(refs[i], now)
+		})
 	}
-	g.inputs.put(func(s *session.Session, _ clock.Instant) {
-		s.CancelBarrier(ref)
-		delete(g.barriers, ref)
-	})
-	return false
+	all := true
+	for i, g := range groups {
+		select {
+		case <-reached[i]:
+			continue
+		case <-ctx.Done():
+		case <-abort:
+		}
+		all = false
+		g.inputs.put(func(s *session.Session, _ clock.Instant) {
+			s.CancelBarrier(refs[i])
+			delete(g.barriers, refs[i])
+		})
+	}
+	return all
 }
 
 // run is the group goroutine.
@@ -251,8 +260,10 @@ func (g *group) step(in input, now clock.Instant) {
 		case session.Revoked:
 			cause := &RevokedError{e.By, e.Reason}
 			if p := g.leases[e.Ref]; p != nil {
+				p.owner.markRevoked(cause)
 				p.owner.lose(p, LossRevoked, cause)
 			} else if cl := g.calls[e.Ref]; cl != nil {
+				cl.owner.markRevoked(cause)
 				cl.complete(callResult{OutcomeNotApplied, cause})
 			}
 		}
@@ -299,6 +310,9 @@ func (g *group) handleEffect(e session.Effect, now clock.Instant) {
 			cl.queued.Store(nil)
 		}
 	case session.Finished:
+		if p := g.leases[e.Ref]; p != nil && e.Delayed && p.owner.neverDelivered(p) {
+			g.session.CancelDelay(p.id)
+		}
 		g.finished(e.Ref)
 	case session.Failing:
 		g.c.counters.renewFailures.Add(1)

@@ -59,7 +59,8 @@ type Contended struct{ Ref Ref }
 // publishes Session.LastRenewal.
 //
 // The session cancels a waiter. It leaves a lease in the group until Abandon is called or
-// the group ends it. Finished follows in both cases.
+// the group ends it. Finished follows in both cases. Revoked is also reported for a request
+// that was already lost, canceled or released, at any time before Finished.
 type Revoked struct {
 	Ref Ref
 	statemachine.Revocation
@@ -89,7 +90,12 @@ const (
 
 // Finished reports that a canceled, released or lost request no longer exists
 // in the group.
-type Finished struct{ Ref Ref }
+type Finished struct {
+	Ref Ref
+	// Delayed is set if the request was granted and may have left a minimum hold or
+	// lock-delay. See Session.CancelDelay.
+	Delayed bool
+}
 
 // Failing reports the first failed attempt since the last confirmed renewal.
 type Failing struct{}

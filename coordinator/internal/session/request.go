@@ -45,6 +45,8 @@ type request struct {
 	hasDelay bool
 	// retry is set if the request must be resubmitted once it is released.
 	retry bool
+	// revokeSeen is set once the session has handled the request's revocation.
+	revokeSeen bool
 	// quotaRetried is set if the request was resubmitted after RejectedQuota.
 	quotaRetried bool
 	// handoff is set if the request was granted by local handoff, so the group may
@@ -64,6 +66,12 @@ func (r *request) leaseEnd(by endKind) endKind {
 		return by
 	}
 	return release
+}
+
+// cancelsDelay reports whether r must remain until the group has applied its Cancel. It
+// is not enough that r has ended, because it may have expired and left a delay.
+func (r *request) cancelsDelay() bool {
+	return r.hasDelay && r.phase == releasing && r.endBy == cancel
 }
 
 // endCommand returns the Release or Cancel for a releasing request.
