@@ -7,6 +7,7 @@
 //	go run ./internal/mutation            # all mutants
 //	go run ./internal/mutation quota ttl  # names that contain "quota" or "ttl"
 //	go run ./internal/mutation -list
+//	go run ./internal/mutation -with './coordinator/internal/testing/clustersim -time 30s' quiesce
 //
 // Mutants are defined in mutants/*.txt:
 //
@@ -44,13 +45,14 @@ import (
 
 func main() {
 	list := flag.Bool("list", false, "list the mutants without running them")
+	with := flag.String("with", "", "arguments for go test that replace each mutant's own tests")
 	flag.Parse()
-	if err := run(flag.Args(), *list); err != nil {
+	if err := run(flag.Args(), *list, *with); err != nil {
 		log.Fatal(err)
 	}
 }
 
-func run(filters []string, list bool) error {
+func run(filters []string, list bool, with string) error {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
 	mutants, err := load("internal/mutation/mutants")
@@ -71,6 +73,9 @@ func run(filters []string, list bool) error {
 	}
 	missed := 0
 	for _, m := range mutants {
+		if with != "" {
+			m.tests = []string{with}
+		}
 		start := time.Now()
 		failure, err := m.test(ctx)
 		switch {

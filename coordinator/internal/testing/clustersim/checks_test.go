@@ -40,14 +40,7 @@ func (r *run) checkProgress() {
 		return r.admin.process.Coordinator.WaitReconciled(ctx)
 	})
 	for _, n := range r.nodes() {
-		r.eventually(fmt.Sprint("get a free key on ", n), func(ctx context.Context) error {
-			// A member notices freed disk space only at its next check, and fails calls until then.
-			set, err := n.process.Coordinator.AcquireAll(ctx, r.pickFreeKeys(n))
-			if err != nil {
-				return err
-			}
-			return set.Release(ctx)
-		})
+		r.checkAcquires(n)
 	}
 	for _, n := range r.members {
 		r.eventually(fmt.Sprint("catch up on ", n), func(ctx context.Context) error {
@@ -61,6 +54,18 @@ func (r *run) checkProgress() {
 	r.bootstrapped = true
 	r.recovery = nil
 	r.logf("progress")
+}
+
+// checkAcquires checks that n can acquire and release free keys.
+func (r *run) checkAcquires(n *node) {
+	r.eventually(fmt.Sprint("get a free key on ", n), func(ctx context.Context) error {
+		// A member notices freed disk space only at its next check, and fails calls until then.
+		set, err := n.process.Coordinator.AcquireAll(ctx, r.pickFreeKeys(n))
+		if err != nil {
+			return err
+		}
+		return set.Release(ctx)
+	})
 }
 
 // pickFreeKeys returns keys in a few groups that only the present process of n uses.

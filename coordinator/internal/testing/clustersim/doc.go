@@ -12,7 +12,8 @@
 // workers of package workload run in every process, heals them, and checks that:
 //
 //   - every membership change finishes, and every process gets a free key, in bounded time;
-//   - if there was only one fault, the processes that it did not touch kept a lease;
+//   - if there was only one fault, the processes that it did not touch kept a lease,
+//     and could get a free key before the fault healed;
 //   - Close returned within Config.MaxCloseDuration.
 //
 // After some rounds the workers stop. Every key must then become free, and the replicas of

@@ -120,13 +120,22 @@ func (r *run) round() {
 		}
 	}
 	r.sleep(r.outage())
+
+	// One fault must not stop the processes that it does not touch.
+	var unaffected []*node
+	lostQuorum := soleMember && slices.Contains(affected, r.members[0])
+	if len(faults) == 1 && !lostQuorum {
+		unaffected = slices.DeleteFunc(r.nodes(), func(n *node) bool { return slices.Contains(affected, n) })
+	}
+	if len(unaffected) > 0 {
+		r.checkAcquires(workload.Pick(r.rng, unaffected...))
+	}
+
 	r.logf("heal")
 	r.heal()
 	r.checkProgress()
-
-	lostQuorum := soleMember && slices.Contains(affected, r.members[0])
 	for n, lease := range leases {
-		if len(faults) == 1 && !lostQuorum && !slices.Contains(affected, n) {
+		if slices.Contains(unaffected, n) {
 			require.NoError(r.t, lease.Err(), "the fault did not touch %v", n)
 		}
 		_ = lease.ReleaseAsync() // it may be lost

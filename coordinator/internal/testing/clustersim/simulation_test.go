@@ -48,7 +48,7 @@ func TestSimulation(t *testing.T) {
 	cpuBefore := testutil.CPUTime()
 	var simulated time.Duration
 	runs := 0
-	for ; runs == 0 || time.Since(start) < *realTime; runs++ {
+	for ; runs == 0 || time.Since(start) < *realTime && !t.Failed(); runs++ {
 		simulated += runSeed(t, seed+uint64(runs), reached)
 	}
 	cpu := testutil.CPUTime() - cpuBefore

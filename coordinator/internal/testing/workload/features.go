@@ -90,6 +90,56 @@ func (w *Worker) lockNested(ctx context.Context) error {
 	return nil
 }
 
+var errCallback = errors.New("callback failed")
+
+// do calls Do with a function that succeeds, fails or panics. The history cannot record
+// Do, so key must have no other use.
+func (w *Worker) do(ctx context.Context, key string) error {
+	var lease *coordinator.Lease
+	var lost bool
+	defer func() {
+		if p := recover(); p != nil && p != errCallback {
+			panic(p)
+		}
+		if lease.Held() {
+			w.report("lease on %q still held after Do", key)
+		}
+	}()
+	err := w.Coordinator.Do(ctx, key, func(_ context.Context, l *coordinator.Lease) error {
+		lease = l
+		w.sleep(ctx, w.upTo(Pick(w.Rand, w.Pace, w.Pace, w.TTL)))
+		if err := l.Err(); err != nil && !errors.Is(err, coordinator.ErrLeaseLost) {
+			w.report("lease on %q ended inside Do: %v", key, err)
+		}
+		w.ensureRemaining(ctx, l)
+		lost = !l.Held()
+		if w.chance(20) {
+			panic(errCallback)
+		}
+		return Pick(w.Rand, nil, errCallback)
+	})
+	if lease == nil {
+		return w.checkError(ctx, request{}, err)
+	}
+	if lost && !errors.Is(err, coordinator.ErrLeaseLost) {
+		w.report("Do on %q lost its lease but returned %v", key, err)
+	}
+	return nil
+}
+
+// ensureRemaining asks for more validity than a lease may have between two renewals.
+func (w *Worker) ensureRemaining(ctx context.Context, lease *coordinator.Lease) {
+	wanted := w.TTL * 8 / 10
+	start := time.Now()
+	if lease.EnsureRemaining(ctx, wanted) != nil {
+		return
+	}
+	w.Observer.WaitRunning()
+	if remaining := lease.Remaining(); remaining > 0 && remaining+time.Since(start) < wanted {
+		w.report("%v remain after EnsureRemaining(%v)", remaining, wanted)
+	}
+}
+
 // revoke revokes a random holder or waiter of key.
 func (w *Worker) revoke(ctx context.Context, key string) error {
 	info, err := w.Coordinator.Inspect(ctx, key)

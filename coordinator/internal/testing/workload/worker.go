@@ -38,7 +38,7 @@ func (w *Worker) upTo(d time.Duration) time.Duration { return time.Duration(w.Ra
 func (w *Worker) chance(percent int) bool { return w.Rand.IntN(100) < percent }
 
 // request describes an acquire call, and thereby the errors that it may return.
-type request struct{ try, hasMaxHold, revocable, nested bool }
+type request struct{ try, hasMaxHold, hasWaitTimeout, revocable, nested bool }
 
 // Step takes one random action. It returns the error of the first call.
 func (w *Worker) Step(ctx context.Context) error {
@@ -50,6 +50,8 @@ func (w *Worker) Step(ctx context.Context) error {
 		return w.lock(ctx, w.subset(keys))
 	case w.chance(3):
 		return w.lockNested(ctx)
+	case w.chance(5):
+		return w.do(ctx, keys[0]+"do")
 	case w.chance(10):
 		return w.lockCached(ctx, Pick(w.Rand, keys[0], cachedKey))
 	case w.chance(10) && w.Admin:
@@ -85,6 +87,13 @@ func (w *Worker) lock(ctx context.Context, keys []string, opts ...coordinator.Ac
 		opts = append(opts, coordinator.WithMaxHold(w.MinTTL+w.upTo(w.TTL)))
 	}
 	call := w.uniqueName()
+	if w.AllFeatures && w.chance(10) {
+		opts = append(opts, coordinator.WithRequestID(call))
+	}
+	if w.AllFeatures && w.chance(10) {
+		r.hasWaitTimeout = true
+		opts = append(opts, coordinator.WithWaitTimeout(1+w.upTo(w.TTL)))
+	}
 	if r.revocable {
 		call = revocable + call
 	}
@@ -134,9 +143,9 @@ func (w *Worker) expectedError(ctx context.Context, r request, err error) bool {
 	case errors.Is(err, coordinator.ErrDiskSpace):
 		return e.Outcome != coordinator.OutcomeApplied
 	case errors.Is(err, coordinator.ErrUnavailable): // a blocking call waits through outages
-		return (r.try || ctx.Err() != nil) && e.Outcome != coordinator.OutcomeApplied
+		return (r.try || r.hasWaitTimeout || ctx.Err() != nil) && e.Outcome != coordinator.OutcomeApplied
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled):
-		return ctx.Err() != nil
+		return r.hasWaitTimeout || ctx.Err() != nil
 	}
 	return (r.try || r.hasMaxHold) && errors.Is(err, coordinator.ErrLeaseLost)
 }
