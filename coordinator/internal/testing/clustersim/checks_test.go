@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"time"
 
@@ -27,7 +28,7 @@ func (r *run) eventually(what string, check func(context.Context) error) {
 			return
 		}
 		require.NoError(r.t, ctx.Err(), "%s: %v", what, err)
-		r.sleep(r.ElectionTimeout / 2)
+		time.Sleep(r.ElectionTimeout / 2)
 	}
 }
 
@@ -137,20 +138,20 @@ func (r *run) compareReplicas(group int) error {
 	return nil
 }
 
-// observeDelays notes the minimum holds and lock-delays in the leaders' replicas.
-func (r *run) observeDelays() {
-	// InspectLocal blocks only if the member has just lost its replica.
-	ctx, cancel := context.WithTimeout(r.ctx, time.Millisecond)
-	defer cancel()
-	for _, n := range r.members {
-		if n.process == nil {
-			continue
-		}
-		for _, key := range r.keys.Plain {
-			controls := n.process.controls
-			if leader, _ := controls.Leader(controls.Group(key)); leader == uint64(n.id) {
-				state, _, _ := n.process.Coordinator.InspectLocal(ctx, key, 0)
-				r.ledger.addDelays(state.Delayed)
+// checkDelays looks for minimum holds and lock-delays of leases that no caller received. A group
+// starts them if such a lease expires, and the process must remove them once it reconnects.
+func (r *run) checkDelays() {
+	time.Sleep(r.TTL / 3) // checkProgress has not used every group
+	for _, key := range r.keys.Plain {
+		var info coordinator.KeyInfo
+		r.eventually("inspect "+key, func(ctx context.Context) (err error) {
+			info, err = r.admin.process.Coordinator.Inspect(ctx, key)
+			return err
+		})
+		for _, h := range info.Delayed {
+			running := slices.ContainsFunc(r.nodes(), func(n *node) bool { return n.process.Made(h.Metadata) })
+			if running && r.ledger.token(h.Metadata, key) != h.Token {
+				r.report(fmt.Sprintf("%q has a %v for token %v, which call %q never returned", key, h.Delay, h.Token, h.Metadata))
 			}
 		}
 	}
@@ -160,7 +161,7 @@ func (r *run) checkHistory() {
 	records := r.recorder.Records()
 	r.reached.addHistory(records, &r.counters)
 	require.NoError(r.t, history.Check(records, time.Minute))
-	require.NoError(r.t, r.ledger.check())
+	require.NoError(r.t, r.ledger.checkRevoked())
 }
 
 // ledger relates requests in the groups to the calls that made them, through their metadata.
@@ -169,14 +170,13 @@ type ledger struct {
 	mu      sync.Mutex
 	granted map[callKey]token.Token
 	revoked []workload.Revocation
-	delays  map[callKey]coordinator.Holder
 }
 
 // callKey is one key of one acquire call.
 type callKey struct{ call, key string }
 
 func newLedger() *ledger {
-	return &ledger{granted: map[callKey]token.Token{}, delays: map[callKey]coordinator.Holder{}}
+	return &ledger{granted: map[callKey]token.Token{}}
 }
 
 // Granted implements workload.Observer.
@@ -195,24 +195,20 @@ func (l *ledger) Revoked(r workload.Revocation) {
 	l.revoked = append(l.revoked, r)
 }
 
-func (l *ledger) addDelays(delayed []coordinator.Holder) {
+// token returns the token for key that a call returned, or 0.
+func (l *ledger) token(call, key string) token.Token {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for _, h := range delayed {
-		l.delays[callKey{h.Metadata, h.Key}] = h
-	}
+	return l.granted[callKey{call, key}]
 }
 
-func (l *ledger) check() error {
+// checkRevoked finds revoked calls that got their key through another request. A recovery
+// forgets revocations, so only the same epoch counts.
+func (l *ledger) checkRevoked() error {
 	var errs []error
 	for _, r := range l.revoked {
-		if t, ok := l.granted[callKey{r.Call, r.Key}]; ok && t != r.Token {
+		if t := l.token(r.Call, r.Key); t != 0 && t != r.Token && t.Epoch() == r.Token.Epoch() {
 			errs = append(errs, fmt.Errorf("call %q was revoked with token %v, but got %q with token %v", r.Call, r.Token, r.Key, t))
-		}
-	}
-	for id, h := range l.delays {
-		if l.granted[id] != h.Token {
-			errs = append(errs, fmt.Errorf("%q had a %v for token %v, which call %q never returned", h.Key, h.Delay, h.Token, id.call))
 		}
 	}
 	return errors.Join(errs...)

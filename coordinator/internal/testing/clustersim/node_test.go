@@ -97,7 +97,7 @@ func (r *run) start(n *node) {
 	p := &process{ledger: r.ledger, machine: n.machine, address: n.address}
 	p.Process = &workload.Process{
 		Name: fmt.Sprintf("%v/%d", n, r.starts), Counters: &r.counters, Observer: p, Report: r.report,
-		TTL: r.TTL, MinTTL: backend.MinTTL(r.ElectionTimeout), Pace: r.Pace, AllFeatures: true, LongHolds: true, Admin: true,
+		TTL: r.TTL, MinTTL: backend.MinTTL(r.ElectionTimeout), Pace: r.Pace, AllFeatures: true, LongHolds: true, LongWaits: r.LongWaits, Admin: true,
 	}
 	env := hooks.Env{
 		Clock:           n.machine,

@@ -106,7 +106,7 @@ func (r *run) round() {
 		for _, n := range r.nodes() {
 			r.startWorkers(n.process)
 		}
-		r.sleep(r.upTo(r.TTL))
+		time.Sleep(r.upTo(r.TTL))
 	}
 
 	soleMember := len(r.members) == 1
@@ -116,10 +116,10 @@ func (r *run) round() {
 		affected = append(affected, r.inject(k)...)
 		if len(faults) > 1 {
 			// Short gaps let a fault interrupt what the previous one has started.
-			r.sleep(r.upTo(workload.Pick(r.rng, 20*r.LinkDelay, 3*r.ElectionTimeout)))
+			time.Sleep(r.upTo(workload.Pick(r.rng, 20*r.LinkDelay, 3*r.ElectionTimeout)))
 		}
 	}
-	r.sleep(r.outage())
+	time.Sleep(r.outage())
 
 	// One fault must not stop the processes that it does not touch.
 	var unaffected []*node
@@ -139,6 +139,9 @@ func (r *run) round() {
 			require.NoError(r.t, lease.Err(), "the fault did not touch %v", n)
 		}
 		_ = lease.ReleaseAsync() // it may be lost
+	}
+	if r.busy() {
+		r.checkDelays()
 	}
 	for _, n := range r.leaving {
 		r.close(n)
@@ -165,14 +168,6 @@ func (r *run) framesSent() (frames uint64) {
 		}
 	}
 	return frames
-}
-
-// sleep lets time pass, and looks for delays on the workload's keys meanwhile.
-func (r *run) sleep(d time.Duration) {
-	for end := time.Now().Add(d); time.Now().Before(end); {
-		time.Sleep(min(time.Until(end), r.ElectionTimeout))
-		r.observeDelays()
-	}
 }
 
 // busy reports whether workers are running.

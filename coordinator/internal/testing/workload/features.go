@@ -31,7 +31,10 @@ func (w *Worker) randomFeatures(set []string) (keys []string, opts []coordinator
 		keys = set
 		opts = append(opts, coordinator.WithSharedKeys(Pick(w.Rand, set...)))
 	}
-	if w.chance(5) {
+	if w.LongWaits && w.chance(25) {
+		keys = set
+		opts = []coordinator.AcquireOption{coordinator.WithMinHold(1 + w.upTo(3*w.TTL))}
+	} else if w.chance(5) {
 		opts = append(opts, coordinator.WithMinHold(1+w.upTo(w.MinTTL/10)))
 	}
 	if w.chance(25) {
@@ -142,21 +145,17 @@ func (w *Worker) ensureRemaining(ctx context.Context, lease *coordinator.Lease) 
 
 // revoke revokes a random holder or waiter of key.
 func (w *Worker) revoke(ctx context.Context, key string) error {
-	info, err := w.Coordinator.Inspect(ctx, key)
-	var requests []Revocation
-	for _, h := range info.Holders {
-		requests = append(requests, Revocation{Call: h.Metadata, Key: key, Token: h.Token})
-	}
-	for _, waiter := range info.Waiters {
-		requests = append(requests, Revocation{Call: waiter.Metadata, Key: key, Token: waiter.Token})
-	}
-	requests = slices.DeleteFunc(requests, func(r Revocation) bool { return !strings.HasPrefix(r.Call, revocable) })
+	requests, err := w.revocableRequests(ctx, key)
 	if len(requests) > 0 {
 		// Favor the head of the queue, where a revocation races with releases and grants.
 		r := Pick(w.Rand, requests[0], Pick(w.Rand, requests...))
 		err = w.Client.Revoke(ctx, key, r.Token, "workload")
 		if err == nil {
-			w.Observer.Revoked(r)
+			// Revoke also succeeds if the request ends during the call. One that still exists is marked.
+			requests, err = w.revocableRequests(ctx, key)
+			if slices.Contains(requests, r) {
+				w.Observer.Revoked(r)
+			}
 		}
 	}
 	// A removed member may not revoke, and can be refused before it learns of the removal.
@@ -164,6 +163,18 @@ func (w *Worker) revoke(ctx context.Context, key string) error {
 		return nil
 	}
 	return w.checkError(ctx, request{try: true}, err) // both calls time out like TryAcquire
+}
+
+// revocableRequests returns the holders and waiters of key that workers may revoke.
+func (w *Worker) revocableRequests(ctx context.Context, key string) (requests []Revocation, err error) {
+	info, err := w.Coordinator.Inspect(ctx, key)
+	for _, h := range info.Holders {
+		requests = append(requests, Revocation{Call: h.Metadata, Key: key, Token: h.Token})
+	}
+	for _, waiter := range info.Waiters {
+		requests = append(requests, Revocation{Call: waiter.Metadata, Key: key, Token: waiter.Token})
+	}
+	return slices.DeleteFunc(requests, func(r Revocation) bool { return !strings.HasPrefix(r.Call, revocable) }), err
 }
 
 // Watch checks that a Watch of key never goes backwards, and that it survives all faults.

@@ -45,6 +45,10 @@ func (w *Worker) Step(ctx context.Context) error {
 	w.sleep(ctx, w.upTo(w.Pace))
 	keys := Pick(w.Rand, w.Keys.sets...)
 	cachedKey := keys[0] + "cached"
+	revokePercent := 10
+	if w.LongWaits {
+		revokePercent = 50
+	}
 	switch {
 	case !w.AllFeatures:
 		return w.lock(ctx, w.subset(keys))
@@ -54,7 +58,7 @@ func (w *Worker) Step(ctx context.Context) error {
 		return w.do(ctx, keys[0]+"do")
 	case w.chance(10):
 		return w.lockCached(ctx, Pick(w.Rand, keys[0], cachedKey))
-	case w.chance(10) && w.Admin:
+	case w.Admin && w.chance(revokePercent):
 		return w.revoke(ctx, Pick(w.Rand, slices.Concat(keys, w.Keys.semaphores, []string{cachedKey})...))
 	}
 	keys, opts := w.randomFeatures(keys)

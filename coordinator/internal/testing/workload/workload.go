@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -34,6 +35,7 @@ type Process struct {
 
 	AllFeatures bool // use all lock modes and options, not only exclusive locks
 	LongHolds   bool // hold some leases for up to two TTLs
+	LongWaits   bool // use long minimum holds and revoke often, so that faults hit waiting requests
 	FixedTTL    bool // never use WithTTL
 	Admin       bool // the process may revoke
 
@@ -41,6 +43,11 @@ type Process struct {
 	Crashed  atomic.Bool // the process is dead, so its leases must not be released
 
 	names atomic.Uint64
+}
+
+// Made reports whether a worker of p made the request with the given metadata.
+func (p *Process) Made(call string) bool {
+	return strings.HasPrefix(strings.TrimPrefix(call, revocable), p.Name+".")
 }
 
 func (p *Process) report(format string, args ...any) {
@@ -67,7 +74,7 @@ type Observer interface {
 	WaitRunning()
 	// Granted reports that an acquire returned a lease. call is the request's metadata.
 	Granted(call string, keys []string, lease *history.Lease)
-	// Revoked reports that Revoke succeeded.
+	// Revoked reports that a group has marked a request as revoked.
 	Revoked(Revocation)
 }
 
