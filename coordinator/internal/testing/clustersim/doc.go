@@ -25,8 +25,8 @@
 //
 // # Commands
 //
-//	go test ./coordinator/internal/testing/clustersim                        # one fresh seed
-//	go test ./coordinator/internal/testing/clustersim -v -time 10m -timeout 0  # as many as fit
+//	go test ./coordinator/internal/testing/clustersim                        # seed 1
+//	go test ./coordinator/internal/testing/clustersim -v -time 10m -timeout 0  # fresh seeds
 //	go test ./coordinator/internal/testing/clustersim -seed 7 -count 10      # one plan, ten times
 //
 // A failure prints the seed, the plan, the faults and the end of the logs. The seed does not

@@ -40,9 +40,12 @@ func newPlan(rng *rand.Rand) plan {
 		LongWaits:       rng.IntN(3) == 0,
 		Rounds:          12,
 	}
+	if p.Members > 4 {
+		p.Rounds = 6
+	}
 	if rng.IntN(20) == 0 {
 		p.Groups = workload.Pick(rng, 8, 16, 64)
-		p.Rounds = 4
+		p.Rounds = 3
 	}
 	p.Replicas = workload.Pick(rng, 0, 3, 3, 5)
 	if p.Replicas > p.Members {

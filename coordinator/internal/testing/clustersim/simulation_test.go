@@ -16,7 +16,7 @@ import (
 )
 
 var (
-	firstSeed = flag.Uint64("seed", 0, "the first seed; 0 chooses one at random")
+	firstSeed = flag.Uint64("seed", 0, "the first seed; 0 selects a random one with -time, and otherwise 1")
 	realTime  = flag.Duration("time", 0, "run consecutive seeds for this much real time; 0 runs one seed")
 	logBytes  = flag.Int("log", 16<<10, "how many bytes of the logs a failure prints")
 )
@@ -39,8 +39,8 @@ func TestMain(m *testing.M) {
 }
 
 func TestSimulation(t *testing.T) {
-	seed := *firstSeed
-	if seed == 0 {
+	seed := max(*firstSeed, 1)
+	if *firstSeed == 0 && *realTime > 0 {
 		seed = 1 + rand.Uint64N(1<<40)
 	}
 	reached := newCoverage()

@@ -83,7 +83,7 @@ func (w *Worker) lock(ctx context.Context, keys []string, opts ...coordinator.Ac
 	callCtx, cancel := context.WithTimeout(ctx, w.upTo(timeout))
 	defer cancel()
 
-	r := request{try: w.chance(30), hasMaxHold: w.chance(5), revocable: w.chance(50)}
+	r := request{try: w.chance(30), hasMaxHold: w.chance(5) && !w.LongWaits, revocable: w.chance(50)}
 	if w.chance(25) && !w.FixedTTL {
 		opts = append(opts, coordinator.WithTTL(w.MinTTL+w.upTo(w.TTL)))
 	}

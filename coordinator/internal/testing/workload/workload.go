@@ -35,7 +35,7 @@ type Process struct {
 
 	AllFeatures bool // use all lock modes and options, not only exclusive locks
 	LongHolds   bool // hold some leases for up to two TTLs
-	LongWaits   bool // use long minimum holds and revoke often, so that faults hit waiting requests
+	LongWaits   bool // use long minimum holds, no max holds and many revocations, so that faults hit waiting requests
 	FixedTTL    bool // never use WithTTL
 	Admin       bool // the process may revoke
 
