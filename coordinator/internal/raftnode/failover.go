@@ -104,7 +104,7 @@ func (l *failoverLoop) sendReports(ctx context.Context, member statemachine.Node
 	conn, _ := l.transport.GetConnection(ctx, address) // neither call fails
 	defer conn.Close()
 	for reports := range queue {
-		_ = conn.SendMessageBatch(l.transport.batch(reports...))
+		_ = conn.SendMessageBatch(l.transport.inbound.batch(reports...))
 	}
 }
 
@@ -161,7 +161,7 @@ func (l *failoverLoop) state(r *replica) (s failover.State, suspects bool) {
 func (l *failoverLoop) campaign(r *replica, report failover.Report) {
 	if r.acceptTimeoutNow(report.Term) {
 		r.counters.earlyCampaigns.Add(1)
-		l.transport.inbound.messages(l.transport.batch(raftpb.Message{
+		l.transport.inbound.messages(l.transport.inbound.batch(raftpb.Message{
 			Type: raftpb.TimeoutNow, ShardID: uint64(r.group), From: uint64(report.Leader), To: uint64(r.id), Term: report.Term,
 		}))
 	}

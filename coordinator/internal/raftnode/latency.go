@@ -322,5 +322,9 @@ func (t timedLog) SaveRaftState(updates []raftpb.Update, worker uint64) error {
 		defer w.End()
 		wait.Notify(t.monitor.written)
 	}
-	return t.ILogDB.SaveRaftState(updates, worker)
+	if err := t.ILogDB.SaveRaftState(updates, worker); err != nil {
+		return err
+	}
+	t.monitor.node.groups.observeSaved(updates)
+	return nil
 }

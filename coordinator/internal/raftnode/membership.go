@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"sort"
 	"sync/atomic"
@@ -226,6 +227,10 @@ func (n *Node) startReplica(r *replica) error {
 	}
 	err := n.call(func() (err error) {
 		r.session = n.host.GetNoOPSession(uint64(r.group))
+		// Dragonboat saves the state only when it changes. It reports any error itself.
+		if stored, err := n.logStore.ReadRaftState(uint64(r.group), uint64(r.id), math.MaxUint64); err == nil {
+			r.saved.Store(&stored.State)
+		}
 		r.replica.Store(r)
 		create := func(uint64, uint64) sm.IOnDiskStateMachine { return r }
 		if err = n.host.StartOnDiskReplica(initial, settings.IsNonVoting, create, settings); err == nil {

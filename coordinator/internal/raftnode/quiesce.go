@@ -42,6 +42,18 @@ const wakeAfter = 3
 type groupWatch struct {
 	applied uint64 // applied index at the last check
 	idle    int    // checks since the last applied entry or wakeup
+
+	leaderless int // consecutive checks without a known leader
+}
+
+// shouldAnnounceCommit reports whether to announce the commit index; see commit.go.
+func (w *groupWatch) shouldAnnounceCommit(hasLeader bool) bool {
+	if hasLeader {
+		w.leaderless = 0
+		return false
+	}
+	w.leaderless++
+	return w.leaderless >= announceCommitAfter
 }
 
 // shouldWake reports whether to wake the group. A check is idle if no entry was
@@ -75,13 +87,19 @@ func (n *Node) watchGroups(ctx context.Context) {
 		}
 		n.sendLearnerHeartbeats(ctx)
 		returned := n.peerReturned(down)
+		announcements := outbox{}
 		for r := range n.groups.replicas {
-			_, leads := r.leaderInfo()
+			watch := &watches[r.group-1]
+			leader, leads := r.leaderInfo()
 			urgent := r.proposed.Swap(false) || !r.layout().Stable() || !n.leaderAvailable(r) || leads && returned
-			if watches[r.group-1].shouldWake(r.counters.applied.Load(), urgent, r.inUse()) {
+			if watch.shouldWake(r.counters.applied.Load(), urgent, r.inUse()) {
 				n.wake(r)
 			}
+			if watch.shouldAnnounceCommit(leader.Leader != 0) {
+				n.announceCommit(r, announcements)
+			}
 		}
+		n.send(ctx, announcements)
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 
 	"github.com/lni/dragonboat/v4"
 	"github.com/lni/dragonboat/v4/client"
+	"github.com/lni/dragonboat/v4/raftpb"
 	sm "github.com/lni/dragonboat/v4/statemachine"
 
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
@@ -57,6 +58,8 @@ type replica struct {
 	proposed atomic.Bool
 	// readHeartbeatTerm is set by observeHeartbeat and cleared by sendLearnerHeartbeats.
 	readHeartbeatTerm atomic.Uint64
+	// saved is the term and commit index in the log store, or nil if it has none.
+	saved atomic.Pointer[raftpb.State]
 
 	// applying detects a stalled apply loop. Update and Sync can share it because
 	// Dragonboat serializes them.

@@ -149,11 +149,7 @@ func (t *raftTransport) unreachable(group, replica uint64) {
 	if r == nil {
 		return
 	}
-	t.inbound.messages(t.batch(raftpb.Message{Type: raftpb.Unreachable, ShardID: group, From: replica, To: uint64(r.id)}))
-}
-
-func (t *raftTransport) batch(messages ...raftpb.Message) raftpb.MessageBatch {
-	return raftpb.MessageBatch{DeploymentId: t.inbound.deployment, BinVer: raftio.TransportBinVersion, Requests: messages}
+	t.inbound.messages(t.inbound.batch(raftpb.Message{Type: raftpb.Unreachable, ShardID: group, From: replica, To: uint64(r.id)}))
 }
 
 // inbound validates messages from peers. Dragonboat panics on an invalid message;
@@ -172,6 +168,10 @@ type inbound struct {
 }
 
 var _ transport.Handler = (*inbound)(nil)
+
+func (i *inbound) batch(messages ...raftpb.Message) raftpb.MessageBatch {
+	return raftpb.MessageBatch{DeploymentId: i.deployment, BinVer: raftio.TransportBinVersion, Requests: messages}
+}
 
 var errInvalidMessage = errors.New("raftnode: invalid message")
 
@@ -249,6 +249,11 @@ func (i *inbound) shouldDrop(m raftpb.Message) bool {
 		return true // other groups share the connection, so it stays open
 	case m.Type == reportMessage:
 		i.failover.receive(r, m)
+		return true
+	case isCommitAnnouncement(m):
+		if commit, ok := r.learnCommit(m); ok && !i.rolledBack.Load() {
+			i.messages(i.batch(commit))
+		}
 		return true
 	case m.Type == raftpb.Propose:
 		return r.proposalsPaused.Load()
@@ -385,6 +390,9 @@ func (r *registry) Create(string, uint64, config.TargetValidator) (raftio.INodeR
 }
 
 func (r *registry) Resolve(_, replica uint64) (address, key string, err error) {
+	if replica == 0 {
+		return "", "", errors.New("raftnode: message has no recipient") // see learnCommit
+	}
 	address, err = r.resolve(catalog.ReplicaID(replica).Node())
 	return address, address, err
 }

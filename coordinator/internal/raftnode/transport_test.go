@@ -126,6 +126,8 @@ func TestRegistry(t *testing.T) {
 	require.Equal(t, address, key)
 	_, _, err = r.Resolve(5, 7<<32|2)
 	require.ErrorIs(t, err, gone)
+	_, _, err = r.Resolve(5, 0)
+	require.ErrorContains(t, err, "no recipient")
 }
 
 // testInbound records what node 1 of a three-node, two-group cluster accepts.
@@ -140,6 +142,13 @@ type testInbound struct {
 type fakeLog struct{ dragonboat.ReadonlyLogReader }
 
 func (fakeLog) GetRange() (first, last uint64) { return 1, 10 }
+
+func (fakeLog) Term(index uint64) (uint64, error) {
+	if index > 10 {
+		return 0, nil
+	}
+	return 4, nil
+}
 
 // idleGroups returns groups in which replica 1 runs with no leases or waiters.
 func idleGroups(n int) groupTable {
