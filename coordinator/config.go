@@ -46,8 +46,9 @@ const (
 // use the values that the cluster has stored.
 type Config struct {
 	// Dir is the data directory, which must be on a persistent local disk. Open
-	// creates it if necessary and locks it. Never start a node from a copy or a
-	// backup of a data directory.
+	// creates it if necessary and locks it. Open resolves a relative path once, so
+	// a later change of the working directory has no effect. Never start a node from
+	// a copy or a backup of a data directory.
 	Dir string
 
 	// Cluster is the cluster's name: 1 to 64 ASCII letters, digits, hyphens,

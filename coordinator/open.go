@@ -3,6 +3,8 @@ package coordinator
 import (
 	"context"
 	"errors"
+	"fmt"
+	"path/filepath"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/admission"
@@ -37,6 +39,11 @@ func Open(ctx context.Context, cfg Config) (*Coordinator, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, err
 	}
+	dir, err := filepath.Abs(cfg.Dir) // the program may change its working directory
+	if err != nil {
+		return nil, &Error{"Open", "", OutcomeNotApplied, fmt.Errorf("data directory %s: %w", cfg.Dir, err)}
+	}
+	cfg.Dir = dir
 	c := newCoordinator(cfg, statemachine.Process{Node: statemachine.NodeID(cfg.NodeID)}, hooks.From(ctx))
 	tls, err := c.loadTLS(ctx, cfg.TLS, transport.Identity{Cluster: cfg.Cluster, Node: uint64(cfg.NodeID)})
 	if err != nil {

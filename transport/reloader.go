@@ -62,6 +62,10 @@ func NewReloader(ctx context.Context, cfg TLS, self Identity, logger *slog.Logge
 	if _, err := self.URI(); err != nil {
 		return nil, err
 	}
+	cfg, err := cfg.withAbsolutePaths()
+	if err != nil {
+		return nil, fmt.Errorf("transport: TLS: %w", err)
+	}
 	r := newReloader(cfg, self, logger)
 	first, err := r.read(ctx)
 	if err == nil {

@@ -6,6 +6,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"path/filepath"
 	"slices"
 	"strings"
 )
@@ -20,7 +21,8 @@ import (
 // expires or its CA is removed from the roots.
 //
 // Changed files are reloaded at the next handshake, and a coordinator also checks them
-// once a minute. Established connections are not affected.
+// once a minute. Established connections are not affected. Relative paths are resolved at
+// the first load, so a later change of the working directory has no effect.
 type TLS struct {
 	// CAFile is the path of the trusted CA certificates in PEM format. During a CA
 	// rotation, it should contain both the old and the new CA.
@@ -79,6 +81,22 @@ func (t TLS) Validate() error {
 }
 
 func (t TLS) paths() []string { return []string{t.CAFile, t.CertFile, t.KeyFile} }
+
+// withAbsolutePaths returns a copy of t that names the same files in any working directory.
+func (t TLS) withAbsolutePaths() (TLS, error) {
+	for _, path := range []*string{&t.CAFile, &t.CertFile, &t.KeyFile} {
+		if *path == "" || filepath.IsAbs(*path) {
+			continue
+		}
+		// Symbolic links stay unresolved, because a rotation may replace them.
+		absolute, err := filepath.Abs(*path)
+		if err != nil {
+			return TLS{}, fmt.Errorf("resolve %s: %w", *path, err)
+		}
+		*path = absolute
+	}
+	return t, nil
+}
 
 // certificateError attributes err, which may be nil, to the local certificate.
 func (t TLS) certificateError(err error) error {

@@ -85,6 +85,19 @@ func setModTime(t *testing.T, files transport.TLS, when time.Time) {
 	}
 }
 
+func TestCredentials_RelativePathsSurviveChdir(t *testing.T) {
+	ca, dir := transporttest.NewCA(t), t.TempDir()
+	files := ca.Issue(t, dir, node2Spec)
+	t.Chdir(dir)
+	relative := transport.TLS{CAFile: filepath.Base(files.CAFile), CertFile: filepath.Base(files.CertFile), KeyFile: filepath.Base(files.KeyFile)}
+	s := newSource(t, relative, nil)
+	before := s.Serial()
+
+	t.Chdir(t.TempDir())
+	ca.Issue(t, dir, node2Spec)
+	require.NotEqual(t, before, s.Serial())
+}
+
 func TestCredentials_Reload(t *testing.T) {
 	old := time.Now().Add(-time.Hour)
 	for _, c := range []struct {

@@ -1,6 +1,7 @@
 package pebblestore
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"strconv"
@@ -13,7 +14,8 @@ import (
 
 // Open opens the store in dir, creating the directory and its parents if
 // necessary. It cleans up after any Restore or Remove that a crash interrupted,
-// reading one key per generation.
+// reading one key per generation. A relative dir is resolved once, so a later
+// change of the working directory has no effect.
 //
 // It returns ErrInUse, ErrFormat, ErrCorrupt or an I/O error. All errors include
 // dir.
@@ -28,9 +30,8 @@ func open(dir string, opts Options, memTable uint64) (s *Store, err error) {
 			s, err = nil, fmt.Errorf("open lock store %s: %w", dir, err)
 		}
 	}()
-	path, fsys := dir, opts.FS
-	if fsys == nil {
-		fsys = vfs.Default
+	path, fsys := dir, cmp.Or(opts.FS, vfs.Default)
+	if vfs.Root(fsys) == vfs.Default {
 		if path, err = pebbleutil.CanonicalPath(dir); err != nil {
 			return nil, err
 		}

@@ -13,6 +13,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/atomicfs"
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/internal/pebbletest"
@@ -161,6 +162,21 @@ func TestStore(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestOpen_RelativeDirSurvivesChdir(t *testing.T) {
+	for name, fsys := range map[string]vfs.FS{"default": nil, "wrapped": errorfs.Wrap(vfs.Default, errorfs.InjectorFunc(func(errorfs.Op) error { return nil }))} {
+		t.Run(name, func(t *testing.T) {
+			t.Chdir(t.TempDir())
+			s, err := Open("store", Options{FS: fsys})
+			require.NoError(t, err)
+
+			t.Chdir(t.TempDir())
+			commit(t, replicaState(t, s, 1, 1), set("a", "1"))
+			require.NoError(t, s.Flush())
+			require.NoError(t, s.Close())
+		})
+	}
 }
 
 func TestOpen_DirectoryInUse(t *testing.T) {

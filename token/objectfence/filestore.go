@@ -36,7 +36,8 @@ type FileStore struct {
 }
 
 // OpenFileStore opens a store in an existing directory and creates its lock file.
-// It returns [errors.ErrUnsupported] on systems without file locks.
+// A relative dir is resolved once, so a later change of the working directory has no
+// effect. It returns [errors.ErrUnsupported] on systems without file locks.
 func OpenFileStore(dir string) (*FileStore, error) {
 	info, err := os.Stat(dir)
 	if err != nil {
@@ -44,6 +45,9 @@ func OpenFileStore(dir string) (*FileStore, error) {
 	}
 	if !info.IsDir() {
 		return nil, fmt.Errorf("objectfence: %s is not a directory", dir)
+	}
+	if dir, err = filepath.Abs(dir); err != nil {
+		return nil, fmt.Errorf("objectfence: %w", err)
 	}
 	s := &FileStore{dir: dir, disk: osDisk{dir}}
 	unlock, locked, err := s.disk.lock()

@@ -39,6 +39,17 @@ func TestOpenFileStore_RequiresDirectory(t *testing.T) {
 	require.ErrorContains(t, err, "is not a directory")
 }
 
+func TestFileStore_RelativeDirSurvivesChdir(t *testing.T) {
+	dir := t.TempDir()
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "object"), nil, 0o600))
+	t.Chdir(dir)
+	s := openFiles(t, ".")
+
+	t.Chdir(t.TempDir())
+	require.NoError(t, s.Remove(t.Context(), "object"))
+	require.NoFileExists(t, filepath.Join(dir, "object"))
+}
+
 func TestFileStore_RemovedDirectoryIsAnError(t *testing.T) {
 	dir := t.TempDir()
 	g := newGuard(t, openFiles(t, dir))

@@ -81,7 +81,8 @@ type Store struct {
 var _ httpfence.Store = (*Store)(nil)
 
 // Open opens the store in dir, creating the directory and its parents if
-// necessary.
+// necessary. A relative dir is resolved once, so a later change of the working
+// directory has no effect.
 //
 // It returns ErrInUse, ErrFormat, token.ErrInvalid for an invalid Config, or an
 // I/O error. All errors include dir. A failed Open can be retried.

@@ -1,0 +1,35 @@
+package coordinator_test
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+)
+
+func TestOpen_RelativeDirSurvivesChdir(t *testing.T) {
+	before, after := t.TempDir(), t.TempDir()
+	t.Chdir(before)
+	c, err := coordinator.Open(t.Context(), coordinator.Config{Dir: "data", Groups: 1})
+	require.NoError(t, err)
+
+	t.Chdir(after)
+	first, err := c.Acquire(t.Context(), "key")
+	require.NoError(t, err)
+	require.NoError(t, first.Release(t.Context()))
+	require.NoError(t, c.Close()) // flushes the store
+	created, err := os.ReadDir(after)
+	require.NoError(t, err)
+	require.Empty(t, created)
+
+	c, err = coordinator.Open(t.Context(), coordinator.Config{Dir: filepath.Join(before, "data"), Groups: 1})
+	require.NoError(t, err)
+	defer func() { require.NoError(t, c.Close()) }()
+	second, err := c.Acquire(t.Context(), "key")
+	require.NoError(t, err)
+	require.Greater(t, second.Token(), first.Token())
+	require.NoError(t, second.Release(t.Context()))
+}
