@@ -287,7 +287,7 @@ func TestAdd_ReportsMisconfiguredNode(t *testing.T) {
 		cl.peers = []nodeID{1}
 		cl.start(1)
 		cl.waitReady(1)
-		require.NoError(t, cl.nodes[1].change(t.Context(), catalog.Change{Op: catalog.OpAdd, Node: 2, Address: address(2)}))
+		cl.commitChange(1, catalog.Change{Op: catalog.OpAdd, Node: 2, Address: address(2)})
 		for want, configure := range map[string]func(*Config){
 			"ElectionTimeout 2s":          func(c *Config) { c.ElectionTimeout *= 2 },
 			"typo:1":                      func(c *Config) { c.Peers[2] = "typo:1" },

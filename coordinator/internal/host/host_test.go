@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
@@ -144,6 +145,21 @@ func (cl *cluster) waitReady(ids ...nodeID) {
 	}
 }
 
+// commitChange commits ch. Host.change makes one attempt, which may fail whenever a
+// replica learns of a leader, even just after a successful read. Like the router,
+// commitChange then sends the same change again.
+func (cl *cluster) commitChange(via nodeID, ch catalog.Change) {
+	ch.ID = rand.Uint64()
+	cl.waitFor(func() bool {
+		err := cl.nodes[via].change(cl.t.Context(), ch)
+		if errors.Is(err, raftnode.ErrUnknownOutcome) || errors.Is(err, raftnode.ErrNotApplied) {
+			return false
+		}
+		require.NoError(cl.t, err)
+		return true
+	})
+}
+
 // change applies op to each node in turn and waits until it has taken effect.
 func (cl *cluster) change(via nodeID, op catalog.Op, ids ...nodeID) {
 	for _, id := range ids {
@@ -152,7 +168,7 @@ func (cl *cluster) change(via nodeID, op catalog.Op, ids ...nodeID) {
 			ch.Address = address(id)
 		}
 		cl.waitReady(via)
-		require.NoError(cl.t, cl.nodes[via].change(cl.t.Context(), ch))
+		cl.commitChange(via, ch)
 		cl.waitFor(func() bool {
 			c := cl.nodes[via].latestCatalog()
 			m, listed := c.Member(id)
