@@ -177,6 +177,7 @@ func FuzzHello(f *testing.F) {
 	f.Add(transport.AppendHello(nil, goldenHello(), ""))
 	f.Add(transport.AppendHello(nil, hello(1), "a:7400"))
 	f.Add(append(transport.AppendHello(nil, goldenHello(), ""), field(3, "later")+field(0x8001, "")...))
+	f.Add(append(transport.AppendHello(nil, goldenHello(), ""), field(0, "earlier")+field(1, "a:7400")...))
 	f.Add(transport.AppendReply(nil, transport.CodeAdmit, "no"))
 	f.Add(transport.AppendIdentity(nil, worker))
 	f.Add(transport.AppendIdentity(nil, member1))
@@ -198,9 +199,11 @@ func FuzzHello(f *testing.F) {
 			require.Zero(t, h)
 			return
 		}
-		// A hello round-trips, except for unknown fields.
+		// A hello round-trips, except for unknown fields. They may precede the address.
+		fixed := transport.AppendHello(nil, h, "")
+		require.True(t, bytes.HasPrefix(wire, fixed), "%x became %x", wire, fixed)
 		again := transport.AppendHello(nil, h, from)
-		require.True(t, bytes.HasPrefix(wire, again), "%x became %x", wire, again)
+		require.True(t, bytes.Contains(wire[len(fixed):], again[len(fixed):]), "%x became %x", wire, again)
 		require.LessOrEqual(t, len(wire), transport.MaxHelloBytes)
 	})
 }

@@ -79,3 +79,21 @@ func TestRejectedError(t *testing.T) {
 	require.EqualError(t, fmt.Errorf("dial: %w", theirs), "dial: transport: rejected by unknown node: no (cluster)")
 	require.ErrorIs(t, theirs, transport.ErrRejected)
 }
+
+func FuzzReply(f *testing.F) {
+	f.Add(transport.AppendReply(nil, 0, ""))
+	f.Add(transport.AppendReply(nil, transport.CodeAdmit, "denied: ü"))
+	f.Fuzz(func(t *testing.T, wire []byte) {
+		rejected, err := transport.ParseReply(wire, transport.Peer{})
+		switch {
+		case err != nil:
+			require.ErrorIs(t, err, transport.ErrReply)
+		case rejected == nil:
+			require.Equal(t, transport.AppendReply(nil, 0, ""), wire)
+		default:
+			require.NotZero(t, rejected.Code)
+			require.LessOrEqual(t, len(rejected.Reason), transport.MaxReasonBytes)
+			require.NotContains(t, rejected.Reason, "\n", "the reason is logged")
+		}
+	})
+}

@@ -2,6 +2,7 @@ package tracing
 
 import (
 	"context"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -41,4 +42,14 @@ func TestTraceparent_Invalid(t *testing.T) {
 		_, ok := parseTraceparent(text)
 		require.False(t, ok, text)
 	}
+}
+
+func FuzzTraceparent(f *testing.F) {
+	f.Add("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01")
+	f.Fuzz(func(t *testing.T, text string) {
+		if c, ok := parseTraceparent(text); ok {
+			again := formatTraceparent(trace.ContextWithSpanContext(t.Context(), c))
+			require.Equal(t, strings.ToLower(text), again)
+		}
+	})
 }

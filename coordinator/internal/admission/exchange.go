@@ -57,15 +57,20 @@ func (g *Gate) send(stream transport.Stream, m message) error {
 func (g *Gate) receive(stream transport.Stream) (m message, err error) {
 	frame, err := stream.Receive(maxMessageBytes)
 	if err == nil {
-		err = json.Unmarshal(frame, &m)
-	}
-	if err == nil {
-		err = m.check()
+		m, err = decodeMessage(frame)
 	}
 	if err == nil && m.Catalog != nil {
 		g.cfg.OnCatalog(m.Catalog)
 	}
 	return m, err
+}
+
+// decodeMessage parses and checks a frame.
+func decodeMessage(frame []byte) (m message, err error) {
+	if err := json.Unmarshal(frame, &m); err != nil {
+		return m, err
+	}
+	return m, m.check()
 }
 
 // check validates the fields that may end up in the catalog or the identity file.

@@ -198,3 +198,31 @@ func TestExchange_ReportsDownPeer(t *testing.T) {
 		require.Zero(t, one.closedAt(2), "a timeout is not a refusal")
 	})
 }
+
+// A catalog that a node accepts from a peer can be used, stored and read again.
+func FuzzMessage(f *testing.F) {
+	directory := identity.DirectoryID([16]byte{1})
+	seed, err := json.Marshal(message{
+		Start:  identity.Start{Incarnation: 1},
+		Report: catalog.Report{Address: "a:1", Directory: directory},
+		Catalog: &catalog.Catalog{
+			ID: 1, Version: 1, Settings: catalog.Settings{MaxTTL: time.Minute},
+			Members: []catalog.Member{{ID: 1, Address: "a:1", Directory: directory}},
+			Groups:  []catalog.Group{{Initial: []catalog.ReplicaID{1}, Replicas: []catalog.Replica{{ID: 1, Directory: directory, Voter: true}}}},
+		},
+	})
+	require.NoError(f, err)
+	_, err = decodeMessage(seed)
+	require.NoError(f, err)
+	f.Add(seed)
+	f.Fuzz(func(t *testing.T, frame []byte) {
+		m, err := decodeMessage(frame)
+		if err != nil || m.Catalog == nil {
+			return
+		}
+		m.Catalog.Status(catalog.Reports{1: m.Report}, 0) // it must not panic
+		stored, err := catalog.Decode(m.Catalog.Encode())
+		require.NoError(t, err)
+		require.Equal(t, m.Catalog.Encode(), stored.Encode())
+	})
+}

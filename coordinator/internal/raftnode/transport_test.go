@@ -3,7 +3,6 @@ package raftnode
 import (
 	"context"
 	"errors"
-	"math/rand"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -290,30 +289,35 @@ func TestInbound_Messages(t *testing.T) {
 	t.Run("unknown frame kind", func(t *testing.T) {
 		require.ErrorIs(t, newTestInbound().Receive(node2, 9, nil), errInvalidMessage)
 	})
+}
 
-	t.Run("corrupt frames", func(t *testing.T) {
-		seed := time.Now().UnixNano()
-		t.Logf("seed %d", seed)
-		random := rand.New(rand.NewSource(seed))
-		good := frameOf(t, heartbeat(), raftpb.Message{
-			Type: raftpb.Replicate, ShardID: 1, From: 2, To: 1,
-			Entries: []raftpb.Entry{{Index: 1, Term: 1, Cmd: []byte("command")}},
-		})
-		for range testutil.ByTier(2_000, 20_000, 200_000) {
-			frame := append([]byte(nil), good[:random.Intn(len(good)+1)]...)
-			for range random.Intn(4) {
-				if len(frame) > 0 {
-					frame[random.Intn(len(frame))] = byte(random.Intn(256))
-				}
+// No frame causes a panic, and Dragonboat receives only messages that pass the checks.
+func FuzzInbound(f *testing.F) {
+	batch, err := (&raftpb.MessageBatch{DeploymentId: 1, Requests: []raftpb.Message{
+		heartbeat(),
+		{Type: raftpb.Replicate, ShardID: 1, From: 2, To: 1, Entries: []raftpb.Entry{{Index: 1, Term: 1, Cmd: []byte("command")}}},
+		{Type: raftpb.NoOP, ShardID: 1, From: 2, To: 1, Term: 5, Commit: 9, LogTerm: 4},
+		{Type: raftpb.Ping, ShardID: 1, From: 2, To: 7<<32 | 1},
+		{Type: reportMessage, ShardID: 1, From: 2, To: 1},
+	}}).Marshal()
+	require.NoError(f, err)
+	f.Add(batch)
+	chunk, err := (&raftpb.Chunk{ShardID: 1, ReplicaID: 1, From: 2, Index: 7, Data: []byte("data")}).Marshal()
+	require.NoError(f, err)
+	f.Add(chunk)
+	f.Fuzz(func(t *testing.T, frame []byte) {
+		c := newTestInbound()
+		c.failover.node = &Node{latency: &latencyMonitor{}}
+		_ = c.Receive(node2, transport.KindRaft, frame)
+		for _, b := range c.batches {
+			for _, m := range b.Requests {
+				require.True(t, peerMessageTypes[m.Type])
+				require.NoError(t, c.check(node2, m.ShardID, m.From, m.To))
 			}
-			c := newTestInbound()
-			_ = c.Receive(node2, transport.KindRaft, frame) // it must not panic
-			for _, b := range c.batches {
-				for _, m := range b.Requests {
-					require.True(t, peerMessageTypes[m.Type])
-					require.NoError(t, c.check(node2, m.ShardID, m.From, m.To))
-				}
-			}
+		}
+		_ = c.Receive(node2, transport.KindSnapshot, frame)
+		for _, chunk := range c.snapshots {
+			require.NoError(t, c.check(node2, chunk.ShardID, chunk.From, chunk.ReplicaID))
 		}
 	})
 }
