@@ -137,6 +137,32 @@ func (r *replica) inUse() bool {
 	return r.machine.Stats().Keys > 0
 }
 
+// acceptQuiesce reports whether r may obey a Quiesce message. Dragonboat obeys any, and a
+// follower may send one by mistake while it receives a snapshot or after a long pause.
+func (r *replica) acceptQuiesce() bool {
+	if r.inUse() || !r.layout().Stable() {
+		return false
+	}
+	now := time.Now()
+	r.quiesceAt.Store(&now)
+	return true
+}
+
+// justQuiesced reports whether r accepted a Quiesce message within half an election
+// timeout. A RateLimit message must not reach it during that time:
+//
+//  1. Follower B quiesces, and sends Quiesce to leader A and follower C.
+//  2. Before that message arrives, C sends its periodic RateLimit message.
+//  3. A quiesces, and then the RateLimit message wakes it. For twenty election
+//     timeouts it now ignores Quiesce messages, and its heartbeats wake B and C.
+//
+// The group needs another attempt, which can fail in the same way. A later RateLimit
+// message does wake the leader, because its sender is still awake and needs heartbeats.
+func (r *replica) justQuiesced(election time.Duration) bool {
+	at := r.quiesceAt.Load()
+	return at != nil && time.Since(*at) < election/2
+}
+
 // wake unquiesces the group with a ReadIndex request, which makes the leader send
 // heartbeats. The result is ignored: a replica that is too busy to accept the
 // request is already awake.

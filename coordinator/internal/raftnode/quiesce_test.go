@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/lni/dragonboat/v4/raftpb"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/statemachine"
@@ -218,5 +219,41 @@ func TestQuiesce_FailedTransferTimesOut(t *testing.T) {
 		require.NoError(t, leader.node.Transfer(1, dead.id))
 		time.Sleep(2 * election)
 		require.NoError(t, leader.propose(1, leader.encode(1), election))
+	})
+}
+
+// An idle group quiesces at its first attempt, although a RateLimit message from a distant
+// follower may still be in flight.
+func TestQuiesce_FirstAttemptSucceeds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const groups, distance = electionTicks, election / 5
+		var sent [groups + 1]atomic.Int64
+		c := start(t, 3, withGroups(groups), withTap(func(m raftpb.Message, _ func()) bool {
+			sent[m.ShardID].Add(1)
+			return false
+		}))
+		leader, distant := c.peers[1], c.peers[3]
+		for group := statemachine.GroupID(1); group <= groups; group++ {
+			c.transfer(group, leader)
+		}
+		for _, p := range c.running(distant) {
+			c.network.Delay(c.address(p.id), c.address(distant.id), distance, distance)
+			c.network.Delay(c.address(distant.id), c.address(p.id), distance, distance)
+		}
+		time.Sleep(election)
+		// Each group becomes idle at a different tick of the election timeout.
+		for r := range leader.node.groups.replicas {
+			leader.node.wake(r)
+			time.Sleep(election / electionTicks)
+		}
+		time.Sleep(22 * election)
+
+		for group := range sent {
+			sent[group].Store(0)
+		}
+		time.Sleep(3 * election)
+		for group := range sent {
+			assert.Zero(t, sent[group].Load(), "messages of group %d", group)
+		}
 	})
 }

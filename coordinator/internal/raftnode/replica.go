@@ -58,6 +58,8 @@ type replica struct {
 	proposed atomic.Bool
 	// readHeartbeatTerm is set by observeHeartbeat and cleared by sendLearnerHeartbeats.
 	readHeartbeatTerm atomic.Uint64
+	// quiesceAt is the time of the last accepted Quiesce message, or nil.
+	quiesceAt atomic.Pointer[time.Time]
 	// saved is the term and commit index in the log store, or nil if it has none.
 	saved atomic.Pointer[raftpb.State]
 

@@ -41,7 +41,7 @@ func (f *transportFactory) Create(host config.NodeHostConfig, messages raftio.Me
 		factory: f,
 		inbound: &inbound{
 			node: f.node, deployment: host.GetDeploymentID(), groups: f.groups, onRollback: f.onRollback,
-			messages: messages, chunks: chunks, failover: f.failover,
+			messages: messages, chunks: chunks, failover: f.failover, election: f.election,
 			tieBreaker: newTieBreaker(f.node, f.election/electionTicks, messages),
 		},
 		pool: newStreamPool(f.isMemberAddress),
@@ -163,6 +163,7 @@ type inbound struct {
 	tieBreaker *tieBreaker
 	failover   *failoverLoop
 	deployment uint64
+	election   time.Duration
 	onRollback func(error)
 	rolledBack atomic.Bool
 }
@@ -263,10 +264,12 @@ func (i *inbound) shouldDrop(m raftpb.Message) bool {
 		return i.provesRollback(r, m)
 	case m.Type == raftpb.TimeoutNow:
 		return !r.acceptTimeoutNow(m.Term)
+	case m.Type == raftpb.Quiesce:
+		return !r.acceptQuiesce()
+	case m.Type == raftpb.RateLimit:
+		return r.justQuiesced(i.election)
 	}
-	// Dragonboat obeys any Quiesce message, and a follower may send one by mistake while
-	// it receives a snapshot or after a long pause.
-	return m.Type == raftpb.Quiesce && (r.inUse() || !r.layout().Stable())
+	return false
 }
 
 // provesRollback reports whether a heartbeat commits entries that r lacks, which would

@@ -131,16 +131,7 @@ func (c *cluster) waitQuiesced(ignored ...nodeID) {
 		}
 		return total
 	}
-	// An attempt takes 35 election timeouts, and often fails for one of the groups.
-	const attempts = 10
-	polls := 0
-	waitUpTo(c.t, attempts*35*c.config.ElectionTimeout, "all groups to quiesce", func() bool {
-		// A late message can wake a group at once. Each replica then refuses to quiesce for 20
-		// election timeouts, exactly until the next attempt, so that on a busy machine this can
-		// repeat. Reads postpone the attempt.
-		if polls++; polls%35 >= 30 {
-			c.waitReady(c.ids[0])
-		}
+	waitFor(c.t, "all groups to quiesce", func() bool {
 		before := traffic()
 		time.Sleep(c.config.ElectionTimeout)
 		return traffic() == before

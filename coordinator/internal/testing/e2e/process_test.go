@@ -95,13 +95,8 @@ func sleep(ctx context.Context, d time.Duration) {
 // on the test goroutine, so cond may fail the test.
 func waitFor(t *testing.T, what string, cond func() bool) {
 	t.Helper()
-	waitUpTo(t, waitTimeout, what, cond)
-}
-
-func waitUpTo(t *testing.T, timeout time.Duration, what string, cond func() bool) {
-	t.Helper()
 	for start := time.Now(); !cond(); time.Sleep(20 * time.Millisecond) {
-		if time.Since(start) > timeout {
+		if time.Since(start) > waitTimeout {
 			t.Fatalf("timed out waiting for %s", what)
 		}
 	}
