@@ -326,5 +326,9 @@ func (t timedLog) SaveRaftState(updates []raftpb.Update, worker uint64) error {
 	if onLogWrite := t.monitor.node.cfg.OnLogWrite; onLogWrite != nil {
 		onLogWrite(hasEntries)
 	}
-	return t.ILogDB.SaveRaftState(updates, worker)
+	if err := t.ILogDB.SaveRaftState(updates, worker); err != nil {
+		return err
+	}
+	t.monitor.node.groups.observeSaved(updates)
+	return nil
 }

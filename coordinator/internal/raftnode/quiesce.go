@@ -42,6 +42,18 @@ const wakeAfter = 3
 type groupWatch struct {
 	applied uint64 // applied index at the last check
 	idle    int    // checks since the last applied entry or wakeup
+
+	leaderless int // consecutive checks without a known leader
+}
+
+// shouldAnnounceCommit reports whether to announce the commit index; see commit.go.
+func (w *groupWatch) shouldAnnounceCommit(hasLeader bool) bool {
+	if hasLeader {
+		w.leaderless = 0
+		return false
+	}
+	w.leaderless++
+	return w.leaderless >= announceCommitAfter
 }
 
 // shouldWake reports whether to wake the group. A check is idle if no entry was
@@ -75,13 +87,19 @@ func (n *Node) watchGroups(ctx context.Context) {
 		}
 		n.sendLearnerHeartbeats(ctx)
 		returned := n.peerReturned(down)
+		announcements := outbox{}
 		for r := range n.groups.replicas {
-			_, leads := r.leaderInfo()
+			watch := &watches[r.group-1]
+			leader, leads := r.leaderInfo()
 			urgent := r.proposed.Swap(false) || !r.layout().Stable() || !n.leaderAvailable(r) || leads && returned
-			if watches[r.group-1].shouldWake(r.counters.applied.Load(), urgent, r.inUse()) {
+			if watch.shouldWake(r.counters.applied.Load(), urgent, r.inUse()) {
 				n.wake(r)
 			}
+			if watch.shouldAnnounceCommit(leader.Leader != 0) {
+				n.announceCommit(r, announcements)
+			}
 		}
+		n.send(ctx, announcements)
 	}
 }
 
@@ -117,6 +135,32 @@ func (r *replica) inUse() bool {
 	}
 	defer r.mu.RUnlock()
 	return r.machine.Stats().Keys > 0
+}
+
+// acceptQuiesce reports whether r may obey a Quiesce message. Dragonboat obeys any, and a
+// follower may send one by mistake while it receives a snapshot or after a long pause.
+func (r *replica) acceptQuiesce() bool {
+	if r.inUse() || !r.layout().Stable() {
+		return false
+	}
+	now := time.Now()
+	r.quiesceAt.Store(&now)
+	return true
+}
+
+// justQuiesced reports whether r accepted a Quiesce message within half an election
+// timeout. A RateLimit message must not reach it during that time:
+//
+//  1. Follower B quiesces, and sends Quiesce to leader A and follower C.
+//  2. Before that message arrives, C sends its periodic RateLimit message.
+//  3. A quiesces, and then the RateLimit message wakes it. For twenty election
+//     timeouts it now ignores Quiesce messages, and its heartbeats wake B and C.
+//
+// The group needs another attempt, which can fail in the same way. A later RateLimit
+// message does wake the leader, because its sender is still awake and needs heartbeats.
+func (r *replica) justQuiesced(election time.Duration) bool {
+	at := r.quiesceAt.Load()
+	return at != nil && time.Since(*at) < election/2
 }
 
 // wake unquiesces the group with a ReadIndex request, which makes the leader send

@@ -41,7 +41,7 @@ func (f *transportFactory) Create(host config.NodeHostConfig, messages raftio.Me
 		factory: f,
 		inbound: &inbound{
 			node: f.node, deployment: host.GetDeploymentID(), groups: f.groups, onRollback: f.onRollback,
-			messages: messages, chunks: chunks, failover: f.failover,
+			messages: messages, chunks: chunks, failover: f.failover, election: f.election,
 			tieBreaker: newTieBreaker(f.node, f.election/electionTicks, messages),
 		},
 		pool: newStreamPool(f.isMemberAddress),
@@ -149,11 +149,7 @@ func (t *raftTransport) unreachable(group, replica uint64) {
 	if r == nil {
 		return
 	}
-	t.inbound.messages(t.batch(raftpb.Message{Type: raftpb.Unreachable, ShardID: group, From: replica, To: uint64(r.id)}))
-}
-
-func (t *raftTransport) batch(messages ...raftpb.Message) raftpb.MessageBatch {
-	return raftpb.MessageBatch{DeploymentId: t.inbound.deployment, BinVer: raftio.TransportBinVersion, Requests: messages}
+	t.inbound.messages(t.inbound.batch(raftpb.Message{Type: raftpb.Unreachable, ShardID: group, From: replica, To: uint64(r.id)}))
 }
 
 // inbound validates messages from peers. Dragonboat panics on an invalid message;
@@ -167,11 +163,16 @@ type inbound struct {
 	tieBreaker *tieBreaker
 	failover   *failoverLoop
 	deployment uint64
+	election   time.Duration
 	onRollback func(error)
 	rolledBack atomic.Bool
 }
 
 var _ transport.Handler = (*inbound)(nil)
+
+func (i *inbound) batch(messages ...raftpb.Message) raftpb.MessageBatch {
+	return raftpb.MessageBatch{DeploymentId: i.deployment, BinVer: raftio.TransportBinVersion, Requests: messages}
+}
 
 var errInvalidMessage = errors.New("raftnode: invalid message")
 
@@ -250,6 +251,11 @@ func (i *inbound) shouldDrop(m raftpb.Message) bool {
 	case m.Type == reportMessage:
 		i.failover.receive(r, m)
 		return true
+	case isCommitAnnouncement(m):
+		if commit, ok := r.learnCommit(m); ok && !i.rolledBack.Load() {
+			i.messages(i.batch(commit))
+		}
+		return true
 	case m.Type == raftpb.Propose:
 		return r.proposalsPaused.Load()
 	case m.Type == raftpb.Replicate:
@@ -258,10 +264,12 @@ func (i *inbound) shouldDrop(m raftpb.Message) bool {
 		return i.provesRollback(r, m)
 	case m.Type == raftpb.TimeoutNow:
 		return !r.acceptTimeoutNow(m.Term)
+	case m.Type == raftpb.Quiesce:
+		return !r.acceptQuiesce()
+	case m.Type == raftpb.RateLimit:
+		return r.justQuiesced(i.election)
 	}
-	// Dragonboat obeys any Quiesce message, and a follower may send one by mistake while
-	// it receives a snapshot or after a long pause.
-	return m.Type == raftpb.Quiesce && (r.inUse() || !r.layout().Stable())
+	return false
 }
 
 // provesRollback reports whether a heartbeat commits entries that r lacks, which would
@@ -385,6 +393,9 @@ func (r *registry) Create(string, uint64, config.TargetValidator) (raftio.INodeR
 }
 
 func (r *registry) Resolve(_, replica uint64) (address, key string, err error) {
+	if replica == 0 {
+		return "", "", errors.New("raftnode: message has no recipient") // see learnCommit
+	}
 	address, err = r.resolve(catalog.ReplicaID(replica).Node())
 	return address, address, err
 }

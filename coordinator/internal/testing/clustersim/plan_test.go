@@ -1,6 +1,7 @@
 package clustersim
 
 import (
+	"cmp"
 	"math/rand/v2"
 	"slices"
 	"time"
@@ -53,6 +54,10 @@ func newPlan(rng *rand.Rand) plan {
 	}
 	p.TTL = defaultTTLElections * p.ElectionTimeout
 	p.Pace = p.TTL / workload.Pick[time.Duration](rng, 3, 10, 30)
+	// Every call costs real time on every replica, so large clusters get slower workers.
+	const smallLoad = 15 // five workers and three replicas
+	load := (p.Members + p.Clients) * p.Workers * cmp.Or(p.Replicas, p.Members)
+	p.Pace = min(p.Pace*time.Duration(max(load, smallLoad))/smallLoad, p.TTL/2)
 
 	// A run with few kinds of fault repeats and combines them more often.
 	p.Faults = workload.Shuffled(rng, faultKinds)[:2+rng.IntN(len(faultKinds)-1)]
