@@ -5,13 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"slices"
 	"sync"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/raftnode"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/locktest/history"
@@ -78,19 +76,6 @@ func (r *run) pickFreeKeys(n *node) (keys []string) {
 	return keys
 }
 
-// holdLeases acquires a lease in every process.
-func (r *run) holdLeases() map[*node]*coordinator.Lease {
-	ctx, cancel := context.WithTimeout(r.ctx, r.progressTimeout())
-	defer cancel()
-	leases := map[*node]*coordinator.Lease{}
-	for _, n := range r.nodes() {
-		lease, err := n.process.Coordinator.Acquire(ctx, r.pickFreeKeys(n)[0]+"/held")
-		require.NoError(r.t, err, "acquire on %v in a healthy cluster", n)
-		leases[n] = lease
-	}
-	return leases
-}
-
 // checkSettled stops the workers. All keys must then become free, and the replicas equal.
 func (r *run) checkSettled() {
 	r.logf("stop workers")
@@ -138,80 +123,10 @@ func (r *run) compareReplicas(group int) error {
 	return nil
 }
 
-// checkDelays looks for minimum holds and lock-delays of leases that no caller received. A group
-// starts them if such a lease expires, and the process must remove them once it reconnects.
-func (r *run) checkDelays() {
-	time.Sleep(r.TTL / 3) // checkProgress has not used every group
-	for _, key := range r.keys.Plain {
-		var info coordinator.KeyInfo
-		r.eventually("inspect "+key, func(ctx context.Context) (err error) {
-			info, err = r.admin.process.Coordinator.Inspect(ctx, key)
-			return err
-		})
-		for _, h := range info.Delayed {
-			running := slices.ContainsFunc(r.nodes(), func(n *node) bool { return n.process.Made(h.Metadata) })
-			if running && r.ledger.token(h.Metadata, key) != h.Token {
-				r.report(fmt.Sprintf("%q has a %v for token %v, which call %q never returned", key, h.Delay, h.Token, h.Metadata))
-			}
-		}
-	}
-}
-
 func (r *run) checkHistory() {
 	records := r.recorder.Records()
 	r.reached.addHistory(records, &r.counters)
 	require.NoError(r.t, history.Check(records, time.Minute))
-	require.NoError(r.t, r.ledger.checkRevoked())
-}
-
-// ledger relates requests in the groups to the calls that made them, through their metadata.
-// A history has only the tokens that calls returned.
-type ledger struct {
-	mu      sync.Mutex
-	granted map[callKey]token.Token
-	revoked []workload.Revocation
-}
-
-// callKey is one key of one acquire call.
-type callKey struct{ call, key string }
-
-func newLedger() *ledger {
-	return &ledger{granted: map[callKey]token.Token{}}
-}
-
-// Granted implements workload.Observer.
-func (l *ledger) Granted(call string, keys []string, lease *history.Lease) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for _, key := range keys {
-		l.granted[callKey{call, key}] = lease.Token(key)
-	}
-}
-
-// Revoked implements workload.Observer.
-func (l *ledger) Revoked(r workload.Revocation) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.revoked = append(l.revoked, r)
-}
-
-// token returns the token for key that a call returned, or 0.
-func (l *ledger) token(call, key string) token.Token {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.granted[callKey{call, key}]
-}
-
-// checkRevoked finds revoked calls that got their key through another request. A recovery
-// forgets revocations, so only the same epoch counts.
-func (l *ledger) checkRevoked() error {
-	var errs []error
-	for _, r := range l.revoked {
-		if t := l.token(r.Call, r.Key); t != 0 && t != r.Token && t.Epoch() == r.Token.Epoch() {
-			errs = append(errs, fmt.Errorf("call %q was revoked with token %v, but got %q with token %v", r.Call, r.Token, r.Key, t))
-		}
-	}
-	return errors.Join(errs...)
 }
 
 // register implements workload.Register.

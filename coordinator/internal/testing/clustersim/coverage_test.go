@@ -20,7 +20,6 @@ type coverage struct {
 
 // loggedPaths are rare paths that show only in the log.
 var loggedPaths = []string{
-	"leader loop was paused",
 	"node is much slower than its peers",
 	"low disk space; transferring leadership",
 	"recovery wait ended",
@@ -34,6 +33,7 @@ func newCoverage() *coverage {
 	for _, step := range []catalog.Action{catalog.AddLearner, catalog.Promote, catalog.StepDown} {
 		c.add("membership: "+string(step), 0)
 	}
+	c.add("revoked waiters checked", 0)
 	c.add("all groups quiesced", 0)
 	c.add("Close gave up on a full disk", 0)
 	return c

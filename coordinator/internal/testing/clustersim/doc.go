@@ -14,14 +14,14 @@
 //   - every membership change finishes, and every process gets a free key, in bounded time;
 //   - if there was only one fault, the processes that it did not touch kept a lease,
 //     and could get a free key before the fault healed;
+//   - a waiter that was revoked during the faults has failed;
 //   - no key has a delay for a lease that a running process never returned;
 //   - Close returned within Config.MaxCloseDuration.
 //
 // After some rounds the workers stop. Every key must then become free, and the replicas of
 // each group must reach the same state. The cluster may then stay idle until it quiesces.
 //
-// At the end, the history must pass history.Check. No revoked call may have got its key
-// through another request.
+// At the end, the history must pass history.Check.
 //
 // # Commands
 //

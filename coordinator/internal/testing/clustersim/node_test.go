@@ -36,10 +36,9 @@ type node struct {
 
 func (n *node) String() string { return n.address }
 
-// process is one start of a node. It implements workload.Observer.
+// process is one start of a node.
 type process struct {
 	*workload.Process
-	*ledger
 	machine          *machine
 	address          string
 	controls         hooks.Controls
@@ -50,7 +49,7 @@ type process struct {
 	workers       sync.WaitGroup
 }
 
-func (p *process) WaitRunning() {
+func (p *process) waitRunning() {
 	p.machine.waitWhile(func(f machineFaults) bool { return f.paused && !p.Crashed.Load() })
 }
 
@@ -94,10 +93,10 @@ func addressOf(id transport.Identity) string {
 // start starts a process on n. It does not wait for the cluster.
 func (r *run) start(n *node) {
 	r.starts++
-	p := &process{ledger: r.ledger, machine: n.machine, address: n.address}
+	p := &process{machine: n.machine, address: n.address}
 	p.Process = &workload.Process{
-		Name: fmt.Sprintf("%v/%d", n, r.starts), Counters: &r.counters, Observer: p, Report: r.report,
-		TTL: r.TTL, MinTTL: backend.MinTTL(r.ElectionTimeout), Pace: r.Pace, AllFeatures: true, LongHolds: true, LongWaits: r.LongWaits, Admin: true,
+		Name: fmt.Sprintf("%v/%d", n, r.starts), Counters: &r.counters, WaitRunning: p.waitRunning, Report: r.report,
+		TTL: r.TTL, MinTTL: backend.MinTTL(r.ElectionTimeout), Pace: r.Pace, AllFeatures: true, LongHolds: true, Admin: true,
 	}
 	env := hooks.Env{
 		Clock:           n.machine,

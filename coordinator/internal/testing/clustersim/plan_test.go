@@ -16,7 +16,6 @@ type plan struct {
 	Workers                            int // per process
 	ElectionTimeout, TTL               time.Duration
 	Pace                               time.Duration // see workload.Process
-	LongWaits                          bool          // see workload.Process
 	LinkDelay                          time.Duration // the longest on a healthy link
 	WriteDelay                         time.Duration // the longest on a healthy disk
 	SnapshotEntries                    uint64
@@ -38,7 +37,6 @@ func newPlan(rng *rand.Rand) plan {
 		LinkDelay:       workload.Pick(rng, time.Millisecond, time.Millisecond, 20*time.Millisecond),
 		WriteDelay:      workload.Pick(rng, 100*time.Microsecond, 5*time.Millisecond),
 		SnapshotEntries: workload.Pick[uint64](rng, 30, 200, 0),
-		LongWaits:       rng.IntN(3) == 0,
 		Rounds:          12,
 	}
 	if p.Members > 4 {

@@ -44,7 +44,6 @@ type run struct {
 	freeKeys []string // hash tags that no worker uses, one in each group
 	recorder *history.Recorder
 	register register
-	ledger   *ledger
 	counters workload.Counters
 
 	reached *coverage
@@ -61,7 +60,7 @@ func simulate(t *testing.T, seed uint64, reached *coverage) {
 	ctx, cancel := context.WithCancel(context.Background())
 	r := &run{
 		plan: newPlan(rng), t: t, ctx: ctx, rng: rng, dir: t.TempDir(), network: newNetwork(seed),
-		recorder: history.NewRecorder(), ledger: newLedger(), reached: reached,
+		recorder: history.NewRecorder(), reached: reached,
 	}
 	tags := workload.Shuffled(rng, workload.KeyPerGroup("key", r.Groups))
 	r.keys = workload.NewKeys(tags[:min(len(tags), maxWorkloadGroups)], 0)
@@ -100,9 +99,9 @@ func (r *run) bootstrap() {
 func (r *run) round() {
 	// After an idle period, the faults hit quiesced groups, which any lock call would wake.
 	quiet := !r.busy() && r.rng.IntN(2) == 0
-	var leases map[*node]*coordinator.Lease
+	var probes []*probe
 	if !quiet {
-		leases = r.holdLeases()
+		probes = r.startProbes()
 		for _, n := range r.nodes() {
 			r.startWorkers(n.process)
 		}
@@ -119,7 +118,10 @@ func (r *run) round() {
 			time.Sleep(r.upTo(workload.Pick(r.rng, 20*r.LinkDelay, 3*r.ElectionTimeout)))
 		}
 	}
-	time.Sleep(r.outage())
+	end := time.Now().Add(r.outage())
+	time.Sleep(time.Until(end) / 3)
+	r.revokeProbes(probes, end)
+	time.Sleep(time.Until(end))
 
 	// One fault must not stop the processes that it does not touch.
 	var unaffected []*node
@@ -134,15 +136,7 @@ func (r *run) round() {
 	r.logf("heal")
 	r.heal()
 	r.checkProgress()
-	for n, lease := range leases {
-		if slices.Contains(unaffected, n) {
-			require.NoError(r.t, lease.Err(), "the fault did not touch %v", n)
-		}
-		_ = lease.ReleaseAsync() // it may be lost
-	}
-	if r.busy() {
-		r.checkDelays()
-	}
+	r.checkProbes(probes, unaffected)
 	for _, n := range r.leaving {
 		r.close(n)
 	}

@@ -114,7 +114,7 @@ func (n *Node) StartWorkers(load Workload, _ *Empty) error {
 	}
 	p := &workerPool{node: n, Process: &workload.Process{
 		Name: fmt.Sprintf("%s%d.%d", role, n.config.ID, os.Getpid()), Coordinator: n.coord,
-		Counters: &n.counters, Observer: workload.NoObserver{}, Report: n.report,
+		Counters: &n.counters, WaitRunning: func() {}, Report: n.report,
 		TTL: n.config.TTL, MinTTL: 4 * n.config.ElectionTimeout, Pace: 10 * time.Millisecond,
 		AllFeatures: n.config.AllFeatures, LongHolds: n.config.LongHolds, FixedTTL: n.config.FixedTTL, Admin: !n.config.Client,
 	}}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
@@ -14,8 +13,8 @@ import (
 
 // This file has the part of the workload that Process.AllFeatures enables.
 
-// revocable is the prefix of the metadata of the requests that workers may revoke.
-const revocable = "revocable "
+// revocable is the metadata of the requests that workers may revoke.
+const revocable = "revocable"
 
 // randomFeatures picks the keys, lock modes and delays of a request.
 func (w *Worker) randomFeatures(set []string) (keys []string, opts []coordinator.AcquireOption) {
@@ -31,10 +30,7 @@ func (w *Worker) randomFeatures(set []string) (keys []string, opts []coordinator
 		keys = set
 		opts = append(opts, coordinator.WithSharedKeys(Pick(w.Rand, set...)))
 	}
-	if w.LongWaits && w.chance(25) {
-		keys = set
-		opts = []coordinator.AcquireOption{coordinator.WithMinHold(1 + w.upTo(3*w.TTL))}
-	} else if w.chance(5) {
+	if w.chance(5) {
 		opts = append(opts, coordinator.WithMinHold(1+w.upTo(w.MinTTL/10)))
 	}
 	if w.chance(25) {
@@ -137,7 +133,7 @@ func (w *Worker) ensureRemaining(ctx context.Context, lease *coordinator.Lease) 
 	if lease.EnsureRemaining(ctx, wanted) != nil {
 		return
 	}
-	w.Observer.WaitRunning()
+	w.WaitRunning()
 	if remaining := lease.Remaining(); remaining > 0 && remaining+time.Since(start) < wanted {
 		w.report("%v remain after EnsureRemaining(%v)", remaining, wanted)
 	}
@@ -145,36 +141,27 @@ func (w *Worker) ensureRemaining(ctx context.Context, lease *coordinator.Lease) 
 
 // revoke revokes a random holder or waiter of key.
 func (w *Worker) revoke(ctx context.Context, key string) error {
-	requests, err := w.revocableRequests(ctx, key)
-	if len(requests) > 0 {
-		// Favor the head of the queue, where a revocation races with releases and grants.
-		r := Pick(w.Rand, requests[0], Pick(w.Rand, requests...))
-		err = w.Client.Revoke(ctx, key, r.Token, "workload")
-		if err == nil {
-			// Revoke also succeeds if the request ends during the call. One that still exists is marked.
-			requests, err = w.revocableRequests(ctx, key)
-			if slices.Contains(requests, r) {
-				w.Observer.Revoked(r)
-			}
+	info, err := w.Coordinator.Inspect(ctx, key)
+	var tokens []token.Token
+	for _, h := range info.Holders {
+		if h.Metadata == revocable {
+			tokens = append(tokens, h.Token)
 		}
+	}
+	for _, waiter := range info.Waiters {
+		if waiter.Metadata == revocable {
+			tokens = append(tokens, waiter.Token)
+		}
+	}
+	if len(tokens) > 0 {
+		// Favor the head of the queue, where a revocation races with releases and grants.
+		err = w.Client.Revoke(ctx, key, Pick(w.Rand, tokens[0], Pick(w.Rand, tokens...)), "workload")
 	}
 	// A removed member may not revoke, and can be refused before it learns of the removal.
 	if err == nil || errors.Is(err, coordinator.ErrNotFound) || errors.Is(err, coordinator.ErrPermissionDenied) {
 		return nil
 	}
 	return w.checkError(ctx, request{try: true}, err) // both calls time out like TryAcquire
-}
-
-// revocableRequests returns the holders and waiters of key that workers may revoke.
-func (w *Worker) revocableRequests(ctx context.Context, key string) (requests []Revocation, err error) {
-	info, err := w.Coordinator.Inspect(ctx, key)
-	for _, h := range info.Holders {
-		requests = append(requests, Revocation{Call: h.Metadata, Key: key, Token: h.Token})
-	}
-	for _, waiter := range info.Waiters {
-		requests = append(requests, Revocation{Call: waiter.Metadata, Key: key, Token: waiter.Token})
-	}
-	return slices.DeleteFunc(requests, func(r Revocation) bool { return !strings.HasPrefix(r.Call, revocable) }), err
 }
 
 // Watch checks that a Watch of key never goes backwards, and that it survives all faults.

@@ -29,7 +29,7 @@ func (w *Worker) uniqueName() string { return fmt.Sprint(w.Name, ".", w.names.Ad
 
 func (w *Worker) sleep(ctx context.Context, d time.Duration) {
 	wait.Sleep(ctx, d)
-	w.Observer.WaitRunning()
+	w.WaitRunning()
 }
 
 // upTo returns a random duration in [0, d).
@@ -45,10 +45,6 @@ func (w *Worker) Step(ctx context.Context) error {
 	w.sleep(ctx, w.upTo(w.Pace))
 	keys := Pick(w.Rand, w.Keys.sets...)
 	cachedKey := keys[0] + "cached"
-	revokePercent := 10
-	if w.LongWaits {
-		revokePercent = 50
-	}
 	switch {
 	case !w.AllFeatures:
 		return w.lock(ctx, w.subset(keys))
@@ -58,7 +54,7 @@ func (w *Worker) Step(ctx context.Context) error {
 		return w.do(ctx, keys[0]+"do")
 	case w.chance(10):
 		return w.lockCached(ctx, Pick(w.Rand, keys[0], cachedKey))
-	case w.Admin && w.chance(revokePercent):
+	case w.Admin && w.chance(10):
 		return w.revoke(ctx, Pick(w.Rand, slices.Concat(keys, w.Keys.semaphores, []string{cachedKey})...))
 	}
 	keys, opts := w.randomFeatures(keys)
@@ -83,25 +79,23 @@ func (w *Worker) lock(ctx context.Context, keys []string, opts ...coordinator.Ac
 	callCtx, cancel := context.WithTimeout(ctx, w.upTo(timeout))
 	defer cancel()
 
-	r := request{try: w.chance(30), hasMaxHold: w.chance(5) && !w.LongWaits, revocable: w.chance(50)}
+	r := request{try: w.chance(30), hasMaxHold: w.chance(5), revocable: w.chance(50)}
 	if w.chance(25) && !w.FixedTTL {
 		opts = append(opts, coordinator.WithTTL(w.MinTTL+w.upTo(w.TTL)))
 	}
 	if r.hasMaxHold {
 		opts = append(opts, coordinator.WithMaxHold(w.MinTTL+w.upTo(w.TTL)))
 	}
-	call := w.uniqueName()
 	if w.AllFeatures && w.chance(10) {
-		opts = append(opts, coordinator.WithRequestID(call))
+		opts = append(opts, coordinator.WithRequestID(w.uniqueName()))
 	}
 	if w.AllFeatures && w.chance(10) {
 		r.hasWaitTimeout = true
 		opts = append(opts, coordinator.WithWaitTimeout(1+w.upTo(w.TTL)))
 	}
 	if r.revocable {
-		call = revocable + call
+		opts = append(opts, coordinator.WithMetadata(revocable))
 	}
-	opts = append(opts, coordinator.WithMetadata(call))
 
 	var lease *history.Lease
 	acquire, acquireAll := w.Client.Acquire, w.Client.AcquireAll
@@ -116,7 +110,6 @@ func (w *Worker) lock(ctx context.Context, keys []string, opts ...coordinator.Ac
 	if err != nil {
 		return w.checkError(callCtx, r, err)
 	}
-	w.Observer.Granted(call, keys, lease)
 	w.use(ctx, lease, keys, r.hasMaxHold)
 	w.Release(lease)
 	return nil
@@ -157,7 +150,7 @@ func (w *Worker) expectedError(ctx context.Context, r request, err error) bool {
 // use is the critical section. Some of its writes deliberately skip the lease
 // check, so that only the fencing token protects the register.
 func (w *Worker) use(ctx context.Context, lease *history.Lease, keys []string, hasMaxHold bool) {
-	w.Observer.WaitRunning()
+	w.WaitRunning()
 	for range 1 + w.Rand.IntN(3) {
 		if lease.Held() {
 			w.Access(lease, keys...)
@@ -190,7 +183,7 @@ func (w *Worker) use(ctx context.Context, lease *history.Lease, keys []string, h
 // Access writes to each exclusive key and reads each shared key. A semaphore's tokens are
 // not fences, so it only records the validity of such a lease.
 func (w *Worker) Access(lease *history.Lease, keys ...string) {
-	w.Observer.WaitRunning()
+	w.WaitRunning()
 	lease.Remaining() // records how long the keys must stay locked after a crash
 	for _, key := range keys {
 		switch lease.Access(key).Mode {
@@ -226,7 +219,7 @@ func (w *Worker) write(key string, t token.Token) error {
 
 // Release releases the lease, sometimes with a timeout too short for a commit.
 func (w *Worker) Release(lease *history.Lease) {
-	w.Observer.WaitRunning()
+	w.WaitRunning()
 	if w.Crashed.Load() {
 		return // the history must keep the validity that the lease had at the crash
 	}

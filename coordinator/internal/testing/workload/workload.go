@@ -11,13 +11,11 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
-	"strings"
 	"sync/atomic"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/routing"
-	"github.com/palisade-go/palisade/coordinator/locktest/history"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -26,7 +24,8 @@ type Process struct {
 	Name        string // unique, even across restarts
 	Coordinator *coordinator.Coordinator
 	Counters    *Counters
-	Observer    Observer
+	// WaitRunning blocks while the process is paused. Workers call it before they use a lease.
+	WaitRunning func()
 	// Report receives each violation. Workers call it concurrently.
 	Report func(violation string)
 
@@ -35,7 +34,6 @@ type Process struct {
 
 	AllFeatures bool // use all lock modes and options, not only exclusive locks
 	LongHolds   bool // hold some leases for up to two TTLs
-	LongWaits   bool // use long minimum holds, no max holds and many revocations, so that faults hit waiting requests
 	FixedTTL    bool // never use WithTTL
 	Admin       bool // the process may revoke
 
@@ -43,11 +41,6 @@ type Process struct {
 	Crashed  atomic.Bool // the process is dead, so its leases must not be released
 
 	names atomic.Uint64
-}
-
-// Made reports whether a worker of p made the request with the given metadata.
-func (p *Process) Made(call string) bool {
-	return strings.HasPrefix(strings.TrimPrefix(call, revocable), p.Name+".")
 }
 
 func (p *Process) report(format string, args ...any) {
@@ -68,39 +61,9 @@ type Register interface {
 	Write(key string, t token.Token, value string) error
 }
 
-// An Observer follows the workers of a process. They call it concurrently.
-type Observer interface {
-	// WaitRunning blocks while the process is paused. Workers call it before they use a lease.
-	WaitRunning()
-	// Granted reports that an acquire returned a lease. call is the request's metadata.
-	Granted(call string, keys []string, lease *history.Lease)
-	// Revoked reports that a group has marked a request as revoked.
-	Revoked(Revocation)
-}
-
-// Revocation names a revoked request.
-type Revocation struct {
-	Call  string // the request's metadata
-	Key   string
-	Token token.Token
-}
-
-// NoObserver is an Observer that does nothing.
-type NoObserver struct{}
-
-// WaitRunning implements Observer.
-func (NoObserver) WaitRunning() {}
-
-// Granted implements Observer.
-func (NoObserver) Granted(string, []string, *history.Lease) {}
-
-// Revoked implements Observer.
-func (NoObserver) Revoked(Revocation) {}
-
 // Keys are the keys for which workers compete.
 type Keys struct {
-	Plain   []string // the keys that workers lock in exclusive or shared mode
-	Watched []string // one key of Plain and one semaphore
+	Watched []string // one ordinary key and one semaphore
 
 	// A multi-key request stays within one set, so that a long hold does not block all
 	// workers.
@@ -120,7 +83,6 @@ func NewKeys(tags []string, round int) Keys {
 	}
 	first := tags[round%len(tags)]
 	second := tags[(round+1)%len(tags)]
-	k.Plain = slices.Concat(k.sets...)
 	k.semaphores = []string{first + "sem1", second + "sem2"}
 	k.nested = []string{first + "nested1", second + "nested2"}
 	k.Watched = []string{first, k.semaphores[1]}
