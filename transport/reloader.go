@@ -62,14 +62,13 @@ func NewReloader(ctx context.Context, cfg TLS, self Identity, logger *slog.Logge
 	if _, err := self.URI(); err != nil {
 		return nil, err
 	}
-	cfg, err := cfg.withAbsolutePaths()
-	if err != nil {
-		return nil, fmt.Errorf("transport: TLS: %w", err)
-	}
 	r := newReloader(cfg, self, logger)
 	first, err := r.read(ctx)
 	if err == nil {
 		err = r.checkSelf(ctx, first)
+	}
+	if err == nil {
+		r.cfg, err = cfg.withAbsolutePaths() // last, so that the errors above quote the caller's paths
 	}
 	if err != nil {
 		return nil, fmt.Errorf("transport: TLS: %w", err)
