@@ -2,9 +2,8 @@
 // integration tests. It wraps package locktest with methods that fail the test
 // instead of returning an error.
 //
-// The tests must pass on an overloaded machine. Leases therefore have a TTL of
-// one hour and expire only when a test advances a clock, and calls that time out
-// on their own are retried.
+// Tests run their clusters in a testing/synctest bubble, so the load on the machine
+// cannot expire a lease or time out a call.
 package harness
 
 import (
@@ -36,7 +35,7 @@ const (
 	Timeout = 2 * time.Minute
 
 	// TTL is the default lease TTL of a Cluster.
-	TTL = time.Hour
+	TTL = coordinator.DefaultTTL
 
 	// LongTTL is for requests that must survive while clocks advance by a few TTLs.
 	LongTTL = 20 * TTL
@@ -58,6 +57,11 @@ func Main(m *testing.M) {
 	}
 	if err := flag.Set("test.parallel", strconv.Itoa(perCPU*runtime.GOMAXPROCS(0))); err != nil {
 		panic(err)
+	}
+	if testutil.Race {
+		// In Go 1.26, the timers of a synctest bubble share one race detector context. The
+		// runtime can crash if two threads run them at once.
+		runtime.GOMAXPROCS(1)
 	}
 	testutil.UseMemoryTempDir()
 	goleak.VerifyTestMain(m)
