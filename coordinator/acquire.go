@@ -35,6 +35,9 @@ import (
 //   - [ErrQueueFull], [ErrWouldDeadlock], [ErrModeMismatch], [ErrRevoked],
 //     [ErrUpgradeRequired], [ErrTokensExhausted] or [ErrClosed].
 //
+// If ctx ends while the request is queued, the error text names the holders. It omits
+// them if the process switched members before it learned that the request was queued.
+//
 // Acquire costs one Raft commit, which concurrent requests to the group share.
 func (c *Coordinator) Acquire(ctx context.Context, key string, opts ...AcquireOption) (*Lease, error) {
 	return newLease(c.acquire(ctx, "Acquire", []string{key}, false, opts))

@@ -78,10 +78,7 @@ func TestAcquire_ContextDoesNotBoundLease(t *testing.T) {
 		require.NoError(t, err)
 		cancel()
 		before := n.Status().Batches
-		for range 6 { // three TTLs
-			n.Clock().Advance(harness.TTL / 2)
-			require.NoError(t, lease.EnsureRemaining(harness.Context(t), harness.TTL*85/100))
-		}
+		time.Sleep(3 * harness.TTL)
 		harness.RequireHeld(t, lease)
 		require.NoError(t, lease.Context().Err())
 		require.GreaterOrEqual(t, n.Status().Batches, before+6)
@@ -96,11 +93,11 @@ func TestAcquire_WaitTimeoutDoesNotBoundLease(t *testing.T) {
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		require.NotErrorIs(t, err, coordinator.ErrUnavailable)
 		harness.Release(t, holder)
-		lease := n.Acquire(t, "key", coordinator.WithWaitTimeout(harness.Timeout))
+		lease := n.Acquire(t, "key", coordinator.WithWaitTimeout(time.Second))
 		_, has := lease.Context().Deadline()
 		require.False(t, has)
-		n.Clock().Advance(harness.TTL / 2)
-		require.NoError(t, lease.EnsureRemaining(harness.Context(t), harness.TTL*8/10))
+		time.Sleep(2 * harness.TTL)
+		harness.RequireHeld(t, lease)
 	})
 }
 
@@ -110,7 +107,8 @@ func TestAcquire_ContextErrors(t *testing.T) {
 		wait := coordinator.WithWaitTimeout(2 * locktest.ElectionTimeout)
 		holder := c.Node(2).Acquire(t, "key", coordinator.WithMetadata("a secret"))
 		id := coordinator.WithRequestID("id")
-		t.Run("timeout names the holder", func(t *testing.T) {
+		waitPreferredMember(t, c, n, "key") // see TestAcquire_TimeoutAfterMemberSwitch
+		step(t, "timeout names the holder", func() {
 			for _, opts := range [][]coordinator.AcquireOption{nil, {id}} {
 				err := n.AcquireUntilTimeout(t, "key", opts...)
 				require.ErrorIs(t, err, context.DeadlineExceeded)
@@ -121,7 +119,7 @@ func TestAcquire_ContextErrors(t *testing.T) {
 				c.Node(2).WaitQueueLen(t, "key", 0)
 			}
 		})
-		t.Run("cancellation wraps its cause", func(t *testing.T) {
+		step(t, "cancellation wraps its cause", func() {
 			ctx, cancel := context.WithCancelCause(harness.Context(t))
 			waiting := make(chan error, 1)
 			go func() {
@@ -135,7 +133,7 @@ func TestAcquire_ContextErrors(t *testing.T) {
 			require.ErrorIs(t, err, context.Canceled)
 			require.ErrorIs(t, err, cause)
 		})
-		t.Run("no quorum", func(t *testing.T) {
+		step(t, "no quorum", func() {
 			c.Isolate(n.ID())
 			for _, opts := range [][]coordinator.AcquireOption{{wait}, {wait, id}, {wait, id}} {
 				_, err := n.Coordinator().Acquire(harness.Context(t), "key", opts...)
@@ -143,6 +141,25 @@ func TestAcquire_ContextErrors(t *testing.T) {
 				require.ErrorIs(t, err, coordinator.ErrUnavailable)
 			}
 		})
+	})
+}
+
+// A client normally learns the holders from the event that reports its request as
+// queued. If it switches members before that event arrives, it receives only the
+// state of its own session, which shows the queued request but not the holders.
+func TestAcquire_TimeoutAfterMemberSwitch(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c, n := client.setup(t, 3)
+		const leader = 2
+		require.NoError(t, c.MoveLeader(harness.Context(t), "key", leader))
+		harness.Release(t, n.Acquire(t, "key")) // opens the session
+		c.Node(3).Acquire(t, "key")
+		waitPreferredMember(t, c, n, "key")
+
+		c.BlackHole(leader, n.ID())
+		_, err := n.Coordinator().Acquire(harness.Context(t), "key", coordinator.WithWaitTimeout(harness.TTL/2))
+		require.ErrorContains(t, err, "canceled while queued: context deadline exceeded")
+		require.NotErrorIs(t, err, coordinator.ErrUnavailable)
 	})
 }
 
@@ -154,8 +171,6 @@ func TestAcquire_CancelRacesWithGrant(t *testing.T) {
 		co := n.Coordinator()
 		rng := harness.Rand(t)
 		granted, canceled := 0, 0
-		// The delay adapts to the machine's speed so that both outcomes occur.
-		maxDelay := time.Millisecond
 		for range testutil.ByTier(150, 500, 20_000) {
 			lease := n.Acquire(t, "key")
 			ctx, cancel := context.WithCancel(harness.Context(t))
@@ -166,21 +181,21 @@ func TestAcquire_CancelRacesWithGrant(t *testing.T) {
 				defer close(done)
 				next, err = co.Acquire(ctx, "key")
 			}()
-			stop := time.AfterFunc(time.Duration(rng.Int64N(int64(maxDelay))), cancel)
+			// The cancellation comes before the release, at the same instant, or after it.
+			stop := time.AfterFunc(time.Duration(1+rng.IntN(3))*time.Millisecond, cancel)
+			time.Sleep(2 * time.Millisecond)
 			harness.Release(t, lease)
 			<-done
 			stop.Stop()
 			cancel()
 			if err == nil {
 				granted++
-				maxDelay = max(maxDelay*9/10, 10*time.Microsecond)
 				require.True(t, next.Held())
 				require.Equal(t, next.Token(), n.Inspect(t, "key").Holder.Token)
 				harness.Release(t, next)
 				continue
 			}
 			canceled++
-			maxDelay = maxDelay * 11 / 10
 			require.Nil(t, next)
 			require.ErrorIs(t, err, context.Canceled)
 			harness.Release(t, n.Acquire(t, "key"))
@@ -261,7 +276,7 @@ func TestAcquire_CancelAffectsOnlyItsOwnRequest(t *testing.T) {
 // A caller whose context derives from a lease on the key would wait for itself.
 func TestAcquire_DetectsSelfDeadlock(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		_, n := r.setup(t, 1, harness.StableLeaders())
+		_, n := r.setup(t, 1)
 		co := n.Coordinator()
 		type valueKey struct{}
 		lease := n.Acquire(t, "key")
@@ -291,39 +306,39 @@ func TestAcquire_DetectsSelfDeadlock(t *testing.T) {
 			_, err := co.TryAcquire(ctx, key)
 			require.ErrorIs(t, err, coordinator.ErrLocked)
 		}
-		t.Run("lease context", func(t *testing.T) { wouldDeadlock(t, lease.Context(), "key") })
-		t.Run("bound context", func(t *testing.T) { wouldDeadlock(t, bound, "key") })
-		t.Run("derived context", func(t *testing.T) {
+		step(t, "lease context", func() { wouldDeadlock(t, lease.Context(), "key") })
+		step(t, "bound context", func() { wouldDeadlock(t, bound, "key") })
+		step(t, "derived context", func() {
 			ctx, cancel := context.WithTimeout(context.WithValue(lease.Context(), valueKey{}, 1), harness.Timeout)
 			defer cancel()
 			wouldDeadlock(t, ctx, "key")
 			wouldDeadlock(t, context.WithoutCancel(ctx), "key")
 		})
-		t.Run("lease set context", func(t *testing.T) {
+		step(t, "lease set context", func() {
 			wouldDeadlock(t, set.Context(), "a")
 			wouldDeadlock(t, set.Context(), "b")
 		})
-		t.Run("inside Do", func(t *testing.T) {
+		step(t, "inside Do", func() {
 			require.NoError(t, co.Do(harness.Context(t), "do", func(ctx context.Context, _ *coordinator.Lease) error {
 				wouldDeadlock(t, ctx, "do")
 				return nil
 			}))
 		})
-		t.Run("nested lease", func(t *testing.T) {
+		step(t, "nested lease", func() {
 			inner, err := co.Acquire(lease.Context(), "inner")
 			require.NoError(t, err)
 			wouldDeadlock(t, inner.Context(), "key")
 			wouldDeadlock(t, inner.Context(), "inner")
 			harness.Release(t, inner)
 		})
-		t.Run("unrelated context waits", func(t *testing.T) {
+		step(t, "unrelated context waits", func() {
 			next := n.StartAcquire(t, "key")
 			n.WaitQueueLen(t, "key", 1)
 			next.RequireBlocked()
 			next.Cancel()
 			require.ErrorIs(t, next.Err(), context.Canceled)
 		})
-		t.Run("released lease", func(t *testing.T) {
+		step(t, "released lease", func() {
 			from := context.WithoutCancel(lease.Context())
 			harness.Release(t, lease)
 			again, err := co.Acquire(from, "key")
@@ -332,7 +347,7 @@ func TestAcquire_DetectsSelfDeadlock(t *testing.T) {
 			_, err = co.Acquire(lease.Context(), "key")
 			require.ErrorIs(t, err, context.Canceled)
 		})
-		t.Run("lease from another cluster", func(t *testing.T) {
+		step(t, "lease from another cluster", func() {
 			other := harness.New(t, 1)
 			_, err := other.Node(1).Coordinator().Acquire(set.Context(), "a")
 			require.NoError(t, err)
@@ -368,7 +383,7 @@ func TestAcquire_NoQuorum(t *testing.T) {
 			})
 		}
 		wg.Wait()
-		t.Run("WaitReady names the group", func(t *testing.T) {
+		step(t, "WaitReady names the group", func() {
 			short, cancel := context.WithTimeout(context.Background(), locktest.ElectionTimeout)
 			defer cancel()
 			err := co.WaitReady(short)
@@ -376,7 +391,7 @@ func TestAcquire_NoQuorum(t *testing.T) {
 			require.ErrorIs(t, err, context.DeadlineExceeded)
 			require.ErrorContains(t, err, "group 1")
 		})
-		t.Run("Acquire waits for a quorum", func(t *testing.T) {
+		step(t, "Acquire waits for a quorum", func() {
 			waiting := n.StartAcquire(t, "key")
 			changes := c.Stats().LeaderChanges
 			c.Node(2).Restart()
@@ -391,18 +406,19 @@ func TestAcquire_NoQuorum(t *testing.T) {
 
 // Three single-node election timeouts would be too short for a slow disk.
 func TestTryAcquire_WaitsAtLeastOneSecond(t *testing.T) {
-	t.Parallel()
-	gate := harness.NewGate()
-	env := hooks.Env{Wall: func() time.Time { gate.Pass(); return time.Now() }}
-	c, err := coordinator.Open(hooks.With(harness.Context(t), env), coordinator.Config{Dir: t.TempDir()})
-	require.NoError(t, err)
-	defer func() { require.NoError(t, c.Close()) }()
-	defer gate.Open()
-	gate.Close()
-	start := time.Now()
-	_, err = c.TryAcquire(harness.Context(t), "key")
-	require.ErrorIs(t, err, coordinator.ErrUnavailable)
-	require.GreaterOrEqual(t, time.Since(start), time.Second)
+	inBubble(t, func(t *testing.T) {
+		gate := harness.NewGate()
+		env := hooks.Env{Wall: func() time.Time { gate.Pass(); return time.Now() }}
+		c, err := coordinator.Open(hooks.With(harness.Context(t), env), coordinator.Config{Dir: t.TempDir()})
+		require.NoError(t, err)
+		defer func() { require.NoError(t, c.Close()) }()
+		defer gate.Open()
+		gate.Close()
+		start := time.Now()
+		_, err = c.TryAcquire(harness.Context(t), "key")
+		require.ErrorIs(t, err, coordinator.ErrUnavailable)
+		require.GreaterOrEqual(t, time.Since(start), time.Second)
+	})
 }
 
 func TestAcquireAll_SortsAndDeduplicatesKeys(t *testing.T) {
@@ -429,7 +445,7 @@ func TestAcquireAll_SortsAndDeduplicatesKeys(t *testing.T) {
 
 func TestAcquireAll_SingleKeyMatchesAcquire(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 1, harness.StableLeaders())
+		c, n := r.setup(t, 1)
 		ctx := harness.Context(t)
 		co := n.Coordinator()
 		var set *coordinator.LeaseSet
@@ -495,10 +511,7 @@ func TestTryAcquireAll_AllOrNothing(t *testing.T) {
 		co := n.Coordinator()
 		free, taken := c.KeyIn(1, "free"), c.KeyIn(2, "taken")
 		holder := n.Acquire(t, taken, coordinator.WithMetadata("the nightly run"))
-		tryAll := func(ctx context.Context) (*coordinator.LeaseSet, error) {
-			return co.TryAcquireAll(ctx, []string{free, taken})
-		}
-		_, err := harness.Retry(t, tryAll)
+		_, err := co.TryAcquireAll(ctx, []string{free, taken})
 		var locked *coordinator.LockedError
 		require.ErrorAs(t, err, &locked)
 		require.Len(t, locked.Holders, 1)
@@ -509,7 +522,7 @@ func TestTryAcquireAll_AllOrNothing(t *testing.T) {
 		// The release of the first group's key has not committed yet.
 		require.Equal(t, coordinator.OutcomeUnknown, harness.Outcome(t, err))
 		harness.Release(t, holder)
-		set, err := harness.Retry(t, tryAll)
+		set, err := co.TryAcquireAll(ctx, []string{free, taken})
 		require.NoError(t, err)
 		require.NoError(t, set.Release(ctx))
 		c.WaitIdle(t)

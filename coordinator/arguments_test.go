@@ -21,12 +21,9 @@ import (
 
 func TestArguments_BoundaryValues(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 1)
+		_, n := r.setup(t, 1)
 		co := n.Coordinator()
 		const minTTL = 4 * coordinator.DefaultSingleNodeElectionTimeout
-		// Keep the minimum TTL from expiring.
-		n.Clock().Freeze()
-		c.Node(1).Clock().Freeze()
 		data := "\x00\xff\xc3(\n" + strings.Repeat("é", 600)
 		zeroFirst := data[:1022] // escaping a leading NUL takes two bytes
 		for name, opt := range map[string]coordinator.AcquireOption{
@@ -52,15 +49,13 @@ func TestArguments_BoundaryValues(t *testing.T) {
 			require.Contains(t, []string{"", "\x00", data[:128]}, holder.RequestID)
 		}
 
-		n.Clock().Thaw()
-
-		t.Run("max hold does not overflow", func(t *testing.T) {
+		step(t, "max hold does not overflow", func() {
 			lease := n.Acquire(t, "forever", coordinator.WithMaxHold(math.MaxInt64))
 			require.NoError(t, lease.EnsureRemaining(harness.Context(t), harness.TTL*89/100))
 			harness.RequireHeld(t, lease)
 			require.Equal(t, lease.Token(), n.Inspect(t, "forever").Holder.Token)
 		})
-		t.Run("duplicates do not count toward MaxKeys", func(t *testing.T) {
+		step(t, "duplicates do not count toward MaxKeys", func() {
 			keys := make([]string, 64*100)
 			for i := range keys {
 				keys[i] = strings.Repeat("k", i%64+1)
@@ -70,7 +65,7 @@ func TestArguments_BoundaryValues(t *testing.T) {
 			require.Len(t, set.Keys(), 64)
 			require.NoError(t, set.Release(harness.Context(t)))
 		})
-		t.Run("non-positive EnsureRemaining", func(t *testing.T) {
+		step(t, "non-positive EnsureRemaining", func() {
 			lease := n.Acquire(t, "held")
 			before := n.Status().Batches
 			for _, d := range []time.Duration{0, -1, math.MinInt64} {
@@ -78,7 +73,7 @@ func TestArguments_BoundaryValues(t *testing.T) {
 			}
 			require.Equal(t, before, n.Status().Batches)
 		})
-		t.Run("Bind with nil parent", func(t *testing.T) {
+		step(t, "Bind with nil parent", func() {
 			lease := n.Acquire(t, "bound")
 			var nilCtx context.Context
 			bound, unbind := lease.Bind(nilCtx)
@@ -93,7 +88,7 @@ func TestArguments_BoundaryValues(t *testing.T) {
 // Invalid calls return a descriptive error and propose nothing.
 func TestArguments_Invalid(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 1, harness.StableLeaders())
+		c, n := r.setup(t, 1)
 		b := &invalidCalls{
 			t: t, co: n.Coordinator(), ctx: harness.Context(t),
 			lease: n.Acquire(t, "held"),
@@ -105,11 +100,11 @@ func TestArguments_Invalid(t *testing.T) {
 		before := dumpGroups(t, c, n)
 		status := b.co.Status()
 
-		t.Run("options", func(t *testing.T) { requireRejected(t, b.options(), 1) })
+		step(t, "options", func() { requireRejected(t, b.options(), 1) })
 		// Repeated, because a select between two ready channels is random.
-		t.Run("contexts", func(t *testing.T) { requireRejected(t, b.contexts(), 100) })
-		t.Run("keys", func(t *testing.T) { requireRejected(t, b.keys(), 1) })
-		t.Run("other", func(t *testing.T) { requireRejected(t, b.others(), 1) })
+		step(t, "contexts", func() { requireRejected(t, b.contexts(), 100) })
+		step(t, "keys", func() { requireRejected(t, b.keys(), 1) })
+		step(t, "other", func() { requireRejected(t, b.others(), 1) })
 
 		require.Equal(t, before, dumpGroups(t, c, n))
 		now := b.co.Status()
@@ -206,7 +201,7 @@ func (b *invalidCalls) keys() (cases []invalidCall) {
 }
 
 func (b *invalidCalls) options() (cases []invalidCall) {
-	const minTTL = 4 * harness.StableElectionTimeout
+	const minTTL = 4 * coordinator.DefaultSingleNodeElectionTimeout
 	text := strings.Repeat("é", 600)
 	for _, bad := range []struct {
 		opts     options
@@ -215,12 +210,12 @@ func (b *invalidCalls) options() (cases []invalidCall) {
 		{options{coordinator.WithTTL(0)}, []string{"TTL is 0s"}},
 		{options{coordinator.WithTTL(-1)}, []string{"TTL is -1ns"}},
 		{options{coordinator.WithTTL(math.MinInt64)}, []string{"TTL is -2562047h47m16.854775808s"}},
-		{options{coordinator.WithTTL(minTTL - 1)}, []string{"TTL is 7.999999999s"}},
+		{options{coordinator.WithTTL(minTTL - 1)}, []string{"TTL is 399.999999ms"}},
 		{options{coordinator.WithTTL(24*time.Hour + 1)}, []string{"TTL is 24h0m0.000000001s"}},
 		{options{coordinator.WithTTL(math.MaxInt64)}, []string{"TTL is 2562047h47m16.854775807s"}},
 		{options{coordinator.WithMaxHold(0)}, []string{"max hold is 0s"}},
 		{options{coordinator.WithMaxHold(math.MinInt64)}, []string{"max hold is -2562047h"}},
-		{options{coordinator.WithMaxHold(minTTL - 1)}, []string{"max hold is 7.999999999s"}},
+		{options{coordinator.WithMaxHold(minTTL - 1)}, []string{"max hold is 399.999999ms"}},
 		{options{coordinator.WithWaitTimeout(0)}, []string{"wait timeout is 0s"}},
 		{options{coordinator.WithWaitTimeout(-1)}, []string{"wait timeout is -1ns"}},
 		{options{coordinator.WithWaitTimeout(math.MinInt64)}, []string{"wait timeout is -2562047h"}},
@@ -300,7 +295,7 @@ func (b *invalidCalls) others() []invalidCall {
 	var (
 		noLease  *coordinator.Lease
 		noSet    *coordinator.LeaseSet
-		tooLong  = []string{"54m0s"}
+		tooLong  = []string{"less than 13.5s"}
 		nilLease = []string{"nil"}
 	)
 	list := func(opts coordinator.ListOptions, wantText ...string) invalidCall {

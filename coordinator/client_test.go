@@ -62,9 +62,10 @@ func TestConnect_TLS(t *testing.T) {
 	t.Parallel()
 	ca, ctx, seeds := transporttest.NewCA(t), harness.Context(t), testutil.ReserveAddrs(t, 1)
 	worker := transporttest.CertSpec{Cluster: "billing", Client: "worker"}
+	const ttl = coordinator.DefaultMaxTTL // sockets need real time, in which the host can stall
 	cfg := coordinator.Config{
 		Dir: t.TempDir(), Cluster: "billing", NodeID: 1, Peers: map[coordinator.NodeID]string{1: seeds[0]},
-		TLS: ca.Issue(t, t.TempDir(), worker), MaxTTL: harness.TTL,
+		TLS: ca.Issue(t, t.TempDir(), worker),
 	}
 	_, err := coordinator.Open(ctx, cfg)
 	require.ErrorIs(t, err, coordinator.ErrInvalid)
@@ -75,7 +76,7 @@ func TestConnect_TLS(t *testing.T) {
 	require.NoError(t, err)
 	defer func() { require.NoError(t, node.Close()) }()
 	connect := func(t *testing.T, cluster string, files transport.TLS) *coordinator.Coordinator {
-		co, err := coordinator.Connect(ctx, coordinator.ClientConfig{Cluster: cluster, Seeds: seeds, TLS: files, TTL: harness.TTL})
+		co, err := coordinator.Connect(ctx, coordinator.ClientConfig{Cluster: cluster, Seeds: seeds, TLS: files, TTL: ttl})
 		require.NoError(t, err)
 		t.Cleanup(func() { require.NoError(t, co.Close()) })
 		return co
@@ -181,24 +182,24 @@ func TestClient_NeverConnected(t *testing.T) {
 }
 
 func TestClient_StartsBeforeMembers(t *testing.T) {
-	t.Parallel()
-	c := harness.New(t, 1)
-	c.Node(1).Close()
-	n := c.AddClient()
-	valid, tooShort := n.StartAcquire(t, "a"), n.StartAcquire(t, "b", coordinator.WithTTL(time.Second))
-	c.WaitFor(t, func() bool { return len(n.Status().Peers) > 0 })
-	tooShort.RequireBlocked() // the minimum TTL is not known yet
+	inBubble(t, func(t *testing.T) {
+		c := harness.New(t, 1)
+		c.Node(1).Close()
+		n := c.AddClient()
+		valid, tooShort := n.StartAcquire(t, "a"), n.StartAcquire(t, "b", coordinator.WithTTL(time.Second))
+		c.WaitFor(t, func() bool { return len(n.Status().Peers) > 0 })
+		tooShort.RequireBlocked() // the minimum TTL is not known yet
 
-	c.Node(1).Restart(func(cfg *coordinator.Config) { cfg.ElectionTimeout = 300 * time.Millisecond })
-	harness.RequireHeld(t, valid.Lease())
-	require.ErrorIs(t, tooShort.Err(), coordinator.ErrInvalid)
-	require.ErrorContains(t, tooShort.Err(), "must be 1.2s")
+		c.Node(1).Restart(func(cfg *coordinator.Config) { cfg.ElectionTimeout = 300 * time.Millisecond })
+		harness.RequireHeld(t, valid.Lease())
+		require.ErrorIs(t, tooShort.Err(), coordinator.ErrInvalid)
+		require.ErrorContains(t, tooShort.Err(), "must be 1.2s")
+	})
 }
 
 func TestClientLimits(t *testing.T) {
 	t.Parallel()
 	start := func(t *testing.T, limits coordinator.ClientLimits) (*harness.Cluster, *harness.Node) {
-		t.Parallel()
 		return client.setup(t, 1, locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Groups, cfg.ClientLimits = 1, limits }))
 	}
 	requireFull := func(t *testing.T, n *harness.Node, limit string) {
@@ -209,75 +210,82 @@ func TestClientLimits(t *testing.T) {
 		require.EqualValues(t, 1, n.Status().RejectedQueueFull)
 	}
 	t.Run("MaxSessions", func(t *testing.T) {
-		c, first := start(t, coordinator.ClientLimits{MaxSessions: 1})
-		lease, second := first.Acquire(t, "a"), c.AddClient()
-		requireFull(t, second, "ClientLimits.MaxSessions")
-		c.Node(1).Acquire(t, "member")
-		harness.Release(t, lease)
-		// Each client evicts the other's idle session.
-		harness.Release(t, second.Acquire(t, "b"))
-		first.Acquire(t, "b")
+		inBubble(t, func(t *testing.T) {
+			c, first := start(t, coordinator.ClientLimits{MaxSessions: 1})
+			lease, second := first.Acquire(t, "a"), c.AddClient()
+			requireFull(t, second, "ClientLimits.MaxSessions")
+			c.Node(1).Acquire(t, "member")
+			harness.Release(t, lease)
+			// Each client evicts the other's idle session.
+			harness.Release(t, second.Acquire(t, "b"))
+			first.Acquire(t, "b")
+		})
 	})
 	t.Run("MaxBytes", func(t *testing.T) {
-		c, n := start(t, coordinator.ClientLimits{MaxBytes: 2 * (256 + 128 + len("a"))})
-		lease := n.Acquire(t, "a")
-		requireFull(t, n, "ClientLimits.MaxBytes")
-		c.Node(1).Acquire(t, "member")
-		harness.Release(t, lease)
-		n.Acquire(t, "b")
+		inBubble(t, func(t *testing.T) {
+			c, n := start(t, coordinator.ClientLimits{MaxBytes: 2 * (256 + 128 + len("a"))})
+			lease := n.Acquire(t, "a")
+			requireFull(t, n, "ClientLimits.MaxBytes")
+			c.Node(1).Acquire(t, "member")
+			harness.Release(t, lease)
+			n.Acquire(t, "b")
+		})
 	})
 	t.Run("MaxConnections", func(t *testing.T) {
-		c, first := start(t, coordinator.ClientLimits{MaxConnections: 2})
-		second := c.AddClient()
-		waiting := second.StartAcquire(t, "a")
-		c.WaitFor(t, func() bool { return len(second.Status().Peers) > 0 })
-		require.ErrorContains(t, second.Coordinator().Ready(), "MaxConnections")
-		first.Close()
-		harness.RequireHeld(t, waiting.Lease())
+		inBubble(t, func(t *testing.T) {
+			c, first := start(t, coordinator.ClientLimits{MaxConnections: 2})
+			second := c.AddClient()
+			waiting := second.StartAcquire(t, "a")
+			c.WaitFor(t, func() bool { return len(second.Status().Peers) > 0 })
+			require.ErrorContains(t, second.Coordinator().Ready(), "MaxConnections")
+			first.Close()
+			harness.RequireHeld(t, waiting.Lease())
+		})
 	})
 }
 
 func TestClient_ClusterChanged(t *testing.T) {
-	t.Parallel()
-	c, n := client.setup(t, 1)
-	co, ctx := n.Coordinator(), harness.Context(t)
-	rebuild := func(epoch uint64, groups int) {
-		c.Node(1).Kill()
-		c.Node(1).Wipe()
-		c.Node(1).Restart(func(cfg *coordinator.Config) { cfg.Epoch, cfg.Groups, cfg.MaxTTL = epoch, groups, harness.TTL })
-	}
-	set, err := co.AcquireAll(ctx, []string{"a", "b", "c"}, coordinator.WithRequestID("set"))
-	require.NoError(t, err)
-	released := n.Acquire(t, "d")
-	waiting := []*harness.Pending{n.StartAcquire(t, "a"), n.StartAcquire(t, "b", coordinator.WithRequestID("id"))}
-	tooLong := n.StartAcquire(t, "c", coordinator.WithTTL(harness.TTL+1))
-	for _, key := range []string{"a", "b", "c"} {
-		n.WaitQueueLen(t, key, 1)
-	}
+	inBubble(t, func(t *testing.T) {
+		c, n := client.setup(t, 1)
+		co, ctx := n.Coordinator(), harness.Context(t)
+		rebuild := func(epoch uint64, groups int) {
+			c.Node(1).Kill()
+			c.Node(1).Wipe()
+			c.Node(1).Restart(func(cfg *coordinator.Config) { cfg.Epoch, cfg.Groups, cfg.MaxTTL = epoch, groups, harness.TTL })
+		}
+		set, err := co.AcquireAll(ctx, []string{"a", "b", "c"}, coordinator.WithRequestID("set"))
+		require.NoError(t, err)
+		released := n.Acquire(t, "d")
+		waiting := []*harness.Pending{n.StartAcquire(t, "a"), n.StartAcquire(t, "b", coordinator.WithRequestID("id"))}
+		tooLong := n.StartAcquire(t, "c", coordinator.WithTTL(harness.TTL+1))
+		for _, key := range []string{"a", "b", "c"} {
+			n.WaitQueueLen(t, key, 1)
+		}
 
-	rebuild(0, 1)
-	c.WaitFor(t, func() bool { return errors.Is(co.Ready(), coordinator.ErrClusterChanged) })
-	require.ErrorIs(t, co.Ready(), coordinator.ErrUnavailable)
-	require.ErrorContains(t, co.Ready(), "fencing tokens could repeat")
-	waiting[0].RequireBlocked()
-	release := harness.Go(func() error { return released.Release(ctx) })
-	ready := harness.Go(func() error { return co.WaitReady(ctx) })
-	harness.Receive(t, released.Done())
+		rebuild(0, 1)
+		c.WaitFor(t, func() bool { return errors.Is(co.Ready(), coordinator.ErrClusterChanged) })
+		require.ErrorIs(t, co.Ready(), coordinator.ErrUnavailable)
+		require.ErrorContains(t, co.Ready(), "fencing tokens could repeat")
+		waiting[0].RequireBlocked()
+		release := harness.Go(func() error { return released.Release(ctx) })
+		ready := harness.Go(func() error { return co.WaitReady(ctx) })
+		harness.Receive(t, released.Done())
 
-	rebuild(1, 3)
-	for _, w := range waiting {
-		require.EqualValues(t, 1, w.Lease().Token().Epoch())
-		require.ErrorIs(t, set.Err(), coordinator.ErrClusterChanged)
-		harness.Release(t, w.Lease())
-	}
-	require.ErrorIs(t, set.Err(), coordinator.ErrLeaseLost)
-	require.ErrorIs(t, tooLong.Err(), coordinator.ErrInvalid)
-	require.NoError(t, harness.Receive(t, release))
-	require.NoError(t, harness.Receive(t, ready))
-	require.Zero(t, n.Status().Requests)
-	require.Len(t, n.Status().Groups, 3)
+		rebuild(1, 3)
+		for _, w := range waiting {
+			require.EqualValues(t, 1, w.Lease().Token().Epoch())
+			require.ErrorIs(t, set.Err(), coordinator.ErrClusterChanged)
+			harness.Release(t, w.Lease())
+		}
+		require.ErrorIs(t, set.Err(), coordinator.ErrLeaseLost)
+		require.ErrorIs(t, tooLong.Err(), coordinator.ErrInvalid)
+		require.NoError(t, harness.Receive(t, release))
+		require.NoError(t, harness.Receive(t, ready))
+		require.Zero(t, n.Status().Requests)
+		require.Len(t, n.Status().Groups, 3)
 
-	lease := n.Acquire(t, "a", coordinator.WithRequestID("set"))
-	require.ErrorIs(t, set.Release(ctx), coordinator.ErrClusterChanged)
-	require.Equal(t, lease.Token(), n.Inspect(t, "a").Holder.Token)
+		lease := n.Acquire(t, "a", coordinator.WithRequestID("set"))
+		require.ErrorIs(t, set.Release(ctx), coordinator.ErrClusterChanged)
+		require.Equal(t, lease.Token(), n.Inspect(t, "a").Holder.Token)
+	})
 }

@@ -2,7 +2,6 @@ package coordinator_test
 
 import (
 	"context"
-	"errors"
 	"testing"
 	"time"
 
@@ -22,7 +21,7 @@ func TestClose_UnblocksCallsWithoutQuorum(t *testing.T) {
 		holder := c.Node(2).Acquire(t, "held")
 		lease := n.Acquire(t, "mine")
 		c.Isolate(n.ID())
-		n.Clock().Advance(time.Minute) // forces EnsureRemaining to renew
+		time.Sleep(2 * time.Second) // forces EnsureRemaining to renew
 		calls := []func() error{
 			func() error { _, err := co.Acquire(ctx, "held"); return err },
 			func() error { _, err := co.Acquire(ctx, "free"); return err },
@@ -62,7 +61,7 @@ func TestClose_UnblocksCallsWithoutQuorum(t *testing.T) {
 
 func TestClose_ReleasesLeases(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 3, harness.StableLeaders())
+		c, n := r.setup(t, 3)
 		require.NoError(t, c.MoveLeader(harness.Context(t), "key", 1))
 		co := n.Coordinator()
 		lease := n.Acquire(t, "key")
@@ -103,16 +102,8 @@ func TestClose_CompletesPendingReleases(t *testing.T) {
 			released := make(chan error, 1)
 			go func() { released <- lease.Release(harness.Context(t)) }()
 			harness.Receive(t, lease.Done())
-			start := time.Now()
 			n.Close()
-			// Close waits two election timeouts for the commit. The outcome may be unknown
-			// only if that was not enough.
-			inTime := time.Since(start) < 2*coordinator.DefaultSingleNodeElectionTimeout
-			switch err := <-released; {
-			case err == nil:
-			case !inTime && errors.Is(err, coordinator.ErrClosed):
-				require.Equal(t, coordinator.OutcomeUnknown, harness.Outcome(t, err))
-			default:
+			if err := <-released; err != nil {
 				require.ErrorIs(t, err, coordinator.ErrLeaseLost) // Close won the race
 			}
 			n.Restart()
@@ -141,12 +132,11 @@ func TestShutdown_WaitsForHolders(t *testing.T) {
 		harness.RequireClosed(t, co)
 		harness.RequireHeld(t, lease)
 		// Held leases are still renewed.
-		for range 5 {
-			n.Clock().Advance(harness.TTL / 2)
-			require.NoError(t, lease.EnsureRemaining(ctx, harness.TTL*85/100))
-		}
+		time.Sleep(3 * harness.TTL)
+		harness.RequireHeld(t, lease)
+		harness.RequireHeld(t, lost)
 		// Shutdown does not wait for lost leases.
-		n.Clock().Advance(2 * harness.TTL)
+		isolateFor(c, n, harness.TTL)
 		require.False(t, lost.Held())
 		require.False(t, lease.Held())
 
@@ -162,7 +152,7 @@ func TestShutdown_WaitsForRevokedHolder(t *testing.T) {
 		c, n := r.setup(t, 1)
 		ctx := harness.Context(t)
 		lease := n.Acquire(t, "key")
-		c.WaitFor(t, func() bool { return c.Node(1).Coordinator().Revoke(ctx, "key", lease.Token(), "test") == nil })
+		require.NoError(t, c.Node(1).Coordinator().Revoke(ctx, "key", lease.Token(), "test"))
 		harness.Receive(t, lease.Done())
 
 		short, cancel := context.WithTimeout(ctx, time.Millisecond)
@@ -175,16 +165,13 @@ func TestShutdown_WaitsForRevokedHolder(t *testing.T) {
 
 func TestShutdown_ReturnsAfterLastRelease(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 1)
+		_, n := r.setup(t, 1)
 		ctx := harness.Context(t)
 		co := n.Coordinator()
 		lease := n.Acquire(t, "key")
 		done := make(chan error, 1)
 		go func() { done <- co.Shutdown(ctx) }()
-		c.WaitFor(t, func() bool {
-			_, err := co.Inspect(ctx, "key")
-			return errors.Is(err, coordinator.ErrClosed)
-		})
+		time.Sleep(2 * harness.TTL)
 		select {
 		case err := <-done:
 			require.FailNow(t, "Shutdown did not wait", "%v", err)
@@ -198,7 +185,7 @@ func TestShutdown_ReturnsAfterLastRelease(t *testing.T) {
 
 func TestShutdown_WaitsForReleaseAsync(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 3, harness.StableLeaders())
+		c, n := r.setup(t, 3)
 		lease := n.Acquire(t, "key")
 		require.NoError(t, lease.ReleaseAsync())
 		require.NoError(t, n.Coordinator().Shutdown(harness.Context(t)))

@@ -23,7 +23,7 @@ func TestDo(t *testing.T) {
 			require.NoError(t, err)
 			harness.Release(t, lease)
 		}
-		t.Run("returns the result of fn", func(t *testing.T) {
+		step(t, "returns the result of fn", func() {
 			for _, want := range []error{nil, errWork} {
 				require.Equal(t, want, co.Do(harness.Context(t), "key", func(_ context.Context, l *coordinator.Lease) error {
 					require.True(t, l.Held())
@@ -33,7 +33,7 @@ func TestDo(t *testing.T) {
 				requireFree(t)
 			}
 		})
-		t.Run("skips fn if Acquire fails", func(t *testing.T) {
+		step(t, "skips fn if Acquire fails", func() {
 			holder := n.Acquire(t, "key")
 			ran := false
 			err := co.Do(harness.Context(t), "key", func(context.Context, *coordinator.Lease) error {
@@ -44,13 +44,13 @@ func TestDo(t *testing.T) {
 			require.False(t, ran)
 			harness.Release(t, holder)
 		})
-		t.Run("releases on panic", func(t *testing.T) {
+		step(t, "releases on panic", func() {
 			require.PanicsWithValue(t, "oops", func() {
 				_ = co.Do(harness.Context(t), "key", func(context.Context, *coordinator.Lease) error { panic("oops") })
 			})
 			requireFree(t)
 		})
-		t.Run("releases on Goexit", func(t *testing.T) {
+		step(t, "releases on Goexit", func() {
 			ended := make(chan struct{})
 			go func() {
 				defer close(ended)
@@ -63,7 +63,7 @@ func TestDo(t *testing.T) {
 			<-ended
 			requireFree(t)
 		})
-		t.Run("reports a lost lease", func(t *testing.T) {
+		step(t, "reports a lost lease", func() {
 			for _, want := range []error{nil, errWork} {
 				err := co.Do(harness.Context(t), "key", func(ctx context.Context, l *coordinator.Lease) error {
 					n.Clock().Advance(harness.TTL)
@@ -79,14 +79,14 @@ func TestDo(t *testing.T) {
 				c.WaitIdle(t)
 			}
 		})
-		t.Run("fn may release", func(t *testing.T) {
+		step(t, "fn may release", func() {
 			require.NoError(t, co.Do(harness.Context(t), "key", func(ctx context.Context, l *coordinator.Lease) error {
 				require.NoError(t, l.Release(ctx))
 				return nil
 			}))
 			requireFree(t)
 		})
-		t.Run("cancellation reaches fn", func(t *testing.T) {
+		step(t, "cancellation reaches fn", func() {
 			type valueKey struct{}
 			outer, cancel := context.WithCancelCause(context.WithValue(harness.Context(t), valueKey{}, "value"))
 			err := co.Do(outer, "key", func(ctx context.Context, l *coordinator.Lease) error {
@@ -105,7 +105,7 @@ func TestDo(t *testing.T) {
 			require.ErrorIs(t, err, context.Canceled)
 			c.WaitIdle(t) // released despite the canceled context
 		})
-		t.Run("DoAll", func(t *testing.T) {
+		step(t, "DoAll", func() {
 			keys := []string{c.KeyIn(1, "a"), c.KeyIn(2, "b")}
 			require.ErrorIs(t, co.DoAll(harness.Context(t), keys, func(_ context.Context, s *coordinator.LeaseSet) error {
 				require.True(t, s.Held())

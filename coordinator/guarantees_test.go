@@ -18,7 +18,8 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// This file checks each guarantee in docs/guarantees.md on a real Raft cluster.
+// This file checks each guarantee in docs/guarantees.md on a real Raft cluster: in detail
+// in virtual time, and once more in TestGuarantees_RealTime.
 
 // G1: a key has at most one holder, even while leaders crash.
 func TestGuarantee_MutualExclusion(t *testing.T) {
@@ -52,6 +53,7 @@ func TestGuarantee_MutualExclusion(t *testing.T) {
 						t.Errorf("guard: %v", err)
 					}
 					grants.Add(1)
+					time.Sleep(10 * time.Millisecond)
 					holder.CompareAndSwap(lease, nil)
 					if err := lease.Release(ctx); err != nil {
 						t.Errorf("release: %v", err)
@@ -131,7 +133,7 @@ func TestGuarantee_LocalLossDetection(t *testing.T) {
 			"Remaining":  func(l *coordinator.Lease) bool { return l.Remaining() == 0 },
 			"ContextErr": func(l *coordinator.Lease) bool { return l.Context().Err() != nil },
 		} {
-			t.Run(method, func(t *testing.T) {
+			step(t, method+" after a suspension", func() {
 				lease := n.Acquire(t, "key")
 				require.False(t, isLost(lease))
 				n.Clock().Advance(harness.TTL)
@@ -140,7 +142,7 @@ func TestGuarantee_LocalLossDetection(t *testing.T) {
 				harness.Receive(t, lease.Done())
 			})
 		}
-		t.Run("partition with maximum clock drift", func(t *testing.T) {
+		step(t, "partition with maximum clock drift", func() {
 			n.Clock().SetRate(0.95)
 			c.Node(2).Clock().SetRate(1.05)
 			c.Node(3).Clock().SetRate(1.05)
@@ -156,16 +158,17 @@ func TestGuarantee_LocalLossDetection(t *testing.T) {
 // G4: leases expire only through the Raft log, so all replicas agree.
 func TestGuarantee_ReplicatedExpiry(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 3, harness.StableLeaders())
+		c, n := r.setup(t, 3)
 		ctx := harness.Context(t)
 		require.NoError(t, c.MoveLeader(ctx, "key", 2))
 		lost := n.Acquire(t, "key")
 		n.Kill()
-		next := c.Node(2).StartAcquire(t, "key", coordinator.WithTTL(harness.LongTTL))
+		next := c.Node(2).StartAcquire(t, "key")
 		c.Node(2).WaitQueueLen(t, "key", 1)
 
 		// A follower's clock has no effect.
-		c.Advance(10*harness.TTL, 3)
+		c.Node(3).Clock().Advance(10 * harness.TTL)
+		time.Sleep(harness.TTL / 2)
 		other := c.Node(3).Acquire(t, "elsewhere")
 		harness.Release(t, other)
 		next.RequireBlocked()
@@ -174,8 +177,6 @@ func TestGuarantee_ReplicatedExpiry(t *testing.T) {
 		// The leader's clock triggers a proposal, which replicas apply regardless of
 		// their own clocks.
 		c.Node(3).Clock().Freeze()
-		c.Advance(2*harness.TTL, 2)
-		c.KeepLeaderUntil(t, 2, "key", next.Done())
 		require.Greater(t, next.Lease().Token(), lost.Token())
 		require.NotZero(t, c.Stats().ExpiriesProposed)
 		require.NoError(t, c.WaitEqualDumps(ctx))
@@ -194,14 +195,10 @@ func TestGuarantee_LeaseSurvivesFailover(t *testing.T) {
 			require.NoError(t, c.MoveLeader(ctx, "key", leader))
 			require.NoError(t, lease.EnsureRemaining(ctx, ttl*85/100))
 			changes := c.Stats().LeaderChanges
-			c.Isolate(leader) // hides the crash, so that the clocks advance before the election
 			c.Node(leader).Kill()
-			c.Advance(ttl/2-harness.Timeout, n.ID(), 5-leader) // simulates a slow election
-			c.Heal()
-			_, err := c.WaitLeader(ctx, "key")
-			require.NoError(t, err)
+			isolateFor(c, c.Node(5-leader), ttl/2-4*locktest.ElectionTimeout) // delays the election
+			time.Sleep(ttl)
 			require.Greater(t, c.Stats().LeaderChanges, changes)
-			require.NoError(t, lease.EnsureRemaining(ctx, ttl*85/100))
 			harness.RequireHeld(t, lease)
 			c.Node(leader).Restart()
 			require.NoError(t, c.WaitReady(ctx))
@@ -218,8 +215,9 @@ func TestGuarantee_BoundedExpiry(t *testing.T) {
 		ctx := harness.Context(t)
 		require.NoError(t, c.MoveLeader(ctx, "key", 1))
 		dead := n.Acquire(t, "key")
-		next := c.Node(2).StartAcquire(t, "key", coordinator.WithTTL(harness.LongTTL))
+		next := c.Node(2).StartAcquire(t, "key")
 		c.Node(2).WaitQueueLen(t, "key", 1)
+		crashed := time.Now()
 		n.Kill()
 		c.Node(1).Kill() // the leader crashes too
 		_, err := c.WaitLeader(ctx, "key")
@@ -227,8 +225,8 @@ func TestGuarantee_BoundedExpiry(t *testing.T) {
 		require.Equal(t, dead.Token(), c.Node(2).Inspect(t, "key").Holder.Token)
 		next.RequireBlocked()
 
-		c.SyncAndAdvance(t, 2*harness.TTL, 2, 3)
 		require.Greater(t, next.Lease().Token(), dead.Token())
+		require.Less(t, time.Since(crashed), 2*harness.TTL)
 		require.NotZero(t, c.Stats().ExpiriesProposed)
 	})
 }
@@ -237,15 +235,14 @@ func TestGuarantee_BoundedExpiry(t *testing.T) {
 func TestGuarantee_FIFOFairness(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
 		c, n := r.setup(t, 5)
-		longTTL := coordinator.WithTTL(harness.LongTTL)
-		lease := n.Acquire(t, "key", longTTL)
+		lease := n.Acquire(t, "key")
 		var waiters []*harness.Pending
 		for i, opts := range [][]coordinator.AcquireOption{
-			{longTTL}, // releases
-			{longTTL, coordinator.WithMaxHold(harness.TTL / 4)}, // reaches its max hold
-			{longTTL}, // cancels
-			{},        // crashes
-			{longTTL},
+			{}, // releases
+			{coordinator.WithMaxHold(harness.TTL / 4)}, // reaches its max hold
+			{}, // cancels
+			{}, // crashes
+			{},
 		} {
 			waiters = append(waiters, c.Node([]int{2, n.ID(), 4, 5, n.ID()}[i]).StartAcquire(t, "key", opts...))
 			n.WaitQueueLen(t, "key", i+1)
@@ -268,10 +265,8 @@ func TestGuarantee_FIFOFairness(t *testing.T) {
 		requireGrant("release", waiters[1], 3)
 		waiters[2].Cancel()
 		require.ErrorIs(t, waiters[2].Err(), context.Canceled)
-		c.Advance(harness.TTL/4, 1, 2, 3, 4, 5)
 		requireGrant("max hold", waiters[3], 1)
 		c.Node(5).Kill()
-		c.SyncAndAdvance(t, 2*harness.TTL, 1, 2, 3, 4)
 		requireGrant("expiry", waiters[4], 0)
 		require.NotZero(t, c.Stats().ExpiriesProposed)
 	})
@@ -290,10 +285,9 @@ func TestGuarantee_DeadlockFreedom(t *testing.T) {
 		}
 		nodes := []*harness.Node{n, c.Node(2), c.Node(3)}
 		var acquired, timeouts atomic.Int32
-		seed := time.Now().UnixNano()
-		t.Logf("seed %d", seed)
+		seed := harness.Rand(t).Uint64()
 		harness.Parallel(6, func(i int) {
-			rng := rand.New(rand.NewPCG(uint64(seed), uint64(i)))
+			rng := rand.New(rand.NewPCG(seed, uint64(i)))
 			for range 20 {
 				subset := slices.Clone(keys)
 				rng.Shuffle(len(subset), func(i, j int) { subset[i], subset[j] = subset[j], subset[i] })
@@ -316,6 +310,7 @@ func TestGuarantee_DeadlockFreedom(t *testing.T) {
 						t.Errorf("%q has two holders", key)
 					}
 				}
+				time.Sleep(2 * time.Millisecond)
 				for _, key := range subset {
 					holders[key].Add(-1)
 				}
@@ -458,5 +453,72 @@ func TestGuarantee_BoundedResources(t *testing.T) {
 			harness.Release(t, l.Lease())
 		}
 		c.WaitIdle(t)
+	})
+}
+
+// TestGuarantees_RealTime checks each guarantee once with the operating system's clock,
+// real syncs and TCP. The machine can stall at any point, so it asserts only what holds
+// under any timing: leases that must stay held have a TTL longer than the test, every
+// call that must succeed blocks, and no duration has an upper bound.
+func TestGuarantees_RealTime(t *testing.T) {
+	t.Parallel()
+	c := harness.New(t, 3, locktest.WithTCP(), locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
+		cfg.TTL, cfg.Groups, cfg.Limits.MaxKeys = coordinator.DefaultMaxTTL, 2, 2
+	}))
+	ctx, first, second := harness.Context(t), c.Node(1), c.Node(2)
+
+	t.Run("G1 mutual exclusion, G2 monotonic tokens, G7 FIFO fairness", func(t *testing.T) {
+		lease := first.Acquire(t, "queue")
+		var waiters []*harness.Pending
+		for i, n := range c.Nodes() {
+			waiters = append(waiters, n.StartAcquire(t, "queue"))
+			n.WaitQueueLen(t, "queue", i+1)
+		}
+		for _, next := range waiters {
+			next.RequireBlocked()
+			harness.Release(t, lease)
+			require.Greater(t, next.Lease().Token(), lease.Token())
+			lease = next.Lease()
+		}
+		harness.Release(t, lease)
+	})
+	t.Run("G8 deadlock freedom", func(t *testing.T) {
+		a, b := c.KeyIn(1, "set"), c.KeyIn(2, "set")
+		work := func(context.Context, *coordinator.LeaseSet) error { return nil }
+		forward := harness.Go(func() error { return first.Coordinator().DoAll(ctx, []string{a, b}, work) })
+		require.NoError(t, second.Coordinator().DoAll(ctx, []string{b, a}, work))
+		require.NoError(t, harness.Receive(t, forward))
+	})
+	t.Run("G10 accurate outcomes, G11 bounded resources", func(t *testing.T) {
+		_, err := first.Coordinator().AcquireAll(ctx, []string{"a", "b", "c"})
+		require.ErrorIs(t, err, coordinator.ErrInvalid)
+		require.Equal(t, coordinator.OutcomeNotApplied, harness.Outcome(t, err))
+	})
+	t.Run("G4 replicated expiry, G6 bounded expiry", func(t *testing.T) {
+		crashing := c.AddClient()
+		dead := crashing.Acquire(t, "crash", coordinator.WithTTL(locktest.MinTTL))
+		crashing.Kill()
+		next := second.Acquire(t, "crash")
+		require.Greater(t, next.Token(), dead.Token())
+		harness.Release(t, next)
+		c.WaitIdle(t)
+	})
+	t.Run("G5 failover, G9 at most once", func(t *testing.T) {
+		lease := first.Acquire(t, "failover")
+		require.NoError(t, c.MoveLeader(ctx, "failover", 3))
+		killed := harness.Go(func() error { c.Node(3).Kill(); return nil })
+		other := first.Acquire(t, "{failover}other") // may be resent to the new leader
+		require.NoError(t, harness.Receive(t, killed))
+		require.Equal(t, lease.Token()+1, other.Token())
+		harness.Release(t, other)
+		harness.RequireHeld(t, lease)
+		harness.Release(t, lease)
+	})
+	t.Run("G3 local loss detection", func(t *testing.T) {
+		lease := first.Acquire(t, "alone", coordinator.WithTTL(locktest.MinTTL))
+		second.Kill()
+		c.Node(3).Kill()
+		harness.Receive(t, lease.Done())
+		require.ErrorIs(t, lease.Err(), coordinator.ErrLeaseLost)
 	})
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -28,14 +27,14 @@ func TestLease_Context(t *testing.T) {
 			require.NoError(t, err)
 			return lease
 		}
-		t.Run("inherits values but no deadline", func(t *testing.T) {
+		step(t, "inherits values but no deadline", func() {
 			lease := newLease(t)
 			require.Equal(t, "from Acquire", lease.Context().Value(valueKey{}))
 			_, has := lease.Context().Deadline()
 			require.False(t, has)
 			harness.Release(t, lease)
 		})
-		t.Run("canceled by release", func(t *testing.T) {
+		step(t, "canceled by release", func() {
 			lease := newLease(t)
 			require.NoError(t, context.Cause(lease.Context()))
 			harness.Release(t, lease)
@@ -43,14 +42,14 @@ func TestLease_Context(t *testing.T) {
 			require.ErrorIs(t, lease.Context().Err(), context.Canceled)
 			require.ErrorIs(t, context.Cause(lease.Context()), coordinator.ErrReleased)
 		})
-		t.Run("canceled by loss", func(t *testing.T) {
+		step(t, "canceled as soon as a suspended process resumes", func() {
 			lease := newLease(t)
 			n.Clock().Advance(harness.TTL)
 			require.Error(t, lease.Context().Err())
 			require.ErrorIs(t, context.Cause(lease.Context()), coordinator.ErrLeaseLost)
 			require.ErrorContains(t, context.Cause(lease.Context()), "renewal timed out")
 		})
-		t.Run("Bind follows the parent", func(t *testing.T) {
+		step(t, "Bind follows the parent", func() {
 			lease := newLease(t)
 			reason := errors.New("custom cause")
 			parent, cancel := context.WithCancelCause(context.WithValue(harness.Context(t), valueKey{}, "from parent"))
@@ -64,7 +63,7 @@ func TestLease_Context(t *testing.T) {
 			harness.RequireHeld(t, lease)
 			harness.Release(t, lease)
 		})
-		t.Run("Bind follows the lease", func(t *testing.T) {
+		step(t, "Bind follows the lease", func() {
 			lease := newLease(t)
 			released, unbind := lease.Bind(harness.Context(t))
 			defer unbind()
@@ -79,7 +78,7 @@ func TestLease_Context(t *testing.T) {
 			require.Error(t, lost.Err())
 			require.ErrorIs(t, context.Cause(lost), coordinator.ErrLeaseLost)
 		})
-		t.Run("unbind keeps the lease", func(t *testing.T) {
+		step(t, "unbind keeps the lease", func() {
 			lease := newLease(t)
 			bound, unbind := lease.Bind(harness.Context(t))
 			unbind()
@@ -93,40 +92,40 @@ func TestLease_Context(t *testing.T) {
 
 func TestLease_EnsureRemaining(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 3, harness.StableLeaders())
+		c, n := r.setup(t, 3)
 		ctx := harness.Context(t)
 		lease := n.Acquire(t, "key")
 		const validity = harness.TTL * 9 / 10
-		t.Run("enough time left", func(t *testing.T) {
+		step(t, "enough time left", func() {
 			before := n.Status().Batches
 			require.NoError(t, lease.EnsureRemaining(ctx, validity/2))
 			require.NoError(t, lease.EnsureRemaining(ctx, -1))
 			require.Equal(t, before, n.Status().Batches)
 		})
-		t.Run("renews", func(t *testing.T) {
-			n.Clock().Advance(validity / 10)
+		step(t, "renews", func() {
+			time.Sleep(validity / 10)
 			require.Less(t, lease.Remaining(), validity*95/100)
 			before := n.Status().Batches
 			require.NoError(t, lease.EnsureRemaining(ctx, validity*95/100))
 			require.Greater(t, n.Status().Batches, before)
-			require.GreaterOrEqual(t, lease.Remaining(), validity*95/100-harness.Timeout)
+			require.GreaterOrEqual(t, lease.Remaining(), validity*95/100)
 			require.LessOrEqual(t, lease.Remaining(), validity)
 		})
-		t.Run("exceeds the validity period", func(t *testing.T) {
-			require.NoError(t, lease.EnsureRemaining(ctx, validity-time.Minute))
+		step(t, "exceeds the validity period", func() {
+			require.NoError(t, lease.EnsureRemaining(ctx, validity-time.Second))
 			err := lease.EnsureRemaining(ctx, validity)
 			require.ErrorIs(t, err, coordinator.ErrInvalid)
 			harness.RequireHeld(t, lease)
 		})
-		t.Run("exceeds max hold", func(t *testing.T) {
+		step(t, "exceeds max hold", func() {
 			limited := n.Acquire(t, "limited", coordinator.WithMaxHold(harness.TTL/2))
 			require.LessOrEqual(t, limited.Remaining(), validity/2)
 			require.ErrorIs(t, limited.EnsureRemaining(ctx, validity*3/4), coordinator.ErrInvalid)
 			harness.Release(t, limited)
 		})
-		t.Run("no quorum", func(t *testing.T) {
+		step(t, "no quorum", func() {
 			c.Isolate(n.ID())
-			n.Clock().Advance(validity / 2)
+			time.Sleep(validity / 2)
 			short, cancel := context.WithTimeout(ctx, time.Millisecond)
 			defer cancel()
 			err := lease.EnsureRemaining(short, validity*95/100)
@@ -134,10 +133,10 @@ func TestLease_EnsureRemaining(t *testing.T) {
 			require.ErrorIs(t, err, context.DeadlineExceeded)
 			harness.RequireHeld(t, lease)
 		})
-		t.Run("lease ends", func(t *testing.T) {
+		step(t, "lease ends", func() {
 			waiting := make(chan error, 1)
 			go func() { waiting <- lease.EnsureRemaining(ctx, validity*95/100) }()
-			n.Clock().Advance(validity / 2)
+			time.Sleep(validity / 2)
 			require.False(t, lease.Held())
 			require.ErrorIs(t, <-waiting, coordinator.ErrLeaseLost)
 			c.Heal()
@@ -150,29 +149,28 @@ func TestLease_EnsureRemaining(t *testing.T) {
 
 func TestLease_MaxHold(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 3, harness.StableLeaders())
+		c, n := r.setup(t, 3)
 		ctx := harness.Context(t)
 		require.NoError(t, c.MoveLeader(ctx, "key", 2))
-		t.Run("enforced by the holder", func(t *testing.T) {
+		step(t, "enforced by the holder", func() {
 			lease := n.Acquire(t, "key", coordinator.WithTTL(2*harness.TTL), coordinator.WithMaxHold(harness.TTL))
-			n.Clock().Advance(harness.TTL / 2)
+			time.Sleep(harness.TTL / 2)
 			require.NoError(t, lease.EnsureRemaining(ctx, harness.TTL/10))
 			require.True(t, lease.Held())
-			n.Clock().Advance(harness.TTL * 4 / 10)
+			time.Sleep(harness.TTL * 4 / 10)
 			require.False(t, lease.Held())
 			require.ErrorIs(t, lease.Err(), coordinator.ErrLeaseLost)
 			require.ErrorContains(t, lease.Err(), "max hold")
 			require.EqualValues(t, 1, n.Status().LostMaxHold)
 			c.WaitIdle(t)
 		})
-		t.Run("enforced by the leader", func(t *testing.T) {
+		step(t, "enforced by the leader", func() {
 			lease := n.Acquire(t, "key", coordinator.WithTTL(2*harness.TTL), coordinator.WithMaxHold(harness.TTL))
 			waitPreferredMember(t, c, n, "key") // a switch could replace the event that has the reason
-			next := c.Node(3).StartAcquire(t, "key", coordinator.WithTTL(10*harness.TTL))
+			next := c.Node(3).StartAcquire(t, "key")
 			c.Node(3).WaitQueueLen(t, "key", 1)
 			proposed := c.Stats().ExpiriesProposed
-			c.SyncAndAdvance(t, harness.TTL, 2)
-			c.KeepLeaderUntil(t, 2, "key", next.Done())
+			pauseUntil(t, n, next.Done())
 			require.Greater(t, next.Lease().Token(), lease.Token())
 			require.Greater(t, c.Stats().ExpiriesProposed, proposed)
 			harness.Receive(t, lease.Done())
@@ -254,10 +252,8 @@ func TestLease_ConcurrentUse(t *testing.T) {
 // application reads their channels.
 func TestLease_RenewalsAreBatched(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 1)
+		c, n := r.setup(t, 3)
 		const count, ttl, quarters = 100, locktest.TTL, 12
-		n.Clock().Freeze()
-		c.Node(1).Clock().Freeze()
 		type channels struct{ done, atRisk <-chan struct{} }
 		var unread []channels
 		var leases []*coordinator.Lease
@@ -266,22 +262,18 @@ func TestLease_RenewalsAreBatched(t *testing.T) {
 			leases = append(leases, lease)
 			unread = append(unread, channels{lease.Done(), lease.AtRisk()})
 		}
+		require.NoError(t, c.WaitEqualDumps(harness.Context(t)))
 		for _, g := range c.Node(1).Status().Groups {
 			require.NotZero(t, g.Leases)
 		}
+		time.Sleep(ttl + ttl/8) // a client renews once more when it switches to the leader
 		before := n.Status().Batches
-		for range quarters {
-			n.Clock().Advance(ttl / 4)
-			// The clock is frozen, so a renewed lease has its full validity period left.
-			c.WaitFor(t, func() bool {
-				return !slices.ContainsFunc(leases, func(l *coordinator.Lease) bool { return l.Remaining() < ttl*9/10 })
-			})
-		}
+		time.Sleep(quarters * ttl / 4)
 		require.Equal(t, before+quarters*locktest.Groups, n.Status().Batches)
 		for _, lease := range leases {
 			harness.RequireHeld(t, lease)
 		}
-		n.Clock().Advance(ttl)
+		isolateFor(c, n, ttl)
 		for _, u := range unread {
 			<-u.done
 			<-u.atRisk
@@ -316,10 +308,7 @@ func TestLease_RenewalStopsAfterRelease(t *testing.T) {
 		require.Zero(t, group(1).Keys)
 		require.Equal(t, 1, n.Status().Requests)
 		idle, renewing := group(1).AppliedIndex, group(2).AppliedIndex
-		for range 8 { // two TTLs
-			n.Clock().Advance(harness.TTL / 4)
-			c.WaitFor(t, func() bool { return probe.Remaining() > harness.TTL*8/10 })
-		}
+		time.Sleep(2*harness.TTL + harness.TTL/8) // eight renewals
 		require.True(t, probe.Held())
 		require.GreaterOrEqual(t, group(2).AppliedIndex, renewing+8)
 		require.Equal(t, idle, group(1).AppliedIndex)
@@ -330,7 +319,7 @@ func TestLease_RenewalStopsAfterRelease(t *testing.T) {
 // can finish cleaning up before another holder starts.
 func TestLeaseSet_PartialLoss(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 3, harness.StableLeaders())
+		c, n := r.setup(t, 3)
 		ctx := harness.Context(t)
 		kept, lost := c.KeyIn(1, "kept"), c.KeyIn(2, "lost")
 		require.NoError(t, c.MoveLeader(ctx, kept, 2))

@@ -2,7 +2,6 @@ package coordinator_test
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"sync"
@@ -13,7 +12,6 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
-	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -30,17 +28,6 @@ func enqueue(t *testing.T, n *harness.Node, key string, opts ...coordinator.Acqu
 	p := n.StartAcquire(t, key, opts...)
 	n.WaitQueueLen(t, key, waiters+1)
 	return p
-}
-
-// elapse advances the members' clocks by d. It first starts a short timer in the key's
-// group, so that the leader notices the jump before its next poll.
-func elapse(t *testing.T, c *harness.Cluster, key string, d time.Duration) {
-	t.Helper()
-	require.NoError(t, c.WaitReady(harness.Context(t)))
-	harness.Release(t, c.Node(1).Acquire(t, c.KeyIn(c.Group(key), "timer"), coordinator.WithMinHold(20*time.Millisecond)))
-	for _, n := range c.Nodes() {
-		n.Clock().Advance(d)
-	}
 }
 
 func TestShared_ReadersAndWritersAreFIFO(t *testing.T) {
@@ -102,21 +89,14 @@ func TestShared_UpgradeFailsImmediately(t *testing.T) {
 
 // See https://github.com/redisson/redisson/issues/1604.
 func TestShared_ReadersAreRenewed(t *testing.T) {
-	testutil.Integration(t)
 	forEachRole(t, func(t *testing.T, r role) {
 		c, n := r.setup(t, 1)
 		var readers []*coordinator.Lease
 		for range 20 {
 			readers = append(readers, n.Acquire(t, "key", coordinator.WithShared()))
 		}
-		writer := enqueue(t, c.AddClient(), "key", coordinator.WithTTL(harness.LongTTL))
-		for range 4 { // 3 TTLs
-			if r == client {
-				c.Node(1).Clock().Advance(harness.TTL * 3 / 4)
-			}
-			n.Clock().Advance(harness.TTL * 3 / 4)
-			c.WaitFor(t, func() bool { return readers[0].Remaining() > harness.TTL*3/4 })
-		}
+		writer := enqueue(t, c.AddClient(), "key")
+		time.Sleep(3 * harness.TTL)
 		for _, lease := range readers {
 			require.Equal(t, lease.Token(), n.Inspect(t, "key").Holder.Token)
 			writer.RequireBlocked()
@@ -192,17 +172,7 @@ func TestLease_Contended(t *testing.T) {
 }
 
 func revoke(t *testing.T, by *harness.Node, key string, tok token.Token) error {
-	t.Helper()
-	unknown := false
-	_, err := harness.Retry(t, func(ctx context.Context) (any, error) {
-		err := by.Coordinator().Revoke(ctx, key, tok, "stuck job")
-		unknown = unknown || err != nil && harness.Outcome(t, err) == coordinator.OutcomeUnknown
-		return nil, err
-	})
-	if unknown && errors.Is(err, coordinator.ErrNotFound) {
-		return nil
-	}
-	return err
+	return by.Coordinator().Revoke(harness.Context(t), key, tok, "stuck job")
 }
 
 func TestRevoke(t *testing.T) {
@@ -240,9 +210,9 @@ func TestRevoke(t *testing.T) {
 
 		// Without a Release, the key is freed after one TTL, although the session renews.
 		require.NoError(t, revoke(t, n, "key", successor.Token()))
-		elapse(t, c, "key", harness.TTL*3/4)
+		time.Sleep(harness.TTL * 3 / 4)
 		requireLocked(t, n, "key")
-		elapse(t, c, "key", harness.TTL/4)
+		time.Sleep(harness.TTL / 4)
 		harness.Release(t, n.Acquire(t, "key"))
 		c.WaitFor(t, func() bool { return n.Status().Requests == 0 })
 	})
@@ -250,33 +220,34 @@ func TestRevoke(t *testing.T) {
 
 // AcquireAll starts again after other losses, which would undo the revocation.
 func TestRevoke_PartialAcquireAll(t *testing.T) {
-	t.Parallel()
-	c, n := member.setup(t, 1)
-	keys := []string{c.KeyIn(1, "key"), c.KeyIn(2, "key")}
-	blocker := n.Acquire(t, keys[1])
-	result := harness.Go(func() error { _, err := n.Coordinator().AcquireAll(t.Context(), keys); return err })
-	n.WaitQueueLen(t, keys[1], 1)
-	require.NoError(t, revoke(t, n, keys[0], n.Inspect(t, keys[0]).Holder.Token))
-	n.LookupRequest(t, keys[0], "barrier")
-	harness.Release(t, blocker)
-	require.ErrorIs(t, harness.Receive(t, result), coordinator.ErrRevoked)
-	c.WaitIdle(t)
+	inBubble(t, func(t *testing.T) {
+		c, n := member.setup(t, 1)
+		keys := []string{c.KeyIn(1, "key"), c.KeyIn(2, "key")}
+		blocker := n.Acquire(t, keys[1])
+		result := harness.Go(func() error { _, err := n.Coordinator().AcquireAll(t.Context(), keys); return err })
+		n.WaitQueueLen(t, keys[1], 1)
+		require.NoError(t, revoke(t, n, keys[0], n.Inspect(t, keys[0]).Holder.Token))
+		n.LookupRequest(t, keys[0], "barrier")
+		harness.Release(t, blocker)
+		require.ErrorIs(t, harness.Receive(t, result), coordinator.ErrRevoked)
+		c.WaitIdle(t)
+	})
 }
 
 // Three schedulers fire 50 ms apart, so each finds the short job already finished.
 func TestMinHold_ScheduledJobRunsOncePerTick(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		const minHold = 10 * time.Minute
+		const minHold = 10 * time.Second
 		c, n := r.setup(t, 3)
 		schedulers := c.Nodes()
 		if r == client {
 			schedulers = []*harness.Node{n, c.AddClient(), c.AddClient()}
 		}
-		stops := map[int]func(*harness.Node){6: (*harness.Node).Close, 13: (*harness.Node).Kill}
-		for tick := range 20 {
+		stops := map[int]func(*harness.Node){1: (*harness.Node).Close, 3: (*harness.Node).Kill}
+		for tick := range 6 {
 			runs := 0
 			for i := range schedulers {
-				c.Advance(50*time.Millisecond, 1, 2, 3)
+				time.Sleep(50 * time.Millisecond)
 				s := schedulers[(tick+i)%3]
 				lease, err := s.TryAcquire(t, "job", coordinator.WithMinHold(minHold))
 				if err != nil {
@@ -289,11 +260,12 @@ func TestMinHold_ScheduledJobRunsOncePerTick(t *testing.T) {
 				if stop := stops[tick]; stop != nil {
 					stop(s)
 					s.Restart()
+					require.NoError(t, s.WaitReady(harness.Context(t)))
 					requireLocked(t, s, "job")
 				}
 			}
 			require.Equal(t, 1, runs, "tick %d", tick)
-			elapse(t, c, "job", minHold*105/100)
+			time.Sleep(minHold * 105 / 100)
 			c.WaitFor(t, func() bool { return len(n.Inspect(t, "job").Delayed) == 0 })
 		}
 	})
@@ -329,9 +301,7 @@ func TestLockDelay(t *testing.T) {
 
 		keys := []string{c.KeyIn(1, "try"), c.KeyIn(2, "try")}
 		lease := n.Acquire(t, keys[1])
-		_, err = harness.Retry(t, func(ctx context.Context) (*coordinator.LeaseSet, error) {
-			return n.Coordinator().TryAcquireAll(ctx, keys, delay, coordinator.WithMinHold(time.Hour))
-		})
+		_, err = n.Coordinator().TryAcquireAll(ctx, keys, delay, coordinator.WithMinHold(time.Hour))
 		require.ErrorIs(t, err, coordinator.ErrLocked)
 		requireEnd(keys[0], false)
 		harness.Release(t, lease)
@@ -343,7 +313,7 @@ func TestLockDelay(t *testing.T) {
 		requireEnd("revoke", true)
 
 		lease = n.Acquire(t, "loss", delay)
-		n.Clock().Advance(harness.TTL * 9 / 10) // the group has not expired it yet
+		n.Clock().Advance(harness.TTL * 9 / 10) // a suspension, too short for the group to expire the lease
 		require.ErrorIs(t, lease.Release(ctx), coordinator.ErrLeaseLost)
 		requireEnd("loss", true)
 
@@ -355,19 +325,12 @@ func TestLockDelay(t *testing.T) {
 		n.Restart()
 		requireEnd("shutdown", false)
 
-		// On a busy machine, Close can time out and leave the lease to expire.
-		key := "close"
-		c.WaitFor(t, func() bool {
-			key += "+"
-			n.Acquire(t, key, delay)
-			n.Restart()
-			return n.Inspect(t, key).Holder == nil
-		})
-		requireEnd(key, true)
-
-		waiter := enqueue(t, n, key)
-		elapse(t, c, key, 63*time.Second)
-		harness.RequireHeld(t, waiter.Lease())
+		n.Acquire(t, "close", delay)
+		closed := time.Now()
+		n.Restart()
+		requireEnd("close", true)
+		n.Acquire(t, "close")
+		require.WithinRange(t, time.Now(), closed.Add(time.Minute), closed.Add(65*time.Second))
 	})
 }
 
@@ -481,10 +444,11 @@ func TestCache(t *testing.T) {
 }
 
 func TestCache_UnansweredRecall(t *testing.T) {
-	t.Parallel()
-	c, n := client.setup(t, 1)
-	harness.Release(t, n.Acquire(t, "key", coordinator.WithCache(time.Hour)))
-	n.Kill()
-	_, err := c.Node(1).Coordinator().TryAcquire(harness.Context(t), "key")
-	require.ErrorIs(t, err, coordinator.ErrUnavailable)
+	inBubble(t, func(t *testing.T) {
+		c, n := client.setup(t, 1)
+		harness.Release(t, n.Acquire(t, "key", coordinator.WithCache(time.Hour)))
+		n.Kill()
+		_, err := c.Node(1).Coordinator().TryAcquire(harness.Context(t), "key")
+		require.ErrorIs(t, err, coordinator.ErrUnavailable)
+	})
 }

@@ -3,6 +3,8 @@ package coordinator_test
 import (
 	"strconv"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -21,15 +23,27 @@ const (
 	client role = "client"
 )
 
-// forEachRole runs test on a member and on a client, in parallel with other tests.
+// inBubble runs test in virtual time, in parallel with other tests.
+func inBubble(t *testing.T, test func(*testing.T)) {
+	t.Parallel()
+	synctest.Test(t, test)
+}
+
+// forEachRole runs test on a member and on a client, each as with inBubble.
 func forEachRole(t *testing.T, test func(*testing.T, role)) {
 	t.Parallel()
 	for _, r := range []role{member, client} {
 		t.Run(string(r), func(t *testing.T) {
-			t.Parallel()
-			test(t, r)
+			inBubble(t, func(t *testing.T) { test(t, r) })
 		})
 	}
+}
+
+// step runs a named part of a test. It stands in for t.Run, which a bubble does not allow.
+func step(t *testing.T, name string, run func()) {
+	t.Helper()
+	t.Log("step:", name)
+	run()
 }
 
 // setup starts a cluster and returns it with the process under test. That is either
@@ -69,4 +83,20 @@ func waitPreferredMember(t testing.TB, c *harness.Cluster, n *harness.Node, key 
 		via := int(n.GroupStatus(key).Via)
 		return via == n.ID() || n.IsClient() && via == c.Leader(key)
 	})
+}
+
+// isolateFor cuts n off from all other nodes for d.
+func isolateFor(c *harness.Cluster, n *harness.Node, d time.Duration) {
+	c.Isolate(n.ID())
+	time.Sleep(d)
+	c.Heal()
+}
+
+// pauseUntil freezes n's clock until done is closed. The process stops renewing its
+// leases but still considers them valid, so only the leader can end them.
+func pauseUntil(t *testing.T, n *harness.Node, done <-chan struct{}) {
+	t.Helper()
+	n.Clock().Freeze()
+	harness.Receive(t, done)
+	n.Clock().Thaw()
 }

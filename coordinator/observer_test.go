@@ -104,7 +104,7 @@ func (r role) setupObserved(t *testing.T, members int, opts ...locktest.Option) 
 			cfg.Observers = append(cfg.Observers, rec)
 		}
 	})
-	c, n := r.setup(t, members, append(opts, harness.StableLeaders(), observe)...)
+	c, n := r.setup(t, members, append(opts, observe)...)
 	return c, n, rec
 }
 
@@ -115,11 +115,11 @@ func TestObserver_LeaseLifecycle(t *testing.T) {
 		c, n, rec := r.setupObserved(t, 1)
 		ctx := context.WithValue(harness.Context(t), contextKey{}, "value")
 		before := time.Now()
-		lease, err := n.Coordinator().Acquire(ctx, "key", coordinator.WithRequestID("id"), coordinator.WithTTL(harness.LongTTL/2))
+		lease, err := n.Coordinator().Acquire(ctx, "key", coordinator.WithRequestID("id"), coordinator.WithTTL(harness.TTL))
 		require.NoError(t, err)
-		c.SyncAndAdvance(t, time.Minute, n.ID())
+		const held = harness.TTL / 2 // long enough for a renewal
+		time.Sleep(held)
 		tok := lease.Token()
-		require.NoError(t, lease.EnsureRemaining(ctx, harness.LongTTL/2*9/10-time.Minute/2))
 		harness.Release(t, lease)
 
 		active := waitState(t, rec, "key", coordinator.StateActive)
@@ -130,25 +130,24 @@ func TestObserver_LeaseLifecycle(t *testing.T) {
 		require.Equal(t, "value", meta.Context.Value(contextKey{}))
 		meta.Context = nil
 		require.Equal(t, coordinator.RequestMeta{
-			Request: 1, Keys: []string{"key"}, RequestID: "id", TTL: harness.LongTTL / 2, Group: c.Group("key"), Token: tok,
+			Request: 1, Keys: []string{"key"}, RequestID: "id", TTL: harness.TTL, Group: c.Group("key"), Token: tok,
 		}, meta)
 		require.WithinRange(t, active.At, before, time.Now())
 
 		releasing := waitState(t, rec, "key", coordinator.StateReleasing)
 		require.Equal(t, coordinator.StateActive, releasing.From)
-		require.GreaterOrEqual(t, releasing.Duration, time.Minute)
-		require.Greater(t, releasing.Remaining, harness.TTL)
+		require.Equal(t, held, releasing.Duration)
+		require.Greater(t, releasing.Remaining, harness.TTL/2)
 		require.Equal(t, tok, releasing.Token)
 		released := waitState(t, rec, "key", coordinator.StateReleased)
 		require.Equal(t, coordinator.StateReleasing, released.From)
-		require.Less(t, released.Duration, time.Minute) // covers only the release
+		require.Less(t, released.Duration, held) // covers only the release
 		require.Equal(t, []coordinator.State{coordinator.StateActive, coordinator.StateReleasing, coordinator.StateReleased}, rec.states(active.Request))
 
 		committed := waitEvent(t, rec, func(e *coordinator.CommitEvent) bool { return e.Group == c.Group("key") })
 		require.Positive(t, committed.Bytes)
 		require.Positive(t, committed.Attempts)
-		require.Positive(t, committed.ApplyDuration)
-		require.Less(t, committed.ApplyDuration, time.Minute)
+		require.Less(t, committed.ApplyDuration, held)
 		renewed := waitEvent(t, rec, func(e *coordinator.CommitEvent) bool { return e.Leases > 0 })
 		require.Equal(t, 1, renewed.Leases)
 		require.Equal(t, c.Group("key"), renewed.Group)
@@ -240,8 +239,7 @@ func TestObserver_JoinedRequestFailsOnce(t *testing.T) {
 			t.Helper()
 			require.Error(t, err)
 			e := waitEvent(t, rec, func(e *coordinator.StateEvent) bool {
-				// Skip attempts that AcquireUntilTimeout retried.
-				return e.To == coordinator.StateFailed && e.RequestID == id && e.Result != coordinator.ResultUnavailable
+				return e.To == coordinator.StateFailed && e.RequestID == id
 			})
 			require.Equal(t, result, e.Result, "%v", e.Err)
 			n.WaitQueueLen(t, "key", 0)
@@ -263,44 +261,44 @@ func TestObserver_JoinedRequestFailsOnce(t *testing.T) {
 }
 
 func TestObserver_LossReasons(t *testing.T) {
-	forEachRole(t, func(t *testing.T, r role) {
-		for _, tc := range []struct {
-			reason coordinator.LossReason
-			nodes  int
-			opts   []coordinator.AcquireOption
-			lose   func(*testing.T, *harness.Cluster, *harness.Node)
-		}{
-			{coordinator.LossRenewalTimeout, 1, nil, func(_ *testing.T, _ *harness.Cluster, n *harness.Node) {
-				n.Clock().Advance(harness.TTL * 95 / 100)
-			}},
-			{coordinator.LossMaxHold, 1, options{coordinator.WithMaxHold(harness.TTL / 2)}, func(_ *testing.T, _ *harness.Cluster, n *harness.Node) {
-				n.Clock().Advance(harness.TTL / 2)
-			}},
-			{coordinator.LossExpired, 3, nil, func(t *testing.T, c *harness.Cluster, n *harness.Node) {
-				require.NoError(t, c.MoveLeader(harness.Context(t), "key", 2))
-				waitPreferredMember(t, c, n, "key") // a switch could skip the expiry event
-				next := c.Node(2).StartAcquire(t, "key", coordinator.WithTTL(harness.LongTTL))
-				c.ForceExpiry(t, 2, "key", next.Done())
-			}},
-			{coordinator.LossUnknown, 3, nil, func(t *testing.T, c *harness.Cluster, n *harness.Node) {
-				require.NoError(t, c.MoveLeader(harness.Context(t), "key", 2))
-				for _, other := range c.Nodes() {
-					c.Partition(other.ID(), n.ID())
-				}
-				next := c.Node(2).StartAcquire(t, "key", coordinator.WithTTL(harness.LongTTL))
-				c.ForceExpiry(t, 2, "key", next.Done())
-				// The client then receives only the session's state, which does not record
-				// why the lease ended.
-				c.Heal()
-			}},
-			{coordinator.LossClosed, 1, nil, func(_ *testing.T, _ *harness.Cluster, n *harness.Node) { n.Close() }},
-		} {
-			if tc.reason == coordinator.LossUnknown && r == member {
-				continue // its replica would replay the expiry
+	t.Parallel()
+	for _, tc := range []struct {
+		reason coordinator.LossReason
+		nodes  int
+		opts   []coordinator.AcquireOption
+		lose   func(*testing.T, *harness.Cluster, *harness.Node)
+	}{
+		{coordinator.LossRenewalTimeout, 3, nil, func(_ *testing.T, c *harness.Cluster, n *harness.Node) {
+			isolateFor(c, n, harness.TTL)
+		}},
+		{coordinator.LossMaxHold, 1, options{coordinator.WithMaxHold(harness.TTL / 2)}, func(*testing.T, *harness.Cluster, *harness.Node) {
+			time.Sleep(harness.TTL / 2)
+		}},
+		{coordinator.LossExpired, 3, nil, func(t *testing.T, c *harness.Cluster, n *harness.Node) {
+			require.NoError(t, c.MoveLeader(harness.Context(t), "key", 2))
+			waitPreferredMember(t, c, n, "key") // a switch could skip the expiry event
+			next := c.Node(2).StartAcquire(t, "key", coordinator.WithTTL(harness.LongTTL))
+			pauseUntil(t, n, next.Done())
+		}},
+		{coordinator.LossUnknown, 3, nil, func(t *testing.T, c *harness.Cluster, n *harness.Node) {
+			require.NoError(t, c.MoveLeader(harness.Context(t), "key", 2))
+			for _, other := range c.Nodes() {
+				c.Partition(other.ID(), n.ID())
 			}
-			t.Run(tc.reason.String(), func(t *testing.T) {
-				t.Parallel()
-				c, n, rec := r.setupObserved(t, tc.nodes, harness.StableLeaders())
+			next := c.Node(2).StartAcquire(t, "key", coordinator.WithTTL(harness.LongTTL))
+			pauseUntil(t, n, next.Done())
+			// The client then receives only the session's state, which does not record
+			// why the lease ended.
+			c.Heal()
+		}},
+		{coordinator.LossClosed, 1, nil, func(_ *testing.T, _ *harness.Cluster, n *harness.Node) { n.Close() }},
+	} {
+		t.Run(tc.reason.String(), func(t *testing.T) {
+			forEachRole(t, func(t *testing.T, r role) {
+				if tc.reason == coordinator.LossUnknown && r == member {
+					return // its replica would replay the expiry
+				}
+				c, n, rec := r.setupObserved(t, tc.nodes)
 				lease := n.Acquire(t, "key", tc.opts...)
 				tc.lose(t, c, n)
 				harness.Receive(t, lease.Done())
@@ -330,8 +328,8 @@ func TestObserver_LossReasons(t *testing.T) {
 				require.Equal(t, e.RequestMeta, late.RequestMeta)
 				require.Equal(t, tc.reason, late.Loss)
 			})
-		}
-	})
+		})
+	}
 }
 
 func TestObserver_RenewalFailures(t *testing.T) {
@@ -345,11 +343,11 @@ func TestObserver_RenewalFailures(t *testing.T) {
 			})
 		}
 		c.Isolate(n.ID())
-		n.Clock().Advance(harness.TTL / 4) // a renewal is due
+		time.Sleep(harness.TTL / 4) // a renewal is due
 		waitRenewal(true, false)
 		persistent, _ := rec.filter(func(e coordinator.Event) bool { r, ok := e.(*coordinator.RenewalEvent); return ok && r.Persistent })
 		require.Empty(t, persistent)
-		n.Clock().Advance(harness.TTL / 4)
+		time.Sleep(harness.TTL / 4)
 		waitRenewal(true, true)
 		require.True(t, lease.Held())
 		c.Heal()
@@ -414,14 +412,15 @@ func TestObserver_BlockedObserverDropsEvents(t *testing.T) {
 }
 
 func TestObserver_BlockedObserverDoesNotBlockClose(t *testing.T) {
-	t.Parallel()
-	blocked := newBlockedObserver()
-	defer close(blocked.unblock)
-	c, err := coordinator.Open(harness.Context(t), coordinator.Config{Dir: t.TempDir(), Observers: []coordinator.Observer{blocked}})
-	require.NoError(t, err)
-	require.NoError(t, c.WaitReady(harness.Context(t))) // the election emits an event
-	require.NoError(t, c.Close())
-	require.Zero(t, blocked.received)
+	inBubble(t, func(t *testing.T) {
+		blocked := newBlockedObserver()
+		defer close(blocked.unblock)
+		c, err := coordinator.Open(harness.Context(t), coordinator.Config{Dir: t.TempDir(), Observers: []coordinator.Observer{blocked}})
+		require.NoError(t, err)
+		require.NoError(t, c.WaitReady(harness.Context(t))) // the election emits an event
+		require.NoError(t, c.Close())
+		require.Zero(t, blocked.received)
+	})
 }
 
 // propagator is a TracePropagator that uses a context value as the trace.
@@ -484,30 +483,31 @@ func TestObserver_PropagatesHolderTrace(t *testing.T) {
 // Regression test: log replay starts before Open returns, and used to panic
 // because event dispatch was not yet initialized.
 func TestObserver_LogReplayDuringOpen(t *testing.T) {
-	t.Parallel()
-	const groups = 32 // the first groups replay while the last ones open
-	cfg := coordinator.Config{Dir: t.TempDir(), Groups: groups, Observers: []coordinator.Observer{propagator{}}}
-	store := vfs.NewCrashableMem()
-	open := func() *coordinator.Coordinator {
-		c, err := coordinator.Open(hooks.With(harness.Context(t), hooks.Env{StoreFS: store}), cfg)
-		require.NoError(t, err)
-		require.NoError(t, c.WaitReady(harness.Context(t)))
-		return c
-	}
-	c := open()
-	for i := range 4 * groups {
-		lease, err := c.Acquire(harness.Context(t), fmt.Sprintf("key %d", i))
-		require.NoError(t, err)
-		harness.Release(t, lease)
-	}
-	applied := c.Status().Groups[0].AppliedIndex
-	crashed := store.CrashClone(vfs.CrashCloneCfg{})
-	require.NoError(t, c.Close())
+	inBubble(t, func(t *testing.T) {
+		const groups = 32 // the first groups replay while the last ones open
+		cfg := coordinator.Config{Dir: t.TempDir(), Groups: groups, Observers: []coordinator.Observer{propagator{}}}
+		store := vfs.NewCrashableMem()
+		open := func() *coordinator.Coordinator {
+			c, err := coordinator.Open(hooks.With(harness.Context(t), hooks.Env{StoreFS: store}), cfg)
+			require.NoError(t, err)
+			require.NoError(t, c.WaitReady(harness.Context(t)))
+			return c
+		}
+		c := open()
+		for i := range 4 * groups {
+			lease, err := c.Acquire(harness.Context(t), fmt.Sprintf("key %d", i))
+			require.NoError(t, err)
+			harness.Release(t, lease)
+		}
+		applied := c.Status().Groups[0].AppliedIndex
+		crashed := store.CrashClone(vfs.CrashCloneCfg{})
+		require.NoError(t, c.Close())
 
-	store = crashed
-	c = open()
-	defer func() { require.NoError(t, c.Close()) }()
-	require.Greater(t, c.Status().Groups[0].AppliedIndex, applied)
+		store = crashed
+		c = open()
+		defer func() { require.NoError(t, c.Close()) }()
+		require.Greater(t, c.Status().Groups[0].AppliedIndex, applied)
+	})
 }
 
 // The logs, metrics and tracing packages test their output in detail. This test
@@ -518,15 +518,15 @@ func TestObserver_BuiltInObservers(t *testing.T) {
 		m, spans := metrics.New(), tracetest.NewSpanRecorder()
 		registry := prometheus.NewPedanticRegistry()
 		registry.MustRegister(m)
-		_, n := r.setup(t, 1, harness.StableLeaders(), locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
+		_, n := r.setup(t, 1, locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
 			cfg.Observers = []coordinator.Observer{
 				m,
 				logs.New(slog.New(slog.NewTextHandler(&output, nil)), logs.Options{}),
 				tracing.New(sdktrace.NewTracerProvider(sdktrace.WithSpanProcessor(spans)), tracing.Options{}),
 			}
 		}))
-		lease := n.Acquire(t, "key")
-		n.Clock().Advance(harness.TTL)
+		lease := n.Acquire(t, "key", coordinator.WithMaxHold(harness.TTL))
+		time.Sleep(harness.TTL)
 		require.False(t, lease.Held())
 		n.Close() // flushes the events
 

@@ -34,7 +34,7 @@ func TestLookupRequest(t *testing.T) {
 		// Request IDs are scoped to a process.
 		require.Equal(t, coordinator.RequestAbsent, c.Node(2).LookupRequest(t, "key", "id").State)
 
-		t.Run("pending while being withdrawn", func(t *testing.T) {
+		step(t, "pending while being withdrawn", func() {
 			c.Isolate(n.ID())
 			waiter.Cancel()
 			require.ErrorIs(t, waiter.Err(), context.Canceled)
@@ -44,7 +44,7 @@ func TestLookupRequest(t *testing.T) {
 			c.Heal()
 			c.WaitFor(t, func() bool { return lookup("next").State == coordinator.RequestAbsent })
 		})
-		t.Run("absent after restart", func(t *testing.T) {
+		step(t, "absent after restart", func() {
 			n.Kill()
 			n.Restart()
 			require.NoError(t, c.WaitReady(ctx))
@@ -149,7 +149,7 @@ func TestKeys_ReadsOneReplica(t *testing.T) {
 // leases, and from the full TTL for those of other nodes.
 func TestKeys_Remaining(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 3, harness.StableLeaders())
+		c, n := r.setup(t, 3)
 		c.Node(2).Acquire(t, "other")
 		n.Acquire(t, "own")
 		require.NoError(t, n.Coordinator().WaitReady(harness.Context(t)))
@@ -167,14 +167,14 @@ func TestKeys_Remaining(t *testing.T) {
 			return // an isolated client cannot read
 		}
 		c.Isolate(n.ID())
-		n.Clock().Advance(harness.TTL / 2)
+		time.Sleep(harness.TTL / 2)
 		laterOwn, laterOther := remaining()
 		require.LessOrEqual(t, laterOwn, own-harness.TTL/2)
 		require.LessOrEqual(t, laterOther, other-harness.TTL/2)
 		require.Positive(t, laterOwn)
 		require.Positive(t, laterOther)
 
-		n.Clock().Advance(harness.TTL)
+		time.Sleep(harness.TTL)
 		laterOwn, laterOther = remaining()
 		require.Zero(t, laterOwn)
 		require.Zero(t, laterOther)
@@ -267,7 +267,7 @@ func TestList(t *testing.T) {
 
 		pages := func(opts coordinator.ListOptions) (pages [][]string) {
 			for {
-				page, err := harness.Retry(t, func(ctx context.Context) (coordinator.ListPage, error) { return n.Coordinator().List(ctx, opts) })
+				page, err := n.Coordinator().List(harness.Context(t), opts)
 				require.NoError(t, err)
 				var names []string
 				for _, k := range page.Keys {

@@ -56,42 +56,40 @@ func (p *fullPipe) Write(b []byte) (int, error) {
 // The loop that proposes expiries also logs when it detects a pause, so a blocked
 // log handler must not block that loop.
 func TestLogger_BlockedHandlerDoesNotStallExpiry(t *testing.T) {
-	t.Parallel()
-	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
-	defer cancel()
-	pipe := &fullPipe{drained: t.Context().Done()}
-	c := locktest.New(t, 3, locktest.WithLogger(slog.New(slog.NewTextHandler(pipe, nil))))
-	require.NoError(t, c.MoveLeader(ctx, "key", 1))
-	lease, err := c.Node(2).Coordinator().Acquire(ctx, "key")
-	require.NoError(t, err)
+	inBubble(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+		defer cancel()
+		pipe := &fullPipe{drained: t.Context().Done()}
+		c := locktest.New(t, 3, locktest.WithLogger(slog.New(slog.NewTextHandler(pipe, nil))))
+		require.NoError(t, c.MoveLeader(ctx, "key", 1))
+		lease, err := c.Node(2).Coordinator().Acquire(ctx, "key")
+		require.NoError(t, err)
 
-	pipe.full.Store(true)
-	require.Eventually(t, func() bool {
+		pipe.full.Store(true)
 		c.Node(1).Clock().Advance(6 * time.Second)
-		return pipe.blocked.Load()
-	}, time.Minute, 100*time.Millisecond)
-	c.Node(2).Kill()
+		require.NoError(t, c.Await(ctx, "a blocked write", pipe.blocked.Load))
+		c.Node(2).Kill()
 
-	next, err := c.Node(3).Coordinator().Acquire(ctx, "key")
-	require.NoError(t, err)
-	require.Greater(t, next.Token(), lease.Token())
-	c.Node(1).Close()
+		next, err := c.Node(3).Coordinator().Acquire(ctx, "key")
+		require.NoError(t, err)
+		require.Greater(t, next.Token(), lease.Token())
+		c.Node(1).Close()
+	})
 }
 
 func TestClose_TransfersLeadershipToReachableMember(t *testing.T) {
-	t.Parallel()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	c := locktest.New(t, 5, locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
-		cfg.Groups, cfg.ElectionTimeout = 1, time.Second
-	}))
-	require.NoError(t, c.MoveLeader(ctx, "key", 1))
-	leader := c.Node(1).Coordinator()
+	inBubble(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		c := locktest.New(t, 5, locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Groups = 1 }))
+		require.NoError(t, c.MoveLeader(ctx, "key", 1))
+		leader := c.Node(1).Coordinator()
 
-	c.Node(3).Kill()
-	c.Node(1).Close()
+		c.Node(3).Kill()
+		c.Node(1).Close()
 
-	// Node 1 sends heartbeats until it stops, so it can only have seen a new
-	// leader through a transfer.
-	require.Contains(t, []coordinator.NodeID{2, 4, 5}, leader.Status().Groups[0].Leader)
+		// Node 1 sends heartbeats until it stops, so it can only have seen a new
+		// leader through a transfer.
+		require.Contains(t, []coordinator.NodeID{2, 4, 5}, leader.Status().Groups[0].Leader)
+	})
 }

@@ -18,14 +18,14 @@ func TestRelease(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
 		c, n := r.setup(t, 3)
 		require.NoError(t, c.MoveLeader(harness.Context(t), "key", 2))
-		t.Run("idempotent", func(t *testing.T) {
+		step(t, "idempotent", func() {
 			lease := n.Acquire(t, "key")
 			for range 3 {
 				harness.Release(t, lease)
 				require.Equal(t, coordinator.StateReleased, lease.State())
 			}
 		})
-		t.Run("ends the lease before it commits", func(t *testing.T) {
+		step(t, "ends the lease before it commits", func() {
 			lease := n.Acquire(t, "key")
 			c.Isolate(n.ID())
 			ctx, cancel := context.WithTimeout(context.Background(), time.Millisecond)
@@ -43,7 +43,7 @@ func TestRelease(t *testing.T) {
 			require.Equal(t, coordinator.StateReleased, lease.State())
 			require.Nil(t, c.Node(2).Inspect(t, "key").Holder)
 		})
-		t.Run("accepts the lease context", func(t *testing.T) {
+		step(t, "accepts the lease context", func() {
 			lease := n.Acquire(t, "key")
 			require.NoError(t, lease.Release(lease.Context()))
 			lease = n.Acquire(t, "key")
@@ -113,11 +113,11 @@ func TestRelease_ProceedsWithCanceledContext(t *testing.T) {
 
 func TestRelease_DoesNotAffectNextHolder(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		_, n := r.setup(t, 1)
+		c, n := r.setup(t, 3)
 		released := n.Acquire(t, "key")
 		harness.Release(t, released)
 		lost := n.Acquire(t, "key")
-		n.Clock().Advance(harness.TTL)
+		isolateFor(c, n, harness.TTL)
 		require.False(t, lost.Held())
 		current := n.Acquire(t, "key")
 
@@ -151,7 +151,7 @@ func TestRelease_LostLeaseDoesNotBlock(t *testing.T) {
 		}()
 		<-running
 		c.Isolate(n.ID())
-		n.Clock().Advance(harness.TTL)
+		time.Sleep(harness.TTL)
 
 		// These calls have no deadline and cannot commit.
 		for _, h := range []harness.Handle{lease, set} {
@@ -195,7 +195,7 @@ func TestReleaseAsync_DoesNotBlock(t *testing.T) {
 // change.
 func TestReleaseAsync_PreservesOrder(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 3, harness.StableLeaders())
+		c, n := r.setup(t, 3)
 		var last token.Token
 		for i := range testutil.ByTier(30, 100, 100) {
 			lease, err := n.TryAcquire(t, "key")

@@ -2,7 +2,6 @@ package coordinator_test
 
 import (
 	"context"
-	"errors"
 	"sync/atomic"
 	"testing"
 
@@ -17,7 +16,7 @@ func TestRequestID(t *testing.T) {
 		c, n := r.setup(t, 1)
 		co := n.Coordinator()
 		id := coordinator.WithRequestID("id")
-		t.Run("joins an existing request", func(t *testing.T) {
+		step(t, "joins an existing request", func() {
 			holder := n.Acquire(t, "key")
 			one := n.StartAcquire(t, "key", id)
 			n.WaitQueueLen(t, "key", 1)
@@ -39,7 +38,7 @@ func TestRequestID(t *testing.T) {
 			harness.Release(t, three.Lease())
 			c.WaitIdle(t)
 		})
-		t.Run("joins a lease set", func(t *testing.T) {
+		step(t, "joins a lease set", func() {
 			one, err := co.AcquireAll(harness.Context(t), []string{"b", "a"}, id)
 			require.NoError(t, err)
 			two, err := co.AcquireAll(harness.Context(t), []string{"a", "b", "a"}, id)
@@ -47,7 +46,7 @@ func TestRequestID(t *testing.T) {
 			require.NoError(t, one.Release(harness.Context(t)))
 			require.ErrorIs(t, two.Err(), coordinator.ErrReleased)
 		})
-		t.Run("rejects different parameters", func(t *testing.T) {
+		step(t, "rejects different parameters", func() {
 			lease := n.Acquire(t, "key", id)
 			before := n.Status().Batches
 			for _, call := range []func() error{
@@ -70,7 +69,7 @@ func TestRequestID(t *testing.T) {
 			require.Equal(t, before, n.Status().Batches)
 			harness.Release(t, lease)
 		})
-		t.Run("withdrawn when the last caller cancels", func(t *testing.T) {
+		step(t, "withdrawn when the last caller cancels", func() {
 			holder := n.Acquire(t, "key")
 			one, two := n.StartAcquire(t, "key", id), n.StartAcquire(t, "key", id)
 			n.WaitQueueLen(t, "key", 1)
@@ -84,7 +83,7 @@ func TestRequestID(t *testing.T) {
 			harness.Release(t, holder)
 			c.WaitIdle(t)
 		})
-		t.Run("does not join a released request", func(t *testing.T) {
+		step(t, "does not join a released request", func() {
 			first := n.Acquire(t, "key", id)
 			ended, cancel := context.WithCancel(harness.Context(t))
 			cancel()
@@ -93,7 +92,7 @@ func TestRequestID(t *testing.T) {
 			require.Greater(t, second.Token(), first.Token())
 			harness.Release(t, second)
 		})
-		t.Run("TryAcquire does not join a queued request", func(t *testing.T) {
+		step(t, "TryAcquire does not join a queued request", func() {
 			holder := n.Acquire(t, "key")
 			one := n.StartAcquire(t, "key", id)
 			n.WaitQueueLen(t, "key", 1)
@@ -107,7 +106,7 @@ func TestRequestID(t *testing.T) {
 			require.Equal(t, lease.Token(), same.Token())
 			harness.Release(t, lease)
 		})
-		t.Run("Acquire survives a concurrent TryAcquire", func(t *testing.T) {
+		step(t, "Acquire survives a concurrent TryAcquire", func() {
 			holder := n.Acquire(t, "key")
 			for range 20 {
 				tried := make(chan error, 1)
@@ -116,7 +115,7 @@ func TestRequestID(t *testing.T) {
 					tried <- err
 				}()
 				waiter := n.StartAcquire(t, "key", id)
-				if err := <-tried; err != nil && !errors.Is(err, coordinator.ErrUnavailable) { // possible under CPU load
+				if err := <-tried; err != nil {
 					require.ErrorIs(t, err, coordinator.ErrLocked)
 				}
 				n.WaitQueueLen(t, "key", 1)
@@ -126,7 +125,7 @@ func TestRequestID(t *testing.T) {
 			harness.Release(t, holder)
 			c.WaitIdle(t)
 		})
-		t.Run("visible in Inspect", func(t *testing.T) {
+		step(t, "visible in Inspect", func() {
 			lease := n.Acquire(t, "key", id)
 			waiter := n.StartAcquire(t, "key", coordinator.WithRequestID("next"), coordinator.WithMetadata("nightly"))
 			n.WaitQueueLen(t, "key", 1)

@@ -5,18 +5,18 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
-	"github.com/palisade-go/palisade/internal/testutil"
 )
 
 func TestStatus(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 3, harness.StableLeaders(), locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Limits.MaxWaiters = 1 }))
+		c, n := r.setup(t, 3, locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Limits.MaxWaiters = 1 }))
 		ctx := harness.Context(t)
 		co := n.Coordinator()
 		require.NoError(t, c.MoveLeader(ctx, "key", 2))
@@ -26,7 +26,7 @@ func TestStatus(t *testing.T) {
 			action()
 			require.Equal(t, before+delta, count(co.Status()))
 		}
-		t.Run("identity", func(t *testing.T) {
+		step(t, "identity", func() {
 			s := co.Status()
 			require.Equal(t, "locktest", s.Cluster)
 			require.Equal(t, processOf(n), coordinator.Process{Node: s.NodeID, Client: s.Client, Instance: s.Instance})
@@ -43,7 +43,7 @@ func TestStatus(t *testing.T) {
 			require.NoError(t, c.WaitReady(ctx))
 			require.EqualValues(t, 2, co.Status().Incarnation)
 		})
-		t.Run("groups", func(t *testing.T) {
+		step(t, "groups", func() {
 			require.NoError(t, c.MoveLeader(ctx, "key", 2))
 			lease := n.Acquire(t, "key")
 			waiter := n.StartAcquire(t, "key")
@@ -66,7 +66,7 @@ func TestStatus(t *testing.T) {
 			harness.Release(t, waiter.Lease())
 			c.WaitIdle(t)
 		})
-		t.Run("acquire results", func(t *testing.T) {
+		step(t, "acquire results", func() {
 			requireDelta(t, 1, func(s coordinator.Status) uint64 { return s.Acquired }, func() { harness.Release(t, n.Acquire(t, "key")) })
 			holder := c.Node(2).Acquire(t, "key")
 			requireDelta(t, 1, func(s coordinator.Status) uint64 { return s.Locked }, func() {
@@ -100,15 +100,15 @@ func TestStatus(t *testing.T) {
 			})
 			harness.Release(t, holder)
 		})
-		t.Run("losses", func(t *testing.T) {
+		step(t, "losses", func() {
 			requireDelta(t, 1, func(s coordinator.Status) uint64 { return s.LostRenewalTimeout }, func() {
 				lease := n.Acquire(t, "key")
-				n.Clock().Advance(harness.TTL)
+				isolateFor(c, n, harness.TTL)
 				require.False(t, lease.Held())
 			})
 			requireDelta(t, 1, func(s coordinator.Status) uint64 { return s.LostMaxHold }, func() {
 				lease := n.Acquire(t, "key", coordinator.WithTTL(2*harness.TTL), coordinator.WithMaxHold(harness.TTL))
-				n.Clock().Advance(harness.TTL)
+				time.Sleep(harness.TTL)
 				require.False(t, lease.Held())
 			})
 			c.WaitIdle(t)
@@ -117,16 +117,14 @@ func TestStatus(t *testing.T) {
 				requireDelta(t, 1, func(s coordinator.Status) uint64 { return s.Expiries }, func() {
 					lease := n.Acquire(t, "key")
 					waitPreferredMember(t, c, n, "key") // a switch could skip the expiry event
-					c.ForceExpiry(t, 2, "key", lease.Done())
+					pauseUntil(t, n, lease.Done())
 				})
 			})
 		})
-		t.Run("batches and failures", func(t *testing.T) {
-			testutil.Integration(t) // waits for three election timeouts
+		step(t, "batches and failures", func() {
 			lease := n.Acquire(t, "key")
 			before := co.Status()
-			n.Clock().Advance(harness.TTL / 2)
-			require.NoError(t, lease.EnsureRemaining(ctx, harness.TTL*8/10))
+			time.Sleep(harness.TTL / 2)
 			require.Greater(t, co.Status().Batches, before.Batches)
 
 			before = co.Status()
@@ -148,7 +146,7 @@ func TestStatus(t *testing.T) {
 				return co.Status().LeaderChanges > after.LeaderChanges
 			})
 		})
-		t.Run("after Close", func(t *testing.T) {
+		step(t, "after Close", func() {
 			before := co.Status()
 			n.Close()
 			after := co.Status()
@@ -159,13 +157,10 @@ func TestStatus(t *testing.T) {
 }
 
 func TestHealth_NotReadyWhileIsolated(t *testing.T) {
-	forEachRole(t, func(t *testing.T, r role) {
-		for _, state := range []string{"busy", "idle", "starting"} {
-			t.Run(state, func(t *testing.T) {
-				if state == "idle" {
-					testutil.Integration(t) // only keepalives detect the fault
-				}
-				t.Parallel()
+	t.Parallel()
+	for _, state := range []string{"busy", "idle", "starting"} {
+		t.Run(state, func(t *testing.T) {
+			forEachRole(t, func(t *testing.T, r role) {
 				c, n := r.setup(t, 3)
 				require.NoError(t, n.Coordinator().Ready())
 				for _, peer := range c.Nodes() {
@@ -189,8 +184,8 @@ func TestHealth_NotReadyWhileIsolated(t *testing.T) {
 				c.Heal()
 				c.WaitFor(t, func() bool { return co.Ready() == nil })
 			})
-		}
-	})
+		})
+	}
 }
 
 func TestHealth_DuringShutdown(t *testing.T) {

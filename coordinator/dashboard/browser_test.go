@@ -56,7 +56,7 @@ func browse(t *testing.T, flags ...string) (stdout, console string) {
 // adds policy to the Content-Security-Policy and injects script into the page.
 func changingSite(t *testing.T, policy, script string) (address string, loads *atomic.Int64) {
 	testutil.Integration(t)
-	s := newSite(t, 1, Options{})
+	s := newSite(t, 1, Options{}, realTime)
 	s.hold(1, nil, "initial-key")
 	loads = new(atomic.Int64)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -151,10 +151,10 @@ func gray(picture image.Image, x, y int) uint8 {
 
 func TestBrowser_ColorSchemes(t *testing.T) {
 	testutil.Integration(t)
-	s := newSite(t, 1, Options{})
+	s := newSite(t, 1, Options{}, realTime)
 	s.hold(1, nil, "<script>alert(1)</script>")
 	background := func(scheme int) uint8 {
-		picture, console := screenshot(t, fmt.Sprintf("--blink-settings=preferredColorScheme=%d", scheme), "--window-size=400,800", s.url)
+		picture, console := screenshot(t, fmt.Sprintf("--blink-settings=preferredColorScheme=%d", scheme), "--window-size=400,800", serve(t, s.dashboard))
 		require.Empty(t, console)
 		require.Equal(t, 400, picture.Bounds().Dx())
 		return gray(picture, 3, 3)

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -22,31 +23,26 @@ import (
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
-func TestMain(m *testing.M) {
-	testutil.UseMemoryTempDir()
-	m.Run()
-}
-
 // site is a cluster with a dashboard on node 1.
 type site struct {
 	testing.TB
 	*locktest.Cluster
 	dashboard *Dashboard
-	url       string
 }
+
+// realTime is for sites outside a bubble, where a stalled machine could expire a lease.
+var realTime = locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.TTL = coordinator.DefaultMaxTTL })
 
 func newSite(t testing.TB, nodes int, o Options, opts ...locktest.Option) *site {
 	t.Helper()
 	s := &site{TB: t, dashboard: New(o)}
 	opts = append(opts, locktest.WithConfig(func(node int, cfg *coordinator.Config) {
-		cfg.TTL = time.Hour
 		if node == 1 {
 			cfg.Observers = append(cfg.Observers, s.dashboard)
 		}
 	}))
 	s.Cluster = locktest.New(t, nodes, opts...)
 	s.dashboard.Attach(s.coordinator(1))
-	s.url = serve(t, s.dashboard)
 	return s
 }
 
@@ -101,21 +97,18 @@ func (s *site) enqueue(node, requests int, keys ...string) {
 	}))
 }
 
-func get(t testing.TB, address string) (status int, header http.Header, body string) {
-	t.Helper()
-	resp, err := http.Get(address)
-	require.NoError(t, err)
-	defer resp.Body.Close()
-	text, err := io.ReadAll(resp.Body)
-	require.NoError(t, err)
-	return resp.StatusCode, resp.Header, string(text)
+// get requests a path, which is relative to a dashboard mounted under a prefix.
+func get(dashboard *Dashboard, path string) (status int, header http.Header, body string) {
+	resp := httptest.NewRecorder()
+	http.StripPrefix("/some/where", dashboard).ServeHTTP(resp, httptest.NewRequest(http.MethodGet, "/some/where/"+path, nil))
+	return resp.Code, resp.Header(), resp.Body.String()
 }
 
 // view fetches the JSON overview, bypassing the scan cache.
 func (s *site) view(query string) (v overview) {
 	s.Helper()
 	invalidateScan(s.dashboard)
-	_, _, body := get(s, s.url+"json"+query)
+	_, _, body := get(s.dashboard, "json"+query)
 	require.NoError(s, json.Unmarshal([]byte(body), &v))
 	return v
 }
@@ -140,77 +133,81 @@ func countGroups(s *site, keys ...string) int {
 }
 
 func TestDashboard_Overview(t *testing.T) {
-	s := newSite(t, 3, Options{})
-	set := s.hold(2, []coordinator.AcquireOption{coordinator.WithRequestID("an id"), coordinator.WithMetadata("private")}, "busy", "also busy")
-	s.enqueue(3, 2, "busy")
-	s.enqueue(1, 1, "busy")
-	v := s.awaitView("?sort=waiters", func(v overview) bool {
-		return len(v.Queues) == 1 && v.Queues[0].Waiters == 3 && v.Totals.Keys == 2 && len(v.Node.Problems) == 0
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 3, Options{})
+		set := s.hold(2, []coordinator.AcquireOption{coordinator.WithRequestID("an id"), coordinator.WithMetadata("private")}, "busy", "also busy")
+		s.enqueue(3, 2, "busy")
+		s.enqueue(1, 1, "busy")
+		v := s.awaitView("?sort=waiters", func(v overview) bool {
+			return len(v.Queues) == 1 && v.Queues[0].Waiters == 3 && v.Totals.Keys == 2 && len(v.Node.Problems) == 0
+		})
+
+		require.Equal(t, "locktest", v.Node.Cluster)
+		require.True(t, v.Node.Open)
+		require.EqualValues(t, 1, v.Node.ID)
+		require.Equal(t, 1, v.Node.Requests)
+		require.Len(t, v.Peers, 2)
+		require.Len(t, v.Groups, locktest.Groups)
+		group := v.Groups[s.Group("busy")-1]
+		require.NotZero(t, group.Leader)
+		require.Equal(t, 3, group.Replica.Waiters)
+		require.Equal(t, 3, group.Replica.LongestQueue)
+		require.Equal(t, 3, group.Replica.ActiveSessions)
+		require.Equal(t, &totals{Groups: locktest.Groups, Leases: countGroups(s, "busy", "also busy"), Waiters: 3, Keys: 2}, v.Totals)
+
+		require.Len(t, v.Leases.Rows, 2)
+		row := v.Leases.Rows[0]
+		tok, _ := set.Token("busy")
+		require.Equal(t, "busy", row.Key)
+		require.Equal(t, "node 2", row.Holder)
+		require.Equal(t, tok.String(), row.Token)
+		require.Equal(t, "an id", row.Request)
+		require.Equal(t, locktest.TTL.Seconds(), row.TTL)
+		require.Less(t, 3000.0, row.Remaining)
+		require.Empty(t, row.Meta)
+		require.Equal(t, []string{"node 3", "node 3", "node 1"}, []string{row.Queue[0].Process, row.Queue[1].Process, row.Queue[2].Process})
+		require.Equal(t, "also busy", s.view("?sort=key").Leases.Rows[0].Key)
+
+		_, header, html := get(s.dashboard, "")
+		require.Equal(t, "text/html; charset=utf-8", header.Get("Content-Type"))
+		for _, shown := range []string{"<title>Palisade locktest, node 1</title>", ">busy</a>", ">also busy</a>", tok.String(), "an id"} {
+			require.Contains(t, html, shown)
+		}
+		require.NotContains(t, html, "private")
+		require.Regexp(t, `(?s)id="queues".*id="leases".*id="trend".*id="members".*id="groups"`, html)
 	})
-
-	require.Equal(t, "locktest", v.Node.Cluster)
-	require.True(t, v.Node.Open)
-	require.EqualValues(t, 1, v.Node.ID)
-	require.Equal(t, 1, v.Node.Requests)
-	require.Len(t, v.Peers, 2)
-	require.Len(t, v.Groups, locktest.Groups)
-	group := v.Groups[s.Group("busy")-1]
-	require.NotZero(t, group.Leader)
-	require.Equal(t, 3, group.Replica.Waiters)
-	require.Equal(t, 3, group.Replica.LongestQueue)
-	require.Equal(t, 3, group.Replica.ActiveSessions)
-	require.Equal(t, &totals{Groups: locktest.Groups, Leases: countGroups(s, "busy", "also busy"), Waiters: 3, Keys: 2}, v.Totals)
-
-	require.Len(t, v.Leases.Rows, 2)
-	row := v.Leases.Rows[0]
-	tok, _ := set.Token("busy")
-	require.Equal(t, "busy", row.Key)
-	require.Equal(t, "node 2", row.Holder)
-	require.Equal(t, tok.String(), row.Token)
-	require.Equal(t, "an id", row.Request)
-	require.Equal(t, 3600.0, row.TTL)
-	require.Less(t, 3000.0, row.Remaining)
-	require.Empty(t, row.Meta)
-	require.Equal(t, []string{"node 3", "node 3", "node 1"}, []string{row.Queue[0].Process, row.Queue[1].Process, row.Queue[2].Process})
-	require.Equal(t, "also busy", s.view("?sort=key").Leases.Rows[0].Key)
-
-	_, header, html := get(t, s.url)
-	require.Equal(t, "text/html; charset=utf-8", header.Get("Content-Type"))
-	for _, shown := range []string{"<title>Palisade locktest, node 1</title>", ">busy</a>", ">also busy</a>", tok.String(), "an id"} {
-		require.Contains(t, html, shown)
-	}
-	require.NotContains(t, html, "private")
-	require.Regexp(t, `(?s)id="queues".*id="leases".*id="trend".*id="members".*id="groups"`, html)
 }
 
 func TestDashboard_ShowsOnlyRealDeadlocks(t *testing.T) {
-	s := newSite(t, 3, Options{})
-	// The nodes wait for each other, but their callers are independent.
-	s.hold(1, nil, "key1")
-	s.hold(2, nil, "key2")
-	s.enqueue(1, 1, "key2")
-	s.enqueue(2, 1, "key1")
-	s.awaitView("", func(v overview) bool { return len(v.Queues) == 2 && len(v.Node.Problems) == 0 })
-	_, _, html := get(t, s.url)
-	require.NotContains(t, html, `class="problem"`)
-	require.NotContains(t, html, "Deadlock")
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 3, Options{})
+		// The nodes wait for each other, but their callers are independent.
+		s.hold(1, nil, "key1")
+		s.hold(2, nil, "key2")
+		s.enqueue(1, 1, "key2")
+		s.enqueue(2, 1, "key1")
+		s.awaitView("", func(v overview) bool { return len(v.Queues) == 2 && len(v.Node.Problems) == 0 })
+		_, _, html := get(s.dashboard, "")
+		require.NotContains(t, html, `class="problem"`)
+		require.NotContains(t, html, "Deadlock")
 
-	sets := map[string]*coordinator.LeaseSet{"b": s.hold(1, nil, "a"), "a": s.hold(1, nil, "b")}
-	var wg sync.WaitGroup
-	for key, outer := range sets {
-		wg.Go(func() {
-			_, _ = s.coordinator(1).Acquire(outer.Context(), key)
-			_ = outer.Release(testContext(t))
-		})
-	}
-	wg.Wait()
-	v := s.awaitView("", func(v overview) bool { return len(v.Deadlocks) > 0 })
-	require.ElementsMatch(t, []deadlockStep{{"node 1", "a", true, "node 1"}, {"node 1", "b", true, "node 1"}}, v.Deadlocks[0].Cycle)
-	_, _, html = get(t, s.url)
-	require.Contains(t, section(html, "state"), "Deadlock:")
-	require.Contains(t, section(html, "deadlocks"), ">b</a>")
-	v.At = v.At.Add(deadlockAlert)
-	require.False(t, v.RecentDeadlock())
+		sets := map[string]*coordinator.LeaseSet{"b": s.hold(1, nil, "a"), "a": s.hold(1, nil, "b")}
+		var wg sync.WaitGroup
+		for key, outer := range sets {
+			wg.Go(func() {
+				_, _ = s.coordinator(1).Acquire(outer.Context(), key)
+				_ = outer.Release(testContext(t))
+			})
+		}
+		wg.Wait()
+		v := s.awaitView("", func(v overview) bool { return len(v.Deadlocks) > 0 })
+		require.ElementsMatch(t, []deadlockStep{{"node 1", "a", true, "node 1"}, {"node 1", "b", true, "node 1"}}, v.Deadlocks[0].Cycle)
+		_, _, html = get(s.dashboard, "")
+		require.Contains(t, section(html, "state"), "Deadlock:")
+		require.Contains(t, section(html, "deadlocks"), ">b</a>")
+		v.At = v.At.Add(deadlockAlert)
+		require.False(t, v.RecentDeadlock())
+	})
 }
 
 func TestKeyRow_State(t *testing.T) {
@@ -253,86 +250,89 @@ func TestKeyRow_State(t *testing.T) {
 }
 
 func TestDashboard_ModesAndStates(t *testing.T) {
-	s, ctx := newSite(t, 1, Options{}), testContext(t)
-	s.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Name, cfg.TTL = "job", time.Hour })
-	opts := []coordinator.AcquireOption{coordinator.WithShared(), coordinator.WithMinHold(time.Hour)}
-	s.hold(2, opts, "read")
-	s.hold(2, opts, "read")
-	tok, _ := s.hold(1, opts, "read").Token("read")
-	require.NoError(t, s.hold(1, opts, "delayed").Release(ctx))
-	s.hold(2, []coordinator.AcquireOption{coordinator.WithPermits(2, 5)}, "pool")
-	s.enqueue(1, 1, "read", s.KeyIn(s.Group("read"), "reserved"))
-	require.NoError(t, s.Await(ctx, "the revocation", func() bool { return s.coordinator(1).Revoke(ctx, "read", tok, "hung") == nil }))
+	synctest.Test(t, func(t *testing.T) {
+		s, ctx := newSite(t, 1, Options{}), testContext(t)
+		s.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Name = "job" })
+		opts := []coordinator.AcquireOption{coordinator.WithShared(), coordinator.WithMinHold(time.Hour)}
+		s.hold(2, opts, "read")
+		s.hold(2, opts, "read")
+		tok, _ := s.hold(1, opts, "read").Token("read")
+		require.NoError(t, s.hold(1, opts, "delayed").Release(ctx))
+		s.hold(2, []coordinator.AcquireOption{coordinator.WithPermits(2, 5)}, "pool")
+		s.enqueue(1, 1, "read", s.KeyIn(s.Group("read"), "reserved"))
+		require.NoError(t, s.Await(ctx, "the revocation", func() bool { return s.coordinator(1).Revoke(ctx, "read", tok, "hung") == nil }))
 
-	v := s.awaitView("", func(v overview) bool { return len(v.Losses) == 1 })
-	require.Contains(t, v.Losses[0].Detail, "revoked by node 1: hung")
-	require.EqualValues(t, 1, s.coordinator(1).Status().LostRevoked)
-	require.Equal(t, &totals{Groups: locktest.Groups, Leases: 4, Waiters: 1, Delays: 1, Keys: 4}, v.Totals)
-	for path, want := range map[string][]string{
-		"":                             {">shared<", ">revoked<", ">2 of 5<", ">client job/2<", ">minimum hold<", "multi-key request of node 1"},
-		"key?key=read":                 {">held<", ">revoked<"},
-		"key?key=delayed&linearizable": {"before its minimum hold"},
-		"find?prefix=delayed":          {">minimum hold<"},
-	} {
-		_, _, html := get(t, s.url+path)
-		for _, text := range want {
-			require.Contains(t, html, text, path)
+		v := s.awaitView("", func(v overview) bool { return len(v.Losses) == 1 })
+		require.Contains(t, v.Losses[0].Detail, "revoked by node 1: hung")
+		require.EqualValues(t, 1, s.coordinator(1).Status().LostRevoked)
+		require.Equal(t, &totals{Groups: locktest.Groups, Leases: 4, Waiters: 1, Delays: 1, Keys: 4}, v.Totals)
+		for path, want := range map[string][]string{
+			"":                             {">shared<", ">revoked<", ">2 of 5<", ">client job/2<", ">minimum hold<", "multi-key request of node 1"},
+			"key?key=read":                 {">held<", ">revoked<"},
+			"key?key=delayed&linearizable": {"before its minimum hold"},
+			"find?prefix=delayed":          {">minimum hold<"},
+		} {
+			_, _, html := get(s.dashboard, path)
+			for _, text := range want {
+				require.Contains(t, html, text, path)
+			}
 		}
-	}
+	})
 }
 
 func TestDashboard_Client(t *testing.T) {
-	s := &site{TB: t, Cluster: locktest.New(t, 1), dashboard: New(Options{})}
-	s.url = serve(t, s.dashboard)
-	s.Node(1).Close()
-	for range 2 {
-		s.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Name, cfg.TTL = "job", time.Hour })
-	}
-	s.dashboard.Attach(s.coordinator(2))
-	require.Equal(t, []string{"client is not connected to any member"}, s.view("").Node.Problems)
-	_, _, html := get(t, s.url)
-	require.Contains(t, section(html, "leases"), "Not available")
+	synctest.Test(t, func(t *testing.T) {
+		s := &site{TB: t, Cluster: locktest.New(t, 1), dashboard: New(Options{})}
+		s.Node(1).Close()
+		for range 2 {
+			s.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Name = "job" })
+		}
+		s.dashboard.Attach(s.coordinator(2))
+		require.Equal(t, []string{"client is not connected to any member"}, s.view("").Node.Problems)
+		_, _, html := get(s.dashboard, "")
+		require.Contains(t, section(html, "leases"), "Not available")
 
-	s.Node(1).Restart()
-	s.hold(2, nil, "busy")
-	s.enqueue(3, 1, "busy")
-	v := s.awaitView("", func(v overview) bool { return len(v.Node.Problems) == 0 })
-	require.Nil(t, v.Totals)
-	require.Nil(t, v.Groups[0].Replica)
-	_, _, html = get(t, s.url)
-	require.Contains(t, html, "<title>Palisade locktest, client job/2</title>")
-	require.Contains(t, section(html, "queues"), "client job/3")
-	require.NotContains(t, html, "disk free")
-	_, _, html = get(t, s.url+"key?key=busy&linearizable")
-	require.Contains(t, section(html, "leases"), "client job/2")
-	require.Contains(t, section(html, "queue"), "client job/3")
+		s.Node(1).Restart()
+		s.hold(2, nil, "busy")
+		s.enqueue(3, 1, "busy")
+		v := s.awaitView("", func(v overview) bool { return len(v.Node.Problems) == 0 })
+		require.Nil(t, v.Totals)
+		require.Nil(t, v.Groups[0].Replica)
+		_, _, html = get(s.dashboard, "")
+		require.Contains(t, html, "<title>Palisade locktest, client job/2</title>")
+		require.Contains(t, section(html, "queues"), "client job/3")
+		require.NotContains(t, html, "disk free")
+		_, _, html = get(s.dashboard, "key?key=busy&linearizable")
+		require.Contains(t, section(html, "leases"), "client job/2")
+		require.Contains(t, section(html, "queue"), "client job/3")
+	})
 }
 
 func TestDashboard_Membership(t *testing.T) {
-	s := newSite(t, 6, Options{}, locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Replicas = 3 }))
-	s.hold(1, nil, s.KeyIn(1, "k"), s.KeyIn(2, "k"), s.KeyIn(3, "k"))
-	require.NoError(t, s.coordinator(1).AddMember(testContext(t), 7, "never-started:1"))
-	v := s.awaitView("", func(v overview) bool {
-		return len(v.Leases.Rows) == 3 && v.Totals.Keys > 0 && v.Membership.Steps == 1 && len(v.Node.Problems) == 1
-	})
-	require.Contains(t, v.Node.Problems[0], "node 7 is unreachable")
-	require.Equal(t, &totals{Groups: 1, Leases: 1, Keys: 1}, v.Totals)
-	require.Equal(t, []coordinator.NodeID{4, 5, 6}, v.Groups[1].Voters)
-	_, _, html := get(t, s.url)
-	require.Contains(t, section(html, "state"), "Leases (hosted)")
-	require.Contains(t, section(html, "groups"), "not hosted")
-	for _, shown := range []string{s.coordinator(1).Status().ClusterID.String(), "joining", "add member", "blocked:"} {
-		require.Contains(t, section(html, "members"), shown)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 6, Options{}, locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Replicas = 3 }))
+		s.hold(1, nil, s.KeyIn(1, "k"), s.KeyIn(2, "k"), s.KeyIn(3, "k"))
+		require.NoError(t, s.coordinator(1).AddMember(testContext(t), 7, "never-started:1"))
+		v := s.awaitView("", func(v overview) bool {
+			return len(v.Leases.Rows) == 3 && v.Totals.Keys > 0 && v.Membership.Steps == 1 && len(v.Node.Problems) == 1
+		})
+		require.Contains(t, v.Node.Problems[0], "node 7 is unreachable")
+		require.Equal(t, &totals{Groups: 1, Leases: 1, Keys: 1}, v.Totals)
+		require.Equal(t, []coordinator.NodeID{4, 5, 6}, v.Groups[1].Voters)
+		_, _, html := get(s.dashboard, "")
+		require.Contains(t, section(html, "state"), "Leases (hosted)")
+		require.Contains(t, section(html, "groups"), "not hosted")
+		for _, shown := range []string{s.coordinator(1).Status().ClusterID.String(), "joining", "add member", "blocked:"} {
+			require.Contains(t, section(html, "members"), shown)
+		}
 
-	t.Run("remote group down", func(t *testing.T) {
-		testutil.Integration(t) // waits for the scan to time out
+		// Remote group down.
 		s.dashboard.Attach(s.coordinator(4))
 		s.awaitView("", func(v overview) bool { return len(v.Leases.Rows) == 3 })
 		for node := 1; node <= 3; node++ {
 			s.Node(node).Kill()
 		}
-		v := s.awaitView("", func(v overview) bool { return v.Groups[0].Leader == 0 })
+		v = s.awaitView("", func(v overview) bool { return v.Groups[0].Leader == 0 })
 		require.False(t, v.Scan.Complete)
 		require.Len(t, v.Leases.Rows, 2, "hosted groups must still be listed")
 	})
@@ -368,40 +368,40 @@ func TestOverview_ManyClients(t *testing.T) {
 }
 
 func TestDashboard_KeyPage(t *testing.T) {
-	s := newSite(t, 3, Options{ShowMetadata: true})
-	s.hold(2, []coordinator.AcquireOption{coordinator.WithMetadata("shown")}, "busy")
-	s.enqueue(3, 2, "busy")
-	key := func(query string) (status int, v keyDetails) {
-		status, _, body := get(t, s.url+"json/key?"+query)
-		require.NoError(t, json.Unmarshal([]byte(body), &v))
-		return status, v
-	}
-	for query, linearizable := range map[string]bool{"key=busy": false, "key=busy&linearizable": true, "hex=62757379": false} {
-		status, v := key(query)
-		require.Equal(t, http.StatusOK, status)
-		require.Equal(t, linearizable, v.Linearizable)
-		require.True(t, v.InUse)
-		require.Equal(t, "node 2", v.Holder)
-		require.Equal(t, 3600.0, v.TTL)
-		require.Equal(t, "shown", v.Meta)
-		require.Equal(t, s.Group("busy"), v.Group)
-		require.Len(t, v.Queue, 2)
-		require.Equal(t, 2, v.Queue[1].Position)
-	}
-	status, v := key("key=free")
-	require.Equal(t, http.StatusNotFound, status)
-	require.False(t, v.InUse)
-	_, _, html := get(t, s.url+"key?key=free")
-	require.Contains(t, html, "The key is free")
-	status, _, _ = get(t, s.url+"json/key?hex=x")
-	require.Equal(t, http.StatusBadRequest, status)
-	status, _, _ = get(t, s.url+"json/key?key=")
-	require.Equal(t, http.StatusBadRequest, status)
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 3, Options{ShowMetadata: true})
+		s.hold(2, []coordinator.AcquireOption{coordinator.WithMetadata("shown")}, "busy")
+		s.enqueue(3, 2, "busy")
+		key := func(query string) (status int, v keyDetails) {
+			status, _, body := get(s.dashboard, "json/key?"+query)
+			require.NoError(t, json.Unmarshal([]byte(body), &v))
+			return status, v
+		}
+		for query, linearizable := range map[string]bool{"key=busy": false, "key=busy&linearizable": true, "hex=62757379": false} {
+			status, v := key(query)
+			require.Equal(t, http.StatusOK, status)
+			require.Equal(t, linearizable, v.Linearizable)
+			require.True(t, v.InUse)
+			require.Equal(t, "node 2", v.Holder)
+			require.Equal(t, locktest.TTL.Seconds(), v.TTL)
+			require.Equal(t, "shown", v.Meta)
+			require.Equal(t, s.Group("busy"), v.Group)
+			require.Len(t, v.Queue, 2)
+			require.Equal(t, 2, v.Queue[1].Position)
+		}
+		status, v := key("key=free")
+		require.Equal(t, http.StatusNotFound, status)
+		require.False(t, v.InUse)
+		_, _, html := get(s.dashboard, "key?key=free")
+		require.Contains(t, html, "The key is free")
+		status, _, _ = get(s.dashboard, "json/key?hex=x")
+		require.Equal(t, http.StatusBadRequest, status)
+		status, _, _ = get(s.dashboard, "json/key?key=")
+		require.Equal(t, http.StatusBadRequest, status)
 
-	t.Run("without quorum", func(t *testing.T) {
-		testutil.Integration(t) // waits for the read to time out
+		// Without quorum.
 		s.Isolate(1)
-		_, _, body := get(t, s.url+"json/key?key=busy&linearizable")
+		_, _, body := get(s.dashboard, "json/key?key=busy&linearizable")
 		require.NoError(t, json.Unmarshal([]byte(body), &v))
 		require.True(t, v.InUse)
 		require.False(t, v.Linearizable)
@@ -410,131 +410,127 @@ func TestDashboard_KeyPage(t *testing.T) {
 	})
 }
 
-// hookContext calls onDone whenever its Done method is called.
-type hookContext struct {
-	context.Context
-	onDone func()
-}
-
-func (l *hookContext) Done() <-chan struct{} {
-	l.onDone()
-	return l.Context.Done()
-}
-
 // A linearizable read must report the holder even if the local replica lags and
 // another member serves the read.
 func TestDashboard_LinearizableReadOnLaggingReplica(t *testing.T) {
-	s := newSite(t, 3, Options{})
-	for i := 0; ; i++ {
-		require.Less(t, i, 100, "every read timed out")
-		s.Isolate(1)
-		key := strings.Repeat("late", i+1) // acquired while node 1 is isolated
-		s.hold(2, nil, key)
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 3, Options{})
+		require.NoError(t, s.MoveLeader(testContext(t), "late", 2))
+		s.BlackHole(2, 1)
+		s.hold(2, nil, "late")
+		require.NoError(t, s.Await(testContext(t), "a switch to another member", func() bool {
+			_, err := s.coordinator(1).Inspect(testContext(t), "late")
+			return err == nil
+		}))
+
 		var v keyDetails
-		resp := httptest.NewRecorder()
-		ctx := &hookContext{testContext(t), sync.OnceFunc(s.Heal)}
-		s.dashboard.ServeHTTP(resp, httptest.NewRequest(http.MethodGet, "/json/key?linearizable&key="+key, nil).WithContext(ctx))
-		require.NoError(t, json.Unmarshal(resp.Body.Bytes(), &v))
-		if !v.Linearizable {
-			continue
-		}
+		_, _, body := get(s.dashboard, "json/key?linearizable&key=late")
+		require.NoError(t, json.Unmarshal([]byte(body), &v))
+		require.True(t, v.Linearizable)
 		require.Equal(t, "node 2", v.Holder)
 		require.True(t, v.InUse)
-		return
-	}
+	})
 }
 
 func TestDashboard_Search(t *testing.T) {
-	s := newSite(t, 1, Options{})
-	for i := range 3 {
-		var keys []string
-		for j := range 60 {
-			keys = append(keys, strings.Repeat("x", i)+"/"+hex.EncodeToString([]byte{byte(j)}))
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 1, Options{})
+		for i := range 3 {
+			var keys []string
+			for j := range 60 {
+				keys = append(keys, strings.Repeat("x", i)+"/"+hex.EncodeToString([]byte{byte(j)}))
+			}
+			s.hold(1, nil, keys...)
 		}
-		s.hold(1, nil, keys...)
-	}
-	find := func(prefix string) (h searchResult) {
-		_, _, body := get(t, s.url+"json/find?prefix="+url.QueryEscape(prefix))
-		require.NoError(t, json.Unmarshal([]byte(body), &h))
-		return h
-	}
-	require.Len(t, find("xx/").Keys, 60)
-	require.Len(t, find("x/0").Keys, 16)
-	require.Empty(t, find("y").Keys)
-	require.False(t, find("xx/").More)
-	h := find("")
-	require.Len(t, h.Keys, 100)
-	require.True(t, h.More)
-	_, _, html := get(t, s.url+"find?prefix=x/00")
-	require.Contains(t, html, ">x/00</a>")
+		find := func(prefix string) (h searchResult) {
+			_, _, body := get(s.dashboard, "json/find?prefix="+url.QueryEscape(prefix))
+			require.NoError(t, json.Unmarshal([]byte(body), &h))
+			return h
+		}
+		require.Len(t, find("xx/").Keys, 60)
+		require.Len(t, find("x/0").Keys, 16)
+		require.Empty(t, find("y").Keys)
+		require.False(t, find("xx/").More)
+		h := find("")
+		require.Len(t, h.Keys, 100)
+		require.True(t, h.More)
+		_, _, html := get(s.dashboard, "find?prefix=x/00")
+		require.Contains(t, html, ">x/00</a>")
+	})
 }
 
 func TestDashboard_SearchOverload(t *testing.T) {
-	s := newSite(t, 1, Options{})
-	free := blockSearches(s.dashboard)
-	for _, path := range []string{"find?prefix=k", "json/find?prefix=k"} {
-		status, header, _ := get(t, s.url+path)
-		require.Equal(t, http.StatusServiceUnavailable, status)
-		require.Equal(t, "1", header.Get("Retry-After"))
-	}
-	invalidateScan(s.dashboard)
-	status, _, _ := get(t, s.url)
-	require.Equal(t, http.StatusOK, status)
-	free()
-	status, _, _ = get(t, s.url+"find?prefix=k")
-	require.Equal(t, http.StatusOK, status)
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 1, Options{})
+		free := blockSearches(s.dashboard)
+		for _, path := range []string{"find?prefix=k", "json/find?prefix=k"} {
+			status, header, _ := get(s.dashboard, path)
+			require.Equal(t, http.StatusServiceUnavailable, status)
+			require.Equal(t, "1", header.Get("Retry-After"))
+		}
+		invalidateScan(s.dashboard)
+		status, _, _ := get(s.dashboard, "")
+		require.Equal(t, http.StatusOK, status)
+		free()
+		status, _, _ = get(s.dashboard, "find?prefix=k")
+		require.Equal(t, http.StatusOK, status)
+	})
 }
 
 func TestDashboard_EscapesKeys(t *testing.T) {
-	every := make([]byte, 256)
-	for i := range every {
-		every[i] = byte(i)
-	}
-	s := newSite(t, 1, Options{})
-	const script = `"></a><script>alert(1)</script><svg onload=alert(1)>`
-	unusual := []string{string(every), script, "javascript:alert(1)", "\xff", "\u202eright to left", "&lt;", "a b+c%2F"}
-	s.hold(1, []coordinator.AcquireOption{coordinator.WithRequestID(script)}, unusual...)
-	s.enqueue(1, 1, script)
-	s.dashboard.Observe(&coordinator.StateEvent{To: coordinator.StateFailed, Err: &coordinator.DeadlockError{
-		Cycle: []coordinator.DeadlockWait{{Key: script}, {Key: "\u202e"}},
-	}})
-	v := s.awaitView("?sort=key", func(v overview) bool { return len(v.Leases.Rows) == len(unusual) && len(v.Queues) == 1 })
-	var keys []string
-	for _, row := range v.Leases.Rows {
-		key, err := hex.DecodeString(row.KeyHex)
-		require.NoError(t, err)
-		keys = append(keys, string(key))
-		for _, query := range []string{"hex=" + row.KeyHex, "key=" + url.QueryEscape(string(key))} {
-			status, _, html := get(t, s.url+"key?"+query)
-			require.Equal(t, http.StatusOK, status, "%q", key)
-			require.NotContains(t, html, "<script>alert")
-			require.NotContains(t, html, "<svg onload")
+	synctest.Test(t, func(t *testing.T) {
+		every := make([]byte, 256)
+		for i := range every {
+			every[i] = byte(i)
 		}
-	}
-	require.ElementsMatch(t, unusual, keys)
-	for _, path := range []string{"", "find?prefix=" + url.QueryEscape(script), "?sort=" + url.QueryEscape(script), "json"} {
-		_, _, body := get(t, s.url+path)
-		require.NotContains(t, body, "<script>alert")
-		require.NotContains(t, body, "<svg onload")
-		if path != "json" {
-			require.NotContains(t, body, "\u202e", "unescaped bidirectional override")
+		s := newSite(t, 1, Options{})
+		const script = `"></a><script>alert(1)</script><svg onload=alert(1)>`
+		unusual := []string{string(every), script, "javascript:alert(1)", "\xff", "\u202eright to left", "&lt;", "a b+c%2F"}
+		s.hold(1, []coordinator.AcquireOption{coordinator.WithRequestID(script)}, unusual...)
+		s.enqueue(1, 1, script)
+		s.dashboard.Observe(&coordinator.StateEvent{To: coordinator.StateFailed, Err: &coordinator.DeadlockError{
+			Cycle: []coordinator.DeadlockWait{{Key: script}, {Key: "\u202e"}},
+		}})
+		v := s.awaitView("?sort=key", func(v overview) bool { return len(v.Leases.Rows) == len(unusual) && len(v.Queues) == 1 })
+		var keys []string
+		for _, row := range v.Leases.Rows {
+			key, err := hex.DecodeString(row.KeyHex)
+			require.NoError(t, err)
+			keys = append(keys, string(key))
+			for _, query := range []string{"hex=" + row.KeyHex, "key=" + url.QueryEscape(string(key))} {
+				status, _, html := get(s.dashboard, "key?"+query)
+				require.Equal(t, http.StatusOK, status, "%q", key)
+				require.NotContains(t, html, "<script>alert")
+				require.NotContains(t, html, "<svg onload")
+			}
 		}
-	}
+		require.ElementsMatch(t, unusual, keys)
+		for _, path := range []string{"", "find?prefix=" + url.QueryEscape(script), "?sort=" + url.QueryEscape(script), "json"} {
+			_, _, body := get(s.dashboard, path)
+			require.NotContains(t, body, "<script>alert")
+			require.NotContains(t, body, "<svg onload")
+			if path != "json" {
+				require.NotContains(t, body, "\u202e", "unescaped bidirectional override")
+			}
+		}
+	})
 }
 
 func TestDashboard_LostLease(t *testing.T) {
-	s := newSite(t, 1, Options{})
-	set := s.hold(1, nil, "lost")
-	s.Node(1).Clock().Advance(2 * time.Hour)
-	<-set.Done()
-	require.Error(t, set.Release(testContext(t)))
-	v := s.awaitView("", func(v overview) bool { return len(v.Losses) == 1 && v.Losses[0].ReleasedAfter != nil })
-	require.Equal(t, "renewal_timeout", v.Losses[0].Reason)
-	_, _, html := get(t, s.url)
-	require.Contains(t, html, "no renewal was confirmed in time")
-	for _, id := range []string{"losses", "hot"} {
-		require.Contains(t, section(html, id), `<a class="key" href="key?hex=`+hex.EncodeToString([]byte("lost"))+`">lost</a>`, id)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 3, Options{})
+		set := s.hold(1, nil, "lost")
+		s.Isolate(1)
+		<-set.Done()
+		require.Error(t, set.Release(testContext(t)))
+		v := s.awaitView("", func(v overview) bool { return len(v.Losses) == 1 && v.Losses[0].ReleasedAfter != nil })
+		require.Equal(t, "renewal_timeout", v.Losses[0].Reason)
+		_, _, html := get(s.dashboard, "")
+		require.Contains(t, html, "no renewal was confirmed in time")
+		for _, id := range []string{"losses", "hot"} {
+			require.Contains(t, section(html, id), `<a class="key" href="key?hex=`+hex.EncodeToString([]byte("lost"))+`">lost</a>`, id)
+		}
+	})
 }
 
 // section returns the HTML of the section with the given ID.
@@ -545,45 +541,49 @@ func section(html, id string) string {
 }
 
 func TestDashboard_NoQuorum(t *testing.T) {
-	s := newSite(t, 3, Options{})
-	s.hold(1, nil, "held")
-	s.awaitView("", func(v overview) bool { return len(v.Node.Problems) == 0 })
-	_, _, html := get(t, s.url)
-	const staleWarning = "may be stale"
-	require.NotContains(t, html, staleWarning)
-	s.Isolate(1)
-	v := s.awaitView("", func(v overview) bool {
-		return strings.Contains(strings.Join(v.Node.Problems, "; "), fmt.Sprintf("group %d has no leader", s.Group("held")))
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 3, Options{})
+		s.hold(1, nil, "held")
+		s.awaitView("", func(v overview) bool { return len(v.Node.Problems) == 0 })
+		_, _, html := get(s.dashboard, "")
+		const staleWarning = "may be stale"
+		require.NotContains(t, html, staleWarning)
+		s.Isolate(1)
+		v := s.awaitView("", func(v overview) bool {
+			return strings.Contains(strings.Join(v.Node.Problems, "; "), fmt.Sprintf("group %d has no leader", s.Group("held")))
+		})
+		require.NotEmpty(t, v.Events)
+		_, _, html = get(s.dashboard, "")
+		require.Contains(t, html, "<strong>Problem:</strong>")
+		require.Contains(t, html, ">unknown</strong>")
+		require.Contains(t, section(html, "leases"), staleWarning)
 	})
-	require.NotEmpty(t, v.Events)
-	_, _, html = get(t, s.url)
-	require.Contains(t, html, "<strong>Problem:</strong>")
-	require.Contains(t, html, ">unknown</strong>")
-	require.Contains(t, section(html, "leases"), staleWarning)
 }
 
 func TestDashboard_BeforeAttachAndAfterClose(t *testing.T) {
-	before := serve(t, New(Options{}))
-	for path, want := range map[string]int{"": 200, "key?key=k": 503, "find?prefix=k": 200, "json": 200, "json/find": 200} {
-		status, _, body := get(t, before+path)
-		require.Equal(t, want, status, path)
-		if !strings.Contains(path, "find") {
-			require.Contains(t, body, "not open yet")
+	synctest.Test(t, func(t *testing.T) {
+		before := New(Options{})
+		for path, want := range map[string]int{"": 200, "key?key=k": 503, "find?prefix=k": 200, "json": 200, "json/find": 200} {
+			status, _, body := get(before, path)
+			require.Equal(t, want, status, path)
+			if !strings.Contains(path, "find") {
+				require.Contains(t, body, "not open yet")
+			}
 		}
-	}
-	s := newSite(t, 1, Options{})
-	set, err := s.coordinator(1).AcquireAll(testContext(t), []string{"k"})
-	require.NoError(t, err)
-	defer set.Release(testContext(t))
-	s.Node(1).Close()
-	v := s.awaitView("", func(v overview) bool { return len(v.Losses) == 1 })
-	require.Equal(t, "closed", v.Losses[0].Reason)
-	require.False(t, v.Node.Open)
-	require.Equal(t, []string{"node is closed; showing its last known state"}, v.Node.Problems)
-	_, _, html := get(t, s.url)
-	require.NotContains(t, html, "All peers are reachable")
-	status, _, _ := get(t, s.url+"key?key=k&linearizable")
-	require.Contains(t, []int{http.StatusOK, http.StatusNotFound}, status)
+		s := newSite(t, 1, Options{})
+		set, err := s.coordinator(1).AcquireAll(testContext(t), []string{"k"})
+		require.NoError(t, err)
+		defer set.Release(testContext(t))
+		s.Node(1).Close()
+		v := s.awaitView("", func(v overview) bool { return len(v.Losses) == 1 })
+		require.Equal(t, "closed", v.Losses[0].Reason)
+		require.False(t, v.Node.Open)
+		require.Equal(t, []string{"node is closed; showing its last known state"}, v.Node.Problems)
+		_, _, html := get(s.dashboard, "")
+		require.NotContains(t, html, "All peers are reachable")
+		status, _, _ := get(s.dashboard, "key?key=k&linearizable")
+		require.Contains(t, []int{http.StatusOK, http.StatusNotFound}, status)
+	})
 }
 
 func TestDashboard_AuthorizationAndHeaders(t *testing.T) {
@@ -659,32 +659,34 @@ func (s *site) fill(keys int) {
 }
 
 func TestDashboard_BoundedResponseSize(t *testing.T) {
-	leases, waiters := testutil.ByTier(2_000, 10_000, 100_000), testutil.ByTier(499, 999, 9_999)
-	s := newSite(t, 1, Options{})
-	s.hold(1, nil, "hot")
-	s.fill(leases)
-	s.enqueue(1, waiters, "hot")
-	v := s.awaitView("?sort=waiters", func(v overview) bool { return len(v.Queues) == 1 && v.Queues[0].Waiters == waiters })
-	require.Equal(t, leases+1, v.Totals.Keys)
-	require.Equal(t, "hot", v.Leases.Rows[0].Key)
-	require.Len(t, v.Leases.Rows, 100)
-	require.Len(t, v.Queues[0].Queue, 5)
-	require.Equal(t, 1000, v.Leases.Listed)
-	require.True(t, v.Leases.More)
-	require.Len(t, s.view("?page=10").Leases.Rows, 100)
-	require.Equal(t, 10, s.view("?page=99").Leases.Page)
-	for _, path := range []string{"", "?sort=age&page=10", "json", "key?key=hot", "key?key=hot&page=50", "key?key=hot&linearizable", "json/key?key=hot", "find?prefix=order", "json/find?prefix="} {
-		_, _, body := get(t, s.url+path)
-		require.Less(t, len(body), 200_000, path)
-		require.LessOrEqual(t, strings.Count(body, "<tr>"), 201+1+30, path)
-	}
-	_, _, html := get(t, s.url+"key?key=hot&page=50")
-	require.Contains(t, html, fmt.Sprintf(`<tr><td class="n">%d</td>`, waiters), "last waiter")
+	synctest.Test(t, func(t *testing.T) {
+		leases, waiters := testutil.ByTier(2_000, 10_000, 100_000), testutil.ByTier(499, 999, 9_999)
+		s := newSite(t, 1, Options{})
+		s.hold(1, nil, "hot")
+		s.fill(leases)
+		s.enqueue(1, waiters, "hot")
+		v := s.awaitView("?sort=waiters", func(v overview) bool { return len(v.Queues) == 1 && v.Queues[0].Waiters == waiters })
+		require.Equal(t, leases+1, v.Totals.Keys)
+		require.Equal(t, "hot", v.Leases.Rows[0].Key)
+		require.Len(t, v.Leases.Rows, 100)
+		require.Len(t, v.Queues[0].Queue, 5)
+		require.Equal(t, 1000, v.Leases.Listed)
+		require.True(t, v.Leases.More)
+		require.Len(t, s.view("?page=10").Leases.Rows, 100)
+		require.Equal(t, 10, s.view("?page=99").Leases.Page)
+		for _, path := range []string{"", "?sort=age&page=10", "json", "key?key=hot", "key?key=hot&page=50", "key?key=hot&linearizable", "json/key?key=hot", "find?prefix=order", "json/find?prefix="} {
+			_, _, body := get(s.dashboard, path)
+			require.Less(t, len(body), 200_000, path)
+			require.LessOrEqual(t, strings.Count(body, "<tr>"), 201+1+30, path)
+		}
+		_, _, html := get(s.dashboard, "key?key=hot&page=50")
+		require.Contains(t, html, fmt.Sprintf(`<tr><td class="n">%d</td>`, waiters), "last waiter")
+	})
 }
 
 func BenchmarkPage(b *testing.B) {
 	for _, leases := range []int{100, 100_000} {
-		s := newSite(b, 1, Options{})
+		s := newSite(b, 1, Options{}, realTime)
 		s.fill(leases)
 		request := httptest.NewRequest(http.MethodGet, "/", nil)
 		b.Run(fmt.Sprintf("%d leases", leases), func(b *testing.B) {

@@ -30,26 +30,29 @@ func blockSearches(d *Dashboard) (free func()) {
 }
 
 func TestSearchLimiter(t *testing.T) {
-	s := newSearchLimiter()
-	end := s.begin(context.Background())
-	require.NotNil(t, end)
-	waiting, cancel := context.WithCancel(context.Background())
-	results := make(chan func(), 7)
-	for range 7 {
-		go func() { results <- s.begin(waiting) }()
-	}
-	require.Eventually(t, func() bool { return len(s.slots) == 8 }, time.Minute, time.Millisecond)
-	require.Nil(t, s.begin(context.Background()))
-	end()
-	end = <-results
-	require.NotNil(t, end)
-	cancel()
-	for range 6 {
-		require.Nil(t, <-results)
-	}
-	end()
-	require.Empty(t, s.slots)
-	require.Empty(t, s.running)
+	synctest.Test(t, func(t *testing.T) {
+		s := newSearchLimiter()
+		end := s.begin(context.Background())
+		require.NotNil(t, end)
+		waiting, cancel := context.WithCancel(context.Background())
+		results := make(chan func(), 7)
+		for range 7 {
+			go func() { results <- s.begin(waiting) }()
+		}
+		synctest.Wait()
+		require.Len(t, s.slots, 8)
+		require.Nil(t, s.begin(context.Background()))
+		end()
+		end = <-results
+		require.NotNil(t, end)
+		cancel()
+		for range 6 {
+			require.Nil(t, <-results)
+		}
+		end()
+		require.Empty(t, s.slots)
+		require.Empty(t, s.running)
+	})
 }
 func TestSearch_StopsWhenCanceled(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"iter"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -13,14 +14,8 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/election"
 	"github.com/palisade-go/palisade/coordinator/locktest"
-	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 )
-
-func TestMain(m *testing.M) {
-	testutil.UseMemoryTempDir()
-	m.Run()
-}
 
 const key = "leader"
 
@@ -39,7 +34,7 @@ func newFixture(t *testing.T, members int, opts ...locktest.Option) *fixture {
 }
 
 func newElection(c *coordinator.Coordinator, opts ...coordinator.AcquireOption) *election.Election {
-	return election.New(c, key, append(opts, coordinator.WithTTL(time.Hour))...)
+	return election.New(c, key, opts...)
 }
 
 func (f *fixture) await(cond func() bool) {
@@ -57,19 +52,11 @@ func (f *fixture) awaitWaiters(n int) (info coordinator.KeyInfo) {
 	return info
 }
 
-func (f *fixture) leader() (leader election.Leader, err error) {
-	f.await(func() bool {
-		leader, err = newElection(f.admin).Leader(f.ctx)
-		return !errors.Is(err, coordinator.ErrUnavailable)
-	})
-	return leader, err
-}
+func (f *fixture) leader() (election.Leader, error) { return newElection(f.admin).Leader(f.ctx) }
 
 func (f *fixture) revoke(term token.Token) {
-	f.await(func() bool {
-		err := f.admin.Revoke(f.ctx, key, term, "test")
-		return err == nil || errors.Is(err, coordinator.ErrNotFound) // after a retry
-	})
+	f.Helper()
+	require.NoError(f, f.admin.Revoke(f.ctx, key, term, "test"))
 }
 
 func receive[T any](f *fixture, ch <-chan T) (v T) {
@@ -112,184 +99,195 @@ func (f *fixture) run(e *election.Election, value string) candidate {
 }
 
 func TestCampaign_Lifecycle(t *testing.T) {
-	f := newFixture(t, 1)
-	e := newElection(f.cluster.AddClient().Coordinator(), coordinator.WithMetadata("overridden"))
-	next, stop := iter.Pull2(e.Observe(f.ctx))
-	defer stop()
-	requireLeader := func(term token.Token, value string) {
-		t.Helper()
-		observed, err, _ := next()
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, 1)
+		e := newElection(f.cluster.AddClient().Coordinator(), coordinator.WithMetadata("overridden"))
+		next, stop := iter.Pull2(e.Observe(f.ctx))
+		defer stop()
+		requireLeader := func(term token.Token, value string) {
+			t.Helper()
+			observed, err, _ := next()
+			require.NoError(t, err)
+			require.Equal(t, term, observed.Term)
+			require.Equal(t, value, observed.Value)
+			leader, err := f.leader()
+			require.Equal(t, observed, leader)
+			require.Equal(t, term == 0, errors.Is(err, election.ErrNoLeader))
+		}
+		requireLeader(0, "")
+		require.NoError(t, e.Resign(f.ctx))
+
+		first, err := e.Campaign(f.ctx, "a")
 		require.NoError(t, err)
-		require.Equal(t, term, observed.Term)
-		require.Equal(t, value, observed.Value)
-		leader, err := f.leader()
-		require.Equal(t, observed, leader)
-		require.Equal(t, term == 0, errors.Is(err, election.ErrNoLeader))
-	}
-	requireLeader(0, "")
-	require.NoError(t, e.Resign(f.ctx))
+		requireLeader(first.Token(), "a")
+		_, err = e.Campaign(f.ctx, "again")
+		require.ErrorIs(t, err, coordinator.ErrInvalid)
 
-	first, err := e.Campaign(f.ctx, "a")
-	require.NoError(t, err)
-	requireLeader(first.Token(), "a")
-	_, err = e.Campaign(f.ctx, "again")
-	require.ErrorIs(t, err, coordinator.ErrInvalid)
+		f.revoke(first.Token())
+		receive(f, first.Done())
+		_, err = f.leader()
+		require.ErrorIs(t, err, election.ErrNoLeader)
+		requireLeader(0, "")
+		second, err := e.Campaign(f.ctx, "b") // must not wait for the revoked lease
+		require.NoError(t, err)
+		require.Greater(t, second.Token(), first.Token())
+		requireLeader(second.Token(), "b")
 
-	f.revoke(first.Token())
-	receive(f, first.Done())
-	_, err = f.leader()
-	require.ErrorIs(t, err, election.ErrNoLeader)
-	requireLeader(0, "")
-	second, err := e.Campaign(f.ctx, "b") // must not wait for the revoked lease
-	require.NoError(t, err)
-	require.Greater(t, second.Token(), first.Token())
-	requireLeader(second.Token(), "b")
-
-	require.NoError(t, e.Resign(f.ctx))
-	requireLeader(0, "")
-	f.cluster.Node(2).Close()
-	_, err, _ = next()
-	require.ErrorIs(t, err, coordinator.ErrClosed)
+		require.NoError(t, e.Resign(f.ctx))
+		requireLeader(0, "")
+		f.cluster.Node(2).Close()
+		_, err, _ = next()
+		require.ErrorIs(t, err, coordinator.ErrClosed)
+	})
 }
 
 func TestElection_RejectsSeveralHolders(t *testing.T) {
-	f := newFixture(t, 1)
-	for _, opt := range []coordinator.AcquireOption{
-		coordinator.WithShared(), coordinator.WithSharedKeys(key), coordinator.WithPermits(1, 2), coordinator.WithRequestID("id"),
-	} {
-		e := newElection(f.admin, opt)
-		_, err := e.Campaign(f.ctx, "")
-		require.ErrorIs(t, err, coordinator.ErrInvalid)
-		require.ErrorIs(t, receive(f, f.run(e, "").done), coordinator.ErrInvalid)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, 1)
+		for _, opt := range []coordinator.AcquireOption{
+			coordinator.WithShared(), coordinator.WithSharedKeys(key), coordinator.WithPermits(1, 2), coordinator.WithRequestID("id"),
+		} {
+			e := newElection(f.admin, opt)
+			_, err := e.Campaign(f.ctx, "")
+			require.ErrorIs(t, err, coordinator.ErrInvalid)
+			require.ErrorIs(t, receive(f, f.run(e, "").done), coordinator.ErrInvalid)
+		}
+	})
 }
 
 func TestRun_Returns(t *testing.T) {
-	f := newFixture(t, 1)
-	e := newElection(f.admin, coordinator.WithLockDelay(time.Minute))
-	require.ErrorIs(t, e.Run(f.ctx, "", nil), coordinator.ErrInvalid)
-	other := fmt.Errorf("another key: %w", coordinator.ErrLeaseLost)
-	for _, test := range []struct {
-		cancel       bool
-		result, want error
-	}{{false, nil, nil}, {false, other, other}, {true, nil, context.Canceled}, {true, other, other}} {
-		c := f.run(e, "")
-		term := receive(f, c.terms)
-		if test.cancel {
-			c.cancel()
-			receive(f, term.ctx.Done())
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, 1)
+		e := newElection(f.admin, coordinator.WithLockDelay(time.Minute))
+		require.ErrorIs(t, e.Run(f.ctx, "", nil), coordinator.ErrInvalid)
+		other := fmt.Errorf("another key: %w", coordinator.ErrLeaseLost)
+		for _, test := range []struct {
+			cancel       bool
+			result, want error
+		}{{false, nil, nil}, {false, other, other}, {true, nil, context.Canceled}, {true, other, other}} {
+			c := f.run(e, "")
+			term := receive(f, c.terms)
+			if test.cancel {
+				c.cancel()
+				receive(f, term.ctx.Done())
+			}
+			require.ErrorIs(t, e.Resign(f.ctx), coordinator.ErrInvalid)
+			require.ErrorIs(t, receive(f, f.run(e, "").done), coordinator.ErrInvalid)
+			require.True(t, term.Held())
+			c.result <- test.result
+			require.Equal(t, test.want, receive(f, c.done))
+			require.ErrorIs(t, term.Err(), coordinator.ErrReleased)
 		}
-		require.ErrorIs(t, e.Resign(f.ctx), coordinator.ErrInvalid)
-		require.ErrorIs(t, receive(f, f.run(e, "").done), coordinator.ErrInvalid)
-		require.True(t, term.Held())
-		c.result <- test.result
-		require.Equal(t, test.want, receive(f, c.done))
-		require.ErrorIs(t, term.Err(), coordinator.ErrReleased)
-	}
-	require.Panics(t, func() { _ = e.Run(f.ctx, "", func(context.Context, *coordinator.Lease) error { panic("test") }) })
-	require.Len(t, f.awaitWaiters(0).Delayed, 1)
+		require.Panics(t, func() { _ = e.Run(f.ctx, "", func(context.Context, *coordinator.Lease) error { panic("test") }) })
+		require.Len(t, f.awaitWaiters(0).Delayed, 1)
+	})
 }
 
 func TestRun_Shutdown(t *testing.T) {
-	f := newFixture(t, 1)
-	leader := f.run(newElection(f.admin), "")
-	term := receive(f, leader.terms)
-	follower := f.run(newElection(f.admin), "")
-	f.awaitWaiters(1)
-	stopped := make(chan error, 1)
-	go func() { stopped <- f.admin.Shutdown(f.ctx) }()
-	require.ErrorIs(t, receive(f, follower.done), coordinator.ErrClosed)
-	receive(f, term.ctx.Done())
-	require.True(t, term.Held())
-	leader.result <- term.ctx.Err()
-	require.ErrorIs(t, receive(f, leader.done), coordinator.ErrClosed)
-	require.NoError(t, receive(f, stopped))
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, 1)
+		leader := f.run(newElection(f.admin), "")
+		term := receive(f, leader.terms)
+		follower := f.run(newElection(f.admin), "")
+		f.awaitWaiters(1)
+		stopped := make(chan error, 1)
+		go func() { stopped <- f.admin.Shutdown(f.ctx) }()
+		require.ErrorIs(t, receive(f, follower.done), coordinator.ErrClosed)
+		receive(f, term.ctx.Done())
+		require.True(t, term.Held())
+		leader.result <- term.ctx.Err()
+		require.ErrorIs(t, receive(f, leader.done), coordinator.ErrClosed)
+		require.NoError(t, receive(f, stopped))
+	})
 }
 
 // client-go's loop ignored cancellation in some phases; see kubernetes/kubernetes#118790.
 func TestRun_CanceledWithoutQuorum(t *testing.T) {
-	f := newFixture(t, 1)
-	client := f.cluster.AddClient().Coordinator()
-	leading := f.run(newElection(client), "")
-	term := receive(f, leading.terms)
-	releasing := f.run(election.New(client, "other", coordinator.WithTTL(time.Hour)), "")
-	released := receive(f, releasing.terms)
-	queued := f.run(newElection(client), "")
-	f.awaitWaiters(1)
-	f.cluster.Node(1).Kill()
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, 1)
+		client := f.cluster.AddClient().Coordinator()
+		leading := f.run(newElection(client), "")
+		term := receive(f, leading.terms)
+		releasing := f.run(election.New(client, "other"), "")
+		released := receive(f, releasing.terms)
+		queued := f.run(newElection(client), "")
+		f.awaitWaiters(1)
+		f.cluster.Node(1).Kill()
 
-	for _, c := range []candidate{queued, f.run(newElection(client), "never queued")} {
-		c.cancel()
-		require.Equal(t, context.Canceled, receive(f, c.done))
-		require.Empty(t, c.terms)
-	}
+		for _, c := range []candidate{queued, f.run(newElection(client), "never queued")} {
+			c.cancel()
+			require.Equal(t, context.Canceled, receive(f, c.done))
+			require.Empty(t, c.terms)
+		}
 
-	leading.cancel()
-	receive(f, term.ctx.Done())
-	leading.result <- nil
-	require.Equal(t, context.Canceled, receive(f, leading.done))
+		leading.cancel()
+		receive(f, term.ctx.Done())
+		leading.result <- nil
+		require.Equal(t, context.Canceled, receive(f, leading.done))
 
-	releasing.result <- nil
-	receive(f, released.Done())
-	releasing.cancel()
-	require.Equal(t, context.Canceled, receive(f, releasing.done))
+		releasing.result <- nil
+		receive(f, released.Done())
+		releasing.cancel()
+		require.Equal(t, context.Canceled, receive(f, releasing.done))
+	})
 }
 
 func TestRun_CampaignsAgain(t *testing.T) {
-	f := newFixture(t, 1, locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Limits.MaxRequests = 1 }))
-	blocker, err := f.admin.Acquire(f.ctx, "other", coordinator.WithTTL(time.Hour))
-	require.NoError(t, err)
-	a := f.run(newElection(f.admin), "a")
-	f.await(func() bool { return f.admin.Status().QueueFull > 0 })
-	require.NoError(t, blocker.Release(f.ctx))
-	first := receive(f, a.terms)
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, 1, locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Limits.MaxRequests = 1 }))
+		blocker, err := f.admin.Acquire(f.ctx, "other")
+		require.NoError(t, err)
+		a := f.run(newElection(f.admin), "a")
+		f.await(func() bool { return f.admin.Status().QueueFull > 0 })
+		require.NoError(t, blocker.Release(f.ctx))
+		first := receive(f, a.terms)
 
-	client := f.cluster.AddClient()
-	b := f.run(newElection(client.Coordinator()), "b")
-	waiter := f.awaitWaiters(1).Waiters[0].Token
-	f.revoke(waiter)
-	f.await(func() bool { return f.awaitWaiters(1).Waiters[0].Token > waiter })
+		client := f.cluster.AddClient()
+		b := f.run(newElection(client.Coordinator()), "b")
+		waiter := f.awaitWaiters(1).Waiters[0].Token
+		f.revoke(waiter)
+		f.await(func() bool { return f.awaitWaiters(1).Waiters[0].Token > waiter })
 
-	f.revoke(first.Token())
-	receive(f, first.ctx.Done())
-	require.ErrorIs(t, context.Cause(first.ctx), coordinator.ErrRevoked)
-	require.Equal(t, first.Token(), f.awaitWaiters(1).Holder.Token, "the successor must wait for the function")
-	a.result <- errors.New("ignored")
-	second := receive(f, b.terms)
+		f.revoke(first.Token())
+		receive(f, first.ctx.Done())
+		require.ErrorIs(t, context.Cause(first.ctx), coordinator.ErrRevoked)
+		require.Equal(t, first.Token(), f.awaitWaiters(1).Holder.Token, "the successor must wait for the function")
+		a.result <- errors.New("ignored")
+		second := receive(f, b.terms)
 
-	client.Clock().Advance(2 * time.Hour)
-	require.Error(t, second.ctx.Err())
-	require.Greater(t, receive(f, a.terms).Token(), second.Token())
-	b.result <- nil
-	require.Equal(t, "b", f.awaitWaiters(1).Waiters[0].Metadata)
+		f.cluster.Isolate(client.ID())
+		time.Sleep(locktest.TTL)
+		f.cluster.Heal()
+		require.Error(t, second.ctx.Err())
+		require.Greater(t, receive(f, a.terms).Token(), second.Token())
+		b.result <- nil
+		require.Equal(t, "b", f.awaitWaiters(1).Waiters[0].Metadata)
+	})
 }
 
 func TestRun_Failover(t *testing.T) {
-	testutil.Integration(t)
-	f := newFixture(t, 3)
-	require.NoError(t, f.cluster.MoveLeader(f.ctx, key, 3))
-	crashing, observer := f.cluster.AddClient(), f.cluster.AddClient()
-	first := receive(f, f.run(newElection(crashing.Coordinator()), "client").terms)
-	member := f.run(election.New(f.admin, key, coordinator.WithTTL(24*time.Hour)), "member")
-	f.awaitWaiters(1)
-	next, stop := iter.Pull2(newElection(observer.Coordinator()).Observe(f.ctx))
-	defer stop()
-	before, err, _ := next()
-	require.NoError(t, err)
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, 3)
+		require.NoError(t, f.cluster.MoveLeader(f.ctx, key, 3))
+		crashing, observer := f.cluster.AddClient(), f.cluster.AddClient()
+		first := receive(f, f.run(newElection(crashing.Coordinator()), "client").terms)
+		member := f.run(newElection(f.admin), "member")
+		f.awaitWaiters(1)
+		next, stop := iter.Pull2(newElection(observer.Coordinator()).Observe(f.ctx))
+		defer stop()
+		before, err, _ := next()
+		require.NoError(t, err)
 
-	f.cluster.Node(3).Kill()
-	after, err := f.leader()
-	require.NoError(t, err)
-	require.Equal(t, before, after, "a Raft failover must not end the term")
-	require.True(t, first.Held())
+		f.cluster.Node(3).Kill()
+		time.Sleep(2 * locktest.TTL)
+		after, err := f.leader()
+		require.NoError(t, err)
+		require.Equal(t, before, after, "a Raft failover must not end the term")
+		require.True(t, first.Held())
 
-	crashing.Kill()
-	f.await(func() bool { // repeated, because each new Raft leader restarts the TTL
-		f.cluster.Node(1).Clock().Advance(time.Minute)
-		f.cluster.Node(2).Clock().Advance(time.Minute)
-		return len(member.terms) > 0
+		crashing.Kill()
+		after, err, _ = next()
+		require.NoError(t, err)
+		require.Equal(t, election.Leader{Term: receive(f, member.terms).Token(), Value: "member", Process: coordinator.Process{Node: 1}}, after)
 	})
-	after, err, _ = next()
-	require.NoError(t, err)
-	require.Equal(t, election.Leader{Term: receive(f, member.terms).Token(), Value: "member", Process: coordinator.Process{Node: 1}}, after)
 }

@@ -9,16 +9,17 @@ import (
 )
 
 // Clock is the monotonic clock that a node uses for lease validity and expiry. It
-// follows the system clock with an adjustable rate and offset, and keeps running
-// while the node is stopped. Its methods are safe for concurrent use and do not
-// block.
+// follows package time, so in a synctest bubble time.Sleep moves the clocks of all
+// nodes together. That is the way to let a TTL, a minimum hold or a lock-delay pass.
+//
+// The methods of Clock inject faults, which make one node's clock disagree with the
+// others: a suspension, drift, a pause or a step of the wall clock. They do not affect
+// Raft elections, network timeouts, deadlock detection or the caller's timers. They are
+// safe for concurrent use and do not block. A clock keeps running while its node is
+// stopped.
 //
 // Lease methods such as Held see a change immediately. Background work sees it on
 // its next wakeup, within 1/16 of the shortest TTL in use and at most one second.
-//
-// The clock of a group's leader also measures minimum holds and lock-delays. To end
-// one of length d, advance every member's clock by 1.05 × d. Deadlock detection uses
-// real time.
 type Clock struct {
 	t testing.TB
 
@@ -55,8 +56,9 @@ func (c *Clock) rebaseLocked() {
 	c.from, c.base = clock.System{}.Now(), max(c.base, now)
 }
 
-// Advance moves the clock forward by d, as if the machine had been suspended. It
-// fails the test if d is negative.
+// Advance moves the clock forward by d, as if the machine had been suspended: the
+// node has renewed nothing in the meantime. To let time pass normally, use time.Sleep.
+// Advance fails the test if d is negative.
 func (c *Clock) Advance(d time.Duration) {
 	c.t.Helper()
 	if d < 0 {
@@ -67,7 +69,7 @@ func (c *Clock) Advance(d time.Duration) {
 	c.base += d
 }
 
-// SetRate makes the clock run at rate times real time. The guarantees assume a
+// SetRate makes the clock run at rate times normal speed. The guarantees assume a
 // rate between 0.95 and 1.05. SetRate fails the test unless rate is positive; use
 // Freeze to stop the clock.
 func (c *Clock) SetRate(rate float64) {

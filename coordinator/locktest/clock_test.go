@@ -1,7 +1,6 @@
 package locktest_test
 
 import (
-	"errors"
 	"math"
 	"sync"
 	"testing"
@@ -11,22 +10,21 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/locktest"
-	"github.com/palisade-go/palisade/internal/testutil"
 )
 
 func TestClock(t *testing.T) {
 	t.Parallel()
-	clock := locktest.New(t, 1).Node(1).Clock()
-
-	t.Run("advance", func(t *testing.T) {
+	runInBubble(t, "advance", func(t *testing.T) {
+		clock := locktest.New(t, 1).Node(1).Clock()
 		before := clock.Elapsed()
 		clock.Advance(time.Hour)
-		require.GreaterOrEqual(t, clock.Elapsed(), before+time.Hour)
-		require.Less(t, clock.Elapsed(), before+time.Hour+waitTimeout)
+		require.Equal(t, before+time.Hour, clock.Elapsed())
 	})
-	t.Run("freeze and thaw", func(t *testing.T) {
+	runInBubble(t, "freeze and thaw", func(t *testing.T) {
+		clock := locktest.New(t, 1).Node(1).Clock()
 		clock.Freeze()
 		frozen := clock.Elapsed()
+		time.Sleep(time.Second)
 		clock.Freeze()
 		require.Equal(t, frozen, clock.Elapsed())
 		clock.Advance(time.Second)
@@ -34,18 +32,19 @@ func TestClock(t *testing.T) {
 		clock.SetRate(2)
 		require.Equal(t, frozen+time.Second, clock.Elapsed())
 		clock.Thaw()
-		require.Eventually(t, func() bool { return clock.Elapsed() > frozen+time.Second }, waitTimeout, time.Millisecond)
-		clock.SetRate(1)
+		time.Sleep(time.Second)
+		require.Equal(t, frozen+3*time.Second, clock.Elapsed())
 	})
-	t.Run("rate", func(t *testing.T) {
-		clock.SetRate(1e6)
-		start, began := clock.Elapsed(), time.Now()
-		require.Eventually(t, func() bool { return time.Since(began) > time.Millisecond }, waitTimeout, time.Millisecond)
-		passed := clock.Elapsed() - start
-		require.Greater(t, passed, 900*time.Second)
-		clock.SetRate(1)
+	runInBubble(t, "rate", func(t *testing.T) {
+		clock := locktest.New(t, 1).Node(1).Clock()
+		start := clock.Elapsed()
+		time.Sleep(time.Second)
+		clock.SetRate(0.5)
+		time.Sleep(time.Second)
+		require.Equal(t, start+1500*time.Millisecond, clock.Elapsed())
 	})
-	t.Run("monotonic", func(t *testing.T) {
+	t.Run("monotonic", func(t *testing.T) { // in real time, which advances between calls
+		clock := locktest.New(t, 1).Node(1).Clock()
 		stop := make(chan struct{})
 		var changing sync.WaitGroup
 		changing.Go(func() {
@@ -78,8 +77,7 @@ func TestClock(t *testing.T) {
 		close(stop)
 		changing.Wait()
 	})
-	t.Run("invalid arguments", func(t *testing.T) {
-		testutil.Integration(t)
+	runInBubble(t, "invalid arguments", func(t *testing.T) {
 		for _, misuse := range []func(*locktest.Clock){
 			func(c *locktest.Clock) { c.Advance(-1) },
 			func(c *locktest.Clock) { c.SetRate(0) },
@@ -92,42 +90,34 @@ func TestClock(t *testing.T) {
 }
 
 func TestClock_ControlsLeaseValidity(t *testing.T) {
-	t.Parallel()
-	c := locktest.New(t, 1)
-	lease, err := c.Node(1).Coordinator().Acquire(testContext(t), "key")
-	require.NoError(t, err)
-	c.Node(1).Clock().Advance(locktest.TTL)
-	require.False(t, lease.Held())
-	require.ErrorIs(t, lease.Err(), coordinator.ErrLeaseLost)
+	inBubble(t, func(t *testing.T) {
+		c := locktest.New(t, 1)
+		lease, err := c.Node(1).Coordinator().Acquire(testContext(t), "key")
+		require.NoError(t, err)
+		c.Node(1).Clock().Advance(locktest.TTL)
+		require.False(t, lease.Held())
+		require.ErrorIs(t, lease.Err(), coordinator.ErrLeaseLost)
 
-	t.Run("after restart", func(t *testing.T) {
+		// After restart.
 		clock := c.Node(1).Clock()
 		c.Node(1).Restart()
 		require.Same(t, clock, c.Node(1).Clock())
-		lease, err := c.Node(1).Coordinator().Acquire(testContext(t), "key")
+		lease, err = c.Node(1).Coordinator().Acquire(testContext(t), "key")
 		require.NoError(t, err)
 		clock.Advance(locktest.TTL)
 		require.False(t, lease.Held())
-	})
 
-	t.Run("wall clock", func(t *testing.T) {
-		clock := c.Node(1).Clock()
+		// Wall clock.
 		elapsed := clock.Elapsed()
 		for _, shift := range []time.Duration{3 * time.Hour, -5 * time.Hour} { // shifts accumulate
 			clock.ShiftWall(shift)
 		}
 		require.Less(t, clock.Elapsed()-elapsed, time.Hour, "ShiftWall moved the monotonic clock")
-		lease, err := c.Node(1).Coordinator().Acquire(testContext(t), "shown", coordinator.WithTTL(longTTL))
+		lease, err = c.Node(1).Coordinator().Acquire(testContext(t), "shown")
 		require.NoError(t, err)
-		var info coordinator.KeyInfo
-		for ctx := testContext(t); ; { // Inspect can time out on a busy machine
-			info, err = c.Node(1).Coordinator().Inspect(ctx, "shown")
-			if !errors.Is(err, coordinator.ErrUnavailable) || ctx.Err() != nil {
-				break
-			}
-		}
+		info, err := c.Node(1).Coordinator().Inspect(testContext(t), "shown")
 		require.NoError(t, err)
-		require.WithinDuration(t, time.Now().Add(-2*time.Hour), info.Holder.Since, time.Hour)
+		require.WithinDuration(t, time.Now().Add(-2*time.Hour), info.Holder.Since, time.Second)
 		require.True(t, lease.Held())
 	})
 }

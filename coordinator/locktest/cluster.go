@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"math/rand/v2"
 	"net"
 	"path/filepath"
 	"slices"
@@ -16,6 +17,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/internal/osutil"
 	"github.com/palisade-go/palisade/transport"
@@ -44,7 +46,7 @@ type Cluster struct {
 
 // New starts a cluster of 1, or 3 to 64, members in temporary directories. It
 // blocks until every member is ready, and fails the test if that takes more than
-// two minutes.
+// two minutes. Call it in a [testing/synctest] bubble to run the cluster in virtual time.
 //
 // When the test ends, the cluster kills its remaining nodes. The test fails if a
 // node does not stop or leaks goroutines.
@@ -53,12 +55,15 @@ func New(t testing.TB, nodes int, opts ...Option) *Cluster {
 	if nodes < 1 || nodes == 2 || nodes > catalog.MaxMembers {
 		t.Fatalf("locktest: cluster must have 1, or 3 to %d, nodes, got %d", catalog.MaxMembers, nodes)
 	}
-	c := &Cluster{t: t, opts: options{seed: time.Now().UnixNano()}, leaks: newLeakDetector()}
+	c := &Cluster{t: t, opts: options{seed: rand.Int64()}, leaks: newLeakDetector()}
 	for i, opt := range opts {
 		if opt == nil {
 			t.Fatalf("locktest: option %d is nil", i)
 		}
 		opt(&c.opts)
+	}
+	if c.opts.tcp && clock.InBubble() {
+		t.Fatalf("locktest: WithTCP cannot be used in a synctest bubble: virtual time does not advance while a goroutine waits for a socket")
 	}
 	if !c.opts.tcp {
 		c.network = transport.NewMemory(c.opts.seed)
@@ -81,6 +86,7 @@ func (c *Cluster) add(n *Node) *Node {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	n.cluster, n.id, n.clock = c, len(c.nodes)+1, newClock(c.t)
+	n.lifecycle = make(chan struct{}, 1)
 	if !n.client {
 		n.dir = filepath.Join(c.root, fmt.Sprintf("node-%d", n.id))
 	}
@@ -290,7 +296,7 @@ func (c *Cluster) String() string {
 }
 
 // ElectionTimeout is the default Config.ElectionTimeout of a multi-node cluster.
-// It balances test speed against spurious elections on a busy machine. A cluster
+// In real time, it balances test speed against spurious elections. A cluster
 // that starts with one node uses [coordinator.DefaultSingleNodeElectionTimeout],
 // even after it grows.
 const ElectionTimeout = 400 * time.Millisecond
@@ -318,11 +324,12 @@ type options struct {
 }
 
 // WithTCP connects the nodes over TCP on 127.0.0.1 instead of in memory. The
-// network fault methods and Traffic then fail the test.
+// network fault methods and Traffic then fail the test. Sockets need real time, so
+// New fails the test if it receives this option in a synctest bubble.
 func WithTCP() Option { return func(o *options) { o.tcp = true } }
 
 // WithSeed seeds the random choices of Delay, Drop and Duplicate. By default the
-// seed comes from the current time. It is logged if the test fails.
+// seed is random. It is logged if the test fails.
 func WithSeed(seed int64) Option { return func(o *options) { o.seed = seed } }
 
 // WithConfig calls change before every start of a member. Multiple WithConfig

@@ -3,7 +3,6 @@ package locktest_test
 import (
 	"bytes"
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"os"
@@ -11,6 +10,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -21,30 +21,18 @@ import (
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
-// waitTimeout bounds every wait. It is generous, for busy machines.
+// waitTimeout bounds every wait.
 const waitTimeout = 3 * time.Minute
 
-// longTTL is long enough that leases expire only when a test advances a clock.
-const longTTL = time.Hour
-
-// withLongTimeouts prevents spurious elections and expiries on a busy machine.
-func withLongTimeouts() locktest.Option {
-	return locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
-		cfg.ElectionTimeout, cfg.TTL = 2*time.Second, longTTL
-	})
+// inBubble runs test in virtual time, in parallel with other tests.
+func inBubble(t *testing.T, test func(*testing.T)) {
+	t.Parallel()
+	synctest.Test(t, test)
 }
 
-// requireLocked checks that TryAcquire returns ErrLocked, retrying timeouts.
-func requireLocked(t *testing.T, n *locktest.Node, key string) {
-	t.Helper()
-	for ctx := testContext(t); ; {
-		_, err := n.Coordinator().TryAcquire(ctx, key)
-		if errors.Is(err, coordinator.ErrUnavailable) && ctx.Err() == nil {
-			continue
-		}
-		require.ErrorIs(t, err, coordinator.ErrLocked)
-		return
-	}
+// runInBubble is like t.Run, but calls test through inBubble.
+func runInBubble(t *testing.T, name string, test func(*testing.T)) {
+	t.Run(name, func(t *testing.T) { inBubble(t, test) })
 }
 
 func testContext(t *testing.T) context.Context {
@@ -56,10 +44,7 @@ func testContext(t *testing.T) context.Context {
 func TestNew(t *testing.T) {
 	t.Parallel()
 	for _, nodes := range []int{1, 3, 4, 7} {
-		t.Run(fmt.Sprintf("%d nodes", nodes), func(t *testing.T) {
-			if nodes > 1 {
-				testutil.Integration(t)
-			}
+		runInBubble(t, fmt.Sprintf("%d nodes", nodes), func(t *testing.T) {
 			c := locktest.New(t, nodes)
 			require.Len(t, c.Nodes(), nodes)
 			for i := 1; i <= nodes; i++ {
@@ -67,20 +52,20 @@ func TestNew(t *testing.T) {
 				require.True(t, c.Node(i).Running())
 				require.DirExists(t, c.Node(i).Dir())
 			}
-			lease, err := c.Node(nodes).Coordinator().Acquire(testContext(t), "key", coordinator.WithTTL(longTTL))
+			lease, err := c.Node(nodes).Coordinator().Acquire(testContext(t), "key")
 			require.NoError(t, err)
 			require.True(t, lease.Held())
 		})
 	}
-	t.Run("invalid size", func(t *testing.T) {
+	runInBubble(t, "invalid size", func(t *testing.T) {
 		for _, nodes := range []int{-1, 0, 2, 65} {
 			require.Contains(t, runWithFakeT(t, func(t testing.TB) { locktest.New(t, nodes) }).text(), "1, or 3 to 64, nodes")
 		}
 	})
-	t.Run("nil option", func(t *testing.T) {
+	runInBubble(t, "nil option", func(t *testing.T) {
 		require.Contains(t, runWithFakeT(t, func(t testing.TB) { locktest.New(t, 1, nil) }).text(), "option 0 is nil")
 	})
-	t.Run("invalid config", func(t *testing.T) {
+	runInBubble(t, "invalid config", func(t *testing.T) {
 		r := runWithFakeT(t, func(t testing.TB) {
 			locktest.New(t, 3, locktest.WithConfig(func(node int, cfg *coordinator.Config) {
 				if node == 2 {
@@ -92,11 +77,10 @@ func TestNew(t *testing.T) {
 		require.Contains(t, r.text(), "open node 2")
 		require.Contains(t, r.text(), "TTL")
 	})
-	t.Run("clusters are independent", func(t *testing.T) {
-		testutil.Integration(t)
+	runInBubble(t, "clusters are independent", func(t *testing.T) {
 		one, two := locktest.New(t, 1), locktest.New(t, 1)
 		ctx := testContext(t)
-		_, err := one.Node(1).Coordinator().Acquire(ctx, "key", coordinator.WithTTL(longTTL))
+		_, err := one.Node(1).Coordinator().Acquire(ctx, "key")
 		require.NoError(t, err)
 		_, err = two.Node(1).Coordinator().Acquire(ctx, "key")
 		require.NoError(t, err)
@@ -104,43 +88,43 @@ func TestNew(t *testing.T) {
 }
 
 func TestCluster_NodeAndString(t *testing.T) {
-	t.Parallel()
-	c := locktest.New(t, 1)
-	require.Contains(t, runWithFakeT(t, func(t testing.TB) { locktest.New(t, 1).Node(2) }).text(), "no node 2 in a cluster of 1")
-	require.Equal(t, "node 1 running", c.String())
-	c.Node(1).Kill()
-	require.Equal(t, "node 1 stopped", c.String())
+	inBubble(t, func(t *testing.T) {
+		c := locktest.New(t, 1)
+		require.Contains(t, runWithFakeT(t, func(t testing.TB) { locktest.New(t, 1).Node(2) }).text(), "no node 2 in a cluster of 1")
+		require.Equal(t, "node 1 running", c.String())
+		c.Node(1).Kill()
+		require.Equal(t, "node 1 stopped", c.String())
+	})
 }
 
 func TestCluster_AddNode(t *testing.T) {
-	testutil.Integration(t)
-	t.Parallel()
-	c, ctx := locktest.New(t, 3), testContext(t)
-	admin, key := c.Node(2).Coordinator(), c.KeyIn(locktest.Groups, "key")
-	// The cluster's group count applies, whatever a joining node is configured with.
-	for _, groups := range []int{1, 2 * locktest.Groups} {
-		n := c.AddNode(func(cfg *coordinator.Config) { cfg.Groups = groups })
-		require.NoError(t, c.WaitEqualDumps(ctx))
-		require.NoError(t, admin.AddMember(ctx, coordinator.NodeID(n.ID()), n.Address()))
-	}
-	require.NoError(t, admin.RemoveMember(ctx, 5))
-	require.NoError(t, c.WaitReady(ctx))
-	require.NoError(t, admin.WaitReconciled(ctx))
-	require.NoError(t, admin.RemoveMember(ctx, 1))
-	require.NoError(t, c.Await(ctx, "the removal", func() bool {
+	inBubble(t, func(t *testing.T) {
+		c, ctx := locktest.New(t, 3), testContext(t)
+		admin, key := c.Node(2).Coordinator(), c.KeyIn(locktest.Groups, "key")
+		// The cluster's group count applies, whatever a joining node is configured with.
+		for _, groups := range []int{1, 2 * locktest.Groups} {
+			n := c.AddNode(func(cfg *coordinator.Config) { cfg.Groups = groups })
+			require.NoError(t, c.WaitEqualDumps(ctx))
+			require.NoError(t, admin.AddMember(ctx, coordinator.NodeID(n.ID()), n.Address()))
+		}
+		require.NoError(t, admin.RemoveMember(ctx, 5))
 		require.NoError(t, c.WaitReady(ctx))
-		return !c.Node(1).Coordinator().Status().Admitted && len(c.Dumps(locktest.Groups)) == 3
-	}))
-	require.ErrorIs(t, c.Node(1).WaitReady(ctx), coordinator.ErrRemoved)
-	require.NoError(t, c.WaitReady(ctx))
-	require.NoError(t, c.MoveLeader(ctx, key, 4))
-	require.NoError(t, c.WaitEqualDumps(ctx))
+		require.NoError(t, admin.WaitReconciled(ctx))
+		require.NoError(t, admin.RemoveMember(ctx, 1))
+		require.NoError(t, c.Await(ctx, "the removal", func() bool {
+			require.NoError(t, c.WaitReady(ctx))
+			return !c.Node(1).Coordinator().Status().Admitted && len(c.Dumps(locktest.Groups)) == 3
+		}))
+		require.ErrorIs(t, c.Node(1).WaitReady(ctx), coordinator.ErrRemoved)
+		require.NoError(t, c.WaitReady(ctx))
+		require.NoError(t, c.MoveLeader(ctx, key, 4))
+		require.NoError(t, c.WaitEqualDumps(ctx))
+	})
 }
 
 func TestOptions(t *testing.T) {
 	t.Parallel()
-	t.Run("defaults", func(t *testing.T) {
-		testutil.Integration(t)
+	runInBubble(t, "defaults", func(t *testing.T) {
 		seen := make(map[int]coordinator.Config)
 		var mu sync.Mutex
 		capture := locktest.WithConfig(func(node int, cfg *coordinator.Config) {
@@ -159,7 +143,7 @@ func TestOptions(t *testing.T) {
 		locktest.New(t, 1, capture)
 		require.Equal(t, coordinator.DefaultSingleNodeElectionTimeout, seen[1].ElectionTimeout)
 	})
-	t.Run("WithConfig", func(t *testing.T) {
+	runInBubble(t, "WithConfig", func(t *testing.T) {
 		c := locktest.New(t, 1,
 			locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Groups = 1; cfg.Limits.MaxKeys = 5 }),
 			locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Groups = 2 }))
@@ -168,7 +152,7 @@ func TestOptions(t *testing.T) {
 		_, err := c.Node(1).Coordinator().TryAcquireAll(testContext(t), []string{"a", "b", "c", "d", "e", "f"})
 		require.ErrorIs(t, err, coordinator.ErrInvalid)
 	})
-	t.Run("WithLogger", func(t *testing.T) {
+	runInBubble(t, "WithLogger", func(t *testing.T) {
 		var log bytes.Buffer
 		locktest.New(t, 1, locktest.WithLogger(slog.New(slog.NewTextHandler(&log, nil))),
 			locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
@@ -177,13 +161,12 @@ func TestOptions(t *testing.T) {
 			}))
 		require.Contains(t, log.String(), "test message")
 	})
-	t.Run("WithSnapshotEntries", func(t *testing.T) {
-		testutil.Integration(t)
+	runInBubble(t, "WithSnapshotEntries", func(t *testing.T) {
 		c := locktest.New(t, 3, locktest.WithSnapshotEntries(20))
 		ctx := testContext(t)
 		c.Node(3).Kill()
 		for range 100 {
-			lease, err := c.Node(1).Coordinator().Acquire(ctx, "key", coordinator.WithTTL(longTTL))
+			lease, err := c.Node(1).Coordinator().Acquire(ctx, "key")
 			require.NoError(t, err)
 			require.NoError(t, lease.Release(ctx))
 		}
@@ -200,9 +183,10 @@ func TestWithTCP_RunsCluster(t *testing.T) {
 	t.Parallel()
 	c := locktest.New(t, 3, locktest.WithTCP())
 	ctx := testContext(t)
-	first, err := c.Node(1).Coordinator().Acquire(ctx, "key", coordinator.WithTTL(longTTL))
+	first, err := c.Node(1).Coordinator().Acquire(ctx, "key", coordinator.WithTTL(waitTimeout))
 	require.NoError(t, err)
-	requireLocked(t, c.Node(2), "key")
+	_, err = c.Node(2).Coordinator().Acquire(ctx, "key", coordinator.WithWaitTimeout(locktest.ElectionTimeout))
+	require.ErrorIs(t, err, context.DeadlineExceeded)
 	require.NoError(t, first.Release(ctx))
 	c.Node(3).Kill()
 	second, err := c.Node(2).Coordinator().Acquire(ctx, "key")
@@ -232,36 +216,44 @@ func TestWithTCP_RejectsNetworkFaults(t *testing.T) {
 	}
 }
 
-func TestCleanup_PrintsSeedAndLogsOnFailure(t *testing.T) {
-	t.Parallel()
-	r := runWithFakeT(t, func(t testing.TB) {
-		c := locktest.New(t, 1, locktest.WithSeed(4711), locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
-			cfg.Logger.Info("test message")
-		}))
-		c.Node(1).Kill()
-		t.Errorf("this test fails")
+func TestWithTCP_RejectedInBubble(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		r := runWithFakeT(t, func(t testing.TB) { locktest.New(t, 1, locktest.WithTCP()) })
+		require.Contains(t, r.text(), "WithTCP cannot be used in a synctest bubble")
 	})
-	require.Contains(t, r.text(), "WithSeed(4711)")
-	require.Contains(t, r.text(), "test message")
+}
 
-	r = runWithFakeT(t, func(t testing.TB) { locktest.New(t, 1, locktest.WithSeed(4711)) })
-	require.False(t, r.Failed())
-	require.NotContains(t, r.text(), "4711")
+func TestCleanup_PrintsSeedAndLogsOnFailure(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		r := runWithFakeT(t, func(t testing.TB) {
+			c := locktest.New(t, 1, locktest.WithSeed(4711), locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
+				cfg.Logger.Info("test message")
+			}))
+			c.Node(1).Kill()
+			t.Errorf("this test fails")
+		})
+		require.Contains(t, r.text(), "WithSeed(4711)")
+		require.Contains(t, r.text(), "test message")
+
+		r = runWithFakeT(t, func(t testing.TB) { locktest.New(t, 1, locktest.WithSeed(4711)) })
+		require.False(t, r.Failed())
+		require.NotContains(t, r.text(), "4711")
+	})
 }
 
 func TestCleanup_StopsPartitionedNodes(t *testing.T) {
-	testutil.Integration(t)
-	t.Parallel()
-	r := runWithFakeT(t, func(t testing.TB) {
-		c := locktest.New(t, 3)
-		if _, err := c.Node(1).Coordinator().Acquire(context.Background(), "key"); err != nil {
-			t.Errorf("acquire: %v", err)
-		}
-		c.Isolate(1)
-		c.Partition(2, 3)
-		c.Node(3).Close()
+	inBubble(t, func(t *testing.T) {
+		r := runWithFakeT(t, func(t testing.TB) {
+			c := locktest.New(t, 3)
+			if _, err := c.Node(1).Coordinator().Acquire(context.Background(), "key"); err != nil {
+				t.Errorf("acquire: %v", err)
+			}
+			c.Isolate(1)
+			c.Partition(2, 3)
+			c.Node(3).Close()
+		})
+		require.False(t, r.Failed(), r.text())
 	})
-	require.False(t, r.Failed(), r.text())
 }
 
 func TestMain(m *testing.M) {

@@ -1,15 +1,27 @@
 // Package locktest runs a coordinator cluster inside a test. The nodes use real
-// Raft and real files, an in-memory network with fault injection, and clocks that
-// the test controls.
+// Raft and real files, and an in-memory network with fault injection.
+//
+// Start the cluster in a [testing/synctest] bubble. Time is then virtual: it advances
+// only when every goroutine is blocked, and skips to the next timer. A test can wait
+// for an election or an expiry in a fraction of the real time, and a busy machine
+// cannot cause either.
 //
 //	func TestJob_StopsWhenLeaseIsLost(t *testing.T) {
-//		cluster := locktest.New(t, 3)
-//		job := Start(cluster.Node(1).Coordinator())
-//		cluster.Isolate(1)
-//		<-job.Stopped()
+//		synctest.Test(t, func(t *testing.T) {
+//			cluster := locktest.New(t, 3)
+//			job := Start(cluster.Node(1).Coordinator())
+//			<-job.Started()
+//
+//			cluster.Isolate(1)
+//			time.Sleep(locktest.TTL)
+//			if !job.Stopped() {
+//				t.Error("the job outlived its lease")
+//			}
+//		})
 //	}
 //
-// There is no fake Coordinator. For unit tests, use a cluster of one node.
+// The package example is a complete version of this test. There is no fake
+// Coordinator. For unit tests, use a cluster of one node.
 //
 // # Clients
 //
@@ -38,9 +50,14 @@
 // and [Node.Restart] reopens a node on the same data directory. The locks of a
 // killed node remain until their TTLs expire, even if it restarts.
 //
-// Each node measures lease validity and expiry with its own [Clock]. Raft
-// elections use real time. To simulate a paused lease holder, freeze its clock and
-// isolate it, as in the example for [Clock.Freeze].
+// A running node renews its leases, so time.Sleep alone does not end one. Isolate
+// or kill the holder first. It loses its leases within one TTL, and the other nodes
+// can acquire the keys within two. A single member cannot be isolated from itself: use
+// three members, or a client.
+//
+// Each node measures lease validity and expiry with its own [Clock], which can drift,
+// jump or stop. To simulate a paused lease holder, freeze its clock and isolate it, as
+// in the example for [Clock.Freeze].
 //
 // Network faults such as [Cluster.Partition] apply to one direction between two
 // nodes and last until [Cluster.Heal]. Faults of different kinds combine, and a
@@ -48,18 +65,47 @@
 // unless the node's address changes. A node that cannot reach a leader switches to
 // another member, so use [Cluster.Isolate] to make it lose a lease.
 //
+// # Virtual time
+//
+// The rules of [testing/synctest] apply to the cluster and to the code under test:
+//
+//   - Call [New] inside the bubble, with the bubble's T, and use the cluster only there.
+//   - Call t.Run and t.Parallel outside the bubble. Parallel tests each have their own
+//     bubble, cluster and time.
+//   - Every goroutine must exit by the end of the test. The cluster stops its own.
+//   - Time stands still while a goroutine runs, waits for a socket or waits for a
+//     sync.Mutex. A test hangs if it contains a loop that never sleeps, or holds a
+//     contended mutex across a call that waits, such as Acquire.
+//
+// Virtual time costs the CPU time of the heartbeats that it contains, a few
+// milliseconds per second for three members. Sleeping for a minute is cheap, but
+// sleeping for a day is not, so scale long minimum holds down.
+//
 // # Avoiding flaky tests
 //
-// Wait for events instead of sleeping: use a lease's Done channel, a blocking
-// call or [Cluster.Await], with a generous timeout. Use [Cluster.Stats] and
-// [Cluster.Traffic] to check that a fault had an effect.
+// In a bubble, the default timeouts need no margin and calls need no retries. Without
+// a fault, no lease is lost and no call returns ErrUnavailable.
 //
-// A busy machine can stall long enough for a lease or a queued request to expire.
-// To prevent that, use a TTL of an hour. When the test needs an expiry, advance
-// the other nodes' clocks by twice the TTL.
+// Virtual time does not fix the order in which goroutines run, or which member wins an
+// election, so a test must allow every legal outcome:
 //
-// TryAcquire, Inspect and LookupRequest return ErrUnavailable after three election
-// timeouts or one second, whichever is longer. Tests should retry them.
+//   - If it matters which member leads, choose it with [Cluster.MoveLeader].
+//   - After a fault, wait for the effect with a lease's Done channel, a blocking call or
+//     [Cluster.Await], or sleep for a documented bound such as the TTL. After
+//     [Cluster.Heal] or [Node.Restart], call WaitReady before a call that can time out,
+//     such as TryAcquire or Inspect.
+//   - Timers that are due at the same instant fire in any order. Call synctest.Wait
+//     after a sleep that ends exactly at a deadline.
+//   - Use [Cluster.Stats] and [Cluster.Traffic] to check that a fault had an effect.
+//
+// # Real time
+//
+// A test that needs sockets, such as one that uses [WithTCP] or a database server, must
+// run outside a bubble. The cluster works the same way there, but a stalled machine can
+// expire a lease or start an election. Give a long TTL to leases that must stay held,
+// wait for events instead of sleeping, and expect ErrUnavailable from TryAcquire, Inspect
+// and LookupRequest, which time out after three election timeouts or one second,
+// whichever is longer.
 //
 // # Test failures
 //

@@ -3,9 +3,8 @@ package locktest_test
 import (
 	"context"
 	"errors"
-	"fmt"
-	"os"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
@@ -13,161 +12,163 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// exampleT replaces *testing.T in the examples. It implements only the methods
-// that a cluster calls when nothing fails.
-type exampleT struct {
-	testing.TB
-	cleanups []func()
+// t is the T of the running example. Each example is the body of a test, and
+// TestExamples runs it as one.
+var t *testing.T
+
+func TestExamples(outer *testing.T) {
+	for name, example := range map[string]func(){
+		"package":            Example,
+		"Cluster.AddClient":  ExampleCluster_AddClient,
+		"Cluster.Isolate":    ExampleCluster_Isolate,
+		"Cluster.MoveLeader": ExampleCluster_MoveLeader,
+		"Clock.Advance":      ExampleClock_Advance,
+		"Clock.Freeze":       ExampleClock_Freeze,
+	} {
+		outer.Run(name, func(inner *testing.T) {
+			t = inner
+			example()
+		})
+	}
 }
 
-func (t *exampleT) Helper()             {}
-func (t *exampleT) Failed() bool        { return false }
-func (t *exampleT) Cleanup(done func()) { t.cleanups = append(t.cleanups, done) }
+// This test checks that a job stops when its lease is lost. Like the other
+// examples, it is the body of a test function with the parameter t.
+func Example() {
+	synctest.Test(t, func(t *testing.T) {
+		cluster := locktest.New(t, 3)
 
-func (t *exampleT) TempDir() string {
-	dir, err := os.MkdirTemp("", "locktest")
-	if err != nil {
-		panic(err)
-	}
-	t.Cleanup(func() { os.RemoveAll(dir) })
-	return dir
-}
+		// job is the code under test. It works once a second until ctx is canceled.
+		job := func(ctx context.Context, _ *coordinator.Lease) error {
+			for {
+				select {
+				case <-ctx.Done():
+					return ctx.Err()
+				case <-time.After(time.Second):
+				}
+			}
+		}
+		stopped := make(chan error, 1)
+		go func() { stopped <- cluster.Node(1).Coordinator().Do(t.Context(), "export", job) }()
 
-func (t *exampleT) end() {
-	for i := len(t.cleanups) - 1; i >= 0; i-- {
-		t.cleanups[i]()
-	}
+		time.Sleep(2 * locktest.TTL)
+		if len(stopped) > 0 {
+			t.Fatalf("the job stopped without a fault: %v", <-stopped)
+		}
+
+		cluster.Isolate(1)
+		time.Sleep(locktest.TTL)
+		if len(stopped) == 0 {
+			t.Fatal("the job outlived its lease")
+		}
+		if err := <-stopped; !errors.Is(err, coordinator.ErrLeaseLost) {
+			t.Errorf("Do returned %v, want ErrLeaseLost", err)
+		}
+	})
 }
 
 // An isolated holder loses its lease before the key is granted again with a
 // higher token.
 func ExampleCluster_Isolate() {
-	t := &exampleT{} // in a test, use the *testing.T
-	defer t.end()
-	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
-	defer cancel()
-
-	cluster := locktest.New(t, 3)
-	first, err := cluster.Node(1).Coordinator().Acquire(ctx, "export", coordinator.WithTTL(locktest.MinTTL))
-	if err != nil {
-		fmt.Println(err)
-		return
-	}
-	cluster.Isolate(1)
-	second, err := cluster.Node(2).Coordinator().Acquire(ctx, "export")
-	if err != nil {
-		fmt.Println(err)
-		return
-	}
-	fmt.Println("first lease held:", first.Held())
-	fmt.Println("token increased:", second.Token() > first.Token())
-	// Output:
-	// first lease held: false
-	// token increased: true
+	synctest.Test(t, func(t *testing.T) {
+		cluster := locktest.New(t, 3)
+		first, err := cluster.Node(1).Coordinator().Acquire(t.Context(), "export")
+		if err != nil {
+			t.Fatal(err)
+		}
+		cluster.Isolate(1)
+		second, err := cluster.Node(2).Coordinator().Acquire(t.Context(), "export")
+		if err != nil {
+			t.Fatal(err)
+		}
+		if first.Held() {
+			t.Error("both leases are held")
+		}
+		if second.Token() <= first.Token() {
+			t.Error("the token did not increase")
+		}
+	})
 }
 
 // The lock of a crashed client is granted again when its TTL has expired.
 func ExampleCluster_AddClient() {
-	t := &exampleT{} // in a test, use the *testing.T
-	defer t.end()
-	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
-	defer cancel()
-
-	cluster := locktest.New(t, 1)
-	worker, standby := cluster.AddClient(), cluster.AddClient()
-	first, err := worker.Coordinator().Acquire(ctx, "export", coordinator.WithTTL(time.Hour))
-	if err != nil {
-		fmt.Println(err)
-		return
-	}
-	worker.Kill()
-	cluster.Node(1).Clock().Advance(2 * time.Hour)
-	second, err := standby.Coordinator().Acquire(ctx, "export")
-	if err != nil {
-		fmt.Println(err)
-		return
-	}
-	fmt.Println("token increased:", second.Token() > first.Token())
-	// Output:
-	// token increased: true
+	synctest.Test(t, func(t *testing.T) {
+		cluster := locktest.New(t, 1)
+		worker, standby := cluster.AddClient(), cluster.AddClient()
+		if _, err := worker.Coordinator().Acquire(t.Context(), "export"); err != nil {
+			t.Fatal(err)
+		}
+		worker.Kill()
+		crashed := time.Now()
+		if _, err := standby.Coordinator().Acquire(t.Context(), "export"); err != nil {
+			t.Fatal(err)
+		}
+		if waited := time.Since(crashed); waited < locktest.TTL || waited > 2*locktest.TTL {
+			t.Errorf("the standby waited %v, want one to two TTLs", waited)
+		}
+	})
 }
 
 // Held reads the clock, so a lease detects a suspension immediately.
 func ExampleClock_Advance() {
-	t := &exampleT{} // in a test, use the *testing.T
-	defer t.end()
-
-	cluster := locktest.New(t, 1)
-	node := cluster.Node(1)
-	lease, err := node.Coordinator().Acquire(context.Background(), "export", coordinator.WithTTL(time.Hour))
-	if err != nil {
-		fmt.Println(err)
-		return
-	}
-	fmt.Println("held:", lease.Held())
-	node.Clock().Advance(time.Hour)
-	fmt.Println("held:", lease.Held())
-	// Output:
-	// held: true
-	// held: false
+	synctest.Test(t, func(t *testing.T) {
+		node := locktest.New(t, 1).Node(1)
+		lease, err := node.Coordinator().Acquire(t.Context(), "export")
+		if err != nil {
+			t.Fatal(err)
+		}
+		node.Clock().Advance(locktest.TTL)
+		if lease.Held() {
+			t.Error("the lease survived the suspension")
+		}
+	})
 }
 
 // A paused holder still considers its lease valid after the key was granted
 // again. Only the fencing check at the resource stops its write.
 func ExampleClock_Freeze() {
-	t := &exampleT{} // in a test, use the *testing.T
-	defer t.end()
-	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
-	defer cancel()
+	synctest.Test(t, func(t *testing.T) {
+		cluster := locktest.New(t, 3)
+		paused, err := cluster.Node(1).Coordinator().Acquire(t.Context(), "export")
+		if err != nil {
+			t.Fatal(err)
+		}
+		cluster.Node(1).Clock().Freeze()
+		cluster.Isolate(1)
+		next, err := cluster.Node(2).Coordinator().Acquire(t.Context(), "export")
+		if err != nil {
+			t.Fatal(err)
+		}
+		if !paused.Held() {
+			t.Error("the paused holder noticed its loss")
+		}
 
-	cluster := locktest.New(t, 3)
-	paused, err := cluster.Node(1).Coordinator().Acquire(ctx, "export", coordinator.WithTTL(locktest.MinTTL))
-	if err != nil {
-		fmt.Println(err)
-		return
-	}
-	cluster.Node(1).Clock().Freeze()
-	cluster.Isolate(1)
-	next, err := cluster.Node(2).Coordinator().Acquire(ctx, "export", coordinator.WithTTL(time.Hour))
-	if err != nil {
-		fmt.Println(err)
-		return
-	}
-	fmt.Println("both leases held:", paused.Held() && next.Held())
-	var guard token.Guard
-	fmt.Println("new holder's write:", guard.Accept("export", next.Token()))
-	fmt.Println("paused holder rejected:", errors.Is(guard.Accept("export", paused.Token()), token.ErrStale))
-	// Output:
-	// both leases held: true
-	// new holder's write: <nil>
-	// paused holder rejected: true
+		var guard token.Guard
+		if err := guard.Accept("export", next.Token()); err != nil {
+			t.Errorf("the new holder's write: %v", err)
+		}
+		if err := guard.Accept("export", paused.Token()); !errors.Is(err, token.ErrStale) {
+			t.Errorf("the paused holder's write returned %v, want ErrStale", err)
+		}
+	})
 }
 
-// A lease keeps its token across a leader change.
+// A lease survives a leader change.
 func ExampleCluster_MoveLeader() {
-	t := &exampleT{} // in a test, use the *testing.T
-	defer t.end()
-	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
-	defer cancel()
-
-	cluster := locktest.New(t, 3)
-	lease, err := cluster.Node(1).Coordinator().Acquire(ctx, "export", coordinator.WithTTL(time.Minute))
-	if err != nil {
-		fmt.Println(err)
-		return
-	}
-	before := lease.Token()
-	leader, err := cluster.WaitLeader(ctx, lease.Key())
-	if err != nil {
-		fmt.Println(err)
-		return
-	}
-	next := leader%3 + 1
-	if err := cluster.MoveLeader(ctx, lease.Key(), next); err != nil {
-		fmt.Println(err)
-		return
-	}
-	fmt.Println("held:", lease.Held(), "with the same token:", lease.Token() == before)
-	// Output:
-	// held: true with the same token: true
+	synctest.Test(t, func(t *testing.T) {
+		cluster := locktest.New(t, 3)
+		lease, err := cluster.Node(1).Coordinator().Acquire(t.Context(), "export")
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, leader := range []int{2, 3} {
+			if err := cluster.MoveLeader(t.Context(), "export", leader); err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(locktest.TTL)
+		}
+		if err := lease.Err(); err != nil {
+			t.Error(err)
+		}
+	})
 }

@@ -8,24 +8,22 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/locktest"
-	"github.com/palisade-go/palisade/internal/testutil"
 )
 
 func TestCluster_Leader(t *testing.T) {
-	testutil.Integration(t)
-	t.Parallel()
-	c := locktest.New(t, 3, withLongTimeouts())
-	ctx := testContext(t)
-	key := c.KeyIn(2, "key")
-	require.Equal(t, 2, c.Group(key))
+	inBubble(t, func(t *testing.T) {
+		c := locktest.New(t, 3)
+		ctx := testContext(t)
+		key := c.KeyIn(2, "key")
+		require.Equal(t, 2, c.Group(key))
 
-	t.Run("move to each node", func(t *testing.T) {
+		// Move to each node.
 		for _, to := range []int{1, 2, 3, 3, 1} {
 			require.NoError(t, c.MoveLeader(ctx, key, to))
 			require.Equal(t, to, c.Leader(key))
 		}
-	})
-	t.Run("move to stopped node", func(t *testing.T) {
+
+		// Move to stopped node.
 		require.NoError(t, c.MoveLeader(ctx, key, 1))
 		c.Node(3).Kill()
 		short, cancel := context.WithTimeout(ctx, locktest.ElectionTimeout)
@@ -33,8 +31,8 @@ func TestCluster_Leader(t *testing.T) {
 		require.ErrorIs(t, c.MoveLeader(short, key, 3), context.DeadlineExceeded)
 		c.Node(3).Restart()
 		require.NoError(t, c.WaitReady(ctx))
-	})
-	t.Run("isolated leader", func(t *testing.T) {
+
+		// Isolated leader.
 		require.NoError(t, c.MoveLeader(ctx, key, 1))
 		before := c.Stats().LeaderChanges
 		c.Isolate(1)
@@ -47,48 +45,50 @@ func TestCluster_Leader(t *testing.T) {
 		leader, err := c.WaitLeader(ctx, key)
 		require.NoError(t, err)
 		require.NotEqual(t, 1, leader)
-	})
-	t.Run("no majority", func(t *testing.T) {
+
+		// No majority.
 		c.Node(1).Kill()
 		c.Node(2).Kill()
 		require.Zero(t, c.Leader(key))
 		canceled, cancel := context.WithCancel(ctx)
 		cancel()
-		_, err := c.WaitLeader(canceled, key)
+		_, err = c.WaitLeader(canceled, key)
 		require.ErrorIs(t, err, context.Canceled)
 		require.ErrorContains(t, err, key)
 	})
 }
 
 func TestCluster_GroupLookupFailures(t *testing.T) {
-	testutil.Integration(t)
-	r := runWithFakeT(t, func(t testing.TB) { locktest.New(t, 1).KeyIn(locktest.Groups+1, "key") })
-	require.Contains(t, r.text(), "no key belongs to group 4")
-	r = runWithFakeT(t, func(t testing.TB) {
-		c := locktest.New(t, 1)
-		c.Node(1).Kill()
-		c.Group("key")
+	inBubble(t, func(t *testing.T) {
+		r := runWithFakeT(t, func(t testing.TB) { locktest.New(t, 1).KeyIn(locktest.Groups+1, "key") })
+		require.Contains(t, r.text(), "no key belongs to group 4")
+		r = runWithFakeT(t, func(t testing.TB) {
+			c := locktest.New(t, 1)
+			c.Node(1).Kill()
+			c.Group("key")
+		})
+		require.Contains(t, r.text(), "no node is running")
 	})
-	require.Contains(t, r.text(), "no node is running")
 }
 
 func TestCluster_Await(t *testing.T) {
-	t.Parallel()
-	c := locktest.New(t, 1)
-	t.Run("canceled context", func(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := locktest.New(t, 1)
+
+		// Canceled context.
 		canceled, cancel := context.WithCancel(context.Background())
 		cancel()
 		require.NoError(t, c.Await(canceled, "nothing", func() bool { return true }))
-	})
-	t.Run("timeout", func(t *testing.T) {
+
+		// Timeout.
 		short, cancel := context.WithTimeout(context.Background(), time.Millisecond)
 		defer cancel()
 		err := c.Await(short, "the condition", func() bool { return false })
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		require.ErrorContains(t, err, "the condition")
 		require.ErrorContains(t, err, "node 1 running")
-	})
-	t.Run("applied entry", func(t *testing.T) {
+
+		// Applied entry.
 		ctx := testContext(t)
 		before := c.Dumps(c.Group("key"))[0].Index
 		go c.Node(1).Coordinator().Acquire(ctx, "key")

@@ -4,39 +4,37 @@ import (
 	"context"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/internal/testutil"
 )
 
 func TestCluster_Dumps(t *testing.T) {
 	t.Parallel()
-	c := New(t, 3, WithConfig(func(_ int, cfg *coordinator.Config) { cfg.TTL = time.Hour }))
-	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
-	defer cancel()
-	group := c.Group("key")
-	lease, err := c.Node(1).Coordinator().Acquire(ctx, "key")
-	require.NoError(t, err)
-	require.NoError(t, c.WaitEqualDumps(ctx))
-	dumps := c.Dumps(group)
-	require.True(t, lease.Held())
-	require.Len(t, dumps, 3)
-	for i, d := range dumps {
-		require.Equal(t, i+1, d.Node)
-		require.Contains(t, d.Text, "key")
-	}
-	c.Node(2).Kill()
-	require.Len(t, c.Dumps(group), 2)
+	synctest.Test(t, func(t *testing.T) {
+		c := New(t, 3)
+		ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
+		defer cancel()
+		group := c.Group("key")
+		lease, err := c.Node(1).Coordinator().Acquire(ctx, "key")
+		require.NoError(t, err)
+		require.NoError(t, c.WaitEqualDumps(ctx))
+		dumps := c.Dumps(group)
+		require.True(t, lease.Held())
+		require.Len(t, dumps, 3)
+		for i, d := range dumps {
+			require.Equal(t, i+1, d.Node)
+			require.Contains(t, d.Text, "key")
+		}
+		c.Node(2).Kill()
+		require.Len(t, c.Dumps(group), 2)
 
-	t.Run("lagging replica", func(t *testing.T) {
-		testutil.Integration(t)
+		// Lagging replica.
 		c.Node(2).Restart()
 		require.NoError(t, c.WaitReady(ctx))
 		c.Isolate(3)
-		lease, err := c.Node(1).Coordinator().Acquire(ctx, c.KeyIn(group, "other"))
+		lease, err = c.Node(1).Coordinator().Acquire(ctx, c.KeyIn(group, "other"))
 		require.NoError(t, err)
 		require.True(t, lease.Held())
 		short, cancel := context.WithTimeout(ctx, ElectionTimeout)

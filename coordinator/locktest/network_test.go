@@ -8,58 +8,50 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/locktest"
-	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/transport"
 )
 
 func TestCluster_NetworkFaults(t *testing.T) {
-	testutil.Integration(t)
-	t.Parallel()
-	c := locktest.New(t, 3)
-	ctx := testContext(t)
-	// Most of the traffic is between a leader and the others.
-	require.NoError(t, c.MoveLeader(ctx, "key", 1))
-	awaitEffect := func(t *testing.T, what string, from, to int, count func(transport.Stats) uint64) {
-		t.Helper()
-		before := count(c.Traffic(from, to))
-		require.NoError(t, c.Await(ctx, what, func() bool { return count(c.Traffic(from, to)) > before }))
-		c.Heal()
-	}
-	t.Run("Partition", func(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := locktest.New(t, 3)
+		ctx := testContext(t)
+		// Most of the traffic is between a leader and the others.
+		require.NoError(t, c.MoveLeader(ctx, "key", 1))
+		awaitEffect := func(what string, from, to int, count func(transport.Stats) uint64) {
+			t.Helper()
+			before := count(c.Traffic(from, to))
+			require.NoError(t, c.Await(ctx, what, func() bool { return count(c.Traffic(from, to)) > before }))
+			c.Heal()
+		}
+
 		c.Partition(1, 2)
 		require.NotZero(t, c.Traffic(1, 2).ConnsBroken)
-		awaitEffect(t, "a refused dial", 1, 2, func(s transport.Stats) uint64 { return s.DialsRefused })
+		awaitEffect("a refused dial", 1, 2, func(s transport.Stats) uint64 { return s.DialsRefused })
 		require.Zero(t, c.Traffic(2, 1).ConnsBroken)
-	})
-	t.Run("BlackHole", func(t *testing.T) {
+
 		c.BlackHole(2, 1)
-		awaitEffect(t, "a dropped frame", 2, 1, func(s transport.Stats) uint64 { return s.Dropped })
-	})
-	t.Run("Delay", func(t *testing.T) {
+		awaitEffect("a dropped frame", 2, 1, func(s transport.Stats) uint64 { return s.Dropped })
+
 		c.Delay(1, 3, time.Millisecond, 2*time.Millisecond)
-		awaitEffect(t, "a delayed frame", 1, 3, func(s transport.Stats) uint64 { return s.Delayed })
-	})
-	t.Run("Drop", func(t *testing.T) {
+		awaitEffect("a delayed frame", 1, 3, func(s transport.Stats) uint64 { return s.Delayed })
+
 		c.Drop(3, 1, 0.5)
-		awaitEffect(t, "a dropped frame", 3, 1, func(s transport.Stats) uint64 { return s.Dropped })
-	})
-	t.Run("Duplicate", func(t *testing.T) {
+		awaitEffect("a dropped frame", 3, 1, func(s transport.Stats) uint64 { return s.Dropped })
+
 		c.Duplicate(1, 3, 0.5)
-		awaitEffect(t, "a duplicated frame", 1, 3, func(s transport.Stats) uint64 { return s.Duplicated })
-	})
-	t.Run("Isolate", func(t *testing.T) {
+		awaitEffect("a duplicated frame", 1, 3, func(s transport.Stats) uint64 { return s.Duplicated })
+
 		c.Isolate(2)
 		_, err := c.Node(2).Coordinator().TryAcquire(ctx, "key")
 		require.ErrorIs(t, err, coordinator.ErrUnavailable)
 		_, err = c.Node(1).Coordinator().Acquire(ctx, "key")
 		require.NoError(t, err)
-	})
-	t.Run("Heal", func(t *testing.T) {
+
 		c.Heal()
 		require.NoError(t, c.WaitReady(ctx))
 		require.NoError(t, c.WaitEqualDumps(ctx))
-	})
-	t.Run("unknown node", func(t *testing.T) {
+
+		// Unknown node.
 		r := runWithFakeT(t, func(t testing.TB) { locktest.New(t, 1).Partition(1, 2) })
 		require.Contains(t, r.text(), "no node 2 in a cluster of 1")
 	})

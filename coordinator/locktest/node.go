@@ -14,8 +14,10 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/diskspace"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/internal/nosync"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -30,8 +32,10 @@ type Node struct {
 
 	client        bool
 	clientChanges []func(*coordinator.ClientConfig)
-	// lifecycleMu serializes start and stop.
-	lifecycleMu sync.Mutex
+	// lifecycle has one element while start or stop runs. It is not a sync.Mutex because
+	// stop waits for timers, which in a synctest bubble do not fire while another
+	// goroutine waits for a mutex.
+	lifecycle chan struct{}
 
 	mu        sync.Mutex
 	instance  *instance // nil when stopped
@@ -157,8 +161,8 @@ func (n *Node) Restart(changes ...func(*coordinator.Config)) {
 }
 
 func (n *Node) start() error {
-	n.lifecycleMu.Lock()
-	defer n.lifecycleMu.Unlock()
+	n.lifecycle <- struct{}{}
+	defer func() { <-n.lifecycle }()
 	if n.current() != nil {
 		return errors.New("already running")
 	}
@@ -172,6 +176,10 @@ func (n *Node) start() error {
 		Gauge:            n.gauge,
 		OnChange:         n.cluster.changed.Broadcast,
 		OnOpen:           func(c hooks.Controls) { r.controls = c },
+	}
+	if clock.InBubble() {
+		// A sync takes no virtual time and Kill loses no writes, so it would only slow the test down.
+		env.LogFS, env.StoreFS, env.EngineFS = nosync.PebbleFS, nosync.PebbleFS, nosync.DragonboatFS
 	}
 	if memory := n.cluster.network; memory != nil {
 		env.Network = memory.Join
@@ -242,8 +250,8 @@ func (n *Node) config() coordinator.Config {
 
 // stop calls stopFn if the node is running, and waits for it to return.
 func (n *Node) stop(stopFn func(*instance) error) error {
-	n.lifecycleMu.Lock()
-	defer n.lifecycleMu.Unlock()
+	n.lifecycle <- struct{}{}
+	defer func() { <-n.lifecycle }()
 	r := n.current()
 	if r == nil {
 		return nil

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -226,23 +227,25 @@ func TestRateLimit_OutOfOrderEvents(t *testing.T) {
 }
 
 func TestObserver_HealthyNodeIsQuiet(t *testing.T) {
-	lines, logger := newLog(slog.LevelInfo)
-	c := locktest.New(t, 1, locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
-		cfg.Observers = []coordinator.Observer{logs.New(logger, logs.Options{})}
-	}))
-	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
-	defer cancel()
-	for i := range 20 {
-		lease, err := c.Node(1).Coordinator().Acquire(ctx, fmt.Sprintf("key %d", i%7), coordinator.WithTTL(time.Hour))
-		require.NoError(t, err)
-		_, err = c.Node(1).Coordinator().TryAcquire(ctx, lease.Key())
-		require.ErrorIs(t, err, coordinator.ErrLocked)
-		require.NoError(t, lease.Release(ctx))
-	}
-	c.Node(1).Close() // flushes pending events
-	for _, line := range strings.Split(strings.TrimSpace(lines.String()), "\n") {
-		require.Contains(t, line, "leader elected")
-	}
+	synctest.Test(t, func(t *testing.T) {
+		lines, logger := newLog(slog.LevelInfo)
+		c := locktest.New(t, 1, locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
+			cfg.Observers = []coordinator.Observer{logs.New(logger, logs.Options{})}
+		}))
+		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+		defer cancel()
+		for i := range 20 {
+			lease, err := c.Node(1).Coordinator().Acquire(ctx, fmt.Sprintf("key %d", i%7))
+			require.NoError(t, err)
+			_, err = c.Node(1).Coordinator().TryAcquire(ctx, lease.Key())
+			require.ErrorIs(t, err, coordinator.ErrLocked)
+			require.NoError(t, lease.Release(ctx))
+		}
+		c.Node(1).Close() // flushes pending events
+		for _, line := range strings.Split(strings.TrimSpace(lines.String()), "\n") {
+			require.Contains(t, line, "leader elected")
+		}
+	})
 }
 
 func TestObserver_NoLeaderAtStartupIsDebug(t *testing.T) {
@@ -266,24 +269,26 @@ func TestObserver_RecordTimeAndSource(t *testing.T) {
 }
 
 func TestObserver_Client(t *testing.T) {
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	lines, logger := newLog(slog.LevelDebug)
-	c := locktest.New(t, 1)
-	await := func(text string) {
-		require.NoError(t, c.Await(ctx, text, func() bool { return strings.Contains(lines.String(), text) }), lines)
-	}
-	c.Node(1).Close()
-	client := c.AddClient(func(cfg *coordinator.ClientConfig) {
-		cfg.Name, cfg.TTL, cfg.Observers = "job", time.Hour, []coordinator.Observer{logs.New(logger, logs.Options{})}
-	}).Coordinator()
-	_, err := client.Acquire(ctx, "key", coordinator.WithWaitTimeout(time.Millisecond))
-	require.ErrorIs(t, err, coordinator.ErrUnavailable)
-	await("result=unavailable")
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		lines, logger := newLog(slog.LevelDebug)
+		c := locktest.New(t, 1)
+		await := func(text string) {
+			require.NoError(t, c.Await(ctx, text, func() bool { return strings.Contains(lines.String(), text) }), lines)
+		}
+		c.Node(1).Close()
+		client := c.AddClient(func(cfg *coordinator.ClientConfig) {
+			cfg.Name, cfg.Observers = "job", []coordinator.Observer{logs.New(logger, logs.Options{})}
+		}).Coordinator()
+		_, err := client.Acquire(ctx, "key", coordinator.WithWaitTimeout(time.Millisecond))
+		require.ErrorIs(t, err, coordinator.ErrUnavailable)
+		await("result=unavailable")
 
-	c.Node(1).Restart()
-	for range 2 {
-		go func() { _, _ = client.Acquire(ctx, "key") }()
-	}
-	await(`blocked_by="client job/2"`)
+		c.Node(1).Restart()
+		for range 2 {
+			go func() { _, _ = client.Acquire(ctx, "key") }()
+		}
+		await(`blocked_by="client job/2"`)
+	})
 }

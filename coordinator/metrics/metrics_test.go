@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -153,79 +154,83 @@ func TestMetrics_SharedByNodes(t *testing.T) {
 }
 
 func TestMetrics_Attach(t *testing.T) {
-	m := metrics.New()
-	c := locktest.New(t, 3, locktest.WithConfig(func(node int, cfg *coordinator.Config) {
-		if node == 1 {
-			cfg.Observers = []coordinator.Observer{m}
+	synctest.Test(t, func(t *testing.T) {
+		m := metrics.New()
+		c := locktest.New(t, 3, locktest.WithConfig(func(node int, cfg *coordinator.Config) {
+			if node == 1 {
+				cfg.Observers = []coordinator.Observer{m}
+			}
+		}))
+		node := c.Node(1).Coordinator()
+		m.Attach(node)
+		ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
+		defer cancel()
+		lease, err := node.Acquire(ctx, "key", coordinator.WithMinHold(time.Hour))
+		require.NoError(t, err)
+		require.NoError(t, c.Await(ctx, "the peers and the lease", func() bool {
+			values := scrape(t, m)
+			return values["peer_reachable 2"] == 1 && values["peer_reachable 3"] == 1 && values[fmt.Sprint("group_leases ", c.Group("key"))] == 1
+		}))
+		values := scrape(t, m)
+		require.Equal(t, 1.0, values["up"])
+		require.Equal(t, 0.0, values["stopped"])
+		require.Equal(t, 1.0, values["requests_in_flight"])
+		require.Positive(t, values["disk_free_bytes"])
+		require.Contains(t, values, "member_slow")
+		require.Contains(t, values, "log_records_dropped_total")
+		for _, opts := range [][]coordinator.AcquireOption{nil, {coordinator.WithRequestID("id")}} {
+			_, err = node.Acquire(lease.Context(), "key", opts...)
+			require.ErrorIs(t, err, coordinator.ErrWouldDeadlock)
 		}
-	}))
-	node := c.Node(1).Coordinator()
-	m.Attach(node)
-	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
-	defer cancel()
-	lease, err := node.Acquire(ctx, "key", coordinator.WithTTL(time.Hour), coordinator.WithMinHold(time.Hour))
-	require.NoError(t, err)
-	require.NoError(t, c.Await(ctx, "the peers and the lease", func() bool {
-		values := scrape(t, m)
-		return values["peer_reachable 2"] == 1 && values["peer_reachable 3"] == 1 && values[fmt.Sprint("group_leases ", c.Group("key"))] == 1
-	}))
-	values := scrape(t, m)
-	require.Equal(t, 1.0, values["up"])
-	require.Equal(t, 0.0, values["stopped"])
-	require.Equal(t, 1.0, values["requests_in_flight"])
-	require.Positive(t, values["disk_free_bytes"])
-	require.Contains(t, values, "member_slow")
-	require.Contains(t, values, "log_records_dropped_total")
-	for _, opts := range [][]coordinator.AcquireOption{nil, {coordinator.WithRequestID("id")}} {
-		_, err = node.Acquire(lease.Context(), "key", opts...)
-		require.ErrorIs(t, err, coordinator.ErrWouldDeadlock)
-	}
-	require.NoError(t, lease.Release(ctx))
-	require.NoError(t, c.Await(ctx, "the counts", func() bool {
-		values := scrape(t, m)
-		return values["acquire_duration_seconds acquired"] == 1 && values["release_duration_seconds"] == 1 && values["commit_duration_seconds"] > 0 &&
-			values["acquire_duration_seconds deadlock"] == 2 && values[fmt.Sprint("group_delays ", c.Group("key"))] == 1
-	}))
-	c.Node(1).SetDiskFree(1)
-	require.NoError(t, c.Await(ctx, "a switch to another member", func() bool {
-		values := scrape(t, m)
-		return values["group_relayed 1"] == 1 && values["member_switches_total"] > 0 && values["ready"] == 1
-	}))
-	c.Node(1).Close()
-	values = scrape(t, m)
-	require.Equal(t, 1.0, values["hold_duration_seconds released"])
-	require.Equal(t, 0.0, values["up"])
-	require.Equal(t, 0.0, values["stopped"])
+		require.NoError(t, lease.Release(ctx))
+		require.NoError(t, c.Await(ctx, "the counts", func() bool {
+			values := scrape(t, m)
+			return values["acquire_duration_seconds acquired"] == 1 && values["release_duration_seconds"] == 1 && values["commit_duration_seconds"] > 0 &&
+				values["acquire_duration_seconds deadlock"] == 2 && values[fmt.Sprint("group_delays ", c.Group("key"))] == 1
+		}))
+		c.Node(1).SetDiskFree(1)
+		require.NoError(t, c.Await(ctx, "a switch to another member", func() bool {
+			values := scrape(t, m)
+			return values["group_relayed 1"] == 1 && values["member_switches_total"] > 0 && values["ready"] == 1
+		}))
+		c.Node(1).Close()
+		values = scrape(t, m)
+		require.Equal(t, 1.0, values["hold_duration_seconds released"])
+		require.Equal(t, 0.0, values["up"])
+		require.Equal(t, 0.0, values["stopped"])
+	})
 }
 
 func TestMetrics_Client(t *testing.T) {
-	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
-	defer cancel()
-	m, member := metrics.New(), metrics.New()
-	c := locktest.New(t, 1)
-	c.Node(1).Close()
-	client := c.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Observers = []coordinator.Observer{m} }).Coordinator()
-	m.Attach(client)
-	before := scrape(t, m)
-	require.Subset(t, before, map[string]float64{"is_client": 1, "up": 1, "ready": 0, "requeues_total": 0})
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
+		defer cancel()
+		m, member := metrics.New(), metrics.New()
+		c := locktest.New(t, 1)
+		c.Node(1).Close()
+		client := c.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Observers = []coordinator.Observer{m} }).Coordinator()
+		m.Attach(client)
+		before := scrape(t, m)
+		require.Subset(t, before, map[string]float64{"is_client": 1, "up": 1, "ready": 0, "requeues_total": 0})
 
-	c.Node(1).Restart()
-	member.Attach(c.Node(1).Coordinator())
-	_, err := client.Acquire(ctx, "key", coordinator.WithTTL(time.Hour))
-	require.NoError(t, err)
-	require.NoError(t, c.Await(ctx, "the counts", func() bool {
-		values := scrape(t, m)
-		return values["ready"] == 1 && values["acquire_duration_seconds acquired"] == 1 && values["commit_duration_seconds"] > 0
-	}))
-	require.Len(t, scrape(t, m), len(before))
-	for name := range before {
-		require.NotRegexp(t, "^(group|peer|disk|connected|certificate|roots)_", name)
-	}
-	values, group := scrape(t, member), fmt.Sprint(c.Group("key"))
-	require.Subset(t, values, map[string]float64{
-		"is_client": 0, "connected_clients": 1, "group_active_sessions " + group: 1, "group_relayed " + group: 0,
+		c.Node(1).Restart()
+		member.Attach(c.Node(1).Coordinator())
+		_, err := client.Acquire(ctx, "key")
+		require.NoError(t, err)
+		require.NoError(t, c.Await(ctx, "the counts", func() bool {
+			values := scrape(t, m)
+			return values["ready"] == 1 && values["acquire_duration_seconds acquired"] == 1 && values["commit_duration_seconds"] > 0
+		}))
+		require.Len(t, scrape(t, m), len(before))
+		for name := range before {
+			require.NotRegexp(t, "^(group|peer|disk|connected|certificate|roots)_", name)
+		}
+		values, group := scrape(t, member), fmt.Sprint(c.Group("key"))
+		require.Subset(t, values, map[string]float64{
+			"is_client": 0, "connected_clients": 1, "group_active_sessions " + group: 1, "group_relayed " + group: 0,
+		})
+		require.Positive(t, values["group_open_sessions "+group])
 	})
-	require.Positive(t, values["group_open_sessions "+group])
 }
 
 func TestMetrics_CertificateExpiry(t *testing.T) {
@@ -242,37 +247,40 @@ func TestMetrics_CertificateExpiry(t *testing.T) {
 }
 
 func TestMetrics_Membership(t *testing.T) {
-	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
-	defer cancel()
-	c := locktest.New(t, 3)
-	await := func(node int, want map[string]float64) (values map[string]float64) {
-		t.Helper()
-		m := metrics.New()
-		m.Attach(c.Node(node).Coordinator())
-		require.EventuallyWithT(t, func(collect *assert.CollectT) {
-			values = scrape(t, m)
-			assert.Subset(collect, values, want)
-		}, time.Minute, 20*time.Millisecond)
-		return values
-	}
-	admin := c.Node(1).Coordinator()
-	c.Node(3).Close()
-	c.Node(3).Wipe()
-	c.Node(3).Restart()
-	_, err := c.Node(3).Coordinator().Acquire(ctx, "key")
-	require.NoError(t, err)
-	for name := range await(3, map[string]float64{"admitted": 0, "needs_replacement": 1}) {
-		require.NotRegexp(t, "^group_", name, "the node hosts no group")
-	}
-	await(1, map[string]float64{"group_voters 1": 3, "group_spare_voters 1": 0, "membership_pending_steps": 0})
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
+		defer cancel()
+		c := locktest.New(t, 3)
+		await := func(node int, want map[string]float64) (values map[string]float64) {
+			t.Helper()
+			m := metrics.New()
+			m.Attach(c.Node(node).Coordinator())
+			err := c.Await(ctx, "the metrics", func() bool {
+				values = scrape(t, m)
+				return assert.Subset(new(assert.CollectT), values, want)
+			})
+			require.NoError(t, err, "got %v, want %v", values, want)
+			return values
+		}
+		admin := c.Node(1).Coordinator()
+		c.Node(3).Close()
+		c.Node(3).Wipe()
+		c.Node(3).Restart()
+		_, err := c.Node(3).Coordinator().Acquire(ctx, "key")
+		require.NoError(t, err)
+		for name := range await(3, map[string]float64{"admitted": 0, "needs_replacement": 1}) {
+			require.NotRegexp(t, "^group_", name, "the node hosts no group")
+		}
+		await(1, map[string]float64{"group_voters 1": 3, "group_spare_voters 1": 0, "membership_pending_steps": 0})
 
-	require.NoError(t, admin.ReplaceMember(ctx, 3))
-	require.NoError(t, admin.WaitReconciled(ctx))
-	require.NoError(t, admin.AddMember(ctx, 4, "never-started:1"))
-	await(3, map[string]float64{
-		"admitted": 1, "needs_replacement": 0, "group_spare_voters 1": 1, "group_has_leader 1": 1,
-		"members active": 3, "members joining": 1, "members leaving": 0, "membership_pending_steps": 1, "membership_blocked_steps": 1,
-		fmt.Sprintf("cluster_info %v 0", admin.Status().ClusterID): 1,
+		require.NoError(t, admin.ReplaceMember(ctx, 3))
+		require.NoError(t, admin.WaitReconciled(ctx))
+		require.NoError(t, admin.AddMember(ctx, 4, "never-started:1"))
+		await(3, map[string]float64{
+			"admitted": 1, "needs_replacement": 0, "group_spare_voters 1": 1, "group_has_leader 1": 1,
+			"members active": 3, "members joining": 1, "members leaving": 0, "membership_pending_steps": 1, "membership_blocked_steps": 1,
+			fmt.Sprintf("cluster_info %v 0", admin.Status().ClusterID): 1,
+		})
 	})
 }
 

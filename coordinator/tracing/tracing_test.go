@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -150,62 +151,64 @@ func TestObserver_LinksToRemoteHolder(t *testing.T) {
 
 // testLinks uses one member (node 1) and two clients.
 func testLinks(t *testing.T, holderNode int, want ...attribute.KeyValue) {
-	spans, provider, o := newTracer(tracing.Options{})
-	c := locktest.New(t, 1, locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
-		cfg.TTL, cfg.Observers = time.Hour, []coordinator.Observer{o}
-	}))
-	for range 2 {
-		c.AddClient(func(cfg *coordinator.ClientConfig) {
-			cfg.Name, cfg.TTL, cfg.Observers = "job", time.Hour, []coordinator.Observer{o}
-		})
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
-	defer cancel()
-	startSpan := func(name string) (context.Context, trace.SpanContext) {
-		ctx, span := provider.Tracer("test").Start(ctx, name)
-		span.End()
-		return ctx, span.SpanContext()
-	}
-
-	holding, holder := startSpan("holder")
-	lease, err := c.Node(holderNode).Coordinator().Acquire(holding, "key", coordinator.WithMetadata("kept"))
-	require.NoError(t, err)
-	waiting, waiter := startSpan("waiter")
-	granted := make(chan *coordinator.Lease, 1)
-	go func() {
-		next, _ := c.Node(2).Coordinator().Acquire(waiting, "key")
-		granted <- next
-	}()
-	require.NoError(t, c.Await(ctx, "the waiter", func() bool {
-		info, err := c.Node(1).Coordinator().Inspect(ctx, "key")
-		return err == nil && len(info.Waiters) == 1
-	}))
-	trying, tryer := startSpan("try")
-	_, err = c.Node(1).Coordinator().TryAcquire(trying, "key")
-	var locked *coordinator.LockedError
-	require.ErrorAs(t, err, &locked)
-	require.Equal(t, "kept", locked.Holders[0].Metadata)
-
-	require.NoError(t, lease.Release(ctx))
-	next := <-granted
-	require.NotNil(t, next)
-	require.NoError(t, next.Release(ctx))
-
-	// Three caller spans, three acquires, two holds and two releases.
-	require.NoError(t, c.Await(ctx, "all spans", func() bool { return len(spans.Ended()) == 3+3+2+2 }))
-	links := map[trace.SpanID][]sdktrace.Link{} // links of acquire spans, by parent
-	for _, s := range spans.Ended() {
-		if s.Name() == "palisade.acquire" {
-			links[s.Parent().SpanID()] = s.Links()
+	synctest.Test(t, func(t *testing.T) {
+		spans, provider, o := newTracer(tracing.Options{})
+		c := locktest.New(t, 1, locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
+			cfg.Observers = []coordinator.Observer{o}
+		}))
+		for range 2 {
+			c.AddClient(func(cfg *coordinator.ClientConfig) {
+				cfg.Name, cfg.Observers = "job", []coordinator.Observer{o}
+			})
 		}
-	}
-	require.Contains(t, links, holder.SpanID())
-	require.Empty(t, links[holder.SpanID()])
-	for _, caller := range []trace.SpanContext{waiter, tryer} {
-		require.Len(t, links[caller.SpanID()], 1)
-		link := links[caller.SpanID()][0]
-		require.Equal(t, holder.TraceID(), link.SpanContext.TraceID())
-		require.Equal(t, holder.SpanID(), link.SpanContext.SpanID())
-		require.ElementsMatch(t, append(want, attribute.String("palisade.token", lease.Token().String())), link.Attributes)
-	}
+		ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
+		defer cancel()
+		startSpan := func(name string) (context.Context, trace.SpanContext) {
+			ctx, span := provider.Tracer("test").Start(ctx, name)
+			span.End()
+			return ctx, span.SpanContext()
+		}
+
+		holding, holder := startSpan("holder")
+		lease, err := c.Node(holderNode).Coordinator().Acquire(holding, "key", coordinator.WithMetadata("kept"))
+		require.NoError(t, err)
+		waiting, waiter := startSpan("waiter")
+		granted := make(chan *coordinator.Lease, 1)
+		go func() {
+			next, _ := c.Node(2).Coordinator().Acquire(waiting, "key")
+			granted <- next
+		}()
+		require.NoError(t, c.Await(ctx, "the waiter", func() bool {
+			info, err := c.Node(1).Coordinator().Inspect(ctx, "key")
+			return err == nil && len(info.Waiters) == 1
+		}))
+		trying, tryer := startSpan("try")
+		_, err = c.Node(1).Coordinator().TryAcquire(trying, "key")
+		var locked *coordinator.LockedError
+		require.ErrorAs(t, err, &locked)
+		require.Equal(t, "kept", locked.Holders[0].Metadata)
+
+		require.NoError(t, lease.Release(ctx))
+		next := <-granted
+		require.NotNil(t, next)
+		require.NoError(t, next.Release(ctx))
+
+		// Three caller spans, three acquires, two holds and two releases.
+		require.NoError(t, c.Await(ctx, "all spans", func() bool { return len(spans.Ended()) == 3+3+2+2 }))
+		links := map[trace.SpanID][]sdktrace.Link{} // links of acquire spans, by parent
+		for _, s := range spans.Ended() {
+			if s.Name() == "palisade.acquire" {
+				links[s.Parent().SpanID()] = s.Links()
+			}
+		}
+		require.Contains(t, links, holder.SpanID())
+		require.Empty(t, links[holder.SpanID()])
+		for _, caller := range []trace.SpanContext{waiter, tryer} {
+			require.Len(t, links[caller.SpanID()], 1)
+			link := links[caller.SpanID()][0]
+			require.Equal(t, holder.TraceID(), link.SpanContext.TraceID())
+			require.Equal(t, holder.SpanID(), link.SpanContext.SpanID())
+			require.ElementsMatch(t, append(want, attribute.String("palisade.token", lease.Token().String())), link.Attributes)
+		}
+	})
 }

@@ -13,6 +13,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/internal/nosync"
 )
 
 // Inject wraps fs so that an operation fails if fn returns an error for it.
@@ -185,7 +187,7 @@ func (s Sweep) runChild(t *testing.T, persistent bool) {
 	require.NoError(t, err)
 	for ; ; n += s.Stride {
 		fault := &Fault{N: n, Persistent: persistent}
-		trial := &Trial{Fault: fault, Dir: filepath.Join(root, "work"), FS: fault.Wrap(NoSyncFS)}
+		trial := &Trial{Fault: fault, Dir: filepath.Join(root, "work"), FS: fault.Wrap(nosync.PebbleFS)}
 		trial.Progress(0, 0)
 		require.NoError(t, os.RemoveAll(trial.Dir))
 		if s.Prepare != nil {
@@ -201,32 +203,3 @@ func (s Sweep) runChild(t *testing.T, persistent bool) {
 		}
 	}
 }
-
-// NoSyncFS is the operating system's file system with syncs disabled for speed.
-// Written data still survives a process crash.
-var NoSyncFS vfs.FS = noSyncFS{vfs.Default}
-
-type noSyncFS struct{ vfs.FS }
-
-func (fs noSyncFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
-	return noSync(fs.FS.Create(name, category))
-}
-
-func (fs noSyncFS) ReuseForWrite(from, to string, category vfs.DiskWriteCategory) (vfs.File, error) {
-	return noSync(fs.FS.ReuseForWrite(from, to, category))
-}
-
-func (fs noSyncFS) OpenDir(name string) (vfs.File, error) { return noSync(fs.FS.OpenDir(name)) }
-
-func noSync(file vfs.File, err error) (vfs.File, error) {
-	if err != nil {
-		return nil, err
-	}
-	return noSyncFile{file}, nil
-}
-
-type noSyncFile struct{ vfs.File }
-
-func (noSyncFile) Sync() error                { return nil }
-func (noSyncFile) SyncData() error            { return nil }
-func (noSyncFile) SyncTo(int64) (bool, error) { return true, nil }

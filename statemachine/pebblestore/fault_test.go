@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/internal/nosync"
 	"github.com/palisade-go/palisade/internal/pebbletest"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -27,7 +28,7 @@ var faultCases = map[string]struct {
 		verify: func(t *testing.T, s *Store, _ bool) { require.Equal(t, [][]byte{{kindFormat}}, rawKeys(t, s)) },
 	},
 	"open with cleanup": {
-		prepare: func(t *testing.T, dir string) { prepareOrphans(t, dir, pebbletest.NoSyncFS, pebbletest.Rand(t)) },
+		prepare: func(t *testing.T, dir string) { prepareOrphans(t, dir, nosync.PebbleFS, pebbletest.Rand(t)) },
 		verify:  func(t *testing.T, s *Store, _ bool) { requireCleanedUp(t, s, "after the fault") },
 	},
 	"commit and flush": {
@@ -81,7 +82,7 @@ var faultCases = map[string]struct {
 
 // prepareOld creates a store in which group 1 has 50 records.
 func prepareOld(t *testing.T, dir string) {
-	s, err := open(dir, Options{FS: pebbletest.NoSyncFS}, faultMemTable)
+	s, err := open(dir, Options{FS: nosync.PebbleFS}, faultMemTable)
 	require.NoError(t, err)
 	state := replicaState(t, s, 1, 1)
 	commit(t, state, set("age", "old"))
@@ -133,7 +134,7 @@ func TestStore_FaultSweep(t *testing.T) {
 			},
 			Check: func(t *testing.T, dir string, durable, _ int) {
 				for range 2 { // the second Open checks the first one's cleanup
-					s, err := open(dir, Options{FS: pebbletest.NoSyncFS}, faultMemTable)
+					s, err := open(dir, Options{FS: nosync.PebbleFS}, faultMemTable)
 					require.NoError(t, err)
 					requireNoOrphans(t, s, "after the fault")
 					c.verify(t, s, durable == 1)

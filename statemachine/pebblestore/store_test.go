@@ -15,6 +15,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/atomicfs"
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/internal/nosync"
 	"github.com/palisade-go/palisade/internal/pebbletest"
 	"github.com/palisade-go/palisade/internal/pebbleutil"
 	"github.com/palisade-go/palisade/internal/testutil"
@@ -104,7 +105,7 @@ func TestStore(t *testing.T) {
 		}
 		open := func(times int) {
 			for n := range times {
-				s, err := Open(dir, Options{FS: pebbletest.NoSyncFS})
+				s, err := Open(dir, Options{FS: nosync.PebbleFS})
 				require.NoError(t, err)
 				commit(t, replicaState(t, s, 1, 1), set("a", strings.Repeat("x", n)))
 				require.NoError(t, s.Close())

@@ -11,6 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/internal/nosync"
 	"github.com/palisade-go/palisade/internal/pebbletest"
 	"github.com/palisade-go/palisade/token"
 )
@@ -168,7 +169,7 @@ func TestGuard_FaultSweep(t *testing.T) {
 			return nil
 		},
 		Check: func(t *testing.T, dir string, durable, started int) {
-			db, err := openSmall(dir, pebbletest.NoSyncFS)
+			db, err := openSmall(dir, nosync.PebbleFS)
 			require.NoError(t, err)
 			requireRecovered(t, db, all, durable, started, "after the fault")
 			require.NoError(t, db.Close())

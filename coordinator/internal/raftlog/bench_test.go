@@ -12,7 +12,7 @@ import (
 	"github.com/lni/dragonboat/v4/raftio"
 	"github.com/lni/dragonboat/v4/raftpb"
 
-	"github.com/palisade-go/palisade/internal/pebbletest"
+	"github.com/palisade-go/palisade/internal/nosync"
 )
 
 const commandBytes = 100
@@ -34,7 +34,7 @@ func BenchmarkSaveRaftState(b *testing.B) {
 		factory config.LogDBFactory
 	}{
 		{"Raftlog", newTestFactory()},
-		{"RaftlogUnsynced", NewFactory(Options{FS: pebbletest.NoSyncFS})},
+		{"RaftlogUnsynced", NewFactory(Options{FS: nosync.PebbleFS})},
 		{"Tan", tan.Factory},
 	} {
 		for _, n := range []int{0, 1, 16, 256} {

@@ -17,6 +17,7 @@ import (
 	"github.com/lni/dragonboat/v4/raftpb"
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/internal/nosync"
 	"github.com/palisade-go/palisade/internal/pebbletest"
 	"github.com/palisade-go/palisade/internal/pebbleutil"
 )
@@ -102,7 +103,7 @@ func TestStore_FaultSweep(t *testing.T) {
 	const prepared = 50
 	h := newHistory(pebbletest.Rand(t), prepared+40, 6000)
 	mustOpen := func(t *testing.T, dir string, memTable uint64) *Store {
-		s, err := open(dir, Options{FS: pebbletest.NoSyncFS}, memTable)
+		s, err := open(dir, Options{FS: nosync.PebbleFS}, memTable)
 		require.NoError(t, err)
 		return s
 	}
@@ -168,7 +169,7 @@ func requirePermanent(t *testing.T, s *Store) {
 func TestStall_NotifiesDragonboat(t *testing.T) {
 	var stalled atomic.Bool
 	release := make(chan struct{})
-	fs := pebbletest.Inject(pebbletest.NoSyncFS, func(op errorfs.Op) error {
+	fs := pebbletest.Inject(nosync.PebbleFS, func(op errorfs.Op) error {
 		if pebbletest.CreatesTable(op) && stalled.Load() {
 			<-release
 		}

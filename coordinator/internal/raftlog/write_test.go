@@ -13,6 +13,7 @@ import (
 	"github.com/lni/dragonboat/v4/raftpb"
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/internal/nosync"
 	"github.com/palisade-go/palisade/internal/pebbletest"
 	"github.com/palisade-go/palisade/internal/pebbleutil"
 	"github.com/palisade-go/palisade/internal/testutil"
@@ -186,7 +187,7 @@ func openForSpace(t *testing.T) *Store {
 		testutil.Nightly(t) // writes hundreds of megabytes
 	}
 	testutil.Integration(t)
-	s, err := open(t.TempDir(), Options{FS: pebbletest.NoSyncFS}, memTableBytes)
+	s, err := open(t.TempDir(), Options{FS: nosync.PebbleFS}, memTableBytes)
 	require.NoError(t, err)
 	return s
 }

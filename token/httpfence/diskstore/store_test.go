@@ -10,6 +10,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/internal/nosync"
 	"github.com/palisade-go/palisade/internal/pebbletest"
 	"github.com/palisade-go/palisade/internal/pebbleutil"
 	"github.com/palisade-go/palisade/internal/testutil"
@@ -46,7 +47,7 @@ func TestMiddleware_Conformance(t *testing.T) {
 	}
 	all := map[fencetest.Guard]opened{}
 	open := func(t *testing.T, dir string, service *storetest.Lists) fencetest.Guard {
-		store := openStore(t, dir, Config{fs: pebbletest.NoSyncFS})
+		store := openStore(t, dir, Config{fs: nosync.PebbleFS})
 		g := storetest.Serve(t, store, service)
 		all[g] = opened{dir, store}
 		return g

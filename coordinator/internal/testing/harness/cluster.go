@@ -211,29 +211,18 @@ type Counts struct{ Expiries, Dropped uint64 }
 // PartitionHolder acquires a key on n with the minimum TTL, requests it on
 // node 2, acquires and releases another key rounds times, and calls partition. It
 // returns the lease, node 2's request and the counts before the partition.
-//
-// CPU load can expire such a short lease early, so PartitionHolder retries until
-// the lease is still held when the partition begins.
 func (n *Node) PartitionHolder(t testing.TB, rounds int, partition func()) (*coordinator.Lease, *Pending, Counts) {
 	t.Helper()
-	const attempts = 20
 	c := n.cluster
-	for attempt := range attempts {
-		key := fmt.Sprintf("key-%d", n.Status().Acquired)
-		require.NoError(t, c.MoveLeader(Context(t), key, 2+attempt%2))
-		lease := n.Acquire(t, key, coordinator.WithTTL(locktest.MinTTL))
-		next := c.Node(2).StartAcquire(t, key)
-		for range rounds {
-			Release(t, n.Acquire(t, key+"-other"))
-		}
-		before := Counts{c.Stats().ExpiriesProposed, c.Dropped(n.ID())}
-		partition()
-		if lease.Held() {
-			return lease, next, before
-		}
-		c.Heal()
-		Release(t, next.Lease())
+	key := fmt.Sprintf("key-%d", n.Status().Acquired)
+	require.NoError(t, c.MoveLeader(Context(t), key, 2))
+	lease := n.Acquire(t, key, coordinator.WithTTL(locktest.MinTTL))
+	next := c.Node(2).StartAcquire(t, key)
+	for range rounds {
+		Release(t, n.Acquire(t, key+"-other"))
 	}
-	t.Fatalf("lease expired before the partition in all %d attempts", attempts)
-	return nil, nil, Counts{}
+	before := Counts{c.Stats().ExpiriesProposed, c.Dropped(n.ID())}
+	partition()
+	RequireHeld(t, lease)
+	return lease, next, before
 }

@@ -120,7 +120,7 @@ func Parallel(n int, fn func(i int)) {
 
 // Rand returns a randomly seeded generator and logs the seed.
 func Rand(t testing.TB) *rand.Rand {
-	seed := uint64(time.Now().UnixNano())
+	seed := rand.Uint64() // not the time, which is the same in every bubble
 	t.Logf("seed %d", seed)
 	return rand.New(rand.NewPCG(seed, 0))
 }

@@ -2,7 +2,6 @@ package harness
 
 import (
 	"context"
-	"errors"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -33,42 +32,31 @@ func (n *Node) Acquire(t testing.TB, key string, opts ...coordinator.AcquireOpti
 	return lease
 }
 
-// TryAcquire calls Coordinator.TryAcquire, retrying on ErrUnavailable.
+// TryAcquire calls Coordinator.TryAcquire.
 func (n *Node) TryAcquire(t testing.TB, key string, opts ...coordinator.AcquireOption) (*coordinator.Lease, error) {
-	return Retry(t, func(ctx context.Context) (*coordinator.Lease, error) {
-		return n.Coordinator().TryAcquire(ctx, key, opts...)
-	})
+	return n.Coordinator().TryAcquire(Context(t), key, opts...)
 }
 
-// AcquireUntilTimeout requests a held key and returns the timeout error. It
-// retries with a longer wait if the request times out before it is queued.
+// AcquireUntilTimeout waits one election timeout for a held key and returns the error.
 func (n *Node) AcquireUntilTimeout(t testing.TB, key string, opts ...coordinator.AcquireOption) error {
 	t.Helper()
-	for wait := locktest.ElectionTimeout; ; wait *= 2 {
-		_, err := n.Coordinator().Acquire(Context(t), key, append(opts, coordinator.WithWaitTimeout(wait))...)
-		require.Error(t, err)
-		if !errors.Is(err, coordinator.ErrUnavailable) || wait > Timeout {
-			return err
-		}
-	}
+	_, err := n.Coordinator().Acquire(Context(t), key, append(opts, coordinator.WithWaitTimeout(locktest.ElectionTimeout))...)
+	require.Error(t, err)
+	return err
 }
 
-// Inspect calls Coordinator.Inspect, retrying on ErrUnavailable.
+// Inspect calls Coordinator.Inspect or fails the test.
 func (n *Node) Inspect(t testing.TB, key string) coordinator.KeyInfo {
 	t.Helper()
-	info, err := Retry(t, func(ctx context.Context) (coordinator.KeyInfo, error) {
-		return n.Coordinator().Inspect(ctx, key)
-	})
+	info, err := n.Coordinator().Inspect(Context(t), key)
 	require.NoError(t, err)
 	return info
 }
 
-// LookupRequest calls Coordinator.LookupRequest, retrying on ErrUnavailable.
+// LookupRequest calls Coordinator.LookupRequest or fails the test.
 func (n *Node) LookupRequest(t testing.TB, key, id string) coordinator.RequestInfo {
 	t.Helper()
-	info, err := Retry(t, func(ctx context.Context) (coordinator.RequestInfo, error) {
-		return n.Coordinator().LookupRequest(ctx, key, id)
-	})
+	info, err := n.Coordinator().LookupRequest(Context(t), key, id)
 	require.NoError(t, err)
 	return info
 }
