@@ -132,7 +132,7 @@ func TestShutdown_WaitsForHolders(t *testing.T) {
 		harness.RequireClosed(t, co)
 		harness.RequireHeld(t, lease)
 		// Held leases are still renewed.
-		time.Sleep(3 * harness.TTL)
+		time.Sleep(2 * harness.TTL)
 		harness.RequireHeld(t, lease)
 		harness.RequireHeld(t, lost)
 		// Shutdown does not wait for lost leases.

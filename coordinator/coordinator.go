@@ -55,20 +55,18 @@ type Coordinator struct {
 	requests map[*leaseState]struct{} // requests that may exist in a group
 	fatalErr error
 
-	killed       atomic.Bool // a test has simulated a crash
-	closeStarted atomic.Bool
-	closeDone    chan struct{} // closed when the first call of close returns
-	closeErr     error
+	killed    atomic.Bool // a test has simulated a crash
+	closeOnce once
+	closeErr  error
 }
 
 func newCoordinator(cfg Config, process statemachine.Process, env hooks.Env) *Coordinator {
 	c := &Coordinator{
-		cfg:       cfg,
-		env:       env,
-		process:   process,
-		events:    newDispatcher(cfg.Observers, cfg.Logger),
-		requests:  map[*leaseState]struct{}{},
-		closeDone: make(chan struct{}),
+		cfg:      cfg,
+		env:      env,
+		process:  process,
+		events:   newDispatcher(cfg.Observers, cfg.Logger),
+		requests: map[*leaseState]struct{}{},
 	}
 	rand.Read(c.secret[:])
 	c.logger = c.events.logger.With("node", cfg.NodeID)
@@ -253,32 +251,27 @@ func (c *Coordinator) Close() error { return c.close(true) }
 
 // close stops the coordinator. Tests pass graceful=false to simulate a crash.
 func (c *Coordinator) close(graceful bool) error {
-	if c.closeStarted.Swap(true) {
-		// sync.Once would wait on a mutex. In a synctest bubble, that stops the timers
-		// for which the first call is waiting.
-		<-c.closeDone
-		return c.closeErr
-	}
-	defer close(c.closeDone)
-	c.killed.Store(!graceful)
-	for _, s := range c.stopAccepting(ErrClosed) {
-		s.terminate(ErrClosed, LossClosed)
-	}
-	// A process that has failed or has never connected cannot reach the groups.
-	if graceful && c.running.Err() == nil && c.view().router.Connected() {
-		c.closeSessions()
-		if c.host != nil {
-			ctx, cancel := context.WithTimeout(c.running, resignTimeouts*c.electionTimeout())
-			c.host.Resign(ctx)
-			cancel()
+	c.closeOnce.Do(func() {
+		c.killed.Store(!graceful)
+		for _, s := range c.stopAccepting(ErrClosed) {
+			s.terminate(ErrClosed, LossClosed)
 		}
-	}
-	c.cancelRunning()
-	c.background.Wait()
-	if err := c.view().close(); err != nil {
-		c.closeErr = &Error{"Close", "", OutcomeApplied, err}
-	}
-	c.events.close()
+		// A process that has failed or has never connected cannot reach the groups.
+		if graceful && c.running.Err() == nil && c.view().router.Connected() {
+			c.closeSessions()
+			if c.host != nil {
+				ctx, cancel := context.WithTimeout(c.running, resignTimeouts*c.electionTimeout())
+				c.host.Resign(ctx)
+				cancel()
+			}
+		}
+		c.cancelRunning()
+		c.background.Wait()
+		if err := c.view().close(); err != nil {
+			c.closeErr = &Error{"Close", "", OutcomeApplied, err}
+		}
+		c.events.close()
+	})
 	return c.closeErr
 }
 

@@ -13,7 +13,6 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
@@ -48,17 +47,12 @@ var errInjected = errors.New("injected failure")
 func dropProposal(func(), func(error))          {}
 func rejectProposal(_ func(), done func(error)) { done(errInjected) }
 
-// fakeClock follows the fake time of a synctest bubble.
-type fakeClock struct{}
-
-func (fakeClock) Now() clock.Instant { return clock.Instant(time.Now().UnixNano()) }
-
 // openFake opens a coordinator with two groups on a fakeBackend. It must be called
 // inside a synctest bubble.
 func openFake(t *testing.T, cfg Config) (*Coordinator, *fakeBackend) {
 	cfg.Groups = 2
 	cfg = cfg.withDefaults()
-	c := newCoordinator(cfg, statemachine.Process{Node: 1}, hooks.From(hooks.With(t.Context(), hooks.Env{Clock: fakeClock{}})))
+	c := newCoordinator(cfg, statemachine.Process{Node: 1}, hooks.From(t.Context()))
 	b := &fakeBackend{
 		cluster: backend.Cluster{
 			ID: 1, Groups: cfg.Groups, ElectionTimeout: cfg.ElectionTimeout, MaxTTL: fakeMaxTTL,

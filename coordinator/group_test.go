@@ -46,7 +46,7 @@ func TestRenewal_OutageAffectsOnlyItsGroup(t *testing.T) {
 				outage(DefaultTTL/2, StateAtRisk)
 				require.Equal(t, StateActive, affected.State())
 
-				outage(5*DefaultTTL, StateLost)
+				outage(2*DefaultTTL, StateLost)
 				require.EqualValues(t, 1, c.Status().LostRenewalTimeout)
 				require.Greater(t, mustAcquire(t, c, key1).Token(), affected.Token())
 			})

@@ -73,6 +73,9 @@ func New(t testing.TB, nodes int, opts ...Option) *Cluster {
 		c.opts.logger = logs.logger()
 	}
 	c.root = t.TempDir()
+	if clock.InBubble() {
+		t.Cleanup(osutil.DisableSync(c.root)) // Node.start does the same for the stores
+	}
 	for range nodes {
 		c.add(&Node{})
 	}

@@ -77,9 +77,10 @@
 //     sync.Mutex. A test hangs if it contains a loop that never sleeps, or holds a
 //     contended mutex across a call that waits, such as Acquire.
 //
-// Virtual time costs the CPU time of the heartbeats that it contains, a few
-// milliseconds per second for three members. Sleeping for a minute is cheap, but
-// sleeping for a day is not, so scale long minimum holds down.
+// In a bubble the nodes do not sync their files, so a slow disk does not slow a test
+// down. Virtual time costs the CPU time of the heartbeats and renewals that it contains,
+// about 10 ms per second for three members. Sleeping for a minute is cheap, but sleeping
+// for a day is not, so scale long minimum holds down.
 //
 // # Avoiding flaky tests
 //

@@ -129,7 +129,7 @@ func replaceFile(temp, path string, data []byte) error {
 	}
 	_, err = f.Write(data)
 	if err == nil {
-		err = f.Sync()
+		err = osutil.Sync(f)
 	}
 	if err = errors.Join(err, f.Close()); err != nil {
 		return err

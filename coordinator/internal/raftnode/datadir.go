@@ -234,7 +234,7 @@ func replaceMetadataFile(dir, name string, content []byte) (err error) {
 		return err
 	}
 	_, err = temp.Write(append(checksum(content), content...))
-	if err = errors.Join(err, temp.Sync(), temp.Close()); err != nil {
+	if err = errors.Join(err, osutil.Sync(temp), temp.Close()); err != nil {
 		return err
 	}
 	if err := osutil.Rename(temp.Name(), path); err != nil {

@@ -9,12 +9,10 @@ package harness
 import (
 	"context"
 	"errors"
-	"flag"
 	"iter"
 	"math/rand/v2"
 	"path/filepath"
 	"runtime"
-	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -47,17 +45,8 @@ const (
 	SnapshotEntries = 64
 )
 
-// Main runs a package's tests and checks for leaked goroutines. It raises the
-// default of -test.parallel to four tests per CPU, or two with -race,
-// because the tests mostly wait for elections.
+// Main runs a package's tests and checks for leaked goroutines.
 func Main(m *testing.M) {
-	perCPU := 4
-	if testutil.Race {
-		perCPU = 2 // more clusters starve each other of CPU
-	}
-	if err := flag.Set("test.parallel", strconv.Itoa(perCPU*runtime.GOMAXPROCS(0))); err != nil {
-		panic(err)
-	}
 	if testutil.Race {
 		// In Go 1.26, the timers of a synctest bubble share one race detector context. The
 		// runtime can crash if two threads run them at once.
