@@ -119,8 +119,8 @@ func TestShutdown_WaitsForHolders(t *testing.T) {
 		co := n.Coordinator()
 		lease := n.Acquire(t, "key")
 		lost := n.Acquire(t, "limited", coordinator.WithMaxHold(5*harness.TTL))
-		other := c.Node(2).Acquire(t, "other", coordinator.WithTTL(harness.LongTTL))
-		waiter := n.StartAcquire(t, "other", coordinator.WithTTL(harness.LongTTL))
+		other := c.Node(2).Acquire(t, "other")
+		waiter := n.StartAcquire(t, "other")
 		c.Node(2).WaitQueueLen(t, "other", 1)
 
 		short, cancel := context.WithTimeout(ctx, locktest.ElectionTimeout)

@@ -159,7 +159,7 @@ func TestObserver_AcquireResults(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
 		limited := locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Limits.MaxWaiters = 1 })
 		c, n, rec := r.setupObserved(t, 3, limited)
-		held := c.Node(2).Acquire(t, "key", coordinator.WithTTL(harness.LongTTL))
+		held := c.Node(2).Acquire(t, "key")
 		// Distinct TTLs identify the requests.
 		waitQueued := func(ttl time.Duration) *coordinator.StateEvent {
 			return waitEvent(t, rec, func(e *coordinator.StateEvent) bool { return e.To == coordinator.StateQueued && e.TTL == ttl })
@@ -277,7 +277,7 @@ func TestObserver_LossReasons(t *testing.T) {
 		{coordinator.LossExpired, 3, nil, func(t *testing.T, c *harness.Cluster, n *harness.Node) {
 			require.NoError(t, c.MoveLeader(harness.Context(t), "key", 2))
 			waitPreferredMember(t, c, n, "key") // a switch could skip the expiry event
-			next := c.Node(2).StartAcquire(t, "key", coordinator.WithTTL(harness.LongTTL))
+			next := c.Node(2).StartAcquire(t, "key")
 			pauseUntil(t, n, next.Done())
 		}},
 		{coordinator.LossUnknown, 3, nil, func(t *testing.T, c *harness.Cluster, n *harness.Node) {
@@ -285,7 +285,7 @@ func TestObserver_LossReasons(t *testing.T) {
 			for _, other := range c.Nodes() {
 				c.Partition(other.ID(), n.ID())
 			}
-			next := c.Node(2).StartAcquire(t, "key", coordinator.WithTTL(harness.LongTTL))
+			next := c.Node(2).StartAcquire(t, "key")
 			pauseUntil(t, n, next.Done())
 			// The client then receives only the session's state, which does not record
 			// why the lease ended.
