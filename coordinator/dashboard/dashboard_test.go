@@ -163,7 +163,7 @@ func TestDashboard_Overview(t *testing.T) {
 		require.Equal(t, tok.String(), row.Token)
 		require.Equal(t, "an id", row.Request)
 		require.Equal(t, locktest.TTL.Seconds(), row.TTL)
-		require.Less(t, 3000.0, row.Remaining)
+		require.Less(t, locktest.TTL.Seconds()/2, row.Remaining)
 		require.Empty(t, row.Meta)
 		require.Equal(t, []string{"node 3", "node 3", "node 1"}, []string{row.Queue[0].Process, row.Queue[1].Process, row.Queue[2].Process})
 		require.Equal(t, "also busy", s.view("?sort=key").Leases.Rows[0].Key)
