@@ -56,7 +56,7 @@ type Coordinator struct {
 	fatalErr error
 
 	killed    atomic.Bool // a test has simulated a crash
-	closeOnce sync.Once
+	closeOnce once
 	closeErr  error
 }
 

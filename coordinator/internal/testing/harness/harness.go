@@ -2,20 +2,17 @@
 // integration tests. It wraps package locktest with methods that fail the test
 // instead of returning an error.
 //
-// The tests must pass on an overloaded machine. Leases therefore have a TTL of
-// one hour and expire only when a test advances a clock, and calls that time out
-// on their own are retried.
+// Tests run their clusters in a testing/synctest bubble, so the load on the machine
+// cannot expire a lease or time out a call.
 package harness
 
 import (
 	"context"
 	"errors"
-	"flag"
 	"iter"
 	"math/rand/v2"
 	"path/filepath"
 	"runtime"
-	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -36,7 +33,7 @@ const (
 	Timeout = 2 * time.Minute
 
 	// TTL is the default lease TTL of a Cluster.
-	TTL = time.Hour
+	TTL = coordinator.DefaultTTL
 
 	// LongTTL is for requests that must survive while clocks advance by a few TTLs.
 	LongTTL = 20 * TTL
@@ -48,16 +45,12 @@ const (
 	SnapshotEntries = 64
 )
 
-// Main runs a package's tests and checks for leaked goroutines. It raises the
-// default of -test.parallel to four tests per CPU, or two with -race,
-// because the tests mostly wait for elections.
+// Main runs a package's tests and checks for leaked goroutines.
 func Main(m *testing.M) {
-	perCPU := 4
 	if testutil.Race {
-		perCPU = 2 // more clusters starve each other of CPU
-	}
-	if err := flag.Set("test.parallel", strconv.Itoa(perCPU*runtime.GOMAXPROCS(0))); err != nil {
-		panic(err)
+		// In Go 1.26, the timers of a synctest bubble share one race detector context. The
+		// runtime can crash if two threads run them at once.
+		runtime.GOMAXPROCS(1)
 	}
 	testutil.UseMemoryTempDir()
 	goleak.VerifyTestMain(m)
@@ -116,7 +109,7 @@ func Parallel(n int, fn func(i int)) {
 
 // Rand returns a randomly seeded generator and logs the seed.
 func Rand(t testing.TB) *rand.Rand {
-	seed := uint64(time.Now().UnixNano())
+	seed := rand.Uint64() // not the time, which is the same in every bubble
 	t.Logf("seed %d", seed)
 	return rand.New(rand.NewPCG(seed, 0))
 }
