@@ -16,12 +16,14 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/internal/testutil"
@@ -70,57 +72,59 @@ func copyTree(t *testing.T, from, to string) {
 func TestAdmission_WipedNodeCannotVote(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	c := harness.New(t, 3)
-	node1, node2, node3 := c.Node(1), c.Node(2), c.Node(3)
-	key := c.KeyIn(1, "job")
-	require.NoError(t, c.MoveLeader(harness.Context(t), key, 1))
-	before := c.Dumps(1)
-	c.Isolate(2)
-	lease, err := node1.Coordinator().Acquire(harness.Context(t), key)
-	require.NoError(t, err)
-	require.Equal(t, before[1].Text, c.Dumps(1)[1].Text) // node 2 missed the grant
+	synctest.Test(t, func(t *testing.T) {
+		c := harness.New(t, 3)
+		node1, node2, node3 := c.Node(1), c.Node(2), c.Node(3)
+		key := c.KeyIn(1, "job")
+		require.NoError(t, c.MoveLeader(harness.Context(t), key, 1))
+		before := c.Dumps(1)
+		c.Isolate(2)
+		lease, err := node1.Coordinator().Acquire(harness.Context(t), key)
+		require.NoError(t, err)
+		require.Equal(t, before[1].Text, c.Dumps(1)[1].Text) // node 2 missed the grant
 
-	node3.Kill()
-	node1.Kill()
-	require.NoError(t, os.RemoveAll(node3.Dir()))
-	c.Heal()
-	node3.Restart()
-	c.WaitFor(t, func() bool {
-		return strings.Contains(fmt.Sprint(node3.Status().MemberErr), "palisadectl member replace 3")
+		node3.Kill()
+		node1.Kill()
+		require.NoError(t, os.RemoveAll(node3.Dir()))
+		c.Heal()
+		node3.Restart()
+		c.WaitFor(t, func() bool {
+			return strings.Contains(fmt.Sprint(node3.Status().MemberErr), "palisadectl member replace 3")
+		})
+		var rejected *coordinator.PeerRejectedError
+		c.WaitFor(t, func() bool {
+			return errors.As(node2.Status().Peers[1].Err, &rejected) && rejected.Reason == coordinator.RejectDirectory
+		})
+		_, err = node3.Coordinator().Acquire(shortContext(t), key)
+		require.ErrorIs(t, err, coordinator.ErrUnavailable)
+		require.ErrorContains(t, err, "palisadectl member replace 3")
+
+		// Node 2 keeps running, but has no quorum.
+		_, err = node2.Coordinator().Acquire(shortContext(t), key)
+		require.ErrorIs(t, err, coordinator.ErrUnavailable)
+		require.NoError(t, node2.Status().Err)
+		select {
+		case <-node2.Coordinator().Done():
+			require.Fail(t, "node 2 stopped")
+		default:
+		}
+		require.Zero(t, node2.Status().Groups[0].Leader)
+
+		// The grant survives on node 1.
+		node1.Restart()
+		require.NoError(t, node2.WaitReady(harness.Context(t)))
+		require.Equal(t, lease.Token(), node2.Inspect(t, key).Holder.Token)
+		next, err := node2.Coordinator().Acquire(harness.Context(t), key)
+		require.NoError(t, err)
+		require.Greater(t, next.Token(), lease.Token())
+		require.NoError(t, next.Release(harness.Context(t)))
 	})
-	var rejected *coordinator.PeerRejectedError
-	c.WaitFor(t, func() bool {
-		return errors.As(node2.Status().Peers[1].Err, &rejected) && rejected.Reason == coordinator.RejectDirectory
-	})
-	_, err = node3.Coordinator().Acquire(shortContext(t), key)
-	require.ErrorIs(t, err, coordinator.ErrUnavailable)
-	require.ErrorContains(t, err, "palisadectl member replace 3")
-
-	// Node 2 keeps running, but has no quorum.
-	_, err = node2.Coordinator().Acquire(shortContext(t), key)
-	require.ErrorIs(t, err, coordinator.ErrUnavailable)
-	require.NoError(t, node2.Status().Err)
-	select {
-	case <-node2.Coordinator().Done():
-		require.Fail(t, "node 2 stopped")
-	default:
-	}
-	require.Zero(t, node2.Status().Groups[0].Leader)
-
-	// The grant survives on node 1.
-	node1.Restart()
-	require.Equal(t, lease.Token(), node2.Inspect(t, key).Holder.Token)
-	c.SyncAndAdvance(t, 2*harness.TTL, 1, 2)
-	next, err := node2.Coordinator().Acquire(harness.Context(t), key)
-	require.NoError(t, err)
-	require.Greater(t, next.Token(), lease.Token())
-	require.NoError(t, next.Release(harness.Context(t)))
 }
 
 func TestAdmission_RoutineChangesLogNoWarnings(t *testing.T) {
-	testutil.Integration(t) // not parallel, because Dragonboat's logger is global
+	testutil.Integration(t) // not parallel, because Dragonboat's logger is global; a bubble would not receive its output
 	var logs testutil.Buffer
-	c := harness.New(t, 3, locktest.WithTCP(), harness.StableLeaders(), locktest.WithLogger(slog.New(slog.NewTextHandler(&logs, nil))))
+	c := newTCPCluster(t, locktest.WithLogger(slog.New(slog.NewTextHandler(&logs, nil))))
 	ctx, admin := harness.Context(t), c.Node(2).Coordinator()
 	waitLogged := func(text string) { c.WaitFor(t, func() bool { return strings.Contains(logs.String(), text) }) }
 	n := c.AddNode()
@@ -141,54 +145,58 @@ func TestAdmission_RoutineChangesLogNoWarnings(t *testing.T) {
 func TestAdmission_RejectedNodeCannotVote(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	c := harness.New(t, 3)
-	node1, node2, node3 := c.Node(1), c.Node(2), c.Node(3)
-	key := c.KeyIn(1, "job")
-	node3.Kill()
-	backup := t.TempDir()
-	copyTree(t, node3.Dir(), backup)
-	node1.Kill()
-	node3.Restart() // only node 2 sees this incarnation
-	lease, err := node2.Coordinator().Acquire(harness.Context(t), key)
-	require.NoError(t, err)
+	synctest.Test(t, func(t *testing.T) {
+		c := harness.New(t, 3)
+		node1, node2, node3 := c.Node(1), c.Node(2), c.Node(3)
+		key := c.KeyIn(1, "job")
+		node3.Kill()
+		backup := t.TempDir()
+		copyTree(t, node3.Dir(), backup)
+		node1.Kill()
+		node3.Restart() // only node 2 sees this incarnation
+		lease, err := node2.Coordinator().Acquire(harness.Context(t), key)
+		require.NoError(t, err)
 
-	node3.Kill()
-	require.NoError(t, os.RemoveAll(node3.Dir()))
-	copyTree(t, backup, node3.Dir())
-	c.Partition(1, 2)
-	c.Partition(2, 1)
-	node3.Restart()
-	harness.Receive(t, node3.Coordinator().Done())
-	require.True(t, requireRejected(t, node3, coordinator.RejectDuplicateNode).ByPeer)
-	require.ErrorIs(t, node3.Status().Err, coordinator.ErrRolledBack)
-	require.ErrorIs(t, node3.Coordinator().Ready(), coordinator.ErrClosed)
-	require.NoError(t, node3.Coordinator().Live())
-	node1.Restart()
-	_, err = node1.Coordinator().Acquire(shortContext(t), key)
-	require.ErrorIs(t, err, coordinator.ErrUnavailable)
-	require.True(t, lease.Held())
-	for _, g := range node1.Status().Groups {
-		require.Zero(t, g.Leader)
-	}
+		node3.Kill()
+		require.NoError(t, os.RemoveAll(node3.Dir()))
+		copyTree(t, backup, node3.Dir())
+		c.Partition(1, 2)
+		c.Partition(2, 1)
+		node3.Restart()
+		harness.Receive(t, node3.Coordinator().Done())
+		require.True(t, requireRejected(t, node3, coordinator.RejectDuplicateNode).ByPeer)
+		require.ErrorIs(t, node3.Status().Err, coordinator.ErrRolledBack)
+		require.ErrorIs(t, node3.Coordinator().Ready(), coordinator.ErrClosed)
+		require.NoError(t, node3.Coordinator().Live())
+		node1.Restart()
+		_, err = node1.Coordinator().Acquire(shortContext(t), key)
+		require.ErrorIs(t, err, coordinator.ErrUnavailable)
+		require.True(t, lease.Held())
+		for _, g := range node1.Status().Groups {
+			require.Zero(t, g.Leader)
+		}
+	})
 }
 
 // Addresses can be swapped by a mistake in Peers or by stale DNS records.
 func TestAdmission_AddressChanges(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	c := harness.New(t, 3)
-	c.Node(3).Kill() // the quorum needs node 1
-	c.Node(1).Restart(func(cfg *coordinator.Config) {
-		cfg.Peers[1], cfg.Peers[2], cfg.Peers[3] = "moved:7400", cfg.Peers[3], cfg.Peers[2]
+	synctest.Test(t, func(t *testing.T) {
+		c := harness.New(t, 3)
+		c.Node(3).Kill() // the quorum needs node 1
+		c.Node(1).Restart(func(cfg *coordinator.Config) {
+			cfg.Peers[1], cfg.Peers[2], cfg.Peers[3] = "moved:7400", cfg.Peers[3], cfg.Peers[2]
+		})
+		harness.Release(t, c.Node(1).Acquire(t, "job"))
+		c.WaitFor(t, func() bool { return c.Node(2).Status().Membership.Members[0].Address == "moved:7400" })
+		var rejected *coordinator.PeerRejectedError
+		c.WaitFor(t, func() bool { return errors.As(c.Node(1).Status().Peers[1].Err, &rejected) })
+		require.Equal(t, coordinator.RejectAddress, rejected.Reason)
+		require.EqualValues(t, 2, rejected.Peer) // the node that responded
+		c.Node(3).Restart()
+		require.NoError(t, c.WaitReady(harness.Context(t)))
 	})
-	harness.Release(t, c.Node(1).Acquire(t, "job"))
-	c.WaitFor(t, func() bool { return c.Node(2).Status().Membership.Members[0].Address == "moved:7400" })
-	var rejected *coordinator.PeerRejectedError
-	c.WaitFor(t, func() bool { return errors.As(c.Node(1).Status().Peers[1].Err, &rejected) })
-	require.Equal(t, coordinator.RejectAddress, rejected.Reason)
-	require.EqualValues(t, 2, rejected.Peer) // the node that responded
-	c.Node(3).Restart()
-	require.NoError(t, c.WaitReady(harness.Context(t)))
 }
 
 func TestTLS_DNSNames(t *testing.T) {
@@ -205,11 +213,11 @@ func TestTLS_DNSNames(t *testing.T) {
 		})
 		return files
 	}
-	c := harness.New(t, 3, locktest.WithTCP(), locktest.WithConfig(func(node int, cfg *coordinator.Config) {
+	c := newTCPCluster(t, locktest.WithConfig(func(node int, cfg *coordinator.Config) {
 		cfg.TLS = issue(fmt.Sprintf("node-%d.locks.test", node), transport.NameRules{})
 	}))
 	connect := func(name string, extra transport.NameRules) *coordinator.Coordinator {
-		return c.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Name, cfg.TLS = "", issue(name, extra) }).Coordinator()
+		return c.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Name, cfg.TLS, cfg.TTL = "", issue(name, extra), realTimeTTL }).Coordinator()
 	}
 	worker, admin := connect("worker.apps.test", transport.NameRules{}), connect("alice.ops.test", transport.NameRules{})
 	for _, co := range []*coordinator.Coordinator{c.Node(1).Coordinator(), c.Node(2).Coordinator(), c.Node(3).Coordinator(), worker} {
@@ -221,8 +229,7 @@ func TestTLS_DNSNames(t *testing.T) {
 	lease, err := worker.Acquire(ctx, "key")
 	require.NoError(t, err)
 	for co, want := range map[*coordinator.Coordinator]error{worker: coordinator.ErrPermissionDenied, admin: nil} {
-		_, err = harness.Retry(t, func(ctx context.Context) (any, error) { return nil, co.Revoke(ctx, "key", lease.Token(), "test") })
-		require.ErrorIs(t, err, want)
+		require.ErrorIs(t, co.Revoke(ctx, "key", lease.Token(), "test"), want)
 	}
 
 	var rejected *coordinator.PeerRejectedError
@@ -257,7 +264,7 @@ func TestTLS_RejectsUntrustedNode(t *testing.T) {
 	for node := 1; node <= 3; node++ {
 		certs[node] = issue(ca, uint64(node))
 	}
-	c := harness.New(t, 3, locktest.WithTCP(), locktest.WithConfig(func(node int, cfg *coordinator.Config) {
+	c := newTCPCluster(t, locktest.WithConfig(func(node int, cfg *coordinator.Config) {
 		cfg.TLS = certs[node]
 	}))
 	key := c.KeyIn(1, "job")
@@ -354,7 +361,7 @@ func TestTLS_HostileConnections(t *testing.T) {
 		certs[node] = ca.Issue(t, t.TempDir(), transporttest.CertSpec{Cluster: "locktest", Node: uint64(node)})
 	}
 	var addresses []string
-	c := harness.New(t, 3, locktest.WithTCP(), locktest.WithConfig(func(node int, cfg *coordinator.Config) {
+	c := newTCPCluster(t, locktest.WithConfig(func(node int, cfg *coordinator.Config) {
 		cfg.TLS = certs[node]
 		addresses = []string{cfg.Peers[1], cfg.Peers[2], cfg.Peers[3]}
 	}))
@@ -440,23 +447,18 @@ func TestAdmission_ConfigMismatchCannotSplitCluster(t *testing.T) {
 			ids{3, 4, 5}, []ids{{4, 5, 1, 2, 3}}},
 	} {
 		for _, order := range tc.startOrders {
-			t.Run(fmt.Sprint(tc.field, order), func(t *testing.T) {
-				t.Parallel()
-				addrs := testutil.ReserveAddrs(t, 5)
+			runInBubble(t, fmt.Sprint(tc.field, order), func(t *testing.T) {
+				m := newManualCluster(t, false)
+				addrs := []string{m.peers[1], m.peers[2], m.peers[3], "node-4:7400", "node-5:7400"}
 				nodes := make(map[coordinator.NodeID]*coordinator.Coordinator)
 				defer func() { stopAll(t, slices.Collect(maps.Values(nodes)), (*coordinator.Coordinator).Close) }()
 				for _, id := range order {
-					cfg := coordinator.Config{
-						Dir: t.TempDir(), Cluster: "billing", NodeID: id, Groups: 3,
-						Peers: map[coordinator.NodeID]string{1: addrs[0], 2: addrs[1], 3: addrs[2]},
-						TLS:   transport.Insecure, ElectionTimeout: locktest.ElectionTimeout,
-					}
-					if slices.Contains(tc.changed, id) {
-						tc.change(&cfg, addrs)
-					}
-					c, err := coordinator.Open(harness.Context(t), cfg)
-					require.NoError(t, err)
-					nodes[id] = c
+					nodes[id] = m.open(id, hooks.Env{}, func(cfg *coordinator.Config) {
+						cfg.Cluster = "billing"
+						if slices.Contains(tc.changed, id) {
+							tc.change(cfg, addrs)
+						}
+					})
 				}
 				keys := []string{"a", "b", "c"}
 				check := func(_ *coordinator.Lease, err error) {

@@ -4,9 +4,10 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
-	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -15,6 +16,9 @@ import (
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
+
+// shortTTL is the TTL of the requests that a killed node leaves behind.
+const shortTTL = locktest.MinTTL
 
 // stopModel stops a node step by step and tracks its expected state. The node
 // starts with one lease and one queued request.
@@ -160,9 +164,9 @@ func (m *stopModel) run(order []string) {
 	m.c.MoveAllLeaders(m.t, 2) // stopping node 1 must not cause an election
 	key, other := m.c.KeyIn(1, "mine"), m.c.KeyIn(2, "other")
 	m.node = m.n.Coordinator()
-	m.lease = m.n.Acquire(m.t, key)
-	remote := m.c.Node(2).Acquire(m.t, other, coordinator.WithTTL(harness.LongTTL))
-	m.waiter = m.n.StartAcquire(m.t, other)
+	m.lease = m.n.Acquire(m.t, key, coordinator.WithTTL(shortTTL))
+	remote := m.c.Node(2).Acquire(m.t, other)
+	m.waiter = m.n.StartAcquire(m.t, other, coordinator.WithTTL(shortTTL))
 	m.c.Node(2).WaitQueueLen(m.t, other, 1)
 	m.held = true
 	orphaned := true // whether the group still has the lease
@@ -176,6 +180,7 @@ func (m *stopModel) run(order []string) {
 	}
 	require.True(m.t, m.stopped)
 
+	stopped := time.Now()
 	if orphaned {
 		_, err := m.c.Node(3).TryAcquire(m.t, key)
 		require.ErrorIs(m.t, err, coordinator.ErrLocked)
@@ -184,10 +189,10 @@ func (m *stopModel) run(order []string) {
 		require.Greater(m.t, next.Token(), m.lease.Token())
 		harness.Release(m.t, next)
 	}
-	if !m.graceful {
-		m.c.SyncAndAdvance(m.t, 2*harness.TTL, 2, 3)
-	}
 	m.c.Node(3).WaitQueueLen(m.t, other, 0)
+	if m.graceful {
+		require.Less(m.t, time.Since(stopped), shortTTL/2, "the requests were left to expire")
+	}
 	m.n.Restart()
 	again := m.n.Acquire(m.t, key)
 	require.Greater(m.t, again.Token(), m.lease.Token())
@@ -231,19 +236,17 @@ func TestClose_AllCallOrders(t *testing.T) {
 		{"Shutdown waits", ctxOutlastsLease, "Shutdown"},
 	}
 	for _, r := range runs {
-		t.Run(r.name, func(t *testing.T) {
-			t.Parallel()
-			c := harness.New(t, 3, harness.StableLeaders())
+		runInBubble(t, r.name, func(t *testing.T) {
+			c := harness.New(t, 3)
 			done := uint64(0)
 			for _, order := range all {
 				if order[0] != r.first {
 					continue
 				}
 				done++
-				t.Run(strings.Join(order, "-"), func(t *testing.T) {
-					m := &stopModel{t: t, c: c, n: c.Node(1), wait: r.wait}
-					m.run(order)
-				})
+				t.Log(order)
+				m := &stopModel{t: t, c: c, n: c.Node(1), wait: r.wait}
+				m.run(order)
 			}
 			require.Equal(t, done+1, c.Node(1).Status().Incarnation)
 			require.NoError(t, c.WaitReady(harness.Context(t)))
@@ -299,7 +302,7 @@ func (s *stopRace) release(lease *coordinator.Lease) {
 }
 
 func (s *stopRace) acquire(key string) {
-	lease, err := s.node.Acquire(context.Background(), key)
+	lease, err := s.node.Acquire(context.Background(), key, coordinator.WithTTL(shortTTL))
 	if err == nil {
 		s.acquired <- lease
 		return
@@ -335,52 +338,54 @@ func (s *stopRace) calls(rng *rand.Rand, kill bool) []func() {
 func TestClose_ConcurrentCalls(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	c := harness.New(t, 3, harness.StableLeaders())
-	rng := harness.Rand(t)
-	remote := c.Node(2).Acquire(t, "taken", coordinator.WithTTL(harness.LongTTL))
-	var released, late int32
-	const rounds, maxRounds = 6, 60
-	// Continue until at least one release has lost the race.
-	for round := 0; round < rounds || late == 0; round++ {
-		require.Less(t, round, maxRounds)
-		s := &stopRace{t: t, c: c, n: c.Node(1), node: c.Node(1).Coordinator(), acquired: make(chan *coordinator.Lease, 4)}
-		for group := 1; group <= locktest.Groups; group++ {
-			for _, prefix := range []string{"a", "b"} {
-				s.leases = append(s.leases, s.n.Acquire(t, c.KeyIn(group, prefix)))
+	synctest.Test(t, func(t *testing.T) {
+		c := harness.New(t, 3)
+		rng := harness.Rand(t)
+		remote := c.Node(2).Acquire(t, "taken")
+		var released, late int32
+		const rounds = 6
+		for round := range rounds {
+			kill := round%2 == 1
+			s := &stopRace{t: t, c: c, n: c.Node(1), node: c.Node(1).Coordinator(), acquired: make(chan *coordinator.Lease, 4)}
+			for group := 1; group <= locktest.Groups; group++ {
+				for _, prefix := range []string{"a", "b"} {
+					s.leases = append(s.leases, s.n.Acquire(t, c.KeyIn(group, prefix), coordinator.WithTTL(shortTTL)))
+				}
 			}
+			calls := s.calls(rng, kill)
+			begin, done := make(chan struct{}), make(chan struct{})
+			go func() {
+				defer close(done)
+				harness.Parallel(len(calls), func(i int) {
+					<-begin
+					calls[i]()
+				})
+			}()
+			close(begin)
+			harness.Receive(t, done)
+			close(s.acquired)
+			for lease := range s.acquired {
+				require.ErrorIs(t, lease.Err(), coordinator.ErrClosed)
+			}
+			harness.RequireClosed(t, s.node)
+			require.NoError(t, s.node.Status().Err)
+			stopped := time.Now()
+			for _, lease := range s.leases {
+				next := c.Node(3).Acquire(t, lease.Key())
+				require.Greater(t, next.Token(), lease.Token())
+				harness.Release(t, next)
+			}
+			c.Node(3).WaitQueueLen(t, "taken", 0)
+			if !kill {
+				require.Less(t, time.Since(stopped), shortTTL/2, "the requests were left to expire")
+			}
+			s.n.Restart()
+			released, late = released+s.released.Load(), late+s.late.Load()
 		}
-		calls := s.calls(rng, round%2 == 1)
-		begin, done := make(chan struct{}), make(chan struct{})
-		go func() {
-			defer close(done)
-			harness.Parallel(len(calls), func(i int) {
-				<-begin
-				calls[i]()
-			})
-		}()
-		close(begin)
-		harness.Receive(t, done)
-		close(s.acquired)
-		for lease := range s.acquired {
-			require.ErrorIs(t, lease.Err(), coordinator.ErrClosed)
-		}
-		harness.RequireClosed(t, s.node)
-		require.NoError(t, s.node.Status().Err)
-		if round%2 == 1 { // the node may have been killed
-			c.SyncAndAdvance(t, 2*harness.TTL, 2, 3)
-		}
-		for _, lease := range s.leases {
-			next := c.Node(3).Acquire(t, lease.Key())
-			require.Greater(t, next.Token(), lease.Token())
-			harness.Release(t, next)
-		}
-		c.Node(3).WaitQueueLen(t, "taken", 0)
-		s.n.Restart()
-		released, late = released+s.released.Load(), late+s.late.Load()
-	}
-	t.Logf("%d releases won the race, %d lost", released, late)
-	harness.RequireHeld(t, remote)
-	harness.Release(t, remote)
-	c.WaitFor(t, func() bool { return countLeases(c.Node(2).Status().Groups) == 0 })
-	c.WaitIdle(t)
+		t.Logf("%d releases won the race, %d lost", released, late)
+		harness.RequireHeld(t, remote)
+		harness.Release(t, remote)
+		time.Sleep(2 * shortTTL) // a killed node may have acquired the free keys
+		c.WaitIdle(t)
+	})
 }

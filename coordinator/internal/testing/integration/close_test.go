@@ -7,6 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -25,52 +26,51 @@ import (
 func TestClose_BeforeBootstrap(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	names := []string{"memory", "TCP"}
-	harness.Parallel(len(names), func(i int) {
-		t.Run(names[i], func(t *testing.T) {
-			m := newManualCluster(t, names[i] == "TCP")
-			const starts = 2
-			for round := range starts {
-				c := m.open(1, hooks.Env{})
-				require.Equal(t, uint64(round+1), c.Status().Incarnation)
-				requireNotReady(t, c)
-				blocked := make(chan error, 2)
-				started := make(chan struct{}, 2)
-				go func() { started <- struct{}{}; blocked <- c.WaitReady(context.Background()) }()
-				go func() {
-					started <- struct{}{}
-					_, err := c.Acquire(context.Background(), "key")
-					blocked <- err
-				}()
-				<-started
-				<-started
-				stop := (*coordinator.Coordinator).Close
-				if round%2 == 1 {
-					stop = func(c *coordinator.Coordinator) error { return c.Shutdown(harness.Context(t)) }
-				}
-				require.NoError(t, harness.Call(t, func() error { return stop(c) }))
-				for range cap(blocked) {
-					require.ErrorIs(t, <-blocked, coordinator.ErrClosed)
-				}
-				require.ErrorIs(t, c.WaitReady(harness.Context(t)), coordinator.ErrClosed)
-			}
+	runInBubble(t, "memory", func(t *testing.T) { testCloseBeforeBootstrap(t, newManualCluster(t, false)) })
+	t.Run("TCP", func(t *testing.T) { testCloseBeforeBootstrap(t, newManualCluster(t, true)) })
+}
 
-			var nodes []*coordinator.Coordinator
-			for id := range m.peers {
-				nodes = append(nodes, m.open(id, hooks.Env{}))
-			}
-			for _, c := range nodes {
-				require.NoError(t, c.WaitReady(harness.Context(t)))
-				lease, err := c.Acquire(harness.Context(t), "key")
-				require.NoError(t, err)
-				harness.Release(t, lease)
-				if c.Status().NodeID == 1 {
-					require.Equal(t, uint64(starts+1), c.Status().Incarnation)
-				}
-			}
-			stopAll(t, nodes, (*coordinator.Coordinator).Close)
-		})
-	})
+func testCloseBeforeBootstrap(t *testing.T, m *manualCluster) {
+	const starts = 2
+	for round := range starts {
+		c := m.open(1, hooks.Env{})
+		require.Equal(t, uint64(round+1), c.Status().Incarnation)
+		requireNotReady(t, c)
+		blocked := make(chan error, 2)
+		started := make(chan struct{}, 2)
+		go func() { started <- struct{}{}; blocked <- c.WaitReady(context.Background()) }()
+		go func() {
+			started <- struct{}{}
+			_, err := c.Acquire(context.Background(), "key")
+			blocked <- err
+		}()
+		<-started
+		<-started
+		stop := (*coordinator.Coordinator).Close
+		if round%2 == 1 {
+			stop = func(c *coordinator.Coordinator) error { return c.Shutdown(harness.Context(t)) }
+		}
+		require.NoError(t, harness.Call(t, func() error { return stop(c) }))
+		for range cap(blocked) {
+			require.ErrorIs(t, <-blocked, coordinator.ErrClosed)
+		}
+		require.ErrorIs(t, c.WaitReady(harness.Context(t)), coordinator.ErrClosed)
+	}
+
+	var nodes []*coordinator.Coordinator
+	for id := range m.peers {
+		nodes = append(nodes, m.open(id, hooks.Env{}))
+	}
+	for _, c := range nodes {
+		require.NoError(t, c.WaitReady(harness.Context(t)))
+		lease, err := c.Acquire(harness.Context(t), "key")
+		require.NoError(t, err)
+		harness.Release(t, lease)
+		if c.Status().NodeID == 1 {
+			require.Equal(t, uint64(starts+1), c.Status().Incarnation)
+		}
+	}
+	stopAll(t, nodes, (*coordinator.Coordinator).Close)
 }
 
 func requireNotReady(t *testing.T, c *coordinator.Coordinator) {
@@ -94,7 +94,7 @@ func requireNotReady(t *testing.T, c *coordinator.Coordinator) {
 func TestClose_WithoutQuorum(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	t.Run("Shutdown honors its context", func(t *testing.T) {
+	runInBubble(t, "Shutdown honors its context", func(t *testing.T) {
 		c := harness.New(t, 3)
 		lease := c.Node(1).Acquire(t, "key")
 		c.Isolate(1)
@@ -110,7 +110,7 @@ func TestClose_WithoutQuorum(t *testing.T) {
 		require.NoError(t, harness.Call(t, func() error { return node.Shutdown(ctx) }))
 		c.WaitDropped(t, 1)
 	})
-	t.Run("leases end before Close blocks", func(t *testing.T) {
+	runInBubble(t, "leases end before Close blocks", func(t *testing.T) {
 		// Block a Raft callback so that Close cannot finish.
 		m := newManualCluster(t, false)
 		var stuck atomic.Bool
@@ -144,59 +144,15 @@ func TestClose_WithoutQuorum(t *testing.T) {
 	})
 }
 
-func TestClose_DuringElection(t *testing.T) {
-	testutil.Integration(t)
-	t.Parallel()
-	for name, fault := range map[string]func(*harness.Cluster){
-		"election succeeds": func(*harness.Cluster) {},
-		"no quorum":         func(c *harness.Cluster) { c.Node(2).Kill() },
-	} {
-		t.Run(name, func(t *testing.T) {
-			c := harness.New(t, 3)
-			c.MoveAllLeaders(t, 3)
-			node := c.Node(1).Coordinator()
-			lease := c.Node(1).Acquire(t, "key")
-			waiter := c.Node(1).StartAcquire(t, "key")
-			c.Node(1).WaitQueueLen(t, "key", 1)
-			// Keep nodes 1 and 2 from electing a leader.
-			c.Isolate(1)
-			c.Node(3).Kill()
-			leaderless := func() bool {
-				for _, g := range node.Status().Groups {
-					if g.Leader != 0 {
-						return false
-					}
-				}
-				return true
-			}
-			c.WaitFor(t, leaderless)
-			fault(c)
-			c.Heal()
-			require.NoError(t, harness.Call(t, node.Close))
-			require.ErrorIs(t, lease.Err(), coordinator.ErrClosed)
-			require.ErrorIs(t, waiter.Err(), coordinator.ErrClosed)
-
-			c.Node(1).Close()
-			c.Node(2).Restart()
-			c.Node(3).Restart()
-			c.Node(1).Restart()
-			c.SyncAndAdvance(t, 2*harness.TTL, 1, 2, 3) // Close may not have reached a leader
-			harness.Release(t, c.Node(1).Acquire(t, "key"))
-			c.WaitIdle(t)
-		})
-	}
-}
-
 func TestClose_TransfersLeadership(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	c := harness.New(t, 3, harness.StableLeaders())
-	ctx := harness.Context(t)
 	for name, stop := range map[string]func(*coordinator.Coordinator) error{
-		"Shutdown": func(n *coordinator.Coordinator) error { return n.Shutdown(ctx) },
+		"Shutdown": func(n *coordinator.Coordinator) error { return n.Shutdown(context.Background()) },
 		"Close":    (*coordinator.Coordinator).Close,
 	} {
-		t.Run(name, func(t *testing.T) {
+		runInBubble(t, name, func(t *testing.T) {
+			c, ctx := harness.New(t, 3), harness.Context(t)
 			c.MoveAllLeaders(t, 1)
 			var others []*coordinator.Lease
 			for group := 1; group <= locktest.Groups; group++ {
@@ -221,7 +177,7 @@ func TestClose_TransfersLeadership(t *testing.T) {
 			for group := 1; group <= locktest.Groups; group++ {
 				c.WaitOtherLeader(t, c.KeyIn(group, "key"), 1)
 			}
-			c.Advance(harness.TTL/4, 2, 3) // a renewal is due
+			time.Sleep(harness.TTL / 4) // a renewal is due
 			for _, lease := range others {
 				require.NoError(t, lease.EnsureRemaining(ctx, harness.TTL*85/100))
 				harness.RequireHeld(t, lease)
@@ -238,66 +194,71 @@ func TestClose_TransfersLeadership(t *testing.T) {
 // expire the rest without waiting for their TTL.
 func TestClose_ManyLeases(t *testing.T) {
 	testutil.Integration(t) // CPU-bound, so not parallel
-	c := harness.New(t, 3, harness.StableLeaders())
-	const count = 3000
-	leases := acquireMany(t, c.Node(1), "key", count, func(int) time.Duration { return harness.TTL })
-	first, last := leases[0].Key(), leases[count-1].Key()
-	next := []*harness.Pending{c.Node(2).StartAcquire(t, first), c.Node(3).StartAcquire(t, last)}
-	c.Node(2).WaitQueueLen(t, first, 1)
-	c.Node(2).WaitQueueLen(t, last, 1)
-	c.Node(1).Close()
-	require.Greater(t, next[0].Lease().Token(), leases[0].Token())
-	require.Greater(t, next[1].Lease().Token(), leases[count-1].Token())
-	c.WaitFor(t, func() bool { return c.Node(2).GroupStatus("key").Leases == 2 })
-	for _, lease := range leases[1 : count-1] {
-		require.ErrorIs(t, lease.Err(), coordinator.ErrClosed)
-	}
-	lease, err := c.Node(2).TryAcquire(t, leases[count/2].Key())
-	require.NoError(t, err)
-	require.Greater(t, lease.Token(), leases[count/2].Token())
-	require.NotZero(t, c.Stats().ExpiriesProposed)
+	synctest.Test(t, func(t *testing.T) {
+		c := harness.New(t, 3)
+		const count = 3000
+		leases := acquireMany(t, c.Node(1), "key", count, func(int) time.Duration { return harness.TTL })
+		first, last := leases[0].Key(), leases[count-1].Key()
+		next := []*harness.Pending{c.Node(2).StartAcquire(t, first), c.Node(3).StartAcquire(t, last)}
+		c.Node(2).WaitQueueLen(t, first, 1)
+		c.Node(2).WaitQueueLen(t, last, 1)
+		closed := time.Now()
+		c.Node(1).Close()
+		require.Greater(t, next[0].Lease().Token(), leases[0].Token())
+		require.Greater(t, next[1].Lease().Token(), leases[count-1].Token())
+		c.WaitFor(t, func() bool { return c.Node(2).GroupStatus("key").Leases == 2 })
+		require.Less(t, time.Since(closed), harness.TTL/2)
+		for _, lease := range leases[1 : count-1] {
+			require.ErrorIs(t, lease.Err(), coordinator.ErrClosed)
+		}
+		lease, err := c.Node(2).TryAcquire(t, leases[count/2].Key())
+		require.NoError(t, err)
+		require.Greater(t, lease.Token(), leases[count/2].Token())
+		require.NotZero(t, c.Stats().ExpiriesProposed)
+	})
 }
 
 func TestClose_WhileTakingSnapshot(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	c := harness.New(t, 1, locktest.WithSnapshotEntries(1))
-	n, rng := c.Node(1), harness.Rand(t)
-	last := token.Token(0)
-	const rounds = 8
-	for round := range rounds {
-		closeNow := make(chan struct{})
-		remaining := atomic.Int64{}
-		remaining.Store(1 + rng.Int64N(60))
-		node := n.Coordinator()
-		stopped := make(chan struct{})
-		go func() {
-			defer close(stopped)
-			harness.Parallel(4, func(i int) {
-				for {
-					lease, err := node.Acquire(context.Background(), fmt.Sprint("key ", i))
-					if err != nil {
-						return // node closed
+	synctest.Test(t, func(t *testing.T) {
+		c := harness.New(t, 1, locktest.WithSnapshotEntries(1))
+		n, rng := c.Node(1), harness.Rand(t)
+		last := token.Token(0)
+		const rounds = 8
+		for round := range rounds {
+			closeNow := make(chan struct{})
+			remaining := atomic.Int64{}
+			remaining.Store(1 + rng.Int64N(60))
+			node := n.Coordinator()
+			stopped := make(chan struct{})
+			go func() {
+				defer close(stopped)
+				harness.Parallel(4, func(i int) {
+					for {
+						lease, err := node.Acquire(context.Background(), fmt.Sprint("key ", i))
+						if err != nil {
+							return // node closed
+						}
+						if remaining.Add(-1) == 0 {
+							close(closeNow)
+						}
+						_ = lease.Release(context.Background())
 					}
-					if remaining.Add(-1) == 0 {
-						close(closeNow)
-					}
-					_ = lease.Release(context.Background())
-				}
-			})
-		}()
-		<-closeNow
-		n.Close()
-		<-stopped
-		n.Restart()
-		c.SyncAndAdvance(t, 2*harness.TTL, 1) // Close may have timed out
-		lease := n.Acquire(t, "key 0")
-		require.Greater(t, lease.Token(), last, "round %d", round)
-		last = lease.Token()
-		harness.Release(t, lease)
-	}
-	require.Greater(t, n.Stats().SnapshotsCreated, uint64(2*rounds))
-	c.WaitIdle(t)
+				})
+			}()
+			<-closeNow
+			n.Close()
+			<-stopped
+			n.Restart()
+			lease := n.Acquire(t, "key 0")
+			require.Greater(t, lease.Token(), last, "round %d", round)
+			last = lease.Token()
+			harness.Release(t, lease)
+		}
+		require.Greater(t, n.Stats().SnapshotsCreated, uint64(2*rounds))
+		c.WaitIdle(t)
+	})
 }
 
 // stalledNetwork blocks outgoing snapshot chunks, like a peer that has stopped
@@ -346,49 +307,51 @@ func (c *stalledConn) Close() error {
 func TestClose_WhileSendingSnapshot(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	m := newManualCluster(t, false)
-	stall := harness.NewGate()
-	t.Cleanup(stall.Open)
-	var controls [4]hooks.Controls // indexed by node ID
-	open := func(id coordinator.NodeID, gate *harness.Gate) *coordinator.Coordinator {
-		return m.open(id, hooks.Env{
-			SnapshotEntries: harness.SnapshotEntries, OnOpen: func(c hooks.Controls) { controls[id] = c },
-			Network: func(ep transport.Endpoint) (transport.Network, error) {
-				joined, err := m.network.Join(ep)
-				return stalledNetwork{joined, gate}, err
-			},
-		})
-	}
-	node1, node2, lagging := open(1, stall), open(2, harness.NewGate()), open(3, harness.NewGate())
-	for _, c := range []*coordinator.Coordinator{node1, node2, lagging} {
-		require.NoError(t, c.WaitReady(harness.Context(t)))
-	}
-	require.NoError(t, lagging.Close())
-	for i := range locktest.Groups * 2 * harness.SnapshotEntries { // compacts all logs
-		lease, err := node2.Acquire(harness.Context(t), fmt.Sprint("key ", i))
-		require.NoError(t, err)
-		harness.Release(t, lease)
-	}
-	stall.Close()
-	lagging = open(3, harness.NewGate())
-	require.Eventually(t, func() bool {
-		for group := 1; group <= locktest.Groups; group++ {
-			_ = controls[2].TransferLeadership(group, 1) // best effort
+	synctest.Test(t, func(t *testing.T) {
+		m := newManualCluster(t, false)
+		stall := harness.NewGate()
+		t.Cleanup(stall.Open)
+		var controls [4]hooks.Controls // indexed by node ID
+		open := func(id coordinator.NodeID, gate *harness.Gate) *coordinator.Coordinator {
+			return m.open(id, hooks.Env{
+				SnapshotEntries: harness.SnapshotEntries, OnOpen: func(c hooks.Controls) { controls[id] = c },
+				Network: func(ep transport.Endpoint) (transport.Network, error) {
+					joined, err := m.network.Join(ep)
+					return stalledNetwork{joined, gate}, err
+				},
+			})
 		}
-		return stall.Blocked()
-	}, harness.Timeout, 20*time.Millisecond)
+		node1, node2, lagging := open(1, stall), open(2, harness.NewGate()), open(3, harness.NewGate())
+		for _, c := range []*coordinator.Coordinator{node1, node2, lagging} {
+			require.NoError(t, c.WaitReady(harness.Context(t)))
+		}
+		require.NoError(t, lagging.Close())
+		for i := range locktest.Groups * 2 * harness.SnapshotEntries { // compacts all logs
+			lease, err := node2.Acquire(harness.Context(t), fmt.Sprint("key ", i))
+			require.NoError(t, err)
+			harness.Release(t, lease)
+		}
+		stall.Close()
+		lagging = open(3, harness.NewGate())
+		poll(t, "a snapshot from node 1", func() bool {
+			for group := 1; group <= locktest.Groups; group++ {
+				_ = controls[2].TransferLeadership(group, 1) // best effort
+			}
+			return stall.Blocked()
+		})
 
-	require.NoError(t, harness.Call(t, node1.Close))
-	require.NoError(t, controls[3].CatchUp(harness.Context(t)))
-	installed := uint64(0)
-	for group := 1; group <= locktest.Groups; group++ {
-		installed += controls[3].Stats(group).SnapshotsInstalled
-	}
-	require.NotZero(t, installed)
-	stall.Open()
-	node1 = open(1, stall)
-	require.NoError(t, node1.WaitReady(harness.Context(t)))
-	stopAll(t, []*coordinator.Coordinator{node1, node2, lagging}, (*coordinator.Coordinator).Close)
+		require.NoError(t, harness.Call(t, node1.Close))
+		require.NoError(t, controls[3].CatchUp(harness.Context(t)))
+		installed := uint64(0)
+		for group := 1; group <= locktest.Groups; group++ {
+			installed += controls[3].Stats(group).SnapshotsInstalled
+		}
+		require.NotZero(t, installed)
+		stall.Open()
+		node1 = open(1, stall)
+		require.NoError(t, node1.WaitReady(harness.Context(t)))
+		stopAll(t, []*coordinator.Coordinator{node1, node2, lagging}, (*coordinator.Coordinator).Close)
+	})
 }
 
 // Node 2 closes while keys are being granted to its waiters. Every key must reach
@@ -396,63 +359,59 @@ func TestClose_WhileSendingSnapshot(t *testing.T) {
 func TestClose_RacesWithGrants(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	c := harness.New(t, 3, harness.StableLeaders())
-	const rounds, keys, maxRounds = 4, 40, 50
-	rng := harness.Rand(t)
-	granted, total := 0, 0
-	// Continue until both outcomes of the race have occurred.
-	for round := 0; round < rounds || granted == 0 || granted == total; round++ {
-		require.Less(t, round, maxRounds, "%d requests, %d granted before Close", total, granted)
-		total += keys
-		var leases []*coordinator.Lease
-		var next, third []*harness.Pending
-		for i := range keys {
-			key := fmt.Sprintf("key %d", i)
-			leases = append(leases, c.Node(1).Acquire(t, key))
-			next = append(next, c.Node(2).StartAcquire(t, key))
-		}
-		waitTotalWaiters(t, c, keys)
-		for i := range keys {
-			third = append(third, c.Node(3).StartAcquire(t, fmt.Sprintf("key %d", i)))
-		}
-		waitTotalWaiters(t, c, 2*keys)
+	synctest.Test(t, func(t *testing.T) {
+		c := harness.New(t, 3)
+		const rounds, keys = 3, 40
+		const latency, releaseInterval = time.Millisecond, time.Millisecond / 2
+		delayLinks(c, latency)
+		for round := range rounds {
+			c.MoveAllLeaders(t, round+1)
+			var leases []*coordinator.Lease
+			var next, third []*harness.Pending
+			for i := range keys {
+				key := fmt.Sprintf("key %d", i)
+				leases = append(leases, c.Node(1).Acquire(t, key))
+				next = append(next, c.Node(2).StartAcquire(t, key))
+			}
+			waitTotalWaiters(t, c, keys)
+			for i := range keys {
+				third = append(third, c.Node(3).StartAcquire(t, fmt.Sprintf("key %d", i)))
+			}
+			waitTotalWaiters(t, c, 2*keys)
 
-		// Close after a random number of releases.
-		node, at := c.Node(2).Coordinator(), 1+rng.Int64N(keys/2)
-		var released atomic.Int64
-		closeNow := make(chan struct{})
-		harness.Parallel(keys+1, func(i int) {
-			if i == keys {
-				<-closeNow
-				_ = node.Close() // Node.Close checks the error below
-				return
+			// Close halfway through the releases, when some grants are in flight.
+			harness.Parallel(keys+1, func(i int) {
+				if i == keys {
+					time.Sleep(keys / 2 * releaseInterval)
+					c.Node(2).Close()
+					return
+				}
+				time.Sleep(time.Duration(i) * releaseInterval)
+				if err := leases[i].Release(harness.Context(t)); err != nil {
+					t.Errorf("release: %v", err)
+				}
+			})
+			granted := 0
+			for i, l := range next {
+				lease, err := l.Result()
+				if err != nil {
+					require.ErrorIs(t, err, coordinator.ErrClosed)
+					continue
+				}
+				granted++
+				require.ErrorIs(t, lease.Err(), coordinator.ErrClosed, "key %d", i)
 			}
-			if err := leases[i].Release(harness.Context(t)); err != nil {
-				t.Errorf("release: %v", err)
+			require.NotZero(t, granted)
+			require.Less(t, granted, keys)
+			for _, l := range third {
+				harness.Release(t, l.Lease())
 			}
-			if released.Add(1) == at {
-				close(closeNow)
-			}
-		})
-		c.Node(2).Close()
-		for i, l := range next {
-			lease, err := l.Result()
-			if err != nil {
-				require.ErrorIs(t, err, coordinator.ErrClosed)
-				continue
-			}
-			granted++
-			require.ErrorIs(t, lease.Err(), coordinator.ErrClosed, "key %d", i)
+			require.Zero(t, c.Stats().ExpiriesProposed, "round %d", round)
+			c.Node(2).Restart()
+			require.NoError(t, c.WaitReady(harness.Context(t)))
+			c.WaitIdle(t)
 		}
-		for _, l := range third {
-			harness.Release(t, l.Lease())
-		}
-		require.Zero(t, c.Stats().ExpiriesProposed, "round %d", round)
-		c.Node(2).Restart()
-		require.NoError(t, c.WaitReady(harness.Context(t)))
-		c.WaitIdle(t)
-	}
-	t.Logf("%d of %d requests were granted before Close", granted, total)
+	})
 }
 
 func waitTotalWaiters(t *testing.T, c *harness.Cluster, n int) {

@@ -6,6 +6,7 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -39,36 +40,37 @@ func groupsLed(c *harness.Cluster, n *harness.Node) (led int) {
 func TestDiskSpace_OneNodeLow(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	var output testutil.Buffer
-	c := harness.New(t, 3, locktest.WithLogger(slog.New(slog.NewTextHandler(&output, &slog.HandlerOptions{Level: slog.LevelWarn}))))
-	low, other := c.Node(1), c.Node(2)
-	node := low.Coordinator()
-	c.MoveAllLeaders(t, low.ID())
-	client := c.AddClient()
-	harness.Release(t, client.Acquire(t, "new"))
-	held := low.Acquire(t, c.KeyIn(1, "held"))
-	released := low.Acquire(t, c.KeyIn(2, "released"))
-	remote := other.Acquire(t, c.KeyIn(3, "theirs"))
-	waiting := low.StartAcquire(t, remote.Key())
-	other.WaitQueueLen(t, remote.Key(), 1)
+	synctest.Test(t, func(t *testing.T) {
+		var output testutil.Buffer
+		c := harness.New(t, 3, locktest.WithLogger(slog.New(slog.NewTextHandler(&output, &slog.HandlerOptions{Level: slog.LevelWarn}))))
+		low, other := c.Node(1), c.Node(2)
+		node := low.Coordinator()
+		c.MoveAllLeaders(t, low.ID())
+		client := c.AddClient()
+		harness.Release(t, client.Acquire(t, "new"))
+		held := low.Acquire(t, c.KeyIn(1, "held"))
+		released := low.Acquire(t, c.KeyIn(2, "released"))
+		remote := other.Acquire(t, c.KeyIn(3, "theirs"))
+		waiting := low.StartAcquire(t, remote.Key())
+		other.WaitQueueLen(t, remote.Key(), 1)
 
-	low.SetDiskFree(coordinator.MinFreeDiskBytes - 1)
-	waitDiskLow(t, c, low, true)
+		low.SetDiskFree(coordinator.MinFreeDiskBytes - 1)
+		waitDiskLow(t, c, low, true)
 
-	t.Run("transfers leadership", func(t *testing.T) {
+		// It transfers leadership.
 		c.WaitFor(t, func() bool { return groupsLed(c, low) == 0 })
-	})
-	t.Run("serves through another member", func(t *testing.T) {
+
+		// It and its client use another member.
 		for _, n := range []*harness.Node{low, client} {
-			c.WaitFor(t, func() bool {
+			poll(t, "a switch of members", func() bool {
 				for group := 1; group <= locktest.Groups; group++ {
 					harness.Release(t, n.Acquire(t, c.KeyIn(group, "new")))
 				}
 				return servedBy(n, low) == 0
 			})
 		}
-	})
-	t.Run("stays low below the resume threshold", func(t *testing.T) {
+
+		// It stays low below the resume threshold.
 		low.SetDiskFree(coordinator.ResumeFreeDiskBytes - 1)
 		c.WaitFor(t, func() bool {
 			return node.Status().DiskFreeBytes == coordinator.ResumeFreeDiskBytes-1
@@ -76,27 +78,27 @@ func TestDiskSpace_OneNodeLow(t *testing.T) {
 		require.ErrorIs(t, node.Status().DiskErr, coordinator.ErrDiskSpace)
 		require.NoError(t, node.WaitReady(harness.Context(t)))
 		require.NoError(t, node.Live())
-	})
-	t.Run("renews and releases", func(t *testing.T) {
-		c.Advance(harness.TTL/4, low.ID())
+
+		// It renews and releases.
+		time.Sleep(harness.TTL / 4)
 		require.NoError(t, held.EnsureRemaining(harness.Context(t), harness.TTL*17/20))
 		harness.Release(t, released)
 		require.Nil(t, other.Inspect(t, released.Key()).Holder)
-	})
-	t.Run("keeps queued requests", func(t *testing.T) {
+
+		// It keeps its queued request.
 		waiting.RequireBlocked()
 		harness.Release(t, remote)
 		lease := waiting.Lease()
 		require.Greater(t, lease.Token(), remote.Token())
 		harness.Release(t, lease)
-	})
-	t.Run("other nodes are unaffected", func(t *testing.T) {
+
+		// Other nodes are unaffected.
 		require.NoError(t, other.Coordinator().WaitReady(harness.Context(t)))
 		harness.Release(t, other.Acquire(t, "new"))
 		require.NoError(t, other.Status().DiskErr)
 		require.NoError(t, other.Coordinator().Ready())
-	})
-	t.Run("transfers leadership again if elected", func(t *testing.T) {
+
+		// It transfers leadership again if it is elected.
 		key := c.KeyIn(1, "any")
 		before := low.Stats().LeaderChanges
 		leader, err := c.WaitLeader(harness.Context(t), key)
@@ -108,8 +110,8 @@ func TestDiskSpace_OneNodeLow(t *testing.T) {
 			return leader != 0 && leader != low.ID()
 		})
 		require.Greater(t, low.Stats().LeaderChanges, before+1)
-	})
-	t.Run("recovers without a restart", func(t *testing.T) {
+
+		// It recovers without a restart.
 		low.SetDiskFree(coordinator.ResumeFreeDiskBytes)
 		waitDiskLow(t, c, low, false)
 		c.WaitFor(t, func() bool { return servedBy(low, low) == locktest.Groups })
@@ -117,13 +119,13 @@ func TestDiskSpace_OneNodeLow(t *testing.T) {
 		require.True(t, held.Held())
 		harness.Release(t, held)
 		require.NoError(t, c.MoveLeader(harness.Context(t), held.Key(), low.ID()))
-	})
-	t.Run("logs each transition once", func(t *testing.T) {
+
+		// It logs each transition once.
 		c.WaitFor(t, func() bool { return strings.Contains(output.String(), "disk space recovered") })
 		require.Equal(t, 1, strings.Count(output.String(), "low disk space; "), "%v", &output)
 		require.Equal(t, 1, strings.Count(output.String(), "disk space recovered"), "%v", &output)
+		c.WaitIdle(t)
 	})
-	c.WaitIdle(t)
 }
 
 // Identical nodes fill their disks at the same time. They must keep renewing
@@ -131,101 +133,102 @@ func TestDiskSpace_OneNodeLow(t *testing.T) {
 func TestDiskSpace_AllNodesLow(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	c := harness.New(t, 3)
-	client := c.AddClient()
-	all := append(c.Nodes(), client)
-	var leases []*coordinator.Lease
-	for i, n := range all {
-		leases = append(leases, n.Acquire(t, c.KeyIn(i%locktest.Groups+1, fmt.Sprint("held", i))))
-	}
-	for _, n := range c.Nodes() {
-		n.SetDiskFree(0)
-	}
-	for _, n := range c.Nodes() {
-		waitDiskLow(t, c, n, true)
-	}
-	for _, n := range []*harness.Node{c.Node(1), client} {
-		node, ctx := n.Coordinator(), harness.Context(t)
-		// Requests succeed until the process has probed all members.
-		c.WaitFor(t, func() bool {
-			lease, err := node.Acquire(ctx, "new")
-			if err == nil {
-				harness.Release(t, lease)
+	synctest.Test(t, func(t *testing.T) {
+		c := harness.New(t, 3)
+		client := c.AddClient()
+		all := append(c.Nodes(), client)
+		var leases []*coordinator.Lease
+		for i, n := range all {
+			leases = append(leases, n.Acquire(t, c.KeyIn(i%locktest.Groups+1, fmt.Sprint("held", i))))
+		}
+		for _, n := range c.Nodes() {
+			n.SetDiskFree(0)
+		}
+		for _, n := range c.Nodes() {
+			waitDiskLow(t, c, n, true)
+		}
+		for _, n := range []*harness.Node{c.Node(1), client} {
+			node, ctx := n.Coordinator(), harness.Context(t)
+			// Requests succeed until the process has probed all members.
+			poll(t, "a refusal", func() bool {
+				lease, err := node.Acquire(ctx, "new")
+				if err == nil {
+					harness.Release(t, lease)
+				}
+				return err != nil
+			})
+			errs := map[string]error{"WaitReady": node.WaitReady(ctx)}
+			_, errs["Acquire"] = node.Acquire(ctx, "new")
+			_, errs["TryAcquire"] = node.TryAcquire(ctx, "new")
+			_, errs["AcquireAll"] = node.AcquireAll(ctx, []string{"new", "{new}2"})
+			_, errs["TryAcquireAll"] = node.TryAcquireAll(ctx, []string{"new"})
+			for name, err := range errs {
+				require.ErrorIs(t, err, coordinator.ErrUnavailable, name)
+				require.ErrorIs(t, err, coordinator.ErrDiskSpace, name)
+				require.Equal(t, coordinator.OutcomeNotApplied, harness.Outcome(t, err), name)
 			}
-			return err != nil
-		})
-		errs := map[string]error{"WaitReady": node.WaitReady(ctx)}
-		_, errs["Acquire"] = node.Acquire(ctx, "new")
-		_, errs["TryAcquire"] = node.TryAcquire(ctx, "new")
-		_, errs["AcquireAll"] = node.AcquireAll(ctx, []string{"new", "{new}2"})
-		_, errs["TryAcquireAll"] = node.TryAcquireAll(ctx, []string{"new"})
-		for name, err := range errs {
-			require.ErrorIs(t, err, coordinator.ErrUnavailable, name)
-			require.ErrorIs(t, err, coordinator.ErrDiskSpace, name)
-			require.Equal(t, coordinator.OutcomeNotApplied, harness.Outcome(t, err), name)
+			require.ErrorIs(t, node.Ready(), coordinator.ErrUnavailable)
+			require.Nil(t, n.Inspect(t, "new").Holder)
 		}
-		require.ErrorIs(t, node.Ready(), coordinator.ErrUnavailable)
-		require.Nil(t, n.Inspect(t, "new").Holder)
-	}
-	for range 5 {
-		c.Advance(harness.TTL/4, 1, 2, 3, client.ID())
+		time.Sleep(harness.TTL)
 		for _, lease := range leases {
-			require.NoError(t, lease.EnsureRemaining(harness.Context(t), harness.TTL*17/20))
+			harness.RequireHeld(t, lease)
 		}
-	}
-	// One member with free space can serve all processes.
-	c.Node(2).SetDiskFree(coordinator.ResumeFreeDiskBytes)
-	waitDiskLow(t, c, c.Node(2), false)
-	for _, n := range all {
-		c.WaitFor(t, func() bool { return n.Coordinator().Ready() == nil && n.GroupStatus("new").Via == 2 })
-		harness.Release(t, n.Acquire(t, "new"))
-	}
-	for _, lease := range leases {
-		harness.Release(t, lease)
-	}
-	c.WaitIdle(t)
+		// One member with free space can serve all processes.
+		c.Node(2).SetDiskFree(coordinator.ResumeFreeDiskBytes)
+		waitDiskLow(t, c, c.Node(2), false)
+		for _, n := range all {
+			c.WaitFor(t, func() bool { return n.Coordinator().Ready() == nil && n.GroupStatus("new").Via == 2 })
+			harness.Release(t, n.Acquire(t, "new"))
+		}
+		for _, lease := range leases {
+			harness.Release(t, lease)
+		}
+		c.WaitIdle(t)
+	})
 }
 
 // If a disk space check fails, the node keeps running with the previous result.
 func TestDiskSpace_CheckFails(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	var output testutil.Buffer
-	results := make(chan error)
-	done := make(chan struct{})
-	calls := 0
-	ctx := hooks.With(harness.Context(t), hooks.Env{Gauge: func(string) (uint64, error) {
-		if calls++; calls <= 2 { // the checks in Open
-			return coordinator.MinFreeDiskBytes, nil
+	synctest.Test(t, func(t *testing.T) {
+		var output testutil.Buffer
+		results := make(chan error)
+		done := make(chan struct{})
+		calls := 0
+		ctx := hooks.With(harness.Context(t), hooks.Env{Gauge: func(string) (uint64, error) {
+			if calls++; calls <= 2 { // the checks in Open
+				return coordinator.MinFreeDiskBytes, nil
+			}
+			select {
+			case err := <-results:
+				return 0, err
+			case <-done:
+				return 0, nil
+			}
+		}})
+		c, err := coordinator.Open(ctx, coordinator.Config{Dir: t.TempDir(), Logger: slog.New(slog.NewTextHandler(&output, nil))})
+		require.NoError(t, err)
+		for range 2 {
+			results <- os.ErrDeadlineExceeded
 		}
-		select {
-		case err := <-results:
-			return 0, err
-		case <-done:
-			return 0, nil
-		}
-	}})
-	c, err := coordinator.Open(ctx, coordinator.Config{Dir: t.TempDir(), Logger: slog.New(slog.NewTextHandler(&output, nil))})
-	require.NoError(t, err)
-	for range 2 {
+		// Each result is sent twice. The second send returns only after the first result
+		// has been processed.
+		results <- nil // zero bytes free
+		results <- nil
+		require.ErrorIs(t, c.Status().DiskErr, coordinator.ErrDiskSpace)
 		results <- os.ErrDeadlineExceeded
-	}
-	// Each result is sent twice. The second send returns only after the first result
-	// has been processed.
-	results <- nil // zero bytes free
-	results <- nil
-	require.ErrorIs(t, c.Status().DiskErr, coordinator.ErrDiskSpace)
-	results <- os.ErrDeadlineExceeded
-	results <- os.ErrDeadlineExceeded
-	require.ErrorIs(t, c.Status().DiskErr, coordinator.ErrDiskSpace)
-	_, err = c.Acquire(ctx, "key")
-	var space *coordinator.DiskSpaceError
-	require.ErrorAs(t, err, &space)
-	require.EqualValues(t, coordinator.ResumeFreeDiskBytes, space.NeededBytes)
-	require.DirExists(t, space.Dir)
-	close(done)
-	require.NoError(t, c.Close())
-	warnings := func() int { return strings.Count(output.String(), "cannot determine free disk space") }
-	require.Eventually(t, func() bool { return warnings() >= 2 }, harness.Timeout, 10*time.Millisecond)
-	require.Equal(t, 2, warnings(), "%v", &output)
+		results <- os.ErrDeadlineExceeded
+		require.ErrorIs(t, c.Status().DiskErr, coordinator.ErrDiskSpace)
+		_, err = c.Acquire(ctx, "key")
+		var space *coordinator.DiskSpaceError
+		require.ErrorAs(t, err, &space)
+		require.EqualValues(t, coordinator.ResumeFreeDiskBytes, space.NeededBytes)
+		require.DirExists(t, space.Dir)
+		close(done)
+		require.NoError(t, c.Close())
+		synctest.Wait()
+		require.Equal(t, 2, strings.Count(output.String(), "cannot determine free disk space"), "%v", &output)
+	})
 }

@@ -3,6 +3,7 @@ package integration
 import (
 	"context"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
@@ -113,7 +114,6 @@ var doPhases = []doPhase{
 		d := start(harness.Context(t))
 		h := d.waitRunning()
 		c.Isolate(1)
-		c.Advance(harness.TTL/4, 1) // a renewal is due
 		harness.Receive(t, h.AtRisk())
 		require.NoError(t, d.fnCtx.Err())
 		d.cancel()
@@ -143,7 +143,6 @@ var doPhases = []doPhase{
 		d := start(harness.Context(t))
 		h := d.waitRunning()
 		c.Isolate(1)
-		c.Advance(harness.TTL, 1)
 		harness.Receive(t, d.fnCtx.Done())
 		require.ErrorIs(t, context.Cause(d.fnCtx), coordinator.ErrLeaseLost)
 		d.cancel()
@@ -160,29 +159,29 @@ var doPhases = []doPhase{
 func TestDo_CanceledInEachPhase(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	c := harness.New(t, 3, harness.StableLeaders())
-	keys := []string{c.KeyIn(1, "first"), c.KeyIn(2, "second")}
-	node := c.Node(1).Coordinator()
-	for name, call := range map[string]func(context.Context, *doCall) error{
-		"Do": func(ctx context.Context, d *doCall) error {
+	for name, call := range map[string]func(context.Context, *coordinator.Coordinator, []string, *doCall) error{
+		"Do": func(ctx context.Context, node *coordinator.Coordinator, keys []string, d *doCall) error {
 			return node.Do(ctx, keys[1], func(ctx context.Context, l *coordinator.Lease) error { return d.fn(ctx, l) })
 		},
-		"DoAll": func(ctx context.Context, d *doCall) error {
+		"DoAll": func(ctx context.Context, node *coordinator.Coordinator, keys []string, d *doCall) error {
 			return node.DoAll(ctx, keys, func(ctx context.Context, s *coordinator.LeaseSet) error { return d.fn(ctx, s) })
 		},
 	} {
 		for _, phase := range doPhases {
-			ok := t.Run(name+"/"+phase.name, func(t *testing.T) {
+			runInBubble(t, name+"/"+phase.name, func(t *testing.T) {
+				c := harness.New(t, 3, harness.Layout(2, 0))
+				keys := []string{c.KeyIn(1, "first"), c.KeyIn(2, "second")}
 				for _, key := range keys { // isolating node 1 must not cause an election
 					require.NoError(t, c.MoveLeader(harness.Context(t), key, 2))
 				}
+				synctest.Wait() // for the batches that follow a leader change
 				start := func(ctx context.Context) *doCall {
 					d := &doCall{t: t, running: make(chan harness.Handle, 1), result: make(chan error, 1), done: make(chan struct{})}
 					ctx, d.cancel = context.WithCancel(ctx)
 					t.Cleanup(d.cancel)
 					go func() {
 						defer close(d.done)
-						d.err = call(ctx, d)
+						d.err = call(ctx, c.Node(1).Coordinator(), keys, d)
 					}()
 					return d
 				}
@@ -190,11 +189,10 @@ func TestDo_CanceledInEachPhase(t *testing.T) {
 				c.Heal()
 				require.NoError(t, c.WaitReady(harness.Context(t)))
 				c.WaitIdle(t)
+				if phase.name != "lost" {
+					require.Zero(t, c.Stats().ExpiriesProposed)
+				}
 			})
-			if !ok {
-				return // later phases need a healthy cluster
-			}
 		}
 	}
-	require.Zero(t, c.Stats().ExpiriesProposed)
 }

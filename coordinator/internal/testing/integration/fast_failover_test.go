@@ -7,64 +7,65 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
+	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
-// These tests use a fake clock, so they measure only the time spent waiting for timers.
-
 func TestFailover_DoesNotWaitForTimeouts(t *testing.T) {
 	testutil.Integration(t)
-	const e, groups = harness.StableElectionTimeout, 2
+	t.Parallel()
+	const e, groups = 2 * time.Second, 2
+	slowElections := locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.ElectionTimeout = e })
 	for name, stop := range map[string]func(*harness.Node){
 		"crash":           func(n *harness.Node) { n.Kill() },
 		"rolling restart": func(n *harness.Node) { n.Close() },
 	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				c := harness.New(t, 3, harness.StableLeaders(), harness.Layout(groups, 0))
-				client := c.AddClient()
-				lease := client.Acquire(t, "held")
-				for leader := 1; leader <= 3; leader++ {
-					useGroups := func() {
-						for _, n := range []*harness.Node{client, c.Node(leader%3 + 1), c.Node((leader+1)%3 + 1)} {
-							for group := 1; group <= groups; group++ {
-								harness.Release(t, n.Acquire(t, c.KeyIn(group, "key")))
-							}
+		runInBubble(t, name, func(t *testing.T) {
+			c := harness.New(t, 3, slowElections, harness.Layout(groups, 0))
+			client := c.AddClient()
+			lease := client.Acquire(t, "held")
+			for leader := 1; leader <= 3; leader++ {
+				useGroups := func() {
+					for _, n := range []*harness.Node{client, c.Node(leader%3 + 1), c.Node((leader+1)%3 + 1)} {
+						for group := 1; group <= groups; group++ {
+							harness.Release(t, n.Acquire(t, c.KeyIn(group, "key")))
 						}
 					}
-					c.MoveAllLeaders(t, leader)
-					useGroups()
-					time.Sleep(e)
-					require.Equal(t, groups, servedBy(client, c.Node(leader)))
-
-					start := time.Now()
-					stop(c.Node(leader))
-					useGroups()
-					require.Less(t, time.Since(start), e/20)
-					c.Node(leader).Restart()
-					require.NoError(t, c.WaitReady(harness.Context(t)))
 				}
-				harness.RequireHeld(t, lease)
-				harness.Release(t, lease)
-				require.Zero(t, c.Stats().ExpiriesProposed)
-			})
+				c.MoveAllLeaders(t, leader)
+				useGroups()
+				time.Sleep(e)
+				require.Equal(t, groups, servedBy(client, c.Node(leader)))
+
+				start := time.Now()
+				stop(c.Node(leader))
+				useGroups()
+				require.Less(t, time.Since(start), e/20)
+				c.Node(leader).Restart()
+				require.NoError(t, c.WaitReady(harness.Context(t)))
+			}
+			harness.RequireHeld(t, lease)
+			harness.Release(t, lease)
+			require.Zero(t, c.Stats().ExpiriesProposed)
 		})
 	}
 }
 
 func TestFailover_RejectedFollowerKeepsLeader(t *testing.T) {
 	testutil.Integration(t)
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c := harness.New(t, 3, harness.StableLeaders(), harness.Layout(1, 0))
+		c := harness.New(t, 3, harness.Layout(1, 0))
 		c.MoveAllLeaders(t, 3)
 		time.Sleep(time.Second)
 		term := c.Node(3).GroupStatus("key").Term
 		c.Partition(1, 3)
 		c.Partition(3, 1)
-		time.Sleep(time.Minute)
+		time.Sleep(30 * locktest.ElectionTimeout)
 		c.Heal()
-		time.Sleep(3 * harness.StableElectionTimeout)
+		time.Sleep(3 * locktest.ElectionTimeout)
 		require.Equal(t, term, c.Node(3).GroupStatus("key").Term)
 	})
 }

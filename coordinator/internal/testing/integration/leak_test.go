@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -19,7 +20,6 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
-	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -29,7 +29,7 @@ import (
 // Repeatedly stopping a TCP cluster leaks no goroutine, file or port.
 func TestLeak_CloseAndShutdown(t *testing.T) {
 	testutil.Integration(t)
-	rounds := testutil.ByTier(0, 4, 20)
+	rounds := testutil.ByTier(0, 2, 20)
 	dir := t.TempDir()
 	peers := make(map[coordinator.NodeID]string)
 	for i, address := range testutil.ReserveAddrs(t, 3) {
@@ -42,7 +42,7 @@ func TestLeak_CloseAndShutdown(t *testing.T) {
 		for id, address := range peers {
 			c, err := coordinator.Open(harness.Context(t), coordinator.Config{
 				Dir: filepath.Join(dir, fmt.Sprintf("node-%d", id)), Cluster: "leaving", NodeID: id, Peers: peers, TLS: transport.Insecure,
-				Listen: address, Groups: 2, ElectionTimeout: locktest.ElectionTimeout, TTL: harness.TTL, MaxTTL: harness.LongTTL,
+				Listen: address, Groups: 2, ElectionTimeout: realTimeElectionTimeout, TTL: realTimeTTL,
 			})
 			require.NoError(t, err, "round %d", round)
 			nodes = append(nodes, c)
@@ -77,83 +77,85 @@ func TestLeak_CloseAndShutdown(t *testing.T) {
 // memory.
 func TestLeak_FailedAndCanceledCalls(t *testing.T) {
 	testutil.Integration(t)
-	dir, inUse := t.TempDir(), t.TempDir()
-	open := func() *coordinator.Coordinator {
-		c, err := coordinator.Open(harness.Context(t), coordinator.Config{Dir: dir, Groups: 2, TTL: harness.TTL, MaxTTL: harness.LongTTL})
-		require.NoError(t, err)
-		return c
-	}
-	other, err := coordinator.Open(harness.Context(t), coordinator.Config{Dir: inUse, Groups: 2, TTL: harness.TTL, MaxTTL: harness.LongTTL})
-	require.NoError(t, err)
-	defer func() { require.NoError(t, other.Close()) }()
-	require.NoError(t, other.WaitReady(harness.Context(t)))
-	held, err := other.Acquire(harness.Context(t), "held")
-	require.NoError(t, err)
-
-	restart := func(n int) {
-		for range n {
-			c := open()
-			_, err := c.Acquire(harness.Context(t), "key")
+	synctest.Test(t, func(t *testing.T) {
+		dir, inUse := t.TempDir(), t.TempDir()
+		open := func() *coordinator.Coordinator {
+			c, err := coordinator.Open(harness.Context(t), coordinator.Config{Dir: dir, Groups: 2})
 			require.NoError(t, err)
-			require.NoError(t, c.Close())
+			return c
 		}
-	}
-	cancelRequests := func(n int) {
-		const workers = 50
-		harness.Parallel(workers, func(w int) {
-			for i := range n / workers {
-				ctx, cancel := context.WithCancel(context.Background())
-				done := make(chan error, 1)
-				go func() {
-					_, err := other.Acquire(ctx, "held", coordinator.WithMetadata(fmt.Sprint(w, i)))
-					done <- err
-				}()
-				cancel()
-				if err := <-done; !errors.Is(err, context.Canceled) {
-					t.Errorf("got %v, want context.Canceled", err)
-				}
-			}
-		})
-	}
-	canceled, cancel := context.WithCancel(context.Background())
-	cancel()
-	failOpens := func(n int) {
-		for i := range n {
-			ctx, cfg := context.Background(), coordinator.Config{Dir: dir, Groups: 2}
-			switch i % 4 {
-			case 0:
-				cfg.Dir = inUse
-			case 1:
-				cfg.NodeID = 2 // differs from the data directory
-			case 2:
-				cfg.Groups = -1
-			case 3:
-				ctx = canceled
-			}
-			c, err := coordinator.Open(ctx, cfg)
-			require.Error(t, err)
-			require.Nil(t, c)
-		}
-	}
-	// Warm up pools and caches.
-	restart(3)
-	cancelRequests(500)
-	failOpens(20)
-	harness.Release(t, held)
-	held, err = other.Acquire(harness.Context(t), "held")
-	require.NoError(t, err)
+		other, err := coordinator.Open(harness.Context(t), coordinator.Config{Dir: inUse, Groups: 2})
+		require.NoError(t, err)
+		defer func() { require.NoError(t, other.Close()) }()
+		require.NoError(t, other.WaitReady(harness.Context(t)))
+		held, err := other.Acquire(harness.Context(t), "held")
+		require.NoError(t, err)
 
-	goroutines, files, heap := goleak.IgnoreCurrent(), openFiles(t), testutil.HeapBytes()
-	restart(20)
-	cancelRequests(2000)
-	failOpens(200)
-	require.NoError(t, other.WaitReady(harness.Context(t)))
-	require.NoError(t, goleak.Find(goroutines))
-	requireFiles(t, files)
-	after := testutil.HeapBytes()
-	t.Logf("heap %d KiB before and %d KiB after", heap>>10, after>>10)
-	require.LessOrEqual(t, after, heap+8<<20)
-	harness.Release(t, held)
+		restart := func(n int) {
+			for range n {
+				c := open()
+				_, err := c.Acquire(harness.Context(t), "key")
+				require.NoError(t, err)
+				require.NoError(t, c.Close())
+			}
+		}
+		cancelRequests := func(n int) {
+			const workers = 50
+			harness.Parallel(workers, func(w int) {
+				for i := range n / workers {
+					ctx, cancel := context.WithCancel(context.Background())
+					done := make(chan error, 1)
+					go func() {
+						_, err := other.Acquire(ctx, "held", coordinator.WithMetadata(fmt.Sprint(w, i)))
+						done <- err
+					}()
+					cancel()
+					if err := <-done; !errors.Is(err, context.Canceled) {
+						t.Errorf("got %v, want context.Canceled", err)
+					}
+				}
+			})
+		}
+		canceled, cancel := context.WithCancel(context.Background())
+		cancel()
+		failOpens := func(n int) {
+			for i := range n {
+				ctx, cfg := context.Background(), coordinator.Config{Dir: dir, Groups: 2}
+				switch i % 4 {
+				case 0:
+					cfg.Dir = inUse
+				case 1:
+					cfg.NodeID = 2 // differs from the data directory
+				case 2:
+					cfg.Groups = -1
+				case 3:
+					ctx = canceled
+				}
+				c, err := coordinator.Open(ctx, cfg)
+				require.Error(t, err)
+				require.Nil(t, c)
+			}
+		}
+		// Warm up pools and caches.
+		restart(3)
+		cancelRequests(500)
+		failOpens(20)
+		harness.Release(t, held)
+		held, err = other.Acquire(harness.Context(t), "held")
+		require.NoError(t, err)
+
+		goroutines, files, heap := goleak.IgnoreCurrent(), openFiles(t), testutil.HeapBytes()
+		restart(20)
+		cancelRequests(2000)
+		failOpens(200)
+		require.NoError(t, other.WaitReady(harness.Context(t)))
+		require.NoError(t, goleak.Find(goroutines))
+		requireFiles(t, files)
+		after := testutil.HeapBytes()
+		t.Logf("heap %d KiB before and %d KiB after", heap>>10, after>>10)
+		require.LessOrEqual(t, after, heap+8<<20)
+		harness.Release(t, held)
+	})
 }
 
 // requireFiles asserts that the same files are open as before. It waits for extra

@@ -3,6 +3,7 @@ package integration
 import (
 	"context"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -41,11 +42,11 @@ func TestLockState_SurvivesFaults(t *testing.T) {
 			crashAndRestart(t, c)
 		},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		runInBubble(t, name, func(t *testing.T) {
 			c := harness.New(t, 3, harness.Layout(1, 3), locktest.WithSnapshotEntries(harness.SnapshotEntries))
 			c.MoveAllLeaders(t, 1)
-			client := c.AddClient(func(cfg *coordinator.ClientConfig) { cfg.TTL = harness.LongTTL })
+			client := c.AddClient()
+			const timer = harness.TTL // outlasts the fault
 			inspect := func(n *harness.Node) (infos []coordinator.KeyInfo) {
 				for _, key := range []string{"shared", "permits", "revoked", "min hold", "lock-delay"} {
 					infos = append(infos, n.Inspect(t, key))
@@ -62,12 +63,12 @@ func TestLockState_SurvivesFaults(t *testing.T) {
 				writer = client.StartAcquire(t, "shared")
 				harness.Receive(t, reader1.Contended())
 				permits = client.Acquire(t, "permits", coordinator.WithPermits(2, 3))
-				require.NoError(t, revoke(t, c.Node(2), client.Acquire(t, "revoked", coordinator.WithTTL(harness.TTL))))
-				harness.Release(t, client.Acquire(t, "min hold", coordinator.WithMinHold(harness.TTL/2)))
+				require.NoError(t, revoke(t, c.Node(2), client.Acquire(t, "revoked", coordinator.WithTTL(timer))))
+				harness.Release(t, client.Acquire(t, "min hold", coordinator.WithMinHold(timer)))
 				require.Panics(t, func() {
 					_ = client.Coordinator().Do(harness.Context(t), "lock-delay", func(context.Context, *coordinator.Lease) error {
 						panic("unclean end")
-					}, coordinator.WithLockDelay(time.Minute))
+					}, coordinator.WithLockDelay(timer))
 				})
 				c.WaitFor(t, func() bool { return len(client.Inspect(t, "lock-delay").Delayed) == 1 })
 				want = inspect(client)
@@ -97,15 +98,14 @@ func TestLockState_SurvivesFaults(t *testing.T) {
 			harness.Release(t, permits)
 			excess.Lease()
 
-			// Each acquire renews the session, so the revoked lease cannot simply expire.
-			for _, timer := range []struct {
-				key     string
-				advance time.Duration
-			}{{"lock-delay", 2 * time.Minute}, {"min hold", harness.TTL * 6 / 10}, {"revoked", harness.TTL * 6 / 10}} {
-				next := client.StartAcquire(t, timer.key)
-				client.WaitQueueLen(t, timer.key, 1)
-				c.SyncAndAdvance(t, timer.advance, 1, 2, 3)
-				next.Lease()
+			// The client renews its session, so the revoked lease cannot simply expire.
+			var next []*harness.Pending
+			for _, key := range []string{"lock-delay", "min hold", "revoked"} {
+				next = append(next, client.StartAcquire(t, key))
+				client.WaitQueueLen(t, key, 1)
+			}
+			for _, request := range next {
+				request.Lease()
 			}
 		})
 	}
@@ -133,8 +133,7 @@ func TestWatch_ResumesAndNeverGoesBackwards(t *testing.T) {
 			crashAndRestart(t, c, recoverFrom(n), holdersStopped)
 		},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		runInBubble(t, name, func(t *testing.T) {
 			c := newRecoveryCluster(t)
 			client := c.AddClient()
 			// Readers are only added, so the newest token identifies the state.
@@ -181,53 +180,50 @@ func TestWatch_ResumesAndNeverGoesBackwards(t *testing.T) {
 func TestSemaphore_NoPermitLeaks(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	c, rng, permit := newRecoveryCluster(t), harness.Rand(t), coordinator.WithPermits(1, 3)
-	client, dead := c.AddClient(), c.AddClient()
-	dead.Acquire(t, "key", permit, coordinator.WithTTL(harness.TTL/10))
-	dead.Kill()
-	harness.Release(t, client.Acquire(t, "key", permit))
-	var timeouts [8][25]time.Duration
-	for i := range 200 {
-		timeouts[i%8][i/8] = 10 * time.Microsecond << rng.IntN(13)
-	}
-	harness.Parallel(len(timeouts), func(i int) {
-		for _, timeout := range timeouts[i] {
-			ctx, cancel := context.WithTimeout(t.Context(), timeout)
-			if lease, err := client.Coordinator().Acquire(ctx, "key", permit); err == nil {
-				_ = lease.ReleaseAsync()
-			}
-			cancel()
+	synctest.Test(t, func(t *testing.T) {
+		c, rng, permit := newRecoveryCluster(t), harness.Rand(t), coordinator.WithPermits(1, 3)
+		client, dead := c.AddClient(), c.AddClient()
+		dead.Acquire(t, "key", permit, coordinator.WithTTL(locktest.MinTTL))
+		dead.Kill()
+		client.Acquire(t, "renewed")
+		harness.Release(t, client.Acquire(t, "key", permit))
+		delayLinks(c, time.Millisecond)
+		var timeouts [8][25]time.Duration
+		for i := range 200 {
+			timeouts[i%8][i/8] = 10 * time.Microsecond << rng.IntN(13)
 		}
+		harness.Parallel(len(timeouts), func(i int) {
+			for _, timeout := range timeouts[i] {
+				ctx, cancel := context.WithTimeout(t.Context(), timeout)
+				if lease, err := client.Coordinator().Acquire(ctx, "key", permit); err == nil {
+					_ = lease.ReleaseAsync()
+				}
+				cancel()
+			}
+		})
+		crashAndRestart(t, c)
+		// The live client renews its session, so expiry cannot hide a permit that it leaked.
+		client.Acquire(t, "key", coordinator.WithPermits(3, 3))
 	})
-	crashAndRestart(t, c)
-	all := client.StartAcquire(t, "key", coordinator.WithPermits(3, 3))
-	// The live client renews at each step, so expiry cannot hide a permit that it leaked.
-	c.WaitFor(t, func() bool {
-		harness.Release(t, client.Acquire(t, "renewal"))
-		c.SyncAndAdvance(t, harness.TTL/50, 1, 2, 3)
-		return all.Returned()
-	})
-	all.Lease()
 }
 
 func TestRevoke_ClientNeedsAdminCertificate(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	c := newRecoveryCluster(t)
-	certificate := transporttest.NewCA(t).Issue(t, t.TempDir(), transporttest.CertSpec{Cluster: "locktest", Client: "app"})
-	app := c.AddClient(func(cfg *coordinator.ClientConfig) { cfg.TLS = certificate })
-	admin := c.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Name, cfg.Instance = "ops", "pod" })
-	lease := c.Node(1).Acquire(t, "key")
-	require.ErrorIs(t, revoke(t, app, lease), coordinator.ErrPermissionDenied)
-	require.False(t, app.Inspect(t, "key").Holder.Revoked)
-	require.NoError(t, revoke(t, admin, lease))
-	harness.Receive(t, lease.Done())
-	require.ErrorContains(t, lease.Err(), "by client ops/pod: stuck")
+	synctest.Test(t, func(t *testing.T) {
+		c := newRecoveryCluster(t)
+		certificate := transporttest.NewCA(t).Issue(t, t.TempDir(), transporttest.CertSpec{Cluster: "locktest", Client: "app"})
+		app := c.AddClient(func(cfg *coordinator.ClientConfig) { cfg.TLS = certificate })
+		admin := c.AddClient(func(cfg *coordinator.ClientConfig) { cfg.Name, cfg.Instance = "ops", "pod" })
+		lease := c.Node(1).Acquire(t, "key")
+		require.ErrorIs(t, revoke(t, app, lease), coordinator.ErrPermissionDenied)
+		require.False(t, app.Inspect(t, "key").Holder.Revoked)
+		require.NoError(t, revoke(t, admin, lease))
+		harness.Receive(t, lease.Done())
+		require.ErrorContains(t, lease.Err(), "by client ops/pod: stuck")
+	})
 }
 
 func revoke(t *testing.T, n *harness.Node, lease *coordinator.Lease) error {
-	_, err := harness.Retry(t, func(ctx context.Context) (any, error) {
-		return nil, n.Coordinator().Revoke(ctx, lease.Key(), lease.Token(), "stuck")
-	})
-	return err
+	return n.Coordinator().Revoke(harness.Context(t), lease.Key(), lease.Token(), "stuck")
 }

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -21,6 +22,70 @@ import (
 
 func TestMain(m *testing.M) { harness.Main(m) }
 
+// Settings for the tests that run in real time. Load on the machine can then neither
+// expire a lease nor cause an election.
+const (
+	realTimeTTL             = coordinator.DefaultMaxTTL
+	realTimeElectionTimeout = 2 * time.Second
+)
+
+// newTCPCluster starts three members that use sockets, and therefore real time.
+func newTCPCluster(t *testing.T, opts ...locktest.Option) *harness.Cluster {
+	t.Helper()
+	realTime := locktest.WithConfig(func(_ int, cfg *coordinator.Config) { useRealTime(cfg) })
+	return harness.New(t, 3, append(opts, locktest.WithTCP(), realTime)...)
+}
+
+func useRealTime(cfg *coordinator.Config) {
+	cfg.TTL, cfg.ElectionTimeout = realTimeTTL, realTimeElectionTimeout
+}
+
+// runInBubble runs f as a parallel subtest in its own bubble.
+func runInBubble(t *testing.T, name string, f func(*testing.T)) {
+	t.Run(name, func(t *testing.T) {
+		t.Parallel()
+		synctest.Test(t, f)
+	})
+}
+
+// poll sleeps until cond returns true. Unlike Cluster.WaitFor, it allows cond to take locks.
+// WaitFor checks again after every log entry, so such a cond would keep virtual time
+// from passing.
+func poll(t *testing.T, description string, cond func() bool) {
+	t.Helper()
+	const interval = 20 * time.Millisecond
+	for deadline := time.Now().Add(harness.Timeout); !cond(); time.Sleep(interval) {
+		require.True(t, time.Now().Before(deadline), "timed out waiting for %s", description)
+	}
+}
+
+// requireGrantedByExpiry asserts that the requests are granted between one and two TTLs
+// after start.
+func requireGrantedByExpiry(t *testing.T, start time.Time, requests ...*harness.Pending) {
+	t.Helper()
+	time.Sleep(time.Until(start.Add(harness.TTL - time.Nanosecond)))
+	for _, request := range requests {
+		request.RequireBlocked()
+	}
+	for _, request := range requests {
+		request.Lease()
+	}
+	require.LessOrEqual(t, time.Since(start), 2*harness.TTL)
+}
+
+// delayLinks adds latency between all running nodes. Without it, a request takes no
+// virtual time, so no timer can fire while it is in flight.
+func delayLinks(c *harness.Cluster, latency time.Duration) {
+	nodes := append(c.Cluster.Nodes(), c.Clients()...)
+	for _, from := range nodes {
+		for _, to := range nodes {
+			if from != to {
+				c.Delay(from.ID(), to.ID(), latency, latency)
+			}
+		}
+	}
+}
+
 // manualCluster is a three-node cluster whose nodes the test opens one at a time,
 // with hooks that locktest does not expose.
 type manualCluster struct {
@@ -32,12 +97,15 @@ type manualCluster struct {
 
 func newManualCluster(t *testing.T, tcp bool) *manualCluster {
 	m := &manualCluster{t: t, dir: t.TempDir(), peers: make(map[coordinator.NodeID]string)}
-	for i, address := range testutil.ReserveAddrs(t, 3) {
-		m.peers[coordinator.NodeID(i+1)] = address
-	}
-	if !tcp {
+	addresses := []string{"node-1:7400", "node-2:7400", "node-3:7400"}
+	if tcp {
+		addresses = testutil.ReserveAddrs(t, len(addresses))
+	} else {
 		m.network = transport.NewMemory(1)
 		t.Cleanup(func() { require.NoError(t, m.network.Close()) })
+	}
+	for i, address := range addresses {
+		m.peers[coordinator.NodeID(i+1)] = address
 	}
 	return m
 }
@@ -51,7 +119,10 @@ func (m *manualCluster) open(id coordinator.NodeID, env hooks.Env, changes ...fu
 	m.t.Helper()
 	cfg := coordinator.Config{
 		Dir: m.nodeDir(id), Cluster: "manual", NodeID: id, Peers: maps.Clone(m.peers), TLS: transport.Insecure,
-		Groups: locktest.Groups, ElectionTimeout: locktest.ElectionTimeout, TTL: harness.TTL, MaxTTL: harness.LongTTL,
+		Groups: locktest.Groups, ElectionTimeout: locktest.ElectionTimeout,
+	}
+	if m.network == nil {
+		useRealTime(&cfg)
 	}
 	for _, change := range changes {
 		change(&cfg)
@@ -61,12 +132,16 @@ func (m *manualCluster) open(id coordinator.NodeID, env hooks.Env, changes ...fu
 	}
 	if m.network != nil {
 		env.Dialer = func(self transport.Identity) transport.StreamDialer { return m.network.Dialer(self, cfg.Peers[id]) }
+		env.LookupHost = lookupHost
 	}
 	c, err := coordinator.Open(hooks.With(context.Background(), env), cfg)
 	require.NoError(m.t, err)
 	m.t.Cleanup(func() { require.NoError(m.t, c.Close()) })
 	return c
 }
+
+// lookupHost resolves the names of an in-memory network.
+func lookupHost(_ context.Context, host string) ([]string, error) { return []string{host}, nil }
 
 // stopAll stops the nodes concurrently, so that their waits for a quorum overlap.
 func stopAll(t *testing.T, nodes []*coordinator.Coordinator, stop func(*coordinator.Coordinator) error) {

@@ -4,12 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -29,12 +29,14 @@ type nodeIDs = []coordinator.NodeID
 func waitCluster(t *testing.T, c *coordinator.Coordinator, cond func(coordinator.ClusterInfo) bool) coordinator.ClusterInfo {
 	t.Helper()
 	for ctx := harness.Context(t); ; time.Sleep(locktest.ElectionTimeout / 10) {
-		info, err := harness.Retry(t, c.Cluster)
-		require.NoError(t, err)
-		if cond(info) {
+		info, err := c.Cluster(ctx)
+		if err == nil && cond(info) {
 			return info
 		}
-		require.NoError(t, ctx.Err(), "%+v", info)
+		if err != nil {
+			require.ErrorIs(t, err, coordinator.ErrUnavailable)
+		}
+		require.NoError(t, ctx.Err(), "%+v, error %v", info, err)
 	}
 }
 
@@ -103,93 +105,99 @@ func replaceNode3(t *testing.T, c *harness.Cluster) {
 
 func TestMembership_ReplaceWipedMember(t *testing.T) {
 	t.Parallel()
-	c := harness.New(t, 3)
-	lease := c.Node(3).Acquire(t, "held")
-	c.Node(3).Wipe()
-	c.Node(3).Restart()
-	c.WaitFor(t, func() bool { return errors.Is(c.Node(3).Coordinator().Ready(), coordinator.ErrNotMember) })
-	replaceNode3(t, c)
-	require.Equal(t, lease.Token(), c.Node(3).Inspect(t, "held").Holder.Token, "a replacement must not end a lease")
+	synctest.Test(t, func(t *testing.T) {
+		c := harness.New(t, 3)
+		lease := c.Node(3).Acquire(t, "held")
+		c.Node(3).Wipe()
+		c.Node(3).Restart()
+		c.WaitFor(t, func() bool { return errors.Is(c.Node(3).Coordinator().Ready(), coordinator.ErrNotMember) })
+		replaceNode3(t, c)
+		require.Equal(t, lease.Token(), c.Node(3).Inspect(t, "held").Holder.Token, "a replacement must not end a lease")
+	})
 }
 
 func TestMembership_ReplaceRolledBackMember(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	// Only the current leader knows how much of the log a follower has acknowledged.
-	c := harness.New(t, 3, harness.StableLeaders(), harness.Layout(1, 0))
-	c.MoveAllLeaders(t, 1)
-	n, backup := c.Node(3), filepath.Join(t.TempDir(), "backup")
-	nextToken(t, n.Coordinator())
-	c.WaitFor(t, func() bool { // the node may delete a file during the copy
-		require.NoError(t, os.RemoveAll(backup))
-		return !errors.Is(os.CopyFS(backup, os.DirFS(n.Dir())), fs.ErrNotExist)
-	})
-	for range 10 {
+	synctest.Test(t, func(t *testing.T) {
+		// Only the current leader knows how much of the log a follower has acknowledged.
+		c := harness.New(t, 3, harness.Layout(1, 0))
+		c.MoveAllLeaders(t, 1)
+		n, backup := c.Node(3), filepath.Join(t.TempDir(), "backup")
 		nextToken(t, n.Coordinator())
-	}
-	n.Close()
-	n.Wipe()
-	require.NoError(t, os.Rename(backup, n.Dir()))
-	n.Restart()
-	harness.Receive(t, n.Coordinator().Done())
-	require.ErrorIs(t, n.Status().Err, coordinator.ErrRolledBack)
-	require.ErrorContains(t, n.Status().Err, "palisadectl member replace 3")
+		synctest.Wait() // the node writes nothing during the copy
+		copyTree(t, n.Dir(), backup)
+		for range 10 {
+			nextToken(t, n.Coordinator())
+		}
+		n.Close()
+		n.Wipe()
+		require.NoError(t, os.Rename(backup, n.Dir()))
+		n.Restart()
+		harness.Receive(t, n.Coordinator().Done())
+		require.ErrorIs(t, n.Status().Err, coordinator.ErrRolledBack)
+		require.ErrorContains(t, n.Status().Err, "palisadectl member replace 3")
 
-	n.Restart()
-	require.ErrorIs(t, n.Status().MemberErr, coordinator.ErrRolledBack)
-	replaceNode3(t, c)
+		n.Restart()
+		require.ErrorIs(t, n.Status().MemberErr, coordinator.ErrRolledBack)
+		replaceNode3(t, c)
+	})
 }
 
 func TestMembership_RefusalsChangeNothing(t *testing.T) {
 	t.Parallel()
-	c, ctx := harness.New(t, 5, harness.Layout(1, 0)), harness.Context(t)
-	c.Node(4).Kill()
-	c.Node(5).Kill()
-	for _, admin := range []*coordinator.Coordinator{c.Node(1).Coordinator(), c.AddClient().Coordinator()} {
-		before := waitCluster(t, admin, confirmed)
-		for name, tc := range map[string]struct{ got, want error }{
-			"duplicate ID":      {admin.AddMember(ctx, 2, "other:7400"), coordinator.ErrConflict},
-			"duplicate address": {admin.AddMember(ctx, 9, c.Node(2).Address()), coordinator.ErrConflict},
-			"invalid ID":        {admin.AddMember(ctx, 0, "other:7400"), coordinator.ErrInvalid},
-			"invalid address":   {admin.AddMember(ctx, 9, "other"), coordinator.ErrInvalid},
-			"remove unknown":    {admin.RemoveMember(ctx, 9), coordinator.ErrNotMember},
-			"replace unknown":   {admin.ReplaceMember(ctx, 9), coordinator.ErrNotMember},
-			"replace healthy":   {admin.ReplaceMember(ctx, coordinator.NodeID(admin.Status().Groups[0].Via)), coordinator.ErrConflict},
-			"quorum loss":       {admin.RemoveMember(ctx, 3), coordinator.ErrUnsafeChange},
-		} {
-			require.ErrorIs(t, tc.got, tc.want, name)
-			require.Equal(t, coordinator.OutcomeNotApplied, harness.Outcome(t, tc.got), name)
+	synctest.Test(t, func(t *testing.T) {
+		c, ctx := harness.New(t, 5, harness.Layout(1, 0)), harness.Context(t)
+		c.Node(4).Kill()
+		c.Node(5).Kill()
+		for _, admin := range []*coordinator.Coordinator{c.Node(1).Coordinator(), c.AddClient().Coordinator()} {
+			before := waitCluster(t, admin, confirmed)
+			for name, tc := range map[string]struct{ got, want error }{
+				"duplicate ID":      {admin.AddMember(ctx, 2, "other:7400"), coordinator.ErrConflict},
+				"duplicate address": {admin.AddMember(ctx, 9, c.Node(2).Address()), coordinator.ErrConflict},
+				"invalid ID":        {admin.AddMember(ctx, 0, "other:7400"), coordinator.ErrInvalid},
+				"invalid address":   {admin.AddMember(ctx, 9, "other"), coordinator.ErrInvalid},
+				"remove unknown":    {admin.RemoveMember(ctx, 9), coordinator.ErrNotMember},
+				"replace unknown":   {admin.ReplaceMember(ctx, 9), coordinator.ErrNotMember},
+				"replace healthy":   {admin.ReplaceMember(ctx, coordinator.NodeID(admin.Status().Groups[0].Via)), coordinator.ErrConflict},
+				"quorum loss":       {admin.RemoveMember(ctx, 3), coordinator.ErrUnsafeChange},
+			} {
+				require.ErrorIs(t, tc.got, tc.want, name)
+				require.Equal(t, coordinator.OutcomeNotApplied, harness.Outcome(t, tc.got), name)
+			}
+			require.NoError(t, admin.AddMember(ctx, 2, c.Node(2).Address()), "a repeated call is harmless")
+			require.Equal(t, before.Version, waitCluster(t, admin, confirmed).Version)
 		}
-		require.NoError(t, admin.AddMember(ctx, 2, c.Node(2).Address()), "a repeated call is harmless")
-		require.Equal(t, before.Version, waitCluster(t, admin, confirmed).Version)
-	}
+	})
 }
 
 func TestMembership_ConcurrentAdmins(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	c, ctx := harness.New(t, 4, harness.Layout(1, 0)), harness.Context(t)
-	// race calls change on nodes 1 and 2, and returns the index of the one that succeeds.
-	race := func(want error, change func(i int, admin *coordinator.Coordinator) error) int {
-		errs := make([]error, 2)
-		harness.Parallel(2, func(i int) { errs[i] = change(i, c.Node(i+1).Coordinator()) })
-		winner := slices.Index(errs, nil)
-		require.NotEqual(t, -1, winner, "%v", errs)
-		require.ErrorIs(t, errs[1-winner], want)
-		return winner
-	}
-	admin := c.Node(1).Coordinator()
-	winner := race(coordinator.ErrUnsafeChange, func(i int, admin *coordinator.Coordinator) error {
-		return admin.RemoveMember(ctx, coordinator.NodeID(3+i))
-	})
-	requireVoters(t, admin, 1, 2, coordinator.NodeID(4-winner))
+	synctest.Test(t, func(t *testing.T) {
+		c, ctx := harness.New(t, 4, harness.Layout(1, 0)), harness.Context(t)
+		// race calls change on nodes 1 and 2, and returns the index of the one that succeeds.
+		race := func(want error, change func(i int, admin *coordinator.Coordinator) error) int {
+			errs := make([]error, 2)
+			harness.Parallel(2, func(i int) { errs[i] = change(i, c.Node(i+1).Coordinator()) })
+			winner := slices.Index(errs, nil)
+			require.NotEqual(t, -1, winner, "%v", errs)
+			require.ErrorIs(t, errs[1-winner], want)
+			return winner
+		}
+		admin := c.Node(1).Coordinator()
+		winner := race(coordinator.ErrUnsafeChange, func(i int, admin *coordinator.Coordinator) error {
+			return admin.RemoveMember(ctx, coordinator.NodeID(3+i))
+		})
+		requireVoters(t, admin, 1, 2, coordinator.NodeID(4-winner))
 
-	for id := coordinator.NodeID(10); id < 20; id++ {
-		address := func(i int) string { return fmt.Sprintf("admin-%d:%d", i, id) }
-		winner := race(coordinator.ErrConflict, func(i int, admin *coordinator.Coordinator) error { return admin.AddMember(ctx, id, address(i)) })
-		members := waitCluster(t, admin, confirmed).Members
-		require.Equal(t, address(winner), members[len(members)-1].Address)
-	}
+		for id := coordinator.NodeID(10); id < 20; id++ {
+			address := func(i int) string { return fmt.Sprintf("admin-%d:%d", i, id) }
+			winner := race(coordinator.ErrConflict, func(i int, admin *coordinator.Coordinator) error { return admin.AddMember(ctx, id, address(i)) })
+			members := waitCluster(t, admin, confirmed).Members
+			require.Equal(t, address(winner), members[len(members)-1].Address)
+		}
+	})
 }
 
 // learnerCluster has one group, and can stop a new replica before it catches up.
@@ -232,169 +240,173 @@ func (c *learnerCluster) failLearner(id coordinator.NodeID) {
 func TestMembership_FailedJoinCostsNoAvailability(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	c, ctx := newLearnerCluster(t), harness.Context(t)
-	admin := c.nodes[1]
-	c.peers[4] = "node-4:7400"
-	require.NoError(t, admin.AddMember(ctx, 4, c.peers[4]))
-	require.NoError(t, admin.AddMember(ctx, 5, "never-starts:7400"))
-	c.failLearner(4)
-	requireBlocks(t, admin.WaitReconciled)
-	waitCluster(t, admin, func(info coordinator.ClusterInfo) bool {
-		pending := fmt.Sprint(info.Pending)
-		return strings.Contains(pending, "node 4 is unreachable") && strings.Contains(pending, "node 5 is unreachable")
-	})
+	synctest.Test(t, func(t *testing.T) {
+		c, ctx := newLearnerCluster(t), harness.Context(t)
+		admin := c.nodes[1]
+		c.peers[4] = "node-4:7400"
+		require.NoError(t, admin.AddMember(ctx, 4, c.peers[4]))
+		require.NoError(t, admin.AddMember(ctx, 5, "never-starts:7400"))
+		c.failLearner(4)
+		requireBlocks(t, admin.WaitReconciled)
+		waitCluster(t, admin, func(info coordinator.ClusterInfo) bool {
+			pending := fmt.Sprint(info.Pending)
+			return strings.Contains(pending, "node 4 is unreachable") && strings.Contains(pending, "node 5 is unreachable")
+		})
 
-	c.stop(3)
-	nextToken(t, admin)
-	info := waitCluster(t, admin, confirmed)
-	require.Equal(t, nodeIDs{4}, info.Groups[0].Learners)
-	for _, m := range info.Members[3:] {
-		require.Equal(t, coordinator.MemberJoining, m.State)
-		require.NoError(t, admin.RemoveMember(ctx, m.ID))
-	}
-	requireVoters(t, admin, 1, 2, 3)
+		c.stop(3)
+		nextToken(t, admin)
+		info := waitCluster(t, admin, confirmed)
+		require.Equal(t, nodeIDs{4}, info.Groups[0].Learners)
+		for _, m := range info.Members[3:] {
+			require.Equal(t, coordinator.MemberJoining, m.State)
+			require.NoError(t, admin.RemoveMember(ctx, m.ID))
+		}
+		requireVoters(t, admin, 1, 2, 3)
+	})
 }
 
 // A volume fails to mount, its replacement starts, and then a second voter fails.
 func TestMembership_OldDiskRestoresQuorum(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	c := newLearnerCluster(t)
-	admin, dir := c.nodes[1], c.nodeDir(3)
-	c.stop(3)
-	require.NoError(t, os.Rename(dir, dir+".old"))
-	require.NoError(t, admin.ReplaceMember(harness.Context(t), 3))
-	c.failLearner(3)
-	requireBlocks(t, admin.WaitReconciled)
-	before := nextToken(t, admin)
-	c.stop(2)
-	requireBlocks(t, admin.WaitReady)
+	synctest.Test(t, func(t *testing.T) {
+		c := newLearnerCluster(t)
+		admin, dir := c.nodes[1], c.nodeDir(3)
+		c.stop(3)
+		require.NoError(t, os.Rename(dir, dir+".old"))
+		require.NoError(t, admin.ReplaceMember(harness.Context(t), 3))
+		c.failLearner(3)
+		requireBlocks(t, admin.WaitReconciled)
+		before := nextToken(t, admin)
+		c.stop(2)
+		requireBlocks(t, admin.WaitReady)
 
-	require.NoError(t, errors.Join(os.Rename(dir, dir+".new"), os.Rename(dir+".old", dir)))
-	c.start(3)
-	require.Greater(t, nextToken(t, admin), before)
+		require.NoError(t, errors.Join(os.Rename(dir, dir+".new"), os.Rename(dir+".old", dir)))
+		c.start(3)
+		require.Greater(t, nextToken(t, admin), before)
 
-	c.start(2)
-	c.stop(3)
-	require.NoError(t, errors.Join(os.RemoveAll(dir), os.Rename(dir+".new", dir)))
-	c.start(3)
-	requireVoters(t, admin, 1, 2, 3)
+		c.start(2)
+		c.stop(3)
+		require.NoError(t, errors.Join(os.RemoveAll(dir), os.Rename(dir+".new", dir)))
+		c.start(3)
+		requireVoters(t, admin, 1, 2, 3)
+	})
 }
 
 func TestMembership_DefaultSingleNodeGrows(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	m, ctx := newManualCluster(t, true), harness.Context(t)
-	first := m.open(1, hooks.Env{}, func(cfg *coordinator.Config) { *cfg = coordinator.Config{Dir: cfg.Dir} })
-	before := nextToken(t, first)
-	err := first.AddMember(ctx, 2, m.peers[2])
-	require.ErrorIs(t, err, coordinator.ErrInvalid)
-	require.ErrorContains(t, err, `restart it with Cluster "single", Peers and TLS`)
-	require.NoError(t, first.Close())
+	synctest.Test(t, func(t *testing.T) {
+		m, ctx := newManualCluster(t, false), harness.Context(t)
+		first := m.open(1, hooks.Env{}, func(cfg *coordinator.Config) { *cfg = coordinator.Config{Dir: cfg.Dir} })
+		before := nextToken(t, first)
+		err := first.AddMember(ctx, 2, m.peers[2])
+		require.ErrorIs(t, err, coordinator.ErrInvalid)
+		require.ErrorContains(t, err, `restart it with Cluster "single", Peers and TLS`)
+		require.NoError(t, first.Close())
 
-	open := func(id coordinator.NodeID) *coordinator.Coordinator {
-		return m.open(id, hooks.Env{}, func(cfg *coordinator.Config) {
-			cfg.Cluster, cfg.Join, cfg.TTL = "single", true, coordinator.DefaultMaxTTL
-			cfg.Peers = map[coordinator.NodeID]string{1: m.peers[1], id: m.peers[id]}
-		})
-	}
-	first, second, third := open(1), open(2), open(3)
-	lease, err := second.Acquire(ctx, "held") // before it is a member
-	require.NoError(t, err)
-	require.NoError(t, second.AddMember(ctx, 2, m.peers[2]))
-	require.NoError(t, first.AddMember(ctx, 3, m.peers[3]))
-	requireVoters(t, first, 1, 2, 3)
-	require.Equal(t, m.peers[1], waitCluster(t, third, confirmed).Members[0].Address)
+		open := func(id coordinator.NodeID) *coordinator.Coordinator {
+			return m.open(id, hooks.Env{}, func(cfg *coordinator.Config) {
+				cfg.Cluster, cfg.Join = "single", true
+				cfg.Peers = map[coordinator.NodeID]string{1: m.peers[1], id: m.peers[id]}
+			})
+		}
+		first, second, third := open(1), open(2), open(3)
+		lease, err := second.Acquire(ctx, "held") // before it is a member
+		require.NoError(t, err)
+		require.NoError(t, second.AddMember(ctx, 2, m.peers[2]))
+		require.NoError(t, first.AddMember(ctx, 3, m.peers[3]))
+		requireVoters(t, first, 1, 2, 3)
+		require.Equal(t, m.peers[1], waitCluster(t, third, confirmed).Members[0].Address)
 
-	require.NoError(t, first.Close())
-	require.Greater(t, nextToken(t, third), before)
-	harness.Release(t, lease)
+		require.NoError(t, first.Close())
+		require.Greater(t, nextToken(t, third), before)
+		harness.Release(t, lease)
+	})
 }
 
 func TestMembership_RemovedProcessKeepsLease(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	c, ctx := harness.New(t, 4), harness.Context(t)
-	admin, n := c.Node(1).Coordinator(), c.Node(4)
-	c.MoveAllLeaders(t, 4)
-	lease := n.Acquire(t, "key")
-	next := c.Node(2).StartAcquire(t, "key", coordinator.WithTTL(harness.LongTTL))
-	require.NoError(t, n.Coordinator().RemoveMember(ctx, 4))
-	requireVoters(t, n.Coordinator(), 1, 2, 3)
-	c.WaitFor(t, func() bool { return errors.Is(n.Coordinator().Ready(), coordinator.ErrRemoved) })
-	require.ErrorIs(t, n.WaitReady(ctx), coordinator.ErrRemoved)
-	for range 4 {
-		c.Advance(harness.TTL/3, 1, 2, 3, 4)
-		require.NoError(t, lease.EnsureRemaining(ctx, harness.TTL*3/4))
-	}
-	next.RequireBlocked()
-	harness.Release(t, lease)
-	harness.Release(t, next.Lease())
-	require.ErrorIs(t, reopenErr(t, n), coordinator.ErrRemoved)
+	synctest.Test(t, func(t *testing.T) {
+		c, ctx := harness.New(t, 4), harness.Context(t)
+		admin, n := c.Node(1).Coordinator(), c.Node(4)
+		c.MoveAllLeaders(t, 4)
+		lease := n.Acquire(t, "key")
+		next := c.Node(2).StartAcquire(t, "key")
+		require.NoError(t, n.Coordinator().RemoveMember(ctx, 4))
+		requireVoters(t, n.Coordinator(), 1, 2, 3)
+		c.WaitFor(t, func() bool { return errors.Is(n.Coordinator().Ready(), coordinator.ErrRemoved) })
+		require.ErrorIs(t, n.WaitReady(ctx), coordinator.ErrRemoved)
+		time.Sleep(harness.TTL * 4 / 3)
+		harness.RequireHeld(t, lease)
+		next.RequireBlocked()
+		harness.Release(t, lease)
+		harness.Release(t, next.Lease())
+		require.ErrorIs(t, reopenErr(t, n), coordinator.ErrRemoved)
 
-	n.Wipe()
-	n.Restart()
-	require.NoError(t, admin.AddMember(ctx, 4, n.Address()))
-	requireVoters(t, admin, 1, 2, 3, 4)
-	c.MoveAllLeaders(t, 4)
-	require.Greater(t, nextToken(t, n.Coordinator()), next.Lease().Token())
-	c.WaitIdle(t)
+		n.Wipe()
+		n.Restart()
+		require.NoError(t, admin.AddMember(ctx, 4, n.Address()))
+		requireVoters(t, admin, 1, 2, 3, 4)
+		c.MoveAllLeaders(t, 4)
+		require.Greater(t, nextToken(t, n.Coordinator()), next.Lease().Token())
+		c.WaitIdle(t)
+	})
 }
 
 func TestReplicas_SpreadAsMembersChange(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	c := harness.New(t, 3, harness.Layout(4, 3), locktest.WithPlacement())
-	client := c.AddClient()
-	admin := client.Coordinator()
-	var leases []*coordinator.Lease
-	for group := 1; group <= 4; group++ {
-		leases = append(leases, client.Acquire(t, c.KeyIn(group, "key")))
-	}
-	waitBalanced := func() {
-		waitCluster(t, admin, func(info coordinator.ClusterInfo) bool {
-			return len(info.Pending) == 0 && len(info.Members) == 4 &&
-				!slices.ContainsFunc(info.Members, func(m coordinator.MemberInfo) bool { return m.Replicas != 3 || m.Leaders != 1 })
-		})
-	}
-	c.AddMember(t, admin)
-	waitBalanced()
-	c.AddMember(t, admin)
-	require.NoError(t, admin.RemoveMember(harness.Context(t), 1))
-	waitBalanced()
-	for i, lease := range leases {
-		c.WaitFor(t, func() bool { return len(c.Dumps(i+1)) == 3 }) // the moved replicas are deleted
-		harness.Release(t, lease)
-	}
-	c.WaitIdle(t)
+	synctest.Test(t, func(t *testing.T) {
+		c := harness.New(t, 3, harness.Layout(4, 3), locktest.WithPlacement())
+		client := c.AddClient()
+		admin := client.Coordinator()
+		var leases []*coordinator.Lease
+		for group := 1; group <= 4; group++ {
+			leases = append(leases, client.Acquire(t, c.KeyIn(group, "key")))
+		}
+		waitBalanced := func() {
+			waitCluster(t, admin, func(info coordinator.ClusterInfo) bool {
+				return len(info.Pending) == 0 && len(info.Members) == 4 &&
+					!slices.ContainsFunc(info.Members, func(m coordinator.MemberInfo) bool { return m.Replicas != 3 || m.Leaders != 1 })
+			})
+		}
+		c.AddMember(t, admin)
+		waitBalanced()
+		c.AddMember(t, admin)
+		require.NoError(t, admin.RemoveMember(harness.Context(t), 1))
+		waitBalanced()
+		for i, lease := range leases {
+			c.WaitFor(t, func() bool { return len(c.Dumps(i+1)) == 3 }) // the moved replicas are deleted
+			harness.Release(t, lease)
+		}
+		c.WaitIdle(t)
+	})
 }
 
 func TestReplicas_MemberWithoutGroup(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	c, ctx := harness.New(t, 6, harness.Layout(2, 3)), harness.Context(t)
-	n, keys := c.Node(1), []string{c.KeyIn(1, "key"), c.KeyIn(2, "key")}
-	require.Equal(t, nodeIDs{4, 5, 6}, n.Status().Membership.Groups[1].Voters)
-	require.False(t, n.GroupStatus(keys[1]).Hosted)
-	n.Acquire(t, keys[0])
-	lease := n.Acquire(t, keys[1])
+	synctest.Test(t, func(t *testing.T) {
+		c, ctx := harness.New(t, 6, harness.Layout(2, 3)), harness.Context(t)
+		n, keys := c.Node(1), []string{c.KeyIn(1, "key"), c.KeyIn(2, "key")}
+		require.Equal(t, nodeIDs{4, 5, 6}, n.Status().Membership.Groups[1].Voters)
+		require.False(t, n.GroupStatus(keys[1]).Hosted)
+		n.Acquire(t, keys[0])
+		lease := n.Acquire(t, keys[1])
 
-	t.Run("reads", func(t *testing.T) {
+		// The member can read a group that it does not host.
 		require.NoError(t, c.WaitReady(ctx))
 		require.Equal(t, lease.Token(), n.Inspect(t, keys[1]).Holder.Token)
-		listed, err := harness.Retry(t, func(ctx context.Context) (listed []string, err error) {
-			for k, err := range n.Coordinator().Keys(ctx, 0) {
-				if err != nil {
-					return nil, err
-				}
-				listed = append(listed, k.Key)
-			}
-			return listed, nil
-		})
-		require.NoError(t, err)
+		var listed []string
+		for k, err := range n.Coordinator().Keys(ctx, 0) {
+			require.NoError(t, err)
+			listed = append(listed, k.Key)
+		}
 		require.ElementsMatch(t, keys, listed)
-	})
-	t.Run("group 1 has no quorum", func(t *testing.T) {
+
+		// Group 2 works while group 1 has no quorum.
 		c.Node(2).Kill()
 		c.Node(3).Kill()
 		c.Node(4).Restart()
@@ -415,16 +427,17 @@ func TestReplicas_MemberWithoutGroup(t *testing.T) {
 func TestPlacement_BalancingSparesMainUser(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	c := harness.New(t, 3, harness.StableLeaders(), harness.Layout(2, 0), locktest.WithPlacement())
-	used, idle := c.KeyIn(1, "key"), c.KeyIn(2, "key")
-	require.NoError(t, c.MoveLeader(harness.Context(t), idle, 2))
-	require.NoError(t, c.MoveLeader(harness.Context(t), used, 1))
-	term := c.Node(1).GroupStatus(used).Term
-	c.Node(1).Clock().SetRate(0.1) // the load must count as recent however slowly the test runs
-	for range 3 {
-		runLoad(t, c, used, 1)
-	}
-	require.NoError(t, c.MoveLeader(harness.Context(t), idle, 1))
-	c.WaitFor(t, func() bool { return leaderOf(t, c, used) != 1 || leaderOf(t, c, idle) != 1 })
-	require.Equal(t, term, c.Node(1).GroupStatus(used).Term)
+	synctest.Test(t, func(t *testing.T) {
+		c := harness.New(t, 3, harness.Layout(2, 0), locktest.WithPlacement())
+		used, idle := c.KeyIn(1, "key"), c.KeyIn(2, "key")
+		require.NoError(t, c.MoveLeader(harness.Context(t), idle, 2))
+		require.NoError(t, c.MoveLeader(harness.Context(t), used, 1))
+		term := c.Node(1).GroupStatus(used).Term
+		for range 3 {
+			runLoad(t, c, used, 1)
+		}
+		require.NoError(t, c.MoveLeader(harness.Context(t), idle, 1))
+		c.WaitFor(t, func() bool { return leaderOf(t, c, used) != 1 || leaderOf(t, c, idle) != 1 })
+		require.Equal(t, term, c.Node(1).GroupStatus(used).Term)
+	})
 }

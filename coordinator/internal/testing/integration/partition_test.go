@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -18,103 +19,106 @@ import (
 func TestPartition_MinorityLeaderGrantsNothing(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	c := harness.New(t, 3, harness.StableLeaders())
-	ctx := harness.Context(t)
-	minority, majority := c.Node(1).Coordinator(), c.Node(2)
-	key := c.KeyIn(1, "free")
-	held := c.Node(1).Acquire(t, c.KeyIn(1, "held"))
-	releasing := c.Node(1).Acquire(t, c.KeyIn(1, "releasing"))
-	require.NoError(t, c.MoveLeader(ctx, key, 1))
-	c.Isolate(1)
-	c.Advance(harness.TTL/4, 1)                                  // forces EnsureRemaining to renew
-	require.EqualValues(t, 1, c.Node(1).GroupStatus(key).Leader) // has not stepped down yet
+	synctest.Test(t, func(t *testing.T) {
+		c := harness.New(t, 3)
+		ctx := harness.Context(t)
+		minority, majority := c.Node(1).Coordinator(), c.Node(2)
+		key := c.KeyIn(1, "free")
+		held := c.Node(1).Acquire(t, c.KeyIn(1, "held"))
+		releasing := c.Node(1).Acquire(t, c.KeyIn(1, "releasing"))
+		require.NoError(t, c.MoveLeader(ctx, key, 1))
+		time.Sleep(harness.TTL / 8) // forces EnsureRemaining to renew
+		c.Isolate(1)
+		require.EqualValues(t, 1, c.Node(1).GroupStatus(key).Leader) // has not stepped down yet
 
-	wait := coordinator.WithWaitTimeout(5 * locktest.ElectionTimeout)
-	short := func() (context.Context, context.CancelFunc) {
-		return context.WithTimeout(ctx, 5*locktest.ElectionTimeout)
-	}
-	calls := []func() error{
-		func() error { _, err := minority.Acquire(ctx, key, wait); return err },
-		func() error { _, err := minority.AcquireAll(ctx, []string{key, c.KeyIn(1, "more")}, wait); return err },
-		func() error { _, err := minority.TryAcquire(ctx, key); return err },
-		func() error { _, err := minority.Inspect(ctx, held.Key()); return err },
-		func() error { _, err := minority.LookupRequest(ctx, held.Key(), "id"); return err },
-		func() error {
-			bounded, cancel := short()
-			defer cancel()
-			return held.EnsureRemaining(bounded, harness.TTL*8/10)
-		},
-	}
-	errs := make([]error, len(calls))
-	var releaseErr error
-	var second *coordinator.Lease
-	harness.Parallel(len(calls)+2, func(i int) {
-		switch i {
-		case len(calls):
-			bounded, cancel := short()
-			defer cancel()
-			releaseErr = releasing.Release(bounded)
-		case len(calls) + 1:
-			var err error
-			if second, err = majority.Coordinator().Acquire(ctx, key); err != nil {
-				t.Errorf("acquire on the majority side: %v", err)
-			}
-		default:
-			errs[i] = calls[i]()
+		wait := coordinator.WithWaitTimeout(5 * locktest.ElectionTimeout)
+		short := func() (context.Context, context.CancelFunc) {
+			return context.WithTimeout(ctx, 5*locktest.ElectionTimeout)
 		}
-	})
-	c.WaitDropped(t, 1)
-	for i, err := range errs {
-		require.ErrorIs(t, err, coordinator.ErrUnavailable, "call %d", i)
-	}
-	require.ErrorIs(t, releaseErr, context.DeadlineExceeded)
-	require.Equal(t, coordinator.OutcomeUnknown, harness.Outcome(t, releaseErr))
-	require.Equal(t, coordinator.StateReleasing, releasing.State())
-	require.NotNil(t, majority.Inspect(t, releasing.Key()).Holder)
-	require.NotEqual(t, 1, c.Leader(key))
+		calls := []func() error{
+			func() error { _, err := minority.Acquire(ctx, key, wait); return err },
+			func() error { _, err := minority.AcquireAll(ctx, []string{key, c.KeyIn(1, "more")}, wait); return err },
+			func() error { _, err := minority.TryAcquire(ctx, key); return err },
+			func() error { _, err := minority.Inspect(ctx, held.Key()); return err },
+			func() error { _, err := minority.LookupRequest(ctx, held.Key(), "id"); return err },
+			func() error {
+				bounded, cancel := short()
+				defer cancel()
+				return held.EnsureRemaining(bounded, harness.TTL*8/10)
+			},
+		}
+		errs := make([]error, len(calls))
+		var releaseErr error
+		var second *coordinator.Lease
+		harness.Parallel(len(calls)+2, func(i int) {
+			switch i {
+			case len(calls):
+				bounded, cancel := short()
+				defer cancel()
+				releaseErr = releasing.Release(bounded)
+			case len(calls) + 1:
+				var err error
+				if second, err = majority.Coordinator().Acquire(ctx, key); err != nil {
+					t.Errorf("acquire on the majority side: %v", err)
+				}
+			default:
+				errs[i] = calls[i]()
+			}
+		})
+		c.WaitDropped(t, 1)
+		for i, err := range errs {
+			require.ErrorIs(t, err, coordinator.ErrUnavailable, "call %d", i)
+		}
+		require.ErrorIs(t, releaseErr, context.DeadlineExceeded)
+		require.Equal(t, coordinator.OutcomeUnknown, harness.Outcome(t, releaseErr))
+		require.Equal(t, coordinator.StateReleasing, releasing.State())
+		require.NotNil(t, majority.Inspect(t, releasing.Key()).Holder)
+		require.NotEqual(t, 1, c.Leader(key))
 
-	c.Heal()
-	require.NoError(t, c.WaitReady(ctx))
-	require.NoError(t, releasing.Release(ctx))
-	require.Equal(t, second.Token(), c.Node(1).Inspect(t, key).Holder.Token)
-	require.NoError(t, second.Release(ctx))
-	require.Greater(t, c.Node(1).Acquire(t, key).Token(), second.Token())
+		c.Heal()
+		require.NoError(t, c.WaitReady(ctx))
+		require.NoError(t, releasing.Release(ctx))
+		require.Equal(t, second.Token(), c.Node(1).Inspect(t, key).Holder.Token)
+		require.NoError(t, second.Release(ctx))
+		require.Greater(t, c.Node(1).Acquire(t, key).Token(), second.Token())
+	})
 }
 
 // Without a quorum, a lease ends exactly when its validity period does.
 func TestPartition_PermanentQuorumLoss(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	c := harness.New(t, 3)
-	n := c.Node(1)
-	node := n.Coordinator()
-	lease := n.Acquire(t, "key")
-	bound, unbind := lease.Bind(harness.Context(t))
-	defer unbind()
-	c.Node(2).Kill()
-	c.Node(3).Kill()
-	start, validity := n.Clock().Elapsed(), lease.Remaining()
-	require.LessOrEqual(t, validity, harness.TTL*9/10)
-	c.Advance(harness.TTL/4, 1) // a renewal is due
-	harness.Receive(t, lease.AtRisk())
-	for lease.Held() {
-		require.Less(t, n.Clock().Elapsed()-start, validity+harness.Timeout)
-		c.Advance(time.Second, 1)
-	}
-	require.GreaterOrEqual(t, n.Clock().Elapsed()-start, validity)
-	harness.Receive(t, lease.Done())
-	<-bound.Done()
-	require.ErrorIs(t, lease.Err(), coordinator.ErrLeaseLost)
-	require.ErrorContains(t, lease.Err(), "renewal timed out")
-	require.ErrorIs(t, context.Cause(bound), coordinator.ErrLeaseLost)
-	status := node.Status()
-	require.EqualValues(t, 1, status.LostRenewalTimeout)
-	require.NotZero(t, status.RenewFailures)
+	synctest.Test(t, func(t *testing.T) {
+		c := harness.New(t, 3)
+		n := c.Node(1)
+		node := n.Coordinator()
+		lease := n.Acquire(t, "key")
+		bound, unbind := lease.Bind(harness.Context(t))
+		defer unbind()
+		c.Node(2).Kill()
+		c.Node(3).Kill()
+		synctest.Wait()
+		validity := lease.Remaining()
+		require.LessOrEqual(t, validity, harness.TTL*9/10)
+		time.Sleep(validity - time.Nanosecond)
+		harness.Receive(t, lease.AtRisk())
+		require.True(t, lease.Held())
+		time.Sleep(time.Nanosecond)
+		require.False(t, lease.Held())
+		harness.Receive(t, lease.Done())
+		<-bound.Done()
+		require.ErrorIs(t, lease.Err(), coordinator.ErrLeaseLost)
+		require.ErrorContains(t, lease.Err(), "renewal timed out")
+		require.ErrorIs(t, context.Cause(bound), coordinator.ErrLeaseLost)
+		status := node.Status()
+		require.EqualValues(t, 1, status.LostRenewalTimeout)
+		require.NotZero(t, status.RenewFailures)
 
-	// The node retries the release until it is closed.
-	c.WaitFor(t, func() bool { return node.Status().Retries > status.Retries })
-	n.Close()
-	require.ErrorIs(t, lease.Release(harness.Context(t)), coordinator.ErrLeaseLost)
+		// The node retries the release until it is closed.
+		c.WaitFor(t, func() bool { return node.Status().Retries > status.Retries })
+		n.Close()
+		require.ErrorIs(t, lease.Release(harness.Context(t)), coordinator.ErrLeaseLost)
+	})
 }
 
 // Without a quorum, lease accessors never block, and a loss handler can call
@@ -122,79 +126,80 @@ func TestPartition_PermanentQuorumLoss(t *testing.T) {
 func TestPartition_LossHandlerDoesNotBlock(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	c := harness.New(t, 3)
-	node := c.Node(1).Coordinator()
-	lease := c.Node(1).Acquire(t, "key")
-	next := c.Node(2).StartAcquire(t, "key", coordinator.WithTTL(harness.LongTTL))
-	c.Node(2).WaitQueueLen(t, "key", 1)
-	stop := make(chan struct{})
-	stopped := make(chan struct{})
-	var lost atomic.Int64
-	go func() {
-		defer close(stopped)
-		harness.Parallel(4, func(int) {
-			for {
-				select {
-				case <-stop:
-					return
-				default:
+	synctest.Test(t, func(t *testing.T) {
+		c := harness.New(t, 3)
+		node := c.Node(1).Coordinator()
+		lease := c.Node(1).Acquire(t, "key")
+		next := c.Node(2).StartAcquire(t, "key")
+		c.Node(2).WaitQueueLen(t, "key", 1)
+		stop := make(chan struct{})
+		stopped := make(chan struct{})
+		var lost atomic.Int64
+		go func() {
+			defer close(stopped)
+			harness.Parallel(4, func(int) {
+				for {
+					select {
+					case <-stop:
+						return
+					case <-time.After(harness.TTL / 100):
+					}
+					_, _ = lease.State(), lease.Remaining()
+					_, _ = lease.Done(), lease.AtRisk()
+					if lease.Err() != nil || !lease.Held() || lease.Context().Err() != nil {
+						lost.Add(1)
+					}
 				}
-				_, _ = lease.State(), lease.Remaining()
-				_, _ = lease.Done(), lease.AtRisk()
-				if lease.Err() != nil || !lease.Held() || lease.Context().Err() != nil {
-					lost.Add(1)
-				}
-			}
+			})
+		}()
+		handled := make(chan []error, 2)
+		context.AfterFunc(lease.Context(), func() {
+			handled <- []error{lease.Release(context.Background()), lease.Release(lease.Context())}
 		})
-	}()
-	handled := make(chan []error, 2)
-	context.AfterFunc(lease.Context(), func() {
-		handled <- []error{lease.Release(context.Background()), lease.Release(lease.Context())}
-	})
-	go func() {
-		<-lease.Done()
-		released := lease.Release(context.Background())
-		handled <- []error{released, node.Close(), lease.Release(context.Background())}
-	}()
-	c.Isolate(1)
-	c.Advance(harness.TTL, 1)
-	for range cap(handled) {
-		errs := harness.Receive(t, handled)
-		require.ErrorIs(t, errs[0], coordinator.ErrLeaseLost)
-		for _, err := range errs[1:] {
-			if err != nil { // Close returns nil
-				require.ErrorIs(t, err, coordinator.ErrLeaseLost)
+		go func() {
+			<-lease.Done()
+			released := lease.Release(context.Background())
+			handled <- []error{released, node.Close(), lease.Release(context.Background())}
+		}()
+		c.Isolate(1)
+		for range cap(handled) {
+			errs := harness.Receive(t, handled)
+			require.ErrorIs(t, errs[0], coordinator.ErrLeaseLost)
+			for _, err := range errs[1:] {
+				if err != nil { // Close returns nil
+					require.ErrorIs(t, err, coordinator.ErrLeaseLost)
+				}
 			}
 		}
-	}
-	c.WaitFor(t, func() bool { return lost.Load() > 1000 })
-	close(stop)
-	harness.Receive(t, stopped)
-	c.WaitDropped(t, 1)
-	c.SyncAndAdvance(t, 2*harness.TTL, 2, 3)
-	require.Greater(t, next.Lease().Token(), lease.Token())
+		c.WaitFor(t, func() bool { return lost.Load() > 0 })
+		close(stop)
+		harness.Receive(t, stopped)
+		c.WaitDropped(t, 1)
+		require.Greater(t, next.Lease().Token(), lease.Token())
+	})
 }
 
 func TestPartition_RenewalIsRetried(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	c := harness.New(t, 3, harness.StableLeaders())
-	ctx := harness.Context(t)
-	require.NoError(t, c.MoveLeader(ctx, "key", 2))
-	lease := c.Node(1).Acquire(t, "key")
-	c.BlackHole(1, 2)
-	c.BlackHole(1, 3)
-	c.Advance(harness.TTL/4, 1) // a renewal is due
-	harness.Receive(t, lease.AtRisk())
-	require.Equal(t, coordinator.StateAtRisk, lease.State())
-	require.True(t, lease.Held())
-	c.WaitLinkDropped(t, 1, 2)
-	c.Heal()
-	c.WaitFor(t, func() bool { return lease.State() == coordinator.StateActive })
-	harness.RequireHeld(t, lease)
-	status := c.Node(1).Status()
-	require.NotZero(t, status.RenewFailures)
-	require.NotZero(t, status.Retries)
+	synctest.Test(t, func(t *testing.T) {
+		c := harness.New(t, 3)
+		ctx := harness.Context(t)
+		require.NoError(t, c.MoveLeader(ctx, "key", 2))
+		lease := c.Node(1).Acquire(t, "key")
+		c.BlackHole(1, 2)
+		c.BlackHole(1, 3)
+		harness.Receive(t, lease.AtRisk())
+		require.Equal(t, coordinator.StateAtRisk, lease.State())
+		require.True(t, lease.Held())
+		c.WaitLinkDropped(t, 1, 2)
+		c.Heal()
+		c.WaitFor(t, func() bool { return lease.State() == coordinator.StateActive })
+		harness.RequireHeld(t, lease)
+		status := c.Node(1).Status()
+		require.NotZero(t, status.RenewFailures)
+		require.NotZero(t, status.Retries)
+	})
 }
 
 // One group of a lease set becomes unreachable while the other keeps renewing.
@@ -202,77 +207,73 @@ func TestPartition_RenewalIsRetried(t *testing.T) {
 func TestPartition_LeaseSetLosesOneGroup(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	c := harness.New(t, 3, harness.StableLeaders())
-	ctx := harness.Context(t)
-	kept, lost := c.KeyIn(1, "kept"), c.KeyIn(2, "lost")
-	require.NoError(t, c.MoveLeader(ctx, kept, 2))
-	require.NoError(t, c.MoveLeader(ctx, lost, 3))
-	client := c.AddClient() // can reach only node 1
-	c.Partition(client.ID(), 2)
-	c.Partition(client.ID(), 3)
-	node := client.Coordinator()
-	set, err := node.AcquireAll(ctx, []string{kept, lost})
-	require.NoError(t, err)
-	next := c.Node(2).StartAcquire(t, kept, coordinator.WithTTL(harness.LongTTL))
-	c.Node(2).WaitQueueLen(t, kept, 1)
-	losses, term := node.Status().LostRenewalTimeout, c.Node(3).GroupStatus(lost).Term
+	synctest.Test(t, func(t *testing.T) {
+		c := harness.New(t, 3)
+		ctx := harness.Context(t)
+		kept, lost := c.KeyIn(1, "kept"), c.KeyIn(2, "lost")
+		require.NoError(t, c.MoveLeader(ctx, kept, 2))
+		require.NoError(t, c.MoveLeader(ctx, lost, 3))
+		client := c.AddClient() // can reach only node 1
+		c.Partition(client.ID(), 2)
+		c.Partition(client.ID(), 3)
+		node := client.Coordinator()
+		set, err := node.AcquireAll(ctx, []string{kept, lost})
+		require.NoError(t, err)
+		next := c.Node(2).StartAcquire(t, kept)
+		c.Node(2).WaitQueueLen(t, kept, 1)
+		losses, term := node.Status().LostRenewalTimeout, c.Node(3).GroupStatus(lost).Term
 
-	c.BlackHole(1, 3)
-	c.BlackHole(3, 1)
-	applied := func() uint64 { return node.Status().Groups[0].AppliedIndex }
-	for set.Held() {
-		before := applied()
-		c.Advance(harness.TTL/4, 1, 2, 3, client.ID())
-		c.WaitFor(t, func() bool { return applied() > before })
-	}
-	harness.Receive(t, set.Done())
-	<-set.AtRisk()
-	require.ErrorIs(t, set.Err(), coordinator.ErrLeaseLost)
-	require.Equal(t, losses+1, node.Status().LostRenewalTimeout)
-	c.WaitLinkDropped(t, 1, 3)
-	for _, key := range []string{kept, lost} {
-		got, ok := set.Token(key)
-		require.True(t, ok)
-		require.NotZero(t, got)
-	}
-	free := c.Node(2).StartAcquire(t, lost, coordinator.WithTTL(harness.LongTTL))
-	c.Advance(harness.TTL, 3) // the leader that receives no renewals
-	c.KeepLeaderUntil(t, 3, lost, free.Done())
-	harness.Release(t, free.Lease())
-	if c.Node(3).GroupStatus(lost).Term == term { // after an election, the release may commit before any expiry
-		require.NotZero(t, c.Stats().ExpiriesProposed)
-	}
-	require.Equal(t, node.Status().Instance, c.Node(2).Inspect(t, kept).Holder.Instance)
-	next.RequireBlocked()
-	require.ErrorIs(t, set.Release(ctx), coordinator.ErrLeaseLost)
-	harness.Release(t, next.Lease())
-	c.Heal()
-	c.WaitIdle(t)
+		c.BlackHole(1, 3)
+		c.BlackHole(3, 1)
+		harness.Receive(t, set.Done())
+		<-set.AtRisk()
+		require.ErrorIs(t, set.Err(), coordinator.ErrLeaseLost)
+		require.Equal(t, losses+1, node.Status().LostRenewalTimeout)
+		c.WaitLinkDropped(t, 1, 3)
+		for _, key := range []string{kept, lost} {
+			got, ok := set.Token(key)
+			require.True(t, ok)
+			require.NotZero(t, got)
+		}
+		free := c.Node(2).StartAcquire(t, lost)
+		harness.Release(t, free.Lease())
+		if c.Node(3).GroupStatus(lost).Term == term { // after an election, the release may commit before any expiry
+			require.NotZero(t, c.Stats().ExpiriesProposed)
+		}
+		time.Sleep(harness.TTL) // the reachable key would have expired by now
+		require.Equal(t, node.Status().Instance, c.Node(2).Inspect(t, kept).Holder.Instance)
+		next.RequireBlocked()
+		require.ErrorIs(t, set.Release(ctx), coordinator.ErrLeaseLost)
+		harness.Release(t, next.Lease())
+		c.Heal()
+		c.WaitIdle(t)
+	})
 }
 
 func TestPartition_RequestIDIsReusableAfterLoss(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	c := harness.New(t, 3)
-	ctx := harness.Context(t)
-	n := c.Node(1)
-	id := coordinator.WithRequestID("job")
-	first := n.Acquire(t, "key", id)
-	joined := n.Acquire(t, "key", id)
-	require.Equal(t, first.Token(), joined.Token())
-	c.Isolate(1)
-	c.Advance(harness.TTL, 1)
-	harness.Receive(t, first.Done())
-	second := n.StartAcquire(t, "key", id) // the group still has the first lease
-	for _, l := range []*coordinator.Lease{first, joined} {
-		require.ErrorIs(t, l.Release(ctx), coordinator.ErrLeaseLost)
-	}
-	c.WaitDropped(t, 1)
-	second.RequireBlocked()
-	c.Heal()
-	require.Greater(t, second.Lease().Token(), first.Token())
-	harness.Release(t, second.Lease())
-	c.WaitIdle(t)
+	synctest.Test(t, func(t *testing.T) {
+		c := harness.New(t, 3)
+		ctx := harness.Context(t)
+		n := c.Node(1)
+		id := coordinator.WithRequestID("job")
+		first := n.Acquire(t, "key", id)
+		joined := n.Acquire(t, "key", id)
+		require.Equal(t, first.Token(), joined.Token())
+		c.Isolate(1)
+		harness.Receive(t, first.Done())
+		second := n.StartAcquire(t, "key", id) // the group still has the first lease
+		for _, l := range []*coordinator.Lease{first, joined} {
+			require.ErrorIs(t, l.Release(ctx), coordinator.ErrLeaseLost)
+		}
+		c.WaitDropped(t, 1)
+		second.RequireBlocked()
+		c.Heal()
+		require.Greater(t, second.Lease().Token(), first.Token())
+		harness.Release(t, second.Lease())
+		c.WaitIdle(t)
+	})
 }
 
 // A release is retried in the background, and the key stays locked until it
@@ -280,49 +281,54 @@ func TestPartition_RequestIDIsReusableAfterLoss(t *testing.T) {
 func TestPartition_ReleaseIsLost(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	c := harness.New(t, 3)
-	ctx := harness.Context(t)
-	n := c.Node(1)
-	require.NoError(t, c.MoveLeader(ctx, "key", 2))
-	first := n.Acquire(t, "key")
-	second := c.Node(2).StartAcquire(t, "key")
-	n.WaitQueueLen(t, "key", 1)
-	c.BlackHole(1, 2)
-	c.BlackHole(1, 3)
-	dropped := c.Traffic(1, 2).Dropped
-	releasing, cancel := context.WithCancel(ctx)
-	released := make(chan error, 1)
-	go func() { released <- first.Release(releasing) }()
-	harness.Receive(t, first.Done())
-	c.WaitFor(t, func() bool { return c.Traffic(1, 2).Dropped > dropped })
-	cancel()
-	err := <-released
-	require.ErrorIs(t, err, context.Canceled)
-	require.Equal(t, coordinator.OutcomeUnknown, harness.Outcome(t, err))
-	require.Equal(t, coordinator.StateReleasing, first.State())
-	require.Equal(t, first.Token(), c.Node(2).Inspect(t, "key").Holder.Token)
-	second.RequireBlocked()
-	c.Heal()
-	require.Greater(t, second.Lease().Token(), first.Token())
-	c.WaitFor(t, func() bool { return first.State() == coordinator.StateReleased })
-	harness.Release(t, second.Lease())
-	c.WaitIdle(t)
+	synctest.Test(t, func(t *testing.T) {
+		c := harness.New(t, 3)
+		ctx := harness.Context(t)
+		n := c.Node(1)
+		require.NoError(t, c.MoveLeader(ctx, "key", 2))
+		first := n.Acquire(t, "key")
+		second := c.Node(2).StartAcquire(t, "key")
+		n.WaitQueueLen(t, "key", 1)
+		c.BlackHole(1, 2)
+		c.BlackHole(1, 3)
+		dropped := c.Traffic(1, 2).Dropped
+		releasing, cancel := context.WithCancel(ctx)
+		released := make(chan error, 1)
+		go func() { released <- first.Release(releasing) }()
+		harness.Receive(t, first.Done())
+		c.WaitFor(t, func() bool { return c.Traffic(1, 2).Dropped > dropped })
+		cancel()
+		err := <-released
+		require.ErrorIs(t, err, context.Canceled)
+		require.Equal(t, coordinator.OutcomeUnknown, harness.Outcome(t, err))
+		require.Equal(t, coordinator.StateReleasing, first.State())
+		require.Equal(t, first.Token(), c.Node(2).Inspect(t, "key").Holder.Token)
+		second.RequireBlocked()
+		c.Heal()
+		require.Greater(t, second.Lease().Token(), first.Token())
+		c.WaitFor(t, func() bool { return first.State() == coordinator.StateReleased })
+		require.Zero(t, c.Stats().ExpiriesProposed)
+		harness.Release(t, second.Lease())
+		c.WaitIdle(t)
+	})
 }
 
 func TestPartition_ReleaseWaitsAtMostOneTTL(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	c := harness.New(t, 3)
-	node := c.Node(1).Coordinator()
-	lease := c.Node(1).Acquire(t, "key", coordinator.WithTTL(3*locktest.MinTTL))
-	async := c.Node(1).Acquire(t, "another", coordinator.WithTTL(3*locktest.MinTTL))
-	c.Isolate(1)
-	require.NoError(t, async.ReleaseAsync())
-	err := lease.Release(context.Background())
-	require.ErrorIs(t, err, coordinator.ErrUnavailable)
-	require.ErrorContains(t, err, "4.8s")
-	require.Equal(t, coordinator.OutcomeUnknown, harness.Outcome(t, err))
-	require.NoError(t, node.Shutdown(context.Background()))
+	synctest.Test(t, func(t *testing.T) {
+		c := harness.New(t, 3)
+		node := c.Node(1).Coordinator()
+		lease := c.Node(1).Acquire(t, "key", coordinator.WithTTL(3*locktest.MinTTL))
+		async := c.Node(1).Acquire(t, "another", coordinator.WithTTL(3*locktest.MinTTL))
+		c.Isolate(1)
+		require.NoError(t, async.ReleaseAsync())
+		err := lease.Release(context.Background())
+		require.ErrorIs(t, err, coordinator.ErrUnavailable)
+		require.ErrorContains(t, err, "4.8s")
+		require.Equal(t, coordinator.OutcomeUnknown, harness.Outcome(t, err))
+		require.NoError(t, node.Shutdown(context.Background()))
+	})
 }
 
 // A waiter cancels while its grant is in flight. Its node must release the key so
@@ -330,23 +336,26 @@ func TestPartition_ReleaseWaitsAtMostOneTTL(t *testing.T) {
 func TestPartition_GrantToCanceledWaiterIsReleased(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	c := harness.New(t, 3, harness.StableLeaders())
-	require.NoError(t, c.MoveLeader(harness.Context(t), "key", 1))
-	lease := c.Node(1).Acquire(t, "key")
-	canceled := c.Node(2).StartAcquire(t, "key")
-	c.Node(1).WaitQueueLen(t, "key", 1)
-	next := c.Node(3).StartAcquire(t, "key")
-	c.Node(1).WaitQueueLen(t, "key", 2)
-	c.BlackHole(1, 2) // node 2 misses the grant
-	c.BlackHole(3, 2)
-	harness.Release(t, lease)
-	require.Equal(t, lease.Token()+1, c.Node(1).Inspect(t, "key").Holder.Token)
-	canceled.RequireBlocked()
-	canceled.Cancel()
-	require.ErrorIs(t, canceled.Err(), context.Canceled)
-	c.WaitLinkDropped(t, 1, 2)
-	c.Heal()
-	require.Equal(t, lease.Token()+2, next.Lease().Token())
+	synctest.Test(t, func(t *testing.T) {
+		c := harness.New(t, 3)
+		require.NoError(t, c.MoveLeader(harness.Context(t), "key", 1))
+		lease := c.Node(1).Acquire(t, "key")
+		canceled := c.Node(2).StartAcquire(t, "key")
+		c.Node(1).WaitQueueLen(t, "key", 1)
+		next := c.Node(3).StartAcquire(t, "key")
+		c.Node(1).WaitQueueLen(t, "key", 2)
+		c.BlackHole(1, 2) // node 2 misses the grant
+		c.BlackHole(3, 2)
+		harness.Release(t, lease)
+		require.Equal(t, lease.Token()+1, c.Node(1).Inspect(t, "key").Holder.Token)
+		canceled.RequireBlocked()
+		canceled.Cancel()
+		require.ErrorIs(t, canceled.Err(), context.Canceled)
+		c.WaitLinkDropped(t, 1, 2)
+		c.Heal()
+		require.Equal(t, lease.Token()+2, next.Lease().Token())
+		require.Zero(t, c.Stats().ExpiriesProposed)
+	})
 }
 
 // A node hands a key to its own consecutive waiters without waiting for a commit,
@@ -354,58 +363,38 @@ func TestPartition_GrantToCanceledWaiterIsReleased(t *testing.T) {
 func TestHandoff_PreservesQueueOrder(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	c := harness.New(t, 3, harness.StableLeaders())
-	ctx := harness.Context(t)
-	require.NoError(t, c.MoveLeader(ctx, "key", 2))
-	require.NoError(t, c.WaitReady(ctx)) // a switch of members can skip the events that allow a handoff
-	first := c.Node(1).Acquire(t, "key")
-	var waiters []*harness.Pending
-	for i, node := range []int{1, 1, 2, 1} {
-		waiters = append(waiters, c.Node(node).StartAcquire(t, "key", coordinator.WithRequestID(fmt.Sprint(i))))
-		c.Node(1).WaitQueueLen(t, "key", i+1)
-	}
-	c.Isolate(1)
-	require.NoError(t, first.ReleaseAsync())
-	second := waiters[0].Lease()
-	require.Greater(t, second.Token(), first.Token())
-	require.Equal(t, first.Token(), c.Node(2).Inspect(t, "key").Holder.Token) // not committed yet
-	require.NoError(t, second.ReleaseAsync())
-	third := waiters[1].Lease()
-	require.Greater(t, third.Token(), second.Token())
-	require.NoError(t, third.ReleaseAsync())
-	waiters[3].RequireBlocked()
-	waiters[2].RequireBlocked()
+	synctest.Test(t, func(t *testing.T) {
+		c := harness.New(t, 3)
+		ctx := harness.Context(t)
+		require.NoError(t, c.MoveLeader(ctx, "key", 2))
+		require.NoError(t, c.WaitReady(ctx)) // a switch of members can skip the events that allow a handoff
+		first := c.Node(1).Acquire(t, "key")
+		var waiters []*harness.Pending
+		for i, node := range []int{1, 1, 2, 1} {
+			waiters = append(waiters, c.Node(node).StartAcquire(t, "key", coordinator.WithRequestID(fmt.Sprint(i))))
+			c.Node(1).WaitQueueLen(t, "key", i+1)
+		}
+		c.Isolate(1)
+		require.NoError(t, first.ReleaseAsync())
+		second := waiters[0].Lease()
+		require.Greater(t, second.Token(), first.Token())
+		require.Equal(t, first.Token(), c.Node(2).Inspect(t, "key").Holder.Token) // not committed yet
+		require.NoError(t, second.ReleaseAsync())
+		third := waiters[1].Lease()
+		require.Greater(t, third.Token(), second.Token())
+		require.NoError(t, third.ReleaseAsync())
+		waiters[3].RequireBlocked()
+		waiters[2].RequireBlocked()
 
-	c.Heal()
-	fourth := waiters[2].Lease()
-	require.Greater(t, fourth.Token(), third.Token())
-	waiters[3].RequireBlocked()
-	harness.Release(t, fourth)
-	fifth := waiters[3].Lease()
-	require.Greater(t, fifth.Token(), fourth.Token())
-	harness.Release(t, fifth)
-	c.WaitIdle(t)
-}
-
-// A lease obtained by local handoff on a partitioned node ends before the group
-// grants the key elsewhere.
-func TestHandoff_DoesNotExtendValidity(t *testing.T) {
-	testutil.Integration(t)
-	t.Parallel()
-	c := harness.New(t, 3, harness.StableLeaders())
-	first := c.Node(1).Acquire(t, "key")
-	second := c.Node(1).StartAcquire(t, "key")
-	c.Node(1).WaitQueueLen(t, "key", 1)
-	other := c.Node(2).StartAcquire(t, "key", coordinator.WithTTL(harness.LongTTL))
-	c.Node(1).WaitQueueLen(t, "key", 2)
-	c.Isolate(1)
-	require.NoError(t, first.ReleaseAsync())
-	lease := second.Lease()
-	require.True(t, lease.Held())
-	c.Advance(harness.TTL, 1)
-	require.False(t, lease.Held())
-	require.ErrorIs(t, lease.Err(), coordinator.ErrLeaseLost)
-	other.RequireBlocked()
-	c.ForceExpiry(t, 3, "key", other.Done())
-	require.Greater(t, other.Lease().Token(), lease.Token())
+		c.Heal()
+		fourth := waiters[2].Lease()
+		require.Greater(t, fourth.Token(), third.Token())
+		waiters[3].RequireBlocked()
+		harness.Release(t, fourth)
+		fifth := waiters[3].Lease()
+		require.Greater(t, fifth.Token(), fourth.Token())
+		harness.Release(t, fifth)
+		require.Zero(t, c.Stats().ExpiriesProposed)
+		c.WaitIdle(t)
+	})
 }

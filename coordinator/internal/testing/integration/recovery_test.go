@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -17,8 +18,11 @@ import (
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
-// recoveryWait is the default Recovery.Wait after newRecoveryCluster.
-const recoveryWait = (harness.TTL + time.Minute) * 105 / 100
+const (
+	maxLockDelay = time.Minute
+	// recoveryWait is the default Recovery.Wait after newRecoveryCluster.
+	recoveryWait = (harness.TTL + maxLockDelay) * 105 / 100
+)
 
 // newRecoveryCluster starts three members with one group, whose default TTL is MaxTTL.
 func newRecoveryCluster(t *testing.T) *harness.Cluster {
@@ -73,31 +77,31 @@ func TestRecovery_OutlastsPartitionedHolder(t *testing.T) {
 				testutil.Integration(t)
 			}
 			t.Parallel()
-			c := newRecoveryCluster(t)
-			n, holder := c.Node(1), c.AddClient()
-			n.Close()
-			lease := holder.Acquire(t, "key")
-			c.Isolate(holder.ID())
-			for _, id := range lost {
-				c.Node(int(id)).Wipe()
-			}
-			crashAndRestart(t, c, recoverFrom(n, lost...))
-			next := n.StartAcquire(t, "key")
-			advance := func(d time.Duration) {
-				c.Advance(d*95/100, holder.ID())
-				c.Advance(d*105/100, 1, 2, 3)
-			}
+			synctest.Test(t, func(t *testing.T) {
+				c := newRecoveryCluster(t)
+				n, holder := c.Node(1), c.AddClient()
+				holder.Clock().SetRate(0.95)
+				for _, member := range c.Nodes() {
+					member.Clock().SetRate(1.05)
+				}
+				n.Close()
+				lease := holder.Acquire(t, "key")
+				c.Isolate(holder.ID())
+				for _, id := range lost {
+					c.Node(int(id)).Wipe()
+				}
+				start := time.Now()
+				crashAndRestart(t, c, recoverFrom(n, lost...))
+				next := n.StartAcquire(t, "key")
+				requireRecovering(t, n.Coordinator())
+				require.True(t, lease.Held())
 
-			advance(harness.TTL * 90 / 100)
-			require.True(t, lease.Held())
-			advance(harness.TTL*6/100 + time.Minute) // past MaxTTL and the longest lock-delay on the members' clocks
-			require.False(t, lease.Held())
-			requireRecovering(t, n.Coordinator())
-			next.RequireBlocked()
-
-			advance(harness.TTL*4/100 + time.Minute)
-			require.Greater(t, next.Lease().Token(), lease.Token())
-			require.NoError(t, c.WaitReady(harness.Context(t)))
+				require.Greater(t, next.Lease().Token(), lease.Token())
+				require.GreaterOrEqual(t, time.Since(start), harness.TTL+maxLockDelay)
+				require.Less(t, time.Since(start), recoveryWait)
+				require.False(t, lease.Held())
+				require.NoError(t, c.WaitReady(harness.Context(t)))
+			})
 		})
 	}
 }
@@ -105,116 +109,126 @@ func TestRecovery_OutlastsPartitionedHolder(t *testing.T) {
 func TestRecovery_WaitStartsAfterLastSurvivorRetires(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	c := newRecoveryCluster(t)
-	recovery := recoverFrom(c.Node(1))
-	c.Node(1).Restart(recovery)
-	c.Advance(2*recoveryWait, 1, 2, 3)
-	lease := c.Node(2).Acquire(t, "key") // the old cluster still has a quorum
-	c.Node(2).Kill()
-	c.Node(3).Kill()
-	c.Node(2).Restart(recovery)
-	c.Node(3).Restart(recovery)
-	c.MoveAllLeaders(t, 1)
-	requireRecovering(t, c.Node(1).Coordinator())
-	c.Advance(recoveryWait, 1, 2, 3)
-	require.Greater(t, nextToken(t, c.Node(1).Coordinator()), lease.Token())
+	synctest.Test(t, func(t *testing.T) {
+		c := newRecoveryCluster(t)
+		recovery := recoverFrom(c.Node(1))
+		c.Node(1).Restart(recovery)
+		time.Sleep(recoveryWait)
+		lease := c.Node(2).Acquire(t, "key") // the old cluster still has a quorum
+		c.Node(2).Kill()
+		c.Node(3).Kill()
+		c.Node(2).Restart(recovery)
+		c.Node(3).Restart(recovery)
+		c.MoveAllLeaders(t, 1)
+		requireRecovering(t, c.Node(1).Coordinator())
+		require.Greater(t, nextToken(t, c.Node(1).Coordinator()), lease.Token())
+	})
 }
 
 // The new clusters have a short MaxTTL, but must wait for the leases of the first.
 func TestRecovery_InterruptedWait(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	c := newRecoveryCluster(t)
-	n := c.Node(1)
-	lease := n.Acquire(t, "key")
-	crashAndRestart(t, c, recoverFrom(n), func(cfg *coordinator.Config) { cfg.TTL, cfg.MaxTTL = harness.TTL/10, harness.TTL/10 })
+	synctest.Test(t, func(t *testing.T) {
+		c := newRecoveryCluster(t)
+		n := c.Node(1)
+		lease := n.Acquire(t, "key")
+		const pastShortWait = (shortTTL+maxLockDelay)*105/100 + time.Second
+		crashAndRestart(t, c, recoverFrom(n), func(cfg *coordinator.Config) { cfg.TTL, cfg.MaxTTL = shortTTL, shortTTL })
 
-	crashAndRestart(t, c)
-	c.Advance(harness.TTL/3, 1, 2, 3)
-	requireRecovering(t, n.Coordinator())
+		crashAndRestart(t, c)
+		time.Sleep(pastShortWait)
+		requireRecovering(t, n.Coordinator())
 
-	c.Node(2).Wipe()
-	c.Node(3).Wipe()
-	crashAndRestart(t, c, recoverFrom(n, 2, 3))
-	c.Advance(harness.TTL/3, 1, 2, 3)
-	requireRecovering(t, n.Coordinator())
+		c.Node(2).Wipe()
+		c.Node(3).Wipe()
+		crashAndRestart(t, c, recoverFrom(n, 2, 3))
+		time.Sleep(pastShortWait)
+		requireRecovering(t, n.Coordinator())
 
-	c.Advance(recoveryWait-harness.TTL/3, 1, 2, 3)
-	require.Greater(t, nextToken(t, n.Coordinator()), lease.Token())
-	require.EqualValues(t, 2, n.Status().Epoch)
+		require.Greater(t, nextToken(t, n.Coordinator()), lease.Token())
+		require.EqualValues(t, 2, n.Status().Epoch)
+	})
 }
 
 func TestRecovery_ChangesGroups(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	c := newRecoveryCluster(t)
-	n := c.Node(1)
-	before := nextToken(t, n.Coordinator())
-	crashAndRestart(t, c, recoverFrom(n), holdersStopped, func(cfg *coordinator.Config) { cfg.Groups = 3 })
-	for group := 1; group <= 3; group++ {
-		require.Greater(t, n.Acquire(t, c.KeyIn(group, "key")).Token(), before)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		c := newRecoveryCluster(t)
+		n := c.Node(1)
+		before := nextToken(t, n.Coordinator())
+		crashAndRestart(t, c, recoverFrom(n), holdersStopped, func(cfg *coordinator.Config) { cfg.Groups = 3 })
+		for group := 1; group <= 3; group++ {
+			require.Greater(t, n.Acquire(t, c.KeyIn(group, "key")).Token(), before)
+		}
+	})
 }
 
 func TestRecovery_SettingIsHarmlessAfterwards(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	c := newRecoveryCluster(t)
-	n := c.Node(1)
-	crashAndRestart(t, c, recoverFrom(n))
-	c.Advance(recoveryWait, 1, 2, 3)
-	lease, id := n.Acquire(t, "held"), n.Status().ClusterID
+	synctest.Test(t, func(t *testing.T) {
+		c := newRecoveryCluster(t)
+		n := c.Node(1)
+		crashAndRestart(t, c, recoverFrom(n))
+		lease, id := n.Acquire(t, "held"), n.Status().ClusterID
 
-	crashAndRestart(t, c)
-	c.Node(3).Wipe()
-	c.Node(3).Restart()
-	replaceNode3(t, c)
-	require.Equal(t, id, c.Node(3).Status().ClusterID)
-	require.Equal(t, lease.Token(), n.Inspect(t, "held").Holder.Token)
+		crashAndRestart(t, c)
+		c.Node(3).Wipe()
+		c.Node(3).Restart()
+		replaceNode3(t, c)
+		require.Equal(t, id, c.Node(3).Status().ClusterID)
+		require.Equal(t, lease.Token(), n.Inspect(t, "held").Holder.Token)
+	})
 }
 
 func TestRecovery_ReturningMemberStops(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	c := newRecoveryCluster(t)
-	n, old := c.Node(1), c.Node(2)
-	for _, n := range c.Nodes() {
-		n.Kill()
-	}
-	n.Restart(recoverFrom(n, 2, 3), holdersStopped, func(cfg *coordinator.Config) {
-		maps.DeleteFunc(cfg.Peers, func(id coordinator.NodeID, _ string) bool { return id != 1 })
-	})
-	lease := n.Acquire(t, "key")
+	synctest.Test(t, func(t *testing.T) {
+		c := newRecoveryCluster(t)
+		n, old := c.Node(1), c.Node(2)
+		for _, n := range c.Nodes() {
+			n.Kill()
+		}
+		n.Restart(recoverFrom(n, 2, 3), holdersStopped, func(cfg *coordinator.Config) {
+			maps.DeleteFunc(cfg.Peers, func(id coordinator.NodeID, _ string) bool { return id != 1 })
+		})
+		lease := n.Acquire(t, "key")
 
-	old.Restart()
-	harness.Receive(t, old.Coordinator().Done())
-	require.ErrorIs(t, old.Status().Err, coordinator.ErrClusterChanged)
-	require.ErrorIs(t, reopenErr(t, old), coordinator.ErrClusterChanged)
-
-	// With empty directories and their old configuration, the lost members can join.
-	for _, old := range c.Nodes()[1:] {
-		old.Wipe()
 		old.Restart()
-		require.NoError(t, n.Coordinator().AddMember(harness.Context(t), coordinator.NodeID(old.ID()), old.Address()))
-	}
-	requireVoters(t, n.Coordinator(), 1, 2, 3)
-	harness.Release(t, lease)
+		harness.Receive(t, old.Coordinator().Done())
+		require.ErrorIs(t, old.Status().Err, coordinator.ErrClusterChanged)
+		require.ErrorIs(t, reopenErr(t, old), coordinator.ErrClusterChanged)
+
+		// With empty directories and their old configuration, the lost members can join.
+		for _, old := range c.Nodes()[1:] {
+			old.Wipe()
+			old.Restart()
+			require.NoError(t, n.Coordinator().AddMember(harness.Context(t), coordinator.NodeID(old.ID()), old.Address()))
+		}
+		requireVoters(t, n.Coordinator(), 1, 2, 3)
+		harness.Release(t, lease)
+	})
 }
 
 func TestRecovery_OneNodeCannotStopHealthyCluster(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	c := newRecoveryCluster(t)
-	n, lease := c.Node(3), c.Node(1).Acquire(t, "held")
-	n.Restart(recoverFrom(n, 1, 2), holdersStopped)
-	for _, healthy := range c.Nodes()[:2] {
-		c.WaitFor(t, func() bool { return strings.Contains(fmt.Sprint(healthy.Status().Peers[1].Err), "Epoch") })
-		nextToken(t, healthy.Coordinator())
-	}
-	requireBlocks(t, n.WaitReady)
+	synctest.Test(t, func(t *testing.T) {
+		c := newRecoveryCluster(t)
+		n, lease := c.Node(3), c.Node(1).Acquire(t, "held")
+		n.Restart(recoverFrom(n, 1, 2), holdersStopped)
+		for _, healthy := range c.Nodes()[:2] {
+			c.WaitFor(t, func() bool { return strings.Contains(fmt.Sprint(healthy.Status().Peers[1].Err), "Epoch") })
+			nextToken(t, healthy.Coordinator())
+		}
+		requireBlocks(t, n.WaitReady)
 
-	n.Wipe() // its directory has left the cluster permanently
-	n.Restart(func(cfg *coordinator.Config) { cfg.Epoch, cfg.Recover = 0, nil })
-	replaceNode3(t, c)
-	harness.Release(t, lease)
+		n.Wipe() // its directory has left the cluster permanently
+		n.Restart(func(cfg *coordinator.Config) { cfg.Epoch, cfg.Recover = 0, nil })
+		replaceNode3(t, c)
+		harness.Release(t, lease)
+	})
 }

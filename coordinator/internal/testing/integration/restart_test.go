@@ -11,6 +11,7 @@ import (
 	"slices"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -35,12 +36,12 @@ type populatedCluster struct {
 }
 
 func newPopulatedCluster(t *testing.T, opts ...locktest.Option) *populatedCluster {
-	p := &populatedCluster{t: t, cluster: harness.New(t, 3, append(opts, harness.StableLeaders())...), tokens: make(map[string]token.Token)}
+	p := &populatedCluster{t: t, cluster: harness.New(t, 3, opts...), tokens: make(map[string]token.Token)}
 	t.Cleanup(p.waiting.Wait)
 	for group := 1; group <= locktest.Groups; group++ {
 		p.jobs = append(p.jobs, p.cluster.KeyIn(group, "job"))
 	}
-	for i, ttl := range []time.Duration{harness.TTL, harness.LongTTL, 24 * time.Hour} {
+	for i, ttl := range []time.Duration{harness.TTL / 2, harness.TTL * 3 / 4, harness.TTL} {
 		p.leases = append(p.leases, p.hold(i+1, p.jobs[i], coordinator.WithTTL(ttl),
 			coordinator.WithMetadata(fmt.Sprintf("job of node %d", i+1)), coordinator.WithRequestID(fmt.Sprint("request ", i+1))))
 	}
@@ -157,11 +158,14 @@ func (p *populatedCluster) crashAndRecover() {
 	p.requireRecovered()
 }
 
-// requireRecovered expires the old requests. It then checks that every node can
+// requireRecovered waits for the old requests to expire. It then checks that every node can
 // acquire every key with a greater token, and that no request remains.
 func (p *populatedCluster) requireRecovered() {
 	p.t.Helper()
-	p.cluster.SyncAndAdvance(p.t, 48*time.Hour, 1, 2, 3)
+	require.NoError(p.t, p.cluster.WaitReady(harness.Context(p.t)))
+	p.cluster.WaitFor(p.t, func() bool {
+		return !slices.ContainsFunc(p.node(1).Status().Groups, func(g coordinator.GroupStatus) bool { return g.Keys > 0 })
+	})
 	for _, key := range p.keys {
 		for _, n := range p.cluster.Nodes() {
 			lease := n.Acquire(p.t, key)
@@ -182,7 +186,7 @@ func withoutRenewals(dump string) string { return renewalFields.ReplaceAllString
 func TestRestart_AllNodes(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	t.Run("killed together", func(t *testing.T) {
+	runInBubble(t, "killed together", func(t *testing.T) {
 		p := newPopulatedCluster(t)
 		p.crashAndRecover()
 		for node := 1; node <= 3; node++ {
@@ -190,7 +194,7 @@ func TestRestart_AllNodes(t *testing.T) {
 		}
 	})
 
-	t.Run("closed one by one", func(t *testing.T) {
+	runInBubble(t, "closed one by one", func(t *testing.T) {
 		p := newPopulatedCluster(t)
 		for _, n := range p.cluster.Nodes() {
 			n.Close()
@@ -210,7 +214,7 @@ func TestRestart_AllNodes(t *testing.T) {
 		p.requireRecovered()
 	})
 
-	t.Run("holder stays down", func(t *testing.T) {
+	runInBubble(t, "holder stays down", func(t *testing.T) {
 		p := newPopulatedCluster(t)
 		p.killAll()
 		first, second := p.cluster.Node(1), p.cluster.Node(2)
@@ -240,34 +244,24 @@ func TestRestart_AllNodes(t *testing.T) {
 func TestRestart_AfterOutageLongerThanTTL(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	c := harness.New(t, 3, harness.StableLeaders())
-	restarted, down, third := c.Node(1), c.Node(2), c.Node(3)
-	a := restarted.Acquire(t, c.KeyIn(2, "a"))
-	b := down.Acquire(t, c.KeyIn(2, "b"))
-	harness.Parallel(3, func(i int) { c.Node(i + 1).Kill() })
-	require.ErrorIs(t, a.Err(), coordinator.ErrLeaseLost)
-	c.Advance(3*harness.TTL, 1, 2, 3)
-	restarted.Restart()
-	third.Restart()
-	require.NoError(t, c.MoveLeader(harness.Context(t), b.Key(), third.ID()))
-	successor := third.StartAcquire(t, b.Key(), coordinator.WithTTL(harness.LongTTL))
-
-	// Both leases expire between one and two TTLs after the restart.
-	elapsed := time.Duration(0)
-	for _, d := range []time.Duration{harness.TTL / 5, harness.TTL / 5, harness.TTL / 5, harness.TTL / 5, harness.TTL * 3 / 20} {
-		c.AdvanceLeader(t, third.ID(), restarted.ID(), d, b.Key())
-		elapsed += d
-		require.Equal(t, b.Token(), restarted.Inspect(t, b.Key()).Holder.Token, "after %v", elapsed)
-		require.Equal(t, a.Token(), restarted.Inspect(t, a.Key()).Holder.Token, "after %v", elapsed)
-		successor.RequireBlocked()
-	}
-	c.Advance(2*harness.TTL-elapsed, third.ID())
-	c.KeepLeaderUntil(t, third.ID(), b.Key(), successor.Done())
-	lease := successor.Lease()
-	require.Greater(t, lease.Token(), b.Token())
-	require.Greater(t, restarted.Acquire(t, a.Key()).Token(), a.Token())
-	require.NotZero(t, c.Stats().ExpiriesProposed)
-	harness.Release(t, lease)
+	synctest.Test(t, func(t *testing.T) {
+		c := harness.New(t, 3)
+		restarted, down, third := c.Node(1), c.Node(2), c.Node(3)
+		a := restarted.Acquire(t, c.KeyIn(2, "a"))
+		b := down.Acquire(t, c.KeyIn(2, "b"))
+		harness.Parallel(3, func(i int) { c.Node(i + 1).Kill() })
+		require.ErrorIs(t, a.Err(), coordinator.ErrLeaseLost)
+		time.Sleep(3 * harness.TTL)
+		start := time.Now()
+		restarted.Restart()
+		third.Restart()
+		require.NoError(t, c.MoveLeader(harness.Context(t), b.Key(), third.ID()))
+		nextA, nextB := restarted.StartAcquire(t, a.Key()), third.StartAcquire(t, b.Key())
+		requireGrantedByExpiry(t, start, nextA, nextB)
+		require.Greater(t, nextA.Lease().Token(), a.Token())
+		require.Greater(t, nextB.Lease().Token(), b.Token())
+		require.NotZero(t, c.Stats().ExpiriesProposed)
+	})
 }
 
 // A node restored from a snapshot can lead: it has the holders, queues, TTLs,
@@ -275,56 +269,57 @@ func TestRestart_AfterOutageLongerThanTTL(t *testing.T) {
 func TestSnapshot_ContainsFullState(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	c := harness.New(t, 3, harness.StableLeaders(), locktest.WithSnapshotEntries(harness.SnapshotEntries))
-	node1, node2, lagging := c.Node(1), c.Node(2), c.Node(3)
-	lagging.Kill()
-	key := func(name string) string { return c.KeyIn(2, name) }
-	longTTL, id := coordinator.WithTTL(harness.LongTTL), coordinator.WithRequestID("request")
-	held := node1.Acquire(t, key("mine"), id)
-	node1.Acquire(t, key("limited"), longTTL, coordinator.WithMaxHold(harness.LongTTL))
-	expiring := node2.Acquire(t, key("dying"))
-	lasting := node2.Acquire(t, key("lasting"), longTTL)
-	next := node1.StartAcquire(t, key("mine"))
-	node1.WaitQueueLen(t, key("mine"), 1)
-	last := node1.StartAcquire(t, key("mine"), longTTL)
-	node1.WaitQueueLen(t, key("mine"), 2)
-	successor := node1.StartAcquire(t, key("dying"), longTTL)
-	node1.WaitQueueLen(t, key("dying"), 1)
-	node1.CompactLogs(t)
-	require.GreaterOrEqual(t, node1.Stats().SnapshotsCreated, uint64(locktest.Groups))
+	synctest.Test(t, func(t *testing.T) {
+		c := harness.New(t, 3, locktest.WithSnapshotEntries(harness.SnapshotEntries))
+		node1, node2, lagging := c.Node(1), c.Node(2), c.Node(3)
+		lagging.Kill()
+		key := func(name string) string { return c.KeyIn(2, name) }
+		longTTL, id := coordinator.WithTTL(3*harness.TTL), coordinator.WithRequestID("request")
+		held := node1.Acquire(t, key("mine"), id)
+		node1.Acquire(t, key("limited"), longTTL, coordinator.WithMaxHold(3*harness.TTL))
+		expiring := node2.Acquire(t, key("dying"))
+		lasting := node2.Acquire(t, key("lasting"), longTTL)
+		next := node1.StartAcquire(t, key("mine"))
+		node1.WaitQueueLen(t, key("mine"), 1)
+		last := node1.StartAcquire(t, key("mine"), longTTL)
+		node1.WaitQueueLen(t, key("mine"), 2)
+		successor := node1.StartAcquire(t, key("dying"), longTTL)
+		node1.WaitQueueLen(t, key("dying"), 1)
+		node1.CompactLogs(t)
+		require.GreaterOrEqual(t, node1.Stats().SnapshotsCreated, uint64(locktest.Groups))
 
-	lagging.Restart()
-	require.NoError(t, c.WaitReady(harness.Context(t)))
-	require.GreaterOrEqual(t, lagging.Stats().SnapshotsInstalled, uint64(locktest.Groups))
-	require.NoError(t, c.WaitEqualDumps(harness.Context(t)))
-	require.NoError(t, c.MoveLeader(harness.Context(t), key("mine"), lagging.ID()))
+		lagging.Restart()
+		require.NoError(t, c.WaitReady(harness.Context(t)))
+		require.GreaterOrEqual(t, lagging.Stats().SnapshotsInstalled, uint64(locktest.Groups))
+		require.NoError(t, c.WaitEqualDumps(harness.Context(t)))
+		require.NoError(t, c.MoveLeader(harness.Context(t), key("mine"), lagging.ID()))
 
-	// Renewal, request lookup and queue order.
-	c.Advance(harness.TTL/4, 1, 2, 3)
-	require.NoError(t, held.EnsureRemaining(harness.Context(t), harness.TTL*17/20))
-	info := node1.LookupRequest(t, key("mine"), "request")
-	require.Equal(t, coordinator.RequestInfo{State: coordinator.RequestHeld, Token: held.Token()}, info)
-	harness.Release(t, held)
-	second := next.Lease()
-	require.Greater(t, second.Token(), lasting.Token())
-	last.RequireBlocked()
-	harness.Release(t, second)
-	harness.Release(t, last.Lease())
+		// Renewal, request lookup and queue order.
+		time.Sleep(harness.TTL / 4)
+		require.NoError(t, held.EnsureRemaining(harness.Context(t), harness.TTL*17/20))
+		info := node1.LookupRequest(t, key("mine"), "request")
+		require.Equal(t, coordinator.RequestInfo{State: coordinator.RequestHeld, Token: held.Token()}, info)
+		harness.Release(t, held)
+		second := next.Lease()
+		require.Greater(t, second.Token(), lasting.Token())
+		last.RequireBlocked()
+		harness.Release(t, second)
+		harness.Release(t, last.Lease())
 
-	// Each lease of a crashed node expires by its own TTL.
-	before := lagging.Stats().ExpiriesProposed
-	node2.Kill()
-	c.SyncAndAdvance(t, 2*harness.TTL, 1, 3)
-	granted := successor.Lease()
-	require.Greater(t, granted.Token(), expiring.Token())
-	require.Greater(t, lagging.Stats().ExpiriesProposed, before)
-	holder := lagging.Inspect(t, key("lasting")).Holder
-	require.NotNil(t, holder)
-	require.Equal(t, lasting.Token(), holder.Token)
+		// Each lease of a crashed node expires by its own TTL.
+		before := lagging.Stats().ExpiriesProposed
+		node2.Kill()
+		granted := successor.Lease()
+		require.Greater(t, granted.Token(), expiring.Token())
+		require.Greater(t, lagging.Stats().ExpiriesProposed, before)
+		holder := lagging.Inspect(t, key("lasting")).Holder
+		require.NotNil(t, holder)
+		require.Equal(t, lasting.Token(), holder.Token)
 
-	node2.Restart()
-	require.NoError(t, c.WaitReady(harness.Context(t)))
-	require.NoError(t, c.WaitEqualDumps(harness.Context(t)))
+		node2.Restart()
+		require.NoError(t, c.WaitReady(harness.Context(t)))
+		require.NoError(t, c.WaitEqualDumps(harness.Context(t)))
+	})
 }
 
 // Recovery picks the latest snapshot by log index, regardless of terms and file
@@ -332,20 +327,22 @@ func TestSnapshot_ContainsFullState(t *testing.T) {
 func TestSnapshot_RecoveryUsesLatest(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	p := newPopulatedCluster(t, locktest.WithSnapshotEntries(harness.SnapshotEntries))
-	const terms = 3
-	created := func(n *harness.Node) uint64 { return n.Stats().SnapshotsCreated }
-	for term := range terms {
-		for group := 1; group <= locktest.Groups; group++ {
-			leader := (term+group)%3 + 1
-			require.NoError(t, p.cluster.MoveLeader(harness.Context(t), p.cluster.KeyIn(group, "any"), leader))
+	synctest.Test(t, func(t *testing.T) {
+		p := newPopulatedCluster(t, locktest.WithSnapshotEntries(harness.SnapshotEntries))
+		const terms = 3
+		created := func(n *harness.Node) uint64 { return n.Stats().SnapshotsCreated }
+		for term := range terms {
+			for group := 1; group <= locktest.Groups; group++ {
+				leader := (term+group)%3 + 1
+				require.NoError(t, p.cluster.MoveLeader(harness.Context(t), p.cluster.KeyIn(group, "any"), leader))
+			}
+			before := created(p.cluster.Node(1))
+			p.cluster.Node(term%3 + 1).CompactLogs(t)
+			require.GreaterOrEqual(t, created(p.cluster.Node(1)), before+locktest.Groups)
 		}
-		before := created(p.cluster.Node(1))
-		p.cluster.Node(term%3 + 1).CompactLogs(t)
-		require.GreaterOrEqual(t, created(p.cluster.Node(1)), before+locktest.Groups)
-	}
-	p.reverseFileTimes()
-	p.crashAndRecover()
+		p.reverseFileTimes()
+		p.crashAndRecover()
+	})
 }
 
 // reverseFileTimes makes older files look newer, as if the wall clock had run
@@ -377,69 +374,71 @@ func (p *populatedCluster) reverseFileTimes() {
 // Taking and sending large snapshots must not cause an election or a lost lease.
 func TestSnapshot_LargeStateKeepsLeadership(t *testing.T) {
 	testutil.Integration(t) // CPU-bound, so not parallel
-	const (
-		keysPerSet = 64
-		sets       = 800
-		workers    = 8
-	)
-	c := harness.New(t, 3, harness.StableLeaders(), locktest.WithSnapshotEntries(harness.SnapshotEntries))
-	node1, node2, lagging := c.Node(1), c.Node(2), c.Node(3)
-	for group := 1; group <= locktest.Groups; group++ {
-		require.NoError(t, c.MoveLeader(harness.Context(t), c.KeyIn(group, "any"), 1+group%2))
-	}
-	// Compare terms too, because the same node can win a new election.
-	type leadership struct {
-		leader coordinator.NodeID
-		term   uint64
-	}
-	leaders := func(n *harness.Node) (all []leadership) {
-		for _, g := range n.Status().Groups {
-			all = append(all, leadership{g.Leader, g.Term})
+	synctest.Test(t, func(t *testing.T) {
+		const (
+			keysPerSet = 64
+			sets       = 800
+			workers    = 8
+		)
+		c := harness.New(t, 3, locktest.WithSnapshotEntries(harness.SnapshotEntries))
+		node1, node2, lagging := c.Node(1), c.Node(2), c.Node(3)
+		for group := 1; group <= locktest.Groups; group++ {
+			require.NoError(t, c.MoveLeader(harness.Context(t), c.KeyIn(group, "any"), 1+group%2))
 		}
-		return all
-	}
-	c.WaitFor(t, func() bool {
-		return slices.Equal(leaders(node1), leaders(node2)) && slices.Equal(leaders(node2), leaders(lagging))
-	})
-	before := leaders(node1)
+		// Compare terms too, because the same node can win a new election.
+		type leadership struct {
+			leader coordinator.NodeID
+			term   uint64
+		}
+		leaders := func(n *harness.Node) (all []leadership) {
+			for _, g := range n.Status().Groups {
+				all = append(all, leadership{g.Leader, g.Term})
+			}
+			return all
+		}
+		c.WaitFor(t, func() bool {
+			return slices.Equal(leaders(node1), leaders(node2)) && slices.Equal(leaders(node2), leaders(lagging))
+		})
+		before := leaders(node1)
 
-	held := make([]*coordinator.LeaseSet, sets)
-	harness.Parallel(workers, func(worker int) {
-		for i := worker; i < sets; i += workers {
-			keys := make([]string, keysPerSet)
-			for k := range keys {
-				keys[k] = fmt.Sprintf("key %d of set %d", k, i)
+		held := make([]*coordinator.LeaseSet, sets)
+		harness.Parallel(workers, func(worker int) {
+			for i := worker; i < sets; i += workers {
+				keys := make([]string, keysPerSet)
+				for k := range keys {
+					keys[k] = fmt.Sprintf("key %d of set %d", k, i)
+				}
+				set, err := c.Node(1+i%2).Coordinator().AcquireAll(harness.Context(t), keys)
+				if err != nil {
+					t.Errorf("set %d: %v", i, err)
+					return
+				}
+				held[i] = set
 			}
-			set, err := c.Node(1+i%2).Coordinator().AcquireAll(harness.Context(t), keys)
-			if err != nil {
-				t.Errorf("set %d: %v", i, err)
-				return
-			}
-			held[i] = set
+		})
+		require.False(t, t.Failed())
+		for _, n := range []*harness.Node{node1, node2} {
+			require.Greater(t, n.Stats().SnapshotsCreated, uint64(3*locktest.Groups), "snapshots on node %d", n.ID())
+		}
+		require.Equal(t, before, leaders(node1))
+
+		lagging.Kill()
+		node1.CompactLogs(t)
+		installed := lagging.Stats().SnapshotsInstalled
+		lagging.Restart()
+		time.Sleep(harness.TTL / 4) // all renewals are due
+		require.NoError(t, c.WaitReady(harness.Context(t)))
+		require.GreaterOrEqual(t, lagging.Stats().SnapshotsInstalled, installed+locktest.Groups)
+		require.Equal(t, before, leaders(node1))
+
+		keys := 0
+		for _, g := range lagging.Status().Groups {
+			keys += g.Keys
+		}
+		require.Equal(t, sets*keysPerSet, keys)
+		for i, set := range held {
+			require.NoError(t, set.EnsureRemaining(harness.Context(t), harness.TTL*17/20), "set %d", i)
+			harness.RequireHeld(t, set)
 		}
 	})
-	require.False(t, t.Failed())
-	for _, n := range []*harness.Node{node1, node2} {
-		require.Greater(t, n.Stats().SnapshotsCreated, uint64(3*locktest.Groups), "snapshots on node %d", n.ID())
-	}
-	require.Equal(t, before, leaders(node1))
-
-	lagging.Kill()
-	node1.CompactLogs(t)
-	installed := lagging.Stats().SnapshotsInstalled
-	lagging.Restart()
-	c.Advance(harness.TTL/4, 1, 2, 3) // all renewals are due
-	require.NoError(t, c.WaitReady(harness.Context(t)))
-	require.GreaterOrEqual(t, lagging.Stats().SnapshotsInstalled, installed+locktest.Groups)
-	require.Equal(t, before, leaders(node1))
-
-	keys := 0
-	for _, g := range lagging.Status().Groups {
-		keys += g.Keys
-	}
-	require.Equal(t, sets*keysPerSet, keys)
-	for i, set := range held {
-		require.NoError(t, set.EnsureRemaining(harness.Context(t), harness.TTL*17/20), "set %d", i)
-		harness.RequireHeld(t, set)
-	}
 }

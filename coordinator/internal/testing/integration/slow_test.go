@@ -1,13 +1,11 @@
 package integration
 
 import (
-	"context"
 	"fmt"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -15,7 +13,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
@@ -23,20 +20,14 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-// runtimeClock follows package time, so it advances with a synctest bubble.
-type runtimeClock struct{}
-
-func (runtimeClock) Now() clock.Instant { return clock.Instant(time.Now().UnixNano()) }
-
-// The clock is fake, so only the injected delays take time.
+// In virtual time, only the injected delays take time.
 func TestSlowLeader_StepsDownUntilRecovered(t *testing.T) {
 	testutil.Integration(t)
+	t.Parallel()
 	// With several groups, a writer could wait for a mutex during a sync, which stops the clock.
 	for fault, counts := range map[string][]int{"fsync": {1}, "network": {1, 3}} {
 		for _, groups := range counts {
-			t.Run(fmt.Sprint(fault, "/", groups), func(t *testing.T) {
-				synctest.Test(t, func(t *testing.T) { testSlowLeader(t, fault, groups) })
-			})
+			runInBubble(t, fmt.Sprint(fault, "/", groups), func(t *testing.T) { testSlowLeader(t, fault, groups) })
 		}
 	}
 }
@@ -44,7 +35,7 @@ func TestSlowLeader_StepsDownUntilRecovered(t *testing.T) {
 func testSlowLeader(t *testing.T, fault string, groups int) {
 	var fsync atomic.Int64
 	c := newGatedCluster(t, func(env *hooks.Env, cfg *coordinator.Config) {
-		cfg.Groups, env.DisablePlacement, env.Clock, env.OnChange = groups, false, runtimeClock{}, nil
+		cfg.Groups, env.DisablePlacement, env.OnChange = groups, false, nil
 		env.LogFS = errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
 			if cfg.NodeID == 1 && (op.Kind == errorfs.OpFileSync || op.Kind == errorfs.OpFileSyncData) {
 				time.Sleep(time.Duration(fsync.Load()))
@@ -65,9 +56,8 @@ func testSlowLeader(t *testing.T, fault string, groups int) {
 	}
 	defer inject(0)
 	client, err := coordinator.Connect(hooks.With(t.Context(), hooks.Env{
-		Clock:      runtimeClock{},
 		Dialer:     func(self transport.Identity) transport.StreamDialer { return c.network.Dialer(self, c.address(4)) },
-		LookupHost: func(_ context.Context, host string) ([]string, error) { return []string{host}, nil },
+		LookupHost: lookupHost,
 	}), coordinator.ClientConfig{Cluster: "gated", Name: "client", Seeds: []string{c.address(1)}, TLS: transport.Insecure})
 	require.NoError(t, err)
 	defer client.Close()

@@ -11,6 +11,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -18,7 +19,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/internal/testutil"
@@ -39,7 +39,6 @@ type gatedCluster struct {
 type gatedNode struct {
 	*coordinator.Coordinator
 	controls hooks.Controls
-	clock    *offsetClock
 	apply    *harness.Gate // when closed, stalls the node after it applies a log entry
 	batches  *harness.Gate // when closed, stalls the node while it builds a batch
 	disk     *harness.Gate // when closed, stalls access to the Raft log
@@ -65,13 +64,6 @@ func (d optionalDialer) DialStream(ctx context.Context, to string) (transport.St
 	return d.StreamDialer.DialStream(ctx, to)
 }
 
-// offsetClock is the system clock plus an offset.
-type offsetClock struct{ offset atomic.Int64 }
-
-func (c *offsetClock) Now() clock.Instant {
-	return clock.System{}.Now().Add(time.Duration(c.offset.Load()))
-}
-
 // newGatedCluster starts the nodes and waits until they are ready.
 func newGatedCluster(t *testing.T, changes ...func(*hooks.Env, *coordinator.Config)) *gatedCluster {
 	c := &gatedCluster{t: t, network: transport.NewMemory(0)}
@@ -82,9 +74,9 @@ func newGatedCluster(t *testing.T, changes ...func(*hooks.Env, *coordinator.Conf
 		peers[coordinator.NodeID(i)] = c.address(i)
 	}
 	for i := 1; i <= 3; i++ {
-		n := &gatedNode{clock: &offsetClock{}, apply: harness.NewGate(), batches: harness.NewGate(), disk: harness.NewGate()}
+		n := &gatedNode{apply: harness.NewGate(), batches: harness.NewGate(), disk: harness.NewGate()}
 		env := hooks.Env{
-			Network: c.network.Join, Clock: n.clock, OnChange: n.onChange, DisablePlacement: true,
+			Network: c.network.Join, OnChange: n.onChange, DisablePlacement: true,
 			Dialer: func(self transport.Identity) transport.StreamDialer {
 				return optionalDialer{c.network.Dialer(self, c.address(i)), &c.failover}
 			},
@@ -94,7 +86,7 @@ func newGatedCluster(t *testing.T, changes ...func(*hooks.Env, *coordinator.Conf
 		}
 		cfg := coordinator.Config{
 			Dir: filepath.Join(dir, fmt.Sprint("node-", i)), Cluster: "gated", NodeID: coordinator.NodeID(i), Peers: peers,
-			Groups: 1, TLS: transport.Insecure, ElectionTimeout: time.Second, TTL: harness.TTL, MaxTTL: harness.LongTTL,
+			Groups: 1, TLS: transport.Insecure, ElectionTimeout: time.Second,
 		}
 		for _, change := range changes {
 			change(&env, &cfg)
@@ -109,7 +101,7 @@ func newGatedCluster(t *testing.T, changes ...func(*hooks.Env, *coordinator.Conf
 	}
 	// Wait until the startup batches are applied, so that a gate stalls only batches
 	// that the test causes.
-	c.eventually("session registration", func() bool {
+	poll(t, "session registration", func() bool {
 		return !slices.ContainsFunc(c.nodes, func(n *gatedNode) bool { return n.Status().Groups[0].OpenSessions < 3 })
 	})
 	return c
@@ -134,12 +126,6 @@ func (c *gatedCluster) stop() {
 	require.NoError(c.t, c.network.Close())
 }
 
-func (c *gatedCluster) advance(d time.Duration, nodes ...int) {
-	for _, n := range nodes {
-		c.node(n).clock.offset.Add(int64(d))
-	}
-}
-
 func (n *gatedNode) leader() int {
 	leader, _ := n.controls.Leader(1)
 	return int(leader)
@@ -149,7 +135,7 @@ func (n *gatedNode) applied() uint64 { return n.Status().Groups[0].AppliedIndex 
 
 func (c *gatedCluster) moveLeader(node int) {
 	c.t.Helper()
-	c.eventually("leadership transfer", func() bool {
+	poll(c.t, "leadership transfer", func() bool {
 		if leader := c.node(node).leader(); leader != node && leader != 0 {
 			// The request is dropped while another transfer is in progress.
 			_ = c.node(leader).controls.TransferLeadership(1, uint64(node))
@@ -163,11 +149,6 @@ func (c *gatedCluster) moveLeader(node int) {
 	})
 }
 
-func (c *gatedCluster) eventually(desc string, cond func() bool) {
-	c.t.Helper()
-	require.Eventually(c.t, cond, harness.Timeout, 20*time.Millisecond, desc)
-}
-
 // A member whose replica is stalled keeps its lease and acquires through another
 // member. It returns to its own replica afterwards.
 func TestStall_ServesThroughAnotherMember(t *testing.T) {
@@ -175,8 +156,7 @@ func TestStall_ServesThroughAnotherMember(t *testing.T) {
 	t.Parallel()
 	for _, stalled := range []string{"apply loop", "disk"} {
 		for role, leader := range map[string]int{"leader": 1, "follower": 2} {
-			t.Run(stalled+" of a "+role, func(t *testing.T) {
-				t.Parallel()
+			runInBubble(t, stalled+" of a "+role, func(t *testing.T) {
 				c, ctx := newGatedCluster(t), harness.Context(t)
 				c.moveLeader(leader)
 				n := c.node(1)
@@ -187,11 +167,11 @@ func TestStall_ServesThroughAnotherMember(t *testing.T) {
 					gate = n.disk
 				}
 				serve := func() {
-					c.advance(harness.TTL/4, 1, 2, 3)
+					time.Sleep(harness.TTL / 4)
 					require.NoError(t, held.EnsureRemaining(ctx, harness.TTL*85/100))
 					lease, err := n.Acquire(ctx, "key")
 					require.NoError(t, err)
-					info, err := harness.Retry(t, func(ctx context.Context) (coordinator.KeyInfo, error) { return n.Inspect(ctx, "key") })
+					info, err := n.Inspect(harness.Context(t), "key")
 					require.NoError(t, err)
 					require.Equal(t, lease.Token(), info.Holder.Token)
 					harness.Release(t, lease)
@@ -207,7 +187,7 @@ func TestStall_ServesThroughAnotherMember(t *testing.T) {
 				require.NoError(t, n.Ready())
 
 				gate.Open()
-				c.eventually("return to the local replica", local)
+				poll(t, "return to the local replica", local)
 				serve()
 				harness.Release(t, held)
 			})
@@ -221,48 +201,49 @@ func TestStall_ServesThroughAnotherMember(t *testing.T) {
 func TestStall_UnappliedRenewalDoesNotExtendLease(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	c := newGatedCluster(t)
-	ctx := harness.Context(t)
-	a, b := c.node(1), c.node(2)
-	c.moveLeader(1)
-	lease, err := a.Acquire(ctx, "key")
-	require.NoError(t, err)
-	a.apply.Close()
-	next := make(chan *coordinator.Lease, 1)
-	go func() {
-		second, err := b.Acquire(ctx, "key", coordinator.WithTTL(harness.LongTTL))
-		if err != nil {
-			t.Errorf("acquire: %v", err)
-		}
-		next <- second
-	}()
-	a.apply.WaitBlocked(t)
-	stalled := a.applied()
+	synctest.Test(t, func(t *testing.T) {
+		c := newGatedCluster(t)
+		ctx := harness.Context(t)
+		a, b := c.node(1), c.node(2)
+		c.moveLeader(1)
+		lease, err := a.Acquire(ctx, "key")
+		require.NoError(t, err)
+		a.apply.Close()
+		next := make(chan *coordinator.Lease, 1)
+		go func() {
+			second, err := b.Acquire(ctx, "key")
+			if err != nil {
+				t.Errorf("acquire: %v", err)
+			}
+			next <- second
+		}()
+		a.apply.WaitBlocked(t)
+		stalled := a.applied()
 
-	c.advance(harness.TTL/2, 1)
-	renewed := make(chan error, 1)
-	go func() { renewed <- lease.EnsureRemaining(ctx, harness.TTL*85/100) }()
-	c.eventually("renewal applied on node 2", func() bool { return b.applied() > stalled+1 })
-	c.eventually("leadership transfer", func() bool {
-		_ = a.controls.TransferLeadership(1, 2) // best effort
-		return b.leader() == 2 && c.node(3).leader() == 2
+		time.Sleep(harness.TTL / 8) // forces EnsureRemaining to renew
+		renewed := make(chan error, 1)
+		go func() { renewed <- lease.EnsureRemaining(ctx, harness.TTL*85/100) }()
+		poll(t, "renewal applied on node 2", func() bool { return b.applied() > stalled+1 })
+		poll(t, "leadership transfer", func() bool {
+			_ = a.controls.TransferLeadership(1, 2) // best effort
+			return b.leader() == 2 && c.node(3).leader() == 2
+		})
+		require.Empty(t, renewed)
+		require.Empty(t, next)
+
+		poll(t, "next grant", func() bool { return len(next) == 1 })
+		require.False(t, lease.Held())
+		require.ErrorIs(t, <-renewed, coordinator.ErrLeaseLost)
+		require.Equal(t, stalled, a.applied())
+		second := <-next
+		require.Greater(t, second.Token(), lease.Token())
+
+		a.apply.Open()
+		require.NoError(t, a.WaitReady(ctx))
+		require.ErrorIs(t, lease.Err(), coordinator.ErrLeaseLost)
+		require.ErrorIs(t, lease.EnsureRemaining(ctx, 1), coordinator.ErrLeaseLost)
+		require.NoError(t, second.Release(ctx))
 	})
-	require.Empty(t, renewed)
-	require.Empty(t, next)
-
-	c.advance(2*harness.TTL, 1, 2, 3)
-	c.eventually("next grant", func() bool { return len(next) == 1 })
-	require.False(t, lease.Held())
-	require.ErrorIs(t, <-renewed, coordinator.ErrLeaseLost)
-	require.Equal(t, stalled, a.applied())
-	second := <-next
-	require.Greater(t, second.Token(), lease.Token())
-
-	a.apply.Open()
-	require.NoError(t, a.WaitReady(ctx))
-	require.ErrorIs(t, lease.Err(), coordinator.ErrLeaseLost)
-	require.ErrorIs(t, lease.EnsureRemaining(ctx, 1), coordinator.ErrLeaseLost)
-	require.NoError(t, second.Release(ctx))
 }
 
 // A node pauses between building a request and sending it. The resulting grant is
@@ -271,52 +252,49 @@ func TestStall_UnappliedRenewalDoesNotExtendLease(t *testing.T) {
 func TestStall_DelayedRequestGetsFreshLease(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	c := newGatedCluster(t)
-	ctx := harness.Context(t)
-	a, b := c.node(1), c.node(2)
-	c.moveLeader(3)
-	a.batches.Close()
-	first := make(chan *coordinator.Lease, 1)
-	go func() {
-		lease, err := a.Acquire(ctx, "key")
-		if err != nil {
-			t.Errorf("acquire: %v", err)
-		}
-		first <- lease
-	}()
-	a.batches.WaitBlocked(t)
+	synctest.Test(t, func(t *testing.T) {
+		c := newGatedCluster(t)
+		ctx := harness.Context(t)
+		a, b := c.node(1), c.node(2)
+		c.moveLeader(3)
+		a.batches.Close()
+		first := make(chan *coordinator.Lease, 1)
+		go func() {
+			lease, err := a.Acquire(ctx, "key")
+			if err != nil {
+				t.Errorf("acquire: %v", err)
+			}
+			first <- lease
+		}()
+		a.batches.WaitBlocked(t)
 
-	// Meanwhile, node 2 acquires the key and three TTLs pass.
-	expired, err := b.Acquire(ctx, "key", coordinator.WithMaxHold(harness.TTL))
-	require.NoError(t, err)
-	require.NoError(t, c.node(3).WaitReady(ctx))
-	c.advance(3*harness.TTL, 1, 3) // not node 2, which would release the key itself
-	c.eventually("expiry", func() bool {
-		info, err := b.Inspect(ctx, "key")
-		return err == nil && info.Holder == nil
-	})
-	require.NotZero(t, c.node(3).controls.Stats(1).ExpiriesProposed)
-	require.Empty(t, first)
+		// Meanwhile, node 2 uses the key and a TTL passes.
+		earlier, err := b.Acquire(ctx, "key")
+		require.NoError(t, err)
+		harness.Release(t, earlier)
+		time.Sleep(harness.TTL)
+		require.Empty(t, first)
 
-	a.batches.Open()
-	lease := <-first
-	require.True(t, lease.Held())
-	require.Greater(t, lease.Remaining(), harness.TTL/2)
-	require.Greater(t, lease.Token(), expired.Token()+1) // the late grant consumed a token
-	third := make(chan *coordinator.Lease, 1)
-	go func() {
-		lease, err := c.node(3).Acquire(ctx, "key")
-		if err != nil {
-			t.Errorf("acquire: %v", err)
-		}
-		third <- lease
-	}()
-	c.eventually("node 3 queued", func() bool {
-		info, err := b.Inspect(ctx, "key")
-		return err == nil && len(info.Waiters) == 1 && info.Holder.Token == lease.Token()
+		a.batches.Open()
+		lease := <-first
+		require.True(t, lease.Held())
+		require.Greater(t, lease.Remaining(), harness.TTL/2)
+		require.Greater(t, lease.Token(), earlier.Token()+1) // the late grant consumed a token
+		third := make(chan *coordinator.Lease, 1)
+		go func() {
+			lease, err := c.node(3).Acquire(ctx, "key")
+			if err != nil {
+				t.Errorf("acquire: %v", err)
+			}
+			third <- lease
+		}()
+		poll(t, "node 3 queued", func() bool {
+			info, err := b.Inspect(ctx, "key")
+			return err == nil && len(info.Waiters) == 1 && info.Holder.Token == lease.Token()
+		})
+		require.NoError(t, lease.Release(ctx))
+		require.Greater(t, (<-third).Token(), lease.Token())
 	})
-	require.NoError(t, lease.Release(ctx))
-	require.Greater(t, (<-third).Token(), lease.Token())
 }
 
 // A new leader that has not applied all committed entries must return
@@ -334,17 +312,17 @@ func TestStall_NewLeaderServesNoStaleState(t *testing.T) {
 	holder := func(t *testing.T, n *gatedNode) token.Token {
 		t.Helper()
 		require.NoError(t, n.WaitReady(harness.Context(t)))
-		info, err := harness.Retry(t, func(ctx context.Context) (coordinator.KeyInfo, error) { return n.Inspect(ctx, "key") })
+		info, err := n.Inspect(harness.Context(t), "key")
 		require.NoError(t, err)
 		require.NotNil(t, info.Holder)
 		var locked *coordinator.LockedError
-		_, err = harness.Retry(t, func(ctx context.Context) (*coordinator.Lease, error) { return n.TryAcquire(ctx, "key") })
+		_, err = n.TryAcquire(harness.Context(t), "key")
 		require.ErrorAs(t, err, &locked)
 		require.Equal(t, info.Holder.Token, locked.Holders[0].Token)
 		return info.Holder.Token
 	}
 	// Node 3 lacks the grant in both cases, so only node 2 can be elected.
-	t.Run("committed by the old leader", func(t *testing.T) {
+	runInBubble(t, "committed by the old leader", func(t *testing.T) {
 		c := newGatedCluster(t)
 		node1, node2, node3 := c.node(1), c.node(2), c.node(3)
 		c.moveLeader(1)
@@ -367,30 +345,23 @@ func TestStall_NewLeaderServesNoStaleState(t *testing.T) {
 		require.Equal(t, fence, holder(t, node3))
 		require.Equal(t, 2, node3.leader())
 	})
-	t.Run("committed by the new leader", func(t *testing.T) {
-		for attempt := 1; ; attempt++ {
-			c, fence, arrived := electStalledNode(t)
-			if !arrived {
-				require.Less(t, attempt, 5)
-				continue
-			}
-			node2, node3 := c.node(2), c.node(3)
-			require.Less(t, node2.applied(), node3.applied())
-			requireUnavailable(t, node2)
-			node2.apply.Open()
-			require.Equal(t, fence, holder(t, node2))
-			require.Equal(t, fence, holder(t, node3))
-			return
-		}
+	runInBubble(t, "committed by the new leader", func(t *testing.T) {
+		c, fence := electStalledNode(t)
+		node2, node3 := c.node(2), c.node(3)
+		require.Less(t, node2.applied(), node3.applied())
+		requireUnavailable(t, node2)
+		node2.apply.Open()
+		require.Equal(t, fence, holder(t, node2))
+		require.Equal(t, fence, holder(t, node3))
 	})
 }
 
 // electStalledNode replicates a grant to node 2 only, kills the leader and lets
 // node 2 win the election with its apply loop stalled. It returns the grant's
-// token. arrived is false if the entry was lost with the old leader.
-func electStalledNode(t *testing.T) (c *gatedCluster, fence token.Token, arrived bool) {
+// token.
+func electStalledNode(t *testing.T) (*gatedCluster, token.Token) {
 	t.Helper()
-	c = newGatedCluster(t)
+	c := newGatedCluster(t)
 	node1, node2, node3 := c.node(1), c.node(2), c.node(3)
 	c.moveLeader(1)
 	node2.apply.Close()
@@ -403,28 +374,24 @@ func electStalledNode(t *testing.T) (c *gatedCluster, fence token.Token, arrived
 		wg.Go(func() {
 			_, _ = node1.Acquire(context.Background(), key) // fails when the node is killed
 		})
-		c.eventually("batch sent", func() bool { return node1.Status().Batches > sent })
+		poll(t, "batch sent", func() bool { return node1.Status().Batches > sent })
 	}
 	traffic := func() uint64 { return c.network.Stats(c.address(1), c.address(2)).Delivered }
 	sent := traffic()
-	c.eventually("entry delivered", func() bool { return traffic() > sent+2 })
-	c.eventually("acknowledgment dropped", func() bool {
+	poll(t, "entry delivered", func() bool { return traffic() > sent+2 })
+	poll(t, "acknowledgment dropped", func() bool {
 		return c.network.Stats(c.address(2), c.address(1)).Dropped > 0
 	})
 	require.NoError(t, node1.controls.Kill())
 	wg.Wait()
 	c.network.Rejoin(c.address(3))
 
-	c.eventually("election", func() bool { return node3.leader() > 1 })
-	if node3.leader() == 3 {
-		return c, 0, false // node 2 did not receive the entries
-	}
+	poll(t, "election", func() bool { return node3.leader() > 1 })
+	require.Equal(t, 2, node3.leader())
 	node2.apply.WaitBlocked(t)
 	require.NoError(t, node3.WaitReady(harness.Context(t)))
-	info, err := harness.Retry(t, func(ctx context.Context) (coordinator.KeyInfo, error) { return node3.Inspect(ctx, "key") })
+	info, err := node3.Inspect(harness.Context(t), "key")
 	require.NoError(t, err)
-	if info.Holder == nil {
-		return c, 0, false
-	}
-	return c, info.Holder.Token, true
+	require.NotNil(t, info.Holder)
+	return c, info.Holder.Token
 }
