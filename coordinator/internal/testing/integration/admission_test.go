@@ -300,7 +300,7 @@ func TestTLS_RejectsUntrustedNode(t *testing.T) {
 			var rejected *coordinator.PeerRejectedError
 			require.ErrorAs(t, err, &rejected)
 			require.Equal(t, tc.reason, rejected.Reason, "%v", rejected)
-			_, err = node3.Coordinator().TryAcquire(harness.Context(t), c.KeyIn(2, "other"))
+			_, err = node3.Coordinator().Acquire(shortContext(t), c.KeyIn(2, "other"))
 			require.ErrorIs(t, err, coordinator.ErrUnavailable)
 			require.Equal(t, 3, c.Node(1).GroupStatus(key).OpenSessions, "node 3 opened another session")
 		})

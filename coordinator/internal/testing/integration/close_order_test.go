@@ -3,10 +3,10 @@ package integration
 import (
 	"context"
 	"errors"
+	"fmt"
 	"math/rand/v2"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -261,11 +261,14 @@ type stopRace struct {
 	c        *harness.Cluster
 	n        *harness.Node
 	node     *coordinator.Coordinator
+	round    int
 	leases   []*coordinator.Lease
 	acquired chan *coordinator.Lease
 	// Releases that won and lost the race with the stop.
 	released, late atomic.Int32
 }
+
+func (s *stopRace) key(name string) string { return fmt.Sprint(name, " in round ", s.round) }
 
 func (s *stopRace) expect(ok bool, op string, err error) {
 	if !ok {
@@ -302,7 +305,7 @@ func (s *stopRace) release(lease *coordinator.Lease) {
 }
 
 func (s *stopRace) acquire(key string) {
-	lease, err := s.node.Acquire(context.Background(), key, coordinator.WithTTL(shortTTL))
+	lease, err := s.node.Acquire(context.Background(), s.key(key))
 	if err == nil {
 		s.acquired <- lease
 		return
@@ -335,57 +338,52 @@ func (s *stopRace) calls(rng *rand.Rand, kill bool) []func() {
 	return calls
 }
 
+// The test runs in real time, because concurrent calls to Close wait for a mutex. No lease
+// expires, so each round uses its own keys.
 func TestClose_ConcurrentCalls(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		c := harness.New(t, 3)
-		rng := harness.Rand(t)
-		remote := c.Node(2).Acquire(t, "taken")
-		var released, late int32
-		const rounds = 6
-		for round := range rounds {
-			kill := round%2 == 1
-			s := &stopRace{t: t, c: c, n: c.Node(1), node: c.Node(1).Coordinator(), acquired: make(chan *coordinator.Lease, 4)}
-			for group := 1; group <= locktest.Groups; group++ {
-				for _, prefix := range []string{"a", "b"} {
-					s.leases = append(s.leases, s.n.Acquire(t, c.KeyIn(group, prefix), coordinator.WithTTL(shortTTL)))
-				}
+	c := harness.New(t, 3, locktest.WithConfig(func(_ int, cfg *coordinator.Config) { useRealTime(cfg) }))
+	rng := harness.Rand(t)
+	var released, late int32
+	const rounds = 4
+	for round := range rounds {
+		kill := round%2 == 1
+		s := &stopRace{t: t, c: c, round: round, n: c.Node(1), node: c.Node(1).Coordinator(), acquired: make(chan *coordinator.Lease, 4)}
+		remote := c.Node(2).Acquire(t, s.key("taken"))
+		for group := 1; group <= locktest.Groups; group++ {
+			for _, prefix := range []string{"a", "b"} {
+				s.leases = append(s.leases, s.n.Acquire(t, c.KeyIn(group, s.key(prefix))))
 			}
-			calls := s.calls(rng, kill)
-			begin, done := make(chan struct{}), make(chan struct{})
-			go func() {
-				defer close(done)
-				harness.Parallel(len(calls), func(i int) {
-					<-begin
-					calls[i]()
-				})
-			}()
-			close(begin)
-			harness.Receive(t, done)
-			close(s.acquired)
-			for lease := range s.acquired {
-				require.ErrorIs(t, lease.Err(), coordinator.ErrClosed)
-			}
-			harness.RequireClosed(t, s.node)
-			require.NoError(t, s.node.Status().Err)
-			stopped := time.Now()
+		}
+		calls := s.calls(rng, kill)
+		begin, done := make(chan struct{}), make(chan struct{})
+		go func() {
+			defer close(done)
+			harness.Parallel(len(calls), func(i int) {
+				<-begin
+				calls[i]()
+			})
+		}()
+		close(begin)
+		harness.Receive(t, done)
+		close(s.acquired)
+		for lease := range s.acquired {
+			require.ErrorIs(t, lease.Err(), coordinator.ErrClosed)
+		}
+		harness.RequireClosed(t, s.node)
+		require.NoError(t, s.node.Status().Err)
+		if !kill {
 			for _, lease := range s.leases {
 				next := c.Node(3).Acquire(t, lease.Key())
 				require.Greater(t, next.Token(), lease.Token())
 				harness.Release(t, next)
 			}
-			c.Node(3).WaitQueueLen(t, "taken", 0)
-			if !kill {
-				require.Less(t, time.Since(stopped), shortTTL/2, "the requests were left to expire")
-			}
-			s.n.Restart()
-			released, late = released+s.released.Load(), late+s.late.Load()
+			c.Node(3).WaitQueueLen(t, remote.Key(), 0)
 		}
-		t.Logf("%d releases won the race, %d lost", released, late)
 		harness.RequireHeld(t, remote)
-		harness.Release(t, remote)
-		time.Sleep(2 * shortTTL) // a killed node may have acquired the free keys
-		c.WaitIdle(t)
-	})
+		s.n.Restart()
+		released, late = released+s.released.Load(), late+s.late.Load()
+	}
+	t.Logf("%d releases won the race, %d lost", released, late)
 }

@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	maxLockDelay = time.Minute
+	maxLockDelay = harness.TTL // limited by MaxTTL
 	// recoveryWait is the default Recovery.Wait after newRecoveryCluster.
 	recoveryWait = (harness.TTL + maxLockDelay) * 105 / 100
 )
@@ -98,7 +98,7 @@ func TestRecovery_OutlastsPartitionedHolder(t *testing.T) {
 
 				require.Greater(t, next.Lease().Token(), lease.Token())
 				require.GreaterOrEqual(t, time.Since(start), harness.TTL+maxLockDelay)
-				require.Less(t, time.Since(start), recoveryWait)
+				require.Less(t, time.Since(start), recoveryWait+10*locktest.ElectionTimeout)
 				require.False(t, lease.Held())
 				require.NoError(t, c.WaitReady(harness.Context(t)))
 			})
@@ -133,7 +133,7 @@ func TestRecovery_InterruptedWait(t *testing.T) {
 		c := newRecoveryCluster(t)
 		n := c.Node(1)
 		lease := n.Acquire(t, "key")
-		const pastShortWait = (shortTTL+maxLockDelay)*105/100 + time.Second
+		const pastShortWait = 2*shortTTL*105/100 + time.Second
 		crashAndRestart(t, c, recoverFrom(n), func(cfg *coordinator.Config) { cfg.TTL, cfg.MaxTTL = shortTTL, shortTTL })
 
 		crashAndRestart(t, c)

@@ -45,6 +45,9 @@ type gatedNode struct {
 }
 
 // onChange stalls the local apply loop, but not leader changes or events from another member.
+//
+// The stalled loop holds the mutex under which the node delivers leader changes. The node must
+// therefore see none while it is stalled, or virtual time stops and the test hangs.
 func (n *gatedNode) onChange() {
 	if bytes.Contains(debug.Stack(), []byte("/raftnode.(*replica).")) {
 		n.apply.Pass()
@@ -147,6 +150,7 @@ func (c *gatedCluster) moveLeader(node int) {
 		}
 		return true
 	})
+	synctest.Wait() // until the nodes have handled the change
 }
 
 // A member whose replica is stalled keeps its lease and acquires through another
@@ -196,8 +200,8 @@ func TestStall_ServesThroughAnotherMember(t *testing.T) {
 }
 
 // A leader with a stalled apply loop commits its renewals but never sees them
-// applied. If it cannot use another member, it must give up the lease before
-// another node gets the key.
+// applied. If it cannot use another member, its lease must end at the
+// deadline that it had before the stall.
 func TestStall_UnappliedRenewalDoesNotExtendLease(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
@@ -218,27 +222,24 @@ func TestStall_UnappliedRenewalDoesNotExtendLease(t *testing.T) {
 			next <- second
 		}()
 		a.apply.WaitBlocked(t)
-		stalled := a.applied()
+		stalled, deadline := a.applied(), time.Now().Add(lease.Remaining())
 
 		time.Sleep(harness.TTL / 8) // forces EnsureRemaining to renew
 		renewed := make(chan error, 1)
 		go func() { renewed <- lease.EnsureRemaining(ctx, harness.TTL*85/100) }()
 		poll(t, "renewal applied on node 2", func() bool { return b.applied() > stalled+1 })
-		poll(t, "leadership transfer", func() bool {
-			_ = a.controls.TransferLeadership(1, 2) // best effort
-			return b.leader() == 2 && c.node(3).leader() == 2
-		})
 		require.Empty(t, renewed)
 		require.Empty(t, next)
 
-		poll(t, "next grant", func() bool { return len(next) == 1 })
+		time.Sleep(time.Until(deadline))
 		require.False(t, lease.Held())
 		require.ErrorIs(t, <-renewed, coordinator.ErrLeaseLost)
 		require.Equal(t, stalled, a.applied())
-		second := <-next
-		require.Greater(t, second.Token(), lease.Token())
+		require.Empty(t, next)
 
 		a.apply.Open()
+		second := <-next
+		require.Greater(t, second.Token(), lease.Token())
 		require.NoError(t, a.WaitReady(ctx))
 		require.ErrorIs(t, lease.Err(), coordinator.ErrLeaseLost)
 		require.ErrorIs(t, lease.EnsureRemaining(ctx, 1), coordinator.ErrLeaseLost)
@@ -365,6 +366,8 @@ func electStalledNode(t *testing.T) (*gatedCluster, token.Token) {
 	node1, node2, node3 := c.node(1), c.node(2), c.node(3)
 	c.moveLeader(1)
 	node2.apply.Close()
+	// With latency, node 2 delivers the leader change before it can commit an entry and stall.
+	c.network.Delay(c.address(3), c.address(2), time.Millisecond, time.Millisecond)
 	// Node 2 receives the entries, but its acknowledgments are dropped.
 	c.network.Isolate(c.address(3))
 	c.network.BlackHole(c.address(2), c.address(1))
