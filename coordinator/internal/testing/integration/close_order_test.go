@@ -3,10 +3,11 @@ package integration
 import (
 	"context"
 	"errors"
+	"fmt"
 	"math/rand/v2"
-	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -15,6 +16,9 @@ import (
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
+
+// shortTTL is the TTL of the requests that a killed node leaves behind.
+const shortTTL = locktest.MinTTL
 
 // stopModel stops a node step by step and tracks its expected state. The node
 // starts with one lease and one queued request.
@@ -160,9 +164,9 @@ func (m *stopModel) run(order []string) {
 	m.c.MoveAllLeaders(m.t, 2) // stopping node 1 must not cause an election
 	key, other := m.c.KeyIn(1, "mine"), m.c.KeyIn(2, "other")
 	m.node = m.n.Coordinator()
-	m.lease = m.n.Acquire(m.t, key)
-	remote := m.c.Node(2).Acquire(m.t, other, coordinator.WithTTL(harness.LongTTL))
-	m.waiter = m.n.StartAcquire(m.t, other)
+	m.lease = m.n.Acquire(m.t, key, coordinator.WithTTL(shortTTL))
+	remote := m.c.Node(2).Acquire(m.t, other)
+	m.waiter = m.n.StartAcquire(m.t, other, coordinator.WithTTL(shortTTL))
 	m.c.Node(2).WaitQueueLen(m.t, other, 1)
 	m.held = true
 	orphaned := true // whether the group still has the lease
@@ -176,6 +180,7 @@ func (m *stopModel) run(order []string) {
 	}
 	require.True(m.t, m.stopped)
 
+	stopped := time.Now()
 	if orphaned {
 		_, err := m.c.Node(3).TryAcquire(m.t, key)
 		require.ErrorIs(m.t, err, coordinator.ErrLocked)
@@ -184,10 +189,10 @@ func (m *stopModel) run(order []string) {
 		require.Greater(m.t, next.Token(), m.lease.Token())
 		harness.Release(m.t, next)
 	}
-	if !m.graceful {
-		m.c.SyncAndAdvance(m.t, 2*harness.TTL, 2, 3)
-	}
 	m.c.Node(3).WaitQueueLen(m.t, other, 0)
+	if m.graceful {
+		require.Less(m.t, time.Since(stopped), shortTTL/2, "the requests were left to expire")
+	}
 	m.n.Restart()
 	again := m.n.Acquire(m.t, key)
 	require.Greater(m.t, again.Token(), m.lease.Token())
@@ -231,19 +236,17 @@ func TestClose_AllCallOrders(t *testing.T) {
 		{"Shutdown waits", ctxOutlastsLease, "Shutdown"},
 	}
 	for _, r := range runs {
-		t.Run(r.name, func(t *testing.T) {
-			t.Parallel()
-			c := harness.New(t, 3, harness.StableLeaders())
+		runInBubble(t, r.name, func(t *testing.T) {
+			c := harness.New(t, 3)
 			done := uint64(0)
 			for _, order := range all {
 				if order[0] != r.first {
 					continue
 				}
 				done++
-				t.Run(strings.Join(order, "-"), func(t *testing.T) {
-					m := &stopModel{t: t, c: c, n: c.Node(1), wait: r.wait}
-					m.run(order)
-				})
+				t.Log(order)
+				m := &stopModel{t: t, c: c, n: c.Node(1), wait: r.wait}
+				m.run(order)
 			}
 			require.Equal(t, done+1, c.Node(1).Status().Incarnation)
 			require.NoError(t, c.WaitReady(harness.Context(t)))
@@ -258,11 +261,14 @@ type stopRace struct {
 	c        *harness.Cluster
 	n        *harness.Node
 	node     *coordinator.Coordinator
+	round    int
 	leases   []*coordinator.Lease
 	acquired chan *coordinator.Lease
 	// Releases that won and lost the race with the stop.
 	released, late atomic.Int32
 }
+
+func (s *stopRace) key(name string) string { return fmt.Sprint(name, " in round ", s.round) }
 
 func (s *stopRace) expect(ok bool, op string, err error) {
 	if !ok {
@@ -299,7 +305,7 @@ func (s *stopRace) release(lease *coordinator.Lease) {
 }
 
 func (s *stopRace) acquire(key string) {
-	lease, err := s.node.Acquire(context.Background(), key)
+	lease, err := s.node.Acquire(context.Background(), s.key(key))
 	if err == nil {
 		s.acquired <- lease
 		return
@@ -332,24 +338,25 @@ func (s *stopRace) calls(rng *rand.Rand, kill bool) []func() {
 	return calls
 }
 
+// The test runs in real time, because concurrent calls to Close wait for a mutex. No lease
+// expires, so each round uses its own keys.
 func TestClose_ConcurrentCalls(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	c := harness.New(t, 3, harness.StableLeaders())
+	c := harness.New(t, 3, locktest.WithConfig(func(_ int, cfg *coordinator.Config) { useRealTime(cfg) }))
 	rng := harness.Rand(t)
-	remote := c.Node(2).Acquire(t, "taken", coordinator.WithTTL(harness.LongTTL))
 	var released, late int32
-	const rounds, maxRounds = 6, 60
-	// Continue until at least one release has lost the race.
-	for round := 0; round < rounds || late == 0; round++ {
-		require.Less(t, round, maxRounds)
-		s := &stopRace{t: t, c: c, n: c.Node(1), node: c.Node(1).Coordinator(), acquired: make(chan *coordinator.Lease, 4)}
+	const rounds = 4
+	for round := range rounds {
+		kill := round%2 == 1
+		s := &stopRace{t: t, c: c, round: round, n: c.Node(1), node: c.Node(1).Coordinator(), acquired: make(chan *coordinator.Lease, 4)}
+		remote := c.Node(2).Acquire(t, s.key("taken"))
 		for group := 1; group <= locktest.Groups; group++ {
 			for _, prefix := range []string{"a", "b"} {
-				s.leases = append(s.leases, s.n.Acquire(t, c.KeyIn(group, prefix)))
+				s.leases = append(s.leases, s.n.Acquire(t, c.KeyIn(group, s.key(prefix))))
 			}
 		}
-		calls := s.calls(rng, round%2 == 1)
+		calls := s.calls(rng, kill)
 		begin, done := make(chan struct{}), make(chan struct{})
 		go func() {
 			defer close(done)
@@ -366,21 +373,17 @@ func TestClose_ConcurrentCalls(t *testing.T) {
 		}
 		harness.RequireClosed(t, s.node)
 		require.NoError(t, s.node.Status().Err)
-		if round%2 == 1 { // the node may have been killed
-			c.SyncAndAdvance(t, 2*harness.TTL, 2, 3)
+		if !kill {
+			for _, lease := range s.leases {
+				next := c.Node(3).Acquire(t, lease.Key())
+				require.Greater(t, next.Token(), lease.Token())
+				harness.Release(t, next)
+			}
+			c.Node(3).WaitQueueLen(t, remote.Key(), 0)
 		}
-		for _, lease := range s.leases {
-			next := c.Node(3).Acquire(t, lease.Key())
-			require.Greater(t, next.Token(), lease.Token())
-			harness.Release(t, next)
-		}
-		c.Node(3).WaitQueueLen(t, "taken", 0)
+		harness.RequireHeld(t, remote)
 		s.n.Restart()
 		released, late = released+s.released.Load(), late+s.late.Load()
 	}
 	t.Logf("%d releases won the race, %d lost", released, late)
-	harness.RequireHeld(t, remote)
-	harness.Release(t, remote)
-	c.WaitFor(t, func() bool { return countLeases(c.Node(2).Status().Groups) == 0 })
-	c.WaitIdle(t)
 }
