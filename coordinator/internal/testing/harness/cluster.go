@@ -1,7 +1,6 @@
 package harness
 
 import (
-	"context"
 	"fmt"
 	"slices"
 	"testing"
@@ -21,13 +20,6 @@ func New(t testing.TB, nodes int, opts ...locktest.Option) *Cluster {
 	t.Helper()
 	withTTL := locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.TTL = TTL })
 	return &Cluster{locktest.New(t, nodes, append([]locktest.Option{withTTL}, opts...)...)}
-}
-
-// StableLeaders selects StableElectionTimeout. Use it if an unplanned election
-// would break the test, for example because the test counts log entries or
-// partitions a particular leader.
-func StableLeaders() locktest.Option {
-	return locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.ElectionTimeout = StableElectionTimeout })
 }
 
 // Layout sets Config.Groups and Config.Replicas.
@@ -111,71 +103,20 @@ func (c *Cluster) WaitOtherLeader(t testing.TB, key string, old int) {
 	})
 }
 
-// Advance moves the clocks of the given nodes forward by d.
-func (c *Cluster) Advance(d time.Duration, nodes ...int) {
-	for _, n := range nodes {
-		c.Node(n).Clock().Advance(d)
-	}
-}
-
-// SyncAndAdvance is like Advance, but first waits for the nodes to catch up. A
-// lagging replica would apply earlier renewals after the clock jump and measure
-// their TTLs from there.
-func (c *Cluster) SyncAndAdvance(t testing.TB, d time.Duration, nodes ...int) {
-	t.Helper()
-	for _, n := range nodes {
-		require.NoError(t, c.Node(n).WaitReady(Context(t)))
-	}
-	c.Advance(d, nodes...)
-}
-
-// AdvanceLeader advances only the leader's clock, and returns once the leader has
-// checked the keys' groups for expired leases. It detects the check with probe
-// leases, acquired on node other, whose max hold ends within d.
-//
-// d must be at least TTL/10 and less than TTL/4. The leader would treat a jump of
-// TTL/4 or more as a process pause.
-func (c *Cluster) AdvanceLeader(t testing.TB, leader, other int, d time.Duration, keys ...string) {
-	t.Helper()
-	var probes []*coordinator.Lease
-	for _, key := range keys {
-		key = fmt.Sprintf("{%s}probe", key)
-		probes = append(probes, c.Node(other).Acquire(t, key, coordinator.WithTTL(LongTTL), coordinator.WithMaxHold(TTL/10)))
-	}
-	c.SyncAndAdvance(t, d, leader)
-	for _, lease := range probes {
-		c.KeepLeaderUntil(t, leader, lease.Key(), lease.Done())
-		require.ErrorContains(t, lease.Err(), "max hold")
-	}
-}
-
-// KeepLeaderUntil waits until done is closed. If an election moves the key's
-// group away from leader in the meantime, it moves the leadership back.
-func (c *Cluster) KeepLeaderUntil(t testing.TB, leader int, key string, done <-chan struct{}) {
-	t.Helper()
-	repeatUntil(t, done, func(ctx context.Context) { require.NoError(t, c.MoveLeader(ctx, key, leader)) })
-}
-
 // ForceExpiry expires the lease of a live node by advancing only the leader's
 // clock. It repeats until done is closed, because the holder renews after every
 // leader change.
 func (c *Cluster) ForceExpiry(t testing.TB, leader int, key string, done <-chan struct{}) {
 	t.Helper()
-	repeatUntil(t, done, func(ctx context.Context) {
-		require.NoError(t, c.MoveLeader(ctx, key, leader))
-		c.Advance(2*TTL, leader)
-	})
-}
-
-func repeatUntil(t testing.TB, done <-chan struct{}, fn func(context.Context)) {
-	t.Helper()
 	for ctx := Context(t); ; {
-		require.NoError(t, ctx.Err())
-		fn(ctx)
+		require.NoError(t, c.MoveLeader(ctx, key, leader))
+		c.Node(leader).Clock().Advance(2 * TTL)
 		select {
 		case <-done:
 			return
-		case <-time.After(2 * StableElectionTimeout):
+		case <-ctx.Done():
+			t.Fatal("the lease did not expire")
+		case <-time.After(locktest.TTL):
 		}
 	}
 }

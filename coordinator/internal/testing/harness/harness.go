@@ -35,11 +35,8 @@ const (
 	// TTL is the default lease TTL of a Cluster.
 	TTL = coordinator.DefaultTTL
 
-	// LongTTL is for requests that must survive while clocks advance by a few TTLs.
+	// LongTTL is for requests that must outlast the leases with the default TTL.
 	LongTTL = 20 * TTL
-
-	// StableElectionTimeout is long enough that CPU load causes no election.
-	StableElectionTimeout = 2 * time.Second
 
 	// SnapshotEntries is the snapshot interval that Node.CompactLogs assumes.
 	SnapshotEntries = 64
