@@ -2,7 +2,6 @@ package coordinator_test
 
 import (
 	"context"
-	"fmt"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -20,35 +19,61 @@ type outage struct {
 	peer    *coordinator.Coordinator // leads all groups and stays connected
 	a, b    string                   // keys in groups 1 and 2
 	length  time.Duration
+	rate    float64 // of the subject's clock during the outage
+}
+
+const outageTTL = 12 * locktest.ElectionTimeout
+
+// newOutage returns the smallest cluster in which a client or a member can be isolated.
+func newOutage(t *testing.T, client bool) *outage {
+	members := 3
+	if client {
+		members = 1
+	}
+	c := locktest.New(t, members, locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
+		cfg.Groups = 2
+		cfg.ElectionTimeout = locktest.ElectionTimeout
+	}))
+	o := &outage{cluster: c, peer: c.Node(1).Coordinator()}
+	if client {
+		o.subject = c.AddClient()
+	} else {
+		o.subject = c.Node(2)
+	}
+	return o
+}
+
+// prepare sets up the next outage, on keys that start with name.
+func (o *outage) prepare(t *testing.T, name string, length time.Duration, rate float64) {
+	t.Logf("%s outage", name)
+	o.length, o.rate = length, rate
+	o.a, o.b = o.cluster.KeyIn(1, name+"-a"), o.cluster.KeyIn(2, name+"-b")
+	require.NoError(t, o.subject.WaitReady(t.Context()))
+	require.NoError(t, o.cluster.MoveLeader(t.Context(), o.a, 1))
+	require.NoError(t, o.cluster.MoveLeader(t.Context(), o.b, 1))
+	time.Sleep(locktest.ElectionTimeout) // every process learns of the new leaders
 }
 
 // forEachOutage runs test in virtual time, for a member and a client, and for two
 // outages. The short one ends after the process has given up its requests, but before
 // the groups expire them. The long one ends after both.
+//
+// With equal clocks, only a tenth of the TTL separates those two events, and the process
+// must reconnect in that time. That would take a TTL of many election timeouts, which is
+// expensive to simulate. So the process's clock runs fast during the short outage.
 func forEachOutage(t *testing.T, test func(*testing.T, *outage)) {
 	for _, kind := range []string{"member", "client"} {
-		for _, length := range []time.Duration{outageTTL * 92 / 100, 2 * outageTTL} {
-			t.Run(fmt.Sprintf("%s/%v", kind, length), func(t *testing.T) {
-				synctest.Test(t, func(t *testing.T) {
-					c := locktest.New(t, 3)
-					o := &outage{cluster: c, subject: c.Node(1), peer: c.Node(2).Coordinator(), length: length}
-					o.a, o.b = c.KeyIn(1, "a"), c.KeyIn(2, "b")
-					if kind == "client" {
-						o.subject = c.AddClient()
-						require.NoError(t, o.subject.WaitReady(t.Context()))
-					}
-					require.NoError(t, c.MoveLeader(t.Context(), o.a, 2))
-					require.NoError(t, c.MoveLeader(t.Context(), o.b, 2))
-					time.Sleep(2 * locktest.ElectionTimeout) // every process learns of the new leaders
-					test(t, o)
-				})
+		t.Run(kind, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				o := newOutage(t, kind == "client")
+				o.prepare(t, "short", outageTTL/3, 4)
+				test(t, o)
+				o.prepare(t, "long", outageTTL*5/4, 1)
+				test(t, o)
 			})
-		}
+		})
 	}
 }
-
-// outageTTL is long enough for a process to reconnect within a tenth of it.
-const outageTTL = 30 * time.Second
 
 // block makes the peer hold key.
 func (o *outage) block(t *testing.T, key string) *coordinator.Lease {
@@ -67,7 +92,7 @@ func (o *outage) wait(ctx context.Context, t *testing.T, keys []string, opts ...
 		_, err := o.subject.Coordinator().AcquireAll(ctx, keys, append(opts, coordinator.WithTTL(outageTTL))...)
 		result <- err
 	}()
-	time.Sleep(locktest.ElectionTimeout)
+	time.Sleep(locktest.ElectionTimeout / 4)
 	require.Len(t, o.inspect(t, keys[len(keys)-1]).Waiters, 1)
 	return result
 }
@@ -81,8 +106,10 @@ func (o *outage) inspect(t *testing.T, key string) coordinator.KeyInfo {
 // run isolates the subject, calls during, and heals the network at the end of the outage.
 func (o *outage) run(during func()) {
 	o.cluster.Isolate(o.subject.ID())
+	o.subject.Clock().SetRate(o.rate)
 	during()
 	time.Sleep(o.length)
+	o.subject.Clock().SetRate(min(o.rate, 1)) // a fast clock would lose every new lease
 	o.cluster.Heal()
 }
 
@@ -158,13 +185,10 @@ func TestOutage_UnseenGrantLeavesNoDelay(t *testing.T) {
 // validity ends. It has no request left to cancel.
 func TestOutage_EarlyExpiryLeavesNoDelay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := locktest.New(t, 3)
-		o := &outage{cluster: c, subject: c.AddClient(), peer: c.Node(2).Coordinator(), length: 2 * outageTTL}
-		require.NoError(t, o.subject.WaitReady(t.Context()))
-		a, b := c.KeyIn(1, "a"), c.KeyIn(2, "b")
-		blocker := o.block(t, b)
-		result := o.wait(t.Context(), t, []string{a, b}, delays...)
-		o.subject.Clock().SetRate(0.25)
+		o := newOutage(t, true)
+		o.prepare(t, "long", 2*outageTTL, 0.25)
+		blocker := o.block(t, o.b)
+		result := o.wait(t.Context(), t, []string{o.a, o.b}, delays...)
 		o.run(func() {})
 		require.NoError(t, blocker.Release(t.Context()))
 		require.NoError(t, <-result)
