@@ -56,7 +56,8 @@ func (o *outage) prepare(t *testing.T, name string, length time.Duration, rate f
 
 // forEachOutage runs test in virtual time, for a member and a client, and for two
 // outages. The short one ends after the process has given up its requests, but before
-// the groups expire them. The long one ends after both.
+// the groups expire them. The long one ends after both, and after a client has dropped its
+// connection, so that the client learns the outcome from a snapshot.
 //
 // With equal clocks, only a tenth of the TTL separates those two events, and the process
 // must reconnect in that time. That would take a TTL of many election timeouts, which is
@@ -68,7 +69,7 @@ func forEachOutage(t *testing.T, test func(*testing.T, *outage)) {
 				o := newOutage(t, kind == "client")
 				o.prepare(t, "short", outageTTL/3, 4)
 				test(t, o)
-				o.prepare(t, "long", outageTTL*5/4, 1)
+				o.prepare(t, "long", 2*outageTTL, 1)
 				test(t, o)
 			})
 		})
