@@ -82,6 +82,8 @@
 // about 10 ms per second for three members. Sleeping for a minute is cheap, but sleeping
 // for a day is not, so scale long minimum holds down.
 //
+// The logs of a cluster in a bubble omit the messages of the Raft library.
+//
 // # Avoiding flaky tests
 //
 // In a bubble, the default timeouts need no margin and calls need no retries. Without

@@ -1,4 +1,8 @@
 // Package clock provides the monotonic clock that measures lease durations.
+//
+// In a testing/synctest bubble, [System] reads the bubble's clock instead, so that time.Sleep
+// expires leases in a test. It decides on each call, by the calling goroutine. An Instant
+// from inside a bubble is not comparable with one from outside it.
 package clock
 
 import "time"
@@ -32,7 +36,8 @@ func InBubble() bool { return isVirtual(time.Now()) }
 // isVirtual reports whether now, a result of time.Now, was read in a bubble.
 //
 // time.Now omits the monotonic reading in two cases: in a bubble, and when the wall
-// clock is outside the years 1885 to 2157. The second must not be taken for the first.
+// clock is outside the years 1885 to 2157. (Round(0) removes that reading, so it changes
+// only a Time that has one.) The year tells the cases apart, and they must not be confused.
 // Otherwise an operator who sets the wall clock to 2200 would make leases follow that
 // clock, and setting it back would extend them.
 func isVirtual(now time.Time) bool {

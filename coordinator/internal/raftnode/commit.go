@@ -27,15 +27,20 @@ import (
 //     term. By Raft's Log Matching property, D's log then equals B's up to that index,
 //     and all of those entries are committed.
 //   - The message carries B's term, which is at least the term in which the entry was
-//     committed. Dragonboat adopts a higher term and ignores a lower one. D therefore
-//     follows only leaders that have the entry. Without the term, an older leader could
-//     take D's commit index as an acknowledgment of different entries.
+//     committed. Dragonboat adopts a higher term and ignores a message with a lower one.
+//     D therefore follows only leaders that have the entry. Without the term, D could
+//     still follow a deposed leader that has other entries at those indexes. Dragonboat
+//     answers a Replicate message from below its commit index by acknowledging that
+//     index, without comparing entries. The deposed leader would count D toward a quorum
+//     for entries that D does not have.
 //   - The message names no sender. D does not take B for the leader, and its response
 //     goes nowhere, so no leader counts it.
 
 // announceCommitAfter is the number of consecutive checks without a leader after which
-// a replica announces its commit index. An announcement restarts the election timer of a
-// replica that learns from it, so it must not interrupt an ordinary election.
+// a replica announces its commit index. watchGroups checks once per election timeout, and
+// the replica announces at every further check until it knows a leader. An announcement
+// restarts the election timer of a replica that learns from it, so announcing at the first
+// check could delay an ordinary election.
 const announceCommitAfter = 2
 
 // isCommitAnnouncement reports whether m was sent by announceCommit. Dragonboat's own
@@ -79,7 +84,8 @@ func (r *replica) learnCommit(announcement raftpb.Message) (raftpb.Message, bool
 	if state := r.saved.Load(); state == nil || state.Commit >= index {
 		return raftpb.Message{}, false
 	}
-	// Dragonboat considers an entry that it lacks to have term 0, and would panic.
+	// Dragonboat considers an entry that it lacks to have term 0. A LogTerm of 0 would match
+	// such an entry, and Dragonboat would panic on a commit index past the end of its log.
 	entryTerm, err := r.raftLog.Term(index)
 	if err != nil || entryTerm == 0 || entryTerm != announcement.LogTerm {
 		return raftpb.Message{}, false

@@ -16,7 +16,7 @@ import (
 	"github.com/palisade-go/palisade/token"
 )
 
-// eventually fails the run unless check succeeds within the progress timeout.
+// eventually repeats check until it succeeds. It fails the run after the progress timeout.
 func (r *run) eventually(what string, check func(context.Context) error) {
 	ctx, cancel := context.WithTimeout(r.ctx, r.progressTimeout())
 	defer cancel()
@@ -67,7 +67,8 @@ func (r *run) checkAcquires(n *node) {
 	})
 }
 
-// pickFreeKeys returns keys in a few groups that only the present process of n uses.
+// pickFreeKeys returns one key in each of a few random groups. The keys contain the name of
+// n's process, so a lease that an earlier process left behind does not block them.
 func (r *run) pickFreeKeys(n *node) (keys []string) {
 	tags := workload.Shuffled(r.rng, r.freeKeys)
 	for _, tag := range tags[:min(len(tags), maxWorkloadGroups)] {
@@ -123,6 +124,8 @@ func (r *run) compareReplicas(group int) error {
 	return nil
 }
 
+// checkHistory checks the calls of all workers. The timeout of history.Check is in virtual
+// time, which stands still during the search, so only runTimeout ends a long search.
 func (r *run) checkHistory() {
 	records := r.recorder.Records()
 	r.reached.addHistory(records, &r.counters)

@@ -14,8 +14,10 @@ import (
 
 // coverage counts how often the runs reached each rare path. It is safe for concurrent use.
 type coverage struct {
-	mu     sync.Mutex
-	counts map[string]uint64 // has an entry for every path, even if it is zero
+	mu sync.Mutex
+	// counts has the paths that were passed to add. A path can be reported as missed only if
+	// it was added with a count of zero.
+	counts map[string]uint64
 }
 
 // loggedPaths are rare paths that show only in the log.

@@ -8,20 +8,35 @@
 // # A run
 //
 // A seed chooses a plan: the layout, the timeouts, the pace of the workload and the kinds
-// of fault. The run is a series of rounds. Each round injects one or more faults while the
-// workers of package workload run in every process, heals them, and checks that:
+// of fault. The run is a series of rounds. In a round, every process runs the workers of
+// package workload and a probe, which is one lease and one waiting call. A round that finds
+// the workers stopped may start neither, so that its faults reach quiesced groups.
 //
-//   - every membership change finishes, and every process gets a free key, in bounded time;
-//   - if there was only one fault, the processes that it did not touch kept a lease,
-//     and could get a free key before the fault healed;
-//   - a waiter that was revoked during the faults has failed;
-//   - no key has a delay for a lease that a running process never returned;
-//   - Close returned within Config.MaxCloseDuration.
+// Each round injects one or more faults, heals them, and checks that:
+//
+//   - every membership change finishes, every member catches up, and every process gets a
+//     free key, each within eight TTLs;
+//   - if there was only one fault, every process that it did not affect kept its probe's
+//     lease, and one of them, chosen at random, got a free key before the fault healed;
+//   - a probe's call that was revoked during the faults did not join the queue again;
+//   - a probe's call that failed left no minimum hold, unless its process restarted;
+//   - Close on a member returned within Config.MaxCloseDuration.
 //
 // After some rounds the workers stop. Every key must then become free, and the replicas of
 // each group must reach the same state. The cluster may then stay idle until it quiesces.
 //
 // At the end, the history must pass history.Check.
+//
+// Start reading at simulate and run.round in run_test.go.
+//
+// # Limits
+//
+//   - A power loss discards unsynced data only in the Raft log and the replicas' states. The
+//     identity and Dragonboat's snapshots are real files, and survive intact.
+//   - A pause isolates the node, stops its lease clock, and blocks its log writes and its
+//     workers. Its other goroutines and its Raft timers keep running.
+//   - No clock runs fast, so a delay that lacks its margin for drift (G12) goes unnoticed.
+//   - The logs omit Dragonboat's messages, as in any bubble.
 //
 // # Commands
 //
@@ -32,12 +47,15 @@
 // A failure prints the seed, the plan, the faults and the end of the logs. The seed does not
 // fix the scheduling of goroutines, so a failure may need several runs to recur.
 //
-// With -v, the test prints how often it reached each rare path. A test that simulates more
-// than ten hours fails if it missed one.
+// With -v, the test prints how often it reached each rare path. If the seeds of one test
+// simulate ten hours or more in total, the test fails if it missed one.
 //
 // # Adding a fault
 //
-// Add it to faultKinds. It must not block a goroutine that holds a sync.Mutex: a bubble's
-// clock advances only when no goroutine waits for one. That is why disk faults are injected
-// through hooks.Env.OnLogWrite and not in the file system.
+// Add it to faultKinds, and make sure that run.heal undoes it. A new kind changes the plan
+// of every seed.
+//
+// A fault must not block a goroutine that holds a sync.Mutex: a bubble's clock advances only
+// when no goroutine waits for one. That is why disk faults are injected through
+// hooks.Env.OnLogWrite and not in the file system.
 package clustersim

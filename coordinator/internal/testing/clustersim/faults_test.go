@@ -20,17 +20,19 @@ type faultKind struct {
 	name   string
 	target target
 	// inject applies the fault to a running node. It returns the nodes that may lose leases
-	// because of it.
+	// or fail to acquire keys because of it. If the fault is alone in its round, all other
+	// nodes must keep working.
 	inject func(r *run, n *node) (affected []*node)
 }
 
 func (k faultKind) String() string { return k.name }
 
-// target says to what a fault applies.
+// target determines the nodes to which a fault can apply, and the faults that it can be
+// combined with.
 type target int
 
 const (
-	anyNode target = iota
+	anyNode target = iota // a member or a client
 	anyMember
 	// A fault of the membership comes first in its round, and there is at most one. Two
 	// could destroy a quorum for good.
@@ -180,7 +182,8 @@ func (r *run) replaceMember(n *node) []*node {
 	return []*node{n}
 }
 
-// recoverCluster stops all members and wipes some of them. They restart as a new cluster.
+// recoverCluster stops all members, and wipes some of them other than survivor. At the next
+// heal they restart with Config.Recover, as a new cluster.
 func (r *run) recoverCluster(survivor *node) []*node {
 	r.epoch++
 	r.bootstrapped = false
@@ -188,8 +191,8 @@ func (r *run) recoverCluster(survivor *node) []*node {
 	require.NotZero(r.t, r.recovery.From)
 	for _, n := range r.members {
 		r.crash(n, afterPowerLoss)
-		// Open archives a survivor's stores by renaming their directories, which it cannot
-		// do in memory.
+		// In a recovery, Open archives the old stores by renaming their directories on disk.
+		// That does not reach the in-memory file system, so discard its contents here.
 		n.stores = vfs.NewCrashableMem()
 		if n != survivor && r.rng.IntN(2) == 0 {
 			r.wipe(n)
@@ -200,7 +203,7 @@ func (r *run) recoverCluster(survivor *node) []*node {
 	return r.nodes()
 }
 
-// pickFaults returns the faults of a round. Half of the rounds have only one.
+// pickFaults returns the faults of a round. At least half of the rounds have only one.
 func (r *run) pickFaults() []faultKind {
 	faults := []faultKind{workload.Pick(r.rng, r.Faults...)}
 	if faults[0].target == wholeCluster || r.rng.IntN(2) == 0 {
@@ -230,8 +233,10 @@ func (r *run) inject(k faultKind) (affected []*node) {
 	return k.inject(r, n)
 }
 
-// outage returns how long the faults of a round last. It is often just long enough for a
-// process to give up its requests, which the group still has.
+// outage returns how long the faults of a round last. Half of the results are a little less
+// than one TTL. A disconnected process gives up its requests 0.9 TTL after its last renewal,
+// and the group expires them after one TTL. Such an outage can end between the two, so that
+// the process reconnects to a group that still has requests which it has given up.
 func (r *run) outage() time.Duration {
 	short := r.upTo(r.TTL / 2)
 	nearTTL := r.TTL*2/3 + r.upTo(r.TTL/3)

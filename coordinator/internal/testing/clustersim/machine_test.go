@@ -17,15 +17,18 @@ type machine struct {
 	faults   machineFaults
 	since    time.Time     // when the faults last changed
 	reading  clock.Instant // of the clock at that time
-	pausedAt clock.Instant
+	pausedAt clock.Instant // what Now returns during a pause
 }
 
 type machineFaults struct {
-	// clockRate is at most 1, because the history measures Lease.Remaining in true time. Only
-	// the ratio of two clocks matters to a lease.
+	// clockRate is the speed of the clock relative to the bubble's. It is at most 1. The
+	// history takes Lease.Remaining as a duration on the bubble's clock, so with a faster
+	// clock, a correct lease could end before the time that the history has recorded. Slow
+	// clocks suffice to test expiry, which depends only on the ratio of the holder's clock to
+	// the leader's.
 	clockRate  float64
 	paused     bool
-	writeDelay time.Duration // the longest
+	writeDelay time.Duration // a log write takes between half of this and all of it
 	diskFull   bool
 }
 

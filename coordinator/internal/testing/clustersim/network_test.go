@@ -85,7 +85,8 @@ func (n *network) close(c *conn) error {
 	return c.closer.Close()
 }
 
-// send passes frame to deliver once the link has had time to carry it.
+// send passes frame to deliver once the link has had time to carry it. Neither heal nor
+// closing c shortens that wait. It discards the frame if c is stalled or its owner has crashed.
 func (n *network) send(c *conn, frame []byte, deliver func([]byte) error) error {
 	n.mu.Lock()
 	_, open := n.conns[c]
@@ -111,7 +112,7 @@ type endpoint struct {
 	owner   *process
 }
 
-// join implements hooks.Env.Network. addressOf returns the address of a stream's peer, if known.
+// join implements hooks.Env.Network. addressOf returns the address of a stream's peer.
 func (n *network) join(owner *process, e transport.Endpoint, addressOf func(transport.Identity) string) (transport.Network, error) {
 	serve := e.Serve
 	e.Serve = func(s transport.Stream) {

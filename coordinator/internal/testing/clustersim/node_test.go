@@ -43,12 +43,13 @@ type process struct {
 	address          string
 	controls         hooks.Controls
 	maxCloseDuration time.Duration
-	closeFailed      bool
+	closeFailed      bool // Close timed out, and the stop continues in the background
 
 	cancelWorkers context.CancelFunc // nil unless workers are running
 	workers       sync.WaitGroup
 }
 
+// waitRunning implements workload.Process.WaitRunning.
 func (p *process) waitRunning() {
 	p.machine.waitWhile(func(f machineFaults) bool { return f.paused && !p.Crashed.Load() })
 }
@@ -175,9 +176,10 @@ const (
 
 // crash ends the process on n at once.
 //
-// The process can only be asked to stop, and writes more while it does. So crash copies
-// the disk while no goroutine runs, discards what the process sends from then on, and
-// restores the copy afterwards.
+// Goroutines cannot be killed. Controls.Kill only asks them to stop, and they may write and
+// send more while they do, which a crashed process could not. So crash copies the disk while
+// no goroutine runs, discards what the process sends from then on, and restores the copy
+// afterwards. The copy keeps unsyncedPercent of the unsynced data in n.stores, and all of n.dir.
 func (r *run) crash(n *node, unsyncedPercent int) {
 	p := n.process
 	synctest.Wait()

@@ -18,7 +18,7 @@ type plan struct {
 	Pace                               time.Duration // see workload.Process
 	LinkDelay                          time.Duration // the longest on a healthy link
 	WriteDelay                         time.Duration // the longest on a healthy disk
-	SnapshotEntries                    uint64
+	SnapshotEntries                    uint64        // 0 selects the production interval
 	Rounds                             int
 	Faults                             []faultKind
 }
@@ -65,8 +65,8 @@ func newPlan(rng *rand.Rand) plan {
 // maxTTL allows the longest TTL that the workload requests.
 func (p plan) maxTTL() time.Duration { return 2 * p.TTL }
 
-// progressTimeout bounds every wait after the faults have healed. It allows for a
-// recovery wait, or for the expiry of a lease and its delays.
+// progressTimeout bounds each wait for the cluster to make progress. It allows for the wait
+// that follows Config.Recover, or for the expiry of a lease and its delays.
 func (p plan) progressTimeout() time.Duration { return 8 * p.TTL }
 
 // without returns the elements of all that differ from one.

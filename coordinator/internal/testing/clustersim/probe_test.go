@@ -20,8 +20,9 @@ type probe struct {
 	process *process
 	lease   *coordinator.Lease
 
-	// The call is an AcquireAll of these keys, with a minimum hold. The admin holds blockedKey
-	// through blocker. If the groups differ, the call holds freeKey while it waits.
+	// The call is an AcquireAll of these keys, with a minimum hold. It waits because blocker,
+	// a lease of the admin, holds blockedKey. AcquireAll visits groups in ascending order, so
+	// if freeKey is in an earlier group, the call holds it while it waits.
 	freeKey, blockedKey string
 	blocker             *coordinator.Lease
 	cancel              context.CancelFunc
@@ -29,7 +30,9 @@ type probe struct {
 	set                 *coordinator.LeaseSet
 	err                 error
 
-	revoked token.Token // of the call's request for blockedKey, if that is known to be revoked
+	// revoked is the token of the call's request for blockedKey if that request is known to be
+	// revoked, and zero otherwise.
+	revoked token.Token
 }
 
 // startProbes starts a probe in every process.
@@ -76,7 +79,10 @@ func (r *run) revokeProbes(probes []*probe, deadline time.Time) {
 		if r.rng.IntN(2) == 0 {
 			continue
 		}
-		// Revoke also succeeds if the request ends during the call. One that still exists is revoked.
+		// A nil error does not prove a revocation. If the request expires just before Revoke
+		// commits, Revoke has no effect and the call may join the queue again. A revoked request
+		// stays queued until its process withdraws it, so finding the token again is proof.
+		// A connected process usually withdraws it first, and its call is then not checked.
 		t := waiting(p)
 		if t != 0 && admin.Revoke(ctx, p.blockedKey, t, "probe") == nil && waiting(p) == t {
 			r.logf("revoked the waiter of %s", p.process.Name)
@@ -109,8 +115,10 @@ func (r *run) checkProbes(probes []*probe, unaffected []*node) {
 	}
 }
 
-// checkRevoked checks that a revoked call did not join the queue again. A recovery forgets
-// revocations.
+// checkRevoked checks that a revoked call did not join the queue again. The call must have
+// failed with ErrRevoked, or have been granted the revoked request itself. One that was still
+// waiting returns context.Canceled. The check skips a revocation from before a recovery,
+// which the cluster has forgotten.
 func (r *run) checkRevoked(p *probe) {
 	if p.revoked == 0 || p.revoked.Epoch() != r.epoch {
 		return
@@ -124,8 +132,12 @@ func (r *run) checkRevoked(p *probe) {
 	require.Equal(r.t, p.revoked, granted, "the token that the revoked call of %v returned", p.node)
 }
 
-// checkNoDelay checks that a failed call left no minimum hold. A group starts one if a part of
-// the call expires, and the process must remove it once it reconnects.
+// checkNoDelay checks that a failed call left no minimum hold:
+//
+//  1. The call holds freeKey and waits for blockedKey.
+//  2. A fault disconnects the process, and freeKey expires. Its group cannot know that the
+//     call never returned the key, so it keeps the key locked for the minimum hold.
+//  3. The process reconnects. It must end that hold, or the key stays locked for no caller.
 func (r *run) checkNoDelay(p *probe) {
 	if p.err == nil {
 		return

@@ -18,7 +18,8 @@ import (
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
-// run is the simulation of one seed. Its methods run on the bubble's main goroutine.
+// run is the simulation of one seed. Its methods run on the bubble's main goroutine, except
+// for report and logf.
 type run struct {
 	plan
 	t       *testing.T
@@ -32,13 +33,13 @@ type run struct {
 	leaving  []*node // members whose removal has been requested
 	clients  []*node
 	admin    *node // a client that has no faults and no workers
-	starts   int
+	starts   int   // processes started so far
 
-	bootstrapped   bool
-	epoch          uint64
+	bootstrapped   bool                  // the cluster has formed, so members start with Config.Join
+	epoch          uint64                // Config.Epoch; each recovery increments it
 	recovery       *coordinator.Recovery // nil unless one is in progress
-	changes        sync.WaitGroup
-	pendingChanges atomic.Int64 // membership requests that the cluster has not recorded
+	changes        sync.WaitGroup        // the goroutines of run.change
+	pendingChanges atomic.Int64          // membership requests that the cluster has not recorded
 
 	keys     workload.Keys
 	freeKeys []string // hash tags that no worker uses, one in each group
@@ -47,8 +48,8 @@ type run struct {
 	counters workload.Counters
 
 	reached *coverage
-	faults  testutil.Buffer
-	log     testutil.Buffer // of the nodes, and the faults
+	faults  testutil.Buffer // the lines from logf
+	log     testutil.Buffer // the same lines, interleaved with the nodes' logs
 }
 
 // maxWorkloadGroups limits the groups that workers use, so that they contend.
@@ -97,7 +98,8 @@ func (r *run) bootstrap() {
 
 // round injects faults, heals them and checks that the cluster works again.
 func (r *run) round() {
-	// After an idle period, the faults hit quiesced groups, which any lock call would wake.
+	// A quiet round starts no probes or workers. Any lock call wakes its group, so the faults
+	// would otherwise never reach a quiesced group.
 	quiet := !r.busy() && r.rng.IntN(2) == 0
 	var probes []*probe
 	if !quiet {

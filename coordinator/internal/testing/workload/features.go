@@ -53,7 +53,9 @@ func (w *Worker) lockCached(ctx context.Context, key string) error {
 		if err != nil {
 			return w.checkError(ctx, r, err)
 		}
-		// A new lease has the next token only if grants from memory have used up a block.
+		// A cached lease reserves a block of tokens, and grants from memory take them in order.
+		// A new lease starts after the block, so a consecutive token comes from memory unless
+		// the block was just used up. The count is therefore an estimate.
 		if lease.Token(key) == last+1 {
 			w.Counters.Cached.Add(1)
 		}
@@ -164,8 +166,9 @@ func (w *Worker) revoke(ctx context.Context, key string) error {
 	return w.checkError(ctx, request{try: true}, err) // both calls time out like TryAcquire
 }
 
-// Watch checks that a Watch of key never goes backwards, and that it survives all faults.
-// It returns when ctx is done.
+// Watch checks that a Watch of key never goes backwards, and that it yields no error until
+// ctx is done or the process stops. It then returns. It does not detect a Watch that has
+// stopped yielding states.
 func (p *Process) Watch(ctx context.Context, key string) {
 	var order watchOrder
 	for set, err := range p.Coordinator.Watch(ctx, key) {

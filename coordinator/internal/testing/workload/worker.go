@@ -40,7 +40,9 @@ func (w *Worker) chance(percent int) bool { return w.Rand.IntN(100) < percent }
 // request describes an acquire call, and thereby the errors that it may return.
 type request struct{ try, hasMaxHold, hasWaitTimeout, revocable, nested bool }
 
-// Step takes one random action. It returns the error of the first call.
+// Step sleeps for up to Pace and then takes one random action. It returns the error of a
+// failed acquire, Inspect or Revoke, even if that error is expected. It passes violations to
+// Report, so callers may ignore the result.
 func (w *Worker) Step(ctx context.Context) error {
 	w.sleep(ctx, w.upTo(w.Pace))
 	keys := Pick(w.Rand, w.Keys.sets...)

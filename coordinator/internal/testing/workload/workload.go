@@ -61,7 +61,7 @@ type Register interface {
 	Write(key string, t token.Token, value string) error
 }
 
-// Keys are the keys for which workers compete.
+// Keys are the keys for which workers compete. Create them with [NewKeys].
 type Keys struct {
 	Watched []string // one ordinary key and one semaphore
 
@@ -72,7 +72,8 @@ type Keys struct {
 	nested     []string // two keys that workers lock in either order
 }
 
-// NewKeys derives the keys of a round from tags, which are results of KeyPerGroup.
+// NewKeys derives keys from tags, which are results of [KeyPerGroup]. round selects the
+// groups of the semaphores, the nested keys and the watched keys.
 func NewKeys(tags []string, round int) Keys {
 	var k Keys
 	for set := range slices.Chunk(tags, 2) {
@@ -89,7 +90,8 @@ func NewKeys(tags []string, round int) Keys {
 	return k
 }
 
-// KeyPerGroup returns one key in each group, in order. Each key is a hash tag.
+// KeyPerGroup returns one key in each group, in the order of the groups. Each key is a hash
+// tag, such as "{prefix.3}", so appending a suffix gives another key in the same group.
 func KeyPerGroup(prefix string, groups int) (keys []string) {
 	for i := 0; len(keys) < groups; i++ {
 		if key := fmt.Sprintf("{%s.%d}", prefix, i); int(routing.Group(key, groups)) == len(keys)+1 {
