@@ -39,18 +39,23 @@ func TestLease_SurvivesGarbageCollection(t *testing.T) {
 	})
 }
 
-// fullPipe blocks writes from the time full is set until drained is closed.
-type fullPipe struct {
+// blockingHandler blocks from the time full is set until drained is closed. Unlike a
+// slog.TextHandler it has no mutex, on which a second node would wait and stop virtual time.
+type blockingHandler struct {
 	full, blocked atomic.Bool
 	drained       <-chan struct{}
 }
 
-func (p *fullPipe) Write(b []byte) (int, error) {
-	if p.full.Load() {
-		p.blocked.Store(true)
-		<-p.drained
+func (h *blockingHandler) Enabled(context.Context, slog.Level) bool { return true }
+func (h *blockingHandler) WithAttrs([]slog.Attr) slog.Handler       { return h }
+func (h *blockingHandler) WithGroup(string) slog.Handler            { return h }
+
+func (h *blockingHandler) Handle(context.Context, slog.Record) error {
+	if h.full.Load() {
+		h.blocked.Store(true)
+		<-h.drained
 	}
-	return len(b), nil
+	return nil
 }
 
 // The loop that proposes expiries also logs when it detects a pause, so a blocked
@@ -59,15 +64,17 @@ func TestLogger_BlockedHandlerDoesNotStallExpiry(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 		defer cancel()
-		pipe := &fullPipe{drained: t.Context().Done()}
-		c := locktest.New(t, 3, locktest.WithLogger(slog.New(slog.NewTextHandler(pipe, nil))))
+		handler := &blockingHandler{drained: t.Context().Done()}
+		c := locktest.New(t, 3, locktest.WithLogger(slog.New(handler)))
 		require.NoError(t, c.MoveLeader(ctx, "key", 1))
 		lease, err := c.Node(2).Coordinator().Acquire(ctx, "key")
 		require.NoError(t, err)
 
-		pipe.full.Store(true)
+		time.Sleep(locktest.ElectionTimeout) // the new leader's loop can detect a pause only once it is active
+		time.Sleep(locktest.ElectionTimeout) // the new leader's loop detects a pause only once it is active
+		handler.full.Store(true)
 		c.Node(1).Clock().Advance(6 * time.Second)
-		require.NoError(t, c.Await(ctx, "a blocked write", pipe.blocked.Load))
+		require.NoError(t, c.Await(ctx, "a blocked write", handler.blocked.Load))
 		c.Node(2).Kill()
 
 		next, err := c.Node(3).Coordinator().Acquire(ctx, "key")

@@ -1,6 +1,7 @@
 package clustersim
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -57,9 +58,10 @@ func (r *run) checkProgress() {
 
 // checkAcquires checks that n can acquire and release free keys.
 func (r *run) checkAcquires(n *node) {
+	keys := r.pickFreeKeys(n)
 	r.eventually(fmt.Sprint("get a free key on ", n), func(ctx context.Context) error {
 		// A member notices freed disk space only at its next check, and fails calls until then.
-		set, err := n.process.Coordinator.AcquireAll(ctx, r.pickFreeKeys(n))
+		set, err := n.process.Coordinator.AcquireAll(ctx, keys)
 		if err != nil {
 			return err
 		}
@@ -107,6 +109,7 @@ func (r *run) checkSettled() {
 // if they are at different indexes.
 func (r *run) compareReplicas(group int) error {
 	dumps := map[uint64]string{}
+	replicas := 0
 	for _, n := range r.members {
 		index, dump, err := n.process.controls.Dump(group)
 		if errors.Is(err, raftnode.ErrUnknownGroup) {
@@ -117,6 +120,10 @@ func (r *run) compareReplicas(group int) error {
 			require.Equal(r.t, other, dump, "group %d at index %d on %v", group, index, n)
 		}
 		dumps[index] = dump
+		replicas++
+	}
+	if want := min(len(r.members), cmp.Or(r.Replicas, maxMembers)); replicas != want {
+		return fmt.Errorf("%d replicas are running, want %d", replicas, want)
 	}
 	if len(dumps) != 1 {
 		return fmt.Errorf("replicas are at %d different indexes", len(dumps))

@@ -178,7 +178,13 @@ func (r *run) replaceMember(n *node) []*node {
 	r.crash(n, afterPowerLoss)
 	r.wipe(n)
 	r.start(n)
-	r.change(func(ctx context.Context, c *coordinator.Coordinator) error { return c.ReplaceMember(ctx, n.id) })
+	r.change(func(ctx context.Context, c *coordinator.Coordinator) error {
+		err := c.ReplaceMember(ctx, n.id)
+		if errors.Is(err, coordinator.ErrConflict) {
+			return nil // an earlier attempt succeeded; checkProgress fails if not
+		}
+		return err
+	})
 	return []*node{n}
 }
 

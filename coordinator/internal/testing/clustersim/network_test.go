@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -100,7 +101,11 @@ func (n *network) send(c *conn, frame []byte, deliver func([]byte) error) error 
 	if discard {
 		return nil
 	}
-	time.Sleep(delay)
+	// Dragonboat holds a mutex while it waits for its senders to stop, so a sender that kept
+	// sleeping would stop virtual time.
+	if delay > 0 {
+		wait.For(context.Background(), c.owner.exiting, delay)
+	}
 	return deliver(frame)
 }
 

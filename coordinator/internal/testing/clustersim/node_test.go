@@ -43,7 +43,8 @@ type process struct {
 	address          string
 	controls         hooks.Controls
 	maxCloseDuration time.Duration
-	closeFailed      bool // Close timed out, and the stop continues in the background
+	exiting          chan struct{} // closed when a crash or close begins
+	closeFailed      bool          // Close timed out, and the stop continues in the background
 
 	cancelWorkers context.CancelFunc // nil unless workers are running
 	workers       sync.WaitGroup
@@ -94,7 +95,7 @@ func addressOf(id transport.Identity) string {
 // start starts a process on n. It does not wait for the cluster.
 func (r *run) start(n *node) {
 	r.starts++
-	p := &process{machine: n.machine, address: n.address}
+	p := &process{machine: n.machine, address: n.address, exiting: make(chan struct{})}
 	p.Process = &workload.Process{
 		Name: fmt.Sprintf("%v/%d", n, r.starts), Counters: &r.counters, WaitRunning: p.waitRunning, Report: r.report,
 		TTL: r.TTL, MinTTL: backend.MinTTL(r.ElectionTimeout), Pace: r.Pace, AllFeatures: true, LongHolds: true, Admin: true,
@@ -160,6 +161,12 @@ func (r *run) startWorkers(p *process) {
 	p.workers.Go(func() { p.Watch(ctx, watched) })
 }
 
+func (p *process) beginExit() {
+	if !p.Stopping.Swap(true) {
+		close(p.exiting)
+	}
+}
+
 func (p *process) stopWorkers() {
 	if p.cancelWorkers != nil {
 		p.cancelWorkers()
@@ -183,7 +190,7 @@ const (
 func (r *run) crash(n *node, unsyncedPercent int) {
 	p := n.process
 	synctest.Wait()
-	p.Stopping.Store(true)
+	p.beginExit()
 	p.Crashed.Store(true)
 	copied := n.dir + ".copy"
 	if !n.client {
@@ -209,7 +216,7 @@ func (r *run) crash(n *node, unsyncedPercent int) {
 // close stops the process on n gracefully.
 func (r *run) close(n *node) {
 	p := n.process
-	p.Stopping.Store(true)
+	p.beginExit()
 	p.stopWorkers()
 	start := time.Now()
 	err := p.Coordinator.Close()

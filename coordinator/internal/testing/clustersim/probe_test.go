@@ -120,7 +120,7 @@ func (r *run) checkProbes(probes []*probe, unaffected []*node) {
 // waiting returns context.Canceled. The check skips a revocation from before a recovery,
 // which the cluster has forgotten.
 func (r *run) checkRevoked(p *probe) {
-	if p.revoked == 0 || p.revoked.Epoch() != r.epoch {
+	if p.revoked == 0 {
 		return
 	}
 	r.reached.add("revoked waiters checked", 1)

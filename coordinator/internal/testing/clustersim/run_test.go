@@ -66,9 +66,9 @@ func simulate(t *testing.T, seed uint64, reached *coverage) {
 	tags := workload.Shuffled(rng, workload.KeyPerGroup("key", r.Groups))
 	r.keys = workload.NewKeys(tags[:min(len(tags), maxWorkloadGroups)], 0)
 	r.freeKeys = workload.KeyPerGroup("free", r.Groups)
+	defer r.printFailure(seed)
 	defer r.stopAll()
 	defer cancel()
-	defer r.printFailure(seed)
 
 	r.bootstrap()
 	for round := 1; round <= r.Rounds && !t.Failed(); round++ {
