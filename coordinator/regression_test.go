@@ -70,7 +70,6 @@ func TestLogger_BlockedHandlerDoesNotStallExpiry(t *testing.T) {
 		lease, err := c.Node(2).Coordinator().Acquire(ctx, "key")
 		require.NoError(t, err)
 
-		time.Sleep(locktest.ElectionTimeout) // the new leader's loop can detect a pause only once it is active
 		time.Sleep(locktest.ElectionTimeout) // the new leader's loop detects a pause only once it is active
 		handler.full.Store(true)
 		c.Node(1).Clock().Advance(6 * time.Second)
