@@ -49,6 +49,9 @@ func TestOpen_LocksDirectory(t *testing.T) {
 
 // Some of these faults make pebble.Open panic.
 func TestOpen_FaultSweepOnCreate(t *testing.T) {
+	if !pebbletest.InSubprocess(t) { // a failed Open may leak goroutines
+		return
+	}
 	failures := 0
 	for n, reached := 1, true; reached; n++ {
 		fault := &pebbletest.Fault{N: n, Persistent: true}
