@@ -172,7 +172,7 @@ func TestStall_ServesThroughAnotherMember(t *testing.T) {
 				}
 				serve := func() {
 					time.Sleep(harness.TTL / 4)
-					require.NoError(t, held.EnsureRemaining(ctx, harness.TTL*85/100))
+					require.NoError(t, held.EnsureRemaining(ctx, harness.TTL*3/4)) // the renewal may first have to switch members
 					lease, err := n.Acquire(ctx, "key")
 					require.NoError(t, err)
 					info, err := n.Inspect(harness.Context(t), "key")
