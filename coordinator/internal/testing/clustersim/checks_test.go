@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/raftnode"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/locktest/history"
@@ -66,6 +67,51 @@ func (r *run) checkAcquires(n *node) {
 			return err
 		}
 		return set.Release(ctx)
+	})
+}
+
+// checkNotReady checks that an isolated member stops reporting that it is ready.
+func (r *run) checkNotReady(n *node) {
+	if n.client {
+		return
+	}
+	r.eventually(fmt.Sprint("notice the isolation of ", n), func(context.Context) error {
+		if n.process.Coordinator.Ready() == nil {
+			return errors.New("it is ready")
+		}
+		return nil
+	})
+}
+
+// checkSlowMemberFollows checks that a member that has found itself slow gives up the
+// leadership of all groups, and does not get it back while it is slow.
+func (r *run) checkSlowMemberFollows(n *node) {
+	status := n.process.Coordinator.Status
+	if !status().Slow {
+		return
+	}
+	follows := func(context.Context) error {
+		s := status()
+		for _, g := range s.Groups {
+			if s.Slow && g.Leader == n.id {
+				return fmt.Errorf("it leads group %d", g.Group)
+			}
+		}
+		return nil
+	}
+	r.eventually(fmt.Sprint("move leadership away from the slow ", n), follows)
+	for end := time.Now().Add(r.TTL); status().Slow && time.Now().Before(end); time.Sleep(r.ElectionTimeout) {
+		require.NoError(r.t, follows(r.ctx), "the slow %v is a leader again", n)
+	}
+}
+
+// checkRemoved checks that a removed member learns of its removal.
+func (r *run) checkRemoved(n *node) {
+	r.eventually(fmt.Sprint("notice the removal of ", n), func(context.Context) error {
+		if err := n.process.Coordinator.Status().MemberErr; !errors.Is(err, coordinator.ErrRemoved) {
+			return fmt.Errorf("its MemberErr is %v", err)
+		}
+		return nil
 	})
 }
 

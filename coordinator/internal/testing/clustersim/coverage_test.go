@@ -36,6 +36,9 @@ func newCoverage() *coverage {
 		c.add("membership: "+string(step), 0)
 	}
 	c.add("revoked waiters checked", 0)
+	c.add("backup: caught up", 0)
+	c.add("backup: rolled back", 0)
+	c.add("backup: of a former member", 0)
 	c.add("all groups quiesced", 0)
 	c.add("Close gave up on a full disk", 0)
 	return c

@@ -6,9 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cockroachdb/pebble/v2/vfs"
-	"github.com/stretchr/testify/require"
-
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
@@ -37,8 +34,8 @@ const (
 	// A fault of the membership comes first in its round, and there is at most one. Two
 	// could destroy a quorum for good.
 	membership
-	// A fault of the whole cluster is alone in its round.
-	wholeCluster
+	// Such a fault applies to a member or to all of them, and is the only one in its round.
+	alone
 )
 
 var faultKinds = []faultKind{
@@ -62,7 +59,7 @@ var faultKinds = []faultKind{
 		r.crash(n, afterPowerLoss)
 		return []*node{n}
 	}},
-	{"power loss everywhere", wholeCluster, func(r *run, _ *node) []*node {
+	{"power loss everywhere", alone, func(r *run, _ *node) []*node {
 		for _, n := range r.members {
 			r.crash(n, afterPowerLoss)
 		}
@@ -79,6 +76,7 @@ var faultKinds = []faultKind{
 	}},
 	{"isolation", anyNode, func(r *run, n *node) []*node {
 		r.network.Isolate(n.address)
+		r.expect(func() { r.checkNotReady(n) })
 		return []*node{n}
 	}},
 	{"one-way black hole", anyNode, onLink(func(r *run, l link) { r.network.BlackHole(l.from, l.to) })},
@@ -96,6 +94,7 @@ var faultKinds = []faultKind{
 	{"slow disk", anyMember, func(r *run, n *node) []*node {
 		delay := r.ElectionTimeout/10 + r.upTo(r.ElectionTimeout)
 		n.set(func(f *machineFaults) { f.writeDelay = delay })
+		r.expect(func() { r.checkSlowMemberFollows(n) })
 		return []*node{n}
 	}},
 	{"full disk", anyMember, func(r *run, n *node) []*node {
@@ -108,8 +107,12 @@ var faultKinds = []faultKind{
 	}},
 	{"add member", membership, (*run).addMember},
 	{"remove member", membership, (*run).removeMember},
-	{"wiped disk", membership, (*run).replaceMember},
-	{"recovery", wholeCluster, (*run).recoverCluster},
+	{"misconfigured start", anyMember, (*run).startMisconfigured},
+	{"wiped disk", membership, (*run).wipeMember},
+	{"lost files", membership, (*run).loseFiles},
+	{"restored backup", alone, (*run).restoreBackup},
+	{"all disks wiped", alone, (*run).wipeCluster},
+	{"recovery", alone, (*run).recoverCluster},
 }
 
 // onLink returns a fault that applies to one direction between a node and a member.
@@ -126,6 +129,10 @@ func onLink(apply func(*run, link)) func(*run, *node) []*node {
 		return []*node{n, peer}
 	}
 }
+
+// expect registers a check of the cluster's reaction to the fault that is being injected.
+// It runs at the end of the outage, if the round has no other fault.
+func (r *run) expect(check func()) { r.reactions = append(r.reactions, check) }
 
 // change requests a membership change in the background, and repeats the request until the
 // cluster has recorded it. Other faults may make the cluster refuse it meanwhile.
@@ -171,48 +178,10 @@ func (r *run) removeMember(n *node) []*node {
 	return nil
 }
 
-func (r *run) replaceMember(n *node) []*node {
-	if len(r.members) == 1 {
-		return nil
-	}
-	r.crash(n, afterPowerLoss)
-	r.wipe(n)
-	r.start(n)
-	r.change(func(ctx context.Context, c *coordinator.Coordinator) error {
-		err := c.ReplaceMember(ctx, n.id)
-		if errors.Is(err, coordinator.ErrConflict) {
-			return nil // an earlier attempt succeeded; checkProgress fails if not
-		}
-		return err
-	})
-	return []*node{n}
-}
-
-// recoverCluster stops all members, and wipes some of them other than survivor. At the next
-// heal they restart with Config.Recover, as a new cluster.
-func (r *run) recoverCluster(survivor *node) []*node {
-	r.epoch++
-	r.bootstrapped = false
-	r.recovery = &coordinator.Recovery{From: survivor.process.Coordinator.Status().ClusterID}
-	require.NotZero(r.t, r.recovery.From)
-	for _, n := range r.members {
-		r.crash(n, afterPowerLoss)
-		// In a recovery, Open archives the old stores by renaming their directories on disk.
-		// That does not reach the in-memory file system, so discard its contents here.
-		n.stores = vfs.NewCrashableMem()
-		if n != survivor && r.rng.IntN(2) == 0 {
-			r.wipe(n)
-			r.recovery.Lost = append(r.recovery.Lost, n.id)
-		}
-	}
-	r.logf("  lost %v", r.recovery.Lost)
-	return r.nodes()
-}
-
 // pickFaults returns the faults of a round. At least half of the rounds have only one.
 func (r *run) pickFaults() []faultKind {
 	faults := []faultKind{workload.Pick(r.rng, r.Faults...)}
-	if faults[0].target == wholeCluster || r.rng.IntN(2) == 0 {
+	if faults[0].target == alone || r.rng.IntN(2) == 0 {
 		return faults
 	}
 	for range 1 + r.rng.IntN(3) {

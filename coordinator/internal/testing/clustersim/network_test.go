@@ -4,6 +4,7 @@ import (
 	"context"
 	"io"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
@@ -14,6 +15,7 @@ import (
 // carry nothing, and limited bandwidth.
 type network struct {
 	*transport.Memory
+	raftFrames atomic.Uint64 // sent so far
 
 	mu    sync.Mutex
 	conns map[*conn]struct{}
@@ -151,8 +153,12 @@ type raftConn struct {
 	conn    *conn
 }
 
-func (c raftConn) Send(frame []byte) error { return c.network.send(c.conn, frame, c.Conn.Send) }
-func (c raftConn) Close() error            { return c.network.close(c.conn) }
+func (c raftConn) Send(frame []byte) error {
+	c.network.raftFrames.Add(1)
+	return c.network.send(c.conn, frame, c.Conn.Send)
+}
+
+func (c raftConn) Close() error { return c.network.close(c.conn) }
 
 type stream struct {
 	transport.Stream

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
-	"os"
 	"path/filepath"
 	"sync"
 	"testing/synctest"
@@ -32,6 +31,7 @@ type node struct {
 	dir     string     // has the identity and Dragonboat's snapshots
 	stores  *vfs.MemFS // has the Raft log and the replicas' states
 	process *process   // nil while the node is down
+	backup  *backup    // nil if the node has none
 }
 
 func (n *node) String() string { return n.address }
@@ -93,7 +93,11 @@ func addressOf(id transport.Identity) string {
 }
 
 // start starts a process on n. It does not wait for the cluster.
-func (r *run) start(n *node) {
+func (r *run) start(n *node) { require.NoError(r.t, r.tryStart(n), "start %v", n) }
+
+// tryStart is like start, but applies changes to a member's configuration and returns the
+// error of Open or Connect.
+func (r *run) tryStart(n *node, changes ...func(*coordinator.Config)) error {
 	r.starts++
 	p := &process{machine: n.machine, address: n.address, exiting: make(chan struct{})}
 	p.Process = &workload.Process{
@@ -132,11 +136,16 @@ func (r *run) start(n *node) {
 			Groups: r.Groups, Replicas: r.Replicas, MaxTTL: r.maxTTL(), Epoch: r.epoch, Recover: r.recovery,
 			TTL: r.TTL, ElectionTimeout: r.ElectionTimeout, Logger: logger,
 		}
+		for _, change := range changes {
+			change(&cfg)
+		}
 		p.maxCloseDuration = cfg.MaxCloseDuration()
 		p.Coordinator, err = coordinator.Open(hooks.With(context.Background(), env), cfg)
 	}
-	require.NoError(r.t, err, "start %v", n)
-	n.process = p
+	if err == nil {
+		n.process = p
+	}
+	return err
 }
 
 // startWorkers starts the workload in p, unless it is running.
@@ -186,16 +195,15 @@ const (
 // Goroutines cannot be killed. Controls.Kill only asks them to stop, and they may write and
 // send more while they do, which a crashed process could not. So crash copies the disk while
 // no goroutine runs, discards what the process sends from then on, and restores the copy
-// afterwards. The copy keeps unsyncedPercent of the unsynced data in n.stores, and all of n.dir.
+// afterwards.
 func (r *run) crash(n *node, unsyncedPercent int) {
 	p := n.process
 	synctest.Wait()
 	p.beginExit()
 	p.Crashed.Store(true)
-	copied := n.dir + ".copy"
+	var disk diskImage
 	if !n.client {
-		n.stores = n.stores.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: unsyncedPercent, RNG: rand.New(rand.NewPCG(0, 0))})
-		require.NoError(r.t, os.CopyFS(copied, os.DirFS(n.dir)))
+		disk = r.copyDisk(n, unsyncedPercent)
 	}
 	go func() {
 		<-p.Coordinator.Done()
@@ -208,8 +216,7 @@ func (r *run) crash(n *node, unsyncedPercent int) {
 	}
 	r.stopped(n)
 	if !n.client {
-		require.NoError(r.t, os.RemoveAll(n.dir))
-		require.NoError(r.t, os.Rename(copied, n.dir))
+		r.mount(n, disk)
 	}
 }
 
@@ -239,10 +246,4 @@ func (r *run) stopped(n *node) {
 	n.process.stopWorkers()
 	r.reached.addProcess(n.process)
 	n.process = nil
-}
-
-// wipe erases the disk of a stopped member.
-func (r *run) wipe(n *node) {
-	require.NoError(r.t, os.RemoveAll(n.dir))
-	n.stores = vfs.NewCrashableMem()
 }

@@ -34,6 +34,9 @@ type run struct {
 	clients  []*node
 	admin    *node // a client that has no faults and no workers
 	starts   int   // processes started so far
+	images   int   // disks copied so far
+
+	reactions []func() // see expect
 
 	bootstrapped   bool                  // the cluster has formed, so members start with Config.Join
 	epoch          uint64                // Config.Epoch; each recovery increments it
@@ -109,8 +112,10 @@ func (r *run) round() {
 		}
 		time.Sleep(r.upTo(r.TTL))
 	}
+	r.takeBackups()
 
 	soleMember := len(r.members) == 1
+	r.reactions = nil
 	faults := r.pickFaults()
 	var affected []*node
 	for _, k := range faults {
@@ -132,6 +137,9 @@ func (r *run) round() {
 		unaffected = slices.DeleteFunc(r.nodes(), func(n *node) bool { return slices.Contains(affected, n) })
 	}
 	if len(unaffected) > 0 {
+		for _, check := range r.reactions {
+			check()
+		}
 		r.checkAcquires(workload.Pick(r.rng, unaffected...))
 	}
 
@@ -140,30 +148,57 @@ func (r *run) round() {
 	r.checkProgress()
 	r.checkProbes(probes, unaffected)
 	for _, n := range r.leaving {
+		r.checkRemoved(n)
 		r.close(n)
 	}
 	r.leaving = nil
 }
 
-// idle makes no calls for long enough that the groups can quiesce.
+// idle makes no calls for long enough that the groups can quiesce. They must then be silent,
+// unless a key is still in use. That key needs a live leader to end its lease or its delay,
+// and a quiesced group would not notice the death of its leader.
 func (r *run) idle() {
 	const quiesceElections = 25 // Dragonboat needs 20
+	duration := quiesceElections * r.ElectionTimeout
+	keyInUse := r.rng.IntN(2) == 0
+	if keyInUse {
+		r.abandonKey()
+	} else {
+		duration += r.upTo(10 * r.TTL)
+	}
 	r.logf("idle")
-	time.Sleep(quiesceElections*r.ElectionTimeout + r.upTo(10*r.TTL))
-	before := r.framesSent()
+	time.Sleep(duration)
+	if len(r.members) == 1 {
+		return
+	}
+	before := r.network.raftFrames.Load()
 	time.Sleep(r.ElectionTimeout / 2)
-	if len(r.members) > 1 && r.framesSent() == before {
+	quiesced := r.network.raftFrames.Load() == before
+	require.Equal(r.t, !keyInUse, quiesced, "whether all groups have quiesced")
+	if quiesced {
 		r.reached.add("all groups quiesced", 1)
 	}
 }
 
-func (r *run) framesSent() (frames uint64) {
-	for _, from := range r.members {
-		for _, to := range r.members {
-			frames += r.network.Stats(from.address, to.address).Sent
-		}
+// abandonKey leaves a key in use for the longest TTL, with no process that renews it. The key
+// has either the lease of a dead process or a minimum hold.
+func (r *run) abandonKey() {
+	ctx, cancel := context.WithTimeout(r.ctx, r.progressTimeout())
+	defer cancel()
+	n := workload.Pick(r.rng, r.clients...)
+	key := r.pickFreeKeys(n)[0] + "/abandoned"
+	if r.rng.IntN(2) == 0 {
+		r.logf("leave a minimum hold")
+		lease, err := n.process.Coordinator.Acquire(ctx, key, coordinator.WithMinHold(r.maxTTL()))
+		require.NoError(r.t, err)
+		require.NoError(r.t, lease.Release(ctx))
+		return
 	}
-	return frames
+	r.logf("leave the lease of a dead process")
+	_, err := n.process.Coordinator.Acquire(ctx, key, coordinator.WithTTL(r.maxTTL()))
+	require.NoError(r.t, err)
+	r.crash(n, afterKill)
+	r.start(n)
 }
 
 // busy reports whether workers are running.

@@ -1,0 +1,248 @@
+package clustersim
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing/synctest"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/identity"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
+)
+
+// This file has the faults that damage or exchange a member's data directory.
+
+// diskImage is a copy of a member's disk.
+type diskImage struct {
+	dir    string
+	stores *vfs.MemFS
+}
+
+// backup is a copy of a running member's disk.
+type backup struct {
+	diskImage
+	process *process // the process that was running
+}
+
+// copyDisk copies the disk of n. The copy keeps unsyncedPercent of the unsynced data in
+// n.stores, and all of n.dir. The caller must make sure that no other goroutine runs.
+func (r *run) copyDisk(n *node, unsyncedPercent int) diskImage {
+	r.images++
+	image := diskImage{
+		dir:    fmt.Sprint(n.dir, ".copy", r.images),
+		stores: n.stores.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: unsyncedPercent, RNG: rand.New(rand.NewPCG(0, 0))}),
+	}
+	require.NoError(r.t, os.CopyFS(image.dir, os.DirFS(n.dir)))
+	return image
+}
+
+// mount replaces the disk of a stopped member. The image cannot be used again.
+func (r *run) mount(n *node, image diskImage) {
+	require.NoError(r.t, os.RemoveAll(n.dir))
+	require.NoError(r.t, os.Rename(image.dir, n.dir))
+	n.stores = image.stores
+}
+
+// wipe erases the disk of a stopped member.
+func (r *run) wipe(n *node) {
+	require.NoError(r.t, os.RemoveAll(n.dir))
+	n.stores = vfs.NewCrashableMem()
+}
+
+// discardStores completes the archiving that the next Open of n will do. Open archives the
+// old stores by renaming their directories on disk, which does not reach n.stores.
+func (*run) discardStores(n *node) { n.stores = vfs.NewCrashableMem() }
+
+// takeBackups gives a backup to each member that has none. A sole member gets none, because
+// nobody could detect that it was restored.
+func (r *run) takeBackups() {
+	synctest.Wait()
+	for _, n := range r.members {
+		if n.backup == nil && len(r.members) > 1 {
+			n.backup = &backup{r.copyDisk(n, afterKill), n.process}
+		}
+	}
+}
+
+// startMisconfigured tries to start n with a setting that contradicts its data directory.
+// Open must refuse, and must leave the directory usable.
+func (r *run) startMisconfigured(n *node) []*node {
+	joined := n.process.Coordinator.Status().Admitted
+	r.crash(n, afterKill)
+	if !joined {
+		return []*node{n} // the directory does not record its settings yet
+	}
+	mistakes := []func(*coordinator.Config){
+		func(cfg *coordinator.Config) { cfg.Cluster = "other" },
+		func(cfg *coordinator.Config) { cfg.Epoch++ },
+	}
+	if others := without(r.members, n); len(others) > 0 {
+		other := workload.Pick(r.rng, others...)
+		mistakes = append(mistakes, func(cfg *coordinator.Config) { cfg.NodeID = other.id })
+	}
+	for _, mistake := range mistakes {
+		var mismatch *coordinator.MismatchError
+		require.ErrorAs(r.t, r.tryStart(n, mistake), &mismatch, "misconfigured start of %v", n)
+	}
+	return []*node{n}
+}
+
+// loseFiles deletes a part of n's data directory. If n is a voter, Open must refuse the rest,
+// because n could otherwise vote twice or forget a commit. The member is then replaced.
+func (r *run) loseFiles(n *node) []*node {
+	if len(r.members) == 1 {
+		return nil
+	}
+	voter := slices.ContainsFunc(n.process.Coordinator.Status().Groups, func(g coordinator.GroupStatus) bool { return g.Hosted })
+	r.crash(n, afterKill)
+	lost := workload.Pick(r.rng, []string{"identity.json"}, []string{identity.RaftDir}, []string{identity.RaftDir, identity.MachinesDir})
+	r.logf("  lost %v", lost)
+	for _, name := range lost {
+		path := filepath.Join(n.dir, name)
+		require.NoError(r.t, os.RemoveAll(path))
+		require.NoError(r.t, n.stores.RemoveAll(path))
+	}
+	if voter {
+		require.ErrorIs(r.t, r.tryStart(n), coordinator.ErrDirectoryCorrupt, "start %v", n)
+	}
+	r.wipe(n)
+	r.replace(n)
+	return []*node{n}
+}
+
+func (r *run) wipeMember(n *node) []*node {
+	if len(r.members) == 1 {
+		return nil
+	}
+	r.crash(n, afterPowerLoss)
+	r.wipe(n)
+	r.replace(n)
+	return []*node{n}
+}
+
+// replace starts n, whose directory has no data, and requests its replacement.
+func (r *run) replace(n *node) {
+	r.start(n)
+	r.change(func(ctx context.Context, c *coordinator.Coordinator) error {
+		err := c.ReplaceMember(ctx, n.id)
+		if errors.Is(err, coordinator.ErrConflict) {
+			return nil // an earlier attempt succeeded; checkProgress fails if not
+		}
+		return err
+	})
+}
+
+// restoreBackup starts n from its backup, which may predate a restart, a replacement or a
+// recovery. The node must either catch up or say that it cannot take part. In the second
+// case, restoreBackup follows the advice in the error.
+//
+// A restored member cannot always be told from one that has crashed. If it was the only
+// other holder of a committed entry, that entry can be lost; see docs/guarantees.md. So the
+// other members first get time to elect leaders and to replicate their logs.
+func (r *run) restoreBackup(n *node) []*node {
+	const settleElections = 10
+	if n.backup == nil {
+		return nil
+	}
+	// The peers know of every start of n that was followed by a successful checkProgress.
+	mustBeRefused := n.backup.process != n.process
+	r.crash(n, afterKill)
+	time.Sleep(settleElections * r.ElectionTimeout)
+	r.mount(n, n.backup.diskImage)
+	n.backup = nil
+
+	refusal := r.tryStart(n)
+	if refusal == nil {
+		r.eventually(fmt.Sprint("accept or refuse the backup of ", n), func(ctx context.Context) error {
+			status := n.process.Coordinator.Status()
+			if refusal = errors.Join(status.Err, status.MemberErr); refusal != nil {
+				return nil
+			}
+			if mustBeRefused {
+				return errors.New("the backup predates a start, and was not refused")
+			}
+			ctx, cancel := context.WithTimeout(ctx, r.ElectionTimeout)
+			defer cancel()
+			return n.process.controls.CatchUp(ctx)
+		})
+	}
+	if refusal == nil {
+		r.reached.add("backup: caught up", 1)
+		return []*node{n}
+	}
+	r.logf("  refused: %v", refusal)
+	stopped := n.process != nil
+	if stopped {
+		time.Sleep(r.upTo(r.TTL)) // the others must keep working meanwhile
+		r.crash(n, afterKill)
+	}
+	var mismatch *coordinator.MismatchError
+	switch {
+	case errors.Is(refusal, coordinator.ErrRolledBack):
+		r.reached.add("backup: rolled back", 1)
+		r.discardStores(n)
+	case errors.Is(refusal, coordinator.ErrRemoved), errors.Is(refusal, coordinator.ErrClusterChanged), errors.As(refusal, &mismatch):
+		r.reached.add("backup: of a former member", 1)
+		r.wipe(n)
+	default:
+		require.NoError(r.t, refusal, "start %v from a backup", n)
+	}
+	r.replace(n)
+	return []*node{n}
+}
+
+// wipeCluster erases all members and restarts them. Config.Join must keep them from forming
+// a new cluster, which would repeat tokens. The cluster is then recovered.
+func (r *run) wipeCluster(n *node) []*node {
+	if len(r.members) == 1 {
+		return nil // Join needs a peer
+	}
+	lostCluster := n.process.Coordinator.Status().ClusterID
+	for _, n := range r.members {
+		r.crash(n, afterPowerLoss)
+		r.wipe(n)
+	}
+	for _, n := range r.members {
+		r.start(n)
+	}
+	time.Sleep(r.TTL)
+	for _, n := range r.members {
+		require.Zero(r.t, n.process.Coordinator.Status().ClusterID, "%v has formed a cluster despite Join", n)
+	}
+	return r.recoverFrom(lostCluster, r.members)
+}
+
+// recoverCluster recovers the cluster after the loss of some members other than survivor.
+func (r *run) recoverCluster(survivor *node) []*node {
+	lost := workload.Shuffled(r.rng, without(r.members, survivor))
+	lost = lost[:r.rng.IntN(len(lost)+1)]
+	return r.recoverFrom(survivor.process.Coordinator.Status().ClusterID, lost)
+}
+
+// recoverFrom stops all members and wipes the lost ones. At the next heal they restart with
+// Config.Recover, as a new cluster.
+func (r *run) recoverFrom(cluster coordinator.ClusterID, lost []*node) []*node {
+	require.NotZero(r.t, cluster)
+	r.epoch++
+	r.bootstrapped = false
+	r.recovery = &coordinator.Recovery{From: cluster}
+	for _, n := range r.members {
+		r.crash(n, afterPowerLoss)
+		r.discardStores(n)
+	}
+	for _, n := range lost {
+		r.wipe(n)
+		r.recovery.Lost = append(r.recovery.Lost, n.id)
+	}
+	r.logf("  lost %v", r.recovery.Lost)
+	return r.nodes()
+}
