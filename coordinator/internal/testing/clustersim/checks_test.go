@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"sync"
+	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -177,12 +178,12 @@ func (r *run) compareReplicas(group int) error {
 	return nil
 }
 
-// checkHistory checks the calls of all workers. The timeout of history.Check is in virtual
-// time, which stands still during the search, so only runTimeout ends a long search.
-func (r *run) checkHistory() {
+// checkHistory checks the calls of all workers. It must be called outside the bubble: the
+// timeout would otherwise be in virtual time, which stands still during the search.
+func (r *run) checkHistory(t *testing.T) {
 	records := r.recorder.Records()
 	r.reached.addHistory(records, &r.counters)
-	require.NoError(r.t, history.Check(records, time.Minute))
+	require.NoError(t, history.Check(records, time.Minute))
 }
 
 // register implements workload.Register.

@@ -18,12 +18,18 @@
 //     free key, each within eight TTLs;
 //   - if there was only one fault, every process that it did not affect kept its probe's
 //     lease, and one of them, chosen at random, got a free key before the fault healed;
+//   - if there was only one fault, an isolated member stopped reporting that it is ready, and a
+//     member that found itself slow led no group;
+//   - a member refused to start with the wrong settings or without its log, and one that was
+//     restored from a backup either caught up or asked to be replaced;
+//   - a removed member learned of its removal;
 //   - a probe's call that was revoked during the faults did not join the queue again;
 //   - a probe's call that failed left no minimum hold, unless its process restarted;
 //   - Close on a member returned within Config.MaxCloseDuration.
 //
 // After some rounds the workers stop. Every key must then become free, and the replicas of
-// each group must reach the same state. The cluster may then stay idle until it quiesces.
+// each group must reach the same state. The cluster may then stay idle. Its groups must
+// quiesce, unless a dead process or a minimum hold still keeps a key in use.
 //
 // At the end, the history must pass history.Check.
 //

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -22,7 +23,7 @@ import (
 // for report and logf.
 type run struct {
 	plan
-	t       *testing.T
+	t       *testing.T      // of the bubble
 	ctx     context.Context // canceled when the run ends
 	rng     *rand.Rand
 	dir     string
@@ -58,32 +59,43 @@ type run struct {
 // maxWorkloadGroups limits the groups that workers use, so that they contend.
 const maxWorkloadGroups = 4
 
-// simulate runs the plan of a seed. It must be called in a bubble.
-func simulate(t *testing.T, seed uint64, reached *coverage) {
+// simulate runs the plan of a seed in a bubble, and returns the simulated time.
+func simulate(t *testing.T, seed uint64, reached *coverage) (simulated time.Duration) {
 	rng := rand.New(rand.NewPCG(seed, 0))
-	ctx, cancel := context.WithCancel(context.Background())
-	r := &run{
-		plan: newPlan(rng), t: t, ctx: ctx, rng: rng, dir: t.TempDir(), network: newNetwork(seed),
-		recorder: history.NewRecorder(), reached: reached,
-	}
+	r := &run{plan: newPlan(rng), rng: rng, dir: t.TempDir(), reached: reached}
 	tags := workload.Shuffled(rng, workload.KeyPerGroup("key", r.Groups))
 	r.keys = workload.NewKeys(tags[:min(len(tags), maxWorkloadGroups)], 0)
 	r.freeKeys = workload.KeyPerGroup("free", r.Groups)
-	defer r.printFailure(seed)
+	defer r.printFailure(t, seed)
+
+	synctest.Test(t, func(t *testing.T) {
+		start := time.Now()
+		r.t = t
+		r.network = newNetwork(seed)
+		r.recorder = history.NewRecorder()
+		r.runRounds()
+		simulated = time.Since(start)
+	})
+	r.checkHistory(t)
+	return simulated
+}
+
+func (r *run) runRounds() {
+	var cancel context.CancelFunc
+	r.ctx, cancel = context.WithCancel(context.Background())
 	defer r.stopAll()
 	defer cancel()
 
 	r.bootstrap()
-	for round := 1; round <= r.Rounds && !t.Failed(); round++ {
+	for round := 1; round <= r.Rounds && !r.t.Failed(); round++ {
 		r.round()
-		if round == r.Rounds || rng.IntN(4) == 0 {
+		if round == r.Rounds || r.rng.IntN(4) == 0 {
 			r.checkSettled()
 		}
-		if !r.busy() && round < r.Rounds && rng.IntN(2) == 0 {
+		if !r.busy() && round < r.Rounds && r.rng.IntN(2) == 0 {
 			r.idle()
 		}
 	}
-	r.checkHistory()
 }
 
 func (r *run) bootstrap() {
@@ -159,25 +171,38 @@ func (r *run) round() {
 // and a quiesced group would not notice the death of its leader.
 func (r *run) idle() {
 	const quiesceElections = 25 // Dragonboat needs 20
-	duration := quiesceElections * r.ElectionTimeout
 	keyInUse := r.rng.IntN(2) == 0
 	if keyInUse {
 		r.abandonKey()
-	} else {
-		duration += r.upTo(10 * r.TTL)
 	}
 	r.logf("idle")
-	time.Sleep(duration)
-	if len(r.members) == 1 {
-		return
+	if !keyInUse {
+		time.Sleep(r.upTo(10 * r.TTL))
 	}
-	before := r.network.raftFrames.Load()
+	activity := r.raftActivity()
+	time.Sleep(quiesceElections * r.ElectionTimeout)
+	frames := r.network.raftFrames.Load()
 	time.Sleep(r.ElectionTimeout / 2)
-	quiesced := r.network.raftFrames.Load() == before
-	require.Equal(r.t, !keyInUse, quiesced, "whether all groups have quiesced")
-	if quiesced {
+	quiesced := r.network.raftFrames.Load() == frames
+	switch {
+	case len(r.members) == 1:
+	case keyInUse:
+		require.False(r.t, quiesced, "all groups have quiesced although a key is in use")
+	case r.raftActivity() == activity: // leader balancing and a slow member's probes wake a group
+		require.True(r.t, quiesced, "a group without keys or new entries has not quiesced")
 		r.reached.add("all groups quiesced", 1)
 	}
+}
+
+// raftActivity returns a number that grows whenever a replica applies an entry or enters a
+// new term.
+func (r *run) raftActivity() (sum uint64) {
+	for _, n := range r.members {
+		for _, g := range n.process.Coordinator.Status().Groups {
+			sum += g.AppliedIndex + g.Term
+		}
+	}
+	return sum
 }
 
 // abandonKey leaves a key in use for the longest TTL, with no process that renews it. The key
@@ -224,11 +249,11 @@ func (r *run) report(violation string) {
 	r.t.Error(violation)
 }
 
-func (r *run) printFailure(seed uint64) {
+func (r *run) printFailure(t *testing.T, seed uint64) {
 	log := r.log.String()
 	r.reached.addLog(log)
-	if r.t.Failed() {
-		r.t.Logf("replay with -seed %d\nplan: %+v\nfaults:\n%s\nend of the logs:\n%s", seed, r.plan, r.faults.String(), log[max(0, len(log)-*logBytes):])
+	if t.Failed() {
+		t.Logf("replay with -seed %d\nplan: %+v\nfaults:\n%s\nend of the logs:\n%s", seed, r.plan, r.faults.String(), log[max(0, len(log)-*logBytes):])
 	}
 }
 

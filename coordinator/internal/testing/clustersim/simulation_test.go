@@ -7,7 +7,6 @@ import (
 	"runtime"
 	"runtime/debug"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -68,11 +67,7 @@ func runSeed(t *testing.T, seed uint64, reached *coverage) (simulated time.Durat
 	})
 	defer timeout.Stop()
 	t.Run(fmt.Sprint(seed), func(t *testing.T) {
-		synctest.Test(t, func(t *testing.T) {
-			start := time.Now()
-			simulate(t, seed, reached)
-			simulated = time.Since(start)
-		})
+		simulated = simulate(t, seed, reached)
 	})
 	return simulated
 }

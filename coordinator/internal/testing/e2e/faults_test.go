@@ -20,6 +20,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/diskspace"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 )
 
 // faultKind is a fault that the torture test can inject.
@@ -121,7 +122,7 @@ func (n *nemesis) replaceMember() fault {
 func (n *nemesis) startChange(op catalog.Op, id nodeID) fault {
 	n.logf("%s member %d", op, id)
 	call := n.change(op, id)
-	sleep(n.ctx, n.randomTTLs(0, 0.1)) // varies the step that the next fault interrupts
+	wait.Sleep(n.ctx, n.randomTTLs(0, 0.1)) // varies the step that the next fault interrupts
 	return fault{settle: func() {
 		require.NoError(n.t, awaitCall(call, waitTimeout))
 		n.finishChange()
@@ -209,11 +210,11 @@ func (n *nemesis) pauseNodes(d time.Duration, ids ...nodeID) fault {
 		n.paused[id] = true
 		n.running[id].pause()
 	}
-	sleep(n.ctx, d)
+	wait.Sleep(n.ctx, d)
 	return fault{heal: func() {
 		for i, id := range workload.Shuffled(n.rng, ids) {
 			if i > 0 {
-				sleep(n.ctx, n.randomTTLs(0, 0.1))
+				wait.Sleep(n.ctx, n.randomTTLs(0, 0.1))
 			}
 			delete(n.paused, id)
 			n.running[id].signal(syscall.SIGCONT)
@@ -233,7 +234,7 @@ func (n *nemesis) pauseLong() fault {
 	n.running[id].call("HoldKeys", 2, &held)
 	pause := n.pauseNodes(0, id)
 	n.waitForTakeover(held)
-	sleep(n.ctx, n.randomTTLs(0, 0.5))
+	wait.Sleep(n.ctx, n.randomTTLs(0, 0.5))
 	before := n.register.staleWrites()
 	return fault{
 		heal: func() {
@@ -356,9 +357,9 @@ func (n *nemesis) flap() fault {
 	hadEffect := false
 	for range 3 + n.rng.IntN(5) {
 		f := disrupt(workload.Pick(n.rng, stall, reset), proxies...)
-		sleep(n.ctx, n.randomTTLs(0.01, 0.1))
+		wait.Sleep(n.ctx, n.randomTTLs(0.01, 0.1))
 		f.heal()
-		sleep(n.ctx, n.randomTTLs(0.01, 0.1))
+		wait.Sleep(n.ctx, n.randomTTLs(0.01, 0.1))
 		hadEffect = hadEffect || f.hadEffect()
 	}
 	return fault{hadEffect: func() bool { return hadEffect }}
@@ -394,7 +395,7 @@ func (n *nemesis) fillDisk() fault {
 	p := n.running[tmpfsNode]
 	n.growBallast(coordinator.MinFreeDiskBytes / 2)
 	waitFor(n.t, "low disk space", func() bool { return n.sample(tmpfsNode).DiskLow })
-	sleep(n.ctx, n.randomTTLs(0.2, 0.5))
+	wait.Sleep(n.ctx, n.randomTTLs(0.2, 0.5))
 	n.growBallast(0)
 	require.False(n.t, p.exitsWithin(n.randomTTLs(0.5, 1.5)), "node %d exited on a full disk", tmpfsNode)
 	return fault{heal: func() {

@@ -25,6 +25,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/crashfs"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/locktest/history"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
@@ -232,7 +233,7 @@ func (n *Node) WaitReady(Empty, *Empty) error {
 	ctx, cancel := waitContext()
 	defer cancel()
 	remote := func(g coordinator.GroupStatus) bool { return g.Hosted && g.Via != n.config.ID }
-	for ; ; sleep(ctx, 20*time.Millisecond) {
+	for ; ; wait.Sleep(ctx, 20*time.Millisecond) {
 		err := n.coord.WaitReady(ctx)
 		if errors.Is(err, coordinator.ErrRemoved) {
 			return ctx.Err() // the node continues as a client
@@ -261,7 +262,7 @@ func (n *Node) Change(ch Change, _ *Empty) (err error) {
 			err = n.coord.ReplaceMember(ctx, id)
 		case catalog.OpRemove:
 			// A fault can make the removal unsafe until it is healed.
-			for err = coordinator.ErrUnsafeChange; errors.Is(err, coordinator.ErrUnsafeChange); sleep(ctx, 100*time.Millisecond) {
+			for err = coordinator.ErrUnsafeChange; errors.Is(err, coordinator.ErrUnsafeChange); wait.Sleep(ctx, 100*time.Millisecond) {
 				err = n.coord.RemoveMember(ctx, id)
 			}
 		}

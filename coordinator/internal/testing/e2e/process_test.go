@@ -75,13 +75,6 @@ func testContext(t *testing.T) context.Context {
 }
 
 // sleep blocks for d or until ctx is done.
-func sleep(ctx context.Context, d time.Duration) {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
-	}
-}
-
 // waitFor polls cond until it is true. Unlike require.Eventually, it calls cond
 // on the test goroutine, so cond may fail the test.
 func waitFor(t *testing.T, what string, cond func() bool) {

@@ -21,6 +21,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/crashfs"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/locktest/history"
 	"github.com/palisade-go/palisade/internal/testutil"
@@ -296,7 +297,7 @@ func TestRollingRestart_UnderLoad(t *testing.T) {
 // cycleKey acquires and releases key until ctx is done or coord closes. Each
 // cycle must succeed within timeout.
 func cycleKey(ctx context.Context, coord *coordinator.Coordinator, key string, timeout time.Duration) error {
-	for ; ctx.Err() == nil; sleep(ctx, 10*time.Millisecond) {
+	for ; ctx.Err() == nil; wait.Sleep(ctx, 10*time.Millisecond) {
 		cycleCtx, cancel := context.WithTimeout(context.Background(), timeout)
 		lease, err := coord.Acquire(cycleCtx, key)
 		if err == nil {

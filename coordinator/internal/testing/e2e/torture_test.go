@@ -20,6 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/locktest/history"
 )
 
@@ -185,7 +186,7 @@ func (n *nemesis) runRound(outage time.Duration, kinds ...faultKind) {
 		n.logf("inject: %s", k.name)
 		active = append(active, k.inject(n))
 	}
-	sleep(n.ctx, outage)
+	wait.Sleep(n.ctx, outage)
 	healed := time.Now()
 	for _, i := range n.rng.Perm(len(active)) {
 		if active[i].heal != nil {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/locktest/history"
 	"github.com/palisade-go/palisade/token"
 )
@@ -247,7 +248,7 @@ func (w *worker) interrupt() {
 
 // acquireWithRetry retries while the members report low disk space.
 func (w *worker) acquireWithRetry(key string) (*history.Lease, error) {
-	for ctx := w.pool.ctx; ; sleep(ctx, 50*time.Millisecond) {
+	for ctx := w.pool.ctx; ; wait.Sleep(ctx, 50*time.Millisecond) {
 		lease, err := w.Client.Acquire(ctx, key)
 		if !errors.Is(err, coordinator.ErrDiskSpace) || ctx.Err() != nil {
 			return lease, err
