@@ -81,6 +81,7 @@ func (r *run) startMisconfigured(n *node) []*node {
 	if !joined {
 		return []*node{n} // the directory does not record its settings yet
 	}
+	r.healMachine(n) // Open reports a full disk first
 	mistakes := []func(*coordinator.Config){
 		func(cfg *coordinator.Config) { cfg.Cluster = "other" },
 		func(cfg *coordinator.Config) { cfg.Epoch++ },

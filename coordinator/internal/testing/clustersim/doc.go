@@ -54,7 +54,7 @@
 // fix the scheduling of goroutines, so a failure may need several runs to recur.
 //
 // With -v, the test prints how often it reached each rare path. If the seeds of one test
-// simulate ten hours or more in total, the test fails if it missed one.
+// simulate forty hours or more in total, the test fails if it missed one.
 //
 // # Adding a fault
 //

@@ -162,9 +162,14 @@ func (r *run) addMember(*node) []*node {
 	return nil
 }
 
+// removeMember removes n. If the cluster has no member to spare, it adds one at the same time.
 func (r *run) removeMember(n *node) []*node {
-	if len(r.members) <= max(3, r.Replicas) {
-		return nil
+	fewest := max(3, r.Replicas)
+	if len(r.members) < fewest {
+		return r.addMember(n)
+	}
+	if len(r.members) == fewest {
+		r.addMember(n)
 	}
 	r.members = without(r.members, n)
 	r.leaving = append(r.leaving, n)

@@ -22,7 +22,8 @@ var (
 
 const (
 	// longRun is the simulated time after which every rare path must have been reached.
-	longRun = 10 * time.Hour
+	// The rarest occur about once in two hours, so a shorter run could miss one by chance.
+	longRun = 40 * time.Hour
 	// runTimeout is the real time after which a run is taken to be deadlocked or spinning.
 	// Virtual time stands still in both cases, so no check inside the bubble can fail.
 	runTimeout = 5 * time.Minute
