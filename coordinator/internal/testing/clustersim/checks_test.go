@@ -85,6 +85,7 @@ func (r *run) checkSettled() {
 	for _, n := range r.nodes() {
 		n.process.stopWorkers()
 	}
+	r.checkScenariosEnd()
 	r.eventually("free all keys", func(context.Context) error {
 		for _, n := range r.nodes() {
 			status := n.process.Coordinator.Status()

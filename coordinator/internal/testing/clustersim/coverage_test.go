@@ -35,6 +35,15 @@ func newCoverage() *coverage {
 	for _, step := range []catalog.Action{catalog.AddLearner, catalog.Promote, catalog.StepDown} {
 		c.add("membership: "+string(step), 0)
 	}
+	for _, k := range scenarioKinds {
+		c.add("scenario: "+k.name, 0)
+	}
+	for _, m := range misuses {
+		c.add("misuse: "+m.name, 0)
+	}
+	c.add("proposals during a recovery wait", 0)
+	c.add("watches caught up", 0)
+	c.add("requests looked up", 0)
 	c.add("revoked waiters checked", 0)
 	c.add("all groups quiesced", 0)
 	c.add("Close gave up on a full disk", 0)
@@ -75,6 +84,7 @@ func (c *coverage) addHistory(records []history.Record, counters *workload.Count
 	c.add("watch states checked", counters.Watched.Load())
 	c.add("nested acquires granted", counters.Nested.Load())
 	c.add("grants from memory", counters.Cached.Load())
+	c.add("invalid requests refused", counters.Invalid.Load())
 	var stale uint64
 	for _, r := range records {
 		if r.Kind == history.Write && r.Outcome == history.Stale {

@@ -81,6 +81,7 @@ var faultKinds = []faultKind{
 		r.network.Isolate(n.address)
 		return []*node{n}
 	}},
+	{"partition from the members", anyMember, (*run).partitionFromMembers},
 	{"one-way black hole", anyNode, onLink(func(r *run, l link) { r.network.BlackHole(l.from, l.to) })},
 	{"one-way refusal", anyNode, onLink(func(r *run, l link) { r.network.Partition(l.from, l.to) })},
 	{"lossy link", anyNode, onLink(func(r *run, l link) {

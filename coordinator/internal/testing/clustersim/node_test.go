@@ -98,7 +98,7 @@ func (r *run) start(n *node) {
 	p := &process{machine: n.machine, address: n.address, exiting: make(chan struct{})}
 	p.Process = &workload.Process{
 		Name: fmt.Sprintf("%v/%d", n, r.starts), Counters: &r.counters, WaitRunning: p.waitRunning, Report: r.report,
-		TTL: r.TTL, MinTTL: backend.MinTTL(r.ElectionTimeout), Pace: r.Pace, AllFeatures: true, LongHolds: true, Admin: true,
+		TTL: r.TTL, MinTTL: backend.MinTTL(r.ElectionTimeout), MaxTTL: r.maxTTL(), Pace: r.Pace, AllFeatures: true, LongHolds: true, Admin: true,
 	}
 	env := hooks.Env{
 		Clock:           n.machine,
@@ -132,6 +132,7 @@ func (r *run) start(n *node) {
 			Groups: r.Groups, Replicas: r.Replicas, MaxTTL: r.maxTTL(), Epoch: r.epoch, Recover: r.recovery,
 			TTL: r.TTL, ElectionTimeout: r.ElectionTimeout, Logger: logger,
 		}
+		cfg.ClientLimits.MaxBytes = r.Groups * clientBytes
 		p.maxCloseDuration = cfg.MaxCloseDuration()
 		p.Coordinator, err = coordinator.Open(hooks.With(context.Background(), env), cfg)
 	}

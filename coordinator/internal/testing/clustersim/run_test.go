@@ -47,6 +47,10 @@ type run struct {
 	register register
 	counters workload.Counters
 
+	scenarios sync.Map      // the running *scenario values
+	faulty    *faultyClient // nil until its first use
+	extra     *node         // see startExtraClient
+
 	reached *coverage
 	faults  testutil.Buffer // the lines from logf
 	log     testutil.Buffer // the same lines, interleaved with the nodes' logs
@@ -102,8 +106,14 @@ func (r *run) round() {
 	// would otherwise never reach a quiesced group.
 	quiet := !r.busy() && r.rng.IntN(2) == 0
 	var probes []*probe
+	var watches *watches
 	if !quiet {
 		probes = r.startProbes()
+		watches = r.startWatches()
+		defer watches.stop()
+		stopFaultyClient := r.startFaultyClient()
+		defer stopFaultyClient()
+		r.startScenarios()
 		for _, n := range r.nodes() {
 			r.startWorkers(n.process)
 		}
@@ -122,6 +132,7 @@ func (r *run) round() {
 	}
 	end := time.Now().Add(r.outage())
 	time.Sleep(time.Until(end) / 3)
+	r.changeWatchedKey(watches)
 	r.revokeProbes(probes, end)
 	time.Sleep(time.Until(end))
 
@@ -133,11 +144,13 @@ func (r *run) round() {
 	}
 	if len(unaffected) > 0 {
 		r.checkAcquires(workload.Pick(r.rng, unaffected...))
+		r.checkWatches(watches, unaffected)
 	}
 
 	r.logf("heal")
 	r.heal()
 	r.checkProgress()
+	r.checkWatches(watches, r.nodes())
 	r.checkProbes(probes, unaffected)
 	for _, n := range r.leaving {
 		r.close(n)
@@ -175,7 +188,7 @@ func (r *run) busy() bool {
 func (r *run) nodes() []*node { return slices.Concat(r.members, r.leaving, r.clients) }
 
 // upTo returns a random duration in [0, d).
-func (r *run) upTo(d time.Duration) time.Duration { return time.Duration(r.rng.Int64N(int64(d))) }
+func (r *run) upTo(d time.Duration) time.Duration { return upTo(r.rng, d) }
 
 func (r *run) logf(format string, args ...any) {
 	line := time.Now().UTC().Format("15:04:05.000 ") + fmt.Sprintf(format, args...)

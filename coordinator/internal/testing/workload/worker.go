@@ -51,6 +51,9 @@ func (w *Worker) Step(ctx context.Context) error {
 	case !w.AllFeatures:
 		return w.lock(ctx, w.subset(keys))
 	case w.chance(3):
+		w.lockInvalid(ctx, keys[0]+"invalid")
+		return nil
+	case w.chance(3):
 		return w.lockNested(ctx)
 	case w.chance(5):
 		return w.do(ctx, keys[0]+"do")

@@ -3,8 +3,8 @@
 //
 // Each [Worker] acquires keys, uses them to access a fenced [Register], and records its
 // calls for history.Check. It reports what a history cannot show: an error that a call
-// does not document, a lease that is held although its token is stale, and a Watch that
-// goes backwards.
+// does not document, an invalid request that is not refused, a lease that is held although
+// its token is stale, and a Watch that goes backwards.
 package workload
 
 import (
@@ -30,6 +30,7 @@ type Process struct {
 	Report func(violation string)
 
 	TTL, MinTTL time.Duration // the default TTL, and the shortest that the cluster allows
+	MaxTTL      time.Duration // Config.MaxTTL, or zero if it is not known
 	Pace        time.Duration // the longest sleep between two steps of a worker
 
 	AllFeatures bool // use all lock modes and options, not only exclusive locks
@@ -52,6 +53,7 @@ type Counters struct {
 	Watched atomic.Uint64 // states yielded by Watch
 	Nested  atomic.Uint64 // nested acquires that succeeded
 	Cached  atomic.Uint64 // grants from memory
+	Invalid atomic.Uint64 // invalid requests that were refused
 }
 
 // Register is the resource that the locks protect: one fenced value per key. Its methods

@@ -1,0 +1,125 @@
+package clustersim
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/token"
+)
+
+// watches are the Watch calls of one round. Every process watches the same key, which changes
+// only once, during the faults. No later change can hide that a Watch has missed it.
+//
+// One of the processes is an extra client that does nothing else. The others notice through
+// their renewals that their member is cut off, but this one has only its Watch.
+type watches struct {
+	key    string
+	ctx    context.Context
+	cancel context.CancelFunc
+	wg     sync.WaitGroup
+
+	extra    *process
+	seen     map[*process]*atomic.Uint64 // token of the holder in the last state, or zero
+	acquired chan struct{}               // closed when the admin's Acquire has returned
+}
+
+func (r *run) startWatches() *watches {
+	w := &watches{extra: r.startExtraClient(), seen: map[*process]*atomic.Uint64{}, acquired: make(chan struct{})}
+	w.key, _ = r.pickKeyPair("watched")
+	w.ctx, w.cancel = context.WithCancel(r.ctx)
+	w.watch(w.extra)
+	for _, n := range r.nodes() {
+		w.watch(n.process)
+	}
+	w.wg.Go(func() {
+		<-w.ctx.Done()
+		r.closeExtraClient(w.extra)
+	})
+	return w
+}
+
+func (w *watches) watch(p *process) {
+	seen := new(atomic.Uint64)
+	w.seen[p] = seen
+	w.wg.Go(func() {
+		for set, err := range p.Coordinator.Watch(w.ctx, w.key) {
+			if err == nil {
+				seen.Store(uint64(holderToken(set)))
+			}
+		}
+	})
+}
+
+func holderToken(set coordinator.HolderSet) token.Token {
+	if set.Holder == nil {
+		return 0
+	}
+	return set.Holder.Token
+}
+
+// changeWatchedKey makes the admin acquire the key as soon as it can, and hold it until w.stop.
+// w is nil in a quiet round.
+func (r *run) changeWatchedKey(w *watches) {
+	if w == nil {
+		return
+	}
+	admin := r.admin.process.Coordinator
+	w.wg.Go(func() {
+		lease, _ := admin.Acquire(w.ctx, w.key) // if it fails, the watches must see a free key
+		close(w.acquired)
+		<-w.ctx.Done()
+		_ = lease.ReleaseAsync()
+	})
+}
+
+// checkWatches checks that the watches of the extra client and of some nodes catch up with
+// Inspect. It skips nodes that have restarted. w is nil in a quiet round.
+func (r *run) checkWatches(w *watches, nodes []*node) {
+	if w == nil {
+		return
+	}
+	processes := []*process{w.extra}
+	for _, n := range nodes {
+		if w.seen[n.process] != nil {
+			processes = append(processes, n.process)
+		}
+	}
+	r.eventually("watch "+w.key, func(ctx context.Context) error {
+		select {
+		case <-w.acquired:
+		default:
+			return errors.New("the admin is waiting for the free key")
+		}
+		info, err := r.admin.process.Coordinator.Inspect(ctx, w.key)
+		if err != nil {
+			return err
+		}
+		want := holderToken(info.HolderSet)
+		for _, p := range processes {
+			if got := token.Token(w.seen[p].Load()); got != want {
+				return fmt.Errorf("%s last saw token %v, but the holder has %v", p.Name, got, want)
+			}
+		}
+		return nil
+	})
+	r.reached.add("watches caught up", uint64(len(processes)))
+}
+
+func (w *watches) stop() {
+	w.cancel()
+	w.wg.Wait()
+}
+
+// partitionFromMembers cuts a member off from the other members, but not from the clients. It
+// still answers their pings, so they must find out in another way that it cannot serve them.
+func (r *run) partitionFromMembers(n *node) []*node {
+	for _, peer := range without(r.members, n) {
+		r.network.BlackHole(n.address, peer.address)
+		r.network.BlackHole(peer.address, n.address)
+	}
+	return []*node{n}
+}
