@@ -44,6 +44,7 @@ func newCoverage() *coverage {
 	c.add("proposals during a recovery wait", 0)
 	c.add("watches caught up", 0)
 	c.add("requests looked up", 0)
+	c.add("lock-delays checked", 0)
 	c.add("revoked waiters checked", 0)
 	c.add("all groups quiesced", 0)
 	c.add("Close gave up on a full disk", 0)

@@ -10,7 +10,12 @@
 // A seed chooses a plan: the layout, the timeouts, the pace of the workload and the kinds
 // of fault. The run is a series of rounds. In a round, every process runs the workers of
 // package workload and a probe, which is one lease and one waiting call. A round that finds
-// the workers stopped may start neither, so that its faults reach quiesced groups.
+// the workers stopped may start nothing, so that its faults reach quiesced groups. Any other
+// round also starts:
+//
+//   - a Watch in every process, and in a client that does nothing else;
+//   - a few scenarios, which are short sequences of calls whose results are known exactly;
+//   - a faulty client, which sends invalid requests in the relay protocol.
 //
 // Each round injects one or more faults, heals them, and checks that:
 //
@@ -18,12 +23,18 @@
 //     free key, each within eight TTLs;
 //   - if there was only one fault, every process that it did not affect kept its probe's
 //     lease, and one of them, chosen at random, got a free key before the fault healed;
+//   - every Watch catches up, and does so before the fault heals if that did not affect it;
+//   - a probe's lease was not held past its deadline or past a recovery, and if it was lost,
+//     its key is locked for its lock-delay;
 //   - a probe's call that was revoked during the faults did not join the queue again;
-//   - a probe's call that failed left no minimum hold, unless its process restarted;
+//   - a probe's call that failed left nothing behind, unless its process restarted;
+//   - LookupRequest finds a probe's requests;
+//   - no member accepted an invalid request, or any proposal during the wait after a recovery;
 //   - Close on a member returned within Config.MaxCloseDuration.
 //
-// After some rounds the workers stop. Every key must then become free, and the replicas of
-// each group must reach the same state. The cluster may then stay idle until it quiesces.
+// After some rounds the workers stop. Every scenario must then end, every key must become
+// free, and the replicas of each group must reach the same state. The cluster may then stay
+// idle until it quiesces.
 //
 // At the end, the history must pass history.Check.
 //
@@ -36,6 +47,8 @@
 //   - A pause isolates the node, stops its lease clock, and blocks its log writes and its
 //     workers. Its other goroutines and its Raft timers keep running.
 //   - No clock runs fast, so a delay that lacks its margin for drift (G12) goes unnoticed.
+//   - The faulty client does not exhaust sessions, connections or buffers. That would legally
+//     evict or refuse other clients.
 //   - The logs omit Dragonboat's messages, as in any bubble.
 //
 // # Commands
@@ -58,4 +71,9 @@
 // A fault must not block a goroutine that holds a sync.Mutex: a bubble's clock advances only
 // when no goroutine waits for one. That is why disk faults are injected through
 // hooks.Env.OnLogWrite and not in the file system.
+//
+// # Adding a check
+//
+// Add an invalid request to misuses, and a promise to callers to scenarioKinds. A scenario's
+// process rarely has a fault of its own. A check that needs one belongs in the probe.
 package clustersim

@@ -10,6 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/token"
 )
@@ -19,8 +21,12 @@ import (
 type probe struct {
 	node    *node
 	process *process
-	lease   *coordinator.Lease
 	hasIDs  bool // the lease and the call have request IDs
+
+	// The lease has a lock-delay. A goroutine relies on it until the call is canceled, and then
+	// sends the result of process.relyOn.
+	lease       *coordinator.Lease
+	reliedUntil chan time.Time
 
 	// The call is an AcquireAll of these keys, with a minimum hold. It waits because blocker,
 	// a lease of the admin, holds blockedKey. AcquireAll visits groups in ascending order, so
@@ -32,9 +38,10 @@ type probe struct {
 	set                 *coordinator.LeaseSet
 	err                 error
 
-	// revoked is the token of the call's request for blockedKey if that request is known to be
+	// revoked is the token of the call's request for revokedKey if that request is known to be
 	// revoked, and zero otherwise.
-	revoked token.Token
+	revoked    token.Token
+	revokedKey string
 }
 
 func (p *probe) leaseID() string { return p.freeKey + "/lease" }
@@ -59,7 +66,7 @@ func (r *run) startProbes() (probes []*probe) {
 	for _, n := range r.nodes() {
 		p := &probe{node: n, process: n.process, done: make(chan struct{}), hasIDs: r.rng.IntN(3) == 0}
 		p.freeKey, p.blockedKey = r.pickKeyPair(n.process.Name)
-		var leaseOptions []coordinator.AcquireOption
+		leaseOptions := []coordinator.AcquireOption{coordinator.WithLockDelay(r.probeLockDelay())}
 		callOptions := []coordinator.AcquireOption{coordinator.WithMinHold(3 * r.TTL)}
 		if p.hasIDs {
 			leaseOptions = append(leaseOptions, coordinator.WithRequestID(p.leaseID()))
@@ -77,19 +84,64 @@ func (r *run) startProbes() (probes []*probe) {
 			defer close(p.done)
 			p.set, p.err = p.process.Coordinator.AcquireAll(callCtx, []string{p.freeKey, p.blockedKey}, callOptions...)
 		}()
+		p.reliedUntil = make(chan time.Time, 1)
+		go func() { p.reliedUntil <- p.process.relyOn(callCtx, p.lease) }()
 		probes = append(probes, p)
 	}
 	return probes
 }
 
-// revokeProbes revokes about half of the waiting calls, as far as it can before the deadline.
+// probeLockDelay usually outlasts the outage in which a probe loses its lease.
+func (r *run) probeLockDelay() time.Duration { return catalog.MaxLockDelay(r.maxTTL()) }
+
+// relyOn uses a lease until ctx is done or p begins to exit. Like an application that cannot
+// interrupt a step, it continues after a loss until the last result of Remaining has run out.
+// It returns the time until which the key had to stay locked.
+//
+// Meanwhile it checks that the lease is not held past its deadline (G3), or past a recovery.
+func (p *process) relyOn(ctx context.Context, lease *coordinator.Lease) time.Time {
+	var validUntil time.Time
+	recovered := false
+	for ; ctx.Err() == nil; wait.For(ctx, p.exiting, p.TTL/10) {
+		// After a pause, this goroutine continues before any timer of the process has fired.
+		p.waitRunning()
+		if p.Stopping.Load() {
+			break // Close ends the lease at once
+		}
+		remaining := lease.Remaining()
+		if remaining == 0 {
+			if lease.Held() {
+				p.Report(fmt.Sprintf("%s holds %q after its deadline", p.Name, lease.Key()))
+			}
+			wait.For(ctx, p.exiting, time.Until(validUntil))
+			break
+		}
+		validUntil = time.Now().Add(remaining)
+		// A client changes its cluster and then ends its leases, so use the previous iteration.
+		if recovered {
+			p.Report(fmt.Sprintf("%s holds %q of the old cluster after a recovery", p.Name, lease.Key()))
+		}
+		recovered = p.Coordinator.Status().Epoch > lease.Token().Epoch()
+	}
+	if now := time.Now(); now.Before(validUntil) {
+		return now
+	}
+	return validUntil
+}
+
+// revokeProbes revokes a request of about half of the waiting calls, as far as it can before
+// the deadline.
 func (r *run) revokeProbes(probes []*probe, deadline time.Time) {
 	ctx, cancel := context.WithDeadline(r.ctx, deadline)
 	defer cancel()
 	admin := r.admin.process.Coordinator
-	waiting := func(p *probe) token.Token {
-		if info, err := admin.Inspect(ctx, p.blockedKey); err == nil && len(info.Waiters) > 0 {
+	requestFor := func(p *probe, key string) token.Token {
+		info, _ := admin.Inspect(ctx, key)
+		if len(info.Waiters) > 0 {
 			return info.Waiters[0].Token
+		}
+		if key == p.freeKey {
+			return holderToken(info.HolderSet)
 		}
 		return 0
 	}
@@ -97,14 +149,20 @@ func (r *run) revokeProbes(probes []*probe, deadline time.Time) {
 		if r.rng.IntN(2) == 0 {
 			continue
 		}
+		key := workload.Pick(r.rng, p.freeKey, p.blockedKey)
+		t := requestFor(p, key)
+		if t == 0 || admin.Revoke(ctx, key, t, "probe") != nil {
+			continue
+		}
 		// A nil error does not prove a revocation. If the request expires just before Revoke
-		// commits, Revoke has no effect and the call may join the queue again. A revoked request
-		// stays queued until its process withdraws it, so finding the token again is proof.
-		// A connected process usually withdraws it first, and its call is then not checked.
-		t := waiting(p)
-		if t != 0 && admin.Revoke(ctx, p.blockedKey, t, "probe") == nil && waiting(p) == t {
-			r.logf("revoked the waiter of %s", p.process.Name)
-			p.revoked = t
+		// commits, Revoke has no effect and the call may join the queue again. There are two
+		// proofs. A request for freeKey has the same session and TTL as the probe's lease, so it
+		// has not expired if that lease is held. And a revoked request remains until its process
+		// withdraws it, so the token can often be found again if the process is disconnected.
+		renewed := key == p.freeKey && p.lease.Held() && p.blocker.Held() && !p.node.get().paused
+		if renewed || requestFor(p, key) == t {
+			r.logf("revoked the request of %s for %q", p.process.Name, key)
+			p.revoked, p.revokedKey = t, key
 		}
 	}
 }
@@ -126,6 +184,7 @@ func (r *run) checkProbes(probes []*probe, unaffected []*node) {
 		if p.running() {
 			r.checkWithdrawn(p)
 		}
+		r.checkLockDelay(p)
 		// Any of these may be lost. The call has a result only if the admin lost its lease.
 		_ = p.lease.ReleaseAsync()
 		_ = p.blocker.ReleaseAsync()
@@ -146,8 +205,22 @@ func (r *run) checkRevoked(p *probe) {
 		require.ErrorIs(r.t, p.err, coordinator.ErrRevoked, "the revoked call of %v", p.node)
 		return
 	}
-	granted, _ := p.set.Token(p.blockedKey)
+	granted, _ := p.set.Token(p.revokedKey)
 	require.Equal(r.t, p.revoked, granted, "the token that the revoked call of %v returned", p.node)
+}
+
+// checkLockDelay checks that the key of a lost lease is still locked, unless its lock-delay may
+// have elapsed (G12). The process may have crashed, closed or reconnected.
+func (r *run) checkLockDelay(p *probe) {
+	lockedUntil := (<-p.reliedUntil).Add(r.probeLockDelay())
+	if p.lease.Held() {
+		return
+	}
+	found := r.remnants(p, p.lease.Key())
+	if left := time.Until(lockedUntil); left > 0 {
+		r.reached.add("lock-delays checked", 1)
+		require.NotEmpty(r.t, found, "%v lost its lease, and %v of the lock-delay are left", p.node, left)
+	}
 }
 
 // checkLookup checks that LookupRequest finds the requests that have survived the faults.

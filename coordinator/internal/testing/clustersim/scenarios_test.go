@@ -34,7 +34,7 @@ type scenario struct {
 type scenarioKind struct {
 	name string
 	run  func(*scenario)
-	// shutsDown makes the subject a new client, which is closed when the scenario ends.
+	// shutsDown makes the subject an extra client, which is closed when the scenario ends.
 	shutsDown bool
 }
 
@@ -86,11 +86,16 @@ func (r *run) checkScenariosEnd() {
 	})
 }
 
-// pickKeyPair returns two unused keys. The group of the second is not lower than that of the first.
+// pickKeyPair returns two unused keys. The group of the second is usually higher than that of
+// the first, and never lower.
 func (r *run) pickKeyPair(name string) (key, laterKey string) {
-	suffix := fmt.Sprint(name, "/", r.rng.Uint32())
 	first := r.rng.IntN(r.Groups)
-	return r.freeKeys[first] + suffix, workload.Pick(r.rng, r.freeKeys[first:]...) + suffix + "/later"
+	second := first
+	if r.Groups > 1 && r.rng.IntN(4) > 0 {
+		second = (first + 1 + r.rng.IntN(r.Groups-1)) % r.Groups
+	}
+	suffix := fmt.Sprint(name, "/", r.rng.Uint32())
+	return r.freeKeys[min(first, second)] + suffix, r.freeKeys[max(first, second)] + suffix + "/later"
 }
 
 // startExtraClient starts a client that has no workers, and no faults of its own. The caller
@@ -135,9 +140,9 @@ func (s *scenario) checked() { s.r.reached.add("scenario: "+s.name, 1) }
 
 var errHolderPanic = errors.New("the holder panics")
 
-// hold checks that a key stays locked for as long as its holder was promised, and no longer
-// than the run waits for it. The subject holds the key in Do, with a lock-delay and a minimum
-// hold, and the admin waits for it. interrupt runs on another goroutine during the hold.
+// hold checks that a key stays locked for as long as its holder was promised, and then passes
+// to the next holder. The subject holds the key in Do, with a lock-delay and a minimum hold,
+// and the admin waits for it. interrupt runs on another goroutine during the hold.
 func (s *scenario) hold(interrupt func(*coordinator.Lease)) {
 	lockDelay := 1 + upTo(s.rng, s.r.TTL/2)
 	minHold := 1 + upTo(s.rng, workload.Pick(s.rng, time.Millisecond, 2*s.r.TTL))
@@ -152,6 +157,8 @@ func (s *scenario) hold(interrupt func(*coordinator.Lease)) {
 	)
 	holder := func(_ context.Context, lease *coordinator.Lease) error {
 		held = lease.Token()
+		holding, cancel := context.WithTimeout(s.r.ctx, upTo(s.rng, 2*s.r.TTL))
+		defer cancel()
 		wg.Go(func() {
 			if successor, err := s.admin.Coordinator.Acquire(s.r.ctx, s.key); err == nil {
 				next, nextAt = successor.Token(), time.Now()
@@ -163,7 +170,7 @@ func (s *scenario) hold(interrupt func(*coordinator.Lease)) {
 				interrupt(lease)
 			}
 		})
-		lockedUntil = s.relyOn(lease)
+		lockedUntil = s.subject.relyOn(holding, lease)
 		lost = !lease.Held()
 		if lost || panics {
 			lockedUntil = lockedUntil.Add(lockDelay)
@@ -201,45 +208,6 @@ func (s *scenario) hold(interrupt func(*coordinator.Lease)) {
 	}
 }
 
-// relyOn uses a lease for a random time. Like an application that cannot interrupt a step, it
-// continues after a loss until the last result of Remaining has run out. It returns the time
-// until which the key had to stay locked.
-func (s *scenario) relyOn(lease *coordinator.Lease) time.Time {
-	p := s.subject
-	end := time.Now().Add(upTo(s.rng, 3*s.r.TTL))
-	var validUntil time.Time
-	clusterID := p.Coordinator.Status().ClusterID
-	clusterChanged := false
-	for ; time.Now().Before(end) && s.r.ctx.Err() == nil; wait.For(s.r.ctx, p.exiting, s.r.TTL/20) {
-		// After a pause, this goroutine continues before any timer of the process has fired.
-		p.waitRunning()
-		if p.Stopping.Load() {
-			break // Close ends the lease at once
-		}
-		remaining := lease.Remaining()
-		if remaining == 0 && lease.Held() {
-			s.reportf("the lease is held after its deadline")
-		}
-		if remaining == 0 && time.Now().After(validUntil) {
-			break
-		}
-		if remaining == 0 {
-			continue
-		}
-		validUntil = time.Now().Add(remaining)
-		// A client changes its cluster and ends its leases in two steps, so compare with the
-		// previous iteration.
-		if clusterChanged {
-			s.reportf("the lease is held although its process uses a recovered cluster")
-		}
-		clusterChanged = p.Coordinator.Status().ClusterID != clusterID
-	}
-	if now := time.Now(); now.Before(validUntil) {
-		return now
-	}
-	return validUntil
-}
-
 func (s *scenario) revoke(lease *coordinator.Lease) {
 	_ = s.admin.Coordinator.Revoke(s.r.ctx, s.key, lease.Token(), s.name) // the lease may have ended
 }
@@ -258,7 +226,7 @@ func (s *scenario) checkRevoker(err error) {
 
 // shutDown calls Shutdown, which must wait for the holder even if its lease is revoked.
 func (s *scenario) shutDown(lease *coordinator.Lease) {
-	if rand.N(4) > 0 {
+	if rand.N(4) > 0 { // s.rng belongs to the holder's goroutine
 		s.revoke(lease)
 	}
 	if err := s.subject.Coordinator.Shutdown(s.r.ctx); err != nil {

@@ -88,13 +88,13 @@ func (r *run) checkWatches(w *watches, nodes []*node) {
 			processes = append(processes, n.process)
 		}
 	}
-	r.eventually("watch "+w.key, func(ctx context.Context) error {
+	r.eventually("watch "+w.key, func(context.Context) error {
 		select {
 		case <-w.acquired:
 		default:
 			return errors.New("the admin is waiting for the free key")
 		}
-		info, err := r.admin.process.Coordinator.Inspect(ctx, w.key)
+		info, err := r.admin.process.Coordinator.Inspect(r.ctx, w.key) // it has its own timeout
 		if err != nil {
 			return err
 		}
