@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"strings"
 	"time"
@@ -54,6 +55,7 @@ type misuse struct {
 var misuses = []misuse{
 	{"no session", inBatch(func(_ *faultyConn, b *statemachine.Batch) { b.Session = 0 })},
 	{"another owner", inBatch(func(c *faultyConn, b *statemachine.Batch) { b.Owner[c.rng.IntN(len(b.Owner))]++ })},
+	{"another session", (*faultyConn).useOtherSession},
 	{"control command", inBatch(func(c *faultyConn, b *statemachine.Batch) {
 		lease := statemachine.LeaseID{Session: b.Session, Seq: 1}
 		b.Commands = append(b.Commands, workload.Pick[statemachine.Command](c.rng,
@@ -73,9 +75,12 @@ var misuses = []misuse{
 		a.LockDelay = c.above(catalog.MaxLockDelay(c.Cluster.MaxTTL))
 	})},
 	{"key of another group", func(c *faultyConn) bool {
-		batch := c.batch(c.acquire())
-		c.Propose(c.group%statemachine.GroupID(c.Cluster.Groups)+1, c.encode(batch))
-		return c.Cluster.Groups > 1 && c.responds()
+		if c.Cluster.Groups == 1 {
+			return false
+		}
+		nextGroup := c.group%statemachine.GroupID(c.Cluster.Groups) + 1
+		c.Propose(nextGroup, c.encode(c.batch(c.acquire())))
+		return c.responds()
 	}},
 	{"truncated batch", func(c *faultyConn) bool {
 		data := c.encode(c.batch(c.acquire()))
@@ -324,6 +329,31 @@ func (c *faultyConn) responds() bool {
 func (c *faultyConn) permitted(request backend.AdminRequest) bool {
 	result, err := c.Admin(c.ctx, request)
 	return err == nil && (result.Refused == nil || !errors.Is(result.Refused, catalog.ErrPermissionDenied))
+}
+
+// useOtherSession acquires a key in the session of another process. The member cannot tell, so
+// the group must ignore the batch. It reports whether the key is in use after a later batch.
+func (c *faultyConn) useOtherSession() bool {
+	victim := c.session
+	_ = c.Scan(c.ctx, c.group, 0, func(k backend.Key) bool {
+		if holder, ok := k.FirstLease(); ok {
+			victim = holder.Lease.Session
+		}
+		return victim == c.session
+	})
+	if victim == c.session {
+		return false
+	}
+	batch := c.batch(c.acquire())
+	key := c.key()
+	batch.Session = victim
+	batch.Number = math.MaxUint32 // above the victim's last batch
+	c.Propose(c.group, c.encode(batch))
+
+	later := c.acquire()
+	c.grant(later, statemachine.Release{Seq: later.Seq})
+	result, err := c.Query(c.ctx, c.group, backend.Query{Key: key})
+	return err == nil && result.Found
 }
 
 // forgeRevoker revokes its own lease as an administrator, under the name of a member. It
