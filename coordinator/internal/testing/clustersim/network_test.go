@@ -18,6 +18,8 @@ type network struct {
 	mu    sync.Mutex
 	conns map[*conn]struct{}
 	links map[link]*bottleneck
+
+	healed wait.Signal
 }
 
 // link is one direction between two addresses.
@@ -63,6 +65,7 @@ func (n *network) heal() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	clear(n.links)
+	n.healed.Broadcast()
 	for c := range n.conns {
 		if c.stalled {
 			_ = c.closer.Close()
@@ -86,8 +89,11 @@ func (n *network) close(c *conn) error {
 	return c.closer.Close()
 }
 
-// send passes frame to deliver once the link has had time to carry it. Neither heal nor
-// closing c shortens that wait. It discards the frame if c is stalled or its owner has crashed.
+// send passes frame to deliver once the link has had time to carry it. It discards the frame if
+// c is stalled or its owner has crashed.
+//
+// heal ends the wait, but closing c does not. A frame with much of a log can take minutes on a
+// limited link, and the cluster would otherwise miss its progress timeout after the fault.
 func (n *network) send(c *conn, frame []byte, deliver func([]byte) error) error {
 	n.mu.Lock()
 	_, open := n.conns[c]
@@ -97,6 +103,7 @@ func (n *network) send(c *conn, frame []byte, deliver func([]byte) error) error 
 		delay = max(time.Until(b.busyUntil), 0) + time.Duration(len(frame))*time.Second/time.Duration(b.bytesPerSecond)
 		b.busyUntil = time.Now().Add(delay)
 	}
+	healed := n.healed.Next()
 	n.mu.Unlock()
 	if discard {
 		return nil
@@ -104,7 +111,11 @@ func (n *network) send(c *conn, frame []byte, deliver func([]byte) error) error 
 	// Dragonboat holds a mutex while it waits for its senders to stop, so a sender that kept
 	// sleeping would stop virtual time.
 	if delay > 0 {
-		wait.For(context.Background(), c.owner.exiting, delay)
+		select {
+		case <-time.After(delay):
+		case <-healed:
+		case <-c.owner.exiting:
+		}
 	}
 	return deliver(frame)
 }
