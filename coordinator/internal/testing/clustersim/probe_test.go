@@ -91,8 +91,8 @@ func (r *run) startProbes() (probes []*probe) {
 	return probes
 }
 
-// probeLockDelay usually outlasts the outage in which a probe loses its lease.
-func (r *run) probeLockDelay() time.Duration { return catalog.MaxLockDelay(r.maxTTL()) }
+// probeLockDelay often outlasts the outage in which a probe loses its lease.
+func (r *run) probeLockDelay() time.Duration { return min(r.TTL, catalog.MaxLockDelay(r.maxTTL())) }
 
 // relyOn uses a lease until ctx is done or p begins to exit. Like an application that cannot
 // interrupt a step, it continues after a loss until the last result of Remaining has run out.

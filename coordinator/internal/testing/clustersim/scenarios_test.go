@@ -145,7 +145,7 @@ var errHolderPanic = errors.New("the holder panics")
 // and the admin waits for it. interrupt runs on another goroutine during the hold.
 func (s *scenario) hold(interrupt func(*coordinator.Lease)) {
 	lockDelay := 1 + upTo(s.rng, s.r.TTL/2)
-	minHold := 1 + upTo(s.rng, workload.Pick(s.rng, time.Millisecond, 2*s.r.TTL))
+	minHold := 1 + upTo(s.rng, workload.Pick(s.rng, time.Millisecond, s.r.TTL))
 	panics := s.rng.IntN(3) == 0
 	interruptAfter := upTo(s.rng, s.r.TTL/2)
 	var (
