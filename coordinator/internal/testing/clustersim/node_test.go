@@ -102,7 +102,7 @@ func (r *run) tryStart(n *node, changes ...func(*coordinator.Config)) error {
 	p := &process{machine: n.machine, address: n.address, exiting: make(chan struct{})}
 	p.Process = &workload.Process{
 		Name: fmt.Sprintf("%v/%d", n, r.starts), Counters: &r.counters, WaitRunning: p.waitRunning, Report: r.report,
-		TTL: r.TTL, MinTTL: backend.MinTTL(r.ElectionTimeout), Pace: r.Pace, AllFeatures: true, LongHolds: true, Admin: true,
+		TTL: r.TTL, MinTTL: backend.MinTTL(r.ElectionTimeout), MaxTTL: r.maxTTL(), Pace: r.Pace, AllFeatures: true, LongHolds: true, Admin: true,
 	}
 	env := hooks.Env{
 		Clock:           n.machine,
@@ -136,6 +136,7 @@ func (r *run) tryStart(n *node, changes ...func(*coordinator.Config)) error {
 			Groups: r.Groups, Replicas: r.Replicas, MaxTTL: r.maxTTL(), Epoch: r.epoch, Recover: r.recovery,
 			TTL: r.TTL, ElectionTimeout: r.ElectionTimeout, Logger: logger,
 		}
+		cfg.ClientLimits.MaxBytes = r.Groups * clientBytes
 		for _, change := range changes {
 			change(&cfg)
 		}

@@ -4,12 +4,15 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -18,7 +21,12 @@ import (
 type probe struct {
 	node    *node
 	process *process
-	lease   *coordinator.Lease
+	hasIDs  bool // the lease and the call have request IDs
+
+	// The lease has a lock-delay. A goroutine relies on it until the call is canceled, and then
+	// sends the result of process.relyOn.
+	lease       *coordinator.Lease
+	reliedUntil chan time.Time
 
 	// The call is an AcquireAll of these keys, with a minimum hold. It waits because blocker,
 	// a lease of the admin, holds blockedKey. AcquireAll visits groups in ascending order, so
@@ -30,9 +38,25 @@ type probe struct {
 	set                 *coordinator.LeaseSet
 	err                 error
 
-	// revoked is the token of the call's request for blockedKey if that request is known to be
+	// revoked is the token of the call's request for revokedKey if that request is known to be
 	// revoked, and zero otherwise.
-	revoked token.Token
+	revoked    token.Token
+	revokedKey string
+}
+
+func (p *probe) leaseID() string { return p.freeKey + "/lease" }
+func (p *probe) callID() string  { return p.freeKey + "/call" }
+
+// running reports whether the probe's process has not stopped.
+func (p *probe) running() bool { return p.process == p.node.process }
+
+func (p *probe) returned() bool {
+	select {
+	case <-p.done:
+		return true
+	default:
+		return false
+	}
 }
 
 // startProbes starts a probe in every process.
@@ -40,15 +64,16 @@ func (r *run) startProbes() (probes []*probe) {
 	ctx, cancel := context.WithTimeout(r.ctx, r.progressTimeout())
 	defer cancel()
 	for _, n := range r.nodes() {
-		suffix := fmt.Sprint(n.process.Name, "/", r.rng.Uint32())
-		first := r.rng.IntN(r.Groups)
-		later := workload.Pick(r.rng, r.freeKeys[first:]...)
-		p := &probe{
-			node: n, process: n.process, done: make(chan struct{}),
-			freeKey: r.freeKeys[first] + suffix, blockedKey: later + suffix + "/blocked",
+		p := &probe{node: n, process: n.process, done: make(chan struct{}), hasIDs: r.rng.IntN(3) == 0}
+		p.freeKey, p.blockedKey = r.pickKeyPair(n.process.Name)
+		leaseOptions := []coordinator.AcquireOption{coordinator.WithLockDelay(r.probeLockDelay())}
+		callOptions := []coordinator.AcquireOption{coordinator.WithMinHold(3 * r.TTL)}
+		if p.hasIDs {
+			leaseOptions = append(leaseOptions, coordinator.WithRequestID(p.leaseID()))
+			callOptions = append(callOptions, coordinator.WithRequestID(p.callID()))
 		}
 		var err error
-		p.lease, err = p.process.Coordinator.Acquire(ctx, p.freeKey+"/held")
+		p.lease, err = p.process.Coordinator.Acquire(ctx, p.freeKey+"/held", leaseOptions...)
 		require.NoError(r.t, err, "acquire on %v in a healthy cluster", n)
 		p.blocker, err = r.admin.process.Coordinator.Acquire(ctx, p.blockedKey)
 		require.NoError(r.t, err, "acquire on the admin in a healthy cluster")
@@ -57,21 +82,66 @@ func (r *run) startProbes() (probes []*probe) {
 		callCtx, p.cancel = context.WithCancel(r.ctx)
 		go func() {
 			defer close(p.done)
-			p.set, p.err = p.process.Coordinator.AcquireAll(callCtx, []string{p.freeKey, p.blockedKey}, coordinator.WithMinHold(3*r.TTL))
+			p.set, p.err = p.process.Coordinator.AcquireAll(callCtx, []string{p.freeKey, p.blockedKey}, callOptions...)
 		}()
+		p.reliedUntil = make(chan time.Time, 1)
+		go func() { p.reliedUntil <- p.process.relyOn(callCtx, p.lease) }()
 		probes = append(probes, p)
 	}
 	return probes
 }
 
-// revokeProbes revokes about half of the waiting calls, as far as it can before the deadline.
+// probeLockDelay often outlasts the outage in which a probe loses its lease.
+func (r *run) probeLockDelay() time.Duration { return min(r.TTL, catalog.MaxLockDelay(r.maxTTL())) }
+
+// relyOn uses a lease until ctx is done or p begins to exit. Like an application that cannot
+// interrupt a step, it continues after a loss until the last result of Remaining has run out.
+// It returns the time until which the key had to stay locked.
+//
+// Meanwhile it checks that the lease is not held past its deadline (G3), or past a recovery.
+func (p *process) relyOn(ctx context.Context, lease *coordinator.Lease) time.Time {
+	var validUntil time.Time
+	recovered := false
+	for ; ctx.Err() == nil; wait.For(ctx, p.exiting, p.TTL/10) {
+		// After a pause, this goroutine continues before any timer of the process has fired.
+		p.waitRunning()
+		if p.Stopping.Load() {
+			break // Close ends the lease at once
+		}
+		remaining := lease.Remaining()
+		if remaining == 0 {
+			if lease.Held() {
+				p.Report(fmt.Sprintf("%s holds %q after its deadline", p.Name, lease.Key()))
+			}
+			wait.For(ctx, p.exiting, time.Until(validUntil))
+			break
+		}
+		validUntil = time.Now().Add(remaining)
+		// A client changes its cluster and then ends its leases, so use the previous iteration.
+		if recovered {
+			p.Report(fmt.Sprintf("%s holds %q of the old cluster after a recovery", p.Name, lease.Key()))
+		}
+		recovered = p.Coordinator.Status().Epoch > lease.Token().Epoch()
+	}
+	if now := time.Now(); now.Before(validUntil) {
+		return now
+	}
+	return validUntil
+}
+
+// revokeProbes revokes a request of about half of the waiting calls, as far as it can before
+// the deadline.
 func (r *run) revokeProbes(probes []*probe, deadline time.Time) {
 	ctx, cancel := context.WithDeadline(r.ctx, deadline)
 	defer cancel()
 	admin := r.admin.process.Coordinator
-	waiting := func(p *probe) token.Token {
-		if info, err := admin.Inspect(ctx, p.blockedKey); err == nil && len(info.Waiters) > 0 {
+	requestFor := func(p *probe, key string) token.Token {
+		info, _ := admin.Inspect(ctx, key)
+		if len(info.Waiters) > 0 {
 			return info.Waiters[0].Token
+		}
+		if key == p.freeKey {
+			return holderToken(info.HolderSet)
 		}
 		return 0
 	}
@@ -79,75 +149,145 @@ func (r *run) revokeProbes(probes []*probe, deadline time.Time) {
 		if r.rng.IntN(2) == 0 {
 			continue
 		}
+		key := workload.Pick(r.rng, p.freeKey, p.blockedKey)
+		t := requestFor(p, key)
+		if t == 0 || admin.Revoke(ctx, key, t, "probe") != nil {
+			continue
+		}
 		// A nil error does not prove a revocation. If the request expires just before Revoke
-		// commits, Revoke has no effect and the call may join the queue again. A revoked request
-		// stays queued until its process withdraws it, so finding the token again is proof.
-		// A connected process usually withdraws it first, and its call is then not checked.
-		t := waiting(p)
-		if t != 0 && admin.Revoke(ctx, p.blockedKey, t, "probe") == nil && waiting(p) == t {
-			r.logf("revoked the waiter of %s", p.process.Name)
-			p.revoked = t
+		// commits, Revoke has no effect and the call may join the queue again. There are two
+		// proofs. A request for freeKey has the same session and TTL as the probe's lease, so it
+		// has not expired if that lease is held. And a revoked request remains until its process
+		// withdraws it, so the token can often be found again if the process is disconnected.
+		renewed := key == p.freeKey && p.lease.Held() && p.blocker.Held() && !p.node.get().paused
+		if renewed || requestFor(p, key) == t {
+			r.logf("revoked the request of %s for %q", p.process.Name, key)
+			p.revoked, p.revokedKey = t, key
 		}
 	}
 }
 
 // checkProbes ends the probes after the faults have healed.
 func (r *run) checkProbes(probes []*probe, unaffected []*node) {
-	if len(probes) > 0 {
-		time.Sleep(r.TTL / 3) // checkProgress has not waited for every process to reach every group
-	}
 	for _, p := range probes {
+		if p.running() {
+			r.checkRevoked(p)
+			r.checkLookup(p)
+		}
 		p.cancel()
 		<-p.done
 		if slices.Contains(unaffected, p.node) {
 			require.NoError(r.t, p.lease.Err(), "the fault did not touch %v", p.node)
 		}
-		if p.process == p.node.process {
-			r.checkRevoked(p)
-			r.checkNoDelay(p)
+	}
+	for _, p := range probes {
+		if p.running() {
+			r.checkWithdrawn(p)
 		}
+		r.checkLockDelay(p)
 		// Any of these may be lost. The call has a result only if the admin lost its lease.
 		_ = p.lease.ReleaseAsync()
 		_ = p.blocker.ReleaseAsync()
-		if p.set != nil {
-			_ = p.set.ReleaseAsync()
-		}
+		_ = p.set.ReleaseAsync()
 	}
 }
 
-// checkRevoked checks that a revoked call did not join the queue again. The call must have
-// failed with ErrRevoked, or have been granted the revoked request itself. One that was still
-// waiting returns context.Canceled. The check skips a revocation from before a recovery,
-// which the cluster has forgotten.
+// checkRevoked checks that a revoked call does not join the queue again. The call must fail
+// with ErrRevoked once its process has reconnected, or be granted the revoked request itself.
 func (r *run) checkRevoked(p *probe) {
 	if p.revoked == 0 {
 		return
 	}
 	r.reached.add("revoked waiters checked", 1)
+	wait.For(r.ctx, p.done, r.progressTimeout())
+	require.True(r.t, p.returned(), "the revoked call of %v is still waiting", p.node)
 	if p.err != nil {
 		require.ErrorIs(r.t, p.err, coordinator.ErrRevoked, "the revoked call of %v", p.node)
 		return
 	}
-	granted, _ := p.set.Token(p.blockedKey)
+	granted, _ := p.set.Token(p.revokedKey)
 	require.Equal(r.t, p.revoked, granted, "the token that the revoked call of %v returned", p.node)
 }
 
-// checkNoDelay checks that a failed call left no minimum hold:
+// checkLockDelay checks that the key of a lost lease is still locked, unless its lock-delay may
+// have elapsed (G12). The process may have crashed, closed or reconnected.
+func (r *run) checkLockDelay(p *probe) {
+	lockedUntil := (<-p.reliedUntil).Add(r.probeLockDelay())
+	if p.lease.Held() {
+		return
+	}
+	found := r.remnants(p, p.lease.Key())
+	if left := time.Until(lockedUntil); left > 0 {
+		r.reached.add("lock-delays checked", 1)
+		require.NotEmpty(r.t, found, "%v lost its lease, and %v of the lock-delay are left", p.node, left)
+	}
+}
+
+// checkLookup checks that LookupRequest finds the requests that have survived the faults.
+func (r *run) checkLookup(p *probe) {
+	if !p.hasIDs {
+		return
+	}
+	r.reached.add("requests looked up", 1)
+	if info := r.lookUp(p, p.lease.Key(), p.leaseID()); p.lease.Held() {
+		want := coordinator.RequestInfo{State: coordinator.RequestHeld, Token: p.lease.Token()}
+		require.Equal(r.t, want, info, "the lease of %v", p.node)
+	}
+	info := r.lookUp(p, p.blockedKey, p.callID())
+	synctest.Wait() // a call that has just failed returns
+	if !p.returned() {
+		require.NotEqual(r.t, coordinator.RequestAbsent, info.State, "the waiting call of %v", p.node)
+	}
+}
+
+func (r *run) lookUp(p *probe, key, id string) (info coordinator.RequestInfo) {
+	r.eventually("look up "+id, func(ctx context.Context) (err error) {
+		info, err = p.process.Coordinator.LookupRequest(ctx, key, id)
+		return err
+	})
+	return info
+}
+
+// checkWithdrawn checks that a failed call leaves no lease, waiter or minimum hold (G10):
 //
 //  1. The call holds freeKey and waits for blockedKey.
 //  2. A fault disconnects the process, and freeKey expires. Its group cannot know that the
 //     call never returned the key, so it keeps the key locked for the minimum hold.
 //  3. The process reconnects. It must end that hold, or the key stays locked for no caller.
-func (r *run) checkNoDelay(p *probe) {
+//
+// The check cannot wait until the key is free, because the hold also ends by itself. Instead it
+// makes the process commit two batches, by looking up an absent request twice. After the first,
+// the process has withdrawn the call and knows how its requests ended. After the second, the
+// group has applied whatever the process sent in response.
+func (r *run) checkWithdrawn(p *probe) {
 	if p.err == nil {
 		return
 	}
+	synctest.Wait() // a call with a request ID is withdrawn by another goroutine
 	for _, key := range []string{p.freeKey, p.blockedKey} {
-		var info coordinator.KeyInfo
-		r.eventually("inspect "+key, func(ctx context.Context) (err error) {
-			info, err = r.admin.process.Coordinator.Inspect(ctx, key)
-			return err
-		})
-		require.Empty(r.t, info.Delayed, "delays for a call of %v that returned no lease", p.node)
+		if r.remnants(p, key) == nil {
+			continue
+		}
+		r.lookUp(p, key, "absent")
+		r.lookUp(p, key, "absent")
+		require.Empty(r.t, r.remnants(p, key), "%q after a call of %v that returned no lease", key, p.node)
 	}
+}
+
+// remnants describes the leases, delays and waiters of a key, except for the probe's blocker.
+func (r *run) remnants(p *probe, key string) (found []string) {
+	var info coordinator.KeyInfo
+	r.eventually("inspect "+key, func(ctx context.Context) (err error) {
+		info, err = r.admin.process.Coordinator.Inspect(ctx, key)
+		return err
+	})
+	for _, h := range slices.Concat(info.Holders, info.Delayed) {
+		if key != p.blockedKey || h.Token != p.blocker.Token() {
+			found = append(found, h.String())
+		}
+	}
+	for _, w := range info.Waiters {
+		found = append(found, fmt.Sprintf("%v waits with token %v", w.Process, w.Token))
+	}
+	return found
 }
