@@ -22,7 +22,10 @@ import (
 	"github.com/palisade-go/palisade/transport/transporttest"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) {
+	testutil.PrepareBubbles()
+	goleak.VerifyTestMain(m)
+}
 
 func TestMemory_Conformance(t *testing.T) {
 	t.Parallel()

@@ -23,6 +23,11 @@ import (
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
+func TestMain(m *testing.M) {
+	testutil.PrepareBubbles()
+	m.Run()
+}
+
 // site is a cluster with a dashboard on node 1.
 type site struct {
 	testing.TB

@@ -257,7 +257,7 @@ func TestCleanup_StopsPartitionedNodes(t *testing.T) {
 }
 
 func TestMain(m *testing.M) {
-	testutil.UseMemoryTempDir()
+	testutil.PrepareBubbles()
 	goleak.VerifyTestMain(m)
 }
 

@@ -21,7 +21,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	testutil.UseMemoryTempDir()
+	testutil.PrepareBubbles()
 	m.Run()
 }
 

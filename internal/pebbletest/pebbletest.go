@@ -40,6 +40,8 @@ func Main(m *testing.M) {
 	if ChildArg() != "" {
 		os.Exit(m.Run())
 	}
+	testutil.ReduceGC()
+	testutil.UseMemoryTempDir()
 	goleak.VerifyTestMain(m)
 }
 

@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"os"
 	"runtime"
+	"runtime/debug"
 	"strings"
 	"sync"
 	"testing"
@@ -47,9 +48,34 @@ func Nightly(t testing.TB) {
 	}
 }
 
+// gcPercent replaces the default of 100. Tests allocate heavily but retain little, so the
+// default would start a collection after every few megabytes.
+const gcPercent = 400
+
+// ReduceGC makes the garbage collector run less often, unless GOGC is set.
+func ReduceGC() {
+	if os.Getenv("GOGC") == "" {
+		debug.SetGCPercent(gcPercent)
+	}
+}
+
+// PrepareBubbles configures the process for tests that use testing/synctest. Every
+// package that has such tests calls it from TestMain. It includes [ReduceGC] and
+// [UseMemoryTempDir].
+func PrepareBubbles() {
+	if Race {
+		// In Go 1.26, the timers of a synctest bubble share one race detector context. The
+		// runtime can crash if two threads run them at once.
+		runtime.GOMAXPROCS(1)
+	}
+	ReduceGC()
+	UseMemoryTempDir()
+}
+
 // UseMemoryTempDir points TMPDIR at /dev/shm, for this process and its children.
 // Packages that run Raft on real time call it from TestMain: on a disk shared with
-// other tests, an fsync can take as long as an election timeout.
+// other tests, an fsync can take as long as an election timeout. Other packages call it
+// because creating and syncing files takes less CPU time in memory.
 //
 // It does nothing in the nightly tier, when benchmarks run, or unless /dev/shm is
 // writable and has 1 GiB free.

@@ -17,11 +17,15 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
+	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/token/httpfence"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) {
+	testutil.PrepareBubbles()
+	goleak.VerifyTestMain(m)
+}
 
 // discardLog hides the server's reports of intentional panics.
 var discardLog = log.New(io.Discard, "", 0)

@@ -9,9 +9,15 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/transport"
 	"github.com/palisade-go/palisade/transport/certs"
 )
+
+func TestMain(m *testing.M) {
+	testutil.PrepareBubbles()
+	m.Run()
+}
 
 func TestEnsure_ReusesCAAndKeys(t *testing.T) {
 	t.Chdir(t.TempDir())

@@ -32,6 +32,7 @@ func TestMain(m *testing.M) {
 			os.Unsetenv(name)
 		}
 	}
+	testutil.PrepareBubbles()
 	m.Run()
 }
 

@@ -6,7 +6,14 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/internal/testutil"
 )
+
+func TestMain(m *testing.M) {
+	testutil.PrepareBubbles()
+	m.Run()
+}
 
 func TestSystem_Monotonic(t *testing.T) {
 	last := System{}.Now()

@@ -30,7 +30,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	testutil.UseMemoryTempDir()
+	testutil.PrepareBubbles()
 	m.Run()
 }
 

@@ -8,7 +8,6 @@ import (
 	"log/slog"
 	"path/filepath"
 	"reflect"
-	"runtime"
 	"slices"
 	"sync"
 	"testing"
@@ -29,11 +28,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	if testutil.Race {
-		// In Go 1.26, the timers of a synctest bubble share one race detector context. The
-		// runtime can crash if two threads run them at once.
-		runtime.GOMAXPROCS(1)
-	}
+	testutil.PrepareBubbles()
 	goleak.VerifyTestMain(m)
 }
 

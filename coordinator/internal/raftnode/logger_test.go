@@ -93,9 +93,12 @@ func TestDragonboatLogger(t *testing.T) {
 	})
 }
 
+// initialStderr is os.Stderr before the testing package replaces it for go test -json.
+var initialStderr = os.Stderr
+
 // Linking Dragonboat must not change the standard logger.
 func TestStandardLogger_Restored(t *testing.T) {
-	require.Same(t, os.Stderr, log.Writer())
+	require.Same(t, initialStderr, log.Writer())
 	require.Equal(t, log.LstdFlags, log.Flags())
 	require.Empty(t, log.Prefix())
 }
@@ -105,7 +108,7 @@ func TestStandardLogger_KeepsCustomOutput(t *testing.T) {
 	log.SetOutput(&out)
 	log.SetFlags(log.Lmicroseconds)
 	t.Cleanup(func() {
-		log.SetOutput(os.Stderr)
+		log.SetOutput(initialStderr)
 		log.SetFlags(log.LstdFlags)
 	})
 	restoreStandardLogger()

@@ -107,6 +107,12 @@ func submitError(err error) error {
 	return fmt.Errorf("%w: %w", ErrUnknownOutcome, err)
 }
 
+// A group without a leader drops every retry, so these errors are formatted only once.
+var (
+	errProposalDropped = fmt.Errorf("%w: %w: %w", ErrNotApplied, ErrNotReady, dragonboat.ErrShardNotReady)
+	errBarrierDropped  = fmt.Errorf("%w: %w", ErrNotReady, dragonboat.ErrShardNotReady)
+)
+
 // proposalError translates the result of a submitted proposal. Only a dropped
 // proposal is certain not to be applied.
 func proposalError(result dragonboat.RequestResult) error {
@@ -114,7 +120,7 @@ func proposalError(result dragonboat.RequestResult) error {
 	case result.Completed():
 		return nil
 	case result.Dropped():
-		return fmt.Errorf("%w: %w: %w", ErrNotApplied, ErrNotReady, dragonboat.ErrShardNotReady)
+		return errProposalDropped
 	case result.Timeout():
 		return fmt.Errorf("%w: %w", ErrUnknownOutcome, dragonboat.ErrTimeout)
 	case result.Terminated():
@@ -270,5 +276,5 @@ func barrierError(result dragonboat.RequestResult) error {
 	case result.Timeout():
 		return fmt.Errorf("%w: %w", ErrNotReady, dragonboat.ErrTimeout)
 	}
-	return fmt.Errorf("%w: %w", ErrNotReady, dragonboat.ErrShardNotReady)
+	return errBarrierDropped
 }

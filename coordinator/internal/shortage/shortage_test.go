@@ -8,7 +8,14 @@ import (
 	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/internal/testutil"
 )
+
+func TestMain(m *testing.M) {
+	testutil.PrepareBubbles()
+	m.Run()
+}
 
 // failingWriter writes one byte at a time, and reports err for the rest.
 type failingWriter struct {

@@ -23,7 +23,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	testutil.UseMemoryTempDir()
+	testutil.PrepareBubbles()
 	goleak.VerifyTestMain(m)
 }
 

@@ -8,7 +8,14 @@ import (
 	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/internal/testutil"
 )
+
+func TestMain(m *testing.M) {
+	testutil.PrepareBubbles()
+	m.Run()
+}
 
 func TestLock_MutualExclusion(t *testing.T) {
 	var m Map

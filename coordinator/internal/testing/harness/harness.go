@@ -12,7 +12,6 @@ import (
 	"iter"
 	"math/rand/v2"
 	"path/filepath"
-	"runtime"
 	"strings"
 	"sync"
 	"testing"
@@ -44,12 +43,7 @@ const (
 
 // Main runs a package's tests and checks for leaked goroutines.
 func Main(m *testing.M) {
-	if testutil.Race {
-		// In Go 1.26, the timers of a synctest bubble share one race detector context. The
-		// runtime can crash if two threads run them at once.
-		runtime.GOMAXPROCS(1)
-	}
-	testutil.UseMemoryTempDir()
+	testutil.PrepareBubbles()
 	goleak.VerifyTestMain(m)
 }
 

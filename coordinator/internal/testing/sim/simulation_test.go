@@ -3,7 +3,6 @@ package sim
 import (
 	"flag"
 	"runtime"
-	"runtime/debug"
 	"slices"
 	"strings"
 	"sync"
@@ -33,8 +32,6 @@ func TestSimulation_Random(t *testing.T) {
 		runSeed(t, *seedFlag, randomConfig(*seedFlag), noSetup)
 		return
 	}
-	// Simulations allocate heavily but retain little.
-	defer debug.SetGCPercent(debug.SetGCPercent(400))
 	runs := testutil.ByTier[int64](10, 60, 2000)
 	// One large config takes longer than many small ones.
 	includeLarge := *timeFlag > 0 || testutil.ByTier(false, !testutil.Race, true)

@@ -1,0 +1,12 @@
+package sim
+
+import (
+	"testing"
+
+	"github.com/palisade-go/palisade/internal/testutil"
+)
+
+func TestMain(m *testing.M) {
+	testutil.ReduceGC()
+	m.Run()
+}
