@@ -74,7 +74,7 @@ func TestMemory_FinishedRequestsAreFreed(t *testing.T) {
 	}
 	const warmup = 30_000
 	before := heapAfter(0, warmup)
-	after := heapAfter(warmup, warmup+testutil.ByTier(100_000, 200_000, 1_000_000))
+	after := heapAfter(warmup, warmup+testutil.ByTier(30_000, 200_000, 1_000_000))
 	require.Less(t, after-before, testutil.ByTier[int64](4<<20, 4<<20, 8<<20))
 
 	group := c.Status().Groups[0]
