@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -158,6 +159,7 @@ func TestAcquire_TimeoutAfterMemberSwitch(t *testing.T) {
 		harness.Release(t, n.Acquire(t, "key")) // opens the session
 		c.Node(3).Acquire(t, "key")
 		waitPreferredMember(t, c, n, "key")
+		synctest.Wait() // completes the switch, or the request would be sent only to the next member
 
 		c.BlackHole(leader, n.ID())
 		_, err := n.Coordinator().Acquire(harness.Context(t), "key", coordinator.WithWaitTimeout(harness.TTL/2))

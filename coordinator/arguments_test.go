@@ -23,7 +23,7 @@ func TestArguments_BoundaryValues(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
 		_, n := r.setup(t, 1)
 		co := n.Coordinator()
-		const minTTL = 4 * coordinator.DefaultSingleNodeElectionTimeout
+		const minTTL = locktest.MinTTL
 		data := "\x00\xff\xc3(\n" + strings.Repeat("é", 600)
 		zeroFirst := data[:1022] // escaping a leading NUL takes two bytes
 		for name, opt := range map[string]coordinator.AcquireOption{
@@ -295,7 +295,7 @@ func (b *invalidCalls) others() []invalidCall {
 	var (
 		noLease  *coordinator.Lease
 		noSet    *coordinator.LeaseSet
-		tooLong  = []string{"less than 13.5s"}
+		tooLong  = []string{"less than 7.2s"}
 		nilLease = []string{"nil"}
 	)
 	list := func(opts coordinator.ListOptions, wantText ...string) invalidCall {

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -209,7 +210,14 @@ func TestOpen_FailsWithoutSideEffects(t *testing.T) {
 			good := suite.good(t)
 			last := good.openAndClose(t)
 			for _, tc := range suite.cases {
-				t.Run(tc.name, func(t *testing.T) { last = tc.run(t, good, last) })
+				run := func(t *testing.T) { last = tc.run(t, good, last) }
+				t.Run(tc.name, func(t *testing.T) {
+					if usesSockets := len(good.cfg.Peers) > 0; usesSockets {
+						run(t)
+					} else {
+						synctest.Test(t, run)
+					}
+				})
 			}
 			require.Equal(t, last+1, good.openAndClose(t))
 		})

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 )
 
@@ -16,10 +17,18 @@ import (
 type Cluster struct{ *locktest.Cluster }
 
 // New starts a cluster whose default lease TTL is TTL.
+//
+// In a bubble, a single node uses locktest.ElectionTimeout as well. Its shorter default
+// saves no real time there, and makes Raft tick four times as often.
 func New(t testing.TB, nodes int, opts ...locktest.Option) *Cluster {
 	t.Helper()
-	withTTL := locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.TTL = TTL })
-	return &Cluster{locktest.New(t, nodes, append([]locktest.Option{withTTL}, opts...)...)}
+	defaults := locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
+		cfg.TTL = TTL
+		if clock.InBubble() {
+			cfg.ElectionTimeout = locktest.ElectionTimeout
+		}
+	})
+	return &Cluster{locktest.New(t, nodes, append([]locktest.Option{defaults}, opts...)...)}
 }
 
 // Layout sets Config.Groups and Config.Replicas.

@@ -22,6 +22,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/identity"
+	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/statemachine/pebblestore"
@@ -31,8 +32,9 @@ const (
 	// Timeout bounds every wait. Only a failing test reaches it.
 	Timeout = 2 * time.Minute
 
-	// TTL is the default lease TTL of a Cluster.
-	TTL = coordinator.DefaultTTL
+	// TTL is the default lease TTL of a Cluster. It outlasts several failed elections. Raft
+	// ticks while a test waits for an expiry, so a longer TTL would cost CPU time.
+	TTL = 20 * locktest.ElectionTimeout
 
 	// LongTTL is for requests that must outlast the leases with the default TTL.
 	LongTTL = 20 * TTL
@@ -135,6 +137,18 @@ func RequireHeld(t testing.TB, h Handle) {
 		require.FailNow(t, "Done is closed")
 	default:
 	}
+}
+
+// RequireRenewal asserts that h, whose TTL is ttl, is held and can be renewed. It forces a
+// renewal unless one was sent in the last twentieth of ttl. After a fault, the renewal may
+// first wait for an election or switch members, so it may take any time short of losing h.
+func RequireRenewal(t testing.TB, h Handle, ttl time.Duration) {
+	t.Helper()
+	if err := h.EnsureRemaining(Context(t), ttl*85/100); err != nil {
+		require.ErrorIs(t, err, coordinator.ErrUnavailable)
+		require.Equal(t, coordinator.OutcomeApplied, Outcome(t, err), "%v", err)
+	}
+	RequireHeld(t, h)
 }
 
 // Outcome returns the outcome of err, which must wrap a *coordinator.Error.

@@ -244,8 +244,8 @@ func TestClock_RemainingStaysInRange(t *testing.T) {
 		for i := range elections {
 			require.NoError(t, c.MoveLeader(ctx, "key", (i+1)%3+1))
 			time.Sleep(harness.TTL / 10)
-			require.NoError(t, lease.EnsureRemaining(ctx, harness.TTL*85/100))
-			require.NoError(t, set.EnsureRemaining(ctx, harness.TTL*85/100))
+			harness.RequireRenewal(t, lease, harness.TTL)
+			harness.RequireRenewal(t, set, harness.TTL)
 			<-checked
 		}
 		require.GreaterOrEqual(t, c.Stats().LeaderChanges, changes+elections)

@@ -179,8 +179,7 @@ func TestClose_TransfersLeadership(t *testing.T) {
 			}
 			time.Sleep(harness.TTL / 4) // a renewal is due
 			for _, lease := range others {
-				require.NoError(t, lease.EnsureRemaining(ctx, harness.TTL*85/100))
-				harness.RequireHeld(t, lease)
+				harness.RequireRenewal(t, lease, harness.TTL)
 				harness.Release(t, lease)
 			}
 			require.Zero(t, c.Stats().ExpiriesProposed)

@@ -81,7 +81,7 @@ func TestDiskSpace_OneNodeLow(t *testing.T) {
 
 		// It renews and releases.
 		time.Sleep(harness.TTL / 4)
-		require.NoError(t, held.EnsureRemaining(harness.Context(t), harness.TTL*17/20))
+		harness.RequireRenewal(t, held, harness.TTL)
 		harness.Release(t, released)
 		require.Nil(t, other.Inspect(t, released.Key()).Holder)
 

@@ -86,7 +86,7 @@ func TestExpiry_LeaderlessPeriodKeepsLeases(t *testing.T) {
 			}
 		}
 		for _, lease := range leases {
-			require.NoError(t, lease.EnsureRemaining(ctx, harness.TTL*85/100))
+			harness.RequireRenewal(t, lease, harness.TTL)
 		}
 		for i := 1; i <= 3; i++ {
 			c.Isolate(i)
@@ -103,8 +103,7 @@ func TestExpiry_LeaderlessPeriodKeepsLeases(t *testing.T) {
 		c.Heal()
 		require.NoError(t, c.WaitReady(ctx))
 		for _, lease := range leases {
-			require.NoError(t, lease.EnsureRemaining(ctx, harness.TTL*85/100))
-			harness.RequireHeld(t, lease)
+			harness.RequireRenewal(t, lease, harness.TTL)
 		}
 		require.Zero(t, c.Stats().ExpiriesProposed)
 		for _, n := range c.Nodes() {

@@ -119,7 +119,7 @@ func (m *manualCluster) open(id coordinator.NodeID, env hooks.Env, changes ...fu
 	m.t.Helper()
 	cfg := coordinator.Config{
 		Dir: m.nodeDir(id), Cluster: "manual", NodeID: id, Peers: maps.Clone(m.peers), TLS: transport.Insecure,
-		Groups: locktest.Groups, ElectionTimeout: locktest.ElectionTimeout,
+		Groups: locktest.Groups, ElectionTimeout: locktest.ElectionTimeout, TTL: harness.TTL,
 	}
 	if m.network == nil {
 		useRealTime(&cfg)

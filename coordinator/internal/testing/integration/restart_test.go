@@ -296,7 +296,7 @@ func TestSnapshot_ContainsFullState(t *testing.T) {
 
 		// Renewal, request lookup and queue order.
 		time.Sleep(harness.TTL / 4)
-		require.NoError(t, held.EnsureRemaining(harness.Context(t), harness.TTL*17/20))
+		harness.RequireRenewal(t, held, harness.TTL)
 		info := node1.LookupRequest(t, key("mine"), "request")
 		require.Equal(t, coordinator.RequestInfo{State: coordinator.RequestHeld, Token: held.Token()}, info)
 		harness.Release(t, held)
@@ -436,9 +436,8 @@ func TestSnapshot_LargeStateKeepsLeadership(t *testing.T) {
 			keys += g.Keys
 		}
 		require.Equal(t, sets*keysPerSet, keys)
-		for i, set := range held {
-			require.NoError(t, set.EnsureRemaining(harness.Context(t), harness.TTL*17/20), "set %d", i)
-			harness.RequireHeld(t, set)
+		for _, set := range held {
+			harness.RequireRenewal(t, set, harness.TTL)
 		}
 	})
 }

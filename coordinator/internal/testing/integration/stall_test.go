@@ -26,6 +26,9 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
+// gatedTTL is the lease TTL of a gatedCluster.
+const gatedTTL = coordinator.DefaultTTL
+
 // gatedCluster is a three-node, single-group cluster whose internal loops can be
 // stalled, as by a slow disk, while the network keeps working.
 type gatedCluster struct {
@@ -171,8 +174,8 @@ func TestStall_ServesThroughAnotherMember(t *testing.T) {
 					gate = n.disk
 				}
 				serve := func() {
-					time.Sleep(harness.TTL / 4)
-					require.NoError(t, held.EnsureRemaining(ctx, harness.TTL*3/4)) // the renewal may first have to switch members
+					time.Sleep(gatedTTL / 4)
+					harness.RequireRenewal(t, held, gatedTTL)
 					lease, err := n.Acquire(ctx, "key")
 					require.NoError(t, err)
 					info, err := n.Inspect(harness.Context(t), "key")
@@ -224,9 +227,9 @@ func TestStall_UnappliedRenewalDoesNotExtendLease(t *testing.T) {
 		a.apply.WaitBlocked(t)
 		stalled, deadline := a.applied(), time.Now().Add(lease.Remaining())
 
-		time.Sleep(harness.TTL / 8) // forces EnsureRemaining to renew
+		time.Sleep(gatedTTL / 8) // forces EnsureRemaining to renew
 		renewed := make(chan error, 1)
-		go func() { renewed <- lease.EnsureRemaining(ctx, harness.TTL*85/100) }()
+		go func() { renewed <- lease.EnsureRemaining(ctx, gatedTTL*85/100) }()
 		poll(t, "renewal applied on node 2", func() bool { return b.applied() > stalled+1 })
 		require.Empty(t, renewed)
 		require.Empty(t, next)
@@ -273,13 +276,13 @@ func TestStall_DelayedRequestGetsFreshLease(t *testing.T) {
 		earlier, err := b.Acquire(ctx, "key")
 		require.NoError(t, err)
 		harness.Release(t, earlier)
-		time.Sleep(harness.TTL)
+		time.Sleep(gatedTTL)
 		require.Empty(t, first)
 
 		a.batches.Open()
 		lease := <-first
 		require.True(t, lease.Held())
-		require.Greater(t, lease.Remaining(), harness.TTL/2)
+		require.Greater(t, lease.Remaining(), gatedTTL/2)
 		require.Greater(t, lease.Token(), earlier.Token()+1) // the late grant consumed a token
 		third := make(chan *coordinator.Lease, 1)
 		go func() {
