@@ -329,7 +329,13 @@ func TestLeaseSet_PartialLoss(t *testing.T) {
 		next := c.Node(2).StartAcquire(t, kept)
 		c.Node(2).WaitQueueLen(t, kept, 1)
 
-		c.ForceExpiry(t, 3, lost, set.Done())
+		// The holder renews every half TTL, which is 1.5 TTLs on the clock of node 3. A still
+		// faster clock would look like a pause, after which a leader extends all deadlines.
+		n.Clock().SetRate(0.5)
+		c.Node(3).Clock().SetRate(3)
+		harness.Receive(t, set.Done())
+		n.Clock().SetRate(1)
+		c.Node(3).Clock().SetRate(1)
 		require.ErrorIs(t, set.Err(), coordinator.ErrLeaseLost)
 		require.False(t, set.Held())
 		require.Equal(t, coordinator.StateLost, set.State())

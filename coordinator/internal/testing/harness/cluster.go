@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"slices"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -110,24 +109,6 @@ func (c *Cluster) WaitOtherLeader(t testing.TB, key string, old int) {
 		leader := c.Leader(key)
 		return leader != 0 && leader != old
 	})
-}
-
-// ForceExpiry expires the lease of a live node by advancing only the leader's
-// clock. It repeats until done is closed, because the holder renews after every
-// leader change.
-func (c *Cluster) ForceExpiry(t testing.TB, leader int, key string, done <-chan struct{}) {
-	t.Helper()
-	for ctx := Context(t); ; {
-		require.NoError(t, c.MoveLeader(ctx, key, leader))
-		c.Node(leader).Clock().Advance(2 * TTL)
-		select {
-		case <-done:
-			return
-		case <-ctx.Done():
-			t.Fatal("the lease did not expire")
-		case <-time.After(locktest.TTL):
-		}
-	}
 }
 
 // Dropped returns the number of dropped frames sent to or from node.
