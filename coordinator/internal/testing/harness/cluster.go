@@ -4,11 +4,11 @@ import (
 	"fmt"
 	"slices"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 )
 
@@ -16,10 +16,18 @@ import (
 type Cluster struct{ *locktest.Cluster }
 
 // New starts a cluster whose default lease TTL is TTL.
+//
+// In a bubble, a single node uses locktest.ElectionTimeout as well. Its shorter default
+// saves no real time there, and makes Raft tick four times as often.
 func New(t testing.TB, nodes int, opts ...locktest.Option) *Cluster {
 	t.Helper()
-	withTTL := locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.TTL = TTL })
-	return &Cluster{locktest.New(t, nodes, append([]locktest.Option{withTTL}, opts...)...)}
+	defaults := locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
+		cfg.TTL = TTL
+		if clock.InBubble() {
+			cfg.ElectionTimeout = locktest.ElectionTimeout
+		}
+	})
+	return &Cluster{locktest.New(t, nodes, append([]locktest.Option{defaults}, opts...)...)}
 }
 
 // Layout sets Config.Groups and Config.Replicas.
@@ -101,24 +109,6 @@ func (c *Cluster) WaitOtherLeader(t testing.TB, key string, old int) {
 		leader := c.Leader(key)
 		return leader != 0 && leader != old
 	})
-}
-
-// ForceExpiry expires the lease of a live node by advancing only the leader's
-// clock. It repeats until done is closed, because the holder renews after every
-// leader change.
-func (c *Cluster) ForceExpiry(t testing.TB, leader int, key string, done <-chan struct{}) {
-	t.Helper()
-	for ctx := Context(t); ; {
-		require.NoError(t, c.MoveLeader(ctx, key, leader))
-		c.Node(leader).Clock().Advance(2 * TTL)
-		select {
-		case <-done:
-			return
-		case <-ctx.Done():
-			t.Fatal("the lease did not expire")
-		case <-time.After(locktest.TTL):
-		}
-	}
 }
 
 // Dropped returns the number of dropped frames sent to or from node.

@@ -12,7 +12,6 @@ import (
 	"iter"
 	"math/rand/v2"
 	"path/filepath"
-	"runtime"
 	"strings"
 	"sync"
 	"testing"
@@ -23,6 +22,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/identity"
+	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/statemachine/pebblestore"
@@ -32,8 +32,9 @@ const (
 	// Timeout bounds every wait. Only a failing test reaches it.
 	Timeout = 2 * time.Minute
 
-	// TTL is the default lease TTL of a Cluster.
-	TTL = coordinator.DefaultTTL
+	// TTL is the default lease TTL of a Cluster. It outlasts several failed elections. Raft
+	// ticks while a test waits for an expiry, so a longer TTL would cost CPU time.
+	TTL = 20 * locktest.ElectionTimeout
 
 	// LongTTL is for requests that must outlast the leases with the default TTL.
 	LongTTL = 20 * TTL
@@ -44,12 +45,7 @@ const (
 
 // Main runs a package's tests and checks for leaked goroutines.
 func Main(m *testing.M) {
-	if testutil.Race {
-		// In Go 1.26, the timers of a synctest bubble share one race detector context. The
-		// runtime can crash if two threads run them at once.
-		runtime.GOMAXPROCS(1)
-	}
-	testutil.UseMemoryTempDir()
+	testutil.PrepareBubbles()
 	goleak.VerifyTestMain(m)
 }
 
@@ -141,6 +137,18 @@ func RequireHeld(t testing.TB, h Handle) {
 		require.FailNow(t, "Done is closed")
 	default:
 	}
+}
+
+// RequireRenewal asserts that h, whose TTL is ttl, is held and can be renewed. It forces a
+// renewal unless one was sent in the last twentieth of ttl. After a fault, the renewal may
+// first wait for an election or switch members, so it may take any time short of losing h.
+func RequireRenewal(t testing.TB, h Handle, ttl time.Duration) {
+	t.Helper()
+	if err := h.EnsureRemaining(Context(t), ttl*85/100); err != nil {
+		require.ErrorIs(t, err, coordinator.ErrUnavailable)
+		require.Equal(t, coordinator.OutcomeApplied, Outcome(t, err), "%v", err)
+	}
+	RequireHeld(t, h)
 }
 
 // Outcome returns the outcome of err, which must wrap a *coordinator.Error.
