@@ -33,8 +33,7 @@ func TestMain(m *testing.M) {
 	// Few goroutines can run at any instant of virtual time, so waking more threads costs more
 	// than it gains. Run several processes to use more CPUs.
 	runtime.GOMAXPROCS(1)
-	debug.SetGCPercent(400)
-	testutil.UseMemoryTempDir()
+	testutil.PrepareBubbles()
 	m.Run()
 }
 
