@@ -76,6 +76,7 @@ func (r *run) checkNotReady(n *node) {
 	if n.client {
 		return
 	}
+	r.reached.add("isolated members checked", 1)
 	r.eventually(fmt.Sprint("notice the isolation of ", n), func(context.Context) error {
 		if n.process.Coordinator.Ready() == nil {
 			return errors.New("it is ready")
@@ -91,6 +92,8 @@ func (r *run) checkSlowMemberFollows(n *node) {
 	if !status().Slow {
 		return
 	}
+	r.reached.add("slow members checked", 1)
+	time.Sleep(2 * r.ElectionTimeout) // until its peers know, they may transfer groups to it
 	follows := func(context.Context) error {
 		s := status()
 		for _, g := range s.Groups {
@@ -108,6 +111,7 @@ func (r *run) checkSlowMemberFollows(n *node) {
 
 // checkRemoved checks that a removed member learns of its removal.
 func (r *run) checkRemoved(n *node) {
+	r.reached.add("removed members checked", 1)
 	r.eventually(fmt.Sprint("notice the removal of ", n), func(context.Context) error {
 		if err := n.process.Coordinator.Status().MemberErr; !errors.Is(err, coordinator.ErrRemoved) {
 			return fmt.Errorf("its MemberErr is %v", err)
@@ -119,7 +123,7 @@ func (r *run) checkRemoved(n *node) {
 // pickFreeKeys returns one key in each of a few random groups. The keys contain the name of
 // n's process, so a lease that an earlier process left behind does not block them.
 func (r *run) pickFreeKeys(n *node) (keys []string) {
-	tags := workload.Shuffled(r.rng, r.freeKeys)
+	tags := workload.Shuffled(r.rng, r.freeTags)
 	for _, tag := range tags[:min(len(tags), maxWorkloadGroups)] {
 		keys = append(keys, tag+n.process.Name)
 	}

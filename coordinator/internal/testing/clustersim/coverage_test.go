@@ -27,6 +27,23 @@ var loggedPaths = []string{
 	"recovery wait ended",
 }
 
+// conditionalPaths are the other paths that a run counts only when it reaches them.
+var conditionalPaths = []string{
+	"proposals during a recovery wait",
+	"watches caught up",
+	"requests looked up",
+	"lock-delays checked",
+	"revoked waiters checked",
+	"backup: caught up",
+	"backup: rolled back",
+	"backup: of a former member",
+	"all groups quiesced",
+	"Close gave up on a full disk",
+	"isolated members checked",
+	"slow members checked",
+	"removed members checked",
+}
+
 func newCoverage() *coverage {
 	c := &coverage{counts: map[string]uint64{}}
 	for _, k := range faultKinds {
@@ -41,16 +58,9 @@ func newCoverage() *coverage {
 	for _, m := range misuses {
 		c.add("misuse: "+m.name, 0)
 	}
-	c.add("proposals during a recovery wait", 0)
-	c.add("watches caught up", 0)
-	c.add("requests looked up", 0)
-	c.add("lock-delays checked", 0)
-	c.add("revoked waiters checked", 0)
-	c.add("backup: caught up", 0)
-	c.add("backup: rolled back", 0)
-	c.add("backup: of a former member", 0)
-	c.add("all groups quiesced", 0)
-	c.add("Close gave up on a full disk", 0)
+	for _, path := range conditionalPaths {
+		c.add(path, 0)
+	}
 	return c
 }
 

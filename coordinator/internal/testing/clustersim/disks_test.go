@@ -73,6 +73,16 @@ func (r *run) takeBackups() {
 	}
 }
 
+// hostedGroups returns the groups in which a member has a voting replica.
+func hostedGroups(status coordinator.Status) (groups []int) {
+	for _, g := range status.Groups {
+		if g.Hosted {
+			groups = append(groups, g.Group)
+		}
+	}
+	return groups
+}
+
 // startMisconfigured tries to start n with a setting that contradicts its data directory.
 // Open must refuse, and must leave the directory usable.
 func (r *run) startMisconfigured(n *node) []*node {
@@ -101,9 +111,9 @@ func (r *run) startMisconfigured(n *node) []*node {
 // because n could otherwise vote twice or forget a commit. The member is then replaced.
 func (r *run) loseFiles(n *node) []*node {
 	if len(r.members) == 1 {
-		return nil
+		return r.skipFault()
 	}
-	voter := slices.ContainsFunc(n.process.Coordinator.Status().Groups, func(g coordinator.GroupStatus) bool { return g.Hosted })
+	voter := len(hostedGroups(n.process.Coordinator.Status())) > 0
 	r.crash(n, afterKill)
 	lost := workload.Pick(r.rng, []string{"identity.json"}, []string{identity.RaftDir}, []string{identity.RaftDir, identity.MachinesDir})
 	r.logf("  lost %v", lost)
@@ -122,7 +132,7 @@ func (r *run) loseFiles(n *node) []*node {
 
 func (r *run) wipeMember(n *node) []*node {
 	if len(r.members) == 1 {
-		return nil
+		return r.skipFault()
 	}
 	r.crash(n, afterPowerLoss)
 	r.wipe(n)
@@ -152,10 +162,11 @@ func (r *run) replace(n *node) {
 func (r *run) restoreBackup(n *node) []*node {
 	const settleElections = 10
 	if n.backup == nil {
-		return nil
+		return r.skipFault()
 	}
 	// The peers know of every start of n that was followed by a successful checkProgress.
 	mustBeRefused := n.backup.process != n.process
+	hosted := hostedGroups(n.process.Coordinator.Status())
 	r.crash(n, afterKill)
 	time.Sleep(settleElections * r.ElectionTimeout)
 	r.mount(n, n.backup.diskImage)
@@ -171,6 +182,10 @@ func (r *run) restoreBackup(n *node) []*node {
 			if mustBeRefused {
 				return errors.New("the backup predates a start, and was not refused")
 			}
+			// CatchUp covers only the replicas that the node knows of.
+			if got := hostedGroups(status); !slices.Equal(got, hosted) {
+				return fmt.Errorf("it hosts groups %v, want %v", got, hosted)
+			}
 			ctx, cancel := context.WithTimeout(ctx, r.ElectionTimeout)
 			defer cancel()
 			return n.process.controls.CatchUp(ctx)
@@ -181,8 +196,7 @@ func (r *run) restoreBackup(n *node) []*node {
 		return []*node{n}
 	}
 	r.logf("  refused: %v", refusal)
-	stopped := n.process != nil
-	if stopped {
+	if n.process != nil {
 		time.Sleep(r.upTo(r.TTL)) // the others must keep working meanwhile
 		r.crash(n, afterKill)
 	}
@@ -205,7 +219,7 @@ func (r *run) restoreBackup(n *node) []*node {
 // a new cluster, which would repeat tokens. The cluster is then recovered.
 func (r *run) wipeCluster(n *node) []*node {
 	if len(r.members) == 1 {
-		return nil // Join needs a peer
+		return r.skipFault() // Join needs a peer
 	}
 	lostCluster := n.process.Coordinator.Status().ClusterID
 	for _, n := range r.members {

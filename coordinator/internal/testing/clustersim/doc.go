@@ -37,11 +37,14 @@
 //   - no member accepted an invalid request, or any proposal during the wait after a recovery;
 //   - Close on a member returned within Config.MaxCloseDuration.
 //
+// The checks for one fault are skipped if it affects the only member.
+//
 // After some rounds the workers stop. Every scenario must then end, every key must become
 // free, and the replicas of each group must reach the same state. The cluster may then stay
 // idle. Its groups must quiesce, unless a dead process or a minimum hold keeps a key in use.
 //
-// At the end, the history must pass history.Check.
+// At the end, the history must pass history.Check. Labels such as G12 refer to the guarantees
+// in docs/guarantees.md.
 //
 // Start reading at simulate and run.round in run_test.go.
 //
@@ -54,6 +57,7 @@
 //   - No clock runs fast, so a delay that lacks its margin for drift (G12) goes unnoticed.
 //   - The faulty client does not exhaust sessions, connections or buffers. That would legally
 //     evict or refuse other clients.
+//   - Only a client's seeds are resolved. The network connects all other addresses directly.
 //   - The logs omit Dragonboat's messages, as in any bubble.
 //
 // # Commands
@@ -70,8 +74,9 @@
 //
 // # Adding a fault
 //
-// Add it to faultKinds, and make sure that run.heal undoes it. A new kind changes the plan
-// of every seed.
+// Add it to faultKinds, with its target and a function that returns the nodes that may lose
+// leases. Keep its state in machineFaults or in network, which run.heal resets. A new kind
+// changes the plan of every seed.
 //
 // A fault must not block a goroutine that holds a sync.Mutex: a bubble's clock advances only
 // when no goroutine waits for one. That is why disk faults are injected through
@@ -79,6 +84,12 @@
 //
 // # Adding a check
 //
-// Add an invalid request to misuses, and a promise to callers to scenarioKinds. A scenario's
-// process rarely has a fault of its own. A check that needs one belongs in the probe.
+//   - To check that members refuse a request, add it to misuses.
+//   - To check a sequence of API calls, add it to scenarioKinds, and call scenario.checked.
+//   - If the caller itself must suffer the fault, extend the probe.
+//   - To check how the cluster reacts to one fault, call run.expect when injecting it.
+//   - To check the whole cluster, extend checkProgress or checkSettled.
+//
+// Use package require only on the bubble's main goroutine, and run.report elsewhere. If a check
+// has a precondition, count how often it holds, and list the counter in conditionalPaths.
 package clustersim

@@ -116,6 +116,16 @@ var faultKinds = []faultKind{
 	{"recovery", alone, (*run).recoverCluster},
 }
 
+// partitionFromMembers cuts a member off from the other members, but not from the clients. It
+// still answers their pings, so they must find out in another way that it cannot serve them.
+func (r *run) partitionFromMembers(n *node) []*node {
+	for _, peer := range without(r.members, n) {
+		r.network.BlackHole(n.address, peer.address)
+		r.network.BlackHole(peer.address, n.address)
+	}
+	return []*node{n}
+}
+
 // onLink returns a fault that applies to one direction between a node and a member.
 func onLink(apply func(*run, link)) func(*run, *node) []*node {
 	return func(r *run, n *node) []*node {
@@ -149,11 +159,14 @@ func (r *run) change(request func(context.Context, *coordinator.Coordinator) err
 }
 
 func (r *run) addMember(*node) []*node {
+	if len(r.members) == maxMembers {
+		return r.skipFault()
+	}
 	count := 1
 	if len(r.members) == 1 {
 		count = 2 // a cluster never has two members
 	}
-	for range min(count, maxMembers-len(r.members)) {
+	for range count {
 		n := r.newNode(false)
 		r.logf("  adding %v", n)
 		r.members = append(r.members, n)
@@ -167,7 +180,8 @@ func (r *run) addMember(*node) []*node {
 func (r *run) removeMember(n *node) []*node {
 	fewest := max(3, r.Replicas)
 	if len(r.members) < fewest {
-		return r.addMember(n)
+		r.addMember(n)
+		return r.skipFault()
 	}
 	if len(r.members) == fewest {
 		r.addMember(n)
@@ -210,8 +224,19 @@ func (r *run) inject(k faultKind) (affected []*node) {
 	}
 	n := workload.Pick(r.rng, candidates...)
 	r.logf("%v: %v", k, n)
-	r.reached.add("fault: "+k.name, 1)
-	return k.inject(r, n)
+	r.skipped = false
+	affected = k.inject(r, n)
+	if !r.skipped {
+		r.reached.add("fault: "+k.name, 1)
+	}
+	return affected
+}
+
+// skipFault records that the fault being injected cannot apply to this cluster.
+func (r *run) skipFault() (affected []*node) {
+	r.logf("  skipped")
+	r.skipped = true
+	return nil
 }
 
 // outage returns how long the faults of a round last. Half of the results are a little less

@@ -292,14 +292,15 @@ func (c *faultyConn) checkReads() {
 		seen = &clusterHistory{epoch: c.Cluster.Epoch, indexes: map[statemachine.GroupID]statemachine.Index{}}
 		c.clusters[c.Cluster.ID] = seen
 	}
-	q := backend.Query{MinIndex: seen.indexes[c.group], Linearizable: c.rng.IntN(2) == 0}
+	highest := seen.indexes[c.group]
+	q := workload.Pick(c.rng, backend.Query{MinIndex: highest}, backend.Query{Linearizable: true})
 	start := time.Now()
 	result, err := c.Query(c.ctx, c.group, q)
 	if err != nil {
 		return
 	}
-	if result.Index < q.MinIndex {
-		c.r.report(fmt.Sprintf("%s answered %+v in group %d at index %d", c.address, q, c.group, result.Index))
+	if result.Index < highest {
+		c.r.report(fmt.Sprintf("%s answered %+v in group %d at index %d, after %d", c.address, q, c.group, result.Index, highest))
 	}
 	seen.indexes[c.group] = result.Index
 	if q.Linearizable {
@@ -309,10 +310,11 @@ func (c *faultyConn) checkReads() {
 
 // checkRecoveryWait is called when the faulty client has a session. A correct client proposes
 // nothing while Cluster.Recovering is set, but this one does. If an earlier cluster had a quorum
-// less than MaxTTL ago, it may still have holders, so the member had to drop the proposal.
+// so recently that a lease or its lock-delay may remain, the member had to drop the proposal.
 func (c *faultyConn) checkRecoveryWait() {
+	longest := c.Cluster.MaxTTL + catalog.MaxLockDelay(c.Cluster.MaxTTL)
 	for _, old := range c.clusters {
-		if elapsed := time.Since(old.quorumAt); old.epoch < c.Cluster.Epoch && elapsed < c.Cluster.MaxTTL {
+		if elapsed := time.Since(old.quorumAt); old.epoch < c.Cluster.Epoch && elapsed < longest {
 			c.r.report(fmt.Sprintf("%s opened a session %v after epoch %d had a quorum", c.address, elapsed, old.epoch))
 		}
 	}
@@ -389,7 +391,7 @@ func (c *faultyConn) grant(a statemachine.Acquire, then ...statemachine.Command)
 }
 
 // key returns a key in the connection's group that only the last request uses.
-func (c *faultyConn) key() string { return fmt.Sprint(c.r.freeKeys[c.group-1], faultyName, c.seq) }
+func (c *faultyConn) key() string { return fmt.Sprint(c.r.freeTags[c.group-1], faultyName, c.seq) }
 
 // acquire returns a valid command.
 func (c *faultyConn) acquire() statemachine.Acquire {

@@ -158,7 +158,7 @@ func (r *run) startWorkers(p *process) {
 	ctx, p.cancelWorkers = context.WithCancel(context.Background())
 	for range r.Workers {
 		w := &workload.Worker{
-			Process: p.Process, Rand: rand.New(rand.NewPCG(r.rng.Uint64(), 0)),
+			Process: p.Process, Rand: r.newRand(),
 			Keys: r.keys, Client: r.recorder.Client(p.Coordinator), Register: &r.register,
 		}
 		p.workers.Go(func() {

@@ -20,7 +20,7 @@ import (
 )
 
 // run is the simulation of one seed. Its methods run on the bubble's main goroutine, except
-// for report and logf.
+// for report, logf and closeExtraClient.
 type run struct {
 	plan
 	t       *testing.T      // of the bubble
@@ -38,6 +38,7 @@ type run struct {
 	images   int   // disks copied so far
 
 	reactions []func() // see expect
+	skipped   bool     // see skipFault
 
 	bootstrapped   bool                  // the cluster has formed, so members start with Config.Join
 	epoch          uint64                // Config.Epoch; each recovery increments it
@@ -46,7 +47,7 @@ type run struct {
 	pendingChanges atomic.Int64          // membership requests that the cluster has not recorded
 
 	keys     workload.Keys
-	freeKeys []string // hash tags that no worker uses, one in each group
+	freeTags []string // hash tags that no worker uses, one in each group
 	recorder *history.Recorder
 	register register
 	counters workload.Counters
@@ -69,7 +70,7 @@ func simulate(t *testing.T, seed uint64, reached *coverage) (simulated time.Dura
 	r := &run{plan: newPlan(rng), rng: rng, dir: t.TempDir(), reached: reached}
 	tags := workload.Shuffled(rng, workload.KeyPerGroup("key", r.Groups))
 	r.keys = workload.NewKeys(tags[:min(len(tags), maxWorkloadGroups)], 0)
-	r.freeKeys = workload.KeyPerGroup("free", r.Groups)
+	r.freeTags = workload.KeyPerGroup("free", r.Groups)
 	defer r.printFailure(t, seed)
 
 	synctest.Test(t, func(t *testing.T) {

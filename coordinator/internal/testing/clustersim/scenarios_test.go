@@ -95,11 +95,12 @@ func (r *run) pickKeyPair(name string) (key, laterKey string) {
 		second = (first + 1 + r.rng.IntN(r.Groups-1)) % r.Groups
 	}
 	suffix := fmt.Sprint(name, "/", r.rng.Uint32())
-	return r.freeKeys[min(first, second)] + suffix, r.freeKeys[max(first, second)] + suffix + "/later"
+	return r.freeTags[min(first, second)] + suffix, r.freeTags[max(first, second)] + suffix + "/later"
 }
 
-// startExtraClient starts a client that has no workers, and no faults of its own. The caller
-// must pass it to closeExtraClient.
+// startExtraClient starts a client that has no workers, and no faults of its own. Several can
+// run at once, all on the node r.extra. stopAll does not know them, so the caller must pass
+// the result to closeExtraClient.
 func (r *run) startExtraClient() *process {
 	if r.extra == nil {
 		r.extra = r.newNode(true)
@@ -247,7 +248,9 @@ func (s *scenario) tryIdleKey() {
 	}
 	s.sleepUpTo(workload.Pick(s.rng, s.r.LinkDelay, s.r.TTL))
 	lease, err = s.other.Coordinator.TryAcquire(s.r.ctx, s.key)
-	s.checked()
+	if err == nil {
+		s.checked()
+	}
 	if errors.Is(err, coordinator.ErrLocked) {
 		s.reportf("TryAcquire of an idle key: %v", err)
 	}

@@ -53,9 +53,11 @@ func TestSimulation(t *testing.T) {
 	cpu := testutil.CPUTime() - cpuBefore
 	t.Logf("%d seeds simulated %.2f hours in %v of CPU time, %.0f times real time:\n%v",
 		runs, simulated.Hours(), cpu.Round(time.Second), simulated.Seconds()/cpu.Seconds(), reached)
-	if simulated >= longRun {
-		require.Empty(t, reached.missed(), "rare paths that were not reached")
+	if simulated < longRun {
+		t.Logf("a run of less than %v does not have to reach every rare path", longRun)
+		return
 	}
+	require.Empty(t, reached.missed(), "rare paths that were not reached")
 }
 
 // runSeed simulates one seed in a subtest and returns the simulated time.

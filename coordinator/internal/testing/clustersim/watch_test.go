@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"sync"
 	"sync/atomic"
 
@@ -23,9 +24,12 @@ type watches struct {
 	wg     sync.WaitGroup
 
 	extra    *process
-	seen     map[*process]*atomic.Uint64 // token of the holder in the last state, or zero
+	seen     map[*process]*atomic.Uint64 // token of the holder in the last state, zero, or noState
 	acquired chan struct{}               // closed when the admin's Acquire has returned
 }
+
+// noState stands for the token of a Watch that has not yielded a state yet.
+const noState = math.MaxUint64
 
 func (r *run) startWatches() *watches {
 	w := &watches{extra: r.startExtraClient(), seen: map[*process]*atomic.Uint64{}, acquired: make(chan struct{})}
@@ -44,11 +48,15 @@ func (r *run) startWatches() *watches {
 
 func (w *watches) watch(p *process) {
 	seen := new(atomic.Uint64)
+	seen.Store(noState)
 	w.seen[p] = seen
 	w.wg.Go(func() {
 		for set, err := range p.Coordinator.Watch(w.ctx, w.key) {
-			if err == nil {
+			switch {
+			case err == nil:
 				seen.Store(uint64(holderToken(set)))
+			case w.ctx.Err() == nil && !p.Stopping.Load():
+				p.Report(fmt.Sprintf("Watch on %s: %v", p.Name, err))
 			}
 		}
 	})
@@ -112,14 +120,4 @@ func (r *run) checkWatches(w *watches, nodes []*node) {
 func (w *watches) stop() {
 	w.cancel()
 	w.wg.Wait()
-}
-
-// partitionFromMembers cuts a member off from the other members, but not from the clients. It
-// still answers their pings, so they must find out in another way that it cannot serve them.
-func (r *run) partitionFromMembers(n *node) []*node {
-	for _, peer := range without(r.members, n) {
-		r.network.BlackHole(n.address, peer.address)
-		r.network.BlackHole(peer.address, n.address)
-	}
-	return []*node{n}
 }
