@@ -61,8 +61,12 @@ func (p *peer) tryStep(action catalog.Action, id catalog.ReplicaID, index uint64
 	return p.node.Reconfigure(context.Background(), 1, catalog.Step{Action: action, Replica: id}, index)
 }
 
+// step performs a membership change. p may be a follower that has applied the previous change
+// before its leader has. The leader would then drop this one without a response, so step
+// first lets all replicas apply what is committed.
 func (p *peer) step(action catalog.Action, id catalog.ReplicaID) {
 	p.cluster.t.Helper()
+	synctest.Wait()
 	require.NoError(p.cluster.t, p.tryStep(action, id, p.membership().Index))
 }
 

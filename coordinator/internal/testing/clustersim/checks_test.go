@@ -187,6 +187,10 @@ func (r *run) compareReplicas(group int) error {
 // timeout would otherwise be in virtual time, which stands still during the search.
 func (r *run) checkHistory(t *testing.T) {
 	records := r.recorder.Records()
+	// The runtime keeps the state of an unreleased lease until its Lease is unreachable. That
+	// state leads to r through the logger, and r leads to the Lease through the recorder. Unless
+	// the cycle is cut, the run and its disks are never freed.
+	r.recorder = nil
 	r.reached.addHistory(records, &r.counters)
 	require.NoError(t, history.Check(records, time.Minute))
 }
