@@ -34,6 +34,7 @@ var conditionalPaths = []string{
 	"requests looked up",
 	"lock-delays checked",
 	"revoked waiters checked",
+	"waiting calls granted",
 	"backup: caught up",
 	"backup: rolled back",
 	"backup: of a former member",
@@ -42,6 +43,7 @@ var conditionalPaths = []string{
 	"isolated members checked",
 	"slow members checked",
 	"removed members checked",
+	"restarts of a follower checked",
 }
 
 func newCoverage() *coverage {

@@ -32,6 +32,7 @@
 //   - a probe's lease was not held past its deadline or past a recovery, and if it was lost,
 //     its key is locked for its lock-delay;
 //   - a probe's call that was revoked during the faults did not join the queue again;
+//   - a probe's call returns once its keys are free;
 //   - a probe's call that failed left nothing behind, unless its process restarted;
 //   - LookupRequest finds a probe's requests;
 //   - no member accepted an invalid request, or any proposal during the wait after a recovery;
@@ -42,6 +43,7 @@
 // After some rounds the workers stop. Every scenario must then end, every key must become
 // free, and the replicas of each group must reach the same state. The cluster may then stay
 // idle. Its groups must quiesce, unless a dead process or a minimum hold keeps a key in use.
+// The restart of a follower must then cause no election.
 //
 // At the end, the history must pass history.Check. Labels such as G12 refer to the guarantees
 // in docs/guarantees.md.

@@ -173,6 +173,9 @@ func (r *run) checkProbes(probes []*probe, unaffected []*node) {
 		if p.running() {
 			r.checkRevoked(p)
 			r.checkLookup(p)
+			if r.rng.IntN(4) == 0 {
+				r.checkGranted(p)
+			}
 		}
 		p.cancel()
 		<-p.done
@@ -185,7 +188,7 @@ func (r *run) checkProbes(probes []*probe, unaffected []*node) {
 			r.checkWithdrawn(p)
 		}
 		r.checkLockDelay(p)
-		// Any of these may be lost. The call has a result only if the admin lost its lease.
+		// Any of these may be lost, and the call may have failed.
 		_ = p.lease.ReleaseAsync()
 		_ = p.blocker.ReleaseAsync()
 		_ = p.set.ReleaseAsync()
@@ -207,6 +210,18 @@ func (r *run) checkRevoked(p *probe) {
 	}
 	granted, _ := p.set.Token(p.revokedKey)
 	require.Equal(r.t, p.revoked, granted, "the token that the revoked call of %v returned", p.node)
+}
+
+// checkGranted releases the blocker, and checks that the call stops waiting. During the faults,
+// the call may have lost its first key or its place in the queue, and started again.
+func (r *run) checkGranted(p *probe) {
+	if p.returned() {
+		return
+	}
+	r.reached.add("waiting calls granted", 1)
+	_ = p.blocker.ReleaseAsync() // it may be lost
+	wait.For(r.ctx, p.done, r.progressTimeout())
+	require.True(r.t, p.returned(), "the call of %v is waiting for free keys", p.node)
 }
 
 // checkLockDelay checks that the key of a lost lease is still locked, unless its lock-delay may
