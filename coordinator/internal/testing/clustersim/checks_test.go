@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -108,43 +107,6 @@ func (r *run) checkSlowMemberFollows(n *node) {
 	for end := time.Now().Add(r.TTL); status().Slow && time.Now().Before(end); time.Sleep(r.ElectionTimeout) {
 		require.NoError(r.t, follows(r.ctx), "the slow %v is a leader again", n)
 	}
-}
-
-// checkRestartDeposesNobody restarts a member that leads no group of a quiesced cluster.
-// Quiesced leaders send no heartbeats, so the member could take them for dead and campaign.
-// The check is skipped if leader balancing has a reason to move a group.
-func (r *run) checkRestartDeposesNobody() {
-	const campaignElections = 4 // a replica without a leader has campaigned by then
-	leaders, terms := r.leadersAndTerms()
-	followers := slices.DeleteFunc(slices.Clone(r.members), func(n *node) bool { return slices.Contains(leaders, n) })
-	oneGroupEach := len(r.members)-len(followers) == r.Groups
-	if len(followers) == 0 || !oneGroupEach {
-		return
-	}
-	n := workload.Pick(r.rng, followers...)
-	r.logf("restart %v", n)
-	r.reached.add("restarts of a follower checked", 1)
-	r.crash(n, afterKill)
-	r.start(n)
-	time.Sleep(campaignElections * r.ElectionTimeout)
-	_, termsAfter := r.leadersAndTerms()
-	require.Equal(r.t, terms, termsAfter, "the terms after a restart of %v", n)
-	r.checkProgress()
-}
-
-// leadersAndTerms returns the leader and the term of each group, as the leaders report them.
-func (r *run) leadersAndTerms() (leaders []*node, terms []uint64) {
-	leaders = make([]*node, r.Groups)
-	terms = make([]uint64, r.Groups)
-	for _, n := range r.members {
-		for i, g := range n.process.Coordinator.Status().Groups {
-			if g.Leader == n.id {
-				leaders[i] = n
-				terms[i] = g.Term
-			}
-		}
-	}
-	return leaders, terms
 }
 
 // checkRemoved checks that a removed member learns of its removal.

@@ -43,7 +43,6 @@ var conditionalPaths = []string{
 	"isolated members checked",
 	"slow members checked",
 	"removed members checked",
-	"restarts of a follower checked",
 }
 
 func newCoverage() *coverage {

@@ -107,6 +107,34 @@ func (r *run) startMisconfigured(n *node) []*node {
 	return []*node{n}
 }
 
+// startAsOtherCluster starts n without its volume and without its peers, so that it forms a
+// cluster of its own, with the same name and epoch, at a member's address. That cluster repeats
+// the tokens of the real one, so no other process may use it. Then n gets its volume back.
+func (r *run) startAsOtherCluster(n *node) []*node {
+	if len(r.members) == 1 {
+		return r.skipFault()
+	}
+	time.Sleep(r.ElectionTimeout) // a client that has never connected would accept either cluster
+	r.crash(n, afterKill)
+	volume := r.copyDisk(n, afterKill)
+	r.wipe(n)
+	require.NoError(r.t, r.tryStart(n, func(cfg *coordinator.Config) {
+		cfg.Peers = map[coordinator.NodeID]string{n.id: n.address}
+		cfg.Join = false
+		cfg.Replicas = 0
+	}))
+	time.Sleep(r.outage())
+	other := n.process.Coordinator.Status()
+	for _, g := range other.Groups {
+		for _, s := range g.Sessions {
+			require.Contains(r.t, []string{"", faultyName}, s.Process.Client, "a client has requests in the other cluster")
+		}
+	}
+	r.crash(n, afterKill)
+	r.mount(n, volume)
+	return []*node{n}
+}
+
 // loseFiles deletes a part of n's data directory. If n is a voter, Open must refuse the rest,
 // because n could otherwise vote twice or forget a commit. The member is then replaced.
 func (r *run) loseFiles(n *node) []*node {

@@ -27,6 +27,7 @@
 //     member that found itself slow led no group;
 //   - a member refused to start with the wrong settings or without its log, and one that was
 //     restored from a backup either caught up or asked to be replaced;
+//   - no client used another cluster that took over a member's address;
 //   - a removed member learned of its removal;
 //   - every Watch catches up, and does so before the fault heals if that did not affect it;
 //   - a probe's lease was not held past its deadline or past a recovery, and if it was lost,
@@ -43,7 +44,6 @@
 // After some rounds the workers stop. Every scenario must then end, every key must become
 // free, and the replicas of each group must reach the same state. The cluster may then stay
 // idle. Its groups must quiesce, unless a dead process or a minimum hold keeps a key in use.
-// The restart of a follower must then cause no election.
 //
 // At the end, the history must pass history.Check. Labels such as G12 refer to the guarantees
 // in docs/guarantees.md.

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
@@ -80,6 +82,7 @@ var faultKinds = []faultKind{
 		return []*node{n}
 	}},
 	{"partition from the members", anyMember, (*run).partitionFromMembers},
+	{"isolation during a burst", alone, (*run).isolateDuringBurst},
 	{"one-way black hole", anyNode, onLink(func(r *run, l link) { r.network.BlackHole(l.from, l.to) })},
 	{"one-way refusal", anyNode, onLink(func(r *run, l link) { r.network.Partition(l.from, l.to) })},
 	{"lossy link", anyNode, onLink(func(r *run, l link) {
@@ -112,6 +115,7 @@ var faultKinds = []faultKind{
 	{"wiped disk", membership, (*run).wipeMember},
 	{"lost files", membership, (*run).loseFiles},
 	{"restored backup", alone, (*run).restoreBackup},
+	{"other cluster", alone, (*run).startAsOtherCluster},
 	{"all disks wiped", alone, (*run).wipeCluster},
 	{"recovery", alone, (*run).recoverCluster},
 }
@@ -123,6 +127,40 @@ func (r *run) partitionFromMembers(n *node) []*node {
 		r.network.BlackHole(n.address, peer.address)
 		r.network.BlackHole(peer.address, n.address)
 	}
+	return []*node{n}
+}
+
+// isolateDuringBurst isolates n only for as long as one group needs to compact its log. The
+// workers are too slow for that. The process on n has no time to switch to another member, so
+// it must learn from a snapshot what happened to its requests, such as a grant.
+func (r *run) isolateDuringBurst(n *node) []*node {
+	if len(r.members) == 1 || r.SnapshotEntries == 0 {
+		return r.skipFault()
+	}
+	burstTimeout := time.Duration(r.SnapshotEntries) * r.ElectionTimeout
+	ctx, cancel := context.WithTimeout(r.ctx, burstTimeout+r.progressTimeout())
+	defer cancel()
+	admin := r.admin.process.Coordinator
+	key := r.pickFreeKeys(n)[0] + "/burst"
+	blocker, err := admin.Acquire(ctx, key)
+	require.NoError(r.t, err)
+	granted := make(chan error, 1)
+	go func() {
+		lease, err := n.process.Coordinator.Acquire(ctx, key)
+		_ = lease.ReleaseAsync()
+		granted <- err
+	}()
+	wait.For(ctx, blocker.Contended(), r.progressTimeout())
+
+	r.network.Isolate(n.address)
+	_ = blocker.ReleaseAsync()
+	for range r.SnapshotEntries { // each iteration commits two entries
+		if lease, err := admin.Acquire(ctx, key+"/other"); err == nil {
+			_ = lease.Release(ctx)
+		}
+	}
+	r.heal()
+	require.NoError(r.t, <-granted, "the waiting call of %v", n)
 	return []*node{n}
 }
 

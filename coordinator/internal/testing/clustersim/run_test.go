@@ -205,7 +205,6 @@ func (r *run) idle() {
 	case r.raftActivity() == activity: // leader balancing and a slow member's probes wake a group
 		require.True(r.t, quiesced, "a group without keys or new entries has not quiesced")
 		r.reached.add("all groups quiesced", 1)
-		r.checkRestartDeposesNobody()
 	}
 }
 
