@@ -120,6 +120,20 @@ func (r *run) checkRemoved(n *node) {
 	})
 }
 
+// acquire acquires a free key in a healthy cluster. A process that was told of a full disk
+// fails calls until its next probe of that member, so acquire repeats such a call.
+func (r *run) acquire(p *process, key string, opts ...coordinator.AcquireOption) (lease *coordinator.Lease) {
+	what := fmt.Sprintf("acquire %q on %s in a healthy cluster", key, p.Name)
+	r.eventually(what, func(ctx context.Context) (err error) {
+		lease, err = p.Coordinator.Acquire(ctx, key, opts...)
+		if !errors.Is(err, coordinator.ErrDiskSpace) {
+			require.NoError(r.t, err, what)
+		}
+		return err
+	})
+	return lease
+}
+
 // pickFreeKeys returns one key in each of a few random groups. The keys contain the name of
 // n's process, so a lease that an earlier process left behind does not block them.
 func (r *run) pickFreeKeys(n *node) (keys []string) {

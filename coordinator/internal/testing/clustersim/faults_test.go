@@ -142,8 +142,8 @@ func (r *run) isolateDuringBurst(n *node) []*node {
 	defer cancel()
 	admin := r.admin.process.Coordinator
 	key := r.pickFreeKeys(n)[0] + "/burst"
-	blocker, err := admin.Acquire(ctx, key)
-	require.NoError(r.t, err)
+	_ = r.acquire(n.process, key).ReleaseAsync() // n now has a session, and accepts calls
+	blocker := r.acquire(r.admin.process, key)
 	granted := make(chan error, 1)
 	go func() {
 		lease, err := n.process.Coordinator.Acquire(ctx, key)

@@ -61,8 +61,6 @@ func (p *probe) returned() bool {
 
 // startProbes starts a probe in every process.
 func (r *run) startProbes() (probes []*probe) {
-	ctx, cancel := context.WithTimeout(r.ctx, r.progressTimeout())
-	defer cancel()
 	for _, n := range r.nodes() {
 		p := &probe{node: n, process: n.process, done: make(chan struct{}), hasIDs: r.rng.IntN(3) == 0}
 		p.freeKey, p.blockedKey = r.pickKeyPair(n.process.Name)
@@ -72,11 +70,8 @@ func (r *run) startProbes() (probes []*probe) {
 			leaseOptions = append(leaseOptions, coordinator.WithRequestID(p.leaseID()))
 			callOptions = append(callOptions, coordinator.WithRequestID(p.callID()))
 		}
-		var err error
-		p.lease, err = p.process.Coordinator.Acquire(ctx, p.freeKey+"/held", leaseOptions...)
-		require.NoError(r.t, err, "acquire on %v in a healthy cluster", n)
-		p.blocker, err = r.admin.process.Coordinator.Acquire(ctx, p.blockedKey)
-		require.NoError(r.t, err, "acquire on the admin in a healthy cluster")
+		p.lease = r.acquire(p.process, p.freeKey+"/held", leaseOptions...)
+		p.blocker = r.acquire(r.admin.process, p.blockedKey)
 
 		var callCtx context.Context
 		callCtx, p.cancel = context.WithCancel(r.ctx)

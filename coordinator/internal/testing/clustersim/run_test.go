@@ -222,20 +222,16 @@ func (r *run) raftActivity() (sum uint64) {
 // abandonKey leaves a key in use for the longest TTL, with no process that renews it. The key
 // has either the lease of a dead process or a minimum hold.
 func (r *run) abandonKey() {
-	ctx, cancel := context.WithTimeout(r.ctx, r.progressTimeout())
-	defer cancel()
 	n := workload.Pick(r.rng, r.clients...)
 	key := r.pickFreeKeys(n)[0] + "/abandoned"
 	if r.rng.IntN(2) == 0 {
 		r.logf("leave a minimum hold")
-		lease, err := n.process.Coordinator.Acquire(ctx, key, coordinator.WithMinHold(r.maxTTL()))
-		require.NoError(r.t, err)
-		require.NoError(r.t, lease.Release(ctx))
+		lease := r.acquire(n.process, key, coordinator.WithMinHold(r.maxTTL()))
+		require.NoError(r.t, lease.Release(r.ctx))
 		return
 	}
 	r.logf("leave the lease of a dead process")
-	_, err := n.process.Coordinator.Acquire(ctx, key, coordinator.WithTTL(r.maxTTL()))
-	require.NoError(r.t, err)
+	r.acquire(n.process, key, coordinator.WithTTL(r.maxTTL()))
 	r.crash(n, afterKill)
 	r.start(n)
 }
