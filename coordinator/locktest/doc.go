@@ -73,7 +73,7 @@
 //   - Call t.Run and t.Parallel outside the bubble. Parallel tests each have their own
 //     bubble, cluster and time.
 //   - Every goroutine must exit by the end of the test. The cluster stops its own.
-//   - Time stands still while a goroutine runs, waits for a socket or waits for a
+//   - Time stops while a goroutine runs, waits for a socket or waits for a
 //     sync.Mutex. A test hangs if it contains a loop that never sleeps, or holds a
 //     contended mutex across a call that waits, such as Acquire.
 //

@@ -25,7 +25,7 @@ var (
 //
 // The timeout applies separately to each resource. Keys need no search.
 // A search that fails runs a second time to build the error message. In a
-// testing/synctest bubble the timeout never expires, because time stands still during
+// testing/synctest bubble the timeout never expires, because time stops during
 // the search. To limit the search, call Check after the bubble has ended.
 //
 // Check returns [ErrInvalid] for a malformed record or a timeout that is not

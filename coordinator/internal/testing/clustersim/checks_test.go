@@ -120,7 +120,7 @@ func (r *run) checkRemoved(n *node) {
 	})
 }
 
-// acquire acquires a free key in a healthy cluster. A process that was told of a full disk
+// acquire acquires a free key in a healthy cluster. A process that has seen a full disk
 // fails calls until its next probe of that member, so acquire repeats such a call.
 func (r *run) acquire(p *process, key string, opts ...coordinator.AcquireOption) (lease *coordinator.Lease) {
 	what := fmt.Sprintf("acquire %q on %s in a healthy cluster", key, p.Name)
@@ -198,7 +198,7 @@ func (r *run) compareReplicas(group int) error {
 }
 
 // checkHistory checks the calls of all workers. It must be called outside the bubble: the
-// timeout would otherwise be in virtual time, which stands still during the search.
+// timeout would otherwise be in virtual time, which does not advance during the search.
 func (r *run) checkHistory(t *testing.T) {
 	records := r.recorder.Records()
 	// The runtime keeps the state of an unreleased lease until its Lease is unreachable. That

@@ -184,7 +184,7 @@ func (r *run) replace(n *node) {
 // recovery. The node must either catch up or say that it cannot take part. In the second
 // case, restoreBackup follows the advice in the error.
 //
-// A restored member cannot always be told from one that has crashed. If it was the only
+// A restored member can look like one that has only crashed. If it was the only
 // other holder of a committed entry, that entry can be lost; see docs/guarantees.md. So the
 // other members first get time to elect leaders and to replicate their logs.
 func (r *run) restoreBackup(n *node) []*node {

@@ -25,7 +25,7 @@ const (
 	// The rarest occur about once in two hours, so a shorter run could miss one by chance.
 	longRun = 40 * time.Hour
 	// runTimeout is the real time after which a run is taken to be deadlocked or spinning.
-	// Virtual time stands still in both cases, so no check inside the bubble can fail.
+	// Virtual time stops in both cases, so no check inside the bubble can fail.
 	runTimeout = 5 * time.Minute
 )
 
