@@ -65,7 +65,7 @@ func (*run) discardStores(n *node) { n.stores = vfs.NewCrashableMem() }
 // takeBackups gives a backup to each member that has none. A sole member gets none, because
 // nobody could detect that it was restored.
 func (r *run) takeBackups() {
-	synctest.Wait()
+	synctest.Wait() // see copyDisk
 	for _, n := range r.members {
 		if n.backup == nil && len(r.members) > 1 {
 			n.backup = &backup{r.copyDisk(n, afterKill), n.process}
@@ -192,7 +192,8 @@ func (r *run) restoreBackup(n *node) []*node {
 	if n.backup == nil {
 		return r.skipFault()
 	}
-	// The peers know of every start of n that was followed by a successful checkProgress.
+	// If n has restarted since the backup, its peers recorded that start during checkProgress.
+	// The restored directory repeats a start number that they have seen, so they must refuse it.
 	mustBeRefused := n.backup.process != n.process
 	hosted := hostedGroups(n.process.Coordinator.Status())
 	r.crash(n, afterKill)

@@ -166,7 +166,7 @@ func (r *run) startFaultyClient() (stop func()) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		for wait.Sleep(ctx, upTo(r.faulty.rng, r.TTL/4)) {
+		for wait.Sleep(ctx, workload.UpTo(r.faulty.rng, r.TTL/4)) {
 			r.faulty.step(ctx, workload.Pick(r.faulty.rng, addresses...))
 		}
 	}()

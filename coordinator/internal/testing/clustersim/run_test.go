@@ -245,7 +245,7 @@ func (r *run) busy() bool {
 func (r *run) nodes() []*node { return slices.Concat(r.members, r.leaving, r.clients) }
 
 // upTo returns a random duration in [0, d).
-func (r *run) upTo(d time.Duration) time.Duration { return upTo(r.rng, d) }
+func (r *run) upTo(d time.Duration) time.Duration { return workload.UpTo(r.rng, d) }
 
 func (r *run) logf(format string, args ...any) {
 	line := time.Now().UTC().Format("15:04:05.000 ") + fmt.Sprintf(format, args...)

@@ -121,14 +121,11 @@ func (r *run) closeExtraClient(p *process) {
 // newRand returns a generator for another goroutine.
 func (r *run) newRand() *rand.Rand { return rand.New(rand.NewPCG(r.rng.Uint64(), 0)) }
 
-// upTo returns a random duration in [0, d).
-func upTo(rng *rand.Rand, d time.Duration) time.Duration { return time.Duration(rng.Int64N(int64(d))) }
-
 func (s *scenario) String() string {
 	return fmt.Sprintf("scenario %q of %s and %s on %q", s.name, s.subject.Name, s.other.Name, s.key)
 }
 
-func (s *scenario) sleepUpTo(d time.Duration) { wait.Sleep(s.r.ctx, upTo(s.rng, d)) }
+func (s *scenario) sleepUpTo(d time.Duration) { wait.Sleep(s.r.ctx, workload.UpTo(s.rng, d)) }
 
 func (s *scenario) reportf(format string, args ...any) {
 	if s.r.ctx.Err() == nil { // otherwise the run has failed, and is stopping its processes
@@ -145,10 +142,10 @@ var errHolderPanic = errors.New("the holder panics")
 // to the next holder. The subject holds the key in Do, with a lock-delay and a minimum hold,
 // and the admin waits for it. interrupt runs on another goroutine during the hold.
 func (s *scenario) hold(interrupt func(*coordinator.Lease)) {
-	lockDelay := 1 + upTo(s.rng, s.r.TTL/2)
-	minHold := 1 + upTo(s.rng, workload.Pick(s.rng, time.Millisecond, s.r.TTL))
+	lockDelay := 1 + workload.UpTo(s.rng, s.r.TTL/2)
+	minHold := 1 + workload.UpTo(s.rng, workload.Pick(s.rng, time.Millisecond, s.r.TTL))
 	panics := s.rng.IntN(3) == 0
-	interruptAfter := upTo(s.rng, s.r.TTL/2)
+	interruptAfter := workload.UpTo(s.rng, s.r.TTL/2)
 	var (
 		wg          sync.WaitGroup
 		held, next  token.Token
@@ -158,7 +155,7 @@ func (s *scenario) hold(interrupt func(*coordinator.Lease)) {
 	)
 	holder := func(_ context.Context, lease *coordinator.Lease) error {
 		held = lease.Token()
-		holding, cancel := context.WithTimeout(s.r.ctx, upTo(s.rng, 2*s.r.TTL))
+		holding, cancel := context.WithTimeout(s.r.ctx, workload.UpTo(s.rng, 2*s.r.TTL))
 		defer cancel()
 		wg.Go(func() {
 			if successor, err := s.admin.Coordinator.Acquire(s.r.ctx, s.key); err == nil {
@@ -240,7 +237,7 @@ func (s *scenario) shutDown(lease *coordinator.Lease) {
 func (s *scenario) tryIdleKey() {
 	var opts []coordinator.AcquireOption
 	if s.rng.IntN(4) > 0 {
-		opts = append(opts, coordinator.WithCache(1+upTo(s.rng, s.r.TTL)))
+		opts = append(opts, coordinator.WithCache(1+workload.UpTo(s.rng, s.r.TTL)))
 	}
 	lease, err := s.subject.Coordinator.Acquire(s.r.ctx, s.key, opts...)
 	if err != nil || lease.Release(s.r.ctx) != nil {
@@ -325,7 +322,7 @@ func (s *scenario) cancelCalls() {
 	check := func(name string, call func(context.Context)) {
 		ctx, cancel := context.WithCancel(s.r.ctx)
 		defer cancel()
-		limit := upTo(s.rng, s.r.WriteDelay/2) // less than a commit
+		limit := workload.UpTo(s.rng, s.r.WriteDelay/2) // less than a commit
 		defer time.AfterFunc(limit, cancel).Stop()
 		start := time.Now()
 		call(ctx)

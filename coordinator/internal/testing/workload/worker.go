@@ -33,7 +33,7 @@ func (w *Worker) sleep(ctx context.Context, d time.Duration) {
 }
 
 // upTo returns a random duration in [0, d).
-func (w *Worker) upTo(d time.Duration) time.Duration { return time.Duration(w.Rand.Int64N(int64(d))) }
+func (w *Worker) upTo(d time.Duration) time.Duration { return UpTo(w.Rand, d) }
 
 func (w *Worker) chance(percent int) bool { return w.Rand.IntN(100) < percent }
 

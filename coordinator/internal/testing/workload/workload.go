@@ -106,6 +106,9 @@ func KeyPerGroup(prefix string, groups int) (keys []string) {
 // Pick returns a random element of from.
 func Pick[T any](rng *rand.Rand, from ...T) T { return from[rng.IntN(len(from))] }
 
+// UpTo returns a random duration in [0, d).
+func UpTo(rng *rand.Rand, d time.Duration) time.Duration { return time.Duration(rng.Int64N(int64(d))) }
+
 // Shuffled returns the elements of s in random order.
 func Shuffled[T any](rng *rand.Rand, s []T) []T {
 	s = slices.Clone(s)
