@@ -13,6 +13,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/diskspace"
 	"github.com/palisade-go/palisade/coordinator/internal/raftnode"
+	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -32,6 +33,9 @@ type Env struct {
 	LookupHost func(ctx context.Context, host string) ([]string, error)
 	// SnapshotEntries is the number of log entries between snapshots.
 	SnapshotEntries uint64
+	// MachineVersion is the newest machine version that the node claims to support. A lower
+	// one than statemachine.CurrentVersion simulates an old binary.
+	MachineVersion statemachine.Version
 	// DisablePlacement stops the node from requesting leadership of the groups that
 	// it uses most, from balancing leaders, and from stepping down when it is slow.
 	DisablePlacement bool
@@ -111,6 +115,9 @@ func From(ctx context.Context) Env {
 	}
 	if env.LookupHost == nil {
 		env.LookupHost = net.DefaultResolver.LookupHost
+	}
+	if env.MachineVersion == 0 {
+		env.MachineVersion = statemachine.CurrentVersion
 	}
 	if env.Gauge == nil {
 		env.Gauge = diskspace.Free

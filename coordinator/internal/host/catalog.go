@@ -249,7 +249,7 @@ func (h *Host) replicaLoop() func() bool {
 }
 
 func (h *Host) updateReplicas(c *catalog.Catalog) error {
-	if err := checkMachineVersion(c); err != nil {
+	if err := h.checkMachineVersion(c); err != nil {
 		return err
 	}
 	if h.node() == nil {
@@ -299,7 +299,7 @@ func (h *Host) report() catalog.Report {
 	s, slow := h.id.State(), h.node().Slow()
 	r := catalog.Report{
 		Address: h.cfg.Peers[s.Node], Directory: s.Directory, Bound: s.Bound, ElectionTimeout: h.cfg.ElectionTimeout,
-		MachineVersion: statemachine.CurrentVersion, Draining: h.draining.Load() || h.Accepting() != nil || slow, Slow: slow,
+		MachineVersion: h.cfg.Env.MachineVersion, Draining: h.draining.Load() || h.Accepting() != nil || slow, Slow: slow,
 	}
 	if s.Catalog == nil {
 		b := h.bootstrap(s)

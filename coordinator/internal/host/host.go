@@ -149,13 +149,13 @@ func (h *Host) checkState(s identity.State) error {
 	case h.cfg.Listen == "" && len(s.Catalog.Members) > 1:
 		return catalog.ErrInvalid.Errorf("the cluster has %d members, so Peers and TLS must be set", len(s.Catalog.Members))
 	}
-	return checkMachineVersion(s.Catalog)
+	return h.checkMachineVersion(s.Catalog)
 }
 
-func checkMachineVersion(c *catalog.Catalog) error {
-	if c.MachineVersion > statemachine.CurrentVersion {
+func (h *Host) checkMachineVersion(c *catalog.Catalog) error {
+	if c.MachineVersion > h.cfg.Env.MachineVersion {
 		return fmt.Errorf("%w: the cluster needs machine version %d, this binary supports %d: upgrade it",
-			identity.ErrFormat, c.MachineVersion, statemachine.CurrentVersion)
+			identity.ErrFormat, c.MachineVersion, h.cfg.Env.MachineVersion)
 	}
 	return nil
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/raftnode"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/locktest/history"
@@ -35,6 +36,9 @@ func (r *run) eventually(what string, check func(context.Context) error) {
 
 // checkProgress checks that the cluster works again after the faults have healed.
 func (r *run) checkProgress() {
+	if r.recovery != nil {
+		r.checkRecoveryWait()
+	}
 	r.eventually("finish membership changes", func(ctx context.Context) error {
 		if r.pendingChanges.Load() > 0 {
 			return errors.New("the cluster has not accepted a request")
@@ -56,6 +60,16 @@ func (r *run) checkProgress() {
 	r.bootstrapped = true
 	r.recovery = nil
 	r.logf("progress")
+}
+
+// checkRecoveryWait checks that members that have just started a recovery grant no key while a
+// lease or a lock-delay of the old cluster may remain. Their clocks may run 5% fast.
+func (r *run) checkRecoveryWait() {
+	longest := r.maxTTL() + catalog.MaxLockDelay(r.maxTTL())
+	start := time.Now()
+	r.checkAcquires(r.members[0])
+	require.GreaterOrEqual(r.t, time.Since(start), longest*105/100, "time until the first grant after a recovery")
+	r.reached.add("recovery waits checked", 1)
 }
 
 // checkAcquires checks that n can acquire and release free keys.
@@ -104,8 +118,14 @@ func (r *run) checkSlowMemberFollows(n *node) {
 		return nil
 	}
 	r.eventually(fmt.Sprint("move leadership away from the slow ", n), follows)
-	for end := time.Now().Add(r.TTL); status().Slow && time.Now().Before(end); time.Sleep(r.ElectionTimeout) {
-		require.NoError(r.t, follows(r.ctx), "the slow %v is a leader again", n)
+	// It would give a leadership away again at once, so count its elections.
+	elections := r.network.monitor.elections(n.id)
+	for end := time.Now().Add(2 * r.TTL); time.Now().Before(end); {
+		time.Sleep(r.ElectionTimeout / 2)
+		if !status().Slow {
+			return
+		}
+		require.Equal(r.t, elections, r.network.monitor.elections(n.id), "the slow %v is a leader again", n)
 	}
 }
 

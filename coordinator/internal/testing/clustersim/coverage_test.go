@@ -43,11 +43,14 @@ var conditionalPaths = []string{
 	"isolated members checked",
 	"slow members checked",
 	"removed members checked",
+	"recovery waits checked",
+	"old binaries refused",
+	"faults during a membership step",
 }
 
 func newCoverage() *coverage {
 	c := &coverage{counts: map[string]uint64{}}
-	for _, k := range faultKinds {
+	for _, k := range append(slices.Clone(faultKinds), growth) {
 		c.add("fault: "+k.name, 0)
 	}
 	for _, step := range []catalog.Action{catalog.AddLearner, catalog.Promote, catalog.StepDown} {

@@ -17,6 +17,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/identity"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 )
 
 // This file has the faults that damage or exchange a member's data directory.
@@ -83,15 +84,18 @@ func hostedGroups(status coordinator.Status) (groups []int) {
 	return groups
 }
 
-// startMisconfigured tries to start n with a setting that contradicts its data directory.
+// startMisconfigured tries to start n with a binary or a setting that contradicts its data directory.
 // Open must refuse, and must leave the directory usable.
-func (r *run) startMisconfigured(n *node) []*node {
+func (r *run) startMisconfigured(n *node) effect {
 	joined := n.process.Coordinator.Status().Admitted
 	r.crash(n, afterKill)
 	if !joined {
-		return []*node{n} // the directory does not record its settings yet
+		return affects(n) // the directory does not record its settings yet
 	}
 	r.healMachine(n) // Open reports a full disk first
+	n.set(func(f *machineFaults) { f.oldBinary = true })
+	require.ErrorIs(r.t, r.tryStart(n), coordinator.ErrDirectoryFormat, "start an old binary on %v", n)
+	r.healMachine(n)
 	mistakes := []func(*coordinator.Config){
 		func(cfg *coordinator.Config) { cfg.Cluster = "other" },
 		func(cfg *coordinator.Config) { cfg.Epoch++ },
@@ -104,15 +108,15 @@ func (r *run) startMisconfigured(n *node) []*node {
 		var mismatch *coordinator.MismatchError
 		require.ErrorAs(r.t, r.tryStart(n, mistake), &mismatch, "misconfigured start of %v", n)
 	}
-	return []*node{n}
+	return affects(n)
 }
 
 // startAsOtherCluster starts n without its volume and without its peers, so that it forms a
 // cluster of its own, with the same name and epoch, at a member's address. That cluster repeats
 // the tokens of the real one, so no other process may use it. Then n gets its volume back.
-func (r *run) startAsOtherCluster(n *node) []*node {
+func (r *run) startAsOtherCluster(n *node) effect {
 	if len(r.members) == 1 {
-		return r.skipFault()
+		return skipped
 	}
 	time.Sleep(r.ElectionTimeout) // a client that has never connected would accept either cluster
 	r.crash(n, afterKill)
@@ -132,14 +136,14 @@ func (r *run) startAsOtherCluster(n *node) []*node {
 	}
 	r.crash(n, afterKill)
 	r.mount(n, volume)
-	return []*node{n}
+	return affects(n)
 }
 
 // loseFiles deletes a part of n's data directory. If n is a voter, Open must refuse the rest,
 // because n could otherwise vote twice or forget a commit. The member is then replaced.
-func (r *run) loseFiles(n *node) []*node {
+func (r *run) loseFiles(n *node) effect {
 	if len(r.members) == 1 {
-		return r.skipFault()
+		return skipped
 	}
 	voter := len(hostedGroups(n.process.Coordinator.Status())) > 0
 	r.crash(n, afterKill)
@@ -155,17 +159,32 @@ func (r *run) loseFiles(n *node) []*node {
 	}
 	r.wipe(n)
 	r.replace(n)
-	return []*node{n}
+	return affects(n)
 }
 
-func (r *run) wipeMember(n *node) []*node {
+func (r *run) wipeMember(n *node) effect {
 	if len(r.members) == 1 {
-		return r.skipFault()
+		return skipped
 	}
 	r.crash(n, afterPowerLoss)
 	r.wipe(n)
+	if r.rng.IntN(2) == 0 {
+		r.joinWithOldBinary(n)
+	}
 	r.replace(n)
-	return []*node{n}
+	return affects(n)
+}
+
+// joinWithOldBinary starts n, whose directory is empty, with a binary that cannot apply the
+// cluster's commands. It must stop as soon as it learns of the cluster.
+func (r *run) joinWithOldBinary(n *node) {
+	n.set(func(f *machineFaults) { f.oldBinary = true })
+	r.start(n)
+	wait.For(r.ctx, n.process.Coordinator.Done(), r.progressTimeout())
+	require.ErrorIs(r.t, n.process.Coordinator.Status().Err, coordinator.ErrDirectoryFormat, "the old binary on %v", n)
+	r.reached.add("old binaries refused", 1)
+	r.crash(n, afterKill)
+	r.healMachine(n)
 }
 
 // replace starts n, whose directory has no data, and requests its replacement.
@@ -187,10 +206,10 @@ func (r *run) replace(n *node) {
 // A restored member can look like one that has only crashed. If it was the only
 // other holder of a committed entry, that entry can be lost; see docs/guarantees.md. So the
 // other members first get time to elect leaders and to replicate their logs.
-func (r *run) restoreBackup(n *node) []*node {
+func (r *run) restoreBackup(n *node) effect {
 	const settleElections = 10
 	if n.backup == nil {
-		return r.skipFault()
+		return skipped
 	}
 	// If n has restarted since the backup, its peers recorded that start during checkProgress.
 	// The restored directory repeats a start number that they have seen, so they must refuse it.
@@ -222,7 +241,7 @@ func (r *run) restoreBackup(n *node) []*node {
 	}
 	if refusal == nil {
 		r.reached.add("backup: caught up", 1)
-		return []*node{n}
+		return affects(n)
 	}
 	r.logf("  refused: %v", refusal)
 	if n.process != nil {
@@ -241,14 +260,14 @@ func (r *run) restoreBackup(n *node) []*node {
 		require.NoError(r.t, refusal, "start %v from a backup", n)
 	}
 	r.replace(n)
-	return []*node{n}
+	return affects(n)
 }
 
 // wipeCluster erases all members and restarts them. Config.Join must keep them from forming
 // a new cluster, which would repeat tokens. The cluster is then recovered.
-func (r *run) wipeCluster(n *node) []*node {
+func (r *run) wipeCluster(n *node) effect {
 	if len(r.members) == 1 {
-		return r.skipFault() // Join needs a peer
+		return skipped // Join needs a peer
 	}
 	lostCluster := n.process.Coordinator.Status().ClusterID
 	for _, n := range r.members {
@@ -266,7 +285,7 @@ func (r *run) wipeCluster(n *node) []*node {
 }
 
 // recoverCluster recovers the cluster after the loss of some members other than survivor.
-func (r *run) recoverCluster(survivor *node) []*node {
+func (r *run) recoverCluster(survivor *node) effect {
 	lost := workload.Shuffled(r.rng, without(r.members, survivor))
 	lost = lost[:r.rng.IntN(len(lost)+1)]
 	return r.recoverFrom(survivor.process.Coordinator.Status().ClusterID, lost)
@@ -274,7 +293,7 @@ func (r *run) recoverCluster(survivor *node) []*node {
 
 // recoverFrom stops all members and wipes the lost ones. At the next heal they restart with
 // Config.Recover, as a new cluster.
-func (r *run) recoverFrom(cluster coordinator.ClusterID, lost []*node) []*node {
+func (r *run) recoverFrom(cluster coordinator.ClusterID, lost []*node) effect {
 	require.NotZero(r.t, cluster)
 	r.epoch++
 	r.bootstrapped = false
@@ -288,5 +307,5 @@ func (r *run) recoverFrom(cluster coordinator.ClusterID, lost []*node) []*node {
 		r.recovery.Lost = append(r.recovery.Lost, n.id)
 	}
 	r.logf("  lost %v", r.recovery.Lost)
-	return r.nodes()
+	return affects(r.nodes()...)
 }

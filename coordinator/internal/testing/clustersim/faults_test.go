@@ -6,9 +6,11 @@ import (
 	"slices"
 	"time"
 
+	"github.com/lni/dragonboat/v4/raftpb"
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 )
@@ -18,11 +20,25 @@ import (
 type faultKind struct {
 	name   string
 	target target
-	// inject applies the fault to a running node. It returns the nodes that may lose leases
-	// or fail to acquire keys because of it. If the fault is alone in its round, all other
-	// nodes must keep working.
-	inject func(r *run, n *node) (affected []*node)
+	// inject applies the fault to a running node.
+	inject func(r *run, n *node) effect
 }
+
+// effect is what an injected fault is expected to cause.
+type effect struct {
+	// affected are the nodes that may lose leases or fail to acquire keys. If the fault is
+	// alone in its round, all other nodes must keep working.
+	affected []*node
+	// checkReaction, if not nil, checks how the cluster has reacted. It runs at the end of
+	// the outage, if the fault is alone in its round.
+	checkReaction func()
+	skipped       bool
+}
+
+func affects(nodes ...*node) effect { return effect{affected: nodes} }
+
+// skipped is the effect of a fault that cannot apply to the cluster.
+var skipped = effect{skipped: true}
 
 func (k faultKind) String() string { return k.name }
 
@@ -41,45 +57,44 @@ const (
 )
 
 var faultKinds = []faultKind{
-	{"kill", anyNode, func(r *run, n *node) []*node {
+	{"kill", anyNode, func(r *run, n *node) effect {
 		r.crash(n, afterKill)
-		return []*node{n}
+		return affects(n)
 	}},
-	{"close", anyNode, func(r *run, n *node) []*node {
+	{"close", anyNode, func(r *run, n *node) effect {
 		r.close(n)
-		return []*node{n}
+		return affects(n)
 	}},
-	{"kill and restart at once", anyNode, func(r *run, n *node) []*node {
+	{"kill and restart at once", anyNode, func(r *run, n *node) effect {
 		r.crash(n, afterKill)
 		r.healMachine(n)
 		r.start(n)
 		r.startWorkers(n.process)
-		return []*node{n}
+		return affects(n)
 	}},
-	{"power loss", anyMember, func(r *run, n *node) []*node {
+	{"power loss", anyMember, func(r *run, n *node) effect {
 		r.network.Isolate(n.address) // a host without power refuses no connections
 		r.crash(n, afterPowerLoss)
-		return []*node{n}
+		return affects(n)
 	}},
-	{"power loss everywhere", alone, func(r *run, _ *node) []*node {
+	{"power loss everywhere", alone, func(r *run, _ *node) effect {
 		for _, n := range r.members {
 			r.crash(n, afterPowerLoss)
 		}
-		return r.nodes()
+		return affects(r.nodes()...)
 	}},
-	{"pause", anyNode, func(r *run, n *node) []*node {
+	{"pause", anyNode, func(r *run, n *node) effect {
 		r.network.Isolate(n.address)
 		n.set(func(f *machineFaults) { f.paused = true })
-		return []*node{n}
+		return affects(n)
 	}},
-	{"clock drift", anyNode, func(r *run, n *node) []*node {
+	{"clock drift", anyNode, func(r *run, n *node) effect {
 		n.set(func(f *machineFaults) { f.clockRate = slowestClockRate })
-		return nil
+		return affects()
 	}},
-	{"isolation", anyNode, func(r *run, n *node) []*node {
+	{"isolation", anyNode, func(r *run, n *node) effect {
 		r.network.Isolate(n.address)
-		r.expect(func() { r.checkNotReady(n) })
-		return []*node{n}
+		return effect{affected: []*node{n}, checkReaction: func() { r.checkNotReady(n) }}
 	}},
 	{"partition from the members", anyMember, (*run).partitionFromMembers},
 	{"isolation during a burst", alone, (*run).isolateDuringBurst},
@@ -91,23 +106,24 @@ var faultKinds = []faultKind{
 	})},
 	{"slow link", anyNode, onLink(func(r *run, l link) { r.network.Delay(l.from, l.to, 0, r.upTo(2*r.ElectionTimeout)) })},
 	{"limited bandwidth", anyNode, onLink(func(r *run, l link) { r.network.limit(l, workload.Pick(r.rng, 1<<10, 16<<10)) })},
-	{"stalled connections", anyNode, func(r *run, n *node) []*node {
+	{"group without messages", anyMember, (*run).silenceGroup},
+	{"lost message type", anyMember, (*run).loseMessageType},
+	{"stalled connections", anyNode, func(r *run, n *node) effect {
 		r.network.stall(n.address)
-		return []*node{n}
+		return affects(n)
 	}},
-	{"slow disk", anyMember, func(r *run, n *node) []*node {
+	{"slow disk", anyMember, func(r *run, n *node) effect {
 		delay := r.ElectionTimeout/10 + r.upTo(r.ElectionTimeout)
 		n.set(func(f *machineFaults) { f.writeDelay = delay })
-		r.expect(func() { r.checkSlowMemberFollows(n) })
-		return []*node{n}
+		return effect{affected: []*node{n}, checkReaction: func() { r.checkSlowMemberFollows(n) }}
 	}},
-	{"full disk", anyMember, func(r *run, n *node) []*node {
+	{"full disk", anyMember, func(r *run, n *node) effect {
 		n.set(func(f *machineFaults) { f.diskFull = true })
 		if r.rng.IntN(4) == 0 {
 			time.Sleep(r.upTo(r.TTL))
 			r.close(n)
 		}
-		return []*node{n}
+		return affects(n)
 	}},
 	{"add member", membership, (*run).addMember},
 	{"remove member", membership, (*run).removeMember},
@@ -122,20 +138,42 @@ var faultKinds = []faultKind{
 
 // partitionFromMembers cuts a member off from the other members, but not from the clients. It
 // still answers their pings, so they must find out in another way that it cannot serve them.
-func (r *run) partitionFromMembers(n *node) []*node {
+func (r *run) partitionFromMembers(n *node) effect {
 	for _, peer := range without(r.members, n) {
 		r.network.BlackHole(n.address, peer.address)
 		r.network.BlackHole(peer.address, n.address)
 	}
-	return []*node{n}
+	return affects(n)
+}
+
+// silenceGroup drops all Raft messages of one group. A call that spans several groups can then
+// lose some of its requests and keep the others.
+func (r *run) silenceGroup(*node) effect {
+	group := uint64(1 + r.rng.IntN(r.Groups))
+	r.logf("  group %d", group)
+	r.network.lose(func(m raftpb.Message) bool { return m.ShardID == group })
+	return affects(r.nodes()...)
+}
+
+// loseMessageType drops one type of Raft message to or from n. A lossy link would rarely
+// drop all of them and deliver the rest.
+func (r *run) loseMessageType(n *node) effect {
+	lost := workload.Pick(r.rng,
+		raftpb.Replicate, raftpb.ReplicateResp, raftpb.Heartbeat, raftpb.HeartbeatResp, raftpb.Propose, raftpb.ReadIndex,
+		raftpb.RequestPreVoteResp, raftpb.RequestVoteResp, raftpb.TimeoutNow, raftpb.Quiesce)
+	r.logf("  %v", lost)
+	r.network.lose(func(m raftpb.Message) bool {
+		return m.Type == lost && (nodeOf(m.From) == n.id || nodeOf(m.To) == n.id)
+	})
+	return affects(r.nodes()...)
 }
 
 // isolateDuringBurst isolates n only for as long as one group needs to compact its log. The
 // workers are too slow for that. The process on n has no time to switch to another member, so
 // it must learn from a snapshot what happened to its requests, such as a grant.
-func (r *run) isolateDuringBurst(n *node) []*node {
+func (r *run) isolateDuringBurst(n *node) effect {
 	if len(r.members) == 1 || r.SnapshotEntries == 0 {
-		return r.skipFault()
+		return skipped
 	}
 	burstTimeout := time.Duration(r.SnapshotEntries) * r.ElectionTimeout
 	ctx, cancel := context.WithTimeout(r.ctx, burstTimeout+r.progressTimeout())
@@ -161,12 +199,12 @@ func (r *run) isolateDuringBurst(n *node) []*node {
 	}
 	r.heal()
 	require.NoError(r.t, <-granted, "the waiting call of %v", n)
-	return []*node{n}
+	return affects(n)
 }
 
 // onLink returns a fault that applies to one direction between a node and a member.
-func onLink(apply func(*run, link)) func(*run, *node) []*node {
-	return func(r *run, n *node) []*node {
+func onLink(apply func(*run, link)) func(*run, *node) effect {
+	return func(r *run, n *node) effect {
 		peers := without(r.members, n)
 		if len(peers) == 0 {
 			peers = r.clients
@@ -175,13 +213,9 @@ func onLink(apply func(*run, link)) func(*run, *node) []*node {
 		l := workload.Pick(r.rng, link{n.address, peer.address}, link{peer.address, n.address})
 		r.logf("  from %s to %s", l.from, l.to)
 		apply(r, l)
-		return []*node{n, peer}
+		return affects(n, peer)
 	}
 }
-
-// expect registers a check of the cluster's reaction to the fault that is being injected.
-// It runs at the end of the outage, if the round has no other fault.
-func (r *run) expect(check func()) { r.reactions = append(r.reactions, check) }
 
 // change requests a membership change in the background, and repeats the request until the
 // cluster has recorded it. Other faults may make the cluster refuse it meanwhile.
@@ -196,9 +230,9 @@ func (r *run) change(request func(context.Context, *coordinator.Coordinator) err
 	r.pendingChanges.Add(1)
 }
 
-func (r *run) addMember(*node) []*node {
+func (r *run) addMember(*node) effect {
 	if len(r.members) == maxMembers {
-		return r.skipFault()
+		return skipped
 	}
 	count := 1
 	if len(r.members) == 1 {
@@ -211,15 +245,85 @@ func (r *run) addMember(*node) []*node {
 		r.start(n)
 		r.change(func(ctx context.Context, c *coordinator.Coordinator) error { return c.AddMember(ctx, n.id, n.address) })
 	}
-	return nil
+	return affects()
+}
+
+// growth is the first fault of a sole member, in a plan that lets it grow.
+var growth = faultKind{"power loss during growth", alone, (*run).growWithPowerLoss}
+
+// growWithPowerLoss adds members to the sole member n, which loses power several times while
+// they are learners. A sole voter commits an entry before it has written it, and its slow disk
+// widens that window.
+func (r *run) growWithPowerLoss(n *node) effect {
+	const powerLosses = 4
+	delay := r.ElectionTimeout / 4
+	n.set(func(f *machineFaults) {
+		f.writeDelay = delay
+		f.promotionsBlocked = true
+	})
+	r.addMember(n)
+	for range powerLosses {
+		r.waitForStep(func(s memberStep) bool { return s.action == string(catalog.Promote) })
+		busy := r.busy()
+		r.writeWithoutWaiting(n)
+		time.Sleep(r.upTo(delay))
+		r.crash(n, afterPowerLoss)
+		r.start(n)
+		if busy {
+			r.startWorkers(n.process)
+		}
+	}
+	return affects(r.nodes()...)
+}
+
+// writeWithoutWaiting makes the process on n propose entries in a few groups.
+func (r *run) writeWithoutWaiting(n *node) {
+	c := n.process.Coordinator
+	for _, key := range r.pickFreeKeys(n) {
+		go func() {
+			lease, _ := c.TryAcquire(r.ctx, key)
+			_ = lease.ReleaseAsync()
+		}()
+	}
+}
+
+// memberStep is a step of a membership change that a node is about to take, or has taken.
+type memberStep struct {
+	node   *node
+	action string // see hooks.Env.OnStep
+	done   bool
+}
+
+// announceStep passes a step to waitForStep, if that is waiting. It may be called on any goroutine.
+func (r *run) announceStep(step memberStep) {
+	select {
+	case r.steps <- step:
+	default:
+	}
+}
+
+// waitForStep returns the node of the next step that matches, or nil after one TTL.
+func (r *run) waitForStep(matches func(memberStep) bool) *node {
+	timeout := time.After(r.TTL)
+	for {
+		select {
+		case step := <-r.steps:
+			if matches(step) {
+				r.logf("step %q on %v (done: %t)", step.action, step.node, step.done)
+				return step.node
+			}
+		case <-timeout:
+			return nil
+		}
+	}
 }
 
 // removeMember removes n. If the cluster has no member to spare, it adds one at the same time.
-func (r *run) removeMember(n *node) []*node {
+func (r *run) removeMember(n *node) effect {
 	fewest := max(3, r.Replicas)
 	if len(r.members) < fewest {
 		r.addMember(n)
-		return r.skipFault()
+		return skipped
 	}
 	if len(r.members) == fewest {
 		r.addMember(n)
@@ -233,11 +337,14 @@ func (r *run) removeMember(n *node) []*node {
 		}
 		return err
 	})
-	return nil
+	return affects()
 }
 
 // pickFaults returns the faults of a round. At least half of the rounds have only one.
 func (r *run) pickFaults() []faultKind {
+	if r.Grows && len(r.members) == 1 {
+		return []faultKind{growth}
+	}
 	faults := []faultKind{workload.Pick(r.rng, r.Faults...)}
 	if faults[0].target == alone || r.rng.IntN(2) == 0 {
 		return faults
@@ -250,31 +357,48 @@ func (r *run) pickFaults() []faultKind {
 	return faults
 }
 
-// inject applies a fault to a random node, if one is running.
-func (r *run) inject(k faultKind) (affected []*node) {
+// injectAll applies the faults of a round, and returns their combined effect.
+func (r *run) injectAll(faults []faultKind) effect {
+	total := r.inject(faults[0], nil)
+	for _, k := range faults[1:] {
+		var stepping *node
+		if faults[0].target == membership && r.rng.IntN(4) > 0 {
+			// A step lasts a few round trips, so a fault at a random time would rarely meet one.
+			stepping = r.waitForStep(func(memberStep) bool { return r.rng.IntN(3) == 0 })
+			time.Sleep(r.upTo(2 * (r.LinkDelay + r.WriteDelay)))
+		} else {
+			// Short gaps let a fault interrupt what the previous one has started.
+			time.Sleep(r.upTo(workload.Pick(r.rng, 20*r.LinkDelay, 3*r.ElectionTimeout)))
+		}
+		total.affected = append(total.affected, r.inject(k, stepping).affected...)
+	}
+	return total
+}
+
+// inject applies a fault to a running node, if there is one. It chooses the node at random, but
+// favors stepping, which may be nil.
+func (r *run) inject(k faultKind, stepping *node) effect {
 	candidates := slices.Clone(r.members)
 	if k.target == anyNode {
 		candidates = append(candidates, r.clients...)
 	}
 	candidates = slices.DeleteFunc(candidates, func(n *node) bool { return n.process == nil || n.get().paused })
 	if len(candidates) == 0 {
-		return nil
+		return skipped
 	}
 	n := workload.Pick(r.rng, candidates...)
+	if slices.Contains(candidates, stepping) && r.rng.IntN(3) > 0 {
+		n = stepping
+		r.reached.add("faults during a membership step", 1)
+	}
 	r.logf("%v: %v", k, n)
-	r.skipped = false
-	affected = k.inject(r, n)
-	if !r.skipped {
+	e := k.inject(r, n)
+	if e.skipped {
+		r.logf("  skipped")
+	} else {
 		r.reached.add("fault: "+k.name, 1)
 	}
-	return affected
-}
-
-// skipFault records that the fault being injected cannot apply to this cluster.
-func (r *run) skipFault() (affected []*node) {
-	r.logf("  skipped")
-	r.skipped = true
-	return nil
+	return e
 }
 
 // outage returns how long the faults of a round last. Half of the results are a little less

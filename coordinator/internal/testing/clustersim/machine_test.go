@@ -30,6 +30,10 @@ type machineFaults struct {
 	paused     bool
 	writeDelay time.Duration // a log write takes between half of this and all of it
 	diskFull   bool
+	// promotionsBlocked keeps the groups that the node leads from promoting learners.
+	promotionsBlocked bool
+	// oldBinary makes the next process support only the first machine version.
+	oldBinary bool
 }
 
 // slowestClockRate makes two clocks differ as much as rates of 0.95 and 1.05 do.

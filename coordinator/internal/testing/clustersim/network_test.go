@@ -2,24 +2,30 @@ package clustersim
 
 import (
 	"context"
+	"errors"
 	"io"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/lni/dragonboat/v4/raftpb"
 
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/transport"
 )
 
 // network adds the faults that transport.Memory lacks: connections that stay open but
-// carry nothing, and limited bandwidth.
+// carry nothing, limited bandwidth, and the loss of selected Raft messages.
 type network struct {
 	*transport.Memory
 	raftFrames atomic.Uint64 // sent so far
+	monitor    *raftMonitor
 
 	mu    sync.Mutex
 	conns map[*conn]struct{}
 	links map[link]*bottleneck
+	lost  func(raftpb.Message) bool // selects the messages to drop; may be nil
 
 	healed wait.Signal
 }
@@ -41,8 +47,13 @@ type conn struct {
 	stalled bool // guarded by network.mu
 }
 
-func newNetwork(seed uint64) *network {
-	return &network{Memory: transport.NewMemory(int64(seed)), conns: map[*conn]struct{}{}, links: map[link]*bottleneck{}}
+func newNetwork(seed uint64, report func(violation string)) *network {
+	return &network{
+		Memory:  transport.NewMemory(int64(seed)),
+		monitor: newRaftMonitor(report),
+		conns:   map[*conn]struct{}{},
+		links:   map[link]*bottleneck{},
+	}
 }
 
 // stall makes the open connections to and from an address discard all frames, as a broken
@@ -61,12 +72,35 @@ func (n *network) limit(l link, bytesPerSecond int) {
 	n.links[l] = &bottleneck{bytesPerSecond: bytesPerSecond}
 }
 
+// lose drops the Raft messages for which lost returns true.
+func (n *network) lose(lost func(raftpb.Message) bool) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.lost = lost
+}
+
+// inspect shows a frame of Raft messages to the monitor, and returns it without the lost ones.
+func (n *network) inspect(frame []byte) []byte {
+	var batch raftpb.MessageBatch
+	raftpb.MustUnmarshal(&batch, frame)
+	n.monitor.observe(batch)
+	n.mu.Lock()
+	lost := n.lost
+	n.mu.Unlock()
+	if lost == nil {
+		return frame
+	}
+	batch.Requests = slices.DeleteFunc(batch.Requests, lost)
+	return raftpb.MustMarshal(&batch)
+}
+
 // heal removes all faults. It closes the stalled connections, which have lost frames.
 func (n *network) heal() {
 	n.HealAll()
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	clear(n.links)
+	n.lost = nil
 	n.healed.Broadcast()
 	for c := range n.conns {
 		if c.stalled {
@@ -147,11 +181,14 @@ func (e endpoint) Dial(ctx context.Context, from, to string, kind transport.Kind
 	if err != nil {
 		return nil, err
 	}
-	return raftConn{c, e.network, e.network.open(e.owner, to, c)}, nil
+	return raftConn{c, e.network, e.network.open(e.owner, to, c), kind}, nil
 }
 
 func (e endpoint) DialStream(ctx context.Context, to string) (transport.Stream, error) {
 	s, err := e.dialer.DialStream(ctx, to)
+	if errors.Is(err, transport.ErrRefused) || errors.Is(err, transport.ErrRejected) {
+		e.network.monitor.observeDown(to)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -162,10 +199,14 @@ type raftConn struct {
 	transport.Conn
 	network *network
 	conn    *conn
+	kind    transport.Kind
 }
 
 func (c raftConn) Send(frame []byte) error {
 	c.network.raftFrames.Add(1)
+	if c.kind == transport.KindRaft && !c.conn.owner.Crashed.Load() {
+		frame = c.network.inspect(frame)
+	}
 	return c.network.send(c.conn, frame, c.Conn.Send)
 }
 

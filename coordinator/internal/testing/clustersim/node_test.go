@@ -15,8 +15,10 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
+	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -114,8 +116,20 @@ func (r *run) tryStart(n *node, changes ...func(*coordinator.Config)) error {
 			return endpoint{dialer: r.network.Dialer(self, n.address), network: r.network, owner: p}
 		},
 		LookupHost: func(_ context.Context, host string) ([]string, error) { return []string{host}, nil },
-		AfterStep:  func(step string) { r.reached.add("membership: "+step, 1) },
-		OnOpen:     func(c hooks.Controls) { p.controls = c },
+		OnStep: func(step string) {
+			r.announceStep(memberStep{node: n, action: step})
+			n.waitWhile(func(f machineFaults) bool {
+				return f.promotionsBlocked && step == string(catalog.Promote) && !p.Stopping.Load()
+			})
+		},
+		AfterStep: func(step string) {
+			r.reached.add("membership: "+step, 1)
+			r.announceStep(memberStep{node: n, action: step, done: true})
+		},
+		OnOpen: func(c hooks.Controls) { p.controls = c },
+	}
+	if n.get().oldBinary {
+		env.MachineVersion = statemachine.InitialVersion
 	}
 	logger := slog.New(slog.NewTextHandler(&r.log, nil))
 	peers := map[coordinator.NodeID]string{}
@@ -171,9 +185,11 @@ func (r *run) startWorkers(p *process) {
 	p.workers.Go(func() { p.Watch(ctx, watched) })
 }
 
-func (p *process) beginExit() {
+func (r *run) beginExit(p *process) {
+	r.network.monitor.observeDown(p.address)
 	if !p.Stopping.Swap(true) {
 		close(p.exiting)
+		p.machine.changed.Broadcast()
 	}
 }
 
@@ -200,7 +216,7 @@ const (
 func (r *run) crash(n *node, unsyncedPercent int) {
 	p := n.process
 	synctest.Wait()
-	p.beginExit()
+	r.beginExit(p)
 	p.Crashed.Store(true)
 	var disk diskImage
 	if !n.client {
@@ -224,7 +240,7 @@ func (r *run) crash(n *node, unsyncedPercent int) {
 // close stops the process on n gracefully.
 func (r *run) close(n *node) {
 	p := n.process
-	p.beginExit()
+	r.beginExit(p)
 	p.stopWorkers()
 	start := time.Now()
 	err := p.Coordinator.Close()

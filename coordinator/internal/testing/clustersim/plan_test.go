@@ -13,7 +13,8 @@ import (
 // plan is the part of a run that is chosen before it starts.
 type plan struct {
 	Members, Clients, Groups, Replicas int
-	Workers                            int // per process
+	Grows                              bool // a sole member gets peers in the first round
+	Workers                            int  // per process
 	ElectionTimeout, TTL               time.Duration
 	Pace                               time.Duration // see workload.Process
 	LinkDelay                          time.Duration // the longest on a healthy link
@@ -29,7 +30,7 @@ const maxMembers = 7
 func newPlan(rng *rand.Rand) plan {
 	const defaultTTLElections = coordinator.DefaultTTL / coordinator.DefaultElectionTimeout
 	p := plan{
-		Members:         workload.Pick(rng, 1, 3, 3, 3, 3, 3, 3, 4, 4, 5, 6, maxMembers),
+		Members:         workload.Pick(rng, 1, 1, 1, 3, 3, 3, 3, 3, 3, 4, 4, 5, 6, maxMembers),
 		Clients:         1 + rng.IntN(3),
 		Groups:          workload.Pick(rng, 1, 1, 2, 2, 2, 2, 3, 4),
 		Workers:         1 + rng.IntN(2),
@@ -39,6 +40,7 @@ func newPlan(rng *rand.Rand) plan {
 		SnapshotEntries: workload.Pick[uint64](rng, 30, 200, 0),
 		Rounds:          12,
 	}
+	p.Grows = p.Members == 1 && rng.IntN(3) > 0
 	if p.Members > 4 {
 		p.Rounds = 6
 	}

@@ -37,8 +37,7 @@ type run struct {
 	starts   int   // processes started so far
 	images   int   // disks copied so far
 
-	reactions []func() // see expect
-	skipped   bool     // see skipFault
+	steps chan memberStep // unbuffered; a step that nobody waits for is not sent
 
 	bootstrapped   bool                  // the cluster has formed, so members start with Config.Join
 	epoch          uint64                // Config.Epoch; each recovery increments it
@@ -76,7 +75,8 @@ func simulate(t *testing.T, seed uint64, reached *coverage) (simulated time.Dura
 	synctest.Test(t, func(t *testing.T) {
 		start := time.Now()
 		r.t = t
-		r.network = newNetwork(seed)
+		r.network = newNetwork(seed, r.report)
+		r.steps = make(chan memberStep)
 		r.recorder = history.NewRecorder()
 		r.runRounds()
 		simulated = time.Since(start)
@@ -138,16 +138,8 @@ func (r *run) round() {
 	r.takeBackups()
 
 	soleMember := len(r.members) == 1
-	r.reactions = nil
 	faults := r.pickFaults()
-	var affected []*node
-	for _, k := range faults {
-		affected = append(affected, r.inject(k)...)
-		if len(faults) > 1 {
-			// Short gaps let a fault interrupt what the previous one has started.
-			time.Sleep(r.upTo(workload.Pick(r.rng, 20*r.LinkDelay, 3*r.ElectionTimeout)))
-		}
-	}
+	effect := r.injectAll(faults)
 	end := time.Now().Add(r.outage())
 	time.Sleep(time.Until(end) / 3)
 	r.changeWatchedKey(watches)
@@ -156,13 +148,13 @@ func (r *run) round() {
 
 	// One fault must not stop the processes that it does not touch.
 	var unaffected []*node
-	lostQuorum := soleMember && slices.Contains(affected, r.members[0])
+	lostQuorum := soleMember && slices.Contains(effect.affected, r.members[0])
 	if len(faults) == 1 && !lostQuorum {
-		unaffected = slices.DeleteFunc(r.nodes(), func(n *node) bool { return slices.Contains(affected, n) })
+		unaffected = slices.DeleteFunc(r.nodes(), func(n *node) bool { return slices.Contains(effect.affected, n) })
 	}
 	if len(unaffected) > 0 {
-		for _, check := range r.reactions {
-			check()
+		if effect.checkReaction != nil {
+			effect.checkReaction()
 		}
 		r.checkAcquires(workload.Pick(r.rng, unaffected...))
 		r.checkWatches(watches, unaffected)

@@ -1,0 +1,185 @@
+package clustersim
+
+import (
+	"fmt"
+	"hash/crc32"
+	"sync"
+	"time"
+
+	"github.com/lni/dragonboat/v4/raftpb"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+)
+
+// raftMonitor checks the messages between replicas against the safety properties of Raft (figure
+// 3 of the Raft paper). Package raftnode edits, drops and creates such messages. If it broke one
+// of the properties, the history would show that only if a lock depended on the affected entry.
+//
+// It is safe for concurrent use.
+type raftMonitor struct {
+	report func(violation string)
+
+	mu       sync.Mutex
+	groups   map[raftGroupID]*raftGroup
+	downAt   map[string]time.Time       // when an address last refused a connection, or its process exited
+	termsLed map[coordinator.NodeID]int // summed over all groups
+}
+
+// raftGroupID distinguishes the groups of different clusters, such as those before and after
+// a recovery.
+type raftGroupID struct{ deployment, group uint64 }
+
+// raftGroup is what the messages have shown of one group.
+type raftGroup struct {
+	leaders   map[uint64]uint64    // by term
+	electedAt map[uint64]time.Time // when each replica was first seen to lead
+	votes     map[ballot]uint64    // the candidate
+	checksums map[entryID]uint32
+	committed map[uint64]uint64 // the entry's term, by index
+}
+
+type ballot struct{ voter, term uint64 }
+
+type entryID struct{ index, term uint64 }
+
+func newRaftMonitor(report func(string)) *raftMonitor {
+	return &raftMonitor{
+		report:   report,
+		groups:   map[raftGroupID]*raftGroup{},
+		downAt:   map[string]time.Time{},
+		termsLed: map[coordinator.NodeID]int{},
+	}
+}
+
+func nodeOf(replica uint64) coordinator.NodeID {
+	return coordinator.NodeID(catalog.ReplicaID(replica).Node())
+}
+
+// observe checks a batch that a running process has sent.
+func (o *raftMonitor) observe(batch raftpb.MessageBatch) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	for _, m := range batch.Requests {
+		id := raftGroupID{batch.DeploymentId, m.ShardID}
+		if o.groups[id] == nil {
+			o.groups[id] = &raftGroup{
+				leaders:   map[uint64]uint64{},
+				electedAt: map[uint64]time.Time{},
+				votes:     map[ballot]uint64{},
+				checksums: map[entryID]uint32{},
+				committed: map[uint64]uint64{},
+			}
+		}
+		if err := o.check(o.groups[id], m); err != nil {
+			o.report(fmt.Sprintf("%v from node %d to node %d in term %d of group %d: %v",
+				m.Type, nodeOf(m.From), nodeOf(m.To), m.Term, m.ShardID, err))
+		}
+	}
+}
+
+func (o *raftMonitor) check(g *raftGroup, m raftpb.Message) error {
+	switch {
+	case m.Type == raftpb.Replicate:
+		if err := o.checkLeader(g, m.From, m.Term); err != nil {
+			return err
+		}
+		return g.checkEntries(m)
+	case m.Type == raftpb.Heartbeat:
+		return o.checkLeader(g, m.From, m.Term)
+	case m.Type == raftpb.ReplicateResp && !m.Reject:
+		return o.checkLeader(g, m.To, m.Term)
+	case m.Type == raftpb.RequestVote:
+		return g.checkVote(ballot{m.From, m.Term}, m.From)
+	case m.Type == raftpb.RequestVoteResp && !m.Reject:
+		return g.checkVote(ballot{m.From, m.Term}, m.To)
+	case m.Type == raftpb.NoOP && m.Commit != 0: // a commit announcement
+		return g.checkCommitted(entryID{m.Commit, m.LogTerm})
+	case m.Type == raftpb.Pong: // a failover report, whose Hint is the leader
+		return o.checkDown(g, m.Hint)
+	}
+	return nil
+}
+
+// checkLeader checks that a term has one leader.
+func (o *raftMonitor) checkLeader(g *raftGroup, leader, term uint64) error {
+	if known, ok := g.leaders[term]; ok {
+		if known != leader {
+			return fmt.Errorf("node %d leads that term, not node %d", nodeOf(known), nodeOf(leader))
+		}
+		return nil
+	}
+	g.leaders[term] = leader
+	o.termsLed[nodeOf(leader)]++
+	if g.electedAt[leader].IsZero() {
+		g.electedAt[leader] = time.Now()
+	}
+	return nil
+}
+
+// checkVote checks that a replica votes for one candidate in a term.
+func (g *raftGroup) checkVote(b ballot, candidate uint64) error {
+	if known, ok := g.votes[b]; ok && known != candidate {
+		return fmt.Errorf("the sender has already voted for node %d", nodeOf(known))
+	}
+	g.votes[b] = candidate
+	return nil
+}
+
+// checkEntries checks that an index and a term identify one entry, and that the message does
+// not commit an entry in place of another.
+func (g *raftGroup) checkEntries(m raftpb.Message) error {
+	if m.LogIndex != 0 && m.LogIndex <= m.Commit {
+		if err := g.checkCommitted(entryID{m.LogIndex, m.LogTerm}); err != nil {
+			return err
+		}
+	}
+	for _, e := range m.Entries {
+		id := entryID{e.Index, e.Term}
+		checksum := crc32.ChecksumIEEE(e.Cmd)
+		if known, ok := g.checksums[id]; ok && known != checksum {
+			return fmt.Errorf("another entry had index %d and term %d", e.Index, e.Term)
+		}
+		g.checksums[id] = checksum
+		if e.Index > m.Commit {
+			continue
+		}
+		if err := g.checkCommitted(id); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkCommitted checks that one entry is committed at an index.
+func (g *raftGroup) checkCommitted(id entryID) error {
+	if known, ok := g.committed[id.index]; ok && known != id.term {
+		return fmt.Errorf("index %d was committed with term %d, and now with term %d", id.index, known, id.term)
+	}
+	g.committed[id.index] = id.term
+	return nil
+}
+
+// checkDown checks that a replica that was reported as down has exited or refused a connection
+// since it first led. Reports bypass PreVote, so they would depose a leader that is only slow.
+func (o *raftMonitor) checkDown(g *raftGroup, leader uint64) error {
+	node := nodeOf(leader)
+	if o.downAt[memberAddress(uint64(node))].Before(g.electedAt[leader]) {
+		return fmt.Errorf("node %d is reported as down, but has refused no connection", node)
+	}
+	return nil
+}
+
+// observeDown records that an address has refused a connection, or that its process has exited.
+func (o *raftMonitor) observeDown(address string) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.downAt[address] = time.Now()
+}
+
+// elections returns the number of elections that a node has won, in all groups.
+func (o *raftMonitor) elections(node coordinator.NodeID) int {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.termsLed[node]
+}
