@@ -25,8 +25,9 @@
 //     lease, and one of them, chosen at random, got a free key before the fault healed;
 //   - if there was only one fault, an isolated member stopped reporting that it is ready, and a
 //     member that found itself slow led no group;
-//   - a member refused to start with the wrong settings or without its log, and one that was
-//     restored from a backup either caught up or asked to be replaced;
+//   - a member refused to start with an old binary, with the wrong settings or without its log,
+//     and one that was restored from a backup either caught up or asked to be replaced;
+//   - a recovered cluster granted no key until the old cluster's leases had ended;
 //   - no client used another cluster that took over a member's address;
 //   - a removed member learned of its removal;
 //   - every Watch catches up, and does so before the fault heals if that did not affect it;
@@ -45,8 +46,9 @@
 // free, and the replicas of each group must reach the same state. The cluster may then stay
 // idle. Its groups must quiesce, unless a dead process or a minimum hold keeps a key in use.
 //
-// At the end, the history must pass history.Check. Labels such as G12 refer to the guarantees
-// in docs/guarantees.md.
+// Throughout, raftMonitor checks the messages between replicas against the safety properties
+// of Raft. At the end, the history must pass history.Check. Labels such as G12 refer to the
+// guarantees in docs/guarantees.md.
 //
 // Start reading at simulate and run.round in run_test.go.
 //
@@ -59,6 +61,7 @@
 //   - No clock runs fast, so a delay that lacks its margin for drift (G12) goes unnoticed.
 //   - The faulty client does not exhaust sessions, connections or buffers. That would legally
 //     evict or refuse other clients.
+//   - An old binary only claims an old machine version. No cluster runs with mixed versions.
 //   - Only a client's seeds are resolved. The network connects all other addresses directly.
 //   - The logs omit Dragonboat's messages, as in any bubble.
 //
@@ -76,8 +79,8 @@
 //
 // # Adding a fault
 //
-// Add it to faultKinds, with its target and a function that returns the nodes that may lose
-// leases. Keep its state in machineFaults or in network, which run.heal resets. A new kind
+// Add it to faultKinds, with its target and a function that returns its effect.
+// Keep its state in machineFaults or in network, which run.heal resets. A new kind
 // changes the plan of every seed.
 //
 // A fault must not block a goroutine that holds a sync.Mutex: a bubble's clock advances only
@@ -89,7 +92,7 @@
 //   - To check that members refuse a request, add it to misuses.
 //   - To check a sequence of API calls, add it to scenarioKinds, and call scenario.checked.
 //   - If the caller itself must suffer the fault, extend the probe.
-//   - To check how the cluster reacts to one fault, call run.expect when injecting it.
+//   - To check how the cluster reacts to one fault, set checkReaction in its effect.
 //   - To check the whole cluster, extend checkProgress or checkSettled.
 //
 // Use package require only on the bubble's main goroutine, and run.report elsewhere. If a check

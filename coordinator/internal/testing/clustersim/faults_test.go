@@ -242,6 +242,9 @@ func (r *run) addMember(*node) effect {
 		n := r.newNode(false)
 		r.logf("  adding %v", n)
 		r.members = append(r.members, n)
+		if r.rng.IntN(2) == 0 {
+			r.joinWithOldBinary(n)
+		}
 		r.start(n)
 		r.change(func(ctx context.Context, c *coordinator.Coordinator) error { return c.AddMember(ctx, n.id, n.address) })
 	}

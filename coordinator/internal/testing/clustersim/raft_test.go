@@ -21,6 +21,7 @@ type raftMonitor struct {
 	report func(violation string)
 
 	mu       sync.Mutex
+	failed   bool // later messages would repeat the first violation
 	groups   map[raftGroupID]*raftGroup
 	downAt   map[string]time.Time       // when an address last refused a connection, or its process exited
 	termsLed map[coordinator.NodeID]int // summed over all groups
@@ -71,7 +72,8 @@ func (o *raftMonitor) observe(batch raftpb.MessageBatch) {
 				committed: map[uint64]uint64{},
 			}
 		}
-		if err := o.check(o.groups[id], m); err != nil {
+		if err := o.check(o.groups[id], m); err != nil && !o.failed {
+			o.failed = true
 			o.report(fmt.Sprintf("%v from node %d to node %d in term %d of group %d: %v",
 				m.Type, nodeOf(m.From), nodeOf(m.To), m.Term, m.ShardID, err))
 		}
