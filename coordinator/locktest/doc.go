@@ -84,6 +84,9 @@
 //
 // The logs of a cluster in a bubble omit the messages of the Raft library.
 //
+// With -race, also pass -cpu 1. The runtime of Go 1.26 can crash if two threads run the
+// timers of one bubble under the race detector.
+//
 // # Avoiding flaky tests
 //
 // In a bubble, the default timeouts need no margin and calls need no retries. Without
@@ -93,6 +96,7 @@
 // election, so a test must allow every legal outcome:
 //
 //   - If it matters which member leads, choose it with [Cluster.MoveLeader].
+//   - To know that a call is waiting for a key, wait for the holder's Contended channel.
 //   - After a fault, wait for the effect with a lease's Done channel, a blocking call or
 //     [Cluster.Await], or sleep for a documented bound such as the TTL. After
 //     [Cluster.Heal] or [Node.Restart], call WaitReady before a call that can time out,

@@ -132,8 +132,9 @@ func (n *Node) Close() {
 }
 
 // Kill is like Close but simulates a process crash: the node's leases are lost
-// immediately, but its keys stay locked until their TTLs expire, even if it restarts.
-// Unlike in a power loss, everything that the node has written survives.
+// immediately, with ErrClosed as the cause, but its keys stay locked until their TTLs
+// expire, even if it restarts. Unlike in a power loss, everything that the node has
+// written survives.
 func (n *Node) Kill() {
 	n.cluster.t.Helper()
 	if err := n.stop((*instance).kill); err != nil {

@@ -67,7 +67,13 @@ func (r *run) checkProgress() {
 func (r *run) checkRecoveryWait() {
 	longest := r.maxTTL() + catalog.MaxLockDelay(r.maxTTL())
 	start := time.Now()
-	r.checkAcquires(r.members[0])
+	first := r.members[0]
+	key := r.pickFreeKeys(first)[0]
+	r.eventually("get a key after the recovery", func(ctx context.Context) error {
+		lease, err := first.process.Coordinator.Acquire(ctx, key)
+		_ = lease.ReleaseAsync()
+		return err
+	})
 	require.GreaterOrEqual(r.t, time.Since(start), longest*105/100, "time until the first grant after a recovery")
 	r.reached.add("recovery waits checked", 1)
 }
@@ -118,14 +124,15 @@ func (r *run) checkSlowMemberFollows(n *node) {
 		return nil
 	}
 	r.eventually(fmt.Sprint("move leadership away from the slow ", n), follows)
-	// It would give a leadership away again at once, so count its elections.
-	elections := r.network.monitor.elections(n.id)
+	// If a group were transferred to it, it would step down again at once, and polling Status
+	// would miss that.
+	before := r.network.monitor.takeoverRequests(n.id)
 	for end := time.Now().Add(2 * r.TTL); time.Now().Before(end); {
 		time.Sleep(r.ElectionTimeout / 2)
 		if !status().Slow {
 			return
 		}
-		require.Equal(r.t, elections, r.network.monitor.elections(n.id), "the slow %v is a leader again", n)
+		require.Equal(r.t, before, r.network.monitor.takeoverRequests(n.id), "a group was transferred to the slow %v", n)
 	}
 }
 

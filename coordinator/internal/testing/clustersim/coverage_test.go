@@ -45,6 +45,7 @@ var conditionalPaths = []string{
 	"removed members checked",
 	"recovery waits checked",
 	"old binaries refused",
+	"power losses of a sole voter with learners",
 	"faults during a membership step",
 }
 

@@ -53,7 +53,7 @@ const (
 	// could destroy a quorum for good.
 	membership
 	// Such a fault applies to a member or to all of them, and is the only one in its round.
-	alone
+	exclusive
 )
 
 var faultKinds = []faultKind{
@@ -77,7 +77,7 @@ var faultKinds = []faultKind{
 		r.crash(n, afterPowerLoss)
 		return affects(n)
 	}},
-	{"power loss everywhere", alone, func(r *run, _ *node) effect {
+	{"power loss everywhere", exclusive, func(r *run, _ *node) effect {
 		for _, n := range r.members {
 			r.crash(n, afterPowerLoss)
 		}
@@ -97,7 +97,7 @@ var faultKinds = []faultKind{
 		return effect{affected: []*node{n}, checkReaction: func() { r.checkNotReady(n) }}
 	}},
 	{"partition from the members", anyMember, (*run).partitionFromMembers},
-	{"isolation during a burst", alone, (*run).isolateDuringBurst},
+	{"isolation during a burst", exclusive, (*run).isolateDuringBurst},
 	{"one-way black hole", anyNode, onLink(func(r *run, l link) { r.network.BlackHole(l.from, l.to) })},
 	{"one-way refusal", anyNode, onLink(func(r *run, l link) { r.network.Partition(l.from, l.to) })},
 	{"lossy link", anyNode, onLink(func(r *run, l link) {
@@ -130,10 +130,10 @@ var faultKinds = []faultKind{
 	{"misconfigured start", anyMember, (*run).startMisconfigured},
 	{"wiped disk", membership, (*run).wipeMember},
 	{"lost files", membership, (*run).loseFiles},
-	{"restored backup", alone, (*run).restoreBackup},
-	{"other cluster", alone, (*run).startAsOtherCluster},
-	{"all disks wiped", alone, (*run).wipeCluster},
-	{"recovery", alone, (*run).recoverCluster},
+	{"restored backup", exclusive, (*run).restoreBackup},
+	{"other cluster", exclusive, (*run).startAsOtherCluster},
+	{"all disks wiped", exclusive, (*run).wipeCluster},
+	{"recovery", exclusive, (*run).recoverCluster},
 }
 
 // partitionFromMembers cuts a member off from the other members, but not from the clients. It
@@ -252,11 +252,12 @@ func (r *run) addMember(*node) effect {
 }
 
 // growth is the first fault of a sole member, in a plan that lets it grow.
-var growth = faultKind{"power loss during growth", alone, (*run).growWithPowerLoss}
+var growth = faultKind{"power loss during growth", exclusive, (*run).growWithPowerLoss}
 
 // growWithPowerLoss adds members to the sole member n, which loses power several times while
-// they are learners. A sole voter commits an entry before it has written it, and its slow disk
-// widens that window.
+// they are learners. A sole voter commits an entry before it has written it. If it passed that
+// commit index on, a learner would apply an entry that the voter then loses. Package raftnode
+// prevents this by lowering the index in outgoing messages. The slow disk widens the window.
 func (r *run) growWithPowerLoss(n *node) effect {
 	const powerLosses = 4
 	delay := r.ElectionTimeout / 4
@@ -266,7 +267,9 @@ func (r *run) growWithPowerLoss(n *node) effect {
 	})
 	r.addMember(n)
 	for range powerLosses {
-		r.waitForStep(func(s memberStep) bool { return s.action == string(catalog.Promote) })
+		if r.waitForStep(func(s memberStep) bool { return s.action == string(catalog.Promote) }) != nil {
+			r.reached.add("power losses of a sole voter with learners", 1)
+		}
 		busy := r.busy()
 		r.writeWithoutWaiting(n)
 		time.Sleep(r.upTo(delay))
@@ -349,7 +352,7 @@ func (r *run) pickFaults() []faultKind {
 		return []faultKind{growth}
 	}
 	faults := []faultKind{workload.Pick(r.rng, r.Faults...)}
-	if faults[0].target == alone || r.rng.IntN(2) == 0 {
+	if faults[0].target == exclusive || r.rng.IntN(2) == 0 {
 		return faults
 	}
 	for range 1 + r.rng.IntN(3) {
@@ -362,12 +365,17 @@ func (r *run) pickFaults() []faultKind {
 
 // injectAll applies the faults of a round, and returns their combined effect.
 func (r *run) injectAll(faults []faultKind) effect {
+	const maxSkippedSteps = 5
 	total := r.inject(faults[0], nil)
 	for _, k := range faults[1:] {
 		var stepping *node
 		if faults[0].target == membership && r.rng.IntN(4) > 0 {
 			// A step lasts a few round trips, so a fault at a random time would rarely meet one.
-			stepping = r.waitForStep(func(memberStep) bool { return r.rng.IntN(3) == 0 })
+			skip := r.rng.IntN(maxSkippedSteps + 1)
+			stepping = r.waitForStep(func(memberStep) bool {
+				skip--
+				return skip < 0
+			})
 			time.Sleep(r.upTo(2 * (r.LinkDelay + r.WriteDelay)))
 		} else {
 			// Short gaps let a fault interrupt what the previous one has started.
@@ -390,7 +398,8 @@ func (r *run) inject(k faultKind, stepping *node) effect {
 		return skipped
 	}
 	n := workload.Pick(r.rng, candidates...)
-	if slices.Contains(candidates, stepping) && r.rng.IntN(3) > 0 {
+	favored := r.rng.IntN(3) > 0
+	if favored && slices.Contains(candidates, stepping) {
 		n = stepping
 		r.reached.add("faults during a membership step", 1)
 	}

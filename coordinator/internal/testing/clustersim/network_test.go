@@ -25,7 +25,7 @@ type network struct {
 	mu    sync.Mutex
 	conns map[*conn]struct{}
 	links map[link]*bottleneck
-	lost  func(raftpb.Message) bool // selects the messages to drop; may be nil
+	lost  []func(raftpb.Message) bool // each selects messages to drop
 
 	healed wait.Signal
 }
@@ -76,7 +76,7 @@ func (n *network) limit(l link, bytesPerSecond int) {
 func (n *network) lose(lost func(raftpb.Message) bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.lost = lost
+	n.lost = append(n.lost, lost)
 }
 
 // inspect shows a frame of Raft messages to the monitor, and returns it without the lost ones.
@@ -87,10 +87,12 @@ func (n *network) inspect(frame []byte) []byte {
 	n.mu.Lock()
 	lost := n.lost
 	n.mu.Unlock()
-	if lost == nil {
+	if len(lost) == 0 {
 		return frame
 	}
-	batch.Requests = slices.DeleteFunc(batch.Requests, lost)
+	for _, selected := range lost {
+		batch.Requests = slices.DeleteFunc(batch.Requests, selected)
+	}
 	return raftpb.MustMarshal(&batch)
 }
 

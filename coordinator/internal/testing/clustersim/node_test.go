@@ -24,7 +24,8 @@ import (
 
 const clusterName = "clustersim"
 
-// node is a member or a client. Only the run's main goroutine uses it.
+// node is a member or a client. Only the run's main goroutine uses its fields, except for
+// the machine.
 type node struct {
 	*machine
 	id      coordinator.NodeID
@@ -119,7 +120,7 @@ func (r *run) tryStart(n *node, changes ...func(*coordinator.Config)) error {
 		OnStep: func(step string) {
 			r.announceStep(memberStep{node: n, action: step})
 			n.waitWhile(func(f machineFaults) bool {
-				return f.promotionsBlocked && step == string(catalog.Promote) && !p.Stopping.Load()
+				return f.promotionsBlocked && step == string(catalog.Promote) && !p.Crashed.Load()
 			})
 		},
 		AfterStep: func(step string) {
@@ -189,7 +190,6 @@ func (r *run) beginExit(p *process) {
 	r.network.monitor.observeDown(p.address)
 	if !p.Stopping.Swap(true) {
 		close(p.exiting)
-		p.machine.changed.Broadcast()
 	}
 }
 

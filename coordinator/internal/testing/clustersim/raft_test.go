@@ -3,6 +3,7 @@ package clustersim
 import (
 	"fmt"
 	"hash/crc32"
+	"slices"
 	"sync"
 	"time"
 
@@ -20,11 +21,11 @@ import (
 type raftMonitor struct {
 	report func(violation string)
 
-	mu       sync.Mutex
-	failed   bool // later messages would repeat the first violation
-	groups   map[raftGroupID]*raftGroup
-	downAt   map[string]time.Time       // when an address last refused a connection, or its process exited
-	termsLed map[coordinator.NodeID]int // summed over all groups
+	mu        sync.Mutex
+	failed    bool // later messages would repeat the first violation
+	groups    map[raftGroupID]*raftGroup
+	downAt    map[string]time.Time       // when an address last refused a connection, or its process exited
+	takeovers map[coordinator.NodeID]int // see takeoverRequests
 }
 
 // raftGroupID distinguishes the groups of different clusters, such as those before and after
@@ -33,11 +34,17 @@ type raftGroupID struct{ deployment, group uint64 }
 
 // raftGroup is what the messages have shown of one group.
 type raftGroup struct {
-	leaders   map[uint64]uint64    // by term
-	electedAt map[uint64]time.Time // when each replica was first seen to lead
-	votes     map[ballot]uint64    // the candidate
+	leaders   map[uint64]uint64     // by term
+	elections map[uint64][]election // by the winner
+	votes     map[ballot]uint64     // the candidate
 	checksums map[entryID]uint32
 	committed map[uint64]uint64 // the entry's term, by index
+}
+
+// election records when a message first showed the leader of a term.
+type election struct {
+	term uint64
+	at   time.Time
 }
 
 type ballot struct{ voter, term uint64 }
@@ -46,10 +53,10 @@ type entryID struct{ index, term uint64 }
 
 func newRaftMonitor(report func(string)) *raftMonitor {
 	return &raftMonitor{
-		report:   report,
-		groups:   map[raftGroupID]*raftGroup{},
-		downAt:   map[string]time.Time{},
-		termsLed: map[coordinator.NodeID]int{},
+		report:    report,
+		groups:    map[raftGroupID]*raftGroup{},
+		downAt:    map[string]time.Time{},
+		takeovers: map[coordinator.NodeID]int{},
 	}
 }
 
@@ -66,7 +73,7 @@ func (o *raftMonitor) observe(batch raftpb.MessageBatch) {
 		if o.groups[id] == nil {
 			o.groups[id] = &raftGroup{
 				leaders:   map[uint64]uint64{},
-				electedAt: map[uint64]time.Time{},
+				elections: map[uint64][]election{},
 				votes:     map[ballot]uint64{},
 				checksums: map[entryID]uint32{},
 				committed: map[uint64]uint64{},
@@ -92,13 +99,16 @@ func (o *raftMonitor) check(g *raftGroup, m raftpb.Message) error {
 	case m.Type == raftpb.ReplicateResp && !m.Reject:
 		return o.checkLeader(g, m.To, m.Term)
 	case m.Type == raftpb.RequestVote:
+		if m.Hint != 0 { // the sender has received TimeoutNow
+			o.takeovers[nodeOf(m.From)]++
+		}
 		return g.checkVote(ballot{m.From, m.Term}, m.From)
 	case m.Type == raftpb.RequestVoteResp && !m.Reject:
 		return g.checkVote(ballot{m.From, m.Term}, m.To)
 	case m.Type == raftpb.NoOP && m.Commit != 0: // a commit announcement
 		return g.checkCommitted(entryID{m.Commit, m.LogTerm})
-	case m.Type == raftpb.Pong: // a failover report, whose Hint is the leader
-		return o.checkDown(g, m.Hint)
+	case m.Type == raftpb.Pong: // a failover report, whose Hint is the leader and HintHigh the term
+		return o.checkDown(g, m.Hint, m.HintHigh)
 	}
 	return nil
 }
@@ -112,10 +122,7 @@ func (o *raftMonitor) checkLeader(g *raftGroup, leader, term uint64) error {
 		return nil
 	}
 	g.leaders[term] = leader
-	o.termsLed[nodeOf(leader)]++
-	if g.electedAt[leader].IsZero() {
-		g.electedAt[leader] = time.Now()
-	}
+	g.elections[leader] = append(g.elections[leader], election{term, time.Now()})
 	return nil
 }
 
@@ -162,11 +169,19 @@ func (g *raftGroup) checkCommitted(id entryID) error {
 	return nil
 }
 
-// checkDown checks that a replica that was reported as down has exited or refused a connection
-// since it first led. Reports bypass PreVote, so they would depose a leader that is only slow.
-func (o *raftMonitor) checkDown(g *raftGroup, leader uint64) error {
+// checkDown checks that a leader that is reported as down has exited or refused a connection
+// since its election. Reports bypass PreVote, so they would depose a leader that is only slow.
+//
+// A report from a later term does not say in which term its sender knew that leader. It may be
+// the first one that the leader won.
+func (o *raftMonitor) checkDown(g *raftGroup, leader, term uint64) error {
+	won := g.elections[leader]
+	if len(won) == 0 {
+		return nil
+	}
+	i := max(0, slices.IndexFunc(won, func(e election) bool { return e.term == term }))
 	node := nodeOf(leader)
-	if o.downAt[memberAddress(uint64(node))].Before(g.electedAt[leader]) {
+	if o.downAt[memberAddress(uint64(node))].Before(won[i].at) {
 		return fmt.Errorf("node %d is reported as down, but has refused no connection", node)
 	}
 	return nil
@@ -179,9 +194,10 @@ func (o *raftMonitor) observeDown(address string) {
 	o.downAt[address] = time.Now()
 }
 
-// elections returns the number of elections that a node has won, in all groups.
-func (o *raftMonitor) elections(node coordinator.NodeID) int {
+// takeoverRequests returns how many votes a node has requested after a leadership transfer or
+// an early failover, in all groups.
+func (o *raftMonitor) takeoverRequests(node coordinator.NodeID) int {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return o.termsLed[node]
+	return o.takeovers[node]
 }
