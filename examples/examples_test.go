@@ -1,0 +1,80 @@
+// Package examples tests the examples that run only in the integration tier.
+//
+// The tests call go run. If each were in its example's package, the default tier would
+// link three test binaries with Dragonboat and Pebble, only to skip their tests. The
+// test cache does not see the files that go run reads, so pass -count=1.
+package examples
+
+import (
+	"io"
+	"os"
+	"os/exec"
+	"regexp"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/token"
+)
+
+// buildDir is where go run links a program. TestMain may move TMPDIR to /dev/shm,
+// which containers mount with noexec.
+var buildDir = os.TempDir()
+
+func TestMain(m *testing.M) {
+	testutil.UseMemoryTempDir()
+	m.Run()
+}
+
+// run runs the example in dir and returns its standard output.
+func run(t *testing.T, dir string) string {
+	t.Helper()
+	var out strings.Builder
+	cmd := exec.CommandContext(t.Context(), "go", "run", "-race="+strconv.FormatBool(testutil.Race), dir)
+	cmd.Env = append(os.Environ(), "GOTMPDIR="+buildDir)
+	cmd.Stdout = io.MultiWriter(&out, t.Output())
+	cmd.Stderr = t.Output()
+	require.NoError(t, cmd.Run())
+	return out.String()
+}
+
+func TestClients(t *testing.T) {
+	testutil.Integration(t)
+	t.Parallel()
+	out := run(t, "./clients")
+	require.Contains(t, out, "client 2: acquired")
+	require.Contains(t, out, "19 clients still hold their leases")
+	require.Contains(t, out, "rejected:")
+}
+
+func TestCluster(t *testing.T) {
+	testutil.Integration(t)
+	t.Parallel()
+	out := run(t, "./cluster")
+
+	var tokens []uint64
+	for _, m := range regexp.MustCompile(`acquired with token (\d+)`).FindAllStringSubmatch(out, -1) {
+		tok, err := token.Parse(m[1])
+		require.NoError(t, err)
+		tokens = append(tokens, uint64(tok))
+	}
+	require.Len(t, tokens, 4)
+	require.IsIncreasing(t, tokens)
+	require.Contains(t, out, "node 2: rejected")
+	require.Contains(t, out, `node 1: read "final version"`)
+}
+
+func TestMembership(t *testing.T) {
+	testutil.Integration(t)
+	t.Parallel()
+	out := run(t, "./membership")
+	require.Equal(t, []string{
+		"voters: [1 2 3], lock held: true",
+		"voters: [1 2 3 4 5], lock held: true",
+		"voters: [1 2 3 4 5], lock held: true",
+		"voters: [3 4 5], lock held: true",
+	}, regexp.MustCompile(`voters: .*`).FindAllString(out, -1))
+}
