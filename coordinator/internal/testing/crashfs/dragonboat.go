@@ -4,12 +4,10 @@ import (
 	"os"
 
 	"github.com/lni/vfs"
-
-	"github.com/palisade-go/palisade/coordinator/internal/raftnode"
 )
 
 // DragonboatFS returns the file system for Dragonboat's snapshots and metadata.
-func (d *Disk) DragonboatFS() raftnode.FS {
+func (d *Disk) DragonboatFS() vfs.FS {
 	// Dragonboat rejects custom file systems unless they are wrapped in an ErrorFS.
 	return vfs.Wrap(dragonboatFS{vfs.Default, d}, nopInjector{})
 }
