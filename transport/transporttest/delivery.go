@@ -173,14 +173,18 @@ func sendAll(t *testing.T, senders, frames int, conn func(sender int) transport.
 // maxBufferedBytes is the documented buffer limit of a connection.
 const maxBufferedBytes = 2 * transport.MaxFrameBytes
 
-// flood sends 2*maxBufferedBytes in 1 MiB frames in the background. It signals
-// accepted after each frame and sends its result on ended.
+// floodFrames is the number of 1 MiB frames that flood sends. They exceed the buffer limit
+// by more than the one frame that a blocked handler holds.
+const floodFrames = maxBufferedBytes>>20 + 8
+
+// flood sends floodFrames frames in the background. It signals accepted after each
+// frame and sends its result on ended.
 func flood(conn transport.Conn) (accepted <-chan struct{}, ended <-chan error) {
-	const frameBytes, frames = 1 << 20, 2 * maxBufferedBytes / (1 << 20)
-	sent := make(chan struct{}, frames)
+	const frameBytes = 1 << 20
+	sent := make(chan struct{}, floodFrames)
 	return sent, inBackground(func() error {
 		frame := make([]byte, frameBytes)
-		for range frames {
+		for range floodFrames {
 			if err := conn.Send(frame); err != nil {
 				return err
 			}
@@ -221,7 +225,7 @@ func testBackpressure(t *testing.T, f fixture) {
 	awaitBlocked(t, accepted, ended)
 	g.open()
 	require.NoError(t, await(t, ended, "the remaining sends"))
-	require.Eventually(t, func() bool { return received.Load() == 2*maxBufferedBytes>>20 }, maxWait, time.Millisecond)
+	require.Eventually(t, func() bool { return received.Load() == floodFrames }, maxWait, time.Millisecond)
 }
 
 func testCloseUnblocksSend(t *testing.T, f fixture) {
