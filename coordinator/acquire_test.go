@@ -23,7 +23,7 @@ import (
 
 func TestAcquire_NotReentrant(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		_, n := r.setup(t, 1)
+		_, n := r.setup(t, 1, oneGroup)
 		first := n.Acquire(t, "key")
 		second := n.StartAcquire(t, "key")
 		n.WaitQueueLen(t, "key", 1)
@@ -73,7 +73,7 @@ func TestAcquire_UnusualKeys(t *testing.T) {
 
 func TestAcquire_ContextDoesNotBoundLease(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		_, n := r.setup(t, 1)
+		_, n := r.setup(t, 1, oneGroup)
 		ctx, cancel := context.WithCancel(harness.Context(t))
 		lease, err := n.Coordinator().Acquire(ctx, "key")
 		require.NoError(t, err)
@@ -88,7 +88,7 @@ func TestAcquire_ContextDoesNotBoundLease(t *testing.T) {
 
 func TestAcquire_WaitTimeoutDoesNotBoundLease(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		_, n := r.setup(t, 1)
+		_, n := r.setup(t, 1, oneGroup)
 		holder := n.Acquire(t, "key")
 		err := n.AcquireUntilTimeout(t, "key")
 		require.ErrorIs(t, err, context.DeadlineExceeded)
@@ -104,7 +104,7 @@ func TestAcquire_WaitTimeoutDoesNotBoundLease(t *testing.T) {
 
 func TestAcquire_ContextErrors(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 3)
+		c, n := r.setup(t, 3, oneGroup)
 		wait := coordinator.WithWaitTimeout(2 * locktest.ElectionTimeout)
 		holder := c.Node(2).Acquire(t, "key", coordinator.WithMetadata("a secret"))
 		id := coordinator.WithRequestID("id")
@@ -172,7 +172,7 @@ func TestAcquire_TimeoutAfterMemberSwitch(t *testing.T) {
 // the replicated state.
 func TestAcquire_CancelRacesWithGrant(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 1)
+		c, n := r.setup(t, 1, oneGroup)
 		co := n.Coordinator()
 		rng := harness.Rand(t)
 		granted, canceled := 0, 0
@@ -215,7 +215,7 @@ func TestAcquire_CancelRacesWithGrant(t *testing.T) {
 // Acquire must notice a cancellation at any point of the call.
 func TestAcquire_CancelAtRandomTimes(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 1)
+		c, n := r.setup(t, 1, oneGroup)
 		co := n.Coordinator()
 		lease := n.Acquire(t, "key")
 		rng := harness.Rand(t)
@@ -258,7 +258,7 @@ func TestAcquire_CancelAtRandomTimes(t *testing.T) {
 
 func TestAcquire_CancelAffectsOnlyItsOwnRequest(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 1)
+		c, n := r.setup(t, 1, oneGroup)
 		lease := n.Acquire(t, "key")
 		first := n.StartAcquire(t, "key")
 		n.WaitQueueLen(t, "key", 1)

@@ -185,7 +185,7 @@ func TestShutdown_ReturnsAfterLastRelease(t *testing.T) {
 
 func TestShutdown_WaitsForReleaseAsync(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 3)
+		c, n := r.setup(t, 3, oneGroup)
 		lease := n.Acquire(t, "key")
 		require.NoError(t, lease.ReleaseAsync())
 		require.NoError(t, n.Coordinator().Shutdown(harness.Context(t)))

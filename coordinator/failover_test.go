@@ -19,7 +19,7 @@ func TestRestart_CrashedLeaseExpiresByTTL(t *testing.T) {
 	for _, members := range []int{1, 3} {
 		t.Run(fmt.Sprint("members=", members), func(t *testing.T) {
 			forEachRole(t, func(t *testing.T, r role) {
-				_, n := r.setup(t, members)
+				_, n := r.setup(t, members, oneGroup)
 				const confirmed = harness.TTL * 8 / 10
 				crashed := n.Acquire(t, "key")
 				require.NoError(t, crashed.EnsureRemaining(harness.Context(t), confirmed))
@@ -36,7 +36,7 @@ func TestRestart_CrashedLeaseExpiresByTTL(t *testing.T) {
 
 func TestFailover_BlackHoledLinkToLeader(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 3)
+		c, n := r.setup(t, 3, oneGroup)
 		ctx := harness.Context(t)
 		const leader = 2
 		require.NoError(t, c.MoveLeader(ctx, "key", leader))

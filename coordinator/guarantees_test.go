@@ -24,7 +24,7 @@ import (
 // G1: a key has at most one holder, even while leaders crash.
 func TestGuarantee_MutualExclusion(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 3)
+		c, n := r.setup(t, 3, oneGroup)
 		ctx := harness.Context(t)
 		guard := token.NewGuard()
 		var holder atomic.Pointer[coordinator.Lease]
@@ -79,7 +79,7 @@ func TestGuarantee_MutualExclusion(t *testing.T) {
 // G2: every grant of a key has a greater token than all earlier grants.
 func TestGuarantee_MonotonicTokens(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 3, locktest.WithSnapshotEntries(10))
+		c, n := r.setup(t, 3, oneGroup, locktest.WithSnapshotEntries(10))
 		ctx := harness.Context(t)
 		last := token.Token(0)
 		requireIncrease := func(after string) {
@@ -125,7 +125,7 @@ func TestGuarantee_MonotonicTokens(t *testing.T) {
 // is granted again.
 func TestGuarantee_LocalLossDetection(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 3)
+		c, n := r.setup(t, 3, oneGroup)
 		for method, isLost := range map[string]func(*coordinator.Lease) bool{
 			"Held":       func(l *coordinator.Lease) bool { return !l.Held() },
 			"Err":        func(l *coordinator.Lease) bool { return l.Err() != nil },
@@ -186,7 +186,7 @@ func TestGuarantee_ReplicatedExpiry(t *testing.T) {
 // G5: a lease survives a failover that takes less than half its TTL.
 func TestGuarantee_LeaseSurvivesFailover(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 3)
+		c, n := r.setup(t, 3, oneGroup)
 		ctx := harness.Context(t)
 		const ttl = harness.TTL
 		lease := n.Acquire(t, "key")
@@ -211,7 +211,7 @@ func TestGuarantee_LeaseSurvivesFailover(t *testing.T) {
 // G6: the keys of a crashed node are freed within two TTLs.
 func TestGuarantee_BoundedExpiry(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 3)
+		c, n := r.setup(t, 3, oneGroup)
 		ctx := harness.Context(t)
 		require.NoError(t, c.MoveLeader(ctx, "key", 1))
 		dead := n.Acquire(t, "key")
@@ -234,7 +234,7 @@ func TestGuarantee_BoundedExpiry(t *testing.T) {
 // G7: waiters are granted a key in arrival order, however the key becomes free.
 func TestGuarantee_FIFOFairness(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 5)
+		c, n := r.setup(t, 5, oneGroup)
 		lease := n.Acquire(t, "key")
 		var waiters []*harness.Pending
 		for i, opts := range [][]coordinator.AcquireOption{
@@ -329,7 +329,7 @@ func TestGuarantee_DeadlockFreedom(t *testing.T) {
 // G9: a command takes effect at most once, even if messages are lost or duplicated.
 func TestGuarantee_AtMostOnce(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 3)
+		c, n := r.setup(t, 3, oneGroup)
 		ctx := harness.Context(t)
 		require.NoError(t, c.MoveLeader(ctx, "key", 1))
 		retries := func() (sum uint64) {

@@ -18,7 +18,7 @@ import (
 
 func TestLease_Context(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		_, n := r.setup(t, 1)
+		_, n := r.setup(t, 1, oneGroup)
 		type valueKey struct{}
 		ctx := context.WithValue(harness.Context(t), valueKey{}, "from Acquire")
 		newLease := func(t *testing.T) *coordinator.Lease {
@@ -92,7 +92,7 @@ func TestLease_Context(t *testing.T) {
 
 func TestLease_EnsureRemaining(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 3)
+		c, n := r.setup(t, 3, oneGroup)
 		ctx := harness.Context(t)
 		lease := n.Acquire(t, "key")
 		const validity = harness.TTL * 9 / 10
@@ -149,7 +149,7 @@ func TestLease_EnsureRemaining(t *testing.T) {
 
 func TestLease_MaxHold(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 3)
+		c, n := r.setup(t, 3, oneGroup)
 		ctx := harness.Context(t)
 		require.NoError(t, c.MoveLeader(ctx, "key", 2))
 		step(t, "enforced by the holder", func() {
@@ -218,7 +218,7 @@ func requireLost(t *testing.T, h harness.Handle) {
 
 func TestLease_ConcurrentUse(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 1)
+		c, n := r.setup(t, 1, oneGroup)
 		co := n.Coordinator()
 		var shared atomic.Pointer[coordinator.Lease]
 		harness.Parallel(8, func(i int) {

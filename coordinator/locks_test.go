@@ -32,7 +32,7 @@ func enqueue(t *testing.T, n *harness.Node, key string, opts ...coordinator.Acqu
 
 func TestShared_ReadersAndWritersAreFIFO(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 1)
+		c, n := r.setup(t, 1, oneGroup)
 		peer, shared := c.AddClient(), coordinator.WithShared()
 		remote, local := peer.Acquire(t, "key", shared), n.Acquire(t, "key", shared)
 		writer := enqueue(t, n, "key")
@@ -73,7 +73,7 @@ func TestShared_MixedKeys(t *testing.T) {
 // See https://github.com/redisson/redisson/issues/4796.
 func TestShared_UpgradeFailsImmediately(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 1)
+		c, n := r.setup(t, 1, oneGroup)
 		readers := map[*harness.Node]*coordinator.Lease{}
 		for _, next := range []*harness.Node{n, c.AddClient()} {
 			readers[next] = next.Acquire(t, "key", coordinator.WithShared())
@@ -90,7 +90,7 @@ func TestShared_UpgradeFailsImmediately(t *testing.T) {
 // See https://github.com/redisson/redisson/issues/1604.
 func TestShared_ReadersAreRenewed(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 1)
+		c, n := r.setup(t, 1, oneGroup)
 		var readers []*coordinator.Lease
 		for range 20 {
 			readers = append(readers, n.Acquire(t, "key", coordinator.WithShared()))
@@ -108,7 +108,7 @@ func TestShared_ReadersAreRenewed(t *testing.T) {
 
 func TestPermits_LargeRequestIsNotStarved(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		_, n := r.setup(t, 1)
+		_, n := r.setup(t, 1, oneGroup)
 		permits := func(n int) coordinator.AcquireOption { return coordinator.WithPermits(n, 5) }
 		first, second := n.Acquire(t, "key", permits(2)), n.Acquire(t, "key", permits(2))
 		large, small := enqueue(t, n, "key", permits(4)), enqueue(t, n, "key", permits(1))
@@ -238,7 +238,7 @@ func TestRevoke_PartialAcquireAll(t *testing.T) {
 func TestMinHold_ScheduledJobRunsOncePerTick(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
 		const minHold = 10 * time.Second
-		c, n := r.setup(t, 3)
+		c, n := r.setup(t, 3, oneGroup)
 		schedulers := c.Nodes()
 		if r == client {
 			schedulers = []*harness.Node{n, c.AddClient(), c.AddClient()}

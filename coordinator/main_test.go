@@ -46,6 +46,10 @@ func step(t *testing.T, name string, run func()) {
 	run()
 }
 
+// oneGroup is for tests whose keys may all be in one group. Each other group would only
+// cost CPU time, to start its replicas and to tick them while virtual time passes.
+var oneGroup = harness.Layout(1, 0)
+
 // setup starts a cluster and returns it with the process under test. That is either
 // member 1, or a client that takes over member 1's limits and observers. Tests use
 // members 2 and up as peers.

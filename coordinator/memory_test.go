@@ -72,7 +72,7 @@ func TestMemory_FinishedRequestsAreFreed(t *testing.T) {
 		require.Eventually(t, func() bool { return c.Status().Requests == 1 }, time.Minute, time.Millisecond)
 		return testutil.HeapBytes()
 	}
-	const warmup = 30_000
+	const warmup = 10_000
 	before := heapAfter(0, warmup)
 	after := heapAfter(warmup, warmup+testutil.ByTier(30_000, 200_000, 1_000_000))
 	require.Less(t, after-before, testutil.ByTier[int64](4<<20, 4<<20, 8<<20))

@@ -208,7 +208,7 @@ func TestObserver_AcquireResults(t *testing.T) {
 
 func TestObserver_Unavailable(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n, rec := r.setupObserved(t, 3)
+		c, n, rec := r.setupObserved(t, 3, oneGroup)
 		c.Isolate(n.ID())
 		_, err := n.Coordinator().Acquire(harness.Context(t), "key", coordinator.WithWaitTimeout(locktest.ElectionTimeout))
 		e := waitState(t, rec, "key", coordinator.StateFailed)
@@ -298,7 +298,7 @@ func TestObserver_LossReasons(t *testing.T) {
 				if tc.reason == coordinator.LossUnknown && r == member {
 					return // its replica would replay the expiry
 				}
-				c, n, rec := r.setupObserved(t, tc.nodes)
+				c, n, rec := r.setupObserved(t, tc.nodes, oneGroup)
 				lease := n.Acquire(t, "key", tc.opts...)
 				tc.lose(t, c, n)
 				harness.Receive(t, lease.Done())
@@ -334,7 +334,7 @@ func TestObserver_LossReasons(t *testing.T) {
 
 func TestObserver_RenewalFailures(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n, rec := r.setupObserved(t, 3)
+		c, n, rec := r.setupObserved(t, 3, oneGroup)
 		lease := n.Acquire(t, "key")
 		defer func() { _ = lease.Release(harness.Context(t)) }()
 		waitRenewal := func(failing, persistent bool) *coordinator.RenewalEvent {

@@ -18,7 +18,7 @@ import (
 
 func TestLookupRequest(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 3)
+		c, n := r.setup(t, 3, oneGroup)
 		ctx := harness.Context(t)
 		lookup := func(id string) coordinator.RequestInfo { return n.LookupRequest(t, "key", id) }
 		before := n.Status().Batches
@@ -56,7 +56,7 @@ func TestLookupRequest(t *testing.T) {
 // The request must be absent as soon as Release returns, never still pending.
 func TestLookupRequest_AbsentAfterRelease(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		_, n := r.setup(t, 1)
+		_, n := r.setup(t, 1, oneGroup)
 		ctx := harness.Context(t)
 		co := n.Coordinator()
 		for range testutil.ByTier(50, 150, 300) {
@@ -196,7 +196,7 @@ func watchErr(ctx context.Context, co *coordinator.Coordinator, key string) (las
 
 func TestWatch(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 1)
+		c, n := r.setup(t, 1, oneGroup)
 		peer := c.AddClient()
 		next, stop := iter.Pull2(n.Coordinator().Watch(harness.Context(t), "key"))
 		// expect reads the next state in the background and compares its holders with want.

@@ -16,7 +16,7 @@ import (
 
 func TestRelease(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 3)
+		c, n := r.setup(t, 3, oneGroup)
 		require.NoError(t, c.MoveLeader(harness.Context(t), "key", 2))
 		step(t, "idempotent", func() {
 			lease := n.Acquire(t, "key")
@@ -95,7 +95,7 @@ func TestRelease_DerivedContext(t *testing.T) {
 
 func TestRelease_ProceedsWithCanceledContext(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 3)
+		c, n := r.setup(t, 3, oneGroup)
 		lease := n.Acquire(t, "key")
 		next := c.Node(2).StartAcquire(t, "key")
 		c.Node(2).WaitQueueLen(t, "key", 1)
@@ -113,7 +113,7 @@ func TestRelease_ProceedsWithCanceledContext(t *testing.T) {
 
 func TestRelease_DoesNotAffectNextHolder(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 3)
+		c, n := r.setup(t, 3, oneGroup)
 		released := n.Acquire(t, "key")
 		harness.Release(t, released)
 		lost := n.Acquire(t, "key")
@@ -195,7 +195,7 @@ func TestReleaseAsync_DoesNotBlock(t *testing.T) {
 // change.
 func TestReleaseAsync_PreservesOrder(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 3)
+		c, n := r.setup(t, 3, oneGroup)
 		var last token.Token
 		for i := range testutil.ByTier(30, 100, 100) {
 			lease, err := n.TryAcquire(t, "key")

@@ -164,7 +164,7 @@ func TestRequestID_DeadlockIsDetectedPerCaller(t *testing.T) {
 // already released.
 func TestRequestID_DoesNotReturnReleasedLease(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		_, n := r.setup(t, 1)
+		_, n := r.setup(t, 1, oneGroup)
 		co := n.Coordinator()
 		ctx := harness.Context(t)
 		var ended atomic.Int32
