@@ -24,6 +24,7 @@ import (
 
 func TestMain(m *testing.M) {
 	testutil.PrepareBubbles()
+	testutil.LimitMemory()
 	goleak.VerifyTestMain(m)
 }
 

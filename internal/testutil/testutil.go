@@ -59,6 +59,27 @@ func ReduceGC() {
 	}
 }
 
+// memoryLimit is the soft limit that LimitMemory sets.
+const memoryLimit = 256 << 20
+
+// LimitMemory sets a soft memory limit in the default tier, unless GOMEMLIMIT is set.
+// Packages whose tests hold large buffers call it from TestMain. After [ReduceGC], their
+// heap would grow to five times the size of those buffers, and the page faults would cost
+// more than the collections saved. Benchmarks and the other tiers may need more memory
+// than the limit, so they run without it.
+func LimitMemory() {
+	if ByTier(false, true, true) || benchmarking() || os.Getenv("GOMEMLIMIT") != "" {
+		return
+	}
+	debug.SetMemoryLimit(memoryLimit)
+}
+
+// benchmarking reports whether the -bench flag is set.
+func benchmarking() bool {
+	flag.Parse()
+	return flag.Lookup("test.bench").Value.String() != ""
+}
+
 // PrepareBubbles configures the process for tests that use testing/synctest. Every
 // package that has such tests calls it from TestMain. It includes [ReduceGC] and
 // [UseMemoryTempDir].
@@ -81,8 +102,7 @@ func PrepareBubbles() {
 // writable and has 1 GiB free.
 func UseMemoryTempDir() {
 	const dir = "/dev/shm"
-	flag.Parse()
-	if ByTier(false, false, true) || flag.Lookup("test.bench").Value.String() != "" {
+	if benchmarking() || ByTier(false, false, true) {
 		return
 	}
 	if writableBytes(dir) < 1<<30 {

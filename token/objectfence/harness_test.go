@@ -24,6 +24,7 @@ func TestMain(m *testing.M) {
 	if os.Getenv(childEnv) != "" {
 		os.Exit(child(os.Getenv(childEnv)))
 	}
+	testutil.ReduceGC()
 	testutil.UseMemoryTempDir()
 	goleak.VerifyTestMain(m)
 }

@@ -23,6 +23,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/identity"
 	"github.com/palisade-go/palisade/coordinator/internal/raftnode"
+	"github.com/palisade-go/palisade/internal/nosync"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/statemachine/pebblestore"
@@ -84,6 +85,7 @@ func (cl *cluster) open(id nodeID) error {
 	}
 	env := hooks.From(cl.t.Context())
 	env.Network = cl.network.Join
+	env.LogFS, env.StoreFS = nosync.PebbleFS, nosync.PebbleFS // preallocation costs CPU time
 	env.OnStep = func(string) { time.Sleep(cl.delay) }
 	env.Dialer = func(self transport.Identity) transport.StreamDialer { return cl.network.Dialer(self, address(id)) }
 	cfg := Config{

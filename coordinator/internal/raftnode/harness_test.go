@@ -14,6 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/lni/dragonboat/v4/raftpb"
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
@@ -21,6 +22,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
+	"github.com/palisade-go/palisade/internal/nosync"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/statemachine/pebblestore"
@@ -29,6 +31,7 @@ import (
 
 func TestMain(m *testing.M) {
 	testutil.PrepareBubbles()
+	testutil.LimitMemory()
 	goleak.VerifyTestMain(m)
 }
 
@@ -194,6 +197,7 @@ func (p *peer) config() Config {
 		},
 		Address:         c.address(p.id),
 		Network:         p.join(),
+		LogFS:           pebbleFS(),
 		Store:           p.store,
 		ElectionTimeout: c.electionTimeout(),
 		Clock:           runtimeClock{},
@@ -202,6 +206,16 @@ func (p *peer) config() Config {
 	}
 	c.change(&cfg)
 	return cfg
+}
+
+// pebbleFS returns the file system for a node's stores. In a bubble it neither syncs nor
+// preallocates, as in package locktest: preallocating the WALs costs more CPU time than
+// most tests do.
+func pebbleFS() vfs.FS {
+	if clock.InBubble() {
+		return nosync.PebbleFS
+	}
+	return vfs.Default
 }
 
 // join connects the node's current incarnation to the network.
@@ -250,7 +264,7 @@ func simulate(t *testing.T, name string, test func(*testing.T)) {
 
 // start opens the store and the node with the next incarnation.
 func (p *peer) start() error {
-	store, err := pebblestore.Open(filepath.Join(p.dir(), "store"), pebblestore.Options{})
+	store, err := pebblestore.Open(filepath.Join(p.dir(), "store"), pebblestore.Options{FS: pebbleFS()})
 	if err != nil {
 		return err
 	}
