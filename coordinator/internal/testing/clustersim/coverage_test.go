@@ -45,6 +45,8 @@ var conditionalPaths = []string{
 	"removed members checked",
 	"recovery waits checked",
 	"old binaries refused",
+	"quiesced leaders isolated",
+	"members added to another cluster",
 	"power losses of a sole voter with learners",
 	"faults during a membership step",
 }

@@ -127,6 +127,9 @@ func (r *run) startAsOtherCluster(n *node) effect {
 		cfg.Join = false
 		cfg.Replicas = 0
 	}))
+	if r.rng.IntN(2) == 0 {
+		r.addToOtherCluster(n)
+	}
 	time.Sleep(r.outage())
 	other := n.process.Coordinator.Status()
 	for _, g := range other.Groups {
@@ -137,6 +140,34 @@ func (r *run) startAsOtherCluster(n *node) effect {
 	r.crash(n, afterKill)
 	r.mount(n, volume)
 	return affects(n)
+}
+
+// addToOtherCluster repeats the mistake of an operator who finds n alone in its cluster, and
+// adds the real members to it. The two clusters must reject each other, and must not keep
+// exchanging reports.
+func (r *run) addToOtherCluster(n *node) {
+	const maxFramesPerPeer = 20 // in one election timeout; the retry interval is a quarter of that
+	c := n.process.Coordinator
+	peers := without(r.members, n)
+	for _, peer := range peers {
+		r.eventually(fmt.Sprint("add ", peer, " to the other cluster"), func(ctx context.Context) error {
+			return c.AddMember(ctx, peer.id, peer.address)
+		})
+	}
+	id := c.Status().ClusterID
+	time.Sleep(r.TTL)
+	before := r.network.framesSent(link{n.address, peers[0].address})
+	time.Sleep(r.ElectionTimeout)
+	sent := r.network.framesSent(link{n.address, peers[0].address}) - before
+	require.LessOrEqual(r.t, sent, maxFramesPerPeer, "frames from the other cluster to %v", peers[0])
+
+	status := c.Status()
+	require.NoError(r.t, errors.Join(status.Err, status.MemberErr), "the other cluster")
+	require.Equal(r.t, id, status.ClusterID, "the ID of the other cluster")
+	for _, peer := range status.Peers {
+		require.ErrorIs(r.t, peer.Err, coordinator.ErrPeerRejected, "node %d as a peer of the other cluster", peer.NodeID)
+	}
+	r.reached.add("members added to another cluster", 1)
 }
 
 // loseFiles deletes a part of n's data directory. If n is a voter, Open must refuse the rest,

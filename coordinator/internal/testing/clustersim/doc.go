@@ -28,7 +28,7 @@
 //   - a member refused to start with an old binary, with the wrong settings or without its log,
 //     and one that was restored from a backup either caught up or asked to be replaced;
 //   - a recovered cluster granted no key until the old cluster's leases had ended;
-//   - no client used another cluster that took over a member's address;
+//   - no client or member used another cluster that took over a member's address;
 //   - a removed member learned of its removal;
 //   - every Watch catches up, and does so before the fault heals if that did not affect it;
 //   - a probe's lease was not held past its deadline or past a recovery, and if it was lost,
@@ -45,6 +45,7 @@
 // After some rounds the workers stop. Every scenario must then end, every key must become
 // free, and the replicas of each group must reach the same state. The cluster may then stay
 // idle. Its groups must quiesce, unless a dead process or a minimum hold keeps a key in use.
+// A quiesced leader may then be isolated, which it and the others must notice.
 //
 // Throughout, raftMonitor checks the messages between replicas against the safety properties
 // of Raft. At the end, the history must pass history.Check. Labels such as G12 refer to the

@@ -22,10 +22,11 @@ type network struct {
 	raftFrames atomic.Uint64 // sent so far
 	monitor    *raftMonitor
 
-	mu    sync.Mutex
-	conns map[*conn]struct{}
-	links map[link]*bottleneck
-	lost  []func(raftpb.Message) bool // each selects messages to drop
+	mu     sync.Mutex
+	conns  map[*conn]struct{}
+	links  map[link]*bottleneck
+	frames map[link]int                // sent so far
+	lost   []func(raftpb.Message) bool // each selects messages to drop
 
 	healed wait.Signal
 }
@@ -53,6 +54,7 @@ func newNetwork(seed uint64, report func(violation string)) *network {
 		monitor: newRaftMonitor(report),
 		conns:   map[*conn]struct{}{},
 		links:   map[link]*bottleneck{},
+		frames:  map[link]int{},
 	}
 }
 
@@ -70,6 +72,12 @@ func (n *network) limit(l link, bytesPerSecond int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.links[l] = &bottleneck{bytesPerSecond: bytesPerSecond}
+}
+
+func (n *network) framesSent(l link) int {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.frames[l]
 }
 
 // lose drops the Raft messages for which lost returns true.
@@ -134,6 +142,7 @@ func (n *network) close(c *conn) error {
 // limited link, and the cluster would otherwise miss its progress timeout after the fault.
 func (n *network) send(c *conn, frame []byte, deliver func([]byte) error) error {
 	n.mu.Lock()
+	n.frames[c.link]++
 	_, open := n.conns[c]
 	discard := c.stalled && open || c.owner.Crashed.Load()
 	var delay time.Duration

@@ -197,7 +197,30 @@ func (r *run) idle() {
 	case r.raftActivity() == activity: // leader balancing and a slow member's probes wake a group
 		require.True(r.t, quiesced, "a group without keys or new entries has not quiesced")
 		r.reached.add("all groups quiesced", 1)
+		if r.rng.IntN(2) == 0 {
+			r.isolateQuiescedLeader()
+		}
 	}
+}
+
+// isolateQuiescedLeader checks that both sides notice the isolation of a leader, although its
+// group sends no heartbeats. The faults of a quiet round would rarely choose this case.
+func (r *run) isolateQuiescedLeader() {
+	leads := func(n *node) bool {
+		return slices.ContainsFunc(n.process.Coordinator.Status().Groups, func(g coordinator.GroupStatus) bool {
+			return g.Hosted && g.Leader == n.id
+		})
+	}
+	i := slices.IndexFunc(r.members, leads)
+	require.NotEqual(r.t, -1, i, "the quiesced groups have no leader")
+	leader := r.members[i]
+	r.logf("isolate the quiesced leader %v", leader)
+	r.network.Isolate(leader.address)
+	r.checkNotReady(leader)
+	r.checkAcquires(workload.Pick(r.rng, without(r.nodes(), leader)...))
+	r.heal()
+	r.checkProgress()
+	r.reached.add("quiesced leaders isolated", 1)
 }
 
 // raftActivity returns a number that grows whenever a replica applies an entry or enters a
