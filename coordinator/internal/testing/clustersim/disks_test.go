@@ -178,12 +178,15 @@ func (r *run) loseFiles(n *node) effect {
 	}
 	voter := len(hostedGroups(n.process.Coordinator.Status())) > 0
 	r.crash(n, afterKill)
-	lost := workload.Pick(r.rng, []string{"identity.json"}, []string{identity.RaftDir}, []string{identity.RaftDir, identity.MachinesDir})
+	lost := workload.Pick(r.rng, []string{"identity.json"}, []string{identity.RaftDir}, []string{identity.RaftDir, identity.MachinesDir}, nil)
 	r.logf("  lost %v", lost)
 	for _, name := range lost {
 		path := filepath.Join(n.dir, name)
 		require.NoError(r.t, os.RemoveAll(path))
 		require.NoError(r.t, n.stores.RemoveAll(path))
+	}
+	if lost == nil {
+		n.stores = vfs.NewCrashableMem() // both databases are lost, but not the files around them
 	}
 	if voter {
 		require.ErrorIs(r.t, r.tryStart(n), coordinator.ErrDirectoryCorrupt, "start %v", n)
