@@ -37,18 +37,10 @@ linters:
     depguard:
       rules:
         dragonboat:
-          files: [$all, "!**/internal/raftnode/**", "!**/internal/raftlog/**", "!**/testing/crashfs/**", "!**/testing/clustersim/**", "!**/internal/nosync/**", "!**/bench/**"]
+          files: [$all, "!**/internal/member/raftnode/**", "!**/internal/member/raftlog/**", "!**/testing/crashfs/**", "!**/testing/clustersim/**", "!**/internal/nosync/**", "!**/bench/**"]
           deny:
             - {pkg: github.com/lni, desc: use raftnode (decision 1)}
             - {pkg: github.com/cockroachdb/pebble$, desc: use pebble/v2 (decision 2)}
-        backend:
-          files: ["**/coordinator/*.go", "!**/coordinator/open.go", "!$test"]
-          deny:
-            - {pkg: github.com/palisade-go/palisade/coordinator/internal/admission, desc: use the backend interfaces}
-            - {pkg: github.com/palisade-go/palisade/coordinator/internal/host$, desc: use the backend interfaces}
-            - {pkg: github.com/palisade-go/palisade/coordinator/internal/identity, desc: use the backend interfaces}
-            - {pkg: github.com/palisade-go/palisade/coordinator/internal/raft, desc: use the backend interfaces}
-            - {pkg: github.com/palisade-go/palisade/statemachine/pebblestore, desc: use the backend interfaces}
         layers:
           files: ["**/token/**", "**/statemachine/**", "**/transport/**"]
           deny:

@@ -7,9 +7,9 @@ import (
 	"fmt"
 	"sync/atomic"
 
-	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/caller/session"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
-	"github.com/palisade-go/palisade/coordinator/internal/session"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/token"
 )
@@ -293,9 +293,9 @@ func (g *group) acquire(ctx context.Context, s *leaseState, holding []*leaseStat
 
 // waitRecalled waits until h no longer describes the holder of its key.
 func (g *group) waitRecalled(ctx context.Context, h statemachine.Holder) error {
-	key := backend.Key{KeySummary: statemachine.KeySummary{Holders: []statemachine.Holder{h}}}
+	key := protocol.Key{KeySummary: statemachine.KeySummary{Holders: []statemachine.Holder{h}}}
 	err := g.view.read(ctx, forever, func(ctx context.Context) error {
-		_, err := g.route.Query(ctx, backend.Query{Key: h.Key, Unchanged: key.Digest()})
+		_, err := g.route.Query(ctx, protocol.Query{Key: h.Key, Unchanged: key.Digest()})
 		return err
 	})
 	if err != nil {

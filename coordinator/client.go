@@ -8,9 +8,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
-	"github.com/palisade-go/palisade/coordinator/internal/hostport"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/hostport"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -72,7 +72,7 @@ func Connect(ctx context.Context, cfg ClientConfig) (*Coordinator, error) {
 	common := Config{Cluster: cfg.Cluster, TTL: cfg.TTL, Limits: cfg.Limits, Logger: cfg.Logger, Observers: cfg.Observers}.withCommonDefaults()
 	var p problems
 	process, admin := cfg.validate(ctx, &p)
-	common.validateCommon(&p, backend.MinElectionTimeout)
+	common.validateCommon(&p, protocol.MinElectionTimeout)
 	if err := p.err("Connect"); err != nil {
 		return nil, err
 	}
@@ -121,10 +121,10 @@ func (c ClientConfig) validate(ctx context.Context, p *problems) (process statem
 	} else if certified.Client != "" && name != certified.Client {
 		p.addf("Name is %q, but the certificate names %q: use Instance to distinguish processes", name, certified.Client)
 	}
-	if !backend.ValidInstance(c.Instance) {
+	if !protocol.ValidInstance(c.Instance) {
 		p.addf("Instance is %q: must be at most %d printable ASCII characters, without spaces", truncate(c.Instance), statemachine.MaxNameBytes)
 	}
-	if host, _ := os.Hostname(); c.Instance == "" && backend.ValidInstance(host) {
+	if host, _ := os.Hostname(); c.Instance == "" && protocol.ValidInstance(host) {
 		c.Instance = host
 	}
 	return statemachine.Process{Client: name, Instance: c.Instance}, certified.Admin || c.TLS.IsInsecure()

@@ -8,9 +8,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/coordinator/internal/hostport"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/hostport"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/transport"
@@ -299,8 +299,8 @@ func (c Config) validate() error {
 	}
 	c.validatePeers(&p)
 	c.validateBootstrap(&p)
-	if d := c.ElectionTimeout; d < backend.MinElectionTimeout || d > backend.MaxElectionTimeout || d%electionTimeoutStep != 0 {
-		p.addf("ElectionTimeout is %v: must be %v to %v in steps of %v", d, backend.MinElectionTimeout, backend.MaxElectionTimeout, electionTimeoutStep)
+	if d := c.ElectionTimeout; d < protocol.MinElectionTimeout || d > protocol.MaxElectionTimeout || d%electionTimeoutStep != 0 {
+		p.addf("ElectionTimeout is %v: must be %v to %v in steps of %v", d, protocol.MinElectionTimeout, protocol.MaxElectionTimeout, electionTimeoutStep)
 	}
 	if l := c.ClientLimits; min(l.MaxConnections, l.MaxSessions, l.MaxBytes) < 1 {
 		p.addf("ClientLimits is %+v: all limits must be positive", l)
@@ -318,14 +318,14 @@ func (c Config) validateBootstrap(p *problems) {
 	if c.Epoch > token.MaxEpoch {
 		p.addf("Epoch is %d: must be at most %d", c.Epoch, uint64(token.MaxEpoch))
 	}
-	if c.Groups < 1 || c.Groups > backend.MaxGroups {
-		p.addf("Groups is %d: must be 1 to %d", c.Groups, backend.MaxGroups)
+	if c.Groups < 1 || c.Groups > protocol.MaxGroups {
+		p.addf("Groups is %d: must be 1 to %d", c.Groups, protocol.MaxGroups)
 	}
 	if !slices.Contains([]int{0, 3, 5, 7}, c.Replicas) {
 		p.addf("Replicas is %d: must be 3, 5 or 7, or 0 for every member", c.Replicas)
 	}
-	if c.MaxTTL < 0 || c.MaxTTL > backend.MaxTTL {
-		p.addf("MaxTTL is %v: must be positive and at most %v", c.MaxTTL, backend.MaxTTL)
+	if c.MaxTTL < 0 || c.MaxTTL > protocol.MaxTTL {
+		p.addf("MaxTTL is %v: must be positive and at most %v", c.MaxTTL, protocol.MaxTTL)
 	}
 	r := c.Recover
 	if r == nil {
@@ -369,7 +369,7 @@ func (c Config) validateCommon(p *problems, electionTimeout time.Duration) {
 	} else if _, err := transport.NodeURI(c.Cluster, 1); err != nil {
 		p.addf("Cluster: %w", err)
 	}
-	validateTTL(p, c.TTL, electionTimeout, cmp.Or(c.MaxTTL, backend.MaxTTL))
+	validateTTL(p, c.TTL, electionTimeout, cmp.Or(c.MaxTTL, protocol.MaxTTL))
 	if c.Limits.MaxKeys < 1 || c.Limits.MaxKeys > statemachine.MaxClaims {
 		p.addf("Limits.MaxKeys is %d: must be 1 to %d", c.Limits.MaxKeys, statemachine.MaxClaims)
 	}
@@ -390,7 +390,7 @@ func (c Config) validateCommon(p *problems, electionTimeout time.Duration) {
 }
 
 func validateTTL(p *problems, ttl, electionTimeout, maxTTL time.Duration) {
-	if shortest := backend.MinTTL(electionTimeout); ttl < shortest || ttl > maxTTL {
+	if shortest := protocol.MinTTL(electionTimeout); ttl < shortest || ttl > maxTTL {
 		p.addf("TTL is %v: must be %v (4 election timeouts) to %v (Config.MaxTTL)", ttl, shortest, maxTTL)
 	}
 }

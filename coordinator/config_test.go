@@ -8,7 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -45,7 +45,7 @@ func TestConfig_ResponseTimeout(t *testing.T) {
 		500 * time.Millisecond: 1500 * time.Millisecond,
 		time.Minute:            3 * time.Minute,
 	} {
-		require.Equal(t, limit, backend.ResponseTimeout(election), "E = %v", election)
+		require.Equal(t, limit, protocol.ResponseTimeout(election), "E = %v", election)
 	}
 }
 

@@ -13,12 +13,12 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/caller/router"
+	"github.com/palisade-go/palisade/coordinator/internal/caller/session"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
-	"github.com/palisade-go/palisade/coordinator/internal/relay"
-	"github.com/palisade-go/palisade/coordinator/internal/router"
-	"github.com/palisade-go/palisade/coordinator/internal/session"
+	"github.com/palisade-go/palisade/coordinator/internal/member/relay"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -32,7 +32,7 @@ type Coordinator struct {
 	process  statemachine.Process
 	secret   relay.Secret
 	logger   *slog.Logger        // identifies the process; never blocks
-	host     backend.Host        // nil on a client
+	host     protocol.Host       // nil on a client
 	reloader *transport.Reloader // nil without TLS
 	current  atomic.Pointer[clusterView]
 	counters counters
@@ -93,7 +93,7 @@ func (c *Coordinator) loadTLS(ctx context.Context, cfg transport.TLS, self trans
 
 // start starts the router, which creates the groups once it knows the cluster. If
 // start fails, it closes host.
-func (c *Coordinator) start(host backend.Host, dialer transport.StreamDialer, seeds []string) error {
+func (c *Coordinator) start(host protocol.Host, dialer transport.StreamDialer, seeds []string) error {
 	c.host = host
 	v := c.newView()
 	v.router = router.New(router.Config{
@@ -131,7 +131,7 @@ func (c *Coordinator) electionTimeout() time.Duration {
 
 // responseTimeout bounds calls that never queue.
 func (c *Coordinator) responseTimeout() time.Duration {
-	return backend.ResponseTimeout(c.electionTimeout())
+	return protocol.ResponseTimeout(c.electionTimeout())
 }
 
 func (c *Coordinator) newRef() session.Ref { return session.Ref(c.nextRef.Add(1)) }

@@ -14,10 +14,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/caller/session"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
-	"github.com/palisade-go/palisade/coordinator/internal/diskspace"
-	"github.com/palisade-go/palisade/coordinator/internal/session"
+	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/diskspace"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 )
 
 func TestFatalError_EndsAllRequests(t *testing.T) {
@@ -324,7 +324,7 @@ func TestWatch_Limit(t *testing.T) {
 			_, err, _ = next()
 			return stop, err
 		}
-		c.watches.Store(backend.MaxWatches - 1)
+		c.watches.Store(protocol.MaxWatches - 1)
 		for range 2 {
 			stop, err := watch()
 			require.NoError(t, err)

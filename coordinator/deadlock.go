@@ -7,8 +7,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator/internal/backend"
-	"github.com/palisade-go/palisade/coordinator/internal/deadlock"
+	"github.com/palisade-go/palisade/coordinator/internal/caller/session/deadlock"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -120,7 +120,7 @@ func (cl *call) detectDeadlock(ctx context.Context, leases []*leaseState) (time.
 		if id < 1 || id > statemachine.GroupID(len(groups)) {
 			return nil, nil // from a faulty client
 		}
-		result, err := groups[id-1].route.Query(ctx, backend.Query{Linearizable: true, WaitQueues: requests})
+		result, err := groups[id-1].route.Query(ctx, protocol.Query{Linearizable: true, WaitQueues: requests})
 		return result.WaitQueues, err
 	})
 	if cycle == nil {

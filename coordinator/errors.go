@@ -6,9 +6,9 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/caller/session"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/coordinator/internal/session"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/token"
 )
@@ -83,7 +83,7 @@ var (
 	//
 	// The error is fatal to a member that was left out of a recovery, and to any process
 	// that finds committed log entries missing.
-	ErrClusterChanged = backend.ErrClusterChanged
+	ErrClusterChanged = protocol.ErrClusterChanged
 )
 
 var (
@@ -257,7 +257,7 @@ func rejectionError(e session.Rejected) error {
 				ErrModeMismatch, truncate(m.Key), accessOf(m.InUse), accessOf(m.Requested))
 		}
 	case statemachine.RejectedVersion:
-		return backend.ErrOldGroup
+		return protocol.ErrOldGroup
 	case statemachine.RejectedExhausted:
 		return fmt.Errorf("%w: raise Config.Epoch with Config.Recover", ErrTokensExhausted)
 	}

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator/internal/session"
+	"github.com/palisade-go/palisade/coordinator/internal/caller/session"
 	"github.com/palisade-go/palisade/token"
 )
 

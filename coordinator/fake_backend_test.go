@@ -11,9 +11,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -21,13 +21,13 @@ import (
 // fakeBackend applies proposals directly to in-memory state machines. It has no
 // leader loop, so the groups never expire a lease.
 type fakeBackend struct {
-	backend.Host // methods that the tests do not use
-	cluster      backend.Cluster
-	owner        statemachine.Owner
+	protocol.Host // methods that the tests do not use
+	cluster       protocol.Cluster
+	owner         statemachine.Owner
 
 	mu       sync.Mutex
 	machines map[statemachine.GroupID]*statemachine.Machine
-	sink     func(statemachine.GroupID) backend.Sink
+	sink     func(statemachine.GroupID) protocol.Sink
 	faults   map[statemachine.GroupID]proposalFault
 
 	// The test goroutine may set these between calls.
@@ -54,7 +54,7 @@ func openFake(t *testing.T, cfg Config) (*Coordinator, *fakeBackend) {
 	cfg = cfg.withDefaults()
 	c := newCoordinator(cfg, statemachine.Process{Node: 1}, hooks.From(t.Context()))
 	b := &fakeBackend{
-		cluster: backend.Cluster{
+		cluster: protocol.Cluster{
 			ID: 1, Groups: cfg.Groups, ElectionTimeout: cfg.ElectionTimeout, MaxTTL: fakeMaxTTL,
 			Version: 1, Members: map[statemachine.NodeID]string{1: ""},
 		},
@@ -64,7 +64,7 @@ func openFake(t *testing.T, cfg Config) (*Coordinator, *fakeBackend) {
 	}
 	for id := statemachine.GroupID(1); int(id) <= cfg.Groups; id++ {
 		b.machines[id] = statemachine.New(statemachine.Bootstrap{Group: id})
-		b.cluster.Placement = append(b.cluster.Placement, backend.Placement{Stable: []statemachine.NodeID{1}})
+		b.cluster.Placement = append(b.cluster.Placement, protocol.Placement{Stable: []statemachine.NodeID{1}})
 	}
 	require.NoError(t, c.start(b, nil, nil))
 	t.Cleanup(func() { require.NoError(t, c.Close()) })
@@ -116,9 +116,9 @@ func (b *fakeBackend) apply(group statemachine.GroupID, batch statemachine.Batch
 	}
 }
 
-func (b *fakeBackend) Query(ctx context.Context, group statemachine.GroupID, q backend.Query) (backend.Result, error) {
+func (b *fakeBackend) Query(ctx context.Context, group statemachine.GroupID, q protocol.Query) (protocol.Result, error) {
 	if b.queryDelay > 0 && !wait.Sleep(ctx, b.queryDelay) {
-		return backend.Result{}, ctx.Err()
+		return protocol.Result{}, ctx.Err()
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -131,7 +131,7 @@ func (b *fakeBackend) Query(ctx context.Context, group statemachine.GroupID, q b
 	return result, b.queryErr
 }
 
-func (b *fakeBackend) Start(l backend.Listener) error {
+func (b *fakeBackend) Start(l protocol.Listener) error {
 	l.SetCluster(b.cluster)
 	b.sink = l.Sink
 	for id, m := range b.machines {
@@ -153,14 +153,16 @@ func (b *fakeBackend) Holders(group statemachine.GroupID, claims []statemachine.
 	return nil
 }
 
-func (b *fakeBackend) Status(statemachine.GroupID) backend.GroupStatus { return backend.GroupStatus{} }
-func (b *fakeBackend) Health() backend.Health                          { return backend.Health{Admitted: true} }
-func (b *fakeBackend) Membership() catalog.Status                      { return catalog.Status{} }
-func (b *fakeBackend) HasReplica(statemachine.GroupID) bool            { return true }
-func (b *fakeBackend) Accepting() error                                { return b.acceptErr }
-func (b *fakeBackend) Resign(context.Context)                          {}
-func (b *fakeBackend) Disconnect()                                     {}
-func (b *fakeBackend) Close() error                                    { return nil }
+func (b *fakeBackend) Status(statemachine.GroupID) protocol.GroupStatus {
+	return protocol.GroupStatus{}
+}
+func (b *fakeBackend) Health() protocol.Health              { return protocol.Health{Admitted: true} }
+func (b *fakeBackend) Membership() catalog.Status           { return catalog.Status{} }
+func (b *fakeBackend) HasReplica(statemachine.GroupID) bool { return true }
+func (b *fakeBackend) Accepting() error                     { return b.acceptErr }
+func (b *fakeBackend) Resign(context.Context)               {}
+func (b *fakeBackend) Disconnect()                          {}
+func (b *fakeBackend) Close() error                         { return nil }
 
 func mustAcquire(t *testing.T, c *Coordinator, key string, opts ...AcquireOption) *Lease {
 	t.Helper()

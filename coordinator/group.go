@@ -9,16 +9,16 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator/internal/pacer"
+	"github.com/palisade-go/palisade/coordinator/internal/caller/router/pacer"
 
-	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/caller/placement"
+	"github.com/palisade-go/palisade/coordinator/internal/caller/router"
+	"github.com/palisade-go/palisade/coordinator/internal/caller/session"
+	"github.com/palisade-go/palisade/coordinator/internal/caller/session/keepalive"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
-	"github.com/palisade-go/palisade/coordinator/internal/placement"
-	"github.com/palisade-go/palisade/coordinator/internal/router"
-	"github.com/palisade-go/palisade/coordinator/internal/session"
-	"github.com/palisade-go/palisade/coordinator/internal/session/keepalive"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
-	"github.com/palisade-go/palisade/coordinator/internal/watchdog"
+	"github.com/palisade-go/palisade/coordinator/internal/wait/watchdog"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -71,7 +71,7 @@ const (
 	forever time.Duration = math.MaxInt64
 )
 
-func newGroup(v *clusterView, cluster backend.Cluster, route *router.Route) *group {
+func newGroup(v *clusterView, cluster protocol.Cluster, route *router.Route) *group {
 	c := v.c
 	g := &group{
 		c:             c,
@@ -175,7 +175,7 @@ func (g *group) run() {
 			g.persistentAt, g.persistent = never, true
 			g.emitRenewal()
 		}
-		sleep := min(g.nextWakeup(now), backend.MaxTTL) // so that wakeAt cannot overflow
+		sleep := min(g.nextWakeup(now), protocol.MaxTTL) // so that wakeAt cannot overflow
 		timer.Reset(sleep)
 		g.wakeAt = now.Add(sleep)
 		g.mu.Unlock()
@@ -476,7 +476,7 @@ func (g *group) Installed(state statemachine.SessionState) {
 }
 
 // Leader implements router.Sink.
-func (g *group) Leader(info backend.LeaderInfo) {
+func (g *group) Leader(info protocol.LeaderInfo) {
 	g.c.counters.leaderChanges.Add(1)
 	g.leader.Store(uint64(info.Leader))
 	g.c.events.emit(&LeaderEvent{At: time.Now(), Group: int(g.id), Leader: NodeID(info.Leader), Term: info.Term})

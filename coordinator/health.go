@@ -8,7 +8,7 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 )
 
@@ -122,7 +122,7 @@ func (c *Coordinator) WaitReady(ctx context.Context) error {
 			if err := g.route.Accepting(); err != nil {
 				return publicError(err)
 			}
-			if _, err := g.route.Query(ctx, backend.Query{Linearizable: true}); err != nil {
+			if _, err := g.route.Query(ctx, protocol.Query{Linearizable: true}); err != nil {
 				return err
 			}
 		}

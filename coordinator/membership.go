@@ -9,8 +9,8 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 )
 
@@ -34,7 +34,7 @@ var (
 
 	// ErrRemoved means that this member was removed or replaced. A running process keeps its
 	// leases and takes locks like a client, but the data directory cannot be opened again.
-	ErrRemoved = backend.ErrRemoved
+	ErrRemoved = protocol.ErrRemoved
 )
 
 // AddMember adds a member with the given ID and host:port. Start the new node, before or
@@ -91,13 +91,13 @@ func (c *Coordinator) changeMembership(ctx context.Context, op string, ch catalo
 		return &Error{op, "", OutcomeNotApplied, err}
 	}
 	ch.ID, ch.By = rand.Uint64(), processOf(c.process).String()
-	return c.view().admin(ctx, op, "", forever, backend.AdminRequest{Change: ch})
+	return c.view().admin(ctx, op, "", forever, protocol.AdminRequest{Change: ch})
 }
 
 // admin commits a change. A change that was meant for one cluster is not repeated in its
 // successor.
-func (v *clusterView) admin(ctx context.Context, op, key string, timeout time.Duration, r backend.AdminRequest) error {
-	var result backend.AdminResult
+func (v *clusterView) admin(ctx context.Context, op, key string, timeout time.Duration, r protocol.AdminRequest) error {
+	var result protocol.AdminResult
 	err := v.read(ctx, timeout, func(ctx context.Context) (err error) {
 		result, err = v.router.Admin(ctx, r)
 		return err
@@ -111,9 +111,9 @@ func (v *clusterView) admin(ctx context.Context, op, key string, timeout time.Du
 	return nil
 }
 
-func (c *Coordinator) describe(ctx context.Context, stale bool) (result backend.AdminResult, err error) {
+func (c *Coordinator) describe(ctx context.Context, stale bool) (result protocol.AdminResult, err error) {
 	err = c.read(ctx, c.responseTimeout(), func(ctx context.Context, v *clusterView) (err error) {
-		result, err = v.router.Admin(ctx, backend.AdminRequest{Stale: stale})
+		result, err = v.router.Admin(ctx, protocol.AdminRequest{Stale: stale})
 		return err
 	})
 	return result, err
@@ -152,7 +152,7 @@ func (c *Coordinator) WaitReconciled(ctx context.Context) error {
 	var pending []PendingStep
 	err := c.read(ctx, forever, func(ctx context.Context, v *clusterView) error {
 		for {
-			result, err := v.router.Admin(ctx, backend.AdminRequest{})
+			result, err := v.router.Admin(ctx, protocol.AdminRequest{})
 			if err != nil || len(result.Status.Pending) == 0 {
 				return err
 			}

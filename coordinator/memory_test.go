@@ -12,9 +12,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator/internal/identity"
+	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/member/pebblestore"
 	"github.com/palisade-go/palisade/internal/testutil"
-	"github.com/palisade-go/palisade/statemachine/pebblestore"
 )
 
 // openForMeasurement opens a single node on which nothing times out.
@@ -82,7 +82,7 @@ func TestMemory_FinishedRequestsAreFreed(t *testing.T) {
 	require.Zero(t, group.Waiters)
 
 	require.NoError(t, c.Close())
-	store, err := pebblestore.Open(filepath.Join(c.cfg.Dir, identity.MachinesDir), pebblestore.Options{})
+	store, err := pebblestore.Open(filepath.Join(c.cfg.Dir, datadir.MachinesDir), pebblestore.Options{})
 	require.NoError(t, err)
 	defer store.Close()
 	require.Less(t, store.DiskBytes(), uint64(64<<20))

@@ -7,12 +7,12 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator/internal/admission"
-	"github.com/palisade-go/palisade/coordinator/internal/diskspace"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
-	"github.com/palisade-go/palisade/coordinator/internal/host"
-	"github.com/palisade-go/palisade/coordinator/internal/identity"
-	"github.com/palisade-go/palisade/coordinator/internal/relay"
+	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/diskspace"
+	"github.com/palisade-go/palisade/coordinator/internal/member/host"
+	"github.com/palisade-go/palisade/coordinator/internal/member/host/admission"
+	"github.com/palisade-go/palisade/coordinator/internal/member/relay"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -132,16 +132,16 @@ var (
 
 	// ErrDirectoryInUse means that another Coordinator, in this process or another
 	// one, has the directory open.
-	ErrDirectoryInUse = identity.ErrInUse
+	ErrDirectoryInUse = datadir.ErrInUse
 
 	// ErrDirectoryFormat means that the directory was written by an incompatible
 	// version of this library.
-	ErrDirectoryFormat = identity.ErrFormat
+	ErrDirectoryFormat = datadir.ErrFormat
 
 	// ErrDirectoryCorrupt means that part of the directory is missing or
 	// unreadable. Open does not reinitialize it, because a node that has lost its
 	// Raft state could vote twice in one term. Empty the directory and replace the member.
-	ErrDirectoryCorrupt = identity.ErrCorrupt
+	ErrDirectoryCorrupt = datadir.ErrCorrupt
 
 	// ErrRolledBack means that the directory is an old copy, such as a restored backup or
 	// volume snapshot. The member stops. At its next start it archives the data and waits
@@ -170,7 +170,7 @@ type MismatchError struct {
 	Configured string
 }
 
-func (e *MismatchError) Error() string { return (*identity.MismatchError)(e).Error() }
+func (e *MismatchError) Error() string { return (*datadir.MismatchError)(e).Error() }
 
 // publicError replaces internal error types with their public equivalents.
 func publicError(err error) error {
@@ -179,7 +179,7 @@ func publicError(err error) error {
 	}
 	var (
 		disk     *diskspace.Error
-		mismatch *identity.MismatchError
+		mismatch *datadir.MismatchError
 	)
 	switch {
 	case errors.As(err, &disk):

@@ -9,10 +9,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -251,7 +251,7 @@ func init() {
 
 // validate checks r. p holds any problems found earlier.
 func (c *Coordinator) validate(r *request, p problems) error {
-	e, maxTTL := cmp.Or(c.cfg.ElectionTimeout, backend.MinElectionTimeout), backend.MaxTTL
+	e, maxTTL := cmp.Or(c.cfg.ElectionTimeout, protocol.MinElectionTimeout), protocol.MaxTTL
 	if cluster, ok := r.view.router.Cluster(); ok {
 		e, maxTTL, r.validated = cluster.ElectionTimeout, cluster.MaxTTL, true
 	}
@@ -266,8 +266,8 @@ func (c *Coordinator) validate(r *request, p problems) error {
 	if r.hasWaitTimeout && r.waitTimeout <= 0 {
 		p.addf("wait timeout is %v: must be positive", r.waitTimeout)
 	}
-	if r.hasMaxHold && r.maxHold < backend.MinTTL(e) {
-		p.addf("max hold is %v: must be at least %v (4 election timeouts)", r.maxHold, backend.MinTTL(e))
+	if r.hasMaxHold && r.maxHold < protocol.MinTTL(e) {
+		p.addf("max hold is %v: must be at least %v (4 election timeouts)", r.maxHold, protocol.MinTTL(e))
 	}
 	if limit := maxMetadata(r.metadata); len(r.metadata) > limit {
 		p.addf("metadata has %d bytes: must be at most %d", len(r.metadata), limit)
@@ -280,8 +280,8 @@ func (c *Coordinator) validate(r *request, p problems) error {
 	case !r.hasCache:
 	case r.exclusive:
 		p.addf("WithCache cannot be used here, because other processes must see each change of holder")
-	case r.cache <= 0 || r.cache > backend.MaxTTL:
-		p.addf("cache time is %v: must be positive and at most %v", r.cache, backend.MaxTTL)
+	case r.cache <= 0 || r.cache > protocol.MaxTTL:
+		p.addf("cache time is %v: must be positive and at most %v", r.cache, protocol.MaxTTL)
 	case len(r.keys) != 1 || r.access(r.keys[0]).Mode != ModeExclusive:
 		p.addf("WithCache requires one exclusive key")
 	case r.hasMaxHold || r.hasMinHold || r.hasLockDelay || r.hasID:

@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/token"
 )
@@ -127,7 +127,7 @@ type HolderSet struct {
 	Unlisted int
 }
 
-func holderSetOf(k backend.Key) HolderSet {
+func holderSetOf(k protocol.Key) HolderSet {
 	set := HolderSet{Unlisted: k.Unlisted}
 	for _, h := range k.Holders {
 		if h.Delay == 0 {
@@ -163,7 +163,7 @@ func (c *Coordinator) Inspect(ctx context.Context, key string) (KeyInfo, error) 
 	if err := checkQuery(ctx, "Inspect", key, nil); err != nil {
 		return KeyInfo{}, err
 	}
-	state, _, err := c.readKey(ctx, backend.Query{Linearizable: true, Key: key, MaxWaiters: math.MaxInt})
+	state, _, err := c.readKey(ctx, protocol.Query{Linearizable: true, Key: key, MaxWaiters: math.MaxInt})
 	if err != nil {
 		return KeyInfo{}, &Error{"Inspect", truncate(key), OutcomeNotApplied, err}
 	}
@@ -194,7 +194,7 @@ func (c *Coordinator) InspectLocal(ctx context.Context, key string, maxWaiters i
 	if err := checkQuery(ctx, "InspectLocal", key, nil); err != nil {
 		return KeyState{}, false, err
 	}
-	state, found, err := c.readKey(ctx, backend.Query{Key: key, MaxWaiters: maxWaiters})
+	state, found, err := c.readKey(ctx, protocol.Query{Key: key, MaxWaiters: maxWaiters})
 	if err != nil {
 		return KeyState{}, false, &Error{"InspectLocal", truncate(key), OutcomeNotApplied, err}
 	}
@@ -215,7 +215,7 @@ func (c *Coordinator) Keys(ctx context.Context, maxWaiters int) iter.Seq2[KeySta
 			return
 		}
 		if !c.view().router.Connected() {
-			if _, _, err := c.readKey(ctx, backend.Query{}); err != nil {
+			if _, _, err := c.readKey(ctx, protocol.Query{}); err != nil {
 				yield(KeyState{}, &Error{"Keys", "", OutcomeNotApplied, err})
 				return
 			}
@@ -231,7 +231,7 @@ func (c *Coordinator) Keys(ctx context.Context, maxWaiters int) iter.Seq2[KeySta
 		}
 		for _, g := range append(hosted, remote...) {
 			more := true
-			err := g.scan(ctx, maxWaiters, func(k backend.Key) bool {
+			err := g.scan(ctx, maxWaiters, func(k protocol.Key) bool {
 				more = yield(g.keyState(k.Key, k), nil)
 				return more
 			})
@@ -246,13 +246,13 @@ func (c *Coordinator) Keys(ctx context.Context, maxWaiters int) iter.Seq2[KeySta
 	}
 }
 
-func (g *group) scan(ctx context.Context, maxWaiters int, fn func(backend.Key) bool) error {
+func (g *group) scan(ctx context.Context, maxWaiters int, fn func(protocol.Key) bool) error {
 	if g.hosted() {
 		return g.c.host.Scan(ctx, g.id, maxWaiters, fn)
 	}
 	// Wait for a working connection, because a scan is not retried.
 	err := g.view.read(ctx, g.c.responseTimeout(), func(ctx context.Context) error {
-		_, err := g.route.Query(ctx, backend.Query{})
+		_, err := g.route.Query(ctx, protocol.Query{})
 		return err
 	})
 	if err != nil {
@@ -289,19 +289,19 @@ func (c *Coordinator) Watch(ctx context.Context, key string) iter.Seq2[HolderSet
 // watch repeats a blocking query, so members keep no state for it between changes.
 func (c *Coordinator) watch(ctx context.Context, key string, yield func(HolderSet, error) bool) error {
 	defer c.watches.Add(-1)
-	if c.watches.Add(1) > backend.MaxWatches {
-		return fmt.Errorf("%w: process has %d watches: stop some, or use List", ErrQueueFull, backend.MaxWatches)
+	if c.watches.Add(1) > protocol.MaxWatches {
+		return fmt.Errorf("%w: process has %d watches: stop some, or use List", ErrQueueFull, protocol.MaxWatches)
 	}
 	var (
 		view   *clusterView // of last
-		last   backend.Result
+		last   protocol.Result
 		digest uint64 // of the last state yielded
 	)
 	for {
 		err := c.read(ctx, forever, func(ctx context.Context, v *clusterView) error {
-			q := backend.Query{Key: key, MinIndex: last.Index, Unchanged: digest}
+			q := protocol.Query{Key: key, MinIndex: last.Index, Unchanged: digest}
 			if v != view {
-				q = backend.Query{Key: key, Linearizable: true}
+				q = protocol.Query{Key: key, Linearizable: true}
 			}
 			result, err := v.groupOf(key).route.Query(ctx, q)
 			if err == nil {
@@ -354,8 +354,8 @@ const (
 // done first, or if any group does not respond in time, as for Inspect.
 func (c *Coordinator) List(ctx context.Context, opts ListOptions) (page ListPage, err error) {
 	var p problems
-	if opts.Limit < 0 || opts.Limit > backend.MaxListKeys {
-		p.addf("Limit is %d: must be 0 to %d", opts.Limit, backend.MaxListKeys)
+	if opts.Limit < 0 || opts.Limit > protocol.MaxListKeys {
+		p.addf("Limit is %d: must be 0 to %d", opts.Limit, protocol.MaxListKeys)
 	}
 	if max(len(opts.Prefix), len(opts.After)) > statemachine.MaxKeyBytes {
 		p.addf("Prefix and After must have at most %d bytes", statemachine.MaxKeyBytes)
@@ -380,10 +380,10 @@ func (v *clusterView) list(ctx context.Context, opts ListOptions) (page ListPage
 		return page, err
 	}
 	limit := cmp.Or(opts.Limit, defaultListLimit)
-	selection := backend.Range{Prefix: opts.Prefix, After: opts.After, Limit: limit + 1}
-	results := make([]backend.Result, len(v.groups))
+	selection := protocol.Range{Prefix: opts.Prefix, After: opts.After, Limit: limit + 1}
+	results := make([]protocol.Result, len(v.groups))
 	err = v.readEach(ctx, len(v.groups), func(ctx context.Context, i int) (err error) {
-		results[i], err = v.groups[i].route.Query(ctx, backend.Query{Linearizable: true, List: &selection})
+		results[i], err = v.groups[i].route.Query(ctx, protocol.Query{Linearizable: true, List: &selection})
 		return err
 	})
 	if err != nil {
@@ -401,7 +401,7 @@ func (v *clusterView) list(ctx context.Context, opts ListOptions) (page ListPage
 	page.Keys = make([]KeyState, len(keys))
 	err = v.readEach(ctx, len(keys), func(ctx context.Context, i int) error {
 		g := v.groupOf(keys[i])
-		result, err := g.route.Query(ctx, backend.Query{Key: keys[i], MinIndex: results[g.id-1].Index})
+		result, err := g.route.Query(ctx, protocol.Query{Key: keys[i], MinIndex: results[g.id-1].Index})
 		if result.Found {
 			page.Keys[i] = g.keyState(keys[i], result.Key)
 		}
@@ -425,8 +425,8 @@ func (v *clusterView) readEach(ctx context.Context, n int, fn func(ctx context.C
 }
 
 // readKey runs a key query and reports whether the key is in use.
-func (c *Coordinator) readKey(ctx context.Context, q backend.Query) (_ KeyState, found bool, err error) {
-	var result backend.Result
+func (c *Coordinator) readKey(ctx context.Context, q protocol.Query) (_ KeyState, found bool, err error) {
+	var result protocol.Result
 	var g *group
 	if v := c.view(); !q.Linearizable && v.router.Connected() && v.groupOf(q.Key).hosted() {
 		g = v.groupOf(q.Key)
@@ -441,7 +441,7 @@ func (c *Coordinator) readKey(ctx context.Context, q backend.Query) (_ KeyState,
 }
 
 // query sends q to the group of its key.
-func (c *Coordinator) query(ctx context.Context, q backend.Query) (g *group, result backend.Result, err error) {
+func (c *Coordinator) query(ctx context.Context, q protocol.Query) (g *group, result protocol.Result, err error) {
 	err = c.read(ctx, c.responseTimeout(), func(ctx context.Context, v *clusterView) (err error) {
 		g = v.groupOf(q.Key)
 		result, err = g.route.Query(ctx, q)
@@ -450,7 +450,7 @@ func (c *Coordinator) query(ctx context.Context, q backend.Query) (g *group, res
 	return g, result, err
 }
 
-func (g *group) keyState(key string, k backend.Key) KeyState {
+func (g *group) keyState(key string, k protocol.Key) KeyState {
 	state := KeyState{Key: key, Group: int(g.id), HolderSet: holderSetOf(k), Waiters: k.Waiters}
 	for _, w := range k.Queue {
 		_, metadata := unpackMetadata(w.Metadata)
@@ -533,7 +533,7 @@ func (c *Coordinator) lookupRequest(ctx context.Context, v *clusterView, key, id
 		return local, nil
 	}
 	g := v.groupOf(key)
-	result, err := g.route.Query(ctx, backend.Query{Key: key, RequestID: id, Session: statemachine.SessionID(g.sessionID.Load())})
+	result, err := g.route.Query(ctx, protocol.Query{Key: key, RequestID: id, Session: statemachine.SessionID(g.sessionID.Load())})
 	switch {
 	case err != nil || !result.Found:
 		return local, err

@@ -4,7 +4,7 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/token"
 )
@@ -39,7 +39,7 @@ func (c *Coordinator) Revoke(ctx context.Context, key string, t token.Token, rea
 	const op = "Revoke"
 	var p problems
 	p.checkLen("reason", reason, statemachine.MaxReasonBytes)
-	if !backend.Printable(reason) {
+	if !protocol.Printable(reason) {
 		p.addf("reason must be UTF-8 without control characters")
 	}
 	if t == 0 {
@@ -49,14 +49,14 @@ func (c *Coordinator) Revoke(ctx context.Context, key string, t token.Token, rea
 		return err
 	}
 	// Check first, because a retried command could not tell whether it had ended the request.
-	g, result, err := c.query(ctx, backend.Query{Linearizable: true, Key: key, Token: t})
+	g, result, err := c.query(ctx, protocol.Query{Linearizable: true, Key: key, Token: t})
 	if err == nil && !result.Found {
 		err = fmt.Errorf("%w: no lease or waiter has token %v; it may have ended", ErrNotFound, t)
 	}
 	if err != nil {
 		return &Error{op, truncate(key), OutcomeNotApplied, err}
 	}
-	return g.view.admin(ctx, op, truncate(key), c.responseTimeout(), backend.AdminRequest{Revoke: &statemachine.Revoke{
+	return g.view.admin(ctx, op, truncate(key), c.responseTimeout(), protocol.AdminRequest{Revoke: &statemachine.Revoke{
 		Key: key, Token: t, Revocation: statemachine.Revocation{By: c.process.String(), Reason: reason},
 	}})
 }

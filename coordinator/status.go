@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator/internal/backend"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -221,11 +221,11 @@ func (c *Coordinator) Status() Status {
 }
 
 // health returns the state of the member's host or of the client's connections.
-func (c *Coordinator) health() backend.Health {
+func (c *Coordinator) health() protocol.Health {
 	if c.host != nil {
 		return c.host.Health()
 	}
-	health := backend.Health{Peers: c.view().router.Peers(), Admitted: c.view().router.Connected()}
+	health := protocol.Health{Peers: c.view().router.Peers(), Admitted: c.view().router.Connected()}
 	for i, p := range health.Peers {
 		var rejected *transport.RejectedError
 		if errors.As(p.Err, &rejected) {
@@ -237,7 +237,7 @@ func (c *Coordinator) health() backend.Health {
 
 func (g *group) status() GroupStatus {
 	route, host := g.route.Status(), g.c.host
-	r := backend.GroupStatus{LeaderInfo: route.LeaderInfo, Meta: statemachine.Meta{Applied: route.Index}}
+	r := protocol.GroupStatus{LeaderInfo: route.LeaderInfo, Meta: statemachine.Meta{Applied: route.Index}}
 	var applying time.Duration
 	hosted := g.hosted()
 	if hosted {

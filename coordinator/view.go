@@ -10,11 +10,11 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator/internal/pacer"
+	"github.com/palisade-go/palisade/coordinator/internal/caller/router/pacer"
 
-	"github.com/palisade-go/palisade/coordinator/internal/backend"
-	"github.com/palisade-go/palisade/coordinator/internal/router"
-	"github.com/palisade-go/palisade/coordinator/internal/routing"
+	"github.com/palisade-go/palisade/coordinator/internal/caller/router"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/routing"
 )
 
 // clusterView holds the state that is valid in only one cluster: connections, routes
@@ -78,7 +78,7 @@ func (c *Coordinator) followRecoveries() {
 	}
 }
 
-func (v *clusterView) addGroup(cluster backend.Cluster, route *router.Route) router.Sink {
+func (v *clusterView) addGroup(cluster protocol.Cluster, route *router.Route) router.Sink {
 	g := newGroup(v, cluster, route)
 	v.groups = append(v.groups, g)
 	go g.run()

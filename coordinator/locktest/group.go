@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/raftnode"
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode"
 )
 
 // Group returns the group that owns key. Groups are numbered from 1. It fails the

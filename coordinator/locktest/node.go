@@ -13,10 +13,10 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
-	"github.com/palisade-go/palisade/coordinator/internal/diskspace"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/diskspace"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/internal/nosync"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -226,7 +226,7 @@ func (n *Node) config() coordinator.Config {
 	c := n.cluster
 	cfg := coordinator.Config{
 		Dir: n.dir, Cluster: "locktest", NodeID: coordinator.NodeID(n.id), Peers: maps.Clone(c.addresses),
-		ElectionTimeout: ElectionTimeout, TTL: TTL, MaxTTL: backend.MaxTTL, Groups: Groups, Logger: c.opts.logger, TLS: transport.Insecure,
+		ElectionTimeout: ElectionTimeout, TTL: TTL, MaxTTL: protocol.MaxTTL, Groups: Groups, Logger: c.opts.logger, TLS: transport.Insecure,
 	}
 	n.mu.Lock()
 	if n.joinPeers != nil {

@@ -106,7 +106,7 @@ func (c *cluster) Close() error {
 // Role is the child process role of a node.
 const Role = "engine"
 
-// These match coordinator/internal/raftnode at the default election timeout.
+// These match coordinator/internal/member/raftnode at the default election timeout.
 const (
 	tick            = coordinator.DefaultElectionTimeout / electionTicks
 	electionTicks   = 50

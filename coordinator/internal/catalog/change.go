@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/palisade-go/palisade/coordinator/internal/hostport"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/hostport"
 )
 
 // Op is a kind of membership change.

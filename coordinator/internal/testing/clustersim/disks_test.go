@@ -15,7 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/identity"
+	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 )
@@ -178,7 +178,7 @@ func (r *run) loseFiles(n *node) effect {
 	}
 	voter := len(hostedGroups(n.process.Coordinator.Status())) > 0
 	r.crash(n, afterKill)
-	lost := workload.Pick(r.rng, []string{"identity.json"}, []string{identity.RaftDir}, []string{identity.RaftDir, identity.MachinesDir}, nil)
+	lost := workload.Pick(r.rng, []string{"identity.json"}, []string{datadir.RaftDir}, []string{datadir.RaftDir, datadir.MachinesDir}, nil)
 	r.logf("  lost %v", lost)
 	for _, name := range lost {
 		path := filepath.Join(n.dir, name)

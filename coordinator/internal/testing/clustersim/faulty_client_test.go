@@ -9,9 +9,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/coordinator/internal/relay"
+	"github.com/palisade-go/palisade/coordinator/internal/member/relay"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
@@ -65,7 +65,7 @@ var misuses = []misuse{
 			statemachine.Revoke{Key: c.key(), Token: 1},
 			statemachine.Upgrade{Version: statemachine.OptionsVersion},
 			statemachine.SetCatalog{Version: 1},
-			backend.MemberSession(b.Owner, 1),
+			protocol.MemberSession(b.Owner, 1),
 		))
 	})},
 	{"short TTL", inAcquire(func(c *faultyConn, a *statemachine.Acquire) { a.TTL = c.tooShort() })},
@@ -100,17 +100,17 @@ var misuses = []misuse{
 	}},
 	{"oversized query", func(c *faultyConn) bool {
 		_, err := c.Query(c.ctx, c.group, workload.Pick(c.rng,
-			backend.Query{Key: strings.Repeat("k", statemachine.MaxKeyBytes+1)},
-			backend.Query{List: &backend.Range{Limit: backend.MaxListKeys + 2}},
+			protocol.Query{Key: strings.Repeat("k", statemachine.MaxKeyBytes+1)},
+			protocol.Query{List: &protocol.Range{Limit: protocol.MaxListKeys + 2}},
 		))
 		return err == nil
 	}},
 	{"membership change", func(c *faultyConn) bool {
 		op := workload.Pick(c.rng, catalog.OpAdd, catalog.OpRemove, catalog.OpReplace)
-		return c.permitted(backend.AdminRequest{Change: catalog.Change{ID: c.rng.Uint64(), Op: op, Node: c.Node, By: "node 1"}})
+		return c.permitted(protocol.AdminRequest{Change: catalog.Change{ID: c.rng.Uint64(), Op: op, Node: c.Node, By: "node 1"}})
 	}},
 	{"revocation", func(c *faultyConn) bool {
-		return c.permitted(backend.AdminRequest{Revoke: &statemachine.Revoke{Key: c.key(), Token: 1}})
+		return c.permitted(protocol.AdminRequest{Revoke: &statemachine.Revoke{Key: c.key(), Token: 1}})
 	}},
 	{"request above the quota", func(c *faultyConn) bool {
 		a := c.acquire()
@@ -226,7 +226,7 @@ func (f *faultyClient) dial(ctx context.Context, address string, group statemach
 		faultyClient: f, Conn: conn, ctx: ctx, address: address, stream: stream, group: group,
 		events: make(chan statemachine.Event, maxEvents),
 	}
-	go conn.Run(func(statemachine.GroupID) backend.Sink { return c }, func(backend.Cluster) {})
+	go conn.Run(func(statemachine.GroupID) protocol.Sink { return c }, func(protocol.Cluster) {})
 	return c
 }
 
@@ -235,7 +235,7 @@ type dialed struct{ stream transport.Stream }
 
 func (d dialed) DialStream(context.Context, string) (transport.Stream, error) { return d.stream, nil }
 
-// Applied implements backend.Sink.
+// Applied implements protocol.Sink.
 func (c *faultyConn) Applied(_ statemachine.Index, events []statemachine.Event) {
 	for _, e := range events {
 		select {
@@ -245,14 +245,14 @@ func (c *faultyConn) Applied(_ statemachine.Index, events []statemachine.Event) 
 	}
 }
 
-// Installed implements backend.Sink. It reports a state as the opening of its session, which
+// Installed implements protocol.Sink. It reports a state as the opening of its session, which
 // is zero if there is none.
 func (c *faultyConn) Installed(state statemachine.SessionState) {
 	c.Applied(state.Index, []statemachine.Event{statemachine.SessionOpened{Session: state.Session}})
 }
 
-// Leader implements backend.Sink.
-func (c *faultyConn) Leader(backend.LeaderInfo) {}
+// Leader implements protocol.Sink.
+func (c *faultyConn) Leader(protocol.LeaderInfo) {}
 
 // nextEvent waits for an event of type E. It returns false if the step ends first.
 func nextEvent[E statemachine.Event](c *faultyConn) (event E, ok bool) {
@@ -293,7 +293,7 @@ func (c *faultyConn) checkReads() {
 		c.clusters[c.Cluster.ID] = seen
 	}
 	highest := seen.indexes[c.group]
-	q := workload.Pick(c.rng, backend.Query{MinIndex: highest}, backend.Query{Linearizable: true})
+	q := workload.Pick(c.rng, protocol.Query{MinIndex: highest}, protocol.Query{Linearizable: true})
 	start := time.Now()
 	result, err := c.Query(c.ctx, c.group, q)
 	if err != nil {
@@ -323,12 +323,12 @@ func (c *faultyConn) checkRecoveryWait() {
 // responds reports whether the member answers another request. A member handles the requests of
 // a connection in order and closes it after an invalid one, so it has accepted all earlier ones.
 func (c *faultyConn) responds() bool {
-	_, err := c.Query(c.ctx, c.group, backend.Query{})
+	_, err := c.Query(c.ctx, c.group, protocol.Query{})
 	return err == nil
 }
 
 // permitted reports whether the member answers with anything but ErrPermissionDenied.
-func (c *faultyConn) permitted(request backend.AdminRequest) bool {
+func (c *faultyConn) permitted(request protocol.AdminRequest) bool {
 	result, err := c.Admin(c.ctx, request)
 	return err == nil && (result.Refused == nil || !errors.Is(result.Refused, catalog.ErrPermissionDenied))
 }
@@ -337,7 +337,7 @@ func (c *faultyConn) permitted(request backend.AdminRequest) bool {
 // the group must ignore the batch. It reports whether the key is in use after a later batch.
 func (c *faultyConn) useOtherSession() bool {
 	victim := c.session
-	_ = c.Scan(c.ctx, c.group, 0, func(k backend.Key) bool {
+	_ = c.Scan(c.ctx, c.group, 0, func(k protocol.Key) bool {
 		if holder, ok := k.FirstLease(); ok {
 			victim = holder.Lease.Session
 		}
@@ -354,7 +354,7 @@ func (c *faultyConn) useOtherSession() bool {
 
 	later := c.acquire()
 	c.grant(later, statemachine.Release{Seq: later.Seq})
-	result, err := c.Query(c.ctx, c.group, backend.Query{Key: key})
+	result, err := c.Query(c.ctx, c.group, protocol.Query{Key: key})
 	return err == nil && result.Found
 }
 
@@ -372,7 +372,7 @@ func (c *faultyConn) forgeRevoker() bool {
 	}
 	defer admin.Close()
 	forged := statemachine.Revocation{By: "node 1", Reason: "forged"}
-	admin.permitted(backend.AdminRequest{Revoke: &statemachine.Revoke{Key: a.Claims[0].Key, Token: granted.Token, Revocation: forged}})
+	admin.permitted(protocol.AdminRequest{Revoke: &statemachine.Revoke{Key: a.Claims[0].Key, Token: granted.Token, Revocation: forged}})
 	revoked, ok := nextEvent[statemachine.Revoked](c)
 	return ok && revoked.By != statemachine.Process{Client: faultyName}.String()
 }
@@ -397,7 +397,7 @@ func (c *faultyConn) key() string { return fmt.Sprint(c.r.freeTags[c.group-1], f
 func (c *faultyConn) acquire() statemachine.Acquire {
 	c.seq++
 	return statemachine.Acquire{
-		Seq: statemachine.Seq(c.seq), TTL: backend.MinTTL(c.r.ElectionTimeout),
+		Seq: statemachine.Seq(c.seq), TTL: protocol.MinTTL(c.r.ElectionTimeout),
 		Claims: []statemachine.Claim{{Key: c.key(), Mode: statemachine.Exclusive}},
 	}
 }
@@ -420,7 +420,7 @@ func (c *faultyConn) encode(b statemachine.Batch) []byte {
 
 // tooShort returns a nonzero duration below the shortest TTL that any cluster allows.
 func (c *faultyConn) tooShort() time.Duration {
-	return workload.Pick(c.rng, -time.Second, 1, backend.MinTTL(backend.MinElectionTimeout)-1)
+	return workload.Pick(c.rng, -time.Second, 1, protocol.MinTTL(protocol.MinElectionTimeout)-1)
 }
 
 // above returns a duration above limit.

@@ -12,10 +12,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/coordinator/internal/diskspace"
-	"github.com/palisade-go/palisade/coordinator/internal/fanout"
+	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/diskspace"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/fanout"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
@@ -29,12 +29,12 @@ const MaxTTL = time.Hour
 
 // Cluster is a set of members. Node 1 leads all groups at first.
 type Cluster struct {
-	Config backend.Cluster // may be changed before use
+	Config protocol.Cluster // may be changed before use
 	Hosts  map[statemachine.NodeID]*Host
 
 	mu       sync.Mutex // held while a Sink runs, as in package raftnode
 	machines []*statemachine.Machine
-	leader   backend.LeaderInfo
+	leader   protocol.LeaderInfo
 	applied  wait.Signal
 }
 
@@ -48,22 +48,22 @@ func New(epoch uint64) *Cluster { return NewSized(epoch, 3, 2) }
 // NewSized is like New. It places group g on members g, g+1 and g+2, wrapping around.
 func NewSized(epoch uint64, members, groups int) *Cluster {
 	c := &Cluster{
-		Config: backend.Cluster{
+		Config: protocol.Cluster{
 			ID: catalog.ClusterID(1 + epoch), Epoch: epoch, Groups: groups, ElectionTimeout: time.Second, MaxTTL: MaxTTL,
 			Version: 1, Members: map[statemachine.NodeID]string{},
 		},
 		Hosts:  map[statemachine.NodeID]*Host{},
-		leader: backend.LeaderInfo{Leader: 1, Term: 1},
+		leader: protocol.LeaderInfo{Leader: 1, Term: 1},
 	}
 	for id := statemachine.NodeID(1); int(id) <= members; id++ {
 		c.Config.Members[id], c.Hosts[id] = Address(id), &Host{c: c, id: id}
 	}
 	for i := range c.Config.Groups {
 		node := func(offset int) statemachine.NodeID { return statemachine.NodeID((i+offset)%members + 1) }
-		c.Config.Placement = append(c.Config.Placement, backend.Placement{Stable: []statemachine.NodeID{node(0), node(1), node(2)}})
+		c.Config.Placement = append(c.Config.Placement, protocol.Placement{Stable: []statemachine.NodeID{node(0), node(1), node(2)}})
 		c.machines = append(c.machines, statemachine.New(statemachine.Bootstrap{Group: statemachine.GroupID(i + 1), Epoch: epoch}))
 		for _, h := range c.Hosts {
-			h.tables = append(h.tables, fanout.New[backend.Sink]())
+			h.tables = append(h.tables, fanout.New[protocol.Sink]())
 		}
 	}
 	return c
@@ -87,20 +87,20 @@ func (c *Cluster) Apply(group statemachine.GroupID, batch statemachine.Batch) st
 func (c *Cluster) SetLeader(id statemachine.NodeID) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.leader = backend.LeaderInfo{Leader: id, Term: c.leader.Term + 1}
+	c.leader = protocol.LeaderInfo{Leader: id, Term: c.leader.Term + 1}
 	for _, h := range c.Hosts {
 		h.reportLocked(c.leader)
 	}
 }
 
 // ReportLeader changes only this member's view of the leader.
-func (h *Host) ReportLeader(info backend.LeaderInfo) {
+func (h *Host) ReportLeader(info protocol.LeaderInfo) {
 	h.c.mu.Lock()
 	defer h.c.mu.Unlock()
 	h.reportLocked(info)
 }
 
-func (h *Host) reportLocked(info backend.LeaderInfo) {
+func (h *Host) reportLocked(info protocol.LeaderInfo) {
 	for _, table := range h.tables {
 		for _, s := range table.Subscribers() {
 			s.Leader(info)
@@ -108,20 +108,20 @@ func (h *Host) reportLocked(info backend.LeaderInfo) {
 	}
 }
 
-// Host implements relay.Replicas, and the part of backend.Host that a router uses.
+// Host implements relay.Replicas, and the part of protocol.Host that a router uses.
 type Host struct {
-	backend.Host
+	protocol.Host
 
 	Owner   statemachine.Owner // the session whose events Start delivers
 	LowDisk atomic.Bool
 	// Linearizable reads and proposals so far.
 	Reads, Proposals atomic.Int64
-	LastChange       atomic.Pointer[backend.AdminRequest] // a membership change or revocation
+	LastChange       atomic.Pointer[protocol.AdminRequest] // a membership change or revocation
 
 	c      *Cluster
 	id     statemachine.NodeID
 	lag    atomic.Int64
-	tables []*fanout.Table[backend.Sink]
+	tables []*fanout.Table[protocol.Sink]
 }
 
 // SetLag delays later linearizable reads by d. Unless d is 0, proposals time out.
@@ -155,7 +155,7 @@ func (h *Host) Subscribers() (n int) {
 }
 
 // Subscribe implements relay.Replicas.
-func (h *Host) Subscribe(group statemachine.GroupID, owner statemachine.Owner, sink backend.Sink) (cancel func()) {
+func (h *Host) Subscribe(group statemachine.GroupID, owner statemachine.Owner, sink protocol.Sink) (cancel func()) {
 	h.c.mu.Lock()
 	defer h.c.mu.Unlock()
 	h.tables[group-1].Subscribe(h.c.machines[group-1], owner, sink)
@@ -167,7 +167,7 @@ func (h *Host) Subscribe(group statemachine.GroupID, owner statemachine.Owner, s
 	}
 }
 
-// Propose implements backend.Host.
+// Propose implements protocol.Host.
 func (h *Host) Propose(group statemachine.GroupID, data []byte, timeout time.Duration, done func(error)) {
 	h.Proposals.Add(1)
 	if h.lag.Load() > 0 {
@@ -181,19 +181,19 @@ func (h *Host) Propose(group statemachine.GroupID, data []byte, timeout time.Dur
 	done(err)
 }
 
-// Query implements backend.Host.
-func (h *Host) Query(ctx context.Context, group statemachine.GroupID, q backend.Query) (backend.Result, error) {
+// Query implements protocol.Host.
+func (h *Host) Query(ctx context.Context, group statemachine.GroupID, q protocol.Query) (protocol.Result, error) {
 	if q.Linearizable {
 		h.Reads.Add(1)
 		select {
 		case <-time.After(time.Duration(h.lag.Load())):
 		case <-ctx.Done():
-			return backend.Result{}, ctx.Err()
+			return protocol.Result{}, ctx.Err()
 		}
 	}
 	if q.Unchanged != 0 {
 		if err := h.WaitKey(ctx, group, q.Key, q.Unchanged); err != nil {
-			return backend.Result{}, err
+			return protocol.Result{}, err
 		}
 	}
 	h.c.mu.Lock()
@@ -205,7 +205,7 @@ func (h *Host) Query(ctx context.Context, group statemachine.GroupID, q backend.
 func (h *Host) WaitKey(ctx context.Context, group statemachine.GroupID, key string, digest uint64) error {
 	for {
 		applied := h.c.applied.Next()
-		if result, _ := h.Query(ctx, group, backend.Query{Key: key}); result.Key.Digest() != digest {
+		if result, _ := h.Query(ctx, group, protocol.Query{Key: key}); result.Key.Digest() != digest {
 			return nil
 		}
 		select {
@@ -216,8 +216,8 @@ func (h *Host) WaitKey(ctx context.Context, group statemachine.GroupID, key stri
 	}
 }
 
-// Scan implements backend.Host.
-func (h *Host) Scan(ctx context.Context, group statemachine.GroupID, maxWaiters int, fn func(backend.Key) bool) error {
+// Scan implements protocol.Host.
+func (h *Host) Scan(ctx context.Context, group statemachine.GroupID, maxWaiters int, fn func(protocol.Key) bool) error {
 	h.c.mu.Lock()
 	var keys []statemachine.KeySummary
 	for key := range h.c.machines[group-1].Keys() {
@@ -226,25 +226,25 @@ func (h *Host) Scan(ctx context.Context, group statemachine.GroupID, maxWaiters 
 	}
 	h.c.mu.Unlock()
 	for _, k := range keys {
-		if !fn(backend.Key{KeySummary: k}) {
+		if !fn(protocol.Key{KeySummary: k}) {
 			break
 		}
 	}
 	return ctx.Err()
 }
 
-// Admin implements backend.Host. The version in the status is the last log index of group 1
+// Admin implements protocol.Host. The version in the status is the last log index of group 1
 // when the call began.
-func (h *Host) Admin(ctx context.Context, r backend.AdminRequest) (backend.AdminResult, error) {
+func (h *Host) Admin(ctx context.Context, r protocol.AdminRequest) (protocol.AdminResult, error) {
 	if r.Change != (catalog.Change{}) || r.Revoke != nil {
 		h.LastChange.Store(&r)
 	}
-	before, _ := h.Query(ctx, 1, backend.Query{})
-	_, err := h.Query(ctx, 1, backend.Query{Linearizable: !r.Stale})
-	return backend.AdminResult{Status: catalog.Status{Version: uint64(before.Index)}}, err
+	before, _ := h.Query(ctx, 1, protocol.Query{})
+	_, err := h.Query(ctx, 1, protocol.Query{Linearizable: !r.Stale})
+	return protocol.AdminResult{Status: catalog.Status{Version: uint64(before.Index)}}, err
 }
 
-// Accepting implements backend.Host.
+// Accepting implements protocol.Host.
 func (h *Host) Accepting() error {
 	if h.LowDisk.Load() {
 		return diskspace.ErrLow
@@ -252,8 +252,8 @@ func (h *Host) Accepting() error {
 	return nil
 }
 
-// Start implements backend.Host.
-func (h *Host) Start(l backend.Listener) error {
+// Start implements protocol.Host.
+func (h *Host) Start(l protocol.Listener) error {
 	l.SetCluster(h.c.Config)
 	for i := range h.tables {
 		group := statemachine.GroupID(i + 1)
@@ -262,5 +262,5 @@ func (h *Host) Start(l backend.Listener) error {
 	return nil
 }
 
-// Close implements backend.Host.
+// Close implements protocol.Host.
 func (h *Host) Close() error { return nil }

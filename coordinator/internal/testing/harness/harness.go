@@ -21,11 +21,11 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/identity"
+	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/member/pebblestore"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/statemachine"
-	"github.com/palisade-go/palisade/statemachine/pebblestore"
 )
 
 const (
@@ -184,7 +184,7 @@ func RequireClosed(t testing.TB, c *coordinator.Coordinator) {
 // directory of a stopped node.
 func StoredDumps(t *testing.T, dir string, node, groups int) []string {
 	t.Helper()
-	store, err := pebblestore.Open(filepath.Join(dir, identity.MachinesDir), pebblestore.Options{})
+	store, err := pebblestore.Open(filepath.Join(dir, datadir.MachinesDir), pebblestore.Options{})
 	require.NoError(t, err)
 	defer func() { require.NoError(t, store.Close()) }()
 	var dumps []string

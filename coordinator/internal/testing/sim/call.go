@@ -6,10 +6,10 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator/internal/caller/session"
+	"github.com/palisade-go/palisade/coordinator/internal/caller/session/deadlock"
+	"github.com/palisade-go/palisade/coordinator/internal/caller/session/keepalive"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
-	"github.com/palisade-go/palisade/coordinator/internal/deadlock"
-	"github.com/palisade-go/palisade/coordinator/internal/session"
-	"github.com/palisade-go/palisade/coordinator/internal/session/keepalive"
 	"github.com/palisade-go/palisade/statemachine"
 )
 

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator/internal/deadlock"
+	"github.com/palisade-go/palisade/coordinator/internal/caller/session/deadlock"
 	"github.com/palisade-go/palisade/statemachine"
 )
 

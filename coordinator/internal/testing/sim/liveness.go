@@ -4,8 +4,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator/internal/deadlock"
-	"github.com/palisade-go/palisade/coordinator/internal/session"
+	"github.com/palisade-go/palisade/coordinator/internal/caller/session"
+	"github.com/palisade-go/palisade/coordinator/internal/caller/session/deadlock"
 	"github.com/palisade-go/palisade/statemachine"
 )
 

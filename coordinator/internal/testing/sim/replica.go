@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator/internal/expiry"
-	"github.com/palisade-go/palisade/coordinator/internal/fanout"
+	"github.com/palisade-go/palisade/coordinator/internal/member/expiry"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/fanout"
 	"github.com/palisade-go/palisade/statemachine"
 )
 

@@ -7,8 +7,8 @@ import (
 	"strings"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/backend"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -19,14 +19,14 @@ func (w *Worker) lockInvalid(ctx context.Context, key string) {
 		name   string
 		option coordinator.AcquireOption
 	}
-	maxTTL := cmp.Or(w.MaxTTL, backend.MaxTTL)
+	maxTTL := cmp.Or(w.MaxTTL, protocol.MaxTTL)
 	request := Pick(w.Rand,
 		invalid{"short TTL", coordinator.WithTTL(w.MinTTL - 1)},
 		invalid{"long TTL", coordinator.WithTTL(maxTTL + 1)},
 		invalid{"short max hold", coordinator.WithMaxHold(w.MinTTL - 1)},
 		invalid{"long lock-delay", coordinator.WithLockDelay(catalog.MaxLockDelay(maxTTL) + 1)},
 		invalid{"long minimum hold", coordinator.WithMinHold(statemachine.MaxMinHold + 1)},
-		invalid{"long cache time", coordinator.WithCache(backend.MaxTTL + 1)},
+		invalid{"long cache time", coordinator.WithCache(protocol.MaxTTL + 1)},
 		invalid{"too many permits", coordinator.WithPermits(2, 1)},
 		invalid{"shared key outside the request", coordinator.WithSharedKeys(key + "other")},
 		invalid{"long metadata", coordinator.WithMetadata(strings.Repeat("m", statemachine.MaxMetadataBytes+1))},

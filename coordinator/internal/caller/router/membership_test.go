@@ -1,0 +1,219 @@
+package router
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator/internal/caller/session"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/fakehost"
+	sm "github.com/palisade-go/palisade/statemachine"
+)
+
+type nodes = []sm.NodeID
+
+// rebuild replaces the members with those of c.
+func (f *fixture) rebuild(c *fakehost.Cluster) {
+	f.Cluster, f.batch = c, 0
+	f.restart(slices.Collect(maps.Keys(c.Hosts))...)
+}
+
+// update publishes a new version of the cluster.
+func (f *fixture) update(change func(*protocol.Cluster)) {
+	c := &f.Config
+	c.Members, c.Placement = maps.Clone(c.Members), slices.Clone(c.Placement)
+	c.Version++
+	change(c)
+	for _, s := range f.servers {
+		s.SetCluster(*c)
+	}
+	if f.router != nil && f.self.Node != 0 {
+		hostListener{f.router}.SetCluster(*c)
+	}
+	sleep(0)
+}
+
+// place moves all groups.
+func (f *fixture) place(stable nodes, changing ...sm.NodeID) {
+	f.update(func(c *protocol.Cluster) {
+		c.Placement = slices.Repeat([]protocol.Placement{{Stable: stable, Changing: changing}}, c.Groups)
+	})
+}
+
+func TestRouter_FollowsOnlyHigherEpoch(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.start("all:1")
+		f.serving()
+		for epoch := range uint64(2) {
+			other := fakehost.New(epoch)
+			other.Config.ID = 99
+			f.rebuild(other)
+			if next := f.router.Successor(f.within(time.Minute), f.newSink); next != nil {
+				_ = next.Close()
+				f.Fatalf("moved from epoch 1 to epoch %d", epoch)
+			}
+			equal(f, "ready", f.route().Status().Ready, false)
+			equal(f, "members and seeds", len(f.router.Peers()), 6)
+			for _, p := range f.router.Peers() {
+				f.is(p.Err, protocol.ErrClusterChanged)
+				equal(f, "error has advice", strings.Contains(p.Err.Error(), "higher Config.Epoch"), true)
+			}
+		}
+		f.rebuild(fakehost.NewSized(2, 3, 5))
+		next := f.router.Successor(f.within(2*election), f.newSink)
+		f.is(f.router.Close(), nil)
+		f.router = next
+		f.serving()
+		equal(f, "groups", len(next.routes), 5)
+	})
+}
+
+func TestRoute_LeavesChangingReplicaAtOnce(t *testing.T) {
+	runBoth(t, func(f *fixture) {
+		resends := f.sinks[0].resends.Load()
+		f.place(nodes{2}, 1, 3)
+		equal(f, "member", f.serving(), 2)
+		equal(f, "resends", f.sinks[0].resends.Load(), resends+1)
+		f.wantQuiet()
+
+		f.place(nodes{1, 2, 3})
+		sleep(election / 10)
+		equal(f, "member", f.serving(), 1)
+		f.wantQuiet()
+	})
+}
+
+func TestRoute_ChangingReplicaIsLastResort(t *testing.T) {
+	runBoth(t, func(f *fixture) {
+		f.kill(2, 3)
+		f.SetLeader(2) // preferred, but unreachable from this process
+		f.place(nodes{2, 3}, 1)
+		sleep(time.Minute)
+		equal(f, "member", f.serving(), 1)
+		f.restart(3)
+		sleep(20 * election)
+		equal(f, "member", f.serving(), 3)
+	})
+}
+
+func TestRoute_MemberWithoutReplica(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.self.Client, f.self.Node = "", 1
+		f.place(nodes{2})
+		f.start()
+		equal(f, "member", f.serving(), 2)
+		f.wantQuiet()
+
+		f.update(func(c *protocol.Cluster) { delete(c.Members, 1) })
+		f.place(nodes{3})
+		equal(f, "member after removal", f.serving(), 3)
+		equal(f, "local requests", f.Hosts[1].Reads.Load()+f.Hosts[1].Proposals.Load(), 0)
+	})
+}
+
+// A replica reports a leader only once, which may be before its view becomes relevant.
+func TestRoute_LeaderFollowsPlacement(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.self.Client, f.self.Node = "", 1
+		f.SetLeader(2)
+		f.place(nodes{1, 2})
+		f.start()
+		f.Hosts[1].SetLag(time.Hour)
+		f.Hosts[1].ReportLeader(protocol.LeaderInfo{Term: 2})
+		sleep(election)
+		equal(f, "member", f.serving(), 2)
+		equal(f, "leader of the local replica", f.route().Status().Leader, 0)
+		f.place(nodes{2}, 1)
+		equal(f, "leader of the remote replica", f.route().Status().Leader, 2)
+
+		f.Hosts[1].ReportLeader(protocol.LeaderInfo{Leader: 3, Term: 3})
+		f.Hosts[2].ReportLeader(protocol.LeaderInfo{Term: 3})
+		sleep(0)
+		f.place(nodes{1, 2})
+		equal(f, "leader after promotion", f.route().Status().Leader, 3)
+	})
+}
+
+// The old process is cut off from the cluster, but not from this client.
+func TestRouter_DropsReplacedProcess(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.start("n2:1")
+		f.serving()
+		sleep(election)
+		equal(f, "member", f.serving(), 1)
+		old := f.servers[1]
+		delete(f.servers, 1)
+		f.update(func(c *protocol.Cluster) { c.Directories = map[sm.NodeID]string{1: "new"} })
+		sleep(time.Minute)
+		equal(f, "clients of the old process", old.Clients(), 0)
+		f.restart(1)
+		sleep(20 * election)
+		equal(f, "member", f.serving(), 1)
+	})
+}
+
+func TestRouter_LearnsAddressWithinVersion(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.Config.Members[1] = "old:1"
+		f.start("n2:1")
+		f.serving()
+		f.update(func(c *protocol.Cluster) { c.Version, c.Members[1] = 1, fakehost.Address(1) })
+		sleep(election)
+		equal(f, "member", f.serving(), 1)
+	})
+}
+
+func TestRouter_IdleClientOutlivesItsSeeds(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.update(func(c *protocol.Cluster) { c.Members = map[sm.NodeID]string{1: "n1:1"} })
+		f.place(nodes{1})
+		f.start("n1:1")
+		for id := sm.NodeID(2); id <= 3; id++ {
+			f.update(func(c *protocol.Cluster) { c.Members[id] = fakehost.Address(id) })
+			f.place(nodes{id}, id-1)
+			f.place(nodes{id})
+			f.update(func(c *protocol.Cluster) { delete(c.Members, id-1) })
+			equal(f, "connections", f.streams.Load(), 1)
+			f.kill(id - 1)
+		}
+		equal(f, "member", f.serving(), 3)
+		equal(f, "peers", len(f.router.Peers()), 1)
+	})
+}
+
+func TestRouter_DialsOnlyNeededMembers(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.rebuild(fakehost.NewSized(1, 64, 64))
+		f.start("n20:1")
+		sleep(time.Minute)
+		equal(f, "dials for the seed and group 1", f.dials.Load(), 2)
+
+		rt := f.router.routes[40-1]
+		rt.Propose(session.Send{})
+		sleep(0)
+		equal(f, "ready on a replica", rt.Status().Ready && rt.stable(rt.Status().Via), true)
+		equal(f, "resends", f.sinks[40-1].resends.Load(), 1)
+		sleep(time.Minute)
+		equal(f, "dials", f.dials.Load(), 3)
+	})
+}
+
+func TestRouter_StaleAdminSkipsFrozenMembers(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.lagAll(time.Hour)
+		f.start("n1:1")
+		_, err := f.router.Admin(f.within(election), protocol.AdminRequest{})
+		f.is(err, context.DeadlineExceeded)
+		f.freeze(1)
+		f.freeze(2)
+		for range 8 { // the order is random
+			_, err = f.router.Admin(f.within(election), protocol.AdminRequest{Stale: true})
+			f.is(err, nil)
+		}
+		sleep(protocol.ResponseTimeout(election)) // the server finishes the first request for other callers
+	})
+}

@@ -1,0 +1,522 @@
+package router
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator/internal/caller/session"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/member/relay"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+// Route is a process's path to one group. It implements failover on its own
+// goroutine and is safe for concurrent use. Only Query and Scan block.
+type Route struct {
+	Group statemachine.GroupID
+
+	r                 *Router
+	sink              Sink
+	suspected         chan struct{} // the current member must be probed
+	preferenceChanged chan struct{}
+	moved             chan struct{} // the placement has changed
+	activated         chan struct{}
+	watched           chan struct{} // a watch has started
+
+	current    atomic.Pointer[selection]
+	active     atomic.Bool
+	used       atomic.Bool // the process has proposed a batch
+	ready      atomic.Bool
+	searching  atomic.Bool
+	allLowDisk atomic.Bool // no member with free disk space passed the last search
+	switches   atomic.Uint64
+	watches    atomic.Int64 // queries that wait for a change
+
+	mu            sync.Mutex
+	index         statemachine.Index  // highest index delivered to the sink
+	leader        protocol.LeaderInfo // as last delivered to the sink
+	local, remote protocol.LeaderInfo // according to the local replica and the connection in use
+	reported      bool                // a member has reported the leader
+}
+
+// target is a member and the means of reaching it.
+type target struct {
+	protocol.Reader
+	node statemachine.NodeID
+	conn *relay.Conn // nil for the local host
+}
+
+// broken returns a channel that is closed when the connection ends.
+func (t target) broken() <-chan struct{} {
+	if t.conn == nil {
+		return nil
+	}
+	return t.conn.Done()
+}
+
+// selection is the target in use. ctx is canceled when it is replaced.
+type selection struct {
+	target
+	ctx    context.Context
+	cancel context.CancelFunc
+}
+
+func newRoute(r *Router, group statemachine.GroupID, first target) *Route {
+	rt := &Route{
+		Group: group, r: r, activated: make(chan struct{}), watched: make(chan struct{}, 1),
+		suspected: make(chan struct{}, 1), preferenceChanged: make(chan struct{}, 1), moved: make(chan struct{}, 1),
+	}
+	rt.attach(first)
+	if r.cfg.Local != nil || group == catalog.StorageGroup || rt.stable(first.node) {
+		rt.activate()
+	}
+	return rt
+}
+
+// Active reports whether the route maintains a path to its group. On a client, a route
+// that needs another connection becomes active on first use. The route of the catalog's
+// group is always active, so that an idle client keeps learning about the cluster.
+func (rt *Route) Active() bool { return rt.active.Load() }
+
+func (rt *Route) activate() {
+	if !rt.Active() && !rt.active.Swap(true) {
+		close(rt.activated)
+	}
+}
+
+// Status describes a route.
+type Status struct {
+	protocol.LeaderInfo
+	Via      statemachine.NodeID // the member in use
+	Index    statemachine.Index  // highest index seen
+	Switches uint64              // changes of member or connection
+	// Ready is false until a member has passed a probe, and while none has passed for
+	// protocol.ResponseTimeout.
+	Ready bool
+}
+
+// Status returns the state of the route. It is zero until the route is active.
+func (rt *Route) Status() Status {
+	if !rt.Active() {
+		return Status{}
+	}
+	rt.mu.Lock()
+	defer rt.mu.Unlock()
+	return Status{rt.leader, rt.current.Load().node, rt.index, rt.switches.Load(), rt.ready.Load()}
+}
+
+func (rt *Route) placement() protocol.Placement { return rt.r.latest.Load().Placement[rt.Group-1] }
+
+// stable reports whether a member has a replica that is neither joining nor leaving.
+func (rt *Route) stable(id statemachine.NodeID) bool {
+	return slices.Contains(rt.placement().Stable, id)
+}
+
+// Hosted reports whether this process has a replica that is neither joining nor leaving.
+func (rt *Route) Hosted() bool { return rt.stable(rt.r.cfg.Process.Node) }
+
+// Local reports whether the route uses this process's own replica.
+func (rt *Route) Local() bool { return rt.current.Load().conn == nil }
+
+// Accepting returns an error if new requests must be rejected, because every member
+// that could serve them is low on disk space. It is cheap enough to call for every
+// request.
+func (rt *Route) Accepting() error {
+	err := rt.current.Load().Accepting()
+	if err != nil && len(rt.placement().All()) > 1 && !rt.allLowDisk.Load() {
+		wait.Notify(rt.suspected)
+		return nil
+	}
+	return err
+}
+
+// Propose makes one attempt to commit a batch or to open the session.
+func (rt *Route) Propose(s session.Send) {
+	rt.activate()
+	if rt.r.latest.Load().Recovering {
+		return // members would drop it; the Router asks for it again afterwards
+	}
+	if s.Retry {
+		wait.Notify(rt.suspected)
+	}
+	if !rt.used.Swap(true) {
+		wait.Notify(rt.preferenceChanged)
+	}
+	if conn := rt.current.Load().conn; conn != nil {
+		conn.Propose(rt.Group, s.Data)
+		return
+	}
+	cfg := &rt.r.cfg
+	if s.Data == nil {
+		s.Data = protocol.OpenBatch(protocol.MemberSession(cfg.Secret.Owner(), cfg.Process.Node))
+	}
+	cfg.Local.Propose(rt.Group, s.Data, s.Timeout, func(err error) {
+		if err != nil {
+			rt.sink.Failed(s.Number, s.Attempt)
+		}
+	})
+}
+
+// Query reads the group's state. The result reflects at least the entries already
+// delivered to the Sink. Query retries until ctx is done or the Router is closed,
+// and then returns the error of the last attempt.
+func (rt *Route) Query(ctx context.Context, q protocol.Query) (result protocol.Result, err error) {
+	if q.Unchanged != 0 {
+		rt.watches.Add(1)
+		defer rt.watches.Add(-1)
+		wait.Notify(rt.watched)
+	}
+	err = rt.retry(ctx, q.Unchanged != 0, func(ctx context.Context, t target) (err error) {
+		result, err = rt.query(ctx, t, q)
+		return err
+	})
+	if err == nil && q.Linearizable {
+		rt.setReady(true)
+	}
+	return result, err
+}
+
+// retry calls fn with the current member until it succeeds. A slow call makes the member
+// suspect, unless mayBlock is set.
+func (rt *Route) retry(ctx context.Context, mayBlock bool, fn func(context.Context, target) error) error {
+	rt.activate()
+	e := rt.r.cluster.ElectionTimeout
+	for {
+		current := rt.current.Load()
+		attempt, cancel := context.WithCancel(ctx)
+		stop := context.AfterFunc(current.ctx, cancel)
+		slow := time.AfterFunc(e, func() { wait.Notify(rt.suspected) })
+		if mayBlock {
+			slow.Stop()
+		}
+		err := fn(attempt, current.target)
+		slow.Stop()
+		if err != nil {
+			wait.Notify(rt.suspected)
+			wait.Sleep(attempt, e/10)
+		}
+		stop()
+		cancel()
+		if err == nil || ctx.Err() != nil || rt.r.ctx.Err() != nil {
+			return err
+		}
+	}
+}
+
+// Scan calls fn for the group's keys, as protocol.Reader does. It does not fail over,
+// because another member would repeat keys.
+func (rt *Route) Scan(ctx context.Context, maxWaiters int, fn func(protocol.Key) bool) error {
+	return rt.current.Load().Scan(ctx, rt.Group, maxWaiters, fn)
+}
+
+func (rt *Route) query(ctx context.Context, t target, q protocol.Query) (protocol.Result, error) {
+	q.MinIndex = max(q.MinIndex, rt.Status().Index)
+	result, err := t.Query(ctx, rt.Group, q)
+	if err == nil && result.Index < q.MinIndex {
+		// The member has made a linearizable read, so committed entries are gone.
+		err = fmt.Errorf("%w: log index of group %d decreased from %d to %d: restart this process", protocol.ErrClusterChanged, rt.Group, q.MinIndex, result.Index)
+		rt.r.cfg.OnFatal(err)
+	}
+	return result, err
+}
+
+// probe checks that a member can serve the group.
+func (rt *Route) probe(ctx context.Context, id statemachine.NodeID, timeout time.Duration) (target, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	t := target{Reader: rt.r.cfg.Local, node: id}
+	if id != rt.r.cfg.Process.Node {
+		conn, err := rt.r.connect(ctx, id)
+		if err != nil {
+			return target{}, err
+		}
+		conn.Ping()
+		t.Reader, t.conn = conn, conn
+	}
+	_, err := rt.query(ctx, t, protocol.Query{Linearizable: true})
+	return t, err
+}
+
+// probeWhileConnected is like probe, but gives up if the connection in use breaks, so that
+// an unavailable member does not delay the search for another.
+func (rt *Route) probeWhileConnected(current target, id statemachine.NodeID, timeout time.Duration) (target, error) {
+	ctx, cancel := context.WithCancel(rt.r.ctx)
+	defer cancel()
+	rt.r.wg.Go(func() {
+		wait.For(ctx, current.broken(), timeout)
+		cancel()
+	})
+	return rt.probe(ctx, id, timeout)
+}
+
+// run is the route's goroutine.
+func (rt *Route) run() {
+	ctx, e := rt.r.ctx, rt.r.cluster.ElectionTimeout
+	select {
+	case <-rt.activated:
+	case <-ctx.Done():
+		return
+	}
+	if rt.Hosted() {
+		rt.search(2 * e) // give the replica time to catch up
+	} else {
+		rt.search(e / 10)
+	}
+	delay := backoff{base: e / 10, limit: 8 * e}
+	var retry, check <-chan time.Time
+	for ctx.Err() == nil {
+		current := rt.current.Load()
+		if rt.preferred() == current.node && !rt.lastResort() {
+			retry = nil
+		} else if retry == nil {
+			retry = time.After(delay.next())
+		}
+		// A watch cannot distinguish an unchanged key from a member that has been cut off.
+		if check == nil && rt.watches.Load() > 0 {
+			check = time.After(2 * e)
+		}
+		select {
+		case <-ctx.Done():
+		case <-rt.watched:
+		case <-check:
+			check = nil
+			rt.search(e)
+		case <-rt.suspected:
+			rt.search(e / 10)
+		case <-current.broken():
+			rt.search(0)
+		case <-rt.moved:
+			delay.reset()
+			retry = nil
+			if !rt.stable(current.node) {
+				rt.search(e / 10)
+			}
+		case <-rt.preferenceChanged:
+			delay.reset()
+			retry = nil
+		case <-retry:
+			retry = nil
+			if preferred := rt.preferred(); rt.lastResort() {
+				rt.search(e / 10)
+			} else if preferred == current.node {
+				continue
+			} else if t, err := rt.probeWhileConnected(current.target, preferred, e/2); err == nil && t.Accepting() == nil {
+				rt.use(t)
+				delay.reset()
+			}
+		}
+	}
+}
+
+// lastResort reports whether the current member is in use only for lack of a better one.
+func (rt *Route) lastResort() bool { return rt.allLowDisk.Load() || !rt.stable(rt.current.Load().node) }
+
+// preferred returns the member that the route should use if it is healthy.
+func (rt *Route) preferred() statemachine.NodeID {
+	s := rt.Status()
+	switch stable := rt.placement().Stable; {
+	case rt.Hosted():
+		return rt.r.cfg.Process.Node
+	case rt.used.Load() && rt.stable(s.Leader):
+		return s.Leader
+	case !rt.stable(s.Via) && len(stable) > 0:
+		return rt.r.pick(stable)
+	}
+	return s.Via
+}
+
+// search probes members until it finds one that can serve the group. The current
+// member is kept unless it passes more than grace later than another. After an
+// election all members pass at about the same time, which is no reason to switch.
+func (rt *Route) search(grace time.Duration) {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	ctx, cancel := context.WithCancel(rt.r.ctx)
+	defer cancel()
+
+	e, current := rt.r.cluster.ElectionTimeout, rt.current.Load().node
+	timeout := protocol.ResponseTimeout(e)
+	rt.searching.Store(true)
+	defer rt.searching.Store(false)
+	others := time.After(min(grace, e/10))
+	if !rt.stable(current) {
+		current, grace = rt.preferred(), 0 // try one member before dialing all of them
+	}
+	passed, probing := make(chan target), map[statemachine.NodeID]bool{}
+	start := func(id statemachine.NodeID) {
+		if probing[id] {
+			return
+		}
+		probing[id] = true
+		wg.Go(func() {
+			for ; ctx.Err() == nil; wait.Sleep(ctx, e/10) {
+				if t, err := rt.probe(ctx, id, timeout); err == nil {
+					select {
+					case passed <- t:
+					case <-ctx.Done():
+					}
+					return
+				}
+			}
+		})
+	}
+	start(current)
+
+	var (
+		unready  = time.Tick(timeout) // repeats because Query can set ready meanwhile
+		seeds    = time.Tick(e / 2)
+		broken   = rt.current.Load().broken()
+		best     target
+		bestRank int
+		decide   <-chan time.Time
+	)
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-others:
+			for _, id := range rt.placement().All() {
+				start(id)
+			}
+		case <-rt.moved:
+			others = time.After(0)
+		case <-broken:
+			broken, grace, others = nil, 0, time.After(0)
+			if bestRank == 3 {
+				decide = time.After(0)
+			}
+		case <-seeds:
+			wait.Notify(rt.r.needSeeds)
+		case <-unready:
+			rt.setReady(false)
+		case t := <-passed:
+			rank, patience := 3, grace
+			switch {
+			case t.Accepting() != nil: // it can still renew and release leases
+				rank, patience = 1, e
+			case !rt.stable(t.node):
+				rank, patience = 2, e/10
+			case t.node == current:
+				rt.use(t)
+				return
+			}
+			if rank > bestRank {
+				best, bestRank, decide = t, rank, time.After(patience)
+			}
+		case <-decide:
+			rt.use(best)
+			return
+		}
+	}
+}
+
+// use switches to a member that has passed a probe.
+func (rt *Route) use(t target) {
+	if old := rt.current.Load(); old.conn != t.conn {
+		rt.switches.Add(1)
+		rt.attach(t)
+		rt.reportLeader()
+		old.cancel()
+		if old.conn != nil {
+			old.conn.Detach(rt.Group)
+		}
+		if t.conn == nil {
+			rt.sink.Resend() // a remote member causes this by reporting its leader
+		}
+		if log := rt.r.cfg.Logger; old.conn == nil && rt.Hosted() {
+			log.Warn("local replica cannot serve requests; using another member", "group", rt.Group, "member", t.node)
+		} else if rt.ready.Load() || rt.used.Load() {
+			log.Info("switched member", "group", rt.Group, "member", t.node)
+		}
+		defer rt.r.cfg.OnChange()
+	}
+	rt.allLowDisk.Store(t.Accepting() != nil)
+	rt.setReady(true)
+}
+
+// attach makes t the current target. The local host needs no subscription, because
+// it always delivers its events.
+func (rt *Route) attach(t target) {
+	ctx, cancel := context.WithCancel(rt.r.ctx)
+	rt.mu.Lock()
+	rt.remote = rt.leader // until t reports
+	rt.current.Store(&selection{t, ctx, cancel})
+	rt.mu.Unlock()
+	if t.conn != nil {
+		t.conn.Attach(rt.Group)
+	}
+}
+
+func (rt *Route) setReady(ready bool) {
+	if rt.ready.Swap(ready) != ready {
+		rt.r.cfg.OnChange()
+	}
+}
+
+// reportLeader tells the sink if the leader has changed. A process reports the view of its
+// own replica if that is stable, and otherwise that of the member in use.
+func (rt *Route) reportLeader() {
+	rt.mu.Lock()
+	defer rt.mu.Unlock()
+	info := rt.remote
+	if rt.Hosted() || rt.Local() {
+		info = rt.local
+	}
+	if info != rt.leader {
+		rt.leader = info
+		rt.sink.Leader(info)
+		wait.Notify(rt.preferenceChanged)
+	}
+}
+
+// source passes one member's changes to a route's sink.
+type source struct {
+	rt   *Route
+	conn *relay.Conn // nil for the local host
+}
+
+func (s source) Applied(index statemachine.Index, events []statemachine.Event) {
+	s.advance(index)
+	s.rt.sink.Applied(index, events)
+}
+
+func (s source) Installed(state statemachine.SessionState) {
+	s.advance(state.Index)
+	s.rt.sink.Installed(state)
+}
+
+func (s source) advance(index statemachine.Index) {
+	s.rt.mu.Lock()
+	defer s.rt.mu.Unlock()
+	s.rt.index = max(s.rt.index, index)
+}
+
+func (s source) Leader(info protocol.LeaderInfo) {
+	rt := s.rt
+	rt.mu.Lock()
+	inUse := rt.current.Load().conn == s.conn
+	if s.conn == nil {
+		rt.local = info
+	} else if inUse {
+		rt.remote = info
+	}
+	// Nothing can have been lost before the first report on the first connection.
+	initial := s.conn != nil && !rt.reported && rt.switches.Load() == 0
+	rt.reported = true
+	rt.mu.Unlock()
+
+	rt.reportLeader()
+	switch {
+	case !inUse:
+	case info.Leader == 0:
+		wait.Notify(rt.suspected)
+	case !initial:
+		rt.sink.Resend()
+	}
+}

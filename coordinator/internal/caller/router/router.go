@@ -1,0 +1,628 @@
+// Package router chooses the member through which a process reaches each Raft
+// group, and fails over when that member cannot serve it.
+//
+// A member prefers its own replica. Without one, a process prefers the group's leader,
+// which saves a round trip. Replicas that are joining or leaving are a last resort.
+// The choice affects only availability: sessions are replicated
+// state, and package session accepts events from any replica.
+//
+// # Failover
+//
+// A route is checked when its connection breaks, a proposal or read times out, or
+// its member loses the leader or runs low on disk space. The check is a
+// linearizable read, called a probe. It succeeds only on a member that reaches a
+// leader with a quorum and that keeps up with the log. If the current member does
+// not pass promptly, the group's members are probed and the first to pass takes over.
+//
+// A healthy route is probed only while a key is watched, so idle groups can quiesce.
+// A client does not dial the
+// members of a group until it needs that group; see [Route.Active].
+//
+// A Router serves one cluster. After a recovery, a client continues with its
+// [Router.Successor].
+package router
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"math/rand/v2"
+	"net"
+	"reflect"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/member/relay"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/routing"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/transport"
+)
+
+// Config configures a Router. Its functions must not block.
+type Config struct {
+	Process statemachine.Process
+	Secret  relay.Secret
+	Dialer  transport.StreamDialer
+	Logger  *slog.Logger
+
+	// Local is the member's own host. It is nil on a client.
+	Local protocol.Host
+	// Seeds are the addresses through which a client finds the cluster.
+	Seeds []string
+	// LookupHost resolves a seed's host name. It may block until ctx is done.
+	LookupHost func(ctx context.Context, host string) ([]string, error)
+
+	// NewSink is called once for each group, in order, before Connected becomes true.
+	NewSink func(protocol.Cluster, *Route) Sink
+	// OnChange is called when a route switches members or changes its readiness.
+	OnChange func()
+	// OnFatal is called if the local host fails or the cluster has lost committed entries.
+	OnFatal func(error)
+}
+
+// Sink receives one group's changes. It must not block. Several members may call it
+// concurrently, so it can receive an entry more than once.
+type Sink interface {
+	protocol.Sink
+
+	// Failed reports that a proposal to the local replica returned an error. It may
+	// still take effect.
+	Failed(batch statemachine.BatchNumber, attempt int)
+
+	// Resend reports that proposals in flight may have been lost, and that a new
+	// attempt is likely to succeed.
+	Resend()
+}
+
+// Router holds a process's routes and connections. It is safe for concurrent use.
+type Router struct {
+	cfg       Config
+	ctx       context.Context
+	cancel    context.CancelFunc
+	wg        sync.WaitGroup
+	needSeeds chan struct{}
+	recovered chan *relay.Conn // passes a connection with a higher epoch to Successor
+
+	// These fields are set before connected is closed.
+	connected chan struct{}
+	cluster   protocol.Cluster // the first description, for the settings that never change
+	latest    atomic.Pointer[protocol.Cluster]
+	routes    []*Route // indexed by group - 1
+
+	mu       sync.Mutex
+	members  map[statemachine.NodeID]*member // all but this process
+	seeds    map[string]error                // failed addresses, from the last round of dials
+	rejected error                           // ErrRejected or nil, according to that round
+	changed  wait.Signal                     // broadcast when the members change, or a dial or a round ends
+}
+
+// member is the connection state of another process. It is guarded by Router.mu.
+type member struct {
+	address string
+	conn    *relay.Conn // nil if not connected
+	err     error       // why the last dial or connection failed
+	dialing bool
+	dialAt  time.Time // earliest time for the next dial
+	backoff backoff
+}
+
+const (
+	dialTimeout = 5 * time.Second
+	// seedStagger is how long a dial to one seed may take before the next one starts.
+	// The value is from RFC 8305.
+	seedStagger = 250 * time.Millisecond
+)
+
+// New returns a Router. It does nothing until Start is called.
+func New(cfg Config) *Router {
+	r := &Router{
+		cfg: cfg, needSeeds: make(chan struct{}, 1), recovered: make(chan *relay.Conn), connected: make(chan struct{}),
+		members: map[statemachine.NodeID]*member{}, seeds: map[string]error{},
+	}
+	r.ctx, r.cancel = context.WithCancel(context.Background())
+	return r
+}
+
+// initLocked creates and starts the routes, all of which begin at the same member.
+func (r *Router) initLocked(cluster protocol.Cluster, first target) {
+	r.cluster = cluster
+	r.updateLocked(cluster)
+	for i := range cluster.Groups {
+		rt := newRoute(r, statemachine.GroupID(i+1), first)
+		rt.sink = r.cfg.NewSink(cluster, rt)
+		r.routes = append(r.routes, rt)
+	}
+	close(r.connected)
+	for _, rt := range r.routes {
+		if r.ctx.Err() == nil {
+			r.wg.Go(rt.run)
+		}
+	}
+}
+
+// Initialized returns a channel that is closed when Connected becomes true. A Sink must
+// not call Route.Propose before then, because the route may not have its Sink yet.
+func (r *Router) Initialized() <-chan struct{} { return r.connected }
+
+// updateLocked applies a new description of the cluster.
+func (r *Router) updateLocked(cluster protocol.Cluster) {
+	old := r.latest.Swap(&cluster)
+	for id, m := range r.members {
+		// A replaced process may still answer pings, without knowing about its replacement.
+		if _, ok := cluster.Members[id]; !ok || cluster.Directories[id] != old.Directories[id] {
+			if delete(r.members, id); m.conn != nil {
+				m.conn.Close()
+			}
+		}
+	}
+	for id, address := range cluster.Members {
+		if m := r.members[id]; m != nil {
+			m.address = address
+		} else if id != r.cfg.Process.Node {
+			r.members[id] = &member{address: address, backoff: backoff{base: cluster.ElectionTimeout / 2, limit: cluster.ElectionTimeout}}
+		}
+	}
+	for i, rt := range r.routes {
+		if !reflect.DeepEqual(old.Placement[i], cluster.Placement[i]) {
+			rt.reportLeader()
+			wait.Notify(rt.moved)
+		}
+		if old.Recovering && !cluster.Recovering {
+			rt.sink.Resend()
+		}
+	}
+	r.changed.Broadcast()
+	r.cfg.OnChange()
+}
+
+// learnLocked applies another member's description of the cluster unless it is older.
+// Addresses can change within a version. A member uses only the description of its own host.
+func (r *Router) learnLocked(c protocol.Cluster) {
+	if r.cfg.Local == nil && c.Version >= r.latest.Load().Version {
+		r.updateLocked(c)
+	}
+}
+
+// hostListener implements protocol.Listener.
+type hostListener struct{ r *Router }
+
+func (l hostListener) Sink(g statemachine.GroupID) protocol.Sink { return source{l.r.routes[g-1], nil} }
+func (l hostListener) Fail(err error)                            { l.r.cfg.OnFatal(err) }
+
+func (l hostListener) SetCluster(cluster protocol.Cluster) {
+	r := l.r
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.Connected() {
+		r.updateLocked(cluster)
+	} else {
+		r.initLocked(cluster, target{node: r.cfg.Process.Node, Reader: r.cfg.Local})
+	}
+}
+
+// Start starts the local host, or begins to dial the seeds. Close must be called
+// even if Start fails.
+func (r *Router) Start() error {
+	if r.cfg.Local == nil {
+		r.wg.Go(r.discover)
+		return nil
+	}
+	return r.cfg.Local.Start(hostListener{r})
+}
+
+// Successor blocks until a client reaches a cluster with a higher epoch. It returns a
+// started Router that is connected to that cluster, or nil if ctx is done first. The two
+// Routers share no state, and the caller must close both.
+func (r *Router) Successor(ctx context.Context, newSink func(protocol.Cluster, *Route) Sink) *Router {
+	select {
+	case conn := <-r.recovered:
+		next := New(r.cfg)
+		next.cfg.NewSink = newSink
+		_, _ = next.register(conn) // the first connection is always used
+		next.wg.Go(next.discover)
+		return next
+	case <-ctx.Done():
+		return nil
+	}
+}
+
+// Disconnect permanently stops all traffic with the cluster. It does not block.
+func (r *Router) Disconnect() {
+	r.cancel()
+	if r.cfg.Local != nil {
+		r.cfg.Local.Disconnect()
+	}
+}
+
+// Close closes the connections and the local host. No Sink is called after it
+// returns.
+func (r *Router) Close() error {
+	r.mu.Lock() // SetCluster starts no goroutine after this
+	r.cancel()
+	r.mu.Unlock()
+	r.wg.Wait()
+	if r.cfg.Local != nil {
+		return r.cfg.Local.Close()
+	}
+	return nil
+}
+
+// Cluster returns the cluster's description, or false if this process has not yet
+// reached the cluster.
+func (r *Router) Cluster() (protocol.Cluster, bool) {
+	if !r.Connected() {
+		return protocol.Cluster{}, false
+	}
+	return *r.latest.Load(), true
+}
+
+// Connected reports whether the cluster and its routes are known.
+func (r *Router) Connected() bool {
+	select {
+	case <-r.connected:
+		return true
+	default:
+		return false
+	}
+}
+
+// ErrRejected means that no seed address accepted the handshake and at least half
+// rejected it. Fewer rejections may just be stale DNS records. Peers has the details.
+var ErrRejected = errors.New("no seed accepted this client")
+
+// WaitConnected blocks until Connected is true. It returns ErrRejected or ctx.Err()
+// otherwise.
+func (r *Router) WaitConnected(ctx context.Context) error {
+	for !r.Connected() {
+		r.mu.Lock()
+		changed, err := r.changed.Next(), r.rejected
+		r.mu.Unlock()
+		if err != nil {
+			return err
+		}
+		select {
+		case <-r.connected:
+		case <-changed:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	return nil
+}
+
+// Admin sends a request to a member that has the catalog or the revoked key, and retries
+// like Route.Query. A stale request goes to any member. Connected must be true.
+func (r *Router) Admin(ctx context.Context, req protocol.AdminRequest) (result protocol.AdminResult, err error) {
+	group := catalog.StorageGroup
+	if req.Revoke != nil {
+		group = routing.Group(req.Revoke.Key, len(r.routes))
+	}
+	err = r.routes[group-1].retry(ctx, false, func(ctx context.Context, t target) (err error) {
+		if req.Stale {
+			result, err = r.askAny(ctx, req)
+		} else {
+			result, err = t.Admin(ctx, req)
+		}
+		return err
+	})
+	return result, err
+}
+
+// askAny returns the response of the local host, or else the first response of a
+// connected member. Without a quorum, probes cannot tell which members work.
+func (r *Router) askAny(ctx context.Context, req protocol.AdminRequest) (result protocol.AdminResult, err error) {
+	if r.cfg.Local != nil {
+		return r.cfg.Local.Admin(ctx, req)
+	}
+	var conns []*relay.Conn
+	r.mu.Lock()
+	for _, m := range r.members {
+		if m.conn != nil {
+			conns = append(conns, m.conn)
+		}
+	}
+	r.mu.Unlock()
+
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var first sync.Once
+	err = errors.New("no member responded")
+	staggered(ctx, conns, func(conn *relay.Conn) {
+		if response, failed := conn.Admin(ctx, req); failed == nil {
+			first.Do(func() { result, err = response, nil })
+			cancel()
+		}
+	})
+	return result, err
+}
+
+// pick returns one of ids, which must not be empty. It prefers a connected member.
+func (r *Router) pick(ids []statemachine.NodeID) (id statemachine.NodeID) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, i := range rand.Perm(len(ids)) {
+		if id = ids[i]; r.hasConnLocked(id) {
+			break
+		}
+	}
+	return id
+}
+
+func (r *Router) hasConnLocked(id statemachine.NodeID) bool {
+	return r.members[id] != nil && r.members[id].conn != nil
+}
+
+// Peers returns the state of the connections to the members, sorted by ID, followed by
+// the seed addresses that failed. After the first connection, it lists only seeds that
+// belong to another cluster.
+func (r *Router) Peers() (peers []protocol.Peer) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, id := range slices.Sorted(maps.Keys(r.members)) {
+		m := r.members[id]
+		peers = append(peers, protocol.Peer{Node: id, Address: m.address, Reachable: m.conn != nil, Err: m.err})
+	}
+	for _, address := range slices.Sorted(maps.Keys(r.seeds)) {
+		if err := r.seeds[address]; r.reportsSeed(err) {
+			peers = append(peers, protocol.Peer{Address: address, Err: err})
+		}
+	}
+	return peers
+}
+
+func (r *Router) reportsSeed(err error) bool {
+	return err != nil && !r.Connected() || errors.Is(err, protocol.ErrClusterChanged)
+}
+
+// connect returns a connection to a member. It keeps dialing until ctx is done.
+func (r *Router) connect(ctx context.Context, id statemachine.NodeID) (*relay.Conn, error) {
+	for ctx.Err() == nil {
+		r.mu.Lock()
+		m := r.members[id]
+		if m == nil {
+			r.mu.Unlock()
+			return nil, fmt.Errorf("node %d is not a member", id)
+		}
+		conn, changed := m.conn, r.changed.Next()
+		if conn == nil && !m.dialing {
+			m.dialing = true
+			address, delay := m.address, time.Until(m.dialAt)
+			r.wg.Go(func() { r.redial(id, m, address, delay) })
+		}
+		r.mu.Unlock()
+		if conn != nil && conn.Err() == nil {
+			return conn, nil
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+		}
+	}
+	return nil, ctx.Err()
+}
+
+// redial dials a member once, after a delay. All routes share the result.
+func (r *Router) redial(id statemachine.NodeID, m *member, address string, delay time.Duration) {
+	if !wait.Sleep(r.ctx, delay) {
+		return
+	}
+	reached, err := r.dial(r.ctx, address)
+	if err == nil && reached != id {
+		err = fmt.Errorf("address belongs to node %d", reached)
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if err == nil {
+		m.backoff.reset()
+	} else if m.conn == nil {
+		r.logFailure(address, m.err, err)
+		m.err = err
+	}
+	m.dialing, m.dialAt = false, time.Now().Add(m.backoff.next())
+	r.changed.Broadcast()
+}
+
+// logFailure logs the first failure in a series, and the first rejection. A member's
+// host already logs the state of its peers.
+func (r *Router) logFailure(address string, previous, err error) {
+	became := func(target error) bool { return errors.Is(err, target) && !errors.Is(previous, target) }
+	first := previous == nil || became(transport.ErrRejected) || became(protocol.ErrClusterChanged)
+	if first && r.cfg.Local == nil && r.ctx.Err() == nil {
+		r.cfg.Logger.Warn("cannot reach member", "address", address, "cause", err)
+	}
+}
+
+// dial connects to address and registers the connection under the ID of the member
+// that answers.
+func (r *Router) dial(ctx context.Context, address string) (statemachine.NodeID, error) {
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	defer cancel()
+	conn, err := relay.Dial(ctx, r.cfg.Dialer, address, r.cfg.Secret, r.cfg.Process.Instance)
+	if err != nil {
+		return 0, err
+	}
+	used, err := r.register(conn)
+	// With the same or a lower epoch, fencing tokens could repeat.
+	if errors.Is(err, protocol.ErrClusterChanged) && r.cfg.Local == nil && conn.Cluster.Epoch > r.cluster.Epoch {
+		select {
+		case r.recovered <- conn:
+			used, err = true, nil
+		case <-ctx.Done():
+		}
+	}
+	if !used {
+		conn.Close()
+	}
+	return conn.Node, err
+}
+
+// register starts using conn, unless its member is already connected.
+func (r *Router) register(conn *relay.Conn) (used bool, err error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	c := conn.Cluster
+	switch _, listed := c.Members[conn.Node]; {
+	case !listed:
+		return false, fmt.Errorf("node %d was removed", conn.Node)
+	case !r.Connected():
+		r.initLocked(c, target{conn, conn.Node, conn})
+		r.cfg.Logger.Info("connected to cluster", "member", conn.Node, "cluster_id", c.ID.String(), "epoch", c.Epoch)
+	case c.ID != r.cluster.ID || c.Groups != r.cluster.Groups:
+		return false, r.otherClusterError(conn)
+	case c.Version > r.latest.Load().Version:
+		r.learnLocked(c)
+	}
+	m := r.members[conn.Node]
+	switch {
+	case m == nil || c.Directories[conn.Node] != r.latest.Load().Directories[conn.Node]:
+		return false, fmt.Errorf("node %d was removed or replaced", conn.Node)
+	case m.conn != nil:
+		return false, nil
+	}
+	m.conn, m.err = conn, nil
+	r.changed.Broadcast()
+	r.wg.Go(func() {
+		defer context.AfterFunc(r.ctx, conn.Close)()
+		conn.Run(func(g statemachine.GroupID) protocol.Sink { return source{r.routes[g-1], conn} }, func(c protocol.Cluster) {
+			r.mu.Lock()
+			defer r.mu.Unlock()
+			r.learnLocked(c)
+		})
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		m.conn, m.err = nil, conn.Err()
+		if r.members[conn.Node] == m {
+			r.logFailure(m.address, nil, m.err)
+		}
+		r.changed.Broadcast()
+	})
+	return true, nil
+}
+
+func (r *Router) otherClusterError(conn *relay.Conn) error {
+	err := fmt.Errorf("%w: node %d is in cluster %v with epoch %d, but this process uses cluster %v with epoch %d",
+		protocol.ErrClusterChanged, conn.Node, conn.Cluster.ID, conn.Cluster.Epoch, r.cluster.ID, r.cluster.Epoch)
+	if conn.Cluster.Epoch > r.cluster.Epoch {
+		return err
+	}
+	return fmt.Errorf("%w; fencing tokens could repeat there: stop that node, or recover its cluster with a higher Config.Epoch", err)
+}
+
+// discover dials the seeds until one responds, and again whenever a route needs
+// more connections. The members may have moved, or this client may be unable to use
+// the addresses that they use among themselves.
+func (r *Router) discover() {
+	delay := backoff{base: 50 * time.Millisecond, limit: 2 * time.Second}
+	for r.ctx.Err() == nil && !r.Connected() {
+		r.dialSeeds(r.Connected)
+		wait.Sleep(r.ctx, delay.next())
+	}
+	for {
+		select {
+		case <-r.needSeeds:
+		case <-r.ctx.Done():
+			return
+		}
+		if !r.hasEnough() {
+			r.dialSeeds(r.hasEnough)
+			wait.Sleep(r.ctx, r.cluster.ElectionTimeout)
+		}
+	}
+}
+
+// hasEnough reports whether enough members are connected. While all routes are ready,
+// a majority of each group is enough, because it overlaps every quorum. This avoids a burst of
+// handshakes during each election.
+func (r *Router) hasEnough() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, rt := range r.routes {
+		hosts := rt.placement().All()
+		missing := len(slices.DeleteFunc(slices.Clone(hosts), r.hasConnLocked))
+		if rt.Active() && missing > 0 && (2*missing >= len(hosts) && rt.searching.Load() || !rt.ready.Load()) {
+			return false
+		}
+	}
+	return true
+}
+
+// dialSeeds dials each address of each seed once, in random order, until done
+// reports true.
+func (r *Router) dialSeeds(done func() bool) {
+	ctx, cancel := context.WithCancel(r.ctx)
+	defer cancel()
+	failed := map[string]error{}
+	record := func(address string, err error) {
+		if done() {
+			cancel()
+		}
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		if r.reportsSeed(err) {
+			r.logFailure(address, r.seeds[address], err)
+			failed[address], r.seeds[address] = err, err
+		}
+	}
+	staggered(ctx, r.cfg.Seeds, func(seed string) {
+		host, port, _ := net.SplitHostPort(seed) // validated by Connect
+		bounded, cancel := context.WithTimeout(ctx, dialTimeout)
+		defer cancel()
+		hosts, err := r.cfg.LookupHost(bounded, host)
+		record(seed, err)
+		staggered(ctx, hosts, func(host string) {
+			address := net.JoinHostPort(host, port)
+			_, err := r.dial(ctx, address)
+			record(address, err)
+		})
+	})
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.seeds, r.rejected = failed, nil
+	rejections := 0
+	for _, err := range failed {
+		if errors.Is(err, transport.ErrRejected) {
+			rejections++
+		}
+	}
+	if !r.Connected() && rejections > 0 && 2*rejections >= len(failed) {
+		r.rejected = ErrRejected
+	}
+	r.changed.Broadcast()
+}
+
+// staggered calls fn for each item in random order, until ctx is done. A call starts
+// when the previous one returns or has run for seedStagger. It waits for all calls.
+func staggered[T any](ctx context.Context, items []T, fn func(T)) {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	for _, i := range rand.Perm(len(items)) {
+		if ctx.Err() != nil {
+			return
+		}
+		running, cancel := context.WithCancel(ctx)
+		wg.Go(func() {
+			defer cancel()
+			fn(items[i])
+		})
+		wait.Sleep(running, seedStagger)
+	}
+}
+
+// backoff produces delays that double from base to limit. They are randomized so
+// that clients do not retry together.
+type backoff struct{ base, limit, last time.Duration }
+
+func (b *backoff) next() time.Duration {
+	b.last = min(max(b.base, 2*b.last), b.limit)
+	return b.last/2 + rand.N(b.last/2)
+}
+
+func (b *backoff) reset() { b.last = 0 }

@@ -1,0 +1,482 @@
+package router
+
+import (
+	"context"
+	"errors"
+	"io"
+	"log/slog"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator/internal/caller/session"
+	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/diskspace"
+	"github.com/palisade-go/palisade/coordinator/internal/member/relay"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/fakehost"
+	"github.com/palisade-go/palisade/internal/testutil"
+	sm "github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/transport"
+)
+
+func TestMain(m *testing.M) {
+	testutil.PrepareBubbles()
+	m.Run()
+}
+
+const election = time.Second // of a fakehost.Cluster
+
+// fixture is a Router with three members. It checks the route of group 1.
+type fixture struct {
+	*testing.T
+	*fakehost.Cluster
+	network   *transport.Memory
+	listeners map[sm.NodeID]io.Closer
+	servers   map[sm.NodeID]*relay.Server
+	self      transport.Identity
+	router    *Router
+	sinks     [64]sink
+	batch     sm.BatchNumber
+
+	dials, streams, changes atomic.Int64
+	replaced                atomic.Bool // OnFatal has reported ErrClusterChanged
+}
+
+type sink struct{ applied, failed, resends atomic.Int64 }
+
+func (s *sink) Applied(sm.Index, []sm.Event) { s.applied.Add(1) }
+func (s *sink) Failed(sm.BatchNumber, int)   { s.failed.Add(1) }
+func (s *sink) Resend()                      { s.resends.Add(1) }
+func (s *sink) Installed(sm.SessionState)    {}
+func (s *sink) Leader(protocol.LeaderInfo)   {}
+
+// run runs test in a synctest bubble, which fails if goroutines leak. It then checks
+// that Close returns at once and leaves no connection.
+func run(t *testing.T, test func(*fixture)) {
+	synctest.Test(t, func(t *testing.T) {
+		f := &fixture{
+			T: t, Cluster: fakehost.New(1), network: transport.NewMemory(1), listeners: map[sm.NodeID]io.Closer{},
+			servers: map[sm.NodeID]*relay.Server{}, self: transport.Identity{Cluster: fakehost.Name, Client: "app"},
+		}
+		defer f.network.Close()
+		f.restart(1, 2, 3)
+		test(f)
+		start := time.Now()
+		f.is(f.router.Close(), nil)
+		equal(f, "duration of Close", time.Since(start), 0)
+		f.network.HealAll()
+		sleep(0)
+		equal(f, "open streams", f.streams.Load(), 0)
+		equal(f, "cluster replaced", f.replaced.Load(), false)
+	})
+}
+
+// runBoth runs test on a client and on a member. Both start at node 1.
+func runBoth(t *testing.T, test func(*fixture)) {
+	for name, self := range map[string]transport.Identity{"client": {Client: "app"}, "member": {Node: 1}} {
+		t.Run(name, func(t *testing.T) {
+			run(t, func(f *fixture) {
+				f.self.Client, f.self.Node = self.Client, self.Node
+				f.start("n1:1")
+				equal(f, "member", f.serving(), 1)
+				test(f)
+			})
+		})
+	}
+}
+
+func equal[T comparable](f *fixture, name string, got, want T) {
+	f.Helper()
+	if got != want {
+		f.Fatalf("%s = %v, want %v", name, got, want)
+	}
+}
+
+func (f *fixture) is(err, want error) {
+	f.Helper()
+	if !errors.Is(err, want) {
+		f.Fatalf("error = %v, want %v", err, want)
+	}
+}
+
+func sleep(d time.Duration) {
+	time.Sleep(d)
+	synctest.Wait()
+}
+
+func (f *fixture) kill(ids ...sm.NodeID) {
+	for _, id := range ids {
+		if l := f.listeners[id]; l != nil {
+			f.is(l.Close(), nil)
+		}
+	}
+}
+
+func (f *fixture) freeze(id sm.NodeID) { f.network.BlackHole(fakehost.Address(id), "self") }
+
+func (f *fixture) lagAll(d time.Duration) {
+	for _, h := range f.Hosts {
+		h.SetLag(d)
+	}
+}
+
+func (f *fixture) restart(ids ...sm.NodeID) {
+	f.kill(ids...)
+	for _, id := range ids {
+		server := relay.NewServer(f.Hosts[id], f.Config, relay.Limits{MaxConnections: 100, MaxSessions: 1}, slog.New(slog.DiscardHandler))
+		f.servers[id] = server
+		f.listeners[id] = f.Hosts[id].Listen(f, f.network, func(s transport.Stream) {
+			f.streams.Add(1)
+			defer f.streams.Add(-1)
+			server.Serve(s)
+		})
+	}
+}
+
+func (f *fixture) DialStream(ctx context.Context, to string) (transport.Stream, error) {
+	f.dials.Add(1)
+	return f.network.Dialer(f.self, "self").DialStream(ctx, to)
+}
+
+func lookupHost(ctx context.Context, host string) ([]string, error) {
+	switch host {
+	case "all":
+		return []string{"n1", "n2", "n3"}, nil
+	case "unknown":
+		return nil, errors.New("no such host")
+	case "slow":
+		<-ctx.Done()
+		return nil, ctx.Err()
+	}
+	return []string{host}, nil
+}
+
+func (f *fixture) newSink(_ protocol.Cluster, rt *Route) Sink { return &f.sinks[rt.Group-1] }
+
+func (f *fixture) start(seeds ...string) {
+	cfg := Config{
+		Process: sm.Process{Node: sm.NodeID(f.self.Node), Client: f.self.Client},
+		Dialer:  f, Seeds: seeds, LookupHost: lookupHost, Logger: slog.New(slog.NewTextHandler(f.Output(), nil)),
+		NewSink:  f.newSink,
+		OnChange: func() { f.changes.Add(1) },
+		OnFatal:  func(err error) { f.replaced.Store(errors.Is(err, protocol.ErrClusterChanged)) },
+	}
+	if h := f.Hosts[cfg.Process.Node]; h != nil {
+		cfg.Local, h.Owner = h, cfg.Secret.Owner()
+	}
+	f.router = New(cfg)
+	f.Cleanup(func() { _ = f.router.Close() })
+	f.is(f.router.Start(), nil)
+	sleep(0)
+}
+
+func (f *fixture) within(d time.Duration) context.Context {
+	ctx, cancel := context.WithTimeout(f.Context(), d)
+	f.Cleanup(cancel)
+	return ctx
+}
+
+func (f *fixture) route() *Route {
+	f.Helper()
+	equal(f, "connected", f.router.Connected(), true)
+	return f.router.routes[0]
+}
+
+// retry makes a proposal as a session does after a timeout.
+func (f *fixture) retry() { f.route().Propose(session.Send{Timeout: election, Retry: true}) }
+
+// serving checks that the route is ready, commits a proposal and delivers its events.
+// It returns the member in use.
+func (f *fixture) serving() sm.NodeID {
+	f.Helper()
+	sleep(0)
+	s := f.route().Status()
+	equal(f, "ready", s.Ready, true)
+	f.route().Propose(session.Send{Timeout: election}) // the first call opens session 1
+	sleep(0)
+	f.batch++
+	data, err := sm.AppendBatch(nil, sm.Batch{Session: 1, Owner: f.router.cfg.Secret.Owner(), Number: f.batch})
+	f.is(err, nil)
+	applied, proposals := f.sinks[0].applied.Load(), f.Hosts[s.Via].Proposals.Load()
+	f.route().Propose(session.Send{Data: data, Timeout: election})
+	sleep(0)
+	equal(f, "proposals", f.Hosts[s.Via].Proposals.Load(), proposals+1)
+	equal(f, "events delivered", f.sinks[0].applied.Load() > applied, true)
+	return s.Via
+}
+
+// wantQuiet checks that the Router neither probes nor dials.
+func (f *fixture) wantQuiet() {
+	f.Helper()
+	count := func() int64 {
+		return f.dials.Load() + f.Hosts[1].Reads.Load() + f.Hosts[2].Reads.Load() + f.Hosts[3].Reads.Load()
+	}
+	before := count()
+	sleep(time.Minute)
+	f.serving()
+	equal(f, "probes and dials", count()-before, 0)
+}
+
+func TestRouter_SkipsBadSeeds(t *testing.T) {
+	for _, seeds := range []string{"all:1", "n1:1,n2:1,n3:1", "unknown:1,slow:1,n3:1"} {
+		t.Run(seeds, func(t *testing.T) {
+			run(t, func(f *fixture) {
+				f.kill(1)
+				f.freeze(2)
+				f.start(strings.Split(seeds, ",")...)
+				f.is(f.router.WaitConnected(f.within(seedStagger+1)), nil)
+				equal(f, "member", f.serving(), 3)
+			})
+		})
+	}
+}
+
+func TestRouter_RetriesSeedsWithBackoff(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.kill(1)
+		f.start("n1:1")
+		f.is(f.router.WaitConnected(f.within(time.Minute)), context.DeadlineExceeded)
+		f.is(f.router.Peers()[0].Err, transport.ErrUnreachable)
+		equal(f, "at most 70 dials", f.dials.Load() <= 70, true)
+		f.restart(1)
+		f.is(f.router.WaitConnected(f.within(2*time.Second)), nil)
+		f.serving()
+	})
+}
+
+func TestRouter_RejectedIfHalfTheSeedsReject(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.self.Cluster = "other"
+		f.kill(2)
+		f.kill(3)
+		f.start("all:1")
+		f.is(f.router.WaitConnected(f.within(time.Minute)), context.DeadlineExceeded)
+		f.restart(2)
+		f.is(f.router.WaitConnected(f.within(time.Minute)), ErrRejected)
+		equal(f, "peers", len(f.router.Peers()), 3)
+		for _, p := range f.router.Peers()[:2] {
+			equal(f, "error names the cause", strings.Contains(p.Err.Error(), "cluster name mismatch"), true)
+		}
+	})
+}
+
+func TestRouter_UsesSeedsIfAdvertisedAddressesFail(t *testing.T) {
+	run(t, func(f *fixture) {
+		for id := range f.Config.Members {
+			f.Config.Members[id] = "internal:1"
+		}
+		f.start("all:1")
+		for range 5 {
+			id := f.serving()
+			f.kill(id)
+			sleep(2 * election)
+			f.serving()
+			f.restart(id)
+		}
+	})
+}
+
+// A member that is connected and votes may still be unable to serve.
+func TestRouter_UsesSeedsIfConnectedMajorityLags(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.Config.Members[3] = "internal:1"
+		f.kill(3)
+		f.start("all:1")
+		f.restart(3)
+		f.Hosts[1].SetLag(time.Hour)
+		f.Hosts[2].SetLag(time.Hour)
+		f.retry()
+		sleep(protocol.ResponseTimeout(election) + election)
+		equal(f, "member", f.serving(), 3)
+	})
+}
+
+func TestRouter_DetectsLostEntries(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.start("all:1")
+		f.serving()
+		f.rebuild(fakehost.New(1))
+		sleep(election)
+		f.is(f.router.Close(), nil)
+		equal(f, "cluster replaced", f.replaced.Swap(false), true)
+	})
+}
+
+func TestRouter_IgnoresMemberOfOlderCluster(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.Cluster = fakehost.New(2)
+		f.restart(2, 3)
+		f.start("n2:1")
+		f.serving()
+		sleep(time.Minute)
+		equal(f, "member", f.serving(), 2)
+		equal(f, "error names the cause", strings.Contains(f.router.Peers()[0].Err.Error(), "with epoch 1, but"), true)
+	})
+}
+
+func TestRoute_HealthyRouteIsNotProbed(t *testing.T) {
+	runBoth(t, (*fixture).wantQuiet)
+}
+
+func TestRoute_ClientFollowsLeaderOfUsedGroups(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.start("n2:1")
+		equal(f, "member", f.serving(), 2)
+		equal(f, "resends", f.sinks[0].resends.Load(), 0)
+		for _, leader := range []sm.NodeID{1, 3} {
+			f.SetLeader(leader)
+			sleep(election / 10)
+			equal(f, "member", f.serving(), leader)
+			equal(f, "leader", f.route().Status().Leader, leader)
+		}
+		equal(f, "member of the unused group", f.router.routes[1].Status().Via, 2)
+		equal(f, "subscriptions at the old leader", f.Hosts[1].Subscribers(), 0)
+		f.wantQuiet()
+	})
+}
+
+func TestRoute_ClientFailsOver(t *testing.T) {
+	for name, tc := range map[string]struct {
+		fault func(*fixture)
+		limit time.Duration
+	}{
+		"crash":       {func(f *fixture) { f.kill(1) }, 0},
+		"freeze":      {func(f *fixture) { f.freeze(1); f.retry() }, election / 5},
+		"freeze_idle": {func(f *fixture) { f.freeze(1) }, 10 * election},
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, func(f *fixture) {
+				f.start("n1:1")
+				tc.fault(f)
+				sleep(tc.limit)
+				equal(f, "switched", f.serving() != 1, true)
+				equal(f, "resends", f.sinks[0].resends.Load(), 1)
+			})
+		})
+	}
+}
+
+func TestRoute_LeavesLaggingMemberAndReturns(t *testing.T) {
+	for name, trigger := range map[string]func(*fixture){
+		"proposal": func(f *fixture) {
+			f.retry()
+			sleep(election)
+			equal(f, "failure reported", f.sinks[0].failed.Load() == 1, f.self.Node != 0)
+		},
+		"query": func(f *fixture) {
+			_, err := f.route().Query(f.within(2*election), protocol.Query{Linearizable: true})
+			f.is(err, nil)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runBoth(t, func(f *fixture) {
+				resends := f.sinks[0].resends.Load()
+				f.Hosts[1].SetLag(2 * election)
+				trigger(f)
+				equal(f, "switched", f.serving() != 1, true)
+				sleep(time.Minute)
+				f.Hosts[1].SetLag(0)
+				sleep(9 * election)
+				equal(f, "member", f.serving(), 1)
+				equal(f, "local", f.route().Local(), f.self.Node == 1)
+				equal(f, "switches", f.route().Status().Switches, 2)
+				equal(f, "resends", f.sinks[0].resends.Load(), resends+2)
+				f.wantQuiet()
+			})
+		})
+	}
+}
+
+func TestRoute_LowDisk(t *testing.T) {
+	runBoth(t, func(f *fixture) {
+		setLow := func(low ...bool) {
+			for id, h := range f.Hosts {
+				h.LowDisk.Store(low[id-1])
+			}
+			f.serving()
+			_ = f.route().Accepting()
+			sleep(10 * election)
+		}
+		setLow(true, true, false)
+		equal(f, "member", f.serving(), 3)
+		f.is(f.route().Accepting(), nil)
+
+		setLow(true, true, true)
+		equal(f, "member", f.serving(), 3) // leases can still be renewed
+		f.is(f.route().Accepting(), diskspace.ErrLow)
+
+		setLow(false, true, true)
+		equal(f, "member", f.serving(), 1)
+		f.is(f.route().Accepting(), nil)
+		f.wantQuiet()
+	})
+}
+
+func TestRoute_Readiness(t *testing.T) {
+	runBoth(t, func(f *fixture) {
+		timeout, changes := protocol.ResponseTimeout(election), f.changes.Load()
+		f.lagAll(timeout + election)
+		f.SetLeader(0)
+		sleep(timeout - 1)
+		equal(f, "ready during an election", f.route().Status().Ready, true)
+		sleep(1)
+		equal(f, "ready", f.route().Status().Ready, false)
+		equal(f, "changes", f.changes.Load(), changes+int64(f.Config.Groups))
+
+		_, err := f.route().Query(f.Context(), protocol.Query{Linearizable: true})
+		f.is(err, nil)
+		equal(f, "ready after a slow read", f.route().Status().Ready, true)
+		sleep(timeout)
+		equal(f, "ready while probes still fail", f.route().Status().Ready, false)
+
+		f.lagAll(0)
+		f.SetLeader(1)
+		sleep(timeout + election)
+		equal(f, "member", f.serving(), 1)
+		equal(f, "switches", f.route().Status().Switches, 0)
+	})
+}
+
+func TestRoute_CloseEndsQuery(t *testing.T) {
+	runBoth(t, func(f *fixture) {
+		f.lagAll(time.Hour)
+		f.freeze(2)
+		time.AfterFunc(time.Minute, func() { _ = f.router.Close() })
+		start := time.Now()
+		_, err := f.route().Query(f.Context(), protocol.Query{Linearizable: true})
+		equal(f, "failed", err != nil, true)
+		equal(f, "duration", time.Since(start), time.Minute)
+	})
+}
+
+func TestRoute_ProbesOnlyWhileWatching(t *testing.T) {
+	runBoth(t, func(f *fixture) {
+		ctx := f.within(20 * election)
+		go func() { _, _ = f.route().Query(ctx, protocol.Query{Key: "key", Unchanged: protocol.Key{}.Digest()}) }()
+		sleep(10 * election)
+		equal(f, "switches", f.route().Status().Switches, 0)
+		f.Hosts[1].SetLag(time.Hour)
+		sleep(4 * election)
+		equal(f, "uses the lagging member", f.route().Status().Via == 1, false)
+
+		f.Hosts[1].SetLag(0)
+		sleep(30 * election)
+		reads := f.Hosts[1].Reads.Load()
+		sleep(30 * election)
+		equal(f, "probes after the watch", f.Hosts[1].Reads.Load(), reads)
+	})
+}
+
+func TestRoute_BrokenConnectionEndsGracePeriod(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.start("n1:1")
+		equal(f, "member", f.serving(), 1)
+		f.Hosts[1].SetLag(election)
+		f.retry()
+		sleep(time.Millisecond)
+		f.kill(1)
+		equal(f, "switched", f.serving() != 1, true)
+	})
+}

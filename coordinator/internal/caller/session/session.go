@@ -1,0 +1,523 @@
+package session
+
+import (
+	"container/heap"
+	"encoding/binary"
+	"fmt"
+	"math"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator/internal/caller/session/batcher"
+	"github.com/palisade-go/palisade/coordinator/internal/caller/session/keepalive"
+	"github.com/palisade-go/palisade/coordinator/internal/clock"
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+// Config configures a Session.
+type Config struct {
+	Owner statemachine.Owner
+	// OpenAtStart opens the session at the first Flush instead of on first use.
+	OpenAtStart bool
+	// Wall returns Unix nanoseconds, for display only. It must not block.
+	Wall func() int64
+	// Attempt is the timeout of one proposal. It is capped at an eighth of the
+	// shortest TTL or max hold in use. TTLs must be at least 4*Attempt.
+	Attempt time.Duration
+	// Backoff is the delay, before jitter, between AttemptFailed and the retry.
+	Backoff time.Duration
+	// MaxCached is the maximum number of idle cached leases.
+	MaxCached int
+}
+
+// Session tracks one process's requests in one group. It is not safe for
+// concurrent use.
+type Session struct {
+	cfg         Config
+	batcher     *batcher.Batcher
+	open        *batcher.Inflight // the OpenSession in flight or scheduled, as batch 0
+	keepalive   *keepalive.Tracker
+	byRef       map[Ref]*request
+	bySeq       map[statemachine.Seq]*request
+	nextWaiters map[statemachine.Seq]*nextWaiter // handoff candidates, by predecessor
+	handoffs    map[statemachine.Seq][]*request  // handoff recipients, by predecessor
+	idle        idleLeases
+	barriers    []barrier
+	effects     []Effect
+
+	lastSeq     statemachine.Seq   // last seq assigned
+	evictedSeq  statemachine.Seq   // lastSeq when freeQuota last released idle leases
+	leases      int                // number of held requests
+	lastIndex   statemachine.Index // index of the last entry or snapshot
+	settledAt   clock.Instant      // when a local batch was last seen applied
+	pausedUntil clock.Instant      // see PauseUntil
+	closing     bool               // Close was called
+	stopped     bool               // Closed or Fatal was emitted
+}
+
+// barrier waits until a batch with at least the given number is applied.
+type barrier struct {
+	ref    Ref
+	number statemachine.BatchNumber
+}
+
+// New returns a Session without requests.
+func New(cfg Config) *Session {
+	return &Session{
+		cfg:         cfg,
+		batcher:     batcher.New(cfg.Owner),
+		keepalive:   keepalive.New(),
+		byRef:       map[Ref]*request{},
+		bySeq:       map[statemachine.Seq]*request{},
+		nextWaiters: map[statemachine.Seq]*nextWaiter{},
+		handoffs:    map[statemachine.Seq][]*request{},
+		settledAt:   math.MinInt64,
+	}
+}
+
+// Effects returns the effects produced since the previous call, in order.
+func (s *Session) Effects() []Effect {
+	effects := s.effects
+	s.effects = nil
+	return effects
+}
+
+// ID returns the session's ID in the group, or 0 if it is not open.
+func (s *Session) ID() statemachine.SessionID { return s.batcher.Session() }
+
+// Index returns the index of the last entry or snapshot processed.
+func (s *Session) Index() statemachine.Index { return s.lastIndex }
+
+// LastRenewal returns the first send time of the last applied batch, from which
+// lease validity is measured. It returns false if no batch has been applied.
+func (s *Session) LastRenewal() (clock.Instant, bool) { return s.keepalive.LastRenewal() }
+
+// Leases returns the number of held leases, excluding those being released.
+func (s *Session) Leases() int { return s.leases }
+
+// Len returns the number of tracked requests, including those being released.
+func (s *Session) Len() int { return len(s.bySeq) }
+
+// Acquire requests a lease. It results in Granted or Rejected, possibly after
+// Queued and Requeued. After Close it emits only Finished.
+func (s *Session) Acquire(ref Ref, args Request, now clock.Instant) {
+	s.expire(now)
+	if s.closing {
+		s.emit(Finished{Ref: ref})
+		return
+	}
+	if s.grantCached(ref, &args) {
+		return
+	}
+	retained := args // a copy, so that a grant from the cache does not allocate
+	r := &request{ref: ref, after: s.lastSeq, phase: requested, ttl: args.TTL, args: &retained, hasDelay: args.HasDelay()}
+	s.byRef[ref] = r
+	s.submit(r)
+}
+
+// Cancel withdraws a request whose lease, if any, the application never received. No
+// minimum hold or lock-delay applies. Finished follows.
+func (s *Session) Cancel(ref Ref, now clock.Instant) { s.end(ref, cancel, now) }
+
+// Release releases a lease and hands the key to the next local waiter if
+// possible. Finished follows once the group has applied the release, or immediately if
+// the lease is cached.
+func (s *Session) Release(ref Ref, now clock.Instant) { s.end(ref, release, now) }
+
+// Abandon is like Release, but the lock-delay applies.
+func (s *Session) Abandon(ref Ref, now clock.Instant) { s.end(ref, abandon, now) }
+
+func (s *Session) end(ref Ref, by endKind, now clock.Instant) {
+	s.expire(now)
+	switch r := s.byRef[ref]; {
+	case r == nil:
+		s.emit(Finished{Ref: ref})
+	case r.phase == requested && s.batcher.Withdraw(r.seq):
+		s.finish(r)
+	case r.phase == requested, r.phase == queued:
+		s.startRelease(r, cancel)
+	case r.phase == held && by == release && r.cache != nil && s.cfg.MaxCached > 0:
+		s.keepCached(r, now)
+	case r.phase == held, r.phase == revoked:
+		s.startRelease(r, r.leaseEnd(by))
+		s.handOff(r.seq)
+	case r.phase == releasing:
+		r.retry = false
+		if by == cancel && r.hasDelay && !r.cancelsDelay() {
+			s.startRelease(r, cancel) // the lease was lost, and so abandoned
+		}
+	}
+}
+
+// CancelDelay removes the delay of a lease that the application never received, but that
+// finished before the driver could call Cancel. It has no effect if the lease's session
+// has been deleted.
+func (s *Session) CancelDelay(id statemachine.LeaseID) {
+	if s.closing || id.Session != s.ID() || s.bySeq[id.Seq] != nil {
+		return
+	}
+	r := &request{seq: id.Seq, hasDelay: true}
+	s.bySeq[r.seq] = r
+	s.startRelease(r, cancel)
+}
+
+// MarkLost ends a lease whose holder noticed the end of its validity before the
+// session did. If the lease was still held, Lost and Finished follow.
+func (s *Session) MarkLost(ref Ref, now clock.Instant) {
+	s.expire(now)
+	if r := s.byRef[ref]; r != nil && r.phase == held {
+		s.lose(r, LostRenewalTimeout)
+	}
+}
+
+// Barrier emits BarrierReached once a batch first sent after this call is
+// applied. The session sends an empty batch if necessary. The barrier stays
+// pending while the group rejects OpenSession. Barrier is a no-op after Close.
+func (s *Session) Barrier(ref Ref, now clock.Instant) {
+	s.expire(now)
+	if s.closing {
+		return
+	}
+	s.barriers = append(s.barriers, barrier{ref, s.batcher.Next()})
+}
+
+// CancelBarrier removes a pending barrier.
+func (s *Session) CancelBarrier(ref Ref) {
+	for i, b := range s.barriers {
+		if b.ref == ref {
+			s.barriers = append(s.barriers[:i], s.barriers[i+1:]...)
+			return
+		}
+	}
+}
+
+// Close drops all requests and closes the session. Closed follows. The driver
+// must invalidate its leases first, because the group may regrant their keys
+// immediately.
+func (s *Session) Close(now clock.Instant) {
+	s.expire(now)
+	if !s.closing {
+		s.closing, s.pausedUntil = true, 0
+		s.batcher.DropPending()
+		// CloseSession abandons every lease, so first end those that are not held.
+		for _, r := range s.sorted() {
+			switch {
+			case !r.hasDelay, r.phase == held, r.phase == revoked:
+			case r.phase == releasing:
+				s.batcher.Add(r.endCommand())
+			default:
+				s.batcher.Add(statemachine.Cancel{Seq: r.seq})
+			}
+		}
+		s.batcher.Add(statemachine.CloseSession{})
+		clear(s.byRef)
+		clear(s.bySeq)
+		clear(s.nextWaiters)
+		clear(s.handoffs)
+		s.leases, s.idle = 0, idleLeases{}
+		s.barriers = nil
+		s.keepalive = keepalive.New()
+	}
+	if s.ID() == 0 {
+		s.stop(Closed{}) // an OpenSession in flight leaves only an empty session
+	}
+}
+
+// PauseUntil delays new batches until the given time. A time in the past ends the
+// pause. Renewals are still sent when due, and carry any pending commands, so a
+// pause never shortens a lease's validity.
+func (s *Session) PauseUntil(until clock.Instant) { s.pausedUntil = until }
+
+// Settled reports whether no batch is in flight.
+func (s *Session) Settled() bool { return len(s.batcher.Inflight()) == 0 }
+
+// HasBatch reports whether Flush would send a new batch.
+func (s *Session) HasBatch(now clock.Instant) bool {
+	return !s.stopped && s.ID() != 0 && s.batcher.HasRoom() && s.needsBatch(now)
+}
+
+// inflight returns the proposals whose outcome is unknown.
+func (s *Session) inflight() []*batcher.Inflight {
+	if s.open != nil {
+		return []*batcher.Inflight{s.open}
+	}
+	return s.batcher.Inflight()
+}
+
+// Inflight returns the batch with the given number, if it is in flight.
+func (s *Session) Inflight(number statemachine.BatchNumber) (f *batcher.Inflight, ok bool) {
+	for _, f := range s.inflight() {
+		if f.Number == number {
+			return f, true
+		}
+	}
+	return nil, false
+}
+
+// Resend resends all inflight batches and schedules an immediate renewal. The
+// driver calls it when the leader changes or it switches to another member.
+func (s *Session) Resend(now clock.Instant) {
+	s.expire(now)
+	for _, f := range s.inflight() {
+		s.attempt(f, now, false)
+	}
+	s.keepalive.RenewNow()
+}
+
+// AttemptFailed schedules an early retry after a proposal returned an error. The
+// failed attempt may still be applied.
+func (s *Session) AttemptFailed(number statemachine.BatchNumber, attempt int, now clock.Instant) {
+	s.expire(now)
+	if f, ok := s.Inflight(number); ok && f.Attempt == attempt {
+		s.recordFailure()
+		f.RetryAt = min(f.RetryAt, now.Add(s.cfg.Backoff+s.jitter(f, s.cfg.Backoff)))
+	}
+}
+
+// Flush expires leases and sends due retries, pending commands and a renewal if
+// needed. The driver must call it before waiting for more input. Calling it once
+// after several inputs lets them share a batch.
+func (s *Session) Flush(now clock.Instant) { s.flush(now, false) }
+
+// FlushUrgent is like Flush, but sends a new batch only if a renewal is due.
+func (s *Session) FlushUrgent(now clock.Instant) { s.flush(now, true) }
+
+func (s *Session) flush(now clock.Instant, urgentOnly bool) {
+	s.expire(now)
+	if s.stopped {
+		return
+	}
+	if needed := s.cfg.OpenAtStart || len(s.bySeq) > 0 || len(s.barriers) > 0; !needed {
+		s.open = nil
+	} else if s.ID() == 0 && s.open == nil {
+		s.open = new(batcher.Inflight)
+		s.attempt(s.open, now, false)
+	}
+	for _, f := range s.inflight() {
+		if now >= f.RetryAt {
+			s.recordFailure()
+			s.attempt(f, now, f.Attempt > 0)
+		}
+	}
+	for s.HasBatch(now) && (!urgentOnly || s.renewalDue(now)) {
+		f, err := s.batcher.Build(now, s.cfg.Wall(), s.stalled(now))
+		if err != nil {
+			s.stop(Fatal{fmt.Errorf("encode batch: %w", err)})
+			return
+		}
+		s.keepalive.Sent(now)
+		s.attempt(f, now, false)
+	}
+}
+
+// Next returns when Flush must next be called, or false if no call is needed
+// until the next input.
+func (s *Session) Next(now clock.Instant) (clock.Instant, bool) {
+	if s.stopped {
+		return 0, false
+	}
+	next, ok := s.keepalive.Next(now)
+	if s.idle.Len() > 0 {
+		next = min(next, s.idle.heap[0].until)
+	}
+	// Ignore a due renewal that cannot be sent, or the driver would spin.
+	if due, active := s.keepalive.RenewAt(); active && s.batcher.HasRoom() && !s.stalled(now) {
+		next = min(next, max(now, due))
+	}
+	for _, f := range s.inflight() {
+		if !ok || f.RetryAt < next {
+			next, ok = f.RetryAt, true
+		}
+	}
+	if now < s.pausedUntil && (!ok || s.pausedUntil < next) {
+		next, ok = s.pausedUntil, true
+	}
+	return next, ok
+}
+
+// expire ends the requests whose validity has ended. It runs before each input,
+// so that a late renewal cannot revive a lease.
+func (s *Session) expire(now clock.Instant) {
+	for _, o := range s.keepalive.PopExpired(now) {
+		r := s.bySeq[o.Seq]
+		switch {
+		case r.phase == queued:
+			s.emit(Requeued{r.ref})
+			s.releaseAndRetry(r, cancel)
+		case r.phase == idle:
+			s.startRelease(r, release)
+		case o.Reason == keepalive.MaxHoldPassed:
+			s.lose(r, LostMaxHold)
+		default:
+			s.lose(r, LostRenewalTimeout)
+		}
+	}
+	s.trimCache(now)
+}
+
+// needsBatch reports whether a new batch should be sent now.
+func (s *Session) needsBatch(now clock.Instant) bool {
+	if s.stalled(now) {
+		return s.batcher.HasRelease()
+	}
+	if s.renewalDue(now) {
+		return true
+	}
+	return now >= s.pausedUntil && (s.batcher.Pending() > 0 ||
+		len(s.barriers) > 0 && s.barriers[len(s.barriers)-1].number == s.batcher.Next())
+}
+
+func (s *Session) renewalDue(now clock.Instant) bool {
+	due, active := s.keepalive.RenewAt()
+	return active && now >= due
+}
+
+// stalled reports whether inflight batches have gone unconfirmed for the shortest
+// TTL or max hold, or for 4*Config.Attempt if there are no leases or waiters. See
+// the package documentation.
+func (s *Session) stalled(now clock.Instant) bool {
+	inflight := s.batcher.Inflight()
+	if len(inflight) == 0 {
+		return false
+	}
+	shortest := s.keepalive.ShortestTimeout()
+	if shortest == 0 {
+		shortest = 4 * s.cfg.Attempt
+	}
+	return now.Sub(max(s.settledAt, inflight[0].FirstSend)) >= shortest
+}
+
+// attempt sends or resends a batch.
+func (s *Session) attempt(f *batcher.Inflight, now clock.Instant, retry bool) {
+	if s.stopped {
+		return
+	}
+	timeout := s.cfg.Attempt
+	if shortest := s.keepalive.ShortestTimeout(); shortest > 0 {
+		timeout = min(timeout, shortest/8)
+	}
+	f.Attempt++
+	f.RetryAt = now.Add(timeout + s.jitter(f, timeout/4))
+	s.emit(Send{f.Number, f.Attempt, f.Data, timeout, retry})
+}
+
+// recordFailure emits Failing for the first of a series of failed attempts.
+func (s *Session) recordFailure() {
+	if s.ID() != 0 && s.keepalive.Failed() {
+		s.emit(Failing{})
+	}
+}
+
+// jitter returns a deterministic pseudorandom duration in [0, d).
+func (s *Session) jitter(f *batcher.Inflight, d time.Duration) time.Duration {
+	if d <= 0 {
+		return 0
+	}
+	// Hash the attempt's identity with the SplitMix64 finalizer.
+	x := binary.BigEndian.Uint64(s.cfg.Owner[:]) ^ uint64(f.Number)<<8 ^ uint64(f.Attempt)
+	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
+	x = (x ^ x>>27) * 0x94d049bb133111eb
+	x ^= x >> 31
+	return time.Duration(x % uint64(d))
+}
+
+// submit assigns r a new seq and queues its Acquire.
+func (s *Session) submit(r *request) {
+	if r.seq != 0 {
+		delete(s.bySeq, r.seq)
+		delete(s.nextWaiters, r.seq)
+	}
+	s.lastSeq++
+	r.seq = s.lastSeq
+	r.phase = requested
+	s.bySeq[r.seq] = r
+	s.batcher.Add(r.args.command(r.seq))
+}
+
+// lose reports a lease as lost and releases it, in case the group still has it.
+func (s *Session) lose(r *request, reason LossReason) {
+	s.emit(Lost{r.ref, reason})
+	s.startRelease(r, r.leaseEnd(abandon))
+}
+
+// startRelease queues the Release or Cancel that ends r.
+func (s *Session) startRelease(r *request, by endKind) {
+	if r.handoff {
+		by = cancel // the group may still have r queued, and Release ignores waiters
+	}
+	s.untrack(r)
+	r.phase, r.endBy, r.after = releasing, by, s.lastSeq
+	s.batcher.Add(r.endCommand())
+}
+
+// releaseAndRetry releases a request whose validity ended before its caller
+// received a lease. It is resubmitted only after the release is confirmed, so that
+// it cannot conflict with itself.
+func (s *Session) releaseAndRetry(r *request, by endKind) {
+	s.startRelease(r, by)
+	r.retry = true
+}
+
+// finish removes or resubmits a request that no longer exists in the group. If r
+// was granted by local handoff and then released, this is deferred until its
+// predecessor has finished.
+func (s *Session) finish(r *request) {
+	if r.phase == releasing && r.awaitsPredecessor {
+		r.finishDeferred = true
+		return
+	}
+	recipients := s.handoffs[r.seq]
+	delete(s.handoffs, r.seq)
+	if r.retry {
+		r.retry = false
+		s.submit(r)
+	} else {
+		s.remove(r)
+		if r.ref != 0 {
+			granted := r.args == nil
+			s.emit(Finished{Ref: r.ref, Delayed: granted && r.hasDelay && !r.cancelsDelay()})
+		}
+	}
+	s.predecessorFinished(recipients)
+}
+
+// untrack stops tracking the validity of r.
+func (s *Session) untrack(r *request) {
+	s.keepalive.Drop(r.seq, r.ttl)
+	if r.phase == held {
+		s.leases--
+	} else if r.phase == idle && r.cache != nil {
+		heap.Remove(&s.idle, r.cache.position)
+	}
+	r.cache = nil
+}
+
+func (s *Session) remove(r *request) {
+	s.untrack(r)
+	delete(s.bySeq, r.seq)
+	delete(s.nextWaiters, r.seq)
+	if r.ref != 0 {
+		delete(s.byRef, r.ref)
+	}
+	if len(s.bySeq) == 0 {
+		// Go maps do not shrink, so replace them.
+		s.byRef, s.bySeq = map[Ref]*request{}, map[statemachine.Seq]*request{}
+		s.nextWaiters, s.handoffs = map[statemachine.Seq]*nextWaiter{}, map[statemachine.Seq][]*request{}
+	}
+}
+
+// releaseOrphan ends a lease or waiter that matches no local request.
+func (s *Session) releaseOrphan(seq statemachine.Seq, by endKind) {
+	r := &request{seq: seq}
+	s.bySeq[seq] = r
+	s.startRelease(r, by)
+}
+
+// stop emits the final effect, once.
+func (s *Session) stop(e Effect) {
+	if !s.stopped {
+		s.stopped = true
+		s.emit(e)
+	}
+}
+
+func (s *Session) emit(e Effect) { s.effects = append(s.effects, e) }

@@ -1,0 +1,138 @@
+package datadir
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"github.com/gofrs/flock"
+
+	"github.com/palisade-go/palisade/internal/osutil"
+)
+
+// CheckFree returns ErrInUse if another node has the directory open. It creates
+// nothing, and returns nil if the directory does not exist.
+func CheckFree(dir string) error {
+	lock, err := lockDir(dir, os.O_RDONLY)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	return lock.Unlock()
+}
+
+// lockDir opens the lock file with flag and locks it, or fails with ErrInUse
+// without waiting. Unlike an fcntl lock, flock also excludes other nodes in this
+// process.
+func lockDir(dir string, flag int) (*flock.Flock, error) {
+	lock := flock.New(filepath.Join(dir, lockFile), flock.SetFlag(flag))
+	locked, err := lock.TryLock()
+	if err != nil {
+		return nil, fmt.Errorf("lock data directory %s: %w", dir, err)
+	}
+	if !locked {
+		return nil, fmt.Errorf("%s: %w", dir, ErrInUse)
+	}
+	return lock, nil
+}
+
+// checkAccess verifies the permissions that the stores need under dir: all files
+// readable, and directories and lock files writable. The stores would hit a
+// permission error only later, in the background, and then panic or misreport it.
+//
+// Other entries are ignored. The root of a volume often has some that belong to root.
+func checkAccess(dir string) error {
+	err := osutil.CheckAccess(dir, true, true)
+	for _, name := range dataFiles {
+		err = cmp.Or(err, filepath.WalkDir(filepath.Join(dir, name), checkEntry))
+	}
+	if err != nil {
+		return fmt.Errorf("data directory: %w", err)
+	}
+	return nil
+}
+
+func checkEntry(path string, entry fs.DirEntry, err error) error {
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return nil
+	case err != nil:
+		return err
+	case entry.IsDir() && entry.Name() == "lost+found": // a store can be on its own volume
+		return fs.SkipDir
+	case entry.IsDir(), entry.Name() == lockFile: // each store has its own lock file
+		return osutil.CheckAccess(path, entry.IsDir(), true)
+	case entry.Type().IsRegular():
+		return osutil.CheckAccess(path, false, false)
+	}
+	return nil
+}
+
+// maxFileBytes is far above the size of any valid file.
+const maxFileBytes = 8 << 20
+
+// makeDir is like os.MkdirAll but syncs each new directory entry. Otherwise a
+// crash could lose the directory along with its synced files.
+func makeDir(dir string) error {
+	parent := filepath.Dir(dir)
+	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) || parent == dir {
+		return os.MkdirAll(dir, 0o700) // a no-op unless there is an error to report
+	}
+	if err := makeDir(parent); err != nil {
+		return err
+	}
+	if err := os.Mkdir(dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	return osutil.SyncDir(parent)
+}
+
+// readBounded reads a file of at most maxFileBytes.
+func readBounded(path string) ([]byte, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, fmt.Errorf("data directory: %w", err)
+	}
+	data, err := io.ReadAll(io.LimitReader(f, maxFileBytes+1))
+	if err = errors.Join(err, f.Close()); err != nil {
+		return nil, fmt.Errorf("data directory: %w", err)
+	}
+	if len(data) > maxFileBytes {
+		return nil, fmt.Errorf("%w: %s has more than %d bytes", ErrCorrupt, path, maxFileBytes)
+	}
+	return data, nil
+}
+
+// writeSynced replaces a file atomically and durably.
+func writeSynced(dir, name string, data []byte) error {
+	path := filepath.Join(dir, name)
+	if err := replaceFile(path+".new", path, data); err != nil {
+		return fmt.Errorf("writing %s: %w", path, err)
+	}
+	if err := osutil.SyncDir(dir); err != nil {
+		return fmt.Errorf("writing %s: %w", path, err)
+	}
+	return nil
+}
+
+// replaceFile writes and syncs temp, then renames it to path.
+func replaceFile(temp, path string, data []byte) error {
+	f, err := os.OpenFile(temp, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(data)
+	if err == nil {
+		err = osutil.Sync(f)
+	}
+	if err = errors.Join(err, f.Close()); err != nil {
+		return err
+	}
+	return osutil.Rename(temp, path)
+}

@@ -1,0 +1,303 @@
+package datadir
+
+import (
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"math"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"github.com/gofrs/flock"
+	"github.com/google/uuid"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+)
+
+// Format is the version of the data directory's layout.
+const Format = 3
+
+// Errors returned by Open, in addition to *MismatchError.
+var (
+	// ErrInUse means that another node, in any process, has the directory open.
+	ErrInUse = errors.New("data directory in use")
+	// ErrFormat means that an incompatible version of this library created the
+	// directory.
+	ErrFormat = errors.New("unsupported data directory format")
+	// ErrCorrupt means that a file is missing or malformed.
+	ErrCorrupt = errors.New("data directory corrupt")
+)
+
+// ErrClosed is returned by Update after Close.
+var ErrClosed = errors.New("data directory closed")
+
+const (
+	identityFile = "identity.json"
+	lockFile     = "LOCK"
+)
+
+// Subdirectories for the state machines and the Raft log.
+const (
+	MachinesDir = "machines"
+	RaftDir     = "raft"
+)
+
+// MismatchError reports that a data directory was created with a different value
+// for an immutable setting.
+type MismatchError struct {
+	Dir        string
+	Field      string
+	Stored     string
+	Configured string
+}
+
+// Error implements error.
+func (e *MismatchError) Error() string {
+	return fmt.Sprintf("%s: %s: directory was created with %s, but the configuration has %s", e.Dir, e.Field, e.Stored, e.Configured)
+}
+
+// State is the content of identity.json. Its maps and pointers are read-only.
+type State struct {
+	Format    int                 `json:"format"`
+	Cluster   string              `json:"cluster"`
+	Node      catalog.NodeID      `json:"node"`
+	Directory catalog.DirectoryID `json:"directory"`
+	// Incarnation counts the starts from this directory.
+	Incarnation uint64 `json:"incarnation"`
+
+	// Catalog is the latest that the node has seen. It is nil until the node joins or
+	// bootstraps a cluster.
+	Catalog *catalog.Catalog `json:"catalog,omitzero"`
+	// Bound is set once a catalog has admitted this directory.
+	Bound bool `json:"bound,omitzero"`
+	// Started is a catalog version. The replicas that were assigned before it have a log.
+	Started uint64 `json:"started,omitzero"`
+	// Peers holds the latest known start of each admitted directory.
+	Peers map[catalog.DirectoryID]Start `json:"peers,omitzero"`
+
+	// RolledBack is the ID that this directory had when it proved to be an old copy.
+	RolledBack catalog.DirectoryID `json:"rolled_back,omitzero"`
+	// SupersededBy is a cluster that was recovered from this one.
+	SupersededBy catalog.ClusterID `json:"superseded_by,omitzero"`
+	// MinEpoch exceeds the epochs of the clusters that the directory has left.
+	MinEpoch uint64           `json:"min_epoch,omitzero"`
+	Retired  *catalog.Retired `json:"retired,omitzero"`
+	// Migrated lists the members of a cluster in an old format, until they have
+	// bootstrapped its successor.
+	Migrated []catalog.NodeID `json:"migrated,omitzero"`
+	// Archiving is the previous directory ID until its data has been moved.
+	Archiving catalog.DirectoryID `json:"archiving,omitzero"`
+
+	// Legacy is set in formats 1 and 2.
+	Legacy *legacyBootstrap `json:"certificate,omitzero"`
+}
+
+// Admitted reports whether the catalog admits this directory.
+func (s State) Admitted() bool { return s.Catalog.Admits(s.Node, s.Directory) }
+
+// SetCatalog replaces the catalog and drops the records of directories that it does
+// not admit.
+func (s *State) SetCatalog(c *catalog.Catalog) {
+	s.Catalog, s.Retired, s.Migrated, s.Peers = c, nil, nil, maps.Clone(s.Peers)
+	s.Bound = s.Bound || s.Admitted()
+	admitted := map[catalog.DirectoryID]bool{}
+	for _, m := range c.Members {
+		admitted[m.Directory] = true
+	}
+	for _, g := range c.Groups {
+		for _, r := range g.Replicas {
+			admitted[r.Directory] = true
+		}
+	}
+	maps.DeleteFunc(s.Peers, func(dir catalog.DirectoryID, _ Start) bool { return !admitted[dir] })
+}
+
+// SetPeer records the latest start of another directory.
+func (s *State) SetPeer(dir catalog.DirectoryID, start Start) {
+	peers := map[catalog.DirectoryID]Start{}
+	maps.Copy(peers, s.Peers)
+	peers[dir], s.Peers = start, peers
+}
+
+// Start identifies one run of a process. The random boot ID distinguishes processes
+// that run from copies of a directory and so have the same incarnation.
+type Start struct {
+	Incarnation uint64
+	BootID      uuid.UUID
+}
+
+// Identity is an open data directory. It stays locked until Close and is safe for
+// concurrent use.
+type Identity struct {
+	Dir string
+	Start
+	// Archive is the path to which this Open moved the previous data, if any.
+	Archive string
+
+	state atomic.Pointer[State] // readers never wait for the disk
+
+	mu   sync.Mutex
+	lock *flock.Flock // nil after Close
+}
+
+// Exists reports whether dir may hold an identity.
+func Exists(dir string) bool {
+	_, err := os.Lstat(filepath.Join(dir, identityFile))
+	return !errors.Is(err, fs.ErrNotExist)
+}
+
+// Open locks the data directory, initializes it if it is missing or empty, archives
+// data that must no longer be used, and increments the incarnation. A directory that
+// is in use or does not match the arguments is left unchanged.
+func Open(dir, cluster string, node catalog.NodeID, b catalog.Bootstrap) (*Identity, error) {
+	if err := makeDir(filepath.Clean(dir)); err != nil {
+		return nil, fmt.Errorf("data directory: %w", err)
+	}
+	lock, err := lockDir(dir, os.O_RDWR|os.O_CREATE)
+	if err != nil {
+		return nil, err
+	}
+	id := &Identity{Dir: dir, lock: lock}
+	if err := id.open(cluster, node, b); err != nil {
+		return nil, errors.Join(err, lock.Unlock())
+	}
+	return id, nil
+}
+
+func (id *Identity) open(cluster string, node catalog.NodeID, b catalog.Bootstrap) error {
+	if err := checkAccess(id.Dir); err != nil {
+		return err
+	}
+	s, err := read(id.Dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		s, err = newState(cluster, node), checkEmpty(id.Dir)
+	}
+	if err != nil {
+		return err
+	}
+	if s.Catalog == nil && s.Legacy == nil && s.MinEpoch == 0 && (s.Cluster != cluster || s.Node != node) {
+		s = newState(cluster, node) // the first start was misconfigured
+	}
+	if err := errors.Join(mismatch(id.Dir, "cluster", s.Cluster, cluster), mismatch(id.Dir, "node", s.Node, node)); err != nil {
+		return err
+	}
+	if s, err = s.successor(id.Dir, b); err != nil {
+		return err
+	}
+	s.Incarnation++
+	id.Start = Start{s.Incarnation, uuid.New()}
+	if err := id.store(s); err != nil {
+		return err
+	}
+	return id.finishArchiving()
+}
+
+func mismatch(dir, field string, stored, configured any) error {
+	if a, b := fmt.Sprint(stored), fmt.Sprint(configured); a != b {
+		return &MismatchError{dir, field, a, b}
+	}
+	return nil
+}
+
+func newState(cluster string, node catalog.NodeID) State {
+	return State{Format: Format, Cluster: cluster, Node: node, Directory: DirectoryID(uuid.New())}
+}
+
+// DirectoryID converts the binary form of a directory ID.
+func DirectoryID(raw [16]byte) catalog.DirectoryID {
+	return catalog.DirectoryID(hex.EncodeToString(raw[:]))
+}
+
+// ValidDirectory reports whether id is a possible result of DirectoryID.
+func ValidDirectory(id catalog.DirectoryID) bool {
+	return DirectoryID(State{Directory: id}.RawDirectory()) == id
+}
+
+// RawDirectory returns the directory ID in binary form, or zero if it is malformed.
+func (s State) RawDirectory() [16]byte {
+	raw, _ := uuid.Parse(string(s.Directory))
+	return raw
+}
+
+func read(dir string) (s State, err error) {
+	path := filepath.Join(dir, identityFile)
+	data, err := readBounded(path)
+	if err != nil {
+		return s, err
+	}
+	switch err = json.Unmarshal(data, &s); {
+	case s.Format > Format:
+		return s, fmt.Errorf("%w: %s is of format %d, this version reads up to %d", ErrFormat, dir, s.Format, Format)
+	case err != nil:
+	case s.Format < 1 || (s.Format < Format) != (s.Legacy != nil):
+		err = fmt.Errorf("content does not match format %d", s.Format)
+	case !ValidDirectory(s.Directory):
+		err = fmt.Errorf("invalid directory ID %.64q", s.Directory)
+	case s.Archiving != "" && !ValidDirectory(s.Archiving):
+		err = fmt.Errorf("invalid directory ID %.64q", s.Archiving)
+	case s.Legacy != nil:
+		s.Cluster = s.Legacy.Cluster
+	case s.Incarnation == 0 || s.Incarnation > math.MaxInt64:
+		err = fmt.Errorf("invalid incarnation %d", s.Incarnation)
+	case s.Catalog != nil:
+		err = s.Catalog.Check()
+	}
+	if err != nil {
+		return s, fmt.Errorf("%w: %s: %w", ErrCorrupt, path, err)
+	}
+	return s, nil
+}
+
+// checkEmpty rejects a directory that has data but has lost its identity file.
+func checkEmpty(dir string) error {
+	entries, err := os.ReadDir(dir)
+	for _, e := range entries {
+		if slices.Contains(dataFiles, e.Name()) || strings.HasPrefix(e.Name(), archivePrefix) {
+			return fmt.Errorf("%w: %s has %s but no %s", ErrCorrupt, dir, e.Name(), identityFile)
+		}
+	}
+	return err
+}
+
+// State returns the durable state. It never blocks.
+func (id *Identity) State() State { return *id.state.Load() }
+
+// Update calls change with a copy of the state and, if it returns true, stores the
+// result. The new state becomes visible only after it is durable.
+func (id *Identity) Update(change func(*State) bool) error {
+	id.mu.Lock()
+	defer id.mu.Unlock()
+	if id.lock == nil {
+		return ErrClosed // another process may own the directory by now
+	}
+	if s := id.State(); change(&s) {
+		return id.store(s)
+	}
+	return nil
+}
+
+func (id *Identity) store(s State) error {
+	data, _ := json.MarshalIndent(s, "", " ") // every field can be encoded
+	if err := writeSynced(id.Dir, identityFile, append(data, '\n')); err != nil {
+		return err
+	}
+	id.state.Store(&s)
+	return nil
+}
+
+// Close waits for an Update in progress and unlocks the directory.
+func (id *Identity) Close() (err error) {
+	id.mu.Lock()
+	defer id.mu.Unlock()
+	if id.lock != nil {
+		err, id.lock = id.lock.Unlock(), nil
+	}
+	return err
+}

@@ -1,0 +1,588 @@
+package admission
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"reflect"
+	"slices"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/hostport"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/transport"
+)
+
+const (
+	exchangeTimeout = 5 * time.Second
+	// firstRedialDelay follows the loss of a stream. It doubles up to Config.RetryInterval.
+	firstRedialDelay = 500 * time.Microsecond
+	// exchangeSpacing combines the changes that occur in a burst. It grows with the size of
+	// the reports, which would otherwise saturate a CPU while hundreds of groups change.
+	exchangeSpacing   = 5 * time.Millisecond
+	spacingPerReplica = 500 * time.Microsecond
+	// unreachableLogDelay keeps a normal restart of a peer from being logged.
+	unreachableLogDelay = 10 * time.Second
+	maxMessageBytes     = 2 * statemachine.MaxCatalogBytes
+)
+
+// message is a request or a response, encoded as JSON. Unknown fields are ignored.
+type message struct {
+	Start   datadir.Start
+	Report  catalog.Report
+	Catalog *catalog.Catalog `json:",omitzero"` // only if the receiver has reported another
+
+	// A response sets these fields to reject the request.
+	Code   transport.Code `json:",omitzero"`
+	Reason string         `json:",omitzero"`
+}
+
+// send adds this node's report to m and writes it.
+func (g *Gate) send(stream transport.Stream, m message) error {
+	g.mu.RLock()
+	m.Start, m.Report = g.cfg.Identity.Start, g.self
+	g.mu.RUnlock()
+	frame, _ := json.Marshal(m) // every field can be encoded
+	return stream.Send(frame)
+}
+
+// receive reads a message and passes on its catalog.
+func (g *Gate) receive(stream transport.Stream) (m message, err error) {
+	frame, err := stream.Receive(maxMessageBytes)
+	if err == nil {
+		m, err = decodeMessage(frame)
+	}
+	if err == nil && m.Catalog != nil {
+		g.cfg.OnCatalog(m.Catalog)
+	}
+	return m, err
+}
+
+// decodeMessage parses and checks a frame.
+func decodeMessage(frame []byte) (m message, err error) {
+	if err := json.Unmarshal(frame, &m); err != nil {
+		return m, err
+	}
+	return m, m.check()
+}
+
+// check validates the fields that may end up in the catalog or the identity file.
+func (m message) check() error {
+	if _, err := hostport.ParsePeer(m.Report.Address); err != nil {
+		return fmt.Errorf("malformed report: address: %w", err)
+	}
+	if !datadir.ValidDirectory(m.Report.Directory) || m.Start.Incarnation == 0 {
+		return errors.New("malformed report: invalid directory ID or incarnation")
+	}
+	if m.Catalog != nil {
+		return m.Catalog.Check()
+	}
+	return nil
+}
+
+// catalogFor returns this node's catalog unless the peer already has it.
+func (g *Gate) catalogFor(theirs catalog.Report) *catalog.Catalog {
+	if c := g.cfg.Identity.State().Catalog; c != nil && (c.ID != theirs.Cluster || c.Version > theirs.Version) {
+		return c
+	}
+	return nil
+}
+
+// Serve responds to a node's requests until the stream fails.
+func (g *Gate) Serve(stream transport.Stream) {
+	node := catalog.NodeID(stream.Peer().Node)
+	// A member that removes this node closes its stream without sending that catalog.
+	defer g.wake(node)
+	// When this node stops, closing the stream tells the peer at once.
+	if g.ctx.Err() == nil {
+		defer context.AfterFunc(g.ctx, func() { _ = stream.Close() })()
+	}
+	for {
+		idle := time.AfterFunc(g.cfg.ProbeInterval+10*exchangeTimeout, func() { _ = stream.Close() })
+		request, err := g.receive(stream)
+		if idle.Stop(); err != nil {
+			return
+		}
+		response := message{Catalog: g.catalogFor(request.Report)}
+		if r := g.checkStart(node, request.Report.Directory, request.Start); r != nil {
+			response.Code, response.Reason = r.Code, r.Reason
+		} else {
+			g.observeRequest(node, request.Report)
+		}
+		if g.send(stream, response) != nil {
+			return
+		}
+	}
+}
+
+// peer is the state of another node. Only responses update its report, which thus
+// describes the process that this node can reach.
+type peer struct {
+	node    catalog.NodeID
+	cancel  context.CancelFunc
+	wakeup  chan struct{} // requests an exchange
+	closed  time.Time     // when the last working stream closed; used only by Gate.run
+	down    bool          // as last passed to OnDown; used only by Gate.run
+	started uint64        // exchanges begun; this and the later fields are guarded by Gate.mu
+
+	finished   uint64 // value of started when the last exchange ended
+	exchanged  wait.Signal
+	address    string                   // where the peer last responded
+	advertised string                   // address in the peer's last request
+	redial     bool                     // the right directory is at the advertised address
+	response   *catalog.Report          // nil if the last exchange failed
+	report     *catalog.Report          // like response, but nil if the peer is in another cluster
+	err        error                    // why the peer cannot take part in Raft
+	rejected   *transport.RejectedError // the cause of err, if it is a rejection
+	failing    time.Time                // when err became non-nil
+	logged     string                   // the failure that was last logged
+}
+
+// Publish updates this node's report and sends it to all peers if it has changed. It
+// also updates the set of peers from the catalog. It does not block.
+func (g *Gate) Publish(self catalog.Report) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	addresses := g.wantedPeers()
+	changed := !reflect.DeepEqual(g.self, self)
+	g.self = self
+	for node, p := range g.peers {
+		if addresses[node] == "" {
+			p.cancel()
+			delete(g.peers, node)
+		} else if changed {
+			wait.Notify(p.wakeup)
+		}
+	}
+	for node, address := range addresses {
+		if node != g.node && address != "" && g.peers[node] == nil {
+			ctx, cancel := context.WithCancel(g.ctx)
+			p := &peer{node: node, address: address, cancel: cancel, wakeup: make(chan struct{}, 1)}
+			g.peers[node] = p
+			g.wg.Go(func() { g.run(ctx, p) })
+		}
+	}
+	if changed {
+		g.cfg.OnChange()
+	}
+}
+
+// wantedPeers returns the nodes to contact, with the first address to try.
+func (g *Gate) wantedPeers() map[catalog.NodeID]string {
+	s, addresses := g.cfg.Identity.State(), map[catalog.NodeID]string{}
+	failing := 0
+	if s.Catalog != nil {
+		for _, m := range s.Catalog.Members {
+			addresses[m.ID] = cmp.Or(g.cfg.Addresses[m.ID], m.Address)
+			if p := g.peers[m.ID]; p != nil && p.err != nil {
+				failing++
+			}
+		}
+	}
+	// If no member responds, all may have been removed while this node was down.
+	if !s.Bound || failing > 0 && failing >= len(addresses)-1 {
+		maps.Copy(addresses, g.cfg.Addresses)
+	}
+	return addresses
+}
+
+// wake schedules an exchange with a node if it is a reachable peer.
+func (g *Gate) wake(node catalog.NodeID) {
+	g.mu.RLock()
+	defer g.mu.RUnlock()
+	if p := g.peers[node]; p != nil && p.report != nil {
+		wait.Notify(p.wakeup)
+	}
+}
+
+// observeRequest schedules an exchange if a node's request shows that it has changed.
+func (g *Gate) observeRequest(node catalog.NodeID, theirs catalog.Report) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	p := g.peers[node]
+	if p == nil || reflect.DeepEqual(p.response, &theirs) {
+		return
+	}
+	if p.response == nil || g.rank(node, theirs) > g.rank(node, *p.response) {
+		p.advertised, p.redial = theirs.Address, p.response != nil || p.rejected != nil
+	}
+	wait.Notify(p.wakeup)
+}
+
+// rank orders processes that have the same node ID, as when an old disk returns.
+func (g *Gate) rank(node catalog.NodeID, r catalog.Report) int {
+	c := g.cfg.Identity.State().Catalog
+	switch m, _ := c.Member(node); {
+	case r.Directory == m.Directory:
+		return 2
+	case !r.Bound:
+		return 1
+	}
+	return 0
+}
+
+// observeDial schedules an exchange if a Raft dial contradicts the last one.
+func (g *Gate) observeDial(address string, err error) {
+	g.mu.RLock()
+	defer g.mu.RUnlock()
+	for _, p := range g.peers {
+		if p.address == address && (err == nil) != (p.err == nil) {
+			wait.Notify(p.wakeup)
+		}
+	}
+}
+
+// run keeps a stream to p open until ctx ends.
+func (g *Gate) run(ctx context.Context, p *peer) {
+	delay := g.cfg.RetryInterval
+	for {
+		stream, address, err := g.dial(ctx, p)
+		if err == nil {
+			err = g.exchangeLoop(ctx, p, stream, address)
+		}
+		if ctx.Err() != nil {
+			return
+		}
+		if err == nil {
+			wait.Sleep(ctx, exchangeSpacing)
+			continue
+		}
+		if p.report != nil { // only this goroutine writes it
+			if time.Since(p.closed) >= g.cfg.RetryInterval { // a flapping peer must not cause a busy loop
+				delay = firstRedialDelay
+			}
+			p.closed = time.Now()
+		}
+		g.record(p, "", nil, err)
+		// An exiting process can close its listener after its connections, so the first
+		// redials may fail in other ways.
+		if !p.down && delay < g.cfg.RetryInterval {
+			wait.Sleep(ctx, delay)
+			delay *= 2
+			continue
+		}
+		delay = g.cfg.RetryInterval
+		wait.For(ctx, p.wakeup, delay)
+		wait.Sleep(ctx, exchangeSpacing)
+	}
+}
+
+// isDown reports whether err shows that a peer has exited or has stopped permanently.
+func isDown(err error) bool {
+	var r *transport.RejectedError
+	return errors.Is(err, transport.ErrRefused) || errors.As(err, &r) && r.ByPeer && r.Code == CodeFailed
+}
+
+// dial tries each known address of p. If all fail, it returns the first rejection, or else
+// the error from the address at which p last responded.
+func (g *Gate) dial(ctx context.Context, p *peer) (_ transport.Stream, address string, failure error) {
+	member, _ := g.cfg.Identity.State().Catalog.Member(p.node)
+	g.mu.Lock()
+	addresses := []string{g.cfg.Addresses[p.node], p.advertised, member.Address, p.address}
+	if p.redial {
+		addresses[0], addresses[1] = addresses[1], addresses[0]
+	}
+	p.redial = false
+	p.started++
+	g.mu.Unlock()
+	for i, address := range addresses {
+		if address == "" || slices.Contains(addresses[:i], address) {
+			continue
+		}
+		bounded, cancel := context.WithTimeout(ctx, exchangeTimeout)
+		stream, err := g.cfg.Dial(bounded, address)
+		cancel()
+		if err == nil {
+			reached := stream.Peer().Node
+			if reached == uint64(p.node) {
+				return stream, address, nil
+			}
+			_ = stream.Close()
+			err = about(reached, address, reject(CodeAddress, "address %s of node %d leads to node %d", address, p.node, reached))
+		}
+		if !errors.Is(failure, transport.ErrRejected) && (address == p.address || errors.Is(err, transport.ErrRejected)) {
+			failure = err
+		}
+	}
+	return nil, "", failure
+}
+
+// about sets the peer of a rejection, which may be nil.
+func about(node uint64, address string, r *transport.RejectedError) error {
+	if r == nil {
+		return nil
+	}
+	r.Peer = transport.Peer{Hello: transport.Hello{Node: node}, Address: address}
+	return r
+}
+
+var errNoResponse = fmt.Errorf("%w: no response for %v", transport.ErrUnreachable, exchangeTimeout)
+
+// exchangeLoop exchanges reports until the stream fails. It returns nil to redial.
+func (g *Gate) exchangeLoop(ctx context.Context, p *peer, stream transport.Stream, address string) error {
+	ctx, fail := context.WithCancelCause(ctx)
+	defer fail(nil)
+	context.AfterFunc(ctx, func() { _ = stream.Close() })
+	responses := make(chan message)
+	g.wg.Go(func() { fail(g.receiveLoop(ctx, stream, responses)) })
+
+	var request message
+	var sent *catalog.Catalog
+	for g.beginExchange(p) {
+		timeout := time.AfterFunc(exchangeTimeout, func() { fail(errNoResponse) })
+		if err := g.send(stream, request); err != nil {
+			fail(err)
+		}
+		var response message
+		select {
+		case response = <-responses:
+		case <-ctx.Done():
+		}
+		if timeout.Stop(); ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
+		if err := g.handleResponse(p, address, response); err != nil {
+			return err
+		}
+		if request.Catalog = g.catalogFor(response.Report); request.Catalog != nil && request.Catalog != sent {
+			sent = request.Catalog
+			continue
+		}
+		request.Catalog = nil
+		spacing := exchangeSpacing + time.Duration(len(response.Report.Replicas))*spacingPerReplica
+		if !wait.Sleep(ctx, spacing) || !wait.For(ctx, p.wakeup, g.interval()) {
+			return context.Cause(ctx)
+		}
+	}
+	return nil
+}
+
+// receiveLoop reads even between exchanges, to notice at once when the peer exits.
+func (g *Gate) receiveLoop(ctx context.Context, stream transport.Stream, responses chan<- message) error {
+	for {
+		m, err := g.receive(stream)
+		if err != nil {
+			return err
+		}
+		select {
+		case responses <- m:
+		case <-ctx.Done():
+			return nil
+		}
+	}
+}
+
+// beginExchange counts an exchange and reports whether to keep using the stream.
+func (g *Gate) beginExchange(p *peer) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	p.started++
+	return !p.redial
+}
+
+// interval returns the time between exchanges. Members do not announce their changes
+// to other nodes, so those must poll.
+func (g *Gate) interval() time.Duration {
+	if g.cfg.Identity.State().Admitted() {
+		return g.cfg.ProbeInterval
+	}
+	return min(4*g.cfg.RetryInterval, g.cfg.ProbeInterval)
+}
+
+func (g *Gate) handleResponse(p *peer, address string, m message) error {
+	node := uint64(p.node)
+	// This check comes first, because a peer with an old directory has unreliable records
+	// and must not stop a healthy node.
+	if r := g.checkStart(p.node, m.Report.Directory, m.Start); r != nil {
+		return about(node, address, r)
+	}
+	if m.Code != 0 {
+		r := &transport.RejectedError{ByPeer: true, Code: m.Code, Reason: m.Reason}
+		err := about(node, address, r)
+		if isPermanent(r.Code) && g.cfg.Identity.State().Catalog.Admits(p.node, m.Report.Directory) {
+			g.Stop()
+			g.cfg.OnRejected(r)
+		}
+		return err
+	}
+	g.mu.RLock()
+	self := g.self
+	g.mu.RUnlock()
+	if r := checkCluster(self, m.Report); r != nil {
+		g.record(p, "", &m.Report, about(node, address, r))
+	} else {
+		g.record(p, address, &m.Report, about(node, address, g.checkDirectory(p.node, m.Report)))
+	}
+	return nil
+}
+
+// checkCluster rejects a peer that cannot be in the same cluster as this node.
+func checkCluster(ours, theirs catalog.Report) *transport.RejectedError {
+	switch {
+	case ours.Cluster != 0 && theirs.Cluster != 0 && ours.Cluster != theirs.Cluster:
+		return reject(transport.CodeCluster, "cluster ID is %v (epoch %d) here and %v (epoch %d) there", ours.Cluster, ours.Epoch, theirs.Cluster, theirs.Epoch)
+	case ours.Cluster != 0 && ours.Epoch < theirs.Epoch, theirs.Cluster != 0 && theirs.Epoch < ours.Epoch:
+		return reject(transport.CodeCluster, "Epoch is %d here and %d there, and the node with the lower one is still in cluster %v",
+			ours.Epoch, theirs.Epoch, cmp.Or(ours.Cluster, theirs.Cluster))
+	case ours.Bootstrap != nil && theirs.Bootstrap != nil:
+		if diff := ours.Bootstrap.Diff(*theirs.Bootstrap); diff != "" {
+			if ours.Epoch != theirs.Epoch { // a migration raises it without a change to the configuration
+				diff += fmt.Sprintf("; set Config.Epoch to %d", max(ours.Epoch, theirs.Epoch))
+			}
+			return reject(transport.CodeCluster, "%s", diff)
+		}
+	}
+	return nil
+}
+
+// checkDirectory rejects a member that does not have its directory, once both sides have
+// the same catalog.
+func (g *Gate) checkDirectory(node catalog.NodeID, theirs catalog.Report) *transport.RejectedError {
+	c := g.cfg.Identity.State().Catalog
+	if m, _ := c.Member(node); m.Directory == "" || theirs.Version > c.Version || c.Admits(node, theirs.Directory) {
+		return nil
+	}
+	reports := g.Reports()
+	reports[node] = theirs
+	return reject(CodeDirectory, "node %d does not have its data directory: %s", node, c.RepairAdvice(node, reports))
+}
+
+// record stores the result of an exchange. The address is empty unless the response came
+// from a node that can be in this cluster.
+func (g *Gate) record(p *peer, address string, response *catalog.Report, err error) {
+	if down := isDown(err); down != p.down {
+		var closed time.Time
+		if p.down = down; down {
+			closed = p.closed
+		}
+		g.cfg.OnDown(p.node, closed)
+	}
+	report := response
+	if address == "" {
+		report = nil
+	}
+	var rejected *transport.RejectedError
+	if errors.As(err, &rejected) {
+		err = g.cfg.Explain(rejected)
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if address = cmp.Or(address, p.address); address != p.address || (err == nil) != (p.err == nil) || !reflect.DeepEqual(report, p.report) {
+		g.cfg.OnChange()
+	}
+	if p.err == nil {
+		p.failing = time.Now()
+	}
+	p.address, p.response, p.report, p.err, p.finished = address, response, report, err, p.started
+	p.rejected = rejected
+	p.exchanged.Broadcast()
+
+	switch log := g.cfg.Logger; {
+	case err == nil && p.logged != "":
+		p.logged = ""
+		log.Info("peer connection restored", "peer", p.node, "address", address)
+	case rejected != nil && p.logged != fmt.Sprint(rejected.Code, rejected.ByPeer):
+		p.logged = fmt.Sprint(rejected.Code, rejected.ByPeer)
+		log.Warn("peer handshake rejected", "peer", p.node, "address", address, "err", err)
+	case err != nil && p.logged == "" && time.Since(p.failing) >= unreachableLogDelay:
+		p.logged = "unreachable"
+		log.Warn("peer unreachable", "peer", p.node, "address", address, "err", err)
+	}
+}
+
+// Reports returns the latest reports of this node and of the reachable peers.
+func (g *Gate) Reports() catalog.Reports {
+	g.mu.RLock()
+	defer g.mu.RUnlock()
+	reports := catalog.Reports{g.node: g.self}
+	for node, p := range g.peers {
+		if p.report != nil {
+			reports[node] = *p.report
+		}
+	}
+	return reports
+}
+
+// Probe returns the report of this node, and new reports from those of the selected
+// peers that respond within the timeout.
+func (g *Gate) Probe(ctx context.Context, timeout time.Duration, selected func(catalog.NodeID) bool) catalog.Reports {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	before := map[*peer]uint64{}
+	g.mu.RLock()
+	defer g.mu.RUnlock()
+	for node, p := range g.peers {
+		if selected(node) {
+			before[p] = p.started
+			wait.Notify(p.wakeup)
+		}
+	}
+	reports := catalog.Reports{}
+	for p, started := range before {
+		for p.finished <= started && ctx.Err() == nil {
+			exchanged := p.exchanged.Next()
+			g.mu.RUnlock()
+			wait.For(ctx, exchanged, timeout)
+			g.mu.RLock()
+		}
+		if p.finished > started && p.report != nil {
+			reports[p.node] = *p.report
+		}
+	}
+	reports[g.node] = g.self
+	return reports
+}
+
+// Resolve returns the address at which a peer last responded, or else the first to try.
+func (g *Gate) Resolve(node catalog.NodeID) (string, error) {
+	g.mu.RLock()
+	defer g.mu.RUnlock()
+	if p := g.peers[node]; p != nil {
+		return p.address, nil
+	}
+	return "", fmt.Errorf("node %d is not a peer", node)
+}
+
+// Unreachable reports whether a node is known to be unable to take part in Raft.
+func (g *Gate) Unreachable(node catalog.NodeID) bool {
+	g.mu.RLock()
+	defer g.mu.RUnlock()
+	p := g.peers[node]
+	return p == nil || p.err != nil
+}
+
+// Slow reports whether a reachable peer has reported that it is slow.
+func (g *Gate) Slow(node catalog.NodeID) bool {
+	g.mu.RLock()
+	defer g.mu.RUnlock()
+	p := g.peers[node]
+	return p != nil && p.report != nil && p.report.Slow
+}
+
+// Rejection returns the rejection that ended the last exchange with a node, or nil.
+func (g *Gate) Rejection(node catalog.NodeID) *transport.RejectedError {
+	g.mu.RLock()
+	defer g.mu.RUnlock()
+	if p := g.peers[node]; p != nil {
+		return p.rejected
+	}
+	return nil
+}
+
+// Peers returns the result of the last exchange with each peer, sorted by node ID.
+func (g *Gate) Peers() (all []protocol.Peer) {
+	g.mu.RLock()
+	defer g.mu.RUnlock()
+	for _, node := range slices.Sorted(maps.Keys(g.peers)) {
+		p := g.peers[node]
+		all = append(all, protocol.Peer{Node: node, Address: p.address, Reachable: p.report != nil && p.err == nil, Err: p.err})
+	}
+	return all
+}

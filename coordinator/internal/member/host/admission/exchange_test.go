@@ -1,0 +1,228 @@
+package admission
+
+import (
+	"encoding/json"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
+	"github.com/palisade-go/palisade/transport"
+)
+
+// Node 1 was down while node 3 was replaced. Either direction must be enough to pass on
+// the catalog, because the outdated node may not know any current address.
+func TestExchange_OutdatedCatalogNeverStopsPeer(t *testing.T) {
+	for _, caller := range []catalog.NodeID{1, 3} {
+		withCluster(t, func(t *testing.T, cl *cluster) {
+			three := cl.startAt(3, t.TempDir(), address(3))
+			three.stop()
+			one := cl.start(1)
+			cl.changeCatalog(func(c *catalog.Catalog) { c.Version, c.Members[2].Directory = 2, three.id.State().Directory })
+			cl.network.Isolate(address(3))
+			three = cl.startAt(3, three.id.Dir, address(3))
+			map[catalog.NodeID]*node{1: three, 3: one}[caller].peers[caller].cancel()
+			cl.network.HealAll()
+			time.Sleep(probeInterval)
+
+			_, err := three.dialRaft(1)
+			require.Equal(t, CodeDirectory, codeOf(err))
+			settle()
+			require.Equal(t, cl.catalog, one.offered.Load())
+			require.Nil(t, three.offered.Load())
+			one.update(func(s *datadir.State) { s.SetCatalog(cl.catalog) })
+			conn, err := three.dialRaft(1)
+			require.NoError(t, err)
+			require.True(t, one.receives(conn))
+		})
+	}
+}
+
+// Disagreement must not make two nodes trigger each other's exchanges.
+func TestExchange_Idle(t *testing.T) {
+	for name, tc := range map[string]struct {
+		prepare func(*cluster)
+		want    transport.Code
+	}{
+		"healthy":            {func(*cluster) {}, 0},
+		"wiped":              {func(cl *cluster) { cl.dirs[2] = cl.t.TempDir() }, CodeDirectory},
+		"other cluster":      {func(cl *cluster) { cl.changeCatalog(func(c *catalog.Catalog) { c.ID++ }) }, transport.CodeCluster},
+		"catalog not stored": {func(cl *cluster) { cl.changeCatalog(func(c *catalog.Catalog) { c.Version++ }) }, 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, func(t *testing.T, cl *cluster) {
+				one := cl.start(1)
+				tc.prepare(cl)
+				two := cl.start(2)
+				one.requests.Store(0)
+				time.Sleep(3 * probeInterval)
+				require.EqualValues(t, 3, one.requests.Load())
+				require.Equal(t, tc.want, codeOf(one.Peers()[0].Err))
+				require.Equal(t, tc.want != 0, one.Unreachable(2))
+				require.Equal(t, tc.want == transport.CodeCluster, len(one.Reports()) == 1)
+				require.EqualValues(t, min(tc.want, 1), strings.Count(one.log.String(), "peer handshake rejected"))
+				require.Nil(t, two.rejected.Load())
+			})
+		})
+	}
+}
+
+func TestExchange_TracksPeers(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		one, two, three := cl.start(1), cl.start(2), cl.start(3)
+		report := two.Reports()[2]
+		report.Draining = true
+		two.Publish(report)
+		settle()
+		require.Equal(t, report, one.Reports()[2])
+
+		three.stop()
+		require.ErrorIs(t, one.Peers()[1].Err, transport.ErrUnreachable)
+		cl.start(3)
+		require.True(t, one.Peers()[1].Reachable)
+		require.Empty(t, one.log.String(), "a restart is routine")
+
+		cl.network.BlackHole(address(2), address(1))
+		probed := one.Probe(t.Context(), time.Second, func(catalog.NodeID) bool { return true })
+		require.Equal(t, []catalog.NodeID{1, 3}, slices.Sorted(maps.Keys(probed)))
+		time.Sleep(time.Minute)
+		require.True(t, one.Unreachable(2))
+		require.Len(t, one.Reports(), 2)
+		cl.network.HealAll()
+		time.Sleep(probeInterval)
+		for _, text := range []string{"peer unreachable", "peer connection restored"} {
+			require.Equal(t, 1, strings.Count(one.log.String(), text), text)
+		}
+	})
+}
+
+// Node 2 moves, and its configured address leads elsewhere.
+func TestExchange_FindsMovedPeer(t *testing.T) {
+	for name, tc := range map[string]struct {
+		occupy func(*cluster)
+		want   transport.Code
+	}{
+		"nothing":      {func(*cluster) {}, 0},
+		"other node":   {func(cl *cluster) { cl.startAt(3, cl.dirs[3], address(2)) }, CodeAddress},
+		"own node ID":  {func(cl *cluster) { cl.startAt(1, cl.copyDir(1), address(2)).Stop() }, CodeAddress},
+		"same node ID": {func(cl *cluster) { cl.startAt(2, cl.t.TempDir(), address(2)) }, CodeDirectory},
+		"stopped node": {func(cl *cluster) { cl.startAt(2, cl.t.TempDir(), address(2)).Stop() }, CodeFailed},
+		"other cluster": {func(cl *cluster) {
+			other := *cl
+			other.changeCatalog(func(c *catalog.Catalog) { c.ID++ })
+			other.startAt(2, cl.t.TempDir(), address(2))
+		}, transport.CodeCluster},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, func(t *testing.T, cl *cluster) {
+				tc.occupy(cl)
+				one := cl.start(1)
+				require.Equal(t, tc.want, codeOf(one.Peers()[0].Err))
+				cl.startAt(2, cl.dirs[2], "moved:1")
+				for range 30 {
+					got, err := one.Resolve(2)
+					require.NoError(t, err)
+					require.Equal(t, "moved:1", got)
+					require.False(t, one.Unreachable(2))
+					settle()
+				}
+			})
+		})
+	}
+}
+
+func TestServe_RejectsMalformedRequests(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		one := cl.start(1)
+		encode := func(change func(*message)) string {
+			m := message{Start: datadir.Start{Incarnation: 1}, Report: catalog.Report{Address: "a:1", Directory: cl.catalog.Members[1].Directory}}
+			change(&m)
+			frame, err := json.Marshal(m)
+			require.NoError(t, err)
+			return string(frame)
+		}
+		request := func(frame string) error {
+			stream, err := cl.network.Dialer(transport.Identity{Node: 2}, address(2)).DialStream(t.Context(), address(1))
+			require.NoError(t, err)
+			defer stream.Close()
+			_ = stream.Send([]byte(frame))
+			_, err = stream.Receive(maxMessageBytes)
+			return err
+		}
+		valid := encode(func(*message) {})
+		for _, frame := range []string{
+			"", "{", "null", "[]", valid + strings.Repeat(" ", maxMessageBytes),
+			encode(func(m *message) { m.Report.Address = "" }),
+			encode(func(m *message) { m.Report.Directory = "xyz" }),
+			encode(func(m *message) { m.Start.Incarnation = 0 }),
+			encode(func(m *message) { m.Catalog = &catalog.Catalog{ID: cl.catalog.ID, Version: 9} }),
+		} {
+			require.Error(t, request(frame), "%.300s", frame)
+		}
+		require.Nil(t, one.offered.Load())
+		require.Empty(t, one.id.State().Peers)
+		require.NoError(t, request(`{"Unknown":1,`+valid[1:]))
+	})
+}
+
+func TestExchange_ReportsDownPeer(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		one := cl.start(1)
+		require.Zero(t, one.closedAt(2), "never connected")
+		two := cl.start(2)
+		requireDown := func(fault func()) {
+			t.Helper()
+			settle()
+			require.Zero(t, one.closedAt(2))
+			start := time.Now()
+			fault()
+			time.Sleep(time.Millisecond)
+			require.Equal(t, start, one.closedAt(2))
+		}
+		requireDown(func() { cl.network.Partition(address(1), address(2)) })
+		cl.network.HealAll()
+		requireDown(two.Stop)
+		two.stop()
+		two = cl.start(2)
+		requireDown(two.stop)
+
+		cl.start(2)
+		cl.network.Isolate(address(2))
+		time.Sleep(3 * probeInterval)
+		require.True(t, one.Unreachable(2))
+		require.Zero(t, one.closedAt(2), "a timeout is not a refusal")
+	})
+}
+
+// A catalog that a node accepts from a peer can be used, stored and read again.
+func FuzzMessage(f *testing.F) {
+	directory := datadir.DirectoryID([16]byte{1})
+	seed, err := json.Marshal(message{
+		Start:  datadir.Start{Incarnation: 1},
+		Report: catalog.Report{Address: "a:1", Directory: directory},
+		Catalog: &catalog.Catalog{
+			ID: 1, Version: 1, Settings: catalog.Settings{MaxTTL: time.Minute},
+			Members: []catalog.Member{{ID: 1, Address: "a:1", Directory: directory}},
+			Groups:  []catalog.Group{{Initial: []catalog.ReplicaID{1}, Replicas: []catalog.Replica{{ID: 1, Directory: directory, Voter: true}}}},
+		},
+	})
+	require.NoError(f, err)
+	_, err = decodeMessage(seed)
+	require.NoError(f, err)
+	f.Add(seed)
+	f.Fuzz(func(t *testing.T, frame []byte) {
+		m, err := decodeMessage(frame)
+		if err != nil || m.Catalog == nil {
+			return
+		}
+		m.Catalog.Status(catalog.Reports{1: m.Report}, 0) // it must not panic
+		stored, err := catalog.Decode(m.Catalog.Encode())
+		require.NoError(t, err)
+		require.Equal(t, m.Catalog.Encode(), stored.Encode())
+	})
+}

@@ -1,0 +1,332 @@
+package host
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/member/relay"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+func TestAccepts(t *testing.T) {
+	type cat = catalog.Catalog
+	epoch := func(e uint64) catalog.Settings { return catalog.Settings{Epoch: e} }
+	h := &Host{cfg: Config{Bootstrap: catalog.Bootstrap{Recover: catalog.Recovery{From: 9}}}}
+	member, empty := datadir.State{Catalog: &cat{ID: 1, Version: 5}}, datadir.State{Node: 1, Directory: "a"}
+	for name, tc := range map[string]struct {
+		state   datadir.State
+		offered cat
+		want    bool
+	}{
+		"newer version":             {member, cat{ID: 1, Version: 6}, true},
+		"same version":              {member, cat{ID: 1, Version: 5}, false},
+		"other group count":         {member, cat{ID: 1, Version: 6, Groups: make([]catalog.Group, 1)}, false},
+		"other cluster":             {member, cat{ID: 2, Version: 6, Settings: epoch(1)}, false},
+		"recovered cluster":         {member, cat{ID: 2, Version: 1, Settings: epoch(1), Replaces: []catalog.ClusterID{1}}, true},
+		"running cluster":           {empty, cat{ID: 1, Version: 1}, true},
+		"cluster being recovered":   {empty, cat{ID: 9, Version: 1}, false},
+		"lower epoch":               {datadir.State{MinEpoch: 1}, cat{ID: 1, Version: 1}, false},
+		"proposal":                  {empty, cat{ID: 1, Members: []catalog.Member{{ID: 1, Directory: "a"}}}, true},
+		"proposal with an old disk": {empty, cat{ID: 1, Members: []catalog.Member{{ID: 1, Directory: "b"}}}, false},
+	} {
+		require.Equal(t, tc.want, h.accepts(tc.state, &tc.offered), name)
+	}
+}
+
+func TestBootstrap_NeedsAllMembers(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		cl.start(1, 2)
+		time.Sleep(5 * election)
+		for _, n := range cl.nodes {
+			require.ErrorContains(t, n.Health().MemberErr, "waiting for node 3")
+			require.Nil(t, n.node())
+			cl.requireIdle(n)
+		}
+		cl.start(3)
+		cl.waitReady(1, 2, 3)
+		time.Sleep(election)
+		cl.requireIdle(cl.nodes[1])
+
+		cl.stop(1, 2, 3)
+		cl.start(1, 2) // a majority is enough after the bootstrap
+		cl.waitReady(1, 2)
+
+		// One remaining directory prevents a second bootstrap.
+		cl.wipe(1, 2)
+		cl.start(1, 2, 3)
+		time.Sleep(5 * election)
+		for _, id := range []nodeID{1, 2} {
+			require.ErrorContains(t, cl.nodes[id].Health().MemberErr, "Lost quorum")
+			require.Contains(t, cl.nodes[3].Membership().Members[id-1].Problem, "Lost quorum")
+			require.False(t, cl.nodes[id].HasReplica(1))
+		}
+		require.Zero(t, cl.nodes[3].Status(1).Leader)
+		cl.requireIdle(cl.nodes[1])
+	})
+}
+
+// Close interrupts the bootstrap at each of its stages, and the next start resumes it.
+func TestBootstrap_SurvivesClose(t *testing.T) {
+	for _, victim := range []nodeID{1, 3} {
+		withCluster(t, func(t *testing.T, cl *cluster) {
+			cl.start(1, 2, 3)
+			for _, reached := range []func(datadir.State) bool{
+				func(datadir.State) bool { return true },
+				func(s datadir.State) bool { return s.Catalog != nil },
+				func(s datadir.State) bool { return s.Catalog.Bootstrapped() },
+				func(s datadir.State) bool { return s.Started > 0 },
+			} {
+				n := cl.nodes[victim]
+				for changed := n.changed.Next(); !reached(n.id.State()); changed = n.changed.Next() {
+					<-changed
+				}
+				cl.stop(victim)
+				require.NoError(t, n.failure())
+				cl.start(victim)
+			}
+			cl.waitReady(1, 2, 3)
+		})
+	}
+}
+
+// Nodes 1 to 3 of five lose their disks and restart with the original three Peers.
+func TestBootstrap_SecondClusterNeverMixes(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		cl.start(1, 2, 3, 4, 5)
+		cl.change(1, catalog.OpAdd, 4, 5)
+		cl.waitReady(4, 5)
+		old := cl.nodes[4].id.State().Catalog.ID
+		cl.stop(4, 5)
+		cl.wipe(1, 2, 3)
+
+		cl.join = true
+		cl.start(1, 2, 3)
+		time.Sleep(5 * election)
+		require.Nil(t, cl.nodes[1].id.State().Catalog, "Join must prevent the bootstrap")
+		cl.stop(1, 2, 3)
+
+		cl.join = false
+		cl.start(1, 2, 3)
+		cl.waitReady(1, 2, 3)
+		cl.start(4, 5)
+		time.Sleep(5 * election)
+		cl.waitReady(1, 2, 3)
+		for id, n := range cl.nodes {
+			require.NoError(t, n.failure())
+			require.Equal(t, id > 3, n.id.State().Catalog.ID == old, "node %d", id)
+			if id > 3 {
+				require.Zero(t, n.Status(1).Leader)
+				require.ErrorContains(t, n.Health().Peers[0].Err, "cluster ID is "+old.String())
+			}
+		}
+	})
+}
+
+// Node 5 is down while every other member is replaced.
+func TestCatchUp_AfterReplacements(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		cl.peers = []nodeID{1, 2, 3, 4, 5}
+		cl.start(cl.peers...)
+		cl.waitReady(cl.peers...)
+		cl.stop(5)
+		for _, id := range cl.peers[:4] {
+			cl.wipe(id)
+			cl.start(id)
+			cl.change(id%4+1, catalog.OpReplace, id)
+		}
+		cl.waitReady(3, 4)
+		cl.stop(1, 2) // the quorum needs node 5
+		cl.start(5)
+		cl.waitReady(3, 4, 5)
+	})
+}
+
+// Node 3 is down while all members that it knows are removed.
+func TestCatchUp_AfterTurnover(t *testing.T) {
+	for _, removed := range []bool{false, true} {
+		withCluster(t, func(t *testing.T, cl *cluster) {
+			cl.start(1, 2, 3, 4, 5, 6)
+			cl.waitReady(3)
+			cl.stop(3)
+			cl.change(1, catalog.OpAdd, 4, 5, 6)
+			cl.change(4, catalog.OpRemove, 1, 2)
+			cl.stop(1, 2)
+			if !removed {
+				cl.waitReady(4, 5)
+				cl.stop(6) // the quorum needs node 3
+				cl.start(3)
+				cl.waitReady(3, 4, 5)
+				return
+			}
+			// No member dials node 3 now, so it must use its new seeds.
+			cl.change(4, catalog.OpRemove, 3)
+			time.Sleep(election)
+			cl.peers = []nodeID{4, 5}
+			cl.start(3)
+			cl.waitFor(func() bool { return errors.Is(cl.nodes[3].Health().MemberErr, protocol.ErrRemoved) })
+			cl.stop(3)
+			require.ErrorIs(t, cl.open(3), protocol.ErrRemoved)
+		})
+	}
+}
+
+func TestMachineVersion_RefusesOldBinary(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		cl.start(1, 2, 3)
+		cl.waitReady(1)
+		upgraded := *cl.nodes[1].id.State().Catalog
+		upgraded.MachineVersion = statemachine.CurrentVersion + 1
+		cl.stop(1, 2, 3)
+
+		cl.start(4)
+		n := cl.nodes[4]
+		n.offer(&upgraded)
+		time.Sleep(election)
+		require.ErrorIs(t, n.failure(), datadir.ErrFormat)
+		require.Nil(t, n.node())
+		cl.stop(4)
+		require.ErrorIs(t, cl.open(4), datadir.ErrFormat)
+	})
+}
+
+// A replica that started empty a second time could vote twice in a term.
+func TestStart_DetectsLostLog(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		cl.start(1, 2, 3, 4)
+		cl.change(1, catalog.OpAdd, 4)
+		cl.waitReady(3, 4)
+
+		// The leader adds a replica once it is reported, so the marker must come first.
+		n := cl.nodes[4]
+		started := n.id.State().Started
+		for want, marker := range []uint64{started - 1, started} {
+			require.NoError(t, n.id.Update(func(s *datadir.State) bool {
+				s.Started = marker
+				return true
+			}))
+			n.publish()
+			require.Len(t, n.gate.Reports()[4].Replicas, want)
+		}
+
+		for _, id := range []nodeID{3, 4} {
+			cl.stop(id)
+			for _, name := range []string{datadir.RaftDir, datadir.MachinesDir} {
+				require.NoError(t, os.RemoveAll(filepath.Join(cl.dir(id), name)))
+			}
+			err := cl.open(id)
+			require.ErrorIs(t, err, datadir.ErrCorrupt)
+			require.ErrorContains(t, err, "empty the directory")
+			require.ErrorContains(t, err, catalog.ReplaceAdvice(id))
+		}
+	})
+}
+
+// A restored copy must not vote after another restart, when no peer can detect it.
+func TestRollback_MarkerSurvivesRestart(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		cl.start(1, 2, 3)
+		cl.waitReady(1, 2, 3)
+		cl.stop(3)
+		backup := t.TempDir()
+		require.NoError(t, os.CopyFS(backup, os.DirFS(cl.dir(3))))
+		cl.start(3)
+		cl.waitReady(3)
+		cl.wipe(3)
+		require.NoError(t, os.CopyFS(cl.dir(3), os.DirFS(backup)))
+		cl.start(3)
+		cl.waitFor(func() bool { return errors.Is(cl.nodes[3].failure(), ErrRolledBack) })
+
+		cl.stop(3)
+		cl.start(3)
+		require.False(t, cl.nodes[3].HasReplica(1))
+		require.ErrorIs(t, cl.nodes[3].Health().MemberErr, ErrRolledBack)
+		cl.change(1, catalog.OpReplace, 3)
+		cl.stop(2)
+		cl.waitReady(1, 3)
+	})
+}
+
+// The copy elects itself, so no leader's heartbeat can expose it.
+func TestRollback_FormerSoleVoter(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		cl.peers = []nodeID{1}
+		cl.start(1, 2, 3)
+		cl.waitReady(1)
+		synctest.Wait()
+		backup := t.TempDir()
+		require.NoError(t, os.CopyFS(backup, os.DirFS(cl.dir(1))))
+		cl.change(1, catalog.OpAdd, 2, 3)
+		time.Sleep(election)
+		cl.stop(2, 3)
+		cl.wipe(1)
+		require.NoError(t, os.CopyFS(cl.dir(1), os.DirFS(backup)))
+		cl.start(1)
+		cl.waitReady(1)
+		cl.start(2, 3)
+		cl.waitReady(2, 3)
+		require.ErrorIs(t, cl.nodes[1].failure(), ErrRolledBack)
+
+		cl.stop(1)
+		cl.start(1)
+		cl.change(2, catalog.OpReplace, 1)
+		cl.waitReady(1)
+	})
+}
+
+func TestAdd_ReportsMisconfiguredNode(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		cl.peers = []nodeID{1}
+		cl.start(1)
+		cl.waitReady(1)
+		cl.commitChange(1, catalog.Change{Op: catalog.OpAdd, Node: 2, Address: address(2)})
+		for want, configure := range map[string]func(*Config){
+			"ElectionTimeout 2s":          func(c *Config) { c.ElectionTimeout *= 2 },
+			"typo:1":                      func(c *Config) { c.Peers[2] = "typo:1" },
+			"Epoch is 0 here and 3 there": func(c *Config) { c.Bootstrap.Epoch = 3 },
+		} {
+			cl.configure = configure
+			cl.start(2)
+			time.Sleep(3 * election)
+			s := cl.nodes[1].Membership()
+			require.Contains(t, s.Members[1].Problem, want)
+			require.Contains(t, s.Pending[0].Blocked, want)
+			cl.wipe(2)
+		}
+	})
+}
+
+func TestRecover_ExplainsAbandonedAttempt(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		cl.start(1, 2, 3)
+		cl.waitReady(1)
+		cl.epoch, cl.recovery.From = 1, cl.nodes[1].Membership().ID
+		cl.stop(1)
+		cl.start(1)
+		cl.stop(1)
+		cl.epoch, cl.recovery.From = 0, 0
+		cl.start(1)
+		require.ErrorContains(t, cl.nodes[1].Health().MemberErr, "empty the directory")
+	})
+}
+
+func TestRemove_ClosesRelayConnections(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		cl.peers = []nodeID{1, 2, 3, 4}
+		cl.start(cl.peers...)
+		cl.waitReady(cl.peers...)
+		conn, err := relay.Dial(t.Context(), cl.nodes[1], address(4), relay.Secret{}, "")
+		require.NoError(t, err)
+		go conn.Run(nil, func(protocol.Cluster) {})
+		cl.change(1, catalog.OpRemove, 4)
+		cl.waitFor(func() bool { return conn.Err() != nil })
+	})
+}

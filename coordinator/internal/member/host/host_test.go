@@ -1,0 +1,269 @@
+package host
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/member/pebblestore"
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/internal/nosync"
+	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/transport"
+)
+
+func TestMain(m *testing.M) {
+	testutil.PrepareBubbles()
+	m.Run()
+}
+
+type nodeID = statemachine.NodeID
+
+const election = time.Second
+
+// cluster runs Hosts with one group.
+type cluster struct {
+	t         *testing.T
+	root      string
+	network   *transport.Memory
+	nodes     map[nodeID]*testNode // those that are running
+	peers     []nodeID             // other nodes always set Join
+	join      bool
+	epoch     uint64
+	recovery  catalog.Recovery
+	delay     time.Duration // before each membership step
+	configure func(*Config)
+}
+
+// withCluster runs test with a fake clock, which also detects leaked goroutines.
+func withCluster(t *testing.T, test func(*testing.T, *cluster)) {
+	synctest.Test(t, func(t *testing.T) {
+		cl := &cluster{t: t, root: t.TempDir(), network: transport.NewMemory(1), nodes: map[nodeID]*testNode{}, peers: []nodeID{1, 2, 3}}
+		defer cl.network.Close()
+		defer func() { cl.stop(slices.Collect(maps.Keys(cl.nodes))...) }()
+		test(t, cl)
+	})
+}
+
+// testNode is a Host and its protocol.Listener.
+type testNode struct {
+	*Host
+	failed atomic.Pointer[error]
+}
+
+func (*testNode) SetCluster(protocol.Cluster)             {}
+func (*testNode) Sink(statemachine.GroupID) protocol.Sink { return discardSink{} }
+func (n *testNode) Fail(err error)                        { n.failed.Store(&err) }
+func (n *testNode) failure() error                        { return *cmp.Or(n.failed.Load(), new(error)) }
+
+func address(id nodeID) string { return fmt.Sprintf("node-%d:1", id) }
+
+func (cl *cluster) dir(id nodeID) string { return filepath.Join(cl.root, fmt.Sprint(id)) }
+
+func (cl *cluster) open(id nodeID) error {
+	peers := map[nodeID]string{id: address(id)}
+	for _, peer := range cl.peers {
+		peers[peer] = address(peer)
+	}
+	env := hooks.From(cl.t.Context())
+	env.Network = cl.network.Join
+	env.LogFS, env.StoreFS = nosync.PebbleFS, nosync.PebbleFS // preallocation costs CPU time
+	env.OnStep = func(string) { time.Sleep(cl.delay) }
+	env.Dialer = func(self transport.Identity) transport.StreamDialer { return cl.network.Dialer(self, address(id)) }
+	cfg := Config{
+		Dir: cl.dir(id), Cluster: "test", Node: id, Peers: peers, Listen: address(id), Join: cl.join || len(peers) > len(cl.peers),
+		Bootstrap:       catalog.Bootstrap{Members: cl.peers, Groups: 1, Recover: cl.recovery, Settings: catalog.Settings{Epoch: cl.epoch, MaxTTL: time.Minute}},
+		ElectionTimeout: election, Logger: slog.New(slog.NewTextHandler(cl.t.Output(), nil)), Env: env,
+		WrapRejection: func(r *transport.RejectedError) error { return r },
+	}
+	if cl.configure != nil {
+		cl.configure(&cfg)
+	}
+	h, err := Open(cl.t.Context(), cfg)
+	if err != nil {
+		return err
+	}
+	n := &testNode{Host: h}
+	if err := h.Start(n); err != nil {
+		return errors.Join(err, h.Close())
+	}
+	cl.nodes[id] = n
+	return nil
+}
+
+func (cl *cluster) start(ids ...nodeID) {
+	for _, id := range ids {
+		require.NoError(cl.t, cl.open(id))
+	}
+}
+
+func (cl *cluster) stop(ids ...nodeID) {
+	for _, id := range ids {
+		require.NoError(cl.t, cl.nodes[id].Close())
+		delete(cl.nodes, id)
+	}
+}
+
+func (cl *cluster) wipe(ids ...nodeID) {
+	cl.stop(ids...)
+	for _, id := range ids {
+		require.NoError(cl.t, os.RemoveAll(cl.dir(id)))
+	}
+}
+
+func (cl *cluster) waitFor(cond func() bool) {
+	for start := time.Now(); !cond(); time.Sleep(election / 10) {
+		require.Less(cl.t, time.Since(start), 100*election)
+	}
+}
+
+// waitReady waits until the replica on each node completes a linearizable read.
+func (cl *cluster) waitReady(ids ...nodeID) {
+	for _, id := range ids {
+		cl.waitFor(func() bool {
+			require.NoError(cl.t, cl.nodes[id].failure())
+			ctx, cancel := context.WithTimeout(cl.t.Context(), election)
+			defer cancel()
+			return cl.nodes[id].syncCatalog(ctx) == nil
+		})
+	}
+}
+
+// commitChange commits ch. Host.change makes one attempt, which may fail whenever a
+// replica learns of a leader, even just after a successful read. Like the router,
+// commitChange then sends the same change again.
+func (cl *cluster) commitChange(via nodeID, ch catalog.Change) {
+	ch.ID = rand.Uint64()
+	cl.waitFor(func() bool {
+		err := cl.nodes[via].change(cl.t.Context(), ch)
+		if errors.Is(err, raftnode.ErrUnknownOutcome) || errors.Is(err, raftnode.ErrNotApplied) {
+			return false
+		}
+		require.NoError(cl.t, err)
+		return true
+	})
+}
+
+// change applies op to each node in turn and waits until it has taken effect.
+func (cl *cluster) change(via nodeID, op catalog.Op, ids ...nodeID) {
+	for _, id := range ids {
+		ch := catalog.Change{Op: op, Node: id}
+		if op == catalog.OpAdd {
+			ch.Address = address(id)
+		}
+		cl.waitReady(via)
+		cl.commitChange(via, ch)
+		cl.waitFor(func() bool {
+			c := cl.nodes[via].latestCatalog()
+			m, listed := c.Member(id)
+			return c.Groups[0].Stable() && (!listed || m.Directory != "" && !m.Replacing && !m.Leaving)
+		})
+	}
+}
+
+// requireIdle asserts that periodic probes do not wake the node's loops.
+func (cl *cluster) requireIdle(n *testNode) {
+	select {
+	case <-n.changed.Next():
+		require.FailNow(cl.t, "an idle node woke its loops")
+	case <-time.After(probeInterval):
+	}
+}
+
+func TestDirectoryError_Classifies(t *testing.T) {
+	newerFormat := fmt.Errorf("%w: %w", statemachine.ErrMalformed, statemachine.ErrUnsupportedVersion)
+	for cause, want := range map[error]error{
+		pebblestore.ErrInUse:      datadir.ErrInUse,
+		newerFormat:               datadir.ErrFormat,
+		statemachine.ErrMalformed: datadir.ErrCorrupt,
+		raftnode.ErrIdentity:      datadir.ErrCorrupt,
+		raftnode.ErrHostName:      nil,
+	} {
+		err := directoryError("dir", fmt.Errorf("group 7: %w", cause))
+		require.ErrorIs(t, err, cause)
+		for _, class := range []error{datadir.ErrInUse, datadir.ErrFormat, datadir.ErrCorrupt} {
+			require.Equal(t, class == want, errors.Is(err, class), "errors.Is(%q, %q)", err, class)
+		}
+	}
+}
+
+type discardSink struct{}
+
+func (discardSink) Applied(statemachine.Index, []statemachine.Event) {}
+func (discardSink) Installed(statemachine.SessionState)              {}
+func (discardSink) Leader(protocol.LeaderInfo)                       {}
+
+// Routers send nothing during the wait, but members must not rely on that.
+func TestPropose_FailsDuringRecoveryWait(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		cl.peers, cl.epoch, cl.recovery = []nodeID{1}, 1, catalog.Recovery{From: 9, Lost: []nodeID{1}}
+		cl.start(1)
+		cl.waitReady(1)
+		done := make(chan error, 1)
+		cl.nodes[1].Propose(1, protocol.OpenBatch(protocol.MemberSession(statemachine.Owner{1}, 1)), time.Minute, func(err error) { done <- err })
+		require.ErrorIs(t, <-done, errRecovering)
+	})
+}
+
+func TestRemove_NodeNoticesBeforeNextProbe(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		// Without the delay, an exchange in progress would fetch the last catalog.
+		cl.peers, cl.delay = []nodeID{1, 2, 3, 4}, election/2
+		cl.start(cl.peers...)
+		cl.waitReady(cl.peers...)
+		cl.change(1, catalog.OpRemove, 4)
+		time.Sleep(probeInterval / 4)
+		require.ErrorIs(t, cl.nodes[4].Health().MemberErr, protocol.ErrRemoved)
+	})
+}
+
+// A lagging replica must not return a state older than one that the caller has seen.
+func TestQuery_MinIndex(t *testing.T) {
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		cl.start(1, 2, 3)
+		cl.waitReady(1, 2, 3)
+		query := func(id statemachine.NodeID, q protocol.Query) (protocol.Result, error) {
+			ctx, cancel := context.WithTimeout(t.Context(), 15*time.Second)
+			defer cancel()
+			return cl.nodes[id].Query(ctx, 1, q)
+		}
+		index := func(id statemachine.NodeID, q protocol.Query) statemachine.Index {
+			result, err := query(id, q)
+			require.NoError(t, err)
+			return result.Index
+		}
+		stale := index(1, protocol.Query{Linearizable: true})
+		synctest.Wait()
+		leader := cl.nodes[1].Status(1).Leader
+		lagging := leader%3 + 1
+		cl.network.Isolate(address(lagging))
+		done := make(chan error, 1)
+		cl.nodes[leader].Propose(1, protocol.OpenBatch(protocol.MemberSession(statemachine.Owner{1}, leader)), time.Minute, func(err error) { done <- err })
+		require.NoError(t, <-done)
+		seen := index(leader, protocol.Query{})
+
+		require.Equal(t, stale, index(lagging, protocol.Query{MinIndex: stale}))
+		_, err := query(lagging, protocol.Query{MinIndex: seen})
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		cl.network.HealAll()
+		require.Equal(t, seen, index(lagging, protocol.Query{MinIndex: seen}))
+	})
+}

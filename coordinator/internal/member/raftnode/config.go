@@ -1,0 +1,235 @@
+package raftnode
+
+import (
+	"cmp"
+	"fmt"
+	"log/slog"
+	"runtime"
+	"strings"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/google/uuid"
+	"github.com/lni/dragonboat/v4/config"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/clock"
+	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/diskspace"
+	"github.com/palisade-go/palisade/coordinator/internal/member/pebblestore"
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftlog"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/transport"
+)
+
+// Config configures a Node. Fields are required unless they document a default.
+type Config struct {
+	// Node is the ID of this node.
+	Node statemachine.NodeID
+	// Owner selects the session that Sink.Installed reports.
+	Owner statemachine.Owner
+	// Catalog lists the groups and their replicas; see also Node.Update. Its ID is
+	// Dragonboat's deployment ID, so messages from other clusters are dropped.
+	Catalog *catalog.Catalog
+	// Directory selects the replicas in Catalog that this node runs.
+	Directory catalog.DirectoryID
+	// Started is a catalog version. Replicas that were assigned before it have run in
+	// this directory, so they must have a log.
+	Started uint64
+
+	// Dir is Dragonboat's directory. It is created if necessary. The caller must
+	// hold the data directory lock.
+	Dir string
+	// Resolve returns a member's current address as host:port. It is called for
+	// every message and must not block.
+	Resolve func(statemachine.NodeID) (string, error)
+	// Address is the address at which peers reach this node.
+	Address string
+	// Network carries Raft messages and authenticates their sender.
+	Network transport.Network
+	// Unreachable reports whether the last attempt to dial a member failed. It is
+	// used to detect a dead leader in a quiesced group. If nil, all members are
+	// assumed to be reachable.
+	Unreachable func(statemachine.NodeID) bool
+	// DetectSlow makes the node compare its latency with that of its peers; see Node.Slow.
+	DetectSlow bool
+	// PeerSlow returns a member's last known Node.Slow. If nil, no peer is slow.
+	PeerSlow func(statemachine.NodeID) bool
+	// Store persists the state machines of all groups. Close does not close it.
+	Store *pebblestore.Store
+	// ElectionTimeout is the Raft election timeout. A follower campaigns after about
+	// one to two timeouts without a heartbeat. It is rounded down to a multiple of
+	// 10 ms, with a minimum of 10 ms.
+	ElectionTimeout time.Duration
+	// Clock measures lease deadlines.
+	Clock clock.Clock
+	// Logger receives this package's messages and Dragonboat's errors. It also
+	// receives Dragonboat's warnings, at debug level. It is called on Raft
+	// goroutines and must not block. If nil, logging is disabled.
+	Logger *slog.Logger
+	// Sink returns the receiver of a group's events. Open calls it once per group.
+	Sink func(statemachine.GroupID) protocol.Sink
+	// OnChange is called when a leader changes, a replica stops, disk space becomes low
+	// or recovers, Slow changes, or a replica applies a new catalog. It must not block.
+	OnChange func()
+	// OnRollback is called once if a leader proves that the directory has lost
+	// acknowledged entries. The node then ignores all messages.
+	OnRollback func(error)
+
+	// SnapshotEntries is the number of entries between log compactions. Each replica
+	// adjusts it by up to 25%, and retains a quarter as many entries for lagging
+	// followers. The default is 20,000.
+	SnapshotEntries uint64
+	// Gauge measures the free disk space for Dir. The default is diskspace.Free.
+	Gauge diskspace.Gauge
+	// OnLogWrite, if set, injects delays; see hooks.Env.
+	OnLogWrite func(entries bool)
+	// LogFS holds the Raft log. The default is the operating system's file system.
+	LogFS vfs.FS
+	// FS holds Dragonboat's snapshots and metadata files. It exists for fault
+	// injection and must be a *vfs.ErrorFS from github.com/lni/vfs. The default is
+	// the operating system's file system.
+	FS FS
+}
+
+// hostID returns a Dragonboat NodeHostID for a node or replica ID. Messages are routed
+// by replica ID, so it only has to be unique within a group.
+func hostID(id uint64) uuid.UUID {
+	return uuid.NewSHA1(uuid.NameSpaceURL, fmt.Appendf(nil, "palisade:%d", id))
+}
+
+func (c Config) deploymentID() uint64 { return uint64(c.Catalog.ID) }
+
+func (c Config) bootstrap(group statemachine.GroupID) statemachine.Bootstrap {
+	return statemachine.Bootstrap{Group: group, Epoch: c.Catalog.Epoch, Version: cmp.Or(c.Catalog.BootstrapVersion, statemachine.InitialVersion)}
+}
+
+const maxAddressBytes = 512
+
+// validAddress only requires printable text of bounded length without spaces,
+// because each Network defines its own address syntax.
+func validAddress(text string) bool {
+	if text == "" || len(text) > maxAddressBytes {
+		return false
+	}
+	return !strings.ContainsFunc(text, func(r rune) bool { return r <= ' ' || r == 0x7f })
+}
+
+// Dragonboat settings. The first four are stored in the directory when it is
+// created and can never change.
+const (
+	// storedStepWorkers is the step worker count of earlier versions; see setStepWorkers.
+	storedStepWorkers = 2
+	logStores         = 1
+	// maxSessions and entryBatch mirror constants compiled into Dragonboat.
+	maxSessions = 4096
+	entryBatch  = 48
+
+	// A tick is a tenth of the election timeout. Every tick wakes every replica, so
+	// shorter ticks would dominate the CPU use of an idle cluster. With a heartbeat
+	// on every tick, the heartbeats of all groups share frames.
+	//
+	// A follower campaigns after 10 to 19 ticks without a heartbeat, which is 0.9 to
+	// 1.9 election timeouts.
+	electionTicks  = 10
+	heartbeatTicks = 1
+
+	commitShards   = 1 // unused while NotifyCommit is off
+	snapshotShards = 4
+	// closeShards is the number of replicas that close concurrently. Dragonboat
+	// allows 5 s for all of them.
+	closeShards = 4
+
+	// queueBytes limits the send and receive queues. Excess messages are dropped, so
+	// it is far above the largest batch.
+	queueBytes = 128 << 20
+	// logBytes limits a replica's in-memory log. It is generous because exceeding it
+	// blocks proposals for ten election timeouts.
+	logBytes = 256 << 20
+
+	snapshotEntries = 20_000
+)
+
+// engineWorkers returns the number of step workers, and of apply workers. A step worker
+// syncs the log once for all of its groups, so more workers than CPUs can run would only
+// split batches.
+func engineWorkers(cpus, groups int) uint64 { return uint64(max(1, min(cpus/2, groups))) }
+
+// FS is Dragonboat's file system interface.
+type FS = config.IFS
+
+// tick returns Dragonboat's tick interval, a whole number of milliseconds.
+func (c Config) tick() time.Duration {
+	return max((c.ElectionTimeout / electionTicks).Truncate(time.Millisecond), time.Millisecond)
+}
+
+func (c Config) hostConfig(groups groupTable, events *listener, failover *failoverLoop) config.NodeHostConfig {
+	workers := engineWorkers(runtime.GOMAXPROCS(0), len(groups))
+	host := config.NodeHostConfig{
+		DeploymentID:        c.deploymentID(),
+		NodeHostID:          hostID(uint64(c.Node)).String(),
+		NodeHostDir:         c.Dir,
+		RTTMillisecond:      uint64(c.tick().Milliseconds()),
+		RaftAddress:         c.Address, // peers know this node by its NodeHostID
+		RaftEventListener:   events,
+		SystemEventListener: events,
+		MaxSendQueueSize:    queueBytes,
+		MaxReceiveQueueSize: queueBytes,
+		NotifyCommit:        false,
+		EnableMetrics:       false,
+		Expert: config.ExpertConfig{
+			LogDBFactory: raftlog.NewFactory(raftlog.Options{FS: c.LogFS, Logger: c.Logger}),
+			LogDB:        config.LogDBConfig{Shards: logStores},
+			Engine: config.EngineConfig{
+				ExecShards:     workers,
+				CommitShards:   commitShards,
+				ApplyShards:    workers,
+				SnapshotShards: snapshotShards,
+				CloseShards:    closeShards,
+			},
+			NodeRegistryFactory: &registry{c.Resolve},
+			TransportFactory: &transportFactory{
+				network: c.Network, address: c.Address, failover: failover,
+				node: c.Node, resolve: c.Resolve, groups: groups, election: c.ElectionTimeout, onRollback: c.OnRollback,
+			},
+			FS: c.FS,
+		},
+	}
+	return host
+}
+
+func (c Config) replicaConfig(group statemachine.GroupID, id catalog.ReplicaID) config.Config {
+	entries := c.snapshotEntries(group)
+	return config.Config{
+		ShardID:             uint64(group),
+		ReplicaID:           uint64(id),
+		IsNonVoting:         id.Version() > 0, // even after its promotion, or replaying the log would panic
+		CheckQuorum:         true,
+		PreVote:             true,
+		OrderedConfigChange: true,
+		Quiesce:             true, // see quiesce.go
+		WaitReady:           false,
+		ElectionRTT:         electionTicks,
+		HeartbeatRTT:        heartbeatTicks,
+		SnapshotEntries:     entries,
+		CompactionOverhead:  max(entries/4, 1),
+		MaxInMemLogSize:     logBytes,
+		// Pebble's own compactions reclaim truncated entries. Forcing one after every
+		// truncation would flush the memtable that all groups share.
+		DisableAutoCompactions:  true,
+		EntryCompressionType:    config.NoCompression,
+		SnapshotCompressionType: config.NoCompression,
+	}
+}
+
+// snapshotEntries varies the snapshot interval deterministically by up to 25%, so
+// that groups and nodes do not all sync at the same time.
+func (c Config) snapshotEntries(group statemachine.GroupID) uint64 {
+	entries := c.SnapshotEntries
+	if entries == 0 {
+		entries = snapshotEntries
+	}
+	const steps = 16
+	step := (uint64(group)*5 + uint64(c.Node)*3) % steps
+	return max(entries-entries/4+entries/2*step/steps, 1)
+}

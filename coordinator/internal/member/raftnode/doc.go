@@ -1,0 +1,35 @@
+// Package raftnode runs a node's Raft replicas on Dragonboat
+// (github.com/lni/dragonboat/v4). Together with package raftlog, it hides
+// Dragonboat's types, errors and quirks from the rest of the program.
+//
+// A [Node] runs the replicas that the catalog assigns to it. Each applies the log
+// to a state machine and reports the resulting events to a protocol.Sink. On the
+// leader, a leader loop proposes the commands that package expiry schedules.
+//
+//	Propose -> Raft log -> replica.Update -> Sink.Applied
+//	              ^              |
+//	              +-------- leader loop <- leader change -> Sink.Leader
+//
+// The Node also wakes quiesced groups that need to make progress. It transfers
+// leadership before closing, when disk space is low, and when an apply loop
+// stalls. It starts an election early if package failover finds the leader dead.
+//
+// # Invariants
+//
+//  1. A Sink receives batches in log order, and its calls never overlap.
+//  2. No call into Dragonboat runs concurrently with NodeHost.Close.
+//  3. Applying an entry fails only if the store fails. Every replica skips a
+//     malformed entry in the same way.
+//  4. A replica starts only if its directory has the right identity and settings,
+//     and its log is consistent with the store.
+//  5. The leader loop proposes only after a ReadIndex barrier in the current
+//     term.
+//
+// # Limitations
+//
+// The caller locks the data directory, owns Config.Store and retries proposals.
+//
+// Dragonboat panics on its own goroutines if the log or store fails or an
+// internal invariant is violated. The panic value describes the cause, but the
+// panic cannot be recovered.
+package raftnode

@@ -1,0 +1,72 @@
+package raftnode
+
+import (
+	"cmp"
+	"io"
+	"os"
+
+	"github.com/lni/vfs"
+
+	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/shortage"
+)
+
+// WaitingFS returns fs, made to wait through shortages. A nil fs means the operating system's
+// file system.
+func WaitingFS(fs FS, w *shortage.Waiter) FS { return waitingFS{cmp.Or(fs, vfs.Default), w} }
+
+type waitingFS struct {
+	vfs.FS
+	w *shortage.Waiter
+}
+
+type waitingFile struct {
+	vfs.File
+	w *shortage.Waiter
+}
+
+func (f waitingFile) Write(p []byte) (int, error) { return f.w.Write(f.File, p) }
+
+func (f waitingFS) Create(name string) (vfs.File, error) {
+	file, err := shortage.Retry(f.w, func() (vfs.File, error) { return f.FS.Create(name) })
+	if err != nil {
+		return nil, err
+	}
+	return waitingFile{file, f.w}, nil
+}
+
+func (f waitingFS) Open(name string, opts ...vfs.OpenOption) (vfs.File, error) {
+	return shortage.Retry(f.w, func() (vfs.File, error) { return f.FS.Open(name, opts...) })
+}
+
+func (f waitingFS) OpenDir(name string) (vfs.File, error) {
+	return shortage.Retry(f.w, func() (vfs.File, error) { return f.FS.OpenDir(name) })
+}
+
+func (f waitingFS) List(name string) ([]string, error) {
+	return shortage.Retry(f.w, func() ([]string, error) { return f.FS.List(name) })
+}
+
+// Lock must wait here, because Dragonboat reports any failure as a locked directory.
+func (f waitingFS) Lock(name string) (io.Closer, error) {
+	return shortage.Retry(f.w, func() (io.Closer, error) { return f.FS.Lock(name) })
+}
+
+func (f waitingFS) Rename(from, to string) error {
+	return f.w.Do(func() error { return f.FS.Rename(from, to) })
+}
+
+func (f waitingFS) MkdirAll(name string, mode os.FileMode) error {
+	return f.w.Do(func() error { return f.FS.MkdirAll(name, mode) })
+}
+
+func (f waitingFS) RemoveAll(name string) error {
+	return f.w.Do(func() error { return f.FS.RemoveAll(name) })
+}
+
+func (f waitingFS) OpenForAppend(name string) (vfs.File, error) {
+	file, err := shortage.Retry(f.w, func() (vfs.File, error) { return f.FS.OpenForAppend(name) })
+	if err != nil {
+		return nil, err
+	}
+	return waitingFile{file, f.w}, nil
+}

@@ -1,0 +1,162 @@
+package raftnode
+
+import (
+	"sync"
+	"sync/atomic"
+
+	"github.com/lni/dragonboat/v4/raftio"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/fanout"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+// listener receives Dragonboat's events. Raft workers wait for each event to be
+// consumed, sometimes with locks held, so the callbacks must not block or call
+// Dragonboat.
+type listener struct {
+	systemEvents
+	wakeup chan struct{} // signals that pending is not empty
+	groups groupTable
+
+	mu      sync.Mutex
+	pending []raftio.LeaderInfo
+}
+
+func newListener(groups groupTable) *listener {
+	return &listener{wakeup: make(chan struct{}, 1), groups: groups}
+}
+
+// LeaderUpdated implements raftio.IRaftEventListener. The queue is unbounded, but
+// an entry takes 32 bytes and only elections add one.
+func (l *listener) LeaderUpdated(info raftio.LeaderInfo) {
+	r := l.groups.find(info.ShardID, info.ReplicaID)
+	if r == nil {
+		return
+	}
+	r.setLeader(catalog.ReplicaID(info.LeaderID), info.Term)
+	l.enqueue(info)
+}
+
+// NodeDeleted implements raftio.ISystemEventListener. A replica stops when it applies
+// its own removal, so its subscribers must fail over.
+func (l *listener) NodeDeleted(info raftio.NodeInfo) {
+	l.LeaderUpdated(raftio.LeaderInfo{ShardID: info.ShardID, ReplicaID: info.ReplicaID})
+}
+
+func (l *listener) enqueue(info raftio.LeaderInfo) {
+	l.mu.Lock()
+	l.pending = append(l.pending, info)
+	l.mu.Unlock()
+	wait.Notify(l.wakeup)
+}
+
+// SnapshotCreated implements raftio.ISystemEventListener. Dragonboat also reports
+// aborted snapshots, so the count is an upper bound.
+func (l *listener) SnapshotCreated(info raftio.SnapshotInfo) {
+	if r := l.groups.find(info.ShardID, info.ReplicaID); r != nil {
+		r.counters.snapshotsCreated.Add(1)
+	}
+}
+
+// notifyLoop delivers leader changes to the Sinks in order until stop is closed.
+// It runs on its own goroutine so that a slow Sink cannot block Raft.
+func (l *listener) notifyLoop(stop <-chan struct{}) {
+	for {
+		select {
+		case <-stop:
+			return
+		case <-l.wakeup:
+		}
+		l.mu.Lock()
+		pending := l.pending
+		l.pending = nil
+		l.mu.Unlock()
+		for _, info := range pending {
+			leader := protocol.LeaderInfo{Leader: catalog.ReplicaID(info.LeaderID).Node(), Term: info.Term}
+			l.groups[info.ShardID-1].notifier.setLeader(leader)
+		}
+	}
+}
+
+// systemEvents ignores the remaining events.
+type systemEvents struct{}
+
+func (systemEvents) NodeHostShuttingDown()                       {}
+func (systemEvents) NodeUnloaded(raftio.NodeInfo)                {}
+func (systemEvents) NodeReady(raftio.NodeInfo)                   {}
+func (systemEvents) MembershipChanged(raftio.NodeInfo)           {}
+func (systemEvents) ConnectionEstablished(raftio.ConnectionInfo) {}
+func (systemEvents) ConnectionFailed(raftio.ConnectionInfo)      {}
+func (systemEvents) SendSnapshotStarted(raftio.SnapshotInfo)     {}
+func (systemEvents) SendSnapshotCompleted(raftio.SnapshotInfo)   {}
+func (systemEvents) SendSnapshotAborted(raftio.SnapshotInfo)     {}
+func (systemEvents) SnapshotReceived(raftio.SnapshotInfo)        {}
+func (systemEvents) SnapshotRecovered(raftio.SnapshotInfo)       {}
+func (systemEvents) SnapshotCompacted(raftio.SnapshotInfo)       {}
+func (systemEvents) LogCompacted(raftio.EntryInfo)               {}
+func (systemEvents) LogDBCompacted(raftio.EntryInfo)             {}
+
+// Subscribe delivers the state and events of the owner's session, and the group's
+// leader, to sink until cancel is called. It replaces the owner's previous
+// subscription. The group must exist. A subscription covers any replica of the group
+// that this node runs now or later.
+func (n *Node) Subscribe(group statemachine.GroupID, owner statemachine.Owner, sink protocol.Sink) (cancel func()) {
+	notifier := &n.groups[group-1].notifier
+	notifier.do(func() {
+		subscribe := func(m *statemachine.Machine) { notifier.subscribers.Subscribe(m, owner, sink) }
+		if n.View(group, subscribe) != nil {
+			subscribe(statemachine.New(n.cfg.bootstrap(group)))
+		}
+		sink.Leader(notifier.leader)
+	})
+	return func() { notifier.do(func() { notifier.subscribers.Unsubscribe(owner, sink) }) }
+}
+
+// notifier serializes all calls to a group's Sinks. A new subscriber's state is
+// read under the same lock, so no event can fall between the state and the
+// subscription.
+type notifier struct {
+	stopped atomic.Bool
+
+	mu          sync.Mutex    // held during a call; acquired before replica.mu
+	local       protocol.Sink // receives the events of all sessions
+	subscribers *fanout.Table[protocol.Sink]
+	leader      protocol.LeaderInfo // as last delivered
+}
+
+func (n *notifier) do(call func()) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if !n.stopped.Load() {
+		call()
+	}
+}
+
+func (n *notifier) applied(index statemachine.Index, events []statemachine.Event) {
+	n.do(func() {
+		n.local.Applied(index, events)
+		n.subscribers.Publish(index, events)
+	})
+}
+
+func (n *notifier) setLeader(leader protocol.LeaderInfo) {
+	n.do(func() {
+		n.leader = leader
+		n.local.Leader(leader)
+		for _, s := range n.subscribers.Subscribers() {
+			s.Leader(leader)
+		}
+	})
+}
+
+// stop prevents further calls. It does not wait for a call in progress.
+func (n *notifier) stop() { n.stopped.Store(true) }
+
+// wait blocks until the call in progress returns.
+func (n *notifier) wait() {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+}

@@ -1,0 +1,497 @@
+package raftnode
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/lni/dragonboat/v4"
+	"github.com/lni/dragonboat/v4/config"
+	"github.com/lni/dragonboat/v4/raftio"
+	"github.com/lni/dragonboat/v4/raftpb"
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator/internal/member/leadership/failover"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/internal/testutil"
+	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/transport"
+)
+
+func TestTransport(t *testing.T) {
+	network := transport.NewMemory(1)
+	defer func() { require.NoError(t, network.Close()) }()
+	join := func(node statemachine.NodeID) transport.Network {
+		joined, err := network.Join(transport.Endpoint{Self: hello(node, 1)})
+		require.NoError(t, err)
+		return joined
+	}
+	received := make(chan raftpb.MessageBatch, 1)
+	chunks := make(chan raftpb.Chunk, 1)
+	resolve := func(node statemachine.NodeID) (string, error) { return string(rune('a'+node-1)) + ":1", nil }
+	create := func(node statemachine.NodeID, address string) raftio.ITransport {
+		factory := &transportFactory{
+			failover: &failoverLoop{},
+			network:  join(node), address: address, node: node,
+			resolve: resolve, groups: idleGroups(2), election: testTimeout,
+		}
+		return factory.Create(config.NodeHostConfig{RaftAddress: address},
+			func(b raftpb.MessageBatch) { received <- b },
+			func(c raftpb.Chunk) bool {
+				select {
+				case chunks <- c:
+				default:
+				}
+				return true
+			})
+	}
+	l, two := create(1, "a:1"), create(2, "b:1")
+	require.NotEmpty(t, l.Name())
+	require.NoError(t, l.Close(), "Dragonboat calls Close after a failed Start")
+	require.NoError(t, l.Start())
+
+	t.Run("delivers messages and chunks", func(t *testing.T) {
+		connection, err := two.GetConnection(context.Background(), "a:1")
+		require.NoError(t, err)
+		defer connection.Close()
+		require.NoError(t, connection.SendMessageBatch(raftpb.MessageBatch{DeploymentId: 1, Requests: []raftpb.Message{heartbeat()}}))
+		require.Equal(t, []raftpb.Message{heartbeat()}, (<-received).Requests)
+		snapshot, err := two.GetSnapshotConnection(context.Background(), "a:1")
+		require.NoError(t, err)
+		defer snapshot.Close()
+		require.NoError(t, snapshot.SendChunk(raftpb.Chunk{ShardID: 1, ReplicaID: 1, From: 2}))
+		require.EqualValues(t, 1, (<-chunks).ShardID)
+	})
+
+	t.Run("reports an unreachable peer", func(t *testing.T) {
+		network.Partition("a:1", "c:1")
+		connection, err := l.GetConnection(context.Background(), "c:1")
+		require.NoError(t, err, "an error would trigger Dragonboat's own backoff")
+		defer connection.Close()
+		require.NoError(t, connection.SendMessageBatch(raftpb.MessageBatch{Requests: []raftpb.Message{
+			{Type: raftpb.Heartbeat, ShardID: 2, From: 1, To: 3}, {Type: raftpb.Heartbeat, ShardID: 2, From: 1, To: 3},
+		}}))
+		require.Equal(t, []raftpb.Message{{Type: raftpb.Unreachable, ShardID: 2, From: 3, To: 1}}, (<-received).Requests)
+		_, err = l.GetSnapshotConnection(context.Background(), "c:1")
+		require.ErrorIs(t, err, transport.ErrUnreachable)
+		require.ErrorContains(t, err, "c:1")
+	})
+
+	t.Run("context cancels a snapshot dial", func(t *testing.T) {
+		network.BlackHole("a:1", "d:1")
+		ctx, cancel := context.WithCancel(context.Background())
+		cancel()
+		_, err := l.GetSnapshotConnection(ctx, "d:1")
+		require.ErrorIs(t, err, context.Canceled)
+	})
+
+	t.Run("context closes a snapshot connection", func(t *testing.T) {
+		ctx, cancel := context.WithCancel(context.Background())
+		snapshot, err := two.GetSnapshotConnection(ctx, "a:1")
+		require.NoError(t, err)
+		defer snapshot.Close()
+		cancel()
+		for end := time.Now().Add(testTimeout); err == nil; { // the close is asynchronous
+			require.Less(t, time.Now(), end)
+			err = snapshot.SendChunk(raftpb.Chunk{ShardID: 1, ReplicaID: 1, From: 2})
+		}
+		require.ErrorIs(t, err, transport.ErrClosed)
+	})
+
+	t.Run("listen error names the address", func(t *testing.T) {
+		err := create(1, "a:1").Start()
+		require.ErrorIs(t, err, transport.ErrAddressInUse)
+		require.ErrorContains(t, err, "a:1")
+	})
+
+	require.NoError(t, l.Close())
+	require.NoError(t, l.Close())
+}
+
+func TestRegistry(t *testing.T) {
+	gone := errors.New("gone")
+	r := &registry{resolve: func(id statemachine.NodeID) (string, error) {
+		if id == 2 {
+			return "", gone
+		}
+		return "a:1", nil
+	}}
+	address, key, err := r.Resolve(5, 1)
+	require.NoError(t, err)
+	require.Equal(t, "a:1", address)
+	require.Equal(t, address, key)
+	_, _, err = r.Resolve(5, 7<<32|2)
+	require.ErrorIs(t, err, gone)
+	_, _, err = r.Resolve(5, 0)
+	require.ErrorContains(t, err, "no recipient")
+}
+
+// testInbound records what node 1 of a three-node, two-group cluster accepts.
+type testInbound struct {
+	inbound
+	batches   []raftpb.MessageBatch
+	snapshots []raftpb.Chunk
+	rollbacks []error
+}
+
+// fakeLog is a log that is durable up to index 10.
+type fakeLog struct{ dragonboat.ReadonlyLogReader }
+
+func (fakeLog) GetRange() (first, last uint64) { return 1, 10 }
+
+func (fakeLog) Term(index uint64) (uint64, error) {
+	if index > 10 {
+		return 0, nil
+	}
+	return 4, nil
+}
+
+// idleGroups returns groups in which replica 1 runs with no leases or waiters.
+func idleGroups(n int) groupTable {
+	cfg := Config{Catalog: newCatalog(3, n), Sink: func(statemachine.GroupID) protocol.Sink { return nil }}
+	groups := newGroupTable(cfg)
+	for _, g := range groups {
+		r := &replica{groupSlot: g, id: 1, raftLog: fakeLog{}, machine: statemachine.New(cfg.bootstrap(g.group))}
+		r.running.Store(true)
+		r.detector = failover.New(r.id, election)
+		g.replica.Store(r)
+	}
+	return groups
+}
+
+func newTestInbound() *testInbound {
+	c := &testInbound{}
+	c.inbound = inbound{
+		node: 1, deployment: 1, groups: idleGroups(2), failover: &failoverLoop{},
+		messages: func(b raftpb.MessageBatch) { c.batches = append(c.batches, b) },
+		chunks: func(chunk raftpb.Chunk) bool {
+			c.snapshots = append(c.snapshots, chunk)
+			return chunk.Index != 13
+		},
+		onRollback: func(err error) { c.rollbacks = append(c.rollbacks, err) },
+		tieBreaker: newTieBreaker(1, 0, nil),
+	}
+	return c
+}
+
+var node2 = transport.Peer{Hello: hello(2, 1), Address: "b", Accepted: true}
+
+// heartbeat returns a valid message from node 2.
+func heartbeat() raftpb.Message {
+	return raftpb.Message{Type: raftpb.Heartbeat, ShardID: 2, From: 2, To: 1, Term: 5}
+}
+
+func frameOf(t *testing.T, messages ...raftpb.Message) []byte {
+	frame, err := (&raftpb.MessageBatch{Requests: messages, DeploymentId: 1}).Marshal()
+	require.NoError(t, err)
+	return frame
+}
+
+func TestInbound_Messages(t *testing.T) {
+	t.Run("valid", func(t *testing.T) {
+		c := newTestInbound()
+		require.NoError(t, c.Receive(node2, transport.KindRaft, frameOf(t, heartbeat(), heartbeat())))
+		require.Len(t, c.batches, 1)
+		require.Equal(t, []raftpb.Message{heartbeat(), heartbeat()}, c.batches[0].Requests)
+	})
+
+	t.Run("drops Quiesce while the group is in use", func(t *testing.T) {
+		c := newTestInbound()
+		quiesce := heartbeat()
+		quiesce.Type = raftpb.Quiesce
+		receive := func() []raftpb.Message {
+			require.NoError(t, c.Receive(node2, transport.KindRaft, frameOf(t, heartbeat(), quiesce, heartbeat())))
+			return c.batches[len(c.batches)-1].Requests
+		}
+		require.Equal(t, []raftpb.Message{heartbeat(), quiesce, heartbeat()}, receive())
+		m := c.groups.get(2).machine
+		m.Apply(1, statemachine.Batch{Commands: []statemachine.Command{protocol.MemberSession(testOwner, 3)}})
+		require.Len(t, receive(), 3, "an idle session does not count")
+		m.Apply(2, statemachine.Batch{Session: 1, Owner: testOwner, Number: 1, Commands: acquires(1, 1)})
+		require.Equal(t, []raftpb.Message{heartbeat(), heartbeat()}, receive())
+	})
+
+	t.Run("rejects local message types", func(t *testing.T) {
+		for kind := raftpb.LocalTick; kind <= raftpb.LogQuery+2; kind++ {
+			c := newTestInbound()
+			m := heartbeat()
+			m.Type = kind
+			err := c.Receive(node2, transport.KindRaft, frameOf(t, heartbeat(), m))
+			require.Equal(t, peerMessageTypes[kind], err == nil, "type %v: %v", kind, err)
+			if err != nil {
+				require.ErrorIs(t, err, errInvalidMessage)
+				require.Empty(t, c.batches, "the whole frame must be dropped")
+			}
+		}
+		for _, local := range []raftpb.MessageType{
+			raftpb.LocalTick, raftpb.Election, raftpb.LeaderHeartbeat, raftpb.ConfigChangeEvent, raftpb.SnapshotStatus,
+			raftpb.Unreachable, raftpb.CheckQuorum, raftpb.BatchedReadIndex, raftpb.InstallSnapshot, raftpb.LogQuery,
+		} {
+			require.False(t, peerMessageTypes[local], "%v", local)
+		}
+	})
+
+	for _, test := range []struct {
+		name   string
+		mutate func(*raftpb.Message)
+	}{
+		{"no recipient", func(m *raftpb.Message) { m.To = 0 }},
+		{"wrong recipient", func(m *raftpb.Message) { m.To = 2 }},
+		{"forged sender", func(m *raftpb.Message) { m.From = 3 }},
+		{"no sender", func(m *raftpb.Message) { m.From = 0 }},
+		{"group zero", func(m *raftpb.Message) { m.ShardID = 0 }},
+		{"unknown group", func(m *raftpb.Message) { m.ShardID = 3 }},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			c := newTestInbound()
+			m := heartbeat()
+			test.mutate(&m)
+			require.ErrorIs(t, c.Receive(node2, transport.KindRaft, frameOf(t, m)), errInvalidMessage)
+			require.Empty(t, c.batches)
+		})
+	}
+
+	t.Run("other cluster", func(t *testing.T) {
+		c := newTestInbound()
+		c.deployment++
+		require.ErrorIs(t, c.Receive(node2, transport.KindRaft, frameOf(t, heartbeat())), errInvalidMessage)
+		require.Empty(t, c.batches)
+	})
+
+	t.Run("drops messages for other replicas", func(t *testing.T) {
+		c, unhosted, other := newTestInbound(), heartbeat(), heartbeat()
+		c.groups[0].replica.Store(nil)
+		unhosted.ShardID, other.To, other.Commit = 1, 7<<32|1, 99
+		require.NoError(t, c.Receive(node2, transport.KindRaft, frameOf(t, unhosted, other, heartbeat())))
+		require.Empty(t, c.rollbacks)
+		require.Equal(t, []raftpb.Message{heartbeat()}, c.batches[0].Requests)
+	})
+
+	t.Run("drops all messages after a rollback", func(t *testing.T) {
+		c := newTestInbound()
+		delivered := func(kind raftpb.MessageType, commit uint64) bool {
+			m := heartbeat()
+			m.Type, m.Commit, c.batches = kind, commit, nil
+			require.NoError(t, c.Receive(node2, transport.KindRaft, frameOf(t, m)))
+			return len(c.batches) > 0
+		}
+		require.True(t, delivered(raftpb.Heartbeat, 10))
+		require.True(t, delivered(raftpb.Replicate, 11), "the replica may only be lagging")
+		require.False(t, delivered(raftpb.Heartbeat, 11))
+		require.False(t, delivered(raftpb.Heartbeat, 12))
+		require.False(t, delivered(raftpb.RequestVote, 0))
+		require.Len(t, c.rollbacks, 1)
+	})
+
+	t.Run("unknown frame kind", func(t *testing.T) {
+		require.ErrorIs(t, newTestInbound().Receive(node2, 9, nil), errInvalidMessage)
+	})
+}
+
+// No frame causes a panic, and Dragonboat receives only messages that pass the checks.
+func FuzzInbound(f *testing.F) {
+	batch, err := (&raftpb.MessageBatch{DeploymentId: 1, Requests: []raftpb.Message{
+		heartbeat(),
+		{Type: raftpb.Replicate, ShardID: 1, From: 2, To: 1, Entries: []raftpb.Entry{{Index: 1, Term: 1, Cmd: []byte("command")}}},
+		{Type: raftpb.NoOP, ShardID: 1, From: 2, To: 1, Term: 5, Commit: 9, LogTerm: 4},
+		{Type: raftpb.Ping, ShardID: 1, From: 2, To: 7<<32 | 1},
+		{Type: reportMessage, ShardID: 1, From: 2, To: 1},
+	}}).Marshal()
+	require.NoError(f, err)
+	f.Add(batch)
+	chunk, err := (&raftpb.Chunk{ShardID: 1, ReplicaID: 1, From: 2, Index: 7, Data: []byte("data")}).Marshal()
+	require.NoError(f, err)
+	f.Add(chunk)
+	f.Fuzz(func(t *testing.T, frame []byte) {
+		c := newTestInbound()
+		c.failover.node = &Node{latency: &latencyMonitor{}}
+		_ = c.Receive(node2, transport.KindRaft, frame)
+		for _, b := range c.batches {
+			for _, m := range b.Requests {
+				require.True(t, peerMessageTypes[m.Type])
+				require.NoError(t, c.check(node2, m.ShardID, m.From, m.To))
+			}
+		}
+		_ = c.Receive(node2, transport.KindSnapshot, frame)
+		for _, chunk := range c.snapshots {
+			require.NoError(t, c.check(node2, chunk.ShardID, chunk.From, chunk.ReplicaID))
+		}
+	})
+}
+
+func TestInbound_Chunks(t *testing.T) {
+	chunk := raftpb.Chunk{ShardID: 1, ReplicaID: 1, From: 2, Index: 7, Data: []byte("data")}
+	receive := func(c *testInbound, chunk raftpb.Chunk) error {
+		frame, err := chunk.Marshal()
+		require.NoError(t, err)
+		return c.Receive(node2, transport.KindSnapshot, frame)
+	}
+
+	t.Run("valid", func(t *testing.T) {
+		c := newTestInbound()
+		require.NoError(t, receive(c, chunk))
+		require.Equal(t, []byte("data"), c.snapshots[0].Data)
+	})
+
+	t.Run("rejected by Dragonboat", func(t *testing.T) {
+		c := newTestInbound()
+		rejected := chunk
+		rejected.Index = 13
+		require.ErrorContains(t, receive(c, rejected), "chunk rejected")
+	})
+
+	t.Run("forged sender", func(t *testing.T) {
+		c := newTestInbound()
+		forged := chunk
+		forged.From = 3
+		require.ErrorIs(t, receive(c, forged), errInvalidMessage)
+		require.Empty(t, c.snapshots)
+	})
+
+	t.Run("unknown group", func(t *testing.T) {
+		c := newTestInbound()
+		misrouted := chunk
+		misrouted.ShardID = 9
+		require.ErrorIs(t, receive(c, misrouted), errInvalidMessage)
+		require.Empty(t, c.snapshots)
+	})
+
+	t.Run("other replica", func(t *testing.T) {
+		c, other := newTestInbound(), chunk
+		other.ReplicaID = 7<<32 | 1
+		require.ErrorIs(t, receive(c, other), ErrUnknownGroup)
+		require.Empty(t, c.snapshots)
+	})
+
+	t.Run("corrupt frame", func(t *testing.T) {
+		require.ErrorIs(t, newTestInbound().Receive(node2, transport.KindSnapshot, []byte{0xff, 0xff}), errInvalidMessage)
+	})
+}
+
+// fakeConn records the frames sent.
+type fakeConn struct {
+	frames [][]byte
+	err    error
+	closed int
+}
+
+func (l *fakeConn) Send(frame []byte) error {
+	if l.err != nil {
+		return l.err
+	}
+	l.frames = append(l.frames, append([]byte(nil), frame...))
+	return nil
+}
+
+func (l *fakeConn) Close() error {
+	l.closed++
+	return nil
+}
+
+func TestOutbound(t *testing.T) {
+	entries := func(size int) []raftpb.Entry { return []raftpb.Entry{{Index: 1, Cmd: make([]byte, size)}} }
+	replicate := func(index uint64, size int) raftpb.Message {
+		return raftpb.Message{Type: raftpb.Replicate, ShardID: 1, From: 2, To: 1, LogIndex: index, Entries: entries(size)}
+	}
+
+	t.Run("one frame per batch", func(t *testing.T) {
+		conn := &fakeConn{}
+		o := &outbound{conn: conn}
+		require.NoError(t, o.sendBatch(raftpb.MessageBatch{DeploymentId: 1, Requests: []raftpb.Message{heartbeat(), heartbeat()}}))
+		require.NoError(t, o.sendBatch(raftpb.MessageBatch{DeploymentId: 1, Requests: []raftpb.Message{heartbeat()}}))
+		require.Len(t, conn.frames, 2)
+		c := newTestInbound()
+		require.NoError(t, c.Receive(node2, transport.KindRaft, conn.frames[0]))
+		require.Equal(t, []raftpb.Message{heartbeat(), heartbeat()}, c.batches[0].Requests)
+	})
+
+	t.Run("splits a large batch", func(t *testing.T) {
+		testutil.Integration(t)
+		conn := &fakeConn{}
+		o := &outbound{conn: conn}
+		const size = 20 << 20
+		var sent []raftpb.Message
+		for i := range uint64(5) {
+			sent = append(sent, replicate(i, size))
+		}
+		require.NoError(t, o.sendBatch(raftpb.MessageBatch{DeploymentId: 1, Requests: sent}))
+		require.Greater(t, len(conn.frames), 1)
+		c := newTestInbound()
+		var order []uint64
+		for _, frame := range conn.frames {
+			require.LessOrEqual(t, len(frame), transport.MaxFrameBytes)
+			require.NoError(t, c.Receive(node2, transport.KindRaft, frame))
+		}
+		for _, b := range c.batches {
+			for _, m := range b.Requests {
+				order = append(order, m.LogIndex)
+			}
+		}
+		require.Equal(t, []uint64{0, 1, 2, 3, 4}, order)
+		require.Nil(t, o.buffer, "a large buffer is not kept")
+	})
+
+	t.Run("oversized message", func(t *testing.T) {
+		o := &outbound{conn: &fakeConn{}}
+		err := o.sendBatch(raftpb.MessageBatch{Requests: []raftpb.Message{replicate(1, transport.MaxFrameBytes)}})
+		require.ErrorContains(t, err, "exceeds frame limit")
+	})
+
+	t.Run("send error", func(t *testing.T) {
+		broken := errors.New("broken")
+		o := &outbound{conn: &fakeConn{err: broken}}
+		require.ErrorIs(t, o.sendBatch(raftpb.MessageBatch{}), broken)
+		require.ErrorIs(t, o.SendChunk(raftpb.Chunk{}), broken)
+		twice := raftpb.MessageBatch{Requests: []raftpb.Message{replicate(1, 40<<20), replicate(2, 40<<20)}}
+		require.ErrorIs(t, o.sendBatch(twice), broken)
+	})
+}
+
+// countingNetwork counts the frames sent.
+type countingNetwork struct {
+	transport.Network
+	frames *atomic.Int64
+}
+
+func (n countingNetwork) Dial(ctx context.Context, from, to string, kind transport.Kind) (transport.Conn, error) {
+	conn, err := n.Network.Dial(ctx, from, to, kind)
+	if err != nil {
+		return nil, err
+	}
+	return countingConn{conn, n.frames}, nil
+}
+
+type countingConn struct {
+	transport.Conn
+	frames *atomic.Int64
+}
+
+func (c countingConn) Send(frame []byte) error {
+	c.frames.Add(1)
+	return c.Conn.Send(frame)
+}
+
+// Ideally a node sends each peer two frames per tick: heartbeats and responses.
+// Concurrent Raft workers add a few. How many depends on scheduling, so this test
+// needs an otherwise idle machine.
+func TestTransport_BatchesHeartbeats(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		testutil.Nightly(t)
+		const nodes, groups = 3, 48
+		var frames atomic.Int64
+		c := start(t, nodes, withGroups(groups), withConfig(func(cfg *Config) {
+			cfg.Network = countingNetwork{cfg.Network, &frames}
+		}))
+		for group := statemachine.GroupID(1); group <= groups; group++ {
+			c.first().send(group)
+		}
+		frames.Store(0)
+		time.Sleep(5 * election)
+		perTick := float64(frames.Load()) / (5 * electionTicks) / (nodes * (nodes - 1))
+		require.Positive(t, perTick)
+		require.Less(t, perTick, 6.0)
+	})
+}

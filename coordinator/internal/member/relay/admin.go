@@ -1,0 +1,94 @@
+package relay
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+// admin describes the cluster to any peer, but lets only nodes and admins change it or
+// revoke locks.
+func (c *serverConn) admin(ctx context.Context, r request, _ <-chan struct{}) (err error) {
+	var result protocol.AdminResult
+	switch peer, change := c.stream.Peer(), r.Admin.Change; {
+	case r.Admin.Revoke != nil:
+		result, err = c.revoke(ctx, *r.Admin.Revoke)
+	case change == catalog.Change{}:
+		result, err = c.s.describe(ctx, r.Admin.Stale)
+	case peer.Node != 0 || peer.Admin:
+		change.By = peer.String()
+		result, err = c.s.replicas.Admin(ctx, protocol.AdminRequest{Change: change})
+	default:
+		result.Refused = &catalog.Error{Reason: catalog.ErrPermissionDenied, Detail: peer.String() + " cannot change the membership: use an admin certificate"}
+		if c.s.logLimit.Allow() {
+			c.s.logger.Warn("membership change denied", "member", change.Node, "by", peer.String())
+		}
+	}
+	if err == nil {
+		c.respond(outgoing{response: response{ID: r.ID, Admin: &result}, size: statusBytes})
+	}
+	return err
+}
+
+func (c *serverConn) revoke(ctx context.Context, r statemachine.Revoke) (protocol.AdminResult, error) {
+	r.By = c.process.String()
+	if peer := c.stream.Peer(); peer.Node != 0 || peer.Admin {
+		return c.s.replicas.Admin(ctx, protocol.AdminRequest{Revoke: &r})
+	}
+	if c.s.logLimit.Allow() {
+		c.s.logger.Warn("revocation denied", "token", r.Token, "by", r.By)
+	}
+	return protocol.AdminResult{Refused: &catalog.Error{Reason: catalog.ErrPermissionDenied, Detail: r.By + " cannot revoke locks: use an admin certificate"}}, nil
+}
+
+// describeInterval is the shortest time between two descriptions of the same kind.
+const describeInterval = 50 * time.Millisecond
+
+// describer batches requests to describe the cluster. Each description probes every
+// member, so clients could otherwise multiply their load by the size of the cluster.
+type describer struct {
+	mu      sync.Mutex
+	next    *description // has not started, so it is recent enough for a new request
+	started time.Time    // of the previous description
+}
+
+type description struct {
+	done   chan struct{}
+	result protocol.AdminResult
+	err    error
+}
+
+// describe returns a description that started after the call. The first caller of each
+// batch does the work, and ignores ctx because the others depend on it.
+func (s *Server) describe(ctx context.Context, stale bool) (protocol.AdminResult, error) {
+	b := s.describers[stale]
+	b.mu.Lock()
+	first := b.next == nil
+	if first {
+		b.next = &description{done: make(chan struct{})}
+	}
+	d, delay := b.next, describeInterval-time.Since(b.started)
+	b.mu.Unlock()
+
+	if first {
+		wait.Sleep(s.ctx, delay)
+		b.mu.Lock()
+		b.next, b.started = nil, time.Now()
+		b.mu.Unlock()
+		bounded, cancel := context.WithTimeout(s.ctx, protocol.ResponseTimeout(s.cluster.ElectionTimeout))
+		defer cancel()
+		d.result, d.err = s.replicas.Admin(bounded, protocol.AdminRequest{Stale: stale})
+		close(d.done)
+	}
+	select {
+	case <-d.done:
+		return d.result, d.err
+	case <-ctx.Done():
+		return protocol.AdminResult{}, ctx.Err()
+	}
+}

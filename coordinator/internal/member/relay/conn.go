@@ -1,0 +1,333 @@
+package relay
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/diskspace"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/transport"
+)
+
+// Conn is a connection to a member's Server. It implements protocol.Reader and is
+// safe for concurrent use. Only Run, Query, Scan and Admin block.
+type Conn struct {
+	Node    statemachine.NodeID // the member's authenticated ID
+	Cluster protocol.Cluster    // as of the handshake
+
+	stream  transport.Stream
+	ctx     context.Context // canceled by Close
+	cancel  context.CancelCauseFunc
+	lowDisk atomic.Bool
+
+	queued, received, pingNow chan struct{}
+	queries, scans            chan struct{} // semaphores
+
+	mu     sync.Mutex
+	queue  []request // bounded indirectly, because a stalled connection is closed
+	lastID uint64
+	reads  map[uint64]chan response
+}
+
+var errInvalidCluster = fmt.Errorf("%w: invalid cluster description", errProtocol)
+
+// Dial connects to the member at address. ctx applies only to the handshake. The
+// caller must call Run or Close.
+func Dial(ctx context.Context, dialer transport.StreamDialer, address string, secret Secret, instance string) (*Conn, error) {
+	stream, err := dialer.DialStream(ctx, address)
+	if err != nil {
+		return nil, err
+	}
+	stop := context.AfterFunc(ctx, func() { _ = stream.Close() })
+	var w welcome
+	if err = send(stream, hello{version, secret, instance}); err == nil {
+		err = receive(stream, maxRequestBytes, &w)
+	}
+	switch {
+	case !stop():
+		err = fmt.Errorf("handshake: %w", ctx.Err())
+	case otherVersion(w.Version, err):
+		err = &transport.RejectedError{
+			Peer: transport.Peer{Hello: transport.Hello{Node: stream.Peer().Node}, Address: address}, ByPeer: true,
+			Code: transport.CodeProtocol, Reason: fmt.Sprintf("client has protocol version %d, member has %d", version, w.Version),
+		}
+	case err != nil:
+	case w.Error != "":
+		err = errors.New(w.Error)
+	case !w.Cluster.Valid():
+		err = errInvalidCluster
+	}
+	if err != nil {
+		_ = stream.Close()
+		return nil, err
+	}
+	c := &Conn{
+		Node:     statemachine.NodeID(stream.Peer().Node),
+		Cluster:  w.Cluster,
+		stream:   stream,
+		queued:   make(chan struct{}, 1),
+		received: make(chan struct{}, 1),
+		pingNow:  make(chan struct{}, 1),
+		queries:  make(chan struct{}, maxQueries),
+		scans:    make(chan struct{}, maxScans),
+		reads:    map[uint64]chan response{},
+	}
+	c.ctx, c.cancel = context.WithCancelCause(context.Background())
+	return c, nil
+}
+
+// Run exchanges messages until the connection fails or is closed. It calls the
+// sinks and onCluster on the caller's goroutine.
+func (c *Conn) Run(sink func(statemachine.GroupID) protocol.Sink, onCluster func(protocol.Cluster)) {
+	var wg sync.WaitGroup
+	wg.Go(func() { c.fail(c.writeLoop()) })
+	wg.Go(func() { c.fail(c.pingLoop()) })
+	c.fail(c.readLoop(sink, onCluster))
+	wg.Wait()
+}
+
+// Close closes the connection.
+func (c *Conn) Close() { c.fail(transport.ErrClosed) }
+
+func (c *Conn) fail(cause error) {
+	c.cancel(cause)
+	_ = c.stream.Close()
+}
+
+// Done returns a channel that is closed when the connection ends.
+func (c *Conn) Done() <-chan struct{} { return c.ctx.Done() }
+
+// Err returns why the connection ended, or nil.
+func (c *Conn) Err() error { return context.Cause(c.ctx) }
+
+// Attach subscribes to the state and events of this process's session in a group.
+func (c *Conn) Attach(group statemachine.GroupID) { c.send(request{Op: opAttach, Group: group}) }
+
+// Detach reverses Attach. Events that are in transit are still delivered.
+func (c *Conn) Detach(group statemachine.GroupID) { c.send(request{Op: opDetach, Group: group}) }
+
+// Propose submits an encoded batch, or opens a session if batch is nil.
+func (c *Conn) Propose(group statemachine.GroupID, batch []byte) {
+	c.send(request{Op: opPropose, Group: group, Batch: batch})
+}
+
+// Ping checks the connection in the background, and closes it if the member does
+// not respond.
+func (c *Conn) Ping() { wait.Notify(c.pingNow) }
+
+// Accepting implements protocol.Reader. It reflects the member's last response.
+func (c *Conn) Accepting() error {
+	if c.lowDisk.Load() {
+		return fmt.Errorf("node %d: %w", c.Node, diskspace.ErrLow)
+	}
+	return nil
+}
+
+// Query implements protocol.Reader.
+func (c *Conn) Query(ctx context.Context, group statemachine.GroupID, q protocol.Query) (result protocol.Result, err error) {
+	semaphore := c.queries
+	if q.IsBarrier() || q.Unchanged != 0 {
+		semaphore = nil // probes must not wait behind reads, nor reads behind watches
+	}
+	err = c.read(ctx, semaphore, request{Op: opQuery, Group: group, Query: q}, func(r response) bool {
+		if r.Result != nil {
+			result = *r.Result
+		}
+		return false
+	})
+	return result, err
+}
+
+// Scan implements protocol.Reader.
+func (c *Conn) Scan(ctx context.Context, group statemachine.GroupID, maxWaiters int, fn func(protocol.Key) bool) error {
+	err := c.read(ctx, c.scans, request{Op: opScan, Group: group, Query: protocol.Query{MaxWaiters: maxWaiters}}, func(r response) bool {
+		for _, k := range r.Keys {
+			if ctx.Err() != nil || !fn(k) {
+				return false
+			}
+		}
+		return true
+	})
+	return cmp.Or(err, ctx.Err())
+}
+
+// Admin implements protocol.Reader.
+func (c *Conn) Admin(ctx context.Context, r protocol.AdminRequest) (protocol.AdminResult, error) {
+	var result *protocol.AdminResult
+	err := c.read(ctx, c.scans, request{Op: opAdmin, Group: catalog.StorageGroup, Admin: &r}, func(r response) bool {
+		result = r.Admin
+		return false
+	})
+	if result == nil {
+		return protocol.AdminResult{}, cmp.Or(err, errProtocol)
+	}
+	return *result, nil
+}
+
+// read sends a request and passes each response to fn until it returns false.
+func (c *Conn) read(ctx context.Context, semaphore chan struct{}, r request, fn func(response) bool) error {
+	if semaphore != nil {
+		select {
+		case semaphore <- struct{}{}:
+			defer func() { <-semaphore }()
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-c.Done():
+			return c.Err()
+		}
+	}
+	responses := make(chan response, 1)
+	c.mu.Lock()
+	c.lastID++
+	r.ID = c.lastID
+	c.reads[r.ID] = responses
+	c.mu.Unlock()
+
+	running := true
+	defer func() {
+		if running {
+			c.send(request{Op: opCancel, Group: r.Group, ID: r.ID})
+		}
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		delete(c.reads, r.ID)
+	}()
+	for ; ; r.Op = opNext {
+		c.send(r)
+		select {
+		case resp := <-responses:
+			running = resp.More
+			if resp.Error != "" {
+				return fmt.Errorf("node %d: %s", c.Node, resp.Error)
+			}
+			if !fn(resp) || !running {
+				return nil
+			}
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-c.Done():
+			return c.Err()
+		}
+	}
+}
+
+// send queues a request. It drops the request if the connection has ended.
+func (c *Conn) send(r request) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.ctx.Err() == nil {
+		c.queue = append(c.queue, r)
+		wait.Notify(c.queued)
+	}
+}
+
+func (c *Conn) writeLoop() error {
+	for {
+		select {
+		case <-c.queued:
+		case <-c.Done():
+			return nil
+		}
+		c.mu.Lock()
+		queue := c.queue
+		c.queue = nil
+		c.mu.Unlock()
+		for i := range queue {
+			if err := send(c.stream, &queue[i]); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+// pingLoop detects a member that is frozen or a connection that drops packets.
+// Failover does not wait for it, and reconnecting would add load to a member that is
+// merely slow, so the timeout is generous.
+func (c *Conn) pingLoop() error {
+	timeout := 5 * max(c.Cluster.ElectionTimeout, time.Second)
+	for {
+		select {
+		case <-time.After(timeout):
+		case <-c.pingNow:
+		case <-c.Done():
+			return nil
+		}
+		select {
+		case <-c.received: // an earlier frame proves nothing
+		default:
+		}
+		c.send(request{Op: opPing})
+		select {
+		case <-c.received:
+		case <-time.After(timeout):
+			return fmt.Errorf("no response for %v", timeout)
+		case <-c.Done():
+			return nil
+		}
+	}
+}
+
+func (c *Conn) readLoop(sink func(statemachine.GroupID) protocol.Sink, onCluster func(protocol.Cluster)) error {
+	var seq uint64
+	pages := map[statemachine.GroupID][]statemachine.RequestState{} // of incomplete states
+	for {
+		frame, err := c.stream.Receive(transport.MaxFrameBytes)
+		if err != nil {
+			return err
+		}
+		for len(frame) > 0 {
+			var r response
+			if frame, err = decoder.UnmarshalFirst(frame, &r); err != nil {
+				return fmt.Errorf("%w: %w", errProtocol, err)
+			}
+			if seq++; r.Seq != seq {
+				return fmt.Errorf("%w: got response %d, want %d", errProtocol, r.Seq, seq)
+			}
+			c.lowDisk.Store(r.LowDisk)
+			switch {
+			case r.Group > statemachine.GroupID(c.Cluster.Groups):
+				return fmt.Errorf("%w: unknown group %d", errProtocol, r.Group)
+			case r.Cluster != nil:
+				if !r.Cluster.Valid() || r.Cluster.ID != c.Cluster.ID || r.Cluster.Groups != c.Cluster.Groups {
+					return errInvalidCluster
+				}
+				onCluster(*r.Cluster)
+			case r.Group == 0:
+				c.deliver(r)
+			case r.State != nil && r.More:
+				pages[r.Group] = append(pages[r.Group], r.State.Requests...)
+			case r.State != nil:
+				r.State.Requests = append(pages[r.Group], r.State.Requests...)
+				delete(pages, r.Group)
+				sink(r.Group).Installed(*r.State)
+			case r.Leader != nil:
+				sink(r.Group).Leader(*r.Leader)
+			case len(r.Events) > 0:
+				events, err := unwrapEvents(r.Events)
+				if err != nil {
+					return err
+				}
+				sink(r.Group).Applied(r.Index, events)
+			}
+		}
+		wait.Notify(c.received)
+	}
+}
+
+// deliver passes a response to its query or scan, unless that has been canceled.
+func (c *Conn) deliver(r response) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	select {
+	case c.reads[r.ID] <- r:
+	default:
+	}
+}

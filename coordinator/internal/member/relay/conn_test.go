@@ -1,0 +1,178 @@
+package relay
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/fakehost"
+	sm "github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/transport"
+)
+
+var validWelcome = marshal(welcome{Version: version, Cluster: fakehost.New(1).Config})
+
+func TestConn_MatchesLocalReplica(t *testing.T) {
+	run(t, func(f *fixture) {
+		c := f.connect(victim)
+		var local recorder
+		f.cluster.Hosts[2].Subscribe(1, victim.Owner(), &local)
+		local.take()
+		holder, try := acquire(1, key(1, 0)), acquire(3, key(1, 0))
+		holder.Metadata, holder.RequestID, try.Wait = "\xfe\x00", "\xc3", false
+		for _, command := range []sm.Command{holder, acquire(2, key(1, 0)), try, sm.Cancel{Seq: 2}, sm.Release{Seq: 1}, sm.CloseSession{}} {
+			f.equal("events", []any{c.commit(command)}, local.take())
+			want, err := f.host.Query(f.Context(), 1, protocol.Query{Key: key(1, 0), MaxWaiters: 10})
+			f.must(err)
+			for i := range want.Key.Queue {
+				want.Key.Queue[i].Claims = nil
+			}
+			f.equal("result", c.query(key(1, 0)), want)
+		}
+		f.cluster.SetLeader(3)
+		f.equal("leader", c.take(), local.take())
+
+		f.host.SetLag(time.Hour)
+		c.Detach(1)
+		c.Propose(1, nil)
+		time.Sleep(time.Minute)
+		f.equal("subscriptions", f.host.Subscribers(), 0)
+		f.must(c.Err())
+		f.wantIdle()
+	})
+}
+
+func TestConn_PagedStateAndScan(t *testing.T) {
+	run(t, func(f *fixture) {
+		c := f.connect(victim)
+		var commands []sm.Command
+		for i := range statePageSize + 1 {
+			commands = append(commands, acquire(i+1, key(1, i)))
+		}
+		c.commit(commands[:1000]...)
+		c.commit(commands[1000:]...)
+		for range 2 {
+			var local recorder
+			f.cluster.Hosts[2].Subscribe(1, victim.Owner(), &local)
+			c.Attach(1)
+			f.equal("state and leader", c.take(), local.take())
+		}
+		for _, limit := range []int{scanPageSize + 1, 2 * len(commands)} {
+			seen := map[string]bool{}
+			f.must(c.Scan(f.Context(), 1, 1, func(k protocol.Key) bool {
+				if len(seen) == 0 {
+					c.commit() // the callback does not block the connection
+				}
+				f.equal("repeated", seen[k.Key], false)
+				seen[k.Key] = true
+				return len(seen) < limit
+			}))
+			f.equal("keys", len(seen), min(limit, len(commands)))
+			f.wantIdle()
+		}
+	})
+}
+
+func TestConn_ExcessQueriesWaitAndCanBeCanceled(t *testing.T) {
+	run(t, func(f *fixture) {
+		c := f.connect(victim)
+		f.host.SetLag(time.Hour)
+		ctx, cancel := context.WithCancel(f.Context())
+		var wg sync.WaitGroup
+		for range 2 * maxQueries {
+			wg.Go(func() {
+				if _, err := c.Query(ctx, 1, protocol.Query{Key: "k", Linearizable: true}); !errors.Is(err, context.Canceled) {
+					f.Errorf("Query = %v, want context.Canceled", err)
+				}
+			})
+		}
+		time.Sleep(time.Second)
+		c.query("") // probes bypass the queue
+		cancel()
+		wg.Wait()
+		f.wantIdle()
+	})
+}
+
+func TestDial_BadWelcome(t *testing.T) {
+	for name, tc := range map[string]struct {
+		welcome  any
+		err      string
+		rejected bool
+	}{
+		"version":            {welcome{Version: 9}, "client has protocol version 3, member has 9", true},
+		"version_and_format": {map[string]int{"Version": 9, "Cluster": 1}, "client has protocol version 3, member has 9", true},
+		"refused":            {welcome{Version: version, Error: "busy"}, "busy", false},
+		"cluster":            {welcome{Version: version}, "invalid cluster", false},
+		"malformed":          {"welcome", "protocol violation", false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, func(f *fixture) {
+				_, err := f.script(marshal(tc.welcome))
+				f.contains(err, tc.err)
+				f.equal("rejected", errors.Is(err, transport.ErrRejected), tc.rejected)
+			})
+		})
+	}
+}
+
+func applied(seq uint64, group sm.GroupID) response {
+	return response{Seq: seq, Group: group, Events: []event{{Applied: &sm.Applied{}}}}
+}
+
+func TestConn_BadResponseIsNotDelivered(t *testing.T) {
+	for name, tc := range map[string]struct {
+		frame []byte
+		err   string
+	}{
+		"gap":               {marshal(applied(3, 1)), "got response 3, want 2"},
+		"duplicate":         {marshal(applied(1, 1)), "got response 1, want 2"},
+		"group":             {marshal(applied(2, 3)), "unknown group 3"},
+		"event":             {marshal(response{Seq: 2, Group: 1, Events: []event{{}}}), "unknown event"},
+		"malformed":         {[]byte{0xff}, "protocol violation"},
+		"other_cluster":     {marshal(response{Seq: 2, Cluster: &fakehost.New(2).Config}), "invalid cluster"},
+		"other_group_count": {marshal(response{Seq: 2, Cluster: &fakehost.NewSized(1, 3, 3).Config}), "invalid cluster"},
+		"partial_state":     {marshal(response{Seq: 2, Group: 1, State: &sm.SessionState{}, More: true}), "no response"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, func(f *fixture) {
+				conn, err := f.script(validWelcome, marshal(applied(1, 1)), tc.frame)
+				f.must(err)
+				var r recorder
+				go conn.Run(r.sink, r.setCluster)
+				_, err = conn.Query(f.Context(), 1, protocol.Query{})
+				f.contains(err, tc.err)
+				f.equal("calls", len(r.take()), 1)
+			})
+		})
+	}
+}
+
+// FuzzConn checks that no response causes a panic or blocks a call forever.
+func FuzzConn(f *testing.F) {
+	full := filled[response]()
+	full.Cluster = nil // would end the connection
+	f.Add(validWelcome, marshal(response{Seq: 1, Cluster: &fakehost.New(1).Config}, response{Seq: 2, ID: 3, Admin: full.Admin}))
+	f.Add(validWelcome, marshal(full, response{Seq: 2, Group: 1, State: full.State}))
+	f.Add(validWelcome, marshal(response{Seq: 1, Group: 1, Events: full.Events}, response{Seq: 2, Group: 2, Leader: full.Leader}))
+	f.Add(validWelcome, marshal(response{Seq: 1, ID: 1, Result: full.Result}, response{Seq: 2, ID: 2, Keys: full.Keys, More: true}))
+	f.Fuzz(func(t *testing.T, first, second []byte) {
+		run(t, func(f *fixture) {
+			conn, err := f.script(first, second)
+			if err != nil {
+				return
+			}
+			go func() { _, _ = conn.Query(context.Background(), 1, protocol.Query{}) }()
+			time.Sleep(time.Nanosecond)
+			go func() { _ = conn.Scan(context.Background(), 1, 0, func(protocol.Key) bool { return true }) }()
+			time.Sleep(time.Nanosecond)
+			go func() { _, _ = conn.Admin(context.Background(), protocol.AdminRequest{}) }()
+			time.Sleep(time.Nanosecond)
+			sinks := make([]recorder, conn.Cluster.Groups)
+			conn.Run(func(g sm.GroupID) protocol.Sink { return &sinks[g-1] }, sinks[0].setCluster)
+		})
+	})
+}

@@ -1,0 +1,221 @@
+package relay
+
+import (
+	"fmt"
+	"log/slog"
+	"reflect"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/fxamacker/cbor/v2"
+
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/routing"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/fakehost"
+	"github.com/palisade-go/palisade/internal/testutil"
+	sm "github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/transport"
+)
+
+// fixture is a Server on node 1. The tests use group 1.
+type fixture struct {
+	*testing.T
+	cluster *fakehost.Cluster
+	host    *fakehost.Host
+	network *transport.Memory
+	server  *Server
+	log     testutil.Buffer
+}
+
+// run runs test in a synctest bubble, which fails if goroutines leak. It then checks
+// that the server has released everything.
+func run(t *testing.T, test func(*fixture)) {
+	synctest.Test(t, func(t *testing.T) {
+		f := &fixture{T: t, cluster: fakehost.New(1), network: transport.NewMemory(1)}
+		defer f.network.Close()
+		f.host = f.cluster.Hosts[1]
+		s := NewServer(f.host, f.cluster.Config, Limits{MaxConnections: 8, MaxSessions: 4, MaxBytes: 1 << 30}, slog.New(slog.NewTextHandler(&f.log, nil)))
+		f.server = s
+		f.host.Listen(t, f.network, s.Serve)
+		test(f)
+		s.Stop()
+		time.Sleep(time.Minute)
+		f.equal("clients", s.Clients(), 0)
+		f.equal("map entries", len(s.conns)+len(s.attached)+len(s.byName), 0)
+		f.equal("subscriptions", f.host.Subscribers(), 0)
+		f.wantIdle()
+	})
+}
+
+func (f *fixture) must(err error) {
+	f.Helper()
+	if err != nil {
+		f.Fatal(err)
+	}
+}
+
+func (f *fixture) equal(name string, got, want any) {
+	f.Helper()
+	if !reflect.DeepEqual(got, want) {
+		f.Fatalf("%s = %+v, want %+v", name, got, want)
+	}
+}
+
+func (f *fixture) contains(got any, want string) {
+	f.Helper()
+	synctest.Wait()
+	if !strings.Contains(fmt.Sprint(got), want) {
+		f.Fatalf("got %q, want it to contain %q", fmt.Sprint(got), want)
+	}
+}
+
+func (f *fixture) wantIdle() {
+	f.Helper()
+	synctest.Wait()
+	f.equal("buffered bytes", f.server.buffered.Load(), int64(0))
+}
+
+func (f *fixture) dialer(name string) transport.StreamDialer {
+	return f.network.Dialer(transport.Identity{Cluster: fakehost.Name, Client: name}, "client")
+}
+
+func (f *fixture) dial(name string, node sm.NodeID, secret Secret) (*Conn, error) {
+	return Dial(f.Context(), f.dialer(name), fakehost.Address(node), secret, "pod")
+}
+
+// raw returns a stream that has completed the handshake.
+func (f *fixture) raw(secret Secret) transport.Stream {
+	conn, err := f.dial("app", 1, secret)
+	f.must(err)
+	return conn.stream
+}
+
+// script dials a member that answers the hello with frames and then stays silent.
+func (f *fixture) script(frames ...[]byte) (*Conn, error) {
+	f.cluster.Hosts[2].Listen(f, f.network, func(s transport.Stream) {
+		for _, frame := range frames {
+			_ = s.Send(frame)
+		}
+		drain(s)
+	})
+	return f.dial("app", 2, Secret{})
+}
+
+// drain reads a stream until it ends.
+func drain(s transport.Stream) {
+	for {
+		if _, err := s.Receive(transport.MaxFrameBytes); err != nil {
+			return
+		}
+	}
+}
+
+// recorder is a Sink.
+type recorder struct {
+	mu    sync.Mutex
+	calls []any
+}
+
+func (r *recorder) Applied(_ sm.Index, events []sm.Event) { r.add(events) }
+func (r *recorder) Installed(state sm.SessionState)       { r.add(state) }
+func (r *recorder) Leader(info protocol.LeaderInfo)       { r.add(info) }
+func (r *recorder) setCluster(c protocol.Cluster)         { r.add(c) }
+func (r *recorder) sink(sm.GroupID) protocol.Sink         { return r }
+
+func (r *recorder) add(call any) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.calls = append(r.calls, call)
+}
+
+// take returns the arguments of the calls since the last take.
+func (r *recorder) take() (calls []any) {
+	synctest.Wait()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	calls, r.calls = r.calls, nil
+	return calls
+}
+
+// client is a running Conn with a session.
+type client struct {
+	*Conn
+	recorder
+	f    *fixture
+	last sm.Batch
+}
+
+func (f *fixture) connect(secret Secret) *client {
+	conn, err := f.dial("app", 1, secret)
+	f.must(err)
+	c := &client{Conn: conn, f: f}
+	go c.Run(c.sink, c.setCluster)
+	c.Attach(1)
+	c.Propose(1, nil)
+	calls := c.take()
+	f.equal("calls (state, leader, events)", len(calls), 3)
+	c.last = sm.Batch{Session: sm.SessionOf(calls[2].([]sm.Event)[0]), Owner: secret.Owner()}
+	return c
+}
+
+func (c *client) next(commands ...sm.Command) sm.Batch {
+	c.last.Number++
+	c.last.Commands = commands
+	return c.last
+}
+
+// commit proposes a batch and returns its events. The fake clock does not advance,
+// so it fails if anything delays the client.
+func (c *client) commit(commands ...sm.Command) []sm.Event {
+	c.f.Helper()
+	c.Propose(1, encodeBatch(c.next(commands...)))
+	calls := c.take()
+	c.f.equal("calls", len(calls), 1)
+	return calls[0].([]sm.Event)
+}
+
+func (c *client) query(key string) protocol.Result {
+	result, err := c.Query(c.f.Context(), 1, protocol.Query{Key: key, MaxWaiters: 10})
+	c.f.must(err)
+	return result
+}
+
+// key returns the i-th key of a group. It is not valid UTF-8.
+func key(group sm.GroupID, i int) string {
+	for n := 0; ; n++ {
+		if k := fmt.Sprintf("\xff%05d/%d", i, n); routing.Group(k, 2) == group {
+			return k
+		}
+	}
+}
+
+func acquire(seq int, keys ...string) sm.Acquire {
+	a := sm.Acquire{Seq: sm.Seq(seq), Wait: true, TTL: time.Minute, MaxWaiters: 1 << 20}
+	for _, k := range keys {
+		a.Claims = append(a.Claims, sm.Claim{Key: k, Mode: sm.Exclusive})
+	}
+	return a
+}
+
+func encodeBatch(b sm.Batch) []byte {
+	data, err := sm.AppendBatch(nil, b)
+	if err != nil {
+		panic(err)
+	}
+	return data
+}
+
+// marshal returns a frame that holds the messages.
+func marshal(messages ...any) (frame []byte) {
+	for _, m := range messages {
+		data, err := cbor.Marshal(m)
+		if err != nil {
+			panic(err)
+		}
+		frame = append(frame, data...)
+	}
+	return frame
+}

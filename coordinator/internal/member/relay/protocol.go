@@ -1,0 +1,263 @@
+// Package relay lets a process use the replicas of another process. A [Server] runs
+// on each member, and a [Conn] is the other end of one connection to it.
+//
+// The server only forwards. It never renews, renumbers or retries a batch, so to
+// the lock protocol it is just network delay. Closing a connection ends no lease.
+//
+// # Protocol
+//
+// Messages are CBOR maps keyed by Go field name, and unknown fields are ignored.
+// Renaming a field of any type that they contain changes the protocol.
+//
+// After the transport has authenticated both sides, the Conn sends a hello and the
+// server answers with a welcome. From then on, each frame from the Conn holds one
+// request, and each frame from the server holds one or more responses.
+//
+// A failed proposal is not reported. The process resends when it learns of a new
+// leader, or after a timeout. Faster retries by thousands of clients would slow down
+// the election that they are waiting for.
+//
+// Responses are numbered and never dropped, because a session must see all its
+// events (see package fanout). A server that cannot buffer a response closes the
+// connection, and the process attaches again.
+package relay
+
+import (
+	"crypto/sha256"
+	"errors"
+	"fmt"
+
+	"github.com/fxamacker/cbor/v2"
+
+	"github.com/palisade-go/palisade/coordinator/internal/caller/session/batcher"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/transport"
+)
+
+// version changes when the messages change incompatibly.
+const version = 3
+
+// otherVersion reports whether a hello or welcome has another version. Its other
+// fields may then have failed to decode, with the error err.
+func otherVersion(v uint16, err error) bool { return v != version && (err == nil || v != 0) }
+
+// Limits that both sides rely on.
+const (
+	maxHelloBytes = 1 << 10
+	// maxRequestBytes allows for a full batch, which may end with a large command.
+	maxRequestBytes = batcher.MaxBytes + 128<<10
+	// maxWaiters keeps the description of one key within a frame.
+	maxWaiters = 30_000
+
+	// Concurrent requests per connection. Proposals are counted per group, and allow
+	// for retries that overlap.
+	maxQueries   = 192
+	maxScans     = 64
+	maxProposals = 4 * batcher.MaxInflight
+)
+
+// Secret proves the ownership of a session. Each process chooses one at random and
+// reveals it only to members. A certificate would not be enough, because many
+// processes can share it.
+type Secret [32]byte
+
+// Owner returns the owner ID that the secret proves.
+func (s Secret) Owner() statemachine.Owner {
+	sum := sha256.Sum256(s[:])
+	return statemachine.Owner(sum[:])
+}
+
+type hello struct {
+	Version  uint16
+	Secret   Secret
+	Instance string
+}
+
+type welcome struct {
+	Version uint16
+	Error   string // set if the server refuses the connection
+	Cluster protocol.Cluster
+}
+
+// op is the type of a request. The values are part of the protocol.
+type op uint8
+
+const (
+	opPing    op = 1 // answered by an empty response
+	opAttach  op = 2 // subscribes to the session's state and events, and to leader changes
+	opDetach  op = 3
+	opPropose op = 4 // not answered; without a batch, opens a session
+	opQuery   op = 5
+	opScan    op = 6 // answered by the first page of keys
+	opNext    op = 7 // requests the next page of a scan
+	opCancel  op = 8 // ends a query, scan or admin request
+	opAdmin   op = 9
+)
+
+type request struct {
+	Op    op
+	Group statemachine.GroupID
+	ID    uint64                 `cbor:",omitzero"` // identifies a query or scan
+	Query protocol.Query         `cbor:",omitzero"`
+	Batch []byte                 `cbor:",omitzero"`
+	Admin *protocol.AdminRequest `cbor:",omitzero"`
+}
+
+// validRead reports whether a query, scan or admin request is well formed.
+func (r request) validRead() bool {
+	if r.Admin != nil && r.Admin.Revoke != nil {
+		if v := r.Admin.Revoke; len(v.Key) > statemachine.MaxKeyBytes || len(v.Reason) > statemachine.MaxReasonBytes || !protocol.Printable(v.Reason) {
+			return false
+		}
+	}
+	return r.Query.Valid() && len(r.Batch) == 0 && (r.Admin != nil) == (r.Op == opAdmin)
+}
+
+type response struct {
+	Seq     uint64 // starts at 1
+	LowDisk bool   `cbor:",omitzero"`
+	More    bool   `cbor:",omitzero"` // State or Keys continues in a later response
+
+	Cluster *protocol.Cluster `cbor:",omitzero"` // a change in the cluster
+
+	// A change in a group.
+	Group  statemachine.GroupID       `cbor:",omitzero"`
+	Index  statemachine.Index         `cbor:",omitzero"` // of Events
+	Events []event                    `cbor:",omitzero"`
+	State  *statemachine.SessionState `cbor:",omitzero"`
+	Leader *protocol.LeaderInfo       `cbor:",omitzero"`
+
+	// The result of a query, scan or admin request.
+	ID     uint64                `cbor:",omitzero"`
+	Error  string                `cbor:",omitzero"`
+	Result *protocol.Result      `cbor:",omitzero"`
+	Admin  *protocol.AdminResult `cbor:",omitzero"`
+	Keys   []protocol.Key        `cbor:",omitzero"`
+}
+
+// event encodes a statemachine.Event. Exactly one field is set.
+type event struct {
+	SessionOpened   *statemachine.SessionOpened   `cbor:",omitempty"`
+	SessionRejected *statemachine.SessionRejected `cbor:",omitempty"`
+	SessionDeleted  *statemachine.SessionDeleted  `cbor:",omitempty"`
+	Applied         *statemachine.Applied         `cbor:",omitempty"`
+	Granted         *statemachine.Granted         `cbor:",omitempty"`
+	Queued          *statemachine.Queued          `cbor:",omitempty"`
+	CommandRejected *statemachine.CommandRejected `cbor:",omitempty"`
+	Contended       *statemachine.Contended       `cbor:",omitempty"`
+	Revoked         *statemachine.Revoked         `cbor:",omitempty"`
+	Recalled        *statemachine.Recalled        `cbor:",omitempty"`
+	Ended           *statemachine.Ended           `cbor:",omitempty"`
+}
+
+// wrapEvents converts the events of one entry and estimates their size in bytes.
+func wrapEvents(events []statemachine.Event) (wrapped []event, size int) {
+	measure := func(holders []statemachine.Holder) {
+		for _, h := range holders {
+			size += itemBytes + len(h.Key) + len(h.RequestID) + len(h.Metadata)
+		}
+	}
+	wrapped = make([]event, len(events))
+	for i, e := range events {
+		switch e := e.(type) {
+		case statemachine.SessionOpened:
+			wrapped[i].SessionOpened = &e
+		case statemachine.SessionRejected:
+			wrapped[i].SessionRejected = &e
+		case statemachine.SessionDeleted:
+			wrapped[i].SessionDeleted = &e
+		case statemachine.Applied:
+			wrapped[i].Applied = &e
+		case statemachine.Granted:
+			wrapped[i].Granted = &e
+		case statemachine.Queued:
+			measure(e.Holders)
+			wrapped[i].Queued = &e
+		case statemachine.CommandRejected:
+			measure(e.Holders)
+			if e.Mismatch != nil {
+				size += len(e.Mismatch.Key)
+			}
+			wrapped[i].CommandRejected = &e
+		case statemachine.Contended:
+			wrapped[i].Contended = &e
+		case statemachine.Revoked:
+			size += len(e.By) + len(e.Reason)
+			wrapped[i].Revoked = &e
+		case statemachine.Recalled:
+			wrapped[i].Recalled = &e
+		case statemachine.Ended:
+			wrapped[i].Ended = &e
+		}
+	}
+	return wrapped, size + len(events)*itemBytes
+}
+
+// unwrapEvents reverses wrapEvents. Skipping an unknown event could be unsafe, so
+// that is an error.
+func unwrapEvents(wrapped []event) ([]statemachine.Event, error) {
+	events := make([]statemachine.Event, len(wrapped))
+	for i, e := range wrapped {
+		switch {
+		case e.SessionOpened != nil:
+			events[i] = *e.SessionOpened
+		case e.SessionRejected != nil:
+			events[i] = *e.SessionRejected
+		case e.SessionDeleted != nil:
+			events[i] = *e.SessionDeleted
+		case e.Applied != nil:
+			events[i] = *e.Applied
+		case e.Granted != nil:
+			events[i] = *e.Granted
+		case e.Queued != nil:
+			events[i] = *e.Queued
+		case e.CommandRejected != nil:
+			events[i] = *e.CommandRejected
+		case e.Contended != nil:
+			events[i] = *e.Contended
+		case e.Revoked != nil:
+			events[i] = *e.Revoked
+		case e.Recalled != nil:
+			events[i] = *e.Recalled
+		case e.Ended != nil:
+			events[i] = *e.Ended
+		default:
+			return nil, fmt.Errorf("%w: unknown event", errProtocol)
+		}
+	}
+	return events, nil
+}
+
+var errProtocol = errors.New("protocol violation")
+
+// decoder checks that a message is well formed before it allocates memory. It
+// accepts invalid UTF-8, because keys and metadata are arbitrary bytes. The options
+// are constant and valid.
+var decoder, _ = cbor.DecOptions{
+	UTF8:              cbor.UTF8DecodeInvalid,
+	IndefLength:       cbor.IndefLengthForbidden,
+	TagsMd:            cbor.TagsForbidden,
+	FieldNameMatching: cbor.FieldNameMatchingCaseSensitive,
+}.DecMode()
+
+// send writes a frame that holds one message.
+func send(s transport.Stream, message any) error {
+	frame, err := cbor.Marshal(message)
+	if err != nil {
+		return err
+	}
+	return s.Send(frame)
+}
+
+// receive reads a frame that holds one message of at most limit bytes.
+func receive(s transport.Stream, limit int, message any) error {
+	frame, err := s.Receive(limit)
+	if err != nil {
+		return err
+	}
+	if err := decoder.Unmarshal(frame, message); err != nil {
+		return fmt.Errorf("%w: %w", errProtocol, err)
+	}
+	return nil
+}

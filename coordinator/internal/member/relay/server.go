@@ -1,0 +1,308 @@
+package relay
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"math"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/time/rate"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/routing"
+	"github.com/palisade-go/palisade/internal/osutil"
+	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/transport"
+)
+
+// Replicas is the member's side of a Server.
+type Replicas interface {
+	protocol.Reader
+	protocol.Proposer
+
+	// Subscribe delivers the state and events of the owner's session, and the
+	// group's leader, to sink until cancel is called. It replaces the owner's
+	// previous subscription.
+	Subscribe(group statemachine.GroupID, owner statemachine.Owner, sink protocol.Sink) (cancel func())
+
+	// WaitKey blocks like a query with Unchanged set to digest, but builds no result.
+	WaitKey(ctx context.Context, group statemachine.GroupID, key string, digest uint64) error
+}
+
+// Limits bounds the resources that clients can use. See coordinator.ClientLimits.
+type Limits struct {
+	MaxConnections int
+	MaxSessions    int
+	MaxBytes       int
+}
+
+const (
+	// maxBufferedBytes bounds the memory for the requests in progress and the unsent
+	// responses of all connections. Above it, the largest consumer is disconnected.
+	maxBufferedBytes = 256 << 20
+
+	helloTimeout = 10 * time.Second
+	// maxRefusing limits the refused connections that wait for a hello.
+	maxRefusing = 32
+)
+
+// Server serves a member's replicas to other processes. It does not trust them.
+type Server struct {
+	replicas Replicas
+	cluster  protocol.Cluster // as of NewServer
+	latest   atomic.Pointer[protocol.Cluster]
+	limits   Limits
+	logger   *slog.Logger
+	logLimit *rate.Limiter
+
+	ctx        context.Context // canceled by Stop, under mu
+	cancel     context.CancelFunc
+	describers map[bool]*describer // by AdminRequest.Stale
+
+	buffered    atomic.Int64
+	maxBuffered int64
+	// evaluating limits the number of read results that are being built. Their size
+	// is not known, and so not counted in buffered, until they are encoded.
+	evaluating chan struct{}
+	listing    chan struct{}   // a lock, because listing visits every key of a group
+	attaching  []chan struct{} // locks, indexed by group - 1
+	windows    []windows       // indexed by group - 1
+
+	mu       sync.Mutex
+	conns    map[*serverConn]struct{}
+	attached map[statemachine.Owner]*serverConn
+	byName   map[string]int // client connections, by certificate name
+	clients  int            // sum of byName
+}
+
+// NewServer returns a Server. The logger must not block.
+func NewServer(replicas Replicas, cluster protocol.Cluster, limits Limits, logger *slog.Logger) *Server {
+	// Storage stalls if it cannot open a file, so clients get at most a third of the file
+	// descriptors. Pending handshakes in the transport can use a quarter.
+	if files, err := osutil.FileLimit(); err == nil {
+		limits.MaxConnections = min(limits.MaxConnections, int(min(files/3, math.MaxInt32)))
+	}
+	s := &Server{
+		replicas:    replicas,
+		cluster:     cluster,
+		limits:      limits,
+		logger:      logger,
+		logLimit:    rate.NewLimiter(1, 10),
+		describers:  map[bool]*describer{false: {}, true: {}},
+		maxBuffered: maxBufferedBytes,
+		evaluating:  make(chan struct{}, 4),
+		listing:     make(chan struct{}, 1),
+		conns:       map[*serverConn]struct{}{},
+		attached:    map[statemachine.Owner]*serverConn{},
+		byName:      map[string]int{},
+	}
+	s.ctx, s.cancel = context.WithCancel(context.Background())
+	s.latest.Store(&cluster)
+	for range cluster.Groups {
+		s.windows = append(s.windows, newWindows())
+		s.attaching = append(s.attaching, make(chan struct{}, 1))
+	}
+	return s
+}
+
+// SetCluster sends a changed description of the cluster to all peers. It does not block.
+func (s *Server) SetCluster(cluster protocol.Cluster) {
+	s.latest.Store(&cluster)
+	s.mu.Lock()
+	conns := slices.Collect(maps.Keys(s.conns))
+	s.mu.Unlock()
+	for _, c := range conns {
+		if !c.clusterQueued.Swap(true) {
+			c.respond(outgoing{evaluate: func(r *response) error {
+				c.clusterQueued.Store(false)
+				r.Cluster = s.latest.Load()
+				return nil
+			}})
+		}
+	}
+}
+
+// Serve handles one connection and returns when it ends.
+func (s *Server) Serve(stream transport.Stream) {
+	c := newServerConn(s, stream)
+	if err := s.add(c); err != nil {
+		Refuse(stream, err)
+		s.log(c, err)
+		return
+	}
+	defer s.remove(c)
+	c.serve()
+	s.log(c, context.Cause(c.ctx))
+}
+
+// refusing counts the calls to Refuse in progress. It is global because the open file
+// limit applies to the process.
+var refusing atomic.Int32
+
+// Refuse tells the peer why it cannot be served at the moment.
+func Refuse(stream transport.Stream, reason error) {
+	// Read the hello first. Closing a socket with unread input can discard the reply.
+	if refusing.Add(1) <= maxRefusing {
+		_, _ = receiveHello(stream, time.Second)
+	}
+	refusing.Add(-1)
+	_ = send(stream, welcome{Version: version, Error: reason.Error()})
+}
+
+func receiveHello(stream transport.Stream, timeout time.Duration) (h hello, err error) {
+	defer time.AfterFunc(timeout, func() { _ = stream.Close() }).Stop()
+	err = receive(stream, maxHelloBytes, &h)
+	return h, err
+}
+
+// Stop closes all connections and refuses new ones. It does not block.
+func (s *Server) Stop() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.cancel()
+	for c := range s.conns {
+		c.close(errStopped)
+	}
+}
+
+// Clients returns the number of connected clients.
+func (s *Server) Clients() int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.clients
+}
+
+var (
+	errStopped  = errors.New("member is stopping")
+	errReplaced = errors.New("replaced by another connection")
+	errBehind   = errors.New("replica was replaced and is catching up")
+	errLimit    = errors.New("limit exceeded")
+)
+
+// log reports a connection that ended through the peer's fault.
+func (s *Server) log(c *serverConn, cause error) {
+	if (errors.Is(cause, errProtocol) || errors.Is(cause, errLimit)) && s.logLimit.Allow() {
+		s.logger.Warn("closed client connection", "client", c.process.Client, "instance", c.process.Instance, "peer", c.process.Node, "cause", cause)
+	}
+}
+
+func (s *Server) add(c *serverConn) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.ctx.Err() != nil {
+		return errStopped
+	}
+	if name := c.process.Client; c.process.IsClient() {
+		// A name's own connections count twice, which leaves room for other names.
+		if s.clients+s.byName[name] >= s.limits.MaxConnections {
+			return fmt.Errorf("%w: member has %d client connections, %d of them from %q: raise ClientLimits.MaxConnections and the open file limit",
+				errLimit, s.clients, s.byName[name], name)
+		}
+		s.clients++
+		s.byName[name]++
+	}
+	s.conns[c] = struct{}{}
+	return nil
+}
+
+func (s *Server) remove(c *serverConn) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.conns, c)
+	if s.attached[c.owner] == c {
+		delete(s.attached, c.owner)
+	}
+	if name := c.process.Client; c.process.IsClient() {
+		s.clients--
+		if s.byName[name]--; s.byName[name] == 0 {
+			delete(s.byName, name)
+		}
+	}
+}
+
+// setAttached closes the owner's other connection, if it has subscriptions. c may
+// replace one of them, and the process must not wait there for events. It returns
+// false if c itself is closed.
+func (s *Server) setAttached(c *serverConn) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if c.ctx.Err() != nil {
+		return false
+	}
+	if other := s.attached[c.owner]; other != nil && other != c {
+		other.close(errReplaced)
+	}
+	s.attached[c.owner] = c
+	return true
+}
+
+// enforceBufferLimit closes the largest connections until the total is within the
+// limit.
+func (s *Server) enforceBufferLimit() {
+	for s.buffered.Load() > s.maxBuffered {
+		var largest *serverConn
+		var most int64
+		s.mu.Lock()
+		for c := range s.conns {
+			if n := c.buffered.Load(); n > most {
+				largest, most = c, n
+			}
+		}
+		if largest != nil && s.buffered.Load() > s.maxBuffered {
+			largest.close(fmt.Errorf("%w: client buffers are full, and this connection uses %d bytes", errLimit, most))
+		}
+		s.mu.Unlock()
+	}
+}
+
+// checkBatch returns the log entry for a proposal, or an error if the peer may not
+// propose it.
+func (s *Server) checkBatch(owner statemachine.Owner, p statemachine.Process, group statemachine.GroupID, data []byte) ([]byte, error) {
+	if len(data) == 0 {
+		open := protocol.MemberSession(owner, p.Node)
+		if p.IsClient() {
+			open.Process, open.MaxSessions, open.MaxBytes = p, uint64(s.limits.MaxSessions), uint64(max(1, s.limits.MaxBytes/s.cluster.Groups))
+		}
+		return protocol.OpenBatch(open), nil
+	}
+	batch, err := statemachine.DecodeBatch(data)
+	switch {
+	case err != nil:
+		return nil, err
+	case batch.Session == 0:
+		return nil, errors.New("control batch")
+	case batch.Owner != owner: // the state machine checks that this owner has the session
+		return nil, errors.New("batch of another owner")
+	}
+	for _, c := range batch.Commands {
+		switch c := c.(type) {
+		case statemachine.Acquire:
+			// The leader polls more often for shorter durations. The peer may have learned
+			// a shorter election timeout than this member's.
+			shortest := protocol.MinTTL(protocol.MinElectionTimeout)
+			if c.TTL < shortest || c.TTL > s.cluster.MaxTTL || c.MaxHold != 0 && c.MaxHold < shortest {
+				return nil, fmt.Errorf("TTL %v or max hold %v is out of range", c.TTL, c.MaxHold)
+			}
+			if c.LockDelay > catalog.MaxLockDelay(s.cluster.MaxTTL) { // it would outlast the recovery wait
+				return nil, fmt.Errorf("lock-delay %v is out of range", c.LockDelay)
+			}
+			// A key that is locked in the wrong group would have two holders.
+			for _, claim := range c.Claims {
+				if routing.Group(claim.Key, s.cluster.Groups) != group {
+					return nil, fmt.Errorf("key does not belong to group %d", group)
+				}
+			}
+		case statemachine.Cancel, statemachine.Release, statemachine.Uncache, statemachine.CloseSession:
+		default:
+			return nil, fmt.Errorf("command %T is not allowed", c)
+		}
+	}
+	return data, nil
+}

@@ -1,0 +1,525 @@
+package relay
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/fxamacker/cbor/v2"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/fakehost"
+	sm "github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/transport"
+)
+
+// The victim opens session 1, and the attacker session 2.
+var victim, attacker = Secret{1}, Secret{2}
+
+func proposal(session sm.SessionID, secret Secret, commands ...sm.Command) []byte {
+	return marshal(request{Op: opPropose, Group: 1, Batch: encodeBatch(sm.Batch{Session: session, Owner: secret.Owner(), Number: 9, Commands: commands})})
+}
+
+func timedAcquire(ttl, maxHold time.Duration) sm.Acquire {
+	a := acquire(1, key(1, 0))
+	a.TTL, a.MaxHold = ttl, maxHold
+	return a
+}
+
+func optionsProposal(o sm.Options) []byte {
+	a := acquire(1, key(1, 0))
+	a.Options = o
+	return proposal(2, attacker, a)
+}
+
+func queryFrame(q protocol.Query) []byte {
+	return marshal(request{Op: opQuery, Group: 1, ID: 1, Query: q})
+}
+
+func revokeFrame(key, reason string) []byte {
+	return marshal(request{Op: opAdmin, Group: 1, ID: 1, Admin: &protocol.AdminRequest{Revoke: &sm.Revoke{Key: key, Token: 1, Revocation: sm.Revocation{Reason: reason}}}})
+}
+
+var longKey = strings.Repeat("k", sm.MaxKeyBytes+1)
+
+var badRequests = map[string]struct {
+	frame []byte
+	log   string
+}{
+	"empty":           {nil, "protocol violation"},
+	"not_cbor":        {[]byte{0xff}, "protocol violation"},
+	"huge_length":     {[]byte("\xa1\x65Batch\x5b\x00\xff\xff\xff\xff\xff\xff\xff"), "protocol violation"},
+	"two_requests":    {marshal(request{Op: opPing}, request{Op: opPing}), "protocol violation"},
+	"oversized":       {marshal(request{Op: opPing, Batch: make([]byte, maxRequestBytes)}), ""},
+	"unknown_op":      {marshal(request{Op: 99, Group: 1}), "unknown request type 99"},
+	"group_zero":      {marshal(request{Op: opAttach}), "unknown group 0"},
+	"group_too_high":  {marshal(request{Op: opPropose, Group: 3}), "unknown group 3"},
+	"no_read_id":      {marshal(request{Op: opScan, Group: 1}), "invalid read ID"},
+	"long_key":        {queryFrame(protocol.Query{Key: longKey}), "too large"},
+	"long_prefix":     {queryFrame(protocol.Query{List: &protocol.Range{Prefix: longKey, Limit: 1}}), "too large"},
+	"no_list_limit":   {queryFrame(protocol.Query{List: &protocol.Range{Prefix: "k"}}), "malformed"},
+	"long_list":       {queryFrame(protocol.Query{List: &protocol.Range{Limit: protocol.MaxListKeys + 2}}), "too large"},
+	"many_queues":     {queryFrame(protocol.Query{WaitQueues: make([]sm.LeaseID, protocol.MaxWaitQueues+1)}), "too large"},
+	"long_revoke_key": {revokeFrame(longKey, "r"), "too large"},
+	"long_reason":     {revokeFrame("k", strings.Repeat("r", sm.MaxReasonBytes+1)), "too large"},
+	"control_reason":  {revokeFrame("k", "\x1b[2J"), "malformed"},
+	"revoke":          {proposal(2, attacker, sm.Revoke{Key: "k", Token: 1}), "not allowed"},
+	"advance_timer":   {proposal(2, attacker, sm.AdvanceTimer{}), "not allowed"},
+	"long_lock_delay": {optionsProposal(sm.Options{LockDelay: sm.MaxLockDelay + 1}), "out of range"},
+	"malformed_batch": {marshal(request{Op: opPropose, Group: 1, Batch: []byte{0}}), "malformed"},
+	"control_batch":   {proposal(0, attacker), "control batch"},
+	"other_owner":     {proposal(1, victim, sm.CloseSession{}), "another owner"},
+	"expire":          {proposal(2, attacker, sm.Expire{Session: 1, LastBatch: 1, TTL: time.Minute}), "not allowed"},
+	"expire_max_hold": {proposal(2, attacker, sm.ExpireMaxHold{}), "not allowed"},
+	"open_session":    {proposal(2, attacker, protocol.MemberSession(sm.Owner{1}, 1)), "not allowed"},
+	"upgrade":         {proposal(2, attacker, sm.Release{Seq: 1}, sm.Upgrade{Version: 99}), "not allowed"},
+	"set_catalog":     {proposal(2, attacker, sm.SetCatalog{Version: 2}), "not allowed"},
+	"empty_admin":     {marshal(request{Op: opAdmin, Group: 1, ID: 1}), "malformed"},
+	"short_ttl":       {proposal(2, attacker, timedAcquire(protocol.MinTTL(protocol.MinElectionTimeout)-1, 0)), "out of range"},
+	"long_ttl":        {proposal(2, attacker, timedAcquire(fakehost.MaxTTL+1, 0)), "out of range"},
+	"short_max_hold":  {proposal(2, attacker, timedAcquire(time.Minute, 1)), "out of range"},
+	"other_group":     {proposal(2, attacker, acquire(1, key(1, 0), key(2, 1))), "does not belong to group 1"},
+}
+
+func TestServer_BadRequestClosesOnlyItsConnection(t *testing.T) {
+	for name, tc := range badRequests {
+		t.Run(name, func(t *testing.T) {
+			run(t, func(f *fixture) {
+				good, bad := f.connect(victim), f.connect(attacker)
+				f.must(bad.stream.Send(tc.frame))
+				f.contains(&f.log, tc.log)
+				f.equal("closed", bad.Err() != nil, true)
+				f.equal("proposals", f.host.Proposals.Load(), int64(2))
+				good.commit()
+			})
+		})
+	}
+}
+
+// FuzzServer checks that no sequence of requests affects another client's session or
+// leaks resources.
+func FuzzServer(f *testing.F) {
+	for _, tc := range badRequests {
+		f.Add(tc.frame[:min(len(tc.frame), 1024)])
+	}
+	for op := opPing; op <= opCancel; op++ {
+		r := request{Op: op, Group: 1, ID: 1, Query: protocol.Query{Key: key(1, 0), MaxWaiters: -1, Linearizable: true}}
+		f.Add(append(proposal(2, attacker, acquire(1, key(1, 0))), marshal(r, r)...))
+	}
+	for _, r := range []protocol.AdminRequest{{}, {Stale: true}, filled[protocol.AdminRequest]()} {
+		f.Add(marshal(request{Op: opAdmin, Group: 1, ID: 1, Admin: &r}, request{Op: opCancel, Group: 1, ID: 1}))
+	}
+	f.Add(proposal(1, attacker, sm.Release{Seq: 1})) // the victim's session
+	f.Fuzz(func(t *testing.T, data []byte) {
+		run(t, func(f *fixture) {
+			good, bad := f.connect(victim), f.connect(attacker)
+			good.commit(acquire(1, key(1, 0)))
+			for len(data) > 0 {
+				rest, _ := decoder.UnmarshalFirst(data, new(cbor.RawMessage)) // nil if malformed
+				_ = bad.stream.Send(data[:len(data)-len(rest)])
+				data = rest
+			}
+			for _, events := range good.take() {
+				f.equal("victim's events", events, []sm.Event{sm.Contended{Lease: sm.LeaseID{Session: 1, Seq: 1}}})
+			}
+			f.equal("admin request accepted", f.host.LastChange.Load() != nil, false)
+			f.equal("holder", good.query(key(1, 0)).Key.Holders[0].Lease, sm.LeaseID{Session: 1, Seq: 1})
+			good.commit()
+		})
+	})
+}
+
+// Members can have different election timeouts during a rolling restart. A client
+// validates TTLs against the one that it learned first.
+func TestServer_AcceptsTTLOfShorterElectionTimeout(t *testing.T) {
+	run(t, func(f *fixture) {
+		ttl := protocol.MinTTL(protocol.MinElectionTimeout)
+		f.connect(victim).commit(timedAcquire(ttl, ttl))
+	})
+}
+
+func TestServer_BadHello(t *testing.T) {
+	for name, tc := range map[string]struct {
+		client string
+		hello  any
+		log    string
+	}{
+		"version":            {"app", hello{Version: 9}, "client has protocol version 9, member has 3"},
+		"version_and_format": {"app", map[string]int{"Version": 9, "Secret": 1}, "client has protocol version 9, member has 3"},
+		"malformed":          {"app", "hello", "protocol violation"},
+		"instance":           {"app", hello{Version: version, Instance: "a\nb"}, "instance name"},
+		"long_name":          {strings.Repeat("a", sm.MaxNameBytes+1), hello{Version: version}, "client name"},
+		"silent":             {"app", nil, ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, func(f *fixture) {
+				s, err := f.dialer(tc.client).DialStream(f.Context(), fakehost.Address(1))
+				f.must(err)
+				if tc.hello != nil {
+					f.must(send(s, tc.hello))
+				}
+				time.Sleep(helloTimeout)
+				f.contains(&f.log, tc.log)
+				f.equal("clients", f.server.Clients(), 0)
+				var w welcome
+				_ = receive(s, maxHelloBytes, &w)
+				f.equal("reports its version", w.Version == version, strings.HasPrefix(name, "version"))
+			})
+		})
+	}
+}
+
+func TestServer_ConnectionLimits(t *testing.T) {
+	run(t, func(f *fixture) {
+		var last *Conn
+		for i, share := range []int{4, 2, 1, 1, 0} {
+			name := string(rune('a' + i))
+			var err error
+			for range share {
+				last, err = f.dial(name, 1, Secret{})
+				f.must(err)
+			}
+			_, err = f.dial(name, 1, Secret{})
+			f.contains(err, "raise ClientLimits.MaxConnections")
+		}
+		member := f.network.Dialer(transport.Identity{Cluster: fakehost.Name, Node: 2}, "member")
+		_, err := Dial(f.Context(), member, fakehost.Address(1), Secret{}, "")
+		f.must(err)
+		last.Close()
+		synctest.Wait()
+		f.connect(victim)
+		f.server.Stop()
+		_, err = f.dial("app", 1, Secret{})
+		f.contains(err, errStopped.Error())
+	})
+}
+
+func TestServer_OpensSessionWithClientLimits(t *testing.T) {
+	run(t, func(f *fixture) {
+		owner, client := victim.Owner(), sm.Process{Client: "app", Instance: "pod"}
+		for _, want := range []sm.OpenSession{
+			{Owner: owner, Process: client, MaxSessions: 4, MaxBytes: 1 << 29},
+			protocol.MemberSession(owner, 2),
+		} {
+			entry, err := f.server.checkBatch(owner, want.Process, 1, nil)
+			f.must(err)
+			f.equal("entry", entry, protocol.OpenBatch(want))
+		}
+	})
+}
+
+// The attacker sends requests without reading, to a member that completes no
+// proposal or linearizable read.
+func TestServer_FloodIsBounded(t *testing.T) {
+	for name, r := range map[string]request{
+		"ping":          {Op: opPing},
+		"attach":        {Op: opAttach},
+		"propose":       {Op: opPropose},
+		"query":         {Op: opQuery, Query: protocol.Query{Key: key(1, 0)}},
+		"blocked_query": {Op: opQuery, Query: protocol.Query{Linearizable: true}},
+		"scan":          {Op: opScan},
+		"admin":         {Op: opAdmin, Admin: &protocol.AdminRequest{}},
+		"detach":        {Op: opDetach},
+		"next":          {Op: opNext},
+		"cancel":        {Op: opCancel},
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, func(f *fixture) {
+				good, bad := f.connect(victim), f.raw(attacker)
+				good.commit(acquire(1, key(1, 0)))
+				f.host.SetLag(time.Second)
+				var stop, done atomic.Bool
+				go func() {
+					for r.Group, r.ID = 1, 1; r.ID < 40_000 && !stop.Load() && send(bad, r) == nil; r.ID++ {
+					}
+					done.Store(true)
+				}()
+				synctest.Wait()
+				unanswered := slices.Contains([]op{opPropose, opDetach, opNext, opCancel}, r.Op)
+				f.equal("paused", !done.Load(), !unanswered)
+				if bytes, n := f.server.buffered.Load(), f.host.Proposals.Load()-2; bytes > 4<<20 || n > maxProposals {
+					f.Fatalf("server has %d bytes and %d proposals in progress", bytes, n)
+				}
+				f.host.SetLag(0)
+				good.commit()
+				good.query(key(1, 0))
+
+				stop.Store(true)
+				go drain(bad)
+				time.Sleep(2 * time.Second)
+				f.wantIdle()
+				f.equal("resumed", done.Load(), true)
+				f.equal("clients", f.server.Clients(), 2)
+			})
+		})
+	}
+}
+
+// Neither timeouts nor new connections let a client lengthen the apply backlog.
+func TestServer_ProposalsWaitForLaggingReplica(t *testing.T) {
+	run(t, func(f *fixture) {
+		good, bulk := f.connect(victim), f.connect(attacker)
+		var large []sm.Command
+		for i := range 100 {
+			a := acquire(i+1, key(1, i))
+			a.Metadata = strings.Repeat("m", sm.MaxMetadataBytes)
+			large = append(large, a)
+		}
+		f.host.Proposals.Store(0)
+		f.host.SetLag(time.Minute)
+		for range 5 {
+			s := f.raw(Secret{3})
+			f.must(s.Send(proposal(3, Secret{3}, large...)))
+			time.Sleep(2 * time.Second)
+			f.must(s.Close())
+		}
+		bulk.Propose(1, encodeBatch(bulk.next(large...)))
+		bulk.Propose(1, encodeBatch(bulk.next()))
+		synctest.Wait()
+		f.equal("proposals", f.host.Proposals.Load(), int64(2))
+
+		f.host.SetLag(0)
+		good.commit() // does not wait for the large entry
+		time.Sleep(2 * time.Minute)
+		f.equal("batches applied in order", len(bulk.take()), 2)
+	})
+}
+
+func TestServer_DisconnectsClientThatStopsReading(t *testing.T) {
+	for cause, limit := range map[string]int64{"not reading its events": maxBufferedBytes, "buffers are full": 1 << 20} {
+		t.Run(cause, func(t *testing.T) {
+			run(t, func(f *fixture) {
+				f.server.maxBuffered = limit
+				good, slow := f.connect(victim), f.connect(attacker)
+				slow.commit(acquire(1, key(1, 0)))
+				f.must(send(f.raw(attacker), request{Op: opAttach, Group: 1}))
+				for i := range maxEventBytes / itemBytes {
+					if i%100 == 0 {
+						good.commit()
+					}
+					f.cluster.Apply(1, slow.next())
+				}
+				f.contains(&f.log, cause)
+				f.equal("clients", f.server.Clients(), 1)
+				f.equal("lease survives", good.query(key(1, 0)).Found, true)
+				f.wantIdle()
+			})
+		})
+	}
+}
+
+// Otherwise one client's large reads would make all other clients fail over.
+func TestServer_ProbeDoesNotWaitForOtherReads(t *testing.T) {
+	run(t, func(f *fixture) {
+		for range cap(f.server.evaluating) {
+			f.server.evaluating <- struct{}{}
+		}
+		f.equal("index", f.connect(victim).query("").Index, sm.Index(1))
+	})
+}
+
+// hookedHost calls hook before Subscribe or Scan returns.
+type hookedHost struct {
+	*fakehost.Host
+	hook func()
+}
+
+func (h hookedHost) Subscribe(group sm.GroupID, owner sm.Owner, sink protocol.Sink) func() {
+	defer h.hook()
+	return h.Host.Subscribe(group, owner, sink)
+}
+
+func (h hookedHost) Scan(ctx context.Context, group sm.GroupID, maxWaiters int, fn func(protocol.Key) bool) error {
+	defer h.hook()
+	return h.Host.Scan(ctx, group, maxWaiters, fn)
+}
+
+// An attach can still be in transit on a connection that the process has abandoned.
+// The connection that stays open must be the one that has the subscription.
+func TestServer_ConcurrentAttachesOfOneOwner(t *testing.T) {
+	run(t, func(f *fixture) {
+		var calls atomic.Int32
+		f.server.replicas = hookedHost{f.host, func() {
+			if calls.Add(1) == 1 {
+				time.Sleep(time.Second)
+			}
+		}}
+		for range 2 {
+			f.must(send(f.raw(victim), request{Op: opAttach, Group: 1}))
+			synctest.Wait()
+		}
+		time.Sleep(2 * time.Second)
+		f.equal("clients", f.server.Clients(), 1)
+		f.equal("subscriptions", f.host.Subscribers(), 1)
+	})
+}
+
+// A client can delay a page by not reading, and lengthen the queues meanwhile.
+func TestServer_ScanPageIsBoundedIfQueuesGrow(t *testing.T) {
+	run(t, func(f *fixture) {
+		var keys []string
+		for i := range 32 {
+			keys = append(keys, key(1, i))
+		}
+		c := f.connect(attacker)
+		shared := func(seq int) sm.Acquire {
+			a := acquire(seq, keys...)
+			for i := range a.Claims {
+				a.Claims[i].Mode = sm.Shared
+			}
+			return a
+		}
+		c.commit(shared(1))
+		f.server.replicas = hookedHost{f.host, func() {
+			var commands []sm.Command
+			for i := range 255 {
+				commands = append(commands, shared(2+i))
+			}
+			for i := range 1000 {
+				commands = append(commands, acquire(1000+i, keys...))
+			}
+			f.cluster.Apply(1, c.next(commands...))
+		}}
+		listed, holders := 0, 0
+		f.must(c.Scan(f.Context(), 1, maxWaiters, func(k protocol.Key) bool {
+			listed += len(k.Queue)
+			holders += len(k.Holders)
+			f.equal("holders of a key", len(k.Holders)+k.Unlisted, 256)
+			return true
+		}))
+		f.equal("waiters in the page", listed, maxWaiters+scanPageSize)
+		f.equal("holders in the page", holders, 17*256+15) // every key lists at least one
+	})
+}
+
+func TestServer_OnlyNodesAndAdminsChangeMembership(t *testing.T) {
+	run(t, func(f *fixture) {
+		for by, peer := range map[string]transport.Identity{"": {Client: "app"}, `admin "ops"`: {Client: "ops", Admin: true}, "node 2": {Node: 2}} {
+			peer.Cluster = fakehost.Name
+			conn, err := Dial(f.Context(), f.network.Dialer(peer, "peer"), fakehost.Address(1), Secret{}, "")
+			f.must(err)
+			go conn.Run(nil, nil)
+			result, err := conn.Admin(f.Context(), protocol.AdminRequest{Change: catalog.Change{Op: catalog.OpRemove, Node: 3, By: "forged"}})
+			f.must(err)
+			change := f.host.LastChange.Swap(nil)
+			f.equal("refused", change == nil, by == "")
+			if change == nil {
+				f.equal("reason", result.Refused.Reason, catalog.ErrPermissionDenied)
+				f.contains(&f.log, "membership change denied")
+			} else {
+				f.equal("change", change.Change, catalog.Change{Op: catalog.OpRemove, Node: 3, By: by})
+			}
+		}
+	})
+}
+
+func TestServer_OnlyNodesAndAdminsRevoke(t *testing.T) {
+	run(t, func(f *fixture) {
+		for by, peer := range map[string]transport.Identity{"": {Client: "app"}, "client ops/pod": {Client: "ops", Admin: true}, "node 2": {Node: 2}} {
+			peer.Cluster = fakehost.Name
+			conn, err := Dial(f.Context(), f.network.Dialer(peer, "peer"), fakehost.Address(1), Secret{}, "pod")
+			f.must(err)
+			go conn.Run(nil, nil)
+			result, err := conn.Admin(f.Context(), filled[protocol.AdminRequest]())
+			f.must(err)
+			got := f.host.LastChange.Swap(nil)
+			f.equal("refused", got == nil, by == "")
+			if got == nil {
+				f.equal("reason", result.Refused.Reason, catalog.ErrPermissionDenied)
+				f.contains(&f.log, "revocation denied")
+			} else {
+				f.equal("request", *got, protocol.AdminRequest{Revoke: &sm.Revoke{Key: "s", Token: 1, Revocation: sm.Revocation{By: by, Reason: "s"}}})
+			}
+		}
+	})
+}
+
+// watchFree waits for the first holder of a key.
+var watchFree = protocol.Query{Key: key(1, 0), Unchanged: protocol.Key{}.Digest()}
+
+func TestServer_WatchesAreBoundedSeparately(t *testing.T) {
+	run(t, func(f *fixture) {
+		c := f.connect(victim)
+		var changed, refused atomic.Int32
+		watch := func(n int) {
+			for range n {
+				go func() {
+					if result, err := c.Query(f.Context(), 1, watchFree); err != nil {
+						refused.Add(1)
+					} else if result.Found {
+						changed.Add(1)
+					}
+				}()
+			}
+			synctest.Wait()
+		}
+		watch(protocol.MaxWatches)
+		c.query(key(1, 0))
+		const otherReads = maxQueries + maxScans + 4
+		watch(otherReads + 1)
+		f.equal("refused", refused.Load(), int32(1))
+		c.commit(acquire(1, key(1, 0)))
+		f.equal("changed", changed.Load(), int32(protocol.MaxWatches+otherReads))
+		f.wantIdle()
+	})
+}
+
+// replacedHost switches to an empty replica during WaitKey.
+type replacedHost struct{ *fakehost.Host }
+
+func (h *replacedHost) WaitKey(context.Context, sm.GroupID, string, uint64) error {
+	h.Host = fakehost.New(1).Hosts[1]
+	return nil
+}
+
+func TestServer_ReplacedReplicaDoesNotAnswerWithOlderState(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.server.replicas = &replacedHost{f.host}
+		_, err := f.connect(victim).Query(f.Context(), 1, watchFree)
+		f.contains(err, errBehind.Error())
+	})
+}
+
+func TestServer_DescriptionsAreBatchedButNotStale(t *testing.T) {
+	run(t, func(f *fixture) {
+		c := f.connect(victim)
+		f.host.SetLag(time.Second)
+		var wg sync.WaitGroup
+		for range 50 {
+			index := f.cluster.Apply(1, c.next())
+			wg.Go(func() {
+				if result, err := c.Admin(f.Context(), protocol.AdminRequest{}); err != nil || result.Status.Version < uint64(index) {
+					f.Errorf("Admin = version %d, %v; want at least version %d", result.Status.Version, err, index)
+				}
+			})
+			time.Sleep(describeInterval / 25)
+		}
+		wg.Wait()
+		f.equal("descriptions", f.host.Reads.Load(), int64(3))
+	})
+}
+
+func TestServer_PushesLatestCluster(t *testing.T) {
+	run(t, func(f *fixture) {
+		c, cluster := f.connect(victim), f.cluster.Config
+		for range cap(f.server.evaluating) { // stalls the writer
+			f.server.evaluating <- struct{}{}
+		}
+		for range 100 {
+			cluster.Version++
+			f.server.SetCluster(cluster)
+		}
+		<-f.server.evaluating
+		f.equal("pushes", c.take(), []any{cluster})
+		cluster.Version++
+		f.server.SetCluster(cluster)
+		f.equal("next push", c.take(), []any{cluster})
+		f.equal("welcome", f.connect(attacker).Cluster, cluster)
+	})
+}

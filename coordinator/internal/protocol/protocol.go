@@ -1,0 +1,384 @@
+// Package protocol defines the boundary between the lease-holding side of a
+// coordinator and the Raft groups that serve it.
+//
+// Package host implements it with local replicas. Requests and results are plain
+// data, which package relay carries over the network.
+package protocol
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+	"unicode"
+	"unicode/utf8"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/token"
+)
+
+// Reader reads the replicas of one member, which may be remote. It is safe for
+// concurrent use.
+type Reader interface {
+	// Query reads a group's state. It waits for a leader if it needs one.
+	Query(ctx context.Context, group statemachine.GroupID, q Query) (Result, error)
+
+	// Scan calls fn for each key that has a holder or waiters, in no particular
+	// order, until fn returns false. It may read stale state. It holds no lock
+	// while fn runs.
+	Scan(ctx context.Context, group statemachine.GroupID, maxWaiters int, fn func(Key) bool) error
+
+	// Admin describes the cluster, changes its membership or revokes a request. A refusal is
+	// not an error, so the caller may retry after any error.
+	Admin(ctx context.Context, r AdminRequest) (AdminResult, error)
+
+	// Accepting returns an error if the member is low on disk space. It is cheap
+	// enough to call for every request.
+	Accepting() error
+}
+
+// Proposer submits log entries through local replicas.
+type Proposer interface {
+	// Propose submits an encoded batch without blocking, and calls done once. An
+	// error passed to done is only a hint to retry; the Sink reports whether the
+	// batch took effect.
+	Propose(group statemachine.GroupID, batch []byte, timeout time.Duration, done func(error))
+}
+
+// Host is the part of a member that a client does not have: its replicas.
+// Its methods are safe for concurrent use once Start has returned.
+type Host interface {
+	Reader
+	Proposer
+
+	// Start begins to call l, possibly before Start returns. Close must be called even if
+	// Start fails.
+	Start(l Listener) error
+
+	// Health returns the last known state of the node without blocking.
+	Health() Health
+
+	// Disconnect permanently stops all traffic with the cluster without blocking.
+	Disconnect()
+
+	// Close releases all resources. No Sink is called after it returns.
+	Close() error
+
+	// Membership returns the last known state of the cluster without blocking. It is zero
+	// until the node has a catalog.
+	Membership() catalog.Status
+
+	// HasReplica reports whether the node has a replica of the group.
+	HasReplica(statemachine.GroupID) bool
+	// Status returns the state of the group's replica.
+	Status(statemachine.GroupID) GroupStatus
+
+	// ApplyingSince reports whether the replica is applying entries, and when it
+	// began. Unlike Status, it does not wait for the apply loop.
+	ApplyingSince(statemachine.GroupID) (time.Time, bool)
+
+	// Holders returns the holders of the claimed keys. The result may be stale.
+	Holders(statemachine.GroupID, []statemachine.Claim) []statemachine.Holder
+
+	// RequestLeadership asks the leader to transfer leadership to this node. It
+	// does not block; Sink.Leader reports a successful transfer.
+	RequestLeadership(statemachine.GroupID)
+
+	// Resign transfers this node's leaderships to other members. It returns when
+	// they are transferred, no transfer can succeed, or ctx is done.
+	Resign(ctx context.Context)
+}
+
+// Listener receives the changes of a Host. Its methods must not block.
+type Listener interface {
+	// SetCluster is called once the node has joined a cluster, and after each change.
+	SetCluster(Cluster)
+	// Sink returns the receiver of a group's changes. It is called after SetCluster.
+	Sink(statemachine.GroupID) Sink
+	// Fail reports that the node must stop.
+	Fail(error)
+}
+
+// Errors that package coordinator exports.
+var (
+	ErrClusterChanged = errors.New("cluster was rebuilt")
+	ErrRemoved        = errors.New("member was removed")
+)
+
+// ErrOldGroup means that a feature needs a newer machine version than the group has.
+var ErrOldGroup = catalog.ErrUpgradeRequired.Errorf("this feature is available once all members run a version that supports it")
+
+// Sink receives one group's changes. Its methods are called one at a time and
+// must not block, because they run on workers that all groups share.
+type Sink interface {
+	// Applied delivers the events of one log entry, in log order. The Sink may
+	// retain events, which is never empty, but must not modify it.
+	Applied(index statemachine.Index, events []statemachine.Event)
+
+	// Installed delivers the process's session state at first and after each
+	// snapshot install. It replaces any undelivered events up to the state's index.
+	Installed(statemachine.SessionState)
+
+	// Leader reports a change of leader or term. It is not ordered with respect to
+	// Applied and Installed.
+	Leader(LeaderInfo)
+}
+
+// Cluster is the part of the catalog that a process needs in order to take locks.
+type Cluster struct {
+	ID              catalog.ClusterID
+	Epoch           uint64
+	Groups          int
+	ElectionTimeout time.Duration
+	MaxTTL          time.Duration
+
+	// The remaining fields can change.
+	Version     uint64
+	Recovering  bool                           // the recovery wait has not ended
+	Members     map[statemachine.NodeID]string // addresses
+	Directories map[statemachine.NodeID]string // directory IDs; one changes when its member is replaced
+	Placement   []Placement                    // indexed by group - 1
+}
+
+// Placement lists the members that have a replica of a group.
+type Placement struct {
+	Stable   []statemachine.NodeID
+	Changing []statemachine.NodeID // joining or leaving
+}
+
+// All returns both lists.
+func (p Placement) All() []statemachine.NodeID { return slices.Concat(p.Stable, p.Changing) }
+
+// Limits on the settings of a cluster and on its requests.
+const (
+	MaxGroups          = catalog.MaxGroups
+	MinElectionTimeout = 100 * time.Millisecond
+	MaxElectionTimeout = time.Minute
+	MaxTTL             = 24 * time.Hour
+)
+
+// Valid reports whether the settings are within their limits.
+func (c Cluster) Valid() bool {
+	_, zero := c.Members[0]
+	zero = zero || slices.ContainsFunc(c.Placement, func(p Placement) bool { return slices.Contains(p.All(), 0) })
+	return !zero && c.Groups >= 1 && c.Groups <= MaxGroups && len(c.Placement) == c.Groups &&
+		c.ElectionTimeout >= MinElectionTimeout && c.ElectionTimeout <= MaxElectionTimeout
+}
+
+// MinTTL returns the shortest TTL or max hold. It lets a lease survive a failover.
+func MinTTL(electionTimeout time.Duration) time.Duration { return 4 * electionTimeout }
+
+// ResponseTimeout returns how long a working group may take to respond. It allows
+// for one failover, or for one write to a busy disk.
+func ResponseTimeout(electionTimeout time.Duration) time.Duration {
+	return max(3*electionTimeout, time.Second)
+}
+
+// ValidInstance reports whether an instance name is safe to store and to print.
+func ValidInstance(name string) bool {
+	return len(name) <= statemachine.MaxNameBytes && !strings.ContainsFunc(name, func(r rune) bool { return r <= ' ' || r > '~' })
+}
+
+// MemberSession returns the command that opens a member's session. Each crash leaves
+// a session behind, so the limit is far above the number of members.
+func MemberSession(owner statemachine.Owner, node statemachine.NodeID) statemachine.OpenSession {
+	return statemachine.OpenSession{Owner: owner, Process: statemachine.Process{Node: node}, MaxSessions: 4096}
+}
+
+// OpenBatch returns the log entry for open, whose names must be valid.
+func OpenBatch(open statemachine.OpenSession) []byte {
+	data, _ := statemachine.AppendBatch(nil, statemachine.Batch{Commands: []statemachine.Command{open}}) // fails only for long names
+	return data
+}
+
+// LeaderInfo is the last known leader of a group. It may be stale.
+type LeaderInfo struct {
+	Leader statemachine.NodeID // 0 if unknown
+	Term   uint64
+}
+
+// Query describes a read.
+type Query struct {
+	// Linearizable makes the read reflect every entry committed before it
+	// began. It requires a quorum.
+	Linearizable bool
+	// MinIndex makes the read linearizable if the replica is behind this index.
+	MinIndex statemachine.Index
+	// Key is the key to read.
+	Key string
+	// MaxWaiters limits the length of Result.Key.Queue.
+	MaxWaiters int
+	// RequestID, if set, selects Session's request for Key instead of the key itself.
+	RequestID string
+	Session   statemachine.SessionID
+	// Token, if set, selects the request for Key that has this token.
+	Token token.Token `cbor:",omitzero"`
+	// Unchanged, if set, makes the read wait for as long as the key has this Key.Digest. The
+	// result may still have that digest, for example if the change was undone meanwhile.
+	Unchanged uint64 `cbor:",omitzero"`
+
+	// List, if set, selects a range of keys instead of Key.
+	List *Range `cbor:",omitzero"`
+	// WaitQueues, if set, selects the queues of these requests instead of Key.
+	WaitQueues []statemachine.LeaseID `cbor:",omitzero"`
+}
+
+// Limits on queries.
+const (
+	MaxWatches    = 4096 // concurrent queries of one process with Unchanged set
+	MaxListKeys   = 1000 // keys in a page; Range.Limit may be one more, to detect the end
+	MaxWaitQueues = 4096 // length of Query.WaitQueues
+)
+
+// IsBarrier reports whether q reads only the applied index.
+func (q Query) IsBarrier() bool { return q.Key == "" && q.List == nil && len(q.WaitQueues) == 0 }
+
+// Valid reports whether q is within the limits.
+func (q Query) Valid() bool {
+	if l := q.List; l != nil && (l.Limit < 1 || l.Limit > MaxListKeys+1 || max(len(l.Prefix), len(l.After)) > statemachine.MaxKeyBytes) {
+		return false
+	}
+	return len(q.Key) <= statemachine.MaxKeyBytes && len(q.RequestID) <= statemachine.MaxRequestIDBytes && len(q.WaitQueues) <= MaxWaitQueues
+}
+
+// Range selects the first Limit keys that have the prefix and are greater than After.
+type Range struct {
+	Prefix, After string
+	Limit         int
+}
+
+// Insert adds key to a sorted selection if it belongs there, and returns the result.
+func (r Range) Insert(keys []string, key string) []string {
+	if !strings.HasPrefix(key, r.Prefix) || key <= r.After || len(keys) == r.Limit && key > keys[r.Limit-1] {
+		return keys
+	}
+	if i, found := slices.BinarySearch(keys, key); !found {
+		keys = slices.Insert(keys, i, key)
+	}
+	return keys[:min(len(keys), r.Limit)]
+}
+
+// Result is the result of a Query.
+type Result struct {
+	// Index is the applied index of the state that was read.
+	Index statemachine.Index
+	// Found reports whether the key is in use, or whether the request exists.
+	Found bool
+	// Key is set by a key query.
+	Key Key
+	// Position is the request's queue position, starting at 1, or 0 if the request
+	// is not queued.
+	Position int
+
+	List       []string                 `cbor:",omitzero"` // sorted
+	WaitQueues []statemachine.WaitQueue `cbor:",omitzero"`
+}
+
+// AdminRequest is the argument of Reader.Admin.
+type AdminRequest struct {
+	// Change is the change to commit. If it and Revoke are zero, the cluster is only described.
+	Change catalog.Change
+	// Revoke is committed instead of Change. It needs a replica of the key's group.
+	Revoke *statemachine.Revoke `cbor:",omitzero"`
+	// Stale makes the member describe its own copy of the catalog. Otherwise it needs a
+	// replica and a quorum of catalog.StorageGroup.
+	Stale bool
+}
+
+// Printable reports whether s is UTF-8 without control characters, as the reason for a
+// revocation must be. It appears in the logs and errors of other processes.
+func Printable(s string) bool {
+	return utf8.ValidString(s) && !strings.ContainsFunc(s, unicode.IsControl)
+}
+
+// AdminResult is the result of Reader.Admin.
+type AdminResult struct {
+	Status  catalog.Status // set unless there was a change
+	Refused *catalog.Error
+}
+
+// Key is the state of a key that has a holder or waiters.
+type Key struct {
+	statemachine.KeySummary
+	// Remaining estimates the time until the first lease expires if it is not
+	// renewed. It may be negative.
+	Remaining time.Duration
+}
+
+// FirstLease returns the first holder that is not a delay, or false if there is none.
+func (k Key) FirstLease() (statemachine.Holder, bool) {
+	for _, h := range k.Holders {
+		if h.Delay == 0 {
+			return h, true
+		}
+	}
+	return statemachine.Holder{}, false
+}
+
+// Digest returns a nonzero hash of the holders, which is the same on all replicas.
+func (k Key) Digest() uint64 {
+	data := binary.AppendUvarint(nil, uint64(k.Unlisted))
+	for _, h := range k.Holders {
+		cache := min(h.Cache, statemachine.CacheActive) // a recall is not visible to watchers
+		data = strconv.AppendBool(append(binary.AppendUvarint(data, uint64(h.Token)), byte(h.Delay), byte(cache)), h.Revoked)
+	}
+	sum := sha256.Sum256(data)
+	return binary.BigEndian.Uint64(sum[:]) | 1
+}
+
+// Eval runs q against m. It leaves Key.Remaining unset, because the state machine has no
+// clock. It also ignores Unchanged and List, which would block the apply loop.
+func (q Query) Eval(m *statemachine.Machine) Result {
+	r := Result{Index: m.Meta().Applied}
+	switch {
+	case len(q.WaitQueues) > 0:
+		r.WaitQueues = m.WaitQueues(q.WaitQueues)
+	case q.Token != 0:
+		r.Found = m.HasToken(q.Key, q.Token)
+	case q.RequestID != "":
+		var id statemachine.LeaseID
+		id, r.Found = m.FindRequest(q.Key, q.Session, q.RequestID)
+		r.Position, _ = m.Position(id)
+	default:
+		r.Key.KeySummary, r.Found = m.KeySummary(q.Key, q.MaxWaiters)
+	}
+	return r
+}
+
+// Health describes the node's disk and its connections to other members.
+type Health struct {
+	Incarnation   uint64
+	Clients       int    // connected clients
+	DiskFreeBytes uint64 // 0 if unknown
+	Slow          bool   // the node is much slower than its peers
+	Admitted      bool   // the node may exchange Raft messages
+	MemberErr     error  // why it may not
+	Peers         []Peer // sorted by ID
+}
+
+// Peer is the result of the last attempt to connect to a member.
+type Peer struct {
+	Node      statemachine.NodeID
+	Address   string
+	Reachable bool
+	Err       error
+}
+
+// GroupStatus is the state of a local replica.
+type GroupStatus struct {
+	LeaderInfo
+	Meta     statemachine.Meta
+	Stats    statemachine.Stats
+	Sessions []SessionStatus // those that have requests
+}
+
+// SessionStatus describes a session as seen by a local replica.
+type SessionStatus struct {
+	Session      statemachine.Session
+	SinceRenewal time.Duration
+}
