@@ -15,7 +15,7 @@ import (
 	"github.com/palisade-go/palisade/bench/process"
 	"github.com/palisade-go/palisade/bench/report"
 	"github.com/palisade-go/palisade/bench/workload"
-	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
@@ -34,7 +34,7 @@ func TestParse_Defaults(t *testing.T) {
 	require.NotEmpty(t, s.workloads)
 	require.Equal(t, 3, s.rounds)
 	require.Equal(t, 3*time.Second, s.trial.Duration)
-	require.Greater(t, s.trial.Settle, 20*coordinator.DefaultElectionTimeout, "groups need time to quiesce")
+	require.Greater(t, s.trial.Settle, 20*member.DefaultElectionTimeout, "groups need time to quiesce")
 	require.Equal(t, 10*time.Second, s.trial.Idle)
 	require.Equal(t, 1_000_000, s.trial.Leases)
 	require.Equal(t, 100_000, s.trial.Waiters)

@@ -18,6 +18,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
@@ -153,7 +154,7 @@ func TestAcquire_ContextErrors(t *testing.T) {
 // state of its own session, which shows the queued request but not the holders.
 func TestAcquire_TimeoutAfterMemberSwitch(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c, n := client.setup(t, 3)
+		c, n := clientRole.setup(t, 3)
 		const leader = 2
 		require.NoError(t, c.MoveLeader(harness.Context(t), "key", leader))
 		harness.Release(t, n.Acquire(t, "key")) // opens the session
@@ -414,7 +415,7 @@ func TestTryAcquire_WaitsAtLeastOneSecond(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		gate := harness.NewGate()
 		env := hooks.Env{Wall: func() time.Time { gate.Pass(); return time.Now() }}
-		c, err := coordinator.Open(hooks.With(harness.Context(t), env), coordinator.Config{Dir: t.TempDir()})
+		c, err := member.Open(hooks.With(harness.Context(t), env), member.Config{Dir: t.TempDir()})
 		require.NoError(t, err)
 		defer func() { require.NoError(t, c.Close()) }()
 		defer gate.Open()

@@ -16,6 +16,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -201,7 +202,7 @@ func (b *invalidCalls) keys() (cases []invalidCall) {
 }
 
 func (b *invalidCalls) options() (cases []invalidCall) {
-	const minTTL = 4 * coordinator.DefaultSingleNodeElectionTimeout
+	const minTTL = 4 * member.DefaultSingleNodeElectionTimeout
 	text := strings.Repeat("é", 600)
 	for _, bad := range []struct {
 		opts     options

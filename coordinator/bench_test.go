@@ -18,6 +18,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/dashboard"
 	"github.com/palisade-go/palisade/coordinator/logs"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/coordinator/metrics"
 	"github.com/palisade-go/palisade/coordinator/tracing"
 	"github.com/palisade-go/palisade/internal/testutil"
@@ -34,14 +35,14 @@ func openForBenchmark(b *testing.B, observers ...func() coordinator.Observer) (n
 	dir := b.TempDir()
 	for id := range coordinator.NodeID(len(peers)) {
 		id++
-		cfg := coordinator.Config{
+		cfg := member.Config{
 			Dir: filepath.Join(dir, fmt.Sprint(id)), Cluster: "benchmark", NodeID: id, Peers: peers,
 			Listen: peers[id], TLS: transport.Insecure,
 		}
 		for _, observer := range observers {
 			cfg.Observers = append(cfg.Observers, observer())
 		}
-		c, err := coordinator.Open(context.Background(), cfg)
+		c, err := member.Open(context.Background(), cfg)
 		require.NoError(b, err)
 		b.Cleanup(func() { require.NoError(b, c.Close()) })
 		nodes = append(nodes, c)

@@ -15,6 +15,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/transport"
 	"github.com/palisade-go/palisade/transport/transporttest"
@@ -62,17 +63,17 @@ func TestConnect_TLS(t *testing.T) {
 	t.Parallel()
 	ca, ctx, seeds := transporttest.NewCA(t), harness.Context(t), testutil.ReserveAddrs(t, 1)
 	worker := transporttest.CertSpec{Cluster: "billing", Client: "worker"}
-	const ttl = coordinator.DefaultMaxTTL // sockets need real time, in which the host can stall
-	cfg := coordinator.Config{
+	const ttl = member.DefaultMaxTTL // sockets need real time, in which the host can stall
+	cfg := member.Config{
 		Dir: t.TempDir(), Cluster: "billing", NodeID: 1, Peers: map[coordinator.NodeID]string{1: seeds[0]},
 		TLS: ca.Issue(t, t.TempDir(), worker),
 	}
-	_, err := coordinator.Open(ctx, cfg)
+	_, err := member.Open(ctx, cfg)
 	require.ErrorIs(t, err, coordinator.ErrInvalid)
 	require.ErrorContains(t, err, "palisade://billing/client/worker")
 
 	cfg.TLS = ca.Issue(t, t.TempDir(), transporttest.CertSpec{Cluster: "billing", Node: 1})
-	node, err := coordinator.Open(ctx, cfg)
+	node, err := member.Open(ctx, cfg)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, node.Close()) }()
 	connect := func(t *testing.T, cluster string, files transport.TLS) *coordinator.Coordinator {
@@ -190,7 +191,7 @@ func TestClient_StartsBeforeMembers(t *testing.T) {
 		c.WaitFor(t, func() bool { return len(n.Status().Peers) > 0 })
 		tooShort.RequireBlocked() // the minimum TTL is not known yet
 
-		c.Node(1).Restart(func(cfg *coordinator.Config) { cfg.ElectionTimeout = 300 * time.Millisecond })
+		c.Node(1).Restart(func(cfg *member.Config) { cfg.ElectionTimeout = 300 * time.Millisecond })
 		harness.RequireHeld(t, valid.Lease())
 		require.ErrorIs(t, tooShort.Err(), coordinator.ErrInvalid)
 		require.ErrorContains(t, tooShort.Err(), "must be 1.2s")
@@ -199,8 +200,8 @@ func TestClient_StartsBeforeMembers(t *testing.T) {
 
 func TestClientLimits(t *testing.T) {
 	t.Parallel()
-	start := func(t *testing.T, limits coordinator.ClientLimits) (*harness.Cluster, *harness.Node) {
-		return client.setup(t, 1, locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Groups, cfg.ClientLimits = 1, limits }))
+	start := func(t *testing.T, limits member.ClientLimits) (*harness.Cluster, *harness.Node) {
+		return clientRole.setup(t, 1, locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.Groups, cfg.ClientLimits = 1, limits }))
 	}
 	requireFull := func(t *testing.T, n *harness.Node, limit string) {
 		err := n.StartAcquire(t, "b").Err()
@@ -211,7 +212,7 @@ func TestClientLimits(t *testing.T) {
 	}
 	t.Run("MaxSessions", func(t *testing.T) {
 		inBubble(t, func(t *testing.T) {
-			c, first := start(t, coordinator.ClientLimits{MaxSessions: 1})
+			c, first := start(t, member.ClientLimits{MaxSessions: 1})
 			lease, second := first.Acquire(t, "a"), c.AddClient()
 			requireFull(t, second, "ClientLimits.MaxSessions")
 			c.Node(1).Acquire(t, "member")
@@ -223,7 +224,7 @@ func TestClientLimits(t *testing.T) {
 	})
 	t.Run("MaxBytes", func(t *testing.T) {
 		inBubble(t, func(t *testing.T) {
-			c, n := start(t, coordinator.ClientLimits{MaxBytes: 2 * (256 + 128 + len("a"))})
+			c, n := start(t, member.ClientLimits{MaxBytes: 2 * (256 + 128 + len("a"))})
 			lease := n.Acquire(t, "a")
 			requireFull(t, n, "ClientLimits.MaxBytes")
 			c.Node(1).Acquire(t, "member")
@@ -233,7 +234,7 @@ func TestClientLimits(t *testing.T) {
 	})
 	t.Run("MaxConnections", func(t *testing.T) {
 		inBubble(t, func(t *testing.T) {
-			c, first := start(t, coordinator.ClientLimits{MaxConnections: 2})
+			c, first := start(t, member.ClientLimits{MaxConnections: 2})
 			second := c.AddClient()
 			waiting := second.StartAcquire(t, "a")
 			c.WaitFor(t, func() bool { return len(second.Status().Peers) > 0 })
@@ -246,12 +247,12 @@ func TestClientLimits(t *testing.T) {
 
 func TestClient_ClusterChanged(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c, n := client.setup(t, 1)
+		c, n := clientRole.setup(t, 1)
 		co, ctx := n.Coordinator(), harness.Context(t)
 		rebuild := func(epoch uint64, groups int) {
 			c.Node(1).Kill()
 			c.Node(1).Wipe()
-			c.Node(1).Restart(func(cfg *coordinator.Config) { cfg.Epoch, cfg.Groups, cfg.MaxTTL = epoch, groups, harness.TTL })
+			c.Node(1).Restart(func(cfg *member.Config) { cfg.Epoch, cfg.Groups, cfg.MaxTTL = epoch, groups, harness.TTL })
 		}
 		set, err := co.AcquireAll(ctx, []string{"a", "b", "c"}, coordinator.WithRequestID("set"))
 		require.NoError(t, err)

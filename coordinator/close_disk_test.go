@@ -16,6 +16,8 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/member/host"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -45,23 +47,23 @@ func testCloseOnFullDisk(t *testing.T, joining bool) {
 	network := transport.NewMemory(1)
 	defer func() { require.NoError(t, network.Close()) }()
 	peers := map[coordinator.NodeID]string{1: "node-1:7400", 2: "node-2:7400", 3: "node-3:7400"}
-	config := func(id coordinator.NodeID) coordinator.Config {
-		return coordinator.Config{Dir: t.TempDir(), Cluster: "test", NodeID: id, Peers: peers, TLS: transport.Insecure, Groups: 1}
+	config := func(id coordinator.NodeID) member.Config {
+		return member.Config{Dir: t.TempDir(), Cluster: "test", NodeID: id, Peers: peers, TLS: transport.Insecure, Groups: 1}
 	}
-	open := func(cfg coordinator.Config, env hooks.Env) *coordinator.Coordinator {
+	open := func(cfg member.Config, env hooks.Env) *coordinator.Coordinator {
 		env.Network = network.Join
 		env.Dialer = func(self transport.Identity) transport.StreamDialer { return network.Dialer(self, peers[cfg.NodeID]) }
 		env.LookupHost = func(_ context.Context, host string) ([]string, error) { return []string{host}, nil }
-		c, err := coordinator.Open(hooks.With(t.Context(), env), cfg)
+		c, err := member.Open(hooks.With(t.Context(), env), cfg)
 		require.NoError(t, err)
 		return c
 	}
 
 	var disk fillableDisk
 	cfg := config(1)
-	env := hooks.Env{StoreFS: disk.wrap(vfs.Default)}
+	env := hooks.Env{FileSystems: host.FileSystems{Store: disk.wrap(vfs.Default)}}
 	if joining {
-		env = hooks.Env{LogFS: disk.wrap(vfs.Default)}
+		env = hooks.Env{FileSystems: host.FileSystems{Log: disk.wrap(vfs.Default)}}
 	}
 	c := open(cfg, env)
 	disk.full.Store(joining) // the node creates its log only after the others have started
@@ -69,7 +71,7 @@ func testCloseOnFullDisk(t *testing.T, joining bool) {
 		other := open(config(id), hooks.Env{})
 		defer func() { require.NoError(t, other.Close()) }()
 	}
-	time.Sleep(10 * coordinator.DefaultElectionTimeout)
+	time.Sleep(10 * member.DefaultElectionTimeout)
 	disk.full.Store(true)
 	defer disk.full.Store(false)
 
@@ -82,11 +84,11 @@ func testCloseOnFullDisk(t *testing.T, joining bool) {
 	case <-time.After(cfg.MaxCloseDuration()):
 		require.FailNow(t, "Close exceeded MaxCloseDuration")
 	}
-	_, err := coordinator.Open(hooks.With(t.Context(), hooks.Env{Network: transport.NewMemory(1).Join}), cfg)
-	require.ErrorIs(t, err, coordinator.ErrDirectoryInUse)
+	_, err := member.Open(hooks.With(t.Context(), hooks.Env{Network: transport.NewMemory(1).Join}), cfg)
+	require.ErrorIs(t, err, member.ErrDirectoryInUse)
 
 	disk.full.Store(false)
-	time.Sleep(coordinator.DefaultElectionTimeout)
+	time.Sleep(member.DefaultElectionTimeout)
 	c = open(cfg, env)
 	defer func() { require.NoError(t, c.Close()) }()
 	require.NoError(t, c.WaitReady(t.Context()))

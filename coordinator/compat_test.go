@@ -11,8 +11,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 )
@@ -33,10 +33,10 @@ func TestMigration_StoredDirectories(t *testing.T) {
 				require.NotEmpty(t, tokens)
 
 				var logs testutil.Buffer
-				cfg := coordinator.Config{Dir: t.TempDir(), Groups: 2, Epoch: 3, Join: i%2 == 1, Logger: slog.New(slog.NewTextHandler(&logs, nil))}
+				cfg := member.Config{Dir: t.TempDir(), Groups: 2, Epoch: 3, Join: i%2 == 1, Logger: slog.New(slog.NewTextHandler(&logs, nil))}
 				require.NoError(t, os.CopyFS(cfg.Dir, os.DirFS(filepath.Join(fixture, "node"))))
 				for range 2 {
-					c, err := coordinator.Open(harness.Context(t), cfg)
+					c, err := member.Open(harness.Context(t), cfg)
 					require.NoError(t, err)
 					for key, last := range tokens {
 						lease, err := c.Acquire(harness.Context(t), key)
@@ -71,13 +71,13 @@ func TestMigration_ThreeMembers(t *testing.T) {
 		// majority waits for it.
 		require.NoError(t, os.RemoveAll(node3.Dir()))
 		for _, n := range c.Nodes() {
-			n.Restart(func(cfg *coordinator.Config) { cfg.Join = n.ID() != 3 })
+			n.Restart(func(cfg *member.Config) { cfg.Join = n.ID() != 3 })
 		}
 		for _, n := range c.Nodes() {
 			c.WaitFor(t, func() bool { return strings.Contains(fmt.Sprint(n.Status().Peers[1].Err), "set Config.Epoch to 1") })
 			require.False(t, n.Status().Admitted)
 		}
-		node3.Restart(func(cfg *coordinator.Config) { cfg.Epoch = 1 })
+		node3.Restart(func(cfg *member.Config) { cfg.Epoch = 1 })
 		require.NoError(t, c.WaitReady(harness.Context(t)))
 		lease := node3.Acquire(t, "job")
 		require.Greater(t, lease.Token(), before)

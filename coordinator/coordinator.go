@@ -13,24 +13,25 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/caller/router"
 	"github.com/palisade-go/palisade/coordinator/internal/caller/session"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
-	"github.com/palisade-go/palisade/coordinator/internal/member/relay"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
 
 // A Coordinator takes locks on behalf of this process. It is either a member of the
-// cluster, started by [Open], or a client, started by [Connect]. It is safe for
+// cluster, started by member.Open, or a client, started by [Connect]. It is safe for
 // concurrent use.
 type Coordinator struct {
-	cfg      Config // a client sets only the fields of ClientConfig
+	cfg      ClientConfig // a member sets only the fields that member.Config also has
 	env      hooks.Env
 	process  statemachine.Process
-	secret   relay.Secret
+	secret   wire.Secret
 	logger   *slog.Logger        // identifies the process; never blocks
 	host     protocol.Host       // nil on a client
 	reloader *transport.Reloader // nil without TLS
@@ -38,6 +39,8 @@ type Coordinator struct {
 	counters counters
 	events   *dispatcher
 	dedup    dedupTable
+
+	configuredElection time.Duration // member.Config.ElectionTimeout, or 0 on a client
 
 	// accepting is canceled when the coordinator stops accepting requests. Held
 	// leases outlive it during Shutdown.
@@ -60,7 +63,7 @@ type Coordinator struct {
 	closeErr  error
 }
 
-func newCoordinator(cfg Config, process statemachine.Process, env hooks.Env) *Coordinator {
+func newCoordinator(cfg ClientConfig, process statemachine.Process, env hooks.Env) *Coordinator {
 	c := &Coordinator{
 		cfg:      cfg,
 		env:      env,
@@ -69,7 +72,7 @@ func newCoordinator(cfg Config, process statemachine.Process, env hooks.Env) *Co
 		requests: map[*leaseState]struct{}{},
 	}
 	rand.Read(c.secret[:])
-	c.logger = c.events.logger.With("node", cfg.NodeID)
+	c.logger = c.events.logger.With("node", NodeID(process.Node))
 	if process.IsClient() {
 		c.logger = c.events.logger.With("client", process.Client, "instance", process.Instance)
 	}
@@ -126,7 +129,7 @@ func (c *Coordinator) start(host protocol.Host, dialer transport.StreamDialer, s
 // that has not connected yet.
 func (c *Coordinator) electionTimeout() time.Duration {
 	cluster, _ := c.view().router.Cluster()
-	return cmp.Or(cluster.ElectionTimeout, c.cfg.ElectionTimeout, DefaultElectionTimeout)
+	return cmp.Or(cluster.ElectionTimeout, c.configuredElection, protocol.DefaultElectionTimeout)
 }
 
 // responseTimeout bounds calls that never queue.
@@ -245,7 +248,7 @@ func (c *Coordinator) Shutdown(ctx context.Context) error {
 // timeout transferring its leaderships. Both steps are skipped after a fatal
 // error.
 //
-// Close returns within [Config.MaxCloseDuration]. If a member has not stopped by then,
+// Close returns within member.Config.MaxCloseDuration. If a member has not stopped by then,
 // for example because its disk is full, Close cuts it off from the cluster and returns
 // an error. The stop continues in the background, and the data directory stays locked
 // until it completes.
@@ -268,12 +271,12 @@ func (c *Coordinator) close(graceful bool) error {
 	return c.closeErr
 }
 
-// stopWithTimeout runs stop, and leaves it running if it exceeds stopTimeout.
+// stopWithTimeout runs stop, and leaves it running if it exceeds bridge.StopTimeout.
 //
 // Any step of stop may wait for storage, and storage waits for as long as the disk is
 // full. A write cannot be canceled, because Pebble and Dragonboat panic if it fails.
 func (c *Coordinator) stopWithTimeout(graceful bool) error {
-	timeout := stopTimeout(c.electionTimeout())
+	timeout := bridge.StopTimeout(c.electionTimeout())
 	stopped := make(chan error, 1)
 	go func() { stopped <- c.stop(graceful) }()
 	select {
@@ -292,7 +295,7 @@ func (c *Coordinator) stop(graceful bool) error {
 	if graceful && c.running.Err() == nil && c.view().router.Connected() {
 		c.closeSessions()
 		if c.host != nil {
-			ctx, cancel := context.WithTimeout(c.running, resignTimeouts*c.electionTimeout())
+			ctx, cancel := context.WithTimeout(c.running, bridge.ResignElections*c.electionTimeout())
 			c.host.Resign(ctx)
 			cancel()
 		}
@@ -305,7 +308,7 @@ func (c *Coordinator) stop(graceful bool) error {
 // closeSessions closes this process's session in every group, so that waiters on
 // other processes need not wait for its leases to expire.
 func (c *Coordinator) closeSessions() {
-	ctx, cancel := context.WithTimeout(c.running, closeSessionTimeouts*c.electionTimeout())
+	ctx, cancel := context.WithTimeout(c.running, bridge.CloseSessionElections*c.electionTimeout())
 	defer cancel()
 	groups := c.view().groups
 	for _, g := range groups {

@@ -16,14 +16,13 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/caller/session"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
-	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/diskspace"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 )
 
 func TestFatalError_EndsAllRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var events recorder
-		c, b := openFake(t, Config{Observers: []Observer{&events}})
+		c, b := openFake(t, ClientConfig{Observers: []Observer{&events}})
 		held, released := mustAcquire(t, c, key1), mustAcquire(t, c, key2)
 		waiting := spawnAcquire(t.Context(), c, []string{key1})
 		b.setFault(2, dropProposal)
@@ -55,17 +54,17 @@ func TestFatalError_EndsAllRequests(t *testing.T) {
 
 func TestClose_WaitsOnlyIfGroupsCanRespond(t *testing.T) {
 	for name, tt := range map[string]struct {
-		setup func(*Coordinator, *fakeBackend)
+		setup func(*Coordinator, *fakeMember)
 		want  time.Duration
 	}{
-		"no quorum":   {func(*Coordinator, *fakeBackend) {}, 2 * DefaultSingleNodeElectionTimeout},
-		"fatal error": {func(c *Coordinator, _ *fakeBackend) { c.fail(errInjected) }, 0},
-		"fatal error during Close": {func(c *Coordinator, _ *fakeBackend) {
+		"no quorum":   {func(*Coordinator, *fakeMember) {}, 2 * protocol.MinElectionTimeout},
+		"fatal error": {func(c *Coordinator, _ *fakeMember) { c.fail(errInjected) }, 0},
+		"fatal error during Close": {func(c *Coordinator, _ *fakeMember) {
 			time.AfterFunc(time.Millisecond, func() { c.fail(errInjected) })
 		}, time.Millisecond},
 	} {
 		t.Run(name, func(t *testing.T) {
-			runFake(t, func(t *testing.T, c *Coordinator, b *fakeBackend) {
+			runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
 				b.setFault(1, dropProposal)
 				tt.setup(c, b)
 				start := time.Now()
@@ -77,7 +76,7 @@ func TestClose_WaitsOnlyIfGroupsCanRespond(t *testing.T) {
 }
 
 func TestErrors_ReadTimeoutNamesLastFailure(t *testing.T) {
-	runFake(t, func(t *testing.T, c *Coordinator, b *fakeBackend) {
+	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
 		b.queryErr = errInjected
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
@@ -91,8 +90,8 @@ func TestErrors_ReadTimeoutNamesLastFailure(t *testing.T) {
 }
 
 func TestErrors_LowDiskSpaceNamesCause(t *testing.T) {
-	runFake(t, func(t *testing.T, c *Coordinator, b *fakeBackend) {
-		b.acceptErr = &diskspace.Error{Dir: "dir", FreeBytes: 1, NeededBytes: 2}
+	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
+		b.acceptErr = &protocol.DiskSpaceError{Dir: "dir", FreeBytes: 1, NeededBytes: 2}
 		_, err := c.Acquire(t.Context(), key1)
 		var disk *DiskSpaceError
 		require.ErrorAs(t, err, &disk)
@@ -102,7 +101,7 @@ func TestErrors_LowDiskSpaceNamesCause(t *testing.T) {
 }
 
 func TestEnsureRemaining_LossIsNotUnavailable(t *testing.T) {
-	runFake(t, func(t *testing.T, c *Coordinator, b *fakeBackend) {
+	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
 		lease := mustAcquire(t, c, key1)
 		b.setFault(1, dropProposal)
 		time.Sleep(DefaultTTL / 2)
@@ -113,7 +112,7 @@ func TestEnsureRemaining_LossIsNotUnavailable(t *testing.T) {
 }
 
 func TestLookupRequest_TracksRequest(t *testing.T) {
-	runFake(t, func(t *testing.T, c *Coordinator, b *fakeBackend) {
+	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
 		expect := func(key, id string, want RequestInfo) {
 			t.Helper()
 			synctest.Wait()
@@ -147,7 +146,7 @@ func TestLookupRequest_TracksRequest(t *testing.T) {
 // The barrier can commit before the release that handed the key over, so the group
 // may still list the new holder as a waiter.
 func TestLookupRequest_HeldAfterLocalHandoff(t *testing.T) {
-	runFake(t, func(t *testing.T, c *Coordinator, b *fakeBackend) {
+	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
 		first := mustAcquire(t, c, key1)
 		granted := spawnAcquire(t.Context(), c, []string{key1}, WithRequestID("next"))
 		b.setFault(1, dropProposal)
@@ -172,7 +171,7 @@ func TestLookupRequest_HeldAfterLocalHandoff(t *testing.T) {
 }
 
 func TestLive_ReportsStalledLoops(t *testing.T) {
-	runFake(t, func(t *testing.T, c *Coordinator, b *fakeBackend) {
+	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
 		resume := make(chan struct{})
 		c.view().groups[1].inputs.put(func(*session.Session, clock.Instant) { <-resume })
 		b.applyingSince = time.Now()
@@ -208,7 +207,7 @@ func (b blocker) Trace(context.Context) string              { <-b; return "" }
 func TestDispatcher_BlockedApplicationCode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		app := blocker(t.Context().Done())
-		c, _ := openFake(t, Config{Logger: slog.New(app), Observers: []Observer{app}})
+		c, _ := openFake(t, ClientConfig{Logger: slog.New(app), Observers: []Observer{app}})
 		spawnAcquire(t.Context(), c, []string{key1}, WithRequestID("id")) // blocks in Trace
 
 		logger := c.events.logger.With("node", 1).WithGroup("raft")
@@ -250,7 +249,7 @@ func (e blockingError) Is(target error) bool {
 }
 
 func TestDedup_CancellationCauseCannotBlockClose(t *testing.T) {
-	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeBackend) {
+	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeMember) {
 		mustAcquire(t, c, key1)
 		ctx, cancel := context.WithTimeoutCause(t.Context(), time.Second, blockingError{errInjected, t.Context().Done()})
 		defer cancel()
@@ -262,7 +261,7 @@ func TestDedup_CancellationCauseCannotBlockClose(t *testing.T) {
 }
 
 func TestDedup_TryBehindQueuedRequestNamesHolder(t *testing.T) {
-	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeBackend) {
+	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeMember) {
 		mustAcquire(t, c, key1)
 		spawnAcquire(t.Context(), c, []string{key1}, WithRequestID("id"))
 		_, err := c.TryAcquire(t.Context(), key1, WithRequestID("id"))
@@ -273,7 +272,7 @@ func TestDedup_TryBehindQueuedRequestNamesHolder(t *testing.T) {
 
 // Only Release frees the rest of a lost set, so retrying cannot help.
 func TestDedup_LostSetMustBeReleased(t *testing.T) {
-	runFake(t, func(t *testing.T, c *Coordinator, b *fakeBackend) {
+	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
 		acquire := func() (*LeaseSet, error) {
 			return c.AcquireAll(t.Context(), []string{key1, key2}, WithRequestID("id"), WithWaitTimeout(time.Minute))
 		}
@@ -296,7 +295,7 @@ func TestDedup_LostSetMustBeReleased(t *testing.T) {
 // The recovery wait relies on the cluster's MaxTTL, whatever this member's Config says.
 func TestAcquire_EnforcesClusterMaxTTL(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, _ := openFake(t, Config{TTL: fakeMaxTTL + 1, MaxTTL: 2 * fakeMaxTTL})
+		c, _ := openFake(t, ClientConfig{TTL: fakeMaxTTL + 1})
 		_, err := c.Acquire(t.Context(), key1)
 		require.ErrorIs(t, err, ErrInvalid)
 		mustAcquire(t, c, key1, WithTTL(fakeMaxTTL))
@@ -305,7 +304,7 @@ func TestAcquire_EnforcesClusterMaxTTL(t *testing.T) {
 
 // The response timeout applies to each read, and not to the whole page.
 func TestList_LargePageOverSlowLink(t *testing.T) {
-	runFake(t, func(t *testing.T, c *Coordinator, b *fakeBackend) {
+	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
 		for i := range 1000 {
 			mustAcquire(t, c, fmt.Sprint(i))
 		}
@@ -317,7 +316,7 @@ func TestList_LargePageOverSlowLink(t *testing.T) {
 }
 
 func TestWatch_Limit(t *testing.T) {
-	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeBackend) {
+	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeMember) {
 		watch := func() (stop func(), err error) {
 			next, stop := iter.Pull2(c.Watch(t.Context(), key1))
 			t.Cleanup(stop)
@@ -336,7 +335,7 @@ func TestWatch_Limit(t *testing.T) {
 }
 
 func TestClose_DelaysOnlyHeldLeases(t *testing.T) {
-	runFake(t, func(t *testing.T, c *Coordinator, b *fakeBackend) {
+	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
 		delay := WithLockDelay(time.Minute)
 		mustAcquire(t, c, "held", delay)
 
@@ -349,12 +348,12 @@ func TestClose_DelaysOnlyHeldLeases(t *testing.T) {
 
 		require.NoError(t, mustAcquire(t, c, "released", delay).ReleaseAsync())
 		require.NoError(t, c.Close())
-		require.Equal(t, []string{"held"}, slices.AppendSeq(slices.Collect(b.machines[1].Keys()), b.machines[2].Keys()))
+		require.Equal(t, []string{"held"}, slices.AppendSeq(slices.Collect(b.cluster.Machine(1).Keys()), b.cluster.Machine(2).Keys()))
 	})
 }
 
 func TestDeadlock_ConsistentNestingIsNotRefused(t *testing.T) {
-	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeBackend) {
+	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeMember) {
 		inner := mustAcquire(t, c, key2)
 		nest := func() error {
 			return c.Do(t.Context(), key1, func(ctx context.Context, _ *Lease) error {
@@ -388,7 +387,7 @@ func TestDeadlock_NestedRequest(t *testing.T) {
 		"reserved by AcquireAll":  {exclusive, exclusive, "{" + key2 + "}", []string{"{" + key2 + "}", key2}, ErrWouldDeadlock, time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
-			runFake(t, func(t *testing.T, c *Coordinator, _ *fakeBackend) {
+			runFake(t, func(t *testing.T, c *Coordinator, _ *fakeMember) {
 				lease, start := mustAcquire(t, c, key2, tt.held), time.Now()
 				var other <-chan error
 				if tt.other != nil {
@@ -408,7 +407,7 @@ func TestDeadlock_NestedRequest(t *testing.T) {
 
 // Each reader blocks all readers of the other key, so one key's readers must all fail.
 func TestDeadlock_OverlappingCycles(t *testing.T) {
-	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeBackend) {
+	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeMember) {
 		const readers = 20
 		keys, start := []string{key1, key2}, time.Now()
 		var leases []*Lease

@@ -8,15 +8,13 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
 const (
-	// flushTimeout is how long Close waits for observers and the log handler.
-	flushTimeout = time.Second
-
 	// eventBatchInterval is how long events accumulate before delivery. Waking a
 	// goroutine costs several times as much as an event. Log records are not
 	// batched, because the process may be about to crash.
@@ -76,7 +74,7 @@ func (d *dispatcher) droppedLogRecords() uint64 {
 	return d.logs.dropped.Load()
 }
 
-// close stops all subscribers and waits up to flushTimeout for them to drain.
+// close stops all subscribers and waits up to bridge.FlushTimeout for them to drain.
 func (d *dispatcher) close() {
 	all := slices.Clone(d.observers)
 	if d.logs != nil {
@@ -85,7 +83,7 @@ func (d *dispatcher) close() {
 	for _, s := range all {
 		close(s.stop)
 	}
-	timeout := time.After(flushTimeout)
+	timeout := time.After(bridge.FlushTimeout)
 	for _, s := range all {
 		select {
 		case <-s.stopped:

@@ -1,18 +1,10 @@
 // Package coordinator provides distributed locks that are replicated with Raft
 // among the processes of an application. There is no separate server.
 //
-// A few processes are members: they call [Open], store the locks on disk and vote
-// in Raft. A [Config] with only Dir set starts a single member; set Peers to form
-// a cluster of 3 to 64. Any other process can call [Connect] to become a client,
-// which needs no disk. Both return a [Coordinator], which the whole process should
-// share.
-//
-//	lease, err := c.Acquire(ctx, "invoice-export")
-//	if err != nil {
-//		return err
-//	}
-//	defer lease.Release(ctx)
-//	return export(lease.Context(), lease.Token())
+// A few processes are members: they store the locks on disk and vote in Raft. Package
+// [github.com/palisade-go/palisade/coordinator/member] starts one. Any other process can
+// call [Connect] to become a client, which needs no disk and links no storage engine. Both
+// have a [Coordinator], which the whole process should share.
 //
 // # Leases
 //
@@ -69,7 +61,7 @@
 //
 // [Coordinator.AddMember], [Coordinator.ReplaceMember] and [Coordinator.RemoveMember]
 // change the cluster while it serves locks. With Config.Replicas, each group is stored
-// on only some members, so more members add capacity. [Recovery] replaces a cluster
+// on only some members, so more members add capacity. member.Recovery replaces a cluster
 // that has permanently lost a quorum.
 //
 // # Errors

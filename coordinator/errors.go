@@ -11,6 +11,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/transport"
 )
 
 // Causes of failed operations. Test for them with [errors.Is].
@@ -69,6 +70,11 @@ var (
 	// ErrClosed means that the Coordinator is closed, is shutting down or has
 	// stopped after a fatal error.
 	ErrClosed = errors.New("coordinator closed")
+
+	// ErrDiskSpace means that a member is low on disk space. If that member is this
+	// process, the error is also a *DiskSpaceError. Except in member.Open, it also
+	// matches ErrUnavailable, because the member recovers when space is freed.
+	ErrDiskSpace = protocol.ErrDiskSpace
 
 	// ErrPeerRejected means that a handshake between this process and a member was
 	// rejected. The error is also a *PeerRejectedError.
@@ -152,11 +158,32 @@ func (e *LockedError) Error() string {
 // Is reports whether target is [ErrLocked].
 func (e *LockedError) Is(target error) bool { return target == ErrLocked }
 
+// DiskSpaceError provides the details of [ErrDiskSpace].
+type DiskSpaceError struct {
+	Dir         string
+	FreeBytes   uint64
+	NeededBytes uint64 // member.MinFreeDiskBytes in member.Open, member.ResumeFreeDiskBytes afterwards
+}
+
+func (e *DiskSpaceError) Error() string { return (*protocol.DiskSpaceError)(e).Error() }
+
+// Is reports whether target is [ErrDiskSpace].
+func (e *DiskSpaceError) Is(target error) bool { return target == ErrDiskSpace }
+
+// publicError replaces internal error types with their public equivalents.
+func publicError(err error) error {
+	var disk *protocol.DiskSpaceError
+	if errors.As(err, &disk) {
+		return (*DiskSpaceError)(disk)
+	}
+	return err
+}
+
 // RejectReason is the reason for a rejected handshake.
 type RejectReason string
 
 // These reasons are fatal to the rejected member. Its calls fail with [ErrClosed],
-// [ErrRolledBack] and the [*PeerRejectedError].
+// member.ErrRolledBack and the [*PeerRejectedError].
 const (
 	RejectStaleDataDir  RejectReason = "stale_data_dir" // the data directory is an old copy
 	RejectDuplicateNode RejectReason = "duplicate_node" // another process uses a copy of the directory
@@ -202,6 +229,38 @@ func (e *PeerRejectedError) Error() string {
 
 // Is reports whether target is [ErrPeerRejected].
 func (e *PeerRejectedError) Is(target error) bool { return target == ErrPeerRejected }
+
+// rejections maps handshake rejection codes to public reasons and advice.
+var rejections = map[transport.Code]struct {
+	reason RejectReason
+	advice string
+}{
+	protocol.CodeDirectory:     {RejectDirectory, "if the original directory still exists, restart the node with it instead"},
+	protocol.CodeStaleDataDir:  {RejectStaleDataDir, "a backup cannot be used"},
+	protocol.CodeDuplicateNode: {RejectDuplicateNode, "a copy of a data directory cannot be used"},
+	protocol.CodeAddress:       {RejectAddress, "correct Peers, or wait until the name resolves to the right host"},
+	protocol.CodeFailed:        {RejectPeerFailed, "check the peer's log"},
+	protocol.CodeStorage:       {RejectStorage, "check the rejecting node's log; its disk may be full or faulty"},
+	transport.CodeCluster:      {RejectCluster, "check Peers, and use the same Cluster and bootstrap settings on all nodes"},
+	transport.CodeCertificate:  {RejectCertificate, "check that both certificates are signed by a trusted CA and have not expired"},
+	transport.CodeIdentity:     {RejectIdentity, "use a certificate that names the process's cluster, role and ID, and the same identity mapping on both sides; see transport.TLS"},
+	transport.CodeProtocol:     {RejectProtocol, "upgrade the older process"},
+	transport.CodeHandshake:    {RejectHandshake, "check the address, and that TLS is enabled on all members and clients or on none"},
+}
+
+func (c *Coordinator) peerRejectedError(r *transport.RejectedError) error {
+	e := &PeerRejectedError{
+		Peer: NodeID(r.Peer.Node), Address: r.Peer.Address, ByPeer: r.ByPeer,
+		Reason: RejectOther, Detail: r.Reason, Advice: "check the logs of both processes",
+	}
+	if known, ok := rejections[r.Code]; ok {
+		e.Reason, e.Advice = known.reason, known.advice
+	}
+	if c.process.IsClient() && e.Reason == RejectCluster {
+		e.Advice = "correct ClientConfig.Cluster or Seeds"
+	}
+	return e
+}
 
 // unavailable wraps cause in ErrUnavailable and appends any known problems with
 // peers, which usually explain it.

@@ -21,6 +21,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/dashboard"
 	"github.com/palisade-go/palisade/coordinator/logs"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/coordinator/metrics"
 	"github.com/palisade-go/palisade/coordinator/tracing"
 	"github.com/palisade-go/palisade/token"
@@ -34,7 +35,7 @@ var db *sql.DB
 // holder has already written. Its tables come from sqlfence.Migrate.
 func Example() {
 	ctx := context.Background()
-	c, err := coordinator.Open(ctx, coordinator.Config{Dir: "locks"})
+	c, err := member.Open(ctx, member.Config{Dir: "locks"})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -102,7 +103,7 @@ func ExampleCoordinator_Acquire() {
 		log.Fatal(err)
 	}
 	defer os.RemoveAll(dir)
-	c, err := coordinator.Open(context.Background(), coordinator.Config{Dir: dir})
+	c, err := member.Open(context.Background(), member.Config{Dir: dir})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -142,7 +143,7 @@ func ExampleCoordinator_TryAcquire() {
 		log.Fatal(err)
 	}
 	defer os.RemoveAll(dir)
-	c, err := coordinator.Open(ctx, coordinator.Config{Dir: dir})
+	c, err := member.Open(ctx, member.Config{Dir: dir})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -176,7 +177,7 @@ func ExampleCoordinator_AcquireAll() {
 		log.Fatal(err)
 	}
 	defer os.RemoveAll(dir)
-	c, err := coordinator.Open(ctx, coordinator.Config{Dir: dir})
+	c, err := member.Open(ctx, member.Config{Dir: dir})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -215,7 +216,7 @@ func ExampleCoordinator_Do() {
 		log.Fatal(err)
 	}
 	defer os.RemoveAll(dir)
-	c, err := coordinator.Open(ctx, coordinator.Config{Dir: dir})
+	c, err := member.Open(ctx, member.Config{Dir: dir})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -252,7 +253,7 @@ func ExampleLease_Token() {
 		log.Fatal(err)
 	}
 	defer os.RemoveAll(dir)
-	c, err := coordinator.Open(ctx, coordinator.Config{Dir: dir})
+	c, err := member.Open(ctx, member.Config{Dir: dir})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -300,7 +301,7 @@ func ExampleCoordinator_LookupRequest() {
 		log.Fatal(err)
 	}
 	defer os.RemoveAll(dir)
-	c, err := coordinator.Open(ctx, coordinator.Config{Dir: dir})
+	c, err := member.Open(ctx, member.Config{Dir: dir})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -362,7 +363,7 @@ func ExampleCoordinator_Shutdown() {
 		log.Fatal(err)
 	}
 	defer os.RemoveAll(dir)
-	c, err := coordinator.Open(stop, coordinator.Config{Dir: dir})
+	c, err := member.Open(stop, member.Config{Dir: dir})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -421,7 +422,7 @@ func terminate() {
 func Example_cluster() {
 	ctx, cancel := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer cancel()
-	c, err := coordinator.Open(ctx, coordinator.Config{
+	c, err := member.Open(ctx, member.Config{
 		Dir: "/var/lib/billing/locks", Cluster: "billing", NodeID: 1,
 		Peers: map[coordinator.NodeID]string{
 			1: "app-1.internal:7400", 2: "app-2.internal:7400", 3: "app-3.internal:7400",
@@ -476,7 +477,7 @@ func export(context.Context, *coordinator.Lease) error { return nil }
 // This example enables logs, metrics, traces and the dashboard.
 func ExampleObserver() {
 	ctx, mux := context.Background(), http.NewServeMux()
-	cfg := coordinator.Config{Dir: "locks"}
+	cfg := member.Config{Dir: "locks"}
 
 	m := metrics.New()
 	d := dashboard.New(dashboard.Options{})
@@ -487,7 +488,7 @@ func ExampleObserver() {
 		logs.New(slog.Default(), logs.Options{}),
 		tracing.New(otel.GetTracerProvider(), tracing.Options{}),
 	}
-	c, err := coordinator.Open(ctx, cfg)
+	c, err := member.Open(ctx, cfg)
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -507,7 +508,7 @@ func openTemp(ctx context.Context) (c *coordinator.Coordinator, cleanup func()) 
 	if err != nil {
 		log.Fatal(err)
 	}
-	c, err = coordinator.Open(ctx, coordinator.Config{Dir: dir})
+	c, err = member.Open(ctx, member.Config{Dir: dir})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -817,7 +818,7 @@ func ExampleWithCache() {
 
 // A member can use certificates that have only DNS names.
 func ExampleConfig_dnsCertificates() {
-	var cfg coordinator.Config
+	var cfg member.Config
 	cfg.TLS = transport.TLS{
 		CAFile: "ca.crt", CertFile: "tls.crt", KeyFile: "tls.key", // tls.crt includes any intermediates
 		Mapper: transport.DNSMapper(transport.NameRules{
@@ -832,7 +833,7 @@ func ExampleConfig_dnsCertificates() {
 
 // A callback can supply SPIFFE certificates and rotate them.
 func ExampleConfig_spiffe() {
-	var cfg coordinator.Config
+	var cfg member.Config
 	var fetchPEM func(context.Context) (ca, cert, key []byte, err error) // for example, from the Workload API
 	cfg.TLS = transport.TLS{
 		Mapper: transport.SPIFFEMapper(transport.NameRules{

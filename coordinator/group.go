@@ -9,10 +9,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator/internal/caller/router/pacer"
-
-	"github.com/palisade-go/palisade/coordinator/internal/caller/placement"
 	"github.com/palisade-go/palisade/coordinator/internal/caller/router"
+	"github.com/palisade-go/palisade/coordinator/internal/caller/router/pacer"
 	"github.com/palisade-go/palisade/coordinator/internal/caller/session"
 	"github.com/palisade-go/palisade/coordinator/internal/caller/session/keepalive"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
@@ -39,21 +37,18 @@ type group struct {
 	// sent. The validity of every lease in the group is measured from it.
 	lastRenewal    atomic.Int64
 	renewalFailing atomic.Bool
-	leader         atomic.Uint64
 	sessionID      atomic.Uint64
-	pinnedUntil    atomic.Int64 // copy of placement.PinnedUntil
 	watchdog       watchdog.Watchdog
 
 	// mu guards the remaining fields. The group goroutine holds it except while it waits.
 	mu     sync.Mutex
 	wakeAt clock.Instant // when that wait ends at the latest; 0 before the first one
 
-	session   *session.Session
-	pacer     *pacer.Group
-	placement *placement.Candidate // nil if leader placement is disabled
-	calls     map[session.Ref]*call
-	leases    map[session.Ref]*groupLease
-	barriers  map[session.Ref]chan struct{}
+	session  *session.Session
+	pacer    *pacer.Group
+	calls    map[session.Ref]*call
+	leases   map[session.Ref]*groupLease
+	barriers map[session.Ref]chan struct{}
 
 	persistentAt clock.Instant // when to report a renewal failure as persistent
 	persistent   bool          // the current failure has been reported as persistent
@@ -95,9 +90,6 @@ func newGroup(v *clusterView, cluster protocol.Cluster, route *router.Route) *gr
 		barriers:     map[session.Ref]chan struct{}{},
 		persistentAt: never,
 		yield:        yieldPolicy{gosched: runtime.Gosched},
-	}
-	if c.cfg.listens() && !c.env.DisablePlacement {
-		g.placement = placement.New(c.process.Node, cluster.ElectionTimeout)
 	}
 	g.pacer = v.pacer.Add(func() { wait.Notify(g.inputs.ready) })
 	g.lastRenewal.Store(neverRenewed)
@@ -166,7 +158,6 @@ func (g *group) run() {
 	g.mu.Lock()
 	for {
 		now := g.c.now()
-		g.stepPlacement(now)
 		g.step((*session.Session).FlushUrgent, now)
 		if g.pacer.Step(g.session.Settled(), g.session.HasBatch(now)) {
 			g.step((*session.Session).Flush, now)
@@ -223,11 +214,6 @@ func (g *group) nextWakeup(now clock.Instant) time.Duration {
 	wait := forever
 	if next, ok := g.session.Next(now); ok {
 		wait = next.Sub(now)
-	}
-	if g.placement != nil {
-		if next, ok := g.placement.Next(now); ok {
-			wait = min(wait, next.Sub(now))
-		}
 	}
 	return max(0, wait)
 }
@@ -399,33 +385,6 @@ func (g *group) finished(ref session.Ref) {
 	}
 }
 
-// stepPlacement moves leadership to this node if it makes most of the group's
-// requests. It runs before Flush, because proposals must pause for the transfer.
-func (g *group) stepPlacement(now clock.Instant) {
-	if g.placement == nil {
-		return
-	}
-	eligible := func() bool {
-		return g.c.closedErr() == nil && g.route.Local() && g.hosted() && g.c.host.Accepting() == nil
-	}
-	switch g.placement.Step(now, statemachine.NodeID(g.leader.Load()), g.session.Settled(), eligible) {
-	case placement.StepPause:
-		g.session.PauseUntil(g.placement.Until())
-	case placement.StepTransfer:
-		g.session.PauseUntil(g.placement.Until())
-		g.c.host.RequestLeadership(g.id)
-	case placement.StepResume:
-		g.session.PauseUntil(0)
-	}
-	g.pinnedUntil.Store(int64(g.placement.PinnedUntil()))
-}
-
-// pinned reports whether this process has recently made most of a group's requests.
-func (c *Coordinator) pinned(id statemachine.GroupID) bool {
-	groups := c.view().knownGroups()
-	return int(id) <= len(groups) && c.now() < clock.Instant(groups[id-1].pinnedUntil.Load())
-}
-
 // Applied implements router.Sink.
 func (g *group) Applied(index statemachine.Index, events []statemachine.Event) {
 	var began time.Time
@@ -435,9 +394,6 @@ func (g *group) Applied(index statemachine.Index, events []statemachine.Event) {
 	g.inputs.put(func(s *session.Session, now clock.Instant) {
 		if index <= s.Index() {
 			return // another member has delivered this entry
-		}
-		if g.placement != nil {
-			g.placement.Observe(s.ID(), events, now)
 		}
 		g.countExpiries(events)
 		g.emitCommits(events, began, now) // while the batches are still inflight
@@ -478,7 +434,6 @@ func (g *group) Installed(state statemachine.SessionState) {
 // Leader implements router.Sink.
 func (g *group) Leader(info protocol.LeaderInfo) {
 	g.c.counters.leaderChanges.Add(1)
-	g.leader.Store(uint64(info.Leader))
 	g.c.events.emit(&LeaderEvent{At: time.Now(), Group: int(g.id), Leader: NodeID(info.Leader), Term: info.Term})
 	g.c.env.OnChange()
 }

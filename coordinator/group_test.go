@@ -20,7 +20,7 @@ func TestRenewal_IgnoresProposalResult(t *testing.T) {
 		"no response": func(apply func(), _ func(error)) { apply() },
 	} {
 		t.Run(name, func(t *testing.T) {
-			runFake(t, func(t *testing.T, c *Coordinator, b *fakeBackend) {
+			runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
 				lease := mustAcquire(t, c, key1)
 				b.setFault(1, fault)
 				time.Sleep(5 * DefaultTTL)
@@ -33,7 +33,7 @@ func TestRenewal_IgnoresProposalResult(t *testing.T) {
 func TestRenewal_OutageAffectsOnlyItsGroup(t *testing.T) {
 	for name, fault := range map[string]proposalFault{"error": rejectProposal, "no response": dropProposal} {
 		t.Run(name, func(t *testing.T) {
-			runFake(t, func(t *testing.T, c *Coordinator, b *fakeBackend) {
+			runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
 				affected, other := mustAcquire(t, c, key1), mustAcquire(t, c, key2)
 				outage := func(d time.Duration, want State) {
 					b.setFault(1, fault)
@@ -64,7 +64,7 @@ func newIdleCall(t *testing.T, c *Coordinator, ttl time.Duration) *call {
 }
 
 func TestGroup_GrantDuringOutageAdvancesPersistentEvent(t *testing.T) {
-	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeBackend) {
+	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeMember) {
 		cl := newIdleCall(t, c, 40*time.Second)
 		cl.group.renewalFailing.Store(true)
 		cl.group.persistentAt = c.now().Add(time.Minute)
@@ -78,7 +78,7 @@ func TestGroup_GrantDuringOutageAdvancesPersistentEvent(t *testing.T) {
 // A rejected request must stop counting against MaxRequests before its caller
 // returns.
 func TestGroup_FinishesRejectedRequestBeforeResponding(t *testing.T) {
-	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeBackend) {
+	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeMember) {
 		cl := newIdleCall(t, c, time.Hour)
 		cl.result = make(chan callResult) // unbuffered, to pause handleEffect
 		go cl.group.handleEffect(session.Rejected{Ref: cl.ref, Reason: statemachine.RejectedQueueFull}, c.now())
@@ -92,7 +92,7 @@ func TestGroup_FinishesRejectedRequestBeforeResponding(t *testing.T) {
 }
 
 func TestGroup_BacksOffAfterSlowYield(t *testing.T) {
-	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeBackend) {
+	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeMember) {
 		require.NoError(t, c.Close())
 		g := c.view().groups[0]
 		g.yield.gosched = func() { time.Sleep(30 * time.Millisecond) }
@@ -115,7 +115,7 @@ func TestGroup_BacksOffAfterSlowYield(t *testing.T) {
 
 // No caller can release a set that was lost between activation and delivery.
 func TestLeaseState_UndeliveredSetIsReleasedOnLoss(t *testing.T) {
-	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeBackend) {
+	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeMember) {
 		r, err := c.newRequest("AcquireAll", []string{key1, key2}, false, []AcquireOption{WithRequestID("id")})
 		require.NoError(t, err)
 		r.values = t.Context()
@@ -132,7 +132,7 @@ func TestLeaseState_UndeliveredSetIsReleasedOnLoss(t *testing.T) {
 
 // A goroutine woken by one of the lease's channels must see the final state.
 func TestLeaseState_SignalsFireLast(t *testing.T) {
-	c := newCoordinator(Config{}.withDefaults(), statemachine.Process{Node: 1}, hooks.From(t.Context()))
+	c := newCoordinator(ClientConfig{}.withDefaults(), statemachine.Process{Node: 1}, hooks.From(t.Context()))
 	r := &request{values: t.Context()}
 	s := c.newLeaseState(r)
 	require.NoError(t, c.register(s))
@@ -165,7 +165,7 @@ func TestAcquire_WaitsThroughOutage(t *testing.T) {
 		for variant, opts := range map[string][]AcquireOption{"no ID": nil, "ID": {WithRequestID("id")}} {
 			t.Run(name+"/"+variant, func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					c, b := openFake(t, Config{ElectionTimeout: DefaultElectionTimeout})
+					c, b := openFakeWithElection(t, ClientConfig{}, time.Second)
 					holder := mustAcquire(t, c, key2, WithTTL(time.Hour))
 					var set *LeaseSet
 					result := spawn(func() (err error) {
@@ -202,7 +202,7 @@ func TestAcquire_WaitsThroughOutage(t *testing.T) {
 }
 
 func TestAcquireAll_DoesNotRestartAfterMaxHold(t *testing.T) {
-	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeBackend) {
+	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeMember) {
 		mustAcquire(t, c, key2)
 		_, err := c.AcquireAll(t.Context(), []string{key1, key2}, WithMaxHold(time.Second), WithWaitTimeout(time.Minute))
 		require.ErrorIs(t, err, ErrLeaseLost)
@@ -211,7 +211,7 @@ func TestAcquireAll_DoesNotRestartAfterMaxHold(t *testing.T) {
 
 // The groups may report on an attempt after restart has abandoned it.
 func TestLeaseState_RestartIgnoresEarlierAttempt(t *testing.T) {
-	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeBackend) {
+	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeMember) {
 		first := newIdleCall(t, c, time.Hour)
 		s := first.owner
 		lost := &groupLease{group: first.group, owner: s}
@@ -229,7 +229,7 @@ func TestLeaseState_RestartIgnoresEarlierAttempt(t *testing.T) {
 }
 
 func TestLeaseState_RestartReleasesOtherParts(t *testing.T) {
-	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeBackend) {
+	runFake(t, func(t *testing.T, c *Coordinator, _ *fakeMember) {
 		r, err := c.newRequest("AcquireAll", []string{key1, key2}, false, nil)
 		require.NoError(t, err)
 		s := c.newLeaseState(r)
@@ -246,7 +246,7 @@ func TestLeaseState_RestartReleasesOtherParts(t *testing.T) {
 // A batch that is applied after a revocation does not renew the revoked lease. After a
 // reconnect, both arrive in one input.
 func TestGroup_RevokesBeforePublishingRenewal(t *testing.T) {
-	runFake(t, func(t *testing.T, c *Coordinator, b *fakeBackend) {
+	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
 		lease, g := mustAcquire(t, c, key1), c.view().groups[0]
 		proposed := make(chan func(), 1)
 		b.setFault(1, func(apply func(), _ func(error)) { proposed <- apply })
@@ -258,13 +258,12 @@ func TestGroup_RevokesBeforePublishingRenewal(t *testing.T) {
 		cancel := ctx.cancel
 		ctx.cancel = func(err error) { atLoss = g.lastRenewal.Load(); cancel(err) }
 
-		b.disconnected = true
-		b.apply(1, statemachine.Batch{Commands: []statemachine.Command{
+		b.Subscribe(1, c.secret.Owner(), g)() // replaces the subscription, and cancels it
+		b.cluster.Apply(1, statemachine.Batch{Commands: []statemachine.Command{
 			statemachine.Revoke{Key: key1, Token: lease.Token(), Revocation: statemachine.Revocation{By: "node 2", Reason: "test"}},
 		}})
 		renew()
-		b.disconnected = false
-		g.Installed(b.machines[1].SessionState(b.owner))
+		b.Subscribe(1, c.secret.Owner(), g)
 		synctest.Wait()
 		require.ErrorIs(t, lease.Err(), ErrRevoked)
 		require.Equal(t, before, atLoss)
@@ -274,7 +273,7 @@ func TestGroup_RevokesBeforePublishingRenewal(t *testing.T) {
 
 // A caller that runs inline can consume an entry without waking the group goroutine.
 func TestGroup_InlineReportsSettledBatchToPacer(t *testing.T) {
-	runFake(t, func(t *testing.T, c *Coordinator, b *fakeBackend) {
+	runFake(t, func(t *testing.T, c *Coordinator, b *fakeMember) {
 		g, p := c.view().groups[0], pacer.New(1)
 		g.mu.Lock()
 		g.pacer = p.Add(func() {})

@@ -14,6 +14,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 )
@@ -400,7 +401,7 @@ func TestGuarantee_AccurateOutcomes(t *testing.T) {
 // G11: request sizes, queue lengths and open requests are limited.
 func TestGuarantee_BoundedResources(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 1, locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
+		c, n := r.setup(t, 1, locktest.WithConfig(func(_ int, cfg *member.Config) {
 			cfg.Limits = coordinator.Limits{MaxKeys: 3, MaxWaiters: 2, MaxRequests: 4}
 		}))
 		ctx := harness.Context(t)
@@ -462,8 +463,8 @@ func TestGuarantee_BoundedResources(t *testing.T) {
 // call that must succeed blocks, and no duration has an upper bound.
 func TestGuarantees_RealTime(t *testing.T) {
 	t.Parallel()
-	c := harness.New(t, 3, locktest.WithTCP(), locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
-		cfg.TTL, cfg.Groups, cfg.Limits.MaxKeys = coordinator.DefaultMaxTTL, 2, 2
+	c := harness.New(t, 3, locktest.WithTCP(), locktest.WithConfig(func(_ int, cfg *member.Config) {
+		cfg.TTL, cfg.Groups, cfg.Limits.MaxKeys = member.DefaultMaxTTL, 2, 2
 	}))
 	ctx, first, second := harness.Context(t), c.Node(1), c.Node(2)
 

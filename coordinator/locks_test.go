@@ -221,7 +221,7 @@ func TestRevoke(t *testing.T) {
 // AcquireAll starts again after other losses, which would undo the revocation.
 func TestRevoke_PartialAcquireAll(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c, n := member.setup(t, 1)
+		c, n := memberRole.setup(t, 1)
 		keys := []string{c.KeyIn(1, "key"), c.KeyIn(2, "key")}
 		blocker := n.Acquire(t, keys[1])
 		result := harness.Go(func() error { _, err := n.Coordinator().AcquireAll(t.Context(), keys); return err })
@@ -240,7 +240,7 @@ func TestMinHold_ScheduledJobRunsOncePerTick(t *testing.T) {
 		const minHold = 10 * time.Second
 		c, n := r.setup(t, 3, oneGroup)
 		schedulers := c.Nodes()
-		if r == client {
+		if r == clientRole {
 			schedulers = []*harness.Node{n, c.AddClient(), c.AddClient()}
 		}
 		stops := map[int]func(*harness.Node){1: (*harness.Node).Close, 3: (*harness.Node).Kill}
@@ -445,7 +445,7 @@ func TestCache(t *testing.T) {
 
 func TestCache_UnansweredRecall(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c, n := client.setup(t, 1)
+		c, n := clientRole.setup(t, 1)
 		harness.Release(t, n.Acquire(t, "key", coordinator.WithCache(time.Hour)))
 		n.Kill()
 		_, err := c.Node(1).Coordinator().TryAcquire(harness.Context(t), "key")

@@ -11,6 +11,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/member"
 )
 
 func TestMain(m *testing.M) { harness.Main(m) }
@@ -19,8 +20,8 @@ func TestMain(m *testing.M) { harness.Main(m) }
 type role string
 
 const (
-	member role = "member"
-	client role = "client"
+	memberRole role = "member"
+	clientRole role = "client"
 )
 
 // inBubble runs test in virtual time, in parallel with other tests.
@@ -32,7 +33,7 @@ func inBubble(t *testing.T, test func(*testing.T)) {
 // forEachRole runs test on a member and on a client, each as with inBubble.
 func forEachRole(t *testing.T, test func(*testing.T, role)) {
 	t.Parallel()
-	for _, r := range []role{member, client} {
+	for _, r := range []role{memberRole, clientRole} {
 		t.Run(string(r), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) { test(t, r) })
 		})
@@ -55,12 +56,12 @@ var oneGroup = harness.Layout(1, 0)
 // members 2 and up as peers.
 func (r role) setup(t testing.TB, members int, opts ...locktest.Option) (*harness.Cluster, *harness.Node) {
 	t.Helper()
-	if r == member {
+	if r == memberRole {
 		c := harness.New(t, members, opts...)
 		return c, c.Node(1)
 	}
-	var first coordinator.Config
-	c := harness.New(t, members, append(opts, locktest.WithConfig(func(node int, cfg *coordinator.Config) {
+	var first member.Config
+	c := harness.New(t, members, append(opts, locktest.WithConfig(func(node int, cfg *member.Config) {
 		if node == 1 {
 			first = *cfg
 			cfg.Limits, cfg.Observers = coordinator.Limits{}, nil

@@ -1,4 +1,4 @@
-package coordinator
+package coordinator_test
 
 import (
 	"cmp"
@@ -12,17 +12,19 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/member/pebblestore"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
 // openForMeasurement opens a single node on which nothing times out.
-func openForMeasurement(t *testing.T) *Coordinator {
+func openForMeasurement(t *testing.T, dir string) *coordinator.Coordinator {
 	if testutil.Race {
 		t.Skip("too slow under the race detector")
 	}
-	c, err := Open(t.Context(), Config{Dir: t.TempDir(), TTL: time.Hour, MaxTTL: time.Hour})
+	c, err := member.Open(t.Context(), member.Config{Dir: dir, TTL: time.Hour, MaxTTL: time.Hour})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, c.Close()) })
 	require.NoError(t, c.WaitReady(t.Context()))
@@ -48,8 +50,10 @@ func forEach(t *testing.T, from, to int, fn func(i int) error) {
 func customerKey(i int) string { return fmt.Sprintf("customer/%08d/billing", i) }
 
 func TestMemory_FinishedRequestsAreFreed(t *testing.T) {
-	c, ctx := openForMeasurement(t), t.Context()
-	mustAcquire(t, c, "held")
+	ctx, dir := t.Context(), t.TempDir()
+	c := openForMeasurement(t, dir)
+	_, err := c.Acquire(ctx, "held")
+	require.NoError(t, err)
 
 	// Each iteration acquires and releases a new key, and fails to acquire "held".
 	iteration := func(i int) error {
@@ -58,7 +62,7 @@ func TestMemory_FinishedRequestsAreFreed(t *testing.T) {
 			return err
 		}
 		if i%4 == 0 {
-			_, err = c.Acquire(ctx, "held", WithWaitTimeout(5*time.Millisecond))
+			_, err = c.Acquire(ctx, "held", coordinator.WithWaitTimeout(5*time.Millisecond))
 		} else {
 			_, err = c.TryAcquire(ctx, "held")
 		}
@@ -82,7 +86,7 @@ func TestMemory_FinishedRequestsAreFreed(t *testing.T) {
 	require.Zero(t, group.Waiters)
 
 	require.NoError(t, c.Close())
-	store, err := pebblestore.Open(filepath.Join(c.cfg.Dir, datadir.MachinesDir), pebblestore.Options{})
+	store, err := pebblestore.Open(filepath.Join(dir, datadir.MachinesDir), pebblestore.Options{})
 	require.NoError(t, err)
 	defer store.Close()
 	require.Less(t, store.DiskBytes(), uint64(64<<20))
@@ -91,9 +95,9 @@ func TestMemory_FinishedRequestsAreFreed(t *testing.T) {
 // A node must be able to hold a million leases. The limit covers the replica, the
 // session and the Lease, but not the key.
 func TestMemory_BytesPerLease(t *testing.T) {
-	c := openForMeasurement(t)
+	c := openForMeasurement(t, t.TempDir())
 	const count = 50_000
-	keys, leases := make([]string, count), make([]*Lease, count)
+	keys, leases := make([]string, count), make([]*coordinator.Lease, count)
 	for i := range keys {
 		keys[i] = customerKey(i)
 	}

@@ -16,9 +16,11 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/member/host"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/logs"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/coordinator/metrics"
 	"github.com/palisade-go/palisade/coordinator/tracing"
 	"github.com/palisade-go/palisade/internal/testutil"
@@ -99,7 +101,7 @@ func (r *recorder) states(request uint64) (states []coordinator.State) {
 func (r role) setupObserved(t *testing.T, members int, opts ...locktest.Option) (*harness.Cluster, *harness.Node, *recorder) {
 	t.Helper()
 	rec := &recorder{}
-	observe := locktest.WithConfig(func(node int, cfg *coordinator.Config) {
+	observe := locktest.WithConfig(func(node int, cfg *member.Config) {
 		if node == 1 {
 			cfg.Observers = append(cfg.Observers, rec)
 		}
@@ -157,7 +159,7 @@ func TestObserver_LeaseLifecycle(t *testing.T) {
 
 func TestObserver_AcquireResults(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		limited := locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Limits.MaxWaiters = 1 })
+		limited := locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.Limits.MaxWaiters = 1 })
 		c, n, rec := r.setupObserved(t, 3, limited)
 		held := c.Node(2).Acquire(t, "key")
 		// Distinct TTLs identify the requests.
@@ -221,7 +223,7 @@ func TestObserver_Unavailable(t *testing.T) {
 
 func TestObserver_MaxRequests(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		_, n, rec := r.setupObserved(t, 1, locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Limits.MaxRequests = 1 }))
+		_, n, rec := r.setupObserved(t, 1, locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.Limits.MaxRequests = 1 }))
 		lease := n.Acquire(t, "key")
 		_, err := n.Coordinator().Acquire(harness.Context(t), "free")
 		require.ErrorIs(t, err, coordinator.ErrQueueFull)
@@ -295,7 +297,7 @@ func TestObserver_LossReasons(t *testing.T) {
 	} {
 		t.Run(tc.reason.String(), func(t *testing.T) {
 			forEachRole(t, func(t *testing.T, r role) {
-				if tc.reason == coordinator.LossUnknown && r == member {
+				if tc.reason == coordinator.LossUnknown && r == memberRole {
 					return // its replica would replay the expiry
 				}
 				c, n, rec := r.setupObserved(t, tc.nodes, oneGroup)
@@ -382,7 +384,7 @@ func (o *blockedObserver) Observe(e coordinator.Event) {
 func TestObserver_BlockedObserverDropsEvents(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
 		blocked := newBlockedObserver()
-		_, n, rec := r.setupObserved(t, 1, locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
+		_, n, rec := r.setupObserved(t, 1, locktest.WithConfig(func(_ int, cfg *member.Config) {
 			cfg.Observers = append(cfg.Observers, blocked)
 		}))
 		// Events in the observer's first batch do not count against the backlog.
@@ -415,7 +417,7 @@ func TestObserver_BlockedObserverDoesNotBlockClose(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		blocked := newBlockedObserver()
 		defer close(blocked.unblock)
-		c, err := coordinator.Open(harness.Context(t), coordinator.Config{Dir: t.TempDir(), Observers: []coordinator.Observer{blocked}})
+		c, err := member.Open(harness.Context(t), member.Config{Dir: t.TempDir(), Observers: []coordinator.Observer{blocked}})
 		require.NoError(t, err)
 		require.NoError(t, c.WaitReady(harness.Context(t))) // the election emits an event
 		require.NoError(t, c.Close())
@@ -435,7 +437,7 @@ func (propagator) Trace(ctx context.Context) string {
 
 func TestObserver_PropagatesHolderTrace(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n, rec := r.setupObserved(t, 3, locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
+		c, n, rec := r.setupObserved(t, 3, locktest.WithConfig(func(_ int, cfg *member.Config) {
 			cfg.Observers = append(cfg.Observers, propagator{}, propagator{})
 		}))
 		traced := context.WithValue(harness.Context(t), contextKey{}, "holder trace")
@@ -485,10 +487,10 @@ func TestObserver_PropagatesHolderTrace(t *testing.T) {
 func TestObserver_LogReplayDuringOpen(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		const groups = 32 // the first groups replay while the last ones open
-		cfg := coordinator.Config{Dir: t.TempDir(), Groups: groups, Observers: []coordinator.Observer{propagator{}}}
+		cfg := member.Config{Dir: t.TempDir(), Groups: groups, Observers: []coordinator.Observer{propagator{}}}
 		store := vfs.NewCrashableMem()
 		open := func() *coordinator.Coordinator {
-			c, err := coordinator.Open(hooks.With(harness.Context(t), hooks.Env{StoreFS: store}), cfg)
+			c, err := member.Open(hooks.With(harness.Context(t), hooks.Env{FileSystems: host.FileSystems{Store: store}}), cfg)
 			require.NoError(t, err)
 			require.NoError(t, c.WaitReady(harness.Context(t)))
 			return c
@@ -518,7 +520,7 @@ func TestObserver_BuiltInObservers(t *testing.T) {
 		m, spans := metrics.New(), tracetest.NewSpanRecorder()
 		registry := prometheus.NewPedanticRegistry()
 		registry.MustRegister(m)
-		_, n := r.setup(t, 1, locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
+		_, n := r.setup(t, 1, locktest.WithConfig(func(_ int, cfg *member.Config) {
 			cfg.Observers = []coordinator.Observer{
 				m,
 				logs.New(slog.New(slog.NewTextHandler(&output, nil)), logs.Options{}),

@@ -7,13 +7,13 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/member"
 )
 
 func TestOpen_RelativeDirSurvivesChdir(t *testing.T) {
 	before, after := t.TempDir(), t.TempDir()
 	t.Chdir(before)
-	c, err := coordinator.Open(t.Context(), coordinator.Config{Dir: "data", Groups: 1})
+	c, err := member.Open(t.Context(), member.Config{Dir: "data", Groups: 1})
 	require.NoError(t, err)
 
 	t.Chdir(after)
@@ -25,7 +25,7 @@ func TestOpen_RelativeDirSurvivesChdir(t *testing.T) {
 	require.NoError(t, err)
 	require.Empty(t, created)
 
-	c, err = coordinator.Open(t.Context(), coordinator.Config{Dir: filepath.Join(before, "data"), Groups: 1})
+	c, err = member.Open(t.Context(), member.Config{Dir: filepath.Join(before, "data"), Groups: 1})
 	require.NoError(t, err)
 	defer func() { require.NoError(t, c.Close()) }()
 	second, err := c.Acquire(t.Context(), "key")

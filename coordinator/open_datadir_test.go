@@ -14,6 +14,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/member/pebblestore"
 	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -54,8 +55,8 @@ var invalidPaths = []openCase{
 	{name: "NUL in name", wantErr: syscall.EINVAL, wantText: []string{"invalid argument"}, prepare: withDir(func(_ *testing.T, dir string) string {
 		return filepath.Join(dir, "no\x00de")
 	})},
-	{name: "in use", wantErr: coordinator.ErrDirectoryInUse, wantText: []string{"DIR"}, prepare: inUse(func(*openArgs) {}), opensStores: true},
-	{name: "in use through a symlink", wantErr: coordinator.ErrDirectoryInUse, wantText: []string{"/link"}, opensStores: true, prepare: func(t *testing.T, args *openArgs) func() {
+	{name: "in use", wantErr: member.ErrDirectoryInUse, wantText: []string{"DIR"}, prepare: inUse(func(*openArgs) {}), opensStores: true},
+	{name: "in use through a symlink", wantErr: member.ErrDirectoryInUse, wantText: []string{"/link"}, opensStores: true, prepare: func(t *testing.T, args *openArgs) func() {
 		link := filepath.Join(t.TempDir(), "link")
 		require.NoError(t, os.Symlink(args.cfg.Dir, link))
 		return inUse(func(args *openArgs) { args.cfg.Dir = link })(t, args)
@@ -73,7 +74,7 @@ func createFile(t *testing.T, dir, name string) string {
 // Open.
 func inUse(change func(*openArgs)) func(*testing.T, *openArgs) func() {
 	return func(t *testing.T, args *openArgs) func() {
-		c, err := coordinator.Open(args.ctx, args.cfg)
+		c, err := member.Open(args.ctx, args.cfg)
 		require.NoError(t, err)
 		if len(args.cfg.Peers) == 0 {
 			settle(t, c)
@@ -83,25 +84,25 @@ func inUse(change func(*openArgs)) func(*testing.T, *openArgs) func() {
 	}
 }
 
-func mismatchCase(name string, change func(*coordinator.Config), wantText ...string) openCase {
+func mismatchCase(name string, change func(*member.Config), wantText ...string) openCase {
 	return openCase{name: name, wantText: append(wantText, "DIR"), prepare: withConfig(change), mismatch: true}
 }
 
 var mismatchedConfigs = []openCase{
-	mismatchCase("NodeID", func(c *coordinator.Config) {
+	mismatchCase("NodeID", func(c *member.Config) {
 		c.NodeID, c.Listen = 2, c.Peers[2]
 	}, "node", "1", "2"),
-	mismatchCase("Cluster", func(c *coordinator.Config) { c.Cluster = "reports" },
+	mismatchCase("Cluster", func(c *member.Config) { c.Cluster = "reports" },
 		"cluster", "billing", "reports"),
-	mismatchCase("Epoch", func(c *coordinator.Config) { c.Epoch = 7 },
+	mismatchCase("Epoch", func(c *member.Config) { c.Epoch = 7 },
 		"epoch", "0", "7", "Recover.From"),
-	mismatchCase("multiple fields", func(c *coordinator.Config) { c.Cluster, c.NodeID = "reports", 2 },
+	mismatchCase("multiple fields", func(c *member.Config) { c.Cluster, c.NodeID = "reports", 2 },
 		"cluster: ", "node: "),
 	{name: "no Peers", wantErr: coordinator.ErrInvalid, wantText: []string{"the cluster has 3 members"}, opensStores: true, prepare: func(_ *testing.T, args *openArgs) func() {
 		args.cfg.Peers, args.cfg.Listen = nil, ""
 		return func() {}
 	}},
-	replaceFile("corrupt member", "identity.json", "", coordinator.ErrDirectoryCorrupt, false, "empty the directory", "palisadectl member replace 1"),
+	replaceFile("corrupt member", "identity.json", "", member.ErrDirectoryCorrupt, false, "empty the directory", "palisadectl member replace 1"),
 }
 
 // replaceFile overwrites a file in the data directory.
@@ -125,7 +126,7 @@ func logStoreDir(t *testing.T, dir string) string {
 
 // corruptManifest flips a bit in the manifest of a Pebble database.
 func corruptManifest(name string, locate func(t *testing.T, dir string) string, wantText ...string) openCase {
-	return openCase{name: name, wantErr: coordinator.ErrDirectoryCorrupt, wantText: wantText, opensStores: true, prepare: func(t *testing.T, args *openArgs) func() {
+	return openCase{name: name, wantErr: member.ErrDirectoryCorrupt, wantText: wantText, opensStores: true, prepare: func(t *testing.T, args *openArgs) func() {
 		manifests, err := filepath.Glob(filepath.Join(locate(t, args.cfg.Dir), "MANIFEST-*"))
 		require.NoError(t, err)
 		require.NotEmpty(t, manifests)
@@ -157,20 +158,20 @@ func makeDir(path string) error  { return os.Mkdir(path, 0o700) }
 func makeFile(path string) error { return os.WriteFile(path, []byte("content"), 0o600) }
 
 var corruptFiles = []openCase{
-	replaceFile("newer format", "identity.json", `{"format":4}`, coordinator.ErrDirectoryFormat, false, "format 4"),
-	replaceFile("empty identity", "identity.json", "", coordinator.ErrDirectoryCorrupt, false, "identity.json"),
-	replaceFile("corrupt Dragonboat marker", "raft/dragonboat.ds", "0123456789", coordinator.ErrDirectoryCorrupt, true, "dragonboat.ds: checksum"),
+	replaceFile("newer format", "identity.json", `{"format":4}`, member.ErrDirectoryFormat, false, "format 4"),
+	replaceFile("empty identity", "identity.json", "", member.ErrDirectoryCorrupt, false, "identity.json"),
+	replaceFile("corrupt Dragonboat marker", "raft/dragonboat.ds", "0123456789", member.ErrDirectoryCorrupt, true, "dragonboat.ds: checksum"),
 	wrongFileType("LOCK is a directory", "LOCK", syscall.EISDIR, false, makeDir),
 	wrongFileType("identity is a directory", "identity.json", syscall.EISDIR, false, makeDir),
 	wrongFileType("machines is a file", "machines", syscall.ENOTDIR, true, makeFile),
 	wrongFileType("raft is a file", "raft", syscall.ENOTDIR, true, makeFile),
 	corruptManifest("corrupt log store", logStoreDir, "DIR/raft", "raftlog"),
-	{name: "Dragonboat log store", wantErr: coordinator.ErrDirectoryFormat, wantText: []string{"DIR/raft", "sharded"}, opensStores: true, prepare: func(t *testing.T, args *openArgs) func() {
+	{name: "Dragonboat log store", wantErr: member.ErrDirectoryFormat, wantText: []string{"DIR/raft", "sharded"}, opensStores: true, prepare: func(t *testing.T, args *openArgs) func() {
 		logDB := filepath.Join(filepath.Dir(logStoreDir(t, args.cfg.Dir)), "logdb-0")
 		require.NoError(t, os.Mkdir(logDB, 0o700))
 		return func() { require.NoError(t, os.Remove(logDB)) }
 	}},
-	{name: "missing log", wantErr: coordinator.ErrDirectoryCorrupt, wantText: []string{"DIR", "has no log"}, opensStores: true, prepare: func(t *testing.T, args *openArgs) func() {
+	{name: "missing log", wantErr: member.ErrDirectoryCorrupt, wantText: []string{"DIR", "has no log"}, opensStores: true, prepare: func(t *testing.T, args *openArgs) func() {
 		path, backup := filepath.Join(args.cfg.Dir, "raft"), filepath.Join(t.TempDir(), "raft")
 		require.NoError(t, os.Rename(path, backup))
 		return func() { require.NoError(t, os.Rename(backup, path)) }
@@ -216,24 +217,24 @@ func changeRecords(name string, wantErr error, change func(t *testing.T, groups 
 
 // A group's first record is its metadata and the second is node 1's session.
 var corruptRecords = []openCase{
-	changeRecords("unknown record kind", coordinator.ErrDirectoryCorrupt, func(*testing.T, [2][]statemachine.Record) []statemachine.Record {
+	changeRecords("unknown record kind", member.ErrDirectoryCorrupt, func(*testing.T, [2][]statemachine.Record) []statemachine.Record {
 		return []statemachine.Record{{Key: []byte("?"), Value: []byte("?")}}
 	}, "group 1", "record 3f", "kind 63"),
-	changeRecords("flipped bit", coordinator.ErrDirectoryCorrupt, func(_ *testing.T, groups [2][]statemachine.Record) []statemachine.Record {
+	changeRecords("flipped bit", member.ErrDirectoryCorrupt, func(_ *testing.T, groups [2][]statemachine.Record) []statemachine.Record {
 		value := append([]byte(nil), groups[0][1].Value...)
 		value[1] ^= 0x80
 		return []statemachine.Record{{Key: groups[0][1].Key, Value: value}}
 	}, "group 1", "record 02"),
-	changeRecords("truncated record", coordinator.ErrDirectoryCorrupt, func(_ *testing.T, groups [2][]statemachine.Record) []statemachine.Record {
+	changeRecords("truncated record", member.ErrDirectoryCorrupt, func(_ *testing.T, groups [2][]statemachine.Record) []statemachine.Record {
 		return []statemachine.Record{{Key: groups[0][1].Key, Value: groups[0][1].Value[:3]}}
 	}, "group 1", "record 02"),
-	changeRecords("wrong group", coordinator.ErrDirectoryCorrupt, func(_ *testing.T, groups [2][]statemachine.Record) []statemachine.Record {
+	changeRecords("wrong group", member.ErrDirectoryCorrupt, func(_ *testing.T, groups [2][]statemachine.Record) []statemachine.Record {
 		return groups[1]
 	}, "group 2", "group 1"),
-	changeRecords("missing metadata", coordinator.ErrDirectoryCorrupt, func(_ *testing.T, groups [2][]statemachine.Record) []statemachine.Record {
+	changeRecords("missing metadata", member.ErrDirectoryCorrupt, func(_ *testing.T, groups [2][]statemachine.Record) []statemachine.Record {
 		return []statemachine.Record{{Key: groups[0][0].Key}}
 	}, "meta"),
-	changeRecords("newer format", coordinator.ErrDirectoryFormat, func(_ *testing.T, groups [2][]statemachine.Record) []statemachine.Record {
+	changeRecords("newer format", member.ErrDirectoryFormat, func(_ *testing.T, groups [2][]statemachine.Record) []statemachine.Record {
 		value := append([]byte(nil), groups[0][1].Value...)
 		value[0]++
 		return []statemachine.Record{{Key: groups[0][1].Key, Value: value}}
@@ -250,7 +251,7 @@ var environmentConflicts = []openCase{
 		return occupyPort(t, args.cfg.Peers[1])
 	}},
 	{name: "port and directory in use", wantErr: transport.ErrAddressInUse, wantText: []string{"directory in use", "DIR"}, opensStores: true, prepare: inUse(func(*openArgs) {})},
-	{name: "non-local address", wantErr: syscall.EADDRNOTAVAIL, wantText: []string{`"192.0.2.1:7400"`}, prepare: withConfig(func(c *coordinator.Config) {
+	{name: "non-local address", wantErr: syscall.EADDRNOTAVAIL, wantText: []string{`"192.0.2.1:7400"`}, prepare: withConfig(func(c *member.Config) {
 		c.Listen = "192.0.2.1:7400"
 	})},
 	{name: "Dragonboat soft settings file", wantErr: raftnode.ErrStraySettings, wantText: []string{"/dragonboat-soft-settings.json: remove it"}, prepare: func(t *testing.T, _ *openArgs) func() {

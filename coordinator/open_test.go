@@ -21,6 +21,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/transport"
 	"github.com/palisade-go/palisade/transport/transporttest"
@@ -45,10 +46,10 @@ type openCase struct {
 type openArgs struct {
 	ctx  context.Context
 	root string // temporary directory that contains cfg.Dir
-	cfg  coordinator.Config
+	cfg  member.Config
 }
 
-func withConfig(change func(*coordinator.Config)) func(*testing.T, *openArgs) func() {
+func withConfig(change func(*member.Config)) func(*testing.T, *openArgs) func() {
 	return func(_ *testing.T, args *openArgs) func() {
 		change(&args.cfg)
 		return nil
@@ -57,14 +58,14 @@ func withConfig(change func(*coordinator.Config)) func(*testing.T, *openArgs) fu
 
 func singleNodeArgs(t *testing.T) openArgs {
 	root := t.TempDir()
-	return openArgs{context.Background(), root, coordinator.Config{Dir: filepath.Join(root, "parent", "node"), Groups: 2}}
+	return openArgs{context.Background(), root, member.Config{Dir: filepath.Join(root, "parent", "node"), Groups: 2}}
 }
 
 // crashedNodeArgs configures a single node that has left a session in every group.
 func crashedNodeArgs(t *testing.T) openArgs {
 	args := singleNodeArgs(t)
 	var kill func() error
-	c, err := coordinator.Open(hooks.With(args.ctx, hooks.Env{OnOpen: func(c hooks.Controls) { kill = c.Kill }}), args.cfg)
+	c, err := member.Open(hooks.With(args.ctx, hooks.Env{OnOpen: func(c hooks.Controls) { kill = c.Kill }}), args.cfg)
 	require.NoError(t, err)
 	settle(t, c)
 	require.NoError(t, kill())
@@ -78,14 +79,14 @@ func memberArgs(t *testing.T) openArgs {
 	args.cfg.Cluster, args.cfg.NodeID, args.cfg.TLS = "billing", 1, transport.Insecure
 	args.cfg.Peers = map[coordinator.NodeID]string{1: peers[0], 2: peers[1], 3: peers[2]}
 	args.cfg.Listen = peers[0]
-	args.cfg.ElectionTimeout = coordinator.DefaultSingleNodeElectionTimeout
+	args.cfg.ElectionTimeout = member.DefaultSingleNodeElectionTimeout
 	return args
 }
 
 // bootstrappedArgs is like memberArgs, but the cluster has run before.
 func bootstrappedArgs(t *testing.T) openArgs {
 	args := memberArgs(t)
-	c := harness.New(t, 3, locktest.WithConfig(func(node int, cfg *coordinator.Config) {
+	c := harness.New(t, 3, locktest.WithConfig(func(node int, cfg *member.Config) {
 		if cfg.Cluster = args.cfg.Cluster; node == 1 {
 			cfg.Dir = args.cfg.Dir
 		}
@@ -100,7 +101,7 @@ func bootstrappedArgs(t *testing.T) openArgs {
 // openAndClose opens and closes the node and returns its incarnation.
 func (args openArgs) openAndClose(t *testing.T) uint64 {
 	t.Helper()
-	c, err := coordinator.Open(args.ctx, args.cfg)
+	c, err := member.Open(args.ctx, args.cfg)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, c.Close()) }()
 	if len(args.cfg.Peers) == 0 {
@@ -133,7 +134,7 @@ func (tc openCase) run(t *testing.T, good openArgs, last uint64) uint64 {
 		defer undo() // a failure must not affect later cases
 	}
 	before := readTree(t, good.root, tc.opensStores)
-	c, err := coordinator.Open(bad.ctx, bad.cfg)
+	c, err := member.Open(bad.ctx, bad.cfg)
 	if err == nil {
 		require.NoError(t, c.Close())
 		require.FailNow(t, "Open succeeded")
@@ -141,7 +142,7 @@ func (tc openCase) run(t *testing.T, good openArgs, last uint64) uint64 {
 	require.Nil(t, c)
 	require.Equal(t, coordinator.OutcomeNotApplied, harness.Outcome(t, err))
 	if tc.mismatch {
-		var mismatch *coordinator.MismatchError
+		var mismatch *member.MismatchError
 		require.ErrorAs(t, err, &mismatch)
 	} else {
 		require.ErrorIs(t, err, tc.wantErr)
@@ -227,7 +228,7 @@ func TestOpen_FailsWithoutSideEffects(t *testing.T) {
 func TestOpen_CertificateOfAnotherNode(t *testing.T) {
 	files := transporttest.NewCA(t).Issue(t, t.TempDir(), transporttest.CertSpec{Cluster: "billing", Node: 2})
 	dir := filepath.Join(t.TempDir(), "data")
-	_, err := coordinator.Open(context.Background(), coordinator.Config{
+	_, err := member.Open(context.Background(), member.Config{
 		Dir: dir, Cluster: "billing", NodeID: 1, TLS: files,
 		Peers: map[coordinator.NodeID]string{1: "a:7400", 2: "b:7400", 3: "c:7400"},
 	})
@@ -241,32 +242,32 @@ func TestOpen_CertificateOfAnotherNode(t *testing.T) {
 // must detect it.
 func TestOpen_SingleNodeWithMissingStores(t *testing.T) {
 	dir := t.TempDir()
-	cfg := coordinator.Config{Dir: dir}
-	c, err := coordinator.Open(context.Background(), cfg)
+	cfg := member.Config{Dir: dir}
+	c, err := member.Open(context.Background(), cfg)
 	require.NoError(t, err)
 	require.NoError(t, c.Close())
 	for _, name := range []string{"raft", "machines"} {
 		require.NoError(t, os.RemoveAll(filepath.Join(dir, name)))
 	}
-	_, err = coordinator.Open(context.Background(), cfg)
-	require.ErrorIs(t, err, coordinator.ErrDirectoryCorrupt)
+	_, err = member.Open(context.Background(), cfg)
+	require.ErrorIs(t, err, member.ErrDirectoryCorrupt)
 	require.ErrorContains(t, err, dir)
 	require.NotContains(t, err.Error(), "empty the directory", "that would repeat tokens")
 }
 
 func TestOpen_LowDiskSpace(t *testing.T) {
-	require.EqualValues(t, 256<<20, coordinator.MinFreeDiskBytes)
-	require.EqualValues(t, 320<<20, coordinator.ResumeFreeDiskBytes)
+	require.EqualValues(t, 256<<20, member.MinFreeDiskBytes)
+	require.EqualValues(t, 320<<20, member.ResumeFreeDiskBytes)
 
-	free := uint64(coordinator.MinFreeDiskBytes - 1)
+	free := uint64(member.MinFreeDiskBytes - 1)
 	ctx := hooks.With(harness.Context(t), hooks.Env{Gauge: func(string) (uint64, error) { return free, nil }})
 	requireFails := func(t *testing.T, dir string) {
-		_, err := coordinator.Open(ctx, coordinator.Config{Dir: dir})
+		_, err := member.Open(ctx, member.Config{Dir: dir})
 		require.ErrorIs(t, err, coordinator.ErrDiskSpace)
 		require.Equal(t, coordinator.OutcomeNotApplied, harness.Outcome(t, err))
 		var spaceErr *coordinator.DiskSpaceError
 		require.ErrorAs(t, err, &spaceErr)
-		require.Equal(t, coordinator.DiskSpaceError{Dir: dir, FreeBytes: free, NeededBytes: coordinator.MinFreeDiskBytes}, *spaceErr)
+		require.Equal(t, coordinator.DiskSpaceError{Dir: dir, FreeBytes: free, NeededBytes: member.MinFreeDiskBytes}, *spaceErr)
 	}
 	parent := t.TempDir()
 	dir := filepath.Join(parent, "parent", "node")
@@ -277,7 +278,7 @@ func TestOpen_LowDiskSpace(t *testing.T) {
 	})
 	t.Run("leaves the directory unchanged", func(t *testing.T) {
 		free++
-		c, err := coordinator.Open(ctx, coordinator.Config{Dir: dir})
+		c, err := member.Open(ctx, member.Config{Dir: dir})
 		require.NoError(t, err)
 		require.NoError(t, c.Close())
 		before := readTree(t, dir, false)
@@ -288,41 +289,41 @@ func TestOpen_LowDiskSpace(t *testing.T) {
 	})
 	t.Run("succeeds once space is free", func(t *testing.T) {
 		free++
-		c, err := coordinator.Open(ctx, coordinator.Config{Dir: dir})
+		c, err := member.Open(ctx, member.Config{Dir: dir})
 		require.NoError(t, err)
 		require.EqualValues(t, 2, c.Status().Incarnation) // the failed Open does not count
 		require.NoError(t, c.Close())
 	})
 }
 
-func invalidConfig(name string, change func(*coordinator.Config), wantText ...string) openCase {
+func invalidConfig(name string, change func(*member.Config), wantText ...string) openCase {
 	return openCase{name: name, prepare: withConfig(change), wantErr: coordinator.ErrInvalid, wantText: wantText}
 }
 
-func withPeers(change func(map[coordinator.NodeID]string)) func(*coordinator.Config) {
-	return func(c *coordinator.Config) { change(c.Peers) }
+func withPeers(change func(map[coordinator.NodeID]string)) func(*member.Config) {
+	return func(c *member.Config) { change(c.Peers) }
 }
 
 // peerAddrs sets the addresses of nodes 2 and 3.
-func peerAddrs(two, three string) func(*coordinator.Config) {
-	return func(c *coordinator.Config) { c.Peers[2], c.Peers[3] = two, three }
+func peerAddrs(two, three string) func(*member.Config) {
+	return func(c *member.Config) { c.Peers[2], c.Peers[3] = two, three }
 }
 
 var invalidMemberConfigs = []openCase{
-	invalidConfig("no Dir", func(c *coordinator.Config) { c.Dir = "" }, "Dir"),
-	invalidConfig("no Cluster", func(c *coordinator.Config) { c.Cluster = "" }, "Cluster"),
-	invalidConfig("long Cluster", func(c *coordinator.Config) { c.Cluster = strings.Repeat("c", 65) }, "Cluster", "64"),
-	invalidConfig("newline in Cluster", func(c *coordinator.Config) { c.Cluster = "billing\n" }, "Cluster", `"billing\n"`),
+	invalidConfig("no Dir", func(c *member.Config) { c.Dir = "" }, "Dir"),
+	invalidConfig("no Cluster", func(c *member.Config) { c.Cluster = "" }, "Cluster"),
+	invalidConfig("long Cluster", func(c *member.Config) { c.Cluster = strings.Repeat("c", 65) }, "Cluster", "64"),
+	invalidConfig("newline in Cluster", func(c *member.Config) { c.Cluster = "billing\n" }, "Cluster", `"billing\n"`),
 
-	invalidConfig("two peers", func(c *coordinator.Config) { c.Dir += "-new"; delete(c.Peers, 3) }, "Peers has 2 members", "set Join"),
+	invalidConfig("two peers", func(c *member.Config) { c.Dir += "-new"; delete(c.Peers, 3) }, "Peers has 2 members", "set Join"),
 	invalidConfig("too many peers", withPeers(func(p map[coordinator.NodeID]string) {
 		for id := coordinator.NodeID(4); id <= 65; id++ {
 			p[id] = strings.Repeat("x", int(id)) + ":7400"
 		}
 	}), "Peers has 65 members"),
 	invalidConfig("peer ID too high", withPeers(func(p map[coordinator.NodeID]string) { p[1<<32] = "d:1" }), "IDs must be 1 to 4294967295"),
-	invalidConfig("NodeID not in Peers", func(c *coordinator.Config) { c.NodeID = 9 }, "NodeID 9 is not in Peers"),
-	invalidConfig("no NodeID", func(c *coordinator.Config) { c.NodeID = 0 }, "NodeID is missing: it is required with Peers"),
+	invalidConfig("NodeID not in Peers", func(c *member.Config) { c.NodeID = 9 }, "NodeID 9 is not in Peers"),
+	invalidConfig("no NodeID", func(c *member.Config) { c.NodeID = 0 }, "NodeID is missing: it is required with Peers"),
 	invalidConfig("peer ID zero", withPeers(func(p map[coordinator.NodeID]string) { p[0] = p[3]; delete(p, 3) }), "Peers has a node 0"),
 
 	invalidConfig("duplicate address", withPeers(func(p map[coordinator.NodeID]string) { p[3] = p[2] }), "Peers[2] and Peers[3] have the same address 127.0.0.1:"),
@@ -339,47 +340,47 @@ var invalidMemberConfigs = []openCase{
 	invalidConfig("port zero", peerAddrs("b:0", "c:1"), `Peers[2]: address "b:0": port must be 1 to 65535`),
 	invalidConfig("port too high", peerAddrs("b:65536", "c:1"), `Peers[2]: address "b:65536": port must be 1 to 65535`),
 	invalidConfig("non-numeric port", peerAddrs("b:http", "c:-1"), `Peers[2]: address "b:http": port must be`, `Peers[3]: address "c:-1": port must be`),
-	invalidConfig("Listen without port", func(c *coordinator.Config) { c.Listen = "nowhere" }, `Listen: address "nowhere": missing port`),
-	invalidConfig("Listen on port zero", func(c *coordinator.Config) { c.Listen = ":0" }, `Listen: address ":0": port must be 1 to 65535`),
+	invalidConfig("Listen without port", func(c *member.Config) { c.Listen = "nowhere" }, `Listen: address "nowhere": missing port`),
+	invalidConfig("Listen on port zero", func(c *member.Config) { c.Listen = ":0" }, `Listen: address ":0": port must be 1 to 65535`),
 
-	invalidConfig("short ElectionTimeout", func(c *coordinator.Config) { c.ElectionTimeout = 50 * time.Millisecond }, "ElectionTimeout is 50ms: must be 100ms to 1m0s in steps of 50ms"),
-	invalidConfig("long ElectionTimeout", func(c *coordinator.Config) { c.ElectionTimeout, c.TTL = 61*time.Second, time.Hour }, "ElectionTimeout is 1m1s"),
-	invalidConfig("unaligned ElectionTimeout", func(c *coordinator.Config) { c.ElectionTimeout = 1001 * time.Millisecond }, "ElectionTimeout is 1.001s"),
-	invalidConfig("negative ElectionTimeout", func(c *coordinator.Config) { c.ElectionTimeout = -time.Second }, "ElectionTimeout is -1s"),
-	invalidConfig("overflowing ElectionTimeout", func(c *coordinator.Config) { c.ElectionTimeout = math.MaxInt64 }, "ElectionTimeout is 2562047h"),
-	invalidConfig("Epoch too high", func(c *coordinator.Config) { c.Epoch = 1024 }, "Epoch is 1024: must be at most 1023"),
-	invalidConfig("negative ClientLimits", func(c *coordinator.Config) { c.ClientLimits.MaxBytes = -1 }, "ClientLimits", "MaxBytes:-1"),
-	invalidConfig("negative Groups", func(c *coordinator.Config) { c.Groups = -1 }, "Groups is -1: must be 1 to 256"),
-	invalidConfig("too many Groups", func(c *coordinator.Config) { c.Groups = 257 }, "Groups is 257"),
-	invalidConfig("short TTL", func(c *coordinator.Config) { c.TTL = 400*time.Millisecond - 1 }, "TTL is 399.999999ms: must be 400ms (4 election timeouts) to 10m0s"),
-	invalidConfig("negative TTL", func(c *coordinator.Config) { c.TTL = -1 }, "TTL is -1ns"),
-	invalidConfig("long TTL", func(c *coordinator.Config) { c.TTL = coordinator.DefaultMaxTTL + 1 }, "TTL is 10m0.000000001s", "Config.MaxTTL"),
-	invalidConfig("long MaxTTL", func(c *coordinator.Config) { c.MaxTTL = 24*time.Hour + 1 }, "MaxTTL is 24h0m0.000000001s"),
-	invalidConfig("even Replicas", func(c *coordinator.Config) { c.Replicas = 4 }, "Replicas is 4"),
-	invalidConfig("invalid Recover", func(c *coordinator.Config) {
-		c.Join, c.Recover = true, &coordinator.Recovery{Wait: -1}
+	invalidConfig("short ElectionTimeout", func(c *member.Config) { c.ElectionTimeout = 50 * time.Millisecond }, "ElectionTimeout is 50ms: must be 100ms to 1m0s in steps of 50ms"),
+	invalidConfig("long ElectionTimeout", func(c *member.Config) { c.ElectionTimeout, c.TTL = 61*time.Second, time.Hour }, "ElectionTimeout is 1m1s"),
+	invalidConfig("unaligned ElectionTimeout", func(c *member.Config) { c.ElectionTimeout = 1001 * time.Millisecond }, "ElectionTimeout is 1.001s"),
+	invalidConfig("negative ElectionTimeout", func(c *member.Config) { c.ElectionTimeout = -time.Second }, "ElectionTimeout is -1s"),
+	invalidConfig("overflowing ElectionTimeout", func(c *member.Config) { c.ElectionTimeout = math.MaxInt64 }, "ElectionTimeout is 2562047h"),
+	invalidConfig("Epoch too high", func(c *member.Config) { c.Epoch = 1024 }, "Epoch is 1024: must be at most 1023"),
+	invalidConfig("negative ClientLimits", func(c *member.Config) { c.ClientLimits.MaxBytes = -1 }, "ClientLimits", "MaxBytes:-1"),
+	invalidConfig("negative Groups", func(c *member.Config) { c.Groups = -1 }, "Groups is -1: must be 1 to 256"),
+	invalidConfig("too many Groups", func(c *member.Config) { c.Groups = 257 }, "Groups is 257"),
+	invalidConfig("short TTL", func(c *member.Config) { c.TTL = 400*time.Millisecond - 1 }, "TTL is 399.999999ms: must be 400ms (4 election timeouts) to 10m0s"),
+	invalidConfig("negative TTL", func(c *member.Config) { c.TTL = -1 }, "TTL is -1ns"),
+	invalidConfig("long TTL", func(c *member.Config) { c.TTL = member.DefaultMaxTTL + 1 }, "TTL is 10m0.000000001s", "Config.MaxTTL"),
+	invalidConfig("long MaxTTL", func(c *member.Config) { c.MaxTTL = 24*time.Hour + 1 }, "MaxTTL is 24h0m0.000000001s"),
+	invalidConfig("even Replicas", func(c *member.Config) { c.Replicas = 4 }, "Replicas is 4"),
+	invalidConfig("invalid Recover", func(c *member.Config) {
+		c.Join, c.Recover = true, &member.Recovery{Wait: -1}
 		delete(c.Peers, 3)
 	}, "Join and Recover", "Recover.From is missing", "Recover.Wait is -1ns", "Epoch is 0", "Peers has 2 members"),
-	invalidConfig("MaxKeys too high", func(c *coordinator.Config) { c.Limits.MaxKeys = 129 }, "Limits.MaxKeys is 129: must be 1 to 128"),
-	invalidConfig("negative MaxWaiters", func(c *coordinator.Config) { c.Limits.MaxWaiters = -1 }, "Limits.MaxWaiters is -1"),
-	invalidConfig("negative MaxRequests", func(c *coordinator.Config) { c.Limits.MaxRequests = -1 }, "Limits.MaxRequests is -1"),
+	invalidConfig("MaxKeys too high", func(c *member.Config) { c.Limits.MaxKeys = 129 }, "Limits.MaxKeys is 129: must be 1 to 128"),
+	invalidConfig("negative MaxWaiters", func(c *member.Config) { c.Limits.MaxWaiters = -1 }, "Limits.MaxWaiters is -1"),
+	invalidConfig("negative MaxRequests", func(c *member.Config) { c.Limits.MaxRequests = -1 }, "Limits.MaxRequests is -1"),
 
-	invalidConfig("no TLS", func(c *coordinator.Config) { c.TLS = transport.TLS{} }, "TLS is not set", "transport.Insecure"),
-	invalidConfig("incomplete TLS", func(c *coordinator.Config) { c.TLS = transport.TLS{CAFile: "ca.pem"} }, "CertFile and KeyFile"),
-	invalidConfig("missing TLS files", func(c *coordinator.Config) {
+	invalidConfig("no TLS", func(c *member.Config) { c.TLS = transport.TLS{} }, "TLS is not set", "transport.Insecure"),
+	invalidConfig("incomplete TLS", func(c *member.Config) { c.TLS = transport.TLS{CAFile: "ca.pem"} }, "CertFile and KeyFile"),
+	invalidConfig("missing TLS files", func(c *member.Config) {
 		c.TLS = transport.TLS{CAFile: "no-ca.pem", CertFile: "no-cert.pem", KeyFile: "no-key.pem"}
 	}, "open no-ca.pem"),
-	invalidConfig("TLS files not PEM", func(c *coordinator.Config) {
+	invalidConfig("TLS files not PEM", func(c *member.Config) {
 		c.TLS = transport.TLS{CAFile: "config.go", CertFile: "config.go", KeyFile: "config.go"}
 	}, "CAFile", "PEM"),
-	invalidConfig("multiple errors", func(c *coordinator.Config) { c.Dir, c.Groups, c.Epoch = "", 999, 9999 }, "Dir is missing", "Groups is 999", "Epoch is 9999"),
+	invalidConfig("multiple errors", func(c *member.Config) { c.Dir, c.Groups, c.Epoch = "", 999, 9999 }, "Dir is missing", "Groups is 999", "Epoch is 9999"),
 }
 
 var invalidSingleNodeConfigs = []openCase{
-	invalidConfig("Join without seeds", func(c *coordinator.Config) { c.Dir, c.Join = c.Dir+"-new", true }, "Peers must list another member"),
-	invalidConfig("Listen without Peers", func(c *coordinator.Config) { c.Listen = ":7400" }, "Listen is :7400, but a single node has no network"),
-	invalidConfig("short TTL", func(c *coordinator.Config) { c.TTL = 399 * time.Millisecond }, "TTL is 399ms", "400ms"),
-	invalidConfig("incomplete TLS", func(c *coordinator.Config) { c.TLS = transport.TLS{CAFile: "ca.pem"} }, "CertFile and KeyFile"),
+	invalidConfig("Join without seeds", func(c *member.Config) { c.Dir, c.Join = c.Dir+"-new", true }, "Peers must list another member"),
+	invalidConfig("Listen without Peers", func(c *member.Config) { c.Listen = ":7400" }, "Listen is :7400, but a single node has no network"),
+	invalidConfig("short TTL", func(c *member.Config) { c.TTL = 399 * time.Millisecond }, "TTL is 399ms", "400ms"),
+	invalidConfig("incomplete TLS", func(c *member.Config) { c.TLS = transport.TLS{CAFile: "ca.pem"} }, "CertFile and KeyFile"),
 	{
 		name: "nil context", wantErr: coordinator.ErrInvalid, wantText: []string{"context is nil"},
 		prepare: func(_ *testing.T, args *openArgs) func() { args.ctx = nil; return nil },

@@ -9,9 +9,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
-	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -240,7 +240,7 @@ func (c *Coordinator) newRequest(op string, keys []string, try bool, opts []Acqu
 }
 
 func init() {
-	hooks.ResolveOptions = func(c *Coordinator, keys []string, opts []AcquireOption) (access []Access, ttl, minHold, lockDelay time.Duration, cached bool) {
+	bridge.ResolveOptions = func(c *Coordinator, keys []string, opts []AcquireOption) (access []Access, ttl, minHold, lockDelay time.Duration, cached bool) {
 		r, _ := c.newRequest("", keys, false, opts) // the acquire call returns the same error
 		for _, key := range keys {
 			access = append(access, r.access(key))
@@ -251,7 +251,7 @@ func init() {
 
 // validate checks r. p holds any problems found earlier.
 func (c *Coordinator) validate(r *request, p problems) error {
-	e, maxTTL := cmp.Or(c.cfg.ElectionTimeout, protocol.MinElectionTimeout), protocol.MaxTTL
+	e, maxTTL := cmp.Or(c.configuredElection, protocol.MinElectionTimeout), protocol.MaxTTL
 	if cluster, ok := r.view.router.Cluster(); ok {
 		e, maxTTL, r.validated = cluster.ElectionTimeout, cluster.MaxTTL, true
 	}

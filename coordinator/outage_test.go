@@ -10,6 +10,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/member"
 )
 
 // outage is a cluster in which one process is about to be isolated.
@@ -30,7 +31,7 @@ func newOutage(t *testing.T, client bool) *outage {
 	if client {
 		members = 1
 	}
-	c := locktest.New(t, members, locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
+	c := locktest.New(t, members, locktest.WithConfig(func(_ int, cfg *member.Config) {
 		cfg.Groups = 2
 		cfg.ElectionTimeout = locktest.ElectionTimeout
 	}))

@@ -137,7 +137,7 @@ func TestKeys_ReadsOneReplica(t *testing.T) {
 		require.ErrorIs(t, err, coordinator.ErrInvalid)
 
 		n.Close()
-		if r == member {
+		if r == memberRole {
 			require.Len(t, localKeys(t, n, 0), 3)
 		} else {
 			require.ErrorIs(t, keysErr(t.Context(), co), coordinator.ErrClosed)
@@ -163,7 +163,7 @@ func TestKeys_Remaining(t *testing.T) {
 		require.LessOrEqual(t, other, harness.TTL)
 		require.Greater(t, other, harness.TTL*9/10)
 
-		if r == client {
+		if r == clientRole {
 			return // an isolated client cannot read
 		}
 		c.Isolate(n.ID())
@@ -228,7 +228,7 @@ func TestWatch(t *testing.T) {
 		// Neither a waiter nor a reconnect is a change.
 		pending = expect("c")
 		enqueue(t, peer, "key")
-		if r == client {
+		if r == clientRole {
 			c.Node(1).Restart()
 		}
 		harness.Release(t, b)

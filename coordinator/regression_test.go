@@ -14,6 +14,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
@@ -87,7 +88,7 @@ func TestClose_TransfersLeadershipToReachableMember(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		c := locktest.New(t, 5, locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Groups = 1 }))
+		c := locktest.New(t, 5, locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.Groups = 1 }))
 		require.NoError(t, c.MoveLeader(ctx, "key", 1))
 		leader := c.Node(1).Coordinator()
 

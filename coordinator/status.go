@@ -164,7 +164,7 @@ func (c *Coordinator) Status() Status {
 		Cluster:       c.cfg.Cluster,
 		ClusterID:     ClusterID(cluster.ID),
 		MemberErr:     health.MemberErr,
-		NodeID:        c.cfg.NodeID,
+		NodeID:        NodeID(c.process.Node),
 		Incarnation:   health.Incarnation,
 		Epoch:         cluster.Epoch,
 		Client:        c.process.Client,

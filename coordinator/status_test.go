@@ -12,11 +12,12 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/member"
 )
 
 func TestStatus(t *testing.T) {
 	forEachRole(t, func(t *testing.T, r role) {
-		c, n := r.setup(t, 3, locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Limits.MaxWaiters = 1 }))
+		c, n := r.setup(t, 3, locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.Limits.MaxWaiters = 1 }))
 		ctx := harness.Context(t)
 		co := n.Coordinator()
 		require.NoError(t, c.MoveLeader(ctx, "key", 2))
@@ -32,7 +33,7 @@ func TestStatus(t *testing.T) {
 			require.Equal(t, processOf(n), coordinator.Process{Node: s.NodeID, Client: s.Client, Instance: s.Instance})
 			require.True(t, s.Admitted)
 			require.NoError(t, s.Err)
-			if r == client {
+			if r == clientRole {
 				require.Len(t, s.Peers, 3)
 				require.Equal(t, 1, c.Node(int(s.Groups[0].Via)).Status().Clients)
 				return

@@ -3,7 +3,7 @@
 //
 //	d := dashboard.New(dashboard.Options{})
 //	cfg.Observers = append(cfg.Observers, d)
-//	c, err := coordinator.Open(ctx, cfg)
+//	c, err := member.Open(ctx, cfg)
 //	if err != nil {
 //		return err
 //	}

@@ -20,6 +20,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
@@ -36,12 +37,12 @@ type site struct {
 }
 
 // realTime is for sites outside a bubble, where a stalled machine could expire a lease.
-var realTime = locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.TTL = coordinator.DefaultMaxTTL })
+var realTime = locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.TTL = member.DefaultMaxTTL })
 
 func newSite(t testing.TB, nodes int, o Options, opts ...locktest.Option) *site {
 	t.Helper()
 	s := &site{TB: t, dashboard: New(o)}
-	opts = append(opts, locktest.WithConfig(func(node int, cfg *coordinator.Config) {
+	opts = append(opts, locktest.WithConfig(func(node int, cfg *member.Config) {
 		if node == 1 {
 			cfg.Observers = append(cfg.Observers, s.dashboard)
 		}
@@ -315,7 +316,7 @@ func TestDashboard_Client(t *testing.T) {
 
 func TestDashboard_Membership(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newSite(t, 6, Options{}, locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Replicas = 3 }))
+		s := newSite(t, 6, Options{}, locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.Replicas = 3 }))
 		s.hold(1, nil, s.KeyIn(1, "k"), s.KeyIn(2, "k"), s.KeyIn(3, "k"))
 		require.NoError(t, s.coordinator(1).AddMember(testContext(t), 7, "never-started:1"))
 		v := s.awaitView("", func(v overview) bool {

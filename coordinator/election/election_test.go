@@ -14,6 +14,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/election"
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 )
@@ -33,7 +34,7 @@ type fixture struct {
 }
 
 func newFixture(t *testing.T, members int, opts ...locktest.Option) *fixture {
-	cluster := locktest.New(t, members, append(opts, locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Groups = 1 }))...)
+	cluster := locktest.New(t, members, append(opts, locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.Groups = 1 }))...)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	t.Cleanup(cancel)
 	return &fixture{t, cluster, ctx, cluster.Node(1).Coordinator()}
@@ -240,7 +241,7 @@ func TestRun_CanceledWithoutQuorum(t *testing.T) {
 
 func TestRun_CampaignsAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newFixture(t, 1, locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Limits.MaxRequests = 1 }))
+		f := newFixture(t, 1, locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.Limits.MaxRequests = 1 }))
 		blocker, err := f.admin.Acquire(f.ctx, "other")
 		require.NoError(t, err)
 		a := f.run(newElection(f.admin), "a")

@@ -9,6 +9,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/election"
+	"github.com/palisade-go/palisade/coordinator/member"
 )
 
 // open starts a cluster of one member in a temporary directory.
@@ -17,7 +18,7 @@ func open() (c *coordinator.Coordinator, cleanup func()) {
 	if err != nil {
 		log.Fatal(err)
 	}
-	c, err = coordinator.Open(context.Background(), coordinator.Config{Dir: dir, TTL: time.Minute})
+	c, err = member.Open(context.Background(), member.Config{Dir: dir, TTL: time.Minute})
 	if err != nil {
 		log.Fatal(err)
 	}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/member"
 )
 
 // ApplyEnv overrides fields of cfg with environment variables, so that an operator can
@@ -30,9 +31,9 @@ import (
 // any of the last three is an error.
 //
 // The error wraps [coordinator.ErrInvalid] and lists every malformed variable; cfg is
-// then unchanged. [coordinator.Open] checks the ranges of the values.
-func ApplyEnv(cfg *coordinator.Config) error {
-	c, r := *cfg, coordinator.Recovery{}
+// then unchanged. [member.Open] checks the ranges of the values.
+func ApplyEnv(cfg *member.Config) error {
+	c, r := *cfg, member.Recovery{}
 	err := errors.Join(
 		parseEnv("PALISADE_JOIN", &c.Join, strconv.ParseBool),
 		parseEnv("PALISADE_GROUPS", &c.Groups, strconv.Atoi),

@@ -20,7 +20,7 @@ import (
 type HeadlessService string
 
 // PeersFromStatefulSet returns the NodeID and Peers fields of
-// [coordinator.Config] for a StatefulSet pod. Pod i becomes node i+1, with the
+// [member.Config] for a StatefulSet pod. Pod i becomes node i+1, with the
 // address <set>-<i>.<service>:<port>:
 //
 //	PeersFromStatefulSet("app-0", "app.prod", 3, 7400)

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/member"
 )
 
 func TestPeersFromStatefulSet(t *testing.T) {
@@ -95,7 +96,7 @@ func TestPeersFromStatefulSet_InvalidArguments(t *testing.T) {
 }
 
 func TestApplyEnv(t *testing.T) {
-	cfg := coordinator.Config{Groups: 4}
+	cfg := member.Config{Groups: 4}
 	apply := func(vars ...string) error {
 		for _, v := range vars {
 			name, value, _ := strings.Cut(v, "=")
@@ -105,13 +106,13 @@ func TestApplyEnv(t *testing.T) {
 	}
 	require.NoError(t, apply("JOIN=true", "GROUPS=", "RECOVER_FROM="))
 	require.ErrorContains(t, apply("JOIN=false", "RECOVER_LOST=2, 3"), "PALISADE_RECOVER_FROM is missing")
-	require.Equal(t, coordinator.Config{Groups: 4, Join: true}, cfg)
+	require.Equal(t, member.Config{Groups: 4, Join: true}, cfg)
 
 	require.NoError(t, apply("GROUPS=12", "REPLICAS=3", "MAX_TTL=1m", "EPOCH=2",
 		"RECOVER_FROM=00000000000000ab", "RECOVER_WAIT=1s", "RECOVER_HOLDERS_STOPPED=true"))
-	require.Equal(t, coordinator.Config{
+	require.Equal(t, member.Config{
 		Groups: 12, Replicas: 3, MaxTTL: time.Minute, Epoch: 2,
-		Recover: &coordinator.Recovery{From: 0xab, Lost: []coordinator.NodeID{2, 3}, Wait: time.Second, HoldersStopped: true},
+		Recover: &member.Recovery{From: 0xab, Lost: []coordinator.NodeID{2, 3}, Wait: time.Second, HoldersStopped: true},
 	}, cfg)
 
 	err := apply("JOIN=yes", "RECOVER_FROM=ab", "RECOVER_LOST=0,1")

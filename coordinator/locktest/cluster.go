@@ -19,6 +19,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/osutil"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -214,7 +215,7 @@ func (c *Cluster) Nodes() []*Node { return slices.DeleteFunc(c.all(), (*Node).Is
 // AddNode starts a node with the next unused ID, an empty data directory and Config.Join.
 // To make it a member, pass its ID and address to [coordinator.Coordinator.AddMember].
 // Like [Node.Restart], it applies the changes and does not wait until the node is ready.
-func (c *Cluster) AddNode(changes ...func(*coordinator.Config)) *Node {
+func (c *Cluster) AddNode(changes ...func(*member.Config)) *Node {
 	c.t.Helper()
 	n := c.add(&Node{})
 	peers := c.startedAddresses()
@@ -300,7 +301,7 @@ func (c *Cluster) String() string {
 
 // ElectionTimeout is the default Config.ElectionTimeout of a multi-node cluster.
 // In real time, it balances test speed against spurious elections. A cluster
-// that starts with one node uses [coordinator.DefaultSingleNodeElectionTimeout],
+// that starts with one node uses [member.DefaultSingleNodeElectionTimeout],
 // even after it grows.
 const ElectionTimeout = 400 * time.Millisecond
 
@@ -320,7 +321,7 @@ type Option func(*options)
 type options struct {
 	tcp             bool
 	seed            int64
-	configure       []func(node int, cfg *coordinator.Config)
+	configure       []func(node int, cfg *member.Config)
 	snapshotEntries uint64
 	placement       bool
 	logger          *slog.Logger
@@ -340,7 +341,7 @@ func WithSeed(seed int64) Option { return func(o *options) { o.seed = seed } }
 //
 // change receives a Config with this package's ElectionTimeout, TTL and Groups.
 // Dir, Cluster, NodeID, Peers, TLS and Logger are also set, and MaxTTL is 24 hours.
-func WithConfig(change func(node int, cfg *coordinator.Config)) Option {
+func WithConfig(change func(node int, cfg *member.Config)) Option {
 	return func(o *options) { o.configure = append(o.configure, change) }
 }
 

@@ -18,6 +18,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
@@ -67,7 +68,7 @@ func TestNew(t *testing.T) {
 	})
 	runInBubble(t, "invalid config", func(t *testing.T) {
 		r := runWithFakeT(t, func(t testing.TB) {
-			locktest.New(t, 3, locktest.WithConfig(func(node int, cfg *coordinator.Config) {
+			locktest.New(t, 3, locktest.WithConfig(func(node int, cfg *member.Config) {
 				if node == 2 {
 					cfg.TTL = 1
 				}
@@ -103,7 +104,7 @@ func TestCluster_AddNode(t *testing.T) {
 		admin, key := c.Node(2).Coordinator(), c.KeyIn(locktest.Groups, "key")
 		// The cluster's group count applies, whatever a joining node is configured with.
 		for _, groups := range []int{1, 2 * locktest.Groups} {
-			n := c.AddNode(func(cfg *coordinator.Config) { cfg.Groups = groups })
+			n := c.AddNode(func(cfg *member.Config) { cfg.Groups = groups })
 			require.NoError(t, c.WaitEqualDumps(ctx))
 			require.NoError(t, admin.AddMember(ctx, coordinator.NodeID(n.ID()), n.Address()))
 		}
@@ -125,9 +126,9 @@ func TestCluster_AddNode(t *testing.T) {
 func TestOptions(t *testing.T) {
 	t.Parallel()
 	runInBubble(t, "defaults", func(t *testing.T) {
-		seen := make(map[int]coordinator.Config)
+		seen := make(map[int]member.Config)
 		var mu sync.Mutex
-		capture := locktest.WithConfig(func(node int, cfg *coordinator.Config) {
+		capture := locktest.WithConfig(func(node int, cfg *member.Config) {
 			mu.Lock()
 			defer mu.Unlock()
 			seen[node] = *cfg
@@ -141,12 +142,12 @@ func TestOptions(t *testing.T) {
 			require.Len(t, seen[node].Peers, 3)
 		}
 		locktest.New(t, 1, capture)
-		require.Equal(t, coordinator.DefaultSingleNodeElectionTimeout, seen[1].ElectionTimeout)
+		require.Equal(t, member.DefaultSingleNodeElectionTimeout, seen[1].ElectionTimeout)
 	})
 	runInBubble(t, "WithConfig", func(t *testing.T) {
 		c := locktest.New(t, 1,
-			locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Groups = 1; cfg.Limits.MaxKeys = 5 }),
-			locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Groups = 2 }))
+			locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.Groups = 1; cfg.Limits.MaxKeys = 5 }),
+			locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.Groups = 2 }))
 		require.Len(t, c.Node(1).Coordinator().Status().Groups, 2)
 		c.Node(1).Restart()
 		_, err := c.Node(1).Coordinator().TryAcquireAll(testContext(t), []string{"a", "b", "c", "d", "e", "f"})
@@ -155,7 +156,7 @@ func TestOptions(t *testing.T) {
 	runInBubble(t, "WithLogger", func(t *testing.T) {
 		var log bytes.Buffer
 		locktest.New(t, 1, locktest.WithLogger(slog.New(slog.NewTextHandler(&log, nil))),
-			locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
+			locktest.WithConfig(func(_ int, cfg *member.Config) {
 				cfg.Logger.Info("test message")
 				cfg.Logger = nil
 			}))
@@ -226,7 +227,7 @@ func TestWithTCP_RejectedInBubble(t *testing.T) {
 func TestCleanup_PrintsSeedAndLogsOnFailure(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		r := runWithFakeT(t, func(t testing.TB) {
-			c := locktest.New(t, 1, locktest.WithSeed(4711), locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
+			c := locktest.New(t, 1, locktest.WithSeed(4711), locktest.WithConfig(func(_ int, cfg *member.Config) {
 				cfg.Logger.Info("test message")
 			}))
 			c.Node(1).Kill()

@@ -16,7 +16,9 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/diskspace"
+	"github.com/palisade-go/palisade/coordinator/internal/member/host"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/nosync"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -41,7 +43,7 @@ type Node struct {
 	instance  *instance // nil when stopped
 	last      *coordinator.Coordinator
 	address   string                        // of the latest instance
-	changes   []func(*coordinator.Config)   // accumulated by Restart
+	changes   []func(*member.Config)        // accumulated by Restart
 	joinPeers map[coordinator.NodeID]string // set by AddNode
 	pastStats Stats                         // totals of earlier instances
 }
@@ -147,7 +149,7 @@ func (n *Node) Kill() {
 //
 // The changes apply to this and all later restarts, after those from WithConfig
 // and from earlier calls. Passing changes for a client fails the test.
-func (n *Node) Restart(changes ...func(*coordinator.Config)) {
+func (n *Node) Restart(changes ...func(*member.Config)) {
 	n.cluster.t.Helper()
 	if n.IsClient() && len(changes) > 0 {
 		n.cluster.t.Fatalf("locktest: node %d is a client: pass its configuration to AddClient", n.id)
@@ -180,7 +182,7 @@ func (n *Node) start() error {
 	}
 	if clock.InBubble() {
 		// A sync takes no virtual time and Kill loses no writes, so it would only slow the test down.
-		env.LogFS, env.StoreFS, env.EngineFS = nosync.PebbleFS, nosync.PebbleFS, nosync.DragonboatFS
+		env.FileSystems = host.FileSystems{Log: nosync.PebbleFS, Store: nosync.PebbleFS, Engine: nosync.DragonboatFS}
 	}
 	if memory := n.cluster.network; memory != nil {
 		env.Network = memory.Join
@@ -195,7 +197,7 @@ func (n *Node) start() error {
 	} else {
 		cfg := n.config()
 		address = cfg.Peers[cfg.NodeID]
-		n.cluster.leaks.track(func() { r.coordinator, err = coordinator.Open(ctx, cfg) })
+		n.cluster.leaks.track(func() { r.coordinator, err = member.Open(ctx, cfg) })
 	}
 	if err != nil {
 		return err
@@ -222,9 +224,9 @@ func (n *Node) clientConfig() coordinator.ClientConfig {
 }
 
 // config returns the configuration for the next instance.
-func (n *Node) config() coordinator.Config {
+func (n *Node) config() member.Config {
 	c := n.cluster
-	cfg := coordinator.Config{
+	cfg := member.Config{
 		Dir: n.dir, Cluster: "locktest", NodeID: coordinator.NodeID(n.id), Peers: maps.Clone(c.addresses),
 		ElectionTimeout: ElectionTimeout, TTL: TTL, MaxTTL: protocol.MaxTTL, Groups: Groups, Logger: c.opts.logger, TLS: transport.Insecure,
 	}
@@ -236,7 +238,7 @@ func (n *Node) config() coordinator.Config {
 	n.mu.Unlock()
 	switch {
 	case len(c.addresses) == 1:
-		cfg.ElectionTimeout = coordinator.DefaultSingleNodeElectionTimeout
+		cfg.ElectionTimeout = member.DefaultSingleNodeElectionTimeout
 	case c.network == nil:
 		cfg.Listen = cfg.Peers[cfg.NodeID]
 	}
@@ -279,8 +281,8 @@ func (n *Node) stop(stopFn func(*instance) error) error {
 // SetDiskFree overrides the free disk space that the node sees. The override
 // persists across restarts.
 //
-// The node reports low disk space below [coordinator.MinFreeDiskBytes] and
-// recovers at [coordinator.ResumeFreeDiskBytes]. It polls several times per
+// The node reports low disk space below [member.MinFreeDiskBytes] and
+// recovers at [member.ResumeFreeDiskBytes]. It polls several times per
 // second, so use [Cluster.Await] to wait for Status().DiskErr to change.
 func (n *Node) SetDiskFree(bytes uint64) { n.diskFree.Store(&bytes) }
 

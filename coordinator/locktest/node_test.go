@@ -8,6 +8,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/member"
 )
 
 func TestNode_Kill(t *testing.T) {
@@ -89,7 +90,7 @@ func TestNode_Restart(t *testing.T) {
 		require.ErrorIs(t, err, coordinator.ErrClosed)
 
 		// Config changes persist.
-		node.Restart(func(cfg *coordinator.Config) { cfg.Limits.MaxKeys = 1 })
+		node.Restart(func(cfg *member.Config) { cfg.Limits.MaxKeys = 1 })
 		node.Restart()
 		_, err = node.Coordinator().AcquireAll(ctx, []string{"a", "b"})
 		require.ErrorIs(t, err, coordinator.ErrInvalid)
@@ -105,7 +106,7 @@ func TestNode_Restart(t *testing.T) {
 
 		// Invalid config.
 		r := runWithFakeT(t, func(t testing.TB) {
-			locktest.New(t, 1).Node(1).Restart(func(cfg *coordinator.Config) { cfg.Cluster = "other" })
+			locktest.New(t, 1).Node(1).Restart(func(cfg *member.Config) { cfg.Cluster = "other" })
 		})
 		require.True(t, r.Failed())
 		require.Contains(t, r.text(), "open node 1")
@@ -144,12 +145,12 @@ func TestNode_SetDiskFree(t *testing.T) {
 			}))
 		}
 		require.NotZero(t, n.Coordinator().Status().DiskFreeBytes)
-		n.SetDiskFree(coordinator.MinFreeDiskBytes - 1)
-		await("low disk space", coordinator.MinFreeDiskBytes-1, true)
-		n.SetDiskFree(coordinator.ResumeFreeDiskBytes)
-		await("recovery", coordinator.ResumeFreeDiskBytes, false)
+		n.SetDiskFree(member.MinFreeDiskBytes - 1)
+		await("low disk space", member.MinFreeDiskBytes-1, true)
+		n.SetDiskFree(member.ResumeFreeDiskBytes)
+		await("recovery", member.ResumeFreeDiskBytes, false)
 
 		n.Restart()
-		await("the override to apply after a restart", coordinator.ResumeFreeDiskBytes, false)
+		await("the override to apply after a restart", member.ResumeFreeDiskBytes, false)
 	})
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/logs"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 )
@@ -229,7 +230,7 @@ func TestRateLimit_OutOfOrderEvents(t *testing.T) {
 func TestObserver_HealthyNodeIsQuiet(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		lines, logger := newLog(slog.LevelInfo)
-		c := locktest.New(t, 1, locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
+		c := locktest.New(t, 1, locktest.WithConfig(func(_ int, cfg *member.Config) {
 			cfg.Observers = []coordinator.Observer{logs.New(logger, logs.Options{})}
 		}))
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)

@@ -2,7 +2,7 @@
 //
 //	m := metrics.New()
 //	cfg.Observers = append(cfg.Observers, m)
-//	c, err := coordinator.Open(ctx, cfg)
+//	c, err := member.Open(ctx, cfg)
 //	if err != nil {
 //		return err
 //	}
@@ -31,6 +31,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -382,7 +383,7 @@ func needsReplacement(s coordinator.Status) bool {
 	active := s.Membership.Version > 0 && slices.ContainsFunc(s.Membership.Members, func(m coordinator.MemberInfo) bool {
 		return m.ID == s.NodeID && m.State == coordinator.MemberActive
 	})
-	return active && errors.Is(s.MemberErr, coordinator.ErrNotMember) || errors.Is(s.Err, coordinator.ErrRolledBack)
+	return active && errors.Is(s.MemberErr, coordinator.ErrNotMember) || errors.Is(s.Err, protocol.ErrRolledBack)
 }
 
 func isDone(c *coordinator.Coordinator) bool {

@@ -19,6 +19,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/coordinator/metrics"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
@@ -156,7 +157,7 @@ func TestMetrics_SharedByNodes(t *testing.T) {
 func TestMetrics_Attach(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := metrics.New()
-		c := locktest.New(t, 3, locktest.WithConfig(func(node int, cfg *coordinator.Config) {
+		c := locktest.New(t, 3, locktest.WithConfig(func(node int, cfg *member.Config) {
 			if node == 1 {
 				cfg.Observers = []coordinator.Observer{m}
 			}

@@ -17,6 +17,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/coordinator/tracing"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
@@ -153,7 +154,7 @@ func TestObserver_LinksToRemoteHolder(t *testing.T) {
 func testLinks(t *testing.T, holderNode int, want ...attribute.KeyValue) {
 	synctest.Test(t, func(t *testing.T) {
 		spans, provider, o := newTracer(tracing.Options{})
-		c := locktest.New(t, 1, locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
+		c := locktest.New(t, 1, locktest.WithConfig(func(_ int, cfg *member.Config) {
 			cfg.Observers = []coordinator.Observer{o}
 		}))
 		for range 2 {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/examples/internal/runner"
 	"github.com/palisade-go/palisade/transport"
 	"github.com/palisade-go/palisade/transport/certs"
@@ -18,7 +19,7 @@ const clusterName = "example"
 // no extra configuration.
 func runMember(ctx context.Context, id coordinator.NodeID, dir string, addrs []string) error {
 	ctx, _ = runner.Commands(ctx)
-	member, err := coordinator.Open(ctx, coordinator.Config{
+	member, err := member.Open(ctx, member.Config{
 		Dir:             filepath.Join(dir, fmt.Sprintf("node-%d", id)),
 		Cluster:         clusterName,
 		NodeID:          id,

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/examples/internal/document"
 	"github.com/palisade-go/palisade/examples/internal/runner"
 	"github.com/palisade-go/palisade/token"
@@ -33,7 +34,7 @@ func runNode(ctx context.Context, id coordinator.NodeID, dir string, addrs []str
 	if _, err := certs.Ensure(certDir, certs.Request{Cluster: clusterName, Members: []uint64{uint64(id)}}); err != nil {
 		return err
 	}
-	node, err := coordinator.Open(ctx, coordinator.Config{
+	node, err := member.Open(ctx, member.Config{
 		Dir:     filepath.Join(dir, fmt.Sprintf("node-%d", id)),
 		Cluster: clusterName,
 		NodeID:  id,

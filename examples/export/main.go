@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/examples/internal/runner"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/token/sqlfence"
@@ -103,7 +104,7 @@ func runNode(ctx context.Context, id coordinator.NodeID, dir string, addrs []str
 	for i, addr := range addrs {
 		peers[coordinator.NodeID(i+1)] = addr
 	}
-	node, err := coordinator.Open(ctx, coordinator.Config{
+	node, err := member.Open(ctx, member.Config{
 		Dir:     filepath.Join(dir, fmt.Sprintf("node-%d", id)),
 		Cluster: "export",
 		NodeID:  id,

@@ -17,7 +17,7 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/token/httpfence"
 	"github.com/palisade-go/palisade/token/httpfence/diskstore"
@@ -39,7 +39,7 @@ func run(ctx context.Context, out io.Writer) error {
 	defer service.Close()
 
 	// Without Peers, Open starts a single-node cluster.
-	node, err := coordinator.Open(ctx, coordinator.Config{Dir: filepath.Join(dir, "node")})
+	node, err := member.Open(ctx, member.Config{Dir: filepath.Join(dir, "node")})
 	if err != nil {
 		return err
 	}

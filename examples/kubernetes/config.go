@@ -13,11 +13,12 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/kube"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/transport"
 )
 
 type config struct {
-	node         coordinator.Config
+	node         member.Config
 	seeds        []string // if set, the process is a client
 	key          string
 	httpAddr     string
@@ -30,7 +31,7 @@ type config struct {
 // A client needs only -seeds. The settings that change during the life of a cluster come
 // from the environment; see manifests/configmap.yaml.
 func parseConfig(args []string, hostname string) (config, error) {
-	cfg := config{node: coordinator.Config{Logger: slog.Default()}}
+	cfg := config{node: member.Config{Logger: slog.Default()}}
 	flags := flag.NewFlagSet("kubernetes", flag.ContinueOnError)
 	flags.StringVar(&cfg.node.Dir, "dir", "", "data `directory` on the node's persistent volume")
 	flags.StringVar(&cfg.node.Cluster, "cluster", "billing", "cluster `name`; must match the certificates")

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/member"
 )
 
 // stepsPerLease limits how long one pod works before it releases the lock.
@@ -39,7 +40,7 @@ func main() {
 // start starts a member or a client. The rest of the program is the same for both.
 func start(ctx context.Context, cfg config) (*coordinator.Coordinator, error) {
 	if cfg.seeds == nil {
-		return coordinator.Open(ctx, cfg.node)
+		return member.Open(ctx, cfg.node)
 	}
 	return coordinator.Connect(ctx, coordinator.ClientConfig{
 		Cluster: cfg.node.Cluster,

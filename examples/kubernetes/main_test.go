@@ -15,7 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.yaml.in/yaml/v3"
 
-	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
@@ -43,7 +43,7 @@ func TestWorker_Shutdown(t *testing.T) {
 				return cfg
 			}
 			cfg := parse("-dir", t.TempDir(), "-node", "1", "-peers", "1="+addrs[0])
-			cfg.node.ElectionTimeout = coordinator.DefaultSingleNodeElectionTimeout // shortens the first election
+			cfg.node.ElectionTimeout = member.DefaultSingleNodeElectionTimeout // shortens the first election
 			if tt.client {
 				member, err := start(t.Context(), cfg)
 				require.NoError(t, err)

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/examples/internal/runner"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -35,7 +36,7 @@ func (n *nodes) dir(id coordinator.NodeID) string     { return filepath.Join(n.r
 
 // start opens a node. The first one bootstraps the cluster, and the others join it.
 func (n *nodes) start(ctx context.Context, id coordinator.NodeID) error {
-	node, err := coordinator.Open(ctx, coordinator.Config{
+	node, err := member.Open(ctx, member.Config{
 		Dir:     n.dir(id),
 		Cluster: clusterName,
 		NodeID:  id,

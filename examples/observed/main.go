@@ -22,6 +22,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/dashboard"
 	"github.com/palisade-go/palisade/coordinator/logs"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/coordinator/metrics"
 	"github.com/palisade-go/palisade/examples/internal/runner"
 	"github.com/palisade-go/palisade/transport"
@@ -73,7 +74,7 @@ func run(ctx context.Context, mux *http.ServeMux, logger *slog.Logger, breakAfte
 	peers := map[coordinator.NodeID]string{1: addrs[0], 2: addrs[1], 3: addrs[2]}
 	var nodes []*node
 	for id := range peers {
-		n, err := openNode(ctx, mux, registry, coordinator.Config{
+		n, err := openNode(ctx, mux, registry, member.Config{
 			Dir:     filepath.Join(dir, fmt.Sprint(id)),
 			Cluster: "observed",
 			NodeID:  id,
@@ -120,10 +121,10 @@ type node struct {
 }
 
 // openNode opens a node with a dashboard, metrics and an event log.
-func openNode(ctx context.Context, mux *http.ServeMux, registry prometheus.Registerer, cfg coordinator.Config) (*node, error) {
+func openNode(ctx context.Context, mux *http.ServeMux, registry prometheus.Registerer, cfg member.Config) (*node, error) {
 	dash, collector := dashboard.New(dashboard.Options{}), metrics.New()
 	cfg.Observers = []coordinator.Observer{dash, collector, logs.New(cfg.Logger, logs.Options{})}
-	c, err := coordinator.Open(ctx, cfg)
+	c, err := member.Open(ctx, cfg)
 	if err != nil {
 		return nil, err
 	}

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -40,7 +41,7 @@ func run(ctx context.Context, out *log.Logger, addrs []string) error {
 	peers := map[coordinator.NodeID]string{1: addrs[0], 2: addrs[1], 3: addrs[2]}
 	nodes := cluster{}
 	for id := range peers {
-		nodes[id], err = coordinator.Open(ctx, coordinator.Config{
+		nodes[id], err = member.Open(ctx, member.Config{
 			Dir:             filepath.Join(dir, fmt.Sprint(id)),
 			Cluster:         "quickstart",
 			NodeID:          id,

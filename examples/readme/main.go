@@ -14,6 +14,7 @@ import (
 	_ "modernc.org/sqlite" // stands in for your database
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/token/sqlfence"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -25,7 +26,7 @@ func main() {
 	defer stop()
 
 	node := fmt.Sprint("node-", *id)
-	c, err := coordinator.Open(ctx, coordinator.Config{
+	c, err := member.Open(ctx, member.Config{
 		Dir:     "data/" + node,
 		Cluster: "demo",
 		NodeID:  coordinator.NodeID(*id),

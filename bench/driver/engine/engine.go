@@ -24,7 +24,7 @@ import (
 	"github.com/palisade-go/palisade/bench/driver"
 	"github.com/palisade-go/palisade/bench/loadgen"
 	"github.com/palisade-go/palisade/bench/process"
-	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/member"
 )
 
 // Driver starts bare Dragonboat clusters.
@@ -60,7 +60,7 @@ func (Driver) Open(ctx context.Context, s driver.Config) (driver.Cluster, error)
 func (c *cluster) open(ctx context.Context, s driver.Config) error {
 	args := OpenArgs{Addresses: map[uint64]string{}, Groups: s.Groups}
 	if args.Groups == 0 {
-		args.Groups = coordinator.DefaultGroups
+		args.Groups = member.DefaultGroups
 	}
 	for i := range c.nodes {
 		args.Addresses[uint64(i+1)] = c.ports.Address(i)
@@ -108,7 +108,7 @@ const Role = "engine"
 
 // These match coordinator/internal/member/raftnode at the default election timeout.
 const (
-	tick            = coordinator.DefaultElectionTimeout / electionTicks
+	tick            = member.DefaultElectionTimeout / electionTicks
 	electionTicks   = 50
 	heartbeatTicks  = 5
 	queueBytes      = 128 << 20

@@ -13,6 +13,7 @@ import (
 	"github.com/palisade-go/palisade/bench/driver/holder"
 	"github.com/palisade-go/palisade/bench/loadgen"
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -30,7 +31,7 @@ func (ClientDriver) Open(ctx context.Context, s driver.Config) (driver.Cluster, 
 	if err != nil {
 		return nil, err
 	}
-	c := &clientCluster{Stopper: members, members: members, logBytes: make([]atomic.Uint64, cmp.Or(s.Groups, coordinator.DefaultGroups))}
+	c := &clientCluster{Stopper: members, members: members, logBytes: make([]atomic.Uint64, cmp.Or(s.Groups, member.DefaultGroups))}
 	var observers []coordinator.Observer
 	if s.Clients > 0 { // an observer would slow down the throughput workloads
 		observers = append(observers, c)

@@ -17,6 +17,7 @@ import (
 	"github.com/palisade-go/palisade/bench/driver"
 	"github.com/palisade-go/palisade/bench/process"
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/transport/certs"
 )
 
@@ -45,7 +46,7 @@ func (Driver) Version() string { return "this checkout" }
 func (Driver) Missing() string { return "" }
 
 // DefaultGroups implements driver.Sharded.
-func (Driver) DefaultGroups() int { return coordinator.DefaultGroups }
+func (Driver) DefaultGroups() int { return member.DefaultGroups }
 
 // Open implements driver.Driver.
 func (Driver) Open(ctx context.Context, s driver.Config) (driver.Cluster, error) { return Open(ctx, s) }

@@ -16,6 +16,7 @@ import (
 	"github.com/palisade-go/palisade/bench/loadgen"
 	"github.com/palisade-go/palisade/bench/process"
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/transport"
 	"github.com/palisade-go/palisade/transport/certs"
 )
@@ -57,7 +58,7 @@ func tlsFiles(dir string, id transport.Identity) transport.TLS {
 
 // Open opens the node.
 func (n *Node) Open(s OpenArgs, _ *process.Empty) error {
-	node, err := coordinator.Open(context.Background(), coordinator.Config{
+	node, err := member.Open(context.Background(), member.Config{
 		Dir: s.Dir, Cluster: clusterName, NodeID: s.NodeID, Peers: s.Peers, Groups: s.Groups, Replicas: driver.Replicas, TLS: tlsFiles(s.Certs, transport.Identity{Node: uint64(s.NodeID)}),
 		Listen: s.Listen, Logger: slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn})),
 	})

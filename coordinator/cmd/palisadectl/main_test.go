@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/transport"
 	"github.com/palisade-go/palisade/transport/certs"
@@ -82,7 +83,7 @@ func newTestCluster(t *testing.T) *testCluster {
 
 // open starts a member with an empty directory.
 func (c *testCluster) open(t *testing.T, id coordinator.NodeID) *coordinator.Coordinator {
-	member, err := coordinator.Open(t.Context(), coordinator.Config{
+	member, err := member.Open(t.Context(), member.Config{
 		Dir: t.TempDir(), Cluster: "billing", NodeID: id, Groups: 2, Join: id != 1,
 		Peers:           map[coordinator.NodeID]string{1: c.addrs[0], id: c.addrs[id-1]},
 		TLS:             certs.Files("certs", transport.Identity{Node: uint64(id)}),
@@ -109,7 +110,7 @@ func TestNameRules(t *testing.T) {
 	}
 	node, alice := issue("node-1"), issue("ops-alice")
 	node.Mapper = transport.DNSMapper(transport.NameRules{Members: []string{"node-{id}.test"}, Admins: []string{"ops-{name}.test"}})
-	member, err := coordinator.Open(t.Context(), coordinator.Config{
+	member, err := member.Open(t.Context(), member.Config{
 		Dir: t.TempDir(), Cluster: "billing", NodeID: 1, Peers: map[coordinator.NodeID]string{1: addr}, TLS: node,
 	})
 	require.NoError(t, err)

@@ -13,13 +13,14 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/contrib/gocronlock"
+	"github.com/palisade-go/palisade/coordinator/member"
 )
 
 // open starts a cluster of one member in a temporary directory.
 func open() (c *coordinator.Coordinator, cleanup func()) {
 	dir, err := os.MkdirTemp("", "palisade")
 	check(err)
-	c, err = coordinator.Open(context.Background(), coordinator.Config{Dir: dir, TTL: time.Minute})
+	c, err = member.Open(context.Background(), member.Config{Dir: dir, TTL: time.Minute})
 	check(err)
 	return c, func() {
 		c.Close()

@@ -22,6 +22,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/contrib/gocronlock"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/transport"
@@ -84,7 +85,7 @@ func runScheduler(cfg schedulerConfig) {
 		}
 	}()
 
-	c, err := coordinator.Open(ctx, coordinator.Config{Dir: cfg.Dir, Cluster: "cron", NodeID: cfg.ID, Peers: cfg.Peers, TLS: transport.Insecure})
+	c, err := member.Open(ctx, member.Config{Dir: cfg.Dir, Cluster: "cron", NodeID: cfg.ID, Peers: cfg.Peers, TLS: transport.Insecure})
 	check(err)
 	check(c.WaitReady(ctx))
 	locker, err := gocronlock.NewLocker(c, "cron/", time.Second)

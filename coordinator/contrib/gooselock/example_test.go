@@ -13,8 +13,8 @@ import (
 	"github.com/pressly/goose/v3"
 	_ "modernc.org/sqlite"
 
-	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/contrib/gooselock"
+	"github.com/palisade-go/palisade/coordinator/member"
 )
 
 var migrations = fstest.MapFS{
@@ -34,7 +34,7 @@ func Example() {
 	dir, err := os.MkdirTemp("", "palisade")
 	check(err)
 	defer os.RemoveAll(dir)
-	c, err := coordinator.Open(ctx, coordinator.Config{Dir: filepath.Join(dir, "locks"), TTL: time.Minute})
+	c, err := member.Open(ctx, member.Config{Dir: filepath.Join(dir, "locks"), TTL: time.Minute})
 	check(err)
 	defer c.Close()
 	db, err := sql.Open("sqlite", filepath.Join(dir, "shop.db"))

@@ -24,7 +24,7 @@ type Bootstrap struct {
 	Recover Recovery
 }
 
-// Recovery mirrors coordinator.Recovery. The zero value means no recovery.
+// Recovery mirrors member.Recovery. The zero value means no recovery.
 type Recovery struct {
 	From           ClusterID
 	Lost           []NodeID // sorted

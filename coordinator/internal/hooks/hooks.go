@@ -8,11 +8,7 @@ import (
 	"net"
 	"time"
 
-	"github.com/cockroachdb/pebble/v2/vfs"
-
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
-	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/diskspace"
-	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -36,23 +32,21 @@ type Env struct {
 	// MachineVersion is the newest machine version that the node claims to support. A lower
 	// one than statemachine.CurrentVersion simulates an old binary.
 	MachineVersion statemachine.Version
-	// DisablePlacement stops the node from requesting leadership of the groups that
-	// it uses most, from balancing leaders, and from stepping down when it is slow.
+	// DisablePlacement stops the node from balancing leaders, and from
+	// stepping down when it is slow.
 	DisablePlacement bool
-	// Gauge reports free disk space.
-	Gauge diskspace.Gauge
-	// LogFS holds the Raft log, StoreFS the replica states, and EngineFS
-	// Dragonboat's other files. As in production, an operation that fails for lack of
-	// disk space or file descriptors is repeated; see package shortage.
-	LogFS, StoreFS vfs.FS
-	EngineFS       raftnode.FS
+	// Gauge returns the free bytes on the file system that holds dir.
+	Gauge func(dir string) (uint64, error)
+	// FileSystems replaces a member's file systems. It must be nil or a host.FileSystems. That
+	// type is not named here, because clients would then link Pebble and Dragonboat.
+	FileSystems any
 	// OnLogWrite is called before each step of Raft saves its state, with whether that
 	// includes new entries. It may block, which stalls the replicas as a slow disk does.
 	// Unlike a file system, it is called with no mutex held, so blocking does not stop
 	// the clock of a synctest bubble.
 	OnLogWrite func(entries bool)
-	// OnChange is called after the process sees an entry, a snapshot or a leader
-	// change, and when a route changes. It must not block.
+	// OnChange is called after the process sees an entry of its session, a snapshot or a
+	// leader change, and when a route changes. It must not block.
 	OnChange func()
 	// OnStep is called before each step of a membership change, with a catalog.Action or
 	// "update catalog". It may block, but Close waits for it.
@@ -91,12 +85,6 @@ type Stats struct {
 	LeaderChanges, EarlyCampaigns, ExpiriesProposed, SnapshotsInstalled, SnapshotsCreated uint64
 }
 
-// ResolveOptions lets package history read acquire options, which are opaque. Package
-// coordinator sets it. To avoid an import cycle, its type is not declared:
-//
-//	func(c *Coordinator, keys []string, opts []AcquireOption) (access []Access, ttl, minHold, lockDelay time.Duration, cached bool)
-var ResolveOptions any
-
 type envKey struct{}
 
 // With returns a context that carries env to Open.
@@ -118,9 +106,6 @@ func From(ctx context.Context) Env {
 	}
 	if env.MachineVersion == 0 {
 		env.MachineVersion = statemachine.CurrentVersion
-	}
-	if env.Gauge == nil {
-		env.Gauge = diskspace.Free
 	}
 	if env.OnStep == nil {
 		env.OnStep = func(string) {}

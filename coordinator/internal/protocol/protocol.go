@@ -1,8 +1,8 @@
-// Package protocol defines the boundary between the lease-holding side of a
-// coordinator and the Raft groups that serve it.
+// Package protocol defines the boundary between the two sides of a coordinator: the callers,
+// which hold leases, and the members, which replicate them.
 //
-// Package host implements it with local replicas. Requests and results are plain
-// data, which package relay carries over the network.
+// A process reaches a group through a [Member], whether the replica is its own or that of
+// another process. Requests and results are plain data, which package wire encodes.
 package protocol
 
 import (
@@ -10,6 +10,7 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"slices"
 	"strconv"
 	"strings"
@@ -20,6 +21,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/transport"
 )
 
 // Reader reads the replicas of one member, which may be remote. It is safe for
@@ -42,19 +44,51 @@ type Reader interface {
 	Accepting() error
 }
 
-// Proposer submits log entries through local replicas.
-type Proposer interface {
-	// Propose submits an encoded batch without blocking, and calls done once. An
-	// error passed to done is only a hint to retry; the Sink reports whether the
-	// batch took effect.
-	Propose(group statemachine.GroupID, batch []byte, timeout time.Duration, done func(error))
+// Member is one process's access to the replicas of one member. It is safe for concurrent
+// use, and only Query, Scan and Admin block.
+type Member interface {
+	Reader
+
+	// Attach requests the state of the process's session in a group, the group's leader, and
+	// all later changes of both. They arrive at the Sink with which the Member was created.
+	Attach(statemachine.GroupID)
+
+	// Detach says that the process no longer needs the changes of a group. The Sink may still
+	// receive some.
+	Detach(statemachine.GroupID)
+
+	// Propose makes one attempt to commit an encoded batch, or to open the process's session if
+	// batch is nil. It may call failed, which must not block, as a hint to retry before the
+	// timeout. Only the Sink reports whether the batch took effect.
+	Propose(group statemachine.GroupID, batch []byte, timeout time.Duration, failed func())
+
+	// Done returns a channel that is closed when the Member can no longer be used.
+	Done() <-chan struct{}
 }
 
-// Host is the part of a member that a client does not have: its replicas.
-// Its methods are safe for concurrent use once Start has returned.
-type Host interface {
+// Replicas is the replicas of the local member, as they are offered to any process. It trusts
+// its caller. The router adapts it to a Member for the local process, and package relay checks
+// and forwards the requests of other processes.
+type Replicas interface {
 	Reader
-	Proposer
+
+	// Propose submits a log entry without blocking, and calls done once. An error passed to
+	// done is only a hint to retry; the Sink reports whether the entry took effect.
+	Propose(group statemachine.GroupID, entry []byte, timeout time.Duration, done func(error))
+
+	// Subscribe delivers the state and events of the owner's session, and the group's leader,
+	// to sink until cancel is called. It replaces the owner's previous subscription. It blocks
+	// while the replicas are starting, or while the group's replica is applying entries.
+	Subscribe(group statemachine.GroupID, owner statemachine.Owner, sink Sink) (cancel func())
+
+	// WaitKey blocks like a query with Unchanged set to digest, but builds no result.
+	WaitKey(ctx context.Context, group statemachine.GroupID, key string, digest uint64) error
+}
+
+// Host is the part of a member that a client does not have: its replicas, their life cycle
+// and their status. Its methods are safe for concurrent use once Start has returned.
+type Host interface {
+	Replicas
 
 	// Start begins to call l, possibly before Start returns. Close must be called even if
 	// Start fails.
@@ -85,10 +119,6 @@ type Host interface {
 	// Holders returns the holders of the claimed keys. The result may be stale.
 	Holders(statemachine.GroupID, []statemachine.Claim) []statemachine.Holder
 
-	// RequestLeadership asks the leader to transfer leadership to this node. It
-	// does not block; Sink.Leader reports a successful transfer.
-	RequestLeadership(statemachine.GroupID)
-
 	// Resign transfers this node's leaderships to other members. It returns when
 	// they are transferred, no transfer can succeed, or ctx is done.
 	Resign(ctx context.Context)
@@ -98,17 +128,50 @@ type Host interface {
 type Listener interface {
 	// SetCluster is called once the node has joined a cluster, and after each change.
 	SetCluster(Cluster)
-	// Sink returns the receiver of a group's changes. It is called after SetCluster.
-	Sink(statemachine.GroupID) Sink
 	// Fail reports that the node must stop.
 	Fail(error)
 }
 
-// Errors that package coordinator exports.
+// Errors that packages coordinator and member export.
 var (
 	ErrClusterChanged = errors.New("cluster was rebuilt")
 	ErrRemoved        = errors.New("member was removed")
+	ErrRolledBack     = errors.New("data directory was rolled back")
+	ErrDiskSpace      = errors.New("low disk space")
 )
+
+// Handshake rejection codes, in addition to those of package transport. They are
+// part of the wire format and must not be renumbered.
+const (
+	// CodeDirectory means that the catalog does not admit the node's data directory.
+	CodeDirectory transport.Code = 257
+	// CodeStaleDataDir means that the node runs from an outdated copy of its data
+	// directory.
+	CodeStaleDataDir transport.Code = 258
+	// CodeDuplicateNode means that another process runs from a copy of the data
+	// directory.
+	CodeDuplicateNode transport.Code = 259
+	// CodeAddress means that a member's address leads to a different node.
+	CodeAddress transport.Code = 260
+	// CodeStorage means that the rejecting node could not persist its peer record.
+	CodeStorage transport.Code = 262
+	// CodeFailed means that the rejecting node has stopped or is closing.
+	CodeFailed transport.Code = 263
+)
+
+// DiskSpaceError reports that a directory has too little free space.
+type DiskSpaceError struct {
+	Dir         string
+	FreeBytes   uint64
+	NeededBytes uint64
+}
+
+func (e *DiskSpaceError) Error() string {
+	return fmt.Sprintf("%v: %s has %d bytes free and needs %d", ErrDiskSpace, e.Dir, e.FreeBytes, e.NeededBytes)
+}
+
+// Is reports whether target is ErrDiskSpace.
+func (e *DiskSpaceError) Is(target error) bool { return target == ErrDiskSpace }
 
 // ErrOldGroup means that a feature needs a newer machine version than the group has.
 var ErrOldGroup = catalog.ErrUpgradeRequired.Errorf("this feature is available once all members run a version that supports it")
@@ -156,10 +219,11 @@ func (p Placement) All() []statemachine.NodeID { return slices.Concat(p.Stable, 
 
 // Limits on the settings of a cluster and on its requests.
 const (
-	MaxGroups          = catalog.MaxGroups
-	MinElectionTimeout = 100 * time.Millisecond
-	MaxElectionTimeout = time.Minute
-	MaxTTL             = 24 * time.Hour
+	MaxGroups              = catalog.MaxGroups
+	MinElectionTimeout     = 100 * time.Millisecond
+	DefaultElectionTimeout = time.Second
+	MaxElectionTimeout     = time.Minute
+	MaxTTL                 = 24 * time.Hour
 )
 
 // Valid reports whether the settings are within their limits.
@@ -227,6 +291,12 @@ type Query struct {
 	// WaitQueues, if set, selects the queues of these requests instead of Key.
 	WaitQueues []statemachine.LeaseID `cbor:",omitzero"`
 }
+
+// Limits on the batches of one session. A batch may exceed MaxBatchBytes by one command.
+const (
+	MaxInflightBatches = 4
+	MaxBatchBytes      = 256 << 10
+)
 
 // Limits on queries.
 const (

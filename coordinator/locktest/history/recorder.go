@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator"
-	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/bridge"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -234,7 +234,7 @@ type call struct {
 	number uint64
 }
 
-var resolveOptions = hooks.ResolveOptions.(func(*coordinator.Coordinator, []string, []coordinator.AcquireOption) (
+var resolveOptions = bridge.ResolveOptions.(func(*coordinator.Coordinator, []string, []coordinator.AcquireOption) (
 	access []coordinator.Access, ttl, minHold, lockDelay time.Duration, cached bool))
 
 // request describes an acquire. The keys must be sorted and distinct.

@@ -115,8 +115,8 @@ func TestRoute_MemberWithoutReplica(t *testing.T) {
 	})
 }
 
-// A replica reports a leader only once, which may be before its view becomes relevant.
-func TestRoute_LeaderFollowsPlacement(t *testing.T) {
+// The local replica has lost its leader, so its view says nothing about the group.
+func TestRoute_ReportsLeaderOfMemberInUse(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.self.Client, f.self.Node = "", 1
 		f.SetLeader(2)
@@ -126,15 +126,11 @@ func TestRoute_LeaderFollowsPlacement(t *testing.T) {
 		f.Hosts[1].ReportLeader(protocol.LeaderInfo{Term: 2})
 		sleep(election)
 		equal(f, "member", f.serving(), 2)
-		equal(f, "leader of the local replica", f.route().Status().Leader, 0)
-		f.place(nodes{2}, 1)
-		equal(f, "leader of the remote replica", f.route().Status().Leader, 2)
+		equal(f, "leader", f.route().Status().Leader, 2)
 
 		f.Hosts[1].ReportLeader(protocol.LeaderInfo{Leader: 3, Term: 3})
-		f.Hosts[2].ReportLeader(protocol.LeaderInfo{Term: 3})
 		sleep(0)
-		f.place(nodes{1, 2})
-		equal(f, "leader after promotion", f.route().Status().Leader, 3)
+		equal(f, "leader after a report of the unused member", f.route().Status().Leader, 2)
 	})
 }
 

@@ -10,7 +10,6 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/caller/session"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/coordinator/internal/member/relay"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
@@ -38,26 +37,16 @@ type Route struct {
 	switches   atomic.Uint64
 	watches    atomic.Int64 // queries that wait for a change
 
-	mu            sync.Mutex
-	index         statemachine.Index  // highest index delivered to the sink
-	leader        protocol.LeaderInfo // as last delivered to the sink
-	local, remote protocol.LeaderInfo // according to the local replica and the connection in use
-	reported      bool                // a member has reported the leader
+	mu       sync.Mutex
+	index    statemachine.Index  // highest index delivered to the sink
+	leader   protocol.LeaderInfo // as last delivered to the sink
+	reported bool                // a member has reported the leader
 }
 
 // target is a member and the means of reaching it.
 type target struct {
-	protocol.Reader
+	protocol.Member
 	node statemachine.NodeID
-	conn *relay.Conn // nil for the local host
-}
-
-// broken returns a channel that is closed when the connection ends.
-func (t target) broken() <-chan struct{} {
-	if t.conn == nil {
-		return nil
-	}
-	return t.conn.Done()
 }
 
 // selection is the target in use. ctx is canceled when it is replaced.
@@ -72,7 +61,7 @@ func newRoute(r *Router, group statemachine.GroupID, first target) *Route {
 		Group: group, r: r, activated: make(chan struct{}), watched: make(chan struct{}, 1),
 		suspected: make(chan struct{}, 1), preferenceChanged: make(chan struct{}, 1), moved: make(chan struct{}, 1),
 	}
-	rt.attach(first)
+	rt.selectTarget(first)
 	if r.cfg.Local != nil || group == catalog.StorageGroup || rt.stable(first.node) {
 		rt.activate()
 	}
@@ -122,7 +111,7 @@ func (rt *Route) stable(id statemachine.NodeID) bool {
 func (rt *Route) Hosted() bool { return rt.stable(rt.r.cfg.Process.Node) }
 
 // Local reports whether the route uses this process's own replica.
-func (rt *Route) Local() bool { return rt.current.Load().conn == nil }
+func (rt *Route) Local() bool { return rt.current.Load().node == rt.r.cfg.Process.Node }
 
 // Accepting returns an error if new requests must be rejected, because every member
 // that could serve them is low on disk space. It is cheap enough to call for every
@@ -148,19 +137,7 @@ func (rt *Route) Propose(s session.Send) {
 	if !rt.used.Swap(true) {
 		wait.Notify(rt.preferenceChanged)
 	}
-	if conn := rt.current.Load().conn; conn != nil {
-		conn.Propose(rt.Group, s.Data)
-		return
-	}
-	cfg := &rt.r.cfg
-	if s.Data == nil {
-		s.Data = protocol.OpenBatch(protocol.MemberSession(cfg.Secret.Owner(), cfg.Process.Node))
-	}
-	cfg.Local.Propose(rt.Group, s.Data, s.Timeout, func(err error) {
-		if err != nil {
-			rt.sink.Failed(s.Number, s.Attempt)
-		}
-	})
+	rt.current.Load().Propose(rt.Group, s.Data, s.Timeout, func() { rt.sink.Failed(s.Number, s.Attempt) })
 }
 
 // Query reads the group's state. The result reflects at least the entries already
@@ -230,16 +207,12 @@ func (rt *Route) query(ctx context.Context, t target, q protocol.Query) (protoco
 func (rt *Route) probe(ctx context.Context, id statemachine.NodeID, timeout time.Duration) (target, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	t := target{Reader: rt.r.cfg.Local, node: id}
-	if id != rt.r.cfg.Process.Node {
-		conn, err := rt.r.connect(ctx, id)
-		if err != nil {
-			return target{}, err
-		}
-		conn.Ping()
-		t.Reader, t.conn = conn, conn
+	m, err := rt.r.reach(ctx, id)
+	if err != nil {
+		return target{}, err
 	}
-	_, err := rt.query(ctx, t, protocol.Query{Linearizable: true})
+	t := target{m, id}
+	_, err = rt.query(ctx, t, protocol.Query{Linearizable: true})
 	return t, err
 }
 
@@ -249,7 +222,7 @@ func (rt *Route) probeWhileConnected(current target, id statemachine.NodeID, tim
 	ctx, cancel := context.WithCancel(rt.r.ctx)
 	defer cancel()
 	rt.r.wg.Go(func() {
-		wait.For(ctx, current.broken(), timeout)
+		wait.For(ctx, current.Done(), timeout)
 		cancel()
 	})
 	return rt.probe(ctx, id, timeout)
@@ -289,7 +262,7 @@ func (rt *Route) run() {
 			rt.search(e)
 		case <-rt.suspected:
 			rt.search(e / 10)
-		case <-current.broken():
+		case <-current.Done():
 			rt.search(0)
 		case <-rt.moved:
 			delay.reset()
@@ -371,7 +344,7 @@ func (rt *Route) search(grace time.Duration) {
 	var (
 		unready  = time.Tick(timeout) // repeats because Query can set ready meanwhile
 		seeds    = time.Tick(e / 2)
-		broken   = rt.current.Load().broken()
+		broken   = rt.current.Load().Done()
 		best     target
 		bestRank int
 		decide   <-chan time.Time
@@ -418,21 +391,17 @@ func (rt *Route) search(grace time.Duration) {
 
 // use switches to a member that has passed a probe.
 func (rt *Route) use(t target) {
-	if old := rt.current.Load(); old.conn != t.conn {
+	if old := rt.current.Load(); old.Member != t.Member {
+		wasLocal := rt.Local()
 		rt.switches.Add(1)
-		rt.attach(t)
-		rt.reportLeader()
+		rt.selectTarget(t)
+		t.Attach(rt.Group) // t reports the leader, which makes the session resend
 		old.cancel()
-		if old.conn != nil {
-			old.conn.Detach(rt.Group)
-		}
-		if t.conn == nil {
-			rt.sink.Resend() // a remote member causes this by reporting its leader
-		}
-		if log := rt.r.cfg.Logger; old.conn == nil && rt.Hosted() {
-			log.Warn("local replica cannot serve requests; using another member", "group", rt.Group, "member", t.node)
+		old.Detach(rt.Group)
+		if wasLocal && rt.Hosted() {
+			rt.r.cfg.Logger.Warn("local replica cannot serve requests; using another member", "group", rt.Group, "member", t.node)
 		} else if rt.ready.Load() || rt.used.Load() {
-			log.Info("switched member", "group", rt.Group, "member", t.node)
+			rt.r.cfg.Logger.Info("switched member", "group", rt.Group, "member", t.node)
 		}
 		defer rt.r.cfg.OnChange()
 	}
@@ -440,17 +409,12 @@ func (rt *Route) use(t target) {
 	rt.setReady(true)
 }
 
-// attach makes t the current target. The local host needs no subscription, because
-// it always delivers its events.
-func (rt *Route) attach(t target) {
+// selectTarget makes t the current target.
+func (rt *Route) selectTarget(t target) {
 	ctx, cancel := context.WithCancel(rt.r.ctx)
 	rt.mu.Lock()
-	rt.remote = rt.leader // until t reports
+	defer rt.mu.Unlock()
 	rt.current.Store(&selection{t, ctx, cancel})
-	rt.mu.Unlock()
-	if t.conn != nil {
-		t.conn.Attach(rt.Group)
-	}
 }
 
 func (rt *Route) setReady(ready bool) {
@@ -459,26 +423,10 @@ func (rt *Route) setReady(ready bool) {
 	}
 }
 
-// reportLeader tells the sink if the leader has changed. A process reports the view of its
-// own replica if that is stable, and otherwise that of the member in use.
-func (rt *Route) reportLeader() {
-	rt.mu.Lock()
-	defer rt.mu.Unlock()
-	info := rt.remote
-	if rt.Hosted() || rt.Local() {
-		info = rt.local
-	}
-	if info != rt.leader {
-		rt.leader = info
-		rt.sink.Leader(info)
-		wait.Notify(rt.preferenceChanged)
-	}
-}
-
 // source passes one member's changes to a route's sink.
 type source struct {
-	rt   *Route
-	conn *relay.Conn // nil for the local host
+	rt     *Route
+	member protocol.Member
 }
 
 func (s source) Applied(index statemachine.Index, events []statemachine.Event) {
@@ -497,26 +445,28 @@ func (s source) advance(index statemachine.Index) {
 	s.rt.index = max(s.rt.index, index)
 }
 
+// Leader ignores the members that are not in use. Events are the same on all replicas, but
+// a member that has been cut off may believe in a leader that no longer exists.
 func (s source) Leader(info protocol.LeaderInfo) {
 	rt := s.rt
 	rt.mu.Lock()
-	inUse := rt.current.Load().conn == s.conn
-	if s.conn == nil {
-		rt.local = info
-	} else if inUse {
-		rt.remote = info
+	if rt.current.Load().Member != s.member {
+		rt.mu.Unlock()
+		return
 	}
-	// Nothing can have been lost before the first report on the first connection.
-	initial := s.conn != nil && !rt.reported && rt.switches.Load() == 0
+	// Nothing can have been lost before the first report of the first member.
+	initial := !rt.reported && rt.switches.Load() == 0
 	rt.reported = true
+	if info != rt.leader {
+		rt.leader = info
+		rt.sink.Leader(info)
+		wait.Notify(rt.preferenceChanged)
+	}
 	rt.mu.Unlock()
 
-	rt.reportLeader()
-	switch {
-	case !inUse:
-	case info.Leader == 0:
+	if info.Leader == 0 {
 		wait.Notify(rt.suspected)
-	case !initial:
+	} else if !initial {
 		rt.sink.Resend()
 	}
 }

@@ -36,10 +36,11 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator/internal/caller/router/remote"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/coordinator/internal/member/relay"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/routing"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
@@ -48,7 +49,7 @@ import (
 // Config configures a Router. Its functions must not block.
 type Config struct {
 	Process statemachine.Process
-	Secret  relay.Secret
+	Secret  wire.Secret
 	Dialer  transport.StreamDialer
 	Logger  *slog.Logger
 
@@ -84,11 +85,12 @@ type Sink interface {
 // Router holds a process's routes and connections. It is safe for concurrent use.
 type Router struct {
 	cfg       Config
+	local     *localMember // nil on a client
 	ctx       context.Context
 	cancel    context.CancelFunc
 	wg        sync.WaitGroup
 	needSeeds chan struct{}
-	recovered chan *relay.Conn // passes a connection with a higher epoch to Successor
+	recovered chan *remote.Conn // passes a connection with a higher epoch to Successor
 
 	// These fields are set before connected is closed.
 	connected chan struct{}
@@ -106,8 +108,8 @@ type Router struct {
 // member is the connection state of another process. It is guarded by Router.mu.
 type member struct {
 	address string
-	conn    *relay.Conn // nil if not connected
-	err     error       // why the last dial or connection failed
+	conn    *remote.Conn // nil if not connected
+	err     error        // why the last dial or connection failed
 	dialing bool
 	dialAt  time.Time // earliest time for the next dial
 	backoff backoff
@@ -123,10 +125,15 @@ const (
 // New returns a Router. It does nothing until Start is called.
 func New(cfg Config) *Router {
 	r := &Router{
-		cfg: cfg, needSeeds: make(chan struct{}, 1), recovered: make(chan *relay.Conn), connected: make(chan struct{}),
+		cfg: cfg, needSeeds: make(chan struct{}, 1), recovered: make(chan *remote.Conn), connected: make(chan struct{}),
 		members: map[statemachine.NodeID]*member{}, seeds: map[string]error{},
 	}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
+	if cfg.Local != nil {
+		r.local = newLocalMember(cfg.Local, cfg.Secret.Owner(), cfg.Process.Node, func(g statemachine.GroupID) protocol.Sink {
+			return source{r.routes[g-1], r.local}
+		})
+	}
 	return r
 }
 
@@ -138,6 +145,9 @@ func (r *Router) initLocked(cluster protocol.Cluster, first target) {
 		rt := newRoute(r, statemachine.GroupID(i+1), first)
 		rt.sink = r.cfg.NewSink(cluster, rt)
 		r.routes = append(r.routes, rt)
+	}
+	for _, rt := range r.routes {
+		first.Attach(rt.Group) // before any proposal, which may follow the next line
 	}
 	close(r.connected)
 	for _, rt := range r.routes {
@@ -157,7 +167,8 @@ func (r *Router) updateLocked(cluster protocol.Cluster) {
 	for id, m := range r.members {
 		// A replaced process may still answer pings, without knowing about its replacement.
 		if _, ok := cluster.Members[id]; !ok || cluster.Directories[id] != old.Directories[id] {
-			if delete(r.members, id); m.conn != nil {
+			delete(r.members, id)
+			if m.conn != nil {
 				m.conn.Close()
 			}
 		}
@@ -171,7 +182,6 @@ func (r *Router) updateLocked(cluster protocol.Cluster) {
 	}
 	for i, rt := range r.routes {
 		if !reflect.DeepEqual(old.Placement[i], cluster.Placement[i]) {
-			rt.reportLeader()
 			wait.Notify(rt.moved)
 		}
 		if old.Recovering && !cluster.Recovering {
@@ -193,8 +203,7 @@ func (r *Router) learnLocked(c protocol.Cluster) {
 // hostListener implements protocol.Listener.
 type hostListener struct{ r *Router }
 
-func (l hostListener) Sink(g statemachine.GroupID) protocol.Sink { return source{l.r.routes[g-1], nil} }
-func (l hostListener) Fail(err error)                            { l.r.cfg.OnFatal(err) }
+func (l hostListener) Fail(err error) { l.r.cfg.OnFatal(err) }
 
 func (l hostListener) SetCluster(cluster protocol.Cluster) {
 	r := l.r
@@ -203,7 +212,7 @@ func (l hostListener) SetCluster(cluster protocol.Cluster) {
 	if r.Connected() {
 		r.updateLocked(cluster)
 	} else {
-		r.initLocked(cluster, target{node: r.cfg.Process.Node, Reader: r.cfg.Local})
+		r.initLocked(cluster, target{r.local, r.cfg.Process.Node})
 	}
 }
 
@@ -321,7 +330,7 @@ func (r *Router) askAny(ctx context.Context, req protocol.AdminRequest) (result 
 	if r.cfg.Local != nil {
 		return r.cfg.Local.Admin(ctx, req)
 	}
-	var conns []*relay.Conn
+	var conns []*remote.Conn
 	r.mu.Lock()
 	for _, m := range r.members {
 		if m.conn != nil {
@@ -334,7 +343,7 @@ func (r *Router) askAny(ctx context.Context, req protocol.AdminRequest) (result 
 	defer cancel()
 	var first sync.Once
 	err = errors.New("no member responded")
-	staggered(ctx, conns, func(conn *relay.Conn) {
+	staggered(ctx, conns, func(conn *remote.Conn) {
 		if response, failed := conn.Admin(ctx, req); failed == nil {
 			first.Do(func() { result, err = response, nil })
 			cancel()
@@ -381,8 +390,22 @@ func (r *Router) reportsSeed(err error) bool {
 	return err != nil && !r.Connected() || errors.Is(err, protocol.ErrClusterChanged)
 }
 
+// reach returns the means of reaching a member, for a probe. If that is a connection, reach
+// also pings it, so that one that carries nothing is closed and dialed again.
+func (r *Router) reach(ctx context.Context, id statemachine.NodeID) (protocol.Member, error) {
+	if id == r.cfg.Process.Node {
+		return r.local, nil
+	}
+	conn, err := r.connect(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	conn.Ping()
+	return conn, nil
+}
+
 // connect returns a connection to a member. It keeps dialing until ctx is done.
-func (r *Router) connect(ctx context.Context, id statemachine.NodeID) (*relay.Conn, error) {
+func (r *Router) connect(ctx context.Context, id statemachine.NodeID) (*remote.Conn, error) {
 	for ctx.Err() == nil {
 		r.mu.Lock()
 		m := r.members[id]
@@ -444,7 +467,7 @@ func (r *Router) logFailure(address string, previous, err error) {
 func (r *Router) dial(ctx context.Context, address string) (statemachine.NodeID, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
-	conn, err := relay.Dial(ctx, r.cfg.Dialer, address, r.cfg.Secret, r.cfg.Process.Instance)
+	conn, err := remote.Dial(ctx, r.cfg.Dialer, address, r.cfg.Secret, r.cfg.Process.Instance)
 	if err != nil {
 		return 0, err
 	}
@@ -464,7 +487,7 @@ func (r *Router) dial(ctx context.Context, address string) (statemachine.NodeID,
 }
 
 // register starts using conn, unless its member is already connected.
-func (r *Router) register(conn *relay.Conn) (used bool, err error) {
+func (r *Router) register(conn *remote.Conn) (used bool, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	c := conn.Cluster
@@ -472,7 +495,7 @@ func (r *Router) register(conn *relay.Conn) (used bool, err error) {
 	case !listed:
 		return false, fmt.Errorf("node %d was removed", conn.Node)
 	case !r.Connected():
-		r.initLocked(c, target{conn, conn.Node, conn})
+		r.initLocked(c, target{conn, conn.Node})
 		r.cfg.Logger.Info("connected to cluster", "member", conn.Node, "cluster_id", c.ID.String(), "epoch", c.Epoch)
 	case c.ID != r.cluster.ID || c.Groups != r.cluster.Groups:
 		return false, r.otherClusterError(conn)
@@ -506,7 +529,7 @@ func (r *Router) register(conn *relay.Conn) (used bool, err error) {
 	return true, nil
 }
 
-func (r *Router) otherClusterError(conn *relay.Conn) error {
+func (r *Router) otherClusterError(conn *remote.Conn) error {
 	err := fmt.Errorf("%w: node %d is in cluster %v with epoch %d, but this process uses cluster %v with epoch %d",
 		protocol.ErrClusterChanged, conn.Node, conn.Cluster.ID, conn.Cluster.Epoch, r.cluster.ID, r.cluster.Epoch)
 	if conn.Cluster.Epoch > r.cluster.Epoch {

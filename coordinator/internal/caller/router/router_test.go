@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/caller/session"
-	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/diskspace"
 	"github.com/palisade-go/palisade/coordinator/internal/member/relay"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/fakehost"
@@ -164,7 +163,7 @@ func (f *fixture) start(seeds ...string) {
 		OnFatal:  func(err error) { f.replaced.Store(errors.Is(err, protocol.ErrClusterChanged)) },
 	}
 	if h := f.Hosts[cfg.Process.Node]; h != nil {
-		cfg.Local, h.Owner = h, cfg.Secret.Owner()
+		cfg.Local = h
 	}
 	f.router = New(cfg)
 	f.Cleanup(func() { _ = f.router.Close() })
@@ -405,7 +404,7 @@ func TestRoute_LowDisk(t *testing.T) {
 
 		setLow(true, true, true)
 		equal(f, "member", f.serving(), 3) // leases can still be renewed
-		f.is(f.route().Accepting(), diskspace.ErrLow)
+		f.is(f.route().Accepting(), protocol.ErrDiskSpace)
 
 		setLow(false, true, true)
 		equal(f, "member", f.serving(), 1)

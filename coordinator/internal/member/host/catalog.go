@@ -134,7 +134,7 @@ func (h *Host) updateCatalog() error {
 			return nil
 		}
 		if c.ProvesRollback(old.Catalog, old.Directory) {
-			h.fail(fmt.Errorf("%w: it predates the growth of the cluster from a single member", ErrRolledBack))
+			h.fail(fmt.Errorf("%w: it predates the growth of the cluster from a single member", protocol.ErrRolledBack))
 			return nil
 		}
 		superseded := c.Supersedes(old.Catalog)
@@ -228,7 +228,7 @@ func (h *Host) memberErr(s datadir.State) error {
 	case m.Directory == "" || m.Replacing:
 		return notMember.Errorf("waiting for the cluster to accept this data directory; see `palisadectl status`")
 	case m.Directory == s.RolledBack:
-		return fmt.Errorf("%w: %w: %s", notMember, ErrRolledBack, s.Catalog.RepairAdvice(s.Node, h.gate.Reports()))
+		return fmt.Errorf("%w: %w: %s", notMember, protocol.ErrRolledBack, s.Catalog.RepairAdvice(s.Node, h.gate.Reports()))
 	}
 	return notMember.Errorf("node %d has an empty data directory: if the previous one is lost, %s", s.Node, s.Catalog.RepairAdvice(s.Node, h.gate.Reports()))
 }
@@ -317,7 +317,6 @@ func (h *Host) report() catalog.Report {
 			if p := h.progress[group]; p.ID == replica.ID {
 				replica.CaughtUp, replica.Membership = p.CaughtUp, p.Membership
 			}
-			replica.Pinned = replica.Term != 0 && h.cfg.Pinned != nil && h.cfg.Pinned(group)
 			r.Replicas[group] = replica
 		}
 	}

@@ -10,10 +10,11 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/palisade-go/palisade/coordinator/internal/caller/router/remote"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
-	"github.com/palisade-go/palisade/coordinator/internal/member/relay"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -243,12 +244,12 @@ func TestRollback_MarkerSurvivesRestart(t *testing.T) {
 		cl.wipe(3)
 		require.NoError(t, os.CopyFS(cl.dir(3), os.DirFS(backup)))
 		cl.start(3)
-		cl.waitFor(func() bool { return errors.Is(cl.nodes[3].failure(), ErrRolledBack) })
+		cl.waitFor(func() bool { return errors.Is(cl.nodes[3].failure(), protocol.ErrRolledBack) })
 
 		cl.stop(3)
 		cl.start(3)
 		require.False(t, cl.nodes[3].HasReplica(1))
-		require.ErrorIs(t, cl.nodes[3].Health().MemberErr, ErrRolledBack)
+		require.ErrorIs(t, cl.nodes[3].Health().MemberErr, protocol.ErrRolledBack)
 		cl.change(1, catalog.OpReplace, 3)
 		cl.stop(2)
 		cl.waitReady(1, 3)
@@ -273,7 +274,7 @@ func TestRollback_FormerSoleVoter(t *testing.T) {
 		cl.waitReady(1)
 		cl.start(2, 3)
 		cl.waitReady(2, 3)
-		require.ErrorIs(t, cl.nodes[1].failure(), ErrRolledBack)
+		require.ErrorIs(t, cl.nodes[1].failure(), protocol.ErrRolledBack)
 
 		cl.stop(1)
 		cl.start(1)
@@ -323,7 +324,7 @@ func TestRemove_ClosesRelayConnections(t *testing.T) {
 		cl.peers = []nodeID{1, 2, 3, 4}
 		cl.start(cl.peers...)
 		cl.waitReady(cl.peers...)
-		conn, err := relay.Dial(t.Context(), cl.nodes[1], address(4), relay.Secret{}, "")
+		conn, err := remote.Dial(t.Context(), cl.nodes[1], address(4), wire.Secret{}, "")
 		require.NoError(t, err)
 		go conn.Run(nil, func(protocol.Cluster) {})
 		cl.change(1, catalog.OpRemove, 4)

@@ -14,6 +14,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
+
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
@@ -30,16 +32,12 @@ import (
 	"github.com/palisade-go/palisade/transport"
 )
 
-// ErrRolledBack means that the data directory is an old copy.
-var ErrRolledBack = raftnode.ErrRolledBack
-
-// Config configures a Host. It mirrors a validated coordinator.Config.
+// Config configures a Host. It mirrors a validated member.Config.
 type Config struct {
 	Dir             string
 	Cluster         string
 	Node            statemachine.NodeID
 	Peers           map[statemachine.NodeID]string
-	Owner           statemachine.Owner
 	Listen          string // empty if the node has no network
 	ClientLimits    relay.Limits
 	TLS             transport.TLS
@@ -52,8 +50,22 @@ type Config struct {
 	// WrapRejection converts a rejected handshake into the error that the Host
 	// logs and reports.
 	WrapRejection func(*transport.RejectedError) error
-	// Pinned, if set, reports whether leader balancing must skip a group. It must not block.
-	Pinned func(statemachine.GroupID) bool
+}
+
+// FileSystems is the type of hooks.Env.FileSystems. A nil field selects the operating system's
+// file system. As in production, an operation that fails for lack of disk space or file
+// descriptors is repeated; see package shortage.
+type FileSystems struct {
+	Log    vfs.FS      // holds the Raft log
+	Store  vfs.FS      // holds the replicas' states
+	Engine raftnode.FS // holds Dragonboat's other files
+}
+
+func (c Config) fileSystems() FileSystems {
+	if c.Env.FileSystems == nil {
+		return FileSystems{}
+	}
+	return c.Env.FileSystems.(FileSystems)
 }
 
 // Host runs the local replicas. It implements protocol.Host.
@@ -78,9 +90,10 @@ type Host struct {
 	closers  []io.Closer // the network listener, then the network
 
 	// Set by startRaft, once the node has the catalog of a running cluster.
-	raft     atomic.Pointer[raftnode.Node]
-	relay    atomic.Pointer[relay.Server]
-	raftTime clock.Instant // valid once raft is set
+	raft        atomic.Pointer[raftnode.Node]
+	relay       atomic.Pointer[relay.Server]
+	raftTime    clock.Instant // valid once raft is set
+	raftStarted chan struct{} // closed once raft is set
 
 	mu       sync.Mutex
 	offered  *catalog.Catalog // the best catalog received so far
@@ -94,7 +107,10 @@ func (h *Host) node() *raftnode.Node { return h.raft.Load() }
 // Open locks the data directory and opens the state store, creating both if
 // necessary. It does not contact other nodes.
 func Open(ctx context.Context, cfg Config) (*Host, error) {
-	h := &Host{cfg: cfg, log: cfg.Logger.With("node", cfg.Node), progress: map[statemachine.GroupID]catalog.ReplicaReport{}}
+	if cfg.Env.Gauge == nil {
+		cfg.Env.Gauge = diskspace.Free
+	}
+	h := &Host{raftStarted: make(chan struct{}), cfg: cfg, log: cfg.Logger.With("node", cfg.Node), progress: map[statemachine.GroupID]catalog.ReplicaReport{}}
 
 	h.shortage = shortage.New(h.log)
 
@@ -124,7 +140,7 @@ func Open(ctx context.Context, cfg Config) (*Host, error) {
 	if err := h.checkState(h.id.State()); err != nil {
 		return nil, errors.Join(err, h.id.Close())
 	}
-	h.store, err = pebblestore.Open(filepath.Join(cfg.Dir, datadir.MachinesDir), pebblestore.Options{FS: h.shortage.PebbleFS(cfg.Env.StoreFS), Logger: cfg.Logger})
+	h.store, err = pebblestore.Open(filepath.Join(cfg.Dir, datadir.MachinesDir), pebblestore.Options{FS: h.shortage.PebbleFS(cfg.fileSystems().Store), Logger: cfg.Logger})
 	if err != nil {
 		return nil, errors.Join(h.explain(err), h.id.Close())
 	}
@@ -200,6 +216,7 @@ func (h *Host) startRaft(c *catalog.Catalog) error {
 	}
 	h.raftTime = h.cfg.Env.Clock.Now()
 	h.raft.Store(node)
+	close(h.raftStarted)
 	h.loop(h.plan)
 	for i := range c.Groups {
 		h.loop((&reconciler{Host: h, group: statemachine.GroupID(i + 1)}).step)
@@ -214,7 +231,6 @@ func (h *Host) nodeConfig(c *catalog.Catalog) raftnode.Config {
 	cfg, s := h.cfg, h.id.State()
 	return raftnode.Config{
 		Node:            cfg.Node,
-		Owner:           cfg.Owner,
 		Catalog:         c,
 		Directory:       s.Directory,
 		Started:         s.Started,
@@ -228,15 +244,15 @@ func (h *Host) nodeConfig(c *catalog.Catalog) raftnode.Config {
 		Store:           h.store,
 		ElectionTimeout: cfg.ElectionTimeout,
 		Logger:          cfg.Logger,
-		Sink:            h.listener.Sink,
+		Sink:            func(statemachine.GroupID) protocol.Sink { return discardSink{} },
 		OnChange:        h.changed.Broadcast,
 		OnRollback:      h.fail,
 		Clock:           cfg.Env.Clock,
 		SnapshotEntries: cfg.Env.SnapshotEntries,
 		Gauge:           cfg.Env.Gauge,
 		OnLogWrite:      cfg.Env.OnLogWrite,
-		LogFS:           h.shortage.PebbleFS(cfg.Env.LogFS),
-		FS:              raftnode.WaitingFS(cfg.Env.EngineFS, h.shortage),
+		LogFS:           h.shortage.PebbleFS(cfg.fileSystems().Log),
+		FS:              raftnode.WaitingFS(cfg.fileSystems().Engine, h.shortage),
 	}
 }
 
@@ -251,7 +267,7 @@ func (h *Host) fail(err error) {
 // recordFailure returns a fatal error in its public form. It marks a directory that was
 // rolled back, because the proof may be unavailable after a restart.
 func (h *Host) recordFailure(err error) error {
-	if !errors.Is(err, ErrRolledBack) {
+	if !errors.Is(err, protocol.ErrRolledBack) {
 		return h.explain(err)
 	}
 	err = fmt.Errorf("%w; restart this node, which discards the data, then %s", err, catalog.ReplaceAdvice(h.cfg.Node))
@@ -335,3 +351,9 @@ func directoryError(dir string, err error) error {
 	}
 	return err
 }
+
+type discardSink struct{}
+
+func (discardSink) Applied(statemachine.Index, []statemachine.Event) {}
+func (discardSink) Installed(statemachine.SessionState)              {}
+func (discardSink) Leader(protocol.LeaderInfo)                       {}

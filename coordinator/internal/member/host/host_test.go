@@ -69,10 +69,9 @@ type testNode struct {
 	failed atomic.Pointer[error]
 }
 
-func (*testNode) SetCluster(protocol.Cluster)             {}
-func (*testNode) Sink(statemachine.GroupID) protocol.Sink { return discardSink{} }
-func (n *testNode) Fail(err error)                        { n.failed.Store(&err) }
-func (n *testNode) failure() error                        { return *cmp.Or(n.failed.Load(), new(error)) }
+func (*testNode) SetCluster(protocol.Cluster) {}
+func (n *testNode) Fail(err error)            { n.failed.Store(&err) }
+func (n *testNode) failure() error            { return *cmp.Or(n.failed.Load(), new(error)) }
 
 func address(id nodeID) string { return fmt.Sprintf("node-%d:1", id) }
 
@@ -85,7 +84,7 @@ func (cl *cluster) open(id nodeID) error {
 	}
 	env := hooks.From(cl.t.Context())
 	env.Network = cl.network.Join
-	env.LogFS, env.StoreFS = nosync.PebbleFS, nosync.PebbleFS // preallocation costs CPU time
+	env.FileSystems = FileSystems{Log: nosync.PebbleFS, Store: nosync.PebbleFS} // preallocation costs CPU time
 	env.OnStep = func(string) { time.Sleep(cl.delay) }
 	env.Dialer = func(self transport.Identity) transport.StreamDialer { return cl.network.Dialer(self, address(id)) }
 	cfg := Config{
@@ -204,12 +203,6 @@ func TestDirectoryError_Classifies(t *testing.T) {
 		}
 	}
 }
-
-type discardSink struct{}
-
-func (discardSink) Applied(statemachine.Index, []statemachine.Event) {}
-func (discardSink) Installed(statemachine.SessionState)              {}
-func (discardSink) Leader(protocol.LeaderInfo)                       {}
 
 // Routers send nothing during the wait, but members must not rely on that.
 func TestPropose_FailsDuringRecoveryWait(t *testing.T) {

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/coordinator/internal/member/host/admission"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
@@ -31,7 +30,7 @@ func (h *Host) status(c *catalog.Catalog, reports catalog.Reports) catalog.Statu
 	s := c.Status(reports, h.sinceBootstrap())
 	for i, m := range s.Members {
 		r := h.gate.Rejection(m.ID)
-		if _, reported := reports[m.ID]; reported || r == nil || r.Code == admission.CodeFailed {
+		if _, reported := reports[m.ID]; reported || r == nil || r.Code == protocol.CodeFailed {
 			continue
 		}
 		s.Members[i].Problem = fmt.Sprintf("node %d is unreachable from node %d: %s; check its configuration and log", m.ID, h.cfg.Node, r.Reason)
@@ -253,7 +252,6 @@ func (h *Host) balanceLeaders() {
 	confirmed, interval := false, balanceElections*h.cfg.ElectionTimeout
 	// Jitter keeps members from choosing the same target at the same time.
 	for wait.Sleep(h.ctx, interval+rand.N(interval/2)) {
-		h.publish() // Pinned changes without a notification
 		t := h.id.State().Catalog.BalanceLeaders(h.cfg.Node, h.gate.Reports())
 		if t.Group != 0 && confirmed {
 			h.node().StepDown(h.ctx, t.Group, t.To)

@@ -57,9 +57,11 @@ func (h *Host) openNetwork() (err error) {
 		OnCatalog:     h.offer,
 		OnChange:      h.changed.Broadcast,
 		OnDown:        func(node statemachine.NodeID, closed time.Time) { h.node().SetPeerDown(node, closed) },
-		OnRejected:    func(r *transport.RejectedError) { h.fail(fmt.Errorf("%w: %w", ErrRolledBack, h.cfg.WrapRejection(r))) },
-		Explain:       h.cfg.WrapRejection,
-		Logger:        h.log,
+		OnRejected: func(r *transport.RejectedError) {
+			h.fail(fmt.Errorf("%w: %w", protocol.ErrRolledBack, h.cfg.WrapRejection(r)))
+		},
+		Explain: h.cfg.WrapRejection,
+		Logger:  h.log,
 	}, h.report())
 	// The cluster ID may be unknown at this point, so the transport compares only names.
 	endpoint := transport.Endpoint{Cluster: h.cfg.Cluster, Serve: h.serve, Admit: h.gate.Admit, Self: transport.Hello{

@@ -63,7 +63,7 @@ func (h *Host) Query(ctx context.Context, group statemachine.GroupID, q protocol
 	return result, err
 }
 
-// WaitKey implements relay.Replicas.
+// WaitKey implements protocol.Host.
 func (h *Host) WaitKey(ctx context.Context, group statemachine.GroupID, key string, digest uint64) error {
 	return h.node().WaitKey(ctx, group, key, digest)
 }
@@ -101,9 +101,14 @@ func (h *Host) revoke(ctx context.Context, c statemachine.Revoke) error {
 	return nil
 }
 
-// Subscribe implements relay.Replicas.
+// Subscribe implements protocol.Host.
 func (h *Host) Subscribe(group statemachine.GroupID, owner statemachine.Owner, sink protocol.Sink) (cancel func()) {
-	return h.node().Subscribe(group, owner, sink)
+	select {
+	case <-h.raftStarted:
+		return h.node().Subscribe(group, owner, sink)
+	case <-h.ctx.Done():
+		return func() {}
+	}
 }
 
 // HasReplica implements protocol.Host.
@@ -140,13 +145,6 @@ func (h *Host) Holders(group statemachine.GroupID, claims []statemachine.Claim) 
 		}
 	})
 	return holders
-}
-
-// RequestLeadership implements protocol.Host.
-func (h *Host) RequestLeadership(group statemachine.GroupID) {
-	if !h.node().Slow() {
-		_ = h.node().Transfer(group, h.cfg.Node) // best effort
-	}
 }
 
 // Resign implements protocol.Host.

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/diskspace"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 )
 
 // Free space is checked more often as it shrinks, so that a writer must exceed 1
@@ -37,7 +38,7 @@ type diskMonitor struct {
 	backoffs    transferBackoffs
 
 	free atomic.Uint64
-	low  atomic.Pointer[diskspace.Error] // nil if there is enough space
+	low  atomic.Pointer[protocol.DiskSpaceError] // nil if there is enough space
 }
 
 func newDiskMonitor(n *Node) *diskMonitor {
@@ -82,7 +83,7 @@ func (d *diskMonitor) check() {
 	}
 	switch {
 	case low:
-		lowErr := &diskspace.Error{Dir: n.cfg.Dir, FreeBytes: free, NeededBytes: d.level.NeededBytes()}
+		lowErr := &protocol.DiskSpaceError{Dir: n.cfg.Dir, FreeBytes: free, NeededBytes: d.level.NeededBytes()}
 		d.low.Store(lowErr)
 		if changed {
 			n.log.Warn("low disk space; transferring leadership",
@@ -96,7 +97,7 @@ func (d *diskMonitor) check() {
 }
 
 // DiskSpace returns the free bytes at the last check. While space is low, it also
-// returns an error that wraps diskspace.ErrLow. It never blocks.
+// returns an error that wraps protocol.ErrDiskSpace. It never blocks.
 func (n *Node) DiskSpace() (free uint64, err error) {
 	if n == nil {
 		return 0, nil

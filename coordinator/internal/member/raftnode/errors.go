@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/palisade-go/palisade/coordinator/internal/member/raftlog"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 )
 
 // Outcomes of an unconfirmed proposal.
@@ -55,7 +56,7 @@ var (
 	// them was lost or restored from a backup.
 	ErrTorn = errors.New("raftnode: log and store are inconsistent")
 	// ErrRolledBack means that the directory lacks state that other members know it had.
-	ErrRolledBack = errors.New("data directory was rolled back")
+	ErrRolledBack = protocol.ErrRolledBack
 	// ErrEngine means that Dragonboat failed for any other reason.
 	ErrEngine = errors.New("raftnode: Dragonboat error")
 )

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/diskspace"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -152,7 +153,7 @@ func TestDiskMonitor_TransfersToReachablePeer(t *testing.T) {
 		low.Store(true)
 		eventually(t, "low disk space", func() bool {
 			_, err := c.peers[1].node.DiskSpace()
-			return errors.Is(err, diskspace.ErrLow)
+			return errors.Is(err, protocol.ErrDiskSpace)
 		})
 		time.Sleep(election / 2)
 		require.EqualValues(t, 3, c.leader(1).id)

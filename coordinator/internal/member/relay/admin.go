@@ -7,13 +7,14 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
 // admin describes the cluster to any peer, but lets only nodes and admins change it or
 // revoke locks.
-func (c *serverConn) admin(ctx context.Context, r request, _ <-chan struct{}) (err error) {
+func (c *serverConn) admin(ctx context.Context, r wire.Request, _ <-chan struct{}) (err error) {
 	var result protocol.AdminResult
 	switch peer, change := c.stream.Peer(), r.Admin.Change; {
 	case r.Admin.Revoke != nil:
@@ -30,7 +31,7 @@ func (c *serverConn) admin(ctx context.Context, r request, _ <-chan struct{}) (e
 		}
 	}
 	if err == nil {
-		c.respond(outgoing{response: response{ID: r.ID, Admin: &result}, size: statusBytes})
+		c.respond(outgoing{Response: wire.Response{ID: r.ID, Admin: &result}, size: statusBytes})
 	}
 	return err
 }

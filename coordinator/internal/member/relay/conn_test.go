@@ -8,12 +8,13 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/fakehost"
 	sm "github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
 
-var validWelcome = marshal(welcome{Version: version, Cluster: fakehost.New(1).Config})
+var validWelcome = marshal(wire.Welcome{Version: wire.Version, Cluster: fakehost.New(1).Config})
 
 func TestConn_MatchesLocalReplica(t *testing.T) {
 	run(t, func(f *fixture) {
@@ -37,7 +38,7 @@ func TestConn_MatchesLocalReplica(t *testing.T) {
 
 		f.host.SetLag(time.Hour)
 		c.Detach(1)
-		c.Propose(1, nil)
+		c.Propose(1, nil, 0, nil)
 		time.Sleep(time.Minute)
 		f.equal("subscriptions", f.host.Subscribers(), 0)
 		f.must(c.Err())
@@ -82,7 +83,7 @@ func TestConn_ExcessQueriesWaitAndCanBeCanceled(t *testing.T) {
 		f.host.SetLag(time.Hour)
 		ctx, cancel := context.WithCancel(f.Context())
 		var wg sync.WaitGroup
-		for range 2 * maxQueries {
+		for range 2 * wire.MaxQueries {
 			wg.Go(func() {
 				if _, err := c.Query(ctx, 1, protocol.Query{Key: "k", Linearizable: true}); !errors.Is(err, context.Canceled) {
 					f.Errorf("Query = %v, want context.Canceled", err)
@@ -103,10 +104,10 @@ func TestDial_BadWelcome(t *testing.T) {
 		err      string
 		rejected bool
 	}{
-		"version":            {welcome{Version: 9}, "client has protocol version 3, member has 9", true},
+		"version":            {wire.Welcome{Version: 9}, "client has protocol version 3, member has 9", true},
 		"version_and_format": {map[string]int{"Version": 9, "Cluster": 1}, "client has protocol version 3, member has 9", true},
-		"refused":            {welcome{Version: version, Error: "busy"}, "busy", false},
-		"cluster":            {welcome{Version: version}, "invalid cluster", false},
+		"refused":            {wire.Welcome{Version: wire.Version, Error: "busy"}, "busy", false},
+		"cluster":            {wire.Welcome{Version: wire.Version}, "invalid cluster", false},
 		"malformed":          {"welcome", "protocol violation", false},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -119,8 +120,8 @@ func TestDial_BadWelcome(t *testing.T) {
 	}
 }
 
-func applied(seq uint64, group sm.GroupID) response {
-	return response{Seq: seq, Group: group, Events: []event{{Applied: &sm.Applied{}}}}
+func applied(seq uint64, group sm.GroupID) wire.Response {
+	return wire.Response{Seq: seq, Group: group, Events: []wire.Event{{Applied: &sm.Applied{}}}}
 }
 
 func TestConn_BadResponseIsNotDelivered(t *testing.T) {
@@ -131,11 +132,11 @@ func TestConn_BadResponseIsNotDelivered(t *testing.T) {
 		"gap":               {marshal(applied(3, 1)), "got response 3, want 2"},
 		"duplicate":         {marshal(applied(1, 1)), "got response 1, want 2"},
 		"group":             {marshal(applied(2, 3)), "unknown group 3"},
-		"event":             {marshal(response{Seq: 2, Group: 1, Events: []event{{}}}), "unknown event"},
+		"event":             {marshal(wire.Response{Seq: 2, Group: 1, Events: []wire.Event{{}}}), "unknown event"},
 		"malformed":         {[]byte{0xff}, "protocol violation"},
-		"other_cluster":     {marshal(response{Seq: 2, Cluster: &fakehost.New(2).Config}), "invalid cluster"},
-		"other_group_count": {marshal(response{Seq: 2, Cluster: &fakehost.NewSized(1, 3, 3).Config}), "invalid cluster"},
-		"partial_state":     {marshal(response{Seq: 2, Group: 1, State: &sm.SessionState{}, More: true}), "no response"},
+		"other_cluster":     {marshal(wire.Response{Seq: 2, Cluster: &fakehost.New(2).Config}), "invalid cluster"},
+		"other_group_count": {marshal(wire.Response{Seq: 2, Cluster: &fakehost.NewSized(1, 3, 3).Config}), "invalid cluster"},
+		"partial_state":     {marshal(wire.Response{Seq: 2, Group: 1, State: &sm.SessionState{}, More: true}), "no response"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			run(t, func(f *fixture) {
@@ -153,12 +154,12 @@ func TestConn_BadResponseIsNotDelivered(t *testing.T) {
 
 // FuzzConn checks that no response causes a panic or blocks a call forever.
 func FuzzConn(f *testing.F) {
-	full := filled[response]()
+	full := filled[wire.Response]()
 	full.Cluster = nil // would end the connection
-	f.Add(validWelcome, marshal(response{Seq: 1, Cluster: &fakehost.New(1).Config}, response{Seq: 2, ID: 3, Admin: full.Admin}))
-	f.Add(validWelcome, marshal(full, response{Seq: 2, Group: 1, State: full.State}))
-	f.Add(validWelcome, marshal(response{Seq: 1, Group: 1, Events: full.Events}, response{Seq: 2, Group: 2, Leader: full.Leader}))
-	f.Add(validWelcome, marshal(response{Seq: 1, ID: 1, Result: full.Result}, response{Seq: 2, ID: 2, Keys: full.Keys, More: true}))
+	f.Add(validWelcome, marshal(wire.Response{Seq: 1, Cluster: &fakehost.New(1).Config}, wire.Response{Seq: 2, ID: 3, Admin: full.Admin}))
+	f.Add(validWelcome, marshal(full, wire.Response{Seq: 2, Group: 1, State: full.State}))
+	f.Add(validWelcome, marshal(wire.Response{Seq: 1, Group: 1, Events: full.Events}, wire.Response{Seq: 2, Group: 2, Leader: full.Leader}))
+	f.Add(validWelcome, marshal(wire.Response{Seq: 1, ID: 1, Result: full.Result}, wire.Response{Seq: 2, ID: 2, Keys: full.Keys, More: true}))
 	f.Fuzz(func(t *testing.T, first, second []byte) {
 		run(t, func(f *fixture) {
 			conn, err := f.script(first, second)

@@ -1,6 +1,7 @@
 package relay
 
 import (
+	"context"
 	"fmt"
 	"log/slog"
 	"reflect"
@@ -12,8 +13,10 @@ import (
 
 	"github.com/fxamacker/cbor/v2"
 
+	"github.com/palisade-go/palisade/coordinator/internal/caller/router/remote"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/routing"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/fakehost"
 	"github.com/palisade-go/palisade/internal/testutil"
 	sm "github.com/palisade-go/palisade/statemachine"
@@ -82,26 +85,39 @@ func (f *fixture) dialer(name string) transport.StreamDialer {
 	return f.network.Dialer(transport.Identity{Cluster: fakehost.Name, Client: name}, "client")
 }
 
-func (f *fixture) dial(name string, node sm.NodeID, secret Secret) (*Conn, error) {
-	return Dial(f.Context(), f.dialer(name), fakehost.Address(node), secret, "pod")
+func (f *fixture) dial(name string, node sm.NodeID, secret wire.Secret) (*remote.Conn, error) {
+	return remote.Dial(f.Context(), f.dialer(name), fakehost.Address(node), secret, "pod")
 }
 
-// raw returns a stream that has completed the handshake.
-func (f *fixture) raw(secret Secret) transport.Stream {
-	conn, err := f.dial("app", 1, secret)
+// handshake returns a connection and its stream.
+func (f *fixture) handshake(secret wire.Secret) (*remote.Conn, transport.Stream) {
+	stream, err := f.dialer("app").DialStream(f.Context(), fakehost.Address(1))
 	f.must(err)
-	return conn.stream
+	conn, err := remote.Dial(f.Context(), dialed{stream}, fakehost.Address(1), secret, "pod")
+	f.must(err)
+	return conn, stream
+}
+
+// dialed is a transport.StreamDialer for a stream that is already open.
+type dialed struct{ stream transport.Stream }
+
+func (d dialed) DialStream(context.Context, string) (transport.Stream, error) { return d.stream, nil }
+
+// raw returns a stream that has completed the handshake.
+func (f *fixture) raw(secret wire.Secret) transport.Stream {
+	_, stream := f.handshake(secret)
+	return stream
 }
 
 // script dials a member that answers the hello with frames and then stays silent.
-func (f *fixture) script(frames ...[]byte) (*Conn, error) {
+func (f *fixture) script(frames ...[]byte) (*remote.Conn, error) {
 	f.cluster.Hosts[2].Listen(f, f.network, func(s transport.Stream) {
 		for _, frame := range frames {
 			_ = s.Send(frame)
 		}
 		drain(s)
 	})
-	return f.dial("app", 2, Secret{})
+	return f.dial("app", 2, wire.Secret{})
 }
 
 // drain reads a stream until it ends.
@@ -140,21 +156,21 @@ func (r *recorder) take() (calls []any) {
 	return calls
 }
 
-// client is a running Conn with a session.
+// client is a running remote.Conn with a session.
 type client struct {
-	*Conn
+	*remote.Conn
 	recorder
-	f    *fixture
-	last sm.Batch
+	f      *fixture
+	stream transport.Stream
+	last   sm.Batch
 }
 
-func (f *fixture) connect(secret Secret) *client {
-	conn, err := f.dial("app", 1, secret)
-	f.must(err)
-	c := &client{Conn: conn, f: f}
+func (f *fixture) connect(secret wire.Secret) *client {
+	conn, stream := f.handshake(secret)
+	c := &client{Conn: conn, stream: stream, f: f}
 	go c.Run(c.sink, c.setCluster)
 	c.Attach(1)
-	c.Propose(1, nil)
+	c.Propose(1, nil, 0, nil)
 	calls := c.take()
 	f.equal("calls (state, leader, events)", len(calls), 3)
 	c.last = sm.Batch{Session: sm.SessionOf(calls[2].([]sm.Event)[0]), Owner: secret.Owner()}
@@ -171,7 +187,7 @@ func (c *client) next(commands ...sm.Command) sm.Batch {
 // so it fails if anything delays the client.
 func (c *client) commit(commands ...sm.Command) []sm.Event {
 	c.f.Helper()
-	c.Propose(1, encodeBatch(c.next(commands...)))
+	c.Propose(1, encodeBatch(c.next(commands...)), 0, nil)
 	calls := c.take()
 	c.f.equal("calls", len(calls), 1)
 	return calls[0].([]sm.Event)

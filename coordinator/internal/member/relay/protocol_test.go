@@ -9,6 +9,7 @@ import (
 
 	"github.com/fxamacker/cbor/v2"
 
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
 	sm "github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -51,16 +52,16 @@ func fill(v reflect.Value) reflect.Value {
 // constants would silently change the protocol.
 func TestProtocol_Golden(t *testing.T) {
 	f := fixture{T: t}
-	got := fmt.Sprintf("version %d\nowner %x\nops %d\nend reasons %d\nreject reasons %d\n", version, Secret{1}.Owner(),
-		[]op{opPing, opAttach, opDetach, opPropose, opQuery, opScan, opNext, opCancel, opAdmin},
+	got := fmt.Sprintf("version %d\nowner %x\nops %d\nend reasons %d\nreject reasons %d\n", wire.Version, wire.Secret{1}.Owner(),
+		[]wire.Op{wire.OpPing, wire.OpAttach, wire.OpDetach, wire.OpPropose, wire.OpQuery, wire.OpScan, wire.OpNext, wire.OpCancel, wire.OpAdmin},
 		[]sm.EndReason{sm.EndReleased, sm.EndCanceled, sm.EndExpired, sm.EndMaxHold, sm.EndClosed, sm.EndAbandoned, sm.EndRevoked},
 		[]sm.CommandRejectReason{sm.RejectedLocked, sm.RejectedQueueFull, sm.RejectedInvalid, sm.RejectedVersion, sm.RejectedExhausted, sm.RejectedQuota, sm.RejectedNoSession, sm.RejectedMismatch})
-	for _, message := range []any{filled[hello](), filled[welcome](), filled[request](), filled[response]()} {
+	for _, message := range []any{filled[wire.Hello](), filled[wire.Welcome](), filled[wire.Request](), filled[wire.Response]()} {
 		text, err := cbor.Diagnose(marshal(message))
 		f.must(err)
 		got += fmt.Sprintf("%T %s\n", message, text)
 		decoded := reflect.New(reflect.TypeOf(message))
-		f.must(decoder.Unmarshal(marshal(message), decoded.Interface()))
+		f.must(wire.Decoder.Unmarshal(marshal(message), decoded.Interface()))
 		f.equal("decoded message", decoded.Elem().Interface(), message)
 	}
 	const path = "testdata/protocol.golden"
@@ -75,12 +76,12 @@ func TestProtocol_Golden(t *testing.T) {
 func TestWrapEvents_RoundTrip(t *testing.T) {
 	f := fixture{T: t}
 	var events []sm.Event
-	all := reflect.ValueOf(filled[event]())
+	all := reflect.ValueOf(filled[wire.Event]())
 	for i := range all.NumField() {
 		events = append(events, all.Field(i).Elem().Interface().(sm.Event))
 	}
-	wrapped, _ := wrapEvents(events)
-	got, err := unwrapEvents(wrapped)
+	wrapped, _ := wire.WrapEvents(events)
+	got, err := wire.UnwrapEvents(wrapped)
 	f.must(err)
 	f.equal("events", got, events)
 }
@@ -92,7 +93,7 @@ func TestProtocol_LargestResponseFitsInFrame(t *testing.T) {
 	waiter := len(marshal(filled[sm.Waiter]())) + integers + text
 	holder := len(marshal(filled[sm.Holder]())) + integers + text + sm.MaxKeyBytes
 	// A key without its holders and waiters is smaller than a holder.
-	size := frameBytes + (maxWaiters+scanPageSize)*waiter + (sm.MaxListedHolders+3*scanPageSize)*holder
+	size := frameBytes + (wire.MaxWaiters+scanPageSize)*waiter + (sm.MaxListedHolders+3*scanPageSize)*holder
 	if size > transport.MaxFrameBytes {
 		t.Fatalf("a frame can have %d bytes, want at most %d", size, transport.MaxFrameBytes)
 	}

@@ -1,3 +1,7 @@
+// Package relay serves a member's replicas to other processes, in the protocol of package wire.
+//
+// The [Server] only forwards. It never renews, renumbers or retries a batch, so to the
+// lock protocol it is just network delay. Closing a connection ends no lease.
 package relay
 
 import (
@@ -17,26 +21,13 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/routing"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
 	"github.com/palisade-go/palisade/internal/osutil"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
 
-// Replicas is the member's side of a Server.
-type Replicas interface {
-	protocol.Reader
-	protocol.Proposer
-
-	// Subscribe delivers the state and events of the owner's session, and the
-	// group's leader, to sink until cancel is called. It replaces the owner's
-	// previous subscription.
-	Subscribe(group statemachine.GroupID, owner statemachine.Owner, sink protocol.Sink) (cancel func())
-
-	// WaitKey blocks like a query with Unchanged set to digest, but builds no result.
-	WaitKey(ctx context.Context, group statemachine.GroupID, key string, digest uint64) error
-}
-
-// Limits bounds the resources that clients can use. See coordinator.ClientLimits.
+// Limits bounds the resources that clients can use. See member.ClientLimits.
 type Limits struct {
 	MaxConnections int
 	MaxSessions    int
@@ -55,7 +46,7 @@ const (
 
 // Server serves a member's replicas to other processes. It does not trust them.
 type Server struct {
-	replicas Replicas
+	replicas protocol.Replicas
 	cluster  protocol.Cluster // as of NewServer
 	latest   atomic.Pointer[protocol.Cluster]
 	limits   Limits
@@ -83,7 +74,7 @@ type Server struct {
 }
 
 // NewServer returns a Server. The logger must not block.
-func NewServer(replicas Replicas, cluster protocol.Cluster, limits Limits, logger *slog.Logger) *Server {
+func NewServer(replicas protocol.Replicas, cluster protocol.Cluster, limits Limits, logger *slog.Logger) *Server {
 	// Storage stalls if it cannot open a file, so clients get at most a third of the file
 	// descriptors. Pending handshakes in the transport can use a quarter.
 	if files, err := osutil.FileLimit(); err == nil {
@@ -120,7 +111,7 @@ func (s *Server) SetCluster(cluster protocol.Cluster) {
 	s.mu.Unlock()
 	for _, c := range conns {
 		if !c.clusterQueued.Swap(true) {
-			c.respond(outgoing{evaluate: func(r *response) error {
+			c.respond(outgoing{evaluate: func(r *wire.Response) error {
 				c.clusterQueued.Store(false)
 				r.Cluster = s.latest.Load()
 				return nil
@@ -153,12 +144,12 @@ func Refuse(stream transport.Stream, reason error) {
 		_, _ = receiveHello(stream, time.Second)
 	}
 	refusing.Add(-1)
-	_ = send(stream, welcome{Version: version, Error: reason.Error()})
+	_ = wire.Send(stream, wire.Welcome{Version: wire.Version, Error: reason.Error()})
 }
 
-func receiveHello(stream transport.Stream, timeout time.Duration) (h hello, err error) {
+func receiveHello(stream transport.Stream, timeout time.Duration) (h wire.Hello, err error) {
 	defer time.AfterFunc(timeout, func() { _ = stream.Close() }).Stop()
-	err = receive(stream, maxHelloBytes, &h)
+	err = wire.Receive(stream, wire.MaxHelloBytes, &h)
 	return h, err
 }
 
@@ -188,7 +179,7 @@ var (
 
 // log reports a connection that ended through the peer's fault.
 func (s *Server) log(c *serverConn, cause error) {
-	if (errors.Is(cause, errProtocol) || errors.Is(cause, errLimit)) && s.logLimit.Allow() {
+	if (errors.Is(cause, wire.ErrProtocol) || errors.Is(cause, errLimit)) && s.logLimit.Allow() {
 		s.logger.Warn("closed client connection", "client", c.process.Client, "instance", c.process.Instance, "peer", c.process.Node, "cause", cause)
 	}
 }

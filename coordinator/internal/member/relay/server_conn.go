@@ -11,6 +11,7 @@ import (
 	"github.com/fxamacker/cbor/v2"
 
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
@@ -30,7 +31,6 @@ const (
 	scanPageSize  = 256  // holders plus waiters
 
 	// Estimates of memory use.
-	itemBytes      = 192       // a response, event or holder
 	stateBytes     = 40        // a request in a session's state
 	goroutineBytes = 8 << 10   // a proposal or query in progress
 	scanBytes      = 128 << 10 // a scan in progress
@@ -68,11 +68,11 @@ type serverConn struct {
 
 // outgoing is a queued response.
 type outgoing struct {
-	response
+	wire.Response
 	size int
 	// evaluate, if set, fills in the response just before it is written. Read results
 	// can be large, and this way a connection buffers only one at a time.
-	evaluate func(*response) error
+	evaluate func(*wire.Response) error
 }
 
 // read is a query or scan in progress.
@@ -135,18 +135,18 @@ func (c *serverConn) charge(bytes int) {
 func (c *serverConn) handshake() error {
 	h, err := receiveHello(c.stream, helloTimeout)
 	switch {
-	case otherVersion(h.Version, err):
-		_ = send(c.stream, welcome{Version: version})
-		return fmt.Errorf("%w: client has protocol version %d, member has %d", errProtocol, h.Version, version)
+	case wire.OtherVersion(h.Version, err):
+		_ = wire.Send(c.stream, wire.Welcome{Version: wire.Version})
+		return fmt.Errorf("%w: client has protocol version %d, member has %d", wire.ErrProtocol, h.Version, wire.Version)
 	case err != nil:
 		return err
 	case len(c.process.Client) > statemachine.MaxNameBytes:
-		return fmt.Errorf("%w: client name is longer than %d bytes", errProtocol, statemachine.MaxNameBytes)
+		return fmt.Errorf("%w: client name is longer than %d bytes", wire.ErrProtocol, statemachine.MaxNameBytes)
 	case !protocol.ValidInstance(h.Instance):
-		return fmt.Errorf("%w: invalid instance name", errProtocol)
+		return fmt.Errorf("%w: invalid instance name", wire.ErrProtocol)
 	}
 	c.owner, c.process.Instance = h.Secret.Owner(), h.Instance
-	return send(c.stream, welcome{Version: version, Cluster: *c.s.latest.Load()})
+	return wire.Send(c.stream, wire.Welcome{Version: wire.Version, Cluster: *c.s.latest.Load()})
 }
 
 func (c *serverConn) readLoop() error {
@@ -158,42 +158,42 @@ func (c *serverConn) readLoop() error {
 			}
 			continue
 		}
-		var r request
-		if err := receive(c.stream, maxRequestBytes, &r); err != nil {
+		var r wire.Request
+		if err := wire.Receive(c.stream, wire.MaxRequestBytes, &r); err != nil {
 			return err
 		}
 		if err := c.handle(r); err != nil {
-			return fmt.Errorf("%w: %w", errProtocol, err)
+			return fmt.Errorf("%w: %w", wire.ErrProtocol, err)
 		}
 	}
 	return nil
 }
 
-func (c *serverConn) handle(r request) error {
-	if r.Op != opPing && (r.Group < 1 || r.Group > statemachine.GroupID(c.s.cluster.Groups)) {
+func (c *serverConn) handle(r wire.Request) error {
+	if r.Op != wire.OpPing && (r.Group < 1 || r.Group > statemachine.GroupID(c.s.cluster.Groups)) {
 		return fmt.Errorf("unknown group %d", r.Group)
 	}
 	switch r.Op {
-	case opPing:
+	case wire.OpPing:
 		c.respond(outgoing{})
-	case opAttach:
+	case wire.OpAttach:
 		c.attach(r.Group)
-	case opDetach:
+	case wire.OpDetach:
 		if cancel := c.unsubscribe[r.Group]; cancel != nil {
 			cancel()
 		}
-	case opPropose:
+	case wire.OpPropose:
 		return c.propose(r.Group, r.Batch)
-	case opQuery:
+	case wire.OpQuery:
 		return c.startRead(r, goroutineBytes, c.query)
-	case opScan:
+	case wire.OpScan:
 		return c.startRead(r, scanBytes, c.scan)
-	case opAdmin:
+	case wire.OpAdmin:
 		return c.startRead(r, goroutineBytes, c.admin)
-	case opNext, opCancel:
+	case wire.OpNext, wire.OpCancel:
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		if read, ok := c.reads[r.ID]; ok && r.Op == opNext {
+		if read, ok := c.reads[r.ID]; ok && r.Op == wire.OpNext {
 			wait.Notify(read.next)
 		} else if ok {
 			read.cancel()
@@ -229,7 +229,7 @@ func (c *serverConn) propose(group statemachine.GroupID, batch []byte) error {
 		c.charge(-size)
 	}
 	c.charge(size)
-	if inflight.Add(1) > maxProposals {
+	if inflight.Add(1) > wire.MaxProposals {
 		done()
 	} else {
 		c.submit(group, entry, done)
@@ -278,27 +278,27 @@ func (c *serverConn) submit(group statemachine.GroupID, entry []byte, done func(
 }
 
 // startRead runs a query or scan on its own goroutine.
-func (c *serverConn) startRead(r request, size int, run func(context.Context, request, <-chan struct{}) error) error {
+func (c *serverConn) startRead(r wire.Request, size int, run func(context.Context, wire.Request, <-chan struct{}) error) error {
 	size += stateBytes * len(r.Query.WaitQueues)
 	watch := 0
-	if r.Op == opQuery && r.Query.Unchanged != 0 && r.Query.List == nil {
+	if r.Op == wire.OpQuery && r.Query.Unchanged != 0 && r.Query.List == nil {
 		watch = 1
 	}
 	c.mu.Lock()
 	_, duplicate := c.reads[r.ID]
 	others := len(c.reads) - min(c.watches+watch, protocol.MaxWatches)
-	busy := others >= maxQueries+maxScans+2*c.s.cluster.Groups // each group may be probed as well
+	busy := others >= wire.MaxQueries+wire.MaxScans+2*c.s.cluster.Groups // each group may be probed as well
 	c.mu.Unlock()
 	switch {
 	case r.ID == 0 || duplicate:
 		return fmt.Errorf("invalid read ID %d", r.ID)
-	case !r.validRead():
+	case !r.ValidRead():
 		return fmt.Errorf("read %d is malformed or too large", r.ID)
 	case busy:
-		c.respond(outgoing{response: response{ID: r.ID, Error: "too many concurrent reads"}})
+		c.respond(outgoing{Response: wire.Response{ID: r.ID, Error: "too many concurrent reads"}})
 		return nil
 	}
-	r.Query.MaxWaiters = min(max(0, r.Query.MaxWaiters), maxWaiters)
+	r.Query.MaxWaiters = min(max(0, r.Query.MaxWaiters), wire.MaxWaiters)
 	ctx, cancel := context.WithCancel(c.ctx)
 	next := make(chan struct{}, 1)
 	c.mu.Lock()
@@ -308,7 +308,7 @@ func (c *serverConn) startRead(r request, size int, run func(context.Context, re
 	c.charge(size)
 	c.wg.Go(func() {
 		if err := run(ctx, r, next); err != nil && ctx.Err() == nil {
-			c.respond(outgoing{response: response{ID: r.ID, Error: err.Error()}})
+			c.respond(outgoing{Response: wire.Response{ID: r.ID, Error: err.Error()}})
 		}
 		cancel()
 		c.charge(-size)
@@ -322,14 +322,14 @@ func (c *serverConn) startRead(r request, size int, run func(context.Context, re
 
 // query waits until the replica is recent enough, and leaves the read itself to the
 // writer.
-func (c *serverConn) query(ctx context.Context, r request, _ <-chan struct{}) error {
+func (c *serverConn) query(ctx context.Context, r wire.Request, _ <-chan struct{}) error {
 	q := r.Query
 	barrier, err := c.s.replicas.Query(ctx, r.Group, protocol.Query{Linearizable: q.Linearizable, MinIndex: q.MinIndex})
 	if err != nil {
 		return err
 	}
 	if q.IsBarrier() { // probes must not wait behind the reads of other connections
-		c.respond(outgoing{response: response{ID: r.ID, Result: &barrier}, size: itemBytes})
+		c.respond(outgoing{Response: wire.Response{ID: r.ID, Result: &barrier}, size: wire.ItemBytes})
 		return nil
 	}
 	q.Linearizable, q.MinIndex = false, 0
@@ -342,7 +342,7 @@ func (c *serverConn) query(ctx context.Context, r request, _ <-chan struct{}) er
 		}
 		q.Unchanged = 0
 	}
-	c.respond(outgoing{response{ID: r.ID}, itemBytes + len(q.Key) + len(q.RequestID) + stateBytes*len(q.WaitQueues), func(resp *response) error {
+	c.respond(outgoing{wire.Response{ID: r.ID}, wire.ItemBytes + len(q.Key) + len(q.RequestID) + stateBytes*len(q.WaitQueues), func(resp *wire.Response) error {
 		result, err := c.readKey(r.Group, q)
 		if err == nil && result.Index < barrier.Index {
 			return errBehind // the peer would conclude that committed entries were lost
@@ -362,16 +362,16 @@ func (c *serverConn) list(ctx context.Context, id uint64, group statemachine.Gro
 	}
 	result, err := c.s.replicas.Query(ctx, group, q)
 	if err == nil {
-		c.respond(outgoing{response: response{ID: id, Result: &result}, size: len(result.List) * statemachine.MaxKeyBytes})
+		c.respond(outgoing{Response: wire.Response{ID: id, Result: &result}, size: len(result.List) * statemachine.MaxKeyBytes})
 	}
 	return err
 }
 
 // scan sends the group's keys one page at a time, as the peer asks for them.
-func (c *serverConn) scan(ctx context.Context, r request, next <-chan struct{}) error {
+func (c *serverConn) scan(ctx context.Context, r wire.Request, next <-chan struct{}) error {
 	respond := func(keys []string, more bool) {
-		c.respond(outgoing{response{ID: r.ID, More: more}, len(keys) * itemBytes, func(resp *response) error {
-			budget := maxWaiters + scanPageSize // the queues may have grown since they were counted
+		c.respond(outgoing{wire.Response{ID: r.ID, More: more}, len(keys) * wire.ItemBytes, func(resp *wire.Response) error {
+			budget := wire.MaxWaiters + scanPageSize // the queues may have grown since they were counted
 			holders := statemachine.MaxListedHolders + scanPageSize
 			for _, key := range keys {
 				result, err := c.readKey(r.Group, protocol.Query{Key: key, MaxWaiters: min(r.Query.MaxWaiters, budget)})
@@ -423,7 +423,7 @@ func (c *serverConn) readKey(group statemachine.GroupID, q protocol.Query) (prot
 
 // respond queues a response. It does not block.
 func (c *serverConn) respond(o outgoing) {
-	o.size += itemBytes
+	o.size += wire.ItemBytes
 	c.charge(o.size)
 	c.unsent.Add(int64(o.size))
 	c.mu.Lock()
@@ -488,13 +488,13 @@ func (c *serverConn) encode(frame *bytes.Buffer, o *outgoing) error {
 		case <-c.ctx.Done():
 			return c.ctx.Err()
 		}
-		if err := o.evaluate(&o.response); err != nil {
+		if err := o.evaluate(&o.Response); err != nil {
 			o.Error = err.Error()
 		}
 	}
 	o.LowDisk = c.s.replicas.Accepting() != nil
 	before := frame.Cap()
-	err := cbor.MarshalToBuffer(&o.response, frame)
+	err := cbor.MarshalToBuffer(&o.Response, frame)
 	c.charge(frame.Cap() - before)
 	return err
 }
@@ -506,8 +506,8 @@ type subscriber struct {
 }
 
 func (s subscriber) Applied(index statemachine.Index, events []statemachine.Event) {
-	wrapped, size := wrapEvents(events)
-	s.c.respond(outgoing{response: response{Group: s.group, Index: index, Events: wrapped}, size: size})
+	wrapped, size := wire.WrapEvents(events)
+	s.c.respond(outgoing{Response: wire.Response{Group: s.group, Index: index, Events: wrapped}, size: size})
 }
 
 func (s subscriber) Installed(state statemachine.SessionState) {
@@ -519,10 +519,10 @@ func (s subscriber) Installed(state statemachine.SessionState) {
 			page.Revoked = nil // the client reads it from the last page
 		}
 		size := (n + len(page.Revoked)) * stateBytes
-		s.c.respond(outgoing{response: response{Group: s.group, State: &page, More: more}, size: size})
+		s.c.respond(outgoing{Response: wire.Response{Group: s.group, State: &page, More: more}, size: size})
 	}
 }
 
 func (s subscriber) Leader(info protocol.LeaderInfo) {
-	s.c.respond(outgoing{response: response{Group: s.group, Leader: &info}})
+	s.c.respond(outgoing{Response: wire.Response{Group: s.group, Leader: &info}})
 }

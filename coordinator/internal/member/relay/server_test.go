@@ -12,18 +12,20 @@ import (
 
 	"github.com/fxamacker/cbor/v2"
 
+	"github.com/palisade-go/palisade/coordinator/internal/caller/router/remote"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/fakehost"
 	sm "github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
 
 // The victim opens session 1, and the attacker session 2.
-var victim, attacker = Secret{1}, Secret{2}
+var victim, attacker = wire.Secret{1}, wire.Secret{2}
 
-func proposal(session sm.SessionID, secret Secret, commands ...sm.Command) []byte {
-	return marshal(request{Op: opPropose, Group: 1, Batch: encodeBatch(sm.Batch{Session: session, Owner: secret.Owner(), Number: 9, Commands: commands})})
+func proposal(session sm.SessionID, secret wire.Secret, commands ...sm.Command) []byte {
+	return marshal(wire.Request{Op: wire.OpPropose, Group: 1, Batch: encodeBatch(sm.Batch{Session: session, Owner: secret.Owner(), Number: 9, Commands: commands})})
 }
 
 func timedAcquire(ttl, maxHold time.Duration) sm.Acquire {
@@ -39,11 +41,11 @@ func optionsProposal(o sm.Options) []byte {
 }
 
 func queryFrame(q protocol.Query) []byte {
-	return marshal(request{Op: opQuery, Group: 1, ID: 1, Query: q})
+	return marshal(wire.Request{Op: wire.OpQuery, Group: 1, ID: 1, Query: q})
 }
 
 func revokeFrame(key, reason string) []byte {
-	return marshal(request{Op: opAdmin, Group: 1, ID: 1, Admin: &protocol.AdminRequest{Revoke: &sm.Revoke{Key: key, Token: 1, Revocation: sm.Revocation{Reason: reason}}}})
+	return marshal(wire.Request{Op: wire.OpAdmin, Group: 1, ID: 1, Admin: &protocol.AdminRequest{Revoke: &sm.Revoke{Key: key, Token: 1, Revocation: sm.Revocation{Reason: reason}}}})
 }
 
 var longKey = strings.Repeat("k", sm.MaxKeyBytes+1)
@@ -55,12 +57,12 @@ var badRequests = map[string]struct {
 	"empty":           {nil, "protocol violation"},
 	"not_cbor":        {[]byte{0xff}, "protocol violation"},
 	"huge_length":     {[]byte("\xa1\x65Batch\x5b\x00\xff\xff\xff\xff\xff\xff\xff"), "protocol violation"},
-	"two_requests":    {marshal(request{Op: opPing}, request{Op: opPing}), "protocol violation"},
-	"oversized":       {marshal(request{Op: opPing, Batch: make([]byte, maxRequestBytes)}), ""},
-	"unknown_op":      {marshal(request{Op: 99, Group: 1}), "unknown request type 99"},
-	"group_zero":      {marshal(request{Op: opAttach}), "unknown group 0"},
-	"group_too_high":  {marshal(request{Op: opPropose, Group: 3}), "unknown group 3"},
-	"no_read_id":      {marshal(request{Op: opScan, Group: 1}), "invalid read ID"},
+	"two_requests":    {marshal(wire.Request{Op: wire.OpPing}, wire.Request{Op: wire.OpPing}), "protocol violation"},
+	"oversized":       {marshal(wire.Request{Op: wire.OpPing, Batch: make([]byte, wire.MaxRequestBytes)}), ""},
+	"unknown_op":      {marshal(wire.Request{Op: 99, Group: 1}), "unknown request type 99"},
+	"group_zero":      {marshal(wire.Request{Op: wire.OpAttach}), "unknown group 0"},
+	"group_too_high":  {marshal(wire.Request{Op: wire.OpPropose, Group: 3}), "unknown group 3"},
+	"no_read_id":      {marshal(wire.Request{Op: wire.OpScan, Group: 1}), "invalid read ID"},
 	"long_key":        {queryFrame(protocol.Query{Key: longKey}), "too large"},
 	"long_prefix":     {queryFrame(protocol.Query{List: &protocol.Range{Prefix: longKey, Limit: 1}}), "too large"},
 	"no_list_limit":   {queryFrame(protocol.Query{List: &protocol.Range{Prefix: "k"}}), "malformed"},
@@ -72,7 +74,7 @@ var badRequests = map[string]struct {
 	"revoke":          {proposal(2, attacker, sm.Revoke{Key: "k", Token: 1}), "not allowed"},
 	"advance_timer":   {proposal(2, attacker, sm.AdvanceTimer{}), "not allowed"},
 	"long_lock_delay": {optionsProposal(sm.Options{LockDelay: sm.MaxLockDelay + 1}), "out of range"},
-	"malformed_batch": {marshal(request{Op: opPropose, Group: 1, Batch: []byte{0}}), "malformed"},
+	"malformed_batch": {marshal(wire.Request{Op: wire.OpPropose, Group: 1, Batch: []byte{0}}), "malformed"},
 	"control_batch":   {proposal(0, attacker), "control batch"},
 	"other_owner":     {proposal(1, victim, sm.CloseSession{}), "another owner"},
 	"expire":          {proposal(2, attacker, sm.Expire{Session: 1, LastBatch: 1, TTL: time.Minute}), "not allowed"},
@@ -80,7 +82,7 @@ var badRequests = map[string]struct {
 	"open_session":    {proposal(2, attacker, protocol.MemberSession(sm.Owner{1}, 1)), "not allowed"},
 	"upgrade":         {proposal(2, attacker, sm.Release{Seq: 1}, sm.Upgrade{Version: 99}), "not allowed"},
 	"set_catalog":     {proposal(2, attacker, sm.SetCatalog{Version: 2}), "not allowed"},
-	"empty_admin":     {marshal(request{Op: opAdmin, Group: 1, ID: 1}), "malformed"},
+	"empty_admin":     {marshal(wire.Request{Op: wire.OpAdmin, Group: 1, ID: 1}), "malformed"},
 	"short_ttl":       {proposal(2, attacker, timedAcquire(protocol.MinTTL(protocol.MinElectionTimeout)-1, 0)), "out of range"},
 	"long_ttl":        {proposal(2, attacker, timedAcquire(fakehost.MaxTTL+1, 0)), "out of range"},
 	"short_max_hold":  {proposal(2, attacker, timedAcquire(time.Minute, 1)), "out of range"},
@@ -108,12 +110,12 @@ func FuzzServer(f *testing.F) {
 	for _, tc := range badRequests {
 		f.Add(tc.frame[:min(len(tc.frame), 1024)])
 	}
-	for op := opPing; op <= opCancel; op++ {
-		r := request{Op: op, Group: 1, ID: 1, Query: protocol.Query{Key: key(1, 0), MaxWaiters: -1, Linearizable: true}}
+	for op := wire.OpPing; op <= wire.OpCancel; op++ {
+		r := wire.Request{Op: op, Group: 1, ID: 1, Query: protocol.Query{Key: key(1, 0), MaxWaiters: -1, Linearizable: true}}
 		f.Add(append(proposal(2, attacker, acquire(1, key(1, 0))), marshal(r, r)...))
 	}
 	for _, r := range []protocol.AdminRequest{{}, {Stale: true}, filled[protocol.AdminRequest]()} {
-		f.Add(marshal(request{Op: opAdmin, Group: 1, ID: 1, Admin: &r}, request{Op: opCancel, Group: 1, ID: 1}))
+		f.Add(marshal(wire.Request{Op: wire.OpAdmin, Group: 1, ID: 1, Admin: &r}, wire.Request{Op: wire.OpCancel, Group: 1, ID: 1}))
 	}
 	f.Add(proposal(1, attacker, sm.Release{Seq: 1})) // the victim's session
 	f.Fuzz(func(t *testing.T, data []byte) {
@@ -121,7 +123,7 @@ func FuzzServer(f *testing.F) {
 			good, bad := f.connect(victim), f.connect(attacker)
 			good.commit(acquire(1, key(1, 0)))
 			for len(data) > 0 {
-				rest, _ := decoder.UnmarshalFirst(data, new(cbor.RawMessage)) // nil if malformed
+				rest, _ := wire.Decoder.UnmarshalFirst(data, new(cbor.RawMessage)) // nil if malformed
 				_ = bad.stream.Send(data[:len(data)-len(rest)])
 				data = rest
 			}
@@ -150,11 +152,11 @@ func TestServer_BadHello(t *testing.T) {
 		hello  any
 		log    string
 	}{
-		"version":            {"app", hello{Version: 9}, "client has protocol version 9, member has 3"},
+		"version":            {"app", wire.Hello{Version: 9}, "client has protocol version 9, member has 3"},
 		"version_and_format": {"app", map[string]int{"Version": 9, "Secret": 1}, "client has protocol version 9, member has 3"},
 		"malformed":          {"app", "hello", "protocol violation"},
-		"instance":           {"app", hello{Version: version, Instance: "a\nb"}, "instance name"},
-		"long_name":          {strings.Repeat("a", sm.MaxNameBytes+1), hello{Version: version}, "client name"},
+		"instance":           {"app", wire.Hello{Version: wire.Version, Instance: "a\nb"}, "instance name"},
+		"long_name":          {strings.Repeat("a", sm.MaxNameBytes+1), wire.Hello{Version: wire.Version}, "client name"},
 		"silent":             {"app", nil, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -162,14 +164,14 @@ func TestServer_BadHello(t *testing.T) {
 				s, err := f.dialer(tc.client).DialStream(f.Context(), fakehost.Address(1))
 				f.must(err)
 				if tc.hello != nil {
-					f.must(send(s, tc.hello))
+					f.must(wire.Send(s, tc.hello))
 				}
 				time.Sleep(helloTimeout)
 				f.contains(&f.log, tc.log)
 				f.equal("clients", f.server.Clients(), 0)
-				var w welcome
-				_ = receive(s, maxHelloBytes, &w)
-				f.equal("reports its version", w.Version == version, strings.HasPrefix(name, "version"))
+				var w wire.Welcome
+				_ = wire.Receive(s, wire.MaxHelloBytes, &w)
+				f.equal("reports its version", w.Version == wire.Version, strings.HasPrefix(name, "version"))
 			})
 		})
 	}
@@ -177,25 +179,25 @@ func TestServer_BadHello(t *testing.T) {
 
 func TestServer_ConnectionLimits(t *testing.T) {
 	run(t, func(f *fixture) {
-		var last *Conn
+		var last *remote.Conn
 		for i, share := range []int{4, 2, 1, 1, 0} {
 			name := string(rune('a' + i))
 			var err error
 			for range share {
-				last, err = f.dial(name, 1, Secret{})
+				last, err = f.dial(name, 1, wire.Secret{})
 				f.must(err)
 			}
-			_, err = f.dial(name, 1, Secret{})
+			_, err = f.dial(name, 1, wire.Secret{})
 			f.contains(err, "raise ClientLimits.MaxConnections")
 		}
 		member := f.network.Dialer(transport.Identity{Cluster: fakehost.Name, Node: 2}, "member")
-		_, err := Dial(f.Context(), member, fakehost.Address(1), Secret{}, "")
+		_, err := remote.Dial(f.Context(), member, fakehost.Address(1), wire.Secret{}, "")
 		f.must(err)
 		last.Close()
 		synctest.Wait()
 		f.connect(victim)
 		f.server.Stop()
-		_, err = f.dial("app", 1, Secret{})
+		_, err = f.dial("app", 1, wire.Secret{})
 		f.contains(err, errStopped.Error())
 	})
 }
@@ -217,17 +219,17 @@ func TestServer_OpensSessionWithClientLimits(t *testing.T) {
 // The attacker sends requests without reading, to a member that completes no
 // proposal or linearizable read.
 func TestServer_FloodIsBounded(t *testing.T) {
-	for name, r := range map[string]request{
-		"ping":          {Op: opPing},
-		"attach":        {Op: opAttach},
-		"propose":       {Op: opPropose},
-		"query":         {Op: opQuery, Query: protocol.Query{Key: key(1, 0)}},
-		"blocked_query": {Op: opQuery, Query: protocol.Query{Linearizable: true}},
-		"scan":          {Op: opScan},
-		"admin":         {Op: opAdmin, Admin: &protocol.AdminRequest{}},
-		"detach":        {Op: opDetach},
-		"next":          {Op: opNext},
-		"cancel":        {Op: opCancel},
+	for name, r := range map[string]wire.Request{
+		"ping":          {Op: wire.OpPing},
+		"attach":        {Op: wire.OpAttach},
+		"propose":       {Op: wire.OpPropose},
+		"query":         {Op: wire.OpQuery, Query: protocol.Query{Key: key(1, 0)}},
+		"blocked_query": {Op: wire.OpQuery, Query: protocol.Query{Linearizable: true}},
+		"scan":          {Op: wire.OpScan},
+		"admin":         {Op: wire.OpAdmin, Admin: &protocol.AdminRequest{}},
+		"detach":        {Op: wire.OpDetach},
+		"next":          {Op: wire.OpNext},
+		"cancel":        {Op: wire.OpCancel},
 	} {
 		t.Run(name, func(t *testing.T) {
 			run(t, func(f *fixture) {
@@ -236,14 +238,14 @@ func TestServer_FloodIsBounded(t *testing.T) {
 				f.host.SetLag(time.Second)
 				var stop, done atomic.Bool
 				go func() {
-					for r.Group, r.ID = 1, 1; r.ID < 40_000 && !stop.Load() && send(bad, r) == nil; r.ID++ {
+					for r.Group, r.ID = 1, 1; r.ID < 40_000 && !stop.Load() && wire.Send(bad, r) == nil; r.ID++ {
 					}
 					done.Store(true)
 				}()
 				synctest.Wait()
-				unanswered := slices.Contains([]op{opPropose, opDetach, opNext, opCancel}, r.Op)
+				unanswered := slices.Contains([]wire.Op{wire.OpPropose, wire.OpDetach, wire.OpNext, wire.OpCancel}, r.Op)
 				f.equal("paused", !done.Load(), !unanswered)
-				if bytes, n := f.server.buffered.Load(), f.host.Proposals.Load()-2; bytes > 4<<20 || n > maxProposals {
+				if bytes, n := f.server.buffered.Load(), f.host.Proposals.Load()-2; bytes > 4<<20 || n > wire.MaxProposals {
 					f.Fatalf("server has %d bytes and %d proposals in progress", bytes, n)
 				}
 				f.host.SetLag(0)
@@ -274,13 +276,13 @@ func TestServer_ProposalsWaitForLaggingReplica(t *testing.T) {
 		f.host.Proposals.Store(0)
 		f.host.SetLag(time.Minute)
 		for range 5 {
-			s := f.raw(Secret{3})
-			f.must(s.Send(proposal(3, Secret{3}, large...)))
+			s := f.raw(wire.Secret{3})
+			f.must(s.Send(proposal(3, wire.Secret{3}, large...)))
 			time.Sleep(2 * time.Second)
 			f.must(s.Close())
 		}
-		bulk.Propose(1, encodeBatch(bulk.next(large...)))
-		bulk.Propose(1, encodeBatch(bulk.next()))
+		bulk.Propose(1, encodeBatch(bulk.next(large...)), 0, nil)
+		bulk.Propose(1, encodeBatch(bulk.next()), 0, nil)
 		synctest.Wait()
 		f.equal("proposals", f.host.Proposals.Load(), int64(2))
 
@@ -298,8 +300,8 @@ func TestServer_DisconnectsClientThatStopsReading(t *testing.T) {
 				f.server.maxBuffered = limit
 				good, slow := f.connect(victim), f.connect(attacker)
 				slow.commit(acquire(1, key(1, 0)))
-				f.must(send(f.raw(attacker), request{Op: opAttach, Group: 1}))
-				for i := range maxEventBytes / itemBytes {
+				f.must(wire.Send(f.raw(attacker), wire.Request{Op: wire.OpAttach, Group: 1}))
+				for i := range maxEventBytes / wire.ItemBytes {
 					if i%100 == 0 {
 						good.commit()
 					}
@@ -337,7 +339,7 @@ func (h hookedHost) Subscribe(group sm.GroupID, owner sm.Owner, sink protocol.Si
 
 func (h hookedHost) Scan(ctx context.Context, group sm.GroupID, maxWaiters int, fn func(protocol.Key) bool) error {
 	defer h.hook()
-	return h.Host.Scan(ctx, group, maxWaiters, fn)
+	return h.Host.Scan(ctx, group, wire.MaxWaiters, fn)
 }
 
 // An attach can still be in transit on a connection that the process has abandoned.
@@ -351,7 +353,7 @@ func TestServer_ConcurrentAttachesOfOneOwner(t *testing.T) {
 			}
 		}}
 		for range 2 {
-			f.must(send(f.raw(victim), request{Op: opAttach, Group: 1}))
+			f.must(wire.Send(f.raw(victim), wire.Request{Op: wire.OpAttach, Group: 1}))
 			synctest.Wait()
 		}
 		time.Sleep(2 * time.Second)
@@ -387,13 +389,13 @@ func TestServer_ScanPageIsBoundedIfQueuesGrow(t *testing.T) {
 			f.cluster.Apply(1, c.next(commands...))
 		}}
 		listed, holders := 0, 0
-		f.must(c.Scan(f.Context(), 1, maxWaiters, func(k protocol.Key) bool {
+		f.must(c.Scan(f.Context(), 1, wire.MaxWaiters, func(k protocol.Key) bool {
 			listed += len(k.Queue)
 			holders += len(k.Holders)
 			f.equal("holders of a key", len(k.Holders)+k.Unlisted, 256)
 			return true
 		}))
-		f.equal("waiters in the page", listed, maxWaiters+scanPageSize)
+		f.equal("waiters in the page", listed, wire.MaxWaiters+scanPageSize)
 		f.equal("holders in the page", holders, 17*256+15) // every key lists at least one
 	})
 }
@@ -402,7 +404,7 @@ func TestServer_OnlyNodesAndAdminsChangeMembership(t *testing.T) {
 	run(t, func(f *fixture) {
 		for by, peer := range map[string]transport.Identity{"": {Client: "app"}, `admin "ops"`: {Client: "ops", Admin: true}, "node 2": {Node: 2}} {
 			peer.Cluster = fakehost.Name
-			conn, err := Dial(f.Context(), f.network.Dialer(peer, "peer"), fakehost.Address(1), Secret{}, "")
+			conn, err := remote.Dial(f.Context(), f.network.Dialer(peer, "peer"), fakehost.Address(1), wire.Secret{}, "")
 			f.must(err)
 			go conn.Run(nil, nil)
 			result, err := conn.Admin(f.Context(), protocol.AdminRequest{Change: catalog.Change{Op: catalog.OpRemove, Node: 3, By: "forged"}})
@@ -423,7 +425,7 @@ func TestServer_OnlyNodesAndAdminsRevoke(t *testing.T) {
 	run(t, func(f *fixture) {
 		for by, peer := range map[string]transport.Identity{"": {Client: "app"}, "client ops/pod": {Client: "ops", Admin: true}, "node 2": {Node: 2}} {
 			peer.Cluster = fakehost.Name
-			conn, err := Dial(f.Context(), f.network.Dialer(peer, "peer"), fakehost.Address(1), Secret{}, "pod")
+			conn, err := remote.Dial(f.Context(), f.network.Dialer(peer, "peer"), fakehost.Address(1), wire.Secret{}, "pod")
 			f.must(err)
 			go conn.Run(nil, nil)
 			result, err := conn.Admin(f.Context(), filled[protocol.AdminRequest]())
@@ -461,7 +463,7 @@ func TestServer_WatchesAreBoundedSeparately(t *testing.T) {
 		}
 		watch(protocol.MaxWatches)
 		c.query(key(1, 0))
-		const otherReads = maxQueries + maxScans + 4
+		const otherReads = wire.MaxQueries + wire.MaxScans + 4
 		watch(otherReads + 1)
 		f.equal("refused", refused.Load(), int32(1))
 		c.commit(acquire(1, key(1, 0)))

@@ -18,6 +18,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/coordinator/member"
 )
 
 // This file has the faults that damage or exchange a member's data directory.
@@ -94,18 +95,18 @@ func (r *run) startMisconfigured(n *node) effect {
 	}
 	r.healMachine(n) // Open reports a full disk first
 	n.set(func(f *machineFaults) { f.oldBinary = true })
-	require.ErrorIs(r.t, r.tryStart(n), coordinator.ErrDirectoryFormat, "start an old binary on %v", n)
+	require.ErrorIs(r.t, r.tryStart(n), member.ErrDirectoryFormat, "start an old binary on %v", n)
 	r.healMachine(n)
-	mistakes := []func(*coordinator.Config){
-		func(cfg *coordinator.Config) { cfg.Cluster = "other" },
-		func(cfg *coordinator.Config) { cfg.Epoch++ },
+	mistakes := []func(*member.Config){
+		func(cfg *member.Config) { cfg.Cluster = "other" },
+		func(cfg *member.Config) { cfg.Epoch++ },
 	}
 	if others := without(r.members, n); len(others) > 0 {
 		other := workload.Pick(r.rng, others...)
-		mistakes = append(mistakes, func(cfg *coordinator.Config) { cfg.NodeID = other.id })
+		mistakes = append(mistakes, func(cfg *member.Config) { cfg.NodeID = other.id })
 	}
 	for _, mistake := range mistakes {
-		var mismatch *coordinator.MismatchError
+		var mismatch *member.MismatchError
 		require.ErrorAs(r.t, r.tryStart(n, mistake), &mismatch, "misconfigured start of %v", n)
 	}
 	return affects(n)
@@ -122,7 +123,7 @@ func (r *run) startAsOtherCluster(n *node) effect {
 	r.crash(n, afterKill)
 	volume := r.copyDisk(n, afterKill)
 	r.wipe(n)
-	require.NoError(r.t, r.tryStart(n, func(cfg *coordinator.Config) {
+	require.NoError(r.t, r.tryStart(n, func(cfg *member.Config) {
 		cfg.Peers = map[coordinator.NodeID]string{n.id: n.address}
 		cfg.Join = false
 		cfg.Replicas = 0
@@ -189,7 +190,7 @@ func (r *run) loseFiles(n *node) effect {
 		n.stores = vfs.NewCrashableMem() // both databases are lost, but not the files around them
 	}
 	if voter {
-		require.ErrorIs(r.t, r.tryStart(n), coordinator.ErrDirectoryCorrupt, "start %v", n)
+		require.ErrorIs(r.t, r.tryStart(n), member.ErrDirectoryCorrupt, "start %v", n)
 	}
 	r.wipe(n)
 	r.replace(n)
@@ -215,7 +216,7 @@ func (r *run) joinWithOldBinary(n *node) {
 	n.set(func(f *machineFaults) { f.oldBinary = true })
 	r.start(n)
 	wait.For(r.ctx, n.process.Coordinator.Done(), r.progressTimeout())
-	require.ErrorIs(r.t, n.process.Coordinator.Status().Err, coordinator.ErrDirectoryFormat, "the old binary on %v", n)
+	require.ErrorIs(r.t, n.process.Coordinator.Status().Err, member.ErrDirectoryFormat, "the old binary on %v", n)
 	r.reached.add("old binaries refused", 1)
 	r.crash(n, afterKill)
 	r.healMachine(n)
@@ -282,9 +283,9 @@ func (r *run) restoreBackup(n *node) effect {
 		time.Sleep(r.upTo(r.TTL)) // the others must keep working meanwhile
 		r.crash(n, afterKill)
 	}
-	var mismatch *coordinator.MismatchError
+	var mismatch *member.MismatchError
 	switch {
-	case errors.Is(refusal, coordinator.ErrRolledBack):
+	case errors.Is(refusal, member.ErrRolledBack):
 		r.reached.add("backup: rolled back", 1)
 		r.discardStores(n)
 	case errors.Is(refusal, coordinator.ErrRemoved), errors.Is(refusal, coordinator.ErrClusterChanged), errors.As(refusal, &mismatch):
@@ -331,7 +332,7 @@ func (r *run) recoverFrom(cluster coordinator.ClusterID, lost []*node) effect {
 	require.NotZero(r.t, cluster)
 	r.epoch++
 	r.bootstrapped = false
-	r.recovery = &coordinator.Recovery{From: cluster}
+	r.recovery = &member.Recovery{From: cluster}
 	for _, n := range r.members {
 		r.crash(n, afterPowerLoss)
 		r.discardStores(n)

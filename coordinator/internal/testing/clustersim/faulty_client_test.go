@@ -9,9 +9,10 @@ import (
 	"strings"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator/internal/caller/router/remote"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/coordinator/internal/member/relay"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
@@ -32,7 +33,7 @@ const (
 type faultyClient struct {
 	r      *run
 	rng    *rand.Rand
-	secret relay.Secret
+	secret wire.Secret
 	seq    uint64 // of the last request and batch
 
 	clusters map[catalog.ClusterID]*clusterHistory
@@ -79,12 +80,12 @@ var misuses = []misuse{
 			return false
 		}
 		nextGroup := c.group%statemachine.GroupID(c.Cluster.Groups) + 1
-		c.Propose(nextGroup, c.encode(c.batch(c.acquire())))
+		c.Propose(nextGroup, c.encode(c.batch(c.acquire())), 0, nil)
 		return c.responds()
 	}},
 	{"truncated batch", func(c *faultyConn) bool {
 		data := c.encode(c.batch(c.acquire()))
-		c.Propose(c.group, data[:1+c.rng.IntN(len(data)-1)])
+		c.Propose(c.group, data[:1+c.rng.IntN(len(data)-1)], 0, nil)
 		return c.responds()
 	}},
 	{"random frame", func(c *faultyConn) bool {
@@ -139,7 +140,7 @@ func inBatch(corrupt func(*faultyConn, *statemachine.Batch)) func(*faultyConn) b
 	return func(c *faultyConn) bool {
 		batch := c.batch(c.acquire())
 		corrupt(c, &batch)
-		c.Propose(c.group, c.encode(batch))
+		c.Propose(c.group, c.encode(batch), 0, nil)
 		return c.responds()
 	}
 }
@@ -201,7 +202,7 @@ func (f *faultyClient) step(ctx context.Context, address string) {
 // faultyConn is a connection of the faulty client, which uses one group.
 type faultyConn struct {
 	*faultyClient
-	*relay.Conn
+	*remote.Conn
 	ctx     context.Context
 	address string
 	stream  transport.Stream
@@ -218,7 +219,7 @@ func (f *faultyClient) dial(ctx context.Context, address string, group statemach
 	if err != nil {
 		return nil
 	}
-	conn, err := relay.Dial(ctx, dialed{stream}, address, f.secret, "")
+	conn, err := remote.Dial(ctx, dialed{stream}, address, f.secret, "")
 	if err != nil {
 		return nil
 	}
@@ -281,7 +282,7 @@ func (c *faultyConn) openSession() bool {
 		if c.Cluster.Recovering {
 			c.r.reached.add("proposals during a recovery wait", 1)
 		}
-		c.Propose(c.group, nil)
+		c.Propose(c.group, nil, 0, nil)
 	}
 }
 
@@ -350,7 +351,7 @@ func (c *faultyConn) useOtherSession() bool {
 	key := c.key()
 	batch.Session = victim
 	batch.Number = math.MaxUint32 // above the victim's last batch
-	c.Propose(c.group, c.encode(batch))
+	c.Propose(c.group, c.encode(batch), 0, nil)
 
 	later := c.acquire()
 	c.grant(later, statemachine.Release{Seq: later.Seq})
@@ -381,7 +382,7 @@ func (c *faultyConn) forgeRevoker() bool {
 func (c *faultyConn) grant(a statemachine.Acquire, then ...statemachine.Command) (statemachine.Granted, bool) {
 	batch := c.batch(a)
 	batch.Commands = append(batch.Commands, then...)
-	c.Propose(c.group, c.encode(batch))
+	c.Propose(c.group, c.encode(batch), 0, nil)
 	for {
 		granted, ok := nextEvent[statemachine.Granted](c)
 		if !ok || granted.Lease.Seq == a.Seq {

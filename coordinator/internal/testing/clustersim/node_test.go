@@ -16,8 +16,10 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/member/host"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -100,7 +102,7 @@ func (r *run) start(n *node) { require.NoError(r.t, r.tryStart(n), "start %v", n
 
 // tryStart is like start, but applies changes to a member's configuration and returns the
 // error of Open or Connect.
-func (r *run) tryStart(n *node, changes ...func(*coordinator.Config)) error {
+func (r *run) tryStart(n *node, changes ...func(*member.Config)) error {
 	r.starts++
 	p := &process{machine: n.machine, address: n.address, exiting: make(chan struct{})}
 	p.Process = &workload.Process{
@@ -144,9 +146,8 @@ func (r *run) tryStart(n *node, changes ...func(*coordinator.Config)) error {
 		cfg := coordinator.ClientConfig{Cluster: clusterName, Name: n.address, Seeds: seeds, TLS: transport.Insecure, TTL: r.TTL, Logger: logger}
 		p.Coordinator, err = coordinator.Connect(hooks.With(context.Background(), env), cfg)
 	} else {
-		env.LogFS = n.stores
-		env.StoreFS = n.stores
-		cfg := coordinator.Config{
+		env.FileSystems = host.FileSystems{Log: n.stores, Store: n.stores}
+		cfg := member.Config{
 			Dir: n.dir, Cluster: clusterName, NodeID: n.id, Peers: peers, Join: r.bootstrapped, TLS: transport.Insecure,
 			Groups: r.Groups, Replicas: r.Replicas, MaxTTL: r.maxTTL(), Epoch: r.epoch, Recover: r.recovery,
 			TTL: r.TTL, ElectionTimeout: r.ElectionTimeout, Logger: logger,
@@ -156,7 +157,7 @@ func (r *run) tryStart(n *node, changes ...func(*coordinator.Config)) error {
 			change(&cfg)
 		}
 		p.maxCloseDuration = cfg.MaxCloseDuration()
-		p.Coordinator, err = coordinator.Open(hooks.With(context.Background(), env), cfg)
+		p.Coordinator, err = member.Open(hooks.With(context.Background(), env), cfg)
 	}
 	if err == nil {
 		n.process = p

@@ -8,6 +8,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
+	"github.com/palisade-go/palisade/coordinator/member"
 )
 
 // plan is the part of a run that is chosen before it starts.
@@ -28,7 +29,7 @@ const maxMembers = 7
 
 // newPlan favors small layouts, which reach the same paths in less real time.
 func newPlan(rng *rand.Rand) plan {
-	const defaultTTLElections = coordinator.DefaultTTL / coordinator.DefaultElectionTimeout
+	const defaultTTLElections = coordinator.DefaultTTL / member.DefaultElectionTimeout
 	p := plan{
 		Members:         workload.Pick(rng, 1, 1, 1, 3, 3, 3, 3, 3, 3, 4, 4, 5, 6, maxMembers),
 		Clients:         1 + rng.IntN(3),

@@ -16,6 +16,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/locktest/history"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
@@ -39,11 +40,11 @@ type run struct {
 
 	steps chan memberStep // unbuffered; a step that nobody waits for is not sent
 
-	bootstrapped   bool                  // the cluster has formed, so members start with Config.Join
-	epoch          uint64                // Config.Epoch; each recovery increments it
-	recovery       *coordinator.Recovery // nil unless one is in progress
-	changes        sync.WaitGroup        // the goroutines of run.change
-	pendingChanges atomic.Int64          // membership requests that the cluster has not recorded
+	bootstrapped   bool             // the cluster has formed, so members start with Config.Join
+	epoch          uint64           // Config.Epoch; each recovery increments it
+	recovery       *member.Recovery // nil unless one is in progress
+	changes        sync.WaitGroup   // the goroutines of run.change
+	pendingChanges atomic.Int64     // membership requests that the cluster has not recorded
 
 	keys     workload.Keys
 	freeTags []string // hash tags that no worker uses, one in each group

@@ -16,10 +16,11 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/member"
 )
 
 // ampleDiskSpace is well above the low-space thresholds.
-const ampleDiskSpace uint64 = 4 * coordinator.ResumeFreeDiskBytes
+const ampleDiskSpace uint64 = 4 * member.ResumeFreeDiskBytes
 
 func TestOpen_LocksDataDirectory(t *testing.T) {
 	integration(t)
@@ -28,13 +29,13 @@ func TestOpen_LocksDataDirectory(t *testing.T) {
 	paths := []string{dir, symlink}
 	ctx := testContext(t)
 	open := func(path string) (*coordinator.Coordinator, error) {
-		return coordinator.Open(ctx, coordinator.Config{Dir: path, Cluster: clusterName, NodeID: 1, Groups: 3})
+		return member.Open(ctx, member.Config{Dir: path, Cluster: clusterName, NodeID: 1, Groups: 3})
 	}
 	requireInUse := func() {
 		t.Helper()
 		for _, path := range paths {
 			_, err := open(path)
-			require.ErrorIs(t, err, coordinator.ErrDirectoryInUse)
+			require.ErrorIs(t, err, member.ErrDirectoryInUse)
 			require.ErrorContains(t, err, path)
 		}
 	}
@@ -54,7 +55,7 @@ func TestOpen_LocksDataDirectory(t *testing.T) {
 			if c, err := open(paths[i%2]); err == nil {
 				opened <- c
 			} else {
-				assert.ErrorIs(t, err, coordinator.ErrDirectoryInUse)
+				assert.ErrorIs(t, err, member.ErrDirectoryInUse)
 			}
 		})
 	}
@@ -76,12 +77,12 @@ func TestOpen_LocksDataDirectory(t *testing.T) {
 // store.
 func TestOpen_LateFailureStopsRaft(t *testing.T) {
 	integration(t)
-	cfg := coordinator.Config{Dir: t.TempDir(), Groups: 2}
+	cfg := member.Config{Dir: t.TempDir(), Groups: 2}
 	obstacle := filepath.Join(cfg.Dir, "identity.json.new")
 	var checks atomic.Int32
 	var once sync.Once
 	ctx := testContext(t)
-	_, err := coordinator.Open(hooks.With(ctx, hooks.Env{Gauge: func(string) (uint64, error) {
+	_, err := member.Open(hooks.With(ctx, hooks.Env{Gauge: func(string) (uint64, error) {
 		if checks.Add(1) > 1 { // Dragonboat starts between the first two disk space checks
 			once.Do(func() { assert.NoError(t, os.Mkdir(obstacle, 0o700)) })
 		}
@@ -93,7 +94,7 @@ func TestOpen_LateFailureStopsRaft(t *testing.T) {
 	require.Equal(t, coordinator.OutcomeNotApplied, e.Outcome)
 
 	require.NoError(t, os.Remove(obstacle))
-	c, err := coordinator.Open(ctx, cfg)
+	c, err := member.Open(ctx, cfg)
 	require.NoError(t, err)
 	require.NoError(t, c.WaitReady(ctx))
 	require.NoError(t, c.Close())
@@ -104,7 +105,7 @@ func TestOpen_PathIsAFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "file")
 	require.NoError(t, os.WriteFile(path, []byte("content"), 0o600))
 	for _, dir := range []string{path, filepath.Join(path, "child")} {
-		_, err := coordinator.Open(testContext(t), coordinator.Config{Dir: dir})
+		_, err := member.Open(testContext(t), member.Config{Dir: dir})
 		require.ErrorIs(t, err, syscall.ENOTDIR)
 		require.ErrorContains(t, err, dir)
 	}

@@ -22,6 +22,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/syscallfault"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
@@ -64,7 +65,7 @@ func newDiskFixture(t *testing.T) diskFixture {
 // lowerDiskSpace makes node 1 see low disk space and waits until it has
 // transferred its leaderships.
 func (f diskFixture) lowerDiskSpace() {
-	f.running[1].call("SetDiskFree", uint64(coordinator.MinFreeDiskBytes-1), nil)
+	f.running[1].call("SetDiskFree", uint64(member.MinFreeDiskBytes-1), nil)
 	waitFor(f.t, "node 1 to lead no group", func() bool {
 		s := f.sample(1)
 		return s.DiskLow && s.GroupsLed == 0
@@ -170,7 +171,7 @@ func churn(c *coordinator.Coordinator, bytes int) error {
 // ChurnWithoutDescriptors runs a single node that repeatedly cannot open any file.
 func (*Node) ChurnWithoutDescriptors(dir string, _ *Empty) error {
 	ctx := hooks.With(context.Background(), hooks.Env{SnapshotEntries: 50})
-	c, err := coordinator.Open(ctx, coordinator.Config{Dir: dir, Groups: 2, TTL: time.Minute})
+	c, err := member.Open(ctx, member.Config{Dir: dir, Groups: 2, TTL: time.Minute})
 	var limit syscall.Rlimit
 	if err := cmp.Or(err, syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit)); err != nil {
 		return err
@@ -227,7 +228,7 @@ func TestDisk_LogIsBounded(t *testing.T) {
 	integration(t)
 	dir := t.TempDir()
 	// Only the size may trigger a truncation.
-	c, err := coordinator.Open(hooks.With(t.Context(), hooks.Env{SnapshotEntries: 1 << 30}), coordinator.Config{Dir: dir, Groups: 2, TTL: time.Minute})
+	c, err := member.Open(hooks.With(t.Context(), hooks.Env{SnapshotEntries: 1 << 30}), member.Config{Dir: dir, Groups: 2, TTL: time.Minute})
 	require.NoError(t, err)
 	defer c.Close()
 	mebibytes := func(suffix string) (total int64) {
@@ -253,7 +254,7 @@ func TestDisk_LogIsBounded(t *testing.T) {
 // OpenAndClose opens and closes a single node. It stores the text of a
 // permission error in denied, and returns any other error.
 func (*Node) OpenAndClose(dir string, denied *string) error {
-	c, err := coordinator.Open(context.Background(), coordinator.Config{Dir: dir, Groups: 2})
+	c, err := member.Open(context.Background(), member.Config{Dir: dir, Groups: 2})
 	if err == nil {
 		err = c.Close()
 	}

@@ -23,6 +23,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/syscallfault"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/transport"
@@ -128,12 +129,12 @@ func withNodes(roots []string, fn func([]*coordinator.Coordinator) error) (err e
 	}()
 	for i, root := range roots {
 		// Open must create and sync the parent directory as well.
-		cfg := coordinator.Config{Dir: filepath.Join(root, "parent", fmt.Sprintf("node-%d", i+1)), Groups: 2}
+		cfg := member.Config{Dir: filepath.Join(root, "parent", fmt.Sprintf("node-%d", i+1)), Groups: 2}
 		if len(roots) > 1 {
 			cfg.Cluster, cfg.NodeID, cfg.Peers = clusterName, nodeID(i+1), peers
 			cfg.ElectionTimeout, cfg.TLS = 500*time.Millisecond, transport.Insecure
 		}
-		node, err := coordinator.Open(ctx, cfg)
+		node, err := member.Open(ctx, cfg)
 		if err != nil {
 			return err
 		}

@@ -16,11 +16,11 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/diskspace"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/coordinator/member"
 )
 
 // faultKind is a fault that the torture test can inject.
@@ -393,7 +393,7 @@ func (n *nemesis) diskFaults() []faultKind {
 // completely. The node must wait until healing frees the space.
 func (n *nemesis) fillDisk() fault {
 	p := n.running[tmpfsNode]
-	n.growBallast(coordinator.MinFreeDiskBytes / 2)
+	n.growBallast(member.MinFreeDiskBytes / 2)
 	waitFor(n.t, "low disk space", func() bool { return n.sample(tmpfsNode).DiskLow })
 	wait.Sleep(n.ctx, n.randomTTLs(0.2, 0.5))
 	n.growBallast(0)

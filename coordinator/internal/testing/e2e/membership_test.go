@@ -22,12 +22,13 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 )
 
 // A long election timeout separates the pauses that timeouts cause from those of a busy machine.
-var electionFlag = flag.Duration("election", coordinator.DefaultElectionTimeout, "election timeout in TestMembership, except with kills or quiesced groups")
+var electionFlag = flag.Duration("election", member.DefaultElectionTimeout, "election timeout in TestMembership, except with kills or quiesced groups")
 
 // A cluster grows from 1 to 3 members, replaces each of them, grows to 5 and shrinks to 3.
 // Every process runs workers and holds a lease in every group for as long as it lives,

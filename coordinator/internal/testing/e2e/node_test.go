@@ -23,10 +23,12 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/member/host"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/crashfs"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/workload"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/locktest/history"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/transport"
@@ -129,7 +131,7 @@ func (n *Node) Open(cfg NodeConfig, _ *Empty) (err error) {
 	if cfg.Crash.At > 0 {
 		var disk crashfs.Disk
 		disk.Arm(cfg.Crash)
-		env.LogFS, env.StoreFS, env.EngineFS = disk.PebbleFS(), disk.PebbleFS(), disk.DragonboatFS()
+		env.FileSystems = host.FileSystems{Log: disk.PebbleFS(), Store: disk.PebbleFS(), Engine: disk.DragonboatFS()}
 	}
 	var observers []coordinator.Observer
 	if cfg.ID%2 == 1 { // cover nodes with and without observers
@@ -157,7 +159,7 @@ func (n *Node) Open(cfg NodeConfig, _ *Empty) (err error) {
 		})
 		return err
 	}
-	n.coord, err = coordinator.Open(hooks.With(context.Background(), env), coordinator.Config{
+	n.coord, err = member.Open(hooks.With(context.Background(), env), member.Config{
 		Dir: cfg.Dir, Cluster: clusterName, NodeID: cfg.ID, Peers: cfg.Peers, TLS: cfg.TLS, Join: cfg.Join,
 		Groups: cfg.Groups, Replicas: cfg.Replicas, ElectionTimeout: cfg.ElectionTimeout, TTL: cfg.TTL, MaxTTL: longTTL,
 		Logger: logger, Observers: observers,

@@ -24,6 +24,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/coordinator/locktest"
 	"github.com/palisade-go/palisade/coordinator/locktest/history"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 )
@@ -56,7 +57,7 @@ func TestRestart_KilledHolderIsReplaced(t *testing.T) {
 func TestRestart_KeepsConfirmedValidity(t *testing.T) {
 	integration(t)
 	c := newCluster(t)
-	c.config.TTL, c.config.ElectionTimeout = coordinator.DefaultTTL, coordinator.DefaultElectionTimeout
+	c.config.TTL, c.config.ElectionTimeout = coordinator.DefaultTTL, member.DefaultElectionTimeout
 	holders := []nodeID{c.addClient(), 1}
 	c.start(c.all()...)
 	c.waitReady(c.all()...)
@@ -206,7 +207,7 @@ func TestRollingRestart_NewAddresses(t *testing.T) {
 func TestRollingRestart_UnderLoad(t *testing.T) {
 	testutil.Integration(t)                 // counts elections, so not parallel
 	const electionTimeout = 2 * time.Second // avoids spurious elections on a busy machine
-	c := locktest.New(t, 3, locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
+	c := locktest.New(t, 3, locktest.WithConfig(func(_ int, cfg *member.Config) {
 		cfg.ElectionTimeout, cfg.TTL, cfg.MaxTTL = electionTimeout, longTTL, longTTL
 	}))
 	held, tokens := map[int][]*coordinator.Lease{}, map[string]token.Token{}

@@ -1,6 +1,6 @@
 // Package fakehost provides members without Raft or disks, for the tests of packages
-// relay and router. The members of a cluster share one state machine per group, so
-// proposals commit at once.
+// coordinator, relay and router. The members of a cluster share one state machine per group,
+// so proposals commit at once.
 package fakehost
 
 import (
@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/diskspace"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol/fanout"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
@@ -59,8 +58,11 @@ func NewSized(epoch uint64, members, groups int) *Cluster {
 		c.Config.Members[id], c.Hosts[id] = Address(id), &Host{c: c, id: id}
 	}
 	for i := range c.Config.Groups {
-		node := func(offset int) statemachine.NodeID { return statemachine.NodeID((i+offset)%members + 1) }
-		c.Config.Placement = append(c.Config.Placement, protocol.Placement{Stable: []statemachine.NodeID{node(0), node(1), node(2)}})
+		var placement protocol.Placement
+		for offset := range min(3, members) {
+			placement.Stable = append(placement.Stable, statemachine.NodeID((i+offset)%members+1))
+		}
+		c.Config.Placement = append(c.Config.Placement, placement)
 		c.machines = append(c.machines, statemachine.New(statemachine.Bootstrap{Group: statemachine.GroupID(i + 1), Epoch: epoch}))
 		for _, h := range c.Hosts {
 			h.tables = append(h.tables, fanout.New[protocol.Sink]())
@@ -81,6 +83,11 @@ func (c *Cluster) Apply(group statemachine.GroupID, batch statemachine.Batch) st
 	}
 	c.applied.Broadcast()
 	return index
+}
+
+// Machine returns the state of a group. The caller must not use it while a batch is applied.
+func (c *Cluster) Machine(group statemachine.GroupID) *statemachine.Machine {
+	return c.machines[group-1]
 }
 
 // SetLeader starts a new term in all groups. The ID 0 means no leader.
@@ -108,11 +115,8 @@ func (h *Host) reportLocked(info protocol.LeaderInfo) {
 	}
 }
 
-// Host implements relay.Replicas, and the part of protocol.Host that a router uses.
+// Host implements protocol.Host.
 type Host struct {
-	protocol.Host
-
-	Owner   statemachine.Owner // the session whose events Start delivers
 	LowDisk atomic.Bool
 	// Linearizable reads and proposals so far.
 	Reads, Proposals atomic.Int64
@@ -154,7 +158,7 @@ func (h *Host) Subscribers() (n int) {
 	return n
 }
 
-// Subscribe implements relay.Replicas.
+// Subscribe implements protocol.Replicas.
 func (h *Host) Subscribe(group statemachine.GroupID, owner statemachine.Owner, sink protocol.Sink) (cancel func()) {
 	h.c.mu.Lock()
 	defer h.c.mu.Unlock()
@@ -198,10 +202,17 @@ func (h *Host) Query(ctx context.Context, group statemachine.GroupID, q protocol
 	}
 	h.c.mu.Lock()
 	defer h.c.mu.Unlock()
-	return q.Eval(h.c.machines[group-1]), nil
+	m := h.c.machines[group-1]
+	result := q.Eval(m)
+	if q.List != nil {
+		for key := range m.Keys() {
+			result.List = q.List.Insert(result.List, key)
+		}
+	}
+	return result, nil
 }
 
-// WaitKey implements relay.Replicas.
+// WaitKey implements protocol.Replicas.
 func (h *Host) WaitKey(ctx context.Context, group statemachine.GroupID, key string, digest uint64) error {
 	for {
 		applied := h.c.applied.Next()
@@ -247,7 +258,7 @@ func (h *Host) Admin(ctx context.Context, r protocol.AdminRequest) (protocol.Adm
 // Accepting implements protocol.Host.
 func (h *Host) Accepting() error {
 	if h.LowDisk.Load() {
-		return diskspace.ErrLow
+		return protocol.ErrDiskSpace
 	}
 	return nil
 }
@@ -255,12 +266,41 @@ func (h *Host) Accepting() error {
 // Start implements protocol.Host.
 func (h *Host) Start(l protocol.Listener) error {
 	l.SetCluster(h.c.Config)
-	for i := range h.tables {
-		group := statemachine.GroupID(i + 1)
-		h.Subscribe(group, h.Owner, l.Sink(group))
-	}
 	return nil
 }
 
 // Close implements protocol.Host.
 func (h *Host) Close() error { return nil }
+
+// Holders implements protocol.Host.
+func (h *Host) Holders(group statemachine.GroupID, claims []statemachine.Claim) (holders []statemachine.Holder) {
+	h.c.mu.Lock()
+	defer h.c.mu.Unlock()
+	for _, claim := range claims {
+		if holder, ok := h.c.machines[group-1].Holder(claim.Key); ok {
+			holders = append(holders, holder)
+		}
+	}
+	return holders
+}
+
+// Status implements protocol.Host.
+func (h *Host) Status(statemachine.GroupID) protocol.GroupStatus { return protocol.GroupStatus{} }
+
+// ApplyingSince implements protocol.Host.
+func (h *Host) ApplyingSince(statemachine.GroupID) (time.Time, bool) { return time.Time{}, false }
+
+// Health implements protocol.Host.
+func (h *Host) Health() protocol.Health { return protocol.Health{Admitted: true} }
+
+// Membership implements protocol.Host.
+func (h *Host) Membership() catalog.Status { return catalog.Status{} }
+
+// HasReplica implements protocol.Host.
+func (h *Host) HasReplica(statemachine.GroupID) bool { return true }
+
+// Resign implements protocol.Host.
+func (h *Host) Resign(context.Context) {}
+
+// Disconnect implements protocol.Host.
+func (h *Host) Disconnect() {}

@@ -10,6 +10,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/member"
 )
 
 // Cluster is a locktest.Cluster with test helpers.
@@ -21,7 +22,7 @@ type Cluster struct{ *locktest.Cluster }
 // saves no real time there, and makes Raft tick four times as often.
 func New(t testing.TB, nodes int, opts ...locktest.Option) *Cluster {
 	t.Helper()
-	defaults := locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
+	defaults := locktest.WithConfig(func(_ int, cfg *member.Config) {
 		cfg.TTL = TTL
 		if clock.InBubble() {
 			cfg.ElectionTimeout = locktest.ElectionTimeout
@@ -32,7 +33,7 @@ func New(t testing.TB, nodes int, opts ...locktest.Option) *Cluster {
 
 // Layout sets Config.Groups and Config.Replicas.
 func Layout(groups, replicas int) locktest.Option {
-	return locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Groups, cfg.Replicas = groups, replicas })
+	return locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.Groups, cfg.Replicas = groups, replicas })
 }
 
 // Node returns the node with the given ID, starting at 1.

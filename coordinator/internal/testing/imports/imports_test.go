@@ -1,56 +1,92 @@
-// Package imports checks the process-wide effects of importing coordinator. It is a
-// separate package so that the imports of other tests do not add to them.
+// Package imports checks what a program links if it does not embed a member.
 package imports
 
 import (
-	"expvar"
-	"flag"
-	"net/http"
-	"reflect"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
-	_ "github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/internal/testutil"
 )
 
-// Update docs/security.md if these lists change.
-func TestImport_RegistersOnlyDocumentedGlobals(t *testing.T) {
-	var vars, flags []string
-	expvar.Do(func(v expvar.KeyValue) { vars = append(vars, v.Key) })
-	flag.VisitAll(func(f *flag.Flag) {
-		if !strings.HasPrefix(f.Name, "test.") {
-			flags = append(flags, f.Name)
-		}
-	})
-	require.Equal(t, []string{"GET /debug/vars"}, patterns(http.DefaultServeMux))
-	require.Equal(t, []string{"cmdline", "memstats"}, vars)
-	require.Empty(t, flags)
+const (
+	root          = "github.com/palisade-go/palisade/"
+	clientProgram = "./testdata/client"
+)
+
+// goList applies a template to the packages and their dependencies, and returns the distinct
+// results.
+func goList(t *testing.T, dir, template string, packages ...string) []string {
+	t.Helper()
+	cmd := exec.CommandContext(t.Context(), "go", append([]string{"list", "-deps", "-f", template}, packages...)...)
+	cmd.Dir = dir
+	cmd.Stderr = t.Output()
+	out, err := cmd.Output()
+	require.NoError(t, err)
+	return slices.Compact(slices.Sorted(strings.FieldsSeq(string(out))))
 }
 
-// patterns returns the patterns that are registered with mux. Package http has no API
-// for this, so patterns searches the unexported fields.
-func patterns(mux *http.ServeMux) (found []string) {
-	var walk func(reflect.Value)
-	walk = func(v reflect.Value) {
-		switch v.Kind() {
-		case reflect.Pointer:
-			walk(v.Elem())
-		case reflect.Slice, reflect.Map:
-			for _, element := range v.Seq2() {
-				walk(element)
-			}
-		case reflect.Struct:
-			if v.Type().Name() == "pattern" {
-				found = append(found, v.FieldByName("str").String())
-				return
-			}
-			for i := range v.NumField() {
-				walk(v.Field(i))
-			}
+func requireNoMember(t *testing.T, dir string, packages ...string) {
+	t.Helper()
+	forbidden := []string{"github.com/lni/", "github.com/cockroachdb/", root + "coordinator/member", root + "coordinator/internal/member/"}
+	for _, dependency := range goList(t, dir, "{{.ImportPath}}", packages...) {
+		for _, prefix := range forbidden {
+			require.False(t, strings.HasPrefix(dependency, prefix), "one of %v imports %s", packages, dependency)
 		}
 	}
-	walk(reflect.ValueOf(mux).Elem().FieldByName("tree"))
-	return found
+}
+
+func TestCallers_LinkNoMember(t *testing.T) {
+	packages := []string{clientProgram}
+	for _, name := range []string{"cmd/palisadectl", "election", "dashboard", "logs", "metrics", "tracing"} {
+		packages = append(packages, root+"coordinator/"+name)
+	}
+	requireNoMember(t, ".", packages...)
+}
+
+func TestAdapters_LinkNoMember(t *testing.T) {
+	testutil.Integration(t) // they are nested modules, with dependencies to download
+	adapters, err := filepath.Glob("../../../contrib/*/go.mod")
+	require.NoError(t, err)
+	require.NotEmpty(t, adapters)
+	for _, adapter := range adapters {
+		requireNoMember(t, filepath.Dir(adapter), ".")
+	}
+}
+
+func TestClient_LinksFewModules(t *testing.T) {
+	const maxModules = 12
+	modules := goList(t, ".", "{{with .Module}}{{.Path}}{{end}}", clientProgram)
+	t.Log(modules)
+	require.LessOrEqual(t, len(modules), maxModules)
+	require.NotContains(t, goList(t, ".", "{{.ImportPath}}", clientProgram), "expvar", "it would register /debug/vars")
+}
+
+func TestClient_Binary(t *testing.T) {
+	testutil.Integration(t)
+	if runtime.GOOS == "windows" {
+		t.Skip("Windows cannot remove a working directory")
+	}
+	const maxBytes = 13_000_000
+	binary := filepath.Join(t.TempDir(), "client")
+	out, err := exec.CommandContext(t.Context(), "go", "build", "-o", binary, clientProgram).CombinedOutput()
+	require.NoError(t, err, "%s", out)
+	info, err := os.Stat(binary)
+	require.NoError(t, err)
+	t.Log(info.Size(), "bytes")
+	require.LessOrEqual(t, info.Size(), int64(maxBytes))
+
+	// Dragonboat panics during initialization if it cannot read the working directory. Root
+	// can read any directory, but not one that has been removed.
+	cmd := exec.CommandContext(t.Context(), "sh", "-c", `rmdir "$PWD" && exec "$0"`, binary)
+	cmd.Dir = t.TempDir()
+	out, err = cmd.CombinedOutput()
+	require.NoError(t, err, "%s", out)
+	require.Contains(t, string(out), "started")
 }

@@ -26,6 +26,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/transport"
 	"github.com/palisade-go/palisade/transport/transporttest"
@@ -165,7 +166,7 @@ func TestAdmission_RejectedNodeCannotVote(t *testing.T) {
 		node3.Restart()
 		harness.Receive(t, node3.Coordinator().Done())
 		require.True(t, requireRejected(t, node3, coordinator.RejectDuplicateNode).ByPeer)
-		require.ErrorIs(t, node3.Status().Err, coordinator.ErrRolledBack)
+		require.ErrorIs(t, node3.Status().Err, member.ErrRolledBack)
 		require.ErrorIs(t, node3.Coordinator().Ready(), coordinator.ErrClosed)
 		require.NoError(t, node3.Coordinator().Live())
 		node1.Restart()
@@ -185,7 +186,7 @@ func TestAdmission_AddressChanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := harness.New(t, 3)
 		c.Node(3).Kill() // the quorum needs node 1
-		c.Node(1).Restart(func(cfg *coordinator.Config) {
+		c.Node(1).Restart(func(cfg *member.Config) {
 			cfg.Peers[1], cfg.Peers[2], cfg.Peers[3] = "moved:7400", cfg.Peers[3], cfg.Peers[2]
 		})
 		harness.Release(t, c.Node(1).Acquire(t, "job"))
@@ -213,7 +214,7 @@ func TestTLS_DNSNames(t *testing.T) {
 		})
 		return files
 	}
-	c := newTCPCluster(t, locktest.WithConfig(func(node int, cfg *coordinator.Config) {
+	c := newTCPCluster(t, locktest.WithConfig(func(node int, cfg *member.Config) {
 		cfg.TLS = issue(fmt.Sprintf("node-%d.locks.test", node), transport.NameRules{})
 	}))
 	connect := func(name string, extra transport.NameRules) *coordinator.Coordinator {
@@ -240,7 +241,7 @@ func TestTLS_DNSNames(t *testing.T) {
 
 	for name, owner := range map[string]string{"node-2.locks.test": "node 2", "worker.apps.test": `client "worker"`} {
 		c.Node(3).Kill()
-		c.Node(3).Restart(func(cfg *coordinator.Config) {
+		c.Node(3).Restart(func(cfg *member.Config) {
 			cfg.TLS = issue(name, transport.NameRules{Members: []string{"3=" + name}})
 		})
 		c.WaitFor(t, func() bool { return errors.As(c.Node(3).Status().Peers[0].Err, &rejected) })
@@ -264,7 +265,7 @@ func TestTLS_RejectsUntrustedNode(t *testing.T) {
 	for node := 1; node <= 3; node++ {
 		certs[node] = issue(ca, uint64(node))
 	}
-	c := newTCPCluster(t, locktest.WithConfig(func(node int, cfg *coordinator.Config) {
+	c := newTCPCluster(t, locktest.WithConfig(func(node int, cfg *member.Config) {
 		cfg.TLS = certs[node]
 	}))
 	key := c.KeyIn(1, "job")
@@ -286,7 +287,7 @@ func TestTLS_RejectsUntrustedNode(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			node3.Kill()
-			node3.Restart(func(cfg *coordinator.Config) { cfg.TLS = tc.tls })
+			node3.Restart(func(cfg *member.Config) { cfg.TLS = tc.tls })
 			lease, err := c.Node(1).Coordinator().Acquire(harness.Context(t), key)
 			require.NoError(t, err)
 			defer func() { require.NoError(t, lease.Release(harness.Context(t))) }()
@@ -307,7 +308,7 @@ func TestTLS_RejectsUntrustedNode(t *testing.T) {
 	}
 
 	node3.Kill()
-	node3.Restart(func(cfg *coordinator.Config) { cfg.TLS = certs[3] })
+	node3.Restart(func(cfg *member.Config) { cfg.TLS = certs[3] })
 	lease, err := node3.Coordinator().Acquire(harness.Context(t), key)
 	require.NoError(t, err)
 	require.NoError(t, lease.Release(harness.Context(t)))
@@ -361,7 +362,7 @@ func TestTLS_HostileConnections(t *testing.T) {
 		certs[node] = ca.Issue(t, t.TempDir(), transporttest.CertSpec{Cluster: "locktest", Node: uint64(node)})
 	}
 	var addresses []string
-	c := newTCPCluster(t, locktest.WithConfig(func(node int, cfg *coordinator.Config) {
+	c := newTCPCluster(t, locktest.WithConfig(func(node int, cfg *member.Config) {
 		cfg.TLS = certs[node]
 		addresses = []string{cfg.Peers[1], cfg.Peers[2], cfg.Peers[3]}
 	}))
@@ -433,17 +434,17 @@ func TestAdmission_ConfigMismatchCannotSplitCluster(t *testing.T) {
 	type ids = []coordinator.NodeID
 	for _, tc := range []struct {
 		field, value, otherValue string
-		change                   func(cfg *coordinator.Config, addrs []string)
+		change                   func(cfg *member.Config, addrs []string)
 		changed                  ids // nodes with the other config
 		startOrders              []ids
 	}{
-		{"Groups", "3", "6", func(cfg *coordinator.Config, _ []string) { cfg.Groups = 6 },
+		{"Groups", "3", "6", func(cfg *member.Config, _ []string) { cfg.Groups = 6 },
 			ids{3}, []ids{{3, 1, 2}, {1, 2, 3}}},
-		{"Epoch", "0", "7", func(cfg *coordinator.Config, _ []string) { cfg.Epoch = 7 },
+		{"Epoch", "0", "7", func(cfg *member.Config, _ []string) { cfg.Epoch = 7 },
 			ids{3}, []ids{{1, 3, 2}}},
-		{"cluster", "billing", "reports", func(cfg *coordinator.Config, _ []string) { cfg.Cluster = "reports" },
+		{"cluster", "billing", "reports", func(cfg *member.Config, _ []string) { cfg.Cluster = "reports" },
 			ids{3}, []ids{{3, 1, 2}}},
-		{"Peers", "[1 2 3]", "[1 2 3 4 5]", func(cfg *coordinator.Config, addrs []string) { cfg.Peers[4], cfg.Peers[5] = addrs[3], addrs[4] },
+		{"Peers", "[1 2 3]", "[1 2 3 4 5]", func(cfg *member.Config, addrs []string) { cfg.Peers[4], cfg.Peers[5] = addrs[3], addrs[4] },
 			ids{3, 4, 5}, []ids{{4, 5, 1, 2, 3}}},
 	} {
 		for _, order := range tc.startOrders {
@@ -453,7 +454,7 @@ func TestAdmission_ConfigMismatchCannotSplitCluster(t *testing.T) {
 				nodes := make(map[coordinator.NodeID]*coordinator.Coordinator)
 				defer func() { stopAll(t, slices.Collect(maps.Values(nodes)), (*coordinator.Coordinator).Close) }()
 				for _, id := range order {
-					nodes[id] = m.open(id, hooks.Env{}, func(cfg *coordinator.Config) {
+					nodes[id] = m.open(id, hooks.Env{}, func(cfg *member.Config) {
 						cfg.Cluster = "billing"
 						if slices.Contains(tc.changed, id) {
 							tc.change(cfg, addrs)

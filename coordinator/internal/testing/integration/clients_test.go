@@ -18,6 +18,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -29,7 +30,7 @@ func TestClients_RollingKill(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const count, queues = 9, 3
-		c := harness.New(t, 3, locktest.WithConfig(func(_ int, cfg *coordinator.Config) {
+		c := harness.New(t, 3, locktest.WithConfig(func(_ int, cfg *member.Config) {
 			cfg.ElectionTimeout, cfg.Groups = 0, 0
 		}))
 		key := func(i int) string { return fmt.Sprint("key-", i) }
@@ -88,7 +89,7 @@ func TestClients_Churn(t *testing.T) {
 		m := newManualCluster(t, false)
 		var members []*coordinator.Coordinator
 		for id := range m.peers {
-			members = append(members, m.open(id, hooks.Env{}, func(cfg *coordinator.Config) {
+			members = append(members, m.open(id, hooks.Env{}, func(cfg *member.Config) {
 				cfg.Groups, cfg.ClientLimits.MaxSessions = 1, maxSessions
 			}))
 		}

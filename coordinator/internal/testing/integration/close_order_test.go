@@ -14,6 +14,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
@@ -343,7 +344,7 @@ func (s *stopRace) calls(rng *rand.Rand, kill bool) []func() {
 func TestClose_ConcurrentCalls(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
-	c := harness.New(t, 3, locktest.WithConfig(func(_ int, cfg *coordinator.Config) { useRealTime(cfg) }))
+	c := harness.New(t, 3, locktest.WithConfig(func(_ int, cfg *member.Config) { useRealTime(cfg) }))
 	rng := harness.Rand(t)
 	var released, late int32
 	const rounds = 4

@@ -15,6 +15,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
@@ -54,7 +55,7 @@ func TestDiskSpace_OneNodeLow(t *testing.T) {
 		waiting := low.StartAcquire(t, remote.Key())
 		other.WaitQueueLen(t, remote.Key(), 1)
 
-		low.SetDiskFree(coordinator.MinFreeDiskBytes - 1)
+		low.SetDiskFree(member.MinFreeDiskBytes - 1)
 		waitDiskLow(t, c, low, true)
 
 		// It transfers leadership.
@@ -71,9 +72,9 @@ func TestDiskSpace_OneNodeLow(t *testing.T) {
 		}
 
 		// It stays low below the resume threshold.
-		low.SetDiskFree(coordinator.ResumeFreeDiskBytes - 1)
+		low.SetDiskFree(member.ResumeFreeDiskBytes - 1)
 		c.WaitFor(t, func() bool {
-			return node.Status().DiskFreeBytes == coordinator.ResumeFreeDiskBytes-1
+			return node.Status().DiskFreeBytes == member.ResumeFreeDiskBytes-1
 		})
 		require.ErrorIs(t, node.Status().DiskErr, coordinator.ErrDiskSpace)
 		require.NoError(t, node.WaitReady(harness.Context(t)))
@@ -112,7 +113,7 @@ func TestDiskSpace_OneNodeLow(t *testing.T) {
 		require.Greater(t, low.Stats().LeaderChanges, before+1)
 
 		// It recovers without a restart.
-		low.SetDiskFree(coordinator.ResumeFreeDiskBytes)
+		low.SetDiskFree(member.ResumeFreeDiskBytes)
 		waitDiskLow(t, c, low, false)
 		c.WaitFor(t, func() bool { return servedBy(low, low) == locktest.Groups })
 		harness.Release(t, low.Acquire(t, "new"))
@@ -175,7 +176,7 @@ func TestDiskSpace_AllNodesLow(t *testing.T) {
 			harness.RequireHeld(t, lease)
 		}
 		// One member with free space can serve all processes.
-		c.Node(2).SetDiskFree(coordinator.ResumeFreeDiskBytes)
+		c.Node(2).SetDiskFree(member.ResumeFreeDiskBytes)
 		waitDiskLow(t, c, c.Node(2), false)
 		for _, n := range all {
 			c.WaitFor(t, func() bool { return n.Coordinator().Ready() == nil && n.GroupStatus("new").Via == 2 })
@@ -199,7 +200,7 @@ func TestDiskSpace_CheckFails(t *testing.T) {
 		calls := 0
 		ctx := hooks.With(harness.Context(t), hooks.Env{Gauge: func(string) (uint64, error) {
 			if calls++; calls <= 2 { // the checks in Open
-				return coordinator.MinFreeDiskBytes, nil
+				return member.MinFreeDiskBytes, nil
 			}
 			select {
 			case err := <-results:
@@ -208,7 +209,7 @@ func TestDiskSpace_CheckFails(t *testing.T) {
 				return 0, nil
 			}
 		}})
-		c, err := coordinator.Open(ctx, coordinator.Config{Dir: t.TempDir(), Logger: slog.New(slog.NewTextHandler(&output, nil))})
+		c, err := member.Open(ctx, member.Config{Dir: t.TempDir(), Logger: slog.New(slog.NewTextHandler(&output, nil))})
 		require.NoError(t, err)
 		for range 2 {
 			results <- os.ErrDeadlineExceeded
@@ -224,7 +225,7 @@ func TestDiskSpace_CheckFails(t *testing.T) {
 		_, err = c.Acquire(ctx, "key")
 		var space *coordinator.DiskSpaceError
 		require.ErrorAs(t, err, &space)
-		require.EqualValues(t, coordinator.ResumeFreeDiskBytes, space.NeededBytes)
+		require.EqualValues(t, member.ResumeFreeDiskBytes, space.NeededBytes)
 		require.DirExists(t, space.Dir)
 		close(done)
 		require.NoError(t, c.Close())

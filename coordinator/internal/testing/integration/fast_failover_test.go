@@ -7,9 +7,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
@@ -17,7 +17,7 @@ func TestFailover_DoesNotWaitForTimeouts(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
 	const e, groups = 2 * time.Second, 2
-	slowElections := locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.ElectionTimeout = e })
+	slowElections := locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.ElectionTimeout = e })
 	for name, stop := range map[string]func(*harness.Node){
 		"crash":           func(n *harness.Node) { n.Kill() },
 		"rolling restart": func(n *harness.Node) { n.Close() },

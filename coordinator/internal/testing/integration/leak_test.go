@@ -20,6 +20,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -40,7 +41,7 @@ func TestLeak_CloseAndShutdown(t *testing.T) {
 	for round := range rounds {
 		var nodes []*coordinator.Coordinator
 		for id, address := range peers {
-			c, err := coordinator.Open(harness.Context(t), coordinator.Config{
+			c, err := member.Open(harness.Context(t), member.Config{
 				Dir: filepath.Join(dir, fmt.Sprintf("node-%d", id)), Cluster: "leaving", NodeID: id, Peers: peers, TLS: transport.Insecure,
 				Listen: address, Groups: 2, ElectionTimeout: realTimeElectionTimeout, TTL: realTimeTTL,
 			})
@@ -80,11 +81,11 @@ func TestLeak_FailedAndCanceledCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dir, inUse := t.TempDir(), t.TempDir()
 		open := func() *coordinator.Coordinator {
-			c, err := coordinator.Open(harness.Context(t), coordinator.Config{Dir: dir, Groups: 2})
+			c, err := member.Open(harness.Context(t), member.Config{Dir: dir, Groups: 2})
 			require.NoError(t, err)
 			return c
 		}
-		other, err := coordinator.Open(harness.Context(t), coordinator.Config{Dir: inUse, Groups: 2})
+		other, err := member.Open(harness.Context(t), member.Config{Dir: inUse, Groups: 2})
 		require.NoError(t, err)
 		defer func() { require.NoError(t, other.Close()) }()
 		require.NoError(t, other.WaitReady(harness.Context(t)))
@@ -120,7 +121,7 @@ func TestLeak_FailedAndCanceledCalls(t *testing.T) {
 		cancel()
 		failOpens := func(n int) {
 			for i := range n {
-				ctx, cfg := context.Background(), coordinator.Config{Dir: dir, Groups: 2}
+				ctx, cfg := context.Background(), member.Config{Dir: dir, Groups: 2}
 				switch i % 4 {
 				case 0:
 					cfg.Dir = inUse
@@ -131,7 +132,7 @@ func TestLeak_FailedAndCanceledCalls(t *testing.T) {
 				case 3:
 					ctx = canceled
 				}
-				c, err := coordinator.Open(ctx, cfg)
+				c, err := member.Open(ctx, cfg)
 				require.Error(t, err)
 				require.Nil(t, c)
 			}

@@ -16,6 +16,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -25,18 +26,18 @@ func TestMain(m *testing.M) { harness.Main(m) }
 // Settings for the tests that run in real time. Load on the machine can then neither
 // expire a lease nor cause an election.
 const (
-	realTimeTTL             = coordinator.DefaultMaxTTL
+	realTimeTTL             = member.DefaultMaxTTL
 	realTimeElectionTimeout = 2 * time.Second
 )
 
 // newTCPCluster starts three members that use sockets, and therefore real time.
 func newTCPCluster(t *testing.T, opts ...locktest.Option) *harness.Cluster {
 	t.Helper()
-	realTime := locktest.WithConfig(func(_ int, cfg *coordinator.Config) { useRealTime(cfg) })
+	realTime := locktest.WithConfig(func(_ int, cfg *member.Config) { useRealTime(cfg) })
 	return harness.New(t, 3, append(opts, locktest.WithTCP(), realTime)...)
 }
 
-func useRealTime(cfg *coordinator.Config) {
+func useRealTime(cfg *member.Config) {
 	cfg.TTL, cfg.ElectionTimeout = realTimeTTL, realTimeElectionTimeout
 }
 
@@ -115,9 +116,9 @@ func (m *manualCluster) nodeDir(id coordinator.NodeID) string {
 }
 
 // open starts a node and closes it during test cleanup.
-func (m *manualCluster) open(id coordinator.NodeID, env hooks.Env, changes ...func(*coordinator.Config)) *coordinator.Coordinator {
+func (m *manualCluster) open(id coordinator.NodeID, env hooks.Env, changes ...func(*member.Config)) *coordinator.Coordinator {
 	m.t.Helper()
-	cfg := coordinator.Config{
+	cfg := member.Config{
 		Dir: m.nodeDir(id), Cluster: "manual", NodeID: id, Peers: maps.Clone(m.peers), TLS: transport.Insecure,
 		Groups: locktest.Groups, ElectionTimeout: locktest.ElectionTimeout, TTL: harness.TTL,
 	}
@@ -134,7 +135,7 @@ func (m *manualCluster) open(id coordinator.NodeID, env hooks.Env, changes ...fu
 		env.Dialer = func(self transport.Identity) transport.StreamDialer { return m.network.Dialer(self, cfg.Peers[id]) }
 		env.LookupHost = lookupHost
 	}
-	c, err := coordinator.Open(hooks.With(context.Background(), env), cfg)
+	c, err := member.Open(hooks.With(context.Background(), env), cfg)
 	require.NoError(m.t, err)
 	m.t.Cleanup(func() { require.NoError(m.t, c.Close()) })
 	return c

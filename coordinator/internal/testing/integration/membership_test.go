@@ -19,6 +19,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 )
@@ -77,7 +78,7 @@ func requireBlocks(t *testing.T, call func(context.Context) error) error {
 // reopenErr stops n and returns the error from opening its directory again.
 func reopenErr(t *testing.T, n *harness.Node) error {
 	n.Close()
-	_, err := coordinator.Open(t.Context(), coordinator.Config{Dir: n.Dir(), Cluster: n.Status().Cluster, NodeID: n.Status().NodeID})
+	_, err := member.Open(t.Context(), member.Config{Dir: n.Dir(), Cluster: n.Status().Cluster, NodeID: n.Status().NodeID})
 	return err
 }
 
@@ -135,11 +136,11 @@ func TestMembership_ReplaceRolledBackMember(t *testing.T) {
 		require.NoError(t, os.Rename(backup, n.Dir()))
 		n.Restart()
 		harness.Receive(t, n.Coordinator().Done())
-		require.ErrorIs(t, n.Status().Err, coordinator.ErrRolledBack)
+		require.ErrorIs(t, n.Status().Err, member.ErrRolledBack)
 		require.ErrorContains(t, n.Status().Err, "palisadectl member replace 3")
 
 		n.Restart()
-		require.ErrorIs(t, n.Status().MemberErr, coordinator.ErrRolledBack)
+		require.ErrorIs(t, n.Status().MemberErr, member.ErrRolledBack)
 		replaceNode3(t, c)
 	})
 }
@@ -223,7 +224,7 @@ func (c *learnerCluster) start(id coordinator.NodeID) {
 		if step == string(catalog.AddLearner) {
 			c.addLearner.Pass()
 		}
-	}}, func(cfg *coordinator.Config) { cfg.Groups = 1 })
+	}}, func(cfg *member.Config) { cfg.Groups = 1 })
 }
 
 func (c *learnerCluster) stop(id coordinator.NodeID) { require.NoError(c.t, c.nodes[id].Close()) }
@@ -298,7 +299,7 @@ func TestMembership_DefaultSingleNodeGrows(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		m, ctx := newManualCluster(t, false), harness.Context(t)
-		first := m.open(1, hooks.Env{}, func(cfg *coordinator.Config) { *cfg = coordinator.Config{Dir: cfg.Dir} })
+		first := m.open(1, hooks.Env{}, func(cfg *member.Config) { *cfg = member.Config{Dir: cfg.Dir} })
 		before := nextToken(t, first)
 		err := first.AddMember(ctx, 2, m.peers[2])
 		require.ErrorIs(t, err, coordinator.ErrInvalid)
@@ -306,7 +307,7 @@ func TestMembership_DefaultSingleNodeGrows(t *testing.T) {
 		require.NoError(t, first.Close())
 
 		open := func(id coordinator.NodeID) *coordinator.Coordinator {
-			return m.open(id, hooks.Env{}, func(cfg *coordinator.Config) {
+			return m.open(id, hooks.Env{}, func(cfg *member.Config) {
 				cfg.Cluster, cfg.Join = "single", true
 				cfg.Peers = map[coordinator.NodeID]string{1: m.peers[1], id: m.peers[id]}
 			})

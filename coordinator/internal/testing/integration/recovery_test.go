@@ -15,6 +15,7 @@ import (
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/locktest"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 )
 
@@ -26,21 +27,21 @@ const (
 
 // newRecoveryCluster starts three members with one group, whose default TTL is MaxTTL.
 func newRecoveryCluster(t *testing.T) *harness.Cluster {
-	return harness.New(t, 3, locktest.WithConfig(func(_ int, cfg *coordinator.Config) { cfg.Groups, cfg.MaxTTL = 1, harness.TTL }))
+	return harness.New(t, 3, locktest.WithConfig(func(_ int, cfg *member.Config) { cfg.Groups, cfg.MaxTTL = 1, harness.TTL }))
 }
 
 // recoverFrom returns the configuration that replaces the cluster that n is in.
-func recoverFrom(n *harness.Node, lost ...coordinator.NodeID) func(*coordinator.Config) {
+func recoverFrom(n *harness.Node, lost ...coordinator.NodeID) func(*member.Config) {
 	s := n.Status()
-	return func(cfg *coordinator.Config) {
-		cfg.Epoch, cfg.Recover = s.Epoch+1, &coordinator.Recovery{From: s.ClusterID, Lost: lost}
+	return func(cfg *member.Config) {
+		cfg.Epoch, cfg.Recover = s.Epoch+1, &member.Recovery{From: s.ClusterID, Lost: lost}
 	}
 }
 
-func holdersStopped(cfg *coordinator.Config) { cfg.Recover.HoldersStopped = true }
+func holdersStopped(cfg *member.Config) { cfg.Recover.HoldersStopped = true }
 
 // crashAndRestart kills all members, starts them again and waits for their replicas.
-func crashAndRestart(t *testing.T, c *harness.Cluster, changes ...func(*coordinator.Config)) {
+func crashAndRestart(t *testing.T, c *harness.Cluster, changes ...func(*member.Config)) {
 	t.Helper()
 	for _, n := range c.Nodes() {
 		n.Kill()
@@ -134,7 +135,7 @@ func TestRecovery_InterruptedWait(t *testing.T) {
 		n := c.Node(1)
 		lease := n.Acquire(t, "key")
 		const pastShortWait = 2*shortTTL*105/100 + time.Second
-		crashAndRestart(t, c, recoverFrom(n), func(cfg *coordinator.Config) { cfg.TTL, cfg.MaxTTL = shortTTL, shortTTL })
+		crashAndRestart(t, c, recoverFrom(n), func(cfg *member.Config) { cfg.TTL, cfg.MaxTTL = shortTTL, shortTTL })
 
 		crashAndRestart(t, c)
 		time.Sleep(pastShortWait)
@@ -158,7 +159,7 @@ func TestRecovery_ChangesGroups(t *testing.T) {
 		c := newRecoveryCluster(t)
 		n := c.Node(1)
 		before := nextToken(t, n.Coordinator())
-		crashAndRestart(t, c, recoverFrom(n), holdersStopped, func(cfg *coordinator.Config) { cfg.Groups = 3 })
+		crashAndRestart(t, c, recoverFrom(n), holdersStopped, func(cfg *member.Config) { cfg.Groups = 3 })
 		for group := 1; group <= 3; group++ {
 			require.Greater(t, n.Acquire(t, c.KeyIn(group, "key")).Token(), before)
 		}
@@ -192,7 +193,7 @@ func TestRecovery_ReturningMemberStops(t *testing.T) {
 		for _, n := range c.Nodes() {
 			n.Kill()
 		}
-		n.Restart(recoverFrom(n, 2, 3), holdersStopped, func(cfg *coordinator.Config) {
+		n.Restart(recoverFrom(n, 2, 3), holdersStopped, func(cfg *member.Config) {
 			maps.DeleteFunc(cfg.Peers, func(id coordinator.NodeID, _ string) bool { return id != 1 })
 		})
 		lease := n.Acquire(t, "key")
@@ -227,7 +228,7 @@ func TestRecovery_OneNodeCannotStopHealthyCluster(t *testing.T) {
 		requireBlocks(t, n.WaitReady)
 
 		n.Wipe() // its directory has left the cluster permanently
-		n.Restart(func(cfg *coordinator.Config) { cfg.Epoch, cfg.Recover = 0, nil })
+		n.Restart(func(cfg *member.Config) { cfg.Epoch, cfg.Recover = 0, nil })
 		replaceNode3(t, c)
 		harness.Release(t, lease)
 	})

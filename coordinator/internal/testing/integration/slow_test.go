@@ -14,8 +14,10 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/member/host"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -34,14 +36,15 @@ func TestSlowLeader_StepsDownUntilRecovered(t *testing.T) {
 
 func testSlowLeader(t *testing.T, fault string, groups int) {
 	var fsync atomic.Int64
-	c := newGatedCluster(t, func(env *hooks.Env, cfg *coordinator.Config) {
+	c := newGatedCluster(t, func(env *hooks.Env, cfg *member.Config) {
 		cfg.Groups, env.DisablePlacement, env.OnChange = groups, false, nil
-		env.LogFS = errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
+		slowLog := errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
 			if cfg.NodeID == 1 && (op.Kind == errorfs.OpFileSync || op.Kind == errorfs.OpFileSyncData) {
 				time.Sleep(time.Duration(fsync.Load()))
 			}
 			return nil
 		}))
+		env.FileSystems = host.FileSystems{Log: slowLog}
 	})
 	c.failover.Store(true)
 	inject := func(d time.Duration) {

@@ -20,7 +20,9 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/member/host"
 	"github.com/palisade-go/palisade/coordinator/internal/testing/harness"
+	"github.com/palisade-go/palisade/coordinator/member"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/token"
 	"github.com/palisade-go/palisade/transport"
@@ -71,7 +73,7 @@ func (d optionalDialer) DialStream(ctx context.Context, to string) (transport.St
 }
 
 // newGatedCluster starts the nodes and waits until they are ready.
-func newGatedCluster(t *testing.T, changes ...func(*hooks.Env, *coordinator.Config)) *gatedCluster {
+func newGatedCluster(t *testing.T, changes ...func(*hooks.Env, *member.Config)) *gatedCluster {
 	c := &gatedCluster{t: t, network: transport.NewMemory(0)}
 	dir := t.TempDir() // removed after c.stop runs
 	t.Cleanup(c.stop)
@@ -86,18 +88,18 @@ func newGatedCluster(t *testing.T, changes ...func(*hooks.Env, *coordinator.Conf
 			Dialer: func(self transport.Identity) transport.StreamDialer {
 				return optionalDialer{c.network.Dialer(self, c.address(i)), &c.failover}
 			},
-			LogFS:  errorfs.Wrap(vfs.Default, errorfs.InjectorFunc(func(errorfs.Op) error { n.disk.Pass(); return nil })),
-			Wall:   func() time.Time { n.batches.Pass(); return time.Now() },
-			OnOpen: func(controls hooks.Controls) { n.controls = controls },
+			FileSystems: host.FileSystems{Log: errorfs.Wrap(vfs.Default, errorfs.InjectorFunc(func(errorfs.Op) error { n.disk.Pass(); return nil }))},
+			Wall:        func() time.Time { n.batches.Pass(); return time.Now() },
+			OnOpen:      func(controls hooks.Controls) { n.controls = controls },
 		}
-		cfg := coordinator.Config{
+		cfg := member.Config{
 			Dir: filepath.Join(dir, fmt.Sprint("node-", i)), Cluster: "gated", NodeID: coordinator.NodeID(i), Peers: peers,
 			Groups: 1, TLS: transport.Insecure, ElectionTimeout: time.Second,
 		}
 		for _, change := range changes {
 			change(&env, &cfg)
 		}
-		opened, err := coordinator.Open(hooks.With(harness.Context(t), env), cfg)
+		opened, err := member.Open(hooks.With(harness.Context(t), env), cfg)
 		require.NoError(t, err)
 		n.Coordinator = opened
 		c.nodes = append(c.nodes, n)

@@ -6,15 +6,16 @@ import (
 	"slices"
 
 	"github.com/palisade-go/palisade/coordinator/internal/clock"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
 // Limits on the number of inflight batches and on the size of each. A batch may
 // exceed MaxBytes by one command.
 const (
-	MaxInflight = 4
+	MaxInflight = protocol.MaxInflightBatches
 	MaxCommands = 1024
-	MaxBytes    = 256 << 10
+	MaxBytes    = protocol.MaxBatchBytes
 )
 
 // Inflight is a batch that has been sent and whose outcome is not yet known.

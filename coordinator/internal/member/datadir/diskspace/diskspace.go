@@ -15,6 +15,8 @@ import (
 	"syscall"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 )
 
 const (
@@ -26,24 +28,6 @@ const (
 	// they replace tables, so compactions do not cause flapping.
 	ResumeFreeBytes = MinFreeBytes + 64<<20
 )
-
-// ErrLow matches every *Error.
-var ErrLow = errors.New("low disk space")
-
-// Error reports that a directory has too little free space.
-type Error struct {
-	Dir         string
-	FreeBytes   uint64
-	NeededBytes uint64
-}
-
-// Error implements error.
-func (e *Error) Error() string {
-	return fmt.Sprintf("%v: %s has %d bytes free and needs %d", ErrLow, e.Dir, e.FreeBytes, e.NeededBytes)
-}
-
-// Is reports whether target is ErrLow.
-func (e *Error) Is(target error) bool { return target == ErrLow }
 
 // Level tracks whether disk space is low. The zero value means that it is not.
 type Level struct{ low bool }
@@ -96,7 +80,7 @@ func available(usage vfs.DiskUsage) uint64 {
 	return usage.AvailBytes
 }
 
-// Check returns an *Error if less than MinFreeBytes is available for dir, which
+// Check returns a *protocol.DiskSpaceError if less than MinFreeBytes is available for dir, which
 // need not exist.
 func Check(gauge Gauge, dir string) error {
 	free, err := gauge(dir)
@@ -104,7 +88,7 @@ func Check(gauge Gauge, dir string) error {
 		return err
 	}
 	if free < MinFreeBytes {
-		return &Error{Dir: dir, FreeBytes: free, NeededBytes: MinFreeBytes}
+		return &protocol.DiskSpaceError{Dir: dir, FreeBytes: free, NeededBytes: MinFreeBytes}
 	}
 	return nil
 }

@@ -12,6 +12,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 )
 
 func TestLevel(t *testing.T) {
@@ -42,9 +44,9 @@ func TestLevel(t *testing.T) {
 }
 
 func TestError(t *testing.T) {
-	var err error = &Error{Dir: "some/where", FreeBytes: 17, NeededBytes: MinFreeBytes}
+	var err error = &protocol.DiskSpaceError{Dir: "some/where", FreeBytes: 17, NeededBytes: MinFreeBytes}
 	require.Equal(t, "low disk space: some/where has 17 bytes free and needs 268435456", err.Error())
-	require.ErrorIs(t, fmt.Errorf("open: %w", err), ErrLow)
+	require.ErrorIs(t, fmt.Errorf("open: %w", err), protocol.ErrDiskSpace)
 }
 
 func TestFree(t *testing.T) {
@@ -90,9 +92,9 @@ func TestCheck(t *testing.T) {
 		}
 	}
 	require.NoError(t, Check(free(MinFreeBytes, nil), "dir"))
-	var low *Error
+	var low *protocol.DiskSpaceError
 	require.ErrorAs(t, Check(free(MinFreeBytes-1, nil), "dir"), &low)
-	require.Equal(t, Error{Dir: "dir", FreeBytes: MinFreeBytes - 1, NeededBytes: MinFreeBytes}, *low)
+	require.Equal(t, protocol.DiskSpaceError{Dir: "dir", FreeBytes: MinFreeBytes - 1, NeededBytes: MinFreeBytes}, *low)
 	unknown := errors.New("statfs failed")
 	require.ErrorIs(t, Check(free(0, unknown), "dir"), unknown)
 }

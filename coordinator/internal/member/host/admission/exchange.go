@@ -277,7 +277,7 @@ func (g *Gate) run(ctx context.Context, p *peer) {
 // isDown reports whether err shows that a peer has exited or has stopped permanently.
 func isDown(err error) bool {
 	var r *transport.RejectedError
-	return errors.Is(err, transport.ErrRefused) || errors.As(err, &r) && r.ByPeer && r.Code == CodeFailed
+	return errors.Is(err, transport.ErrRefused) || errors.As(err, &r) && r.ByPeer && r.Code == protocol.CodeFailed
 }
 
 // dial tries each known address of p. If all fail, it returns the first rejection, or else
@@ -305,7 +305,7 @@ func (g *Gate) dial(ctx context.Context, p *peer) (_ transport.Stream, address s
 				return stream, address, nil
 			}
 			_ = stream.Close()
-			err = about(reached, address, reject(CodeAddress, "address %s of node %d leads to node %d", address, p.node, reached))
+			err = about(reached, address, reject(protocol.CodeAddress, "address %s of node %d leads to node %d", address, p.node, reached))
 		}
 		if !errors.Is(failure, transport.ErrRejected) && (address == p.address || errors.Is(err, transport.ErrRejected)) {
 			failure = err
@@ -451,7 +451,7 @@ func (g *Gate) checkDirectory(node catalog.NodeID, theirs catalog.Report) *trans
 	}
 	reports := g.Reports()
 	reports[node] = theirs
-	return reject(CodeDirectory, "node %d does not have its data directory: %s", node, c.RepairAdvice(node, reports))
+	return reject(protocol.CodeDirectory, "node %d does not have its data directory: %s", node, c.RepairAdvice(node, reports))
 }
 
 // record stores the result of an exchange. The address is empty unless the response came

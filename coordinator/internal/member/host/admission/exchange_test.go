@@ -12,6 +12,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -31,7 +32,7 @@ func TestExchange_OutdatedCatalogNeverStopsPeer(t *testing.T) {
 			time.Sleep(probeInterval)
 
 			_, err := three.dialRaft(1)
-			require.Equal(t, CodeDirectory, codeOf(err))
+			require.Equal(t, protocol.CodeDirectory, codeOf(err))
 			settle()
 			require.Equal(t, cl.catalog, one.offered.Load())
 			require.Nil(t, three.offered.Load())
@@ -50,7 +51,7 @@ func TestExchange_Idle(t *testing.T) {
 		want    transport.Code
 	}{
 		"healthy":            {func(*cluster) {}, 0},
-		"wiped":              {func(cl *cluster) { cl.dirs[2] = cl.t.TempDir() }, CodeDirectory},
+		"wiped":              {func(cl *cluster) { cl.dirs[2] = cl.t.TempDir() }, protocol.CodeDirectory},
 		"other cluster":      {func(cl *cluster) { cl.changeCatalog(func(c *catalog.Catalog) { c.ID++ }) }, transport.CodeCluster},
 		"catalog not stored": {func(cl *cluster) { cl.changeCatalog(func(c *catalog.Catalog) { c.Version++ }) }, 0},
 	} {
@@ -108,10 +109,10 @@ func TestExchange_FindsMovedPeer(t *testing.T) {
 		want   transport.Code
 	}{
 		"nothing":      {func(*cluster) {}, 0},
-		"other node":   {func(cl *cluster) { cl.startAt(3, cl.dirs[3], address(2)) }, CodeAddress},
-		"own node ID":  {func(cl *cluster) { cl.startAt(1, cl.copyDir(1), address(2)).Stop() }, CodeAddress},
-		"same node ID": {func(cl *cluster) { cl.startAt(2, cl.t.TempDir(), address(2)) }, CodeDirectory},
-		"stopped node": {func(cl *cluster) { cl.startAt(2, cl.t.TempDir(), address(2)).Stop() }, CodeFailed},
+		"other node":   {func(cl *cluster) { cl.startAt(3, cl.dirs[3], address(2)) }, protocol.CodeAddress},
+		"own node ID":  {func(cl *cluster) { cl.startAt(1, cl.copyDir(1), address(2)).Stop() }, protocol.CodeAddress},
+		"same node ID": {func(cl *cluster) { cl.startAt(2, cl.t.TempDir(), address(2)) }, protocol.CodeDirectory},
+		"stopped node": {func(cl *cluster) { cl.startAt(2, cl.t.TempDir(), address(2)).Stop() }, protocol.CodeFailed},
 		"other cluster": {func(cl *cluster) {
 			other := *cl
 			other.changeCatalog(func(c *catalog.Catalog) { c.ID++ })

@@ -10,31 +10,13 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/transport"
-)
-
-// Handshake rejection codes, in addition to those of package transport. They are
-// part of the wire format and must not be renumbered.
-const (
-	// CodeDirectory means that the catalog does not admit the node's data directory.
-	CodeDirectory transport.Code = 257
-	// CodeStaleDataDir means that the node runs from an outdated copy of its data
-	// directory.
-	CodeStaleDataDir transport.Code = 258
-	// CodeDuplicateNode means that another process runs from a copy of the data
-	// directory.
-	CodeDuplicateNode transport.Code = 259
-	// CodeAddress means that a member's address leads to a different node.
-	CodeAddress transport.Code = 260
-	// CodeStorage means that the rejecting node could not persist its peer record.
-	CodeStorage transport.Code = 262
-	// CodeFailed means that the rejecting node has stopped or is closing.
-	CodeFailed transport.Code = 263
 )
 
 // isPermanent reports whether a rejection with this code stops the rejected node.
 func isPermanent(code transport.Code) bool {
-	return code == CodeStaleDataDir || code == CodeDuplicateNode
+	return code == protocol.CodeStaleDataDir || code == protocol.CodeDuplicateNode
 }
 
 // Config configures a Gate. All fields are required. Except for Dial, its functions
@@ -104,7 +86,7 @@ func (g *Gate) Close() {
 func (g *Gate) Admit(p transport.Peer) error {
 	node, dir := catalog.NodeID(p.Node), datadir.DirectoryID(p.Directory)
 	if node == g.node || !g.cfg.Identity.State().Catalog.Admits(node, dir) {
-		return reject(CodeDirectory, "data directory %s of node %d is not in the catalog", dir, node)
+		return reject(protocol.CodeDirectory, "data directory %s of node %d is not in the catalog", dir, node)
 	}
 	if r := g.checkStart(node, dir, datadir.Start{Incarnation: p.Incarnation, BootID: p.BootID}); r != nil {
 		return r
@@ -115,7 +97,7 @@ func (g *Gate) Admit(p transport.Peer) error {
 // checkStart durably records a start of an admitted directory, or rejects it.
 func (g *Gate) checkStart(node catalog.NodeID, dir catalog.DirectoryID, start datadir.Start) (rejected *transport.RejectedError) {
 	if g.ctx.Err() != nil {
-		return reject(CodeFailed, "node %d has stopped", g.node)
+		return reject(protocol.CodeFailed, "node %d has stopped", g.node)
 	}
 	if s := g.cfg.Identity.State(); s.Peers[dir] == start || !s.Catalog.Admits(node, dir) {
 		return nil
@@ -124,10 +106,10 @@ func (g *Gate) checkStart(node catalog.NodeID, dir catalog.DirectoryID, start da
 		switch before := s.Peers[dir]; {
 		case start == before:
 		case start.Incarnation < before.Incarnation:
-			rejected = reject(CodeStaleDataDir, "node %d runs from an old copy of its data directory: incarnation %d is older than %d",
+			rejected = reject(protocol.CodeStaleDataDir, "node %d runs from an old copy of its data directory: incarnation %d is older than %d",
 				node, start.Incarnation, before.Incarnation)
 		case start.Incarnation == before.Incarnation:
-			rejected = reject(CodeDuplicateNode, "incarnation %d of node %d was used by another process with a copy of the same data directory",
+			rejected = reject(protocol.CodeDuplicateNode, "incarnation %d of node %d was used by another process with a copy of the same data directory",
 				before.Incarnation, node)
 		default:
 			s.SetPeer(dir, start)
@@ -137,7 +119,7 @@ func (g *Gate) checkStart(node catalog.NodeID, dir catalog.DirectoryID, start da
 	})
 	if err != nil {
 		g.cfg.Logger.Error("cannot persist peer record", "peer", node, "err", err)
-		return reject(CodeStorage, "cannot persist peer record: %w", err)
+		return reject(protocol.CodeStorage, "cannot persist peer record: %w", err)
 	}
 	return rejected
 }

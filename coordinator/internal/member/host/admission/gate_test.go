@@ -19,6 +19,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/internal/testutil"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -210,19 +211,19 @@ func TestGate_Admit(t *testing.T) {
 			change func(*transport.Hello)
 			want   transport.Code
 		}{
-			{"older incarnation", func(h *transport.Hello) { h.Incarnation-- }, CodeStaleDataDir},
-			{"other boot ID", func(h *transport.Hello) { h.BootID = uuid.New() }, CodeDuplicateNode},
-			{"other directory", func(h *transport.Hello) { h.Directory = uuid.New() }, CodeDirectory},
-			{"directory of another member", func(h *transport.Hello) { h.Node = 3 }, CodeDirectory},
-			{"not a member", func(h *transport.Hello) { h.Node = 9 }, CodeDirectory},
-			{"itself", func(h *transport.Hello) { *h = one.hello() }, CodeDirectory},
+			{"older incarnation", func(h *transport.Hello) { h.Incarnation-- }, protocol.CodeStaleDataDir},
+			{"other boot ID", func(h *transport.Hello) { h.BootID = uuid.New() }, protocol.CodeDuplicateNode},
+			{"other directory", func(h *transport.Hello) { h.Directory = uuid.New() }, protocol.CodeDirectory},
+			{"directory of another member", func(h *transport.Hello) { h.Node = 3 }, protocol.CodeDirectory},
+			{"not a member", func(h *transport.Hello) { h.Node = 9 }, protocol.CodeDirectory},
+			{"itself", func(h *transport.Hello) { *h = one.hello() }, protocol.CodeDirectory},
 			{"recorded start", func(*transport.Hello) {}, 0},
 			{"next start", func(h *transport.Hello) { h.Incarnation++ }, 0},
-			{"previous start", func(*transport.Hello) {}, CodeStaleDataDir},
+			{"previous start", func(*transport.Hello) {}, protocol.CodeStaleDataDir},
 			{"record cannot be written", func(h *transport.Hello) {
 				require.NoError(t, os.Mkdir(filepath.Join(one.id.Dir, "identity.json.new"), 0o700))
 				h.Incarnation += 2
-			}, CodeStorage},
+			}, protocol.CodeStorage},
 		} {
 			hello := two.hello()
 			tc.change(&hello)
@@ -257,7 +258,7 @@ func TestGate_DropsFrames(t *testing.T) {
 // Only node 2 can tell that node 1 runs from a copy. Once rejected, node 1 must also
 // stop communicating with node 3.
 func TestGate_RejectedCopyStopsAllTraffic(t *testing.T) {
-	for starts, want := range map[int]transport.Code{1: CodeDuplicateNode, 2: CodeStaleDataDir} {
+	for starts, want := range map[int]transport.Code{1: protocol.CodeDuplicateNode, 2: protocol.CodeStaleDataDir} {
 		withCluster(t, func(t *testing.T, cl *cluster) {
 			two, backup := cl.start(2), cl.copyDir(1)
 			for range starts {
@@ -278,8 +279,8 @@ func TestGate_RejectedCopyStopsAllTraffic(t *testing.T) {
 			_, err = one.dialRaft(3)
 			require.ErrorIs(t, err, errStopped)
 			_, err = three.dialRaft(1)
-			require.Equal(t, CodeFailed, codeOf(err))
-			require.Equal(t, CodeFailed, codeOf(three.Peers()[0].Err))
+			require.Equal(t, protocol.CodeFailed, codeOf(err))
+			require.Equal(t, protocol.CodeFailed, codeOf(three.Peers()[0].Err))
 			require.Nil(t, cmp.Or(two.rejected.Load(), three.rejected.Load()))
 		})
 	}

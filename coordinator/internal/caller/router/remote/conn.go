@@ -1,4 +1,6 @@
-package relay
+// Package remote implements protocol.Member over a connection to another process, in the
+// protocol of package wire.
+package remote
 
 import (
 	"cmp"
@@ -10,14 +12,14 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/diskspace"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/wire"
 	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
 
-// Conn is a connection to a member's Server. It implements protocol.Reader and is
+// Conn is a connection to a member. It implements protocol.Member and is
 // safe for concurrent use. Only Run, Query, Scan and Admin block.
 type Conn struct {
 	Node    statemachine.NodeID // the member's authenticated ID
@@ -32,32 +34,32 @@ type Conn struct {
 	queries, scans            chan struct{} // semaphores
 
 	mu     sync.Mutex
-	queue  []request // bounded indirectly, because a stalled connection is closed
+	queue  []wire.Request // bounded indirectly, because a stalled connection is closed
 	lastID uint64
-	reads  map[uint64]chan response
+	reads  map[uint64]chan wire.Response
 }
 
-var errInvalidCluster = fmt.Errorf("%w: invalid cluster description", errProtocol)
+var errInvalidCluster = fmt.Errorf("%w: invalid cluster description", wire.ErrProtocol)
 
 // Dial connects to the member at address. ctx applies only to the handshake. The
 // caller must call Run or Close.
-func Dial(ctx context.Context, dialer transport.StreamDialer, address string, secret Secret, instance string) (*Conn, error) {
+func Dial(ctx context.Context, dialer transport.StreamDialer, address string, secret wire.Secret, instance string) (*Conn, error) {
 	stream, err := dialer.DialStream(ctx, address)
 	if err != nil {
 		return nil, err
 	}
 	stop := context.AfterFunc(ctx, func() { _ = stream.Close() })
-	var w welcome
-	if err = send(stream, hello{version, secret, instance}); err == nil {
-		err = receive(stream, maxRequestBytes, &w)
+	var w wire.Welcome
+	if err = wire.Send(stream, wire.Hello{wire.Version, secret, instance}); err == nil {
+		err = wire.Receive(stream, wire.MaxRequestBytes, &w)
 	}
 	switch {
 	case !stop():
 		err = fmt.Errorf("handshake: %w", ctx.Err())
-	case otherVersion(w.Version, err):
+	case wire.OtherVersion(w.Version, err):
 		err = &transport.RejectedError{
 			Peer: transport.Peer{Hello: transport.Hello{Node: stream.Peer().Node}, Address: address}, ByPeer: true,
-			Code: transport.CodeProtocol, Reason: fmt.Sprintf("client has protocol version %d, member has %d", version, w.Version),
+			Code: transport.CodeProtocol, Reason: fmt.Sprintf("client has protocol version %d, member has %d", wire.Version, w.Version),
 		}
 	case err != nil:
 	case w.Error != "":
@@ -76,9 +78,9 @@ func Dial(ctx context.Context, dialer transport.StreamDialer, address string, se
 		queued:   make(chan struct{}, 1),
 		received: make(chan struct{}, 1),
 		pingNow:  make(chan struct{}, 1),
-		queries:  make(chan struct{}, maxQueries),
-		scans:    make(chan struct{}, maxScans),
-		reads:    map[uint64]chan response{},
+		queries:  make(chan struct{}, wire.MaxQueries),
+		scans:    make(chan struct{}, wire.MaxScans),
+		reads:    map[uint64]chan wire.Response{},
 	}
 	c.ctx, c.cancel = context.WithCancelCause(context.Background())
 	return c, nil
@@ -109,35 +111,40 @@ func (c *Conn) Done() <-chan struct{} { return c.ctx.Done() }
 func (c *Conn) Err() error { return context.Cause(c.ctx) }
 
 // Attach subscribes to the state and events of this process's session in a group.
-func (c *Conn) Attach(group statemachine.GroupID) { c.send(request{Op: opAttach, Group: group}) }
+func (c *Conn) Attach(group statemachine.GroupID) {
+	c.send(wire.Request{Op: wire.OpAttach, Group: group})
+}
 
 // Detach reverses Attach. Events that are in transit are still delivered.
-func (c *Conn) Detach(group statemachine.GroupID) { c.send(request{Op: opDetach, Group: group}) }
+func (c *Conn) Detach(group statemachine.GroupID) {
+	c.send(wire.Request{Op: wire.OpDetach, Group: group})
+}
 
-// Propose submits an encoded batch, or opens a session if batch is nil.
-func (c *Conn) Propose(group statemachine.GroupID, batch []byte) {
-	c.send(request{Op: opPropose, Group: group, Batch: batch})
+// Propose implements protocol.Member. The protocol does not report failed proposals, so it
+// never calls failed.
+func (c *Conn) Propose(group statemachine.GroupID, batch []byte, _ time.Duration, _ func()) {
+	c.send(wire.Request{Op: wire.OpPropose, Group: group, Batch: batch})
 }
 
 // Ping checks the connection in the background, and closes it if the member does
 // not respond.
 func (c *Conn) Ping() { wait.Notify(c.pingNow) }
 
-// Accepting implements protocol.Reader. It reflects the member's last response.
+// Accepting implements protocol.Member. It reflects the member's last response.
 func (c *Conn) Accepting() error {
 	if c.lowDisk.Load() {
-		return fmt.Errorf("node %d: %w", c.Node, diskspace.ErrLow)
+		return fmt.Errorf("node %d: %w", c.Node, protocol.ErrDiskSpace)
 	}
 	return nil
 }
 
-// Query implements protocol.Reader.
+// Query implements protocol.Member.
 func (c *Conn) Query(ctx context.Context, group statemachine.GroupID, q protocol.Query) (result protocol.Result, err error) {
 	semaphore := c.queries
 	if q.IsBarrier() || q.Unchanged != 0 {
 		semaphore = nil // probes must not wait behind reads, nor reads behind watches
 	}
-	err = c.read(ctx, semaphore, request{Op: opQuery, Group: group, Query: q}, func(r response) bool {
+	err = c.read(ctx, semaphore, wire.Request{Op: wire.OpQuery, Group: group, Query: q}, func(r wire.Response) bool {
 		if r.Result != nil {
 			result = *r.Result
 		}
@@ -146,9 +153,9 @@ func (c *Conn) Query(ctx context.Context, group statemachine.GroupID, q protocol
 	return result, err
 }
 
-// Scan implements protocol.Reader.
+// Scan implements protocol.Member.
 func (c *Conn) Scan(ctx context.Context, group statemachine.GroupID, maxWaiters int, fn func(protocol.Key) bool) error {
-	err := c.read(ctx, c.scans, request{Op: opScan, Group: group, Query: protocol.Query{MaxWaiters: maxWaiters}}, func(r response) bool {
+	err := c.read(ctx, c.scans, wire.Request{Op: wire.OpScan, Group: group, Query: protocol.Query{MaxWaiters: maxWaiters}}, func(r wire.Response) bool {
 		for _, k := range r.Keys {
 			if ctx.Err() != nil || !fn(k) {
 				return false
@@ -159,21 +166,21 @@ func (c *Conn) Scan(ctx context.Context, group statemachine.GroupID, maxWaiters 
 	return cmp.Or(err, ctx.Err())
 }
 
-// Admin implements protocol.Reader.
+// Admin implements protocol.Member.
 func (c *Conn) Admin(ctx context.Context, r protocol.AdminRequest) (protocol.AdminResult, error) {
 	var result *protocol.AdminResult
-	err := c.read(ctx, c.scans, request{Op: opAdmin, Group: catalog.StorageGroup, Admin: &r}, func(r response) bool {
+	err := c.read(ctx, c.scans, wire.Request{Op: wire.OpAdmin, Group: catalog.StorageGroup, Admin: &r}, func(r wire.Response) bool {
 		result = r.Admin
 		return false
 	})
 	if result == nil {
-		return protocol.AdminResult{}, cmp.Or(err, errProtocol)
+		return protocol.AdminResult{}, cmp.Or(err, wire.ErrProtocol)
 	}
 	return *result, nil
 }
 
 // read sends a request and passes each response to fn until it returns false.
-func (c *Conn) read(ctx context.Context, semaphore chan struct{}, r request, fn func(response) bool) error {
+func (c *Conn) read(ctx context.Context, semaphore chan struct{}, r wire.Request, fn func(wire.Response) bool) error {
 	if semaphore != nil {
 		select {
 		case semaphore <- struct{}{}:
@@ -184,7 +191,7 @@ func (c *Conn) read(ctx context.Context, semaphore chan struct{}, r request, fn 
 			return c.Err()
 		}
 	}
-	responses := make(chan response, 1)
+	responses := make(chan wire.Response, 1)
 	c.mu.Lock()
 	c.lastID++
 	r.ID = c.lastID
@@ -194,13 +201,13 @@ func (c *Conn) read(ctx context.Context, semaphore chan struct{}, r request, fn 
 	running := true
 	defer func() {
 		if running {
-			c.send(request{Op: opCancel, Group: r.Group, ID: r.ID})
+			c.send(wire.Request{Op: wire.OpCancel, Group: r.Group, ID: r.ID})
 		}
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		delete(c.reads, r.ID)
 	}()
-	for ; ; r.Op = opNext {
+	for ; ; r.Op = wire.OpNext {
 		c.send(r)
 		select {
 		case resp := <-responses:
@@ -220,7 +227,7 @@ func (c *Conn) read(ctx context.Context, semaphore chan struct{}, r request, fn 
 }
 
 // send queues a request. It drops the request if the connection has ended.
-func (c *Conn) send(r request) {
+func (c *Conn) send(r wire.Request) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.ctx.Err() == nil {
@@ -241,7 +248,7 @@ func (c *Conn) writeLoop() error {
 		c.queue = nil
 		c.mu.Unlock()
 		for i := range queue {
-			if err := send(c.stream, &queue[i]); err != nil {
+			if err := wire.Send(c.stream, &queue[i]); err != nil {
 				return err
 			}
 		}
@@ -264,7 +271,7 @@ func (c *Conn) pingLoop() error {
 		case <-c.received: // an earlier frame proves nothing
 		default:
 		}
-		c.send(request{Op: opPing})
+		c.send(wire.Request{Op: wire.OpPing})
 		select {
 		case <-c.received:
 		case <-time.After(timeout):
@@ -284,17 +291,17 @@ func (c *Conn) readLoop(sink func(statemachine.GroupID) protocol.Sink, onCluster
 			return err
 		}
 		for len(frame) > 0 {
-			var r response
-			if frame, err = decoder.UnmarshalFirst(frame, &r); err != nil {
-				return fmt.Errorf("%w: %w", errProtocol, err)
+			var r wire.Response
+			if frame, err = wire.Decoder.UnmarshalFirst(frame, &r); err != nil {
+				return fmt.Errorf("%w: %w", wire.ErrProtocol, err)
 			}
 			if seq++; r.Seq != seq {
-				return fmt.Errorf("%w: got response %d, want %d", errProtocol, r.Seq, seq)
+				return fmt.Errorf("%w: got response %d, want %d", wire.ErrProtocol, r.Seq, seq)
 			}
 			c.lowDisk.Store(r.LowDisk)
 			switch {
 			case r.Group > statemachine.GroupID(c.Cluster.Groups):
-				return fmt.Errorf("%w: unknown group %d", errProtocol, r.Group)
+				return fmt.Errorf("%w: unknown group %d", wire.ErrProtocol, r.Group)
 			case r.Cluster != nil:
 				if !r.Cluster.Valid() || r.Cluster.ID != c.Cluster.ID || r.Cluster.Groups != c.Cluster.Groups {
 					return errInvalidCluster
@@ -311,7 +318,7 @@ func (c *Conn) readLoop(sink func(statemachine.GroupID) protocol.Sink, onCluster
 			case r.Leader != nil:
 				sink(r.Group).Leader(*r.Leader)
 			case len(r.Events) > 0:
-				events, err := unwrapEvents(r.Events)
+				events, err := wire.UnwrapEvents(r.Events)
 				if err != nil {
 					return err
 				}
@@ -323,7 +330,7 @@ func (c *Conn) readLoop(sink func(statemachine.GroupID) protocol.Sink, onCluster
 }
 
 // deliver passes a response to its query or scan, unless that has been canceled.
-func (c *Conn) deliver(r response) {
+func (c *Conn) deliver(r wire.Response) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	select {

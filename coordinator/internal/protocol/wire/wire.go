@@ -1,26 +1,21 @@
-// Package relay lets a process use the replicas of another process. A [Server] runs
-// on each member, and a [Conn] is the other end of one connection to it.
-//
-// The server only forwards. It never renews, renumbers or retries a batch, so to
-// the lock protocol it is just network delay. Closing a connection ends no lease.
-//
-// # Protocol
+// Package wire defines the messages with which a process uses the replicas of a member.
+// Package remote is the process's end of a connection, and package relay is the member's.
 //
 // Messages are CBOR maps keyed by Go field name, and unknown fields are ignored.
 // Renaming a field of any type that they contain changes the protocol.
 //
-// After the transport has authenticated both sides, the Conn sends a hello and the
-// server answers with a welcome. From then on, each frame from the Conn holds one
-// request, and each frame from the server holds one or more responses.
+// After the transport has authenticated both sides, the process sends a Hello and the
+// member answers with a Welcome. From then on, each frame from the process holds one
+// Request, and each frame from the member holds one or more Responses.
 //
 // A failed proposal is not reported. The process resends when it learns of a new
 // leader, or after a timeout. Faster retries by thousands of clients would slow down
 // the election that they are waiting for.
 //
 // Responses are numbered and never dropped, because a session must see all its
-// events (see package fanout). A server that cannot buffer a response closes the
+// events (see package fanout). A member that cannot buffer a response closes the
 // connection, and the process attaches again.
-package relay
+package wire
 
 import (
 	"crypto/sha256"
@@ -29,33 +24,35 @@ import (
 
 	"github.com/fxamacker/cbor/v2"
 
-	"github.com/palisade-go/palisade/coordinator/internal/caller/session/batcher"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
 
-// version changes when the messages change incompatibly.
-const version = 3
+// Version changes when the messages change incompatibly.
+const Version = 3
 
-// otherVersion reports whether a hello or welcome has another version. Its other
+// OtherVersion reports whether a hello or welcome has another version. Its other
 // fields may then have failed to decode, with the error err.
-func otherVersion(v uint16, err error) bool { return v != version && (err == nil || v != 0) }
+func OtherVersion(v uint16, err error) bool { return v != Version && (err == nil || v != 0) }
 
 // Limits that both sides rely on.
 const (
-	maxHelloBytes = 1 << 10
-	// maxRequestBytes allows for a full batch, which may end with a large command.
-	maxRequestBytes = batcher.MaxBytes + 128<<10
-	// maxWaiters keeps the description of one key within a frame.
-	maxWaiters = 30_000
+	MaxHelloBytes = 1 << 10
+	// MaxRequestBytes allows for a full batch, which may end with a large command.
+	MaxRequestBytes = protocol.MaxBatchBytes + 128<<10
+	// MaxWaiters keeps the description of one key within a frame.
+	MaxWaiters = 30_000
 
 	// Concurrent requests per connection. Proposals are counted per group, and allow
 	// for retries that overlap.
-	maxQueries   = 192
-	maxScans     = 64
-	maxProposals = 4 * batcher.MaxInflight
+	MaxQueries   = 192
+	MaxScans     = 64
+	MaxProposals = 4 * protocol.MaxInflightBatches
 )
+
+// ItemBytes estimates the memory for one response, event or holder.
+const ItemBytes = 192
 
 // Secret proves the ownership of a session. Each process chooses one at random and
 // reveals it only to members. A certificate would not be enough, because many
@@ -68,35 +65,39 @@ func (s Secret) Owner() statemachine.Owner {
 	return statemachine.Owner(sum[:])
 }
 
-type hello struct {
+// Hello is the first message from the process.
+type Hello struct {
 	Version  uint16
 	Secret   Secret
 	Instance string
 }
 
-type welcome struct {
+// Welcome answers a Hello.
+type Welcome struct {
 	Version uint16
 	Error   string // set if the server refuses the connection
 	Cluster protocol.Cluster
 }
 
-// op is the type of a request. The values are part of the protocol.
-type op uint8
+// Op is the type of a request. The values are part of the protocol.
+type Op uint8
 
+// The request types.
 const (
-	opPing    op = 1 // answered by an empty response
-	opAttach  op = 2 // subscribes to the session's state and events, and to leader changes
-	opDetach  op = 3
-	opPropose op = 4 // not answered; without a batch, opens a session
-	opQuery   op = 5
-	opScan    op = 6 // answered by the first page of keys
-	opNext    op = 7 // requests the next page of a scan
-	opCancel  op = 8 // ends a query, scan or admin request
-	opAdmin   op = 9
+	OpPing    Op = 1 // answered by an empty response
+	OpAttach  Op = 2 // subscribes to the session's state and events, and to leader changes
+	OpDetach  Op = 3
+	OpPropose Op = 4 // not answered; without a batch, opens a session
+	OpQuery   Op = 5
+	OpScan    Op = 6 // answered by the first page of keys
+	OpNext    Op = 7 // requests the next page of a scan
+	OpCancel  Op = 8 // ends a query, scan or admin request
+	OpAdmin   Op = 9
 )
 
-type request struct {
-	Op    op
+// Request is a message from the process after the handshake.
+type Request struct {
+	Op    Op
 	Group statemachine.GroupID
 	ID    uint64                 `cbor:",omitzero"` // identifies a query or scan
 	Query protocol.Query         `cbor:",omitzero"`
@@ -104,17 +105,18 @@ type request struct {
 	Admin *protocol.AdminRequest `cbor:",omitzero"`
 }
 
-// validRead reports whether a query, scan or admin request is well formed.
-func (r request) validRead() bool {
+// ValidRead reports whether a query, scan or admin request is well formed.
+func (r Request) ValidRead() bool {
 	if r.Admin != nil && r.Admin.Revoke != nil {
 		if v := r.Admin.Revoke; len(v.Key) > statemachine.MaxKeyBytes || len(v.Reason) > statemachine.MaxReasonBytes || !protocol.Printable(v.Reason) {
 			return false
 		}
 	}
-	return r.Query.Valid() && len(r.Batch) == 0 && (r.Admin != nil) == (r.Op == opAdmin)
+	return r.Query.Valid() && len(r.Batch) == 0 && (r.Admin != nil) == (r.Op == OpAdmin)
 }
 
-type response struct {
+// Response is a message from the member after the handshake. It need not answer a Request.
+type Response struct {
 	Seq     uint64 // starts at 1
 	LowDisk bool   `cbor:",omitzero"`
 	More    bool   `cbor:",omitzero"` // State or Keys continues in a later response
@@ -124,7 +126,7 @@ type response struct {
 	// A change in a group.
 	Group  statemachine.GroupID       `cbor:",omitzero"`
 	Index  statemachine.Index         `cbor:",omitzero"` // of Events
-	Events []event                    `cbor:",omitzero"`
+	Events []Event                    `cbor:",omitzero"`
 	State  *statemachine.SessionState `cbor:",omitzero"`
 	Leader *protocol.LeaderInfo       `cbor:",omitzero"`
 
@@ -136,8 +138,8 @@ type response struct {
 	Keys   []protocol.Key        `cbor:",omitzero"`
 }
 
-// event encodes a statemachine.Event. Exactly one field is set.
-type event struct {
+// Event encodes a statemachine.Event. Exactly one field is set.
+type Event struct {
 	SessionOpened   *statemachine.SessionOpened   `cbor:",omitempty"`
 	SessionRejected *statemachine.SessionRejected `cbor:",omitempty"`
 	SessionDeleted  *statemachine.SessionDeleted  `cbor:",omitempty"`
@@ -151,14 +153,14 @@ type event struct {
 	Ended           *statemachine.Ended           `cbor:",omitempty"`
 }
 
-// wrapEvents converts the events of one entry and estimates their size in bytes.
-func wrapEvents(events []statemachine.Event) (wrapped []event, size int) {
+// WrapEvents converts the events of one entry and estimates their size in bytes.
+func WrapEvents(events []statemachine.Event) (wrapped []Event, size int) {
 	measure := func(holders []statemachine.Holder) {
 		for _, h := range holders {
-			size += itemBytes + len(h.Key) + len(h.RequestID) + len(h.Metadata)
+			size += ItemBytes + len(h.Key) + len(h.RequestID) + len(h.Metadata)
 		}
 	}
-	wrapped = make([]event, len(events))
+	wrapped = make([]Event, len(events))
 	for i, e := range events {
 		switch e := e.(type) {
 		case statemachine.SessionOpened:
@@ -191,12 +193,12 @@ func wrapEvents(events []statemachine.Event) (wrapped []event, size int) {
 			wrapped[i].Ended = &e
 		}
 	}
-	return wrapped, size + len(events)*itemBytes
+	return wrapped, size + len(events)*ItemBytes
 }
 
-// unwrapEvents reverses wrapEvents. Skipping an unknown event could be unsafe, so
+// UnwrapEvents reverses WrapEvents. Skipping an unknown event could be unsafe, so
 // that is an error.
-func unwrapEvents(wrapped []event) ([]statemachine.Event, error) {
+func UnwrapEvents(wrapped []Event) ([]statemachine.Event, error) {
 	events := make([]statemachine.Event, len(wrapped))
 	for i, e := range wrapped {
 		switch {
@@ -223,26 +225,27 @@ func unwrapEvents(wrapped []event) ([]statemachine.Event, error) {
 		case e.Ended != nil:
 			events[i] = *e.Ended
 		default:
-			return nil, fmt.Errorf("%w: unknown event", errProtocol)
+			return nil, fmt.Errorf("%w: unknown event", ErrProtocol)
 		}
 	}
 	return events, nil
 }
 
-var errProtocol = errors.New("protocol violation")
+// ErrProtocol means that the peer has sent an invalid message.
+var ErrProtocol = errors.New("protocol violation")
 
-// decoder checks that a message is well formed before it allocates memory. It
+// Decoder checks that a message is well formed before it allocates memory. It
 // accepts invalid UTF-8, because keys and metadata are arbitrary bytes. The options
 // are constant and valid.
-var decoder, _ = cbor.DecOptions{
+var Decoder, _ = cbor.DecOptions{
 	UTF8:              cbor.UTF8DecodeInvalid,
 	IndefLength:       cbor.IndefLengthForbidden,
 	TagsMd:            cbor.TagsForbidden,
 	FieldNameMatching: cbor.FieldNameMatchingCaseSensitive,
 }.DecMode()
 
-// send writes a frame that holds one message.
-func send(s transport.Stream, message any) error {
+// Send writes a frame that holds one message.
+func Send(s transport.Stream, message any) error {
 	frame, err := cbor.Marshal(message)
 	if err != nil {
 		return err
@@ -250,14 +253,14 @@ func send(s transport.Stream, message any) error {
 	return s.Send(frame)
 }
 
-// receive reads a frame that holds one message of at most limit bytes.
-func receive(s transport.Stream, limit int, message any) error {
+// Receive reads a frame that holds one message of at most limit bytes.
+func Receive(s transport.Stream, limit int, message any) error {
 	frame, err := s.Receive(limit)
 	if err != nil {
 		return err
 	}
-	if err := decoder.Unmarshal(frame, message); err != nil {
-		return fmt.Errorf("%w: %w", errProtocol, err)
+	if err := Decoder.Unmarshal(frame, message); err != nil {
+		return fmt.Errorf("%w: %w", ErrProtocol, err)
 	}
 	return nil
 }

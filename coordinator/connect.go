@@ -1,0 +1,96 @@
+package coordinator
+
+import (
+	"context"
+	"slices"
+
+	"github.com/palisade-go/palisade/coordinator/internal/bridge"
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/transport"
+)
+
+// Connect starts a client: a process that takes locks through the members of a
+// cluster, and needs neither a disk nor a listening port. Its locks have the same
+// guarantees as a member's. If a member fails, the client switches to another and
+// keeps its leases and queue positions. After a recovery it loses both, and continues
+// in the new cluster; see [ErrClusterChanged].
+//
+// Connect does not wait for a connection. Calls that need one, such as Acquire and
+// [Coordinator.WaitReady], wait for it. If the seeds reject the client, for example
+// because of its certificate, those calls fail at once with an error that matches
+// both [ErrPeerRejected] and [ErrUnavailable].
+//
+// Connect returns [ErrInvalid] if cfg is invalid; the error lists every problem.
+// ctx applies only to the call. The caller must eventually call Shutdown or Close.
+func Connect(ctx context.Context, cfg ClientConfig) (*Coordinator, error) {
+	if err := checkContext(ctx, "Connect"); err != nil {
+		return nil, err
+	}
+	cfg = cfg.withDefaults()
+	var p problems
+	process, admin := cfg.validate(ctx, &p)
+	cfg.validateCommon(&p, protocol.MinElectionTimeout, protocol.MaxTTL)
+	if err := p.err("Connect"); err != nil {
+		return nil, err
+	}
+
+	c := newCoordinator(cfg, process, hooks.From(ctx))
+	self := transport.Identity{Cluster: cfg.Cluster, Client: process.Client, Admin: admin}
+	var dialer transport.StreamDialer
+	tls, err := c.loadTLS(ctx, cfg.TLS, self)
+	if err == nil {
+		dialer, err = transport.NewDialer(self, tls, c.logger)
+	}
+	if c.env.Dialer != nil {
+		dialer = c.env.Dialer(self)
+	}
+	if err == nil {
+		err = c.start(nil, dialer, slices.Clone(cfg.Seeds))
+	}
+	if err != nil {
+		c.events.close()
+		return nil, problems{err}.err("Connect")
+	}
+	if c.env.OnOpen != nil {
+		c.env.OnOpen(hooks.Controls{Kill: func() error { return c.close(false) }})
+	}
+	return c, nil
+}
+
+func init() { bridge.OpenMember = openMember }
+
+// openMember implements member.Open. It differs from Connect in that the process has a host,
+// from which it learns the cluster and through which it dials.
+func openMember(ctx context.Context, cfg ClientConfig, m bridge.Member) (*Coordinator, error) {
+	if err := checkContext(ctx, "Open"); err != nil {
+		return nil, err
+	}
+	cfg = cfg.withDefaults()
+	p := problems(m.Problems)
+	cfg.validateCommon(&p, m.ElectionTimeout, m.MaxTTL)
+	if err := p.err("Open"); err != nil {
+		return nil, err
+	}
+
+	c := newCoordinator(cfg, statemachine.Process{Node: m.Node}, hooks.From(ctx))
+	c.configuredElection = m.ElectionTimeout
+	tls, err := c.loadTLS(ctx, cfg.TLS, transport.Identity{Cluster: cfg.Cluster, Node: uint64(m.Node)})
+	if err != nil {
+		c.events.close()
+		return nil, problems{err}.err("Open")
+	}
+	host, err := m.OpenHost(ctx, bridge.Process{TLS: tls, Logger: c.events.logger, Env: c.env, WrapRejection: c.peerRejectedError})
+	if err == nil {
+		err = c.start(host, host, nil)
+	}
+	if err != nil {
+		c.events.close()
+		return nil, &Error{"Open", "", OutcomeNotApplied, publicError(err)}
+	}
+	if c.env.OnOpen != nil {
+		c.env.OnOpen(host.Controls(func() error { return c.close(false) }))
+	}
+	return c, nil
+}

@@ -1,0 +1,138 @@
+package coordinator
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/testing/fakehost"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+// fakeMember adds faults to a fakehost.Host. It has no leader loop, so the groups never
+// expire a lease.
+type fakeMember struct {
+	*fakehost.Host
+	cluster *fakehost.Cluster
+
+	mu     sync.Mutex
+	faults map[statemachine.GroupID]proposalFault
+
+	// The test goroutine may set these between calls.
+	queryErr, acceptErr error
+	queryDelay          time.Duration
+	applyingSince       time.Time
+}
+
+// proposalFault replaces the handling of a proposal.
+type proposalFault func(apply func(), done func(error))
+
+const fakeMaxTTL = 2 * time.Hour
+
+var errInjected = errors.New("injected failure")
+
+func dropProposal(func(), func(error))          {}
+func rejectProposal(_ func(), done func(error)) { done(errInjected) }
+
+// openFake opens a coordinator with two groups on a fakeMember. It must be called
+// inside a synctest bubble.
+func openFake(t *testing.T, cfg ClientConfig) (*Coordinator, *fakeMember) {
+	return openFakeWithElection(t, cfg, protocol.MinElectionTimeout)
+}
+
+func openFakeWithElection(t *testing.T, cfg ClientConfig, election time.Duration) (*Coordinator, *fakeMember) {
+	const members, groups = 1, 2
+	cluster := fakehost.NewSized(0, members, groups)
+	cluster.Config.ElectionTimeout = election
+	cluster.Config.MaxTTL = fakeMaxTTL
+	b := &fakeMember{Host: cluster.Hosts[1], cluster: cluster, faults: map[statemachine.GroupID]proposalFault{}}
+	c := newCoordinator(cfg.withDefaults(), statemachine.Process{Node: 1}, hooks.From(t.Context()))
+	require.NoError(t, c.start(b, nil, nil))
+	t.Cleanup(func() { require.NoError(t, c.Close()) })
+	synctest.Wait()
+	return c, b
+}
+
+// runFake runs test in a synctest bubble with the default configuration.
+func runFake(t *testing.T, test func(*testing.T, *Coordinator, *fakeMember)) {
+	synctest.Test(t, func(t *testing.T) {
+		c, b := openFake(t, ClientConfig{})
+		test(t, c, b)
+	})
+}
+
+// With two groups, key1 belongs to group 1 and key2 to group 2.
+const key1, key2 = "a", "naïve"
+
+// setFault applies fault to all later proposals to group. nil removes it.
+func (b *fakeMember) setFault(group statemachine.GroupID, fault proposalFault) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.faults[group] = fault
+}
+
+func (b *fakeMember) Propose(group statemachine.GroupID, data []byte, _ time.Duration, done func(error)) {
+	batch, err := statemachine.DecodeBatch(data)
+	if err != nil {
+		panic(err)
+	}
+	b.mu.Lock()
+	fault := b.faults[group]
+	b.mu.Unlock()
+	if fault != nil {
+		fault(func() { b.cluster.Apply(group, batch) }, done)
+		return
+	}
+	b.cluster.Apply(group, batch)
+	done(nil)
+}
+
+func (b *fakeMember) Query(ctx context.Context, group statemachine.GroupID, q protocol.Query) (protocol.Result, error) {
+	if b.queryDelay > 0 && !wait.Sleep(ctx, b.queryDelay) {
+		return protocol.Result{}, ctx.Err()
+	}
+	result, err := b.Host.Query(ctx, group, q)
+	return result, cmp.Or(err, b.queryErr)
+}
+
+func (b *fakeMember) ApplyingSince(statemachine.GroupID) (time.Time, bool) {
+	return b.applyingSince, !b.applyingSince.IsZero()
+}
+
+func (b *fakeMember) Accepting() error { return b.acceptErr }
+
+func mustAcquire(t *testing.T, c *Coordinator, key string, opts ...AcquireOption) *Lease {
+	t.Helper()
+	lease, err := c.Acquire(t.Context(), key, opts...)
+	require.NoError(t, err)
+	return lease
+}
+
+// spawn runs fn in a goroutine and returns once that goroutine blocks or exits.
+func spawn(fn func() error) <-chan error {
+	result := make(chan error, 1)
+	go func() { result <- fn() }()
+	synctest.Wait()
+	return result
+}
+
+func spawnAcquire(ctx context.Context, c *Coordinator, keys []string, opts ...AcquireOption) <-chan error {
+	return spawn(func() error {
+		_, err := c.AcquireAll(ctx, keys, opts...)
+		return err
+	})
+}
+
+// recorder collects events. Read it after Close.
+type recorder []Event
+
+func (r *recorder) Observe(e Event) { *r = append(*r, e) }

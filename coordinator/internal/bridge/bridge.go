@@ -1,0 +1,74 @@
+// Package bridge gives packages member and history access to unexported parts of package
+// coordinator, which sets the variables below when it is initialized.
+//
+// Their signatures mention types of package coordinator, which imports this package. To avoid
+// an import cycle, they are declared as any.
+package bridge
+
+import (
+	"context"
+	"log/slog"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/transport"
+)
+
+// OpenMember starts a Coordinator that has replicas. It uses the fields of the ClientConfig
+// that member.Config also has.
+//
+//	func(context.Context, coordinator.ClientConfig, Member) (*coordinator.Coordinator, error)
+var OpenMember any
+
+// ResolveOptions reads acquire options, which are opaque.
+//
+//	func(c *Coordinator, keys []string, opts []AcquireOption) (access []Access, ttl, minHold, lockDelay time.Duration, cached bool)
+var ResolveOptions any
+
+// Member is what OpenMember needs to know about a member.
+type Member struct {
+	Node            statemachine.NodeID
+	ElectionTimeout time.Duration
+	MaxTTL          time.Duration
+	// Problems lists the member's invalid settings. OpenMember reports them together with the
+	// problems of the ClientConfig.
+	Problems []error
+	// OpenHost is called once, if there are no problems.
+	OpenHost func(context.Context, Process) (Host, error)
+}
+
+// Process is what a Host shares with the callers' side of its process.
+type Process struct {
+	TLS    transport.TLS
+	Logger *slog.Logger // never blocks
+	Env    hooks.Env
+	// WrapRejection converts a rejected handshake into a *coordinator.PeerRejectedError.
+	WrapRejection func(*transport.RejectedError) error
+}
+
+// Host is implemented by package host.
+type Host interface {
+	protocol.Host
+	transport.StreamDialer // reaches the relays of other members
+	// Controls returns the test controls. kill becomes Controls.Kill.
+	Controls(kill func() error) hooks.Controls
+}
+
+// Time limits for the steps of Coordinator.Close, from which member.Config.MaxCloseDuration
+// is derived.
+const (
+	// CloseSessionElections and ResignElections are in election timeouts.
+	CloseSessionElections = 2
+	ResignElections       = 1
+	// FlushTimeout is the time for the observers and the log handler.
+	FlushTimeout = time.Second
+	// storageStopTimeout is the time for stopping the replicas and closing their storage.
+	storageStopTimeout = 29 * time.Second
+)
+
+// StopTimeout returns how long Close waits for all of its steps together, except for the flush.
+func StopTimeout(election time.Duration) time.Duration {
+	return (CloseSessionElections+ResignElections)*election + storageStopTimeout
+}

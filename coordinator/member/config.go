@@ -1,0 +1,372 @@
+package member
+
+import (
+	"cmp"
+	"fmt"
+	"iter"
+	"log/slog"
+	"maps"
+	"net"
+	"slices"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/bridge"
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol/hostport"
+	"github.com/palisade-go/palisade/token"
+	"github.com/palisade-go/palisade/transport"
+)
+
+// Defaults for [Config] and [ClientLimits].
+const (
+	DefaultGroups                    = 1
+	DefaultMaxTTL                    = 10 * time.Minute
+	DefaultElectionTimeout           = protocol.DefaultElectionTimeout // 1 second
+	DefaultSingleNodeElectionTimeout = 100 * time.Millisecond
+
+	DefaultMaxClientConnections = 8192
+	DefaultMaxClientSessions    = 4096
+	DefaultMaxClientBytes       = 1 << 30
+)
+
+// Config configures a member. A single node needs only Dir. A multi-node cluster
+// also needs Cluster, NodeID, Peers and TLS. For other fields, the zero value
+// selects the default.
+//
+// Groups, Replicas, MaxTTL, Epoch, Recover and the IDs in Peers form the bootstrap
+// config, which must be the same on all members of a new cluster. Afterwards, members
+// use the values that the cluster has stored.
+type Config struct {
+	// Dir is the data directory, which must be on a persistent local disk. Open
+	// creates it if necessary and locks it. Open resolves a relative path once, so
+	// a later change of the working directory has no effect. Never start a node from
+	// a copy or a backup of a data directory.
+	Dir string
+
+	// Cluster is the cluster's name: 1 to 64 ASCII letters, digits, hyphens,
+	// underscores and dots. A dot cannot be first, last or next to another dot.
+	Cluster string
+
+	// NodeID is this node's key in Peers. If Peers is empty, the default is 1.
+	NodeID coordinator.NodeID
+
+	// Peers maps node IDs, including this node's, to distinct host:port addresses. Host
+	// names are resolved on every dial.
+	//
+	// For a new cluster, it lists all members: 1, or 3 to 64. A node that joins lists itself
+	// and at least one member. Peers need not be updated when the membership changes, but
+	// its addresses are tried first. To change this node's address, change its own entry.
+	//
+	// If Peers is empty, the node runs alone and does not use the network. To serve clients
+	// from a single member, or to add members to it, list that member and set TLS.
+	Peers map[coordinator.NodeID]string
+
+	// Join prevents a node with an empty data directory from bootstrapping a cluster. Set it
+	// on all members once the cluster exists. Otherwise, if every node in Peers loses its
+	// disk, those nodes start a new cluster that repeats old fencing tokens.
+	Join bool
+
+	// TLS configures mutual authentication with peers and clients. For local
+	// development, transport.Insecure disables it; any process that can reach the port
+	// can then impersonate a node.
+	TLS transport.TLS
+
+	// Listen is the host:port to listen on. The default is this node's port in
+	// Peers on all interfaces. If its address in Peers is a loopback IP, the
+	// default is that address.
+	Listen string
+
+	// Groups is the number of Raft groups that keys are sharded over, from 1 to
+	// 256. More groups can use more CPU cores and confine a stall to fewer keys.
+	// Fewer groups put more requests in each log entry and are faster on small
+	// machines. The default is 1.
+	Groups int
+
+	// Replicas is the number of members that store each group: 3, 5 or 7. A group tolerates
+	// the failure of fewer than half of them. With more members than Replicas, each member
+	// carries only part of the load. The default, 0, uses every member, up to 7.
+	Replicas int
+
+	// MaxTTL is the longest TTL that any process may request, up to 24 hours. A recovery
+	// waits about this long, plus up to a minute, before it grants locks. The default is
+	// 10 minutes. If it is below coordinator.DefaultTTL, also set TTL on all members and clients.
+	MaxTTL time.Duration
+
+	// Epoch sets the high bits of every fencing token, from 0 to 1023. Raise it only
+	// together with Recover. A node joins only a cluster whose epoch is at least this
+	// value; Status.Epoch has the value in use.
+	Epoch uint64
+
+	// Recover replaces a cluster that has permanently lost a quorum. It cannot be combined
+	// with Join.
+	Recover *Recovery
+
+	// TTL is the time to live of leases acquired without WithTTL, from
+	// 4 × ElectionTimeout to MaxTTL. The default is 15 seconds.
+	TTL time.Duration
+
+	// ElectionTimeout controls failover: followers start an election after 0.9 to
+	// 1.9 times this duration without contact with the leader. Shorter values use
+	// more CPU and can cause needless elections on slow disks. If the leader's process
+	// exits and its host refuses connections, the election starts at once.
+	//
+	// It must be a multiple of 50 ms from 100 ms to 1 minute, and the same on all
+	// nodes. The default is 1 second, or 100 ms for a node without a network.
+	ElectionTimeout time.Duration
+
+	// Limits bounds the size and number of requests.
+	Limits coordinator.Limits
+
+	// ClientLimits bounds the resources that clients can use on the members.
+	ClientLimits ClientLimits
+
+	// Logger receives log records from Raft, storage and the transport. If nil,
+	// logging is disabled.
+	//
+	// The handler runs on a dedicated goroutine, so it cannot stall the node. If
+	// it falls 1,024 records behind, further records are dropped and counted in
+	// Status.DroppedLogRecords. Close waits up to 1 second for pending records.
+	Logger *slog.Logger
+
+	// Observers receive events about requests, leases and groups. Packages logs,
+	// metrics, tracing and dashboard provide implementations.
+	Observers []coordinator.Observer
+}
+
+// Recovery replaces a cluster with a new one whose fencing tokens are higher. Use it
+// after a permanent loss of quorum, or to change Groups, Replicas or MaxTTL. All leases
+// and queue positions are lost. See docs/operations.md for the procedure.
+//
+// Start every member of the new cluster with the same Recovery and with an Epoch above
+// any used before. Each survivor permanently leaves the old cluster in Open. Once the
+// new cluster exists, the setting has no further effect.
+type Recovery struct {
+	// From is the ID of the old cluster.
+	From coordinator.ClusterID
+
+	// Lost lists the old members whose data directories are lost or unused, including
+	// those that restart with the same ID and an empty directory. They must never run with
+	// the old directories again. Palisade cannot check this: if a majority of the old
+	// cluster keeps running, a key can have two holders, and only fencing protects the resource.
+	Lost []coordinator.NodeID
+
+	// Wait is how long the new cluster waits for old leases to expire before it grants locks.
+	// The default and minimum is 1.05 × (MaxTTL + min(MaxTTL, 1 minute)) of the old cluster,
+	// which allows for lock-delays and clock drift.
+	// If no member survives, Config.MaxTTL is used instead; set Wait if the old
+	// value was higher.
+	Wait time.Duration
+
+	// HoldersStopped declares that no process still relies on a lease from the old cluster.
+	// The default and minimum of Wait are then zero.
+	HoldersStopped bool
+}
+
+// ClientLimits protects members from their clients. Use the same values on all
+// members. Zero fields select the defaults.
+type ClientLimits struct {
+	// MaxConnections limits the client connections of this member. Each client makes
+	// at most one. Clients with the same name can together use at most half of the
+	// capacity that other clients are not using. The default is 8,192.
+	//
+	// The value is capped at a third of the process's open file limit (RLIMIT_NOFILE).
+	MaxConnections int
+
+	// MaxSessions limits the number of clients that hold or wait for locks in one
+	// group. Requests from further clients fail with ErrQueueFull. The default is
+	// 4,096.
+	MaxSessions int
+
+	// MaxBytes limits the memory for the leases and waiters of all clients, and is
+	// divided equally among the groups. One client can use at most half of the capacity
+	// that other clients are not using. Further requests fail with ErrQueueFull.
+	//
+	// A request counts as 256 bytes, plus 128 per key, plus the length of its keys,
+	// ID and metadata. The default is 1 GiB.
+	MaxBytes int
+}
+
+const (
+	electionTimeoutStep = 50 * time.Millisecond
+
+	// Placeholders for the cluster name and address when Peers is empty. They are
+	// stored in the data directory.
+	singleNodeCluster = "single"
+	singleNodeAddress = "single:1"
+)
+
+func (c Config) withDefaults() Config {
+	c.Peers = maps.Clone(c.Peers)
+	if len(c.Peers) == 0 {
+		c.NodeID = cmp.Or(c.NodeID, 1)
+		c.Cluster = cmp.Or(c.Cluster, singleNodeCluster)
+		c.Peers = map[coordinator.NodeID]string{c.NodeID: singleNodeAddress}
+	}
+	if !c.listens() {
+		c.ElectionTimeout = cmp.Or(c.ElectionTimeout, DefaultSingleNodeElectionTimeout)
+	} else {
+		c.ElectionTimeout = cmp.Or(c.ElectionTimeout, DefaultElectionTimeout)
+		c.Listen = cmp.Or(c.Listen, c.defaultListen())
+	}
+	c.MaxTTL = cmp.Or(c.MaxTTL, DefaultMaxTTL)
+	c.Groups = cmp.Or(c.Groups, DefaultGroups)
+	c.ClientLimits.MaxConnections = cmp.Or(c.ClientLimits.MaxConnections, DefaultMaxClientConnections)
+	c.ClientLimits.MaxSessions = cmp.Or(c.ClientLimits.MaxSessions, DefaultMaxClientSessions)
+	c.ClientLimits.MaxBytes = cmp.Or(c.ClientLimits.MaxBytes, DefaultMaxClientBytes)
+	return c
+}
+
+// listens reports whether the member accepts connections.
+func (c Config) listens() bool {
+	return len(c.Peers) > 1 || c.TLS != (transport.TLS{}) && c.Peers[c.NodeID] != singleNodeAddress
+}
+
+// defaultListen returns "" if the node's entry in Peers is missing or malformed.
+func (c Config) defaultListen() string {
+	host, port, err := net.SplitHostPort(c.Peers[c.NodeID])
+	if err != nil {
+		return ""
+	}
+	if net.ParseIP(host).IsLoopback() {
+		return c.Peers[c.NodeID]
+	}
+	return ":" + port
+}
+
+// validate returns every problem in the fields that coordinator.ClientConfig lacks. Defaults
+// must already be applied.
+func (c Config) validate() problems {
+	var p problems
+	if c.Dir == "" {
+		p.addf("Dir is missing")
+	}
+	c.validatePeers(&p)
+	c.validateBootstrap(&p)
+	if d := c.ElectionTimeout; d < protocol.MinElectionTimeout || d > protocol.MaxElectionTimeout || d%electionTimeoutStep != 0 {
+		p.addf("ElectionTimeout is %v: must be %v to %v in steps of %v", d, protocol.MinElectionTimeout, protocol.MaxElectionTimeout, electionTimeoutStep)
+	}
+	if l := c.ClientLimits; min(l.MaxConnections, l.MaxSessions, l.MaxBytes) < 1 {
+		p.addf("ClientLimits is %+v: all limits must be positive", l)
+	}
+	if len(c.Peers) > 1 || c.TLS != (transport.TLS{}) {
+		if err := c.TLS.Check(c.Cluster, uint64(c.NodeID)); err != nil {
+			p = append(p, err)
+		}
+	}
+	return p
+}
+
+func (c Config) validateBootstrap(p *problems) {
+	if c.Epoch > token.MaxEpoch {
+		p.addf("Epoch is %d: must be at most %d", c.Epoch, uint64(token.MaxEpoch))
+	}
+	if c.Groups < 1 || c.Groups > protocol.MaxGroups {
+		p.addf("Groups is %d: must be 1 to %d", c.Groups, protocol.MaxGroups)
+	}
+	if !slices.Contains([]int{0, 3, 5, 7}, c.Replicas) {
+		p.addf("Replicas is %d: must be 3, 5 or 7, or 0 for every member", c.Replicas)
+	}
+	if c.MaxTTL < 0 || c.MaxTTL > protocol.MaxTTL {
+		p.addf("MaxTTL is %v: must be positive and at most %v", c.MaxTTL, protocol.MaxTTL)
+	}
+	r := c.Recover
+	if r == nil {
+		return
+	}
+	if c.Join {
+		p.addf("Join and Recover are both set: clear Join until the recovery has finished")
+	}
+	if r.From == 0 {
+		p.addf("Recover.From is missing: use the cluster ID from `palisadectl status` or from a member's log")
+	}
+	if r.Wait < 0 {
+		p.addf("Recover.Wait is %v: must not be negative", r.Wait)
+	}
+	if c.Epoch == 0 {
+		p.addf("Epoch is 0: a recovery needs a higher epoch than any used before")
+	}
+	if len(c.Peers) == 2 {
+		p.addf("Peers has 2 members: a recovered cluster needs 1 or at least 3")
+	}
+}
+
+// bootstrap returns the bootstrap config in canonical form.
+func (c Config) bootstrap() catalog.Bootstrap {
+	b := catalog.Bootstrap{
+		Settings: catalog.Settings{Epoch: c.Epoch, Replicas: c.Replicas, MaxTTL: c.MaxTTL},
+		Members:  sortedIDs(maps.Keys(c.Peers)),
+		Groups:   c.Groups,
+	}
+	if r := c.Recover; r != nil {
+		lost := sortedIDs(slices.Values(r.Lost))
+		b.Recover = catalog.Recovery{From: catalog.ClusterID(r.From), Lost: lost, Wait: r.Wait, HoldersStopped: r.HoldersStopped}
+	}
+	return b
+}
+
+func (c Config) validatePeers(p *problems) {
+	if len(c.Peers) > catalog.MaxMembers {
+		p.addf("Peers has %d members: must be at most %d", len(c.Peers), catalog.MaxMembers)
+	}
+	if c.NodeID == 0 {
+		p.addf("NodeID is missing: it is required with Peers")
+	} else if _, ok := c.Peers[c.NodeID]; !ok {
+		p.addf("NodeID %d is not in Peers", c.NodeID)
+	}
+	seen := map[hostport.Address]coordinator.NodeID{}
+	for _, id := range slices.Sorted(maps.Keys(c.Peers)) {
+		if id < 1 || id > catalog.MaxNodeID {
+			p.addf("Peers has a node %d: IDs must be 1 to %d", id, uint64(catalog.MaxNodeID))
+		}
+		addr, err := hostport.ParsePeer(c.Peers[id])
+		if err != nil {
+			p.addf("Peers[%d]: address %.64q: %w", id, c.Peers[id], err)
+			continue
+		}
+		if other, ok := seen[addr]; ok {
+			p.addf("Peers[%d] and Peers[%d] have the same address %v", other, id, addr)
+		}
+		seen[addr] = id
+	}
+	if c.Listen == "" || c.Listen == c.defaultListen() {
+		return // already validated as part of Peers
+	}
+	if !c.listens() {
+		p.addf("Listen is %s, but a single node has no network unless Peers and TLS are set", c.Listen)
+	}
+	if _, err := hostport.Parse(c.Listen); err != nil {
+		p.addf("Listen: address %.64q: %w", c.Listen, err)
+	}
+}
+
+// sortedIDs returns the distinct IDs in ascending order.
+func sortedIDs(ids iter.Seq[coordinator.NodeID]) (sorted []catalog.NodeID) {
+	for _, id := range slices.Compact(slices.Sorted(ids)) {
+		sorted = append(sorted, catalog.NodeID(id))
+	}
+	return sorted
+}
+
+// problems collects validation errors so that they can be reported together.
+type problems []error
+
+func (p *problems) addf(format string, args ...any) { *p = append(*p, fmt.Errorf(format, args...)) }
+
+// MaxCloseDuration returns an upper bound on the duration of Coordinator.Close:
+// 3 election timeouts plus 30 seconds, plus 1 second if Logger or Observers is set. The bound
+// holds even if the disk is full or stalled. Close normally takes well under a second.
+//
+// Use it to choose a supervisor's kill timeout. In Kubernetes:
+//
+//	terminationGracePeriodSeconds > preStop + longest lock hold + MaxCloseDuration
+func (c Config) MaxCloseDuration() time.Duration {
+	c = c.withDefaults()
+	const margin = time.Second // for Close to return after its timeout
+	d := bridge.StopTimeout(c.ElectionTimeout) + margin
+	if c.Logger != nil || len(c.Observers) > 0 {
+		d += bridge.FlushTimeout
+	}
+	return d
+}

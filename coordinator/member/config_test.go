@@ -1,0 +1,77 @@
+package member
+
+import (
+	"errors"
+	"log/slog"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/transport"
+)
+
+func threePeers() map[coordinator.NodeID]string {
+	return map[coordinator.NodeID]string{1: "a.example:7400", 2: "b.example:7400", 3: "c.example:7400"}
+}
+
+func TestConfig_Defaults(t *testing.T) {
+	single := Config{Dir: "d"}.withDefaults()
+	require.Empty(t, single.validate())
+	require.Equal(t, coordinator.NodeID(1), single.NodeID)
+	require.Len(t, single.Peers, 1)
+	require.Equal(t, 100*time.Millisecond, single.ElectionTimeout)
+
+	c := Config{Dir: "d", Cluster: "billing", NodeID: 2, Peers: threePeers(), TLS: transport.Insecure}.withDefaults()
+	require.Empty(t, c.validate())
+	require.Equal(t, time.Second, c.ElectionTimeout)
+	require.Equal(t, 10*time.Minute, c.MaxTTL)
+	require.Equal(t, 1, c.Groups)
+	require.Equal(t, uint64(0), c.Epoch)
+	require.Equal(t, ":7400", c.Listen)
+	require.Equal(t, ClientLimits{MaxConnections: 8192, MaxSessions: 4096, MaxBytes: 1 << 30}, c.ClientLimits)
+
+	loopback := Config{NodeID: 1, Peers: map[coordinator.NodeID]string{1: "127.0.0.1:7400", 2: "b:7400", 3: "c:7400"}}.withDefaults()
+	require.Equal(t, "127.0.0.1:7400", loopback.Listen)
+}
+
+func TestConfig_AcceptsBoundaryValues(t *testing.T) {
+	for _, c := range []Config{
+		{ElectionTimeout: 100 * time.Millisecond},
+		{ElectionTimeout: time.Minute, MaxTTL: 24 * time.Hour},
+		{Epoch: 1023, Groups: 256, Replicas: 7},
+		{Epoch: 1, Recover: &Recovery{From: 1}},
+		{Groups: 1, Listen: "127.0.0.1:1"},
+		{Listen: ":1"},
+		{Listen: "[::1]:7400"},
+	} {
+		c.Dir, c.Cluster, c.NodeID, c.Peers, c.TLS = "d", strings.Repeat("c", 64), 1, threePeers(), transport.Insecure
+		require.Empty(t, c.withDefaults().validate())
+	}
+}
+
+func TestConfig_ReportsOwnAddressOnce(t *testing.T) {
+	c := Config{Dir: "d", Cluster: "x", NodeID: 1, Peers: threePeers(), TLS: transport.Insecure}
+	c.Peers[1] = "a.example:0"
+	err := errors.Join(c.withDefaults().validate()...)
+	require.ErrorContains(t, err, "Peers[1]")
+	require.NotContains(t, err.Error(), "Listen")
+}
+
+func TestConfig_CopiesPeers(t *testing.T) {
+	peers := threePeers()
+	c := Config{Dir: "d", Cluster: "x", NodeID: 1, Peers: peers}.withDefaults()
+	c.Peers[1] = "changed:1"
+	require.Equal(t, "a.example:7400", peers[1])
+}
+
+// Deployments derive their grace periods from these values.
+func TestConfig_MaxCloseDuration(t *testing.T) {
+	require.Equal(t, 33*time.Second, Config{Peers: threePeers()}.MaxCloseDuration())
+	require.Equal(t, 30*time.Second+300*time.Millisecond, Config{}.MaxCloseDuration(), "a single node")
+	require.Equal(t, 34*time.Second, Config{Peers: threePeers(), Observers: make([]coordinator.Observer, 1)}.MaxCloseDuration())
+	require.Equal(t, 34*time.Second, Config{Peers: threePeers(), Logger: slog.Default()}.MaxCloseDuration())
+	require.Equal(t, time.Minute, Config{Peers: threePeers(), ElectionTimeout: 10 * time.Second}.MaxCloseDuration())
+}

@@ -1,0 +1,160 @@
+// Package member embeds a member of a Palisade cluster in a program. A member stores the
+// locks on disk and votes in Raft. It takes locks like any client: [Open] returns the same
+// type as [coordinator.Connect].
+//
+// A [Config] with only Dir set starts a single member. Set Peers to form a cluster of 3 to 64.
+//
+// Import this package only where the member is started, usually in package main. It links
+// Dragonboat and Pebble, which code that imports only package coordinator does not.
+package member
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+
+	"github.com/palisade-go/palisade/coordinator"
+	"github.com/palisade-go/palisade/coordinator/internal/bridge"
+	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/diskspace"
+	"github.com/palisade-go/palisade/coordinator/internal/member/host"
+	"github.com/palisade-go/palisade/coordinator/internal/member/relay"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+// Open starts a member. With an empty data directory, the member joins the cluster
+// that runs at Config.Peers, or else bootstraps a new one. Open does not wait for
+// other nodes; use [coordinator.Coordinator.WaitReady] for that. ctx applies only to startup. The
+// caller must eventually call Shutdown or Close.
+//
+// If Open fails, it leaves nothing running and unlocks the data directory.
+// Common causes are:
+//   - [coordinator.ErrInvalid]: cfg is invalid. The error lists every problem.
+//   - [coordinator.ErrDiskSpace]: less than [MinFreeDiskBytes] is free.
+//   - [ErrDirectoryInUse], [ErrDirectoryFormat], [ErrDirectoryCorrupt] or
+//     [*MismatchError]: the data directory cannot be used.
+//   - [coordinator.ErrRemoved] or [coordinator.ErrClusterChanged]: the data directory no longer belongs to
+//     the cluster.
+//   - [transport.ErrAddressInUse]: the listen address is taken.
+func Open(ctx context.Context, cfg Config) (*coordinator.Coordinator, error) {
+	cfg = cfg.withDefaults()
+	common := coordinator.ClientConfig{
+		Cluster:   cfg.Cluster,
+		TLS:       cfg.TLS,
+		TTL:       cfg.TTL,
+		Limits:    cfg.Limits,
+		Logger:    cfg.Logger,
+		Observers: cfg.Observers,
+	}
+	return openMember(ctx, common, bridge.Member{
+		Node:            statemachine.NodeID(cfg.NodeID),
+		ElectionTimeout: cfg.ElectionTimeout,
+		MaxTTL:          cfg.MaxTTL,
+		Problems:        cfg.validate(),
+		OpenHost:        cfg.openHost,
+	})
+}
+
+var openMember = bridge.OpenMember.(func(context.Context, coordinator.ClientConfig, bridge.Member) (*coordinator.Coordinator, error))
+
+// openHost implements bridge.Member.OpenHost.
+func (c Config) openHost(ctx context.Context, p bridge.Process) (bridge.Host, error) {
+	dir, err := filepath.Abs(c.Dir) // the program may change its working directory
+	if err != nil {
+		return nil, fmt.Errorf("data directory %s: %w", c.Dir, err)
+	}
+	peers := make(map[statemachine.NodeID]string, len(c.Peers))
+	for id, address := range c.Peers {
+		peers[statemachine.NodeID(id)] = address
+	}
+	h, err := host.Open(ctx, host.Config{
+		Dir:             dir,
+		Cluster:         c.Cluster,
+		Node:            statemachine.NodeID(c.NodeID),
+		Peers:           peers,
+		ClientLimits:    relay.Limits(c.ClientLimits),
+		Listen:          c.Listen,
+		TLS:             p.TLS,
+		Bootstrap:       c.bootstrap(),
+		Join:            c.Join,
+		ElectionTimeout: c.ElectionTimeout,
+		Logger:          p.Logger,
+		Env:             p.Env,
+		WrapRejection:   p.WrapRejection,
+	})
+	if err != nil {
+		return nil, exposeMismatch(err)
+	}
+	if !c.listens() && c.Peers[c.NodeID] != singleNodeAddress {
+		p.Logger.Warn("not listening for clients because Config.TLS is not set", "node", c.NodeID)
+	}
+	return h, nil
+}
+
+// Free space thresholds for the file system that contains Config.Dir.
+const (
+	// MinFreeDiskBytes is the free space that a node needs: 256 MiB. Below it, Open
+	// fails, and a running node transfers its leaderships and serves its callers
+	// through another member. If no reachable member has enough space, new requests
+	// fail with ErrDiskSpace. Existing leases and queued requests are not affected.
+	//
+	// The node keeps replicating the log. If the disk fills completely, its writes block until
+	// space is freed. The process panics only if a sync fails; committed data is not lost.
+	MinFreeDiskBytes = diskspace.MinFreeBytes
+
+	// ResumeFreeDiskBytes is the free space at which a node that was low on space
+	// accepts requests again: 320 MiB.
+	ResumeFreeDiskBytes = diskspace.ResumeFreeBytes
+)
+
+// Errors concerning the data directory.
+var (
+	// ErrDirectoryInUse means that another Coordinator, in this process or another
+	// one, has the directory open.
+	ErrDirectoryInUse = datadir.ErrInUse
+
+	// ErrDirectoryFormat means that the directory was written by an incompatible
+	// version of this library.
+	ErrDirectoryFormat = datadir.ErrFormat
+
+	// ErrDirectoryCorrupt means that part of the directory is missing or
+	// unreadable. Open does not reinitialize it, because a node that has lost its
+	// Raft state could vote twice in one term. Empty the directory and replace the member.
+	ErrDirectoryCorrupt = datadir.ErrCorrupt
+
+	// ErrRolledBack means that the directory is an old copy, such as a restored backup or
+	// volume snapshot. The member stops. At its next start it archives the data and waits
+	// for [coordinator.Coordinator.ReplaceMember].
+	ErrRolledBack = protocol.ErrRolledBack
+)
+
+// MismatchError reports that an immutable setting, such as NodeID or Cluster,
+// differs from the value stored in the data directory.
+type MismatchError struct {
+	Dir        string
+	Field      string
+	Stored     string
+	Configured string
+}
+
+func (e *MismatchError) Error() string { return (*datadir.MismatchError)(e).Error() }
+
+// exposeMismatch lets errors.As find a *MismatchError in an error of package datadir.
+func exposeMismatch(err error) error {
+	var mismatch *datadir.MismatchError
+	if errors.As(err, &mismatch) {
+		return mismatchErrors{err, (*MismatchError)(mismatch)}
+	}
+	return err
+}
+
+// mismatchErrors keeps the text of an error that lists several mismatches, and
+// exposes the first of them to errors.As.
+type mismatchErrors struct {
+	error
+	first *MismatchError
+}
+
+func (e mismatchErrors) Unwrap() []error { return []error{e.first, e.error} }
