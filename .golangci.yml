@@ -30,9 +30,9 @@ linters:
       analyze-types: true
       forbid:
         - pattern: ^msgpack\.(Marshal|Unmarshal)$
-          msg: encode field by field (decision 3)
+          msg: encode field by field (decision 2)
         - pattern: ^runtime\.SetFinalizer$
-          msg: garbage collection must not change lock state (decision 32)
+          msg: garbage collection must not change lock state (decision 9)
 
     depguard:
       rules:
@@ -40,7 +40,7 @@ linters:
           files: [$all, "!**/internal/member/raftnode/**", "!**/internal/member/raftlog/**", "!**/testing/crashfs/**", "!**/testing/clustersim/**", "!**/internal/nosync/**", "!**/bench/**"]
           deny:
             - {pkg: github.com/lni, desc: use raftnode (decision 1)}
-            - {pkg: github.com/cockroachdb/pebble$, desc: use pebble/v2 (decision 2)}
+            - {pkg: github.com/cockroachdb/pebble$, desc: use pebble/v2 (decision 1)}
         layers:
           files: ["**/token/**", "**/statemachine/**", "**/transport/**"]
           deny:

@@ -44,12 +44,22 @@ func submatches(pattern, text string) (found []string) {
 
 // Replicas and the simulator rely on these packages being deterministic.
 func TestProtocolPackages_ArePure(t *testing.T) {
-	pure := regexp.MustCompile(`^(statemachine|coordinator/internal/(session(/\w+)?|catalog|deadlock|expiry|failover|fanout|outlier|placement))$`)
+	pure := []string{"statemachine"}
+	for _, dir := range []string{
+		"caller/session", "caller/session/batcher", "caller/session/deadlock", "caller/session/keepalive", "catalog",
+		"member/expiry", "member/leadership/failover", "member/leadership/outlier", "protocol/fanout",
+	} {
+		pure = append(pure, "coordinator/internal/"+dir)
+	}
+	for _, dir := range pure {
+		_, err := fs.Stat(repo, dir)
+		require.NoError(t, err, "a package has moved, and would no longer be checked")
+	}
 	impure := regexp.MustCompile(`^((atomic|context|log|net|os|rand|runtime|slog|sync|syscall|unsafe)\.[A-Z]|` +
 		`time\.(After|NewTi|Now|Since|Sleep|Tick|Until)|clock\.System)`)
 	fset := token.NewFileSet()
 	for name, source := range readAll(t, ".go") {
-		if !pure.MatchString(path.Dir(name)) || strings.HasSuffix(name, "_test.go") {
+		if !slices.Contains(pure, path.Dir(name)) || strings.HasSuffix(name, "_test.go") {
 			continue
 		}
 		file, err := parser.ParseFile(fset, name, source, 0)
