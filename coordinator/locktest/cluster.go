@@ -323,7 +323,7 @@ type options struct {
 	seed            int64
 	configure       []func(node int, cfg *member.Config)
 	snapshotEntries uint64
-	placement       bool
+	leaderBalancing bool
 	logger          *slog.Logger
 }
 
@@ -350,11 +350,11 @@ func WithConfig(change func(node int, cfg *member.Config)) Option {
 // production interval, which few tests reach.
 func WithSnapshotEntries(n uint64) Option { return func(o *options) { o.snapshotEntries = n } }
 
-// WithPlacement enables leader placement, which moves a group's leadership to the
-// node that uses it most, balances the others and avoids slow nodes, as in production. By default,
-// leadership changes only on MoveLeader, or when the leader stops, becomes
-// unreachable or loses its replica in a membership change.
-func WithPlacement() Option { return func(o *options) { o.placement = true } }
+// WithLeaderBalancing makes the nodes spread the groups' leaders evenly and move
+// leadership away from slow nodes, as in production. By default, leadership changes
+// only on MoveLeader, or when the leader stops, becomes unreachable, runs low on disk
+// space or loses its replica in a membership change.
+func WithLeaderBalancing() Option { return func(o *options) { o.leaderBalancing = true } }
 
 // WithLogger sets Config.Logger for all nodes. By default, the most recent
 // records at level Info and above are buffered and printed if the test fails.

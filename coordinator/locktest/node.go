@@ -172,13 +172,13 @@ func (n *Node) start() error {
 	r := &instance{id: n.id}
 	address := fmt.Sprintf("client-%d", n.id)
 	env := hooks.Env{
-		Clock:            nodeClock{n.clock},
-		Wall:             n.clock.wall,
-		SnapshotEntries:  n.cluster.opts.snapshotEntries,
-		DisablePlacement: !n.cluster.opts.placement,
-		Gauge:            n.gauge,
-		OnChange:         n.cluster.changed.Broadcast,
-		OnOpen:           func(c hooks.Controls) { r.controls = c },
+		Clock:                  nodeClock{n.clock},
+		Wall:                   n.clock.wall,
+		SnapshotEntries:        n.cluster.opts.snapshotEntries,
+		DisableLeaderBalancing: !n.cluster.opts.leaderBalancing,
+		Gauge:                  n.gauge,
+		OnChange:               n.cluster.changed.Broadcast,
+		OnOpen:                 func(c hooks.Controls) { r.controls = c },
 	}
 	if clock.InBubble() {
 		// A sync takes no virtual time and Kill loses no writes, so it would only slow the test down.

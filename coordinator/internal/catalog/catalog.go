@@ -286,7 +286,6 @@ type Report struct {
 type ReplicaReport struct {
 	ID       ReplicaID
 	Term     uint64 `json:",omitzero"` // nonzero if the replica is the leader
-	Pinned   bool   `json:",omitzero"` // it leads, and its node makes most of the requests
 	CaughtUp bool   `json:",omitzero"` // it is a learner that keeps up with the log
 	// Membership is the result of a recent read. The leader sets it during a change.
 	Membership Membership `json:",omitzero"`

@@ -87,7 +87,6 @@ func TestBalanceLeaders(t *testing.T) {
 		"fewest leaders": {func(*cluster) {}, Transfer{1, 3}},
 		"down":           {func(c *cluster) { delete(c.up, 3) }, Transfer{1, 2}},
 		"draining":       {func(c *cluster) { c.up[3].Draining = true }, Transfer{1, 2}},
-		"pinned":         {func(c *cluster) { c.rafts[0].pinned = true }, Transfer{2, 3}},
 		"changing":       {func(c *cluster) { c.Groups[0].Replicas[1].Leaving = true }, Transfer{2, 3}},
 		"balanced":       {func(c *cluster) { c.rafts[0].leader = 3 }, Transfer{}},
 	} {

@@ -42,7 +42,6 @@ type raftGroup struct {
 	Membership
 	leader   ReplicaID // 0 without a quorum
 	term     uint64
-	pinned   bool
 	caughtUp map[ReplicaID]bool
 }
 
@@ -148,7 +147,7 @@ func (c *cluster) reports() Reports {
 		}
 		for i, g := range c.rafts {
 			if r, ok := d.catalog.Groups[i].In(d.Directory); ok && r.ID == g.leader {
-				report.Replicas[groupID(i)] = ReplicaReport{ID: r.ID, Term: g.term, Pinned: g.pinned, Membership: g.Membership}
+				report.Replicas[groupID(i)] = ReplicaReport{ID: r.ID, Term: g.term, Membership: g.Membership}
 			} else if ok {
 				report.Replicas[groupID(i)] = ReplicaReport{ID: r.ID, CaughtUp: g.caughtUp[r.ID]}
 			}

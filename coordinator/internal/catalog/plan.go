@@ -280,9 +280,9 @@ func (c *Catalog) BalanceLeaders(node NodeID, reports Reports) (best Transfer) {
 func (c *Catalog) possibleTransfers(reports Reports) (led map[NodeID]int, possible map[NodeID][]Transfer) {
 	led, possible = map[NodeID]int{}, map[NodeID][]Transfer{}
 	for i, g := range c.Groups {
-		leader := reports.leader(groupID(i), g)
-		from := leader.ID.Node()
-		if led[from]++; leader.Pinned || !g.Stable() {
+		from := reports.leader(groupID(i), g).ID.Node()
+		led[from]++
+		if !g.Stable() {
 			continue
 		}
 		for _, r := range g.Replicas {

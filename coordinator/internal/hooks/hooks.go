@@ -32,9 +32,9 @@ type Env struct {
 	// MachineVersion is the newest machine version that the node claims to support. A lower
 	// one than statemachine.CurrentVersion simulates an old binary.
 	MachineVersion statemachine.Version
-	// DisablePlacement stops the node from balancing leaders, and from
-	// stepping down when it is slow.
-	DisablePlacement bool
+	// DisableLeaderBalancing stops the node from balancing leaders and from detecting that
+	// it is slow. It still steps down when it closes or is low on disk space.
+	DisableLeaderBalancing bool
 	// Gauge returns the free bytes on the file system that holds dir.
 	Gauge func(dir string) (uint64, error)
 	// FileSystems replaces a member's file systems. It must be nil or a host.FileSystems. That

@@ -27,11 +27,11 @@ import (
 //	    [min-hold=D] [lock-delay=D] [capacity=N] [holding=SEQ] [cache=D]
 //	                              with a capacity, request one permit
 //	try NAME KEY...               like acquire, but without waiting
-//	cancel|release|abandon|mark-lost NAME
+//	cancel|abandon|mark-lost NAME
+//	release NAME...               release all before the next flush
 //	cancel-delay SEQ
 //	barrier|cancel-barrier NAME
 //	close
-//	pause D                       PauseUntil(now + D)
 //	resend
 //	fail N [attempt=N]            AttemptFailed for batch N
 //	advance D                     advance the clock, flushing as Next requires
@@ -186,7 +186,9 @@ func (s *scenario) sessionCommand(c *scenariotest.Command) bool {
 	case "cancel-delay":
 		s.session.CancelDelay(statemachine.LeaseID{Session: s.session.ID(), Seq: statemachine.Seq(c.UintArg(0))})
 	case "release":
-		s.session.Release(name(), s.now)
+		for _, name := range c.Args() {
+			s.session.Release(s.ref(name), s.now)
+		}
 	case "abandon":
 		s.session.Abandon(name(), s.now)
 	case "mark-lost":
@@ -198,8 +200,6 @@ func (s *scenario) sessionCommand(c *scenariotest.Command) bool {
 		return true
 	case "close":
 		s.session.Close(s.now)
-	case "pause":
-		s.session.PauseUntil(s.now.Add(s.duration(c)))
 	case "resend":
 		s.session.Resend(s.now)
 	case "fail":

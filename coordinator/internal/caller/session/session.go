@@ -44,14 +44,13 @@ type Session struct {
 	barriers    []barrier
 	effects     []Effect
 
-	lastSeq     statemachine.Seq   // last seq assigned
-	evictedSeq  statemachine.Seq   // lastSeq when freeQuota last released idle leases
-	leases      int                // number of held requests
-	lastIndex   statemachine.Index // index of the last entry or snapshot
-	settledAt   clock.Instant      // when a local batch was last seen applied
-	pausedUntil clock.Instant      // see PauseUntil
-	closing     bool               // Close was called
-	stopped     bool               // Closed or Fatal was emitted
+	lastSeq    statemachine.Seq   // last seq assigned
+	evictedSeq statemachine.Seq   // lastSeq when freeQuota last released idle leases
+	leases     int                // number of held requests
+	lastIndex  statemachine.Index // index of the last entry or snapshot
+	settledAt  clock.Instant      // when a local batch was last seen applied
+	closing    bool               // Close was called
+	stopped    bool               // Closed or Fatal was emitted
 }
 
 // barrier waits until a batch with at least the given number is applied.
@@ -196,7 +195,7 @@ func (s *Session) CancelBarrier(ref Ref) {
 func (s *Session) Close(now clock.Instant) {
 	s.expire(now)
 	if !s.closing {
-		s.closing, s.pausedUntil = true, 0
+		s.closing = true
 		s.batcher.DropPending()
 		// CloseSession abandons every lease, so first end those that are not held.
 		for _, r := range s.sorted() {
@@ -221,11 +220,6 @@ func (s *Session) Close(now clock.Instant) {
 		s.stop(Closed{}) // an OpenSession in flight leaves only an empty session
 	}
 }
-
-// PauseUntil delays new batches until the given time. A time in the past ends the
-// pause. Renewals are still sent when due, and carry any pending commands, so a
-// pause never shortens a lease's validity.
-func (s *Session) PauseUntil(until clock.Instant) { s.pausedUntil = until }
 
 // Settled reports whether no batch is in flight.
 func (s *Session) Settled() bool { return len(s.batcher.Inflight()) == 0 }
@@ -328,9 +322,6 @@ func (s *Session) Next(now clock.Instant) (clock.Instant, bool) {
 			next, ok = f.RetryAt, true
 		}
 	}
-	if now < s.pausedUntil && (!ok || s.pausedUntil < next) {
-		next, ok = s.pausedUntil, true
-	}
 	return next, ok
 }
 
@@ -362,8 +353,8 @@ func (s *Session) needsBatch(now clock.Instant) bool {
 	if s.renewalDue(now) {
 		return true
 	}
-	return now >= s.pausedUntil && (s.batcher.Pending() > 0 ||
-		len(s.barriers) > 0 && s.barriers[len(s.barriers)-1].number == s.batcher.Next())
+	return s.batcher.Pending() > 0 ||
+		len(s.barriers) > 0 && s.barriers[len(s.barriers)-1].number == s.batcher.Next()
 }
 
 func (s *Session) renewalDue(now clock.Instant) bool {

@@ -221,7 +221,7 @@ func (h *Host) startRaft(c *catalog.Catalog) error {
 	for i := range c.Groups {
 		h.loop((&reconciler{Host: h, group: statemachine.GroupID(i + 1)}).step)
 	}
-	if !h.cfg.Env.DisablePlacement {
+	if !h.cfg.Env.DisableLeaderBalancing {
 		h.loops.Go(h.balanceLeaders)
 	}
 	return h.recordStarted(c)
@@ -238,7 +238,7 @@ func (h *Host) nodeConfig(c *catalog.Catalog) raftnode.Config {
 		Resolve:         h.gate.Resolve,
 		Address:         cfg.Peers[cfg.Node],
 		Unreachable:     h.gate.Unreachable,
-		DetectSlow:      !cfg.Env.DisablePlacement,
+		DetectSlow:      !cfg.Env.DisableLeaderBalancing,
 		PeerSlow:        h.gate.Slow,
 		Network:         h.gate.Network(h.network),
 		Store:           h.store,

@@ -360,7 +360,7 @@ func TestReplicas_SpreadAsMembersChange(t *testing.T) {
 	testutil.Integration(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c := harness.New(t, 3, harness.Layout(4, 3), locktest.WithPlacement())
+		c := harness.New(t, 3, harness.Layout(4, 3), locktest.WithLeaderBalancing())
 		client := c.AddClient()
 		admin := client.Coordinator()
 		var leases []*coordinator.Lease
@@ -421,24 +421,5 @@ func TestReplicas_MemberWithoutGroup(t *testing.T) {
 		require.True(t, info.Stale)
 		err := requireBlocks(t, func(ctx context.Context) error { return n.Coordinator().RemoveMember(ctx, 5) })
 		require.Equal(t, coordinator.OutcomeUnknown, harness.Outcome(t, err))
-	})
-}
-
-// Node 1 leads both groups without having requested either, and uses only one.
-func TestPlacement_BalancingSparesMainUser(t *testing.T) {
-	testutil.Integration(t)
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		c := harness.New(t, 3, harness.Layout(2, 0), locktest.WithPlacement())
-		used, idle := c.KeyIn(1, "key"), c.KeyIn(2, "key")
-		require.NoError(t, c.MoveLeader(harness.Context(t), idle, 2))
-		require.NoError(t, c.MoveLeader(harness.Context(t), used, 1))
-		term := c.Node(1).GroupStatus(used).Term
-		for range 3 {
-			runLoad(t, c, used, 1)
-		}
-		require.NoError(t, c.MoveLeader(harness.Context(t), idle, 1))
-		c.WaitFor(t, func() bool { return leaderOf(t, c, used) != 1 || leaderOf(t, c, idle) != 1 })
-		require.Equal(t, term, c.Node(1).GroupStatus(used).Term)
 	})
 }

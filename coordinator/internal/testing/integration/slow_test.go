@@ -37,7 +37,7 @@ func TestSlowLeader_StepsDownUntilRecovered(t *testing.T) {
 func testSlowLeader(t *testing.T, fault string, groups int) {
 	var fsync atomic.Int64
 	c := newGatedCluster(t, func(env *hooks.Env, cfg *member.Config) {
-		cfg.Groups, env.DisablePlacement, env.OnChange = groups, false, nil
+		cfg.Groups, env.DisableLeaderBalancing, env.OnChange = groups, false, nil
 		slowLog := errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
 			if cfg.NodeID == 1 && (op.Kind == errorfs.OpFileSync || op.Kind == errorfs.OpFileSyncData) {
 				time.Sleep(time.Duration(fsync.Load()))
@@ -121,12 +121,6 @@ func testSlowLeader(t *testing.T, fault string, groups int) {
 		require.Less(t, pairs(), 10*time.Millisecond)
 		time.Sleep(time.Second)
 	}
-	harness.Parallel(200, func(i int) { // enough requests for leader placement
-		time.Sleep(time.Duration(i) * 30 * time.Millisecond)
-		lease, err := c.node(1).Acquire(harness.Context(t), fmt.Sprint("local-", i))
-		require.NoError(t, err)
-		harness.Release(t, lease)
-	})
 	require.False(t, elected.Load())
 	for i, n := range c.nodes {
 		require.Equal(t, i == 0, n.Status().Slow)

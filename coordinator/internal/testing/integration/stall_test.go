@@ -84,7 +84,7 @@ func newGatedCluster(t *testing.T, changes ...func(*hooks.Env, *member.Config)) 
 	for i := 1; i <= 3; i++ {
 		n := &gatedNode{apply: harness.NewGate(), batches: harness.NewGate(), disk: harness.NewGate()}
 		env := hooks.Env{
-			Network: c.network.Join, OnChange: n.onChange, DisablePlacement: true,
+			Network: c.network.Join, OnChange: n.onChange, DisableLeaderBalancing: true,
 			Dialer: func(self transport.Identity) transport.StreamDialer {
 				return optionalDialer{c.network.Dialer(self, c.address(i)), &c.failover}
 			},

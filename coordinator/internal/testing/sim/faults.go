@@ -36,7 +36,6 @@ var allFaults = []fault{
 	{"slow apply", 3, slowApply},
 	{"stalled replica", 3, stallReplica},
 	{"slow driver", 3, slowDriver},
-	{"paused batches", 3, pauseBatches},
 	{"snapshot install", 4, installSnapshot},
 	{"crash", 3, crash},
 	{"replica reopened", 2, reopenReplica},
@@ -261,22 +260,6 @@ func revoke(sim *simulation, inj *injection) {
 // a member instead.
 func (inj *injection) replica(sim *simulation) *replica {
 	return sim.nodes[inj.node%sim.cfg.members].replicas[inj.group]
-}
-
-// pauseBatches pauses a session, as the coordinator does around a leadership
-// transfer.
-func pauseBatches(sim *simulation, inj *injection) {
-	n := sim.nodes[inj.node]
-	if !n.running {
-		return
-	}
-	drv := n.drivers[inj.group]
-	drv.input(func(s *session.Session, now clock.Instant) {
-		if s.Len() > 0 {
-			sim.count["paused batches"]++
-		}
-		s.PauseUntil(now.Add(electionTimeout / 5))
-	})
 }
 
 // installSnapshot stalls a replica and then catches it up with a snapshot, so
