@@ -21,7 +21,7 @@ import (
 func TestAccepts(t *testing.T) {
 	type cat = catalog.Catalog
 	epoch := func(e uint64) catalog.Settings { return catalog.Settings{Epoch: e} }
-	h := &Host{cfg: Config{Bootstrap: catalog.Bootstrap{Recover: catalog.Recovery{From: 9}}}}
+	cfg := Config{Bootstrap: catalog.Bootstrap{Recover: catalog.Recovery{From: 9}}}
 	member, empty := datadir.State{Catalog: &cat{ID: 1, Version: 5}}, datadir.State{Node: 1, Directory: "a"}
 	for name, tc := range map[string]struct {
 		state   datadir.State
@@ -39,7 +39,7 @@ func TestAccepts(t *testing.T) {
 		"proposal":                  {empty, cat{ID: 1, Members: []catalog.Member{{ID: 1, Directory: "a"}}}, true},
 		"proposal with an old disk": {empty, cat{ID: 1, Members: []catalog.Member{{ID: 1, Directory: "b"}}}, false},
 	} {
-		require.Equal(t, tc.want, h.accepts(tc.state, &tc.offered), name)
+		require.Equal(t, tc.want, cfg.accepts(tc.state, &tc.offered), name)
 	}
 }
 
@@ -49,7 +49,7 @@ func TestBootstrap_NeedsAllMembers(t *testing.T) {
 		time.Sleep(5 * election)
 		for _, n := range cl.nodes {
 			require.ErrorContains(t, n.Health().MemberErr, "waiting for node 3")
-			require.Nil(t, n.node())
+			require.Nil(t, n.raft.node())
 			cl.requireIdle(n)
 		}
 		cl.start(3)
@@ -87,7 +87,7 @@ func TestBootstrap_SurvivesClose(t *testing.T) {
 				func(s datadir.State) bool { return s.Started > 0 },
 			} {
 				n := cl.nodes[victim]
-				for changed := n.changed.Next(); !reached(n.id.State()); changed = n.changed.Next() {
+				for changed := n.loops.changed.Next(); !reached(n.id.State()); changed = n.loops.changed.Next() {
 					<-changed
 				}
 				cl.stop(victim)
@@ -190,10 +190,10 @@ func TestMachineVersion_RefusesOldBinary(t *testing.T) {
 
 		cl.start(4)
 		n := cl.nodes[4]
-		n.offer(&upgraded)
+		n.catalogs.inbox.offer(&upgraded)
 		time.Sleep(election)
 		require.ErrorIs(t, n.failure(), datadir.ErrFormat)
-		require.Nil(t, n.node())
+		require.Nil(t, n.raft.node())
 		cl.stop(4)
 		require.ErrorIs(t, cl.open(4), datadir.ErrFormat)
 	})
@@ -214,7 +214,7 @@ func TestStart_DetectsLostLog(t *testing.T) {
 				s.Started = marker
 				return true
 			}))
-			n.publish()
+			n.publisher.publish()
 			require.Len(t, n.gate.Reports()[4].Replicas, want)
 		}
 

@@ -1,33 +1,47 @@
 // Package host implements protocol.Host with local replicas. It owns the data
 // directory, the stores, the network, the Raft node and the server for clients. It
-// also carries out the membership changes that package catalog computes.
+// also carries out the membership changes that package catalog computes, and the transfers
+// that package leadership plans.
+//
+// A Host creates, starts and stops these parts. Each has at most one lock, and none refers
+// to the Host:
+//
+//	network        listens and dials
+//	catalogInbox   holds the best catalog that peers have sent
+//	catalogStore   stores new catalogs, and tells whether the node is a member
+//	reporter       describes the node to its peers
+//	publisher      passes that report to the peers, and the catalog to the router and clients
+//	replicas       serves proposals and queries
+//	administrator  serves membership requests, and advances the catalog
+//	reconciler     moves the Raft membership of one group towards the catalog
+//	leaderMover    gives away leaderships
+//
+// Those with background work have a step method, which type loops calls after every change.
 package host
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"path/filepath"
-	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/hooks"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/diskspace"
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/shortage"
 	"github.com/palisade-go/palisade/coordinator/internal/member/host/admission"
+	"github.com/palisade-go/palisade/coordinator/internal/member/leadership"
 	"github.com/palisade-go/palisade/coordinator/internal/member/pebblestore"
 	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode"
 	"github.com/palisade-go/palisade/coordinator/internal/member/relay"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -61,48 +75,37 @@ type FileSystems struct {
 	Engine raftnode.FS // holds Dragonboat's other files
 }
 
-func (c Config) fileSystems() FileSystems {
-	if c.Env.FileSystems == nil {
+func (cfg *Config) fileSystems() FileSystems {
+	if cfg.Env.FileSystems == nil {
 		return FileSystems{}
 	}
-	return c.Env.FileSystems.(FileSystems)
+	return cfg.Env.FileSystems.(FileSystems)
 }
 
 // Host runs the local replicas. It implements protocol.Host.
 type Host struct {
-	cfg      Config
+	*replicas
+	*administrator
+
+	cfg      *Config
 	log      *slog.Logger
 	id       *datadir.Identity
 	store    *pebblestore.Store
 	shortage *shortage.Waiter
 
-	ctx      context.Context // canceled by Disconnect
-	cancel   context.CancelFunc
-	loops    sync.WaitGroup
-	changed  wait.Signal // wakes the loops
-	draining atomic.Bool
-
-	// Set by Start.
-	listener protocol.Listener
-	gate     *admission.Gate
-	network  transport.Network
-	dialer   transport.StreamDialer
-	closers  []io.Closer // the network listener, then the network
+	loops     *loops
+	network   *network
+	gate      *admission.Gate
+	catalogs  *catalogStore
+	reporter  *reporter
+	publisher *publisher
+	leaders   *leaderMover
+	listener  protocol.Listener // set by Start
 
 	// Set by startRaft, once the node has the catalog of a running cluster.
-	raft        atomic.Pointer[raftnode.Node]
-	relay       atomic.Pointer[relay.Server]
-	raftTime    clock.Instant // valid once raft is set
-	raftStarted chan struct{} // closed once raft is set
-
-	mu       sync.Mutex
-	offered  *catalog.Catalog // the best catalog received so far
-	cluster  protocol.Cluster // as last published
-	progress map[statemachine.GroupID]catalog.ReplicaReport
+	raft  *raftHandle
+	relay atomic.Pointer[relay.Server]
 }
-
-// node returns the Raft node. It is nil, and so has no replicas, until startRaft.
-func (h *Host) node() *raftnode.Node { return h.raft.Load() }
 
 // Open locks the data directory and opens the state store, creating both if
 // necessary. It does not contact other nodes.
@@ -110,13 +113,12 @@ func Open(ctx context.Context, cfg Config) (*Host, error) {
 	if cfg.Env.Gauge == nil {
 		cfg.Env.Gauge = diskspace.Free
 	}
-	h := &Host{raftStarted: make(chan struct{}), cfg: cfg, log: cfg.Logger.With("node", cfg.Node), progress: map[statemachine.GroupID]catalog.ReplicaReport{}}
-
+	h := &Host{cfg: &cfg, log: cfg.Logger.With("node", cfg.Node)}
 	h.shortage = shortage.New(h.log)
 
 	// These checks come first so that a failure leaves the directory untouched.
 	if !datadir.Exists(cfg.Dir) {
-		if err := h.checkState(datadir.State{}); err != nil {
+		if err := cfg.checkState(datadir.State{}); err != nil {
 			return nil, err
 		}
 	}
@@ -126,7 +128,7 @@ func Open(ctx context.Context, cfg Config) (*Host, error) {
 	if err := diskspace.Check(cfg.Env.Gauge, cfg.Dir); err != nil {
 		return nil, err
 	}
-	if err := h.checkListen(ctx); err != nil {
+	if err := cfg.checkListen(ctx); err != nil {
 		return nil, err
 	}
 
@@ -137,41 +139,87 @@ func Open(ctx context.Context, cfg Config) (*Host, error) {
 	if h.id.Archive != "" {
 		h.log.Warn("archived the previous data; continuing with an empty data directory", "archive", h.id.Archive)
 	}
-	if err := h.checkState(h.id.State()); err != nil {
+	if err := cfg.checkState(h.id.State()); err != nil {
 		return nil, errors.Join(err, h.id.Close())
 	}
 	h.store, err = pebblestore.Open(filepath.Join(cfg.Dir, datadir.MachinesDir), pebblestore.Options{FS: h.shortage.PebbleFS(cfg.fileSystems().Store), Logger: cfg.Logger})
 	if err != nil {
 		return nil, errors.Join(h.explain(err), h.id.Close())
 	}
-	h.ctx, h.cancel = context.WithCancel(context.Background())
+	h.createParts()
 	return h, nil
 }
 
+// createParts creates the parts of h, each after those that it uses. It starts nothing.
+func (h *Host) createParts() {
+	cfg := h.cfg
+	h.loops = newLoops(h.id, cfg.ElectionTimeout)
+	changed := &h.loops.changed
+	h.raft = newRaftHandle(cfg.Env.Clock)
+	h.network = &network{cfg: cfg}
+	h.reporter = &reporter{cfg: cfg, id: h.id, raft: h.raft, changed: changed, progress: map[statemachine.GroupID]catalog.ReplicaReport{}}
+	inbox := &catalogInbox{cfg: cfg, id: h.id, changed: changed}
+	h.gate = admission.New(admission.Config{
+		Identity:  h.id,
+		Addresses: cfg.Peers,
+		Dial: func(ctx context.Context, to string) (transport.Stream, error) {
+			return h.network.dial(ctx, to, reportService)
+		},
+		RetryInterval: cfg.ElectionTimeout / redialsPerElection,
+		ProbeInterval: probeInterval,
+		OnCatalog:     inbox.offer,
+		OnChange:      changed.Broadcast,
+		OnDown:        func(node statemachine.NodeID, closed time.Time) { h.raft.node().SetPeerDown(node, closed) },
+		OnRejected: func(r *transport.RejectedError) {
+			h.fail(fmt.Errorf("%w: %w", protocol.ErrRolledBack, cfg.WrapRejection(r)))
+		},
+		Explain: cfg.WrapRejection,
+		Logger:  h.log,
+	}, h.reporter.report())
+	h.publisher = &publisher{cfg: cfg, id: h.id, gate: h.gate, reporter: h.reporter, server: &h.relay}
+	h.catalogs = &catalogStore{
+		cfg: cfg, log: h.log, id: h.id, inbox: inbox, gate: h.gate, raft: h.raft,
+		changed: changed, publish: h.publisher.publish, fail: h.fail,
+	}
+	h.replicas = &replicas{id: h.id, raft: h.raft, stopped: h.loops.ctx.Done()}
+	h.administrator = &administrator{cfg: cfg, log: h.log, id: h.id, gate: h.gate, raft: h.raft, catalogs: h.catalogs}
+	h.leaders = &leaderMover{
+		log: h.log, id: h.id, gate: h.gate, raft: h.raft, loops: h.loops,
+		planner:      leadership.New(leadership.Config{Node: cfg.Node, ElectionTimeout: cfg.ElectionTimeout, Balance: !cfg.Env.DisableLeaderBalancing}),
+		transferring: map[statemachine.GroupID]bool{},
+	}
+}
+
 // checkState returns an error if the node cannot start with this state.
-func (h *Host) checkState(s datadir.State) error {
-	switch peers := len(h.cfg.Peers); {
-	case s.Catalog == nil && h.joinOnly(s) && peers == 1:
+func (cfg *Config) checkState(s datadir.State) error {
+	peers := len(cfg.Peers)
+	switch {
+	case s.Catalog == nil && cfg.joinOnly(s) && peers == 1:
 		return catalog.ErrInvalid.Errorf("Join is set and the data directory is empty, so Peers must list another member")
-	case s.Catalog == nil && !h.joinOnly(s) && peers == 2:
+	case s.Catalog == nil && !cfg.joinOnly(s) && peers == 2:
 		return catalog.ErrInvalid.Errorf("Peers has 2 members: a new cluster needs 1 or at least 3; to join an existing one, set Join")
 	case s.Catalog == nil:
 		return nil
 	case s.SupersededBy != 0:
 		return fmt.Errorf("%w: cluster %v was recovered as %v without this data directory: to rejoin, empty %s",
-			protocol.ErrClusterChanged, s.Catalog.ID, s.SupersededBy, h.cfg.Dir)
+			protocol.ErrClusterChanged, s.Catalog.ID, s.SupersededBy, cfg.Dir)
 	case s.Bound && !s.Admitted():
-		return h.memberErr(s)
-	case h.cfg.Listen == "" && len(s.Catalog.Members) > 1:
+		return cfg.removedError(s)
+	case cfg.Listen == "" && len(s.Catalog.Members) > 1:
 		return catalog.ErrInvalid.Errorf("the cluster has %d members, so Peers and TLS must be set", len(s.Catalog.Members))
 	}
-	return h.checkMachineVersion(s.Catalog)
+	return cfg.checkMachineVersion(s.Catalog)
 }
 
-func (h *Host) checkMachineVersion(c *catalog.Catalog) error {
-	if c.MachineVersion > h.cfg.Env.MachineVersion {
+// removedError returns the error for a directory that the catalog no longer admits.
+func (cfg *Config) removedError(s datadir.State) error {
+	return fmt.Errorf("%w: data directory %s no longer belongs to node %d: to rejoin, empty it", protocol.ErrRemoved, cfg.Dir, s.Node)
+}
+
+func (cfg *Config) checkMachineVersion(c *catalog.Catalog) error {
+	if c.MachineVersion > cfg.Env.MachineVersion {
 		return fmt.Errorf("%w: the cluster needs machine version %d, this binary supports %d: upgrade it",
-			datadir.ErrFormat, c.MachineVersion, h.cfg.Env.MachineVersion)
+			datadir.ErrFormat, c.MachineVersion, cfg.Env.MachineVersion)
 	}
 	return nil
 }
@@ -180,10 +228,11 @@ func (h *Host) checkMachineVersion(c *catalog.Catalog) error {
 // also starts the replicas, so that it can return their errors.
 func (h *Host) Start(l protocol.Listener) error {
 	h.listener = l
-	if err := h.openNetwork(); err != nil {
+	h.publisher.listener = l
+	if err := h.network.open(h.id, h.gate, h.serveRelay); err != nil {
 		return err
 	}
-	if err := h.updateCatalog(); err != nil {
+	if err := h.catalogs.update(h.loops.ctx); err != nil {
 		return err
 	}
 	if c := h.id.State().Catalog; c.Bootstrapped() {
@@ -192,11 +241,11 @@ func (h *Host) Start(l protocol.Listener) error {
 		}
 	}
 	h.shortage.Enable()
-	h.loop(h.catalogLoop())
-	h.loop(h.replicaLoop())
-	h.loop(func() bool {
-		h.publish()
-		return false
+	h.loops.startRetrying(h.catalogs.step)
+	h.loops.start(h.replicaLoop())
+	h.loops.start(func(context.Context) time.Duration {
+		h.publisher.publish()
+		return untilChange
 	})
 	return nil
 }
@@ -207,28 +256,33 @@ func (h *Host) startRaft(c *catalog.Catalog) error {
 	if b := h.cfg.Bootstrap; (!h.cfg.Join || b.Groups > 1) && (b.Groups != len(c.Groups) || b.Replicas != c.Replicas || b.MaxTTL != c.MaxTTL) {
 		h.log.Warn("Groups, Replicas and MaxTTL are fixed at bootstrap; using the cluster's values", "groups", len(c.Groups), "replicas", c.Replicas, "max_ttl", c.MaxTTL)
 	}
-	h.relay.Store(relay.NewServer(h, h.describe(c), h.cfg.ClientLimits, h.log))
-	h.publish()
+	served := struct {
+		*replicas
+		*administrator
+	}{h.replicas, h.administrator}
+	h.relay.Store(relay.NewServer(served, h.publisher.describe(c), h.cfg.ClientLimits, h.log))
+	h.publisher.publish()
 	// Open also uses files outside the waiting file systems.
 	node, err := shortage.Retry(h.shortage, func() (*raftnode.Node, error) { return raftnode.Open(h.nodeConfig(c)) })
 	if err != nil {
 		return err
 	}
-	h.raftTime = h.cfg.Env.Clock.Now()
-	h.raft.Store(node)
-	close(h.raftStarted)
-	h.loop(h.plan)
+	h.raft.set(node)
+	h.loops.startRetrying(h.administrator.plan)
 	for i := range c.Groups {
-		h.loop((&reconciler{Host: h, group: statemachine.GroupID(i + 1)}).step)
+		r := &reconciler{
+			group: statemachine.GroupID(i + 1),
+			cfg:   h.cfg, log: h.log, id: h.id, gate: h.gate, node: node, reporter: h.reporter, changed: &h.loops.changed,
+		}
+		h.loops.startRetrying(r.step)
 	}
-	if !h.cfg.Env.DisableLeaderBalancing {
-		h.loops.Go(h.balanceLeaders)
-	}
+	h.loops.start(h.leaders.step)
 	return h.recordStarted(c)
 }
 
 func (h *Host) nodeConfig(c *catalog.Catalog) raftnode.Config {
-	cfg, s := h.cfg, h.id.State()
+	cfg := h.cfg
+	s := h.id.State()
 	return raftnode.Config{
 		Node:            cfg.Node,
 		Catalog:         c,
@@ -240,12 +294,12 @@ func (h *Host) nodeConfig(c *catalog.Catalog) raftnode.Config {
 		Unreachable:     h.gate.Unreachable,
 		DetectSlow:      !cfg.Env.DisableLeaderBalancing,
 		PeerSlow:        h.gate.Slow,
-		Network:         h.gate.Network(h.network),
+		Network:         h.gate.Network(h.network.raft),
 		Store:           h.store,
 		ElectionTimeout: cfg.ElectionTimeout,
 		Logger:          cfg.Logger,
 		Sink:            func(statemachine.GroupID) protocol.Sink { return discardSink{} },
-		OnChange:        h.changed.Broadcast,
+		OnChange:        h.loops.changed.Broadcast,
 		OnRollback:      h.fail,
 		Clock:           cfg.Env.Clock,
 		SnapshotEntries: cfg.Env.SnapshotEntries,
@@ -256,16 +310,95 @@ func (h *Host) nodeConfig(c *catalog.Catalog) raftnode.Config {
 	}
 }
 
+// replicaLoop returns a step that starts and deletes replicas as the catalog changes.
+func (h *Host) replicaLoop() func(context.Context) time.Duration {
+	var applied *catalog.Catalog
+	return func(context.Context) time.Duration {
+		c := h.id.State().Catalog
+		if c.Bootstrapped() && c != applied {
+			applied = c
+			if err := h.updateReplicas(c); err != nil {
+				h.fail(err)
+			}
+		}
+		return untilChange
+	}
+}
+
+func (h *Host) updateReplicas(c *catalog.Catalog) error {
+	if err := h.cfg.checkMachineVersion(c); err != nil {
+		return err
+	}
+	if h.raft.node() == nil {
+		return h.startRaft(c)
+	}
+	if err := h.raft.node().Update(c); err != nil {
+		return err
+	}
+	return h.recordStarted(c)
+}
+
+// recordStarted notes that the local replicas in c have a log, so that its loss can be
+// detected.
+func (h *Host) recordStarted(c *catalog.Catalog) error {
+	defer h.loops.changed.Broadcast()
+	change := func(s *datadir.State) bool {
+		before := s.Started
+		for _, g := range c.Groups {
+			if r, ok := g.In(s.Directory); ok {
+				s.Started = max(s.Started, r.ID.Version()+1)
+			}
+		}
+		return s.Started > before
+	}
+	return h.shortage.Do(func() error { return h.id.Update(change) }) // each attempt writes a new file
+}
+
+var errNotRunning = errors.New("member is starting or stopping")
+
+// serveRelay serves the requests of another process, if this node is a running member.
+func (h *Host) serveRelay(stream transport.Stream) {
+	err := h.catalogs.memberErr(h.id.State())
+	if err != nil || h.raft.node() == nil || h.loops.ctx.Err() != nil {
+		relay.Refuse(stream, cmp.Or(err, errNotRunning))
+		return
+	}
+	h.relay.Load().Serve(stream)
+}
+
+// DialStream implements transport.StreamDialer for the node's router.
+func (h *Host) DialStream(ctx context.Context, to string) (transport.Stream, error) {
+	return h.network.dial(ctx, to, relayService)
+}
+
+// Health implements protocol.Host.
+func (h *Host) Health() protocol.Health {
+	free, _ := h.raft.node().DiskSpace() // Accepting reports the error
+	err := h.catalogs.memberErr(h.id.State())
+	health := protocol.Health{Incarnation: h.id.Incarnation, DiskFreeBytes: free, Slow: h.raft.node().Slow(), Admitted: err == nil, MemberErr: err, Peers: h.gate.Peers()}
+	if server := h.relay.Load(); server != nil {
+		health.Clients = server.Clients()
+	}
+	return health
+}
+
+// Resign implements protocol.Host.
+func (h *Host) Resign(ctx context.Context) {
+	h.reporter.setClosing()
+	h.leaders.resign(ctx)
+}
+
 // fail stops the node after a fatal error.
 func (h *Host) fail(err error) {
-	if h.ctx.Err() == nil {
+	if h.loops.ctx.Err() == nil {
 		h.Disconnect()
 		h.listener.Fail(h.recordFailure(err))
 	}
 }
 
-// recordFailure returns a fatal error in its public form. It marks a directory that was
-// rolled back, because the proof may be unavailable after a restart.
+// recordFailure returns a fatal error in its public form. It also marks a directory that was
+// rolled back. The proof came from a peer, which may be down when this node restarts. Without
+// the mark, the node would then vote with a log that lacks entries that it has acknowledged.
 func (h *Host) recordFailure(err error) error {
 	if !errors.Is(err, protocol.ErrRolledBack) {
 		return h.explain(err)
@@ -279,35 +412,29 @@ func (h *Host) recordFailure(err error) error {
 
 // Disconnect implements protocol.Host. The replicas stop voting.
 func (h *Host) Disconnect() {
-	h.cancel()
+	h.loops.cancel()
 	if server := h.relay.Load(); server != nil {
 		server.Stop()
 	}
-	if h.gate != nil {
-		h.gate.Stop()
-	}
+	h.gate.Stop()
 }
 
 // Close implements protocol.Host. It has no time limit, and blocks for as long as the
 // disk is full or stalled. The directory is unlocked last, when nothing uses it.
 func (h *Host) Close() (err error) {
-	h.cancel()
-	if h.node() == nil {
-		h.loops.Wait() // one of them may be starting Raft
+	h.loops.cancel()
+	if h.raft.node() == nil {
+		h.loops.running.Wait() // one of them may be starting Raft
 	}
 	if server := h.relay.Load(); server != nil {
 		server.Stop()
 	}
-	if node := h.node(); node != nil {
+	if node := h.raft.node(); node != nil {
 		err = node.Close()
 	}
-	h.loops.Wait()
-	for _, c := range h.closers {
-		err = errors.Join(err, c.Close())
-	}
-	if h.gate != nil {
-		h.gate.Close()
-	}
+	h.loops.running.Wait()
+	err = errors.Join(err, h.network.close())
+	h.gate.Close()
 	return errors.Join(err, h.store.Close(), h.id.Close())
 }
 
@@ -337,7 +464,8 @@ func (h *Host) explain(err error) error {
 	if h.id != nil && h.id.State().Catalog != nil {
 		members = len(h.id.State().Catalog.Members)
 	}
-	if err = directoryError(h.cfg.Dir, err); errors.Is(err, datadir.ErrCorrupt) && members > 1 {
+	err = directoryError(h.cfg.Dir, err)
+	if errors.Is(err, datadir.ErrCorrupt) && members > 1 {
 		return fmt.Errorf("%w; empty the directory, start this node with Config.Join, then %s", err, catalog.ReplaceAdvice(h.cfg.Node))
 	}
 	return err

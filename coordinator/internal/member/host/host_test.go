@@ -146,7 +146,7 @@ func (cl *cluster) waitReady(ids ...nodeID) {
 	}
 }
 
-// commitChange commits ch. Host.change makes one attempt, which may fail whenever a
+// commitChange commits ch. administrator.change makes one attempt, which may fail whenever a
 // replica learns of a leader, even just after a successful read. Like the router,
 // commitChange then sends the same change again.
 func (cl *cluster) commitChange(via nodeID, ch catalog.Change) {
@@ -171,7 +171,7 @@ func (cl *cluster) change(via nodeID, op catalog.Op, ids ...nodeID) {
 		cl.waitReady(via)
 		cl.commitChange(via, ch)
 		cl.waitFor(func() bool {
-			c := cl.nodes[via].latestCatalog()
+			c := cl.nodes[via].catalogs.latest()
 			m, listed := c.Member(id)
 			return c.Groups[0].Stable() && (!listed || m.Directory != "" && !m.Replacing && !m.Leaving)
 		})
@@ -181,7 +181,7 @@ func (cl *cluster) change(via nodeID, op catalog.Op, ids ...nodeID) {
 // requireIdle asserts that periodic probes do not wake the node's loops.
 func (cl *cluster) requireIdle(n *testNode) {
 	select {
-	case <-n.changed.Next():
+	case <-n.loops.changed.Next():
 		require.FailNow(cl.t, "an idle node woke its loops")
 	case <-time.After(probeInterval):
 	}

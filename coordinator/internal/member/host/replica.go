@@ -4,39 +4,44 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"strings"
 	"time"
 
-	"github.com/palisade-go/palisade/coordinator/internal/hooks"
+	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
-	"github.com/palisade-go/palisade/coordinator/internal/protocol/routing"
-	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
 var errRecovering = errors.New("the recovery wait has not ended")
 
+// replicas reads from and proposes to the local replicas. With the Admin method of an
+// administrator, it implements protocol.Replicas. It is safe for concurrent use.
+type replicas struct {
+	id      *datadir.Identity
+	raft    *raftHandle
+	stopped <-chan struct{} // closed by Host.Disconnect
+}
+
 // Propose implements protocol.Host. Every session's batches pass through it on some
 // member, so it enforces the recovery wait.
-func (h *Host) Propose(group statemachine.GroupID, batch []byte, timeout time.Duration, done func(error)) {
-	if c := h.id.State().Catalog; c == nil || c.Wait > 0 {
+func (r *replicas) Propose(group statemachine.GroupID, batch []byte, timeout time.Duration, done func(error)) {
+	if c := r.id.State().Catalog; c == nil || c.Wait > 0 {
 		done(errRecovering)
 		return
 	}
-	h.node().Propose(group, batch, timeout, done)
+	r.raft.node().Propose(group, batch, timeout, done)
 }
 
 // Accepting implements protocol.Host. It fails while disk space is low.
-func (h *Host) Accepting() error {
-	_, err := h.node().DiskSpace()
+func (r *replicas) Accepting() error {
+	_, err := r.raft.node().DiskSpace()
 	return err
 }
 
 // Query implements protocol.Host.
-func (h *Host) Query(ctx context.Context, group statemachine.GroupID, q protocol.Query) (result protocol.Result, err error) {
+func (r *replicas) Query(ctx context.Context, group statemachine.GroupID, q protocol.Query) (result protocol.Result, err error) {
 	if q.Unchanged != 0 {
-		if result, err = h.Query(ctx, group, protocol.Query{Linearizable: q.Linearizable, MinIndex: q.MinIndex}); err == nil {
-			err = h.WaitKey(ctx, group, q.Key, q.Unchanged)
+		if result, err = r.Query(ctx, group, protocol.Query{Linearizable: q.Linearizable, MinIndex: q.MinIndex}); err == nil {
+			err = r.WaitKey(ctx, group, q.Key, q.Unchanged)
 		}
 		if err != nil {
 			return protocol.Result{}, err
@@ -46,96 +51,81 @@ func (h *Host) Query(ctx context.Context, group statemachine.GroupID, q protocol
 	// Check the index of the result itself, because a new replica can replace this one at any time.
 	eval := func(m *statemachine.Machine) { result = q.Eval(m) }
 	if !q.Linearizable {
-		err = h.node().View(group, eval)
+		err = r.raft.node().View(group, eval)
 	}
 	if q.Linearizable || result.Index < q.MinIndex {
-		err = h.node().Read(ctx, group, eval)
+		err = r.raft.node().Read(ctx, group, eval)
 	}
 	if err == nil && q.List != nil {
-		err = h.walk(ctx, group, func(key string) bool {
+		err = r.walk(ctx, group, func(key string) bool {
 			result.List = q.List.Insert(result.List, key)
 			return true
 		})
 	}
 	if holder, ok := result.Key.FirstLease(); ok {
-		result.Key.Remaining = holder.TTL - h.node().SinceRenewal(group, holder.Lease.Session)
+		result.Key.Remaining = holder.TTL - r.raft.node().SinceRenewal(group, holder.Lease.Session)
 	}
 	return result, err
 }
 
 // WaitKey implements protocol.Host.
-func (h *Host) WaitKey(ctx context.Context, group statemachine.GroupID, key string, digest uint64) error {
-	return h.node().WaitKey(ctx, group, key, digest)
+func (r *replicas) WaitKey(ctx context.Context, group statemachine.GroupID, key string, digest uint64) error {
+	return r.raft.node().WaitKey(ctx, group, key, digest)
 }
 
 // Scan implements protocol.Host.
-func (h *Host) Scan(ctx context.Context, group statemachine.GroupID, maxWaiters int, fn func(protocol.Key) bool) error {
+func (r *replicas) Scan(ctx context.Context, group statemachine.GroupID, maxWaiters int, fn func(protocol.Key) bool) error {
 	var failed error
-	err := h.walk(ctx, group, func(key string) bool {
+	err := r.walk(ctx, group, func(key string) bool {
 		var result protocol.Result
-		result, failed = h.Query(ctx, group, protocol.Query{Key: key, MaxWaiters: maxWaiters})
+		result, failed = r.Query(ctx, group, protocol.Query{Key: key, MaxWaiters: maxWaiters})
 		return failed == nil && (!result.Found || fn(result.Key))
 	})
 	return cmp.Or(err, failed)
 }
 
-func (h *Host) walk(ctx context.Context, group statemachine.GroupID, fn func(key string) bool) error {
-	err := h.node().Walk(group, func(key string) bool { return ctx.Err() == nil && fn(key) })
+func (r *replicas) walk(ctx context.Context, group statemachine.GroupID, fn func(key string) bool) error {
+	err := r.raft.node().Walk(group, func(key string) bool { return ctx.Err() == nil && fn(key) })
 	return cmp.Or(err, ctx.Err())
 }
 
-// revoke commits c in the group of its key.
-func (h *Host) revoke(ctx context.Context, c statemachine.Revoke) error {
-	group := routing.Group(c.Key, len(h.id.State().Catalog.Groups))
-	var version statemachine.Version
-	if err := h.node().Read(ctx, group, func(m *statemachine.Machine) { version = m.Meta().Version }); err != nil {
-		return err
-	}
-	if version < statemachine.OptionsVersion {
-		return protocol.ErrOldGroup
-	}
-	if err := h.node().Commit(ctx, group, c); err != nil {
-		return err
-	}
-	h.log.Warn("lock revoked", "key", c.Key, "token", c.Token, "by", c.By, "reason", c.Reason)
-	return nil
-}
-
 // Subscribe implements protocol.Host.
-func (h *Host) Subscribe(group statemachine.GroupID, owner statemachine.Owner, sink protocol.Sink) (cancel func()) {
+func (r *replicas) Subscribe(group statemachine.GroupID, owner statemachine.Owner, sink protocol.Sink) (cancel func()) {
 	select {
-	case <-h.raftStarted:
-		return h.node().Subscribe(group, owner, sink)
-	case <-h.ctx.Done():
+	case <-r.raft.started:
+		return r.raft.node().Subscribe(group, owner, sink)
+	case <-r.stopped:
 		return func() {}
 	}
 }
 
 // HasReplica implements protocol.Host.
-func (h *Host) HasReplica(group statemachine.GroupID) bool { return h.node().HasReplica(group) }
+func (r *replicas) HasReplica(group statemachine.GroupID) bool {
+	return r.raft.node().HasReplica(group)
+}
 
 // Status implements protocol.Host.
-func (h *Host) Status(group statemachine.GroupID) protocol.GroupStatus {
-	status := protocol.GroupStatus{LeaderInfo: h.node().Leader(group)}
+func (r *replicas) Status(group statemachine.GroupID) protocol.GroupStatus {
+	status := protocol.GroupStatus{LeaderInfo: r.raft.node().Leader(group)}
 	var sessions []statemachine.Session
 	// View fails only for an unknown group.
-	_ = h.node().View(group, func(m *statemachine.Machine) {
+	_ = r.raft.node().View(group, func(m *statemachine.Machine) {
 		status.Meta, status.Stats, sessions = m.Meta(), m.Stats(), m.ActiveSessions()
 	})
 	for _, s := range sessions {
-		status.Sessions = append(status.Sessions, protocol.SessionStatus{Session: s, SinceRenewal: h.node().SinceRenewal(group, s.ID)})
+		status.Sessions = append(status.Sessions, protocol.SessionStatus{Session: s, SinceRenewal: r.raft.node().SinceRenewal(group, s.ID)})
 	}
 	return status
 }
 
 // ApplyingSince implements protocol.Host.
-func (h *Host) ApplyingSince(group statemachine.GroupID) (time.Time, bool) {
-	return h.node().ApplyingSince(group)
+func (r *replicas) ApplyingSince(group statemachine.GroupID) (time.Time, bool) {
+	return r.raft.node().ApplyingSince(group)
 }
 
 // Holders implements protocol.Host.
-func (h *Host) Holders(group statemachine.GroupID, claims []statemachine.Claim) (holders []statemachine.Holder) {
-	_ = h.node().View(group, func(m *statemachine.Machine) {
+func (r *replicas) Holders(group statemachine.GroupID, claims []statemachine.Claim) (holders []statemachine.Holder) {
+	_ = r.raft.node().View(group, func(m *statemachine.Machine) {
 		for _, claim := range claims {
 			// Machine.Key would copy the queue, which is too slow when thousands of
 			// waiters time out together.
@@ -145,61 +135,4 @@ func (h *Host) Holders(group statemachine.GroupID, claims []statemachine.Claim) 
 		}
 	})
 	return holders
-}
-
-// Resign implements protocol.Host.
-func (h *Host) Resign(ctx context.Context) {
-	h.draining.Store(true)
-	h.changed.Broadcast()
-	h.node().Resign(ctx)
-}
-
-// Controls returns the test controls for the node. kill becomes Controls.Kill.
-func (h *Host) Controls(kill func() error) hooks.Controls {
-	groups := func() int {
-		if c := h.id.State().Catalog; c != nil {
-			return len(c.Groups)
-		}
-		return 0
-	}
-	return hooks.Controls{
-		Kill:   kill,
-		Groups: groups,
-		Group:  func(key string) int { return int(routing.Group(key, cmp.Or(groups(), h.cfg.Bootstrap.Groups))) },
-		Leader: func(group int) (leader, term uint64) {
-			info := h.node().Leader(statemachine.GroupID(group))
-			return uint64(info.Leader), info.Term
-		},
-		Dump: func(group int) (index uint64, dump string, err error) {
-			var b strings.Builder
-			viewErr := h.node().View(statemachine.GroupID(group), func(m *statemachine.Machine) {
-				index, err = uint64(m.Meta().Applied), m.Dump(&b)
-			})
-			return index, b.String(), cmp.Or(viewErr, err)
-		},
-		CatchUp: func(ctx context.Context) error {
-			for group := statemachine.GroupID(1); int(group) <= groups(); group++ {
-				for h.HasReplica(group) { // a membership change may delete it meanwhile
-					_, err := h.Query(ctx, group, protocol.Query{Linearizable: true})
-					if err == nil {
-						break
-					}
-					if h.ctx.Err() != nil || !wait.Sleep(ctx, h.cfg.ElectionTimeout/10) {
-						return err
-					}
-				}
-			}
-			return nil
-		},
-		TransferLeadership: func(group int, to uint64) error {
-			return h.node().Transfer(statemachine.GroupID(group), statemachine.NodeID(to))
-		},
-		Stats: func(group int) hooks.Stats {
-			s := h.node().Stats(statemachine.GroupID(group))
-			return hooks.Stats{
-				LeaderChanges: s.LeaderChanges, EarlyCampaigns: s.EarlyCampaigns, ExpiriesProposed: s.ExpireProposed,
-				SnapshotsInstalled: s.SnapshotsInstalled, SnapshotsCreated: s.SnapshotsCreated,
-			}
-		},
-	}
 }

@@ -24,25 +24,21 @@ func diskCheckInterval(free uint64) time.Duration {
 	return max(minDiskCheckInterval, time.Duration(min(fraction, 1)*float64(maxDiskCheckInterval)))
 }
 
-// diskMonitor transfers this node's leaderships while disk space is low.
-// The node stalls on the first failed write, which would force an election.
-//
-// The node remains a follower and keeps appending entries. If it is elected
-// again, it transfers the leadership again.
+// diskMonitor measures the free disk space; see Node.DiskSpace. While space is low, the node
+// keeps appending entries.
 type diskMonitor struct {
 	node  *Node
 	level diskspace.Level
 	// checkFailed is set if the last check failed. The previous result still
 	// applies.
 	checkFailed bool
-	backoffs    transferBackoffs
 
 	free atomic.Uint64
 	low  atomic.Pointer[protocol.DiskSpaceError] // nil if there is enough space
 }
 
 func newDiskMonitor(n *Node) *diskMonitor {
-	d := &diskMonitor{node: n, backoffs: make(transferBackoffs, len(n.groups))}
+	d := &diskMonitor{node: n}
 	d.check()
 	return d
 }
@@ -51,11 +47,7 @@ func (d *diskMonitor) run(ctx context.Context) {
 	timer := time.NewTimer(minDiskCheckInterval)
 	defer timer.Stop()
 	for {
-		now := time.Now()
-		if d.low.Load() != nil {
-			d.backoffs.transfer(ctx, d.node, func(*replica) bool { return true })
-		}
-		timer.Reset(alignWait(now, diskCheckInterval(d.free.Load())))
+		timer.Reset(alignWait(time.Now(), diskCheckInterval(d.free.Load())))
 		select {
 		case <-ctx.Done():
 			return
@@ -91,7 +83,6 @@ func (d *diskMonitor) check() {
 		}
 	case changed:
 		d.low.Store(nil)
-		clear(d.backoffs)
 		n.log.Warn("disk space recovered", "dir", n.cfg.Dir, "free_bytes", free)
 	}
 }
@@ -106,55 +97,4 @@ func (n *Node) DiskSpace() (free uint64, err error) {
 		err = low
 	}
 	return n.disk.free.Load(), err
-}
-
-const (
-	// transferRetryElections is the initial time between transfer attempts, in
-	// election timeouts. A failed attempt can block proposals for one timeout.
-	transferRetryElections = 2
-	// maxTransferBackoff caps the interval, which doubles whenever the leadership
-	// returns. Without backoff, members that are all low on disk space would pass
-	// the leadership around and make no progress.
-	maxTransferBackoff = time.Minute
-)
-
-// transferBackoffs is indexed by group - 1.
-type transferBackoffs []transferBackoff
-
-// transfer starts the transfers that are due among the selected replicas.
-func (bs transferBackoffs) transfer(ctx context.Context, n *Node, selected func(*replica) bool) {
-	interval := transferRetryElections*n.cfg.ElectionTimeout + n.latency.transferSlack()
-	for r := range n.groups.replicas {
-		if r.transfer.Load() != nil || !selected(r) {
-			continue
-		}
-		if _, leads := r.leaderInfo(); bs[r.group-1].due(time.Now(), leads, interval) {
-			n.startTransfer(ctx, r)
-		}
-	}
-}
-
-// transferBackoff schedules one group's leadership transfers while disk space is
-// low or the node is slow.
-type transferBackoff struct {
-	at          time.Time // time of the last attempt, or zero
-	interval    time.Duration
-	transferred bool // this node lost the leadership after that attempt
-}
-
-// due reports whether to attempt a transfer now.
-func (b *transferBackoff) due(now time.Time, leads bool, initial time.Duration) bool {
-	switch {
-	case !leads:
-		b.transferred = !b.at.IsZero()
-		return false
-	case b.at.IsZero():
-		b.interval = initial
-	case now.Sub(b.at) < b.interval:
-		return false
-	case b.transferred:
-		b.interval = min(2*b.interval, max(maxTransferBackoff, initial))
-	}
-	b.at, b.transferred = now, false
-	return true
 }

@@ -10,9 +10,9 @@
 //	              ^              |
 //	              +-------- leader loop <- leader change -> Sink.Leader
 //
-// The Node also wakes quiesced groups that need to make progress. It transfers
-// leadership before closing, when disk space is low, and when an apply loop
-// stalls. It starts an election early if package failover finds the leader dead.
+// The Node also wakes quiesced groups that need to make progress. It starts an
+// election early if package failover finds the leader dead. It reports whether it is slow
+// or low on disk space, and leaves the decision to step down to package leadership.
 //
 // # Invariants
 //

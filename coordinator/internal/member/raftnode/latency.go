@@ -21,8 +21,7 @@ import (
 )
 
 // Slow reports whether this node is persistently much slower than its peers; see package
-// outlier. A slow node transfers its leaderships and lets others campaign first. Slow
-// never blocks.
+// outlier. A slow node lets others campaign first. Slow never blocks.
 func (n *Node) Slow() bool { return n != nil && n.latency.slow.Load() != nil }
 
 // defersLeadership reports whether this node is slow and r's group has a better leader.
@@ -61,8 +60,7 @@ type latencyMonitor struct {
 	detector *outlier.Detector
 	start    time.Time                        // origin of the timestamps in pings
 	queues   map[string]chan []raftpb.Message // by address
-	backoffs transferBackoffs
-	overrun  time.Duration // of the last round; pauses must not delay their own detection
+	overrun  time.Duration                    // of the last round; pauses must not delay their own detection
 }
 
 const (
@@ -77,7 +75,7 @@ func newLatencyMonitor(n *Node) *latencyMonitor {
 	return &latencyMonitor{
 		node: n, written: make(chan struct{}, 1), delayed: make(chan struct{}, 1), pings: make(chan raftpb.Message, pingQueue),
 		detector: outlier.New(n.cfg.ElectionTimeout), start: time.Now(),
-		queues: map[string]chan []raftpb.Message{}, backoffs: make(transferBackoffs, len(n.groups)),
+		queues: map[string]chan []raftpb.Message{},
 	}
 }
 
@@ -168,10 +166,8 @@ func (l *latencyMonitor) round(ctx context.Context) (busy bool) {
 				"log_write", write, "apply", apply, "scheduling", scheduling, "round_trip", network)
 			n.cfg.OnChange()
 		}
-		l.backoffs.transfer(ctx, n, n.defersLeadership)
 	} else if l.slow.Swap(nil) != nil {
 		n.log.Info("node is no longer slower than its peers")
-		clear(l.backoffs)
 		n.cfg.OnChange()
 	}
 	return busy

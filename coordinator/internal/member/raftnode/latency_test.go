@@ -34,6 +34,7 @@ func TestLatencyMonitor(t *testing.T) {
 		slow.open(1) // probes cause all further rounds
 		time.Sleep(10 * election)
 		require.True(t, slow.node.Slow())
+		slow.node.StepDown(t.Context(), 1, 0, 0)
 		require.NotEqual(t, slow.id, c.leader(1).id)
 		require.Contains(t, slow.log.String(), "much slower than its peers")
 
@@ -95,7 +96,7 @@ func TestSlowNode_LeadsOnlyAsLastResort(t *testing.T) {
 			}
 		})
 	}
-	test("resign", 2, 2, func(c *cluster, leader *peer) { leader.node.Resign(c.t.Context()) })
+	test("resign", 2, 2, func(c *cluster, leader *peer) { leader.resign() })
 	test("fast failover", 1, 2, (*cluster).requireFastFailover)
 	test("election", 8, 2, func(_ *cluster, leader *peer) { leader.stop() })
 	test("longest log", 1, 1, func(c *cluster, leader *peer) {

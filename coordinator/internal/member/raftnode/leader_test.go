@@ -140,7 +140,7 @@ func TestLeaderLoop_RequiresBarrier(t *testing.T) {
 
 // Replication does not need the leader's apply loop, so a stall causes no
 // election. A dead holder's lease must expire anyway (G6).
-func TestLeaderLoop_TransfersWhenStalled(t *testing.T) {
+func TestStepDown_WithStalledApplyLoop(t *testing.T) {
 	testutil.Integration(t) // blocks on a mutex, which needs the real clock
 	c := start(t, 3, detectSlow())
 	leader := c.leader(1)
@@ -153,6 +153,8 @@ func TestLeaderLoop_TransfersWhenStalled(t *testing.T) {
 	dead.send(1) // the leader may still apply this batch
 	dead.send(1) // but not this one, so its Expire commands are outdated
 	dead.stop()
+	eventually(t, "a slow leader", leader.node.Slow)
+	leader.node.StepDown(t.Context(), 1, 0, 0)
 	third.awaitEnd(id, statemachine.EndExpired)
 	require.Equal(t, third.id, third.node.Leader(1).Leader)
 }

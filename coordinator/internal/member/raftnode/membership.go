@@ -330,7 +330,9 @@ func replicaIDs[V any](set map[uint64]V) (ids []catalog.ReplicaID) {
 // still that of its Membership. After an error, the step may yet take effect.
 func (n *Node) Reconfigure(ctx context.Context, group statemachine.GroupID, step catalog.Step, index uint64) error {
 	if step.Action == catalog.StepDown {
-		n.StepDown(ctx, group, 0)
+		if r := n.replica(group); r != nil {
+			n.StepDown(ctx, group, 0, int(group)+int(r.transferAttempts.Add(1)))
+		}
 		if report, _ := n.Report(group); report.Term != 0 {
 			return fmt.Errorf("%w: no voter took over", ErrNotReady)
 		}

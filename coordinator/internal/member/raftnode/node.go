@@ -159,7 +159,7 @@ func (n *Node) Leader(group statemachine.GroupID) protocol.LeaderInfo {
 	return leader
 }
 
-// Close stops the Node without transferring leadership; see Resign. Pending calls
+// Close stops the Node without transferring leadership; see StepDown. Pending calls
 // fail with ErrClosed or ErrUnknownOutcome. When Close returns, every Propose
 // callback has run and no further Sink call starts. Later calls to Close wait for
 // the first and return its result.

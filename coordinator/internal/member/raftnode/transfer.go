@@ -65,52 +65,40 @@ func (n *Node) Transfer(group statemachine.GroupID, to statemachine.NodeID) erro
 	return nil
 }
 
-// StepDown transfers this node's leadership of a group to the given member, or to any
-// voter if to is 0. It does nothing unless the target is reachable and caught up, and
-// blocks until the attempt ends.
-func (n *Node) StepDown(ctx context.Context, group statemachine.GroupID, to statemachine.NodeID) {
+// StepDown transfers this node's leadership of a group to the given member. If to is 0, it
+// chooses among the voters: it prefers those that are neither slow nor leaving, and starts
+// with the one at index rotation, modulo their number. It does nothing unless the target is
+// reachable and caught up.
+//
+// StepDown blocks until another member leads, ctx ends, or the attempt fails. It returns
+// promptly if there is no other voter or if too few peers accept connections to form a
+// quorum. It waits up to half an election timeout for peers that are connected but do not
+// respond.
+func (n *Node) StepDown(ctx context.Context, group statemachine.GroupID, to statemachine.NodeID, rotation int) {
 	if r := n.replica(group); r != nil {
-		n.transferLeadership(ctx, r, int(group)+int(r.transferAttempts.Add(1)), to)
+		n.transferLeadership(ctx, r, rotation, to)
 	}
 }
 
-// Resign transfers every leadership of this node to a reachable, caught-up
-// member, spreading the groups across members. It prepares for Close: from then
-// on the node ignores transfers to itself, although it still votes.
+// TransferSlack returns the additional time that each phase of StepDown may take because
+// this node is slow. It never blocks.
+func (n *Node) TransferSlack() time.Duration { return n.latency.transferSlack() }
+
+// RefuseLeadership prepares for Close: from now on the node ignores transfers to itself,
+// although it still votes.
 //
-// Resign blocks until other members lead, ctx ends, or the transfers fail. It
-// returns promptly if there is no other member or if too few peers accept
-// connections to form a quorum. It waits up to half an election timeout for
-// peers that are connected but do not respond.
-func (n *Node) Resign(ctx context.Context) {
-	if n == nil {
-		return
-	}
-	var wg sync.WaitGroup
-	led := 0
+// A replica that has just accepted a transfer may be about to win its election. If the caller
+// gave away only the groups that it leads at that moment, it would close as that group's
+// leader. RefuseLeadership therefore waits for such elections, for at most campaignTicks or
+// until ctx ends.
+func (n *Node) RefuseLeadership(ctx context.Context) {
 	for r := range n.groups.replicas {
 		r.resign()
-		campaigning := func() bool { return r.campaigning(campaignTicks * n.cfg.tick()) }
-		if !campaigning() {
-			if _, leads := r.leaderInfo(); !leads {
-				continue
-			}
-		}
-		rotation := led
-		led++
-		wg.Go(func() {
-			n.poll(ctx, func() bool { return !campaigning() })
-			n.transferLeadership(ctx, r, rotation, 0)
-		})
 	}
-	wg.Wait()
-}
-
-// startTransfer runs transferLeadership in the background. Successive calls
-// prefer different members, in case one of them passes the leadership back.
-func (n *Node) startTransfer(ctx context.Context, r *replica) {
-	rotation := int(r.group) + int(r.transferAttempts.Add(1))
-	n.workers.Go(func() { n.transferLeadership(ctx, r, rotation, 0) })
+	maxAge := campaignTicks * n.cfg.tick()
+	for r := range n.groups.replicas {
+		n.poll(ctx, func() bool { return !r.campaigning(maxAge) })
+	}
 }
 
 // transferLeadership moves the leadership of r's group to another member, if this

@@ -2,18 +2,14 @@ package raftnode
 
 import (
 	"context"
-	"errors"
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/lni/dragonboat/v4/raftpb"
 	"github.com/stretchr/testify/require"
 
-	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/diskspace"
-	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -27,16 +23,21 @@ func startLedBy1(t *testing.T, nodes int, options ...option) *cluster {
 	return c
 }
 
-// resign calls Resign and returns its duration.
+// resign gives away every leadership, as a closing member does, and returns how long that took.
 func (p *peer) resign() time.Duration {
 	start := time.Now()
-	p.node.Resign(context.Background())
+	p.node.RefuseLeadership(context.Background())
+	var transfers sync.WaitGroup
+	for i := range p.node.groups {
+		transfers.Go(func() { p.node.StepDown(context.Background(), statemachine.GroupID(i+1), 0, i) })
+	}
+	transfers.Wait()
 	return time.Since(start)
 }
 
 // Regression test: a transfer to a member that was down stalled the group until
 // the next election.
-func TestResign_AvoidsUnsuitablePeer(t *testing.T) {
+func TestStepDown_AvoidsUnsuitablePeer(t *testing.T) {
 	for name, fault := range map[string]func(c *cluster, p *peer){
 		"stopped":     func(_ *cluster, p *peer) { p.stop() },
 		"black-holed": func(c *cluster, p *peer) { c.network.Isolate(c.address(p.id)) },
@@ -59,7 +60,7 @@ func TestResign_AvoidsUnsuitablePeer(t *testing.T) {
 	}
 }
 
-func TestResign(t *testing.T) {
+func TestStepDown(t *testing.T) {
 	const tick = election / electionTicks
 
 	simulate(t, "skips a lagging peer", func(t *testing.T) {
@@ -132,31 +133,8 @@ func TestResign(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), tick)
 		defer cancel()
 		start := time.Now()
-		c.peers[1].node.Resign(ctx)
+		c.peers[1].node.StepDown(ctx, 1, 0, 0)
 		require.Equal(t, tick, time.Since(start))
 		require.LessOrEqual(t, c.peers[1].resign(), election/2)
-	})
-}
-
-func TestDiskMonitor_TransfersToReachablePeer(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var low atomic.Bool
-		c := startLedBy1(t, 3, withGroups(2), withConfig(func(cfg *Config) {
-			cfg.Gauge = func(string) (uint64, error) {
-				if cfg.Node == 1 && low.Load() {
-					return 0, nil
-				}
-				return diskspace.ResumeFreeBytes, nil
-			}
-		}))
-		c.peers[2].stop()
-		low.Store(true)
-		eventually(t, "low disk space", func() bool {
-			_, err := c.peers[1].node.DiskSpace()
-			return errors.Is(err, protocol.ErrDiskSpace)
-		})
-		time.Sleep(election / 2)
-		require.EqualValues(t, 3, c.leader(1).id)
-		require.EqualValues(t, 3, c.leader(2).id)
 	})
 }

@@ -3,7 +3,9 @@
 //
 // A member measures itself in rounds of one election timeout, and only while its log is
 // written. Its latency in a round is its longest local delay plus the median round trip
-// time to its peers. With the median, a slow link counts only against the member behind it.
+// time to its peers. Suppose that one member has a slow link. All of its round trips are long,
+// but so is one round trip of every other member. By the longest round trip, all members would
+// be equally slow and none would step down. By the median, only the one behind the link is.
 //
 // A round is bad if the latency exceeds both a minimum and four times the latency of at
 // least half of the peers. Five consecutive bad rounds make the member slow, and so does a
@@ -19,18 +21,37 @@ import (
 )
 
 const (
+	// ratio is how many times faster than this member a peer must be to count against it.
 	ratio = 4
-	// minLatency is raised to a twentieth of the election timeout, if that is longer.
-	minLatency = 50 * time.Millisecond
 
-	// A bad round adds penalty to the score, and a good one subtracts 1.
+	// A latency below minLatency, or below the election timeout divided by minLatencyDivisor,
+	// is never bad. A member that takes 2 ms beside peers that take 0.4 ms exceeds the ratio,
+	// but a transfer would cost its callers more than it saves.
+	minLatency        = 50 * time.Millisecond
+	minLatencyDivisor = 20
+
+	// stallElections is the latency, in election timeouts, above which a round is bad even
+	// without a peer to compare with.
+	stallElections = 2
+
+	// A bad round adds penalty to the score, and a good one subtracts 1. A single stall is thus
+	// forgotten, and the score rises over time only if more than a third of the rounds are bad.
 	penalty   = 2
 	slowScore = 5 * penalty
 
 	// reportRounds is the number of rounds that a report covers, and for which it is valid.
-	// Members that all stall often enough to raise the score thus never appear fast.
+	//
+	// Suppose that all members stall in every second round, but not in the same rounds. If a
+	// report covered only the last round, each member would compare its stall with a good round
+	// of its peers, and all would become slow although none is worse than the others. A score
+	// rises only if stalls are less than penalty+1 rounds apart. A report that holds the highest
+	// latency of that many rounds therefore includes a stall of every peer that stalls as often.
 	reportRounds = penalty + 1
 
+	// A slow member recovers after minRecoveryRounds consecutive good rounds. Suppose that it is
+	// slow only under the load of leading. It steps down, recovers, receives groups from leader
+	// balancing and becomes slow again. Each such relapse doubles the number of rounds, up to
+	// maxRecoveryRounds, so that the cycle becomes rare.
 	minRecoveryRounds = 10
 	maxRecoveryRounds = 320
 	// relapseRounds is how long after a recovery becoming slow counts as a relapse.
@@ -85,7 +106,9 @@ func (d *Detector) SetRoundTrip(to statemachine.NodeID, roundTrip time.Duration)
 }
 
 // Undecided reports whether the latest rounds contradict the member's state. The caller
-// should then cause further rounds, even if the cluster is idle.
+// should then cause further rounds, even if the cluster is idle. Otherwise a slow leader with
+// few requests would delay five of them before it stepped down, and a member that has
+// recovered would count as slow until the log had been written in ten more rounds.
 func (d *Detector) Undecided() bool { return d.score > 0 || d.good > 0 }
 
 // EndRound evaluates a round with the given longest local delay. It returns the median
@@ -99,7 +122,8 @@ func (d *Detector) EndRound(local time.Duration) (network time.Duration) {
 			roundTrips = append(roundTrips, p.roundTrip)
 		}
 	}
-	if slices.Sort(roundTrips); len(roundTrips) > 0 {
+	slices.Sort(roundTrips)
+	if len(roundTrips) > 0 {
 		network = roundTrips[(len(roundTrips)-1)/2]
 	}
 	d.round++
@@ -110,20 +134,27 @@ func (d *Detector) EndRound(local time.Duration) (network time.Duration) {
 
 func (d *Detector) isBad(latency time.Duration) bool {
 	if d.slow {
-		latency += latency / 2 // hysteresis
+		// A member whose latency is close to the threshold would otherwise alternate between
+		// the states. To recover, it must be below two thirds of the threshold.
+		latency += latency / 2
 	}
 	if len(d.peers) == 0 {
-		// Idle peers and older versions do not report. A leader with a stalled apply loop must
-		// step down anyway, because its Expire commands are outdated and have no effect.
-		return latency > 2*d.election
+		// A peer reports only while its log is written, so there may be nobody to compare with.
+		// Suppose that a leader's apply loop stalls and a holder then dies. The leader still sends
+		// heartbeats, so there is no election. It has not applied the holder's last renewal, so
+		// its Expire commands are outdated and have no effect. The key stays locked until this
+		// member steps down, which must therefore not depend on reports.
+		return latency > stallElections*d.election
 	}
+	// A slow peer does not count as faster. It has given away its groups, so its latency says
+	// little about how it would lead.
 	faster := 0
 	for _, p := range d.peers {
 		if !p.Slow && p.Latency < latency/ratio {
 			faster++
 		}
 	}
-	return latency > max(minLatency, d.election/20) && 2*faster >= len(d.peers)
+	return latency > max(minLatency, d.election/minLatencyDivisor) && 2*faster >= len(d.peers)
 }
 
 func (d *Detector) update(bad bool) {
@@ -131,8 +162,11 @@ func (d *Detector) update(bad bool) {
 	case d.slow && bad:
 		d.good = 0
 	case d.slow:
-		if d.good++; d.good >= d.needed {
-			d.slow, d.good, d.recovered = false, 0, d.round
+		d.good++
+		if d.good >= d.needed {
+			d.slow = false
+			d.good = 0
+			d.recovered = d.round
 		}
 	case !bad:
 		d.score = max(d.score-1, 0)
@@ -142,6 +176,8 @@ func (d *Detector) update(bad bool) {
 		if d.round-d.recovered > relapseRounds {
 			d.needed = 0
 		}
-		d.slow, d.score, d.needed = true, 0, min(max(2*d.needed, minRecoveryRounds), maxRecoveryRounds)
+		d.slow = true
+		d.score = 0
+		d.needed = min(max(2*d.needed, minRecoveryRounds), maxRecoveryRounds)
 	}
 }

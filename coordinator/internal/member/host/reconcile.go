@@ -1,0 +1,122 @@
+package host
+
+import (
+	"context"
+	"log/slog"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/member/host/admission"
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftnode"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+// reconciler performs the local replica's part in the changes of one group.
+type reconciler struct {
+	group    statemachine.GroupID
+	cfg      *Config
+	log      *slog.Logger
+	id       *datadir.Identity
+	gate     *admission.Gate
+	node     *raftnode.Node
+	reporter *reporter
+	changed  *wait.Signal
+}
+
+func (r *reconciler) step(ctx context.Context) (retry bool) {
+	s := r.id.State()
+	g := s.Catalog.Groups[r.group-1]
+	assigned, _ := g.In(s.Directory)
+	local, running := r.node.Report(r.group)
+	switch {
+	case !running || local.ID != assigned.ID:
+	case local.Term != 0 && !g.Stable():
+		r.reconfigure(ctx, g, local.ID)
+		return true
+	case local.Term != 0:
+		retry = r.upgrade(ctx, s.Catalog.MachineVersion)
+	case !assigned.Voter && !assigned.Leaving:
+		r.reporter.setProgress(r.group, catalog.ReplicaReport{ID: local.ID, CaughtUp: r.caughtUp(ctx)})
+		r.throttle(ctx)
+		return true
+	}
+	r.reporter.setProgress(r.group, catalog.ReplicaReport{})
+	return retry
+}
+
+// maxPolls is how many times per election timeout the waiting groups together may poll.
+const maxPolls = 200
+
+// throttle delays the next poll. Progress in any group wakes every reconciler, so hundreds
+// of changing groups would otherwise flood the members with linearizable reads.
+func (r *reconciler) throttle(ctx context.Context) {
+	var delay time.Duration
+	for _, g := range r.id.State().Catalog.Groups {
+		if !g.Stable() {
+			delay += r.cfg.ElectionTimeout / maxPolls
+		}
+	}
+	wait.Sleep(ctx, delay)
+}
+
+// catchUpReads is the number of consecutive reads that show that a learner keeps up.
+const catchUpReads = 3
+
+// caughtUp reports whether the local replica completes catchUpReads linearizable reads in a
+// row, each within an election timeout.
+func (r *reconciler) caughtUp(ctx context.Context) bool {
+	for range catchUpReads {
+		ctx, cancel := context.WithTimeout(ctx, r.cfg.ElectionTimeout)
+		err := r.node.Read(ctx, r.group, func(*statemachine.Machine) {})
+		cancel()
+		if err != nil {
+			return false
+		}
+	}
+	return true
+}
+
+// reconfigure reports the group's Raft membership and takes the next step, if any.
+func (r *reconciler) reconfigure(ctx context.Context, g catalog.Group, leader catalog.ReplicaID) {
+	m, err := r.node.Membership(ctx, r.group)
+	if err != nil {
+		return
+	}
+	m.Removed = slices.DeleteFunc(m.Removed, func(id catalog.ReplicaID) bool {
+		return !slices.ContainsFunc(g.Replicas, func(r catalog.Replica) bool { return r.ID == id })
+	})
+	r.reporter.setProgress(r.group, catalog.ReplicaReport{ID: leader, Membership: m})
+
+	reports := r.gate.Reports()
+	if g.Next(r.group, leader, m, reports).Action == "" {
+		r.throttle(ctx)
+		return
+	}
+	maps.DeleteFunc(reports, func(_ catalog.NodeID, report catalog.Report) bool { return report.Replicas[r.group].ID == 0 })
+	step := g.Next(r.group, leader, m, refresh(ctx, r.gate, r.cfg.ElectionTimeout, reports))
+	if step.Action == "" {
+		return
+	}
+	r.cfg.Env.OnStep(string(step.Action))
+	if err := r.node.Reconfigure(ctx, r.group, step, m.Index); err != nil {
+		r.log.Debug("cannot reconfigure group", "group", r.group, "step", step.Action, "member", step.Replica.Node(), "cause", err)
+		if step.Action == catalog.StepDown {
+			wait.Sleep(ctx, r.cfg.ElectionTimeout) // each attempt can pause the group
+		}
+		return
+	}
+	r.cfg.Env.AfterStep(string(step.Action))
+	r.log.Info("reconfigured group", "group", r.group, "step", step.Action, "member", step.Replica.Node())
+	r.changed.Broadcast()
+}
+
+// upgrade raises the group's machine version to the one that all members support.
+func (r *reconciler) upgrade(ctx context.Context, version statemachine.Version) (retry bool) {
+	behind := false
+	_ = r.node.View(r.group, func(m *statemachine.Machine) { behind = m.Meta().Version < version })
+	return behind && r.node.Commit(ctx, r.group, statemachine.Upgrade{Version: version}) != nil
+}

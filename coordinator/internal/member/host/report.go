@@ -1,0 +1,155 @@
+package host
+
+import (
+	"cmp"
+	"reflect"
+	"sync"
+	"sync/atomic"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/member/datadir"
+	"github.com/palisade-go/palisade/coordinator/internal/member/host/admission"
+	"github.com/palisade-go/palisade/coordinator/internal/member/relay"
+	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+// reporter builds the report in which this node describes itself to its peers. It is safe for
+// concurrent use.
+type reporter struct {
+	cfg     *Config
+	id      *datadir.Identity
+	raft    *raftHandle
+	changed *wait.Signal
+	closing atomic.Bool
+
+	mu       sync.Mutex
+	progress map[statemachine.GroupID]catalog.ReplicaReport
+}
+
+// setClosing makes all later reports say that the node is draining.
+func (rp *reporter) setClosing() {
+	rp.closing.Store(true)
+	rp.changed.Broadcast()
+}
+
+// setProgress sets the fields of a replica's report that its reconciler determines.
+func (rp *reporter) setProgress(group statemachine.GroupID, p catalog.ReplicaReport) {
+	rp.mu.Lock()
+	defer rp.mu.Unlock()
+	if !reflect.DeepEqual(rp.progress[group], p) {
+		rp.progress[group] = p
+		rp.changed.Broadcast()
+	}
+}
+
+// report describes this node.
+func (rp *reporter) report() catalog.Report {
+	rp.mu.Lock()
+	defer rp.mu.Unlock()
+	s := rp.id.State()
+	node := rp.raft.node()
+	slow := node.Slow()
+	_, diskErr := node.DiskSpace()
+	r := catalog.Report{
+		Address:         rp.cfg.Peers[s.Node],
+		Directory:       s.Directory,
+		Bound:           s.Bound,
+		ElectionTimeout: rp.cfg.ElectionTimeout,
+		MachineVersion:  rp.cfg.Env.MachineVersion,
+		Draining:        rp.closing.Load() || diskErr != nil || slow,
+		Slow:            slow,
+	}
+	if s.Catalog == nil {
+		b := rp.cfg.bootstrap(s)
+		r.Epoch = b.Epoch
+		if !rp.cfg.joinOnly(s) {
+			r.Bootstrap = &b
+			r.Retired = s.Retired
+		}
+		return r
+	}
+	r.Cluster = s.Catalog.ID
+	r.Version = s.Catalog.Version
+	r.Epoch = s.Catalog.Epoch
+	r.Replicas = map[statemachine.GroupID]catalog.ReplicaReport{}
+	for i := range s.Catalog.Groups {
+		group := statemachine.GroupID(i + 1)
+		// A leader adds a replica to its group once the replica is reported. If that could happen
+		// before recordStarted, the replica could vote, crash and lose its log, and the next start
+		// would take it for a new replica. It could then vote a second time in the same term.
+		if replica, ok := node.Report(group); ok && replica.ID.Version() < s.Started {
+			if p := rp.progress[group]; p.ID == replica.ID {
+				replica.CaughtUp = p.CaughtUp
+				replica.Membership = p.Membership
+			}
+			r.Replicas[group] = replica
+		}
+	}
+	return r
+}
+
+// publisher passes the node's state to its peers, its router and its clients. It is safe for
+// concurrent use.
+type publisher struct {
+	cfg      *Config
+	id       *datadir.Identity
+	gate     *admission.Gate
+	reporter *reporter
+	server   *atomic.Pointer[relay.Server] // nil until the replicas start
+	listener protocol.Listener             // set by Host.Start
+
+	// mu is held from reading the state until it is passed on, so that an older state never
+	// replaces a newer one.
+	mu      sync.Mutex
+	cluster protocol.Cluster // as last published
+}
+
+// publish passes on the current state. It does not block.
+func (p *publisher) publish() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.gate.Publish(p.reporter.report())
+	server := p.server.Load()
+	if server == nil {
+		return
+	}
+	if cluster := p.describe(p.id.State().Catalog); !reflect.DeepEqual(cluster, p.cluster) {
+		p.cluster = cluster
+		p.listener.SetCluster(cluster)
+		server.SetCluster(cluster)
+	}
+	// This directory was removed or replaced, so another process may now have its node ID. Peers
+	// keep one connection per node ID, and would not reach that process while this one serves.
+	if s := p.id.State(); s.Bound && !s.Admitted() {
+		server.Stop()
+	}
+}
+
+// describe returns the part of c that routers need.
+func (p *publisher) describe(c *catalog.Catalog) protocol.Cluster {
+	cluster := protocol.Cluster{
+		ID: c.ID, Epoch: c.Epoch, Groups: len(c.Groups), ElectionTimeout: p.cfg.ElectionTimeout, MaxTTL: c.MaxTTL,
+		Version: c.Version, Recovering: c.Wait > 0, Members: map[statemachine.NodeID]string{}, Directories: map[statemachine.NodeID]string{},
+	}
+	for _, m := range c.Members {
+		if address, _ := p.gate.Resolve(m.ID); m.Directory != "" {
+			cluster.Directories[m.ID] = string(m.Directory)
+			cluster.Members[m.ID] = cmp.Or(address, p.cfg.Peers[m.ID], m.Address)
+		}
+	}
+	own := p.id.State().Directory
+	for _, g := range c.Groups {
+		var placement protocol.Placement
+		for _, r := range g.Replicas {
+			if node := r.ID.Node(); r.Stable() && (node != p.cfg.Node || r.Directory == own) {
+				placement.Stable = append(placement.Stable, node)
+			} else {
+				placement.Changing = append(placement.Changing, node)
+			}
+		}
+		cluster.Placement = append(cluster.Placement, placement)
+	}
+	return cluster
+}
