@@ -33,7 +33,7 @@ import (
 //     are low on disk space, or they rejected this client.
 //   - [ErrLeaseLost]: the max hold ended before Acquire could return the lease.
 //   - [ErrQueueFull], [ErrWouldDeadlock], [ErrModeMismatch], [ErrRevoked],
-//     [ErrUpgradeRequired], [ErrTokensExhausted] or [ErrClosed].
+//     [ErrTokensExhausted] or [ErrClosed].
 //
 // If ctx ends while the request is queued, the error text names the holders. It omits
 // them if the process switched members before it learned that the request was queued.
@@ -232,7 +232,6 @@ func (c *Coordinator) acquireGroups(ctx context.Context, r *request, s *leaseSta
 }
 
 func (c *Coordinator) acquireOnce(ctx context.Context, r *request, s *leaseState) callResult {
-	metadata := packMetadata(r.trace, r.metadata)
 	holding := r.enclosingLeases()
 	options := statemachine.Options{
 		Permits: uint32(r.permits), Capacity: uint32(r.capacity), MinHold: r.minHold, LockDelay: r.lockDelay, Nested: len(holding) > 0,
@@ -244,7 +243,7 @@ func (c *Coordinator) acquireOnce(ctx context.Context, r *request, s *leaseState
 		options.Holding = leaseRefs(holding)
 		result := part.group.acquire(ctx, s, holding, session.Request{
 			Claims: part.claims, Wait: !r.try, TTL: r.ttl, MaxHold: r.maxHold, Cache: r.cache,
-			RequestID: r.id, Metadata: metadata, MaxWaiters: uint64(c.cfg.Limits.MaxWaiters), Options: options,
+			RequestID: r.id, Metadata: r.metadata, Trace: r.trace, MaxWaiters: uint64(c.cfg.Limits.MaxWaiters), Options: options,
 		})
 		if result.err != nil {
 			if i > 0 {

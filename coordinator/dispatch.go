@@ -62,7 +62,7 @@ func (d *dispatcher) emit(e Event) {
 
 func (d *dispatcher) trace(ctx context.Context) string {
 	for _, p := range d.propagators {
-		if trace := p.Trace(ctx); trace != "" {
+		if trace := p.Trace(ctx); trace != "" && len(trace) <= MaxTraceBytes {
 			return trace
 		}
 	}

@@ -55,10 +55,6 @@ var (
 	// ErrNotFound is returned by Revoke if no lease or waiter has the given key and token.
 	ErrNotFound = errors.New("not found")
 
-	// ErrUpgradeRequired means that a feature is unavailable until all members have been
-	// upgraded; see ClusterInfo.MachineVersion.
-	ErrUpgradeRequired error = catalog.ErrUpgradeRequired
-
 	// ErrTokensExhausted means that the key's group has issued the last fencing
 	// token of its epoch. The condition is permanent; see Config.Epoch.
 	ErrTokensExhausted = token.ErrExhausted
@@ -256,8 +252,6 @@ func rejectionError(e session.Rejected) error {
 			return fmt.Errorf("%w: key %q is in use as %v, but was requested as %v: use the same mode and capacity, or another key",
 				ErrModeMismatch, truncate(m.Key), accessOf(m.InUse), accessOf(m.Requested))
 		}
-	case statemachine.RejectedVersion:
-		return protocol.ErrOldGroup
 	case statemachine.RejectedExhausted:
 		return fmt.Errorf("%w: raise Config.Epoch with Config.Recover", ErrTokensExhausted)
 	}

@@ -38,7 +38,7 @@ func TestRejectionError(t *testing.T) {
 		statemachine.RejectedQueueFull: ErrQueueFull,
 		statemachine.RejectedExhausted: ErrTokensExhausted,
 		statemachine.RejectedInvalid:   ErrInvalid,
-		statemachine.RejectedVersion:   ErrUpgradeRequired,
+		statemachine.RejectedVersion:   ErrInvalid,
 	} {
 		err := rejectionError(session.Rejected{Reason: reason})
 		require.ErrorIs(t, err, want)

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/caller/session"
+	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/token"
 )
 
@@ -38,8 +39,8 @@ const (
 	ObserverBacklog = 16_384
 
 	// MaxTraceBytes is the maximum length of a trace context. A longer one is
-	// omitted, as is one that does not fit within the metadata limit.
-	MaxTraceBytes = 128
+	// omitted.
+	MaxTraceBytes = statemachine.MaxTraceBytes
 )
 
 // An Event is a [*StateEvent], [*LateReleaseEvent], [*CommitEvent],

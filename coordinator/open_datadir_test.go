@@ -157,7 +157,8 @@ func makeDir(path string) error  { return os.Mkdir(path, 0o700) }
 func makeFile(path string) error { return os.WriteFile(path, []byte("content"), 0o600) }
 
 var corruptFiles = []openCase{
-	replaceFile("newer format", "identity.json", `{"format":4}`, coordinator.ErrDirectoryFormat, false, "format 4"),
+	replaceFile("newer format", "identity.json", `{"format_version":2}`, coordinator.ErrDirectoryFormat, false, "format 2"),
+	replaceFile("development format", "identity.json", `{"format":3}`, coordinator.ErrDirectoryFormat, false, "development version"),
 	replaceFile("empty identity", "identity.json", "", coordinator.ErrDirectoryCorrupt, false, "identity.json"),
 	replaceFile("corrupt Dragonboat marker", "raft/dragonboat.ds", "0123456789", coordinator.ErrDirectoryCorrupt, true, "dragonboat.ds: checksum"),
 	wrongFileType("LOCK is a directory", "LOCK", syscall.EISDIR, false, makeDir),

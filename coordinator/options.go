@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
@@ -181,7 +180,7 @@ func WithMaxHold(d time.Duration) AcquireOption {
 
 // WithMetadata attaches s to the request. Other callers see it in [Holder] and
 // [Waiter]. It is stored on every member, so it must not contain secrets. The limit
-// is 1,024 bytes, or 1,022 if s starts with a zero byte.
+// is 1,024 bytes.
 func WithMetadata(s string) AcquireOption { return func(o *acquireOptions) { o.metadata = s } }
 
 // WithRequestID gives the request an ID of 1 to 128 bytes, for deduplication and
@@ -269,8 +268,8 @@ func (c *Coordinator) validate(r *request, p problems) error {
 	if r.hasMaxHold && r.maxHold < protocol.MinTTL(e) {
 		p.addf("max hold is %v: must be at least %v (4 election timeouts)", r.maxHold, protocol.MinTTL(e))
 	}
-	if limit := maxMetadata(r.metadata); len(r.metadata) > limit {
-		p.addf("metadata has %d bytes: must be at most %d", len(r.metadata), limit)
+	if len(r.metadata) > statemachine.MaxMetadataBytes {
+		p.addf("metadata has %d bytes: must be at most %d", len(r.metadata), statemachine.MaxMetadataBytes)
 	}
 	if r.hasID {
 		p.checkLen("request ID", r.id, statemachine.MaxRequestIDBytes)
@@ -369,44 +368,4 @@ func (r *request) matches(other *request) bool {
 
 func (r *request) error(outcome Outcome, err error) error {
 	return &Error{r.op, formatKeys(r.keys), outcome, err}
-}
-
-// A trace context is stored as a prefix of the metadata, which the state machine
-// treats as opaque:
-//
-//	0x00 | trace length (1 byte) | trace | caller's metadata
-//
-// The prefix is omitted if there is no trace and the metadata does not start
-// with 0x00.
-const (
-	traceMarker      = "\x00"
-	traceHeaderBytes = 2
-)
-
-// packMetadata combines trace and metadata. It drops a trace that does not fit.
-func packMetadata(trace, metadata string) string {
-	if len(trace) > MaxTraceBytes || traceHeaderBytes+len(trace)+len(metadata) > statemachine.MaxMetadataBytes {
-		trace = ""
-	}
-	if trace == "" && !strings.HasPrefix(metadata, traceMarker) {
-		return metadata
-	}
-	return traceMarker + string([]byte{byte(len(trace))}) + trace + metadata
-}
-
-// unpackMetadata reverses packMetadata. It treats a malformed prefix as metadata.
-func unpackMetadata(packed string) (trace, metadata string) {
-	if !strings.HasPrefix(packed, traceMarker) || len(packed) < traceHeaderBytes || traceHeaderBytes+int(packed[1]) > len(packed) {
-		return "", packed
-	}
-	rest := packed[traceHeaderBytes:]
-	return rest[:packed[1]], rest[packed[1]:]
-}
-
-// maxMetadata returns the length limit that applies to metadata.
-func maxMetadata(metadata string) int {
-	if strings.HasPrefix(metadata, traceMarker) {
-		return statemachine.MaxMetadataBytes - traceHeaderBytes
-	}
-	return statemachine.MaxMetadataBytes
 }

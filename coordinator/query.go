@@ -83,7 +83,6 @@ func (h Holder) String() string {
 }
 
 func holderOf(h statemachine.Holder) Holder {
-	trace, metadata := unpackMetadata(h.Metadata)
 	delay := DelayNone
 	switch h.Delay {
 	case statemachine.TimerMinHold:
@@ -93,7 +92,7 @@ func holderOf(h statemachine.Holder) Holder {
 	}
 	return Holder{
 		Key: h.Key, Process: processOf(h.Process), Token: h.Token, Since: time.Unix(0, h.Since),
-		RequestID: h.RequestID, Metadata: metadata, Trace: trace, Access: accessOf(h.Access), Revoked: h.Revoked, Delay: delay,
+		RequestID: h.RequestID, Metadata: h.Metadata, Trace: h.Trace, Access: accessOf(h.Access), Revoked: h.Revoked, Delay: delay,
 		Cached: h.Cache != statemachine.CacheNone,
 	}
 }
@@ -453,8 +452,7 @@ func (c *Coordinator) query(ctx context.Context, q protocol.Query) (g *group, re
 func (g *group) keyState(key string, k protocol.Key) KeyState {
 	state := KeyState{Key: key, Group: int(g.id), HolderSet: holderSetOf(k), Waiters: k.Waiters}
 	for _, w := range k.Queue {
-		_, metadata := unpackMetadata(w.Metadata)
-		state.Queue = append(state.Queue, Waiter{processOf(w.Process), time.Unix(0, w.Since), w.RequestID, metadata, w.Token, accessOf(w.Access)})
+		state.Queue = append(state.Queue, Waiter{processOf(w.Process), time.Unix(0, w.Since), w.RequestID, w.Metadata, w.Token, accessOf(w.Access)})
 	}
 	if holder, ok := k.FirstLease(); ok {
 		state.TTL = holder.TTL

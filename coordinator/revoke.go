@@ -34,7 +34,7 @@ import (
 // grants from memory count as one lease; see [WithCache]. The error wraps one of the following:
 //   - [ErrNotFound]: the request does not exist, or has already ended.
 //   - [ErrUnavailable]: ctx was done, or the group did not respond in time, as for Inspect.
-//   - [ErrPermissionDenied], [ErrInvalid], [ErrUpgradeRequired] or [ErrClosed].
+//   - [ErrPermissionDenied], [ErrInvalid] or [ErrClosed].
 func (c *Coordinator) Revoke(ctx context.Context, key string, t token.Token, reason string) error {
 	const op = "Revoke"
 	var p problems

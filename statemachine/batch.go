@@ -77,7 +77,8 @@ type Acquire struct {
 	// no limit.
 	MaxHold   time.Duration
 	RequestID string // optional, chosen by the caller
-	Metadata  string
+	Metadata  string // optional, chosen by the caller
+	Trace     string // optional; the caller's trace context, which waiters see in Holder.Trace
 	// MaxWaiters rejects the request with RejectedQueueFull if any of its keys
 	// already has that many waiters. Zero means no limit. It is part of the command
 	// because every input to an outcome must be in the log.
@@ -85,8 +86,7 @@ type Acquire struct {
 	Options
 }
 
-// Options holds the uncommon fields of a request. A nonzero value requires
-// [OptionsVersion].
+// Options holds the uncommon fields of a request.
 type Options struct {
 	// Permits and Capacity are set if and only if all claims have the mode Semaphore.
 	// All requests for a key must have the same Capacity.
@@ -257,6 +257,8 @@ const (
 	MaxKeyBytes = 512
 	// MaxMetadataBytes is the maximum length of a request's metadata.
 	MaxMetadataBytes = 1024
+	// MaxTraceBytes is the maximum length of a request's trace context.
+	MaxTraceBytes = 128
 	// MaxRequestIDBytes is the maximum length of a request ID.
 	MaxRequestIDBytes = 128
 	// MaxNameBytes is the maximum length of a client or instance name.
@@ -296,6 +298,7 @@ func (c Acquire) wellFormed() bool {
 		c.TTL > 0 && c.MaxHold >= 0 &&
 		len(c.RequestID) <= MaxRequestIDBytes &&
 		len(c.Metadata) <= MaxMetadataBytes &&
+		len(c.Trace) <= MaxTraceBytes &&
 		c.Permits <= c.Capacity && (c.Permits > 0) == (c.Capacity > 0) &&
 		c.MinHold >= 0 && c.MinHold <= MaxMinHold &&
 		c.LockDelay >= 0 && c.LockDelay <= MaxLockDelay &&

@@ -3,7 +3,6 @@ package statemachine
 import (
 	"fmt"
 	"math"
-	"slices"
 	"time"
 
 	"github.com/palisade-go/palisade/token"
@@ -11,7 +10,7 @@ import (
 
 // batchFormat is the first byte of an encoded batch. It may change only with the
 // machine version, so that no member receives a batch it cannot decode.
-const batchFormat = 2
+const batchFormat = 1
 
 // Batch encoding. Numbers are shortest-form msgpack integers and strings are
 // msgpack bins, so equal batches have equal encodings. Fields are unsigned unless
@@ -26,24 +25,19 @@ const batchFormat = 2
 // A command's version is the machine version that introduced its encoding. It is
 // checked before the body is read. The bodies, by code:
 //
-//	1 Acquire        seq, wait (bool), TTL (int), max hold (int), request ID (bin),
-//	                 metadata (bin), max waiters, count, claims
-//	2 Cancel         seq
-//	3 Release        seq
-//	4 CloseSession   (empty)
-//	5 Expire         session, last batch, TTL (int)
-//	6 ExpireMaxHold  session, seq
-//	7 OpenSession    owner (bin 16), process, max sessions, max bytes
-//	8 Upgrade        version
-//	9 SetCatalog     version, data (bin)
-//
-// Version 4 adds these. A command always uses the oldest encoding that can express it.
-//
-//	 1 Acquire       as above, options
-//	 3 Release       seq; the version implies Abandoned
-//	10 AdvanceTimer  session, seq, token, kind, remaining (int)
-//	11 Revoke        key (bin), token, revocation
-//	12 Uncache       seq
+//	 1 Acquire        seq, wait (bool), TTL (int), max hold (int), request ID (bin),
+//	                  metadata (bin), trace (bin), max waiters, count, claims, options
+//	 2 Cancel         seq
+//	 3 Release        seq, abandoned (bool)
+//	 4 CloseSession   (empty)
+//	 5 Expire         session, last batch, TTL (int)
+//	 6 ExpireMaxHold  session, seq
+//	 7 OpenSession    owner (bin 16), process, max sessions, max bytes
+//	 8 Upgrade        version
+//	 9 SetCatalog     version, data (bin)
+//	10 AdvanceTimer   session, seq, token, kind, remaining (int)
+//	11 Revoke         key (bin), token, revocation
+//	12 Uncache        seq
 //
 //	options     permits, capacity, minimum hold (int), lock-delay (int), tokens,
 //	            nested (bool), count, (group, session, seq)...
@@ -66,7 +60,8 @@ func AppendBatch(dst []byte, b Batch) ([]byte, error) {
 		if w.err != nil {
 			break
 		}
-		if w.command(c); w.err != nil {
+		w.command(c)
+		if w.err != nil {
 			w.err = fmt.Errorf("command %d: %w", i, w.err)
 		}
 	}
@@ -186,52 +181,44 @@ type commandHeader struct {
 	since Version
 }
 
+// firstVersion is the machine version that introduced all of the present commands.
+const firstVersion Version = 1
+
 // headerOf returns the header of c. It returns false for Unknown, nil and
 // pointers.
 func headerOf(c Command) (commandHeader, bool) {
-	switch c := c.(type) {
+	switch c.(type) {
 	case Acquire:
-		if !c.isZero() || slices.ContainsFunc(c.Claims, Claim.needsOptionsVersion) {
-			return commandHeader{codeAcquire, OptionsVersion}, true
-		}
-		return commandHeader{codeAcquire, InitialVersion}, true
+		return commandHeader{codeAcquire, firstVersion}, true
 	case Cancel:
-		return commandHeader{codeCancel, InitialVersion}, true
+		return commandHeader{codeCancel, firstVersion}, true
 	case Release:
-		if c.Abandoned {
-			return commandHeader{codeRelease, OptionsVersion}, true
-		}
-		return commandHeader{codeRelease, InitialVersion}, true
+		return commandHeader{codeRelease, firstVersion}, true
 	case CloseSession:
-		return commandHeader{codeCloseSession, InitialVersion}, true
+		return commandHeader{codeCloseSession, firstVersion}, true
 	case Expire:
-		return commandHeader{codeExpire, InitialVersion}, true
+		return commandHeader{codeExpire, firstVersion}, true
 	case ExpireMaxHold:
-		return commandHeader{codeExpireMaxHold, InitialVersion}, true
+		return commandHeader{codeExpireMaxHold, firstVersion}, true
 	case OpenSession:
-		return commandHeader{codeOpenSession, InitialVersion}, true
+		return commandHeader{codeOpenSession, firstVersion}, true
 	case Upgrade:
-		return commandHeader{codeUpgrade, InitialVersion}, true
+		return commandHeader{codeUpgrade, firstVersion}, true
 	case SetCatalog:
-		return commandHeader{codeSetCatalog, InitialVersion}, true
+		return commandHeader{codeSetCatalog, firstVersion}, true
 	case AdvanceTimer:
-		return commandHeader{codeAdvanceTimer, OptionsVersion}, true
+		return commandHeader{codeAdvanceTimer, firstVersion}, true
 	case Revoke:
-		return commandHeader{codeRevoke, OptionsVersion}, true
+		return commandHeader{codeRevoke, firstVersion}, true
 	case Uncache:
-		return commandHeader{codeUncache, OptionsVersion}, true
+		return commandHeader{codeUncache, firstVersion}, true
 	}
 	return commandHeader{}, false
 }
 
-func (c Claim) needsOptionsVersion() bool { return c.Mode == Shared || c.Mode == Semaphore }
-
 // decodable reports whether this binary can decode a command with header f.
 func decodable(f commandHeader) bool {
-	if f.since == OptionsVersion {
-		return f.code == codeAcquire || f.code == codeRelease || f.code >= codeAdvanceTimer && f.code <= codeUncache
-	}
-	return f.since == InitialVersion && f.code >= codeAcquire && f.code <= codeSetCatalog
+	return f.since == firstVersion && f.code >= codeAcquire && f.code <= codeUncache
 }
 
 // minClaimBytes is the encoded size of a claim with an empty key.
@@ -242,7 +229,7 @@ func (w *writer) command(c Command) {
 	f, ok := headerOf(c)
 	if u, unknown := c.(Unknown); unknown {
 		f, ok = commandHeader{u.Code, u.Version}, true
-		if decodable(f) && f.since == InitialVersion || f.since < InitialVersion {
+		if decodable(f) || f.since < firstVersion {
 			w.setErr(fmt.Errorf("unknown command with the known code %d and version %d", u.Code, u.Version))
 		}
 	}
@@ -254,9 +241,6 @@ func (w *writer) command(c Command) {
 	w.uint(uint64(f.since))
 	body := newWriter(nil)
 	body.body(c)
-	if a, ok := c.(Acquire); ok && f.since == OptionsVersion {
-		body.options(a.Options)
-	}
 	data, err := body.finish()
 	w.setErr(err)
 	w.bin("body", string(data), MaxBatchBytes)
@@ -272,12 +256,15 @@ func (w *writer) body(c Command) {
 		w.int(int64(c.MaxHold))
 		w.bin("request id", c.RequestID, MaxRequestIDBytes)
 		w.bin("metadata", c.Metadata, MaxMetadataBytes)
+		w.bin("trace", c.Trace, MaxTraceBytes)
 		w.uint(c.MaxWaiters)
 		w.claims(c.Claims)
+		w.options(c.Options)
 	case Cancel:
 		w.uint(uint64(c.Seq))
 	case Release:
 		w.uint(uint64(c.Seq))
+		w.bool(c.Abandoned)
 	case Expire:
 		w.uint(uint64(c.Session))
 		w.uint(uint64(c.LastBatch))
@@ -317,16 +304,13 @@ func (w *writer) claims(claims []Claim) {
 }
 
 // command reads one command, skipping the body if the header is unrecognized.
-//
-// All binaries must agree on whether a batch is malformed. An older one skips the body of
-// a newer command, so an invalid body of such a command also yields Unknown.
 func (r *reader) command() Command {
 	f := commandHeader{code: r.uint("command code"), since: Version(r.uint("command version"))}
 	n := r.binLen("command body", MaxBatchBytes)
 	if r.err != nil {
 		return nil
 	}
-	if f.since < InitialVersion {
+	if f.since < firstVersion {
 		r.fail("command version %d", f.since)
 		return nil
 	}
@@ -334,16 +318,11 @@ func (r *reader) command() Command {
 		r.take(n)
 		return Unknown{Code: f.code, Version: f.since}
 	}
-	limit, end := r.limit, r.at()+n
-	r.limit = end
+	limit := r.limit
+	r.limit = r.at() + n
 	c := r.body(f)
 	r.end("command body")
 	r.limit = limit
-	if canonical, _ := headerOf(c); f.since > InitialVersion && (r.err != nil || canonical != f) {
-		r.err = nil
-		r.src.Reset(r.data[end:])
-		return Unknown{Code: f.code, Version: f.since}
-	}
 	return c
 }
 
@@ -351,30 +330,22 @@ func (r *reader) command() Command {
 func (r *reader) body(f commandHeader) Command {
 	switch f.code {
 	case codeAcquire:
-		c := Acquire{
+		return Acquire{
 			Seq:        Seq(r.uint("seq")),
 			Wait:       r.bool("wait"),
 			TTL:        time.Duration(r.int("TTL")),
 			MaxHold:    time.Duration(r.int("max hold")),
 			RequestID:  r.bin("request id", MaxRequestIDBytes),
 			Metadata:   r.bin("metadata", MaxMetadataBytes),
+			Trace:      r.bin("trace", MaxTraceBytes),
 			MaxWaiters: r.uint("max waiters"),
 			Claims:     r.claims(),
+			Options:    r.options(),
 		}
-		if f.since == OptionsVersion {
-			c.Options = r.options()
-			return c
-		}
-		for i, claim := range c.Claims {
-			if claim.needsOptionsVersion() {
-				c.Claims[i].Mode = 0 // invalid in this encoding, as it is for an older binary
-			}
-		}
-		return c
 	case codeCancel:
 		return Cancel{Seq: Seq(r.uint("seq"))}
 	case codeRelease:
-		return Release{Seq: Seq(r.uint("seq")), Abandoned: f.since == OptionsVersion}
+		return Release{Seq: Seq(r.uint("seq")), Abandoned: r.bool("abandoned")}
 	case codeCloseSession:
 		return CloseSession{}
 	case codeExpire:

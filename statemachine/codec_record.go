@@ -22,7 +22,7 @@ const (
 )
 
 // recordFormat is the first byte of a record value.
-const recordFormat = 2
+const recordFormat = 1
 
 // Record encoding. Each session and request has its own record, so the cost of a
 // write does not depend on queue length. Keys consist of the kind and big-endian
@@ -45,7 +45,7 @@ const recordFormat = 2
 //	catalog  version, data (bin)
 //	delay    seq, process, lease
 //	request  TTL (int), max hold (int), ticket, since (int), request ID (bin),
-//	         metadata (bin), count, claims, [extension]
+//	         metadata (bin), trace (bin), count, claims, [extension]
 //
 // The extension is omitted if it is zero. It consists of options, contended (bool),
 // cache state, revoked (bool) and, if revoked, a revocation. A session's revoked requests
@@ -70,13 +70,14 @@ func (rw *recordWriter) meta(m metaValue) Record {
 	return rw.end()
 }
 
-func (r *reader) meta() metaValue {
+// meta reads the meta record. It fails if the machine version exceeds maxVersion.
+func (r *reader) meta(maxVersion Version) metaValue {
 	version := Version(r.uint("version"))
-	if r.err == nil && version > CurrentVersion {
-		r.err = fmt.Errorf("%w: state has machine version %d, this binary supports %d", ErrUnsupportedVersion, version, CurrentVersion)
+	if r.err == nil && version > maxVersion {
+		r.err = fmt.Errorf("%w: state has machine version %d, this binary supports %d", ErrUnsupportedVersion, version, maxVersion)
 	}
-	if version < InitialVersion {
-		r.fail("machine version %d, expected at least %d", version, InitialVersion)
+	if version == 0 {
+		r.fail("machine version 0")
 	}
 	return metaValue{
 		group: GroupID(r.uint("group")),
@@ -188,6 +189,7 @@ func (w *writer) request(r Lease) {
 	w.int(r.Since)
 	w.bin("request id", r.RequestID, MaxRequestIDBytes)
 	w.bin("metadata", r.Metadata, MaxMetadataBytes)
+	w.bin("trace", r.Trace, MaxTraceBytes)
 	w.claims(r.Claims)
 	if r.extended() {
 		w.options(r.Options)
@@ -212,10 +214,12 @@ func (r *reader) request(id LeaseID) Lease {
 		Since:     r.int("since"),
 		RequestID: r.bin("request id", MaxRequestIDBytes),
 		Metadata:  r.bin("metadata", MaxMetadataBytes),
+		Trace:     r.bin("trace", MaxTraceBytes),
 		Claims:    r.claims(),
 	}
 	if r.rest() > 0 {
-		l.Options, l.Contended = r.options(), r.bool("contended")
+		l.Options = r.options()
+		l.Contended = r.bool("contended")
 		l.Cache = CacheState(r.uintUpTo("cache state", uint64(CacheRecalled)))
 		if l.Cache != CacheNone && l.Tokens == 0 {
 			r.fail("cached request has no tokens")
@@ -241,12 +245,15 @@ type record struct {
 }
 
 // recordDecoder decodes records, reusing its buffers between calls.
-type recordDecoder struct{ r *reader }
+type recordDecoder struct {
+	r          *reader
+	maxVersion Version
+}
 
-func newRecordDecoder() *recordDecoder {
+func newRecordDecoder(maxVersion Version) *recordDecoder {
 	r := newReader(nil)
 	r.claimBuf = make([]Claim, 0, 1)
-	return &recordDecoder{r}
+	return &recordDecoder{r, maxVersion}
 }
 
 // close returns the msgpack decoder to its pool.
@@ -270,7 +277,7 @@ func (d *recordDecoder) decode(key, value []byte) (rec record, err error) {
 	if r.format("record format", recordFormat) {
 		switch kind {
 		case recordMeta:
-			rec.meta = r.meta()
+			rec.meta = r.meta(d.maxVersion)
 		case recordCatalog:
 			rec.catalog = r.catalog()
 		case recordSession:
@@ -280,14 +287,16 @@ func (d *recordDecoder) decode(key, value []byte) (rec record, err error) {
 		case recordDelay:
 			seq := Seq(r.uint("seq"))
 			rec.session = Session{ID: id.Session, Process: r.process()}
-			if rec.lease = r.lease(LeaseID{id.Session, seq}); rec.lease.Ticket != uint64(id.Seq) {
+			rec.lease = r.lease(LeaseID{id.Session, seq})
+			if rec.lease.Ticket != uint64(id.Seq) {
 				r.fail("ticket %d does not match the key", rec.lease.Ticket)
 			}
 		default: // recordWaiter; splitKey rejects other kinds
 			rec.lease = r.request(id)
 		}
 	}
-	if r.end("value"); r.err != nil {
+	r.end("value")
+	if r.err != nil {
 		return record{}, r.err
 	}
 	return rec, nil

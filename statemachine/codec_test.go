@@ -32,7 +32,7 @@ func sampleBatches() map[string]Batch {
 		"empty": {Session: 1, Owner: sampleOwner, Number: 1, WallTime: 1700000000000000000},
 		"zero":  {},
 		"control": {Commands: []Command{
-			Expire{Session: 300, LastBatch: 9, TTL: 15 * time.Second}, ExpireMaxHold{Lease: leaseID(300, 70000)}, Upgrade{Version: 4},
+			Expire{Session: 300, LastBatch: 9, TTL: 15 * time.Second}, ExpireMaxHold{Lease: leaseID(300, 70000)}, Upgrade{Version: 2},
 			OpenSession{Owner: sampleOwner, Process: Process{Node: 2}, MaxSessions: 64},
 			OpenSession{Owner: sampleOwner, Process: Process{Client: "app", Instance: "app-0"}, MaxSessions: 4096, MaxBytes: 1 << 20},
 			SetCatalog{Version: 300, Data: "{}"},
@@ -40,16 +40,16 @@ func sampleBatches() map[string]Batch {
 		"session": {Session: 7, Owner: sampleOwner, Number: 256, WallTime: -1, Commands: []Command{
 			Acquire{Seq: 1, Claims: claims("invoice-export"), TTL: 15 * time.Second},
 			Acquire{Seq: 2, Claims: claims("a", "b{c}", "\x00\xff"), Wait: true, TTL: time.Minute, MaxHold: time.Hour,
-				RequestID: "r-1", Metadata: "host=app-0", MaxWaiters: 1000},
+				RequestID: "r-1", Metadata: "host=app-0", Trace: "00-4bf9", MaxWaiters: 1000},
 			Cancel{Seq: 2}, Release{Seq: 1}, CloseSession{},
-			Unknown{Code: 99, Version: 3}, Unknown{Code: 1, Version: 4},
+			Unknown{Code: 99, Version: 1}, Unknown{Code: 1, Version: 2},
 		}},
-		"session_version4": {Session: 7, Owner: sampleOwner, Number: 1, Commands: []Command{
+		"session_options": {Session: 7, Owner: sampleOwner, Number: 1, Commands: []Command{
 			Acquire{Seq: 1, Claims: []Claim{{"a", Shared}, {"b", Exclusive}}, TTL: time.Second},
 			inMode(waitFor(2, "s"), Semaphore, sampleOptions), Release{Seq: 1, Abandoned: true},
 			inMode(waitFor(3, "c"), Exclusive, Options{Tokens: 16}), Uncache{Seq: 3},
 		}},
-		"control_version4": {Commands: []Command{
+		"control_timers": {Commands: []Command{
 			AdvanceTimer{Timer{leaseID(300, 70000), 1 << 53, TimerMinHold}, time.Hour},
 			AdvanceTimer{Timer: Timer{Kind: TimerRevoke}}, AdvanceTimer{Timer: Timer{Kind: TimerLockDelay}},
 			Revoke{"a", 1 << 53, Revocation{"node 1", "stuck"}},
@@ -110,12 +110,13 @@ func TestAppendBatch_Errors(t *testing.T) {
 	for text, b := range map[string]Batch{
 		"command 0: statemachine: key has 513 bytes, limit is 512":        one(Acquire{Claims: claims(strings.Repeat("k", MaxKeyBytes+1))}),
 		"command 0: statemachine: metadata has 1025 bytes, limit is 1024": one(Acquire{Metadata: strings.Repeat("m", MaxMetadataBytes+1)}),
+		"command 0: statemachine: trace has 129 bytes, limit is 128":      one(Acquire{Trace: strings.Repeat("t", MaxTraceBytes+1)}),
 		"command 0: statemachine: request id has 129 bytes, limit is 128": one(Acquire{RequestID: strings.Repeat("r", MaxRequestIDBytes+1)}),
 		"command 0: statemachine: 129 claims, limit is 128":               one(Acquire{Claims: make([]Claim, MaxClaims+1)}),
 		"statemachine: 4097 commands, limit is 4096":                      {Commands: make([]Command, MaxCommands+1)},
 		"command 0: <nil> is not a command":                               one(nil),
 		"command 0: *statemachine.CloseSession is not a command":          one(&CloseSession{}),
-		"command 0: unknown command with the known code 1 and version 3":  one(Unknown{Code: 1, Version: 3}),
+		"command 0: unknown command with the known code 1 and version 1":  one(Unknown{Code: 1, Version: 1}),
 		"command 0: unknown command with the known code 99 and version 0": one(Unknown{Code: 99}),
 		"catalog has 2097153 bytes, limit is 2097152":                     one(SetCatalog{Data: strings.Repeat("c", MaxCatalogBytes+1)}),
 		"limit is 4194304": many,
@@ -147,7 +148,7 @@ func TestDecodeBatch_Errors(t *testing.T) {
 	t.Run("newer format", func(t *testing.T) {
 		data := bytes.Clone(good)
 		data[0] = batchFormat + 1
-		requireMalformed(t, data, "batch format 3, this binary supports 2")
+		requireMalformed(t, data, "batch format 2, this binary supports 1")
 		_, err := DecodeBatch(data)
 		require.ErrorIs(t, err, ErrUnsupportedVersion)
 		data[0] = 0
@@ -176,54 +177,33 @@ func TestDecodeBatch_Errors(t *testing.T) {
 		"overlong integer":      {with(0xcc, 0x00), "begins with 0xcc, expected 0x0"},
 		"signed integer":        {with(0xd1, 0x01, 0x00), "begins with 0xd1, expected 0xcd"},
 		"nil integer":           {with(0xc0), "begins with 0xc0"},
-		"body exceeds input":    {with(1, codeRelease, 3, 0xc6, 0x7f, 0xff, 0xff, 0xff), "command body"},
-		"string body":           {with(1, codeRelease, 3, 0xa1, 0x05), "command body: begins with 0xa1, expected 0xc4"},
-		"nil body":              {with(1, codeCloseSession, 3, 0xc0, 0xc0), "command body: begins with 0xc0"},
-		"long body":             {command(codeRelease, 3, 5, 6), "command body: 1 trailing bytes"},
-		"short body":            {command(codeRelease, 3), "seq: unexpected end of input"},
-		"integer overruns body": {with(1, codeRelease, 3, 0xc4, 1, 0xcd, 0x01, 0x00), "command body: 2 missing bytes"},
-		"string overruns body":  {with(append([]byte{1, codeAcquire, 3, 0xc4, 6, 1, 0xc2, 1, 0, 0xc4, 3}, "abc"...)...), "request id: 3 bytes, only 0 remain"},
-		"unexpected body":       {command(codeCloseSession, 3, 0), "command body: 1 trailing bytes"},
-		"older version":         {command(codeCloseSession, 2), "command version 2"},
-		"client name too long":  {command(codeOpenSession, 3, slices.Concat([]byte{0xc4, 16}, sampleOwner[:], []byte{0, 0xc4, 129})...), "client: 129 bytes, limit is 128"},
-		"integer bool":          {command(codeAcquire, 3, 1, 1, 1, 0, 0xc4, 0, 0xc4, 0, 0, 0), "wait"},
-		"nil bool":              {command(codeAcquire, 3, 1, 0xc0, 1, 0, 0xc4, 0, 0xc4, 0, 0, 0), "wait: begins with 0xc0"},
-		"request ID too long":   {command(codeAcquire, 3, append([]byte{1, 0xc2, 1, 0, 0xc4, 129}, make([]byte, 129)...)...), "request id: 129 bytes, limit is 128"},
-		"claims exceed input":   {command(codeAcquire, 3, 1, 0xc2, 1, 0, 0xc4, 0, 0xc4, 0, 0, 2, 1, 0xc4, 0), "claims: 2 in 3 bytes"},
-		"too many claims":       {command(codeAcquire, 3, 1, 0xc2, 1, 0, 0xc4, 0, 0xc4, 0, 0, 0xcc, 129), "claims: 129, limit is 128"},
-		"mode overflow":         {command(codeAcquire, 3, 1, 0xc2, 1, 0, 0xc4, 0, 0xc4, 0, 0, 1, 0xcd, 1, 0, 0xc4, 0), "mode: 256"},
+		"body exceeds input":    {with(1, codeRelease, 1, 0xc6, 0x7f, 0xff, 0xff, 0xff), "command body"},
+		"string body":           {with(1, codeRelease, 1, 0xa1, 0x05), "command body: begins with 0xa1, expected 0xc4"},
+		"nil body":              {with(1, codeCloseSession, 1, 0xc0, 0xc0), "command body: begins with 0xc0"},
+		"long body":             {command(codeCancel, 1, 5, 6), "command body: 1 trailing bytes"},
+		"short body":            {command(codeCancel, 1), "seq: unexpected end of input"},
+		"integer overruns body": {with(1, codeCancel, 1, 0xc4, 1, 0xcd, 0x01, 0x00), "command body: 2 missing bytes"},
+		"string overruns body":  {with(append([]byte{1, codeAcquire, 1, 0xc4, 6, 1, 0xc2, 1, 0, 0xc4, 3}, "abc"...)...), "request id: 3 bytes, only 0 remain"},
+		"unexpected body":       {command(codeCloseSession, 1, 0), "command body: 1 trailing bytes"},
+		"version zero":          {command(codeCloseSession, 0), "command version 0"},
+		"client name too long":  {command(codeOpenSession, 1, slices.Concat([]byte{0xc4, 16}, sampleOwner[:], []byte{0, 0xc4, 129})...), "client: 129 bytes, limit is 128"},
+		"integer bool":          {command(codeAcquire, 1, 1, 1, 1, 0, 0xc4, 0, 0xc4, 0, 0, 0), "wait"},
+		"nil bool":              {command(codeAcquire, 1, 1, 0xc0, 1, 0, 0xc4, 0, 0xc4, 0, 0, 0), "wait: begins with 0xc0"},
+		"request ID too long":   {command(codeAcquire, 1, append([]byte{1, 0xc2, 1, 0, 0xc4, 129}, make([]byte, 129)...)...), "request id: 129 bytes, limit is 128"},
+		"claims exceed input":   {command(codeAcquire, 1, 1, 0xc2, 1, 0, 0xc4, 0, 0xc4, 0, 0xc4, 0, 0, 2, 1, 0xc4, 0), "claims: 2 in 3 bytes"},
+		"too many claims":       {command(codeAcquire, 1, 1, 0xc2, 1, 0, 0xc4, 0, 0xc4, 0, 0xc4, 0, 0, 0xcc, 129), "claims: 129, limit is 128"},
+		"mode overflow":         {command(codeAcquire, 1, 1, 0xc2, 1, 0, 0xc4, 0, 0xc4, 0, 0xc4, 0, 0, 1, 0xcd, 1, 0, 0xc4, 0), "mode: 256"},
 		"short owner":           {[]byte{batchFormat, 1, 0xc4, 1, 0, 1, 0, 0}, "owner: 1 bytes, expected 16"},
-		"extra command":         {append(command(codeCloseSession, 3), codeCloseSession, 3, 0xc4, 0), "batch: 4 trailing bytes"},
-		"truncated unknown":     {with(1, 99, 3, 0xc4, 200, 0), "command body: 200 bytes, only 1 remain"},
+		"extra command":         {append(command(codeCloseSession, 1), codeCloseSession, 1, 0xc4, 0), "batch: 4 trailing bytes"},
+		"truncated unknown":     {with(1, 99, 1, 0xc4, 200, 0), "command body: 200 bytes, only 1 remain"},
 	} {
 		t.Run(name, func(t *testing.T) { requireMalformed(t, c.data, c.text) })
 	}
 
-	// A version 3 binary applies these batches and rejects only the one command.
-	t.Run("invalid version 4 body is skipped", func(t *testing.T) {
-		plain := []byte{1, 0xc2, 1, 0, 0xc4, 0, 0xc4, 0, 0, 0}
-		for _, body := range [][]byte{
-			nil, {0xc1}, {0xcf},
-			slices.Concat(plain, []byte{0, 0, 0, 0, 0xc2, 0}),                            // needs only version 3
-			slices.Concat(plain, []byte{0xcf, 0, 0, 0, 1, 0, 0, 0, 1, 1, 0, 0, 0xc2, 0}), // permits overflow
-		} {
-			for _, code := range []byte{codeAcquire, codeRelease, codeAdvanceTimer, codeRevoke} {
-				data := append(command(code, 4, body...), codeCancel, 3, 0xc4, 1, 5)
-				data[len(head)]++
-				require.Equal(t, []Command{Unknown{uint64(code), 4}, Cancel{Seq: 5}}, decode(t, data).Commands)
-			}
-		}
-	})
-	t.Run("new mode stays invalid in version 3", func(t *testing.T) {
-		for _, mode := range []Mode{Shared, Semaphore} {
-			b := decode(t, command(codeAcquire, 3, 1, 0xc2, 1, 0, 0xc4, 0, 0xc4, 0, 0, 1, byte(mode), 0xc4, 1, 'k'))
-			require.Equal(t, []Event{CommandRejected{Session: 1, Number: 1, Seq: 1, Reason: RejectedInvalid}}, newGroup(t).send(1, b.Commands...))
-		}
-	})
 	t.Run("unknown body is skipped", func(t *testing.T) {
-		got, err := DecodeBatch(command(99, 3, 0xff, 0xfe, 0xc1))
+		got, err := DecodeBatch(command(99, 1, 0xff, 0xfe, 0xc1))
 		require.NoError(t, err)
-		require.Equal(t, []Command{Unknown{Code: 99, Version: 3}}, got.Commands)
+		require.Equal(t, []Command{Unknown{Code: 99, Version: 1}}, got.Commands)
 		got, err = DecodeBatch(command(codeRelease, byte(CurrentVersion)+1, 0xc1, 0xc1))
 		require.NoError(t, err)
 		require.Equal(t, []Command{Unknown{Code: codeRelease, Version: CurrentVersion + 1}}, got.Commands)
@@ -235,7 +215,7 @@ func TestBatch_AllCommandsHaveCodes(t *testing.T) {
 	seen := make(map[commandHeader]bool)
 	for _, c := range []Command{
 		Acquire{}, Cancel{}, Release{}, CloseSession{}, Expire{}, ExpireMaxHold{}, OpenSession{}, Upgrade{}, SetCatalog{},
-		Acquire{Options: Options{Nested: true}}, Release{Abandoned: true}, AdvanceTimer{}, Revoke{}, Uncache{},
+		AdvanceTimer{}, Revoke{}, Uncache{},
 	} {
 		f, ok := headerOf(c)
 		require.True(t, ok, "%T", c)
@@ -269,8 +249,8 @@ func TestDecodeBatch_BoundsAllocation(t *testing.T) {
 
 var update = flag.Bool("update", false, "rewrite golden files; never use on a released format")
 
-// golden returns the path of a golden file for format 2.
-func golden(name string) string { return filepath.Join("testdata", "golden", "v2", name) }
+// golden returns the path of a golden file for format 1.
+func golden(name string) string { return filepath.Join("testdata", "golden", "v1", name) }
 
 // requireGolden compares text with the named golden file.
 func requireGolden(t *testing.T, name, text string) {
@@ -295,48 +275,23 @@ func TestGolden_Batches(t *testing.T) {
 }
 
 func TestGolden_Records(t *testing.T) {
-	for name, m := range map[string]*Machine{"image": sampleMachineV3(t), "image_version4": sampleMachine(t)} {
-		var records strings.Builder
-		for key, value := range m.Records() {
-			fmt.Fprintf(&records, "%x %x\n", key, value)
-		}
-		requireGolden(t, name+".hex", records.String())
-		requireGolden(t, name+".txt", dump(t, m))
-
-		loaded, err := Load(Bootstrap{Group: 7}, readRecords(t, golden(name+".hex")))
-		require.NoError(t, err)
-		want, err := os.ReadFile(golden(name + ".txt"))
-		require.NoError(t, err)
-		require.Equal(t, string(want), dump(t, loaded))
-		require.Equal(t, recordMap(m), recordMap(loaded))
+	m := sampleMachine(t)
+	var records strings.Builder
+	for key, value := range m.Records() {
+		fmt.Fprintf(&records, "%x %x\n", key, value)
 	}
-}
+	requireGolden(t, "image.hex", records.String())
+	requireGolden(t, "image.txt", dump(t, m))
 
-// Format 1 predates the first release. It must be refused rather than misread.
-func TestGolden_RefusesFormat1(t *testing.T) {
-	_, err := DecodeBatch(readDump(t, "testdata/golden/v1/batch_node.hex"))
-	require.ErrorIs(t, err, ErrMalformed)
-	require.ErrorContains(t, err, "batch format 1, expected 2")
-
-	_, err = Load(Bootstrap{Group: 7}, readRecords(t, "testdata/golden/v1/image.hex"))
-	require.ErrorIs(t, err, ErrMalformed)
-	require.ErrorContains(t, err, "record format 1, expected 2")
+	loaded, err := Load(Bootstrap{Group: 7}, readRecords(t, golden("image.hex")))
+	require.NoError(t, err)
+	require.Equal(t, dump(t, m), dump(t, loaded))
+	require.Equal(t, recordMap(m), recordMap(loaded))
 }
 
 // sampleMachine returns a machine that uses every record kind and field.
 func sampleMachine(t testing.TB) *Machine {
-	g := &group{t, sampleMachineV3(t)}
-	g.control(Upgrade{Version: OptionsVersion})
-	g.send(2, inMode(acquire(3, "s"), Semaphore, sampleOptions), Release{Seq: 3, Abandoned: true})
-	g.send(3, inMode(acquire(1, "s"), Semaphore, sampleOptions),
-		inMode(acquire(2, "r"), Shared, Options{}), inMode(acquire(3, "r"), Shared, Options{}), waitFor(4, "r"))
-	g.control(Revoke{"r", g.m.token(7), Revocation{"node 1", "stuck"}}, Revoke{Key: "r", Token: g.m.token(9)})
-	return g.m
-}
-
-// sampleMachineV3 is like sampleMachine for machine version 3.
-func sampleMachineV3(t testing.TB) *Machine {
-	m := New(Bootstrap{Group: 7, Epoch: 3, Version: InitialVersion})
+	m := New(Bootstrap{Group: 7, Epoch: 3})
 	open := func(index Index, c OpenSession) {
 		c.MaxSessions = 3
 		m.Apply(index, Batch{Commands: []Command{c}})
@@ -347,7 +302,7 @@ func sampleMachineV3(t testing.TB) *Machine {
 	open(300, OpenSession{Owner: owner(4), Process: Process{Node: 70000}})
 	for i, b := range []Batch{
 		{Session: 1, Owner: sampleOwner, Number: 1, WallTime: 1700000000000000000, Commands: []Command{
-			Acquire{Seq: 1, Claims: claims("a", "b"), TTL: 15 * time.Second, MaxHold: time.Hour, RequestID: "r-1", Metadata: "job"},
+			Acquire{Seq: 1, Claims: claims("a", "b"), TTL: 15 * time.Second, MaxHold: time.Hour, RequestID: "r-1", Metadata: "job", Trace: "00-4bf9"},
 		}},
 		{Session: 2, Owner: owner(2), Number: 200, WallTime: -5, Commands: []Command{
 			Acquire{Seq: 1, Claims: claims("b"), TTL: 1, Wait: true, RequestID: "r-2"},
@@ -361,6 +316,12 @@ func sampleMachineV3(t testing.TB) *Machine {
 		require.Empty(t, only[CommandRejected](m.Apply(Index(1000*(i+1)), b)))
 	}
 	m.sessions[300].Closed = true // as if it had more requests than CloseSession can end
+
+	g := &group{t, m}
+	g.send(2, inMode(acquire(3, "s"), Semaphore, sampleOptions), Release{Seq: 3, Abandoned: true})
+	g.send(3, inMode(acquire(1, "s"), Semaphore, sampleOptions),
+		inMode(acquire(2, "r"), Shared, Options{}), inMode(acquire(3, "r"), Shared, Options{}), waitFor(4, "r"))
+	g.control(Revoke{"r", m.token(7), Revocation{"node 1", "stuck"}}, Revoke{Key: "r", Token: m.token(9)})
 	require.NoError(t, m.Check())
 	return m
 }

@@ -141,7 +141,7 @@ func (m *Machine) holders(claims []Claim) []Holder {
 // addRequest creates a request with the next ticket and registers it with its
 // session.
 func (m *Machine) addRequest(s *session, c Acquire) *request {
-	r := newRequest(c.Claims, requestOptions{c.MaxHold, c.RequestID, c.Metadata}, c.Options)
+	r := newRequest(c.Claims, requestOptions{c.MaxHold, c.RequestID, c.Metadata, c.Trace}, c.Options)
 	r.seq = c.Seq
 	r.ticket = m.meta.Counter + 1
 	m.meta.Counter += c.tokens()

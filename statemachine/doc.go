@@ -11,6 +11,10 @@
 // TTLs and proposes an [Expire] command when one elapses. Routing keys to groups
 // is up to the caller.
 //
+// The Go API of this package has no compatibility promise and can change in any release.
+// It is exported for tools and for study; applications should use package coordinator.
+// The encodings of batches and records change only with the machine [Version].
+//
 // # Sessions
 //
 // Every process, member or client, sends its commands in a [Session]. Each new

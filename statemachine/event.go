@@ -169,6 +169,7 @@ type Holder struct {
 	Since     int64
 	RequestID string
 	Metadata  string
+	Trace     string
 	TTL       time.Duration
 	Access
 	Revoked bool

@@ -49,7 +49,7 @@ func FuzzDecodeRecord(f *testing.F) {
 		f.Add(key, value)
 	}
 	f.Fuzz(func(t *testing.T, key, value []byte) {
-		d := newRecordDecoder()
+		d := newRecordDecoder(CurrentVersion)
 		defer d.close()
 		rec, err := d.decode(key, value)
 		if err != nil {
@@ -90,7 +90,7 @@ func FuzzCommands(f *testing.F) {
 	f.Add([]byte{0, 10, 2, 0, 0x60, 4, 2, 1, 0, 4, 1, 1, 0, 6, 2, 0, 8, 11, 0, 1, 8, 11, 0, 0, 8, 11, 0, 0})
 	f.Fuzz(func(t *testing.T, data []byte) {
 		m := New(testBootstrap)
-		ref := newModel(CurrentVersion)
+		ref := newModel()
 		stored := make(map[string]string)
 		applyChanges(stored, m.TakeChanges())
 		var log []Batch

@@ -11,7 +11,10 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-var testBootstrap = Bootstrap{Group: 1}
+// testVersion exists only in tests, so that a group has a version to upgrade to.
+const testVersion = CurrentVersion + 1
+
+var testBootstrap = Bootstrap{Group: 1, MaxVersion: testVersion}
 
 // members is the number of sessions that newGroup opens.
 const members = 3
@@ -27,7 +30,7 @@ type group struct {
 func newGroup(t testing.TB) *group { return newGroupInEpoch(t, 0) }
 
 func newGroupInEpoch(t testing.TB, epoch uint64) *group {
-	g := &group{t: t, m: New(Bootstrap{Group: testBootstrap.Group, Epoch: epoch})}
+	g := &group{t: t, m: New(Bootstrap{Group: testBootstrap.Group, Epoch: epoch, MaxVersion: testVersion})}
 	for n := range uint64(members) {
 		g.open(OpenSession{Owner: owner(n + 1), Process: Process{Node: NodeID(n + 1)}, MaxSessions: members})
 	}
@@ -150,7 +153,7 @@ func waiterRecord(l Lease) Record    { return requestRecord(waiting, l, Process{
 
 // requestRecord encodes l, which need not be valid. Only a delay stores p.
 func requestRecord(ph phase, l Lease, p Process) Record {
-	r := newRequest(l.Claims, requestOptions{l.MaxHold, l.RequestID, l.Metadata}, l.Options)
+	r := newRequest(l.Claims, requestOptions{l.MaxHold, l.RequestID, l.Metadata, l.Trace}, l.Options)
 	r.bucket = detachedBucket(Session{ID: l.ID.Session, Process: p}, l.TTL)
 	r.phase, r.seq, r.token, r.lastBatch, r.ticket, r.since = ph, l.ID.Seq, l.Token, l.LastBatch, l.Ticket, l.Since
 	r.contended, r.mutableExt().revoked = l.Contended, l.Revoked

@@ -188,7 +188,7 @@ func (c *checker) wellFormed(r *request) bool {
 		claims = append(claims, Claim{Key: s.name, Mode: s.mode})
 	}
 	c.scratch = Acquire{
-		Seq: r.seq, Claims: claims, TTL: r.ttl(), MaxHold: t.maxHold, RequestID: t.requestID, Metadata: t.metadata,
+		Seq: r.seq, Claims: claims, TTL: r.ttl(), MaxHold: t.maxHold, RequestID: t.requestID, Metadata: t.metadata, Trace: t.trace,
 		Options: r.ext().Options,
 	}
 	return c.scratch.wellFormed()

@@ -17,6 +17,8 @@ type Machine struct {
 	meta    Meta
 	catalog SetCatalog
 
+	maxVersion Version // see Bootstrap.MaxVersion
+
 	sessions    map[SessionID]*session
 	active      map[SessionID]*session // sessions that have requests
 	owners      map[Owner]*session
@@ -45,14 +47,17 @@ type Machine struct {
 // to TakeChanges returns all of this state.
 func New(g Bootstrap) *Machine {
 	return &Machine{
-		group:    g.Group,
-		meta:     Meta{Epoch: g.Epoch, Version: cmp.Or(g.Version, CurrentVersion)},
-		sessions: map[SessionID]*session{},
-		active:   map[SessionID]*session{},
-		owners:   map[Owner]*session{},
-		changes:  changes{meta: true, sessions: map[SessionID]*session{}},
+		group:      g.Group,
+		meta:       Meta{Epoch: g.Epoch, Version: cmp.Or(g.Version, CurrentVersion)},
+		maxVersion: g.maxVersion(),
+		sessions:   map[SessionID]*session{},
+		active:     map[SessionID]*session{},
+		owners:     map[Owner]*session{},
+		changes:    changes{meta: true, sessions: map[SessionID]*session{}},
 	}
 }
+
+func (g Bootstrap) maxVersion() Version { return cmp.Or(g.MaxVersion, CurrentVersion) }
 
 // Apply applies the batch at the given log index and returns the resulting events
 // in order. The caller owns the result. A batch produces no events if it is a
@@ -60,7 +65,7 @@ func New(g Bootstrap) *Machine {
 //
 // Apply panics without changing state if index is not greater than
 // Meta().Applied, or if an Upgrade has raised Meta().Version above
-// [CurrentVersion]. In the second case the panic value wraps
+// Bootstrap.MaxVersion. In the second case the panic value wraps
 // [ErrUnsupportedVersion]. Any other panic is a bug that leaves the machine
 // inconsistent, and must not be recovered.
 //
@@ -112,8 +117,8 @@ func (m *Machine) advance(index Index) {
 	if index <= m.meta.Applied {
 		panicf("index %d applied after index %d", index, m.meta.Applied)
 	}
-	if m.meta.Version > CurrentVersion {
-		panic(fmt.Errorf("%w: the group has machine version %d, this binary supports %d", ErrUnsupportedVersion, m.meta.Version, CurrentVersion))
+	if m.meta.Version > m.maxVersion {
+		panic(fmt.Errorf("%w: the group has machine version %d, this binary supports %d", ErrUnsupportedVersion, m.meta.Version, m.maxVersion))
 	}
 	m.meta.Applied = index
 	m.changes.meta = true
@@ -167,7 +172,8 @@ func (m *Machine) applyControlBatch(b *Batch) {
 	version := m.meta.Version
 	for i, c := range b.Commands {
 		// A session's ID is its log index, so one entry cannot open two sessions.
-		if _, open := c.(OpenSession); m.meta.Version != version || open && len(b.Commands) > 1 {
+		_, open := c.(OpenSession)
+		if m.meta.Version != version || open && len(b.Commands) > 1 {
 			m.rejectCommand(commandInfo{ordinal: i}, RejectedInvalid)
 			continue
 		}
@@ -192,7 +198,8 @@ func (m *Machine) applyControlCommand(c Command, info commandInfo) {
 		m.openSession(c, info)
 	case SetCatalog:
 		if c.Version > m.catalog.Version && len(c.Data) <= MaxCatalogBytes {
-			m.catalog, m.changes.catalog = c, true
+			m.catalog = c
+			m.changes.catalog = true
 		}
 	case Upgrade:
 		m.meta.Version = max(m.meta.Version, c.Version)

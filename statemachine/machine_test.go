@@ -24,8 +24,8 @@ func TestApply_PanicsWithoutChangingState(t *testing.T) {
 	})
 	t.Run("unsupported version", func(t *testing.T) {
 		g := newGroup(t)
-		g.control(Upgrade{Version: CurrentVersion + 1})
-		require.Equal(t, CurrentVersion+1, g.m.Meta().Version)
+		g.control(Upgrade{Version: testVersion + 1})
+		require.Equal(t, testVersion+1, g.m.Meta().Version)
 		before := dump(t, g.m)
 		defer func() {
 			err, ok := recover().(error)
@@ -96,6 +96,7 @@ func TestReasons_String(t *testing.T) {
 func TestLimits_Unchanged(t *testing.T) {
 	require.Equal(t, 512, MaxKeyBytes)
 	require.Equal(t, 1024, MaxMetadataBytes)
+	require.Equal(t, 128, MaxTraceBytes)
 	require.Equal(t, 128, MaxRequestIDBytes)
 	require.Equal(t, 128, MaxNameBytes)
 	require.Equal(t, 128, MaxClaims)
@@ -106,7 +107,7 @@ func TestLimits_Unchanged(t *testing.T) {
 	require.Equal(t, 512, MaxReasonBytes)
 	require.Equal(t, 24*time.Hour, MaxMinHold)
 	require.Equal(t, time.Minute, MaxLockDelay)
-	require.Equal(t, Version(4), CurrentVersion)
+	require.Equal(t, Version(1), CurrentVersion)
 }
 
 func manyKeys(n int) []string {
@@ -137,6 +138,8 @@ func TestAcquire_Validation(t *testing.T) {
 		"unsorted claims":     {acquire(1, "b", "a"), false},
 		"duplicate claims":    {acquire(1, "a", "a"), false},
 		"zero seq":            {acquire(0, "a"), false},
+		"longest trace":       {with(func(a *Acquire) { a.Trace = strings.Repeat("t", MaxTraceBytes) }), true},
+		"trace too long":      {with(func(a *Acquire) { a.Trace = strings.Repeat("t", MaxTraceBytes+1) }), false},
 		"longest metadata":    {with(func(a *Acquire) { a.Metadata = strings.Repeat("m", MaxMetadataBytes) }), true},
 		"metadata too long":   {with(func(a *Acquire) { a.Metadata = strings.Repeat("m", MaxMetadataBytes+1) }), false},
 		"longest request ID":  {with(func(a *Acquire) { a.RequestID = strings.Repeat("r", MaxRequestIDBytes) }), true},

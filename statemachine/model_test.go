@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"fmt"
-	"reflect"
 	"slices"
 	"strings"
 	"time"
@@ -36,7 +35,7 @@ type modelRequest struct {
 	cache            CacheState
 }
 
-func newModel(v Version) *model { return &model{meta: Meta{Version: v}} }
+func newModel() *model { return &model{meta: Meta{Version: CurrentVersion}} }
 
 func (m *model) apply(index Index, b Batch) []Event {
 	m.meta.Applied, m.events = index, nil
@@ -61,10 +60,11 @@ func (m *model) apply(index Index, b Batch) []Event {
 			}
 			m.emit(e)
 		}
+		_, unknown := c.(Unknown)
 		switch {
 		case m.meta.Version != version:
 			reject(RejectedInvalid, nil)
-		case !m.supports(c):
+		case unknown:
 			reject(RejectedVersion, nil)
 		case s == nil:
 			m.controlCommand(c, len(b.Commands) == 1, reject)
@@ -76,21 +76,6 @@ func (m *model) apply(index Index, b Batch) []Event {
 		m.deleteSessions(func(s *Session) bool { return s.Closed && m.empty(s) })
 	}
 	return m.events
-}
-
-func (m *model) supports(c Command) bool {
-	upgraded := m.meta.Version >= OptionsVersion
-	switch c := c.(type) {
-	case Acquire:
-		return upgraded || reflect.ValueOf(c.Options).IsZero() && !slices.ContainsFunc(c.Claims, func(c Claim) bool { return c.Mode > Exclusive })
-	case Release:
-		return upgraded || !c.Abandoned
-	case AdvanceTimer, Revoke, Uncache:
-		return upgraded
-	case Unknown:
-		return false
-	}
-	return true
 }
 
 type rejectFunc func(CommandRejectReason, []Holder)
@@ -279,7 +264,7 @@ func (m *model) empty(s *Session) bool {
 }
 
 func modelSize(c Acquire) int {
-	n := 256 + len(c.RequestID+c.Metadata) + 24*len(c.Holding)
+	n := 256 + len(c.RequestID+c.Metadata+c.Trace) + 24*len(c.Holding)
 	for _, claim := range c.Claims {
 		n += 128 + len(claim.Key)
 	}
@@ -318,7 +303,7 @@ func (m *model) queue(key string) (holders, waiters []*modelRequest) {
 func (m *model) holders(key string) (list []Holder) {
 	holders, _ := m.queue(key)
 	for _, r := range holders {
-		h := Holder{r.id, r.process, key, r.token, r.since, r.RequestID, r.Metadata, r.TTL, r.access(key), r.revoked != nil, r.cache, 0}
+		h := Holder{r.id, r.process, key, r.token, r.since, r.RequestID, r.Metadata, r.Trace, r.TTL, r.access(key), r.revoked != nil, r.cache, 0}
 		if r.delay && r.LockDelay > 0 {
 			h.Delay = TimerLockDelay
 		} else if r.delay {
@@ -492,7 +477,7 @@ func (m *model) notify(r *modelRequest) {
 	for _, c := range r.Claims {
 		holders, waiters := m.queue(c.Key)
 		for _, h := range slices.Backward(holders) {
-			if m.meta.Version >= OptionsVersion && len(waiters) > 0 && !h.delay && !h.contended {
+			if len(waiters) > 0 && !h.delay && !h.contended {
 				h.contended = true
 				m.emit(Contended{h.id})
 			}
@@ -535,7 +520,7 @@ func (m *model) dump() string {
 		for _, c := range r.Claims {
 			fmt.Fprintf(&out, " %q%s", c.Key, textIf("(shared)", c.Mode == Shared))
 		}
-		out.WriteString(field(" max-hold=%v", r.MaxHold) + field(" since=%d", r.since) + field(" request=%q", r.RequestID) + field(" metadata=%q", r.Metadata) +
+		out.WriteString(field(" max-hold=%v", r.MaxHold) + field(" since=%d", r.since) + field(" request=%q", r.RequestID) + field(" metadata=%q", r.Metadata) + field(" trace=%q", r.Trace) +
 			field(" permits=%d", r.Permits) + field("/%d", r.Capacity) + field(" min-hold=%v", r.MinHold) + field(" lock-delay=%v", r.LockDelay) +
 			textIf(fmt.Sprint(" holding=", r.Holding), r.Holding != nil) + field(" tokens=%d", r.Tokens) +
 			textIf(" cached", r.cache == CacheActive) + textIf(" recalled", r.cache == CacheRecalled) + textIf(" nested", r.Nested) + textIf(" contended", r.contended))

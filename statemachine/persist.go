@@ -130,8 +130,8 @@ func (r *request) kind() recordKind {
 }
 
 // Load restores a machine from key-value records in any order. It does not retain
-// their bytes. With no records it returns New(g). Otherwise it uses only g.Group,
-// which must match the stored group. It takes O(n log n) time for n records.
+// their bytes. With no records it returns New(g). Otherwise it uses only g.MaxVersion
+// and g.Group, which must match the stored group. It takes O(n log n) time for n records.
 //
 // The error wraps [ErrUnsupportedVersion] if the records require a newer binary.
 // Any other error wraps [ErrMalformed] and identifies the invalid record or the
@@ -141,7 +141,7 @@ func Load(g Bootstrap, records iter.Seq2[[]byte, []byte]) (*Machine, error) {
 	l.m.changes.meta = false
 	var first error
 	found := false
-	d := newRecordDecoder()
+	d := newRecordDecoder(g.maxVersion())
 	defer d.close()
 	for key, value := range records {
 		found = true
@@ -243,7 +243,7 @@ func (l *loader) addRequest(rec *record, ph phase) error {
 	if len(lease.Claims) == 0 {
 		return fmt.Errorf("%w: %w", ErrMalformed, violated(10, "request %v has no claim", lease.ID))
 	}
-	r := newRequest(lease.Claims, requestOptions{lease.MaxHold, lease.RequestID, lease.Metadata}, lease.Options)
+	r := newRequest(lease.Claims, requestOptions{lease.MaxHold, lease.RequestID, lease.Metadata, lease.Trace}, lease.Options)
 	if ph == delayed {
 		r.bucket = detachedBucket(rec.session, lease.TTL)
 	} else {

@@ -166,21 +166,21 @@ func TestLoad(t *testing.T) {
 
 func TestLoad_Errors(t *testing.T) {
 	bootstrap := Bootstrap{Group: 7}
-	sample := sampleMachineV3(t)
+	sample := sampleMachine(t)
 	id := leaseID(1, 1)
 	lease, ok := sample.Lease(id)
 	require.True(t, ok)
-	wait := Lease{ID: leaseID(1, 9), Claims: claims("free"), TTL: 1, Ticket: 5}
+	wait := Lease{ID: leaseID(1, 9), Claims: claims("free"), TTL: 1, Ticket: 15}
 	with := func(change func(*Lease)) Record {
 		l := lease
-		l.ID.Seq, l.Claims, l.Ticket = 77, claims("other"), 5
-		l.Token, _ = token.New(3, 5)
+		l.ID.Seq, l.Claims, l.Ticket = 77, claims("other"), 15
+		l.Token, _ = token.New(3, 15)
 		change(&l)
 		return leaseRecord(l)
 	}
-	// Make ticket 5 valid, so that each case has exactly one defect.
+	// Make ticket 15 valid, so that each case has exactly one defect.
 	meta := metaValue{Meta: sample.Meta(), group: 7}
-	meta.Counter = 10
+	meta.Counter = 20
 
 	for name, c := range map[string]struct {
 		add  Record
@@ -190,23 +190,23 @@ func TestLoad_Errors(t *testing.T) {
 		"unknown kind":      {Record{Key: []byte{9}, Value: []byte{1}}, "unknown kind 9"},
 		"short key":         {Record{Key: []byte{2, 0}, Value: []byte{1}}, "1 bytes after the kind, expected 8"},
 		"empty value":       {Record{Key: requestKey(recordWaiter, id)}, "record format"},
-		"format zero":       {Record{Key: requestKey(recordWaiter, id), Value: []byte{0}}, "record format 0, expected 2"},
+		"format zero":       {Record{Key: requestKey(recordWaiter, id), Value: []byte{0}}, "record format 0, expected 1"},
 		"trailing bytes":    {Record{Key: metaRecord(meta).Key, Value: append(metaRecord(meta).Value, 0)}, "1 trailing bytes"},
 		"duplicate meta":    {metaRecord(meta), "duplicate meta"},
 		"duplicate session": {sessionRecord(Session{ID: 1}), "duplicate session 1"},
 		"session zero":      {sessionRecord(Session{}), "invariant 6"},
 		"two holders":       {with(func(l *Lease) { l.Claims = claims("a") }), "held by both 1.1 and 1.77"},
-		"duplicate request": {waiterRecord(Lease{ID: id, Claims: claims("x"), TTL: 1, Ticket: 5}), "duplicate request 1.1"},
+		"duplicate request": {waiterRecord(Lease{ID: id, Claims: claims("x"), TTL: 1, Ticket: 15}), "duplicate request 1.1"},
 		"unknown session":   {with(func(l *Lease) { l.ID.Session = 5 }), "session 5 has requests but no record"},
 		"duplicate owner":   {sessionRecord(Session{ID: 9, LastUsed: 9, Owner: sampleOwner, Process: Process{Node: 1}}), "only session of its owner"},
 		"future batch":      {with(func(l *Lease) { l.LastBatch = 2 }), "invariant 6"},
 		"grantable waiter":  {waiterRecord(wait), "invariant 3"},
 		"duplicate token":   {with(func(l *Lease) { l.Token = lease.Token }), "invariant 7"},
-		"unissued token":    {with(func(l *Lease) { l.Token, _ = token.New(3, 11) }), "invariant 7"},
-		"wrong epoch":       {with(func(l *Lease) { l.Token, _ = token.New(2, 5) }), "invariant 7"},
+		"unissued token":    {with(func(l *Lease) { l.Token, _ = token.New(3, 21) }), "invariant 7"},
+		"wrong epoch":       {with(func(l *Lease) { l.Token, _ = token.New(2, 15) }), "invariant 7"},
 		"zero token":        {with(func(l *Lease) { l.Token = 0 }), "invariant 7"},
 		"duplicate ticket":  {with(func(l *Lease) { l.Ticket, l.Token, l.TTL = 1, lease.Token, 3 }), "invariant 9"},
-		"unissued ticket":   {with(func(l *Lease) { l.Ticket, l.Token = 11, lease.Token+10 }), "invariant 9"},
+		"unissued ticket":   {with(func(l *Lease) { l.Ticket, l.Token = 21, lease.Token+20 }), "invariant 9"},
 		"zero TTL":          {with(func(l *Lease) { l.TTL = 0 }), "invariant 10"},
 		"no claims":         {with(func(l *Lease) { l.Claims = nil }), "invariant 10"},
 		"unsorted claims":   {with(func(l *Lease) { l.Claims = claims("y", "x") }), "invariant 10"},
@@ -248,14 +248,14 @@ func TestLoad_Errors(t *testing.T) {
 		records := append([]Record{{Key: []byte{9}, Value: []byte{7}}}, recordsOf(sample)[1:]...)
 		_, err := Load(bootstrap, sequence(append(records, metaRecord(newer))))
 		require.ErrorIs(t, err, ErrUnsupportedVersion)
-		require.ErrorContains(t, err, "machine version 5, this binary supports 4")
+		require.ErrorContains(t, err, "machine version 2, this binary supports 1")
 	})
-	t.Run("older version", func(t *testing.T) {
+	t.Run("version zero", func(t *testing.T) {
 		older := meta
-		older.Version = InitialVersion - 1
+		older.Version = 0
 		_, err := Load(bootstrap, sequence([]Record{metaRecord(older)}))
 		require.ErrorIs(t, err, ErrMalformed)
-		require.ErrorContains(t, err, "machine version 2")
+		require.ErrorContains(t, err, "machine version 0")
 	})
 	t.Run("newer record format", func(t *testing.T) {
 		records := recordsOf(sample)

@@ -423,6 +423,7 @@ func (l *line) request(r *request) {
 	l.opt(r.since != 0, " since=%d", r.since)
 	l.opt(t.requestID != "", " request=%q", t.requestID)
 	l.opt(t.metadata != "", " metadata=%q", t.metadata)
+	l.opt(t.trace != "", " trace=%q", t.trace)
 	o := r.ext()
 	l.opt(o.Capacity != 0, " permits=%d/%d", o.Permits, o.Capacity)
 	l.opt(o.MinHold != 0, " min-hold=%v", o.MinHold)

@@ -167,9 +167,6 @@ func (m *Machine) dequeue(e *queueEntry) {
 // notifyHolders emits Contended for the leases on those of r's keys that have waiters.
 // It visits each holder only once, so it takes amortized constant time per key.
 func (m *Machine) notifyHolders(r *request) {
-	if m.meta.Version < OptionsVersion {
-		return
-	}
 	for _, claim := range r.claims() {
 		front, _ := m.keys.get(claim.name)
 		if front.waiters == 0 {

@@ -57,11 +57,8 @@ func TestMachine_MatchesModel(t *testing.T) {
 func runAgainstModel(t *testing.T, seed int64, seen eventCounts) {
 	const replay = "go test ./statemachine -run TestMachine_MatchesModel -seed"
 	c := newGenerator(seed)
-	version := CurrentVersion
-	if seed%4 == 2 { // the generator may upgrade the group later
-		version = InitialVersion
-	}
-	m, ref := New(Bootstrap{Group: 1, Version: version}), newModel(version)
+	m := New(testBootstrap)
+	ref := newModel()
 	holders := make(map[string][]Holder) // as a watcher sees them
 	if seed%8 == 1 {                     // run out of tokens partway through
 		m.meta.Counter = token.MaxCounter - 10
@@ -109,7 +106,7 @@ func runAgainstModel(t *testing.T, seed int64, seen eventCounts) {
 			}
 		}
 	}
-	seen["upgraded"] += int(m.Meta().Version - version)
+	seen["upgraded"] += int(m.Meta().Version - CurrentVersion)
 }
 
 // eventCounts counts events by kind.
@@ -304,7 +301,7 @@ func (g *generator) acquire(s *sender, many bool) Acquire {
 		}
 	}
 	if g.rng.Intn(10) == 0 {
-		a.RequestID, a.Metadata = "r", "m"
+		a.RequestID, a.Metadata, a.Trace = "r", "m", "t"
 	}
 	if g.rng.Intn(10) == 0 {
 		a.Holding, a.Nested = []LeaseRef{{2, leaseID(s.session, 1)}}, a.Wait
@@ -365,7 +362,7 @@ func (g *generator) controlBatch(m *Machine) Batch {
 	case 0:
 		commands[0] = Expire{Session: s.ID, LastBatch: s.LastBatch - 1, TTL: 5}
 	case 1:
-		commands = append(commands, Upgrade{Version: CurrentVersion - Version(g.rng.Intn(2))}, Cancel{Seq: 1}, Expire{Session: s.ID + 1})
+		commands = append(commands, Upgrade{Version: testVersion - Version(g.rng.Intn(2))}, Cancel{Seq: 1}, Expire{Session: s.ID + 1})
 	case 2:
 		commands = append(commands, SetCatalog{Version: m.Catalog().Version + uint64(g.rng.Intn(2)), Data: fmt.Sprint(len(g.sent))})
 	case 3, 4:

@@ -82,6 +82,7 @@ type requestOptions struct {
 	maxHold   time.Duration
 	requestID string
 	metadata  string
+	trace     string
 }
 
 // newRequest allocates a request. It retains none of its arguments' slices.
@@ -132,7 +133,7 @@ const (
 // size estimates the memory that r occupies.
 func (r *request) size() uint64 {
 	t := r.options()
-	n := requestBytes + len(t.requestID) + len(t.metadata) + holdingBytes*len(r.ext().Holding)
+	n := requestBytes + len(t.requestID) + len(t.metadata) + len(t.trace) + holdingBytes*len(r.ext().Holding)
 	for _, c := range r.claims() {
 		n += claimBytes + len(c.name)
 	}
@@ -141,7 +142,7 @@ func (r *request) size() uint64 {
 
 // size returns the size of the request that c would create.
 func (c Acquire) size() uint64 {
-	n := requestBytes + len(c.RequestID) + len(c.Metadata) + holdingBytes*len(c.Holding)
+	n := requestBytes + len(c.RequestID) + len(c.Metadata) + len(c.Trace) + holdingBytes*len(c.Holding)
 	for _, claim := range c.Claims {
 		n += claimBytes + len(claim.Key)
 	}
@@ -168,7 +169,7 @@ func (r *request) leaseWithClaims(claims []Claim) Lease {
 	t := r.options()
 	return Lease{
 		ID: r.id(), Claims: claims, Token: r.token, TTL: r.ttl(), MaxHold: t.maxHold, LastBatch: r.lastBatch,
-		Ticket: r.ticket, Since: r.since, RequestID: t.requestID, Metadata: t.metadata,
+		Ticket: r.ticket, Since: r.since, RequestID: t.requestID, Metadata: t.metadata, Trace: t.trace,
 		Options: r.ext().Options, Contended: r.contended, Revoked: r.ext().revoked, Cache: r.ext().cache,
 	}
 }
@@ -188,8 +189,8 @@ func (e *queueEntry) holder() Holder {
 	t := r.options()
 	h := Holder{
 		Lease: r.id(), Process: r.bucket.session.Process, Key: e.name, Token: r.token, Since: r.since,
-		RequestID: t.requestID, Metadata: t.metadata, TTL: r.ttl(), Access: e.access(), Revoked: r.ext().revoked != nil,
-		Cache: r.ext().cache,
+		RequestID: t.requestID, Metadata: t.metadata, Trace: t.trace, TTL: r.ttl(), Access: e.access(),
+		Revoked: r.ext().revoked != nil, Cache: r.ext().cache,
 	}
 	if r.timer(TimerLockDelay) > 0 {
 		h.Delay = TimerLockDelay

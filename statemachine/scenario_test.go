@@ -26,7 +26,7 @@ import (
 //	timers          print the running timers
 //	restart         reload the machine from its records
 //	counter N       set the token counter
-//	version N       set the machine version (default InitialVersion)
+//	version N       set the machine version (default CurrentVersion)
 //
 // CMD is one of:
 //
@@ -54,7 +54,6 @@ func TestScenarios(t *testing.T) {
 			group: newGroup(t), stored: make(map[string]string), number: make(map[SessionID]BatchNumber),
 			owners: map[SessionID]Owner{1: owner(1), 2: owner(2), 3: owner(3)},
 		}
-		s.m.meta.Version = InitialVersion
 		return func(line string) string {
 			out := s.run(line)
 			require.NoError(t, s.m.Check(), line)

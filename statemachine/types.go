@@ -52,19 +52,18 @@ type Seq uint64
 // Index is a Raft log index.
 type Index uint64
 
-// Version is a version of the state machine's behavior. A group starts at
+// Version is a version of the state machine's behavior, starting at 1. A group starts at
 // Bootstrap.Version and advances by [Upgrade].
+//
+// During a rolling upgrade, old and new binaries apply the same log and must reach the same
+// state. A new binary must therefore behave like the old one until the group's version has
+// been raised. In particular, the old binary skips the body of a command that it does not
+// know and rejects it with [RejectedVersion]. The new binary must reject that command in
+// the same way, even if the body is malformed.
 type Version uint64
 
-// The machine versions. Earlier ones predate the first release and are not supported.
-const (
-	// InitialVersion has only exclusive locks.
-	InitialVersion Version = 3
-	// OptionsVersion adds the other modes, [Options], [Revoke] and [Contended].
-	OptionsVersion Version = 4
-	// CurrentVersion is the newest version that this package supports.
-	CurrentVersion = OptionsVersion
-)
+// CurrentVersion is the newest version that this package implements.
+const CurrentVersion Version = 1
 
 // LeaseID identifies a request and the lease that results from it. It is never
 // reused within a group, so a delayed release or expiry cannot affect a later
@@ -83,12 +82,15 @@ type LeaseRef struct {
 	Lease LeaseID
 }
 
-// Bootstrap is the initial configuration of a group. It must be identical on all
-// replicas.
+// Bootstrap is the initial configuration of a group. Except for MaxVersion, it must
+// be identical on all replicas.
 type Bootstrap struct {
 	Group   GroupID
 	Epoch   uint64  // high bits of every fencing token; see token.New
 	Version Version // 0 means CurrentVersion
+	// MaxVersion is the newest version that this replica accepts. Zero means CurrentVersion.
+	// Tests set a higher one to exercise upgrades. Such a version behaves like CurrentVersion.
+	MaxVersion Version
 }
 
 // Session is a group's liveness and deduplication record for one process.
@@ -151,6 +153,7 @@ type Lease struct {
 	Since     int64  // see Holder.Since
 	RequestID string
 	Metadata  string
+	Trace     string
 	Options   // MinHold is the part that has not elapsed; see AdvanceTimer
 	Contended bool
 	Revoked   *Revocation

@@ -117,7 +117,6 @@
 //
 //	tag     value
 //	0x0001  dialer's address, 1 to 512 bytes of UTF-8; sent only by the dialer
-//	0x0002  reserved; sent by earlier versions and ignored
 //
 // Unknown tags below 0x8000 are ignored. Any other unknown tag causes a
 // rejection, so later versions can add both optional and mandatory fields.

@@ -96,7 +96,6 @@ func TestHello_Fields(t *testing.T) {
 		{"empty address", field(1, ""), "field 0x0001 is empty", ""},
 		{"address too long", field(1, strings.Repeat("x", 513)), "invalid address of 513 bytes", ""},
 		{"binary address", field(1, "\xff"), "UTF-8", ""},
-		{"reserved", field(2, "\xff\x00"), "", ""},
 		{"truncated value", field(3, "later")[:8], "want 5 bytes, got 4", ""},
 		{"truncated header", field(3, "") + "\x00\x04\x00", "3 trailing bytes", ""},
 		{"hello too long", field(3, strings.Repeat("x", maximum+1)), "exceeds limit 4096", ""},

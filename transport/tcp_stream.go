@@ -54,9 +54,6 @@ func (s *socket) dialStream(self Identity) error {
 		return err
 	}
 	if rejected, _ := parseReply(message, s.peer); rejected != nil {
-		if rejected.Reason == "unknown connection kind 3" { // plaintext listener that predates streams
-			rejected.Code, rejected.Reason = CodeProtocol, kindStream.unsupported()
-		}
 		return rejected
 	}
 	if rejected := s.handleIdentity(message, self.verifyCluster); rejected != nil {

@@ -138,8 +138,6 @@ func TestDialStream_RejectsListener(t *testing.T) {
 		{rawTLSConfig(t, ca, worker, streamProtocol), identityFrame(member1), transport.CodeIdentity, "wrong certificate role"},
 		{rawTLSConfig(t, ca, member2, streamProtocol), identityFrame(member1), transport.CodeIdentity, "want palisade://billing/1"},
 		{rawTLSConfig(t, ca, member1, "palisade-messages/1", "palisade-client/2"), nil, transport.CodeProtocol, "protocol version"},
-		{nil, transport.AppendFrame(nil, transport.AppendReply(nil, transport.CodeHandshake, "unknown connection kind 3")),
-			transport.CodeProtocol, "protocol version"},
 		{nil, identityFrame(worker), transport.CodeIdentity, "want a node"},
 		{nil, identityFrame(transport.Identity{Cluster: "search", Node: 1}), transport.CodeCluster, "search"},
 		{nil, acceptFrame(), transport.CodeHandshake, "malformed"},

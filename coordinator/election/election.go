@@ -117,7 +117,7 @@ const (
 //     error. Shutdown waits for lead to return.
 //   - If lead panics, the term ends, any lock-delay applies, and the panic continues.
 //
-// Run retries a campaign that fails with ErrUnavailable, ErrQueueFull, ErrUpgradeRequired,
+// Run retries a campaign that fails with ErrUnavailable, ErrQueueFull,
 // ErrLeaseLost or ErrRevoked, after a backoff of up to 5 seconds. The Coordinator's observers
 // receive these failures. Run returns all other errors of [Election.Campaign].
 func (e *Election) Run(ctx context.Context, value string, lead func(context.Context, *coordinator.Lease) error) error {
@@ -168,8 +168,7 @@ func (e *Election) Run(ctx context.Context, value string, lead func(context.Cont
 
 func isTemporary(err error) bool {
 	return errors.Is(err, coordinator.ErrUnavailable) || errors.Is(err, coordinator.ErrQueueFull) ||
-		errors.Is(err, coordinator.ErrUpgradeRequired) || errors.Is(err, coordinator.ErrLeaseLost) ||
-		errors.Is(err, coordinator.ErrRevoked)
+		errors.Is(err, coordinator.ErrLeaseLost) || errors.Is(err, coordinator.ErrRevoked)
 }
 
 func (e *Election) options(value string) []coordinator.AcquireOption {

@@ -264,7 +264,7 @@ func (o *observer) reportSuppressed(at time.Time) {
 // sentinels are errors whose text never contains a key.
 var sentinels = []error{
 	coordinator.ErrUnavailable, coordinator.ErrQueueFull, coordinator.ErrLocked, coordinator.ErrLeaseLost, coordinator.ErrClosed,
-	coordinator.ErrRevoked, coordinator.ErrWouldDeadlock, coordinator.ErrModeMismatch, coordinator.ErrUpgradeRequired,
+	coordinator.ErrRevoked, coordinator.ErrWouldDeadlock, coordinator.ErrModeMismatch,
 	context.DeadlineExceeded, context.Canceled,
 }
 

@@ -64,7 +64,7 @@ func exitCode(err error) int {
 	case errors.Is(err, coordinator.ErrPeerRejected), errors.Is(err, coordinator.ErrPermissionDenied):
 		return exitDenied
 	case errors.Is(err, coordinator.ErrConflict), errors.Is(err, coordinator.ErrUnsafeChange), errors.Is(err, coordinator.ErrNotMember),
-		errors.Is(err, coordinator.ErrNotFound), errors.Is(err, coordinator.ErrUpgradeRequired):
+		errors.Is(err, coordinator.ErrNotFound):
 		return exitRefused
 	case errors.Is(err, coordinator.ErrInvalid), errors.Is(err, transport.ErrInvalid):
 		return exitUsage

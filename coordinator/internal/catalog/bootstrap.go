@@ -87,18 +87,18 @@ func (c *Catalog) safeWait() time.Duration {
 // Propose returns version 0 of a new cluster's catalog. The error says why the
 // cluster cannot be bootstrapped yet.
 func (b Bootstrap) Propose(reports Reports) (*Catalog, error) {
-	c := &Catalog{Settings: b.Settings, MachineVersion: statemachine.CurrentVersion, Groups: make([]Group, b.Groups)}
+	c := &Catalog{Settings: b.Settings, Groups: make([]Group, b.Groups)}
+	var versions []statemachine.Version
 	for _, id := range b.Members {
 		r := reports[id]
 		if r.Bootstrap == nil || b.Diff(*r.Bootstrap) != "" {
 			return nil, fmt.Errorf("waiting for node %d to start with the same bootstrap config", id)
 		}
 		c.Members = append(c.Members, Member{ID: id, Address: r.Address, Directory: r.Directory})
-		c.MachineVersion = min(c.MachineVersion, r.MachineVersion)
+		versions = append(versions, r.MachineVersion)
 	}
-	if c.MachineVersion > statemachine.InitialVersion { // older members do not know the field
-		c.BootstrapVersion = c.MachineVersion
-	}
+	c.MachineVersion = slices.Min(versions)
+	c.BootstrapVersion = c.MachineVersion
 	if err := b.addRecovery(c, reports); err != nil {
 		return nil, err
 	}

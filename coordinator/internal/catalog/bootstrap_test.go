@@ -101,7 +101,7 @@ func TestBootstrap_Recovery(t *testing.T) {
 }
 
 func TestBootstrap_StartsAtOldestMachineVersion(t *testing.T) {
-	for oldest, want := range map[statemachine.Version]statemachine.Version{statemachine.InitialVersion: 0, statemachine.CurrentVersion: statemachine.CurrentVersion} {
+	for _, oldest := range []statemachine.Version{1, 2} {
 		var b Bootstrap
 		reports := emptyNodes(&b)
 		for id, r := range reports {
@@ -111,6 +111,6 @@ func TestBootstrap_StartsAtOldestMachineVersion(t *testing.T) {
 		c, err := b.Propose(reports)
 		require.NoError(t, err)
 		require.Equal(t, oldest, c.MachineVersion)
-		require.Equal(t, want, c.BootstrapVersion)
+		require.Equal(t, oldest, c.BootstrapVersion)
 	}
 }

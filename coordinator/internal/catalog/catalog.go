@@ -86,9 +86,9 @@ type Catalog struct {
 	Settings
 	// MachineVersion is supported by all members. Groups upgrade to it.
 	MachineVersion statemachine.Version
-	// BootstrapVersion is the machine version at which the groups started. Zero means
-	// statemachine.InitialVersion.
-	BootstrapVersion statemachine.Version `json:",omitzero"`
+	// BootstrapVersion is the machine version at which the groups started. A replica that
+	// is added after an upgrade may replay the log from its start, and must begin at the same version.
+	BootstrapVersion statemachine.Version
 	// Wait is the recovery wait. No lock is granted until Plan resets it to zero.
 	Wait time.Duration
 	// Replaces lists the clusters that this one was recovered from.

@@ -10,7 +10,7 @@ import (
 )
 
 func TestDecode(t *testing.T) {
-	const stored = `{"ID":9,"Version":2,"Epoch":1,"Replicas":3,"MaxTTL":60,"MachineVersion":3,"Wait":63,"Replaces":[8],` +
+	const stored = `{"ID":9,"Version":2,"Epoch":1,"Replicas":3,"MaxTTL":60,"MachineVersion":2,"BootstrapVersion":1,"Wait":63,"Replaces":[8],` +
 		`"Members":[{"ID":1,"Address":"n1:1","Directory":"a","Leaving":true},{"ID":2,"Address":"n2:1","Directory":"b","Replacing":true}],` +
 		`"Groups":[{"Initial":[1],"Replicas":[{"ID":1,"Directory":"a","Voter":true,"Outgoing":true,"Leaving":true},{"ID":8589934594,"Directory":"b"}]}],` +
 		`"Changes":[{"ID":7,"Op":"add","Node":2,"Address":"n2:1","By":"admin"}]}`

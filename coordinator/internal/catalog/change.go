@@ -42,7 +42,6 @@ const (
 	ErrUnsafeChange     Reason = "unsafe membership change"
 	ErrNotMember        Reason = "not a member"
 	ErrPermissionDenied Reason = "permission denied"
-	ErrUpgradeRequired  Reason = "upgrade required"
 )
 
 // Error explains why a change was refused.

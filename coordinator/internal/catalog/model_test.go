@@ -81,7 +81,7 @@ func (c *cluster) check(ok bool, violation string) {
 // startEmpty starts a node with a new directory. Node 2 gets "2a", then "2b", and so on.
 func (c *cluster) startEmpty(node NodeID) *disk {
 	dir := DirectoryID(fmt.Sprintf("%d%c", node, 'a'+len(c.disks[node])))
-	d := &disk{Report: Report{Address: address(node), Directory: dir, MachineVersion: statemachine.InitialVersion}}
+	d := &disk{Report: Report{Address: address(node), Directory: dir, MachineVersion: 1}}
 	c.up[node], c.disks[node] = d, append(c.disks[node], d)
 	return d
 }

@@ -47,7 +47,7 @@ func (c *cluster) run(cmd *scenariotest.Command) string {
 		if a := cmd.Option("address"); a != "" {
 			d.Address = a
 		}
-		c.up[node(0)], d.Draining, d.MachineVersion = d, cmd.Flag("draining"), statemachine.Version(cmd.Uint("version", 3))
+		c.up[node(0)], d.Draining, d.MachineVersion = d, cmd.Flag("draining"), statemachine.Version(cmd.Uint("version", 1))
 	case "stop":
 		for i := range cmd.Args() {
 			delete(c.up, node(i))

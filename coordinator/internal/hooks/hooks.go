@@ -33,8 +33,9 @@ type Env struct {
 	LookupHost func(ctx context.Context, host string) ([]string, error)
 	// SnapshotEntries is the number of log entries between snapshots.
 	SnapshotEntries uint64
-	// MachineVersion is the newest machine version that the node claims to support. A lower
-	// one than statemachine.CurrentVersion simulates an old binary.
+	// MachineVersion is the newest machine version that the node claims to support. The
+	// default is statemachine.CurrentVersion. A higher one simulates a later release, next to
+	// which a node with the default is an old binary.
 	MachineVersion statemachine.Version
 	// DisablePlacement stops the node from requesting leadership of the groups that
 	// it uses most, from balancing leaders, and from stepping down when it is slow.

@@ -110,9 +110,6 @@ var (
 	ErrRemoved        = errors.New("member was removed")
 )
 
-// ErrOldGroup means that a feature needs a newer machine version than the group has.
-var ErrOldGroup = catalog.ErrUpgradeRequired.Errorf("this feature is available once all members run a version that supports it")
-
 // Sink receives one group's changes. Its methods are called one at a time and
 // must not block, because they run on workers that all groups share.
 type Sink interface {

@@ -34,7 +34,7 @@ func (s *Session) Applied(index statemachine.Index, events []statemachine.Event,
 			s.onQueued(e.Lease.Seq, e.Holders, now)
 			s.trackNextWaiter(e)
 		case statemachine.CommandRejected:
-			s.onCommandRejected(e, local)
+			s.onCommandRejected(e)
 		case statemachine.Contended:
 			s.onContended(e.Lease.Seq)
 		case statemachine.Recalled:
@@ -303,12 +303,8 @@ func (s *Session) onRevoked(seq statemachine.Seq, v statemachine.Revocation) {
 	}
 }
 
-// onCommandRejected handles the rejection of a command in batch, which may be nil.
-func (s *Session) onCommandRejected(e statemachine.CommandRejected, batch *batcher.Inflight) {
-	if e.Reason == statemachine.RejectedVersion && batch != nil && e.Ordinal < len(batch.Commands) {
-		a, _ := batch.Commands[e.Ordinal].(statemachine.Acquire)
-		e.Seq = a.Seq
-	}
+// onCommandRejected handles the rejection of one of the session's commands.
+func (s *Session) onCommandRejected(e statemachine.CommandRejected) {
 	conflict := e.Reason == statemachine.RejectedLocked || e.Reason == statemachine.RejectedMismatch
 	r := s.bySeq[e.Seq]
 	switch {
@@ -319,10 +315,6 @@ func (s *Session) onCommandRejected(e statemachine.CommandRejected, batch *batch
 		s.submit(r)
 	case r.phase == requested && e.Reason == statemachine.RejectedQuota && !r.quotaRetried && s.freeQuota(r):
 		r.quotaRetried = true
-		s.submit(r)
-	case r.phase == requested && e.Reason == statemachine.RejectedVersion && (len(r.args.Holding) > 0 || r.args.Tokens > 0):
-		// During a rolling upgrade, the request works without deadlock detection or caching.
-		r.args.Holding, r.args.Nested, r.args.Tokens = nil, false, 0
 		s.submit(r)
 	case r.phase == requested:
 		s.remove(r)

@@ -60,7 +60,7 @@ type request struct {
 }
 
 // leaseEnd returns the kind that ends r's lease. The kinds differ only for a lease with a
-// delay, and a plain release is valid in every machine version.
+// delay, so any other lease ends with a plain release.
 func (r *request) leaseEnd(by endKind) endKind {
 	if r.hasDelay {
 		return by
@@ -91,6 +91,7 @@ type Request struct {
 	MaxHold    time.Duration
 	RequestID  string
 	Metadata   string
+	Trace      string
 	MaxWaiters uint64
 	statemachine.Options
 	// Cache is how long to keep the lease after its release. The Session sets Options.Tokens.
@@ -100,6 +101,6 @@ type Request struct {
 func (a Request) command(seq statemachine.Seq) statemachine.Acquire {
 	return statemachine.Acquire{
 		Seq: seq, Claims: a.Claims, Wait: a.Wait, TTL: a.TTL, MaxHold: a.MaxHold,
-		RequestID: a.RequestID, Metadata: a.Metadata, MaxWaiters: a.MaxWaiters, Options: a.Options,
+		RequestID: a.RequestID, Metadata: a.Metadata, Trace: a.Trace, MaxWaiters: a.MaxWaiters, Options: a.Options,
 	}
 }

@@ -21,7 +21,7 @@ import (
 //
 // These commands call the Session:
 //
-//	new [open-at-start] [version=N]
+//	new [open-at-start]
 //	                              start over with a group that has no sessions
 //	acquire NAME KEY... [ttl=10s] [max-hold=D] [max-waiters=N]
 //	    [min-hold=D] [lock-delay=D] [capacity=N] [holding=SEQ] [cache=D]
@@ -178,7 +178,7 @@ func (s *scenario) sessionCommand(c *scenariotest.Command) bool {
 	case "new":
 		cfg := testConfig(self)
 		cfg.OpenAtStart = c.Arg(0) == "open-at-start"
-		s.session, s.machine = New(cfg), statemachine.New(statemachine.Bootstrap{Group: 1, Version: statemachine.Version(c.Uint("version", 0))})
+		s.session, s.machine = New(cfg), statemachine.New(statemachine.Bootstrap{Group: 1})
 	case "acquire", "try":
 		s.session.Acquire(name(), parseRequest(c), s.now)
 	case "cancel":

@@ -9,13 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/token"
 )
-
-// legacy converts a state to format 2.
-func legacy(s *State) {
-	*s = State{Format: 2, Node: 1, Directory: s.Directory, Legacy: &legacyBootstrap{"billing", testBootstrap().Members, 3}}
-}
 
 func rolledBack(s *State) { s.RolledBack = s.Directory }
 
@@ -26,13 +20,11 @@ func recovery(s State) catalog.Bootstrap {
 }
 
 func TestArchive_ResumesAfterCrash(t *testing.T) {
-	for cause, change := range map[string]func(*State){"migration": legacy, "rollback": rolledBack, "recovery": unchanged} {
+	for cause, change := range map[string]func(*State){"rollback": rolledBack, "recovery": unchanged} {
 		// A crash can keep any subset of the renames. At -1, the archive does not exist yet.
 		for moved := -1; moved < 1<<len(dataFiles); moved++ {
 			t.Run(fmt.Sprint(cause, moved), func(t *testing.T) {
 				dir, old := memberDir(t, change)
-				write("peers.json", "{}")(t, dir)
-				write("incarnation", "7")(t, dir)
 				data, archive, b := list(t, dir), archivePath(dir, old.Directory), testBootstrap()
 				delete(data, lockFile)
 				delete(data, identityFile)
@@ -58,8 +50,6 @@ func TestArchive_ResumesAfterCrash(t *testing.T) {
 
 				want := State{Format: Format, Cluster: "billing", Node: 1, Directory: s.Directory, Incarnation: 1}
 				switch cause {
-				case "migration":
-					want.MinEpoch, want.Migrated = 4, b.Members
 				case "rollback":
 					want.Catalog, want.RolledBack = old.Catalog, old.Directory
 				case "recovery":
@@ -101,19 +91,4 @@ func TestArchive_FailsWithoutSideEffects(t *testing.T) {
 	requireFails(dir, b, "Config.Epoch")
 	require.NoError(t, os.Mkdir(filepath.Join(dir, identityFile+".new"), 0o700))
 	requireFails(dir, recovery(s), identityFile) // no data moves before the new ID is durable
-
-	dir, _ = memberDir(t, func(s *State) {
-		legacy(s)
-		s.Legacy.Epoch = token.MaxEpoch
-	})
-	requireFails(dir, testBootstrap(), "epoch 1023 is the maximum")
-
-	dir, s = memberDir(t, legacy)
-	for range 2 { // before and after archiving
-		requireFails(dir, catalog.Bootstrap{Members: []catalog.NodeID{1}}, "members: directory was created with [1 2 3]")
-		require.ErrorAs(t, openErr(t, dir, "other", 1, testBootstrap()), new(*MismatchError))
-		require.NoError(t, mustOpen(t, dir).Close())
-	}
-	require.NoError(t, (&Identity{Dir: dir}).store(s))
-	requireFails(dir, testBootstrap(), "migrated before")
 }

@@ -6,5 +6,5 @@
 //
 // A directory ID stands for the Raft state in the directory. When that state must no
 // longer be used, Open archives it and continues as an empty directory with a new ID.
-// This happens in a recovery, after a rollback, and for an old format.
+// This happens in a recovery and after a rollback.
 package datadir

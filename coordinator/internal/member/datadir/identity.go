@@ -22,7 +22,7 @@ import (
 )
 
 // Format is the version of the data directory's layout.
-const Format = 3
+const Format = 1
 
 // Errors returned by Open, in addition to *MismatchError.
 var (
@@ -65,7 +65,7 @@ func (e *MismatchError) Error() string {
 
 // State is the content of identity.json. Its maps and pointers are read-only.
 type State struct {
-	Format    int                 `json:"format"`
+	Format    int                 `json:"format_version"`
 	Cluster   string              `json:"cluster"`
 	Node      catalog.NodeID      `json:"node"`
 	Directory catalog.DirectoryID `json:"directory"`
@@ -89,14 +89,8 @@ type State struct {
 	// MinEpoch exceeds the epochs of the clusters that the directory has left.
 	MinEpoch uint64           `json:"min_epoch,omitzero"`
 	Retired  *catalog.Retired `json:"retired,omitzero"`
-	// Migrated lists the members of a cluster in an old format, until they have
-	// bootstrapped its successor.
-	Migrated []catalog.NodeID `json:"migrated,omitzero"`
 	// Archiving is the previous directory ID until its data has been moved.
 	Archiving catalog.DirectoryID `json:"archiving,omitzero"`
-
-	// Legacy is set in formats 1 and 2.
-	Legacy *legacyBootstrap `json:"certificate,omitzero"`
 }
 
 // Admitted reports whether the catalog admits this directory.
@@ -105,7 +99,9 @@ func (s State) Admitted() bool { return s.Catalog.Admits(s.Node, s.Directory) }
 // SetCatalog replaces the catalog and drops the records of directories that it does
 // not admit.
 func (s *State) SetCatalog(c *catalog.Catalog) {
-	s.Catalog, s.Retired, s.Migrated, s.Peers = c, nil, nil, maps.Clone(s.Peers)
+	s.Catalog = c
+	s.Retired = nil
+	s.Peers = maps.Clone(s.Peers)
 	s.Bound = s.Bound || s.Admitted()
 	admitted := map[catalog.DirectoryID]bool{}
 	for _, m := range c.Members {
@@ -123,7 +119,8 @@ func (s *State) SetCatalog(c *catalog.Catalog) {
 func (s *State) SetPeer(dir catalog.DirectoryID, start Start) {
 	peers := map[catalog.DirectoryID]Start{}
 	maps.Copy(peers, s.Peers)
-	peers[dir], s.Peers = start, peers
+	peers[dir] = start
+	s.Peers = peers
 }
 
 // Start identifies one run of a process. The random boot ID distinguishes processes
@@ -182,7 +179,7 @@ func (id *Identity) open(cluster string, node catalog.NodeID, b catalog.Bootstra
 	if err != nil {
 		return err
 	}
-	if s.Catalog == nil && s.Legacy == nil && s.MinEpoch == 0 && (s.Cluster != cluster || s.Node != node) {
+	if s.Catalog == nil && s.MinEpoch == 0 && (s.Cluster != cluster || s.Node != node) {
 		s = newState(cluster, node) // the first start was misconfigured
 	}
 	if err := errors.Join(mismatch(id.Dir, "cluster", s.Cluster, cluster), mismatch(id.Dir, "node", s.Node, node)); err != nil {
@@ -232,18 +229,22 @@ func read(dir string) (s State, err error) {
 	if err != nil {
 		return s, err
 	}
-	switch err = json.Unmarshal(data, &s); {
-	case s.Format > Format:
+	if isDevelopmentFormat(data) {
+		return s, fmt.Errorf("%w: %s was written by a development version and cannot be upgraded: "+
+			"stop all members and clients, empty the data directory of every member, "+
+			"and start them with a Config.Epoch above the old cluster's epoch, so that tokens keep rising", ErrFormat, dir)
+	}
+	err = json.Unmarshal(data, &s)
+	switch {
+	case s.Format > Format: // checked first, because the other fields may have new types
 		return s, fmt.Errorf("%w: %s is of format %d, this version reads up to %d", ErrFormat, dir, s.Format, Format)
 	case err != nil:
-	case s.Format < 1 || (s.Format < Format) != (s.Legacy != nil):
-		err = fmt.Errorf("content does not match format %d", s.Format)
+	case s.Format < 1:
+		err = fmt.Errorf("invalid format %d", s.Format)
 	case !ValidDirectory(s.Directory):
 		err = fmt.Errorf("invalid directory ID %.64q", s.Directory)
 	case s.Archiving != "" && !ValidDirectory(s.Archiving):
 		err = fmt.Errorf("invalid directory ID %.64q", s.Archiving)
-	case s.Legacy != nil:
-		s.Cluster = s.Legacy.Cluster
 	case s.Incarnation == 0 || s.Incarnation > math.MaxInt64:
 		err = fmt.Errorf("invalid incarnation %d", s.Incarnation)
 	case s.Catalog != nil:
@@ -253,6 +254,17 @@ func read(dir string) (s State, err error) {
 		return s, fmt.Errorf("%w: %s: %w", ErrCorrupt, path, err)
 	}
 	return s, nil
+}
+
+// isDevelopmentFormat reports whether an identity file predates the first release. Those
+// versions numbered their formats from 1 to 3, in the field "format". The released formats
+// also start at 1, so they use the field "format_version".
+func isDevelopmentFormat(data []byte) bool {
+	var header struct {
+		Format int `json:"format"`
+	}
+	err := json.Unmarshal(data, &header)
+	return err == nil && header.Format != 0
 }
 
 // checkEmpty rejects a directory that has data but has lost its identity file.
@@ -277,7 +289,8 @@ func (id *Identity) Update(change func(*State) bool) error {
 	if id.lock == nil {
 		return ErrClosed // another process may own the directory by now
 	}
-	if s := id.State(); change(&s) {
+	s := id.State()
+	if change(&s) {
 		return id.store(s)
 	}
 	return nil
@@ -297,7 +310,8 @@ func (id *Identity) Close() (err error) {
 	id.mu.Lock()
 	defer id.mu.Unlock()
 	if id.lock != nil {
-		err, id.lock = id.lock.Unlock(), nil
+		err = id.lock.Unlock()
+		id.lock = nil
 	}
 	return err
 }

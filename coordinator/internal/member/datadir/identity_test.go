@@ -163,7 +163,7 @@ func TestOpen_CorruptDirectory(t *testing.T) {
 		"no format":            write(identityFile, "{}"),
 		"too large":            write(identityFile, strings.Repeat(" ", maxFileBytes+1)),
 		"missing":              remove(identityFile),
-		"old format number":    edit(func(s *State) { s.Format = 1 }),
+		"negative format":      edit(func(s *State) { s.Format = -1 }),
 		"short directory ID":   edit(func(s *State) { s.Directory = s.Directory[:30] }),
 		"path as archive ID":   edit(func(s *State) { s.Archiving = "/../x" }),
 		"no incarnation":       edit(func(s *State) { s.Incarnation = 0 }),
@@ -176,6 +176,29 @@ func TestOpen_CorruptDirectory(t *testing.T) {
 			err := openErr(t, dir, "billing", 1, testBootstrap())
 			require.ErrorIs(t, err, ErrCorrupt)
 			require.ErrorContains(t, err, dir)
+		})
+	}
+}
+
+func TestOpen_UnsupportedFormat(t *testing.T) {
+	const (
+		common      = `"node":1,"directory":"00000000000000000000000000000001"`
+		certificate = `"certificate":{"cluster":"billing","members":[1,2,3],"epoch":3}`
+		advice      = "empty the data directory of every member"
+	)
+	for name, test := range map[string]struct{ identity, want string }{
+		"development format 1": {`{"format":1,` + common + `,` + certificate + `}`, advice},
+		"development format 2": {`{"format":2,` + common + `,` + certificate + `}`, advice},
+		"development format 3": {`{"format":3,` + common + `,"cluster":"billing","incarnation":7}`, advice},
+		"newer format":         {`{"format_version":2,"node":"a new type"}`, "is of format 2, this version reads up to 1"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			dir, _ := memberDir(t, unchanged)
+			write(identityFile, test.identity)(t, dir)
+			err := openErr(t, dir, "billing", 1, testBootstrap())
+			require.ErrorIs(t, err, ErrFormat)
+			require.ErrorContains(t, err, dir)
+			require.ErrorContains(t, err, test.want)
 		})
 	}
 }

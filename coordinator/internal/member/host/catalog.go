@@ -45,10 +45,6 @@ func (h *Host) bootstrap(s datadir.State) catalog.Bootstrap {
 	return b
 }
 
-// joinOnly reports whether the node must not bootstrap a cluster. Join does not apply to
-// a migration, which has not lost the epoch.
-func (h *Host) joinOnly(s datadir.State) bool { return h.cfg.Join && s.Migrated == nil }
-
 // accepts reports whether c should replace the stored catalog, or supersedes it.
 func (h *Host) accepts(s datadir.State, c *catalog.Catalog) bool {
 	if s.Catalog != nil {
@@ -78,7 +74,7 @@ func (h *Host) advanceBootstrap(s datadir.State) (*catalog.Catalog, error) {
 	if s.Catalog != nil {
 		return s.Catalog.Confirm(h.gate.Reports())
 	}
-	if h.joinOnly(s) {
+	if h.cfg.Join {
 		return nil, errors.New("waiting to reach a member of a running cluster")
 	}
 	b := h.bootstrap(s)
@@ -303,7 +299,8 @@ func (h *Host) report() catalog.Report {
 	}
 	if s.Catalog == nil {
 		b := h.bootstrap(s)
-		if r.Epoch = b.Epoch; !h.joinOnly(s) {
+		r.Epoch = b.Epoch
+		if !h.cfg.Join {
 			r.Bootstrap, r.Retired = &b, s.Retired
 		}
 		return r

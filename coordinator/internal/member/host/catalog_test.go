@@ -179,6 +179,40 @@ func TestCatchUp_AfterTurnover(t *testing.T) {
 	}
 }
 
+func TestMachineVersion_RisesAfterRollingUpgrade(t *testing.T) {
+	const oldVersion = statemachine.CurrentVersion
+	const newVersion = oldVersion + 1 // exists only in tests
+	withCluster(t, func(t *testing.T, cl *cluster) {
+		groupVersion := func(id nodeID) (version statemachine.Version) {
+			require.NoError(t, cl.nodes[id].node().View(1, func(m *statemachine.Machine) { version = m.Meta().Version }))
+			return version
+		}
+		cl.start(1, 2, 3)
+		cl.waitReady(1, 2, 3)
+
+		cl.configure = func(cfg *Config) { cfg.Env.MachineVersion = newVersion }
+		for _, id := range []nodeID{1, 2, 3} {
+			time.Sleep(10 * election)
+			require.Equal(t, oldVersion, groupVersion(id), "node %d still runs the old binary", id)
+			cl.stop(id)
+			cl.start(id)
+			cl.waitReady(id)
+		}
+		cl.waitFor(func() bool {
+			return groupVersion(1) == newVersion && groupVersion(2) == newVersion && groupVersion(3) == newVersion
+		})
+
+		cl.stop(1)
+		cl.start(1)
+		cl.waitReady(1)
+		require.Equal(t, newVersion, groupVersion(1))
+
+		cl.stop(1)
+		cl.configure = nil
+		require.ErrorIs(t, cl.open(1), datadir.ErrFormat)
+	})
+}
+
 func TestMachineVersion_RefusesOldBinary(t *testing.T) {
 	withCluster(t, func(t *testing.T, cl *cluster) {
 		cl.start(1, 2, 3)

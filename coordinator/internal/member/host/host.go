@@ -135,9 +135,9 @@ func Open(ctx context.Context, cfg Config) (*Host, error) {
 // checkState returns an error if the node cannot start with this state.
 func (h *Host) checkState(s datadir.State) error {
 	switch peers := len(h.cfg.Peers); {
-	case s.Catalog == nil && h.joinOnly(s) && peers == 1:
+	case s.Catalog == nil && h.cfg.Join && peers == 1:
 		return catalog.ErrInvalid.Errorf("Join is set and the data directory is empty, so Peers must list another member")
-	case s.Catalog == nil && !h.joinOnly(s) && peers == 2:
+	case s.Catalog == nil && !h.cfg.Join && peers == 2:
 		return catalog.ErrInvalid.Errorf("Peers has 2 members: a new cluster needs 1 or at least 3; to join an existing one, set Join")
 	case s.Catalog == nil:
 		return nil
@@ -218,6 +218,7 @@ func (h *Host) nodeConfig(c *catalog.Catalog) raftnode.Config {
 		Catalog:         c,
 		Directory:       s.Directory,
 		Started:         s.Started,
+		MachineVersion:  cfg.Env.MachineVersion,
 		Dir:             filepath.Join(h.id.Dir, datadir.RaftDir),
 		Resolve:         h.gate.Resolve,
 		Address:         cfg.Peers[cfg.Node],

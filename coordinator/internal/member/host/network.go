@@ -18,7 +18,7 @@ import (
 )
 
 // wireVersions is the range of frame payload versions that this build supports.
-var wireVersions = transport.Versions{Lowest: 3, Highest: 3}
+var wireVersions = transport.Versions{Lowest: 1, Highest: 1}
 
 // probeInterval is how often a reachable peer is probed.
 const probeInterval = 10 * time.Second

@@ -87,13 +87,6 @@ func (h *Host) walk(ctx context.Context, group statemachine.GroupID, fn func(key
 // revoke commits c in the group of its key.
 func (h *Host) revoke(ctx context.Context, c statemachine.Revoke) error {
 	group := routing.Group(c.Key, len(h.id.State().Catalog.Groups))
-	var version statemachine.Version
-	if err := h.node().Read(ctx, group, func(m *statemachine.Machine) { version = m.Meta().Version }); err != nil {
-		return err
-	}
-	if version < statemachine.OptionsVersion {
-		return protocol.ErrOldGroup
-	}
 	if err := h.node().Commit(ctx, group, c); err != nil {
 		return err
 	}

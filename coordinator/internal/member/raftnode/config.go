@@ -1,7 +1,6 @@
 package raftnode
 
 import (
-	"cmp"
 	"fmt"
 	"log/slog"
 	"runtime"
@@ -36,6 +35,9 @@ type Config struct {
 	// Started is a catalog version. Replicas that were assigned before it have run in
 	// this directory, so they must have a log.
 	Started uint64
+	// MachineVersion is the newest that the replicas accept. The default is
+	// statemachine.CurrentVersion.
+	MachineVersion statemachine.Version
 
 	// Dir is Dragonboat's directory. It is created if necessary. The caller must
 	// hold the data directory lock.
@@ -101,7 +103,7 @@ func hostID(id uint64) uuid.UUID {
 func (c Config) deploymentID() uint64 { return uint64(c.Catalog.ID) }
 
 func (c Config) bootstrap(group statemachine.GroupID) statemachine.Bootstrap {
-	return statemachine.Bootstrap{Group: group, Epoch: c.Catalog.Epoch, Version: cmp.Or(c.Catalog.BootstrapVersion, statemachine.InitialVersion)}
+	return statemachine.Bootstrap{Group: group, Epoch: c.Catalog.Epoch, Version: c.Catalog.BootstrapVersion, MaxVersion: c.MachineVersion}
 }
 
 const maxAddressBytes = 512
@@ -118,7 +120,7 @@ func validAddress(text string) bool {
 // Dragonboat settings. The first four are stored in the directory when it is
 // created and can never change.
 const (
-	// storedStepWorkers is the step worker count of earlier versions; see setStepWorkers.
+	// storedStepWorkers is the step worker count in a new directory, until setStepWorkers changes it.
 	storedStepWorkers = 2
 	logStores         = 1
 	// maxSessions and entryBatch mirror constants compiled into Dragonboat.

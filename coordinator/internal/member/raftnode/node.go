@@ -125,13 +125,8 @@ func (n *Node) startHost() error {
 		// NewNodeHost swallows a panic whose value is not an error.
 		err = errors.New("NewNodeHost failed without an error")
 	}
-	// Dragonboat has checked the number. Restoring it lets an earlier version open the directory.
-	restoreErr := setStepWorkers(n.cfg.Dir, storedStepWorkers)
 	if err != nil {
 		return startError(n.cfg.Dir, err)
-	}
-	if restoreErr != nil {
-		return errors.Join(restoreErr, n.stopHost())
 	}
 	return nil
 }

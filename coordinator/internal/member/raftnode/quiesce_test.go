@@ -173,7 +173,6 @@ func TestQuiesce_LeaseKeepsGroupAwake(t *testing.T) {
 	} {
 		simulate(t, name, func(t *testing.T) {
 			c := start(t, 3)
-			require.NoError(t, c.leader(1).node.Commit(t.Context(), 1, statemachine.Upgrade{Version: statemachine.OptionsVersion}))
 			c.other(c.leader(1)).send(1, commands...)
 			time.Sleep(25 * election)
 			c.leader(1).stop()

@@ -103,8 +103,8 @@ func TestDial_BadWelcome(t *testing.T) {
 		err      string
 		rejected bool
 	}{
-		"version":            {welcome{Version: 9}, "client has protocol version 3, member has 9", true},
-		"version_and_format": {map[string]int{"Version": 9, "Cluster": 1}, "client has protocol version 3, member has 9", true},
+		"version":            {welcome{Version: 9}, "client has protocol version 1, member has 9", true},
+		"version_and_format": {map[string]int{"Version": 9, "Cluster": 1}, "client has protocol version 1, member has 9", true},
 		"refused":            {welcome{Version: version, Error: "busy"}, "busy", false},
 		"cluster":            {welcome{Version: version}, "invalid cluster", false},
 		"malformed":          {"welcome", "protocol violation", false},

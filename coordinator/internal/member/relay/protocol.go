@@ -36,7 +36,7 @@ import (
 )
 
 // version changes when the messages change incompatibly.
-const version = 3
+const version = 1
 
 // otherVersion reports whether a hello or welcome has another version. Its other
 // fields may then have failed to decode, with the error err.
@@ -155,7 +155,7 @@ type event struct {
 func wrapEvents(events []statemachine.Event) (wrapped []event, size int) {
 	measure := func(holders []statemachine.Holder) {
 		for _, h := range holders {
-			size += itemBytes + len(h.Key) + len(h.RequestID) + len(h.Metadata)
+			size += itemBytes + len(h.Key) + len(h.RequestID) + len(h.Metadata) + len(h.Trace)
 		}
 	}
 	wrapped = make([]event, len(events))

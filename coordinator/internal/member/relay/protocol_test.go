@@ -90,7 +90,7 @@ func TestProtocol_LargestResponseFitsInFrame(t *testing.T) {
 	const integers = 10 * 8 // each of at most ten can grow by 8 bytes
 	const text = 2*sm.MaxNameBytes + sm.MaxRequestIDBytes + sm.MaxMetadataBytes + 8
 	waiter := len(marshal(filled[sm.Waiter]())) + integers + text
-	holder := len(marshal(filled[sm.Holder]())) + integers + text + sm.MaxKeyBytes
+	holder := len(marshal(filled[sm.Holder]())) + integers + text + sm.MaxKeyBytes + sm.MaxTraceBytes
 	// A key without its holders and waiters is smaller than a holder.
 	size := frameBytes + (maxWaiters+scanPageSize)*waiter + (sm.MaxListedHolders+3*scanPageSize)*holder
 	if size > transport.MaxFrameBytes {

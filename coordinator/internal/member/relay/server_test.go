@@ -150,8 +150,8 @@ func TestServer_BadHello(t *testing.T) {
 		hello  any
 		log    string
 	}{
-		"version":            {"app", hello{Version: 9}, "client has protocol version 9, member has 3"},
-		"version_and_format": {"app", map[string]int{"Version": 9, "Secret": 1}, "client has protocol version 9, member has 3"},
+		"version":            {"app", hello{Version: 9}, "client has protocol version 9, member has 1"},
+		"version_and_format": {"app", map[string]int{"Version": 9, "Secret": 1}, "client has protocol version 9, member has 1"},
 		"malformed":          {"app", "hello", "protocol violation"},
 		"instance":           {"app", hello{Version: version, Instance: "a\nb"}, "instance name"},
 		"long_name":          {strings.Repeat("a", sm.MaxNameBytes+1), hello{Version: version}, "client name"},

@@ -63,7 +63,7 @@ var misuses = []misuse{
 			statemachine.ExpireMaxHold{Lease: lease},
 			statemachine.AdvanceTimer{Timer: statemachine.Timer{Lease: lease, Token: 1, Kind: statemachine.TimerMinHold}},
 			statemachine.Revoke{Key: c.key(), Token: 1},
-			statemachine.Upgrade{Version: statemachine.OptionsVersion},
+			statemachine.Upgrade{Version: statemachine.CurrentVersion},
 			statemachine.SetCatalog{Version: 1},
 			protocol.MemberSession(b.Owner, 1),
 		))

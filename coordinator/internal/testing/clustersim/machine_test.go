@@ -32,7 +32,7 @@ type machineFaults struct {
 	diskFull   bool
 	// promotionsBlocked keeps the groups that the node leads from promoting learners.
 	promotionsBlocked bool
-	// oldBinary makes the next process support only the first machine version.
+	// oldBinary makes the next process support only the machine version before the cluster's.
 	oldBinary bool
 }
 

@@ -129,8 +129,10 @@ func (r *run) tryStart(n *node, changes ...func(*coordinator.Config)) error {
 		},
 		OnOpen: func(c hooks.Controls) { p.controls = c },
 	}
+	// The cluster runs a version that exists only in tests, so that there is an older one.
+	env.MachineVersion = statemachine.CurrentVersion + 1
 	if n.get().oldBinary {
-		env.MachineVersion = statemachine.InitialVersion
+		env.MachineVersion = statemachine.CurrentVersion
 	}
 	logger := slog.New(slog.NewTextHandler(&r.log, nil))
 	peers := map[coordinator.NodeID]string{}

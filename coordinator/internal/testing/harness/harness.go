@@ -191,7 +191,8 @@ func StoredDumps(t *testing.T, dir string, node, groups int) []string {
 	for group := statemachine.GroupID(1); group <= statemachine.GroupID(groups); group++ {
 		replica, err := store.ReplicaState(uint64(group), uint64(node))
 		require.NoError(t, err)
-		machine, err := statemachine.Load(statemachine.Bootstrap{Group: group}, records(t, replica))
+		// A test may have raised the machine version; see hooks.Env.MachineVersion.
+		machine, err := statemachine.Load(statemachine.Bootstrap{Group: group, MaxVersion: statemachine.CurrentVersion + 1}, records(t, replica))
 		require.NoError(t, err)
 		var dump strings.Builder
 		require.NoError(t, machine.Dump(&dump))

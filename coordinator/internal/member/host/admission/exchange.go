@@ -433,7 +433,7 @@ func checkCluster(ours, theirs catalog.Report) *transport.RejectedError {
 			ours.Epoch, theirs.Epoch, cmp.Or(ours.Cluster, theirs.Cluster))
 	case ours.Bootstrap != nil && theirs.Bootstrap != nil:
 		if diff := ours.Bootstrap.Diff(*theirs.Bootstrap); diff != "" {
-			if ours.Epoch != theirs.Epoch { // a migration raises it without a change to the configuration
+			if ours.Epoch != theirs.Epoch { // a recovery raises it without a change to the configuration
 				diff += fmt.Sprintf("; set Config.Epoch to %d", max(ours.Epoch, theirs.Epoch))
 			}
 			return reject(transport.CodeCluster, "%s", diff)
