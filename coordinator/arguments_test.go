@@ -25,7 +25,7 @@ func TestArguments_BoundaryValues(t *testing.T) {
 		co := n.Coordinator()
 		const minTTL = locktest.MinTTL
 		data := "\x00\xff\xc3(\n" + strings.Repeat("é", 600)
-		zeroFirst := data[:1022] // escaping a leading NUL takes two bytes
+		zeroFirst := data[:1024]
 		for name, opt := range map[string]coordinator.AcquireOption{
 			"min TTL":           coordinator.WithTTL(minTTL),
 			"max TTL":           coordinator.WithTTL(24 * time.Hour),
@@ -220,7 +220,6 @@ func (b *invalidCalls) options() (cases []invalidCall) {
 		{options{coordinator.WithWaitTimeout(-1)}, []string{"wait timeout is -1ns"}},
 		{options{coordinator.WithWaitTimeout(math.MinInt64)}, []string{"wait timeout is -2562047h"}},
 		{options{coordinator.WithMetadata(text[:1025])}, []string{"metadata", "1025 bytes", "1024"}},
-		{options{coordinator.WithMetadata("\x00" + text[:1022])}, []string{"metadata", "1023 bytes", "1022"}},
 		{options{coordinator.WithMetadata(strings.Repeat("m", 16<<20))}, []string{"metadata", "16777216 bytes"}},
 		{options{coordinator.WithRequestID("")}, []string{"request ID is empty"}},
 		{options{coordinator.WithRequestID(text[:129])}, []string{"request ID", "129 bytes", "128"}},

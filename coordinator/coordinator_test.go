@@ -225,6 +225,21 @@ func TestDispatcher_BlockedApplicationCode(t *testing.T) {
 	})
 }
 
+// fixedTrace is a TracePropagator that returns itself.
+type fixedTrace string
+
+func (fixedTrace) Observe(Event)                  {}
+func (f fixedTrace) Trace(context.Context) string { return string(f) }
+
+// The state machine would refuse a request with a longer trace.
+func TestDispatcher_OmitsLongTrace(t *testing.T) {
+	longest := strings.Repeat("t", MaxTraceBytes)
+	for trace, want := range map[string]string{longest: longest, longest + "t": ""} {
+		d := dispatcher{propagators: []TracePropagator{fixedTrace(trace)}}
+		require.Equal(t, want, d.trace(t.Context()))
+	}
+}
+
 func TestDispatcher_PreservesLogRecords(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out strings.Builder

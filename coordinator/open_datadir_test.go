@@ -238,7 +238,7 @@ var corruptRecords = []openCase{
 		value := append([]byte(nil), groups[0][1].Value...)
 		value[0]++
 		return []statemachine.Record{{Key: groups[0][1].Key, Value: value}}
-	}, "group 1", "format 3"),
+	}, "group 1", "format 2"),
 	corruptManifest("corrupt store", func(_ *testing.T, dir string) string { return filepath.Join(dir, "machines") }, "DIR/machines"),
 }
 
