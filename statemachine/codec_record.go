@@ -144,9 +144,11 @@ func (w *writer) lease(l Lease) {
 }
 
 func (r *reader) lease(id LeaseID) Lease {
-	tok, last := token.Token(r.uint("token")), BatchNumber(r.uint("last batch"))
+	tok := token.Token(r.uint("token"))
+	last := BatchNumber(r.uint("last batch"))
 	l := r.request(id)
-	l.Token, l.LastBatch = tok, last
+	l.Token = tok
+	l.LastBatch = last
 	return l
 }
 
@@ -159,7 +161,8 @@ func (rw *recordWriter) deletion(kind recordKind, id LeaseID) Record {
 // request returns the record of a lease, waiter or delay.
 func (rw *recordWriter) request(r *request) Record {
 	rw.claims = r.appendClaims(rw.claims[:0])
-	w, l := rw.begin(r.kind(), r.recordID(r.kind())), r.leaseWithClaims(rw.claims)
+	w := rw.begin(r.kind(), r.recordID(r.kind()))
+	l := r.leaseWithClaims(rw.claims)
 	switch r.phase {
 	case waiting:
 		w.request(l)
@@ -329,7 +332,8 @@ func (rw *recordWriter) begin(kind recordKind, id LeaseID) *writer {
 	if kind == recordLease || kind == recordWaiter || kind == recordDelay {
 		buf = binary.BigEndian.AppendUint64(buf, uint64(id.Seq))
 	}
-	rw.start, rw.body = len(w.buf), len(buf)
+	rw.start = len(w.buf)
+	rw.body = len(buf)
 	w.buf = append(buf, recordFormat)
 	return w
 }

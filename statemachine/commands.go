@@ -21,7 +21,8 @@ func (m *Machine) acquire(s *session, c Acquire, info commandInfo) {
 	switch {
 	case mismatch != nil:
 		m.recall(c.Claims)
-		info.holders, info.mismatch = m.holders(c.Claims), mismatch
+		info.holders = m.holders(c.Claims)
+		info.mismatch = mismatch
 		m.rejectCommand(info, RejectedMismatch)
 	case !free && !c.Wait:
 		m.recall(c.Claims)
@@ -130,7 +131,8 @@ func (m *Machine) holders(claims []Claim) []Holder {
 	for _, claim := range claims {
 		if front, inUse := m.keys.get(claim.Key); inUse && front.isHeld() {
 			holders = append(holders, front.holder())
-			if m.listed++; m.listed >= maxHoldersPerEntry {
+			m.listed++
+			if m.listed >= maxHoldersPerEntry {
 				break
 			}
 		}
@@ -179,7 +181,10 @@ func (m *Machine) token(counter uint64) token.Token {
 // grant turns r into a lease. The caller must update the key queues afterwards.
 func (m *Machine) grant(r *request) {
 	s := r.bucket.session
-	r.phase, r.token, r.lastBatch, r.since = held, m.token(r.ticket), s.LastBatch, s.WallTime
+	r.phase = held
+	r.token = m.token(r.ticket)
+	r.lastBatch = s.LastBatch
+	r.since = s.WallTime
 	r.eligibleKeys = 0
 	m.leases++
 	m.changed(r)
@@ -235,7 +240,8 @@ func (m *Machine) end(r *request, reason EndReason) {
 		m.remove(r)
 		return
 	}
-	r.phase, r.bucket = delayed, detachedBucket(r.bucket.session.Session, r.ttl())
+	r.phase = delayed
+	r.bucket = detachedBucket(r.bucket.session.Session, r.ttl())
 	m.linkDelay(r)
 	m.changed(r)
 	m.startTimers(r, TimerLockDelay)
@@ -250,7 +256,8 @@ func (m *Machine) remove(r *request) {
 	r.phase = ended
 	m.changed(r)
 	// Deleting the stored record needs only the ID, so free the rest.
-	r.extra, r.inline[0] = nil, queueEntry{}
+	r.extra = nil
+	r.inline[0] = queueEntry{}
 }
 
 // cancel ends the request whether it is queued or held, because the Cancel may
@@ -266,7 +273,8 @@ func (m *Machine) cancel(s *session, c Cancel) {
 		reason = EndReleased
 		if r.ext().HasDelay() {
 			m.stopTimers(r, TimerMinHold)
-			r.mutableExt().MinHold, r.mutableExt().LockDelay = 0, 0
+			r.mutableExt().MinHold = 0
+			r.mutableExt().LockDelay = 0
 		}
 	}
 	m.end(r, reason)

@@ -122,7 +122,8 @@ func (c *checker) sessions() error {
 }
 
 func (c *checker) session(s *session) error {
-	n, bytes := 0, uint64(0)
+	n := 0
+	bytes := uint64(0)
 	for i, b := range s.buckets {
 		if b.session != s || b.head == nil || i > 0 && s.buckets[i-1].ttl >= b.ttl {
 			return violated(9, "session %d: bucket of TTL %v is empty or out of order", s.ID, b.ttl)
@@ -245,7 +246,8 @@ func (c *checker) keys() error {
 		if !c.fresh && !c.m.indexed(front) {
 			return violated(1, "key %q is not indexed to its first request %v", front.name, front.request.id())
 		}
-		n, waiters := 0, int32(0)
+		n := 0
+		waiters := int32(0)
 		last := front
 		for s := front; s != nil; last, s = s, s.next {
 			n++

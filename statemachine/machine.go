@@ -85,7 +85,8 @@ func (m *Machine) Apply(index Index, b Batch) []Event {
 		}
 	}
 	events := m.events
-	m.events, m.listed = nil, 0
+	m.events = nil
+	m.listed = 0
 	return events
 }
 
@@ -132,7 +133,9 @@ func (m *Machine) applySessionBatch(b *Batch) {
 	if b.Number <= s.LastBatch {
 		return // a duplicate, or overtaken by a later batch
 	}
-	s.LastBatch, s.LastUsed, s.WallTime = b.Number, m.meta.Applied, b.WallTime
+	s.LastBatch = b.Number
+	s.LastUsed = m.meta.Applied
+	s.WallTime = b.WallTime
 	m.changes.sessions[s.ID] = s
 	m.emit(Applied{Session: s.ID, Number: b.Number})
 	for i, c := range b.Commands {

@@ -90,7 +90,9 @@ func newReader(data []byte) *reader {
 }
 
 func (r *reader) reset(data []byte) {
-	r.data, r.limit, r.err = data, len(data), nil
+	r.data = data
+	r.limit = len(data)
+	r.err = nil
 	r.src.Reset(data)
 	r.dec.Reset(&r.src)
 }

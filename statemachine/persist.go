@@ -225,7 +225,8 @@ func (l *loader) addSession(state Session) error {
 	if s.stored {
 		return fmt.Errorf("%w: duplicate session %d", ErrMalformed, state.ID)
 	}
-	s.Session, s.stored = state, true
+	s.Session = state
+	s.stored = true
 	l.m.addSession(s)
 	return nil
 }
@@ -250,13 +251,17 @@ func (l *loader) addRequest(rec *record, ph phase) error {
 		r.bucket = l.session(lease.ID.Session).bucket(lease.TTL)
 		l.counts[lease.ID.Session]++
 	}
-	r.phase, r.stored, r.contended = ph, rec.kind, lease.Contended
+	r.phase = ph
+	r.stored = rec.kind
+	r.contended = lease.Contended
 	r.seq = lease.ID.Seq
-	r.token, r.lastBatch = lease.Token, lease.LastBatch
+	r.token = lease.Token
+	r.lastBatch = lease.LastBatch
 	r.ticket = lease.Ticket
 	r.since = lease.Since
 	if lease.Revoked != nil || lease.Cache != CacheNone {
-		r.mutableExt().revoked, r.mutableExt().cache = lease.Revoked, lease.Cache
+		r.mutableExt().revoked = lease.Revoked
+		r.mutableExt().cache = lease.Cache
 	}
 	if ph == held {
 		l.leased += len(lease.Claims)
@@ -295,7 +300,8 @@ func (l *loader) linkClaims(r *request) error {
 	claims := r.claims()
 	for i := range claims {
 		s := &claims[i]
-		switch front, inUse := l.m.keys.get(s.name); {
+		front, inUse := l.m.keys.get(s.name)
+		switch {
 		case r.phase == waiting:
 		case !(holderSet{}).admits(s.access()):
 			return fmt.Errorf("%w: %w", ErrMalformed, violated(10, "request %v is invalid", r.id()))

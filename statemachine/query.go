@@ -87,7 +87,8 @@ func (m *Machine) Position(id LeaseID) (int, bool) {
 	longest := 0
 	claims := r.claims()
 	for i := range claims {
-		s, n := &claims[i], 1
+		s := &claims[i]
+		n := 1
 		for ; !s.isFront() && !s.prev.isHeld(); s = s.prev {
 			n++
 		}
@@ -101,7 +102,9 @@ func (m *Machine) Position(id LeaseID) (int, bool) {
 func (m *Machine) SessionState(owner Owner) SessionState {
 	state := SessionState{Index: m.meta.Applied}
 	if s := m.owners[owner]; s != nil {
-		state.Session, state.LastBatch, state.Closed = s.ID, s.LastBatch, s.Closed
+		state.Session = s.ID
+		state.LastBatch = s.LastBatch
+		state.Closed = s.Closed
 		state.Revoked = s.Revoked
 		state.Requests = slices.Grow(state.Requests, s.requests.size())
 		for r := range s.all() {
@@ -306,7 +309,8 @@ const (
 // requests and keys without waiters, and truncates a very large result.
 func (m *Machine) WaitQueues(ids []LeaseID) (queues []WaitQueue) {
 	index := map[string]int{}
-	visits, items := 0, 0
+	visits := 0
+	items := 0
 	for _, id := range ids {
 		r := m.find(id)
 		if r == nil {
@@ -317,11 +321,13 @@ func (m *Machine) WaitQueues(ids []LeaseID) (queues []WaitQueue) {
 			if front.waiters == 0 {
 				continue
 			}
-			if items++; items > maxWaitItems {
+			items++
+			if items > maxWaitItems {
 				return queues
 			}
 			if _, seen := index[claim.name]; !seen {
-				q, room := WaitQueue{Key: claim.name}, uint64(math.MaxUint64)
+				q := WaitQueue{Key: claim.name}
+				room := uint64(math.MaxUint64)
 				for e := m.firstWaiter(front); e != nil && visits < maxWaitVisits && items < maxWaitItems; e = e.next {
 					visits++
 					weight, limit := e.access().weight()
@@ -331,7 +337,8 @@ func (m *Machine) WaitQueues(ids []LeaseID) (queues []WaitQueue) {
 						items += 1 + len(o.Holding)
 					}
 				}
-				index[q.Key], queues = len(queues), append(queues, q)
+				index[q.Key] = len(queues)
+				queues = append(queues, q)
 			}
 			if q := &queues[index[claim.name]]; claim.isHeld() {
 				q.Holders = append(q.Holders, WaitHolder{id, claim.weight()})

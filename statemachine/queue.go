@@ -91,7 +91,8 @@ func (m *Machine) updateEligible(front *queueEntry) {
 	}
 	e.state = entryEligible
 	r := e.request
-	if r.eligibleKeys++; int(r.eligibleKeys) == len(r.claims()) {
+	r.eligibleKeys++
+	if int(r.eligibleKeys) == len(r.claims()) {
 		heap.Push(&m.ready, r)
 	}
 }
@@ -103,9 +104,12 @@ func (m *Machine) enqueue(e *queueEntry) {
 	if inUse {
 		e.name = front.name // share one copy of the string
 		last := front.prev
-		last.next, e.prev, front.prev = e, last, e
+		last.next = e
+		e.prev = last
+		front.prev = e
 	} else {
-		front, e.prev = e, e
+		front = e
+		e.prev = e
 		m.keys.put(e.name, e)
 	}
 	if e.request.phase != waiting {
@@ -138,7 +142,8 @@ func (m *Machine) addHolder(front, e *queueEntry) {
 // dequeue removes e from its key's queue.
 func (m *Machine) dequeue(e *queueEntry) {
 	front, _ := m.keys.get(e.name)
-	switch h := m.holderSet(front); {
+	h := m.holderSet(front)
+	switch {
 	case !e.isHeld():
 		m.addWaiters(front, -1)
 	case h.count > 1:
@@ -149,7 +154,8 @@ func (m *Machine) dequeue(e *queueEntry) {
 	case e.mode != Exclusive:
 		m.holderSets.remove(e.name)
 	}
-	switch next := e.next; {
+	next := e.next
+	switch {
 	case e != front:
 		e.prev.next = next
 		cmp.Or(next, front).prev = e.prev
@@ -157,11 +163,14 @@ func (m *Machine) dequeue(e *queueEntry) {
 	case next == nil:
 		m.keys.remove(e.name)
 	default:
-		next.prev, next.waiters = e.prev, e.waiters
+		next.prev = e.prev
+		next.waiters = e.waiters
 		m.keys.put(next.name, next)
 		m.updateEligible(next)
 	}
-	e.prev, e.next, e.waiters = nil, nil, 0
+	e.prev = nil
+	e.next = nil
+	e.waiters = 0
 }
 
 // notifyHolders emits Contended for the leases on those of r's keys that have waiters.
@@ -252,7 +261,8 @@ func (t *table[K, V]) remove(k K) {
 	for k, v := range t.entries {
 		rebuilt[k] = v
 	}
-	t.entries, t.peak = rebuilt, len(rebuilt)
+	t.entries = rebuilt
+	t.peak = len(rebuilt)
 }
 
 func (t *table[K, V]) size() int { return len(t.entries) }

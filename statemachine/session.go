@@ -37,7 +37,8 @@ func (m *Machine) openSession(c OpenSession, info commandInfo) {
 
 // makeRoom reports whether c may add a session. It evicts one if necessary.
 func (m *Machine) makeRoom(c OpenSession) bool {
-	client, n := c.Process.IsClient(), m.clients
+	client := c.Process.IsClient()
+	n := m.clients
 	if !client {
 		n = len(m.sessions) - m.clients
 	}
@@ -58,7 +59,8 @@ func (m *Machine) makeRoom(c OpenSession) bool {
 }
 
 func (m *Machine) addSession(s *session) {
-	m.sessions[s.ID], m.owners[s.Owner] = s, s
+	m.sessions[s.ID] = s
+	m.owners[s.Owner] = s
 	if s.Process.IsClient() {
 		m.clients++
 	}
@@ -128,7 +130,8 @@ func (s *session) exceedsTTLs(ttl time.Duration) bool {
 
 // link appends r to its bucket and registers it with its session.
 func (m *Machine) link(r *request) {
-	b, s := r.bucket, r.bucket.session
+	b := r.bucket
+	s := r.bucket.session
 	r.prev = b.tail
 	if b.tail == nil {
 		b.head = r
@@ -150,7 +153,8 @@ func (m *Machine) link(r *request) {
 // unlink reverses link. It leaves r.bucket set, because deleting the stored
 // record still needs r.id.
 func (m *Machine) unlink(r *request) {
-	b, s := r.bucket, r.bucket.session
+	b := r.bucket
+	s := r.bucket.session
 	if r.prev == nil {
 		b.head = r.next
 	} else {
@@ -161,7 +165,8 @@ func (m *Machine) unlink(r *request) {
 	} else {
 		r.next.prev = r.prev
 	}
-	r.prev, r.next = nil, nil
+	r.prev = nil
+	r.next = nil
 	if b.head == nil {
 		i, _ := s.search(b.ttl)
 		s.buckets = slices.Delete(s.buckets, i, i+1)
@@ -175,7 +180,8 @@ func (m *Machine) unlink(r *request) {
 	if s.empty() {
 		delete(m.active, s.ID)
 		// An empty session can remain indefinitely, so free its memory.
-		s.requests, s.buckets = table[Seq, *request]{}, nil
+		s.requests = table[Seq, *request]{}
+		s.buckets = nil
 	}
 }
 

@@ -139,7 +139,8 @@ func (b Bootstrap) addRecovery(c *Catalog, reports Reports) error {
 		}
 	}
 	c.Replaces = append(slices.Clone(old.Replaces), old.ID)
-	if c.Wait = b.Recover.Wait; !b.Recover.HoldersStopped {
+	c.Wait = b.Recover.Wait
+	if !b.Recover.HoldersStopped {
 		c.Wait = max(c.Wait, old.safeWait())
 	}
 	return nil

@@ -212,7 +212,9 @@ func (c *Catalog) hasOldDirectory(m Member) bool {
 func (c *Catalog) next() *Catalog {
 	next := *c
 	next.Version++
-	next.Members, next.Groups, next.Changes = slices.Clone(c.Members), slices.Clone(c.Groups), slices.Clone(c.Changes)
+	next.Members = slices.Clone(c.Members)
+	next.Groups = slices.Clone(c.Groups)
+	next.Changes = slices.Clone(c.Changes)
 	for i, g := range next.Groups {
 		next.Groups[i].Replicas = slices.Clone(g.Replicas)
 	}

@@ -138,11 +138,14 @@ func (c *Catalog) remove(m *Member, reports Reports) error {
 	if m.Leaving {
 		return nil
 	}
-	m.Leaving, m.Replacing = true, false
+	m.Leaving = true
+	m.Replacing = false
 	var affected []*Group
 	for g, r := range c.replicasOn(m.ID) {
 		// A learner cannot wait for its replacement, because it blocks the removal of voters.
-		r.Outgoing, r.Leaving, affected = true, r.Leaving || !r.Voter, append(affected, g)
+		r.Outgoing = true
+		r.Leaving = r.Leaving || !r.Voter
+		affected = append(affected, g)
 	}
 	if n, needed := len(c.candidates()), max(minReplicas, c.Replicas); n < needed && len(affected) > 0 {
 		return ErrUnsafeChange.Errorf("removing node %d would leave %d of the %d members that the cluster needs: "+

@@ -31,7 +31,8 @@ func (c *Catalog) Plan(reports Reports, elapsed time.Duration) *Catalog {
 	next.upgrade(reports)
 
 	same := *c
-	if same.Version++; reflect.DeepEqual(&same, next) {
+	same.Version++
+	if reflect.DeepEqual(&same, next) {
 		return c
 	}
 	return next
@@ -60,7 +61,8 @@ func (c *Catalog) updateMember(m *Member, reports Reports) {
 		m.Directory = report.Directory
 		for g, r := range c.replicasOn(m.ID) {
 			wanted := r.wanted()
-			if r.Leaving = true; wanted {
+			r.Leaving = true
+			if wanted {
 				c.assign(g, *m)
 			}
 		}
@@ -81,7 +83,8 @@ func (m Member) awaitsDirectory() bool { return !m.Leaving && (m.Directory == ""
 
 // bindProblem explains why the directory that m reports cannot be bound, or returns "".
 func (c *Catalog) bindProblem(m Member, reports Reports) string {
-	switch r, ok := reports[m.ID]; {
+	r, ok := reports[m.ID]
+	switch {
 	case !ok:
 		return fmt.Sprintf("node %d is unreachable: start it at %s with an empty data directory and Config.Join", m.ID, m.Address)
 	case r.MachineVersion < c.MachineVersion:
@@ -134,7 +137,9 @@ func (c *Catalog) replicaCount() int {
 // repair adds replicas to the groups that have too few, and lets outgoing replicas leave
 // the others.
 func (c *Catalog) repair(reports Reports) {
-	members, load, target := c.candidates(), c.load(), c.replicaCount()
+	members := c.candidates()
+	load := c.load()
+	target := c.replicaCount()
 	cost := func(m Member) int {
 		if !reports.Running(m) || reports[m.ID].Draining {
 			return load[m.ID] + MaxGroups
@@ -186,7 +191,8 @@ func (c *Catalog) leaving(node NodeID) bool {
 // rebalance moves replicas until the members' counts differ by at most one. To limit
 // the extra load, each group and each receiving member has one move at a time.
 func (c *Catalog) rebalance(reports Reports) {
-	members, load := c.candidates(), c.load()
+	members := c.candidates()
+	load := c.load()
 	if len(members) < minReplicas {
 		return
 	}
@@ -267,9 +273,11 @@ func (c *Catalog) BalanceLeaders(node NodeID, reports Reports) (best Transfer) {
 			if _, visited := first[t.To]; visited || led[t.To] >= led[node] {
 				continue
 			}
-			first[t.To], queue = cmp.Or(first[queue[0]], t), append(queue, t.To)
+			first[t.To] = cmp.Or(first[queue[0]], t)
+			queue = append(queue, t.To)
 			if led[t.To] < lowest {
-				lowest, best = led[t.To], first[t.To]
+				lowest = led[t.To]
+				best = first[t.To]
 			}
 		}
 	}
@@ -278,11 +286,13 @@ func (c *Catalog) BalanceLeaders(node NodeID, reports Reports) (best Transfer) {
 
 // possibleTransfers returns how many groups each member leads and where it can move them.
 func (c *Catalog) possibleTransfers(reports Reports) (led map[NodeID]int, possible map[NodeID][]Transfer) {
-	led, possible = map[NodeID]int{}, map[NodeID][]Transfer{}
+	led = map[NodeID]int{}
+	possible = map[NodeID][]Transfer{}
 	for i, g := range c.Groups {
 		leader := reports.leader(groupID(i), g)
 		from := leader.ID.Node()
-		if led[from]++; leader.Pinned || !g.Stable() {
+		led[from]++
+		if leader.Pinned || !g.Stable() {
 			continue
 		}
 		for _, r := range g.Replicas {

@@ -42,8 +42,10 @@ func (g Group) Next(group statemachine.GroupID, leader ReplicaID, m Membership, 
 	var leaving, ready, behind []ReplicaID
 	for _, r := range g.Replicas {
 		report, _ := reports.replica(group, r.ID)
-		voter, learner := slices.Contains(m.Voters, r.ID), slices.Contains(m.Learners, r.ID)
-		switch removed := slices.Contains(m.Removed, r.ID); {
+		voter := slices.Contains(m.Voters, r.ID)
+		learner := slices.Contains(m.Learners, r.ID)
+		removed := slices.Contains(m.Removed, r.ID)
+		switch {
 		case removed && !r.Leaving:
 			return Step{} // the catalog is outdated
 		case removed, voter && !r.Leaving:

@@ -71,7 +71,8 @@ type Pending struct {
 // Status describes the cluster. The arguments are those of Plan.
 func (c *Catalog) Status(reports Reports, elapsed time.Duration) Status {
 	s := Status{ID: c.ID, Version: c.Version, Settings: c.Settings, MachineVersion: c.MachineVersion}
-	hosted, led := map[NodeID]int{}, map[NodeID]int{}
+	hosted := map[NodeID]int{}
+	led := map[NodeID]int{}
 	for i := range c.Groups {
 		g := c.groupStatus(groupID(i), reports)
 		for _, id := range g.Voters {
@@ -85,7 +86,8 @@ func (c *Catalog) Status(reports Reports, elapsed time.Duration) Status {
 			m.ID, m.Address, c.state(m), c.problem(m, reports), hosted[m.ID], led[m.ID], reports[m.ID].MachineVersion,
 		})
 	}
-	if s.Pending = c.pending(reports, elapsed); len(s.Pending) == 0 {
+	s.Pending = c.pending(reports, elapsed)
+	if len(s.Pending) == 0 {
 		s.Pending = c.Plan(reports, elapsed).pending(reports, elapsed) // moves that are about to start
 	}
 	return s
@@ -111,7 +113,8 @@ func (c *Catalog) groupStatus(group statemachine.GroupID, reports Reports) Group
 
 // problem explains why m cannot run its replicas, or returns "".
 func (c *Catalog) problem(m Member, reports Reports) string {
-	switch r, ok := reports[m.ID]; {
+	r, ok := reports[m.ID]
+	switch {
 	case reports.Running(m):
 		return ""
 	case !m.Leaving && c.Admits(m.ID, r.Directory):

@@ -61,7 +61,9 @@ func (s *Session) grantCached(ref Ref, args *Request) bool {
 		default:
 			heap.Remove(&s.idle, e.position)
 			e.args.Cache = args.Cache
-			r.ref, r.phase, s.byRef[ref] = ref, held, r
+			r.ref = ref
+			r.phase = held
+			s.byRef[ref] = r
 			s.leases++
 			s.emit(Granted{Ref: ref, Lease: statemachine.LeaseID{Session: s.ID(), Seq: r.seq}, Token: e.next})
 			e.next++
@@ -77,7 +79,9 @@ func (s *Session) keepCached(r *request, now clock.Instant) {
 	s.emit(Finished{Ref: r.ref})
 	delete(s.byRef, r.ref)
 	s.leases--
-	r.ref, r.phase, r.cache.until = 0, idle, now.Add(r.cache.args.Cache)
+	r.ref = 0
+	r.phase = idle
+	r.cache.until = now.Add(r.cache.args.Cache)
 	heap.Push(&s.idle, r.cache)
 	s.trimCache(now)
 }
@@ -134,7 +138,9 @@ func (l *idleLeases) Push(x any) {
 		l.byKey = map[string]*cacheEntry{}
 	}
 	e := x.(*cacheEntry)
-	e.position, l.heap, l.byKey[e.key()] = len(l.heap), append(l.heap, e), e
+	e.position = len(l.heap)
+	l.heap = append(l.heap, e)
+	l.byKey[e.key()] = e
 }
 
 func (l *idleLeases) Pop() any {

@@ -89,7 +89,8 @@ func (s *Session) onOpenRejected() {
 
 func (s *Session) onOpened(id statemachine.SessionID) {
 	s.batcher.SetSession(id)
-	s.open, s.cfg.OpenAtStart = nil, false
+	s.open = nil
+	s.cfg.OpenAtStart = false
 }
 
 // onDeleted handles the deletion of the session. The group has none of its
@@ -235,7 +236,8 @@ func (s *Session) onGranted(seq statemachine.Seq, g grant, now clock.Instant) {
 	case r.phase != requested && r.phase != queued:
 		return
 	}
-	ttl, maxHold := r.ttl, r.args.MaxHold
+	ttl := r.ttl
+	maxHold := r.args.MaxHold
 	sendKnown := g.known || maxHold == 0 // only max hold depends on the send time
 	if !sendKnown || !s.keepalive.Usable(now, ttl, maxHold, g.send) {
 		s.releaseAndRetry(r, r.leaseEnd(cancel))
@@ -244,7 +246,8 @@ func (s *Session) onGranted(seq statemachine.Seq, g grant, now clock.Instant) {
 	if n := r.args.Tokens; n > 0 {
 		r.cache = &cacheEntry{request: r, args: r.args, next: g.token + 1, end: g.token + token.Token(n)}
 	}
-	r.phase, r.args = held, nil
+	r.phase = held
+	r.args = nil
 	s.leases++
 	end := s.keepalive.Hold(r.seq, ttl, maxHold, g.send)
 	s.emit(Granted{Ref: r.ref, Lease: statemachine.LeaseID{Session: s.ID(), Seq: seq}, Token: g.token, MaxHoldEnd: end})
@@ -372,7 +375,8 @@ type nextWaiter struct {
 // trackNextWaiter records a candidate for local handoff. If the predecessor was
 // released before this event arrived, the handoff happens now.
 func (s *Session) trackNextWaiter(e statemachine.Queued) {
-	r, ahead := s.bySeq[e.Lease.Seq], s.bySeq[e.Predecessor]
+	r := s.bySeq[e.Lease.Seq]
+	ahead := s.bySeq[e.Predecessor]
 	if r == nil || r.phase != queued || ahead == nil {
 		return
 	}
@@ -399,7 +403,10 @@ func (s *Session) handOff(from statemachine.Seq) {
 	if s.bySeq[next.lease.Seq] != r || r.phase != queued || r.args.MaxHold != 0 {
 		return
 	}
-	r.phase, r.args, r.handoff, r.awaitsPredecessor = held, nil, true, true
+	r.phase = held
+	r.args = nil
+	r.handoff = true
+	r.awaitsPredecessor = true
 	s.handoffs[from] = append(s.handoffs[from], r)
 	s.leases++
 	s.keepalive.Hold(r.seq, r.ttl, 0, 0)

@@ -136,7 +136,8 @@ func (s *Session) reconcileCommand(c statemachine.Command, index stateIndex, clo
 // reconcileRequest detects grants and expiries in the entries that the snapshot
 // covers.
 func (s *Session) reconcileRequest(r *request, index stateIndex, now clock.Instant) {
-	switch g, ok := index[r.seq]; {
+	g, ok := index[r.seq]
+	switch {
 	case r.phase == queued && g.token != 0:
 		s.onGranted(r.seq, g, now)
 	case r.phase == queued && r.hasDelay && !ok:

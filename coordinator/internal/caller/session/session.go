@@ -128,7 +128,8 @@ func (s *Session) Abandon(ref Ref, now clock.Instant) { s.end(ref, abandon, now)
 
 func (s *Session) end(ref Ref, by endKind, now clock.Instant) {
 	s.expire(now)
-	switch r := s.byRef[ref]; {
+	r := s.byRef[ref]
+	switch {
 	case r == nil:
 		s.emit(Finished{Ref: ref})
 	case r.phase == requested && s.batcher.Withdraw(r.seq):
@@ -196,7 +197,8 @@ func (s *Session) CancelBarrier(ref Ref) {
 func (s *Session) Close(now clock.Instant) {
 	s.expire(now)
 	if !s.closing {
-		s.closing, s.pausedUntil = true, 0
+		s.closing = true
+		s.pausedUntil = 0
 		s.batcher.DropPending()
 		// CloseSession abandons every lease, so first end those that are not held.
 		for _, r := range s.sorted() {
@@ -213,7 +215,8 @@ func (s *Session) Close(now clock.Instant) {
 		clear(s.bySeq)
 		clear(s.nextWaiters)
 		clear(s.handoffs)
-		s.leases, s.idle = 0, idleLeases{}
+		s.leases = 0
+		s.idle = idleLeases{}
 		s.barriers = nil
 		s.keepalive = keepalive.New()
 	}
@@ -445,7 +448,9 @@ func (s *Session) startRelease(r *request, by endKind) {
 		by = cancel // the group may still have r queued, and Release ignores waiters
 	}
 	s.untrack(r)
-	r.phase, r.endBy, r.after = releasing, by, s.lastSeq
+	r.phase = releasing
+	r.endBy = by
+	r.after = s.lastSeq
 	s.batcher.Add(r.endCommand())
 }
 
@@ -500,8 +505,10 @@ func (s *Session) remove(r *request) {
 	}
 	if len(s.bySeq) == 0 {
 		// Go maps do not shrink, so replace them.
-		s.byRef, s.bySeq = map[Ref]*request{}, map[statemachine.Seq]*request{}
-		s.nextWaiters, s.handoffs = map[statemachine.Seq]*nextWaiter{}, map[statemachine.Seq][]*request{}
+		s.byRef = map[Ref]*request{}
+		s.bySeq = map[statemachine.Seq]*request{}
+		s.nextWaiters = map[statemachine.Seq]*nextWaiter{}
+		s.handoffs = map[statemachine.Seq][]*request{}
 	}
 }
 

@@ -32,7 +32,8 @@ func (s State) successor(dir string, b catalog.Bootstrap) (State, error) {
 		}
 		next.MinEpoch = c.Epoch + 1
 		next.Retired = &catalog.Retired{Directory: s.Directory, Catalog: *c}
-		next.Retired.Catalog.Groups, next.Retired.Catalog.Changes = nil, nil
+		next.Retired.Catalog.Groups = nil
+		next.Retired.Catalog.Changes = nil
 		return next, nil
 	case b.Epoch > c.Epoch:
 		return s, fmt.Errorf("%w: only a recovery can raise the epoch, and Recover.From must then be %v", mismatch(dir, "epoch", c.Epoch, b.Epoch), c.ID)
@@ -58,13 +59,15 @@ func (id *Identity) finishArchiving() error {
 	id.Archive = archivePath(id.Dir, s.Archiving)
 	err := makeDir(id.Archive)
 	for _, name := range dataFiles {
-		from, to := filepath.Join(id.Dir, name), filepath.Join(id.Archive, name)
+		from := filepath.Join(id.Dir, name)
+		to := filepath.Join(id.Archive, name)
 		if _, e := os.Lstat(from); !errors.Is(e, fs.ErrNotExist) {
 			// The target exists if the same backup was restored and archived before.
 			err = errors.Join(err, os.RemoveAll(to), osutil.Rename(from, to))
 		}
 	}
-	if err = errors.Join(err, osutil.SyncDir(id.Archive), osutil.SyncDir(id.Dir)); err != nil {
+	err = errors.Join(err, osutil.SyncDir(id.Archive), osutil.SyncDir(id.Dir))
+	if err != nil {
 		return fmt.Errorf("archive data directory %s: %w", id.Dir, err)
 	}
 	s.Archiving = ""

@@ -100,7 +100,8 @@ func readBounded(path string) ([]byte, error) {
 		return nil, fmt.Errorf("data directory: %w", err)
 	}
 	data, err := io.ReadAll(io.LimitReader(f, maxFileBytes+1))
-	if err = errors.Join(err, f.Close()); err != nil {
+	err = errors.Join(err, f.Close())
+	if err != nil {
 		return nil, fmt.Errorf("data directory: %w", err)
 	}
 	if len(data) > maxFileBytes {
@@ -131,7 +132,8 @@ func replaceFile(temp, path string, data []byte) error {
 	if err == nil {
 		err = osutil.Sync(f)
 	}
-	if err = errors.Join(err, f.Close()); err != nil {
+	err = errors.Join(err, f.Close())
+	if err != nil {
 		return err
 	}
 	return osutil.Rename(temp, path)

@@ -231,7 +231,8 @@ func (sr *streamReader) readRecord() error {
 	if sr.count > 0 && bytes.Compare(sr.key, record[:keyBytes]) >= 0 {
 		return fmt.Errorf("%w: stream record %d is out of order", ErrCorrupt, sr.count+1)
 	}
-	sr.key, sr.value = record[:keyBytes], record[keyBytes:]
+	sr.key = record[:keyBytes]
+	sr.value = record[keyBytes:]
 	sr.count++
 	return nil
 }

@@ -66,7 +66,8 @@ func (f *flusher) flush() error {
 // callers can join a flush only before it starts.
 func (f *flusher) run(call *flushCall) error {
 	f.mu.Lock()
-	f.mu.next, f.mu.running = nil, call
+	f.mu.next = nil
+	f.mu.running = call
 	target := f.commits.Load()
 	done := f.mu.durable >= target
 	f.mu.Unlock()

@@ -30,7 +30,8 @@ func open(dir string, opts Options, memTable uint64) (s *Store, err error) {
 			s, err = nil, fmt.Errorf("open lock store %s: %w", dir, err)
 		}
 	}()
-	path, fsys := dir, cmp.Or(opts.FS, vfs.Default)
+	path := dir
+	fsys := cmp.Or(opts.FS, vfs.Default)
 	if vfs.Root(fsys) == vfs.Default {
 		if path, err = pebbleutil.CanonicalPath(dir); err != nil {
 			return nil, err

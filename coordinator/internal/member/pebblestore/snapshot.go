@@ -164,7 +164,8 @@ func (rs *ReplicaState) Restore(r io.Reader, stop <-chan struct{}) error {
 	}
 	defer leave()
 
-	old, gen := rs.current(), rs.next
+	old := rs.current()
+	gen := rs.next
 	rs.next++
 	if err := rs.load(gen, r, stop); err != nil {
 		if dropErr := rs.drop(gen); dropErr != nil {

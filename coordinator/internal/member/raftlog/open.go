@@ -97,7 +97,8 @@ func open(dir string, opts Options, memTable uint64) (s *Store, err error) {
 	if err := checkPebbleFormat(fsys, path); err != nil {
 		return nil, err
 	}
-	failure, stall := newFailure(path, opts.Logger), newStallNotifier()
+	failure := newFailure(path, opts.Logger)
+	stall := newStallNotifier()
 	flushed := make(chan struct{}, 1)
 	events := listener(failure, stall)
 	events.FlushEnd = func(pebble.FlushInfo) { wait.Notify(flushed) }
@@ -161,7 +162,8 @@ func checkPebbleFormat(fsys vfs.FS, path string) error {
 		return err
 	}
 	format, err := strconv.ParseUint(text, 10, 32)
-	switch found := fmt.Sprintf("Pebble format %q, want %d", text, pebbleutil.DBFormat); {
+	found := fmt.Sprintf("Pebble format %q, want %d", text, pebbleutil.DBFormat)
+	switch {
 	case err == nil && format == uint64(pebbleutil.DBFormat):
 		return nil
 	case err == nil && format < uint64(pebbleutil.DBFormat) && isEmpty(fsys, path):

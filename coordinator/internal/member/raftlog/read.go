@@ -120,7 +120,8 @@ func (s *Store) ReadRaftState(group, replica, snapshot uint64) (raftio.RaftState
 			return raftio.RaftState{}, s.recordError(id, fmt.Errorf("%w: entry %d of %d to %d is missing", ErrCorrupt, index, meta.removed+1, meta.last))
 		}
 	}
-	state.FirstIndex, state.EntryCount = first, meta.last-first+1
+	state.FirstIndex = first
+	state.EntryCount = meta.last - first + 1
 	return state, nil
 }
 
@@ -146,7 +147,8 @@ func (s *Store) GetBootstrapInfo(group, replica uint64) (b raftpb.Bootstrap, err
 		return raftpb.Bootstrap{}, err
 	}
 	defer s.leave()
-	id, found := replicaID{group, replica}, false
+	id := replicaID{group, replica}
+	found := false
 	err = s.get(s.db, id, recordKey(id, kindBootstrap), func(value []byte) (err error) {
 		found = true
 		b, err = decodeBootstrap(value)

@@ -43,7 +43,8 @@ func (tx *txn) edit(id replicaID) (*replica, error) {
 		return nil, err
 	}
 	if !r.editing {
-		r.editing, r.next = true, r.current
+		r.editing = true
+		r.next = r.current
 		tx.edited = append(tx.edited, r)
 	}
 	return r, nil

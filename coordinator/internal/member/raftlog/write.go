@@ -78,7 +78,8 @@ func (tx *txn) install(r *replica, ss *raftpb.Snapshot) error {
 			return err
 		}
 	}
-	r.next.removed, r.next.last = ss.Index, ss.Index
+	r.next.removed = ss.Index
+	r.next.last = ss.Index
 	return tx.saveSnapshot(r, ss)
 }
 

@@ -110,13 +110,16 @@ func (b *Batcher) shrink() {
 		b.releases = nil
 	}
 	if len(b.acquires) == 0 {
-		b.acquires, b.wanted = nil, map[statemachine.Seq]struct{}{}
+		b.acquires = nil
+		b.wanted = map[statemachine.Seq]struct{}{}
 	}
 }
 
 // DropPending discards all pending commands.
 func (b *Batcher) DropPending() {
-	b.releases, b.acquires, b.withdrawn = nil, nil, 0
+	b.releases = nil
+	b.acquires = nil
+	b.withdrawn = 0
 	b.shrink()
 }
 
@@ -235,7 +238,8 @@ func (b *Batcher) SettleThrough(number statemachine.BatchNumber) ([]*Inflight, e
 	n := 0
 	for n < len(b.inflight) && b.inflight[n].Number <= number {
 		if f := b.inflight[n]; f.Number == number {
-			b.settled, b.settledSend = f.Number, f.FirstSend
+			b.settled = f.Number
+			b.settledSend = f.FirstSend
 		}
 		n++
 	}

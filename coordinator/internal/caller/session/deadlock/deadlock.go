@@ -56,7 +56,8 @@ type Step struct {
 // The reads do not form a snapshot, so Detect reads a cycle twice. IDs are never reused, and
 // a request that waits during both reads has therefore waited in between.
 func Detect(self statemachine.LeaseRef, holding []statemachine.LeaseRef, read Read) (cycle []Step, next time.Duration) {
-	if cycle, next = detectOnce(self, holding, read); cycle == nil {
+	cycle, next = detectOnce(self, holding, read)
+	if cycle == nil {
 		return nil, next
 	}
 	if again, next := detectOnce(self, holding, read); !slices.Equal(cycle, again) {
@@ -154,7 +155,8 @@ func collect(leases []statemachine.LeaseRef, read Read) (*graph, error) {
 	visit := func(refs ...statemachine.LeaseRef) {
 		for _, ref := range refs {
 			if !seen[ref] && len(seen) < maxRequests {
-				seen[ref], pending[ref.Group] = true, append(pending[ref.Group], ref.Lease)
+				seen[ref] = true
+				pending[ref.Group] = append(pending[ref.Group], ref.Lease)
 			}
 		}
 	}
@@ -171,7 +173,8 @@ func collect(leases []statemachine.LeaseRef, read Read) (*graph, error) {
 				continue
 			}
 			q := &queue{WaitQueue: wq, group: group}
-			byKey[q.Key], g.queues = q, append(g.queues, q)
+			byKey[q.Key] = q
+			g.queues = append(g.queues, q)
 			for _, w := range q.Waiters {
 				g.addWaiter(q.ref(w.ID), w)
 				visit(w.Holding...)
@@ -192,7 +195,8 @@ func (g *graph) addWaiter(ref statemachine.LeaseRef, wait statemachine.Wait) {
 		g.waiters[ref] = w
 		for _, held := range wait.Holding {
 			l := g.lease(held)
-			l.owners, w.holding = append(l.owners, w), append(w.holding, l)
+			l.owners = append(l.owners, w)
+			w.holding = append(w.holding, l)
 			l.blockedOwners++
 		}
 	}
@@ -212,7 +216,8 @@ func (g *graph) reduce() {
 	for _, q := range g.queues {
 		for _, h := range q.Holders {
 			if l := g.lease(q.ref(h.Lease)); l.blockedOwners > 0 {
-				q.weight, l.claims = q.weight+h.Weight, append(l.claims, claim{q, h.Weight})
+				q.weight = q.weight + h.Weight
+				l.claims = append(l.claims, claim{q, h.Weight})
 			}
 		}
 	}
@@ -222,8 +227,10 @@ func (g *graph) reduce() {
 			continue
 		}
 		w := g.waiters[q.ref(q.Waiters[0].ID)]
-		q.reserved, w.reserved = true, append(w.reserved, q)
-		if w.blockedQueues--; w.blockedQueues == 0 {
+		q.reserved = true
+		w.reserved = append(w.reserved, q)
+		w.blockedQueues--
+		if w.blockedQueues == 0 {
 			work = append(work, w.remove()...)
 		}
 	}
@@ -232,12 +239,16 @@ func (g *graph) reduce() {
 // remove removes a waiter that has reserved all its keys. It returns the affected queues.
 func (w *waiter) remove() (changed []*queue) {
 	for _, q := range w.reserved {
-		q.Waiters, q.reserved, changed = q.Waiters[1:], false, append(changed, q)
+		q.Waiters = q.Waiters[1:]
+		q.reserved = false
+		changed = append(changed, q)
 	}
 	for _, l := range w.holding {
-		if l.blockedOwners--; l.blockedOwners == 0 {
+		l.blockedOwners--
+		if l.blockedOwners == 0 {
 			for _, c := range l.claims {
-				c.queue.weight, changed = c.queue.weight-c.weight, append(changed, c.queue)
+				c.queue.weight = c.queue.weight - c.weight
+				changed = append(changed, c.queue)
 			}
 		}
 	}
@@ -272,19 +283,22 @@ func (w *waiter) findCycle() (cycle []Step, holders []*waiter) {
 		from *waiter
 		edge
 	}
-	parents, expanded := map[*waiter]link{}, map[*queue]bool{}
+	parents := map[*waiter]link{}
+	expanded := map[*queue]bool{}
 	for frontier := []*waiter{w}; len(frontier) > 0; frontier = frontier[1:] {
 		for _, e := range frontier[0].edges {
 			var next []*waiter
 			if e.ahead == nil && !expanded[e.queue] {
-				next, expanded[e.queue] = e.queue.owners, true
+				next = e.queue.owners
+				expanded[e.queue] = true
 				holders = append(holders, next...)
 			} else if e.ahead != nil && e.ahead != w {
 				next = []*waiter{e.ahead}
 			}
 			for _, to := range next {
 				if _, visited := parents[to]; !visited {
-					parents[to], frontier = link{frontier[0], e}, append(frontier, to)
+					parents[to] = link{frontier[0], e}
+					frontier = append(frontier, to)
 				}
 			}
 		}

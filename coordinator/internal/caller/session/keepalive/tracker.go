@@ -75,7 +75,8 @@ func New() *Tracker {
 // cannot revive an expired lease.
 func (t *Tracker) Renewed(send clock.Instant) (recovered bool) {
 	if !t.hasRenewed || send > t.renewedAt {
-		t.renewedAt, t.hasRenewed = send, true
+		t.renewedAt = send
+		t.hasRenewed = true
 	}
 	return t.ClearFailure()
 }
@@ -123,7 +124,8 @@ func (t *Tracker) Hold(seq statemachine.Seq, ttl, maxHold time.Duration, grantSe
 		return 0
 	}
 	l := t.maxHolds[seq]
-	l.held, l.end = true, grantSend.Add(Validity(maxHold))
+	l.held = true
+	l.end = grantSend.Add(Validity(maxHold))
 	t.deadlines.insert(l)
 	return l.end
 }
@@ -172,7 +174,8 @@ func (t *Tracker) dropMaxHold(l *maxHoldEntry) {
 	}
 	delete(t.maxHolds, l.seq)
 	if len(t.maxHolds) == 0 {
-		t.maxHolds, t.deadlines = map[statemachine.Seq]*maxHoldEntry{}, nil
+		t.maxHolds = map[statemachine.Seq]*maxHoldEntry{}
+		t.deadlines = nil
 	}
 }
 
