@@ -104,8 +104,8 @@ func TestDial_BadWelcome(t *testing.T) {
 		err      string
 		rejected bool
 	}{
-		"version":            {wire.Welcome{Version: 9}, "client has protocol version 3, member has 9", true},
-		"version_and_format": {map[string]int{"Version": 9, "Cluster": 1}, "client has protocol version 3, member has 9", true},
+		"version":            {wire.Welcome{Version: 9}, "client has protocol version 1, member has 9", true},
+		"version_and_format": {map[string]int{"Version": 9, "Cluster": 1}, "client has protocol version 1, member has 9", true},
 		"refused":            {wire.Welcome{Version: wire.Version, Error: "busy"}, "busy", false},
 		"cluster":            {wire.Welcome{Version: wire.Version}, "invalid cluster", false},
 		"malformed":          {"welcome", "protocol violation", false},
