@@ -50,7 +50,7 @@ func Dial(ctx context.Context, dialer transport.StreamDialer, address string, se
 	}
 	stop := context.AfterFunc(ctx, func() { _ = stream.Close() })
 	var w wire.Welcome
-	if err = wire.Send(stream, wire.Hello{wire.Version, secret, instance}); err == nil {
+	if err = wire.Send(stream, wire.Hello{Version: wire.Version, Secret: secret, Instance: instance}); err == nil {
 		err = wire.Receive(stream, wire.MaxRequestBytes, &w)
 	}
 	switch {
