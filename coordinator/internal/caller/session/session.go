@@ -127,7 +127,8 @@ func (s *Session) Abandon(ref Ref, now clock.Instant) { s.end(ref, abandon, now)
 
 func (s *Session) end(ref Ref, by endKind, now clock.Instant) {
 	s.expire(now)
-	switch r := s.byRef[ref]; {
+	r := s.byRef[ref]
+	switch {
 	case r == nil:
 		s.emit(Finished{Ref: ref})
 	case r.phase == requested && s.batcher.Withdraw(r.seq):
@@ -212,7 +213,8 @@ func (s *Session) Close(now clock.Instant) {
 		clear(s.bySeq)
 		clear(s.nextWaiters)
 		clear(s.handoffs)
-		s.leases, s.idle = 0, idleLeases{}
+		s.leases = 0
+		s.idle = idleLeases{}
 		s.barriers = nil
 		s.keepalive = keepalive.New()
 	}
@@ -436,7 +438,9 @@ func (s *Session) startRelease(r *request, by endKind) {
 		by = cancel // the group may still have r queued, and Release ignores waiters
 	}
 	s.untrack(r)
-	r.phase, r.endBy, r.after = releasing, by, s.lastSeq
+	r.phase = releasing
+	r.endBy = by
+	r.after = s.lastSeq
 	s.batcher.Add(r.endCommand())
 }
 
@@ -491,8 +495,10 @@ func (s *Session) remove(r *request) {
 	}
 	if len(s.bySeq) == 0 {
 		// Go maps do not shrink, so replace them.
-		s.byRef, s.bySeq = map[Ref]*request{}, map[statemachine.Seq]*request{}
-		s.nextWaiters, s.handoffs = map[statemachine.Seq]*nextWaiter{}, map[statemachine.Seq][]*request{}
+		s.byRef = map[Ref]*request{}
+		s.bySeq = map[statemachine.Seq]*request{}
+		s.nextWaiters = map[statemachine.Seq]*nextWaiter{}
+		s.handoffs = map[statemachine.Seq][]*request{}
 	}
 }
 

@@ -25,10 +25,6 @@ func (cfg *Config) bootstrap(s datadir.State) catalog.Bootstrap {
 	return b
 }
 
-// joinOnly reports whether the node must not bootstrap a cluster. Join does not apply to
-// a migration, which has not lost the epoch.
-func (cfg *Config) joinOnly(s datadir.State) bool { return cfg.Join && s.Migrated == nil }
-
 // accepts reports whether c should replace the stored catalog, or supersedes it.
 func (cfg *Config) accepts(s datadir.State, c *catalog.Catalog) bool {
 	if s.Catalog != nil {
@@ -96,7 +92,7 @@ func (cs *catalogStore) advanceBootstrap(s datadir.State) (*catalog.Catalog, err
 	if s.Catalog != nil {
 		return s.Catalog.Confirm(cs.gate.Reports())
 	}
-	if cs.cfg.joinOnly(s) {
+	if cs.cfg.Join {
 		return nil, errors.New("waiting to reach a member of a running cluster")
 	}
 	b := cs.cfg.bootstrap(s)

@@ -107,13 +107,6 @@ func (a *administrator) change(ctx context.Context, ch catalog.Change) error {
 // revoke commits c in the group of its key.
 func (a *administrator) revoke(ctx context.Context, c statemachine.Revoke) error {
 	group := routing.Group(c.Key, len(a.id.State().Catalog.Groups))
-	var version statemachine.Version
-	if err := a.raft.node().Read(ctx, group, func(m *statemachine.Machine) { version = m.Meta().Version }); err != nil {
-		return err
-	}
-	if version < statemachine.OptionsVersion {
-		return protocol.ErrOldGroup
-	}
 	if err := a.raft.node().Commit(ctx, group, c); err != nil {
 		return err
 	}

@@ -64,7 +64,7 @@ func (rp *reporter) report() catalog.Report {
 	if s.Catalog == nil {
 		b := rp.cfg.bootstrap(s)
 		r.Epoch = b.Epoch
-		if !rp.cfg.joinOnly(s) {
+		if !rp.cfg.Join {
 			r.Bootstrap = &b
 			r.Retired = s.Retired
 		}
