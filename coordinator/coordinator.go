@@ -95,7 +95,7 @@ func (c *Coordinator) loadTLS(ctx context.Context, cfg transport.TLS, self trans
 }
 
 // start starts the router, which creates the groups once it knows the cluster. If
-// start fails, it closes host.
+// start fails, it closes host, with the same time limit as Close.
 func (c *Coordinator) start(host protocol.Host, dialer transport.StreamDialer, seeds []string) error {
 	c.host = host
 	v := c.newView()
@@ -113,7 +113,7 @@ func (c *Coordinator) start(host protocol.Host, dialer transport.StreamDialer, s
 	})
 	c.current.Store(v)
 	if err := v.router.Start(); err != nil {
-		return errors.Join(err, v.close())
+		return errors.Join(err, c.stopWithTimeout(false))
 	}
 	close(v.started)
 	if host == nil {

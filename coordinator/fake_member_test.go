@@ -136,3 +136,28 @@ func spawnAcquire(ctx context.Context, c *Coordinator, keys []string, opts ...Ac
 type recorder []Event
 
 func (r *recorder) Observe(e Event) { *r = append(*r, e) }
+
+// stalledHost fails to start, and then blocks in Close like a member whose disk is stalled.
+type stalledHost struct {
+	*fakehost.Host
+	resume chan struct{}
+}
+
+func (stalledHost) Start(protocol.Listener) error { return errInjected }
+
+func (h stalledHost) Close() error {
+	<-h.resume
+	return nil
+}
+
+func TestStart_FailsInTimeWhileDiskIsStalled(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		host := stalledHost{fakehost.NewSized(0, 1, 1).Hosts[1], make(chan struct{})}
+		defer close(host.resume)
+		c := newCoordinator(ClientConfig{}.withDefaults(), statemachine.Process{Node: 1}, hooks.From(t.Context()))
+		defer c.events.close()
+		err := c.start(host, nil, nil)
+		require.ErrorIs(t, err, errInjected)
+		require.ErrorContains(t, err, "still stopping")
+	})
+}
