@@ -22,6 +22,11 @@ import (
 
 const (
 	exchangeTimeout = 5 * time.Second
+	// idleMargin is how long after a missed probe Serve closes a stream.
+	idleMargin = 10 * exchangeTimeout
+	// pollRetries is the time between the exchanges of a node that is not a member, in
+	// multiples of Config.RetryInterval.
+	pollRetries = 4
 	// firstRedialDelay follows the loss of a stream. It doubles up to Config.RetryInterval.
 	firstRedialDelay = 500 * time.Microsecond
 	// exchangeSpacing combines the changes that occur in a burst. It grows with the size of
@@ -47,7 +52,8 @@ type message struct {
 // send adds this node's report to m and writes it.
 func (g *Gate) send(stream transport.Stream, m message) error {
 	g.mu.RLock()
-	m.Start, m.Report = g.cfg.Identity.Start, g.self
+	m.Start = g.cfg.Identity.Start
+	m.Report = g.self
 	g.mu.RUnlock()
 	frame, _ := json.Marshal(m) // every field can be encoded
 	return stream.Send(frame)
@@ -98,21 +104,25 @@ func (g *Gate) catalogFor(theirs catalog.Report) *catalog.Catalog {
 // Serve responds to a node's requests until the stream fails.
 func (g *Gate) Serve(stream transport.Stream) {
 	node := catalog.NodeID(stream.Peer().Node)
-	// A member that removes this node closes its stream without sending that catalog.
+	// When a member stores a catalog that removes this node, it stops treating the node as a peer
+	// and closes this stream without sending that catalog. The node would learn of its removal
+	// only at its next probe. So it asks the member whenever the stream ends.
 	defer g.wake(node)
 	// When this node stops, closing the stream tells the peer at once.
 	if g.ctx.Err() == nil {
 		defer context.AfterFunc(g.ctx, func() { _ = stream.Close() })()
 	}
 	for {
-		idle := time.AfterFunc(g.cfg.ProbeInterval+10*exchangeTimeout, func() { _ = stream.Close() })
+		idle := time.AfterFunc(g.cfg.ProbeInterval+idleMargin, func() { _ = stream.Close() })
 		request, err := g.receive(stream)
-		if idle.Stop(); err != nil {
+		idle.Stop()
+		if err != nil {
 			return
 		}
 		response := message{Catalog: g.catalogFor(request.Report)}
 		if r := g.checkStart(node, request.Report.Directory, request.Start); r != nil {
-			response.Code, response.Reason = r.Code, r.Reason
+			response.Code = r.Code
+			response.Reason = r.Reason
 		} else {
 			g.observeRequest(node, request.Report)
 		}
@@ -176,7 +186,8 @@ func (g *Gate) Publish(self catalog.Report) {
 
 // wantedPeers returns the nodes to contact, with the first address to try.
 func (g *Gate) wantedPeers() map[catalog.NodeID]string {
-	s, addresses := g.cfg.Identity.State(), map[catalog.NodeID]string{}
+	s := g.cfg.Identity.State()
+	addresses := map[catalog.NodeID]string{}
 	failing := 0
 	if s.Catalog != nil {
 		for _, m := range s.Catalog.Members {
@@ -186,7 +197,9 @@ func (g *Gate) wantedPeers() map[catalog.NodeID]string {
 			}
 		}
 	}
-	// If no member responds, all may have been removed while this node was down.
+	// Suppose that all the members in this node's catalog were removed while it was down. None
+	// responds, so the node would never learn of their successors. In that case, as before it has
+	// joined, it also contacts the configured addresses, which the operator can update.
 	if !s.Bound || failing > 0 && failing >= len(addresses)-1 {
 		maps.Copy(addresses, g.cfg.Addresses)
 	}
@@ -211,15 +224,20 @@ func (g *Gate) observeRequest(node catalog.NodeID, theirs catalog.Report) {
 		return
 	}
 	if p.response == nil || g.rank(node, theirs) > g.rank(node, *p.response) {
-		p.advertised, p.redial = theirs.Address, p.response != nil || p.rejected != nil
+		p.advertised = theirs.Address
+		p.redial = p.response != nil || p.rejected != nil
 	}
 	wait.Notify(p.wakeup)
 }
 
-// rank orders processes that have the same node ID, as when an old disk returns.
+// rank orders processes that have the same node ID. Suppose that a member was replaced, and its
+// old disk returns at the old address. Both processes then send requests, but this node keeps
+// one stream per node ID. It prefers the directory in the catalog, then one that could still be
+// admitted, and last one that has been bound before and so never will be.
 func (g *Gate) rank(node catalog.NodeID, r catalog.Report) int {
 	c := g.cfg.Identity.State().Catalog
-	switch m, _ := c.Member(node); {
+	m, _ := c.Member(node)
+	switch {
 	case r.Directory == m.Directory:
 		return 2
 	case !r.Bound:
@@ -345,13 +363,15 @@ func (g *Gate) exchangeLoop(ctx context.Context, p *peer, stream transport.Strea
 		case response = <-responses:
 		case <-ctx.Done():
 		}
-		if timeout.Stop(); ctx.Err() != nil {
+		timeout.Stop()
+		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
 		if err := g.handleResponse(p, address, response); err != nil {
 			return err
 		}
-		if request.Catalog = g.catalogFor(response.Report); request.Catalog != nil && request.Catalog != sent {
+		request.Catalog = g.catalogFor(response.Report)
+		if request.Catalog != nil && request.Catalog != sent {
 			sent = request.Catalog
 			continue
 		}
@@ -393,13 +413,14 @@ func (g *Gate) interval() time.Duration {
 	if g.cfg.Identity.State().Admitted() {
 		return g.cfg.ProbeInterval
 	}
-	return min(4*g.cfg.RetryInterval, g.cfg.ProbeInterval)
+	return min(pollRetries*g.cfg.RetryInterval, g.cfg.ProbeInterval)
 }
 
 func (g *Gate) handleResponse(p *peer, address string, m message) error {
 	node := uint64(p.node)
-	// This check comes first, because a peer with an old directory has unreliable records
-	// and must not stop a healthy node.
+	// Check the peer's start before believing its rejection, which can stop this node. If the peer
+	// runs from a copy of its directory, its records of other nodes may come from a different
+	// history. One restored member could then stop every healthy member that it talks to.
 	if r := g.checkStart(p.node, m.Report.Directory, m.Start); r != nil {
 		return about(node, address, r)
 	}
@@ -459,7 +480,8 @@ func (g *Gate) checkDirectory(node catalog.NodeID, theirs catalog.Report) *trans
 func (g *Gate) record(p *peer, address string, response *catalog.Report, err error) {
 	if down := isDown(err); down != p.down {
 		var closed time.Time
-		if p.down = down; down {
+		p.down = down
+		if down {
 			closed = p.closed
 		}
 		g.cfg.OnDown(p.node, closed)
@@ -474,17 +496,23 @@ func (g *Gate) record(p *peer, address string, response *catalog.Report, err err
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if address = cmp.Or(address, p.address); address != p.address || (err == nil) != (p.err == nil) || !reflect.DeepEqual(report, p.report) {
+	address = cmp.Or(address, p.address)
+	if address != p.address || (err == nil) != (p.err == nil) || !reflect.DeepEqual(report, p.report) {
 		g.cfg.OnChange()
 	}
 	if p.err == nil {
 		p.failing = time.Now()
 	}
-	p.address, p.response, p.report, p.err, p.finished = address, response, report, err, p.started
+	p.address = address
+	p.response = response
+	p.report = report
+	p.err = err
+	p.finished = p.started
 	p.rejected = rejected
 	p.exchanged.Broadcast()
 
-	switch log := g.cfg.Logger; {
+	log := g.cfg.Logger
+	switch {
 	case err == nil && p.logged != "":
 		p.logged = ""
 		log.Info("peer connection restored", "peer", p.node, "address", address)

@@ -84,7 +84,8 @@ func (g *Gate) Close() {
 // Admit implements transport.Endpoint.Admit for Raft connections. Directory IDs are
 // random, so it also rejects the members of other clusters.
 func (g *Gate) Admit(p transport.Peer) error {
-	node, dir := catalog.NodeID(p.Node), datadir.DirectoryID(p.Directory)
+	node := catalog.NodeID(p.Node)
+	dir := datadir.DirectoryID(p.Directory)
 	if node == g.node || !g.cfg.Identity.State().Catalog.Admits(node, dir) {
 		return reject(protocol.CodeDirectory, "data directory %s of node %d is not in the catalog", dir, node)
 	}
@@ -95,6 +96,11 @@ func (g *Gate) Admit(p transport.Peer) error {
 }
 
 // checkStart durably records a start of an admitted directory, or rejects it.
+//
+// The record must be durable before the peer is accepted. Suppose that this node accepts start 8
+// of a peer, counts its acknowledgments, and crashes without the record. The peer is then
+// restored from a copy that was made before start 8. This node would accept it, although it has
+// forgotten those acknowledgments.
 func (g *Gate) checkStart(node catalog.NodeID, dir catalog.DirectoryID, start datadir.Start) (rejected *transport.RejectedError) {
 	if g.ctx.Err() != nil {
 		return reject(protocol.CodeFailed, "node %d has stopped", g.node)
@@ -103,7 +109,8 @@ func (g *Gate) checkStart(node catalog.NodeID, dir catalog.DirectoryID, start da
 		return nil
 	}
 	err := g.cfg.Identity.Update(func(s *datadir.State) bool {
-		switch before := s.Peers[dir]; {
+		before := s.Peers[dir]
+		switch {
 		case start == before:
 		case start.Incarnation < before.Incarnation:
 			rejected = reject(protocol.CodeStaleDataDir, "node %d runs from an old copy of its data directory: incarnation %d is older than %d",
@@ -140,14 +147,20 @@ var (
 func (g *Gate) Receive(from transport.Peer, kind transport.Kind, frame []byte) error {
 	g.receiving.RLock()
 	defer g.receiving.RUnlock()
-	switch s := g.cfg.Identity.State(); {
+	s := g.cfg.Identity.State()
+	switch {
 	case g.ctx.Err() != nil:
 		return errStopped
 	case s.Peers[datadir.DirectoryID(from.Directory)].BootID != from.BootID:
 		return errOldStart
-	case g.raft == nil || s.Started == 0: // a replica must not vote before its start is on record
+	case g.raft == nil || s.Started == 0:
+		// Started records that the replicas have a log. Suppose that one voted before that, and
+		// the node then crashed and lost the log. The next start would take the replica for a new
+		// one, which could vote a second time in the same term.
 		if kind == transport.KindRaft {
-			return nil // Raft resends messages sooner than it redials
+			// Drop the frame but keep the connection. After an error the sender would wait before
+			// it dials again, which takes longer than Raft needs to repeat a lost message.
+			return nil
 		}
 		return errNotStarted
 	}
