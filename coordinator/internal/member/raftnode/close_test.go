@@ -72,7 +72,7 @@ func TestClose(t *testing.T) {
 			closers.Go(func() {
 				require.NoError(t, p.node.Close())
 				select {
-				case <-p.node.stopped:
+				case <-p.node.engine.stopped:
 				default:
 					require.Fail(t, "Close returned before Dragonboat stopped")
 				}

@@ -21,33 +21,14 @@ import (
 //
 // So B sends D its term, its commit index and the term of the entry at that index. D
 // passes them to Dragonboat as a Replicate message without entries. D then applies entry
-// 8, campaigns and wins. This is safe for three reasons:
-//
-//   - Dragonboat raises the commit index only if D's entry at that index has the same
-//     term. By Raft's Log Matching property, D's log then equals B's up to that index,
-//     and all of those entries are committed.
-//   - The message carries B's term, which is at least the term in which the entry was
-//     committed. Dragonboat adopts a higher term and ignores a message with a lower one.
-//     D therefore follows only leaders that have the entry. Without the term, D could
-//     still follow a deposed leader that has other entries at those indexes. Dragonboat
-//     answers a Replicate message from below its commit index by acknowledging that
-//     index, without comparing entries. The deposed leader would count D toward a quorum
-//     for entries that D does not have.
-//   - The message names no sender. D does not take B for the leader, and its response
-//     goes nowhere, so no leader counts it.
+// 8, campaigns and wins. messageRules.learnCommit explains why this is safe.
 
 // announceCommitAfter is the number of consecutive checks without a leader after which
-// a replica announces its commit index. watchGroups checks once per election timeout, and
+// a replica announces its commit index. groupWatcher checks once per election timeout, and
 // the replica announces at every further check until it knows a leader. An announcement
 // restarts the election timer of a replica that learns from it, so announcing at the first
 // check could delay an ordinary election.
 const announceCommitAfter = 2
-
-// isCommitAnnouncement reports whether m was sent by announceCommit. Dragonboat's own
-// NoOP messages carry only a term.
-func isCommitAnnouncement(m raftpb.Message) bool {
-	return m.Type == raftpb.NoOP && m.Commit != 0
-}
 
 // observeSaved records the term and commit index that the log store has saved.
 func (gs groupTable) observeSaved(updates []raftpb.Update) {
@@ -61,7 +42,7 @@ func (gs groupTable) observeSaved(updates []raftpb.Update) {
 }
 
 // announceCommit adds to out an announcement for each reachable replica of r's group.
-func (n *Node) announceCommit(r *replica, out outbox) {
+func (w *groupWatcher) announceCommit(r *replica, out outbox) {
 	state := r.saved.Load()
 	if state == nil || state.Commit == 0 {
 		return
@@ -75,32 +56,8 @@ func (n *Node) announceCommit(r *replica, out outbox) {
 		return // the log has just changed; the next check tries again
 	}
 	for _, peer := range r.layout().Replicas {
-		if !n.unreachable(peer.ID) {
-			out.add(r, peer.ID, raftpb.Message{Type: raftpb.NoOP, Term: state.Term, Commit: state.Commit, LogTerm: entryTerm})
+		if !w.health.unreachable(peer.ID) {
+			out.add(r, peer.ID, newCommitAnnouncementMessage(*state, entryTerm))
 		}
 	}
-}
-
-// learnCommit returns the message that makes r adopt an announced commit index. It
-// returns false if r would learn nothing.
-func (r *replica) learnCommit(announcement raftpb.Message) (raftpb.Message, bool) {
-	index := announcement.Commit
-	if state := r.saved.Load(); state == nil || state.Commit >= index {
-		return raftpb.Message{}, false
-	}
-	// Dragonboat considers an entry that it lacks to have term 0. A LogTerm of 0 would match
-	// such an entry, and Dragonboat would panic on a commit index past the end of its log.
-	entryTerm, err := r.raftLog.Term(index)
-	if err != nil || entryTerm == 0 || entryTerm != announcement.LogTerm {
-		return raftpb.Message{}, false
-	}
-	return raftpb.Message{
-		Type:     raftpb.Replicate,
-		ShardID:  uint64(r.group),
-		To:       uint64(r.id),
-		Term:     announcement.Term,
-		LogIndex: index,
-		LogTerm:  entryTerm,
-		Commit:   index,
-	}, true
 }

@@ -104,7 +104,7 @@ func TestInbound_CommitAnnouncement(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := newTestInbound()
-			c.groups.observeSaved([]raftpb.Update{{ShardID: 2, ReplicaID: 1, State: raftpb.State{Term: 4, Commit: 7}}})
+			c.rules.groups.observeSaved([]raftpb.Update{{ShardID: 2, ReplicaID: 1, State: raftpb.State{Term: 4, Commit: 7}}})
 			announcement := raftpb.Message{Type: raftpb.NoOP, ShardID: 2, From: 2, To: 1, Term: 6, Commit: test.commit, LogTerm: test.entryTerm}
 			require.NoError(t, c.Receive(node2, transport.KindRaft, frameOf(t, announcement)))
 

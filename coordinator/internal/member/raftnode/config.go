@@ -158,18 +158,37 @@ func engineWorkers(cpus, groups int) uint64 { return uint64(max(1, min(cpus/2, g
 // FS is Dragonboat's file system interface.
 type FS = config.IFS
 
+// timing derives time limits from the election timeout.
+type timing struct{ election time.Duration }
+
+func (c Config) timing() timing { return timing{election: c.ElectionTimeout} }
+
 // tick returns Dragonboat's tick interval, a whole number of milliseconds.
-func (c Config) tick() time.Duration {
-	return max((c.ElectionTimeout / electionTicks).Truncate(time.Millisecond), time.Millisecond)
+func (t timing) tick() time.Duration {
+	return max((t.election / electionTicks).Truncate(time.Millisecond), time.Millisecond)
 }
 
-func (c Config) hostConfig(groups groupTable, events *listener, failover *failoverLoop) config.NodeHostConfig {
-	workers := engineWorkers(runtime.GOMAXPROCS(0), len(groups))
-	host := config.NodeHostConfig{
+// minTimeout returns the shortest timeout of a request to Dragonboat.
+func (t timing) minTimeout() time.Duration { return 2 * t.tick() }
+
+// requestTimeout returns the timeout of this package's own proposals and reads, which is
+// also the leader loop's retry interval. It is longer than an election.
+func (t timing) requestTimeout() time.Duration { return 2 * t.election }
+
+// readRetryDelay returns the time between the attempts of a failed read barrier.
+func (t timing) readRetryDelay() time.Duration { return t.election / 10 }
+
+// outcomeGrace is how long to wait for Dragonboat to report a timeout. The report
+// can be three ticks late, or never come if a hung disk stops the ticks.
+func (t timing) outcomeGrace() time.Duration { return max(time.Second, 4*t.tick()) }
+
+func (c Config) hostConfig(events *listener, raft *raftTransport) config.NodeHostConfig {
+	workers := engineWorkers(runtime.GOMAXPROCS(0), len(c.Catalog.Groups))
+	return config.NodeHostConfig{
 		DeploymentID:        c.deploymentID(),
 		NodeHostID:          hostID(uint64(c.Node)).String(),
 		NodeHostDir:         c.Dir,
-		RTTMillisecond:      uint64(c.tick().Milliseconds()),
+		RTTMillisecond:      uint64(c.timing().tick().Milliseconds()),
 		RaftAddress:         c.Address, // peers know this node by its NodeHostID
 		RaftEventListener:   events,
 		SystemEventListener: events,
@@ -188,14 +207,10 @@ func (c Config) hostConfig(groups groupTable, events *listener, failover *failov
 				CloseShards:    closeShards,
 			},
 			NodeRegistryFactory: &registry{c.Resolve},
-			TransportFactory: &transportFactory{
-				network: c.Network, address: c.Address, failover: failover,
-				node: c.Node, resolve: c.Resolve, groups: groups, election: c.ElectionTimeout, onRollback: c.OnRollback,
-			},
-			FS: c.FS,
+			TransportFactory:    raft,
+			FS:                  c.FS,
 		},
 	}
-	return host
 }
 
 func (c Config) replicaConfig(group statemachine.GroupID, id catalog.ReplicaID) config.Config {

@@ -65,7 +65,7 @@ func TestConfig_Tick(t *testing.T) {
 		time.Millisecond:       time.Millisecond,
 		3 * time.Second:        300 * time.Millisecond,
 	} {
-		require.Equal(t, tick, Config{ElectionTimeout: election}.tick(), "%v", election)
+		require.Equal(t, tick, Config{ElectionTimeout: election}.timing().tick(), "%v", election)
 	}
 }
 
@@ -90,6 +90,6 @@ func TestConfig_OutcomeGrace(t *testing.T) {
 		10 * time.Second:       4 * time.Second,
 		time.Minute:            24 * time.Second,
 	} {
-		require.Equal(t, grace, Config{ElectionTimeout: election}.outcomeGrace(), "%v", election)
+		require.Equal(t, grace, Config{ElectionTimeout: election}.timing().outcomeGrace(), "%v", election)
 	}
 }

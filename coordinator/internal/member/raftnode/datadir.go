@@ -250,29 +250,30 @@ func checksum(content []byte) []byte {
 
 // checkLog rejects an empty Raft directory if replicas have run in it. It must run
 // before prepareDirectory creates the metadata files.
-func (n *Node) checkLog() error {
-	if _, err := os.Lstat(filepath.Join(n.cfg.Dir, deploymentFile)); errors.Is(err, fs.ErrNotExist) && n.cfg.Started > 0 {
-		return fmt.Errorf("%w: %s has no log, but the node has run before", ErrTorn, n.cfg.Dir)
+func checkLog(cfg Config) error {
+	_, err := os.Lstat(filepath.Join(cfg.Dir, deploymentFile))
+	if errors.Is(err, fs.ErrNotExist) && cfg.Started > 0 {
+		return fmt.Errorf("%w: %s has no log, but the node has run before", ErrTorn, cfg.Dir)
 	}
 	return nil // other errors surface when the file is read
 }
 
-func (n *Node) missingLogError(r *replica) error {
+func missingLogError(dir string, r *replica) error {
 	return fmt.Errorf("%w: group %d: %s has no log, but the node has run before (store applied up to index %d)",
-		ErrTorn, r.group, n.cfg.Dir, r.counters.applied.Load())
+		ErrTorn, r.group, dir, r.counters.applied.Load())
 }
 
 // checkStore rejects a store that is missing entries already compacted from the
 // log. Dragonboat would panic in that case.
 //
-// It runs after Dragonboat has read the log and before replica.Open returns.
-func (n *Node) checkStore(r *replica) error {
+// It runs after Dragonboat has read the log and before stateMachine.Open returns.
+func checkStore(dir string, r *replica) error {
 	snapshot := r.raftLog.Snapshot()
 	applied := r.counters.applied.Load()
 	if snapshot.OnDiskIndex <= applied {
 		return nil
 	}
-	hasState, err := snapshotHasState(n.cfg.Dir, snapshot)
+	hasState, err := snapshotHasState(dir, snapshot)
 	if err != nil {
 		return fmt.Errorf("%w: group %d: %w", ErrTorn, r.group, err)
 	}
@@ -280,7 +281,7 @@ func (n *Node) checkStore(r *replica) error {
 		return nil // a snapshot from a peer, which Dragonboat installs again
 	}
 	return fmt.Errorf("%w: group %d: the store has applied up to index %d, but the log in %s begins after %d",
-		ErrTorn, r.group, statemachine.Index(applied), n.cfg.Dir, snapshot.OnDiskIndex)
+		ErrTorn, r.group, statemachine.Index(applied), dir, snapshot.OnDiskIndex)
 }
 
 // stubBytes is the size of a snapshot file without state: header, empty session

@@ -83,7 +83,7 @@ func readStatus(t testing.TB, dir string) raftpb.RaftDataStatus {
 func TestMetadata_MatchesDragonboat(t *testing.T) {
 	cfg := validConfig()
 	cfg.Dir = t.TempDir()
-	host, err := dragonboat.NewNodeHost(cfg.hostConfig(nil, newListener(nil), &failoverLoop{}))
+	host, err := dragonboat.NewNodeHost(bareHostConfig(cfg))
 	require.NoError(t, err)
 	host.Close()
 	own := preparedConfig(t)

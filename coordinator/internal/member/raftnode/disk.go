@@ -69,7 +69,7 @@ func (d *diskMonitor) check() {
 	free, err := n.cfg.Gauge(n.cfg.Dir)
 	if err != nil {
 		if !d.checkFailed {
-			n.log.Warn("cannot determine free disk space", "dir", n.cfg.Dir, "cause", err)
+			n.cfg.Logger.Warn("cannot determine free disk space", "dir", n.cfg.Dir, "cause", err)
 		}
 		d.checkFailed = true
 		return
@@ -85,13 +85,13 @@ func (d *diskMonitor) check() {
 		lowErr := &diskspace.Error{Dir: n.cfg.Dir, FreeBytes: free, NeededBytes: d.level.NeededBytes()}
 		d.low.Store(lowErr)
 		if changed {
-			n.log.Warn("low disk space; transferring leadership",
+			n.cfg.Logger.Warn("low disk space; transferring leadership",
 				"dir", lowErr.Dir, "free_bytes", lowErr.FreeBytes, "needed_bytes", lowErr.NeededBytes)
 		}
 	case changed:
 		d.low.Store(nil)
 		clear(d.backoffs)
-		n.log.Warn("disk space recovered", "dir", n.cfg.Dir, "free_bytes", free)
+		n.cfg.Logger.Warn("disk space recovered", "dir", n.cfg.Dir, "free_bytes", free)
 	}
 }
 
@@ -122,12 +122,12 @@ type transferBackoffs []transferBackoff
 
 // transfer starts the transfers that are due among the selected replicas.
 func (bs transferBackoffs) transfer(ctx context.Context, n *Node, selected func(*replica) bool) {
-	interval := transferRetryElections*n.cfg.ElectionTimeout + n.latency.transferSlack()
+	interval := transferRetryElections*n.cfg.ElectionTimeout + n.health.transferSlack()
 	for r := range n.groups.replicas {
-		if r.transfer.Load() != nil || !selected(r) {
+		if r.transfer.current.Load() != nil || !selected(r) {
 			continue
 		}
-		if _, leads := r.leaderInfo(); bs[r.group-1].due(time.Now(), leads, interval) {
+		if _, leads := r.leader.get(); bs[r.group-1].due(time.Now(), leads, interval) {
 			n.startTransfer(ctx, r)
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/palisade-go/palisade/coordinator/internal/member/raftlog"
+	"github.com/palisade-go/palisade/statemachine"
 )
 
 // Outcomes of an unconfirmed proposal.
@@ -27,6 +28,10 @@ var (
 	// leader that can serve the request.
 	ErrNotReady = errors.New("raftnode: not ready")
 )
+
+func unknownGroupError(group statemachine.GroupID) error {
+	return fmt.Errorf("%w: %d", ErrUnknownGroup, group)
+}
 
 // Errors returned by Open and Update.
 var (

@@ -2,8 +2,11 @@ package raftnode
 
 import (
 	"context"
+	"log/slog"
+	"sync"
 	"time"
 
+	"github.com/palisade-go/palisade/coordinator/internal/clock"
 	"github.com/palisade-go/palisade/coordinator/internal/member/expiry"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -17,13 +20,16 @@ import (
 //	  |                |   +------ new term, or paused -----+  |
 //	  +----------------+------------ lost leadership ----------+
 type leaderLoop struct {
-	node    *Node
+	engine  *engine
+	timing  timing
+	log     *slog.Logger
 	replica *replica
 	term    uint64 // term of the last promotion
 	timer   *time.Timer
 }
 
 func (l *leaderLoop) run(ctx context.Context) {
+	proposer := l.replica.machine.proposer
 	l.timer = time.NewTimer(0)
 	defer l.timer.Stop()
 	for {
@@ -34,31 +40,19 @@ func (l *leaderLoop) run(ctx context.Context) {
 		case <-l.timer.C:
 		}
 		l.timer.Stop()
-		leader, leads := l.replica.leaderInfo()
+		leader, leads := l.replica.leader.get()
 		if !leads {
-			l.demote()
+			proposer.demote()
 			continue // the next leader change wakes the loop
 		}
-		if l.active() && leader.Term != l.term {
-			l.demote()
+		if proposer.active() && leader.Term != l.term {
+			proposer.demote()
 		}
-		if !l.active() && !l.promote(ctx, leader.Term) {
+		if !proposer.active() && !l.promote(ctx, leader.Term) {
 			continue
 		}
 		l.proposeDue()
 	}
-}
-
-func (l *leaderLoop) active() bool {
-	l.replica.proposerMu.Lock()
-	defer l.replica.proposerMu.Unlock()
-	return l.replica.proposer.IsLeader()
-}
-
-func (l *leaderLoop) demote() {
-	l.replica.proposerMu.Lock()
-	defer l.replica.proposerMu.Unlock()
-	l.replica.proposer.Demote()
 }
 
 // promote activates the proposer after a ReadIndex barrier, provided that this
@@ -69,18 +63,16 @@ func (l *leaderLoop) demote() {
 // resulting proposals are either dropped or conditional on the state that this
 // replica saw.
 func (l *leaderLoop) promote(ctx context.Context, term uint64) bool {
-	if err := l.node.barrier(ctx, l.replica, l.node.cfg.ElectionTimeout); err != nil {
-		l.timer.Reset(l.node.cfg.ElectionTimeout / 10)
+	if err := l.engine.barrier(ctx, l.replica, l.timing.election); err != nil {
+		l.timer.Reset(l.timing.readRetryDelay())
 		return false
 	}
-	leader, leads := l.replica.leaderInfo()
+	leader, leads := l.replica.leader.get()
 	if !leads || leader.Term != term {
 		l.timer.Reset(0)
 		return false
 	}
-	l.replica.proposerMu.Lock()
-	defer l.replica.proposerMu.Unlock()
-	l.replica.proposer.Promote(l.replica.clock.Now())
+	l.replica.machine.proposer.promote()
 	l.term = term
 	l.replica.counters.promotions.Add(1)
 	return true
@@ -91,33 +83,79 @@ func (l *leaderLoop) proposeDue() {
 	r := l.replica
 	plan, wait := l.due()
 	if plan.Barrier {
-		l.node.log.Info("leader loop was paused; extending lease deadlines", "group", r.group)
+		l.log.Info("leader loop was paused; extending lease deadlines", "group", r.group)
 		l.timer.Reset(0)
 		return
 	}
 	for _, commands := range plan.Batches {
 		data, err := statemachine.AppendBatch(nil, statemachine.Batch{Commands: commands})
 		if err != nil {
-			l.node.log.Error("cannot encode leader commands", "group", r.group, "cause", err)
+			l.log.Error("cannot encode leader commands", "group", r.group, "cause", err)
 			continue
 		}
 		r.counters.expireProposed.Add(uint64(len(commands)))
 		// The result is not needed: a lost command becomes due again.
-		l.node.Propose(r.group, data, l.node.retryInterval(), func(error) {})
+		l.engine.propose(r.group, data, l.timing.requestTimeout(), func(error) {})
 	}
 	l.timer.Reset(wait)
 }
 
 // due returns the proposer's plan and the time until the next check.
-func (l *leaderLoop) due() (expiry.Plan, time.Duration) {
-	r := l.replica
-	r.mu.RLock()
-	defer r.mu.RUnlock()
-	r.proposerMu.Lock()
-	defer r.proposerMu.Unlock()
-	now := r.clock.Now()
-	plan := r.proposer.Due(now, r.machine)
-	return plan, alignWait(time.Now(), max(plan.Wake.Sub(now), 0))
+func (l *leaderLoop) due() (plan expiry.Plan, wait time.Duration) {
+	machine := l.replica.machine
+	machine.view(func(m *statemachine.Machine) {
+		plan, wait = machine.proposer.due(m)
+		wait = alignWait(time.Now(), wait)
+	})
+	return plan, wait
+}
+
+// lockedProposer is an expiry.Proposer that the apply loop and the leader loop share. It
+// needs its own lock, because the leader loop modifies it while holding stateMachine.mu
+// only for reading.
+type lockedProposer struct {
+	clock clock.Clock
+
+	mu     sync.Mutex
+	expiry *expiry.Proposer
+}
+
+func (p *lockedProposer) active() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.expiry.IsLeader()
+}
+
+func (p *lockedProposer) promote() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.expiry.Promote(p.clock.Now())
+}
+
+func (p *lockedProposer) demote() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.expiry.Demote()
+}
+
+// due returns the plan for m and the time until the plan's next check.
+func (p *lockedProposer) due(m *statemachine.Machine) (expiry.Plan, time.Duration) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	now := p.clock.Now()
+	plan := p.expiry.Due(now, m)
+	return plan, max(plan.Wake.Sub(now), 0)
+}
+
+// sinceRenewal implements Node.SinceRenewal.
+func (p *lockedProposer) sinceRenewal(id statemachine.SessionID) time.Duration {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	at, ok := p.expiry.LastRenewal(id)
+	if !ok {
+		return 0
+	}
+	return p.clock.Now().Sub(at)
 }
 
 // wakeIntervals are the intervals to which periodic checks are aligned, longest

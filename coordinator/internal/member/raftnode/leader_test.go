@@ -123,12 +123,12 @@ func TestLeaderLoop_RequiresBarrier(t *testing.T) {
 		p := start(t, 1).peers[1]
 		p.send(1)
 		synctest.Wait()
-		leader, leads := p.node.replica(1).leaderInfo()
+		leader, leads := p.node.replica(1).leader.get()
 		require.True(t, leads)
 		ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 		defer cancel()
 		promote := func(term uint64) bool {
-			o := &leaderLoop{node: p.node, replica: p.node.replica(1), timer: time.NewTimer(time.Hour)}
+			o := &leaderLoop{engine: p.node.engine, timing: p.node.cfg.timing(), replica: p.node.replica(1), timer: time.NewTimer(time.Hour)}
 			defer o.timer.Stop()
 			return o.promote(ctx, term)
 		}

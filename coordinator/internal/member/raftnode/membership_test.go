@@ -90,7 +90,7 @@ func (p *peer) restart() {
 
 // requireDeleted checks that neither the log nor the state of a replica remains.
 func (p *peer) requireDeleted(id catalog.ReplicaID) {
-	require.False(p.cluster.t, p.node.host.HasNodeInfo(1, uint64(id)))
+	require.False(p.cluster.t, p.node.engine.host.HasNodeInfo(1, uint64(id)))
 	_, err := p.store.ReplicaState(1, uint64(id))
 	require.ErrorIs(p.cluster.t, err, pebblestore.ErrRemoved)
 }
@@ -181,7 +181,7 @@ func TestClampCommit(t *testing.T) {
 				Type: raftpb.Replicate, ShardID: 1, From: test.from, To: 2<<32 | 2, Term: 5, Commit: test.commit,
 				LogIndex: 9, LogTerm: test.logTerm, Entries: []raftpb.Entry{{Index: 10}, {Index: 11}, {Index: 12}},
 			}
-			idleGroups(1).clampCommit(&m)
+			newTestRules(Config{}, idleGroups(1)).clampCommit(&m)
 			require.Equal(t, test.wantCommit, m.Commit)
 			require.Len(t, m.Entries, test.wantEntries)
 		})
@@ -255,7 +255,7 @@ func TestMembership_LateLearner(t *testing.T) {
 			c.delay(election / 20)
 			eventually(t, "catch-up", func() bool {
 				if reading {
-					leader.node.wake(leader.node.replica(1))
+					leader.node.engine.wake(leader.node.replica(1))
 				}
 				return learner.node.Stats(1).AppliedIndex > 0
 			})
@@ -279,7 +279,7 @@ func TestUpdate_DeletesReplica(t *testing.T) {
 		},
 		"crashed before deleting the log": func(t *testing.T, _, p *peer, id catalog.ReplicaID) {
 			require.NoError(t, p.node.Close())
-			require.NoError(t, p.node.replica(1).state.Remove())
+			require.NoError(t, p.node.replica(1).machine.stored.state.Remove())
 			p.stop()
 			p.cluster.setReplicas(p.cluster.replicasExcept(p))
 			require.NoError(t, p.start())

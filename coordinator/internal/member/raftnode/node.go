@@ -1,17 +1,11 @@
 package raftnode
 
 import (
-	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"sync"
-	"time"
-
-	"github.com/lni/dragonboat/v4"
 
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/diskspace"
-	"github.com/palisade-go/palisade/coordinator/internal/member/raftlog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/statemachine"
 )
@@ -19,24 +13,16 @@ import (
 // Node is a Dragonboat NodeHost with at most one replica of each group. It is safe
 // for concurrent use. For requests and status, a nil Node acts as one without replicas.
 type Node struct {
-	cfg      Config
-	log      *slog.Logger
-	host     *dragonboat.NodeHost
-	guard    closeGuard
-	groups   groupTable
-	events   *listener
-	logStore *raftlog.Store
+	cfg       Config
+	groups    groupTable
+	health    *health
+	engine    *engine
+	manager   *replicaManager
+	transfers *transferrer
+	failover  *failoverLoop
+	disk      *diskMonitor
 
-	failover *failoverLoop
-	latency  *latencyMonitor
-
-	closing      chan struct{}  // closed when Close begins
-	stopped      chan struct{}  // closed when Dragonboat has stopped
-	waiters      sync.WaitGroup // goroutines that wait for proposal results
-	workers      sync.WaitGroup // all other goroutines
-	disk         *diskMonitor
-	ctx          context.Context // canceled by stopWorkers
-	stopWorkers  context.CancelFunc
+	workers      sync.WaitGroup // goroutines that end with engine.ctx
 	removeLogger func()
 	closeOnce    sync.Once
 	closeErr     error
@@ -65,9 +51,8 @@ func Open(cfg Config) (*Node, error) {
 	}
 	n := &Node{
 		cfg:          cfg,
-		log:          cfg.Logger,
-		closing:      make(chan struct{}),
-		stopped:      make(chan struct{}),
+		groups:       newGroupTable(cfg),
+		health:       newHealth(cfg),
 		removeLogger: addLogger(cfg.Logger),
 	}
 	if err := n.open(); err != nil {
@@ -80,65 +65,59 @@ func Open(cfg Config) (*Node, error) {
 	return n, nil
 }
 
+// open starts Dragonboat, connects the parts of the Node and starts their goroutines.
 func (n *Node) open() error {
-	n.groups = newGroupTable(n.cfg)
-	n.events = newListener(n.groups)
-	n.failover = &failoverLoop{node: n, wakeup: make(chan struct{}, 1)}
-	n.latency = newLatencyMonitor(n)
-	if err := n.checkLog(); err != nil {
+	cfg := n.cfg
+	if err := checkLog(cfg); err != nil {
 		return err
 	}
-	if err := prepareDirectory(n.cfg); err != nil {
+	if err := prepareDirectory(cfg); err != nil {
 		return err
 	}
-	if err := n.startHost(); err != nil {
+
+	events := newListener(n.groups)
+	rules := newMessageRules(cfg, n.groups, n.health)
+	raft := newRaftTransport(cfg, n.groups, rules)
+	hostConfig := cfg.hostConfig(events, raft)
+	logs := newTimedLogFactory(cfg, hostConfig.Expert.LogDBFactory, n.groups)
+	hostConfig.Expert.LogDBFactory = logs
+	engine, err := startEngine(hostConfig, n.groups, cfg.timing())
+	if err != nil {
 		return err
 	}
-	n.ctx, n.stopWorkers = context.WithCancel(context.Background())
+
+	sender := newSideSender(cfg, raft, &n.workers)
+	n.engine = engine
+	n.manager = &replicaManager{cfg: cfg, groups: n.groups, engine: engine, events: events, logStore: logs.store, workers: &n.workers}
+	n.transfers = &transferrer{engine: engine, health: n.health, timing: cfg.timing()}
+	n.failover = &failoverLoop{
+		groups:   n.groups,
+		health:   n.health,
+		election: cfg.ElectionTimeout,
+		sender:   sender,
+		local:    rules.local,
+		wakeup:   rules.reported,
+	}
 	n.disk = newDiskMonitor(n)
-	if err := n.Update(n.cfg.Catalog); err != nil {
+	watcher := &groupWatcher{groups: n.groups, engine: engine, health: n.health, election: cfg.ElectionTimeout, sender: sender}
+	limiter := &logLimiter{groups: n.groups, engine: engine, store: logs.store, timing: cfg.timing(), log: cfg.Logger}
+	latency := newLatencyMonitor(n, logs.writes, rules.pings, sender)
+	if err := n.Update(cfg.Catalog); err != nil {
 		return errors.Join(err, n.Close())
 	}
-	n.workers.Go(func() { n.events.notifyLoop(n.ctx.Done()) })
-	n.workers.Go(func() { n.disk.run(n.ctx) })
-	n.workers.Go(func() { n.watchGroups(n.ctx) })
-	n.workers.Go(func() { n.failover.run(n.ctx) })
-	n.workers.Go(func() { n.limitLog(n.ctx) })
-	if n.cfg.DetectSlow {
-		n.workers.Go(func() { n.latency.run(n.ctx) })
+
+	ctx := engine.ctx
+	n.workers.Go(func() { events.notifyLoop(ctx.Done()) })
+	n.workers.Go(func() { n.disk.run(ctx) })
+	n.workers.Go(func() { watcher.run(ctx) })
+	n.workers.Go(func() { n.failover.run(ctx) })
+	n.workers.Go(func() { limiter.run(ctx) })
+	if cfg.DetectSlow {
+		n.workers.Go(func() { latency.run(ctx) })
 	}
-	n.discoverLeaders(n.ctx)
+	watcher.discoverLeaders(ctx)
 	return nil
 }
-
-func (n *Node) startHost() error {
-	cfg := n.cfg.hostConfig(n.groups, n.events, n.failover)
-	cfg.Expert.LogDBFactory = timedLogFactory{cfg.Expert.LogDBFactory, n}
-	if err := setStepWorkers(n.cfg.Dir, cfg.Expert.Engine.ExecShards); err != nil {
-		return err
-	}
-	err := catchPanic(func() (err error) {
-		n.host, err = dragonboat.NewNodeHost(cfg)
-		return err
-	})
-	if err == nil && n.host == nil {
-		// NewNodeHost swallows a panic whose value is not an error.
-		err = errors.New("NewNodeHost failed without an error")
-	}
-	// Dragonboat has checked the number. Restoring it lets an earlier version open the directory.
-	restoreErr := setStepWorkers(n.cfg.Dir, storedStepWorkers)
-	if err != nil {
-		return startError(n.cfg.Dir, err)
-	}
-	if restoreErr != nil {
-		return errors.Join(restoreErr, n.stopHost())
-	}
-	return nil
-}
-
-// retryInterval returns the timeout and retry interval of the leader loop's
-// proposals. It is longer than an election.
-func (n *Node) retryInterval() time.Duration { return 2 * n.cfg.ElectionTimeout }
 
 // replica returns the replica of a group, or nil.
 func (n *Node) replica(group statemachine.GroupID) *replica {
@@ -155,7 +134,7 @@ func (n *Node) Leader(group statemachine.GroupID) protocol.LeaderInfo {
 	if r == nil {
 		return protocol.LeaderInfo{}
 	}
-	leader, _ := r.leaderInfo()
+	leader, _ := r.leader.get()
 	return leader
 }
 
@@ -172,13 +151,9 @@ func (n *Node) Close() error {
 }
 
 func (n *Node) close() error {
-	close(n.closing)
-	n.stopWorkers()
-	n.guard.close()
+	n.engine.drain()
 	n.workers.Wait()
-	err := n.stopHost()
-	close(n.stopped)
-	n.waiters.Wait()
+	err := n.engine.stop(n.cfg.Dir)
 	for _, g := range n.groups {
 		g.notifier.stop()
 	}
@@ -187,58 +162,4 @@ func (n *Node) close() error {
 	}
 	n.removeLogger()
 	return err
-}
-
-// stopHost closes the NodeHost. It must be the last call into Dragonboat.
-func (n *Node) stopHost() error {
-	err := catchPanic(func() error {
-		n.host.Close()
-		return nil
-	})
-	if err != nil {
-		return fmt.Errorf("%w: close log in %s: %w", ErrEngine, n.cfg.Dir, err)
-	}
-	return nil
-}
-
-// catchPanic runs call and converts a panic into an error.
-func catchPanic(call func() error) (err error) {
-	defer func() {
-		switch p := recover().(type) {
-		case nil:
-		case error:
-			err = p
-		default:
-			err = fmt.Errorf("%v", p)
-		}
-	}()
-	return call()
-}
-
-// closeGuard keeps calls into Dragonboat from racing with NodeHost.Close, which
-// frees resources without locking. A caller that holds the guard while it waits for
-// a result must stop waiting when Node.ctx ends.
-type closeGuard struct {
-	mu     sync.RWMutex
-	closed bool
-}
-
-// enter reports whether Dragonboat may be called. If so, the caller must call
-// leave.
-func (g *closeGuard) enter() bool {
-	g.mu.RLock()
-	if g.closed {
-		g.mu.RUnlock()
-		return false
-	}
-	return true
-}
-
-func (g *closeGuard) leave() { g.mu.RUnlock() }
-
-// close rejects new calls and waits for those in progress.
-func (g *closeGuard) close() {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.closed = true
 }

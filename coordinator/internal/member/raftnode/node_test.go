@@ -392,7 +392,7 @@ func (d *slowDisk) Create(name string, category vfs.DiskWriteCategory) (vfs.File
 // awaitIdle waits until the apply loop is idle.
 func awaitIdle(t *testing.T, r *replica) {
 	require.Eventually(t, func() bool {
-		_, busy := r.applying.Since()
+		_, busy := r.machine.applying.Since()
 		return !busy
 	}, testTimeout, time.Millisecond)
 }

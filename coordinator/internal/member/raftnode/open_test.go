@@ -89,7 +89,7 @@ func TestOpen_Errors(t *testing.T) {
 
 	t.Run("directory of Dragonboat's default log store", func(t *testing.T) {
 		p := start(t, 1).peers[1]
-		hostConfig := p.node.cfg.hostConfig(nil, newListener(nil), &failoverLoop{})
+		hostConfig := bareHostConfig(p.node.cfg)
 		hostConfig.Expert.LogDBFactory, hostConfig.Expert.LogDB = nil, config.GetTinyMemLogDBConfig()
 		hostConfig.Expert.LogDB.Shards = logStores
 		p.stop()
@@ -337,4 +337,9 @@ func TestStartError_WrapsCause(t *testing.T) {
 	require.ErrorIs(t, err, ErrEngine)
 	require.ErrorIs(t, err, cause)
 	require.ErrorContains(t, err, "d: something new")
+}
+
+// bareHostConfig returns the configuration of a NodeHost that runs no replica.
+func bareHostConfig(cfg Config) config.NodeHostConfig {
+	return cfg.hostConfig(newListener(nil), newTestTransport(cfg, nil))
 }

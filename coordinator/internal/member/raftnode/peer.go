@@ -3,14 +3,12 @@ package raftnode
 import (
 	"context"
 	"math/rand/v2"
-	"slices"
 	"sync"
 	"time"
 
 	"github.com/lni/dragonboat/v4/raftio"
 	"github.com/lni/dragonboat/v4/raftpb"
 
-	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/transport"
 )
 
@@ -47,7 +45,7 @@ var _ raftio.IConnection = (*stream)(nil)
 func newStream(ctx context.Context, election time.Duration,
 	dial func(context.Context) (transport.Conn, error), unreachable func(group, replica uint64)) *stream {
 	ctx, cancel := context.WithCancel(ctx)
-	tick := election / 10
+	tick := election / electionTicks
 	return &stream{ctx: ctx, cancel: cancel, dial: dial, unreachable: unreachable, tick: tick, backoff: tick, reported: map[uint64]bool{}}
 }
 
@@ -90,7 +88,8 @@ func (s *stream) connect() bool {
 			s.backOff()
 			return false
 		}
-		s.out.conn, s.backoff = done.conn, s.tick
+		s.out.conn = done.conn
+		s.backoff = s.tick
 		return true
 	case <-timer.C:
 	case <-s.ctx.Done():
@@ -120,11 +119,15 @@ func (s *stream) redial() {
 	s.lastFailure = now
 }
 
+// maxBackoffTicks is half an election timeout, so that a restarted peer receives a heartbeat
+// before it campaigns.
+const maxBackoffTicks = electionTicks / 2
+
 // backOff postpones the next dial. Jitter keeps peers from reconnecting in
 // lockstep.
 func (s *stream) backOff() {
 	s.nextDial = time.Now().Add(s.backoff/2 + rand.N(s.backoff/2+1))
-	s.backoff = min(2*s.backoff, 5*s.tick)
+	s.backoff = min(2*s.backoff, maxBackoffTicks*s.tick)
 	clear(s.reported)
 }
 
@@ -162,47 +165,27 @@ func (s *stream) Close() {
 // connection is a handle on a stream. The stream outlives it; see streamPool.
 type connection struct {
 	*sharedStream
-	transport *raftTransport
+	pool  *streamPool
+	rules *messageRules
 }
 
 // SendMessageBatch implements raftio.IConnection.
 func (c *connection) SendMessageBatch(batch raftpb.MessageBatch) error {
-	if n := c.transport.inbound.failover.node; n.Slow() {
-		batch.Requests = slices.DeleteFunc(batch.Requests, n.withholdsPreVote)
-	}
-	c.transport.inbound.tieBreaker.observeSend(batch)
-	groups := c.transport.inbound.groups
-	for i := range batch.Requests {
-		m := &batch.Requests[i]
-		groups.clampCommit(m)
-		groups.observeHeartbeat(m)
-		if r := groups.find(m.ShardID, m.From); r != nil {
-			r.firstCommit.observe(m)
-		}
-		if t := groups.transferFor(m); t != nil && t.observeSend(m) {
-			batch.Requests = append(batch.Requests, raftpb.Message{
-				Type: raftpb.TimeoutNow, ShardID: m.ShardID, From: m.From, To: m.To, Term: m.Term,
-			})
-		}
-	}
+	batch.Requests = c.rules.outgoing(batch.Requests)
 	c.sending <- struct{}{}
 	defer func() { <-c.sending }()
 	err := c.stream.SendMessageBatch(batch)
-	if c.out.conn == nil && c.dialing == nil { // the last dial failed
-		for i := range batch.Requests {
-			m := &batch.Requests[i]
-			if t := groups.transferFor(m); t != nil {
-				t.setReachable(catalog.ReplicaID(m.To), false)
-			}
-		}
+	dialFailed := c.out.conn == nil && c.dialing == nil
+	if dialFailed {
+		c.rules.recordDialFailure(batch.Requests)
 	}
 	return err
 }
 
 // Close implements raftio.IConnection.
-func (c *connection) Close() { c.transport.pool.release(c.sharedStream) }
+func (c *connection) Close() { c.pool.release(c.sharedStream) }
 
-// sharedStream is a stream that Dragonboat and the failover loop use together.
+// sharedStream is a stream that Dragonboat and the sideSender use together.
 type sharedStream struct {
 	*stream
 	sending chan struct{} // semaphore; waiting for a mutex would stop a synctest clock

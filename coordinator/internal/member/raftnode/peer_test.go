@@ -187,18 +187,17 @@ func (n *fakeNetwork) Dial(context.Context, string, string, transport.Kind) (tra
 func TestStreamPool(t *testing.T) {
 	network := &fakeNetwork{}
 	addresses := map[statemachine.NodeID]string{1: "a:1", 2: "b:1"}
-	factory := &transportFactory{
-		failover: &failoverLoop{},
-		network:  network, address: "a:1", node: 1,
-		resolve: func(node statemachine.NodeID) (string, error) {
+	cfg := Config{
+		Network: network, Address: "a:1", Node: 1,
+		Resolve: func(node statemachine.NodeID) (string, error) {
 			if address, ok := addresses[node]; ok {
 				return address, nil
 			}
 			return "", errors.New("unknown node")
 		},
-		election: 10 * testTimeout, groups: idleGroups(1),
+		ElectionTimeout: 10 * testTimeout,
 	}
-	l := factory.Create(config.NodeHostConfig{}, func(raftpb.MessageBatch) {}, nil)
+	l := newTestTransport(cfg, idleGroups(1)).Create(config.NodeHostConfig{}, func(raftpb.MessageBatch) {}, nil)
 	send := func(address string) {
 		connection, err := l.GetConnection(context.Background(), address)
 		require.NoError(t, err)

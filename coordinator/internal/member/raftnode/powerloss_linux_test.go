@@ -358,7 +358,7 @@ func (r *recording) checkPromises(dir string, node statemachine.NodeID, at strin
 	p := c.peers[node]
 	require.NoError(r.t, p.start(), "%s: node %d", at, node)
 	for _, promised := range r.promises(node) {
-		reader, err := p.node.host.GetLogReader(promised.Group)
+		reader, err := p.node.engine.host.GetLogReader(promised.Group)
 		require.NoError(r.t, err)
 		state, _ := reader.NodeState()
 		_, last := reader.GetRange()

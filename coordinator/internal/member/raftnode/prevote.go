@@ -7,9 +7,6 @@ import (
 
 	"github.com/lni/dragonboat/v4/raftio"
 	"github.com/lni/dragonboat/v4/raftpb"
-
-	"github.com/palisade-go/palisade/coordinator/internal/catalog"
-	"github.com/palisade-go/palisade/statemachine"
 )
 
 // tieBreaker prevents a split vote when two followers campaign simultaneously.
@@ -23,7 +20,6 @@ import (
 // Requests are equivalent if they have the same term and last log entry.
 // Otherwise one of them is rejected anyway.
 type tieBreaker struct {
-	node    statemachine.NodeID
 	tick    time.Duration
 	deliver raftio.MessageHandler
 
@@ -32,50 +28,41 @@ type tieBreaker struct {
 	delayed sync.WaitGroup
 
 	mu   sync.Mutex
-	sent map[uint64]preVote // by group
+	sent map[uint64]sentPreVote // by group
 }
 
-// preVote describes the last PreVote request that this node sent.
-type preVote struct {
-	term, logTerm, logIndex uint64
-	at                      time.Time
+// preVote identifies a PreVote request by its term and last log entry.
+type preVote struct{ term, logTerm, logIndex uint64 }
+
+// sentPreVote is the last request that this node sent in a group.
+type sentPreVote struct {
+	request preVote
+	at      time.Time
 }
 
-// ties reports whether m is equivalent to c and c is less than a tick old.
-func (c preVote) ties(m raftpb.Message, tick time.Duration) bool {
-	return c.term == m.Term && c.logTerm == m.LogTerm && c.logIndex == m.LogIndex && time.Since(c.at) < tick
+func newTieBreaker(tick time.Duration, deliver raftio.MessageHandler) *tieBreaker {
+	b := &tieBreaker{tick: tick, deliver: deliver, sent: make(map[uint64]sentPreVote)}
+	b.closing, b.cancel = context.WithCancel(context.Background())
+	return b
 }
 
-func newTieBreaker(node statemachine.NodeID, tick time.Duration, deliver raftio.MessageHandler) *tieBreaker {
-	c := &tieBreaker{node: node, tick: tick, deliver: deliver, sent: make(map[uint64]preVote)}
-	c.closing, c.cancel = context.WithCancel(context.Background())
-	return c
-}
-
-// observeSend records the PreVote requests in an outgoing batch.
-func (b *tieBreaker) observeSend(batch raftpb.MessageBatch) {
-	for i := range batch.Requests {
-		if m := &batch.Requests[i]; m.Type == raftpb.RequestPreVote {
-			b.mu.Lock()
-			b.sent[m.ShardID] = preVote{m.Term, m.LogTerm, m.LogIndex, time.Now()}
-			b.mu.Unlock()
-		}
-	}
-}
-
-// delay reports whether m ties with this node's own request. If so, it delivers m
-// later, and the caller must remove m from the batch.
-func (b *tieBreaker) delay(batch raftpb.MessageBatch, m raftpb.Message) bool {
-	if m.Type != raftpb.RequestPreVote || catalog.ReplicaID(m.From).Node() < b.node {
-		return false
-	}
+// record records a request that this node sends.
+func (b *tieBreaker) record(group uint64, request preVote) {
 	b.mu.Lock()
-	own := b.sent[m.ShardID]
-	b.mu.Unlock()
-	if !own.ties(m, b.tick) {
-		return false
-	}
-	batch.Requests = []raftpb.Message{m}
+	defer b.mu.Unlock()
+	b.sent[group] = sentPreVote{request: request, at: time.Now()}
+}
+
+// ties reports whether this node sent an equivalent request less than a tick ago.
+func (b *tieBreaker) ties(group uint64, request preVote) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	own := b.sent[group]
+	return own.request == request && time.Since(own.at) < b.tick
+}
+
+// deliverLater delivers batch after one tick. It does not block.
+func (b *tieBreaker) deliverLater(batch raftpb.MessageBatch) {
 	b.delayed.Go(func() {
 		select {
 		case <-time.After(b.tick):
@@ -83,7 +70,6 @@ func (b *tieBreaker) delay(batch raftpb.MessageBatch, m raftpb.Message) bool {
 		case <-b.closing.Done():
 		}
 	})
-	return true
 }
 
 // close drops delayed requests. The listener must already be closed.

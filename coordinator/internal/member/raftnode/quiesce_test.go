@@ -243,7 +243,7 @@ func TestQuiesce_FirstAttemptSucceeds(t *testing.T) {
 		time.Sleep(election)
 		// Each group becomes idle at a different tick of the election timeout.
 		for r := range leader.node.groups.replicas {
-			leader.node.wake(r)
+			leader.node.engine.wake(r)
 			time.Sleep(election / electionTicks)
 		}
 		time.Sleep(22 * election)

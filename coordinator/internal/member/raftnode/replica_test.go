@@ -21,8 +21,8 @@ import (
 	"github.com/palisade-go/palisade/statemachine"
 )
 
-// newTestReplica returns a replica of group 1 that runs without Dragonboat.
-func newTestReplica(t *testing.T) (*replica, *recorder) {
+// newTestReplica returns the state machine of a replica of group 1 that runs without Dragonboat.
+func newTestReplica(t *testing.T) (*stateMachine, *recorder) {
 	store, err := pebblestore.Open("store", pebblestore.Options{FS: vfs.NewMem()})
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = store.Close() })
@@ -33,14 +33,19 @@ func newTestReplica(t *testing.T) (*replica, *recorder) {
 	return r, sink
 }
 
-func openTestReplica(store *pebblestore.Store, sink protocol.Sink) (*replica, error) {
+func openTestReplica(store *pebblestore.Store, sink protocol.Sink) (*stateMachine, error) {
 	cfg := Config{
 		Node: 1, Owner: testOwner, Catalog: newCatalog(1, 1), Store: store, Clock: clock.System{},
-		Logger:   slog.New(slog.DiscardHandler),
-		Sink:     func(statemachine.GroupID) protocol.Sink { return sink },
-		OnChange: func() {},
+		Logger:          slog.New(slog.DiscardHandler),
+		Sink:            func(statemachine.GroupID) protocol.Sink { return sink },
+		OnChange:        func() {},
+		ElectionTimeout: election,
 	}
-	return openReplica(context.Background(), cfg, newGroupTable(cfg)[0], 1, time.Second)
+	r, err := openReplica(context.Background(), cfg, newGroupTable(cfg)[0], 1)
+	if err != nil {
+		return nil, err
+	}
+	return r.machine, nil
 }
 
 var testOwner = statemachine.Owner{1}
@@ -77,12 +82,12 @@ func acquires(seq, count uint64) (commands []statemachine.Command) {
 	return commands
 }
 
-func update(t *testing.T, r *replica, entries ...sm.Entry) {
+func update(t *testing.T, r *stateMachine, entries ...sm.Entry) {
 	_, err := r.Update(entries)
 	require.NoError(t, err)
 }
 
-func dumpOf(t *testing.T, r *replica) string {
+func dumpOf(t *testing.T, r *stateMachine) string {
 	var dump bytes.Buffer
 	r.view(func(m *statemachine.Machine) { require.NoError(t, m.Dump(&dump)) })
 	return dump.String()
@@ -107,7 +112,7 @@ func TestReplica_Update(t *testing.T) {
 
 	t.Run("store failure suppresses events", func(t *testing.T) {
 		r, sink := newTestReplica(t)
-		require.NoError(t, r.store.Close())
+		require.NoError(t, r.stored.store.Close())
 		_, err := r.Update([]sm.Entry{openEntry(), batchEntry(t, 2, acquires(1, maxUnsaved)...)})
 		require.ErrorIs(t, err, pebblestore.ErrClosed)
 		require.ErrorContains(t, err, "group 1")
@@ -147,8 +152,8 @@ func TestReplica_Update(t *testing.T) {
 }
 
 // requireSaved checks that the stored state equals the state in memory.
-func requireSaved(t *testing.T, r *replica) {
-	stored, err := r.load()
+func requireSaved(t *testing.T, r *stateMachine) {
+	stored, err := r.stored.load()
 	require.NoError(t, err)
 	var dump bytes.Buffer
 	require.NoError(t, stored.Dump(&dump))
@@ -157,8 +162,8 @@ func requireSaved(t *testing.T, r *replica) {
 
 func TestReplica_Save(t *testing.T) {
 	// saved returns the stored applied index.
-	saved := func(t *testing.T, r *replica) statemachine.Index {
-		stored, err := r.load()
+	saved := func(t *testing.T, r *stateMachine) statemachine.Index {
+		stored, err := r.stored.load()
 		require.NoError(t, err)
 		return stored.Meta().Applied
 	}
@@ -182,10 +187,10 @@ func TestReplica_Save(t *testing.T) {
 		update(t, r, sm.Entry{Index: 3, Cmd: []byte("?")})
 		require.EqualValues(t, 2, saved(t, r))
 	})
-	for name, save := range map[string]func(r *replica) error{
-		"on Sync":            (*replica).Sync,
-		"on PrepareSnapshot": func(r *replica) error { _, err := r.PrepareSnapshot(); return err },
-		"on Close":           (*replica).Close,
+	for name, save := range map[string]func(r *stateMachine) error{
+		"on Sync":            (*stateMachine).Sync,
+		"on PrepareSnapshot": func(r *stateMachine) error { _, err := r.PrepareSnapshot(); return err },
+		"on Close":           (*stateMachine).Close,
 	} {
 		t.Run(name, func(t *testing.T) {
 			r, _ := newTestReplica(t)
@@ -211,14 +216,14 @@ func TestReplica_Save(t *testing.T) {
 	t.Run("failure is permanent", func(t *testing.T) {
 		r, _ := newTestReplica(t)
 		update(t, r, openEntry())
-		state := r.state
+		state := r.stored.state
 		closed, err := pebblestore.Open("closed", pebblestore.Options{FS: vfs.NewMem()})
 		require.NoError(t, err)
-		r.state, err = closed.ReplicaState(1, 1)
+		r.stored.state, err = closed.ReplicaState(1, 1)
 		require.NoError(t, err)
 		require.NoError(t, closed.Close())
 		require.ErrorIs(t, r.Sync(), pebblestore.ErrClosed)
-		r.state = state
+		r.stored.state = state
 		update(t, r, acquireEntry(t, 2, "k"))
 		require.ErrorIs(t, r.Sync(), pebblestore.ErrClosed, "the store is missing entry 1")
 		require.NoError(t, r.Close())
@@ -236,7 +241,7 @@ func TestReplica_OpenWaitsForVerification(t *testing.T) {
 }
 
 func TestReplica_Snapshot(t *testing.T) {
-	filled := func(t *testing.T) *replica {
+	filled := func(t *testing.T) *stateMachine {
 		r, _ := newTestReplica(t)
 		update(t, r, openEntry())
 		for index := uint64(2); index <= 50; index++ {
@@ -245,7 +250,7 @@ func TestReplica_Snapshot(t *testing.T) {
 		}
 		return r
 	}
-	save := func(t *testing.T, r *replica) []byte {
+	save := func(t *testing.T, r *stateMachine) []byte {
 		prepared, err := r.PrepareSnapshot()
 		require.NoError(t, err)
 		var stream bytes.Buffer

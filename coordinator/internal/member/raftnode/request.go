@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 
-	"github.com/lni/dragonboat/v4"
+	"github.com/lni/dragonboat/v4/raftpb"
 
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
 	"github.com/palisade-go/palisade/statemachine"
 )
 
@@ -26,111 +28,11 @@ import (
 //
 // The result is only a hint. The events delivered to the Sink are authoritative.
 func (n *Node) Propose(group statemachine.GroupID, data []byte, timeout time.Duration, done func(error)) {
-	r := n.replica(group)
-	if r == nil {
-		done(fmt.Errorf("%w: %w: %d", ErrNotApplied, ErrUnknownGroup, group))
+	if n == nil {
+		done(fmt.Errorf("%w: %w", ErrNotApplied, unknownGroupError(group)))
 		return
 	}
-	if r.proposalsPaused.Load() {
-		done(fmt.Errorf("%w: %w: transferring leadership", ErrNotApplied, ErrNotReady))
-		return
-	}
-	if !n.guard.enter() {
-		done(fmt.Errorf("%w: %w", ErrNotApplied, ErrClosed))
-		return
-	}
-	r.proposed.Store(true)
-	timeout = max(timeout, 2*n.cfg.tick())
-	elected := r.nextLeader()
-	request, err := n.host.Propose(r.session, data, timeout)
-	if err == nil {
-		n.waiters.Add(1) // under the guard, so it precedes the Wait in Close
-	}
-	n.guard.leave()
-	if err != nil {
-		done(submitError(err))
-		return
-	}
-	go func() {
-		defer n.waiters.Done()
-		done(n.outcome(request, timeout, elected))
-	}()
-}
-
-// outcomeGrace is how long to wait for Dragonboat to report a timeout. The report
-// can be three ticks late, or never come if a hung disk stops the ticks.
-func (c Config) outcomeGrace() time.Duration { return max(time.Second, 4*c.tick()) }
-
-// outcome waits for the result of a proposal.
-func (n *Node) outcome(request *dragonboat.RequestState, timeout time.Duration, elected <-chan struct{}) error {
-	timer := time.NewTimer(timeout + n.cfg.outcomeGrace())
-	defer timer.Stop()
-	select {
-	case result := <-request.ResultC():
-		request.Release()
-		return proposalError(result)
-	case <-timer.C:
-		return fmt.Errorf("%w: no result after %v", ErrUnknownOutcome, timeout+n.cfg.outcomeGrace())
-	case <-elected: // a lost proposal must not occupy a flow control window until it times out
-		return fmt.Errorf("%w: leader changed", ErrUnknownOutcome)
-	case <-n.stopped:
-	}
-	// Dragonboat completes pending requests on shutdown. Prefer that result.
-	select {
-	case result := <-request.ResultC():
-		request.Release()
-		return proposalError(result)
-	default:
-		return fmt.Errorf("%w: node closed", ErrUnknownOutcome)
-	}
-}
-
-// submitError translates an error from NodeHost.Propose.
-func submitError(err error) error {
-	switch {
-	case errors.Is(err, dragonboat.ErrShardClosed):
-		// Dragonboat also uses this error for requests that were pending at shutdown.
-		return fmt.Errorf("%w: %w", ErrUnknownOutcome, err)
-	case errors.Is(err, dragonboat.ErrShardNotReady), errors.Is(err, dragonboat.ErrSystemBusy):
-		return fmt.Errorf("%w: %w: %w", ErrNotApplied, ErrNotReady, err)
-	case errors.Is(err, dragonboat.ErrClosed):
-		return fmt.Errorf("%w: %w: %w", ErrNotApplied, ErrClosed, err)
-	case errors.Is(err, dragonboat.ErrShardNotFound),
-		errors.Is(err, dragonboat.ErrTimeoutTooSmall),
-		errors.Is(err, dragonboat.ErrPayloadTooBig),
-		errors.Is(err, dragonboat.ErrInvalidSession),
-		errors.Is(err, dragonboat.ErrInvalidOperation),
-		errors.Is(err, dragonboat.ErrInvalidDeadline),
-		errors.Is(err, dragonboat.ErrDeadlineNotSet):
-		return fmt.Errorf("%w: %w", ErrNotApplied, err)
-	}
-	return fmt.Errorf("%w: %w", ErrUnknownOutcome, err)
-}
-
-// A group without a leader drops every retry, so these errors are formatted only once.
-var (
-	errProposalDropped = fmt.Errorf("%w: %w: %w", ErrNotApplied, ErrNotReady, dragonboat.ErrShardNotReady)
-	errBarrierDropped  = fmt.Errorf("%w: %w", ErrNotReady, dragonboat.ErrShardNotReady)
-)
-
-// proposalError translates the result of a submitted proposal. Only a dropped
-// proposal is certain not to be applied.
-func proposalError(result dragonboat.RequestResult) error {
-	switch {
-	case result.Completed():
-		return nil
-	case result.Dropped():
-		return errProposalDropped
-	case result.Timeout():
-		return fmt.Errorf("%w: %w", ErrUnknownOutcome, dragonboat.ErrTimeout)
-	case result.Terminated():
-		return fmt.Errorf("%w: %w", ErrUnknownOutcome, dragonboat.ErrShardClosed)
-	case result.Rejected():
-		return fmt.Errorf("%w: %w", ErrUnknownOutcome, dragonboat.ErrRejected)
-	case result.Aborted():
-		return fmt.Errorf("%w: %w", ErrUnknownOutcome, dragonboat.ErrAborted)
-	}
-	return fmt.Errorf("%w: unrecognized result", ErrUnknownOutcome)
+	n.engine.propose(group, data, timeout, done)
 }
 
 // Read performs a linearizable read: it calls fn with a state machine that
@@ -146,8 +48,10 @@ func proposalError(result dragonboat.RequestResult) error {
 func (n *Node) Read(ctx context.Context, group statemachine.GroupID, fn func(*statemachine.Machine)) error {
 	r := n.replica(group)
 	if r == nil {
-		return fmt.Errorf("%w: %d", ErrUnknownGroup, group)
+		return unknownGroupError(group)
 	}
+	timing := n.cfg.timing()
+	firstCommitWait := timing.election / 20
 	pause := time.NewTimer(0)
 	defer pause.Stop()
 	last := ErrNotReady
@@ -165,17 +69,18 @@ func (n *Node) Read(ctx context.Context, group statemachine.GroupID, fn func(*st
 		if ctx.Err() != nil {
 			return fmt.Errorf("raftnode: read group %d: %w (last attempt: %w)", group, context.Cause(ctx), last)
 		}
-		elected, committed = r.nextLeader(), r.firstCommit.changed.Next()
+		elected = r.leader.next()
+		committed = r.firstCommit.changed.Next()
 		// A new leader silently drops reads until it has committed an entry. Give it time
 		// for that, and retry sooner while it is new.
-		age := r.leaderAge()
-		if settle := n.cfg.ElectionTimeout / 20; age < settle && !r.firstCommit.seen(n.Leader(group).Term) {
-			pause.Reset(settle - age)
+		age := r.leader.age()
+		if age < firstCommitWait && !r.firstCommit.seen(n.Leader(group).Term) {
+			pause.Reset(firstCommitWait - age)
 			continue
 		}
-		err := n.barrier(ctx, r, min(age, 2*n.cfg.ElectionTimeout))
+		err := n.engine.barrier(ctx, r, min(age, timing.requestTimeout()))
 		if err == nil {
-			r.view(fn)
+			r.machine.view(fn)
 			return nil
 		}
 		if errors.Is(err, ErrClosed) {
@@ -184,9 +89,9 @@ func (n *Node) Read(ctx context.Context, group statemachine.GroupID, fn func(*st
 		if ctx.Err() == nil {
 			last = err // an interrupted attempt must not hide the real cause
 		}
-		delay := n.cfg.ElectionTimeout / 10
+		delay := timing.readRetryDelay()
 		if n.Leader(group).Leader == 0 {
-			delay = n.cfg.ElectionTimeout // thousands of clients may be waiting for the election
+			delay = timing.election // thousands of clients may be waiting for the election
 		}
 		pause.Reset(delay)
 	}
@@ -198,9 +103,9 @@ func (n *Node) Read(ctx context.Context, group statemachine.GroupID, fn func(*st
 func (n *Node) View(group statemachine.GroupID, fn func(*statemachine.Machine)) error {
 	r := n.replica(group)
 	if r == nil {
-		return fmt.Errorf("%w: %d", ErrUnknownGroup, group)
+		return unknownGroupError(group)
 	}
-	r.view(fn)
+	r.machine.view(fn)
 	return nil
 }
 
@@ -209,16 +114,18 @@ func (n *Node) View(group statemachine.GroupID, fn func(*statemachine.Machine)) 
 func (n *Node) WaitKey(ctx context.Context, group statemachine.GroupID, key string, digest uint64) error {
 	r := n.replica(group)
 	if r == nil {
-		return fmt.Errorf("%w: %d", ErrUnknownGroup, group)
+		return unknownGroupError(group)
 	}
-	signal, cancel := r.watchers.Subscribe(key)
+	watchers := &r.machine.watchers
+	signal, cancel := watchers.changed.Subscribe(key)
 	defer cancel()
-	changed, same := signal.Next(), true
-	r.digestMu.Lock()
+	changed := signal.Next()
+	same := true
+	watchers.checkMu.Lock()
 	if ctx.Err() == nil {
-		r.view(func(m *statemachine.Machine) { same = protocol.Query{Key: key}.Eval(m).Key.Digest() == digest })
+		r.machine.view(func(m *statemachine.Machine) { same = protocol.Query{Key: key}.Eval(m).Key.Digest() == digest })
 	}
-	r.digestMu.Unlock()
+	watchers.checkMu.Unlock()
 	if !same {
 		return nil
 	}
@@ -232,49 +139,35 @@ func (n *Node) WaitKey(ctx context.Context, group statemachine.GroupID, key stri
 	}
 }
 
-// barrier waits until this replica has applied every entry committed before the
-// call. It makes one attempt and fails with ErrClosed, ErrNotReady or the cause
-// of ctx.
-func (n *Node) barrier(ctx context.Context, r *replica, timeout time.Duration) error {
-	timeout = max(timeout, 2*n.cfg.tick())
-	if !n.guard.enter() {
-		return ErrClosed
-	}
-	elected := r.nextLeader()
-	request, err := n.host.ReadIndex(uint64(r.group), timeout)
-	n.guard.leave()
-	if err != nil {
-		return fmt.Errorf("%w: %w", ErrNotReady, err)
-	}
-	timer := time.NewTimer(timeout + n.cfg.outcomeGrace())
-	defer timer.Stop()
-	select {
-	case result := <-request.ResultC():
-		request.Release()
-		if r.ctx.Err() != nil {
-			return ErrClosed // a newer replica of the group may have served the request
+// firstCommit detects when a leader has committed an entry of its own term. It drops reads
+// until then. That entry is empty, so the state machine never sees it.
+type firstCommit struct {
+	changed wait.Signal
+
+	mu          sync.Mutex
+	term, index uint64 // first entry seen of the latest leader's term
+	committed   uint64 // latest term known to have a committed entry
+}
+
+// observe records that the leader of term has replicated entries with a commit index.
+func (f *firstCommit) observe(term, commit uint64, entries []raftpb.Entry) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for i := 0; f.term < term && i < len(entries); i++ {
+		if e := &entries[i]; e.Term == term {
+			f.term = e.Term
+			f.index = e.Index
 		}
-		return barrierError(result)
-	case <-elected: // the request may have gone to the previous leader
-		return fmt.Errorf("%w: leader changed", ErrNotReady)
-	case <-timer.C:
-		return fmt.Errorf("%w: no result after %v", ErrNotReady, timeout+n.cfg.outcomeGrace())
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	case <-n.closing:
-		return ErrClosed
+	}
+	if f.committed < term && f.term == term && commit >= f.index {
+		f.committed = term
+		f.changed.Broadcast()
 	}
 }
 
-// barrierError translates the result of a ReadIndex request.
-func barrierError(result dragonboat.RequestResult) error {
-	switch {
-	case result.Completed():
-		return nil
-	case result.Terminated():
-		return ErrClosed
-	case result.Timeout():
-		return fmt.Errorf("%w: %w", ErrNotReady, dragonboat.ErrTimeout)
-	}
-	return errBarrierDropped
+// seen reports whether an entry of term is known to be committed.
+func (f *firstCommit) seen(term uint64) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.committed >= term
 }

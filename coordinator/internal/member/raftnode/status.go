@@ -1,7 +1,6 @@
 package raftnode
 
 import (
-	"fmt"
 	"iter"
 	"sync/atomic"
 	"time"
@@ -58,7 +57,7 @@ func (n *Node) ApplyingSince(group statemachine.GroupID) (time.Time, bool) {
 	if r == nil {
 		return time.Time{}, false
 	}
-	return r.applying.Since()
+	return r.machine.applying.Since()
 }
 
 // walkStep is the number of keys that Walk reads per acquisition of the read
@@ -73,10 +72,10 @@ const walkStep = 256
 func (n *Node) Walk(group statemachine.GroupID, fn func(string) bool) error {
 	r := n.replica(group)
 	if r == nil {
-		return fmt.Errorf("%w: %d", ErrUnknownGroup, group)
+		return unknownGroupError(group)
 	}
 	var machine *statemachine.Machine
-	r.view(func(m *statemachine.Machine) { machine = m })
+	r.machine.view(func(m *statemachine.Machine) { machine = m })
 	// If a snapshot is installed meanwhile, the walk continues on the old state
 	// machine, which no longer changes.
 	next, stop := iter.Pull(machine.Keys())
@@ -84,9 +83,10 @@ func (n *Node) Walk(group statemachine.GroupID, fn func(string) bool) error {
 	step := make([]string, 0, walkStep)
 	for {
 		step = step[:0]
-		r.view(func(*statemachine.Machine) {
+		r.machine.view(func(*statemachine.Machine) {
 			for key, ok := next(); ok; key, ok = next() {
-				if step = append(step, key); len(step) == walkStep {
+				step = append(step, key)
+				if len(step) == walkStep {
 					return
 				}
 			}
@@ -110,11 +110,5 @@ func (n *Node) SinceRenewal(group statemachine.GroupID, id statemachine.SessionI
 	if r == nil {
 		return 0
 	}
-	r.proposerMu.Lock()
-	defer r.proposerMu.Unlock()
-	at, ok := r.proposer.LastRenewal(id)
-	if !ok {
-		return 0
-	}
-	return r.clock.Now().Sub(at)
+	return r.machine.proposer.sinceRenewal(id)
 }

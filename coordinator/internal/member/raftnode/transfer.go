@@ -2,13 +2,12 @@ package raftnode
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/lni/dragonboat/v4"
-	"github.com/lni/dragonboat/v4/raftpb"
 
 	"github.com/palisade-go/palisade/coordinator/internal/catalog"
 	"github.com/palisade-go/palisade/statemachine"
@@ -46,23 +45,10 @@ const (
 //
 // The error wraps ErrUnknownGroup, ErrClosed or ErrNotReady.
 func (n *Node) Transfer(group statemachine.GroupID, to statemachine.NodeID) error {
-	r := n.replica(group)
-	if r == nil {
-		return fmt.Errorf("%w: %d", ErrUnknownGroup, group)
+	if n == nil {
+		return unknownGroupError(group)
 	}
-	id, ok := r.voterOn(to)
-	if !ok {
-		return fmt.Errorf("%w: node %d is not a voter of group %d", ErrNotReady, to, group)
-	}
-	n.wake(r) // a transfer never times out while the group is quiesced
-	if !n.guard.enter() {
-		return ErrClosed
-	}
-	defer n.guard.leave()
-	if err := n.host.RequestLeaderTransfer(uint64(group), uint64(id)); err != nil {
-		return fmt.Errorf("%w: transfer group %d to node %d: %w", ErrNotReady, group, to, err)
-	}
-	return nil
+	return n.engine.requestTransfer(group, to)
 }
 
 // StepDown transfers this node's leadership of a group to the given member, or to any
@@ -70,7 +56,7 @@ func (n *Node) Transfer(group statemachine.GroupID, to statemachine.NodeID) erro
 // blocks until the attempt ends.
 func (n *Node) StepDown(ctx context.Context, group statemachine.GroupID, to statemachine.NodeID) {
 	if r := n.replica(group); r != nil {
-		n.transferLeadership(ctx, r, int(group)+int(r.transferAttempts.Add(1)), to)
+		n.transfers.transferLeadership(ctx, r, r.transfer.nextRotation(group), to)
 	}
 }
 
@@ -89,18 +75,18 @@ func (n *Node) Resign(ctx context.Context) {
 	var wg sync.WaitGroup
 	led := 0
 	for r := range n.groups.replicas {
-		r.resign()
-		campaigning := func() bool { return r.campaigning(campaignTicks * n.cfg.tick()) }
+		r.leader.resign()
+		campaigning := func() bool { return r.leader.campaigning(campaignTicks * n.cfg.timing().tick()) }
 		if !campaigning() {
-			if _, leads := r.leaderInfo(); !leads {
+			if _, leads := r.leader.get(); !leads {
 				continue
 			}
 		}
 		rotation := led
 		led++
 		wg.Go(func() {
-			n.poll(ctx, func() bool { return !campaigning() })
-			n.transferLeadership(ctx, r, rotation, 0)
+			n.engine.poll(ctx, func() bool { return !campaigning() })
+			n.transfers.transferLeadership(ctx, r, rotation, 0)
 		})
 	}
 	wg.Wait()
@@ -109,78 +95,104 @@ func (n *Node) Resign(ctx context.Context) {
 // startTransfer runs transferLeadership in the background. Successive calls
 // prefer different members, in case one of them passes the leadership back.
 func (n *Node) startTransfer(ctx context.Context, r *replica) {
-	rotation := int(r.group) + int(r.transferAttempts.Add(1))
-	n.workers.Go(func() { n.transferLeadership(ctx, r, rotation, 0) })
+	rotation := r.transfer.nextRotation(r.group)
+	n.workers.Go(func() { n.transfers.transferLeadership(ctx, r, rotation, 0) })
+}
+
+// transferState is a replica's part in leadership transfers. It is safe for concurrent use.
+type transferState struct {
+	current         atomic.Pointer[transfer] // nil unless a transfer is running
+	attempts        atomic.Uint32
+	proposalsPaused atomic.Bool // set while a slow leader transfers
+}
+
+// nextRotation returns a rotation for transferLeadership that differs between groups and
+// between attempts.
+func (s *transferState) nextRotation(group statemachine.GroupID) int {
+	return int(group) + int(s.attempts.Add(1))
+}
+
+// transferrer runs leadership transfers. It is safe for concurrent use.
+type transferrer struct {
+	engine *engine
+	health *health
+	timing timing
 }
 
 // transferLeadership moves the leadership of r's group to another member, if this
 // node has it. The first target is the candidate at index rotation, modulo the
 // number of candidates. If to is nonzero, only that member is a candidate.
-func (n *Node) transferLeadership(ctx context.Context, r *replica, rotation int, to statemachine.NodeID) {
-	t := n.beginTransfer(ctx, r)
+func (tr *transferrer) transferLeadership(ctx context.Context, r *replica, rotation int, to statemachine.NodeID) {
+	t := tr.beginTransfer(ctx, r)
 	if t == nil {
 		return
 	}
-	defer r.transfer.Store(nil)
+	defer r.transfer.current.Store(nil)
 
-	candidates, roundTrip := n.findCandidates(ctx, r, t)
+	candidates, roundTrip := tr.findCandidates(ctx, r, t)
 	candidates = slices.DeleteFunc(candidates, func(id catalog.ReplicaID) bool { return to != 0 && id.Node() != to })
 	if len(candidates) == 0 {
 		return
 	}
 	target := candidates[rotation%len(candidates)]
-	// Dragonboat's own pause can end before a slow node has sent TimeoutNow.
-	r.proposalsPaused.Store(t.slack > 0)
-	defer r.proposalsPaused.Store(false)
+	// Dragonboat pauses proposals for one election timeout, and a slow node can need longer
+	// to send TimeoutNow. It would then append entries that the target lacks, and the target
+	// would lose the election. So a slow node also pauses proposals itself.
+	r.transfer.proposalsPaused.Store(t.slack > 0)
+	defer r.transfer.proposalsPaused.Store(false)
 	// An error other than ErrClosed means that another transfer is pending. That
 	// one also pauses proposals, and the loop below recovers if it fails.
-	_ = n.Transfer(r.group, target.Node())
+	_ = tr.engine.requestTransfer(r.group, target.Node())
 
-	tick, start := n.cfg.tick(), time.Now()
+	tick := tr.timing.tick()
+	start := time.Now()
 	chosen := start
-	n.poll(ctx, func() bool {
-		leader, leads := r.leaderInfo()
+	tr.engine.poll(ctx, func() bool {
+		leader, leads := r.leader.get()
 		switch {
 		case leader.Leader != 0 && leader.Term > t.term:
 			return true
 		case !leads || time.Since(start) >= resendTicks*tick+t.slack:
-			r.proposalsPaused.Store(false)
+			r.transfer.proposalsPaused.Store(false)
 			t.setTarget(0) // keep waiting: the election may need this node's vote
 		case time.Since(chosen) >= campaignTicks*tick+2*roundTrip+t.slack:
-			if candidates, _, _ = t.tally(); len(candidates) > 0 {
-				target = candidates[(slices.Index(candidates, target)+1)%len(candidates)]
+			candidates, _, _ = t.tally()
+			if len(candidates) > 0 {
+				next := slices.Index(candidates, target) + 1
+				target = candidates[next%len(candidates)]
 			}
 			t.setTarget(target)
 			chosen = time.Now()
 		default:
-			n.wake(r) // sends the heartbeat that carries TimeoutNow
+			tr.engine.wake(r) // sends the heartbeat that carries TimeoutNow
 		}
-		return time.Since(start) >= n.cfg.ElectionTimeout+t.slack
+		return time.Since(start) >= tr.timing.election+t.slack
 	})
 }
 
 // beginTransfer waits for any earlier transfer to end and attaches a new one to
 // r. It returns nil if there is nothing to transfer.
-func (n *Node) beginTransfer(ctx context.Context, r *replica) *transfer {
+func (tr *transferrer) beginTransfer(ctx context.Context, r *replica) *transfer {
 	if !r.running.Load() {
 		return nil
 	}
-	t := &transfer{log: r.raftLog, slack: n.latency.transferSlack(), peers: make(map[catalog.ReplicaID]peerProgress)}
+	t := &transfer{log: r.raftLog, slack: tr.health.transferSlack(), peers: make(map[catalog.ReplicaID]peerProgress)}
 	for _, peer := range r.layout().Replicas {
 		if peer.Voter && peer.ID != r.id {
-			t.peers[peer.ID] = peerProgress{lastResort: peer.Leaving || n.cfg.PeerSlow(peer.ID.Node())}
+			t.peers[peer.ID] = peerProgress{lastResort: peer.Leaving || tr.health.peerSlow(peer.ID.Node())}
 		}
 	}
-	if t.voters = len(t.peers) + 1; t.voters == 1 {
+	t.voters = len(t.peers) + 1
+	if t.voters == 1 {
 		return nil
 	}
-	n.poll(ctx, func() bool {
-		leader, leads := r.leaderInfo()
+	tr.engine.poll(ctx, func() bool {
+		leader, leads := r.leader.get()
 		t.term = leader.Term
 		_, t.startIndex = t.log.GetRange()
-		return !leads || r.transfer.CompareAndSwap(nil, t)
+		return !leads || r.transfer.current.CompareAndSwap(nil, t)
 	})
-	if r.transfer.Load() != t {
+	if r.transfer.current.Load() != t {
 		return nil
 	}
 	return t
@@ -189,20 +201,21 @@ func (n *Node) beginTransfer(ctx context.Context, r *replica) *transfer {
 // findCandidates sends heartbeats until it knows which peers can take over. It
 // returns them, or none if no transfer can succeed, and the time that a quorum
 // took to respond. The group keeps serving requests meanwhile.
-func (n *Node) findCandidates(ctx context.Context, r *replica, t *transfer) (candidates []catalog.ReplicaID, roundTrip time.Duration) {
-	tick, start := n.cfg.tick(), time.Now()
+func (tr *transferrer) findCandidates(ctx context.Context, r *replica, t *transfer) (candidates []catalog.ReplicaID, roundTrip time.Duration) {
+	tick := tr.timing.tick()
+	start := time.Now()
 	needed := t.voters / 2 // peers that form a quorum with this node
-	n.poll(ctx, func() bool {
-		if leader, leads := r.leaderInfo(); !leads || leader.Term != t.term {
+	tr.engine.poll(ctx, func() bool {
+		if leader, leads := r.leader.get(); !leads || leader.Term != t.term {
 			return true
 		}
 		ready, responded, pending := t.tally()
 		elapsed := time.Since(start)
-		late := elapsed >= stragglerTicks*tick+t.slack/3
+		late := elapsed >= stragglerTicks*tick+t.slack/slackLatencies
 		if late {
 			// Unreachable may be stale, so consult it only for peers that have not
 			// responded.
-			pending = slices.DeleteFunc(pending, n.unreachable)
+			pending = slices.DeleteFunc(pending, tr.health.unreachable)
 		}
 		if responded < needed {
 			roundTrip = elapsed
@@ -210,23 +223,10 @@ func (n *Node) findCandidates(ctx context.Context, r *replica, t *transfer) (can
 			candidates = ready
 			return true
 		}
-		n.wake(r) // sends heartbeats now, even if the group is quiesced
+		tr.engine.wake(r) // sends heartbeats now, even if the group is quiesced
 		return responded+len(pending) < needed || elapsed >= quorumTicks*tick+t.slack
 	})
 	return candidates, roundTrip
-}
-
-// poll calls done ten times per tick until it returns true, ctx ends or the Node
-// closes.
-func (n *Node) poll(ctx context.Context, done func() bool) {
-	for ctx.Err() == nil && !done() {
-		select {
-		case <-time.After(n.cfg.tick() / 10):
-		case <-ctx.Done():
-		case <-n.closing:
-			return
-		}
-	}
 }
 
 // transfer holds the peer state that the transport observes during a leadership
@@ -286,70 +286,21 @@ func (t *transfer) setReachable(peer catalog.ReplicaID, reachable bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if p, voter := t.peers[peer]; voter {
-		p.responded, p.down = reachable, !reachable
+		p.responded = reachable
+		p.down = !reachable
 		t.peers[peer] = p
 	}
 }
 
-// observeSend inspects an outgoing message and reports whether a TimeoutNow
-// should follow it.
-func (t *transfer) observeSend(m *raftpb.Message) bool {
+// setProgress records that a peer has the log at least up to index. It reports whether the
+// peer is the target and has the whole log.
+func (t *transfer) setProgress(peer catalog.ReplicaID, index uint64) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	to := catalog.ReplicaID(m.To)
-	if m.Type == raftpb.TimeoutNow {
-		// Dragonboat's own TimeoutNow proves that it has paused proposals.
-		t.target = to
-		return false
-	}
-	// A heartbeat's commit index is capped at the peer's match index.
-	if p, voter := t.peers[to]; voter {
-		p.caughtUp = m.Commit >= t.startIndex
-		t.peers[to] = p
+	if p, voter := t.peers[peer]; voter {
+		p.caughtUp = index >= t.startIndex
+		t.peers[peer] = p
 	}
 	_, last := t.log.GetRange()
-	return to == t.target && m.Commit >= last
-}
-
-// transferFor returns the running transfer that m is relevant to, or nil.
-func (gs groupTable) transferFor(m *raftpb.Message) *transfer {
-	if m.Type != raftpb.Heartbeat && m.Type != raftpb.HeartbeatResp && m.Type != raftpb.TimeoutNow {
-		return nil
-	}
-	if m.Reject {
-		return nil // a keepalive says nothing about the replica's progress
-	}
-	if r := gs.get(m.ShardID); r != nil {
-		if t := r.transfer.Load(); t != nil && t.term == m.Term {
-			return t
-		}
-	}
-	return nil
-}
-
-// resign makes the replica ignore future TimeoutNow messages.
-func (r *replica) resign() {
-	r.leaderMu.Lock()
-	defer r.leaderMu.Unlock()
-	r.resigned = true
-}
-
-// acceptTimeoutNow reports whether a TimeoutNow from the leader of term may be
-// delivered, and records it if so.
-func (r *replica) acceptTimeoutNow(term uint64) bool {
-	r.leaderMu.Lock()
-	defer r.leaderMu.Unlock()
-	if !r.resigned {
-		r.timeoutNowTerm, r.timeoutNowAt = term, time.Now()
-	}
-	return !r.resigned
-}
-
-// campaigning reports whether a TimeoutNow that was accepted less than maxAge ago
-// may still make this replica the leader.
-func (r *replica) campaigning(maxAge time.Duration) bool {
-	r.leaderMu.Lock()
-	defer r.leaderMu.Unlock()
-	decided := r.leader.Leader != 0 && r.leader.Term > r.timeoutNowTerm
-	return !decided && time.Since(r.timeoutNowAt) < maxAge
+	return peer == t.target && index >= last
 }

@@ -5,9 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"maps"
-	"slices"
-	"sync/atomic"
 	"time"
 
 	"github.com/lni/dragonboat/v4/config"
@@ -21,62 +18,59 @@ import (
 
 const dialTimeout = 5 * time.Second
 
-// transportFactory connects Dragonboat to a transport.Network.
-type transportFactory struct {
-	network    transport.Network
-	address    string // advertised to peers
-	node       statemachine.NodeID
-	resolve    func(statemachine.NodeID) (string, error) // see Config
-	groups     groupTable
-	election   time.Duration
-	failover   *failoverLoop
-	onRollback func(error)
-}
-
-var _ config.TransportFactory = (*transportFactory)(nil)
-
-// Create implements config.TransportFactory.
-func (f *transportFactory) Create(host config.NodeHostConfig, messages raftio.MessageHandler, chunks raftio.ChunkHandler) raftio.ITransport {
-	t := &raftTransport{
-		factory: f,
-		inbound: &inbound{
-			node: f.node, deployment: host.GetDeploymentID(), groups: f.groups, onRollback: f.onRollback,
-			messages: messages, chunks: chunks, failover: f.failover, election: f.election,
-			tieBreaker: newTieBreaker(f.node, f.election/electionTicks, messages),
-		},
-		pool: newStreamPool(f.isMemberAddress),
-	}
-	f.failover.transport = t
-	return t
-}
-
-func (f *transportFactory) isMemberAddress(address string) bool {
-	return slices.ContainsFunc(slices.Collect(maps.Keys(f.groups.peers())), func(member statemachine.NodeID) bool {
-		current, err := f.resolve(member)
-		return err == nil && current == address
-	})
-}
-
-// Validate implements config.TransportFactory.
-func (f *transportFactory) Validate(address string) bool { return validAddress(address) }
-
-// raftTransport implements Dragonboat's transport on a transport.Network.
+// raftTransport implements Dragonboat's transport on a transport.Network. It is also its own
+// factory, so that it exists before the NodeHost does.
 type raftTransport struct {
-	factory  *transportFactory
-	inbound  *inbound
+	network  transport.Network
+	address  string // advertised to peers
+	election time.Duration
+	rules    *messageRules
 	pool     *streamPool
+	inbound  *inbound  // set by Create
 	listener io.Closer // nil before Start and after Close
 }
 
-var _ raftio.ITransport = (*raftTransport)(nil)
+func newRaftTransport(cfg Config, groups groupTable, rules *messageRules) *raftTransport {
+	isMemberAddress := func(address string) bool {
+		for member := range groups.peers() {
+			current, err := cfg.Resolve(member)
+			if err == nil && current == address {
+				return true
+			}
+		}
+		return false
+	}
+	return &raftTransport{
+		network:  cfg.Network,
+		address:  cfg.Address,
+		election: cfg.ElectionTimeout,
+		rules:    rules,
+		pool:     newStreamPool(isMemberAddress),
+	}
+}
+
+var (
+	_ config.TransportFactory = (*raftTransport)(nil)
+	_ raftio.ITransport       = (*raftTransport)(nil)
+)
+
+// Create implements config.TransportFactory. Dragonboat calls it once, before Start.
+func (t *raftTransport) Create(host config.NodeHostConfig, messages raftio.MessageHandler, chunks raftio.ChunkHandler) raftio.ITransport {
+	*t.rules.local = localDelivery{deployment: host.GetDeploymentID(), handler: messages}
+	t.inbound = &inbound{rules: t.rules, chunks: chunks}
+	return t
+}
+
+// Validate implements config.TransportFactory.
+func (t *raftTransport) Validate(address string) bool { return validAddress(address) }
 
 func (t *raftTransport) Name() string { return "palisade" }
 
 // Start begins listening. Dragonboat calls Close even if Start fails.
 func (t *raftTransport) Start() error {
-	listener, err := t.factory.network.Listen(t.factory.address, t.inbound)
+	listener, err := t.network.Listen(t.address, t.inbound)
 	if err != nil {
-		return fmt.Errorf("raftnode: listen on %s: %w", t.factory.address, err)
+		return fmt.Errorf("raftnode: listen on %s: %w", t.address, err)
 	}
 	t.listener = listener
 	return nil
@@ -91,14 +85,14 @@ func (t *raftTransport) Close() error {
 	}
 	err := t.listener.Close()
 	t.listener = nil
-	t.inbound.tieBreaker.close()
+	t.rules.tieBreaker.close()
 	return err
 }
 
 func (t *raftTransport) dial(ctx context.Context, target string, kind transport.Kind) (transport.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
-	conn, err := t.factory.network.Dial(ctx, t.factory.address, target, kind)
+	conn, err := t.network.Dial(ctx, t.address, target, kind)
 	if err != nil {
 		return nil, fmt.Errorf("raftnode: dial %s: %w", target, err)
 	}
@@ -109,11 +103,11 @@ func (t *raftTransport) dial(ctx context.Context, target string, kind transport.
 // Connections to one target share a stream, so ctx must last until shutdown.
 func (t *raftTransport) GetConnection(ctx context.Context, target string) (raftio.IConnection, error) {
 	s := t.pool.acquire(target, func() *stream {
-		return newStream(ctx, t.factory.election, func(ctx context.Context) (transport.Conn, error) {
+		return newStream(ctx, t.election, func(ctx context.Context) (transport.Conn, error) {
 			return t.dial(ctx, target, transport.KindRaft)
-		}, t.unreachable)
+		}, t.rules.reportUnreachable)
 	})
-	return &connection{sharedStream: s, transport: t}, nil
+	return &connection{sharedStream: s, pool: t.pool, rules: t.rules}, nil
 }
 
 // GetSnapshotConnection implements raftio.ITransport. On shutdown Dragonboat
@@ -143,62 +137,16 @@ func (l contextConn) Close() error {
 	return l.Conn.Close()
 }
 
-// unreachable reports a failed send to Raft, as Dragonboat's own transport does.
-func (t *raftTransport) unreachable(group, replica uint64) {
-	r := t.inbound.groups.get(group)
-	if r == nil {
-		return
-	}
-	t.inbound.messages(t.inbound.batch(raftpb.Message{Type: raftpb.Unreachable, ShardID: group, From: replica, To: uint64(r.id)}))
-}
-
-// inbound validates messages from peers. Dragonboat panics on an invalid message;
-// inbound closes the connection instead.
+// inbound decodes the frames from peers and passes them to the rules. An error closes the
+// connection.
 type inbound struct {
-	node     statemachine.NodeID
-	groups   groupTable
-	messages raftio.MessageHandler
-	chunks   raftio.ChunkHandler
-
-	tieBreaker *tieBreaker
-	failover   *failoverLoop
-	deployment uint64
-	election   time.Duration
-	onRollback func(error)
-	rolledBack atomic.Bool
+	rules  *messageRules
+	chunks raftio.ChunkHandler
 }
 
 var _ transport.Handler = (*inbound)(nil)
 
-func (i *inbound) batch(messages ...raftpb.Message) raftpb.MessageBatch {
-	return raftpb.MessageBatch{DeploymentId: i.deployment, BinVer: raftio.TransportBinVersion, Requests: messages}
-}
-
 var errInvalidMessage = errors.New("raftnode: invalid message")
-
-// peerMessageTypes are the message types that a peer may send. The other types
-// are local to Dragonboat, and InstallSnapshot even names a local file.
-var peerMessageTypes = map[raftpb.MessageType]bool{
-	raftpb.NoOP:               true,
-	raftpb.Ping:               true,
-	raftpb.Pong:               true,
-	raftpb.Propose:            true,
-	raftpb.Replicate:          true,
-	raftpb.ReplicateResp:      true,
-	raftpb.RequestVote:        true,
-	raftpb.RequestVoteResp:    true,
-	raftpb.RequestPreVote:     true,
-	raftpb.RequestPreVoteResp: true,
-	raftpb.Heartbeat:          true,
-	raftpb.HeartbeatResp:      true,
-	raftpb.ReadIndex:          true,
-	raftpb.Quiesce:            true,
-	raftpb.ReadIndexResp:      true,
-	raftpb.SnapshotReceived:   true,
-	raftpb.LeaderTransfer:     true,
-	raftpb.TimeoutNow:         true,
-	raftpb.RateLimit:          true,
-}
 
 // Receive implements transport.Handler.
 func (i *inbound) Receive(from transport.Peer, kind transport.Kind, frame []byte) error {
@@ -216,74 +164,10 @@ func (i *inbound) receiveMessages(from transport.Peer, frame []byte) error {
 	if err := catchPanic(func() error { return batch.Unmarshal(frame) }); err != nil {
 		return fmt.Errorf("%w: from %s: %w", errInvalidMessage, from, err)
 	}
-	if batch.DeploymentId != i.deployment {
-		return fmt.Errorf("%w: from %s: belongs to another cluster", errInvalidMessage, from)
-	}
-	for _, m := range batch.Requests {
-		if !peerMessageTypes[m.Type] {
-			return fmt.Errorf("%w: from %s: unexpected message type %v", errInvalidMessage, from, m.Type)
-		}
-		if err := i.check(from, m.ShardID, m.From, m.To); err != nil {
-			return fmt.Errorf("%w: from %s: %w", errInvalidMessage, from, err)
-		}
-		if t := i.groups.transferFor(&m); t != nil {
-			t.setReachable(catalog.ReplicaID(m.From), true)
-		}
-	}
-	batch.Requests = slices.DeleteFunc(batch.Requests, func(m raftpb.Message) bool {
-		return i.shouldDrop(m) || i.tieBreaker.delay(batch, m)
-	})
-	if !i.rolledBack.Load() {
-		i.messages(batch)
+	if err := i.rules.incoming(from, batch); err != nil {
+		return fmt.Errorf("%w: from %s: %w", errInvalidMessage, from, err)
 	}
 	return nil
-}
-
-// shouldDrop reports whether a valid message must be withheld from Dragonboat.
-func (i *inbound) shouldDrop(m raftpb.Message) bool {
-	r := i.groups.find(m.ShardID, m.To)
-	switch {
-	case m.Type == raftpb.Ping && r == nil:
-		i.failover.node.latency.receive(m)
-		return true
-	case r == nil || !r.running.Load():
-		return true // other groups share the connection, so it stays open
-	case m.Type == reportMessage:
-		i.failover.receive(r, m)
-		return true
-	case isCommitAnnouncement(m):
-		if commit, ok := r.learnCommit(m); ok && !i.rolledBack.Load() {
-			i.messages(i.batch(commit))
-		}
-		return true
-	case m.Type == raftpb.Propose:
-		return r.proposalsPaused.Load()
-	case m.Type == raftpb.Replicate:
-		r.firstCommit.observe(&m)
-	case m.Type == raftpb.Heartbeat:
-		return i.provesRollback(r, m)
-	case m.Type == raftpb.TimeoutNow:
-		return !r.acceptTimeoutNow(m.Term)
-	case m.Type == raftpb.Quiesce:
-		return !r.acceptQuiesce()
-	case m.Type == raftpb.RateLimit:
-		return r.justQuiesced(i.election)
-	}
-	return false
-}
-
-// provesRollback reports whether a heartbeat commits entries that r lacks, which would
-// make Dragonboat panic. A leader caps that index at what r has acknowledged. Lowering
-// it would not repair r, because the leader never resends acknowledged entries.
-func (i *inbound) provesRollback(r *replica, heartbeat raftpb.Message) bool {
-	_, last := r.raftLog.GetRange()
-	if heartbeat.Commit <= last {
-		return false
-	}
-	if !i.rolledBack.Swap(true) {
-		i.onRollback(fmt.Errorf("%w: the log of group %d ends at index %d, but this node has acknowledged %d", ErrRolledBack, r.group, last, heartbeat.Commit))
-	}
-	return true
 }
 
 func (i *inbound) receiveChunk(from transport.Peer, frame []byte) error {
@@ -291,29 +175,16 @@ func (i *inbound) receiveChunk(from transport.Peer, frame []byte) error {
 	if err := catchPanic(func() error { return chunk.Unmarshal(frame) }); err != nil {
 		return fmt.Errorf("%w: from %s: %w", errInvalidMessage, from, err)
 	}
-	if err := i.check(from, chunk.ShardID, chunk.From, chunk.ReplicaID); err != nil {
+	r, err := i.rules.incomingChunk(from, &chunk)
+	if err != nil {
 		return fmt.Errorf("%w: from %s: %w", errInvalidMessage, from, err)
 	}
-	r := i.groups.find(chunk.ShardID, chunk.ReplicaID)
-	if r == nil || !r.running.Load() || i.rolledBack.Load() || !r.receiving.enter() {
+	if r == nil || !r.receiving.enter() {
 		return fmt.Errorf("%w %d for the snapshot from %s", ErrUnknownGroup, chunk.ShardID, from)
 	}
 	defer r.receiving.leave()
 	if !i.chunks(chunk) {
 		return fmt.Errorf("raftnode: from %s: snapshot chunk rejected", from)
-	}
-	return nil
-}
-
-// check verifies a message's group, sender and recipient.
-func (i *inbound) check(peer transport.Peer, group, from, to uint64) error {
-	switch {
-	case uint64(catalog.ReplicaID(from).Node()) != peer.Node:
-		return fmt.Errorf("sender claims to be node %d", catalog.ReplicaID(from).Node())
-	case group < 1 || group > uint64(len(i.groups)):
-		return fmt.Errorf("group %d is out of range 1 to %d", group, len(i.groups))
-	case catalog.ReplicaID(to).Node() != i.node:
-		return fmt.Errorf("addressed to node %d, but this is node %d", catalog.ReplicaID(to).Node(), i.node)
 	}
 	return nil
 }

@@ -33,12 +33,8 @@ func TestTransport(t *testing.T) {
 	chunks := make(chan raftpb.Chunk, 1)
 	resolve := func(node statemachine.NodeID) (string, error) { return string(rune('a'+node-1)) + ":1", nil }
 	create := func(node statemachine.NodeID, address string) raftio.ITransport {
-		factory := &transportFactory{
-			failover: &failoverLoop{},
-			network:  join(node), address: address, node: node,
-			resolve: resolve, groups: idleGroups(2), election: testTimeout,
-		}
-		return factory.Create(config.NodeHostConfig{RaftAddress: address},
+		cfg := Config{Network: join(node), Address: address, Node: node, Resolve: resolve, ElectionTimeout: testTimeout}
+		return newTestTransport(cfg, idleGroups(2)).Create(config.NodeHostConfig{RaftAddress: address},
 			func(b raftpb.MessageBatch) { received <- b },
 			func(c raftpb.Chunk) bool {
 				select {
@@ -131,7 +127,7 @@ func TestRegistry(t *testing.T) {
 
 // testInbound records what node 1 of a three-node, two-group cluster accepts.
 type testInbound struct {
-	inbound
+	*inbound
 	batches   []raftpb.MessageBatch
 	snapshots []raftpb.Chunk
 	rollbacks []error
@@ -154,26 +150,34 @@ func idleGroups(n int) groupTable {
 	cfg := Config{Catalog: newCatalog(3, n), Sink: func(statemachine.GroupID) protocol.Sink { return nil }}
 	groups := newGroupTable(cfg)
 	for _, g := range groups {
-		r := &replica{groupSlot: g, id: 1, raftLog: fakeLog{}, machine: statemachine.New(cfg.bootstrap(g.group))}
+		r := &replica{groupSlot: g, id: 1, raftLog: fakeLog{}, leader: newLeaderView(1)}
+		r.machine = &stateMachine{machine: statemachine.New(cfg.bootstrap(g.group))}
 		r.running.Store(true)
-		r.detector = failover.New(r.id, election)
+		r.detector = &lockedDetector{detector: failover.New(r.id, election)}
 		g.replica.Store(r)
 	}
 	return groups
 }
 
+func newTestRules(cfg Config, groups groupTable) *messageRules {
+	return newMessageRules(cfg, groups, newHealth(cfg))
+}
+
+func newTestTransport(cfg Config, groups groupTable) *raftTransport {
+	return newRaftTransport(cfg, groups, newTestRules(cfg, groups))
+}
+
 func newTestInbound() *testInbound {
 	c := &testInbound{}
-	c.inbound = inbound{
-		node: 1, deployment: 1, groups: idleGroups(2), failover: &failoverLoop{},
-		messages: func(b raftpb.MessageBatch) { c.batches = append(c.batches, b) },
-		chunks: func(chunk raftpb.Chunk) bool {
+	cfg := Config{Node: 1, OnRollback: func(err error) { c.rollbacks = append(c.rollbacks, err) }}
+	raft := newTestTransport(cfg, idleGroups(2))
+	raft.Create(config.NodeHostConfig{DeploymentID: 1},
+		func(b raftpb.MessageBatch) { c.batches = append(c.batches, b) },
+		func(chunk raftpb.Chunk) bool {
 			c.snapshots = append(c.snapshots, chunk)
 			return chunk.Index != 13
-		},
-		onRollback: func(err error) { c.rollbacks = append(c.rollbacks, err) },
-		tieBreaker: newTieBreaker(1, 0, nil),
-	}
+		})
+	c.inbound = raft.inbound
 	return c
 }
 
@@ -207,7 +211,7 @@ func TestInbound_Messages(t *testing.T) {
 			return c.batches[len(c.batches)-1].Requests
 		}
 		require.Equal(t, []raftpb.Message{heartbeat(), quiesce, heartbeat()}, receive())
-		m := c.groups.get(2).machine
+		m := c.rules.groups.get(2).machine.machine
 		m.Apply(1, statemachine.Batch{Commands: []statemachine.Command{protocol.MemberSession(testOwner, 3)}})
 		require.Len(t, receive(), 3, "an idle session does not count")
 		m.Apply(2, statemachine.Batch{Session: 1, Owner: testOwner, Number: 1, Commands: acquires(1, 1)})
@@ -256,14 +260,14 @@ func TestInbound_Messages(t *testing.T) {
 
 	t.Run("other cluster", func(t *testing.T) {
 		c := newTestInbound()
-		c.deployment++
+		c.rules.local.deployment++
 		require.ErrorIs(t, c.Receive(node2, transport.KindRaft, frameOf(t, heartbeat())), errInvalidMessage)
 		require.Empty(t, c.batches)
 	})
 
 	t.Run("drops messages for other replicas", func(t *testing.T) {
 		c, unhosted, other := newTestInbound(), heartbeat(), heartbeat()
-		c.groups[0].replica.Store(nil)
+		c.rules.groups[0].replica.Store(nil)
 		unhosted.ShardID, other.To, other.Commit = 1, 7<<32|1, 99
 		require.NoError(t, c.Receive(node2, transport.KindRaft, frameOf(t, unhosted, other, heartbeat())))
 		require.Empty(t, c.rollbacks)
@@ -298,7 +302,7 @@ func FuzzInbound(f *testing.F) {
 		{Type: raftpb.Replicate, ShardID: 1, From: 2, To: 1, Entries: []raftpb.Entry{{Index: 1, Term: 1, Cmd: []byte("command")}}},
 		{Type: raftpb.NoOP, ShardID: 1, From: 2, To: 1, Term: 5, Commit: 9, LogTerm: 4},
 		{Type: raftpb.Ping, ShardID: 1, From: 2, To: 7<<32 | 1},
-		{Type: reportMessage, ShardID: 1, From: 2, To: 1},
+		{Type: reportType, ShardID: 1, From: 2, To: 1},
 	}}).Marshal()
 	require.NoError(f, err)
 	f.Add(batch)
@@ -307,17 +311,16 @@ func FuzzInbound(f *testing.F) {
 	f.Add(chunk)
 	f.Fuzz(func(t *testing.T, frame []byte) {
 		c := newTestInbound()
-		c.failover.node = &Node{latency: &latencyMonitor{}}
 		_ = c.Receive(node2, transport.KindRaft, frame)
 		for _, b := range c.batches {
 			for _, m := range b.Requests {
 				require.True(t, peerMessageTypes[m.Type])
-				require.NoError(t, c.check(node2, m.ShardID, m.From, m.To))
+				require.NoError(t, c.rules.checkRoute(node2, m.ShardID, m.From, m.To))
 			}
 		}
 		_ = c.Receive(node2, transport.KindSnapshot, frame)
 		for _, chunk := range c.snapshots {
-			require.NoError(t, c.check(node2, chunk.ShardID, chunk.From, chunk.ReplicaID))
+			require.NoError(t, c.rules.checkRoute(node2, chunk.ShardID, chunk.From, chunk.ReplicaID))
 		}
 	})
 }

@@ -2,12 +2,15 @@ package raftnode
 
 import (
 	"context"
+	"log/slog"
 	"slices"
 	"sort"
 	"sync"
 	"time"
 
 	"github.com/lni/dragonboat/v4"
+
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftlog"
 )
 
 // Dragonboat truncates a log after a fixed number of entries, but their sizes differ by a factor
@@ -19,26 +22,36 @@ const (
 	logIdleTime  = 5 * time.Second
 )
 
-// limitLog bounds the size of the log store until ctx ends. It uses no timer while the store
-// does not grow.
-func (n *Node) limitLog(ctx context.Context) {
+// logLimiter bounds the size of the log store.
+type logLimiter struct {
+	groups groupTable
+	engine *engine
+	store  *raftlog.Store
+	timing timing
+	log    *slog.Logger
+}
+
+// run truncates the logs as needed until ctx ends. It uses no timer while the store does
+// not grow.
+func (l *logLimiter) run(ctx context.Context) {
 	timer := time.NewTimer(logIdleTime)
 	defer timer.Stop()
-	for truncated := false; ; {
+	truncated := false
+	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-n.logStore.Flushed():
-			n.truncateLogs(ctx, busyLogBytes)
+		case <-l.store.Flushed():
+			l.truncateLogs(ctx, busyLogBytes)
 			truncated = false
 			timer.Reset(logIdleTime)
 		case <-timer.C:
 			if !truncated {
-				n.truncateLogs(ctx, idleLogBytes)
+				l.truncateLogs(ctx, idleLogBytes)
 				truncated = true
-				timer.Reset(n.cfg.ElectionTimeout) // Dragonboat removes the entries at its next tick
-			} else if err := n.logStore.Reclaim(); err != nil {
-				n.log.Warn("cannot reclaim log space", "cause", err)
+				timer.Reset(l.timing.election) // Dragonboat removes the entries at its next tick
+			} else if err := l.store.Reclaim(); err != nil {
+				l.log.Warn("cannot reclaim log space", "cause", err)
 			}
 		}
 	}
@@ -46,10 +59,10 @@ func (n *Node) limitLog(ctx context.Context) {
 
 // truncateLogs shrinks the logs to about half of limit if they exceed it. Each log keeps the
 // same fraction of its bytes, so that followers which are slightly behind need no snapshot.
-func (n *Node) truncateLogs(ctx context.Context, limit uint64) {
-	replicas := slices.Collect(n.groups.replicas)
+func (l *logLimiter) truncateLogs(ctx context.Context, limit uint64) {
+	replicas := slices.Collect(l.groups.replicas)
 	sizeFrom := func(r *replica, index uint64) uint64 {
-		return n.logStore.DiskUsage(uint64(r.group), uint64(r.id), index)
+		return l.store.DiskUsage(uint64(r.group), uint64(r.id), index)
 	}
 	var total uint64
 	for _, r := range replicas {
@@ -59,13 +72,14 @@ func (n *Node) truncateLogs(ctx context.Context, limit uint64) {
 	if total <= limit {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, n.retryInterval()) // a stalled group must not hold up the others
+	ctx, cancel := context.WithTimeout(ctx, l.timing.requestTimeout()) // a stalled group must not hold up the others
 	defer cancel()
 	var wg sync.WaitGroup // concurrent snapshots share a flush of the state store
 	defer wg.Wait()
 	for _, r := range replicas {
 		first, _ := r.raftLog.GetRange()
-		size, applied := sizeFrom(r, first), r.counters.applied.Load()
+		size := sizeFrom(r, first)
+		applied := r.counters.applied.Load()
 		if applied <= first || size < limit/4/uint64(len(replicas)) {
 			continue
 		}
@@ -73,8 +87,8 @@ func (n *Node) truncateLogs(ctx context.Context, limit uint64) {
 		index := first + uint64(sort.Search(int(applied-first-1), func(i int) bool { return sizeFrom(r, first+uint64(i)+1) <= keep }))
 		wg.Go(func() {
 			// A failed request is repeated after the next flush.
-			_ = n.call(func() error {
-				_, err := n.host.SyncRequestSnapshot(ctx, uint64(r.group), dragonboat.SnapshotOption{OverrideCompactionOverhead: true, CompactionIndex: index})
+			_ = l.engine.call(func(host *dragonboat.NodeHost) error {
+				_, err := host.SyncRequestSnapshot(ctx, uint64(r.group), dragonboat.SnapshotOption{OverrideCompactionOverhead: true, CompactionIndex: index})
 				return err
 			})
 		})

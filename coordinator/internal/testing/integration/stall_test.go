@@ -52,7 +52,7 @@ type gatedNode struct {
 // The stalled loop holds the mutex under which the node delivers leader changes. The node must
 // therefore see none while it is stalled, or virtual time stops and the test hangs.
 func (n *gatedNode) onChange() {
-	if bytes.Contains(debug.Stack(), []byte("/raftnode.(*replica).")) {
+	if bytes.Contains(debug.Stack(), []byte("/raftnode.(*stateMachine).")) {
 		n.apply.Pass()
 	}
 }

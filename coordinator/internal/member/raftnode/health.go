@@ -1,0 +1,60 @@
+package raftnode
+
+import (
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/member/leadership/outlier"
+	"github.com/palisade-go/palisade/statemachine"
+)
+
+// health tells which members are fit to lead: whether this node is slow, and whether its
+// peers are reachable or slow. It is safe for concurrent use.
+type health struct {
+	election        time.Duration
+	peerUnreachable func(statemachine.NodeID) bool // see Config.Unreachable
+	peerSlow        func(statemachine.NodeID) bool // see Config.PeerSlow
+
+	slow atomic.Pointer[outlier.Report] // set by latencyMonitor; nil unless this node is slow
+}
+
+func newHealth(cfg Config) *health {
+	return &health{election: cfg.ElectionTimeout, peerUnreachable: cfg.Unreachable, peerSlow: cfg.PeerSlow}
+}
+
+func (h *health) isSlow() bool { return h.slow.Load() != nil }
+
+func (h *health) unreachable(id catalog.ReplicaID) bool { return h.peerUnreachable(id.Node()) }
+
+// defersLeadership reports whether this node is slow and r's group has a better leader.
+func (h *health) defersLeadership(r *replica) bool {
+	return h.isSlow() && slices.ContainsFunc(r.otherVoters(), func(id catalog.ReplicaID) bool {
+		return !h.unreachable(id) && !h.peerSlow(id.Node())
+	})
+}
+
+// leaderAvailable reports whether r's leader is a reachable peer, or is r itself
+// and can reach a quorum.
+func (h *health) leaderAvailable(r *replica) bool {
+	leader, leads := r.leader.get()
+	if !leads {
+		return leader.Leader != 0 && !h.peerUnreachable(leader.Leader)
+	}
+	others := r.otherVoters()
+	needed := (len(others) + 1) / 2
+	return len(slices.DeleteFunc(others, h.unreachable)) >= needed
+}
+
+// slackLatencies is a slow node's transfer slack, in multiples of its latency.
+const slackLatencies = 3
+
+// transferSlack returns the additional time that each phase of a transfer needs on this node.
+func (h *health) transferSlack() time.Duration {
+	report := h.slow.Load()
+	if report == nil {
+		return 0
+	}
+	return slackLatencies * min(report.Latency, h.election)
+}

@@ -1,0 +1,631 @@
+package raftnode
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"sort"
+	"sync/atomic"
+	"time"
+
+	"github.com/lni/dragonboat/v4/raftio"
+	"github.com/lni/dragonboat/v4/raftpb"
+
+	"github.com/palisade-go/palisade/coordinator/internal/catalog"
+	"github.com/palisade-go/palisade/coordinator/internal/member/leadership/failover"
+	"github.com/palisade-go/palisade/coordinator/internal/member/leadership/outlier"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/statemachine"
+	"github.com/palisade-go/palisade/transport"
+)
+
+// This file holds every rule that inspects, edits, drops or forges a Raft message. It has
+// three parts:
+//
+//   - messageRules.outgoing lists the rules for the messages that this node sends.
+//   - messageRules.incoming lists the rules for the messages that it receives.
+//   - The functions named new...Message build the messages that Dragonboat did not send.
+//
+// Three rules are marked SAFETY: clampCommit, detectRollback and learnCommit. A mistake in
+// one of them can lose a committed entry or make replicas diverge. The other rules keep a
+// group available, or keep Dragonboat from panicking.
+//
+// docs/dragonboat.md gives the failing history and the test of each rule.
+
+// messageRules applies the rules to the messages of one node. It is safe for concurrent use.
+type messageRules struct {
+	node       statemachine.NodeID
+	groups     groupTable
+	health     *health
+	election   time.Duration
+	local      *localDelivery
+	tieBreaker *tieBreaker
+	onRollback func(error)
+	rolledBack atomic.Bool
+
+	pings    chan ping     // read by latencyMonitor
+	reported chan struct{} // wakes failoverLoop after a report has arrived
+}
+
+func newMessageRules(cfg Config, groups groupTable, health *health) *messageRules {
+	local := &localDelivery{}
+	return &messageRules{
+		node:       cfg.Node,
+		groups:     groups,
+		health:     health,
+		election:   cfg.ElectionTimeout,
+		local:      local,
+		tieBreaker: newTieBreaker(cfg.ElectionTimeout/electionTicks, local.deliverBatch),
+		onRollback: cfg.OnRollback,
+		pings:      make(chan ping, pingQueue),
+		reported:   make(chan struct{}, 1),
+	}
+}
+
+// Outgoing messages.
+
+// outgoing applies the rules to a batch that is about to be sent on Raft's connection to a
+// peer, and returns the messages to send. It modifies messages in place.
+func (mr *messageRules) outgoing(messages []raftpb.Message) []raftpb.Message {
+	if mr.health.isSlow() {
+		messages = slices.DeleteFunc(messages, mr.withholdPreVote)
+	}
+	for i := range len(messages) { // the rules do not apply to appended messages
+		m := &messages[i]
+		mr.recordPreVote(m)
+		mr.clampCommit(m) // SAFETY
+		if sender := mr.groups.find(m.ShardID, m.From); sender != nil {
+			recordReadHeartbeat(sender, m)
+			recordFirstCommit(sender, m)
+		}
+		if mr.repeatTimeoutNow(m) {
+			messages = append(messages, newTimeoutNowMessage(m.ShardID, m.From, m.To, m.Term))
+		}
+	}
+	return messages
+}
+
+// maxPreVoteDelayElections is how long a slow node withholds its PreVote requests, in
+// election timeouts. Every other voter's election timer expires within that time.
+const maxPreVoteDelayElections = 2
+
+// withholdPreVote reports whether to drop m because it is the PreVote request of a slow
+// node, so that another voter campaigns first. The delay is limited: if only this replica
+// has the whole log, no other voter can win.
+func (mr *messageRules) withholdPreVote(m raftpb.Message) bool {
+	if m.Type != raftpb.RequestPreVote {
+		return false
+	}
+	r := mr.groups.find(m.ShardID, m.From)
+	if r == nil || !mr.health.defersLeadership(r) {
+		return false
+	}
+	return r.leader.sinceFirstPreVote() < maxPreVoteDelayElections*mr.election
+}
+
+// recordPreVote records this node's PreVote request for delayTiedPreVote.
+func (mr *messageRules) recordPreVote(m *raftpb.Message) {
+	if m.Type == raftpb.RequestPreVote {
+		mr.tieBreaker.record(m.ShardID, preVoteOf(m))
+	}
+}
+
+func preVoteOf(m *raftpb.Message) preVote {
+	return preVote{term: m.Term, logTerm: m.LogTerm, logIndex: m.LogIndex}
+}
+
+// clampCommit limits the commit index in a Replicate message to the sender's durable log.
+//
+// SAFETY. Dragonboat sends Replicate messages before it writes their entries, and a sole
+// voter commits an entry as soon as it has appended it in memory:
+//
+//  1. A is the only voter, and D is a learner. A appends entry 11 and sends it to D with
+//     commit index 11.
+//  2. D applies the entry. A crashes before it has written the entry.
+//  3. A restarts and commits another entry at index 11. A and D have diverged.
+func (mr *messageRules) clampCommit(m *raftpb.Message) {
+	toInitialVoter := catalog.ReplicaID(m.To).Version() == 0 // never a learner
+	if m.Type != raftpb.Replicate || toInitialVoter {
+		return
+	}
+	var durable uint64
+	if r := mr.groups.find(m.ShardID, m.From); r != nil && r.running.Load() {
+		_, durable = r.raftLog.GetRange()
+	}
+	if m.Commit <= durable {
+		return
+	}
+	m.Commit = durable
+
+	// D may normally store the entries that A has not written. If A crashes, it restarts in
+	// a higher term and overwrites them. There are two exceptions.
+	//
+	// If the preceding entry is from an earlier term, A may not have written its new term
+	// either. After a crash it would win the same term again and create other entries with
+	// the same indexes and term. D would take its own entries for those.
+	//
+	// If the sender has stopped, its durable log is unknown and the commit index is now 0.
+	// D could then hold two membership changes that it considers uncommitted, and Dragonboat
+	// panics if such a replica becomes the leader.
+	if m.LogTerm != m.Term || durable == 0 {
+		written := sort.Search(len(m.Entries), func(i int) bool { return m.Entries[i].Index > durable })
+		m.Entries = m.Entries[:written]
+	}
+}
+
+// recordReadHeartbeat records that r has sent a heartbeat that confirms a read. Dragonboat
+// sends those only to voters; see groupWatcher.sendLearnerHeartbeats.
+func recordReadHeartbeat(r *replica, m *raftpb.Message) {
+	if m.Type == raftpb.Heartbeat && m.Hint != 0 {
+		r.readHeartbeatTerm.Store(m.Term)
+	}
+}
+
+// recordFirstCommit lets r.firstCommit see a Replicate message that r sends or receives.
+func recordFirstCommit(r *replica, m *raftpb.Message) {
+	if m.Type == raftpb.Replicate {
+		r.firstCommit.observe(m.Term, m.Commit, m.Entries)
+	}
+}
+
+// repeatTimeoutNow records what m says about a running leadership transfer, and reports
+// whether a TimeoutNow must follow m. Dragonboat sends only one, and a target that is
+// applying entries ignores it.
+func (mr *messageRules) repeatTimeoutNow(m *raftpb.Message) bool {
+	t := mr.transferFor(m)
+	if t == nil {
+		return false
+	}
+	to := catalog.ReplicaID(m.To)
+	if m.Type == raftpb.TimeoutNow {
+		// Dragonboat's own TimeoutNow proves that it has paused proposals.
+		t.setTarget(to)
+		return false
+	}
+	// A heartbeat's commit index is capped at the peer's match index.
+	return t.setProgress(to, m.Commit)
+}
+
+// transferFor returns the running transfer that m is relevant to, or nil.
+func (mr *messageRules) transferFor(m *raftpb.Message) *transfer {
+	if m.Type != raftpb.Heartbeat && m.Type != raftpb.HeartbeatResp && m.Type != raftpb.TimeoutNow {
+		return nil
+	}
+	if isKeepalive(m) {
+		return nil // a keepalive says nothing about the replica's progress
+	}
+	r := mr.groups.get(m.ShardID)
+	if r == nil {
+		return nil
+	}
+	t := r.transfer.current.Load()
+	if t == nil || t.term != m.Term {
+		return nil
+	}
+	return t
+}
+
+// recordDialFailure tells the running transfers that the recipient of messages cannot be
+// dialed, so that they do not wait for its response.
+func (mr *messageRules) recordDialFailure(messages []raftpb.Message) {
+	for i := range messages {
+		m := &messages[i]
+		if t := mr.transferFor(m); t != nil {
+			t.setReachable(catalog.ReplicaID(m.To), false)
+		}
+	}
+}
+
+// reportUnreachable tells Raft that a message to a replica was lost. Dragonboat does that
+// itself only after a send error, and a stream returns none.
+func (mr *messageRules) reportUnreachable(group, replica uint64) {
+	if r := mr.groups.get(group); r != nil {
+		mr.local.deliver(newUnreachableMessage(r, replica))
+	}
+}
+
+// Incoming messages.
+
+// incoming applies the rules to a batch from a peer, and passes the remaining messages to
+// Dragonboat. If any message is invalid, it passes none and returns an error.
+func (mr *messageRules) incoming(from transport.Peer, batch raftpb.MessageBatch) error {
+	if batch.DeploymentId != mr.local.deployment {
+		return errors.New("belongs to another cluster")
+	}
+	for i := range batch.Requests {
+		m := &batch.Requests[i]
+		if err := mr.validate(from, m); err != nil {
+			return err
+		}
+		mr.recordTransferResponse(m)
+	}
+	batch.Requests = slices.DeleteFunc(batch.Requests, func(m raftpb.Message) bool {
+		return mr.withhold(m) || mr.delayTiedPreVote(batch, m)
+	})
+	if !mr.rolledBack.Load() { // SAFETY; see detectRollback
+		mr.local.deliverBatch(batch)
+	}
+	return nil
+}
+
+// withhold applies the first rule that matches a valid message, and reports whether
+// Dragonboat must not receive the message.
+func (mr *messageRules) withhold(m raftpb.Message) bool {
+	r := mr.groups.find(m.ShardID, m.To)
+	switch {
+	case m.Type == pingType && r == nil:
+		mr.receivePing(m)
+		return true
+	case r == nil || !r.running.Load():
+		return true // not an error, because other groups share the connection
+	case m.Type == reportType:
+		mr.receiveReport(r, m)
+		return true
+	case isCommitAnnouncement(m):
+		mr.learnCommit(r, m) // SAFETY
+		return true
+	case m.Type == raftpb.Propose:
+		return r.transfer.proposalsPaused.Load()
+	case m.Type == raftpb.Replicate:
+		recordFirstCommit(r, &m)
+		return false
+	case m.Type == raftpb.Heartbeat:
+		return mr.detectRollback(r, m) // SAFETY
+	case m.Type == raftpb.TimeoutNow:
+		return !r.leader.acceptTimeoutNow(m.Term)
+	case m.Type == raftpb.Quiesce:
+		return !acceptQuiesce(r)
+	case m.Type == raftpb.RateLimit:
+		return mr.justQuiesced(r)
+	}
+	return false
+}
+
+// incomingChunk checks a snapshot chunk from a peer. It returns the replica that may store
+// the chunk, or nil if there is none.
+func (mr *messageRules) incomingChunk(from transport.Peer, chunk *raftpb.Chunk) (*replica, error) {
+	if err := mr.checkRoute(from, chunk.ShardID, chunk.From, chunk.ReplicaID); err != nil {
+		return nil, err
+	}
+	r := mr.groups.find(chunk.ShardID, chunk.ReplicaID)
+	if r == nil || !r.running.Load() || mr.rolledBack.Load() {
+		return nil, nil
+	}
+	return r, nil
+}
+
+// peerMessageTypes are the message types that a peer may send. The other types
+// are local to Dragonboat, and InstallSnapshot even names a local file.
+var peerMessageTypes = map[raftpb.MessageType]bool{
+	raftpb.NoOP:               true,
+	raftpb.Ping:               true,
+	raftpb.Pong:               true,
+	raftpb.Propose:            true,
+	raftpb.Replicate:          true,
+	raftpb.ReplicateResp:      true,
+	raftpb.RequestVote:        true,
+	raftpb.RequestVoteResp:    true,
+	raftpb.RequestPreVote:     true,
+	raftpb.RequestPreVoteResp: true,
+	raftpb.Heartbeat:          true,
+	raftpb.HeartbeatResp:      true,
+	raftpb.ReadIndex:          true,
+	raftpb.Quiesce:            true,
+	raftpb.ReadIndexResp:      true,
+	raftpb.SnapshotReceived:   true,
+	raftpb.LeaderTransfer:     true,
+	raftpb.TimeoutNow:         true,
+	raftpb.RateLimit:          true,
+}
+
+// validate rejects a message that no correct peer sends. Dragonboat would panic on it.
+func (mr *messageRules) validate(from transport.Peer, m *raftpb.Message) error {
+	if !peerMessageTypes[m.Type] {
+		return fmt.Errorf("unexpected message type %v", m.Type)
+	}
+	return mr.checkRoute(from, m.ShardID, m.From, m.To)
+}
+
+// checkRoute verifies the group, sender and recipient of a message or chunk.
+func (mr *messageRules) checkRoute(peer transport.Peer, group, from, to uint64) error {
+	sender := catalog.ReplicaID(from).Node()
+	recipient := catalog.ReplicaID(to).Node()
+	switch {
+	case uint64(sender) != peer.Node:
+		return fmt.Errorf("sender claims to be node %d", sender)
+	case group < 1 || group > uint64(len(mr.groups)):
+		return fmt.Errorf("group %d is out of range 1 to %d", group, len(mr.groups))
+	case recipient != mr.node:
+		return fmt.Errorf("addressed to node %d, but this is node %d", recipient, mr.node)
+	}
+	return nil
+}
+
+// recordTransferResponse tells a running transfer that the sender of m is alive.
+func (mr *messageRules) recordTransferResponse(m *raftpb.Message) {
+	if t := mr.transferFor(m); t != nil {
+		t.setReachable(catalog.ReplicaID(m.From), true)
+	}
+}
+
+// receivePing queues a ping for the latencyMonitor, or drops it if the queue is full.
+func (mr *messageRules) receivePing(m raftpb.Message) {
+	select {
+	case mr.pings <- decodePing(m):
+	default:
+	}
+}
+
+// receiveReport passes another voter's failover report to r's detector.
+func (mr *messageRules) receiveReport(r *replica, m raftpb.Message) {
+	from := catalog.ReplicaID(m.From)
+	if slices.Contains(r.otherVoters(), from) {
+		r.detector.receive(from, decodeReport(m))
+		wait.Notify(mr.reported)
+	}
+}
+
+// learnCommit makes r adopt the commit index that another replica has announced, unless r
+// would learn nothing. See commit.go for why replicas announce it.
+//
+// SAFETY. This is the only way in which a replica commits an entry without a leader. It is
+// safe for three reasons:
+//
+//   - Dragonboat raises the commit index only if r's entry at that index has the
+//     announced term. By Raft's Log Matching property, r's log then equals the announcer's
+//     up to that index, and all of those entries are committed.
+//   - The message carries the announcer's term, which is at least the term in which the
+//     entry was committed. Dragonboat adopts a higher term and ignores a message with a
+//     lower one. So r follows only leaders that have the entry. Without the term, r could
+//     still follow a deposed leader that has other entries at those indexes. Dragonboat
+//     answers a Replicate message from below its commit index by acknowledging that
+//     index, without comparing entries. The deposed leader would count r toward a quorum
+//     for entries that r does not have.
+//   - The message names no sender. So r does not take the announcer for the leader, and
+//     its response goes nowhere, so no leader counts it.
+func (mr *messageRules) learnCommit(r *replica, announcement raftpb.Message) {
+	index := announcement.Commit
+	state := r.saved.Load()
+	if state == nil || state.Commit >= index {
+		return
+	}
+	// Dragonboat considers an entry that it lacks to have term 0. A LogTerm of 0 would match
+	// such an entry, and Dragonboat would panic on a commit index past the end of its log.
+	entryTerm, err := r.raftLog.Term(index)
+	if err != nil || entryTerm == 0 || entryTerm != announcement.LogTerm {
+		return
+	}
+	if !mr.rolledBack.Load() {
+		mr.local.deliver(newCommitMessage(r, announcement))
+	}
+}
+
+// detectRollback reports whether a heartbeat commits entries that r lacks. If so, the node
+// receives no further message for any group.
+//
+// SAFETY. A leader caps a heartbeat's commit index at what the recipient has acknowledged,
+// so such a heartbeat proves that the directory has lost entries:
+//
+//  1. Leader A and follower B commit entry 11. Follower C does not have it.
+//  2. B's directory is restored from a backup that ends at entry 10.
+//  3. A sends B a heartbeat with commit index 11, on which Dragonboat would panic.
+//
+// Lowering the index would not repair B, because A never resends acknowledged entries.
+// Dropping only the heartbeat would leave B a voter: if A stopped, B would elect C, and the
+// committed entry 11 would be lost.
+func (mr *messageRules) detectRollback(r *replica, heartbeat raftpb.Message) bool {
+	_, last := r.raftLog.GetRange()
+	if heartbeat.Commit <= last {
+		return false
+	}
+	if !mr.rolledBack.Swap(true) {
+		mr.onRollback(fmt.Errorf("%w: the log of group %d ends at index %d, but this node has acknowledged %d",
+			ErrRolledBack, r.group, last, heartbeat.Commit))
+	}
+	return true
+}
+
+// acceptQuiesce reports whether r may obey a Quiesce message, and records the time if so.
+//
+// A follower that is receiving a snapshot, or was paused, sees no activity and tells the
+// group to quiesce. Dragonboat would obey even while keys are in use. If the leader then
+// died, no follower would campaign, and no lease would expire.
+func acceptQuiesce(r *replica) bool {
+	if r.machine.inUse() || !r.layout().Stable() {
+		return false
+	}
+	r.quiescence.recordAccepted()
+	return true
+}
+
+// justQuiesced reports whether r accepted a Quiesce message within half an election
+// timeout. A RateLimit message must not reach it during that time:
+//
+//  1. Follower B quiesces, and sends Quiesce to leader A and follower C.
+//  2. Before that message arrives, C sends its periodic RateLimit message.
+//  3. A quiesces, and then the RateLimit message wakes it. For twenty election
+//     timeouts it now ignores Quiesce messages, and its heartbeats wake B and C.
+//
+// The group needs another attempt, which can fail in the same way. A later RateLimit
+// message does wake the leader, because its sender is still awake and needs heartbeats.
+func (mr *messageRules) justQuiesced(r *replica) bool {
+	maxTimeInFlight := mr.election / 2
+	return r.quiescence.acceptedWithin(maxTimeInFlight)
+}
+
+// delayTiedPreVote reports whether m is a PreVote request from a higher node ID that ties
+// with this node's own; see tieBreaker. If so, m is delivered one tick later, and the caller
+// must remove it from the batch.
+func (mr *messageRules) delayTiedPreVote(batch raftpb.MessageBatch, m raftpb.Message) bool {
+	if m.Type != raftpb.RequestPreVote || catalog.ReplicaID(m.From).Node() < mr.node {
+		return false
+	}
+	if !mr.tieBreaker.ties(m.ShardID, preVoteOf(&m)) {
+		return false
+	}
+	batch.Requests = []raftpb.Message{m}
+	mr.tieBreaker.deliverLater(batch)
+	return true
+}
+
+// Forged messages that Dragonboat receives as if a peer had sent them.
+
+// localDelivery passes messages to this node's Dragonboat. No rule applies to them.
+// raftTransport.Create sets its fields before any message is sent or received.
+type localDelivery struct {
+	deployment uint64
+	handler    raftio.MessageHandler
+}
+
+func (d *localDelivery) deliverBatch(batch raftpb.MessageBatch) { d.handler(batch) }
+
+func (d *localDelivery) deliver(messages ...raftpb.Message) {
+	d.handler(newBatch(d.deployment, messages))
+}
+
+func newBatch(deployment uint64, messages []raftpb.Message) raftpb.MessageBatch {
+	return raftpb.MessageBatch{DeploymentId: deployment, BinVer: raftio.TransportBinVersion, Requests: messages}
+}
+
+// newCommitMessage returns a Replicate message without entries that raises r's commit index
+// to the announced one.
+//
+// SAFETY. It must carry the announcer's term and no sender; see learnCommit.
+func newCommitMessage(r *replica, announcement raftpb.Message) raftpb.Message {
+	return raftpb.Message{
+		Type:     raftpb.Replicate,
+		ShardID:  uint64(r.group),
+		To:       uint64(r.id),
+		Term:     announcement.Term,
+		LogIndex: announcement.Commit,
+		LogTerm:  announcement.LogTerm,
+		Commit:   announcement.Commit,
+	}
+}
+
+// newUnreachableMessage returns the message that makes r, if it leads, resend the entries
+// that peer has not acknowledged.
+func newUnreachableMessage(r *replica, peer uint64) raftpb.Message {
+	return raftpb.Message{Type: raftpb.Unreachable, ShardID: uint64(r.group), From: peer, To: uint64(r.id)}
+}
+
+// newTimeoutNowMessage returns the message with which the leader of term makes a replica
+// campaign at once. It also wakes a quiesced replica. A leader sends it to repeat a transfer,
+// and a follower delivers it to itself on behalf of a dead leader.
+//
+// Dragonboat ignores the message once the recipient has a higher term. It would obey a
+// message without a term at any time, and depose a leader that has won meanwhile.
+func newTimeoutNowMessage(group, leader, to, term uint64) raftpb.Message {
+	return raftpb.Message{Type: raftpb.TimeoutNow, ShardID: group, From: leader, To: to, Term: term}
+}
+
+// Forged messages to peers, called side messages. A sideSender sends them.
+
+// outbox collects side messages by recipient.
+type outbox map[statemachine.NodeID][]raftpb.Message
+
+// add addresses m from one replica to another, unless both are on the same node.
+func (o outbox) add(from *replica, to catalog.ReplicaID, m raftpb.Message) {
+	node := to.Node()
+	if node == from.id.Node() {
+		return
+	}
+	m.ShardID = uint64(from.group)
+	m.From = uint64(from.id)
+	m.To = uint64(to)
+	o[node] = append(o[node], m)
+}
+
+// newDiscoveryMessage returns a ReadIndex request with a random ID. A leader reacts to it
+// with heartbeats, and a follower forwards it to the leader. The sender's Dragonboat drops
+// the response, which matches no pending read.
+func newDiscoveryMessage() raftpb.Message {
+	return raftpb.Message{Type: raftpb.ReadIndex, Hint: 1 + rand.Uint64N(1<<63), HintHigh: 1 + rand.Uint64N(1<<63)}
+}
+
+// newLearnerHeartbeatMessage returns a heartbeat that commits nothing and confirms no read.
+func newLearnerHeartbeatMessage(term uint64) raftpb.Message {
+	return raftpb.Message{Type: raftpb.Heartbeat, Term: term}
+}
+
+// newLeaderKeepaliveMessage returns a heartbeat that commits nothing and confirms no read.
+// Reject, which Dragonboat ignores in heartbeats and their responses, marks a keepalive.
+func newLeaderKeepaliveMessage(term uint64) raftpb.Message {
+	return raftpb.Message{Type: raftpb.Heartbeat, Term: term, Reject: true}
+}
+
+// newFollowerKeepaliveMessage returns a heartbeat response that confirms no read.
+func newFollowerKeepaliveMessage(term uint64) raftpb.Message {
+	return raftpb.Message{Type: raftpb.HeartbeatResp, Term: term, Reject: true}
+}
+
+// isKeepalive reports whether a heartbeat or heartbeat response is a keepalive.
+func isKeepalive(m *raftpb.Message) bool { return m.Reject }
+
+// newCommitAnnouncementMessage returns the announcement of a saved term and commit index.
+// entryTerm is the term of the entry at that index.
+func newCommitAnnouncementMessage(saved raftpb.State, entryTerm uint64) raftpb.Message {
+	return raftpb.Message{Type: raftpb.NoOP, Term: saved.Term, Commit: saved.Commit, LogTerm: entryTerm}
+}
+
+// isCommitAnnouncement reports whether m is an announcement. Dragonboat's own NoOP messages
+// carry only a term.
+func isCommitAnnouncement(m raftpb.Message) bool {
+	return m.Type == raftpb.NoOP && m.Commit != 0
+}
+
+// Dragonboat never sends these two types, so they can carry this package's own messages.
+const (
+	reportType = raftpb.Pong
+	pingType   = raftpb.Ping
+)
+
+// newReportMessage encodes a failover report. Term stays zero, which would make Dragonboat
+// ignore the message.
+func newReportMessage(r failover.Report) raftpb.Message {
+	return raftpb.Message{
+		Type:     reportType,
+		Hint:     uint64(r.Leader),
+		HintHigh: r.Term,
+		LogTerm:  r.Log.Term,
+		LogIndex: r.Log.Index,
+		Reject:   r.Slow,
+	}
+}
+
+func decodeReport(m raftpb.Message) failover.Report {
+	return failover.Report{
+		Leader: catalog.ReplicaID(m.Hint),
+		Term:   m.HintHigh,
+		Log:    failover.Position{Term: m.LogTerm, Index: m.LogIndex},
+		Slow:   m.Reject,
+	}
+}
+
+// noSuchVersion holds the bits of a catalog.ReplicaID for a version that is never reached.
+const noSuchVersion = ^uint64(catalog.MaxNodeID)
+
+// newPingMessage encodes a ping. A ping is meant for a node, but validate requires a group
+// and a replica. It therefore names group 1 and a replica that cannot exist.
+func newPingMessage(p ping, to statemachine.NodeID) raftpb.Message {
+	return raftpb.Message{
+		Type:     pingType,
+		ShardID:  1,
+		From:     uint64(p.from),
+		To:       uint64(to) | noSuchVersion,
+		Commit:   uint64(p.kind),
+		Hint:     uint64(p.sent),
+		HintHigh: uint64(p.report.Latency),
+		Reject:   p.report.Slow,
+	}
+}
+
+func decodePing(m raftpb.Message) ping {
+	return ping{
+		from:   catalog.ReplicaID(m.From).Node(),
+		kind:   pingKind(m.Commit),
+		sent:   time.Duration(m.Hint),
+		report: outlier.Report{Latency: time.Duration(m.HintHigh), Slow: m.Reject},
+	}
+}

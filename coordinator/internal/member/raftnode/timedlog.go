@@ -1,0 +1,112 @@
+package raftnode
+
+import (
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/lni/dragonboat/v4/config"
+	"github.com/lni/dragonboat/v4/raftio"
+	"github.com/lni/dragonboat/v4/raftpb"
+
+	"github.com/palisade-go/palisade/coordinator/internal/member/raftlog"
+	"github.com/palisade-go/palisade/coordinator/internal/wait"
+	"github.com/palisade-go/palisade/coordinator/internal/wait/watchdog"
+)
+
+// timedLogFactory creates the node's log store, wrapped in a timedLog.
+type timedLogFactory struct {
+	config.LogDBFactory
+	writes  *writeMonitor
+	groups  groupTable
+	onWrite func(entries bool) // see Config.OnLogWrite
+
+	store *raftlog.Store // set by Create
+}
+
+func newTimedLogFactory(cfg Config, factory config.LogDBFactory, groups groupTable) *timedLogFactory {
+	writes := &writeMonitor{
+		slowWrite: slowWriteTicks * cfg.timing().tick(),
+		begun:     make(chan struct{}, 1),
+		delayed:   make(chan struct{}, 1),
+	}
+	return &timedLogFactory{LogDBFactory: factory, writes: writes, groups: groups, onWrite: cfg.OnLogWrite}
+}
+
+// Create implements config.LogDBFactory.
+func (f *timedLogFactory) Create(cfg config.NodeHostConfig, busy config.LogDBCallback, dirs, walDirs []string) (raftio.ILogDB, error) {
+	log, err := f.LogDBFactory.Create(cfg, busy, dirs, walDirs)
+	if err != nil {
+		return nil, err
+	}
+	f.store = log.(*raftlog.Store)
+	return timedLog{ILogDB: log, writes: f.writes, groups: f.groups, onWrite: f.onWrite}, nil
+}
+
+// timedLog measures the writes to the log store, and tells the replicas what it has saved.
+type timedLog struct {
+	raftio.ILogDB
+	writes  *writeMonitor
+	groups  groupTable
+	onWrite func(entries bool)
+}
+
+// SaveRaftState implements raftio.ILogDB. Dragonboat also calls it on every tick.
+func (t timedLog) SaveRaftState(updates []raftpb.Update, worker uint64) error {
+	defer t.writes.notifyIfSlow(time.Now())
+	hasEntries := slices.ContainsFunc(updates, func(u raftpb.Update) bool { return len(u.EntriesToSave) > 0 })
+	if hasEntries {
+		w := t.writes.begin(worker)
+		defer w.End()
+	}
+	if t.onWrite != nil {
+		t.onWrite(hasEntries)
+	}
+	if err := t.ILogDB.SaveRaftState(updates, worker); err != nil {
+		return err
+	}
+	t.groups.observeSaved(updates)
+	return nil
+}
+
+// slowWriteTicks is the duration above which a log write is followed by keepalives.
+const slowWriteTicks = electionTicks / 3
+
+// writeMonitor passes the timing of log writes to the latencyMonitor. It is safe for
+// concurrent use.
+type writeMonitor struct {
+	slowWrite time.Duration
+	begun     chan struct{} // a write of entries has begun
+	delayed   chan struct{} // a slow write has ended
+	writers   sync.Map      // Dragonboat's worker ID to *watchdog.Watchdog
+}
+
+// begin records that a worker begins to write entries. The caller must call End on the result.
+func (m *writeMonitor) begin(worker uint64) *watchdog.Watchdog {
+	stored, ok := m.writers.Load(worker)
+	if !ok {
+		stored, _ = m.writers.LoadOrStore(worker, new(watchdog.Watchdog))
+	}
+	w := stored.(*watchdog.Watchdog)
+	w.Begin()
+	wait.Notify(m.begun)
+	return w
+}
+
+// notifyIfSlow is called at the end of every write, with or without entries.
+func (m *writeMonitor) notifyIfSlow(start time.Time) {
+	if time.Since(start) > m.slowWrite {
+		wait.Notify(m.delayed)
+	}
+}
+
+// takeLongest returns the longest write of entries since the last call, and reports whether
+// one is still running.
+func (m *writeMonitor) takeLongest() (longest time.Duration, running bool) {
+	for _, w := range m.writers.Range {
+		duration, busy := w.(*watchdog.Watchdog).TakeLongest()
+		longest = max(longest, duration)
+		running = running || busy
+	}
+	return longest, running
+}
