@@ -244,7 +244,6 @@ func (h *Host) nodeConfig(c *catalog.Catalog) raftnode.Config {
 		Store:           h.store,
 		ElectionTimeout: cfg.ElectionTimeout,
 		Logger:          cfg.Logger,
-		Sink:            func(statemachine.GroupID) protocol.Sink { return discardSink{} },
 		OnChange:        h.changed.Broadcast,
 		OnRollback:      h.fail,
 		Clock:           cfg.Env.Clock,
@@ -351,9 +350,3 @@ func directoryError(dir string, err error) error {
 	}
 	return err
 }
-
-type discardSink struct{}
-
-func (discardSink) Applied(statemachine.Index, []statemachine.Event) {}
-func (discardSink) Installed(statemachine.SessionState)              {}
-func (discardSink) Leader(protocol.LeaderInfo)                       {}

@@ -17,7 +17,6 @@ import (
 	"github.com/palisade-go/palisade/coordinator/internal/member/datadir/diskspace"
 	"github.com/palisade-go/palisade/coordinator/internal/member/pebblestore"
 	"github.com/palisade-go/palisade/coordinator/internal/member/raftlog"
-	"github.com/palisade-go/palisade/coordinator/internal/protocol"
 	"github.com/palisade-go/palisade/statemachine"
 	"github.com/palisade-go/palisade/transport"
 )
@@ -26,8 +25,6 @@ import (
 type Config struct {
 	// Node is the ID of this node.
 	Node statemachine.NodeID
-	// Owner selects the session that Sink.Installed reports.
-	Owner statemachine.Owner
 	// Catalog lists the groups and their replicas; see also Node.Update. Its ID is
 	// Dragonboat's deployment ID, so messages from other clusters are dropped.
 	Catalog *catalog.Catalog
@@ -67,8 +64,6 @@ type Config struct {
 	// receives Dragonboat's warnings, at debug level. It is called on Raft
 	// goroutines and must not block. If nil, logging is disabled.
 	Logger *slog.Logger
-	// Sink returns the receiver of a group's events. Open calls it once per group.
-	Sink func(statemachine.GroupID) protocol.Sink
 	// OnChange is called when a leader changes, a replica stops, disk space becomes low
 	// or recovers, Slow changes, or a replica applies a new catalog. It must not block.
 	OnChange func()

@@ -3,16 +3,20 @@
 // Dragonboat's types, errors and quirks from the rest of the program.
 //
 // A [Node] runs the replicas that the catalog assigns to it. Each applies the log
-// to a state machine and reports the resulting events to a protocol.Sink. On the
-// leader, a leader loop proposes the commands that package expiry schedules.
+// to a state machine and reports each session's events to the protocol.Sink that has
+// subscribed to it. On the leader, a leader loop proposes the commands that package
+// expiry schedules.
 //
-//	Propose -> Raft log -> replica.Update -> Sink.Applied
+//	Propose -> Raft log -> stateMachine.Update -> Sink.Applied
 //	              ^              |
 //	              +-------- leader loop <- leader change -> Sink.Leader
 //
 // The Node also wakes quiesced groups that need to make progress. It transfers
 // leadership before closing, when disk space is low, and when an apply loop
 // stalls. It starts an election early if package failover finds the leader dead.
+//
+// The transport inspects, edits, drops and forges some Raft messages. All of those rules
+// are in messages.go. docs/dragonboat.md explains them and the other workarounds.
 //
 // # Invariants
 //

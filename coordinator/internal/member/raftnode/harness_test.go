@@ -49,6 +49,7 @@ type cluster struct {
 	catalog *catalog.Catalog
 	members []statemachine.NodeID
 	peers   map[statemachine.NodeID]*peer
+	owners  []statemachine.Owner // of all incarnations that have started
 
 	mu        sync.Mutex
 	addresses map[statemachine.NodeID]string
@@ -186,7 +187,6 @@ func (p *peer) config() Config {
 	c := p.cluster
 	cfg := Config{
 		Node:       p.id,
-		Owner:      p.owner(),
 		Catalog:    c.catalog,
 		Directory:  directory(p.id),
 		Dir:        p.raftDir(),
@@ -202,7 +202,6 @@ func (p *peer) config() Config {
 		ElectionTimeout: c.electionTimeout(),
 		Clock:           runtimeClock{},
 		Logger:          slog.New(slog.NewTextHandler(p.log, nil)),
-		Sink:            func(group statemachine.GroupID) protocol.Sink { return p.sinks[group-1] },
 	}
 	c.change(&cfg)
 	return cfg
@@ -283,8 +282,32 @@ func (p *peer) start() error {
 		return errors.Join(err, store.Close())
 	}
 	p.node = node
+	p.subscribe()
 	return nil
 }
+
+// subscribe connects the Sinks of a node that has just started. Each Sink of the cluster
+// receives the state of its node's session, and the events of all sessions.
+func (p *peer) subscribe() {
+	c := p.cluster
+	for i, sink := range p.sinks {
+		group := statemachine.GroupID(i + 1)
+		p.node.Subscribe(group, p.owner(), sink)
+		for _, owner := range c.owners {
+			p.node.Subscribe(group, owner, eventsOnly{sink})
+		}
+		for _, other := range c.running(p) {
+			other.node.Subscribe(group, p.owner(), eventsOnly{other.sinks[i]})
+		}
+	}
+	c.owners = append(c.owners, p.owner())
+}
+
+// eventsOnly is a Sink that passes only events to a recorder.
+type eventsOnly struct{ *recorder }
+
+func (eventsOnly) Installed(statemachine.SessionState) {}
+func (eventsOnly) Leader(protocol.LeaderInfo)          {}
 
 // stop closes the node, if it is running, and verifies the Sink contract.
 func (p *peer) stop() {
@@ -565,6 +588,13 @@ func (r *recorder) has(want statemachine.Event) bool {
 func (r *recorder) awaitEvent(t testing.TB, want statemachine.Event) {
 	t.Helper()
 	r.await(t, fmt.Sprintf("%T%+v", want, want), func() bool { return r.has(want) })
+}
+
+// awaitSnapshot waits for a state that is not empty. The recorder must have subscribed to
+// an empty group.
+func (r *recorder) awaitSnapshot(t testing.TB) {
+	t.Helper()
+	r.await(t, "snapshot install", func() bool { return r.installed[len(r.installed)-1].Index > 0 })
 }
 
 // tap observes each outgoing Raft message. If it returns true, the whole frame is

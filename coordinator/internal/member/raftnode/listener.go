@@ -103,6 +103,10 @@ func (systemEvents) LogDBCompacted(raftio.EntryInfo)             {}
 // leader, to sink until cancel is called. It replaces the owner's previous
 // subscription. The group must exist. A subscription covers any replica of the group
 // that this node runs now or later.
+//
+// Subscribe may be called as soon as Open has returned. It delivers the current state and
+// leader before it returns. The state is delivered again when a replica has started or has
+// installed a snapshot, so a sink that subscribes early can receive the same state twice.
 func (n *Node) Subscribe(group statemachine.GroupID, owner statemachine.Owner, sink protocol.Sink) (cancel func()) {
 	notifier := &n.groups[group-1].notifier
 	notifier.do(func() {
@@ -121,8 +125,7 @@ func (n *Node) Subscribe(group statemachine.GroupID, owner statemachine.Owner, s
 type notifier struct {
 	stopped atomic.Bool
 
-	mu          sync.Mutex    // held during a call; acquired before replica.mu
-	local       protocol.Sink // receives the events of all sessions
+	mu          sync.Mutex // held during a call; acquired before stateMachine.mu
 	subscribers *fanout.Table[protocol.Sink]
 	leader      protocol.LeaderInfo // as last delivered
 }
@@ -136,16 +139,12 @@ func (n *notifier) do(call func()) {
 }
 
 func (n *notifier) applied(index statemachine.Index, events []statemachine.Event) {
-	n.do(func() {
-		n.local.Applied(index, events)
-		n.subscribers.Publish(index, events)
-	})
+	n.do(func() { n.subscribers.Publish(index, events) })
 }
 
 func (n *notifier) setLeader(leader protocol.LeaderInfo) {
 	n.do(func() {
 		n.leader = leader
-		n.local.Leader(leader)
 		for _, s := range n.subscribers.Subscribers() {
 			s.Leader(leader)
 		}

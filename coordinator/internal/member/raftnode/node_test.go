@@ -26,7 +26,7 @@ func TestOpen_DoesNotWaitForPeers(t *testing.T) {
 	c := newCluster(t, 3)
 	require.NoError(t, c.peers[2].start())
 	sink := c.peers[2].sinks[0]
-	sink.await(t, "initial state", func() bool { return len(sink.installed) == 1 })
+	sink.await(t, "initial state", func() bool { return len(sink.installed) > 0 })
 	require.Zero(t, sink.installed[0].Session)
 }
 
@@ -217,7 +217,7 @@ func TestNode_SnapshotInstall(t *testing.T) {
 		leader.compactLog()
 		c.network.HealAll()
 		sink := lagging.sinks[0]
-		sink.await(t, "snapshot install", func() bool { return len(sink.installed) > 1 })
+		sink.awaitSnapshot(t)
 		require.NotZero(t, lagging.node.Stats(1).SnapshotsInstalled)
 		require.Equal(t, leader.read(1), lagging.read(1))
 
@@ -308,6 +308,28 @@ func TestSubscribe(t *testing.T) {
 		relay.read(1)
 		require.Len(t, sink.entries, 2)
 		require.Empty(t, replaced.entries)
+	})
+}
+
+// A subscriber needs neither a leader nor a replica that Dragonboat has opened.
+func TestSubscribe_RightAfterOpen(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := start(t, 3)
+		p := c.first()
+		p.acquire(1, "held", time.Hour)
+		owner := p.owner()
+		want := p.session(1)
+		for _, running := range c.running() {
+			running.stop()
+		}
+		require.NoError(t, p.start())
+
+		sink := newRecorder()
+		p.node.Subscribe(1, owner, sink)
+		sink.mu.Lock()
+		defer sink.mu.Unlock()
+		require.Equal(t, want, sink.installed[0])
+		require.Zero(t, sink.leaders[0].Leader)
 	})
 }
 

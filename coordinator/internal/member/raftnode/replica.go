@@ -70,7 +70,6 @@ func openReplica(ctx context.Context, cfg Config, slot *groupSlot, id catalog.Re
 	}
 	r.machine = &stateMachine{
 		group:    group,
-		owner:    cfg.Owner,
 		log:      cfg.Logger,
 		stored:   stored,
 		notifier: &slot.notifier,
@@ -137,7 +136,6 @@ func newGroupTable(cfg Config) (gs groupTable) {
 	for i := range cfg.Catalog.Groups {
 		group := statemachine.GroupID(i + 1)
 		slot := &groupSlot{group: group}
-		slot.notifier.local = cfg.Sink(group)
 		slot.notifier.subscribers = fanout.New[protocol.Sink]()
 		slot.assigned.Store(&cfg.Catalog.Groups[i])
 		gs = append(gs, slot)

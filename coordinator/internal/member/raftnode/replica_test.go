@@ -33,11 +33,10 @@ func newTestReplica(t *testing.T) (*stateMachine, *recorder) {
 	return r, sink
 }
 
-func openTestReplica(store *pebblestore.Store, sink protocol.Sink) (*stateMachine, error) {
+func openTestReplica(store *pebblestore.Store, sink *recorder) (*stateMachine, error) {
 	cfg := Config{
-		Node: 1, Owner: testOwner, Catalog: newCatalog(1, 1), Store: store, Clock: clock.System{},
+		Node: 1, Catalog: newCatalog(1, 1), Store: store, Clock: clock.System{},
 		Logger:          slog.New(slog.DiscardHandler),
-		Sink:            func(statemachine.GroupID) protocol.Sink { return sink },
 		OnChange:        func() {},
 		ElectionTimeout: election,
 	}
@@ -45,6 +44,8 @@ func openTestReplica(store *pebblestore.Store, sink protocol.Sink) (*stateMachin
 	if err != nil {
 		return nil, err
 	}
+	r.machine.view(func(m *statemachine.Machine) { r.notifier.subscribers.Subscribe(m, testOwner, sink) })
+	sink.installed = nil // the tests count only later states
 	return r.machine, nil
 }
 

@@ -26,7 +26,7 @@ import (
 //   - ErrUnknownOutcome, if the timeout passed, the leader changed or the Node was
 //     closed meanwhile.
 //
-// The result is only a hint. The events delivered to the Sink are authoritative.
+// The result is only a hint. The events delivered to subscribers are authoritative.
 func (n *Node) Propose(group statemachine.GroupID, data []byte, timeout time.Duration, done func(error)) {
 	if n == nil {
 		done(fmt.Errorf("%w: %w", ErrNotApplied, unknownGroupError(group)))

@@ -115,7 +115,7 @@ func TestPropose_Outcome(t *testing.T) {
 		require.ErrorIs(t, <-outcome, ErrUnknownOutcome)
 		c.network.HealAll()
 		sink := follower.sinks[0]
-		sink.await(t, "snapshot install", func() bool { return len(sink.installed) > 1 })
+		sink.awaitSnapshot(t)
 		require.NotZero(t, follower.node.Stats(1).SnapshotsInstalled)
 		require.EqualValues(t, 2, follower.session(1).LastBatch)
 		sink.mu.Lock()

@@ -23,7 +23,6 @@ import (
 // mu, then proposer.mu.
 type stateMachine struct {
 	group    statemachine.GroupID
-	owner    statemachine.Owner
 	log      *slog.Logger
 	stored   *storedState
 	notifier *notifier
@@ -71,16 +70,9 @@ func (s *stateMachine) setMachine(machine *statemachine.Machine) {
 	s.counters.applied.Store(uint64(machine.Meta().Applied))
 }
 
-// notifyInstalled reports the state of its session to each Sink.
+// notifyInstalled reports the state of its session to each subscriber.
 func (s *stateMachine) notifyInstalled() {
-	s.notifier.do(func() {
-		var state statemachine.SessionState
-		s.view(func(m *statemachine.Machine) {
-			state = m.SessionState(s.owner)
-			s.notifier.subscribers.Reset(m)
-		})
-		s.notifier.local.Installed(state)
-	})
+	s.notifier.do(func() { s.view(s.notifier.subscribers.Reset) })
 }
 
 // Open implements sm.IOnDiskStateMachine. The state was loaded before Dragonboat

@@ -147,7 +147,7 @@ func (fakeLog) Term(index uint64) (uint64, error) {
 
 // idleGroups returns groups in which replica 1 runs with no leases or waiters.
 func idleGroups(n int) groupTable {
-	cfg := Config{Catalog: newCatalog(3, n), Sink: func(statemachine.GroupID) protocol.Sink { return nil }}
+	cfg := Config{Catalog: newCatalog(3, n)}
 	groups := newGroupTable(cfg)
 	for _, g := range groups {
 		r := &replica{groupSlot: g, id: 1, raftLog: fakeLog{}, leader: newLeaderView(1)}
