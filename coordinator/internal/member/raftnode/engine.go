@@ -135,8 +135,8 @@ func (e *engine) requestTransfer(group statemachine.GroupID, to statemachine.Nod
 	if !ok {
 		return fmt.Errorf("%w: node %d is not a voter of group %d", ErrNotReady, to, group)
 	}
-	// Dragonboat drops proposals until the transfer times out, and a quiesced replica does
-	// not count the ticks of that timeout.
+	// Dragonboat drops proposals until the transfer times out, and a quiesced replica never
+	// checks that timeout.
 	e.wake(r)
 	if !e.guard.enter() {
 		return ErrClosed
