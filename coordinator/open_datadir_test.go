@@ -158,7 +158,8 @@ func makeDir(path string) error  { return os.Mkdir(path, 0o700) }
 func makeFile(path string) error { return os.WriteFile(path, []byte("content"), 0o600) }
 
 var corruptFiles = []openCase{
-	replaceFile("newer format", "identity.json", `{"format":4}`, member.ErrDirectoryFormat, false, "format 4"),
+	replaceFile("newer format", "identity.json", `{"format_version":2}`, member.ErrDirectoryFormat, false, "format 2"),
+	replaceFile("development format", "identity.json", `{"format":3}`, member.ErrDirectoryFormat, false, "development version"),
 	replaceFile("empty identity", "identity.json", "", member.ErrDirectoryCorrupt, false, "identity.json"),
 	replaceFile("corrupt Dragonboat marker", "raft/dragonboat.ds", "0123456789", member.ErrDirectoryCorrupt, true, "dragonboat.ds: checksum"),
 	wrongFileType("LOCK is a directory", "LOCK", syscall.EISDIR, false, makeDir),
@@ -238,7 +239,7 @@ var corruptRecords = []openCase{
 		value := append([]byte(nil), groups[0][1].Value...)
 		value[0]++
 		return []statemachine.Record{{Key: groups[0][1].Key, Value: value}}
-	}, "group 1", "format 3"),
+	}, "group 1", "format 2"),
 	corruptManifest("corrupt store", func(_ *testing.T, dir string) string { return filepath.Join(dir, "machines") }, "DIR/machines"),
 }
 

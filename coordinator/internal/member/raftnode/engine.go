@@ -42,13 +42,8 @@ func startEngine(cfg config.NodeHostConfig, groups groupTable, timing timing) (*
 		// NewNodeHost swallows a panic whose value is not an error.
 		err = errors.New("NewNodeHost failed without an error")
 	}
-	// Dragonboat has checked the number. Restoring it lets an earlier version open the directory.
-	restoreErr := setStepWorkers(dir, storedStepWorkers)
 	if err != nil {
 		return nil, startError(dir, err)
-	}
-	if restoreErr != nil {
-		return nil, errors.Join(restoreErr, closeHost(host, dir))
 	}
 	e := &engine{groups: groups, timing: timing, host: host, stopped: make(chan struct{})}
 	e.ctx, e.cancel = context.WithCancel(context.Background())
