@@ -62,7 +62,7 @@ func (d *diskMonitor) check() {
 	free, err := n.cfg.Gauge(n.cfg.Dir)
 	if err != nil {
 		if !d.checkFailed {
-			n.log.Warn("cannot determine free disk space", "dir", n.cfg.Dir, "cause", err)
+			n.cfg.Logger.Warn("cannot determine free disk space", "dir", n.cfg.Dir, "cause", err)
 		}
 		d.checkFailed = true
 		return
@@ -78,12 +78,12 @@ func (d *diskMonitor) check() {
 		lowErr := &protocol.DiskSpaceError{Dir: n.cfg.Dir, FreeBytes: free, NeededBytes: d.level.NeededBytes()}
 		d.low.Store(lowErr)
 		if changed {
-			n.log.Warn("low disk space; transferring leadership",
+			n.cfg.Logger.Warn("low disk space; transferring leadership",
 				"dir", lowErr.Dir, "free_bytes", lowErr.FreeBytes, "needed_bytes", lowErr.NeededBytes)
 		}
 	case changed:
 		d.low.Store(nil)
-		n.log.Warn("disk space recovered", "dir", n.cfg.Dir, "free_bytes", free)
+		n.cfg.Logger.Warn("disk space recovered", "dir", n.cfg.Dir, "free_bytes", free)
 	}
 }
 

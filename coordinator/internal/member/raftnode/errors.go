@@ -7,6 +7,7 @@ import (
 
 	"github.com/palisade-go/palisade/coordinator/internal/member/raftlog"
 	"github.com/palisade-go/palisade/coordinator/internal/protocol"
+	"github.com/palisade-go/palisade/statemachine"
 )
 
 // Outcomes of an unconfirmed proposal.
@@ -28,6 +29,10 @@ var (
 	// leader that can serve the request.
 	ErrNotReady = errors.New("raftnode: not ready")
 )
+
+func unknownGroupError(group statemachine.GroupID) error {
+	return fmt.Errorf("%w: %d", ErrUnknownGroup, group)
+}
 
 // Errors returned by Open and Update.
 var (
